@@ -133,7 +133,7 @@ func TestTryPools(t *testing.T) {
 		"another server":               {port, map[string]plan.Addr{"c2": c1.Addr}, []string{`leads to the PostgreSQL of "c1"`}},
 		"one of two nodes has no pool": {port, map[string]plan.Addr{"c1": c1.Addr, "c2": b.Addr}, []string{"c2: "}},
 	} {
-		err := f.Pool.Admin.TryPools(t.Context(), c.port, c.servers, []string{citustest.AppDB})
+		err := f.Pool.Admin.CheckPoolers(t.Context(), c.port, c.servers, []string{citustest.AppDB})
 		if (err == nil) != (c.says == nil) {
 			t.Errorf("%s: %v", name, err)
 			continue

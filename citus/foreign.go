@@ -67,14 +67,14 @@ func CheckGroupNumberFree(g fsm.GroupID, holders []ShardHolder) error {
 
 // ShardHolders lists the holders of all databases, according to the first of the servers that answers. Every primary
 // has a copy of the metadata. The error joins the failures of all servers. ShardHolders needs no term.
-func (p *Admin) ShardHolders(ctx context.Context, servers []plan.Addr, databases []string) ([]ShardHolder, error) {
+func (adm *Admin) ShardHolders(ctx context.Context, servers []plan.Addr, databases []string) ([]ShardHolder, error) {
 	errs := []error{errors.New("no primary could be asked for pg_dist_placement")}
 	for _, server := range servers {
 		var all []ShardHolder
 		var err error
 		for _, database := range databases {
 			var holders []ShardHolder
-			if holders, err = p.readShardHolders(ctx, server, database); err != nil {
+			if holders, err = adm.readShardHolders(ctx, server, database); err != nil {
 				break
 			}
 			all = append(all, holders...)
@@ -88,12 +88,12 @@ func (p *Admin) ShardHolders(ctx context.Context, servers []plan.Addr, databases
 }
 
 // readShardHolders returns no holders for a database that does not exist yet, or has no Citus yet.
-func (p *Admin) readShardHolders(ctx context.Context, at plan.Addr, database string) (all []ShardHolder, err error) {
+func (adm *Admin) readShardHolders(ctx context.Context, at plan.Addr, database string) (all []ShardHolder, err error) {
 	const sql = `SELECT current_database()::text, groupid, nodename, nodeport, count(*)
 		FROM pg_dist_node JOIN pg_dist_placement USING (groupid) WHERE noderole = 'primary'
 		GROUP BY groupid, nodename, nodeport ORDER BY groupid`
 	const undefinedDatabase, undefinedTable = "3D000", "42P01"
-	err = p.Dialer.Inspect(ctx, at, database, func(ctx context.Context, c *pgx.Conn) (err error) {
+	err = adm.Dialer.Inspect(ctx, at, database, func(ctx context.Context, c *pgx.Conn) (err error) {
 		all, err = metadata.Collect(ctx, c, func(h *ShardHolder) []any {
 			return []any{&h.Database, &h.Group, &h.Addr.Host, &h.Addr.Port, &h.Shards}
 		}, sql)

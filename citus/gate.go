@@ -16,37 +16,37 @@ type Gate struct {
 }
 
 // IsPaused reports whether a pause is taking or holding its locks.
-func (p *Gate) IsPaused() bool { return p.pausing.Load() > 0 }
+func (g *Gate) IsPaused() bool { return g.pausing.Load() > 0 }
 
 // EndPause undoes one call of BeginPause.
-func (p *Gate) EndPause() { p.pausing.Add(-1) }
+func (g *Gate) EndPause() { g.pausing.Add(-1) }
 
 // IsIdle reports whether no round is running.
-func (p *Gate) IsIdle() bool {
-	if !p.mu.TryLock() {
+func (g *Gate) IsIdle() bool {
+	if !g.mu.TryLock() {
 		return false
 	}
-	p.mu.Unlock()
+	g.mu.Unlock()
 	return true
 }
 
 // yieldToPause is for work in a round that can take long and is as well done later: the context ends when a Pause is announced.
-func (p *Gate) yieldToPause(ctx context.Context) (context.Context, context.CancelFunc) {
+func (g *Gate) yieldToPause(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
-	p.cancelSlowWork.Store(&cancel)
-	if p.IsPaused() {
+	g.cancelSlowWork.Store(&cancel)
+	if g.IsPaused() {
 		cancel()
 	}
 	return ctx, func() {
-		p.cancelSlowWork.Store(nil)
+		g.cancelSlowWork.Store(nil)
 		cancel()
 	}
 }
 
 // BeginPause has rounds give way to a Pause, and no other begin.
-func (p *Gate) BeginPause() {
-	p.pausing.Add(1)
-	if end := p.cancelSlowWork.Load(); end != nil {
+func (g *Gate) BeginPause() {
+	g.pausing.Add(1)
+	if end := g.cancelSlowWork.Load(); end != nil {
 		(*end)()
 	}
 }

@@ -73,12 +73,12 @@ func listShards(ctx context.Context, q metadata.Querier, sql string, g fsm.Group
 
 // Rebalance starts moving shards in the background of one database and returns the job's id; 0: nothing has to move. It returns
 // ErrNewerTerm when the database has seen a higher term.
-func (p *Admin) Rebalance(
+func (adm *Admin) Rebalance(
 	ctx context.Context, term uint64, want plan.Wanted, o RebalanceOptions,
 ) (job int64, err error) {
-	err = p.onCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error {
+	err = adm.onCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error {
 		// An empty transaction proves the term, so that pg_dist_node is not locked while Citus plans.
-		err := p.Dialer.Write(ctx, s, false, func(pgx.Tx) error { return nil })
+		err := adm.Dialer.Write(ctx, s, false, func(pgx.Tx) error { return nil })
 		if err == nil {
 			job, err = startRebalance(ctx, s, o, false)
 		}
@@ -88,9 +88,9 @@ func (p *Admin) Rebalance(
 }
 
 // StopRebalance cancels the running job of one database. Shards that were moved stay where they are.
-func (p *Admin) StopRebalance(ctx context.Context, term uint64, want plan.Wanted) error {
-	err := p.onCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error {
-		return p.Dialer.Write(ctx, s, false, func(tx pgx.Tx) error {
+func (adm *Admin) StopRebalance(ctx context.Context, term uint64, want plan.Wanted) error {
+	err := adm.onCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error {
+		return adm.Dialer.Write(ctx, s, false, func(tx pgx.Tx) error {
 			_, err := tx.Exec(ctx, "SELECT citus_rebalance_stop()")
 			return err
 		})
@@ -100,11 +100,11 @@ func (p *Admin) StopRebalance(ctx context.Context, term uint64, want plan.Wanted
 
 // Drain lets a group take no more shards of one database and starts moving away those it has. It returns the job's id; 0: there
 // is nothing to move.
-func (p *Admin) Drain(
+func (adm *Admin) Drain(
 	ctx context.Context, term uint64, want plan.Wanted, g fsm.GroupID, o RebalanceOptions,
 ) (job int64, err error) {
-	err = p.onCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error {
-		err := p.setShouldHaveShards(ctx, s, g, false)
+	err = adm.onCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error {
+		err := adm.setShouldHaveShards(ctx, s, g, false)
 		if err == nil {
 			job, err = startRebalance(ctx, s, o, true)
 		}
@@ -117,16 +117,16 @@ func (p *Admin) Drain(
 }
 
 // Undrain lets a group take shards again. Nothing moves before the next rebalance.
-func (p *Admin) Undrain(ctx context.Context, term uint64, want plan.Wanted, g fsm.GroupID) error {
-	err := p.onCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error {
-		return p.setShouldHaveShards(ctx, s, g, true)
+func (adm *Admin) Undrain(ctx context.Context, term uint64, want plan.Wanted, g fsm.GroupID) error {
+	err := adm.onCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error {
+		return adm.setShouldHaveShards(ctx, s, g, true)
 	})
 	return metadata.Wrap(err, "undrain group %d of %s", g, want.Database)
 }
 
 // setShouldHaveShards marks all rows of a group, since the first may become a secondary's.
-func (p *Admin) setShouldHaveShards(ctx context.Context, s *metadata.Session, g fsm.GroupID, may bool) error {
-	return p.Dialer.Write(ctx, s, true, func(tx pgx.Tx) error {
+func (adm *Admin) setShouldHaveShards(ctx context.Context, s *metadata.Session, g fsm.GroupID, may bool) error {
+	return adm.Dialer.Write(ctx, s, true, func(tx pgx.Tx) error {
 		a, err := metadata.Observe(ctx, tx)
 		if err != nil {
 			return err
@@ -150,13 +150,13 @@ func (p *Admin) setShouldHaveShards(ctx context.Context, s *metadata.Session, g 
 // RemoveGroup takes a group's rows out of every database. While it holds the only placement of a shard in any of them nothing
 // is removed, and the error is an ErrHolds that names tables and shards. Reconcile registers the group again unless Wanted.Gone
 // names it or Wanted.Primaries lacks it.
-func (p *Admin) RemoveGroup(ctx context.Context, term uint64, wants []plan.Wanted, g fsm.GroupID) error {
-	if err := p.Removable(ctx, wants, g); err != nil {
+func (adm *Admin) RemoveGroup(ctx context.Context, term uint64, wants []plan.Wanted, g fsm.GroupID) error {
+	if err := adm.CheckRemovable(ctx, wants, g); err != nil {
 		return err
 	}
 	for _, want := range wants {
-		err := p.onCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error {
-			return p.removeRows(ctx, s, want.Database, g)
+		err := adm.onCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error {
+			return adm.removeRows(ctx, s, want.Database, g)
 		})
 		if err != nil {
 			return fmt.Errorf("remove group %d from %s: %w", g, want.Database, err)
@@ -165,12 +165,12 @@ func (p *Admin) RemoveGroup(ctx context.Context, term uint64, wants []plan.Wante
 	return nil
 }
 
-// Removable looks whether a group's rows could go: the error is RemoveGroup's. It changes nothing and needs no term.
-func (p *Admin) Removable(ctx context.Context, wants []plan.Wanted, g fsm.GroupID) error {
+// CheckRemovable looks whether a group's rows could go: the error is RemoveGroup's. It changes nothing and needs no term.
+func (adm *Admin) CheckRemovable(ctx context.Context, wants []plan.Wanted, g fsm.GroupID) error {
 	if g == 0 {
 		return errors.New("remove group 0: the coordinator cannot be removed")
 	}
-	held, err := p.listInAllDatabases(ctx, wants, g, listSoleShards)
+	held, err := adm.listInAllDatabases(ctx, wants, g, listSoleShards)
 	if err != nil {
 		return fmt.Errorf("remove group %d: %w", g, err)
 	}
@@ -182,13 +182,13 @@ func (p *Admin) Removable(ctx context.Context, wants []plan.Wanted, g fsm.GroupI
 
 // listInAllDatabases calls list for group g in each database of the coordinator, and prefixes each entry with the
 // name of its database.
-func (p *Admin) listInAllDatabases(
+func (adm *Admin) listInAllDatabases(
 	ctx context.Context, wants []plan.Wanted, g fsm.GroupID,
 	list func(context.Context, metadata.Querier, fsm.GroupID) ([]string, error),
 ) ([]string, error) {
 	var all []string
 	for _, want := range wants {
-		err := p.onCoordinator(ctx, 0, want, func(ctx context.Context, s *metadata.Session) error {
+		err := adm.onCoordinator(ctx, 0, want, func(ctx context.Context, s *metadata.Session) error {
 			entries, err := list(ctx, s, g)
 			for _, entry := range entries {
 				all = append(all, fmt.Sprintf("database %s: %s", want.Database, entry))
@@ -202,7 +202,7 @@ func (p *Admin) listInAllDatabases(
 	return all, nil
 }
 
-func (p *Admin) removeRows(ctx context.Context, s *metadata.Session, database string, g fsm.GroupID) error {
+func (adm *Admin) removeRows(ctx context.Context, s *metadata.Session, database string, g fsm.GroupID) error {
 	// The worker is asked before the transaction, which holds pg_dist_node.
 	before, err := metadata.Observe(ctx, s)
 	if err != nil {
@@ -210,9 +210,9 @@ func (p *Admin) removeRows(ctx context.Context, s *metadata.Session, database st
 	}
 	var records []plan.Step
 	if primary, ok := before.PrimaryRow(g); ok {
-		records = stepsToRecordReachedBlocks(ctx, p.Dialer, database, primary)
+		records = stepsToRecordReachedBlocks(ctx, adm.Dialer, database, primary)
 	}
-	return p.Dialer.Write(ctx, s, true, func(tx pgx.Tx) error {
+	return adm.Dialer.Write(ctx, s, true, func(tx pgx.Tx) error {
 		a, err := metadata.Observe(ctx, tx)
 		if err != nil {
 			return err
@@ -230,14 +230,14 @@ func (p *Admin) removeRows(ctx context.Context, s *metadata.Session, database st
 
 // onCoordinator opens a session of its own, so that long work keeps no round of Reconcile waiting, and makes sure that the
 // wanted primary is at its other end.
-func (p *Admin) onCoordinator(ctx context.Context, term uint64, want plan.Wanted, f func(context.Context, *metadata.Session) error) error {
+func (adm *Admin) onCoordinator(ctx context.Context, term uint64, want plan.Wanted, f func(context.Context, *metadata.Session) error) error {
 	at := want.Primaries[0]
 	if at.Addr.IsZero() {
 		return errors.New("the coordinator has no primary now: try again after its failover")
 	}
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
-	c, err := p.Dialer.Dial(ctx, term, at.Addr, want.Database, time.Second)
+	c, err := adm.Dialer.Dial(ctx, term, at.Addr, want.Database, time.Second)
 	if err != nil {
 		return err
 	}

@@ -60,7 +60,7 @@ type Progress struct {
 	Moves []Move `json:"moves"`         // of now, also those that no job began
 }
 
-const nowMoving = `SELECT table_name::text, shardid, coalesce(source_shard_size, 0), coalesce(target_shard_size, 0), sourcename, sourceport,
+const currentMovesSQL = `SELECT table_name::text, shardid, coalesce(source_shard_size, 0), coalesce(target_shard_size, 0), sourcename, sourceport,
 	targetname, targetport, CASE progress WHEN 0 THEN 'waiting' WHEN 1 THEN 'moving' ELSE 'done' END, coalesce(status, '')
 	FROM get_rebalance_progress()`
 
@@ -83,11 +83,11 @@ func newestJob(ctx context.Context, q metadata.Querier) (*Job, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &j, j.read(details)
+	return &j, j.parseDetails(details)
 }
 
-// read takes from Citus' description of the tasks what people need.
-func (j *Job) read(details []byte) error {
+// parseDetails takes from Citus' description of the tasks what people need.
+func (j *Job) parseDetails(details []byte) error {
 	var d struct {
 		Tasks []struct {
 			ID      int64  `json:"task_id"`
@@ -109,11 +109,11 @@ func (j *Job) read(details []byte) error {
 }
 
 // Plan lists what a rebalance would move. It changes nothing and needs no term.
-func (p *Admin) Plan(ctx context.Context, want plan.Wanted, o RebalanceOptions) (moves []Move, err error) {
+func (adm *Admin) Plan(ctx context.Context, want plan.Wanted, o RebalanceOptions) (moves []Move, err error) {
 	const sql = `SELECT table_name::text, shardid, coalesce(shard_size, 0), 0::bigint,
 			sourcename, sourceport, targetname, targetport, 'planned', ''
 		FROM get_rebalance_table_shards_plan(rebalance_strategy := nullif($1, '')::name, drain_only := $2)`
-	err = p.onCoordinator(ctx, 0, want, func(ctx context.Context, s *metadata.Session) (err error) {
+	err = adm.onCoordinator(ctx, 0, want, func(ctx context.Context, s *metadata.Session) (err error) {
 		moves, err = metadata.Collect(ctx, s, moveColumns, sql, o.Strategy, false)
 		return err
 	})
@@ -121,13 +121,13 @@ func (p *Admin) Plan(ctx context.Context, want plan.Wanted, o RebalanceOptions) 
 }
 
 // Progress looks at the newest rebalance of one database and at the shards that move now. It needs no term.
-func (p *Admin) Progress(ctx context.Context, want plan.Wanted) (Progress, error) {
+func (adm *Admin) Progress(ctx context.Context, want plan.Wanted) (Progress, error) {
 	var out Progress
-	err := p.onCoordinator(ctx, 0, want, func(ctx context.Context, s *metadata.Session) (err error) {
+	err := adm.onCoordinator(ctx, 0, want, func(ctx context.Context, s *metadata.Session) (err error) {
 		if out.Job, err = newestJob(ctx, s); err != nil {
 			return err
 		}
-		out.Moves, err = metadata.Collect(ctx, s, moveColumns, nowMoving)
+		out.Moves, err = metadata.Collect(ctx, s, moveColumns, currentMovesSQL)
 		return err
 	})
 	if err != nil {
@@ -138,8 +138,8 @@ func (p *Admin) Progress(ctx context.Context, want plan.Wanted) (Progress, error
 
 // MovesRunning names what keeps a switchover from getting its lock in one database: moves under way and a job that will begin
 // more. It needs no term.
-func (p *Admin) MovesRunning(ctx context.Context, want plan.Wanted) ([]string, error) {
-	g, err := p.Progress(ctx, want)
+func (adm *Admin) MovesRunning(ctx context.Context, want plan.Wanted) ([]string, error) {
+	g, err := adm.Progress(ctx, want)
 	const undefinedFunction = "42883" // a Citus that cannot rebalance in the background
 	if pgsql.State(err) == undefinedFunction {
 		return nil, nil

@@ -24,7 +24,7 @@ type owner struct {
 	login bool
 }
 
-func (o owner) text(at plan.Addr, certificates bool) string {
+func (o owner) describe(at plan.Addr, certificates bool) string {
 	role := pgconf.QuoteIdent(o.name)
 	what := fmt.Sprintf("role %s owns table %s, and Citus cannot log in as it to group %d at %s: making, copying and moving tables fails for all roles; ", o.name, o.table, o.group, at)
 	switch {
@@ -38,7 +38,7 @@ func (o owner) text(at plan.Addr, certificates bool) string {
 
 // describeRefusedOwners names the roles that own distributed tables and cannot log in between the nodes. Citus makes, copies and moves a table as its
 // owner, so one such role fails everybody's create_distributed_table and rebalance.
-func (p *Admin) describeRefusedOwners(ctx context.Context, want plan.Wanted, seen map[fsm.GroupID]plan.Actual) []string {
+func (adm *Admin) describeRefusedOwners(ctx context.Context, want plan.Wanted, seen map[fsm.GroupID]plan.Actual) []string {
 	if seen[0].Extension == "" {
 		return nil
 	}
@@ -50,7 +50,7 @@ func (p *Admin) describeRefusedOwners(ctx context.Context, want plan.Wanted, see
 			continue
 		}
 		wg.Go(func() {
-			owners, _ := p.listOwnersWithoutCredentials(ctx, g, at) // The status already reports a failed server.
+			owners, _ := adm.listOwnersWithoutCredentials(ctx, g, at) // The status already reports a failed server.
 			mu.Lock()
 			defer mu.Unlock()
 			found = append(found, owners...)
@@ -63,11 +63,11 @@ func (p *Admin) describeRefusedOwners(ctx context.Context, want plan.Wanted, see
 	slices.SortFunc(found, func(a, b owner) int {
 		return strings.Compare(fmt.Sprint(a.group, a.name), fmt.Sprint(b.group, b.name))
 	})
-	return p.tryOwners(ctx, want, found)
+	return adm.describeFailedLogins(ctx, want, found)
 }
 
 // listOwnersWithoutCredentials lists the owners that a server neither lets in by the cluster's certificates nor has a password for.
-func (p *Admin) listOwnersWithoutCredentials(ctx context.Context, g fsm.GroupID, at plan.Endpoint) ([]owner, error) {
+func (adm *Admin) listOwnersWithoutCredentials(ctx context.Context, g fsm.GroupID, at plan.Endpoint) ([]owner, error) {
 	const sql = `WITH RECURSIVE linked AS (SELECT oid FROM pg_roles WHERE rolname = $1
 			UNION SELECT m.member FROM pg_auth_members m JOIN linked l ON m.roleid = l.oid)
 		SELECT r.rolname::text, min(t.logicalrelid::text), r.rolcanlogin
@@ -75,9 +75,9 @@ func (p *Admin) listOwnersWithoutCredentials(ctx context.Context, g fsm.GroupID,
 		WHERE r.rolname <> current_user AND NOT (r.rolcanlogin AND (EXISTS (SELECT FROM linked l WHERE l.oid = r.oid)
 			OR EXISTS (SELECT FROM pg_dist_authinfo i WHERE i.rolename = r.rolname)))
 		GROUP BY r.rolname, r.rolcanlogin`
-	ctx, cancel := context.WithTimeout(ctx, p.Dialer.Scale(metadata.ObserveTimeout))
+	ctx, cancel := context.WithTimeout(ctx, adm.Dialer.Scale(metadata.ObserveTimeout))
 	defer cancel()
-	c, err := p.Dialer.Dial(ctx, 0, at.Addr, at.Database, metadata.CloseTimeout)
+	c, err := adm.Dialer.Dial(ctx, 0, at.Addr, at.Database, metadata.CloseTimeout)
 	if err != nil {
 		return nil, err
 	}
@@ -88,12 +88,12 @@ func (p *Admin) listOwnersWithoutCredentials(ctx context.Context, g fsm.GroupID,
 	}, sql, pgconf.LinkRole)
 }
 
-// tryOwners has Citus connect as each of them from the coordinator, since lines of the user's in pg_hba.conf may let them in, and tells of those who
+// describeFailedLogins has Citus connect as each of them from the coordinator, since lines of the user's in pg_hba.conf may let them in, and tells of those who
 // fail.
-func (p *Admin) tryOwners(ctx context.Context, want plan.Wanted, owners []owner) (problems []string) {
+func (adm *Admin) describeFailedLogins(ctx context.Context, want plan.Wanted, owners []owner) (problems []string) {
 	const check = "SELECT citus_check_connection_to_node($1, $2::int)"
 	// The status already reports a coordinator that does not answer.
-	_ = p.Dialer.Inspect(ctx, want.Primaries[0].Addr, want.Database, func(ctx context.Context, c *pgx.Conn) error {
+	_ = adm.Dialer.Inspect(ctx, want.Primaries[0].Addr, want.Database, func(ctx context.Context, c *pgx.Conn) error {
 		for _, o := range owners {
 			at, ok := want.Primaries[o.group].Addr, false
 			err := pgx.BeginFunc(ctx, c, func(tx pgx.Tx) error {
@@ -103,7 +103,7 @@ func (p *Admin) tryOwners(ctx context.Context, want plan.Wanted, owners []owner)
 				return tx.QueryRow(ctx, check, at.Host, at.Port).Scan(&ok)
 			})
 			if err == nil && !ok {
-				problems = append(problems, o.text(at, p.Dialer.Security().Certificates()))
+				problems = append(problems, o.describe(at, adm.Dialer.Security().Certificates()))
 			}
 		}
 		return nil

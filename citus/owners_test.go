@@ -10,7 +10,7 @@ import (
 func TestOwnerText(t *testing.T) {
 	o := owner{group: 1, name: `a"b`, table: "t", login: true}
 	at := plan.Addr{Host: "10.0.0.5", Port: 5432}
-	for want, got := range map[string]string{`GRANT matriarch_links TO "a""b"`: o.text(at, true), "pg_dist_authinfo": o.text(at, false)} {
+	for want, got := range map[string]string{`GRANT matriarch_links TO "a""b"`: o.describe(at, true), "pg_dist_authinfo": o.describe(at, false)} {
 		if !strings.Contains(got, want) || !strings.Contains(got, "group 1 at 10.0.0.5:5432") {
 			t.Errorf("%s: want %s", got, want)
 		}

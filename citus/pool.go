@@ -21,8 +21,8 @@ type Pool struct {
 	Gate   Gate // Its lock guards the fields below.
 
 	term       uint64
-	recovery   map[string]recovered // by database
-	published  map[string]string    // by database: the fingerprint of the primaries that were last published
+	recovery   map[string]lastRecovery // by database
+	published  map[string]string       // by database: the fingerprint of the primaries that were last published
 	absences   plan.Absences
 	sessionsMu sync.Mutex // guards sessions between the goroutines of one round
 	sessions   map[plan.Endpoint]*metadata.Session
@@ -30,10 +30,10 @@ type Pool struct {
 	BeforeRecovery func(context.Context) // Tests set it. It runs between the first observation and a recovery.
 }
 
-// recovered remembers the last recovery and what the cluster looked like then.
-type recovered struct {
-	at time.Time
-	of string
+// lastRecovery remembers the last recovery and what the cluster looked like then.
+type lastRecovery struct {
+	at          time.Time
+	fingerprint string
 }
 
 // NewPool returns a pool without sessions.
@@ -41,7 +41,7 @@ func NewPool(cfg metadata.Config) *Pool {
 	dialer := metadata.NewDialer(cfg)
 	return &Pool{
 		Dialer: dialer, Admin: Admin{Dialer: dialer, RecoverEvery: time.Minute},
-		sessions: map[plan.Endpoint]*metadata.Session{}, recovery: map[string]recovered{},
+		sessions: map[plan.Endpoint]*metadata.Session{}, recovery: map[string]lastRecovery{},
 		published: map[string]string{}, absences: plan.Absences{},
 	}
 }

@@ -16,9 +16,9 @@ import (
 	"matriarch/internal/pgsql"
 )
 
-// TryPools connects to the connection pool beside each PostgreSQL, to each database, as Citus does where pg_dist_poolinfo names its port, and sees
+// CheckPoolers connects to the connection pool beside each PostgreSQL, to each database, as Citus does where pg_dist_poolinfo names its port, and sees
 // whether the server behind it is the right one. servers are the addresses of PostgreSQL by cluster_name. The error names what failed, node by node.
-func (p *Admin) TryPools(ctx context.Context, port int, servers map[string]plan.Addr, databases []string) error {
+func (adm *Admin) CheckPoolers(ctx context.Context, port int, servers map[string]plan.Addr, databases []string) error {
 	names := slices.Sorted(maps.Keys(servers))
 	errs := make([]error, len(names))
 	var wg sync.WaitGroup
@@ -26,7 +26,7 @@ func (p *Admin) TryPools(ctx context.Context, port int, servers map[string]plan.
 		at := plan.Addr{Host: servers[name].Host, Port: port}
 		var node errgroup.Group
 		for _, database := range databases {
-			node.Go(func() error { return p.tryPool(ctx, name, at, database) })
+			node.Go(func() error { return adm.checkPooler(ctx, name, at, database) })
 		}
 		wg.Go(func() { errs[i] = metadata.Wrap(node.Wait(), "%s", name) })
 	}
@@ -34,10 +34,10 @@ func (p *Admin) TryPools(ctx context.Context, port int, servers map[string]plan.
 	return errors.Join(errs...)
 }
 
-func (p *Admin) tryPool(ctx context.Context, name string, at plan.Addr, database string) error {
-	ctx, cancel := context.WithTimeout(ctx, p.Dialer.Scale(metadata.ConnectTimeout+metadata.ObserveTimeout))
+func (adm *Admin) checkPooler(ctx context.Context, name string, at plan.Addr, database string) error {
+	ctx, cancel := context.WithTimeout(ctx, adm.Dialer.Scale(metadata.ConnectTimeout+metadata.ObserveTimeout))
 	defer cancel()
-	cfg, err := p.Dialer.ConnConfig(at, database)
+	cfg, err := adm.Dialer.ConnConfig(at, database)
 	if err != nil {
 		return err
 	}

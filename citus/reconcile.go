@@ -122,7 +122,7 @@ func (r *round) publishTo(ctx context.Context, g fsm.GroupID, at plan.Endpoint) 
 	if len(steps) == 0 {
 		return nil
 	}
-	if err := r.transact(ctx, g, false, steps...); err != nil {
+	if err := r.applyInTransaction(ctx, g, false, steps...); err != nil {
 		return err
 	}
 	r.mu.Lock()
@@ -177,7 +177,7 @@ func (r *round) apply(ctx context.Context, steps []plan.Step) bool {
 	for _, s := range steps {
 		switch s := s.(type) {
 		case plan.CreateExtension:
-			all.Go(func() error { return r.create(slowCtx, s) })
+			all.Go(func() error { return r.createExtension(slowCtx, s) })
 		case plan.UpdateNode, plan.UpdateRow, plan.FixRow, plan.CopyRow, plan.DropRow, plan.SetPool, plan.DropPool:
 			rows[s.On()] = append(rows[s.On()], s)
 		case plan.RecoverPrepared:
@@ -187,7 +187,7 @@ func (r *round) apply(ctx context.Context, steps []plan.Step) bool {
 		}
 	}
 	for g, steps := range rows {
-		all.Go(func() error { return r.transact(ctx, g, false, steps...) })
+		all.Go(func() error { return r.applyInTransaction(ctx, g, false, steps...) })
 	}
 	r.errs = append(r.errs, all.Wait()...)
 	for _, s := range members {
@@ -203,12 +203,12 @@ func (r *round) apply(ctx context.Context, steps []plan.Step) bool {
 		}
 	}
 	if succeeded > 0 && succeeded == len(r.recoverable()) {
-		r.recovery[r.want.Database] = recovered{at: time.Now(), of: r.recoverableFingerprint()}
+		r.recovery[r.want.Database] = lastRecovery{at: time.Now(), fingerprint: r.recoverableFingerprint()}
 	}
 	return slowCtx.Err() == nil || ctx.Err() != nil
 }
 
-func (r *round) create(ctx context.Context, s plan.CreateExtension) error {
+func (r *round) createExtension(ctx context.Context, s plan.CreateExtension) error {
 	ctx, cancel := context.WithTimeout(ctx, memberTimeout)
 	defer cancel()
 	return r.ensureDatabase(ctx, r.want.Primaries[s.Group].Addr, r.want.Database)
@@ -225,8 +225,8 @@ func (r *round) write(ctx context.Context, g fsm.GroupID, durable bool, f func(c
 	return r.Dialer.Write(ctx, s, durable, func(tx pgx.Tx) error { return f(ctx, tx) })
 }
 
-// transact applies steps on a group's primary, in one transaction.
-func (r *round) transact(ctx context.Context, g fsm.GroupID, durable bool, steps ...plan.Step) error {
+// applyInTransaction applies steps on a group's primary, in one transaction.
+func (r *round) applyInTransaction(ctx context.Context, g fsm.GroupID, durable bool, steps ...plan.Step) error {
 	err := r.write(ctx, g, durable, func(ctx context.Context, tx pgx.Tx) error {
 		return metadata.Apply(ctx, tx, true, steps...)
 	})

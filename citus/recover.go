@@ -108,7 +108,7 @@ func (r *round) recoverableFingerprint() string {
 // recoveryDue reports whether another group can take part than in the last recovery, or has another primary, or that was long ago.
 func (r *round) recoveryDue() bool {
 	last := r.recovery[r.want.Database]
-	return last.of != r.recoverableFingerprint() || time.Since(last.at) >= r.Admin.RecoverEvery
+	return last.fingerprint != r.recoverableFingerprint() || time.Since(last.at) >= r.Admin.RecoverEvery
 }
 
 // fingerprint tells one set of primaries from another.

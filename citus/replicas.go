@@ -41,8 +41,8 @@ func checkNoReplicasLeft(ctx context.Context, q metadata.Querier, g fsm.GroupID)
 
 // CheckNoReplicas returns an ErrHasReplicas that names tables and shards if removing group g would leave a shard of a
 // distributed table with fewer copies. Reference tables do not count. CheckNoReplicas needs no term.
-func (p *Admin) CheckNoReplicas(ctx context.Context, wants []plan.Wanted, g fsm.GroupID) error {
-	found, err := p.listInAllDatabases(ctx, wants, g, listReplicas)
+func (adm *Admin) CheckNoReplicas(ctx context.Context, wants []plan.Wanted, g fsm.GroupID) error {
+	found, err := adm.listInAllDatabases(ctx, wants, g, listReplicas)
 	if err != nil {
 		return fmt.Errorf("look for replicated shards in group %d: %w", g, err)
 	}

@@ -61,8 +61,8 @@ func Readdress(ctx context.Context, c *pgx.Conn, primaries map[fsm.GroupID]plan.
 	return metadata.Wrap(c.SendBatch(ctx, b).Close(), "write pg_dist_node")
 }
 
-// Nowhere begins a host name that leads to no server. libpq takes it for a socket's folder, so it fails at once and asks no name server.
-const Nowhere = "/detached/"
+// DetachedHostPrefix begins a host name that leads to no server. libpq takes it for a socket's folder, so it fails at once and asks no name server.
+const DetachedHostPrefix = "/detached/"
 
 // Detach cuts a database of a separate copy off from the cluster that it was copied from, and returns its layout; nil without Citus. The leader writes the real addresses as
 // groups join. Roles that had a password for Citus' links get the new cluster's certificates instead.
@@ -89,8 +89,8 @@ func Detach(ctx context.Context, c *pgx.Conn, superuser string) (l *Layout, err 
 		return nil, fmt.Errorf("remove the credentials for the original's nodes: %w", err)
 	}
 	nowhere := map[fsm.GroupID]plan.Addr{}
-	for _, g := range append(Census{"": *l}.Workers(), 0) {
-		nowhere[g] = plan.Addr{Host: fmt.Sprint(Nowhere, g), Port: 1}
+	for _, g := range append(Topology{"": *l}.Workers(), 0) {
+		nowhere[g] = plan.Addr{Host: fmt.Sprint(DetachedHostPrefix, g), Port: 1}
 	}
 	if err := Readdress(ctx, c, nowhere); err != nil {
 		return nil, err

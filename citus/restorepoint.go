@@ -14,8 +14,8 @@ import (
 	"matriarch/fsm"
 )
 
-// confirmLimit is for the standbys of all groups to confirm a restore point.
-const confirmLimit = 5 * time.Second
+// standbyConfirmTimeout is for the standbys of all groups to confirm a restore point.
+const standbyConfirmTimeout = 5 * time.Second
 
 var errUndecided = errors.New("a distributed transaction is still prepared after a failure: see 'matriarch citus status'")
 
@@ -64,8 +64,8 @@ func (p *Pool) CreatePlainRestorePoint(ctx context.Context, term uint64, want pl
 // participant is one database of one group.
 type participant struct {
 	*metadata.Session
-	group fsm.GroupID
-	first bool // of its group's databases, which share the WAL
+	group           fsm.GroupID
+	isFirstDatabase bool // of its group's databases, which share the WAL
 }
 
 func (p *Pool) openParticipants(ctx context.Context, wants []plan.Wanted) (all []participant, err error) {
@@ -137,7 +137,7 @@ func (x participant) execScript(ctx context.Context, sql string) error {
 }
 
 func (x participant) createRestorePoint(ctx context.Context, name string) (err error) {
-	if x.first {
+	if x.isFirstDatabase {
 		_, err = x.Exec(ctx, "SELECT pg_create_restore_point($1)", name)
 	}
 	return err
@@ -145,10 +145,10 @@ func (x participant) createRestorePoint(ctx context.Context, name string) (err e
 
 // waitForStandbys commits behind the point in every group, so that no failover loses it.
 func (p *Pool) waitForStandbys(ctx context.Context, all []participant) error {
-	ctx, cancel := context.WithTimeout(ctx, p.Dialer.Scale(confirmLimit))
+	ctx, cancel := context.WithTimeout(ctx, p.Dialer.Scale(standbyConfirmTimeout))
 	defer cancel()
 	return inParallel(all, func(x participant) error {
-		if !x.first {
+		if !x.isFirstDatabase {
 			return nil
 		}
 		err := x.execScript(ctx, "SELECT set_config('synchronous_commit', 'on', true), pg_logical_emit_message(true, 'matriarch', 'restore point')")

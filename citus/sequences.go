@@ -109,9 +109,9 @@ func (r *round) applyMemberStep(ctx context.Context, step plan.Step) error {
 		return r.activateWorker(ctx, s.Row.Group, step)
 	case plan.RemoveNode:
 		record := stepsToRecordReachedBlocks(ctx, r.Dialer, r.want.Database, s.Row)
-		return r.transact(ctx, 0, true, append(record, step)...)
+		return r.applyInTransaction(ctx, 0, true, append(record, step)...)
 	}
-	return r.transact(ctx, step.On(), true, step)
+	return r.applyInTransaction(ctx, step.On(), true, step)
 }
 
 // activateWorker runs a step in which Citus creates the sequences on a worker, and starts them in an unused block.
@@ -128,7 +128,7 @@ func (r *round) activateWorker(ctx context.Context, g fsm.GroupID, step plan.Ste
 		return fmt.Errorf("prepare the sequences of group %d: %w", g, err)
 	}
 	record := plan.RecordSequenceBlocks{Group: g, Blocks: nextSequenceBlocks(recorded, reached)}
-	err = r.transact(ctx, 0, true, record, step)
+	err = r.applyInTransaction(ctx, 0, true, record, step)
 	// A trigger that stays behind only moves sequences forward, and the next activation replaces it.
 	return errors.Join(err, r.execOnPrimary(ctx, g, dropSequenceTrigger))
 }

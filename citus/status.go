@@ -96,23 +96,23 @@ func nodeStatus(g fsm.GroupID, at plan.Addr, seen map[fsm.GroupID]plan.Actual, e
 
 // Status looks at the primaries of every database through sessions of its own. It changes nothing, needs no term and works on
 // any node.
-func (p *Admin) Status(ctx context.Context, wants []plan.Wanted) []DatabaseStatus {
+func (adm *Admin) Status(ctx context.Context, wants []plan.Wanted) []DatabaseStatus {
 	out := make([]DatabaseStatus, len(wants))
 	var wg sync.WaitGroup
 	for i, want := range wants {
-		wg.Go(func() { out[i] = p.statusOf(ctx, want) })
+		wg.Go(func() { out[i] = adm.statusOf(ctx, want) })
 	}
 	wg.Wait()
 	return out
 }
 
-func (p *Admin) statusOf(ctx context.Context, want plan.Wanted) DatabaseStatus {
+func (adm *Admin) statusOf(ctx context.Context, want plan.Wanted) DatabaseStatus {
 	want.Recover = false
-	seen, failed := p.Dialer.ObserveAll(ctx, want, p.observeWithRetry)
-	d := DatabaseStatus{Database: want.Database, Waits: plan.Waits(want, seen), Prepared: p.listOldPrepared(want, seen)}
-	d.Problems = append(plan.Problems(want, seen), p.describeRefusedOwners(ctx, want, seen)...)
+	seen, failed := adm.Dialer.ObserveAll(ctx, want, adm.observeWithRetry)
+	d := DatabaseStatus{Database: want.Database, Waits: plan.Waits(want, seen), Prepared: adm.listOldPrepared(want, seen)}
+	d.Problems = append(plan.Problems(want, seen), adm.describeRefusedOwners(ctx, want, seen)...)
 	if len(d.Waits) > 0 {
-		d.Waits = append(d.Waits, metadata.DescribeMetadataLockers(ctx, want, seen, p.Dialer.DialOnce)...)
+		d.Waits = append(d.Waits, metadata.DescribeMetadataLockers(ctx, want, seen, adm.Dialer.DialOnce)...)
 	}
 	for _, s := range plan.Diff(want, seen) {
 		d.Differences = append(d.Differences, s.String())
@@ -138,21 +138,21 @@ func (p *Admin) statusOf(ctx context.Context, want plan.Wanted) DatabaseStatus {
 }
 
 // observeWithRetry observes through a session that ends at once. A switchover ends it if it is in the way: then it looks again.
-func (p *Admin) observeWithRetry(ctx context.Context, g fsm.GroupID, at plan.Endpoint) (plan.Actual, error) {
-	a, err := p.Dialer.ObserveOnce(ctx, 0, at)
+func (adm *Admin) observeWithRetry(ctx context.Context, g fsm.GroupID, at plan.Endpoint) (plan.Actual, error) {
+	a, err := adm.Dialer.ObserveOnce(ctx, 0, at)
 	const ended = "57P01"
 	if pgsql.State(err) == ended {
-		return p.Dialer.ObserveOnce(ctx, 0, at)
+		return adm.Dialer.ObserveOnce(ctx, 0, at)
 	}
 	return a, err
 }
 
 // listOldPrepared lists what the primaries show that should have been over long ago.
-func (p *Admin) listOldPrepared(want plan.Wanted, seen map[fsm.GroupID]plan.Actual) []plan.Prepared {
+func (adm *Admin) listOldPrepared(want plan.Wanted, seen map[fsm.GroupID]plan.Actual) []plan.Prepared {
 	var out []plan.Prepared
 	for _, g := range want.Groups() {
 		for _, x := range seen[g].Prepared {
-			if time.Duration(x.Seconds)*time.Second < 2*p.RecoverEvery {
+			if time.Duration(x.Seconds)*time.Second < 2*adm.RecoverEvery {
 				continue
 			}
 			x.Group, x.Node, x.Listed = g, want.Primaries[g].Addr, slices.Contains(want.Databases, x.Database)

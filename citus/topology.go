@@ -13,8 +13,8 @@ import (
 	"matriarch/internal/pgsql"
 )
 
-// Census is what a data directory says about its Citus cluster, for each database that has the extension.
-type Census map[string]Layout
+// Topology is what a data directory says about its Citus cluster, for each database that has the extension.
+type Topology map[string]Layout
 
 // Layout is one database's view of the cluster.
 type Layout struct {
@@ -37,12 +37,12 @@ const LayoutSQL = `SELECT json_build_object('group', (SELECT groupid FROM pg_dis
 	FROM pg_dist_node n WHERE noderole = 'primary' AND groupid <> 0))`
 
 // Databases lists those that have workers.
-func (c Census) Databases() []string {
+func (c Topology) Databases() []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(c)), func(db string) bool { return len(c[db].Workers) == 0 })
 }
 
 // Workers lists the worker groups of all databases.
-func (c Census) Workers() (all []fsm.GroupID) {
+func (c Topology) Workers() (all []fsm.GroupID) {
 	for _, l := range c {
 		all = slices.AppendSeq(all, maps.Keys(l.Workers))
 	}
@@ -51,7 +51,7 @@ func (c Census) Workers() (all []fsm.GroupID) {
 }
 
 // Group returns the server's own group. Citus numbers groups in each database; Matriarch needs one number for a server.
-func (c Census) Group() (fsm.GroupID, error) {
+func (c Topology) Group() (fsm.GroupID, error) {
 	const need = "Matriarch needs the same group number for a server in every database"
 	dbs := c.Databases()
 	if len(dbs) == 0 {
@@ -62,7 +62,7 @@ func (c Census) Group() (fsm.GroupID, error) {
 			if c[db].Group != c[other].Group {
 				return 0, fmt.Errorf("it is group %d in database %s and group %d in database %s: %s", c[other].Group, other, c[db].Group, db, need)
 			}
-			if g, h, ok := renumbered(c[other], c[db]); ok {
+			if g, h, ok := findRenumberedWorker(c[other], c[db]); ok {
 				return 0, fmt.Errorf("worker %s is group %d in database %s and group %d in database %s: %s", c[db].Workers[h].Addr, g, other, h, db, need)
 			}
 		}
@@ -70,7 +70,7 @@ func (c Census) Group() (fsm.GroupID, error) {
 	return c[dbs[0]].Group, nil
 }
 
-func renumbered(a, b Layout) (inA, inB fsm.GroupID, ok bool) {
+func findRenumberedWorker(a, b Layout) (inA, inB fsm.GroupID, ok bool) {
 	for g, x := range a.Workers {
 		for h, y := range b.Workers {
 			if x.Addr == y.Addr && g != h {
@@ -81,9 +81,9 @@ func renumbered(a, b Layout) (inA, inB fsm.GroupID, ok bool) {
 	return 0, 0, false
 }
 
-// Of leaves out all other groups, and the databases that do not know this one.
-func (c Census) Of(g fsm.GroupID) Census {
-	own := Census{}
+// RestrictTo leaves out all other groups, and the databases that do not know this one.
+func (c Topology) RestrictTo(g fsm.GroupID) Topology {
+	own := Topology{}
 	for db, l := range c {
 		if w, ok := l.Workers[g]; ok {
 			own[db] = Layout{Group: l.Group, Workers: map[fsm.GroupID]Worker{g: w}}
@@ -92,9 +92,9 @@ func (c Census) Of(g fsm.GroupID) Census {
 	return own
 }
 
-// Owns returns nil if a worker's data is the coordinator's group g. Citus has no identifier for a cluster, so both must say the same of that group.
-func (c Census) Owns(worker Census, g fsm.GroupID) error {
-	expected, found := c.Of(g), worker.Of(g)
+// CheckWorker returns nil if a worker's data is the coordinator's group g. Citus has no identifier for a cluster, so both must say the same of that group.
+func (c Topology) CheckWorker(worker Topology, g fsm.GroupID) error {
+	expected, found := c.RestrictTo(g), worker.RestrictTo(g)
 	if len(expected) == 0 {
 		return fmt.Errorf("the coordinator has no group %d in pg_dist_node", g)
 	}
@@ -113,15 +113,15 @@ func (c Census) Owns(worker Census, g fsm.GroupID) error {
 	return nil
 }
 
-// Census asks the coordinator's primary.
-func (p *Admin) Census(ctx context.Context, wants []plan.Wanted) (Census, error) {
-	all := Census{}
+// Topology asks the coordinator's primary.
+func (adm *Admin) Topology(ctx context.Context, wants []plan.Wanted) (Topology, error) {
+	all := Topology{}
 	for _, w := range wants {
 		at, ok := w.PrimaryEndpoints()[0]
 		if !ok {
 			return nil, errors.New("the coordinator has no primary")
 		}
-		c, err := p.Dialer.Dial(ctx, 0, at.Addr, at.Database, metadata.CloseTimeout)
+		c, err := adm.Dialer.Dial(ctx, 0, at.Addr, at.Database, metadata.CloseTimeout)
 		if err != nil {
 			return nil, err
 		}

@@ -12,8 +12,8 @@ import (
 func TestCensus(t *testing.T) {
 	here := Worker{2, plan.Addr{"w", 5432}, "shards"}
 	view := func(own, g fsm.GroupID, w Worker) Layout { return Layout{own, map[fsm.GroupID]Worker{g: w}} }
-	coordinator := Census{"shop": view(0, 3, here), "alone": {}}
-	for want, worker := range map[string]Census{
+	coordinator := Topology{"shop": view(0, 3, here), "alone": {}}
+	for want, worker := range map[string]Topology{
 		"<nil>":                           {"shop": view(3, 3, here)},
 		"not group 3 in database shop":    {"other": view(3, 3, here)},
 		"it is not group 3":               {"shop": view(7, 3, here)},
@@ -21,11 +21,11 @@ func TestCensus(t *testing.T) {
 		"it is node 2 at staging:5432":    {"shop": view(3, 3, Worker{2, plan.Addr{"staging", 5432}, here.Shards})},
 		"in database shop it has other s": {"shop": view(3, 3, Worker{2, here.Addr, "older"})},
 	} {
-		if err := coordinator.Owns(worker, 3); !strings.Contains(fmt.Sprint(err), want) {
+		if err := coordinator.CheckWorker(worker, 3); !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("want %q: %v", want, err)
 		}
 	}
-	for want, c := range map[string]Census{
+	for want, c := range map[string]Topology{
 		"3 <nil>": {"a": {}, "b": view(3, 3, here)},
 		"it is group 3 in database a and group 4": {"a": view(3, 3, here), "b": view(4, 4, here)},
 		"w:5432 is group 3 in database a":         {"a": view(0, 3, here), "b": view(0, 4, here)},

@@ -14,30 +14,30 @@ import (
 	"matriarch/transport"
 )
 
-// book knows where nodes are. Raft and gossip know nodes by their UUID alone, so that a changed address is no change of the
+// addressBook knows where nodes are. Raft and gossip know nodes by their UUID alone, so that a changed address is no change of the
 // cluster; every connection checks that the right node answers.
-type book struct {
+type addressBook struct {
 	self   fsm.NodeID
 	state  func() *fsm.State
 	dialer *transport.Dialer
 
-	mu     sync.Mutex
-	seeds  map[fsm.NodeID]string // from before the state is known: the log's tail, the join
-	gossip map[fsm.NodeID]string // what living nodes say of themselves
-	works  map[fsm.NodeID]string // where it was found last
+	mu       sync.Mutex
+	seeds    map[fsm.NodeID]string // from before the state is known: the log's tail, the join
+	gossip   map[fsm.NodeID]string // what living nodes say of themselves
+	lastGood map[fsm.NodeID]string // where it was found last
 }
 
-func newBook(cfg Config, state func() *fsm.State) *book {
-	b := &book{
+func newAddressBook(cfg Config, state func() *fsm.State) *addressBook {
+	b := &addressBook{
 		self: cfg.ID, state: state, dialer: cfg.Dialer,
-		seeds: map[fsm.NodeID]string{}, gossip: map[fsm.NodeID]string{}, works: map[fsm.NodeID]string{},
+		seeds: map[fsm.NodeID]string{}, gossip: map[fsm.NodeID]string{}, lastGood: map[fsm.NodeID]string{},
 	}
 	maps.Copy(b.seeds, cfg.Seeds)
 	return b
 }
 
-// learn takes over the addresses of a state that may not be committed: hints, as every address is.
-func (b *book) learn(s *fsm.State) {
+// addSeeds takes over the addresses of a state that may not be committed: hints, as every address is.
+func (b *addressBook) addSeeds(s *fsm.State) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for id, n := range s.Nodes {
@@ -45,8 +45,8 @@ func (b *book) learn(s *fsm.State) {
 	}
 }
 
-// hear notes, or forgets when addr is empty, what a node says of itself.
-func (b *book) hear(id fsm.NodeID, addr string) {
+// setGossipAddr notes, or forgets when addr is empty, what a node says of itself.
+func (b *addressBook) setGossipAddr(id fsm.NodeID, addr string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if addr == "" {
@@ -56,27 +56,27 @@ func (b *book) hear(id fsm.NodeID, addr string) {
 	b.gossip[id] = addr
 }
 
-// meet finds out which node is at an address. Its certificate says so.
-func (b *book) meet(ctx context.Context, addr string) error {
+// identify finds out which node is at an address. Its certificate says so.
+func (b *addressBook) identify(ctx context.Context, addr string) error {
 	c, err := b.dialer.Dial(ctx, transport.KindRPC, addr, "")
 	if err != nil {
 		return err
 	}
 	if p, ok := transport.PeerOf(c); ok && fsm.NodeID(p.NodeID) != b.self {
 		b.mu.Lock()
-		b.works[fsm.NodeID(p.NodeID)] = addr
+		b.lastGood[fsm.NodeID(p.NodeID)] = addr
 		b.mu.Unlock()
 	}
 	return c.Close()
 }
 
 // addrs lists where a node may be, best first.
-func (b *book) addrs(id fsm.NodeID) []string {
+func (b *addressBook) addrs(id fsm.NodeID) []string {
 	n := b.state().Nodes[id]
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	var out []string
-	for _, a := range []string{b.gossip[id], b.works[id], n.Peer, b.seeds[id]} {
+	for _, a := range []string{b.gossip[id], b.lastGood[id], n.Peer, b.seeds[id]} {
 		if a != "" && !slices.Contains(out, a) {
 			out = append(out, a)
 		}
@@ -85,7 +85,7 @@ func (b *book) addrs(id fsm.NodeID) []string {
 }
 
 // addr is the best guess, empty when nothing is known.
-func (b *book) addr(id fsm.NodeID) string {
+func (b *addressBook) addr(id fsm.NodeID) string {
 	if a := b.addrs(id); len(a) > 0 {
 		return a[0]
 	}
@@ -93,7 +93,7 @@ func (b *book) addr(id fsm.NodeID) string {
 }
 
 // peers lists all nodes but this one, in order.
-func (b *book) peers() []fsm.NodeID {
+func (b *addressBook) peers() []fsm.NodeID {
 	s := b.state()
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -106,8 +106,8 @@ func (b *book) peers() []fsm.NodeID {
 
 var errNoAddress = errors.New("no address of this node is known yet")
 
-// try goes through a node's addresses; each attempt gets a fair share of the time that is left.
-func (b *book) try(ctx context.Context, id fsm.NodeID, do func(ctx context.Context, addr string) error) error {
+// tryAddrs goes through a node's addresses; each attempt gets a fair share of the time that is left.
+func (b *addressBook) tryAddrs(ctx context.Context, id fsm.NodeID, do func(ctx context.Context, addr string) error) error {
 	addrs := b.addrs(id)
 	if len(addrs) == 0 {
 		return fmt.Errorf("%w: %s", errNoAddress, id)
@@ -122,7 +122,7 @@ func (b *book) try(ctx context.Context, id fsm.NodeID, do func(ctx context.Conte
 		cancel()
 		if _, answered := errors.AsType[*transport.Error](err); err == nil || answered {
 			b.mu.Lock()
-			b.works[id] = addr
+			b.lastGood[id] = addr
 			b.mu.Unlock()
 			return err
 		}
@@ -134,8 +134,8 @@ func (b *book) try(ctx context.Context, id fsm.NodeID, do func(ctx context.Conte
 	return errors.Join(errs...)
 }
 
-func (b *book) dial(ctx context.Context, kind transport.Kind, id fsm.NodeID) (c net.Conn, err error) {
-	err = b.try(ctx, id, func(ctx context.Context, addr string) (err error) {
+func (b *addressBook) dial(ctx context.Context, kind transport.Kind, id fsm.NodeID) (c net.Conn, err error) {
+	err = b.tryAddrs(ctx, id, func(ctx context.Context, addr string) (err error) {
 		c, err = b.dialer.Dial(ctx, kind, addr, string(id))
 		return err
 	})
@@ -145,9 +145,9 @@ func (b *book) dial(ctx context.Context, kind transport.Kind, id fsm.NodeID) (c 
 // sendFunc is transport.Client.Call or transport.Client.CallDatabaseNode.
 type sendFunc func(ctx context.Context, addr, id, name string, req, resp any) error
 
-// callWith sends a call to a node, and classifies the error as fromWire does.
-func (b *book) callWith(ctx context.Context, send sendFunc, id fsm.NodeID, name string, req, resp any) error {
-	err := b.try(ctx, id, func(ctx context.Context, addr string) error {
+// call sends a call to a node, and classifies the error as fromWire does.
+func (b *addressBook) call(ctx context.Context, send sendFunc, id fsm.NodeID, name string, req, resp any) error {
+	err := b.tryAddrs(ctx, id, func(ctx context.Context, addr string) error {
 		return fromWire(send(ctx, addr, string(id), name, req, resp))
 	})
 	if errors.Is(err, errNoAddress) {

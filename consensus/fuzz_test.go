@@ -13,7 +13,7 @@ import (
 
 // FuzzGossipMeta: what another node says of itself changes the address of that node at most, and never ours.
 func FuzzGossipMeta(f *testing.F) {
-	ok, err := json.Marshal(meta{"b", "b:7400"})
+	ok, err := json.Marshal(nodeMeta{"b", "b:7400"})
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -22,7 +22,7 @@ func FuzzGossipMeta(f *testing.F) {
 	f.Add("b", []byte(`{"id":"a"}`))
 	f.Fuzz(func(t *testing.T, name string, said []byte) {
 		cfg := Config{ID: "a"}
-		n := &Node{cfg: cfg, book: newBook(cfg, fsm.NewState)}
+		n := &Node{cfg: cfg, book: newAddressBook(cfg, fsm.NewState)}
 		g := &gossip{n: n}
 		g.NotifyUpdate(&memberlist.Node{Name: name, Meta: said})
 		for id := range n.book.gossip {
@@ -50,7 +50,7 @@ func FuzzCalls(f *testing.F) {
 		var p ProposeRequest
 		if json.Unmarshal(body, &p) == nil {
 			var env fsm.Envelope
-			if submittable(p.Data, 1) == nil && (json.Unmarshal(p.Data, &env) != nil || env.Type == fsm.Tick{}.Kind()) {
+			if checkProposal(p.Data, 1) == nil && (json.Unmarshal(p.Data, &env) != nil || env.Type == fsm.Tick{}.Kind()) {
 				t.Fatalf("%q may be proposed", p.Data)
 			}
 		}

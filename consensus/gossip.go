@@ -26,16 +26,16 @@ import (
 )
 
 const (
-	gossipTimeout = 2 * time.Second
-	probeEvery    = 5 * time.Second // of one other node, over a connection that may have to be made: gossip decides nothing
-	probeTimeout  = 500 * time.Millisecond
-	joinEvery     = 10 * time.Second
-	lonelyEvery   = 2 * time.Second // the same for a node that has found no other yet
-	joinAtOnce    = 3               // nodes asked in one round
-	gossipMost    = 50              // a node that starts in a larger cluster does not gossip
-	packetQueue   = 64              // packets waiting for one peer; more are dropped, as by UDP
-	maxPacket     = 8192            // bytes
-	gossipPort    = 1               // memberlist wants one
+	gossipTimeout       = 2 * time.Second
+	probeEvery          = 5 * time.Second // of one other node, over a connection that may have to be made: gossip decides nothing
+	probeTimeout        = 500 * time.Millisecond
+	joinEvery           = 10 * time.Second
+	joinEveryWhileAlone = 2 * time.Second // the same for a node that has found no other yet
+	joinAtOnce          = 3               // nodes asked in one round
+	maxGossipNodes      = 50              // a node that starts in a larger cluster does not gossip
+	packetQueue         = 64              // packets waiting for one peer; more are dropped, as by UDP
+	maxPacket           = 8192            // bytes
+	gossipPort          = 1               // memberlist wants one
 )
 
 // A gossip connection begins with one of these.
@@ -56,14 +56,14 @@ type gossip struct {
 	list *memberlist.Memberlist // nil in a large cluster
 }
 
-// meta is what a node says of itself.
-type meta struct {
+// nodeMeta is what a node says of itself.
+type nodeMeta struct {
 	ID   fsm.NodeID `json:"id"`
 	Addr string     `json:"addr"`
 }
 
 func (n *Node) startGossip(ctx context.Context) (*gossip, error) {
-	if len(n.book.peers()) >= gossipMost {
+	if len(n.book.peers()) >= maxGossipNodes {
 		return &gossip{n: n}, n.cfg.Mux.Listener(transport.KindGossip).Close() // those that do are refused at once
 	}
 	ln := newStreams(ctx, n.cfg.Mux.Listener(transport.KindGossip), transport.KindGossip, n.cfg.ID, n.book)
@@ -77,7 +77,7 @@ func (n *Node) startGossip(ctx context.Context) (*gossip, error) {
 	c.DisableTcpPings, c.RequireNodeNames, c.EnableCompression = true, true, false
 	c.DNSConfigPath = ""
 	c.Delegate, c.Events = g, g
-	c.Logger = log.New(quietLog{newLibLog(n.cfg.Log, "memberlist")}, "", 0)
+	c.Logger = log.New(memberlistLog{newLibraryLogger(n.cfg.Log, "memberlist")}, "", 0)
 	var err error
 	if g.list, err = memberlist.Create(c); err != nil {
 		return nil, errors.Join(fmt.Errorf("start gossip: %w", err), g.net.Shutdown())
@@ -92,7 +92,7 @@ func (g *gossip) run(ctx context.Context) error {
 	}
 	for g.list == nil && ctx.Err() == nil {
 		if g.n.leader() == "" {
-			g.n.meetContacts(ctx)
+			g.n.identifyContacts(ctx)
 		}
 		poll.Sleep(ctx, joinEvery)
 	}
@@ -111,7 +111,7 @@ func (g *gossip) run(ctx context.Context) error {
 			}
 		}
 		if len(missing) > 0 {
-			g.n.meetContacts(ctx)
+			g.n.identifyContacts(ctx)
 		}
 		rand.Shuffle(len(missing), func(i, j int) { missing[i], missing[j] = missing[j], missing[i] })
 		if _, err := g.list.Join(missing[:min(len(missing), joinAtOnce)]); err != nil {
@@ -119,7 +119,7 @@ func (g *gossip) run(ctx context.Context) error {
 		}
 		wait := joinEvery
 		if len(g.list.Members()) == 1 {
-			wait = lonelyEvery
+			wait = joinEveryWhileAlone
 		}
 		poll.Sleep(ctx, wait)
 	}
@@ -129,14 +129,14 @@ func (g *gossip) run(ctx context.Context) error {
 	return nil
 }
 
-// meetContacts asks at the configured addresses who is there. That is how nodes find each other when all have moved.
-func (n *Node) meetContacts(ctx context.Context) {
+// identifyContacts asks at the configured addresses who is there. That is how nodes find each other when all have moved.
+func (n *Node) identifyContacts(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, gossipTimeout)
 	defer cancel()
 	var all sync.WaitGroup
 	for _, addr := range n.cfg.Contacts {
 		all.Go(func() {
-			if err := n.book.meet(ctx, addr); err != nil {
+			if err := n.book.identify(ctx, addr); err != nil {
 				n.cfg.Log.Debug("no node met at a configured address", "address", addr, "error", err)
 			}
 		})
@@ -146,7 +146,7 @@ func (n *Node) meetContacts(ctx context.Context) {
 
 // NodeMeta implements memberlist.Delegate.
 func (g *gossip) NodeMeta(limit int) []byte {
-	b, err := json.Marshal(meta{g.n.cfg.ID, g.n.cfg.Advertise})
+	b, err := json.Marshal(nodeMeta{g.n.cfg.ID, g.n.cfg.Advertise})
 	if err != nil || len(b) > limit {
 		return nil // an address of 400 characters: the state has it
 	}
@@ -170,15 +170,15 @@ func (g *gossip) NotifyJoin(m *memberlist.Node) { g.NotifyUpdate(m) }
 
 // NotifyUpdate implements memberlist.EventDelegate.
 func (g *gossip) NotifyUpdate(m *memberlist.Node) {
-	var info meta
+	var info nodeMeta
 	if json.Unmarshal(m.Meta, &info) == nil && info.ID == fsm.NodeID(m.Name) && info.ID != g.n.cfg.ID {
-		g.n.book.hear(info.ID, info.Addr)
+		g.n.book.setGossipAddr(info.ID, info.Addr)
 	}
 }
 
 // NotifyLeave implements memberlist.EventDelegate.
 func (g *gossip) NotifyLeave(m *memberlist.Node) {
-	g.n.book.hear(fsm.NodeID(m.Name), "")
+	g.n.book.setGossipAddr(fsm.NodeID(m.Name), "")
 }
 
 // pseudoIP stands for a node where memberlist wants an IP address.
@@ -193,11 +193,11 @@ func pseudoAddr(id fsm.NodeID) string {
 	return net.JoinHostPort(pseudoIP(id).String(), fmt.Sprint(gossipPort))
 }
 
-// quietLog passes memberlist's lines on.
-type quietLog struct{ to *libLog }
+// memberlistLog passes memberlist's lines on.
+type memberlistLog struct{ to *libraryLogger }
 
 // Write implements io.Writer.
-func (l quietLog) Write(line []byte) (int, error) {
+func (l memberlistLog) Write(line []byte) (int, error) {
 	text := strings.TrimSpace(string(line))
 	text = strings.TrimSpace(strings.TrimPrefix(text[strings.Index(text, "]")+1:], " memberlist:"))
 	l.to.Debug(text)

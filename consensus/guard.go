@@ -9,23 +9,23 @@ import (
 	"matriarch/fsm"
 )
 
-// errVoid answers an entry that was appended in another term than the one it was decided in.
-var errVoid = errors.New("leadership changed before the entry was appended")
+// errWrongTerm answers an entry that was appended in another term than the one it was decided in.
+var errWrongTerm = errors.New("leadership changed before the entry was appended")
 
-// guard is the state machine as Raft sees it. Every entry carries the term of the leadership that decided it, and is void, on
+// termGuard is the state machine as Raft sees it. Every entry carries the term of the leadership that decided it, and is void, on
 // every node and for ever, if it was appended in another one: a leader that loses and regains leadership unnoticed between
 // deciding and appending would otherwise expire a lease that was renewed meanwhile.
-type guard struct{ *fsm.Machine }
+type termGuard struct{ *fsm.Machine }
 
 // Apply implements raft.FSM.
-func (g guard) Apply(l *raft.Log) any {
+func (g termGuard) Apply(l *raft.Log) any {
 	if len(l.Extensions) == 8 && binary.BigEndian.Uint64(l.Extensions) != l.Term {
-		return errVoid
+		return errWrongTerm
 	}
 	return g.Machine.Apply(l)
 }
 
-// entry is a command decided in a term.
-func entry(data []byte, term uint64) raft.Log {
+// newEntry is a command decided in a term.
+func newEntry(data []byte, term uint64) raft.Log {
 	return raft.Log{Data: data, Extensions: binary.BigEndian.AppendUint64(nil, term)}
 }

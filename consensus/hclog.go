@@ -11,9 +11,9 @@ import (
 	"matriarch/internal/limit"
 )
 
-// libLog lets the Raft library log through slog: its news at debug level, since leadership.go tells what matters, its complaints
+// libraryLogger lets the Raft library log through slog: its news at debug level, since leadership.go tells what matters, its complaints
 // as warnings, each at most once a minute.
-type libLog struct {
+type libraryLogger struct {
 	hclog.Logger // A null logger supplies the methods that Raft never calls.
 
 	log      *slog.Logger
@@ -21,13 +21,13 @@ type libLog struct {
 	warnings *limit.LogRate
 }
 
-func newLibLog(l *slog.Logger, name string) *libLog {
-	return &libLog{Logger: hclog.NewNullLogger(), log: l.With("library", name), warnings: &limit.LogRate{}}
+func newLibraryLogger(l *slog.Logger, name string) *libraryLogger {
+	return &libraryLogger{Logger: hclog.NewNullLogger(), log: l.With("library", name), warnings: &limit.LogRate{}}
 }
 
 // Log implements hclog.Logger.
-func (l *libLog) Log(level hclog.Level, msg string, args ...any) {
-	args = plain(slices.Concat(l.with, args))
+func (l *libraryLogger) Log(level hclog.Level, msg string, args ...any) {
+	args = toSlogArgs(slices.Concat(l.with, args))
 	if level >= hclog.Warn && l.warnings.Allow(msg) {
 		l.log.Warn(msg, args...) //nolint:sloglint // the library's message
 		return
@@ -35,17 +35,17 @@ func (l *libLog) Log(level hclog.Level, msg string, args ...any) {
 	l.log.Debug(msg, args...) //nolint:sloglint // the library's message
 }
 
-var keys = strings.NewReplacer("-", "_", " ", "_")
+var keyReplacer = strings.NewReplacer("-", "_", " ", "_")
 
-// plain turns hclog's own value types into text and its keys into ours.
-func plain(args []any) []any {
+// toSlogArgs turns hclog's own value types into text and its keys into ours.
+func toSlogArgs(args []any) []any {
 	for i, a := range args {
 		switch v := a.(type) {
 		case hclog.Format:
 			args[i] = fmt.Sprintf(v[0].(string), v[1:]...)
 		case string:
 			if i%2 == 0 {
-				args[i] = keys.Replace(v)
+				args[i] = keyReplacer.Replace(v)
 			}
 		case fmt.Stringer:
 			args[i] = v.String()
@@ -55,22 +55,22 @@ func plain(args []any) []any {
 }
 
 // Trace implements hclog.Logger.
-func (l *libLog) Trace(msg string, args ...any) { l.Log(hclog.Trace, msg, args...) }
+func (l *libraryLogger) Trace(msg string, args ...any) { l.Log(hclog.Trace, msg, args...) }
 
 // Debug implements hclog.Logger.
-func (l *libLog) Debug(msg string, args ...any) { l.Log(hclog.Debug, msg, args...) }
+func (l *libraryLogger) Debug(msg string, args ...any) { l.Log(hclog.Debug, msg, args...) }
 
 // Info implements hclog.Logger.
-func (l *libLog) Info(msg string, args ...any) { l.Log(hclog.Info, msg, args...) }
+func (l *libraryLogger) Info(msg string, args ...any) { l.Log(hclog.Info, msg, args...) }
 
 // Warn implements hclog.Logger.
-func (l *libLog) Warn(msg string, args ...any) { l.Log(hclog.Warn, msg, args...) }
+func (l *libraryLogger) Warn(msg string, args ...any) { l.Log(hclog.Warn, msg, args...) }
 
 // Error implements hclog.Logger.
-func (l *libLog) Error(msg string, args ...any) { l.Log(hclog.Error, msg, args...) }
+func (l *libraryLogger) Error(msg string, args ...any) { l.Log(hclog.Error, msg, args...) }
 
 // With implements hclog.Logger.
-func (l *libLog) With(args ...any) hclog.Logger {
+func (l *libraryLogger) With(args ...any) hclog.Logger {
 	c := *l
 	c.with = slices.Concat(l.with, args)
 	return &c

@@ -14,7 +14,7 @@ import (
 func TestLibraryLog(t *testing.T) {
 	bubble(t, func(t *testing.T, _ *harness) {
 		var out bytes.Buffer
-		var l hclog.Logger = newLibLog(slog.New(slog.NewTextHandler(&out, nil)), "raft")
+		var l hclog.Logger = newLibraryLogger(slog.New(slog.NewTextHandler(&out, nil)), "raft")
 		l.Info("entering follower state")
 		for range 5 {
 			l.With("peer-id", "b").Error("failed to heartbeat", "backoff time", hclog.Fmt("%d ms", 5))

@@ -13,12 +13,12 @@ import (
 )
 
 const (
-	barrierTimeout  = 10 * time.Second
-	leadAgain       = 50 * time.Millisecond // after a term that ended without another leader
-	handOverTimeout = 3 * time.Second
-	leaseSettle     = 10 * time.Second // leadership is not moved so soon after a lease changed
-	moveEvery       = 30 * time.Second
-	stewardEvery    = time.Second
+	barrierTimeout      = 10 * time.Second
+	leadRetryDelay      = 50 * time.Millisecond // after a term that ended without another leader
+	transferTimeout     = 3 * time.Second
+	leaseSettle         = 10 * time.Second // leadership is not moved so soon after a lease changed
+	minTransferInterval = 30 * time.Second
+	membershipInterval  = time.Second
 )
 
 // Leadership is what a node may do while it leads, in one term. It is useless afterwards, and harmless.
@@ -30,7 +30,7 @@ type Leadership struct {
 // Propose appends a command in this term only, and answers what became of it. Errors: ErrNoLeader (not done) and
 // ErrUnknownOutcome (perhaps done).
 func (l Leadership) Propose(ctx context.Context, c fsm.Command) (fsm.Result, error) {
-	data, err := l.t.n.wrap(c, "")
+	data, err := l.t.n.encodeProposal(c, "")
 	if err != nil {
 		return fsm.Result{}, fmt.Errorf("propose %s: %w", c.Kind(), err)
 	}
@@ -63,21 +63,21 @@ func (l Leadership) State() *fsm.State { return l.t.n.State() }
 // Heard tells how long ago a node's last keepalive came. ok is false when none has come in this term; then ago counts from the
 // beginning of the term, since an earlier leader may have had them. For a former leader that does not answer, it counts from its last message.
 func (l Leadership) Heard(id fsm.NodeID) (ago time.Duration, ok bool) {
-	if h, ok := l.Live(id); ok {
+	if h, ok := l.LastKeepalive(id); ok {
 		return time.Since(h.At), true
 	}
-	answered, _ := l.t.n.net.contacts.of(id, l.Term)
-	if l.t.former != nil && id == *l.t.former && answered.IsZero() && !l.t.orphaned.IsZero() {
-		return time.Since(l.t.orphaned), false
+	answered, _ := l.t.n.net.contacts.lastAnswer(id, l.Term)
+	if l.t.formerLeader != nil && id == *l.t.formerLeader && answered.IsZero() && !l.t.formerLeaderContact.IsZero() {
+		return time.Since(l.t.formerLeaderContact), false
 	}
 	return time.Since(l.t.ready), false
 }
 
-// Live is a node's last keepalive of this term, which is newer than the replicated report.
-func (l Leadership) Live(id fsm.NodeID) (Heard, bool) {
+// LastKeepalive is a node's last keepalive of this term, which is newer than the replicated report.
+func (l Leadership) LastKeepalive(id fsm.NodeID) (ReceivedKeepalive, bool) {
 	l.t.mu.Lock()
 	defer l.t.mu.Unlock()
-	h, ok := l.t.heard[id]
+	h, ok := l.t.lastKeepalives[id]
 	return h, ok
 }
 
@@ -85,21 +85,21 @@ func (l Leadership) Live(id fsm.NodeID) (Heard, bool) {
 func (n *Node) observe(o *raft.Observation) bool {
 	if l, ok := o.Data.(raft.LeaderObservation); ok && l.LeaderID != "" {
 		if id := fsm.NodeID(l.LeaderID); id != n.cfg.ID {
-			n.former.Store(&id)
+			n.formerLeader.Store(&id)
 		}
 		n.elected.fire()
 	}
 	return false
 }
 
-// leadership leads whenever Raft says so. Its channel keeps the last value only and may show a loss and a gain as one, so it is
+// leadWhenElected leads whenever Raft says so. Its channel keeps the last value only and may show a loss and a gain as one, so it is
 // merely a reason to look, and terms are compared.
-func (n *Node) leadership(ctx context.Context, rf *raft.Raft) {
+func (n *Node) leadWhenElected(ctx context.Context, rf *raft.Raft) {
 	for {
 		again := time.Hour
 		if rf.State() == raft.Leader {
 			n.lead(ctx, rf, rf.CurrentTerm())
-			again = leadAgain
+			again = leadRetryDelay
 		}
 		select {
 		case <-ctx.Done():
@@ -121,7 +121,7 @@ func (n *Node) lead(ctx context.Context, rf *raft.Raft, number uint64) {
 	defer wg.Wait()
 	defer cancel()
 	begun := make(chan *term, 1)
-	wg.Go(func() { begun <- n.begin(rf, number, still) })
+	wg.Go(func() { begun <- n.beginTerm(rf, number, still) })
 	for {
 		select {
 		case <-ctx.Done():
@@ -139,7 +139,7 @@ func (n *Node) lead(ctx context.Context, rf *raft.Raft, number uint64) {
 			n.term.Store(t)
 			defer n.term.Store(nil)
 			wg.Go(func() { t.run(ctx) })
-			wg.Go(func() { n.steward(ctx, t) })
+			wg.Go(func() { n.manageMembership(ctx, t) })
 			if n.cfg.Lead != nil {
 				wg.Go(func() { n.cfg.Lead(ctx, Leadership{Term: number, t: t}) })
 			}
@@ -147,9 +147,9 @@ func (n *Node) lead(ctx context.Context, rf *raft.Raft, number uint64) {
 	}
 }
 
-// begin passes the Barrier: from then on the state here includes everything that was committed before the term. It returns nil
+// beginTerm passes the Barrier: from then on the state here includes everything that was committed before the term. It returns nil
 // when the term is over.
-func (n *Node) begin(rf *raft.Raft, number uint64, still func() bool) *term {
+func (n *Node) beginTerm(rf *raft.Raft, number uint64, still func() bool) *term {
 	if err := rf.Barrier(barrierTimeout).Error(); err != nil || !still() {
 		if err != nil {
 			n.cfg.Log.Debug("barrier not passed", "term", number, "error", err)
@@ -157,7 +157,7 @@ func (n *Node) begin(rf *raft.Raft, number uint64, still func() bool) *term {
 		return nil
 	}
 	if s, inc := n.State(), n.cfg.Dialer.Identity.Incarnation(); s.Cluster.ID != "" && s.Cluster.Incarnation < inc {
-		o := result(rf.ApplyLog(entry(encode(fsm.Recovered{Incarnation: inc}), number), barrierTimeout))
+		o := awaitOutcome(rf.ApplyLog(newEntry(encode(fsm.Recovered{Incarnation: inc}), number), barrierTimeout))
 		if o.err != nil || !o.OK {
 			n.cfg.Log.Warn("begin a new incarnation", "incarnation", inc, "reason", o.Reason, "error", o.err)
 			return nil
@@ -170,29 +170,29 @@ func (n *Node) begin(rf *raft.Raft, number uint64, still func() bool) *term {
 	return newTerm(n, rf, number)
 }
 
-// handOver gives leadership away before this node stops, so that the others need not miss it first.
-func (n *Node) handOver(rf *raft.Raft) {
+// transferBeforeStop gives leadership away before this node stops, so that the others need not miss it first.
+func (n *Node) transferBeforeStop(rf *raft.Raft) {
 	if rf.State() != raft.Leader || n.failure.Load() != nil {
 		return
 	}
-	n.transfer(rf.LeadershipTransfer)
+	n.tryTransfer(rf.LeadershipTransfer)
 }
 
-// transfer hands leadership over; what becomes of it shows by itself.
-func (n *Node) transfer(begin func() raft.Future) {
-	if err := n.handedOver(begin); err != nil {
+// tryTransfer hands leadership over; what becomes of it shows by itself.
+func (n *Node) tryTransfer(begin func() raft.Future) {
+	if err := n.transferAndWait(begin); err != nil {
 		n.cfg.Log.Debug("could not transfer Raft leadership", "error", err)
 	}
 }
 
-// handedOver waits a bounded time: a leader that cannot commit can hand nothing over.
-func (n *Node) handedOver(begin func() raft.Future) error {
+// transferAndWait waits a bounded time: a leader that cannot commit can hand nothing over.
+func (n *Node) transferAndWait(begin func() raft.Future) error {
 	done := make(chan error, 1)
 	go func() { done <- begin().Error() }()
 	select {
 	case err := <-done:
 		return err
-	case <-time.After(handOverTimeout):
-		return fmt.Errorf("not done within %s", handOverTimeout)
+	case <-time.After(transferTimeout):
+		return fmt.Errorf("not done within %s", transferTimeout)
 	}
 }

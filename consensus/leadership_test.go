@@ -112,7 +112,7 @@ func TestLeaderStaysWhileItIsNeeded(t *testing.T) {
 		if h.leader() != l {
 			t.Fatal("leadership moved while a lease was running out")
 		}
-		if l.term.Load().calm(&fsm.State{Groups: map[fsm.GroupID]fsm.Group{1: {Op: &fsm.Operation{Kind: fsm.Switchover, Phase: fsm.Demote}}}}) {
+		if l.term.Load().isSafeToTransfer(&fsm.State{Groups: map[fsm.GroupID]fsm.Group{1: {Op: &fsm.Operation{Kind: fsm.Switchover, Phase: fsm.Demote}}}}) {
 			t.Error("leadership may move during a switchover")
 		}
 	})

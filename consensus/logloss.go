@@ -120,9 +120,9 @@ func (n *Node) refillLog(ctx context.Context) error {
 // meanwhile, so only a current leader with a majority of intact voters can succeed.
 func (n *Node) fetchRequiredEntry(ctx context.Context) (entryID, error) {
 	var ans readAnswer
-	err := n.insist(ctx, func(ctx context.Context) (err error) {
+	err := n.retry(ctx, func(ctx context.Context) (err error) {
 		id, known := n.logCheck.sender.Load().(fsm.NodeID)
-		if known && n.book.callWith(ctx, n.cfg.Client.Call, id, readCall.Name, rpc.None{}, &ans) == nil {
+		if known && n.book.call(ctx, n.cfg.Client.Call, id, readCall.Name, rpc.None{}, &ans) == nil {
 			return nil
 		}
 		if ans, err = askLeader(ctx, n, readCall, rpc.None{}); err != nil {

@@ -21,14 +21,14 @@ var errStalled = errors.New("not sent: this node's Raft log write hangs, so anot
 // network is Raft's transport. It embeds the library's by its concrete type: by the interface, pre-vote would be lost silently.
 type network struct {
 	*raft.NetworkTransport
-	busy     *busy
-	patience time.Duration // with a log write of our own
-	contacts *contacts
-	ctx      context.Context                            // of the node
-	idle     time.Duration                              // how often a node without a vote hears from a leader that has no news; 0: as often as a voter
-	votes    atomic.Pointer[map[raft.ServerID]struct{}] // who has one; nil: not known yet
-	lines    sync.Map                                   // by raft.ServerID, a channel that is full while a message to that node is under way
-	news     signal                                     // fires when there is something that all should know, and when votes change
+	writes       *writeTimer
+	writeTimeout time.Duration // with a log write of our own
+	contacts     *contacts
+	ctx          context.Context                            // of the node
+	idleInterval time.Duration                              // how often a node without a vote hears from a leader that has no news; 0: as often as a voter
+	voters       atomic.Pointer[map[raft.ServerID]struct{}] // who has one; nil: not known yet
+	sendLocks    sync.Map                                   // by raft.ServerID, a channel that is full while a message to that node is under way
+	wakeAll      signal                                     // fires when there is something that all should know, and when votes change
 
 	admitted chan raft.RPC // the incoming messages that logCheck has let through; nil: all
 }
@@ -51,26 +51,26 @@ func (*network) EncodePeer(id raft.ServerID, _ raft.ServerAddress) []byte { retu
 // AppendEntries implements raft.Transport. Heartbeats of the library do not wait for the leader's own disk: with a hung one it
 // would lead for ever and commit nothing, so it falls silent.
 func (t *network) AppendEntries(id raft.ServerID, target raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	if t.busy.longer(t.patience) {
+	if t.writes.exceeds(t.writeTimeout) {
 		return errStalled
 	}
-	if t.idle > 0 && t.needless(id, req) {
+	if t.idleInterval > 0 && t.throttle(id, req) {
 		*resp = raft.AppendEntriesResponse{RPCHeader: resp.RPCHeader, Term: req.Term, Success: true}
 		return nil
 	}
 	if !t.hasVote(id) { // heartbeats and entries share one connection
-		defer t.occupy(id)()
+		defer t.lockSend(id)()
 	}
 	err := t.NetworkTransport.AppendEntries(id, target, req, resp)
 	if err == nil {
-		t.contacts.answered(id, req, resp)
+		t.contacts.recordAnswer(id, req, resp)
 	}
 	return err
 }
 
-// occupy waits until no other message to the node is under way.
-func (t *network) occupy(id raft.ServerID) (free func()) {
-	v, _ := t.lines.LoadOrStore(id, make(chan struct{}, 1))
+// lockSend waits until no other message to the node is under way.
+func (t *network) lockSend(id raft.ServerID) (free func()) {
+	v, _ := t.sendLocks.LoadOrStore(id, make(chan struct{}, 1))
 	line := v.(chan struct{})
 	line <- struct{}{}
 	return func() { <-line }
@@ -87,17 +87,17 @@ type streams struct {
 	ln   net.Listener
 	kind transport.Kind
 	self fsm.NodeID
-	book *book
-	// slack is added to the timeouts of connections to a node; nil: none.
-	slack func(raft.ServerID) time.Duration
+	book *addressBook
+	// extraTimeout is added to the timeouts of connections to a node; nil: none.
+	extraTimeout func(raft.ServerID) time.Duration
 
 	mu     sync.Mutex
-	open   map[*tracked]struct{}
+	open   map[*trackedConn]struct{}
 	closed bool
 }
 
-func newStreams(ctx context.Context, ln net.Listener, kind transport.Kind, self fsm.NodeID, b *book) *streams {
-	return &streams{ctx: ctx, ln: ln, kind: kind, self: self, book: b, open: map[*tracked]struct{}{}}
+func newStreams(ctx context.Context, ln net.Listener, kind transport.Kind, self fsm.NodeID, b *addressBook) *streams {
+	return &streams{ctx: ctx, ln: ln, kind: kind, self: self, book: b, open: map[*trackedConn]struct{}{}}
 }
 
 // Accept implements net.Listener.
@@ -111,7 +111,7 @@ func (s *streams) Accept() (net.Conn, error) {
 
 // Dial implements raft.StreamLayer.
 func (s *streams) Dial(to raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(s.ctx, timeout+s.extra(raft.ServerID(to)))
+	ctx, cancel := context.WithTimeout(s.ctx, timeout+s.extraTimeoutFor(raft.ServerID(to)))
 	defer cancel()
 	c, err := s.book.dial(ctx, s.kind, fsm.NodeID(to))
 	if err != nil {
@@ -136,15 +136,15 @@ func (s *streams) Close() error {
 // Addr implements net.Listener.
 func (s *streams) Addr() net.Addr { return nodeAddr(s.self) }
 
-func (s *streams) extra(to raft.ServerID) time.Duration {
-	if s.slack == nil || to == "" {
+func (s *streams) extraTimeoutFor(to raft.ServerID) time.Duration {
+	if s.extraTimeout == nil || to == "" {
 		return 0
 	}
-	return s.slack(to)
+	return s.extraTimeout(to)
 }
 
 func (s *streams) track(c net.Conn, to raft.ServerID) (net.Conn, error) {
-	t := &tracked{Conn: c, of: s, to: to}
+	t := &trackedConn{Conn: c, owner: s, to: to}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
@@ -155,23 +155,23 @@ func (s *streams) track(c net.Conn, to raft.ServerID) (net.Conn, error) {
 	return t, nil
 }
 
-type tracked struct {
+type trackedConn struct {
 	net.Conn
-	of *streams
-	to raft.ServerID // empty if the other side dialed
+	owner *streams
+	to    raft.ServerID // empty if the other side dialed
 }
 
-func (t *tracked) SetDeadline(at time.Time) error {
+func (t *trackedConn) SetDeadline(at time.Time) error {
 	if !at.IsZero() {
-		at = at.Add(t.of.extra(t.to))
+		at = at.Add(t.owner.extraTimeoutFor(t.to))
 	}
 	return t.Conn.SetDeadline(at)
 }
 
-func (t *tracked) Close() error {
-	t.of.mu.Lock()
-	delete(t.of.open, t)
-	t.of.mu.Unlock()
+func (t *trackedConn) Close() error {
+	t.owner.mu.Lock()
+	delete(t.owner.open, t)
+	t.owner.mu.Unlock()
 	return t.Conn.Close()
 }
 

@@ -27,10 +27,10 @@ func TestPreVoteIsOn(t *testing.T) {
 func TestHeartbeatsTakeTheMainLoop(t *testing.T) {
 	bubble(t, func(t *testing.T, h *harness) {
 		p := h.open("a", "host-a:7400")
-		p.book.hear("a", p.addr)
+		p.book.setGossipAddr("a", p.addr)
 		peers := newStreams(t.Context(), p.mux.Listener(transport.KindRaft), transport.KindRaft, "a", p.book)
-		inner := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: peers, MaxPool: 1, Timeout: time.Second, Logger: newLibLog(h.log, "raft")})
-		n := &network{NetworkTransport: inner, busy: &busy{}, patience: time.Second, contacts: newContacts()}
+		inner := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: peers, MaxPool: 1, Timeout: time.Second, Logger: newLibraryLogger(h.log, "raft")})
+		n := &network{NetworkTransport: inner, writes: &writeTimer{}, writeTimeout: time.Second, contacts: newContacts()}
 		n.SetHeartbeatHandler(func(raft.RPC) { t.Error("the fast path took a heartbeat") })
 		go func() {
 			rpc := <-n.Consumer()
@@ -58,16 +58,16 @@ func TestContacts(t *testing.T) {
 	bubble(t, func(t *testing.T, _ *harness) {
 		c := newContacts()
 		full := &raft.AppendEntriesRequest{Term: 3, PrevLogEntry: 8, Entries: make([]*raft.Log, 2), LeaderCommitIndex: 9}
-		c.answered("a", full, &raft.AppendEntriesResponse{Term: 3, Success: true})
+		c.recordAnswer("a", full, &raft.AppendEntriesResponse{Term: 3, Success: true})
 		time.Sleep(time.Second)
-		if heard, match := c.of("a", 3); match != 10 || time.Since(heard) != time.Second {
+		if heard, match := c.lastAnswer("a", 3); match != 10 || time.Since(heard) != time.Second {
 			t.Errorf("match %d, heard %s ago", match, time.Since(heard))
 		}
-		if heard, match := c.of("a", 4); match != 0 || !heard.IsZero() {
+		if heard, match := c.lastAnswer("a", 4); match != 0 || !heard.IsZero() {
 			t.Error("knowledge of another term")
 		}
-		c.answered("a", full, &raft.AppendEntriesResponse{Term: 3})
-		if heard, match := c.of("a", 3); match != 0 || time.Since(heard) != 0 {
+		c.recordAnswer("a", full, &raft.AppendEntriesResponse{Term: 3})
+		if heard, match := c.lastAnswer("a", 3); match != 0 || time.Since(heard) != 0 {
 			t.Errorf("after a refusal: match %d, heard %s ago", match, time.Since(heard))
 		}
 	})
@@ -151,11 +151,11 @@ func TestLargeClustersDoNotGossip(t *testing.T) {
 	bubble(t, func(t *testing.T, h *harness) {
 		a, b := h.open("a", "host-a:7400"), h.open("b", "host-b:7400")
 		many := fsm.NewState()
-		for i := range gossipMost {
+		for i := range maxGossipNodes {
 			id := fsm.NodeID(fmt.Sprint("n", i))
 			many.Nodes[id] = fsm.Node{ID: id, Peer: string(id) + ":7400"}
 		}
-		a.book.learn(many)
+		a.book.addSeeds(many)
 		a.run()
 		b.run()
 		synctest.Wait()

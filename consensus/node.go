@@ -60,7 +60,7 @@ type Timing struct {
 	Heartbeat, Election, Lease time.Duration // 500, 500 and 400 ms
 	Commit                     time.Duration // 50 ms: how late a follower learns what is committed when nothing follows
 	Transport                  time.Duration // 2 s: for one message between peers
-	Patience                   time.Duration // 1 s: with the leader's own log write
+	LogWrite                   time.Duration // 1 s: with the leader's own log write
 	SnapshotEvery              time.Duration // 2 min: between looks at the threshold
 	SnapshotThreshold          uint64        // 1024 entries
 	TrailingLogs               uint64        // 2048 entries
@@ -72,7 +72,7 @@ func (t Timing) withDefaults() Timing {
 	t.Lease = cmp.Or(t.Lease, 400*time.Millisecond)
 	t.Commit = cmp.Or(t.Commit, 50*time.Millisecond)
 	t.Transport = cmp.Or(t.Transport, 2*time.Second)
-	t.Patience = cmp.Or(t.Patience, time.Second)
+	t.LogWrite = cmp.Or(t.LogWrite, time.Second)
 	t.SnapshotEvery = cmp.Or(t.SnapshotEvery, 2*time.Minute)
 	t.SnapshotThreshold = cmp.Or(t.SnapshotThreshold, 1024)
 	t.TrailingLogs = cmp.Or(t.TrailingLogs, 2048)
@@ -88,7 +88,7 @@ type Node struct {
 	store   *store
 	snaps   raft.SnapshotStore
 	machine *fsm.Machine
-	book    *book
+	book    *addressBook
 	net     *network
 	raft    atomic.Pointer[raft.Raft] // set while Run runs
 	term    atomic.Pointer[term]      // set while this node leads and is ready
@@ -98,12 +98,12 @@ type Node struct {
 	watermark   *watermark
 	refilled    signal // fires when an incomplete log has become complete
 
-	cancel  context.CancelFunc // ends Run
-	failure atomic.Pointer[error]
-	applied signal
-	elected signal                     // fires when a leader becomes known
-	former  atomic.Pointer[fsm.NodeID] // the leader that this node followed last
-	moved   time.Time                  // when leadership was last given away on purpose; the steward's
+	cancel       context.CancelFunc // ends Run
+	failure      atomic.Pointer[error]
+	applied      signal
+	elected      signal                     // fires when a leader becomes known
+	formerLeader atomic.Pointer[fsm.NodeID] // the leader that this node followed last
+	lastTransfer time.Time                  // when leadership was last given away on purpose; the steward's
 }
 
 // Open opens the stores. Errors name the folder and the remedy.
@@ -125,8 +125,8 @@ func Open(cfg Config) (*Node, error) {
 	}
 	n := &Node{cfg: cfg, store: st, cancel: func() {}}
 	n.machine = fsm.NewMachine(cfg.Apply, n.publish, n.fatal)
-	n.book = newBook(cfg, n.State)
-	n.snaps, err = openSnapshots(cfg.Dir, newLibLog(cfg.Log, "raft"))
+	n.book = newAddressBook(cfg, n.State)
+	n.snaps, err = openSnapshots(cfg.Dir, newLibraryLogger(cfg.Log, "raft"))
 	if err != nil {
 		return nil, errors.Join(storeError(cfg.Dir, err), st.Close())
 	}
@@ -140,7 +140,7 @@ func Open(cfg Config) (*Node, error) {
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("read Raft log in %s: %w", cfg.Dir, err), st.Close())
 	}
-	n.book.learn(tail.State())
+	n.book.addSeeds(tail.State())
 	n.stateAtOpen = tail.State()
 	n.register()
 	return n, nil
@@ -167,7 +167,7 @@ func (n *Node) Bootstrap(c fsm.Bootstrap) error {
 	if err := n.store.SetUint64(keyCurrentTerm, 1); err != nil {
 		return storeError(n.cfg.Dir, err)
 	}
-	first := entry(data, 1)
+	first := newEntry(data, 1)
 	first.Index, first.Term, first.Type = 2, 1, raft.LogCommand
 	err = n.store.StoreLogs([]*raft.Log{
 		{Index: 1, Term: 1, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(soleVoter(n.cfg.ID))},
@@ -207,12 +207,12 @@ func (n *Node) Run(ctx context.Context) error {
 	}
 	var both errgroup.Group
 	both.Go(func() error {
-		n.leadership(ctx, rf)
-		n.handOver(rf)
+		n.leadWhenElected(ctx, rf)
+		n.transferBeforeStop(rf)
 		return nil
 	})
 	both.Go(func() error { return g.run(ctx) })
-	both.Go(func() error { n.keepPace(ctx, rf); return nil })
+	both.Go(func() error { n.maintainElectionTimeouts(ctx, rf); return nil })
 	both.Go(func() error { n.maintainLog(ctx); return nil })
 	err = errors.Join(err, both.Wait())
 	n.raft.Store(nil)
@@ -229,18 +229,18 @@ func (n *Node) Run(ctx context.Context) error {
 // start begins Raft. The library panics when it cannot write.
 func (n *Node) start(peers *streams) (rf *raft.Raft, err error) {
 	t := n.cfg.Timing
-	log := newLibLog(n.cfg.Log, "raft")
+	log := newLibraryLogger(n.cfg.Log, "raft")
 	n.net = &network{
 		NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 			Logger: log, Stream: peers, MaxPool: 2, MaxRPCsInFlight: 1, Timeout: t.Transport,
 			MsgpackUseNewTimeFormat: true,
 		}),
-		busy: &n.store.busy, patience: t.Patience, contacts: newContacts(),
-		ctx: peers.ctx, idle: idleBeats * t.Heartbeat,
+		writes: &n.store.writes, writeTimeout: t.LogWrite, contacts: newContacts(),
+		ctx: peers.ctx, idleInterval: idleBeats * t.Heartbeat,
 	}
 	n.net.admitted = make(chan raft.RPC)
 	go n.logCheck.filterMessages(peers.ctx, n.net.NetworkTransport.Consumer(), n.net.admitted)
-	peers.slack = func(to raft.ServerID) time.Duration {
+	peers.extraTimeout = func(to raft.ServerID) time.Duration {
 		if n.net.hasVote(to) || !n.State().Large() {
 			return 0
 		}
@@ -269,7 +269,7 @@ func (n *Node) start(peers *streams) (rf *raft.Raft, err error) {
 			err = errors.Join(err, n.net.Close())
 		}
 	}()
-	if rf, err = raft.NewRaft(c, guard{n.machine}, logs, n.store, n.snaps, n.net); err != nil {
+	if rf, err = raft.NewRaft(c, termGuard{n.machine}, logs, n.store, n.snaps, n.net); err != nil {
 		return nil, fmt.Errorf("start Raft in %s: %w", n.cfg.Dir, err)
 	}
 	rf.RegisterObserver(raft.NewObserver(nil, false, n.observe))

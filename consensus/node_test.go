@@ -49,7 +49,7 @@ func TestSubmitRefusals(t *testing.T) {
 			}
 		}
 		var e *transport.Error
-		err := all[1].book.callWith(t.Context(), all[1].cfg.Client.Call, "a", "propose", ProposeRequest{encode(fsm.Expire{})}, nil)
+		err := all[1].book.call(t.Context(), all[1].cfg.Client.Call, "a", "propose", ProposeRequest{encode(fsm.Expire{})}, nil)
 		if !errors.As(err, &e) || e.Code != transport.CodeRefused {
 			t.Errorf("an Expire from another node: %v", err)
 		}

@@ -29,12 +29,12 @@ func TestWhoHearsNewsAtOnce(t *testing.T) {
 				id := fsm.NodeID(fmt.Sprint(i))
 				s.Nodes[id] = fsm.Node{ID: id, Group: fsm.GroupID(i)}
 			}
-			n := &network{contacts: newContacts(), ctx: t.Context(), idle: time.Second}
-			n.votes.Store(&map[raft.ServerID]struct{}{})
+			n := &network{contacts: newContacts(), ctx: t.Context(), idleInterval: time.Second}
+			n.voters.Store(&map[raft.ServerID]struct{}{})
 			send := func(id raft.ServerID, prev uint64) {
 				req := &raft.AppendEntriesRequest{Term: 1, PrevLogEntry: prev, LeaderCommitIndex: prev, Entries: []*raft.Log{{}}}
-				n.needless(id, req)
-				n.contacts.answered(id, req, &raft.AppendEntriesResponse{Term: 1, Success: true})
+				n.throttle(id, req)
+				n.contacts.recordAnswer(id, req, &raft.AppendEntriesResponse{Term: 1, Success: true})
 			}
 			began := time.Now()
 			for id, want := range map[raft.ServerID]time.Duration{"1": c.member, "2": c.stranger} {
@@ -48,7 +48,7 @@ func TestWhoHearsNewsAtOnce(t *testing.T) {
 				}()
 			}
 			synctest.Wait()
-			n.announce(s, []fsm.GroupID{concerned(encode(c.cmd))})
+			n.announce(s, []fsm.GroupID{groupOfCommand(encode(c.cmd))})
 			time.Sleep(time.Minute)
 		})
 	}

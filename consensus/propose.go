@@ -37,7 +37,7 @@ const (
 // Submit proposes a command, from any node, and answers what became of it. Until ctx ends it repeats the proposal under one
 // request id, so that it is carried out at most once. Errors: ErrNoLeader, ErrUnknownOutcome, or a request that is not allowed.
 func (n *Node) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
-	data, err := n.wrap(c, rand.Text())
+	data, err := n.encodeProposal(c, rand.Text())
 	if newer, ok := errors.AsType[*fsm.Newer](err); ok {
 		return fsm.Result{Reason: newer.Error()}, nil
 	}
@@ -45,8 +45,8 @@ func (n *Node) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 		return fsm.Result{}, err
 	}
 	var res fsm.Result
-	err = n.insist(ctx, func(ctx context.Context) (err error) {
-		res, err = n.attempt(ctx, data)
+	err = n.retry(ctx, func(ctx context.Context) (err error) {
+		res, err = n.proposeOnce(ctx, data)
 		return err
 	})
 	if err != nil {
@@ -55,8 +55,8 @@ func (n *Node) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	return res, nil
 }
 
-// insist repeats do until it succeeds, fails for good, or ctx ends.
-func (n *Node) insist(ctx context.Context, do func(context.Context) error) error {
+// retry repeats do until it succeeds, fails for good, or ctx ends.
+func (n *Node) retry(ctx context.Context, do func(context.Context) error) error {
 	maybe := false
 	for wait := firstWait; ; wait = min(2*wait, longestWait) {
 		actx, cancel := context.WithTimeout(ctx, attemptTimeout)
@@ -82,7 +82,7 @@ func (n *Node) insist(ctx context.Context, do func(context.Context) error) error
 	}
 }
 
-func (n *Node) attempt(ctx context.Context, data []byte) (fsm.Result, error) {
+func (n *Node) proposeOnce(ctx context.Context, data []byte) (fsm.Result, error) {
 	if t := n.term.Load(); t != nil {
 		a, err := t.propose(ctx, data)
 		if err != nil {
@@ -96,8 +96,8 @@ func (n *Node) attempt(ctx context.Context, data []byte) (fsm.Result, error) {
 	return ans.Result, err
 }
 
-// wrap encodes a command as the cluster's gate lets it be. The gate only rises, so an old view of it is too careful at worst.
-func (n *Node) wrap(c fsm.Command, id string) ([]byte, error) {
+// encodeProposal encodes a command as the cluster's gate lets it be. The gate only rises, so an old view of it is too careful at worst.
+func (n *Node) encodeProposal(c fsm.Command, id string) ([]byte, error) {
 	gate := n.State().Cluster.Gate
 	c, err := fsm.Fit(c, gate)
 	if err != nil {
@@ -107,12 +107,12 @@ func (n *Node) wrap(c fsm.Command, id string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return data, submittable(data, gate)
+	return data, checkProposal(data, gate)
 }
 
-// submittable refuses what some node's binary may not understand, and what only the leader's own goroutine may decide: its order in
+// checkProposal refuses what some node's binary may not understand, and what only the leader's own goroutine may decide: its order in
 // the log is the proof of the leases.
-func submittable(data []byte, gate int) error {
+func checkProposal(data []byte, gate int) error {
 	var env fsm.Envelope
 	if err := json.Unmarshal(data, &env); err != nil {
 		return &transport.Error{Code: transport.CodeBadRequest, Message: "decode proposal: " + err.Error()}
@@ -151,7 +151,7 @@ func (n *Node) Keepalive(ctx context.Context, k lease.Keepalive) (lease.Keepaliv
 // Read waits until this node's state includes everything that was committed when Read was called, and returns it.
 func (n *Node) Read(ctx context.Context) (*fsm.State, error) {
 	var s *fsm.State
-	err := n.insist(ctx, func(ctx context.Context) error {
+	err := n.retry(ctx, func(ctx context.Context) error {
 		if t := n.term.Load(); t != nil {
 			a, err := t.read(ctx)
 			s = a.State
@@ -198,7 +198,7 @@ func askLeader[Req, Resp any](ctx context.Context, n *Node, call *rpc.Call[Req, 
 		}
 		id, send = peers[mrand.N(len(peers))], n.cfg.Client.CallDatabaseNode
 	}
-	err = n.book.callWith(ctx, send, id, call.Name, req, &resp)
+	err = n.book.call(ctx, send, id, call.Name, req, &resp)
 	if e, ok := errors.AsType[*transport.Error](err); ok && e.Code == transport.CodeNotLeader && e.Leader != "" && e.Leader != n.cfg.Advertise {
 		err = fromWire(n.cfg.Client.CallDatabaseNode(ctx, e.Leader, "", call.Name, req, &resp))
 	}

@@ -33,7 +33,7 @@ func TestArbiterCannotRenewLeaseUnlessItLeads(t *testing.T) {
 		go rpc.Serve(mux.Listener(transport.KindRPC))
 
 		p := h.open("a", "a:7400")
-		p.book.learn(&fsm.State{Nodes: map[fsm.NodeID]fsm.Node{"arbiter": {Peer: addr}}})
+		p.book.addSeeds(&fsm.State{Nodes: map[fsm.NodeID]fsm.Node{"arbiter": {Peer: addr}}})
 		p.run()
 		if answer, err := p.Keepalive(t.Context(), lease.Keepalive{Node: "a"}); !errors.Is(err, transport.ErrArbiter) {
 			t.Errorf("got %+v and %v", answer, err)

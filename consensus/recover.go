@@ -40,7 +40,7 @@ func Recover(dir string, id fsm.NodeID) (s *fsm.State, err error) {
 	c := raft.DefaultConfig()
 	c.LocalID, c.Logger = raft.ServerID(id), hclog.NewNullLogger()
 	_, unused := raft.NewInmemTransport(raft.ServerAddress(id))
-	if err = raft.RecoverCluster(c, guard{m}, b, b, snaps, unused, soleVoter(id)); err == nil {
+	if err = raft.RecoverCluster(c, termGuard{m}, b, b, snaps, unused, soleVoter(id)); err == nil {
 		err = broken
 	}
 	if err == nil {
@@ -86,7 +86,7 @@ func openStopped(dir string, readOnly bool) (*store, raft.SnapshotStore, error) 
 // replay applies the newest snapshot and the whole log behind it to a machine of its own. An entry that this version does not
 // know ends it early, without an error.
 func replay(logs raft.LogStore, snaps raft.SnapshotStore) (*fsm.Machine, raft.Log, error) {
-	g := guard{fsm.NewMachine(fsm.Apply, func(_, _ *fsm.State) {}, func(error) {})}
+	g := termGuard{fsm.NewMachine(fsm.Apply, func(_, _ *fsm.State) {}, func(error) {})}
 	var last raft.Log
 	list, err := snaps.List()
 	if err != nil {

@@ -45,7 +45,7 @@ type readAnswer struct {
 func (n *Node) register() {
 	router := rpc.NewRouter(n.cfg.ID, n.cfg.RPC, n.cfg.Client)
 	Propose.HandleFrom(router, func(ctx context.Context, from transport.Peer, req ProposeRequest) (proposeAnswer, error) {
-		if err := submittable(req.Data, n.State().Cluster.Gate); err != nil {
+		if err := checkProposal(req.Data, n.State().Cluster.Gate); err != nil {
 			return proposeAnswer{}, err
 		}
 		t, err := n.leading()
@@ -56,7 +56,7 @@ func (n *Node) register() {
 		if err != nil {
 			return proposeAnswer{}, toWire(err)
 		}
-		n.net.tell(a.State.Index, fsm.NodeID(from.NodeID))
+		n.net.expedite(a.State.Index, fsm.NodeID(from.NodeID))
 		return proposeAnswer{a.Result, a.State.Index}, nil
 	})
 	keepaliveCall.HandleFrom(router, func(ctx context.Context, from transport.Peer, k lease.Keepalive) (lease.KeepaliveAnswer, error) {
@@ -79,7 +79,7 @@ func (n *Node) register() {
 		if err != nil {
 			return readAnswer{}, toWire(err)
 		}
-		n.net.tell(a.State.Index, fsm.NodeID(from.NodeID))
+		n.net.expedite(a.State.Index, fsm.NodeID(from.NodeID))
 		return readAnswer{Index: a.State.Index, Term: t.number}, nil
 	})
 }

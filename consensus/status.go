@@ -46,44 +46,44 @@ func (n *Node) Status() Status {
 		}
 	}
 	if t := n.term.Load(); t != nil {
-		s.Leading, s.SlowestTick, s.LastContact = true, t.slow.get(), 0
+		s.Leading, s.SlowestTick, s.LastContact = true, t.commitTimes.get(), 0
 	} else if at := rf.LastContact(); !at.IsZero() {
 		s.LastContact = time.Since(at)
 	}
 	return s
 }
 
-// slowest remembers the longest wait for a commit in the last minute.
-type slowest struct {
-	mu   sync.Mutex
-	past []took
+// maxCommitTime remembers the longest wait for a commit in the last minute.
+type maxCommitTime struct {
+	mu      sync.Mutex
+	samples []commitTime
 }
 
-type took struct {
+type commitTime struct {
 	at time.Time
 	d  time.Duration
 }
 
 const slowWindow = time.Minute
 
-// note keeps only what no later, slower one has made uninteresting.
-func (s *slowest) note(d time.Duration) {
+// record keeps only what no later, slower one has made uninteresting.
+func (s *maxCommitTime) record(d time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for len(s.past) > 0 && s.past[len(s.past)-1].d <= d {
-		s.past = s.past[:len(s.past)-1]
+	for len(s.samples) > 0 && s.samples[len(s.samples)-1].d <= d {
+		s.samples = s.samples[:len(s.samples)-1]
 	}
-	s.past = append(s.past, took{time.Now(), d})
+	s.samples = append(s.samples, commitTime{time.Now(), d})
 }
 
-func (s *slowest) get() time.Duration {
+func (s *maxCommitTime) get() time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for len(s.past) > 0 && time.Since(s.past[0].at) > slowWindow {
-		s.past = s.past[1:]
+	for len(s.samples) > 0 && time.Since(s.samples[0].at) > slowWindow {
+		s.samples = s.samples[1:]
 	}
-	if len(s.past) == 0 {
+	if len(s.samples) == 0 {
 		return 0
 	}
-	return s.past[0].d
+	return s.samples[0].d
 }

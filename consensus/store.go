@@ -44,8 +44,8 @@ var (
 // with the candidate as one key.
 type store struct {
 	*raftboltdb.BoltStore
-	write func([]*raft.Log) error // to the log; tests put a slow disk in between
-	busy  busy
+	write  func([]*raft.Log) error // to the log; tests put a slow disk in between
+	writes writeTimer
 
 	heldTerm uint64 // of a vote whose candidate has not come yet; Raft's one goroutine writes it
 	// fatal, once set, is told that the term or vote could not be written, and ends the calling goroutine, which is Raft's main
@@ -102,7 +102,7 @@ func (s *store) StoreLog(l *raft.Log) error { return s.StoreLogs([]*raft.Log{l})
 
 // StoreLogs implements raft.LogStore.
 func (s *store) StoreLogs(logs []*raft.Log) error {
-	defer s.busy.begin()()
+	defer s.writes.begin()()
 	return s.write(logs)
 }
 
@@ -112,17 +112,17 @@ func (s *store) SetUint64(key []byte, v uint64) error {
 		s.heldTerm = v
 		return nil
 	}
-	defer s.busy.begin()()
-	return s.must(s.BoltStore.SetUint64(key, v))
+	defer s.writes.begin()()
+	return s.exitOnError(s.BoltStore.SetUint64(key, v))
 }
 
 // Set implements raft.StableStore.
 func (s *store) Set(key, val []byte) error {
-	defer s.busy.begin()()
+	defer s.writes.begin()()
 	if string(key) == string(keyVoteCand) {
-		return s.must(s.BoltStore.Set(keyVote, append(binary.BigEndian.AppendUint64(nil, s.heldTerm), val...)))
+		return s.exitOnError(s.BoltStore.Set(keyVote, append(binary.BigEndian.AppendUint64(nil, s.heldTerm), val...)))
 	}
-	return s.must(s.BoltStore.Set(key, val))
+	return s.exitOnError(s.BoltStore.Set(key, val))
 }
 
 // GetUint64 implements raft.StableStore.
@@ -154,7 +154,7 @@ func (s *store) vote() (term uint64, candidate []byte, err error) {
 	return binary.BigEndian.Uint64(v), v[8:], nil
 }
 
-func (s *store) must(err error) error {
+func (s *store) exitOnError(err error) error {
 	if fatal := s.fatal.Load(); err != nil && fatal != nil {
 		(*fatal)(fmt.Errorf("write Raft's term or vote: %w: a node that cannot write must not take part: check the disk of the state directory", err))
 		runtime.Goexit()
@@ -162,17 +162,17 @@ func (s *store) must(err error) error {
 	return err
 }
 
-// busy knows how long the write under way has taken.
-type busy struct{ since atomic.Pointer[time.Time] }
+// writeTimer knows how long the write under way has taken.
+type writeTimer struct{ since atomic.Pointer[time.Time] }
 
-func (b *busy) begin() (end func()) {
+func (b *writeTimer) begin() (end func()) {
 	now := time.Now()
 	b.since.Store(&now)
 	return func() { b.since.Store(nil) }
 }
 
-// longer reports whether a write has been under way for more than d.
-func (b *busy) longer(d time.Duration) bool {
+// exceeds reports whether a write has been under way for more than d.
+func (b *writeTimer) exceeds(d time.Duration) bool {
 	t := b.since.Load()
 	return t != nil && time.Since(*t) > d
 }

@@ -120,9 +120,9 @@ func TestOpenStoreErrors(t *testing.T) {
 }
 
 func TestGuardVoidsOtherTerms(t *testing.T) {
-	e := entry([]byte("x"), 5)
+	e := newEntry([]byte("x"), 5)
 	e.Term = 6
-	if got, _ := (guard{}).Apply(&e).(error); !errors.Is(got, errVoid) { // a nil machine would panic: it is not reached
+	if got, _ := (termGuard{}).Apply(&e).(error); !errors.Is(got, errWrongTerm) { // a nil machine would panic: it is not reached
 		t.Errorf("entry decided in term 5, appended in term 6: %v", got)
 	}
 	l := raft.Log{Data: []byte("x"), Extensions: []byte("of somebody else")}
@@ -131,5 +131,5 @@ func TestGuardVoidsOtherTerms(t *testing.T) {
 			t.Error("an entry without a term must reach the machine")
 		}
 	}()
-	(guard{}).Apply(&l)
+	(termGuard{}).Apply(&l)
 }

@@ -16,25 +16,25 @@ import (
 )
 
 const (
-	tickWindow     = 5 * time.Millisecond  // keepalives this close together share an entry
-	tickPerNode    = 50 * time.Microsecond // the window of a large cluster: all nodes store every entry
-	nodesPerTurn   = 256                   // whose keepalives come together
-	enqueueTimeout = time.Second           // for Raft's main goroutine to take an entry
-	lsnEvery       = 5 * time.Second       // how often a report is replicated in which only positions moved
-	lsnApart       = 50 * time.Millisecond // between such reports of different nodes: all nodes get them, so a large cluster replicates them less often
-	expireAgain    = 50 * time.Millisecond // between looks at leases whose Expire is under way, and after one that failed
+	tickWindow        = 5 * time.Millisecond  // keepalives this close together share an entry
+	tickPerNode       = 50 * time.Microsecond // the window of a large cluster: all nodes store every entry
+	nodesPerTurn      = 256                   // whose keepalives come together
+	enqueueTimeout    = time.Second           // for Raft's main goroutine to take an entry
+	lsnReportInterval = 5 * time.Second       // how often a report is replicated in which only positions moved
+	lsnReportSpacing  = 50 * time.Millisecond // between such reports of different nodes: all nodes get them, so a large cluster replicates them less often
+	expireRetryDelay  = 50 * time.Millisecond // between looks at leases whose Expire is under way, and after one that failed
 )
 
 // term is one leadership, from its Barrier on. Its loop is the one goroutine that appends entries, and owns the Lessor.
 type term struct {
-	n      *Node
-	number uint64
-	rf     *raft.Raft
-	ready  time.Time
-	slow   slowest
+	n           *Node
+	number      uint64
+	rf          *raft.Raft
+	ready       time.Time
+	commitTimes maxCommitTime
 
-	former   *fsm.NodeID // the leader before this one, if known
-	orphaned time.Time   // when it was last heard, or later
+	formerLeader        *fsm.NodeID // the leader before this one, if known
+	formerLeaderContact time.Time   // when it was last heard, or later
 
 	beats     chan beat
 	proposals chan proposal
@@ -42,19 +42,19 @@ type term struct {
 	done      chan struct{} // closed when the loop has ended and every entry's outcome is known
 
 	// Below: owned by the loop.
-	lessor   *lease.Lessor
-	batch    []beat
-	seq      uint64                    // entries appended
-	expiring map[fsm.GroupID]time.Time // whose Expire is under way: no time; or failed: when to try again
-	firsts   map[fsm.GroupID]fsm.Epoch // whose first keepalive has come
-	lsnAt    map[fsm.NodeID]time.Time  // when a report with mere positions was last replicated
+	lessor          *lease.Lessor
+	batch           []beat
+	seq             uint64                    // entries appended
+	expiring        map[fsm.GroupID]time.Time // whose Expire is under way: no time; or failed: when to try again
+	firstKeepalives map[fsm.GroupID]fsm.Epoch // whose first keepalive has come
+	lsnAt           map[fsm.NodeID]time.Time  // when a report with mere positions was last replicated
 
-	mu    sync.Mutex
-	heard map[fsm.NodeID]Heard
+	mu             sync.Mutex
+	lastKeepalives map[fsm.NodeID]ReceivedKeepalive
 }
 
-// Heard is the last keepalive of a node.
-type Heard struct {
+// ReceivedKeepalive is the last keepalive of a node.
+type ReceivedKeepalive struct {
 	At       time.Time
 	Instance string
 	Epoch    fsm.Epoch
@@ -68,9 +68,9 @@ type beat struct {
 }
 
 type proposal struct {
-	data  []byte
-	news  []fsm.GroupID // none: an empty tick, for a read
-	reply chan outcome
+	data    []byte
+	changed []fsm.GroupID // none: an empty tick, for a read
+	reply   chan outcome
 }
 
 type outcome struct {
@@ -80,19 +80,19 @@ type outcome struct {
 
 // settled tells the loop that an entry's outcome is known.
 type settled struct {
-	seq    uint64
-	news   []fsm.GroupID // the groups of which it has news for nodes without a vote
-	nudge  bool          // the voters are to learn at once that it is committed
-	expire *fsm.GroupID  // it was this group's Expire
-	failed bool
+	seq     uint64
+	changed []fsm.GroupID // the groups of which it has news for nodes without a vote
+	nudge   bool          // the voters are to learn at once that it is committed
+	expire  *fsm.GroupID  // it was this group's Expire
+	failed  bool
 }
 
 func newTerm(n *Node, rf *raft.Raft, number uint64) *term {
 	return &term{
-		n: n, number: number, rf: rf, ready: time.Now(), former: n.former.Swap(nil), orphaned: rf.LastContact(),
+		n: n, number: number, rf: rf, ready: time.Now(), formerLeader: n.formerLeader.Swap(nil), formerLeaderContact: rf.LastContact(),
 		beats: make(chan beat), proposals: make(chan proposal), settled: make(chan settled), done: make(chan struct{}),
-		lessor: lease.NewLessor(n.cfg.Clock(), n.State()), expiring: map[fsm.GroupID]time.Time{}, firsts: map[fsm.GroupID]fsm.Epoch{},
-		lsnAt: map[fsm.NodeID]time.Time{}, heard: map[fsm.NodeID]Heard{},
+		lessor: lease.NewLessor(n.cfg.Clock(), n.State()), expiring: map[fsm.GroupID]time.Time{}, firstKeepalives: map[fsm.GroupID]fsm.Epoch{},
+		lsnAt: map[fsm.NodeID]time.Time{}, lastKeepalives: map[fsm.NodeID]ReceivedKeepalive{},
 	}
 }
 
@@ -113,7 +113,7 @@ func (t *term) run(ctx context.Context) {
 		case b := <-t.beats:
 			t.batch = append(t.batch, b)
 			switch {
-			case t.first(b): // a Grant is worth nothing before it
+			case t.isFirstKeepalive(b): // a Grant is worth nothing before it
 				t.tick(ctx, &wg, b.Group)
 			case len(t.batch) == 1:
 				window.Reset(max(tickWindow, time.Duration(len(t.n.State().Nodes))*tickPerNode))
@@ -124,11 +124,11 @@ func (t *term) run(ctx context.Context) {
 				t.tick(ctx, &wg)
 			}
 		case p := <-t.proposals:
-			t.append(ctx, &wg, p.data, settled{nudge: true, news: p.news}, func(o outcome) { p.reply <- o })
+			t.append(ctx, &wg, p.data, settled{nudge: true, changed: p.changed}, func(o outcome) { p.reply <- o })
 		case s := <-t.settled:
 			switch {
 			case s.expire != nil && s.failed: // Raft refuses everything at once while leadership is being handed over
-				t.expiring[*s.expire] = time.Now().Add(expireAgain)
+				t.expiring[*s.expire] = time.Now().Add(expireRetryDelay)
 			case s.expire != nil:
 				delete(t.expiring, *s.expire)
 			}
@@ -142,13 +142,13 @@ func (t *term) run(ctx context.Context) {
 	}
 }
 
-// first reports whether this is an epoch's first keepalive to this leader, and its primary waits for the answer to open.
-func (t *term) first(b beat) bool {
+// isFirstKeepalive reports whether this is an epoch's first keepalive to this leader, and its primary waits for the answer to open.
+func (t *term) isFirstKeepalive(b beat) bool {
 	g, ok := t.n.State().Groups[b.Group]
-	if !ok || g.Opened() || b.Epoch.IsZero() || g.Lease.Epoch != b.Epoch || g.Lease.Holder != b.Node || t.firsts[b.Group] == b.Epoch {
+	if !ok || g.Opened() || b.Epoch.IsZero() || g.Lease.Epoch != b.Epoch || g.Lease.Holder != b.Node || t.firstKeepalives[b.Group] == b.Epoch {
 		return false
 	}
-	t.firsts[b.Group] = b.Epoch
+	t.firstKeepalives[b.Group] = b.Epoch
 	return true
 }
 
@@ -157,15 +157,15 @@ func (t *term) append(ctx context.Context, wg *sync.WaitGroup, data []byte, s se
 	t.seq++
 	s.seq = t.seq
 	began := time.Now()
-	future := t.rf.ApplyLog(entry(data, t.number), enqueueTimeout)
+	future := t.rf.ApplyLog(newEntry(data, t.number), enqueueTimeout)
 	wg.Go(func() {
-		o := result(future)
-		t.slow.note(time.Since(began))
+		o := awaitOutcome(future)
+		t.commitTimes.record(time.Since(began))
 		if t.n.cfg.OnTick != nil {
 			t.n.cfg.OnTick(time.Since(began))
 		}
 		if o.State != nil {
-			t.n.net.announce(o.State, s.news)
+			t.n.net.announce(o.State, s.changed)
 		}
 		then(o)
 		s.failed = o.err != nil
@@ -176,8 +176,8 @@ func (t *term) append(ctx context.Context, wg *sync.WaitGroup, data []byte, s se
 	})
 }
 
-// result waits for an entry's outcome.
-func result(f raft.ApplyFuture) outcome {
+// awaitOutcome waits for an entry's outcome.
+func awaitOutcome(f raft.ApplyFuture) outcome {
 	if err := f.Error(); err != nil {
 		switch {
 		case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrEnqueueTimeout), errors.Is(err, raft.ErrLeadershipTransferInProgress):
@@ -209,7 +209,7 @@ func (t *term) tick(ctx context.Context, wg *sync.WaitGroup, news ...fsm.GroupID
 		if g, ok := s.Groups[b.Group]; ok && g.Lease.Holder == b.Node {
 			t.lessor.Enter(b.received, g, b.Epoch, b.Instance)
 		}
-		if t.worth(s, b) {
+		if t.shouldReplicate(s, b) {
 			if !b.Report.SameButLSN(s.Nodes[b.Node].Report) {
 				news = append(news, b.Group)
 			}
@@ -217,15 +217,15 @@ func (t *term) tick(ctx context.Context, wg *sync.WaitGroup, news ...fsm.GroupID
 			t.lsnAt[b.Node] = time.Now()
 		}
 	}
-	t.append(ctx, wg, encode(fsm.Tick{Reports: reports}), settled{news: news}, func(o outcome) {
+	t.append(ctx, wg, encode(fsm.Tick{Reports: reports}), settled{changed: news}, func(o outcome) {
 		for _, b := range batch {
 			b.reply <- o
 		}
 	})
 }
 
-// worth tells whether a report is replicated: at once when something changed, now and then when only positions moved.
-func (t *term) worth(s *fsm.State, b beat) bool {
+// shouldReplicate tells whether a report is replicated: at once when something changed, now and then when only positions moved.
+func (t *term) shouldReplicate(s *fsm.State, b beat) bool {
 	n, known := s.Nodes[b.Node]
 	switch r := n.Report; {
 	case !known:
@@ -239,7 +239,7 @@ func (t *term) worth(s *fsm.State, b beat) bool {
 	case b.Report.Receive == r.Receive && b.Report.Replay == r.Replay && b.Report.Copied == r.Copied && b.Report.ToReplay == r.ToReplay && b.Report.Rate == r.Rate:
 		return false
 	}
-	return time.Since(t.lsnAt[b.Node]) >= max(lsnEvery, time.Duration(len(s.Nodes))*lsnApart)
+	return time.Since(t.lsnAt[b.Node]) >= max(lsnReportInterval, time.Duration(len(s.Nodes))*lsnReportSpacing)
 }
 
 // expire proposes the end of every lease whose deadline has passed, and says when to look again.
@@ -253,14 +253,14 @@ func (t *term) expire(ctx context.Context, wg *sync.WaitGroup) time.Duration {
 		}
 		t.expiring[e.Group] = time.Time{}
 		t.n.cfg.Log.Warn("lease expires: its holder sent no keepalive", "group", e.Group, "epoch", e.Epoch.String())
-		t.append(ctx, wg, encode(e), settled{nudge: true, news: []fsm.GroupID{e.Group}, expire: &e.Group}, func(outcome) {})
+		t.append(ctx, wg, encode(e), settled{nudge: true, changed: []fsm.GroupID{e.Group}, expire: &e.Group}, func(outcome) {})
 	}
 	wait, ok := t.lessor.Next(now)
 	switch {
 	case !ok:
 		return time.Second
 	case len(t.expiring) > 0:
-		return max(wait, expireAgain)
+		return max(wait, expireRetryDelay)
 	}
 	return max(wait, time.Millisecond)
 }
@@ -270,9 +270,9 @@ func (t *term) keepalive(ctx context.Context, k lease.Keepalive) (lease.Keepaliv
 	k.Report = k.Report.Sanitized() // A report that differs from the state's copy is replicated again and again.
 	b := beat{Keepalive: k, received: t.n.cfg.Clock(), reply: make(chan outcome, 1)}
 	t.mu.Lock()
-	t.heard[k.Node] = Heard{At: time.Now(), Instance: k.Instance, Epoch: k.Epoch, Report: k.Report}
+	t.lastKeepalives[k.Node] = ReceivedKeepalive{At: time.Now(), Instance: k.Instance, Epoch: k.Epoch, Report: k.Report}
 	t.mu.Unlock()
-	o, err := ask(ctx, t, t.beats, b, b.reply)
+	o, err := sendAndWait(ctx, t, t.beats, b, b.reply)
 	if err != nil {
 		return lease.KeepaliveAnswer{}, err
 	}
@@ -298,7 +298,7 @@ func (t *term) present(s *fsm.State, g fsm.GroupID) (out []fsm.NodeID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, n := range s.Members(g) {
-		if h, ok := t.heard[n.ID]; ok && time.Since(h.At) < presentWithin {
+		if h, ok := t.lastKeepalives[n.ID]; ok && time.Since(h.At) < presentWithin {
 			out = append(out, n.ID)
 		}
 	}
@@ -324,22 +324,22 @@ func (t *term) nextIn(s *fsm.State, g fsm.GroupID) time.Duration {
 
 // propose appends an entry in this term and waits for its answer.
 func (t *term) propose(ctx context.Context, data []byte) (fsm.Applied, error) {
-	return t.pose(ctx, proposal{data: data, news: []fsm.GroupID{concerned(data)}})
+	return t.enqueue(ctx, proposal{data: data, changed: []fsm.GroupID{groupOfCommand(data)}})
 }
 
 // read answers a state that includes everything committed when it was called.
 func (t *term) read(ctx context.Context) (fsm.Applied, error) {
-	return t.pose(ctx, proposal{data: encode(fsm.Tick{})})
+	return t.enqueue(ctx, proposal{data: encode(fsm.Tick{})})
 }
 
-func (t *term) pose(ctx context.Context, p proposal) (fsm.Applied, error) {
+func (t *term) enqueue(ctx context.Context, p proposal) (fsm.Applied, error) {
 	p.reply = make(chan outcome, 1)
-	o, err := ask(ctx, t, t.proposals, p, p.reply)
+	o, err := sendAndWait(ctx, t, t.proposals, p, p.reply)
 	return o.Applied, err
 }
 
-// ask hands v to the loop and waits for its outcome.
-func ask[T any](ctx context.Context, t *term, to chan T, v T, reply chan outcome) (outcome, error) {
+// sendAndWait hands v to the loop and waits for its outcome.
+func sendAndWait[T any](ctx context.Context, t *term, to chan T, v T, reply chan outcome) (outcome, error) {
 	select {
 	case to <- v:
 	case <-t.done:

@@ -378,7 +378,7 @@ func TestReports(t *testing.T) {
 			t.Errorf("positions after 5 s: %+v", got)
 		}
 		l := Leadership{t: p.term.Load()}
-		live, ok := l.Live(p.id)
+		live, ok := l.LastKeepalive(p.id)
 		if !ok || !reflect.DeepEqual(live.Report, moved) {
 			t.Errorf("live report: %+v", live)
 		}
@@ -394,9 +394,9 @@ func TestReports(t *testing.T) {
 
 func TestSlowest(t *testing.T) {
 	bubble(t, func(t *testing.T, _ *harness) {
-		var s slowest
+		var s maxCommitTime
 		for _, d := range []time.Duration{3, 9, 2, 5, 1} {
-			s.note(d * time.Second)
+			s.record(d * time.Second)
 			time.Sleep(time.Second)
 		}
 		if got := s.get(); got != 9*time.Second {
@@ -446,12 +446,12 @@ func TestProgressIsReplicatedNowAndThen(t *testing.T) {
 	var b beat
 	b.Node, b.Report = "a", s.Nodes["a"].Report
 	due, early := &term{}, &term{lsnAt: map[fsm.NodeID]time.Time{"a": time.Now().Add(time.Hour)}}
-	if due.worth(s, b) {
+	if due.shouldReplicate(s, b) {
 		t.Error("the same report is replicated again")
 	}
 	b.Report.Copied++
-	if !due.worth(s, b) || early.worth(s, b) {
-		t.Errorf("replicated when it is due: %v, before: %v", due.worth(s, b), early.worth(s, b))
+	if !due.shouldReplicate(s, b) || early.shouldReplicate(s, b) {
+		t.Errorf("replicated when it is due: %v, before: %v", due.shouldReplicate(s, b), early.shouldReplicate(s, b))
 	}
 }
 
@@ -549,7 +549,7 @@ func conduct(rng func(int) int) func(context.Context, Leadership) {
 				}
 				m := s.Members(g.ID)
 				n := m[rng(len(m))]
-				if h, ok := l.Live(n.ID); ok && time.Since(h.At) < time.Second {
+				if h, ok := l.LastKeepalive(n.ID); ok && time.Since(h.At) < time.Second {
 					_, _ = l.Propose(ctx, fsm.GrantCmd{Group: g.ID, Prev: g.Epoch, Holder: n.ID, Instance: h.Instance, TTL: s.Cluster.Settings.TTL, Reason: "chaos"})
 				}
 			}

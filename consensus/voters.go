@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	changeTimeout = 5 * time.Second
-	nearlyAll     = 250 // entries a node may lack and still count as caught up
+	changeTimeout  = 5 * time.Second
+	maxCaughtUpLag = 250 // entries a node may lack and still count as caught up
 
 	// A node without a vote elects nobody: it hears from a quiet leader once in so many heartbeat timeouts, and looks for another after more of them.
 	idleBeats  = 2
@@ -26,9 +26,9 @@ const (
 	arbiterMisses = 2
 )
 
-// keepPace keeps the times after which this node misses its leader right for one with a vote, or without, and remembers who has one.
-func (n *Node) keepPace(ctx context.Context, rf *raft.Raft) {
-	tick := time.Tick(stewardEvery)
+// maintainElectionTimeouts keeps the times after which this node misses its leader right for one with a vote, or without, and remembers who has one.
+func (n *Node) maintainElectionTimeouts(ctx context.Context, rf *raft.Raft) {
+	tick := time.Tick(membershipInterval)
 	for {
 		refilled := n.refilled.wait()
 		if f := rf.GetConfiguration(); f.Error() == nil {
@@ -38,10 +38,10 @@ func (n *Node) keepPace(ctx context.Context, rf *raft.Raft) {
 					votes[s.ID] = struct{}{}
 				}
 			}
-			if was := n.net.votes.Swap(&votes); was == nil || !maps.Equal(*was, votes) {
-				n.net.news.fire()
+			if was := n.net.voters.Swap(&votes); was == nil || !maps.Equal(*was, votes) {
+				n.net.wakeAll.fire()
 			}
-			n.setPace(rf, n.net.hasVote(raft.ServerID(n.cfg.ID)))
+			n.setElectionTimeouts(rf, n.net.hasVote(raft.ServerID(n.cfg.ID)))
 		}
 		select {
 		case <-ctx.Done():
@@ -52,7 +52,7 @@ func (n *Node) keepPace(ctx context.Context, rf *raft.Raft) {
 	}
 }
 
-func (n *Node) setPace(rf *raft.Raft, votes bool) {
+func (n *Node) setElectionTimeouts(rf *raft.Raft, votes bool) {
 	c, t := rf.ReloadableConfig(), n.cfg.Timing
 	heartbeat, election := t.Heartbeat, t.Election
 	switch {
@@ -72,20 +72,20 @@ func (n *Node) setPace(rf *raft.Raft, votes bool) {
 	}
 }
 
-// steward keeps Raft's servers equal to the state's nodes, the voters as decided, and leadership off hosts that hold leases.
-func (n *Node) steward(ctx context.Context, t *term) {
-	tick := time.Tick(stewardEvery)
-	leases, changed := held(n.State()), t.ready
+// manageMembership keeps Raft's servers equal to the state's nodes, the voters as decided, and leadership off hosts that hold leases.
+func (n *Node) manageMembership(ctx context.Context, t *term) {
+	tick := time.Tick(membershipInterval)
+	leases, changed := listLeases(n.State()), t.ready
 	for {
 		s := n.State()
-		if now := held(s); !slices.Equal(now, leases) {
+		if now := listLeases(s); !slices.Equal(now, leases) {
 			leases, changed = now, time.Now()
 		}
 		switch {
 		case s.Nodes[n.cfg.ID].Arbiter():
-			n.handOn(t, s)
-		case !n.reconcile(t, s) && time.Since(changed) >= leaseSettle:
-			n.moveAway(t, s)
+			n.transferFromArbiter(t, s)
+		case !n.reconcileServers(t, s) && time.Since(changed) >= leaseSettle:
+			n.transferFromLeaseHolder(t, s)
 		}
 		select {
 		case <-ctx.Done():
@@ -95,16 +95,16 @@ func (n *Node) steward(ctx context.Context, t *term) {
 	}
 }
 
-// handOn gives an arbiter's leadership to a host that can elect primaries. It led since its log was the newest, and the others have that by now.
-func (n *Node) handOn(t *term, s *fsm.State) {
+// transferFromArbiter gives an arbiter's leadership to a host that can elect primaries. It led since its log was the newest, and the others have that by now.
+func (n *Node) transferFromArbiter(t *term, s *fsm.State) {
 	if to, ok := decide.Successor(n.electors(t, s, t.servers())); ok {
 		n.cfg.Log.Info("leadership moves", "to", to.ID, "name", to.Name, "reason", "this node is an arbiter")
-		n.transfer(t.to(to.ID))
+		n.tryTransfer(t.transferTo(to.ID))
 	}
 }
 
-// held lists the leases in a form that can be compared.
-func held(s *fsm.State) []fsm.Lease {
+// listLeases lists the leases in a form that can be compared.
+func listLeases(s *fsm.State) []fsm.Lease {
 	var out []fsm.Lease
 	for _, id := range s.GroupIDs() {
 		out = append(out, s.Groups[id].Lease)
@@ -112,8 +112,8 @@ func held(s *fsm.State) []fsm.Lease {
 	return out
 }
 
-// reconcile takes in who has joined, or makes at most one other change, and reports whether it did either.
-func (n *Node) reconcile(t *term, s *fsm.State) bool {
+// reconcileServers takes in who has joined, or makes at most one other change, and reports whether it did either.
+func (n *Node) reconcileServers(t *term, s *fsm.State) bool {
 	f := t.rf.GetConfiguration()
 	if f.Error() != nil || s.Cluster.ID == "" {
 		return false
@@ -128,7 +128,7 @@ func (n *Node) reconcile(t *term, s *fsm.State) bool {
 			continue
 		}
 		added := t.rf.AddNonvoter(raft.ServerID(id), raft.ServerAddress(id), 0, changeTimeout)
-		if !n.change(t, "node joins Raft", id, "", added) {
+		if !n.awaitMembershipChange(t, "node joins Raft", id, "", added) {
 			return true
 		}
 		joined = true
@@ -142,33 +142,33 @@ func (n *Node) reconcile(t *term, s *fsm.State) bool {
 			continue
 		}
 		if fsm.NodeID(v.ID) == n.cfg.ID {
-			return n.moveTo(t, electors, "this node was removed from the cluster")
+			return n.transferToBest(t, electors, "this node was removed from the cluster")
 		}
 		if v.Suffrage != raft.Voter || decide.KeepsMajorityWithout(electors, fsm.NodeID(v.ID)) {
-			n.change(t, "node leaves Raft", fsm.NodeID(v.ID), "", t.rf.RemoveServer(v.ID, f.Index(), changeTimeout))
+			n.awaitMembershipChange(t, "node leaves Raft", fsm.NodeID(v.ID), "", t.rf.RemoveServer(v.ID, f.Index(), changeTimeout))
 			return true
 		}
 	}
 	c := decide.Voters(electors, s.Cluster.Settings.DeadVoterAfter)
 	switch id := raft.ServerID(c.Node); {
 	case c.Op == decide.AddVoter:
-		n.net.votes.Store(nil) // it has to hear all from the first moment on
-		n.net.news.fire()
+		n.net.voters.Store(nil) // it has to hear all from the first moment on
+		n.net.wakeAll.fire()
 		added := t.rf.AddVoter(id, raft.ServerAddress(c.Node), f.Index(), changeTimeout)
-		n.change(t, "node becomes a voter", c.Node, c.Reason, added)
+		n.awaitMembershipChange(t, "node becomes a voter", c.Node, c.Reason, added)
 		return true
 	case c.Op == decide.DemoteVoter && c.Node == n.cfg.ID:
-		return n.moveTo(t, electors, c.Reason)
+		return n.transferToBest(t, electors, c.Reason)
 	case c.Op == decide.DemoteVoter:
-		n.change(t, "node is no longer a voter", c.Node, c.Reason, t.rf.DemoteVoter(id, f.Index(), changeTimeout))
+		n.awaitMembershipChange(t, "node is no longer a voter", c.Node, c.Reason, t.rf.DemoteVoter(id, f.Index(), changeTimeout))
 		return true
 	}
 	return false
 }
 
-// change waits for a change of the servers, and reports whether it was made. An entry follows at once: when replication overtakes the change, the library counts
+// awaitMembershipChange waits for a change of the servers, and reports whether it was made. An entry follows at once: when replication overtakes the change, the library counts
 // what a new voter has only from the next entry on, and in a silent cluster there might never be one.
-func (n *Node) change(t *term, what string, id fsm.NodeID, reason string, f raft.IndexFuture) bool {
+func (n *Node) awaitMembershipChange(t *term, what string, id fsm.NodeID, reason string, f raft.IndexFuture) bool {
 	if err := errors.Join(t.rf.Barrier(changeTimeout).Error(), f.Error()); err != nil {
 		n.cfg.Log.Debug("could not change the Raft membership", "change", what, "node", id, "error", err)
 		return false // look again before anything else is done
@@ -189,29 +189,29 @@ func (n *Node) electors(t *term, s *fsm.State, servers []raft.Server) []decide.E
 			Voter: v.Suffrage == raft.Voter, Leader: id == n.cfg.ID, CaughtUp: id == n.cfg.ID,
 		}
 		if !e.Leader {
-			heard, match := n.net.contacts.of(id, t.number)
+			heard, match := n.net.contacts.lastAnswer(id, t.number)
 			if heard.Before(t.ready) {
 				heard = t.ready // an earlier leader may have heard it
 			}
-			e.Heard, e.CaughtUp = time.Since(heard), match > 0 && match+nearlyAll >= last
+			e.Heard, e.CaughtUp = time.Since(heard), match > 0 && match+maxCaughtUpLag >= last
 		}
 		out = append(out, e)
 	}
 	return out
 }
 
-// moveAway gives leadership to a voter whose host holds no lease when this one holds one: the loss of a primary's host shall not
+// transferFromLeaseHolder gives leadership to a voter whose host holds no lease when this one holds one: the loss of a primary's host shall not
 // cost an election of the leader, too.
-func (n *Node) moveAway(t *term, s *fsm.State) {
-	if !s.Cluster.Settings.LeaderAvoid || !holdsLease(s, n.cfg.ID) || time.Since(n.moved) < moveEvery || !t.calm(s) {
+func (n *Node) transferFromLeaseHolder(t *term, s *fsm.State) {
+	if !s.Cluster.Settings.LeaderAvoid || !holdsLease(s, n.cfg.ID) || time.Since(n.lastTransfer) < minTransferInterval || !t.isSafeToTransfer(s) {
 		return
 	}
 	free := slices.DeleteFunc(n.electors(t, s, t.servers()), func(e decide.Elector) bool { return holdsLease(s, e.ID) })
-	n.moveTo(t, free, "this host holds a lease, and the new leader's host does not")
+	n.transferToBest(t, free, "this host holds a lease, and the new leader's host does not")
 }
 
-// calm reports whether a change of leader would cost nothing. It ends a switchover's pause, and gives a silent holder's lease a full TTL again.
-func (t *term) calm(s *fsm.State) bool {
+// isSafeToTransfer reports whether a change of leader would cost nothing. It ends a switchover's pause, and gives a silent holder's lease a full TTL again.
+func (t *term) isSafeToTransfer(s *fsm.State) bool {
 	for _, g := range s.Groups {
 		ago, _ := Leadership{Term: t.number, t: t}.Heard(g.Lease.Holder)
 		if g.Op.Pausing() || g.Held() && g.Maintenance == nil && ago > decide.EarlyAfter {
@@ -247,30 +247,30 @@ func (n *Node) TransferLeader(to fsm.NodeID) (fsm.NodeID, error) {
 		}
 	}
 	n.cfg.Log.Info("leadership moves", "to", best.ID, "name", best.Name, "reason", "an operator asked for it")
-	if err := n.handedOver(t.to(best.ID)); err != nil {
+	if err := n.transferAndWait(t.transferTo(best.ID)); err != nil {
 		return "", fmt.Errorf("transfer leadership to %s: %w", best.Name, err)
 	}
 	return best.ID, nil
 }
 
-// to begins to hand leadership over to a voter.
-func (t *term) to(id fsm.NodeID) func() raft.Future {
+// transferTo begins to hand leadership over to a voter.
+func (t *term) transferTo(id fsm.NodeID) func() raft.Future {
 	return func() raft.Future { return t.rf.LeadershipTransferToServer(raft.ServerID(id), raft.ServerAddress(id)) }
 }
 
 func holdsLease(s *fsm.State, id fsm.NodeID) bool {
-	return slices.ContainsFunc(held(s), func(l fsm.Lease) bool { return l.Holder == id })
+	return slices.ContainsFunc(listLeases(s), func(l fsm.Lease) bool { return l.Holder == id })
 }
 
-// moveTo hands leadership to the best of the healthy voters, at most once in moveEvery.
-func (n *Node) moveTo(t *term, electors []decide.Elector, reason string) bool {
+// transferToBest hands leadership to the best of the healthy voters, at most once in minTransferInterval.
+func (n *Node) transferToBest(t *term, electors []decide.Elector, reason string) bool {
 	to, ok := decide.Successor(electors)
-	if !ok || time.Since(n.moved) < moveEvery {
+	if !ok || time.Since(n.lastTransfer) < minTransferInterval {
 		return false
 	}
-	n.moved = time.Now()
+	n.lastTransfer = time.Now()
 	n.cfg.Log.Info("leadership moves", "to", to.ID, "name", to.Name, "reason", reason)
-	n.transfer(t.to(to.ID))
+	n.tryTransfer(t.transferTo(to.ID))
 	return true
 }
 

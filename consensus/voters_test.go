@@ -344,13 +344,13 @@ func TestGateHolds(t *testing.T) {
 		for _, p := range all {
 			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 			var ans proposeAnswer
-			err := p.book.callWith(ctx, p.cfg.Client.Call, h.leader().id, "propose", ProposeRequest{newer}, &ans)
+			err := p.book.call(ctx, p.cfg.Client.Call, h.leader().id, "propose", ProposeRequest{newer}, &ans)
 			cancel()
 			if p != h.leader() && (err == nil || !strings.Contains(err.Error(), "upgrade every node")) {
 				t.Errorf("a follower's newer command: %v", err)
 			}
 		}
-		if err := submittable(newer, 1); err == nil || submittable(newer, 9) != nil || submittable(data, 1) != nil {
+		if err := checkProposal(newer, 1); err == nil || checkProposal(newer, 9) != nil || checkProposal(data, 1) != nil {
 			t.Errorf("submittable: %v", err)
 		}
 	})

@@ -33,7 +33,7 @@ func (d *Dialer) Dial(ctx context.Context, kind Kind, addr, expectNodeID string)
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &m.leaf, nil },
 		InsecureSkipVerify:   true, // VerifyConnection checks the chain; peers have no host names
 		VerifyConnection: func(cs tls.ConnectionState) (err error) {
-			peer, err = m.accept(cs, want, expectNodeID)
+			peer, err = m.verifyServer(cs, want, expectNodeID)
 			return err
 		},
 	}
@@ -53,8 +53,8 @@ func (d *Dialer) Dial(ctx context.Context, kind Kind, addr, expectNodeID string)
 	return c, nil
 }
 
-// accept is the dialer's judgement of the server.
-func (m *credentials) accept(cs tls.ConnectionState, want, expectNodeID string) (Peer, error) {
+// verifyServer is the dialer's judgement of the server.
+func (m *credentials) verifyServer(cs tls.ConnectionState, want, expectNodeID string) (Peer, error) {
 	p, err := m.verify(cs)
 	switch {
 	case err != nil:

@@ -34,7 +34,7 @@ func FuzzRPCBody(f *testing.F) {
 			return
 		}
 		r.URL.Path = "/rpc/" + name
-		NewRPCServer(log).names.ServeHTTP(httptest.NewRecorder(), r)
+		NewRPCServer(log).routes.ServeHTTP(httptest.NewRecorder(), r)
 		r.Body = http.NoBody
 		e.ServeHTTP(w, r)
 		if _, err := decodeRequest[JoinRequest](body); err != nil && wireError(err).Code != CodeBadRequest {

@@ -303,10 +303,10 @@ func (m *Mux) logHandshakeFailure(c net.Conn, k Kind, err error) {
 		m.cfg.Log.Debug("handshake abandoned", "remote", from, "error", err)
 		return
 	}
-	m.warn(limit.Source(from)+reason(err), "handshake refused", err, "remote", remoteHost(c), "kind", k)
+	m.warn(limit.Source(from)+knownReason(err), "handshake refused", err, "remote", remoteHost(c), "kind", k)
 }
 
-func reason(err error) string {
+func knownReason(err error) string {
 	for _, known := range []error{ErrForeignCluster, ErrOtherIncarnation, ErrUntrusted, errNotMatriarch, errNoToken} {
 		if errors.Is(err, known) {
 			return known.Error()

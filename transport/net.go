@@ -45,14 +45,14 @@ func (t TCP) Listen(addr string) (net.Listener, error) {
 // Dial implements Network.
 func (t TCP) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	d := net.Dialer{KeepAliveConfig: tcpKeepAlive, Control: tuneSocket}
-	if t.Source != nil && reaches(t.Source, addr) {
+	if t.Source != nil && isSameIPFamily(t.Source, addr) {
 		d.LocalAddr = &net.TCPAddr{IP: t.Source}
 	}
 	return d.DialContext(ctx, "tcp", addr)
 }
 
-// reaches reports whether a connection to addr can come from an address: IPv4 and IPv6 do not mix.
-func reaches(source net.IP, addr string) bool {
+// isSameIPFamily reports whether a connection to addr can come from an address: IPv4 and IPv6 do not mix.
+func isSameIPFamily(source net.IP, addr string) bool {
 	host, _, _ := net.SplitHostPort(addr)
 	to := net.ParseIP(host)
 	return to == nil || (to.To4() == nil) == (source.To4() == nil)

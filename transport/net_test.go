@@ -115,7 +115,7 @@ func TestSourceOfTheSameFamily(t *testing.T) {
 		{v6, "db2.example:7400", true},
 		{v4, "[::ffff:10.0.0.2]:7400", true},
 	} {
-		if got := reaches(tc.source, tc.to); got != tc.want {
+		if got := isSameIPFamily(tc.source, tc.to); got != tc.want {
 			t.Errorf("from %s to %s: %t", tc.source, tc.to, got)
 		}
 	}

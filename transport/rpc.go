@@ -31,11 +31,11 @@ const (
 
 // RPCServer answers calls of other nodes: HTTP/1.1 and JSON over KindRPC.
 type RPCServer struct {
-	log   *slog.Logger
-	guard func(from Peer, call string, body []byte) error
-	calls []string
-	names *http.ServeMux
-	http  *http.Server
+	log    *slog.Logger
+	guard  func(from Peer, call string, body []byte) error
+	calls  []string
+	routes *http.ServeMux
+	http   *http.Server
 }
 
 // Calls lists what is registered.
@@ -50,8 +50,8 @@ func NewRPCServer(log *slog.Logger) *RPCServer {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
-	s := &RPCServer{log: log, names: http.NewServeMux()}
-	s.names.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
+	s := &RPCServer{log: log, routes: http.NewServeMux()}
+	s.routes.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		name := strings.TrimPrefix(r.URL.Path, "/rpc/")
 		e := endpoint{name: "unknown", log: log, limit: MaxRequest}
 		e.call = func(context.Context, net.Conn, []byte) (any, error) {
@@ -59,7 +59,7 @@ func NewRPCServer(log *slog.Logger) *RPCServer {
 		}
 		e.ServeHTTP(w, r)
 	})
-	s.http = newHTTPServer(s.names, log)
+	s.http = newHTTPServer(s.routes, log)
 	return s
 }
 
@@ -84,11 +84,11 @@ func Register[Req, Resp any](s *RPCServer, name string, fn func(ctx context.Cont
 		return fn(ctx, from, req)
 	}
 	s.calls = append(s.calls, name)
-	s.names.HandleFunc("POST /rpc/"+name, e.within)
+	s.routes.HandleFunc("POST /rpc/"+name, e.serveWithCallerTimeout)
 }
 
-// within answers in the time that the caller has.
-func (e *endpoint) within(w http.ResponseWriter, r *http.Request) {
+// serveWithCallerTimeout answers in the time that the caller has.
+func (e *endpoint) serveWithCallerTimeout(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithTimeout(r.Context(), callTimeout(r.Header.Get(timeoutHeader)))
 	defer cancel()
 	e.ServeHTTP(w, r.WithContext(ctx))

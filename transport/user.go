@@ -144,7 +144,7 @@ type Relay func(ctx context.Context, from Peer, node, call string, req json.RawM
 // NewRelayServer makes a server for users' calls, to serve on Mux.Listener(KindUser).
 func NewRelayServer(log *slog.Logger, relay Relay) *RPCServer {
 	s, failures := NewRPCServer(log), &limit.LogRate{}
-	s.names.HandleFunc("POST /rpc/{call}", func(w http.ResponseWriter, r *http.Request) {
+	s.routes.HandleFunc("POST /rpc/{call}", func(w http.ResponseWriter, r *http.Request) {
 		call, node := r.PathValue("call"), r.Header.Get(nodeHeader)
 		from, ok := PeerOf(connOf(r.Context()))
 		e := &endpoint{name: call, log: s.log, limit: MaxRequest}
@@ -156,7 +156,7 @@ func NewRelayServer(log *slog.Logger, relay Relay) *RPCServer {
 		}
 		// A viewer can repeat a failing call without end.
 		e.mayLogFailure = func() bool { return failures.Allow(from.Key + " " + call) }
-		e.within(w, r)
+		e.serveWithCallerTimeout(w, r)
 	})
 	return s
 }

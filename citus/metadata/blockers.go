@@ -60,7 +60,7 @@ func (b Blocker) describeTransaction() string {
 func (b Blocker) Remedy() string {
 	switch {
 	case b.GID != "":
-		return plan.EndPrepared(b.GID)
+		return plan.PreparedRemedy(b.GID)
 	case b.Move:
 		return "SELECT citus_rebalance_stop() on the coordinator ends it"
 	}
@@ -98,8 +98,8 @@ const locksOfWaiter = `coalesce(l.pid, 0) = ANY (pg_blocking_pids($1::int)) AND 
 	AND w.locktype = l.locktype AND (w.database, w.relation, w.page, w.tuple, w.virtualxid, w.transactionid, w.classid, w.objid, w.objsubid)
 		IS NOT DISTINCT FROM (l.database, l.relation, l.page, l.tuple, l.virtualxid, l.transactionid, l.classid, l.objid, l.objsubid))`
 
-// explainAfter is how long a session may take before it is looked what it waits for, and between two looks: less than it waits for a lock.
-const explainAfter = 500 * time.Millisecond
+// blockerCheckInterval is how long a session may take before it is looked what it waits for, and between two looks: less than it waits for a lock.
+const blockerCheckInterval = 500 * time.Millisecond
 
 // DescribeMetadataLockers names the transactions that keep Citus, and Matriarch, from changing the rows of the primaries that answered: Citus' daemon waits for them in
 // silence. open gives a session, and what ends its use.
@@ -158,13 +158,13 @@ func UserBlockers(found []Blocker) []Blocker {
 }
 
 // withBlockersInError runs f, which uses a session. If f fails after it had to wait for other transactions, the error names them and what ends them.
-func (p *Dialer) withBlockersInError(ctx context.Context, c *pgx.Conn, f func() error) error {
+func (d *Dialer) withBlockersInError(ctx context.Context, c *pgx.Conn, f func() error) error {
 	seen := make(chan []Blocker, 1)
 	ctx, cancel := context.WithCancel(ctx)
 	go func() {
 		var found []Blocker
-		for poll.Sleep(ctx, explainAfter); len(found) == 0 && ctx.Err() == nil; poll.Sleep(ctx, explainAfter) { // it may come to that lock only after others
-			found = p.findBlockersOf(ctx, c)
+		for poll.Sleep(ctx, blockerCheckInterval); len(found) == 0 && ctx.Err() == nil; poll.Sleep(ctx, blockerCheckInterval) { // it may come to that lock only after others
+			found = d.findBlockersOf(ctx, c)
 		}
 		seen <- found
 	}()
@@ -184,11 +184,11 @@ func (p *Dialer) withBlockersInError(ctx context.Context, c *pgx.Conn, f func() 
 }
 
 // findBlockersOf asks from database postgres: whoever has locked the rows keeps all sessions from the first statement in theirs.
-func (p *Dialer) findBlockersOf(ctx context.Context, c *pgx.Conn) []Blocker {
-	ctx, cancel := context.WithTimeout(ctx, p.Scale(ConnectTimeout))
+func (d *Dialer) findBlockersOf(ctx context.Context, c *pgx.Conn) []Blocker {
+	ctx, cancel := context.WithTimeout(ctx, d.Scale(ConnectTimeout))
 	defer cancel()
 	at := c.Config()
-	o, err := p.Dial(ctx, 0, plan.Addr{Host: at.Host, Port: int(at.Port)}, "postgres", CancelGrace)
+	o, err := d.Dial(ctx, 0, plan.Addr{Host: at.Host, Port: int(at.Port)}, "postgres", CancelGrace)
 	if err != nil {
 		return nil
 	}

@@ -97,8 +97,8 @@ type Dialer struct {
 }
 
 // DialOnce opens a session that is used once.
-func (p *Dialer) DialOnce(ctx context.Context, at plan.Endpoint) (Querier, func(), error) {
-	c, err := p.Dial(ctx, 0, at.Addr, at.Database, CloseTimeout)
+func (d *Dialer) DialOnce(ctx context.Context, at plan.Endpoint) (Querier, func(), error) {
+	c, err := d.Dial(ctx, 0, at.Addr, at.Database, CloseTimeout)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -106,12 +106,12 @@ func (p *Dialer) DialOnce(ctx context.Context, at plan.Endpoint) (Querier, func(
 }
 
 // Inspect calls f with a new session that has no term, and bounds the connection attempt and f together.
-func (p *Dialer) Inspect(
+func (d *Dialer) Inspect(
 	ctx context.Context, addr plan.Addr, database string, f func(context.Context, *pgx.Conn) error,
 ) error {
-	ctx, cancel := context.WithTimeout(ctx, p.Scale(ConnectTimeout+ObserveTimeout))
+	ctx, cancel := context.WithTimeout(ctx, d.Scale(ConnectTimeout+ObserveTimeout))
 	defer cancel()
-	c, err := p.Dial(ctx, 0, addr, database, CloseTimeout)
+	c, err := d.Dial(ctx, 0, addr, database, CloseTimeout)
 	if err != nil {
 		return err
 	}
@@ -120,29 +120,29 @@ func (p *Dialer) Inspect(
 }
 
 // Authinfo is what Citus' links of the superuser need beside certificates; empty: nothing.
-func (p *Dialer) Authinfo() string {
-	if !p.Security().PasswordLinks() {
+func (d *Dialer) Authinfo() string {
+	if !d.Security().PasswordLinks() {
 		return ""
 	}
-	return "password='" + strings.NewReplacer(`\`, `\\`, `'`, `\'`).Replace(p.cfg.Password()) + "'"
+	return "password='" + strings.NewReplacer(`\`, `\\`, `'`, `\'`).Replace(d.cfg.Password()) + "'"
 }
 
 // Security returns how sessions and Citus authenticate now.
-func (p *Dialer) Security() pgconf.Security { return p.cfg.Security() }
+func (d *Dialer) Security() pgconf.Security { return d.cfg.Security() }
 
 // Scale is a limit for an answer.
-func (p *Dialer) Scale(timeout time.Duration) time.Duration { return timeout * p.TimeoutFactor }
+func (d *Dialer) Scale(timeout time.Duration) time.Duration { return timeout * d.TimeoutFactor }
 
 // Dial opens a session that carries a term. A statement whose context ends is cancelled; the server has the time of grace
 // to say so, or the session is over.
-func (p *Dialer) Dial(ctx context.Context, term uint64, addr plan.Addr, database string, grace time.Duration) (*pgx.Conn, error) {
-	cfg, err := p.ConnConfig(addr, database)
+func (d *Dialer) Dial(ctx context.Context, term uint64, addr plan.Addr, database string, grace time.Duration) (*pgx.Conn, error) {
+	cfg, err := d.ConnConfig(addr, database)
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", addr, err)
 	}
 	cfg.RuntimeParams = pgconf.Session(0, map[string]string{ // groups may have different versions of PostgreSQL
 		"application_name":                    fmt.Sprintf("%s%d", appName, term),
-		"lock_timeout":                        strconv.FormatInt(p.LockWait.Milliseconds(), 10),
+		"lock_timeout":                        strconv.FormatInt(d.LockWait.Milliseconds(), 10),
 		"idle_in_transaction_session_timeout": "5s", // releases what a frozen leader has locked
 		"citus.use_secondary_nodes":           "never",
 		"citus.enable_ddl_propagation":        "on",
@@ -151,7 +151,7 @@ func (p *Dialer) Dial(ctx context.Context, term uint64, addr plan.Addr, database
 	})
 	cfg.AfterConnect = disableTransactionTimeout
 	cfg.BuildContextWatcherHandler = func(c *pgconn.PgConn) ctxwatch.Handler {
-		return &pgconn.CancelRequestContextWatcherHandler{Conn: c, DeadlineDelay: p.Scale(grace)}
+		return &pgconn.CancelRequestContextWatcherHandler{Conn: c, DeadlineDelay: d.Scale(grace)}
 	}
 	c, err := pgx.ConnectConfig(ctx, cfg)
 	if err != nil {
@@ -161,26 +161,26 @@ func (p *Dialer) Dial(ctx context.Context, term uint64, addr plan.Addr, database
 }
 
 // ConnConfig is how the superuser gets from node to node, for us as for Citus.
-func (p *Dialer) ConnConfig(addr plan.Addr, database string) (*pgx.ConnConfig, error) {
-	ci, how := pgconf.Conninfo{"sslmode": "prefer"}, p.Security()
+func (d *Dialer) ConnConfig(addr plan.Addr, database string) (*pgx.ConnConfig, error) {
+	ci, how := pgconf.Conninfo{"sslmode": "prefer"}, d.Security()
 	if how.Certificates() {
-		ci = p.cfg.TLS.Link(p.cfg.TLS.Superuser)
+		ci = d.cfg.TLS.Link(d.cfg.TLS.Superuser)
 	}
 	ci["host"], ci["port"] = addr.Host, strconv.Itoa(addr.Port)
 	var cfg *pgx.ConnConfig
-	err := p.cfg.Files(func() (err error) { // it reads the certificates
+	err := d.cfg.Files(func() (err error) { // it reads the certificates
 		cfg, err = pgx.ParseConfig(ci.String())
 		return err
 	})
 	if err != nil {
 		return nil, err
 	}
-	cfg.User, cfg.Password, cfg.Database, cfg.ConnectTimeout = p.cfg.User, "", database, p.Scale(ConnectTimeout)
+	cfg.User, cfg.Password, cfg.Database, cfg.ConnectTimeout = d.cfg.User, "", database, d.Scale(ConnectTimeout)
 	if how.PasswordLinks() {
-		cfg.Password = p.cfg.Password()
+		cfg.Password = d.cfg.Password()
 	}
 	cfg.RequireAuth, cfg.MaxProtocolMessageBodyLen = pgconf.NoCleartext, pgconf.MostMessage
-	cfg.DialFunc = (&net.Dialer{Timeout: p.Scale(ConnectTimeout), Control: setTCPUserTimeout}).DialContext
+	cfg.DialFunc = (&net.Dialer{Timeout: d.Scale(ConnectTimeout), Control: setTCPUserTimeout}).DialContext
 	cfg.DefaultQueryExecMode = pgx.QueryExecModeExec // ALTER EXTENSION changes tables under cached plans
 	return cfg, nil
 }

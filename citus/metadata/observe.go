@@ -103,7 +103,7 @@ func WasDatabaseCreated(ctx context.Context, q Querier, database string) (made b
 }
 
 // ObserveAll asks all primaries at once. A group that does not answer is missing in the result and named in the errors.
-func (p *Dialer) ObserveAll(
+func (d *Dialer) ObserveAll(
 	ctx context.Context, want plan.Wanted, ask func(context.Context, fsm.GroupID, plan.Endpoint) (plan.Actual, error),
 ) (map[fsm.GroupID]plan.Actual, map[fsm.GroupID]error) {
 	var mu sync.Mutex
@@ -115,7 +115,7 @@ func (p *Dialer) ObserveAll(
 			const noDatabase = "3D000"
 			if pgsql.State(err) == noDatabase {
 				a = plan.Actual{Missing: true}
-				err = p.Inspect(ctx, at.Addr, "postgres", func(ctx context.Context, c *pgx.Conn) (err error) {
+				err = d.Inspect(ctx, at.Addr, "postgres", func(ctx context.Context, c *pgx.Conn) (err error) {
 					a.Dropped, err = WasDatabaseCreated(ctx, c, at.Database)
 					return err
 				})
@@ -134,9 +134,9 @@ func (p *Dialer) ObserveAll(
 }
 
 // ObserveSession is Observe, with a limit, and names those who keep it waiting.
-func (p *Dialer) ObserveSession(ctx context.Context, s *Session) (a plan.Actual, err error) {
-	err = p.withBlockersInError(ctx, s.Conn, func() (err error) {
-		ctx, cancel := context.WithTimeout(ctx, p.Scale(ObserveTimeout))
+func (d *Dialer) ObserveSession(ctx context.Context, s *Session) (a plan.Actual, err error) {
+	err = d.withBlockersInError(ctx, s.Conn, func() (err error) {
+		ctx, cancel := context.WithTimeout(ctx, d.Scale(ObserveTimeout))
 		defer cancel()
 		a, err = observe(ctx, s, &s.nodes)
 		return err
@@ -145,11 +145,11 @@ func (p *Dialer) ObserveSession(ctx context.Context, s *Session) (a plan.Actual,
 }
 
 // ObserveOnce observes a server over a session of its own: the pool's may be in use.
-func (p *Dialer) ObserveOnce(ctx context.Context, term uint64, at plan.Endpoint) (plan.Actual, error) {
-	c, err := p.Dial(ctx, term, at.Addr, at.Database, CancelGrace)
+func (d *Dialer) ObserveOnce(ctx context.Context, term uint64, at plan.Endpoint) (plan.Actual, error) {
+	c, err := d.Dial(ctx, term, at.Addr, at.Database, CancelGrace)
 	if err != nil {
 		return plan.Actual{}, err
 	}
 	defer pgsql.Close(c)
-	return p.ObserveSession(ctx, &Session{Conn: c})
+	return d.ObserveSession(ctx, &Session{Conn: c})
 }

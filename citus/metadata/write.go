@@ -78,15 +78,15 @@ func LockRows(ctx context.Context, tx pgx.Tx) error {
 	if _, err := tx.Exec(ctx, endDaemon); err != nil {
 		return err
 	}
-	_, err = tx.Exec(ctx, lock)
+	_, err = tx.Exec(ctx, lockNodesSQL)
 	return err
 }
 
-const lock = `LOCK TABLE pg_catalog.pg_dist_node IN SHARE ROW EXCLUSIVE MODE`
+const lockNodesSQL = `LOCK TABLE pg_catalog.pg_dist_node IN SHARE ROW EXCLUSIVE MODE`
 
 // tryLock waits a moment only, and leaves the transaction usable.
 func tryLock(ctx context.Context, tx pgx.Tx) error {
-	const try = "SAVEPOINT try; SET LOCAL lock_timeout = '300ms'; " + lock + "; SET LOCAL lock_timeout TO DEFAULT; RELEASE SAVEPOINT try"
+	const try = "SAVEPOINT try; SET LOCAL lock_timeout = '300ms'; " + lockNodesSQL + "; SET LOCAL lock_timeout TO DEFAULT; RELEASE SAVEPOINT try"
 	_, err := tx.Exec(ctx, try, pgx.QueryExecModeSimpleProtocol)
 	if err != nil {
 		_, back := tx.Exec(ctx, "ROLLBACK TO SAVEPOINT try", pgx.QueryExecModeSimpleProtocol)
@@ -128,8 +128,8 @@ func Apply(ctx context.Context, tx pgx.Tx, force bool, steps ...plan.Step) error
 // lockNotAvailable is the SQLSTATE of a lock timeout.
 const lockNotAvailable = "55P03"
 
-// cooldown is after how many milliseconds Citus ends the sessions in the way of a forced change.
-const cooldown = 1000
+// lockCooldownMillis is after how many milliseconds Citus ends the sessions in the way of a forced change.
+const lockCooldownMillis = 1000
 
 // queueShardLocks locks the shards of the primaries that move, where Citus can (12.1). citus_update_node locks pg_dist_node first and the shards
 // second, a writer to a reference table the other way round: all clients would wait for deadlock_timeout.
@@ -147,7 +147,7 @@ func queueShardLocks(ctx context.Context, tx pgx.Tx, b *pgx.Batch, steps []plan.
 	}
 	const pause = `SELECT citus_pause_node_within_txn(nodeid, true, $2::int) FROM pg_dist_node WHERE nodeid = ANY($1::int[]) AND noderole = 'primary'`
 	queue(b, "lock shards", nil, "SET LOCAL lock_timeout = '2s'")
-	queue(b, "lock shards", nil, pause, nodes, cooldown)
+	queue(b, "lock shards", nil, pause, nodes, lockCooldownMillis)
 	return nil
 }
 
@@ -164,7 +164,7 @@ func queueStep(b *pgx.Batch, step plan.Step, force bool) error {
 			WHERE nodeid = $1::int AND nodename = $2 AND nodeport = $3::int`
 		queue(b, what, nil, "SET LOCAL lock_timeout = '2s'")
 		queue(b, what, nil, avoidWakingDaemon)
-		queue(b, what, expectOneRow, update, s.NodeID, s.From.Host, s.From.Port, s.To.Host, s.To.Port, cooldown, force)
+		queue(b, what, expectOneRow, update, s.NodeID, s.From.Host, s.From.Port, s.To.Host, s.To.Port, lockCooldownMillis, force)
 	case plan.UpdateRow: // the coordinator's daemon may have carried the new row there a moment before
 		const update = `UPDATE pg_dist_node SET nodename = $4, nodeport = $5::int WHERE nodeid = $1::int AND nodename = $2 AND nodeport = $3::int`
 		const there = `SELECT FROM pg_dist_node WHERE nodeid = $1::int AND nodename = $2 AND nodeport = $3::int`
@@ -239,18 +239,18 @@ func queueSequenceBlocks(b *pgx.Batch, s plan.RecordSequenceBlocks) {
 
 // Write runs f in a transaction that may change metadata: no other session changes any meanwhile, and the term is proven. Only a
 // durable one waits for standbys: addresses come from the replicated state and are compared again by every round.
-func (p *Dialer) Write(ctx context.Context, s *Session, durable bool, f func(pgx.Tx) error) error {
-	return p.withBlockersInError(ctx, s.Conn, func() error { return p.Transaction(ctx, s, durable, f) })
+func (d *Dialer) Write(ctx context.Context, s *Session, durable bool, f func(pgx.Tx) error) error {
+	return d.withBlockersInError(ctx, s.Conn, func() error { return d.Transaction(ctx, s, durable, f) })
 }
 
 // Transaction is Write without the search for blocking sessions.
-func (p *Dialer) Transaction(ctx context.Context, s *Session, durable bool, f func(pgx.Tx) error) error {
+func (d *Dialer) Transaction(ctx context.Context, s *Session, durable bool, f func(pgx.Tx) error) error {
 	tx, err := s.Begin(ctx)
 	if err != nil {
 		return fmt.Errorf("begin: %w", err)
 	}
 	defer func() { // also when ctx has ended: the session is needed again
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), p.Scale(CancelGrace))
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), d.Scale(CancelGrace))
 		defer cancel()
 		_ = tx.Rollback(ctx)
 	}()
@@ -287,9 +287,9 @@ func (p *Dialer) Transaction(ctx context.Context, s *Session, durable bool, f fu
 
 // CorrectCoordinator is the first transaction in a coordinator's database: whatever its rows say from the past is put right before
 // anybody reads them. Without the extension or table matriarch.conductor there is nothing to put right.
-func (p *Dialer) CorrectCoordinator(ctx context.Context, s *Session, want plan.Wanted, absences plan.Absences) ([]plan.Step, error) {
+func (d *Dialer) CorrectCoordinator(ctx context.Context, s *Session, want plan.Wanted, absences plan.Absences) ([]plan.Step, error) {
 	var done []plan.Step
-	err := p.Write(ctx, s, false, func(tx pgx.Tx) error {
+	err := d.Write(ctx, s, false, func(tx pgx.Tx) error {
 		a, err := Observe(ctx, tx)
 		if err != nil {
 			return err

@@ -26,11 +26,11 @@ const (
 )
 
 // findBlockers lists the older transactions in the way on all nodes, oldest first. Servants among them are ended, and gone a moment later.
-func (h *Pause) findBlockers(ctx context.Context) ([]metadata.Blocker, error) {
+func (p *Pause) findBlockers(ctx context.Context) ([]metadata.Blocker, error) {
 	var mu sync.Mutex
 	var all []metadata.Blocker
-	errs := h.each(func(s *participant) error {
-		found, err := h.findBlockersOn(ctx, s)
+	errs := p.forEachParticipant(func(s *participant) error {
+		found, err := p.findBlockersOn(ctx, s)
 		mu.Lock()
 		defer mu.Unlock()
 		all = append(all, found...)
@@ -98,8 +98,8 @@ func (m Mode) locks() string {
 	return fullPauseLocks
 }
 
-func (h *Pause) findBlockersOn(ctx context.Context, s *participant) ([]metadata.Blocker, error) {
-	found, err := metadata.ListLockHolders(ctx, s, h.opts.Mode.locks())
+func (p *Pause) findBlockersOn(ctx context.Context, s *participant) ([]metadata.Blocker, error) {
+	found, err := metadata.ListLockHolders(ctx, s, p.opts.Mode.locks())
 	if err != nil {
 		return nil, err
 	}

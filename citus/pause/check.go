@@ -59,32 +59,32 @@ func Check(ctx context.Context, pool *citus.Pool, term uint64, wants []plan.Want
 				c.refuse(RefusalUnreachable, g, "%v", failed[g])
 			}
 		}
-		c.servers()
-		c.rows()
+		c.checkServers()
+		c.checkRows()
 		if failed[0] == nil && c.seen[0].Extension != "" {
-			c.moves(pool.Admin.MovesRunning(ctx, w))
+			c.checkMoves(pool.Admin.MovesRunning(ctx, w))
 		}
-		if i := slices.IndexFunc(c.out, func(r Refusal) bool { return r.Kind == RefusalUnsynced }); i >= 0 {
+		if i := slices.IndexFunc(c.refusals, func(r Refusal) bool { return r.Kind == RefusalUnsynced }); i >= 0 {
 			for _, l := range metadata.DescribeMetadataLockers(ctx, w, c.seen, pool.Dialer.DialOnce) {
-				c.out[i].Text += "; " + l
+				c.refusals[i].Text += "; " + l
 			}
 		}
-		out = append(out, c.out...)
+		out = append(out, c.refusals...)
 	}
 	return out, nil
 }
 
 type checker struct {
-	want plan.Wanted
-	seen map[fsm.GroupID]plan.Actual
-	out  []Refusal
+	want     plan.Wanted
+	seen     map[fsm.GroupID]plan.Actual
+	refusals []Refusal
 }
 
 func (c *checker) refuse(kind RefusalKind, g fsm.GroupID, format string, args ...any) {
-	c.out = append(c.out, Refusal{Kind: kind, Database: c.want.Database, Group: g, Text: fmt.Sprintf(format, args...)})
+	c.refusals = append(c.refusals, Refusal{Kind: kind, Database: c.want.Database, Group: g, Text: fmt.Sprintf(format, args...)})
 }
 
-func (c *checker) servers() {
+func (c *checker) checkServers() {
 	for _, g := range c.want.Groups() {
 		if a, ok := c.seen[g]; ok && plan.IsWrongServer(c.want.Primaries[g], a) {
 			c.refuse(RefusalRows, g, "the server of group %d at %s is not the expected primary", g, c.want.Primaries[g].Addr)
@@ -92,8 +92,8 @@ func (c *checker) servers() {
 	}
 }
 
-// rows compares every copy with the wanted addresses, and reads on the coordinator who has yet to hear of a change.
-func (c *checker) rows() {
+// checkRows compares every copy with the wanted addresses, and reads on the coordinator who has yet to hear of a change.
+func (c *checker) checkRows() {
 	for _, on := range c.want.Groups() {
 		a := c.seen[on]
 		if a.LocalGroup != on {
@@ -111,7 +111,7 @@ func (c *checker) rows() {
 	}
 }
 
-func (c *checker) moves(running []string, err error) {
+func (c *checker) checkMoves(running []string, err error) {
 	if err != nil && !errors.Is(err, context.Canceled) {
 		c.refuse(RefusalMove, 0, "cannot tell whether shards move: %v", err)
 	}

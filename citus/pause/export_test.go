@@ -9,16 +9,16 @@ import (
 )
 
 // Mode returns the mode that Prepare chose.
-func (h *Pause) Mode() Mode { return h.opts.Mode }
+func (p *Pause) Mode() Mode { return p.opts.Mode }
 
 // Transactions returns the transactions that hold the locks, by group.
-func (h *Pause) Transactions() map[fsm.GroupID]pgx.Tx {
+func (p *Pause) Transactions() map[fsm.GroupID]pgx.Tx {
 	all := map[fsm.GroupID]pgx.Tx{}
-	for _, s := range h.participants {
+	for _, s := range p.participants {
 		all[s.group] = s.tx
 	}
 	return all
 }
 
 // Mutex returns the mutex that a ping needs.
-func (h *Pause) Mutex() *sync.Mutex { return &h.Mu }
+func (p *Pause) Mutex() *sync.Mutex { return &p.mu }

@@ -14,10 +14,10 @@ import (
 )
 
 const (
-	attemptTimeout = 400 * time.Millisecond // newcomers queue behind a lock that waits
-	attemptEvery   = 2 * time.Second        // from the end of one that failed
-	lookEvery      = 20 * time.Millisecond
-	forceRounds    = 3
+	attemptTimeout  = 400 * time.Millisecond // newcomers queue behind a lock that waits
+	attemptInterval = 2 * time.Second        // from the end of one that failed
+	pollInterval    = 20 * time.Millisecond
+	forceRounds     = 3
 )
 
 // errLockTimeout says that a lock was not to be had in the time of one attempt.
@@ -27,32 +27,32 @@ var errLockTimeout = errors.New("lock not obtained in time")
 // waits stops all newcomers: an attempt is made only while no older transaction is in the way, and one that failed is not
 // repeated for 2 s. After LockTimeout it fails with *Blocked, or, with Force, ends those in the way. A round of Reconcile gives way. A Hold
 // that failed has let go of everything and is the end of the Pause.
-func (h *Pause) Hold(ctx context.Context) error {
-	h.Mu.Lock()
-	defer h.Mu.Unlock()
-	if h.phase != prepared {
-		return fmt.Errorf("hold pause of group %d: begun before, or cancelled", h.group)
+func (p *Pause) Hold(ctx context.Context) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.phase != prepared {
+		return fmt.Errorf("hold pause of group %d: begun before, or cancelled", p.group)
 	}
-	ctx, cancel := h.withLifetime(ctx)
+	ctx, cancel := p.withLifetime(ctx)
 	defer cancel()
-	h.gated = true
-	h.pool.Gate.BeginPause()
-	if err := h.acquire(ctx); err != nil {
-		h.release()
-		return fmt.Errorf("hold pause of group %d: %w", h.group, err)
+	p.holdsGate = true
+	p.pool.Gate.BeginPause()
+	if err := p.acquire(ctx); err != nil {
+		p.release()
+		return fmt.Errorf("hold pause of group %d: %w", p.group, err)
 	}
-	h.phase = held
-	go h.keepAlive()
+	p.phase = held
+	go p.keepAlive()
 	return nil
 }
 
-func (h *Pause) acquire(ctx context.Context) error {
+func (p *Pause) acquire(ctx context.Context) error {
 	start := time.Now()
-	deadline := start.Add(h.opts.LockTimeout)
+	deadline := start.Add(p.opts.LockTimeout)
 	var failed time.Time            // end of the last attempt
 	var inTheWay []metadata.Blocker // seen last
 	for {
-		found, err := h.findBlockers(ctx)
+		found, err := p.findBlockers(ctx)
 		if err != nil && ctx.Err() == nil {
 			return err
 		}
@@ -63,42 +63,42 @@ func (h *Pause) acquire(ctx context.Context) error {
 		switch {
 		case ctx.Err() != nil || now.After(deadline):
 			blocked := &Blocked{Waited: now.Sub(start).Round(time.Millisecond), Blockers: inTheWay}
-			if h.opts.Force && ctx.Err() == nil {
-				return h.force(ctx, blocked)
+			if p.opts.Force && ctx.Err() == nil {
+				return p.force(ctx, blocked)
 			}
 			return errors.Join(blocked, ctx.Err())
-		case len(found) == 0 && now.Sub(failed) >= attemptEvery && h.pool.Gate.IsIdle():
-			if err := h.attempt(ctx); !errors.Is(err, errLockTimeout) {
+		case len(found) == 0 && now.Sub(failed) >= attemptInterval && p.pool.Gate.IsIdle():
+			if err := p.attempt(ctx); !errors.Is(err, errLockTimeout) {
 				return err
 			}
 			failed = time.Now()
 			continue
 		}
-		poll.Sleep(ctx, lookEvery)
+		poll.Sleep(ctx, pollInterval)
 	}
 }
 
 // attempt takes all locks at once. If one is not to be had it lets go of the others: half a pause makes clients wait for
 // nothing, and those of two nodes for each other.
-func (h *Pause) attempt(ctx context.Context) error {
-	errs := h.each(func(s *participant) error { return h.begin(ctx, s) })
+func (p *Pause) attempt(ctx context.Context) error {
+	errs := p.forEachParticipant(func(s *participant) error { return p.begin(ctx, s) })
 	if len(errs) == 0 {
-		h.since = time.Now()
-		errs = h.each(func(s *participant) error { return h.lock(ctx, s) })
-		h.timings.Lock = time.Since(h.since)
+		p.lockedAt = time.Now()
+		errs = p.forEachParticipant(func(s *participant) error { return p.lock(ctx, s) })
+		p.timings.Lock = time.Since(p.lockedAt)
 	}
 	if len(errs) == 0 {
 		return nil
 	}
-	grace := h.pool.Dialer.Scale(metadata.CancelGrace)
-	errs = append(errs, h.each(func(s *participant) error { return s.rollback(ctx, grace) })...)
+	grace := p.pool.Dialer.Scale(metadata.CancelGrace)
+	errs = append(errs, p.forEachParticipant(func(s *participant) error { return s.rollback(ctx, grace) })...)
 	permanent := slices.DeleteFunc(slices.Clone(errs), func(err error) bool { return errors.Is(err, errLockTimeout) })
 	return cmp.Or(errors.Join(permanent...), errors.Join(errs...))
 }
 
 // begin opens the transaction and proves the term in it, before any client has to wait. Its commit waits for no standby, else one
 // slow standby of any group would hold all clients up; the rows are derived from the replicated state.
-func (h *Pause) begin(ctx context.Context, s *participant) error {
+func (p *Pause) begin(ctx context.Context, s *participant) error {
 	tx, err := s.Begin(ctx)
 	if err != nil {
 		return fmt.Errorf("begin: %w", err)
@@ -107,18 +107,18 @@ func (h *Pause) begin(ctx context.Context, s *participant) error {
 	const settings = `SELECT set_config('lock_timeout', $1, true), set_config('idle_in_transaction_session_timeout', $2, true),
 		set_config('synchronous_commit', 'local', true)`
 	lockTimeout := fmt.Sprintf("%dms", attemptTimeout.Milliseconds())
-	idleTimeout := fmt.Sprintf("%dms", h.pool.Dialer.Scale(idleSessionTimeout).Milliseconds())
+	idleTimeout := fmt.Sprintf("%dms", p.pool.Dialer.Scale(idleSessionTimeout).Milliseconds())
 	if _, err := tx.Exec(ctx, settings, lockTimeout, idleTimeout); err != nil {
 		return fmt.Errorf("set timeouts: %w", err)
 	}
-	return markRetryable(metadata.ProveTerm(ctx, tx, h.term))
+	return markRetryable(metadata.ProveTerm(ctx, tx, p.term))
 }
 
-func (h *Pause) lock(ctx context.Context, s *participant) error {
+func (p *Pause) lock(ctx context.Context, s *participant) error {
 	var err error
-	if h.opts.Mode == ModeGroup {
+	if p.opts.Mode == ModeGroup {
 		const pause = `SELECT citus_pause_node_within_txn(nodeid, false, 0) FROM pg_dist_node WHERE groupid = $1::int AND noderole = 'primary'`
-		_, err = s.tx.Exec(ctx, pause, int(h.group))
+		_, err = s.tx.Exec(ctx, pause, int(p.group))
 	} else {
 		_, err = s.tx.Exec(ctx, "LOCK TABLE pg_catalog.pg_dist_node IN ACCESS EXCLUSIVE MODE")
 	}
@@ -136,7 +136,7 @@ func markRetryable(err error) error {
 }
 
 // force ends the transactions in the way and tries again at once: no transaction is left to wait for.
-func (h *Pause) force(ctx context.Context, blocked *Blocked) error {
+func (p *Pause) force(ctx context.Context, blocked *Blocked) error {
 	blockers := blocked.Blockers
 	for range forceRounds {
 		for _, b := range blockers {
@@ -145,17 +145,17 @@ func (h *Pause) force(ctx context.Context, blocked *Blocked) error {
 				return err
 			}
 			if ended {
-				h.ended = append(h.ended, b)
+				p.ended = append(p.ended, b)
 			}
 		}
-		err := h.waitUntilUnblocked(ctx)
+		err := p.waitUntilUnblocked(ctx)
 		if err == nil {
-			err = h.attempt(ctx)
+			err = p.attempt(ctx)
 		}
 		if !errors.Is(err, errLockTimeout) {
 			return err
 		}
-		found, err := h.findBlockers(ctx)
+		found, err := p.findBlockers(ctx)
 		if err != nil {
 			return err
 		}
@@ -168,10 +168,10 @@ func (h *Pause) force(ctx context.Context, blocked *Blocked) error {
 }
 
 // waitUntilUnblocked waits until those who were ended are gone.
-func (h *Pause) waitUntilUnblocked(ctx context.Context) error {
+func (p *Pause) waitUntilUnblocked(ctx context.Context) error {
 	deadline := time.Now().Add(time.Second)
-	for ; time.Now().Before(deadline) && ctx.Err() == nil; poll.Sleep(ctx, lookEvery) {
-		found, err := h.findBlockers(ctx)
+	for ; time.Now().Before(deadline) && ctx.Err() == nil; poll.Sleep(ctx, pollInterval) {
+		found, err := p.findBlockers(ctx)
 		if err != nil || len(found) == 0 {
 			return err
 		}

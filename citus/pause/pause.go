@@ -33,7 +33,7 @@ const (
 
 const (
 	defaultLockTimeout = 5 * time.Second
-	pingEvery          = 400 * time.Millisecond
+	pingInterval       = 400 * time.Millisecond
 	pingTimeout        = time.Second
 	// A server ends a session that is silent for this long, so that no client waits for a leader that is gone.
 	idleSessionTimeout = 2 * time.Second
@@ -68,17 +68,17 @@ type Pause struct {
 	opts         Options
 	participants []*participant // by database, then group
 
-	life context.Context //nolint:containedctx // ends with the Pause, not with a call
-	end  context.CancelFunc
-	lost chan struct{}
+	lifetime       context.Context //nolint:containedctx // ends with the Pause, not with a call
+	cancelLifetime context.CancelFunc
+	lost           chan struct{}
 
-	Mu      sync.Mutex // one call or ping at a time; guards what follows
-	phase   phase
-	gated   bool
-	warm    map[plan.Endpoint]*metadata.Session
-	ended   []metadata.Blocker
-	since   time.Time // of the successful attempt
-	timings Timings
+	mu        sync.Mutex // one call or ping at a time; guards what follows
+	phase     phase
+	holdsGate bool
+	warm      map[plan.Endpoint]*metadata.Session
+	ended     []metadata.Blocker
+	lockedAt  time.Time // of the successful attempt
+	timings   Timings
 }
 
 type phase int
@@ -115,7 +115,7 @@ func Prepare(ctx context.Context, pool *citus.Pool, term uint64, wants []plan.Wa
 		pool: pool, term: term, group: group, opts: opts,
 		lost: make(chan struct{}), warm: map[plan.Endpoint]*metadata.Session{},
 	}
-	h.life, h.end = context.WithCancel(context.WithoutCancel(ctx))
+	h.lifetime, h.cancelLifetime = context.WithCancel(context.WithoutCancel(ctx))
 	for _, w := range wants {
 		for g, at := range w.PrimaryEndpoints() {
 			if g != group {
@@ -128,7 +128,7 @@ func Prepare(ctx context.Context, pool *citus.Pool, term uint64, wants []plan.Wa
 	})
 	err := TakeOver(ctx, pool, term, wants, group)
 	if err == nil {
-		err = errors.Join(h.each(func(s *participant) error { return h.open(ctx, s) })...)
+		err = errors.Join(h.forEachParticipant(func(s *participant) error { return h.open(ctx, s) })...)
 	}
 	if err != nil {
 		h.Cancel()
@@ -174,10 +174,10 @@ func endOlderSessionsAt(ctx context.Context, d *metadata.Dialer, term uint64, ad
 }
 
 // open connects a seat. It stays without a session where there is nothing to pause.
-func (h *Pause) open(ctx context.Context, s *participant) error {
-	ctx, cancel := context.WithTimeout(ctx, h.pool.Dialer.Scale(2*metadata.ConnectTimeout))
+func (p *Pause) open(ctx context.Context, s *participant) error {
+	ctx, cancel := context.WithTimeout(ctx, p.pool.Dialer.Scale(2*metadata.ConnectTimeout))
 	defer cancel()
-	c, err := h.dial(ctx, s.Endpoint)
+	c, err := p.dial(ctx, s.Endpoint)
 	const noDatabase = "3D000"
 	if pgsql.State(err) == noDatabase {
 		return nil
@@ -197,46 +197,46 @@ func (h *Pause) open(ctx context.Context, s *participant) error {
 		s.Session = nil
 		return nil
 	}
-	if h.opts.Mode == ModeGroup && !canGroup {
+	if p.opts.Mode == ModeGroup && !canGroup {
 		return errors.New("pause mode \"group\" needs Citus 12.1: choose \"full\"")
 	}
 	if canGroup {
-		if s.onlyReferenceTables, err = hasOnlyReferenceTables(ctx, c, h.group); err != nil {
+		if s.onlyReferenceTables, err = hasOnlyReferenceTables(ctx, c, p.group); err != nil {
 			return err
 		}
 	}
-	_, err = h.pool.Dialer.ObserveSession(ctx, c) // what it loads need not be loaded while clients wait
+	_, err = p.pool.Dialer.ObserveSession(ctx, c) // what it loads need not be loaded while clients wait
 	return err
 }
 
-func (h *Pause) dial(ctx context.Context, at plan.Endpoint) (*metadata.Session, error) {
-	c, err := h.pool.Dialer.Dial(ctx, h.term, at.Addr, at.Database, metadata.CancelGrace)
+func (p *Pause) dial(ctx context.Context, at plan.Endpoint) (*metadata.Session, error) {
+	c, err := p.pool.Dialer.Dial(ctx, p.term, at.Addr, at.Database, metadata.CancelGrace)
 	if err != nil {
 		return nil, err
 	}
-	return &metadata.Session{Conn: c, Term: h.term, Fresh: true}, nil
+	return &metadata.Session{Conn: c, Term: p.term, Fresh: true}, nil
 }
 
 // Warm opens sessions with the server that is to be the new primary, so that Resume need not. A coordinator to be is asked
 // nothing: its first statement must be Resume's. Without Warm, or if its sessions break, Resume connects by itself.
-func (h *Pause) Warm(ctx context.Context, addr plan.Addr) error {
+func (p *Pause) Warm(ctx context.Context, addr plan.Addr) error {
 	var all metadata.Parallel
-	for _, database := range h.databases() {
+	for _, database := range p.databases() {
 		all.Go(func() error {
 			at := plan.Endpoint{Addr: addr, Database: database}
-			s, err := h.dial(ctx, at)
+			s, err := p.dial(ctx, at)
 			if err != nil {
 				return err
 			}
-			if h.group != 0 {
+			if p.group != 0 {
 				_, err = metadata.Observe(ctx, s)
 			}
-			h.Mu.Lock()
-			defer h.Mu.Unlock()
-			if h.phase == over || h.warm[at] != nil {
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			if p.phase == over || p.warm[at] != nil {
 				pgsql.Close(s.Conn)
 			} else {
-				h.warm[at] = s
+				p.warm[at] = s
 			}
 			return err
 		})
@@ -244,71 +244,71 @@ func (h *Pause) Warm(ctx context.Context, addr plan.Addr) error {
 	return errors.Join(all.Wait()...)
 }
 
-func (h *Pause) databases() []string {
+func (p *Pause) databases() []string {
 	var out []string
-	for _, s := range h.participants {
+	for _, s := range p.participants {
 		out = append(out, s.Database)
 	}
 	return slices.Compact(out)
 }
 
 // Lost is closed when a session was lost while the Pause was held: by then all others have let go.
-func (h *Pause) Lost() <-chan struct{} { return h.lost }
+func (p *Pause) Lost() <-chan struct{} { return p.lost }
 
 // Ended lists the transactions that Force has ended.
-func (h *Pause) Ended() []metadata.Blocker {
-	h.Mu.Lock()
-	defer h.Mu.Unlock()
-	return slices.Clone(h.ended)
+func (p *Pause) Ended() []metadata.Blocker {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return slices.Clone(p.ended)
 }
 
 // Cancel lets go everywhere and ends the sessions; a Hold or Resume under way fails. It takes about a second at most, may be
 // repeated, and has nothing to do after Resume.
-func (h *Pause) Cancel() {
-	h.end()
-	h.Mu.Lock()
-	defer h.Mu.Unlock()
-	h.release()
+func (p *Pause) Cancel() {
+	p.cancelLifetime()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.release()
 }
 
 // withLifetime ends a call's context with the Pause.
-func (h *Pause) withLifetime(ctx context.Context) (context.Context, context.CancelFunc) {
+func (p *Pause) withLifetime(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
-	stop := context.AfterFunc(h.life, cancel)
+	stop := context.AfterFunc(p.lifetime, cancel)
 	return ctx, func() {
 		stop()
 		cancel()
 	}
 }
 
-// each runs f on all seats at once and returns what failed.
-func (h *Pause) each(f func(*participant) error) []error {
+// forEachParticipant runs f on all seats at once and returns what failed.
+func (p *Pause) forEachParticipant(f func(*participant) error) []error {
 	var all metadata.Parallel
-	for _, s := range h.participants {
+	for _, s := range p.participants {
 		all.Go(func() error { return metadata.Wrap(f(s), "database %s of group %d at %s", s.Database, s.group, s.Addr) })
 	}
 	return all.Wait()
 }
 
 // release rolls back what is open and ends all sessions. The caller holds the mutex.
-func (h *Pause) release() {
-	if h.phase == over {
+func (p *Pause) release() {
+	if p.phase == over {
 		return
 	}
-	h.phase = over
-	h.end()
-	h.each(func(s *participant) error {
+	p.phase = over
+	p.cancelLifetime()
+	p.forEachParticipant(func(s *participant) error {
 		if s.Session != nil {
-			_ = s.rollback(h.life, h.pool.Dialer.Scale(metadata.CancelGrace))
+			_ = s.rollback(p.lifetime, p.pool.Dialer.Scale(metadata.CancelGrace))
 			pgsql.Close(s.Conn)
 		}
 		return nil
 	})
-	for _, s := range h.warm {
+	for _, s := range p.warm {
 		pgsql.Close(s.Conn)
 	}
-	if h.gated {
-		h.pool.Gate.EndPause()
+	if p.holdsGate {
+		p.pool.Gate.EndPause()
 	}
 }
 
@@ -328,35 +328,35 @@ func (s *participant) rollback(ctx context.Context, grace time.Duration) error {
 }
 
 // keepAlive shows the servers that their client is still there, until the Pause is over.
-func (h *Pause) keepAlive() {
-	for tick := time.Tick(pingEvery); ; {
+func (p *Pause) keepAlive() {
+	for tick := time.Tick(pingInterval); ; {
 		select {
-		case <-h.life.Done():
+		case <-p.lifetime.Done():
 			return
 		case <-tick:
 		}
-		if !h.ping() {
+		if !p.ping() {
 			return
 		}
 	}
 }
 
 // ping reports whether all sessions are still there. One that is not costs all others their locks.
-func (h *Pause) ping() bool {
-	h.Mu.Lock()
-	defer h.Mu.Unlock()
-	if h.phase != held {
+func (p *Pause) ping() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.phase != held {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(h.life, h.pool.Dialer.Scale(pingTimeout))
+	ctx, cancel := context.WithTimeout(p.lifetime, p.pool.Dialer.Scale(pingTimeout))
 	defer cancel()
-	errs := h.each(func(s *participant) error { return s.Ping(ctx) })
+	errs := p.forEachParticipant(func(s *participant) error { return s.Ping(ctx) })
 	switch {
-	case h.life.Err() != nil:
+	case p.lifetime.Err() != nil:
 		return false
 	case len(errs) > 0:
-		h.release()
-		close(h.lost)
+		p.release()
+		close(p.lost)
 		return false
 	}
 	return true

@@ -17,34 +17,34 @@ import (
 )
 
 const (
-	stageLimit  = time.Second // well within idleSessionTimeout: no session is pinged meanwhile
-	resumeWrite = 4 * time.Second
+	stageTimeout  = time.Second // well within idleSessionTimeout: no session is pinged meanwhile
+	resumeTimeout = 4 * time.Second
 )
 
 // Stage writes the address of the primary to be into every locked copy, so that Resume has only to commit. Call it while the old primary stops.
 // A copy that fails stays locked and as it was: Resume writes it.
-func (h *Pause) Stage(wants []plan.Wanted, next plan.Addr) error {
-	h.Mu.Lock()
-	defer h.Mu.Unlock()
-	if h.phase != held {
+func (p *Pause) Stage(wants []plan.Wanted, next plan.Addr) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.phase != held {
 		return ErrNotHeld
 	}
-	ctx, cancel := context.WithTimeout(h.life, h.pool.Dialer.Scale(stageLimit))
+	ctx, cancel := context.WithTimeout(p.lifetime, p.pool.Dialer.Scale(stageTimeout))
 	defer cancel()
-	defer func(start time.Time) { h.timings.Rows = time.Since(start) }(time.Now())
-	return errors.Join(h.each(func(s *participant) error {
+	defer func(start time.Time) { p.timings.Rows = time.Since(start) }(time.Now())
+	return errors.Join(p.forEachParticipant(func(s *participant) error {
 		w := wantOf(wants, s.Database)
 		w.Primaries = maps.Clone(w.Primaries)
-		w.Primaries[h.group] = plan.Primary{Addr: next}
+		w.Primaries[p.group] = plan.Primary{Addr: next}
 		if _, err := s.tx.Exec(ctx, "SAVEPOINT stage"); err != nil {
 			return err
 		}
-		steps, err := h.planAddressSteps(ctx, s.tx, w, s.group)
+		steps, err := p.planAddressSteps(ctx, s.tx, w, s.group)
 		if err == nil {
 			err = metadata.Apply(ctx, s.tx, false, plan.AsRowUpdates(steps)...)
 		}
 		if err != nil {
-			back, cancel := context.WithTimeout(h.life, h.pool.Dialer.Scale(metadata.CancelGrace))
+			back, cancel := context.WithTimeout(p.lifetime, p.pool.Dialer.Scale(metadata.CancelGrace))
 			defer cancel()
 			_, undo := s.tx.Exec(back, "ROLLBACK TO SAVEPOINT stage")
 			return errors.Join(err, undo)
@@ -69,56 +69,56 @@ func wantOf(wants []plan.Wanted, database string) plan.Wanted {
 // written to holds up no other: its rows are named in the error and left to the next round of Reconcile. There is no way back:
 // the new primary is the primary, so rows written elsewhere stay, even if the coordinator's could not be. In wants the databases
 // of the Pause must be among; ErrNotHeld means that clients went on before, with the old rows.
-func (h *Pause) Resume(ctx context.Context, wants []plan.Wanted) (Timings, error) {
-	h.Mu.Lock()
-	defer h.Mu.Unlock()
-	if h.phase != held {
-		return h.timings, fmt.Errorf("resume group %d: %w", h.group, ErrNotHeld)
+func (p *Pause) Resume(ctx context.Context, wants []plan.Wanted) (Timings, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.phase != held {
+		return p.timings, fmt.Errorf("resume group %d: %w", p.group, ErrNotHeld)
 	}
-	ctx, cancel := h.withLifetime(ctx)
+	ctx, cancel := p.withLifetime(ctx)
 	defer cancel()
-	defer h.release()
-	ctx, stop := context.WithTimeout(ctx, h.pool.Dialer.Scale(resumeWrite))
+	defer p.release()
+	ctx, stop := context.WithTimeout(ctx, p.pool.Dialer.Scale(resumeTimeout))
 	defer stop()
 	start := time.Now()
 	var newPrimary metadata.Parallel
 	for _, w := range wants {
 		newPrimary.Go(func() error {
-			err := h.updateNewPrimary(ctx, wantOf(wants, w.Database))
+			err := p.updateNewPrimary(ctx, wantOf(wants, w.Database))
 			return metadata.Wrap(err, "new primary, database %s", w.Database)
 		})
 	}
-	errs := h.each(func(s *participant) error { return h.finish(ctx, s, wantOf(wants, s.Database)) })
-	h.timings.Write, h.timings.Held = time.Since(start), time.Since(h.since)
+	errs := p.forEachParticipant(func(s *participant) error { return p.finish(ctx, s, wantOf(wants, s.Database)) })
+	p.timings.Write, p.timings.Held = time.Since(start), time.Since(p.lockedAt)
 	errs = append(errs, newPrimary.Wait()...)
-	return h.timings, metadata.Wrap(errors.Join(errs...), "resume group %d", h.group)
+	return p.timings, metadata.Wrap(errors.Join(errs...), "resume group %d", p.group)
 }
 
 // planAddressSteps reads one copy and finds the changes of address that lead it to the new primary.
-func (h *Pause) planAddressSteps(ctx context.Context, q metadata.Querier, w plan.Wanted, on fsm.GroupID) ([]plan.Step, error) {
+func (p *Pause) planAddressSteps(ctx context.Context, q metadata.Querier, w plan.Wanted, on fsm.GroupID) ([]plan.Step, error) {
 	a, err := metadata.Observe(ctx, q)
 	if err != nil {
 		return nil, err
 	}
 	steps := plan.DiffAddresses(w, on, a)
-	row, ok := a.PrimaryRow(h.group)
+	row, ok := a.PrimaryRow(p.group)
 	for _, step := range plan.AsRowUpdates(slices.Clone(steps)) {
 		if u, _ := step.(plan.UpdateRow); u.NodeID == row.NodeID {
 			row.Addr = u.To
 		}
 	}
-	if want := w.Primaries[h.group].Addr; ok && row.Addr != want {
+	if want := w.Primaries[p.group].Addr; ok && row.Addr != want {
 		return nil, fmt.Errorf("row %d stays at %s, wanted %s", row.NodeID, row.Addr, want)
 	}
 	return steps, nil
 }
 
 // finish ends the transaction of the pause on one node.
-func (h *Pause) finish(ctx context.Context, s *participant, w plan.Wanted) error {
-	if s.staged.IsZero() || s.staged != w.Primaries[h.group].Addr {
-		steps, err := h.planAddressSteps(ctx, s.tx, w, s.group)
+func (p *Pause) finish(ctx context.Context, s *participant, w plan.Wanted) error {
+	if s.staged.IsZero() || s.staged != w.Primaries[p.group].Addr {
+		steps, err := p.planAddressSteps(ctx, s.tx, w, s.group)
 		if err == nil {
-			err = metadata.Apply(ctx, s.tx, h.opts.Mode != ModeFull, steps...)
+			err = metadata.Apply(ctx, s.tx, p.opts.Mode != ModeFull, steps...)
 		}
 		if err != nil {
 			return errors.Join(err, s.rollback(ctx, metadata.CancelGrace))
@@ -130,27 +130,27 @@ func (h *Pause) finish(ctx context.Context, s *participant, w plan.Wanted) error
 }
 
 // updateNewPrimary puts the new primary's own copy right. For a coordinator that must be the first statement.
-func (h *Pause) updateNewPrimary(ctx context.Context, w plan.Wanted) (err error) {
-	at, ok := w.PrimaryEndpoints()[h.group]
+func (p *Pause) updateNewPrimary(ctx context.Context, w plan.Wanted) (err error) {
+	at, ok := w.PrimaryEndpoints()[p.group]
 	if !ok {
 		return nil
 	}
-	s := h.warm[at]
+	s := p.warm[at]
 	if s == nil || s.Ping(ctx) != nil { // it may not have survived the promotion; an empty query wakes no daemon
-		if s, err = h.dial(ctx, at); err != nil {
+		if s, err = p.dial(ctx, at); err != nil {
 			return err
 		}
 		defer pgsql.Close(s.Conn)
 	}
-	if h.group == 0 {
-		if _, err := h.pool.Dialer.CorrectCoordinator(ctx, s, w, nil); err != nil {
+	if p.group == 0 {
+		if _, err := p.pool.Dialer.CorrectCoordinator(ctx, s, w, nil); err != nil {
 			return err
 		}
 	}
-	steps, err := h.planAddressSteps(ctx, s, w, h.group)
+	steps, err := p.planAddressSteps(ctx, s, w, p.group)
 	if err != nil || len(steps) == 0 {
 		return err
 	}
 	apply := func(tx pgx.Tx) error { return metadata.Apply(ctx, tx, true, steps...) }
-	return h.pool.Dialer.Write(ctx, s, false, apply)
+	return p.pool.Dialer.Write(ctx, s, false, apply)
 }

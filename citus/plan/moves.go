@@ -41,12 +41,12 @@ func orderMoves(rows []Row, target map[int]Addr) []move {
 		if aside < 0 {
 			aside = slices.IndexFunc(pending, m.canStepAside)
 		}
-		m.step(pending[aside], m.placeholderAddr(moving, pending[aside]))
+		m.step(pending[aside], m.placeholderAddr(movingPrefix, pending[aside]))
 	}
 	return m.out
 }
 
-func (m *mover) canStepAside(id int) bool { return !strings.HasPrefix(m.at[id].Host, moving) }
+func (m *mover) canStepAside(id int) bool { return !strings.HasPrefix(m.at[id].Host, movingPrefix) }
 
 // makeRoom sees to the rows that sit on a target without having one.
 func (m *mover) makeRoom() {
@@ -60,7 +60,7 @@ func (m *mover) makeRoom() {
 			m.target[o] = left
 			continue
 		}
-		m.step(o, m.placeholderAddr(parked, o))
+		m.step(o, m.placeholderAddr(parkedPrefix, o))
 	}
 }
 
@@ -79,8 +79,8 @@ func (m *mover) occupant(a Addr) (int, bool) {
 
 // Names that lead nowhere.
 const (
-	moving = "matriarch-moving-" // on its way
-	parked = "matriarch-parked-" // until somebody wants it
+	movingPrefix = "matriarch-moving-" // on its way
+	parkedPrefix = "matriarch-parked-" // until somebody wants it
 )
 
 // placeholderAddr is an address that no row has.

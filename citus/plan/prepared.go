@@ -28,7 +28,7 @@ func (x Prepared) String() string {
 	m := citusGID.FindStringSubmatch(x.GID)
 	switch {
 	case m == nil:
-		return what + ": if its client does not end it, " + EndPrepared(x.GID)
+		return what + ": if its client does not end it, " + PreparedRemedy(x.GID)
 	case x.Listed:
 		return what + ": it ends by itself when group " + m[1] + ", which began it, and this group both have a primary that answers; do not end it by hand"
 	}
@@ -48,8 +48,8 @@ func MergePrepared(a, b []Prepared) []Prepared {
 // citusGID is the name of what Citus prepares; the number is the group that began it.
 var citusGID = regexp.MustCompile(`^citus_(\d+)_\d+_\d+_\d+$`)
 
-// EndPrepared says how a prepared transaction ends. Only the group that began a distributed one knows whether it was committed.
-func EndPrepared(gid string) string {
+// PreparedRemedy says how a prepared transaction ends. Only the group that began a distributed one knows whether it was committed.
+func PreparedRemedy(gid string) string {
 	if m := citusGID.FindStringSubmatch(gid); m != nil {
 		return fmt.Sprintf("group %s began it and Matriarch resolves it there: do not end it by hand", m[1])
 	}

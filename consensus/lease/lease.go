@@ -32,11 +32,11 @@ func Valid(ttl time.Duration) time.Duration {
 	return ttl*(1000-Drift)/(1000+Drift) - Margin
 }
 
-// mostInterval keeps keepalives frequent under a long lease: their absence is the first sign that a node is gone.
-const mostInterval = 500 * time.Millisecond
+// maxInterval keeps keepalives frequent under a long lease: their absence is the first sign that a node is gone.
+const maxInterval = 500 * time.Millisecond
 
 // Interval is the grid of keepalives for a ttl.
-func Interval(ttl time.Duration) time.Duration { return min(ttl/10, mostInterval) }
+func Interval(ttl time.Duration) time.Duration { return min(ttl/10, maxInterval) }
 
 // Holder keeps the deadline of one node's lease. The zero value holds nothing. It is not safe for concurrent use.
 type Holder struct {
@@ -183,14 +183,14 @@ type Pledge struct {
 }
 
 // Give binds until length after received.
-func (w *Pledge) Give(received Stamp, length time.Duration) {
-	w.until, w.given = w.until.later(received.Add(length)), true
+func (p *Pledge) Give(received Stamp, length time.Duration) {
+	p.until, p.given = p.until.later(received.Add(length)), true
 }
 
 // Left is for how long the pledge is still in force; 0 or less: it does not.
-func (w *Pledge) Left(now Stamp) time.Duration {
-	if !w.given {
+func (p *Pledge) Left(now Stamp) time.Duration {
+	if !p.given {
 		return 0
 	}
-	return max(w.until.Raw-now.Raw, w.until.Boot-now.Boot)
+	return max(p.until.Raw-now.Raw, p.until.Boot-now.Boot)
 }

@@ -48,12 +48,12 @@ func (d *Demo) Status(ctx context.Context) ([]NodeStatus, error) {
 	if !d.Exists() {
 		return nil, fmt.Errorf("there is no demo in %s: start one with 'matriarch demo up'", d.cfg.Dir)
 	}
-	all, err := processes()
+	all, err := listProcesses()
 	if err != nil {
 		return nil, err
 	}
 	members := map[string]view.Member{}
-	_, cluster, _ := d.formation(ctx) // It is empty after an error.
+	_, cluster, _ := d.fetchCluster(ctx) // It is empty after an error.
 	for _, m := range cluster.Members {
 		members[m.Name] = m
 	}
@@ -76,13 +76,13 @@ var ErrExists = errors.New("there is a demo already")
 func (d *Demo) Up(ctx context.Context, keep bool) (time.Duration, error) {
 	began := time.Now()
 	nodes := d.Nodes()
-	if d.Exists() && nodes[0].made() && !keep {
+	if d.Exists() && nodes[0].isConfigured() && !keep {
 		return 0, fmt.Errorf("%w in %s: end it with 'matriarch demo down', or start it again with --keep", ErrExists, d.cfg.Dir)
 	}
 	if err := d.prepare(); err != nil {
 		return 0, err
 	}
-	if nodes[0].made() {
+	if nodes[0].isConfigured() {
 		for _, n := range nodes {
 			if err := d.Start(n.Name); err != nil {
 				return 0, err
@@ -94,10 +94,10 @@ func (d *Demo) Up(ctx context.Context, keep bool) (time.Duration, error) {
 	if err != nil {
 		return 0, err
 	}
-	if err := d.run(nodes[0]); err != nil {
+	if err := d.startAgent(nodes[0]); err != nil {
 		return 0, err
 	}
-	if err := d.waitAnswer(ctx, began); err != nil {
+	if err := d.waitFirstLeader(ctx, began); err != nil {
 		return 0, err
 	}
 	joins, jctx := errgroup.WithContext(ctx)
@@ -106,7 +106,7 @@ func (d *Demo) Up(ctx context.Context, keep bool) (time.Duration, error) {
 			if err := d.join(jctx, n, nodes[0].peer(), token); err != nil {
 				return err
 			}
-			return d.run(n)
+			return d.startAgent(n)
 		})
 	}
 	if err := joins.Wait(); err != nil {
@@ -121,13 +121,13 @@ func (d *Demo) Start(name string) error {
 	if err != nil {
 		return err
 	}
-	if !n.made() {
+	if !n.isConfigured() {
 		return fmt.Errorf("start %s: there is no demo in %s: 'matriarch demo up' makes it", name, d.cfg.Dir)
 	}
 	if ids, err := n.currentPids(); err != nil || ids.Agent != 0 {
 		return err
 	}
-	return d.run(n)
+	return d.startAgent(n)
 }
 
 // stopWait is how long a node may take to stop PostgreSQL cleanly; downWait when all stop at once, and the last ones find no other node left
@@ -147,13 +147,13 @@ func (d *Demo) Stop(ctx context.Context, name string) error {
 }
 
 func (d *Demo) stop(ctx context.Context, n Node, wait time.Duration) error {
-	all, err := processes()
+	all, err := listProcesses()
 	if err != nil {
 		return err
 	}
 	ids := n.pids(all)
 	if ids.Agent == 0 {
-		if len(n.everything(all)) == 0 {
+		if len(n.filterProcesses(all)) == 0 {
 			return nil
 		}
 		return fmt.Errorf("stop %s: its agent does not run, so its PostgreSQL cannot be stopped cleanly: start it first, or kill the node", n.Name)
@@ -204,7 +204,7 @@ func (d *Demo) Down(ctx context.Context, keep bool) error {
 	if keep {
 		stops, sctx := errgroup.WithContext(ctx)
 		for _, n := range d.Nodes() {
-			stops.Go(func() error { return d.putDown(sctx, n) })
+			stops.Go(func() error { return d.stopOrKill(sctx, n) })
 		}
 		return stops.Wait()
 	}
@@ -221,8 +221,8 @@ func (d *Demo) Down(ctx context.Context, keep bool) error {
 	return nil
 }
 
-// putDown stops a node cleanly, and ends by force what waits for others after PostgreSQL has stopped.
-func (d *Demo) putDown(ctx context.Context, n Node) error {
+// stopOrKill stops a node cleanly, and ends by force what waits for others after PostgreSQL has stopped.
+func (d *Demo) stopOrKill(ctx context.Context, n Node) error {
 	err := d.stop(ctx, n, downWait)
 	if err == nil {
 		return nil

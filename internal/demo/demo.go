@@ -26,7 +26,7 @@ const (
 	proxyCoordinator, proxyWorker, proxyStandby = 6433, 6434, 6435
 	apiPort                                     = 8008
 	database                                    = "app"
-	mark                                        = ".matriarch-demo"
+	markerFile                                  = ".matriarch-demo"
 )
 
 // Config is what a demo is made of.
@@ -90,7 +90,7 @@ func (n Node) logFile() string    { return filepath.Join(n.dir, "matriarch.log")
 func (n Node) stateDir() string   { return filepath.Join(n.dir, "state") }
 func (n Node) dataDir() string    { return filepath.Join(n.dir, "pgdata") }
 func (n Node) socket() string     { return filepath.Join(n.stateDir(), "sentinel.sock") }
-func (n Node) made() bool         { _, err := os.Stat(n.configFile()); return err == nil }
+func (n Node) isConfigured() bool { _, err := os.Stat(n.configFile()); return err == nil }
 
 // flags are what an operator would give to bootstrap or join on this host.
 func (d *Demo) flags(n Node) []string {
@@ -122,7 +122,7 @@ func (d *Demo) command(ctx context.Context, args ...string) ([]byte, error) {
 
 // Exists reports whether the directory holds a demo.
 func (d *Demo) Exists() bool {
-	_, err := os.Stat(filepath.Join(d.cfg.Dir, mark))
+	_, err := os.Stat(filepath.Join(d.cfg.Dir, markerFile))
 	return err == nil
 }
 
@@ -140,14 +140,14 @@ func (d *Demo) prepare() error {
 			return fmt.Errorf("demo directory: %w", err)
 		}
 	}
-	if err := os.WriteFile(filepath.Join(d.cfg.Dir, mark), nil, 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(d.cfg.Dir, markerFile), nil, 0o600); err != nil {
 		return fmt.Errorf("demo directory: %w", err)
 	}
 	return nil
 }
 
-// run starts a node's agent so that it outlives us.
-func (d *Demo) run(n Node) error {
+// startAgent starts a node's agent so that it outlives us.
+func (d *Demo) startAgent(n Node) error {
 	log, err := os.OpenFile(n.logFile(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644) //nolint:gosec // a log of a demo
 	if err != nil {
 		return fmt.Errorf("start %s: %w", n.Name, err)
@@ -179,7 +179,7 @@ func (d *Demo) bootstrap(ctx context.Context, n Node) (string, error) {
 }
 
 func (d *Demo) join(ctx context.Context, n Node, at, token string) error {
-	return again(ctx, func(ctx context.Context) error {
+	return retry(ctx, func(ctx context.Context) error {
 		_, err := d.command(ctx, append([]string{"join", at, "--token", token}, d.flags(n)...)...)
 		return err
 	})
@@ -188,7 +188,7 @@ func (d *Demo) join(ctx context.Context, n Node, at, token string) error {
 // client opens a way to the cluster with the certificate of the first node that was made.
 func (d *Demo) client() (*admin.Client, error) {
 	for _, n := range d.Nodes() {
-		if !n.made() {
+		if !n.isConfigured() {
 			continue
 		}
 		cfg, err := config.Load(n.configFile())
@@ -203,8 +203,8 @@ func (d *Demo) client() (*admin.Client, error) {
 	return nil, errors.New("no node of the demo was made: start it with 'matriarch demo up'")
 }
 
-// formation asks the nodes.
-func (d *Demo) formation(ctx context.Context) (view.Status, view.Cluster, error) {
+// fetchCluster asks the nodes.
+func (d *Demo) fetchCluster(ctx context.Context) (view.Status, view.Cluster, error) {
 	c, err := d.client()
 	if err != nil {
 		return view.Status{}, view.Cluster{}, err
@@ -219,8 +219,8 @@ func (d *Demo) formation(ctx context.Context) (view.Status, view.Cluster, error)
 
 // primary is the node that holds the lease of a group.
 func (d *Demo) primary(ctx context.Context, group int) (n Node, err error) {
-	err = again(ctx, func(ctx context.Context) error {
-		_, f, err := d.formation(ctx)
+	err = retry(ctx, func(ctx context.Context) error {
+		_, f, err := d.fetchCluster(ctx)
 		if err != nil {
 			return err
 		}

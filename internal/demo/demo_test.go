@@ -66,15 +66,15 @@ func TestPidsAndEverything(t *testing.T) {
 		}
 		return out
 	}
-	if diff := cmp.Diff([]int{100, 110, 200, 300, 301, 302, 303}, pids(n.everything(all))); diff != "" {
+	if diff := cmp.Diff([]int{100, 110, 200, 300, 301, 302, 303}, pids(n.filterProcesses(all))); diff != "" {
 		t.Error(diff)
 	}
-	if other := quiet("/d").Nodes()[1]; len(other.everything(all)) != 0 || other.pids(all) != (Pids{}) {
+	if other := quiet("/d").Nodes()[1]; len(other.filterProcesses(all)) != 0 || other.pids(all) != (Pids{}) {
 		t.Error("another node claims these processes")
 	}
 	// Orphans of a dead sentinel still count.
 	orphans := []process.Process{{PID: 301, Parent: 1, Cwd: n.dataDir()}, {PID: 302, Parent: 1, Cwd: n.dataDir()}}
-	if diff := cmp.Diff([]int{301, 302}, pids(n.everything(orphans))); diff != "" {
+	if diff := cmp.Diff([]int{301, 302}, pids(n.filterProcesses(orphans))); diff != "" {
 		t.Error(diff)
 	}
 }

@@ -23,6 +23,6 @@ func (d *Demo) keepLogs() {
 		}
 	}
 	if saved > 0 && errors.Join(errs...) == nil {
-		d.say("The nodes' logs are in %s.", to)
+		d.printf("The nodes' logs are in %s.", to)
 	}
 }

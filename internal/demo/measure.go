@@ -11,8 +11,8 @@ import (
 	"matriarch/internal/poll"
 )
 
-// Figures are the medians of several runs.
-type Figures struct {
+// Measurements are the medians of several runs.
+type Measurements struct {
 	Runs              int     `json:"runs"`
 	UpMS              int64   `json:"up_ms"`                    // from empty directories to healthy and registered
 	WorkerPostmaster  int64   `json:"gap_worker_postmaster_ms"` // write gap after a killed postmaster of a worker's primary
@@ -42,17 +42,17 @@ type Run struct {
 const idleFor = 10 * time.Second
 
 // Measure runs the outages several times, each in a new cluster.
-func (d *Demo) Measure(ctx context.Context, runs int) (Figures, error) {
+func (d *Demo) Measure(ctx context.Context, runs int) (Measurements, error) {
 	if d.Exists() {
-		return Figures{}, fmt.Errorf("%w in %s: end it with 'matriarch demo down'", ErrExists, d.cfg.Dir)
+		return Measurements{}, fmt.Errorf("%w in %s: end it with 'matriarch demo down'", ErrExists, d.cfg.Dir)
 	}
-	f := Figures{Runs: runs}
+	f := Measurements{Runs: runs}
 	for i := range runs {
 		r, err := d.measureOnce(ctx)
 		if err != nil {
 			return f, fmt.Errorf("run %d of %d: %w", i+1, runs, err)
 		}
-		d.say("run %d of %d: up %.1f s, gaps %d / %d / %d ms, lost %d of %d", i+1, runs, r.Up.Seconds(), r.WorkerPostmaster.Milliseconds(), r.WorkerNode.Milliseconds(),
+		d.printf("run %d of %d: up %.1f s, gaps %d / %d / %d ms, lost %d of %d", i+1, runs, r.Up.Seconds(), r.WorkerPostmaster.Milliseconds(), r.WorkerNode.Milliseconds(),
 			r.CoordinatorNode.Milliseconds(), r.Tally.Lost, r.Tally.Acknowledged)
 		f.Each = append(f.Each, r)
 		f.Lost += r.Tally.Lost
@@ -138,14 +138,14 @@ func percent(cpu, took time.Duration) float64 { return 100 * cpu.Seconds() / too
 
 // usage sums CPU times: of agents and sentinels, and of everything; rss is the greatest of one node's agent and sentinel, in kB.
 func (d *Demo) usage() (agents, all time.Duration, rss int64, err error) {
-	ps, err := processes()
+	ps, err := listProcesses()
 	if err != nil {
 		return 0, 0, 0, err
 	}
 	for _, n := range d.Nodes() {
 		ids := n.pids(ps)
 		var own int64
-		for _, p := range n.everything(ps) {
+		for _, p := range n.filterProcesses(ps) {
 			all += p.CPU
 			if p.PID == ids.Agent || p.PID == ids.Sentinel {
 				agents += p.CPU

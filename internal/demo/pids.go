@@ -36,8 +36,8 @@ func (n Node) pids(all []process.Process) Pids {
 	return out
 }
 
-// everything lists all processes of a node: agent and sentinel, all that descend from them, and all that work in the data directory.
-func (n Node) everything(all []process.Process) []process.Process {
+// filterProcesses lists all processes of a node: agent and sentinel, all that descend from them, and all that work in the data directory.
+func (n Node) filterProcesses(all []process.Process) []process.Process {
 	ids := n.pids(all)
 	in := map[int]bool{}
 	for _, p := range all {
@@ -59,19 +59,19 @@ func (n Node) everything(all []process.Process) []process.Process {
 // killAll kills what a node has until nothing is left.
 func (n Node) killAll() error { return process.KillAll(n.currentProcesses) }
 
-// processes are all of this machine.
-func processes() ([]process.Process, error) {
+// listProcesses are all of this machine.
+func listProcesses() ([]process.Process, error) {
 	return process.List(func(process.Process) bool { return true })
 }
 
 // currentPids finds the node's processes among those that are running now.
 func (n Node) currentPids() (Pids, error) {
-	all, err := processes()
+	all, err := listProcesses()
 	return n.pids(all), err
 }
 
 // currentProcesses lists all of the node's processes that are running now.
 func (n Node) currentProcesses() ([]process.Process, error) {
-	all, err := processes()
-	return n.everything(all), err
+	all, err := listProcesses()
+	return n.filterProcesses(all), err
 }

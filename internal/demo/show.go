@@ -15,13 +15,13 @@ import (
 var ErrLost = errors.New("acknowledged writes were lost")
 
 const (
-	outageWait = 40 * time.Second
-	calm       = time.Second // of writes before and after an outage
+	outageWait      = 40 * time.Second
+	steadyWriteTime = time.Second // of writes before and after an outage
 )
 
 // Show is the whole demo: up, a table, writes, two outages, the count, and down again.
 func (d *Demo) Show(ctx context.Context, keep bool) (err error) {
-	d.say("Seven nodes start in %s: a coordinator group of three, two worker groups of two.", d.cfg.Dir)
+	d.printf("Seven nodes start in %s: a coordinator group of three, two worker groups of two.", d.cfg.Dir)
 	// What the demo began it ends, also when it was interrupted; a demo of somebody else's is left alone.
 	if d.Exists() {
 		return fmt.Errorf("%w in %s: end it with 'matriarch demo down'", ErrExists, d.cfg.Dir)
@@ -39,7 +39,7 @@ func (d *Demo) Show(ctx context.Context, keep bool) (err error) {
 	if err != nil {
 		return err
 	}
-	d.say("All nodes are healthy and registered after %.1f s.", took.Seconds())
+	d.printf("All nodes are healthy and registered after %.1f s.", took.Seconds())
 	if err := d.list(ctx); err != nil {
 		return err
 	}
@@ -50,7 +50,7 @@ func (d *Demo) Show(ctx context.Context, keep bool) (err error) {
 		return err
 	}
 	if keep {
-		d.say("The nodes keep running. Look at them with 'matriarch demo status --dir %[1]s', end them with 'matriarch demo down --dir %[1]s'.", d.cfg.Dir)
+		d.printf("The nodes keep running. Look at them with 'matriarch demo status --dir %[1]s', end them with 'matriarch demo down --dir %[1]s'.", d.cfg.Dir)
 	}
 	return nil
 }
@@ -66,22 +66,22 @@ func (d *Demo) outages(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	d.say("Killing the postmaster of %s, primary of worker group 1.", worker.Name)
+	d.printf("Killing the postmaster of %s, primary of worker group 1.", worker.Name)
 	gap1, err := d.outage(ctx, w, worker, "postmaster")
 	if err != nil {
 		return err
 	}
-	d.say("Writes were unavailable for %d ms.", gap1.Milliseconds())
+	d.printf("Writes were unavailable for %d ms.", gap1.Milliseconds())
 	coordinator, err := d.primary(ctx, 0)
 	if err != nil {
 		return err
 	}
-	d.say("Killing everything on %s, primary of the coordinator group, in one go.", coordinator.Name)
+	d.printf("Killing everything on %s, primary of the coordinator group, in one go.", coordinator.Name)
 	gap2, err := d.outage(ctx, w, coordinator, "")
 	if err != nil {
 		return err
 	}
-	d.say("Writes were unavailable for %d ms. Starting %s again.", gap2.Milliseconds(), coordinator.Name)
+	d.printf("Writes were unavailable for %d ms. Starting %s again.", gap2.Milliseconds(), coordinator.Name)
 	if err := d.restart(ctx, coordinator); err != nil {
 		return err
 	}
@@ -90,11 +90,11 @@ func (d *Demo) outages(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	d.say("Write gap after the killed worker postmaster:  %5d ms", gap1.Milliseconds())
-	d.say("Write gap after the killed coordinator node:   %5d ms", gap2.Milliseconds())
-	d.say("acknowledged %d, present %d, lost %d", t.Acknowledged, t.Present, t.Lost)
+	d.printf("Write gap after the killed worker postmaster:  %5d ms", gap1.Milliseconds())
+	d.printf("Write gap after the killed coordinator node:   %5d ms", gap2.Milliseconds())
+	d.printf("acknowledged %d, present %d, lost %d", t.Acknowledged, t.Present, t.Lost)
 	if t.Unknown > 0 {
-		d.say("(%d further inserts ended without an answer; %d of them are there. Either outcome is correct.)", t.Unknown, t.UnknownPresent)
+		d.printf("(%d further inserts ended without an answer; %d of them are there. Either outcome is correct.)", t.Unknown, t.UnknownPresent)
 	}
 	if t.Lost > 0 || t.Unexpected > 0 {
 		return fmt.Errorf("%w: %d of %d are missing, %d rows are there that no client wrote", ErrLost, t.Lost, t.Acknowledged, t.Unexpected)
@@ -113,11 +113,11 @@ func (d *Demo) beginWriting(ctx context.Context) (*workload.Writer, error) {
 		return nil, err
 	}
 	if strings.Contains(strings.ToLower(citus), "stand") {
-		d.say("NOTE: this machine has no Citus. Its stand-in for tests is in use: %s", citus)
+		d.printf("NOTE: this machine has no Citus. Its stand-in for tests is in use: %s", citus)
 	} else {
-		d.say("Citus is %s.", citus)
+		d.printf("Citus is %s.", citus)
 	}
-	d.say("A distributed table is there; a client inserts a row every %s through the coordinator.", writeEvery)
+	d.printf("A distributed table is there; a client inserts a row every %s through the coordinator.", writeEvery)
 	w := startWriter(ctx, dsn)
 	if err := waitWriting(ctx, w); err != nil {
 		w.Stop()
@@ -148,8 +148,8 @@ func (d *Demo) waitRecovered(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, healthyWait)
 	defer cancel()
 	var last string
-	err := poll.Until(ctx, look, func() (bool, error) {
-		_, f, err := d.formation(ctx)
+	err := poll.Until(ctx, pollInterval, func() (bool, error) {
+		_, f, err := d.fetchCluster(ctx)
 		if err != nil {
 			return false, nil //nolint:nilerr // asked again
 		}
@@ -174,8 +174,8 @@ func (d *Demo) waitRecovered(ctx context.Context) error {
 }
 
 func (d *Demo) list(ctx context.Context) error {
-	return again(ctx, func(ctx context.Context) error {
-		_, f, err := d.formation(ctx)
+	return retry(ctx, func(ctx context.Context) error {
+		_, f, err := d.fetchCluster(ctx)
 		if err == nil {
 			d.cfg.List(d.cfg.Out, f)
 		}
@@ -183,7 +183,7 @@ func (d *Demo) list(ctx context.Context) error {
 	})
 }
 
-func (d *Demo) say(format string, args ...any) { fmt.Fprintf(d.cfg.Out, format+"\n", args...) }
+func (d *Demo) printf(format string, args ...any) { fmt.Fprintf(d.cfg.Out, format+"\n", args...) }
 
 // restart starts a killed node and waits until the cluster is healthy.
 func (d *Demo) restart(ctx context.Context, n Node) error {

@@ -16,9 +16,9 @@ import (
 )
 
 const (
-	answerWait  = 30 * time.Second
-	healthyWait = 90 * time.Second
-	look        = 200 * time.Millisecond
+	answerWait   = 30 * time.Second
+	healthyWait  = 90 * time.Second
+	pollInterval = 200 * time.Millisecond
 )
 
 // progress shows one line: rewritten on a terminal, elsewhere printed when it has changed.
@@ -55,29 +55,29 @@ func (p *progress) end() {
 	}
 }
 
-// again asks until nothing is wrong: a leader or a primary may just be changing.
-func again(ctx context.Context, ask func(context.Context) error) error {
+// retry asks until nothing is wrong: a leader or a primary may just be changing.
+func retry(ctx context.Context, ask func(context.Context) error) error {
 	wait, cancel := context.WithTimeout(ctx, answerWait)
 	defer cancel()
 	var last error
-	if err := poll.Until(wait, look, func() (bool, error) { last = ask(wait); return last == nil, nil }); err != nil {
+	if err := poll.Until(wait, pollInterval, func() (bool, error) { last = ask(wait); return last == nil, nil }); err != nil {
 		return errors.Join(ctx.Err(), fmt.Errorf("asked for %s: %w", answerWait, last))
 	}
 	return nil
 }
 
-// waitAnswer waits until the first node leads, so that others can join.
-func (d *Demo) waitAnswer(ctx context.Context, began time.Time) error {
+// waitFirstLeader waits until the first node leads, so that others can join.
+func (d *Demo) waitFirstLeader(ctx context.Context, began time.Time) error {
 	p := newProgress(d.cfg.Out, began)
 	defer p.end()
 	p.show("first node starts")
 	ctx, cancel := context.WithTimeout(ctx, answerWait)
 	defer cancel()
 	var last error
-	err := poll.Until(ctx, look/4, func() (bool, error) {
-		st, _, err := d.formation(ctx)
+	err := poll.Until(ctx, pollInterval/4, func() (bool, error) {
+		st, _, err := d.fetchCluster(ctx)
 		last = err
-		return err == nil && st.Raft.Leads, d.ended(d.Nodes()[0])
+		return err == nil && st.Raft.Leads, d.checkAgentRuns(d.Nodes()[0])
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
 		return fmt.Errorf("the first node does not answer after %s: %w: see %s", answerWait, last, d.Nodes()[0].logFile())
@@ -85,8 +85,8 @@ func (d *Demo) waitAnswer(ctx context.Context, began time.Time) error {
 	return err
 }
 
-// ended is an error when the node's agent runs no more, with the last line of its log.
-func (d *Demo) ended(n Node) error {
+// checkAgentRuns is an error when the node's agent runs no more, with the last line of its log.
+func (d *Demo) checkAgentRuns(n Node) error {
 	if ids, err := n.currentPids(); err != nil || ids.Agent != 0 {
 		return err
 	}
@@ -114,7 +114,7 @@ func (d *Demo) waitHealthy(ctx context.Context, began time.Time) (time.Duration,
 	}
 	defer c.Close()
 	last := "no node answers"
-	err = poll.Until(ctx, look, func() (bool, error) {
+	err = poll.Until(ctx, pollInterval, func() (bool, error) {
 		st, err := c.Cluster(ctx)
 		if err != nil {
 			p.show("waiting for an answer")

@@ -75,14 +75,14 @@ func startWriter(ctx context.Context, dsn string) *workload.Writer {
 func waitWriting(ctx context.Context, w *workload.Writer) error {
 	ctx, cancel := context.WithTimeout(ctx, outageWait)
 	defer cancel()
-	if err := w.WaitAck(ctx, int(calm/writeEvery)); err != nil {
+	if err := w.WaitAck(ctx, int(steadyWriteTime/writeEvery)); err != nil {
 		return fmt.Errorf("writes have not come back within %s: %w", outageWait, err)
 	}
 	return nil
 }
 
 func connect(ctx context.Context, dsn string) (conn *pgx.Conn, err error) {
-	err = again(ctx, func(ctx context.Context) error { conn, err = pgx.Connect(ctx, dsn); return err })
+	err = retry(ctx, func(ctx context.Context) error { conn, err = pgx.Connect(ctx, dsn); return err })
 	return conn, err
 }
 

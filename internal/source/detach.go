@@ -15,10 +15,10 @@ import (
 
 // Copy is what a finished copy holds.
 type Copy struct {
-	Superuser string       // that Matriarch worked as in the original
-	Databases []string     // that Matriarch managed there
-	Census    citus.Census // nil: no database has Citus
-	Notes     []string     // what was changed, for the operator
+	Superuser string         // that Matriarch worked as in the original
+	Databases []string       // that Matriarch managed there
+	Census    citus.Topology // nil: no database has Citus
+	Notes     []string       // what was changed, for the operator
 
 	group fsm.GroupID
 }
@@ -59,7 +59,7 @@ func (x *Copy) detach(ctx context.Context, c *pgx.Conn) error {
 			return fmt.Errorf("this backup holds group %d, not group %d: check the name given to --from-backup", l.Group, x.group)
 		}
 		if x.Census == nil {
-			x.Census = citus.Census{}
+			x.Census = citus.Topology{}
 		}
 		x.Census[db] = *l
 	}
@@ -68,7 +68,7 @@ func (x *Copy) detach(ctx context.Context, c *pgx.Conn) error {
 		{serversSQL, "foreign servers of database " + db + " that lead nowhere now"},
 		{othersSQL, "foreign servers of database " + db + " that are unchanged, and may reach what the original reaches"},
 	} {
-		rows, _ := c.Query(ctx, step.sql, citus.Nowhere)
+		rows, _ := c.Query(ctx, step.sql, citus.DetachedHostPrefix)
 		names, err := pgx.CollectRows(rows, pgx.RowTo[string])
 		if err != nil {
 			return fmt.Errorf("detach subscriptions and foreign servers: %w", err)

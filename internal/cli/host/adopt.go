@@ -27,7 +27,7 @@ const adoptedSuperuser = "matriarch"
 // initialData is the data with which the first node of a group starts: an adopted data directory, or a restored backup
 // of another cluster. The zero value means that there is none.
 type initialData struct {
-	census    citus.Census
+	census    citus.Topology
 	origin    fsm.Origin
 	databases []string
 	install   func(*pgmanager.Instance) error // prepares the data to be run; the instance has the cluster's passwords
@@ -124,7 +124,7 @@ func inspectAdoptedData(
 	return data, nil
 }
 
-func readCitusMetadata(ctx context.Context, m *pgmanager.Instance, a adopt.Adoption) (all citus.Census, err error) {
+func readCitusMetadata(ctx context.Context, m *pgmanager.Instance, a adopt.Adoption) (all citus.Topology, err error) {
 	b, err := m.Adopter.QueryCitus(ctx, a, citus.LayoutSQL)
 	if err == nil {
 		err = json.Unmarshal(b, &all)
@@ -137,7 +137,7 @@ func readCitusMetadata(ctx context.Context, m *pgmanager.Instance, a adopt.Adopt
 
 // adoptGroup sets the node's group to the group in the Citus metadata. It refuses data that does not fit the command,
 // or the group that the user asked for.
-func adoptGroup(cfg *config.Config, census citus.Census, want *fsm.GroupID, isWorker bool) error {
+func adoptGroup(cfg *config.Config, census citus.Topology, want *fsm.GroupID, isWorker bool) error {
 	g, err := census.Group()
 	hasNoWorkers := len(census.Workers()) == 0
 	switch {

@@ -167,7 +167,7 @@ func requestMembership(
 		req.Point = from.Point
 	}
 	if err == nil && data.census != nil {
-		req.Census, err = json.Marshal(data.census.Of(fsm.GroupID(req.Group)))
+		req.Census, err = json.Marshal(data.census.RestrictTo(fsm.GroupID(req.Group)))
 	}
 	if err != nil {
 		return res, err

@@ -54,12 +54,12 @@ func List(match func(Process) bool) ([]Process, error) {
 	return out, nil
 }
 
-// endLimit is how long processes may take to exit after SIGKILL.
-const endLimit = 10 * time.Second
+// killTimeout is how long processes may take to exit after SIGKILL.
+const killTimeout = 10 * time.Second
 
 // KillAll simulates a power failure: it stops and then kills the processes that which returns, until none is left.
 func KillAll(which func() ([]Process, error)) error {
-	for deadline := time.Now().Add(endLimit); ; time.Sleep(2 * time.Millisecond) {
+	for deadline := time.Now().Add(killTimeout); ; time.Sleep(2 * time.Millisecond) {
 		left, err := which()
 		if err != nil || len(left) == 0 {
 			return err

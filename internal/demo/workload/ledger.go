@@ -41,51 +41,51 @@ func LedgerOf(acks ...Ack) *Ledger {
 	return n
 }
 
-func (n *Ledger) addWriter() {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.writers++
+func (l *Ledger) addWriter() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.writers++
 }
 
-func (n *Ledger) removeWriter() {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.writers, n.ended = n.writers-1, time.Now()
+func (l *Ledger) removeWriter() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.writers, l.ended = l.writers-1, time.Now()
 }
 
 // next returns the number for a new attempt.
-func (n *Ledger) next() int64 {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.tried++
-	return n.tried
+func (l *Ledger) next() int64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.tried++
+	return l.tried
 }
 
-func (n *Ledger) record(number int64, host string, sent bool, err error) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
+func (l *Ledger) record(number int64, host string, sent bool, err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	if err == nil {
-		n.acks = append(n.acks, Ack{number, time.Now(), host})
+		l.acks = append(l.acks, Ack{number, time.Now(), host})
 		return
 	}
-	n.failures = append(n.failures, Failure{time.Now(), sent, err})
+	l.failures = append(l.failures, Failure{time.Now(), sent, err})
 	if sent {
-		n.unknown = append(n.unknown, number)
+		l.unknown = append(l.unknown, number)
 	}
 }
 
 // Acks returns the acknowledgements so far, oldest first.
-func (n *Ledger) Acks() []Ack {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return slices.Clone(n.acks)
+func (l *Ledger) Acks() []Ack {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.Clone(l.acks)
 }
 
 // countAcksAfter counts the acknowledged numbers that are greater than number.
-func (n *Ledger) countAcksAfter(number int64) (count int) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	for _, a := range slices.Backward(n.acks) {
+func (l *Ledger) countAcksAfter(number int64) (count int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, a := range slices.Backward(l.acks) {
 		if a.N <= number {
 			break
 		}
@@ -95,28 +95,28 @@ func (n *Ledger) countAcksAfter(number int64) (count int) {
 }
 
 // Tried returns the number of attempts that have started.
-func (n *Ledger) Tried() int64 {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.tried
+func (l *Ledger) Tried() int64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.tried
 }
 
 // Failures returns the unacknowledged attempts since the given time.
-func (n *Ledger) Failures(since time.Time) []Failure {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	i, _ := slices.BinarySearchFunc(n.failures, since, func(f Failure, t time.Time) int { return f.At.Compare(t) })
-	return slices.Clone(n.failures[i:])
+func (l *Ledger) Failures(since time.Time) []Failure {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	i, _ := slices.BinarySearchFunc(l.failures, since, func(f Failure, t time.Time) int { return f.At.Compare(t) })
+	return slices.Clone(l.failures[i:])
 }
 
 // LastError returns the error of the latest failed attempt, or nil.
-func (n *Ledger) LastError() error {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if len(n.failures) == 0 {
+func (l *Ledger) LastError() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(l.failures) == 0 {
 		return nil
 	}
-	return n.failures[len(n.failures)-1].Err
+	return l.failures[len(l.failures)-1].Err
 }
 
 // Gap is a period without an acknowledgement.
@@ -128,14 +128,14 @@ type Gap struct {
 
 // Gaps returns the gaps that are longer than least and end after since. A gap that continues is measured until now, or
 // until the last writer stopped.
-func (n *Ledger) Gaps(since time.Time, least time.Duration) []Gap {
-	n.mu.Lock()
-	defer n.mu.Unlock()
+func (l *Ledger) Gaps(since time.Time, least time.Duration) []Gap {
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	now := time.Now()
-	if n.writers == 0 {
-		now = n.ended
+	if l.writers == 0 {
+		now = l.ended
 	}
-	return gaps(n.acks, since, now, least)
+	return gaps(l.acks, since, now, least)
 }
 
 func gaps(acks []Ack, since, now time.Time, least time.Duration) (out []Gap) {
@@ -154,8 +154,8 @@ func gaps(acks []Ack, since, now time.Time, least time.Duration) (out []Gap) {
 }
 
 // LongestGap returns the longest gap since the given time.
-func (n *Ledger) LongestGap(since time.Time) (longest Gap) {
-	for _, g := range n.Gaps(since, 0) {
+func (l *Ledger) LongestGap(since time.Time) (longest Gap) {
+	for _, g := range l.Gaps(since, 0) {
 		if g.Took > longest.Took {
 			longest = g
 		}
@@ -177,15 +177,15 @@ type Tally struct {
 }
 
 // Tally compares the ledger with the numbers that are present. Call it after all writers have stopped.
-func (n *Ledger) Tally(present []int64) Tally {
-	n.mu.Lock()
-	defer n.mu.Unlock()
+func (l *Ledger) Tally(present []int64) Tally {
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	there := map[int64]bool{}
 	for _, x := range present {
 		there[x] = true
 	}
-	t := Tally{Acknowledged: len(n.acks), Unknown: len(n.unknown)}
-	for _, a := range n.acks {
+	t := Tally{Acknowledged: len(l.acks), Unknown: len(l.unknown)}
+	for _, a := range l.acks {
 		if there[a.N] {
 			t.Present++
 		} else {
@@ -193,7 +193,7 @@ func (n *Ledger) Tally(present []int64) Tally {
 		}
 		delete(there, a.N)
 	}
-	for _, x := range n.unknown {
+	for _, x := range l.unknown {
 		if there[x] {
 			t.UnknownPresent++
 		}

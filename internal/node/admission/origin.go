@@ -42,7 +42,7 @@ func (gate *Gate) checkAdopted(ctx context.Context, s *fsm.State, r transport.Jo
 	if r.Census == nil {
 		return nil
 	}
-	var worker citus.Census
+	var worker citus.Topology
 	if err := json.Unmarshal(r.Census, &worker); err != nil {
 		return rpc.Refusef("read the Citus metadata of %s: %v", r.Name, err)
 	}
@@ -53,19 +53,19 @@ func (gate *Gate) checkAdopted(ctx context.Context, s *fsm.State, r transport.Jo
 	if gate.Citus == nil {
 		return rpc.Refusef("this cluster runs without Citus, so it adopts no worker")
 	}
-	coordinator, err := gate.Citus.Admin.Census(ctx, wants)
+	coordinator, err := gate.Citus.Admin.Topology(ctx, wants)
 	if err != nil {
 		return rpc.Refusef("compare %s with the coordinator: %v; try again when 'matriarch list' shows a primary of group 0", r.Name, err)
 	}
 	g := fsm.GroupID(r.Group)
-	if err := coordinator.Owns(worker, g); err != nil {
+	if err := coordinator.CheckWorker(worker, g); err != nil {
 		return rpc.Refusef("the data directory of %s does not belong to this coordinator: %v; it is of another cluster or another time, or shards are being moved", r.Name, err)
 	}
 	at, err := plan.ParseAddr(r.Addresses.PG)
 	if err != nil {
 		return rpc.Refusef("%v", err)
 	}
-	for _, l := range coordinator.Of(g) {
+	for _, l := range coordinator.RestrictTo(g) {
 		if row := l.Workers[g].Addr; isServedElsewhere(ctx, row, at) {
 			return rpc.Refusef("the coordinator reaches group %d at %s, where a server answers, and %s is at %s: adopt that server; if it is the same one, give that address with --pg-listen, or change the row with citus_update_node", g, row, r.Name, at)
 		}

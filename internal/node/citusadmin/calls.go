@@ -155,7 +155,7 @@ func inEachDatabase(ws []plan.Wanted, do func(plan.Wanted, *admin.CitusAnswer) e
 func (adm *Admin) removeGroup(ctx context.Context, l *env.Leadership, g fsm.GroupID, dropCopies bool) error {
 	ws, err := plan.WantAll(adm.State())
 	if err == nil {
-		err = adm.Citus.Admin.Removable(ctx, ws, g)
+		err = adm.Citus.Admin.CheckRemovable(ctx, ws, g)
 	}
 	if err == nil && !dropCopies {
 		err = adm.Citus.Admin.CheckNoReplicas(ctx, ws, g)

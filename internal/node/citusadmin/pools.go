@@ -39,5 +39,5 @@ func (adm *Admin) tryPools(ctx context.Context, s *fsm.State, port int, database
 		}
 		servers[n.Name] = at
 	}
-	return adm.Citus.Admin.TryPools(ctx, port, servers, databases)
+	return adm.Citus.Admin.CheckPoolers(ctx, port, servers, databases)
 }

@@ -209,7 +209,7 @@ func (pl Planner) DryRun(ctx context.Context, q admin.SwitchQuestion) (fsm.NodeI
 	}
 	ctx, cancel := context.WithTimeout(ctx, dryRunTimeout)
 	defer cancel()
-	if last, heard := l.Live(g.Lease.Holder); heard {
+	if last, heard := l.LastKeepalive(g.Lease.Holder); heard {
 		wait, cancel := context.WithTimeout(ctx, 2*receiveTimeout) // A frozen node never answers.
 		defer cancel()
 		if err := pl.checkReplays(wait, s.Nodes[to], last.Report.Replay); err != nil {
