@@ -148,8 +148,9 @@ packages-test: packages $(TREE) ## install and remove the packages in a Debian t
 release: ## build what is published into DIST/release: binaries, checksums, bills of materials
 	@VERIFY=$(VERIFY) deploy/release/release.sh "$(VERSION)" $(DIST)/release
 
-generate: ## rewrite the files made from the code
+generate: ## rewrite the files made from the code, and the golden files of the user interfaces
 	@go generate ./...
+	@$(GOTEST) -short ./fsm/decide ./deploy/monitoring ./internal/ui ./internal/cli $(addprefix ./internal/cli/,access backup citus config inspect operate) -update
 
 clean: ## remove what was built
 	@rm -rf bin dist .cache

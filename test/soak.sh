@@ -35,7 +35,7 @@ echo "and once, as the time allows: every case of every test with real servers, 
 export GOFLAGS='-buildvcs=false'
 if ((minutes >= 40)); then
   part tests env MATRIARCH_SOAK=1 .cache/gotestsum --format pkgname-and-test-fails --hide-summary skipped --jsonfile $out/tests.json -- \
-    -count=1 -timeout 2h -p 1 $(go run ./test/field -packages) ./test/citus-standin ./test/page
+    -count=1 -timeout 2h -p 1 $(go run ./test/field -packages) ./citus/... ./pgmanager/... ./test/citus-standin ./test/page
   go run ./test/field $out/tests.json || failed+=(field)
 fi
 ((minutes >= 20)) && part incidents env MATRIARCH_SOAK=1 go test -buildvcs=false -count=1 -timeout 1h -run TestIncidents ./test/chaos
