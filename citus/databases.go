@@ -27,8 +27,8 @@ func (p *Pool) ensureDatabase(ctx context.Context, addr plan.Addr, database stri
 	return metadata.Wrap(p.prepareDatabase(ctx, c), "prepare database %s on %s", database, addr)
 }
 
-// CloseUnlistedDatabases ends the sessions with databases that are not listed any more and returns their names. They are left as they are:
-// they are not dropped, and their rows are not kept right.
+// CloseUnlistedDatabases closes the sessions in databases that are no longer listed, and returns the names of these
+// databases. They are neither dropped nor maintained from then on.
 func (p *Pool) CloseUnlistedDatabases(databases []string) []string {
 	p.Gate.mu.Lock()
 	defer p.Gate.mu.Unlock()
@@ -48,7 +48,7 @@ func (p *Pool) CloseUnlistedDatabases(databases []string) []string {
 	return slices.Compact(left)
 }
 
-// createDatabase makes a database at most once.
+// createDatabase creates a database unless it has existed before: a database that a user dropped stays dropped.
 func (p *Pool) createDatabase(ctx context.Context, addr plan.Addr, database string) error {
 	c, err := p.dial(ctx, addr, "postgres")
 	if err != nil {
@@ -85,9 +85,9 @@ func (p *Pool) prepareDatabase(ctx context.Context, c *pgx.Conn) error {
 	}
 	return pgx.BeginFunc(ctx, c, func(tx pgx.Tx) error {
 		for _, sql := range []string{
-			"SET LOCAL citus.enable_ddl_propagation = off", // every node gets its own
+			"SET LOCAL citus.enable_ddl_propagation = off", // Each node has its own tables.
 			"SET LOCAL client_min_messages = warning",
-			"SET LOCAL log_error_verbosity = terse", // more would show the row with the password
+			"SET LOCAL log_error_verbosity = terse", // A more verbose error would show the password.
 			"CREATE SCHEMA IF NOT EXISTS matriarch",
 			`CREATE TABLE IF NOT EXISTS matriarch.conductor (
 				one bool PRIMARY KEY DEFAULT true CHECK (one), term bigint NOT NULL, at timestamptz NOT NULL DEFAULT now())`,
@@ -104,8 +104,9 @@ func (p *Pool) prepareDatabase(ctx context.Context, c *pgx.Conn) error {
 	})
 }
 
-// writePassword stores the password for all nodes, or takes it away where links show certificates. It travels as data of COPY: a
-// statement that holds it, or has it as a parameter, can be read in the server's log and in what extensions keep.
+// writePassword stores the password for connections between nodes, or deletes it if they use certificates. It sends the
+// password as COPY data, because statements and their parameters can appear in the server log and in the statistics of
+// extensions.
 func (p *Pool) writePassword(ctx context.Context, tx pgx.Tx) error {
 	info := p.Dialer.Authinfo()
 	var have string

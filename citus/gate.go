@@ -30,7 +30,7 @@ func (g *Gate) IsIdle() bool {
 	return true
 }
 
-// yieldToPause is for work in a round that can take long and is as well done later: the context ends when a Pause is announced.
+// yieldToPause returns a context that is cancelled when a pause begins. It is for slow work that can be repeated later.
 func (g *Gate) yieldToPause(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	g.cancelSlowWork.Store(&cancel)
@@ -43,7 +43,7 @@ func (g *Gate) yieldToPause(ctx context.Context) (context.Context, context.Cance
 	}
 }
 
-// BeginPause has rounds give way to a Pause, and no other begin.
+// BeginPause cancels the slow steps of the running round, and keeps new rounds from starting.
 func (g *Gate) BeginPause() {
 	g.pausing.Add(1)
 	if end := g.cancelSlowWork.Load(); end != nil {
@@ -51,5 +51,5 @@ func (g *Gate) BeginPause() {
 	}
 }
 
-// ErrPaused says that a Pause takes or holds its locks, which a round would wait for.
+// ErrPaused means that a pause is taking or holding its locks, for which a round would have to wait.
 var ErrPaused = errors.New("a switchover holds the metadata")

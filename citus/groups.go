@@ -17,7 +17,7 @@ import (
 	"matriarch/internal/pgsql"
 )
 
-// startTimeout bounds what makes Citus plan a rebalance: it asks all nodes for sizes.
+// startTimeout bounds an operator's request. To plan a rebalance, Citus asks all nodes for the sizes of their shards.
 const startTimeout = time.Minute
 
 // ErrHasShards says that a group has the only placement of some shard.
@@ -26,8 +26,9 @@ var ErrHasShards = errors.New("holds the only copy of shards")
 // RebalanceOptions say how shards are spread.
 type RebalanceOptions struct {
 	Strategy string `json:"strategy,omitempty"` // by_shard_count or by_disk_size; empty: the database's default
-	// Mode is how a shard is copied: auto, force_logical or block_writes; empty: auto, which refuses a table that has neither a
-	// primary key nor a replica identity. A logical move does not pass a pool that lacks the replication protocol.
+	// Mode is the shard transfer mode: auto (the default), force_logical or block_writes. auto refuses a table that has
+	// neither a primary key nor a replica identity. A logical move fails through a connection pooler that does not
+	// support the replication protocol.
 	Mode string `json:"mode,omitempty"`
 }
 
@@ -71,8 +72,8 @@ func listShards(ctx context.Context, q metadata.Querier, sql string, g fsm.Group
 	})
 }
 
-// Rebalance starts moving shards in the background of one database and returns the job's id; 0: nothing has to move. It returns
-// ErrNewerTerm when the database has seen a higher term.
+// Rebalance starts a background job that rebalances one database. It returns the job's id, or 0 if no shard has to
+// move. It returns ErrNewerTerm if the database has seen a higher term.
 func (adm *Admin) Rebalance(
 	ctx context.Context, term uint64, want plan.Wanted, o RebalanceOptions,
 ) (job int64, err error) {
@@ -98,8 +99,8 @@ func (adm *Admin) StopRebalance(ctx context.Context, term uint64, want plan.Want
 	return metadata.Wrap(err, "stop rebalance of %s", want.Database)
 }
 
-// Drain lets a group take no more shards of one database and starts moving away those it has. It returns the job's id; 0: there
-// is nothing to move.
+// Drain stops Citus from placing shards of one database on a group, and starts a job that moves the group's shards
+// away. It returns the job's id, or 0 if no shard has to move.
 func (adm *Admin) Drain(
 	ctx context.Context, term uint64, want plan.Wanted, g fsm.GroupID, o RebalanceOptions,
 ) (job int64, err error) {
@@ -124,7 +125,7 @@ func (adm *Admin) Undrain(ctx context.Context, term uint64, want plan.Wanted, g 
 	return metadata.Wrap(err, "undrain group %d of %s", g, want.Database)
 }
 
-// setShouldHaveShards marks all rows of a group, since the first may become a secondary's.
+// setShouldHaveShards marks all rows of a group, because the primary's row may later become a secondary's.
 func (adm *Admin) setShouldHaveShards(ctx context.Context, s *metadata.Session, g fsm.GroupID, may bool) error {
 	return adm.Dialer.Write(ctx, s, true, func(tx pgx.Tx) error {
 		a, err := metadata.Observe(ctx, tx)
@@ -147,9 +148,9 @@ func (adm *Admin) setShouldHaveShards(ctx context.Context, s *metadata.Session, 
 	})
 }
 
-// RemoveGroup takes a group's rows out of every database. While it holds the only placement of a shard in any of them nothing
-// is removed, and the error is an ErrHolds that names tables and shards. Reconcile registers the group again unless Wanted.Gone
-// names it or Wanted.Primaries lacks it.
+// RemoveGroup deletes a group's rows in every database. If the group has the only placement of any shard, it deletes
+// nothing and returns an ErrHasShards that names the shards. Reconcile registers the group again unless the group is in
+// Wanted.Retired or absent from Wanted.Primaries.
 func (adm *Admin) RemoveGroup(ctx context.Context, term uint64, wants []plan.Wanted, g fsm.GroupID) error {
 	if err := adm.CheckRemovable(ctx, wants, g); err != nil {
 		return err
@@ -165,7 +166,7 @@ func (adm *Admin) RemoveGroup(ctx context.Context, term uint64, wants []plan.Wan
 	return nil
 }
 
-// CheckRemovable looks whether a group's rows could go: the error is RemoveGroup's. It changes nothing and needs no term.
+// CheckRemovable returns the error with which RemoveGroup would refuse. It changes nothing and needs no term.
 func (adm *Admin) CheckRemovable(ctx context.Context, wants []plan.Wanted, g fsm.GroupID) error {
 	if g == 0 {
 		return errors.New("remove group 0: the coordinator cannot be removed")
@@ -228,8 +229,8 @@ func (adm *Admin) removeRows(ctx context.Context, s *metadata.Session, database 
 	})
 }
 
-// onCoordinator opens a session of its own, so that long work keeps no round of Reconcile waiting, and makes sure that the
-// wanted primary is at its other end.
+// onCoordinator calls f with a new session, after verifying that the server is the coordinator's expected primary. A
+// separate session keeps slow work from delaying Reconcile.
 func (adm *Admin) onCoordinator(ctx context.Context, term uint64, want plan.Wanted, f func(context.Context, *metadata.Session) error) error {
 	at := want.Primaries[0]
 	if at.Addr.IsZero() {

@@ -14,7 +14,7 @@ import (
 	"matriarch/internal/pgsql"
 )
 
-// Move is one shard on its way, or planned to go, from one node to another.
+// Move is a planned or running transfer of one shard to another node.
 type Move struct {
 	Table  string    `json:"table"`
 	Shard  int64     `json:"shard"`
@@ -34,10 +34,10 @@ type Job struct {
 	Started     *time.Time     `json:"started,omitempty"`
 	Finished    *time.Time     `json:"finished,omitempty"`
 	Tasks       map[string]int `json:"tasks"`            // how many are blocked, runnable, running, done, error, ...
-	Errors      []string       `json:"errors,omitempty"` // what tasks that failed or are tried again said
+	Errors      []string       `json:"errors,omitempty"` // messages of failed or retried tasks
 }
 
-// Active reports whether shards move or will.
+// Active reports whether the job is moving shards or is about to.
 func (j Job) Active() bool {
 	switch j.State {
 	case "scheduled", "running", "cancelling", "failing":
@@ -46,7 +46,7 @@ func (j Job) Active() bool {
 	return false
 }
 
-// Done returns how many tasks of how many are done.
+// Done returns the number of finished tasks and of all tasks.
 func (j Job) Done() (done, all int) {
 	for _, n := range j.Tasks {
 		all += n
@@ -54,10 +54,10 @@ func (j Job) Done() (done, all int) {
 	return j.Tasks["done"], all
 }
 
-// Progress is what moves in one database.
+// Progress describes the shard moves of one database.
 type Progress struct {
 	Job   *Job   `json:"job,omitempty"` // the newest rebalance; nil: there was none
-	Moves []Move `json:"moves"`         // of now, also those that no job began
+	Moves []Move `json:"moves"`         // current moves, including those outside a job
 }
 
 const currentMovesSQL = `SELECT table_name::text, shardid, coalesce(source_shard_size, 0), coalesce(target_shard_size, 0), sourcename, sourceport,
@@ -86,7 +86,7 @@ func newestJob(ctx context.Context, q metadata.Querier) (*Job, error) {
 	return &j, j.parseDetails(details)
 }
 
-// parseDetails takes from Citus' description of the tasks what people need.
+// parseDetails sets Tasks and Errors from the details column of citus_rebalance_status.
 func (j *Job) parseDetails(details []byte) error {
 	var d struct {
 		Tasks []struct {
@@ -120,7 +120,7 @@ func (adm *Admin) Plan(ctx context.Context, want plan.Wanted, o RebalanceOptions
 	return moves, metadata.Wrap(err, "plan rebalance of %s", want.Database)
 }
 
-// Progress looks at the newest rebalance of one database and at the shards that move now. It needs no term.
+// Progress returns the newest rebalance job of one database and the current moves. It needs no term.
 func (adm *Admin) Progress(ctx context.Context, want plan.Wanted) (Progress, error) {
 	var out Progress
 	err := adm.onCoordinator(ctx, 0, want, func(ctx context.Context, s *metadata.Session) (err error) {
@@ -136,8 +136,8 @@ func (adm *Admin) Progress(ctx context.Context, want plan.Wanted) (Progress, err
 	return out, nil
 }
 
-// MovesRunning names what keeps a switchover from getting its lock in one database: moves under way and a job that will begin
-// more. It needs no term.
+// MovesRunning describes the running moves and the active job of one database, which would keep a switchover from
+// getting its locks. It needs no term.
 func (adm *Admin) MovesRunning(ctx context.Context, want plan.Wanted) ([]string, error) {
 	g, err := adm.Progress(ctx, want)
 	const undefinedFunction = "42883" // a Citus that cannot rebalance in the background

@@ -16,7 +16,7 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// owner is a role with distributed tables that a server does not let in by the rules that Matriarch writes.
+// owner is a role that owns distributed tables, and that Matriarch's rules in pg_hba.conf do not admit to a server.
 type owner struct {
 	group fsm.GroupID // of the server
 	name  string
@@ -36,8 +36,9 @@ func (o owner) describe(at plan.Addr, certificates bool) string {
 	return what + "put its password into pg_dist_authinfo on every node"
 }
 
-// describeRefusedOwners names the roles that own distributed tables and cannot log in between the nodes. Citus makes, copies and moves a table as its
-// owner, so one such role fails everybody's create_distributed_table and rebalance.
+// describeRefusedOwners names the roles that own distributed tables and cannot log in between the nodes. Citus creates,
+// copies and moves a table as its owner, so one such role makes create_distributed_table and rebalancing fail for all
+// roles.
 func (adm *Admin) describeRefusedOwners(ctx context.Context, want plan.Wanted, seen map[fsm.GroupID]plan.Actual) []string {
 	if seen[0].Extension == "" {
 		return nil
@@ -66,7 +67,8 @@ func (adm *Admin) describeRefusedOwners(ctx context.Context, want plan.Wanted, s
 	return adm.describeFailedLogins(ctx, want, found)
 }
 
-// listOwnersWithoutCredentials lists the owners that a server neither lets in by the cluster's certificates nor has a password for.
+// listOwnersWithoutCredentials lists the owners that have neither the right to use the cluster's certificates nor a
+// password in pg_dist_authinfo.
 func (adm *Admin) listOwnersWithoutCredentials(ctx context.Context, g fsm.GroupID, at plan.Endpoint) ([]owner, error) {
 	const sql = `WITH RECURSIVE linked AS (SELECT oid FROM pg_roles WHERE rolname = $1
 			UNION SELECT m.member FROM pg_auth_members m JOIN linked l ON m.roleid = l.oid)
@@ -88,8 +90,8 @@ func (adm *Admin) listOwnersWithoutCredentials(ctx context.Context, g fsm.GroupI
 	}, sql, pgconf.LinkRole)
 }
 
-// describeFailedLogins has Citus connect as each of them from the coordinator, since lines of the user's in pg_hba.conf may let them in, and tells of those who
-// fail.
+// describeFailedLogins makes Citus connect from the coordinator as each owner, and describes the failures. The user's
+// own rules in pg_hba.conf may admit an owner.
 func (adm *Admin) describeFailedLogins(ctx context.Context, want plan.Wanted, owners []owner) (problems []string) {
 	const check = "SELECT citus_check_connection_to_node($1, $2::int)"
 	// The status already reports a coordinator that does not answer.

@@ -30,7 +30,7 @@ type Pool struct {
 	BeforeRecovery func(context.Context) // Tests set it. It runs between the first observation and a recovery.
 }
 
-// lastRecovery remembers the last recovery and what the cluster looked like then.
+// lastRecovery records when prepared transactions were last recovered, and which primaries took part.
 type lastRecovery struct {
 	at          time.Time
 	fingerprint string
@@ -60,7 +60,7 @@ func (p *Pool) closeAll() {
 	}
 }
 
-// setTerm prepares the pool for a term. Sessions carry theirs in their name, so another term needs other sessions.
+// setTerm closes all sessions when the term changes, because a session's application_name contains its term.
 func (p *Pool) setTerm(term uint64) {
 	if p.term != term {
 		p.closeAll()
@@ -80,7 +80,7 @@ func (p *Pool) beginRound(term uint64) error {
 	return nil
 }
 
-// session returns the living session of a place or opens one.
+// session returns the open session with an endpoint, or opens a new one.
 func (p *Pool) session(ctx context.Context, at plan.Endpoint) (*metadata.Session, error) {
 	if s := p.existingSession(at); s != nil {
 		return s, nil
@@ -96,7 +96,7 @@ func (p *Pool) session(ctx context.Context, at plan.Endpoint) (*metadata.Session
 	return s, nil
 }
 
-// existingSession returns the living session of a place, or nil.
+// existingSession returns the open session with an endpoint, or nil.
 func (p *Pool) existingSession(at plan.Endpoint) *metadata.Session {
 	p.sessionsMu.Lock()
 	defer p.sessionsMu.Unlock()
@@ -106,7 +106,7 @@ func (p *Pool) existingSession(at plan.Endpoint) *metadata.Session {
 	return nil
 }
 
-// closeUnwantedSessions ends the sessions of a database with servers that are not wanted any more.
+// closeUnwantedSessions closes one database's sessions with servers that are no longer primaries.
 func (p *Pool) closeUnwantedSessions(want plan.Wanted) {
 	wanted := slices.Collect(maps.Values(want.PrimaryEndpoints()))
 	for at, s := range p.sessions {

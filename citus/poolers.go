@@ -16,8 +16,9 @@ import (
 	"matriarch/internal/pgsql"
 )
 
-// CheckPoolers connects to the connection pool beside each PostgreSQL, to each database, as Citus does where pg_dist_poolinfo names its port, and sees
-// whether the server behind it is the right one. servers are the addresses of PostgreSQL by cluster_name. The error names what failed, node by node.
+// CheckPoolers connects to each database through the connection pooler on each node, as Citus would, and checks that
+// the pooler leads to that node's PostgreSQL. servers maps each cluster_name to the address of its PostgreSQL. The
+// error names one failure for each node.
 func (adm *Admin) CheckPoolers(ctx context.Context, port int, servers map[string]plan.Addr, databases []string) error {
 	names := slices.Sorted(maps.Keys(servers))
 	errs := make([]error, len(names))
@@ -41,7 +42,8 @@ func (adm *Admin) checkPooler(ctx context.Context, name string, at plan.Addr, da
 	if err != nil {
 		return err
 	}
-	cfg.RuntimeParams = map[string]string{"application_name": "matriarch pool check"} // a pool refuses what Citus does not send
+	// A pooler refuses startup parameters that it does not know.
+	cfg.RuntimeParams = map[string]string{"application_name": "matriarch pool check"}
 	cfg.DefaultQueryExecMode = pgx.QueryExecModeSimpleProtocol
 	c, err := pgx.ConnectConfig(ctx, cfg)
 	if err != nil {

@@ -11,9 +11,12 @@ import (
 	"matriarch/fsm"
 )
 
-// PrewriteAddress writes the coming primary of a group, which wants name, into the copies of all other primaries, and commits when open is closed. So clients
-// that ask the others find it in the moment in which it lets them in; those who need the group's shards wait until then, as they would for a
-// switchover. When ctx ends before, everything is taken back. A coordinator that was not met yet is left to the next round, and a Pause ends it.
+// PrewriteAddress writes the address of a group's next primary, which wants must already name, on all other primaries,
+// and commits when open is closed. Clients thus find the new primary as soon as it admits them. Until then, clients
+// that need the group's shards wait as they would during a switchover.
+//
+// If ctx ends or a pause begins first, the changes are rolled back. A coordinator on which the pool has not yet run a
+// transaction is left to the next round.
 func (p *Pool) PrewriteAddress(ctx context.Context, term uint64, wants []plan.Wanted, group fsm.GroupID, open <-chan struct{}) error {
 	if err := p.beginRound(term); err != nil {
 		return err
@@ -23,13 +26,13 @@ func (p *Pool) PrewriteAddress(ctx context.Context, term uint64, wants []plan.Wa
 	defer done()
 	var all metadata.Parallel
 	for _, w := range wants {
-		w.Secondaries = nil // their rows swap addresses with the primaries'; more is for Reconcile
+		w.Secondaries = nil // Their rows only swap addresses with the primaries'. Reconcile does the rest.
 		for g, at := range w.PrimaryEndpoints() {
 			if s := p.existingSession(at); g == group || g == 0 && (s == nil || s.Fresh) {
 				continue
 			}
 			all.Go(func() error {
-				s, err := p.session(ctx, at) // the round that gave way may have cost one
+				s, err := p.session(ctx, at) // A cancelled round may have closed the session.
 				if err == nil {
 					err = p.prewriteOn(ctx, s, w, g, open)
 				}

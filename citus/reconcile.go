@@ -15,28 +15,28 @@ import (
 	"matriarch/fsm"
 )
 
-// memberTimeout bounds one step that makes Citus speak to all nodes.
+// memberTimeout bounds one step of a round. Citus may contact all nodes during a step.
 const memberTimeout = 15 * time.Second
 
 // Report is the outcome of one round for one database.
 type Report struct {
 	Database    string          `json:"database"`
-	Synced      bool            `json:"synced"`             // the rows of every group with a primary are right everywhere and nothing was left to do
-	Differences []string        `json:"-"`                  // found in this round, put right or tried
-	Problems    []string        `json:"problems,omitempty"` // found in this round, for an operator
-	Waits       []string        `json:"-"`                  // what keeps it from being in sync although there is nothing to put right just now
-	Prepared    []plan.Prepared `json:"-"`                  // old prepared transactions on the primaries that answered, of any database
+	Synced      bool            `json:"synced"`             // all copies are correct, and nothing was left to do
+	Differences []string        `json:"-"`                  // found in this round, and corrected if possible
+	Problems    []string        `json:"problems,omitempty"` // need an operator
+	Waits       []string        `json:"-"`                  // obstacles that no step can remove now
+	Prepared    []plan.Prepared `json:"-"`                  // old ones of any database on the servers that answered
 	Recovered   int             `json:"-"`                  // prepared transactions finished
 	Rows        []RowStatus     `json:"rows"`
 }
 
-// RowStatus is one wanted row, for people.
+// RowStatus compares one wanted row with the coordinator's row.
 type RowStatus struct {
 	Group     fsm.GroupID `json:"group"`
 	Role      string      `json:"role"`              // primary or secondary
 	NodeID    int         `json:"node_id,omitempty"` // 0: no row seen
 	Wanted    string      `json:"wanted"`            // host:port, or none
-	Actual    string      `json:"actual"`            // on the coordinator at this round's look, or none
+	Actual    string      `json:"actual"`            // address on the coordinator, or none
 	Synced    bool        `json:"synced"`            // the copy on that group's primary, as the coordinator says
 	Answered  bool        `json:"answered"`          // the group's primary could be observed
 	Extension string      `json:"extension,omitempty"`
@@ -47,9 +47,11 @@ func (r RowStatus) HasWrongAddress() bool {
 	return r.Group != 0 && r.Role == plan.RolePrimary && r.NodeID != 0 && r.Answered && r.Actual != r.Wanted
 }
 
-// Reconcile looks once at every primary of a database and puts right what differs. It returns what it found in any case; the
-// error joins what could not be reached or done, and holds ErrNewerTerm when a higher term is at work. It is ErrPaused, and the
-// report is not whole, while a Pause takes or holds its locks. The caller repeats it, with want read afresh.
+// Reconcile runs one round: it observes every primary of a database and corrects the differences. The caller repeats it
+// with a current want.
+//
+// The report is valid even after an error. The error joins all failures, and includes ErrNewerTerm if a leader of a
+// higher term is active. During a pause the error is ErrPaused and the report is incomplete.
 func (p *Pool) Reconcile(ctx context.Context, term uint64, want plan.Wanted) (Report, error) {
 	if err := p.beginRound(term); err != nil {
 		return Report{Database: want.Database}, err
@@ -79,23 +81,23 @@ type round struct {
 	*Pool
 	want       plan.Wanted
 	seen       map[fsm.GroupID]plan.Actual
-	timedOut   map[fsm.GroupID]error // groups that did not answer in time when there was something to tell
-	earlySteps []plan.Step           // done before the look
+	timedOut   map[fsm.GroupID]error // groups on which publishAddresses timed out
+	earlySteps []plan.Step           // applied before the observation
 	report     Report
 	mu         sync.Mutex // guards timedOut and earlySteps
 	errs       []error    // may contain nil
 }
 
-// publishAddresses is the short way for a primary that moved: each server with which there is a session already gets the address at once, by
-// its own rows. Clients wait for that, so it waits neither for the way to the new primary, which is opened meanwhile, nor for
-// one that is silent. What else there is to do the look after it finds.
+// publishAddresses is the fast path after a change of primary. It corrects the addresses at once on each server with an
+// open session, using only that server's rows. Clients are waiting, so no server waits for the connection to the new
+// primary or for a server that does not answer. The observation that follows finds any other differences.
 func (r *round) publishAddresses(ctx context.Context) {
 	var wg sync.WaitGroup
 	for g, at := range r.want.PrimaryEndpoints() {
 		publish := func() error { _, err := r.session(ctx, at); return err }
 		if s := r.existingSession(at); s != nil && (!s.Fresh || g != 0) {
 			publish = func() error { return r.publishTo(ctx, g, at) }
-		} else if g == 0 { // a new coordinator's first transaction settles it
+		} else if g == 0 { // correctNewCoordinator must run first.
 			continue
 		}
 		wg.Go(func() {
@@ -131,7 +133,7 @@ func (r *round) publishTo(ctx context.Context, g fsm.GroupID, at plan.Endpoint) 
 	return nil
 }
 
-// observeAll looks at everybody at once. A coordinator that is new to the pool is settled on the way.
+// observeAll observes all primaries concurrently. It first corrects the rows of a coordinator that is new to the pool.
 func (r *round) observeAll(ctx context.Context) {
 	r.closeUnwantedSessions(r.want)
 	observe := func(ctx context.Context, g fsm.GroupID, at plan.Endpoint) (plan.Actual, error) {
@@ -166,8 +168,8 @@ func (r *round) correctNewCoordinator(ctx context.Context, at plan.Endpoint) err
 	return err
 }
 
-// apply runs the steps: extensions and rows on all nodes at once, then members and recovery one by one. It reports whether it came to the end: all
-// but the rows gives way to a Pause.
+// apply creates extensions and changes rows on all nodes concurrently, and then runs membership changes and recoveries
+// one by one. A pause cancels all steps except the changes of rows, and apply then returns false.
 func (r *round) apply(ctx context.Context, steps []plan.Step) bool {
 	slowCtx, done := r.Gate.yieldToPause(ctx)
 	defer done()
@@ -233,7 +235,6 @@ func (r *round) applyInTransaction(ctx context.Context, g fsm.GroupID, durable b
 	return metadata.Wrap(err, "write metadata on group %d", g)
 }
 
-// fillReport fills the report.
 func (r *round) fillReport(ctx context.Context, steps []plan.Step) {
 	for _, s := range slices.Concat(r.earlySteps, steps) {
 		if _, ok := s.(plan.RecoverPrepared); !ok {
@@ -268,7 +269,7 @@ func (r *round) fillReport(ctx context.Context, steps []plan.Step) {
 	}
 }
 
-// reportSecondaries lists the standbys of a group that should have a row, or keep the one they have.
+// reportSecondaries adds the standbys of a group that should get or keep a row to the report.
 func (r *round) reportSecondaries(g fsm.GroupID) {
 	for _, s := range r.want.Secondaries[g] {
 		row, has := r.seen[0].RowAt(s.Addr)

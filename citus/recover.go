@@ -15,13 +15,16 @@ import (
 	"matriarch/fsm"
 )
 
-// errUnproven says that a row did not lead to a primary all the time; the recovery is taken back.
+// errUnproven means that a row may not have named a primary throughout a recovery, which is then rolled back.
 var errUnproven = errors.New("a primary row may lead to a server in recovery")
 
-// recoverPrepared lets a node finish the transactions it left prepared elsewhere. Citus takes what a server does not list for
-// finished and forgets the commit, so a server that was in recovery for a moment would cost acknowledged rows. It asks the active nodes one by
-// one, and forgets for each by itself: so those that are not proven are inactive meanwhile, in this transaction only, and keep their records.
-// Records are forgotten only by the commit: it is given after a second look has found every primary that was asked on the timeline of the first.
+// recoverPrepared makes the primary of group g finish the distributed transactions that it left prepared on other
+// nodes. It returns their number.
+//
+// If a server does not list a prepared transaction, Citus considers the transaction finished and deletes its commit
+// record. Asking a server that is in recovery could therefore lose acknowledged rows. Citus asks only active nodes, so
+// unverified nodes are marked inactive within this transaction and keep their records. The transaction commits only if
+// a second observation finds every primary that was asked on the same timeline.
 func (r *round) recoverPrepared(ctx context.Context, g fsm.GroupID) (n int, err error) {
 	err = r.write(ctx, g, false, func(ctx context.Context, tx pgx.Tx) error {
 		a, err := metadata.Observe(ctx, tx)
@@ -56,7 +59,7 @@ func (r *round) recoverPrepared(ctx context.Context, g fsm.GroupID) (n int, err 
 	return n, nil
 }
 
-// recoverFrom has Citus ask the primaries of certain groups.
+// recoverFrom runs recover_prepared_transactions against the primaries of the given groups only.
 func recoverFrom(ctx context.Context, tx pgx.Tx, rows []plan.Row, asked []fsm.GroupID) (n int, err error) {
 	const active = "UPDATE pg_dist_node SET isactive = $2 WHERE nodeid = ANY ($1::int[])"
 	var passedOver []int32
@@ -81,7 +84,7 @@ func recoverFrom(ctx context.Context, tx pgx.Tx, rows []plan.Row, asked []fsm.Gr
 	return n, nil
 }
 
-// observe asks one primary through its session.
+// observe observes one primary through the pool's session.
 func (p *Pool) observe(ctx context.Context, at plan.Endpoint) (plan.Actual, error) {
 	s, err := p.session(ctx, at)
 	if err != nil {
@@ -92,8 +95,7 @@ func (p *Pool) observe(ctx context.Context, at plan.Endpoint) (plan.Actual, erro
 	return a, err
 }
 
-// recoverable lists the groups that can finish what they began and be told how others ended what they prepared there: those that have the
-// metadata and were seen to be the primary that is meant.
+// recoverable lists the groups that can take part in a recovery: their primaries are verified and have the metadata.
 func (r *round) recoverable() []fsm.GroupID {
 	return slices.DeleteFunc(r.want.Groups(), func(g fsm.GroupID) bool {
 		a := r.seen[g]
@@ -105,13 +107,14 @@ func (r *round) recoverableFingerprint() string {
 	return fingerprint(r.want.RestrictTo(r.recoverable()))
 }
 
-// recoveryDue reports whether another group can take part than in the last recovery, or has another primary, or that was long ago.
+// recoveryDue reports whether the recoverable groups or their primaries have changed since the last recovery, or
+// RecoverEvery has passed.
 func (r *round) recoveryDue() bool {
 	last := r.recovery[r.want.Database]
 	return last.fingerprint != r.recoverableFingerprint() || time.Since(last.at) >= r.Admin.RecoverEvery
 }
 
-// fingerprint tells one set of primaries from another.
+// fingerprint identifies a set of primaries by their addresses and timelines.
 func fingerprint(want plan.Wanted) string {
 	var b strings.Builder
 	for _, g := range want.Groups() {

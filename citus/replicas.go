@@ -15,7 +15,7 @@ import (
 // tables that were distributed with citus.shard_replication_factor above 1. Citus drops them with the node.
 var ErrHasReplicas = errors.New("holds copies of replicated shards")
 
-// replicasHint is the way out when Citus has no group to move a replica to.
+// replicasHint is the remedy when Citus has no group to which it can move a replica.
 const replicasHint = "add a worker group and drain again, " +
 	"or give these copies up with 'matriarch citus remove-group %d --drop-copies'"
 

@@ -12,11 +12,13 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// The functions here work on one database of a restored copy that has not loaded Citus and reaches no other server. They do nothing where Citus is not installed.
+// The functions in this file work on one database of a restored server that has not loaded Citus and connects to no
+// other server. They do nothing if Citus is not installed.
 
 const hasCitusSQL = "SELECT to_regclass('pg_catalog.pg_dist_node') IS NOT NULL"
 
-// AfterRestore ends the shard moves that were under way: their replication slots are in no backup. Citus drops the half-copied shards itself, by pg_dist_cleanup.
+// AfterRestore cancels the shard moves that were running, because no backup contains their replication slots. Citus
+// itself drops the partly copied shards that pg_dist_cleanup lists.
 func AfterRestore(ctx context.Context, c *pgx.Conn) error {
 	const sql = `DO $$
 	DECLARE sub name;
@@ -35,8 +37,9 @@ func AfterRestore(ctx context.Context, c *pgx.Conn) error {
 	return nil
 }
 
-// Readdress points pg_dist_node at the servers that become the primaries, before a client or Citus' daemon can follow the addresses of the past. The leader registers
-// standbys again. It refuses data that needs a group which is not among them.
+// Readdress points pg_dist_node at the new primaries, before a client or Citus' daemon can use the restored addresses.
+// It deletes the rows of standbys, which the leader registers again. It returns an error if the data has a group that
+// is missing from primaries.
 func Readdress(ctx context.Context, c *pgx.Conn, primaries map[fsm.GroupID]plan.Addr) error {
 	var installed bool
 	if err := c.QueryRow(ctx, hasCitusSQL).Scan(&installed); err != nil || !installed {
@@ -61,11 +64,13 @@ func Readdress(ctx context.Context, c *pgx.Conn, primaries map[fsm.GroupID]plan.
 	return metadata.Wrap(c.SendBatch(ctx, b).Close(), "write pg_dist_node")
 }
 
-// DetachedHostPrefix begins a host name that leads to no server. libpq takes it for a socket's folder, so it fails at once and asks no name server.
+// DetachedHostPrefix begins an unreachable host name. libpq takes the name for a socket directory, so a connection
+// fails at once and no name server is asked.
 const DetachedHostPrefix = "/detached/"
 
-// Detach cuts a database of a separate copy off from the cluster that it was copied from, and returns its layout; nil without Citus. The leader writes the real addresses as
-// groups join. Roles that had a password for Citus' links get the new cluster's certificates instead.
+// Detach disconnects a restored database from the cluster that was backed up, and returns its layout, or nil without
+// Citus. The leader writes real addresses as groups join. Roles that had a password for connections between nodes use
+// the new cluster's certificates instead.
 func Detach(ctx context.Context, c *pgx.Conn, superuser string) (l *Layout, err error) {
 	var installed bool
 	if err := c.QueryRow(ctx, hasCitusSQL).Scan(&installed); err != nil || !installed {

@@ -14,14 +14,16 @@ import (
 	"matriarch/fsm"
 )
 
-// standbyConfirmTimeout is for the standbys of all groups to confirm a restore point.
+// standbyConfirmTimeout bounds the wait for the standbys of all groups to confirm a restore point.
 const standbyConfirmTimeout = 5 * time.Second
 
 var errUndecided = errors.New("a distributed transaction is still prepared after a failure: see 'matriarch citus status'")
 
-// CreateRestorePoint writes a restore point into the WAL of every primary, before the deadline and at a moment in which no distributed transaction is prepared anywhere. So every
-// group has the same of these transactions there, and a restore leaves nothing to recover. It returns after each group has confirmed the point as it does a commit.
-// An error means that there is no such point; ErrPaused that clients are being made to wait.
+// CreateRestorePoint writes a restore point into the WAL of every primary before the deadline, at a moment when no
+// distributed transaction is prepared. All groups therefore contain the same distributed transactions, and a restore
+// leaves none to recover. It returns once each group has replicated the point like a commit.
+//
+// After an error the point must not be used. The error is ErrPaused during a switchover.
 func (p *Pool) CreateRestorePoint(ctx context.Context, term uint64, wants []plan.Wanted, name string, deadline time.Time) error {
 	if err := p.beginRound(term); err != nil {
 		return err
@@ -45,7 +47,8 @@ func (p *Pool) CreateRestorePoint(ctx context.Context, term uint64, wants []plan
 	return p.waitForStandbys(ctx, all)
 }
 
-// CreatePlainRestorePoint is Point for groups that share no transactions: it locks nothing, and needs no Citus.
+// CreatePlainRestorePoint is CreateRestorePoint for groups that share no transactions. It locks nothing and does not
+// need Citus.
 func (p *Pool) CreatePlainRestorePoint(ctx context.Context, term uint64, want plan.Wanted, name string) error {
 	p.Gate.mu.Lock()
 	defer p.Gate.mu.Unlock()
@@ -65,7 +68,7 @@ func (p *Pool) CreatePlainRestorePoint(ctx context.Context, term uint64, want pl
 type participant struct {
 	*metadata.Session
 	group           fsm.GroupID
-	isFirstDatabase bool // of its group's databases, which share the WAL
+	isFirstDatabase bool // The databases of a group share its WAL, so only the first writes the point.
 }
 
 func (p *Pool) openParticipants(ctx context.Context, wants []plan.Wanted) (all []participant, err error) {
@@ -94,7 +97,8 @@ func inParallel(all []participant, f func(participant) error) error {
 	return g.Wait()
 }
 
-// withTablesLocked calls f while no node or table can come or go. It may wait for long DDL; commits of clients go on meanwhile.
+// withTablesLocked calls f while no node or distributed table can be added or removed. It may wait for slow DDL, but
+// does not block clients' commits.
 func (p *Pool) withTablesLocked(ctx context.Context, left []participant, f func() error) error {
 	if len(left) == 0 {
 		return f()
@@ -107,8 +111,8 @@ func (p *Pool) withTablesLocked(ctx context.Context, left []participant, f func(
 	})
 }
 
-// writePoint keeps distributed commits waiting for four round trips. Citus locks pg_dist_transaction from before PREPARE until after COMMIT PREPARED, so only a failure
-// leaves a prepared transaction to be seen here.
+// writePoint blocks distributed commits for four round trips. Citus locks pg_dist_transaction from before PREPARE until
+// after COMMIT PREPARED, so a prepared transaction that is visible here was left by a failure.
 func writePoint(ctx context.Context, all []participant, name string) error {
 	for _, step := range []func(participant) error{
 		func(x participant) error {
@@ -143,7 +147,7 @@ func (x participant) createRestorePoint(ctx context.Context, name string) (err e
 	return err
 }
 
-// waitForStandbys commits behind the point in every group, so that no failover loses it.
+// waitForStandbys makes a synchronous commit after the point in every group, so that no failover loses the point.
 func (p *Pool) waitForStandbys(ctx context.Context, all []participant) error {
 	ctx, cancel := context.WithTimeout(ctx, p.Dialer.Scale(standbyConfirmTimeout))
 	defer cancel()

@@ -18,13 +18,13 @@ type DatabaseStatus struct {
 	Database    string          `json:"database"`
 	Wanted      []WantedRow     `json:"wanted"`
 	Nodes       []NodeStatus    `json:"nodes"`
-	Differences []string        `json:"differences,omitempty"` // what the next rounds will put right
-	Problems    []string        `json:"problems,omitempty"`    // what needs an operator
-	Waits       []string        `json:"waits,omitempty"`       // what has to happen first
-	Prepared    []plan.Prepared `json:"prepared,omitempty"`    // old prepared transactions on the primaries that answered, of any database
+	Differences []string        `json:"differences,omitempty"` // the next rounds correct them
+	Problems    []string        `json:"problems,omitempty"`    // need an operator
+	Waits       []string        `json:"waits,omitempty"`       // obstacles that no step can remove now
+	Prepared    []plan.Prepared `json:"prepared,omitempty"`    // old ones of any database
 }
 
-// InSync reports whether every node answered, Citus has told all of them what it had to, and nothing differs.
+// InSync reports whether every node answered, Citus has synchronized all of them, and nothing differs.
 func (d DatabaseStatus) InSync() bool {
 	for _, n := range d.Nodes {
 		if n.Error != "" {
@@ -48,7 +48,7 @@ type WantedRow struct {
 	Keep    bool        `json:"keep,omitempty"` // a standby that keeps a row it has, but would get none
 }
 
-// NodeStatus is what the primary of one group shows.
+// NodeStatus is the metadata on the primary of one group.
 type NodeStatus struct {
 	Group      fsm.GroupID `json:"group"`
 	Addr       string      `json:"addr"`
@@ -67,7 +67,7 @@ type NodeRow struct {
 	Cluster     string      `json:"cluster"`
 	Active      bool        `json:"active"`
 	HasMetadata bool        `json:"has_metadata"`
-	Synced      bool        `json:"metadata_synced"` // only the coordinator's says something
+	Synced      bool        `json:"metadata_synced"` // meaningful only on the coordinator
 	TakesShards bool        `json:"takes_shards"`
 	Pool        string      `json:"pool,omitempty"`
 }
@@ -94,7 +94,7 @@ func nodeStatus(g fsm.GroupID, at plan.Addr, seen map[fsm.GroupID]plan.Actual, e
 	return n
 }
 
-// Status looks at the primaries of every database through sessions of its own. It changes nothing, needs no term and works on
+// Status observes the primaries of every database through new sessions. It changes nothing, needs no term and works on
 // any node.
 func (adm *Admin) Status(ctx context.Context, wants []plan.Wanted) []DatabaseStatus {
 	out := make([]DatabaseStatus, len(wants))
@@ -137,7 +137,7 @@ func (adm *Admin) statusOf(ctx context.Context, want plan.Wanted) DatabaseStatus
 	return d
 }
 
-// observeWithRetry observes through a session that ends at once. A switchover ends it if it is in the way: then it looks again.
+// observeWithRetry observes a server through a new session, and tries once more if a switchover terminates the session.
 func (adm *Admin) observeWithRetry(ctx context.Context, g fsm.GroupID, at plan.Endpoint) (plan.Actual, error) {
 	a, err := adm.Dialer.ObserveOnce(ctx, 0, at)
 	const ended = "57P01"
@@ -147,7 +147,7 @@ func (adm *Admin) observeWithRetry(ctx context.Context, g fsm.GroupID, at plan.E
 	return a, err
 }
 
-// listOldPrepared lists what the primaries show that should have been over long ago.
+// listOldPrepared lists the prepared transactions that are older than two recovery intervals.
 func (adm *Admin) listOldPrepared(want plan.Wanted, seen map[fsm.GroupID]plan.Actual) []plan.Prepared {
 	var out []plan.Prepared
 	for _, g := range want.Groups() {

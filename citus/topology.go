@@ -13,7 +13,7 @@ import (
 	"matriarch/internal/pgsql"
 )
 
-// Topology is what a data directory says about its Citus cluster, for each database that has the extension.
+// Topology is a server's view of its Citus cluster. It has a Layout for each database that has the extension.
 type Topology map[string]Layout
 
 // Layout is one database's view of the cluster.
@@ -29,14 +29,14 @@ type Worker struct {
 	Shards string    `json:"shards"` // digest of the group's shards and their tables
 }
 
-// LayoutSQL returns a Layout as JSON. It works without the library.
+// LayoutSQL returns a Layout as JSON. It works even if the Citus library is not loaded.
 const LayoutSQL = `SELECT json_build_object('group', (SELECT groupid FROM pg_dist_local_group), 'workers',
 	(SELECT json_object_agg(groupid, json_build_object('node_id', nodeid, 'addr', json_build_object('host', nodename, 'port', nodeport), 'shards',
 		(SELECT encode(sha256(convert_to(coalesce(string_agg(shardid || ' ' || logicalrelid::text, ' ' ORDER BY shardid), ''), 'UTF8')), 'hex')
 		FROM pg_dist_placement p JOIN pg_dist_shard USING (shardid) JOIN pg_dist_partition USING (logicalrelid) WHERE p.groupid = n.groupid AND partmethod IN ('h', 'n'))))
 	FROM pg_dist_node n WHERE noderole = 'primary' AND groupid <> 0))`
 
-// Databases lists those that have workers.
+// Databases lists the databases that have workers, in order.
 func (c Topology) Databases() []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(c)), func(db string) bool { return len(c[db].Workers) == 0 })
 }
@@ -50,7 +50,8 @@ func (c Topology) Workers() (all []fsm.GroupID) {
 	return slices.Compact(all)
 }
 
-// Group returns the server's own group. Citus numbers groups in each database; Matriarch needs one number for a server.
+// Group returns the server's own group. Citus numbers groups separately in each database, and Group returns an error if
+// the numbers differ.
 func (c Topology) Group() (fsm.GroupID, error) {
 	const need = "Matriarch needs the same group number for a server in every database"
 	dbs := c.Databases()
@@ -81,7 +82,7 @@ func findRenumberedWorker(a, b Layout) (inA, inB fsm.GroupID, ok bool) {
 	return 0, 0, false
 }
 
-// RestrictTo leaves out all other groups, and the databases that do not know this one.
+// RestrictTo returns the topology without other groups, and without the databases that do not have group g.
 func (c Topology) RestrictTo(g fsm.GroupID) Topology {
 	own := Topology{}
 	for db, l := range c {
@@ -92,7 +93,8 @@ func (c Topology) RestrictTo(g fsm.GroupID) Topology {
 	return own
 }
 
-// CheckWorker returns nil if a worker's data is the coordinator's group g. Citus has no identifier for a cluster, so both must say the same of that group.
+// CheckWorker returns an error unless a worker's data belongs to group g of the coordinator whose topology is c. Citus
+// has no cluster identifier, so both servers must describe the group in the same way.
 func (c Topology) CheckWorker(worker Topology, g fsm.GroupID) error {
 	expected, found := c.RestrictTo(g), worker.RestrictTo(g)
 	if len(expected) == 0 {
@@ -113,7 +115,7 @@ func (c Topology) CheckWorker(worker Topology, g fsm.GroupID) error {
 	return nil
 }
 
-// Topology asks the coordinator's primary.
+// Topology reads the topology from the coordinator's primary.
 func (adm *Admin) Topology(ctx context.Context, wants []plan.Wanted) (Topology, error) {
 	all := Topology{}
 	for _, w := range wants {

@@ -14,17 +14,17 @@ import (
 	"matriarch/transport"
 )
 
-// addressBook knows where nodes are. Raft and gossip know nodes by their UUID alone, so that a changed address is no change of the
-// cluster; every connection checks that the right node answers.
+// addressBook tracks the addresses of nodes. Raft and gossip identify a node only by its UUID, so a new address is not
+// a membership change. Every connection verifies that the expected node answers.
 type addressBook struct {
 	self   fsm.NodeID
 	state  func() *fsm.State
 	dialer *transport.Dialer
 
 	mu       sync.Mutex
-	seeds    map[fsm.NodeID]string // from before the state is known: the log's tail, the join
-	gossip   map[fsm.NodeID]string // what living nodes say of themselves
-	lastGood map[fsm.NodeID]string // where it was found last
+	seeds    map[fsm.NodeID]string // from the join and from the end of the log
+	gossip   map[fsm.NodeID]string // advertised by live nodes
+	lastGood map[fsm.NodeID]string // where each node last answered
 }
 
 func newAddressBook(cfg Config, state func() *fsm.State) *addressBook {
@@ -36,7 +36,7 @@ func newAddressBook(cfg Config, state func() *fsm.State) *addressBook {
 	return b
 }
 
-// addSeeds takes over the addresses of a state that may not be committed: hints, as every address is.
+// addSeeds adds the addresses of a state, which may be uncommitted: addresses are only hints.
 func (b *addressBook) addSeeds(s *fsm.State) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -45,7 +45,7 @@ func (b *addressBook) addSeeds(s *fsm.State) {
 	}
 }
 
-// setGossipAddr notes, or forgets when addr is empty, what a node says of itself.
+// setGossipAddr records the address that a node advertises, or deletes it if addr is empty.
 func (b *addressBook) setGossipAddr(id fsm.NodeID, addr string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -56,7 +56,7 @@ func (b *addressBook) setGossipAddr(id fsm.NodeID, addr string) {
 	b.gossip[id] = addr
 }
 
-// identify finds out which node is at an address. Its certificate says so.
+// identify connects to addr and records which node's certificate it presents.
 func (b *addressBook) identify(ctx context.Context, addr string) error {
 	c, err := b.dialer.Dial(ctx, transport.KindRPC, addr, "")
 	if err != nil {
@@ -106,7 +106,7 @@ func (b *addressBook) peers() []fsm.NodeID {
 
 var errNoAddress = errors.New("no address of this node is known yet")
 
-// tryAddrs goes through a node's addresses; each attempt gets a fair share of the time that is left.
+// tryAddrs calls do with each of a node's addresses until one answers. The attempts share the remaining time equally.
 func (b *addressBook) tryAddrs(ctx context.Context, id fsm.NodeID, do func(ctx context.Context, addr string) error) error {
 	addrs := b.addrs(id)
 	if len(addrs) == 0 {

@@ -27,10 +27,10 @@ import (
 
 const (
 	gossipTimeout       = 2 * time.Second
-	probeEvery          = 5 * time.Second // of one other node, over a connection that may have to be made: gossip decides nothing
+	probeEvery          = 5 * time.Second // long, because a probe may need a new connection
 	probeTimeout        = 500 * time.Millisecond
 	joinEvery           = 10 * time.Second
-	joinEveryWhileAlone = 2 * time.Second // the same for a node that has found no other yet
+	joinEveryWhileAlone = 2 * time.Second // while no other node has been found
 	joinAtOnce          = 3               // nodes asked in one round
 	maxGossipNodes      = 50              // a node that starts in a larger cluster does not gossip
 	packetQueue         = 64              // packets waiting for one peer; more are dropped, as by UDP
@@ -44,19 +44,20 @@ const (
 	stream  = 'S' // memberlist's own protocol
 )
 
-// gossip tells nodes where the others are, and hints when one is gone. It runs on the peer port, over mutual TLS, and replaces
-// memberlist's UDP by packets on one cached connection a peer. Memberlist wants IP addresses: it gets a digest of the UUID, and
-// everything is addressed by name.
+// gossip distributes the nodes' addresses. It runs on the peer port over mutual TLS, and replaces memberlist's UDP with
+// packets on one cached connection for each peer. Memberlist requires IP addresses, so it gets a digest of the UUID,
+// and all traffic is addressed by name.
 //
-// Everybody probes everybody in turn. In a large cluster each probe needs a connection of its own, and those would cost a node more than all else
-// that it does. So nodes that start in one do without: the state has the addresses, and whoever moves tells the leader.
+// Each node probes all others in turn. In a large cluster every probe needs a new connection, which would dominate a
+// node's cost. A node that starts in a large cluster therefore does not gossip. It relies on the addresses in the
+// replicated state, which a node updates when it moves.
 type gossip struct {
 	n    *Node
 	net  *gossipNet
 	list *memberlist.Memberlist // nil in a large cluster
 }
 
-// nodeMeta is what a node says of itself.
+// nodeMeta is the metadata that a node advertises.
 type nodeMeta struct {
 	ID   fsm.NodeID `json:"id"`
 	Addr string     `json:"addr"`
@@ -64,7 +65,8 @@ type nodeMeta struct {
 
 func (n *Node) startGossip(ctx context.Context) (*gossip, error) {
 	if len(n.book.peers()) >= maxGossipNodes {
-		return &gossip{n: n}, n.cfg.Mux.Listener(transport.KindGossip).Close() // those that do are refused at once
+		// Nodes that do gossip are refused at once.
+		return &gossip{n: n}, n.cfg.Mux.Listener(transport.KindGossip).Close()
 	}
 	ln := newStreams(ctx, n.cfg.Mux.Listener(transport.KindGossip), transport.KindGossip, n.cfg.ID, n.book)
 	g := &gossip{n: n, net: newGossipNet(ctx, ln)}
@@ -85,7 +87,7 @@ func (n *Node) startGossip(ctx context.Context) (*gossip, error) {
 	return g, nil
 }
 
-// run finds nodes that the list lacks, until ctx ends, and ends gossip. There is none when g is nil.
+// run looks for missing nodes until ctx ends, and then stops gossip. It does nothing if g is nil.
 func (g *gossip) run(ctx context.Context) error {
 	if g == nil {
 		return nil
@@ -129,7 +131,8 @@ func (g *gossip) run(ctx context.Context) error {
 	return nil
 }
 
-// identifyContacts asks at the configured addresses who is there. That is how nodes find each other when all have moved.
+// identifyContacts finds out which nodes are at the configured addresses. This lets nodes find each other after all
+// addresses have changed.
 func (n *Node) identifyContacts(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, gossipTimeout)
 	defer cancel()
@@ -148,7 +151,7 @@ func (n *Node) identifyContacts(ctx context.Context) {
 func (g *gossip) NodeMeta(limit int) []byte {
 	b, err := json.Marshal(nodeMeta{g.n.cfg.ID, g.n.cfg.Advertise})
 	if err != nil || len(b) > limit {
-		return nil // an address of 400 characters: the state has it
+		return nil // An address that is too long is still in the replicated state.
 	}
 	return b
 }
@@ -193,7 +196,7 @@ func pseudoAddr(id fsm.NodeID) string {
 	return net.JoinHostPort(pseudoIP(id).String(), fmt.Sprint(gossipPort))
 }
 
-// memberlistLog passes memberlist's lines on.
+// memberlistLog logs memberlist's lines at debug level.
 type memberlistLog struct{ to *libraryLogger }
 
 // Write implements io.Writer.
@@ -237,7 +240,7 @@ func (t *gossipNet) accept() {
 	}
 }
 
-// receive reads what kind of connection it is, and packets until it ends.
+// receive reads the kind of a connection. It passes a stream to memberlist, or reads packets until the connection ends.
 func (t *gossipNet) receive(c net.Conn) {
 	var kind [1]byte
 	_ = c.SetReadDeadline(time.Now().Add(gossipTimeout)) // fails on a dead connection only
@@ -291,7 +294,7 @@ func (t *gossipNet) DialTimeout(string, time.Duration) (net.Conn, error) { retur
 
 var errUnnamed = errors.New("gossip addresses nodes by name only")
 
-// WriteToAddress implements memberlist.NodeAwareTransport. It never waits: a packet too many is lost.
+// WriteToAddress implements memberlist.NodeAwareTransport. It never blocks, and drops the packet if the queue is full.
 func (t *gossipNet) WriteToAddress(b []byte, a memberlist.Address) (time.Time, error) {
 	if a.Name == "" {
 		return time.Time{}, errUnnamed
@@ -318,7 +321,8 @@ func (t *gossipNet) WriteToAddress(b []byte, a memberlist.Address) (time.Time, e
 	return time.Now(), nil
 }
 
-// send carries one peer's packets until it fails or has been idle for long; the next packet begins anew.
+// send sends one peer's packets until a write fails or the queue has been idle for a minute. The next packet starts a
+// new sender.
 func (t *gossipNet) send(id fsm.NodeID, q chan []byte) {
 	defer func() {
 		t.mu.Lock()

@@ -9,12 +9,12 @@ import (
 	"matriarch/fsm"
 )
 
-// errWrongTerm answers an entry that was appended in another term than the one it was decided in.
+// errWrongTerm is the result of an entry that was decided in one term and appended in another.
 var errWrongTerm = errors.New("leadership changed before the entry was appended")
 
-// termGuard is the state machine as Raft sees it. Every entry carries the term of the leadership that decided it, and is void, on
-// every node and for ever, if it was appended in another one: a leader that loses and regains leadership unnoticed between
-// deciding and appending would otherwise expire a lease that was renewed meanwhile.
+// termGuard wraps the state machine. Every entry carries the term in which the leader decided it, and all nodes ignore
+// an entry that was appended in another term. Otherwise a leader that lost and regained leadership between deciding and
+// appending could expire a lease that was renewed in between.
 type termGuard struct{ *fsm.Machine }
 
 // Apply implements raft.FSM.
@@ -25,7 +25,7 @@ func (g termGuard) Apply(l *raft.Log) any {
 	return g.Machine.Apply(l)
 }
 
-// newEntry is a command decided in a term.
+// newEntry returns the log entry for a command that was decided in the given term.
 func newEntry(data []byte, term uint64) raft.Log {
 	return raft.Log{Data: data, Extensions: binary.BigEndian.AppendUint64(nil, term)}
 }

@@ -11,8 +11,8 @@ import (
 	"matriarch/internal/limit"
 )
 
-// libraryLogger lets the Raft library log through slog: its news at debug level, since leadership.go tells what matters, its complaints
-// as warnings, each at most once a minute.
+// libraryLogger adapts slog for the Raft library. It logs each warning or error as a warning at most once a minute,
+// because a dead peer would otherwise fill the log. Everything else is logged at debug level.
 type libraryLogger struct {
 	hclog.Logger // A null logger supplies the methods that Raft never calls.
 
@@ -37,7 +37,7 @@ func (l *libraryLogger) Log(level hclog.Level, msg string, args ...any) {
 
 var keyReplacer = strings.NewReplacer("-", "_", " ", "_")
 
-// toSlogArgs turns hclog's own value types into text and its keys into ours.
+// toSlogArgs converts hclog's value types to strings, and its keys to snake case.
 func toSlogArgs(args []any) []any {
 	for i, a := range args {
 		switch v := a.(type) {

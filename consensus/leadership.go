@@ -21,14 +21,14 @@ const (
 	membershipInterval  = time.Second
 )
 
-// Leadership is what a node may do while it leads, in one term. It is useless afterwards, and harmless.
+// Leadership is the leader's access to the log during one term. Its proposals and reads fail after the term.
 type Leadership struct {
 	Term uint64
 	t    *term
 }
 
-// Propose appends a command in this term only, and answers what became of it. Errors: ErrNoLeader (not done) and
-// ErrUnknownOutcome (perhaps done).
+// Propose appends a command in this term only, and returns its result. After ErrNoLeader the command was not applied.
+// After ErrUnknownOutcome it may have been.
 func (l Leadership) Propose(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	data, err := l.t.n.encodeProposal(c, "")
 	if err != nil {
@@ -60,8 +60,9 @@ func noLeader(err error) error {
 // State is the newest state applied here.
 func (l Leadership) State() *fsm.State { return l.t.n.State() }
 
-// Heard tells how long ago a node's last keepalive came. ok is false when none has come in this term; then ago counts from the
-// beginning of the term, since an earlier leader may have had them. For a former leader that does not answer, it counts from its last message.
+// Heard returns the time since a node's last keepalive. If none has arrived in this term, ok is false and the time
+// counts from the start of the term, because an earlier leader may have received keepalives. For a former leader that
+// does not answer, it counts from that leader's last message.
 func (l Leadership) Heard(id fsm.NodeID) (ago time.Duration, ok bool) {
 	if h, ok := l.LastKeepalive(id); ok {
 		return time.Since(h.At), true
@@ -73,7 +74,7 @@ func (l Leadership) Heard(id fsm.NodeID) (ago time.Duration, ok bool) {
 	return time.Since(l.t.ready), false
 }
 
-// LastKeepalive is a node's last keepalive of this term, which is newer than the replicated report.
+// LastKeepalive returns a node's last keepalive in this term. Its report may be newer than the replicated one.
 func (l Leadership) LastKeepalive(id fsm.NodeID) (ReceivedKeepalive, bool) {
 	l.t.mu.Lock()
 	defer l.t.mu.Unlock()
@@ -92,8 +93,8 @@ func (n *Node) observe(o *raft.Observation) bool {
 	return false
 }
 
-// leadWhenElected leads whenever Raft says so. Its channel keeps the last value only and may show a loss and a gain as one, so it is
-// merely a reason to look, and terms are compared.
+// leadWhenElected runs each term in which this node leads. Raft's LeaderCh keeps only its last value and can merge a
+// loss with a gain, so it serves only as a signal to compare terms.
 func (n *Node) leadWhenElected(ctx context.Context, rf *raft.Raft) {
 	for {
 		again := time.Hour
@@ -112,7 +113,7 @@ func (n *Node) leadWhenElected(ctx context.Context, rf *raft.Raft) {
 	}
 }
 
-// lead serves one term and returns when nothing of it runs any more.
+// lead runs one term, and returns when all of the term's goroutines have ended.
 func (n *Node) lead(ctx context.Context, rf *raft.Raft, number uint64) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -147,8 +148,8 @@ func (n *Node) lead(ctx context.Context, rf *raft.Raft, number uint64) {
 	}
 }
 
-// beginTerm passes the Barrier: from then on the state here includes everything that was committed before the term. It returns nil
-// when the term is over.
+// beginTerm waits for a Barrier, after which the local state includes everything committed in earlier terms. It returns
+// nil if the term has ended.
 func (n *Node) beginTerm(rf *raft.Raft, number uint64, still func() bool) *term {
 	if err := rf.Barrier(barrierTimeout).Error(); err != nil || !still() {
 		if err != nil {
@@ -170,7 +171,7 @@ func (n *Node) beginTerm(rf *raft.Raft, number uint64, still func() bool) *term 
 	return newTerm(n, rf, number)
 }
 
-// transferBeforeStop gives leadership away before this node stops, so that the others need not miss it first.
+// transferBeforeStop transfers leadership before this node stops, which spares the others an election timeout.
 func (n *Node) transferBeforeStop(rf *raft.Raft) {
 	if rf.State() != raft.Leader || n.failure.Load() != nil {
 		return
@@ -178,14 +179,14 @@ func (n *Node) transferBeforeStop(rf *raft.Raft) {
 	n.tryTransfer(rf.LeadershipTransfer)
 }
 
-// tryTransfer hands leadership over; what becomes of it shows by itself.
+// tryTransfer transfers leadership, and only logs a failure.
 func (n *Node) tryTransfer(begin func() raft.Future) {
 	if err := n.transferAndWait(begin); err != nil {
 		n.cfg.Log.Debug("could not transfer Raft leadership", "error", err)
 	}
 }
 
-// transferAndWait waits a bounded time: a leader that cannot commit can hand nothing over.
+// transferAndWait transfers leadership. It has a timeout, because a leader that cannot commit cannot finish a transfer.
 func (n *Node) transferAndWait(begin func() raft.Future) error {
 	done := make(chan error, 1)
 	go func() { done <- begin().Error() }()

@@ -15,20 +15,21 @@ import (
 	"matriarch/transport"
 )
 
-// errStalled is what a leader with a hung disk gets instead of an answer.
+// errStalled is returned for the messages of a leader whose disk hangs.
 var errStalled = errors.New("not sent: this node's Raft log write hangs, so another node must lead")
 
-// network is Raft's transport. It embeds the library's by its concrete type: by the interface, pre-vote would be lost silently.
+// network is Raft's transport. It embeds the concrete NetworkTransport, because embedding the interface would silently
+// disable pre-vote.
 type network struct {
 	*raft.NetworkTransport
 	writes       *writeTimer
-	writeTimeout time.Duration // with a log write of our own
+	writeTimeout time.Duration // how long a local log write may take
 	contacts     *contacts
 	ctx          context.Context                            // of the node
-	idleInterval time.Duration                              // how often a node without a vote hears from a leader that has no news; 0: as often as a voter
-	voters       atomic.Pointer[map[raft.ServerID]struct{}] // who has one; nil: not known yet
-	sendLocks    sync.Map                                   // by raft.ServerID, a channel that is full while a message to that node is under way
-	wakeAll      signal                                     // fires when there is something that all should know, and when votes change
+	idleInterval time.Duration                              // between messages to a non-voter; 0 disables throttling
+	voters       atomic.Pointer[map[raft.ServerID]struct{}] // nil if not known yet
+	sendLocks    sync.Map                                   // by raft.ServerID: a channel that is full during a send
+	wakeAll      signal                                     // fires on an urgent entry and when the voters change
 
 	admitted chan raft.RPC // the incoming messages that logCheck has let through; nil: all
 }
@@ -41,15 +42,15 @@ func (t *network) Consumer() <-chan raft.RPC {
 	return t.admitted
 }
 
-// SetHeartbeatHandler does nothing, so that heartbeats take Raft's main goroutine like everything else: the library's short cut
-// changes state and term beside it (hashicorp/raft#695).
+// SetHeartbeatHandler does nothing, so that Raft's main goroutine handles heartbeats too. The library's fast path
+// changes the state and the term concurrently with that goroutine (hashicorp/raft#695).
 func (*network) SetHeartbeatHandler(func(raft.RPC)) {}
 
-// EncodePeer implements raft.Transport: a node's address, as far as Raft is concerned, is its UUID. A vote is remembered by it.
+// EncodePeer implements raft.Transport. For Raft, a node's address is its UUID, under which votes are stored.
 func (*network) EncodePeer(id raft.ServerID, _ raft.ServerAddress) []byte { return []byte(id) }
 
-// AppendEntries implements raft.Transport. Heartbeats of the library do not wait for the leader's own disk: with a hung one it
-// would lead for ever and commit nothing, so it falls silent.
+// AppendEntries implements raft.Transport. It sends nothing while a local log write hangs. The library's heartbeats do
+// not depend on the disk, so such a leader would otherwise lead forever without committing.
 func (t *network) AppendEntries(id raft.ServerID, target raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	if t.writes.exceeds(t.writeTimeout) {
 		return errStalled
@@ -68,7 +69,7 @@ func (t *network) AppendEntries(id raft.ServerID, target raft.ServerAddress, req
 	return err
 }
 
-// lockSend waits until no other message to the node is under way.
+// lockSend waits until no other message to the node is in flight. The caller must call free after its own message.
 func (t *network) lockSend(id raft.ServerID) (free func()) {
 	v, _ := t.sendLocks.LoadOrStore(id, make(chan struct{}, 1))
 	line := v.(chan struct{})
@@ -76,12 +77,12 @@ func (t *network) lockSend(id raft.ServerID) (free func()) {
 	return func() { <-line }
 }
 
-// AppendEntriesPipeline implements raft.Transport: none, at a few entries a second it gains nothing.
+// AppendEntriesPipeline implements raft.Transport. Pipelining is disabled: it gains nothing at a few entries a second.
 func (*network) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
 	return nil, raft.ErrPipelineReplicationNotSupported
 }
 
-// streams is the library's view of the network: a listener, and connections to nodes by UUID. Closing it closes all of them.
+// streams implements raft.StreamLayer with connections that address nodes by UUID. Closing it closes all connections.
 type streams struct {
 	ctx  context.Context // ends dialing
 	ln   net.Listener
@@ -128,7 +129,7 @@ func (s *streams) Close() error {
 	s.open = nil
 	s.mu.Unlock()
 	for c := range open {
-		_ = c.Conn.Close() // nothing is owed to the other side
+		_ = c.Conn.Close() // The peer needs no orderly shutdown.
 	}
 	return s.ln.Close()
 }

@@ -18,14 +18,14 @@ import (
 	"matriarch/transport"
 )
 
-// Config is what a Node is made of. Optional are Seeds, Contacts, Log, Timing and the functions.
+// Config configures a Node. Seeds, Contacts, Log, Timing and the functions are optional.
 type Config struct {
 	ID        fsm.NodeID
-	Name      string                // for people
+	Name      string                // for display
 	Advertise string                // host:port at which the other nodes reach Mux
 	Dir       string                // of the Raft log and snapshots; made when missing
 	Seeds     map[fsm.NodeID]string // peer addresses known from the join, by node
-	Contacts  []string              // addresses where nodes may be, whichever: asked while nodes are missing
+	Contacts  []string              // addresses of unspecified nodes, tried while nodes are missing
 
 	// WatermarkFile records how far the log has been applied, so that an older copy of Dir is recognized. It must lie
 	// outside Dir. Without it, only a missing log is recognized.
@@ -39,15 +39,15 @@ type Config struct {
 	Log    *slog.Logger
 	Timing Timing
 
-	// Apply is fsm.Apply unless given. Many nodes of one process may share its answers: they are the same for all.
+	// Apply defaults to fsm.Apply. Simulated nodes in one process may share its results, which are deterministic.
 	Apply func(*fsm.State, uint64, []byte) (*fsm.State, fsm.Result)
 	// Volatile keeps log entries in memory only. It is for simulated nodes that never vote and never start again.
 	Volatile bool
-	// OnFatal is told why the node cannot go on; Run ends by itself.
+	// OnFatal is called with the error that ends Run.
 	OnFatal func(error)
 	// OnChange is called after every applied entry, by one goroutine. It must not block.
 	OnChange func(prev, next *fsm.State)
-	// OnTick is told how long each tick's commit took, on the leader. It must not block.
+	// OnTick is called on the leader with the commit time of each entry. It must not block.
 	OnTick func(time.Duration)
 	// OnWrite is called before entries are written to the log. While it blocks the disk hangs: for tests.
 	OnWrite func()
@@ -60,8 +60,8 @@ type Timing struct {
 	Heartbeat, Election, Lease time.Duration // 500, 500 and 400 ms
 	Commit                     time.Duration // 50 ms: how late a follower learns what is committed when nothing follows
 	Transport                  time.Duration // 2 s: for one message between peers
-	LogWrite                   time.Duration // 1 s: with the leader's own log write
-	SnapshotEvery              time.Duration // 2 min: between looks at the threshold
+	LogWrite                   time.Duration // 1 s: a leader whose log write takes longer stops sending
+	SnapshotEvery              time.Duration // 2 min: between checks of the threshold
 	SnapshotThreshold          uint64        // 1024 entries
 	TrailingLogs               uint64        // 2048 entries
 }
@@ -79,10 +79,10 @@ func (t Timing) withDefaults() Timing {
 	return t
 }
 
-// ErrBootstrapped says that the folder holds a cluster's state already.
+// ErrBootstrapped means that the directory already contains a cluster's state.
 var ErrBootstrapped = errors.New("bootstrap: this node belongs to a cluster already")
 
-// Node is one Raft peer. Open, perhaps Bootstrap, Run once, Close.
+// Node is one Raft peer. Call Open, then Bootstrap for a new cluster, then Run once, and finally Close.
 type Node struct {
 	cfg     Config
 	store   *store
@@ -103,10 +103,10 @@ type Node struct {
 	applied      signal
 	elected      signal                     // fires when a leader becomes known
 	formerLeader atomic.Pointer[fsm.NodeID] // the leader that this node followed last
-	lastTransfer time.Time                  // when leadership was last given away on purpose; the steward's
+	lastTransfer time.Time                  // when this node last transferred leadership; owned by manageMembership
 }
 
-// Open opens the stores. Errors name the folder and the remedy.
+// Open opens the Raft stores. Its errors name the directory and the remedy.
 func Open(cfg Config) (*Node, error) {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
@@ -187,13 +187,14 @@ func soleVoter(id fsm.NodeID) raft.Configuration {
 	return raft.Configuration{Servers: []raft.Server{server}}
 }
 
-// Run takes part in the cluster until ctx ends, hands leadership over if it has it, and returns when nothing of it runs any
-// more. It returns an error when the node cannot go on.
+// Run takes part in the cluster until ctx ends, transfers leadership if this node leads, and waits for all of its
+// goroutines. It returns an error if the node cannot continue.
 func (n *Node) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	n.cancel = cancel
-	base, stop := context.WithCancel(context.WithoutCancel(ctx)) // of connections: they serve the handing over, too
+	// Connections outlive ctx, because the transfer of leadership needs them.
+	base, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 	peers := newStreams(base, n.cfg.Mux.Listener(transport.KindRaft), transport.KindRaft, n.cfg.ID, n.book)
 	rf, err := n.start(peers)
@@ -226,7 +227,7 @@ func (n *Node) Run(ctx context.Context) error {
 	return err
 }
 
-// start begins Raft. The library panics when it cannot write.
+// start starts Raft. It recovers from the panic with which the library reports a failed write.
 func (n *Node) start(peers *streams) (rf *raft.Raft, err error) {
 	t := n.cfg.Timing
 	log := newLibraryLogger(n.cfg.Log, "raft")
@@ -317,7 +318,7 @@ func (n *Node) fatal(err error) {
 	n.cancel()
 }
 
-// signal wakes all who wait for it.
+// signal is a broadcast: fire closes the channel that wait has returned.
 type signal struct {
 	mu sync.Mutex
 	ch chan struct{}

@@ -10,7 +10,8 @@ import (
 	"matriarch/fsm"
 )
 
-// groupOfCommand is the group of a command. One without a group concerns all nodes, as the coordinator's does.
+// groupOfCommand returns the group that a command affects. It returns 0 for a command without a group, which affects
+// all nodes, as a command for the coordinator does.
 func groupOfCommand(data []byte) fsm.GroupID {
 	var env struct{ Body struct{ Group fsm.GroupID } }
 	if err := json.Unmarshal(data, &env); err != nil {
@@ -19,8 +20,9 @@ func groupOfCommand(data []byte) fsm.GroupID {
 	return env.Body.Group
 }
 
-// announce spreads the entry that made s, which has news of these groups. In a large cluster news of a worker group goes at once only to its
-// members: otherwise the messages would grow with the square of the size.
+// announce expedites the entry that produced s and changed the given groups. In a large cluster, a change of a worker
+// group is expedited only to that group's members. Otherwise the number of messages would grow with the square of the
+// cluster's size.
 func (t *network) announce(s *fsm.State, groups []fsm.GroupID) {
 	c := t.contacts
 	for _, g := range groups {
@@ -41,8 +43,9 @@ func (t *network) announce(s *fsm.State, groups []fsm.GroupID) {
 	}
 }
 
-// throttle holds back a message to a node without a vote until there is news, or the node's turn has come. It reports whether the message can
-// be left out instead: it only says what is committed, and would keep entries waiting behind it.
+// throttle delays a message to a non-voter until an entry is expedited or the node's interval has passed. It returns
+// true if the message should be dropped instead, because it only carries the commit index and would delay the entries
+// behind it.
 func (t *network) throttle(id raft.ServerID, req *raft.AppendEntriesRequest) bool {
 	for {
 		news := t.wakeAll.wait()
@@ -62,7 +65,7 @@ func (t *network) throttle(id raft.ServerID, req *raft.AppendEntriesRequest) boo
 	}
 }
 
-// hasVote reports whether a node may have a vote. Those who elect must hear from the leader all the time.
+// hasVote reports whether a node is a voter, or may be one. Messages to voters are never delayed.
 func (t *network) hasVote(id raft.ServerID) bool {
 	votes := t.voters.Load()
 	if votes == nil {
@@ -72,11 +75,11 @@ func (t *network) hasVote(id raft.ServerID) bool {
 	return has
 }
 
-// contacts is what the leader knows of its peers from their answers.
+// contacts records what the leader has learned from its peers' answers.
 type contacts struct {
 	mu               sync.Mutex
-	lastChange       uint64 // the newest committed entry that all should know by their next turn
-	lastUrgentChange uint64 // and at once
+	lastChange       uint64 // the newest entry that all peers should get within their interval
+	lastUrgentChange uint64 // the newest entry that all peers should get at once
 	term             uint64
 	peers            map[fsm.NodeID]*contact
 }
@@ -84,9 +87,9 @@ type contacts struct {
 type contact struct {
 	answeredAt   time.Time // when an answer came
 	match        uint64    // the log agrees up to here
-	replicatedAt time.Time // when the next was last confirmed
-	commit       uint64    // it knows that the log is committed up to here
-	awaited      uint64    // the entry that it waits for
+	replicatedAt time.Time // when it last accepted a message other than a heartbeat
+	commit       uint64    // the commit index that it knows
+	awaited      uint64    // the index that it should get at once
 	wake         signal    // fires when that changes
 }
 
@@ -119,7 +122,7 @@ func (c *contacts) recordAnswer(id raft.ServerID, req *raft.AppendEntriesRequest
 	}
 }
 
-// expedite sends a committed entry to one node at once.
+// expedite lifts the delay on messages to one node until the node has the entry at index.
 func (t *network) expedite(index uint64, to fsm.NodeID) {
 	c := t.contacts
 	c.mu.Lock()
@@ -130,12 +133,13 @@ func (t *network) expedite(index uint64, to fsm.NodeID) {
 	}
 }
 
-// isHeartbeat reports whether a message says nothing but that the leader lives.
+// isHeartbeat reports whether a message carries neither entries nor a commit index.
 func isHeartbeat(req *raft.AppendEntriesRequest) bool {
 	return len(req.Entries) == 0 && req.PrevLogEntry == 0 && req.LeaderCommitIndex == 0
 }
 
-// allowedDelay is how long a message can wait, when a peer's turn comes once in every. 0 or less: not at all. called is closed when the peer has news.
+// allowedDelay returns how long a message may wait, if the peer needs a message once in every. A result of 0 or less
+// means no delay. called is closed when an entry is expedited to the peer.
 func (c *contacts) allowedDelay(id raft.ServerID, req *raft.AppendEntriesRequest, every time.Duration) (rest time.Duration, called <-chan struct{}) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -143,18 +147,19 @@ func (c *contacts) allowedDelay(id raft.ServerID, req *raft.AppendEntriesRequest
 	switch {
 	case p == nil || c.term != req.Term:
 		return 0, nil
-	case isHeartbeat(req): // the message of its turn comes first, and does as well
+	case isHeartbeat(req): // The peer's regular message is due earlier, and serves as a heartbeat.
 		return every + every/2 - time.Since(p.answeredAt), nil
 	case p.match < req.PrevLogEntry, p.commit < max(c.lastUrgentChange, p.awaited), req.PrevLogEntry+uint64(len(req.Entries)) < req.LeaderCommitIndex:
 		return 0, nil
 	}
 	if rest = every - time.Since(p.replicatedAt); rest <= 0 {
-		p.awaited = max(p.awaited, c.lastChange) // this message was made before it waited
+		// This message was built before its delay, so it may lack newer entries.
+		p.awaited = max(p.awaited, c.lastChange)
 	}
 	return rest, p.wake.wait()
 }
 
-// lastAnswer says when a peer last answered in the term, zero if it has not, and how far its log is known to agree.
+// lastAnswer returns when a peer last answered in the term, or zero, and the index up to which its log matches.
 func (c *contacts) lastAnswer(id fsm.NodeID, term uint64) (heard time.Time, match uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

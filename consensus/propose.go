@@ -17,13 +17,14 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// How a proposal or a read may fail. A refusal by the state is no error: see fsm.Result.
+// These are the errors of proposals and reads. A command that the state machine refuses is not an error: see
+// fsm.Result.
 var (
-	// ErrNoLeader: nothing was done; no leader was found in time.
+	// ErrNoLeader means that no leader was found in time. The command was not applied.
 	ErrNoLeader = errors.New("no leader: a majority of the voters must run and reach each other")
-	// ErrUnknownOutcome: it may have been carried out, or still be; look before you act.
+	// ErrUnknownOutcome means that the command may have been applied, or may still be.
 	ErrUnknownOutcome = errors.New("outcome unknown: look at the state before you repeat it")
-	// errNotLeading: nothing was done; another node may lead.
+	// errNotLeading means that the command was not applied, and that another node may be the leader.
 	errNotLeading = errors.New("this node does not lead")
 )
 
@@ -34,8 +35,9 @@ const (
 	codeUnknown    = "unknown_outcome"
 )
 
-// Submit proposes a command, from any node, and answers what became of it. Until ctx ends it repeats the proposal under one
-// request id, so that it is carried out at most once. Errors: ErrNoLeader, ErrUnknownOutcome, or a request that is not allowed.
+// Submit proposes a command from any node, and returns its result. It retries until ctx ends, with one request id, so
+// the command is applied at most once. The error is ErrNoLeader, ErrUnknownOutcome, or the refusal of a request that is
+// not allowed.
 func (n *Node) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	data, err := n.encodeProposal(c, rand.Text())
 	if newer, ok := errors.AsType[*fsm.Newer](err); ok {
@@ -55,7 +57,7 @@ func (n *Node) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	return res, nil
 }
 
-// retry repeats do until it succeeds, fails for good, or ctx ends.
+// retry calls do until it succeeds, fails permanently, or ctx ends.
 func (n *Node) retry(ctx context.Context, do func(context.Context) error) error {
 	maybe := false
 	for wait := firstWait; ; wait = min(2*wait, longestWait) {
@@ -96,7 +98,8 @@ func (n *Node) proposeOnce(ctx context.Context, data []byte) (fsm.Result, error)
 	return ans.Result, err
 }
 
-// encodeProposal encodes a command as the cluster's gate lets it be. The gate only rises, so an old view of it is too careful at worst.
+// encodeProposal encodes a command in a version that the cluster's gate allows. The gate never falls, so a stale state
+// is safe.
 func (n *Node) encodeProposal(c fsm.Command, id string) ([]byte, error) {
 	gate := n.State().Cluster.Gate
 	c, err := fsm.Fit(c, gate)
@@ -110,8 +113,8 @@ func (n *Node) encodeProposal(c fsm.Command, id string) ([]byte, error) {
 	return data, checkProposal(data, gate)
 }
 
-// checkProposal refuses what some node's binary may not understand, and what only the leader's own goroutine may decide: its order in
-// the log is the proof of the leases.
+// checkProposal refuses commands that some node's version may not understand, and commands that only the leader's loop
+// may propose. The safety of leases depends on the order of the latter in the log.
 func checkProposal(data []byte, gate int) error {
 	var env fsm.Envelope
 	if err := json.Unmarshal(data, &env); err != nil {
@@ -129,8 +132,8 @@ func checkProposal(data []byte, gate int) error {
 	return nil
 }
 
-// Keepalive sends one keepalive to the leader, once: its sender has stamped it, so a repetition needs another stamp.
-// Any error means: not renewed. It stops waiting when a leader is elected.
+// Keepalive sends one keepalive to the leader. It never retries, because the sender's timestamp is valid for one
+// attempt only. After any error the lease is not renewed. It stops waiting when a new leader is elected.
 func (n *Node) Keepalive(ctx context.Context, k lease.Keepalive) (lease.KeepaliveAnswer, error) {
 	if t := n.term.Load(); t != nil {
 		return t.keepalive(ctx, k)
@@ -185,16 +188,16 @@ func (n *Node) Wait(ctx context.Context, index uint64) (*fsm.State, error) {
 	}
 }
 
-// askLeader calls the leader, or a node that may know it when this one does not: a node that was removed while it was away hears
-// of no leader any more. An arbiter is asked only if Raft names it as the leader, because a false answer could extend a
-// lease.
+// askLeader calls the leader. If this node knows no leader, it asks a random peer, because a node that was removed
+// while it was offline never hears from a leader. An arbiter is asked only if Raft names it as the leader, because a
+// false answer could extend a lease.
 func askLeader[Req, Resp any](ctx context.Context, n *Node, call *rpc.Call[Req, Resp], req Req) (resp Resp, err error) {
 	id, send := n.leader(), n.cfg.Client.Call
 	if id == "" || id == n.cfg.ID {
 		nodes := n.State().Nodes
 		peers := slices.DeleteFunc(n.book.peers(), func(id fsm.NodeID) bool { return nodes[id].Arbiter() })
 		if len(peers) == 0 || id != "" {
-			return resp, errNotLeading // we won the election but have not passed the Barrier, or are alone
+			return resp, errNotLeading // This node is alone, or was elected and has not yet passed the Barrier.
 		}
 		id, send = peers[mrand.N(len(peers))], n.cfg.Client.CallDatabaseNode
 	}
@@ -205,7 +208,7 @@ func askLeader[Req, Resp any](ctx context.Context, n *Node, call *rpc.Call[Req, 
 	return resp, err
 }
 
-// leader is the node that Raft takes for the leader; empty when it knows none.
+// leader returns the leader that Raft knows, or "".
 func (n *Node) leader() fsm.NodeID {
 	rf := n.raft.Load()
 	if rf == nil {
@@ -215,7 +218,7 @@ func (n *Node) leader() fsm.NodeID {
 	return fsm.NodeID(id)
 }
 
-// fromWire gives the error of a call its meaning here.
+// fromWire classifies a call's error as errNotLeading, ErrUnknownOutcome or a permanent refusal.
 func fromWire(err error) error {
 	if err == nil {
 		return nil

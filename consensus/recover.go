@@ -12,8 +12,9 @@ import (
 	"matriarch/fsm"
 )
 
-// Inspect reads the state that a stopped node's folder holds, entries that may never have been committed included, and how far
-// its log goes: of several survivors the one with the greatest (term, index) knows most. It changes nothing.
+// Inspect returns the state in a stopped node's directory, including uncommitted entries, and the last index and term
+// of its log. Among several surviving nodes, the one with the greatest (term, index) has the most recent state. Inspect
+// changes nothing.
 func Inspect(dir string) (s *fsm.State, index, term uint64, err error) {
 	b, snaps, err := openStopped(dir, true)
 	if err != nil {
@@ -27,8 +28,9 @@ func Inspect(dir string) (s *fsm.State, index, term uint64, err error) {
 	return m.State(), last.Index, last.Term, nil
 }
 
-// Recover makes a stopped node the only voter of its cluster. Everything in its log counts as committed from then on. The caller
-// raises the incarnation of the node's identity; the state gets it from the node's first leadership. All other nodes join anew.
+// Recover makes a stopped node the only voter of its cluster, and treats its whole log as committed. The caller must
+// raise the incarnation of the node's identity, which enters the state when the node first leads. All other nodes must
+// join again.
 func Recover(dir string, id fsm.NodeID) (s *fsm.State, err error) {
 	b, snaps, err := openStopped(dir, false)
 	if err != nil {
@@ -83,8 +85,8 @@ func openStopped(dir string, readOnly bool) (*store, raft.SnapshotStore, error) 
 	return newStore(b), snaps, nil
 }
 
-// replay applies the newest snapshot and the whole log behind it to a machine of its own. An entry that this version does not
-// know ends it early, without an error.
+// replay applies the newest readable snapshot and all later entries to a new state machine. The machine stops without
+// an error at an entry that this version does not know.
 func replay(logs raft.LogStore, snaps raft.SnapshotStore) (*fsm.Machine, raft.Log, error) {
 	g := termGuard{fsm.NewMachine(fsm.Apply, func(_, _ *fsm.State) {}, func(error) {})}
 	var last raft.Log

@@ -11,8 +11,8 @@ import (
 	"matriarch/fsm"
 )
 
-// Restore makes a folder that holds no Raft state hold s, with this node as the only voter. As with Recover the caller raises the
-// incarnation of the node's identity, and all other nodes join anew.
+// Restore writes s into an empty Raft directory, with this node as the only voter. As with Recover, the caller must
+// raise the incarnation of the node's identity, and all other nodes must join again.
 func Restore(dir string, id fsm.NodeID, s *fsm.State) (err error) {
 	if entries, err := os.ReadDir(dir); err == nil && len(entries) > 0 {
 		return fmt.Errorf("restore into %s: it is not empty: move it away first", dir)

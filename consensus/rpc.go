@@ -41,7 +41,7 @@ type readAnswer struct {
 	Term  uint64 `json:"term"`  // of the entry at Index
 }
 
-// register makes this node's calls known.
+// register registers the handlers of the calls that the leader answers.
 func (n *Node) register() {
 	router := rpc.NewRouter(n.cfg.ID, n.cfg.RPC, n.cfg.Client)
 	Propose.HandleFrom(router, func(ctx context.Context, from transport.Peer, req ProposeRequest) (proposeAnswer, error) {
@@ -84,7 +84,7 @@ func (n *Node) register() {
 	})
 }
 
-// leading is the term of this node, or the error that tells who leads.
+// leading returns this node's current term as the leader, or an error that names the leader.
 func (n *Node) leading() (*term, error) {
 	if t := n.term.Load(); t != nil {
 		return t, nil
@@ -104,7 +104,7 @@ func (n *Node) notLeader() *transport.Error {
 	return e
 }
 
-// toWire keeps the difference between "not done" and "perhaps done".
+// toWire converts an error so that the caller can distinguish errNotLeading from ErrUnknownOutcome.
 func toWire(err error) error {
 	switch {
 	case errors.Is(err, errNotLeading):

@@ -9,7 +9,8 @@ import (
 	"matriarch/internal/account"
 )
 
-// snapshots are the library's files, which it makes and removes in goroutines of its own: in a confined process these have no rights on them.
+// snapshots wraps the library's file store so that each operation runs with the rights of account.Own. The library
+// calls the store from its own goroutines, which have no access to the files in a confined process.
 type snapshots struct{ raft.SnapshotStore }
 
 func openSnapshots(dir string, log hclog.Logger) (s snapshots, err error) {
@@ -47,7 +48,7 @@ func (s snapshots) Open(id string) (meta *raft.SnapshotMeta, r io.ReadCloser, er
 	return meta, r, err
 }
 
-// sink is a snapshot under way.
+// sink is a snapshot that is being written.
 type sink struct{ raft.SnapshotSink }
 
 // Close implements io.Closer.

@@ -8,7 +8,7 @@ import (
 	"matriarch/fsm"
 )
 
-// Status describes this node's part in Raft, for people.
+// Status describes this node's part in Raft, for display.
 type Status struct {
 	Leader      fsm.NodeID            `json:"leader"` // empty: none known
 	LeaderAddr  string                `json:"leader_addr"`
@@ -17,14 +17,14 @@ type Status struct {
 	Applied     uint64                `json:"applied"` // index of the newest entry in the state
 	Commit      uint64                `json:"commit"`
 	Suffrage    map[fsm.NodeID]string `json:"suffrage"`     // voter or nonvoter
-	LastContact time.Duration         `json:"last_contact"` // since the leader was heard of; 0 on the leader, negative: never
+	LastContact time.Duration         `json:"last_contact"` // since the leader's last message; 0 on it, negative: never
 	SlowestTick time.Duration         `json:"slowest_tick"` // longest commit of the last minute; on the leader only
 	Peers       map[fsm.NodeID]string `json:"peers"`        // where this node would look for the others
 
 	LogLoss LogLoss `json:"log_loss,omitempty"` // why this node does not vote; empty: its log is complete
 }
 
-// Status tells how this node stands. It never blocks for long.
+// Status returns the current status. It never blocks for long.
 func (n *Node) Status() Status {
 	s := Status{Suffrage: map[fsm.NodeID]string{}, Peers: map[fsm.NodeID]string{}, Applied: n.State().Index, LastContact: -1}
 	for _, id := range n.book.peers() {
@@ -66,7 +66,7 @@ type commitTime struct {
 
 const slowWindow = time.Minute
 
-// record keeps only what no later, slower one has made uninteresting.
+// record adds a sample, and drops the earlier samples that can no longer be the maximum.
 func (s *maxCommitTime) record(d time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

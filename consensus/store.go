@@ -26,30 +26,30 @@ const (
 	keepSnapshot = 2
 )
 
-// ErrRunning says that the folder is in use.
+// ErrRunning means that another process has locked the directory.
 var ErrRunning = errors.New("another matriarch runs on this directory: stop it first")
 
-// The keys by which the Raft library keeps what must survive.
+// These are the keys of the stable store.
 var (
 	keyCurrentTerm = []byte("CurrentTerm")
 	keyVoteTerm    = []byte("LastVoteTerm")
 	keyVoteCand    = []byte("LastVoteCand")
-	keyVote        = []byte("Vote") // ours: term and candidate in one value
+	keyVote        = []byte("Vote") // replaces the previous two: term and candidate in one value
 )
 
-// store is the log and the stable store, in one file.
+// store is the Raft log and the stable store, in one file.
 //
-// The library writes a vote by two calls, first the term, then the candidate. A crash between them would leave a term with an
-// older candidate, to whom the vote could be granted again without a look at its log. Hence the term is held back and written
-// with the candidate as one key.
+// The library writes a vote in two calls, first the term and then the candidate. A crash between them would pair the
+// new term with an older candidate, which could then get the vote without a check of its log. store therefore holds the
+// term back, and writes it with the candidate under one key.
 type store struct {
 	*raftboltdb.BoltStore
 	write  func([]*raft.Log) error // to the log; tests put a slow disk in between
 	writes writeTimer
 
 	heldTerm uint64 // of a vote whose candidate has not come yet; Raft's one goroutine writes it
-	// fatal, once set, is told that the term or vote could not be written, and ends the calling goroutine, which is Raft's main
-	// one: the library would panic, and a node that cannot keep its promises must not go on.
+	// fatal, once set, receives the error of a failed write of the term or vote. exitOnError then ends Raft's main
+	// goroutine, in which the library would otherwise panic. A node that cannot store its vote must not continue.
 	fatal atomic.Pointer[func(error)]
 }
 
@@ -81,7 +81,7 @@ func openBolt(dir string, readOnly bool) (b *raftboltdb.BoltStore, err error) {
 	return b, nil
 }
 
-// storeError names the remedy.
+// storeError adds the directory and a remedy to err.
 func storeError(dir string, err error) error {
 	remedy := ""
 	switch {
@@ -162,7 +162,7 @@ func (s *store) exitOnError(err error) error {
 	return err
 }
 
-// writeTimer knows how long the write under way has taken.
+// writeTimer tracks the duration of the current write.
 type writeTimer struct{ since atomic.Pointer[time.Time] }
 
 func (b *writeTimer) begin() (end func()) {

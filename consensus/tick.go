@@ -18,14 +18,15 @@ import (
 const (
 	tickWindow        = 5 * time.Millisecond  // keepalives this close together share an entry
 	tickPerNode       = 50 * time.Microsecond // the window of a large cluster: all nodes store every entry
-	nodesPerTurn      = 256                   // whose keepalives come together
+	nodesPerTurn      = 256                   // nodes that send their keepalives at the same moment
 	enqueueTimeout    = time.Second           // for Raft's main goroutine to take an entry
 	lsnReportInterval = 5 * time.Second       // how often a report is replicated in which only positions moved
-	lsnReportSpacing  = 50 * time.Millisecond // between such reports of different nodes: all nodes get them, so a large cluster replicates them less often
-	expireRetryDelay  = 50 * time.Millisecond // between looks at leases whose Expire is under way, and after one that failed
+	lsnReportSpacing  = 50 * time.Millisecond // per node: a large cluster replicates such reports less often
+	expireRetryDelay  = 50 * time.Millisecond // while an Expire is pending, and after a failed one
 )
 
-// term is one leadership, from its Barrier on. Its loop is the one goroutine that appends entries, and owns the Lessor.
+// term is one period of leadership, from its Barrier on. Its loop is the only goroutine that appends entries, and owns
+// the Lessor.
 type term struct {
 	n           *Node
 	number      uint64
@@ -34,7 +35,7 @@ type term struct {
 	commitTimes maxCommitTime
 
 	formerLeader        *fsm.NodeID // the leader before this one, if known
-	formerLeaderContact time.Time   // when it was last heard, or later
+	formerLeaderContact time.Time   // its last message, or a later time
 
 	beats     chan beat
 	proposals chan proposal
@@ -45,8 +46,8 @@ type term struct {
 	lessor          *lease.Lessor
 	batch           []beat
 	seq             uint64                    // entries appended
-	expiring        map[fsm.GroupID]time.Time // whose Expire is under way: no time; or failed: when to try again
-	firstKeepalives map[fsm.GroupID]fsm.Epoch // whose first keepalive has come
+	expiring        map[fsm.GroupID]time.Time // zero while an Expire is pending; after a failure, when to retry
+	firstKeepalives map[fsm.GroupID]fsm.Epoch // the epochs whose first keepalive has arrived
 	lsnAt           map[fsm.NodeID]time.Time  // when a report with mere positions was last replicated
 
 	mu             sync.Mutex
@@ -81,8 +82,8 @@ type outcome struct {
 // settled tells the loop that an entry's outcome is known.
 type settled struct {
 	seq     uint64
-	changed []fsm.GroupID // the groups of which it has news for nodes without a vote
-	nudge   bool          // the voters are to learn at once that it is committed
+	changed []fsm.GroupID // the groups that the entry changed, for announce
+	nudge   bool          // the voters should learn at once that the entry is committed
 	expire  *fsm.GroupID  // it was this group's Expire
 	failed  bool
 }
@@ -96,8 +97,8 @@ func newTerm(n *Node, rf *raft.Raft, number uint64) *term {
 	}
 }
 
-// run is the loop. Once ctx ends it takes nothing more and waits for the entries under way, which Raft settles when it steps
-// down or commits.
+// run is the term's loop. When ctx ends, it accepts no more work and waits for the pending entries, which Raft either
+// commits or fails.
 func (t *term) run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer close(t.done)
@@ -113,12 +114,12 @@ func (t *term) run(ctx context.Context) {
 		case b := <-t.beats:
 			t.batch = append(t.batch, b)
 			switch {
-			case t.isFirstKeepalive(b): // a Grant is worth nothing before it
+			case t.isFirstKeepalive(b): // A new primary is waiting for the answer.
 				t.tick(ctx, &wg, b.Group)
 			case len(t.batch) == 1:
 				window.Reset(max(tickWindow, time.Duration(len(t.n.State().Nodes))*tickPerNode))
 			}
-			continue // no lease ends sooner for it, and a look at all of them for each keepalive would be quadratic
+			continue // A keepalive shortens no lease, and checking all leases for each one would take quadratic time.
 		case <-window.C:
 			if len(t.batch) > 0 {
 				t.tick(ctx, &wg)
@@ -132,7 +133,8 @@ func (t *term) run(ctx context.Context) {
 			case s.expire != nil:
 				delete(t.expiring, *s.expire)
 			}
-			// Followers learn what is committed from the next message: unless one is about to go, an empty tick is it.
+			// Followers learn the commit index from the next message. Send an empty tick unless a message is due
+			// anyway.
 			if s.nudge && s.seq == t.seq && len(t.batch) == 0 {
 				t.append(ctx, &wg, encode(fsm.Tick{}), settled{}, func(outcome) {})
 			}
@@ -152,7 +154,7 @@ func (t *term) isFirstKeepalive(b beat) bool {
 	return true
 }
 
-// append hands an entry to Raft. The outcome reaches then, by another goroutine, and after it the loop.
+// append passes an entry to Raft. Another goroutine calls then with the outcome, and afterwards notifies the loop.
 func (t *term) append(ctx context.Context, wg *sync.WaitGroup, data []byte, s settled, then func(outcome)) {
 	t.seq++
 	s.seq = t.seq
@@ -197,8 +199,8 @@ func awaitOutcome(f raft.ApplyFuture) outcome {
 	return outcome{err: fmt.Errorf("%w: the entry has no answer", ErrUnknownOutcome)}
 }
 
-// tick appends one entry for all keepalives of the window. Their deadlines move now: too late a deadline is always safe. A group's holder may wait for it,
-// which makes it news.
+// tick appends one entry for the batch of keepalives. Their deadlines move before the commit, because a late deadline
+// is always safe. news lists the groups whose lease holders are waiting for the entry.
 func (t *term) tick(ctx context.Context, wg *sync.WaitGroup, news ...fsm.GroupID) {
 	s, batch := t.n.State(), t.batch
 	t.batch = nil
@@ -224,7 +226,8 @@ func (t *term) tick(ctx context.Context, wg *sync.WaitGroup, news ...fsm.GroupID
 	})
 }
 
-// shouldReplicate tells whether a report is replicated: at once when something changed, now and then when only positions moved.
+// shouldReplicate reports whether a keepalive's report enters the log. A changed report does so at once, and a report
+// in which only positions have moved does so periodically.
 func (t *term) shouldReplicate(s *fsm.State, b beat) bool {
 	n, known := s.Nodes[b.Node]
 	switch r := n.Report; {
@@ -242,7 +245,7 @@ func (t *term) shouldReplicate(s *fsm.State, b beat) bool {
 	return time.Since(t.lsnAt[b.Node]) >= max(lsnReportInterval, time.Duration(len(s.Nodes))*lsnReportSpacing)
 }
 
-// expire proposes the end of every lease whose deadline has passed, and says when to look again.
+// expire proposes an Expire for every lease whose deadline has passed, and returns the time until the next check.
 func (t *term) expire(ctx context.Context, wg *sync.WaitGroup) time.Duration {
 	now := t.n.cfg.Clock()
 	t.lessor.Applied(now, t.n.State())
@@ -290,10 +293,10 @@ func (t *term) answer(b beat, s *fsm.State) lease.KeepaliveAnswer {
 	}
 }
 
-// presentWithin is how recently a keepalive must have come for its node to be told as present.
+// presentWithin is the maximum age of the keepalive of a node in KeepaliveAnswer.Present.
 const presentWithin = 10 * time.Second
 
-// present lists the members of a group that this leader hears of; the one that asks is among them.
+// present lists the members of a group that have sent a keepalive recently.
 func (t *term) present(s *fsm.State, g fsm.GroupID) (out []fsm.NodeID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -306,8 +309,9 @@ func (t *term) present(s *fsm.State, g fsm.GroupID) (out []fsm.NodeID) {
 	return out
 }
 
-// nextIn leads to the point of the grid after the nearest, so that nodes meet there however they begin. The groups of a large
-// cluster take turns: the last of one burst would seem silent.
+// nextIn returns the time until a group's next keepalive. It aligns all nodes to a common schedule, so that their
+// keepalives share an entry. The groups of a large cluster are staggered, because the last nodes of a single burst
+// would seem unreachable.
 func (t *term) nextIn(s *fsm.State, g fsm.GroupID) time.Duration {
 	every := lease.Interval(s.Cluster.Settings.TTL)
 	if every <= 0 {
@@ -327,7 +331,7 @@ func (t *term) propose(ctx context.Context, data []byte) (fsm.Applied, error) {
 	return t.enqueue(ctx, proposal{data: data, changed: []fsm.GroupID{groupOfCommand(data)}})
 }
 
-// read answers a state that includes everything committed when it was called.
+// read returns a state that includes everything that was committed before the call.
 func (t *term) read(ctx context.Context) (fsm.Applied, error) {
 	return t.enqueue(ctx, proposal{data: encode(fsm.Tick{})})
 }

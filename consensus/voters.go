@@ -16,17 +16,18 @@ import (
 
 const (
 	changeTimeout  = 5 * time.Second
-	maxCaughtUpLag = 250 // entries a node may lack and still count as caught up
+	maxCaughtUpLag = 250 // entries by which a node may be behind and still count as caught up
 
-	// A node without a vote elects nobody: it hears from a quiet leader once in so many heartbeat timeouts, and looks for another after more of them.
+	// An idle leader contacts a non-voter every idleBeats heartbeat timeouts. The non-voter considers the leader lost
+	// after idleMisses.
 	idleBeats  = 2
 	idleMisses = 10 * idleBeats
 
-	// An arbiter lets the others miss the leader first: each does after one to two heartbeat timeouts.
+	// An arbiter waits longer than the other voters, which campaign after one to two heartbeat timeouts.
 	arbiterMisses = 2
 )
 
-// maintainElectionTimeouts keeps the times after which this node misses its leader right for one with a vote, or without, and remembers who has one.
+// maintainElectionTimeouts tracks the set of voters, and adjusts this node's election timeouts to its suffrage.
 func (n *Node) maintainElectionTimeouts(ctx context.Context, rf *raft.Raft) {
 	tick := time.Tick(membershipInterval)
 	for {
@@ -72,7 +73,8 @@ func (n *Node) setElectionTimeouts(rf *raft.Raft, votes bool) {
 	}
 }
 
-// manageMembership keeps Raft's servers equal to the state's nodes, the voters as decided, and leadership off hosts that hold leases.
+// manageMembership keeps Raft's servers equal to the state's nodes, applies decide.Voters, and moves leadership away
+// from arbiters and lease holders.
 func (n *Node) manageMembership(ctx context.Context, t *term) {
 	tick := time.Tick(membershipInterval)
 	leases, changed := listLeases(n.State()), t.ready
@@ -95,7 +97,8 @@ func (n *Node) manageMembership(ctx context.Context, t *term) {
 	}
 }
 
-// transferFromArbiter gives an arbiter's leadership to a host that can elect primaries. It led since its log was the newest, and the others have that by now.
+// transferFromArbiter transfers leadership to a database node, which can elect primaries. The arbiter won because its
+// log was the newest, and the others have caught up by now.
 func (n *Node) transferFromArbiter(t *term, s *fsm.State) {
 	if to, ok := decide.Successor(n.electors(t, s, t.servers())); ok {
 		n.cfg.Log.Info("leadership moves", "to", to.ID, "name", to.Name, "reason", "this node is an arbiter")
@@ -112,7 +115,8 @@ func listLeases(s *fsm.State) []fsm.Lease {
 	return out
 }
 
-// reconcileServers takes in who has joined, or makes at most one other change, and reports whether it did either.
+// reconcileServers adds all new nodes to Raft, or makes at most one other membership change. It reports whether it
+// attempted a change.
 func (n *Node) reconcileServers(t *term, s *fsm.State) bool {
 	f := t.rf.GetConfiguration()
 	if f.Error() != nil || s.Cluster.ID == "" {
@@ -152,7 +156,7 @@ func (n *Node) reconcileServers(t *term, s *fsm.State) bool {
 	c := decide.Voters(electors, s.Cluster.Settings.DeadVoterAfter)
 	switch id := raft.ServerID(c.Node); {
 	case c.Op == decide.AddVoter:
-		n.net.voters.Store(nil) // it has to hear all from the first moment on
+		n.net.voters.Store(nil) // A new voter must never be throttled.
 		n.net.wakeAll.fire()
 		added := t.rf.AddVoter(id, raft.ServerAddress(c.Node), f.Index(), changeTimeout)
 		n.awaitMembershipChange(t, "node becomes a voter", c.Node, c.Reason, added)
@@ -166,18 +170,19 @@ func (n *Node) reconcileServers(t *term, s *fsm.State) bool {
 	return false
 }
 
-// awaitMembershipChange waits for a change of the servers, and reports whether it was made. An entry follows at once: when replication overtakes the change, the library counts
-// what a new voter has only from the next entry on, and in a silent cluster there might never be one.
+// awaitMembershipChange waits for a membership change, and reports whether it succeeded. It appends a Barrier at once:
+// if replication overtakes the change, the library counts a new voter's log only from the next entry on, and an idle
+// cluster might never append one.
 func (n *Node) awaitMembershipChange(t *term, what string, id fsm.NodeID, reason string, f raft.IndexFuture) bool {
 	if err := errors.Join(t.rf.Barrier(changeTimeout).Error(), f.Error()); err != nil {
 		n.cfg.Log.Debug("could not change the Raft membership", "change", what, "node", id, "error", err)
-		return false // look again before anything else is done
+		return false // The caller must read the configuration again.
 	}
 	n.cfg.Log.Info("servers change", "what", what, "node", id, "name", n.State().Name(id), "reason", reason)
 	return true
 }
 
-// electors is how the leader sees all servers. A voter that is no member any more counts as unfit.
+// electors describes the Raft servers for decide.Voters. A server that is no longer a member is ineligible as a voter.
 func (n *Node) electors(t *term, s *fsm.State, servers []raft.Server) []decide.Elector {
 	last := t.rf.LastIndex()
 	var out []decide.Elector
@@ -200,8 +205,8 @@ func (n *Node) electors(t *term, s *fsm.State, servers []raft.Server) []decide.E
 	return out
 }
 
-// transferFromLeaseHolder gives leadership to a voter whose host holds no lease when this one holds one: the loss of a primary's host shall not
-// cost an election of the leader, too.
+// transferFromLeaseHolder transfers leadership from a node that holds a lease to a voter that holds none. The loss of a
+// primary's host then does not also require a Raft election.
 func (n *Node) transferFromLeaseHolder(t *term, s *fsm.State) {
 	if !s.Cluster.Settings.LeaderAvoid || !holdsLease(s, n.cfg.ID) || time.Since(n.lastTransfer) < minTransferInterval || !t.isSafeToTransfer(s) {
 		return
@@ -210,7 +215,8 @@ func (n *Node) transferFromLeaseHolder(t *term, s *fsm.State) {
 	n.transferToBest(t, free, "this host holds a lease, and the new leader's host does not")
 }
 
-// isSafeToTransfer reports whether a change of leader would cost nothing. It ends a switchover's pause, and gives a silent holder's lease a full TTL again.
+// isSafeToTransfer reports whether a change of leader is harmless now. A change ends a switchover's pause, and gives an
+// unreachable holder's lease a full TTL again.
 func (t *term) isSafeToTransfer(s *fsm.State) bool {
 	for _, g := range s.Groups {
 		ago, _ := Leadership{Term: t.number, t: t}.Heard(g.Lease.Holder)
@@ -221,8 +227,9 @@ func (t *term) isSafeToTransfer(s *fsm.State) bool {
 	return true
 }
 
-// TransferLeader hands this node's leadership to another voter, or, when to is empty, to the best that holds no lease. It answers the new leader.
-// Errors: this node does not lead, or no voter is fit; then nothing has changed. A transfer that fails leaves an election at worst.
+// TransferLeader transfers leadership to the voter to, and returns the new leader. If to is empty, it chooses the best
+// voter, preferably one without a lease. It changes nothing if this node does not lead or no voter is eligible. A
+// failed transfer causes at most an election.
 func (n *Node) TransferLeader(to fsm.NodeID) (fsm.NodeID, error) {
 	t, err := n.leading()
 	if err != nil {
@@ -253,7 +260,7 @@ func (n *Node) TransferLeader(to fsm.NodeID) (fsm.NodeID, error) {
 	return best.ID, nil
 }
 
-// transferTo begins to hand leadership over to a voter.
+// transferTo returns a function that starts a transfer of leadership to a voter.
 func (t *term) transferTo(id fsm.NodeID) func() raft.Future {
 	return func() raft.Future { return t.rf.LeadershipTransferToServer(raft.ServerID(id), raft.ServerAddress(id)) }
 }
@@ -262,7 +269,8 @@ func holdsLease(s *fsm.State, id fsm.NodeID) bool {
 	return slices.ContainsFunc(listLeases(s), func(l fsm.Lease) bool { return l.Holder == id })
 }
 
-// transferToBest hands leadership to the best of the healthy voters, at most once in minTransferInterval.
+// transferToBest transfers leadership to the best healthy voter, at most once in minTransferInterval. It reports
+// whether it tried.
 func (n *Node) transferToBest(t *term, electors []decide.Elector, reason string) bool {
 	to, ok := decide.Successor(electors)
 	if !ok || time.Since(n.lastTransfer) < minTransferInterval {

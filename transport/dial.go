@@ -20,9 +20,11 @@ type Dialer struct {
 	OnNewerIncarnation func(peer Peer, incarnation uint64)
 }
 
-// Dial connects to addr and speaks kind (not KindJoin). The server must show a certificate of this cluster, and of node expectNodeID
-// unless that is empty; host names do not matter. When it returns, the server has accepted us as well.
-// Errors: ErrForeignCluster, ErrOtherIncarnation, ErrOtherNode, ErrUntrusted, ErrRefused, or the network's.
+// Dial opens a connection of the given kind, which must not be KindJoin. The server must present a certificate of this
+// cluster and, unless expectNodeID is empty, of that node. Host names are not checked. After a successful Dial the
+// server has accepted this node too.
+//
+// The error wraps ErrForeignCluster, ErrOtherIncarnation, ErrOtherNode, ErrUntrusted, ErrRefused or a network error.
 func (d *Dialer) Dial(ctx context.Context, kind Kind, addr, expectNodeID string) (net.Conn, error) {
 	m, inc := d.Identity.cur.Load(), d.Identity.Incarnation()
 	want := alpn(kind, m.self.ClusterID, inc)
@@ -53,7 +55,7 @@ func (d *Dialer) Dial(ctx context.Context, kind Kind, addr, expectNodeID string)
 	return c, nil
 }
 
-// verifyServer is the dialer's judgement of the server.
+// verifyServer checks the server's certificate and the protocol that it selected.
 func (m *credentials) verifyServer(cs tls.ConnectionState, want, expectNodeID string) (Peer, error) {
 	p, err := m.verify(cs)
 	switch {
@@ -69,7 +71,7 @@ func (m *credentials) verifyServer(cs tls.ConnectionState, want, expectNodeID st
 	return p, nil
 }
 
-// dialTLS connects, shakes hands and waits for the server's word, all until ctx or timeout ends.
+// dialTLS connects, completes the handshake and waits for the server's welcome, until ctx ends or the timeout passes.
 func dialTLS(ctx context.Context, network Network, addr string, cfg *tls.Config, timeout time.Duration) (*conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(timeout, defaultHandshakeTimeout))
 	defer cancel()
@@ -77,7 +79,7 @@ func dialTLS(ctx context.Context, network Network, addr string, cfg *tls.Config,
 	if err != nil {
 		return nil, err
 	}
-	// One way for deadline and cancellation: whatever read or write is under way ends.
+	// A deadline in the past interrupts any pending read or write.
 	stop := context.AfterFunc(ctx, func() { _ = raw.SetDeadline(time.Unix(1, 0)) })
 	t := tls.Client(raw, cfg)
 	err = t.HandshakeContext(context.WithoutCancel(ctx))

@@ -13,7 +13,7 @@ import (
 	"matriarch/transport/pki"
 )
 
-// Why a handshake fails. Dial errors wrap them; each message names the remedy.
+// These errors explain why a handshake failed. The errors of Dial wrap them.
 var (
 	ErrForeignCluster   = errors.New("peer belongs to another cluster")
 	ErrOtherIncarnation = errors.New("peer belongs to another incarnation of this cluster")
@@ -24,7 +24,8 @@ var (
 	ErrArbiter          = errors.New("this node is an arbiter and has no PostgreSQL: use a database node")
 )
 
-// Peer is the node at the other end, taken from its verified certificate, or a user, who has a key and no NodeID.
+// Peer identifies the other end of a connection: a node, by its verified certificate, or a user, who has a Key and no
+// NodeID.
 type Peer struct {
 	ClusterID string
 	NodeID    string
@@ -40,8 +41,8 @@ func (p Peer) String() string {
 	return "node " + p.NodeID
 }
 
-// NodeTLS is a node's identity and the CAs that it trusts. Everything in it can be swapped while connections are made; those already open
-// keep what they were made with. Safe for concurrent use.
+// NodeTLS holds a node's certificate and the CAs that it trusts. They can be replaced at any time without affecting
+// open connections. It is safe for concurrent use.
 type NodeTLS struct {
 	cur         atomic.Pointer[credentials]
 	incarnation atomic.Uint64
@@ -52,8 +53,8 @@ type credentials struct {
 	self  Peer
 	leaf  tls.Certificate
 	chain tls.Certificate // leaf and its CA: a joining host has no CA yet
-	full  tls.Certificate // leaf and all CAs that are trusted: users learn of a new one by it
-	cas   []byte          // those, in PEM
+	full  tls.Certificate // leaf and all trusted CAs, from which users learn of a new CA
+	cas   []byte          // all trusted CAs, in PEM
 	roots *x509.CertPool
 }
 
@@ -111,10 +112,10 @@ func (n *NodeTLS) Self() Peer { return n.cur.Load().self }
 // CAs are the certificates of all CAs that are trusted, in PEM.
 func (n *NodeTLS) CAs() []byte { return n.cur.Load().cas }
 
-// Expires is when the current certificate ends.
+// Expires returns the expiry of the current certificate.
 func (n *NodeTLS) Expires() time.Time { return n.cur.Load().leaf.Leaf.NotAfter }
 
-// Incarnation is the one that handshakes demand now.
+// Incarnation returns the cluster incarnation that handshakes require.
 func (n *NodeTLS) Incarnation() uint64 { return n.incarnation.Load() }
 
 // verify checks the other side's chain against the CAs and the cluster, without any host name.

@@ -49,13 +49,14 @@ type JoinRequest struct {
 	Tags      map[string]string `json:"tags,omitempty"`
 	Version   string            `json:"version"`
 	Protocol  int               `json:"protocol"`
-	Commands  int               `json:"commands,omitempty"`  // the newest version of the commands that its program knows; 0: 1
-	Now       time.Time         `json:"now"`                 // the host's clock
-	PGVersion int               `json:"pg_version"`          // major, 0 without PostgreSQL
-	SystemID  string            `json:"system_id,omitempty"` // of an existing data directory
-	Census    json.RawMessage   `json:"census,omitempty"`    // the Citus metadata of a worker that is to be adopted
-	Point     string            `json:"point,omitempty"`     // the restore point of the copy that it has made from a backup
-	From      string            `json:"-"`                   // remote address as the server sees it
+	// the newest command version that the host knows; 0 means 1
+	Commands  int             `json:"commands,omitempty"`
+	Now       time.Time       `json:"now"`                 // the host's clock
+	PGVersion int             `json:"pg_version"`          // major, 0 without PostgreSQL
+	SystemID  string          `json:"system_id,omitempty"` // of an existing data directory
+	Census    json.RawMessage `json:"census,omitempty"`    // the Citus metadata of a worker that is to be adopted
+	Point     string          `json:"point,omitempty"`     // the restore point of the copy that it has made from a backup
+	From      string          `json:"-"`                   // remote address as the server sees it
 }
 
 // String leaves out the secret.
@@ -70,7 +71,8 @@ type PeerAddr struct {
 	Addr   string `json:"addr"` // host:port of the peer port
 }
 
-// JoinResponse makes a host a member. It holds secrets: files of mode 0600, never a log.
+// JoinResponse makes a host a member. It contains secrets, so it must never be logged, and only be stored with mode
+// 0600.
 type JoinResponse struct {
 	ClusterID   string            `json:"cluster_id"`
 	Incarnation uint64            `json:"incarnation"`
@@ -85,7 +87,7 @@ type JoinResponse struct {
 	Warnings    []string          `json:"warnings,omitempty"` // for the operator who runs the join
 }
 
-// Rotation is what else is trusted while a CA is being replaced: the one that will take over, and the one that was replaced.
+// Rotation contains the additional CAs that are trusted during a rotation: the next CA and the previous CA.
 type Rotation struct {
 	NextCA    []byte `json:"next_ca,omitempty"`
 	NextCAKey []byte `json:"next_ca_key,omitempty"`
@@ -152,9 +154,12 @@ func (s *JoinServer) Serve(l net.Listener) error { return serve("join", s.http, 
 // Close ends the server and its connections at once.
 func (s *JoinServer) Close() error { return s.http.Close() }
 
-// Join asks the node at addr for membership and follows it to the leader. The secret is sent only to a server whose CA has
-// the token's fingerprint. Errors: ErrTokenExpired, ErrFingerprint, ErrRefused, *Error (the cluster's refusal), or the network's.
-// Repeating it with the same NodeID is safe as far as the server's admit is idempotent.
+// Join asks the node at addr for membership, following redirections to the leader. It sends the secret only to a server
+// whose CA has the token's fingerprint. It may be repeated with the same NodeID if the server's admit function is
+// idempotent.
+//
+// The error wraps pki.ErrTokenExpired, ErrFingerprint, ErrRefused, the cluster's refusal as an *Error, or a network
+// error.
 func Join(ctx context.Context, network Network, addr string, token pki.Token, req JoinRequest) (JoinResponse, error) {
 	if err := checkNotExpired(token, "token create"); err != nil {
 		return JoinResponse{}, fmt.Errorf("join: %w", err)
@@ -263,7 +268,8 @@ func dialJoin(ctx context.Context, network Network, addr string, token pki.Token
 		case err == nil:
 			return c, nil
 		case !isProtocolRefusal(err):
-			if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "remote error" { // this host has shown no certificate that could be at fault
+			// This host has presented no certificate that could be at fault.
+			if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "remote error" {
 				return nil, fmt.Errorf("%w: %w: is that the port of the HTTP API? %s", ErrRefused, op.Err, needsPeerPort)
 			}
 			m := &credentials{self: Peer{ClusterID: token.ClusterID}}

@@ -22,12 +22,13 @@ const (
 	CodeTimeout    = "timeout"
 	CodeTooLarge   = "too_large"
 	CodeRefused    = "refused"
-	CodeNoAccess   = "no_access" // whoever asks has lost the access, and need not ask again
+	CodeNoAccess   = "no_access" // the caller's access was revoked, so a retry is pointless
 )
 
 const seeLogHint = "see the log of the node that was asked"
 
-// Error crosses the wire. A handler that returns one (wrapped or not) has it arrive as it is; any other error becomes CodeInternal.
+// Error is an error that is sent to the caller. If a handler's error wraps an *Error, the caller receives that
+// unchanged. Other errors arrive as CodeTimeout or CodeInternal.
 type Error struct {
 	Code    string `json:"code"`
 	Message string `json:"message"`
@@ -43,7 +44,7 @@ func (e *Error) Error() string {
 	return e.Message + ": " + e.Hint
 }
 
-// wireError is what the other side gets to know of err.
+// wireError converts err to the form in which the caller receives it.
 func wireError(err error) *Error {
 	if e, ok := errors.AsType[*Error](err); ok {
 		return e
@@ -81,7 +82,7 @@ func newHTTPServer(h http.Handler, log *slog.Logger) *http.Server {
 	return &http.Server{
 		Handler:           h,
 		ReadHeaderTimeout: headerTimeout,
-		ReadTimeout:       bodyTimeout, // of a body that no handler reads, too; none counts once the request was read
+		ReadTimeout:       bodyTimeout, // also bounds a body that no handler reads
 		IdleTimeout:       serverIdle,
 		MaxHeaderBytes:    16 << 10,
 		ErrorLog:          slog.NewLogLogger(log.Handler(), slog.LevelDebug),
@@ -155,7 +156,7 @@ func (e *endpoint) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	_ = rc.SetWriteDeadline(time.Now().Add(bodyTimeout))
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
-	_, _ = w.Write(buf) // the client is gone: it sees that itself
+	_, _ = w.Write(buf) // A failed write needs no report: the client is gone.
 }
 
 // run calls the handler and turns a panic into an error.

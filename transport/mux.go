@@ -36,18 +36,19 @@ type ServerConfig struct {
 	Identity *NodeTLS
 	// Log gets one line a minute for each host and reason that is refused; nil discards.
 	Log *slog.Logger
-	// Allow may refuse an authenticated peer, for instance a removed node, and has to refuse keys that are no user's; the peer is told the error's
-	// text. Without it no user may enter.
+	// Allow may refuse an authenticated peer, such as a removed node, and must refuse keys that belong to no user. The
+	// peer receives the error's text. If Allow is nil, all users are refused.
 	Allow func(Kind, Peer) error
-	// Tokens are the hashes (HashSecret) of all join tokens that the cluster knows, used up and expired ones too. It is asked for every host
-	// that wants to join, before that host is told anything, and must not block. nil: no host may join here.
+	// Tokens returns the hashes (pki.HashSecret) of all known join tokens, including used and expired ones. It is
+	// called before a joining host learns anything, and must not block. If it is nil, no host can join here.
 	Tokens func() []string
 	// OnNewerIncarnation is called when a client with a node certificate of this cluster claims a newer incarnation.
 	// Allow has not been asked. It must not block, and may be nil.
 	OnNewerIncarnation func(peer Peer, incarnation uint64)
 	// HandshakeTimeout bounds a handshake, and how long an accepted connection waits for its listener; 0 means 5 s.
 	HandshakeTimeout time.Duration
-	// MaxHandshakes bounds concurrent handshakes; one more ends the oldest of the busiest address. 0 means 2048.
+	// MaxHandshakes bounds concurrent handshakes. At the limit, a new handshake closes the oldest one of the busiest
+	// address. 0 means 2048.
 	MaxHandshakes int
 	// ClusterSize returns the number of nodes, which raises the limit on handshakes from one address. It must not
 	// block, and may be nil.
@@ -116,7 +117,7 @@ func (m *Mux) Close() error {
 	err := m.ln.Close()
 	m.pending.CloseAll()
 	for c := range m.live {
-		c.raw.Close() // no TLS farewell: it could wait for a dead peer
+		c.raw.Close() // A TLS close_notify could wait for a dead peer.
 	}
 	m.mu.Unlock()
 	m.wg.Wait()
@@ -126,8 +127,8 @@ func (m *Mux) Close() error {
 	return nil
 }
 
-// Recheck closes the connections that would not be admitted now: their node was removed, or its CA is trusted no more. Call it when either
-// changed; it does not wait.
+// Recheck closes the connections that would no longer be admitted, because their node was removed or their CA is no
+// longer trusted. Call it after either change. It does not block.
 func (m *Mux) Recheck() {
 	m.mu.Lock()
 	live := slices.Collect(maps.Keys(m.live))
@@ -163,7 +164,7 @@ func (m *Mux) accept() {
 		case errors.Is(err, net.ErrClosed):
 			return
 		}
-		// Out of file descriptors, or the like: it passes.
+		// The error is temporary, such as a shortage of file descriptors.
 		wait = min(max(2*wait, 5*time.Millisecond), longest)
 		m.warn("accept", "accept failed", err)
 		select {
@@ -371,7 +372,7 @@ func (c *conn) Close() error {
 	return err
 }
 
-// PeerOf tells who is at the other end of a connection from a Mux or a Dialer; false for a joining host.
+// PeerOf returns the peer of a connection from a Mux or a Dialer. It returns false for a joining host.
 func PeerOf(nc net.Conn) (Peer, bool) {
 	if c, ok := nc.(*conn); ok {
 		return c.peer, c.authenticated

@@ -51,14 +51,14 @@ func (t TCP) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	return d.DialContext(ctx, "tcp", addr)
 }
 
-// isSameIPFamily reports whether a connection to addr can come from an address: IPv4 and IPv6 do not mix.
+// isSameIPFamily reports whether source and addr are both IPv4 or both IPv6. It is true if addr has a host name.
 func isSameIPFamily(source net.IP, addr string) bool {
 	host, _, _ := net.SplitHostPort(addr)
 	to := net.ParseIP(host)
 	return to == nil || (to.To4() == nil) == (source.To4() == nil)
 }
 
-// tuneSocket sets what accepted connections inherit from their listener, too.
+// tuneSocket sets TCP_USER_TIMEOUT. Accepted connections inherit it from their listener.
 func tuneSocket(_, _ string, c syscall.RawConn) error {
 	var serr error
 	err := c.Control(func(fd uintptr) {
@@ -67,7 +67,8 @@ func tuneSocket(_, _ string, c syscall.RawConn) error {
 	return cmp.Or(err, serr)
 }
 
-// SourceOf is the address that outgoing connections leave from, when the node listens on one address only.
+// SourceOf returns the source address for outgoing connections: the listen address if that is one specific IP address,
+// and otherwise nil.
 func SourceOf(listen string) net.IP {
 	host, _, _ := net.SplitHostPort(listen) // The host is empty after an error.
 	ip := net.ParseIP(host)

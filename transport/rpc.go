@@ -38,7 +38,7 @@ type RPCServer struct {
 	http   *http.Server
 }
 
-// Calls lists what is registered.
+// Calls returns the names of the registered calls.
 func (s *RPCServer) Calls() []string { return s.calls }
 
 // Guard sets the permission check that runs before the handler of every call. Its error is sent to the caller. Call
@@ -63,8 +63,8 @@ func NewRPCServer(log *slog.Logger) *RPCServer {
 	return s
 }
 
-// Register adds a call; names are letters, digits, dot and dash. Registering one twice panics. fn's ctx ends with the caller's
-// deadline or connection. fn must be safe for concurrent use.
+// Register adds a call, whose name consists of letters, digits, dots and dashes. It panics if the name is taken. fn
+// must be safe for concurrent use. Its context ends at the caller's deadline, or when the connection closes.
 func Register[Req, Resp any](s *RPCServer, name string, fn func(ctx context.Context, from Peer, req Req) (Resp, error)) {
 	e := &endpoint{name: name, log: s.log, limit: MaxRequest}
 	e.call = func(ctx context.Context, c net.Conn, body []byte) (any, error) {
@@ -87,7 +87,7 @@ func Register[Req, Resp any](s *RPCServer, name string, fn func(ctx context.Cont
 	s.routes.HandleFunc("POST /rpc/"+name, e.serveWithCallerTimeout)
 }
 
-// serveWithCallerTimeout answers in the time that the caller has.
+// serveWithCallerTimeout serves a request within the timeout that the caller sent.
 func (e *endpoint) serveWithCallerTimeout(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithTimeout(r.Context(), callTimeout(r.Header.Get(timeoutHeader)))
 	defer cancel()
@@ -150,9 +150,10 @@ func newPool(dial dialFunc) *http.Transport {
 	}
 }
 
-// Call sends req to the call name of the node at addr and decodes the answer into resp (nil drops it). A node other than
-// expectNodeID is refused with ErrOtherNode unless expectNodeID is empty. Without a deadline in ctx it takes at most 10 s.
-// What the handler answered is found by errors.As with *Error; any other error leaves open whether the call was carried out.
+// Call sends req to the named call at addr, and decodes the answer into resp unless resp is nil. If expectNodeID is not
+// empty, any other node is refused with ErrOtherNode. The timeout is 10 s if ctx has no deadline.
+//
+// A handler's error is returned as a wrapped *Error. After any other error, the call may or may not have been executed.
 func (c *Client) Call(ctx context.Context, addr, expectNodeID, name string, req, resp any) error {
 	return wrapCallError(name, addr, send(ctx, c.anyNode, addr, expectNodeID, name, req, resp))
 }
@@ -208,7 +209,7 @@ func (c *Client) Close() {
 	c.databaseNodes.CloseIdleConnections()
 }
 
-// poolKey names a pool of http.Transport, which knows host and port only.
+// poolKey encodes an address and a node as host:port, by which http.Transport separates its connection pools.
 func poolKey(addr, node string) string {
 	return hex.EncodeToString([]byte(node+" "+addr)) + ":1"
 }

@@ -21,16 +21,16 @@ import (
 	"matriarch/transport/pki"
 )
 
-// alpnUser is what people and machines speak that are no nodes. It names no incarnation: they have none.
+// alpnUser returns the ALPN protocol of users' connections. It contains no incarnation, because users have none.
 func alpnUser(clusterID string) string { return "matriarch/user/" + clusterID + "/1" }
 
-// keyHash is how the cluster knows a user's key: a hash of the public one.
+// keyHash returns the hash of a certificate's public key, by which the cluster identifies a user.
 func keyHash(c *x509.Certificate) string { return pki.FingerprintDER(c.RawSubjectPublicKeyInfo) }
 
-// UserKey is a user's private key. No CA signs it: the certificate that carries it is made anew for each run.
+// UserKey is a user's private key. No CA signs it. Each run wraps it in a new self-signed certificate.
 type UserKey struct{ cert tls.Certificate }
 
-// NewUserKey draws a key, and returns it in PEM as well.
+// NewUserKey generates a key, and also returns it in PEM.
 func NewUserKey() (UserKey, []byte, error) {
 	keyPEM, _, err := pki.NewKeyAndCSR()
 	if err != nil {
@@ -66,7 +66,7 @@ func selfSigned(key *ecdsa.PrivateKey) (*x509.Certificate, error) {
 	return x509.ParseCertificate(der)
 }
 
-// Hash is how the cluster knows the key.
+// Hash returns the hash by which the cluster identifies the key.
 func (k UserKey) Hash() string { return keyHash(k.cert.Leaf) }
 
 // UserDialer connects a user to nodes.
@@ -74,8 +74,9 @@ type UserDialer struct {
 	Network   Network
 	ClusterID string
 	Key       UserKey
-	CAs       []byte             // PEM: what the cluster trusted at the last connection of an earlier run
-	OnNewCAs  func(caPEM []byte) // is told when the cluster trusts other CAs; nil: nobody is. It may be called by several goroutines.
+	CAs       []byte // PEM: the cluster's CAs as saved by an earlier run
+	// OnNewCAs is called, possibly concurrently, when the cluster's CAs have changed. It may be nil.
+	OnNewCAs func(caPEM []byte)
 
 	latestCAs atomic.Pointer[[]byte] // in this run
 }
@@ -130,15 +131,16 @@ func (d *UserDialer) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	return c, nil
 }
 
-// NewUserClient makes a client whose calls reach every node through the one at the address given: that hands them on.
+// NewUserClient returns a client for a user. The node at a call's address relays the call to the node that it names.
 func NewUserClient(d *UserDialer) *Client {
 	return newClient(func(ctx context.Context, addr, _ string) (net.Conn, error) { return d.Dial(ctx, addr) })
 }
 
-// nodeHeader names the node that a user's call is for; empty: the one that is asked.
+// nodeHeader names the destination of a user's call. If it is empty, the receiving node is the destination.
 const nodeHeader = "Matriarch-Node"
 
-// Relay carries a user's call to a node (empty: this one) and brings the answer back. from.Key is the user's.
+// Relay forwards a user's call to a node, or to this node if node is empty, and returns the answer. from.Key identifies
+// the user.
 type Relay func(ctx context.Context, from Peer, node, call string, req json.RawMessage) (json.RawMessage, error)
 
 // NewRelayServer makes a server for users' calls, to serve on Mux.Listener(KindUser).
@@ -161,7 +163,7 @@ func NewRelayServer(log *slog.Logger, relay Relay) *RPCServer {
 	return s
 }
 
-// LoginRequest makes a key a user's.
+// LoginRequest asks the cluster to assign a key to the user for whom the token was created.
 type LoginRequest struct {
 	TokenID string `json:"token_id"`
 	Secret  string `json:"secret"`
@@ -176,7 +178,8 @@ type LoginResponse struct {
 	Nodes []string `json:"nodes"` // addresses of all database nodes
 }
 
-// HandleLogins has the server answer users who have a token as well. What admit checks first must be the token's secret. Call it before Serve.
+// HandleLogins lets users log in with a token. admit must check the token's secret first. Call HandleLogins before
+// Serve.
 func (s *JoinServer) HandleLogins(admit func(context.Context, LoginRequest) (LoginResponse, error)) {
 	handleTokenCall(s, "login", func(ctx context.Context, _ net.Conn, req LoginRequest) (any, error) {
 		if _, err := pki.ParseFingerprint(req.Key); err != nil {
@@ -186,7 +189,7 @@ func (s *JoinServer) HandleLogins(admit func(context.Context, LoginRequest) (Log
 	})
 }
 
-// Login has the node at addr exchange a token for a key. Errors are those of Join.
+// Login uses a token to register a key through the node at addr. It returns the same errors as Join.
 func Login(ctx context.Context, network Network, addr string, token pki.Token, key UserKey) (res LoginResponse, err error) {
 	err = checkNotExpired(token, "user add")
 	if err == nil {

@@ -40,7 +40,7 @@ func (b Blocker) String() string {
 	return fmt.Sprintf("database %s of group %d at %s: %s", b.Database, b.Group, b.Node, b.describeTransaction())
 }
 
-// describeTransaction names the transaction without its place.
+// describeTransaction describes the transaction without its server and database.
 func (b Blocker) describeTransaction() string {
 	age := b.Age.Round(time.Millisecond)
 	if b.GID != "" {
@@ -56,7 +56,7 @@ func (b Blocker) describeTransaction() string {
 	return s
 }
 
-// Remedy is the statement that ends it, to be run in its database on its server.
+// Remedy tells an operator how to end the transaction.
 func (b Blocker) Remedy() string {
 	switch {
 	case b.GID != "":
@@ -67,8 +67,10 @@ func (b Blocker) Remedy() string {
 	return fmt.Sprintf("SELECT pg_terminate_backend(%d) there ends it", b.Pid)
 }
 
-// A prepared transaction has no process. Its locks share one virtual transaction, which is that of the session that prepared it; only the lock of
-// its own number leads to its name.
+// heldLocks lists transactions that have been running for 100 ms and hold a lock. The caller appends a condition.
+//
+// A prepared transaction has no process. Its locks share the virtual transaction id of the session that prepared it,
+// and only the lock on its own transaction id leads to its gid.
 const heldLocks = `SELECT DISTINCT coalesce(a.datname, p.database, current_database())::text, coalesce(l.pid, 0), coalesce(p.gid, ''),
 		coalesce(a.usename, p.owner, '')::text, coalesce(a.application_name, ''), coalesce(a.state, CASE WHEN p.gid IS NULL THEN 'active' ELSE 'prepared' END),
 		upper(coalesce(substring(a.query FROM '^\s*(\w+)'), '')),
@@ -81,7 +83,8 @@ const heldLocks = `SELECT DISTINCT coalesce(a.datname, p.database, current_datab
 			ON l.pid IS NULL AND x.virtualtransaction = l.virtualtransaction
 	WHERE l.granted AND l.pid IS DISTINCT FROM pg_backend_pid() AND coalesce(a.xact_start, p.prepared) < statement_timestamp() - interval '100 ms' AND `
 
-// ListLockHolders lists the transactions that hold certain locks for longer than a moment, each once. which is a condition on the locks, l.
+// ListLockHolders lists the transactions older than 100 ms that hold a lock which matches condition. The condition is
+// SQL in which l is the row of pg_locks.
 func ListLockHolders(ctx context.Context, q Querier, condition string, args ...any) ([]Blocker, error) {
 	rows, _ := q.Query(ctx, heldLocks+condition, args...)
 	return pgx.CollectRows(rows, func(r pgx.CollectableRow) (b Blocker, err error) {
@@ -93,16 +96,16 @@ func ListLockHolders(ctx context.Context, q Querier, condition string, args ...a
 	})
 }
 
-// locksOfWaiter are the locks for which one session waits.
+// locksOfWaiter is the condition for the locks that block the session whose pid is $1.
 const locksOfWaiter = `coalesce(l.pid, 0) = ANY (pg_blocking_pids($1::int)) AND EXISTS (SELECT FROM pg_locks w WHERE w.pid = $1::int AND NOT w.granted
 	AND w.locktype = l.locktype AND (w.database, w.relation, w.page, w.tuple, w.virtualxid, w.transactionid, w.classid, w.objid, w.objsubid)
 		IS NOT DISTINCT FROM (l.database, l.relation, l.page, l.tuple, l.virtualxid, l.transactionid, l.classid, l.objid, l.objsubid))`
 
-// blockerCheckInterval is how long a session may take before it is looked what it waits for, and between two looks: less than it waits for a lock.
+// blockerCheckInterval is how often a slow session is checked for blockers. It must be shorter than lockTimeout.
 const blockerCheckInterval = 500 * time.Millisecond
 
-// DescribeMetadataLockers names the transactions that keep Citus, and Matriarch, from changing the rows of the primaries that answered: Citus' daemon waits for them in
-// silence. open gives a session, and what ends its use.
+// DescribeMetadataLockers describes the transactions that block changes of pg_dist_node on the observed primaries.
+// Citus' daemon waits for them without logging. open returns a session and a function that releases it.
 func DescribeMetadataLockers(ctx context.Context, want plan.Wanted, seen map[fsm.GroupID]plan.Actual, open func(context.Context, plan.Endpoint) (Querier, func(), error)) []string {
 	const ofRows = `l.database = (SELECT oid FROM pg_database WHERE datname = current_database()) AND l.locktype = 'relation'
 		AND l.relation = 'pg_catalog.pg_dist_node'::regclass AND l.mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')`
@@ -113,7 +116,7 @@ func DescribeMetadataLockers(ctx context.Context, want plan.Wanted, seen map[fsm
 		}
 		q, end, err := open(ctx, want.PrimaryEndpoints()[g])
 		if err != nil {
-			continue // the look that comes next says more
+			continue // The next observation reports the error.
 		}
 		found, _ := ListLockHolders(ctx, q, ofRows)
 		end()
@@ -125,14 +128,14 @@ func DescribeMetadataLockers(ctx context.Context, want plan.Wanted, seen map[fsm
 	return out
 }
 
-// IsBackground reports whether it is ended without being asked for: it starts again. These are an autovacuum worker, Citus' daemon, which waits for
-// a dead node, and Matriarch's looks, which are in no term.
+// IsBackground reports whether the blocker may be terminated without the operator's consent, because its work restarts
+// by itself. That applies to autovacuum workers, Citus' metadata sync daemon and Matriarch's sessions without a term.
 func (b Blocker) IsBackground() bool {
 	return b.backend == "autovacuum worker" || b.backend != "client backend" && b.App == "Citus Metadata Sync Daemon" || b.isMatriarch && b.App == appName+"0"
 }
 
-// Terminate ends the session of a blocker, unless it is in another transaction by now, and reports whether it did. An autovacuum
-// worker gives up its table only.
+// Terminate terminates the blocker's session unless it has moved on to another transaction, and reports whether it did.
+// An autovacuum worker is only cancelled.
 func (b Blocker) Terminate(ctx context.Context) (bool, error) {
 	const session = `SELECT coalesce(bool_or(pg_terminate_backend(pid)), false) FROM pg_stat_activity WHERE pid = $1::int AND xact_start = $2`
 	const vacuum = `SELECT coalesce(bool_or(pg_cancel_backend(pid)), false) FROM pg_stat_activity WHERE pid = $1::int AND xact_start = $2`
@@ -152,24 +155,26 @@ func (b Blocker) Terminate(ctx context.Context) (bool, error) {
 	return ended, Wrap(err, "database %s of group %d at %s: end pid %d", b.Database, b.Group, b.Node, b.Pid)
 }
 
-// UserBlockers leaves those that an operator may have to do something about.
+// UserBlockers returns the blockers that are neither Matriarch's sessions nor background processes.
 func UserBlockers(found []Blocker) []Blocker {
 	return slices.DeleteFunc(slices.Clone(found), func(b Blocker) bool { return b.isMatriarch || b.IsBackground() })
 }
 
-// withBlockersInError runs f, which uses a session. If f fails after it had to wait for other transactions, the error names them and what ends them.
+// withBlockersInError runs f, which uses the connection c. If f fails after waiting for other transactions, the error
+// names them and their remedies.
 func (d *Dialer) withBlockersInError(ctx context.Context, c *pgx.Conn, f func() error) error {
 	seen := make(chan []Blocker, 1)
 	ctx, cancel := context.WithCancel(ctx)
 	go func() {
 		var found []Blocker
-		for poll.Sleep(ctx, blockerCheckInterval); len(found) == 0 && ctx.Err() == nil; poll.Sleep(ctx, blockerCheckInterval) { // it may come to that lock only after others
+		// f may reach the blocked statement only later.
+		for poll.Sleep(ctx, blockerCheckInterval); len(found) == 0 && ctx.Err() == nil; poll.Sleep(ctx, blockerCheckInterval) {
 			found = d.findBlockersOf(ctx, c)
 		}
 		seen <- found
 	}()
 	err := f()
-	cancel() // a server that does not even answer this has other troubles
+	cancel() // Do not wait for a server that does not answer.
 	if err == nil {
 		return nil
 	}
@@ -183,7 +188,8 @@ func (d *Dialer) withBlockersInError(ctx context.Context, c *pgx.Conn, f func() 
 	return fmt.Errorf("waited for %s: %w", strings.Join(list, "; "), err)
 }
 
-// findBlockersOf asks from database postgres: whoever has locked the rows keeps all sessions from the first statement in theirs.
+// findBlockersOf lists the transactions that block c. It connects to the database postgres, because a lock on
+// pg_dist_node blocks the first statement of every session in a Citus database.
 func (d *Dialer) findBlockersOf(ctx context.Context, c *pgx.Conn) []Blocker {
 	ctx, cancel := context.WithTimeout(ctx, d.Scale(ConnectTimeout))
 	defer cancel()

@@ -22,6 +22,7 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
+// These are the timeouts of sessions.
 const (
 	ConnectTimeout = 2 * time.Second
 	ObserveTimeout = 2 * time.Second
@@ -54,12 +55,12 @@ func NewDialer(cfg Config) *Dialer {
 // Session is a connection whose application_name contains a Raft term.
 type Session struct {
 	*pgx.Conn
-	Term  uint64 // in its name, and proven by what it writes
-	Fresh bool   // no transaction of ours has run in it
+	Term  uint64 // proven by every transaction that writes
+	Fresh bool   // no writing transaction has committed yet
 	nodes nodeCache
 }
 
-// disableTransactionTimeout takes the limit off transactions where the server knows one.
+// disableTransactionTimeout turns off transaction_timeout, which exists since PostgreSQL 17.
 func disableTransactionTimeout(ctx context.Context, c *pgconn.PgConn) error {
 	const since = 17
 	if v, err := pgconf.ParseVersion(c.ParameterStatus("server_version")); err != nil || v.Major() < since {
@@ -68,7 +69,7 @@ func disableTransactionTimeout(ctx context.Context, c *pgconn.PgConn) error {
 	return c.Exec(ctx, "SET transaction_timeout = 0").Close()
 }
 
-// setTCPUserTimeout ends a connection to a host that stopped acknowledging, which a cut cable does not do by itself.
+// setTCPUserTimeout makes the kernel close a connection whose data stays unacknowledged, as after a network failure.
 func setTCPUserTimeout(_, _ string, c syscall.RawConn) error {
 	var failed error
 	err := c.Control(func(fd uintptr) {
@@ -77,7 +78,7 @@ func setTCPUserTimeout(_, _ string, c syscall.RawConn) error {
 	return errors.Join(err, failed)
 }
 
-// HashAuthinfo hides what authinfo holds as Observe does.
+// HashAuthinfo hashes an entry of pg_dist_authinfo in the same way as Observe.
 func HashAuthinfo(authinfo string) string {
 	if authinfo == "" {
 		return ""
@@ -96,7 +97,7 @@ type Dialer struct {
 	LockWait time.Duration
 }
 
-// DialOnce opens a session that is used once.
+// DialOnce opens a session without a term, and returns a function that closes it.
 func (d *Dialer) DialOnce(ctx context.Context, at plan.Endpoint) (Querier, func(), error) {
 	c, err := d.Dial(ctx, 0, at.Addr, at.Database, CloseTimeout)
 	if err != nil {
@@ -119,7 +120,7 @@ func (d *Dialer) Inspect(
 	return f(ctx, c)
 }
 
-// Authinfo is what Citus' links of the superuser need beside certificates; empty: nothing.
+// Authinfo returns the superuser's entry for pg_dist_authinfo, or "" if certificates suffice.
 func (d *Dialer) Authinfo() string {
 	if !d.Security().PasswordLinks() {
 		return ""
@@ -130,11 +131,11 @@ func (d *Dialer) Authinfo() string {
 // Security returns how sessions and Citus authenticate now.
 func (d *Dialer) Security() pgconf.Security { return d.cfg.Security() }
 
-// Scale is a limit for an answer.
+// Scale multiplies a timeout by TimeoutFactor.
 func (d *Dialer) Scale(timeout time.Duration) time.Duration { return timeout * d.TimeoutFactor }
 
-// Dial opens a session that carries a term. A statement whose context ends is cancelled; the server has the time of grace
-// to say so, or the session is over.
+// Dial opens a session whose application_name contains the term. When the context of a statement ends, the statement is
+// cancelled, and the session is closed unless the server confirms that within grace.
 func (d *Dialer) Dial(ctx context.Context, term uint64, addr plan.Addr, database string, grace time.Duration) (*pgx.Conn, error) {
 	cfg, err := d.ConnConfig(addr, database)
 	if err != nil {
@@ -160,7 +161,7 @@ func (d *Dialer) Dial(ctx context.Context, term uint64, addr plan.Addr, database
 	return c, nil
 }
 
-// ConnConfig is how the superuser gets from node to node, for us as for Citus.
+// ConnConfig returns the superuser's connection settings. They are those that Citus uses between nodes.
 func (d *Dialer) ConnConfig(addr plan.Addr, database string) (*pgx.ConnConfig, error) {
 	ci, how := pgconf.Conninfo{"sslmode": "prefer"}, d.Security()
 	if how.Certificates() {

@@ -39,13 +39,13 @@ const observeServer = `SELECT pg_is_in_recovery(),
 const observeNodes = `SELECT nodeid, groupid, nodename, nodeport, noderack, noderole::text, nodecluster::text, isactive, hasmetadata,
 	coalesce(metadatasynced, false), shouldhaveshards, coalesce((to_jsonb(n) ->> 'nodeisclone')::bool, false) FROM pg_dist_node n ORDER BY nodeid`
 
-// Observe reads what a server shows in one Citus database. It changes nothing.
+// Observe reads a server's state and its metadata in one database. It changes nothing.
 func Observe(ctx context.Context, q Querier) (plan.Actual, error) {
 	return observe(ctx, q, &nodeCache{})
 }
 
-// nodeCache is a server's copy of pg_dist_node as it was last read. Every server has all rows: with many groups most of a round would be reading what is
-// known.
+// nodeCache holds a server's pg_dist_node as last read. Every server has all rows, so with many groups a round would
+// otherwise spend most of its time reading unchanged rows.
 type nodeCache struct {
 	digest string
 	rows   []plan.Row
@@ -76,7 +76,7 @@ func observe(ctx context.Context, q Querier, before *nodeCache) (plan.Actual, er
 		if before.rows, err = Collect(ctx, q, nodeColumns, observeNodes); err != nil {
 			return plan.Actual{}, fmt.Errorf("observe pg_dist_node: %w", err)
 		}
-		before.digest = digest // of before they were read: what changed since is read again
+		before.digest = digest // The digest is older than the rows, so no change is missed.
 	}
 	a.Rows = slices.Clone(before.rows)
 	const pool = `SELECT coalesce(json_object_agg(nodeid, poolinfo), '{}') FROM pg_dist_poolinfo`
@@ -93,7 +93,7 @@ func nodeColumns(r *plan.Row) []any {
 	}
 }
 
-// WasDatabaseCreated reports whether a database was there once. It is asked in database postgres.
+// WasDatabaseCreated reports whether a database has ever existed. q must be connected to the database postgres.
 func WasDatabaseCreated(ctx context.Context, q Querier, database string) (made bool, err error) {
 	err = q.QueryRow(ctx, pgconf.DatabaseMade, database).Scan(&made)
 	if pgsql.State(err) == pgconf.UndefinedTable {
@@ -102,7 +102,7 @@ func WasDatabaseCreated(ctx context.Context, q Querier, database string) (made b
 	return made, err
 }
 
-// ObserveAll asks all primaries at once. A group that does not answer is missing in the result and named in the errors.
+// ObserveAll calls ask for all primaries concurrently. Each group appears either in the observations or in the errors.
 func (d *Dialer) ObserveAll(
 	ctx context.Context, want plan.Wanted, ask func(context.Context, fsm.GroupID, plan.Endpoint) (plan.Actual, error),
 ) (map[fsm.GroupID]plan.Actual, map[fsm.GroupID]error) {
@@ -133,7 +133,7 @@ func (d *Dialer) ObserveAll(
 	return seen, failed
 }
 
-// ObserveSession is Observe, with a limit, and names those who keep it waiting.
+// ObserveSession is Observe with a timeout. Its error names the transactions that blocked it.
 func (d *Dialer) ObserveSession(ctx context.Context, s *Session) (a plan.Actual, err error) {
 	err = d.withBlockersInError(ctx, s.Conn, func() (err error) {
 		ctx, cancel := context.WithTimeout(ctx, d.Scale(ObserveTimeout))
@@ -144,7 +144,7 @@ func (d *Dialer) ObserveSession(ctx context.Context, s *Session) (a plan.Actual,
 	return a, err
 }
 
-// ObserveOnce observes a server over a session of its own: the pool's may be in use.
+// ObserveOnce observes a server through a new session.
 func (d *Dialer) ObserveOnce(ctx context.Context, term uint64, at plan.Endpoint) (plan.Actual, error) {
 	c, err := d.Dial(ctx, term, at.Addr, at.Database, CancelGrace)
 	if err != nil {

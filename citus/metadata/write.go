@@ -17,13 +17,14 @@ import (
 // appName begins the application_name of every session; the Raft term follows.
 const appName = "matriarch conductor term="
 
-// ErrNewerTerm says that a leader of a higher term has written since, in this cluster or in the one that the database was restored from.
+// ErrNewerTerm means that a leader of a higher term has written to the database, in this cluster or in the cluster from
+// which the database was restored.
 var ErrNewerTerm = errors.New("a leader of a higher term is active")
 
-// ErrRowChanged says that a row is no longer what was observed; the next round sees what is there.
+// ErrRowChanged means that a row changed after it was observed. The next round observes it again.
 var ErrRowChanged = errors.New("row changed meanwhile")
 
-// EndOlderSessions ends the sessions of leaders of lower terms on a server and says how many there were.
+// EndOlderSessions terminates the sessions of leaders of lower terms on a server, and returns their number.
 func EndOlderSessions(ctx context.Context, q Querier, term uint64) (int, error) {
 	const end = `SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity
 		WHERE application_name LIKE $1 || '%' AND substr(application_name, length($1) + 1) ~ '^[0-9]{1,18}$'
@@ -33,8 +34,8 @@ func EndOlderSessions(ctx context.Context, q Querier, term uint64) (int, error) 
 	return n, Wrap(err, "end sessions of older leaders")
 }
 
-// ProveTerm writes the term into table matriarch.conductor unless a higher one is there. The row stays locked to the end of the
-// transaction, so leaders follow one another.
+// ProveTerm writes the term into matriarch.conductor, or returns ErrNewerTerm if the table has a higher term. The row
+// stays locked until the transaction ends, which serializes leaders.
 func ProveTerm(ctx context.Context, tx pgx.Tx, term uint64) error {
 	b := &pgx.Batch{}
 	queueProof(b, term)
@@ -52,8 +53,8 @@ func queueProof(b *pgx.Batch, term uint64) {
 	}, upsert, int64(term))
 }
 
-// queue adds a statement to a batch, which costs one exchange with the server however many it holds: clients wait for some of
-// them, on hosts that are busy with a failover. Judge, if there is one, gets the number of its rows; what names it in an error.
+// queue adds a statement to a batch. A batch costs one round trip, which matters when clients are waiting on a busy
+// host. what names the statement in errors. checkRows, unless nil, receives the number of affected rows.
 func queue(b *pgx.Batch, what string, checkRows func(rows int64) error, sql string, args ...any) {
 	b.Queue(sql, args...).Fn = func(br pgx.BatchResults) error {
 		tag, err := br.Exec()
@@ -64,8 +65,8 @@ func queue(b *pgx.Batch, what string, checkRows func(rows int64) error, sql stri
 	}
 }
 
-// LockRows keeps all others from changing pg_dist_node. Citus' sync daemon holds the table for as long as it waits for a node
-// that does not answer, 5 s of every 5.5: it is ended, and starts again after the commit.
+// LockRows locks pg_dist_node against changes. While Citus' sync daemon waits for an unreachable node, it holds the
+// table for 5 s of every 5.5 s. LockRows therefore terminates the daemon, which restarts after the commit.
 func LockRows(ctx context.Context, tx pgx.Tx) error {
 	const endDaemon = `SELECT pg_cancel_backend(pid), pg_terminate_backend(pid) FROM pg_locks JOIN pg_stat_activity USING (pid)
 		WHERE locktype = 'relation' AND relation = 'pg_catalog.pg_dist_node'::regclass AND granted
@@ -84,7 +85,7 @@ func LockRows(ctx context.Context, tx pgx.Tx) error {
 
 const lockNodesSQL = `LOCK TABLE pg_catalog.pg_dist_node IN SHARE ROW EXCLUSIVE MODE`
 
-// tryLock waits a moment only, and leaves the transaction usable.
+// tryLock waits 300 ms for the lock on pg_dist_node. The transaction stays usable after a failure.
 func tryLock(ctx context.Context, tx pgx.Tx) error {
 	const try = "SAVEPOINT try; SET LOCAL lock_timeout = '300ms'; " + lockNodesSQL + "; SET LOCAL lock_timeout TO DEFAULT; RELEASE SAVEPOINT try"
 	_, err := tx.Exec(ctx, try, pgx.QueryExecModeSimpleProtocol)
@@ -95,9 +96,11 @@ func tryLock(ctx context.Context, tx pgx.Tx) error {
 	return err
 }
 
-// Apply carries steps out, in one exchange. Extension and recovery have ways of their own. Force lets Citus end, after a second, the
-// sessions that hold the shards of a node whose address changes: they wait for a server that is gone. In a pause nobody can
-// hold any, and the worker process that would end them need not be started.
+// Apply runs steps in one batch. It cannot run CreateExtension or RecoverPrepared.
+//
+// With force, Citus terminates after one second the sessions that lock the shards of a node whose address changes,
+// because they are waiting for a server that is gone. During a pause no session has such locks, and omitting force
+// saves starting a background worker.
 func Apply(ctx context.Context, tx pgx.Tx, force bool, steps ...plan.Step) error {
 	if len(steps) == 0 {
 		return nil
@@ -118,7 +121,7 @@ func Apply(ctx context.Context, tx pgx.Tx, force bool, steps ...plan.Step) error
 	if err := tx.SendBatch(ctx, b).Close(); !force || pgsql.State(err) != lockNotAvailable {
 		return err
 	}
-	// Some session cannot be ended. All others need the new address regardless, as those on the workers get it.
+	// A session could not be terminated. The other sessions need the new address anyway, so update the rows directly.
 	if _, err := tx.Exec(ctx, "ROLLBACK TO SAVEPOINT shards", pgx.QueryExecModeSimpleProtocol); err != nil {
 		return err
 	}
@@ -128,11 +131,12 @@ func Apply(ctx context.Context, tx pgx.Tx, force bool, steps ...plan.Step) error
 // lockNotAvailable is the SQLSTATE of a lock timeout.
 const lockNotAvailable = "55P03"
 
-// lockCooldownMillis is after how many milliseconds Citus ends the sessions in the way of a forced change.
+// lockCooldownMillis is how long Citus waits before it terminates the sessions that block a forced change.
 const lockCooldownMillis = 1000
 
-// queueShardLocks locks the shards of the primaries that move, where Citus can (12.1). citus_update_node locks pg_dist_node first and the shards
-// second, a writer to a reference table the other way round: all clients would wait for deadlock_timeout.
+// queueShardLocks locks the shards of the primaries whose address changes, with Citus 12.1 or later. citus_update_node
+// locks pg_dist_node before the shards, and a write to a reference table locks them in the opposite order. Without this
+// step, all clients would wait for deadlock_timeout.
 func queueShardLocks(ctx context.Context, tx pgx.Tx, b *pgx.Batch, steps []plan.Step) error {
 	var nodes []int
 	for _, s := range steps {
@@ -151,8 +155,9 @@ func queueShardLocks(ctx context.Context, tx pgx.Tx, b *pgx.Batch, steps []plan.
 	return nil
 }
 
-// avoidWakingDaemon keeps a commit from waking Citus' maintenance daemon while none runs, as just after a promotion, or when all worker processes are in
-// use: Citus 13.2 would crash the server (SetLatch of TriggerNodeMetadataSync). A daemon that starts carries over by itself what is not in sync.
+// avoidWakingDaemon keeps a commit from waking Citus' maintenance daemon while none is running, for example just after
+// a promotion. Citus 13.2 would crash the server (SetLatch in TriggerNodeMetadataSync). When the daemon starts, it
+// synchronizes the marked nodes by itself.
 const avoidWakingDaemon = `UPDATE pg_dist_node SET metadatasynced = false WHERE metadatasynced AND hasmetadata AND groupid > 0 AND NOT EXISTS
 	(SELECT FROM pg_stat_activity WHERE application_name = 'Citus Maintenance Daemon' AND backend_type <> 'client backend' AND datname = current_database())`
 
@@ -165,7 +170,7 @@ func queueStep(b *pgx.Batch, step plan.Step, force bool) error {
 		queue(b, what, nil, "SET LOCAL lock_timeout = '2s'")
 		queue(b, what, nil, avoidWakingDaemon)
 		queue(b, what, expectOneRow, update, s.NodeID, s.From.Host, s.From.Port, s.To.Host, s.To.Port, lockCooldownMillis, force)
-	case plan.UpdateRow: // the coordinator's daemon may have carried the new row there a moment before
+	case plan.UpdateRow: // The coordinator's daemon may have just updated the row.
 		const update = `UPDATE pg_dist_node SET nodename = $4, nodeport = $5::int WHERE nodeid = $1::int AND nodename = $2 AND nodeport = $3::int`
 		const there = `SELECT FROM pg_dist_node WHERE nodeid = $1::int AND nodename = $2 AND nodeport = $3::int`
 		queue(b, what, nil, update, s.NodeID, s.From.Host, s.From.Port, s.To.Host, s.To.Port)
@@ -214,7 +219,6 @@ func queueStep(b *pgx.Batch, step plan.Step, force bool) error {
 	return nil
 }
 
-// expectOneRow insists on exactly one row.
 func expectOneRow(rows int64) error {
 	if rows != 1 {
 		return ErrRowChanged
@@ -237,8 +241,8 @@ func queueSequenceBlocks(b *pgx.Batch, s plan.RecordSequenceBlocks) {
 	queue(b, s.String(), nil, upsert, int(s.Group), names, blocks)
 }
 
-// Write runs f in a transaction that may change metadata: no other session changes any meanwhile, and the term is proven. Only a
-// durable one waits for standbys: addresses come from the replicated state and are compared again by every round.
+// Write runs f in a transaction that has locked pg_dist_node and proven the session's term. Only a durable transaction
+// waits for standbys. Addresses need no durability, because every round derives them from the replicated state again.
 func (d *Dialer) Write(ctx context.Context, s *Session, durable bool, f func(pgx.Tx) error) error {
 	return d.withBlockersInError(ctx, s.Conn, func() error { return d.Transaction(ctx, s, durable, f) })
 }
@@ -249,14 +253,14 @@ func (d *Dialer) Transaction(ctx context.Context, s *Session, durable bool, f fu
 	if err != nil {
 		return fmt.Errorf("begin: %w", err)
 	}
-	defer func() { // also when ctx has ended: the session is needed again
+	defer func() { // Roll back even if ctx has ended, because the session is reused.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), d.Scale(CancelGrace))
 		defer cancel()
 		_ = tx.Rollback(ctx)
 	}()
 	if s.Fresh {
-		// The very first statement: the maintenance daemon, which a query wakes, must find the rows held. What is in the way,
-		// perhaps an older leader, is dealt with next.
+		// The lock must be the first statement: a query wakes the maintenance daemon, which must find the rows locked.
+		// If an older leader holds the lock, the next steps remove it.
 		_ = tryLock(ctx, tx)
 		if _, err := EndOlderSessions(ctx, tx, s.Term); err != nil {
 			return err
@@ -285,8 +289,9 @@ func (d *Dialer) Transaction(ctx context.Context, s *Session, durable bool, f fu
 	return nil
 }
 
-// CorrectCoordinator is the first transaction in a coordinator's database: whatever its rows say from the past is put right before
-// anybody reads them. Without the extension or table matriarch.conductor there is nothing to put right.
+// CorrectCoordinator must be the first transaction in a new coordinator's database. It corrects outdated addresses
+// before any client reads them, and returns the steps that it applied. It does nothing if the extension or
+// matriarch.conductor is missing, or if the server is read-only.
 func (d *Dialer) CorrectCoordinator(ctx context.Context, s *Session, want plan.Wanted, absences plan.Absences) ([]plan.Step, error) {
 	var done []plan.Step
 	err := d.Write(ctx, s, false, func(tx pgx.Tx) error {

@@ -16,8 +16,8 @@ import (
 	"matriarch/internal/pgsql"
 )
 
-// What a Pause needs: the rows of pg_dist_node, or, in group mode, Citus' locks of shards being written to, as numbered by its objsubid. In
-// both it proves its term in matriarch.conductor.
+// These conditions select the locks that conflict with a pause. A full pause needs pg_dist_node. A group pause needs
+// Citus' advisory locks for writes to shards, which objsubid identifies. Both write matriarch.conductor.
 const (
 	inItsDatabase = `l.database = (SELECT oid FROM pg_database WHERE datname = current_database())
 		AND (l.locktype = 'relation' AND l.mode <> 'AccessShareLock' AND l.relation = 'matriarch.conductor'::regclass OR `
@@ -25,7 +25,8 @@ const (
 	groupPauseLocks = inItsDatabase + `l.locktype = 'advisory' AND l.objsubid IN (4, 5, 8))`
 )
 
-// findBlockers lists the older transactions in the way on all nodes, oldest first. Servants among them are ended, and gone a moment later.
+// findBlockers lists the blocking transactions on all nodes, oldest first. It terminates background processes, and
+// still lists them until they have exited.
 func (p *Pause) findBlockers(ctx context.Context) ([]metadata.Blocker, error) {
 	var mu sync.Mutex
 	var all []metadata.Blocker
@@ -40,7 +41,7 @@ func (p *Pause) findBlockers(ctx context.Context) ([]metadata.Blocker, error) {
 	return all, errors.Join(errs...)
 }
 
-// CheckBlockers says which transactions a Pause would have to wait for now, and for longer than a moment. It holds nothing; nil: none.
+// CheckBlockers returns a *Blocked if transactions older than one second would block a pause. It locks nothing.
 func CheckBlockers(ctx context.Context, pool *citus.Pool, wants []plan.Wanted, group fsm.GroupID, mode Mode) error {
 	blocked := &Blocked{}
 	for _, w := range wants {
@@ -78,8 +79,8 @@ func CheckBlockers(ctx context.Context, pool *citus.Pool, wants []plan.Wanted, g
 	return blocked
 }
 
-// hasOnlyReferenceTables reports whether clients of other groups can go on, with what they read and most of what they write, while a group has no primary. That is so for
-// a coordinator that has copies of reference tables and nothing else: ModeGroup holds back those who write to these.
+// hasOnlyReferenceTables reports whether group is a coordinator that stores only reference tables. While such a group
+// has no primary, only writes to reference tables must wait, so ModeGroup is enough.
 func hasOnlyReferenceTables(ctx context.Context, q metadata.Querier, group fsm.GroupID) (yes bool, err error) {
 	if group != 0 {
 		return false, nil
@@ -90,7 +91,7 @@ func hasOnlyReferenceTables(ctx context.Context, q metadata.Querier, group fsm.G
 	return yes, metadata.Wrap(err, "read the coordinator's locks")
 }
 
-// locks are those that are in the way of a pause, as a condition for holders.
+// locks returns the condition for ListLockHolders that selects the locks which conflict with this mode.
 func (m Mode) locks() string {
 	if m == ModeGroup {
 		return groupPauseLocks
@@ -115,10 +116,10 @@ func (p *Pause) findBlockersOn(ctx context.Context, s *participant) ([]metadata.
 	return found, nil
 }
 
-// Blocked says that transactions kept a Pause from its locks all the time.
+// Blocked is the error of a pause that could not get its locks in time.
 type Blocked struct {
 	Waited   time.Duration
-	Blockers []metadata.Blocker // empty: many short ones in turn
+	Blockers []metadata.Blocker // empty if many short transactions took turns
 }
 
 func (e *Blocked) Error() string {

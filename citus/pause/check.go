@@ -13,17 +13,17 @@ import (
 	"matriarch/fsm"
 )
 
-// RefusalKind says what speaks against a pause.
+// RefusalKind classifies the reasons for refusing a pause.
 type RefusalKind string
 
 const (
-	// RefusalUnreachable is a primary that does not answer, so that nothing can be held there.
+	// RefusalUnreachable means that a primary does not answer, so its rows cannot be locked.
 	RefusalUnreachable RefusalKind = "unreachable"
-	// RefusalUnsynced is a metadata node that Citus' daemon has yet to bring up to date.
+	// RefusalUnsynced means that Citus has not yet synchronized a node's metadata.
 	RefusalUnsynced RefusalKind = "unsynced"
-	// RefusalRows is a row that leads elsewhere than wanted, or a server that is not the wanted primary.
+	// RefusalRows means that a row has a wrong address, or that a server is not the expected primary.
 	RefusalRows RefusalKind = "rows"
-	// RefusalMove is a shard on the move: it holds what the pause needs until it has arrived.
+	// RefusalMove means that a shard is being moved. The move holds locks that the pause needs.
 	RefusalMove RefusalKind = "move"
 )
 
@@ -31,14 +31,14 @@ const (
 type Refusal struct {
 	Kind     RefusalKind `json:"kind"`
 	Database string      `json:"database"`
-	Group    fsm.GroupID `json:"group"` // whose primary, or copy, shows it
+	Group    fsm.GroupID `json:"group"` // whose primary has the problem
 	Text     string      `json:"text"`
 }
 
 func (r Refusal) String() string { return fmt.Sprintf("database %s: %s", r.Database, r.Text) }
 
-// Check looks, without locks, whether the metadata permits a pause for a group. It changes nothing and takes no time from
-// clients. Transactions in the way now are Hold's to wait for. The error is that of a context, or ErrPaused.
+// Check returns the reasons for which the metadata does not allow a pause for a group. It takes no locks and ignores
+// blocking transactions, for which Hold waits. The error is ErrPaused or that of ctx.
 func Check(ctx context.Context, pool *citus.Pool, term uint64, wants []plan.Wanted, group fsm.GroupID) ([]Refusal, error) {
 	if pool.Gate.IsPaused() {
 		return nil, citus.ErrPaused
@@ -55,7 +55,7 @@ func Check(ctx context.Context, pool *citus.Pool, term uint64, wants []plan.Want
 			return nil, fmt.Errorf("check metadata of database %s: %w", w.Database, ctx.Err())
 		}
 		for _, g := range slices.Sorted(maps.Keys(failed)) {
-			if g != group || g == 0 { // a worker's own copy is not locked, and not asked for anything
+			if g != group || g == 0 { // A pause does not use the switching worker's own metadata.
 				c.refuse(RefusalUnreachable, g, "%v", failed[g])
 			}
 		}
@@ -92,7 +92,8 @@ func (c *checker) checkServers() {
 	}
 }
 
-// checkRows compares every copy with the wanted addresses, and reads on the coordinator who has yet to hear of a change.
+// checkRows compares every copy with the wanted addresses, and finds the workers that the coordinator has not yet
+// synchronized.
 func (c *checker) checkRows() {
 	for _, on := range c.want.Groups() {
 		a := c.seen[on]

@@ -14,19 +14,20 @@ import (
 )
 
 const (
-	attemptTimeout  = 400 * time.Millisecond // newcomers queue behind a lock that waits
-	attemptInterval = 2 * time.Second        // from the end of one that failed
+	attemptTimeout  = 400 * time.Millisecond // New statements queue behind a waiting lock request.
+	attemptInterval = 2 * time.Second        // counted from the end of a failed attempt
 	pollInterval    = 20 * time.Millisecond
 	forceRounds     = 3
 )
 
-// errLockTimeout says that a lock was not to be had in the time of one attempt.
+// errLockTimeout means that one attempt did not get a lock in time.
 var errLockTimeout = errors.New("lock not obtained in time")
 
-// Hold locks the rows on all nodes, or on none: from its return on clients wait. It looks before it locks, since a lock that
-// waits stops all newcomers: an attempt is made only while no older transaction is in the way, and one that failed is not
-// repeated for 2 s. After LockTimeout it fails with *Blocked, or, with Force, ends those in the way. A round of Reconcile gives way. A Hold
-// that failed has let go of everything and is the end of the Pause.
+// Hold takes the locks on all nodes, or on none. Clients wait from then on.
+//
+// A waiting lock request blocks all new statements, so Hold makes an attempt only while no older transaction is in the
+// way, and waits 2 s after a failed attempt. After Options.LockTimeout it returns a *Blocked or, with Options.Force,
+// terminates the blockers. After an error the Pause has released everything and is over.
 func (p *Pause) Hold(ctx context.Context) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -78,8 +79,8 @@ func (p *Pause) acquire(ctx context.Context) error {
 	}
 }
 
-// attempt takes all locks at once. If one is not to be had it lets go of the others: half a pause makes clients wait for
-// nothing, and those of two nodes for each other.
+// attempt requests all locks concurrently. If one fails, it releases the others: a partial pause would block clients to
+// no purpose, and could deadlock them across nodes.
 func (p *Pause) attempt(ctx context.Context) error {
 	errs := p.forEachParticipant(func(s *participant) error { return p.begin(ctx, s) })
 	if len(errs) == 0 {
@@ -96,8 +97,8 @@ func (p *Pause) attempt(ctx context.Context) error {
 	return cmp.Or(errors.Join(permanent...), errors.Join(errs...))
 }
 
-// begin opens the transaction and proves the term in it, before any client has to wait. Its commit waits for no standby, else one
-// slow standby of any group would hold all clients up; the rows are derived from the replicated state.
+// begin opens the transaction and proves the term before any client has to wait. The commit does not wait for standbys,
+// because one slow standby would delay all clients. The rows can always be derived from the replicated state.
 func (p *Pause) begin(ctx context.Context, s *participant) error {
 	tx, err := s.Begin(ctx)
 	if err != nil {
@@ -125,7 +126,7 @@ func (p *Pause) lock(ctx context.Context, s *participant) error {
 	return metadata.Wrap(markRetryable(err), "lock")
 }
 
-// markRetryable marks the errors that another attempt may not meet.
+// markRetryable wraps a lock timeout or a deadlock in errLockTimeout.
 func markRetryable(err error) error {
 	const lockNotAvailable, deadlock = "55P03", "40P01"
 	switch pgsql.State(err) {
@@ -135,7 +136,7 @@ func markRetryable(err error) error {
 	return err
 }
 
-// force ends the transactions in the way and tries again at once: no transaction is left to wait for.
+// force terminates the blockers and tries again at once, up to forceRounds times.
 func (p *Pause) force(ctx context.Context, blocked *Blocked) error {
 	blockers := blocked.Blockers
 	for range forceRounds {
@@ -167,7 +168,7 @@ func (p *Pause) force(ctx context.Context, blocked *Blocked) error {
 	return blocked
 }
 
-// waitUntilUnblocked waits until those who were ended are gone.
+// waitUntilUnblocked waits up to one second for the terminated sessions to exit.
 func (p *Pause) waitUntilUnblocked(ctx context.Context) error {
 	deadline := time.Now().Add(time.Second)
 	for ; time.Now().Before(deadline) && ctx.Err() == nil; poll.Sleep(ctx, pollInterval) {

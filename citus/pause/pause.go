@@ -18,14 +18,15 @@ import (
 	"matriarch/internal/pgsql"
 )
 
-// Mode says what waits while the primary of a group changes.
+// Mode selects which statements wait while a group's primary changes.
 type Mode string
 
 const (
-	// ModeFull holds back every distributed statement, reads included. No client sees an error. For a coordinator without data of its own it is
-	// ModeGroup where Citus has that.
+	// ModeFull blocks every distributed statement, including reads, so that no client sees an error. For a coordinator
+	// that stores only reference tables, Prepare uses ModeGroup instead if Citus supports it.
 	ModeFull Mode = "full"
-	// ModeGroup holds back writes to the group's shards only; reads of them fail while the group has no primary. Citus 12.1.
+	// ModeGroup blocks only writes to the group's shards. Reads of these shards fail while the group has no primary. It
+	// requires Citus 12.1.
 	ModeGroup Mode = "group"
 	// ModeOff is for callers that do without a Pause. Prepare refuses it.
 	ModeOff Mode = "off"
@@ -39,14 +40,14 @@ const (
 	idleSessionTimeout = 2 * time.Second
 )
 
-// ErrNotHeld says that a Pause was not held any more, or not yet.
+// ErrNotHeld means that a Pause does not hold its locks yet, or no longer.
 var ErrNotHeld = errors.New("the pause is not held")
 
-// Options is how a Pause takes its locks.
+// Options configures how a Pause takes its locks.
 type Options struct {
 	Mode        Mode          // empty: ModeFull
 	LockTimeout time.Duration // how long to try in all; 0: 5 s
-	Force       bool          // after that time end the transactions in the way instead of giving up
+	Force       bool          // terminate the blockers after LockTimeout instead of failing
 }
 
 // Timings says how long the parts of a Pause took.
@@ -57,10 +58,11 @@ type Timings struct {
 	Held  time.Duration // from the first statement that had to wait to the last commit
 }
 
-// Pause makes clients wait while a group gets another primary: one session per database on every other primary holds its copy
-// of pg_dist_node. Prepare opens them, Hold locks, Stage writes the new address, Resume commits it, Cancel lets go.
-// Nothing is held after Resume or Cancel, whatever they return, nor 2 s after the process vanished. The methods may be called
-// from several goroutines.
+// Pause makes clients wait while a group gets another primary. It has one session in each database on every other
+// primary. Prepare opens the sessions, Hold takes the locks, Stage writes the new address, and Resume commits it.
+//
+// The locks are released by Resume or Cancel, whatever they return, and 2 s after this process dies. A Pause is safe
+// for concurrent use.
 type Pause struct {
 	pool         *citus.Pool
 	term         uint64
@@ -94,15 +96,16 @@ type participant struct {
 	*metadata.Session
 	plan.Endpoint
 	group               fsm.GroupID
-	onlyReferenceTables bool      // as spares says
+	onlyReferenceTables bool      // see hasOnlyReferenceTables
 	tx                  pgx.Tx    // nil: none open
-	staged              plan.Addr // where the group's row leads in tx; zero: as before
+	staged              plan.Addr // the group's address that Stage wrote in tx; zero if none
 }
 
-// Prepare opens the sessions of a Pause and ends those of leaders of lower terms. It locks nothing. wants are all databases;
-// the group's own primary is left out, as its clients are disconnected anyway, and so are groups without a primary and databases
-// that are not set up yet. A primary that does not answer is an error. The rows should be in order (Check), and a round of
-// Reconcile of this term have met the coordinator.
+// Prepare opens the sessions of a Pause and terminates those of leaders of lower terms. It locks nothing. wants must
+// contain all databases. Prepare skips the group's own primary, whose clients are disconnected anyway, groups without a
+// primary, and databases that are not set up yet. It fails if a primary does not answer.
+//
+// Check should have passed, and a round of Reconcile should have reached the coordinator in this term.
 func Prepare(ctx context.Context, pool *citus.Pool, term uint64, wants []plan.Wanted, group fsm.GroupID, opts Options) (*Pause, error) {
 	opts.Mode = cmp.Or(opts.Mode, ModeFull)
 	if opts.Mode != ModeFull && opts.Mode != ModeGroup {
@@ -141,8 +144,9 @@ func Prepare(ctx context.Context, pool *citus.Pool, term uint64, wants []plan.Wa
 	return h, nil
 }
 
-// TakeOver ends what leaders of lower terms hold on all primaries but one group's, pauses of theirs above all. It asks from
-// database postgres: in the others the first statement of a session waits for the session that has locked the rows.
+// TakeOver terminates the sessions of leaders of lower terms, and so their pauses, on the primaries of all groups
+// except one. It connects to the database postgres, because a pause blocks the first statement of every session in a
+// Citus database.
 func TakeOver(ctx context.Context, pool *citus.Pool, term uint64, wants []plan.Wanted, except fsm.GroupID) error {
 	at := map[plan.Addr]fsm.GroupID{}
 	for _, w := range wants {
@@ -173,7 +177,7 @@ func endOlderSessionsAt(ctx context.Context, d *metadata.Dialer, term uint64, ad
 	return err
 }
 
-// open connects a seat. It stays without a session where there is nothing to pause.
+// open connects a participant. The participant gets no session if its database has nothing to pause.
 func (p *Pause) open(ctx context.Context, s *participant) error {
 	ctx, cancel := context.WithTimeout(ctx, p.pool.Dialer.Scale(2*metadata.ConnectTimeout))
 	defer cancel()
@@ -205,7 +209,7 @@ func (p *Pause) open(ctx context.Context, s *participant) error {
 			return err
 		}
 	}
-	_, err = p.pool.Dialer.ObserveSession(ctx, c) // what it loads need not be loaded while clients wait
+	_, err = p.pool.Dialer.ObserveSession(ctx, c) // Warm the server's caches before clients have to wait.
 	return err
 }
 
@@ -217,8 +221,8 @@ func (p *Pause) dial(ctx context.Context, at plan.Endpoint) (*metadata.Session, 
 	return &metadata.Session{Conn: c, Term: p.term, Fresh: true}, nil
 }
 
-// Warm opens sessions with the server that is to be the new primary, so that Resume need not. A coordinator to be is asked
-// nothing: its first statement must be Resume's. Without Warm, or if its sessions break, Resume connects by itself.
+// Warm opens sessions with the next primary in advance. It runs no statement on a future coordinator, whose first
+// statement must be that of Resume. Resume connects by itself if Warm was not called or its sessions broke.
 func (p *Pause) Warm(ctx context.Context, addr plan.Addr) error {
 	var all metadata.Parallel
 	for _, database := range p.databases() {
@@ -252,18 +256,19 @@ func (p *Pause) databases() []string {
 	return slices.Compact(out)
 }
 
-// Lost is closed when a session was lost while the Pause was held: by then all others have let go.
+// Lost returns a channel that is closed if a session breaks while the locks are held. All locks have been released by
+// then.
 func (p *Pause) Lost() <-chan struct{} { return p.lost }
 
-// Ended lists the transactions that Force has ended.
+// Ended lists the transactions that were terminated because of Options.Force.
 func (p *Pause) Ended() []metadata.Blocker {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return slices.Clone(p.ended)
 }
 
-// Cancel lets go everywhere and ends the sessions; a Hold or Resume under way fails. It takes about a second at most, may be
-// repeated, and has nothing to do after Resume.
+// Cancel releases all locks and closes the sessions, which makes a running Hold or Resume fail. It takes about one
+// second at most, and does nothing if the Pause is already over.
 func (p *Pause) Cancel() {
 	p.cancelLifetime()
 	p.mu.Lock()
@@ -271,7 +276,7 @@ func (p *Pause) Cancel() {
 	p.release()
 }
 
-// withLifetime ends a call's context with the Pause.
+// withLifetime returns a context that is also cancelled when the Pause ends.
 func (p *Pause) withLifetime(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(p.lifetime, cancel)
@@ -281,7 +286,7 @@ func (p *Pause) withLifetime(ctx context.Context) (context.Context, context.Canc
 	}
 }
 
-// forEachParticipant runs f on all seats at once and returns what failed.
+// forEachParticipant calls f for all participants concurrently, and returns the errors.
 func (p *Pause) forEachParticipant(f func(*participant) error) []error {
 	var all metadata.Parallel
 	for _, s := range p.participants {
@@ -312,7 +317,7 @@ func (p *Pause) release() {
 	}
 }
 
-// rollback takes back the open transaction. The caller's context may have ended.
+// rollback rolls back the open transaction, even if ctx has ended.
 func (s *participant) rollback(ctx context.Context, grace time.Duration) error {
 	if s.tx == nil {
 		return nil
@@ -327,7 +332,7 @@ func (s *participant) rollback(ctx context.Context, grace time.Duration) error {
 	return err
 }
 
-// keepAlive shows the servers that their client is still there, until the Pause is over.
+// keepAlive pings the sessions until the Pause is over, so that the servers do not close them as idle.
 func (p *Pause) keepAlive() {
 	for tick := time.Tick(pingInterval); ; {
 		select {
@@ -341,7 +346,7 @@ func (p *Pause) keepAlive() {
 	}
 }
 
-// ping reports whether all sessions are still there. One that is not costs all others their locks.
+// ping reports whether the Pause still holds its locks. If one session is lost, it releases all others.
 func (p *Pause) ping() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -21,8 +21,8 @@ const (
 	resumeTimeout = 4 * time.Second
 )
 
-// Stage writes the address of the primary to be into every locked copy, so that Resume has only to commit. Call it while the old primary stops.
-// A copy that fails stays locked and as it was: Resume writes it.
+// Stage writes the next primary's address into every locked copy, so that Resume only has to commit. Call it while the
+// old primary is stopping. If a write fails, that copy stays locked and unchanged, and Resume writes it.
 func (p *Pause) Stage(wants []plan.Wanted, next plan.Addr) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -54,21 +54,23 @@ func (p *Pause) Stage(wants []plan.Wanted, next plan.Addr) error {
 	})...)
 }
 
-// wantOf is what a Pause writes in one database.
+// wantOf returns the wanted state of one database, without secondaries.
 func wantOf(wants []plan.Wanted, database string) plan.Wanted {
 	for _, w := range wants {
 		if w.Database == database {
-			w.Secondaries = nil // their rows swap addresses with the primaries'; more is for Reconcile
+			w.Secondaries = nil // Their rows only swap addresses with the primaries'. Reconcile does the rest.
 			return w
 		}
 	}
 	return plan.Wanted{Database: database, Primaries: map[fsm.GroupID]plan.Primary{}}
 }
 
-// Resume writes the new primary's address, which wants name, into every copy that lacks it, and lets clients go on. A node that cannot be
-// written to holds up no other: its rows are named in the error and left to the next round of Reconcile. There is no way back:
-// the new primary is the primary, so rows written elsewhere stay, even if the coordinator's could not be. In wants the databases
-// of the Pause must be among; ErrNotHeld means that clients went on before, with the old rows.
+// Resume writes the new primary's address into every copy that does not have it yet, and releases the clients. wants
+// must name the new primary and contain all databases of the Pause.
+//
+// A node that fails does not delay the others. The error names it, and the next round of Reconcile corrects its rows.
+// Nothing is undone, even if the coordinator fails. ErrNotHeld means that the clients were released earlier, with the
+// old rows.
 func (p *Pause) Resume(ctx context.Context, wants []plan.Wanted) (Timings, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -94,7 +96,7 @@ func (p *Pause) Resume(ctx context.Context, wants []plan.Wanted) (Timings, error
 	return p.timings, metadata.Wrap(errors.Join(errs...), "resume group %d", p.group)
 }
 
-// planAddressSteps reads one copy and finds the changes of address that lead it to the new primary.
+// planAddressSteps observes one copy and returns the steps that point it at the new primary.
 func (p *Pause) planAddressSteps(ctx context.Context, q metadata.Querier, w plan.Wanted, on fsm.GroupID) ([]plan.Step, error) {
 	a, err := metadata.Observe(ctx, q)
 	if err != nil {
@@ -129,14 +131,15 @@ func (p *Pause) finish(ctx context.Context, s *participant, w plan.Wanted) error
 	return metadata.Wrap(err, "commit")
 }
 
-// updateNewPrimary puts the new primary's own copy right. For a coordinator that must be the first statement.
+// updateNewPrimary corrects the new primary's own copy. On a coordinator this must be the first statement.
 func (p *Pause) updateNewPrimary(ctx context.Context, w plan.Wanted) (err error) {
 	at, ok := w.PrimaryEndpoints()[p.group]
 	if !ok {
 		return nil
 	}
 	s := p.warm[at]
-	if s == nil || s.Ping(ctx) != nil { // it may not have survived the promotion; an empty query wakes no daemon
+	// The promotion may have closed the session. A ping does not wake Citus' daemon.
+	if s == nil || s.Ping(ctx) != nil {
 		if s, err = p.dial(ctx, at); err != nil {
 			return err
 		}

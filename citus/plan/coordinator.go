@@ -7,7 +7,7 @@ import (
 	"matriarch/fsm"
 )
 
-// diffCoordinator puts the coordinator's own rows right: what they say of each node first, then the addresses.
+// diffCoordinator corrects the coordinator's rows: first their roles and states, then their addresses.
 func (d *differ) diffCoordinator() {
 	c, ok := d.usable(0)
 	if !ok || c.LocalGroup != 0 {
@@ -32,8 +32,8 @@ func (d *differ) index(id int) int {
 	return slices.IndexFunc(d.final, func(r Row) bool { return r.NodeID == id })
 }
 
-// restoreDeletedRows puts back the row of a group's primary that another worker still has. A new one would have another nodeid. A server
-// says nothing of its own group: one that was taken out on purpose keeps its copy.
+// restoreDeletedRows restores a deleted primary row from another worker's copy, because a new row would get another
+// nodeid. It ignores the copy on the group's own primary, which survives a deliberate removal.
 func (d *differ) restoreDeletedRows() {
 	if len(d.final) == 0 {
 		return
@@ -56,7 +56,8 @@ func (d *differ) restoreDeletedRows() {
 	}
 }
 
-// restoreRow leaves a worker inactive: changes of the metadata have passed it over, and activating it brings them all.
+// restoreRow restores a row and reports whether that was possible. A worker is restored as inactive: it has missed
+// changes of the metadata, and its activation copies them.
 func (d *differ) restoreRow(r Row) bool {
 	r.Active, r.Synced = r.Group == 0, r.Group == 0
 	if i := d.index(r.NodeID); i >= 0 {
@@ -77,8 +78,8 @@ func (d *differ) restoreRow(r Row) bool {
 	return true
 }
 
-// repairRoles gives rows of known groups the role and the state they must have. A worker's primary that Citus passes over needs more
-// than its row: it may have missed metadata.
+// repairRoles corrects the role and state of the rows of managed groups. It notes inactive worker primaries for
+// activation, because they may have missed changes of the metadata.
 func (d *differ) repairRoles() {
 	was := slices.Clone(d.final)
 	for i := range d.final {
@@ -92,7 +93,7 @@ func (d *differ) repairRoles() {
 			r.Role, r.Active = RoleSecondary, true
 		case r.Group == 0:
 			r.Role, r.Cluster, r.Active, r.HasMetadata = RolePrimary, DefaultCluster, true, true
-			r.Synced = true // nobody carries rows to the coordinator, so nobody else would say it
+			r.Synced = true // Citus never synchronizes the coordinator, so it would never set the flag.
 		default:
 			r.Role, r.Cluster = RolePrimary, DefaultCluster
 		}
@@ -115,8 +116,8 @@ func (d *differ) repairRoles() {
 	}
 }
 
-// findPrimaryRow finds the row that is, or before somebody changed its role was, that of a group's primary: a worker's secondaries have
-// no metadata, and secondaries are registered later.
+// findPrimaryRow finds the row of a group's primary, even if a user has changed its role. Only a worker's primary has
+// metadata, and a primary is registered before its secondaries.
 func findPrimaryRow(rows []Row, g fsm.GroupID) (Row, bool) {
 	var best Row
 	rank := 0
@@ -138,7 +139,7 @@ func findPrimaryRow(rows []Row, g fsm.GroupID) (Row, bool) {
 	return best, rank > 0
 }
 
-// assignAllSecondaries gives the secondary rows their standbys. In a group without a primary everything stays.
+// assignAllSecondaries maps the nodeid of each secondary row to a standby. It skips groups without a primary.
 func (d *differ) assignAllSecondaries() map[int]Secondary {
 	out := map[int]Secondary{}
 	for _, g := range d.want.Groups() {
@@ -156,7 +157,7 @@ func (d *differ) assignAllSecondaries() map[int]Secondary {
 	return out
 }
 
-// targets says where the coordinator's rows have to go.
+// targets returns the wanted address of each of the coordinator's rows, by nodeid.
 func (d *differ) targets() map[int]Addr {
 	t := d.primaryTargets(d.final)
 	taken := map[Addr]bool{}
@@ -179,7 +180,7 @@ func (d *differ) targets() map[int]Addr {
 	return t
 }
 
-// isSurplus reports whether a secondary row has no standby. In a group without a primary none has.
+// isSurplus reports whether a secondary row has no standby. It is false in a group without a primary.
 func (d *differ) isSurplus(r Row) bool {
 	p, known := d.want.Primaries[r.Group]
 	_, assigned := d.assignAllSecondaries()[r.NodeID]

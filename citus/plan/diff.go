@@ -10,8 +10,8 @@ import (
 	"matriarch/fsm"
 )
 
-// Diff returns the steps from what was observed to what is wanted, in the order in which they should run. actual holds the
-// groups whose primaries answered; the rest is left for another round.
+// Diff returns the steps that lead from the observed metadata to the wanted metadata, in execution order. actual
+// contains the groups whose primaries answered. The other groups are left for a later round.
 func Diff(want Wanted, actual map[fsm.GroupID]Actual) []Step {
 	d := differ{want: want, actual: actual}
 	for _, g := range want.Groups() {
@@ -37,7 +37,7 @@ func Diff(want Wanted, actual map[fsm.GroupID]Actual) []Step {
 	return d.steps
 }
 
-// Problems names what Diff cannot put right: it needs an operator.
+// Problems describes the differences that Diff cannot correct, and that need an operator.
 func Problems(want Wanted, actual map[fsm.GroupID]Actual) []string {
 	var out []string
 	for _, g := range want.Groups() {
@@ -70,13 +70,13 @@ func Problems(want Wanted, actual map[fsm.GroupID]Actual) []string {
 	return out
 }
 
-// Waits says what keeps the metadata from being in sync though there is nothing that could be put right just now.
+// Waits describes why the metadata is not in sync although no step is possible now.
 func Waits(want Wanted, actual map[fsm.GroupID]Actual) []string {
 	c, answers := actual[0]
 	switch {
 	case want.Primaries[0].Addr.IsZero():
 		return []string{"the coordinator has no primary, so its rows cannot be compared"}
-	case !answers || c.Missing || c.Extension == "": // that is said elsewhere
+	case !answers || c.Missing || c.Extension == "": // The caller reports these cases.
 		return nil
 	}
 	var away []string
@@ -111,7 +111,7 @@ func describeAwaitedGroups(want Wanted, coordinator Actual) (out []string) {
 	return out
 }
 
-// IsWrongServer reports whether a server is not the primary that was meant.
+// IsWrongServer reports whether the observed server is in recovery or on another timeline than the wanted primary.
 func IsWrongServer(p Primary, a Actual) bool {
 	return a.InRecovery || (p.Timeline != 0 && !a.Missing && a.Timeline != p.Timeline)
 }
@@ -122,12 +122,12 @@ type differ struct {
 	steps    []Step
 	final    []Row // the coordinator's rows after its steps; nil while it is not known
 	changed  bool  // the coordinator's rows change
-	inactive []Row // rows of worker primaries that Citus passes over
+	inactive []Row // worker primaries that are inactive or have no metadata
 }
 
 func (d *differ) add(s Step) { d.steps = append(d.steps, s) }
 
-// usable returns what a group's primary shows if its metadata may be worked on.
+// usable returns the observation of a group's primary, and whether its metadata may be changed.
 func (d *differ) usable(g fsm.GroupID) (Actual, bool) {
 	a, ok := d.actual[g]
 	p := d.want.Primaries[g]
@@ -148,7 +148,8 @@ func (d *differ) primaryTargets(rows []Row) map[int]Addr {
 	return t
 }
 
-// diffWorkerCopy makes a worker's copy equal to the coordinator's rows, or, while the coordinator is away, to the wanted addresses.
+// diffWorkerCopy makes a worker's copy equal to the coordinator's rows. If the coordinator is unavailable, it corrects
+// only the addresses of primaries.
 func (d *differ) diffWorkerCopy(g fsm.GroupID) {
 	w, ok := d.usable(g)
 	if !ok || w.LocalGroup != g || len(w.Rows) == 0 {
@@ -185,8 +186,8 @@ func (d *differ) diffWorkerCopy(g fsm.GroupID) {
 	}
 }
 
-// isSameRow reports whether a copy's row is the coordinator's, whatever its address. Which nodes take shards is the operator's, and
-// whether an inactive one is active will be told everywhere when Citus activates it.
+// isSameRow reports whether a worker's row r matches the coordinator's row f. It ignores the address, shouldhaveshards,
+// which belongs to the operator, and the flags that an activation will copy to all nodes.
 func (d *differ) isSameRow(f, r Row) bool {
 	r.Addr, r.Synced, r.TakesShards = f.Addr, f.Synced, f.TakesShards
 	if d.isInactive(f) {
@@ -199,8 +200,8 @@ func (d *differ) isInactive(r Row) bool {
 	return slices.ContainsFunc(d.inactive, func(i Row) bool { return i.NodeID == r.NodeID })
 }
 
-// diffPoolInfo gives every row of a node its entry in pg_dist_poolinfo, which nobody carries from node to node. An entry names the
-// port only, so it stays right when the row gets another address.
+// diffPoolInfo corrects a node's pg_dist_poolinfo, which Citus does not replicate. An entry names only the port, so it
+// stays valid when the row's address changes.
 func (d *differ) diffPoolInfo(g fsm.GroupID) {
 	a, ok := d.usable(g)
 	if !ok || a.LocalGroup != g || len(a.Rows) == 0 {
@@ -228,13 +229,14 @@ func (d *differ) diffPoolInfo(g fsm.GroupID) {
 	}
 }
 
-// PoolInfo quotes the port, as nobody else would: the rows to take away later are known by it.
+// PoolInfo returns Matriarch's entry for pg_dist_poolinfo. The unusual quotes around the port distinguish it from
+// users' entries.
 func PoolInfo(port int) string { return fmt.Sprintf("port='%d'", port) }
 
 var managedPoolInfo = regexp.MustCompile(`^port='\d+'$`)
 
-// diffMembers adds and removes rows, for which Citus needs every metadata node reachable and in sync. What comes is added before
-// what has to go is removed: a group keeps a standby to read from.
+// diffMembers adds and removes nodes, for which Citus needs every metadata node to be reachable and in sync. Additions
+// come first, so that a group always has a standby to read from.
 func (d *differ) diffMembers() {
 	if d.final == nil || d.changed || !d.allCopiesInSync() {
 		return
@@ -272,7 +274,7 @@ func (d *differ) diffMembers() {
 	}
 }
 
-// isFree reports whether there is an address that no row has.
+// isFree reports whether an address is set and no row uses it.
 func (d *differ) isFree(a Addr) bool {
 	_, taken := Actual{Rows: d.final}.RowAt(a)
 	return !taken && !a.IsZero()
@@ -300,7 +302,8 @@ func (d *differ) allCopiesInSync() bool {
 	})
 }
 
-// addRecovery is due on a node whose rows are right, for those groups whose rows lead to primaries that were seen to be ones in this round.
+// addRecovery adds the recovery of prepared transactions on a group's primary, if that primary is verified and its rows
+// need no change.
 func (d *differ) addRecovery(g fsm.GroupID) {
 	a, ok := d.usable(g)
 	if !ok || a.LocalGroup != g || !slices.Contains(VerifiedGroups(d.want, a.Rows, d.actual), g) {
@@ -317,7 +320,7 @@ func (d *differ) addRecovery(g fsm.GroupID) {
 	d.add(RecoverPrepared{Node: g})
 }
 
-// VerifiedGroups lists the groups whose row leads to the wanted primary, which was observed out of recovery on the timeline that its promotion made.
+// VerifiedGroups lists the groups whose row names the wanted primary, and for which IsVerifiedPrimary holds.
 func VerifiedGroups(want Wanted, rows []Row, actual map[fsm.GroupID]Actual) []fsm.GroupID {
 	return slices.DeleteFunc(want.Groups(), func(g fsm.GroupID) bool {
 		r, has := Actual{Rows: rows}.PrimaryRow(g)

@@ -21,9 +21,11 @@ type mover struct {
 	out    []move
 }
 
-// orderMoves returns the changes that bring each row to its target, in an order in which every one is permitted. Rows without a
-// target stay, unless they sit on another row's target: one of the same group takes the address that becomes free, any other is
-// parked under a name that leads nowhere. Targets must differ from each other.
+// orderMoves returns the changes that bring each row to its target, in an order in which no two rows ever share an
+// address. Targets must be distinct.
+//
+// A row without a target stays, unless it has another row's target. It then takes the address that the other row
+// leaves, if both are in the same group, or else an unreachable placeholder.
 func orderMoves(rows []Row, target map[int]Addr) []move {
 	m := mover{rows: map[int]Row{}, at: map[int]Addr{}, target: maps.Clone(target)}
 	for _, r := range rows {
@@ -36,7 +38,8 @@ func orderMoves(rows []Row, target map[int]Addr) []move {
 			m.step(pending[free], m.target[pending[free]])
 			continue
 		}
-		// Only circles are left: one row steps aside, a standby's rather than a primary's, whose every step locks all shards.
+		// Only cycles are left, so one row gets a placeholder. Prefer a standby: each change of a primary's address
+		// locks all of its shards.
 		aside := slices.IndexFunc(pending, func(id int) bool { return !m.rows[id].IsPrimary() && m.canStepAside(id) })
 		if aside < 0 {
 			aside = slices.IndexFunc(pending, m.canStepAside)
@@ -48,7 +51,7 @@ func orderMoves(rows []Row, target map[int]Addr) []move {
 
 func (m *mover) canStepAside(id int) bool { return !strings.HasPrefix(m.at[id].Host, movingPrefix) }
 
-// makeRoom sees to the rows that sit on a target without having one.
+// makeRoom moves the rows that have no target and occupy the target of another row.
 func (m *mover) makeRoom() {
 	for _, id := range slices.Sorted(maps.Keys(m.target)) {
 		o, taken := m.occupant(m.target[id])
@@ -77,13 +80,13 @@ func (m *mover) occupant(a Addr) (int, bool) {
 	return 0, false
 }
 
-// Names that lead nowhere.
+// These prefixes begin unreachable placeholder host names.
 const (
-	movingPrefix = "matriarch-moving-" // on its way
-	parkedPrefix = "matriarch-parked-" // until somebody wants it
+	movingPrefix = "matriarch-moving-" // while a cycle is resolved
+	parkedPrefix = "matriarch-parked-" // until the row gets a target
 )
 
-// placeholderAddr is an address that no row has.
+// placeholderAddr returns an unreachable address that no row has.
 func (m *mover) placeholderAddr(kind string, id int) Addr {
 	a := Addr{Host: fmt.Sprint(kind, id), Port: m.rows[id].Addr.Port}
 	for _, taken := m.occupant(a); taken; _, taken = m.occupant(a) {

@@ -10,7 +10,8 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// Prepared is a prepared transaction that keeps its locks, and holds up VACUUM, for long: Matriarch has those of Citus ended every minute.
+// Prepared is an old prepared transaction, which holds locks and delays VACUUM. Matriarch resolves those of Citus every
+// minute.
 type Prepared struct {
 	Group    fsm.GroupID `json:"group"` // on whose primary
 	Node     Addr        `json:"node"`
@@ -21,7 +22,7 @@ type Prepared struct {
 	Listed   bool        `json:"listed"`  // Matriarch keeps the metadata of its database
 }
 
-// String says what it is, for how long, and what ends it.
+// String describes the transaction, its age and its remedy.
 func (x Prepared) String() string {
 	what := fmt.Sprintf("prepared transaction %s of user %s in database %s keeps its locks on group %d at %s for %s", pgconf.QuoteLiteral(x.GID), x.User, x.Database,
 		x.Group, x.Node, time.Duration(x.Seconds)*time.Second)
@@ -35,7 +36,8 @@ func (x Prepared) String() string {
 	return what + ": Citus began it, and Matriarch does not resolve it because the database is not listed: 'matriarch config set databases=...' with " + x.Database + " added resolves it"
 }
 
-// MergePrepared adds what was seen from another database: every database of a server shows the same.
+// MergePrepared appends the transactions of b that a does not have. All databases of a server list the same
+// transactions.
 func MergePrepared(a, b []Prepared) []Prepared {
 	for _, x := range b {
 		if !slices.ContainsFunc(a, func(y Prepared) bool { return y.Group == x.Group && y.GID == x.GID }) {
@@ -45,10 +47,11 @@ func MergePrepared(a, b []Prepared) []Prepared {
 	return a
 }
 
-// citusGID is the name of what Citus prepares; the number is the group that began it.
+// citusGID matches the gid of a transaction that Citus prepared. The submatch is the group that began it.
 var citusGID = regexp.MustCompile(`^citus_(\d+)_\d+_\d+_\d+$`)
 
-// PreparedRemedy says how a prepared transaction ends. Only the group that began a distributed one knows whether it was committed.
+// PreparedRemedy tells an operator how to end a prepared transaction. Only the group that began a distributed
+// transaction knows whether it committed.
 func PreparedRemedy(gid string) string {
 	if m := citusGID.FindStringSubmatch(gid); m != nil {
 		return fmt.Sprintf("group %s began it and Matriarch resolves it there: do not end it by hand", m[1])

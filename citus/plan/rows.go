@@ -17,22 +17,24 @@ type Row struct {
 	Clone       bool // made by citus_add_clone_node: the operator's own
 }
 
+// IsPrimary reports whether the row has the role of a primary.
 func (r Row) IsPrimary() bool { return r.Role == RolePrimary }
 
 func (r Row) isSecondary() bool { return r.Role == RoleSecondary && !r.Clone }
 
+// These are values of the columns noderole and nodecluster.
 const (
 	RolePrimary    = "primary"
 	RoleSecondary  = "secondary"
 	DefaultCluster = "default"
 )
 
-// Actual is what one primary shows of itself and of its copy of the metadata.
+// Actual is the observed state of one primary and of its copy of the metadata.
 type Actual struct {
 	Missing      bool   // the database does not exist
-	Dropped      bool   // it did once
+	Dropped      bool   // the database existed before
 	Extension    string // version; empty: not created
-	Ready        bool   // the tables of schema matriarch are there, and what a Pool wants its links to find
+	Ready        bool   // schema matriarch is complete and pg_dist_authinfo is current
 	InRecovery   bool
 	Timeline     fsm.Timeline // 0 in recovery
 	LocalGroup   fsm.GroupID
@@ -40,7 +42,7 @@ type Actual struct {
 	Rows         []Row          // by nodeid
 	Pool         map[int]string // pg_dist_poolinfo, by nodeid
 	Prepared     []Prepared     // the oldest prepared transactions of the whole server
-	AuthinfoHash string         // hash of what the superuser's links find in pg_dist_authinfo; empty: nothing
+	AuthinfoHash string         // hash of the superuser's entry in pg_dist_authinfo; empty if none
 }
 
 // RowAt finds the row with an address.

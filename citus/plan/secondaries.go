@@ -11,10 +11,10 @@ import (
 	"matriarch/fsm"
 )
 
-// Availability says how much a standby deserves its row.
+// Availability decides whether a standby gets, keeps or loses its row.
 type Availability int
 
-// The standings, best first.
+// The availabilities, best first.
 const (
 	Serving     Availability = iota // gets a row
 	Uncertain                       // keeps the row it has
@@ -31,8 +31,8 @@ type Secondary struct {
 // clusterTag is the user tag that puts a standby into another node cluster.
 const clusterTag = "nodecluster"
 
-// maxReportSkew is how far apart two reports can be because positions travel seldom. A standby that was silent for longer has
-// stopped moving.
+// maxReportSkew is the greatest normal difference in age between two reports, whose WAL positions are replicated only
+// every few seconds. A standby with an older report has stopped advancing.
 const maxReportSkew = 15 * time.Second
 
 // listSecondaries lists the members of a group that may be read from, by address.
@@ -59,7 +59,7 @@ func listSecondaries(s *fsm.State, g fsm.Group, primary fsm.Node) ([]Secondary, 
 		serving = serving || x.Availability == Serving
 		out = append(out, x)
 	}
-	if !serving { // a late answer is better than an error
+	if !serving { // A stale read is better than an error.
 		for _, i := range lagging {
 			out[i].Availability = Uncertain
 		}
@@ -68,7 +68,8 @@ func listSecondaries(s *fsm.State, g fsm.Group, primary fsm.Node) ([]Secondary, 
 	return out, nil
 }
 
-// availabilityByLag judges a streaming standby by its lag. The positions are of different moments: that of an older report proves no lag.
+// availabilityByLag classifies a streaming standby by its lag in bytes. If the standby's report is older than the
+// primary's, the difference of their positions does not prove a lag.
 func availabilityByLag(primary, standby fsm.Report, limit int64) Availability {
 	early := primary.At.Sub(standby.At)
 	switch {
@@ -80,7 +81,7 @@ func availabilityByLag(primary, standby fsm.Report, limit int64) Availability {
 	return Unavailable
 }
 
-// graceTime is how long a standby may be away before it loses its row: a restart is no reason.
+// graceTime is how long an unavailable standby keeps its row, so that a restart changes nothing.
 const graceTime = 10 * time.Second
 
 // Absences records, by database, since when each registered standby has been unavailable.
@@ -124,8 +125,9 @@ func (a Absences) ApplyGrace(want Wanted, rows []Row, now time.Time) Wanted {
 	return want
 }
 
-// assignSecondaries finds the addresses for the secondary rows of a group: a row stays where a standby deserves it; the others take
-// the addresses of standbys without a row, so that no row has to be added or removed. The rest is left out.
+// assignSecondaries maps the nodeids of a group's secondary rows to standbys. A row keeps its standby unless that is
+// unavailable. The other rows go to serving standbys without a row, which avoids adding and removing nodes. Rows that
+// remain are omitted.
 func assignSecondaries(rows []Row, standbys []Secondary) map[int]Secondary {
 	out := map[int]Secondary{}
 	assigned := map[Addr]bool{}

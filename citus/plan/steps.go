@@ -13,7 +13,7 @@ type Step interface {
 	String() string
 }
 
-// CreateExtension makes the database, the extension and what the leader needs beside them on a group's primary.
+// CreateExtension creates the database, the extension and the schema matriarch on a group's primary.
 type CreateExtension struct{ Group fsm.GroupID }
 
 // SetCoordinatorHost makes the coordinator's own row when there is none.
@@ -43,21 +43,23 @@ type AddSecondary struct {
 	NodeCluster string
 }
 
-// ActivateNode brings back a worker that Citus passes over. Citus copies all metadata there.
+// ActivateNode activates a worker that is inactive or has no metadata. Citus copies all metadata to it.
 type ActivateNode struct{ Row Row }
 
-// RemoveNode takes a row away for good. Citus refuses it while shards need the group.
+// RemoveNode unregisters a node. Citus refuses this while the group has the only placement of a shard.
 type RemoveNode struct{ Row Row }
 
-// UpdateNode gives a worker's row on the coordinator another address, by Citus' own function: the daemon carries it on.
+// UpdateNode changes a worker's address on the coordinator with citus_update_node. Citus' daemon copies the change to
+// the workers.
 type UpdateNode struct {
 	NodeID   int
 	Group    fsm.GroupID
 	From, To Addr
 }
 
-// UpdateRow gives a row another address where nobody's statements need be held back: in a worker's copy, and the coordinator's own row in its table.
-// It reaches its own shards without an address, and Citus' function would wait for everybody who writes to a reference table.
+// UpdateRow changes an address directly in pg_dist_node, without blocking statements. It is used in a worker's copy,
+// and for the coordinator's own row. The coordinator needs no address to reach its own shards, and citus_update_node
+// would wait for all writers to reference tables.
 type UpdateRow struct {
 	Node     fsm.GroupID // whose copy, or table
 	NodeID   int
@@ -76,17 +78,17 @@ type DropRow struct {
 	Row  Row
 }
 
-// FixRow changes what a row of the coordinator says of its node, the address excepted.
+// FixRow corrects the group, role, node cluster and flags of a row on the coordinator.
 type FixRow struct{ Was, Row Row }
 
-// SetPool leads a node's connections to another node through the pool beside it.
+// SetPool routes one node's connections to another node through that node's connection pooler.
 type SetPool struct {
 	Node   fsm.GroupID // whose pg_dist_poolinfo
 	NodeID int
 	Info   string
 }
 
-// DropPool takes such an entry away.
+// DropPool deletes an entry that SetPool made.
 type DropPool struct {
 	Node   fsm.GroupID // whose pg_dist_poolinfo
 	NodeID int
@@ -208,8 +210,9 @@ func (s DropPool) String() string {
 	return fmt.Sprintf("pool entry of row %d left over on group %d", s.NodeID, s.Node)
 }
 
-// AsRowUpdates writes the coordinator's rows as those of a worker. The Pause has the locks that citus_update_node would take, and writes all copies
-// itself: Citus' daemon would only do so again, just when clients reconnect.
+// AsRowUpdates replaces each UpdateNode in steps by an UpdateRow, in place. A pause already holds the locks that
+// citus_update_node would take, and writes all copies itself. Citus' daemon would only repeat that work while clients
+// reconnect.
 func AsRowUpdates(steps []Step) []Step {
 	for i, step := range steps {
 		if u, ok := step.(UpdateNode); ok {

@@ -41,7 +41,7 @@ func ParseAddr(s string) (Addr, error) {
 
 // Primary is the primary of one group.
 type Primary struct {
-	Addr     Addr         // zero: the group has none now, its row stays as it is
+	Addr     Addr         // zero: the group has no primary, and its row is left unchanged
 	Timeline fsm.Timeline // made by its promotion; 0: not known yet
 }
 
@@ -52,13 +52,13 @@ type Wanted struct {
 	Primaries   map[fsm.GroupID]Primary     // every group of the cluster; 0 is the coordinator
 	Secondaries map[fsm.GroupID][]Secondary // nil: no standby is registered
 	Standbys    map[Addr]Member             // all members that hold no lease, registered or not
-	PoolPort    int                         // of the connection pool beside every PostgreSQL; 0: pg_dist_poolinfo has no row of ours
-	Retired     []fsm.GroupID               // groups whose rows have to go, members of Primaries or not
+	PoolPort    int                         // of the connection pooler on every node; 0 if there is none
+	Retired     []fsm.GroupID               // groups whose rows must be removed, even if in Primaries
 	Origin      fsm.Origin                  // rows of the groups that it awaits stay as they are
-	Recover     bool                        // prepared transactions are due for recovery; Reconcile sets it from time to time
+	Recover     bool                        // whether to recover prepared transactions; set by Reconcile
 }
 
-// WantAll is Want of every configured database.
+// WantAll calls Want for every configured database.
 func WantAll(s *fsm.State) ([]Wanted, error) {
 	var out []Wanted
 	for _, db := range s.Cluster.Settings.Databases {
@@ -86,7 +86,7 @@ func Want(s *fsm.State, database string) (Wanted, error) {
 			continue
 		}
 		n, ok := s.Primary(id)
-		if id == 0 && !ok { // its own copy of the rows must be right before clients, or its maintenance daemon, can use it
+		if id == 0 && !ok { // A promoted coordinator's rows must be correct before clients or its daemon use them.
 			n, ok = s.Promoted(id)
 		}
 		if !ok {
@@ -117,7 +117,7 @@ func Want(s *fsm.State, database string) (Wanted, error) {
 // Groups lists the wanted groups in order.
 func (w Wanted) Groups() []fsm.GroupID { return slices.Sorted(maps.Keys(w.Primaries)) }
 
-// RestrictTo is what is wanted of some groups.
+// RestrictTo returns w with only the primaries of the given groups.
 func (w Wanted) RestrictTo(groups []fsm.GroupID) Wanted {
 	all := w.Primaries
 	w.Primaries = map[fsm.GroupID]Primary{}
@@ -127,21 +127,23 @@ func (w Wanted) RestrictTo(groups []fsm.GroupID) Wanted {
 	return w
 }
 
-// IsVerifiedPrimary reports whether a server was seen to be the group's primary, out of recovery on the timeline that its promotion made.
+// IsVerifiedPrimary reports whether the observed server is out of recovery, on the timeline that the promotion of the
+// group's primary created.
 func (w Wanted) IsVerifiedPrimary(g fsm.GroupID, a Actual) bool {
 	p := w.Primaries[g]
 	return !p.Addr.IsZero() && p.Timeline != 0 && !a.InRecovery && a.Timeline == p.Timeline
 }
 
+// IsRetired reports whether the group's rows must be removed.
 func (w Wanted) IsRetired(g fsm.GroupID) bool { return slices.Contains(w.Retired, g) }
 
-// Endpoint is where a session leads.
+// Endpoint is one database on one server.
 type Endpoint struct {
 	Addr     Addr
 	Database string
 }
 
-// PrimaryEndpoints lists where sessions are needed: at every primary there is.
+// PrimaryEndpoints returns the endpoint of each group that has a primary.
 func (w Wanted) PrimaryEndpoints() map[fsm.GroupID]Endpoint {
 	out := map[fsm.GroupID]Endpoint{}
 	for g, p := range w.Primaries {

@@ -1,17 +1,16 @@
-// Package lease is the arithmetic of primary leases: Lessor on the Raft leader, Holder on each node. Both take clock readings
-// as inputs, so that they run under virtual time, and neither imports Raft.
+// Package lease computes the deadlines of primary leases: Lessor on the Raft leader, and Holder on each node. Both take
+// clock readings as inputs, so they also run under simulated time, and neither depends on Raft.
 //
-// Called by: consensus (Lessor, inside the one goroutine that proposes everything about leases) and internal/agent (Holder).
+// The safety argument is as follows. A holder reads its clock, s, before it sends a keepalive. The answer is the result
+// of a log entry that was appended after the keepalive arrived, and makes the lease valid until s + Valid(ttl). The
+// leader moves its own deadline to the time of receipt + ttl when it appends that entry, and can propose an Expire only
+// later in the log. A new leader gives every lease a full ttl from its Barrier on. An applied Expire was therefore
+// proposed at least ttl after every s whose answer reached the holder, whichever leaders were involved. Valid allows
+// for clocks whose rates differ by Drift.
 //
-// The argument, in short. A holder stamps s before it sends a keepalive; the answer, which is the result of a log entry
-// appended after the keepalive was received, makes its lease valid until s + Valid(ttl). The leader moves the deadline to
-// receipt + ttl when the keepalive enters the entry, and proposes Expire only behind it in the log. A new leader gives every
-// lease a full ttl from its Barrier on. Hence an Expire that is applied was proposed at least ttl after every s whose answer
-// reached the holder, whichever leaders were involved; clocks that run within Drift of each other do the rest.
+// Failsafe mode extends a deadline by the pledges of all members of the group (Holder.Extend, Pledge). The same
+// argument applies, with each member in the place of the leader. See docs/adr/0027-failsafe.md.
 //
-// Failsafe extends a deadline by the pledges of all members of the group (Holder.Extend, Pledge): the same arithmetic, with the member
-// that pledges in the place of the leader. The argument is in docs/adr/0027-failsafe.md.
-//
-// Invariants: a deadline only moves later; a fresh Grant is worth nothing until its first answered keepalive; the holder acts
-// on the earlier, the leader on the later of the two clocks. State() == Leader and VerifyLeader are never a proof.
+// A deadline only moves forward. A new Grant is not valid until its first keepalive is answered. The holder acts on the
+// earlier of its two clocks, and the leader on the later.
 package lease

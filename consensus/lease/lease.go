@@ -35,7 +35,7 @@ func Valid(ttl time.Duration) time.Duration {
 // maxInterval keeps keepalives frequent under a long lease: their absence is the first sign that a node is gone.
 const maxInterval = 500 * time.Millisecond
 
-// Interval is the grid of keepalives for a ttl.
+// Interval returns the time between keepalives for a ttl.
 func Interval(ttl time.Duration) time.Duration { return min(ttl/10, maxInterval) }
 
 // Holder keeps the deadline of one node's lease. The zero value holds nothing. It is not safe for concurrent use.
@@ -43,15 +43,15 @@ type Holder struct {
 	instance string
 	epoch    fsm.Epoch
 	until    Stamp
-	leased   Stamp // as far as answered keepalives reach; the rest of until rests on the members' pledges
+	leased   Stamp // the deadline from answered keepalives alone; pledges may extend until beyond it
 	valid    bool
 }
 
-// NewHolder holds nothing yet, for the given sentinel instance.
+// NewHolder returns a Holder without a lease, for the given sentinel instance.
 func NewHolder(instance string) *Holder { return &Holder{instance: instance} }
 
-// Answered takes the answer to a keepalive sent at sent: the leader's state had this epoch held by this instance, unrevoked.
-// Answers may arrive late and out of order: a deadline only moves later. It reports whether anything moved.
+// Answered records that the leader confirmed the lease in answer to a keepalive that was sent at sent. Answers may
+// arrive late and out of order, so the deadline only moves forward. Answered reports whether it moved.
 func (h *Holder) Answered(sent Stamp, instance string, epoch fsm.Epoch, ttl time.Duration) bool {
 	if instance != h.instance || epoch.Less(h.epoch) {
 		return false
@@ -65,8 +65,9 @@ func (h *Holder) Answered(sent Stamp, instance string, epoch fsm.Epoch, ttl time
 	return h.move(until)
 }
 
-// Extend takes the pledges of all members, asked for at asked, that none of them becomes primary for as long as word. It needs a
-// deadline that is still to come: a gap could hold another primary. It reports whether anything moved.
+// Extend records that all members, when asked at asked, pledged not to become primary for the duration word. The lease
+// must still be valid, because another primary could have existed during a gap. Extend reports whether the deadline
+// moved.
 func (h *Holder) Extend(asked, now Stamp, epoch fsm.Epoch, word time.Duration) bool {
 	return h.Left(epoch, now) > 0 && h.move(asked.Add(Valid(word)))
 }
@@ -79,12 +80,13 @@ func (h *Holder) move(until Stamp) bool {
 	return true
 }
 
-// Leased reports whether the deadline of the epoch rests on answered keepalives alone. What was remembered over a restart may not.
+// Leased reports whether the epoch's deadline rests on answered keepalives alone, without pledges. A restored deadline
+// does not count as such.
 func (h *Holder) Leased(epoch fsm.Epoch) bool {
 	return h.valid && epoch == h.epoch && h.leased.Raw >= h.until.Raw && h.leased.Boot >= h.until.Boot
 }
 
-// Restore takes over what the sentinel remembers of this very instance, after a restart of the agent.
+// Restore sets the deadline that the sentinel kept for this instance across a restart of the agent.
 func (h *Holder) Restore(epoch fsm.Epoch, until Stamp) {
 	h.epoch, h.until, h.leased, h.valid = epoch, until, Stamp{}, true
 }
@@ -118,12 +120,13 @@ func NewLessor(now Stamp, s *fsm.State) *Lessor {
 	return l
 }
 
-// Applied follows the state: a lease not seen before gets its first deadline, now + ttl. During maintenance none has one.
+// Applied updates the deadlines from the state. A new lease gets the deadline now + ttl. A lease has no deadline during
+// maintenance.
 func (l *Lessor) Applied(now Stamp, s *fsm.State) {
 	for id, g := range s.Groups {
 		d, known := l.deadlines[id]
 		switch {
-		case !g.Held() || g.Maintenance != nil: // its end begins a full ttl
+		case !g.Held() || g.Maintenance != nil: // A full ttl begins when maintenance ends.
 			delete(l.deadlines, id)
 		case !known || d.epoch != g.Lease.Epoch:
 			l.deadlines[id] = deadline{epoch: g.Lease.Epoch, at: now.Add(g.Lease.TTL)}
@@ -169,7 +172,8 @@ func (l *Lessor) Next(now Stamp) (wait time.Duration, ok bool) {
 	return max(wait, 0), ok
 }
 
-// Answer tells whether a keepalive may be answered with yes by the state right after its own tick.
+// Answer returns the group's lease, and whether the sender of a keepalive holds it. s must be the state right after the
+// keepalive's own tick.
 func Answer(s *fsm.State, g fsm.GroupID, node fsm.NodeID, instance string, epoch fsm.Epoch) (fsm.Lease, bool) {
 	l := s.Groups[g].Lease
 	return l, l.Holder == node && l.Instance == instance && l.Epoch == epoch && !l.Revoked
@@ -182,12 +186,12 @@ type Pledge struct {
 	given bool
 }
 
-// Give binds until length after received.
+// Give extends the pledge until length after received.
 func (p *Pledge) Give(received Stamp, length time.Duration) {
 	p.until, p.given = p.until.later(received.Add(length)), true
 }
 
-// Left is for how long the pledge is still in force; 0 or less: it does not.
+// Left returns the remaining time of the pledge. It is 0 or less if the pledge is not in force.
 func (p *Pledge) Left(now Stamp) time.Duration {
 	if !p.given {
 		return 0

@@ -16,7 +16,7 @@ import (
 	"matriarch/internal/view"
 )
 
-// NodeStatus is one node for scripts: where everything is, and what runs.
+// NodeStatus describes a node's addresses, files and processes, for scripts.
 type NodeStatus struct {
 	Name     string `json:"name"`
 	Group    int    `json:"group"`
@@ -69,7 +69,7 @@ func (d *Demo) Status(ctx context.Context) ([]NodeStatus, error) {
 	return out, nil
 }
 
-// ErrExists says that a demo would begin where there is one.
+// ErrExists means that the directory already contains a demo.
 var ErrExists = errors.New("there is a demo already")
 
 // Up starts all nodes and waits until the cluster is healthy. With keep, nodes made before are started again.
@@ -130,8 +130,8 @@ func (d *Demo) Start(name string) error {
 	return d.startAgent(n)
 }
 
-// stopWait is how long a node may take to stop PostgreSQL cleanly; downWait when all stop at once, and the last ones find no other node left
-// to give their leases back to.
+// stopWait is how long a node may take to stop cleanly. downWait applies when all nodes stop together, because the last
+// nodes find no leader to which they could release their leases.
 const (
 	stopWait = 60 * time.Second
 	downWait = 15 * time.Second
@@ -173,7 +173,7 @@ func (d *Demo) stop(ctx context.Context, n Node, wait time.Duration) error {
 	return nil
 }
 
-// Kill kills by SIGKILL: everything of a node in one go, or only its agent, sentinel or postmaster.
+// Kill sends SIGKILL to all processes of a node or, if only is set, to its agent, sentinel or postmaster.
 func (d *Demo) Kill(name, only string) error {
 	n, err := d.Node(name)
 	if err != nil {
@@ -221,7 +221,8 @@ func (d *Demo) Down(ctx context.Context, keep bool) error {
 	return nil
 }
 
-// stopOrKill stops a node cleanly, and ends by force what waits for others after PostgreSQL has stopped.
+// stopOrKill stops a node cleanly. If PostgreSQL has stopped and the agent is still waiting for other nodes, it kills
+// the remaining processes.
 func (d *Demo) stopOrKill(ctx context.Context, n Node) error {
 	err := d.stop(ctx, n, downWait)
 	if err == nil {

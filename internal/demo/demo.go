@@ -29,9 +29,9 @@ const (
 	markerFile                                  = ".matriarch-demo"
 )
 
-// Config is what a demo is made of.
+// Config configures a Demo.
 type Config struct {
-	Dir   string // everything of the demo; made by Up
+	Dir   string // contains all files of the demo; created by Up
 	Exe   string // this very binary
 	PGBin string // of PostgreSQL's programs; empty: the distribution's
 	Out   io.Writer
@@ -42,10 +42,10 @@ type Config struct {
 // Demo is a cluster on this machine.
 type Demo struct{ cfg Config }
 
-// New checks nothing and starts nothing.
+// New returns a Demo without starting it.
 func New(cfg Config) *Demo { return &Demo{cfg} }
 
-// Node is one of the seven.
+// Node is one node of the demo.
 type Node struct {
 	Name  string
 	Group int
@@ -53,7 +53,7 @@ type Node struct {
 	dir   string
 }
 
-// Nodes lists them by group.
+// Nodes lists the nodes, ordered by group.
 func (d *Demo) Nodes() []Node {
 	var out []Node
 	for group, g := range []struct {
@@ -69,7 +69,7 @@ func (d *Demo) Nodes() []Node {
 	return out
 }
 
-// Node finds one by name.
+// Node returns the node with the given name.
 func (d *Demo) Node(name string) (Node, error) {
 	var names []string
 	for _, n := range d.Nodes() {
@@ -107,7 +107,7 @@ func (d *Demo) flags(n Node) []string {
 	return f
 }
 
-// command runs a verb of the own binary to its end and returns what it printed.
+// command runs a matriarch command and returns its standard output.
 func (d *Demo) command(ctx context.Context, args ...string) ([]byte, error) {
 	cmd := exec.CommandContext(ctx, d.cfg.Exe, args...)
 	var stderr strings.Builder
@@ -146,7 +146,7 @@ func (d *Demo) prepare() error {
 	return nil
 }
 
-// startAgent starts a node's agent so that it outlives us.
+// startAgent starts a node's agent, which outlives this process.
 func (d *Demo) startAgent(n Node) error {
 	log, err := os.OpenFile(n.logFile(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644) //nolint:gosec // a log of a demo
 	if err != nil {
@@ -159,7 +159,7 @@ func (d *Demo) startAgent(n Node) error {
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("start %s: %w", n.Name, err)
 	}
-	go func() { _ = cmd.Wait() }() // no zombie while we live; how it ended stands in its log
+	go func() { _ = cmd.Wait() }() // Reap the process. Its log says why it ended.
 	return nil
 }
 
@@ -185,7 +185,7 @@ func (d *Demo) join(ctx context.Context, n Node, at, token string) error {
 	})
 }
 
-// client opens a way to the cluster with the certificate of the first node that was made.
+// client connects to the cluster with the certificate of the first configured node.
 func (d *Demo) client() (*admin.Client, error) {
 	for _, n := range d.Nodes() {
 		if !n.isConfigured() {
@@ -203,7 +203,7 @@ func (d *Demo) client() (*admin.Client, error) {
 	return nil, errors.New("no node of the demo was made: start it with 'matriarch demo up'")
 }
 
-// fetchCluster asks the nodes.
+// fetchCluster returns the cluster's current status.
 func (d *Demo) fetchCluster(ctx context.Context) (view.Status, view.Cluster, error) {
 	c, err := d.client()
 	if err != nil {

@@ -1,9 +1,7 @@
-// Package demo runs a whole cluster on this machine: seven nodes on loopback addresses, each made and run by the same verbs that a
-// real host uses. `matriarch demo` calls it, and scripts that measure.
+// Package demo runs a cluster of seven nodes on this machine's loopback addresses, for `matriarch demo` and for
+// benchmarks. Each node has its own processes, configuration, state directory and log, and is set up with the same
+// commands as a real host.
 //
-// Every node is its own processes with its own configuration, state directory and log; the package only starts commands, kills processes
-// and asks the nodes as any operator would.
-//
-// Invariants: a directory is removed only if it carries the demo's mark; a process is killed only if its command line or its working
-// directory lies in that directory; nothing here gives a node what a real deployment lacks.
+// The package removes a directory only if it contains the demo's marker file. It kills a process only if the process's
+// command line or working directory, or that of an ancestor, refers to the demo's directory.
 package demo

@@ -16,7 +16,7 @@ func (d *Demo) keepLogs() {
 		for _, log := range []string{n.logFile(), filepath.Join(n.stateDir(), "postgresql.log"), filepath.Join(n.stateDir(), "sentinel.log")} {
 			b, err := os.ReadFile(log)
 			if err != nil {
-				continue // a node that never came so far
+				continue // The node has not written this log.
 			}
 			saved++
 			errs = append(errs, os.MkdirAll(to, 0o700), os.WriteFile(filepath.Join(to, n.Name+"-"+filepath.Base(log)), b, 0o600))

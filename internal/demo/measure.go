@@ -11,7 +11,7 @@ import (
 	"matriarch/internal/poll"
 )
 
-// Measurements are the medians of several runs.
+// Measurements contains the medians of several runs.
 type Measurements struct {
 	Runs              int     `json:"runs"`
 	UpMS              int64   `json:"up_ms"`                    // from empty directories to healthy and registered
@@ -26,7 +26,7 @@ type Measurements struct {
 	Each              []Run   `json:"each"`
 }
 
-// Run is one of them.
+// Run contains the measurements of one run.
 type Run struct {
 	Up               time.Duration  `json:"up_ns"`
 	WorkerPostmaster time.Duration  `json:"gap_worker_postmaster_ns"`
@@ -136,7 +136,8 @@ func (d *Demo) measureIdle(ctx context.Context, r *Run) error {
 
 func percent(cpu, took time.Duration) float64 { return 100 * cpu.Seconds() / took.Seconds() }
 
-// usage sums CPU times: of agents and sentinels, and of everything; rss is the greatest of one node's agent and sentinel, in kB.
+// usage returns the CPU time of all agents and sentinels, the CPU time of all processes, and the largest resident size
+// of one node's agent and sentinel in kB.
 func (d *Demo) usage() (agents, all time.Duration, rss int64, err error) {
 	ps, err := listProcesses()
 	if err != nil {
@@ -157,7 +158,7 @@ func (d *Demo) usage() (agents, all time.Duration, rss int64, err error) {
 	return agents, all, rss, nil
 }
 
-// median takes the middle one, the lower of two.
+// median returns the median, or the lower of the two middle values.
 func median[T cmp.Ordered](runs []Run, of func(Run) T) T {
 	var values []T
 	for _, r := range runs {

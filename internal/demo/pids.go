@@ -24,11 +24,12 @@ func (n Node) pids(all []process.Process) Pids {
 			out.Agent = p.PID
 		case len(p.Args) > 3 && p.Args[1] == "sentinel" && slices.Contains(p.Args, n.socket()):
 			out.Sentinel = p.PID
-		case p.Cwd == n.dataDir() && len(p.Args) > 0 && filepath.Base(p.Args[0]) == "postgres": // an archive_command stands there, too
+		// An archive_command has the same working directory.
+		case p.Cwd == n.dataDir() && len(p.Args) > 0 && filepath.Base(p.Args[0]) == "postgres":
 			postgres = append(postgres, p)
 		}
 	}
-	for _, p := range postgres { // the one whose parent is none of them
+	for _, p := range postgres { // The postmaster's parent is not a PostgreSQL process.
 		if !slices.ContainsFunc(postgres, func(o process.Process) bool { return o.PID == p.Parent }) {
 			out.Postmaster = p.PID
 		}
@@ -36,7 +37,8 @@ func (n Node) pids(all []process.Process) Pids {
 	return out
 }
 
-// filterProcesses lists all processes of a node: agent and sentinel, all that descend from them, and all that work in the data directory.
+// filterProcesses returns the node's processes: its agent and sentinel, the processes that work in its data directory,
+// and all of their descendants.
 func (n Node) filterProcesses(all []process.Process) []process.Process {
 	ids := n.pids(all)
 	in := map[int]bool{}
@@ -56,10 +58,10 @@ func (n Node) filterProcesses(all []process.Process) []process.Process {
 	return slices.DeleteFunc(slices.Clone(all), func(p process.Process) bool { return !in[p.PID] })
 }
 
-// killAll kills what a node has until nothing is left.
+// killAll kills the node's processes until none is left.
 func (n Node) killAll() error { return process.KillAll(n.currentProcesses) }
 
-// listProcesses are all of this machine.
+// listProcesses lists all processes of this machine.
 func listProcesses() ([]process.Process, error) {
 	return process.List(func(process.Process) bool { return true })
 }

@@ -19,10 +19,11 @@ const (
 	steadyWriteTime = time.Second // of writes before and after an outage
 )
 
-// Show is the whole demo: up, a table, writes, two outages, the count, and down again.
+// Show runs the whole demo: it starts the cluster, causes two outages while a client writes, counts the rows, and
+// removes the cluster unless keep is set.
 func (d *Demo) Show(ctx context.Context, keep bool) (err error) {
 	d.printf("Seven nodes start in %s: a coordinator group of three, two worker groups of two.", d.cfg.Dir)
-	// What the demo began it ends, also when it was interrupted; a demo of somebody else's is left alone.
+	// Show removes its own cluster even after an interrupt, but never an existing one.
 	if d.Exists() {
 		return fmt.Errorf("%w in %s: end it with 'matriarch demo down'", ErrExists, d.cfg.Dir)
 	}
@@ -55,7 +56,7 @@ func (d *Demo) Show(ctx context.Context, keep bool) (err error) {
 	return nil
 }
 
-// outages kills while a writer writes, and counts.
+// outages kills two primaries while a client writes, and reports the write gaps and lost rows.
 func (d *Demo) outages(ctx context.Context) error {
 	w, err := d.beginWriting(ctx)
 	if err != nil {
@@ -126,13 +127,14 @@ func (d *Demo) beginWriting(ctx context.Context) (*workload.Writer, error) {
 	return w, nil
 }
 
-// outage lets something happen and waits until writes have been calm again and the cluster can stand the next blow.
+// outage kills a node or one of its processes, as Kill does. It waits until writes are steady and the cluster has
+// recovered, and returns the longest write gap.
 func (d *Demo) outage(ctx context.Context, w *workload.Writer, n Node, only string) (time.Duration, error) {
 	from := time.Now()
 	if err := d.Kill(n.Name, only); err != nil {
 		return 0, err
 	}
-	// Acknowledgements under way when the blow fell may still arrive.
+	// Acknowledgements that were sent before the kill may still arrive.
 	if !poll.Sleep(ctx, 100*time.Millisecond) {
 		return 0, ctx.Err()
 	}
@@ -143,7 +145,8 @@ func (d *Demo) outage(ctx context.Context, w *workload.Writer, n Node, only stri
 	return gap, d.waitRecovered(ctx)
 }
 
-// waitRecovered waits until every group has its primary, and one standby that confirms if it has one that lives.
+// waitRecovered waits until every group accepts writes and the metadata is in sync. If all nodes are reachable, every
+// group must also have a synchronous standby.
 func (d *Demo) waitRecovered(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, healthyWait)
 	defer cancel()

@@ -55,7 +55,7 @@ func (p *progress) end() {
 	}
 }
 
-// retry asks until nothing is wrong: a leader or a primary may just be changing.
+// retry calls ask until it succeeds, for up to answerWait. A leader or a primary may be changing.
 func retry(ctx context.Context, ask func(context.Context) error) error {
 	wait, cancel := context.WithTimeout(ctx, answerWait)
 	defer cancel()
@@ -85,7 +85,7 @@ func (d *Demo) waitFirstLeader(ctx context.Context, began time.Time) error {
 	return err
 }
 
-// checkAgentRuns is an error when the node's agent runs no more, with the last line of its log.
+// checkAgentRuns returns an error with the last line of the node's log if its agent has exited.
 func (d *Demo) checkAgentRuns(n Node) error {
 	if ids, err := n.currentPids(); err != nil || ids.Agent != 0 {
 		return err

@@ -22,7 +22,7 @@ const (
 	slots        = 64 // values of the distribution column, spread over both worker groups
 )
 
-// dsn leads to the coordinator's primary, whichever node that is.
+// dsn returns a connection string that reaches the coordinator's current primary.
 func (d *Demo) dsn() (string, error) {
 	var hosts []string
 	for _, n := range d.Nodes() {
@@ -41,8 +41,8 @@ func (d *Demo) dsn() (string, error) {
 	return u.String(), nil
 }
 
-// Superuser is how the superuser logs in: with a node's certificate, since over the network its password opens nothing. The stand-in for
-// Citus knows no other role.
+// Superuser returns the connection parameters with which the superuser logs in. They use a node's certificate, because
+// the superuser's password is not accepted over the network. The Citus stand-in supports no other role.
 func (d *Demo) Superuser() (url.Values, error) {
 	for _, n := range d.Nodes() {
 		dir := filepath.Join(n.stateDir(), "pg", "tls")
@@ -71,7 +71,7 @@ func startWriter(ctx context.Context, dsn string) *workload.Writer {
 	return workload.StartWriter(ctx, &workload.Ledger{}, opts)
 }
 
-// waitWriting waits until so many inserts were acknowledged after now.
+// waitWriting waits until steadyWriteTime's worth of new inserts have been acknowledged.
 func waitWriting(ctx context.Context, w *workload.Writer) error {
 	ctx, cancel := context.WithTimeout(ctx, outageWait)
 	defer cancel()
@@ -105,7 +105,7 @@ func (d *Demo) count(ctx context.Context, w *workload.Writer) (workload.Tally, e
 	return w.Tally(present), nil
 }
 
-// createTable makes the distributed table and returns what calls itself Citus.
+// createTable creates the distributed table, and returns the result of citus_version.
 func createTable(ctx context.Context, dsn string) (string, error) {
 	conn, err := connect(ctx, dsn)
 	if err != nil {
