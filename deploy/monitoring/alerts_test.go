@@ -1,4 +1,4 @@
-package monitoring
+package monitoring_test
 
 import (
 	"flag"
@@ -13,6 +13,7 @@ import (
 
 	"matriarch/docs/runbooks"
 	"matriarch/internal/view"
+	"matriarch/test/harness/monitoring"
 )
 
 var update = flag.Bool("update", false, "write the table of docs/troubles.md")
@@ -20,7 +21,7 @@ var update = flag.Bool("update", false, "write the table of docs/troubles.md")
 // pagedBy names the alert that fires for a trouble without one of its own.
 var pagedBy = map[string]string{"not-initialised": "MatriarchNoPrimary", "primary-opening": "MatriarchNoPrimary", "old-picture": "MatriarchNodeDown"}
 
-func alertsFor(all []Alert, code string) (names []string) {
+func alertsFor(all []monitoring.Alert, code string) (names []string) {
 	for _, a := range all {
 		if a.Labels["code"] == code || a.Name == pagedBy[code] {
 			names = append(names, a.Name)

@@ -1,4 +1,4 @@
-package monitoring
+package monitoring_test
 
 import (
 	"context"
@@ -14,8 +14,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/google/go-cmp/cmp"
-
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/admin"
@@ -23,12 +21,13 @@ import (
 	"matriarch/internal/obs"
 	"matriarch/internal/proxy"
 	"matriarch/internal/view"
+	"matriarch/test/harness/monitoring"
 	"matriarch/test/harness/viewtest"
 )
 
-func mustAlerts(t *testing.T) []Alert {
+func mustAlerts(t *testing.T) []monitoring.Alert {
 	t.Helper()
-	alerts, err := Alerts()
+	alerts, err := monitoring.Alerts()
 	if err != nil || len(alerts) < 10 {
 		t.Fatalf("%d alerts, %v", len(alerts), err)
 	}
@@ -50,7 +49,7 @@ func exported(t *testing.T) map[string][][]string {
 	m.ObserveTick(time.Millisecond)
 	m.CountDecision("R110")
 	m.CountFailover(1)
-	obs.NewEvents(slog.New(slog.DiscardHandler), m, 1).Emit(t.Context(), obs.Event{Kind: obs.Promoted})
+	obs.Events{Log: slog.New(slog.DiscardHandler), Metrics: m}.Emit(t.Context(), obs.Event{Kind: obs.Promoted})
 	st := viewtest.Status(viewtest.Coord1)
 	st.Proxy = []proxy.ListenerStats{{Kind: proxy.Coordinator, Refused: map[proxy.Reason]uint64{"full": 1}}}
 	st.Self.Slots = []decide.ObservedSlot{{Name: "cdc", Type: fsm.Logical}}
@@ -58,7 +57,7 @@ func exported(t *testing.T) map[string][][]string {
 	w := httptest.NewRecorder()
 	s.Handler().ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/metrics", nil))
 	out := map[string][][]string{}
-	Exported(w.Body.String(), out)
+	monitoring.Exported(w.Body.String(), out)
 	return out
 }
 
@@ -85,7 +84,7 @@ func TestLabelsAreListed(t *testing.T) {
 
 func TestNothingIsAskedThatNobodyExports(t *testing.T) {
 	have := exported(t)
-	queries, err := DashboardQueries()
+	queries, err := monitoring.DashboardQueries()
 	if err != nil || len(queries) < 20 {
 		t.Fatalf("%d queries, %v", len(queries), err)
 	}
@@ -93,7 +92,7 @@ func TestNothingIsAskedThatNobodyExports(t *testing.T) {
 		queries[a.Name] = a.Expr
 	}
 	for of, q := range queries {
-		if missing := Missing(q, have); missing != nil {
+		if missing := monitoring.Missing(q, have); missing != nil {
 			t.Errorf("%s: %s: %s", of, q, strings.Join(missing, "; "))
 		}
 	}
@@ -110,17 +109,9 @@ func TestMissingIsSeen(t *testing.T) {
 		`patroni_primary == 1 and on (scope, taste) patroni_postgres_streaming`:   "has no label taste",
 		`1 + 2`: "it reads no metric",
 	} {
-		if got := strings.Join(Missing(q, have), "; "); !strings.Contains(got, want) {
+		if got := strings.Join(monitoring.Missing(q, have), "; "); !strings.Contains(got, want) {
 			t.Errorf("%s: %q, want %q", q, got, want)
 		}
-	}
-}
-
-func TestUses(t *testing.T) {
-	got := Uses(`histogram_quantile(0.9, sum by (le) (rate(a_bucket{x="} y",name=~"n.*"}[$__rate_interval]))) > 5 and on (scope) b offset 5m < 1e9`)
-	want := []Use{{"a_bucket", []string{"le", "name", "scope", "x"}}, {"b", []string{"le", "scope"}}}
-	if diff := cmp.Diff(want, got); diff != "" {
-		t.Error(diff)
 	}
 }
 

@@ -90,7 +90,7 @@ func (n *node) emitEvents(prev, next *fsm.State) {
 			if !ok {
 				continue
 			}
-			n.events.Emit(context.Background(), obs.Event{Time: time.Now(), Kind: kind, Node: next.Name(h.Node), Group: id, Epoch: h.Epoch, Message: view.EventText(next, id, h.Event)})
+			n.events.Emit(context.Background(), obs.Event{Kind: kind, Node: next.Name(h.Node), Group: id, Epoch: h.Epoch, Message: view.EventText(next, id, h.Event)})
 			if kind == obs.FailoverDone {
 				n.metrics.CountFailover(id)
 			}

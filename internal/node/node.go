@@ -58,7 +58,7 @@ type node struct {
 	*env.Env
 	systemd     process.Notifier
 	metrics     *obs.Metrics
-	events      *obs.Events
+	events      obs.Events
 	member      *membership.Member
 	credentials *credentials.Manager
 	http        *httpport.Port
@@ -104,7 +104,7 @@ func wire(
 		return n, err
 	}
 	n.metrics = obs.NewMetrics(obs.Scope(n.Self.ClusterID), n.Self.Name, version.Number)
-	n.events = obs.NewEvents(log, n.metrics, 200)
+	n.events = obs.Events{Log: log, Metrics: n.metrics}
 	common := localadmin.Common{Env: n.Env, Member: n.member, ConfigFile: file}
 	if cfg.Node.Arbiter {
 		return n, n.wireArbiter(common)

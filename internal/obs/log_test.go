@@ -8,18 +8,20 @@ import (
 	"testing"
 )
 
+type options struct{ level, format string }
+
 func TestNewLogger(t *testing.T) {
 	for name, tc := range map[string]struct {
-		options LogOptions
+		options options
 		json    bool
 	}{
-		"auto away from a terminal": {LogOptions{"info", "auto"}, true},
-		"json":                      {LogOptions{"debug", "json"}, true},
-		"text":                      {LogOptions{"warn", "text"}, false},
+		"auto away from a terminal": {options{"info", "auto"}, true},
+		"json":                      {options{"debug", "json"}, true},
+		"text":                      {options{"warn", "text"}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var b bytes.Buffer
-			log, _, err := NewLogger(&b, tc.options)
+			log, err := NewLogger(&b, tc.options.level, tc.options.format)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -39,25 +41,22 @@ func TestNewLogger(t *testing.T) {
 	}
 }
 
-func TestLevelChangesWhileRunning(t *testing.T) {
+func TestLevelHidesLesserMessages(t *testing.T) {
 	var b bytes.Buffer
-	log, level, err := NewLogger(&b, LogOptions{"error", "text"})
+	log, err := NewLogger(&b, "error", "text")
 	if err != nil {
 		t.Fatal(err)
 	}
 	log.Warn("hidden")
-	if err := level.UnmarshalText([]byte("debug")); err != nil {
-		t.Fatal(err)
-	}
-	log.Debug("shown")
+	log.Error("shown")
 	if got := b.String(); strings.Contains(got, "hidden") || !strings.Contains(got, "shown") {
 		t.Errorf("got %s", got)
 	}
 }
 
 func TestNewLoggerRefuses(t *testing.T) {
-	for _, o := range []LogOptions{{"", "json"}, {"trace", "json"}, {"INFO", "json"}, {"info+1", "json"}, {"info", ""}, {"info", "xml"}} {
-		if _, _, err := NewLogger(os.Stderr, o); err == nil || !strings.HasPrefix(err.Error(), "set up log: ") {
+	for _, o := range []options{{"", "json"}, {"trace", "json"}, {"INFO", "json"}, {"info+1", "json"}, {"info", ""}, {"info", "xml"}} {
+		if _, err := NewLogger(os.Stderr, o.level, o.format); err == nil || !strings.HasPrefix(err.Error(), "set up log: ") {
 			t.Errorf("%+v: %v", o, err)
 		}
 	}

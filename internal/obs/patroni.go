@@ -3,8 +3,6 @@ package obs
 import (
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-
 	"matriarch/fsm"
 )
 
@@ -73,50 +71,38 @@ func (s PostgresState) String() string {
 	return stateNames[s]
 }
 
-type series struct {
-	desc  *prometheus.Desc
-	kind  prometheus.ValueType
-	value func(*Patroni) float64
-}
-
-func gaugeOf(name, help string, value func(*Patroni) float64) series {
-	return series{prometheus.NewDesc(name, help, nil, nil), prometheus.GaugeValue, value}
-}
-
-// counterOf is for positions in the log, which Patroni calls counters; a client library's counter could not be set.
-func counterOf(name, help string, value func(*Patroni) float64) series {
-	return series{prometheus.NewDesc(name, help, nil, nil), prometheus.CounterValue, value}
-}
-
-func seconds(t time.Time) float64 {
-	if t.IsZero() {
-		return 0
-	}
-	return float64(t.UnixMicro()) / 1e6
-}
-
-var patroniSeries = []series{
-	gaugeOf("patroni_version", "Version of Patroni's interface that is followed.", func(p *Patroni) float64 { return float64(p.Version) }),
-	gaugeOf("patroni_postgres_running", "1 if PostgreSQL is running, else 0.", func(p *Patroni) float64 { return number(p.PostgresRunning) }),
-	gaugeOf("patroni_postmaster_start_time", "Unix time at which PostgreSQL started.", func(p *Patroni) float64 { return seconds(p.PostmasterStart) }),
-	gaugeOf("patroni_primary", "1 if this node is the primary and holds the lease, else 0.", func(p *Patroni) float64 { return number(p.Primary) }),
-	counterOf("patroni_xlog_location", "Current position of the WAL on the primary, 0 on a standby.", func(p *Patroni) float64 { return float64(p.Location) }),
-	gaugeOf("patroni_standby_leader", "1 if this node leads a standby cluster, else 0.", func(p *Patroni) float64 { return number(p.StandbyLeader) }),
-	gaugeOf("patroni_replica", "1 if this node is a standby, else 0.", func(p *Patroni) float64 { return number(p.Replica) }),
-	gaugeOf("patroni_sync_standby", "1 if this node is a synchronous standby, else 0.", func(p *Patroni) float64 { return number(p.SyncStandby) }),
-	gaugeOf("patroni_quorum_standby", "1 if this node is a quorum standby, else 0.", func(p *Patroni) float64 { return number(p.QuorumStandby) }),
-	counterOf("patroni_xlog_received_location", "Position up to which a standby has received the WAL, 0 on the primary.", func(p *Patroni) float64 { return float64(p.ReceivedLocation) }),
-	counterOf("patroni_xlog_replayed_location", "Position up to which a standby has replayed the WAL, 0 on the primary.", func(p *Patroni) float64 { return float64(p.ReplayedLocation) }),
-	gaugeOf("patroni_xlog_replayed_timestamp", "Unix time of the last replayed commit, 0 if there is none.", func(p *Patroni) float64 { return seconds(p.ReplayedTime) }),
-	gaugeOf("patroni_xlog_paused", "1 if replay is paused, else 0.", func(p *Patroni) float64 { return number(p.ReplayPaused) }),
-	gaugeOf("patroni_postgres_streaming", "1 if PostgreSQL streams from another server, else 0.", func(p *Patroni) float64 { return number(p.Streaming) }),
-	gaugeOf("patroni_postgres_in_archive_recovery", "1 if PostgreSQL replays from the archive or works off its delay without streaming, else 0.", func(p *Patroni) float64 { return number(p.InArchiveRecovery) }),
-	gaugeOf("patroni_postgres_server_version", "Version of PostgreSQL, 0 if it does not run.", func(p *Patroni) float64 { return float64(p.ServerVersion) }),
-	gaugeOf("patroni_cluster_unlocked", "1 if no member holds the lease of this node's group, else 0.", func(p *Patroni) float64 { return number(p.ClusterUnlocked) }),
-	gaugeOf("patroni_failsafe_mode_is_active", "1 if failsafe mode is active, else 0.", func(p *Patroni) float64 { return number(p.FailsafeActive) }),
-	counterOf("patroni_postgres_timeline", "Timeline of this node's PostgreSQL, 0 if it is unknown.", func(p *Patroni) float64 { return float64(p.Timeline) }),
-	gaugeOf("patroni_dcs_last_seen", "Unix time of the control plane's last answer to this node.", func(p *Patroni) float64 { return seconds(p.ConsensusSeen) }),
-	gaugeOf("patroni_pending_restart", "1 if a changed setting waits for a restart, else 0.", func(p *Patroni) float64 { return number(p.PendingRestart) }),
-	gaugeOf("patroni_is_paused", "1 if automatic actions are suspended, else 0.", func(p *Patroni) float64 { return number(p.Paused) }),
-	gaugeOf("patroni_postgres_state", "What PostgreSQL is doing, as a number: 5 is running, 6 starting, 12 stopped, 14 crashed.", func(p *Patroni) float64 { return float64(p.State) }),
+// collectPatroni sends Patroni's series with Patroni's types, in which WAL positions and the timeline are counters.
+func collectPatroni(e emitter, p Patroni) {
+	e.gauge("patroni_version", float64(p.Version), "Version of Patroni's interface that is followed.")
+	e.flag("patroni_postgres_running", p.PostgresRunning, "1 if PostgreSQL is running, else 0.")
+	e.gauge("patroni_postmaster_start_time", seconds(p.PostmasterStart), "Unix time at which PostgreSQL started.")
+	e.flag("patroni_primary", p.Primary, "1 if this node is the primary and holds the lease, else 0.")
+	e.counter("patroni_xlog_location", uint64(p.Location),
+		"Current position of the WAL on the primary, 0 on a standby.")
+	e.flag("patroni_standby_leader", p.StandbyLeader, "1 if this node leads a standby cluster, else 0.")
+	e.flag("patroni_replica", p.Replica, "1 if this node is a standby, else 0.")
+	e.flag("patroni_sync_standby", p.SyncStandby, "1 if this node is a synchronous standby, else 0.")
+	e.flag("patroni_quorum_standby", p.QuorumStandby, "1 if this node is a quorum standby, else 0.")
+	e.counter("patroni_xlog_received_location", uint64(p.ReceivedLocation),
+		"Position up to which a standby has received the WAL, 0 on the primary.")
+	e.counter("patroni_xlog_replayed_location", uint64(p.ReplayedLocation),
+		"Position up to which a standby has replayed the WAL, 0 on the primary.")
+	e.gauge("patroni_xlog_replayed_timestamp", seconds(p.ReplayedTime),
+		"Unix time of the last replayed commit, 0 if there is none.")
+	e.flag("patroni_xlog_paused", p.ReplayPaused, "1 if replay is paused, else 0.")
+	e.flag("patroni_postgres_streaming", p.Streaming, "1 if PostgreSQL streams from another server, else 0.")
+	e.flag("patroni_postgres_in_archive_recovery", p.InArchiveRecovery,
+		"1 if PostgreSQL replays from the archive or works off its delay without streaming, else 0.")
+	e.gauge("patroni_postgres_server_version", float64(p.ServerVersion), "Version of PostgreSQL, 0 if it does not run.")
+	e.flag("patroni_cluster_unlocked", p.ClusterUnlocked,
+		"1 if no member holds the lease of this node's group, else 0.")
+	e.flag("patroni_failsafe_mode_is_active", p.FailsafeActive, "1 if failsafe mode is active, else 0.")
+	e.counter("patroni_postgres_timeline", uint64(p.Timeline),
+		"Timeline of this node's PostgreSQL, 0 if it is unknown.")
+	e.gauge("patroni_dcs_last_seen", seconds(p.ConsensusSeen),
+		"Unix time of the control plane's last answer to this node.")
+	e.flag("patroni_pending_restart", p.PendingRestart, "1 if a changed setting waits for a restart, else 0.")
+	e.flag("patroni_is_paused", p.Paused, "1 if automatic actions are suspended, else 0.")
+	e.gauge("patroni_postgres_state", float64(p.State),
+		"What PostgreSQL is doing, as a number: 5 is running, 6 starting, 12 stopped, 14 crashed.")
 }

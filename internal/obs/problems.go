@@ -1,39 +1,35 @@
 package obs
 
 import (
-	"strconv"
-
-	"github.com/prometheus/client_golang/prometheus"
-
 	"matriarch/fsm"
 	"matriarch/internal/view"
 )
 
-var (
-	troubleLabels = []string{"code", "grade", "group", "member"}
-	trouble       = prometheus.NewDesc("matriarch_trouble", "1 for each trouble that status lists, 0 for a code without one. From the leader; no-leader from each node that has none.", troubleLabels, nil)
-	troubleSince  = prometheus.NewDesc("matriarch_trouble_since_timestamp_seconds", "Unix time at which the trouble began, where that is known.", troubleLabels, nil)
-)
+const problemHelp = "1 for each trouble that status lists, 0 for a code without one. From the leader; no-leader from " +
+	"each node that has none."
 
-func collectTroubles(gauge func(*prometheus.Desc, float64, ...string), all []view.Problem, leads bool) {
+// collectProblems sends a series for each problem. A node other than the Raft leader reports only that it has no leader.
+func collectProblems(e emitter, problems []view.Problem, isLeader bool) {
+	labelled := func(p view.Problem) emitter {
+		return e.with("code", p.Code).with("grade", string(p.Grade)).
+			with("group", groupLabel(p.Group)).with("member", p.Node)
+	}
 	codes, keys := map[string]bool{}, map[string]bool{}
-	for _, t := range all {
-		if keys[t.Key()] || !leads && t.Code != "no-leader" { // a series that comes twice fails the whole scrape
+	for _, p := range problems {
+		if keys[p.Key()] || !isLeader && p.Code != "no-leader" { // A duplicate series would fail the whole scrape.
 			continue
 		}
-		codes[t.Code], keys[t.Key()] = true, true
-		group := ""
-		if t.Group != fsm.NoGroup {
-			group = strconv.Itoa(int(t.Group))
-		}
-		gauge(trouble, 1, t.Code, string(t.Grade), group, t.Node)
-		if !t.Since.IsZero() {
-			gauge(troubleSince, seconds(t.Since), t.Code, string(t.Grade), group, t.Node)
+		codes[p.Code], keys[p.Key()] = true, true
+		labelled(p).flag("matriarch_trouble", true, problemHelp)
+		if !p.Since.IsZero() {
+			labelled(p).gauge("matriarch_trouble_since_timestamp_seconds", seconds(p.Since),
+				"Unix time at which the trouble began, where that is known.")
 		}
 	}
 	for _, k := range view.ProblemKinds {
-		if leads && !codes[k.Code] {
-			gauge(trouble, 0, k.Code, string(k.Grade), "", "")
+		if isLeader && !codes[k.Code] {
+			absent := view.Problem{Code: k.Code, Grade: k.Grade, Group: fsm.NoGroup}
+			labelled(absent).flag("matriarch_trouble", false, problemHelp)
 		}
 	}
 }

@@ -1,230 +1,158 @@
 package obs
 
 import (
+	"cmp"
 	"math"
-	"strconv"
-	"sync/atomic"
-	"time"
-
-	"github.com/prometheus/client_golang/prometheus"
 
 	"matriarch/fsm"
 	"matriarch/internal/proxy"
 	"matriarch/internal/view"
 )
 
-// SetStatus replaces what the series say of the node, its slots and proxies and, on the Raft leader, of the cluster.
-func (m *Metrics) SetStatus(st view.Status) {
-	m.status.current.Store(&st)
-	m.raftLeader.Set(number(st.Raft.Leads))
-	m.raftTerm.Set(float64(st.Raft.Term))
-	me, _ := st.OwnNode()
-	m.arbiter.Set(number(me.Arbiter()))
-	m.raftApplied.Set(float64(st.Raft.Applied))
-	m.leaderContact.Set(st.Raft.LastContact.Seconds())
-	self := view.Self{}
-	if st.Self != nil {
-		self = *st.Self
-	}
-	if self.LeaseLeft <= 0 {
-		self.Epoch, self.LeaseLeft = fsm.Epoch{}, 0
-	}
-	m.leaseIncarnation.Set(float64(self.Epoch.Inc))
-	m.leaseEpoch.Set(float64(self.Epoch.N))
-	m.leaseRemaining.Set(self.LeaseLeft.Seconds())
-	m.failsafe.Set(number(self.Failsafe != nil && self.Failsafe.Active))
-	m.logWaits.Set(float64(st.Backlog.Files))
-	m.logAge.Set(0)
-	if !st.Backlog.Since.IsZero() {
-		m.logAge.Set(max(0, st.At.Sub(st.Backlog.Since).Seconds()))
-	}
-	m.setAside.Set(float64(len(self.SetAside)))
-	m.weakFence.Set(number(self.Report.Conditions.Has(fsm.WeakFence)))
-	for _, reason := range fsm.Faults {
-		m.sick.WithLabelValues(string(reason)).Set(number(self.Report.Conditions.Has(reason)))
-	}
-}
-
-// RegisterCertificate has one of the node's certificates shown, by the function that tells when it expires. It is called once for each.
-func (m *Metrics) RegisterCertificate(name string, expires func() time.Time) {
-	m.labelled.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "matriarch_certificate_expiry_timestamp_seconds", Help: "Unix time at which a certificate of this node expires; 0: there is none.",
-		ConstLabels: prometheus.Labels{"certificate": name},
-	}, func() float64 { return seconds(expires()) }))
-}
-
-// statusCollector turns the last Status into series at each scrape, so that all of them are of one moment.
-type statusCollector struct {
-	current atomic.Pointer[view.Status]
-}
-
-func leaderDesc(name, help string, labels ...string) *prometheus.Desc {
-	return prometheus.NewDesc("matriarch_"+name, help+" On the leader only.", labels, nil)
-}
-
-var (
-	formationHealthy  = leaderDesc("formation_healthy", "1 if status says healthy, else 0.")
-	formationVoters   = leaderDesc("raft_voters", "Voters of the control plane.")
-	formationTick     = leaderDesc("raft_slowest_tick_seconds", "Slowest commit of a tick of leases in the last minute.")
-	formationMetadata = leaderDesc("citus_metadata_right", "1 if pg_dist_node is as wanted on every node, else 0.")
-
-	groupPrimary  = leaderDesc("group_primary", "1 if a node holds the lease of the group, else 0.", "group")
-	groupOpen     = leaderDesc("group_open", "1 if the group's primary lets clients in, else 0.", "group")
-	groupDegraded = leaderDesc("group_degraded", "1 if commits wait for fewer standbys than they should, else 0.", "group")
-	groupWaiting  = leaderDesc("group_waiting", "1 if the group is strict and commits wait for a standby that is not there, else 0.", "group")
-	groupPaused   = leaderDesc("group_paused", "1 if the group's primary is not changed automatically, else 0.", "group")
-	groupWork     = leaderDesc("group_maintenance_until_timestamp_seconds", "When the group's maintenance was to be over; 0: it is not under maintenance.", "group")
-	groupEarly    = leaderDesc("group_early_failover", "1 if the group could fail over before the end of the lease and lose nothing, else 0.", "group")
-
-	groupArchived = leaderDesc("group_archived_until_timestamp_seconds", "Up to when the archive has all of the group's WAL; 0: it has nothing.", "group")
-	groupBackup   = leaderDesc("group_backup_age_seconds", "Time since the newest backup of the group that can be restored, infinite if there is none, 0 if backups are off.", "group")
-	groupFrom     = leaderDesc("group_recoverable_from_timestamp_seconds", "From when on the group can be restored to any time; 0: it cannot.", "group")
-	groupMissing  = leaderDesc("group_archive_missing_segments", "WAL segments since the oldest backup that are missing from the archive.", "group")
-	groupForeign  = leaderDesc("group_archive_foreign_timelines", "Timelines that other servers have begun in the group's archive.", "group")
-	groupTested   = leaderDesc("group_restore_test_failed", "1 if the group's last restore test failed, else 0.", "group")
-	groupFailed   = leaderDesc("group_backup_failed", "1 if the group's last backup failed, else 0.", "group")
-
-	memberSilent = leaderDesc("member_silent_seconds", "Time since the node's last keepalive, infinite if this leader has had none.", "member", "group")
-	memberLag    = leaderDesc("member_lag_bytes", "Bytes of the WAL that the standby has not received, by the last reports.", "member", "group")
-)
-
-func slotDesc(name, help string) *prometheus.Desc {
-	return prometheus.NewDesc("matriarch_replication_slot_"+name, help, []string{"slot", "type"}, nil)
-}
-
-var (
-	slotActive   = slotDesc("active", "1 if a client uses the slot, else 0.")
-	slotLost     = slotDesc("lost", "1 if the WAL that the slot needs is gone, else 0.")
-	slotRetained = slotDesc("retained_bytes", "WAL that is kept for the slot.")
-)
-
-func proxyDesc(name, help string, labels ...string) *prometheus.Desc {
-	return prometheus.NewDesc("matriarch_proxy_"+name, help, append([]string{"listener"}, labels...), nil)
-}
-
-var (
-	proxyAccepted = proxyDesc("accepted_total", "Connections that clients opened.")
-	proxyActive   = proxyDesc("active", "Sessions attached to a server.")
-	proxyWaiting  = proxyDesc("waiting", "Clients that wait for a server.")
-	proxyRefused  = proxyDesc("refused_total", "Clients turned away.", "reason")
-	proxyCancels  = proxyDesc("cancels_total", "Cancel requests passed on.")
-	proxyDeposed  = proxyDesc("deposed_total", "Sessions ended because their server lost the role.")
-	proxyBytes    = proxyDesc("bytes_total", "Bytes of attached sessions.", "direction")
-)
-
-// Describe sends the description of every series.
-func (c *statusCollector) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{
-		formationHealthy, formationVoters, formationTick, formationMetadata, groupPrimary, groupOpen, groupDegraded, groupWaiting, groupPaused, groupWork, groupEarly,
-		groupArchived, groupBackup, groupFailed, groupTested, groupFrom, groupMissing, groupForeign,
-		trouble, troubleSince,
-		memberSilent, memberLag, slotActive, slotLost, slotRetained, proxyAccepted, proxyActive, proxyWaiting, proxyRefused, proxyCancels, proxyDeposed, proxyBytes,
-	} {
-		ch <- d
-	}
-}
-
-// Collect sends the values: of the cluster on the Raft leader only, elsewhere they would be of another moment.
-func (c *statusCollector) Collect(ch chan<- prometheus.Metric) {
-	st := c.current.Load()
-	if st == nil {
-		return
-	}
-	gauge := func(d *prometheus.Desc, v float64, labels ...string) {
-		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
-	}
-	if st.Self != nil {
-		for _, s := range st.Self.Slots {
-			gauge(slotActive, number(s.Active), s.Name, string(s.Type))
-			gauge(slotLost, number(s.Lost()), s.Name, string(s.Type))
-			gauge(slotRetained, float64(s.Retained), s.Name, string(s.Type))
-		}
-	}
+// collectStatus sends the series of a status. Only the Raft leader reports on the cluster, because the state of other
+// nodes may be stale.
+func collectStatus(e emitter, st view.Status) {
+	node, _ := st.OwnNode()
+	e.flag("matriarch_arbiter", node.Arbiter(), "1 if this node is an arbiter, without PostgreSQL, else 0.")
+	e.flag("matriarch_raft_leader", st.Raft.Leads, "1 if this node leads the control plane, else 0.")
+	e.gauge("matriarch_raft_term", float64(st.Raft.Term), "Raft term this node is in.")
+	e.gauge("matriarch_raft_applied_index", float64(st.Raft.Applied),
+		"Last log entry applied to this node's copy of the state.")
+	e.gauge("matriarch_raft_leader_contact_seconds", st.Raft.LastContact.Seconds(),
+		"Time since this node heard from the leader of the control plane, 0 on the leader.")
+	e.gauge("matriarch_archive_waiting_files", float64(st.Backlog.Files), "WAL files that wait to be archived.")
+	e.gauge("matriarch_archive_oldest_waiting_seconds", max(0, st.At.Sub(cmp.Or(st.Backlog.Since, st.At)).Seconds()),
+		"How long the oldest unarchived WAL file has waited, 0 if there is none.")
+	collectSelf(e, *cmp.Or(st.Self, &view.Self{}))
 	for _, l := range st.Proxy {
-		collectProxy(ch, l)
+		collectProxy(e.with("listener", string(l.Kind)), l)
 	}
 	switch {
 	case st.State == nil || st.State.Cluster.ID == "":
 	case st.Raft.Leads:
-		collectCluster(gauge, *st)
+		collectCluster(e, st)
 	case st.Raft.Leader == "":
-		collectTroubles(gauge, view.NewCluster(*st).Problems, false)
+		collectProblems(e, view.NewCluster(st).Problems, false)
 	}
 }
 
-func collectProxy(ch chan<- prometheus.Metric, l proxy.ListenerStats) {
-	kind := string(l.Kind)
-	count := func(d *prometheus.Desc, n uint64, label ...string) {
-		ch <- prometheus.MustNewConstMetric(d, prometheus.CounterValue, float64(n), append([]string{kind}, label...)...)
+func collectSelf(e emitter, self view.Self) {
+	if self.LeaseLeft <= 0 {
+		self.Epoch, self.LeaseLeft = fsm.Epoch{}, 0
 	}
-	ch <- prometheus.MustNewConstMetric(proxyActive, prometheus.GaugeValue, float64(l.Active), kind)
-	ch <- prometheus.MustNewConstMetric(proxyWaiting, prometheus.GaugeValue, float64(l.Waiting), kind)
-	count(proxyAccepted, l.Accepted)
-	count(proxyCancels, l.Cancels)
-	count(proxyDeposed, l.Deposed)
-	count(proxyBytes, l.ToServer, "to_server")
-	count(proxyBytes, l.ToClient, "to_client")
+	e.gauge("matriarch_lease_incarnation", float64(self.Epoch.Inc),
+		"First half of the epoch of the lease this node holds, 0 if it holds none.")
+	e.gauge("matriarch_lease_epoch", float64(self.Epoch.N),
+		"Second half of the epoch of the lease this node holds, 0 if it holds none.")
+	e.gauge("matriarch_lease_remaining_seconds", self.LeaseLeft.Seconds(),
+		"Time left of the lease this node holds, 0 if it holds none.")
+	e.flag("matriarch_failsafe_active", self.Failsafe != nil && self.Failsafe.Active,
+		"1 while the primary here is up without a Raft majority, on the pledges of its group's members.")
+	e.gauge("matriarch_set_aside", float64(len(self.SetAside)), "Former data directories that this node keeps aside.")
+	e.flag("matriarch_fence_weak", self.Report.Conditions.Has(fsm.WeakFence),
+		"1 while an adopted server has not been restarted under the sentinel, else 0.")
+	for _, fault := range fsm.Faults {
+		e.with("reason", string(fault)).flag("matriarch_postgres_sick", self.Report.Conditions.Has(fault),
+			"1 for the reason why this node's PostgreSQL or disks are unhealthy, 0 for every other reason.")
+	}
+	for _, s := range self.Slots {
+		slot := e.with("slot", s.Name).with("type", string(s.Type))
+		slot.flag("matriarch_replication_slot_active", s.Active, "1 if a client uses the slot, else 0.")
+		slot.flag("matriarch_replication_slot_lost", s.Lost(), "1 if the WAL that the slot needs is gone, else 0.")
+		slot.gauge("matriarch_replication_slot_retained_bytes", float64(s.Retained), "WAL that is kept for the slot.")
+	}
+}
+
+func collectProxy(e emitter, l proxy.ListenerStats) {
+	e.gauge("matriarch_proxy_active", float64(l.Active), "Sessions attached to a server.")
+	e.gauge("matriarch_proxy_waiting", float64(l.Waiting), "Clients that wait for a server.")
+	e.counter("matriarch_proxy_accepted_total", l.Accepted, "Connections that clients opened.")
+	e.counter("matriarch_proxy_cancels_total", l.Cancels, "Cancel requests passed on.")
+	e.counter("matriarch_proxy_deposed_total", l.Deposed, "Sessions ended because their server lost the role.")
+	for direction, n := range map[string]uint64{"to_server": l.ToServer, "to_client": l.ToClient} {
+		e.with("direction", direction).counter("matriarch_proxy_bytes_total", n, "Bytes of attached sessions.")
+	}
 	for reason, n := range l.Refused {
-		count(proxyRefused, n, string(reason))
+		e.with("reason", string(reason)).counter("matriarch_proxy_refused_total", n, "Clients turned away.")
 	}
 }
 
-func collectCluster(gauge func(*prometheus.Desc, float64, ...string), st view.Status) {
-	f := view.NewCluster(st)
-	collectTroubles(gauge, f.Problems, true)
-	gauge(formationHealthy, number(f.Healthy))
-	gauge(formationVoters, float64(len(f.Raft.Voters)))
-	gauge(formationTick, st.Raft.SlowestTick.Seconds())
-	gauge(formationMetadata, number(st.Metadata == nil || st.Metadata.Synced && st.Metadata.Error == ""))
-	for _, g := range f.Groups {
-		id := strconv.Itoa(int(g.ID))
-		gauge(groupPrimary, number(g.Primary != ""), id)
-		gauge(groupOpen, number(g.Open), id)
-		gauge(groupDegraded, number(g.Degraded), id)
-		gauge(groupWaiting, number(g.Waiting), id)
-		gauge(groupPaused, number(g.Paused), id)
-		until := 0.0
-		if g.Maintenance != nil {
-			until = float64(g.Maintenance.Until.Unix())
-		}
-		gauge(groupWork, until, id)
-		gauge(groupEarly, number(g.Early != "" && g.NotEarly == ""), id)
-		collectBackups(gauge, st, g.ID, id)
+func collectCluster(e emitter, st view.Status) {
+	c := view.NewCluster(st)
+	collectProblems(e, c.Problems, true)
+	e.helpSuffix = " On the leader only."
+	e.flag("matriarch_formation_healthy", c.Healthy, "1 if status says healthy, else 0.")
+	e.gauge("matriarch_raft_voters", float64(len(c.Raft.Voters)), "Voters of the control plane.")
+	e.gauge("matriarch_raft_slowest_tick_seconds", st.Raft.SlowestTick.Seconds(),
+		"Slowest commit of a tick of leases in the last minute.")
+	e.flag("matriarch_citus_metadata_right", st.Metadata == nil || st.Metadata.Synced && st.Metadata.Error == "",
+		"1 if pg_dist_node is as wanted on every node, else 0.")
+	for _, g := range c.Groups {
+		group := e.with("group", groupLabel(g.ID))
+		collectGroup(group, g)
+		collectBackups(group, st, st.State.Groups[g.ID])
 	}
-	for _, m := range f.Members {
-		id := strconv.Itoa(int(m.Group))
+	for _, m := range c.Members {
 		if m.Role == view.RoleArbiter {
-			id = ""
+			m.Group = fsm.NoGroup
 		}
+		member := e.with("member", m.Name).with("group", groupLabel(m.Group))
 		silent := st.Heard[m.ID].Seconds()
-		if m.Silent && silent == 0 { // this leader has not heard of it yet
+		if m.Silent && silent == 0 { // This leader has had no keepalive from the member.
 			silent = math.Inf(1)
 		}
-		gauge(memberSilent, silent, m.Name, id)
+		member.gauge("matriarch_member_silent_seconds", silent,
+			"Time since the node's last keepalive, infinite if this leader has had none.")
 		if m.ReceiveLag != nil {
-			gauge(memberLag, float64(*m.ReceiveLag), m.Name, id)
+			member.gauge("matriarch_member_lag_bytes", float64(*m.ReceiveLag),
+				"Bytes of the WAL that the standby has not received, by the last reports.")
 		}
 	}
 }
 
-func collectBackups(gauge func(*prometheus.Desc, float64, ...string), st view.Status, group fsm.GroupID, id string) {
-	g, age := st.State.Groups[group], 0.0
+func collectGroup(e emitter, g view.Group) {
+	e.flag("matriarch_group_primary", g.Primary != "", "1 if a node holds the lease of the group, else 0.")
+	e.flag("matriarch_group_open", g.Open, "1 if the group's primary lets clients in, else 0.")
+	e.flag("matriarch_group_degraded", g.Degraded, "1 if commits wait for fewer standbys than they should, else 0.")
+	e.flag("matriarch_group_waiting", g.Waiting,
+		"1 if the group is strict and commits wait for a standby that is not there, else 0.")
+	e.flag("matriarch_group_paused", g.Paused, "1 if the group's primary is not changed automatically, else 0.")
+	e.flag("matriarch_group_early_failover", g.Early != "" && g.NotEarly == "",
+		"1 if the group could fail over before the end of the lease and lose nothing, else 0.")
+	until := 0.0
+	if g.Maintenance != nil {
+		until = float64(g.Maintenance.Until.Unix())
+	}
+	e.gauge("matriarch_group_maintenance_until_timestamp_seconds", until,
+		"When the group's maintenance was to be over; 0: it is not under maintenance.")
+}
+
+func collectBackups(e emitter, st view.Status, g fsm.Group) {
+	age := 0.0
 	if st.State.Cluster.Settings.Backups.Tool != "" {
 		age = math.Inf(1)
-		if have := g.Usable(); len(have) > 0 {
-			age = max(0, st.At.Sub(have[len(have)-1].Ended).Seconds())
+		if usable := g.Usable(); len(usable) > 0 {
+			age = max(0, st.At.Sub(usable[len(usable)-1].Ended).Seconds())
 		}
 	}
 	from, _ := g.Recoverable()
 	missing := 0
-	for _, h := range g.Backups.Holes {
-		missing += h.Segments
+	for _, gap := range g.Backups.Holes {
+		missing += gap.Segments
 	}
-	gauge(groupFrom, seconds(from), id)
-	gauge(groupMissing, float64(missing), id)
-	gauge(groupForeign, float64(len(g.Backups.Foreign)), id)
-	gauge(groupArchived, seconds(g.Archived.To), id)
-	gauge(groupBackup, age, id)
-	gauge(groupFailed, number(g.Backups.Last != nil && g.Backups.Last.Outcome == fsm.Failed), id)
-	gauge(groupTested, number(g.Backups.RestoreTestFailure() != ""), id)
+	e.gauge("matriarch_group_recoverable_from_timestamp_seconds", seconds(from),
+		"From when on the group can be restored to any time; 0: it cannot.")
+	e.gauge("matriarch_group_archive_missing_segments", float64(missing),
+		"WAL segments since the oldest backup that are missing from the archive.")
+	e.gauge("matriarch_group_archive_foreign_timelines", float64(len(g.Backups.Foreign)),
+		"Timelines that other servers have begun in the group's archive.")
+	e.gauge("matriarch_group_archived_until_timestamp_seconds", seconds(g.Archived.To),
+		"Up to when the archive has all of the group's WAL; 0: it has nothing.")
+	e.gauge("matriarch_group_backup_age_seconds", age,
+		"Time since the newest backup of the group that can be restored, infinite if there is none, 0 if "+
+			"backups are off.")
+	e.flag("matriarch_group_backup_failed", g.Backups.Last != nil && g.Backups.Last.Outcome == fsm.Failed,
+		"1 if the group's last backup failed, else 0.")
+	e.flag("matriarch_group_restore_test_failed", g.Backups.RestoreTestFailure() != "",
+		"1 if the group's last restore test failed, else 0.")
 }

@@ -97,8 +97,10 @@ type sample struct {
 
 // Measure returns f with its rate and time left. Other work, or a count that goes back, starts a new measurement.
 func (m *Meter) Measure(now time.Time, f Stats) Stats {
-	if n := len(m.past); n > 0 && (m.past[n-1].What != f.What || m.past[n-1].Done > f.Done || (m.past[n-1].Total == 0) != (f.Total == 0)) {
-		m.past = nil
+	if n := len(m.past); n > 0 {
+		if last := m.past[n-1]; last.What != f.What || last.Done > f.Done || (last.Total == 0) != (f.Total == 0) {
+			m.past = nil
+		}
 	}
 	if n := len(m.past); n == 0 || now.Sub(m.past[n-1].at) >= time.Second {
 		m.past = append(m.past, sample{f, now})

@@ -111,15 +111,17 @@ func (a *plan) cancel(context.Context) error {
 	return nil
 }
 
+func (a *plan) setAutomaticFailover(value string) {
+	a.Reason = true
+	a.cmd = fsm.GroupSet{Group: a.g.ID, Values: fsm.SettingValues{fsm.AutomaticFailover: value}, By: a.runner.By}
+}
+
 func (a *plan) pause(context.Context) error {
 	a.setTitle("Pause automatic failover in group %d?", "Pause failover",
 		"matriarch config set --group %d automatic_failover=false")
 	a.addEffect("Clients notice nothing now. If the primary fails, the group takes no writes until it is back or a " +
 		"person acts.")
-	a.Reason, a.cmd = true, fsm.GroupSet{
-		Group: a.g.ID, Values: fsm.SettingValues{fsm.AutomaticFailover: "false"},
-		By: a.runner.By,
-	}
+	a.setAutomaticFailover("false")
 	return either(a.g.Paused, errors.New("automatic failover is off already"), nil)
 }
 
@@ -128,10 +130,7 @@ func (a *plan) resume(context.Context) error {
 		"matriarch config set --group %d automatic_failover=true")
 	a.addEffect("%s", either(a.g.Held(), "If the primary fails, a standby takes over.",
 		"The group has no primary: an election begins at once."))
-	a.Reason, a.cmd = true, fsm.GroupSet{
-		Group: a.g.ID, Values: fsm.SettingValues{fsm.AutomaticFailover: "true"},
-		By: a.runner.By,
-	}
+	a.setAutomaticFailover("true")
 	return either(a.g.Paused, nil, errors.New("automatic failover is on already"))
 }
 

@@ -69,8 +69,11 @@ func metadataSection(d citus.DatabaseStatus, age time.Duration) section {
 	s.Table.Head = []string{"Group", "Role", "Address", "Copies that have this row", "Takes shards"}
 	for _, want := range d.Wanted {
 		copies, shards := 0, ""
+		isWanted := func(r citus.NodeRow) bool {
+			return r.Group == want.Group && r.Role == want.Role && r.Addr == want.Addr
+		}
 		for _, n := range d.Nodes {
-			if i := slices.IndexFunc(n.Rows, func(r citus.NodeRow) bool { return r.Group == want.Group && r.Role == want.Role && r.Addr == want.Addr }); i >= 0 {
+			if i := slices.IndexFunc(n.Rows, isWanted); i >= 0 {
 				if copies++; n.Group == 0 && want.Role == "primary" {
 					shards = either(n.Rows[i].TakesShards, "yes", "no")
 				}
@@ -90,9 +93,11 @@ func (p *screen) shardMoves(a admin.CitusAnswer) section {
 		done, all := j.Done()
 		s.fact(fmt.Sprintf("Job %d", j.ID), "%s, %d of %d moves done", j.State, done, all)
 		if s.Faults = j.Errors; j.Active() {
-			s.Done, s.Whole, s.Hint = done, all, "A switchover is refused while a shard moves. 'matriarch citus rebalance --stop' stops the job."
+			s.Done, s.Whole = done, all
+			s.Hint = "A switchover is refused while a shard moves. 'matriarch citus rebalance --stop' stops the job."
 			if j.Started != nil && done > 0 {
-				s.fact("Time left", "about %s", view.Span(p.st.At.Sub(*j.Started)/time.Duration(done)*time.Duration(all-done)))
+				perMove := p.st.At.Sub(*j.Started) / time.Duration(done)
+				s.fact("Time left", "about %s", view.Span(perMove*time.Duration(all-done)))
 			}
 			if p.ReadOnly == "" {
 				s.Actions = []link{{Text: "Stop the rebalance…", To: "/ui/group/0/rebalance-stop"}}
@@ -193,7 +198,9 @@ func (p *screen) settings() {
 	for _, x := range fsm.ClusterSettings(&state.Cluster.Settings) {
 		all.Table.add(x.Key, x.Get(), x.Default, author(x.Key), x.Help)
 	}
-	slices.SortStableFunc(all.Table.Rows, func(a, b []string) int { return either(a[1] == a[2], 1, 0) - either(b[1] == b[2], 1, 0) })
+	slices.SortStableFunc(all.Table.Rows, func(a, b []string) int { // Changed settings come first.
+		return either(a[1] == a[2], 1, 0) - either(b[1] == b[2], 1, 0)
+	})
 	out := []section{parametersSection(state), all}
 	usual := fsm.GroupSettings(new(state.Cluster.Settings.NewGroup(0))).Values()
 	for _, id := range state.GroupIDs() {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -88,7 +89,9 @@ func (c *collector[V]) runFetch(ctx context.Context, q *fetchState[V], ask func(
 func (c *collector[V]) sweep(now time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	maps.DeleteFunc(c.fetches, func(_ string, q *fetchState[V]) bool { return !q.busy && now.Sub(q.at) > 2*c.interval+c.timeout })
+	maps.DeleteFunc(c.fetches, func(_ string, q *fetchState[V]) bool {
+		return !q.busy && now.Sub(q.at) > 2*c.interval+c.timeout
+	})
 }
 
 // invalidate makes the next page show what an action did.
@@ -119,7 +122,9 @@ func (s *Server) collect(p *screen, citus bool) {
 			continue
 		}
 		wg.Go(func() {
-			a := s.statuses.get(ctx, now, string(id), func(ctx context.Context) (view.Status, error) { return s.fetchStatus(ctx, n) })
+			a := s.statuses.get(ctx, now, string(id), func(ctx context.Context) (view.Status, error) {
+				return s.fetchStatus(ctx, n)
+			})
 			if a.err != nil {
 				return
 			}
@@ -201,10 +206,7 @@ func (l *lagHistory) chart(id fsm.NodeID) *chart {
 	l.mu.Lock()
 	past := l.byNode[id]
 	l.mu.Unlock()
-	peak := int64(-1)
-	for _, v := range past {
-		peak = max(peak, v)
-	}
+	peak := slices.Max(append([]int64{-1}, past...))
 	if peak < 0 {
 		return nil
 	}

@@ -1,7 +1,6 @@
-// Package ui is the web page at /ui/: HTML rendered on the node, one style sheet and one script, all part of the binary.
+// Package ui serves the web page at /ui/ on a node's HTTP port. The HTML is rendered on the node; the style sheet and
+// the script are part of the binary.
 //
-// Called by: internal/node, which mounts it on the HTTP port.
-//
-// It must never need a Raft leader to show a page or to log in, change anything on GET, or offer an action that can lose data. The same
-// process renews leases, so the work that browsers can cause is bounded.
+// Showing a page and logging in work without a Raft leader. A GET changes nothing, and no action can lose data. The
+// same process renews leases, so the work that browsers can cause is bounded.
 package ui

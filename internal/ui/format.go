@@ -92,7 +92,9 @@ func parseBlocks(text string) (out []block) {
 		case fence:
 			begin("pre", "")
 		case line[0] == '#':
-			out, open = append(out, block{Kind: either(strings.HasPrefix(line, "###"), "h3", "h2"), Lines: []string{strings.TrimLeft(line, "# ")}}), ""
+			begin(either(strings.HasPrefix(line, "###"), "h3", "h2"), "")
+			add(strings.TrimLeft(line, "# "))
+			open = ""
 		case m != nil:
 			begin(either(len(m[1]) == 1, "ul", "ol"), strings.TrimSuffix(m[1], "."))
 			add(m[2])
@@ -115,7 +117,9 @@ func (s *Server) runbook(w http.ResponseWriter, r *http.Request) {
 	case p.Who == nil && s.cfg.ReadsClosed:
 		s.loginForm(w, r, http.StatusForbidden, "")
 	case known:
-		s.render(w, p, http.StatusOK, "runbook", func(p *screen) { p.Title, p.Body = runbooks.Title(name), parseBlocks(text) })
+		s.render(w, p, http.StatusOK, "runbook", func(p *screen) {
+			p.Title, p.Body = runbooks.Title(name), parseBlocks(text)
+		})
 	case name == "":
 		list := block{Kind: "ul"}
 		for _, name := range runbooks.Names() {

@@ -39,10 +39,12 @@ func (p *screen) group() {
 	b := groupBody{Lease: "No member holds it.", IfLost: view.DescribeTakeover(p.st, g), Work: describeOperation(g), Changes: timelines(view.ChangesOf(p.st.State, p.Group), 5)}
 	for _, v := range p.cluster.Groups {
 		if v.ID == p.Group {
-			b.Card, b.Sync = p.newCard(v), fmt.Sprintf("Commits wait for %s. Mode %s.", cmp.Or(strings.Join(v.Joint, " and "), v.Sync), g.Replication())
+			standbys := cmp.Or(strings.Join(v.Joint, " and "), v.Sync)
+			b.Card, b.Sync = p.newCard(v), fmt.Sprintf("Commits wait for %s. Mode %s.", standbys, g.Replication())
 		}
 	}
-	holder, primary := fmt.Sprintf("%s, epoch %s: ", p.st.State.Name(g.Lease.Holder), g.Epoch), p.selves[g.Lease.Holder]
+	holder := fmt.Sprintf("%s, epoch %s: ", p.st.State.Name(g.Lease.Holder), g.Epoch)
+	primary := p.selves[g.Lease.Holder]
 	switch {
 	case !g.Held():
 	case g.Lease.Revoked:
@@ -60,7 +62,9 @@ func (p *screen) group() {
 			b.Members = append(b.Members, p.newMemberDetails(m, primary))
 		}
 	}
-	b.Problems = slices.DeleteFunc(slices.Clone(p.cluster.Problems), func(t view.Problem) bool { return t.Group != p.Group })
+	b.Problems = slices.DeleteFunc(slices.Clone(p.cluster.Problems), func(t view.Problem) bool {
+		return t.Group != p.Group
+	})
 	b.Actions = p.offeredActions(g)
 	p.Title, p.Body = fmt.Sprintf("Group %d", p.Group), b
 }
@@ -125,13 +129,20 @@ func (p *screen) why() {
 	s := p.st.State
 	g := s.Groups[p.Group]
 	b := struct {
-		Rules         []view.RuleCheck
-		Members, Past table
-		Resume        bool
+		Rules, Explained []view.RuleCheck
+		Members, Past    table
+		Resume           bool
 	}{Rules: view.CheckRules(p.st, p.Group), Resume: g.Paused && p.ReadOnly == ""}
-	b.Members.Head, b.Past.Head = []string{"Member", "What it does", "Ready for a switchover", "Rule"}, []string{"Since", "Decision", "Rule"}
+	for i, r := range b.Rules {
+		if r.Text != "" || i == len(b.Rules)-1 { // The last rule elects the new primary.
+			b.Explained = append(b.Explained, r)
+		}
+	}
+	b.Members.Head = []string{"Member", "What it does", "Ready for a switchover", "Rule"}
+	b.Past.Head = []string{"Since", "Decision", "Rule"}
 	for _, n := range s.Members(p.Group) {
-		self, ready := cmp.Or(p.selves[n.ID], &view.Self{Reason: "it does not answer"}), either(p.isStale(), "unknown", "no: the group has no primary")
+		self := cmp.Or(p.selves[n.ID], &view.Self{Reason: "it does not answer"})
+		ready := either(p.isStale(), "unknown", "no: the group has no primary")
 		if g.Held() && !p.isStale() {
 			why := decide.TakeoverObstacle(s, g, n, p.st.Heard, view.Describe)
 			ready = either(why == "", "yes", "no: "+why)

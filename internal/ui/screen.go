@@ -54,7 +54,8 @@ type table struct {
 func (t *table) add(cells ...string) { t.Rows = append(t.Rows, cells) }
 
 func (s *Server) newScreen(r *http.Request) *screen {
-	p := &screen{s: s, r: r, st: s.cfg.Source.Status(r.Context()), Path: r.URL.Path, Group: fsm.NoGroup, DownGroup: fsm.NoGroup}
+	p := &screen{Path: r.URL.Path, Group: fsm.NoGroup, DownGroup: fsm.NoGroup, s: s, r: r}
+	p.st = s.cfg.Source.Status(r.Context())
 	if p.Who = s.identifyVisitor(r, p.st.State); p.Who != nil || !s.cfg.ReadsClosed {
 		p.Node = p.st.Name
 	}
@@ -75,7 +76,7 @@ func (p *screen) findGroup() bool {
 // Nav is the main menu.
 func (p *screen) Nav() []link {
 	out := []link{{"Overview", "/ui/", p.Page == "overview"}}
-	for _, name := range []string{"failovers", "citus", "backups", "settings", "history"} {
+	for _, name := range menuPages {
 		if p.Who != nil {
 			out = append(out, link{capitalize(name), "/ui/" + name, p.Page == name})
 		}
@@ -115,10 +116,7 @@ func (p *screen) summarise() {
 			automatic++
 		}
 	}
-	scheme := "http://"
-	if p.s.cfg.HTTPS {
-		scheme = "https://"
-	}
+	scheme := either(p.s.cfg.HTTPS, "https://", "http://")
 	for _, m := range f.Members {
 		if m.Suffrage == "voter" && !m.Silent {
 			voters++
@@ -171,7 +169,8 @@ func (p *screen) newMemberRow(m view.Member) memberRow {
 		s.Role = "was " + s.Role
 		return s
 	}
-	s.HasProblem = m.Silent || slices.ContainsFunc(p.cluster.Problems, func(t view.Problem) bool { return t.Node == m.Name && t.Grade != view.Note })
+	isSevere := func(t view.Problem) bool { return t.Node == m.Name && t.Grade != view.Note }
+	s.HasProblem = m.Silent || slices.ContainsFunc(p.cluster.Problems, isSevere)
 	return s
 }
 
@@ -182,10 +181,11 @@ func (p *screen) newCard(g view.Group) card {
 	if p.st.State.Cluster.Settings.Citus {
 		c.Kind = either(g.ID == 0, "coordinator", "worker")
 	}
+	isReadOnly := func(t view.Problem) bool { return t.Group == g.ID && t.Code == "read-only" }
 	switch grade := p.grade(g.ID); {
 	case p.isStale():
 		c.State, c.Tone = "? unknown", "old"
-	case !g.Open || g.Waiting || slices.ContainsFunc(p.cluster.Problems, func(t view.Problem) bool { return t.Group == g.ID && t.Code == "read-only" }):
+	case !g.Open || g.Waiting || slices.ContainsFunc(p.cluster.Problems, isReadOnly):
 		c.State, c.Tone = noWrites, "down"
 	case grade == view.Down:
 		c.State, c.Tone = "X writes in doubt", "down"
@@ -251,18 +251,19 @@ func (p *screen) public() {
 			down = append(down, fmt.Sprintf("Group %d %s no writes", c.ID, either(c.State == noWrites, "takes", "may take")))
 		}
 	}
-	sum := view.Summary{Headline: "All groups take writes"}
+	sum := view.Summary{Headline: "All groups take writes", Old: p.isStale()}
 	switch {
-	case p.isStale() && p.cluster.Summary.Grade == view.Down: // no majority; that headline names only this node
-		sum = view.Summary{Grade: view.Down, Sign: view.Down.Sign(), Old: true, Headline: p.cluster.Summary.Headline}
-	case p.isStale():
-		sum = view.Summary{Sign: "?", Old: true, Headline: "Old picture: no Raft leader answers this node"}
+	case sum.Old && p.cluster.Summary.Grade == view.Down: // The headline of a lost majority names only this node.
+		sum.Grade, sum.Headline = view.Down, p.cluster.Summary.Headline
+	case sum.Old:
+		sum.Sign, sum.Headline = "?", "Old picture: no Raft leader answers this node"
 	case len(down) > 0:
-		sum = view.Summary{Grade: view.Down, Sign: view.Down.Sign(), Headline: strings.Join(down, ". ")}
+		sum.Grade, sum.Headline = view.Down, strings.Join(down, ". ")
 	case p.cluster.Misrouted() != "":
-		sum = view.Summary{Grade: view.Risk, Sign: view.Risk.Sign(), Headline: p.cluster.Misrouted()}
+		sum.Grade, sum.Headline = view.Risk, p.cluster.Misrouted()
 	case !p.cluster.Healthy:
-		sum = view.Summary{Grade: view.Risk, Sign: view.Risk.Sign(), Headline: "All groups take writes, but the cluster needs attention"}
+		sum.Grade, sum.Headline = view.Risk, "All groups take writes, but the cluster needs attention"
 	}
+	sum.Sign = cmp.Or(sum.Sign, sum.Grade.Sign())
 	p.Title, p.Summary, p.Body = "Overview", &sum, o
 }

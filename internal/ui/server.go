@@ -54,8 +54,18 @@ var files embed.FS
 
 // templates are parsed on first use: the sentinel and the command line are the same binary.
 var templates = sync.OnceValue(func() *template.Template {
-	return template.Must(template.New("").Funcs(template.FuncMap{"time": formatTime, "inline": inline, "prose": prose, "capitalize": capitalize}).ParseFS(files, "templates/*.html"))
+	funcs := template.FuncMap{"time": formatTime, "inline": inline, "prose": prose, "capitalize": capitalize}
+	return template.Must(template.New("").Funcs(funcs).ParseFS(files, "templates/*.html"))
 })
+
+// livePages has the function that fills each page that refreshes itself, by the name of the page's template.
+var livePages = map[string]func(*screen){
+	"overview": (*screen).overview, "group": (*screen).group, "why": (*screen).why, "failovers": (*screen).failovers,
+	"citus": (*screen).citus, "backups": (*screen).backups, "settings": (*screen).settings, "history": (*screen).history,
+}
+
+// menuPages are the live pages that the main menu offers after a login.
+var menuPages = []string{"failovers", "citus", "backups", "settings", "history"}
 
 // Server serves the page.
 type Server struct {
@@ -83,22 +93,23 @@ func New(cfg Config) *Server {
 	s.statuses.interval, s.statuses.timeout = time.Second, time.Second
 	s.citus.interval, s.citus.timeout = 5*time.Second, 15*time.Second
 	mux := http.NewServeMux() // the port has cut the slash off the end of a path
-	mux.HandleFunc("GET /ui", s.livePage("overview", (*screen).overview))
-	mux.HandleFunc("GET /ui/group/{group}", s.livePage("group", (*screen).group))
-	mux.HandleFunc("GET /ui/group/{group}/why", s.livePage("why", (*screen).why))
-	mux.HandleFunc("GET /ui/failovers", s.livePage("failovers", (*screen).failovers))
-	mux.HandleFunc("GET /ui/citus", s.livePage("citus", (*screen).citus))
-	mux.HandleFunc("GET /ui/backups", s.livePage("backups", (*screen).backups))
-	mux.HandleFunc("GET /ui/settings", s.livePage("settings", (*screen).settings))
-	mux.HandleFunc("GET /ui/history", s.livePage("history", (*screen).history))
+	mux.HandleFunc("GET /ui", s.livePage("overview"))
+	mux.HandleFunc("GET /ui/group/{group}", s.livePage("group"))
+	mux.HandleFunc("GET /ui/group/{group}/why", s.livePage("why"))
+	for _, name := range menuPages {
+		mux.HandleFunc("GET /ui/"+name, s.livePage(name))
+	}
 	mux.HandleFunc("GET /ui/runbook", s.runbook)
 	mux.HandleFunc("GET /ui/runbook/{name}", s.runbook)
 	mux.HandleFunc("GET /ui/group/{group}/{action}", s.dryRun)
 	mux.HandleFunc("POST /ui/group/{group}/{action}", s.executeAction)
-	mux.HandleFunc("GET /ui/login", func(w http.ResponseWriter, r *http.Request) { s.loginForm(w, r, http.StatusOK, "") })
+	mux.HandleFunc("GET /ui/login", func(w http.ResponseWriter, r *http.Request) {
+		s.loginForm(w, r, http.StatusOK, "")
+	})
 	mux.HandleFunc("POST /ui/login", s.login)
 	mux.HandleFunc("POST /ui/logout", s.logout)
-	for name, kind := range map[string]string{"page.css": "text/css", "page.js": "text/javascript", "icon.svg": "image/svg+xml"} {
+	contentTypes := map[string]string{"page.css": "text/css", "page.js": "text/javascript", "icon.svg": "image/svg+xml"}
+	for name, kind := range contentTypes {
 		mux.HandleFunc("GET /ui/static/"+name, func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Content-Type", kind+"; charset=utf-8")
 			http.ServeFileFS(w, r, files, "static/"+name)
@@ -120,7 +131,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // livePage serves a page that refreshes itself. A stranger gets the public overview in the place of the overview and of a group, which is where alerts lead.
-func (s *Server) livePage(name string, fill func(*screen)) http.HandlerFunc {
+func (s *Server) livePage(name string) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		p := s.newScreen(r)
 		p.Live = true
@@ -140,7 +151,7 @@ func (s *Server) livePage(name string, fill func(*screen)) http.HandlerFunc {
 			s.render(w, p, http.StatusOK, "overview", (*screen).public)
 			return
 		}
-		s.render(w, p, http.StatusOK, name, (*screen).summarise, fill)
+		s.render(w, p, http.StatusOK, name, (*screen).summarise, livePages[name])
 	}
 }
 

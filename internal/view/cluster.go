@@ -96,31 +96,26 @@ type RaftView struct {
 // NewCluster makes the view of a status.
 func NewCluster(st Status) Cluster {
 	s := st.State
-	f := Cluster{
+	c := Cluster{
 		ClusterID: s.Cluster.ID, Incarnation: s.Cluster.Incarnation, AnsweredBy: st.Name, At: st.At, Index: s.Index, Members: Members(st), Metadata: st.Metadata,
 		Raft: RaftView{
-			Leader: nameOf(s, st.Raft.Leader), Term: st.Raft.Term, SlowestTickMS: st.Raft.SlowestTick.Milliseconds(), LastContactMS: st.Raft.LastContact.Milliseconds(),
+			Leader: nameOf(s, st.Raft.Leader), Term: st.Raft.Term, Voters: sortedNames(s, st.Raft.voters()),
+			SlowestTickMS: st.Raft.SlowestTick.Milliseconds(), LastContactMS: st.Raft.LastContact.Milliseconds(),
 		},
 	}
-	for id, suffrage := range st.Raft.Suffrage {
-		if suffrage == "voter" {
-			f.Raft.Voters = append(f.Raft.Voters, s.Name(id))
-		}
-	}
-	slices.Sort(f.Raft.Voters)
 	for _, id := range s.GroupIDs() {
-		f.Groups = append(f.Groups, newGroup(st, s.Groups[id]))
+		c.Groups = append(c.Groups, newGroup(st, s.Groups[id]))
 	}
-	f.Problems = findProblems(st, f)
-	for _, t := range f.Problems {
-		if t.affectsHealth() {
-			f.HealthProblems = append(f.HealthProblems, t.Text)
+	c.Problems = findProblems(st, c)
+	for _, p := range c.Problems {
+		if p.affectsHealth() {
+			c.HealthProblems = append(c.HealthProblems, p.Text)
 		} else {
-			f.Notes = append(f.Notes, t.Text)
+			c.Notes = append(c.Notes, p.Text)
 		}
 	}
-	f.Healthy, f.Summary = len(f.HealthProblems) == 0, newSummary(st, f)
-	return f
+	c.Healthy, c.Summary = len(c.HealthProblems) == 0, newSummary(st, c)
+	return c
 }
 
 func newGroup(st Status, g fsm.Group) Group {
@@ -129,6 +124,7 @@ func newGroup(st Status, g fsm.Group) Group {
 		ID: g.ID, Mode: g.Mode, Primary: nameOf(s, g.Lease.Holder), Open: g.Opened(), Epoch: g.Epoch.String(), Sync: pairText(s, g, g.Sync.Target()), Paused: g.Paused, Retired: g.Retired, Maintenance: g.Maintenance, Restore: g.Restore,
 		Degraded: g.Mode != fsm.Off && g.Opened() && g.Sync.Target().K < min(g.Confirmers(), countSyncCandidates(s, g)),
 		Strict:   g.Strict, SyncCount: g.Confirmers(), SyncLag: g.SyncLag, Waiting: commitsWait(st, g),
+		Archive: newArchive(s, g), Operation: newOperationView(s, g.Op), Planned: newOperationView(s, g.Planned),
 	}
 	switch {
 	case g.Failsafe && g.Eligible == nil:
@@ -141,8 +137,6 @@ func newGroup(st Status, g fsm.Group) Group {
 			v.Joint = append(v.Joint, pairText(s, g, p))
 		}
 	}
-	v.Archive = newArchive(s, g)
-	v.Operation, v.Planned = newOperationView(s, g.Op), newOperationView(s, g.Planned)
 	if st.Raft.Leads && g.Held() {
 		v.Early, v.NotEarly = "yes", decide.EarlyFailoverObstacle(decide.GroupView{State: s, Group: g, SinceKeepalive: st.Heard})
 		if v.NotEarly != "" {
@@ -189,19 +183,22 @@ func commitsWait(st Status, g fsm.Group) bool {
 }
 
 func pairText(s *fsm.State, g fsm.Group, p fsm.Pair) string {
-	if p.K == 0 {
+	switch order := decide.SyncOrder(s, g, p.S); {
+	case p.K == 0:
 		return "no standby"
+	case order != nil:
+		return fmt.Sprintf("the first %d of (%s)", p.K, strings.Join(namesOf(s, order), ", "))
 	}
-	names := make([]string, 0, len(p.S))
-	if order := decide.SyncOrder(s, g, p.S); order != nil {
-		for _, id := range order {
-			names = append(names, s.Name(id))
-		}
-		return fmt.Sprintf("the first %d of (%s)", p.K, strings.Join(names, ", "))
-	}
-	for _, id := range p.S {
+	return fmt.Sprintf("any %d of (%s)", p.K, strings.Join(sortedNames(s, p.S), ", "))
+}
+
+func namesOf(s *fsm.State, ids []fsm.NodeID) (names []string) {
+	for _, id := range ids {
 		names = append(names, s.Name(id))
 	}
-	slices.Sort(names)
-	return fmt.Sprintf("any %d of (%s)", p.K, strings.Join(names, ", "))
+	return names
+}
+
+func sortedNames(s *fsm.State, ids []fsm.NodeID) []string {
+	return slices.Sorted(slices.Values(namesOf(s, ids)))
 }

@@ -45,7 +45,7 @@ func TestEveryConditionHasARow(t *testing.T) {
 			// An unknown code and a template that fails both show the code.
 			text := view.Describe(c)
 			if text == c.String() || strings.Contains(text, "does not know") {
-				t.Errorf("%s has no valid row in conditionRows: %q", code, text)
+				t.Errorf("%s has no valid sentence in conditionSentences: %q", code, text)
 			}
 			add := func(r *fsm.Report) { r.Conditions.Add(c) }
 			problems := view.NewCluster(edited(primary(add), standby(add))).Problems

@@ -53,9 +53,10 @@ func explainSkippedRule(st Status, g fsm.Group, class fsm.RuleClass) string {
 		return "the group is not under maintenance"
 	case class == decide.ClassHolderDead && heard && ago < decide.EarlyAfter:
 		return holder.Name + " sends its keepalives"
-	case class == decide.ClassHolderDead && earlyFailoverObstacle(st, g) != "":
-		return "the group cannot fail over early: " + earlyFailoverObstacle(st, g)
 	case class == decide.ClassHolderDead:
+		if obstacle := earlyFailoverObstacle(st, g); obstacle != "" {
+			return "the group cannot fail over early: " + obstacle
+		}
 		return holder.Name + " is silent, but the standbys have not found its PostgreSQL gone"
 	case class == decide.ClassHolderUnhealthy && g.Held() && !holder.Report.IsUnhealthy():
 		return holder.Name + " reported no fault of PostgreSQL or its disks"

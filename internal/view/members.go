@@ -68,24 +68,20 @@ func Members(st Status) []Member {
 	for _, id := range s.NodeIDs() {
 		out = append(out, newMember(st, s.Nodes[id]))
 	}
-	rank := map[string]int{RolePrimary: 0, RoleQuorumStandby: 1, RoleStandby: 2}
-	arbiter := func(m Member) int {
-		if m.Role == RoleArbiter {
-			return 1
-		}
-		return 0
-	}
+	arbitersLast := map[string]int{RoleArbiter: 1}
+	byRole := map[string]int{RolePrimary: 0, RoleQuorumStandby: 1, RoleStandby: 2}
 	slices.SortFunc(out, func(a, b Member) int {
-		return cmp.Or(cmp.Compare(arbiter(a), arbiter(b)), cmp.Compare(a.Group, b.Group), cmp.Compare(rank[a.Role], rank[b.Role]), cmp.Compare(a.Name, b.Name))
+		return cmp.Or(arbitersLast[a.Role]-arbitersLast[b.Role], cmp.Compare(a.Group, b.Group),
+			byRole[a.Role]-byRole[b.Role], cmp.Compare(a.Name, b.Name))
 	})
 	return out
 }
 
 func newMember(st Status, n fsm.Node) Member {
 	g := st.State.Groups[n.Group]
-	r, blind := st.reportOf(n), st.isLeaderless()
+	r, isLeaderless := st.reportOf(n), st.isLeaderless()
 	m := Member{
-		Group: n.Group, Name: n.Name, ID: n.ID, Host: n.Postgres, Peer: n.Peer, API: n.API, Role: roleOf(g, n), State: r.State, Timeline: r.Timeline,
+		Group: n.Group, Name: n.Name, ID: n.ID, Host: n.Postgres, Peer: n.Peer, API: n.API, Role: roleOf(g, n), State: cmp.Or(r.State, "not heard of yet"), Timeline: r.Timeline,
 		Tags: TagMap(n.Tags), Zone: n.Zone, Version: n.Version, Suffrage: st.Raft.Suffrage[n.ID], Fence: FenceOf(r),
 		Pending: r.Pending, SetAside: r.SetAside, Delay: r.Delay, Copied: r.Copied, ToCopy: r.ToCopy,
 
@@ -98,17 +94,13 @@ func newMember(st Status, n fsm.Node) Member {
 		PendingSettings: describeProblem(r.Conditions, "restart-pending"),
 		SettingWarnings: SettingWarnings(r.Conditions),
 	}
-	if r.State == "" {
-		m.State = "not heard of yet"
-	}
 	if ago, known := st.Silence(n.ID); known {
-		m.Silent = true
-		m.State = "silent"
+		m.Silent, m.State = true, "silent"
 		if ago > 0 {
 			m.State = fsm.NodeState("silent for " + ago.Round(time.Second).String())
 		}
 	}
-	if blind && n.ID != st.Node {
+	if isLeaderless && n.ID != st.Node {
 		m.Silent, m.State = true, "unknown" // only a leader hears the nodes, so there is no age to tell
 	}
 	if !m.Silent {
@@ -123,8 +115,8 @@ func newMember(st Status, n fsm.Node) Member {
 	if r.Replay != 0 {
 		m.ReplayLSN = r.Replay.String()
 	}
-	if primary, ok := st.State.Nodes[g.Lease.Holder]; ok && !blind && m.Role != RolePrimary && primary.Report.Replay != 0 {
-		m.ReceiveLag, m.ReplayLag = lag(primary.Report.Replay, r.Receive), lag(primary.Report.Replay, r.Replay)
+	if end := st.State.Nodes[g.Lease.Holder].Report.Replay; end != 0 && !isLeaderless && m.Role != RolePrimary {
+		m.ReceiveLag, m.ReplayLag = lag(end, r.Receive), lag(end, r.Replay)
 	}
 	return m
 }
@@ -182,8 +174,7 @@ func lag(primary, at fsm.LSN) *int64 {
 	if at == 0 {
 		return nil
 	}
-	n := max(int64(primary)-int64(at), 0)
-	return &n
+	return new(max(int64(primary)-int64(at), 0))
 }
 
 // TagMap is a node's tags as people wrote them: only those that are set.

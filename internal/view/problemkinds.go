@@ -19,29 +19,77 @@ var ProblemKinds = []ProblemKind{
 		"superseded", Down, "lost-majority", "keeps PostgreSQL stopped on the nodes of the replaced cluster",
 		"join the node to the new cluster with the command in: matriarch status",
 	},
-	{"no-leader", Down, "lost-majority", "keeps trying to elect a Raft leader", "start the voters that are down, or repair the network between them"},
-	{"two-primaries", Down, "maintenance", "stops no server during maintenance", "stop one, and name the other: matriarch maintenance end --group {group} --primary NODE"},
-	{"not-initialised", Down, "no-primary", "lets one member create the first data directory", "if it lasts: matriarch explain --group {group}"},
-	{"no-primary", Down, "no-primary", "elects a member that has every acknowledged commit", "if it lasts: matriarch explain --group {group}"},
+	{
+		"no-leader", Down, "lost-majority", "keeps trying to elect a Raft leader",
+		"start the voters that are down, or repair the network between them",
+	},
+	{
+		"two-primaries", Down, "maintenance", "stops no server during maintenance",
+		"stop one, and name the other: matriarch maintenance end --group {group} --primary NODE",
+	},
+	{
+		"not-initialised", Down, "no-primary", "lets one member create the first data directory",
+		"if it lasts: matriarch explain --group {group}",
+	},
+	{
+		"no-primary", Down, "no-primary", "elects a member that has every acknowledged commit",
+		"if it lasts: matriarch explain --group {group}",
+	},
 	{"primary-silent", Down, "node-down", "fails over, at the latest when the lease ends", "check the host of {node}"},
-	{"primary-stopped", Down, "maintenance", "starts no server during maintenance", "start PostgreSQL, or: matriarch maintenance end --group {group}"},
-	{"commits-wait", Down, "commits-wait", "lets commits wait until enough standbys confirm them", "bring a standby back, or: matriarch config set --group {group} strict=false"},
-	{"primary-opening", Down, "no-primary", "promotes {node} and connects its standbys", "if it lasts: matriarch explain {node}"},
-	{"read-only", Down, "settings", "leaves the correction to you, and does not fail over", "reset default_transaction_read_only with the command in: matriarch status"},
-	{"primary-unhealthy", Down, "unhealthy-host", "hands the group over to a healthy standby", "repair the host: matriarch status {node}"},
+	{
+		"primary-stopped", Down, "maintenance", "starts no server during maintenance",
+		"start PostgreSQL, or: matriarch maintenance end --group {group}",
+	},
+	{
+		"commits-wait", Down, "commits-wait", "lets commits wait until enough standbys confirm them",
+		"bring a standby back, or: matriarch config set --group {group} strict=false",
+	},
+	{
+		"primary-opening", Down, "no-primary", "promotes {node} and connects its standbys",
+		"if it lasts: matriarch explain {node}",
+	},
+	{
+		"read-only", Down, "settings", "leaves the correction to you, and does not fail over",
+		"reset default_transaction_read_only with the command in: matriarch status",
+	},
+	{
+		"primary-unhealthy", Down, "unhealthy-host", "hands the group over to a healthy standby",
+		"repair the host: matriarch status {node}",
+	},
 
-	{"old-picture", Risk, "lost-majority", "shows this node's copy of the cluster state", "on another host: matriarch status"},
-	{"arbiter-leads", Risk, "lost-majority", "hands leadership over once another voter has caught up", "start the voters that have a database"},
-	{"unfenced", Risk, "weak-fence", "stops that server as soon as the agent there runs", "start matriarch on {node}, or stop PostgreSQL there"},
-	{"sync-unknown", Risk, "lost-majority", "records a new synchronous set", "if it lasts: matriarch explain --group {group}"},
+	{
+		"old-picture", Risk, "lost-majority", "shows this node's copy of the cluster state",
+		"on another host: matriarch status",
+	},
+	{
+		"arbiter-leads", Risk, "lost-majority", "hands leadership over once another voter has caught up",
+		"start the voters that have a database",
+	},
+	{
+		"unfenced", Risk, "weak-fence", "stops that server as soon as the agent there runs",
+		"start matriarch on {node}, or stop PostgreSQL there",
+	},
+	{
+		"sync-unknown", Risk, "lost-majority", "records a new synchronous set",
+		"if it lasts: matriarch explain --group {group}",
+	},
 	{
 		"sync-overridden", Risk, "node-does-not-stream",
 		"restores the setting, and elects no standby until they catch up", "if it lasts: matriarch explain {node}",
 	},
-	{"degraded", Risk, "node-does-not-stream", "makes each standby synchronous once it has caught up", "bring the standbys back: matriarch list --group {group}"},
+	{
+		"degraded", Risk, "node-does-not-stream", "makes each standby synchronous once it has caught up",
+		"bring the standbys back: matriarch list --group {group}",
+	},
 	{"node-silent", Risk, "node-down", "takes {node} back when it returns", "on {node}: systemctl status matriarch"},
-	{"node-unhealthy", Risk, "unhealthy-host", "prefers other members in a failover", "repair the host: matriarch status {node}"},
-	{"not-streaming", Risk, "node-does-not-stream", "starts, rewinds or clones {node} as needed", "matriarch explain {node}"},
+	{
+		"node-unhealthy", Risk, "unhealthy-host", "prefers other members in a failover",
+		"repair the host: matriarch status {node}",
+	},
+	{
+		"not-streaming", Risk, "node-does-not-stream", "starts, rewinds or clones {node} as needed",
+		"matriarch explain {node}",
+	},
 	{
 		"proxy-exposes-trust", Risk, "access-rules", "keeps the line in force and the proxy open",
 		"remove or narrow the line: matriarch runbook access-rules",
@@ -55,8 +103,14 @@ var ProblemKinds = []ProblemKind{
 		"repository-unusable", Risk, "archive-behind", "checks the repository every minute, and creates no new one",
 		"repair the mount or the configuration, then: matriarch backup verify --group {group}",
 	},
-	{"archive-failing", Risk, "archive-behind", "keeps the WAL on every member and tries again", "repair the archive before pg_wal fills the disk"},
-	{"archive-gap", Risk, "no-backup", "checks the archive every hour and after each backup", "put the WAL back, or: matriarch backup create --group {group} --full"},
+	{
+		"archive-failing", Risk, "archive-behind", "keeps the WAL on every member and tries again",
+		"repair the archive before pg_wal fills the disk",
+	},
+	{
+		"archive-gap", Risk, "no-backup", "checks the archive every hour and after each backup",
+		"put the WAL back, or: matriarch backup create --group {group} --full",
+	},
 	{
 		"slot-unsafe", Risk, "unsafe-slot", "keeps the slot, and reports it until you act",
 		"resynchronize the consumer: matriarch runbook unsafe-slot",
@@ -65,31 +119,85 @@ var ProblemKinds = []ProblemKind{
 		"checksum-errors", Risk, "no-backup", "keeps the usable backups, and tries again as backup_at says",
 		"switch over from {node}, then: matriarch backup create --group {group} --full",
 	},
-	{"lease-late", Risk, "slow-disk", "stops the primary if its lease ends", "on {node} and on each voter: matriarch doctor"},
-	{"sync-changing", Risk, "node-does-not-stream", "waits until the new set has confirmed a commit", "if it lasts: matriarch explain {node}"},
-	{"not-synchronous", Risk, "standby-lags", "makes {node} synchronous once it has caught up", "if it lasts: matriarch status {node}"},
-	{"slow-raft", Risk, "slow-disk", "stops the primaries if a commit outlasts their leases", "on each voter: matriarch doctor"},
-	{"primary-flaps", Risk, "after-failover", "fails over each time the primary fails", "find the cause: matriarch history --group {group}"},
+	{
+		"lease-late", Risk, "slow-disk", "stops the primary if its lease ends",
+		"on {node} and on each voter: matriarch doctor",
+	},
+	{
+		"sync-changing", Risk, "node-does-not-stream", "waits until the new set has confirmed a commit",
+		"if it lasts: matriarch explain {node}",
+	},
+	{
+		"not-synchronous", Risk, "standby-lags", "makes {node} synchronous once it has caught up",
+		"if it lasts: matriarch status {node}",
+	},
+	{
+		"slow-raft", Risk, "slow-disk", "stops the primaries if a commit outlasts their leases",
+		"on each voter: matriarch doctor",
+	},
+	{
+		"primary-flaps", Risk, "after-failover", "fails over each time the primary fails",
+		"find the cause: matriarch history --group {group}",
+	},
 
-	{"maintenance-overdue", Note, "maintenance", "leaves PostgreSQL alone and does not fail over", "if the work is done: matriarch maintenance end --group {group}"},
-	{"maintenance", Note, "maintenance", "leaves PostgreSQL alone and does not fail over", "when the work is done: matriarch maintenance end --group {group}"},
-	{"paused", Note, "paused", "promotes no other member if the primary fails", "matriarch config set --group {group} automatic_failover=true"},
-	{"restoring", Note, "unfinished-work", "restores a copy beside the data, then switches to it", "wait, or cancel it: matriarch restore --abort"},
-	{"primary-changed", Note, "after-failover", "takes a former primary back as a standby", "find the cause: matriarch history --group {group}"},
+	{
+		"maintenance-overdue", Note, "maintenance", "leaves PostgreSQL alone and does not fail over",
+		"if the work is done: matriarch maintenance end --group {group}",
+	},
+	{
+		"maintenance", Note, "maintenance", "leaves PostgreSQL alone and does not fail over",
+		"when the work is done: matriarch maintenance end --group {group}",
+	},
+	{
+		"paused", Note, "paused", "promotes no other member if the primary fails",
+		"matriarch config set --group {group} automatic_failover=true",
+	},
+	{
+		"restoring", Note, "unfinished-work", "restores a copy beside the data, then switches to it",
+		"wait, or cancel it: matriarch restore --abort",
+	},
+	{
+		"primary-changed", Note, "after-failover", "takes a former primary back as a standby",
+		"find the cause: matriarch history --group {group}",
+	},
 	{"no-backup", Note, "no-backup", "makes backups as backup_at says", "matriarch backup create --group {group}"},
-	{"backup-failed", Note, "no-backup", "repeats a scheduled backup after 15 minutes", "fix the cause, then: matriarch backup create --group {group}"},
+	{
+		"backup-failed", Note, "no-backup", "repeats a scheduled backup after 15 minutes",
+		"fix the cause, then: matriarch backup create --group {group}",
+	},
 	{
 		"backup-damaged", Note, "no-backup", "does not count that backup for the range or for retention",
 		"matriarch backup create --group {group} --full",
 	},
-	{"restore-test-failed", Note, "no-backup", "keeps the backups as they are", "matriarch backup verify --group {group}"},
-	{"no-restore-point", Note, "no-restore-point", "tries again in each period of restore_point_every", "fix the cause, then: matriarch backup point NAME"},
-	{"old-archive-gap", Note, "no-backup", "lists the gap until the older backups expire", "see what can be restored: matriarch backup list --group {group}"},
-	{"foreign-timeline", Note, "archive-behind", "follows no such timeline, and skips its number", "find that server, and stop its archiving"},
-	{"certificate-expires", Note, "certificate-expires", "renews the certificates that it issued, but not the CA", "matriarch certificates show"},
+	{
+		"restore-test-failed", Note, "no-backup", "keeps the backups as they are",
+		"matriarch backup verify --group {group}",
+	},
+	{
+		"no-restore-point", Note, "no-restore-point", "tries again in each period of restore_point_every",
+		"fix the cause, then: matriarch backup point NAME",
+	},
+	{
+		"old-archive-gap", Note, "no-backup", "lists the gap until the older backups expire",
+		"see what can be restored: matriarch backup list --group {group}",
+	},
+	{
+		"foreign-timeline", Note, "archive-behind", "follows no such timeline, and skips its number",
+		"find that server, and stop its archiving",
+	},
+	{
+		"certificate-expires", Note, "certificate-expires", "renews the certificates that it issued, but not the CA",
+		"matriarch certificates show",
+	},
 	{"standby-lags", Note, "standby-lags", "keeps the WAL that {node} still needs", "on {node}: matriarch doctor"},
-	{"upstream-unused", Note, "node-does-not-stream", "returns to that standby when it can", "repair that standby, or correct the tag replicatefrom of {node}"},
-	{"slow-failover", Note, "node-down", "fails over only after the lease has ended", "matriarch explain --group {group}"},
+	{
+		"upstream-unused", Note, "node-does-not-stream", "returns to that standby when it can",
+		"repair that standby, or correct the tag replicatefrom of {node}",
+	},
+	{
+		"slow-failover", Note, "node-down", "fails over only after the lease has ended",
+		"matriarch explain --group {group}",
+	},
 	{
 		"zone-loss", Note, "settings", "would wait for that zone to return",
 		"spread voters and standbys over zones, and: matriarch config set synchronous_zone_preference=other",
@@ -99,18 +207,51 @@ var ProblemKinds = []ProblemKind{
 	{"action-fails", Note, "node-warning", "tries again", "matriarch explain {node}"},
 	{"slots", Note, "node-warning", "leaves the decision to you", "matriarch slots list"},
 	{"login", Note, "node-warning", "repairs its own roles, and restarts nothing", "matriarch status {node}"},
-	{"prepared-transaction", Note, "citus-metadata", "ends only those that Citus began in a listed database", "matriarch citus status"},
-	{"database-unlisted", Note, "citus-metadata", "does not update its pg_dist_node after a failover", "drop the database, or add it to the setting databases"},
-	{"bad-setting", Note, "settings", "leaves the correction to you", "correct the setting where it was made: matriarch runbook settings"},
-	{"settings-differ", Note, "settings", "lets each node keep the settings of its own file", "make postgresql.parameters and postgresql.hba the same in both files"},
-	{"too-few-standbys", Note, "settings", "uses the standbys that exist, unless the group is strict", "add a standby, or lower synchronous_node_count"},
-	{"restart-pending", Note, "restart-pending", "restarts it only when you ask", "matriarch restart --group {group} --pending"},
+	{
+		"prepared-transaction", Note, "citus-metadata", "ends only those that Citus began in a listed database",
+		"matriarch citus status",
+	},
+	{
+		"database-unlisted", Note, "citus-metadata", "does not update its pg_dist_node after a failover",
+		"drop the database, or add it to the setting databases",
+	},
+	{
+		"bad-setting", Note, "settings", "leaves the correction to you",
+		"correct the setting where it was made: matriarch runbook settings",
+	},
+	{
+		"settings-differ", Note, "settings", "lets each node keep the settings of its own file",
+		"make postgresql.parameters and postgresql.hba the same in both files",
+	},
+	{
+		"too-few-standbys", Note, "settings", "uses the standbys that exist, unless the group is strict",
+		"add a standby, or lower synchronous_node_count",
+	},
+	{
+		"restart-pending", Note, "restart-pending", "restarts it only when you ask",
+		"matriarch restart --group {group} --pending",
+	},
 	{"weak-fence", Note, "weak-fence", "has to search for its processes to stop it", "matriarch restart --node {node}"},
-	{"set-aside", Note, "set-aside", "keeps whatever may be the only copy of a write", "inspect the data, then delete it: matriarch status {node}"},
-	{"trial", Note, "unfinished-work", "prefers other members in a failover", "to end it now: matriarch config try --end --node {node}"},
-	{"retired", Note, "unfinished-work", "keeps its servers running", "remove its nodes, or: matriarch citus add-group {group}"},
-	{"arbiter-idle", Note, "unfinished-work", "gives it a vote once there are three nodes", "join a second host with a database"},
-	{"upgrade-open", Note, "unfinished-work", "keeps new features off, so that you can still downgrade", "matriarch upgrade finish"},
+	{
+		"set-aside", Note, "set-aside", "keeps whatever may be the only copy of a write",
+		"inspect the data, then delete it: matriarch status {node}",
+	},
+	{
+		"trial", Note, "unfinished-work", "prefers other members in a failover",
+		"to end it now: matriarch config try --end --node {node}",
+	},
+	{
+		"retired", Note, "unfinished-work", "keeps its servers running",
+		"remove its nodes, or: matriarch citus add-group {group}",
+	},
+	{
+		"arbiter-idle", Note, "unfinished-work", "gives it a vote once there are three nodes",
+		"join a second host with a database",
+	},
+	{
+		"upgrade-open", Note, "unfinished-work", "keeps new features off, so that you can still downgrade",
+		"matriarch upgrade finish",
+	},
 }
 
 // KindOf finds a code in the table.
@@ -128,12 +269,12 @@ func rank(code string) int {
 
 // affectsHealth reports whether the problem keeps the cluster from being healthy. Two risks cover a past period and
 // outlast their cause. They do not count, because a playbook that waits for health would wait for that period to end.
-func (t Problem) affectsHealth() bool {
-	return t.Grade != Note && t.Code != "slow-raft" && t.Code != "primary-flaps"
+func (p Problem) affectsHealth() bool {
+	return p.Grade != Note && p.Code != "slow-raft" && p.Code != "primary-flaps"
 }
 
 // FailsCheck reports whether the problem makes 'status --check' exit with 1. That is so if clients cannot write, and if
 // acknowledged commits may be missing from a standby or a logical consumer that was promised to have them.
-func (t Problem) FailsCheck() bool {
-	return t.Grade == Down || t.Code == "sync-overridden" || t.Code == "slot-unsafe"
+func (p Problem) FailsCheck() bool {
+	return p.Grade == Down || p.Code == "sync-overridden" || p.Code == "slot-unsafe"
 }

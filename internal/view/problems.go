@@ -42,7 +42,7 @@ type Problem struct {
 }
 
 // Key stays the same for as long as the problem lasts.
-func (t Problem) Key() string { return fmt.Sprintf("%s/%d/%s", t.Code, t.Group, t.Node) }
+func (p Problem) Key() string { return fmt.Sprintf("%s/%d/%s", p.Code, p.Group, p.Node) }
 
 // problemFinder collects the problems of one status.
 type problemFinder struct {
@@ -51,30 +51,38 @@ type problemFinder struct {
 	found   []*Problem
 }
 
+// newProblem returns a problem with the defaults of its kind. The code must be in ProblemKinds.
+func newProblem(code string) Problem {
+	k := ProblemKinds[rank(code)]
+	return Problem{Code: code, Grade: k.Grade, Does: k.Does, Next: k.Next, Runbook: k.Runbook}
+}
+
 // add records a problem. The caller may then set Since, and replace Does and Next where it knows better than the table.
 func (f *problemFinder) add(code string, group fsm.GroupID, node, format string, args ...any) *Problem {
-	k, text := ProblemKinds[rank(code)], fmt.Sprintf(format, args...)
-	t := &Problem{
-		Code: code, Grade: k.Grade, Group: group, Node: node, Text: text, Headline: text,
-		Does: k.Does, Next: k.Next, Runbook: k.Runbook,
-	}
-	f.found = append(f.found, t)
-	return t
+	p := newProblem(code)
+	p.Group, p.Node, p.Text = group, node, fmt.Sprintf(format, args...)
+	p.Headline, f.found = p.Text, append(f.found, &p)
+	return &p
+}
+
+// addForCluster records a problem that belongs to no group or node.
+func (f *problemFinder) addForCluster(code, format string, args ...any) *Problem {
+	return f.add(code, fsm.NoGroup, "", format, args...)
 }
 
 // addForGroup records a problem whose text begins with the group's number.
 func (f *problemFinder) addForGroup(code string, group fsm.GroupID, node, format string, args ...any) *Problem {
-	t := f.add(code, group, node, format, args...)
-	t.Text = fmt.Sprintf("group %d: %s", group, t.Text)
-	return t
+	p := f.add(code, group, node, format, args...)
+	p.Text = fmt.Sprintf("group %d: %s", group, p.Text)
+	return p
 }
 
 // withDetail appends a detail, which may be empty, to the problem's text but not to its headline.
-func (t *Problem) withDetail(detail string) *Problem {
+func (p *Problem) withDetail(detail string) *Problem {
 	if detail != "" {
-		t.Text += ": " + detail
+		p.Text += ": " + detail
 	}
-	return t
+	return p
 }
 
 // timeAgo subtracts an age from the time of the status. It returns the zero time for an unknown age.
@@ -106,30 +114,32 @@ func findProblems(st Status, c Cluster) []Problem {
 		f.found = f.found[:1]
 	}
 	out := make([]Problem, 0, len(f.found))
-	for _, t := range f.found {
-		if t.Code == "primary-changed" && f.isDown(t.Group) { // The group has failed again since that recovery.
+	for _, p := range f.found {
+		if p.Code == "primary-changed" && f.isDown(p.Group) { // The group has failed again since that recovery.
 			continue
 		}
-		fill := strings.NewReplacer("{group}", strconv.Itoa(int(t.Group)), "{node}", t.Node)
-		t.Does, t.Next = fill.Replace(t.Does), fill.Replace(t.Next)
-		if t.Since.IsZero() {
-			t.Since = st.ProblemStarts[t.Key()]
+		fill := strings.NewReplacer("{group}", strconv.Itoa(int(p.Group)), "{node}", p.Node)
+		p.Does, p.Next = fill.Replace(p.Does), fill.Replace(p.Next)
+		if p.Since.IsZero() {
+			p.Since = st.ProblemStarts[p.Key()]
 		}
-		if t.Since.After(st.At) { // The time comes from another host's clock.
-			t.Since = st.At
+		if p.Since.After(st.At) { // The time comes from another host's clock.
+			p.Since = st.At
 		}
-		out = append(out, *t)
+		out = append(out, *p)
 	}
 	slices.SortStableFunc(out, func(a, b Problem) int { return cmp.Compare(rank(a.Code), rank(b.Code)) })
 	return out
 }
 
 func (f *problemFinder) isDown(g fsm.GroupID) bool {
-	return slices.ContainsFunc(f.found, func(t *Problem) bool { return t.Grade == Down && (t.Group == g || t.Group == fsm.NoGroup) })
+	return slices.ContainsFunc(f.found, func(p *Problem) bool {
+		return p.Grade == Down && (p.Group == g || p.Group == fsm.NoGroup)
+	})
 }
 
 // Uncertain reports whether clients may still write although the problem has the grade Down.
-func (t Problem) Uncertain() bool { return t.Code == "primary-silent" || t.Code == "primary-unhealthy" }
+func (p Problem) Uncertain() bool { return p.Code == "primary-silent" || p.Code == "primary-unhealthy" }
 
 // slowTick is the limit of the alert MatriarchSlowTick.
 const slowTick = time.Second
@@ -138,22 +148,23 @@ func (f *problemFinder) checkRaft() {
 	st, r := f.st, f.cluster.Raft
 	switch {
 	case r.Leader == "" && len(st.LogLoss) > 0:
-		t := f.add("no-leader", fsm.NoGroup, "", "%s", st.Abstentions())
-		t.Does = "waits until a majority of intact voters has elected a leader, which then fills the log"
-		t.Next = "start the other voters; where raft_dir is not mounted, mount it and restart matriarch"
+		p := f.addForCluster("no-leader", "%s", st.Abstentions())
+		p.Does = "waits until a majority of intact voters has elected a leader, which then fills the log"
+		p.Next = "start the other voters; where raft_dir is not mounted, mount it and restart matriarch"
 	case r.Leader == "":
-		t := f.add("no-leader", fsm.NoGroup, "", "%s hears no Raft leader: a majority of the voters (%s) must run and reach each other", st.Name, strings.Join(r.Voters, ", "))
-		t.Since = f.timeAgo(st.Raft.LastContact)
-		if others := slices.DeleteFunc(slices.Clone(r.Voters), func(name string) bool { return name == st.Name }); len(others) > 0 {
-			t.Next = "repair the network, or on each voter that is down (check " + strings.Join(others, ", ") + "): systemctl start matriarch" // only a leader knows which
+		p := f.addForCluster("no-leader", "%s hears no Raft leader: a majority of the voters (%s) must run and reach each other", st.Name, strings.Join(r.Voters, ", "))
+		p.Since = f.timeAgo(st.Raft.LastContact)
+		others := slices.DeleteFunc(slices.Clone(r.Voters), func(name string) bool { return name == st.Name })
+		if len(others) > 0 { // Only a leader knows which voters are down.
+			p.Next = "repair the network, or on each voter that is down (check " + strings.Join(others, ", ") + "): systemctl start matriarch"
 		}
 		if st.failsafeActive() {
-			t.Does = fmt.Sprintf("keeps the primary %s up by failsafe while every member of its group answers", st.Name)
+			p.Does = fmt.Sprintf("keeps the primary %s up by failsafe while every member of its group answers", st.Name)
 		}
 	case !st.Raft.Leads:
-		f.add("old-picture", fsm.NoGroup, "", "the Raft leader %s did not answer, and %s may not know of every trouble", r.Leader, st.Name)
+		f.addForCluster("old-picture", "the Raft leader %s did not answer, and %s may not know of every trouble", r.Leader, st.Name)
 	case st.Raft.SlowestTick > slowTick:
-		f.add("slow-raft", fsm.NoGroup, "", "a Raft commit took %.1f s within the last minute", st.Raft.SlowestTick.Seconds())
+		f.addForCluster("slow-raft", "a Raft commit took %.1f s within the last minute", st.Raft.SlowestTick.Seconds())
 	}
 	if st.State.Nodes[st.Raft.Leader].Arbiter() {
 		f.add("arbiter-leads", fsm.NoGroup, r.Leader, "the arbiter %s is the Raft leader and cannot elect primaries", r.Leader)
@@ -169,11 +180,11 @@ func (f *problemFinder) checkCitus() {
 	switch {
 	case !f.st.State.Cluster.Settings.Citus || !f.st.Raft.Leads:
 	case md == nil:
-		f.add("citus-metadata", fsm.NoGroup, "", "Citus metadata has not been checked yet")
+		f.addForCluster("citus-metadata", "Citus metadata has not been checked yet")
 	case md.Error != "":
-		f.add("citus-metadata", fsm.NoGroup, "", "Citus metadata").withDetail(md.Error)
+		f.addForCluster("citus-metadata", "Citus metadata").withDetail(md.Error)
 	case !md.Synced:
-		f.add("citus-metadata", fsm.NoGroup, "", "Citus metadata is not in sync").
+		f.addForCluster("citus-metadata", "Citus metadata is not in sync").
 			withDetail(strings.Join(slices.Concat(md.Differences, md.Waits), "; "))
 	}
 	if md == nil {
@@ -183,6 +194,6 @@ func (f *problemFinder) checkCitus() {
 		f.add("prepared-transaction", x.Group, "", "%s", x).Since = md.At.Add(-time.Duration(x.Seconds) * time.Second)
 	}
 	for _, db := range md.Left {
-		f.add("database-unlisted", fsm.NoGroup, "", "database %s is no longer in the setting databases", db)
+		f.addForCluster("database-unlisted", "database %s is no longer in the setting databases", db)
 	}
 }

@@ -16,9 +16,9 @@ const (
 func (f *problemFinder) checkArchive(g fsm.Group) {
 	for _, r := range g.Backups.Repositories {
 		if r.Problem() != "" {
-			t := f.addForGroup("repository-unusable", g.ID, "", "%s", r.Problem())
+			p := f.addForGroup("repository-unusable", g.ID, "", "%s", r.Problem())
 			if r.Unavailable != "" {
-				t.Headline = r.Name() + " cannot be read"
+				p.Headline = r.Name() + " cannot be read"
 			}
 		}
 	}
@@ -55,23 +55,22 @@ func (f *problemFinder) checkBackups(g fsm.Group) {
 	case b == nil || b.Succeeded():
 	case b.ChecksumErrors:
 		node := f.st.State.Name(b.Node)
-		t := f.addForGroup("checksum-errors", g.ID, node, "the last backup failed").withDetail(b.Detail)
-		t.Since = b.Ended
+		f.addForGroup("checksum-errors", g.ID, node, "the last backup failed").withDetail(b.Detail).Since = b.Ended
 	case !b.Interrupted():
-		t := f.addForGroup("backup-failed", g.ID, "", "the last backup failed").withDetail(b.Detail)
-		if t.Since = b.Ended; b.Stored {
-			t.Does = "makes the next backup as backup_at says"
+		p := f.addForGroup("backup-failed", g.ID, "", "the last backup failed").withDetail(b.Detail)
+		if p.Since = b.Ended; b.Stored {
+			p.Does = "makes the next backup as backup_at says"
 		}
 	case g.Backups.Run == nil:
-		t := f.addForGroup("backup-failed", g.ID, "", "a change or restart of the primary interrupted the last backup")
-		t.Since, t.Does, t.Next = b.Ended, "repeats the interrupted backup after a minute", "wait; to follow it: matriarch backup list --group {group}"
+		p := f.addForGroup("backup-failed", g.ID, "", "a change or restart of the primary interrupted the last backup")
+		p.Since, p.Does = b.Ended, "repeats the interrupted backup after a minute"
+		p.Next = "wait; to follow it: matriarch backup list --group {group}"
 		if missing != nil {
-			missing.Does, missing.Next = t.Does, t.Next
+			missing.Does, missing.Next = p.Does, p.Next
 		}
 	}
 	if why := g.Backups.RestoreTestFailure(); why != "" && g.Backups.Tested != nil {
-		t := f.addForGroup("restore-test-failed", g.ID, "", "the last restore test failed: %s", why)
-		t.Since = g.Backups.Tested.Ended
+		f.addForGroup("restore-test-failed", g.ID, "", "the last restore test failed: %s", why).Since = g.Backups.Tested.Ended
 	}
 	for _, b := range g.Backups.Kept {
 		if slices.Contains(g.Backups.Repository(b.Repo).Damaged, b.Label) {
@@ -113,6 +112,6 @@ func (f *problemFinder) checkRestorePoints() {
 		}
 	}
 	if age := f.st.At.Sub(since); age > maxMissedPoints*every {
-		f.add("no-restore-point", fsm.NoGroup, "", "no restore point for %s, so %s: %s", Span(age), effect, f.st.RestorePointError).Since = since
+		f.addForCluster("no-restore-point", "no restore point for %s, so %s: %s", Span(age), effect, f.st.RestorePointError).Since = since
 	}
 }

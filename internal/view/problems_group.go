@@ -31,9 +31,9 @@ func (f *problemFinder) checkWrites(g Group, raw fsm.Group) bool {
 	case raw.SystemID == "":
 		f.add("not-initialised", g.ID, "", "group %d is not initialised", g.ID)
 	case g.Primary == "" || raw.Lease.Revoked:
-		t := f.add("no-primary", g.ID, "", "group %d has no primary", g.ID)
-		t.Since = lost
-		f.explainElection(t, raw)
+		p := f.add("no-primary", g.ID, "", "group %d has no primary", g.ID)
+		p.Since = lost
+		f.explainElection(p, raw)
 	case g.Waiting && !g.Open:
 		f.add("commits-wait", g.ID, "", "group %d is strict and waiting for a standby: %s opens once %s confirmed its first commit", g.ID, g.Primary, pluralize(k, "standby has", "standbys have")).Since = lost
 	case g.Waiting:
@@ -59,7 +59,8 @@ func (f *problemFinder) primaryLostAt(g fsm.Group) time.Time {
 			switch ago, silent := f.st.Silence(end.Node); {
 			case silent && ago > 0 && f.timeAgo(ago).Before(end.At):
 				return f.timeAgo(ago)
-			case silent && ago == 0 && end.Kind == fsm.EventExpired: // this leader never heard it, but a lease expires only after a silence of ttl
+			case silent && ago == 0 && end.Kind == fsm.EventExpired:
+				// This leader has had no keepalive from the node, but a lease expires only after a silence of one TTL.
 				return end.At.Add(-f.st.State.Cluster.Settings.TTL)
 			}
 			return end.At
@@ -69,31 +70,39 @@ func (f *problemFinder) primaryLostAt(g fsm.Group) time.Time {
 }
 
 // explainElection says what the election of a primary waits for.
-func (f *problemFinder) explainElection(t *Problem, g fsm.Group) {
+func (f *problemFinder) explainElection(p *Problem, g fsm.Group) {
 	s, plan := f.st.State, f.st.Plans[g.ID]
-	var missing []string
-	for _, n := range s.Members(g.ID) {
-		needed := n.ID == g.LastHolder || g.Sync.Unknown || slices.ContainsFunc(g.Sync.Pairs, func(p fsm.Pair) bool { return p.Has(n.ID) })
-		if _, silent := f.st.Silence(n.ID); silent && needed {
-			missing = append(missing, n.Name)
-		}
-	}
+	missing := f.silentMembers(g.ID, func(id fsm.NodeID) bool {
+		isSync := slices.ContainsFunc(g.Sync.Pairs, func(p fsm.Pair) bool { return p.Has(id) })
+		return isSync || id == g.LastHolder || g.Sync.Unknown
+	})
 	switch {
 	case g.Paused && g.Op == nil:
-		t.Does = fmt.Sprintf("waits for %s and promotes no other member", s.Name(g.LastHolder))
-		t.Next = fmt.Sprintf("start %s, or: matriarch failover --group {group}", s.Name(g.LastHolder))
+		p.Does = fmt.Sprintf("waits for %s and promotes no other member", s.Name(g.LastHolder))
+		p.Next = fmt.Sprintf("start %s, or: matriarch failover --group {group}", s.Name(g.LastHolder))
 	case plan.Class == decide.ClassNoQuorum && len(missing) > 0:
-		t.Does = fmt.Sprintf("waits for %s, which may have newer commits (%s)", strings.Join(missing, " or "), plan.Rule)
-		t.Next = "start " + strings.Join(missing, " and ")
+		p.Does = fmt.Sprintf("waits for %s, which may have newer commits (%s)", strings.Join(missing, " or "), plan.Rule)
+		p.Next = "start " + strings.Join(missing, " and ")
 	case plan.Class == decide.ClassNoQuorum:
-		t.Does = "waits until it is sure that a member has every commit (" + plan.Rule + ")"
+		p.Does = "waits until it is sure that a member has every commit (" + plan.Rule + ")"
 	case plan.Class == decide.ClassNoCandidate:
-		t.Does, t.Next = "finds no member that it may promote ("+plan.Rule+")", "matriarch explain --group {group}"
+		p.Does = "finds no member that it may promote (" + plan.Rule + ")"
+		p.Next = "matriarch explain --group {group}"
 	case plan.Class == decide.ClassAwaitingLeaseEnd:
-		t.Does = fmt.Sprintf("waits up to %s for the lease of %s to end (%s)", Span(g.Lease.TTL), s.Name(g.Lease.Holder), plan.Rule)
+		p.Does = fmt.Sprintf("waits up to %s for the lease of %s to end (%s)", Span(g.Lease.TTL), s.Name(g.Lease.Holder), plan.Rule)
 	case g.Op != nil:
-		t.Does = describeOperation(g)
+		p.Does = describeOperation(g)
 	}
+}
+
+// silentMembers returns the names of the group's silent members that are needed.
+func (f *problemFinder) silentMembers(g fsm.GroupID, isNeeded func(fsm.NodeID) bool) (names []string) {
+	for _, n := range f.st.State.Members(g) {
+		if _, silent := f.st.Silence(n.ID); silent && isNeeded(n.ID) {
+			names = append(names, n.Name)
+		}
+	}
+	return names
 }
 
 func describeOperation(g fsm.Group) string {
@@ -114,8 +123,8 @@ func (f *problemFinder) checkDurability(g Group, raw fsm.Group) {
 	case g.Degraded && k > 0:
 		f.addForGroup("degraded", g.ID, "", "commits wait for %s instead of %d", pluralize(k, "standby", "standbys"), g.SyncCount).Next = f.degradedHint(g.ID)
 	case g.Degraded:
-		t := f.addForGroup("degraded", g.ID, "", "commits stand on %s alone", g.Primary)
-		t.Since, t.Next = f.unreplicatedSince(raw), f.degradedHint(g.ID)
+		p := f.addForGroup("degraded", g.ID, "", "commits stand on %s alone", g.Primary)
+		p.Since, p.Next = f.unreplicatedSince(raw), f.degradedHint(g.ID)
 	case len(g.Joint) > 0:
 		f.addForGroup("sync-changing", g.ID, g.Primary, "the synchronous set is changing from %s", strings.Join(g.Joint, " to "))
 	}
@@ -140,7 +149,7 @@ func (f *problemFinder) degradedHint(g fsm.GroupID) string {
 			stuck = "if it lasts: matriarch explain " + m.Name
 		}
 	}
-	return cmp.Or(down, stuck, lagging, rebuilding, ProblemKinds[rank("degraded")].Next)
+	return cmp.Or(down, stuck, lagging, rebuilding, newProblem("degraded").Next)
 }
 
 // unreplicatedSince is when the present primary lost its last synchronous standby.
@@ -157,9 +166,9 @@ func (f *problemFinder) checkPolicy(g Group, raw fsm.Group) {
 		f.addForGroup("paused", g.ID, "", "automatic_failover is off").Since = f.st.lastEvent(g.ID, fsm.EventFailoverOff, "").At
 	}
 	if r := g.Restore; r != nil {
-		t := f.addForGroup("restoring", g.ID, "", "%s is restoring it to %s", r.By, Time(r.To, time.UTC))
-		if t.Since = r.At; r.Final {
-			t.Next = "wait: it can no longer be cancelled"
+		p := f.addForGroup("restoring", g.ID, "", "%s is restoring it to %s", r.By, Time(r.To, time.UTC))
+		if p.Since = r.At; r.Final {
+			p.Next = "wait: it can no longer be cancelled"
 		}
 	}
 	switch m := g.Maintenance; {
@@ -178,22 +187,16 @@ func (f *problemFinder) checkPolicy(g Group, raw fsm.Group) {
 }
 
 func (f *problemFinder) addSlowFailover(g fsm.Group, why string) {
-	members := f.st.State.Members(g.ID)
-	if len(members) < 2 {
-		t := f.add("too-few-standbys", g.ID, "", "group %d has no standby, so it cannot fail over", g.ID)
-		t.Does, t.Next = "restarts the primary if it fails", "join another host to the group: matriarch token create"
+	if len(f.st.State.Members(g.ID)) < 2 {
+		p := f.add("too-few-standbys", g.ID, "", "group %d has no standby, so it cannot fail over", g.ID)
+		p.Does, p.Next = "restarts the primary if it fails", "join another host to the group: matriarch token create"
 		return
 	}
 	if g.Sync.Target().K == 0 { // no standby could take over at all, however long it waited
 		f.add("slow-failover", g.ID, "", "group %d cannot fail over while it has no synchronous standby", g.ID).Does = "waits for the primary to return if it fails"
 		return
 	}
-	var missing []string
-	for _, n := range members {
-		if _, silent := f.st.Silence(n.ID); silent && g.Sync.Target().Has(n.ID) {
-			missing = append(missing, n.Name)
-		}
-	}
+	missing := f.silentMembers(g.ID, g.Sync.Target().Has)
 	if len(missing) >= g.Sync.Target().K { // they alone may have confirmed a commit
 		f.addForGroup("slow-failover", g.ID, "", "a failover would wait for %s to return", strings.Join(missing, " or ")).Does = "promotes no standby that may lack commits"
 		return

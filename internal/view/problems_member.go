@@ -38,32 +38,33 @@ func (f *problemFinder) checkMember(m Member) {
 }
 
 func (f *problemFinder) addSilentMember(m Member, n fsm.Node, g fsm.Group) {
-	var t *Problem
+	var p *Problem
 	ago, _ := f.st.Silence(m.ID)
 	switch {
 	case f.st.Unfenced(n):
-		t = f.addForMember(m, "unfenced", "%s is silent, and the former primary may still run there and take writes that will be lost", m.Name)
+		p = f.addForMember(m, "unfenced", "%s is silent, and the former primary may still run there and take writes that will be lost", m.Name)
 	case m.Role == RolePrimary && g.Maintenance == nil && !g.Lease.Revoked:
-		t = f.addForMember(m, "primary-silent", "%s is silent, and it is the primary of group %d", m.Name, m.Group)
+		p = f.addForMember(m, "primary-silent", "%s is silent, and it is the primary of group %d", m.Name, m.Group)
 		switch {
 		case needsPrimary(f.st, g):
-			t.Does, t.Next = "waits for {node}: no running standby is sure to have every commit", "start {node}"
+			p.Does, p.Next = "waits for {node}: no running standby is sure to have every commit", "start {node}"
 		case g.Paused:
-			t.Does, t.Next = "waits for {node} and promotes no other member", "start {node}, or: matriarch failover --group {group}"
+			p.Does, p.Next = "waits for {node} and promotes no other member", "start {node}, or: matriarch failover --group {group}"
 		case ago > 0:
-			t.Does = "elects a new primary when the lease ends, within " + Span(g.Lease.TTL-ago)
+			p.Does = "elects a new primary when the lease ends, within " + Span(g.Lease.TTL-ago)
 		}
 	default:
-		t = f.addForMember(m, "node-silent", "%s is silent", m.Name)
+		p = f.addForMember(m, "node-silent", "%s is silent", m.Name)
 	}
-	t.Since = f.timeAgo(ago)
+	p.Since = f.timeAgo(ago)
 }
 
 func (f *problemFinder) checkPrimary(m Member, n fsm.Node, g fsm.Group) {
 	if m.State == fsm.StateStopped && g.Maintenance != nil {
 		f.addForMember(m, "primary-stopped", "PostgreSQL is stopped on %s, the primary of group %d", m.Name, m.Group)
 	}
-	if self := f.st.Self; m.ID == f.st.Node && self != nil && g.Maintenance == nil && !g.Lease.Revoked && !f.st.failsafeActive() {
+	mustRenew := g.Maintenance == nil && !g.Lease.Revoked && !f.st.failsafeActive()
+	if self := f.st.Self; mustRenew && m.ID == f.st.Node && self != nil {
 		if left := self.LeaseLeft.Seconds(); left > 0 && left < leaseShort*g.Lease.TTL.Seconds() {
 			f.addForMember(m, "lease-late", "%s renews its lease late", m.Name).
 				withDetail(fmt.Sprintf("%.1f of %s are left", left, Span(g.Lease.TTL)))
@@ -87,14 +88,14 @@ func (f *problemFinder) checkStandby(m Member, n fsm.Node, g fsm.Group) {
 		if m.State == fsm.StateRunning {
 			m.State = "PostgreSQL is up but receives no WAL"
 		}
-		t := f.addForMember(m, "not-streaming", "%s does not stream", m.Name).withDetail(string(m.State)).withDetail(m.Failure)
+		p := f.addForMember(m, "not-streaming", "%s does not stream", m.Name).withDetail(string(m.State)).withDetail(m.Failure)
 		switch {
 		case g.Maintenance != nil:
-			t.Does = "starts no server during maintenance"
+			p.Does = "starts no server during maintenance"
 		case n.Report.RuleClass == decide.ClassNeedsOperator:
-			t.Does = "leaves its data directory alone until you decide"
+			p.Does = "leaves its data directory alone until you decide"
 		case m.isRebuilding():
-			t.Next = m.rebuildHint()
+			p.Next = m.rebuildHint()
 		}
 	case n.Report.Cascades || m.Delay != "": // It is not meant to be synchronous.
 	case decide.InPrimaryZone(f.st.State, g.Lease.Holder, n): // It is synchronous only when too few others are.
@@ -120,17 +121,17 @@ func (f *problemFinder) addUnhealthyMember(m Member, n fsm.Node) {
 	if m.Role == RolePrimary {
 		code = "primary-unhealthy"
 	}
-	t := f.addForMember(m, code, "%s is unhealthy", m.Name).withDetail(m.Fault)
-	t.Since = f.st.lastEvent(m.Group, fsm.EventUnhealthy, n.ID).At
+	p := f.addForMember(m, code, "%s is unhealthy", m.Name).withDetail(m.Fault)
+	p.Since = f.st.lastEvent(m.Group, fsm.EventUnhealthy, n.ID).At
 	if m.Role != RolePrimary {
 		return
 	}
 	switch plan := f.st.Plans[m.Group]; plan.Class {
 	case decide.ClassUnhealthyStays: // Only the leader's rule knows the reason.
-		t.Text = plan.Reason
-		t.Does, t.Next = "leaves {node} primary ("+plan.Rule+")", "repair the host, or: matriarch failover --group {group}"
+		p.Text = plan.Reason
+		p.Does, p.Next = "leaves {node} primary ("+plan.Rule+")", "repair the host, or: matriarch failover --group {group}"
 	case decide.ClassMaintenance:
-		t.Does = "does not fail over during maintenance"
+		p.Does = "does not fail over during maintenance"
 	}
 }
 

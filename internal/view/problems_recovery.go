@@ -22,13 +22,7 @@ type ZoneWarning struct {
 
 // ZoneWarnings words decide.ZoneRisks for status and doctor.
 func ZoneWarnings(st Status) (warnings []ZoneWarning) {
-	var voters []fsm.NodeID
-	for id, suffrage := range st.Raft.Suffrage {
-		if suffrage == "voter" {
-			voters = append(voters, id)
-		}
-	}
-	for _, risk := range decide.ZoneRisks(st.State, voters) {
+	for _, risk := range decide.ZoneRisks(st.State, st.Raft.voters()) {
 		who, why, hint := fmt.Sprintf("group %d", risk.Group), "", ""
 		switch risk.Cause {
 		case decide.ZoneHasRaftQuorum:
@@ -58,7 +52,7 @@ func (f *problemFinder) checkZones() {
 
 func (f *problemFinder) checkSuperseded() {
 	if by := f.st.Superseded; by != nil {
-		f.add("superseded", fsm.NoGroup, "", "%s belongs to a cluster that 'matriarch recover' has replaced by "+
+		f.addForCluster("superseded", "%s belongs to a cluster that 'matriarch recover' has replaced by "+
 			"incarnation %d", f.st.Name, by.Incarnation).Next = RejoinHint(*by)
 	}
 }

@@ -34,12 +34,12 @@ func (o *ProblemTracker) Observe(st Status) map[string]time.Time {
 	if !settled { // what the picture lacks may not have ended
 		maps.Copy(next, o.began)
 	}
-	for _, t := range NewCluster(st).Problems {
-		at, known := o.began[t.Key()]
+	for _, p := range NewCluster(st).Problems {
+		at, known := o.began[p.Key()]
 		if !known && settled {
 			at = st.At
 		}
-		next[t.Key()] = at
+		next[p.Key()] = at
 	}
 	o.last, o.began = st.At, next
 	return next

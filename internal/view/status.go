@@ -62,6 +62,15 @@ type Raft struct {
 	SlowestTick time.Duration         `json:"slowest_tick_ns"` // of the last minute, on the leader
 }
 
+func (r Raft) voters() (ids []fsm.NodeID) {
+	for id, suffrage := range r.Suffrage {
+		if suffrage == "voter" {
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}
+
 // Self is the node's own loop and server.
 type Self struct {
 	Age        time.Duration      `json:"age_ns"` // of the newest decision
@@ -153,7 +162,8 @@ func NewSelf(snap *agent.Snapshot, now time.Time, p Processes) *Self {
 	}
 	s.Postgres = Postgres{Reachable: v.PG.Reachable, Why: v.PG.UnreachableReason, InRecovery: v.PG.InRecovery, Streaming: v.PG.Streaming, Phase: string(v.Conf.Phase), Replay: snap.Replay}
 	for _, x := range v.PG.Senders {
-		s.Postgres.Senders = append(s.Postgres.Senders, Sender{Node: x.Node, Streaming: x.Streaming, Lag: x.Lag, Missing: x.Missing})
+		sender := Sender{Node: x.Node, Streaming: x.Streaming, Lag: x.Lag, Missing: x.Missing}
+		s.Postgres.Senders = append(s.Postgres.Senders, sender)
 	}
 	return s
 }

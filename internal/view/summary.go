@@ -27,11 +27,13 @@ const healthyHeadline = "All groups take writes"
 
 func newSummary(st Status, c Cluster) Summary {
 	s := Summary{Headline: healthyHeadline, Last: lastChange(st, c.Groups), Age: max(st.Raft.LastContact, 0), Old: !st.Raft.Leads}
-	var t Problem
+	var p Problem
 	if len(c.Problems) > 0 {
-		t = c.Problems[0]
+		p = c.Problems[0]
 	}
-	unsaved := slices.IndexFunc(c.Problems, func(t Problem) bool { return t.Code == "no-backup" && len(st.State.Groups[t.Group].Usable()) == 0 })
+	unsaved := slices.IndexFunc(c.Problems, func(p Problem) bool {
+		return p.Code == "no-backup" && len(st.State.Groups[p.Group].Usable()) == 0
+	})
 	switch {
 	case st.Superseded != nil:
 		s.Sign = Down.Sign()
@@ -41,29 +43,28 @@ func newSummary(st Status, c Cluster) Summary {
 	case st.Raft.Leader == "" && st.Raft.Suffrage[st.Node] == "voter":
 		s.Sign, s.Headline = Down.Sign(), noMajorityHeadline(st)
 	case s.Old:
-		k := ProblemKinds[rank("old-picture")]
-		t = Problem{Grade: k.Grade, Does: k.Does, Next: k.Next, Runbook: k.Runbook}
+		p = newProblem("old-picture")
 		s.Sign, s.Headline = "?", fmt.Sprintf("Old picture: %s heard the leader %s ago", st.Name, Span(s.Age))
 		if st.Raft.LastContact < 0 {
 			s.Headline = fmt.Sprintf("Old picture: %s has heard no leader since it started", st.Name)
 		}
-	case t.Grade == Down:
+	case p.Grade == Down:
 		s.Sign, s.Headline = Down.Sign(), noWritesHeadline(st, c.Problems)
 	case c.Misrouted() != "":
-		k := ProblemKinds[rank("citus-metadata")]
-		t = Problem{Grade: k.Grade, Does: k.Does, Next: k.Next, Runbook: k.Runbook}
+		p = newProblem("citus-metadata")
 		s.Sign, s.Headline = Risk.Sign(), c.Misrouted()
-	case t.Grade == Risk:
-		s.Sign, s.Headline = Risk.Sign(), healthyHeadline+". "+riskHeadline(t)
-	case t.Code == "paused" || t.Code == "maintenance" || t.Code == "maintenance-overdue":
+	case p.Grade == Risk:
+		s.Sign, s.Headline = Risk.Sign(), healthyHeadline+". "+riskHeadline(p)
+	case p.Code == "paused" || p.Code == "maintenance" || p.Code == "maintenance-overdue":
 		s.Sign, s.Headline = "=", healthyHeadline+". "+failoverOffHeadline(st, c)
 	case unsaved >= 0: // the problem stays a note, or a playbook that waits for health would wait for the first backup
-		t = c.Problems[unsaved]
-		t.Grade, s.Sign, s.Headline = Risk, Risk.Sign(), fmt.Sprintf("%s. Group %d at risk: it has no usable backup", healthyHeadline, t.Group)
+		p = c.Problems[unsaved]
+		p.Grade, s.Sign = Risk, Risk.Sign()
+		s.Headline = fmt.Sprintf("%s. Group %d at risk: it has no usable backup", healthyHeadline, p.Group)
 	default:
-		t = Problem{}
+		p = Problem{}
 	}
-	s.Grade, s.Now, s.You, s.Runbook = t.Grade, t.Does, t.Next, t.Runbook
+	s.Grade, s.Now, s.You, s.Runbook = p.Grade, p.Does, p.Next, p.Runbook
 	for _, g := range c.Groups {
 		if g.Operation != nil && s.Now == "" {
 			s.Now = describeOperation(st.State.Groups[g.ID])
@@ -96,12 +97,16 @@ func (c Cluster) Misrouted() string {
 // from them.
 func noMajorityHeadline(st Status) string {
 	age, ttl := st.Raft.LastContact, st.State.Cluster.Settings.TTL
+	var hasFailsafe, hasMaintenance bool
+	for _, g := range st.State.Groups {
+		hasFailsafe, hasMaintenance = hasFailsafe || g.Failsafe, hasMaintenance || g.Maintenance != nil
+	}
 	switch {
 	case st.failsafeActive():
 		return fmt.Sprintf("No majority: nothing can change, %s takes writes by failsafe", st.Name)
-	case slices.ContainsFunc(st.State.GroupIDs(), func(id fsm.GroupID) bool { return st.State.Groups[id].Failsafe }):
+	case hasFailsafe:
 		return "No majority: writes go on only where failsafe keeps a primary up"
-	case slices.ContainsFunc(st.State.GroupIDs(), func(id fsm.GroupID) bool { return st.State.Groups[id].Maintenance != nil }):
+	case hasMaintenance:
 		return "No majority: writes can go on only in groups under maintenance"
 	case age < 0:
 		return fmt.Sprintf("No majority: writes stop or have stopped, unless %s is only cut off", st.Name)
@@ -112,31 +117,32 @@ func noMajorityHeadline(st Status) string {
 }
 
 func noWritesHeadline(st Status, all []Problem) string {
-	t := all[0]
-	text := fmt.Sprintf("Group %d takes no writes", t.Group)
-	switch t.Code {
+	p := all[0]
+	g := st.State.Groups[p.Group]
+	text := fmt.Sprintf("Group %d takes no writes", p.Group)
+	switch p.Code {
 	case "two-primaries":
-		text = fmt.Sprintf("Group %d has two writable servers", t.Group)
+		text = fmt.Sprintf("Group %d has two writable servers", p.Group)
 	case "read-only":
-		text = fmt.Sprintf("Group %d takes no writes: %s is read-only", t.Group, t.Node)
+		text = fmt.Sprintf("Group %d takes no writes: %s is read-only", p.Group, p.Node)
 	case "primary-silent":
-		text = fmt.Sprintf("Group %d may take no writes: %s is silent", t.Group, t.Node)
+		text = fmt.Sprintf("Group %d may take no writes: %s is silent", p.Group, p.Node)
 	case "primary-unhealthy":
-		text = fmt.Sprintf("Group %d may take no writes: %s is unhealthy", t.Group, t.Node)
+		text = fmt.Sprintf("Group %d may take no writes: %s is unhealthy", p.Group, p.Node)
 	}
-	if !t.Since.IsZero() {
+	if !p.Since.IsZero() {
 		text += " for "
-		if ago, silent := st.Silence(st.State.Groups[t.Group].LastHolder); silent && ago == 0 { // it went before this leader came
+		if ago, silent := st.Silence(g.LastHolder); silent && ago == 0 { // The silence began before this term.
 			text += "at least "
 		}
-		text += Span(st.At.Sub(t.Since))
+		text += Span(st.At.Sub(p.Since))
 	}
-	if g := st.State.Groups[t.Group]; g.Maintenance != nil || g.Paused && g.Op == nil && t.Code != "primary-opening" {
+	if g.Maintenance != nil || g.Paused && g.Op == nil && p.Code != "primary-opening" {
 		text += ". Failover is off: you must act"
 	}
 	var more []fsm.GroupID
 	for _, x := range all {
-		if x.Grade == Down && x.Group != t.Group {
+		if x.Grade == Down && x.Group != p.Group {
 			more = append(more, x.Group)
 		}
 	}
@@ -147,11 +153,11 @@ func noWritesHeadline(st Status, all []Problem) string {
 }
 
 // riskHeadline returns the part of the summary's headline that names a risk.
-func riskHeadline(t Problem) string {
-	if t.Group == fsm.NoGroup {
-		return "At risk: " + t.Headline
+func riskHeadline(p Problem) string {
+	if p.Group == fsm.NoGroup {
+		return "At risk: " + p.Headline
 	}
-	return fmt.Sprintf("Group %d at risk: %s", t.Group, t.Headline)
+	return fmt.Sprintf("Group %d at risk: %s", p.Group, p.Headline)
 }
 
 // failoverOffHeadline names the groups that do not fail over and, if it is one, who asked for that.

@@ -35,6 +35,6 @@ func (u Upgrade) Open() bool { return u.Known > u.Gate }
 
 func (f *problemFinder) checkUpgrade() {
 	if u := NewUpgrade(f.st.State); u.Open() {
-		f.add("upgrade-open", fsm.NoGroup, "", "the upgrade is not finished: every node knows command version %d, the cluster uses %d", u.Known, u.Gate)
+		f.addForCluster("upgrade-open", "the upgrade is not finished: every node knows command version %d, the cluster uses %d", u.Known, u.Gate)
 	}
 }

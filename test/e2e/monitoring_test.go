@@ -10,9 +10,9 @@ import (
 	"strings"
 	"testing"
 
-	"matriarch/deploy/monitoring"
 	"matriarch/test/harness"
 	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/monitoring"
 	"matriarch/test/harness/turn"
 )
 

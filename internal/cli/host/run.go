@@ -29,7 +29,7 @@ func runNode(ctx context.Context, f *cmdutil.Factory) error {
 	if err != nil {
 		return err
 	}
-	log, _, err := obs.NewLogger(f.Err, obs.LogOptions{Level: cfg.Log.Level, Format: cfg.Log.Format})
+	log, err := obs.NewLogger(f.Err, cfg.Log.Level, cfg.Log.Format)
 	if err != nil {
 		return err
 	}

@@ -1,9 +1,12 @@
+// Package monitoring reads the alert rules and the dashboard in deploy/monitoring, and finds the metrics and labels
+// that their queries use.
 package monitoring
 
 import (
-	_ "embed" // the files below
+	"bytes"
 	"encoding/json"
 	"fmt"
+	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -12,11 +15,8 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-//go:embed alerts.yml
-var alertsFile []byte
-
-//go:embed dashboard.json
-var dashboardFile []byte
+// dir is relative to the directory of the test, which must be two levels below the root of the repository.
+const dir = "../../deploy/monitoring/"
 
 // Alert is one rule.
 type Alert struct {
@@ -35,7 +35,11 @@ func Alerts() ([]Alert, error) {
 			Rules []Alert `yaml:"rules"`
 		} `yaml:"groups"`
 	}
-	dec := yaml.NewDecoder(strings.NewReader(string(alertsFile)))
+	data, err := os.ReadFile(dir + "alerts.yml")
+	if err != nil {
+		return nil, err
+	}
+	dec := yaml.NewDecoder(bytes.NewReader(data))
 	dec.KnownFields(true)
 	if err := dec.Decode(&file); err != nil {
 		return nil, fmt.Errorf("alerts.yml: %w", err)
@@ -57,8 +61,12 @@ func Alerts() ([]Alert, error) {
 
 // DashboardQueries are all queries of the dashboard, by what they are for.
 func DashboardQueries() (map[string]string, error) {
+	data, err := os.ReadFile(dir + "dashboard.json")
+	if err != nil {
+		return nil, err
+	}
 	var file any
-	if err := json.Unmarshal(dashboardFile, &file); err != nil {
+	if err := json.Unmarshal(data, &file); err != nil {
 		return nil, fmt.Errorf("dashboard.json: %w", err)
 	}
 	out := map[string]string{}
