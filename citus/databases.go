@@ -63,7 +63,8 @@ func (p *Pool) createDatabase(ctx context.Context, addr plan.Addr, database stri
 	if made, err := metadata.WasDatabaseCreated(ctx, c, database); err != nil || made {
 		return err
 	}
-	if _, err := c.Exec(ctx, "SET citus.enable_ddl_propagation = off"); err != nil { // Citus may be in this database, too
+	// This database may have Citus too.
+	if _, err := c.Exec(ctx, "SET citus.enable_ddl_propagation = off"); err != nil {
 		return err
 	}
 	if !there {
@@ -90,7 +91,8 @@ func (p *Pool) prepareDatabase(ctx context.Context, c *pgx.Conn) error {
 			"SET LOCAL log_error_verbosity = terse", // A more verbose error would show the password.
 			"CREATE SCHEMA IF NOT EXISTS matriarch",
 			`CREATE TABLE IF NOT EXISTS matriarch.conductor (
-				one bool PRIMARY KEY DEFAULT true CHECK (one), term bigint NOT NULL, at timestamptz NOT NULL DEFAULT now())`,
+				one bool PRIMARY KEY DEFAULT true CHECK (one), term bigint NOT NULL,
+					at timestamptz NOT NULL DEFAULT now())`,
 			createSequenceBlocks,
 		} {
 			if _, err := tx.Exec(ctx, sql); err != nil {
@@ -110,7 +112,9 @@ func (p *Pool) prepareDatabase(ctx context.Context, c *pgx.Conn) error {
 func (p *Pool) writePassword(ctx context.Context, tx pgx.Tx) error {
 	info := p.Dialer.Authinfo()
 	var have string
-	err := tx.QueryRow(ctx, "SELECT coalesce((SELECT authinfo FROM pg_dist_authinfo WHERE rolename = current_user AND nodeid = 0), '')").Scan(&have)
+	const current = `SELECT coalesce(
+		(SELECT authinfo FROM pg_dist_authinfo WHERE rolename = current_user AND nodeid = 0), '')`
+	err := tx.QueryRow(ctx, current).Scan(&have)
 	if err == nil && have != info {
 		_, err = tx.Exec(ctx, "DELETE FROM pg_dist_authinfo WHERE rolename = current_user AND nodeid = 0")
 	}

@@ -45,8 +45,10 @@ func startRebalance(ctx context.Context, q metadata.Querier, o RebalanceOptions,
 
 // listSoleShards names the tables with shards that no other group has.
 func listSoleShards(ctx context.Context, q metadata.Querier, g fsm.GroupID) ([]string, error) {
-	const sql = `SELECT logicalrelid::text, array_agg(shardid ORDER BY shardid) FROM pg_dist_placement p JOIN pg_dist_shard s USING (shardid)
-		WHERE groupid = $1::int AND NOT EXISTS (SELECT FROM pg_dist_placement o WHERE o.shardid = p.shardid AND o.groupid <> p.groupid)
+	const sql = `SELECT logicalrelid::text, array_agg(shardid ORDER BY shardid) FROM pg_dist_placement p
+		JOIN pg_dist_shard s USING (shardid)
+		WHERE groupid = $1::int AND NOT EXISTS (SELECT FROM pg_dist_placement o WHERE o.shardid = p.shardid
+			AND o.groupid <> p.groupid)
 		GROUP BY logicalrelid ORDER BY logicalrelid::text`
 	return listShards(ctx, q, sql, g)
 }
@@ -68,7 +70,8 @@ func listShards(ctx context.Context, q metadata.Querier, sql string, g fsm.Group
 		if len(ids) > most {
 			more = fmt.Sprintf(" and %d more", len(ids)-most)
 		}
-		return fmt.Sprintf("table %s shard %s%s", table, strings.Trim(fmt.Sprint(ids[:min(most, len(ids))]), "[]"), more), nil
+		shown := strings.Trim(fmt.Sprint(ids[:min(most, len(ids))]), "[]")
+		return fmt.Sprintf("table %s shard %s%s", table, shown, more), nil
 	})
 }
 
@@ -218,7 +221,8 @@ func (adm *Admin) removeRows(ctx context.Context, s *metadata.Session, database 
 		if err != nil {
 			return err
 		}
-		slices.SortStableFunc(a.Rows, func(x, y plan.Row) int { return strings.Compare(y.Role, x.Role) }) // the primary's row last
+		// The primary's row goes last.
+		slices.SortStableFunc(a.Rows, func(x, y plan.Row) int { return strings.Compare(y.Role, x.Role) })
 		steps := records
 		for _, r := range a.Rows {
 			if r.Group == g {
@@ -231,7 +235,9 @@ func (adm *Admin) removeRows(ctx context.Context, s *metadata.Session, database 
 
 // onCoordinator calls f with a new session, after verifying that the server is the coordinator's expected primary. A
 // separate session keeps slow work from delaying Reconcile.
-func (adm *Admin) onCoordinator(ctx context.Context, term uint64, want plan.Wanted, f func(context.Context, *metadata.Session) error) error {
+func (adm *Admin) onCoordinator(
+	ctx context.Context, term uint64, want plan.Wanted, f func(context.Context, *metadata.Session) error,
+) error {
 	at := want.Primaries[0]
 	if at.Addr.IsZero() {
 		return errors.New("the coordinator has no primary now: try again after its failover")
@@ -248,7 +254,8 @@ func (adm *Admin) onCoordinator(ctx context.Context, term uint64, want plan.Want
 		return err
 	}
 	if a.Extension == "" || plan.IsWrongServer(at, a) {
-		return fmt.Errorf("the server at %s is not the coordinator's primary, or has no Citus in %s yet: try again", at.Addr, want.Database)
+		return fmt.Errorf("the server at %s is not the coordinator's primary, or has no Citus in %s yet: try again",
+			at.Addr, want.Database)
 	}
 	return f(ctx, &metadata.Session{Conn: c, Term: term})
 }

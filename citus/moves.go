@@ -60,8 +60,10 @@ type Progress struct {
 	Moves []Move `json:"moves"`         // current moves, including those outside a job
 }
 
-const currentMovesSQL = `SELECT table_name::text, shardid, coalesce(source_shard_size, 0), coalesce(target_shard_size, 0), sourcename, sourceport,
-	targetname, targetport, CASE progress WHEN 0 THEN 'waiting' WHEN 1 THEN 'moving' ELSE 'done' END, coalesce(status, '')
+const currentMovesSQL = `SELECT table_name::text, shardid, coalesce(source_shard_size, 0),
+	coalesce(target_shard_size, 0), sourcename, sourceport,
+	targetname, targetport, CASE progress WHEN 0 THEN 'waiting' WHEN 1 THEN 'moving' ELSE 'done' END,
+		coalesce(status, '')
 	FROM get_rebalance_progress()`
 
 func moveColumns(m *Move) []any {
@@ -150,11 +152,13 @@ func (adm *Admin) MovesRunning(ctx context.Context, want plan.Wanted) ([]string,
 	var out []string
 	if g.Job != nil && g.Job.Active() {
 		done, all := g.Job.Done()
-		out = append(out, fmt.Sprintf("rebalance job %d of database %s is %s, %d of %d moves done", g.Job.ID, want.Database, g.Job.State, done, all))
+		out = append(out, fmt.Sprintf("rebalance job %d of database %s is %s, %d of %d moves done",
+			g.Job.ID, want.Database, g.Job.State, done, all))
 	}
 	for _, m := range g.Moves {
 		if m.State != "done" {
-			out = append(out, fmt.Sprintf("shard %d of %s in database %s moves from %s to %s", m.Shard, m.Table, want.Database, m.From, m.To))
+			out = append(out, fmt.Sprintf("shard %d of %s in database %s moves from %s to %s",
+				m.Shard, m.Table, want.Database, m.From, m.To))
 		}
 	}
 	return out, nil

@@ -26,7 +26,8 @@ type owner struct {
 
 func (o owner) describe(at plan.Addr, certificates bool) string {
 	role := pgconf.QuoteIdent(o.name)
-	what := fmt.Sprintf("role %s owns table %s, and Citus cannot log in as it to group %d at %s: making, copying and moving tables fails for all roles; ", o.name, o.table, o.group, at)
+	what := fmt.Sprintf("role %s owns table %s, and Citus cannot log in as it to group %d at %s: making, "+
+		"copying and moving tables fails for all roles; ", o.name, o.table, o.group, at)
 	switch {
 	case !o.login:
 		return what + "run ALTER ROLE " + role + " LOGIN there and on all other groups"
@@ -39,7 +40,9 @@ func (o owner) describe(at plan.Addr, certificates bool) string {
 // describeRefusedOwners names the roles that own distributed tables and cannot log in between the nodes. Citus creates,
 // copies and moves a table as its owner, so one such role makes create_distributed_table and rebalancing fail for all
 // roles.
-func (adm *Admin) describeRefusedOwners(ctx context.Context, want plan.Wanted, seen map[fsm.GroupID]plan.Actual) []string {
+func (adm *Admin) describeRefusedOwners(
+	ctx context.Context, want plan.Wanted, seen map[fsm.GroupID]plan.Actual,
+) []string {
 	if seen[0].Extension == "" {
 		return nil
 	}

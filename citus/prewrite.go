@@ -17,7 +17,9 @@ import (
 //
 // If ctx ends or a pause begins first, the changes are rolled back. A coordinator on which the pool has not yet run a
 // transaction is left to the next round.
-func (p *Pool) PrewriteAddress(ctx context.Context, term uint64, wants []plan.Wanted, group fsm.GroupID, open <-chan struct{}) error {
+func (p *Pool) PrewriteAddress(
+	ctx context.Context, term uint64, wants []plan.Wanted, group fsm.GroupID, open <-chan struct{},
+) error {
 	if err := p.beginRound(term); err != nil {
 		return err
 	}
@@ -43,7 +45,9 @@ func (p *Pool) PrewriteAddress(ctx context.Context, term uint64, wants []plan.Wa
 	return errors.Join(all.Wait()...)
 }
 
-func (p *Pool) prewriteOn(ctx context.Context, s *metadata.Session, want plan.Wanted, on fsm.GroupID, open <-chan struct{}) error {
+func (p *Pool) prewriteOn(
+	ctx context.Context, s *metadata.Session, want plan.Wanted, on fsm.GroupID, open <-chan struct{},
+) error {
 	a, err := metadata.Observe(ctx, s)
 	if err != nil {
 		return err

@@ -24,8 +24,10 @@ func AfterRestore(ctx context.Context, c *pgx.Conn) error {
 	DECLARE sub name;
 	BEGIN
 		IF to_regclass('pg_catalog.pg_dist_background_job') IS NULL THEN RETURN; END IF;
-		UPDATE pg_dist_background_task SET status = 'cancelled', pid = NULL, message = 'cancelled by a restore' WHERE status IN ('blocked', 'runnable', 'running', 'cancelling');
-		UPDATE pg_dist_background_job SET state = 'cancelled', finished_at = now() WHERE state IN ('scheduled', 'running', 'cancelling', 'failing');
+		UPDATE pg_dist_background_task SET status = 'cancelled', pid = NULL, message = 'cancelled by a restore'
+			WHERE status IN ('blocked', 'runnable', 'running', 'cancelling');
+		UPDATE pg_dist_background_job SET state = 'cancelled', finished_at = now()
+			WHERE state IN ('scheduled', 'running', 'cancelling', 'failing');
 		FOR sub IN SELECT subname FROM pg_subscription s JOIN pg_database d ON d.oid = s.subdbid
 			WHERE datname = current_database() AND subname ~ '^citus_shard_(move|split)_subscription_' LOOP
 			EXECUTE format('ALTER SUBSCRIPTION %1$I DISABLE; ALTER SUBSCRIPTION %1$I SET (slot_name = NONE)', sub);
@@ -51,13 +53,15 @@ func Readdress(ctx context.Context, c *pgx.Conn, primaries map[fsm.GroupID]plan.
 		return fmt.Errorf("read pg_dist_node: %w", err)
 	}
 	b := &pgx.Batch{}
-	b.Queue("DELETE FROM pg_dist_poolinfo WHERE nodeid IN (SELECT nodeid FROM pg_dist_node WHERE noderole <> 'primary')")
+	b.Queue(`DELETE FROM pg_dist_poolinfo
+		WHERE nodeid IN (SELECT nodeid FROM pg_dist_node WHERE noderole <> 'primary')`)
 	b.Queue("DELETE FROM pg_dist_node WHERE noderole <> 'primary'")
-	b.Queue("UPDATE pg_dist_node SET nodename = 'restoring-' || nodeid") // two groups may have exchanged their addresses
+	b.Queue("UPDATE pg_dist_node SET nodename = 'restoring-' || nodeid") // Groups may have swapped addresses.
 	for _, g := range groups {
 		to, ok := primaries[g]
 		if !ok {
-			return fmt.Errorf("group %d was part of the cluster at that time and has been removed since: choose a later target, or make a new cluster with 'matriarch bootstrap --from-backup'", g)
+			return fmt.Errorf("group %d was part of the cluster at that time and has been removed since: "+
+				"choose a later target, or make a new cluster with 'matriarch bootstrap --from-backup'", g)
 		}
 		b.Queue("UPDATE pg_dist_node SET nodename = $2, nodeport = $3 WHERE groupid = $1", int(g), to.Host, to.Port)
 	}
@@ -82,13 +86,18 @@ func Detach(ctx context.Context, c *pgx.Conn, superuser string) (l *Layout, err 
 	sql := `DO $$
 	DECLARE who name;
 	BEGIN
-		FOR who IN SELECT rolname FROM pg_roles WHERE rolname <> ` + pgconf.QuoteLiteral(superuser) + ` AND to_regrole('` + pgconf.LinkRole + `') IS NOT NULL
-			AND (rolname IN (SELECT rolename FROM pg_dist_authinfo) OR oid = (SELECT extowner FROM pg_extension WHERE extname = 'citus')) LOOP
+		FOR who IN SELECT rolname FROM pg_roles
+			WHERE rolname <> ` + pgconf.QuoteLiteral(superuser) + `
+			AND to_regrole('` + pgconf.LinkRole + `') IS NOT NULL
+			AND (rolname IN (SELECT rolename FROM pg_dist_authinfo)
+				OR oid = (SELECT extowner FROM pg_extension WHERE extname = 'citus')) LOOP
 			EXECUTE format('GRANT ` + pgconf.LinkRole + ` TO %I', who);
 		END LOOP;
 		DELETE FROM pg_dist_authinfo;
 		DELETE FROM pg_dist_poolinfo;
-		IF to_regclass('matriarch.conductor') IS NOT NULL THEN DELETE FROM matriarch.conductor; END IF; -- the new cluster counts its terms from 1
+		IF to_regclass('matriarch.conductor') IS NOT NULL THEN
+			DELETE FROM matriarch.conductor; -- the new cluster counts its terms from 1
+		END IF;
 	END $$`
 	if _, err := c.Exec(ctx, sql); err != nil {
 		return nil, fmt.Errorf("remove the credentials for the original's nodes: %w", err)

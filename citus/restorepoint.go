@@ -17,14 +17,17 @@ import (
 // standbyConfirmTimeout bounds the wait for the standbys of all groups to confirm a restore point.
 const standbyConfirmTimeout = 5 * time.Second
 
-var errUndecided = errors.New("a distributed transaction is still prepared after a failure: see 'matriarch citus status'")
+var errUndecided = errors.New("a distributed transaction is still prepared after a failure: " +
+	"see 'matriarch citus status'")
 
 // CreateRestorePoint writes a restore point into the WAL of every primary before the deadline, at a moment when no
 // distributed transaction is prepared. All groups therefore contain the same distributed transactions, and a restore
 // leaves none to recover. It returns once each group has replicated the point like a commit.
 //
 // After an error the point must not be used. The error is ErrPaused during a switchover.
-func (p *Pool) CreateRestorePoint(ctx context.Context, term uint64, wants []plan.Wanted, name string, deadline time.Time) error {
+func (p *Pool) CreateRestorePoint(
+	ctx context.Context, term uint64, wants []plan.Wanted, name string, deadline time.Time,
+) error {
 	if err := p.beginRound(term); err != nil {
 		return err
 	}
@@ -105,7 +108,8 @@ func (p *Pool) withTablesLocked(ctx context.Context, left []participant, f func(
 	}
 	return p.Dialer.Transaction(ctx, left[0].Session, false, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, "LOCK TABLE pg_dist_partition IN EXCLUSIVE MODE"); err != nil {
-			return fmt.Errorf("group %d: wait for a transaction that distributes or drops a table: %w", left[0].group, err)
+			return fmt.Errorf("group %d: wait for a transaction that distributes or drops a table: %w",
+				left[0].group, err)
 		}
 		return p.withTablesLocked(ctx, left[1:], f)
 	})
@@ -120,7 +124,9 @@ func writePoint(ctx context.Context, all []participant, name string) error {
 		},
 		func(x participant) error {
 			var left bool
-			err := x.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_prepared_xacts WHERE database = current_database() AND gid ~ '^citus_[0-9]')").Scan(&left)
+			const anyPrepared = `SELECT EXISTS (
+				SELECT FROM pg_prepared_xacts WHERE database = current_database() AND gid ~ '^citus_[0-9]')`
+			err := x.QueryRow(ctx, anyPrepared).Scan(&left)
 			if left {
 				return errUndecided
 			}
@@ -155,7 +161,8 @@ func (p *Pool) waitForStandbys(ctx context.Context, all []participant) error {
 		if !x.isFirstDatabase {
 			return nil
 		}
-		err := x.execScript(ctx, "SELECT set_config('synchronous_commit', 'on', true), pg_logical_emit_message(true, 'matriarch', 'restore point')")
+		err := x.execScript(ctx, `SELECT set_config('synchronous_commit', 'on', true),
+			pg_logical_emit_message(true, 'matriarch', 'restore point')`)
 		// A cancelled wait for standbys ends with a warning, not with an error.
 		return metadata.Wrap(errors.Join(err, ctx.Err()), "wait for the standbys")
 	})

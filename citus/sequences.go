@@ -49,7 +49,9 @@ func nextSequenceBlocks(recorded, reached plan.SequenceBlocks) plan.SequenceBloc
 }
 
 // readRecordedBlocks returns the highest used blocks of a group, according to the coordinator.
-func readRecordedBlocks(ctx context.Context, coordinator metadata.Querier, g fsm.GroupID) (blocks plan.SequenceBlocks, err error) {
+func readRecordedBlocks(
+	ctx context.Context, coordinator metadata.Querier, g fsm.GroupID,
+) (blocks plan.SequenceBlocks, err error) {
 	const sql = `SELECT jsonb_object_agg(coalesce(quote_ident(nspname) || '.' || quote_ident(relname), ''), last_used)
 		FROM matriarch.sequence_blocks
 			LEFT JOIN pg_class c ON c.oid = sequence LEFT JOIN pg_namespace n ON n.oid = relnamespace
@@ -60,7 +62,9 @@ func readRecordedBlocks(ctx context.Context, coordinator metadata.Querier, g fsm
 
 // readReachedBlocks returns the block from which each sequence of the worker has drawn its last value. A sequence at
 // the first value of a block has not used that block: the trigger sets that value, and nextval returns the next one.
-func readReachedBlocks(ctx context.Context, worker metadata.Querier, g fsm.GroupID) (blocks plan.SequenceBlocks, err error) {
+func readReachedBlocks(
+	ctx context.Context, worker metadata.Querier, g fsm.GroupID,
+) (blocks plan.SequenceBlocks, err error) {
 	const sql = `SELECT jsonb_object_agg(format('%I.%I', schemaname, sequencename),
 			least((last_value - min_value - 1) >> $2::int, $3::int))
 		FROM pg_sequences WHERE min_value = $1::bigint AND last_value > min_value`

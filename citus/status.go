@@ -109,7 +109,8 @@ func (adm *Admin) Status(ctx context.Context, wants []plan.Wanted) []DatabaseSta
 func (adm *Admin) statusOf(ctx context.Context, want plan.Wanted) DatabaseStatus {
 	want.Recover = false
 	seen, failed := adm.Dialer.ObserveAll(ctx, want, adm.observeWithRetry)
-	d := DatabaseStatus{Database: want.Database, Waits: plan.Waits(want, seen), Prepared: adm.listOldPrepared(want, seen)}
+	d := DatabaseStatus{Database: want.Database, Waits: plan.Waits(want, seen)}
+	d.Prepared = adm.listOldPrepared(want, seen)
 	d.Problems = append(plan.Problems(want, seen), adm.describeRefusedOwners(ctx, want, seen)...)
 	if len(d.Waits) > 0 {
 		d.Waits = append(d.Waits, metadata.DescribeMetadataLockers(ctx, want, seen, adm.Dialer.DialOnce)...)

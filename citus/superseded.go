@@ -28,7 +28,8 @@ func InvalidateAddresses(ctx context.Context, conn *pgx.Conn, keep []fsm.GroupID
 		groups[i] = int(g)
 	}
 	err := pgx.BeginTxFunc(ctx, conn, pgx.TxOptions{AccessMode: pgx.ReadWrite}, func(tx pgx.Tx) error {
-		if err := metadata.LockRows(ctx, tx); err != nil { // The lock keeps Citus' daemon from copying the old rows to workers.
+		// The lock keeps Citus' daemon from copying the old rows to workers.
+		if err := metadata.LockRows(ctx, tx); err != nil {
 			return err
 		}
 		_, err := tx.Exec(ctx, update, supersededPrefix, groups)

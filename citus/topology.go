@@ -31,9 +31,12 @@ type Worker struct {
 
 // LayoutSQL returns a Layout as JSON. It works even if the Citus library is not loaded.
 const LayoutSQL = `SELECT json_build_object('group', (SELECT groupid FROM pg_dist_local_group), 'workers',
-	(SELECT json_object_agg(groupid, json_build_object('node_id', nodeid, 'addr', json_build_object('host', nodename, 'port', nodeport), 'shards',
-		(SELECT encode(sha256(convert_to(coalesce(string_agg(shardid || ' ' || logicalrelid::text, ' ' ORDER BY shardid), ''), 'UTF8')), 'hex')
-		FROM pg_dist_placement p JOIN pg_dist_shard USING (shardid) JOIN pg_dist_partition USING (logicalrelid) WHERE p.groupid = n.groupid AND partmethod IN ('h', 'n'))))
+	(SELECT json_object_agg(groupid, json_build_object(
+		'node_id', nodeid, 'addr', json_build_object('host', nodename, 'port', nodeport), 'shards',
+		(SELECT encode(sha256(convert_to(
+			coalesce(string_agg(shardid || ' ' || logicalrelid::text, ' ' ORDER BY shardid), ''), 'UTF8')), 'hex')
+		FROM pg_dist_placement p JOIN pg_dist_shard USING (shardid) JOIN pg_dist_partition USING (logicalrelid)
+			WHERE p.groupid = n.groupid AND partmethod IN ('h', 'n'))))
 	FROM pg_dist_node n WHERE noderole = 'primary' AND groupid <> 0))`
 
 // Databases lists the databases that have workers, in order.
@@ -61,10 +64,12 @@ func (c Topology) Group() (fsm.GroupID, error) {
 	for i, db := range dbs {
 		for _, other := range dbs[:i] {
 			if c[db].Group != c[other].Group {
-				return 0, fmt.Errorf("it is group %d in database %s and group %d in database %s: %s", c[other].Group, other, c[db].Group, db, need)
+				return 0, fmt.Errorf("it is group %d in database %s and group %d in database %s: %s",
+					c[other].Group, other, c[db].Group, db, need)
 			}
 			if g, h, ok := findRenumberedWorker(c[other], c[db]); ok {
-				return 0, fmt.Errorf("worker %s is group %d in database %s and group %d in database %s: %s", c[db].Workers[h].Addr, g, other, h, db, need)
+				return 0, fmt.Errorf("worker %s is group %d in database %s and group %d in database %s: %s",
+					c[db].Workers[h].Addr, g, other, h, db, need)
 			}
 		}
 	}
@@ -107,7 +112,8 @@ func (c Topology) CheckWorker(worker Topology, g fsm.GroupID) error {
 		case !ok || found[db].Group != g:
 			return fmt.Errorf("it is not group %d in database %s", g, db)
 		case have.NodeID != want.NodeID || have.Addr != want.Addr:
-			return fmt.Errorf("in database %s it is node %d at %s, and the coordinator's group %d is node %d at %s", db, have.NodeID, have.Addr, g, want.NodeID, want.Addr)
+			return fmt.Errorf("in database %s it is node %d at %s, and the coordinator's group %d is node %d at %s",
+				db, have.NodeID, have.Addr, g, want.NodeID, want.Addr)
 		case have.Shards != want.Shards:
 			return fmt.Errorf("in database %s it has other shards than the coordinator places on group %d", db, g)
 		}

@@ -107,7 +107,9 @@ func (b *addressBook) peers() []fsm.NodeID {
 var errNoAddress = errors.New("no address of this node is known yet")
 
 // tryAddrs calls do with each of a node's addresses until one answers. The attempts share the remaining time equally.
-func (b *addressBook) tryAddrs(ctx context.Context, id fsm.NodeID, do func(ctx context.Context, addr string) error) error {
+func (b *addressBook) tryAddrs(
+	ctx context.Context, id fsm.NodeID, do func(ctx context.Context, addr string) error,
+) error {
 	addrs := b.addrs(id)
 	if len(addrs) == 0 {
 		return fmt.Errorf("%w: %s", errNoAddress, id)

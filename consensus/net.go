@@ -51,7 +51,9 @@ func (*network) EncodePeer(id raft.ServerID, _ raft.ServerAddress) []byte { retu
 
 // AppendEntries implements raft.Transport. It sends nothing while a local log write hangs. The library's heartbeats do
 // not depend on the disk, so such a leader would otherwise lead forever without committing.
-func (t *network) AppendEntries(id raft.ServerID, target raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (t *network) AppendEntries(
+	id raft.ServerID, target raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
 	if t.writes.exceeds(t.writeTimeout) {
 		return errStalled
 	}

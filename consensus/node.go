@@ -146,8 +146,8 @@ func Open(cfg Config) (*Node, error) {
 	return n, nil
 }
 
-// Bootstrap makes this node the only voter of a new cluster whose first command is c. Call it before Run. It writes all or
-// nothing, and fails with ErrBootstrapped when there is something already.
+// Bootstrap makes this node the only voter of a new cluster whose first command is c. Call it before Run. It writes the
+// log atomically, and returns ErrBootstrapped if a log or a snapshot exists.
 func (n *Node) Bootstrap(c fsm.Bootstrap) error {
 	last, err := n.store.LastIndex()
 	if err != nil {

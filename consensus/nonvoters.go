@@ -140,7 +140,9 @@ func isHeartbeat(req *raft.AppendEntriesRequest) bool {
 
 // allowedDelay returns how long a message may wait, if the peer needs a message once in every. A result of 0 or less
 // means no delay. called is closed when an entry is expedited to the peer.
-func (c *contacts) allowedDelay(id raft.ServerID, req *raft.AppendEntriesRequest, every time.Duration) (rest time.Duration, called <-chan struct{}) {
+func (c *contacts) allowedDelay(
+	id raft.ServerID, req *raft.AppendEntriesRequest, every time.Duration,
+) (rest time.Duration, called <-chan struct{}) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	p := c.peers[fsm.NodeID(id)]
@@ -149,7 +151,8 @@ func (c *contacts) allowedDelay(id raft.ServerID, req *raft.AppendEntriesRequest
 		return 0, nil
 	case isHeartbeat(req): // The peer's regular message is due earlier, and serves as a heartbeat.
 		return every + every/2 - time.Since(p.answeredAt), nil
-	case p.match < req.PrevLogEntry, p.commit < max(c.lastUrgentChange, p.awaited), req.PrevLogEntry+uint64(len(req.Entries)) < req.LeaderCommitIndex:
+	case p.match < req.PrevLogEntry, p.commit < max(c.lastUrgentChange, p.awaited),
+		req.PrevLogEntry+uint64(len(req.Entries)) < req.LeaderCommitIndex:
 		return 0, nil
 	}
 	if rest = every - time.Since(p.replicatedAt); rest <= 0 {

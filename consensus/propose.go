@@ -122,12 +122,16 @@ func checkProposal(data []byte, gate int) error {
 	}
 	switch env.Type {
 	case fsm.Expire{}.Kind(), fsm.Tick{}.Kind(), fsm.Recovered{}.Kind(), fsm.Bootstrap{}.Kind():
-		return &transport.Error{Code: transport.CodeRefused, Message: env.Type + " is proposed by the leader itself, never for others"}
+		return &transport.Error{
+			Code: transport.CodeRefused, Message: env.Type + " is proposed by the leader itself, never for others",
+		}
 	case fsm.GateSet{}.Kind():
 		return nil
 	}
 	if gate > 0 && env.V > gate {
-		return &transport.Error{Code: transport.CodeRefused, Message: (&fsm.Newer{Kind: env.Type, Needs: env.V, Gate: gate}).Error()}
+		return &transport.Error{
+			Code: transport.CodeRefused, Message: (&fsm.Newer{Kind: env.Type, Needs: env.V, Gate: gate}).Error(),
+		}
 	}
 	return nil
 }
@@ -202,7 +206,8 @@ func askLeader[Req, Resp any](ctx context.Context, n *Node, call *rpc.Call[Req, 
 		id, send = peers[mrand.N(len(peers))], n.cfg.Client.CallDatabaseNode
 	}
 	err = n.book.call(ctx, send, id, call.Name, req, &resp)
-	if e, ok := errors.AsType[*transport.Error](err); ok && e.Code == transport.CodeNotLeader && e.Leader != "" && e.Leader != n.cfg.Advertise {
+	e, ok := errors.AsType[*transport.Error](err)
+	if ok && e.Code == transport.CodeNotLeader && e.Leader != "" && e.Leader != n.cfg.Advertise {
 		err = fromWire(n.cfg.Client.CallDatabaseNode(ctx, e.Leader, "", call.Name, req, &resp))
 	}
 	return resp, err

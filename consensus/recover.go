@@ -72,7 +72,8 @@ func acceptLog(b *store, snaps raft.SnapshotStore) error {
 
 func openStopped(dir string, readOnly bool) (*store, raft.SnapshotStore, error) {
 	if _, err := os.Stat(filepath.Join(dir, storeFile)); err != nil {
-		return nil, nil, fmt.Errorf("%w: there is no Raft state in %s: name the state directory of a node that has been in the cluster", err, dir)
+		return nil, nil, fmt.Errorf("%w: there is no Raft state in %s: name the state directory of a node that has "+
+			"been in the cluster", err, dir)
 	}
 	b, err := openBolt(dir, readOnly)
 	if err != nil {

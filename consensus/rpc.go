@@ -44,7 +44,9 @@ type readAnswer struct {
 // register registers the handlers of the calls that the leader answers.
 func (n *Node) register() {
 	router := rpc.NewRouter(n.cfg.ID, n.cfg.RPC, n.cfg.Client)
-	Propose.HandleFrom(router, func(ctx context.Context, from transport.Peer, req ProposeRequest) (proposeAnswer, error) {
+	Propose.HandleFrom(router, func(
+		ctx context.Context, from transport.Peer, req ProposeRequest,
+	) (proposeAnswer, error) {
 		if err := checkProposal(req.Data, n.State().Cluster.Gate); err != nil {
 			return proposeAnswer{}, err
 		}
@@ -59,7 +61,9 @@ func (n *Node) register() {
 		n.net.expedite(a.State.Index, fsm.NodeID(from.NodeID))
 		return proposeAnswer{a.Result, a.State.Index}, nil
 	})
-	keepaliveCall.HandleFrom(router, func(ctx context.Context, from transport.Peer, k lease.Keepalive) (lease.KeepaliveAnswer, error) {
+	keepaliveCall.HandleFrom(router, func(
+		ctx context.Context, from transport.Peer, k lease.Keepalive,
+	) (lease.KeepaliveAnswer, error) {
 		if string(k.Node) != from.NodeID {
 			return lease.KeepaliveAnswer{}, rpc.Refusef("node %s sent a keepalive of node %s", from.NodeID, k.Node)
 		}

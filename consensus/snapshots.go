@@ -22,7 +22,9 @@ func openSnapshots(dir string, log hclog.Logger) (s snapshots, err error) {
 }
 
 // Create implements raft.SnapshotStore.
-func (s snapshots) Create(v raft.SnapshotVersion, index, term uint64, c raft.Configuration, at uint64, t raft.Transport) (out raft.SnapshotSink, err error) {
+func (s snapshots) Create(
+	v raft.SnapshotVersion, index, term uint64, c raft.Configuration, at uint64, t raft.Transport,
+) (out raft.SnapshotSink, err error) {
 	err = account.Own(func() error {
 		out, err = s.SnapshotStore.Create(v, index, term, c, at, t)
 		return err

@@ -26,7 +26,9 @@ type Status struct {
 
 // Status returns the current status. It never blocks for long.
 func (n *Node) Status() Status {
-	s := Status{Suffrage: map[fsm.NodeID]string{}, Peers: map[fsm.NodeID]string{}, Applied: n.State().Index, LastContact: -1}
+	s := Status{
+		Suffrage: map[fsm.NodeID]string{}, Peers: map[fsm.NodeID]string{}, Applied: n.State().Index, LastContact: -1,
+	}
 	for _, id := range n.book.peers() {
 		s.Peers[id] = n.book.addr(id)
 	}

@@ -69,8 +69,10 @@ func newStore(b *raftboltdb.BoltStore) *store { return &store{BoltStore: b, writ
 func openBolt(dir string, readOnly bool) (b *raftboltdb.BoltStore, err error) {
 	err = account.Own(func() error {
 		b, err = raftboltdb.New(raftboltdb.Options{
-			Path:                    filepath.Join(dir, storeFile),
-			BoltOptions:             &bbolt.Options{Timeout: lockWait, NoFreelistSync: true, FreelistType: bbolt.FreelistMapType, ReadOnly: readOnly},
+			Path: filepath.Join(dir, storeFile),
+			BoltOptions: &bbolt.Options{
+				Timeout: lockWait, NoFreelistSync: true, FreelistType: bbolt.FreelistMapType, ReadOnly: readOnly,
+			},
 			MsgpackUseNewTimeFormat: true,
 		})
 		return err
@@ -91,7 +93,8 @@ func storeError(dir string, err error) error {
 		remedy = ": free some space there"
 	case errors.Is(err, fs.ErrPermission), errors.Is(err, syscall.EROFS):
 		remedy = ": the directory must be writable for this user"
-	case errors.Is(err, berrors.ErrInvalid), errors.Is(err, berrors.ErrChecksum), errors.Is(err, berrors.ErrVersionMismatch):
+	case errors.Is(err, berrors.ErrInvalid), errors.Is(err, berrors.ErrChecksum),
+		errors.Is(err, berrors.ErrVersionMismatch):
 		remedy = ": the file is damaged: remove this node, empty its state directory and join again"
 	}
 	return fmt.Errorf("open Raft store in %s: %w%s", dir, err, remedy)
@@ -156,7 +159,8 @@ func (s *store) vote() (term uint64, candidate []byte, err error) {
 
 func (s *store) exitOnError(err error) error {
 	if fatal := s.fatal.Load(); err != nil && fatal != nil {
-		(*fatal)(fmt.Errorf("write Raft's term or vote: %w: a node that cannot write must not take part: check the disk of the state directory", err))
+		(*fatal)(fmt.Errorf("write Raft's term or vote: %w: a node that cannot write must not take part: "+
+			"check the disk of the state directory", err))
 		runtime.Goexit()
 	}
 	return err

@@ -90,10 +90,13 @@ type settled struct {
 
 func newTerm(n *Node, rf *raft.Raft, number uint64) *term {
 	return &term{
-		n: n, number: number, rf: rf, ready: time.Now(), formerLeader: n.formerLeader.Swap(nil), formerLeaderContact: rf.LastContact(),
-		beats: make(chan beat), proposals: make(chan proposal), settled: make(chan settled), done: make(chan struct{}),
-		lessor: lease.NewLessor(n.cfg.Clock(), n.State()), expiring: map[fsm.GroupID]time.Time{}, firstKeepalives: map[fsm.GroupID]fsm.Epoch{},
-		lsnAt: map[fsm.NodeID]time.Time{}, lastKeepalives: map[fsm.NodeID]ReceivedKeepalive{},
+		n: n, number: number, rf: rf, ready: time.Now(), formerLeader: n.formerLeader.Swap(nil),
+		formerLeaderContact: rf.LastContact(),
+		beats:               make(chan beat), proposals: make(chan proposal),
+		settled: make(chan settled), done: make(chan struct{}),
+		lessor: lease.NewLessor(n.cfg.Clock(), n.State()), expiring: map[fsm.GroupID]time.Time{},
+		firstKeepalives: map[fsm.GroupID]fsm.Epoch{},
+		lsnAt:           map[fsm.NodeID]time.Time{}, lastKeepalives: map[fsm.NodeID]ReceivedKeepalive{},
 	}
 }
 
@@ -144,10 +147,12 @@ func (t *term) run(ctx context.Context) {
 	}
 }
 
-// isFirstKeepalive reports whether this is an epoch's first keepalive to this leader, and its primary waits for the answer to open.
+// isFirstKeepalive reports whether b is an epoch's first keepalive to this leader, from a primary that needs the answer
+// before it accepts writes.
 func (t *term) isFirstKeepalive(b beat) bool {
 	g, ok := t.n.State().Groups[b.Group]
-	if !ok || g.Opened() || b.Epoch.IsZero() || g.Lease.Epoch != b.Epoch || g.Lease.Holder != b.Node || t.firstKeepalives[b.Group] == b.Epoch {
+	if !ok || g.Opened() || b.Epoch.IsZero() || g.Lease.Epoch != b.Epoch || g.Lease.Holder != b.Node ||
+		t.firstKeepalives[b.Group] == b.Epoch {
 		return false
 	}
 	t.firstKeepalives[b.Group] = b.Epoch
@@ -182,7 +187,8 @@ func (t *term) append(ctx context.Context, wg *sync.WaitGroup, data []byte, s se
 func awaitOutcome(f raft.ApplyFuture) outcome {
 	if err := f.Error(); err != nil {
 		switch {
-		case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrEnqueueTimeout), errors.Is(err, raft.ErrLeadershipTransferInProgress):
+		case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrEnqueueTimeout),
+			errors.Is(err, raft.ErrLeadershipTransferInProgress):
 			return outcome{err: fmt.Errorf("%w: %w", errNotLeading, err)}
 		}
 		return outcome{err: fmt.Errorf("%w: %w", ErrUnknownOutcome, err)}
@@ -239,7 +245,8 @@ func (t *term) shouldReplicate(s *fsm.State, b beat) bool {
 		if g := s.Groups[b.Group]; g.Backups.Run != nil || g.Restore != nil { // Both wait for the archive.
 			return true
 		}
-	case b.Report.Receive == r.Receive && b.Report.Replay == r.Replay && b.Report.Copied == r.Copied && b.Report.ToReplay == r.ToReplay && b.Report.Rate == r.Rate:
+	case b.Report.Receive == r.Receive && b.Report.Replay == r.Replay && b.Report.Copied == r.Copied &&
+		b.Report.ToReplay == r.ToReplay && b.Report.Rate == r.Rate:
 		return false
 	}
 	return time.Since(t.lsnAt[b.Node]) >= max(lsnReportInterval, time.Duration(len(s.Nodes))*lsnReportSpacing)
@@ -249,14 +256,17 @@ func (t *term) shouldReplicate(s *fsm.State, b beat) bool {
 func (t *term) expire(ctx context.Context, wg *sync.WaitGroup) time.Duration {
 	now := t.n.cfg.Clock()
 	t.lessor.Applied(now, t.n.State())
-	maps.DeleteFunc(t.expiring, func(_ fsm.GroupID, again time.Time) bool { return !again.IsZero() && time.Until(again) <= 0 })
+	maps.DeleteFunc(t.expiring, func(_ fsm.GroupID, again time.Time) bool {
+		return !again.IsZero() && time.Until(again) <= 0
+	})
 	for _, e := range t.lessor.Expired(now) {
 		if _, waits := t.expiring[e.Group]; waits {
 			continue
 		}
 		t.expiring[e.Group] = time.Time{}
 		t.n.cfg.Log.Warn("lease expires: its holder sent no keepalive", "group", e.Group, "epoch", e.Epoch.String())
-		t.append(ctx, wg, encode(e), settled{nudge: true, changed: []fsm.GroupID{e.Group}, expire: &e.Group}, func(outcome) {})
+		s := settled{nudge: true, changed: []fsm.GroupID{e.Group}, expire: &e.Group}
+		t.append(ctx, wg, encode(e), s, func(outcome) {})
 	}
 	wait, ok := t.lessor.Next(now)
 	switch {
@@ -288,8 +298,9 @@ func (t *term) answer(b beat, s *fsm.State) lease.KeepaliveAnswer {
 	_, known := s.Nodes[b.Node]
 	_, removed := s.Removed[b.Node]
 	return lease.KeepaliveAnswer{
-		Held: held, Lease: l, Index: s.Index, NextIn: t.nextIn(s, b.Group), Removed: removed, Unknown: !known && !removed,
-		Term: t.number, Time: time.Now(), Present: t.present(s, b.Group),
+		Held: held, Lease: l, Index: s.Index, NextIn: t.nextIn(s, b.Group), Removed: removed,
+		Unknown: !known && !removed,
+		Term:    t.number, Time: time.Now(), Present: t.present(s, b.Group),
 	}
 }
 

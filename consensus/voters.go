@@ -149,7 +149,8 @@ func (n *Node) reconcileServers(t *term, s *fsm.State) bool {
 			return n.transferToBest(t, electors, "this node was removed from the cluster")
 		}
 		if v.Suffrage != raft.Voter || decide.KeepsMajorityWithout(electors, fsm.NodeID(v.ID)) {
-			n.awaitMembershipChange(t, "node leaves Raft", fsm.NodeID(v.ID), "", t.rf.RemoveServer(v.ID, f.Index(), changeTimeout))
+			removed := t.rf.RemoveServer(v.ID, f.Index(), changeTimeout)
+			n.awaitMembershipChange(t, "node leaves Raft", fsm.NodeID(v.ID), "", removed)
 			return true
 		}
 	}
@@ -164,7 +165,8 @@ func (n *Node) reconcileServers(t *term, s *fsm.State) bool {
 	case c.Op == decide.DemoteVoter && c.Node == n.cfg.ID:
 		return n.transferToBest(t, electors, c.Reason)
 	case c.Op == decide.DemoteVoter:
-		n.awaitMembershipChange(t, "node is no longer a voter", c.Node, c.Reason, t.rf.DemoteVoter(id, f.Index(), changeTimeout))
+		demoted := t.rf.DemoteVoter(id, f.Index(), changeTimeout)
+		n.awaitMembershipChange(t, "node is no longer a voter", c.Node, c.Reason, demoted)
 		return true
 	}
 	return false
@@ -208,7 +210,8 @@ func (n *Node) electors(t *term, s *fsm.State, servers []raft.Server) []decide.E
 // transferFromLeaseHolder transfers leadership from a node that holds a lease to a voter that holds none. The loss of a
 // primary's host then does not also require a Raft election.
 func (n *Node) transferFromLeaseHolder(t *term, s *fsm.State) {
-	if !s.Cluster.Settings.LeaderAvoid || !holdsLease(s, n.cfg.ID) || time.Since(n.lastTransfer) < minTransferInterval || !t.isSafeToTransfer(s) {
+	if !s.Cluster.Settings.LeaderAvoid || !holdsLease(s, n.cfg.ID) ||
+		time.Since(n.lastTransfer) < minTransferInterval || !t.isSafeToTransfer(s) {
 		return
 	}
 	free := slices.DeleteFunc(n.electors(t, s, t.servers()), func(e decide.Elector) bool { return holdsLease(s, e.ID) })
@@ -245,12 +248,15 @@ func (n *Node) TransferLeader(to fsm.NodeID) (fsm.NodeID, error) {
 	}))
 	switch {
 	case !ok && s.Nodes[to].Arbiter():
-		return "", fmt.Errorf("transfer leadership: %s is an arbiter, which only votes: name another voter, or none", s.Name(to))
+		return "", fmt.Errorf("transfer leadership: %s is an arbiter, which only votes: name another voter, or none",
+			s.Name(to))
 	case !ok && to != "":
-		return "", fmt.Errorf("transfer leadership: %s cannot lead now: it must be another voter that answers and has nearly all of the Raft log; 'matriarch list' shows the voters", s.Name(to))
+		return "", fmt.Errorf("transfer leadership: %s cannot lead now: it must be another voter that answers and has "+
+			"nearly all of the Raft log; 'matriarch list' shows the voters", s.Name(to))
 	case !ok:
 		if best, ok = decide.Successor(all); !ok {
-			return "", errors.New("transfer leadership: no other voter answers and has nearly all of the Raft log: 'matriarch list' shows the voters")
+			return "", errors.New("transfer leadership: no other voter answers and has nearly all of the Raft log: " +
+				"'matriarch list' shows the voters")
 		}
 	}
 	n.cfg.Log.Info("leadership moves", "to", best.ID, "name", best.Name, "reason", "an operator asked for it")

@@ -99,7 +99,9 @@ func (a *admission) tlsConfig() *tls.Config {
 // cluster or has a join token sees a certificate.
 func (a *admission) choose(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 	m, inc := a.id.cur.Load(), a.id.Incarnation()
-	c := &tls.Config{MinVersion: tls.VersionTLS13, SessionTicketsDisabled: true, Certificates: []tls.Certificate{m.leaf}}
+	c := &tls.Config{
+		MinVersion: tls.VersionTLS13, SessionTicketsDisabled: true, Certificates: []tls.Certificate{m.leaf},
+	}
 	for _, offer := range hello.SupportedProtos {
 		if offer == alpnJoin {
 			a.kind = KindJoin
@@ -193,15 +195,18 @@ func (m *credentials) explainHandshakeError(err error) error {
 	if !errors.As(err, &op) || op.Op != "remote error" {
 		for _, gone := range []error{io.EOF, io.ErrUnexpectedEOF, syscall.ECONNRESET, syscall.EPIPE} {
 			if errors.Is(err, gone) {
-				return fmt.Errorf("%w: it closed the connection in the handshake (%w): its log says why", ErrRefused, err)
+				return fmt.Errorf("%w: it closed the connection in the handshake (%w): its log says why",
+					ErrRefused, err)
 			}
 		}
 		return err
 	}
 	if isProtocolRefusal(err) {
-		return fmt.Errorf("%w, or is not a matriarch node: check the address (ours is %s)", ErrForeignCluster, m.self.ClusterID)
+		return fmt.Errorf("%w, or is not a matriarch node: check the address (ours is %s)",
+			ErrForeignCluster, m.self.ClusterID)
 	}
-	return fmt.Errorf("%w: %w: is this node's certificate expired, or from another cluster? its log says more", ErrRefused, op.Err)
+	return fmt.Errorf("%w: %w: is this node's certificate expired, or from another cluster? its log says more",
+		ErrRefused, op.Err)
 }
 
 // tokenProof returns the ALPN offer by which a joining host proves that it knows a token's secret. An eavesdropper can

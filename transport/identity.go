@@ -58,8 +58,8 @@ type credentials struct {
 	roots *x509.CertPool
 }
 
-// NewNodeTLS builds an identity from a signed certificate, its key and one or more CA certificates (several while a CA is being
-// replaced). The certificate must be signed by one of them and name cluster and node.
+// NewNodeTLS builds an identity from a certificate, its key and the CA certificates, of which there are several during
+// a rotation. One of the CAs must have signed the certificate, which must name the cluster and the node.
 func NewNodeTLS(certPEM, keyPEM, caPEM []byte, incarnation uint64) (*NodeTLS, error) {
 	n := &NodeTLS{}
 	if err := n.Swap(certPEM, keyPEM, caPEM); err != nil {
@@ -69,8 +69,8 @@ func NewNodeTLS(certPEM, keyPEM, caPEM []byte, incarnation uint64) (*NodeTLS, er
 	return n, nil
 }
 
-// Swap replaces certificate, key and trusted CAs for all later handshakes. Cluster and node must stay the same.
-// An expired certificate is accepted here: the peers refuse it, and a node must be able to start in order to renew it.
+// Swap replaces the certificate, the key and the trusted CAs for later handshakes. The cluster and the node must stay
+// the same. Swap accepts an expired certificate, because a node must be able to start in order to renew it.
 func (n *NodeTLS) Swap(certPEM, keyPEM, caPEM []byte) error {
 	pair, err := tls.X509KeyPair(certPEM, keyPEM)
 	if err != nil {
@@ -129,7 +129,8 @@ func (m *credentials) verify(cs tls.ConnectionState) (Peer, error) {
 		return Peer{}, fmt.Errorf("%w: %w", ErrUntrusted, err)
 	}
 	if p.ClusterID != m.self.ClusterID {
-		return Peer{}, fmt.Errorf("%w: its certificate names cluster %s, ours is %s: check the address", ErrForeignCluster, p.ClusterID, m.self.ClusterID)
+		return Peer{}, fmt.Errorf("%w: its certificate names cluster %s, ours is %s: check the address",
+			ErrForeignCluster, p.ClusterID, m.self.ClusterID)
 	}
 	return p, nil
 }
@@ -141,7 +142,8 @@ func verifyChain(certs []*x509.Certificate, roots *x509.CertPool) (*x509.Certifi
 	}
 	_, err := certs[0].Verify(x509.VerifyOptions{Roots: roots, CurrentTime: time.Now()})
 	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
-		return nil, fmt.Errorf("%w: %w: %w: check the address; if the CA was replaced while one of the two nodes was away, that one joins again (docs/operations.md, certificates)", ErrUntrusted, ErrOtherCA, err)
+		return nil, fmt.Errorf("%w: %w: %w: check the address; if the CA was replaced while one of the two nodes was "+
+			"away, that one joins again (docs/operations.md, certificates)", ErrUntrusted, ErrOtherCA, err)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w: check the address and both hosts' clocks", ErrUntrusted, err)

@@ -55,7 +55,7 @@ type JoinRequest struct {
 	PGVersion int             `json:"pg_version"`          // major, 0 without PostgreSQL
 	SystemID  string          `json:"system_id,omitempty"` // of an existing data directory
 	Census    json.RawMessage `json:"census,omitempty"`    // the Citus metadata of a worker that is to be adopted
-	Point     string          `json:"point,omitempty"`     // the restore point of the copy that it has made from a backup
+	Point     string          `json:"point,omitempty"`     // the restore point to which it has restored a backup
 	From      string          `json:"-"`                   // remote address as the server sees it
 }
 
@@ -199,7 +199,9 @@ func checkMembership(res JoinResponse, token pki.Token) error {
 
 // askByToken sends a request that contains the token's secret, and follows redirections to the leader. It returns the
 // address that it asked last.
-func askByToken(ctx context.Context, network Network, addr string, t pki.Token, path string, req, res any) (string, error) {
+func askByToken(
+	ctx context.Context, network Network, addr string, t pki.Token, path string, req, res any,
+) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
 	for hop := 1; ; hop++ {
@@ -214,7 +216,9 @@ func askByToken(ctx context.Context, network Network, addr string, t pki.Token, 
 
 // sendToOneNode sends the request to one node. An arbiter could use the secret to join as a database node, so it is
 // only asked for the leader's address.
-func sendToOneNode(ctx context.Context, network Network, addr string, token pki.Token, path string, req, res any) error {
+func sendToOneNode(
+	ctx context.Context, network Network, addr string, token pki.Token, path string, req, res any,
+) error {
 	c, err := dialJoin(ctx, network, addr, token)
 	if err != nil {
 		return err
@@ -270,12 +274,16 @@ func dialJoin(ctx context.Context, network Network, addr string, token pki.Token
 		case !isProtocolRefusal(err):
 			// This host has presented no certificate that could be at fault.
 			if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "remote error" {
-				return nil, fmt.Errorf("%w: %w: is that the port of the HTTP API? %s", ErrRefused, op.Err, needsPeerPort)
+				return nil, fmt.Errorf("%w: %w: is that the port of the HTTP API? %s",
+					ErrRefused, op.Err, needsPeerPort)
 			}
 			m := &credentials{self: Peer{ClusterID: token.ClusterID}}
 			return nil, m.explainHandshakeError(err)
 		case !time.Now().Before(until):
-			return nil, fmt.Errorf("%w: the token is not known there: it was used, revoked or copied wrongly, or this is not a node of its cluster (%s): check the address (the peer port, usually 7400), or make another token on a node (for a host 'matriarch token create', for a person 'matriarch user add')", ErrRefused, token.ClusterID)
+			return nil, fmt.Errorf("%w: the token is not known there: it was used, revoked or copied wrongly, "+
+				"or this is not a node of its cluster (%s): check the address (the peer port, usually 7400), "+
+				"or make another token on a node (for a host 'matriarch token create', "+
+				"for a person 'matriarch user add')", ErrRefused, token.ClusterID)
 		}
 		select {
 		case <-time.After(tokenRetry):
@@ -305,7 +313,9 @@ func verifyJoinServer(t pki.Token, cs tls.ConnectionState) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("%w: the token names CA %s, the server shows %s: wrong address, a token of another cluster or from before 'matriarch ca rotate', which has to be finished", ErrFingerprint, t.CAFingerprint, shown)
+	return fmt.Errorf("%w: the token names CA %s, the server shows %s: wrong address, "+
+		"a token of another cluster or from before 'matriarch ca rotate', which has to be finished",
+		ErrFingerprint, t.CAFingerprint, shown)
 }
 
 // HandleOrigins lets a host ask, before it joins, from which backup the cluster was created. The handler must check the

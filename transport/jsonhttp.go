@@ -123,7 +123,8 @@ type endpoint struct {
 
 func (e *endpoint) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	rc := http.NewResponseController(w)
-	// net/http lifts this deadline once it has the whole body, so a handler may take longer. It fails only on a dead connection.
+	// net/http clears this deadline once it has read the body, so a handler may take longer. The call fails only on a
+	// dead connection.
 	_ = rc.SetReadDeadline(time.Now().Add(bodyTimeout))
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, e.limit))
 	var out any
@@ -163,7 +164,8 @@ func (e *endpoint) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 func (e *endpoint) run(ctx context.Context, body []byte) (out any, err error) {
 	defer func() {
 		if p := recover(); p != nil {
-			e.log.Error("request handler panicked", "request", e.name, "panic", fmt.Sprint(p), "stack", string(debug.Stack()))
+			e.log.Error("request handler panicked",
+				"request", e.name, "panic", fmt.Sprint(p), "stack", string(debug.Stack()))
 			err = &Error{Code: CodeInternal, Message: "request " + e.name + " failed unexpectedly", Hint: seeLogHint}
 		}
 	}()
@@ -172,7 +174,10 @@ func (e *endpoint) run(ctx context.Context, body []byte) (out any, err error) {
 
 func decodeRequest[T any](body []byte) (req T, err error) {
 	if err := json.Unmarshal(body, &req); err != nil {
-		return req, &Error{Code: CodeBadRequest, Message: "decode request: " + err.Error(), Hint: "do both nodes run compatible versions?"}
+		return req, &Error{
+			Code: CodeBadRequest, Message: "decode request: " + err.Error(),
+			Hint: "do both nodes run compatible versions?",
+		}
 	}
 	return req, nil
 }

@@ -55,7 +55,10 @@ func NewRPCServer(log *slog.Logger) *RPCServer {
 		name := strings.TrimPrefix(r.URL.Path, "/rpc/")
 		e := endpoint{name: "unknown", log: log, limit: MaxRequest}
 		e.call = func(context.Context, net.Conn, []byte) (any, error) {
-			return nil, &Error{Code: CodeNotFound, Message: fmt.Sprintf("this node knows no call %q", name), Hint: "upgrade it to the version of the caller"}
+			return nil, &Error{
+				Code: CodeNotFound, Message: fmt.Sprintf("this node knows no call %q", name),
+				Hint: "upgrade it to the version of the caller",
+			}
 		}
 		e.ServeHTTP(w, r)
 	})
@@ -65,7 +68,9 @@ func NewRPCServer(log *slog.Logger) *RPCServer {
 
 // Register adds a call, whose name consists of letters, digits, dots and dashes. It panics if the name is taken. fn
 // must be safe for concurrent use. Its context ends at the caller's deadline, or when the connection closes.
-func Register[Req, Resp any](s *RPCServer, name string, fn func(ctx context.Context, from Peer, req Req) (Resp, error)) {
+func Register[Req, Resp any](
+	s *RPCServer, name string, fn func(ctx context.Context, from Peer, req Req) (Resp, error),
+) {
 	e := &endpoint{name: name, log: s.log, limit: MaxRequest}
 	e.call = func(ctx context.Context, c net.Conn, body []byte) (any, error) {
 		from, ok := PeerOf(c)
@@ -177,7 +182,10 @@ func send(ctx context.Context, pool *http.Transport, addr, node, name string, re
 		return fmt.Errorf("encode request: %w", err)
 	}
 	if len(body) > MaxRequest {
-		return &Error{Code: CodeTooLarge, Message: fmt.Sprintf("request of %d bytes, at most %d are allowed", len(body), MaxRequest)}
+		return &Error{
+			Code:    CodeTooLarge,
+			Message: fmt.Sprintf("request of %d bytes, at most %d are allowed", len(body), MaxRequest),
+		}
 	}
 	if _, ok := ctx.Deadline(); !ok {
 		var cancel context.CancelFunc

@@ -117,7 +117,9 @@ func (d *UserDialer) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	c, err := dialTLS(ctx, d.Network, addr, cfg, 0)
 	switch {
 	case errors.Is(err, ErrOtherCA):
-		return nil, fmt.Errorf("dial %s: %w: the CA of cluster %s was replaced while this machine was away, or this is another cluster: check the address, then have a token made by 'matriarch user add' and log in with it", addr, ErrOtherCA, d.ClusterID)
+		return nil, fmt.Errorf("dial %s: %w: the CA of cluster %s was replaced while this machine was away, "+
+			"or this is another cluster: check the address, then have a token made by 'matriarch user add' and log in "+
+			"with it", addr, ErrOtherCA, d.ClusterID)
 	case err != nil:
 		return nil, fmt.Errorf("dial %s: %w", addr, m.explainHandshakeError(err))
 	}
@@ -190,7 +192,9 @@ func (s *JoinServer) HandleLogins(admit func(context.Context, LoginRequest) (Log
 }
 
 // Login uses a token to register a key through the node at addr. It returns the same errors as Join.
-func Login(ctx context.Context, network Network, addr string, token pki.Token, key UserKey) (res LoginResponse, err error) {
+func Login(
+	ctx context.Context, network Network, addr string, token pki.Token, key UserKey,
+) (res LoginResponse, err error) {
 	err = checkNotExpired(token, "user add")
 	if err == nil {
 		request := LoginRequest{TokenID: token.ID, Secret: token.Secret, Key: key.Hash()}

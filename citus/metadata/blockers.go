@@ -71,17 +71,22 @@ func (b Blocker) Remedy() string {
 //
 // A prepared transaction has no process. Its locks share the virtual transaction id of the session that prepared it,
 // and only the lock on its own transaction id leads to its gid.
-const heldLocks = `SELECT DISTINCT coalesce(a.datname, p.database, current_database())::text, coalesce(l.pid, 0), coalesce(p.gid, ''),
-		coalesce(a.usename, p.owner, '')::text, coalesce(a.application_name, ''), coalesce(a.state, CASE WHEN p.gid IS NULL THEN 'active' ELSE 'prepared' END),
+const heldLocks = `SELECT DISTINCT coalesce(a.datname, p.database, current_database())::text, coalesce(l.pid, 0),
+		coalesce(p.gid, ''), coalesce(a.usename, p.owner, '')::text, coalesce(a.application_name, ''),
+		coalesce(a.state, CASE WHEN p.gid IS NULL THEN 'active' ELSE 'prepared' END),
 		upper(coalesce(substring(a.query FROM '^\s*(\w+)'), '')),
-		coalesce(a.query ~* 'citus_(move|copy)_shard_placement|citus_split_shard|isolate_tenant|rebalance_table_shards|citus_drain_node|citus_schema_move', false),
-		coalesce(a.backend_type, ''), coalesce(a.usename IN (current_user, '` + pgconf.ManagerRole + `') AND a.application_name LIKE 'matriarch%', false),
+		coalesce(a.query ~* ('citus_(move|copy)_shard_placement|citus_split_shard|' ||
+			'isolate_tenant|rebalance_table_shards|citus_drain_node|citus_schema_move'), false),
+		coalesce(a.backend_type, ''),
+		coalesce(a.usename IN (current_user, '` + pgconf.ManagerRole + `') AND a.application_name LIKE 'matriarch%', false),
 		coalesce(a.xact_start, p.prepared),
 		extract(epoch FROM statement_timestamp() - coalesce(a.xact_start, p.prepared))::float8
 	FROM pg_locks l LEFT JOIN pg_stat_activity a ON a.pid = l.pid
-		LEFT JOIN (pg_locks x JOIN pg_prepared_xacts p ON x.locktype = 'transactionid' AND x.pid IS NULL AND x.transactionid = p.transaction)
+		LEFT JOIN (pg_locks x JOIN pg_prepared_xacts p ON x.locktype = 'transactionid' AND x.pid IS NULL
+			AND x.transactionid = p.transaction)
 			ON l.pid IS NULL AND x.virtualtransaction = l.virtualtransaction
-	WHERE l.granted AND l.pid IS DISTINCT FROM pg_backend_pid() AND coalesce(a.xact_start, p.prepared) < statement_timestamp() - interval '100 ms' AND `
+	WHERE l.granted AND l.pid IS DISTINCT FROM pg_backend_pid()
+		AND coalesce(a.xact_start, p.prepared) < statement_timestamp() - interval '100 ms' AND `
 
 // ListLockHolders lists the transactions older than 100 ms that hold a lock which matches condition. The condition is
 // SQL in which l is the row of pg_locks.
@@ -97,18 +102,24 @@ func ListLockHolders(ctx context.Context, q Querier, condition string, args ...a
 }
 
 // locksOfWaiter is the condition for the locks that block the session whose pid is $1.
-const locksOfWaiter = `coalesce(l.pid, 0) = ANY (pg_blocking_pids($1::int)) AND EXISTS (SELECT FROM pg_locks w WHERE w.pid = $1::int AND NOT w.granted
-	AND w.locktype = l.locktype AND (w.database, w.relation, w.page, w.tuple, w.virtualxid, w.transactionid, w.classid, w.objid, w.objsubid)
-		IS NOT DISTINCT FROM (l.database, l.relation, l.page, l.tuple, l.virtualxid, l.transactionid, l.classid, l.objid, l.objsubid))`
+const locksOfWaiter = `coalesce(l.pid, 0) = ANY (pg_blocking_pids($1::int)) AND EXISTS (
+	SELECT FROM pg_locks w WHERE w.pid = $1::int AND NOT w.granted AND w.locktype = l.locktype
+	AND (w.database, w.relation, w.page, w.tuple, w.virtualxid, w.transactionid, w.classid, w.objid, w.objsubid)
+		IS NOT DISTINCT FROM
+		(l.database, l.relation, l.page, l.tuple, l.virtualxid, l.transactionid, l.classid, l.objid, l.objsubid))`
 
 // blockerCheckInterval is how often a slow session is checked for blockers. It must be shorter than lockTimeout.
 const blockerCheckInterval = 500 * time.Millisecond
 
 // DescribeMetadataLockers describes the transactions that block changes of pg_dist_node on the observed primaries.
 // Citus' daemon waits for them without logging. open returns a session and a function that releases it.
-func DescribeMetadataLockers(ctx context.Context, want plan.Wanted, seen map[fsm.GroupID]plan.Actual, open func(context.Context, plan.Endpoint) (Querier, func(), error)) []string {
-	const ofRows = `l.database = (SELECT oid FROM pg_database WHERE datname = current_database()) AND l.locktype = 'relation'
-		AND l.relation = 'pg_catalog.pg_dist_node'::regclass AND l.mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')`
+func DescribeMetadataLockers(
+	ctx context.Context, want plan.Wanted, seen map[fsm.GroupID]plan.Actual,
+	open func(context.Context, plan.Endpoint) (Querier, func(), error),
+) []string {
+	const ofRows = `l.database = (SELECT oid FROM pg_database WHERE datname = current_database())
+		AND l.locktype = 'relation' AND l.relation = 'pg_catalog.pg_dist_node'::regclass
+		AND l.mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')`
 	var out []string
 	for _, g := range want.Groups() {
 		if seen[g].Extension == "" {
@@ -131,14 +142,18 @@ func DescribeMetadataLockers(ctx context.Context, want plan.Wanted, seen map[fsm
 // IsBackground reports whether the blocker may be terminated without the operator's consent, because its work restarts
 // by itself. That applies to autovacuum workers, Citus' metadata sync daemon and Matriarch's sessions without a term.
 func (b Blocker) IsBackground() bool {
-	return b.backend == "autovacuum worker" || b.backend != "client backend" && b.App == "Citus Metadata Sync Daemon" || b.isMatriarch && b.App == appName+"0"
+	return b.backend == "autovacuum worker" ||
+		b.backend != "client backend" && b.App == "Citus Metadata Sync Daemon" ||
+		b.isMatriarch && b.App == appName+"0"
 }
 
 // Terminate terminates the blocker's session unless it has moved on to another transaction, and reports whether it did.
 // An autovacuum worker is only cancelled.
 func (b Blocker) Terminate(ctx context.Context) (bool, error) {
-	const session = `SELECT coalesce(bool_or(pg_terminate_backend(pid)), false) FROM pg_stat_activity WHERE pid = $1::int AND xact_start = $2`
-	const vacuum = `SELECT coalesce(bool_or(pg_cancel_backend(pid)), false) FROM pg_stat_activity WHERE pid = $1::int AND xact_start = $2`
+	const session = `SELECT coalesce(bool_or(pg_terminate_backend(pid)), false) FROM pg_stat_activity
+		WHERE pid = $1::int AND xact_start = $2`
+	const vacuum = `SELECT coalesce(bool_or(pg_cancel_backend(pid)), false) FROM pg_stat_activity WHERE pid = $1::int
+		AND xact_start = $2`
 	const daemon = `SELECT coalesce(bool_or(pg_cancel_backend(pid) AND pg_terminate_backend(pid)), false)
 		FROM pg_stat_activity WHERE pid = $1::int AND xact_start = $2`
 	sql := session
@@ -168,7 +183,7 @@ func (d *Dialer) withBlockersInError(ctx context.Context, c *pgx.Conn, f func() 
 	go func() {
 		var found []Blocker
 		// f may reach the blocked statement only later.
-		for poll.Sleep(ctx, blockerCheckInterval); len(found) == 0 && ctx.Err() == nil; poll.Sleep(ctx, blockerCheckInterval) {
+		for len(found) == 0 && poll.Sleep(ctx, blockerCheckInterval) {
 			found = d.findBlockersOf(ctx, c)
 		}
 		seen <- found

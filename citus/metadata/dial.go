@@ -136,7 +136,9 @@ func (d *Dialer) Scale(timeout time.Duration) time.Duration { return timeout * d
 
 // Dial opens a session whose application_name contains the term. When the context of a statement ends, the statement is
 // cancelled, and the session is closed unless the server confirms that within grace.
-func (d *Dialer) Dial(ctx context.Context, term uint64, addr plan.Addr, database string, grace time.Duration) (*pgx.Conn, error) {
+func (d *Dialer) Dial(
+	ctx context.Context, term uint64, addr plan.Addr, database string, grace time.Duration,
+) (*pgx.Conn, error) {
 	cfg, err := d.ConnConfig(addr, database)
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", addr, err)

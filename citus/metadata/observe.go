@@ -30,14 +30,18 @@ func Collect[T any](ctx context.Context, q Querier, columns func(*T) []any, sql 
 }
 
 const observeServer = `SELECT pg_is_in_recovery(),
-	CASE WHEN pg_is_in_recovery() THEN 0 ELSE ('x' || substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8))::bit(32)::bigint END,
+	CASE WHEN pg_is_in_recovery() THEN 0 ELSE ('x' || substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1,
+		8))::bit(32)::bigint END,
 	coalesce((SELECT extversion FROM pg_extension WHERE extname = 'citus'), ''),
 	to_regclass('matriarch.conductor') IS NOT NULL AND to_regclass('matriarch.sequence_blocks') IS NOT NULL,
-	coalesce((SELECT json_agg(x) FROM (SELECT gid, database, owner AS user, extract(epoch FROM clock_timestamp() - prepared)::bigint AS seconds
+	coalesce((SELECT json_agg(x) FROM (SELECT gid, database, owner AS user, extract(epoch
+		FROM clock_timestamp() - prepared)::bigint AS seconds
 		FROM pg_prepared_xacts ORDER BY prepared LIMIT 20) x), '[]')`
 
-const observeNodes = `SELECT nodeid, groupid, nodename, nodeport, noderack, noderole::text, nodecluster::text, isactive, hasmetadata,
-	coalesce(metadatasynced, false), shouldhaveshards, coalesce((to_jsonb(n) ->> 'nodeisclone')::bool, false) FROM pg_dist_node n ORDER BY nodeid`
+const observeNodes = `SELECT nodeid, groupid, nodename, nodeport, noderack, noderole::text, nodecluster::text, isactive,
+	hasmetadata,
+	coalesce(metadatasynced, false), shouldhaveshards, coalesce((to_jsonb(n) ->> 'nodeisclone')::bool, false)
+		FROM pg_dist_node n ORDER BY nodeid`
 
 // Observe reads a server's state and its metadata in one database. It changes nothing.
 func Observe(ctx context.Context, q Querier) (plan.Actual, error) {
@@ -62,7 +66,8 @@ func observe(ctx context.Context, q Querier, before *nodeCache) (plan.Actual, er
 		a.Ready = false
 		return a, nil
 	}
-	const local = `SELECT (SELECT groupid FROM pg_dist_local_group), coalesce((SELECT encode(sha256(convert_to(authinfo, 'UTF8')), 'hex')
+	const local = `SELECT (SELECT groupid FROM pg_dist_local_group),
+		coalesce((SELECT encode(sha256(convert_to(authinfo, 'UTF8')), 'hex')
 		FROM pg_dist_authinfo WHERE rolename = current_user AND nodeid = 0), ''),
 		(SELECT encode(sha256(convert_to(coalesce(string_agg(n::text, ' ' ORDER BY nodeid), ''), 'UTF8')), 'hex')
 			FROM pg_dist_node n),

@@ -68,7 +68,8 @@ func queue(b *pgx.Batch, what string, checkRows func(rows int64) error, sql stri
 // LockRows locks pg_dist_node against changes. While Citus' sync daemon waits for an unreachable node, it holds the
 // table for 5 s of every 5.5 s. LockRows therefore terminates the daemon, which restarts after the commit.
 func LockRows(ctx context.Context, tx pgx.Tx) error {
-	const endDaemon = `SELECT pg_cancel_backend(pid), pg_terminate_backend(pid) FROM pg_locks JOIN pg_stat_activity USING (pid)
+	const endDaemon = `SELECT pg_cancel_backend(pid), pg_terminate_backend(pid) FROM pg_locks
+		JOIN pg_stat_activity USING (pid)
 		WHERE locktype = 'relation' AND relation = 'pg_catalog.pg_dist_node'::regclass AND granted
 		AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
 		AND application_name = 'Citus Metadata Sync Daemon' AND backend_type <> 'client backend'`
@@ -87,7 +88,8 @@ const lockNodesSQL = `LOCK TABLE pg_catalog.pg_dist_node IN SHARE ROW EXCLUSIVE 
 
 // tryLock waits 300 ms for the lock on pg_dist_node. The transaction stays usable after a failure.
 func tryLock(ctx context.Context, tx pgx.Tx) error {
-	const try = "SAVEPOINT try; SET LOCAL lock_timeout = '300ms'; " + lockNodesSQL + "; SET LOCAL lock_timeout TO DEFAULT; RELEASE SAVEPOINT try"
+	const try = "SAVEPOINT try; SET LOCAL lock_timeout = '300ms'; " + lockNodesSQL +
+		"; SET LOCAL lock_timeout TO DEFAULT; RELEASE SAVEPOINT try"
 	_, err := tx.Exec(ctx, try, pgx.QueryExecModeSimpleProtocol)
 	if err != nil {
 		_, back := tx.Exec(ctx, "ROLLBACK TO SAVEPOINT try", pgx.QueryExecModeSimpleProtocol)
@@ -149,7 +151,8 @@ func queueShardLocks(ctx context.Context, tx pgx.Tx, b *pgx.Batch, steps []plan.
 	if err := tx.QueryRow(ctx, look).Scan(&can); err != nil || !can {
 		return err
 	}
-	const pause = `SELECT citus_pause_node_within_txn(nodeid, true, $2::int) FROM pg_dist_node WHERE nodeid = ANY($1::int[]) AND noderole = 'primary'`
+	const pause = `SELECT citus_pause_node_within_txn(nodeid, true, $2::int) FROM pg_dist_node
+		WHERE nodeid = ANY($1::int[]) AND noderole = 'primary'`
 	queue(b, "lock shards", nil, "SET LOCAL lock_timeout = '2s'")
 	queue(b, "lock shards", nil, pause, nodes, lockCooldownMillis)
 	return nil
@@ -158,8 +161,10 @@ func queueShardLocks(ctx context.Context, tx pgx.Tx, b *pgx.Batch, steps []plan.
 // avoidWakingDaemon keeps a commit from waking Citus' maintenance daemon while none is running, for example just after
 // a promotion. Citus 13.2 would crash the server (SetLatch in TriggerNodeMetadataSync). When the daemon starts, it
 // synchronizes the marked nodes by itself.
-const avoidWakingDaemon = `UPDATE pg_dist_node SET metadatasynced = false WHERE metadatasynced AND hasmetadata AND groupid > 0 AND NOT EXISTS
-	(SELECT FROM pg_stat_activity WHERE application_name = 'Citus Maintenance Daemon' AND backend_type <> 'client backend' AND datname = current_database())`
+const avoidWakingDaemon = `UPDATE pg_dist_node SET metadatasynced = false WHERE metadatasynced AND hasmetadata
+	AND groupid > 0 AND NOT EXISTS
+	(SELECT FROM pg_stat_activity WHERE application_name = 'Citus Maintenance Daemon'
+		AND backend_type <> 'client backend' AND datname = current_database())`
 
 func queueStep(b *pgx.Batch, step plan.Step, force bool) error {
 	what := step.String()
@@ -169,19 +174,22 @@ func queueStep(b *pgx.Batch, step plan.Step, force bool) error {
 			WHERE nodeid = $1::int AND nodename = $2 AND nodeport = $3::int`
 		queue(b, what, nil, "SET LOCAL lock_timeout = '2s'")
 		queue(b, what, nil, avoidWakingDaemon)
-		queue(b, what, expectOneRow, update, s.NodeID, s.From.Host, s.From.Port, s.To.Host, s.To.Port, lockCooldownMillis, force)
+		queue(b, what, expectOneRow, update,
+			s.NodeID, s.From.Host, s.From.Port, s.To.Host, s.To.Port, lockCooldownMillis, force)
 	case plan.UpdateRow: // The coordinator's daemon may have just updated the row.
-		const update = `UPDATE pg_dist_node SET nodename = $4, nodeport = $5::int WHERE nodeid = $1::int AND nodename = $2 AND nodeport = $3::int`
+		const update = `UPDATE pg_dist_node SET nodename = $4, nodeport = $5::int WHERE nodeid = $1::int
+			AND nodename = $2 AND nodeport = $3::int`
 		const there = `SELECT FROM pg_dist_node WHERE nodeid = $1::int AND nodename = $2 AND nodeport = $3::int`
 		queue(b, what, nil, update, s.NodeID, s.From.Host, s.From.Port, s.To.Host, s.To.Port)
 		queue(b, what, expectOneRow, there, s.NodeID, s.To.Host, s.To.Port)
 	case plan.CopyRow:
-		const insert = `INSERT INTO pg_dist_node (nodeid, groupid, nodename, nodeport, noderack, noderole, nodecluster, isactive,
+		const insert = `INSERT INTO pg_dist_node (nodeid, groupid, nodename, nodeport, noderack, noderole, nodecluster,
+			isactive,
 			hasmetadata, metadatasynced, shouldhaveshards) 
 			VALUES ($1::int, $2::int, $3, $4::int, $5, $6::noderole, $7::name, $8, $9, $10, $11)`
 		r := s.Row
-		queue(b, what, expectOneRow, insert, r.NodeID, int(r.Group), r.Addr.Host, r.Addr.Port, r.Rack, r.Role, r.Cluster, r.Active,
-			r.HasMetadata, r.Synced, r.TakesShards)
+		queue(b, what, expectOneRow, insert, r.NodeID, int(r.Group), r.Addr.Host, r.Addr.Port, r.Rack,
+			r.Role, r.Cluster, r.Active, r.HasMetadata, r.Synced, r.TakesShards)
 	case plan.DropRow:
 		const remove = `DELETE FROM pg_dist_node WHERE nodeid = $1::int AND nodename = $2 AND nodeport = $3::int`
 		queue(b, what, expectOneRow, remove, s.Row.NodeID, s.Row.Addr.Host, s.Row.Addr.Port)
@@ -200,11 +208,13 @@ func queueStep(b *pgx.Batch, step plan.Step, force bool) error {
 	case plan.ActivateNode:
 		queue(b, what, nil, "SELECT citus_activate_node($1, $2::int)", s.Row.Addr.Host, s.Row.Addr.Port)
 	case plan.FixRow:
-		const fix = `UPDATE pg_dist_node SET groupid = $4::int, noderole = $5::noderole, nodecluster = $6::name, isactive = $7,
+		const fix = `UPDATE pg_dist_node SET groupid = $4::int, noderole = $5::noderole, nodecluster = $6::name,
+			isactive = $7,
 			hasmetadata = $8, metadatasynced = $9
 			WHERE nodeid = $1::int AND nodename = $2 AND nodeport = $3::int`
 		r := s.Row
-		queue(b, what, expectOneRow, fix, r.NodeID, r.Addr.Host, r.Addr.Port, int(r.Group), r.Role, r.Cluster, r.Active, r.HasMetadata, r.Synced)
+		queue(b, what, expectOneRow, fix, r.NodeID, r.Addr.Host, r.Addr.Port,
+			int(r.Group), r.Role, r.Cluster, r.Active, r.HasMetadata, r.Synced)
 	case plan.SetPool:
 		const set = `INSERT INTO pg_dist_poolinfo (nodeid, poolinfo) VALUES ($1::int, $2)
 			ON CONFLICT (nodeid) DO UPDATE SET poolinfo = excluded.poolinfo`
@@ -292,7 +302,9 @@ func (d *Dialer) Transaction(ctx context.Context, s *Session, durable bool, f fu
 // CorrectCoordinator must be the first transaction in a new coordinator's database. It corrects outdated addresses
 // before any client reads them, and returns the steps that it applied. It does nothing if the extension or
 // matriarch.conductor is missing, or if the server is read-only.
-func (d *Dialer) CorrectCoordinator(ctx context.Context, s *Session, want plan.Wanted, absences plan.Absences) ([]plan.Step, error) {
+func (d *Dialer) CorrectCoordinator(
+	ctx context.Context, s *Session, want plan.Wanted, absences plan.Absences,
+) ([]plan.Step, error) {
 	var done []plan.Step
 	err := d.Write(ctx, s, false, func(tx pgx.Tx) error {
 		a, err := Observe(ctx, tx)

@@ -20,7 +20,8 @@ import (
 // Citus' advisory locks for writes to shards, which objsubid identifies. Both write matriarch.conductor.
 const (
 	inItsDatabase = `l.database = (SELECT oid FROM pg_database WHERE datname = current_database())
-		AND (l.locktype = 'relation' AND l.mode <> 'AccessShareLock' AND l.relation = 'matriarch.conductor'::regclass OR `
+		AND (l.locktype = 'relation' AND l.mode <> 'AccessShareLock'
+			AND l.relation = 'matriarch.conductor'::regclass OR `
 	fullPauseLocks  = inItsDatabase + `l.locktype = 'relation' AND l.relation = 'pg_catalog.pg_dist_node'::regclass)`
 	groupPauseLocks = inItsDatabase + `l.locktype = 'advisory' AND l.objsubid IN (4, 5, 8))`
 )
@@ -85,8 +86,10 @@ func hasOnlyReferenceTables(ctx context.Context, q metadata.Querier, group fsm.G
 	if group != 0 {
 		return false, nil
 	}
-	const only = `SELECT to_regproc('pg_catalog.citus_pause_node_within_txn') IS NOT NULL AND NOT EXISTS (SELECT FROM pg_dist_placement p JOIN pg_dist_shard s USING (shardid)
-		JOIN pg_dist_partition t USING (logicalrelid) WHERE p.groupid = $1::int AND NOT (t.partmethod = 'n' AND t.repmodel = 't'))`
+	const only = `SELECT to_regproc('pg_catalog.citus_pause_node_within_txn') IS NOT NULL AND NOT EXISTS (
+		SELECT FROM pg_dist_placement p JOIN pg_dist_shard s USING (shardid)
+		JOIN pg_dist_partition t USING (logicalrelid)
+		WHERE p.groupid = $1::int AND NOT (t.partmethod = 'n' AND t.repmodel = 't'))`
 	err = q.QueryRow(ctx, only, int(group)).Scan(&yes)
 	return yes, metadata.Wrap(err, "read the coordinator's locks")
 }

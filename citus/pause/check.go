@@ -39,7 +39,9 @@ func (r Refusal) String() string { return fmt.Sprintf("database %s: %s", r.Datab
 
 // Check returns the reasons for which the metadata does not allow a pause for a group. It takes no locks and ignores
 // blocking transactions, for which Hold waits. The error is ErrPaused or that of ctx.
-func Check(ctx context.Context, pool *citus.Pool, term uint64, wants []plan.Wanted, group fsm.GroupID) ([]Refusal, error) {
+func Check(
+	ctx context.Context, pool *citus.Pool, term uint64, wants []plan.Wanted, group fsm.GroupID,
+) ([]Refusal, error) {
 	if pool.Gate.IsPaused() {
 		return nil, citus.ErrPaused
 	}
@@ -81,13 +83,15 @@ type checker struct {
 }
 
 func (c *checker) refuse(kind RefusalKind, g fsm.GroupID, format string, args ...any) {
-	c.refusals = append(c.refusals, Refusal{Kind: kind, Database: c.want.Database, Group: g, Text: fmt.Sprintf(format, args...)})
+	text := fmt.Sprintf(format, args...)
+	c.refusals = append(c.refusals, Refusal{Kind: kind, Database: c.want.Database, Group: g, Text: text})
 }
 
 func (c *checker) checkServers() {
 	for _, g := range c.want.Groups() {
 		if a, ok := c.seen[g]; ok && plan.IsWrongServer(c.want.Primaries[g], a) {
-			c.refuse(RefusalRows, g, "the server of group %d at %s is not the expected primary", g, c.want.Primaries[g].Addr)
+			c.refuse(RefusalRows, g, "the server of group %d at %s is not the expected primary",
+				g, c.want.Primaries[g].Addr)
 		}
 	}
 }
@@ -103,7 +107,8 @@ func (c *checker) checkRows() {
 		for _, g := range c.want.Groups() {
 			row, ok := a.PrimaryRow(g)
 			if want := c.want.Primaries[g].Addr; ok && !want.IsZero() && row.Addr != want {
-				c.refuse(RefusalRows, on, "row %d of group %d leads to %s in the copy of group %d, wanted %s", row.NodeID, g, row.Addr, on, want)
+				c.refuse(RefusalRows, on, "row %d of group %d leads to %s in the copy of group %d, wanted %s",
+					row.NodeID, g, row.Addr, on, want)
 			}
 			if ok && on == 0 && g != 0 && row.HasMetadata && !row.Synced {
 				c.refuse(RefusalUnsynced, g, "metadata of group %d is not in sync", g)

@@ -105,7 +105,8 @@ func (p *Pause) begin(ctx context.Context, s *participant) error {
 		return fmt.Errorf("begin: %w", err)
 	}
 	s.tx = tx
-	const settings = `SELECT set_config('lock_timeout', $1, true), set_config('idle_in_transaction_session_timeout', $2, true),
+	const settings = `SELECT set_config('lock_timeout', $1, true),
+		set_config('idle_in_transaction_session_timeout', $2, true),
 		set_config('synchronous_commit', 'local', true)`
 	lockTimeout := fmt.Sprintf("%dms", attemptTimeout.Milliseconds())
 	idleTimeout := fmt.Sprintf("%dms", p.pool.Dialer.Scale(idleSessionTimeout).Milliseconds())
@@ -118,7 +119,8 @@ func (p *Pause) begin(ctx context.Context, s *participant) error {
 func (p *Pause) lock(ctx context.Context, s *participant) error {
 	var err error
 	if p.opts.Mode == ModeGroup {
-		const pause = `SELECT citus_pause_node_within_txn(nodeid, false, 0) FROM pg_dist_node WHERE groupid = $1::int AND noderole = 'primary'`
+		const pause = `SELECT citus_pause_node_within_txn(nodeid, false, 0) FROM pg_dist_node WHERE groupid = $1::int
+			AND noderole = 'primary'`
 		_, err = s.tx.Exec(ctx, pause, int(p.group))
 	} else {
 		_, err = s.tx.Exec(ctx, "LOCK TABLE pg_catalog.pg_dist_node IN ACCESS EXCLUSIVE MODE")

@@ -106,7 +106,9 @@ type participant struct {
 // primary, and databases that are not set up yet. It fails if a primary does not answer.
 //
 // Check should have passed, and a round of Reconcile should have reached the coordinator in this term.
-func Prepare(ctx context.Context, pool *citus.Pool, term uint64, wants []plan.Wanted, group fsm.GroupID, opts Options) (*Pause, error) {
+func Prepare(
+	ctx context.Context, pool *citus.Pool, term uint64, wants []plan.Wanted, group fsm.GroupID, opts Options,
+) (*Pause, error) {
 	opts.Mode = cmp.Or(opts.Mode, ModeFull)
 	if opts.Mode != ModeFull && opts.Mode != ModeGroup {
 		return nil, fmt.Errorf("prepare pause: unknown mode %q", opts.Mode)
@@ -190,7 +192,8 @@ func (p *Pause) open(ctx context.Context, s *participant) error {
 		return err
 	}
 	s.Session = c
-	const look = `SELECT to_regclass('pg_catalog.pg_dist_node') IS NOT NULL AND to_regclass('matriarch.conductor') IS NOT NULL,
+	const look = `SELECT to_regclass('pg_catalog.pg_dist_node') IS NOT NULL
+		AND to_regclass('matriarch.conductor') IS NOT NULL,
 		to_regproc('pg_catalog.citus_pause_node_within_txn') IS NOT NULL`
 	var ready, canGroup bool
 	if err := c.QueryRow(ctx, look).Scan(&ready, &canGroup); err != nil {
@@ -290,7 +293,9 @@ func (p *Pause) withLifetime(ctx context.Context) (context.Context, context.Canc
 func (p *Pause) forEachParticipant(f func(*participant) error) []error {
 	var all metadata.Parallel
 	for _, s := range p.participants {
-		all.Go(func() error { return metadata.Wrap(f(s), "database %s of group %d at %s", s.Database, s.group, s.Addr) })
+		all.Go(func() error {
+			return metadata.Wrap(f(s), "database %s of group %d at %s", s.Database, s.group, s.Addr)
+		})
 	}
 	return all.Wait()
 }

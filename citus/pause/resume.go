@@ -97,7 +97,9 @@ func (p *Pause) Resume(ctx context.Context, wants []plan.Wanted) (Timings, error
 }
 
 // planAddressSteps observes one copy and returns the steps that point it at the new primary.
-func (p *Pause) planAddressSteps(ctx context.Context, q metadata.Querier, w plan.Wanted, on fsm.GroupID) ([]plan.Step, error) {
+func (p *Pause) planAddressSteps(
+	ctx context.Context, q metadata.Querier, w plan.Wanted, on fsm.GroupID,
+) ([]plan.Step, error) {
 	a, err := metadata.Observe(ctx, q)
 	if err != nil {
 		return nil, err

@@ -43,19 +43,24 @@ func Problems(want Wanted, actual map[fsm.GroupID]Actual) []string {
 	for _, g := range want.Groups() {
 		a, ok := actual[g]
 		if p := want.Primaries[g]; ok && IsWrongServer(p, a) {
-			out = append(out, fmt.Sprintf("server of group %d at %s is not the wanted primary (in recovery %v, timeline %d, wanted %d)",
+			out = append(out, fmt.Sprintf("server of group %d at %s is not the wanted primary "+
+				"(in recovery %v, timeline %d, wanted %d)",
 				g, p.Addr, a.InRecovery, a.Timeline, p.Timeline))
 			continue
 		}
 		if a.Dropped {
-			out = append(out, fmt.Sprintf("group %d at %s has no database %s any more: it was dropped, and Matriarch creates a database only once; create it there yourself, "+
-				"or take it off the list: 'matriarch config set databases=...'", g, want.Primaries[g].Addr, want.Database))
+			out = append(out, fmt.Sprintf("group %d at %s has no database %s any more: it was dropped, "+
+				"and Matriarch creates a database only once; create it there yourself, "+
+				"or take it off the list: 'matriarch config set databases=...'",
+				g, want.Primaries[g].Addr, want.Database))
 			continue
 		}
 		if ok && a.LocalGroup != 0 && a.LocalGroup != g {
-			out = append(out, fmt.Sprintf("server of group %d calls itself group %d: it was registered elsewhere before", g, a.LocalGroup))
+			out = append(out, fmt.Sprintf("server of group %d calls itself group %d: "+
+				"it was registered elsewhere before", g, a.LocalGroup))
 		}
-		if row, has := actual[0].PrimaryRow(g); ok && has && g != 0 && row.HasMetadata && a.LocalGroup == 0 && a.Extension != "" {
+		row, has := actual[0].PrimaryRow(g)
+		if ok && has && g != 0 && row.HasMetadata && a.LocalGroup == 0 && a.Extension != "" {
 			// An activation by hand would restart the worker's sequences at values that it has used.
 			out = append(out, fmt.Sprintf("server of group %d is registered but holds no metadata: restore it, or "+
 				"have Matriarch activate it by running UPDATE pg_dist_node SET isactive = false WHERE nodeid = %d "+
@@ -91,9 +96,11 @@ func Waits(want Wanted, actual map[fsm.GroupID]Actual) []string {
 		switch {
 		case want.IsRetired(g) || want.Primaries[g].Addr.IsZero():
 		case !has && len(away) > 0:
-			out = append(out, fmt.Sprintf("group %d has no row: Citus adds one only when each group that is registered has a primary, and group %s has none", g, strings.Join(away, ", ")))
+			out = append(out, fmt.Sprintf("group %d has no row: Citus adds one only when each group that is "+
+				"registered has a primary, and group %s has none", g, strings.Join(away, ", ")))
 		case !has:
-			out = append(out, fmt.Sprintf("group %d has no row yet: Citus adds one as soon as all others answer and are in sync", g))
+			out = append(out, fmt.Sprintf("group %d has no row yet: Citus adds one as soon as all others answer and "+
+				"are in sync", g))
 		case !row.Synced:
 			out = append(out, fmt.Sprintf("Citus has not synced the metadata of group %d yet", g))
 		}
@@ -105,7 +112,8 @@ func Waits(want Wanted, actual map[fsm.GroupID]Actual) []string {
 func describeAwaitedGroups(want Wanted, coordinator Actual) (out []string) {
 	for _, g := range want.Origin.Awaited {
 		if row, has := coordinator.PrimaryRow(g); has {
-			out = append(out, fmt.Sprintf("group %d (%s) is not managed yet: run %s, and start matriarch there", g, row.Addr, want.Origin.HowToJoin(g)))
+			out = append(out, fmt.Sprintf("group %d (%s) is not managed yet: run %s, and start matriarch there",
+				g, row.Addr, want.Origin.HowToJoin(g)))
 		}
 	}
 	return out
@@ -134,7 +142,8 @@ func (d *differ) usable(g fsm.GroupID) (Actual, bool) {
 	return a, ok && !p.Addr.IsZero() && !a.Missing && a.Extension != "" && a.Ready && !IsWrongServer(p, a)
 }
 
-// primaryTargets gives the row of each group's primary the wanted address. An address wanted twice goes to the lower group.
+// primaryTargets maps the row of each group's primary to its wanted address. If two groups want one address, the lower
+// group gets it.
 func (d *differ) primaryTargets(rows []Row) map[int]Addr {
 	t := map[int]Addr{}
 	given := map[Addr]bool{}

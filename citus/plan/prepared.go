@@ -24,16 +24,18 @@ type Prepared struct {
 
 // String describes the transaction, its age and its remedy.
 func (x Prepared) String() string {
-	what := fmt.Sprintf("prepared transaction %s of user %s in database %s keeps its locks on group %d at %s for %s", pgconf.QuoteLiteral(x.GID), x.User, x.Database,
-		x.Group, x.Node, time.Duration(x.Seconds)*time.Second)
+	what := fmt.Sprintf("prepared transaction %s of user %s in database %s keeps its locks on group %d at %s for %s",
+		pgconf.QuoteLiteral(x.GID), x.User, x.Database, x.Group, x.Node, time.Duration(x.Seconds)*time.Second)
 	m := citusGID.FindStringSubmatch(x.GID)
 	switch {
 	case m == nil:
 		return what + ": if its client does not end it, " + PreparedRemedy(x.GID)
 	case x.Listed:
-		return what + ": it ends by itself when group " + m[1] + ", which began it, and this group both have a primary that answers; do not end it by hand"
+		return what + ": it ends by itself when group " + m[1] +
+			", which began it, and this group both have a primary that answers; do not end it by hand"
 	}
-	return what + ": Citus began it, and Matriarch does not resolve it because the database is not listed: 'matriarch config set databases=...' with " + x.Database + " added resolves it"
+	return what + ": Citus began it, and Matriarch does not resolve it because the database is not listed: " +
+		"'matriarch config set databases=...' with " + x.Database + " added resolves it"
 }
 
 // MergePrepared appends the transactions of b that a does not have. All databases of a server list the same

@@ -133,7 +133,9 @@ func assignSecondaries(rows []Row, standbys []Secondary) map[int]Secondary {
 	assigned := map[Addr]bool{}
 	var free []Row
 	for _, r := range rows {
-		i := slices.IndexFunc(standbys, func(s Secondary) bool { return s.Addr == r.Addr && s.Availability != Unavailable })
+		i := slices.IndexFunc(standbys, func(s Secondary) bool {
+			return s.Addr == r.Addr && s.Availability != Unavailable
+		})
 		if i < 0 {
 			free = append(free, r)
 			continue

@@ -66,7 +66,7 @@ type UpdateRow struct {
 	From, To Addr
 }
 
-// CopyRow puts a row that the coordinator has into a worker's copy, or one that a worker has back into the coordinator's.
+// CopyRow inserts a coordinator's row into a worker's copy, or restores a row on the coordinator from a worker's copy.
 type CopyRow struct {
 	Node fsm.GroupID // whose copy
 	Row  Row
@@ -183,7 +183,8 @@ func (s AddSecondary) String() string {
 }
 
 func (s ActivateNode) String() string {
-	return fmt.Sprintf("row %d of group %d at %s is inactive or without metadata", s.Row.NodeID, s.Row.Group, s.Row.Addr)
+	return fmt.Sprintf("row %d of group %d at %s is inactive or without metadata",
+		s.Row.NodeID, s.Row.Group, s.Row.Addr)
 }
 
 func (s FixRow) String() string {

@@ -74,8 +74,10 @@ func WantAll(s *fsm.State) ([]Wanted, error) {
 // Want reads from the replicated state what a database's metadata should say.
 func Want(s *fsm.State, database string) (Wanted, error) {
 	set := s.Cluster.Settings
-	w := Wanted{Database: database, Databases: set.Databases, Primaries: map[fsm.GroupID]Primary{}, PoolPort: set.CitusPoolPort, Origin: s.Cluster.Origin}
-	w.Standbys = standbysByAddr(s)
+	w := Wanted{
+		Database: database, Databases: set.Databases, Primaries: map[fsm.GroupID]Primary{},
+		Standbys: standbysByAddr(s), PoolPort: set.CitusPoolPort, Origin: s.Cluster.Origin,
+	}
 	if set.CitusSecondaries {
 		w.Secondaries = map[fsm.GroupID][]Secondary{}
 	}

@@ -21,7 +21,8 @@ func (s Stamp) later(o Stamp) Stamp { return Stamp{max(s.Raw, o.Raw), max(s.Boot
 // Clock reads both clocks of this host.
 type Clock func() Stamp
 
-// Margin is the time from the end of a lease to the last effect of a killed PostgreSQL: timer overshoot, kill, scheduling.
+// Margin bounds the time from the end of a lease until a killed PostgreSQL has stopped. It covers timer overshoot, the
+// kill and scheduling.
 const Margin = 500 * time.Millisecond
 
 // Drift bounds how far the rates of two hosts' raw clocks differ from real time, in parts per thousand.
@@ -139,8 +140,8 @@ func (l *Lessor) Applied(now Stamp, s *fsm.State) {
 	}
 }
 
-// Enter moves a lease's deadline as its keepalive enters a tick. Too late a deadline is always safe, so the move does not
-// wait for the tick's outcome. A revoked lease does not move.
+// Enter moves a lease's deadline when its keepalive is added to a tick. A late deadline is always safe, so Enter does
+// not wait for the commit. A revoked lease does not move.
 func (l *Lessor) Enter(received Stamp, g fsm.Group, epoch fsm.Epoch, instance string) {
 	d, ok := l.deadlines[g.ID]
 	if !ok || d.epoch != epoch || g.Lease.Epoch != epoch || g.Lease.Instance != instance || g.Lease.Revoked {
@@ -179,8 +180,8 @@ func Answer(s *fsm.State, g fsm.GroupID, node fsm.NodeID, instance string, epoch
 	return l, l.Holder == node && l.Instance == instance && l.Epoch == epoch && !l.Revoked
 }
 
-// Pledge is a member's promise to the holder of a lease not to become primary. It ends on the later of the member's clocks. The
-// zero value binds no node. It is not safe for concurrent use.
+// Pledge is a member's promise to the holder of a lease not to become primary. It ends when both of the member's clocks
+// have passed its deadline. The zero value is not in force. It is not safe for concurrent use.
 type Pledge struct {
 	until Stamp
 	given bool

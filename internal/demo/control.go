@@ -77,7 +77,8 @@ func (d *Demo) Up(ctx context.Context, keep bool) (time.Duration, error) {
 	began := time.Now()
 	nodes := d.Nodes()
 	if d.Exists() && nodes[0].isConfigured() && !keep {
-		return 0, fmt.Errorf("%w in %s: end it with 'matriarch demo down', or start it again with --keep", ErrExists, d.cfg.Dir)
+		return 0, fmt.Errorf("%w in %s: end it with 'matriarch demo down', or start it again with --keep",
+			ErrExists, d.cfg.Dir)
 	}
 	if err := d.prepare(); err != nil {
 		return 0, err
@@ -156,7 +157,8 @@ func (d *Demo) stop(ctx context.Context, n Node, wait time.Duration) error {
 		if len(n.filterProcesses(all)) == 0 {
 			return nil
 		}
-		return fmt.Errorf("stop %s: its agent does not run, so its PostgreSQL cannot be stopped cleanly: start it first, or kill the node", n.Name)
+		return fmt.Errorf("stop %s: its agent does not run, so its PostgreSQL cannot be stopped cleanly: "+
+			"start it first, or kill the node", n.Name)
 	}
 	if err := process.Signal(ids.Agent, syscall.SIGINT); err != nil {
 		return err

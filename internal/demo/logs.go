@@ -13,13 +13,16 @@ func (d *Demo) keepLogs() {
 	var errs []error
 	saved := 0
 	for _, n := range d.Nodes() {
-		for _, log := range []string{n.logFile(), filepath.Join(n.stateDir(), "postgresql.log"), filepath.Join(n.stateDir(), "sentinel.log")} {
+		for _, log := range []string{
+			n.logFile(), filepath.Join(n.stateDir(), "postgresql.log"), filepath.Join(n.stateDir(), "sentinel.log"),
+		} {
 			b, err := os.ReadFile(log)
 			if err != nil {
 				continue // The node has not written this log.
 			}
 			saved++
-			errs = append(errs, os.MkdirAll(to, 0o700), os.WriteFile(filepath.Join(to, n.Name+"-"+filepath.Base(log)), b, 0o600))
+			path := filepath.Join(to, n.Name+"-"+filepath.Base(log))
+			errs = append(errs, os.MkdirAll(to, 0o700), os.WriteFile(path, b, 0o600))
 		}
 	}
 	if saved > 0 && errors.Join(errs...) == nil {

@@ -15,7 +15,7 @@ import (
 type Measurements struct {
 	Runs              int     `json:"runs"`
 	UpMS              int64   `json:"up_ms"`                    // from empty directories to healthy and registered
-	WorkerPostmaster  int64   `json:"gap_worker_postmaster_ms"` // write gap after a killed postmaster of a worker's primary
+	WorkerPostmaster  int64   `json:"gap_worker_postmaster_ms"` // write gap after killing a worker's postmaster
 	WorkerNode        int64   `json:"gap_worker_node_ms"`       // after everything of that node was killed
 	CoordinatorNode   int64   `json:"gap_coordinator_node_ms"`
 	RSSKB             int64   `json:"rss_kb"`               // agent and sentinel of one node, the greatest of the seven
@@ -52,7 +52,8 @@ func (d *Demo) Measure(ctx context.Context, runs int) (Measurements, error) {
 		if err != nil {
 			return f, fmt.Errorf("run %d of %d: %w", i+1, runs, err)
 		}
-		d.printf("run %d of %d: up %.1f s, gaps %d / %d / %d ms, lost %d of %d", i+1, runs, r.Up.Seconds(), r.WorkerPostmaster.Milliseconds(), r.WorkerNode.Milliseconds(),
+		d.printf("run %d of %d: up %.1f s, gaps %d / %d / %d ms, lost %d of %d", i+1, runs, r.Up.Seconds(),
+			r.WorkerPostmaster.Milliseconds(), r.WorkerNode.Milliseconds(),
 			r.CoordinatorNode.Milliseconds(), r.Tally.Lost, r.Tally.Acknowledged)
 		f.Each = append(f.Each, r)
 		f.Lost += r.Tally.Lost

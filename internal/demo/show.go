@@ -51,7 +51,8 @@ func (d *Demo) Show(ctx context.Context, keep bool) (err error) {
 		return err
 	}
 	if keep {
-		d.printf("The nodes keep running. Look at them with 'matriarch demo status --dir %[1]s', end them with 'matriarch demo down --dir %[1]s'.", d.cfg.Dir)
+		d.printf("The nodes keep running. Look at them with 'matriarch demo status --dir %[1]s', "+
+			"end them with 'matriarch demo down --dir %[1]s'.", d.cfg.Dir)
 	}
 	return nil
 }
@@ -95,10 +96,12 @@ func (d *Demo) outages(ctx context.Context) error {
 	d.printf("Write gap after the killed coordinator node:   %5d ms", gap2.Milliseconds())
 	d.printf("acknowledged %d, present %d, lost %d", t.Acknowledged, t.Present, t.Lost)
 	if t.Unknown > 0 {
-		d.printf("(%d further inserts ended without an answer; %d of them are there. Either outcome is correct.)", t.Unknown, t.UnknownPresent)
+		d.printf("(%d further inserts ended without an answer; %d of them are there. Either outcome is correct.)",
+			t.Unknown, t.UnknownPresent)
 	}
 	if t.Lost > 0 || t.Unexpected > 0 {
-		return fmt.Errorf("%w: %d of %d are missing, %d rows are there that no client wrote", ErrLost, t.Lost, t.Acknowledged, t.Unexpected)
+		return fmt.Errorf("%w: %d of %d are missing, %d rows are there that no client wrote",
+			ErrLost, t.Lost, t.Acknowledged, t.Unexpected)
 	}
 	return nil
 }

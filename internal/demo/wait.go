@@ -60,7 +60,8 @@ func retry(ctx context.Context, ask func(context.Context) error) error {
 	wait, cancel := context.WithTimeout(ctx, answerWait)
 	defer cancel()
 	var last error
-	if err := poll.Until(wait, pollInterval, func() (bool, error) { last = ask(wait); return last == nil, nil }); err != nil {
+	err := poll.Until(wait, pollInterval, func() (bool, error) { last = ask(wait); return last == nil, nil })
+	if err != nil {
 		return errors.Join(ctx.Err(), fmt.Errorf("asked for %s: %w", answerWait, last))
 	}
 	return nil
@@ -80,7 +81,8 @@ func (d *Demo) waitFirstLeader(ctx context.Context, began time.Time) error {
 		return err == nil && st.Raft.Leads, d.checkAgentRuns(d.Nodes()[0])
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Errorf("the first node does not answer after %s: %w: see %s", answerWait, last, d.Nodes()[0].logFile())
+		return fmt.Errorf("the first node does not answer after %s: %w: see %s",
+			answerWait, last, d.Nodes()[0].logFile())
 	}
 	return err
 }
@@ -129,7 +131,8 @@ func (d *Demo) waitHealthy(ctx context.Context, began time.Time) (time.Duration,
 		return healthy, nil
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
-		return 0, fmt.Errorf("the cluster is not healthy after %s: %s; logs are in %s/*/matriarch.log", healthyWait, last, d.cfg.Dir)
+		return 0, fmt.Errorf("the cluster is not healthy after %s: %s; logs are in %s/*/matriarch.log",
+			healthyWait, last, d.cfg.Dir)
 	}
 	return time.Since(began), err
 }
@@ -150,7 +153,8 @@ func summary(f view.Cluster, nodes int, healthy bool) string {
 			streaming++
 		}
 	}
-	text := fmt.Sprintf("%d of %d nodes, %d of 3 groups open, %d of %d standbys confirm commits", len(f.Members)-silent, nodes, open, streaming, nodes-3)
+	text := fmt.Sprintf("%d of %d nodes, %d of 3 groups open, %d of %d standbys confirm commits",
+		len(f.Members)-silent, nodes, open, streaming, nodes-3)
 	if healthy {
 		return text + ", registered with Citus: healthy"
 	}

@@ -37,7 +37,10 @@ func (d *Demo) dsn() (string, error) {
 	how.Set("target_session_attrs", "read-write")
 	how.Set("connect_timeout", "1")
 	how.Set("application_name", "matriarch demo")
-	u := url.URL{Scheme: "postgres", User: url.User("postgres"), Host: strings.Join(hosts, ","), Path: "/" + database, RawQuery: how.Encode()}
+	u := url.URL{
+		Scheme: "postgres", User: url.User("postgres"), Host: strings.Join(hosts, ","),
+		Path: "/" + database, RawQuery: how.Encode(),
+	}
 	return u.String(), nil
 }
 
@@ -56,8 +59,8 @@ func (d *Demo) Superuser() (url.Values, error) {
 	return nil, errors.New("the superuser's certificate is in no node's state directory")
 }
 
-// startWriter inserts rows through the coordinator's primary. It goes to the next slot only after an acknowledgement, so that an outage of one
-// worker group is not hidden by inserts into another.
+// startWriter inserts rows through the coordinator's primary. It moves to the next slot only after an acknowledgement,
+// so that inserts into one worker group cannot hide an outage of another.
 func startWriter(ctx context.Context, dsn string) *workload.Writer {
 	slot := 0
 	insert := func(ctx context.Context, c *pgx.Conn, n int64) error {

@@ -32,9 +32,11 @@ func VerifyServerCertificate(certPEM, caPEM []byte, host string, now time.Time) 
 	for _, c := range chain[1:] {
 		intermediates.AddCert(c)
 	}
-	_, err = leaf.Verify(x509.VerifyOptions{Roots: roots, Intermediates: intermediates, CurrentTime: now}) // as a TLS server
+	// Verify requires the key usage of a TLS server by default.
+	_, err = leaf.Verify(x509.VerifyOptions{Roots: roots, Intermediates: intermediates, CurrentTime: now})
 	if err != nil {
-		return fmt.Errorf("no CA that the nodes trust has signed it (%w): name its CA in certificates.ca_file, on all nodes", err)
+		return fmt.Errorf("no CA that the nodes trust has signed it (%w): name its CA in certificates.ca_file, "+
+			"on all nodes", err)
 	}
 	if !matchesHost(leaf, host) {
 		return fmt.Errorf("it does not name %s, where the other nodes reach this server", host)

@@ -66,7 +66,9 @@ func nodeSerial(nodeID string) *big.Int {
 // RevokePostgres signs a revocation list for the PostgreSQL certificates of the given nodes. The list is valid as long
 // as the CA, because an expired list would reject all clients.
 func (c *CA) RevokePostgres(nodeIDs []string, now time.Time) ([]byte, error) {
-	list := &x509.RevocationList{Number: big.NewInt(now.UnixMilli()), ThisUpdate: now.Add(-Backdate), NextUpdate: c.cert.NotAfter}
+	list := &x509.RevocationList{
+		Number: big.NewInt(now.UnixMilli()), ThisUpdate: now.Add(-Backdate), NextUpdate: c.cert.NotAfter,
+	}
 	for _, id := range nodeIDs {
 		entry := x509.RevocationListEntry{SerialNumber: nodeSerial(id), RevocationTime: now}
 		list.RevokedCertificateEntries = append(list.RevokedCertificateEntries, entry)
@@ -168,7 +170,9 @@ func CheckKeyPair(certPEM, keyPEM []byte) error {
 // IsPostgresCertificate reports whether a certificate was issued for a node's PostgreSQL. PostgreSQL's account can read
 // the key of such a certificate.
 func IsPostgresCertificate(c *x509.Certificate) bool {
-	return slices.ContainsFunc(c.URIs, func(u *url.URL) bool { return u.Scheme == "matriarch" && strings.HasPrefix(u.Path, "/postgres/") })
+	return slices.ContainsFunc(c.URIs, func(u *url.URL) bool {
+		return u.Scheme == "matriarch" && strings.HasPrefix(u.Path, "/postgres/")
+	})
 }
 
 // NodeIDOf returns the node to which, or to whose PostgreSQL, a certificate was issued. It returns "" for any other

@@ -49,7 +49,10 @@ func NewToken(clusterID, caFingerprint string, expires time.Time, server string)
 	var secret [secretLen]byte
 	rand.Read(id[:]) // never fails
 	rand.Read(secret[:])
-	t := Token{ClusterID: clusterID, CAFingerprint: caFingerprint, ID: hex.EncodeToString(id[:]), Secret: tokenEncoding.EncodeToString(secret[:]), Server: server}
+	t := Token{
+		ClusterID: clusterID, CAFingerprint: caFingerprint, Server: server,
+		ID: hex.EncodeToString(id[:]), Secret: tokenEncoding.EncodeToString(secret[:]),
+	}
 	if !expires.IsZero() {
 		t.Expires = expires.Unix()
 	}

@@ -12,13 +12,13 @@ import (
 	"time"
 )
 
-// FakeNet is an in-memory network with faults for simulations in testing/synctest: it blocks only on condition variables and timers.
-// Callers must not hold a mutex that others want across a read or write (two goroutines in one TLS handshake do): synctest does not
-// count a mutex as blocked, so the clock would stand still.
-// Make it inside the bubble. Hosts are named by the part of an address before the colon; methods take a host or an address.
+// FakeNet is an in-memory network with faults for simulations in testing/synctest: it blocks only on condition
+// variables and timers. Callers must not hold a mutex that others want across a read or write (two goroutines in one
+// TLS handshake do): synctest does not count a mutex as blocked, so the clock would stand still. Make it inside the
+// bubble. Hosts are named by the part of an address before the colon; methods take a host or an address.
 //
-// A cut link loses nothing: like TCP under packet loss it holds what was written (64 KiB a connection and direction, then writers
-// block until their deadline) and delivers it in order once healed.
+// A cut link loses nothing: like TCP under packet loss it holds what was written (64 KiB a connection and direction,
+// then writers block until their deadline) and delivers it in order once healed.
 type FakeNet struct {
 	mu        sync.Mutex
 	change    *sync.Cond // topology, listeners and backlogs
@@ -59,7 +59,8 @@ func (n *FakeNet) Seed(seed uint64) {
 	n.update(func() { n.rng = rand.New(rand.NewPCG(seed, seed)) })
 }
 
-// Host returns the network as seen by one host, which exists from then on. After Kill the handle is dead and Host gives a new one.
+// Host returns the network as seen by one host, which exists from then on. After Kill the handle is dead and Host gives
+// a new one.
 func (n *FakeNet) Host(addr string) *Host {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -93,7 +94,8 @@ func (n *FakeNet) HealAll() {
 	n.update(func() { clear(n.cut); clear(n.isolated) })
 }
 
-// Freeze stops delivery to and from a host, as if its processes were stopped: others still connect to its listeners, then hear nothing.
+// Freeze stops delivery to and from a host, as if its processes were stopped: others still connect to its listeners,
+// then hear nothing.
 func (n *FakeNet) Freeze(host string) { n.update(func() { n.frozen[hostOf(host)] = true }) }
 
 // Thaw ends Freeze; what was held arrives.
@@ -104,7 +106,8 @@ func (n *FakeNet) SetDelay(from, to string, d time.Duration) {
 	n.update(func() { n.delay[link{hostOf(from), hostOf(to)}] = d })
 }
 
-// SetDefaultDelay sets the one-way delay of all links without their own, and a random addition of up to jitter for all links.
+// SetDefaultDelay sets the one-way delay of all links without their own, and a random addition of up to jitter for all
+// links.
 func (n *FakeNet) SetDefaultDelay(d, jitter time.Duration) {
 	n.update(func() { n.standard, n.jitter = d, jitter })
 }
@@ -124,8 +127,8 @@ func (n *FakeNet) Drop(a, b string) {
 	})
 }
 
-// Kill ends a host's processes: its listeners and connections close and its handles go dead. As after a kill -9, what it had sent
-// still arrives, then a reset. For a power cut Isolate it first.
+// Kill ends a host's processes: its listeners and connections close and its handles go dead. As after a kill -9, what
+// it had sent still arrives, then a reset. For a power cut Isolate it first.
 func (n *FakeNet) Kill(host string) {
 	host = hostOf(host)
 	n.update(func() {
