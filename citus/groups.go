@@ -212,10 +212,8 @@ func (adm *Admin) removeRows(ctx context.Context, s *metadata.Session, database 
 	if err != nil {
 		return err
 	}
-	var records []plan.Step
-	if primary, ok := before.PrimaryRow(g); ok {
-		records = stepsToRecordReachedBlocks(ctx, adm.Dialer, database, primary)
-	}
+	primary, _ := before.PrimaryRow(g)
+	steps := stepsToRecordReachedBlocks(ctx, adm.Dialer, database, primary)
 	return adm.Dialer.Write(ctx, s, true, func(tx pgx.Tx) error {
 		a, err := metadata.Observe(ctx, tx)
 		if err != nil {
@@ -223,7 +221,6 @@ func (adm *Admin) removeRows(ctx context.Context, s *metadata.Session, database 
 		}
 		// The primary's row goes last.
 		slices.SortStableFunc(a.Rows, func(x, y plan.Row) int { return strings.Compare(y.Role, x.Role) })
-		steps := records
 		for _, r := range a.Rows {
 			if r.Group == g {
 				steps = append(steps, plan.RemoveNode{Row: r})

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -39,11 +40,7 @@ type Job struct {
 
 // Active reports whether the job is moving shards or is about to.
 func (j Job) Active() bool {
-	switch j.State {
-	case "scheduled", "running", "cancelling", "failing":
-		return true
-	}
-	return false
+	return slices.Contains([]string{"scheduled", "running", "cancelling", "failing"}, j.State)
 }
 
 // Done returns the number of finished tasks and of all tasks.

@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -85,12 +86,7 @@ func (b *addressBook) addrs(id fsm.NodeID) []string {
 }
 
 // addr is the best guess, empty when nothing is known.
-func (b *addressBook) addr(id fsm.NodeID) string {
-	if a := b.addrs(id); len(a) > 0 {
-		return a[0]
-	}
-	return ""
-}
+func (b *addressBook) addr(id fsm.NodeID) string { return cmp.Or(b.addrs(id)...) }
 
 // peers lists all nodes but this one, in order.
 func (b *addressBook) peers() []fsm.NodeID {

@@ -93,10 +93,6 @@ func (n *Node) leading() (*term, error) {
 	if t := n.term.Load(); t != nil {
 		return t, nil
 	}
-	return nil, n.notLeader()
-}
-
-func (n *Node) notLeader() *transport.Error {
 	e := &transport.Error{Code: transport.CodeNotLeader, Message: "this node does not lead"}
 	switch id := n.leader(); id {
 	case "":
@@ -105,7 +101,7 @@ func (n *Node) notLeader() *transport.Error {
 	default:
 		e.Leader = n.book.addr(id)
 	}
-	return e
+	return nil, e
 }
 
 // toWire converts an error so that the caller can distinguish errNotLeading from ErrUnknownOutcome.

@@ -357,19 +357,15 @@ type conn struct {
 	raw           net.Conn
 	peer          Peer
 	kind          Kind
-	authenticated bool // false for join, where the client has no certificate
-	once          sync.Once
-	onClose       func()
+	authenticated bool   // false for join, where the client has no certificate
+	onClose       func() // may be called more than once
 }
 
 func (c *conn) Close() error {
-	err := c.Conn.Close()
-	c.once.Do(func() {
-		if c.onClose != nil {
-			c.onClose()
-		}
-	})
-	return err
+	if c.onClose != nil {
+		defer c.onClose()
+	}
+	return c.Conn.Close()
 }
 
 // PeerOf returns the peer of a connection from a Mux or a Dialer. It returns false for a joining host.

@@ -200,9 +200,8 @@ func send(ctx context.Context, pool *http.Transport, addr, node, name string, re
 	hr.Host = addr
 	hr.Header.Set("Content-Type", "application/json")
 	hr.Header.Set(nodeHeader, node)
-	if at, ok := ctx.Deadline(); ok {
-		hr.Header.Set(timeoutHeader, strconv.FormatInt(max(1, time.Until(at).Milliseconds()), 10))
-	}
+	deadline, _ := ctx.Deadline()
+	hr.Header.Set(timeoutHeader, strconv.FormatInt(max(1, time.Until(deadline).Milliseconds()), 10))
 	res, err := pool.RoundTrip(hr)
 	if err != nil {
 		return err

@@ -160,15 +160,14 @@ func (d *Demo) usage() (agents, all time.Duration, rss int64, err error) {
 }
 
 // median returns the median, or the lower of the two middle values.
-func median[T cmp.Ordered](runs []Run, of func(Run) T) T {
+func median[T cmp.Ordered](runs []Run, of func(Run) T) (middle T) {
 	var values []T
 	for _, r := range runs {
 		values = append(values, of(r))
 	}
 	slices.Sort(values)
-	var zero T
 	if len(values) == 0 {
-		return zero
+		return middle
 	}
 	return values[(len(values)-1)/2]
 }
