@@ -48,7 +48,7 @@ func (t *network) announce(s *fsm.State, groups []fsm.GroupID) {
 // behind it.
 func (t *network) throttle(id raft.ServerID, req *raft.AppendEntriesRequest) bool {
 	for {
-		news := t.wakeAll.wait()
+		wakeAll := t.wakeAll.wait()
 		rest, called := t.contacts.allowedDelay(id, req, t.idleInterval)
 		if rest <= 0 || t.hasVote(id) || t.ctx.Err() != nil {
 			return false
@@ -57,7 +57,7 @@ func (t *network) throttle(id raft.ServerID, req *raft.AppendEntriesRequest) boo
 			return true
 		}
 		select {
-		case <-news:
+		case <-wakeAll:
 		case <-called:
 		case <-time.After(rest):
 		case <-t.ctx.Done():
@@ -163,7 +163,7 @@ func (c *contacts) allowedDelay(
 }
 
 // lastAnswer returns when a peer last answered in the term, or zero, and the index up to which its log matches.
-func (c *contacts) lastAnswer(id fsm.NodeID, term uint64) (heard time.Time, match uint64) {
+func (c *contacts) lastAnswer(id fsm.NodeID, term uint64) (answeredAt time.Time, match uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	p := c.peers[id]

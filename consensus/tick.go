@@ -206,8 +206,8 @@ func awaitOutcome(f raft.ApplyFuture) outcome {
 }
 
 // tick appends one entry for the batch of keepalives. Their deadlines move before the commit, because a late deadline
-// is always safe. news lists the groups whose lease holders are waiting for the entry.
-func (t *term) tick(ctx context.Context, wg *sync.WaitGroup, news ...fsm.GroupID) {
+// is always safe. changed lists the groups whose lease holders are waiting for the entry.
+func (t *term) tick(ctx context.Context, wg *sync.WaitGroup, changed ...fsm.GroupID) {
 	s, batch := t.n.State(), t.batch
 	t.batch = nil
 	t.lessor.Applied(t.n.cfg.Clock(), s)
@@ -219,13 +219,13 @@ func (t *term) tick(ctx context.Context, wg *sync.WaitGroup, news ...fsm.GroupID
 		}
 		if t.shouldReplicate(s, b) {
 			if !b.Report.SameButLSN(s.Nodes[b.Node].Report) {
-				news = append(news, b.Group)
+				changed = append(changed, b.Group)
 			}
 			reports[b.Node] = b.Report
 			t.lsnAt[b.Node] = time.Now()
 		}
 	}
-	t.append(ctx, wg, encode(fsm.Tick{Reports: reports}), settled{changed: news}, func(o outcome) {
+	t.append(ctx, wg, encode(fsm.Tick{Reports: reports}), settled{changed: changed}, func(o outcome) {
 		for _, b := range batch {
 			b.reply <- o
 		}

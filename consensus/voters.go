@@ -196,11 +196,11 @@ func (n *Node) electors(t *term, s *fsm.State, servers []raft.Server) []decide.E
 			Voter: v.Suffrage == raft.Voter, Leader: id == n.cfg.ID, CaughtUp: id == n.cfg.ID,
 		}
 		if !e.Leader {
-			heard, match := n.net.contacts.lastAnswer(id, t.number)
-			if heard.Before(t.ready) {
-				heard = t.ready // an earlier leader may have heard it
+			answeredAt, match := n.net.contacts.lastAnswer(id, t.number)
+			if answeredAt.Before(t.ready) {
+				answeredAt = t.ready // It may have answered an earlier leader.
 			}
-			e.Heard, e.CaughtUp = time.Since(heard), match > 0 && match+maxCaughtUpLag >= last
+			e.Heard, e.CaughtUp = time.Since(answeredAt), match > 0 && match+maxCaughtUpLag >= last
 		}
 		out = append(out, e)
 	}
