@@ -6,8 +6,8 @@ import (
 	"matriarch/fsm"
 )
 
-// Patroni is a node as Patroni's metrics describe it. Zero times and positions are exported as 0, which is also what Patroni says of
-// a value that does not apply.
+// Patroni has the values of Patroni's metrics for a node. As in Patroni, a time or a position that does not apply is
+// exported as 0.
 type Patroni struct {
 	Version           int // of Patroni's interface that is followed: 40104 for 4.1.4
 	PostgresRunning   bool
@@ -34,7 +34,7 @@ type Patroni struct {
 	State             PostgresState
 }
 
-// PostgresState is the number Patroni gives to what the server is doing.
+// PostgresState is Patroni's number for the state of the server.
 type PostgresState int
 
 // The states, numbered as in Patroni.
@@ -58,12 +58,14 @@ const (
 
 // stateNames are Patroni's texts, as in the API's key state.
 var stateNames = [...]string{
-	"initializing new cluster", "initdb failed", "running custom bootstrap script", "custom bootstrap failed", "creating replica",
-	"running", "starting", "starting after custom bootstrap", "start failed", "restarting", "restart failed", "stopping", "stopped",
+	"initializing new cluster", "initdb failed", "running custom bootstrap script", "custom bootstrap failed",
+	"creating replica",
+	"running", "starting", "starting after custom bootstrap", "start failed", "restarting", "restart failed",
+	"stopping", "stopped",
 	"stop failed", "crashed",
 }
 
-// String is the text that Patroni's API gives for the state.
+// String returns the text that Patroni's API has for the state.
 func (s PostgresState) String() string {
 	if s < 0 || int(s) >= len(stateNames) {
 		return "unknown"

@@ -8,7 +8,7 @@ import (
 const problemHelp = "1 for each trouble that status lists, 0 for a code without one. From the leader; no-leader from " +
 	"each node that has none."
 
-// collectProblems sends a series for each problem. A node other than the Raft leader reports only that it has no leader.
+// collectProblems sends a series for each problem. A node other than the Raft leader reports only the lack of a leader.
 func collectProblems(e emitter, problems []view.Problem, isLeader bool) {
 	labelled := func(p view.Problem) emitter {
 		return e.with("code", p.Code).with("grade", string(p.Grade)).

@@ -93,9 +93,6 @@ func collectCluster(e emitter, st view.Status) {
 		collectBackups(group, st, st.State.Groups[g.ID])
 	}
 	for _, m := range c.Members {
-		if m.Role == view.RoleArbiter {
-			m.Group = fsm.NoGroup
-		}
 		member := e.with("member", m.Name).with("group", groupLabel(m.Group))
 		silent := st.Heard[m.ID].Seconds()
 		if m.Silent && silent == 0 { // This leader has had no keepalive from the member.

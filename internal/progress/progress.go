@@ -1,5 +1,5 @@
-// Package progress measures long work and words how far it is, in one way for clones, rewinds, replay, shard moves, backups and restores.
-// It does no I/O, and time is an input.
+// Package progress measures and formats the progress of clones, rewinds, replay, shard moves, backups and restores. It
+// does no I/O, and the caller supplies the time.
 package progress
 
 import (
@@ -8,16 +8,16 @@ import (
 	"time"
 )
 
-// Stats say how far some work is.
+// Stats describe the progress of one piece of work.
 type Stats struct {
 	What  string        `json:"what"`              // cloning, replaying WAL, ...
 	Done  int64         `json:"done,omitempty"`    // bytes
 	Total int64         `json:"total,omitempty"`   // bytes; 0: unknown
-	Rate  int64         `json:"rate,omitempty"`    // bytes per second; 0: unknown, or it stands still
-	Left  time.Duration `json:"left_ns,omitempty"` // 0: unknown, or the end comes no nearer
+	Rate  int64         `json:"rate,omitempty"`    // bytes per second; 0: unknown or stalled
+	Left  time.Duration `json:"left_ns,omitempty"` // 0: unknown, or the remainder does not shrink
 }
 
-// Percent is 0 to 100, and 0 while the total is unknown.
+// Percent returns 0 to 100, and 0 while the total is unknown.
 func (f Stats) Percent() int {
 	if f.Total <= 0 {
 		return 0
@@ -25,10 +25,10 @@ func (f Stats) Percent() int {
 	return int(min(max(100*f.Done/f.Total, 0), 100))
 }
 
-// String is the progress line. It leaves out what is unknown.
+// String returns the progress line, without the values that are unknown.
 func (f Stats) String() string { return f.Line(0) }
 
-// Line is String without the bar if it would be longer than width; 0: no limit.
+// Line is like String, but omits the bar if the line would be longer than width. A width of 0 means no limit.
 func (f Stats) Line(width int) string {
 	var parts []string
 	switch {
@@ -68,7 +68,7 @@ func formatRemaining(d time.Duration) string {
 	return fmt.Sprintf("%.1f h", d.Hours())
 }
 
-// Size rounds bytes for people, in PostgreSQL's units.
+// Size formats a number of bytes in PostgreSQL's units.
 func Size(n int64) string {
 	switch {
 	case n >= 1<<40:
@@ -86,7 +86,7 @@ func Size(n int64) string {
 // window is how far a Meter looks back. Some tools count only whole files, of up to 1 GB.
 const window = time.Minute
 
-// Meter finds rate and time left. Its zero value is ready; it is for one goroutine.
+// Meter estimates the rate and the remaining time. The zero value is ready for use. It is not safe for concurrent use.
 type Meter struct{ past []sample }
 
 type sample struct {
@@ -95,7 +95,8 @@ type sample struct {
 	at time.Time
 }
 
-// Measure returns f with its rate and time left. Other work, or a count that goes back, starts a new measurement.
+// Measure returns f with its rate and remaining time. A different activity, or a count that decreases, starts a new
+// measurement.
 func (m *Meter) Measure(now time.Time, f Stats) Stats {
 	if n := len(m.past); n > 0 {
 		if last := m.past[n-1]; last.What != f.What || last.Done > f.Done || (last.Total == 0) != (f.Total == 0) {
@@ -114,10 +115,10 @@ func (m *Meter) Measure(now time.Time, f Stats) Stats {
 		return f
 	}
 	f.Rate = int64(float64(f.Done-first.Done) / took)
-	// The total may grow, as WAL does during replay: what counts is how fast the rest shrinks.
+	// The total may grow, as WAL does during replay, so the estimate uses the rate at which the remainder shrinks.
 	rest := f.Total - f.Done
 	if gained := first.Total - first.Done - rest; rest > 0 && gained > 0 {
-		const year = 365 * 24 * 3600 // keeps a crawl from overflowing
+		const year = 365 * 24 * 3600 // This limit keeps a very slow rate from overflowing the duration.
 		f.Left = time.Duration(min(float64(rest)/float64(gained)*took, year) * float64(time.Second))
 	}
 	return f

@@ -15,7 +15,7 @@ import (
 	"matriarch/internal/view"
 )
 
-// section is one box of the pages that list what the cluster keeps.
+// section is one box of the pages for Citus, backups and settings.
 type section struct {
 	Title       string
 	Faults      []string
@@ -31,7 +31,7 @@ func (s *section) fact(name, format string, args ...any) {
 	s.Facts = append(s.Facts, [2]string{name, fmt.Sprintf(format, args...)})
 }
 
-// formatWithAge tells a time and its age, by the clock of the node that answered.
+// formatWithAge returns a time and its age, by the clock of the node that answered.
 func (p *screen) formatWithAge(t time.Time) string {
 	return formatTime(t) + ", " + view.Span(p.st.At.Sub(t)) + " ago"
 }
@@ -42,7 +42,10 @@ func (p *screen) citus() {
 	case !p.st.State.Cluster.Settings.Citus:
 		out = append(out, section{Title: "Citus is off", Hint: "Matriarch keeps no Citus metadata in this cluster."})
 	case err != nil:
-		out = append(out, section{Title: "Not read from PostgreSQL", Faults: []string{err.Error()}, Hint: "The page keeps asking. On a node: 'matriarch citus status'."})
+		out = append(out, section{
+			Title: "Not read from PostgreSQL", Faults: []string{err.Error()},
+			Hint: "The page keeps asking. On a node: 'matriarch citus status'.",
+		})
 	}
 	for _, a := range p.rows.value {
 		if a.Status != nil {
@@ -57,7 +60,8 @@ func (p *screen) citus() {
 
 func metadataSection(d citus.DatabaseStatus, age time.Duration) section {
 	s := section{Title: "Metadata of " + d.Database, Faults: slices.Concat(d.Problems, d.Waits, d.Differences)}
-	s.fact("pg_dist_node", "%s, read %s ago", either(d.InSync(), "in sync on every primary", "not in sync"), view.Span(age))
+	s.fact("pg_dist_node", "%s, read %s ago", either(d.InSync(), "in sync on every primary", "not in sync"),
+		view.Span(age))
 	for _, n := range d.Nodes {
 		if n.Error != "" {
 			s.Faults = append(s.Faults, fmt.Sprintf("group %d at %s: %s", n.Group, n.Addr, n.Error))
@@ -85,7 +89,10 @@ func metadataSection(d citus.DatabaseStatus, age time.Duration) section {
 }
 
 func (p *screen) shardMoves(a admin.CitusAnswer) section {
-	s := section{Title: "Shard moves in " + a.Database, Hint: "No rebalance is running. 'matriarch citus rebalance --plan' shows what one would move."}
+	s := section{
+		Title: "Shard moves in " + a.Database,
+		Hint:  "No rebalance is running. 'matriarch citus rebalance --plan' shows what one would move.",
+	}
 	if a.Progress == nil || a.Error != "" {
 		return section{Title: s.Title, Faults: []string{a.Error}}
 	}
@@ -106,7 +113,8 @@ func (p *screen) shardMoves(a admin.CitusAnswer) section {
 	}
 	s.Table.Head = []string{"Shard", "From", "To", "State", "Copied"}
 	for _, m := range a.Progress.Moves[:min(len(a.Progress.Moves), maxHistoryLines)] {
-		s.Table.add(fmt.Sprint(m.Table, " ", m.Shard), m.From.String(), m.To.String(), cmp.Or(m.Detail, m.State), formatSize(m.Copied)+" of "+formatSize(m.Bytes))
+		s.Table.add(fmt.Sprint(m.Table, " ", m.Shard), m.From.String(), m.To.String(), cmp.Or(m.Detail, m.State),
+			formatSize(m.Copied)+" of "+formatSize(m.Bytes))
 	}
 	return s
 }
@@ -116,12 +124,19 @@ func (p *screen) backups() {
 	set := state.Cluster.Settings.Backups
 	p.Title = "Archive and backups"
 	if set.Tool == "" {
-		p.Body = []section{{Title: "Unknown", Hint: "No backup tool is set: Matriarch makes no backups of this cluster, and does not know of yours. See 'matriarch backup --help'."}}
+		p.Body = []section{{
+			Title: "Unknown", Hint: "No backup tool is set: Matriarch makes no backups of this cluster, and does " +
+				"not know of yours. See 'matriarch backup --help'.",
+		}}
 		return
 	}
-	all := section{Title: "Schedule", Hint: "To make a backup: 'matriarch backup create --group G'. To restore: 'matriarch restore --help'."}
+	all := section{
+		Title: "Schedule",
+		Hint:  "To make a backup: 'matriarch backup create --group G'. To restore: 'matriarch restore --help'.",
+	}
 	all.fact("Tool", "%s", set.Tool)
-	all.fact("Backups", "%s; a full one every %s; %d full ones are kept", either(set.At == fsm.Never, "on request only", "daily at "+set.At+" UTC"), view.Span(set.Full), set.Keep)
+	when := either(set.At == fsm.Never, "on request only", "daily at "+set.At+" UTC")
+	all.fact("Backups", "%s; a full one every %s; %d full ones are kept", when, view.Span(set.Full), set.Keep)
 	if point, ok := state.PointBefore(p.st.At); ok {
 		all.fact("Last restore point", "%s", p.formatWithAge(point.At))
 	}
@@ -205,7 +220,10 @@ func (p *screen) settings() {
 	usual := fsm.GroupSettings(new(state.Cluster.Settings.NewGroup(0))).Values()
 	for _, id := range state.GroupIDs() {
 		own := fsm.GroupSettings(new(state.Groups[id]))
-		s := section{Title: fmt.Sprintf("Group %d", id), Table: table{Head: head[:4]}, Folded: maps.Equal(own.Values(), usual), Hint: fmt.Sprintf("To change one: 'matriarch config set --group %d KEY=VALUE'.", id)}
+		s := section{
+			Title: fmt.Sprintf("Group %d", id), Table: table{Head: head[:4]}, Folded: maps.Equal(own.Values(), usual),
+			Hint: fmt.Sprintf("To change one: 'matriarch config set --group %d KEY=VALUE'.", id),
+		}
 		for _, x := range own {
 			s.Table.add(x.Key, x.Get(), usual[x.Key], author(fsm.GroupKey(id, x.Key)))
 		}
@@ -214,10 +232,13 @@ func (p *screen) settings() {
 	p.Title, p.Body = "Settings", out
 }
 
-// parametersSection hides values that may hold secrets from every role: pages end up in screenshots.
+// parametersSection hides values that may hold secrets from every role, because pages end up in screenshots.
 func parametersSection(state *fsm.State) section {
 	t := state.Cluster.Tuning
-	s := section{Title: "PostgreSQL parameters", Hint: "To set one: 'matriarch config set -p NAME=VALUE'. Those in the file of a node are not shown."}
+	s := section{
+		Title: "PostgreSQL parameters",
+		Hint:  "To set one: 'matriarch config set -p NAME=VALUE'. Those in the file of a node are not shown.",
+	}
 	s.Table.Head = []string{"Parameter", "Value", "For", "Changed by"}
 	for _, scope := range slices.Sorted(maps.Keys(t.Scopes)) {
 		authors, after := map[string]string{}, t.Scopes[scope]
@@ -233,7 +254,8 @@ func parametersSection(state *fsm.State) section {
 		now := authz.RedactParameters(t.Scopes[scope])
 		lines := map[string][]string{"pg_hba.conf": now.HBA, "pg_ident.conf": now.Ident}
 		for _, name := range fsm.Changed(fsm.Parameters{}, now) {
-			s.Table.add(name, cmp.Or(now.Values[name], strings.Join(lines[name], "\n")), state.ScopeName(scope), authors[name])
+			s.Table.add(name, cmp.Or(now.Values[name], strings.Join(lines[name], "\n")), state.ScopeName(scope),
+				authors[name])
 		}
 	}
 	return s

@@ -15,12 +15,14 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// collectTimeout is how long a page waits for other nodes. After 3 s without a page the script says that this node does not answer.
+// collectTimeout is how long a page waits for other nodes. It is well below the 3 s after which the script reports that
+// this node does not answer.
 const collectTimeout = 700 * time.Millisecond
 
 var errPending = errors.New("no answer yet")
 
-// collector asks a question once in a while at most, however many tabs want its answer, and only while one does.
+// collector caches answers by key. It fetches each at most once per interval, however many pages need it, and only on
+// demand.
 type collector[V any] struct {
 	interval, timeout time.Duration
 
@@ -38,11 +40,13 @@ type fetchState[V any] struct {
 type fetchResult[V any] struct {
 	value V
 	err   error
-	at    time.Time // when it was asked for
+	at    time.Time // when the fetch began
 }
 
-// get waits for the answer until ctx ends, and then takes the one before, if that is recent.
-func (c *collector[V]) get(ctx context.Context, now time.Time, key string, ask func(context.Context) (V, error)) fetchResult[V] {
+// get waits for a fresh result until ctx ends, and then returns the previous result if that is recent.
+func (c *collector[V]) get(
+	ctx context.Context, now time.Time, key string, ask func(context.Context) (V, error),
+) fetchResult[V] {
 	c.sweep(now)
 	c.mu.Lock()
 	if c.fetches == nil {
@@ -73,7 +77,7 @@ func (c *collector[V]) runFetch(ctx context.Context, q *fetchState[V], ask func(
 	defer cancel()
 	var a fetchResult[V]
 	defer func() {
-		if p := recover(); p != nil { // a page must not end the process that renews the lease
+		if p := recover(); p != nil { // A page must not end the process that renews the lease.
 			a.err = fmt.Errorf("internal error: %v", p)
 		}
 		c.mu.Lock()
@@ -85,7 +89,7 @@ func (c *collector[V]) runFetch(ctx context.Context, q *fetchState[V], ask func(
 	a.value, a.err = ask(ctx)
 }
 
-// sweep forgets answers that are too old to show.
+// sweep drops the results that are too old to show.
 func (c *collector[V]) sweep(now time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -94,7 +98,7 @@ func (c *collector[V]) sweep(now time.Time) {
 	})
 }
 
-// invalidate makes the next page show what an action did.
+// invalidate drops all results, so that the next page shows the effect of an action.
 func (c *collector[V]) invalidate() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -108,7 +112,8 @@ func (s *Server) fetchStatus(ctx context.Context, n fsm.Node) (st view.Status, e
 	return st, err
 }
 
-// collect asks the leader, and the members of the group on screen. Without the leader's answer the screen keeps this node's own copy.
+// collect fetches the status of the Raft leader and of the members of the displayed group. If the leader does not
+// answer, the screen keeps this node's own status.
 func (s *Server) collect(p *screen, citus bool) {
 	ctx, cancel := context.WithTimeout(p.r.Context(), collectTimeout)
 	defer cancel()
@@ -142,9 +147,11 @@ func (s *Server) collect(p *screen, citus bool) {
 	wg.Wait()
 }
 
-// fetchCitus has the Raft leader read from PostgreSQL, so that the pages of all nodes share its connections. Without a
-// leader that can, this node reads.
-func (s *Server) fetchCitus(ctx context.Context, own view.Status, call *admin.CitusCall) fetchResult[[]admin.CitusAnswer] {
+// fetchCitus has the Raft leader read from PostgreSQL, so that the pages of all nodes share its connections. If there
+// is no leader, or the leader is an arbiter, this node reads.
+func (s *Server) fetchCitus(
+	ctx context.Context, own view.Status, call *admin.CitusCall,
+) fetchResult[[]admin.CitusAnswer] {
 	return s.citus.get(ctx, s.now(), call.Name, func(ctx context.Context) ([]admin.CitusAnswer, error) {
 		reader, ok := own.State.Nodes[own.Raft.Leader]
 		if !ok || reader.Arbiter() {
@@ -159,7 +166,8 @@ const (
 	maxSamples     = 120 // ten minutes
 )
 
-// lagHistory are the last samples of each member's lag in bytes, oldest first; -1: unknown. A list is never changed.
+// lagHistory has the last samples of each member's lag in bytes, oldest first; -1 means unknown. Stored samples are
+// never modified, so a reader needs the lock only to get the slice.
 type lagHistory struct {
 	mu     sync.Mutex
 	byNode map[fsm.NodeID][]int64
@@ -199,7 +207,7 @@ func lagOf(m view.Member) int64 {
 	return *m.ReplayLag
 }
 
-// chart is a line in a box of 120 by 30.
+// chart is an SVG path in a box of 120 by 30 units, with its highest value as text.
 type chart struct{ Path, Peak string }
 
 func (l *lagHistory) chart(id fsm.NodeID) *chart {

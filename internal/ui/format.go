@@ -22,7 +22,7 @@ func either[T any](first bool, a, b T) T {
 	return b
 }
 
-// capitalize begins one of the page's own words with a capital letter.
+// capitalize makes the first letter of an ASCII word a capital.
 func capitalize(word string) string {
 	return strings.ToUpper(word[:min(1, len(word))]) + word[min(1, len(word)):]
 }
@@ -48,7 +48,8 @@ func prose(text string) template.HTML {
 	return template.HTML(quotedCommand.ReplaceAllString(text, "<code>$1</code>"))
 }
 
-// inline escapes a line of a runbook, and renders its code, bold text and links. Only links to other runbooks lead anywhere.
+// inline escapes a line of a runbook, and renders its code, bold text and links. Only links to other runbooks become
+// anchors.
 func inline(text string) template.HTML { return template.HTML(renderMarkup(html.EscapeString(text))) }
 
 func renderMarkup(escaped string) string {
@@ -67,13 +68,13 @@ func renderMarkup(escaped string) string {
 	})
 }
 
-// block is a part of a runbook. Its kind is the name of its element.
+// block is a part of a runbook. Kind is the name of its HTML element.
 type block struct {
 	Kind, Start string
 	Lines       []string
 }
 
-// parseBlocks reads the Markdown that runbooks.Text promises, without the title.
+// parseBlocks parses the subset of Markdown that runbooks.Text documents. It skips the title.
 func parseBlocks(text string) (out []block) {
 	open := ""
 	begin := func(kind, start string) {
@@ -109,7 +110,7 @@ func parseBlocks(text string) (out []block) {
 	return out
 }
 
-// runbook needs no login where reads are open: it tells nothing of this cluster.
+// runbook needs no login if reads are open, because a runbook reveals nothing about this cluster.
 func (s *Server) runbook(w http.ResponseWriter, r *http.Request) {
 	p, name := s.newScreen(r), r.PathValue("name")
 	text, known := runbooks.Text(name)

@@ -36,7 +36,10 @@ type memberDetails struct {
 
 func (p *screen) group() {
 	g := p.st.State.Groups[p.Group]
-	b := groupBody{Lease: "No member holds it.", IfLost: view.DescribeTakeover(p.st, g), Work: describeOperation(g), Changes: timelines(view.ChangesOf(p.st.State, p.Group), 5)}
+	b := groupBody{
+		Lease: "No member holds it.", IfLost: view.DescribeTakeover(p.st, g), Work: describeOperation(g),
+		Changes: timelines(view.ChangesOf(p.st.State, p.Group), 5),
+	}
 	for _, v := range p.cluster.Groups {
 		if v.ID == p.Group {
 			standbys := cmp.Or(strings.Join(v.Joint, " and "), v.Sync)
@@ -69,9 +72,12 @@ func (p *screen) group() {
 	p.Title, p.Body = fmt.Sprintf("Group %d", p.Group), b
 }
 
-// newMemberDetails prefers the primary's own view of a standby: the state's is up to 5 s old.
+// newMemberDetails prefers the lag that the primary reports, because the lag in the state is up to 5 s old.
 func (p *screen) newMemberDetails(m view.Member, primary *view.Self) memberDetails {
-	out := memberDetails{memberRow: p.newMemberRow(m), Host: m.Host, Timeline: m.Timeline, Done: m.Progress.Done, Total: m.Progress.Total}
+	out := memberDetails{
+		memberRow: p.newMemberRow(m), Host: m.Host, Timeline: m.Timeline, Done: m.Progress.Done,
+		Total: m.Progress.Total,
+	}
 	out.Progress = m.Progress.Line(1) // without the bar
 	out.State += either(m.Upstream == "", "", " from "+m.Upstream) + either(m.Delay == "", "", ", delayed by "+m.Delay)
 	if !out.Primary {
@@ -94,20 +100,22 @@ func (p *screen) newMemberDetails(m view.Member, primary *view.Self) memberDetai
 	return out
 }
 
-// describeOperation is the operation under way, or how the last one ended: an action leads here.
+// describeOperation describes the running or scheduled operation, or else how the last one ended.
 func describeOperation(g fsm.Group) string {
 	switch {
 	case g.Op != nil:
-		return fmt.Sprintf("A %s requested by %s is under way%s.", g.Op.Kind, g.Op.By, either(g.Op.Phase == "", "", ", in phase "+g.Op.Phase))
+		return fmt.Sprintf("A %s requested by %s is under way%s.", g.Op.Kind, g.Op.By,
+			either(g.Op.Phase == "", "", ", in phase "+g.Op.Phase))
 	case g.Planned != nil:
 		return fmt.Sprintf("%s planned a %s for %s.", g.Planned.By, g.Planned.Kind, formatTime(g.Planned.Due))
 	case g.LastOp != nil:
-		return fmt.Sprintf("The %s requested at %s %s: %s.", g.LastOp.Kind, formatTime(g.LastOp.At), either(g.LastOp.Succeeded(), "is done", "was given up"), view.EndingText(g.LastOp.Ending))
+		return fmt.Sprintf("The %s requested at %s %s: %s.", g.LastOp.Kind, formatTime(g.LastOp.At),
+			either(g.LastOp.Succeeded(), "is done", "was given up"), view.EndingText(g.LastOp.Ending))
 	}
 	return ""
 }
 
-// offeredActions are the actions that make sense for a group now.
+// offeredActions returns the actions that apply to a group now.
 func (p *screen) offeredActions(g fsm.Group) (out []link) {
 	offer := func(when bool, text, action string) {
 		if when && p.ReadOnly == "" {
@@ -167,7 +175,7 @@ type bar struct {
 	X, Width int64
 }
 
-// timelines are the newest changes, the newest first.
+// timelines returns at most the given number of changes, newest first.
 func timelines(all []view.Change, most int) (out []timeline) {
 	const thinnest = 6
 	for _, c := range slices.Backward(all) {
@@ -201,7 +209,10 @@ func (p *screen) history() {
 		Lines         table
 	}{
 		[]link{filter("All groups", "", show)},
-		[]link{filter("All events", group, ""), filter("Changes of primary", group, "changes"), filter("Unplanned", group, string(view.Unplanned))},
+		[]link{
+			filter("All events", group, ""), filter("Changes of primary", group, "changes"),
+			filter("Unplanned", group, string(view.Unplanned)),
+		},
 		table{Head: []string{"Time", "Group", "Event", "What happened"}},
 	}
 	type line struct {
@@ -222,7 +233,8 @@ func (p *screen) history() {
 		}
 		for _, c := range view.ChangesOf(s, id) {
 			if show == "changes" || show == string(c.Kind) {
-				text := cmp.Or(c.From, "no primary") + " → " + cmp.Or(c.To, "no primary yet") + either(c.Timed, ", no writes for "+c.Gap(), "") + either(c.By == "", "", ", requested by "+c.By)
+				text := cmp.Or(c.From, "no primary") + " → " + cmp.Or(c.To, "no primary yet")
+				text += either(c.Timed, ", no writes for "+c.Gap(), "") + either(c.By == "", "", ", requested by "+c.By)
 				lines = append(lines, line{c.Index, c.At, name, string(c.Kind), text})
 			}
 		}

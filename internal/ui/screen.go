@@ -14,19 +14,20 @@ import (
 	"matriarch/internal/view"
 )
 
-// screen is one page in the making. Templates see its exported fields only, and for a stranger only public fills those.
+// screen is a page that is being rendered. Templates see only its exported fields. For an unauthenticated client, only
+// the method public fills them.
 type screen struct {
 	Page, Title string
 	Path        string
-	Node        string   // that serves it
-	Who         *visitor // nil: a stranger
-	Live        bool     // it refreshes itself
-	Busy        bool     // an operation is under way: it does so more often
+	Node        string   // the node that serves the page
+	Who         *visitor // nil: an unauthenticated client
+	Live        bool     // The page refreshes itself.
+	Busy        bool     // An operation is under way, so the page refreshes more often.
 	Summary     *view.Summary
-	Age, At     string      // of the picture
+	Age, At     string      // of the status
 	DownGroup   fsm.GroupID // the first group that is down
-	Group       fsm.GroupID // on screen
-	Others      []link      // for when this node stops answering
+	Group       fsm.GroupID // the group that the path names
+	Others      []link      // other nodes, in case this node stops answering
 	Facts       []string
 	ReadOnly    string // why no action is offered
 	Body        any
@@ -45,7 +46,7 @@ type link struct {
 	Current  bool
 }
 
-// table is text in rows. On a phone each row becomes a list.
+// table has rows of text. On a narrow screen each row is shown as a list.
 type table struct {
 	Head []string
 	Rows [][]string
@@ -73,7 +74,7 @@ func (p *screen) findGroup() bool {
 	return text == ""
 }
 
-// Nav is the main menu.
+// Nav returns the main menu.
 func (p *screen) Nav() []link {
 	out := []link{{"Overview", "/ui/", p.Page == "overview"}}
 	for _, name := range menuPages {
@@ -84,7 +85,7 @@ func (p *screen) Nav() []link {
 	return append(out, link{"Runbooks", "/ui/runbook", p.Page == "runbook"})
 }
 
-// buildCluster makes the view, and says how old it is. A picture that is not the leader's is old: it cannot tell which nodes are silent.
+// buildCluster derives the view of the cluster, and its age.
 func (p *screen) buildCluster() {
 	p.cluster = view.NewCluster(p.st)
 	p.At, p.Age = formatTime(p.st.At), fmt.Sprintf("%.1f s old", (p.age+max(p.cluster.Summary.Age, 0)).Seconds())
@@ -98,7 +99,7 @@ func (p *screen) buildCluster() {
 
 func (p *screen) isStale() bool { return !p.st.Raft.Leads }
 
-// summarise fills what stands above and below every page.
+// summarise fills the summary at the top of every live page.
 func (p *screen) summarise() {
 	p.buildCluster()
 	f := p.cluster
@@ -130,13 +131,14 @@ func (p *screen) summarise() {
 		p.Facts = append(p.Facts, "No Raft leader answers")
 		return
 	}
-	p.Facts = append(p.Facts, fmt.Sprintf("Raft leader %s hears %d of %d voters", f.Raft.Leader, voters, len(f.Raft.Voters)))
+	p.Facts = append(p.Facts,
+		fmt.Sprintf("Raft leader %s hears %d of %d voters", f.Raft.Leader, voters, len(f.Raft.Voters)))
 	if md := f.Metadata; md != nil && p.st.State.Cluster.Settings.Citus {
 		p.Facts = append(p.Facts, "Citus metadata "+either(md.Synced && md.Error == "", "in sync", "not in sync"))
 	}
 }
 
-// grade is that of a group's gravest trouble that pages a person.
+// grade returns the grade of a group's most severe problem. It is empty if the group has only notes.
 func (p *screen) grade(g fsm.GroupID) view.Grade {
 	for _, t := range p.cluster.Problems {
 		if t.Group == g && t.Grade != view.Note {
@@ -146,7 +148,7 @@ func (p *screen) grade(g fsm.GroupID) view.Grade {
 	return ""
 }
 
-// card is a group at a glance. It has nothing that /cluster and /metrics do not tell a stranger.
+// card summarizes a group. It has nothing that /cluster and /metrics do not show to an unauthenticated client.
 type card struct {
 	ID                fsm.GroupID
 	Kind, State, Tone string
@@ -161,7 +163,9 @@ type memberRow struct {
 }
 
 func (p *screen) newMemberRow(m view.Member) memberRow {
-	s := memberRow{Name: m.Name, Role: strings.ToLower(m.Role), State: string(m.State), Primary: m.Role == view.RolePrimary}
+	s := memberRow{
+		Name: m.Name, Role: strings.ToLower(m.Role), State: string(m.State), Primary: m.Role == view.RolePrimary,
+	}
 	if lag := lagOf(m); lag >= 0 {
 		s.Lag = formatSize(lag)
 	}
@@ -220,7 +224,7 @@ type overview struct {
 	Last     []timeline
 }
 
-// cards are all groups, the troubled ones first.
+// cards returns the cards of all groups, those with problems first.
 func (p *screen) cards() (o overview) {
 	for _, g := range p.cluster.Groups {
 		o.Cards = append(o.Cards, p.newCard(g))
@@ -241,14 +245,16 @@ func (p *screen) overview() {
 	p.Title, p.Body = "Overview", o
 }
 
-// public is the overview for a stranger. It has a headline of its own: the texts of troubles name people, addresses and files.
+// public fills the overview for an unauthenticated client. It has its own headline, because the texts of problems name
+// users, addresses and files.
 func (p *screen) public() {
 	p.buildCluster()
 	o := p.cards()
 	var down []string
 	for _, c := range o.Cards {
 		if c.Tone == "down" {
-			down = append(down, fmt.Sprintf("Group %d %s no writes", c.ID, either(c.State == noWrites, "takes", "may take")))
+			down = append(down,
+				fmt.Sprintf("Group %d %s no writes", c.ID, either(c.State == noWrites, "takes", "may take")))
 		}
 	}
 	sum := view.Summary{Headline: "All groups take writes", Old: p.isStale()}

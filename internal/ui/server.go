@@ -17,7 +17,7 @@ import (
 	"matriarch/internal/view"
 )
 
-// Config is what a Server is made of.
+// Config holds the dependencies and the settings of a Server.
 type Config struct {
 	Source admin.Node
 	Auth   Authenticator
@@ -28,11 +28,11 @@ type Config struct {
 
 	Writes      bool // api.writes
 	ReadsClosed bool // api.reads
-	HTTPS       bool // the port always speaks it, and so, presumably, do those of the other nodes
+	HTTPS       bool // The port always uses HTTPS, and presumably so do the ports of the other nodes.
 	Passwords   bool // api.username is set
 }
 
-// Authenticator is what the HTTP port knows of credentials. See api.Server.
+// Authenticator checks the credentials of the HTTP port. api.Server implements it.
 type Authenticator interface {
 	Certified(*http.Request) (name string, ok bool)
 	Guess(r *http.Request, right func() bool) (status int)
@@ -42,17 +42,18 @@ type Authenticator interface {
 
 const (
 	maxRendering          = 8
-	renderSlotTimeout     = 500 * time.Millisecond // for one of those turns
-	contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
+	renderSlotTimeout     = 500 * time.Millisecond // how long a request waits for a slot
+	contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src " +
+		"'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
 )
 
-// renderSlotsPerClient is how many of the maxRendering turns one client can hold or wait for.
+// renderSlotsPerClient is how many of the maxRendering slots one client can hold or wait for.
 const renderSlotsPerClient = 2
 
 //go:embed templates static
 var files embed.FS
 
-// templates are parsed on first use: the sentinel and the command line are the same binary.
+// templates are parsed on first use, because the sentinel and the command line are the same binary.
 var templates = sync.OnceValue(func() *template.Template {
 	funcs := template.FuncMap{"time": formatTime, "inline": inline, "prose": prose, "capitalize": capitalize}
 	return template.Must(template.New("").Funcs(funcs).ParseFS(files, "templates/*.html"))
@@ -61,7 +62,8 @@ var templates = sync.OnceValue(func() *template.Template {
 // livePages has the function that fills each page that refreshes itself, by the name of the page's template.
 var livePages = map[string]func(*screen){
 	"overview": (*screen).overview, "group": (*screen).group, "why": (*screen).why, "failovers": (*screen).failovers,
-	"citus": (*screen).citus, "backups": (*screen).backups, "settings": (*screen).settings, "history": (*screen).history,
+	"citus": (*screen).citus, "backups": (*screen).backups, "settings": (*screen).settings,
+	"history": (*screen).history,
 }
 
 // menuPages are the live pages that the main menu offers after a login.
@@ -75,7 +77,7 @@ type Server struct {
 	renderSlots chan struct{}
 	clients     limit.Semaphores // See acquireRenderSlot.
 
-	lastCodeAt atomic.Pointer[time.Time] // when the last code was made
+	lastCodeAt atomic.Pointer[time.Time] // when the last login code was issued
 	codes      secretStore[visitor]
 	sessions   secretStore[visitor]
 	forms      secretStore[form]
@@ -84,7 +86,7 @@ type Server struct {
 	lags       lagHistory
 }
 
-// New makes a Server.
+// New returns a Server. The charts of lag stay empty unless Run is called.
 func New(cfg Config) *Server {
 	s := &Server{cfg: cfg, now: cfg.Now, renderSlots: make(chan struct{}, maxRendering)}
 	s.codes.lifetime, s.codes.idleTimeout = time.Minute, time.Minute
@@ -92,7 +94,7 @@ func New(cfg Config) *Server {
 	s.forms.lifetime, s.forms.idleTimeout = 10*time.Minute, 10*time.Minute
 	s.statuses.interval, s.statuses.timeout = time.Second, time.Second
 	s.citus.interval, s.citus.timeout = 5*time.Second, 15*time.Second
-	mux := http.NewServeMux() // the port has cut the slash off the end of a path
+	mux := http.NewServeMux() // The HTTP port has already removed a trailing slash from the path.
 	mux.HandleFunc("GET /ui", s.livePage("overview"))
 	mux.HandleFunc("GET /ui/group/{group}", s.livePage("group"))
 	mux.HandleFunc("GET /ui/group/{group}/why", s.livePage("why"))
@@ -120,7 +122,7 @@ func New(cfg Config) *Server {
 	return s
 }
 
-// ServeHTTP implements http.Handler. It sets no HSTS, which would bind the host's other ports, too.
+// ServeHTTP implements http.Handler. It sets no HSTS header, which would also apply to the host's other ports.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h := w.Header()
 	h.Set("Content-Security-Policy", contentSecurityPolicy)
@@ -130,7 +132,8 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	s.handler.ServeHTTP(w, r)
 }
 
-// livePage serves a page that refreshes itself. A stranger gets the public overview in the place of the overview and of a group, which is where alerts lead.
+// livePage serves a page that refreshes itself. Without a login, the overview and the page of a group, to which alerts
+// link, show the public overview.
 func (s *Server) livePage(name string) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		p := s.newScreen(r)
@@ -140,7 +143,9 @@ func (s *Server) livePage(name string) http.HandlerFunc {
 			s.loginForm(w, r, http.StatusForbidden, "")
 			return
 		case p.st.State == nil || p.st.State.Cluster.ID == "":
-			s.renderMessage(w, p, http.StatusOK, "No picture yet", "This node has not heard from a Raft leader since it started, and has no copy of the cluster's state. Open the page of another node, or see 'matriarch runbook lost-majority'.")
+			s.renderMessage(w, p, http.StatusOK, "No picture yet", "This node has not heard from a Raft leader "+
+				"since it started, and has no copy of the cluster's state. Open the page of another node, or see "+
+				"'matriarch runbook lost-majority'.")
 			return
 		case !p.findGroup():
 			s.notFound(w, p)
@@ -155,8 +160,8 @@ func (s *Server) livePage(name string) http.HandlerFunc {
 	}
 }
 
-// acquireRenderSlot waits for one of the turns to render a page. A visitor, or an address without a login, competes for only
-// renderSlotsPerClient of them at once, so that one client cannot keep the others waiting.
+// acquireRenderSlot waits for a slot to render a page. A visitor, or an address without a login, competes for only
+// renderSlotsPerClient slots at once, so that one client cannot keep the others waiting.
 func (s *Server) acquireRenderSlot(p *screen) (release func(), ok bool) {
 	ctx, cancel := context.WithTimeout(p.r.Context(), renderSlotTimeout)
 	defer cancel()
@@ -180,12 +185,13 @@ func (s *Server) acquireRenderSlot(p *screen) (release func(), ok bool) {
 	}
 }
 
-// render fills a screen and sends it. A slow reader holds no turn.
+// render fills a screen and sends it. It releases its slot before it writes, so that a slow client holds none.
 func (s *Server) render(w http.ResponseWriter, p *screen, status int, name string, fill ...func(*screen)) {
 	release, ok := s.acquireRenderSlot(p)
 	if !ok {
 		w.Header().Set("Retry-After", "2")
-		http.Error(w, "This node is rendering too many pages. Try again, or open another node.", http.StatusServiceUnavailable)
+		http.Error(w, "This node is rendering too many pages. Try again, or open another node.",
+			http.StatusServiceUnavailable)
 		return
 	}
 	var b bytes.Buffer
@@ -199,7 +205,8 @@ func (s *Server) render(w http.ResponseWriter, p *screen, status int, name strin
 	}()
 	if err != nil {
 		s.cfg.Log.Error("could not render the web page", "page", name, "error", err)
-		http.Error(w, "Could not render the page: see the node's log, and use 'matriarch status'.", http.StatusInternalServerError)
+		http.Error(w, "Could not render the page: see the node's log, and use 'matriarch status'.",
+			http.StatusInternalServerError)
 		return
 	}
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")

@@ -18,15 +18,17 @@ import (
 
 const (
 	cookieName = "__Host-matriarch"
-	maxSecrets = 1000 // values in a vault; see evict
+	maxSecrets = 1000 // the entries of one secretStore; see evict
 )
 
-// secretStore keeps values for a while, each under a random secret. Nothing of it is replicated or written to disk.
+// secretStore keeps values for a limited time, each under a random secret. It is neither replicated nor written to
+// disk.
 type secretStore[V any] struct {
 	lifetime, idleTimeout time.Duration
 
-	mu      sync.Mutex
-	entries map[[sha256.Size]byte]storedSecret[V] // by hash: the time of a lookup tells nothing of a secret
+	mu sync.Mutex
+	// entries is keyed by hash, so that the duration of a lookup reveals nothing about a secret.
+	entries map[[sha256.Size]byte]storedSecret[V]
 }
 
 type storedSecret[V any] struct {
@@ -55,7 +57,8 @@ func (v *secretStore[V]) put(now time.Time, owner string, value V) (secret strin
 	return secret
 }
 
-// evict drops the least recently used value of the owner who has most. So a viewer who logs in again and again ends no operator's session.
+// evict drops the least recently used entry of the owner with the most entries. So a viewer who logs in repeatedly
+// cannot end an operator's session.
 func (v *secretStore[V]) evict() {
 	count, most := map[string]int{}, 0
 	for _, k := range v.entries {
@@ -71,7 +74,7 @@ func (v *secretStore[V]) evict() {
 	delete(v.entries, oldest)
 }
 
-// get finds a value; with last, for the last time.
+// get returns the value stored under a secret. If last is set, it also removes the value.
 func (v *secretStore[V]) get(now time.Time, secret string, last bool) (V, bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -84,13 +87,13 @@ func (v *secretStore[V]) get(now time.Time, secret string, last bool) (V, bool) 
 	return k.value, ok
 }
 
-// visitor is a person who has logged in.
+// visitor is a user who has logged in.
 type visitor struct {
 	Name      string
-	Certified bool // by a client certificate, from which there is no logging out
+	Certified bool // The login is a client certificate, so there is no logout.
 
-	isUser    bool   // of the state, which has the role
-	key       string // of that user, at the login
+	isUser    bool   // The visitor is a user of the replicated state, which has the role.
+	key       string // that user's key at the time of the login
 	requester Requester
 	seal      [sha256.Size]byte // Server.computeSeal when the code was made, or the password was checked
 }
@@ -136,8 +139,8 @@ func (s *Server) isValid(v visitor, state *fsm.State) bool {
 	return v.seal == s.computeSeal() && v.role(state, s.now()) != ""
 }
 
-// IssueLoginCode makes a code that logs in once, within a minute. The code and its session end when the node from is removed,
-// and when the trusted CAs change (decision 94).
+// IssueLoginCode returns a code that logs in once, within a minute. The code and its session end when the requesting
+// node is removed, and when the trusted CAs change (decision 94).
 func (s *Server) IssueLoginCode(ctx context.Context, from Requester, r admin.PageRequest) string {
 	v := visitor{Name: r.By, isUser: r.User, requester: from, seal: s.computeSeal()}
 	if r.User {
@@ -153,7 +156,7 @@ func (s *Server) MayHaveLogins() bool {
 	return at != nil && s.now().Sub(*at) < s.codes.lifetime+s.sessions.lifetime
 }
 
-// identifyVisitor is who sent a request; nil: a stranger.
+// identifyVisitor returns the sender of a request, or nil for an unauthenticated client.
 func (s *Server) identifyVisitor(r *http.Request, state *fsm.State) *visitor {
 	if c, err := r.Cookie(cookieName); err == nil && r.TLS != nil {
 		if v, ok := s.sessions.get(s.now(), c.Value, false); ok && s.isValid(v, state) {
@@ -166,8 +169,9 @@ func (s *Server) identifyVisitor(r *http.Request, state *fsm.State) *visitor {
 	return nil
 }
 
-// redirectTargets is where a login may lead.
-var redirectTargets = regexp.MustCompile(`^/ui/(group/\d+(/why)?|failovers|citus|backups|settings|history|runbook/[a-z-]+)$`)
+// redirectTargets matches the paths to which a login may redirect.
+var redirectTargets = regexp.MustCompile(
+	`^/ui/(group/\d+(/why)?|failovers|citus|backups|settings|history|runbook/[a-z-]+)$`)
 
 func redirectTarget(r *http.Request) string {
 	for _, path := range []string{r.FormValue("next"), r.URL.Path} {
@@ -208,7 +212,7 @@ func (s *Server) login(w http.ResponseWriter, r *http.Request) {
 		}
 		return true
 	})
-	if status == http.StatusForbidden { // without the name, which may be a mistyped password
+	if status == http.StatusForbidden { // The name is not logged, because it may be a mistyped password.
 		s.cfg.Log.Warn("login to the web page failed", "client", clientHost(r))
 	}
 	switch {
@@ -219,7 +223,7 @@ func (s *Server) login(w http.ResponseWriter, r *http.Request) {
 	case status != http.StatusOK:
 		s.loginForm(w, r, status, "The code is used, older than 60 s, or for another node. Get a new one.")
 	default:
-		s.endSession(r) // a logout could no longer reach it
+		s.endSession(r) // A logout could no longer reach the previous session.
 		s.cfg.Log.Info("login to the web page", "name", v.Name, "client", clientHost(r))
 		setCookie(w, s.sessions.put(s.now(), v.Name, v), int(s.sessions.lifetime.Seconds()))
 		http.Redirect(w, r, redirectTarget(r), http.StatusSeeOther)
@@ -240,7 +244,10 @@ func (s *Server) logout(w http.ResponseWriter, r *http.Request) {
 
 // setCookie uses Lax, so that links in alerts work.
 func setCookie(w http.ResponseWriter, value string, seconds int) {
-	http.SetCookie(w, &http.Cookie{Name: cookieName, Value: value, Path: "/", MaxAge: seconds, Secure: true, HttpOnly: true, SameSite: http.SameSiteLaxMode})
+	http.SetCookie(w, &http.Cookie{
+		Name: cookieName, Value: value, Path: "/", MaxAge: seconds, Secure: true, HttpOnly: true,
+		SameSite: http.SameSiteLaxMode,
+	})
 }
 
 func clientHost(r *http.Request) string {

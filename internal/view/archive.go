@@ -8,7 +8,7 @@ import (
 
 // Archive is the state of a group's WAL archive.
 type Archive struct {
-	Behind  *int64    `json:"behind,omitempty"` // bytes of the primary's WAL that it lacks; nil: unknown
+	Behind  *int64    `json:"behind,omitempty"` // bytes of WAL that are not archived; nil: unknown
 	Until   time.Time `json:"until,omitzero"`   // when its newest WAL was written
 	Backups bool      `json:"backups"`          // Matriarch makes them, and so knows what is recoverable
 	From    time.Time `json:"recoverable_from,omitzero"`
@@ -23,7 +23,7 @@ type RestoreProof struct {
 	At   time.Time `json:"at,omitzero"` // At is zero if no test has passed.
 }
 
-// newArchive is nil for a group whose WAL is not archived.
+// newArchive returns nil for a group whose WAL is not archived.
 func newArchive(s *fsm.State, g fsm.Group) *Archive {
 	a := Archive{Until: g.Archived.To, Backups: s.Cluster.Settings.Backups.Tool != ""}
 	primary := s.Nodes[g.Lease.Holder].Report

@@ -20,9 +20,9 @@ const (
 // Change is one change of a group's primary.
 type Change struct {
 	Group    fsm.GroupID       `json:"group"`
-	At       time.Time         `json:"at"` // of its first line in the history, by the proposer's clock
+	At       time.Time         `json:"at"` // of its first history entry, by the proposer's clock
 	Kind     fsm.OperationKind `json:"kind"`
-	By       string            `json:"by,omitempty"`    // who asked for it or, if it is unplanned, for what ended it
+	By       string            `json:"by,omitempty"`    // who requested Kind or Then
 	Then     fsm.OperationKind `json:"then,omitempty"`  // failover or restore, if one ended an unplanned change
 	Cause    string            `json:"cause,omitempty"` // of an unplanned one
 	From     string            `json:"from,omitempty"`
@@ -46,7 +46,7 @@ type Step struct {
 	TookMS int64  `json:"took_ms"` // until the next step
 }
 
-// Gap says for how long the group took no writes: "1840 ms"; empty if that was not measured.
+// Gap says for how long the group took no writes, as in "1840 ms". It is empty if that was not measured.
 func (c Change) Gap() string {
 	text := fmt.Sprintf("%d ms", c.GapMS)
 	if c.GapMS >= 100_000 {
@@ -61,7 +61,7 @@ func (c Change) Gap() string {
 	return text
 }
 
-// Origin is the kind of the change, with who asked for it.
+// Origin returns the kind of the change, and who requested it.
 func (c Change) Origin() string {
 	switch {
 	case c.By == "":

@@ -13,27 +13,28 @@ import (
 
 // Cluster is the whole cluster as list and status show it.
 type Cluster struct {
-	ClusterID      string                 `json:"cluster_id"`
-	Incarnation    uint64                 `json:"incarnation"`
-	AnsweredBy     string                 `json:"answered_by"`
-	At             time.Time              `json:"at"`
-	Index          uint64                 `json:"index"` // last log entry in the picture
-	Members        []Member               `json:"members"`
-	Groups         []Group                `json:"groups"`
-	Raft           RaftView               `json:"raft"`
-	Metadata       *leader.MetadataReport `json:"metadata,omitempty"`
-	Summary        Summary                `json:"summary"`
-	Problems       []Problem              `json:"findings"` // gravest first; the three fields below are derived from it
-	Healthy        bool                   `json:"healthy"`
-	HealthProblems []string               `json:"troubles,omitempty"` // what keeps it from being healthy, one sentence each
-	Notes          []string               `json:"notes,omitempty"`    // what an operator should know besides
+	ClusterID   string                 `json:"cluster_id"`
+	Incarnation uint64                 `json:"incarnation"`
+	AnsweredBy  string                 `json:"answered_by"`
+	At          time.Time              `json:"at"`
+	Index       uint64                 `json:"index"` // the last applied Raft log entry
+	Members     []Member               `json:"members"`
+	Groups      []Group                `json:"groups"`
+	Raft        RaftView               `json:"raft"`
+	Metadata    *leader.MetadataReport `json:"metadata,omitempty"`
+	Summary     Summary                `json:"summary"`
+	// Problems has the most severe first. The fields below are derived from it.
+	Problems       []Problem `json:"findings"`
+	Healthy        bool      `json:"healthy"`
+	HealthProblems []string  `json:"troubles,omitempty"` // the texts of the problems that affect health
+	Notes          []string  `json:"notes,omitempty"`    // the texts of the other problems
 }
 
-// Group is one replication set.
+// Group is a primary and its standbys, as list and status show them.
 type Group struct {
 	ID        fsm.GroupID `json:"group"`
 	Mode      fsm.Mode    `json:"mode"`
-	Primary   string      `json:"primary"` // name of the holder of the lease; empty: none
+	Primary   string      `json:"primary"` // the name of the lease's holder; empty: none
 	Open      bool        `json:"open"`    // clients may write
 	Epoch     string      `json:"epoch"`
 	Sync      string      `json:"sync"`            // the pair in force: any 1 of (a, b)
@@ -44,19 +45,21 @@ type Group struct {
 	Waiting   bool        `json:"waiting,omitempty"`                 // strict, and commits wait for a standby
 	Paused    bool        `json:"paused,omitempty"`
 
-	Archive     *Archive         `json:"archive,omitempty"`        // nil: its WAL is not archived
-	Restore     *fsm.Restore     `json:"restore,omitempty"`        // nil: none is under way
-	Maintenance *fsm.Maintenance `json:"maintenance,omitempty"`    // nil: Matriarch manages the servers
-	Early       string           `json:"early_failover,omitempty"` // yes, or why a failover now would have to wait for the end of the lease; when the leader answered
+	Archive     *Archive         `json:"archive,omitempty"`     // nil: its WAL is not archived
+	Restore     *fsm.Restore     `json:"restore,omitempty"`     // nil: none is under way
+	Maintenance *fsm.Maintenance `json:"maintenance,omitempty"` // nil: Matriarch manages the servers
+	// Early is "yes", or "no: " and NotEarly. It is empty unless the Raft leader answered.
+	Early string `json:"early_failover,omitempty"`
 	// NotEarly says why a failover would now have to wait for the end of the lease. It is empty if that is not so, or
 	// not known.
-	NotEarly  string         `json:"-"`
-	Failsafe  string         `json:"failsafe,omitempty"` // on, or why it would not help yet; empty: off
-	Retired   bool           `json:"retired,omitempty"`  // left the Citus metadata
-	Degraded  bool           `json:"degraded,omitempty"` // commits wait for fewer than they should although there are standbys to wait for
+	NotEarly string `json:"-"`
+	Failsafe string `json:"failsafe,omitempty"` // on, or why it would not help yet; empty: off
+	Retired  bool   `json:"retired,omitempty"`  // left the Citus metadata
+	// Degraded means that commits wait for fewer standbys than are configured and exist.
+	Degraded  bool           `json:"degraded,omitempty"`
 	Operation *OperationView `json:"operation,omitempty"`
-	Planned   *OperationView `json:"planned,omitempty"` // waits for its time
-	Rule      string         `json:"rule,omitempty"`    // the leader's, when the leader answered
+	Planned   *OperationView `json:"planned,omitempty"` // a scheduled operation
+	Rule      string         `json:"rule,omitempty"`    // the leader's last rule; empty on other nodes
 	Reason    string         `json:"reason,omitempty"`
 }
 
@@ -80,26 +83,28 @@ func newOperationView(s *fsm.State, op *fsm.Operation) *OperationView {
 		return nil
 	}
 	return &OperationView{
-		ID: op.ID, Kind: op.Kind, From: nameOf(s, op.From), To: nameOf(s, op.To), Phase: op.Phase, By: op.By, At: op.At, Due: op.Due, Trust: op.Trust, AcceptLoss: op.AcceptLoss,
+		ID: op.ID, Kind: op.Kind, From: s.Name(op.From), To: s.Name(op.To), Phase: op.Phase, By: op.By, At: op.At,
+		Due: op.Due, Trust: op.Trust, AcceptLoss: op.AcceptLoss,
 	}
 }
 
-// RaftView is the control plane by names.
+// RaftView describes the Raft cluster, with node names in place of ids.
 type RaftView struct {
 	Leader        string   `json:"leader"` // empty: none is known
 	Term          uint64   `json:"term"`
 	Voters        []string `json:"voters"`
 	SlowestTickMS int64    `json:"slowest_tick_ms,omitempty"` // of the last minute
-	LastContactMS int64    `json:"last_contact_ms,omitempty"` // how old the picture may be
+	LastContactMS int64    `json:"last_contact_ms,omitempty"` // how stale the state may be
 }
 
-// NewCluster makes the view of a status.
+// NewCluster derives the cluster's view from a status, whose State must not be nil.
 func NewCluster(st Status) Cluster {
 	s := st.State
 	c := Cluster{
-		ClusterID: s.Cluster.ID, Incarnation: s.Cluster.Incarnation, AnsweredBy: st.Name, At: st.At, Index: s.Index, Members: Members(st), Metadata: st.Metadata,
+		ClusterID: s.Cluster.ID, Incarnation: s.Cluster.Incarnation, AnsweredBy: st.Name, At: st.At, Index: s.Index,
+		Members: Members(st), Metadata: st.Metadata,
 		Raft: RaftView{
-			Leader: nameOf(s, st.Raft.Leader), Term: st.Raft.Term, Voters: sortedNames(s, st.Raft.voters()),
+			Leader: s.Name(st.Raft.Leader), Term: st.Raft.Term, Voters: sortedNames(s, st.Raft.voters()),
 			SlowestTickMS: st.Raft.SlowestTick.Milliseconds(), LastContactMS: st.Raft.LastContact.Milliseconds(),
 		},
 	}
@@ -121,7 +126,9 @@ func NewCluster(st Status) Cluster {
 func newGroup(st Status, g fsm.Group) Group {
 	s := st.State
 	v := Group{
-		ID: g.ID, Mode: g.Mode, Primary: nameOf(s, g.Lease.Holder), Open: g.Opened(), Epoch: g.Epoch.String(), Sync: pairText(s, g, g.Sync.Target()), Paused: g.Paused, Retired: g.Retired, Maintenance: g.Maintenance, Restore: g.Restore,
+		ID: g.ID, Mode: g.Mode, Primary: s.Name(g.Lease.Holder), Open: g.Opened(), Epoch: g.Epoch.String(),
+		Sync: pairText(s, g, g.Sync.Target()), Paused: g.Paused, Retired: g.Retired, Maintenance: g.Maintenance,
+		Restore:  g.Restore,
 		Degraded: g.Mode != fsm.Off && g.Opened() && g.Sync.Target().K < min(g.Confirmers(), countSyncCandidates(s, g)),
 		Strict:   g.Strict, SyncCount: g.Confirmers(), SyncLag: g.SyncLag, Waiting: commitsWait(st, g),
 		Archive: newArchive(s, g), Operation: newOperationView(s, g.Op), Planned: newOperationView(s, g.Planned),
@@ -138,8 +145,8 @@ func newGroup(st Status, g fsm.Group) Group {
 		}
 	}
 	if st.Raft.Leads && g.Held() {
-		v.Early, v.NotEarly = "yes", decide.EarlyFailoverObstacle(decide.GroupView{State: s, Group: g, SinceKeepalive: st.Heard})
-		if v.NotEarly != "" {
+		v.NotEarly = decide.EarlyFailoverObstacle(decide.GroupView{State: s, Group: g, SinceKeepalive: st.Heard})
+		if v.Early = "yes"; v.NotEarly != "" {
 			v.Early = "no: " + v.NotEarly
 		}
 	}
@@ -159,15 +166,7 @@ func countSyncCandidates(s *fsm.State, g fsm.Group) (n int) {
 	return n
 }
 
-func nameOf(s *fsm.State, id fsm.NodeID) string {
-	if id == "" {
-		return ""
-	}
-	return s.Name(id)
-}
-
-// commitsWait reports whether a strict group has fewer standbys that stream, by their last reports and as far as they are
-// heard of, than have to confirm a commit.
+// commitsWait reports whether a strict group has fewer live, streaming standbys than a commit needs.
 func commitsWait(st Status, g fsm.Group) bool {
 	if !g.Waits() || !g.Held() {
 		return false

@@ -7,16 +7,16 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// RuleCheck is one of the leader's rules, and what it found.
+// RuleCheck is the result of one of the leader's rules.
 type RuleCheck struct {
 	Rule   string `json:"rule"`
 	Name   string `json:"name"`
 	Answer string `json:"answer"`         // no, yes, or not reached
-	Text   string `json:"text,omitempty"` // why, for the rule that holds and for those on the way to a failover
+	Text   string `json:"text,omitempty"` // the reason; empty for most rules that do not hold
 }
 
-// CheckRules lists the leader's rules for a group in their order: the first that holds decides. Later ones rely on those
-// before, and are not evaluated. It is nil unless the status is the leader's.
+// CheckRules lists the leader's rules for a group in order. The first rule that holds decides, and later rules are not
+// evaluated. The result is nil unless the status is the Raft leader's.
 func CheckRules(st Status, id fsm.GroupID) (out []RuleCheck) {
 	d := st.Plans[id]
 	holds := slices.IndexFunc(decide.ClusterRules, func(r decide.ClusterRule) bool { return r.ID == d.Rule })
@@ -36,7 +36,7 @@ func CheckRules(st Status, id fsm.GroupID) (out []RuleCheck) {
 	return out
 }
 
-// earlyFailoverObstacle says why a failover of the group would now wait for the end of the lease; empty: it would not.
+// earlyFailoverObstacle says why a failover would now wait for the end of the lease, or returns "".
 func earlyFailoverObstacle(st Status, g fsm.Group) string {
 	v := decide.GroupView{State: st.State, Group: g, SinceKeepalive: st.Heard}
 	if !g.Moved.IsZero() {
@@ -72,8 +72,8 @@ func explainSkippedRule(st Status, g fsm.Group, class fsm.RuleClass) string {
 	return ""
 }
 
-// DescribeTakeover says which node would take over if the primary's host were lost now, and when. It is empty without an open
-// primary, and unless the status is the leader's.
+// DescribeTakeover says which node would take over if the primary's host were lost now, and when. It returns "" if the
+// group has no open primary, or if the status is not the Raft leader's.
 func DescribeTakeover(st Status, g fsm.Group) string {
 	switch to, unfit := decide.ChooseCandidate(st.State, g, "", st.Heard, Describe); {
 	case !g.Opened() || !st.Raft.Leads:
@@ -93,8 +93,7 @@ func DescribeTakeover(st Status, g fsm.Group) string {
 	}
 }
 
-// needsPrimary reports whether the members that the leader hears are too few to replace the group's present or last
-// primary.
+// needsPrimary reports whether the live members are too few to replace the group's present or last primary.
 func needsPrimary(st Status, g fsm.Group) bool {
 	var all, alive []fsm.NodeID
 	for _, n := range st.State.Members(g.ID) {

@@ -35,7 +35,8 @@ var eventWording = map[fsm.EventKind]struct{ label, text string }{
 	fsm.EventReplication:    {"replication", "replication is {after}; it was {before}{, by}"},
 	fsm.EventParameters:     {"parameters", "PostgreSQL's parameters changed (revision {number}): {subject}{, by}"},
 	fsm.EventFailsafeOn: {"failsafe",
-		"failsafe is on: without a majority the primary stays up as long as every member pledges not to take over{, by}"},
+		"failsafe is on: without a majority the primary stays up as long as every member pledges not to take over{, " +
+			"by}"},
 	fsm.EventFailsafeOff: {"failsafe",
 		"failsafe is off: without a majority the primary stops at the end of its lease{, by}"},
 	fsm.EventFailoverOn:  {"paused", "no longer paused{, by}"},
@@ -69,7 +70,8 @@ var eventWording = map[fsm.EventKind]struct{ label, text string }{
 	fsm.EventBackupDamaged:        {backupLabel, "backup {subject} is damaged"},
 	fsm.EventArchiveGap:           {backupLabel, "{repo: }{gap}"},
 	fsm.EventRepositoryUnreadable: {backupLabel, "{repo} cannot be read: {detail}"},
-	fsm.EventTimelineFileMissing:  {backupLabel, "the history file of timeline {timeline} is missing or damaged in {repo}"},
+	fsm.EventTimelineFileMissing: {backupLabel,
+		"the history file of timeline {timeline} is missing or damaged in {repo}"},
 	fsm.EventRepositoryUsable:     {backupLabel, "{repo} can be used again"},
 	fsm.EventRestoreTestEnded:     {backupLabel, "{repo: }restore test passed in {duration}{, by}"},
 	fsm.EventRestoreTestPostponed: {backupLabel, "{repo: }restore test postponed: {ending}{, by}"},
@@ -108,8 +110,8 @@ var causeWording = map[fsm.Cause]string{
 	fsm.CauseDataUnchanged: "the restore is given up, and the data stays as it is",
 	fsm.CauseMaybeSwapped: "the restore is given up, but a node may have swapped its data directory already: " +
 		"'matriarch status NODE' shows what it has set aside",
-	fsm.CausePartlyRestored: "the restore is given up, but some groups have gone back already and do not fit the others: " +
-		"restore all of them again, to the same target",
+	fsm.CausePartlyRestored: "the restore is given up, but some groups have gone back already and do not fit the " +
+		"others: restore all of them again, to the same target",
 }
 
 // EndingText explains how an operation, a backup, a restore or a restore test ended.
@@ -147,7 +149,8 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event) string {
 		"{operation}", string(e.Operation), "{cause}", causeWording[e.Cause], "{ending}", EndingText(e.Ending),
 		"{subject}", e.Subject, "{detail}", e.Detail, "{role}", string(e.Role), "{number}", fmt.Sprint(e.Number),
 		"{timeline}", fmt.Sprint(e.Timeline), "{parent}", fmt.Sprint(e.Parent), "{lsn}", e.LSN.String(),
-		"{before}", e.Before.String(), "{after}", e.After.String(), "{slot}", fmt.Sprint(e.Slot), "{gap}", fmt.Sprint(e.Gap),
+		"{before}", e.Before.String(), "{after}", e.After.String(), "{slot}", fmt.Sprint(e.Slot), "{gap}",
+		fmt.Sprint(e.Gap),
 		"{fault}", Describe(e.Fault),
 	).Replace(template)
 }

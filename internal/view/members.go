@@ -22,17 +22,18 @@ const silentAfter = 3 * time.Second
 
 // Member is one node as list shows it.
 type Member struct {
-	Group           fsm.GroupID    `json:"group"` // fsm.NoGroup: an arbiter
-	Name            string         `json:"member"`
-	ID              fsm.NodeID     `json:"id"`
-	Host            string         `json:"host"` // host:port of PostgreSQL
-	Peer            string         `json:"peer"`
-	API             string         `json:"api"`
-	Role            string         `json:"role"`
-	State           fsm.NodeState  `json:"state"`
-	Timeline        fsm.Timeline   `json:"tl"`
-	ReceiveLSN      string         `json:"receive_lsn,omitempty"`
-	ReceiveLag      *int64         `json:"receive_lag,omitempty"` // bytes behind the primary; nil: unknown, or the primary itself
+	Group      fsm.GroupID   `json:"group"` // fsm.NoGroup: an arbiter
+	Name       string        `json:"member"`
+	ID         fsm.NodeID    `json:"id"`
+	Host       string        `json:"host"` // host:port of PostgreSQL
+	Peer       string        `json:"peer"`
+	API        string        `json:"api"`
+	Role       string        `json:"role"`
+	State      fsm.NodeState `json:"state"`
+	Timeline   fsm.Timeline  `json:"tl"`
+	ReceiveLSN string        `json:"receive_lsn,omitempty"`
+	// ReceiveLag and ReplayLag are in bytes. They are nil for a primary, and if they are unknown.
+	ReceiveLag      *int64         `json:"receive_lag,omitempty"`
 	ReplayLSN       string         `json:"replay_lsn,omitempty"`
 	ReplayLag       *int64         `json:"replay_lag,omitempty"`
 	Tags            map[string]any `json:"tags,omitempty"`
@@ -44,17 +45,17 @@ type Member struct {
 	SetAside        int            `json:"set_aside,omitempty"`
 	Delay           string         `json:"delay,omitempty"`    // recovery_min_apply_delay of a standby
 	Upstream        string         `json:"upstream,omitempty"` // the standby that it streams from; empty: the primary
-	Fallback        string         `json:"fallback,omitempty"` // why it does not use the standby that replicatefrom names
+	Fallback        string         `json:"fallback,omitempty"` // why the tag replicatefrom is not followed
 	Slots           string         `json:"slots,omitempty"`    // the conditions of its replication slots
 	Login           string         `json:"login,omitempty"`    // the conditions that hinder logins
 	Copied          int64          `json:"copied,omitempty"`   // bytes of a clone under way
-	ToCopy          int64          `json:"to_copy,omitempty"`  // its size
+	ToCopy          int64          `json:"to_copy,omitempty"`  // the total bytes of that clone
 	WhyIneligible   string         `json:"unfit,omitempty"`    // why it must not become primary just now
 	Failure         string         `json:"why,omitempty"`      // see DescribeFailure
 	SettingWarnings []string       `json:"doubts,omitempty"`   // see SettingWarnings
 	Fault           string         `json:"sick,omitempty"`     // why it is unhealthy, with a hint
 	Watchdog        string         `json:"watchdog,omitempty"` // mode and state
-	Silent          bool           `json:"silent,omitempty"`   // no keepalive lately, by the leader's word
+	Silent          bool           `json:"silent,omitempty"`   // The Raft leader misses its keepalives.
 	Suffrage        string         `json:"suffrage,omitempty"`
 
 	Progress progress.Stats `json:"progress,omitzero"` // of a clone, a rewind or a long replay
@@ -81,7 +82,8 @@ func newMember(st Status, n fsm.Node) Member {
 	g := st.State.Groups[n.Group]
 	r, isLeaderless := st.reportOf(n), st.isLeaderless()
 	m := Member{
-		Group: n.Group, Name: n.Name, ID: n.ID, Host: n.Postgres, Peer: n.Peer, API: n.API, Role: roleOf(g, n), State: cmp.Or(r.State, "not heard of yet"), Timeline: r.Timeline,
+		Group: n.Group, Name: n.Name, ID: n.ID, Host: n.Postgres, Peer: n.Peer, API: n.API, Role: roleOf(g, n),
+		State: cmp.Or(r.State, "not heard of yet"), Timeline: r.Timeline,
 		Tags: TagMap(n.Tags), Zone: n.Zone, Version: n.Version, Suffrage: st.Raft.Suffrage[n.ID], Fence: FenceOf(r),
 		Pending: r.Pending, SetAside: r.SetAside, Delay: r.Delay, Copied: r.Copied, ToCopy: r.ToCopy,
 
@@ -101,15 +103,15 @@ func newMember(st Status, n fsm.Node) Member {
 		}
 	}
 	if isLeaderless && n.ID != st.Node {
-		m.Silent, m.State = true, "unknown" // only a leader hears the nodes, so there is no age to tell
+		m.Silent, m.State = true, "unknown" // Only a leader gets keepalives.
 	}
 	if !m.Silent {
 		m.Progress = progress.OfReport(r)
 	}
 	if m.State == fsm.StateStreaming {
-		m.Upstream, m.Fallback = nameOf(st.State, r.Via), describeProblem(r.Conditions, "upstream-unused")
+		m.Upstream, m.Fallback = st.State.Name(r.Via), describeProblem(r.Conditions, "upstream-unused")
 	}
-	if r.Receive != 0 && m.Role != RolePrimary { // a former standby still remembers
+	if r.Receive != 0 && m.Role != RolePrimary { // A promoted standby still reports this position.
 		m.ReceiveLSN = r.Receive.String()
 	}
 	if r.Replay != 0 {
@@ -121,7 +123,8 @@ func newMember(st Status, n fsm.Node) Member {
 	return m
 }
 
-// reportOf is what is known of a node now. The reports in the state are as old as the last leader.
+// reportOf returns a node's current report. Without a Raft leader the reports in the state are stale, so the result is
+// empty for all other nodes.
 func (st Status) reportOf(n fsm.Node) fsm.Report {
 	switch {
 	case !st.isLeaderless():
@@ -132,13 +135,13 @@ func (st Status) reportOf(n fsm.Node) fsm.Report {
 	return fsm.Report{}
 }
 
-// isLeaderless reports whether the status is that of a node which knows of no leader: what the others do it cannot know.
+// isLeaderless reports whether the answering node has been without a Raft leader for longer than silentAfter.
 func (st Status) isLeaderless() bool {
 	return st.Raft.Leader == "" && (st.Raft.LastContact <= 0 || st.Raft.LastContact > silentAfter)
 }
 
-// Silence reports whether the leader misses a node's keepalives, and for how long; 0 when it has not heard it in its
-// term. The other nodes know it of their own group.
+// Silence reports whether the Raft leader misses a node's keepalives, and for how long. The duration is 0 if the leader
+// has had no keepalive in its term. A follower knows this only for the members of its own group.
 func (st Status) Silence(n fsm.NodeID) (time.Duration, bool) {
 	if !st.Raft.Leads {
 		ago := st.Missed[n]
@@ -155,7 +158,8 @@ func (st Status) Silence(n fsm.NodeID) (time.Duration, bool) {
 // sentinel would have stopped it.
 func (st Status) Unfenced(n fsm.Node) bool {
 	_, silent := st.Silence(n.ID)
-	return silent && n.Report.Role == fsm.RolePrimary && FenceOf(n.Report) != "" && st.State.Groups[n.Group].Lease.Holder != n.ID
+	isFormerPrimary := n.Report.Role == fsm.RolePrimary && st.State.Groups[n.Group].Lease.Holder != n.ID
+	return silent && isFormerPrimary && FenceOf(n.Report) != ""
 }
 
 func roleOf(g fsm.Group, n fsm.Node) string {
@@ -177,15 +181,16 @@ func lag(primary, at fsm.LSN) *int64 {
 	return new(max(int64(primary)-int64(at), 0))
 }
 
-// TagMap is a node's tags as people wrote them: only those that are set.
+// TagMap returns the tags that are set, by their names in the configuration file.
 func TagMap(t fsm.Tags) map[string]any {
 	out := map[string]any{}
 	for k, v := range t.User {
 		out[k] = v
 	}
 	for k, on := range map[string]bool{
-		"nofailover": t.NoFailover, "nosync": t.NoSync, "noloadbalance": t.NoLoadBalance, "clonefrom": t.CloneFrom, "never_voter": t.NeverVoter,
-		"nostream": t.NoStream,
+		"nofailover": t.NoFailover, "nosync": t.NoSync, "noloadbalance": t.NoLoadBalance, "clonefrom": t.CloneFrom,
+		"never_voter": t.NeverVoter,
+		"nostream":    t.NoStream,
 	} {
 		if on {
 			out[k] = true

@@ -254,7 +254,7 @@ var ProblemKinds = []ProblemKind{
 	},
 }
 
-// KindOf finds a code in the table.
+// KindOf returns the kind with the given code, and whether there is one.
 func KindOf(code string) (ProblemKind, bool) {
 	if i := rank(code); i >= 0 {
 		return ProblemKinds[i], true
@@ -262,7 +262,7 @@ func KindOf(code string) (ProblemKind, bool) {
 	return ProblemKind{}, false
 }
 
-// rank is the place of a code in ProblemKinds.
+// rank returns the index of a code in ProblemKinds, or -1.
 func rank(code string) int {
 	return slices.IndexFunc(ProblemKinds, func(k ProblemKind) bool { return k.Code == code })
 }

@@ -14,14 +14,14 @@ import (
 // Grade is the severity of a problem. The empty grade means that there is no problem.
 type Grade string
 
-// The grades. Down and Risk page a person.
+// These are the grades. Down and Risk page an operator.
 const (
 	Down Grade = "down" // clients cannot write, or cannot within seconds
 	Risk Grade = "risk" // clients can write, but a safeguard is missing
-	Note Grade = "note" // it can wait for the morning
+	Note Grade = "note" // nothing is urgent
 )
 
-// Sign is the character that stands for the grade where there is no colour.
+// Sign returns the character that marks the grade where there is no colour.
 func (g Grade) Sign() string { return map[Grade]string{Down: "X", Risk: "!", Note: "-"}[g] }
 
 // Problem is one item of what status lists: something that is wrong, or that an operator should know. Its sentences
@@ -41,7 +41,7 @@ type Problem struct {
 	Headline string `json:"-"`
 }
 
-// Key stays the same for as long as the problem lasts.
+// Key identifies a problem for as long as it lasts.
 func (p Problem) Key() string { return fmt.Sprintf("%s/%d/%s", p.Code, p.Group, p.Node) }
 
 // problemFinder collects the problems of one status.
@@ -57,7 +57,7 @@ func newProblem(code string) Problem {
 	return Problem{Code: code, Grade: k.Grade, Does: k.Does, Next: k.Next, Runbook: k.Runbook}
 }
 
-// add records a problem. The caller may then set Since, and replace Does and Next where it knows better than the table.
+// add records a problem. The caller may then set Since, and replace the defaults of Does and Next.
 func (f *problemFinder) add(code string, group fsm.GroupID, node, format string, args ...any) *Problem {
 	p := newProblem(code)
 	p.Group, p.Node, p.Text = group, node, fmt.Sprintf(format, args...)
@@ -70,9 +70,14 @@ func (f *problemFinder) addForCluster(code, format string, args ...any) *Problem
 	return f.add(code, fsm.NoGroup, "", format, args...)
 }
 
-// addForGroup records a problem whose text begins with the group's number.
-func (f *problemFinder) addForGroup(code string, group fsm.GroupID, node, format string, args ...any) *Problem {
-	p := f.add(code, group, node, format, args...)
+// addAboutGroup records a problem whose sentence has the group as its subject. The format continues "group 1 ".
+func (f *problemFinder) addAboutGroup(code string, group fsm.GroupID, format string, args ...any) *Problem {
+	return f.add(code, group, "", fmt.Sprintf("group %d %s", group, format), args...)
+}
+
+// addForGroup records a problem whose text, but not its headline, begins with "group 1: ".
+func (f *problemFinder) addForGroup(code string, group fsm.GroupID, format string, args ...any) *Problem {
+	p := f.add(code, group, "", format, args...)
 	p.Text = fmt.Sprintf("group %d: %s", group, p.Text)
 	return p
 }
@@ -152,22 +157,27 @@ func (f *problemFinder) checkRaft() {
 		p.Does = "waits until a majority of intact voters has elected a leader, which then fills the log"
 		p.Next = "start the other voters; where raft_dir is not mounted, mount it and restart matriarch"
 	case r.Leader == "":
-		p := f.addForCluster("no-leader", "%s hears no Raft leader: a majority of the voters (%s) must run and reach each other", st.Name, strings.Join(r.Voters, ", "))
+		p := f.addForCluster("no-leader",
+			"%s hears no Raft leader: a majority of the voters (%s) must run and reach each other", st.Name,
+			strings.Join(r.Voters, ", "))
 		p.Since = f.timeAgo(st.Raft.LastContact)
 		others := slices.DeleteFunc(slices.Clone(r.Voters), func(name string) bool { return name == st.Name })
 		if len(others) > 0 { // Only a leader knows which voters are down.
-			p.Next = "repair the network, or on each voter that is down (check " + strings.Join(others, ", ") + "): systemctl start matriarch"
+			p.Next = "repair the network, or on each voter that is down (check " + strings.Join(others,
+				", ") + "): systemctl start matriarch"
 		}
 		if st.failsafeActive() {
 			p.Does = fmt.Sprintf("keeps the primary %s up by failsafe while every member of its group answers", st.Name)
 		}
 	case !st.Raft.Leads:
-		f.addForCluster("old-picture", "the Raft leader %s did not answer, and %s may not know of every trouble", r.Leader, st.Name)
+		f.addForCluster("old-picture", "the Raft leader %s did not answer, and %s may not know of every trouble",
+			r.Leader, st.Name)
 	case st.Raft.SlowestTick > slowTick:
 		f.addForCluster("slow-raft", "a Raft commit took %.1f s within the last minute", st.Raft.SlowestTick.Seconds())
 	}
 	if st.State.Nodes[st.Raft.Leader].Arbiter() {
-		f.add("arbiter-leads", fsm.NoGroup, r.Leader, "the arbiter %s is the Raft leader and cannot elect primaries", r.Leader)
+		f.add("arbiter-leads", fsm.NoGroup, r.Leader, "the arbiter %s is the Raft leader and cannot elect primaries",
+			r.Leader)
 	}
 }
 

@@ -9,14 +9,14 @@ import (
 
 const (
 	maxBackupAge    = 36 * time.Hour // as in the alert MatriarchNoBackup
-	maxMissedPoints = 3              // a switchover or a busy moment costs one or two
+	maxMissedPoints = 3              // A switchover or high load can cost one or two.
 )
 
-// checkArchive notes what the primary has found in the group's archive.
+// checkArchive adds the defects that the primary has found in the group's archive.
 func (f *problemFinder) checkArchive(g fsm.Group) {
 	for _, r := range g.Backups.Repositories {
 		if r.Problem() != "" {
-			p := f.addForGroup("repository-unusable", g.ID, "", "%s", r.Problem())
+			p := f.addForGroup("repository-unusable", g.ID, "%s", r.Problem())
 			if r.Unavailable != "" {
 				p.Headline = r.Name() + " cannot be read"
 			}
@@ -25,13 +25,13 @@ func (f *problemFinder) checkArchive(g fsm.Group) {
 	for _, h := range g.Backups.Holes {
 		text := g.Backups.DescribeHole(h)
 		if slices.ContainsFunc(g.UsableIn(h.Repo), func(b fsm.Backup) bool { return b.Start >= h.End }) {
-			f.addForGroup("old-archive-gap", g.ID, "", "%s: a newer backup covers the present", text)
+			f.addForGroup("old-archive-gap", g.ID, "%s: a newer backup covers the present", text)
 		} else {
-			f.addForGroup("archive-gap", g.ID, "", "%s", text).withDetail("no restore gets past that")
+			f.addForGroup("archive-gap", g.ID, "%s", text).withDetail("no restore gets past that")
 		}
 	}
 	for _, tl := range g.Backups.Foreign {
-		f.addForGroup("foreign-timeline", g.ID, "", "another server has begun timeline %d in the archive", tl)
+		f.addForGroup("foreign-timeline", g.ID, "another server has begun timeline %d in the archive", tl)
 	}
 }
 
@@ -41,12 +41,12 @@ func (f *problemFinder) checkBackups(g fsm.Group) {
 	}
 	var missing *Problem
 	if have := g.Usable(); len(have) == 0 {
-		missing = f.add("no-backup", g.ID, "", "group %d has no backup that can be restored", g.ID)
+		missing = f.addAboutGroup("no-backup", g.ID, "has no backup that can be restored")
 	} else if last := have[len(have)-1].Ended; f.st.At.Sub(last) > maxBackupAge {
-		missing = f.addForGroup("no-backup", g.ID, "", "the newest backup is %s old", Span(f.st.At.Sub(last)))
+		missing = f.addForGroup("no-backup", g.ID, "the newest backup is %s old", Span(f.st.At.Sub(last)))
 		missing.Since = last.Add(maxBackupAge)
 	} else if repo, ok := repositoryWithoutBackup(g); ok {
-		missing = f.add("no-backup", g.ID, "", "group %d has no usable backup in %s", g.ID, repo.Name())
+		missing = f.addAboutGroup("no-backup", g.ID, "has no usable backup in %s", repo.Name())
 	}
 	if missing != nil && g.Backups.Run != nil {
 		missing.Does, missing.Next = "is making a backup now", "follow it: matriarch backup list --group {group}"
@@ -54,15 +54,15 @@ func (f *problemFinder) checkBackups(g fsm.Group) {
 	switch b := g.Backups.Last; {
 	case b == nil || b.Succeeded():
 	case b.ChecksumErrors:
-		node := f.st.State.Name(b.Node)
-		f.addForGroup("checksum-errors", g.ID, node, "the last backup failed").withDetail(b.Detail).Since = b.Ended
+		p := f.addForGroup("checksum-errors", g.ID, "the last backup failed").withDetail(b.Detail)
+		p.Node, p.Since = f.st.State.Name(b.Node), b.Ended
 	case !b.Interrupted():
-		p := f.addForGroup("backup-failed", g.ID, "", "the last backup failed").withDetail(b.Detail)
+		p := f.addForGroup("backup-failed", g.ID, "the last backup failed").withDetail(b.Detail)
 		if p.Since = b.Ended; b.Stored {
 			p.Does = "makes the next backup as backup_at says"
 		}
 	case g.Backups.Run == nil:
-		p := f.addForGroup("backup-failed", g.ID, "", "a change or restart of the primary interrupted the last backup")
+		p := f.addForGroup("backup-failed", g.ID, "a change or restart of the primary interrupted the last backup")
 		p.Since, p.Does = b.Ended, "repeats the interrupted backup after a minute"
 		p.Next = "wait; to follow it: matriarch backup list --group {group}"
 		if missing != nil {
@@ -70,11 +70,12 @@ func (f *problemFinder) checkBackups(g fsm.Group) {
 		}
 	}
 	if why := g.Backups.RestoreTestFailure(); why != "" && g.Backups.Tested != nil {
-		f.addForGroup("restore-test-failed", g.ID, "", "the last restore test failed: %s", why).Since = g.Backups.Tested.Ended
+		p := f.addForGroup("restore-test-failed", g.ID, "the last restore test failed: %s", why)
+		p.Since = g.Backups.Tested.Ended
 	}
 	for _, b := range g.Backups.Kept {
 		if slices.Contains(g.Backups.Repository(b.Repo).Damaged, b.Label) {
-			f.addForGroup("backup-damaged", g.ID, "", "files of backup %s are damaged", b.Label)
+			f.addForGroup("backup-damaged", g.ID, "files of backup %s are damaged", b.Label)
 		}
 	}
 }
@@ -89,8 +90,8 @@ func repositoryWithoutBackup(g fsm.Group) (fsm.Repository, bool) {
 	return fsm.Repository{}, false
 }
 
-// checkRestorePoints notes that the schedule has left out several points in a row. Without any point it counts from the
-// time when every group had a backup, since a point is of no use before.
+// checkRestorePoints adds a problem if several scheduled restore points in a row were skipped. If there is no point at
+// all, it counts from when every group had a backup, because an earlier point would be useless.
 func (f *problemFinder) checkRestorePoints() {
 	s := f.st.State
 	every := s.Cluster.Settings.Backups.Points
@@ -112,6 +113,8 @@ func (f *problemFinder) checkRestorePoints() {
 		}
 	}
 	if age := f.st.At.Sub(since); age > maxMissedPoints*every {
-		f.addForCluster("no-restore-point", "no restore point for %s, so %s: %s", Span(age), effect, f.st.RestorePointError).Since = since
+		p := f.addForCluster("no-restore-point", "no restore point for %s, so %s: %s", Span(age), effect,
+			f.st.RestorePointError)
+		p.Since = since
 	}
 }

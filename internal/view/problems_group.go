@@ -24,31 +24,36 @@ func (f *problemFinder) checkGroup(g Group) {
 	f.checkSettings(raw)
 }
 
-// checkWrites notes what keeps a group from taking writes, and reports whether it found nothing.
+// checkWrites adds the problem that keeps a group from taking writes. It reports whether there is none.
 func (f *problemFinder) checkWrites(g Group, raw fsm.Group) bool {
 	lost := f.primaryLostAt(raw)
 	switch k := raw.Sync.Target().K; {
 	case raw.SystemID == "":
-		f.add("not-initialised", g.ID, "", "group %d is not initialised", g.ID)
+		f.addAboutGroup("not-initialised", g.ID, "is not initialised")
 	case g.Primary == "" || raw.Lease.Revoked:
-		p := f.add("no-primary", g.ID, "", "group %d has no primary", g.ID)
+		p := f.addAboutGroup("no-primary", g.ID, "has no primary")
 		p.Since = lost
 		f.explainElection(p, raw)
 	case g.Waiting && !g.Open:
-		f.add("commits-wait", g.ID, "", "group %d is strict and waiting for a standby: %s opens once %s confirmed its first commit", g.ID, g.Primary, pluralize(k, "standby has", "standbys have")).Since = lost
+		p := f.addAboutGroup("commits-wait", g.ID,
+			"is strict and waiting for a standby: %s opens once %s confirmed its first commit", g.Primary,
+			pluralize(k, "standby has", "standbys have"))
+		p.Since = lost
 	case g.Waiting:
-		f.add("commits-wait", g.ID, "", "group %d is strict and waiting for a standby: commits on %s need %s", g.ID, g.Primary, g.Sync)
+		f.addAboutGroup("commits-wait", g.ID, "is strict and waiting for a standby: commits on %s need %s", g.Primary,
+			g.Sync)
 	case !g.Open:
-		f.addForGroup("primary-opening", g.ID, g.Primary, "clients wait while %s becomes primary", g.Primary).Since = lost
+		p := f.addForGroup("primary-opening", g.ID, "clients wait while %s becomes primary", g.Primary)
+		p.Node, p.Since = g.Primary, lost
 	case !raw.Sync.Unknown && !raw.Attached() && k > 0:
-		f.addForGroup("primary-opening", g.ID, g.Primary, "commits on %s wait for its first standby", g.Primary)
+		f.addForGroup("primary-opening", g.ID, "commits on %s wait for its first standby", g.Primary).Node = g.Primary
 	default:
 		return true
 	}
 	return false
 }
 
-// primaryLostAt is when the group's last open primary went. Promotions that failed since then do not restart the count.
+// primaryLostAt returns when the group lost its last open primary. Failed promotions since then do not count.
 func (f *problemFinder) primaryLostAt(g fsm.Group) time.Time {
 	var end fsm.HistoryEntry
 	for _, h := range slices.Backward(f.st.State.History[g.ID]) {
@@ -66,7 +71,7 @@ func (f *problemFinder) primaryLostAt(g fsm.Group) time.Time {
 			return end.At
 		}
 	}
-	return time.Time{} // the history does not reach back that far
+	return time.Time{} // The history does not reach back that far.
 }
 
 // explainElection says what the election of a primary waits for.
@@ -81,7 +86,8 @@ func (f *problemFinder) explainElection(p *Problem, g fsm.Group) {
 		p.Does = fmt.Sprintf("waits for %s and promotes no other member", s.Name(g.LastHolder))
 		p.Next = fmt.Sprintf("start %s, or: matriarch failover --group {group}", s.Name(g.LastHolder))
 	case plan.Class == decide.ClassNoQuorum && len(missing) > 0:
-		p.Does = fmt.Sprintf("waits for %s, which may have newer commits (%s)", strings.Join(missing, " or "), plan.Rule)
+		p.Does = fmt.Sprintf("waits for %s, which may have newer commits (%s)", strings.Join(missing, " or "),
+			plan.Rule)
 		p.Next = "start " + strings.Join(missing, " and ")
 	case plan.Class == decide.ClassNoQuorum:
 		p.Does = "waits until it is sure that a member has every commit (" + plan.Rule + ")"
@@ -89,7 +95,8 @@ func (f *problemFinder) explainElection(p *Problem, g fsm.Group) {
 		p.Does = "finds no member that it may promote (" + plan.Rule + ")"
 		p.Next = "matriarch explain --group {group}"
 	case plan.Class == decide.ClassAwaitingLeaseEnd:
-		p.Does = fmt.Sprintf("waits up to %s for the lease of %s to end (%s)", Span(g.Lease.TTL), s.Name(g.Lease.Holder), plan.Rule)
+		p.Does = fmt.Sprintf("waits up to %s for the lease of %s to end (%s)", Span(g.Lease.TTL),
+			s.Name(g.Lease.Holder), plan.Rule)
 	case g.Op != nil:
 		p.Does = describeOperation(g)
 	}
@@ -116,21 +123,26 @@ func describeOperation(g fsm.Group) string {
 func (f *problemFinder) checkDurability(g Group, raw fsm.Group) {
 	switch k := raw.Sync.Target().K; {
 	case raw.Sync.Unknown:
-		f.addForGroup("sync-unknown", g.ID, "", "the synchronous set is unknown after 'matriarch recover'").Since = f.st.lastEvent(g.ID, fsm.EventRecovered, "").At
+		p := f.addForGroup("sync-unknown", g.ID, "the synchronous set is unknown after 'matriarch recover'")
+		p.Since = f.st.lastEvent(g.ID, fsm.EventRecovered, "").At
 	case raw.Sync.Overridden:
-		f.addForGroup("sync-overridden", g.ID, g.Primary, "synchronous_standby_names on %s was changed outside "+
-			"Matriarch, so its standbys may be missing commits", g.Primary)
+		f.addForGroup("sync-overridden", g.ID, "synchronous_standby_names on %s was changed outside "+
+			"Matriarch, so its standbys may be missing commits", g.Primary).Node = g.Primary
 	case g.Degraded && k > 0:
-		f.addForGroup("degraded", g.ID, "", "commits wait for %s instead of %d", pluralize(k, "standby", "standbys"), g.SyncCount).Next = f.degradedHint(g.ID)
+		p := f.addForGroup("degraded", g.ID, "commits wait for %s instead of %d", pluralize(k, "standby", "standbys"),
+			g.SyncCount)
+		p.Next = f.degradedHint(g.ID)
 	case g.Degraded:
-		p := f.addForGroup("degraded", g.ID, "", "commits stand on %s alone", g.Primary)
+		p := f.addForGroup("degraded", g.ID, "commits stand on %s alone", g.Primary)
 		p.Since, p.Next = f.unreplicatedSince(raw), f.degradedHint(g.ID)
 	case len(g.Joint) > 0:
-		f.addForGroup("sync-changing", g.ID, g.Primary, "the synchronous set is changing from %s", strings.Join(g.Joint, " to "))
+		p := f.addForGroup("sync-changing", g.ID, "the synchronous set is changing from %s",
+			strings.Join(g.Joint, " to "))
+		p.Node = g.Primary
 	}
 }
 
-// degradedHint names the member that needs a person most, and what to do there.
+// degradedHint returns the next step for the member that needs an operator most.
 func (f *problemFinder) degradedHint(g fsm.GroupID) string {
 	var down, stuck, lagging, rebuilding string
 	for _, m := range f.cluster.Members {
@@ -144,7 +156,8 @@ func (f *problemFinder) degradedHint(g fsm.GroupID) string {
 		case m.isRebuilding():
 			rebuilding = m.rebuildHint()
 		case m.State == fsm.StateStreaming:
-			lagging = fmt.Sprintf("%s is connected, but lags or hangs; if it lasts, check its walreceiver process, disk and network: matriarch status %[1]s", m.Name)
+			lagging = fmt.Sprintf("%s is connected, but lags or hangs; if it lasts, check its walreceiver process, "+
+				"disk and network: matriarch status %[1]s", m.Name)
 		default:
 			stuck = "if it lasts: matriarch explain " + m.Name
 		}
@@ -152,7 +165,7 @@ func (f *problemFinder) degradedHint(g fsm.GroupID) string {
 	return cmp.Or(down, stuck, lagging, rebuilding, newProblem("degraded").Next)
 }
 
-// unreplicatedSince is when the present primary lost its last synchronous standby.
+// unreplicatedSince returns when the present primary lost its last synchronous standby, or the zero time.
 func (f *problemFinder) unreplicatedSince(g fsm.Group) time.Time {
 	if h := f.st.lastEvent(g.ID, fsm.EventSyncProposed, ""); h.Epoch == g.Epoch {
 		return h.At
@@ -160,13 +173,14 @@ func (f *problemFinder) unreplicatedSince(g fsm.Group) time.Time {
 	return time.Time{}
 }
 
-// checkPolicy notes what people have set or begun in a group.
+// checkPolicy adds the problems that follow from an operator's settings and requests.
 func (f *problemFinder) checkPolicy(g Group, raw fsm.Group) {
 	if g.Paused {
-		f.addForGroup("paused", g.ID, "", "automatic_failover is off").Since = f.st.lastEvent(g.ID, fsm.EventFailoverOff, "").At
+		p := f.addForGroup("paused", g.ID, "automatic_failover is off")
+		p.Since = f.st.lastEvent(g.ID, fsm.EventFailoverOff, "").At
 	}
 	if r := g.Restore; r != nil {
-		p := f.addForGroup("restoring", g.ID, "", "%s is restoring it to %s", r.By, Time(r.To, time.UTC))
+		p := f.addForGroup("restoring", g.ID, "%s is restoring it to %s", r.By, Time(r.To, time.UTC))
 		if p.Since = r.At; r.Final {
 			p.Next = "wait: it can no longer be cancelled"
 		}
@@ -174,37 +188,45 @@ func (f *problemFinder) checkPolicy(g Group, raw fsm.Group) {
 	switch m := g.Maintenance; {
 	case m == nil:
 	case f.st.At.After(m.Until):
-		f.add("maintenance-overdue", g.ID, "", "group %d is under maintenance by %s, which should have ended %s ago", g.ID, m.By, Span(f.st.At.Sub(m.Until))).Since = m.Until
+		p := f.addAboutGroup("maintenance-overdue", g.ID, "is under maintenance by %s, which should have ended %s ago",
+			m.By, Span(f.st.At.Sub(m.Until)))
+		p.Since = m.Until
 	default:
-		f.add("maintenance", g.ID, "", "group %d is under maintenance by %s, planned for another %s", g.ID, m.By, Span(m.Until.Sub(f.st.At))).Since = m.At
+		p := f.addAboutGroup("maintenance", g.ID, "is under maintenance by %s, planned for another %s", m.By,
+			Span(m.Until.Sub(f.st.At)))
+		p.Since = m.At
 	}
 	if g.NotEarly != "" && !g.Paused && g.Maintenance == nil && g.Mode != fsm.Off && !raw.Lease.Revoked {
 		f.addSlowFailover(raw, g.NotEarly)
 	}
 	if g.Retired {
-		f.add("retired", g.ID, "", "group %d is retired: Citus no longer uses it", g.ID).Since = f.st.lastEvent(g.ID, fsm.EventRetired, "").At
+		p := f.addAboutGroup("retired", g.ID, "is retired: Citus no longer uses it")
+		p.Since = f.st.lastEvent(g.ID, fsm.EventRetired, "").At
 	}
 }
 
 func (f *problemFinder) addSlowFailover(g fsm.Group, why string) {
 	if len(f.st.State.Members(g.ID)) < 2 {
-		p := f.add("too-few-standbys", g.ID, "", "group %d has no standby, so it cannot fail over", g.ID)
+		p := f.addAboutGroup("too-few-standbys", g.ID, "has no standby, so it cannot fail over")
 		p.Does, p.Next = "restarts the primary if it fails", "join another host to the group: matriarch token create"
 		return
 	}
-	if g.Sync.Target().K == 0 { // no standby could take over at all, however long it waited
-		f.add("slow-failover", g.ID, "", "group %d cannot fail over while it has no synchronous standby", g.ID).Does = "waits for the primary to return if it fails"
+	if g.Sync.Target().K == 0 { // No standby could take over, however long it waited.
+		p := f.addAboutGroup("slow-failover", g.ID, "cannot fail over while it has no synchronous standby")
+		p.Does = "waits for the primary to return if it fails"
 		return
 	}
 	missing := f.silentMembers(g.ID, g.Sync.Target().Has)
-	if len(missing) >= g.Sync.Target().K { // they alone may have confirmed a commit
-		f.addForGroup("slow-failover", g.ID, "", "a failover would wait for %s to return", strings.Join(missing, " or ")).Does = "promotes no standby that may lack commits"
+	if len(missing) >= g.Sync.Target().K { // The silent standbys alone may have confirmed a commit.
+		p := f.addForGroup("slow-failover", g.ID, "a failover would wait for %s to return",
+			strings.Join(missing, " or "))
+		p.Does = "promotes no standby that may lack commits"
 		return
 	}
-	f.addForGroup("slow-failover", g.ID, "", "a failover would wait for the lease (%s): %s", Span(g.Lease.TTL), why)
+	f.addForGroup("slow-failover", g.ID, "a failover would wait for the lease (%s): %s", Span(g.Lease.TTL), why)
 }
 
-// A group that lost its primary is noted for recentChangeWindow. It flaps with more than maxLossesPerHour losses in an hour.
+// A loss of the primary is listed for recentChangeWindow. A group with more than maxLossesPerHour is flapping.
 const (
 	recentChangeWindow = 10 * time.Minute
 	maxLossesPerHour   = 4
@@ -219,14 +241,14 @@ func (f *problemFinder) checkFailovers(g Group) {
 	}
 	switch n := len(times); {
 	case n > maxLossesPerHour:
-		f.add("primary-flaps", g.ID, "", "group %d lost its primary %d times in the last hour", g.ID, n).Since = times[0]
+		f.addAboutGroup("primary-flaps", g.ID, "lost its primary %d times in the last hour", n).Since = times[0]
 	case n > 0 && g.Open && f.st.At.Sub(times[n-1]) < recentChangeWindow:
-		f.add("primary-changed", g.ID, "", "group %d has recovered from the loss of its primary", g.ID).Since = times[n-1]
+		f.addAboutGroup("primary-changed", g.ID, "has recovered from the loss of its primary").Since = times[n-1]
 	}
 }
 
-// lastEvent is the last entry of a kind in a group's history, about one node or, without one, about any. It is zero if
-// there is none.
+// lastEvent returns the newest history entry of a kind, or the zero value. If node is not empty, only entries about
+// that node count.
 func (st Status) lastEvent(g fsm.GroupID, kind fsm.EventKind, node fsm.NodeID) fsm.HistoryEntry {
 	for _, h := range slices.Backward(st.State.History[g]) {
 		if h.Kind == kind && (node == "" || h.Node == node) {

@@ -10,7 +10,7 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// The limits of the alerts MatriarchLag and MatriarchLeaseShort.
+// These limits match the alerts MatriarchLag (bytes) and MatriarchLeaseShort (a fraction of the TTL).
 const (
 	lagLimit   = 256 << 20
 	leaseShort = 0.45
@@ -42,14 +42,16 @@ func (f *problemFinder) addSilentMember(m Member, n fsm.Node, g fsm.Group) {
 	ago, _ := f.st.Silence(m.ID)
 	switch {
 	case f.st.Unfenced(n):
-		p = f.addForMember(m, "unfenced", "%s is silent, and the former primary may still run there and take writes that will be lost", m.Name)
+		p = f.addForMember(m, "unfenced",
+			"%s is silent, and the former primary may still run there and take writes that will be lost", m.Name)
 	case m.Role == RolePrimary && g.Maintenance == nil && !g.Lease.Revoked:
 		p = f.addForMember(m, "primary-silent", "%s is silent, and it is the primary of group %d", m.Name, m.Group)
 		switch {
 		case needsPrimary(f.st, g):
 			p.Does, p.Next = "waits for {node}: no running standby is sure to have every commit", "start {node}"
 		case g.Paused:
-			p.Does, p.Next = "waits for {node} and promotes no other member", "start {node}, or: matriarch failover --group {group}"
+			p.Does = "waits for {node} and promotes no other member"
+			p.Next = "start {node}, or: matriarch failover --group {group}"
 		case ago > 0:
 			p.Does = "elects a new primary when the lease ends, within " + Span(g.Lease.TTL-ago)
 		}
@@ -81,14 +83,16 @@ func (f *problemFinder) checkPrimary(m Member, n fsm.Node, g fsm.Group) {
 func (f *problemFinder) checkStandby(m Member, n fsm.Node, g fsm.Group) {
 	switch {
 	case n.Report.Role == fsm.RolePrimary && g.Maintenance != nil:
-		f.addForMember(m, "two-primaries", "%s was made writable by hand, beside the primary of group %d", m.Name, m.Group)
+		f.addForMember(m, "two-primaries", "%s was made writable by hand, beside the primary of group %d", m.Name,
+			m.Group)
 	case m.State == fsm.StateArchiveRecovery || m.State == fsm.StateReplaying: // It is configured that way.
 	case m.State == fsm.StateRunning && m.Failure == "" && f.hasNoUpstream(g): // The primary has the problem.
 	case m.State != fsm.StateStreaming:
 		if m.State == fsm.StateRunning {
 			m.State = "PostgreSQL is up but receives no WAL"
 		}
-		p := f.addForMember(m, "not-streaming", "%s does not stream", m.Name).withDetail(string(m.State)).withDetail(m.Failure)
+		p := f.addForMember(m, "not-streaming", "%s does not stream",
+			m.Name).withDetail(string(m.State)).withDetail(m.Failure)
 		switch {
 		case g.Maintenance != nil:
 			p.Does = "starts no server during maintenance"
@@ -103,7 +107,8 @@ func (f *problemFinder) checkStandby(m Member, n fsm.Node, g fsm.Group) {
 		f.addForMember(m, "not-synchronous", "%s streams but is not synchronous yet", m.Name)
 	}
 	if m.Fallback != "" {
-		f.addForMember(m, "upstream-unused", "%s streams from the primary, not from %s: %s", m.Name, n.Tags.ReplicateFrom, m.Fallback)
+		f.addForMember(m, "upstream-unused", "%s streams from the primary, not from %s: %s", m.Name,
+			n.Tags.ReplicateFrom, m.Fallback)
 	}
 	if m.State == fsm.StateStreaming && m.ReceiveLag != nil && *m.ReceiveLag > lagLimit {
 		f.addForMember(m, "standby-lags", "%s is %d MB behind its primary", m.Name, *m.ReceiveLag>>20)
@@ -129,7 +134,8 @@ func (f *problemFinder) addUnhealthyMember(m Member, n fsm.Node) {
 	switch plan := f.st.Plans[m.Group]; plan.Class {
 	case decide.ClassUnhealthyStays: // Only the leader's rule knows the reason.
 		p.Text = plan.Reason
-		p.Does, p.Next = "leaves {node} primary ("+plan.Rule+")", "repair the host, or: matriarch failover --group {group}"
+		p.Does = "leaves {node} primary (" + plan.Rule + ")"
+		p.Next = "repair the host, or: matriarch failover --group {group}"
 	case decide.ClassMaintenance:
 		p.Does = "does not fail over during maintenance"
 	}
@@ -142,10 +148,12 @@ func (f *problemFinder) checkWarnings(m Member, r fsm.Report) {
 	}
 	f.checkConditions(m, r)
 	if p := f.st.State.Cluster.Tuning.Scopes[fsm.OnTrial(m.ID)]; !p.Until.IsZero() {
-		f.addForMember(m, "trial", "%s tries %s for another %s", m.Name, strings.Join(slices.Sorted(maps.Keys(p.Values)), ", "), Span(p.Until.Sub(f.st.At)))
+		f.addForMember(m, "trial", "%s tries %s for another %s", m.Name,
+			strings.Join(slices.Sorted(maps.Keys(p.Values)), ", "), Span(p.Until.Sub(f.st.At)))
 	}
 	if r.SetAside > 0 {
-		f.addForMember(m, "set-aside", "%s has set aside %s of its former data", m.Name, pluralize(r.SetAside, "copy", "copies"))
+		f.addForMember(m, "set-aside", "%s has set aside %s of its former data", m.Name,
+			pluralize(r.SetAside, "copy", "copies"))
 	}
 }
 

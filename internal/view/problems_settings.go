@@ -8,14 +8,17 @@ import (
 	"matriarch/fsm"
 )
 
-// hostSizedSettings are settings that follow the size of a host: they may well differ.
+// hostSizedSettings depend on the size of a host, so members may differ in them.
 var hostSizedSettings = []string{
-	"shared_buffers", "effective_cache_size", "work_mem", "maintenance_work_mem", "autovacuum_work_mem", "logical_decoding_work_mem", "temp_buffers", "huge_pages",
-	"max_wal_size", "min_wal_size", "wal_buffers", "random_page_cost", "seq_page_cost", "effective_io_concurrency", "maintenance_io_concurrency",
+	"shared_buffers", "effective_cache_size", "work_mem", "maintenance_work_mem", "autovacuum_work_mem",
+	"logical_decoding_work_mem", "temp_buffers", "huge_pages",
+	"max_wal_size", "min_wal_size", "wal_buffers", "random_page_cost", "seq_page_cost", "effective_io_concurrency",
+	"maintenance_io_concurrency",
 	"max_parallel_workers", "max_parallel_workers_per_gather", "max_parallel_maintenance_workers",
 }
 
-// checkSettings notes what a failover would change. A node that has reported no settings is not compared.
+// checkSettings adds a problem for each member whose settings differ from the primary's, and one if the group has too
+// few standbys. A node that has reported no settings is not compared.
 func (f *problemFinder) checkSettings(g fsm.Group) {
 	s := f.st.State
 	primary, ok := s.Nodes[g.Lease.Holder]
@@ -23,14 +26,16 @@ func (f *problemFinder) checkSettings(g fsm.Group) {
 		return
 	}
 	if have := countSyncCandidates(s, g); g.Mode != fsm.Off && g.SyncCount > max(have, 1) {
-		f.addForGroup("too-few-standbys", g.ID, "", "synchronous_node_count is %d, but %s can confirm commits", g.SyncCount, pluralize(have, "standby", "standbys"))
+		f.addForGroup("too-few-standbys", g.ID, "synchronous_node_count is %d, but %s can confirm commits", g.SyncCount,
+			pluralize(have, "standby", "standbys"))
 	}
 	for _, n := range s.Members(g.ID) {
 		if len(n.Settings) == 0 || len(primary.Settings) == 0 || n.SettingsKey != primary.SettingsKey {
 			continue
 		}
 		if names := differingSettings(primary.Settings, n.Settings); len(names) > 0 {
-			f.add("settings-differ", g.ID, n.Name, "a failover from %s to %s would change these settings: %s", primary.Name, n.Name, strings.Join(names, ", "))
+			f.add("settings-differ", g.ID, n.Name, "a failover from %s to %s would change these settings: %s",
+				primary.Name, n.Name, strings.Join(names, ", "))
 		}
 	}
 }
@@ -38,6 +43,8 @@ func (f *problemFinder) checkSettings(g fsm.Group) {
 func differingSettings(a, b map[string]string) []string {
 	all := maps.Clone(a)
 	maps.Copy(all, b)
-	maps.DeleteFunc(all, func(name, _ string) bool { return a[name] == b[name] || slices.Contains(hostSizedSettings, name) })
+	maps.DeleteFunc(all, func(name, _ string) bool {
+		return a[name] == b[name] || slices.Contains(hostSizedSettings, name)
+	})
 	return slices.Sorted(maps.Keys(all))
 }

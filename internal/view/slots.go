@@ -9,7 +9,7 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// SlotKind says whose a group's slot is: member, permanent, citus or other.
+// SlotKind classifies a group's slot as "member", "permanent", "citus" or "other".
 func SlotKind(g fsm.Group, name string) string {
 	switch {
 	case strings.HasPrefix(name, pgconf.SlotPrefix):

@@ -15,26 +15,31 @@ import (
 	"matriarch/internal/proxy"
 )
 
-// Status is what one node knows: the replicated state as far as it has it, the control plane, and itself.
+// Status is what one node knows: its copy of the replicated state, its view of Raft, and its own state.
 type Status struct {
-	Node              fsm.NodeID                      `json:"node"`
-	Name              string                          `json:"name"`
-	Version           string                          `json:"version"`
-	At                time.Time                       `json:"at"`             // the node's clock when it answered
-	Began             time.Time                       `json:"began,omitzero"` // when its agent did
-	State             *fsm.State                      `json:"state"`
-	Raft              Raft                            `json:"raft"`
-	Self              *Self                           `json:"self,omitempty"`      // nil until the first decision
-	Heard             map[fsm.NodeID]time.Duration    `json:"heard_ns,omitempty"`  // on the leader: since each node's last keepalive
-	RestorePointError string                          `json:"no_point,omitempty"`  // on the leader: why the last scheduled restore point was left out
-	ProblemStarts     map[string]time.Time            `json:"onsets,omitempty"`    // on voters: when problems began, by Problem.Key
-	Missed            map[fsm.NodeID]time.Duration    `json:"missed_ns,omitempty"` // on the others: which members of the node's group the leader does not hear, and since when
-	Plans             map[fsm.GroupID]leader.Decision `json:"plans,omitempty"`     // on the leader
-	Metadata          *leader.MetadataReport          `json:"metadata,omitempty"`  // on the leader
-	Proxy             []proxy.ListenerStats           `json:"proxy,omitempty"`     // the node's listeners for clients
-	Backup            string                          `json:"backup,omitempty"`    // how far the backup or restore that it makes is, as a line
-	Progress          progress.Stats                  `json:"progress,omitzero"`   // the same in figures
-	Backlog           ArchiveBacklog                  `json:"log,omitzero"`        // that waits for the archive
+	Node    fsm.NodeID `json:"node"`
+	Name    string     `json:"name"`
+	Version string     `json:"version"`
+	At      time.Time  `json:"at"`             // the node's clock when it answered
+	Began   time.Time  `json:"began,omitzero"` // when its agent started
+	State   *fsm.State `json:"state"`
+	Raft    Raft       `json:"raft"`
+	Self    *Self      `json:"self,omitempty"` // nil until the first decision
+	// Heard has the time since each node's last keepalive. Only the Raft leader sets it.
+	Heard map[fsm.NodeID]time.Duration `json:"heard_ns,omitempty"`
+	// RestorePointError says why the last scheduled restore point was skipped. Only the Raft leader sets it.
+	RestorePointError string `json:"no_point,omitempty"`
+	// ProblemStarts has the start times of problems, by Problem.Key. Only voters set it.
+	ProblemStarts map[string]time.Time `json:"onsets,omitempty"`
+	// Missed has the silent members of a follower's group, and the time since their last keepalives.
+	Missed   map[fsm.NodeID]time.Duration    `json:"missed_ns,omitempty"`
+	Plans    map[fsm.GroupID]leader.Decision `json:"plans,omitempty"`    // on the leader
+	Metadata *leader.MetadataReport          `json:"metadata,omitempty"` // on the leader
+	Proxy    []proxy.ListenerStats           `json:"proxy,omitempty"`    // the node's listeners for clients
+	// Backup is the progress line of the backup or restore that the node is running.
+	Backup   string         `json:"backup,omitempty"`
+	Progress progress.Stats `json:"progress,omitzero"` // the numbers behind Backup
+	Backlog  ArchiveBacklog `json:"log,omitzero"`
 
 	// Superseded is the newer incarnation that has replaced the node's cluster; nil if the node knows of none.
 	Superseded *fsm.Superseded `json:"superseded,omitempty"`
@@ -43,22 +48,22 @@ type Status struct {
 	LogLoss map[string]string `json:"log_loss,omitempty"`
 }
 
-// ArchiveBacklog is what a node's PostgreSQL keeps until the archive has it.
+// ArchiveBacklog describes the WAL files that wait to be archived.
 type ArchiveBacklog struct {
 	Files int       `json:"files"`
-	Since time.Time `json:"since,omitzero"` // when the first of these was ready
+	Since time.Time `json:"since,omitzero"` // when the oldest file became ready
 }
 
-// Raft is the control plane as the node sees it.
+// Raft is the state of the Raft cluster as the node sees it.
 type Raft struct {
 	Leader      fsm.NodeID            `json:"leader"` // empty: none is known
-	Leads       bool                  `json:"leads"`  // this node is it
+	Leads       bool                  `json:"leads"`  // This node is the leader.
 	State       string                `json:"state"`  // leader, follower, candidate
 	Term        uint64                `json:"term"`
 	Applied     uint64                `json:"applied"` // last log entry in State
 	Commit      uint64                `json:"commit"`
 	Suffrage    map[fsm.NodeID]string `json:"suffrage"`        // voter or nonvoter
-	LastContact time.Duration         `json:"last_contact_ns"` // since the leader was last heard of; 0 on the leader
+	LastContact time.Duration         `json:"last_contact_ns"` // 0 on the leader; negative: no contact yet
 	SlowestTick time.Duration         `json:"slowest_tick_ns"` // of the last minute, on the leader
 }
 
@@ -71,7 +76,7 @@ func (r Raft) voters() (ids []fsm.NodeID) {
 	return ids
 }
 
-// Self is the node's own loop and server.
+// Self is the state of the node's agent and of its PostgreSQL.
 type Self struct {
 	Age        time.Duration      `json:"age_ns"` // of the newest decision
 	Rule       string             `json:"rule"`
@@ -84,31 +89,31 @@ type Self struct {
 	Instance   string             `json:"instance"`      // of the sentinel
 	LeaseLeft  time.Duration      `json:"lease_left_ns"` // 0: none
 	Epoch      fsm.Epoch          `json:"epoch"`         // that PostgreSQL was promoted under
-	Writable   bool               `json:"writable"`      // by the sentinel's word
+	Writable   bool               `json:"writable"`      // according to the sentinel
 	Processes  Processes          `json:"processes"`
 	Postmaster int                `json:"postmaster"` // pid, 0: no process of PostgreSQL
 	Sentinel   string             `json:"sentinel"`   // ok, silent or gone
 	Report     fsm.Report         `json:"report"`
-	SetAside   []string           `json:"set_aside,omitempty"` // paths of what this node had and its group has not
+	SetAside   []string           `json:"set_aside,omitempty"` // the paths of data that was set aside
 	Cloned     *agent.CloneResult `json:"cloned,omitempty"`    // the last clone since the agent started
 	Postgres   Postgres           `json:"postgres"`
-	Failsafe   *agent.Failsafe    `json:"failsafe,omitempty"` // nil: off, and no pledge of its is in force
+	Failsafe   *agent.Failsafe    `json:"failsafe,omitempty"` // nil: off, and no pledge is in force
 
 	Slots     []decide.ObservedSlot `json:"slots,omitempty"`     // replication slots of this server
 	Databases []string              `json:"databases,omitempty"` // of the settings, once this primary has them all
 }
 
-// Processes are the pids and times that the node's loop does not know.
+// Processes has the process ids and the start time that the agent's snapshot does not have.
 type Processes struct {
 	Agent             int       `json:"agent"`
 	Sentinel          int       `json:"sentinel"`
 	PostmasterStarted time.Time `json:"postmaster_started,omitzero"`
 }
 
-// Postgres is what the server says of itself.
+// Postgres is the state that the server reports.
 type Postgres struct {
 	Reachable  bool     `json:"reachable"`
-	Why        string   `json:"why,omitempty"` // when it is not
+	Why        string   `json:"why,omitempty"` // why the server is not reachable
 	InRecovery bool     `json:"in_recovery"`
 	Streaming  bool     `json:"streaming"`
 	Phase      string   `json:"phase,omitempty"` // which clients it admits: closed, members, open
@@ -134,16 +139,18 @@ func (st Status) Abstentions() string {
 	return strings.Join(parts, "; ")
 }
 
-// NewSelf makes a Self of the loop's newest decision; nil gives nil. now ages it: what was left of the lease then is
-// less by now.
+// NewSelf converts the agent's snapshot, or returns nil if there is none. It subtracts the snapshot's age from the
+// remaining time of the lease.
 func NewSelf(snap *agent.Snapshot, now time.Time, p Processes) *Self {
 	if snap == nil {
 		return nil
 	}
 	v := snap.View
 	s := &Self{
-		Age: max(now.Sub(snap.At), 0), Rule: snap.Plan.Rule, Name: snap.Plan.Name, Reason: snap.Plan.Reason, Since: snap.At, Past: snap.Decisions,
-		Job: fsm.NodeState(v.Job), Failed: v.LastFailure, Instance: v.Instance, Epoch: v.Sentinel.Epoch, Writable: v.Sentinel.Primary, Processes: p,
+		Age: max(now.Sub(snap.At), 0), Rule: snap.Plan.Rule, Name: snap.Plan.Name, Reason: snap.Plan.Reason,
+		Since: snap.At, Past: snap.Decisions,
+		Job: fsm.NodeState(v.Job), Failed: v.LastFailure, Instance: v.Instance, Epoch: v.Sentinel.Epoch,
+		Writable: v.Sentinel.Primary, Processes: p,
 		Postmaster: v.Sentinel.Postmaster, Sentinel: "ok", Report: snap.Report, SetAside: snap.SetAsidePaths,
 		Slots: snap.Slots,
 	}
@@ -160,7 +167,10 @@ func NewSelf(snap *agent.Snapshot, now time.Time, p Processes) *Self {
 	case v.Sentinel.Silent > time.Second:
 		s.Sentinel = fmt.Sprintf("silent for %s", v.Sentinel.Silent.Round(100*time.Millisecond))
 	}
-	s.Postgres = Postgres{Reachable: v.PG.Reachable, Why: v.PG.UnreachableReason, InRecovery: v.PG.InRecovery, Streaming: v.PG.Streaming, Phase: string(v.Conf.Phase), Replay: snap.Replay}
+	s.Postgres = Postgres{
+		Reachable: v.PG.Reachable, Why: v.PG.UnreachableReason, InRecovery: v.PG.InRecovery, Streaming: v.PG.Streaming,
+		Phase: string(v.Conf.Phase), Replay: snap.Replay,
+	}
 	for _, x := range v.PG.Senders {
 		sender := Sender{Node: x.Node, Streaming: x.Streaming, Lag: x.Lag, Missing: x.Missing}
 		s.Postgres.Senders = append(s.Postgres.Senders, sender)
@@ -168,7 +178,7 @@ func NewSelf(snap *agent.Snapshot, now time.Time, p Processes) *Self {
 	return s
 }
 
-// OwnNode is the node's own entry in the state; ok is false before the state has reached it.
+// OwnNode returns the answering node's entry in the state. It reports false until the node has that entry.
 func (st Status) OwnNode() (fsm.Node, bool) {
 	if st.State == nil {
 		return fsm.Node{}, false
@@ -177,7 +187,8 @@ func (st Status) OwnNode() (fsm.Node, bool) {
 	return n, ok
 }
 
-// Writable reports whether clients may write here: the lease is valid and PostgreSQL is open under it. If not, why.
+// Writable reports whether clients may write on this node: its lease is valid, and PostgreSQL is open under that lease.
+// Otherwise it also returns the reason.
 func (st Status) Writable() (bool, string) {
 	n, ok := st.OwnNode()
 	if !ok {
@@ -199,7 +210,7 @@ func (st Status) Writable() (bool, string) {
 	return true, ""
 }
 
-// Public is a copy for the wire, without what readers do not need.
+// Public returns a copy that may be sent to clients. The copy has no hashes of tokens and no remembered requests.
 func (st Status) Public() Status {
 	if st.State == nil {
 		return st

@@ -1,6 +1,7 @@
 package view
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strconv"
@@ -10,7 +11,8 @@ import (
 	"matriarch/fsm"
 )
 
-// Summary answers what a person who was paged asks first. It tells times as ages, so it is the same in every zone.
+// Summary answers the first questions of an operator who was paged. It gives ages rather than times, so that it does
+// not depend on a time zone.
 type Summary struct {
 	Grade    Grade         `json:"grade,omitempty"` // of the headline; empty: all is well
 	Sign     string        `json:"sign,omitempty"`  // X down, ! risk, = no automatic failover, ? old picture
@@ -19,14 +21,17 @@ type Summary struct {
 	You      string        `json:"you,omitempty"`   // the reader's next step; empty: none
 	Runbook  string        `json:"runbook,omitempty"`
 	Last     string        `json:"last,omitempty"` // what changed last
-	Age      time.Duration `json:"age_ns"`         // of the picture, when the node answered
-	Old      bool          `json:"old,omitempty"`  // the picture may no longer be true
+	Age      time.Duration `json:"age_ns"`         // the age of the state when the node answered
+	Old      bool          `json:"old,omitempty"`  // The state may be stale.
 }
 
 const healthyHeadline = "All groups take writes"
 
 func newSummary(st Status, c Cluster) Summary {
-	s := Summary{Headline: healthyHeadline, Last: lastChange(st, c.Groups), Age: max(st.Raft.LastContact, 0), Old: !st.Raft.Leads}
+	s := Summary{
+		Headline: healthyHeadline, Last: lastChange(st, c.Groups), Age: max(st.Raft.LastContact, 0),
+		Old: !st.Raft.Leads,
+	}
 	var p Problem
 	if len(c.Problems) > 0 {
 		p = c.Problems[0]
@@ -36,12 +41,11 @@ func newSummary(st Status, c Cluster) Summary {
 	})
 	switch {
 	case st.Superseded != nil:
-		s.Sign = Down.Sign()
 		s.Headline = fmt.Sprintf("Superseded: incarnation %d has replaced this cluster", st.Superseded.Incarnation)
 	case st.Raft.Leader == "" && len(st.LogLoss) > 0:
-		s.Sign, s.Headline = Down.Sign(), "No leader: "+st.Abstentions()
+		s.Headline = "No leader: " + st.Abstentions()
 	case st.Raft.Leader == "" && st.Raft.Suffrage[st.Node] == "voter":
-		s.Sign, s.Headline = Down.Sign(), noMajorityHeadline(st)
+		s.Headline = noMajorityHeadline(st)
 	case s.Old:
 		p = newProblem("old-picture")
 		s.Sign, s.Headline = "?", fmt.Sprintf("Old picture: %s heard the leader %s ago", st.Name, Span(s.Age))
@@ -49,21 +53,22 @@ func newSummary(st Status, c Cluster) Summary {
 			s.Headline = fmt.Sprintf("Old picture: %s has heard no leader since it started", st.Name)
 		}
 	case p.Grade == Down:
-		s.Sign, s.Headline = Down.Sign(), noWritesHeadline(st, c.Problems)
+		s.Headline = noWritesHeadline(st, c.Problems)
 	case c.Misrouted() != "":
 		p = newProblem("citus-metadata")
-		s.Sign, s.Headline = Risk.Sign(), c.Misrouted()
+		s.Headline = c.Misrouted()
 	case p.Grade == Risk:
-		s.Sign, s.Headline = Risk.Sign(), healthyHeadline+". "+riskHeadline(p)
+		s.Headline = healthyHeadline + ". " + riskHeadline(p)
 	case p.Code == "paused" || p.Code == "maintenance" || p.Code == "maintenance-overdue":
 		s.Sign, s.Headline = "=", healthyHeadline+". "+failoverOffHeadline(st, c)
-	case unsaved >= 0: // the problem stays a note, or a playbook that waits for health would wait for the first backup
+	case unsaved >= 0: // The problem remains a note, so that playbooks do not wait for the first backup.
 		p = c.Problems[unsaved]
-		p.Grade, s.Sign = Risk, Risk.Sign()
+		p.Grade = Risk
 		s.Headline = fmt.Sprintf("%s. Group %d at risk: it has no usable backup", healthyHeadline, p.Group)
 	default:
 		p = Problem{}
 	}
+	s.Sign = cmp.Or(s.Sign, p.Grade.Sign())
 	s.Grade, s.Now, s.You, s.Runbook = p.Grade, p.Does, p.Next, p.Runbook
 	for _, g := range c.Groups {
 		if g.Operation != nil && s.Now == "" {
@@ -73,10 +78,10 @@ func newSummary(st Status, c Cluster) Summary {
 	return s
 }
 
-// Misrouted is the headline while the leader fails to give the coordinator the address of a worker's primary; otherwise
-// it is empty.
+// Misrouted returns a headline if the leader fails to give the coordinator the address of a worker's primary. Otherwise
+// it returns "".
 func (c Cluster) Misrouted() string {
-	if c.Metadata == nil || c.Metadata.Error == "" { // a round without an error has repaired what it found
+	if c.Metadata == nil || c.Metadata.Error == "" { // A round without an error has repaired all rows.
 		return ""
 	}
 	var ids []fsm.GroupID
@@ -93,8 +98,8 @@ func (c Cluster) Misrouted() string {
 	return "Queries may not reach " + groupList(ids) + ": pg_dist_node has a wrong address"
 }
 
-// noMajorityHeadline is the headline of a voter without a leader. It cannot tell whether the others are down or it is cut off
-// from them.
+// noMajorityHeadline returns the headline of a voter without a leader. The voter cannot know whether the others are
+// down or it is cut off from them.
 func noMajorityHeadline(st Status) string {
 	age, ttl := st.Raft.LastContact, st.State.Cluster.Settings.TTL
 	var hasFailsafe, hasMaintenance bool
@@ -160,7 +165,7 @@ func riskHeadline(p Problem) string {
 	return fmt.Sprintf("Group %d at risk: %s", p.Group, p.Headline)
 }
 
-// failoverOffHeadline names the groups that do not fail over and, if it is one, who asked for that.
+// failoverOffHeadline names the groups that do not fail over. For a single group it also says who asked for that.
 func failoverOffHeadline(st Status, c Cluster) string {
 	var ids []fsm.GroupID
 	for _, g := range c.Groups {
@@ -192,8 +197,8 @@ func groupList(ids []fsm.GroupID) string {
 	return "groups " + strings.Join(names, ", ")
 }
 
-// lastChange is the newest event of any group. It leaves out backups, and changes of the synchronous set that merely
-// follow an event, unless they left the group degraded.
+// lastChange describes the newest event of any group. It skips backups. It also skips changes of the synchronous set
+// that merely follow another event, unless they left the group degraded.
 func lastChange(st Status, groups []Group) string {
 	var last fsm.HistoryEntry
 	var group fsm.GroupID
@@ -215,7 +220,7 @@ func lastChange(st Status, groups []Group) string {
 		return ""
 	}
 	text := EventText(st.State, group, last.Event)
-	if last.Kind.ChangesPrimary() { // a change of primary says more than its last step
+	if last.Kind.ChangesPrimary() { // The whole change of primary is more informative than its last step.
 		if changes := ChangesOf(st.State, group); len(changes) > 0 {
 			c := changes[len(changes)-1]
 			if text = changeText(c); !c.Done {

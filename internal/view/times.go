@@ -6,12 +6,12 @@ import (
 	"time"
 )
 
-// Time is the one format of times. A nil zone is the local one.
+// Time formats a time for display. A nil zone means the local zone.
 func Time(t time.Time, zone *time.Location) string {
 	return t.In(cmp.Or(zone, time.Local)).Format("2006-01-02 15:04:05 MST")
 }
 
-// Span is the one format of ages: 12 s, 5 min, 2 h, 3 days. It rounds down.
+// Span formats an age or a duration, rounded down: "12 s", "5 min", "2 h", "3 days".
 func Span(d time.Duration) string {
 	const day = 24 * time.Hour
 	switch {

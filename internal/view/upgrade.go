@@ -2,7 +2,7 @@ package view
 
 import "matriarch/fsm"
 
-// Upgrade is how far the cluster's binaries and the command version in its log have come.
+// Upgrade describes the progress of a rolling upgrade.
 type Upgrade struct {
 	Gate  int           `json:"gate"`  // version of the commands that the cluster works with
 	Known int           `json:"known"` // version that every node's binary knows
@@ -16,7 +16,7 @@ type UpgradeNode struct {
 	Protocol int    `json:"protocol"` // command version that it knows
 }
 
-// NewUpgrade reads the state.
+// NewUpgrade compares the command versions of the nodes with that of the cluster.
 func NewUpgrade(s *fsm.State) Upgrade {
 	u := Upgrade{Gate: s.Cluster.Gate}
 	for _, id := range s.NodeIDs() {
@@ -29,12 +29,13 @@ func NewUpgrade(s *fsm.State) Upgrade {
 	return u
 }
 
-// Open reports whether every node knows a newer version than the cluster works with: it may be finished, or still be
-// taken back.
+// Open reports whether every node knows a newer command version than the cluster uses. The upgrade can then be
+// finished, or still be rolled back.
 func (u Upgrade) Open() bool { return u.Known > u.Gate }
 
 func (f *problemFinder) checkUpgrade() {
 	if u := NewUpgrade(f.st.State); u.Open() {
-		f.addForCluster("upgrade-open", "the upgrade is not finished: every node knows command version %d, the cluster uses %d", u.Known, u.Gate)
+		f.addForCluster("upgrade-open",
+			"the upgrade is not finished: every node knows command version %d, the cluster uses %d", u.Known, u.Gate)
 	}
 }

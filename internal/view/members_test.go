@@ -1,0 +1,73 @@
+package view_test
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"matriarch/fsm"
+	"matriarch/internal/view"
+	"matriarch/test/harness/viewtest"
+)
+
+func TestMembersInOrder(t *testing.T) {
+	var got []string
+	for _, m := range view.Members(viewtest.Status(viewtest.Coord1)) {
+		got = append(got, m.Name+" "+m.Role+" "+string(m.State))
+	}
+	want := []string{
+		"coord-1 Primary running", "coord-2 Quorum Standby streaming", "coord-3 Standby streaming", "work1-2 Primary running", "work1-1 Quorum Standby streaming",
+	}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Error(diff)
+	}
+}
+
+func TestLag(t *testing.T) {
+	for _, m := range view.Members(viewtest.Status(viewtest.Coord1)) {
+		switch m.Name {
+		case "coord-1":
+			if m.ReplayLag != nil || m.ReceiveLag != nil {
+				t.Error("a primary lags behind itself")
+			}
+		case "coord-3":
+			if m.ReplayLag == nil || *m.ReplayLag != 16<<20 {
+				t.Errorf("lag of coord-3: %v", m.ReplayLag)
+			}
+		}
+	}
+}
+
+// TestWithoutLeader: what a node heard last says nothing of now, but of itself it knows.
+func TestWithoutLeader(t *testing.T) {
+	st := viewtest.Status(viewtest.Coord2)
+	st.Raft.Leader, st.Raft.Leads, st.Raft.LastContact = "", false, 93*time.Second
+	self := *st.Self
+	self.Report.State = "running"
+	st.Self = &self
+	for _, m := range view.Members(st) {
+		want := fsm.NodeState("unknown")
+		if m.ID == viewtest.Coord2 {
+			want = "running"
+		}
+		if m.State != want {
+			t.Errorf("%s is %q, want %q", m.Name, m.State, want)
+		}
+	}
+	if f := view.NewCluster(st); !strings.Contains(f.HealthProblems[0], "majority of the voters (coord-1") {
+		t.Errorf("%q", f.HealthProblems)
+	}
+}
+
+// TestFollowerKnowsTheDead: whoever asks a node that does not lead is not told that a dead member runs.
+func TestFollowerKnowsTheDead(t *testing.T) {
+	st := viewtest.Status(viewtest.Coord2)
+	st.Missed = map[fsm.NodeID]time.Duration{viewtest.Coord1: 42 * time.Second}
+	for _, m := range view.Members(st) {
+		if dead := m.ID == viewtest.Coord1; dead != m.Silent || dead && m.State != "silent for 42s" {
+			t.Errorf("%s is %q", m.Name, m.State)
+		}
+	}
+}

@@ -1,0 +1,68 @@
+package view_test
+
+import (
+	"maps"
+	"slices"
+	"testing"
+	"time"
+
+	"pgregory.net/rapid"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+	"matriarch/internal/agent"
+	"matriarch/internal/view"
+	"matriarch/test/harness/turn"
+	"matriarch/test/harness/viewtest"
+)
+
+// TestWritableNeedsEverything: each single fact missing is enough to say no.
+func TestWritableNeedsEverything(t *testing.T) {
+	if ok, why := viewtest.Status(viewtest.Coord1).Writable(); !ok {
+		t.Fatal(why)
+	}
+	turn.Property(t, func(t *rapid.T) {
+		st := viewtest.Status(viewtest.Coord1)
+		g := st.State.Groups[0]
+		broken := map[string]func(){
+			"holder":   func() { g.Lease.Holder = viewtest.Coord2 },
+			"free":     func() { g.Lease = fsm.Lease{} },
+			"revoked":  func() { g.Lease.Revoked = true },
+			"opened":   func() { g.Sync.Confirmed = fsm.Epoch{Inc: 1, N: 1} },
+			"epoch":    func() { st.Self.Epoch = fsm.Epoch{Inc: 1, N: 1} },
+			"lease":    func() { st.Self.LeaseLeft = 0 },
+			"sentinel": func() { st.Self.Writable = false },
+			"down":     func() { st.Self.Postgres.Reachable = false },
+			"recovery": func() { st.Self.Postgres.InRecovery = true },
+		}
+		for _, name := range rapid.SliceOfNDistinct(rapid.SampledFrom(slices.Sorted(maps.Keys(broken))), 1, 4, rapid.ID).Draw(t, "broken") {
+			broken[name]()
+		}
+		if rapid.Bool().Draw(t, "no self") {
+			st.Self = nil
+		}
+		st.State.Groups[0] = g
+		if ok, why := st.Writable(); ok || why == "" {
+			t.Fatalf("writable %v, because %q", ok, why)
+		}
+	})
+}
+
+func TestNewSelfAgesTheLease(t *testing.T) {
+	snap := &agent.Snapshot{
+		At:        viewtest.Now,
+		View:      decide.View{LeaseLeft: 4 * time.Second, Sentinel: decide.Sentinel{Connected: true, Primary: true}},
+		Plan:      decide.Plan{Rule: "R300"},
+		Decisions: []agent.Decision{{At: viewtest.Now.Add(-time.Hour), Rule: "R300"}},
+	}
+	s := view.NewSelf(snap, viewtest.Now.Add(time.Second), view.Processes{})
+	if s.LeaseLeft != 3*time.Second || s.Age != time.Second || !s.Since.Equal(viewtest.Now.Add(-time.Hour)) {
+		t.Errorf("%+v", s)
+	}
+	if s := view.NewSelf(snap, viewtest.Now.Add(time.Minute), view.Processes{}); s.LeaseLeft != 0 {
+		t.Errorf("a stuck loop has %s of its lease left", s.LeaseLeft)
+	}
+	if view.NewSelf(nil, viewtest.Now, view.Processes{}) != nil {
+		t.Error("something of nothing")
+	}
+}
