@@ -26,18 +26,15 @@ func setCommandAuthor(user string, env fsm.Envelope) (fsm.Envelope, error) {
 func setByFields(v reflect.Value, user string) {
 	switch v.Kind() {
 	case reflect.Pointer:
-		if !v.IsNil() {
-			setByFields(v.Elem(), user)
-		}
+		setByFields(v.Elem(), user) // A nil pointer gives the invalid kind.
 	case reflect.Struct:
-		for i := range v.NumField() {
-			f := v.Type().Field(i)
+		for f, value := range v.Fields() {
 			switch {
 			case !f.IsExported():
 			case f.Name == "By" && f.Type.Kind() == reflect.String:
-				v.Field(i).SetString(user)
+				value.SetString(user)
 			default:
-				setByFields(v.Field(i), user)
+				setByFields(value, user)
 			}
 		}
 	}

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"reflect"
 	"strings"
 	"testing"
 	"time"
@@ -34,5 +35,21 @@ func TestUsersLogInAsThemselves(t *testing.T) {
 	got, err := rpc.Lookup(Page.Name).SetAuthor("anna", []byte(`{"by":"root@h1","user":false}`))
 	if err != nil || string(got) != `{"by":"anna","user":true}` {
 		t.Errorf("%s, %v", got, err)
+	}
+}
+
+// A user chooses the type and the body of a command, and nothing else of its envelope. The node that carries the
+// command out receives the command that the permission check has seen, without ambiguous keys.
+func TestSetAuthorRebuildsEnvelope(t *testing.T) {
+	body := []byte(`{"type":"user_put","TYPE":"group_set","id":"forged","ignore":true,"at":"2001-01-01T00:00:00Z",
+		"body":{"retired":true},"Body":{"group":1,"by":"root","BY":"root"}}`)
+	m := rpc.Lookup(Submit.Name)
+	checked, err := m.Command(body)
+	if want := (fsm.GroupSet{Group: 1, By: "root"}); err != nil || !reflect.DeepEqual(checked, want) {
+		t.Fatalf("the check sees %+v, %v; want %+v", checked, err, want)
+	}
+	want, _ := fsm.Encode(fsm.GroupSet{Group: 1, By: "anna"}, "", time.Time{})
+	if got, err := m.SetAuthor("anna", body); err != nil || string(got) != string(want) {
+		t.Errorf("the node receives %s, %v; want %s", got, err, want)
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -28,8 +29,8 @@ type Client struct {
 	self  identity.Identity
 	peers []identity.Peer // this node first
 	conn  *transport.Client
-	// via is the address of the node that answered last, which relays a user's calls. It is nil on a node.
-	via *atomic.Pointer[string]
+	// via is the address of the node that answered last, which relays a user's calls. It holds nil on a node.
+	via atomic.Pointer[string]
 }
 
 // Send implements rpc.Sender. Its errors are written for the command line.
@@ -41,7 +42,7 @@ func (c *Client) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp
 		}
 		to = fsm.Node{ID: r.peer.ID, Name: r.st.Name, Peer: r.peer.Addr}
 	}
-	err := c.send(ctx, c.addr(to), to.ID, m.Name, m.ToArbiter, req, resp)
+	err := c.send(ctx, fsm.Node{ID: to.ID, Peer: c.addr(to)}, *m, req, resp)
 	_, isAnswer := errors.AsType[*transport.Error](err)
 	switch {
 	case err != nil && m.ErrorFormat != "":
@@ -52,20 +53,10 @@ func (c *Client) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp
 	return err
 }
 
-// send makes a call. Unless mayBeArbiter is set, it fails with transport.ErrArbiter if another host's arbiter answers.
-// A node's refusal is returned without the call's name and address, because it is written for operators.
-func (c *Client) send(
-	ctx context.Context, addr string, id fsm.NodeID, name string, mayBeArbiter bool, req, resp any,
-) error {
-	call := c.conn.CallDatabaseNode
-	if mayBeArbiter || id != "" && id == c.self.NodeID {
-		call = c.conn.Call
-	}
-	err := call(ctx, addr, string(id), name, req, resp)
-	if refusal, ok := errors.AsType[*transport.Error](err); ok {
-		return refusal
-	}
-	return err
+// send makes a call at the address to.Peer. This host's own node may always be an arbiter.
+func (c *Client) send(ctx context.Context, to fsm.Node, m rpc.Method, req, resp any) error {
+	m.ToArbiter = m.ToArbiter || to.ID != "" && to.ID == c.self.NodeID
+	return rpc.Client{Client: c.conn}.Send(ctx, to, &m, req, resp)
 }
 
 // Open returns a client with this host's identity and the peers that the host knows.
@@ -105,7 +96,7 @@ func NewClient(self identity.Identity, peers []identity.Peer, client *transport.
 // NewUserClient returns a client for a user. It tries the addresses in the given order. The node that answers relays
 // the calls for other nodes.
 func NewUserClient(d *transport.UserDialer, addrs []string) *Client {
-	c := &Client{self: identity.Identity{ClusterID: d.ClusterID}, conn: transport.NewUserClient(d), via: &atomic.Pointer[string]{}}
+	c := NewClient(identity.Identity{ClusterID: d.ClusterID}, nil, transport.NewUserClient(d))
 	for _, a := range addrs {
 		c.peers = append(c.peers, identity.Peer{Addr: a})
 	}
@@ -115,7 +106,7 @@ func NewUserClient(d *transport.UserDialer, addrs []string) *Client {
 
 // addr returns the address to dial for a node. The address of this host's own node needs no name resolution.
 func (c *Client) addr(n fsm.Node) string {
-	if c.via != nil {
+	if c.isUser() {
 		return *c.via.Load()
 	}
 	if len(c.peers) > 0 && n.ID == c.self.NodeID && c.peers[0].ID == n.ID {
@@ -123,6 +114,8 @@ func (c *Client) addr(n fsm.Node) string {
 	}
 	return n.Peer
 }
+
+func (c *Client) isUser() bool { return c.via.Load() != nil }
 
 // Self returns this host's identity. For a user, only ClusterID is set.
 func (c *Client) Self() identity.Identity { return c.self }
@@ -147,6 +140,8 @@ func (c *Client) askFirst(ctx context.Context) (reply, error) {
 	ctx, cancel := context.WithTimeout(ctx, Status.Timeout)
 	defer cancel()
 	replies := make(chan reply, len(c.peers))
+	status := *rpc.Lookup(Status.Name)
+	status.ToArbiter = false
 	next, waiting := 0, 0
 	ask := func() {
 		if next == len(c.peers) {
@@ -156,7 +151,7 @@ func (c *Client) askFirst(ctx context.Context) (reply, error) {
 		next, waiting = next+1, waiting+1
 		go func() {
 			var st view.Status
-			err := c.send(ctx, p.Addr, p.ID, Status.Name, false, rpc.None{}, &st)
+			err := c.send(ctx, fsm.Node{ID: p.ID, Peer: p.Addr}, status, rpc.None{}, &st)
 			if err == nil {
 				err = checkHasState(p, st)
 			}
@@ -167,27 +162,23 @@ func (c *Client) askFirst(ctx context.Context) (reply, error) {
 	var errs []error
 	logLoss := map[string]string{}
 	for waiting > 0 {
-		t := time.NewTimer(hedgeDelay)
 		select {
 		case r := <-replies:
 			waiting--
 			maps.Copy(logLoss, r.st.LogLoss)
 			if r.err == nil {
-				t.Stop()
 				if len(logLoss) > 0 {
 					r.st.LogLoss = logLoss
 				}
-				if c.via != nil {
+				if c.isUser() {
 					c.via.Store(&r.peer.Addr)
 				}
 				return r, nil
 			}
 			errs = append(errs, r.err)
-			ask()
-		case <-t.C:
-			ask()
+		case <-time.After(hedgeDelay):
 		}
-		t.Stop()
+		ask()
 	}
 	return reply{}, c.explainNoAnswer(errs)
 }
@@ -207,20 +198,21 @@ func checkHasState(p identity.Peer, st view.Status) error {
 
 // explainNoAnswer returns the error for the case that no node returned a status.
 func (c *Client) explainNoAnswer(errs []error) error {
+	refusals := []error{transport.ErrOtherIncarnation, transport.ErrForeignCluster, transport.ErrUntrusted}
+	hint := "is matriarch running here? systemctl status matriarch"
+	if c.isUser() {
+		refusals = append(refusals, transport.ErrRefused, transport.ErrOtherCA)
+		hint = "one of them must be reachable from here"
+	}
 	for _, err := range errs {
-		_, said := errors.AsType[*transport.Error](err) // For example, this node was removed.
-		if said || errors.Is(err, transport.ErrOtherIncarnation) || errors.Is(err, transport.ErrForeignCluster) || errors.Is(err, transport.ErrUntrusted) ||
-			c.via != nil && (errors.Is(err, transport.ErrRefused) || errors.Is(err, transport.ErrOtherCA)) {
+		_, isAnswer := errors.AsType[*transport.Error](err) // For example, this node was removed.
+		if isAnswer || slices.ContainsFunc(refusals, func(target error) bool { return errors.Is(err, target) }) {
 			return err // A node has answered, and the error names the cause.
 		}
 	}
-	tried := make([]string, 0, len(c.peers))
+	var tried []string
 	for _, p := range c.peers {
 		tried = append(tried, strings.TrimSpace(p.Name+" "+p.Addr))
-	}
-	hint := "is matriarch running here? systemctl status matriarch"
-	if c.via != nil {
-		hint = "one of them must be reachable from here"
 	}
 	return fmt.Errorf("no node of the cluster answered: tried %s; %s (%w)", strings.Join(tried, ", "), hint, errs[0])
 }

@@ -22,7 +22,8 @@ type Node interface {
 	Snapshot(ctx context.Context) (*fsm.State, error)
 }
 
-// decodeCommand returns the command that a client has sent. Only the type, version and body of the envelope count.
+// decodeCommand returns the command that a client has sent. Only the type, version and body of the envelope count: the
+// node that proposes the command makes a new envelope.
 func decodeCommand(env fsm.Envelope) (fsm.Command, error) {
 	cmd, err := env.Command()
 	if err != nil {
@@ -37,10 +38,11 @@ func decodeCommand(env fsm.Envelope) (fsm.Command, error) {
 // Serve registers the handlers of the calls that need nothing but a Node.
 func Serve(r *rpc.Router, n Node) {
 	Status.HandleFrom(r, func(ctx context.Context, from transport.Peer, _ rpc.None) (view.Status, error) {
+		st := n.Status(ctx).Public()
 		if from.IsArbiter {
-			return Status.Redact(n.Status(ctx).Public()), nil
+			st = Status.Redact(st)
 		}
-		return n.Status(ctx).Public(), nil
+		return st, nil
 	})
 	CheckPermission.Handle(r, func(context.Context, fsm.Envelope) (rpc.None, error) { return rpc.None{}, nil })
 	Submit.Handle(r, func(ctx context.Context, req fsm.Envelope) (fsm.Result, error) {
@@ -120,10 +122,10 @@ func checkEnoughStandbys(s *fsm.State, c fsm.GroupSet) error {
 	if standbys >= g.Confirmers() {
 		return nil
 	}
-	return &transport.Error{
-		Code: transport.CodeRefused, Message: fmt.Sprintf("group %d has %d standbys that can confirm a commit, and each commit would wait for %d", g.ID, standbys, g.Confirmers()),
-		Hint: "add standbys first, or choose a smaller synchronous_node_count",
-	}
+	return rpc.RefuseWithHint(
+		fmt.Sprintf("group %d has %d standbys that can confirm a commit, and each commit would wait for %d",
+			g.ID, standbys, g.Confirmers()),
+		"add standbys first, or choose a smaller synchronous_node_count")
 }
 
 // keepAllButTags returns a command that changes only the tags of a node, and takes the other fields from the state.

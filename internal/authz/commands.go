@@ -14,7 +14,8 @@ import (
 var commandRules = []rpc.Rule{
 	allowIf(rpc.OperatorLevel, "switch over, fail over or restart", setsOnlyOperatorFields),
 	allow[fsm.OperationPut](rpc.AdminLevel, "accept data loss, or trust a data directory"),
-	allowIf(rpc.OperatorLevel, "cancel an operation", func(_ rpc.Request, c fsm.OperationDrop) bool { return c.Cancel }),
+	allowIf(rpc.OperatorLevel, "cancel an operation",
+		func(_ rpc.Request, c fsm.OperationDrop) bool { return c.Cancel }),
 	allow[fsm.OperationDrop](rpc.DatabaseNode, "abort an operation in any phase"),
 	allowIf(rpc.OperatorLevel, "turn automatic failover off or on", func(_ rpc.Request, c fsm.GroupSet) bool {
 		c.Values = maps.Clone(c.Values)
@@ -40,7 +41,8 @@ var commandRules = []rpc.Rule{
 	allow[fsm.RestoreTestBegin](rpc.OperatorLevel, "test a restore").AuditedAs("restore test"),
 	allow[fsm.RestoreBegin](rpc.AdminLevel, "restore to a point in time"),
 	allow[fsm.RestoreMove](rpc.AdminLevel, "abort or advance a restore").AuditedAs("end of a restore"),
-	allow[fsm.SettingsPut](rpc.AdminLevel, "change the cluster's settings").AuditedAs("change of the cluster's settings"),
+	allow[fsm.SettingsPut](rpc.AdminLevel, "change the cluster's settings").
+		AuditedAs("change of the cluster's settings"),
 	allow[fsm.TokenPut](rpc.AdminLevel, "create a join token").AuditedAs("join token"),
 	allow[fsm.TokenDrop](rpc.AdminLevel, "revoke a join token").AuditedAs("end of a join token"),
 	allow[fsm.UserPut](rpc.AdminLevel, "add or change a user"),
@@ -102,7 +104,9 @@ func allowIf[C fsm.Command](allowed rpc.Caller, purpose string, covers func(rpc.
 
 // isCommandForUsers reports whether a user with some role may send some commands of a kind.
 func isCommandForUsers(kind string) bool {
-	return slices.ContainsFunc(commandRules, func(r rpc.Rule) bool { return r.Name == kind && r.Allowed&rpc.Admin != 0 })
+	return slices.ContainsFunc(commandRules, func(r rpc.Rule) bool {
+		return r.Name == kind && r.Allowed&rpc.Admin != 0
+	})
 }
 
 func setsOnlyOperatorFields(_ rpc.Request, c fsm.OperationPut) bool {

@@ -39,20 +39,21 @@ func (p peers) RequestPledge(ctx context.Context, to fsm.Node, r decide.PledgeRe
 }
 
 // answerPledge handles peer.Pledge. A primary may ask only for a pledge to itself.
-func (n *node) answerPledge(ctx context.Context, from transport.Peer, r decide.PledgeRequest) (struct{}, error) {
+func (n *node) answerPledge(ctx context.Context, from transport.Peer, r decide.PledgeRequest) (_ rpc.None, err error) {
 	if string(r.Holder) != from.NodeID {
-		return struct{}{}, rpc.Refusef("node %s asked for a pledge to node %s", from.NodeID, r.Holder)
+		err = rpc.Refusef("node %s asked for a pledge to node %s", from.NodeID, r.Holder)
+	} else if err = n.agent.Pledge(ctx, r); err != nil {
+		err = rpc.Refusef("%v", err)
 	}
-	if err := n.agent.Pledge(ctx, r); err != nil {
-		return struct{}{}, rpc.Refusef("%v", err)
-	}
-	return struct{}{}, nil
+	return rpc.None{}, err
 }
 
+// Recruit implements leader.Recruiter.
 func (p peers) Recruit(ctx context.Context, to fsm.Node, e fsm.Epoch) (decide.Recruit, error) {
 	return peer.Recruit.Send(ctx, p, to, e)
 }
 
+// Probe implements leader.Recruiter.
 func (p peers) Probe(ctx context.Context, to, primary fsm.Node) (decide.Probe, error) {
 	return peer.Probe.Send(ctx, p, to, primary.ID)
 }

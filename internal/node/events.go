@@ -83,14 +83,14 @@ const maxEventAge = 30 * time.Second
 func (n *node) emitEvents(prev, next *fsm.State) {
 	for _, id := range next.GroupIDs() {
 		for _, h := range next.History[id] {
-			if h.Index <= prev.Index || time.Since(h.At) > maxEventAge { // A starting node replays old entries.
-				continue
-			}
 			kind, ok := historyEvents[h.Kind]
-			if !ok {
+			if !ok || h.Index <= prev.Index || time.Since(h.At) > maxEventAge { // A starting node replays old entries.
 				continue
 			}
-			n.events.Emit(context.Background(), obs.Event{Kind: kind, Node: next.Name(h.Node), Group: id, Epoch: h.Epoch, Message: view.EventText(next, id, h.Event)})
+			n.events.Emit(context.Background(), obs.Event{
+				Kind: kind, Node: next.Name(h.Node), Group: id, Epoch: h.Epoch,
+				Message: view.EventText(next, id, h.Event),
+			})
 			if kind == obs.FailoverDone {
 				n.metrics.CountFailover(id)
 			}

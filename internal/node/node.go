@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"os"
@@ -41,6 +42,7 @@ import (
 	"matriarch/internal/node/switchover"
 	"matriarch/internal/obs"
 	"matriarch/internal/peer"
+	"matriarch/internal/poll"
 	"matriarch/internal/postgres"
 	"matriarch/internal/serverconfig"
 	"matriarch/internal/version"
@@ -130,8 +132,7 @@ func (n *node) wireDatabaseNode(ctx context.Context, common localadmin.Common, p
 	}
 	n.admin = &localadmin.DatabaseNode{Common: common, PG: n.pg}
 	n.disconnector = citusadmin.NewDisconnector(n.Env, n.pg)
-	n.http, err = httpport.Open(n.Env, n.admin, n.metrics, n.pg.Host.TLSPaths().Server)
-	if err := errors.Join(err, n.openPeerPort()); err != nil {
+	if err := n.openPorts(n.admin, n.pg.Host.TLSPaths().Server); err != nil {
 		return err
 	}
 	n.credentials = credentials.New(n.Env, n.pg, pgcfg, n.member.Refresh)
@@ -183,14 +184,13 @@ func (n *node) wireServices() {
 }
 
 // wireArbiter creates the parts of a node that only votes. It has no PostgreSQL, no proxy and none of the secrets.
-func (n *node) wireArbiter(common localadmin.Common) (err error) {
+func (n *node) wireArbiter(common localadmin.Common) error {
 	if err := credentials.CheckNoSecrets(n.Dir); err != nil {
 		return err
 	}
 	n.arbiter = &agent.Arbiter{Self: n.Self.NodeID, Log: n.Log, OnRound: n.systemd.Alive}
 	local := &localadmin.Arbiter{Common: common, Agent: n.arbiter}
-	n.http, err = httpport.Open(n.Env, local, n.metrics, pgconf.KeyPair{})
-	if err := errors.Join(err, n.openPeerPort()); err != nil {
+	if err := n.openPorts(local, pgconf.KeyPair{}); err != nil {
 		return err
 	}
 	n.arbiter.Control = control{n.Consensus}
@@ -229,31 +229,36 @@ func (n *node) openManager(cfg host.Config) (err error) {
 	return n.pg.Host.CheckData()
 }
 
+// openPorts opens the HTTP port and the peer port. It tries both, so that one error names every port that is in use.
+func (n *node) openPorts(local admin.Node, cert pgconf.KeyPair) (err error) {
+	n.http, err = httpport.Open(n.Env, local, n.metrics, cert)
+	return errors.Join(err, n.openPeerPort())
+}
+
 // openPeerPort opens the peer port and the control plane.
-func (n *node) openPeerPort() error {
-	tls, err := n.Dir.TLS()
-	if err != nil {
+func (n *node) openPeerPort() (err error) {
+	if n.TLS, err = n.Dir.TLS(); err != nil {
 		return err
 	}
-	n.TLS = tls
 	guard := &access.Guard{Env: n.Env}
-	netw := transport.TCP{Source: transport.SourceOf(n.Config.Listen)}
-	n.Mux, err = transport.Listen(netw, n.Config.Listen, transport.ServerConfig{
-		Identity: tls, Log: n.Log, Allow: guard.AuthorizeConnection,
+	network := transport.TCP{Source: transport.SourceOf(n.Config.Listen)}
+	n.Mux, err = transport.Listen(network, n.Config.Listen, transport.ServerConfig{
+		Identity: n.TLS, Log: n.Log, Allow: guard.AuthorizeConnection,
 		Tokens:             func() []string { return admission.TokenHashes(n.Env) },
 		OnNewerIncarnation: n.member.OnNewerIncarnation, ClusterSize: n.ClusterSize,
 	})
 	if err != nil {
 		return config.ListenError(err, "listen", n.Config.Listen)
 	}
-	n.Dialer = &transport.Dialer{Network: netw, Identity: tls, OnNewerIncarnation: n.member.OnNewerIncarnation}
+	n.Dialer = &transport.Dialer{Network: network, Identity: n.TLS, OnNewerIncarnation: n.member.OnNewerIncarnation}
 	n.Client = transport.NewClient(n.Dialer)
 	n.rpc = transport.NewRPCServer(n.Log)
 	n.rpc.Guard(guard.AuthorizeCall)
 	n.Router = rpc.NewRouter(n.Self.NodeID, n.rpc, n.Client)
 	n.users = guard.NewUserServer()
 	n.Consensus, err = consensus.Open(consensus.Config{
-		ID: n.Self.NodeID, Name: n.Self.Name, Advertise: n.Config.Advertise, Dir: n.Config.RaftDir, Seeds: n.KnownPeers(), Contacts: n.Config.Peers,
+		ID: n.Self.NodeID, Name: n.Self.Name, Advertise: n.Config.Advertise, Dir: n.Config.RaftDir,
+		Seeds: n.KnownPeers(), Contacts: n.Config.Peers,
 		Mux: n.Mux, Dialer: n.Dialer, RPC: n.rpc, Client: n.Client, Clock: clock, Log: n.Log,
 		OnChange: n.onStateChange, OnTick: n.metrics.ObserveTick, Lead: n.lead, WatermarkFile: n.Dir.WatermarkFile(),
 	})
@@ -282,13 +287,14 @@ func (n *node) wireAgent(ctx context.Context, pgcfg host.Config) (err error) {
 	if err != nil {
 		return fmt.Errorf("find our own program: %w", err)
 	}
-	spawn := fence.SpawnConfig{
-		Executable: exe, Args: []string{"sentinel", "--socket", n.Config.Sentinel.Socket},
-		LogFile: filepath.Join(n.Config.StateDir, "sentinel.log"), Socket: n.Config.Sentinel.Socket,
-	}
+	cfg := n.Config.Sentinel
 	n.sentinel, err = postgres.OpenSentinel(ctx, postgres.SentinelConfig{
-		Spawn: spawn, DataDir: pgcfg.DataDir, Account: n.pg.Host.Account, Log: n.Log,
-		Watchdog: fence.WatchdogRequest{Mode: fence.WatchdogMode(n.Config.Sentinel.Watchdog), Device: n.Config.Sentinel.WatchdogDevice},
+		Spawn: fence.SpawnConfig{
+			Executable: exe, Args: []string{"sentinel", "--socket", cfg.Socket},
+			LogFile: filepath.Join(n.Config.StateDir, "sentinel.log"), Socket: cfg.Socket,
+		},
+		DataDir: pgcfg.DataDir, Account: n.pg.Host.Account, Log: n.Log,
+		Watchdog: fence.WatchdogRequest{Mode: fence.WatchdogMode(cfg.Watchdog), Device: cfg.WatchdogDevice},
 	}, n.pg)
 	if err != nil {
 		return err
@@ -324,18 +330,13 @@ func (n *node) run(ctx context.Context) error {
 			defer n.closeServers()
 			return n.Consensus.Run(ctx)
 		})
-		g.Go(func() error { return n.arbiter.Run(ctx) })
-		return ignoreCanceled(g.Wait())
+		startLoops(ctx, g, n.arbiter.Run)
+		return ignoreError(g.Wait(), context.Canceled)
 	}
 	g.Go(func() error { return n.member.WatchForRemoval(ctx, n.agent.MarkRemoved) })
-	g.Go(func() error { return n.admin.TrackProblems(ctx) })
-	g.Go(func() error { return n.disconnector.Run(ctx) })
-	g.Go(func() error { return n.admin.Citus.RebalanceAfterJoin(ctx) })
-	g.Go(func() error { return n.postgres.Access.Run(ctx) })
-	g.Go(func() error { return n.backups.Archiver.Run(ctx) })
-	g.Go(func() error { return n.backups.WatchArchive(ctx) })
-	g.Go(func() error { return n.backups.RunBackups(ctx) })
-	g.Go(func() error { return n.backups.RunRestores(ctx) })
+	startLoops(ctx, g, n.admin.TrackProblems, n.disconnector.Run, n.admin.Citus.RebalanceAfterJoin,
+		n.postgres.Access.Run, n.backups.Archiver.Run, n.backups.WatchArchive, n.backups.RunBackups,
+		n.backups.RunRestores, n.watchSentinelTakeover)
 	if n.proxy != nil {
 		n.proxy.Start(ctx, g)
 	}
@@ -348,19 +349,28 @@ func (n *node) run(ctx context.Context) error {
 		defer endRaft() // Raft outlives the agent, so that the agent's last commands are still committed.
 		err := n.agent.Run(ctx)
 		if s, ok := errors.AsType[signalError](context.Cause(ctx)); ok && s.Signal == syscall.SIGINT {
-			err = errors.Join(ignoreCanceled(err), n.stopPostgres())
+			err = errors.Join(ignoreError(err, context.Canceled), n.stopPostgres())
 		}
 		return err
 	})
-	g.Go(func() error {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-n.sentinel.Superseded():
-			return errors.New("another matriarch on this host has taken over the sentinel: this one ends")
-		}
-	})
-	return ignoreCanceled(g.Wait())
+	return ignoreError(g.Wait(), context.Canceled)
+}
+
+// watchSentinelTakeover returns an error as soon as another agent has connected to the sentinel.
+func (n *node) watchSentinelTakeover(ctx context.Context) error {
+	select {
+	case <-ctx.Done():
+		return nil
+	case <-n.sentinel.Superseded():
+		return errors.New("another matriarch on this host has taken over the sentinel: this one ends")
+	}
+}
+
+// startLoops runs each loop in a goroutine of g.
+func startLoops(ctx context.Context, g *errgroup.Group, loops ...func(context.Context) error) {
+	for _, loop := range loops {
+		g.Go(func() error { return loop(ctx) })
+	}
 }
 
 // startCommonParts starts the goroutines that database nodes and arbiters share.
@@ -369,21 +379,13 @@ func (n *node) startCommonParts(ctx context.Context, g *errgroup.Group) {
 	g.Go(func() error { return n.join.Serve(n.Mux.Listener(transport.KindJoin)) })
 	g.Go(func() error { return n.users.Serve(n.Mux.Listener(transport.KindUser)) })
 	n.http.Start(ctx, g)
-	g.Go(func() error { return n.member.KeepPeers(ctx) })
-	g.Go(func() error { return n.member.AnnounceStart(ctx) })
-	g.Go(func() error { return n.member.WatchForDuplicate(ctx) })
-	g.Go(func() error { return n.member.RetireWhenSuperseded(ctx) })
-	g.Go(func() error { return n.releaseStartupMemory(ctx) })
-	g.Go(func() error { return n.credentials.Keeper.Run(ctx) })
+	startLoops(ctx, g, n.member.KeepPeers, n.member.AnnounceStart, n.member.WatchForDuplicate,
+		n.member.RetireWhenSuperseded, n.releaseStartupMemory, n.credentials.Keeper.Run)
 }
 
 // releaseStartupMemory returns the memory that only the start needed to the operating system, after a delay.
 func (n *node) releaseStartupMemory(ctx context.Context) error {
-	t := time.NewTimer(releaseMemoryAfter)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-	case <-t.C:
+	if poll.Sleep(ctx, releaseMemoryAfter) {
 		if _, err := fence.DropStartup(); err != nil {
 			n.Log.Debug("could not release start-up memory", "error", err)
 		}
@@ -404,8 +406,9 @@ func (n *node) stopPostgres() error {
 	return n.sentinel.Shutdown(ctx)
 }
 
-func ignoreCanceled(err error) error {
-	if errors.Is(err, context.Canceled) {
+// ignoreError returns nil if err is the expected error, and otherwise err.
+func ignoreError(err, expected error) error {
+	if errors.Is(err, expected) {
 		return nil
 	}
 	return err
@@ -413,11 +416,9 @@ func ignoreCanceled(err error) error {
 
 // closeServers makes the goroutines that serve the ports return.
 func (n *node) closeServers() {
-	_ = n.http.Close()
-	_ = n.join.Close()
-	_ = n.users.Close()
-	_ = n.rpc.Close()
-	_ = n.Mux.Close()
+	for _, server := range []io.Closer{n.http, n.join, n.users, n.rpc, n.Mux} {
+		_ = server.Close()
+	}
 }
 
 // close releases what wire has opened. PostgreSQL and the sentinel keep running.
@@ -430,7 +431,7 @@ func (n *node) close() error {
 		n.citus.Close()
 	}
 	if n.sentinel != nil {
-		errs = append(errs, ignoreClosed(n.sentinel.Close()))
+		errs = append(errs, ignoreError(n.sentinel.Close(), net.ErrClosed))
 	}
 	if n.Consensus != nil {
 		errs = append(errs, n.Consensus.Close())
@@ -445,11 +446,4 @@ func (n *node) close() error {
 		n.pg.Close()
 	}
 	return errors.Join(errs...)
-}
-
-func ignoreClosed(err error) error {
-	if errors.Is(err, net.ErrClosed) {
-		return nil
-	}
-	return err
 }

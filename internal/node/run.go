@@ -46,18 +46,19 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 		return err
 	}
 	started := serverconfig.WithRunningLocation(ctx, cfg)
-	waits := process.PendingRestart(started, cfg)
+	pendingRestart := process.PendingRestart(started, cfg)
 	cfg = started
 	if err := process.Confine(cfg, file, log); err != nil {
 		return err
 	}
-	n, err := wire(ctx, cfg, file, waits, log)
+	n, err := wire(ctx, cfg, file, pendingRestart, log)
 	if err != nil {
 		return err
 	}
-	log.Info("node runs", "node", n.Self.Name, "group", cfg.Node.Group, "arbiter", cfg.Node.Arbiter, "version", version.Number, "peer", cfg.Advertise, "api", cfg.API.Listen)
+	log.Info("node runs", "node", n.Self.Name, "group", cfg.Node.Group, "arbiter", cfg.Node.Arbiter,
+		"version", version.Number, "peer", cfg.Advertise, "api", cfg.API.Listen)
 	n.systemd.Ready()
-	go n.handleSignals(ctx, cancel, signals, func() error { return process.CheckReloadable(cfg, file) })
+	go n.handleSignals(ctx, cancel, signals, file)
 	err = n.run(ctx)
 	cause, _ := errors.AsType[signalError](context.Cause(ctx))
 	if cause.Signal == syscall.SIGHUP {
@@ -89,12 +90,13 @@ const reloadedVariable = "MATRIARCH_BEGUN_ANEW"
 
 // reexec executes this program again. The process id stays the same for systemd, and the sentinel keeps its lease.
 func reexec() error {
-	return fmt.Errorf("begin again: %w", syscall.Exec("/proc/self/exe", os.Args, append(os.Environ(), reloadedVariable+"=1")))
+	err := syscall.Exec("/proc/self/exe", os.Args, append(os.Environ(), reloadedVariable+"=1"))
+	return fmt.Errorf("begin again: %w", err)
 }
 
 // handleSignals cancels ctx with the first signal as the cause. After SIGINT it first runs the handover, until that
-// finishes, times out, or another signal arrives. It ignores a SIGHUP if the configuration is invalid.
-func (n *node) handleSignals(ctx context.Context, end context.CancelCauseFunc, signals <-chan os.Signal, valid func() error) {
+// finishes, times out, or another signal arrives. It ignores a SIGHUP if the configuration file is invalid.
+func (n *node) handleSignals(ctx context.Context, end context.CancelCauseFunc, signals <-chan os.Signal, file string) {
 	var first os.Signal
 	for first == nil {
 		select {
@@ -105,7 +107,7 @@ func (n *node) handleSignals(ctx context.Context, end context.CancelCauseFunc, s
 		if first != syscall.SIGHUP {
 			break
 		}
-		if err := valid(); err != nil {
+		if err := process.CheckReloadable(n.Config, file); err != nil {
 			n.Log.Error("could not reload the configuration: the node keeps the current one", "error", err)
 			first = nil
 		}

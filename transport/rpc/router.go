@@ -110,3 +110,8 @@ func NoAnswer[Req any](f func(context.Context, Req) error) func(context.Context,
 func Refusef(format string, args ...any) error {
 	return &transport.Error{Code: transport.CodeRefused, Message: fmt.Sprintf(format, args...)}
 }
+
+// RefuseWithHint is Refusef with a hint that tells an operator what to do next.
+func RefuseWithHint(message, hint string) error {
+	return &transport.Error{Code: transport.CodeRefused, Message: message, Hint: hint}
+}

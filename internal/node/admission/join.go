@@ -62,26 +62,27 @@ func TokenHashes(e *env.Env) []string {
 }
 
 // admit checks a host's request to join, records the new node, and returns its credentials.
-func (gate *Gate) admit(ctx context.Context, r transport.JoinRequest) (transport.JoinResponse, error) {
+func (gate *Gate) admit(ctx context.Context, r transport.JoinRequest) (none transport.JoinResponse, _ error) {
 	if err := checkJoin(gate.State(), gate.Consensus.Status(), r, time.Now(), gate.admitted.contains(r)); err != nil {
-		return transport.JoinResponse{}, err
+		return none, err
 	}
 	if err := gate.checkAdopted(ctx, gate.State(), r); err != nil {
-		return transport.JoinResponse{}, err
+		return none, err
 	}
 	if err := gate.Shards.CheckGroupNumberFree(ctx, gate.State(), fsm.GroupID(r.Group)); err != nil {
-		return transport.JoinResponse{}, err
+		return none, err
 	}
 	node := fsm.Node{
-		ID: fsm.NodeID(r.NodeID), Name: r.Name, Group: fsm.GroupID(r.Group), Peer: r.Addresses.Peer, Postgres: r.Addresses.PG, API: r.Addresses.API,
+		ID: fsm.NodeID(r.NodeID), Name: r.Name, Group: fsm.GroupID(r.Group),
+		Peer: r.Addresses.Peer, Postgres: r.Addresses.PG, API: r.Addresses.API,
 		Zone: r.Zone, Tags: identity.TagsFromWire(r.Tags), Version: r.Version, Protocol: r.Commands,
 	}
 	res, err := gate.Consensus.Submit(ctx, fsm.Join{Node: node, Token: r.TokenID})
 	if err != nil {
-		return transport.JoinResponse{}, fmt.Errorf("record the new node: %w", err)
+		return none, fmt.Errorf("record the new node: %w", err)
 	}
 	if !res.OK {
-		return transport.JoinResponse{}, rpc.Refusef("%s", res.Reason)
+		return none, rpc.Refusef("%s", res.Reason)
 	}
 	gate.admitted.add(r)
 	return gate.buildJoinResponse(r)
@@ -151,7 +152,8 @@ func checkHost(s *fsm.State, r transport.JoinRequest, now time.Time) error {
 	if limit := s.Cluster.Settings.MaximumClockSkew; skew > limit {
 		return rpc.Refusef("the clock of the new host is %s off (here it is %s, there %s); at most %s is allowed: correct it (chrony, systemd-timesyncd) and join again", skew.Round(time.Millisecond), now.UTC().Format(time.RFC3339), r.Now.UTC().Format(time.RFC3339), limit)
 	}
-	if local, joining := majorVersion(version.Number), majorVersion(r.Version); local != joining && local != "" && joining != "" {
+	local, joining := majorVersion(version.Number), majorVersion(r.Version)
+	if local != joining && local != "" && joining != "" {
 		return rpc.Refusef("the new host runs matriarch %s, the cluster %s: install a version of the same major number", r.Version, version.Number)
 	}
 	for _, m := range s.Members(fsm.GroupID(r.Group)) {
@@ -197,16 +199,19 @@ func majorVersion(v string) string {
 // buildJoinResponse signs the new node's certificate, and adds the cluster's secrets unless the node is an arbiter.
 func (gate *Gate) buildJoinResponse(r transport.JoinRequest) (transport.JoinResponse, error) {
 	s := gate.State()
-	out := transport.JoinResponse{ClusterID: gate.Self.ClusterID, Incarnation: s.Cluster.Incarnation, ServerTime: time.Now()}
+	out := transport.JoinResponse{
+		ClusterID: gate.Self.ClusterID, Incarnation: s.Cluster.Incarnation, ServerTime: time.Now(),
+	}
 	for _, p := range env.PeersOf(s) {
 		out.Peers = append(out.Peers, transport.PeerAddr{NodeID: string(p.ID), Name: p.Name, Addr: p.Addr})
 	}
-	if fsm.GroupID(r.Group) == fsm.NoGroup {
+	g := fsm.GroupID(r.Group)
+	if g == fsm.NoGroup {
 		c, err := gate.Credentials.SignForArbiter(r.CSR, r.NodeID, r.Name)
 		out.CertPEM, out.CAPEM = c.Cert, c.CAs
 		return out, err
 	}
-	if g := fsm.GroupID(r.Group); g != 0 && len(s.Members(g)) == 1 {
+	if g != 0 && len(s.Members(g)) == 1 {
 		out.Warnings = view.MissingSlotWarnings(s, g)
 	}
 	var ca *pki.CA
@@ -234,7 +239,9 @@ func (gate *Gate) buildJoinResponse(r transport.JoinRequest) (transport.JoinResp
 		return out, err
 	}
 	if rot.NextCert != nil || rot.OldCert != nil {
-		out.Rotation = &transport.Rotation{NextCA: rot.NextCert, NextCAKey: rot.NextKey, OldCA: rot.OldCert, OldCAKey: rot.OldKey}
+		out.Rotation = &transport.Rotation{
+			NextCA: rot.NextCert, NextCAKey: rot.NextKey, OldCA: rot.OldCert, OldCAKey: rot.OldKey,
+		}
 	}
 	return out, nil
 }

@@ -25,7 +25,7 @@ const (
 // WatchArchive checks the archive periodically, after a promotion and after each backup, while this node is the
 // primary. It runs until ctx ends.
 func (jobs *Runner) WatchArchive(ctx context.Context) error {
-	var asked, listed time.Time
+	var checked, listed time.Time
 	var epoch fsm.Epoch
 	var made string
 	return poll.Until(ctx, pollInterval, func() (bool, error) {
@@ -35,19 +35,19 @@ func (jobs *Runner) WatchArchive(ctx context.Context) error {
 			if g.Epoch != epoch { // A backup lists the repositories itself.
 				listed = time.Time{}
 			}
-			made, epoch, asked = last.ID, g.Epoch, time.Time{}
+			made, epoch, checked = last.ID, g.Epoch, time.Time{}
 		}
-		if !jobs.IsPrimary(s) || g.Maintenance != nil || g.Restore != nil || time.Since(asked) < foreignCheckInterval {
+		if !jobs.IsPrimary(s) || g.Maintenance != nil || g.Restore != nil || time.Since(checked) < foreignCheckInterval {
 			return false, nil
 		}
-		if _, gives, _ := jobs.tools.Store(s); !gives && len(g.Backups.Foreign) == 0 {
-			asked = time.Now()
+		if _, canFetch, _ := jobs.tools.Store(s); !canFetch && len(g.Backups.Foreign) == 0 {
+			checked = time.Now()
 			return false, nil
 		}
 		list := time.Since(listed) >= gapCheckInterval
 		err := jobs.checkArchive(ctx, list, nil)
-		if asked = time.Now(); err == nil && list {
-			listed = asked
+		if checked = time.Now(); err == nil && list {
+			listed = checked
 		}
 		if err != nil && ctx.Err() == nil {
 			jobs.Log.Warn("the archive could not be checked", "error", err)
@@ -138,8 +138,8 @@ func withDamage(g fsm.Group, damaged map[int][]string) fsm.Group {
 // findForeignTimelines returns the timelines that other servers have written to the archive, if the archive can be
 // read.
 func (c *toolCache) findForeignTimelines(ctx context.Context, s *fsm.State, g fsm.Group) ([]fsm.Timeline, error) {
-	store, gives, err := c.Store(s)
-	if err != nil || !gives {
+	store, canFetch, err := c.Store(s)
+	if err != nil || !canFetch {
 		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, archiveCheckTimeout)
@@ -150,7 +150,7 @@ func (c *toolCache) findForeignTimelines(ctx context.Context, s *fsm.State, g fs
 	})
 }
 
-// fetchHistory implements archive.Inspector.Fetch. The caller holds k.checking, which guards the scratch file.
+// fetchHistory implements archive.Inspector.Fetch. The caller holds c.checking, which guards the scratch file.
 func (c *toolCache) fetchHistory(ctx context.Context, from archive.Store, name string) (matches bool, err error) {
 	const scratch = "matriarch-probe.tmp" // PostgreSQL must never find a foreign history file under its real name.
 	path, _ := c.pg.WAL.FilePath(scratch)
@@ -169,7 +169,7 @@ func (c *toolCache) fetchHistory(ctx context.Context, from archive.Store, name s
 	return matches, cmp.Or(removed, err)
 }
 
-// inspect lists the group's repositories. The caller holds k.checking. A repository that fails or hangs is a finding;
+// inspect lists the group's repositories. The caller holds c.checking. A repository that fails or hangs is a finding;
 // the error is for faults of this node.
 func (c *toolCache) inspect(ctx context.Context, s *fsm.State, g fsm.Group, made []string) (fsm.Inventory, error) {
 	t, err := c.Tool(s)
@@ -191,8 +191,12 @@ func (c *toolCache) inspect(ctx context.Context, s *fsm.State, g fsm.Group, made
 }
 
 // verifyBackups has the tool read each repository, records the findings, and returns all problems as sentences.
-func (jobs *Runner) verifyBackups(ctx context.Context, t backup.Tool) (problems []string, err error) {
-	was := jobs.State().Cluster.Settings.Backups
+func (jobs *Runner) verifyBackups(ctx context.Context) (problems []string, err error) {
+	s, t, err := jobs.openTool(fsm.Backups{})
+	if err != nil {
+		return nil, err
+	}
+	was := s.Cluster.Settings.Backups
 	repos, _ := t.Repositories(ctx) // The check below records and reports every repository that cannot be read.
 	damaged := map[int][]string{}
 	var toolProblems []string
@@ -223,5 +227,5 @@ func (jobs *Runner) verifyBackups(ctx context.Context, t backup.Tool) (problems 
 	if err := jobs.checkArchive(ctx, true, damaged); err != nil { // The tool may have read for hours: show its findings.
 		problems = append(problems, err.Error())
 	}
-	return slices.Concat(problems, archive.Problems(jobs.State().Groups[jobs.Group()]), toolProblems), nil
+	return slices.Concat(problems, archive.Problems(jobs.GroupState()), toolProblems), nil
 }

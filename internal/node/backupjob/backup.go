@@ -1,7 +1,6 @@
 package backupjob
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,9 +20,9 @@ type backupJob struct {
 	run    fsm.BackupRun
 	tool   backup.Tool
 
-	made    []string      // made has the labels of the backups that the tool has stored.
-	expired []string      // expired has the labels of the backups that retention has removed.
-	found   fsm.Inventory // found is the result of the latest check that succeeded.
+	made    []string      // the labels of the backups that the tool has stored.
+	expired []string      // the labels of the backups that retention has removed.
+	found   fsm.Inventory // the result of the latest check that succeeded.
 	// checksumErrors means that pages on this node have wrong checksums.
 	checksumErrors bool
 }
@@ -56,7 +55,7 @@ func (jobs *Runner) runBackup(ctx context.Context, run fsm.BackupRun) {
 		over.Kept = append([]fsm.Backup{}, job.found.Backups...) // An empty list differs from nil.
 	}
 	if err != nil {
-		over.Failed = joinLines(err)
+		over.Failed = strings.ReplaceAll(err.Error(), "\n", "; ")
 		jobs.Log.Error("backup failed", "error", err)
 	} else {
 		jobs.Log.Info("backup done", "full", run.Full, "took", time.Since(began).String())
@@ -70,8 +69,8 @@ func (jobs *Runner) runBackup(ctx context.Context, run fsm.BackupRun) {
 // archive takes no WAL while one is missing.
 func (j *backupJob) createBackups(ctx context.Context) (err error) {
 	s := j.runner.State()
-	if j.tool, err = j.runner.tools.Tool(s); err != nil || j.tool == nil {
-		return cmp.Or(err, errors.New("backups were switched off"))
+	if j.tool, err = j.runner.tools.requireTool(s); err != nil {
+		return err
 	}
 	repos, err := requireRepositories(ctx, j.tool)
 	if err != nil && j.runner.mayCreateStanza(ctx, s) {
@@ -105,7 +104,7 @@ func (j *backupJob) createBackup(ctx context.Context, repo int) error {
 	if err != nil {
 		return err
 	}
-	g := j.runner.State().Groups[j.runner.Group()]
+	g := j.runner.GroupState()
 	g.Backups.Kept = before
 	copied := j.runner.newProgressMeter("backing up")
 	err = tool.Create(ctx, j.run.Full || !decide.CanExtend(g, repo), func(line string) {
@@ -250,7 +249,8 @@ func (jobs *Runner) mayCreateStanza(ctx context.Context, s *fsm.State) bool {
 		if !s.Groups[id].Backups.HasInventory() {
 			continue
 		}
-		other, err := backup.New(s.Cluster.Settings.Backups.Tool, jobs.tools.describeServer(s.RepositoryName(id)), jobs.pg.Host)
+		server := jobs.tools.describeServer(s.RepositoryName(id))
+		other, err := backup.New(s.Cluster.Settings.Backups.Tool, server, jobs.pg.Host)
 		if err == nil {
 			_, err = requireRepositories(ctx, other)
 		}
@@ -258,6 +258,3 @@ func (jobs *Runner) mayCreateStanza(ctx context.Context, s *fsm.State) bool {
 	}
 	return own.Last == nil
 }
-
-// joinLines returns the text of joined errors as one line.
-func joinLines(err error) string { return strings.ReplaceAll(err.Error(), "\n", "; ") }

@@ -11,7 +11,9 @@ import (
 // trackRestoreProgress makes a restore report its progress: first the size of the directories that the tool fills, then
 // the amount of WAL fetched. The position of the recovery target is not known in advance, so the total is the end of
 // the archive. Call stop when the restore has ended.
-func (jobs *Runner) trackRestoreProgress(p *rebuild.RestoreSpec, from fsm.Backup, end fsm.LSN, stepPrefix string) (stop func()) {
+func (jobs *Runner) trackRestoreProgress(
+	p *rebuild.RestoreSpec, from fsm.Backup, end fsm.LSN, stepPrefix string,
+) (stop func()) {
 	unpack, stopWAL := p.Unpack, func() {}
 	var measureWAL func(step string)
 	p.Unpack = func(ctx context.Context, dir, wal string, spaces map[string]string) error {

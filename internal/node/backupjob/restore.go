@@ -33,7 +33,7 @@ func (jobs *Runner) RunRestores(ctx context.Context) error {
 		}
 		if r := jobs.assignedRestore(); r != nil {
 			jobs.runRestore(ctx, r)
-		} else if jobs.State().Groups[jobs.Group()].Restore == nil {
+		} else if jobs.GroupState().Restore == nil {
 			if err := jobs.pg.Restorer.DropCopy(); err != nil {
 				jobs.Log.Warn("could not remove the copy of an aborted restore", "error", err)
 			}
@@ -47,7 +47,8 @@ func (jobs *Runner) runRestore(ctx context.Context, r *fsm.Restore) {
 	over := fsm.RestoreMove{Group: jobs.Group(), ID: r.ID}
 	var err error
 	if !jobs.pg.Restorer.HasCopy(r.ID) {
-		err = jobs.runWhile(ctx, func() bool { return jobs.isRestoreCurrent(r) }, func(ctx context.Context) error { return jobs.buildRestoredCopy(ctx, *r) })
+		err = jobs.runWhile(ctx, func() bool { return jobs.isRestoreCurrent(r) },
+			func(ctx context.Context) error { return jobs.buildRestoredCopy(ctx, *r) })
 		jobs.progress.Store(nil)
 	}
 	if err == nil {
@@ -75,7 +76,7 @@ func (jobs *Runner) runRestore(ctx context.Context, r *fsm.Restore) {
 
 // assignedRestore returns the restore for which this node has to build a copy, or nil.
 func (jobs *Runner) assignedRestore() *fsm.Restore {
-	r := jobs.State().Groups[jobs.Group()].Restore
+	r := jobs.GroupState().Restore
 	if r == nil || r.Node != jobs.Self.NodeID || r.Ready {
 		return nil
 	}
@@ -93,7 +94,7 @@ func (jobs *Runner) buildRestoredCopy(ctx context.Context, r fsm.Restore) error 
 	if !jobs.isRestoreCurrent(&r) {
 		return fmt.Errorf("group %d has another primary, or timeline, than when the restore began: restore again", jobs.Group())
 	}
-	if !r.Down && jobs.State().Groups[jobs.Group()].NeedsUnarchivedWAL(r) {
+	if !r.Down && jobs.GroupState().NeedsUnarchivedWAL(r) {
 		if err := jobs.waitUntilArchived(ctx); err != nil {
 			return err
 		}
@@ -133,6 +134,9 @@ func adaptCitusMetadata(ctx context.Context, c *pgx.Conn, s *fsm.State) error {
 
 // createRestorePoint writes a restore point that an operator has named.
 func (jobs *Runner) createRestorePoint(ctx context.Context, name string) (fsm.Point, error) {
+	if _, _, err := jobs.openTool(fsm.Backups{}); err != nil {
+		return fsm.Point{}, err
+	}
 	l := jobs.Leading.Load()
 	if l == nil {
 		return fsm.Point{}, env.ErrNotLeader
@@ -151,8 +155,8 @@ func (jobs *Runner) createRestorePoint(ctx context.Context, name string) (fsm.Po
 
 // waitUntilArchived waits until the archive has all WAL that the primary has written so far.
 func (jobs *Runner) waitUntilArchived(ctx context.Context) error {
-	const waits = "waiting until the archive has the WAL up to now"
-	jobs.reportStep(waits)
+	const step = "waiting until the archive has the WAL up to now"
+	jobs.reportStep(step)
 	tl, end, err := jobs.pg.Server.SwitchWAL(ctx)
 	if err != nil {
 		return err
@@ -160,7 +164,7 @@ func (jobs *Runner) waitUntilArchived(ctx context.Context) error {
 	err = poll.Until(ctx, poll.Interval, func() (bool, error) {
 		now := jobs.State()
 		if why := now.Nodes[jobs.Self.NodeID].Report.ArchiveError(); why != "" {
-			jobs.reportStep(waits + ": " + why)
+			jobs.reportStep(step + ": " + why)
 		}
 		return now.Groups[jobs.Group()].Archived.Has(tl, end), nil
 	})
@@ -177,11 +181,9 @@ func (jobs *Runner) archiveBackupEnd(ctx context.Context) {
 	const timeout = 30 * time.Second
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	select {
-	case <-ctx.Done():
-	case <-time.After(time.Until(time.Now().Truncate(time.Second).Add(time.Second))):
-	}
-	if err := jobs.runWhile(ctx, func() bool { return jobs.assignedBackup() != nil }, jobs.waitUntilArchived); err != nil {
+	poll.Sleep(ctx, time.Until(time.Now().Truncate(time.Second).Add(time.Second)))
+	isAssigned := func() bool { return jobs.assignedBackup() != nil }
+	if err := jobs.runWhile(ctx, isAssigned, jobs.waitUntilArchived); err != nil {
 		jobs.Log.Warn("the WAL that follows the backup is not archived yet", "error", err)
 	}
 }
@@ -199,40 +201,43 @@ func (jobs *Runner) newProgressMeter(what string) func(done, total int64) {
 
 // restoreFromBackup builds a copy from the newest backup that ended before the given time, following the group's own
 // timelines. A restore test ignores the time, because the state names its backup.
-func (jobs *Runner) restoreFromBackup(ctx context.Context, p rebuild.RestoreSpec, before time.Time, stepPrefix string) error {
+func (jobs *Runner) restoreFromBackup(
+	ctx context.Context, p rebuild.RestoreSpec, before time.Time, stepPrefix string,
+) error {
 	s := jobs.State()
 	g := s.Groups[jobs.Group()]
-	t, err := jobs.tools.Tool(s)
+	t, err := jobs.tools.requireTool(s)
 	if err != nil {
 		return err
 	}
-	if t == nil {
-		return errors.New("backups were switched off")
-	}
-	var from fsm.Backup
-	if test := g.Backups.Testing; test != nil && test.ID == p.ID {
+	test := g.Backups.Testing
+	isTest := test != nil && test.ID == p.ID
+	if isTest {
 		t = t.Select(test.Repo)
-		from, err = findBackup(ctx, t, test.Backup)
-	} else {
-		from, err = chooseBackup(ctx, t, g, before)
 	}
+	all, err := t.List(ctx)
 	if err != nil {
 		return err
+	}
+	from, found := g.BackupFor(all, before)
+	if isTest {
+		i := slices.IndexFunc(all, func(b fsm.Backup) bool { return b.Label == test.Backup })
+		if i < 0 {
+			return fmt.Errorf("backup %s is not in the repository: run 'matriarch backup verify'", test.Backup)
+		}
+		from = all[i]
+	} else if !found {
+		return fmt.Errorf("no backup ended before %s", before.UTC().Format(time.DateTime))
 	}
 	if g.Restore != nil && g.Restore.Down { // The lost primary may have archived more than it has reported.
 		if p.ArchivedSegments, err = t.Segments(ctx); err != nil {
 			return err
 		}
 	}
-	if p.Tablespaces, err = t.Tablespaces(ctx, from.Label); err != nil {
+	if err := setSource(ctx, &p, t, from, g.Recorded()); err != nil {
 		return err
 	}
 	jobs.reportStep(stepPrefix + "restoring backup " + from.Label)
-	last, _ := g.Recorded().LastGrant()
-	p.Timeline, p.Size = last.Timeline, from.Size
-	p.Unpack = func(ctx context.Context, dir, wal string, spaces map[string]string) error {
-		return t.Restore(ctx, from.Label, backup.Place{Dir: dir, WAL: wal, Spaces: spaces})
-	}
 	defer jobs.trackRestoreProgress(&p, from, g.Archived.LSN, stepPrefix)()
 	jobs.Archiver.Missed()
 	if err := jobs.pg.Restorer.BuildCopy(ctx, p); err != nil {
@@ -248,30 +253,25 @@ func (jobs *Runner) restoreFromBackup(ctx context.Context, p rebuild.RestoreSpec
 	return nil
 }
 
-// chooseBackup returns the backup in the repository from which a restore to a time starts.
-func chooseBackup(ctx context.Context, t backup.Tool, g fsm.Group, to time.Time) (fsm.Backup, error) {
-	all, err := t.List(ctx)
-	if err != nil {
-		return fsm.Backup{}, err
+// OpenBackup returns the specification with which a clone restores a backup.
+func (jobs *Runner) OpenBackup(ctx context.Context, b fsm.Backup) (p rebuild.RestoreSpec, err error) {
+	s := jobs.State()
+	t, err := jobs.tools.requireTool(s)
+	if err == nil {
+		err = setSource(ctx, &p, t, b, s.Groups[jobs.Group()])
 	}
-	from, ok := g.BackupFor(all, to)
-	if !ok {
-		return from, fmt.Errorf("no backup ended before %s", to.UTC().Format(time.DateTime))
-	}
-	return from, nil
+	return p, err
 }
 
-// findBackup returns the backup in the repository that has the label.
-func findBackup(ctx context.Context, t backup.Tool, label string) (fsm.Backup, error) {
-	all, err := t.List(ctx)
-	if err != nil {
-		return fsm.Backup{}, err
+// setSource makes p restore the backup b, and follow the newest timeline of g.
+func setSource(ctx context.Context, p *rebuild.RestoreSpec, t backup.Tool, b fsm.Backup, g fsm.Group) (err error) {
+	last, _ := g.LastGrant()
+	p.Timeline, p.Size = last.Timeline, b.Size
+	p.Unpack = func(ctx context.Context, dir, wal string, spaces map[string]string) error {
+		return t.Restore(ctx, b.Label, backup.Place{Dir: dir, WAL: wal, Spaces: spaces})
 	}
-	i := slices.IndexFunc(all, func(b fsm.Backup) bool { return b.Label == label })
-	if i < 0 {
-		return fsm.Backup{}, fmt.Errorf("backup %s is not in the repository: run 'matriarch backup verify'", label)
-	}
-	return all[i], nil
+	p.Tablespaces, err = t.Tablespaces(ctx, b.Label)
+	return err
 }
 
 var errJobObsolete = errors.New("it was given up, or the group has another primary since")

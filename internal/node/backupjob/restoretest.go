@@ -13,7 +13,7 @@ import (
 
 // assignedRestoreTest returns the restore test that this node has to run, or nil.
 func (jobs *Runner) assignedRestoreTest() *fsm.RestoreTest {
-	t := jobs.State().Groups[jobs.Group()].Backups.Testing
+	t := jobs.GroupState().Backups.Testing
 	if t == nil || t.Node != jobs.Self.NodeID {
 		return nil
 	}
@@ -50,13 +50,14 @@ const firstTestReserve = 1 << 30
 
 func (jobs *Runner) restoreAndVerify(ctx context.Context, t fsm.RestoreTest) error {
 	const stepPrefix = "restore test: "
-	g := jobs.State().Groups[jobs.Group()]
+	g := jobs.GroupState()
 	if b, ok := g.BackupToTest(t.Repo); t.First && ok {
 		if err := jobs.pg.Restorer.CheckRoomForCopy(ctx, b.Size+b.Size/2+firstTestReserve); err != nil {
 			return err
 		}
 	}
-	if err := jobs.restoreFromBackup(ctx, rebuild.RestoreSpec{ID: t.ID, ArchiveEnd: g.Archived.LSN}, time.Time{}, stepPrefix); err != nil {
+	spec := rebuild.RestoreSpec{ID: t.ID, ArchiveEnd: g.Archived.LSN}
+	if err := jobs.restoreFromBackup(ctx, spec, time.Time{}, stepPrefix); err != nil {
 		return err
 	}
 	jobs.reportStep(stepPrefix + "checking the copy")

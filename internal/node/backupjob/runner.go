@@ -35,8 +35,8 @@ type Runner struct {
 func New(e *env.Env, pg *pgmanager.Instance, cfg host.Config, pool *citus.Pool) *Runner {
 	jobs := &Runner{Env: e, pg: pg, citus: pool, tools: &toolCache{cfg: cfg, pg: pg, self: e.Self.NodeID}}
 	jobs.Archiver = archive.New(archive.Config{
-		Self: e.Self.NodeID, Socket: serverconfig.WALSocket(cfg), State: e.State, Current: e.CatchUp, WAL: pg.WAL, Staging: pg.Staging, Local: pg.State.Read,
-		Store: jobs.tools.Store, Log: e.Log,
+		Self: e.Self.NodeID, Socket: serverconfig.WALSocket(cfg), State: e.State, Current: e.CatchUp,
+		WAL: pg.WAL, Staging: pg.Staging, Local: pg.State.Read, Store: jobs.tools.Store, Log: e.Log,
 	})
 	jobs.handleCalls(e.Router)
 	return jobs
@@ -54,19 +54,8 @@ func (jobs *Runner) handleCalls(r *rpc.Router) {
 		return err
 	}))
 	admin.CreateRepository.Handle(r, rpc.NoAnswer(jobs.prepareRepositories))
-	admin.VerifyBackups.Handle(r, func(ctx context.Context, _ rpc.None) ([]string, error) {
-		_, tool, err := jobs.openTool(fsm.Backups{})
-		if err != nil {
-			return nil, err
-		}
-		return jobs.verifyBackups(ctx, tool)
-	})
-	admin.CreateRestorePoint.Handle(r, func(ctx context.Context, name string) (fsm.Point, error) {
-		if _, _, err := jobs.openTool(fsm.Backups{}); err != nil {
-			return fsm.Point{}, err
-		}
-		return jobs.createRestorePoint(ctx, name)
-	})
+	admin.VerifyBackups.Handle(r, rpc.NoRequest(jobs.verifyBackups))
+	admin.CreateRestorePoint.Handle(r, jobs.createRestorePoint)
 }
 
 // openTool returns the backup tool for the given settings, and a copy of the state that has these settings. The zero
@@ -124,8 +113,10 @@ func (jobs *Runner) RunBackups(ctx context.Context) error {
 
 // assignedBackup returns the backup that this node has to make, or nil.
 func (jobs *Runner) assignedBackup() *fsm.BackupRun {
-	g := jobs.State().Groups[jobs.Group()]
-	if run := g.Backups.Run; run != nil && run.Node == jobs.Self.NodeID && g.Lease.Epoch == run.Epoch && jobs.IsPrimary(jobs.State()) {
+	s := jobs.State()
+	g := s.Groups[jobs.Group()]
+	run := g.Backups.Run
+	if run != nil && run.Node == jobs.Self.NodeID && g.Lease.Epoch == run.Epoch && jobs.IsPrimary(s) {
 		return run
 	}
 	return nil

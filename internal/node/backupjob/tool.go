@@ -1,6 +1,7 @@
 package backupjob
 
 import (
+	"errors"
 	"sync"
 
 	"matriarch/fsm"
@@ -28,19 +29,17 @@ type toolCache struct {
 func (c *toolCache) Tool(s *fsm.State) (backup.Tool, error) {
 	b := s.Cluster.Settings.Backups
 	if b.Tool == "" {
-		return nil, nil //nolint:nilnil // as said above
+		return nil, nil //nolint:nilnil // Backups are off.
 	}
-	name := s.RepositoryName(s.Nodes[c.self].Group)
-	dir := c.cfg.DataDir
+	group := s.Nodes[c.self].Group
+	server := c.describeServer(s.RepositoryName(group))
 	// The tools read pg_control, which the data directory may have lost.
-	if r := s.Groups[s.Nodes[c.self].Group].Restore; r != nil && r.Down && r.Node == c.self || c.pg.Staging.CloneReplays() {
+	if r := s.Groups[group].Restore; r != nil && r.Down && r.Node == c.self || c.pg.Staging.CloneReplays() {
 		var err error
-		if dir, err = c.pg.Staging.ResolveInCopy("."); err != nil {
+		if server.DataDir, err = c.pg.Staging.ResolveInCopy("."); err != nil {
 			return nil, err
 		}
 	}
-	server := c.describeServer(name)
-	server.DataDir = dir
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.tool != nil && c.settings == b && c.server == server {
@@ -52,6 +51,15 @@ func (c *toolCache) Tool(s *fsm.State) (backup.Tool, error) {
 	}
 	c.settings, c.server, c.tool = b, server, t
 	return t, nil
+}
+
+// requireTool is Tool for a job that began while backups were on. It returns an error instead of nil.
+func (c *toolCache) requireTool(s *fsm.State) (backup.Tool, error) {
+	t, err := c.Tool(s)
+	if err == nil && t == nil {
+		err = errors.New("backups were switched off")
+	}
+	return t, err
 }
 
 // describeServer returns this node's server under a name in the repository.

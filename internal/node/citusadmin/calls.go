@@ -18,7 +18,7 @@ import (
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
-	"matriarch/transport"
+	"matriarch/transport/rpc"
 )
 
 // Admin reads and changes the Citus metadata for operators.
@@ -31,94 +31,87 @@ type Admin struct {
 
 // NewPool returns a pool of superuser sessions with the servers of the cluster.
 func NewPool(e *env.Env, server *pgmanager.Instance, pg host.Config) *citus.Pool {
-	return citus.NewPool(metadata.Config{User: pg.Superuser, Password: server.Sessions.SuperuserPassword, TLS: server.Host.TLSPaths(), Files: server.Host.Account.Do, Security: func() pgconf.Security {
-		if !pg.TLS {
-			return pgconf.Passwords
-		}
-		return pgconf.Security(e.LinkSecurity())
-	}})
+	return citus.NewPool(metadata.Config{
+		User: pg.Superuser, Password: server.Sessions.SuperuserPassword,
+		TLS: server.Host.TLSPaths(), Files: server.Host.Account.Do,
+		Security: func() pgconf.Security {
+			if !pg.TLS {
+				return pgconf.Passwords
+			}
+			return pgconf.Security(e.LinkSecurity())
+		},
+	})
 }
 
 // HandleCalls registers the handlers of all calls of type admin.CitusCall.
 func (adm *Admin) HandleCalls() {
-	type request = admin.CitusRequest
-	handle := func(call *admin.CitusCall, f func(context.Context, []plan.Wanted, request) ([]admin.CitusAnswer, error)) {
-		call.Handle(adm.Router, func(ctx context.Context, r request) ([]admin.CitusAnswer, error) {
-			state := adm.State()
-			if adm.Citus == nil || !state.Cluster.Settings.Citus {
-				return nil, errors.New("this cluster has no Citus: see citus and citus.enabled in 'matriarch config show'")
-			}
-			ws, err := selectDatabases(state, r.Database)
-			if err != nil {
-				return nil, err
-			}
-			return f(ctx, ws, r)
+	for _, call := range []*admin.CitusCall{
+		admin.CitusStatus, admin.CitusProgress, admin.CitusPlan,
+		admin.CitusRebalance, admin.CitusStop, admin.CitusDrain, admin.CitusUndrain, admin.CitusRemove,
+	} {
+		call.Handle(adm.Router, func(ctx context.Context, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
+			return adm.answer(ctx, call, r)
 		})
 	}
-	// change registers a call that the Raft leader carries out in each database. f returns the job that it started.
-	change := func(call *admin.CitusCall, f func(context.Context, uint64, plan.Wanted, request) (int64, error)) {
-		handle(call, func(ctx context.Context, ws []plan.Wanted, r request) ([]admin.CitusAnswer, error) {
-			l, err := adm.checkMayChange(r.Group)
-			if err != nil {
-				return nil, err
-			}
-			return inEachDatabase(ws, func(w plan.Wanted, a *admin.CitusAnswer) (err error) {
-				a.Job, err = f(ctx, l.Term(), w, r)
-				return err
-			}), nil
-		})
+}
+
+// answer carries out a call. Any node reads the metadata, but only the Raft leader changes it.
+func (adm *Admin) answer(
+	ctx context.Context, call *admin.CitusCall, r admin.CitusRequest,
+) ([]admin.CitusAnswer, error) {
+	state := adm.State()
+	if adm.Citus == nil || !state.Cluster.Settings.Citus {
+		return nil, errors.New("this cluster has no Citus: see citus and citus.enabled in 'matriarch config show'")
 	}
-	handle(admin.CitusStatus, func(ctx context.Context, ws []plan.Wanted, _ request) ([]admin.CitusAnswer, error) {
-		return adm.readShared(ctx, ws, "status", adm.readStatus)
-	})
-	handle(admin.CitusProgress, func(ctx context.Context, ws []plan.Wanted, _ request) ([]admin.CitusAnswer, error) {
-		return adm.readShared(ctx, ws, "progress", adm.readProgress)
-	})
-	handle(admin.CitusPlan, func(ctx context.Context, ws []plan.Wanted, r request) ([]admin.CitusAnswer, error) {
+	ws, err := selectDatabases(state, r.Database)
+	if err != nil {
+		return nil, err
+	}
+	switch call {
+	case admin.CitusStatus:
+		return adm.readShared(ctx, ws, call.Name, adm.readStatus)
+	case admin.CitusProgress:
+		return adm.readShared(ctx, ws, call.Name, adm.readProgress)
+	case admin.CitusPlan:
 		return inEachDatabase(ws, func(w plan.Wanted, a *admin.CitusAnswer) (err error) {
 			a.Moves, err = adm.Citus.Admin.Plan(ctx, w, r.Options)
 			return err
 		}), nil
-	})
-	handle(admin.CitusRemove, func(ctx context.Context, _ []plan.Wanted, r request) ([]admin.CitusAnswer, error) {
-		l, err := adm.checkMayChange(r.Group)
-		if err != nil {
-			return nil, err
-		}
-		return nil, explainLeaderChange(adm.removeGroup(ctx, l, r.Group, r.DropCopies))
-	})
-	change(admin.CitusRebalance, func(ctx context.Context, term uint64, w plan.Wanted, r request) (int64, error) {
-		return adm.Citus.Admin.Rebalance(ctx, term, w, r.Options)
-	})
-	change(admin.CitusStop, func(ctx context.Context, term uint64, w plan.Wanted, _ request) (int64, error) {
-		return 0, adm.Citus.Admin.StopRebalance(ctx, term, w)
-	})
-	change(admin.CitusDrain, func(ctx context.Context, term uint64, w plan.Wanted, r request) (int64, error) {
-		return adm.Citus.Admin.Drain(ctx, term, w, r.Group, r.Options)
-	})
-	change(admin.CitusUndrain, func(ctx context.Context, term uint64, w plan.Wanted, r request) (int64, error) {
-		return 0, adm.Citus.Admin.Undrain(ctx, term, w, r.Group)
-	})
-}
+	}
 
-// checkMayChange returns this node's leadership, or an error if it does not lead or the group does not exist.
-func (adm *Admin) checkMayChange(g fsm.GroupID) (*env.Leadership, error) {
 	l := adm.Leading.Load()
 	if l == nil {
 		return nil, env.ErrNotLeader
 	}
-	if _, ok := adm.State().Groups[g]; !ok {
-		return nil, fmt.Errorf("there is no group %d", g)
+	if _, ok := state.Groups[r.Group]; !ok {
+		return nil, fmt.Errorf("there is no group %d", r.Group)
 	}
-	return l, nil
+	if call == admin.CitusRemove {
+		return nil, explainLeaderChange(adm.removeGroup(ctx, l, r.Group, r.DropCopies))
+	}
+	return inEachDatabase(ws, func(w plan.Wanted, a *admin.CitusAnswer) (err error) {
+		switch call {
+		case admin.CitusRebalance:
+			a.Job, err = adm.Citus.Admin.Rebalance(ctx, l.Term(), w, r.Options)
+		case admin.CitusStop:
+			err = adm.Citus.Admin.StopRebalance(ctx, l.Term(), w)
+		case admin.CitusDrain:
+			a.Job, err = adm.Citus.Admin.Drain(ctx, l.Term(), w, r.Group, r.Options)
+		case admin.CitusUndrain:
+			err = adm.Citus.Admin.Undrain(ctx, l.Term(), w, r.Group)
+		}
+		return err
+	}), nil
 }
 
+// adminShutdown is the SQLSTATE of a terminated session.
 const adminShutdown = "57P01"
 
 // explainLeaderChange replaces the error of a session that the leader of a newer term has terminated.
 func explainLeaderChange(err error) error {
 	if pgsql.State(err) == adminShutdown {
-		return &transport.Error{Code: transport.CodeRefused, Message: "the Raft leader changed meanwhile, and the new one ended what this one had begun", Hint: "look with 'matriarch citus status', then repeat it"}
+		return rpc.RefuseWithHint("the Raft leader changed meanwhile, and the new one ended what this one had begun",
+			"look with 'matriarch citus status', then repeat it")
 	}
 	return err
 }

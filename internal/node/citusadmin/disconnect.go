@@ -48,7 +48,7 @@ func (dc *Disconnector) Run(ctx context.Context) error {
 	var since map[fsm.NodeID]time.Time
 	for {
 		s, next := dc.State(), map[fsm.NodeID]time.Time{}
-		moved, again := dc.wake, (<-chan time.Time)(nil)
+		wake, retry := dc.wake, (<-chan time.Time)(nil)
 		var addrs []netip.AddrPort
 		for _, d := range decide.ReplacedPrimaries(s, dc.Self.NodeID) {
 			next[d.ID] = cmp.Or(since[d.ID], time.Now())
@@ -56,19 +56,19 @@ func (dc *Disconnector) Run(ctx context.Context) error {
 			if age >= disconnectPeriod {
 				continue
 			}
-			moved, again = nil, time.After(disconnectInterval)
+			wake, retry = nil, time.After(disconnectInterval)
 			if age >= disconnectInterval { // A node that catches up passes quickly through old failovers.
 				addrs = append(addrs, linkAddresses(ctx, d.Postgres, s.Cluster.Settings.CitusPoolPort)...)
 			}
 		}
 		if since = next; len(addrs) > 0 {
-			again = time.After(dc.disconnect(addrs))
+			retry = time.After(dc.disconnect(addrs))
 		}
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-moved:
-		case <-again:
+		case <-wake:
+		case <-retry:
 		}
 	}
 }

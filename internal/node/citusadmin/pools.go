@@ -6,7 +6,7 @@ import (
 
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/transport"
+	"matriarch/transport/rpc"
 )
 
 // CheckPoolPort refuses a citus_pool_port at which Citus cannot connect, because every distributed query would fail at
@@ -17,17 +17,19 @@ func (adm *Admin) CheckPoolPort(ctx context.Context, c fsm.Command) error {
 		return nil
 	}
 	s := adm.State()
-	if port := put.Settings.CitusPoolPort; port == 0 || port == s.Cluster.Settings.CitusPoolPort {
+	port := put.Settings.CitusPoolPort
+	if port == 0 || port == s.Cluster.Settings.CitusPoolPort {
 		return nil
 	}
-	err := adm.tryPools(ctx, s, put.Settings.CitusPoolPort, s.Cluster.Settings.Databases)
+	err := adm.tryPools(ctx, s, port, s.Cluster.Settings.Databases)
 	if err == nil {
 		return nil
 	}
-	return &transport.Error{
-		Code: transport.CodeRefused, Message: "citus_pool_port: nothing was changed, as Citus would not get through the pools: " + strings.ReplaceAll(err.Error(), "\n", "; "),
-		Hint: "every node needs a pool on this port that takes and shows the node's certificates and leads to its own PostgreSQL: see 'Connection pools' in docs/citus.md",
-	}
+	return rpc.RefuseWithHint(
+		"citus_pool_port: nothing was changed, as Citus would not get through the pools: "+
+			strings.ReplaceAll(err.Error(), "\n", "; "),
+		"every node needs a pool on this port that takes and shows the node's certificates and leads to its own "+
+			"PostgreSQL: see 'Connection pools' in docs/citus.md")
 }
 
 func (adm *Admin) tryPools(ctx context.Context, s *fsm.State, port int, databases []string) error {

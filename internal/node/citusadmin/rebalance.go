@@ -11,9 +11,9 @@ import (
 
 	"matriarch/citus"
 	"matriarch/citus/plan"
-	"matriarch/fsm"
 	"matriarch/internal/account"
 	"matriarch/internal/admin"
+	"matriarch/internal/poll"
 )
 
 const (
@@ -29,14 +29,7 @@ func (adm *Admin) RebalanceAfterJoin(ctx context.Context) error {
 	if err != nil || adm.Citus == nil {
 		return nil
 	}
-	tick := time.NewTicker(rebalanceRetryInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick.C:
-		}
+	for poll.Sleep(ctx, rebalanceRetryInterval) {
 		job, err := adm.requestRebalance(ctx)
 		switch {
 		case err == nil:
@@ -50,8 +43,9 @@ func (adm *Admin) RebalanceAfterJoin(ctx context.Context) error {
 		if err := account.Own(func() error { return os.Remove(file) }); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			adm.Log.Warn("could not clear the rebalance request", "file", file, "error", err)
 		}
-		return nil
+		break
 	}
+	return nil
 }
 
 // requestRebalance has the Raft leader start a rebalance, if the group's primary is registered and synced in every
@@ -62,12 +56,12 @@ func (adm *Admin) requestRebalance(ctx context.Context) (jobs []int64, err error
 	if err != nil {
 		return nil, err
 	}
-	g := fsm.GroupID(adm.Config.Node.Group)
+	g := adm.Group()
+	isSyncedPrimary := func(r citus.NodeRow) bool { return r.Group == g && r.Role == "primary" && r.Synced }
 	for _, d := range adm.Citus.Admin.Status(ctx, ws) {
-		there := slices.ContainsFunc(d.Nodes, func(x citus.NodeStatus) bool {
-			return x.Group == 0 && slices.ContainsFunc(x.Rows, func(r citus.NodeRow) bool { return r.Group == g && r.Role == "primary" && r.Synced })
-		})
-		if !there {
+		if !slices.ContainsFunc(d.Nodes, func(n citus.NodeStatus) bool {
+			return n.Group == 0 && slices.ContainsFunc(n.Rows, isSyncedPrimary)
+		}) {
 			return nil, fmt.Errorf("group %d is not registered in database %s yet", g, d.Database)
 		}
 	}

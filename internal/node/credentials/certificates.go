@@ -39,7 +39,8 @@ type Manager struct {
 func NewForArbiter(e *env.Env) *Manager {
 	m := &Manager{Env: e}
 	m.Keeper = certificates.New(certificates.Config{
-		Dir: m.Dir, Self: m.Self, TLS: m.TLS, Life: m.Config.Certificates.Lifetime, Issue: m.requestCertificate, Log: m.Log,
+		Dir: m.Dir, Self: m.Self, TLS: m.TLS, Life: m.Config.Certificates.Lifetime, Issue: m.requestCertificate,
+		Log: m.Log,
 	})
 	admin.Certificates.Handle(e.Router, m.describeCertificates)
 	return m
@@ -48,10 +49,11 @@ func NewForArbiter(e *env.Env) *Manager {
 // New returns the Manager of a database node, and registers its handlers. Call Keeper.Ensure before PostgreSQL starts.
 func New(e *env.Env, server *pgmanager.Instance, pg host.Config, onPasswordChange func()) *Manager {
 	m := &Manager{Env: e, pg: server, onPasswordChange: onPasswordChange}
+	c := m.Config.Certificates
 	cfg := certificates.Config{
 		Dir: m.Dir, Self: m.Self, TLS: m.TLS, Host: pg.Address, Hosts: ServerNames(m.Config),
-		Super: pg.Superuser, Repl: pg.ReplicationUser, Life: m.Config.Certificates.Lifetime, Removed: m.removedNodes, Log: m.Log,
-		Own: certificates.Own{CertFile: m.Config.Certificates.CertFile, KeyFile: m.Config.Certificates.KeyFile, CAFile: m.Config.Certificates.CAFile},
+		Super: pg.Superuser, Repl: pg.ReplicationUser, Life: c.Lifetime, Removed: m.removedNodes, Log: m.Log,
+		Own: certificates.Own{CertFile: c.CertFile, KeyFile: c.KeyFile, CAFile: c.CAFile},
 	}
 	if pg.TLS {
 		cfg.Postgres, cfg.Reload = m.pg.Credentials, m.pg.Applier.Reload
@@ -112,6 +114,7 @@ func (m *Manager) issueCertificate(_ context.Context, from transport.Peer, csr [
 	return m.SignForArbiter(csr, from.NodeID, caller.Name)
 }
 
+// SignForArbiter signs the certificate request, in PEM, of the arbiter with the given id and name.
 func (m *Manager) SignForArbiter(csr []byte, id, name string) (out peer.IssuedCertificate, err error) {
 	err = m.Keeper.Hold(func() error {
 		ca, err := m.Dir.CA()

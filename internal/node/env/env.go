@@ -46,8 +46,13 @@ var ErrNotLeader = &transport.Error{Code: transport.CodeNotLeader, Message: "thi
 // State returns this node's copy of the replicated state.
 func (e *Env) State() *fsm.State { return e.Consensus.State() }
 
+// Group returns the id of this node's group.
 func (e *Env) Group() fsm.GroupID { return fsm.GroupID(e.Config.Node.Group) }
 
+// GroupState returns this node's group from its copy of the state.
+func (e *Env) GroupState() fsm.Group { return e.State().Groups[e.Group()] }
+
+// IsPrimary reports whether this node is the open primary of its group in s.
 func (e *Env) IsPrimary(s *fsm.State) bool {
 	g := s.Groups[e.Group()]
 	return g.Opened() && g.Lease.Holder == e.Self.NodeID
@@ -107,10 +112,11 @@ func (e *Env) ClusterSize() int {
 	return len(e.State().Nodes)
 }
 
-func PeersOf(s *fsm.State) []identity.Peer {
-	var out []identity.Peer
+// PeersOf returns the names and addresses of all nodes, sorted by id.
+func PeersOf(s *fsm.State) (peers []identity.Peer) {
 	for _, id := range s.NodeIDs() {
-		out = append(out, identity.Peer{ID: id, Name: s.Nodes[id].Name, Addr: s.Nodes[id].Peer, Group: s.Nodes[id].Group})
+		n := s.Nodes[id]
+		peers = append(peers, identity.Peer{ID: id, Name: n.Name, Addr: n.Peer, Group: n.Group})
 	}
-	return out
+	return peers
 }

@@ -18,6 +18,7 @@ func (l Leadership) Term() uint64 {
 
 func fencingTerm(incarnation, term uint64) uint64 { return (max(incarnation, 1)-1)<<40 | term }
 
+// Submit proposes a command in this term only.
 func (l Leadership) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	return l.Propose(ctx, c)
 }

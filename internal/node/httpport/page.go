@@ -19,7 +19,8 @@ import (
 func (p *Port) mountPage(s admin.Node) {
 	a := p.Config.API
 	p.page = ui.New(ui.Config{
-		Source: s, Auth: p.api, Log: p.Log, Now: time.Now, Writes: a.Writes == "on", ReadsClosed: a.Reads == "closed", HTTPS: a.HTTPS(), Passwords: a.Username != "",
+		Source: s, Auth: p.api, Log: p.Log, Now: time.Now, Writes: a.Writes == "on",
+		ReadsClosed: a.Reads == "closed", HTTPS: a.HTTPS(), Passwords: a.Username != "",
 		TrustedCAs: func() []byte { return p.TLS.CAs() },
 	})
 	p.api.Mount(p.page)
@@ -28,12 +29,13 @@ func (p *Port) mountPage(s admin.Node) {
 // tlsWhileInvited returns the TLS configuration of a port that needs HTTPS only for logins to the page. Unauthenticated
 // clients see a certificate only for 12 hours after 'matriarch ui'.
 func (p *Port) tlsWhileInvited() *tls.Config {
-	return &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+	getConfig := func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		if !p.page.MayHaveLogins() {
 			return nil, errors.New("no login to the web page is expected")
 		}
 		return p.https.GetConfigForClient(hello)
-	}}
+	}
+	return &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: getConfig}
 }
 
 // invite answers admin.Page.

@@ -38,7 +38,7 @@ type Port struct {
 // Open opens the port, which Start then serves. own is the certificate for HTTPS if the configuration names none.
 func Open(e *env.Env, s admin.Node, metrics *obs.Metrics, own pgconf.KeyPair) (_ *Port, err error) {
 	p := &Port{Env: e}
-	p.listener, err = net.Listen("tcp", p.Config.API.Listen) //nolint:noctx // an address to listen on needs no waiting for
+	p.listener, err = net.Listen("tcp", p.Config.API.Listen) //nolint:noctx // Listening does not block.
 	if err != nil {
 		return nil, config.ListenError(err, "api.listen", p.Config.API.Listen)
 	}
@@ -91,7 +91,8 @@ func apiAccess(cfg config.Config) (api.Access, error) {
 		return api.Access{}, fmt.Errorf("api.allow: %w", err)
 	}
 	return api.Access{
-		Names: apiNames(cfg), ReadsClosed: a.Reads == "closed", Writes: a.Writes == "on", TLSOnly: a.TLS == "on", Allow: allow, Rate: a.RateLimit,
+		Names: apiNames(cfg), ReadsClosed: a.Reads == "closed", Writes: a.Writes == "on", TLSOnly: a.TLS == "on",
+		Allow: allow, Rate: a.RateLimit,
 		Credentials: func() (api.Credentials, error) { return apiCredentials(a) },
 	}, nil
 }
@@ -109,7 +110,9 @@ func apiNames(cfg config.Config) []string {
 	}
 	short, _, _ := strings.Cut(name, ".")
 	names = append(names, name, short)
-	files := net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) { return nil, errors.ErrUnsupported }}
+	files := net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {
+		return nil, errors.ErrUnsupported
+	}}
 	if full, err := files.LookupCNAME(context.Background(), name); err == nil {
 		names = append(names, full)
 	}
@@ -159,6 +162,6 @@ func (p *Port) isRevoked(c *x509.Certificate) bool {
 	if pki.IsPostgresCertificate(c) {
 		return true
 	}
-	_, gone := p.State().Removed[fsm.NodeID(pki.NodeIDOf(c))]
-	return gone
+	_, isRemoved := p.State().Removed[fsm.NodeID(pki.NodeIDOf(c))]
+	return isRemoved
 }

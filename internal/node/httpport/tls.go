@@ -23,7 +23,7 @@ func newTLSConfig(a config.API, own pgconf.KeyPair, log *slog.Logger) *tls.Confi
 		own = pgconf.KeyPair{Cert: a.CertFile, Key: a.KeyFile}
 	}
 	f := &tlsFiles{pair: own, ca: a.ClientCAFile, log: log}
-	return &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return f.current() }}
+	return &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: f.current}
 }
 
 // tlsFiles holds the certificate files of the port, and checks them in each handshake. Invalid files are logged, and
@@ -40,7 +40,7 @@ type tlsFiles struct {
 	inUse     *tls.Config
 }
 
-func (f *tlsFiles) current() (*tls.Config, error) {
+func (f *tlsFiles) current(*tls.ClientHelloInfo) (*tls.Config, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	var now [3]time.Time
@@ -78,7 +78,9 @@ func (f *tlsFiles) load() (cfg *tls.Config, expired, err error) {
 	if err := pki.CheckValidity(pair.Leaf, time.Now()); err != nil {
 		expired = fmt.Errorf("load the certificate of the HTTP port from %s: %w", f.pair.Cert, err)
 	}
-	cfg = &tls.Config{MinVersion: tls.VersionTLS12, NextProtos: []string{"http/1.1"}, Certificates: []tls.Certificate{pair}}
+	cfg = &tls.Config{
+		MinVersion: tls.VersionTLS12, NextProtos: []string{"http/1.1"}, Certificates: []tls.Certificate{pair},
+	}
 	if f.ca == "" {
 		return cfg, expired, nil
 	}

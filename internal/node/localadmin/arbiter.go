@@ -24,7 +24,9 @@ func (n *Arbiter) HandleCalls() { n.handleCommonCalls(n) }
 func (n *Arbiter) Status(context.Context) view.Status {
 	st := n.baseStatus()
 	st.Self = &view.Self{
-		Age: n.Agent.SinceLastRound(st.At), Rule: "-", Name: "arbiter", Reason: "it votes for the Raft leader, and has no PostgreSQL", Since: startedAt, Report: agent.ArbiterReport, Processes: view.Processes{Agent: os.Getpid()},
+		Age: n.Agent.SinceLastRound(st.At), Rule: "-", Name: "arbiter", Since: startedAt,
+		Reason: "it votes for the Raft leader, and has no PostgreSQL",
+		Report: agent.ArbiterReport, Processes: view.Processes{Agent: os.Getpid()},
 	}
 	return st
 }

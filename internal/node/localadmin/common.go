@@ -42,28 +42,23 @@ var startedAt = time.Now()
 // baseStatus returns the part of the status that does not depend on PostgreSQL.
 func (n *Common) baseStatus() view.Status {
 	raft := n.Consensus.Status()
-	var logLoss map[string]string
-	if raft.LogLoss != "" {
-		logLoss = map[string]string{n.Self.Name: string(raft.LogLoss)}
-	}
-	return view.Status{
-		Superseded: n.Member.Superseded(), LogLoss: logLoss,
-		Node: n.Self.NodeID, Name: n.Self.Name, Version: version.Number, At: time.Now(), Began: startedAt, State: n.State(),
+	st := view.Status{
+		Node: n.Self.NodeID, Name: n.Self.Name, Version: version.Number, At: time.Now(), Began: startedAt,
+		State: n.State(), Superseded: n.Member.Superseded(),
 		Raft: view.Raft{
-			Leader: raft.Leader, Leads: raft.Leading, State: raftState(raft.Leading, raft.Leader), Term: raft.Term, Applied: raft.Applied,
+			Leader: raft.Leader, Leads: raft.Leading, State: "follower", Term: raft.Term, Applied: raft.Applied,
 			Commit: raft.Commit, Suffrage: raft.Suffrage, LastContact: raft.LastContact, SlowestTick: raft.SlowestTick,
 		},
 	}
-}
-
-func raftState(leading bool, leader fsm.NodeID) string {
-	switch {
-	case leading:
-		return "leader"
-	case leader == "":
-		return "candidate"
+	if raft.Leading {
+		st.Raft.State = "leader"
+	} else if raft.Leader == "" {
+		st.Raft.State = "candidate"
 	}
-	return "follower"
+	if raft.LogLoss != "" {
+		st.LogLoss = map[string]string{n.Self.Name: string(raft.LogLoss)}
+	}
+	return st
 }
 
 // Send implements admin.Node.

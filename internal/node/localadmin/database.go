@@ -71,7 +71,6 @@ func (n *DatabaseNode) HandleCalls() {
 // Status implements admin.Node. It does no I/O.
 func (n *DatabaseNode) Status(context.Context) view.Status {
 	st := n.baseStatus()
-	now := st.At
 	st.Plans = n.Leader.Plans()
 	if n.Proxy != nil {
 		st.Proxy = n.Proxy.Stats()
@@ -82,35 +81,36 @@ func (n *DatabaseNode) Status(context.Context) view.Status {
 	if began := n.problemStarts.Load(); began != nil {
 		st.ProblemStarts = *began
 	}
-	waits := n.Backups.Archiver.Behind()
-	st.Backlog = view.ArchiveBacklog{Files: len(waits.Names), Since: waits.Oldest}
+	backlog := n.Backups.Archiver.Behind()
+	st.Backlog = view.ArchiveBacklog{Files: len(backlog.Names), Since: backlog.Oldest}
 	if st.Raft.Leads {
 		st.Metadata, st.RestorePointError = n.Leader.MetadataReport(), n.Leader.RestorePointError()
 		st.Heard = n.LastSeen(st.State)
 	} else {
 		st.Missed = n.Agent.MissingMembers()
 	}
-	fs := n.Sentinel.Status()
-	st.Self = view.NewSelf(n.Agent.Snapshot(), now, view.Processes{Agent: os.Getpid(), Sentinel: fs.SentinelPID, PostmasterStarted: fs.StartedAt})
-	if f := n.Agent.Failsafe(); st.Self != nil && (f.On || f.Active || f.PledgeLeft > 0) {
+	sentinel := n.Sentinel.Status()
+	st.Self = view.NewSelf(n.Agent.Snapshot(), st.At, view.Processes{
+		Agent: os.Getpid(), Sentinel: sentinel.SentinelPID, PostmasterStarted: sentinel.StartedAt,
+	})
+	if st.Self == nil {
+		return st
+	}
+	if f := n.Agent.Failsafe(); f.On || f.Active || f.PledgeLeft > 0 {
 		st.Self.Failsafe = &f
 	}
-	if st.Self != nil {
-		st.Self.Cloned = n.Postgres.Rebuilder.LastClone()
-	}
+	st.Self.Cloned = n.Postgres.Rebuilder.LastClone()
 	return st
 }
 
 // Submit implements admin.Node.
 func (n *DatabaseNode) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
-	if err := n.Citus.CheckPoolPort(ctx, c); err != nil {
-		return fsm.Result{}, err
-	}
-	if err := n.checkSlotPlugin(ctx, c); err != nil {
-		return fsm.Result{}, err
-	}
-	if err := n.Shards.CheckCommand(ctx, c); err != nil {
-		return fsm.Result{}, err
+	for _, check := range []func(context.Context, fsm.Command) error{
+		n.Citus.CheckPoolPort, n.checkSlotPlugin, n.Shards.CheckCommand,
+	} {
+		if err := check(ctx, c); err != nil {
+			return fsm.Result{}, err
+		}
 	}
 	if set, ok := c.(fsm.MaintenanceSet); ok && !set.On && !set.AcceptLoss {
 		return n.endMaintenance(ctx, set)

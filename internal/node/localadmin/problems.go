@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"matriarch/internal/poll"
 	"matriarch/internal/view"
 )
 
@@ -11,18 +12,12 @@ import (
 // it may become the Raft leader.
 func (n *DatabaseNode) TrackProblems(ctx context.Context) error {
 	var onsets view.ProblemTracker
-	tick := time.NewTicker(time.Second)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick.C:
-		}
+	for poll.Sleep(ctx, time.Second) {
 		var began map[string]time.Time
 		if st := n.Status(ctx); st.Raft.Suffrage[st.Node] == "voter" {
 			began = onsets.Observe(st)
 		}
 		n.problemStarts.Store(&began)
 	}
+	return nil
 }

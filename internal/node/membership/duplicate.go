@@ -5,10 +5,10 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/peer"
+	"matriarch/internal/poll"
 	"matriarch/transport"
 	"matriarch/transport/rpc"
 )
@@ -19,7 +19,7 @@ var ErrDuplicate = errors.New("this host is a copy of a running node")
 // processID distinguishes this process from other processes that have the same node certificate.
 var processID = rand.Text()
 
-func (m *Member) identify(_ context.Context, from transport.Peer, _ struct{}) (peer.Identity, error) {
+func (m *Member) identify(_ context.Context, from transport.Peer, _ rpc.None) (peer.Identity, error) {
 	return peer.Identity{Process: processID, CallerAddress: m.State().Nodes[fsm.NodeID(from.NodeID)].Peer}, nil
 }
 
@@ -58,14 +58,7 @@ func (m *Member) CheckNotDuplicateAtStart(ctx context.Context) error {
 // The check at the start misses that if the other process was unreachable then, or has moved. The Raft leader
 // replicates to only one of the two processes, so the process that hears no leader asks the other nodes.
 func (m *Member) WatchForDuplicate(ctx context.Context) error {
-	ticker := time.NewTicker(askInterval)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-ticker.C:
-		}
+	for poll.Sleep(ctx, askInterval) {
 		addr := m.State().Nodes[m.Self.NodeID].Peer
 		if silence := m.Consensus.Status().LastContact; silence < 0 || silence >= maxLeaderSilence {
 			addr = m.askOwnAddress(ctx)
@@ -74,6 +67,7 @@ func (m *Member) WatchForDuplicate(ctx context.Context) error {
 			return err
 		}
 	}
+	return nil
 }
 
 // askOwnAddress returns the address of this node according to the first peer that answers, or an empty string.

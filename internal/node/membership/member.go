@@ -74,9 +74,9 @@ func (m *Member) KeepPeers(ctx context.Context) error {
 // AnnounceStart announces this node's configuration as soon as the newest state can be read. An older state is not
 // enough, because the node's previous run may have changed its entry while it stopped.
 func (m *Member) AnnounceStart(ctx context.Context) error {
-	for told := false; !told; {
+	for isDone := false; !isDone; {
 		s, err := m.Consensus.Read(ctx)
-		told = err != nil || m.announceSelf(ctx, s) // An error means that ctx has ended.
+		isDone = err != nil || m.announceSelf(ctx, s) // An error means that ctx has ended.
 	}
 	return nil
 }

@@ -6,14 +6,15 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/peer"
+	"matriarch/internal/poll"
 	"matriarch/transport"
 	"matriarch/transport/rpc"
 )
 
 // answerWasRemoved handles peer.WasRemoved. A removal is permanent, so any copy of the state that has it is right.
-func (m *Member) answerWasRemoved(_ context.Context, from transport.Peer, _ struct{}) (bool, error) {
-	_, gone := m.State().Removed[fsm.NodeID(from.NodeID)]
-	return gone, nil
+func (m *Member) answerWasRemoved(_ context.Context, from transport.Peer, _ rpc.None) (bool, error) {
+	_, isRemoved := m.State().Removed[fsm.NodeID(from.NodeID)]
+	return isRemoved, nil
 }
 
 const (
@@ -24,28 +25,21 @@ const (
 // WatchForRemoval asks the known peers whether this node was removed, while the node has no contact with a Raft leader.
 // A node that was removed while it was down has a copy of the state that does not show the removal.
 func (m *Member) WatchForRemoval(ctx context.Context, onRemoved func()) error {
-	t := time.NewTicker(askInterval)
-	defer t.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-t.C:
-		}
+	for poll.Sleep(ctx, askInterval) {
 		heard := m.Consensus.Status().LastContact
 		if _, member := m.State().Nodes[m.Self.NodeID]; member && heard >= 0 && heard < maxLeaderSilence {
 			continue
 		}
 		for id, addr := range m.KnownPeers() {
-			if id != m.Self.NodeID && m.askWasRemoved(ctx, id, addr) {
+			if id == m.Self.NodeID {
+				continue
+			}
+			isRemoved, err := peer.WasRemoved.Send(ctx, m.Router, fsm.Node{ID: id, Peer: addr}, rpc.None{})
+			if err == nil && isRemoved {
 				onRemoved()
 				return nil
 			}
 		}
 	}
-}
-
-func (m *Member) askWasRemoved(ctx context.Context, id fsm.NodeID, addr string) bool {
-	isRemoved, err := peer.WasRemoved.Send(ctx, m.Router, fsm.Node{ID: id, Peer: addr}, rpc.None{})
-	return err == nil && isRemoved
+	return nil
 }

@@ -56,7 +56,9 @@ func (pr *Prober) Probe(ctx context.Context, primary fsm.NodeID) (decide.Probe, 
 
 // checkPrimary asks the port and the WAL receiver concurrently, so that a slow local server cannot use up the port's
 // time.
-func checkPrimary(ctx context.Context, port func(context.Context) error, heard func(context.Context) (time.Duration, bool)) (decide.Probe, error) {
+func checkPrimary(
+	ctx context.Context, port func(context.Context) error, heard func(context.Context) (time.Duration, bool),
+) (decide.Probe, error) {
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -86,7 +88,8 @@ func checkPrimary(ctx context.Context, port func(context.Context) error, heard f
 	if late := time.Since(began) - probeTimeout; late > maxStall {
 		return decide.Probe{}, fmt.Errorf("probe the primary: this host stood still for %d ms and cannot tell", late.Milliseconds())
 	}
-	return decide.Probe{Dead: true, Closed: errors.Is(err, syscall.ECONNREFUSED), Text: "its port: " + describeNetError(err)}, nil
+	isClosed := errors.Is(err, syscall.ECONNREFUSED)
+	return decide.Probe{Dead: true, Closed: isClosed, Text: "its port: " + describeNetError(err)}, nil
 }
 
 // sendSSLRequest sends an SSLRequest message, which a PostgreSQL backend answers with one byte.
@@ -106,11 +109,8 @@ func sendSSLRequest(ctx context.Context, from, addr string) error {
 	if _, err := c.Write([]byte{0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f}); err != nil {
 		return err
 	}
-	var b [1]byte
-	if _, err := io.ReadFull(c, b[:]); err != nil {
-		return err
-	}
-	return nil
+	_, err = io.ReadFull(c, make([]byte, 1))
+	return err
 }
 
 // describeNetError returns the text of an error without the addresses, which the reader knows.

@@ -19,11 +19,11 @@ func Confine(cfg config.Config, file string, log *slog.Logger) error {
 	if err := os.MkdirAll(cfg.RaftDir, 0o700); err != nil { // Landlock rules need existing directories.
 		return fmt.Errorf("make raft_dir: %w", err)
 	}
-	walled, err := account.Confine(rootPlaces(cfg, file))
+	hasLandlock, err := account.Confine(rootPlaces(cfg, file))
 	switch {
 	case err != nil: // This happens with cgo, as under the race detector, and in restricted containers.
 		log.Warn("root's rights on files are kept", "error", err)
-	case !walled && os.Geteuid() == 0:
+	case !hasLandlock && os.Geteuid() == 0:
 		log.Info("this kernel has no Landlock: work on the node's own files is not restricted to their directories")
 	}
 	return nil

@@ -6,7 +6,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strconv"
 	"time"
 )
 
@@ -18,13 +17,14 @@ const timerSlack = time.Millisecond
 // SetTimerSlack sets the timer slack of every thread. Later threads inherit it. If the process may not set it, the
 // unit's TimerSlackNSec= has the same effect.
 func SetTimerSlack() error {
+	nanoseconds := fmt.Append(nil, timerSlack.Nanoseconds())
 	for range 2 { // The second pass finds the threads that were created during the first.
 		tasks, err := os.ReadDir("/proc/self/task")
 		if err != nil {
 			return fmt.Errorf("list threads: %w", err)
 		}
 		for _, t := range tasks {
-			err := os.WriteFile(filepath.Join("/proc", t.Name(), "timerslack_ns"), []byte(strconv.FormatInt(timerSlack.Nanoseconds(), 10)), 0)
+			err := os.WriteFile(filepath.Join("/proc", t.Name(), "timerslack_ns"), nanoseconds, 0)
 			if err != nil && !errors.Is(err, fs.ErrNotExist) { // The thread may have exited.
 				return fmt.Errorf("set the slack of timers: %w", err)
 			}

@@ -15,6 +15,7 @@ type Notifier struct {
 	lastSent *atomic.Int64 // the time of the last watchdog notification, in Unix nanoseconds
 }
 
+// NewNotifier returns a Notifier with the watchdog interval of the unit.
 func NewNotifier(log *slog.Logger) Notifier {
 	within, err := daemon.SdWatchdogEnabled(false)
 	if err != nil {
@@ -23,8 +24,10 @@ func NewNotifier(log *slog.Logger) Notifier {
 	return Notifier{log, within / 4, &atomic.Int64{}}
 }
 
+// Ready reports that the node has started.
 func (n Notifier) Ready() { n.notify(daemon.SdNotifyReady) }
 
+// Status sets the line that systemctl status shows.
 func (n Notifier) Status(text string) { n.notify("STATUS=" + text) }
 
 // Stopping reports that the node stops, which starts the unit's TimeoutStopSec.

@@ -57,7 +57,8 @@ func proxyListeners(p config.Proxy) []proxy.Listener {
 	for _, kind := range []proxy.Kind{proxy.Coordinator, proxy.Worker, proxy.Standby} {
 		if addr := addrs[string(kind)]; addr != "" {
 			out = append(out, proxy.Listener{
-				Kind: kind, Addr: addr, Setting: fmt.Sprintf("proxy.%s.listen", kind), MaxConns: p.MaxConnections, MaxPerClient: p.MaxPerClient,
+				Kind: kind, Addr: addr, Setting: fmt.Sprintf("proxy.%s.listen", kind),
+				MaxConns: p.MaxConnections, MaxPerClient: p.MaxPerClient,
 				WaitLimit: p.WaitLimit, ConnectTimeout: p.ConnectTimeout, ProxyProtocol: p.ProxyProtocol,
 			})
 		}

@@ -1,6 +1,7 @@
 package routing
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -63,10 +64,13 @@ type tenure struct {
 	epoch fsm.Epoch
 }
 
-func newTargets(state func() *fsm.State, read func(context.Context) (*fsm.State, error), status func() consensus.Status, upheld func(fsm.GroupID) bool, standby config.ProxyStandby) *targets {
+func newTargets(
+	state func() *fsm.State, read func(context.Context) (*fsm.State, error), status func() consensus.Status,
+	isUpheld func(fsm.GroupID) bool, standby config.ProxyStandby,
+) *targets {
 	return &targets{
-		state: state, read: read, status: status, isUpheld: upheld, standby: standby, wake: make(chan struct{}, 1), lists: map[proxy.Kind][]proxy.Target{}, changed: make(chan struct{}),
-		openSince: map[tenure]time.Time{}, lagging: map[fsm.NodeID]bool{},
+		state: state, read: read, status: status, isUpheld: isUpheld, standby: standby,
+		wake: make(chan struct{}, 1), changed: make(chan struct{}), lagging: map[fsm.NodeID]bool{},
 	}
 }
 
@@ -127,15 +131,12 @@ func (ts *targets) run(ctx context.Context) error {
 		stale, next := ts.isStale(s, ts.status())
 		lists, soon := ts.computeTargets(s, stale, time.Now())
 		ts.publish(lists)
-		t := time.NewTimer(min(next, soon))
 		select {
 		case <-ctx.Done():
-			t.Stop()
 			return nil
 		case <-ts.wake:
-		case <-t.C:
+		case <-time.After(min(next, soon)):
 		}
-		t.Stop()
 	}
 }
 
@@ -165,20 +166,19 @@ func (ts *targets) isStale(s *fsm.State, st consensus.Status) (bool, time.Durati
 
 // computeTargets returns the targets of each kind of listener, and the time after which they change even if the state
 // does not.
-func (ts *targets) computeTargets(s *fsm.State, stale bool, now time.Time) (map[proxy.Kind][]proxy.Target, time.Duration) {
+func (ts *targets) computeTargets(
+	s *fsm.State, stale bool, now time.Time,
+) (map[proxy.Kind][]proxy.Target, time.Duration) {
 	lists := map[proxy.Kind][]proxy.Target{proxy.Coordinator: nil, proxy.Worker: nil, proxy.Standby: nil}
 	open, next := map[tenure]time.Time{}, time.Hour
 	for _, id := range s.GroupIDs() {
 		g := s.Groups[id]
 		if n, ok := s.Primary(id); ok && !g.Lease.Revoked {
 			p := tenure{n.ID, g.Epoch}
-			open[p] = now
-			if since, known := ts.openSince[p]; known {
-				open[p] = since
-			}
+			open[p] = cmp.Or(ts.openSince[p], now)
 			wait := openGrace - now.Sub(open[p])
-			shut := wait > 0 && (!n.Report.Open || n.Report.Role != fsm.RolePrimary || n.Report.Epoch != g.Epoch)
-			if shut {
+			isOpening := wait > 0 && (!n.Report.Open || n.Report.Role != fsm.RolePrimary || n.Report.Epoch != g.Epoch)
+			if isOpening {
 				next = min(next, wait)
 			}
 			kind := proxy.Worker
@@ -186,7 +186,8 @@ func (ts *targets) computeTargets(s *fsm.State, stale bool, now time.Time) (map[
 				kind = proxy.Coordinator
 			}
 			lists[kind] = append(lists[kind], proxy.Target{
-				Node: n.ID, Name: n.Name, Addr: n.Postgres, Epoch: g.Epoch, Draining: stale && (!ts.isCaughtUp || !ts.isUpheld(id)) || shut || g.Op.Demoting(g.Epoch),
+				Node: n.ID, Name: n.Name, Addr: n.Postgres, Epoch: g.Epoch,
+				Draining: stale && (!ts.isCaughtUp || !ts.isUpheld(id)) || isOpening || g.Op.Demoting(g.Epoch),
 			})
 		}
 		if ts.standby.Groups == "all" || (id == 0) == (ts.standby.Groups == "coordinator") {
@@ -207,7 +208,8 @@ func (ts *targets) readerTargets(s *fsm.State, g fsm.Group) []proxy.Target {
 			continue
 		}
 		ts.lagging[n.ID] = isLagging(primary, n.Report, ts.standby.MaxLagBytes, ts.lagging[n.ID])
-		fit := n.ID != g.Lease.Holder && n.Report.StreamsIn(g.Epoch) && n.Report.Open && !n.Tags.NoLoadBalance && n.Report.Delay == "" && !ts.lagging[n.ID]
+		fit := n.ID != g.Lease.Holder && n.Report.StreamsIn(g.Epoch) && n.Report.Open &&
+			!n.Tags.NoLoadBalance && n.Report.Delay == "" && !ts.lagging[n.ID]
 		out = append(out, proxy.Target{Node: n.ID, Name: n.Name, Addr: n.Postgres, Draining: !fit})
 	}
 	return out

@@ -78,7 +78,12 @@ func (n *Guard) checkMemberMayBeDiscarded(ctx context.Context, s *fsm.State, mem
 // CheckCommand refuses an operator's command that would discard a server with the shards of another group.
 func (n *Guard) CheckCommand(ctx context.Context, cmd fsm.Command) error {
 	s := n.State()
-	if err := n.checkNoForeignShards(ctx, s, nodesAtRisk(s, cmd)); err != nil {
+	members := nodesAtRisk(s, cmd)
+	if len(members) == 0 {
+		return nil
+	}
+	holders := n.shardHoldersOrWarn(ctx, s, members[0].Group)
+	if err := citus.CheckNoForeignShards(s, members, holders, hostResolver(ctx)); err != nil {
 		return rpc.Refusef("nothing was changed: %v", err)
 	}
 	return nil
@@ -98,15 +103,6 @@ func nodesAtRisk(s *fsm.State, cmd fsm.Command) []fsm.Node {
 		}
 	}
 	return nil
-}
-
-// checkNoForeignShards applies citus.CheckNoForeignShards to members of one group.
-func (n *Guard) checkNoForeignShards(ctx context.Context, s *fsm.State, members []fsm.Node) error {
-	if len(members) == 0 {
-		return nil
-	}
-	holders := n.shardHoldersOrWarn(ctx, s, members[0].Group)
-	return citus.CheckNoForeignShards(s, members, holders, hostResolver(ctx))
 }
 
 // hostResolver returns a function that looks up the IP addresses of a host.

@@ -37,11 +37,11 @@ func (h *Handover) Run(ctx context.Context) {
 	if s := h.State(); h.IsPrimary(s) && len(s.Members(h.Group())) > 1 {
 		h.warnOfUnloggedTables(ctx)
 		began := time.Now()
-		switch err := h.switchOver(ctx); {
-		case err != nil:
-			h.Log.Warn("stopping without a switchover: another member takes over once PostgreSQL is down", "group", int(h.Group()), "error", err)
-		default:
-			h.Log.Info("handed over before the stop", "group", int(h.Group()), "took", time.Since(began).String())
+		if err := h.switchOver(ctx); err != nil {
+			h.Log.Warn("stopping without a switchover: another member takes over once PostgreSQL is down",
+				"group", h.Config.Node.Group, "error", err)
+		} else {
+			h.Log.Info("handed over before the stop", "group", h.Config.Node.Group, "took", time.Since(began).String())
 		}
 	}
 	if err := h.drain(ctx); err != nil {
@@ -63,14 +63,14 @@ func (h *Handover) warnOfUnloggedTables(ctx context.Context) {
 // switchOver requests a switchover, and waits until this node is no longer the primary. Only one operation may pause
 // the cluster at a time, so nodes that stop together take turns.
 func (h *Handover) switchOver(ctx context.Context) error {
-	led := h.newLeaderCheck()
+	checkLeader := h.newLeaderCheck()
 	return poll.Until(ctx, poll.Interval, func() (bool, error) {
 		s := h.State()
 		switch {
 		case !h.IsPrimary(s):
 			return true, nil
 		case isPausing(s):
-			return false, led()
+			return false, checkLeader()
 		}
 		op := ops.NewOperation(fsm.Switchover, "the stop of "+h.Self.Name, time.Now())
 		actx, cancel := context.WithTimeout(ctx, requestTimeout)
@@ -84,8 +84,8 @@ func (h *Handover) switchOver(ctx context.Context) error {
 		case !res.OK:
 			return false, fmt.Errorf("switchover refused: %s", res.Reason)
 		}
-		led := h.newLeaderCheck()
-		read := func() (view.Status, error) { return view.Status{State: h.State()}, led() }
+		checkLeader := h.newLeaderCheck()
+		read := func() (view.Status, error) { return view.Status{State: h.State()}, checkLeader() }
 		_, err = ops.AwaitOperation(ctx, read, s.Groups[h.Group()], op, nil)
 		return true, err
 	})
@@ -118,19 +118,19 @@ func isPausing(s *fsm.State) bool {
 // drain waits until the primary no longer needs this standby to commit. It sets the tag nosync, which the next start
 // resets to the configured value.
 func (h *Handover) drain(ctx context.Context) error {
-	if !h.isRequiredForCommits(h.State()) {
+	if !h.isRequiredForCommits() {
 		return nil
 	}
 	h.AnnounceLeaving()
 	ctx, cancel := context.WithTimeout(ctx, drainTimeout)
 	defer cancel()
-	led := h.newLeaderCheck()
-	return poll.Until(ctx, poll.Interval, func() (bool, error) { return !h.isRequiredForCommits(h.State()), led() })
+	checkLeader := h.newLeaderCheck()
+	return poll.Until(ctx, poll.Interval, func() (bool, error) { return !h.isRequiredForCommits(), checkLeader() })
 }
 
 // isRequiredForCommits reports whether the group's primary cannot commit without this standby.
-func (h *Handover) isRequiredForCommits(s *fsm.State) bool {
-	g := s.Groups[h.Group()]
+func (h *Handover) isRequiredForCommits() bool {
+	g := h.GroupState()
 	if !g.Opened() || g.Lease.Holder == h.Self.NodeID || g.Waits() {
 		return false // A strict group keeps the standby until another one replaces it.
 	}

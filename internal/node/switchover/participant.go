@@ -1,6 +1,7 @@
 package switchover
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,16 +26,16 @@ func HandleCalls(r *rpc.Router, pg *pgmanager.Instance) {
 // checkpoint runs a checkpoint, or a restartpoint on a standby, and returns the server's WAL position.
 func (p participant) checkpoint(ctx context.Context) (at peer.Position, err error) {
 	if err := p.pg.Server.StartFreshSegment(ctx); err != nil {
-		return peer.Position{}, err
+		return at, err
 	}
 	p.pg.Startup.CheckFiles(ctx) // The former primary restarts while clients wait.
 	if err := p.pg.Server.Checkpoint(ctx); err != nil {
-		return peer.Position{}, err
+		return at, err
 	}
 	o := p.pg.Monitor.Observe(ctx)
 	switch {
 	case !o.Reachable:
-		return peer.Position{}, errors.New("PostgreSQL does not answer: " + o.Reason)
+		return at, errors.New("PostgreSQL does not answer: " + o.Reason)
 	case o.InRecovery:
 		at = peer.Position{LSN: o.ReceiveLSN, Standby: true, Streaming: o.Receiver != nil}
 		at.Replay, err = p.awaitReplay(ctx, o.ReceiveLSN)
@@ -80,10 +81,7 @@ func (p participant) awaitReplay(ctx context.Context, to fsm.LSN) (why string, e
 		if !o.Reachable {
 			return false, nil
 		}
-		why = o.ReplayWaits
-		if why == "" {
-			why = fmt.Sprintf("replay is at %s of %s; wait until it has caught up", o.ReplayLSN, to)
-		}
+		why = cmp.Or(o.ReplayWaits, fmt.Sprintf("replay is at %s of %s; wait until it has caught up", o.ReplayLSN, to))
 		return o.ReplayLSN >= to, nil
 	})
 	switch {

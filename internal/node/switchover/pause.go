@@ -34,20 +34,20 @@ func (pl Planner) checkPause(ctx context.Context, term uint64, s *fsm.State, g f
 	defer cancel()
 	err = poll.Until(wctx, 5*poll.Interval, func() (bool, error) {
 		refusals, err = pause.Check(ctx, pl.Citus, term, ws, g.ID)
-		synced := slices.ContainsFunc(refusals, func(r pause.Refusal) bool { return r.Kind != pause.RefusalUnsynced })
-		return len(refusals) == 0 || synced, err
+		isFinal := slices.ContainsFunc(refusals, func(r pause.Refusal) bool { return r.Kind != pause.RefusalUnsynced })
+		return len(refusals) == 0 || isFinal, err
 	})
 	if err != nil && wctx.Err() == nil {
 		return err
 	}
-	var out []string
+	if len(refusals) == 0 {
+		return nil
+	}
+	var texts []string
 	for _, r := range refusals {
-		out = append(out, r.String())
+		texts = append(texts, r.String())
 	}
-	if len(out) > 0 {
-		return errors.New(strings.Join(out, "; "))
-	}
-	return nil
+	return errors.New(strings.Join(texts, "; "))
 }
 
 // checkBlockers returns an error that names the sessions which would block a pause for a change in group g.
@@ -73,7 +73,9 @@ func (pl Planner) Pause(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 	if err != nil {
 		return nil, err
 	}
-	h, err := pause.Prepare(ctx, pl.Citus, term, ws, g.ID, pause.Options{Mode: mode, LockTimeout: s.Cluster.Settings.PauseLockTimeout, Force: g.Op.Force})
+	h, err := pause.Prepare(ctx, pl.Citus, term, ws, g.ID, pause.Options{
+		Mode: mode, LockTimeout: s.Cluster.Settings.PauseLockTimeout, Force: g.Op.Force,
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -129,8 +131,6 @@ const movesInterval = 500 * time.Millisecond
 func (pl Planner) awaitMoves(ctx context.Context, g fsm.Group) error {
 	ctx, cancel := context.WithTimeout(ctx, g.Op.WaitMoves)
 	defer cancel()
-	t := time.NewTicker(movesInterval)
-	defer t.Stop()
 	for {
 		s := pl.State()
 		if op := s.Groups[g.ID].Op; op == nil || op.ID != g.Op.ID {
@@ -140,14 +140,13 @@ func (pl Planner) awaitMoves(ctx context.Context, g fsm.Group) error {
 		if err == nil && len(moving) == 0 {
 			return nil
 		}
-		select {
-		case <-ctx.Done():
-			if err != nil {
-				return fmt.Errorf("whether shards move is not known after %s: %w", g.Op.WaitMoves, err)
-			}
-			return fmt.Errorf("shards still move after %s: %s", g.Op.WaitMoves, strings.Join(moving, "; "))
-		case <-t.C:
+		if poll.Sleep(ctx, movesInterval) {
+			continue
 		}
+		if err != nil {
+			return fmt.Errorf("whether shards move is not known after %s: %w", g.Op.WaitMoves, err)
+		}
+		return fmt.Errorf("shards still move after %s: %s", g.Op.WaitMoves, strings.Join(moving, "; "))
 	}
 }
 

@@ -67,7 +67,9 @@ func checkSlotsCopied(to fsm.Node) error {
 const candidateTimeout = 3 * time.Second
 
 // chooseCandidate returns the node that will become the primary. If asked is not empty, only that node is considered.
-func (pl Planner) chooseCandidate(ctx context.Context, s *fsm.State, g fsm.Group, asked fsm.NodeID) (fsm.NodeID, error) {
+func (pl Planner) chooseCandidate(
+	ctx context.Context, s *fsm.State, g fsm.Group, asked fsm.NodeID,
+) (fsm.NodeID, error) {
 	choose := decide.ChooseSwitchoverCandidate
 	if g.Op != nil && g.Op.Sick { // The leader's rule has chosen the candidate with the same function.
 		choose = decide.ChooseCandidate
@@ -75,19 +77,17 @@ func (pl Planner) chooseCandidate(ctx context.Context, s *fsm.State, g fsm.Group
 	for end := time.Now().Add(candidateTimeout); ; {
 		heard := pl.LastSeen(s)
 		to, err := choose(s, g, asked, heard, view.Describe)
-		soon := false
+		mayImprove := false
 		for _, m := range s.Members(g.ID) {
 			ago, ok := heard[m.ID]
 			quiet := !ok || ago >= decide.AliveWithin && ago < candidateTimeout+decide.AliveWithin
-			soon = soon || quiet || g.Sync.Target().Has(m.ID) && m.Report.Epoch != g.Epoch
+			mayImprove = mayImprove || quiet || g.Sync.Target().Has(m.ID) && m.Report.Epoch != g.Epoch
 		}
-		if err == nil || !soon || time.Now().After(end) {
+		if err == nil || !mayImprove || time.Now().After(end) {
 			return to, err
 		}
-		select {
-		case <-ctx.Done():
+		if !poll.Sleep(ctx, poll.Interval) {
 			return "", ctx.Err()
-		case <-time.After(100 * time.Millisecond):
 		}
 		s = pl.State()
 		g = s.Groups[g.ID]
@@ -148,7 +148,9 @@ func (e silentError) Error() string {
 }
 
 // cancelOnSilence cancels ctx as soon as one of the nodes has sent no keepalive for maxSilence.
-func (pl Planner) cancelOnSilence(ctx context.Context, cancel context.CancelCauseFunc, s *fsm.State, nodes ...fsm.NodeID) {
+func (pl Planner) cancelOnSilence(
+	ctx context.Context, cancel context.CancelCauseFunc, s *fsm.State, nodes ...fsm.NodeID,
+) {
 	_ = poll.Until(ctx, 5*poll.Interval, func() (bool, error) {
 		heard := pl.LastSeen(s)
 		for _, id := range nodes {
