@@ -16,7 +16,7 @@ var commandRules = []rpc.Rule{
 	allow[fsm.OperationPut](rpc.AdminLevel, "accept data loss, or trust a data directory"),
 	allowIf(rpc.OperatorLevel, "cancel an operation",
 		func(_ rpc.Request, c fsm.OperationDrop) bool { return c.Cancel }),
-	allow[fsm.OperationDrop](rpc.DatabaseNode, "abort an operation in any phase"),
+	allowNodes[fsm.OperationDrop]("abort an operation in any phase"),
 	allowIf(rpc.OperatorLevel, "turn automatic failover off or on", func(_ rpc.Request, c fsm.GroupSet) bool {
 		c.Values = maps.Clone(c.Values)
 		delete(c.Values, fsm.AutomaticFailover)
@@ -59,28 +59,28 @@ var commandRules = []rpc.Rule{
 		AuditedAs("removal of"),
 	allow[fsm.NodeRemove](rpc.AdminLevel, "remove any other node").AuditedAs("removal of"),
 
-	allow[fsm.Join](rpc.DatabaseNode, "add a host that has shown a join token"),
-	allow[fsm.UserLogin](rpc.DatabaseNode, "record the key of a user who has shown a token"),
-	allow[fsm.Asked](rpc.DatabaseNode, "record a user's request in the history"),
-	allow[fsm.Claim](rpc.DatabaseNode, "claim the right to run initdb"),
-	allow[fsm.Initialised](rpc.DatabaseNode, "record a group's system identifier"),
-	allow[fsm.GrantCmd](rpc.DatabaseNode, "grant a lease"),
-	allow[fsm.Release](rpc.DatabaseNode, "release a lease"),
-	allow[fsm.Revoke](rpc.DatabaseNode, "revoke a lease"),
-	allow[fsm.Promoted](rpc.DatabaseNode, "record a new timeline"),
-	allow[fsm.SyncPropose](rpc.DatabaseNode, "begin a change of the synchronous standbys"),
-	allow[fsm.SyncConfirm](rpc.DatabaseNode, "complete a change of the synchronous standbys"),
-	allow[fsm.SyncOverridden](rpc.DatabaseNode, "record an override of synchronous_standby_names"),
-	allow[fsm.EligibleSet](rpc.DatabaseNode, "make members eligible in failsafe mode"),
-	allow[fsm.OperationMove](rpc.DatabaseNode, "advance an operation"),
-	allow[fsm.Timed](rpc.DatabaseNode, "record how long a failover took"),
-	allow[fsm.MaintenanceOver](rpc.DatabaseNode, "record that a maintenance has ended"),
-	allow[fsm.SlotMade](rpc.DatabaseNode, "record that a slot exists"),
-	allow[fsm.BackupOver](rpc.DatabaseNode, "record the result of a backup"),
-	allow[fsm.RestoreTestOver](rpc.DatabaseNode, "record the result of a restore test"),
-	allow[fsm.ArchiveChecked](rpc.DatabaseNode, "record the contents of the repository"),
-	allow[fsm.PointMade](rpc.DatabaseNode, "record a restore point"),
-	allow[fsm.Superseded](rpc.DatabaseNode, "stop this cluster after a recovery elsewhere"),
+	allowNodes[fsm.Join]("add a host that has shown a join token"),
+	allowNodes[fsm.UserLogin]("record the key of a user who has shown a token"),
+	allowNodes[fsm.Asked]("record a user's request in the history"),
+	allowNodes[fsm.Claim]("claim the right to run initdb"),
+	allowNodes[fsm.Initialised]("record a group's system identifier"),
+	allowNodes[fsm.GrantCmd]("grant a lease"),
+	allowNodes[fsm.Release]("release a lease"),
+	allowNodes[fsm.Revoke]("revoke a lease"),
+	allowNodes[fsm.Promoted]("record a new timeline"),
+	allowNodes[fsm.SyncPropose]("begin a change of the synchronous standbys"),
+	allowNodes[fsm.SyncConfirm]("complete a change of the synchronous standbys"),
+	allowNodes[fsm.SyncOverridden]("record an override of synchronous_standby_names"),
+	allowNodes[fsm.EligibleSet]("make members eligible in failsafe mode"),
+	allowNodes[fsm.OperationMove]("advance an operation"),
+	allowNodes[fsm.Timed]("record how long a failover took"),
+	allowNodes[fsm.MaintenanceOver]("record that a maintenance has ended"),
+	allowNodes[fsm.SlotMade]("record that a slot exists"),
+	allowNodes[fsm.BackupOver]("record the result of a backup"),
+	allowNodes[fsm.RestoreTestOver]("record the result of a restore test"),
+	allowNodes[fsm.ArchiveChecked]("record the contents of the repository"),
+	allowNodes[fsm.PointMade]("record a restore point"),
+	allowNodes[fsm.Superseded]("stop this cluster after a recovery elsewhere"),
 
 	// Only the Raft leader itself appends these commands. No caller can propose them.
 	allow[fsm.Bootstrap](0, "begin the Raft log"),
@@ -94,6 +94,9 @@ func allow[C fsm.Command](allowed rpc.Caller, purpose string) rpc.Rule {
 	var c C
 	return rpc.Rule{Name: c.Kind(), Purpose: purpose, Allowed: allowed}
 }
+
+// allowNodes returns a rule that allows the commands of type C only to database nodes.
+func allowNodes[C fsm.Command](purpose string) rpc.Rule { return allow[C](rpc.DatabaseNode, purpose) }
 
 // allowIf returns a rule that covers the commands of type C that meet a condition.
 func allowIf[C fsm.Command](allowed rpc.Caller, purpose string, covers func(rpc.Request, C) bool) rpc.Rule {

@@ -99,7 +99,16 @@ func wire(
 	if n.Self, err = n.Dir.Load(); err != nil {
 		return n, err
 	}
-	if err := n.member.CheckNotDuplicateAtStart(ctx); err != nil {
+	if n.TLS, err = n.Dir.TLS(); err != nil {
+		return n, err
+	}
+	n.Dialer = &transport.Dialer{
+		Network:  transport.TCP{Source: transport.SourceOf(cfg.Listen)},
+		Identity: n.TLS, OnNewerIncarnation: n.member.OnNewerIncarnation,
+	}
+	n.Client = transport.NewClient(n.Dialer)
+	// A copy of another host must neither vote nor confirm commits, so this check precedes Raft and PostgreSQL.
+	if err := n.member.CheckNotDuplicate(ctx, n.KnownPeers()[n.Self.NodeID]); err != nil {
 		return n, err
 	}
 	if err := n.member.LoadSuperseded(); err != nil {
@@ -135,7 +144,7 @@ func (n *node) wireDatabaseNode(ctx context.Context, common localadmin.Common, p
 	if err := n.openPorts(n.admin, n.pg.Host.TLSPaths().Server); err != nil {
 		return err
 	}
-	n.credentials = credentials.New(n.Env, n.pg, pgcfg, n.member.Refresh)
+	n.credentials = credentials.New(n.Env, n.pg, n.member.Refresh)
 	n.exportExpiry(certificates.Uses(pgcfg.TLS))
 	if err := n.credentials.Keeper.Ensure(ctx); err != nil {
 		return err
@@ -147,10 +156,10 @@ func (n *node) wireDatabaseNode(ctx context.Context, common localadmin.Common, p
 		return err
 	}
 	if pgcfg.Citus {
-		n.citus = citusadmin.NewPool(n.Env, n.pg, pgcfg)
+		n.citus = citusadmin.NewPool(n.Env, n.pg)
 	}
-	n.backups = backupjob.New(n.Env, n.pg, pgcfg, n.citus)
-	if err := n.wireAgent(ctx, pgcfg); err != nil {
+	n.backups = backupjob.New(n.Env, n.pg, n.citus)
+	if err := n.wireAgent(ctx); err != nil {
 		return err
 	}
 	n.wireServices()
@@ -237,12 +246,8 @@ func (n *node) openPorts(local admin.Node, cert pgconf.KeyPair) (err error) {
 
 // openPeerPort opens the peer port and the control plane.
 func (n *node) openPeerPort() (err error) {
-	if n.TLS, err = n.Dir.TLS(); err != nil {
-		return err
-	}
 	guard := &access.Guard{Env: n.Env}
-	network := transport.TCP{Source: transport.SourceOf(n.Config.Listen)}
-	n.Mux, err = transport.Listen(network, n.Config.Listen, transport.ServerConfig{
+	n.Mux, err = transport.Listen(n.Dialer.Network, n.Config.Listen, transport.ServerConfig{
 		Identity: n.TLS, Log: n.Log, Allow: guard.AuthorizeConnection,
 		Tokens:             func() []string { return admission.TokenHashes(n.Env) },
 		OnNewerIncarnation: n.member.OnNewerIncarnation, ClusterSize: n.ClusterSize,
@@ -250,8 +255,6 @@ func (n *node) openPeerPort() (err error) {
 	if err != nil {
 		return config.ListenError(err, "listen", n.Config.Listen)
 	}
-	n.Dialer = &transport.Dialer{Network: network, Identity: n.TLS, OnNewerIncarnation: n.member.OnNewerIncarnation}
-	n.Client = transport.NewClient(n.Dialer)
 	n.rpc = transport.NewRPCServer(n.Log)
 	n.rpc.Guard(guard.AuthorizeCall)
 	n.Router = rpc.NewRouter(n.Self.NodeID, n.rpc, n.Client)
@@ -280,7 +283,7 @@ func (n *node) bootstrapIfPending() error {
 }
 
 // wireAgent connects to the sentinel, or starts one, and creates the agent.
-func (n *node) wireAgent(ctx context.Context, pgcfg host.Config) (err error) {
+func (n *node) wireAgent(ctx context.Context) (err error) {
 	_, reloaded := os.LookupEnv(reloadedVariable)
 	_ = os.Unsetenv(reloadedVariable) // Neither PostgreSQL nor a later start may inherit the variable.
 	exe, err := os.Executable()
@@ -293,7 +296,7 @@ func (n *node) wireAgent(ctx context.Context, pgcfg host.Config) (err error) {
 			Executable: exe, Args: []string{"sentinel", "--socket", cfg.Socket},
 			LogFile: filepath.Join(n.Config.StateDir, "sentinel.log"), Socket: cfg.Socket,
 		},
-		DataDir: pgcfg.DataDir, Account: n.pg.Host.Account, Log: n.Log,
+		DataDir: n.pg.Host.DataDir, Account: n.pg.Host.Account, Log: n.Log,
 		Watchdog: fence.WatchdogRequest{Mode: fence.WatchdogMode(cfg.Watchdog), Device: cfg.WatchdogDevice},
 	}, n.pg)
 	if err != nil {
@@ -310,7 +313,7 @@ func (n *node) wireAgent(ctx context.Context, pgcfg host.Config) (err error) {
 		Observer: pg.Observer, Configurator: pg.Configurator, Replayer: pg.Replayer, Slots: pg.Slots,
 		Recorder: n.pg.State, Shutdown: n.pg.Host, EndSenders: n.pg.Host.Postmaster.EndSenders,
 		RepairRoles: n.pg.Roles.Repair, Probe: n.pg.Monitor.Probe, CheckDisks: n.pg.Data.Disks,
-		Rebuilder:    n.shards.Wrap(pg.Rebuilder),
+		Rebuilder:    shardguard.Rebuilder{Rebuilder: pg.Rebuilder, Guard: n.shards},
 		Promoter:     &citusadmin.AddressInvalidator{Promoter: pg.Promoter, Env: n.Env, PG: n.pg},
 		IsSuperseded: func() bool { return n.member.Superseded() != nil },
 		Hooks:        hooks.New(ctx, n.Config.Hooks, obs.Scope(n.Self.ClusterID), n.pg.Host, n.Log),

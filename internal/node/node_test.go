@@ -154,8 +154,9 @@ func newPermissionBed(t *testing.T) *permissionBed {
 	server.Router = rpc.NewRouter(server.Self.NodeID, server.rpc, server.Client)
 	server.member, server.http = membership.New(server.Env), &httpport.Port{Env: server.Env}
 	server.admin = &localadmin.DatabaseNode{Common: localadmin.Common{Env: server.Env}}
-	credentials.New(server.Env, nil, host.Config{}, nil)
-	backupjob.New(server.Env, pgmanager.Assemble(&host.Host{}), host.Config{}, nil)
+	pg := pgmanager.Assemble(&host.Host{})
+	credentials.New(server.Env, pg, nil)
+	backupjob.New(server.Env, pg, nil)
 	server.wireServices()
 	b.startConsensus(server)
 	b.calls = slices.Sorted(slices.Values(server.rpc.Calls()))

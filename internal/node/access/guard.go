@@ -15,8 +15,7 @@ type Guard struct{ *env.Env }
 
 // AuthorizeCall checks a node's call against the permission table. The RPC server calls it before every handler.
 func (g *Guard) AuthorizeCall(from transport.Peer, call string, body []byte) error {
-	r := rpc.Request{Caller: g.classifyCaller(from), From: fsm.NodeID(from.NodeID), To: g.Self.NodeID}
-	r.State = g.State()
+	r := rpc.Request{Caller: g.classifyCaller(from), From: fsm.NodeID(from.NodeID), To: g.Self.NodeID, State: g.State()}
 	_, err := authz.CheckCall(r, call, body)
 	return err
 }

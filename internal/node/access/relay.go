@@ -24,9 +24,11 @@ func findUser(s *fsm.State, key string) (fsm.User, error) {
 	u, known := s.UserOf(key)
 	switch {
 	case !known:
-		return u, noAccess("no user has this key: the user was removed, or logged in on another machine; 'matriarch user add' on a node makes a new token")
+		return u, noAccess("no user has this key: the user was removed, or logged in on another machine; " +
+			"'matriarch user add' on a node makes a new token")
 	case !u.Expires.IsZero() && time.Now().After(u.Expires):
-		return u, noAccess("the access of user %s ended at %s: 'matriarch user add' on a node renews it", u.Name, u.Expires.Format(time.RFC3339))
+		return u, noAccess("the access of user %s ended at %s: 'matriarch user add' on a node renews it",
+			u.Name, u.Expires.Format(time.RFC3339))
 	}
 	return u, nil
 }
@@ -66,8 +68,13 @@ func (g *Guard) relay(
 			return nil, err
 		}
 	}
-	answer, err := g.forwardCall(ctx, dest, method, body)
-	if err != nil {
+	// The call gets a new connection, because the last step of a CA rotation closes older ones.
+	client := rpc.Client{Client: transport.NewClient(g.Dialer)}
+	defer client.Close()
+	var answer json.RawMessage
+	if err := client.Send(ctx, dest, method, body, &answer); errors.Is(err, transport.ErrArbiter) {
+		return nil, rpc.Refusef("%v", err)
+	} else if err != nil {
 		return nil, err
 	}
 	return authz.RedactAnswer(rpc.CallerWithRole(u.Role), call, answer)
@@ -95,19 +102,4 @@ func (g *Guard) authorizeUser(
 	r.Caller = rpc.CallerWithRole(u.Role)
 	rule, err = authz.CheckCall(r, call, body)
 	return u, rule, err
-}
-
-// forwardCall makes a call in this node's name. It uses a new connection, because the last step of a CA rotation closes
-// older ones.
-func (g *Guard) forwardCall(
-	ctx context.Context, to fsm.Node, method *rpc.Method, body json.RawMessage,
-) (json.RawMessage, error) {
-	client := transport.NewClient(g.Dialer)
-	defer client.Close()
-	var answer json.RawMessage
-	err := rpc.Client{Client: client}.Send(ctx, to, method, body, &answer)
-	if errors.Is(err, transport.ErrArbiter) {
-		return nil, rpc.Refusef("%v", err)
-	}
-	return answer, err
 }

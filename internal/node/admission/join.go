@@ -123,11 +123,14 @@ func checkJoin(s *fsm.State, raft consensus.Status, r transport.JoinRequest, now
 	t, known := s.Tokens[r.TokenID]
 	switch {
 	case !known || !pki.SecretMatches(r.Secret, t.Hash):
-		return rpc.Refusef("the join token is not known to this cluster: it was revoked or copied wrongly, or is a user's, for 'matriarch login'; make one with `matriarch token create` on a node")
+		return rpc.Refusef("the join token is not known to this cluster: " +
+			"it was revoked or copied wrongly, or is a user's, for 'matriarch login'; " +
+			"make one with `matriarch token create` on a node")
 	case !raft.Leading:
 		return notLeaderError(s, raft)
 	case now.After(t.Expires):
-		return rpc.Refusef("the join token expired at %s: make another with `matriarch token create` on a node", t.Expires.Format(time.RFC3339))
+		return rpc.Refusef("the join token expired at %s: make another with `matriarch token create` on a node",
+			t.Expires.Format(time.RFC3339))
 	case t.Uses <= 0 && !isRepeated:
 		return rpc.Refusef("the join token is used up: make another with `matriarch token create` on a node")
 	}
@@ -150,15 +153,19 @@ func notLeaderError(s *fsm.State, raft consensus.Status) error {
 func checkHost(s *fsm.State, r transport.JoinRequest, now time.Time) error {
 	skew := now.Sub(r.Now).Abs()
 	if limit := s.Cluster.Settings.MaximumClockSkew; skew > limit {
-		return rpc.Refusef("the clock of the new host is %s off (here it is %s, there %s); at most %s is allowed: correct it (chrony, systemd-timesyncd) and join again", skew.Round(time.Millisecond), now.UTC().Format(time.RFC3339), r.Now.UTC().Format(time.RFC3339), limit)
+		return rpc.Refusef("the clock of the new host is %s off (here it is %s, there %s); at most %s is allowed: "+
+			"correct it (chrony, systemd-timesyncd) and join again",
+			skew.Round(time.Millisecond), now.UTC().Format(time.RFC3339), r.Now.UTC().Format(time.RFC3339), limit)
 	}
 	local, joining := majorVersion(version.Number), majorVersion(r.Version)
 	if local != joining && local != "" && joining != "" {
-		return rpc.Refusef("the new host runs matriarch %s, the cluster %s: install a version of the same major number", r.Version, version.Number)
+		return rpc.Refusef("the new host runs matriarch %s, the cluster %s: install a version of the same major number",
+			r.Version, version.Number)
 	}
 	for _, m := range s.Members(fsm.GroupID(r.Group)) {
 		if have := m.Report.PGVersion / 10000; have != 0 && r.PGVersion != 0 && have != r.PGVersion {
-			return rpc.Refusef("the new host has PostgreSQL %d, group %d runs %d (%s): a group needs one major version; name the right one with --pg-bin", r.PGVersion, r.Group, have, m.Name)
+			return rpc.Refusef("the new host has PostgreSQL %d, group %d runs %d (%s): "+
+				"a group needs one major version; name the right one with --pg-bin", r.PGVersion, r.Group, have, m.Name)
 		}
 	}
 	return checkData(s, r)
@@ -168,20 +175,26 @@ func checkHost(s *fsm.State, r transport.JoinRequest, now time.Time) error {
 // directory that it has created itself.
 func checkData(s *fsm.State, r transport.JoinRequest) error {
 	_, known := s.Nodes[fsm.NodeID(r.NodeID)]
-	id := s.Groups[fsm.GroupID(r.Group)].SystemID
+	g := fsm.GroupID(r.Group)
+	id := s.Groups[g].SystemID
 	switch {
-	case s.Cluster.Origin.Awaits(fsm.GroupID(r.Group)):
+	case s.Cluster.Origin.Awaits(g):
 		return checkAwaited(s, r)
 	case (r.Census != nil || r.Point != "") && id != "":
-		return rpc.Refusef("group %d has its data already: further hosts join with an empty data directory and --group %[1]d, and clone", r.Group)
+		return rpc.Refusef("group %d has its data already: further hosts join with an empty data directory and "+
+			"--group %[1]d, and clone", g)
 	case r.Census != nil:
-		return rpc.Refusef("the data directory of %s holds group %d, which is not a worker of the adopted coordinator: it belongs to another Citus cluster", r.Name, r.Group)
+		return rpc.Refusef("the data directory of %s holds group %d, which is not a worker of the adopted "+
+			"coordinator: it belongs to another Citus cluster", r.Name, g)
 	case r.SystemID == "" || r.SystemID == id:
 		return nil
 	case id != "":
-		return rpc.Refusef("the new host's data directory has system identifier %s, group %d has %s: it belongs to another database cluster; move it away, and this host clones", r.SystemID, r.Group, id)
+		return rpc.Refusef("the new host's data directory has system identifier %s, group %d has %s: "+
+			"it belongs to another database cluster; move it away, and this host clones", r.SystemID, g, id)
 	case !known:
-		return rpc.Refusef("group %d has no data yet and the new host's data directory holds a database cluster (system identifier %s): move it away, or take it over as a new cluster with `matriarch bootstrap --adopt`", r.Group, r.SystemID)
+		return rpc.Refusef("group %d has no data yet and the new host's data directory holds a database cluster "+
+			"(system identifier %s): move it away, or take it over as a new cluster with `matriarch bootstrap --adopt`",
+			g, r.SystemID)
 	}
 	return nil
 }
@@ -189,11 +202,10 @@ func checkData(s *fsm.State, r transport.JoinRequest) error {
 // majorVersion returns the text before the first dot. It is empty for a development version, which is compatible with
 // every version.
 func majorVersion(v string) string {
-	m, _, ok := strings.Cut(strings.TrimPrefix(v, "v"), ".")
-	if !ok {
-		return ""
+	if major, _, ok := strings.Cut(strings.TrimPrefix(v, "v"), "."); ok {
+		return major
 	}
-	return m
+	return ""
 }
 
 // buildJoinResponse signs the new node's certificate, and adds the cluster's secrets unless the node is an arbiter.

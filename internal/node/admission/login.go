@@ -19,7 +19,8 @@ func (gate *Gate) login(ctx context.Context, r transport.LoginRequest) (res tran
 			continue
 		}
 		if time.Now().After(u.Token.Expires) {
-			return res, rpc.Refusef("the token expired at %s: make another with 'matriarch user add' on a node", u.Token.Expires.Format(time.RFC3339))
+			return res, rpc.Refusef("the token expired at %s: make another with 'matriarch user add' on a node",
+				u.Token.Expires.Format(time.RFC3339))
 		}
 		done, err := gate.Consensus.Submit(ctx, fsm.UserLogin{Token: r.TokenID, Key: r.Key})
 		if err != nil {

@@ -19,7 +19,8 @@ import (
 func (gate *Gate) describeOrigin(r transport.JoinRequest) (any, error) {
 	s := gate.State()
 	if t, known := s.Tokens[r.TokenID]; !known || !pki.SecretMatches(r.Secret, t.Hash) || time.Now().After(t.Expires) {
-		return nil, rpc.Refusef("the join token is not known to this cluster, or has expired: make one with `matriarch token create` on a node")
+		return nil, rpc.Refusef("the join token is not known to this cluster, or has expired: " +
+			"make one with `matriarch token create` on a node")
 	}
 	return s.Cluster.Origin, nil
 }
@@ -55,11 +56,13 @@ func (gate *Gate) checkAdopted(ctx context.Context, s *fsm.State, r transport.Jo
 	}
 	coordinator, err := gate.Citus.Admin.Topology(ctx, wants)
 	if err != nil {
-		return rpc.Refusef("compare %s with the coordinator: %v; try again when 'matriarch list' shows a primary of group 0", r.Name, err)
+		return rpc.Refusef("compare %s with the coordinator: %v; "+
+			"try again when 'matriarch list' shows a primary of group 0", r.Name, err)
 	}
 	g := fsm.GroupID(r.Group)
 	if err := coordinator.CheckWorker(worker, g); err != nil {
-		return rpc.Refusef("the data directory of %s does not belong to this coordinator: %v; it is of another cluster or another time, or shards are being moved", r.Name, err)
+		return rpc.Refusef("the data directory of %s does not belong to this coordinator: %v; "+
+			"it is of another cluster or another time, or shards are being moved", r.Name, err)
 	}
 	at, err := plan.ParseAddr(r.Addresses.PG)
 	if err != nil {
@@ -67,7 +70,9 @@ func (gate *Gate) checkAdopted(ctx context.Context, s *fsm.State, r transport.Jo
 	}
 	for _, l := range coordinator.RestrictTo(g) {
 		if row := l.Workers[g].Addr; isServedElsewhere(ctx, row, at) {
-			return rpc.Refusef("the coordinator reaches group %d at %s, where a server answers, and %s is at %s: adopt that server; if it is the same one, give that address with --pg-listen, or change the row with citus_update_node", g, row, r.Name, at)
+			return rpc.Refusef("the coordinator reaches group %d at %s, where a server answers, and %s is at %s: "+
+				"adopt that server; if it is the same one, give that address with --pg-listen, or change the row with "+
+				"citus_update_node", g, row, r.Name, at)
 		}
 	}
 	return nil
@@ -80,7 +85,8 @@ func isServedElsewhere(ctx context.Context, row, joining plan.Addr) bool {
 	defer cancel()
 	there, _ := net.DefaultResolver.LookupHost(ctx, row.Host) // A name that does not resolve has no server.
 	here, _ := net.DefaultResolver.LookupHost(ctx, joining.Host)
-	if row.Port == joining.Port && slices.ContainsFunc(there, func(ip string) bool { return slices.Contains(here, ip) }) {
+	isSameHost := slices.ContainsFunc(there, func(ip string) bool { return slices.Contains(here, ip) })
+	if isSameHost && row.Port == joining.Port {
 		return false
 	}
 	c, err := new(net.Dialer).DialContext(ctx, "tcp", row.String())

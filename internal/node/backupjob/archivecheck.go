@@ -37,7 +37,8 @@ func (jobs *Runner) WatchArchive(ctx context.Context) error {
 			}
 			made, epoch, checked = last.ID, g.Epoch, time.Time{}
 		}
-		if !jobs.IsPrimary(s) || g.Maintenance != nil || g.Restore != nil || time.Since(checked) < foreignCheckInterval {
+		if !jobs.IsPrimary(s) || g.Maintenance != nil || g.Restore != nil ||
+			time.Since(checked) < foreignCheckInterval {
 			return false, nil
 		}
 		if _, canFetch, _ := jobs.tools.Store(s); !canFetch && len(g.Backups.Foreign) == 0 {
@@ -100,18 +101,17 @@ func (jobs *Runner) checkArchive(ctx context.Context, list bool, damaged map[int
 		}
 		return err
 	})
+	isForeignKnown := slices.Equal(c.Foreign, g.Backups.Foreign)
 	switch {
 	case !jobs.IsPrimary(s) || !isPrimaryWithSameSettings():
 		return errors.New("check the archive: the primary or the backup settings changed meanwhile: try again")
 	case err != nil:
 		return err
-	case len(inv.Repositories) == 0 && slices.Equal(c.Foreign, g.Backups.Foreign):
+	case len(inv.Repositories) == 0 && isForeignKnown:
 		return foreignErr
 	}
 	c.Repositories, c.Kept, c.Holes = inv.Repositories, inv.Backups, inv.Holes
-	unchanged := len(inv.Repositories) > 0 && slices.Equal(c.Foreign, g.Backups.Foreign) &&
-		reflect.DeepEqual(known.WithInventory(inv, time.Now()).Backups, known.Backups)
-	if unchanged {
+	if isForeignKnown && reflect.DeepEqual(known.WithInventory(inv, time.Now()).Backups, known.Backups) {
 		return nil
 	}
 	res, err := jobs.recordResult(ctx, c)
@@ -224,7 +224,8 @@ func (jobs *Runner) verifyBackups(ctx context.Context) (problems []string, err e
 	if now := jobs.State().Cluster.Settings.Backups; was.Tool != now.Tool || was.Name != now.Name {
 		return nil, errors.New("verify the repository: the cluster has changed to another one meanwhile: try again")
 	}
-	if err := jobs.checkArchive(ctx, true, damaged); err != nil { // The tool may have read for hours: show its findings.
+	// The tool may have read for hours, so its findings are returned even if they cannot be recorded.
+	if err := jobs.checkArchive(ctx, true, damaged); err != nil {
 		problems = append(problems, err.Error())
 	}
 	return slices.Concat(problems, archive.Problems(jobs.GroupState()), toolProblems), nil

@@ -65,8 +65,8 @@ func (jobs *Runner) runBackup(ctx context.Context, run fsm.BackupRun) {
 	}
 }
 
-// createBackups makes a backup into each repository. It makes none unless all repositories are there, because the
-// archive takes no WAL while one is missing.
+// createBackups makes a backup into each repository. It makes none unless all repositories are readable, because no WAL
+// is archived while one is missing.
 func (j *backupJob) createBackups(ctx context.Context) (err error) {
 	s := j.runner.State()
 	if j.tool, err = j.runner.tools.requireTool(s); err != nil {
@@ -85,8 +85,7 @@ func (j *backupJob) createBackups(ctx context.Context) (err error) {
 	var failures []error
 	for _, r := range repos {
 		err := j.createBackup(ctx, r.ID)
-		if errors.Is(err, backup.ErrChecksums) {
-			j.checksumErrors = true
+		if j.checksumErrors = j.checksumErrors || errors.Is(err, backup.ErrChecksums); j.checksumErrors {
 			return fmt.Errorf("%w; %s", err, adviseOnChecksumErrors(s, j.run.Node))
 		}
 		if err != nil && len(repos) > 1 {
@@ -127,19 +126,11 @@ func (j *backupJob) createBackup(ctx context.Context, repo int) error {
 	}
 	made := after[len(after)-1]
 	if j.made = append(j.made, made.Label); made.Failed != "" {
-		return checksumError{made}
+		j.checksumErrors = true // The tool has stored the backup despite the errors.
+		return fmt.Errorf("backup %s cannot be used: %s", made.Label, made.Failed)
 	}
 	return nil
 }
-
-// checksumError is backup.ErrChecksums for a backup that the tool has stored despite the errors.
-type checksumError struct{ backup fsm.Backup }
-
-func (e checksumError) Error() string {
-	return fmt.Sprintf("backup %s cannot be used: %s", e.backup.Label, e.backup.Failed)
-}
-
-func (checksumError) Unwrap() error { return backup.ErrChecksums }
 
 func adviseOnChecksumErrors(s *fsm.State, id fsm.NodeID) string {
 	n := s.Nodes[id]
@@ -237,9 +228,9 @@ func requireRepositories(ctx context.Context, t backup.Tool) ([]backup.Repositor
 	return repos, err
 }
 
-// mayCreateStanza reports whether the first backup of this node's group may create the group's stanza. That is
-// so if this host sees another group's stanza, which rules out a missing mount. While no group has a backup, it is so
-// only for the attempt that directly follows the command which chose the tool.
+// mayCreateStanza reports whether the first backup of this node's group may create the group's stanza. It may if this
+// host sees another group's stanza, which rules out a missing mount. While no group has a backup, only the first
+// attempt after the choice of the tool may.
 func (jobs *Runner) mayCreateStanza(ctx context.Context, s *fsm.State) bool {
 	own := s.Groups[jobs.Group()].Backups
 	if own.HasInventory() {

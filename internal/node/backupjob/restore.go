@@ -92,7 +92,8 @@ func (jobs *Runner) isRestoreCurrent(r *fsm.Restore) bool {
 
 func (jobs *Runner) buildRestoredCopy(ctx context.Context, r fsm.Restore) error {
 	if !jobs.isRestoreCurrent(&r) {
-		return fmt.Errorf("group %d has another primary, or timeline, than when the restore began: restore again", jobs.Group())
+		return fmt.Errorf("group %d has another primary, or timeline, than when the restore began: restore again",
+			jobs.Group())
 	}
 	if !r.Down && jobs.GroupState().NeedsUnarchivedWAL(r) {
 		if err := jobs.waitUntilArchived(ctx); err != nil {
@@ -146,7 +147,7 @@ func (jobs *Runner) createRestorePoint(ctx context.Context, name string) (fsm.Po
 	}
 	pool := jobs.citus
 	if pool == nil {
-		pool = citusadmin.NewPool(jobs.Env, jobs.pg, jobs.tools.cfg)
+		pool = citusadmin.NewPool(jobs.Env, jobs.pg)
 		defer pool.Close()
 	}
 	now := time.Now()
@@ -246,7 +247,8 @@ func (jobs *Runner) restoreFromBackup(
 			if short, ok := errors.AsType[*rebuild.WALEndsEarlyError](err); ok && !short.Last.IsZero() {
 				before += " (the latest is " + short.Last.Format(time.RFC3339Nano) + ")"
 			}
-			return fmt.Errorf("WAL segment %s of group %d is missing from the archive: put it back, or choose %s or one after a later backup", name, g.ID, before)
+			return fmt.Errorf("WAL segment %s of group %d is missing from the archive: "+
+				"put it back, or choose %s or one after a later backup", name, g.ID, before)
 		}
 		return fmt.Errorf("group %d, backup %s: %w", g.ID, from.Label, err)
 	}

@@ -16,7 +16,6 @@ import (
 	"matriarch/internal/progress"
 	"matriarch/internal/serverconfig"
 	"matriarch/pgmanager"
-	"matriarch/pgmanager/host"
 	"matriarch/transport/rpc"
 )
 
@@ -32,10 +31,10 @@ type Runner struct {
 }
 
 // New returns the Runner and the archiver for a server, and registers the handlers of the calls about backups.
-func New(e *env.Env, pg *pgmanager.Instance, cfg host.Config, pool *citus.Pool) *Runner {
-	jobs := &Runner{Env: e, pg: pg, citus: pool, tools: &toolCache{cfg: cfg, pg: pg, self: e.Self.NodeID}}
+func New(e *env.Env, pg *pgmanager.Instance, pool *citus.Pool) *Runner {
+	jobs := &Runner{Env: e, pg: pg, citus: pool, tools: &toolCache{pg: pg, self: e.Self.NodeID}}
 	jobs.Archiver = archive.New(archive.Config{
-		Self: e.Self.NodeID, Socket: serverconfig.WALSocket(cfg), State: e.State, Current: e.CatchUp,
+		Self: e.Self.NodeID, Socket: serverconfig.WALSocket(pg.Host.Config), State: e.State, Current: e.CatchUp,
 		WAL: pg.WAL, Staging: pg.Staging, Local: pg.State.Read, Store: jobs.tools.Store, Log: e.Log,
 	})
 	jobs.handleCalls(e.Router)

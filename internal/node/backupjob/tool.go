@@ -8,12 +8,10 @@ import (
 	"matriarch/internal/archive"
 	"matriarch/internal/backup"
 	"matriarch/pgmanager"
-	"matriarch/pgmanager/host"
 )
 
 // toolCache creates the backup tool for this node's server, and reuses it while the settings stay the same.
 type toolCache struct {
-	cfg  host.Config
 	pg   *pgmanager.Instance
 	self fsm.NodeID
 
@@ -64,9 +62,8 @@ func (c *toolCache) requireTool(s *fsm.State) (backup.Tool, error) {
 
 // describeServer returns this node's server under a name in the repository.
 func (c *toolCache) describeServer(name string) backup.Server {
-	return backup.Server{
-		Name: name, DataDir: c.cfg.DataDir, SocketDir: c.cfg.SocketDir, Port: c.cfg.Port, User: c.cfg.Superuser,
-	}
+	h := c.pg.Host
+	return backup.Server{Name: name, DataDir: h.DataDir, SocketDir: h.SocketDir, Port: h.Port, User: h.Superuser}
 }
 
 // Store returns where WAL is archived: with the cluster's backup tool, or else with the operator's own archive_command.
@@ -80,5 +77,5 @@ func (c *toolCache) Store(s *fsm.State) (archive.Store, bool, error) {
 	if push == "" {
 		return nil, false, nil
 	}
-	return archive.Commands{Archive: push, Restore: get, DataDir: c.cfg.DataDir, Runner: c.pg.Host}, get != "", nil
+	return archive.Commands{Archive: push, Restore: get, DataDir: c.pg.Host.DataDir, Runner: c.pg.Host}, get != "", nil
 }

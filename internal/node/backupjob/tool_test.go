@@ -11,7 +11,7 @@ import (
 // TestToolCacheFollowsSettings: the tool is that of the settings in force, also after others were tried, and none once it is off.
 func TestToolCacheFollowsSettings(t *testing.T) {
 	s := fsm.NewState()
-	k := &toolCache{cfg: host.Config{DataDir: "/data"}, pg: pgmanager.Assemble(&host.Host{}), self: "a"}
+	k := &toolCache{pg: pgmanager.Assemble(&host.Host{Config: host.Config{DataDir: "/data"}}), self: "a"}
 	use := func(tool string) bool {
 		t.Helper()
 		s.Cluster.Settings.Backups.Tool = tool

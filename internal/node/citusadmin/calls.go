@@ -16,7 +16,6 @@ import (
 	"matriarch/internal/node/env"
 	"matriarch/internal/pgsql"
 	"matriarch/pgmanager"
-	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/transport/rpc"
 )
@@ -30,12 +29,12 @@ type Admin struct {
 }
 
 // NewPool returns a pool of superuser sessions with the servers of the cluster.
-func NewPool(e *env.Env, server *pgmanager.Instance, pg host.Config) *citus.Pool {
+func NewPool(e *env.Env, pg *pgmanager.Instance) *citus.Pool {
 	return citus.NewPool(metadata.Config{
-		User: pg.Superuser, Password: server.Sessions.SuperuserPassword,
-		TLS: server.Host.TLSPaths(), Files: server.Host.Account.Do,
+		User: pg.Host.Superuser, Password: pg.Sessions.SuperuserPassword,
+		TLS: pg.Host.TLSPaths(), Files: pg.Host.Account.Do,
 		Security: func() pgconf.Security {
-			if !pg.TLS {
+			if !pg.Host.TLS {
 				return pgconf.Passwords
 			}
 			return pgconf.Security(e.LinkSecurity())
@@ -124,7 +123,8 @@ func selectDatabases(s *fsm.State, database string) ([]plan.Wanted, error) {
 	}
 	i := slices.IndexFunc(ws, func(w plan.Wanted) bool { return w.Database == database })
 	if i < 0 {
-		return nil, fmt.Errorf("there is no database %q: there are %s", database, strings.Join(s.Cluster.Settings.Databases, ", "))
+		return nil, fmt.Errorf("there is no database %q: there are %s",
+			database, strings.Join(s.Cluster.Settings.Databases, ", "))
 	}
 	return ws[i : i+1], nil
 }
@@ -168,7 +168,8 @@ func (adm *Admin) removeGroup(ctx context.Context, l *env.Leadership, g fsm.Grou
 	case errors.Is(err, citus.ErrHasShards): // The group has received shards meanwhile.
 		return errors.Join(err, adm.setRetired(ctx, g, false))
 	}
-	return fmt.Errorf("%w: the group is retired, and its rows go as soon as that is over: see 'matriarch citus status'", err)
+	return fmt.Errorf("%w: the group is retired, and its rows go as soon as that is over: see 'matriarch citus status'",
+		err)
 }
 
 func (adm *Admin) setRetired(ctx context.Context, g fsm.GroupID, retired bool) error {

@@ -77,7 +77,8 @@ func (dc *Disconnector) Run(ctx context.Context) error {
 func (dc *Disconnector) disconnect(addrs []netip.AddrPort) time.Duration {
 	closed, err := dc.pg.Host.Postmaster.Disconnect(addrs)
 	if err != nil {
-		dc.Log.Warn("sessions may wait for a former primary until its host answers: stop its PostgreSQL or restart that host", "error", err)
+		dc.Log.Warn("sessions may wait for a former primary until its host answers: "+
+			"stop its PostgreSQL or restart that host", "error", err)
 		return disconnectPeriod
 	}
 	if closed > 0 {

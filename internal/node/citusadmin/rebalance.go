@@ -35,7 +35,8 @@ func (adm *Admin) RebalanceAfterJoin(ctx context.Context) error {
 		case err == nil:
 			adm.Log.Info("shards move to the new group", "group", adm.Config.Node.Group, "jobs", job)
 		case time.Since(st.ModTime()) > registrationTimeout:
-			adm.Log.Error("the rebalance asked for at the join was given up: start it with 'matriarch citus rebalance'", "error", err)
+			adm.Log.Error("the rebalance asked for at the join was given up: start it with 'matriarch citus rebalance'",
+				"error", err)
 		default:
 			adm.Log.Debug("not rebalanced yet", "error", err)
 			continue

@@ -21,7 +21,6 @@ import (
 	"matriarch/internal/node/env"
 	"matriarch/internal/peer"
 	"matriarch/pgmanager"
-	"matriarch/pgmanager/host"
 	"matriarch/transport"
 	"matriarch/transport/rpc"
 )
@@ -47,18 +46,19 @@ func NewForArbiter(e *env.Env) *Manager {
 }
 
 // New returns the Manager of a database node, and registers its handlers. Call Keeper.Ensure before PostgreSQL starts.
-func New(e *env.Env, server *pgmanager.Instance, pg host.Config, onPasswordChange func()) *Manager {
-	m := &Manager{Env: e, pg: server, onPasswordChange: onPasswordChange}
-	c := m.Config.Certificates
+func New(e *env.Env, pg *pgmanager.Instance, onPasswordChange func()) *Manager {
+	m := &Manager{Env: e, pg: pg, onPasswordChange: onPasswordChange}
+	c, server := m.Config.Certificates, pg.Host
 	cfg := certificates.Config{
-		Dir: m.Dir, Self: m.Self, TLS: m.TLS, Host: pg.Address, Hosts: ServerNames(m.Config),
-		Super: pg.Superuser, Repl: pg.ReplicationUser, Life: c.Lifetime, Removed: m.removedNodes, Log: m.Log,
+		Dir: m.Dir, Self: m.Self, TLS: m.TLS, Host: server.Address, Hosts: ServerNames(m.Config),
+		Super: server.Superuser, Repl: server.ReplicationUser, Life: c.Lifetime, Removed: m.removedNodes, Log: m.Log,
 		Own: certificates.Own{CertFile: c.CertFile, KeyFile: c.KeyFile, CAFile: c.CAFile},
 	}
-	if pg.TLS {
-		cfg.Postgres, cfg.Reload = m.pg.Credentials, m.pg.Applier.Reload
+	if server.TLS {
+		cfg.Postgres, cfg.Reload = pg.Credentials, pg.Applier.Reload
 	} else {
-		m.Log.Warn("the server keeps the certificates that postgresql.parameters names: this server is no part of postgresql_tls until they are removed there")
+		m.Log.Warn("the server keeps the certificates that postgresql.parameters names: " +
+			"this server is no part of postgresql_tls until they are removed there")
 	}
 	m.Keeper = certificates.New(cfg)
 	admin.Certificates.Handle(e.Router, m.describeCertificates)
@@ -151,7 +151,9 @@ func CheckNoSecrets(dir identity.Dir) error {
 		return err
 	})
 	if err == nil {
-		return fmt.Errorf("node.arbiter: this host has the cluster's secrets (%s), which an arbiter must not have: remove node.arbiter from the configuration, or 'matriarch remove' the node, empty %s and join with --arbiter", dir.CAKeyFile(), dir)
+		return fmt.Errorf("node.arbiter: this host has the cluster's secrets (%s), which an arbiter must not have: "+
+			"remove node.arbiter from the configuration, or 'matriarch remove' the node, empty %s and join with "+
+			"--arbiter", dir.CAKeyFile(), dir)
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("look for the cluster's secrets, which an arbiter must not have: %w", err)
 	}

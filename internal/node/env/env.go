@@ -74,7 +74,7 @@ func (e *Env) LastSeen(s *fsm.State) map[fsm.NodeID]time.Duration {
 }
 
 // CatchUp waits until this node's copy of the state has been up to date at least once since the start. Until then the
-// node may still be replaying old entries of the Raft log.
+// node may still be replaying old entries of the Raft log. It fails only if ctx ends.
 func (e *Env) CatchUp(ctx context.Context) error {
 	return poll.Until(ctx, time.Second, func() (bool, error) {
 		if !e.caughtUp.Load() {

@@ -45,7 +45,8 @@ func (p *Port) invite(ctx context.Context, from transport.Peer, r admin.PageRequ
 	}
 	cfg, err := p.https.GetConfigForClient(nil)
 	if err != nil {
-		return link, rpc.Refusef("a login needs HTTPS, and this node has no certificate for it: name another node, or set api.cert_file (%v)", err)
+		return link, rpc.Refusef("a login needs HTTPS, and this node has no certificate for it: "+
+			"name another node, or set api.cert_file (%v)", err)
 	}
 	code := p.page.IssueLoginCode(ctx, ui.Requester{Node: fsm.NodeID(from.NodeID), IsArbiter: from.IsArbiter}, r)
 	return admin.PageLink{

@@ -128,7 +128,8 @@ func apiCredentials(a config.API) (c api.Credentials, err error) {
 			return c, fmt.Errorf("api.token_file: %w", err)
 		}
 		if len(c.Token) < minTokenLength {
-			return c, fmt.Errorf("api.token_file: the token has %d characters, at least %d are needed", len(c.Token), minTokenLength)
+			return c, fmt.Errorf("api.token_file: the token has %d characters, at least %d are needed",
+				len(c.Token), minTokenLength)
 		}
 	}
 	if a.PasswordFile != "" {

@@ -23,35 +23,23 @@ func (m *Member) identify(_ context.Context, from transport.Peer, _ rpc.None) (p
 	return peer.Identity{Process: processID, CallerAddress: m.State().Nodes[fsm.NodeID(from.NodeID)].Peer}, nil
 }
 
-func askIdentity(ctx context.Context, client *transport.Client, id fsm.NodeID, addr string) (peer.Identity, error) {
-	return peer.Identify.Send(ctx, rpc.Client{Client: client}, fsm.Node{ID: id, Peer: addr}, rpc.None{})
+// askIdentity bypasses the router, which would answer a call for this node's id itself.
+func (m *Member) askIdentity(ctx context.Context, id fsm.NodeID, addr string) (peer.Identity, error) {
+	return peer.Identify.Send(ctx, rpc.Client{Client: m.Client}, fsm.Node{ID: id, Peer: addr}, rpc.None{})
 }
 
-// checkNotDuplicate returns ErrDuplicate if another process answers as this node at addr, which is the address that the
+// CheckNotDuplicate returns ErrDuplicate if another process answers as this node at addr, which is the address that the
 // cluster has for this node. If no process answers there, the node has moved.
-func (m *Member) checkNotDuplicate(ctx context.Context, client *transport.Client, addr string) error {
+func (m *Member) CheckNotDuplicate(ctx context.Context, addr string) error {
 	if addr == "" || addr == m.Config.Listen { // The advertised address proves nothing: a copy has the same one.
 		return nil
 	}
-	if answer, err := askIdentity(ctx, client, m.Self.NodeID, addr); err == nil && answer.Process != processID {
+	if answer, err := m.askIdentity(ctx, m.Self.NodeID, addr); err == nil && answer.Process != processID {
 		return fmt.Errorf("%w: node %s (id %s) is already alive at another address, %s. To add this host as a new "+
 			"node, put %s and its configuration file aside, and run 'matriarch join' with another name. "+
 			"To move the node here, stop it at %[4]s first", ErrDuplicate, m.Self.Name, m.Self.NodeID, addr, m.Dir)
 	}
 	return nil
-}
-
-// CheckNotDuplicateAtStart runs before the node opens its Raft log or starts PostgreSQL, so that a copy neither votes
-// nor confirms commits beside the original.
-func (m *Member) CheckNotDuplicateAtStart(ctx context.Context) error {
-	identity, err := m.Dir.TLS()
-	if err != nil {
-		return err
-	}
-	network := transport.TCP{Source: transport.SourceOf(m.Config.Listen)}
-	client := transport.NewClient(&transport.Dialer{Network: network, Identity: identity})
-	defer client.Close()
-	return m.checkNotDuplicate(ctx, client, m.KnownPeers()[m.Self.NodeID])
 }
 
 // WatchForDuplicate returns ErrDuplicate if the cluster knows this node under another address at which it is alive.
@@ -63,7 +51,7 @@ func (m *Member) WatchForDuplicate(ctx context.Context) error {
 		if silence := m.Consensus.Status().LastContact; silence < 0 || silence >= maxLeaderSilence {
 			addr = m.askOwnAddress(ctx)
 		}
-		if err := m.checkNotDuplicate(ctx, m.Client, addr); err != nil {
+		if err := m.CheckNotDuplicate(ctx, addr); err != nil {
 			return err
 		}
 	}
@@ -76,7 +64,7 @@ func (m *Member) askOwnAddress(ctx context.Context) string {
 		if id == m.Self.NodeID {
 			continue
 		}
-		if answer, err := askIdentity(ctx, m.Client, id, addr); err == nil {
+		if answer, err := m.askIdentity(ctx, id, addr); err == nil {
 			return answer.CallerAddress
 		}
 	}

@@ -109,7 +109,7 @@ func (m *Member) announceSelf(ctx context.Context, s *fsm.State) bool {
 	if isSameNode(have, want) {
 		return true
 	}
-	if m.checkNotDuplicate(ctx, m.Client, have.Peer) != nil {
+	if m.CheckNotDuplicate(ctx, have.Peer) != nil {
 		return true // The address stays with the original, and WatchForDuplicate ends this process.
 	}
 	pctx, cancel := context.WithTimeout(ctx, 10*time.Second)

@@ -86,7 +86,8 @@ func checkPrimary(
 		return decide.Probe{Text: text}, nil
 	}
 	if late := time.Since(began) - probeTimeout; late > maxStall {
-		return decide.Probe{}, fmt.Errorf("probe the primary: this host stood still for %d ms and cannot tell", late.Milliseconds())
+		return decide.Probe{}, fmt.Errorf("probe the primary: this host stood still for %d ms and cannot tell",
+			late.Milliseconds())
 	}
 	isClosed := errors.Is(err, syscall.ECONNREFUSED)
 	return decide.Probe{Dead: true, Closed: isClosed, Text: "its port: " + describeNetError(err)}, nil

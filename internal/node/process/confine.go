@@ -55,7 +55,7 @@ func rootPlaces(cfg config.Config, configFile string) account.Places {
 		if uid, err := account.Decides(file); err == nil && uid == 0 {
 			p.Read = append(p.Read, filepath.Dir(file), filepath.Dir(resolveTrusted(file)))
 		} else if account.CheckOnlyRootCanChange(filepath.Dir(file)) == nil {
-			// A file of root's may replace the present one.
+			// A file that root owns may replace the present file later.
 			p.Read = append(p.Read, filepath.Dir(file))
 		}
 	}

@@ -15,7 +15,7 @@ import (
 
 // Proxy is a node's proxy with the source of its targets.
 type Proxy struct {
-	proxy   *proxy.Proxy
+	*proxy.Proxy
 	targets *targets
 }
 
@@ -42,14 +42,11 @@ func Open(e *env.Env, failsafe func() agent.Failsafe) (*Proxy, error) {
 // Start serves clients in goroutines of g until ctx ends.
 func (p *Proxy) Start(ctx context.Context, g *errgroup.Group) {
 	g.Go(func() error { return p.targets.run(ctx) })
-	g.Go(func() error { return p.proxy.Run(ctx) })
+	g.Go(func() error { return p.Run(ctx) })
 }
 
 // OnStateChange has the proxy recompute its targets. It does not block.
 func (p *Proxy) OnStateChange() { p.targets.onStateChange() }
-
-// Stats returns the counters of the listeners.
-func (p *Proxy) Stats() []proxy.ListenerStats { return p.proxy.Stats() }
 
 func proxyListeners(p config.Proxy) []proxy.Listener {
 	var out []proxy.Listener

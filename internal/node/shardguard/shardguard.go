@@ -1,4 +1,4 @@
-// Package shardguard keeps every step that discards a server away from shards that Citus needs (decision 90).
+// Package shardguard refuses every step that would discard a server with shards that Citus still needs (decision 90).
 package shardguard
 
 import (
@@ -28,25 +28,23 @@ type Guard struct {
 	Postgres agent.LocalReader
 }
 
-// Wrap returns a Rebuilder that calls CheckLocalData before every rewind and clone.
-func (n *Guard) Wrap(r agent.Rebuilder) agent.Rebuilder { return guardedRebuilder{r, n} }
-
-type guardedRebuilder struct {
+// Rebuilder calls Guard.CheckLocalData before every rewind and clone.
+type Rebuilder struct {
 	agent.Rebuilder
-	guard *Guard
+	Guard *Guard
 }
 
 // Rewind implements agent.Rebuilder.
-func (g guardedRebuilder) Rewind(ctx context.Context, from agent.RebuildSource, fork fsm.LSN) error {
-	if err := g.guard.CheckLocalData(ctx); err != nil {
+func (g Rebuilder) Rewind(ctx context.Context, from agent.RebuildSource, fork fsm.LSN) error {
+	if err := g.Guard.CheckLocalData(ctx); err != nil {
 		return err
 	}
 	return g.Rebuilder.Rewind(ctx, from, fork)
 }
 
 // Clone implements agent.Rebuilder.
-func (g guardedRebuilder) Clone(ctx context.Context, from agent.RebuildSource, opts agent.CloneOptions) error {
-	if err := g.guard.CheckLocalData(ctx); err != nil {
+func (g Rebuilder) Clone(ctx context.Context, from agent.RebuildSource, opts agent.CloneOptions) error {
+	if err := g.Guard.CheckLocalData(ctx); err != nil {
 		return err
 	}
 	return g.Rebuilder.Clone(ctx, from, opts)

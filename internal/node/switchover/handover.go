@@ -45,7 +45,8 @@ func (h *Handover) Run(ctx context.Context) {
 		}
 	}
 	if err := h.drain(ctx); err != nil {
-		h.Log.Info("stopping while still in the synchronous set: commits may wait until it counts as missing", "error", err)
+		h.Log.Info("stopping while still in the synchronous set: commits may wait until it counts as missing",
+			"error", err)
 	}
 }
 

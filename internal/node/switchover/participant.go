@@ -57,7 +57,8 @@ func (p participant) awaitPosition(ctx context.Context, to fsm.LSN) (why string,
 		o = p.pg.Monitor.Observe(wait)
 		return o.Position >= to || o.ReplayPaused, nil
 	}) != nil {
-		return fmt.Sprintf("has not received its primary's WAL up to %s within %s: check its walreceiver, its disk and the network", to, receiveTimeout), ctx.Err()
+		return fmt.Sprintf("has not received its primary's WAL up to %s within %s: "+
+			"check its walreceiver, its disk and the network", to, receiveTimeout), ctx.Err()
 	}
 	if why = o.ReplayWaits; !o.ReplayPaused {
 		why, err = p.awaitReplay(ctx, o.Position)

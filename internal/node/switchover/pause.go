@@ -19,10 +19,12 @@ import (
 // some seconds after each change of a primary.
 const metadataSyncTimeout = 30 * time.Second
 
+func (pl Planner) usesCitus(s *fsm.State) bool { return pl.Citus != nil && s.Cluster.Settings.Citus }
+
 // checkPause returns an error if the clients of the cluster cannot be paused for a change in group g. Without Citus it
 // does nothing.
 func (pl Planner) checkPause(ctx context.Context, term uint64, s *fsm.State, g fsm.Group) error {
-	if pl.Citus == nil || !s.Cluster.Settings.Citus {
+	if !pl.usesCitus(s) {
 		return nil
 	}
 	ws, err := plan.WantAll(s)
@@ -53,7 +55,7 @@ func (pl Planner) checkPause(ctx context.Context, term uint64, s *fsm.State, g f
 // checkBlockers returns an error that names the sessions which would block a pause for a change in group g.
 func (pl Planner) checkBlockers(ctx context.Context, s *fsm.State, g fsm.Group) error {
 	mode := pause.Mode(s.Cluster.Settings.CitusPause)
-	if pl.Citus == nil || !s.Cluster.Settings.Citus || mode == pause.ModeOff {
+	if !pl.usesCitus(s) || mode == pause.ModeOff {
 		return nil
 	}
 	ws, err := plan.WantAll(s)
@@ -66,7 +68,7 @@ func (pl Planner) checkBlockers(ctx context.Context, s *fsm.State, g fsm.Group) 
 // Pause implements leader.Planner. It makes clients wait for a lock on pg_dist_node.
 func (pl Planner) Pause(ctx context.Context, term uint64, s *fsm.State, g fsm.Group) (leader.Pause, error) {
 	mode := pause.Mode(s.Cluster.Settings.CitusPause)
-	if pl.Citus == nil || !s.Cluster.Settings.Citus || mode == pause.ModeOff {
+	if !pl.usesCitus(s) || mode == pause.ModeOff {
 		return nil, nil
 	}
 	ws, err := plan.WantAll(s)
@@ -116,12 +118,16 @@ func (h clientPause) Resume(ctx context.Context, s *fsm.State) error {
 		return err
 	}
 	if err := h.planner.WaitOpen(ctx, s, h.group); err != nil {
-		h.planner.Log.Warn("resuming clients, although the new primary may not accept them yet", "group", int(h.group), "error", err)
+		h.planner.Log.Warn("resuming clients, although the new primary may not accept them yet",
+			"group", int(h.group), "error", err)
 	}
 	t, err := h.Pause.Resume(ctx, ws)
-	h.planner.Log.Info("pause over", "lock", t.Lock.String(), "rows", t.Rows.String(), "write", t.Write.String(), "held", t.Held.String())
+	h.planner.Log.Info("pause over",
+		"lock", t.Lock.String(), "rows", t.Rows.String(), "write", t.Write.String(), "held", t.Held.String())
 	return err
 }
+
+var errAbortedDuringMoves = errors.New("it was given up while shards moved")
 
 // movesInterval is how often awaitMoves checks for shard moves. Each check opens a session.
 const movesInterval = 500 * time.Millisecond
@@ -134,7 +140,7 @@ func (pl Planner) awaitMoves(ctx context.Context, g fsm.Group) error {
 	for {
 		s := pl.State()
 		if op := s.Groups[g.ID].Op; op == nil || op.ID != g.Op.ID {
-			return errors.New("it was given up while shards moved")
+			return errAbortedDuringMoves
 		}
 		moving, err := pl.listMoves(ctx, s)
 		if err == nil && len(moving) == 0 {

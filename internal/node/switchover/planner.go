@@ -34,7 +34,7 @@ func (pl Planner) Check(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 		s = pl.State()
 		g = s.Groups[g.ID]
 		if g.Op == nil {
-			return "", errors.New("it was given up while shards moved")
+			return "", errAbortedDuringMoves
 		}
 	}
 	to := g.Lease.Holder
@@ -102,11 +102,18 @@ func (pl Planner) checkpointBoth(ctx context.Context, s *fsm.State, holder, to f
 	defer cancel(nil)
 	go pl.cancelOnSilence(ctx, cancel, s, holder, to)
 	g, gctx := errgroup.WithContext(ctx)
-	g.Go(func() (err error) { from, err = pl.requestCheckpoint(gctx, s.Nodes[holder]); return err })
-	g.Go(func() (err error) { cand, err = pl.requestCheckpoint(gctx, s.Nodes[to]); return err })
+	request := func(id fsm.NodeID, at *peer.Position) (err error) {
+		if *at, err = peer.Checkpoint.Send(gctx, pl.Router, s.Nodes[id], rpc.None{}); err != nil {
+			return fmt.Errorf("have %s write its dirty pages out: %w; "+
+				"if it is just restarting, try again in a few seconds", s.Nodes[id].Name, err)
+		}
+		return nil
+	}
+	g.Go(func() error { return request(holder, &from) })
+	g.Go(func() error { return request(to, &cand) })
 	if err := g.Wait(); err != nil {
-		if silent, ok := errors.AsType[silentError](context.Cause(ctx)); ok {
-			return silent
+		if cause := context.Cause(ctx); errors.Is(cause, errSilent) {
+			return cause
 		}
 		return err
 	}
@@ -141,11 +148,7 @@ func (pl Planner) checkReplays(ctx context.Context, n fsm.Node, to fsm.LSN) erro
 // minutes, but the agent keeps sending keepalives.
 const maxSilence = 5 * decide.AliveWithin
 
-type silentError struct{ name string }
-
-func (e silentError) Error() string {
-	return fmt.Sprintf("%s has sent nothing for %s", e.name, maxSilence)
-}
+var errSilent = errors.New("has sent nothing")
 
 // cancelOnSilence cancels ctx as soon as one of the nodes has sent no keepalive for maxSilence.
 func (pl Planner) cancelOnSilence(
@@ -155,20 +158,12 @@ func (pl Planner) cancelOnSilence(
 		heard := pl.LastSeen(s)
 		for _, id := range nodes {
 			if ago, known := heard[id]; known && ago > maxSilence {
-				cancel(silentError{s.Name(id)})
+				cancel(fmt.Errorf("%s %w for %s", s.Name(id), errSilent, maxSilence))
 				return true, nil
 			}
 		}
 		return false, nil
 	})
-}
-
-func (pl Planner) requestCheckpoint(ctx context.Context, n fsm.Node) (peer.Position, error) {
-	at, err := peer.Checkpoint.Send(ctx, pl.Router, n, rpc.None{})
-	if err != nil {
-		return at, fmt.Errorf("have %s write its dirty pages out: %w; if it is just restarting, try again in a few seconds", n.Name, err)
-	}
-	return at, nil
 }
 
 // WaitOpen waits until the group's primary accepts clients. The state shows the primary as open slightly earlier.
@@ -200,7 +195,8 @@ func (pl Planner) DryRun(ctx context.Context, q admin.SwitchQuestion) (fsm.NodeI
 	case g.Op != nil:
 		return "", fmt.Errorf("a %s asked for by %s is under way", g.Op.Kind, g.Op.By)
 	case g.Maintenance != nil:
-		return "", fmt.Errorf("group %d is under maintenance: end it first (matriarch maintenance end --group %d)", q.Group, q.Group)
+		return "", fmt.Errorf("group %d is under maintenance: end it first (matriarch maintenance end --group %[1]d)",
+			q.Group)
 	}
 	to, err := pl.chooseCandidate(ctx, s, g, q.To)
 	switch {
