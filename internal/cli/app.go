@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"regexp"
@@ -91,9 +92,7 @@ func newApp(f *cmdutil.Factory) *cli.App {
 				Name: "config", Usage: "the node's configuration `FILE`", Value: defaultConfigFile,
 				EnvVars: []string{"MATRIARCH_CONFIG"},
 			},
-			&cli.StringFlag{
-				Name: "context", Usage: "work as a user on the cluster that 'matriarch login' saved as `NAME`",
-			},
+			cmdutil.StringFlag("context", "work as a user on the cluster that 'matriarch login' saved as `NAME`"),
 			&cli.StringFlag{
 				Name: "output", Aliases: []string{"o"}, Usage: "print in this `FORMAT`: table, json or yaml",
 				Value: "table",
@@ -101,9 +100,11 @@ func newApp(f *cmdutil.Factory) *cli.App {
 			&cli.StringFlag{Name: "color", Usage: "`WHEN` to colour troubles: auto, always or never", Value: "auto"},
 		},
 		Commands: slices.Concat(
-			access.Commands(f), backup.Commands(f), citus.Commands(f), config.Commands(f), host.Commands(f),
-			inspect.Commands(f), operate.Commands(f),
-			[]*cli.Command{demoCommand(f), completionCommand(f), manpageCommand(f)},
+			inCategory("Change",
+				access.Commands(f), backup.Commands(f), citus.Commands(f), config.Commands(f), operate.Commands(f)),
+			inCategory("Look", inspect.Commands(f), []*cli.Command{completionCommand(f), manpageCommand(f)}),
+			inCategory("Make and run nodes", host.Commands(f)),
+			[]*cli.Command{demoCommand(f)},
 		),
 		Before: checkGlobalFlags,
 		Action: func(c *cli.Context) error {
@@ -129,12 +130,18 @@ func newApp(f *cmdutil.Factory) *cli.App {
 	}
 	slices.SortFunc(app.Commands, func(a, b *cli.Command) int { return strings.Compare(a.Name, b.Name) })
 	for _, command := range app.Commands {
-		if command.Category == "" {
-			command.Category = "Make and run nodes"
-		}
 		prepareCommand(f, app, command)
 	}
 	return app
+}
+
+// inCategory joins families of commands, and lists each command under the heading of the help, unless it has its own.
+func inCategory(heading string, families ...[]*cli.Command) []*cli.Command {
+	commands := slices.Concat(families...)
+	for _, command := range commands {
+		command.Category = cmp.Or(command.Category, heading)
+	}
+	return commands
 }
 
 func checkGlobalFlags(c *cli.Context) error {

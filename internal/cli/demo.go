@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -26,7 +27,7 @@ func demoCommand(f *cmdutil.Factory) *cli.Command {
 			"a whole coordinator node, counts, and leaves nothing behind. " +
 			"Exit code 1 if a single acknowledged write is missing.\n" +
 			"Example:\n   matriarch demo\n   matriarch demo up && matriarch demo kill work1-1",
-		Flags:  demoFlags(&cli.BoolFlag{Name: "keep", Usage: "leave the nodes running at the end"}),
+		Flags:  demoFlags(cmdutil.BoolFlag("keep", "leave the nodes running at the end")),
 		Before: cmdutil.RefuseContext,
 		Action: withDemo(f, func(c *cli.Context, d *demo.Demo) error {
 			if c.Args().First() != "" {
@@ -44,9 +45,7 @@ func demoClusterCommands(f *cmdutil.Factory) []*cli.Command {
 			Name: "up", Usage: "start all nodes and wait until they are healthy",
 			Description: "Makes the nodes by the same commands that real hosts use.\nExample:\n" +
 				"   matriarch demo up --dir /var/tmp/demo",
-			Flags: demoFlags(&cli.BoolFlag{
-				Name: "keep", Usage: "start the nodes that are in the directory already",
-			}),
+			Flags: demoFlags(cmdutil.BoolFlag("keep", "start the nodes that are in the directory already")),
 			Action: withDemo(f, func(c *cli.Context, d *demo.Demo) error {
 				return startDemo(c.Context, f, d, c.Bool("keep"))
 			}),
@@ -55,9 +54,7 @@ func demoClusterCommands(f *cmdutil.Factory) []*cli.Command {
 			Name: "down", Usage: "end all nodes and remove their directory",
 			Description: "Kills whatever runs. With --keep it stops everything cleanly and leaves the files.\n" +
 				"Example:\n   matriarch demo down",
-			Flags: demoFlags(&cli.BoolFlag{
-				Name: "keep", Usage: "stop cleanly and keep the files, for 'up --keep'",
-			}),
+			Flags: demoFlags(cmdutil.BoolFlag("keep", "stop cleanly and keep the files, for 'up --keep'")),
 			Action: withDemo(f, func(c *cli.Context, d *demo.Demo) error {
 				return d.Down(c.Context, c.Bool("keep"))
 			}),
@@ -102,9 +99,7 @@ func demoNodeCommands(f *cmdutil.Factory) []*cli.Command {
 			Description: "Kills everything of the node in one go: " +
 				"agent, sentinel, postmaster and all its processes.\n" +
 				"Example:\n   matriarch demo kill work1-1\n   matriarch demo kill work1-1 --only postmaster",
-			Flags: demoFlags(&cli.StringFlag{
-				Name: "only", Usage: "kill one process: `agent`, sentinel or postmaster",
-			}),
+			Flags: demoFlags(cmdutil.StringFlag("only", "kill one process: `agent`, sentinel or postmaster")),
 			Action: withDemo(f, func(c *cli.Context, d *demo.Demo) error {
 				return d.Kill(c.Args().First(), c.String("only"))
 			}),
@@ -116,20 +111,15 @@ func demoNodeCommands(f *cmdutil.Factory) []*cli.Command {
 func withDemo(f *cmdutil.Factory, action func(*cli.Context, *demo.Demo) error) cli.ActionFunc {
 	return func(c *cli.Context) error {
 		exe, err := os.Executable()
-		if err != nil {
-			return fmt.Errorf("demo: %w", err)
-		}
-		dir, err := filepath.Abs(c.String("dir"))
-		if err != nil {
+		dir, dirErr := filepath.Abs(c.String("dir"))
+		if err := cmp.Or(err, dirErr); err != nil {
 			return fmt.Errorf("demo: %w", err)
 		}
 		out := f.Out
 		if !f.IsTable() {
 			out = f.Err // Standard output takes only the result.
 		}
-		ctx, stop := cmdutil.CancelOnInterrupt(c.Context)
-		defer stop()
-		c.Context = ctx
+		c.Context = f.CancelOnInterrupt(c.Context)
 		return action(c, demo.New(demo.Config{
 			Dir: dir, Exe: exe, PGBin: c.String("pg-bin"), Out: tty.Of(out).Writer,
 			List: func(w io.Writer, cluster view.Cluster) { render.List(tty.Of(w).Colored(f.Color), cluster) },
@@ -154,7 +144,7 @@ func showDemo(ctx context.Context, f *cmdutil.Factory, d *demo.Demo) error {
 	if err != nil {
 		return err
 	}
-	return f.Print(nodes, func(w io.Writer) { renderDemo(w, nodes) })
+	return f.Print(nodes, func(w tty.Stream) { renderDemo(w, nodes) })
 }
 
 func demoFlags(more ...cli.Flag) []cli.Flag {
@@ -181,7 +171,7 @@ var demoHeader = []string{
 	"Group", "Node", "PostgreSQL", "API", "Agent", "Sentinel", "Postmaster", "Role", "State", "Directory",
 }
 
-func renderDemo(w io.Writer, nodes []demo.NodeStatus) {
+func renderDemo(w tty.Stream, nodes []demo.NodeStatus) {
 	var rows [][]string
 	for _, n := range nodes {
 		rows = append(rows, []string{
@@ -189,7 +179,7 @@ func renderDemo(w io.Writer, nodes []demo.NodeStatus) {
 			pidText(n.Pids.Sentinel), pidText(n.Pids.Postmaster), n.Role, n.State, n.Dir,
 		})
 	}
-	render.Grid(w, "", demoHeader, rows, 0, "Group", "Agent", "Sentinel", "Postmaster")
+	render.Grid(w, demoHeader, rows, "Group", "Agent", "Sentinel", "Postmaster")
 	fmt.Fprintln(w, "On the address of every node: port 6433 leads clients to the coordinator's primary, "+
 		"6434 to any worker's, 6435 to the coordinator's standbys.")
 }
@@ -209,7 +199,7 @@ func measureDemo(ctx context.Context, f *cmdutil.Factory, d *demo.Demo, runs int
 	if err != nil {
 		return err
 	}
-	return f.Print(m, func(w io.Writer) {
+	return f.Print(m, func(w tty.Stream) {
 		fmt.Fprintf(w, "Medians of %d runs:\n", m.Runs)
 		render.Pairs(w,
 			"write gap, worker postmaster killed", fmt.Sprintf("%d ms", m.WorkerPostmaster),

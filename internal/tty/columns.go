@@ -6,21 +6,21 @@ import (
 	"strings"
 )
 
-// Column is one that a table of Ts can have.
+// Column describes one column of a table whose rows are values of T.
 type Column[T any] struct {
 	Header      string
-	From, Below int // the widths of terminals that show it unasked; 0: no limit
+	From, Below int // the terminal widths at which the column is shown by default; 0 is no limit
 	Right       bool
 	Cell        func(T) string
 }
 
-// Name is what the user calls the column.
+// Name returns the name by which the user selects the column.
 func (c Column[T]) Name() string { return strings.ReplaceAll(strings.ToLower(c.Header), " ", "_") }
 
 // Columns are the columns of one table.
 type Columns[T any] []Column[T]
 
-// Names lists their names.
+// Names returns the names of the columns.
 func (cs Columns[T]) Names() (names []string) {
 	for _, c := range cs {
 		names = append(names, c.Name())
@@ -28,11 +28,13 @@ func (cs Columns[T]) Names() (names []string) {
 	return names
 }
 
-// Pick returns the columns that are named, or else those for the width. A pipe has any width.
+// Pick returns the named columns, or the default ones for the width if names is empty. Width 0 is unlimited.
 func (cs Columns[T]) Pick(names []string, width int) (out Columns[T]) {
 	if len(names) == 0 {
 		width = cmp.Or(width, 1<<16)
-		return slices.DeleteFunc(slices.Clone(cs), func(c Column[T]) bool { return width < c.From || c.Below > 0 && width >= c.Below })
+		return slices.DeleteFunc(slices.Clone(cs), func(c Column[T]) bool {
+			return width < c.From || c.Below > 0 && width >= c.Below
+		})
 	}
 	for _, name := range names {
 		if i := slices.Index(cs.Names(), name); i >= 0 {
@@ -42,7 +44,10 @@ func (cs Columns[T]) Pick(names []string, width int) (out Columns[T]) {
 	return out
 }
 
-// Row is the row of one value.
+// For returns the columns that the user chose for the stream, or else those for its width.
+func (cs Columns[T]) For(s Stream) Columns[T] { return cs.Pick(s.Columns, s.Width) }
+
+// Row returns the cells of one value.
 func (cs Columns[T]) Row(v T) (r Row) {
 	for _, c := range cs {
 		r.Cells = append(r.Cells, c.Cell(v))
@@ -50,7 +55,7 @@ func (cs Columns[T]) Row(v T) (r Row) {
 	return r
 }
 
-// Table has a row for each value.
+// Table returns a table with a row for each value.
 func (cs Columns[T]) Table(values ...T) (t Table) {
 	for _, c := range cs {
 		if t.Header = append(t.Header, c.Header); c.Right {

@@ -24,19 +24,20 @@ const (
 type Page interface {
 	// Draw writes the head, which stays in sight, and the body, which scrolls. It returns the last line.
 	Draw(head, body Stream) (foot string)
-	// Key takes a key that the Screen does not use, and reports whether another body is shown now.
+	// Key handles a key that the Screen does not use, and reports whether the body has been replaced.
 	Key(key string) bool
 }
 
-// Screen is a whole terminal. It scrolls, and ends with q or Ctrl-C. It does not capture the mouse, so text can be selected.
+// Screen shows a Page on the whole terminal. It handles scrolling, and ends with q or Ctrl-C. It does not capture the
+// mouse, so text can be selected.
 type Screen struct {
 	in, out *os.File
 	stream  Stream
 	top     int      // first line of the body that is in sight
 	drawn   []string // lines on the screen
 
-	mu     sync.Mutex
-	before *term.State // nil: the terminal is as it was found
+	mu           sync.Mutex
+	originalMode *term.State // the original mode; nil while the terminal is in that mode
 }
 
 // NewScreen returns nil unless both ends are a terminal that can move its cursor.
@@ -53,7 +54,7 @@ func (s *Screen) enter() (err error) {
 	s.Restore()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.before, err = term.MakeRaw(int(s.in.Fd())); err != nil {
+	if s.originalMode, err = term.MakeRaw(int(s.in.Fd())); err != nil {
 		return fmt.Errorf("set up the terminal: %w", err)
 	}
 	s.drawn = nil
@@ -61,19 +62,19 @@ func (s *Screen) enter() (err error) {
 	return nil
 }
 
-// Restore leaves the terminal as it was found. A goroutine that works beside Run defers it, in case it panics.
+// Restore resets the terminal to its original mode. A goroutine that runs beside Run defers it, in case it panics.
 func (s *Screen) Restore() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.before != nil {
+	if s.originalMode != nil {
 		fmt.Fprint(s.out, leaveScreen)
-		_ = term.Restore(int(s.in.Fd()), s.before) // fails only if the terminal is gone
-		s.before = nil
+		_ = term.Restore(int(s.in.Fd()), s.originalMode) // fails only if the terminal is gone
+		s.originalMode = nil
 	}
 }
 
-// Run shows a page until the user quits or ctx ends. It calls each of the updates, and draws the page again. The program must not read its
-// input afterwards: a read is still pending.
+// Run shows a page until the user quits or ctx ends. It calls each function from updates, and then redraws the page.
+// The program must not read its input afterwards, because a read is still pending.
 func (s *Screen) Run(ctx context.Context, p Page, updates <-chan func()) error {
 	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT)
 	defer stop()
@@ -83,7 +84,7 @@ func (s *Screen) Run(ctx context.Context, p Page, updates <-chan func()) error {
 	defer s.Restore()
 	err := s.enter()
 	keys := make(chan string)
-	go s.read(ctx, keys)
+	go s.readKeys(ctx, keys)
 	for err == nil {
 		s.draw(p)
 		select {
@@ -92,18 +93,18 @@ func (s *Screen) Run(ctx context.Context, p Page, updates <-chan func()) error {
 		case update := <-updates:
 			update()
 		case sig := <-signals:
-			err = s.signal(sig)
+			err = s.onSignal(sig)
 		case key, open := <-keys:
 			if !open || key == "q" || key == "\x03" {
 				return nil
 			}
-			err = s.key(p, key)
+			err = s.onKey(p, key)
 		}
 	}
 	return err
 }
 
-func (s *Screen) signal(sig os.Signal) error {
+func (s *Screen) onSignal(sig os.Signal) error {
 	switch sig {
 	case syscall.SIGTSTP:
 		s.Restore()
@@ -115,8 +116,8 @@ func (s *Screen) signal(sig os.Signal) error {
 	return nil
 }
 
-func (s *Screen) key(p Page, key string) error {
-	_, height := size(s.out)
+func (s *Screen) onKey(p Page, key string) error {
+	_, height := terminalSize(s.out)
 	switch key {
 	case "\x1a": // Ctrl-Z stops the whole job, as it does outside raw mode
 		s.Restore()
@@ -141,7 +142,7 @@ func (s *Screen) key(p Page, key string) error {
 
 var keyPattern = regexp.MustCompile(`(?s)\x1b[\[O][0-9;]*.|.`)
 
-func (s *Screen) read(ctx context.Context, keys chan<- string) {
+func (s *Screen) readKeys(ctx context.Context, keys chan<- string) {
 	defer close(keys)
 	buf := make([]byte, 256)
 	for {
@@ -170,19 +171,19 @@ func (s *Screen) draw(p Page) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.before != nil {
+	if s.originalMode != nil {
 		fmt.Fprint(s.out, b.String())
 		s.drawn = lines
 	}
 }
 
 func (s *Screen) layout(p Page) []string {
-	width, height := size(s.out)
+	width, height := terminalSize(s.out)
 	s.stream.Width, s.stream.Height = width, 0 // nothing scrolls away
 	var h, b strings.Builder
 	foot := p.Draw(s.stream.To(&h), s.stream.To(&b))
-	all := rows(h.String()+b.String(), width)
-	fixed := min(len(rows(h.String(), width)), height/2) // the rest of a long head scrolls, too
+	all := splitScreenRows(h.String()+b.String(), width)
+	fixed := min(len(splitScreenRows(h.String(), width)), height/2) // the rest of a long head scrolls, too
 	body, room := all[fixed:], height-1-fixed
 	s.top = max(min(s.top, len(body)-room), 0)
 	if below := len(body) - room - s.top; below > 0 {

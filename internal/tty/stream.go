@@ -1,5 +1,6 @@
-// Package tty fits text to a terminal: width, colour, tables, progress lines and a full screen. It knows nothing of clusters.
-// What goes into a pipe is never wrapped or cut, and has no escape sequence unless the user asks for colour.
+// Package tty fits text to a terminal: it provides wrapping, colour, tables, progress lines and a full-screen view, and
+// knows nothing about clusters. Output to a pipe is never wrapped or cut, and has no escape sequences unless the user
+// asks for colour.
 package tty
 
 import (
@@ -11,19 +12,19 @@ import (
 	"golang.org/x/term"
 )
 
-// Stream is a writer and what is known of its other end.
+// Stream is a writer with the properties of the terminal behind it.
 type Stream struct {
 	io.Writer
 
-	Width  int  // columns; 0: no terminal
+	Width  int  // in columns; 0 if the writer is not a terminal
 	Height int  // lines
 	Color  bool // styles are shown
 	Cursor bool // the cursor can be moved
 
-	Columns []string // that the user chose
+	Columns []string // the names of the table columns that the user chose
 }
 
-// Of examines a writer. A Stream stays as it is.
+// Of detects the terminal behind a writer. It returns a Stream unchanged.
 func Of(w io.Writer) Stream {
 	if s, ok := w.(Stream); ok {
 		return s
@@ -35,26 +36,26 @@ func Of(w io.Writer) Stream {
 	if !ok || !term.IsTerminal(int(f.Fd())) {
 		return Stream{Writer: w}
 	}
-	width, height := size(f)
+	width, height := terminalSize(f)
 	able := os.Getenv("TERM") != "dumb" && os.Getenv("TERM") != ""
 	return Stream{Writer: w, Width: width, Height: height, Cursor: able, Color: able && os.Getenv("NO_COLOR") == ""}
 }
 
-func size(f *os.File) (width, height int) {
+func terminalSize(f *os.File) (width, height int) {
 	width, height, err := term.GetSize(int(f.Fd()))
-	if err != nil || width <= 0 || height <= 0 { // a serial console does not tell
+	if err != nil || width <= 0 || height <= 0 { // A serial console reports no size.
 		return 80, 24
 	}
 	return width, height
 }
 
-// Colored applies the user's choice: always, never, or anything else for what Of found.
+// Colored applies the user's choice, "always" or "never". Any other value keeps the result of Of.
 func (s Stream) Colored(when string) Stream {
 	s.Color = when == "always" || s.Color && when != "never"
 	return s
 }
 
-// To is the same stream with another writer, such as a buffer.
+// To returns a stream with the same properties and another writer, such as a buffer.
 func (s Stream) To(w io.Writer) Stream {
 	s.Writer = w
 	return s
@@ -86,13 +87,16 @@ func (s Stream) Item(style Style, label, text string) {
 	}
 	room := 0
 	if s.Width > 0 {
-		room = max(s.Width-length(label), 10)
+		room = max(s.Width-displayWidth(label), 10)
 	}
 	for _, line := range wrap(text, room) {
 		s.println(style, label+line)
-		label = spaces(length(label))
+		label = spaces(displayWidth(label))
 	}
 }
+
+// PlainItem is Item without a style.
+func (s Stream) PlainItem(label, text string) { s.Item(Plain, label, text) }
 
 // Linef prints wrapped text. Each of its lines keeps its indentation.
 func (s Stream) Linef(format string, args ...any) {

@@ -8,7 +8,7 @@ import (
 	"github.com/jedib0t/go-pretty/v6/text"
 )
 
-// Table is rows under a header.
+// Table holds rows under a header.
 type Table struct {
 	Header []string
 	Right  []string // the headers of columns that are aligned right
@@ -16,7 +16,7 @@ type Table struct {
 	Rows   []Row
 }
 
-// Row is cells or, without any, a text across all columns.
+// Row holds the cells of a table's row. A row without cells shows Text across all columns.
 type Row struct {
 	Sign  string // stands before the cells, or the text
 	Cells []string
@@ -26,36 +26,40 @@ type Row struct {
 
 const gap = "  "
 
-// Table prints a table without borders, and cuts nothing. On a narrow terminal it wraps the widest cells. If that is not enough, it prints
-// a line for each cell, as psql's expanded display does.
+// Table prints a table without borders, and cuts nothing. On a narrow terminal it wraps the widest cells. If that is
+// not enough, it prints a line for each cell, as psql's expanded display does.
 func (s Stream) Table(t Table) {
 	widths, fits := t.fit(s.Width)
 	if fits {
-		s.row(t, Row{Cells: t.Header}, widths)
+		s.printRow(t, Row{Cells: t.Header}, widths)
 	}
 	for _, r := range t.Rows {
 		switch {
 		case r.Cells == nil:
 			s.Item(r.Style, r.Sign, r.Text)
 		case fits:
-			s.row(t, r, widths)
+			s.printRow(t, r, widths)
 		default:
-			s.record(t, r)
+			s.printExpandedRow(t, r)
 		}
 	}
 }
 
+// fit returns the widths of the columns, and false if the table does not fit even with wrapped cells.
 func (t Table) fit(width int) (widths []int, ok bool) {
 	widths, least := make([]int, len(t.Header)), make([]int, len(t.Header))
 	for _, r := range append([]Row{{Cells: t.Header}}, t.Rows...) {
 		for i, cell := range r.Cells {
 			for _, line := range wrap(cell, 0) {
-				widths[i] = max(widths[i], length(line))
-				for _, p := range phrase.FindAllString(line, -1) {
-					if p = strings.TrimSpace(p); strings.Contains(p, "'") || strings.HasPrefix(p, "matriarch ") { // a command may break, rather than the table
-						p = slices.MaxFunc(strings.Fields(p), func(a, b string) int { return length(a) - length(b) })
+				widths[i] = max(widths[i], displayWidth(line))
+				for _, p := range phrasePattern.FindAllString(line, -1) {
+					// It is better to break a command than to give up the table.
+					if p = strings.TrimSpace(p); strings.Contains(p, "'") || strings.HasPrefix(p, "matriarch ") {
+						p = slices.MaxFunc(strings.Fields(p), func(a, b string) int {
+							return displayWidth(a) - displayWidth(b)
+						})
 					}
-					least[i] = max(least[i], length(p))
+					least[i] = max(least[i], displayWidth(p))
 				}
 			}
 		}
@@ -79,9 +83,9 @@ func (t Table) fit(width int) (widths []int, ok bool) {
 	return widths, true
 }
 
-func pad(s string, width int) string { return s + spaces(width-length(s)) }
+func pad(s string, width int) string { return s + spaces(width-displayWidth(s)) }
 
-func (s Stream) row(t Table, r Row, widths []int) {
+func (s Stream) printRow(t Table, r Row, widths []int) {
 	cells, height := make([][]string, len(r.Cells)), 0
 	for i, cell := range r.Cells {
 		cells[i] = wrap(cell, widths[i])
@@ -94,7 +98,7 @@ func (s Stream) row(t Table, r Row, widths []int) {
 				parts[i] = lines[y]
 			}
 			if slices.Contains(t.Right, t.Header[i]) {
-				parts[i] = spaces(widths[i]-length(parts[i])) + parts[i]
+				parts[i] = spaces(widths[i]-displayWidth(parts[i])) + parts[i]
 			}
 			parts[i] = pad(parts[i], widths[i])
 		}
@@ -103,10 +107,10 @@ func (s Stream) row(t Table, r Row, widths []int) {
 	}
 }
 
-func (s Stream) record(t Table, r Row) {
+func (s Stream) printExpandedRow(t Table, r Row) {
 	width := 0
 	for _, h := range t.Header {
-		width = max(width, length(h))
+		width = max(width, displayWidth(h))
 	}
 	for i, cell := range r.Cells {
 		s.Item(r.Style, pad(r.Sign, t.Indent)+pad(t.Header[i], width)+gap, cell)
@@ -115,25 +119,24 @@ func (s Stream) record(t Table, r Row) {
 	s.println(Plain, "")
 }
 
-// Grid prints the cells of a table with borders, or as Table does if the terminal is too narrow for them. A rule separates rows that differ
-// in column separateBy; -1: none.
-func (s Stream) Grid(title string, t Table, separateBy int) {
+// Grid prints a table with borders, or as Table does if the terminal is too narrow for them. A line separates rows that
+// differ in the column whose header is separateBy, if there is such a column.
+func (s Stream) Grid(title string, t Table, separateBy string) {
 	g, style := table.NewWriter(), table.StyleDefault
 	style.Format.Header, style.Title.Format = text.FormatDefault, text.FormatDefault
 	g.SetStyle(style)
 	g.SetTitle("%s", printable(title))
 	g.AppendHeader(gridRow(t.Header))
+	key := slices.Index(t.Header, separateBy)
 	for i, r := range t.Rows {
-		if separateBy >= 0 && i > 0 && t.Rows[i-1].Cells[separateBy] != r.Cells[separateBy] {
+		if key >= 0 && i > 0 && t.Rows[i-1].Cells[key] != r.Cells[key] {
 			g.AppendSeparator()
 		}
 		g.AppendRow(gridRow(r.Cells))
 	}
 	var columns []table.ColumnConfig
-	for i, h := range t.Header {
-		if slices.Contains(t.Right, h) {
-			columns = append(columns, table.ColumnConfig{Number: i + 1, Align: text.AlignRight, AlignHeader: text.AlignRight})
-		}
+	for _, h := range t.Right {
+		columns = append(columns, table.ColumnConfig{Name: h, Align: text.AlignRight, AlignHeader: text.AlignRight})
 	}
 	g.SetColumnConfigs(columns)
 	if out := g.Render(); s.Width == 0 || text.LongestLineLen(out) <= s.Width {
@@ -144,10 +147,9 @@ func (s Stream) Grid(title string, t Table, separateBy int) {
 	s.Table(t)
 }
 
-func gridRow(cells []string) table.Row {
-	out := make(table.Row, 0, len(cells))
+func gridRow(cells []string) (row table.Row) {
 	for _, c := range cells {
-		out = append(out, printable(c))
+		row = append(row, printable(c))
 	}
-	return out
+	return row
 }

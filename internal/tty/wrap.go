@@ -7,11 +7,12 @@ import (
 	"github.com/jedib0t/go-pretty/v6/text"
 )
 
-func length(s string) int { return text.StringWidthWithoutEscSequences(s) }
+func displayWidth(s string) int { return text.StringWidthWithoutEscSequences(s) }
 
 func spaces(n int) string { return strings.Repeat(" ", max(n, 0)) }
 
-// printable replaces control characters: some text comes from logs and names that any client of PostgreSQL can write.
+// printable replaces control characters by spaces, because any client of PostgreSQL can choose text that appears in
+// logs and names.
 func printable(s string) string {
 	return strings.Map(func(r rune) rune {
 		if r != '\n' && isControl(r) {
@@ -22,26 +23,28 @@ func printable(s string) string {
 }
 
 var (
-	word = regexp.MustCompile(` *\S+`)
-	// phrase is a word, or what people copy or read as one: a command, a time, a number with its unit.
-	phrase = regexp.MustCompile(` *(?:\(?'[^' ][^']*'\S*|matriarch(?: +[\w=.-]+)+\S*|\d{4}-\d\d-\d\d \d\d:\d\d:\d\d \S+|\(?[\d.]+ (?:ms|s|min|h|[kMGT]?B)\b\S*|\S+)`)
+	wordPattern = regexp.MustCompile(` *\S+`)
+	// phrasePattern matches text that should stay on one line: a word, a command, a time, or a number with its unit.
+	phrasePattern = regexp.MustCompile(` *(?:\(?'[^' ][^']*'\S*|matriarch(?: +[\w=.-]+)+\S*|` +
+		`\d{4}-\d\d-\d\d \d\d:\d\d:\d\d \S+|\(?[\d.]+ (?:ms|s|min|h|[kMGT]?B)\b\S*|\S+)`)
 )
 
-// wrap breaks text into lines of at most width columns; 0: no limit. A longer word stays whole, so that a path can be copied.
+// wrap breaks text into lines of at most width columns, or only at newlines if width is 0. A longer word stays whole,
+// so that a path can be copied.
 func wrap(s string, width int) (lines []string) {
 	for paragraph := range strings.SplitSeq(printable(s), "\n") {
-		if width <= 0 || length(paragraph) <= width {
+		if width <= 0 || displayWidth(paragraph) <= width {
 			lines = append(lines, paragraph)
 			continue
 		}
 		line := ""
-		for _, p := range phrase.FindAllString(paragraph, -1) {
+		for _, p := range phrasePattern.FindAllString(paragraph, -1) {
 			parts := []string{p}
-			if length(strings.TrimSpace(p)) > width {
-				parts = word.FindAllString(p, -1)
+			if displayWidth(strings.TrimSpace(p)) > width {
+				parts = wordPattern.FindAllString(p, -1)
 			}
 			for _, part := range parts {
-				if line != "" && length(line+part) > width {
+				if line != "" && displayWidth(line+part) > width {
 					lines, line, part = append(lines, line), "", strings.TrimLeft(part, " ")
 				}
 				line += part
@@ -52,18 +55,18 @@ func wrap(s string, width int) (lines []string) {
 	return lines
 }
 
-// entry is a line of help with two columns, such as a flag and its meaning.
-var entry = regexp.MustCompile(`^ +\S.*?  +`)
+// helpEntryPattern matches the first column of a help line with two columns, such as a flag and its meaning.
+var helpEntryPattern = regexp.MustCompile(`^ +\S.*?  +`)
 
-// Help prints a help text that was written for any width. Meanings stay in their column, and a wrapped example is still one command.
+// Help wraps a help text to the terminal. Meanings stay in their column, and a wrapped example remains one command.
 func (s Stream) Help(help string) {
 	lines := strings.Split(strings.TrimSuffix(help, "\n"), "\n")
 	for i := 0; i < len(lines); i++ {
 		line := lines[i]
 		body := strings.TrimLeft(line, " ")
-		indent, label := spaces(len(line)-len(body)), entry.FindString(line)
+		indent, label := spaces(len(line)-len(body)), helpEntryPattern.FindString(line)
 		switch {
-		case s.Width == 0 || length(line) <= s.Width:
+		case s.Width == 0 || displayWidth(line) <= s.Width:
 			s.println(Plain, line)
 		case strings.HasPrefix(body, "Example: ") || len(indent) > 3 && strings.HasPrefix(body, "matriarch "):
 			s.println(Plain, indent+strings.Join(wrap(body, s.Width-len(indent)-4), " \\\n  "+indent))
@@ -72,7 +75,7 @@ func (s Stream) Help(help string) {
 		case label != "":
 			s.Item(Plain, label, line[len(label):])
 		default:
-			for ; i+1 < len(lines) && continues(lines[i], lines[i+1], indent); i++ {
+			for ; i+1 < len(lines) && continuesSentence(lines[i], lines[i+1], indent); i++ {
 				body += " " + strings.TrimSpace(lines[i+1])
 			}
 			s.Item(Plain, indent, body)
@@ -80,8 +83,9 @@ func (s Stream) Help(help string) {
 	}
 }
 
-// continues reports whether the next line belongs to the same sentence.
-func continues(line, next, indent string) bool {
+// continuesSentence reports whether the next line belongs to the same sentence.
+func continuesSentence(line, next, indent string) bool {
 	rest, ok := strings.CutPrefix(next, indent)
-	return ok && rest != "" && rest[0] != ' ' && !strings.HasSuffix(line, ".") && !strings.HasPrefix(rest, "Example") && !entry.MatchString(next)
+	return ok && rest != "" && rest[0] != ' ' && !strings.HasSuffix(line, ".") &&
+		!strings.HasPrefix(rest, "Example") && !helpEntryPattern.MatchString(next)
 }

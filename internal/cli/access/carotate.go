@@ -12,12 +12,13 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/ops"
+	"matriarch/internal/tty"
 	"matriarch/transport"
 )
 
 func caCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "ca", Usage: "replace the cluster's CA", Category: "Change",
+		Name: "ca", Usage: "replace the cluster's CA",
 		Description: "Every database node has the CA's key. After a theft, follow " +
 			"docs/security.md#when-a-secret-leaks.\nExample:\n   matriarch ca rotate --keep-users",
 		Subcommands: []*cli.Command{{
@@ -28,16 +29,15 @@ func caCommand(f *cmdutil.Factory) *cli.Command {
 				"that rotation, and then makes another.\n" +
 				"Example:\n   matriarch ca rotate --dry-run\n   matriarch ca rotate --keep-users",
 			Flags: []cli.Flag{
-				&cli.BoolFlag{Name: "dry-run", Usage: "only list what grants access or runs code"},
-				&cli.BoolFlag{Name: "keep-users", Usage: "remove no user, for a routine rotation"},
-				&cli.BoolFlag{Name: "force", Usage: "continue although a node is down; that node must join again"},
-				&cli.BoolFlag{
-					Name: "abandon", Usage: "abandon an unfinished rotation, if no node uses certificates " +
-						"of the new CA yet; no other operator may be running it",
-				},
+				cmdutil.BoolFlag("dry-run", "only list what grants access or runs code"),
+				cmdutil.BoolFlag("keep-users", "remove no user, for a routine rotation"),
+				cmdutil.BoolFlag("force", "continue although a node is down; that node must join again"),
+				cmdutil.BoolFlag("abandon",
+					"abandon an unfinished rotation, if no node uses certificates "+
+						"of the new CA yet; no other operator may be running it"),
 				cmdutil.YesFlag(),
 			},
-			Action: func(c *cli.Context) error { return runCARotate(c, f) },
+			Action: f.Action(runCARotate),
 		}},
 	}
 }
@@ -49,7 +49,7 @@ func runCARotate(c *cli.Context, f *cmdutil.Factory) error {
 	if c.Bool("dry-run") && c.Bool("abandon") {
 		return cmdutil.Usagef("--abandon has no dry run")
 	}
-	r, closeClient := f.Runner(nil), func() {}
+	r, closeClient := f.NewRunner(nil), func() {}
 	defer func() { closeClient() }()
 	o := ops.CARotationOptions{Force: c.Bool("force"), KeepUsers: c.Bool("keep-users"), OnRemoveUser: func(u fsm.User) {
 		fmt.Fprintf(f.Err, "removing user %s; if you recognize the user and the role, run afterwards:\n    %s\n",
@@ -83,7 +83,7 @@ func runCARotate(c *cli.Context, f *cmdutil.Factory) error {
 			return f.NameError(err)
 		}
 		items := ops.ListAccess(s)
-		return f.Print(items, func(w io.Writer) { printAccess(w, items) })
+		return f.Print(items, func(w tty.Stream) { printAccess(w, items) })
 	}
 	rotation, err := r.PlanCARotation(c.Context, o)
 	switch {
@@ -110,8 +110,7 @@ func rotateCA(ctx context.Context, f *cmdutil.Factory, r *ops.Runner, rotation *
 	printAccess(f.Err, ops.ListAccess(s))
 	if unfinished != "" {
 		r.Notify("An unfinished rotation to the CA " + unfinished + " was found. It is finished first, and that CA " +
-			"is " +
-			"then replaced too. If no operator began it, an attacker did: see docs/security.md#when-a-secret-leaks.")
+			"is then replaced too. If no operator began it, an attacker did: see docs/security.md#when-a-secret-leaks.")
 	}
 	question := fmt.Sprintf("The CA of cluster %s is replaced on %d nodes, and all tokens are revoked.",
 		s.Cluster.ID, len(s.Nodes))
@@ -121,9 +120,7 @@ func rotateCA(ctx context.Context, f *cmdutil.Factory, r *ops.Runner, rotation *
 	if err := r.Confirm(question + " The other items stay: stop here if you do not recognize one."); err != nil {
 		return err
 	}
-	ctx, stop := cmdutil.CancelOnInterrupt(ctx)
-	defer stop()
-	fingerprint, err := rotation.Run(ctx)
+	fingerprint, err := rotation.Run(f.CancelOnInterrupt(ctx))
 	if err != nil {
 		return err
 	}

@@ -1,25 +1,23 @@
 package access
 
 import (
-	"context"
 	"errors"
 	"fmt"
-	"io"
 	"strings"
 
 	"github.com/urfave/cli/v2"
 
-	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/certificates"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/ops"
+	"matriarch/internal/view"
 )
 
 func certificatesCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "certificates", Usage: "show and renew the nodes' certificates", Category: "Change",
+		Name: "certificates", Usage: "show and renew the nodes' certificates",
 		Description: "Certificates renew themselves after two thirds of their life.\nExample:\n" +
 			"   matriarch certificates show",
 		Subcommands: []*cli.Command{
@@ -27,17 +25,13 @@ func certificatesCommand(f *cmdutil.Factory) *cli.Command {
 				Name: "show", Usage: "show each node's certificates and when they expire",
 				Description: "Asks every node, and names those that do not answer.\nExample:\n" +
 					"   matriarch certificates show",
-				Action: func(c *cli.Context) error {
-					return showCertificates(c.Context, f, admin.CertificatesRequest{})
-				},
-				Flags: []cli.Flag{cmdutil.GridFlag(certificateHeader)},
+				Action: f.ClusterAction(showCertificates),
+				Flags:  []cli.Flag{cmdutil.GridFlag(certificateHeader)},
 			},
 			{
 				Name: "renew", Usage: "issue every certificate again, now",
 				Description: "Nothing is restarted and no connection ends.\nExample:\n   matriarch certificates renew",
-				Action: func(c *cli.Context) error {
-					return showCertificates(c.Context, f, admin.CertificatesRequest{Renew: true})
-				},
+				Action:      f.ClusterAction(showCertificates),
 			},
 		},
 	}
@@ -45,53 +39,36 @@ func certificatesCommand(f *cmdutil.Factory) *cli.Command {
 
 var certificateHeader = []string{"Node", "Certificate", "CA", "Valid until", "Renewed at", "Names"}
 
-func showCertificates(ctx context.Context, f *cmdutil.Factory, r admin.CertificatesRequest) error {
-	cl, st, err := f.Cluster(ctx)
-	if err != nil {
-		return err
-	}
-	s, reports := st.State, map[fsm.NodeID]certificates.Report{}
-	var gone ops.NodeErrors
-	for _, n := range append(s.Servers(), s.Members(fsm.NoGroup)...) {
-		if report, err := admin.Certificates.Send(ctx, cl, n, r); err != nil {
-			gone = append(gone, err)
-		} else {
-			reports[n.ID] = report
-		}
-	}
-	out := make([]any, 0, len(reports))
+// showCertificates implements show and renew. It fails if a node does not answer, or refuses the operator's files.
+func showCertificates(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
+	request := admin.CertificatesRequest{Renew: f.Command == "renew"}
+	reports := []certificates.Report{}
 	var rows [][]string
-	for _, id := range s.NodeIDs() {
-		report, ok := reports[id]
-		if !ok {
+	var unanswered ops.NodeErrors
+	var refusals []error
+	for _, id := range st.State.NodeIDs() {
+		n := st.State.Nodes[id]
+		report, err := admin.Certificates.Send(c.Context, f.Client, n, request)
+		if err != nil {
+			unanswered = append(unanswered, err)
 			continue
 		}
-		out = append(out, report)
+		reports = append(reports, report)
 		for _, x := range report.Certs {
 			rows = append(rows, []string{
-				s.Name(id), x.Use, ops.ShortFingerprint(x.Issuer), render.Time(x.NotAfter),
-				render.Time(x.Due), strings.Join(x.Hosts, " "),
+				n.Name, x.Use, ops.ShortFingerprint(x.Issuer), render.Time(x.NotAfter), render.Time(x.Due),
+				strings.Join(x.Hosts, " "),
 			})
 		}
-	}
-	if err := f.Print(out, func(w io.Writer) {
-		render.Grid(w, "", certificateHeader, rows, -1)
-	}); err != nil {
-		return err
-	}
-	if gone != nil {
-		return fmt.Errorf("%s: not all nodes answered: %w", f.Command, gone)
-	}
-	return joinRefusedFiles(f, s, reports)
-}
-
-// joinRefusedFiles returns an error that names each node which does not use the operator's certificate files, and why.
-func joinRefusedFiles(f *cmdutil.Factory, s *fsm.State, reports map[fsm.NodeID]certificates.Report) error {
-	var errs []error
-	for _, id := range s.NodeIDs() {
-		if why := reports[id].Refused; why != "" {
-			errs = append(errs, fmt.Errorf("%s: %s: %s", f.Command, s.Name(id), why))
+		if report.Refused != "" {
+			refusals = append(refusals, fmt.Errorf("%s: %s: %s", f.Command, n.Name, report.Refused))
 		}
 	}
-	return errors.Join(errs...)
+	if err := f.PrintGrid(reports, certificateHeader, rows); err != nil {
+		return err
+	}
+	if unanswered != nil {
+		return fmt.Errorf("%s: not all nodes answered: %w", f.Command, unanswered)
+	}
+	return errors.Join(refusals...)
 }

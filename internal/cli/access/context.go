@@ -2,9 +2,7 @@ package access
 
 import (
 	"cmp"
-	"context"
 	"fmt"
-	"io"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -12,9 +10,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/cli/render"
 	"matriarch/transport"
-	"matriarch/transport/pki"
 )
 
 func loginCommand(f *cmdutil.Factory) *cli.Command {
@@ -26,18 +22,17 @@ func loginCommand(f *cmdutil.Factory) *cli.Command {
 			"With --context the context gets that name; without: default.\n" +
 			"Example:\n   matriarch login 10.0.0.11:7400 --token mt1....\n" +
 			"   matriarch --context prod login 10.0.0.11:7400 --token-file -",
-		Flags: cmdutil.TokenFlags("the `TOKEN` that 'matriarch user add' printed"),
-		Action: func(c *cli.Context) error {
-			token, err := cmdutil.ReadToken(c)
-			if err != nil {
-				return err
-			}
-			return login(c.Context, f, cmp.Or(c.Args().First(), token.Server), token)
-		},
+		Flags:  cmdutil.TokenFlags("the `TOKEN` that 'matriarch user add' printed"),
+		Action: f.Action(login),
 	}
 }
 
-func login(ctx context.Context, f *cmdutil.Factory, addr string, token pki.Token) error {
+func login(c *cli.Context, f *cmdutil.Factory) error {
+	token, err := cmdutil.ReadToken(c)
+	if err != nil {
+		return err
+	}
+	addr := cmp.Or(c.Args().First(), token.Server)
 	saved := &cmdutil.UserContext{Name: cmp.Or(f.ContextName, "default"), ClusterID: token.ClusterID}
 	if !cmdutil.ValidContextName.MatchString(saved.Name) {
 		return cmdutil.Usagef("context %q: a name has 1 to 63 letters, digits, dots, dashes and underscores",
@@ -56,7 +51,7 @@ func login(ctx context.Context, f *cmdutil.Factory, addr string, token pki.Token
 		return err
 	}
 	defer func() { _ = pending.Cleanup() }() // It does nothing after Commit.
-	res, err := transport.Login(ctx, transport.TCP{}, addr, token, key)
+	res, err := transport.Login(c.Context, transport.TCP{}, addr, token, key)
 	if err != nil {
 		return err
 	}
@@ -98,14 +93,13 @@ func contextCommand(f *cmdutil.Factory) *cli.Command {
 			{
 				Name: "use", Usage: "have commands use a context from now on", ArgsUsage: "NAME",
 				Description: "Example:\n   matriarch context use prod",
-				Action:      func(c *cli.Context) error { return useContext(f, c.Args().First()) },
+				Action:      f.Action(useContext),
 			},
 			{
 				Name: "remove", Usage: "forget a context and its key", ArgsUsage: "NAME",
 				Description: "The cluster still knows the key: 'matriarch user remove' ends that.\nExample:\n" +
-					"   matriarch context remove prod", Action: func(c *cli.Context) error {
-					return removeContext(f, c.Args().First())
-				},
+					"   matriarch context remove prod",
+				Action: f.Action(removeContext),
 			},
 		},
 	}
@@ -121,7 +115,7 @@ type contextView struct {
 
 var contextHeader = []string{"In use", "Context", "User", "Cluster", "Nodes"}
 
-func listContexts(_ context.Context, f *cmdutil.Factory) error {
+func listContexts(_ *cli.Context, f *cmdutil.Factory) error {
 	pattern, err := cmdutil.ContextPath("*.json")
 	if err != nil {
 		return err
@@ -131,30 +125,25 @@ func listContexts(_ context.Context, f *cmdutil.Factory) error {
 		return fmt.Errorf("list contexts: %w", err)
 	}
 	out := []contextView{}
+	var rows [][]string
 	for _, file := range files {
 		saved, err := cmdutil.ReadContext(strings.TrimSuffix(filepath.Base(file), ".json"))
 		if err != nil {
 			fmt.Fprintln(f.Err, "matriarch:", err)
 			continue
 		}
-		out = append(out, contextView{
-			saved.Name, saved.Name == cmdutil.CurrentContext(), saved.User, saved.ClusterID, saved.Nodes,
-		})
-	}
-	return f.Print(out, func(w io.Writer) {
-		var rows [][]string
-		for _, x := range out {
-			mark := ""
-			if x.InUse {
-				mark = "*"
-			}
-			rows = append(rows, []string{mark, x.Name, x.User, x.ClusterID, strings.Join(x.Nodes, "\n")})
+		inUse, mark := saved.Name == cmdutil.CurrentContext(), ""
+		if inUse {
+			mark = "*"
 		}
-		render.Grid(w, "", contextHeader, rows, -1)
-	})
+		out = append(out, contextView{saved.Name, inUse, saved.User, saved.ClusterID, saved.Nodes})
+		rows = append(rows, []string{mark, saved.Name, saved.User, saved.ClusterID, strings.Join(saved.Nodes, "\n")})
+	}
+	return f.PrintGrid(out, contextHeader, rows)
 }
 
-func useContext(f *cmdutil.Factory, name string) error {
+func useContext(c *cli.Context, f *cmdutil.Factory) error {
+	name := c.Args().First()
 	if _, err := cmdutil.ReadContext(name); err != nil {
 		return err
 	}
@@ -164,7 +153,8 @@ func useContext(f *cmdutil.Factory, name string) error {
 	return f.Done("context %s is in use", name)
 }
 
-func removeContext(f *cmdutil.Factory, name string) error {
+func removeContext(c *cli.Context, f *cmdutil.Factory) error {
+	name := c.Args().First()
 	if err := cmdutil.RemoveContext(name); err != nil {
 		return err
 	}

@@ -1,8 +1,6 @@
 package access
 
 import (
-	"context"
-
 	"github.com/urfave/cli/v2"
 
 	"matriarch/internal/cli/cmdutil"
@@ -10,7 +8,7 @@ import (
 
 func passwordCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "password", Usage: "change the generated passwords", Category: "Change",
+		Name: "password", Usage: "change the generated passwords",
 		Description: "Those of the superuser and of the replication user.\nExample:\n   matriarch password rotate",
 		Subcommands: []*cli.Command{{
 			Name: "rotate", Usage: "generate and apply new passwords without downtime",
@@ -19,17 +17,16 @@ func passwordCommand(f *cmdutil.Factory) *cli.Command {
 				"and then makes another.\n" +
 				"Example:\n   matriarch password rotate",
 			Flags:  []cli.Flag{cmdutil.YesFlag()},
-			Action: func(c *cli.Context) error { return rotatePasswords(c.Context, f) },
+			Action: f.Action(rotatePasswords),
 		}},
 	}
 }
 
-func rotatePasswords(ctx context.Context, f *cmdutil.Factory) error {
-	cl, err := f.Client()
-	if err != nil {
+func rotatePasswords(c *cli.Context, f *cmdutil.Factory) error {
+	if err := f.Connect(); err != nil {
 		return err
 	}
-	if err := f.Runner(cl).RotatePasswords(ctx); err != nil {
+	if err := f.Ops.RotatePasswords(c.Context); err != nil {
 		return f.NameError(err)
 	}
 	return f.Done("new passwords are in force")

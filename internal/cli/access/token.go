@@ -3,7 +3,6 @@ package access
 import (
 	"context"
 	"fmt"
-	"io"
 	"maps"
 	"slices"
 	"strconv"
@@ -15,11 +14,12 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
+	"matriarch/internal/tty"
 )
 
 func tokenCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "token", Usage: "list, make and revoke join tokens", Category: "Change",
+		Name: "token", Usage: "list, make and revoke join tokens",
 		Description: "A token lets hosts join until it expires, is used up or is revoked.\nExample:\n" +
 			"   matriarch token create --ttl 2h --uses 3",
 		Subcommands: []*cli.Command{
@@ -35,17 +35,18 @@ func tokenCommand(f *cmdutil.Factory) *cli.Command {
 				Description: "Prints one line for the other hosts. It is shown once: the cluster keeps only a hash.\n" +
 					"Example:\n   matriarch token create --ttl 24h --uses 20",
 				Flags: []cli.Flag{
-					&cli.DurationFlag{Name: "ttl", Usage: "how long the token is valid", Value: 24 * time.Hour},
+					cmdutil.DurationFlag("ttl", "how long the token is valid", 24*time.Hour),
 					&cli.IntFlag{Name: "uses", Usage: "how many hosts may join by it", Value: 20},
 				},
-				Action: func(c *cli.Context) error {
-					return createToken(c.Context, f, c.Duration("ttl"), c.Int("uses"))
-				},
+				Action: f.Action(createToken),
 			},
 			{
 				Name: "revoke", Usage: "revoke a token", ArgsUsage: "ID",
 				Description: "Hosts that have joined by it stay.\nExample:\n   matriarch token revoke a1b2c3d4",
-				Action:      func(c *cli.Context) error { return revokeToken(c.Context, f, c.Args().First()) },
+				Action: func(c *cli.Context) error {
+					id := c.Args().First()
+					return f.Apply(c.Context, fsm.TokenDrop{ID: id}, "token %s is revoked", id)
+				},
 			},
 		},
 	}
@@ -62,24 +63,19 @@ type tokenView struct {
 
 var tokenHeader = []string{"ID", "State", "Uses left", "Expires", "Made"}
 
-func listTokens(ctx context.Context, f *cmdutil.Factory) error {
-	_, st, err := f.Status(ctx)
+func listTokens(c *cli.Context, f *cmdutil.Factory) error {
+	st, err := f.NearestStatus(c.Context)
 	if err != nil {
 		return err
 	}
 	out := []tokenView{}
+	var rows [][]string
 	for _, id := range slices.Sorted(maps.Keys(st.State.Tokens)) {
-		out = append(out, newTokenView(st.State.Tokens[id], f.Now()))
+		t := newTokenView(st.State.Tokens[id], f.Now())
+		out = append(out, t)
+		rows = append(rows, []string{t.ID, t.State, strconv.Itoa(t.Uses), render.Time(t.Expires), render.Time(t.Made)})
 	}
-	return f.Print(out, func(w io.Writer) {
-		var rows [][]string
-		for _, t := range out {
-			rows = append(rows, []string{
-				t.ID, t.State, strconv.Itoa(t.Uses), render.Time(t.Expires), render.Time(t.Made),
-			})
-		}
-		render.Grid(w, "", tokenHeader, rows, -1, "Uses left")
-	})
+	return f.PrintGrid(out, tokenHeader, rows, "Uses left")
 }
 
 func newTokenView(t fsm.Token, now time.Time) tokenView {
@@ -102,23 +98,20 @@ type createdToken struct {
 	Uses    int       `json:"uses"`
 }
 
-func createToken(ctx context.Context, f *cmdutil.Factory, ttl time.Duration, uses int) error {
+func createToken(c *cli.Context, f *cmdutil.Factory) error {
+	ttl, uses := c.Duration("ttl"), c.Int("uses")
 	if ttl < time.Minute || ttl > 365*24*time.Hour || uses < 1 || uses > 10000 {
 		return cmdutil.Usagef("ttl %s and uses %d: from 1m to a year, from 1 to 10000", ttl, uses)
 	}
-	cl, err := f.Client()
+	token, err := issueToken(c.Context, f, ttl, uses)
 	if err != nil {
 		return err
 	}
-	token, err := issueToken(ctx, f, ttl, uses)
-	if err != nil {
-		return err
-	}
-	if err := f.Submit(ctx, cl, fsm.TokenPut{Token: token.Record}); err != nil {
+	if err := f.Submit(c.Context, fsm.TokenPut{Token: token.Record}); err != nil {
 		return err
 	}
 	made := createdToken{token.Record.ID, token.Text, token.CommandLine("join"), token.Record.Expires, uses}
-	return f.Print(made, func(w io.Writer) {
+	return f.Print(made, func(w tty.Stream) {
 		fmt.Fprintf(w, "%s\n\nRun this on the new host, with --name and --group. Good until %s for %d hosts; "+
 			"revoke it with: matriarch token revoke %s\n", made.Join, render.Time(made.Expires), uses, made.ID)
 	})
@@ -126,12 +119,12 @@ func createToken(ctx context.Context, f *cmdutil.Factory, ttl time.Duration, use
 
 // issueToken makes a join token or a login token that leads to the first node that answers.
 func issueToken(ctx context.Context, f *cmdutil.Factory, ttl time.Duration, uses int) (cmdutil.IssuedToken, error) {
-	cl, st, err := f.Status(ctx)
+	st, err := f.NearestStatus(ctx)
 	if err != nil {
 		return cmdutil.IssuedToken{}, err
 	}
 	n, _ := st.OwnNode()
-	keys, err := admin.Keys.Send(ctx, cl, n, admin.KeysRequest{Do: admin.KeysShow})
+	keys, err := admin.Keys.Send(ctx, f.Client, n, admin.KeysRequest{Do: admin.KeysShow})
 	if err != nil {
 		return cmdutil.IssuedToken{}, fmt.Errorf("%s: learn the cluster's CA: %w", f.Command, err)
 	}
@@ -140,12 +133,4 @@ func issueToken(ctx context.Context, f *cmdutil.Factory, ttl time.Duration, uses
 			"the end of that revokes this token.")
 	}
 	return f.IssueToken(st.State.Cluster.ID, keys.Report.Signing, n.Peer, ttl, uses)
-}
-
-func revokeToken(ctx context.Context, f *cmdutil.Factory, id string) error {
-	cl, err := f.Client()
-	if err != nil {
-		return err
-	}
-	return f.Apply(ctx, cl, fsm.TokenDrop{ID: id}, "token %s is revoked", id)
 }

@@ -1,9 +1,7 @@
 package access
 
 import (
-	"context"
 	"fmt"
-	"io"
 	"maps"
 	"slices"
 	"strconv"
@@ -15,6 +13,8 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
+	"matriarch/internal/tty"
+	"matriarch/internal/view"
 )
 
 func userCommand(f *cmdutil.Factory) *cli.Command {
@@ -22,7 +22,7 @@ func userCommand(f *cmdutil.Factory) *cli.Command {
 		Name: "role", Usage: "what the user may do: the `ROLE` viewer, operator or admin", Required: true,
 	}
 	return &cli.Command{
-		Name: "user", Usage: "manage remote access for users and programs", Category: "Change",
+		Name: "user", Usage: "manage remote access for users and programs",
 		Description: "Each has a key of its own, which gives no access to PostgreSQL or to the connections between " +
 			"nodes.\n" +
 			"   viewer    reads the status, and the values of allow-listed parameters\n" +
@@ -36,27 +36,20 @@ func userCommand(f *cmdutil.Factory) *cli.Command {
 					"For a user that is known, the new key takes the place of the old one.\n" +
 					"Example:\n   matriarch user add anna --role operator --for 90d",
 				Flags: []cli.Flag{
-					role, &cli.StringFlag{
-						Name: "for",
-						Usage: "end the access after this `TIME`, as 90d, 12h or never; without: as before, " +
-							"and never for a new user",
-					},
+					role, cmdutil.StringFlag("for",
+						"end the access after this `TIME`, as 90d, 12h or never; without: as before, "+
+							"and never for a new user"),
 				},
-				Action: func(c *cli.Context) error {
-					user := fsm.User{Name: c.Args().First(), Role: fsm.Role(c.String("role"))}
-					return addUser(c.Context, f, user, c.String("for"))
-				},
+				Action: f.Action(addUser),
 			},
 			{
 				Name: "list", Usage: "show the users", Description: "Example:\n   matriarch user list",
-				Action: f.Action(listUsers), Flags: []cli.Flag{cmdutil.GridFlag(userHeader)},
+				Action: f.ClusterAction(listUsers), Flags: []cli.Flag{cmdutil.GridFlag(userHeader)},
 			},
 			{
 				Name: "set-role", Usage: "change what a user may do", ArgsUsage: "NAME ROLE",
 				Description: "From the next call on.\nExample:\n   matriarch user set-role anna viewer",
-				Action: func(c *cli.Context) error {
-					return setUserRole(c.Context, f, c.Args().Get(0), fsm.Role(c.Args().Get(1)))
-				},
+				Action:      f.ClusterAction(setUserRole),
 			},
 			{
 				Name: "remove", Usage: "revoke a user's access", ArgsUsage: "NAME",
@@ -64,7 +57,7 @@ func userCommand(f *cmdutil.Factory) *cli.Command {
 					"An admin may have kept the CA's key: see 'matriarch ca rotate'.\nExample:\n" +
 					"   matriarch user remove anna",
 				Flags:  []cli.Flag{cmdutil.YesFlag()},
-				Action: func(c *cli.Context) error { return removeUser(c.Context, f, c.Args().First()) },
+				Action: f.Action(removeUser),
 			},
 		},
 	}
@@ -85,8 +78,9 @@ type addedUser struct {
 	Expires time.Time `json:"expires"`
 }
 
-// addUser adds a user, or gives a known user a new login token. An empty lifetime keeps a known user's expiry.
-func addUser(ctx context.Context, f *cmdutil.Factory, u fsm.User, lifetime string) error {
+// addUser adds a user, or gives a known user a new login token. Without --for, a known user's expiry stays.
+func addUser(c *cli.Context, f *cmdutil.Factory) error {
+	u, lifetime := fsm.User{Name: c.Args().First(), Role: fsm.Role(c.String("role"))}, c.String("for")
 	now := f.Now().UTC().Truncate(time.Second)
 	if lifetime != "" && lifetime != noExpiry {
 		d, err := parseLifetime(lifetime)
@@ -98,27 +92,26 @@ func addUser(ctx context.Context, f *cmdutil.Factory, u fsm.User, lifetime strin
 	if !slices.Contains(fsm.Roles(), u.Role) {
 		return cmdutil.Usagef("--role %q: use viewer, operator or admin", u.Role)
 	}
-	cl, st, err := f.Cluster(ctx)
+	st, err := f.LeaderStatus(c.Context)
 	if err != nil {
 		return err
 	}
 	if lifetime == "" {
 		if u.Expires = st.State.Users[u.Name].Expires; !u.Expires.IsZero() && !now.Before(u.Expires) {
 			return cmdutil.Usagef("the access of %s ended at %s: say with --for how long the new one lasts, "+
-				"as 90d or %s",
-				u.Name, render.Time(u.Expires), noExpiry)
+				"as 90d or %s", u.Name, render.Time(u.Expires), noExpiry)
 		}
 	}
-	token, err := issueToken(ctx, f, loginTokenTTL, 1)
+	token, err := issueToken(c.Context, f, loginTokenTTL, 1)
 	if err != nil {
 		return err
 	}
 	u.Token = &token.Record
-	if err := f.Submit(ctx, cl, fsm.UserPut{User: u, By: cmdutil.Operator()}); err != nil {
+	if err := f.Submit(c.Context, fsm.UserPut{User: u, By: cmdutil.Operator()}); err != nil {
 		return err
 	}
 	made := addedUser{u.Name, u.Role, token.Text, token.CommandLine("login"), u.Token.Expires}
-	return f.Print(made, func(w io.Writer) {
+	return f.Print(made, func(w tty.Stream) {
 		fmt.Fprintf(w, "%s\n\nRun this on the machine of %s, who may then do what the role %s allows. "+
 			"Good once, until %s.\n", made.Login, u.Name, u.Role, render.Time(made.Expires))
 	})
@@ -161,48 +154,37 @@ func newUserView(u fsm.User, now time.Time) userView {
 
 var userHeader = []string{"User", "Role", "State", "Ends"}
 
-func listUsers(ctx context.Context, f *cmdutil.Factory) error {
-	_, st, err := f.Cluster(ctx)
-	if err != nil {
-		return err
-	}
+func listUsers(_ *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	out := []userView{}
+	var rows [][]string
 	for _, name := range slices.Sorted(maps.Keys(st.State.Users)) {
-		out = append(out, newUserView(st.State.Users[name], f.Now()))
-	}
-	return f.Print(out, func(w io.Writer) {
-		var rows [][]string
-		for _, u := range out {
-			until := "never"
-			if !u.Expires.IsZero() {
-				until = render.Time(u.Expires)
-			}
-			rows = append(rows, []string{u.Name, string(u.Role), u.State, until})
+		u, until := newUserView(st.State.Users[name], f.Now()), noExpiry
+		if !u.Expires.IsZero() {
+			until = render.Time(u.Expires)
 		}
-		render.Grid(w, "", userHeader, rows, -1)
-	})
+		out = append(out, u)
+		rows = append(rows, []string{u.Name, string(u.Role), u.State, until})
+	}
+	return f.PrintGrid(out, userHeader, rows)
 }
 
-func setUserRole(ctx context.Context, f *cmdutil.Factory, name string, role fsm.Role) error {
-	cl, st, err := f.Cluster(ctx)
-	if err != nil {
-		return err
-	}
+func setUserRole(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
+	name := c.Args().First()
 	u, known := st.State.Users[name]
 	if !known {
 		return fmt.Errorf("set-role: there is no user %q: 'matriarch user list' shows them", name)
 	}
-	u.Role, u.Token = role, nil
-	return f.Apply(ctx, cl, fsm.UserPut{User: u, By: cmdutil.Operator()}, "user %s is %s", u.Name, u.Role)
+	u.Role, u.Token = fsm.Role(c.Args().Get(1)), nil
+	return f.Apply(c.Context, fsm.UserPut{User: u, By: cmdutil.Operator()}, "user %s is %s", u.Name, u.Role)
 }
 
-func removeUser(ctx context.Context, f *cmdutil.Factory, name string) error {
-	cl, err := f.Client()
-	if err != nil {
+func removeUser(c *cli.Context, f *cmdutil.Factory) error {
+	name := c.Args().First()
+	if err := f.Connect(); err != nil { // The question names the context.
 		return err
 	}
 	if err := f.Confirm("yes", fmt.Sprintf("User %s loses the access at once.", name)); err != nil {
 		return err
 	}
-	return f.Apply(ctx, cl, fsm.UserDrop{Name: name, By: cmdutil.Operator()}, "user %s has no access any more", name)
+	return f.Apply(c.Context, fsm.UserDrop{Name: name, By: cmdutil.Operator()}, "user %s has no access any more", name)
 }

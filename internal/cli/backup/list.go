@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"time"
 
@@ -13,7 +12,6 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/ops"
 	"matriarch/internal/progress"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
@@ -47,67 +45,69 @@ type listedBackup struct {
 	Defect fsm.BackupDefect `json:"defect,omitempty"`
 }
 
-func listBackups(c *cli.Context, f *cmdutil.Factory) error {
-	return runOnGroups(c, f, func(_ *ops.Runner, st view.Status, groups []fsm.Group) error {
-		if st.State.Cluster.Settings.Backups.Tool == "" {
-			return errors.New("backups are off: choose a tool (matriarch config set backup=pgbackrest)")
+func listBackups(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
+	groups, err := selectGroups(c, st)
+	if err != nil {
+		return err
+	}
+	if st.State.Cluster.Settings.Backups.Tool == "" {
+		return errors.New("backups are off: choose a tool (matriarch config set backup=pgbackrest)")
+	}
+	out := []groupBackups{}
+	for _, g := range groups {
+		b := groupBackups{
+			Group: g.ID, Run: g.Backups.Run, Last: g.Backups.Last, Tested: g.Backups.Tested, Returns: g.Returns,
+			Archiving: st.State.Nodes[g.Lease.Holder].Report.ArchiveError(), Repositories: g.Backups.Repositories,
+			Points: st.State.Points, Named: st.State.NamedPoints, Holes: g.Backups.Holes, group: g,
 		}
-		out := []groupBackups{}
-		for _, g := range groups {
-			b := groupBackups{
-				Group: g.ID, Run: g.Backups.Run, Last: g.Backups.Last, Tested: g.Backups.Tested, Returns: g.Returns,
-				Archiving: st.State.Nodes[g.Lease.Holder].Report.ArchiveError(), Repositories: g.Backups.Repositories,
-				Points: st.State.Points, Named: st.State.NamedPoints, Holes: g.Backups.Holes, group: g,
-			}
-			for _, k := range g.Backups.Kept {
-				b.Backups = append(b.Backups, listedBackup{k, g.CheckBackup(k)})
-			}
-			b.From, b.To = st.State.Recoverable(g)
-			b.needsPoint = st.State.Together() && !g.Retired && len(g.Usable()) > 0
-			out = append(out, b)
+		for _, k := range g.Backups.Kept {
+			b.Backups = append(b.Backups, listedBackup{k, g.CheckBackup(k)})
 		}
-		return f.Print(out, func(w io.Writer) {
-			for _, b := range out {
-				b.render(w)
+		b.From, b.To = st.State.Recoverable(g)
+		b.needsPoint = st.State.Together() && !g.Retired && len(g.Usable()) > 0
+		out = append(out, b)
+	}
+	return f.Print(out, func(w tty.Stream) {
+		for _, b := range out {
+			b.render(w)
+		}
+		var from time.Time
+		for _, g := range st.State.Groups {
+			isListed := slices.ContainsFunc(out, func(b groupBackups) bool { return b.Group == g.ID })
+			counts := st.State.Together() && !g.Retired || isListed
+			if ended, _ := g.Recoverable(); counts && ended.After(from) {
+				from = ended
 			}
-			var from time.Time
-			for _, g := range st.State.Groups {
-				counts := st.State.Together() && !g.Retired || slices.ContainsFunc(out,
-					func(b groupBackups) bool { return b.Group == g.ID })
-				if ended, _ := g.Recoverable(); counts && ended.After(from) {
-					from = ended
-				}
-			}
-			renderPoints(w, st, from)
-		})
+		}
+		renderPoints(w, st, from)
 	})
 }
 
 var backupHeader = []string{"Backup", "Kind", "Ended", "Data", "Stored"}
 
-func (b groupBackups) render(w io.Writer) {
+func (b groupBackups) render(w tty.Stream) {
 	switch {
 	case b.needsPoint && b.From.IsZero():
-		tty.Of(w).Linef("Group %d cannot be restored yet: no restore point follows a backup of every group.", b.Group)
+		w.Linef("Group %d cannot be restored yet: no restore point follows a backup of every group.", b.Group)
 	case b.needsPoint:
-		tty.Of(w).Linef("Group %d can be restored to the restore points from %s to %s.", b.Group,
+		w.Linef("Group %d can be restored to the restore points from %s to %s.", b.Group,
 			render.Time(b.From), render.Time(b.To))
 	case b.From.IsZero() && len(b.Holes) > 0:
 		fmt.Fprintf(w, "Group %d cannot be restored to the present: it has no backup from after the missing WAL.\n",
 			b.Group)
 	case b.From.IsZero() && len(b.Backups) > 0:
-		tty.Of(w).Linef("Group %d cannot be restored: it has no usable backup.", b.Group)
+		w.Linef("Group %d cannot be restored: it has no usable backup.", b.Group)
 	case b.From.IsZero():
-		tty.Of(w).Linef("Group %d cannot be restored: it has no backup.", b.Group)
+		w.Linef("Group %d cannot be restored: it has no backup.", b.Group)
 	case b.To.Before(b.From):
-		tty.Of(w).Linef("Group %d can be restored to the end of its archive only: use --to latest.", b.Group)
+		w.Linef("Group %d can be restored to the end of its archive only: use --to latest.", b.Group)
 	default:
-		tty.Of(w).Linef("Group %d can be restored to any time from %s to %s.", b.Group, render.Time(b.From),
+		w.Linef("Group %d can be restored to any time from %s to %s.", b.Group, render.Time(b.From),
 			render.Time(b.To))
 	}
 	for _, r := range b.Repositories {
 		if r.Problem() != "" {
-			tty.Of(w).Linef("Problem: %s", r.Problem())
+			w.Linef("Problem: %s", r.Problem())
 		}
 	}
 	for _, h := range b.Holes {
@@ -116,23 +116,23 @@ func (b groupBackups) render(w io.Writer) {
 	for _, r := range b.Returns {
 		if !b.From.IsZero() && r.From.After(b.From) {
 			resumed := r.From.Add(time.Second - 1).Truncate(time.Second) // Both printed times can be restored.
-			tty.Of(w).Linef("Not to a time between %s and %s: a restore discarded that period.",
+			w.Linef("Not to a time between %s and %s: a restore discarded that period.",
 				render.Time(r.To), render.Time(resumed))
 		}
 	}
 	if b.Archiving != "" {
-		tty.Of(w).Linef("WAL archiving fails: %s", b.Archiving)
+		w.Linef("WAL archiving fails: %s", b.Archiving)
 	}
 	if b.Run != nil {
-		tty.Of(w).Linef("A backup is under way since %s, asked for by %s.", render.Time(b.Run.At), b.Run.By)
+		w.Linef("A backup is under way since %s, asked for by %s.", render.Time(b.Run.At), b.Run.By)
 	}
 	if b.Last != nil && !b.Last.Succeeded() {
-		tty.Of(w).Linef("The last one failed at %s: %s", render.Time(b.Last.Ended), view.EndingText(b.Last.Ending))
+		w.Linef("The last one failed at %s: %s", render.Time(b.Last.Ended), view.EndingText(b.Last.Ending))
 	}
 	if t := b.Tested; t != nil && !t.Succeeded() {
-		tty.Of(w).Linef("The last restore test failed at %s: %s", render.Time(t.Ended), t.Detail)
+		w.Linef("The last restore test failed at %s: %s", render.Time(t.Ended), t.Detail)
 	} else if t != nil {
-		tty.Of(w).Linef("The last restore test, at %s, passed in %s.", render.Time(t.Ended),
+		w.Linef("The last restore test, at %s, passed in %s.", render.Time(t.Ended),
 			t.Ended.Sub(t.At).Round(time.Second))
 	}
 	if len(b.Backups) > 0 {
@@ -140,7 +140,7 @@ func (b groupBackups) render(w io.Writer) {
 	}
 }
 
-func (b groupBackups) renderTable(w io.Writer) {
+func (b groupBackups) renderTable(w tty.Stream) {
 	var rows [][]string
 	for _, k := range b.Backups {
 		kind := "changes"
@@ -152,15 +152,14 @@ func (b groupBackups) renderTable(w io.Writer) {
 			kind = fsm.Repository{ID: k.Repo}.Name() + ", " + kind
 		}
 		rows = append(rows, []string{
-			k.Label, kind, render.Time(k.Ended), progress.Size(k.Size),
-			progress.Size(k.Stored),
+			k.Label, kind, render.Time(k.Ended), progress.Size(k.Size), progress.Size(k.Stored),
 		})
 	}
-	render.Grid(w, "", backupHeader, rows, -1, "Data", "Stored")
+	render.Grid(w, backupHeader, rows, "Data", "Stored")
 }
 
 // renderPoints shows the restore points that are not older than the oldest backup.
-func renderPoints(w io.Writer, st view.Status, from time.Time) {
+func renderPoints(w tty.Stream, st view.Status, from time.Time) {
 	s := st.State
 	if s.Together() {
 		fmt.Fprintln(w, "The groups go back together, and only to a restore point:")
@@ -169,19 +168,19 @@ func renderPoints(w io.Writer, st view.Status, from time.Time) {
 		if len(runs) == 0 {
 			fmt.Fprintln(w, "  none by the schedule yet (restore_point_every)")
 		} else if more := len(runs) - shown; more > 0 {
-			tty.Of(w).Linef("  from %s to %s, with gaps", render.Time(runs[0].From), render.Time(runs[more-1].To))
+			w.Linef("  from %s to %s, with gaps", render.Time(runs[0].From), render.Time(runs[more-1].To))
 			runs = runs[more:]
 		}
 		for _, r := range runs {
-			tty.Of(w).Linef("  every %s from %s to %s", r.Every, render.Time(r.From), render.Time(r.To))
+			w.Linef("  every %s from %s to %s", r.Every, render.Time(r.From), render.Time(r.To))
 		}
 	}
 	if st.RestorePointError != "" {
-		tty.Of(w).Linef("The last scheduled restore point was skipped: %s", st.RestorePointError)
+		w.Linef("The last scheduled restore point was skipped: %s", st.RestorePointError)
 	}
 	for _, p := range s.NamedPoints {
 		if !p.From.Before(from) {
-			tty.Of(w).Linef("Restore point %s: %s", p.Name, render.Time(p.At))
+			w.Linef("Restore point %s: %s", p.Name, render.Time(p.At))
 		}
 	}
 }

@@ -18,7 +18,7 @@ import (
 
 func restoreCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "restore", Usage: "take the cluster, or a group, back to an earlier time", Category: "Change",
+		Name: "restore", Usage: "take the cluster, or a group, back to an earlier time",
 		Description: "The backup is restored beside the data, while clients keep working. Once it is complete the " +
 			"servers stop, the copy takes the place of the data on one of them, and the\n" +
 			"others are cloned from it. What was there before is set aside on each host, with all that was written " +
@@ -27,31 +27,30 @@ func restoreCommand(f *cmdutil.Factory) *cli.Command {
 			"   matriarch restore --to before-migration\n   matriarch restore --to latest",
 		Flags: []cli.Flag{
 			cmdutil.GroupFlag("only this group; those of a Citus cluster go together"),
-			&cli.StringFlag{
-				Name: "to", Usage: "`TARGET`: a time (2026-12-21 02:10:30 in this terminal's time zone, " +
-					"or 2026-12-21T02:10:30+01:00), the name of a restore point, or latest",
-			},
-			&cli.BoolFlag{Name: "abort", Usage: "cancel a running restore and keep the current data"},
-			&cli.BoolFlag{Name: "dry-run", Usage: "only say what would happen"},
+			cmdutil.StringFlag("to",
+				"`TARGET`: a time (2026-12-21 02:10:30 in this terminal's time zone, "+
+					"or 2026-12-21T02:10:30+01:00), the name of a restore point, or latest"),
+			cmdutil.BoolFlag("abort", "cancel a running restore and keep the current data"),
+			cmdutil.BoolFlag("dry-run", "only say what would happen"),
 			cmdutil.YesFlag(),
 		},
-		Action: func(c *cli.Context) error {
-			run := restore
-			if c.Bool("abort") {
-				if c.IsSet("to") || c.Bool("dry-run") {
-					return cmdutil.Usagef("--abort takes neither --to nor --dry-run")
-				}
-				run = abortRestore
+		Before: func(c *cli.Context) error {
+			if c.Bool("abort") && (c.IsSet("to") || c.Bool("dry-run")) {
+				return cmdutil.Usagef("--abort takes neither --to nor --dry-run")
 			}
-			return f.RunProcedure(c.Context, func(r *ops.Runner, st view.Status) error { return run(c, f, r, st) })
+			return nil
 		},
+		Action: f.ProcedureAction(restore),
 	}
 }
 
-func restore(c *cli.Context, f *cmdutil.Factory, r *ops.Runner, st view.Status) (err error) {
+func restore(c *cli.Context, f *cmdutil.Factory, st view.Status) (err error) {
+	if c.Bool("abort") {
+		return abortRestore(c, f, st)
+	}
 	o := ops.RestoreOptions{All: !c.IsSet("group") && st.State.Cluster.Settings.Citus}
 	if !o.All {
-		g, err := cmdutil.FindGroup(st, cmdutil.Group(c))
+		g, err := cmdutil.FindGroup(c, st)
 		if err != nil {
 			return err
 		}
@@ -62,12 +61,12 @@ func restore(c *cli.Context, f *cmdutil.Factory, r *ops.Runner, st view.Status) 
 	} else if o.Time, err = cmdutil.ParsePastTime(to, f.Now()); err != nil {
 		return err
 	}
-	plan, err := r.PlanRestore(c.Context, st, o)
+	plan, err := f.Ops.PlanRestore(c.Context, st, o)
 	if err != nil {
 		return err
 	}
 	for _, part := range plan.Parts {
-		cmdutil.WarnOfUnloggedTables(c.Context, r, st, part.Group)
+		f.WarnOfUnloggedTables(c.Context, st, part.Group)
 	}
 	text := restoreText(st.State, plan.Parts, f.Now())
 	if c.Bool("dry-run") {
@@ -76,9 +75,7 @@ func restore(c *cli.Context, f *cmdutil.Factory, r *ops.Runner, st view.Status) 
 	if err := f.Confirm("restore", text); err != nil {
 		return err
 	}
-	ctx, stop := cmdutil.CancelOnInterrupt(c.Context)
-	defer stop()
-	to, err := plan.Run(ctx)
+	to, err := plan.Run(f.CancelOnInterrupt(c.Context))
 	if err != nil {
 		return err
 	}
@@ -86,12 +83,12 @@ func restore(c *cli.Context, f *cmdutil.Factory, r *ops.Runner, st view.Status) 
 		render.Time(to))
 }
 
-func abortRestore(c *cli.Context, f *cmdutil.Factory, r *ops.Runner, st view.Status) error {
+func abortRestore(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	groups := st.State.GroupIDs()
 	if g := cmdutil.Group(c); g != nil {
 		groups = []fsm.GroupID{*g}
 	}
-	id, err := r.AbortRestore(c.Context, st.State, groups)
+	id, err := f.Ops.AbortRestore(c.Context, st.State, groups)
 	if err != nil {
 		return err
 	}

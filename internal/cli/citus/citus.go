@@ -21,7 +21,7 @@ import (
 
 func citusCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "citus", Usage: "show the Citus metadata, move shards, take worker groups out", Category: "Change",
+		Name: "citus", Usage: "show the Citus metadata, move shards, take worker groups out",
 		Description: "Matriarch maintains pg_dist_node by itself; these commands are for an operator's decisions.\n" +
 			"Example:\n   matriarch citus status",
 		Subcommands: []*cli.Command{
@@ -31,11 +31,9 @@ func citusCommand(f *cmdutil.Factory) *cli.Command {
 					"   matriarch citus status --database app",
 				Flags: []cli.Flag{
 					databaseFlag(), cmdutil.ColumnsFlag(metadataColumns.Names()),
-					&cli.BoolFlag{Name: "check", Usage: "exit with 1 if a node does not answer or anything differs"},
+					cmdutil.BoolFlag("check", "exit with 1 if a node does not answer or anything differs"),
 				},
-				Action: func(c *cli.Context) error {
-					return showStatus(c.Context, f, c.String("database"), c.Bool("check"))
-				},
+				Action: f.Action(showStatus),
 			},
 			{
 				Name: "rebalance", Usage: "spread shards over the groups",
@@ -45,47 +43,23 @@ func citusCommand(f *cmdutil.Factory) *cli.Command {
 					"Example:\n   matriarch citus rebalance --plan\n   matriarch citus rebalance --watch\n" +
 					"   matriarch citus rebalance --stop",
 				Flags: append(moveFlags(), cmdutil.GridFlag(moveHeader),
-					&cli.StringFlag{
-						Name: "strategy",
-						Usage: "`NAME` in pg_dist_rebalance_strategy: by_disk_size, by_shard_count; without: " +
-							"the database's default",
-					},
+					cmdutil.StringFlag("strategy",
+						"`NAME` in pg_dist_rebalance_strategy: by_disk_size, by_shard_count; without: "+
+							"the database's default"),
 					&cli.BoolFlag{
 						Name: "plan", Aliases: []string{"dry-run"}, Usage: "say what would move, and change nothing",
 					},
-					&cli.BoolFlag{Name: "stop", Usage: "cancel the running job; moved shards stay where they are"},
+					cmdutil.BoolFlag("stop", "cancel the running job; moved shards stay where they are"),
 				),
-				Action: func(c *cli.Context) error {
-					opts, err := readMoveFlags(c)
-					switch {
-					case err != nil:
-						return err
-					case c.Bool("plan") && c.Bool("stop"):
-						return cmdutil.Usagef("--plan and --stop: give one of them")
-					case c.Bool("stop"):
-						return stopMoves(c.Context, f, opts.request)
-					}
-					return rebalance(c.Context, f, opts, c.Bool("plan"))
-				},
+				Action: f.Action(rebalance),
 			},
 			{
 				Name: "drain", Usage: "move all shards away from a worker group", ArgsUsage: "GROUP",
 				Description: "The group takes no new shards, either. It stays a part of the cluster.\nExample:\n" +
 					"   matriarch citus drain 2 --watch\n   matriarch citus drain 2 --undo",
-				Flags: append(moveFlags(), &cli.BoolFlag{
-					Name: "undo", Usage: "let it take shards again; nothing moves before the next rebalance",
-				}),
-				Action: withGroupArgument(func(c *cli.Context, group fsm.GroupID) error {
-					opts, err := readMoveFlags(c)
-					if err != nil {
-						return err
-					}
-					opts.request.Group = group
-					if c.Bool("undo") {
-						return undrainGroup(c.Context, f, opts.request)
-					}
-					return drainGroup(c.Context, f, opts)
-				}),
+				Flags: append(moveFlags(), cmdutil.BoolFlag("undo",
+					"let it take shards again; nothing moves before the next rebalance")),
+				Action: withGroupArgument(f, drainGroup),
 			},
 			{
 				Name: "remove-group", Usage: "take a drained worker group out of the metadata", ArgsUsage: "GROUP",
@@ -93,25 +67,18 @@ func citusCommand(f *cmdutil.Factory) *cli.Command {
 					"Its nodes go on until 'matriarch remove' takes them out, the last one included; " +
 					"data directories stay.\n" +
 					"Example:\n   matriarch citus remove-group 2",
-				Flags: []cli.Flag{cmdutil.YesFlag(), &cli.BoolFlag{
-					Name: "drop-copies", Usage: "give up the group's copies of shards that other groups have, too",
-				}},
-				Action: withGroupArgument(func(c *cli.Context, group fsm.GroupID) error {
-					return removeGroup(c.Context, f, group, c.Bool("drop-copies"))
-				}),
+				Flags: []cli.Flag{cmdutil.YesFlag(), cmdutil.BoolFlag("drop-copies",
+					"give up the group's copies of shards that other groups have, too")},
+				Action: withGroupArgument(f, removeGroup),
 			},
 			{
 				Name: "add-group", Usage: "take a retired worker group back", ArgsUsage: "GROUP",
 				Description: "A new group needs no command: it is registered when its first node joins.\nExample:\n" +
 					"   matriarch citus add-group 2",
 				Flags: []cli.Flag{
-					&cli.DurationFlag{
-						Name: "wait", Usage: "how long to wait until it is registered", Value: time.Minute,
-					},
+					cmdutil.DurationFlag("wait", "how long to wait until it is registered", time.Minute),
 				},
-				Action: withGroupArgument(func(c *cli.Context, group fsm.GroupID) error {
-					return addGroup(c.Context, f, group, c.Duration("wait"))
-				}),
+				Action: withGroupArgument(f, addGroup),
 			},
 		},
 	}
@@ -164,13 +131,13 @@ func readMoveFlags(c *cli.Context) (opts moveOptions, err error) {
 }
 
 // withGroupArgument returns an action that parses the argument GROUP first.
-func withGroupArgument(action func(*cli.Context, fsm.GroupID) error) cli.ActionFunc {
+func withGroupArgument(f *cmdutil.Factory, run func(*cli.Context, *cmdutil.Factory, fsm.GroupID) error) cli.ActionFunc {
 	return func(c *cli.Context) error {
 		group, err := strconv.Atoi(c.Args().First())
 		if err != nil || group < 0 {
 			return cmdutil.Usagef("GROUP %q must be a number, as 'matriarch list' shows it", c.Args().First())
 		}
-		return action(c, fsm.GroupID(group))
+		return run(c, f, fsm.GroupID(group))
 	}
 }
 
@@ -178,11 +145,10 @@ func withGroupArgument(action func(*cli.Context, fsm.GroupID) error) cli.ActionF
 func callLeader(
 	ctx context.Context, f *cmdutil.Factory, call *admin.CitusCall, req admin.CitusRequest,
 ) ([]admin.CitusAnswer, error) {
-	cl, err := f.Client()
-	if err != nil {
+	if err := f.Connect(); err != nil {
 		return nil, err
 	}
-	answers, err := ops.CallLeader(ctx, cl, call, req)
+	answers, err := ops.CallLeader(ctx, f.Client, call, req)
 	return answers, f.NameError(err)
 }
 
@@ -200,30 +166,31 @@ func joinDatabaseErrors(f *cmdutil.Factory, answers []admin.CitusAnswer) error {
 	return fmt.Errorf("%s: %s", f.Command, strings.Join(failures, "; "))
 }
 
-func removeGroup(ctx context.Context, f *cmdutil.Factory, g fsm.GroupID, dropCopies bool) error {
-	cl, st, err := f.Cluster(ctx)
+func removeGroup(c *cli.Context, f *cmdutil.Factory, g fsm.GroupID) error {
+	st, err := f.LeaderStatus(c.Context)
 	if err != nil {
 		return err
 	}
-	warnOfUnreadSlots(ctx, f, cl, st.State, g)
-	req := admin.CitusRequest{Group: g, DropCopies: dropCopies}
+	warnOfUnreadSlots(c.Context, f, st.State, g)
+	req := admin.CitusRequest{Group: g, DropCopies: c.Bool("drop-copies")}
 	question := fmt.Sprintf("Group %d leaves the Citus metadata of every database. "+
 		"Its data directories stay as they are.", g)
-	if dropCopies {
+	if req.DropCopies {
 		question += " Each replicated shard that it holds will have one copy fewer."
 	}
 	if err := f.Confirm("yes", question); err != nil {
 		return err
 	}
-	if _, err := callLeader(ctx, f, admin.CitusRemove, req); err != nil {
+	if _, err := callLeader(c.Context, f, admin.CitusRemove, req); err != nil {
 		return err
 	}
 	return f.Done("group %d is out of the metadata; take its nodes out with 'matriarch remove NODE', "+
 		"or the group back with 'matriarch citus add-group %d'", g, g)
 }
 
-func addGroup(ctx context.Context, f *cmdutil.Factory, id fsm.GroupID, wait time.Duration) error {
-	cl, st, err := f.Cluster(ctx)
+func addGroup(c *cli.Context, f *cmdutil.Factory, id fsm.GroupID) error {
+	wait := c.Duration("wait")
+	st, err := f.LeaderStatus(c.Context)
 	if err != nil {
 		return err
 	}
@@ -237,11 +204,11 @@ func addGroup(ctx context.Context, f *cmdutil.Factory, id fsm.GroupID, wait time
 			"see 'matriarch citus status'", id)
 	}
 	f.Warn(view.MissingSlotWarnings(st.State, id)...)
-	if err := f.Submit(ctx, cl, fsm.GroupSet{Group: id, Retired: new(false), By: cmdutil.Operator()}); err != nil {
+	if err := f.Submit(c.Context, fsm.GroupSet{Group: id, Retired: new(false), By: cmdutil.Operator()}); err != nil {
 		return err
 	}
-	err = cmdutil.Await(ctx, wait, func(ctx context.Context) (bool, error) {
-		answers, err := admin.CitusStatus.Send(ctx, cl, rpc.Nearest, admin.CitusRequest{})
+	err = cmdutil.Await(c.Context, wait, func(ctx context.Context) (bool, error) {
+		answers, err := admin.CitusStatus.Send(ctx, f.Client, rpc.Nearest, admin.CitusRequest{})
 		return err == nil && isRegistered(answers, id), nil
 	})
 	if err != nil {

@@ -9,79 +9,94 @@ import (
 	"strings"
 	"time"
 
-	"matriarch/citus"
+	"github.com/urfave/cli/v2"
+
+	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
+	"matriarch/internal/poll"
 	"matriarch/internal/progress"
 	"matriarch/internal/tty"
 	"matriarch/transport/rpc"
 )
 
-// rebalance spreads the shards over the groups, or only prints the moves if planOnly is set.
-func rebalance(ctx context.Context, f *cmdutil.Factory, opts moveOptions, planOnly bool) error {
-	cl, err := f.Client()
-	if err != nil {
+// rebalance spreads the shards over the groups, prints the moves that this would take, or stops the moves.
+func rebalance(c *cli.Context, f *cmdutil.Factory) error {
+	opts, err := readMoveFlags(c)
+	switch {
+	case err != nil:
+		return err
+	case c.Bool("plan") && c.Bool("stop"):
+		return cmdutil.Usagef("--plan and --stop: give one of them")
+	case c.Bool("stop"):
+		return changeMetadata(c.Context, f, admin.CitusStop, opts.request,
+			"the running job is cancelled; shards that were moved stay where they are")
+	}
+	if err := f.Connect(); err != nil {
 		return err
 	}
 	if opts.watch {
-		if jobs := fetchActiveJobs(ctx, cl, opts.request); len(jobs) > 0 {
-			return watchMoves(ctx, f, cl, opts, jobs)
+		if jobs := fetchActiveJobs(c.Context, f.Client, opts.request); len(jobs) > 0 {
+			return watchMoves(c.Context, f, opts, jobs)
 		}
 	}
-	plan, err := admin.CitusPlan.Send(ctx, cl, rpc.Nearest, opts.request)
+	plan, err := admin.CitusPlan.Send(c.Context, f.Client, rpc.Nearest, opts.request)
 	if err != nil {
 		return fmt.Errorf("rebalance: %w", err)
 	}
 	if err := joinDatabaseErrors(f, plan); err != nil {
 		return err
 	}
-	st, err := cl.Cluster(ctx)
+	st, err := f.Client.Cluster(c.Context)
 	if err != nil {
 		return err
 	}
 	warnOfMissingSlots(f, st.State)
-	if planOnly {
-		return f.Print(plan, func(w io.Writer) { renderPlan(w, plan) })
+	if c.Bool("plan") {
+		return f.Print(plan, func(w tty.Stream) { renderPlan(w, plan) })
 	}
 	if f.IsTable() {
-		renderPlan(f.Out, plan)
+		renderPlan(tty.Of(f.Out), plan)
 	}
-	return startMoves(ctx, f, cl, admin.CitusRebalance, opts, "shards are balanced")
+	return startMoves(c.Context, f, admin.CitusRebalance, opts, "shards are balanced")
 }
 
-func stopMoves(ctx context.Context, f *cmdutil.Factory, req admin.CitusRequest) error {
-	answers, err := callLeader(ctx, f, admin.CitusStop, req)
-	if err := cmp.Or(err, joinDatabaseErrors(f, answers)); err != nil {
-		return err
-	}
-	return f.Done("the running job is cancelled; shards that were moved stay where they are")
-}
-
-func drainGroup(ctx context.Context, f *cmdutil.Factory, opts moveOptions) error {
-	cl, st, err := f.Cluster(ctx)
+func drainGroup(c *cli.Context, f *cmdutil.Factory, group fsm.GroupID) error {
+	opts, err := readMoveFlags(c)
 	if err != nil {
 		return err
 	}
-	group := opts.request.Group
-	warnOfUnreadSlots(ctx, f, cl, st.State, group)
+	opts.request.Group = group
+	if c.Bool("undo") {
+		done := fmt.Sprintf("group %d takes shards again; nothing moves before the next 'matriarch citus rebalance'",
+			group)
+		return changeMetadata(c.Context, f, admin.CitusUndrain, opts.request, done)
+	}
+	st, err := f.LeaderStatus(c.Context)
+	if err != nil {
+		return err
+	}
+	warnOfUnreadSlots(c.Context, f, st.State, group)
 	warnOfMissingSlots(f, st.State, group)
-	return startMoves(ctx, f, cl, admin.CitusDrain, opts, fmt.Sprintf("group %d has no shards", group))
+	return startMoves(c.Context, f, admin.CitusDrain, opts, fmt.Sprintf("group %d has no shards", group))
 }
 
-func undrainGroup(ctx context.Context, f *cmdutil.Factory, req admin.CitusRequest) error {
-	answers, err := callLeader(ctx, f, admin.CitusUndrain, req)
+// changeMetadata makes a call that starts no job, and prints done if it has succeeded in all databases.
+func changeMetadata(
+	ctx context.Context, f *cmdutil.Factory, call *admin.CitusCall, req admin.CitusRequest, done string,
+) error {
+	answers, err := callLeader(ctx, f, call, req)
 	if err := cmp.Or(err, joinDatabaseErrors(f, answers)); err != nil {
 		return err
 	}
-	return f.Done("group %d takes shards again; nothing moves before the next 'matriarch citus rebalance'", req.Group)
+	return f.Done("%s", done)
 }
 
 // startMoves starts a background job in each database, and watches the jobs if the user asked for that. It prints
 // idleReason for a database in which nothing has to move.
 func startMoves(
-	ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client, call *admin.CitusCall, opts moveOptions,
-	idleReason string,
+	ctx context.Context, f *cmdutil.Factory, call *admin.CitusCall, opts moveOptions, idleReason string,
 ) error {
 	answers, err := callLeader(ctx, f, call, opts.request)
 	if err != nil {
@@ -115,15 +130,12 @@ func startMoves(
 	if err := joinDatabaseErrors(f, answers); err != nil || !watch {
 		return err
 	}
-	return watchMoves(ctx, f, cl, opts, jobs)
+	return watchMoves(ctx, f, opts, jobs)
 }
 
 // fetchActiveJobs returns the id of the running job in each database. It ignores an error, which the next call reports.
 func fetchActiveJobs(ctx context.Context, cl cmdutil.Client, req admin.CitusRequest) map[string]int64 {
-	answers, err := admin.CitusProgress.Send(ctx, cl, rpc.Nearest, req)
-	if err != nil {
-		return nil
-	}
+	answers, _ := admin.CitusProgress.Send(ctx, cl, rpc.Nearest, req)
 	jobs := map[string]int64{}
 	for _, a := range answers {
 		if a.Progress != nil && a.Progress.Job != nil && a.Progress.Job.Active() {
@@ -134,19 +146,14 @@ func fetchActiveJobs(ctx context.Context, cl cmdutil.Client, req admin.CitusRequ
 }
 
 // watchMoves shows the jobs' progress until all have ended. It keeps asking while the coordinator fails over.
-func watchMoves(
-	ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client, opts moveOptions, jobs map[string]int64,
-) error {
-	ctx, stop := cmdutil.CancelOnInterrupt(ctx)
-	defer stop()
+func watchMoves(ctx context.Context, f *cmdutil.Factory, opts moveOptions, jobs map[string]int64) error {
+	ctx = f.CancelOnInterrupt(ctx)
 	show, meters := tty.NewLive(io.Discard), moveMeters{}
 	if f.IsTable() {
 		show = tty.NewLive(f.Out)
 	}
-	t := time.NewTicker(opts.interval)
-	defer t.Stop()
 	for {
-		answers, err := admin.CitusProgress.Send(ctx, cl, rpc.Nearest,
+		answers, err := admin.CitusProgress.Send(ctx, f.Client, rpc.Nearest,
 			admin.CitusRequest{Database: opts.request.Database})
 		answers = slices.DeleteFunc(answers, func(a admin.CitusAnswer) bool { return jobs[a.Database] == 0 })
 		err = cmp.Or(err, joinDatabaseErrors(f, answers))
@@ -162,10 +169,7 @@ func watchMoves(
 				return reportEndedJobs(f, answers)
 			}
 		}
-		select {
-		case <-ctx.Done():
-		case <-t.C:
-		}
+		poll.Sleep(ctx, opts.interval)
 	}
 }
 
@@ -187,8 +191,8 @@ func reportEndedJobs(f *cmdutil.Factory, answers []admin.CitusAnswer) error {
 	var bad []string
 	for _, a := range answers {
 		if j := a.Progress.Job; j.State != "finished" {
-			bad = append(bad, strings.Join(append([]string{fmt.Sprintf("database %s: job %d is %s", a.Database, j.ID,
-				j.State)}, j.Errors...), ": "))
+			state := fmt.Sprintf("database %s: job %d is %s", a.Database, j.ID, j.State)
+			bad = append(bad, strings.Join(append([]string{state}, j.Errors...), ": "))
 		}
 	}
 	if len(bad) > 0 {
@@ -199,7 +203,7 @@ func reportEndedJobs(f *cmdutil.Factory, answers []admin.CitusAnswer) error {
 
 var moveHeader = []string{"Table", "Shard", "Size", "From", "To"}
 
-func renderPlan(w io.Writer, answers []admin.CitusAnswer) {
+func renderPlan(w tty.Stream, answers []admin.CitusAnswer) {
 	for _, a := range answers {
 		if len(a.Moves) == 0 {
 			fmt.Fprintf(w, "%s: nothing has to move\n", a.Database)
@@ -213,8 +217,8 @@ func renderPlan(w io.Writer, answers []admin.CitusAnswer) {
 				m.Table, fmt.Sprint(m.Shard), progress.Size(m.Bytes), m.From.String(), m.To.String(),
 			})
 		}
-		render.Grid(w, fmt.Sprintf("%s: %d to move, %s", a.Database, len(a.Moves), progress.Size(all)), moveHeader,
-			rows, -1, "Shard", "Size")
+		title := fmt.Sprintf("%s: %d to move, %s", a.Database, len(a.Moves), progress.Size(all))
+		w.Grid(title, render.GridTable(w, moveHeader, rows, "Shard", "Size"), "")
 	}
 }
 
@@ -240,7 +244,7 @@ func (ms moveMeters) progressLines(now time.Time, answers []admin.CitusAnswer) (
 		part, job := float64(did), len(out)
 		out = append(out, render.Step(a.Database,
 			fmt.Sprintf("job %d %s, %d of %d moves done", j.ID, j.State, did, all)))
-		var copied citus.Move
+		var copied, total int64
 		for _, m := range a.Progress.Moves {
 			if m.State != "moving" {
 				continue
@@ -249,12 +253,15 @@ func (ms moveMeters) progressLines(now time.Time, answers []admin.CitusAnswer) (
 			f := ms.measure(now, a.Database+name, m.Copied, m.Bytes)
 			f.What = strings.ToLower(cmp.Or(m.Detail, m.State)) + " to " + m.To.String()
 			out = append(out, progress.Task{Name: name, Stats: f})
-			copied.Copied, copied.Bytes = copied.Copied+m.Copied, copied.Bytes+m.Bytes
+			copied, total = copied+m.Copied, total+m.Bytes
 		}
 		// Citus does not report the sizes of moves that have not begun, so all moves count alike. One move may copy
 		// many colocated shards.
 		const unit = 1 << 20
-		if part += fractionCopied(copied) * float64(max(j.Tasks["running"], 1)); j.Active() {
+		if total > 0 {
+			part += min(float64(copied)/float64(total), 1) * float64(max(j.Tasks["running"], 1))
+		}
+		if j.Active() {
 			out[job].Left = ms.measure(now, a.Database, int64(part*unit), int64(all)*unit).Left
 		}
 		for _, e := range j.Errors {
@@ -262,11 +269,4 @@ func (ms moveMeters) progressLines(now time.Time, answers []admin.CitusAnswer) (
 		}
 	}
 	return out
-}
-
-func fractionCopied(m citus.Move) float64 {
-	if m.Bytes <= 0 {
-		return 0
-	}
-	return min(float64(m.Copied)/float64(m.Bytes), 1)
 }

@@ -11,8 +11,8 @@ import (
 )
 
 // warnOfUnreadSlots names the unread slots of a group that loses its shards. Unread changes do not move with a shard.
-func warnOfUnreadSlots(ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client, s *fsm.State, id fsm.GroupID) {
-	for _, slot := range f.Runner(cl).FetchUnreadSlots(ctx, s, id) {
+func warnOfUnreadSlots(ctx context.Context, f *cmdutil.Factory, s *fsm.State, id fsm.GroupID) {
+	for _, slot := range f.Ops.FetchUnreadSlots(ctx, s, id) {
 		f.Warn(fmt.Sprintf("%s: they stay in group %d, so let the consumer read them there "+
 			"before you remove the group's last node", slot, id))
 	}

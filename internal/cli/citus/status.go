@@ -1,16 +1,16 @@
 package citus
 
 import (
-	"context"
+	"cmp"
 	"fmt"
-	"io"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/urfave/cli/v2"
+
 	"matriarch/citus"
 	"matriarch/citus/plan"
-	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
@@ -18,24 +18,25 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// showStatus compares the metadata of all nodes. With check, it fails if the metadata differs anywhere.
-func showStatus(ctx context.Context, f *cmdutil.Factory, database string, check bool) error {
-	cl, err := f.Client()
-	if err != nil {
+// showStatus compares the metadata of all nodes. With --check, it fails if the metadata differs anywhere.
+func showStatus(c *cli.Context, f *cmdutil.Factory) error {
+	if err := f.Connect(); err != nil {
 		return err
 	}
-	answers, err := admin.CitusStatus.Send(ctx, cl, rpc.Nearest, admin.CitusRequest{Database: database})
+	request := admin.CitusRequest{Database: c.String("database")}
+	answers, err := admin.CitusStatus.Send(c.Context, f.Client, rpc.Nearest, request)
 	if err != nil {
 		return fmt.Errorf("citus status: %w", err)
 	}
 	inSync := true
 	var all []citus.DatabaseStatus
+	var prepared []plan.Prepared
 	for _, a := range answers {
 		all = append(all, *a.Status)
 		inSync = inSync && a.Status.InSync()
+		prepared = plan.MergePrepared(prepared, a.Status.Prepared)
 	}
-	err = f.Print(all, func(out io.Writer) {
-		w := tty.Of(out)
+	err = f.Print(all, func(w tty.Stream) {
 		for _, d := range all {
 			if d.InSync() {
 				w.Linef("Database %s: the Citus metadata is right on every node", d.Database)
@@ -44,25 +45,18 @@ func showStatus(ctx context.Context, f *cmdutil.Factory, database string, check 
 			}
 			renderDifferences(w, d)
 		}
-		var prepared []plan.Prepared
-		for _, d := range all {
-			prepared = plan.MergePrepared(prepared, d.Prepared)
-		}
 		for _, x := range prepared {
-			w.Item(tty.Plain, "- ", x.String())
+			w.PlainItem("- ", x.String())
 		}
 		for _, d := range all {
-			renderDatabase(w, d, f.Columns)
+			renderDatabase(w, d)
 		}
 		if len(all) == 0 {
 			w.Linef("No database is listed: 'matriarch config set databases=...' names the databases whose metadata " +
 				"Matriarch maintains.")
 		}
 	})
-	if err == nil && !inSync && check {
-		err = cmdutil.ErrReported
-	}
-	return err
+	return cmp.Or(err, cmdutil.FailIf(!inSync && c.Bool("check")))
 }
 
 // metadataColumns are in the order of the result of metadataCells.
@@ -81,16 +75,21 @@ var metadataColumns = tty.Columns[[]string]{
 func cellAt(i int) func([]string) string { return func(cells []string) string { return cells[i] } }
 
 // renderDatabase prints a line for each row of pg_dist_node that is wanted or that exists.
-func renderDatabase(w tty.Stream, d citus.DatabaseStatus, columns []string) {
-	first := metadataOfGroup(d, 0)
+func renderDatabase(w tty.Stream, d citus.DatabaseStatus) {
+	var onCoordinator []citus.NodeRow
+	for _, n := range d.Nodes {
+		if n.Group == 0 {
+			onCoordinator = n.Rows
+		}
+	}
 	seen := map[int]bool{}
 	var rows [][]string
 	for _, want := range d.Wanted {
-		have, ok := findRow(first.Rows, want)
+		have, ok := findRow(onCoordinator, want)
 		seen[have.NodeID] = ok
 		rows = append(rows, metadataCells(d, want, have, ok))
 	}
-	for _, have := range first.Rows {
+	for _, have := range onCoordinator {
 		if !seen[have.NodeID] {
 			rows = append(rows, metadataCells(d, citus.WantedRow{Group: have.Group, Role: have.Role, Addr: "none"},
 				have, true))
@@ -102,10 +101,10 @@ func renderDatabase(w tty.Stream, d citus.DatabaseStatus, columns []string) {
 		return x - y
 	})
 	w.Linef("\npg_dist_node in %s:", d.Database)
-	if t := metadataColumns.Pick(columns, w.Width).Table(rows...); w.Width > 0 {
+	if t := metadataColumns.For(w).Table(rows...); w.Width > 0 {
 		w.Table(t)
 	} else {
-		w.Grid("", t, slices.Index(t.Header, "Group"))
+		w.Grid("", t, "Group")
 	}
 }
 
@@ -116,7 +115,7 @@ func renderDifferences(w tty.Stream, d citus.DatabaseStatus) {
 		}
 		for _, r := range n.Rows {
 			if n.Group == 0 && r.HasMetadata && !r.Synced {
-				w.Item(tty.Plain, "  - ", fmt.Sprintf("group %d: Citus has not synced its metadata yet", r.Group))
+				w.PlainItem("  - ", fmt.Sprintf("group %d: Citus has not synced its metadata yet", r.Group))
 			}
 		}
 	}
@@ -124,32 +123,21 @@ func renderDifferences(w tty.Stream, d citus.DatabaseStatus) {
 		w.Item(tty.Yellow, "  ! ", x)
 	}
 	for _, x := range d.Waits {
-		w.Item(tty.Plain, "  - ", x)
+		w.PlainItem("  - ", x)
 	}
 	for _, x := range d.Differences {
-		w.Item(tty.Plain, "  - ", "to be repaired: "+x)
+		w.PlainItem("  - ", "to be repaired: "+x)
 	}
-}
-
-// metadataOfGroup returns the metadata that a group's primary reported.
-func metadataOfGroup(d citus.DatabaseStatus, g fsm.GroupID) citus.NodeStatus {
-	for _, n := range d.Nodes {
-		if n.Group == g {
-			return n
-		}
-	}
-	return citus.NodeStatus{}
 }
 
 // findRow returns the row that corresponds to want. It finds a primary by its group, and a standby by its address.
 func findRow(rows []citus.NodeRow, want citus.WantedRow) (citus.NodeRow, bool) {
-	i := slices.IndexFunc(rows, func(r citus.NodeRow) bool {
-		return r.Group == want.Group && r.Role == want.Role && (want.Role == "primary" || r.Addr == want.Addr)
-	})
-	if i < 0 {
-		return citus.NodeRow{}, false
+	for _, r := range rows {
+		if r.Group == want.Group && r.Role == want.Role && (want.Role == "primary" || r.Addr == want.Addr) {
+			return r, true
+		}
 	}
-	return rows[i], true
+	return citus.NodeRow{}, false
 }
 
 func metadataCells(d citus.DatabaseStatus, want citus.WantedRow, have citus.NodeRow, ok bool) []string {

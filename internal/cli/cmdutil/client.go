@@ -11,7 +11,6 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
-	"matriarch/internal/ops"
 	"matriarch/internal/poll"
 	"matriarch/internal/view"
 	"matriarch/transport"
@@ -58,7 +57,8 @@ func (f *Factory) Target() (Target, error) {
 	return Target{User: user}, err
 }
 
-// Open returns a new client for the target, which the caller closes. Most commands use Client instead.
+// Open returns a new client for the target, which the caller closes. Unlike the client of Connect, it does not cancel
+// the command when a node denies the user access, so it suits commands that go on without such a node.
 func (f *Factory) Open(target Target) (cl Client, err error) {
 	if target.User == nil {
 		cl, err = f.OpenAsNode(target.Node)
@@ -66,63 +66,60 @@ func (f *Factory) Open(target Target) (cl Client, err error) {
 		f.usedContext = target.User.Name
 		cl, err = f.OpenAsUser(target.User)
 	}
-	return watchedClient{cl, f}, err
+	return slowSubmitNotifier{cl, f}, err
 }
 
-// Client returns the command's client, which the first call opens and Execute closes.
-func (f *Factory) Client() (Client, error) {
-	if f.client == nil {
-		target, err := f.Target()
-		if err != nil {
-			return nil, err
-		}
-		cl, err := f.Open(target)
-		if err != nil {
-			return nil, err
-		}
-		f.client = cl
+// Connect sets f.Client and f.Ops, unless they are set already. Execute closes the client.
+func (f *Factory) Connect() error {
+	if f.Client != nil {
+		return nil
 	}
-	return f.client, nil
-}
-
-// Cluster returns the command's client and the Raft leader's status, or any node's if there is no leader.
-func (f *Factory) Cluster(ctx context.Context) (Client, view.Status, error) {
-	cl, err := f.Client()
+	target, err := f.Target()
 	if err != nil {
-		return nil, view.Status{}, err
+		return err
 	}
-	st, err := cl.Cluster(ctx)
-	return cl, st, err
+	cl, err := f.Open(target)
+	if err == nil {
+		f.Client = accessWatcher{cl, f.onAccessLost}
+		f.Ops = f.NewRunner(f.Client)
+	}
+	return err
 }
 
-// Status returns the command's client and the status of the first node that answers.
-func (f *Factory) Status(ctx context.Context) (Client, view.Status, error) {
-	cl, err := f.Client()
-	if err != nil {
-		return nil, view.Status{}, err
+// LeaderStatus connects, and returns the Raft leader's status, or any node's if there is no leader.
+func (f *Factory) LeaderStatus(ctx context.Context) (view.Status, error) {
+	if err := f.Connect(); err != nil {
+		return view.Status{}, err
 	}
-	st, err := cl.Status(ctx)
-	return cl, st, err
+	return f.Client.Cluster(ctx)
 }
 
-// watchedClient cancels a waiting command when the user's access is revoked, and explains a slow submission.
-type watchedClient struct {
+// NearestStatus connects, and returns the status of the first node that answers.
+func (f *Factory) NearestStatus(ctx context.Context) (view.Status, error) {
+	if err := f.Connect(); err != nil {
+		return view.Status{}, err
+	}
+	return f.Client.Status(ctx)
+}
+
+// accessWatcher cancels a waiting command when the user's access is revoked.
+type accessWatcher struct {
 	Client
 
-	f *Factory
+	cancel context.CancelCauseFunc
 }
 
-func (w watchedClient) Cluster(ctx context.Context) (view.Status, error) {
+func (w accessWatcher) Cluster(ctx context.Context) (view.Status, error) {
 	st, err := w.Client.Cluster(ctx)
 	return st, w.checkAccess(err)
 }
 
-func (w watchedClient) StatusOf(ctx context.Context, n fsm.Node) (view.Status, error) {
+func (w accessWatcher) StatusOf(ctx context.Context, n fsm.Node) (view.Status, error) {
 	st, err := w.Client.StatusOf(ctx, n)
 	return st, w.checkAccess(err)
 }
 
-func (w watchedClient) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp any) error {
+func (w accessWatcher) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp any) error {
 	err := w.Client.Send(ctx, to, m, req, resp)
 	if m.Name == admin.Status.Name {
 		return w.checkAccess(err)
@@ -130,9 +127,9 @@ func (w watchedClient) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req
 	return err
 }
 
-func (w watchedClient) checkAccess(err error) error {
+func (w accessWatcher) checkAccess(err error) error {
 	if refusal, ok := errors.AsType[*transport.Error](err); ok && refusal.Code == transport.CodeNoAccess {
-		w.f.onAccessLost(refusal)
+		w.cancel(refusal)
 	}
 	return err
 }
@@ -140,7 +137,14 @@ func (w watchedClient) checkAccess(err error) error {
 // SlowSubmitAfter is how long a submission waits for an answer before it prints a notice.
 const SlowSubmitAfter = 2 * time.Second
 
-func (w watchedClient) Submit(ctx context.Context, cmd fsm.Command) (res fsm.Result, err error) {
+// slowSubmitNotifier tells the user why a submission takes long.
+type slowSubmitNotifier struct {
+	Client
+
+	f *Factory
+}
+
+func (w slowSubmitNotifier) Submit(ctx context.Context, cmd fsm.Command) (res fsm.Result, err error) {
 	answered := make(chan struct{})
 	go func() {
 		defer close(answered)
@@ -156,14 +160,17 @@ func (w watchedClient) Submit(ctx context.Context, cmd fsm.Command) (res fsm.Res
 	return res, err
 }
 
-// Submit proposes a change. A refusal by the state machine is an error that wraps *ops.RefusedError.
-func (f *Factory) Submit(ctx context.Context, cl Client, cmd fsm.Command) error {
-	return f.NameError(ops.AsError(cl.Submit(ctx, cmd)))
+// Submit connects and proposes a change. A refusal by the state machine is an error that wraps *ops.RefusedError.
+func (f *Factory) Submit(ctx context.Context, cmd fsm.Command) error {
+	if err := f.Connect(); err != nil {
+		return err
+	}
+	return f.NameError(f.Ops.Submit(ctx, cmd))
 }
 
 // Apply is Submit, followed by Done if the change was committed.
-func (f *Factory) Apply(ctx context.Context, cl Client, cmd fsm.Command, format string, args ...any) error {
-	if err := f.Submit(ctx, cl, cmd); err != nil {
+func (f *Factory) Apply(ctx context.Context, cmd fsm.Command, format string, args ...any) error {
+	if err := f.Submit(ctx, cmd); err != nil {
 		return err
 	}
 	return f.Done(format, args...)

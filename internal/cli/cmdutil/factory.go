@@ -21,6 +21,7 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/doctor"
 	"matriarch/internal/identity"
+	"matriarch/internal/ops"
 	"matriarch/internal/tty"
 	"matriarch/transport"
 )
@@ -46,10 +47,14 @@ type Factory struct {
 	Columns     []string
 	AssumeYes   bool
 
+	// Connect sets these fields.
+	Client Client
+	Ops    *ops.Runner
+
 	format       string
 	hasConfig    bool   // The user named the configuration file.
 	usedContext  string // the context through which the cluster was opened; empty on a node
-	client       Client
+	stopSignals  context.CancelFunc
 	onAccessLost context.CancelCauseFunc
 }
 
@@ -69,19 +74,17 @@ func (f *Factory) Bind(c *cli.Context) {
 	f.format, f.Color, f.Columns, f.AssumeYes = c.String("output"), c.String("color"), parseColumns(c), c.Bool("yes")
 }
 
-// Action returns the action of a command that has neither arguments nor flags of its own.
-func (f *Factory) Action(run func(context.Context, *Factory) error) cli.ActionFunc {
-	return func(c *cli.Context) error { return run(c.Context, f) }
-}
-
 // Execute runs a command, closes its client, prints its error and returns the exit code. It cancels the command's
 // context when the user's access is revoked, because a command that polls ignores other errors.
 func (f *Factory) Execute(ctx context.Context, command func(context.Context) error) int {
 	ctx, f.onAccessLost = context.WithCancelCause(ctx)
 	defer f.onAccessLost(nil)
 	err := command(ctx)
-	if f.client != nil {
-		f.client.Close()
+	if f.stopSignals != nil {
+		f.stopSignals()
+	}
+	if f.Client != nil {
+		f.Client.Close()
 	}
 	if lost, ok := errors.AsType[*transport.Error](context.Cause(ctx)); ok && !errors.Is(err, lost) {
 		err = errors.Join(err, lost)
@@ -105,6 +108,14 @@ type ExitCode int
 
 // ErrReported ends a command with exit code 1 and no further message.
 const ErrReported ExitCode = 1
+
+// FailIf returns ErrReported if failed is true.
+func FailIf(failed bool) error {
+	if failed {
+		return ErrReported
+	}
+	return nil
+}
 
 // Error implements error.
 func (c ExitCode) Error() string { return fmt.Sprintf("exit code %d", int(c)) }
@@ -171,8 +182,9 @@ func Operator() string {
 	return name + "@" + host
 }
 
-// CancelOnInterrupt returns a context that Ctrl-C and SIGTERM cancel. Until stop is called, they do not end the
-// process, so the command can say what continues without it.
-func CancelOnInterrupt(ctx context.Context) (_ context.Context, stop context.CancelFunc) {
-	return signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
+// CancelOnInterrupt returns a context that Ctrl-C and SIGTERM cancel. From then on they do not end the process, so the
+// command can say what continues without it.
+func (f *Factory) CancelOnInterrupt(ctx context.Context) context.Context {
+	ctx, f.stopSignals = signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
+	return ctx
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/urfave/cli/v2"
 
@@ -18,6 +19,17 @@ func RefuseContext(c *cli.Context) error {
 		return Usagef("%s is about the host that it runs on, not about a context", c.Command.Name)
 	}
 	return nil
+}
+
+// BoolFlag returns a flag without a value.
+func BoolFlag(name, usage string) cli.Flag { return &cli.BoolFlag{Name: name, Usage: usage} }
+
+// StringFlag returns a flag whose default is empty. A word of usage in back quotes names the value in the help.
+func StringFlag(name, usage string) cli.Flag { return &cli.StringFlag{Name: name, Usage: usage} }
+
+// DurationFlag returns a flag whose default is value.
+func DurationFlag(name, usage string, value time.Duration) cli.Flag {
+	return &cli.DurationFlag{Name: name, Usage: usage, Value: value}
 }
 
 // YesFlag returns --yes, which Factory.Confirm obeys.
@@ -46,37 +58,30 @@ func ViewGroup(st view.Status, group *fsm.GroupID) (view.Cluster, error) {
 	if group == nil {
 		return cluster, nil
 	}
-	err := KeepGroup(&cluster, *group)
-	return cluster, err
+	return KeepGroup(cluster, *group)
 }
 
-// KeepGroup removes all other groups and their members from the view.
-func KeepGroup(cluster *view.Cluster, id fsm.GroupID) error {
+// KeepGroup returns the view without all other groups and their members. It reuses the view's slices.
+func KeepGroup(cluster view.Cluster, id fsm.GroupID) (view.Cluster, error) {
 	if !slices.ContainsFunc(cluster.Groups, func(g view.Group) bool { return g.ID == id }) {
-		return fmt.Errorf("there is no group %d: %s", id, render.GroupNames(*cluster))
+		return cluster, fmt.Errorf("there is no group %d: %s", id, render.GroupNames(cluster))
 	}
 	cluster.Groups = slices.DeleteFunc(cluster.Groups, func(g view.Group) bool { return g.ID != id })
 	cluster.Members = slices.DeleteFunc(cluster.Members, func(m view.Member) bool { return m.Group != id })
-	return nil
+	return cluster, nil
 }
 
-// RequireGroup returns *group. If group is nil, it returns the cluster's only group, or an error if there are more.
-func RequireGroup(st view.Status, group *fsm.GroupID) (fsm.GroupID, error) {
-	if group != nil {
-		return *group, nil
+// FindGroup returns the group that --group names. Without the flag it returns the cluster's only group.
+func FindGroup(c *cli.Context, st view.Status) (fsm.Group, error) {
+	id := fsm.GroupID(c.Int("group"))
+	if !c.IsSet("group") {
+		ids := st.State.GroupIDs()
+		if len(ids) != 1 {
+			return fsm.Group{}, Usagef("--group is missing (%s)", render.GroupNames(view.NewCluster(st)))
+		}
+		id = ids[0]
 	}
-	if ids := st.State.GroupIDs(); len(ids) == 1 {
-		return ids[0], nil
-	}
-	return 0, Usagef("--group is missing (%s)", render.GroupNames(view.NewCluster(st)))
-}
-
-// FindGroup returns the group that RequireGroup selects, or an error if it does not exist.
-func FindGroup(st view.Status, group *fsm.GroupID) (fsm.Group, error) {
-	id, err := RequireGroup(st, group)
-	if err == nil {
-		_, err = ViewGroup(st, &id)
-	}
+	_, err := ViewGroup(st, &id)
 	return st.State.Groups[id], err
 }
 

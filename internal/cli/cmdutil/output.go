@@ -10,6 +10,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"matriarch/internal/cli/render"
 	"matriarch/internal/tty"
 )
 
@@ -20,7 +21,7 @@ func (f *Factory) IsTable() bool { return f.format == "table" }
 func (f *Factory) Stdout() tty.Stream { return tty.Of(f.Out).Colored(f.Color) }
 
 // Print writes a command's result in the format that --output selects. The function table writes it as text.
-func (f *Factory) Print(result any, table func(w io.Writer)) error {
+func (f *Factory) Print(result any, table func(w tty.Stream)) error {
 	switch f.format {
 	case "json":
 		enc := json.NewEncoder(f.Out)
@@ -37,16 +38,23 @@ func (f *Factory) Print(result any, table func(w io.Writer)) error {
 	return buffer.Flush()
 }
 
+// PrintGrid is Print for a result whose text is a table that render.Grid prints.
+func (f *Factory) PrintGrid(result any, header []string, rows [][]string, right ...string) error {
+	return f.Print(result, func(w tty.Stream) { render.Grid(w, header, rows, right...) })
+}
+
 // Done prints a sentence as the command's result.
 func (f *Factory) Done(format string, args ...any) error {
 	text := fmt.Sprintf(format, args...)
-	return f.Print(map[string]string{"done": text}, func(w io.Writer) { tty.Of(w).Linef("%s", text) })
+	return f.Print(map[string]string{"done": text}, func(w tty.Stream) { w.Linef("%s", text) })
 }
 
-// Note writes each note to standard error.
+// Note writes each note that is not empty to standard error.
 func (f *Factory) Note(notes ...string) {
 	for _, note := range notes {
-		fmt.Fprintln(f.Err, "note:", note)
+		if note != "" {
+			fmt.Fprintln(f.Err, "note:", note)
+		}
 	}
 }
 

@@ -8,7 +8,8 @@ import (
 	"matriarch/internal/cli/render"
 )
 
-// ParsePastTime reads a time as people write it.
+// ParsePastTime parses the value of --to. A time without a zone is in the zone of now. A later time than now is an
+// error.
 func ParsePastTime(text string, now time.Time) (time.Time, error) {
 	if text == "" {
 		return now, Usagef("--to is missing: give a time, the name of a restore point, or latest")

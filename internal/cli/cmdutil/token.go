@@ -20,35 +20,33 @@ const maxTokenSize = 16 << 10
 func TokenFlags(usage string) []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{Name: "token", Usage: usage, EnvVars: []string{"MATRIARCH_TOKEN"}},
-		&cli.StringFlag{
-			Name: "token-file", Usage: "`FILE` with the token, so that it is on no command line; -: standard input",
-		},
+		StringFlag("token-file", "`FILE` with the token, so that it is on no command line; -: standard input"),
 	}
 }
 
 // ReadToken returns the token from the command line, the environment, a file or standard input.
-func ReadToken(c *cli.Context) (pki.Token, error) {
+func ReadToken(c *cli.Context) (token pki.Token, err error) {
 	text, file := c.String("token"), c.String("token-file")
 	switch {
 	case file == "" && text == "":
-		return pki.Token{}, Usagef("--token is missing")
+		return token, Usagef("--token is missing")
 	case file == "":
 		return pki.ParseToken(text)
 	case c.IsSet("token") && text != "":
-		return pki.Token{}, Usagef("--token and --token-file exclude each other: use one")
+		return token, Usagef("--token and --token-file exclude each other: use one")
 	}
 	in := c.App.Reader
 	if file != "-" {
 		opened, err := os.Open(file)
 		if err != nil {
-			return pki.Token{}, fmt.Errorf("read the join token: %w", err)
+			return token, fmt.Errorf("read the join token: %w", err)
 		}
 		defer opened.Close()
 		in = opened
 	}
 	b, err := io.ReadAll(io.LimitReader(in, maxTokenSize))
 	if err != nil {
-		return pki.Token{}, fmt.Errorf("read the join token: %w", err)
+		return token, fmt.Errorf("read the join token: %w", err)
 	}
 	return pki.ParseToken(strings.TrimSpace(string(b)))
 }

@@ -1,9 +1,7 @@
 package config
 
 import (
-	"context"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 
@@ -15,7 +13,6 @@ import (
 	"matriarch/internal/cli/render"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
-	"matriarch/internal/ops"
 	"matriarch/internal/serverconfig"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
@@ -24,7 +21,7 @@ import (
 
 func configCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "config", Usage: "show and change the cluster's settings and PostgreSQL's parameters", Category: "Change",
+		Name: "config", Usage: "show and change the cluster's settings and PostgreSQL's parameters",
 		Description: "The cluster's settings and PostgreSQL's parameters change live, on all servers at once; a " +
 			"node's file has its identity, its paths and the settings of its host.\n" +
 			"Example:\n   matriarch config show\n   matriarch config set -p work_mem=64MB",
@@ -33,13 +30,13 @@ func configCommand(f *cmdutil.Factory) *cli.Command {
 				Name: "validate", Usage: "check a node's configuration file", ArgsUsage: "[FILE]",
 				Description: "Names every mistake with its line and the remedy.\nExample:\n" +
 					"   matriarch config validate /etc/matriarch/matriarch.yml",
-				Action: func(c *cli.Context) error { return validateFile(c, f) },
+				Action: f.Action(validateFile),
 			},
 			{
 				Name: "show", Usage: "show the cluster's settings and this node's configuration",
 				Description: "Shows both with everything filled in that follows from other values.\nExample:\n" +
 					"   matriarch config show --output yaml",
-				Action: func(c *cli.Context) error { return showConfig(c.Context, f) },
+				Action: f.Action(showConfig),
 				Flags:  []cli.Flag{cmdutil.GridFlag(settingHeader)},
 			},
 			{
@@ -62,7 +59,7 @@ func configCommand(f *cmdutil.Factory) *cli.Command {
 						Name: "drop-hba", Usage: "`LINE` of pg_hba.conf to remove; repeatable",
 						Value: &repeatedFlag{},
 					}, dryRunFlag(), forceFlag(), cmdutil.YesFlag()),
-				Action: func(c *cli.Context) error { return runSet(c, f) },
+				Action: f.Action(runSet),
 			},
 		}...),
 	}
@@ -77,10 +74,9 @@ func settingsHelp(table fsm.SettingTable) string {
 }
 
 func validateFile(c *cli.Context, f *cmdutil.Factory) error {
-	args := c.Args().Slice()
 	file, load := f.ConfigFile, identity.LoadConfig
-	if len(args) > 0 { // A draft may lie anywhere, because validation runs nothing that the file names.
-		file, load = args[0], config.Load
+	if c.Args().Present() { // A draft may lie anywhere, because validation runs nothing that the file names.
+		file, load = c.Args().First(), config.Load
 	}
 	cfg, err := load(file)
 	if err != nil {
@@ -91,9 +87,7 @@ func validateFile(c *cli.Context, f *cmdutil.Factory) error {
 	}
 	f.Note(pgconf.WarnIfLocalClientsExcluded(cfg.PostgreSQL.HBA)...)
 	f.Note(pgconf.WarnOfWeakHBALines(cfg.PostgreSQL.HBA)...)
-	if exposure := view.Describe(serverconfig.FindOwnExposure(c.Context, cfg)); exposure != "" {
-		f.Note(exposure)
-	}
+	f.Note(view.Describe(serverconfig.FindOwnExposure(c.Context, cfg)))
 	return f.Done("%s is valid", file)
 }
 
@@ -104,24 +98,17 @@ type configView struct {
 	Node       map[string]any               `json:"node,omitempty"`
 }
 
-func showConfig(ctx context.Context, f *cmdutil.Factory) error {
+func showConfig(c *cli.Context, f *cmdutil.Factory) error {
 	at, err := f.Target()
 	if err != nil {
 		return err
 	}
-	cl, err := f.Open(at)
+	st, err := f.NearestStatus(c.Context)
 	if err != nil {
 		return err
 	}
-	defer cl.Close()
-	st, err := cl.Status(ctx)
-	if err != nil {
-		return err
-	}
-	v := configView{
-		Cluster:    fsm.ClusterSettings(&st.State.Cluster.Settings).Values(),
-		PostgreSQL: st.State.Cluster.Tuning.Scopes,
-	}
+	settings := fsm.ClusterSettings(&st.State.Cluster.Settings)
+	v := configView{Cluster: settings.Values(), PostgreSQL: st.State.Cluster.Tuning.Scopes}
 	var text []byte
 	if at.User == nil {
 		if text, err = yaml.Marshal(at.Node); err == nil {
@@ -131,25 +118,21 @@ func showConfig(ctx context.Context, f *cmdutil.Factory) error {
 			return fmt.Errorf("show configuration: %w", err)
 		}
 	}
-	return f.Print(v, func(w io.Writer) {
-		renderSettings(w, st.State.Cluster.Settings)
+	return f.Print(v, func(w tty.Stream) {
+		var rows [][]string
+		for _, s := range settings {
+			rows = append(rows, []string{s.Key, s.Get(), s.Default, s.Help})
+		}
+		render.Grid(w, settingHeader, rows)
 		renderParameters(w, st.State)
 		if text != nil {
-			tty.Of(w).Linef("\nThis node, %s with everything filled in:", f.ConfigFile)
+			w.Linef("\nThis node, %s with everything filled in:", f.ConfigFile)
 			fmt.Fprintf(w, "%s", text)
 		}
 	})
 }
 
 var settingHeader = []string{"Setting", "Value", "Default", "Meaning"}
-
-func renderSettings(w io.Writer, s fsm.Settings) {
-	var rows [][]string
-	for _, x := range fsm.ClusterSettings(&s) {
-		rows = append(rows, []string{x.Key, x.Get(), x.Default, x.Help})
-	}
-	render.Grid(w, "", settingHeader, rows, -1)
-}
 
 func runSet(c *cli.Context, f *cmdutil.Factory) error {
 	if c.IsSet("p") || c.IsSet("add-hba") || c.IsSet("drop-hba") {
@@ -181,8 +164,8 @@ func runSet(c *cli.Context, f *cmdutil.Factory) error {
 	namesRepository := slices.ContainsFunc(args, func(a string) bool {
 		return strings.HasPrefix(a, "backup=") || strings.HasPrefix(a, "backup_name=")
 	})
-	return f.RunProcedure(c.Context, func(r *ops.Runner, st view.Status) error {
-		if err := r.ChangeSettings(c.Context, st, assign, namesRepository); err != nil {
+	return f.RunProcedure(c.Context, func(st view.Status) error {
+		if err := f.Ops.ChangeSettings(c.Context, st, assign, namesRepository); err != nil {
 			return err
 		}
 		return f.Done("set %s", strings.Join(args, " "))
@@ -197,9 +180,5 @@ func setGroupSettings(c *cli.Context, f *cmdutil.Factory) error {
 			return cmdutil.Usagef("%v", err)
 		}
 	}
-	cl, err := f.Client()
-	if err != nil {
-		return err
-	}
-	return f.Apply(c.Context, cl, set, "set %s for group %d", strings.Join(c.Args().Slice(), " "), set.Group)
+	return f.Apply(c.Context, set, "set %s for group %d", strings.Join(c.Args().Slice(), " "), set.Group)
 }

@@ -72,28 +72,26 @@ func formatDocument(scope string, p fsm.Parameters) []byte {
 	return b.Bytes()
 }
 
-func editParameters(c *cli.Context, f *cmdutil.Factory) error {
-	return runChange(c, f, func(r *ops.Runner, st view.Status, o ops.ParameterOptions) error {
-		scope, err := parseScope(c, st.State)
-		if err != nil {
-			return err
-		}
-		text := formatDocument(st.State.ScopeName(scope), st.State.Cluster.Tuning.Scopes[scope])
-		text, file, err := runEditor(c.Context, f, text)
-		if err != nil {
-			return err
-		}
-		d, err := readDocument(text)
-		if err == nil && d.isEmpty() {
-			err = f.Done("the file is empty: nothing was changed")
-		} else if err == nil {
-			err = r.ChangeParameters(c.Context, st, scope, d.patch(true), o)
-		}
-		if err != nil {
-			return fmt.Errorf("%w; your text is in %s", err, file)
-		}
-		return os.Remove(file)
-	})
+func editParameters(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
+	scope, err := parseScope(c, st.State)
+	if err != nil {
+		return err
+	}
+	text := formatDocument(st.State.ScopeName(scope), st.State.Cluster.Tuning.Scopes[scope])
+	text, file, err := runEditor(c.Context, f, text)
+	if err != nil {
+		return err
+	}
+	d, err := readDocument(text)
+	if err == nil && d.isEmpty() {
+		err = f.Done("the file is empty: nothing was changed")
+	} else if err == nil {
+		err = f.Ops.ChangeParameters(c.Context, st, scope, d.patch(true), changeOptions(c, f))
+	}
+	if err != nil {
+		return fmt.Errorf("%w; your text is in %s", err, file)
+	}
+	return os.Remove(file)
 }
 
 // runEditor opens a text in the operator's editor, and returns the result and its file, which the caller removes.

@@ -2,9 +2,7 @@ package config
 
 import (
 	"cmp"
-	"context"
 	"fmt"
-	"io"
 	"maps"
 	"slices"
 	"strconv"
@@ -16,27 +14,22 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/ops"
+	"matriarch/internal/tty"
 	"matriarch/internal/view"
 )
 
 var revisionHeader = []string{"Revision", "Time", "By", "For", "Change"}
 
-func showHistory(ctx context.Context, f *cmdutil.Factory) error {
-	_, st, err := f.Cluster(ctx)
-	if err != nil {
-		return err
-	}
+func showHistory(_ *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	t := st.State.Cluster.Tuning
-	return f.Print(t.Past, func(w io.Writer) {
-		rows := [][]string{}
-		for _, x := range slices.Backward(t.Past) {
-			rows = append(rows, []string{
-				strconv.FormatUint(x.Revision, 10), render.Time(x.At), x.By,
-				st.State.ScopeName(x.Scope), strings.Join(diffRevisions(t, x.Revision-1, x.Revision), "\n"),
-			})
-		}
-		render.Grid(w, "", revisionHeader, rows, -1, "Revision")
-	})
+	var rows [][]string
+	for _, x := range slices.Backward(t.Past) {
+		rows = append(rows, []string{
+			strconv.FormatUint(x.Revision, 10), render.Time(x.At), x.By,
+			st.State.ScopeName(x.Scope), strings.Join(diffRevisions(t, x.Revision-1, x.Revision), "\n"),
+		})
+	}
+	return f.PrintGrid(t.Past, revisionHeader, rows, "Revision")
 }
 
 // diffRevisions returns one line for each difference between two revisions.
@@ -45,10 +38,8 @@ func diffRevisions(t fsm.Tuning, from, to uint64) (out []string) {
 	b, _ := t.At(to)
 	for _, scope := range slices.Sorted(maps.Keys(b)) {
 		was, is := a[scope], b[scope]
-		names := maps.Clone(was.Values)
-		if names == nil {
-			names = map[string]string{}
-		}
+		names := map[string]string{}
+		maps.Copy(names, was.Values)
 		maps.Copy(names, is.Values)
 		for _, name := range slices.Sorted(maps.Keys(names)) {
 			if a, b := formatValue(was, name), formatValue(is, name); a != b {
@@ -60,11 +51,7 @@ func diffRevisions(t fsm.Tuning, from, to uint64) (out []string) {
 	return out
 }
 
-func showDiff(c *cli.Context, f *cmdutil.Factory) error {
-	_, st, err := f.Cluster(c.Context)
-	if err != nil {
-		return err
-	}
+func showDiff(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	t := st.State.Cluster.Tuning
 	from, err := parseRevision(c, t, 0, 1)
 	if err != nil {
@@ -75,7 +62,7 @@ func showDiff(c *cli.Context, f *cmdutil.Factory) error {
 		return err
 	}
 	diff := diffRevisions(t, from, to)
-	return f.Print(diff, func(w io.Writer) {
+	return f.Print(diff, func(w tty.Stream) {
 		fmt.Fprintf(w, "revision %d -> %d\n", from, to)
 		for _, l := range diff {
 			fmt.Fprintln(w, "  "+l)
@@ -110,27 +97,25 @@ func parseRevision(c *cli.Context, t fsm.Tuning, arg int, before uint64) (uint64
 	return n, nil
 }
 
-func rollBack(c *cli.Context, f *cmdutil.Factory) error {
-	return runChange(c, f, func(r *ops.Runner, st view.Status, o ops.ParameterOptions) error {
-		t := st.State.Cluster.Tuning
-		to, err := parseRevision(c, t, 0, t.Revision-t.Before())
-		if err != nil {
-			return err
+func rollBack(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
+	t := st.State.Cluster.Tuning
+	to, err := parseRevision(c, t, 0, t.Revision-t.Before())
+	if err != nil {
+		return err
+	}
+	plan := f.Ops.PlanRollback(st, to)
+	if plan == nil {
+		return f.Done("nothing to change: revision %d has what is set now", to)
+	}
+	if len(plan.Restored) > 0 {
+		fmt.Fprintf(f.Err, "The rollback restores items that can grant access or run code:%s\n",
+			ops.FormatItems("", plan.Restored))
+		if !c.Bool("dry-run") {
+			err = f.Ops.Confirm("Stop here if you do not recognize one of them.")
 		}
-		plan := r.PlanRollback(st, to)
-		if plan == nil {
-			return f.Done("nothing to change: revision %d has what is set now", to)
-		}
-		if len(plan.Restored) > 0 {
-			fmt.Fprintf(f.Err, "The rollback restores items that can grant access or run code:%s\n",
-				ops.FormatItems("", plan.Restored))
-			if !o.DryRun {
-				err = r.Confirm("Stop here if you do not recognize one of them.")
-			}
-		}
-		if err != nil {
-			return err
-		}
-		return plan.Run(c.Context, o)
-	})
+	}
+	if err != nil {
+		return err
+	}
+	return plan.Run(c.Context, changeOptions(c, f))
 }

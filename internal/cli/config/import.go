@@ -2,13 +2,13 @@ package config
 
 import (
 	"fmt"
-	"io"
 	"strings"
 
 	"github.com/urfave/cli/v2"
 
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/ops"
+	"matriarch/internal/tty"
 	"matriarch/internal/view"
 )
 
@@ -19,21 +19,19 @@ func importCommand(f *cmdutil.Factory) *cli.Command {
 			"have in common for the group. Then it says what may be taken out of the files. " +
 			"PostgreSQL goes on with the same values.\nExample:\n   matriarch config import --dry-run",
 		Flags:  []cli.Flag{dryRunFlag(), forceFlag()},
-		Action: func(c *cli.Context) error { return importParameters(c, f) },
+		Action: f.ProcedureAction(importParameters),
 	}
 }
 
-func importParameters(c *cli.Context, f *cmdutil.Factory) error {
-	return runChange(c, f, func(r *ops.Runner, st view.Status, o ops.ParameterOptions) error {
-		res, err := r.ImportParameters(c.Context, st, o)
-		if err != nil {
-			return err
-		}
-		return f.Print(res, func(w io.Writer) { renderImported(w, res) })
-	})
+func importParameters(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
+	res, err := f.Ops.ImportParameters(c.Context, st, changeOptions(c, f))
+	if err != nil {
+		return err
+	}
+	return f.Print(res, func(w tty.Stream) { renderImported(w, res) })
 }
 
-func renderImported(w io.Writer, v ops.ImportResult) {
+func renderImported(w tty.Stream, v ops.ImportResult) {
 	list := func(all []ops.FileKeys) {
 		for _, x := range all {
 			fmt.Fprintf(w, "  %s:\n    %s\n", strings.Join(x.Nodes, ", "), strings.Join(x.Keys, "\n    "))

@@ -21,34 +21,33 @@ func parameterCommands(f *cmdutil.Factory) []*cli.Command {
 			Description: "Opens what is set for the cluster, or for the servers named, in $VISUAL or $EDITOR. Every " +
 				"server validates it before anything changes.\nExample:\n   matriarch config edit --workers",
 			Flags:  append(scopeFlags(), forceFlag(), cmdutil.YesFlag()),
-			Action: func(c *cli.Context) error { return editParameters(c, f) },
+			Action: f.ProcedureAction(editParameters),
 		},
 		{
 			Name: "apply", Usage: "take PostgreSQL's parameters from a file", ArgsUsage: "FILE",
 			Description: "The file, - for standard input, has what 'config edit' shows. Parameters that it omits " +
 				"are unchanged, and null resets one. A list of lines replaces the current list; include the line " +
 				"default to keep the default rules.\nExample:\n   matriarch config apply parameters.yml --dry-run",
-			Flags: append(scopeFlags(), &cli.BoolFlag{
-				Name: "replace", Usage: "remove the parameters that the file does not name",
-			}, dryRunFlag(), forceFlag(), cmdutil.YesFlag()),
-			Action: func(c *cli.Context) error { return applyFile(c, f) },
+			Flags: append(scopeFlags(), cmdutil.BoolFlag("replace",
+				"remove the parameters that the file does not name"), dryRunFlag(), forceFlag(), cmdutil.YesFlag()),
+			Action: f.Action(applyFile),
 		},
 		{
 			Name: "history", Usage: "show who changed PostgreSQL's parameters, and when",
-			Action:      func(c *cli.Context) error { return showHistory(c.Context, f) },
+			Action:      f.ClusterAction(showHistory),
 			Flags:       []cli.Flag{cmdutil.GridFlag(revisionHeader)},
 			Description: "The last 30 changes.\nExample:\n   matriarch config history",
 		},
 		{
 			Name: "diff", Usage: "compare PostgreSQL's parameters with those of a former revision",
 			ArgsUsage:   "[REVISION] [REVISION]",
-			Action:      func(c *cli.Context) error { return showDiff(c, f) },
+			Action:      f.ClusterAction(showDiff),
 			Description: "Without a revision it shows the last change.\nExample:\n   matriarch config diff 12",
 		},
 		{
 			Name: "rollback", Usage: "roll back to PostgreSQL's parameters of a former revision",
 			ArgsUsage: "[REVISION]",
-			Action:    func(c *cli.Context) error { return rollBack(c, f) },
+			Action:    f.ProcedureAction(rollBack),
 			Description: "Without a revision it takes the last change back, and once more the one before it. The " +
 				"old parameters become a new revision.\nExample:\n   matriarch config rollback 12",
 			Flags: []cli.Flag{dryRunFlag(), forceFlag(), cmdutil.YesFlag()},
@@ -57,11 +56,11 @@ func parameterCommands(f *cmdutil.Factory) []*cli.Command {
 }
 
 func dryRunFlag() cli.Flag {
-	return &cli.BoolFlag{Name: "dry-run", Usage: "validate on each server, and change nothing"}
+	return cmdutil.BoolFlag("dry-run", "validate on each server, and change nothing")
 }
 
 func forceFlag() cli.Flag {
-	return &cli.BoolFlag{Name: "force", Usage: "go on without servers that cannot be asked"}
+	return cmdutil.BoolFlag("force", "go on without servers that cannot be asked")
 }
 
 func parameterFlag() cli.Flag {
@@ -75,8 +74,8 @@ func parameterFlag() cli.Flag {
 func scopeFlags() []cli.Flag {
 	return []cli.Flag{
 		cmdutil.GroupFlag("only the servers of group"),
-		&cli.BoolFlag{Name: "workers", Usage: "only those of all workers"},
-		&cli.StringFlag{Name: "node", Usage: "only that of this `NODE`"},
+		cmdutil.BoolFlag("workers", "only those of all workers"),
+		cmdutil.StringFlag("node", "only that of this `NODE`"),
 	}
 }
 
@@ -137,23 +136,21 @@ func parseAssignments(c *cli.Context) (map[string]*string, error) {
 	return set, nil
 }
 
-// runChange runs a procedure that changes parameters, with the options that all such commands share.
-func runChange(
-	c *cli.Context, f *cmdutil.Factory, run func(*ops.Runner, view.Status, ops.ParameterOptions) error,
-) error {
+// changeOptions returns the options that all commands which change parameters share.
+func changeOptions(c *cli.Context, f *cmdutil.Factory) ops.ParameterOptions {
 	o := ops.ParameterOptions{DryRun: c.Bool("dry-run"), Force: c.Bool("force")}
 	o.OnChange = func(p *ops.ParameterReport) { _ = printReport(f, p, o.DryRun) }
-	return f.RunProcedure(c.Context, func(r *ops.Runner, st view.Status) error { return run(r, st, o) })
+	return o
 }
 
 // patchScope changes the parameters of the scope that the flags select.
 func patchScope(c *cli.Context, f *cmdutil.Factory, patch ops.ParameterPatch) error {
-	return runChange(c, f, func(r *ops.Runner, st view.Status, o ops.ParameterOptions) error {
+	return f.RunProcedure(c.Context, func(st view.Status) error {
 		scope, err := parseScope(c, st.State)
 		if err != nil {
 			return err
 		}
-		return r.ChangeParameters(c.Context, st, scope, patch, o)
+		return f.Ops.ChangeParameters(c.Context, st, scope, patch, changeOptions(c, f))
 	})
 }
 
@@ -161,15 +158,13 @@ func patchScope(c *cli.Context, f *cmdutil.Factory, patch ops.ParameterPatch) er
 func setParameters(c *cli.Context, f *cmdutil.Factory) error {
 	if c.NArg() > 0 {
 		return cmdutil.Usagef("%q is a setting of the cluster, and -p one of PostgreSQL: change them one after the "+
-			"other",
-			c.Args().First())
+			"other", c.Args().First())
 	}
 	values, err := parseAssignments(c)
 	if err != nil {
 		return err
 	}
-	patch := ops.ParameterPatch{
+	return patchScope(c, f, ops.ParameterPatch{
 		Values: values, AddHBA: repeatedValues(c, "add-hba"), DropHBA: repeatedValues(c, "drop-hba"),
-	}
-	return patchScope(c, f, patch)
+	})
 }

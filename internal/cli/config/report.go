@@ -3,7 +3,6 @@ package config
 import (
 	"cmp"
 	"fmt"
-	"io"
 	"maps"
 	"slices"
 	"strings"
@@ -12,6 +11,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/ops"
+	"matriarch/internal/tty"
 )
 
 // printReport prints the effect of a change of parameters.
@@ -19,7 +19,7 @@ func printReport(f *cmdutil.Factory, p *ops.ParameterReport, isDryRun bool) erro
 	if p.IsEmpty {
 		return f.Done("nothing to change for %s", p.Scope)
 	}
-	return f.Print(p, func(w io.Writer) {
+	return f.Print(p, func(w tty.Stream) {
 		renderChanges(w, p.Changes)
 		for _, line := range p.Lines {
 			fmt.Fprintln(w, line)
@@ -56,7 +56,7 @@ func printReport(f *cmdutil.Factory, p *ops.ParameterReport, isDryRun bool) erro
 }
 
 // renderChanges writes a table of changes, which are sorted by name. It names the nodes only if they differ.
-func renderChanges(w io.Writer, changes []ops.ParameterChange) {
+func renderChanges(w tty.Stream, changes []ops.ParameterChange) {
 	header, columns := []string{"Parameter", "Now", "Then", "Takes effect", "On"}, 4
 	var rows [][]string
 	for i, c := range changes {
@@ -79,28 +79,29 @@ func renderChanges(w io.Writer, changes []ops.ParameterChange) {
 		rows = append(rows, []string{c.Name, clip(c.Now), clip(next), when, strings.Join(c.Nodes, ", ")})
 	}
 	if len(rows) > 0 {
-		render.Grid(w, "", header[:columns], rows, -1)
+		render.Grid(w, header[:columns], rows)
 	}
 }
 
 // renderParameters lists the parameters and access rules that are set, the widest scope first.
-func renderParameters(w io.Writer, s *fsm.State) {
+func renderParameters(w tty.Stream, s *fsm.State) {
 	var rows [][]string
-	for _, scope := range slices.Sorted(maps.Keys(s.Cluster.Tuning.Scopes)) {
-		p := s.Cluster.Tuning.Scopes[scope]
+	scopes := s.Cluster.Tuning.Scopes
+	for _, scope := range slices.Sorted(maps.Keys(scopes)) {
+		p, servers := scopes[scope], s.ScopeName(scope)
 		for _, name := range slices.Sorted(maps.Keys(p.Values)) {
-			rows = append(rows, []string{s.ScopeName(scope), name, p.Values[name]})
+			rows = append(rows, []string{servers, name, p.Values[name]})
 		}
-		for _, l := range p.HBA {
-			rows = append(rows, []string{s.ScopeName(scope), "pg_hba.conf", l})
+		for _, line := range p.HBA {
+			rows = append(rows, []string{servers, "pg_hba.conf", line})
 		}
-		for _, l := range p.Ident {
-			rows = append(rows, []string{s.ScopeName(scope), "pg_ident.conf", l})
+		for _, line := range p.Ident {
+			rows = append(rows, []string{servers, "pg_ident.conf", line})
 		}
 	}
 	if len(rows) > 0 {
 		fmt.Fprintln(w, "\nPostgreSQL's parameters:")
-		render.Grid(w, "", []string{"For", "Parameter", "Value"}, rows, 0)
+		w.Grid("", render.GridTable(w, []string{"For", "Parameter", "Value"}, rows), "For")
 	}
 }
 

@@ -21,12 +21,12 @@ func tryCommand(f *cmdutil.Factory) *cli.Command {
 		Flags: []cli.Flag{
 			parameterFlag(),
 			&cli.StringFlag{Name: "node", Usage: "the standby's `NODE`", Required: true},
-			&cli.DurationFlag{Name: "for", Usage: "for this `TIME`", Value: 2 * time.Hour},
-			&cli.BoolFlag{Name: "end", Usage: "end the trial now"},
-			&cli.DurationFlag{Name: "wait", Usage: "`TIME` that the restart may take", Value: 3 * time.Minute},
+			cmdutil.DurationFlag("for", "for this `TIME`", 2*time.Hour),
+			cmdutil.BoolFlag("end", "end the trial now"),
+			cmdutil.DurationFlag("wait", "`TIME` that the restart may take", 3*time.Minute),
 			cmdutil.YesFlag(),
 		},
-		Action: func(c *cli.Context) error { return runTry(c, f) },
+		Action: f.Action(runTry),
 	}
 }
 
@@ -40,15 +40,16 @@ func runTry(c *cli.Context, f *cmdutil.Factory) error {
 	case c.Duration("for") <= 0:
 		return cmdutil.Usagef("--for %s must be positive", c.Duration("for"))
 	}
-	return runChange(c, f, func(r *ops.Runner, st view.Status, o ops.ParameterOptions) error {
+	o := changeOptions(c, f)
+	return f.RunProcedure(c.Context, func(st view.Status) error {
 		n, err := cmdutil.FindServer(st.State, c.String("node"))
 		if err != nil {
 			return err
 		}
 		if c.Bool("end") {
-			return r.EndTrial(c.Context, st, n, o)
+			return f.Ops.EndTrial(c.Context, st, n, o)
 		}
-		err = r.BeginTrial(c.Context, st, n, ops.TrialOptions{
+		err = f.Ops.BeginTrial(c.Context, st, n, ops.TrialOptions{
 			Values: set, For: c.Duration("for"), Timeout: c.Duration("wait"),
 			OnChange: o.OnChange, OnRestart: f.PrintRestart,
 		})

@@ -115,9 +115,7 @@ func inspectAdoptedData(
 		err := m.Adopter.Adopt(ctx, a)
 		if err == nil {
 			f.Note(append(a.Notes, pgconf.WarnOfWeakHBALines(a.HBA)...)...)
-			if exposure := view.Describe(serverconfig.FindOwnExposure(ctx, *cfg)); exposure != "" {
-				f.Note(exposure)
-			}
+			f.Note(view.Describe(serverconfig.FindOwnExposure(ctx, *cfg)))
 		}
 		return err
 	}

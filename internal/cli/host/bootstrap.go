@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -21,34 +20,32 @@ import (
 	"matriarch/internal/cli/render"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
+	"matriarch/internal/tty"
 	"matriarch/pgmanager/datadir"
 	pghost "matriarch/pgmanager/host"
 	"matriarch/transport/pki"
 )
 
 func bootstrapCommand(f *cmdutil.Factory) *cli.Command {
+	cfg := config.Default()
 	return &cli.Command{
 		Name:  "bootstrap",
 		Usage: "make this host the first node of a new cluster",
 		Description: "Makes the cluster's CA and passwords, writes the configuration file and prints one line that " +
 			"makes any other host join.\n" +
 			"Example: matriarch bootstrap --name coord-1 --advertise 10.0.0.11:7400",
-		Flags: append(append(hostFlags(), fromBackupFlags()...),
+		Flags: append(append(hostFlags(&cfg), fromBackupFlags()...),
 			&cli.StringSliceFlag{
 				Name: "database", Usage: "database that every group has; repeatable",
 				Value: cli.NewStringSlice(fsm.DefaultSettings().Databases...),
 			},
-			&cli.DurationFlag{Name: "ttl", Usage: "length of a primary's lease", Value: fsm.DefaultSettings().TTL},
-			&cli.BoolFlag{
-				Name: "adopt", Usage: "take over the PostgreSQL that is in the data directory, running or stopped",
-			},
-			&cli.DurationFlag{
-				Name: "token-ttl", Usage: "how long the printed join token is valid", Value: 24 * time.Hour,
-			},
+			cmdutil.DurationFlag("ttl", "length of a primary's lease", fsm.DefaultSettings().TTL),
+			cmdutil.BoolFlag("adopt", "take over the PostgreSQL that is in the data directory, running or stopped"),
+			cmdutil.DurationFlag("token-ttl", "how long the printed join token is valid", 24*time.Hour),
 			&cli.IntFlag{Name: "token-uses", Usage: "how many hosts may use it", Value: 50}),
 		Before: cmdutil.RefuseContext,
 		Action: func(c *cli.Context) error {
-			opts, err := readBootstrapFlags(c, f)
+			opts, err := readBootstrapFlags(c, f, cfg)
 			if err != nil {
 				return err
 			}
@@ -67,8 +64,8 @@ type bootstrapOptions struct {
 	fromBackup   *fromBackupOptions // nil without --from-backup
 }
 
-func readBootstrapFlags(c *cli.Context, f *cmdutil.Factory) (bootstrapOptions, error) {
-	common, err := readHostFlags(c, f)
+func readBootstrapFlags(c *cli.Context, f *cmdutil.Factory, cfg config.Config) (bootstrapOptions, error) {
+	common, err := readHostFlags(c, f, cfg)
 	opts := bootstrapOptions{
 		hostOptions: common, settings: fsm.DefaultSettings(), hasDatabases: c.IsSet("database"),
 		tokenTTL: c.Duration("token-ttl"), tokenUses: c.Int("token-uses"),
@@ -256,7 +253,7 @@ func (m firstNode) print(f *cmdutil.Factory, group int) error {
 		Token     string     `json:"token"`
 		Join      string     `json:"join"`
 	}{m.id.ClusterID, m.id.NodeID, f.ConfigFile, m.token.Text, m.token.CommandLine("join")}
-	return f.Print(result, func(w io.Writer) {
+	return f.Print(result, func(w tty.Stream) {
 		fmt.Fprintf(w, "cluster %s is ready to run; its first node is %s, group %d\n", m.id.ClusterID, m.id.Name, group)
 		fmt.Fprintf(w, "configuration  %s\nstart it with  matriarch run --config %[1]s\n\n", f.ConfigFile)
 		fmt.Fprintf(w, "on every other host (%d uses, until %s; add --name and --group):\n  %s\n",

@@ -30,11 +30,9 @@ import (
 
 func fromBackupFlags() []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{
-			Name: "from-backup",
-			Usage: "begin as a separate copy of another cluster: `NAME` of its coordinator in the repository, " +
-				"or its backup_name with %g",
-		},
+		cmdutil.StringFlag("from-backup",
+			"begin as a separate copy of another cluster: `NAME` of its coordinator in the repository, "+
+				"or its backup_name with %g"),
 		&cli.StringFlag{
 			Name: "to", Usage: "with --from-backup: a `TIME`, the name of a restore point, or latest",
 			Value: fsm.Latest,

@@ -20,58 +20,43 @@ import (
 	pghost "matriarch/pgmanager/host"
 )
 
-// hostFlags returns the flags that readHostFlags reads.
-func hostFlags() []cli.Flag {
+// hostFlags returns the flags that bootstrap and join share. Those that are plain settings write into cfg, whose values
+// are their defaults; readHostFlags reads the others.
+func hostFlags(cfg *config.Config) []cli.Flag {
+	setting := func(value *string, name, usage, defaultText string) cli.Flag {
+		return &cli.StringFlag{Name: name, Usage: usage, Value: *value, Destination: value, DefaultText: defaultText}
+	}
+	pg, proxy := &cfg.PostgreSQL, &cfg.Proxy
 	return []cli.Flag{
-		&cli.StringFlag{
-			Name: "name", Usage: "name of this node, unique in the cluster", DefaultText: "the host's name",
-		},
+		setting(&cfg.Node.Name, "name", "name of this node, unique in the cluster", "the host's name"),
 		&cli.IntFlag{Name: "group", Usage: "group of this node: 0 is the coordinator, 1, 2, 3 ... are workers"},
-		&cli.StringFlag{Name: "zone", Usage: "failure zone: voters are spread over zones"},
-		&cli.StringFlag{Name: "listen", Usage: "`HOST:PORT` for the other nodes", Value: config.Default().Listen},
-		&cli.StringFlag{
-			Name: "advertise", Usage: "`HOST:PORT` under which the other nodes reach it",
-			DefaultText: "listen, or this host's first address",
-		},
-		&cli.StringFlag{Name: "api", Usage: "`HOST:PORT` of the HTTP API", Value: config.Default().API.Listen},
-		&cli.StringFlag{
-			Name: "pg-listen", Usage: "`HOST:PORT` of PostgreSQL", Value: config.Default().PostgreSQL.Listen,
-		},
-		&cli.StringFlag{
-			Name: "proxy-coordinator", Usage: "`HOST:PORT` through which clients reach the coordinator's primary",
-			DefaultText: "off",
-		},
-		&cli.StringFlag{
-			Name: "proxy-worker", Usage: "`HOST:PORT` through which clients reach any worker's primary",
-			DefaultText: "off",
-		},
-		&cli.StringFlag{
-			Name: "proxy-standby", Usage: "`HOST:PORT` through which clients reach the coordinator's standbys",
-			DefaultText: "off",
-		},
-		&cli.StringFlag{Name: "pg-bin", Usage: "`DIR` of PostgreSQL's programs", DefaultText: "the distribution's"},
-		&cli.StringFlag{
-			Name: "state-dir", Usage: "`DIR` for everything of Matriarch's on this host",
-			Value: config.Default().StateDir,
-		},
-		&cli.StringFlag{
-			Name: "data-dir", Usage: "PostgreSQL's data `DIR`", DefaultText: "pgdata in the state directory",
-		},
-		&cli.StringFlag{Name: "wal-dir", Usage: "`DIR` on a disk for WAL", DefaultText: "in the data directory"},
+		setting(&cfg.Node.Zone, "zone", "failure zone: voters are spread over zones", ""),
+		setting(&cfg.Listen, "listen", "`HOST:PORT` for the other nodes", ""),
+		setting(&cfg.Advertise, "advertise", "`HOST:PORT` under which the other nodes reach it",
+			"listen, or this host's first address"),
+		setting(&cfg.API.Listen, "api", "`HOST:PORT` of the HTTP API", ""),
+		setting(&pg.Listen, "pg-listen", "`HOST:PORT` of PostgreSQL", ""),
+		setting(&proxy.Coordinator.Listen, "proxy-coordinator",
+			"`HOST:PORT` through which clients reach the coordinator's primary", "off"),
+		setting(&proxy.Worker.Listen, "proxy-worker",
+			"`HOST:PORT` through which clients reach any worker's primary", "off"),
+		setting(&proxy.Standby.Listen, "proxy-standby",
+			"`HOST:PORT` through which clients reach the coordinator's standbys", "off"),
+		setting(&pg.BinDir, "pg-bin", "`DIR` of PostgreSQL's programs", "the distribution's"),
+		setting(&cfg.StateDir, "state-dir", "`DIR` for everything of Matriarch's on this host", ""),
+		setting(&pg.DataDir, "data-dir", "PostgreSQL's data `DIR`", "pgdata in the state directory"),
+		setting(&pg.WALDir, "wal-dir", "`DIR` on a disk for WAL", "in the data directory"),
 		&cli.StringSliceFlag{
 			Name:  "tablespace-map",
 			Usage: "`OLD=NEW`: this host keeps the tablespace of location OLD in directory NEW; repeatable",
 		},
-		&cli.StringFlag{
-			Name: "pg-user", Usage: "operating system `USER` that PostgreSQL runs as",
-			DefaultText: "postgres when run as root",
-		},
+		setting(&pg.User, "pg-user", "operating system `USER` that PostgreSQL runs as", "postgres when run as root"),
 		&cli.StringSliceFlag{
 			Name: "tag",
 			Usage: "`KEY=VALUE`: nofailover, nosync, noloadbalance, clonefrom, failover_priority, sync_priority, " +
 				"or your own; repeatable",
 		},
-		&cli.BoolFlag{Name: "no-citus", Usage: "plain PostgreSQL, without the Citus extension"},
+		cmdutil.BoolFlag("no-citus", "plain PostgreSQL, without the Citus extension"),
 	}
 }
 
@@ -85,35 +70,30 @@ type hostOptions struct {
 	adopt bool
 }
 
-func readHostFlags(c *cli.Context, f *cmdutil.Factory) (hostOptions, error) {
-	cfg, err := configFromFlags(c, f)
+// readHostFlags completes the configuration that hostFlags has written into.
+func readHostFlags(c *cli.Context, f *cmdutil.Factory, cfg config.Config) (hostOptions, error) {
+	err := identity.CheckNewConfigFile(f.ConfigFile)
+	if err == nil {
+		err = completeConfig(c, &cfg)
+	}
 	return hostOptions{cfg, cmdutil.Group(c), c.Bool("adopt")}, err
 }
 
-func configFromFlags(c *cli.Context, f *cmdutil.Factory) (config.Config, error) {
-	cfg := config.Default()
-	if err := identity.CheckNewConfigFile(f.ConfigFile); err != nil {
-		return cfg, err
-	}
-	pg, proxy := &cfg.PostgreSQL, &cfg.Proxy
-	cfg.Listen, cfg.Advertise, cfg.API.Listen = c.String("listen"), c.String("advertise"), c.String("api")
-	cfg.StateDir, pg.DataDir, pg.WALDir = c.String("state-dir"), c.String("data-dir"), c.String("wal-dir")
-	pg.Listen, pg.BinDir, pg.User = c.String("pg-listen"), c.String("pg-bin"), c.String("pg-user")
-	proxy.Coordinator.Listen, proxy.Worker.Listen = c.String("proxy-coordinator"), c.String("proxy-worker")
-	proxy.Standby.Listen = c.String("proxy-standby")
-	cfg.Node.Group, cfg.Node.Zone, cfg.Node.Arbiter = c.Int("group"), c.String("zone"), c.Bool("arbiter")
+func completeConfig(c *cli.Context, cfg *config.Config) error {
+	pg := &cfg.PostgreSQL
+	cfg.Node.Group, cfg.Node.Arbiter = c.Int("group"), c.Bool("arbiter")
 	cfg.Citus.Enabled = !c.Bool("no-citus")
-	if cfg.Node.Name = c.String("name"); cfg.Node.Name == "" {
+	if cfg.Node.Name == "" {
 		name, err := os.Hostname()
 		if err != nil {
-			return cfg, fmt.Errorf("find this host's name: %w: give one with --name", err)
+			return fmt.Errorf("find this host's name: %w: give one with --name", err)
 		}
 		cfg.Node.Name, _, _ = strings.Cut(strings.ToLower(name), ".")
 	}
 	for _, pair := range c.StringSlice("tablespace-map") {
 		from, to, ok := strings.Cut(pair, "=")
 		if !ok {
-			return cfg, fmt.Errorf("--tablespace-map %s: want OLD=NEW", pair)
+			return fmt.Errorf("--tablespace-map %s: want OLD=NEW", pair)
 		}
 		if pg.TablespaceMap == nil {
 			pg.TablespaceMap = map[string]string{}
@@ -126,7 +106,7 @@ func configFromFlags(c *cli.Context, f *cmdutil.Factory) (config.Config, error) 
 		}
 		abs, err := filepath.Abs(*path)
 		if err != nil {
-			return cfg, fmt.Errorf("path %s: %w", *path, err)
+			return fmt.Errorf("path %s: %w", *path, err)
 		}
 		*path = abs
 	}
@@ -134,45 +114,40 @@ func configFromFlags(c *cli.Context, f *cmdutil.Factory) (config.Config, error) 
 	if st, err := os.Stat(systemSocketDir); err == nil && st.IsDir() && cfg.StateDir == config.Default().StateDir {
 		pg.SocketDir = systemSocketDir
 	}
-	if err := applyTags(&cfg, c.StringSlice("tag")); err != nil {
-		return cfg, err
+	if err := applyTags(&cfg.Node.Tags, c.StringSlice("tag")); err != nil {
+		return err
 	}
-	return cfg, chooseAdvertise(&cfg)
+	return chooseAdvertise(cfg)
 }
 
-func applyTags(cfg *config.Config, tags []string) error {
-	t := &cfg.Node.Tags
-	for _, kv := range tags {
-		k, v, ok := strings.Cut(kv, "=")
-		if !ok || k == "" {
-			return fmt.Errorf("tag %q: want KEY=VALUE", kv)
+func applyTags(t *config.Tags, tags []string) error {
+	known := map[string]any{
+		"nofailover": &t.NoFailover, "nosync": &t.NoSync, "noloadbalance": &t.NoLoadBalance,
+		"clonefrom": &t.CloneFrom, "nostream": &t.NoStream, "replicatefrom": &t.ReplicateFrom,
+		"failover_priority": &t.FailoverPriority, "sync_priority": &t.SyncPriority,
+	}
+	for _, tag := range tags {
+		key, value, ok := strings.Cut(tag, "=")
+		if !ok || key == "" {
+			return fmt.Errorf("tag %q: want KEY=VALUE", tag)
 		}
-		flags := map[string]*bool{
-			"nofailover": &t.NoFailover, "nosync": &t.NoSync, "noloadbalance": &t.NoLoadBalance,
-			"clonefrom": &t.CloneFrom, "nostream": &t.NoStream,
-		}
-		if f, ok := flags[k]; ok {
-			if v != "true" && v != "false" {
-				return fmt.Errorf("tag %s: want true or false, not %q", k, v)
+		switch field := known[key].(type) {
+		case *bool:
+			if *field = value == "true"; !*field && value != "false" {
+				return fmt.Errorf("tag %s: want true or false, not %q", key, value)
 			}
-			*f = v == "true"
-			continue
-		}
-		if k == "replicatefrom" {
-			t.ReplicateFrom = v
-			continue
-		}
-		numbers := map[string]*int{"failover_priority": &t.FailoverPriority, "sync_priority": &t.SyncPriority}
-		if n, ok := numbers[k]; ok {
-			if _, err := fmt.Sscanf(v, "%d", n); err != nil {
-				return fmt.Errorf("tag %s: %q is not a number", k, v)
+		case *string:
+			*field = value
+		case *int:
+			if _, err := fmt.Sscanf(value, "%d", field); err != nil {
+				return fmt.Errorf("tag %s: %q is not a number", key, value)
 			}
-			continue
+		default:
+			if t.User == nil {
+				t.User = map[string]string{}
+			}
+			t.User[key] = value
 		}
-		if t.User == nil {
-			t.User = map[string]string{}
-		}
-		t.User[k] = v
 	}
 	return nil
 }
@@ -183,10 +158,7 @@ func chooseAdvertise(cfg *config.Config) error {
 	if err != nil {
 		return fmt.Errorf("--listen %s: want HOST:PORT", cfg.Listen)
 	}
-	if cfg.Advertise != "" {
-		return nil
-	}
-	if ip := net.ParseIP(host); host != "" && (ip == nil || !ip.IsUnspecified()) {
+	if cfg.Advertise != "" || host != "" && !net.ParseIP(host).IsUnspecified() {
 		return nil
 	}
 	addrs, err := net.InterfaceAddrs()
@@ -207,22 +179,15 @@ func chooseAdvertise(cfg *config.Config) error {
 func checkHost(cfg config.Config, adopt bool) (pghost.Tools, error) {
 	full := cfg.Complete()
 	full.Node.ID = "00000000-0000-4000-8000-000000000000" // The real id is generated later.
-	var errs []error
-	if err := full.Validate(); err != nil {
-		errs = append(errs, err)
-	}
-	hasServer := !cfg.Node.Arbiter
-	var tools pghost.Tools
-	if hasServer {
-		var err error
-		tools, err = pghost.FindTools(full.PostgreSQL.BinDir)
-		errs = append(errs, err)
-	}
+	tools, err := findTools(full)
+	errs := []error{full.Validate(), err}
 	ports := [][2]string{{"--listen", full.Listen}, {"--api", full.API.Listen}}
 	for kind, addr := range full.Proxy.Listeners() {
 		ports = append(ports, [2]string{"--proxy-" + kind, addr})
 	}
-	if hasServer && !adopt {
+	// An adopted data directory works as it is, even on a mount point; its owner gets a note.
+	if !cfg.Node.Arbiter && !adopt {
+		errs = append(errs, datadir.CheckNotMountPoint(full.PostgreSQL.User, full.PostgreSQL.DataDir))
 		ports = append(ports, [2]string{"--pg-listen", full.PostgreSQL.Listen})
 	}
 	for _, l := range ports {
@@ -233,11 +198,16 @@ func checkHost(cfg config.Config, adopt bool) (pghost.Tools, error) {
 		}
 		errs = append(errs, ln.Close())
 	}
-	if hasServer && !adopt { // An adopted directory works as it is; its owner gets a note.
-		errs = append(errs, datadir.CheckNotMountPoint(full.PostgreSQL.User, full.PostgreSQL.DataDir))
-	}
 	errs = append(errs, cmp.Or(identity.CheckFolders(full), checkWritable(full.StateDir)))
 	return tools, errors.Join(errs...)
+}
+
+// findTools returns PostgreSQL's programs, or none for an arbiter.
+func findTools(cfg config.Config) (pghost.Tools, error) {
+	if cfg.Node.Arbiter {
+		return pghost.Tools{}, nil
+	}
+	return pghost.FindTools(cfg.PostgreSQL.BinDir)
 }
 
 // checkWritable returns an error unless dir, or its nearest existing parent, can be written.

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"maps"
 	"os"
@@ -24,6 +23,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
+	"matriarch/internal/tty"
 	"matriarch/internal/version"
 	"matriarch/pgmanager/datadir"
 	pghost "matriarch/pgmanager/host"
@@ -32,6 +32,7 @@ import (
 )
 
 func joinCommand(f *cmdutil.Factory) *cli.Command {
+	cfg := config.Default()
 	return &cli.Command{
 		Name:      "join",
 		Usage:     "make this host a node of an existing cluster",
@@ -41,31 +42,22 @@ func joinCommand(f *cmdutil.Factory) *cli.Command {
 			"Example: matriarch join 10.0.0.11:7400 --token mt1.... --name work1-1 --group 1\n" +
 			"         matriarch join 10.0.0.11:7400 --token mt1.... --arbiter --zone c",
 		Flags: slices.Concat([]cli.Flag{
-			&cli.BoolFlag{
-				Name: "arbiter",
-				Usage: "only vote, without PostgreSQL and without the cluster's secrets: " +
-					"the third host beside two with a database",
-			},
-			&cli.BoolFlag{
-				Name: "adopt",
-				Usage: "take over the Citus worker that is in the data directory, running or stopped; " +
-					"its group comes from the data",
-			},
-			&cli.BoolFlag{
-				Name: "from-backup",
-				Usage: "restore --group as the first node of that group, " +
-					"in a cluster that 'bootstrap --from-backup' made",
-			},
-			&cli.BoolFlag{
-				Name: "rebalance",
-				Usage: "move shards to this host's group once it is registered with Citus; without: " +
-					"'matriarch citus rebalance' does, later",
-			},
+			cmdutil.BoolFlag("arbiter",
+				"only vote, without PostgreSQL and without the cluster's secrets: "+
+					"the third host beside two with a database"),
+			cmdutil.BoolFlag("adopt",
+				"take over the Citus worker that is in the data directory, running or stopped; "+
+					"its group comes from the data"),
+			cmdutil.BoolFlag("from-backup",
+				"restore --group as the first node of that group, in a cluster that 'bootstrap --from-backup' made"),
+			cmdutil.BoolFlag("rebalance",
+				"move shards to this host's group once it is registered with Citus; without: "+
+					"'matriarch citus rebalance' does, later"),
 		}, cmdutil.TokenFlags("join token, the `TOKEN` that bootstrap or 'matriarch token create' printed"),
-			hostFlags()),
+			hostFlags(&cfg)),
 		Before: cmdutil.RefuseContext,
 		Action: func(c *cli.Context) error {
-			opts, err := readJoinFlags(c, f)
+			opts, err := readJoinFlags(c, f, cfg)
 			if err != nil {
 				return err
 			}
@@ -92,10 +84,10 @@ type joinOptions struct {
 	fromBackup, rebalance bool
 }
 
-func readJoinFlags(c *cli.Context, f *cmdutil.Factory) (opts joinOptions, err error) {
+func readJoinFlags(c *cli.Context, f *cmdutil.Factory, cfg config.Config) (opts joinOptions, err error) {
 	opts = joinOptions{hasName: c.IsSet("name"), fromBackup: c.Bool("from-backup"), rebalance: c.Bool("rebalance")}
-	for _, name := range c.LocalFlagNames() {
-		if c.Bool("arbiter") && slices.Contains(serverOnlyFlags, name) {
+	for _, name := range serverOnlyFlags {
+		if c.Bool("arbiter") && c.IsSet(name) {
 			return opts, cmdutil.Usagef("--%s is for a node with a PostgreSQL, which an arbiter does not have", name)
 		}
 	}
@@ -108,7 +100,7 @@ func readJoinFlags(c *cli.Context, f *cmdutil.Factory) (opts joinOptions, err er
 	if opts.addr = cmp.Or(c.Args().First(), opts.token.Server); opts.addr == "" {
 		return opts, cmdutil.Usagef("join needs the address of a node of the cluster")
 	}
-	opts.hostOptions, err = readHostFlags(c, f)
+	opts.hostOptions, err = readHostFlags(c, f, cfg)
 	if old, err := f.LoadConfig(); err == nil && !c.IsSet("state-dir") {
 		opts.cfg.StateDir = old.StateDir // A repeated join need not name the directory again.
 	}
@@ -122,7 +114,12 @@ func join(ctx context.Context, f *cmdutil.Factory, opts joinOptions) error {
 	if err != nil {
 		return err
 	}
-	tools, err := checkHostForJoin(cfg, knownID != "", opts.adopt)
+	var tools pghost.Tools
+	if knownID == "" {
+		tools, err = checkHost(cfg, opts.adopt)
+	} else { // The node may be running, and then its own ports are in use.
+		tools, err = findTools(cfg)
+	}
 	if err != nil {
 		return err
 	}
@@ -138,7 +135,10 @@ func join(ctx context.Context, f *cmdutil.Factory, opts joinOptions) error {
 	if err := saveConfig(cfg, f.ConfigFile); err != nil {
 		return fmt.Errorf("write the configuration: %w", err)
 	}
-	noteMissingLibraries(f, tools, cfg)
+	for _, lib := range tools.MissingLibraries(cfg.PostgreSQL.Parameters["shared_preload_libraries"]) {
+		f.Note("the cluster's PostgreSQL loads " + lib + ", which is not installed on this host: " +
+			"install its package first, or PostgreSQL does not start here")
+	}
 	f.Warn(res.Warnings...)
 	if opts.rebalance {
 		if err := os.WriteFile(dir.RebalanceFile(), nil, 0o600); err != nil {
@@ -147,9 +147,9 @@ func join(ctx context.Context, f *cmdutil.Factory, opts joinOptions) error {
 		}
 	}
 	result := map[string]string{"cluster_id": res.ClusterID, "node_id": cfg.Node.ID, "config": f.ConfigFile}
-	return f.Print(result, func(w io.Writer) {
-		fmt.Fprintf(w, "%s has joined cluster %s\nconfiguration  %s\nstart it with  matriarch run --config %s\n",
-			describeNode(cfg.Node), res.ClusterID, f.ConfigFile, f.ConfigFile)
+	return f.Print(result, func(w tty.Stream) {
+		fmt.Fprintf(w, "%s has joined cluster %s\nconfiguration  %s\nstart it with  matriarch run --config %[3]s\n",
+			describeNode(cfg.Node), res.ClusterID, f.ConfigFile)
 	})
 }
 
@@ -215,27 +215,17 @@ func describeNode(n config.Node) string {
 	return fmt.Sprintf("%s of group %d", n.Name, n.Group)
 }
 
-// noteMissingLibraries names the preloaded libraries that are not installed, because PostgreSQL does not start without
-// them.
-func noteMissingLibraries(f *cmdutil.Factory, tools pghost.Tools, cfg config.Config) {
-	for _, lib := range tools.MissingLibraries(cfg.PostgreSQL.Parameters["shared_preload_libraries"]) {
-		fmt.Fprintf(f.Err, "note: the cluster's PostgreSQL loads %s, which is not installed on this host: "+
-			"install its package first, or PostgreSQL does not start here\n", lib)
-	}
-}
-
 // checkPreviousJoin returns the node's id if the host has already joined this cluster, and then loads its configuration
 // into cfg. A repeated join only renews the certificate. The state of another cluster is never overwritten.
 func checkPreviousJoin(f *cmdutil.Factory, opts joinOptions, cfg *config.Config) (nodeID string, err error) {
 	dir := identity.Dir(cfg.StateDir)
 	if !dir.Exists() {
-		if free, err := config.Free(f.ConfigFile); err != nil {
-			return "", err
-		} else if !free {
-			return "", fmt.Errorf("%s exists, but the state directory %s belongs to no cluster: move the file away, "+
+		free, err := config.Free(f.ConfigFile)
+		if err == nil && !free {
+			err = fmt.Errorf("%s exists, but the state directory %s belongs to no cluster: move the file away, "+
 				"or name another with --config", f.ConfigFile, dir)
 		}
-		return "", nil
+		return "", err
 	}
 	id, err := dir.Load()
 	if err != nil {
@@ -255,18 +245,6 @@ func checkPreviousJoin(f *cmdutil.Factory, opts joinOptions, cfg *config.Config)
 		*cfg = old
 	}
 	return string(id.NodeID), nil
-}
-
-// checkHostForJoin returns PostgreSQL's programs. It checks the whole host only before the first join, because a
-// running node uses its own ports.
-func checkHostForJoin(cfg config.Config, isRepeated, adopt bool) (pghost.Tools, error) {
-	if isRepeated && cfg.Node.Arbiter {
-		return pghost.Tools{}, nil
-	}
-	if isRepeated {
-		return pghost.FindTools(cfg.PostgreSQL.BinDir)
-	}
-	return checkHost(cfg, adopt)
 }
 
 // pendingJoin is the identity with which a join is attempted. Every attempt uses the same one, because a failed attempt
@@ -306,17 +284,17 @@ func openPendingJoin(dir identity.Dir) (pending pendingJoin, err error) {
 	return pending, nil
 }
 
-func newJoinRequest(cfg config.Config, pending pendingJoin, pgMajor int) (transport.JoinRequest, error) {
-	data, err := "", error(nil)
+func newJoinRequest(cfg config.Config, pending pendingJoin, pgMajor int) (_ transport.JoinRequest, err error) {
+	var systemID string
 	if !cfg.Node.Arbiter {
-		data, err = datadir.DataSystemID(cfg.PostgreSQL.User, cfg.PostgreSQL.DataDir)
+		systemID, err = datadir.DataSystemID(cfg.PostgreSQL.User, cfg.PostgreSQL.DataDir)
 	}
 	n := identity.Member(cfg, fsm.NodeID(cfg.Node.ID))
 	return transport.JoinRequest{
 		NodeID: cfg.Node.ID, Name: n.Name, CSR: pending.CSR, Group: int(n.Group), Zone: n.Zone,
 		Tags: identity.TagsToWire(n.Tags), Version: version.Number, Commands: fsm.Protocol,
 		Addresses: transport.Addresses{Peer: n.Peer, PG: n.Postgres, API: n.API}, Now: time.Now(), PGVersion: pgMajor,
-		SystemID: data,
+		SystemID: systemID,
 	}, err
 }
 
@@ -327,11 +305,8 @@ func setOldRaftLogAside(dir identity.Dir, raftDir string, incarnation uint64) er
 		return nil
 	}
 	id, err := dir.Load()
-	if err != nil {
+	if err != nil || id.Incarnation == incarnation {
 		return err
-	}
-	if id.Incarnation == incarnation {
-		return nil
 	}
 	aside := fmt.Sprintf("%s.incarnation-%d-%s", raftDir, id.Incarnation, time.Now().UTC().Format("20060102T150405"))
 	if err := os.Rename(raftDir, aside); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -340,7 +315,8 @@ func setOldRaftLogAside(dir identity.Dir, raftDir string, incarnation uint64) er
 	return nil
 }
 
-// applyJoinResponse copies the cluster's access settings into cfg, and fills the state directory.
+// applyJoinResponse copies the cluster's access settings into cfg, and fills the state directory. It
+// writes identity.json last, because that file makes the host a member.
 func applyJoinResponse(dir identity.Dir, cfg *config.Config, pending pendingJoin, res transport.JoinResponse) error {
 	if cfg.Node.Arbiter && (len(res.CAKeyPEM) > 0 || len(res.Secrets) > 0) {
 		return errors.New("the cluster answered with its secrets, which an arbiter must not have: " +
@@ -352,12 +328,6 @@ func applyJoinResponse(dir identity.Dir, cfg *config.Config, pending pendingJoin
 	if err := setOldRaftLogAside(dir, cfg.Complete().RaftDir, res.Incarnation); err != nil {
 		return err
 	}
-	return saveMembership(dir, *cfg, pending, res)
-}
-
-// saveMembership writes certificates, passwords and peers. It writes identity.json last, because that file makes the
-// host a member.
-func saveMembership(dir identity.Dir, cfg config.Config, pending pendingJoin, res transport.JoinResponse) error {
 	material := identity.Material{Cert: res.CertPEM, Key: pending.Key, CA: res.CAPEM, CAKey: res.CAKeyPEM}
 	if err := dir.SaveMaterial(material); err != nil {
 		return err

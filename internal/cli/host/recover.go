@@ -29,17 +29,15 @@ func recoverCommand(f *cmdutil.Factory) *cli.Command {
 			"Run it on the node with the highest term and index: `recover --dry-run` shows them.\n" +
 			"Example: matriarch recover --config /etc/matriarch/matriarch.yml",
 		Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "dry-run", Usage: "show what this node knows and change nothing"},
-			&cli.StringFlag{Name: "confirm", Usage: "`NAME` of this node, instead of typing it"},
+			cmdutil.BoolFlag("dry-run", "show what this node knows and change nothing"),
+			cmdutil.StringFlag("confirm", "`NAME` of this node, instead of typing it"),
 		},
 		Before: cmdutil.RefuseContext,
-		Action: func(c *cli.Context) error {
-			return recoverNode(f, c.Bool("dry-run"), c.String("confirm"))
-		},
+		Action: f.Action(recoverNode),
 	}
 }
 
-func recoverNode(f *cmdutil.Factory, dryRun bool, confirmation string) error {
+func recoverNode(c *cli.Context, f *cmdutil.Factory) error {
 	cfg, err := loadServerConfig(f)
 	if err != nil {
 		return err
@@ -61,13 +59,10 @@ func recoverNode(f *cmdutil.Factory, dryRun bool, confirmation string) error {
 		s.Cluster.ID, id.Name, term, index, s.Cluster.Incarnation)
 	printGroups(f.Out, summarizeGroups(s))
 	newest, err := newestIncarnation(f, dir, id, s)
-	if err != nil {
+	if err != nil || c.Bool("dry-run") {
 		return err
 	}
-	if dryRun {
-		return nil
-	}
-	if err := confirmName(f, id.Name, confirmation); err != nil {
+	if err := confirmName(f, id.Name, c.String("confirm")); err != nil {
 		return err
 	}
 	// The incarnation is raised first, so that no node of the old one is admitted even if the recovery is interrupted.

@@ -1,8 +1,6 @@
 package host
 
 import (
-	"context"
-
 	"github.com/urfave/cli/v2"
 
 	"matriarch/internal/cli/cmdutil"
@@ -24,7 +22,7 @@ func runCommand(f *cmdutil.Factory) *cli.Command {
 	}
 }
 
-func runNode(ctx context.Context, f *cmdutil.Factory) error {
+func runNode(c *cli.Context, f *cmdutil.Factory) error {
 	cfg, err := f.LoadConfig()
 	if err != nil {
 		return err
@@ -33,5 +31,5 @@ func runNode(ctx context.Context, f *cmdutil.Factory) error {
 	if err != nil {
 		return err
 	}
-	return node.Run(ctx, cfg, f.ConfigFile, log)
+	return node.Run(c.Context, cfg, f.ConfigFile, log)
 }

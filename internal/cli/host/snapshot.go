@@ -1,10 +1,8 @@
 package host
 
 import (
-	"context"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"time"
@@ -18,6 +16,7 @@ import (
 	"matriarch/internal/cli/render"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
+	"matriarch/internal/tty"
 	"matriarch/transport/pki"
 	"matriarch/transport/rpc"
 )
@@ -25,7 +24,6 @@ import (
 func snapshotCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "snapshot", Usage: "save the control plane to a file, look into one, rebuild from one",
-		Category: "Make and run nodes",
 		Description: "The file holds the replicated state, the CA with its key and the generated passwords: " +
 			"keep it where you keep such things. It holds no data of PostgreSQL.\nExample:\n" +
 			"   matriarch snapshot save /root/matriarch.snapshot",
@@ -34,13 +32,13 @@ func snapshotCommand(f *cmdutil.Factory) *cli.Command {
 				Name: "save", Usage: "write the control plane to a new file", ArgsUsage: "FILE",
 				Description: "Reads the newest state through the leader. The file gets mode 0600.\nExample:\n" +
 					"   matriarch snapshot save /root/matriarch.snapshot",
-				Action: func(c *cli.Context) error { return saveSnapshot(c.Context, f, c.Args().First()) },
+				Action: f.Action(saveSnapshot),
 			},
 			{
 				Name: "inspect", Usage: "show what a file holds, without its secrets", ArgsUsage: "FILE",
 				Description: "Checks the file as well. Needs no running node.\nExample:\n" +
 					"   matriarch snapshot inspect /root/matriarch.snapshot",
-				Action: func(c *cli.Context) error { return inspectSnapshot(f, c.Args().First()) },
+				Action: f.Action(inspectSnapshot),
 			},
 			{
 				Name: "restore", Usage: "make this host the first node of a new incarnation of the control plane",
@@ -54,10 +52,8 @@ func snapshotCommand(f *cmdutil.Factory) *cli.Command {
 					"or when an operator names the data directory to trust\n" +
 					"(matriarch failover --group G --candidate N --trust).\nExample:\n" +
 					"   matriarch snapshot restore /root/matriarch.snapshot",
-				Flags: []cli.Flag{&cli.StringFlag{Name: "confirm", Usage: "`NAME` of this node, instead of typing it"}},
-				Action: func(c *cli.Context) error {
-					return restoreSnapshot(f, c.Args().First(), c.String("confirm"))
-				},
+				Flags:  []cli.Flag{cmdutil.StringFlag("confirm", "`NAME` of this node, instead of typing it")},
+				Action: f.Action(restoreSnapshot),
 			},
 		},
 	}
@@ -86,23 +82,23 @@ type snapshotNode struct {
 func newSnapshotView(file string, snap snapshotFile, s *fsm.State) snapshotView {
 	v := snapshotView{
 		File: file, Made: snap.Made, Version: snap.Version, ClusterID: snap.ClusterID, Incarnation: snap.Incarnation,
-		Index: snap.Index, Gate: s.Cluster.Gate,
+		Index: snap.Index, Gate: s.Cluster.Gate, Groups: summarizeGroups(s),
 	}
 	for _, id := range s.NodeIDs() {
 		n := s.Nodes[id]
 		v.Nodes = append(v.Nodes, snapshotNode{n.Name, id, n.Peer, int(n.Group)})
 	}
-	v.Groups = summarizeGroups(s)
 	return v
 }
 
-func (v snapshotView) render(w io.Writer) {
+func (v snapshotView) render(w tty.Stream) {
 	fmt.Fprintf(w, "%s, made %s by matriarch %s\ncluster %s: incarnation %d, index %d, %d nodes\n", v.File,
 		render.Time(v.Made), v.Version, v.ClusterID, v.Incarnation, v.Index, len(v.Nodes))
 	printGroups(w, v.Groups)
 }
 
-func saveSnapshot(ctx context.Context, f *cmdutil.Factory, file string) error {
+func saveSnapshot(c *cli.Context, f *cmdutil.Factory) error {
+	file := c.Args().First()
 	target, err := f.Target()
 	if err != nil {
 		return err
@@ -112,16 +108,14 @@ func saveSnapshot(ctx context.Context, f *cmdutil.Factory, file string) error {
 			return err
 		}
 	}
-	cl, err := f.Open(target)
+	if err := f.Connect(); err != nil {
+		return err
+	}
+	state, err := admin.Snapshot.Send(c.Context, f.Client, rpc.Nearest, rpc.None{})
 	if err != nil {
 		return err
 	}
-	defer cl.Close()
-	state, err := admin.Snapshot.Send(ctx, cl, rpc.Nearest, rpc.None{})
-	if err != nil {
-		return err
-	}
-	v, err := readClusterSecrets(ctx, cl, target)
+	v, err := readClusterSecrets(c.Context, f.Client, target)
 	if err != nil {
 		return err
 	}
@@ -133,13 +127,14 @@ func saveSnapshot(ctx context.Context, f *cmdutil.Factory, file string) error {
 		return err
 	}
 	shown := newSnapshotView(file, snap, s)
-	return f.Print(shown, func(w io.Writer) {
+	return f.Print(shown, func(w tty.Stream) {
 		shown.render(w)
 		fmt.Fprintln(w, "It holds the CA's key and the passwords: keep it as safe as those.")
 	})
 }
 
-func inspectSnapshot(f *cmdutil.Factory, file string) error {
+func inspectSnapshot(c *cli.Context, f *cmdutil.Factory) error {
+	file := c.Args().First()
 	snap, s, err := readSnapshotFile(file)
 	if err != nil {
 		return err
@@ -148,7 +143,8 @@ func inspectSnapshot(f *cmdutil.Factory, file string) error {
 	return f.Print(v, v.render)
 }
 
-func restoreSnapshot(f *cmdutil.Factory, file, confirmation string) error {
+func restoreSnapshot(c *cli.Context, f *cmdutil.Factory) error {
+	file := c.Args().First()
 	cfg, err := loadServerConfig(f)
 	if err != nil {
 		return err
@@ -164,13 +160,13 @@ func restoreSnapshot(f *cmdutil.Factory, file, confirmation string) error {
 	if err := checkNotRunning(cfg.RaftDir); err != nil {
 		return err
 	}
-	newSnapshotView(file, snap, s).render(f.Out)
+	newSnapshotView(file, snap, s).render(f.Stdout())
 	dir := identity.Dir(cfg.StateDir)
 	newest, err := newestIncarnation(f, dir, id, s)
 	if err != nil {
 		return err
 	}
-	if err := confirmName(f, id.Name, confirmation); err != nil {
+	if err := confirmName(f, id.Name, c.String("confirm")); err != nil {
 		return err
 	}
 	if !known {
@@ -183,9 +179,11 @@ func restoreSnapshot(f *cmdutil.Factory, file, confirmation string) error {
 	if err := dir.Save(id); err != nil {
 		return err
 	}
-	aside, err := setRaftAside(f, cfg.RaftDir)
-	if err != nil {
-		return err
+	aside, asideText := cfg.RaftDir+".before-restore-"+f.Now().UTC().Format("20060102T150405"), ""
+	if err := os.Rename(cfg.RaftDir, aside); err == nil {
+		asideText = "the Raft state that was here is in " + aside + "\n"
+	} else if !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("set the old Raft state aside: %w", err)
 	}
 	if err := dir.DropWatermark(); err != nil {
 		return err
@@ -194,7 +192,7 @@ func restoreSnapshot(f *cmdutil.Factory, file, confirmation string) error {
 		return err
 	}
 	fmt.Fprintf(f.Out, "control plane rebuilt as of %s: %s is the only voter, incarnation %d\n%s"+stepsAfterRecovery,
-		render.Time(snap.Made), id.Name, id.Incarnation, aside, f.ConfigFile)
+		render.Time(snap.Made), id.Name, id.Incarnation, asideText, f.ConfigFile)
 	return nil
 }
 
@@ -254,16 +252,4 @@ func checkNotRunning(raftDir string) error {
 		return err
 	}
 	return nil // A damaged or missing directory is no obstacle.
-}
-
-func setRaftAside(f *cmdutil.Factory, raftDir string) (string, error) {
-	aside := fmt.Sprintf("%s.before-restore-%s", raftDir, f.Now().UTC().Format("20060102T150405"))
-	err := os.Rename(raftDir, aside)
-	switch {
-	case errors.Is(err, fs.ErrNotExist):
-		return "", nil
-	case err != nil:
-		return "", fmt.Errorf("set the old Raft state aside: %w", err)
-	}
-	return fmt.Sprintf("the Raft state that was here is in %s\n", aside), nil
 }

@@ -26,20 +26,19 @@ func stopCommand() *cli.Command {
 			"Example: matriarch stop --unit matriarch.service --pid 4711",
 		Hidden: true,
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "unit", Usage: "the `UNIT` that systemd stops"},
+			cmdutil.StringFlag("unit", "the `UNIT` that systemd stops"),
 			&cli.StringFlag{
 				Name: "pid", Usage: "`PID` of its main process; empty: it has ended already",
 				EnvVars: []string{"MAINPID"},
 			},
 		},
 		Before: cmdutil.RefuseContext,
-		Action: func(c *cli.Context) error {
-			return stopNode(c.Context, c.String("unit"), c.String("pid"))
-		},
+		Action: stopNode,
 	}
 }
 
-func stopNode(ctx context.Context, unit, mainPID string) error {
+func stopNode(c *cli.Context) error {
+	mainPID := c.String("pid")
 	if mainPID == "" {
 		return nil
 	}
@@ -47,7 +46,7 @@ func stopNode(ctx context.Context, unit, mainPID string) error {
 	if _, err := fmt.Sscanf(mainPID, "%d", &pid); err != nil || pid < 2 {
 		return cmdutil.Usagef("--pid %q is not a process", mainPID)
 	}
-	if isUnitRestarting(ctx, unit) {
+	if isUnitRestarting(c.Context, c.String("unit")) {
 		return nil
 	}
 	return interruptAndWait(pid)

@@ -3,7 +3,6 @@ package host
 import (
 	"context"
 	"fmt"
-	"io"
 	"log/slog"
 	"slices"
 	"strings"
@@ -17,6 +16,7 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
 	"matriarch/internal/serverconfig"
+	"matriarch/internal/tty"
 	"matriarch/pgmanager"
 )
 
@@ -29,15 +29,15 @@ func uninstallCommand(f *cmdutil.Factory) *cli.Command {
 			"wait for no standby any more. Nothing is deleted; 'matriarch run' takes it back.\n" +
 			"Example: matriarch uninstall",
 		Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "force", Usage: "even if this host may lack writes that its group acknowledged"},
+			cmdutil.BoolFlag("force", "even if this host may lack writes that its group acknowledged"),
 			cmdutil.YesFlag(),
 		},
 		Before: cmdutil.RefuseContext,
-		Action: func(c *cli.Context) error { return uninstall(c.Context, f, c.Bool("force")) },
+		Action: f.Action(uninstall),
 	}
 }
 
-func uninstall(ctx context.Context, f *cmdutil.Factory, force bool) error {
+func uninstall(c *cli.Context, f *cmdutil.Factory) error {
 	cfg, err := loadServerConfig(f)
 	if err != nil {
 		return err
@@ -45,8 +45,8 @@ func uninstall(ctx context.Context, f *cmdutil.Factory, force bool) error {
 	if err := checkNotRunning(cfg.RaftDir); err != nil {
 		return err
 	}
-	if !force {
-		if err := checkHasAllWrites(ctx, cfg); err != nil {
+	if !c.Bool("force") {
+		if err := checkHasAllWrites(c.Context, cfg); err != nil {
 			return err
 		}
 	}
@@ -64,11 +64,11 @@ func uninstall(ctx context.Context, f *cmdutil.Factory, force bool) error {
 	if err := f.Confirm("yes", question); err != nil {
 		return err
 	}
-	plain, err := m.Adopter.Release(ctx)
+	plain, err := m.Adopter.Release(c.Context)
 	if err != nil {
 		return err
 	}
-	return f.Print(plain, func(w io.Writer) {
+	return f.Print(plain, func(w tty.Stream) {
 		fmt.Fprintf(w, "PostgreSQL in %s no longer needs matriarch. It is stopped\nsettings  %s\naccess    %s\n",
 			cfg.PostgreSQL.DataDir, plain.ConfigFile, plain.HBAFile)
 		fmt.Fprintf(w, "start it  runuser -u %s -- %s\n", plain.User, joinForShell(plain.Start))

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"io"
 	"net"
 	"time"
 
@@ -16,33 +15,26 @@ import (
 	"matriarch/internal/doctor"
 	"matriarch/internal/identity"
 	"matriarch/internal/serverconfig"
+	"matriarch/internal/tty"
 	"matriarch/internal/view"
 	"matriarch/transport"
 )
 
 func doctorCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "doctor", Usage: "examine this host, before it becomes a node and afterwards", Category: "Look",
+		Name: "doctor", Usage: "examine this host, before it becomes a node and afterwards",
 		Description: "Looks at PostgreSQL, Citus, clocks, disks, ports, the other nodes, kernel settings, names, " +
 			"watchdog, rights and certificates, and says how to fix\n" +
 			"each problem. Changes nothing. Exit code 1: at least one line says fail.\n" +
 			"Example:\n   matriarch doctor\n   matriarch doctor --peer 10.0.0.11:7400 --data-dir /data/pg",
 		Flags: []cli.Flag{
 			&cli.StringSliceFlag{Name: "peer", Usage: "`HOST:PORT` that must be reached; may be repeated"},
-			&cli.StringFlag{Name: "pg-bin", Usage: "`DIR` of PostgreSQL's programs, instead of the configuration's"},
-			&cli.StringFlag{
-				Name: "state-dir", Usage: "`DIR` for everything of Matriarch's, instead of the configuration's",
-			},
-			&cli.StringFlag{Name: "data-dir", Usage: "PostgreSQL's data `DIR`, instead of the configuration's"},
+			cmdutil.StringFlag("pg-bin", "`DIR` of PostgreSQL's programs, instead of the configuration's"),
+			cmdutil.StringFlag("state-dir", "`DIR` for everything of Matriarch's, instead of the configuration's"),
+			cmdutil.StringFlag("data-dir", "PostgreSQL's data `DIR`, instead of the configuration's"),
 		},
 		Before: cmdutil.RefuseContext,
-		Action: func(c *cli.Context) error {
-			opts := doctorOptions{
-				peers: c.StringSlice("peer"), binDir: c.String("pg-bin"), dataDir: c.String("data-dir"),
-				stateDir: c.String("state-dir"),
-			}
-			return runDoctor(c.Context, f, opts)
-		},
+		Action: f.Action(runDoctor),
 	}
 }
 
@@ -52,17 +44,18 @@ type doctorOptions struct {
 	localOnly                 bool     // No node is asked.
 }
 
-func runDoctor(ctx context.Context, f *cmdutil.Factory, opts doctorOptions) error {
-	findings := doctor.Examine(f.GatherFacts(ctx, doctorRequest(ctx, f, opts)))
+func runDoctor(c *cli.Context, f *cmdutil.Factory) error {
+	opts := doctorOptions{
+		peers: c.StringSlice("peer"), binDir: c.String("pg-bin"), dataDir: c.String("data-dir"),
+		stateDir: c.String("state-dir"),
+	}
+	findings := doctor.Examine(f.GatherFacts(c.Context, doctorRequest(c.Context, f, opts)))
 	result := struct {
 		Worst    doctor.Level     `json:"worst"`
 		Findings []doctor.Finding `json:"findings"`
 	}{doctor.Worst(findings), findings}
-	err := f.Print(result, func(w io.Writer) { doctor.Print(w, findings) })
-	if err == nil && result.Worst == doctor.Fail {
-		return cmdutil.ErrReported
-	}
-	return err
+	err := f.Print(result, func(w tty.Stream) { doctor.Print(w, findings) })
+	return cmp.Or(err, cmdutil.FailIf(result.Worst == doctor.Fail))
 }
 
 // doctorRequest describes what to examine. A host that is not a node yet is examined with the default configuration.
@@ -104,14 +97,16 @@ func addClusterFacts(ctx context.Context, f *cmdutil.Factory, q *doctor.Request)
 	}
 	defer cl.Close()
 	self := cl.Self()
-	if own, err := cl.StatusOf(ctx, fsm.Node{ID: self.NodeID, Name: self.Name, Peer: q.Config.Advertise}); err == nil &&
-		own.Self != nil {
+	own, err := cl.StatusOf(ctx, fsm.Node{ID: self.NodeID, Name: self.Name, Peer: q.Config.Advertise})
+	if err == nil && own.Self != nil {
 		q.AgentPID = own.Self.Processes.Agent
 		addNodeWarnings(q, self.Name, own)
 	}
+	var nodes []fsm.Node
 	if st, err := cl.Status(ctx); err == nil {
 		for _, id := range st.State.NodeIDs() {
 			n := st.State.Nodes[id]
+			nodes = append(nodes, n)
 			host, _, _ := net.SplitHostPort(n.Peer)
 			q.Places = append(q.Places, doctor.Place{Name: n.Name, Zone: n.Zone, Host: host, Arbiter: n.Arbiter()})
 		}
@@ -119,7 +114,13 @@ func addClusterFacts(ctx context.Context, f *cmdutil.Factory, q *doctor.Request)
 			q.ZoneWarnings = append(q.ZoneWarnings, doctor.ZoneWarning{Text: w.Text, Hint: w.Hint})
 		}
 	}
-	for _, n := range listOtherNodes(ctx, cl, q.Config.StateDir) {
+	if nodes == nil {
+		nodes = listSavedPeers(q.Config.StateDir)
+	}
+	for _, n := range nodes {
+		if n.ID == self.NodeID {
+			continue
+		}
 		q.Reach = append(q.Reach, doctor.Reach{Node: n.Name, What: "the peer port", Addr: n.Peer})
 		if n.Postgres != "" && !q.Config.Node.Arbiter {
 			q.Reach = append(q.Reach, doctor.Reach{Node: n.Name, What: "PostgreSQL", Addr: n.Postgres})
@@ -153,25 +154,11 @@ func addNodeWarnings(q *doctor.Request, name string, st view.Status) {
 	}
 }
 
-// listOtherNodes returns the other nodes from the replicated state or, if no node has one, from the saved peers.
-func listOtherNodes(ctx context.Context, cl cmdutil.Client, stateDir string) (out []fsm.Node) {
-	self := cl.Self().NodeID
-	if st, err := cl.Status(ctx); err == nil && len(st.State.Nodes) > 0 {
-		for _, id := range st.State.NodeIDs() {
-			if id != self {
-				out = append(out, st.State.Nodes[id])
-			}
-		}
-		return out
-	}
-	peers, err := identity.Dir(stateDir).Peers()
-	if err != nil {
-		return nil
-	}
+// listSavedPeers returns the nodes from the state directory, or none if it cannot be read.
+func listSavedPeers(stateDir string) (nodes []fsm.Node) {
+	peers, _ := identity.Dir(stateDir).Peers()
 	for _, p := range peers {
-		if p.ID != self {
-			out = append(out, fsm.Node{ID: p.ID, Name: p.Name, Peer: p.Addr})
-		}
+		nodes = append(nodes, fsm.Node{ID: p.ID, Name: p.Name, Peer: p.Addr})
 	}
-	return out
+	return nodes
 }

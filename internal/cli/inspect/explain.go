@@ -2,9 +2,7 @@ package inspect
 
 import (
 	"cmp"
-	"context"
 	"fmt"
-	"io"
 	"slices"
 	"time"
 
@@ -22,7 +20,7 @@ import (
 
 func explainCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "explain", Usage: "say what a node or group does, and why", ArgsUsage: "[NODE]", Category: "Look",
+		Name: "explain", Usage: "say what a node or group does, and why", ArgsUsage: "[NODE]",
 		Description: "Every decision is the first matching rule of a table. This shows the current rule, its reason, " +
 			"and the rules before it.\n" +
 			"Without a node: this one.\nExample:\n   matriarch explain work1-2\n   matriarch explain --group 1",
@@ -30,14 +28,13 @@ func explainCommand(f *cmdutil.Factory) *cli.Command {
 			cmdutil.GroupFlag("explain what the leader does about group"), cmdutil.ColumnsFlag(recentColumns.Names()),
 		},
 		Action: func(c *cli.Context) error {
-			group := cmdutil.Group(c)
 			switch {
-			case group == nil:
-				return explainNode(c.Context, f, c.Args().First())
+			case !c.IsSet("group"):
+				return f.ClusterAction(explainNode)(c)
 			case c.Args().Present():
 				return cmdutil.Usagef("give a node or --group, not both")
 			}
-			return explainGroup(c.Context, f, group)
+			return f.ClusterAction(explainGroup)(c)
 		},
 	}
 }
@@ -59,20 +56,17 @@ type explanation struct {
 	Findings  []view.Problem      `json:"findings,omitempty"` // of a group
 }
 
-// explainNode explains the named node, or this host's node if name is empty.
-func explainNode(ctx context.Context, f *cmdutil.Factory, name string) error {
-	cl, st, err := f.Cluster(ctx)
-	if err != nil {
-		return err
-	}
-	if name = cmp.Or(name, string(cl.Self().NodeID)); name == "" {
+// explainNode explains the named node, or this host's node if none is named.
+func explainNode(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
+	name := cmp.Or(c.Args().First(), string(f.Client.Self().NodeID))
+	if name == "" {
 		return cmdutil.Usagef("say which node, or --group")
 	}
 	n, err := cmdutil.FindNode(st.State, name)
 	if err != nil {
 		return err
 	}
-	own, err := cl.StatusOf(ctx, n)
+	own, err := f.Client.StatusOf(c.Context, n)
 	if err != nil {
 		return fmt.Errorf("explain %s: %w", n.Name, err)
 	}
@@ -80,7 +74,7 @@ func explainNode(ctx context.Context, f *cmdutil.Factory, name string) error {
 	if err != nil {
 		return err
 	}
-	return f.Print(e, func(w io.Writer) { renderExplanation(w, e) })
+	return f.Print(e, e.render)
 }
 
 // nodeExplanation returns the current rule and the recent decisions from a node's own status.
@@ -114,17 +108,13 @@ func describeNode(n fsm.Node, own view.Status) string {
 		cmp.Or(progress.OfReport(r).String(), string(r.State)))
 }
 
-func explainGroup(ctx context.Context, f *cmdutil.Factory, group *fsm.GroupID) error {
-	_, st, err := f.Cluster(ctx)
-	if err != nil {
-		return err
-	}
-	cluster, err := cmdutil.ViewGroup(st, group)
+func explainGroup(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
+	cluster, err := cmdutil.ViewGroup(st, cmdutil.Group(c))
 	if err != nil {
 		return err
 	}
 	e := groupExplanation(st, cluster, cluster.Groups[0])
-	return f.Print(e, func(w io.Writer) { renderExplanation(w, e) })
+	return f.Print(e, e.render)
 }
 
 // groupExplanation returns the Raft leader's current rule for a group, with the group's problems and history.
@@ -170,15 +160,15 @@ const maxRecentLines = 5
 // recentColumns are the columns of the earlier events. A node's decisions have no epoch, timeline or LSN.
 var recentColumns = eventColumns.Pick([]string{"time", "event", "epoch", "tl", "lsn", "what"}, 0)
 
-func renderExplanation(out io.Writer, e explanation) {
-	tty.Of(out).Answer(func(w tty.Stream) { w.Linef("%s", e.Answer) }, func(w tty.Stream) { renderReasons(w, e) })
+func (e explanation) render(w tty.Stream) {
+	w.Answer(func(w tty.Stream) { w.Linef("%s", e.Answer) }, e.renderReasons)
 }
 
-func renderReasons(w tty.Stream, e explanation) {
-	w.Item(tty.Plain, "If the primary failed now: ", e.IfLost)
+func (e explanation) renderReasons(w tty.Stream) {
+	w.PlainItem("If the primary failed now: ", e.IfLost)
 	render.Problems(w, view.Cluster{Problems: e.Findings}, true)
 	w.Item(tty.Yellow, "! ", e.Without)
-	w.Item(tty.Plain, "Rule ", fmt.Sprintf("%s %s: %s", e.Rule, e.Name, render.LocalTimes(e.Reason)))
+	w.PlainItem("Rule ", fmt.Sprintf("%s %s: %s", e.Rule, e.Name, render.LocalTimes(e.Reason)))
 	if !e.Since.IsZero() {
 		w.Linef("     since %s", render.Time(e.Since))
 	}
@@ -196,10 +186,10 @@ func renderReasons(w tty.Stream, e explanation) {
 		w.Linef("\nEarlier:")
 	}
 	if len(w.Columns) > 0 || w.Width >= 120 && len(e.History) > 0 {
-		w.Table(recentColumns.Pick(w.Columns, w.Width).Table(earlier...))
+		w.Table(recentColumns.For(w).Table(earlier...))
 		return
 	}
 	for _, l := range earlier {
-		w.Item(tty.Plain, render.Time(l.At)+"  ", l.Kind+": "+render.LocalTimes(l.Text))
+		w.PlainItem(render.Time(l.At)+"  ", l.Kind+": "+render.LocalTimes(l.Text))
 	}
 }

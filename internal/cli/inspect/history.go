@@ -2,9 +2,7 @@ package inspect
 
 import (
 	"cmp"
-	"context"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 	"time"
@@ -20,28 +18,24 @@ import (
 
 func historyCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "history", Usage: "show the changes of primary, or everything that happened", Category: "Look",
+		Name: "history", Usage: "show the changes of primary, or everything that happened",
 		Description: "Shows a line for each change of primary, oldest first. " +
 			"The cluster keeps the last 100 events of each group.\n" +
 			"JSON and YAML always have every event.\nExample:\n   matriarch history --group 1",
 		Flags: []cli.Flag{
 			cmdutil.GroupFlag("only this group"), historyColumnsFlag(),
-			&cli.BoolFlag{
-				Name: "all", Usage: "show every event: leases, promotions, the synchronous set, settings, requests",
-			},
+			cmdutil.BoolFlag("all", "show every event: leases, promotions, the synchronous set, settings, requests"),
 		},
-		Action: func(c *cli.Context) error {
-			return showHistory(c.Context, f, cmdutil.Group(c), c.Bool("all"))
-		},
+		Action: f.Action(showHistory),
 	}
 }
 
-func showHistory(ctx context.Context, f *cmdutil.Factory, group *fsm.GroupID, allEvents bool) error {
-	_, st, err := f.Status(ctx)
+func showHistory(c *cli.Context, f *cmdutil.Factory) error {
+	st, err := f.NearestStatus(c.Context)
 	if err != nil {
 		return err
 	}
-	cluster, err := cmdutil.ViewGroup(st, group)
+	cluster, err := cmdutil.ViewGroup(st, cmdutil.Group(c))
 	if err != nil {
 		return err
 	}
@@ -49,13 +43,12 @@ func showHistory(ctx context.Context, f *cmdutil.Factory, group *fsm.GroupID, al
 	if !f.IsTable() {
 		warnOfOldHistory(tty.Of(f.Err), cluster)
 	}
-	return f.Print(lines, func(out io.Writer) {
-		w := tty.Of(out)
+	return f.Print(lines, func(w tty.Stream) {
 		warnOfOldHistory(w, cluster)
-		if allEvents {
-			w.Table(eventColumns.Pick(w.Columns, w.Width).Table(lines...))
+		if c.Bool("all") {
+			w.Table(eventColumns.For(w).Table(lines...))
 		} else {
-			renderChanges(w, listChanges(st.State, cluster.Groups), cluster.At, w.Columns)
+			renderChanges(w, listChanges(st.State, cluster.Groups), cluster.At)
 		}
 	})
 }
@@ -138,11 +131,9 @@ var changeColumns = tty.Columns[view.Change]{
 	{Header: "Time", Cell: func(c view.Change) string { return render.Time(c.At) }},
 	{Header: "Group", Right: true, Cell: func(c view.Change) string { return fmt.Sprint(c.Group) }},
 	{Header: "Kind", Cell: func(c view.Change) string { return string(c.Kind) }},
-	{
-		Header: "Primary", Cell: func(c view.Change) string {
-			return strings.TrimPrefix(c.From+" -> "+cmp.Or(c.To, "?"), " -> ")
-		},
-	},
+	{Header: "Primary", Cell: func(c view.Change) string {
+		return strings.TrimPrefix(c.From+" -> "+cmp.Or(c.To, "?"), " -> ")
+	}},
 	{Header: "No writes", Right: true, Cell: gapText},
 	{Header: "By", From: 120, Cell: func(c view.Change) string { return c.By }},
 	{Header: "TL", From: 120, Right: true, Cell: func(c view.Change) string { return render.TimelineText(c.Timeline) }},
@@ -177,22 +168,22 @@ func listChanges(s *fsm.State, groups []view.Group) []view.Change {
 	})
 }
 
-func renderChanges(w tty.Stream, changes []view.Change, now time.Time, columns []string) {
+func renderChanges(w tty.Stream, changes []view.Change, now time.Time) {
 	if len(changes) == 0 {
 		w.Linef("The history has no change of primary. 'matriarch history --all' shows every event.")
 		return
 	}
 	last := changes[len(changes)-1]
 	w.Linef("Last change of primary: %s ago in group %d (%s).\n", render.Age(now, last.At), last.Group, last.Origin())
-	w.Table(changeColumns.Pick(columns, w.Width).Table(changes...))
-	if len(columns) == 0 && slices.ContainsFunc(changes, func(c view.Change) bool { return c.AtLeast }) {
+	w.Table(changeColumns.For(w).Table(changes...))
+	if len(w.Columns) == 0 && slices.ContainsFunc(changes, func(c view.Change) bool { return c.AtLeast }) {
 		w.Linef(`"at least": the time until Matriarch detected the failure comes on top.`)
 	}
 	caused := slices.DeleteFunc(slices.Clone(changes), func(c view.Change) bool { return c.Cause == "" })
-	if len(caused) > 0 && len(columns) == 0 {
+	if len(caused) > 0 && len(w.Columns) == 0 {
 		w.Linef("\nCauses of the last unplanned changes:")
 		for _, c := range caused[max(0, len(caused)-maxRecentLines):] {
-			w.Item(tty.Plain, render.Time(c.At)+"  ", render.LocalTimes(c.Cause))
+			w.PlainItem(render.Time(c.At)+"  ", render.LocalTimes(c.Cause))
 		}
 	}
 }

@@ -1,21 +1,19 @@
 package inspect
 
 import (
-	"context"
-	"io"
 	"time"
 
 	"github.com/urfave/cli/v2"
 
-	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
+	"matriarch/internal/tty"
 	"matriarch/internal/view"
 )
 
 func listCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "list", Usage: "show all members with role, state and lag", Category: "Look",
+		Name: "list", Usage: "show all members with role, state and lag",
 		Description: "Shows the cluster as the Raft leader knows it, or as any node knows it when there is none.\n" +
 			"A terminal shows more columns from a width of 120, and of 200. A pipe gets the full table.\n" +
 			"Example:\n   matriarch list --watch\n   matriarch list --group 1 --output json",
@@ -38,24 +36,20 @@ func listCommand(f *cmdutil.Factory) *cli.Command {
 			if c.Bool("watch") || c.IsSet("interval") {
 				return watchCluster(c.Context, f, cmdutil.Group(c), interval)
 			}
-			return listMembers(c.Context, f, cmdutil.Group(c))
+			return printView(c, f, render.List)
 		},
 	}
 }
 
-func listMembers(ctx context.Context, f *cmdutil.Factory, group *fsm.GroupID) error {
-	cluster, err := fetchView(ctx, f, group)
+// printView prints the Raft leader's view of the group that --group names, or of all groups.
+func printView(c *cli.Context, f *cmdutil.Factory, table func(tty.Stream, view.Cluster)) error {
+	st, err := f.LeaderStatus(c.Context)
 	if err != nil {
 		return err
 	}
-	return f.Print(cluster, func(w io.Writer) { render.List(w, cluster, f.Columns...) })
-}
-
-// fetchView returns the Raft leader's view of one group, or of all groups if group is nil.
-func fetchView(ctx context.Context, f *cmdutil.Factory, group *fsm.GroupID) (view.Cluster, error) {
-	_, st, err := f.Cluster(ctx)
+	cluster, err := cmdutil.ViewGroup(st, cmdutil.Group(c))
 	if err != nil {
-		return view.Cluster{}, err
+		return err
 	}
-	return cmdutil.ViewGroup(st, group)
+	return f.Print(cluster, func(w tty.Stream) { table(w, cluster) })
 }

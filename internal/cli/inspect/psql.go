@@ -1,9 +1,8 @@
 package inspect
 
 import (
-	"context"
+	"cmp"
 	"fmt"
-	"io"
 	"maps"
 	"net"
 	"os"
@@ -21,47 +20,33 @@ import (
 	"matriarch/internal/cli/render"
 	"matriarch/internal/identity"
 	"matriarch/internal/serverconfig"
+	"matriarch/internal/tty"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/pgconf"
 )
 
-// connectionOptions select the servers and the database of a connection string.
-type connectionOptions struct {
-	group          *fsm.GroupID
-	node, database string
-	preferStandby  bool
-}
-
-func readConnectionFlags(c *cli.Context, database string) connectionOptions {
-	return connectionOptions{cmdutil.Group(c), c.String("node"), database, c.Bool("standby")}
-}
-
 func connectionFlags() []cli.Flag {
 	return []cli.Flag{
 		cmdutil.GroupFlag("of group"),
-		&cli.BoolFlag{Name: "standby", Usage: "to a standby, while there is one"},
-		&cli.StringFlag{Name: "node", Usage: "to the server of this `NODE`, whatever its role"},
+		cmdutil.BoolFlag("standby", "to a standby, while there is one"),
+		cmdutil.StringFlag("node", "to the server of this `NODE`, whatever its role"),
 	}
 }
 
 func dsnCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "dsn", Usage: "print the connection string of a group's primary", ArgsUsage: "[DATABASE]",
-		Category: "Look",
 		Description: "It names all servers of the group, so that it leads to the primary whichever of them that is. " +
 			"Programs that use libpq take it as it is.\n" +
 			"Example:\n   matriarch dsn app\n   psql \"$(matriarch dsn --group 1 app) user=anna\"",
-		Flags: connectionFlags(),
-		Action: func(c *cli.Context) error {
-			return printDSN(c.Context, f, readConnectionFlags(c, c.Args().First()))
-		},
+		Flags:  connectionFlags(),
+		Action: f.Action(printDSN),
 	}
 }
 
 func psqlCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "psql", Usage: "open psql on a group's primary", ArgsUsage: "[DATABASE] [-- PSQL'S OPTIONS]",
-		Category: "Look",
 		Description: "For root on a node: it connects as the superuser, or with --user as that role, " +
 			"with the role's own password. From elsewhere it connects as psql itself would, " +
 			"and has to reach PostgreSQL.\n" +
@@ -69,53 +54,41 @@ func psqlCommand(f *cmdutil.Factory) *cli.Command {
 			"   matriarch psql --group 1 --standby app -- -c 'SELECT count(*) FROM orders'",
 		Flags: append(connectionFlags(),
 			&cli.StringFlag{Name: "user", Aliases: []string{"U"}, Usage: "connect as this `ROLE`"}),
-		Action: func(c *cli.Context) error {
-			database, psqlArgs := "", c.Args().Slice()
-			if len(psqlArgs) > 0 && !strings.HasPrefix(psqlArgs[0], "-") {
-				database, psqlArgs = psqlArgs[0], psqlArgs[1:]
-			}
-			return execPsql(c.Context, f, readConnectionFlags(c, database), c.String("user"), psqlArgs)
-		},
+		Action: f.Action(execPsql),
 	}
 }
 
-func printDSN(ctx context.Context, f *cmdutil.Factory, opts connectionOptions) error {
-	conninfo, err := buildConninfo(ctx, f, opts)
+func printDSN(c *cli.Context, f *cmdutil.Factory) error {
+	conninfo, err := buildConninfo(c, f, c.Args().First())
 	if err != nil {
 		return err
 	}
-	return f.Print(conninfo, func(w io.Writer) { fmt.Fprintln(w, conninfo) })
+	return f.Print(conninfo, func(w tty.Stream) { fmt.Fprintln(w, conninfo) })
 }
 
 // buildConninfo returns a connection string with a group's servers, the primary first. It leaves out a former primary
 // that is not fenced, because that server may still take writes.
-func buildConninfo(ctx context.Context, f *cmdutil.Factory, opts connectionOptions) (pgconf.Conninfo, error) {
-	_, st, err := f.Cluster(ctx)
+func buildConninfo(c *cli.Context, f *cmdutil.Factory, database string) (pgconf.Conninfo, error) {
+	st, err := f.LeaderStatus(c.Context)
 	if err != nil {
 		return nil, err
 	}
-	var id fsm.GroupID
-	if opts.group != nil {
-		id = max(*opts.group, 0)
-	}
+	id := fsm.GroupID(max(c.Int("group"), 0))
 	servers := slices.DeleteFunc(st.State.Members(id), st.Unfenced)
-	if opts.node != "" {
-		if opts.group != nil || opts.preferStandby {
+	if name := c.String("node"); name != "" {
+		if c.IsSet("group") || c.Bool("standby") {
 			return nil, cmdutil.Usagef("--node excludes --group and --standby")
 		}
-		n, err := cmdutil.FindServer(st.State, opts.node)
+		n, err := cmdutil.FindServer(st.State, name)
 		if err != nil {
 			return nil, err
 		}
 		servers = []fsm.Node{n}
 	}
-	rank := func(n fsm.Node) int {
-		if n.ID == st.State.Groups[id].Lease.Holder {
-			return 0
-		}
-		return 1
+	isPrimary := func(n fsm.Node) bool { return n.ID == st.State.Groups[id].Lease.Holder }
+	if i := slices.IndexFunc(servers, isPrimary); i > 0 {
+		servers = slices.Concat(servers[i:i+1], servers[:i], servers[i+1:])
 	}
-	slices.SortStableFunc(servers, func(a, b fsm.Node) int { return rank(a) - rank(b) })
 	var hosts, ports []string
 	for _, n := range servers {
 		host, port, err := net.SplitHostPort(n.Postgres)
@@ -128,36 +101,33 @@ func buildConninfo(ctx context.Context, f *cmdutil.Factory, opts connectionOptio
 	}
 	conninfo := pgconf.Conninfo{
 		"host": strings.Join(hosts, ","), "port": strings.Join(ports, ","),
-		"target_session_attrs": targetSessionAttrs(f, opts, st.State, id), "connect_timeout": "3",
+		"target_session_attrs": targetSessionAttrs(c, st.State, id), "connect_timeout": "3",
 	}
-	switch all := st.State.Cluster.Settings.Databases; {
-	case opts.database != "":
-		conninfo["dbname"] = opts.database
-	case len(all) > 0:
-		conninfo["dbname"] = all[0]
-	default:
-		conninfo["dbname"] = "postgres"
-	}
+	conninfo["dbname"] = cmp.Or(database, cmp.Or(st.State.Cluster.Settings.Databases...), "postgres")
 	return conninfo, nil
 }
 
 // targetSessionAttrs returns the value of target_session_attrs. It lets psql reach a primary that is read-only by
 // mistake, because the setting has to be corrected there.
-func targetSessionAttrs(f *cmdutil.Factory, opts connectionOptions, s *fsm.State, id fsm.GroupID) string {
+func targetSessionAttrs(c *cli.Context, s *fsm.State, id fsm.GroupID) string {
 	switch g := s.Groups[id]; {
-	case opts.node != "":
+	case c.String("node") != "":
 		return "any"
-	case opts.preferStandby:
+	case c.Bool("standby"):
 		return "prefer-standby"
-	case f.Command == "psql" && g.Opened() && s.Nodes[g.Lease.Holder].Report.IsReadOnly():
+	case c.Command.Name == "psql" && g.Opened() && s.Nodes[g.Lease.Holder].Report.IsReadOnly():
 		return "primary"
 	}
 	return "read-write"
 }
 
 // execPsql replaces this process with psql, so that signals and the exit code are psql's. On a node it connects as the
-// superuser unless user is set.
-func execPsql(ctx context.Context, f *cmdutil.Factory, opts connectionOptions, user string, args []string) error {
+// superuser unless --user is given.
+func execPsql(c *cli.Context, f *cmdutil.Factory) error {
+	database, args := "", c.Args().Slice()
+	if len(args) > 0 && !strings.HasPrefix(args[0], "-") {
+		database, args = args[0], args[1:]
+	}
 	target, err := f.Target()
 	if err != nil {
 		return err
@@ -167,12 +137,12 @@ func execPsql(ctx context.Context, f *cmdutil.Factory, opts connectionOptions, u
 			return cmdutil.Usagef("psql's -d would lead to another server: name the database before the --")
 		}
 	}
-	conninfo, err := buildConninfo(ctx, f, opts)
+	conninfo, err := buildConninfo(c, f, database)
 	if err != nil {
 		return err
 	}
 	env, cfg := os.Environ(), target.Node
-	if user != "" {
+	if user := c.String("user"); user != "" {
 		conninfo["user"] = user
 	} else if target.User == nil {
 		if err := f.RefuseArbiter(cfg); err != nil {

@@ -2,12 +2,12 @@ package inspect
 
 import (
 	"fmt"
-	"io"
 
 	"github.com/urfave/cli/v2"
 
 	"matriarch/docs/runbooks"
 	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/tty"
 	"matriarch/internal/view"
 )
 
@@ -19,15 +19,10 @@ type runbook struct {
 
 func runbookCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "runbook", Usage: "show what to do about a trouble", ArgsUsage: "[NAME]", Category: "Look",
+		Name: "runbook", Usage: "show what to do about a trouble", ArgsUsage: "[NAME]",
 		Description: "NAME is a runbook, or the code of a trouble or an alert. Without it, the\n" +
 			"runbooks are listed. No cluster is needed.\nExample:\n   matriarch runbook no-primary",
-		Action: func(c *cli.Context) error {
-			if !c.Args().Present() {
-				return listRunbooks(f)
-			}
-			return showRunbook(f, c.Args().First())
-		},
+		Action: f.Action(showRunbook),
 	}
 }
 
@@ -36,7 +31,7 @@ func listRunbooks(f *cmdutil.Factory) error {
 	for _, name := range runbooks.Names() {
 		all = append(all, runbook{Name: name, Title: runbooks.Title(name)})
 	}
-	return f.Print(all, func(w io.Writer) {
+	return f.Print(all, func(w tty.Stream) {
 		for _, r := range all {
 			fmt.Fprintf(w, "%-22s %s\n", r.Name, r.Title)
 		}
@@ -44,7 +39,11 @@ func listRunbooks(f *cmdutil.Factory) error {
 	})
 }
 
-func showRunbook(f *cmdutil.Factory, name string) error {
+func showRunbook(c *cli.Context, f *cmdutil.Factory) error {
+	if !c.Args().Present() {
+		return listRunbooks(f)
+	}
+	name := c.Args().First()
 	if k, ok := view.KindOf(name); ok {
 		name = k.Runbook
 	}
@@ -52,5 +51,6 @@ func showRunbook(f *cmdutil.Factory, name string) error {
 	if !ok {
 		return cmdutil.Usagef("runbook: there is no runbook %q: 'matriarch runbook' lists them", name)
 	}
-	return f.Print(runbook{name, runbooks.Title(name), text}, func(w io.Writer) { fmt.Fprint(w, runbooks.Plain(text)) })
+	result := runbook{name, runbooks.Title(name), text}
+	return f.Print(result, func(w tty.Stream) { fmt.Fprint(w, runbooks.Plain(text)) })
 }

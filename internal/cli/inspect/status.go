@@ -2,9 +2,7 @@ package inspect
 
 import (
 	"cmp"
-	"context"
 	"fmt"
-	"io"
 	"maps"
 	"slices"
 	"strings"
@@ -26,26 +24,23 @@ import (
 func statusCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "status", Usage: "say whether clients can write and what to do, or show one node", ArgsUsage: "[NODE]",
-		Category: "Look",
 		Description: "Without a node: whether clients can write, and each trouble with its next step. With a node: " +
 			"what that node reports.\nExample:\n   matriarch status\n   matriarch status work1-2",
 		Flags: []cli.Flag{
 			cmdutil.ColumnsFlag(groupColumns(view.Cluster{}).Names()),
-			&cli.BoolFlag{
-				Name:  "check",
-				Usage: "exit with 1 if a group takes no writes, if that is not known, or if commits may be missing",
-			},
+			cmdutil.BoolFlag("check",
+				"exit with 1 if a group takes no writes, if that is not known, or if commits may be missing"),
 		},
 		Action: func(c *cli.Context) error {
 			if !c.Args().Present() {
-				return showClusterStatus(c.Context, f, c.Bool("check"))
+				return f.ClusterAction(showClusterStatus)(c)
 			}
 			for _, flag := range []string{"check", "columns"} {
 				if c.IsSet(flag) {
 					return cmdutil.Usagef("--%s is about the cluster: leave the node out", flag)
 				}
 			}
-			return showNodeStatus(c.Context, f, c.Args().First())
+			return f.ClusterAction(showNodeStatus)(c)
 		},
 	}
 }
@@ -60,44 +55,28 @@ type nodeView struct {
 	Error   string                `json:"error,omitempty"` // why the node did not answer
 }
 
-func showNodeStatus(ctx context.Context, f *cmdutil.Factory, name string) error {
-	cl, st, err := f.Cluster(ctx)
-	if err != nil {
-		return err
-	}
-	n, err := cmdutil.FindNode(st.State, name)
+func showNodeStatus(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
+	n, err := cmdutil.FindNode(st.State, c.Args().First())
 	if err != nil {
 		return err
 	}
 	members := view.Members(st)
-	v := nodeView{
-		Member: members[slices.IndexFunc(members, func(m view.Member) bool {
-			return m.ID == n.ID
-		})], Version: n.Version,
-	}
-	if own, err := cl.StatusOf(ctx, n); err != nil {
+	i := slices.IndexFunc(members, func(m view.Member) bool { return m.ID == n.ID })
+	v := nodeView{Member: members[i], Version: n.Version}
+	if own, err := f.Client.StatusOf(c.Context, n); err != nil {
 		v.Error = err.Error()
 	} else {
 		v.Version, v.Self, v.Raft, v.Proxy = own.Version, own.Self, &own.Raft, own.Proxy
 	}
-	if err := f.Print(v, func(w io.Writer) { renderNode(tty.Of(w), v, view.NewCluster(st), st.State) }); err != nil {
-		return err
-	}
-	if v.Error != "" {
-		return cmdutil.ErrReported
-	}
-	return nil
+	err = f.Print(v, func(w tty.Stream) { renderNode(w, v, view.NewCluster(st), st.State) })
+	return cmp.Or(err, cmdutil.FailIf(v.Error != ""))
 }
 
-// showClusterStatus prints the status of all groups. With check, it fails unless every group takes writes safely.
-func showClusterStatus(ctx context.Context, f *cmdutil.Factory, check bool) error {
-	_, st, err := f.Cluster(ctx)
-	if err != nil {
-		return err
-	}
+// showClusterStatus prints the status of all groups. With --check, it fails unless every group takes writes safely.
+func showClusterStatus(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	cluster := view.NewCluster(st)
-	err = f.Print(cluster, func(w io.Writer) {
-		tty.Of(w).Answer(func(w tty.Stream) {
+	err := f.Print(cluster, func(w tty.Stream) {
+		w.Answer(func(w tty.Stream) {
 			render.Summary(w, cluster)
 		}, func(w tty.Stream) { renderStatus(w, cluster, st.State) })
 	})
@@ -105,10 +84,7 @@ func showClusterStatus(ctx context.Context, f *cmdutil.Factory, check bool) erro
 		slices.ContainsFunc(cluster.Groups, func(g view.Group) bool {
 			return !g.Retired && !render.ServesWrites(cluster, g)
 		})
-	if err == nil && failed && check {
-		return cmdutil.ErrReported
-	}
-	return err
+	return cmp.Or(err, cmdutil.FailIf(failed && c.Bool("check")))
 }
 
 func groupColumns(cluster view.Cluster) tty.Columns[view.Group] {
@@ -128,7 +104,7 @@ func renderStatus(w tty.Stream, cluster view.Cluster, s *fsm.State) {
 		fmt.Fprintln(w)
 		render.Problems(w, cluster, true)
 	}
-	t := groupColumns(cluster).Pick(w.Columns, w.Width).Table(cluster.Groups...)
+	t := groupColumns(cluster).For(w).Table(cluster.Groups...)
 	for i, g := range cluster.Groups {
 		_, t.Rows[i].Style = render.WritesText(cluster, g)
 	}
@@ -138,11 +114,11 @@ func renderStatus(w tty.Stream, cluster view.Cluster, s *fsm.State) {
 	fmt.Fprintln(w)
 	for _, g := range cluster.Groups {
 		for _, line := range render.DescribeProofs(g.Archive) {
-			w.Item(tty.Plain, fmt.Sprintf("Backups of group %d: ", g.ID), line)
+			w.PlainItem(fmt.Sprintf("Backups of group %d: ", g.ID), line)
 		}
 	}
 	render.ControlPlane(w, cluster)
-	w.Item(tty.Plain, "Cluster: ", fmt.Sprintf("%s, incarnation %d, lease %s", cluster.ClusterID, cluster.Incarnation,
+	w.PlainItem("Cluster: ", fmt.Sprintf("%s, incarnation %d, lease %s", cluster.ClusterID, cluster.Incarnation,
 		view.Span(s.Cluster.Settings.TTL)))
 }
 
@@ -156,25 +132,19 @@ func commitsText(g view.Group) string {
 	return g.Sync
 }
 
-// renderNodeSummary prints the node's role, state and problems.
-func renderNodeSummary(w tty.Stream, v nodeView, cluster view.Cluster) {
-	w.Item(tty.Plain, v.Member.Name+": ", v.Member.Role+", "+render.StateText(v.Member))
-	w.Item(tty.Plain, "  ", v.Member.Progress.Line(w.Width-2))
+func renderNode(w tty.Stream, v nodeView, cluster view.Cluster, s *fsm.State) {
+	m := v.Member
+	w.PlainItem(m.Name+": ", m.Role+", "+render.StateText(m))
+	w.PlainItem("  ", m.Progress.Line(w.Width-2))
 	w.Item(tty.Yellow, "! ", v.Error)
-	own := slices.DeleteFunc(cluster.Problems, func(t view.Problem) bool { return t.Node != v.Member.Name })
+	own := slices.DeleteFunc(cluster.Problems, func(t view.Problem) bool { return t.Node != m.Name })
 	render.Problems(w, view.Cluster{Problems: own}, true)
 	fmt.Fprintln(w)
-}
-
-func renderNode(w tty.Stream, v nodeView, cluster view.Cluster, s *fsm.State) {
-	renderNodeSummary(w, v, cluster)
-	m := v.Member
 	render.Pairs(w,
 		"node", fmt.Sprintf("%s (%s), version %s", m.Name, m.ID, v.Version),
 		"group", render.GroupNumber(m),
-		"postgresql", m.Host, "peers", m.Peer, "api", m.API, "zone", m.Zone, "tags", render.TagText(m.Tags), "raft",
-		m.Suffrage, "fence", m.Fence,
-		"watchdog", m.Watchdog, "unfit", m.WhyIneligible, "unhealthy", m.Fault,
+		"postgresql", m.Host, "peers", m.Peer, "api", m.API, "zone", m.Zone, "tags", render.TagText(m.Tags),
+		"raft", m.Suffrage, "fence", m.Fence, "watchdog", m.Watchdog, "unfit", m.WhyIneligible, "unhealthy", m.Fault,
 	)
 	if v.Self == nil {
 		return
@@ -259,7 +229,10 @@ func serverText(self *view.Self) string {
 			kind = "standby, streams"
 		}
 	}
-	r := self.Report
+	r, version := self.Report, "unknown"
+	if r.PGVersion != 0 {
+		version = pgconf.Version(r.PGVersion).String()
+	}
 	return fmt.Sprintf("pid %d, version %s, %s, timeline %d, at %s, access: %s", self.Postmaster,
-		pgconf.Version(r.PGVersion), kind, r.Timeline, r.Replay, pg.Phase)
+		version, kind, r.Timeline, r.Replay, pg.Phase)
 }

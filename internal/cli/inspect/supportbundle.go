@@ -1,13 +1,11 @@
 package inspect
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"net/url"
 	"os"
@@ -23,6 +21,7 @@ import (
 	"matriarch/internal/bundle"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
+	"matriarch/internal/tty"
 	"matriarch/internal/view"
 	"matriarch/transport/rpc"
 )
@@ -30,44 +29,41 @@ import (
 func supportBundleCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "support-bundle", Usage: "gather state, logs and settings, without secrets, in one archive",
-		ArgsUsage: "[FILE]", Category: "Look",
+		ArgsUsage: "[FILE]",
 		Description: "Gathers what remote support needs: the state, list, explain and history, " +
 			"and of every node that answers its status, doctor's answer, logs, metrics,\n" +
 			"PostgreSQL's settings and pg_controldata. Secrets and the string constants of logged SQL are removed;\n" +
 			"names, addresses and error messages remain: look before you send it.\n" +
 			"Example:\n   matriarch support-bundle /tmp/support.tar.gz\n   matriarch support-bundle --local",
-		Flags: []cli.Flag{&cli.BoolFlag{Name: "local", Usage: "only this host; ask no other"}},
-		Action: func(c *cli.Context) error {
-			return writeSupportBundle(c.Context, f, c.Args().First(), c.Bool("local"))
-		},
+		Flags:  []cli.Flag{cmdutil.BoolFlag("local", "only this host; ask no other")},
+		Action: f.Action(writeSupportBundle),
 	}
 }
 
-// writeSupportBundle creates the archive, under a generated name if file is empty.
-func writeSupportBundle(ctx context.Context, f *cmdutil.Factory, file string, localOnly bool) error {
+// writeSupportBundle creates the archive, under a generated name if none is given.
+func writeSupportBundle(c *cli.Context, f *cmdutil.Factory) error {
 	target, err := f.Target()
 	if err != nil {
 		return err
 	}
-	origin := target.Node.Node.Name
-	if target.User != nil {
-		if localOnly {
-			return cmdutil.Usagef("--local is for a node")
-		}
-		origin = target.User.Name
-	}
-	file = cmp.Or(file, "matriarch-support-"+origin+"-"+f.Now().UTC().Format("20060102T150405Z")+".tar.gz")
+	origin, localOnly := target.Node.Node.Name, c.Bool("local")
 	var secrets bundle.Secrets
-	if target.User == nil {
+	switch {
+	case target.User == nil:
 		if secrets, err = bundle.HostSecrets(target.Node); err != nil {
 			return err
 		}
+	case localOnly:
+		return cmdutil.Usagef("--local is for a node")
+	default:
+		origin = target.User.Name
 	}
+	file := cmp.Or(c.Args().First(), "matriarch-support-"+origin+"-"+f.Now().UTC().Format("20060102T150405Z")+".tar.gz")
 	out, err := os.OpenFile(file, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return fmt.Errorf("support-bundle: %w", err)
 	}
-	files, state, missing := collectFiles(ctx, f, target, localOnly)
+	files, state, missing := collectFiles(c.Context, f, target, localOnly)
 	w := bundle.NewWriter(out, "matriarch-support", bundle.NewRedactor(secrets, state), f.Now())
 	if len(missing) > 0 {
 		files["missing.txt"] = strings.Join(missing, "\n") + "\n"
@@ -81,7 +77,7 @@ func writeSupportBundle(ctx context.Context, f *cmdutil.Factory, file string, lo
 	for _, m := range missing {
 		fmt.Fprintf(f.Err, "matriarch: not collected: %s\n", m)
 	}
-	return f.Print(map[string]any{"file": file, "missing": missing}, func(w io.Writer) {
+	return f.Print(map[string]any{"file": file, "missing": missing}, func(w tty.Stream) {
 		fmt.Fprintf(w, "wrote %s (%d files)\n", file, len(files))
 	})
 }
@@ -92,8 +88,8 @@ func collectFiles(
 ) (files map[string]string, state *fsm.State, missing []string) {
 	files = map[string]string{}
 	if target.User == nil {
-		for name, text := range bundle.Host(ctx, doctorRequest(ctx, f, doctorOptions{localOnly: localOnly}),
-			f.GatherFacts) {
+		request := doctorRequest(ctx, f, doctorOptions{localOnly: localOnly})
+		for name, text := range bundle.Host(ctx, request, f.GatherFacts) {
 			files["nodes/"+target.Node.Node.Name+"/"+name] = text
 		}
 	}
@@ -138,14 +134,10 @@ func addClusterFiles(st view.Status, files map[string]string) {
 	cluster := view.NewCluster(st)
 	files["formation/formation.json"] = indentedJSON(cluster)
 	files["formation/state.json"] = indentedJSON(st.State)
-	files["formation/history.json"] = indentedJSON(listEvents(st.State, view.NewCluster(st).Groups))
-	var list bytes.Buffer
-	render.List(&list, cluster)
-	files["formation/list.txt"] = list.String()
+	files["formation/history.json"] = indentedJSON(listEvents(st.State, cluster.Groups))
+	files["formation/list.txt"] = renderText(func(w tty.Stream) { render.List(w, cluster) })
 	for _, g := range cluster.Groups {
-		var b bytes.Buffer
-		renderExplanation(&b, groupExplanation(st, cluster, g))
-		files[fmt.Sprintf("formation/explain-group-%d.txt", g.ID)] = b.String()
+		files[fmt.Sprintf("formation/explain-group-%d.txt", g.ID)] = renderText(groupExplanation(st, cluster, g).render)
 	}
 }
 
@@ -168,13 +160,17 @@ func collectNodeFiles(ctx context.Context, cl cmdutil.Client, n fsm.Node) (files
 	}
 	st = authz.RedactStatus(st.Public())
 	if e, err := nodeExplanation(n, st); err == nil {
-		var b bytes.Buffer
-		renderExplanation(&b, e)
-		files["explain.txt"] = b.String()
+		files["explain.txt"] = renderText(e.render)
 	}
 	st.State = nil // The state is in the cluster's files.
 	files["status.json"] = indentedJSON(st)
 	return files, errs
+}
+
+func renderText(write func(tty.Stream)) string {
+	var b strings.Builder
+	write(tty.Of(&b))
+	return b.String()
 }
 
 func indentedJSON(v any) string {

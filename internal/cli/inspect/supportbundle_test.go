@@ -19,6 +19,7 @@ import (
 	"matriarch/test/harness"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/rpctest"
+	"matriarch/transport"
 	"matriarch/transport/rpc"
 )
 
@@ -184,5 +185,13 @@ func TestSupportBundleRefusesHostileFiles(t *testing.T) {
 				t.Errorf("the archive has %.80q", name)
 			}
 		}
+	}
+}
+
+func TestSupportBundleOutlastsANodeThatDeniesAccess(t *testing.T) {
+	f := clitest.NewFake()
+	f.StatusOfErr = &transport.Error{Code: transport.CodeNoAccess}
+	if got, files, _ := bundleOf(t, f); got.Code != 0 || files["formation/list.txt"] == "" {
+		t.Errorf("%+v", got)
 	}
 }

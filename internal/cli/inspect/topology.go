@@ -1,9 +1,7 @@
 package inspect
 
 import (
-	"context"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 
@@ -13,25 +11,18 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/progress"
+	"matriarch/internal/tty"
 	"matriarch/internal/view"
 )
 
 func topologyCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "topology", Usage: "show replication as a tree", Category: "Look",
+		Name: "topology", Usage: "show replication as a tree",
 		Description: "Shows groups, their primaries and the standbys that stream from them.\nExample:\n" +
 			"   matriarch topology --group 0",
 		Flags:  []cli.Flag{cmdutil.GroupFlag("only this group")},
-		Action: func(c *cli.Context) error { return showTopology(c.Context, f, cmdutil.Group(c)) },
+		Action: func(c *cli.Context) error { return printView(c, f, renderTopology) },
 	}
-}
-
-func showTopology(ctx context.Context, f *cmdutil.Factory, group *fsm.GroupID) error {
-	cluster, err := fetchView(ctx, f, group)
-	if err != nil {
-		return err
-	}
-	return f.Print(cluster, func(w io.Writer) { renderTopology(w, cluster) })
 }
 
 // treeLines returns the prefix of a tree's item, and the prefix of the lines below the item.
@@ -42,18 +33,12 @@ func treeLines(isLast bool) (branch, trunk string) {
 	return "+-- ", "|   "
 }
 
-func renderTopology(w io.Writer, cluster view.Cluster) {
+func renderTopology(w tty.Stream, cluster view.Cluster) {
 	fmt.Fprintf(w, "cluster %s\n", cluster.ClusterID)
 	for i, g := range cluster.Groups {
-		branch, trunk := treeLines(i == len(cluster.Groups)-1)
+		branch, indent := treeLines(i == len(cluster.Groups)-1)
 		fmt.Fprintf(w, "%s%s\n", branch, groupText(g))
-		var members []view.Member
-		for _, m := range cluster.Members {
-			if m.Group == g.ID {
-				members = append(members, m)
-			}
-		}
-		indent := trunk
+		members := slices.DeleteFunc(slices.Clone(cluster.Members), func(m view.Member) bool { return m.Group != g.ID })
 		if len(members) > 0 && members[0].Role == view.RolePrimary {
 			fmt.Fprintf(w, "%s`-- %s\n", indent, memberText(members[0]))
 			members, indent = members[1:], indent+"    "
@@ -68,7 +53,7 @@ func renderTopology(w io.Writer, cluster view.Cluster) {
 }
 
 // renderStandbys prints the tree of standbys that stream from upstream. An empty upstream means the primary.
-func renderStandbys(w io.Writer, indent string, all []view.Member, upstream string) {
+func renderStandbys(w tty.Stream, indent string, all []view.Member, upstream string) {
 	below := slices.DeleteFunc(slices.Clone(all), func(m view.Member) bool { return shownUpstream(all, m) != upstream })
 	for i, m := range below {
 		branch, trunk := treeLines(i == len(below)-1)
@@ -94,28 +79,28 @@ func shownUpstream(all []view.Member, m view.Member) string {
 }
 
 func groupText(g view.Group) string {
-	parts := []string{fmt.Sprintf("group %d (%s)", g.ID, render.GroupKind(g)), "epoch " + g.Epoch}
+	text := fmt.Sprintf("group %d (%s), epoch %s", g.ID, render.GroupKind(g), g.Epoch)
 	if g.Mode == fsm.Off {
-		parts = append(parts, "asynchronous")
+		text += ", asynchronous"
 	} else {
-		parts = append(parts, "commits wait for "+g.Sync)
+		text += ", commits wait for " + g.Sync
 	}
 	if g.Strict {
-		parts = append(parts, "strict")
+		text += ", strict"
 	}
 	if g.Waiting {
-		parts = append(parts, "waiting for a standby")
+		text += ", waiting for a standby"
 	}
 	if g.Paused {
-		parts = append(parts, "automatic_failover off")
+		text += ", automatic_failover off"
 	}
 	if g.Maintenance != nil {
-		parts = append(parts, "under maintenance")
+		text += ", under maintenance"
 	}
 	if g.Primary == "" {
-		parts = append(parts, "no primary")
+		text += ", no primary"
 	}
-	return strings.Join(parts, ", ")
+	return text
 }
 
 func memberText(m view.Member) string {

@@ -2,39 +2,38 @@ package inspect
 
 import (
 	"cmp"
-	"context"
 	"fmt"
-	"io"
 
 	"github.com/urfave/cli/v2"
 
 	"matriarch/internal/admin"
 	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/tty"
 )
 
 func uiCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "ui", Usage: "print a link that logs in to the web page", ArgsUsage: "[NODE]", Category: "Look",
+		Name: "ui", Usage: "print a link that logs in to the web page", ArgsUsage: "[NODE]",
 		Description: "Every node serves the page. The link works once, for 60 s, and needs no Raft leader.\n" +
 			"Without NODE it leads to the first node that answers.\nExample:\n   matriarch ui\n   matriarch ui coord-2",
-		Action: func(c *cli.Context) error { return printLoginLink(c.Context, f, c.Args().First()) },
+		Action: f.Action(printLoginLink),
 	}
 }
 
-func printLoginLink(ctx context.Context, f *cmdutil.Factory, node string) error {
-	cl, st, err := f.Status(ctx)
+func printLoginLink(c *cli.Context, f *cmdutil.Factory) error {
+	st, err := f.NearestStatus(c.Context)
 	if err != nil {
 		return err
 	}
-	n, err := cmdutil.FindNode(st.State, cmp.Or(node, st.Name))
+	n, err := cmdutil.FindNode(st.State, cmp.Or(c.Args().First(), st.Name))
 	if err != nil {
 		return err
 	}
-	link, err := admin.Page.Send(ctx, cl, n, admin.PageRequest{By: cmdutil.Operator()})
+	link, err := admin.Page.Send(c.Context, f.Client, n, admin.PageRequest{By: cmdutil.Operator()})
 	if err != nil {
 		return err
 	}
-	return f.Print(link, func(w io.Writer) {
+	return f.Print(link, func(w tty.Stream) {
 		fmt.Fprintf(w, "Open this link within 60 s. It works once.\n\n  %s#%s\n\n", link.URL, link.Code)
 		fmt.Fprintf(w, "If the browser does not know the certificate, compare its SHA-256:\n  %s\n", link.Fingerprint)
 		if !link.Writes {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"regexp"
 	"slices"
 	"strconv"
@@ -51,19 +50,17 @@ q        quit, and print the last picture
 No key changes anything in the cluster.`
 
 func watchCluster(ctx context.Context, f *cmdutil.Factory, group *fsm.GroupID, interval time.Duration) error {
-	cl, err := f.Client()
-	if err != nil {
+	if err := f.Connect(); err != nil {
 		return err
 	}
-	ctx, stop := cmdutil.CancelOnInterrupt(ctx)
-	defer stop()
+	ctx = f.CancelOnInterrupt(ctx)
 	w := &watch{now: f.Now, interval: interval, columns: f.Columns, group: fsm.NoGroup}
 	if group != nil {
 		w.group = *group
 	}
 	screen := tty.NewScreen(f.In, f.Stdout())
 	if screen == nil || !f.IsTable() {
-		return w.printChanges(ctx, f, cl, group)
+		return w.printChanges(ctx, f, group)
 	}
 	updates := make(chan func())
 	send := func(update func()) {
@@ -76,7 +73,7 @@ func watchCluster(ctx context.Context, f *cmdutil.Factory, group *fsm.GroupID, i
 	go func() {
 		defer screen.Restore()
 		repeatUntilDone(ctx, interval, func() {
-			if st, err := cl.Cluster(ctx); ctx.Err() == nil {
+			if st, err := f.Client.Cluster(ctx); ctx.Err() == nil {
 				send(func() { w.onAnswer(st, err) })
 			}
 		})
@@ -151,8 +148,8 @@ func (w *watch) Draw(head, body tty.Stream) string {
 			why = "Waiting for an answer"
 		}
 		head.Item(tty.Yellow, "? ", why+": this picture is "+view.Span(age)+" old")
-		head.Item(tty.Plain, "  Seen  ", render.Time(cluster.At)+" by "+cluster.AnsweredBy)
-		head.Item(tty.Plain, "  Then  ", cluster.Summary.Headline)
+		head.PlainItem("  Seen  ", render.Time(cluster.At)+" by "+cluster.AnsweredBy)
+		head.PlainItem("  Then  ", cluster.Summary.Headline)
 		w.drawError(head)
 		cluster.Summary = view.Summary{Old: true}
 	default:
@@ -164,13 +161,14 @@ func (w *watch) Draw(head, body tty.Stream) string {
 
 func (w *watch) drawError(head tty.Stream) {
 	if w.err != nil {
-		head.Item(tty.Plain, "  Why   ", w.err.Error())
+		head.PlainItem("  Why   ", w.err.Error())
 	}
 }
 
 func (w *watch) drawPage(body tty.Stream, cluster view.Cluster) {
 	if w.group != fsm.NoGroup && w.page != "?" {
-		if err := cmdutil.KeepGroup(&cluster, w.group); err != nil {
+		var err error
+		if cluster, err = cmdutil.KeepGroup(cluster, w.group); err != nil {
 			body.Linef("\n%v", err)
 			return
 		}
@@ -186,19 +184,20 @@ func (w *watch) drawPage(body tty.Stream, cluster view.Cluster) {
 	case "\r":
 		for _, g := range cluster.Groups {
 			fmt.Fprintln(body)
-			renderExplanation(body, groupExplanation(w.status, cluster, g))
+			groupExplanation(w.status, cluster, g).render(body)
 		}
 	default:
-		render.Members(body, cluster, w.columns)
+		body.Columns = w.columns
+		render.Members(body, cluster)
 	}
 }
 
 // printChanges is the watch for a pipe: it prints the list once, and then a line for each change. In JSON and YAML it
 // prints every answer.
-func (w *watch) printChanges(ctx context.Context, f *cmdutil.Factory, cl cmdutil.Client, group *fsm.GroupID) error {
+func (w *watch) printChanges(ctx context.Context, f *cmdutil.Factory, group *fsm.GroupID) error {
 	var before []fact
 	err := poll.Until(ctx, w.interval, func() (bool, error) {
-		st, err := cl.Cluster(ctx)
+		st, err := f.Client.Cluster(ctx)
 		if ctx.Err() != nil {
 			return true, ctx.Err()
 		}
@@ -206,7 +205,7 @@ func (w *watch) printChanges(ctx context.Context, f *cmdutil.Factory, cl cmdutil
 		if !table {
 			out = tty.Of(f.Err)
 		}
-		printLine := func(text string) { out.Item(tty.Plain, render.Time(w.now())+"  ", render.LocalTimes(text)) }
+		printLine := func(text string) { out.PlainItem(render.Time(w.now())+"  ", render.LocalTimes(text)) }
 		if err != nil && w.err == nil {
 			printLine("? " + err.Error())
 		} else if err == nil && w.err != nil {
@@ -221,7 +220,7 @@ func (w *watch) printChanges(ctx context.Context, f *cmdutil.Factory, cl cmdutil
 		}
 		was := before
 		if before = updateFacts(was, cluster); was == nil || !table {
-			return false, f.Print(cluster, func(out io.Writer) { render.List(out, cluster, w.columns...) })
+			return false, f.Print(cluster, func(out tty.Stream) { render.List(out, cluster) })
 		}
 		for _, text := range describeFactChanges(was, before) {
 			printLine(text)

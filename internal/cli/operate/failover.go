@@ -2,7 +2,6 @@ package operate
 
 import (
 	"fmt"
-	"io"
 	"time"
 
 	"github.com/urfave/cli/v2"
@@ -10,12 +9,13 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/ops"
+	"matriarch/internal/tty"
 	"matriarch/internal/view"
 )
 
 func failoverCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "failover", Usage: "give a group another primary", Category: "Change",
+		Name: "failover", Usage: "give a group another primary",
 		Description: "Takes the lease from the present primary, if there is one, and elects another that has every " +
 			"acknowledged commit. Clients see a short break.\n" +
 			"--trust is for a group whose synchronous set is unknown after 'matriarch recover': the candidate's " +
@@ -25,36 +25,37 @@ func failoverCommand(f *cmdutil.Factory) *cli.Command {
 			"Example:\n   matriarch failover --group 1 --candidate work1-2",
 		Flags: []cli.Flag{
 			cmdutil.GroupFlag("the group"),
-			&cli.StringFlag{Name: "candidate", Usage: "the `NODE` that becomes primary; without: the best standby"},
-			&cli.BoolFlag{Name: "trust", Usage: "accept the candidate's data as authoritative"},
-			&cli.BoolFlag{Name: "accept-data-loss", Usage: "the candidate wins even if it lacks acknowledged commits"},
-			&cli.DurationFlag{Name: "wait", Usage: "how long to follow what happens", Value: time.Minute},
+			cmdutil.StringFlag("candidate", "the `NODE` that becomes primary; without: the best standby"),
+			cmdutil.BoolFlag("trust", "accept the candidate's data as authoritative"),
+			cmdutil.BoolFlag("accept-data-loss", "the candidate wins even if it lacks acknowledged commits"),
+			cmdutil.DurationFlag("wait", "how long to follow what happens", time.Minute),
 			cmdutil.YesFlag(),
 		},
-		Action: func(c *cli.Context) error {
+		Before: func(c *cli.Context) error {
 			if c.Bool("trust") && c.String("candidate") == "" {
 				return cmdutil.Usagef("--trust needs --candidate: name the node whose data to trust")
 			}
 			if c.Bool("accept-data-loss") && (c.String("candidate") == "" || c.Bool("trust")) {
 				return cmdutil.Usagef("--accept-data-loss needs --candidate, and excludes --trust")
 			}
-			return runOnGroup(c, f, failover)
+			return nil
 		},
+		Action: groupAction(f, failover),
 	}
 }
 
-func failover(c *cli.Context, f *cmdutil.Factory, r *ops.Runner, st view.Status, g fsm.Group) error {
+func failover(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.Group) error {
 	to, err := cmdutil.FindOptionalServer(st.State, c.String("candidate"))
 	if err != nil {
 		return err
 	}
-	plan, err := r.PlanFailover(c.Context, st, g, ops.FailoverOptions{
+	plan, err := f.Ops.PlanFailover(c.Context, st, g, ops.FailoverOptions{
 		Candidate: to.ID, Trust: c.Bool("trust"), AcceptLoss: c.Bool("accept-data-loss"), Timeout: c.Duration("wait"),
 	})
 	if err != nil {
 		return err
 	}
-	cmdutil.WarnOfUnloggedTables(c.Context, r, st, g.ID)
+	f.WarnOfUnloggedTables(c.Context, st, g.ID)
 	word := "yes"
 	if plan.Operation.Trust || plan.Operation.AcceptLoss { // A "yes" typed out of habit must not give up commits.
 		word = to.Name
@@ -62,10 +63,8 @@ func failover(c *cli.Context, f *cmdutil.Factory, r *ops.Runner, st view.Status,
 	if err := f.Confirm(word, failoverQuestion(st, g, plan.Operation)); err != nil {
 		return err
 	}
-	ctx, stop := cmdutil.CancelOnInterrupt(c.Context)
-	defer stop()
 	began := time.Now()
-	res, err := plan.Run(ctx)
+	res, err := plan.Run(f.CancelOnInterrupt(c.Context))
 	if err != nil {
 		return err
 	}
@@ -128,7 +127,7 @@ func reportFailover(f *cmdutil.Factory, before fsm.Group, s *fsm.State, took tim
 	if before.Held() {
 		v.From = s.Name(before.Lease.Holder)
 	}
-	err := f.Print(v, func(w io.Writer) {
+	err := f.Print(v, func(w tty.Stream) {
 		fmt.Fprintf(w, "group %d: %s is primary, epoch %s, timeline %d, after %d ms", v.Group, v.Primary, v.Epoch,
 			v.Timeline, v.TookMS)
 		if v.From != "" {

@@ -2,9 +2,7 @@ package operate
 
 import (
 	"cmp"
-	"context"
 	"fmt"
-	"io"
 	"time"
 
 	"github.com/urfave/cli/v2"
@@ -18,9 +16,9 @@ import (
 )
 
 func maintenanceCommand(f *cmdutil.Factory) *cli.Command {
-	wait := &cli.DurationFlag{Name: "wait", Usage: "how long to wait for the group's nodes", Value: 30 * time.Second}
+	wait := cmdutil.DurationFlag("wait", "how long to wait for the group's nodes", 30*time.Second)
 	return &cli.Command{
-		Name: "maintenance", Usage: "work on PostgreSQL by hand while Matriarch leaves it alone", Category: "Change",
+		Name: "maintenance", Usage: "work on PostgreSQL by hand while Matriarch leaves it alone",
 		Description: "Between begin and end PostgreSQL may be stopped, started and restarted by hand, agents " +
 			"restarted and upgraded, and the majority lost: Matriarch stops, starts, promotes and\n" +
 			"clones nothing in the group, and no other node becomes primary. To keep only the primary where it is, " +
@@ -33,12 +31,17 @@ func maintenanceCommand(f *cmdutil.Factory) *cli.Command {
 					"   matriarch maintenance begin --group 1 --for 2h",
 				Flags: []cli.Flag{
 					cmdutil.GroupFlag("the group"), wait, cmdutil.YesFlag(),
-					&cli.DurationFlag{
-						Name: "for", Usage: "after this `TIME` an alert reports the maintenance as " +
-							"overdue; it ends by 'maintenance end' only", Value: 4 * time.Hour,
-					},
+					cmdutil.DurationFlag("for",
+						"after this `TIME` an alert reports the maintenance as "+
+							"overdue; it ends by 'maintenance end' only", 4*time.Hour),
 				},
-				Action: func(c *cli.Context) error { return runOnGroup(c, f, beginMaintenance) },
+				Before: func(c *cli.Context) error {
+					if d := c.Duration("for"); d <= 0 {
+						return cmdutil.Usagef("--for %s: a time from now, such as 2h", d)
+					}
+					return nil
+				},
+				Action: groupAction(f, beginMaintenance),
 			},
 			{
 				Name: "end", Usage: "manage the PostgreSQL servers of a group again",
@@ -47,72 +50,62 @@ func maintenanceCommand(f *cmdutil.Factory) *cli.Command {
 					"   matriarch maintenance end --group 1 --primary work1-2",
 				Flags: []cli.Flag{
 					cmdutil.GroupFlag("the group"), wait, cmdutil.YesFlag(),
-					&cli.BoolFlag{
-						Name:  "accept-data-loss",
-						Usage: "also if another server has, or may have, commits that the next primary does not have",
-					},
-					&cli.StringFlag{
-						Name: "primary", Usage: "the `NODE` whose data to keep, if another server was " +
-							"promoted by hand or the primary's host is lost",
-					},
+					cmdutil.BoolFlag("accept-data-loss",
+						"also if another server has, or may have, commits that the next primary does not have"),
+					cmdutil.StringFlag("primary",
+						"the `NODE` whose data to keep, if another server was "+
+							"promoted by hand or the primary's host is lost"),
 				},
-				Action: func(c *cli.Context) error { return runOnGroup(c, f, endMaintenance) },
+				Action: groupAction(f, endMaintenance),
 			},
 			{
 				Name: "status", Usage: "show the groups under maintenance, and what runs there",
 				Description: "Example:\n   matriarch maintenance status",
-				Action:      func(c *cli.Context) error { return showMaintenance(c.Context, f) },
+				Action:      f.ClusterAction(showMaintenance),
 			},
 		},
 	}
 }
 
-func beginMaintenance(c *cli.Context, f *cmdutil.Factory, r *ops.Runner, st view.Status, g fsm.Group) error {
+func beginMaintenance(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.Group) error {
 	o := ops.MaintenanceOptions{For: c.Duration("for"), Timeout: c.Duration("wait")}
-	if o.For <= 0 {
-		return cmdutil.Usagef("--for %s: a time from now, such as 2h", o.For)
-	}
-	plan, err := r.PlanMaintenanceBegin(c.Context, st.State, g, o)
+	plan, err := f.Ops.PlanMaintenanceBegin(c.Context, st.State, g, o)
 	if err == nil {
-		err = r.Confirm(fmt.Sprintf("Group %d: Matriarch leaves PostgreSQL alone until "+
+		err = f.Ops.Confirm(fmt.Sprintf("Group %d: Matriarch leaves PostgreSQL alone until "+
 			"'matriarch maintenance end --group %[1]d'. If %s fails meanwhile, no other node takes over.",
 			g.ID, cmp.Or(plan.Holder.Name, "the primary")))
 	}
-	if err != nil {
-		return err
+	if err == nil {
+		err = plan.Run(f.CancelOnInterrupt(c.Context))
 	}
-	ctx, stop := cmdutil.CancelOnInterrupt(c.Context)
-	defer stop()
-	if err := plan.Run(ctx); err != nil {
+	if err != nil {
 		return err
 	}
 	return f.Done("group %d is under maintenance: PostgreSQL on %s and its standbys is left alone; "+
 		"end it with 'matriarch maintenance end --group %[1]d'", g.ID, plan.Holder.Name)
 }
 
-func endMaintenance(c *cli.Context, f *cmdutil.Factory, r *ops.Runner, st view.Status, g fsm.Group) error {
+func endMaintenance(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.Group) error {
 	primary, err := cmdutil.FindOptionalServer(st.State, c.String("primary"))
 	if err != nil {
 		return err
 	}
 	o := ops.MaintenanceOptions{Primary: primary, AcceptLoss: c.Bool("accept-data-loss"), Timeout: c.Duration("wait")}
-	plan, err := r.PlanMaintenanceEnd(c.Context, st.State, g, o)
+	plan, err := f.Ops.PlanMaintenanceEnd(c.Context, st.State, g, o)
 	if err != nil {
 		return err
 	}
 	if plan.Primary != "" {
-		cmdutil.WarnOfUnloggedTables(c.Context, r, st, g.ID)
+		f.WarnOfUnloggedTables(c.Context, st, g.ID)
 	}
-	if err = r.Confirm(endQuestion(plan)); err == nil && !f.AssumeYes {
+	if err = f.Ops.Confirm(endQuestion(plan)); err == nil && !f.AssumeYes {
 		// The answer may have taken a while, and other operators may be working on the servers.
-		plan, err = r.PlanMaintenanceEnd(c.Context, st.State, g, o)
+		plan, err = f.Ops.PlanMaintenanceEnd(c.Context, st.State, g, o)
+	}
+	if err == nil {
+		err = plan.Run(f.CancelOnInterrupt(c.Context))
 	}
 	if err != nil {
-		return err
-	}
-	ctx, stop := cmdutil.CancelOnInterrupt(c.Context)
-	defer stop()
-	if err := plan.Run(ctx); err != nil {
 		return err
 	}
 	return f.Done("the maintenance of group %d is over: %s is its primary", g.ID, plan.Holder.Name)
@@ -141,24 +134,20 @@ type maintenanceView struct {
 	Servers ops.Servers `json:"servers"`
 }
 
-func showMaintenance(ctx context.Context, f *cmdutil.Factory) error {
-	cl, st, err := f.Cluster(ctx)
-	if err != nil {
-		return err
-	}
+func showMaintenance(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	views := []maintenanceView{}
 	for _, id := range st.State.GroupIDs() {
 		if g := st.State.Groups[id]; g.Maintenance != nil {
-			m, servers := g.Maintenance, f.Runner(cl).InspectServers(ctx, st.State, g)
+			m, servers := g.Maintenance, f.Ops.InspectServers(c.Context, st.State, g)
 			views = append(views, maintenanceView{id, m.By, m.At, m.Until, m.Ending, servers})
 		}
 	}
-	return f.Print(views, func(w io.Writer) {
+	return f.Print(views, func(w tty.Stream) {
 		if len(views) == 0 {
 			fmt.Fprintln(w, "no group is under maintenance")
 		}
 		for _, m := range views {
-			tty.Of(w).Linef("group %d is under maintenance since %s, begun by %s, until %s\n%s",
+			w.Linef("group %d is under maintenance since %s, begun by %s, until %s\n%s",
 				m.Group, render.Time(m.Since), m.By, render.Time(m.Until), m.Servers)
 		}
 	})

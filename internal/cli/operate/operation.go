@@ -2,7 +2,6 @@ package operate
 
 import (
 	"fmt"
-	"io"
 	"time"
 
 	"github.com/urfave/cli/v2"
@@ -10,29 +9,29 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/ops"
 	"matriarch/internal/progress"
+	"matriarch/internal/tty"
 	"matriarch/internal/view"
 )
 
-// groupCommand is the body of a command that works on the group which --group selects.
-type groupCommand func(*cli.Context, *cmdutil.Factory, *ops.Runner, view.Status, fsm.Group) error
-
-func runOnGroup(c *cli.Context, f *cmdutil.Factory, run groupCommand) error {
-	return f.RunProcedure(c.Context, func(r *ops.Runner, st view.Status) error {
-		g, err := cmdutil.FindGroup(st, cmdutil.Group(c))
+// groupAction returns the action of a procedure that works on the group which --group selects.
+func groupAction(
+	f *cmdutil.Factory, run func(*cli.Context, *cmdutil.Factory, view.Status, fsm.Group) error,
+) cli.ActionFunc {
+	return f.ProcedureAction(func(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
+		g, err := cmdutil.FindGroup(c, st)
 		if err != nil {
 			return err
 		}
-		return run(c, f, r, st, g)
+		return run(c, f, st, g)
 	})
 }
 
 // cancelOperation implements --cancel of switchover and restart.
-func cancelOperation(c *cli.Context, f *cmdutil.Factory, r *ops.Runner, _ view.Status, g fsm.Group) error {
-	op, drop, err := r.PlanCancel(g)
+func cancelOperation(c *cli.Context, f *cmdutil.Factory, g fsm.Group) error {
+	op, drop, err := f.Ops.PlanCancel(g)
 	if err == nil {
-		err = r.Submit(c.Context, drop)
+		err = f.Ops.Submit(c.Context, drop)
 	}
 	if err != nil {
 		return err
@@ -52,7 +51,7 @@ func (p printer) printStep(step fsm.Step) {
 // printOperation prints an operation that has ended or is scheduled.
 func (p printer) printOperation(g fsm.GroupID, op fsm.Operation) {
 	if op.Due.IsZero() {
-		_ = p.f.Print(op, func(w io.Writer) { fmt.Fprintln(w, view.EndingText(op.Ending)) })
+		_ = p.f.Print(op, func(w tty.Stream) { fmt.Fprintln(w, view.EndingText(op.Ending)) })
 		return
 	}
 	_ = p.f.Done("%s of group %d planned for %s; 'matriarch list' shows it, "+
@@ -61,8 +60,8 @@ func (p printer) printOperation(g fsm.GroupID, op fsm.Operation) {
 
 // primaryChangeText names the old and the new primary, with the new primary's lag.
 func primaryChangeText(st view.Status, g fsm.Group, to fsm.NodeID) string {
-	text := fmt.Sprintf("Group %d: %s -> %s", g.ID, nameOr(st.State, g.Lease.Holder, "no primary"), nameOr(st.State,
-		to, "the best standby"))
+	text := fmt.Sprintf("Group %d: %s -> %s", g.ID,
+		nameOr(st.State, g.Lease.Holder, "no primary"), nameOr(st.State, to, "the best standby"))
 	for _, m := range view.Members(st) {
 		if lag := render.GreaterLag(m); m.ID == to && lag != nil {
 			return text + " (" + progress.Size(*lag) + " behind)."

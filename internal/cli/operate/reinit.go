@@ -11,13 +11,12 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/agent"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/ops"
 	"matriarch/internal/view"
 )
 
 func reinitCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "reinit", Usage: "clone a standby again", ArgsUsage: "NODE", Category: "Change",
+		Name: "reinit", Usage: "clone a standby again", ArgsUsage: "NODE",
 		Description: "The node's data directory is set aside once the clone is complete; until then both need room. " +
 			"Refused for a primary, when the disk is too small, and when\n" +
 			"postgresql.set_aside_limit directories are kept that may hold writes the group does not have.\n" +
@@ -26,33 +25,26 @@ func reinitCommand(f *cmdutil.Factory) *cli.Command {
 			"Example:\n   matriarch reinit work1-2 --wait\n   matriarch reinit work1-2 --from work1-3\n" +
 			"   matriarch reinit work1-2 --from-backup --one-copy",
 		Flags: []cli.Flag{
-			&cli.StringFlag{
-				Name:  "from",
-				Usage: "clone from this `NODE`, a standby that streams, to spare the primary",
-			},
-			&cli.BoolFlag{
-				Name:  "from-backup",
-				Usage: "restore the newest backup and replay the archive, to spare all members",
-			},
-			&cli.BoolFlag{
-				Name: "one-copy", Usage: "delete the node's data first, where the disk has no room for " +
-					"two copies; only if all of it came from the primary",
-			},
-			&cli.BoolFlag{Name: "wait", Usage: "show the progress and return when the node streams"},
+			cmdutil.StringFlag("from", "clone from this `NODE`, a standby that streams, to spare the primary"),
+			cmdutil.BoolFlag("from-backup", "restore the newest backup and replay the archive, to spare all members"),
+			cmdutil.BoolFlag("one-copy",
+				"delete the node's data first, where the disk has no room for "+
+					"two copies; only if all of it came from the primary"),
+			cmdutil.BoolFlag("wait", "show the progress and return when the node streams"),
 			cmdutil.YesFlag(),
 		},
-		Action: func(c *cli.Context) error {
+		Before: func(c *cli.Context) error {
 			if c.IsSet("from") && c.Bool("from-backup") {
 				return cmdutil.Usagef("give --from or --from-backup, not both")
 			}
-			return f.RunProcedure(c.Context, func(r *ops.Runner, st view.Status) error {
-				return reinit(c, f, r, st.State)
-			})
+			return nil
 		},
+		Action: f.ProcedureAction(reinit),
 	}
 }
 
-func reinit(c *cli.Context, f *cmdutil.Factory, r *ops.Runner, s *fsm.State) error {
+func reinit(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
+	s := st.State
 	n, err := cmdutil.FindServer(s, c.Args().First())
 	if err != nil {
 		return err
@@ -62,9 +54,9 @@ func reinit(c *cli.Context, f *cmdutil.Factory, r *ops.Runner, s *fsm.State) err
 		return err
 	}
 	o := agent.ReinitRequest{From: from.ID, FromBackup: c.Bool("from-backup"), OneCopy: c.Bool("one-copy")}
-	plan, err := r.PlanReinit(s, n, o)
+	plan, err := f.Ops.PlanReinit(s, n, o)
 	if err == nil {
-		err = r.Confirm(reinitQuestion(s, n, plan.Source, o.OneCopy))
+		err = f.Ops.Confirm(reinitQuestion(s, n, plan.Source, o.OneCopy))
 	}
 	if err == nil {
 		err = plan.Run(c.Context)
@@ -75,15 +67,13 @@ func reinit(c *cli.Context, f *cmdutil.Factory, r *ops.Runner, s *fsm.State) err
 	if !c.Bool("wait") {
 		return f.Done("%s is being cloned from %s: 'matriarch list' shows the progress", n.Name, plan.Source)
 	}
-	ctx, stop := cmdutil.CancelOnInterrupt(c.Context)
-	defer stop()
 	began := time.Now()
-	cloned, err := plan.Await(ctx)
+	cloned, err := plan.Await(f.CancelOnInterrupt(c.Context))
 	if err != nil {
 		return err
 	}
 	if cloned.Fallback != "" {
-		r.Notify(n.Name + ": " + cloned.Fallback)
+		f.Ops.Notify(n.Name + ": " + cloned.Fallback)
 	}
 	return f.Done("%s was cloned from %s in %s and streams",
 		n.Name, cmp.Or(cloned.From, plan.Source), time.Since(began).Round(time.Second))

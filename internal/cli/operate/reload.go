@@ -14,6 +14,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/view"
 	"matriarch/transport/rpc"
 )
 
@@ -22,22 +23,18 @@ const reloadTimeout = 30 * time.Second
 
 func reloadCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "reload", Usage: "reload the nodes' configuration files", ArgsUsage: "[NODE ...]", Category: "Change",
+		Name: "reload", Usage: "reload the nodes' configuration files", ArgsUsage: "[NODE ...]",
 		Description: "One after the other; without a name all of them. PostgreSQL runs on; " +
 			"clients of that node's proxy have to connect again. A file that 'config validate' refuses changes " +
 			"nothing.\nExample:\n   matriarch reload work1-1",
-		Action: func(c *cli.Context) error { return reloadNodes(c.Context, f, c.Args().Slice()) },
+		Action: f.ClusterAction(reloadNodes),
 	}
 }
 
-// reloadNodes reloads the named nodes one after the other, or all nodes if names is empty.
-func reloadNodes(ctx context.Context, f *cmdutil.Factory, names []string) error {
-	cl, st, err := f.Cluster(ctx)
-	if err != nil {
-		return err
-	}
+// reloadNodes reloads the named nodes one after the other, or all nodes if none is named.
+func reloadNodes(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	var nodes []fsm.Node
-	for _, name := range names {
+	for _, name := range c.Args().Slice() {
 		n, err := cmdutil.FindNode(st.State, name)
 		if err != nil {
 			return err
@@ -52,7 +49,7 @@ func reloadNodes(ctx context.Context, f *cmdutil.Factory, names []string) error 
 	var reloaded []string
 	var errs []error
 	for _, n := range nodes {
-		if err := reloadNode(ctx, cl, n); err != nil {
+		if err := reloadNode(c.Context, f.Client, n); err != nil {
 			errs = append(errs, err)
 		} else {
 			reloaded = append(reloaded, n.Name)

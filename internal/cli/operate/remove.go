@@ -8,33 +8,23 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/ops"
 	"matriarch/internal/view"
 )
 
 func leaveCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "leave", Usage: "take this node out of the cluster permanently", Category: "Change",
+		Name: "leave", Usage: "take this node out of the cluster permanently",
 		Description: "The node stops PostgreSQL and itself; its data directory stays as it is. A primary is " +
 			"refused: fail over first.\nExample:\n   matriarch leave",
 		Flags:  []cli.Flag{cmdutil.YesFlag()},
 		Before: cmdutil.RefuseContext,
-		Action: func(c *cli.Context) error {
-			cl, err := f.Client()
-			if err != nil {
-				return err
-			}
-			if cl.Self().NodeID == "" {
-				return cmdutil.Usagef("this machine is not a node: 'matriarch remove NODE' takes another one out")
-			}
-			return removeNode(c.Context, f, string(cl.Self().NodeID))
-		},
+		Action: f.Action(leave),
 	}
 }
 
 func removeCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "remove", Usage: "take a node out of the cluster permanently", ArgsUsage: "NODE", Category: "Change",
+		Name: "remove", Usage: "take a node out of the cluster permanently", ArgsUsage: "NODE",
 		Description: "For a node that will not come back, or that should go. Its identity can never be used again; " +
 			"the host may join again with an empty state\n" +
 			"directory. A primary is refused: fail over first. The last node of a group goes only after 'matriarch " +
@@ -44,21 +34,30 @@ func removeCommand(f *cmdutil.Factory) *cli.Command {
 	}
 }
 
+func leave(c *cli.Context, f *cmdutil.Factory) error {
+	if err := f.Connect(); err != nil {
+		return err
+	}
+	self := f.Client.Self().NodeID
+	if self == "" {
+		return cmdutil.Usagef("this machine is not a node: 'matriarch remove NODE' takes another one out")
+	}
+	return removeNode(c.Context, f, string(self))
+}
+
 func removeNode(ctx context.Context, f *cmdutil.Factory, name string) error {
-	return f.RunProcedure(ctx, func(r *ops.Runner, st view.Status) error {
+	return f.RunProcedure(ctx, func(st view.Status) error {
 		n, err := cmdutil.FindNode(st.State, name)
 		if err != nil {
 			return err
 		}
-		if err = r.CheckRemoval(ctx, st, n); err == nil {
+		if err = f.Ops.CheckRemoval(ctx, st, n); err == nil {
 			err = f.Confirm(n.Name, removalQuestion(st.State, n))
 		}
-		if err != nil {
-			return err
+		if err == nil {
+			err = f.Ops.Remove(f.CancelOnInterrupt(ctx), n)
 		}
-		ctx, stop := cmdutil.CancelOnInterrupt(ctx)
-		defer stop()
-		if err := r.Remove(ctx, n); err != nil {
+		if err != nil {
 			return err
 		}
 		if n.Arbiter() {
@@ -74,8 +73,7 @@ func removalQuestion(s *fsm.State, n fsm.Node) string {
 		kind = "an arbiter"
 		if left := s.Servers(); len(left) == 2 {
 			effect = fmt.Sprintf(" Then one of %s and %s has the only vote: when that host is lost, the other "+
-				"stops, too.",
-				left[0].Name, left[1].Name)
+				"stops, too.", left[0].Name, left[1].Name)
 		}
 	} else if s.Groups[n.Group].Retired && len(s.Members(n.Group)) == 1 {
 		effect = fmt.Sprintf(" It is the last node of group %d.", n.Group)

@@ -18,57 +18,52 @@ import (
 
 func restartCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "restart", Usage: "restart PostgreSQL; sessions on a restarted server end", Category: "Change",
+		Name: "restart", Usage: "restart PostgreSQL; sessions on a restarted server end",
 		Description: "Standbys restart one by one, each only after the one before streams again; then the primary, " +
 			"while clients wait as in a switchover.\n" +
 			"Example:\n   matriarch restart --group 1\n   matriarch restart --group 1 --node work1-2\n" +
 			"   matriarch restart --all --pending\n   matriarch restart --group 1 --role primary --at 03:00",
 		Flags: []cli.Flag{
 			cmdutil.GroupFlag("the group"),
-			&cli.StringFlag{Name: "node", Usage: "only this `NODE`"},
-			&cli.BoolFlag{Name: "all", Usage: "the whole cluster, standbys first"},
-			&cli.BoolFlag{Name: "pending", Usage: "only where a setting waits for a restart"},
-			&cli.StringFlag{Name: "role", Usage: "only servers that are `primary` or standby"},
-			&cli.StringFlag{
-				Name: "older-than", Usage: "only servers that run a `VERSION` of PostgreSQL before this " +
-					"one, as after an upgrade of its package",
-			},
-			&cli.StringFlag{
-				Name: "at", Usage: "restart the primary at this `TIME`, as 2026-03-01T03:00:00Z or " +
-					"03:00 (today or tomorrow, local time)",
-			},
-			&cli.BoolFlag{Name: "cancel", Usage: "drop a restart that is planned"},
-			&cli.BoolFlag{
-				Name:  "force",
-				Usage: "end blocking transactions, and continue although another server did not start",
-			},
-			&cli.DurationFlag{Name: "wait", Usage: "how long one server may take", Value: 3 * time.Minute},
+			cmdutil.StringFlag("node", "only this `NODE`"),
+			cmdutil.BoolFlag("all", "the whole cluster, standbys first"),
+			cmdutil.BoolFlag("pending", "only where a setting waits for a restart"),
+			cmdutil.StringFlag("role", "only servers that are `primary` or standby"),
+			cmdutil.StringFlag("older-than",
+				"only servers that run a `VERSION` of PostgreSQL before this one, as after an upgrade of its package"),
+			cmdutil.StringFlag("at",
+				"restart the primary at this `TIME`, as 2026-03-01T03:00:00Z or 03:00 (today or tomorrow, local time)"),
+			cmdutil.BoolFlag("cancel", "drop a restart that is planned"),
+			cmdutil.BoolFlag("force", "end blocking transactions, and continue although another server did not start"),
+			cmdutil.DurationFlag("wait", "how long one server may take", 3*time.Minute),
 			cmdutil.YesFlag(),
 		},
 		Before: func(c *cli.Context) error {
 			if c.NArg() == 1 {
 				return cmdutil.Usagef("to restart one node use --node %s", c.Args().First())
 			}
-			return nil
-		},
-		Action: func(c *cli.Context) error {
 			if c.Bool("all") && (c.IsSet("group") || c.IsSet("node")) {
 				return cmdutil.Usagef("--all means every group: leave --group and --node out")
 			}
-			if c.Bool("cancel") {
-				return runOnGroup(c, f, cancelOperation)
-			}
-			return f.RunProcedure(c.Context, func(r *ops.Runner, st view.Status) error { return restart(c, f, r, st) })
+			return nil
 		},
+		Action: f.ProcedureAction(restart),
 	}
 }
 
-func restart(c *cli.Context, f *cmdutil.Factory, r *ops.Runner, st view.Status) error {
+func restart(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
+	if c.Bool("cancel") {
+		g, err := cmdutil.FindGroup(c, st)
+		if err != nil {
+			return err
+		}
+		return cancelOperation(c, f, g)
+	}
 	o, err := parseRestart(c, f, st)
 	if err != nil {
 		return err
 	}
-	plan, err := r.PlanRestart(c.Context, st.State, o)
+	plan, err := f.Ops.PlanRestart(c.Context, st.State, o)
 	switch {
 	case errors.Is(err, ops.ErrStandbyScheduled):
 		return cmdutil.Usagef("--at is for primaries, whose clients wait: restart the standbys now (--role standby), "+
@@ -88,12 +83,10 @@ func restart(c *cli.Context, f *cmdutil.Factory, r *ops.Runner, st view.Status) 
 		}
 	}
 	order := strings.Join(plan.Order(), ", then ")
-	if err := r.Confirm(fmt.Sprintf("PostgreSQL restarts on %s%s.\n%s", order, when, effect)); err != nil {
+	if err := f.Ops.Confirm(fmt.Sprintf("PostgreSQL restarts on %s%s.\n%s", order, when, effect)); err != nil {
 		return err
 	}
-	ctx, stop := cmdutil.CancelOnInterrupt(c.Context)
-	defer stop()
-	return plan.Run(ctx)
+	return plan.Run(f.CancelOnInterrupt(c.Context))
 }
 
 func parseRestart(c *cli.Context, f *cmdutil.Factory, st view.Status) (ops.RestartOptions, error) {
@@ -114,7 +107,7 @@ func parseRestart(c *cli.Context, f *cmdutil.Factory, st view.Status) (ops.Resta
 	case n.ID != "":
 		o.Groups = []fsm.GroupID{n.Group}
 	case !c.Bool("all"):
-		g, err := cmdutil.FindGroup(st, group)
+		g, err := cmdutil.FindGroup(c, st)
 		if err != nil {
 			return o, err
 		}

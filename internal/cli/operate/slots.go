@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"strconv"
 	"time"
@@ -18,6 +17,7 @@ import (
 	"matriarch/internal/cli/render"
 	"matriarch/internal/ops"
 	"matriarch/internal/progress"
+	"matriarch/internal/tty"
 	"matriarch/internal/view"
 )
 
@@ -29,7 +29,7 @@ func slotsCommand(f *cmdutil.Factory) *cli.Command {
 		Name: "group", Aliases: []string{"g"}, Usage: "of this `GROUP`; without it: the only one that has it",
 	}
 	return &cli.Command{
-		Name: "slots", Usage: "show and change replication slots that survive a failover", Category: "Change",
+		Name: "slots", Usage: "show and change replication slots that survive a failover",
 		Description: "A permanent slot is made on the current primary of its group and kept on the standbys. " +
 			"Slots of the members and of Citus are none of these; any other\n" +
 			"slot is left alone.\nExample:\n" +
@@ -38,7 +38,7 @@ func slotsCommand(f *cmdutil.Factory) *cli.Command {
 			{
 				Name: "list", Usage: "show all slots of every primary and standby that answers",
 				Description: "Example:\n   matriarch slots list --output json",
-				Action:      f.Action(listSlots),
+				Action:      f.ClusterAction(listSlots),
 				Flags:       []cli.Flag{cmdutil.GridFlag(slotHeader)},
 			},
 			{
@@ -47,55 +47,46 @@ func slotsCommand(f *cmdutil.Factory) *cli.Command {
 				Flags: []cli.Flag{
 					group,
 					&cli.StringFlag{Name: "type", Usage: "physical or logical", Value: string(fsm.Physical)},
-					&cli.StringFlag{Name: "database", Usage: "`DATABASE` of a logical slot"},
-					&cli.StringFlag{Name: "plugin", Usage: "output `PLUGIN` of a logical slot, for instance pgoutput"},
-					&cli.DurationFlag{
-						Name: "wait", Usage: "how long to wait until it is there", Value: 15 * time.Second,
-					},
+					cmdutil.StringFlag("database", "`DATABASE` of a logical slot"),
+					cmdutil.StringFlag("plugin", "output `PLUGIN` of a logical slot, for instance pgoutput"),
+					cmdutil.DurationFlag("wait", "how long to wait until it is there", 15*time.Second),
 				},
-				Action: func(c *cli.Context) error {
-					slot := fsm.Slot{
-						Name: c.Args().First(), Type: fsm.SlotType(c.String("type")), Database: c.String("database"),
-						Plugin: c.String("plugin"),
-					}
-					return addSlot(c.Context, f, fsm.GroupID(c.Int("group")), slot, c.Duration("wait"))
-				},
+				Action: f.Action(addSlot),
 			},
 			{
 				Name: "drop", Usage: "drop a permanent slot everywhere, once no client uses it", ArgsUsage: "NAME",
 				Description: "Example:\n   matriarch slots drop archive --group 1",
 				Flags:       []cli.Flag{owningGroup},
-				Action: func(c *cli.Context) error {
-					return dropSlot(c.Context, f, c.Args().First(), cmdutil.Group(c))
-				},
+				Action:      f.ClusterAction(dropSlot),
 			},
 			slotResetCommand(f, owningGroup),
 		},
 	}
 }
 
-func addSlot(ctx context.Context, f *cmdutil.Factory, g fsm.GroupID, s fsm.Slot, wait time.Duration) error {
+func addSlot(c *cli.Context, f *cmdutil.Factory) error {
+	g := fsm.GroupID(c.Int("group"))
+	s := fsm.Slot{
+		Name: c.Args().First(), Type: fsm.SlotType(c.String("type")), Database: c.String("database"),
+		Plugin: c.String("plugin"),
+	}
 	if err := s.Check(); err != nil {
 		return cmdutil.Usagef("%v", err)
 	}
-	cl, err := f.Client()
-	if err != nil {
+	if err := f.Submit(c.Context, fsm.SlotPut{Group: g, Slot: s}); err != nil {
 		return err
 	}
-	if err := f.Submit(ctx, cl, fsm.SlotPut{Group: g, Slot: s}); err != nil {
-		return err
-	}
-	if err := awaitSlot(ctx, cl, g, s.Name, wait); err != nil {
+	if err := awaitSlot(c, f, g, s.Name); err != nil {
 		return fmt.Errorf("slots add: slot %s is permanent in group %d, but not there yet: %w", s, g, err)
 	}
 	return f.Done("slot %s is permanent in group %d", s, g)
 }
 
-// awaitSlot returns when the primary has created a slot. After a timeout, its error says what the primary waits for.
-func awaitSlot(ctx context.Context, cl cmdutil.Client, g fsm.GroupID, name string, wait time.Duration) error {
+// awaitSlot returns when the primary has created a slot. After --wait, its error says what the primary waits for.
+func awaitSlot(c *cli.Context, f *cmdutil.Factory, g fsm.GroupID, name string) error {
 	why := "its group has no primary that could make it"
-	err := cmdutil.Await(ctx, wait, func(ctx context.Context) (bool, error) {
-		st, err := cl.Cluster(ctx)
+	err := cmdutil.Await(c.Context, c.Duration("wait"), func(ctx context.Context) (bool, error) {
+		st, err := f.Client.Cluster(ctx)
 		if err != nil {
 			return false, nil //nolint:nilerr // The next attempt may succeed.
 		}
@@ -111,24 +102,18 @@ func awaitSlot(ctx context.Context, cl cmdutil.Client, g fsm.GroupID, name strin
 	return nil
 }
 
-func dropSlot(ctx context.Context, f *cmdutil.Factory, name string, group *fsm.GroupID) error {
-	cl, st, err := f.Cluster(ctx)
+func dropSlot(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
+	id, s, err := findSlot(c, st.State)
 	if err != nil {
 		return err
 	}
-	id, _, err := findSlot(f, st.State, name, group)
-	if err != nil {
-		return err
-	}
-	return f.Apply(ctx, cl, fsm.SlotDrop{Group: id, Name: name},
-		"slot %s of group %d is dropped once no client uses it", name, id)
+	return f.Apply(c.Context, fsm.SlotDrop{Group: id, Name: s.Name},
+		"slot %s of group %d is dropped once no client uses it", s.Name, id)
 }
 
-// findSlot returns the permanent slot with the given name. If group is nil, only one group may have such a slot.
-func findSlot(
-	f *cmdutil.Factory, s *fsm.State, name string, group *fsm.GroupID,
-) (g fsm.GroupID, slot fsm.Slot, err error) {
-	found := 0
+// findSlot returns the permanent slot that the argument names. Without --group, only one group may have such a slot.
+func findSlot(c *cli.Context, s *fsm.State) (g fsm.GroupID, slot fsm.Slot, err error) {
+	name, group, found := c.Args().First(), cmdutil.Group(c), 0
 	for _, id := range s.GroupIDs() {
 		for _, x := range s.Groups[id].Slots {
 			if x.Name == name && !x.Dropped && (group == nil || id == *group) {
@@ -142,7 +127,7 @@ func findSlot(
 		return g, slot, cmdutil.Usagef("%s is a slot of %d groups: say which with --group", name, found)
 	case found == 0:
 		return g, slot, fmt.Errorf("slots %s: %s is not a permanent slot here: "+
-			"'matriarch slots list' shows which there are", f.Command, name)
+			"'matriarch slots list' shows which there are", c.Command.Name, name)
 	}
 	return g, slot, nil
 }
@@ -175,13 +160,9 @@ type slotView struct {
 	Notes []string  `json:"notes,omitempty"`
 }
 
-func listSlots(ctx context.Context, f *cmdutil.Factory) error {
-	cl, st, err := f.Cluster(ctx)
-	if err != nil {
-		return err
-	}
-	v := fetchSlots(ctx, cl, st)
-	return f.Print(v, func(w io.Writer) { renderSlots(w, v) })
+func listSlots(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
+	v := fetchSlots(c.Context, f.Client, st)
+	return f.Print(v, v.render)
 }
 
 func fetchSlots(ctx context.Context, cl cmdutil.Client, st view.Status) slotView {
@@ -223,7 +204,7 @@ func fetchSlots(ctx context.Context, cl cmdutil.Client, st view.Status) slotView
 
 var slotHeader = []string{"Group", "Member", "Slot", "Kind", "Type", "Database", "Plugin", "In use", "WAL", "Kept"}
 
-func renderSlots(w io.Writer, v slotView) {
+func (v slotView) render(w tty.Stream) {
 	var rows [][]string
 	for _, s := range v.Slots {
 		if s.Unsafe != nil {
@@ -234,7 +215,7 @@ func renderSlots(w io.Writer, v slotView) {
 			render.YesNo(s.Active), s.WALStatus, progress.Size(s.Retained),
 		})
 	}
-	render.Grid(w, "", slotHeader, rows, 0, "Group", "Kept")
+	render.Grid(w, slotHeader, rows, "Group", "Kept")
 	for _, n := range v.Notes {
 		fmt.Fprintf(w, "- %s\n", n)
 	}
@@ -250,51 +231,37 @@ func slotResetCommand(f *cmdutil.Factory, group cli.Flag) *cli.Command {
 			"Example:\n   matriarch slots reset cdc",
 		Flags: []cli.Flag{
 			group,
-			&cli.BoolFlag{Name: "keep", Usage: "only clear the report: the consumer of the unsafe slot was not ahead"},
-			&cli.DurationFlag{Name: "wait", Usage: "how long to wait for the new slot", Value: 30 * time.Second},
+			cmdutil.BoolFlag("keep", "only clear the report: the consumer of the unsafe slot was not ahead"),
+			cmdutil.DurationFlag("wait", "how long to wait for the new slot", 30*time.Second),
 			&cli.BoolFlag{Name: "yes", Aliases: []string{"y"}, Usage: "has no effect: this command asks no question"},
 		},
-		Action: func(c *cli.Context) error {
-			opts := resetSlotOptions{c.Args().First(), cmdutil.Group(c), c.Bool("keep"), c.Duration("wait")}
-			return resetSlot(c.Context, f, opts)
-		},
+		Action: f.ClusterAction(resetSlot),
 	}
 }
 
-type resetSlotOptions struct {
-	name  string
-	group *fsm.GroupID
-	keep  bool // Only the report that the slot is unsafe is cleared.
-	wait  time.Duration
-}
-
-func resetSlot(ctx context.Context, f *cmdutil.Factory, opts resetSlotOptions) error {
-	cl, st, err := f.Cluster(ctx)
-	if err != nil {
-		return err
-	}
-	id, s, err := findSlot(f, st.State, opts.name, opts.group)
+func resetSlot(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
+	id, s, err := findSlot(c, st.State)
 	if err != nil {
 		return err
 	}
 	reset := fsm.SlotPut{Group: id, Slot: s, Anew: true}
 	switch {
-	case opts.keep && !s.IsUnsafe():
+	case c.Bool("keep") && !s.IsUnsafe():
 		return fmt.Errorf("slots reset: slot %s of group %d is not reported as unsafe: nothing was changed",
 			s.Name, id)
-	case opts.keep:
+	case c.Bool("keep"):
 		keep := fsm.SlotClearUnsafe{Group: id, Name: s.Name, Epoch: s.Unsafe.Epoch}
-		return f.Apply(ctx, cl, keep, "slot %s of group %d is kept, and is no longer reported as unsafe", s.Name, id)
+		return f.Apply(c.Context, keep, "slot %s of group %d is kept, and is no longer reported as unsafe", s.Name, id)
 	case !s.IsUnsafe():
-		return f.Apply(ctx, cl, reset, "slot %s of group %d is made again where it is lost", s.Name, id)
+		return f.Apply(c.Context, reset, "slot %s of group %d is made again where it is lost", s.Name, id)
 	}
-	if err := checkSlotIsIdle(ctx, f.Runner(cl), st.State, id, s.Name); err != nil {
+	if err := checkSlotIsIdle(c.Context, f.Ops, st.State, id, s.Name); err != nil {
 		return fmt.Errorf("slots reset: %w", err)
 	}
-	if err := f.Submit(ctx, cl, reset); err != nil {
+	if err := f.Submit(c.Context, reset); err != nil {
 		return err
 	}
-	if err := awaitSlot(ctx, cl, id, s.Name, opts.wait); err != nil {
+	if err := awaitSlot(c, f, id, s.Name); err != nil {
 		return fmt.Errorf("slots reset: slot %s of group %d is not created again yet: %w", s.Name, id, err)
 	}
 	return f.Done("slot %s of group %d was created again: now copy the consumer's data again", s.Name, id)

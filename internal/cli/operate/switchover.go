@@ -18,7 +18,6 @@ import (
 func switchoverCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "switchover", Usage: "hand a group over to a standby; sessions on the old primary end",
-		Category: "Change",
 		Description: "Clients of the whole cluster wait for a moment, mostly less than a second, while the primary " +
 			"stops cleanly and the standby takes over. Nothing has\n" +
 			"changed when it is refused or gives up before the primary stops.\n" +
@@ -28,40 +27,30 @@ func switchoverCommand(f *cmdutil.Factory) *cli.Command {
 			"--at 2026-03-01T03:00:00Z\n   matriarch switchover --group 1 --cancel",
 		Flags: []cli.Flag{
 			cmdutil.GroupFlag("the group"),
-			&cli.StringFlag{Name: "candidate", Usage: "the `NODE` that becomes primary; without: the best standby"},
-			&cli.StringFlag{
-				Name:  "at",
-				Usage: "wait until this `TIME`, as 2026-03-01T03:00:00Z or 03:00 (today or tomorrow, local time)",
-			},
-			&cli.BoolFlag{
-				Name:  "cancel",
-				Usage: "cancel a planned switchover, or roll one back before its point of no return",
-			},
-			&cli.BoolFlag{
-				Name:  "dry-run",
-				Usage: "show which standby would take over, or why none can, and change nothing",
-			},
-			&cli.BoolFlag{
-				Name:  "force",
-				Usage: "end blocking transactions, and give up permanent slots that are not copied yet",
-			},
+			cmdutil.StringFlag("candidate", "the `NODE` that becomes primary; without: the best standby"),
+			cmdutil.StringFlag("at",
+				"wait until this `TIME`, as 2026-03-01T03:00:00Z or 03:00 (today or tomorrow, local time)"),
+			cmdutil.BoolFlag("cancel", "cancel a planned switchover, or roll one back before its point of no return"),
+			cmdutil.BoolFlag("dry-run", "show which standby would take over, or why none can, and change nothing"),
+			cmdutil.BoolFlag("force",
+				"end blocking transactions, and give up permanent slots that are not copied yet"),
 			&cli.DurationFlag{
 				Name:  "wait-moves",
 				Usage: "wait up to this `TIME` for shard moves to finish; without: refuse while shards move",
 			},
-			&cli.DurationFlag{Name: "wait", Usage: "how long to follow what happens", Value: 3 * time.Minute},
+			cmdutil.DurationFlag("wait", "how long to follow what happens", 3*time.Minute),
 			cmdutil.YesFlag(),
 		},
-		Action: func(c *cli.Context) error { return runOnGroup(c, f, switchover) },
+		Action: groupAction(f, switchover),
 	}
 }
 
 // maxWaitMoves limits --wait-moves, because no other group can switch over meanwhile.
 const maxWaitMoves = 24 * time.Hour
 
-func switchover(c *cli.Context, f *cmdutil.Factory, r *ops.Runner, st view.Status, g fsm.Group) error {
+func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.Group) error {
 	if c.Bool("cancel") {
-		return cancelOperation(c, f, r, st, g)
+		return cancelOperation(c, f, g)
 	}
 	to, err := cmdutil.FindOptionalServer(st.State, c.String("candidate"))
 	if err != nil {
@@ -76,8 +65,8 @@ func switchover(c *cli.Context, f *cmdutil.Factory, r *ops.Runner, st view.Statu
 	if o.At, err = parseSchedule(c.String("at"), f.Now()); err != nil {
 		return err
 	}
-	plan := r.PlanSwitchover(g, o)
-	cmdutil.WarnOfUnloggedTables(c.Context, r, st, g.ID)
+	plan := f.Ops.PlanSwitchover(g, o)
+	f.WarnOfUnloggedTables(c.Context, st, g.ID)
 	if c.Bool("dry-run") {
 		to, err := plan.AskCandidate(c.Context)
 		if err != nil {
@@ -87,13 +76,11 @@ func switchover(c *cli.Context, f *cmdutil.Factory, r *ops.Runner, st view.Statu
 			nameOr(st.State, g.Lease.Holder, "no primary"), st.State.Name(to),
 			pauseText(st.State, g, fsm.Switchover, o.Force))
 	}
-	if err := r.Confirm(switchoverQuestion(st, g, plan.Operation)); err != nil {
+	if err := f.Ops.Confirm(switchoverQuestion(st, g, plan.Operation)); err != nil {
 		return err
 	}
-	ctx, stop := cmdutil.CancelOnInterrupt(c.Context)
-	defer stop()
 	plan.OnStep = printer{f}.printStep
-	res, err := plan.Run(ctx)
+	res, err := plan.Run(f.CancelOnInterrupt(c.Context))
 	if err == nil {
 		printer{f}.printOperation(g.ID, res.Operation)
 	}

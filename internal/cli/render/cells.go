@@ -16,7 +16,7 @@ import (
 
 // GroupNames lists the groups, for an error about a group that does not exist.
 func GroupNames(cluster view.Cluster) string {
-	ids := make([]string, 0, len(cluster.Groups))
+	var ids []string
 	for _, g := range cluster.Groups {
 		ids = append(ids, strconv.Itoa(int(g.ID)))
 	}
@@ -99,13 +99,12 @@ func lagText(m view.Member, n *int64) string {
 
 // TagText formats a node's tags in the order of their names.
 func TagText(tags map[string]any) string {
-	parts := make([]string, 0, len(tags))
+	var parts []string
 	for _, k := range slices.Sorted(maps.Keys(tags)) {
-		if tags[k] == true {
-			parts = append(parts, k)
-			continue
+		if tags[k] != true {
+			k = fmt.Sprintf("%s: %v", k, tags[k])
 		}
-		parts = append(parts, fmt.Sprintf("%s: %v", k, tags[k]))
+		parts = append(parts, k)
 	}
 	return strings.Join(parts, ", ")
 }

@@ -2,7 +2,6 @@ package render
 
 import (
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 
@@ -48,29 +47,29 @@ func GreaterLag(m view.Member) *int64 {
 }
 
 // List prints the summary, the members and the problems.
-func List(w io.Writer, cluster view.Cluster, columns ...string) {
-	tty.Of(w).Answer(func(w tty.Stream) { Summary(w, cluster) }, func(w tty.Stream) { Members(w, cluster, columns) })
+func List(w tty.Stream, cluster view.Cluster) {
+	w.Answer(func(w tty.Stream) { Summary(w, cluster) }, func(w tty.Stream) { Members(w, cluster) })
 }
 
 // Members prints the table of members, the problems and the state of the control plane.
-func Members(w tty.Stream, cluster view.Cluster, columns []string) {
+func Members(w tty.Stream, cluster view.Cluster) {
 	if w.Width == 0 {
-		renderMemberGrid(w, cluster, columns)
+		renderMemberGrid(w, cluster)
 	} else {
 		fmt.Fprintln(w)
-		w.Table(memberTable(cluster, MemberColumns.Pick(columns, w.Width), w.Width))
+		w.Table(memberTable(cluster, MemberColumns.For(w), w.Width))
 		fmt.Fprintln(w)
 	}
 	Problems(w, cluster, false)
 	ControlPlane(w, cluster)
 }
 
-func renderMemberGrid(w tty.Stream, cluster view.Cluster, columns []string) {
-	title := ""
+func renderMemberGrid(w tty.Stream, cluster view.Cluster) {
+	title, columns := "", w.Columns
 	if len(columns) == 0 {
 		title, columns = "Cluster: "+cluster.ClusterID, pipedColumns
 	}
-	w.Grid(title, MemberColumns.Pick(columns, 0).Table(cluster.Members...), slices.Index(columns, "group"))
+	w.Grid(title, MemberColumns.Pick(columns, 0).Table(cluster.Members...), "Group")
 	Activity(w, cluster)
 }
 
@@ -78,12 +77,12 @@ func renderMemberGrid(w tty.Stream, cluster view.Cluster, columns []string) {
 func Activity(w tty.Stream, cluster view.Cluster) {
 	for _, g := range cluster.Groups {
 		for _, text := range append(describeArchive(cluster, g), DescribeOperations(cluster, g)...) {
-			w.Item(tty.Plain, fmt.Sprintf("Group %d: ", g.ID), text)
+			w.PlainItem(fmt.Sprintf("Group %d: ", g.ID), text)
 		}
 	}
 	for _, m := range cluster.Members {
 		if !cluster.Summary.Old {
-			w.Item(tty.Plain, m.Name+": ", m.Progress.Line(w.Width-len(m.Name)-2))
+			w.PlainItem(m.Name+": ", m.Progress.Line(w.Width-len(m.Name)-2))
 		}
 	}
 }
@@ -100,8 +99,7 @@ func describeArchive(cluster view.Cluster, g view.Group) (lines []string) {
 		lines = append(lines, fmt.Sprintf("the newest archived WAL is %s old", Age(cluster.At, a.Until)))
 	default:
 		lines = append(lines, fmt.Sprintf("the archive is %s behind, its newest WAL is %s old",
-			progress.Size(*a.Behind),
-			Age(cluster.At, a.Until)))
+			progress.Size(*a.Behind), Age(cluster.At, a.Until)))
 	}
 	if !a.From.IsZero() && a.To.IsZero() {
 		lines = append(lines, "recoverable to the end of the archive only, with --to latest")

@@ -7,11 +7,12 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"matriarch/internal/proxy"
+	"matriarch/internal/tty"
 )
 
 func TestRenderProxy(t *testing.T) {
 	var b bytes.Buffer
-	Proxy(&b, []proxy.ListenerStats{
+	Proxy(tty.Of(&b), []proxy.ListenerStats{
 		{
 			Kind: proxy.Coordinator, Addr: "10.0.0.1:6433", Active: 3, Waiting: 1, Accepted: 20, Deposed: 2, Cancels: 5,
 			Refused: map[proxy.Reason]uint64{"no_server": 4, "limit": 1},

@@ -23,17 +23,17 @@ func Summary(w tty.Stream, cluster view.Cluster) {
 	if s.Age >= time.Second {
 		seen += ", which heard the Raft leader " + view.Span(s.Age) + " before"
 	}
-	w.Item(tty.Plain, "  Seen  ", seen)
-	w.Item(tty.Plain, "  Now   ", LocalTimes(s.Now))
+	w.PlainItem("  Seen  ", seen)
+	w.PlainItem("  Now   ", LocalTimes(s.Now))
 	NextStep(w, s.You, s.Runbook)
-	w.Item(tty.Plain, "  Last  ", LocalTimes(s.Last))
+	w.PlainItem("  Last  ", LocalTimes(s.Last))
 }
 
 // NextStep prints the operator's next step, and the runbook unless the step names it.
 func NextStep(w tty.Stream, next, runbook string) {
-	w.Item(tty.Plain, "  You   ", LocalTimes(next))
+	w.PlainItem("  You   ", LocalTimes(next))
 	if runbook != "" && !strings.Contains(next, "matriarch runbook") {
-		w.Item(tty.Plain, "  Help  ", "matriarch runbook "+runbook)
+		w.PlainItem("  Help  ", "matriarch runbook "+runbook)
 	}
 }
 
@@ -44,17 +44,17 @@ func Problems(w tty.Stream, cluster view.Cluster, full bool) {
 		w.Item(GradeStyle(t.Grade), t.Grade.Sign()+" ", LocalTimes(t.Text))
 		full := full && t.Grade != view.Note
 		if full && !t.Since.IsZero() {
-			w.Item(tty.Plain, "  Since ", Time(t.Since))
+			w.PlainItem("  Since ", Time(t.Since))
 		}
 		if full && t.Does != cluster.Summary.Now {
-			w.Item(tty.Plain, "  Now   ", LocalTimes(t.Does))
+			w.PlainItem("  Now   ", LocalTimes(t.Does))
 		}
 		switch {
 		case t.Next == cluster.Summary.You:
 		case full:
 			NextStep(w, t.Next, t.Runbook)
 		default:
-			w.Item(tty.Plain, "  -> ", LocalTimes(t.Next))
+			w.PlainItem("  -> ", LocalTimes(t.Next))
 		}
 	}
 }
@@ -69,9 +69,8 @@ func worstGrade(cluster view.Cluster, match func(view.Problem) bool) view.Grade 
 
 // ServesWrites reports whether a group is known to take writes.
 func ServesWrites(cluster view.Cluster, g view.Group) bool {
-	return g.Open && !cluster.Summary.Old && worstGrade(cluster, func(t view.Problem) bool {
-		return t.Group == g.ID
-	}) != view.Down
+	worst := worstGrade(cluster, func(t view.Problem) bool { return t.Group == g.ID })
+	return g.Open && !cluster.Summary.Old && worst != view.Down
 }
 
 // MayWrite reports whether the group's gravest problem leaves it uncertain if clients can write.
@@ -124,7 +123,7 @@ func DescribeOperations(cluster view.Cluster, g view.Group) (out []string) {
 
 // ControlPlane prints the state of Raft and of the Citus metadata.
 func ControlPlane(w tty.Stream, cluster view.Cluster) {
-	w.Item(tty.Plain, "Raft: ", raftText(cluster.Raft))
+	w.PlainItem("Raft: ", raftText(cluster.Raft))
 	if cluster.Metadata != nil && cluster.Metadata.Synced && !cluster.Summary.Old {
 		w.Linef("Citus metadata: in sync, checked %s ago", Age(cluster.At, cluster.Metadata.At))
 	}

@@ -2,27 +2,25 @@ package render
 
 import (
 	"fmt"
-	"io"
 	"slices"
 
 	"matriarch/internal/progress"
 	"matriarch/internal/tty"
 )
 
-// Grid prints a table, with borders if they fit. A line separates rows that differ in the column separateBy, unless
-// that is -1. The columns named in right are aligned right. --columns applies if the table has all columns that it
-// names.
-func Grid(w io.Writer, title string, header []string, rows [][]string, separateBy int, right ...string) {
-	s, all := tty.Of(w), GridColumns(header, right...)
-	shown := all.Pick(s.Columns, 0)
-	if len(shown) < len(s.Columns) {
-		shown = all
+// Grid prints a GridTable, with borders if they fit. A line separates rows that differ in the column Group.
+func Grid(w tty.Stream, header []string, rows [][]string, right ...string) {
+	w.Grid("", GridTable(w, header, rows, right...), "Group")
+}
+
+// GridTable returns a table in which the columns named in right are aligned right. --columns applies if the table has
+// all columns that the flag names.
+func GridTable(w tty.Stream, header []string, rows [][]string, right ...string) tty.Table {
+	all := GridColumns(header, right...)
+	if shown := all.For(w); len(shown) >= len(w.Columns) {
+		return shown.Table(rows...)
 	}
-	t := shown.Table(rows...)
-	if separateBy >= 0 {
-		separateBy = slices.Index(t.Header, header[separateBy])
-	}
-	s.Grid(title, t, separateBy)
+	return all.Table(rows...)
 }
 
 // GridColumns returns the columns of a table whose rows are slices of strings.
@@ -36,7 +34,7 @@ func GridColumns(header []string, right ...string) (all tty.Columns[[]string]) {
 }
 
 // Pairs prints "key: value" lines with the values in one column; empty values are left out.
-func Pairs(w io.Writer, kv ...string) {
+func Pairs(w tty.Stream, kv ...string) {
 	width := 0
 	for i := 0; i < len(kv); i += 2 {
 		if kv[i+1] != "" {
@@ -44,7 +42,7 @@ func Pairs(w io.Writer, kv ...string) {
 		}
 	}
 	for i := 0; i < len(kv); i += 2 {
-		tty.Of(w).Item(tty.Plain, fmt.Sprintf("%-*s  ", width+1, kv[i]+":"), kv[i+1])
+		w.PlainItem(fmt.Sprintf("%-*s  ", width+1, kv[i]+":"), kv[i+1])
 	}
 }
 

@@ -35,7 +35,7 @@ func TestTablesFitAndLoseNothing(t *testing.T) {
 		}
 		var b strings.Builder
 		width := rapid.IntRange(40, 200).Draw(t, "width")
-		Stream{Writer: &b, Width: width}.Grid("", table, -1)
+		Stream{Writer: &b, Width: width}.Grid("", table, "")
 		if out := b.String(); strings.Count(out, "x") != letters || slices.ContainsFunc(strings.Split(out, "\n"), func(l string) bool { return len(l) > width }) {
 			t.Fatalf("\n%s", out)
 		}

@@ -1,0 +1,92 @@
+package cmdutil
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+
+	"matriarch/fsm"
+	"matriarch/internal/ops"
+	"matriarch/internal/tty"
+	"matriarch/internal/view"
+)
+
+// Action returns an action that calls run with the Factory.
+func (f *Factory) Action(run func(*cli.Context, *Factory) error) cli.ActionFunc {
+	return func(c *cli.Context) error { return run(c, f) }
+}
+
+// ClusterCommand is the body of a command that starts from the result of LeaderStatus.
+type ClusterCommand func(*cli.Context, *Factory, view.Status) error
+
+// ClusterAction returns an action that connects, reads the cluster's status and calls run.
+func (f *Factory) ClusterAction(run ClusterCommand) cli.ActionFunc {
+	return func(c *cli.Context) error {
+		st, err := f.LeaderStatus(c.Context)
+		if err != nil {
+			return err
+		}
+		return run(c, f, st)
+	}
+}
+
+// ProcedureAction is ClusterAction for a command that runs a procedure of ops. It applies NameError to the result.
+func (f *Factory) ProcedureAction(run ClusterCommand) cli.ActionFunc {
+	return f.ClusterAction(func(c *cli.Context, f *Factory, st view.Status) error { return f.NameError(run(c, f, st)) })
+}
+
+// NewRunner returns an ops.Runner that asks and reports on standard error. Most commands use f.Ops instead.
+func (f *Factory) NewRunner(cl Client) *ops.Runner {
+	return &ops.Runner{
+		Client: cl, By: Operator(), Now: f.Now, Progress: tty.NewLive(f.Err).Show,
+		Confirm: func(question string) error { return f.Confirm("yes", question) },
+		Notify:  func(message string) { tty.Of(f.Err).Linef("%s", message) },
+	}
+}
+
+// RunProcedure is ProcedureAction for a command that has work to do before it connects.
+func (f *Factory) RunProcedure(ctx context.Context, run func(view.Status) error) error {
+	st, err := f.LeaderStatus(ctx)
+	if err != nil {
+		return err
+	}
+	return f.NameError(run(st))
+}
+
+// NameError puts the command's name before an error of a procedure, unless the error needs none.
+func (f *Factory) NameError(err error) error {
+	name := strings.TrimPrefix(f.CommandPath, "matriarch ")
+	switch {
+	case err == nil, is[usageError](err), is[unconfirmedError](err), is[*ops.AbortedError](err):
+		return err
+	case is[*ops.RefusedError](err):
+		return fmt.Errorf("%s refused: %w", name, err)
+	}
+	return fmt.Errorf("%s: %w", name, err)
+}
+
+func is[E error](err error) bool {
+	_, ok := errors.AsType[E](err)
+	return ok
+}
+
+// WarnOfUnloggedTables names the unlogged tables that a group is about to lose. The warning is not part of a question,
+// so that it also appears with --yes and --dry-run.
+func (f *Factory) WarnOfUnloggedTables(ctx context.Context, st view.Status, id fsm.GroupID) {
+	if warning := f.Ops.UnloggedWarning(ctx, st, id); warning != "" {
+		f.Ops.Notify("Warning: " + warning)
+	}
+}
+
+// PrintRestart prints the result of a standby's restart.
+func (f *Factory) PrintRestart(res ops.StandbyRestart) {
+	if n := res.Node; res.HeldBack == "" {
+		_ = f.Done("restarted %s, a standby of group %d, in %d ms", n.Name, n.Group, res.Took.Milliseconds())
+	} else {
+		_ = f.Done("%s keeps its higher limits, as %s; once it has caught up, run 'matriarch restart --all --pending'",
+			n.Name, res.HeldBack)
+	}
+}
