@@ -3,7 +3,6 @@ package pgmanager
 import (
 	"context"
 	_ "embed"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"time"
@@ -135,34 +134,33 @@ type Slot struct {
 //go:embed observe.sql
 var observeSQL string
 
-const (
-	// queryTimeout ends a query that no caller waits for any more. It is long, because a new session costs a busy
-	// server more than the answer.
-	queryTimeout = 10 * time.Second
-)
+// queryTimeout ends a query that no caller waits for any more. It is long, because a new session costs a busy server
+// more than the answer.
+const queryTimeout = 10 * time.Second
 
 // Observe queries the server once in the monitoring session. A server that is down, starting, refusing logins or too
 // slow yields an Observation, not an error. A slow query keeps the session, and the next query follows it there.
 func (m *Monitor) Observe(ctx context.Context) Observation {
 	ctx, cancel := context.WithTimeout(ctx, host.ObserveTimeout)
 	defer cancel()
+	session := &m.sessions.Monitoring
 	p, running := m.host.Postmaster.Read()
 	o := Observation{PID: p.PID, Running: running}
 	if !running {
 		o.Reason = "not running"
-		if m.sessions.Monitoring.TryLock() {
-			m.sessions.Monitoring.Drop()
-			m.sessions.Monitoring.Unlock()
+		if session.TryLock() {
+			session.Drop()
+			session.Unlock()
 		}
 		return o
 	}
-	if !m.sessions.Monitoring.Lock(ctx) {
+	if !session.Lock(ctx) {
 		o.Reason = describeFailure(ctx.Err())
 		return o
 	}
 	// Each refused session costs the server a process, and delays its start.
-	if m.sessions.Monitoring.Conn == nil && p.Status == "starting" {
-		m.sessions.Monitoring.Unlock()
+	if session.Conn == nil && p.Status == "starting" {
+		session.Unlock()
 		m.followRecovery(ctx, p.PID)
 		o.Reason = "the database system is starting up"
 		return o
@@ -170,12 +168,12 @@ func (m *Monitor) Observe(ctx context.Context) Observation {
 	m.recovery.starting.Store(nil)
 	seen, failed := make(chan Observation, 1), make(chan error, 1)
 	go func() {
-		defer m.sessions.Monitoring.Unlock()
+		defer session.Unlock()
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), queryTimeout)
 		defer cancel()
 		s, err := m.query(ctx)
 		if err != nil {
-			m.sessions.Monitoring.Drop()
+			session.Drop()
 			failed <- err
 			return
 		}
@@ -209,58 +207,45 @@ func describeFailure(err error) string {
 
 // observedRow holds the columns of observe.sql that need further processing.
 type observedRow struct {
-	segment       string
 	startup       string // what the startup process waits for: type and name
 	delay         *string
 	replayed      *time.Time
 	checkpoint    fsm.Timeline
-	checkpointLSN int64
+	checkpointLSN fsm.LSN
 	minRecovery   fsm.Timeline
-	receiver      []byte
-	senders       []byte
-	slots         []byte
-	receive       int64
-	replay        int64
-	current       int64
-	flush         int64
-	segmentSize   int64
-	serverVersion int
+	flush         fsm.LSN
+	segmentSize   uint64
 }
 
 func (m *Monitor) query(ctx context.Context) (Observation, error) {
-	if m.sessions.Monitoring.Conn != nil && !m.sessions.IsUsualLogin(m.sessions.Monitoring.Conn) {
-		m.sessions.Monitoring.Drop()
+	session := &m.sessions.Monitoring
+	if session.Conn != nil && !m.sessions.IsUsualLogin(session.Conn) {
+		session.Drop()
 	}
-	if m.sessions.Monitoring.Conn == nil || m.sessions.Monitoring.Conn.IsClosed() {
-		c, err := m.sessions.ConnectWith(ctx, host.KeepOnCancel)
+	if session.Conn == nil || session.Conn.IsClosed() {
+		c, err := m.sessions.Connect(ctx, host.KeepOnCancel)
 		if err != nil {
 			return Observation{}, err
 		}
-		m.sessions.Monitoring.Conn = c
+		session.Conn = c
 		m.auditor.OnNewSession()
 	}
 	var o Observation
 	var r observedRow
-	err := m.sessions.Monitoring.Conn.QueryRow(ctx, observeSQL).Scan(
-		&o.InRecovery, &r.receive, &r.replay, &r.current, &r.flush,
-		&r.segment, &r.segmentSize, &o.ReplayPaused, &r.replayed, &r.startup, &r.delay,
-		&r.checkpoint, &r.checkpointLSN, &r.minRecovery, &o.SystemID, &o.PostmasterStart, &r.serverVersion,
-		&o.Conninfo, &o.SlotName, &o.SyncNames, &r.receiver, &r.senders, &r.slots)
+	err := session.Conn.QueryRow(ctx, observeSQL).Scan(
+		&o.InRecovery, &o.ReceiveLSN, &o.ReplayLSN, &o.CurrentLSN, &r.flush,
+		&o.Timeline, &r.segmentSize, &o.ReplayPaused, &r.replayed, &r.startup, &r.delay,
+		&r.checkpoint, &r.checkpointLSN, &r.minRecovery, &o.SystemID, &o.PostmasterStart, &o.Version,
+		&o.Conninfo, &o.SlotName, &o.SyncNames, &o.Receiver, &o.Senders, &o.Slots)
 	if err != nil {
 		return o, err
 	}
-	found, err := m.auditor.Audit(ctx, m.sessions.Monitoring.Conn, o.InRecovery, o.Conninfo != "")
+	found, err := m.auditor.Audit(ctx, session.Conn, o.InRecovery, o.Conninfo != "")
 	if err != nil {
 		return o, err
 	}
 	o.PendingRestart, o.LowersLimits, o.Unconfirmed = found.PendingRestart, found.LowersLimits, found.Unconfirmed
 	o.Stale, o.SyncResets, o.Conditions, o.Rules = found.Stale, found.SyncResets, found.Conditions, found.Rules
-	o.Version = pgconf.Version(r.serverVersion)
-	o.ReceiveLSN, o.ReplayLSN, o.CurrentLSN = fsm.LSN(r.receive), fsm.LSN(r.replay), fsm.LSN(r.current)
-	err = errors.Join(decode(r.receiver, &o.Receiver), decode(r.senders, &o.Senders), decode(r.slots, &o.Slots))
-	if err != nil {
-		return o, err
-	}
 	if err := m.fillPosition(&o, r); err != nil {
 		return o, err
 	}
@@ -268,14 +253,7 @@ func (m *Monitor) query(ctx context.Context) (Observation, error) {
 		return o, err
 	}
 	m.loss.recordFlushed(o)
-	return o, m.loss.trackCheckpoint(o, fsm.LSN(r.checkpointLSN))
-}
-
-func decode(b []byte, into any) error {
-	if b == nil {
-		return nil
-	}
-	return json.Unmarshal(b, into)
+	return o, m.loss.trackCheckpoint(o, r.checkpointLSN)
 }
 
 // WALProgress returns the part of the observation that is needed to read the WAL of a standby.

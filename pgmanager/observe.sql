@@ -4,7 +4,7 @@ SELECT
   coalesce((pg_last_wal_replay_lsn() - '0/0'::pg_lsn)::int8, 0),
   CASE WHEN pg_is_in_recovery() THEN 0 ELSE (pg_current_wal_lsn() - '0/0'::pg_lsn)::int8 END,
   CASE WHEN pg_is_in_recovery() THEN 0 ELSE (pg_current_wal_flush_lsn() - '0/0'::pg_lsn)::int8 END,
-  CASE WHEN pg_is_in_recovery() THEN '' ELSE substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8) END,
+  CASE WHEN pg_is_in_recovery() THEN 0 ELSE ('x' || pg_walfile_name(pg_current_wal_insert_lsn()))::bit(32)::int8 END,
   i.bytes_per_wal_segment::int8,
   CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() ELSE false END,
   pg_last_xact_replay_timestamp(),

@@ -1,8 +1,6 @@
 package pgmanager
 
 import (
-	"fmt"
-	"strconv"
 	"strings"
 
 	"matriarch/fsm"
@@ -11,12 +9,8 @@ import (
 // fillPosition sets where the WAL ends, and on which timeline.
 func (m *Monitor) fillPosition(o *Observation, r observedRow) error {
 	if !o.InRecovery {
-		n, err := strconv.ParseUint(r.segment, 16, 32)
-		if err != nil {
-			return fmt.Errorf("read the timeline: %w", err)
-		}
-		o.Timeline, o.Position, o.Settled = fsm.Timeline(n), o.CurrentLSN, true
-		o.Flushed = fsm.WALPosition{Timeline: o.Timeline, LSN: fsm.LSN(r.flush)}
+		o.Position, o.Settled = o.CurrentLSN, true
+		o.Flushed = fsm.WALPosition{Timeline: o.Timeline, LSN: r.flush}
 		return nil
 	}
 	// ReceiveLSN starts at the beginning of a segment, which may be before ReplayLSN.
@@ -43,9 +37,9 @@ func (m *Monitor) fillPosition(o *Observation, r observedRow) error {
 		newest = max(newest, o.Receiver.Timeline)
 	} else {
 		// The control file learns of a timeline late, and there is no walreceiver to ask.
-		newest = max(newest, m.wal.NewestTimeline(o.Position, uint64(r.segmentSize)))
+		newest = max(newest, m.wal.NewestTimeline(o.Position, r.segmentSize))
 	}
-	o.newest, o.segmentSize = newest, uint64(r.segmentSize)
+	o.newest, o.segmentSize = newest, r.segmentSize
 	h, err := m.wal.ReadHistory(newest)
 	if err != nil {
 		return err

@@ -15,7 +15,7 @@ import (
 // Probe opens a new session on the Unix socket, as a client would. On a primary it also commits a WAL record without
 // waiting for standbys. Only ctx limits its duration. connected is called once the session is open.
 func (m *Monitor) Probe(ctx context.Context, primary bool, connected func()) fsm.Trial {
-	c, err := m.sessions.ConnectWith(ctx, func(cfg *pgx.ConnConfig) {
+	c, err := m.sessions.Connect(ctx, func(cfg *pgx.ConnConfig) {
 		cfg.ConnectTimeout = 0
 		cfg.RuntimeParams["application_name"] = "matriarch probe"
 	})

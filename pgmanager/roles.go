@@ -10,6 +10,7 @@ import (
 
 	"matriarch/internal/pgsql"
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/settings"
 )
@@ -32,12 +33,13 @@ func (r *Roles) Ensure(ctx context.Context) error {
 
 // Repair lets Matriarch's superusers log in again to a stopped server that has refused all of them. No other server
 // gets the WAL that this writes, so it is only for the last primary.
-func (r *Roles) Repair(ctx context.Context) error {
+func (r *Roles) Repair(ctx context.Context) (err error) {
+	defer errutil.WrapResult(&err, "repair the roles")
 	if pid, ok := r.host.Postmaster.Running(); ok {
-		return fmt.Errorf("repair the roles: %w (pid %d)", host.ErrRunning, pid)
+		return fmt.Errorf("%w (pid %d)", host.ErrRunning, pid)
 	}
 	if err := r.host.RemoveFile(r.host.DataPath("standby.signal")); err != nil {
-		return fmt.Errorf("repair the roles: %w", err)
+		return err
 	}
 	var sql strings.Builder
 	sql.WriteString("DO $matriarch$ BEGIN ")
@@ -46,14 +48,9 @@ func (r *Roles) Repair(ctx context.Context) error {
 			pgconf.QuoteLiteral(role), pgconf.QuoteIdent(role))
 	}
 	sql.WriteString("END $matriarch$;\n")
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), settings.SingleUserTimeout)
-	defer cancel()
 	r.host.Log.Warn("the roles are repaired, as PostgreSQL has refused every login", "roles",
 		r.host.Superuser+", "+pgconf.ManagerRole)
-	if err := r.files.RunSingleUser(ctx, r.host.ConfigFile, sql.String()); err != nil {
-		return fmt.Errorf("repair the roles: %w", err)
-	}
-	return nil
+	return r.files.RunSingleUserToEnd(ctx, sql.String())
 }
 
 // SetPasswords gives the roles on a primary new passwords. Logins use them only after Sessions.UsePasswords.
@@ -64,9 +61,9 @@ func (r *Roles) SetPasswords(ctx context.Context, super, repl string) error {
 func (r *Roles) ensureRoles(ctx context.Context, pw host.Passwords, keepSuper, keepOthers bool) error {
 	return r.sessions.WithConn(ctx, "ensure roles", func(c *pgx.Conn) error {
 		for _, want := range []role{
-			{name: r.host.Superuser, attributes: "SUPERUSER LOGIN CONNECTION LIMIT -1", password: pw.Superuser, keep: keepSuper},
-			{name: pgconf.ManagerRole, attributes: "SUPERUSER LOGIN CONNECTION LIMIT -1", password: pw.Superuser, keep: keepOthers},
-			{name: r.host.ReplicationUser, attributes: "LOGIN REPLICATION CONNECTION LIMIT -1", password: pw.Replication, keep: keepOthers},
+			{r.host.Superuser, "SUPERUSER LOGIN CONNECTION LIMIT -1", pw.Superuser, keepSuper},
+			{pgconf.ManagerRole, "SUPERUSER LOGIN CONNECTION LIMIT -1", pw.Superuser, keepOthers},
+			{r.host.ReplicationUser, "LOGIN REPLICATION CONNECTION LIMIT -1", pw.Replication, keepOthers},
 		} {
 			was, err := ensureRole(ctx, c, want)
 			if err != nil {

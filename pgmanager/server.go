@@ -4,15 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
 	"matriarch/internal/pgsql"
+	"matriarch/internal/poll"
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgwal"
 	"matriarch/pgmanager/settings"
 	"matriarch/pgmanager/unlogged"
@@ -38,29 +38,26 @@ var ErrNotConfirmed = errors.New("not confirmed by synchronous standbys")
 func (s *Server) AwaitPromotion(ctx context.Context, limit time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	tick := time.NewTicker(pollInterval)
-	defer tick.Stop()
-	for ctx.Err() == nil && s.host.HasStandbySignal() {
-		<-tick.C
-	}
+	_ = poll.Until(ctx, pollInterval, func() (bool, error) { return !s.host.HasStandbySignal(), nil })
 }
 
 // PromotionPoint returns the timeline that the last promotion created, its parent, and the position of the fork. The
 // parent is 0 if the server was never promoted.
 func (s *Server) PromotionPoint(o Observation) (tl, parent fsm.Timeline, fork fsm.LSN, err error) {
+	defer errutil.WrapResult(&err, "read the promotion point")
 	switch {
 	case !o.Reachable:
-		return 0, 0, 0, fmt.Errorf("read the promotion point: the server does not answer: %s", o.Reason)
+		return 0, 0, 0, fmt.Errorf("the server does not answer: %s", o.Reason)
 	case o.InRecovery:
-		return 0, 0, 0, errors.New("read the promotion point: the server is still a standby")
+		return 0, 0, 0, errors.New("the server is still a standby")
 	}
 	h, err := s.wal.ReadHistory(o.Timeline)
 	if err != nil {
-		return 0, 0, 0, fmt.Errorf("read the promotion point: %w", err)
+		return 0, 0, 0, err
 	}
 	p, ok := h.Parent()
 	if !ok && o.Timeline > 1 {
-		return 0, 0, 0, fmt.Errorf("read the promotion point: no history of timeline %d in pg_wal", o.Timeline)
+		return 0, 0, 0, fmt.Errorf("no history of timeline %d in pg_wal", o.Timeline)
 	}
 	return o.Timeline, p.Timeline, p.End, nil
 }
@@ -69,29 +66,26 @@ func (s *Server) PromotionPoint(o Observation) (tl, parent fsm.Timeline, fork fs
 // records the current timeline as that of the epoch, because an adopted server keeps its timeline. It waits for the
 // synchronous standbys until ctx ends. An interrupted wait is an error, which wraps ErrNotConfirmed if the commit
 // itself was done.
-func (s *Server) FirstCommit(ctx context.Context, e fsm.Epoch) (fsm.LSN, error) {
-	lsn, err := s.firstCommit(ctx, e)
-	if err != nil {
-		return 0, fmt.Errorf("first commit of epoch %s: %w", e, err)
-	}
-	return lsn, nil
-}
-
-func (s *Server) firstCommit(ctx context.Context, e fsm.Epoch) (lsn fsm.LSN, err error) {
+func (s *Server) FirstCommit(ctx context.Context, e fsm.Epoch) (lsn fsm.LSN, err error) {
+	defer errutil.WrapResult(&err, "first commit of epoch %s", e)
 	c, giveBack, err := s.sessions.Borrow(ctx)
 	if err != nil {
 		return 0, err
 	}
 	defer func() { giveBack(err) }()
-	if err := s.claimTimeline(ctx, c, e); err != nil {
+	var timeline fsm.Timeline
+	if err := c.QueryRow(ctx, "SELECT "+host.CurrentTimelineSQL).Scan(&timeline); err != nil {
+		return 0, err
+	}
+	if err := s.state.SetLineage(map[fsm.Timeline]fsm.Epoch{timeline: e}); err != nil {
 		return 0, err
 	}
 	tx, err := c.Begin(ctx)
 	if err != nil {
 		return 0, err
 	}
-	const mark = "SELECT pg_logical_emit_message(true, 'matriarch', $1::text), set_config('synchronous_commit', 'on', true), " +
-		"set_config('application_name', 'matriarch first commit', true)"
+	const mark = `SELECT pg_logical_emit_message(true, 'matriarch', $1::text),
+		set_config('synchronous_commit', 'on', true), set_config('application_name', 'matriarch first commit', true)`
 	if _, err := tx.Exec(ctx, mark, e.String()); err != nil {
 		return 0, errors.Join(err, tx.Rollback(ctx))
 	}
@@ -104,43 +98,23 @@ func (s *Server) firstCommit(ctx context.Context, e fsm.Epoch) (lsn fsm.LSN, err
 	if err != nil {
 		return 0, err
 	}
-	var text string
-	if err := c.QueryRow(ctx, "SELECT pg_current_wal_lsn()::text").Scan(&text); err != nil {
-		return 0, err
-	}
-	return fsm.ParseLSN(text)
+	err = c.QueryRow(ctx, currentLSNSQL).Scan(&lsn)
+	return lsn, err
 }
 
-// claimTimeline records that the timeline being written belongs to the epoch.
-func (s *Server) claimTimeline(ctx context.Context, c *pgx.Conn, e fsm.Epoch) error {
-	var segment string
-	if err := c.QueryRow(ctx, "SELECT substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8)").Scan(&segment); err != nil {
-		return err
-	}
-	tl, err := strconv.ParseUint(segment, 16, 32)
-	if err != nil {
-		return fmt.Errorf("read the timeline: %w", err)
-	}
-	return s.state.SetLineage(map[fsm.Timeline]fsm.Epoch{fsm.Timeline(tl): e})
-}
+const currentLSNSQL = "SELECT (pg_current_wal_lsn() - '0/0')::int8"
 
 // StartFreshSegment switches to a new WAL segment unless the present one is nearly empty. A standby that reconnects
 // requests its whole current segment.
 func (s *Server) StartFreshSegment(ctx context.Context) error {
-	return s.sessions.WithConn(ctx, "begin a WAL segment", func(c *pgx.Conn) error {
-		const unlessFresh = `SELECT CASE WHEN pg_is_in_recovery() THEN NULL
-			WHEN (pg_current_wal_lsn() - '0/0') % (SELECT setting::int8 FROM pg_settings WHERE name = 'wal_segment_size') > 65536 THEN pg_switch_wal() END`
-		_, err := c.Exec(ctx, unlessFresh)
-		return err
-	})
+	return s.sessions.Exec(ctx, "begin a WAL segment", `SELECT CASE WHEN pg_is_in_recovery() THEN NULL
+		WHEN (pg_current_wal_lsn() - '0/0') % (SELECT setting::int8 FROM pg_settings WHERE name = 'wal_segment_size')
+			> 65536 THEN pg_switch_wal() END`)
 }
 
 // Checkpoint runs a checkpoint, or a restartpoint on a standby, and waits for its end.
 func (s *Server) Checkpoint(ctx context.Context) error {
-	return s.sessions.WithConn(ctx, "checkpoint", func(c *pgx.Conn) error {
-		_, err := c.Exec(ctx, "CHECKPOINT")
-		return err
-	})
+	return s.sessions.Exec(ctx, "checkpoint", "CHECKPOINT")
 }
 
 // ArmSynchronousCommit returns once every commit waits for the synchronous standbys that are configured at the time of
@@ -149,14 +123,11 @@ func (s *Server) Checkpoint(ctx context.Context) error {
 // children.
 func (s *Server) ArmSynchronousCommit(ctx context.Context) error {
 	c, err := s.sessions.Connect(ctx)
-	if err != nil {
-		return fmt.Errorf("make commits wait for standbys: %w", err)
+	if err == nil {
+		defer pgsql.Close(c)
+		_, err = c.Exec(ctx, "CHECKPOINT")
 	}
-	defer pgsql.Close(c)
-	if _, err := c.Exec(ctx, "CHECKPOINT"); err != nil {
-		return fmt.Errorf("make commits wait for standbys: %w", err)
-	}
-	return nil
+	return errutil.Wrap(err, "make commits wait for standbys")
 }
 
 // pollInterval is how often a step of a promotion is checked. Clients wait meanwhile.
@@ -169,12 +140,7 @@ func (s *Server) MarkWAL(ctx context.Context) (lsn fsm.LSN, err error) {
 		if err := writeMark(ctx, c); err != nil {
 			return err
 		}
-		var text string
-		if err := c.QueryRow(ctx, "SELECT pg_current_wal_lsn()::text").Scan(&text); err != nil {
-			return err
-		}
-		lsn, err = fsm.ParseLSN(text)
-		return err
+		return c.QueryRow(ctx, currentLSNSQL).Scan(&lsn)
 	})
 	return lsn, err
 }
@@ -207,7 +173,8 @@ const endBlockingSQL = `WITH replay AS (
 // later.
 func (s *Server) UnblockReplay(ctx context.Context) (ended int, err error) {
 	err = s.sessions.WithConn(ctx, "unblock replay", func(c *pgx.Conn) error {
-		if _, err := c.Exec(ctx, "SELECT pg_wal_replay_resume() WHERE pg_is_in_recovery() AND pg_is_wal_replay_paused()"); err != nil {
+		const resume = "SELECT pg_wal_replay_resume() WHERE pg_is_in_recovery() AND pg_is_wal_replay_paused()"
+		if _, err := c.Exec(ctx, resume); err != nil {
 			return err
 		}
 		if err := s.resetReplayDelay(ctx, c); err != nil {
@@ -221,11 +188,8 @@ func (s *Server) UnblockReplay(ctx context.Context) (ended int, err error) {
 // resetReplayDelay undoes ALTER SYSTEM for the replay delays, which would override the settings of an election's
 // winner.
 func (s *Server) resetReplayDelay(ctx context.Context, c *pgx.Conn) error {
-	rows, err := c.Query(ctx, `SELECT name FROM pg_settings WHERE sourcefile LIKE '%/postgresql.auto.conf'
+	rows, _ := c.Query(ctx, `SELECT name FROM pg_settings WHERE sourcefile LIKE '%/postgresql.auto.conf'
 		AND name IN ('recovery_min_apply_delay', 'max_standby_streaming_delay', 'max_standby_archive_delay')`)
-	if err != nil {
-		return err
-	}
 	names, err := pgx.CollectRows(rows, pgx.RowTo[string])
 	if err != nil || len(names) == 0 {
 		return err
@@ -242,21 +206,12 @@ func (s *Server) resetReplayDelay(ctx context.Context, c *pgx.Conn) error {
 // proves that the archive can be restored to the time of the call.
 func (s *Server) SwitchWAL(ctx context.Context) (tl fsm.Timeline, end fsm.LSN, err error) {
 	err = s.sessions.WithConn(ctx, "switch to a new WAL segment", func(c *pgx.Conn) error {
-		var segment, at string
 		if _, err := c.Exec(ctx, "SELECT pg_logical_emit_message(true, 'matriarch', 'restore')"); err != nil {
 			return err
 		}
-		if err := c.QueryRow(ctx, "SELECT pg_walfile_name(at), at::text FROM pg_switch_wal() at").Scan(&segment,
-			&at); err != nil {
-			return err
-		}
-		n, err := strconv.ParseUint(segment[:min(8, len(segment))], 16, 32)
-		if err != nil {
-			return fmt.Errorf("read the timeline: %w", err)
-		}
-		tl = fsm.Timeline(n)
-		end, err = fsm.ParseLSN(strings.TrimSpace(at))
-		return err
+		// The first 32 bits of a segment's name are its timeline.
+		return c.QueryRow(ctx, `SELECT ('x' || pg_walfile_name(at))::bit(32)::int8, (at - '0/0')::int8
+			FROM pg_switch_wal() at`).Scan(&tl, &end)
 	})
 	return tl, end, err
 }

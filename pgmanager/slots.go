@@ -6,18 +6,16 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"io/fs"
-	"os"
 	"path/filepath"
 	"strings"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
-	"matriarch/internal/durable"
 	"matriarch/internal/pgsql"
+	"matriarch/internal/poll"
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -31,6 +29,9 @@ type Slots struct {
 // unless they are active. A slot that has lost its WAL is created again, and its standby is disconnected, because such
 // a slot retains nothing. Slots without Matriarch's prefix are never touched.
 func (s *Slots) EnsureMembers(ctx context.Context, want []string) (created []string, err error) {
+	if want == nil { // NULL would match no slot.
+		want = []string{}
+	}
 	for _, n := range want {
 		if !strings.HasPrefix(n, pgconf.SlotPrefix) || len(n) > pgconf.MaxName {
 			return nil, fmt.Errorf("ensure slots: %q is not a Matriarch slot name", n)
@@ -44,55 +45,25 @@ func (s *Slots) EnsureMembers(ctx context.Context, want []string) (created []str
 		}
 		_, err = c.Exec(ctx, `SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
 			WHERE slot_type = 'physical' AND starts_with(slot_name, $1) AND NOT active AND NOT temporary
-			AND (slot_name <> ALL($2) OR wal_status = 'lost')`, pgconf.SlotPrefix, notNil(want))
+			AND (slot_name <> ALL($2) OR wal_status = 'lost')`, pgconf.SlotPrefix, want)
 		if err != nil {
 			return err
 		}
-		rows, err := c.Query(ctx, `SELECT (pg_create_physical_replication_slot(n, true)).slot_name::text FROM unnest($1::text[]) n
-			WHERE NOT EXISTS (SELECT FROM pg_replication_slots s WHERE s.slot_name = n) ORDER BY n`, notNil(want))
-		if err != nil {
-			return err
-		}
+		rows, _ := c.Query(ctx, `SELECT (pg_create_physical_replication_slot(n, true)).slot_name::text FROM unnest($1::text[]) n
+			WHERE NOT EXISTS (SELECT FROM pg_replication_slots s WHERE s.slot_name = n) ORDER BY n`, want)
 		created, err = pgx.CollectRows(rows, pgx.RowTo[string])
 		return err
 	})
 	return created, err
 }
 
-// notNil keeps an empty list from becoming NULL, which would match nothing.
-func notNil(s []string) []string {
-	if s == nil {
-		return []string{}
-	}
-	return s
-}
-
-// DropMember drops one of Matriarch's slots, and terminates the walsender that uses it. A missing slot is not an error.
-func (s *Slots) DropMember(ctx context.Context, name string) error {
-	if !strings.HasPrefix(name, pgconf.SlotPrefix) {
-		return fmt.Errorf("drop slot %q: not a Matriarch slot", name)
-	}
-	if _, err := s.TerminateSenders(ctx, []string{name}, nil); err != nil {
-		return fmt.Errorf("drop slot %s: %w", name, err)
-	}
-	return s.sessions.WithConn(ctx, "drop slot "+name, func(c *pgx.Conn) error {
-		_, err := c.Exec(ctx, `SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
-			WHERE slot_name = $1 AND slot_type = 'physical'`, name)
-		return err
-	})
-}
-
 // TerminateSenders terminates the walsenders that use one of the slots or have one of the PIDs. It waits up to a second
 // for each, and returns their number.
 func (s *Slots) TerminateSenders(ctx context.Context, slots []string, pids []int) (n int, err error) {
-	ids := make([]int32, 0, len(pids))
-	for _, p := range pids {
-		ids = append(ids, int32(p))
-	}
 	err = s.sessions.WithConn(ctx, "end walsenders", func(c *pgx.Conn) error {
 		return c.QueryRow(ctx, `SELECT count(pg_terminate_backend(r.pid, 1000)) FROM pg_stat_replication r
 			WHERE r.pid = ANY($1) OR r.pid IN (SELECT active_pid FROM pg_replication_slots WHERE slot_name = ANY($2))`,
-			ids, notNil(slots)).Scan(&n)
+			pids, slots).Scan(&n)
 	})
 	return n, err
 }
@@ -102,7 +73,7 @@ func (s *Slots) TerminateSenders(ctx context.Context, slots []string, pids []int
 func (s *Slots) DropRelaySlots(ctx context.Context, keep fsm.Epoch) error {
 	const what = "drop the slots of cascading standbys"
 	entries, err := s.host.Account.ReadDir(s.host.DataPath("pg_replslot"))
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if errutil.IgnoreNotExist(err) != nil {
 		return fmt.Errorf("%s: %w", what, err)
 	}
 	var names []string
@@ -117,18 +88,14 @@ func (s *Slots) DropRelaySlots(ctx context.Context, keep fsm.Epoch) error {
 	}
 	return s.sessions.WithConn(ctx, what, func(c *pgx.Conn) error {
 		const inUse = "55006" // the standby has connected again meanwhile
-		for {
+		return poll.Until(ctx, pollInterval, func() (bool, error) {
 			left, err := c.Exec(ctx, `SELECT CASE WHEN active THEN pg_terminate_backend(active_pid)::text ELSE pg_drop_replication_slot(slot_name)::text END
 				FROM pg_replication_slots WHERE slot_name = ANY($1)`, names)
-			if pgsql.State(err) != inUse && (err != nil || left.RowsAffected() == 0) {
-				return err
+			if pgsql.State(err) == inUse {
+				return false, nil
 			}
-			select {
-			case <-ctx.Done():
-				return ctx.Err()
-			case <-time.After(pollInterval):
-			}
-		}
+			return left.RowsAffected() == 0, err
+		})
 	})
 }
 
@@ -136,10 +103,7 @@ func (s *Slots) DropRelaySlots(ctx context.Context, keep fsm.Epoch) error {
 func (s *Slots) Create(ctx context.Context, slot fsm.Slot) error {
 	what := "create slot " + slot.Name
 	if slot.Type == fsm.Physical {
-		return s.sessions.WithConn(ctx, what, func(c *pgx.Conn) error {
-			_, err := c.Exec(ctx, "SELECT pg_create_physical_replication_slot($1, true)", slot.Name)
-			return err
-		})
+		return s.sessions.Exec(ctx, what, "SELECT pg_create_physical_replication_slot($1, true)", slot.Name)
 	}
 	sql := "SELECT pg_create_logical_replication_slot($1, $2)"
 	if s.host.Tools.Version.Major() >= failoverSlotsSince {
@@ -156,10 +120,8 @@ const failoverSlotsSince = 17
 
 // Drop drops a slot unless it is active. A missing slot is not an error.
 func (s *Slots) Drop(ctx context.Context, name string) error {
-	return s.sessions.WithConn(ctx, "drop slot "+name, func(c *pgx.Conn) error {
-		_, err := c.Exec(ctx, "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = $1 AND NOT active", name)
-		return err
-	})
+	return s.sessions.Exec(ctx, "drop slot "+name,
+		"SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = $1 AND NOT active", name)
 }
 
 // Advance moves a slot on a standby forward. It also resets the xmin of a physical slot that is left from this server's
@@ -249,26 +211,21 @@ func (s *Slots) copySlot(ctx context.Context, c *pgx.Conn, name string) error {
 	// No snapshot is needed if no transaction was running when the slot was created.
 	snap := fmt.Sprintf("pg_logical/snapshots/%X-%X.snap", uint32(restart>>32), uint32(restart))
 	if b, err := readRemoteFile(ctx, c, snap); err == nil {
-		if err := s.host.ReplaceFile(s.host.DataPath(snap), b, 0o600); err != nil {
+		if err := s.host.ReplaceFile(s.host.DataPath(snap), b); err != nil {
 			return err
 		}
 	}
 	tmp := dir + ".tmp" // which a starting server removes
-	if err := s.host.Account.Do(func() error { return os.RemoveAll(tmp) }); err != nil {
+	if err := s.host.RemoveAll(tmp); err != nil {
 		return err
 	}
 	if err := s.host.MakeDir(tmp, 0o700); err != nil {
 		return err
 	}
-	if err := s.host.ReplaceFile(filepath.Join(tmp, "state"), state, 0o600); err != nil {
+	if err := s.host.ReplaceFile(filepath.Join(tmp, "state"), state); err != nil {
 		return err
 	}
-	return s.host.Account.Do(func() error {
-		if err := os.Rename(tmp, dir); err != nil {
-			return err
-		}
-		return durable.SyncDir(filepath.Dir(dir))
-	})
+	return s.host.Account.Do(func() error { return host.RenameDurably(tmp, dir) })
 }
 
 // readRemoteFile reads a file of another server's data directory.

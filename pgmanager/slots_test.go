@@ -42,9 +42,6 @@ func TestSlots(t *testing.T) {
 	if _, err := p.Slots.EnsureMembers(p.Ctx(), []string{"theirs"}); err == nil {
 		t.Fatal("made a slot without our prefix")
 	}
-	if err := p.Slots.DropMember(p.Ctx(), "users_own"); err == nil {
-		t.Fatal("dropped the user's slot")
-	}
 	before := p.Eventually("has a sender", func(o pgmanager.Observation) bool { return len(o.Senders) == 1 }).Senders[0].PID
 	ended, err := p.Slots.TerminateSenders(p.Ctx(), nil, []int{before})
 	p.Must(err)
@@ -53,8 +50,10 @@ func TestSlots(t *testing.T) {
 	}
 	p.Eventually("has a new sender", func(o pgmanager.Observation) bool { return len(o.Senders) == 1 && o.Senders[0].PID != before })
 	s.End(syscall.SIGQUIT)
-	p.Eventually("drops the slot", func(pgmanager.Observation) bool { return p.Slots.DropMember(p.Ctx(), mine) == nil }) // its sender may take long to end
-	p.Must(p.Slots.DropMember(p.Ctx(), mine))
+	p.Eventually("drops the slot", func(pgmanager.Observation) bool {
+		return p.Slots.Drop(p.Ctx(), mine) == nil && !slices.Contains(names(), mine)
+	}) // its sender may take long to end
+	p.Must(p.Slots.Drop(p.Ctx(), mine))
 	if slices.Contains(names(), mine) {
 		t.Fatal("slot still there")
 	}

@@ -8,6 +8,7 @@ import (
 
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgwal"
 	"matriarch/pgmanager/rebuild"
 	"matriarch/pgmanager/settings"
@@ -42,16 +43,17 @@ type StartSpec struct {
 // Prepare prepares the data directory for a start as a standby, and returns the command. It refuses a directory of
 // another owner or version, and returns host.ErrUnfinished for one under construction. If the managed files are
 // missing, it writes a closed configuration without an upstream.
-func (s *Starter) Prepare(ctx context.Context) (StartSpec, error) {
+func (s *Starter) Prepare(ctx context.Context) (_ StartSpec, err error) {
+	defer errutil.WrapResult(&err, "prepare the start")
 	if err := s.prepareStart(ctx); err != nil {
-		return StartSpec{}, fmt.Errorf("prepare the start: %w", err)
+		return StartSpec{}, err
 	}
 	args, err := s.startup.Arguments(ctx)
 	if err == nil {
 		err = s.host.RecordLocation()
 	}
 	if err != nil {
-		return StartSpec{}, fmt.Errorf("prepare the start: %w", err)
+		return StartSpec{}, err
 	}
 	s.startup.MarkStarting()
 	argv := append([]string{s.host.Tools.Path("postgres"), "-D", s.host.DataDir}, args...)

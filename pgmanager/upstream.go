@@ -3,13 +3,13 @@ package pgmanager
 import (
 	"context"
 	"errors"
-	"fmt"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"matriarch/fsm"
 	"matriarch/internal/pgsql"
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/internal/errutil"
 )
 
 // keepsWALSQL looks for a segment by its number, because PostgreSQL removes segments regardless of their timeline. The
@@ -24,10 +24,8 @@ func KeepsWAL(ctx context.Context, s *host.Sessions, up host.Upstream, from fsm.
 		return false, err
 	}
 	defer pgsql.Close(c)
-	if err := c.QueryRow(ctx, keepsWALSQL, from.String()).Scan(&kept); err != nil {
-		return false, fmt.Errorf("ask %s for its WAL from %s on: %w", up.Address(), from, err)
-	}
-	return kept, nil
+	err = c.QueryRow(ctx, keepsWALSQL, from.String()).Scan(&kept)
+	return kept, errutil.Wrap(err, "ask %s for its WAL from %s on", up.Address(), from)
 }
 
 // EndSegment makes the primary up switch to a new WAL segment unless it has reached the position at. A standby whose
@@ -42,10 +40,7 @@ func EndSegment(ctx context.Context, s *host.Sessions, up host.Upstream, at fsm.
 	if err == nil {
 		err = writeMark(ctx, c) // The new segment begins only with the next record.
 	}
-	if err != nil {
-		return fmt.Errorf("have %s begin another segment of its WAL: %w", up.Address(), err)
-	}
-	return nil
+	return errutil.Wrap(err, "have %s begin another segment of its WAL", up.Address())
 }
 
 // replicationProbeName is the application_name of the connections of ProbeReplication.
@@ -83,10 +78,8 @@ func HasLibrary(ctx context.Context, s *host.Sessions, server host.Upstream, nam
 			pg_config() AS build,
 			pg_stat_file(replace(directory, '$libdir', build.setting) || '/' || $1 || '.so', true) AS file
 		WHERE build.name = 'PKGLIBDIR' AND NOT file.isdir)`
-	if err := c.QueryRow(ctx, query, name).Scan(&found); err != nil {
-		return false, fmt.Errorf("look for library %s on %s: %w", name, server.Address(), err)
-	}
-	return found, nil
+	err = c.QueryRow(ctx, query, name).Scan(&found)
+	return found, errutil.Wrap(err, "look for library %s on %s", name, server.Address())
 }
 
 // SlotSource is what a standby must know of its primary's slots.
@@ -104,19 +97,12 @@ func QuerySlots(ctx context.Context, s *host.Sessions, up host.Upstream, member 
 		return out, err
 	}
 	defer pgsql.Close(c)
-	var text []byte
 	err = c.QueryRow(ctx, `SELECT json_agg(json_build_object('name', l.slot_name, 'type', l.slot_type, 'database', coalesce(l.database, ''),
 		'plugin', coalesce(l.plugin, ''), 'active', l.active, 'temporary', l.temporary, 'wal', coalesce(l.wal_status, ''),
 		'failover', coalesce((to_jsonb(l) ->> 'failover')::bool, false),
 		'restart', coalesce((l.restart_lsn - '0/0'::pg_lsn)::int8, 0), 'confirmed', coalesce((l.confirmed_flush_lsn - '0/0'::pg_lsn)::int8, 0),
 		'catalog_xmin', coalesce(l.catalog_xmin::text::int8, 0))),
 		coalesce(bool_or(l.slot_name = $1 AND l.catalog_xmin IS NOT NULL), false)
-		FROM pg_replication_slots l`, member).Scan(&text, &out.Feedback)
-	if err == nil {
-		err = decode(text, &out.Slots)
-	}
-	if err != nil {
-		return out, fmt.Errorf("ask %s for its slots: %w", up.Address(), err)
-	}
-	return out, nil
+		FROM pg_replication_slots l`, member).Scan(&out.Slots, &out.Feedback)
+	return out, errutil.Wrap(err, "ask %s for its slots", up.Address())
 }

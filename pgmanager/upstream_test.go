@@ -32,7 +32,10 @@ func TestKeepsWAL(t *testing.T) {
 		t.Error("a standby has answered for the primary")
 	}
 	s.End(3)
-	p.Eventually("drops the slot", func(pgmanager.Observation) bool { return p.Slots.DropMember(p.Ctx(), pgconf.SlotName(s.ID)) == nil })
+	p.Eventually("drops the slot", func(o pgmanager.Observation) bool {
+		p.Slots.Drop(p.Ctx(), pgconf.SlotName(s.ID))
+		return o.Reachable && len(o.Slots) == 0
+	})
 	for range 4 {
 		p.SQL("SELECT pg_logical_emit_message(false, 'x', 'x')")
 		p.SQL("SELECT pg_switch_wal()")

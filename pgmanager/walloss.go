@@ -9,6 +9,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgwal"
 )
 
@@ -42,11 +43,11 @@ func (d *lossDetector) trackCheckpoint(o Observation, checkpoint fsm.LSN) error 
 	case !l.IsOlderCopy && checkpoint < l.Checkpoint:
 		d.host.Log.Warn("the data directory is older than the one that ran here before", "checkpoint",
 			checkpoint.String(), "before", l.Checkpoint.String())
-		err := d.state.Update(func(l *host.LocalState) error { l.IsOlderCopy, l.OlderCopyID = true, d.directoryIdentity(); return nil })
-		if err != nil {
-			return fmt.Errorf("record that the data directory is an older copy: %w", err)
-		}
-		return nil
+		err := d.state.Update(func(l *host.LocalState) error {
+			l.IsOlderCopy, l.OlderCopyID = true, d.directoryIdentity()
+			return nil
+		})
+		return errutil.Wrap(err, "record that the data directory is an older copy")
 	}
 	select {
 	case d.checkpointWrite <- struct{}{}:

@@ -8,8 +8,12 @@ import (
 	"strings"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
 	"matriarch/internal/pgsql"
+	"matriarch/internal/poll"
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/settings"
 )
@@ -27,10 +31,7 @@ func (ad *Adopter) Adopt(ctx context.Context, a Adoption) error {
 	if err == nil {
 		err = ad.copyIdentFile(a)
 	}
-	if err != nil {
-		return fmt.Errorf("adopt %s: %w", ad.host.DataDir, err)
-	}
-	return nil
+	return errutil.Wrap(err, "adopt %s", ad.host.DataDir)
 }
 
 func (ad *Adopter) adoptStopped(ctx context.Context, a Adoption) error {
@@ -44,7 +45,7 @@ func (ad *Adopter) adoptStopped(ctx context.Context, a Adoption) error {
 	if err != nil {
 		return err
 	}
-	if _, err := settings.RunSingleUserIn(ctx, ad.host, ad.host.DataDir, a.ConfigFile, host.MaintenanceDB,
+	if _, err := settings.RunSingleUserIn(ctx, ad.host, a.ConfigFile, host.MaintenanceDB,
 		sql); err != nil {
 		return fmt.Errorf("create Matriarch's roles in single-user mode: %w", err)
 	}
@@ -123,20 +124,14 @@ func (ad *Adopter) admitSuperuser(ctx context.Context, a Adoption) error {
 	if err := ad.host.Postmaster.SendSIGHUP(pid); err != nil {
 		return fmt.Errorf("have the running server read its pg_hba.conf: %w", err)
 	}
-	tick := time.NewTicker(20 * time.Millisecond)
-	defer tick.Stop()
-	for {
-		c, err := ad.sessions.ConnectTo(ctx, host.Upstream{Host: a.SocketDir, Port: a.Port})
-		if err == nil {
-			pgsql.Close(c)
-			return nil
-		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("log in as %s after a line for it was added to %s: %w", ad.host.Superuser, a.HBAFile, err)
-		case <-tick.C:
-		}
-	}
+	var err error
+	_ = poll.Until(ctx, 20*time.Millisecond, func() (bool, error) { // The last login's error says more than a timeout.
+		var c *pgx.Conn
+		c, err = ad.sessions.ConnectTo(ctx, host.Upstream{Host: a.SocketDir, Port: a.Port})
+		pgsql.Close(c)
+		return err == nil, nil
+	})
+	return errutil.Wrap(err, "log in as %s after a line for it was added to %s", ad.host.Superuser, a.HBAFile)
 }
 
 func (ad *Adopter) saveRecord(a Adoption) error {
@@ -150,7 +145,7 @@ func (ad *Adopter) saveRecord(a Adoption) error {
 // undoAdoption reverts an adoption that has failed.
 func (ad *Adopter) undoAdoption() error {
 	return errors.Join(settings.RemoveMemberRules(ad.host), ad.host.Postmaster.SignalReload(),
-		ad.host.RemoveAdoptionRecord())
+		host.RemoveRunFile(host.AdoptionRecordFile(ad.host.Config)))
 }
 
 // copyIdentFile copies a pg_ident.conf that lies elsewhere into the data directory, from where clones get it.
@@ -159,15 +154,12 @@ func (ad *Adopter) copyIdentFile(a Adoption) error {
 	if a.IdentFile == "" || a.IdentFile == to || ad.host.Exists(to) {
 		return nil
 	}
-	b, err := ad.host.Account.ReadFile(a.IdentFile, host.MaxConfSize)
+	b, err := ad.host.ReadConfFile(a.IdentFile)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	if err == nil {
-		err = ad.host.ReplaceFile(to, b, 0o600)
+		err = ad.host.ReplaceFile(to, b)
 	}
-	if err != nil {
-		return fmt.Errorf("copy the identity maps for the other nodes: %w", err)
-	}
-	return nil
+	return errutil.Wrap(err, "copy the identity maps for the other nodes")
 }

@@ -50,7 +50,7 @@ func (ad *Adopter) queryValue(ctx context.Context, a Adoption, database, query s
 	if a.Running {
 		out, err = ad.psqlIn(ctx, a, database, ad.host.SessionSettings("psql"), sql)
 	} else {
-		out, err = settings.RunSingleUserIn(ctx, ad.host, ad.host.DataDir, a.ConfigFile, database, sql)
+		out, err = settings.RunSingleUserIn(ctx, ad.host, a.ConfigFile, database, sql)
 	}
 	if err != nil {
 		return nil, err

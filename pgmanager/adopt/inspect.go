@@ -13,6 +13,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/settings"
 )
@@ -81,15 +82,8 @@ func (ad *Adopter) findTLSFiles(s map[string]string) (t TLSFiles, notes []string
 
 // Inspect examines the data directory and the server that may run on it. It changes nothing. An error says why the
 // directory cannot be adopted, and what to do.
-func (ad *Adopter) Inspect(ctx context.Context) (Adoption, error) {
-	a, err := ad.inspect(ctx)
-	if err != nil {
-		return Adoption{}, fmt.Errorf("adopt %s: %w", ad.host.DataDir, err)
-	}
-	return a, nil
-}
-
-func (ad *Adopter) inspect(ctx context.Context) (Adoption, error) {
+func (ad *Adopter) Inspect(ctx context.Context) (_ Adoption, err error) {
+	defer errutil.WrapResult(&err, "adopt %s", ad.host.DataDir)
 	if err := ad.host.CheckDataDir(); err != nil {
 		return Adoption{}, err
 	}
@@ -196,7 +190,7 @@ func (ad *Adopter) settingsOf(ctx context.Context, file string, names []string) 
 	s := map[string]string{}
 	for _, name := range names {
 		args := append([]string{"-D", ad.host.DataDir}, host.ConfigArgs(ad.host.DataDir, file)...)
-		out, err := ad.host.Run(ctx, host.Command{Name: "postgres", Args: append(args, "-C", name)})
+		out, err := ad.host.RunTool(ctx, "postgres", append(args, "-C", name)...)
 		if err != nil {
 			return nil, fmt.Errorf("read its setting %s: %w: correct %s", name, err, file)
 		}
@@ -210,7 +204,7 @@ func (ad *Adopter) findConfigFile() string {
 	if ad.host.Exists(ad.host.ConfigFile) {
 		return ad.host.ConfigFile
 	}
-	b, err := ad.host.Account.ReadFile(ad.host.DataPath("postmaster.opts"), host.MaxSmallFileSize)
+	b, err := ad.host.ReadSmallFile(ad.host.DataPath("postmaster.opts"))
 	if err != nil {
 		return ""
 	}
@@ -230,7 +224,7 @@ func (ad *Adopter) findConfigFile() string {
 }
 
 const inspectSQL = `SELECT json_build_object('in_recovery', pg_is_in_recovery(),
-	'timeline', CASE WHEN pg_is_in_recovery() THEN '0' ELSE substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8) END,
+	'timeline', ` + host.CurrentTimelineSQL + `,
 	'bad_lines', (SELECT array_agg(line_number ORDER BY line_number) FROM pg_hba_file_rules WHERE type IS NULL),
 	'settings', (SELECT json_object_agg(name, setting) FROM pg_settings WHERE name = ANY (%s::text[])),
 	'own', (SELECT json_object_agg(lower(name), current_setting(name)) FROM pg_settings WHERE source IN ('configuration file', 'command line')));
@@ -247,7 +241,7 @@ func (ad *Adopter) inspectRunning(ctx context.Context, a *Adoption) (map[string]
 	}
 	var ans struct {
 		InRecovery bool              `json:"in_recovery"`
-		Timeline   string            `json:"timeline"`
+		Timeline   fsm.Timeline      `json:"timeline"`
 		BadLines   []int             `json:"bad_lines"`
 		Settings   map[string]string `json:"settings"`
 		Own        map[string]string `json:"own"`
@@ -279,12 +273,7 @@ func (ad *Adopter) inspectRunning(ctx context.Context, a *Adoption) (map[string]
 		return nil, fmt.Errorf("%s has mistakes in lines %v, so that the server would not read it again: correct them",
 			a.HBAFile, ans.BadLines)
 	}
-	tl, err := strconv.ParseUint(ans.Timeline, 16, 32)
-	if err != nil {
-		return nil, fmt.Errorf("ask the running server for its timeline: %w", err)
-	}
-	a.timelineIsCurrent = a.Timeline == fsm.Timeline(tl)
-	a.Timeline = fsm.Timeline(tl)
+	a.Timeline, a.timelineIsCurrent = ans.Timeline, a.Timeline == ans.Timeline
 	return ans.Settings, nil
 }
 
@@ -325,7 +314,8 @@ func (ad *Adopter) psqlIn(
 		return "", fmt.Errorf("%s is missing: install PostgreSQL's client package of the same version",
 			ad.host.Tools.Path("psql"))
 	}
-	out, err := ad.host.Run(ctx, host.Command{Name: "psql", Stdin: sql, Env: []string{"PGOPTIONS=" + pgconf.Options(settings)}, Args: []string{
+	env := []string{"PGOPTIONS=" + pgconf.Options(settings)}
+	out, err := ad.host.Run(ctx, host.Command{Name: "psql", Stdin: sql, Env: env, Args: []string{
 		"-X", "-q", "-A", "-t", "-w", "-v", "ON_ERROR_STOP=1", "-v", "VERBOSITY=terse", "-v", "SHOW_CONTEXT=never",
 		"-h", a.SocketDir, "-p", strconv.Itoa(a.Port), "-U", ad.host.Account.Name, "-d",
 		pgconf.Conninfo{"dbname": database}.String(),

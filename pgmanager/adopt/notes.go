@@ -35,7 +35,7 @@ func (ad *Adopter) describeAdoption(a Adoption, s map[string]string) []string {
 			add("%v", err)
 		}
 	}
-	if auto, err := ad.host.Account.ReadFile(ad.host.DataPath(host.AutoConfName), host.MaxConfSize); err == nil {
+	if auto, err := ad.host.ReadConfFile(ad.host.DataPath(host.AutoConfName)); err == nil {
 		if _, removed := pgconf.StripManaged(auto); len(removed) > 0 {
 			add("postgresql.auto.conf: %s will be removed, matriarch manages them", strings.Join(removed, ", "))
 		}

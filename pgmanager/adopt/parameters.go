@@ -1,6 +1,7 @@
 package adopt
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -27,18 +28,17 @@ func (ad *Adopter) readConfiguredSettings(
 	r := settings.Reader{Account: ad.host.Account, Budget: host.MaxConfSize}
 	r.Read(file, 0)
 	r.Read(ad.host.DataPath(host.AutoConfName), 0)
-	names := map[string]bool{}
-	for _, s := range r.Settings {
-		names[s.Name] = true
-	}
 	own := map[string]string{}
-	for name := range names {
-		if v, ok := known[name]; ok {
-			own[name] = v
-			delete(names, name)
+	var unknown []string
+	for _, s := range r.Settings {
+		if v, ok := known[s.Name]; ok {
+			own[s.Name] = v
+		} else {
+			unknown = append(unknown, s.Name)
 		}
 	}
-	more, err := ad.settingsOf(ctx, file, slices.Sorted(maps.Keys(names)))
+	slices.Sort(unknown)
+	more, err := ad.settingsOf(ctx, file, slices.Compact(unknown))
 	maps.Copy(own, more)
 	return own, err
 }
@@ -46,18 +46,18 @@ func (ad *Adopter) readConfiguredSettings(
 // describeChanges returns a sentence for each of the owner's settings that the next start overrides.
 func (ad *Adopter) describeChanges(a Adoption) []string {
 	cfg := ad.host.Config
-	if a.SocketDir != "" {
-		cfg.SocketDir = a.SocketDir
-	}
+	cfg.SocketDir = cmp.Or(a.SocketDir, cfg.SocketDir)
 	s := settings.FromConfig(cfg, settings.Desired{})
 	s.Major = ad.host.Tools.Version.Major()
 	managed := s.Managed()
 	_, why := pgconf.Overridden(s.Major)
-	reportedElsewhere := append([]string{"synchronous_standby_names", "shared_preload_libraries", "primary_conninfo", "primary_slot_name", "cluster_name"}, hostSpecific...)
+	reportedElsewhere := append([]string{
+		"synchronous_standby_names", "shared_preload_libraries", "primary_conninfo", "primary_slot_name", "cluster_name",
+	}, hostSpecific...)
 	var out []string
 	for _, name := range slices.Sorted(maps.Keys(a.configured)) {
-		was, now := a.configured[name], managed[name]
-		_, ok := managed[name]
+		was := a.configured[name]
+		now, ok := managed[name]
 		if _, taken := a.Parameters[name]; taken || !ok || slices.Contains(reportedElsewhere, name) ||
 			pgconf.SameValue(was, now) {
 			continue

@@ -6,7 +6,6 @@ import (
 	"path/filepath"
 
 	"matriarch/internal/account"
-	"matriarch/pgmanager/host"
 )
 
 // An adoption copies paths from the server's configuration, which its superuser controls, into the node's file, which
@@ -40,7 +39,7 @@ func (ad *Adopter) adoptSocketDir(dir string) (string, error) {
 // agent reads such a file as the account that controls its path, and hands the content to PostgreSQL. Below the
 // directory of a third account, PostgreSQL's account might later point a link at a private file of that account.
 func (ad *Adopter) checkAdoptedFile(path string) error {
-	if _, err := ad.host.Account.ReadFile(path, host.MaxConfSize); err != nil {
+	if _, err := ad.host.ReadConfFile(path); err != nil {
 		return fmt.Errorf("%s cannot read it: %w", ad.host.Account.Name, err)
 	}
 	uid, err := account.Decides(path)

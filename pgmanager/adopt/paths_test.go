@@ -32,7 +32,7 @@ func TestAdoptionKeepsOnlyWritableSocketDirectory(t *testing.T) {
 		link: n.Host.SocketDir, rootLink: rootLink, n.Host.SocketDir: n.Host.SocketDir,
 	} {
 		pidFile := "4242\n" + n.Host.DataDir + "\n1\n5432\n" + dir + "\n*\n1 1\nready\n"
-		n.Must(n.Host.ReplaceFile(filepath.Join(n.Host.DataDir, "postmaster.pid"), []byte(pidFile), 0o600))
+		n.Must(n.Host.ReplaceFile(filepath.Join(n.Host.DataDir, "postmaster.pid"), []byte(pidFile)))
 		var a adopt.Adoption
 		if err := adopt.FindSocket(n.Adopter, &a); a.SocketDir != want || (err != nil) != (want == "") {
 			t.Errorf("postmaster.pid names %s: the socket directory is %q, want %q: %v", dir, a.SocketDir, want, err)

@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/settings"
 )
@@ -26,15 +27,8 @@ const standaloneHBA = "pg_hba.plain.conf"
 // Release makes a stopped server run without Matriarch. The server keeps its settings, access rules and certificate. It
 // no longer waits for standbys, and loses the slots of the members, which would retain WAL forever. The call can be
 // repeated.
-func (ad *Adopter) Release(ctx context.Context) (Standalone, error) {
-	p, err := ad.release(ctx)
-	if err != nil {
-		return Standalone{}, fmt.Errorf("let %s run without matriarch: %w", ad.host.DataDir, err)
-	}
-	return p, nil
-}
-
-func (ad *Adopter) release(ctx context.Context) (Standalone, error) {
+func (ad *Adopter) Release(ctx context.Context) (_ Standalone, err error) {
+	defer errutil.WrapResult(&err, "let %s run without matriarch", ad.host.DataDir)
 	p := Standalone{
 		Standby: ad.host.HasStandbySignal(), User: ad.host.Account.Name,
 		Start:      []string{ad.host.Tools.Path("pg_ctl"), "-D", ad.host.DataDir, "-l", ad.host.ServerLogFile},
@@ -64,7 +58,7 @@ func (ad *Adopter) release(ctx context.Context) (Standalone, error) {
 	if !p.Standby {
 		sql := fmt.Sprintf("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_type = 'physical' AND starts_with(slot_name, %s);\n",
 			pgconf.QuoteLiteral(pgconf.SlotPrefix))
-		if err := ad.files.RunSingleUser(ctx, ad.host.ConfigFile, sql); err != nil {
+		if err := ad.files.RunSingleUser(ctx, sql); err != nil {
 			return p, fmt.Errorf("drop the slots of the group's standbys: %w", err)
 		}
 	}
@@ -73,7 +67,7 @@ func (ad *Adopter) release(ctx context.Context) (Standalone, error) {
 		return p, err
 	}
 	if err := errors.Join(settings.RemoveMemberRules(ad.host),
-		ad.host.ReplaceFile(p.HBAFile, ad.standaloneRules(), 0o600)); err != nil {
+		ad.host.ReplaceFile(p.HBAFile, ad.standaloneRules())); err != nil {
 		return p, err
 	}
 	more = append(more, ad.standaloneArchiveSettings()...)
@@ -127,16 +121,18 @@ func (ad *Adopter) copyCertificate() ([]pgconf.Setting, error) {
 	}
 	out := []pgconf.Setting{{Name: "ssl", Value: "on"}}
 	pair := ad.host.TLSFilePaths().Server
-	for _, f := range [][3]string{{"ssl_cert_file", pair.Cert, "server.plain.crt"}, {"ssl_key_file", pair.Key, "server.plain.key"}} {
-		b, err := ad.host.Account.ReadFile(f[1], host.MaxConfSize)
+	for _, f := range []struct{ setting, from, name string }{
+		{"ssl_cert_file", pair.Cert, "server.plain.crt"}, {"ssl_key_file", pair.Key, "server.plain.key"},
+	} {
+		b, err := ad.host.ReadConfFile(f.from)
 		if err != nil {
 			return nil, fmt.Errorf("keep the server's certificate: %w", err)
 		}
-		to := ad.host.DataPath(f[2])
-		if err := ad.host.ReplaceFile(to, b, 0o600); err != nil {
+		to := ad.host.DataPath(f.name)
+		if err := ad.host.ReplaceFile(to, b); err != nil {
 			return nil, err
 		}
-		out = append(out, pgconf.Setting{Name: f[0], Value: to})
+		out = append(out, pgconf.Setting{Name: f.setting, Value: to})
 	}
 	return out, nil
 }

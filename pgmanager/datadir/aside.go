@@ -38,7 +38,7 @@ func (d *Dir) ListSetAside() ([]Aside, error) {
 	var out []Aside
 	for _, path := range paths {
 		a := Aside{Path: path}
-		if b, err := d.host.Account.ReadFile(filepath.Join(path, noteFile), host.MaxConfSize); err == nil &&
+		if b, err := d.host.ReadConfFile(filepath.Join(path, noteFile)); err == nil &&
 			json.Unmarshal(b, &a.Note) != nil {
 			a.Note = host.SetAsideNote{}
 		}
@@ -161,5 +161,5 @@ func (d *Dir) writeNote(n host.SetAsideNote) error {
 	if err != nil {
 		return fmt.Errorf("encode the note: %w", err)
 	}
-	return d.host.ReplaceFile(d.host.DataPath(noteFile), append(b, '\n'), 0o600)
+	return d.host.ReplaceFile(d.host.DataPath(noteFile), append(b, '\n'))
 }

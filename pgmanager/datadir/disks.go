@@ -37,7 +37,9 @@ func (d *Dir) statDisks() []fsm.Disk {
 			continue
 		}
 		before = fs.Fsid
-		usage := fsm.Disk{Path: path, Free: int64(fs.Bavail) * fs.Frsize, Inodes: -1, ReadOnly: fs.Flags&unix.ST_RDONLY != 0}
+		usage := fsm.Disk{
+			Path: path, Free: int64(fs.Bavail) * fs.Frsize, Inodes: -1, ReadOnly: fs.Flags&unix.ST_RDONLY != 0,
+		}
 		if fs.Files > 0 {
 			usage.Inodes = int64(fs.Ffree)
 		}

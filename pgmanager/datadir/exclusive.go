@@ -1,12 +1,10 @@
 package datadir
 
 import (
-	"errors"
-	"fmt"
-	"io/fs"
 	"syscall"
 
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/internal/errutil"
 )
 
 // CancelExclusiveBackup renames backup_label after a crash, as PostgreSQL 14 does when it is stopped during an
@@ -14,21 +12,24 @@ import (
 //
 // A restored backup needs its label. So the label is renamed only if a server crashed here and the file is as that
 // server wrote it. Tools that restore files set their modification times.
-func (d *Dir) CancelExclusiveBackup() error {
+func (d *Dir) CancelExclusiveBackup() (err error) {
+	defer errutil.WrapResult(&err, "cancel an exclusive backup")
 	if method, _ := d.host.ReadBackupLabel(d.host.DataDir, "BACKUP METHOD"); method != "pg_start_backup" ||
 		!d.crashedHere() {
 		return nil
 	}
 	info, err := d.host.Account.Stat(d.host.DataPath("backup_label"))
 	if err != nil {
-		return fmt.Errorf("cancel an exclusive backup: %w", err)
+		return err
 	}
 	if st, ok := info.Sys().(*syscall.Stat_t); !ok || st.Ctim != st.Mtim {
 		return nil
 	}
 	for _, name := range []string{"tablespace_map", "backup_label"} {
-		if err := d.host.Account.Do(func() error { return host.RenameDurably(d.host.DataPath(name), d.host.DataPath(name+".old")) }); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("cancel an exclusive backup: %w", err)
+		path := d.host.DataPath(name)
+		err := d.host.Account.Do(func() error { return host.RenameDurably(path, path+".old") })
+		if errutil.IgnoreNotExist(err) != nil {
+			return err
 		}
 	}
 	d.host.Log.Warn("the server crashed during an exclusive backup: backup_label is renamed to backup_label.old; that backup is invalid, make another")

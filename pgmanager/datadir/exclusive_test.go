@@ -40,13 +40,13 @@ func TestBackupLabelStays(t *testing.T) {
 		label := filepath.Join(n.Host.DataDir, "backup_label")
 		n.Must(n.Host.MakeConfiguredDir(n.Host.DataDir, 0o700))
 		n.Must(n.Host.Account.Do(func() error { return os.WriteFile(label, []byte("BACKUP METHOD: "+tc.method+"\n"), 0o600) }))
-		n.Must(n.Host.ReplaceFile(filepath.Join(n.Host.DataDir, "PG_VERSION"), nil, 0o600))
+		n.Must(n.Host.ReplaceFile(filepath.Join(n.Host.DataDir, "PG_VERSION"), nil))
 		started := time.Now()
 		if tc.copied {
 			started = started.Add(-time.Hour)
 		}
 		if tc.died {
-			n.Must(n.Host.ReplaceFile(filepath.Join(n.Host.DataDir, "postmaster.pid"), fmt.Appendf(nil, "999999\n%s\n%d\n", n.Host.DataDir, started.Unix()), 0o600))
+			n.Must(n.Host.ReplaceFile(filepath.Join(n.Host.DataDir, "postmaster.pid"), fmt.Appendf(nil, "999999\n%s\n%d\n", n.Host.DataDir, started.Unix())))
 		}
 		if tc.restored {
 			n.Must(os.Chtimes(label, time.Time{}, time.Now().Add(-time.Hour)))

@@ -18,6 +18,7 @@ import (
 	"matriarch/internal/account"
 	"matriarch/internal/durable"
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/internal/errutil"
 )
 
 // Dir is the data directory of the server, together with the directories that lie beside it.
@@ -66,10 +67,7 @@ func resolveLinks(path string) (string, error) {
 		return real, err
 	}
 	if to, err := os.Readlink(path); err == nil {
-		if !filepath.IsAbs(to) {
-			to = filepath.Join(filepath.Dir(path), to)
-		}
-		return filepath.Clean(to), nil
+		return filepath.Clean(host.ResolvePath(filepath.Dir(path), to)), nil
 	}
 	dir, err := resolveLinks(filepath.Dir(path))
 	return filepath.Join(dir, filepath.Base(path)), err
@@ -193,7 +191,7 @@ func (d *Dir) ListParts(dir string) (out []Part, err error) {
 	err = d.host.Account.Do(func() error {
 		links := []string{filepath.Join(dir, host.WALDirName)}
 		entries, err := os.ReadDir(filepath.Join(dir, "pg_tblspc"))
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if errutil.IgnoreNotExist(err) != nil {
 			return err
 		}
 		for _, e := range entries {
@@ -208,10 +206,8 @@ func (d *Dir) ListParts(dir string) (out []Part, err error) {
 				continue
 			case err != nil:
 				return err
-			case !filepath.IsAbs(to):
-				to = filepath.Join(filepath.Dir(link), to)
 			}
-			out = append(out, Part{link, filepath.Clean(to)})
+			out = append(out, Part{link, filepath.Clean(host.ResolvePath(filepath.Dir(link), to))})
 		}
 		return nil
 	})
@@ -266,7 +262,7 @@ func movePart(p Part, to string, belongs func(fs.DirEntry) bool) error {
 		return err
 	}
 	next := p.Link + ".new"
-	if err := os.Remove(next); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := os.Remove(next); errutil.IgnoreNotExist(err) != nil {
 		return err
 	}
 	if err := os.Symlink(to, next); err != nil {
@@ -344,7 +340,7 @@ func (d *Dir) Discard(p Place, aside string) error {
 		if !IsManagedDir(o.Dir) || d.AnyPartIn(live, o.Dir) {
 			continue
 		}
-		if err := d.host.Account.Do(func() error { return os.RemoveAll(o.Dir) }); err != nil {
+		if err := d.host.RemoveAll(o.Dir); err != nil {
 			return err
 		}
 	}
@@ -354,7 +350,7 @@ func (d *Dir) Discard(p Place, aside string) error {
 // RemoveBeside removes a directory beside the data directory. It removes the contents with the rights of PostgreSQL's
 // account.
 func (d *Dir) RemoveBeside(p Place, path string) error {
-	left := d.host.Account.Do(func() error { return os.RemoveAll(path) })
+	left := d.host.RemoveAll(path)
 	err := d.doBeside(p, func() error { return os.Remove(path) })
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -371,7 +367,7 @@ func (d *Dir) CheckPartsNotShared() error {
 	}
 	for _, p := range all {
 		entries, err := d.host.Account.ReadDir(p.Dir)
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if errutil.IgnoreNotExist(err) != nil {
 			return fmt.Errorf("look for what else is in a tablespace's directory: %w", err)
 		}
 		if slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return IsManagedDir(e.Name()) }) {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/internal/errutil"
 )
 
 // Replace puts a finished copy in the place of the data directory. Once the swap is recorded it cannot be undone, and
@@ -147,7 +148,7 @@ func (d *Dir) MoveIn(tmp string) error {
 		return err
 	}
 	return d.doBeside(p, func() error {
-		if err := os.Remove(p.Path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := os.Remove(p.Path); errutil.IgnoreNotExist(err) != nil {
 			return err
 		}
 		return host.RenameDurably(tmp, p.Path)
@@ -171,7 +172,7 @@ func (d *Dir) RemoveScrap(all bool) error {
 		if filepath.Dir(path) == filepath.Dir(p.Path) {
 			err = d.RemoveBeside(p, path)
 		} else {
-			err = d.host.Account.Do(func() error { return os.RemoveAll(path) })
+			err = d.host.RemoveAll(path)
 		}
 		if err != nil {
 			return err
@@ -218,8 +219,11 @@ func (d *Dir) BeginClone(up host.Upstream, requestedSource string, prefix bool, 
 			n.Prefix = u.Kind == "clone" && u.Prefix && u.Epoch == up.Epoch
 		}
 		n.Lineage = rec.Lineage
-		rec.Unfinished = &host.Unfinished{Kind: "clone", Since: now, Prefix: n.Prefix, Epoch: up.Epoch, OldDataIntact: (u == nil || u.OldDataIntact) && d.host.HasData()}
-		if rec.Unfinished.RequestedSource = requestedSource; u != nil {
+		rec.Unfinished = &host.Unfinished{
+			Kind: "clone", Since: now, Prefix: n.Prefix, Epoch: up.Epoch, RequestedSource: requestedSource,
+			OldDataIntact: (u == nil || u.OldDataIntact) && d.host.HasData(),
+		}
+		if u != nil {
 			rec.Unfinished.Places = u.Places
 		}
 		rec.Scrap = l.Dirs()

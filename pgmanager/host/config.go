@@ -164,7 +164,7 @@ func (c Config) PrimaryConninfo(u Upstream) string {
 		"options": pgconf.Options(map[string]string{"wal_sender_timeout": "5s"}), "tcp_user_timeout": "3000",
 	}
 	if c.UsesCertificates(u.Security) {
-		maps.Copy(ci, c.TLSFilePaths().Link(epochPair(u.PassFile)))
+		maps.Copy(ci, c.TLSFilePaths().Link(keyPairAt(u.PassFile)))
 	}
 	if !c.UsesCertificates(u.Security) || u.Security.PasswordLinks() {
 		ci["passfile"] = u.PassFile

@@ -1,16 +1,16 @@
 package host
 
 import (
-	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"matriarch/fsm"
 	"matriarch/internal/account"
 	"matriarch/internal/durable"
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -43,7 +43,7 @@ func (c *Credentials) WriteCredential(e fsm.Epoch, how pgconf.Security) (string,
 	}
 	path := filepath.Join(c.host.PassDir(), e.Suffix())
 	if c.host.UsesCertificates(how) {
-		if err := c.copyPair(c.host.TLSFilePaths().Replication, epochPair(path)); err != nil {
+		if err := c.copyReplicationPair(path); err != nil {
 			return "", err
 		}
 	}
@@ -57,28 +57,30 @@ func (c *Credentials) WriteCredential(e fsm.Epoch, how pgconf.Security) (string,
 
 // DropCredentialsBelow durably removes the credentials of all epochs below e. No walreceiver that starts later can log
 // in for those epochs, even after a restart.
-func (c *Credentials) DropCredentialsBelow(e fsm.Epoch) error {
+func (c *Credentials) DropCredentialsBelow(e fsm.Epoch) (err error) {
+	defer errutil.WrapResult(&err, "drop credentials below epoch %s", e)
 	c.state.writeMu.Lock()
 	defer c.state.writeMu.Unlock()
-	entries, err := os.ReadDir(c.host.PassDir())
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
+	dir := c.host.PassDir()
+	entries, err := os.ReadDir(dir)
 	if err != nil {
-		return fmt.Errorf("drop credentials below epoch %s: %w", e, err)
+		return errutil.IgnoreNotExist(err)
 	}
 	for _, f := range entries {
-		var of fsm.Epoch
 		name := strings.TrimSuffix(strings.TrimSuffix(f.Name(), keySuffix), certSuffix)
-		n, _ := fmt.Sscanf(name, "e%d_%d", &of.Inc, &of.N)
-		if n != 2 || name != of.Suffix() || !of.Less(e) {
-			continue
-		}
-		if err := RemoveRunFile(filepath.Join(c.host.PassDir(), f.Name())); err != nil {
-			return fmt.Errorf("drop credentials below epoch %s: %w", e, err)
+		if of, ok := parseEpochSuffix(name); ok && of.Less(e) {
+			if err := RemoveRunFile(filepath.Join(dir, f.Name())); err != nil {
+				return err
+			}
 		}
 	}
-	return account.Own(func() error { return durable.SyncDir(c.host.PassDir()) })
+	return account.Own(func() error { return durable.SyncDir(dir) })
+}
+
+// parseEpochSuffix is the inverse of fsm.Epoch.Suffix.
+func parseEpochSuffix(name string) (e fsm.Epoch, ok bool) {
+	n, _ := fmt.Sscanf(name, "e%d_%d", &e.Inc, &e.N)
+	return e, n == 2 && name == e.Suffix()
 }
 
 // TLSFiles holds the certificates and keys of PostgreSQL's connections in PEM format. CRL may be empty.
@@ -95,15 +97,13 @@ func (c Config) tlsDir() string { return filepath.Join(c.RunDir, "tls") }
 
 // TLSFilePaths returns the paths of the files that InstallTLS writes. They exist only with Config.TLS.
 func (c Config) TLSFilePaths() *pgconf.TLS {
-	pair := func(name string) pgconf.KeyPair {
-		return pgconf.KeyPair{Cert: filepath.Join(c.tlsDir(), name+certSuffix), Key: filepath.Join(c.tlsDir(), name+keySuffix)}
-	}
+	dir := c.tlsDir() + "/"
 	t := &pgconf.TLS{
-		Server: pair("server"), Superuser: pair("superuser"), Replication: pair("replication"),
-		CAFile: filepath.Join(c.tlsDir(), "ca.crt"),
+		Server: keyPairAt(dir + "server"), Superuser: keyPairAt(dir + "superuser"),
+		Replication: keyPairAt(dir + "replication"), CAFile: dir + "ca.crt",
 	}
 	if !c.ForeignCA { // With a revocation list, OpenSSL would reject every CA that has none.
-		t.CRLFile = filepath.Join(c.tlsDir(), "ca.crl")
+		t.CRLFile = dir + "ca.crl"
 	}
 	return t
 }
@@ -123,32 +123,16 @@ func (c Config) UsesCertificates(s pgconf.Security) bool { return c.TLS && s.Cer
 // New outgoing connections use them at once, but a running server needs a reload. The credentials of the current epochs
 // get the new certificate too.
 func (c *Credentials) InstallTLS(f TLSFiles) (changed bool, err error) {
+	defer errutil.WrapResult(&err, "install certificates")
 	c.state.writeMu.Lock() // This must not restore a credential that a concurrent promise deletes.
 	defer c.state.writeMu.Unlock()
 	if err := c.host.MakeRunDirs(); err != nil {
-		return false, fmt.Errorf("install certificates: %w", err)
+		return false, err
 	}
-	t := c.host.TLSFilePaths()
-	for _, x := range []struct {
-		path string
-		pem  []byte
-	}{
-		// The CA comes first, and a key before its certificate. A concurrent reader finds a mismatch and retries.
-		{t.CAFile, f.CA},
-		{t.CRLFile, f.CRL},
-		{t.Server.Key, f.ServerKey},
-		{t.Server.Cert, f.ServerCert},
-		{t.Superuser.Key, f.SuperuserKey},
-		{t.Superuser.Cert, f.SuperuserCert},
-		{t.Replication.Key, f.ReplicationKey},
-		{t.Replication.Cert, f.ReplicationCert},
-	} {
-		if x.path == "" {
-			continue
-		}
-		one, err := c.host.UpdateRunFile(x.path, x.pem, PostgresOwned)
+	for _, x := range f.at(c.host.TLSFilePaths()) {
+		one, err := c.host.UpdateRunFile(x.path, *x.pem, PostgresOwned)
 		if err != nil {
-			return changed, fmt.Errorf("install certificates: %w", err)
+			return changed, err
 		}
 		changed = changed || one
 	}
@@ -158,49 +142,57 @@ func (c *Credentials) InstallTLS(f TLSFiles) (changed bool, err error) {
 // refreshCredentials gives the new certificate to the epochs that have one.
 func (c *Credentials) refreshCredentials() error {
 	entries, err := os.ReadDir(c.host.PassDir())
-	if err != nil {
-		return fmt.Errorf("install certificates: %w", err)
-	}
 	for _, e := range entries {
-		var of fsm.Epoch
-		if n, _ := fmt.Sscanf(e.Name(), "e%d_%d", &of.Inc, &of.N); n != 2 || e.Name() != of.Suffix()+certSuffix {
-			continue
-		}
-		if err := c.copyPair(c.host.TLSFilePaths().Replication,
-			epochPair(filepath.Join(c.host.PassDir(), of.Suffix()))); err != nil {
-			return fmt.Errorf("install certificates: %w", err)
+		name, isCert := strings.CutSuffix(e.Name(), certSuffix)
+		if _, isEpoch := parseEpochSuffix(name); isCert && isEpoch && err == nil {
+			err = c.copyReplicationPair(filepath.Join(c.host.PassDir(), name))
 		}
 	}
-	return nil
+	return err
 }
 
 // ReadTLS returns the installed certificates and keys. Missing files are not an error.
 func (c *Credentials) ReadTLS() (f TLSFiles, err error) {
-	t := c.host.TLSFilePaths()
-	for path, into := range map[string]*[]byte{
-		t.CAFile: &f.CA, t.CRLFile: &f.CRL, t.Server.Key: &f.ServerKey, t.Server.Cert: &f.ServerCert,
-		t.Superuser.Key:  &f.SuperuserKey,
-		t.Superuser.Cert: &f.SuperuserCert, t.Replication.Key: &f.ReplicationKey,
-		t.Replication.Cert: &f.ReplicationCert,
-	} {
-		if path == "" {
-			continue
-		}
-		if *into, err = c.host.Account.ReadFile(path, MaxConfSize); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	for _, x := range f.at(c.host.TLSFilePaths()) {
+		if *x.pem, err = c.host.ReadConfFile(x.path); errutil.IgnoreNotExist(err) != nil {
 			return f, fmt.Errorf("read the installed certificates: %w", err)
 		}
 	}
 	return f, nil
 }
 
-// epochPair returns the paths of the certificate and key that belong to the password file of an epoch.
-func epochPair(passFile string) pgconf.KeyPair {
-	return pgconf.KeyPair{Cert: passFile + certSuffix, Key: passFile + keySuffix}
+// tlsFile is the path of one field of TLSFiles.
+type tlsFile struct {
+	path string
+	pem  *[]byte
 }
 
-func (c *Credentials) copyPair(from, to pgconf.KeyPair) error {
+// at lists the files in the order in which they are written: the CA first, and a key before its certificate. A
+// concurrent reader finds a mismatch and retries.
+func (f *TLSFiles) at(t *pgconf.TLS) []tlsFile {
+	return slices.DeleteFunc([]tlsFile{
+		{t.CAFile, &f.CA},
+		{t.CRLFile, &f.CRL},
+		{t.Server.Key, &f.ServerKey},
+		{t.Server.Cert, &f.ServerCert},
+		{t.Superuser.Key, &f.SuperuserKey},
+		{t.Superuser.Cert, &f.SuperuserCert},
+		{t.Replication.Key, &f.ReplicationKey},
+		{t.Replication.Cert, &f.ReplicationCert},
+	}, func(x tlsFile) bool { return x.path == "" })
+}
+
+// keyPairAt returns the paths of a certificate and its key, given their path without a suffix. Those of an epoch lie
+// beside its password file.
+func keyPairAt(base string) pgconf.KeyPair {
+	return pgconf.KeyPair{Cert: base + certSuffix, Key: base + keySuffix}
+}
+
+// copyReplicationPair copies the replication certificate and its key beside the password file of an epoch.
+func (c *Credentials) copyReplicationPair(passFile string) error {
+	from, to := c.host.TLSFilePaths().Replication, keyPairAt(passFile)
 	for _, f := range []struct{ from, to string }{{from.Key, to.Key}, {from.Cert, to.Cert}} {
-		b, err := c.host.Account.ReadFile(f.from, MaxConfSize)
+		b, err := c.host.ReadConfFile(f.from)
 		if err != nil {
 			return fmt.Errorf("read the replication certificate: %w", err)
 		}

@@ -14,6 +14,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/account"
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -48,7 +49,7 @@ func (h *Host) CheckDataDir() error {
 	if _, err := h.Account.Stat(h.DataPath("PG_VERSION")); err != nil {
 		return fmt.Errorf("data directory %s holds no PostgreSQL cluster: %w", h.DataDir, err)
 	}
-	if major := h.dataMajor(); major != h.Tools.Version.Major() {
+	if major := h.MajorOf(h.DataDir); major != h.Tools.Version.Major() {
 		return fmt.Errorf("data directory %s is of PostgreSQL %d, the programs in %s are %s: name the right directory with --pg-bin",
 			h.DataDir, major, h.Tools.Dir, h.Tools.Version)
 	}
@@ -60,15 +61,17 @@ func (h *Host) HasStandbySignal() bool { return h.Exists(h.DataPath("standby.sig
 
 // WriteStandbySignal creates standby.signal in the data directory dir.
 func (h *Host) WriteStandbySignal(dir string) error {
-	_, err := h.replaceFileIfChanged(filepath.Join(dir, "standby.signal"), nil, 0o600)
-	return err
+	path := filepath.Join(dir, "standby.signal")
+	old, err := h.ReadConfFile(path)
+	if errutil.IgnoreNotExist(err) != nil || err == nil && len(old) == 0 {
+		return errutil.Wrap(err, "read %s", path)
+	}
+	return h.ReplaceFile(path, nil)
 }
-
-func (h *Host) dataMajor() int { return h.MajorOf(h.DataDir) }
 
 // MajorOf returns the major version of the data directory dir, or 0 if it cannot be read.
 func (h *Host) MajorOf(dir string) int {
-	b, err := h.Account.ReadFile(filepath.Join(dir, "PG_VERSION"), MaxSmallFileSize)
+	b, err := h.ReadSmallFile(filepath.Join(dir, "PG_VERSION"))
 	if err != nil {
 		return 0
 	}
@@ -83,13 +86,14 @@ func (h *Host) MajorOf(dir string) int {
 func (h *Host) ReadSystemID() (string, error) { return SystemIDOf(h.Account, h.DataDir) }
 
 // SystemIDOf reads the system identifier from the control file of the data directory dir.
-func SystemIDOf(as account.Account, dir string) (string, error) {
+func SystemIDOf(as account.Account, dir string) (_ string, err error) {
+	defer errutil.WrapResult(&err, "read the system identifier")
 	b, err := as.ReadFile(filepath.Join(dir, "global", "pg_control"), MaxSmallFileSize)
 	if err != nil {
-		return "", fmt.Errorf("read the system identifier: %w", err)
+		return "", err
 	}
 	if len(b) < 8 {
-		return "", fmt.Errorf("read the system identifier: %s/global/pg_control has %d bytes: restore or clone this data directory", dir, len(b))
+		return "", fmt.Errorf("%s/global/pg_control has %d bytes: restore or clone this data directory", dir, len(b))
 	}
 	return strconv.FormatUint(binary.NativeEndian.Uint64(b), 10), nil
 }
@@ -118,7 +122,7 @@ type controlCache struct {
 
 // ControlDataOf runs pg_controldata on the data directory dir.
 func (h *Host) ControlDataOf(ctx context.Context, dir string) (pgconf.ControlData, error) {
-	out, err := h.Run(ctx, Command{Name: "pg_controldata", Args: []string{"-D", dir}})
+	out, err := h.RunTool(ctx, "pg_controldata", "-D", dir)
 	if err != nil {
 		return pgconf.ControlData{}, err
 	}
@@ -132,8 +136,7 @@ func (h *Host) ReadShutdownState(ctx context.Context) (fsm.Timeline, fsm.LSN, bo
 	if err != nil {
 		return 0, 0, false, fmt.Errorf("read how the server ended: %w", err)
 	}
-	const asPrimary = "shut down"
-	return c.Timeline, c.Checkpoint, c.State == asPrimary, nil
+	return c.Timeline, c.Checkpoint, c.State == "shut down", nil
 }
 
 // WritesShutdownCheckpoint reports whether all sessions of a stopping primary have ended and the server is writing its
@@ -144,23 +147,24 @@ func (h *Host) WritesShutdownCheckpoint(ctx context.Context) bool {
 }
 
 // ReadBackupLabel returns one value from the backup_label of the data directory dir.
-func (h *Host) ReadBackupLabel(dir, key string) (string, error) {
-	b, err := h.Account.ReadFile(filepath.Join(dir, "backup_label"), MaxSmallFileSize)
+func (h *Host) ReadBackupLabel(dir, key string) (_ string, err error) {
+	defer errutil.WrapResult(&err, "read backup_label")
+	b, err := h.ReadSmallFile(filepath.Join(dir, "backup_label"))
 	if err != nil {
-		return "", fmt.Errorf("read backup_label: %w", err)
+		return "", err
 	}
 	for line := range strings.SplitSeq(string(b), "\n") {
 		if v, ok := strings.CutPrefix(line, key+": "); ok {
 			return strings.TrimSpace(v), nil
 		}
 	}
-	return "", fmt.Errorf("read backup_label: it does not name %s", key)
+	return "", fmt.Errorf("it does not name %s", key)
 }
 
 // ReadOrigins returns the replication origins in the last checkpoint of a data directory. If the file cannot be read,
 // PostgreSQL reports that when it starts.
 func (h *Host) ReadOrigins(dir string) []uint16 {
-	file, _ := h.Account.ReadFile(filepath.Join(dir, "pg_logical", "replorigin_checkpoint"), MaxConfSize)
+	file, _ := h.ReadConfFile(filepath.Join(dir, "pg_logical", "replorigin_checkpoint"))
 	return pgconf.ParseOriginCheckpoint(file)
 }
 

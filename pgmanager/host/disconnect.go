@@ -3,13 +3,14 @@ package host
 import (
 	"errors"
 	"fmt"
-	"io/fs"
 	"net/netip"
 	"os"
 	"slices"
 
 	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
+
+	"matriarch/pgmanager/internal/errutil"
 )
 
 // Disconnect shuts down the TCP connections from PostgreSQL's processes to these addresses, and returns their number.
@@ -24,10 +25,7 @@ func (pm *Postmaster) Disconnect(from []netip.AddrPort) (n int, err error) {
 		n, err = disconnect(postmaster, from)
 		return err
 	})
-	if err != nil {
-		return n, fmt.Errorf("close PostgreSQL's connections to %v: %w", from, err)
-	}
-	return n, nil
+	return n, errutil.Wrap(err, "close PostgreSQL's connections to %v", from)
 }
 
 func disconnect(parent int, from []netip.AddrPort) (n int, err error) {
@@ -63,9 +61,10 @@ func socketsTo(addrs []netip.AddrPort) (map[string]bool, error) {
 		return nil, err
 	}
 	found := map[string]bool{}
-	for _, table := range []func() (procfs.NetTCP, error){proc.NetTCP, proc.NetTCP6} { //nolint:staticcheck // netlink needs a kernel module
+	//nolint:staticcheck // Netlink, the suggested replacement, needs a kernel module.
+	for _, table := range []func() (procfs.NetTCP, error){proc.NetTCP, proc.NetTCP6} {
 		lines, err := table()
-		if err != nil && !errors.Is(err, fs.ErrNotExist) { // IPv6 may be off
+		if errutil.IgnoreNotExist(err) != nil { // IPv6 may be off
 			return nil, err
 		}
 		for _, l := range lines {

@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"slices"
 	"strings"
@@ -39,7 +40,7 @@ type Command struct {
 	Name         string
 	Args         []string
 	Env          []string
-	Stdin        string         // stdin
+	Stdin        string
 	CancelSignal syscall.Signal // ends a cancelled run; 0 means SIGINT, which lets the program clean up
 	OnLine       func(string)   // is called for every line of standard error
 	output       outputLimits   // The zero value means toolOutput.
@@ -63,6 +64,11 @@ func (h *Host) Run(ctx context.Context, t Command) ([]byte, error) {
 		return nil, fmt.Errorf("%s: %w: %s", t.Name, err, tail)
 	}
 	return out, nil
+}
+
+// RunTool is Run for a program that needs only arguments.
+func (h *Host) RunTool(ctx context.Context, name string, args ...string) ([]byte, error) {
+	return h.Run(ctx, Command{Name: name, Args: args})
 }
 
 // Execute runs a program as PostgreSQL's account. The program dies with the agent, so that it never works on a data
@@ -120,17 +126,17 @@ func (c *chunks) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
+// withheldVariable matches the environment variables, besides those of libpq, that PostgreSQL does not inherit.
+var withheldVariable = regexp.MustCompile(
+	`^(MATRIARCH|LISTEN_|LC_)|^(HOME|USER|LOGNAME|LANG|NOTIFY_SOCKET|WATCHDOG_USEC|WATCHDOG_PID|INVOCATION_ID)$`)
+
 // Environment returns the agent's environment without the variables that would change PostgreSQL's behaviour, or make
 // it report to systemd.
 func (h *Host) Environment() []string {
 	env := []string{"LC_ALL=C", "HOME=" + h.Account.Home, "USER=" + h.Account.Name, "LOGNAME=" + h.Account.Name}
 	for _, kv := range os.Environ() {
 		k, _, _ := strings.Cut(kv, "=")
-		switch {
-		case pgconf.ClientVariable(k), strings.HasPrefix(k, "MATRIARCH"), strings.HasPrefix(k,
-			"LISTEN_"), strings.HasPrefix(k, "LC_"):
-		case k == "HOME", k == "USER", k == "LOGNAME", k == "LANG", k == "NOTIFY_SOCKET", k == "WATCHDOG_USEC", k == "WATCHDOG_PID", k == "INVOCATION_ID":
-		default:
+		if !pgconf.ClientVariable(k) && !withheldVariable.MatchString(k) {
 			env = append(env, kv)
 		}
 	}
@@ -150,8 +156,6 @@ type TailWriter struct {
 	partial []byte
 	lines   []string
 }
-
-var _ io.Writer = (*TailWriter)(nil)
 
 func (w *TailWriter) Write(p []byte) (int, error) {
 	for rest := p; ; {
@@ -219,8 +223,8 @@ func (h *Host) RunProgram(ctx context.Context, argv, env []string, onLine func(l
 			onLine(line)
 		}
 	}}
-	t := Command{Args: argv[1:], Env: append([]string{"PATH=" + h.Tools.Dir + ":" + os.Getenv("PATH")}, env...), CancelSignal: syscall.SIGTERM}
-	t.output = programOutput
+	env = append([]string{"PATH=" + h.Tools.Dir + ":" + os.Getenv("PATH")}, env...)
+	t := Command{Args: argv[1:], Env: env, CancelSignal: syscall.SIGTERM, output: programOutput}
 	type result struct {
 		out []byte
 		err error

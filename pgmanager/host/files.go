@@ -15,6 +15,7 @@ import (
 
 	"matriarch/internal/account"
 	"matriarch/internal/durable"
+	"matriarch/pgmanager/internal/errutil"
 )
 
 // These limits, in bytes, apply when reading files that PostgreSQL's account can make as large as it likes.
@@ -23,21 +24,20 @@ const (
 	MaxSmallFileSize = 64 << 10 // postmaster.pid, backup_label and the like
 )
 
-// ReplaceFile atomically replaces a file in one of PostgreSQL's directories, with the rights of its account.
-func (h *Host) ReplaceFile(path string, content []byte, mode fs.FileMode) error {
-	return h.Account.Do(func() error { return writeAtomically(path, content, mode, nil) })
+// ReadConfFile reads a file of at most MaxConfSize bytes with the rights of PostgreSQL's account.
+func (h *Host) ReadConfFile(path string) ([]byte, error) {
+	return h.Account.ReadFile(path, MaxConfSize)
 }
 
-// replaceFileIfChanged is ReplaceFile for content that rarely changes.
-func (h *Host) replaceFileIfChanged(path string, content []byte, mode fs.FileMode) (changed bool, err error) {
-	old, err := h.Account.ReadFile(path, max(MaxConfSize, int64(len(content))))
-	if err == nil && bytes.Equal(old, content) {
-		return false, nil
-	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return false, fmt.Errorf("read %s: %w", path, err)
-	}
-	return true, h.ReplaceFile(path, content, mode)
+// ReadSmallFile reads a file of at most MaxSmallFileSize bytes with the rights of PostgreSQL's account.
+func (h *Host) ReadSmallFile(path string) ([]byte, error) {
+	return h.Account.ReadFile(path, MaxSmallFileSize)
+}
+
+// ReplaceFile atomically replaces a file in one of PostgreSQL's directories, with the rights of its account. Only that
+// account can read the file.
+func (h *Host) ReplaceFile(path string, content []byte) error {
+	return h.Account.Do(func() error { return writeAtomically(path, content, 0o600, nil) })
 }
 
 // writeAtomically durably replaces a file. If owner is not nil, it is called before the content is written.
@@ -76,18 +76,19 @@ func (h *Host) MakeConfiguredDir(path string, mode fs.FileMode) error {
 }
 
 // MakeDirWith is MakeDir with the rights under which the function by runs its argument.
-func (h *Host) MakeDirWith(by func(func() error) error, path string, mode fs.FileMode) error {
+func (h *Host) MakeDirWith(by func(func() error) error, path string, mode fs.FileMode) (err error) {
+	defer errutil.WrapResult(&err, "create directory %s", path)
 	st, err := h.Account.Stat(path)
 	switch {
 	case err == nil && st.IsDir():
 		return nil
 	case err == nil:
-		return fmt.Errorf("create directory %s: a file is in its place", path)
+		return errors.New("a file is in its place")
 	case !errors.Is(err, fs.ErrNotExist):
-		return fmt.Errorf("create directory %s: %w", path, err)
+		return err
 	}
 	parent := filepath.Dir(path)
-	err = by(func() error {
+	return by(func() error {
 		if err := account.Passage(parent); err != nil {
 			return err
 		}
@@ -104,10 +105,6 @@ func (h *Host) MakeDirWith(by func(func() error) error, path string, mode fs.Fil
 		}
 		return durable.SyncDir(parent)
 	})
-	if err != nil {
-		return fmt.Errorf("create directory %s: %w", path, err)
-	}
-	return nil
 }
 
 // Exists reports whether PostgreSQL's account finds a file at path.
@@ -119,10 +116,7 @@ func (h *Host) Exists(path string) bool {
 // IsEmptyDir reports whether a directory is empty or missing.
 func IsEmptyDir(as account.Account, dir string) (bool, error) {
 	entries, err := as.ReadDir(dir)
-	if errors.Is(err, fs.ErrNotExist) {
-		return true, nil
-	}
-	if err != nil {
+	if errutil.IgnoreNotExist(err) != nil {
 		return false, fmt.Errorf("look into the data directory: %w", err)
 	}
 	return len(entries) == 0, nil
@@ -131,7 +125,7 @@ func IsEmptyDir(as account.Account, dir string) (bool, error) {
 // EditFile rewrites one of the user's files, following symbolic links. It uses the rights of PostgreSQL's account,
 // because that account can change where the path leads.
 func (h *Host) EditFile(path string, change func([]byte) []byte) (changed bool, err error) {
-	old, err := h.Account.ReadFile(path, MaxConfSize)
+	old, err := h.ReadConfFile(path)
 	if err != nil {
 		return false, fmt.Errorf("edit %s: %w", path, err)
 	}
@@ -161,12 +155,12 @@ func (h *Host) EditFile(path string, change func([]byte) []byte) (changed bool, 
 
 // RemoveFile removes a file with the rights of PostgreSQL's account. A missing file is not an error.
 func (h *Host) RemoveFile(path string) error {
-	return h.Account.Do(func() error {
-		if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return err
-		}
-		return nil
-	})
+	return h.Account.Do(func() error { return errutil.IgnoreNotExist(os.Remove(path)) })
+}
+
+// RemoveAll removes a directory and its contents with the rights of PostgreSQL's account.
+func (h *Host) RemoveAll(path string) error {
+	return h.Account.Do(func() error { return os.RemoveAll(path) })
 }
 
 // CheckWritable returns an error unless PostgreSQL's account can create a file in dir.
@@ -206,3 +200,11 @@ func Inode(st fs.FileInfo) uint64 { return st.Sys().(*syscall.Stat_t).Ino }
 
 // Timestamp formats a time in UTC for the name of a directory. Milliseconds keep consecutive names distinct.
 func Timestamp(t time.Time) string { return t.UTC().Format("20060102T150405.000Z") }
+
+// ResolvePath returns path if it is absolute, and otherwise joins it to dir.
+func ResolvePath(dir, path string) string {
+	if filepath.IsAbs(path) {
+		return path
+	}
+	return filepath.Join(dir, path)
+}

@@ -36,7 +36,7 @@ func (s *StateStore) FlushFilePath() string { return filepath.Join(s.host.RunDir
 func (s *StateStore) applyFlushUpdate(l *LocalState) {
 	s.flush.load.Do(func() {
 		var saved FlushUpdate
-		if b, err := ReadRunFile(s.FlushFilePath()); err == nil && json.Unmarshal(b, &saved) == nil {
+		if ReadRunJSON(s.FlushFilePath(), &saved) == nil {
 			s.flush.latest.Store(&saved)
 		}
 	})
@@ -57,7 +57,8 @@ func (s *StateStore) SaveFlushUpdate(u FlushUpdate) error {
 		_, err = f.WriteAt(text, 0)
 		return err
 	}
-	if err := s.host.WriteRunFile(s.FlushFilePath(), text, AgentOnly); err != nil { // A new file cannot be a link to another one.
+	// A new file cannot be a link to another one.
+	if err := s.host.WriteRunFile(s.FlushFilePath(), text, AgentOnly); err != nil {
 		return err
 	}
 	return account.Own(func() (err error) {

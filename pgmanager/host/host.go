@@ -24,11 +24,16 @@ type Host struct {
 	cachedControl   atomic.Pointer[controlCache]
 }
 
-// New finds the OS account and PostgreSQL's programs for a valid configuration. It changes nothing.
+// New finds the OS account and PostgreSQL's programs for a valid configuration. It changes nothing. As root, it refuses
+// a run directory of another account, which could forge the files there.
 func New(cfg Config, log *slog.Logger) (*Host, error) {
 	as, err := AccountFor(cfg.User, cfg.DataDir)
 	if err != nil {
 		return nil, err
+	}
+	if st, err := os.Lstat(cfg.RunDir); err == nil && os.Geteuid() == 0 && account.Owner(st) != 0 {
+		return nil, fmt.Errorf("directory %s belongs to uid %d, and root would trust its files: check them, then "+
+			"chown -R root %[1]s, or start matriarch as their owner", cfg.RunDir, account.Owner(st))
 	}
 	record, err := ReadAdoptionRecord(cfg)
 	if err != nil {
@@ -38,7 +43,7 @@ func New(cfg Config, log *slog.Logger) (*Host, error) {
 	cfg.ConfigFile = cmp.Or(cfg.ConfigFile, record.ConfigFile, cfg.DataPath("postgresql.conf"))
 	h := &Host{Config: cfg, Account: as, Log: log}
 	h.Postmaster = NewPostmaster(h)
-	if h.Tools, err = findToolsFor(as, cfg.BinDir, h.dataMajor()); err != nil {
+	if h.Tools, err = findToolsFor(as, cfg.BinDir, h.MajorOf(h.DataDir)); err != nil {
 		return nil, err
 	}
 	return h, nil
@@ -53,7 +58,7 @@ func AccountFor(name, dataDir string) (a account.Account, err error) {
 	case os.Geteuid() != 0:
 		a, err = account.Current()
 	default:
-		if uid, ok := controllingUID(dataDir); ok {
+		if uid, failed := account.Decides(dataDir); failed == nil && uid != 0 && uid != account.Others {
 			a, err = account.Numbered(uid)
 		} else {
 			a, err = account.Named("postgres")
@@ -70,9 +75,4 @@ func AccountFor(name, dataDir string) (a account.Account, err error) {
 			a.Name)
 	}
 	return a, nil
-}
-
-func controllingUID(path string) (uid uint32, ok bool) {
-	uid, err := account.Decides(path)
-	return uid, err == nil && uid != 0 && uid != account.Others
 }

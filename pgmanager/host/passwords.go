@@ -50,10 +50,9 @@ func (s *Sessions) WritePassFile(up Upstream, role string) (env []string, done f
 	if s.Host.UsesCertificates(up.Security) && !up.Security.PasswordLinks() && role != pgconf.ManagerRole {
 		return nil, func() {}, nil
 	}
-	text := pgconf.PassfileLine(s.Host.ReplicationUser, s.Passwords().Replication) +
-		pgconf.PassfileLine(s.Host.Superuser, s.Passwords().Superuser) + pgconf.PassfileLine(pgconf.ManagerRole,
-		s.Passwords().Superuser)
-	path, done, err := s.Host.WriteSecretFile(text)
+	pw := s.Passwords()
+	path, done, err := s.Host.WriteSecretFile(pgconf.PassfileLine(s.Host.ReplicationUser, pw.Replication) +
+		pgconf.PassfileLine(s.Host.Superuser, pw.Superuser) + pgconf.PassfileLine(pgconf.ManagerRole, pw.Superuser))
 	return []string{"PGPASSFILE=" + path}, done, err
 }
 

@@ -15,6 +15,7 @@ import (
 	"syscall"
 	"time"
 
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -84,7 +85,7 @@ func (pm *Postmaster) ReleaseStaleLocks() error {
 
 // releaseStaleLock releases one lock file. If dataDir is empty, the file names the data directory of its holder.
 func (pm *Postmaster) releaseStaleLock(path, dataDir string) error {
-	b, err := pm.host.Account.ReadFile(path, MaxSmallFileSize)
+	b, err := pm.host.ReadSmallFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -97,7 +98,7 @@ func (pm *Postmaster) releaseStaleLock(path, dataDir string) error {
 	}
 	_, rest, _ := strings.Cut(string(b), "\n")
 	pm.host.Log.Info("releasing the stale lock file of an earlier server", "path", path, "pid", p.PID)
-	if err := pm.host.ReplaceFile(path, []byte(strconv.Itoa(noProcess)+"\n"+rest), 0o600); err != nil {
+	if err := pm.host.ReplaceFile(path, []byte(strconv.Itoa(noProcess)+"\n"+rest)); err != nil {
 		return fmt.Errorf("free the lock of the last start: %w", err)
 	}
 	return nil
@@ -130,25 +131,23 @@ func (pm *Postmaster) EndSenders(ctx context.Context) error { return pm.endChild
 
 // endChildren terminates the postmaster's children of one kind until none is left. It repeats the signal, because after
 // the first one a walsender with a full socket waits to send its error message.
-func (pm *Postmaster) endChildren(ctx context.Context, kind string) error {
+func (pm *Postmaster) endChildren(ctx context.Context, kind string) (err error) {
+	defer errutil.WrapResult(&err, "end the %s", kind)
 	tick := time.NewTicker(endPoll)
 	defer tick.Stop()
 	for {
 		pids, err := pm.FindChildren(kind)
-		if err != nil {
-			return fmt.Errorf("end the %s: %w", kind, err)
-		}
-		if len(pids) == 0 {
-			return nil
+		if err != nil || len(pids) == 0 {
+			return err
 		}
 		for _, pid := range pids {
 			if err := terminate(pid, kind); err != nil {
-				return fmt.Errorf("end the %s: %w", kind, err)
+				return err
 			}
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("end the %s: process %v is still there: %w", kind, pids, context.Cause(ctx))
+			return fmt.Errorf("process %v is still there: %w", pids, context.Cause(ctx))
 		case <-tick.C:
 		}
 	}
@@ -239,7 +238,7 @@ func (pm *Postmaster) SignalReload() error {
 
 // ReadPidFile reads postmaster.pid in the data directory dir.
 func (pm *Postmaster) ReadPidFile(dir string) (pgconf.PidFile, error) {
-	b, err := pm.host.Account.ReadFile(filepath.Join(dir, "postmaster.pid"), MaxSmallFileSize)
+	b, err := pm.host.ReadSmallFile(filepath.Join(dir, "postmaster.pid"))
 	if err != nil {
 		return pgconf.PidFile{}, err
 	}

@@ -14,6 +14,7 @@ import (
 
 	"matriarch/internal/account"
 	"matriarch/internal/durable"
+	"matriarch/pgmanager/internal/errutil"
 )
 
 // FileAccess says who may read a file in the run directory. Only the agent writes there, so the files can be trusted.
@@ -49,7 +50,7 @@ func (h *Host) WriteRunFile(path string, content []byte, who FileAccess) error {
 func (h *Host) UpdateRunFile(path string, content []byte, who FileAccess) (changed bool, err error) {
 	uid, _, mode := modeFor(h, who)
 	if st, err := os.Lstat(path); err == nil && st.Mode() == mode && account.Owner(st) == uid {
-		old, err := h.Account.ReadFile(path, MaxConfSize)
+		old, err := h.ReadConfFile(path)
 		if err == nil && bytes.Equal(old, content) {
 			return false, nil
 		}
@@ -71,11 +72,34 @@ func ReadRunFile(path string) (b []byte, err error) {
 
 // RemoveRunFile removes a file from the run directory. A missing file is not an error.
 func RemoveRunFile(path string) error {
-	err := account.Own(func() error { return os.Remove(path) })
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
+	return errutil.IgnoreNotExist(account.Own(func() error { return os.Remove(path) }))
+}
+
+// ReadRunJSON decodes a file in the run directory. The error wraps fs.ErrNotExist if the file is missing.
+func ReadRunJSON(path string, into any) error {
+	b, err := ReadRunFile(path)
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(b, into)
+}
+
+// UpdateRunJSON is UpdateRunFile for the JSON form of a value.
+func (h *Host) UpdateRunJSON(path string, value any, who FileAccess) error {
+	b, err := json.Marshal(value)
+	if err == nil {
+		_, err = h.UpdateRunFile(path, b, who)
 	}
 	return err
+}
+
+// writeRecord durably writes a record that only the agent can read. It creates the run directory if necessary.
+func (h *Host) writeRecord(path string, record any) error {
+	b, err := json.MarshalIndent(record, "", "  ")
+	if err := errors.Join(err, h.MakeRunDir(h.RunDir)); err != nil {
+		return err
+	}
+	return h.WriteRunFile(path, append(b, '\n'), AgentOnly)
 }
 
 // MakeRunDirs creates the directories of the managed files, the socket and the server log.
@@ -100,10 +124,7 @@ func (h *Host) MakeRunDir(path string) error {
 		}
 		return errors.Join(giveDirToRoot(path), durable.SyncDir(filepath.Dir(path)))
 	})
-	if err != nil {
-		return fmt.Errorf("create directory %s: %w", path, err)
-	}
-	return nil
+	return errutil.Wrap(err, "create directory %s", path)
 }
 
 // giveDirToRoot makes root the owner of a directory. It does nothing unless the agent runs as root.
@@ -144,33 +165,14 @@ func AdoptionRecordFile(c Config) string { return filepath.Join(c.RunDir, "adopt
 
 // ReadAdoptionRecord returns the saved record, or an empty one if there is none.
 func ReadAdoptionRecord(c Config) (a AdoptionRecord, err error) {
-	b, err := ReadRunFile(AdoptionRecordFile(c))
-	if errors.Is(err, fs.ErrNotExist) {
-		return a, nil
-	}
-	if err == nil {
-		err = json.Unmarshal(b, &a)
-	}
-	if err != nil {
-		return a, fmt.Errorf("read the record of the adopted server %s: %w", AdoptionRecordFile(c), err)
-	}
-	return a, nil
+	err = errutil.IgnoreNotExist(ReadRunJSON(AdoptionRecordFile(c), &a))
+	return a, errutil.Wrap(err, "read the record of the adopted server %s", AdoptionRecordFile(c))
 }
 
 // WriteAdoptionRecord durably saves the record.
 func (h *Host) WriteAdoptionRecord(a AdoptionRecord) error {
-	b, err := json.MarshalIndent(a, "", "  ")
-	if err != nil {
-		return fmt.Errorf("encode the record of the adopted server: %w", err)
-	}
-	if err := h.MakeRunDir(h.RunDir); err != nil {
-		return err
-	}
-	return h.WriteRunFile(AdoptionRecordFile(h.Config), append(b, '\n'), AgentOnly)
+	return h.writeRecord(AdoptionRecordFile(h.Config), a)
 }
-
-// RemoveAdoptionRecord removes the saved record.
-func (h *Host) RemoveAdoptionRecord() error { return RemoveRunFile(AdoptionRecordFile(h.Config)) }
 
 // Location holds the directories and the address with which a server was started. A restarted agent takes them from a
 // record that only root can write. The postmaster's command line has the same values, but PostgreSQL's account can
@@ -186,23 +188,13 @@ func locationFile(runDir string) string { return filepath.Join(runDir, "location
 
 // RecordLocation stores the location of the server that is about to start.
 func (h *Host) RecordLocation() error {
-	record, err := json.Marshal(Location{h.DataDir, h.SocketDir, h.ListenAddresses, h.Port})
-	if err == nil {
-		_, err = h.UpdateRunFile(locationFile(h.RunDir), record, PostgresReadable)
-	}
-	return err
+	at := Location{h.DataDir, h.SocketDir, h.ListenAddresses, h.Port}
+	return h.UpdateRunJSON(locationFile(h.RunDir), at, PostgresReadable)
 }
 
-// ReadLocation returns the location of the last server that Prepare prepared. runDir is Config.RunDir. The error
-// wraps fs.ErrNotExist if there has been no such server.
-func ReadLocation(runDir string) (Location, error) {
-	var at Location
-	record, err := ReadRunFile(locationFile(runDir))
-	if err == nil {
-		err = json.Unmarshal(record, &at)
-	}
-	if err != nil {
-		return Location{}, fmt.Errorf("read the location of the running server: %w", err)
-	}
-	return at, nil
+// ReadLocation returns the location that RecordLocation has stored in a run directory. The error wraps fs.ErrNotExist
+// if no server has been started.
+func ReadLocation(runDir string) (at Location, err error) {
+	err = ReadRunJSON(locationFile(runDir), &at)
+	return at, errutil.Wrap(err, "read the location of the running server")
 }

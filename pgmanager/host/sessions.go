@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -18,6 +19,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn/ctxwatch"
 
 	"matriarch/internal/pgsql"
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -46,32 +48,39 @@ const MaintenanceDB = "postgres"
 
 const connectTimeout = 3 * time.Second
 
-// Connect opens a session as superuser through the Unix socket. The caller closes it.
-func (s *Sessions) Connect(ctx context.Context) (*pgx.Conn, error) {
-	return s.ConnectWith(ctx, func(*pgx.ConnConfig) {})
-}
-
-// ConnectToDatabase is Connect for a database of the caller's choice.
-func (s *Sessions) ConnectToDatabase(ctx context.Context, database string) (*pgx.Conn, error) {
-	return s.ConnectWith(ctx, func(cfg *pgx.ConnConfig) { cfg.Database = database })
-}
-
-// ConnectWith opens a session on the local server, with a configuration that edit adjusts. If the Unix socket was
-// removed or replaced, it connects over TCP.
-func (s *Sessions) ConnectWith(ctx context.Context, edit func(*pgx.ConnConfig)) (*pgx.Conn, error) {
-	c, err := s.ConnectToWith(ctx, Upstream{Host: s.Host.SocketDir, Port: s.Host.Port}, edit)
+// Connect opens a session as superuser through the Unix socket, with a configuration that the edits adjust. If the
+// socket was removed or replaced, it connects over TCP. The caller closes the session.
+func (s *Sessions) Connect(ctx context.Context, edits ...func(*pgx.ConnConfig)) (*pgx.Conn, error) {
+	c, err := s.ConnectTo(ctx, Upstream{Host: s.Host.SocketDir, Port: s.Host.Port}, edits...)
 	if !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fs.ErrPermission) && !errors.Is(err, syscall.ECONNREFUSED) {
 		return c, err
 	}
-	c, second := s.ConnectToWith(ctx, Upstream{Host: s.Host.Address, Port: s.Host.Port, Security: pgconf.Both},
-		func(cfg *pgx.ConnConfig) {
-			cfg.Host = s.Host.loopbackAddress() // The certificate is still checked against the node's address.
-			edit(cfg)
-		})
+	// The certificate is still checked against the node's address.
+	edits = append(slices.Clip(edits), func(cfg *pgx.ConnConfig) { cfg.Host = s.Host.loopbackAddress() })
+	c, second := s.ConnectTo(ctx, Upstream{Host: s.Host.Address, Port: s.Host.Port, Security: pgconf.Both}, edits...)
 	if second != nil {
 		return nil, err
 	}
 	return c, nil
+}
+
+// ConnectTo is Connect for another server. Its commits do not wait for standbys: the next primary repeats whatever
+// Matriarch writes, and a wait would block Matriarch exactly when it is needed.
+func (s *Sessions) ConnectTo(ctx context.Context, to Upstream, edits ...func(*pgx.ConnConfig)) (*pgx.Conn, error) {
+	cfg, err := s.connConfig(to)
+	if err != nil {
+		return nil, err
+	}
+	for _, edit := range edits {
+		edit(cfg)
+	}
+	c, err := s.login(ctx, cfg)
+	return c, errutil.Wrap(err, "connect to PostgreSQL at %s port %d", to.Host, to.Port)
+}
+
+// ConnectToDatabase is Connect for a database of the caller's choice.
+func (s *Sessions) ConnectToDatabase(ctx context.Context, database string) (*pgx.Conn, error) {
+	return s.Connect(ctx, func(cfg *pgx.ConnConfig) { cfg.Database = database })
 }
 
 // loopbackAddress returns an address at which only this host's server can answer.
@@ -84,26 +93,6 @@ func (c Config) loopbackAddress() string {
 		return "::1"
 	}
 	return first
-}
-
-// ConnectTo opens a superuser session on another server. Its commits do not wait for standbys: the next primary repeats
-// whatever Matriarch writes, and a wait would block Matriarch exactly when it is needed.
-func (s *Sessions) ConnectTo(ctx context.Context, to Upstream) (*pgx.Conn, error) {
-	return s.ConnectToWith(ctx, to, func(*pgx.ConnConfig) {})
-}
-
-// ConnectToWith is ConnectTo with a configuration that edit adjusts.
-func (s *Sessions) ConnectToWith(ctx context.Context, to Upstream, edit func(*pgx.ConnConfig)) (*pgx.Conn, error) {
-	cfg, err := s.connConfig(to)
-	if err != nil {
-		return nil, err
-	}
-	edit(cfg)
-	c, err := s.login(ctx, cfg)
-	if err != nil {
-		return nil, fmt.Errorf("connect to PostgreSQL at %s port %d: %w", to.Host, to.Port, err)
-	}
-	return c, nil
 }
 
 const (
@@ -214,15 +203,19 @@ const WarnedKey = "warned"
 // WithConn runs f in a session that nothing else uses meanwhile. An error is prefixed with what.
 func (s *Sessions) WithConn(ctx context.Context, what string, f func(*pgx.Conn) error) error {
 	c, giveBack, err := s.Borrow(ctx)
-	if err != nil {
-		return fmt.Errorf("%s: %w", what, err)
+	if err == nil {
+		err = f(c)
+		giveBack(err)
 	}
-	err = f(c)
-	giveBack(err)
-	if err != nil {
-		return fmt.Errorf("%s: %w", what, err)
-	}
-	return nil
+	return errutil.Wrap(err, "%s", what)
+}
+
+// Exec is WithConn for one statement whose result is not needed.
+func (s *Sessions) Exec(ctx context.Context, what, sql string, args ...any) error {
+	return s.WithConn(ctx, what, func(c *pgx.Conn) error {
+		_, err := c.Exec(ctx, sql, args...)
+		return err
+	})
 }
 
 // spareSession is an idle session that is kept for the next caller. During a change of primary, clients wait for every
@@ -359,14 +352,11 @@ func (s *MonitoringSession) Drop() {
 // InDatabase runs f in a new session in the given database. An error is prefixed with what.
 func (s *Sessions) InDatabase(ctx context.Context, what, database string, f func(*pgx.Conn) error) error {
 	c, err := s.ConnectToDatabase(ctx, database)
-	if err != nil {
-		return fmt.Errorf("%s: %w", what, err)
+	if err == nil {
+		defer pgsql.Close(c)
+		err = f(c)
 	}
-	defer pgsql.Close(c)
-	if err := f(c); err != nil {
-		return fmt.Errorf("%s: %w", what, err)
-	}
-	return nil
+	return errutil.Wrap(err, "%s", what)
 }
 
 // SessionSettings returns the settings of Matriarch's sessions, which override those of the server and of its roles.
@@ -376,3 +366,8 @@ func (h *Host) SessionSettings(app string) map[string]string {
 		"citus.enable_ddl_propagation": "off", // Citus may be in MaintenanceDB, and every group makes its own roles
 	})
 }
+
+// CurrentTimelineSQL is an SQL expression for the timeline that a primary writes, and 0 on a standby. The first 32 bits
+// of a segment's name are its timeline.
+const CurrentTimelineSQL = `CASE WHEN pg_is_in_recovery() THEN 0
+	ELSE ('x' || pg_walfile_name(pg_current_wal_insert_lsn()))::bit(32)::int8 END`

@@ -31,7 +31,7 @@ import (
 // harm runs statements as another superuser, in another database than the manager's.
 func harm(n *pgtest.Node, statements ...string) {
 	n.T.Helper()
-	c, err := n.Sessions.ConnectWith(n.Ctx(), func(cfg *pgx.ConnConfig) {
+	c, err := n.Sessions.Connect(n.Ctx(), func(cfg *pgx.ConnConfig) {
 		cfg.User, cfg.Password, cfg.Database = pgconf.ManagerRole, n.Host.SuperuserPassword, host.FallbackDB
 	})
 	n.Must(err)
@@ -232,7 +232,7 @@ func TestAccountsOfTheHost(t *testing.T) {
 	p := pgtest.Primary(t, func(c *host.Config) { c.HBA = []string{"local all app peer map=mine", "local all all peer"} })
 	p.SQL("CREATE ROLE app LOGIN")
 	p.SQL("CREATE ROLE nobody LOGIN")
-	p.Must(p.Host.ReplaceFile(filepath.Join(p.Host.DataDir, "pg_ident.conf"), []byte("broken\nmine nobody app\n"), 0o600))
+	p.Must(p.Host.ReplaceFile(filepath.Join(p.Host.DataDir, "pg_ident.conf"), []byte("broken\nmine nobody app\n")))
 	_, err := p.Server.Maintain(p.Ctx(), true)
 	p.Must(err)
 	p.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})

@@ -166,14 +166,7 @@ func (s *StateStore) Update(f func(*LocalState) error) error {
 		return err
 	}
 	l.Revision = rand.Text()
-	b, err := json.MarshalIndent(l, "", "  ")
-	if err != nil {
-		return fmt.Errorf("encode the local record: %w", err)
-	}
-	if err := s.host.MakeRunDir(s.host.RunDir); err != nil {
-		return err
-	}
-	return s.host.WriteRunFile(s.Path(), append(b, '\n'), AgentOnly)
+	return s.host.writeRecord(s.Path(), l)
 }
 
 // Promise durably rules out every epoch below e. It is idempotent, and returns ErrPromised if e is below the promise.
@@ -240,7 +233,8 @@ func (s *StateStore) MarkFinished(systemID string, lineage map[fsm.Timeline]fsm.
 			l.RestoredCopy, l.InstalledRestore = "", u.Swap.Restore
 		}
 		l.Lineage = lineage
-		l.SystemID, l.Unfinished, l.ReadySlots, l.Checkpoint, l.IsOlderCopy, l.OlderCopyID = systemID, nil, nil, 0, false, ""
+		l.SystemID, l.Unfinished, l.ReadySlots = systemID, nil, nil
+		l.Checkpoint, l.IsOlderCopy, l.OlderCopyID = 0, false, ""
 		l.Directory, l.Flushed = "", FlushRecord{}
 		return nil
 	})

@@ -131,7 +131,8 @@ func inspectTools(as account.Account, dir string) (Tools, error) {
 		return Tools{}, fmt.Errorf("%w: %s lacks %s: install the server package of the same version, or name another directory with --pg-bin",
 			ErrNoPostgres, dir, strings.Join(missing, ", "))
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second) //nolint:forbidigo // bounds a program that only prints its version
+	//nolint:forbidigo // The program only prints its version.
+	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, filepath.Join(dir, "postgres"), "--version")
 	cmd.Dir, cmd.Env, cmd.SysProcAttr = "/", as.Environment(), as.ProcessAttributes()

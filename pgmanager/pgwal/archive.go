@@ -1,9 +1,7 @@
 package pgwal
 
 import (
-	"errors"
 	"fmt"
-	"io/fs"
 	"net"
 	"os"
 	"path/filepath"
@@ -11,6 +9,8 @@ import (
 	"strings"
 	"time"
 
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -31,31 +31,27 @@ type Unarchived struct {
 func (d *Dir) Unarchived() (u Unarchived, err error) {
 	dir := d.host.WALPath(StatusDir)
 	entries, err := d.host.Account.ReadDir(dir)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if errutil.IgnoreNotExist(err) != nil {
 		return u, fmt.Errorf("look for WAL that waits for the archive: %w", err)
 	}
+	var histories []string
 	for _, e := range entries {
 		name, waits := strings.CutSuffix(e.Name(), ReadySuffix)
 		if !waits {
 			continue
 		}
-		u.Names = append(u.Names, name)
+		if _, isHistory := pgconf.ParseHistoryName(name); isHistory {
+			histories = append(histories, name)
+		} else {
+			u.Names = append(u.Names, name)
+		}
 		if st, err := d.host.Account.Stat(filepath.Join(dir, e.Name())); err == nil &&
 			(u.Oldest.IsZero() || st.ModTime().Before(u.Oldest)) {
 			u.Oldest = st.ModTime()
 		}
 	}
-	slices.SortStableFunc(u.Names, func(a, b string) int { // histories first
-		_, isHistoryA := pgconf.ParseHistoryName(a)
-		_, isHistoryB := pgconf.ParseHistoryName(b)
-		switch {
-		case isHistoryA && !isHistoryB:
-			return -1
-		case isHistoryB && !isHistoryA:
-			return 1
-		}
-		return strings.Compare(a, b)
-	})
+	slices.Sort(u.Names) // The suffix has affected the order of the entries.
+	u.Names = append(histories, u.Names...)
 	return u, nil
 }
 
@@ -66,16 +62,13 @@ func (d *Dir) MarkArchived(names []string) error {
 	err := d.host.Account.Do(func() error {
 		for _, name := range names {
 			err := os.Rename(filepath.Join(dir, name+ReadySuffix), filepath.Join(dir, name+DoneSuffix))
-			if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			if errutil.IgnoreNotExist(err) != nil {
 				return err
 			}
 		}
 		return nil
 	})
-	if err != nil {
-		return fmt.Errorf("note what the archive has: %w", err)
-	}
-	return nil
+	return errutil.Wrap(err, "note what the archive has")
 }
 
 // MarkReady marks segments without an archive status as ready, if wanted accepts them. When a timeline ends exactly at
@@ -91,7 +84,7 @@ func (d *Dir) MarkReady(wanted func(name string) bool) error {
 		if e.IsDir() || !wanted(e.Name()) || d.host.Exists(status+ReadySuffix) || d.host.Exists(status+DoneSuffix) {
 			continue
 		}
-		if err := d.host.ReplaceFile(status+ReadySuffix, nil, 0o600); err != nil {
+		if err := d.host.ReplaceFile(status+ReadySuffix, nil); err != nil {
 			return err
 		}
 	}
@@ -103,10 +96,7 @@ func (d *Dir) ResolvePath(path string) (string, error) { return ResolveWithin(d.
 
 // ResolveWithin returns the absolute form of a path relative to dir, or an error if the path leaves dir.
 func ResolveWithin(dir, path string) (string, error) {
-	full := path
-	if !filepath.IsAbs(path) {
-		full = filepath.Join(dir, path)
-	}
+	full := host.ResolvePath(dir, path)
 	if rel, err := filepath.Rel(dir, full); err != nil || !filepath.IsLocal(rel) {
 		return "", fmt.Errorf("%s does not lie in %s", path, dir)
 	}
@@ -120,7 +110,7 @@ func (d *Dir) Listen(path string) (l net.Listener, err error) {
 	}
 	err = d.host.Account.Do(func() error {
 		// A killed agent leaves its socket behind.
-		if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := os.Remove(path); errutil.IgnoreNotExist(err) != nil {
 			return err
 		}
 		u, err := net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})

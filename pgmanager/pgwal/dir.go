@@ -41,7 +41,7 @@ func (d *Dir) FilePath(name string) (path string, written time.Time) {
 
 // ReadHistory returns the ancestry of a timeline. Without a history file the ancestry is empty.
 func (d *Dir) ReadHistory(tl fsm.Timeline) (pgconf.History, error) {
-	b, err := d.host.Account.ReadFile(d.host.WALPath(pgconf.HistoryName(tl)), host.MaxConfSize)
+	b, err := d.host.ReadConfFile(d.host.WALPath(pgconf.HistoryName(tl)))
 	if errors.Is(err, os.ErrNotExist) {
 		return pgconf.History{Timeline: tl}, nil
 	}
@@ -117,7 +117,7 @@ func (d *Dir) TrimSegment(path string, keep fsm.LSN) error {
 		return err
 	}
 	clear(b[min(keep, fsm.LSN(len(b))):])
-	return d.host.ReplaceFile(path, b, 0o600)
+	return d.host.ReplaceFile(path, b)
 }
 
 // Progress says how far a standby has come in its WAL.

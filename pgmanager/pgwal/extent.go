@@ -11,39 +11,41 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgconf"
 )
 
 // FindEnd returns the timeline and the position at which a standby's WAL ends, whether replayed or not. The walreceiver
 // must have ended, because it flushes the received WAL when it exits.
-func (d *Dir) FindEnd(p Progress) (fsm.Timeline, fsm.LSN, error) {
+func (d *Dir) FindEnd(p Progress) (_ fsm.Timeline, _ fsm.LSN, err error) {
+	defer errutil.WrapResult(&err, "find the end of the WAL")
 	f, err := d.openReader(p.Newest, p.SegmentSize)
 	if err != nil {
-		return 0, 0, fmt.Errorf("find the end of the WAL: %w", err)
+		return 0, 0, err
 	}
-	defer f.close()
+	defer f.Close()
 	h := f.history
-	if h.Timeline > 1 && len(h.Entries) == 0 && !f.has(p.ReplayLSN) && !f.has(p.ReplayLSN-1) {
-		return 0, 0, fmt.Errorf("find the end of the WAL: no history of timeline %d in pg_wal", h.Timeline)
+	var probe [1]byte
+	if h.Timeline > 1 && len(h.Entries) == 0 && !f.Read(p.ReplayLSN, probe[:]) && !f.Read(p.ReplayLSN-1, probe[:]) {
+		return 0, 0, fmt.Errorf("no history of timeline %d in pg_wal", h.Timeline)
 	}
-	end := pgconf.WALEnd(p.ReplayLSN, p.SegmentSize, f.read)
-	if f.err != nil {
-		return 0, 0, fmt.Errorf("find the end of the WAL: %w", f.err)
+	end := pgconf.WALEnd(p.ReplayLSN, p.SegmentSize, f.Read)
+	if f.Err != nil {
+		return 0, 0, f.Err
 	}
 	return h.At(end), end, nil
 }
 
 // CheckpointEnd returns the end of the shutdown checkpoint record that the control data names.
 func (d *Dir) CheckpointEnd(control pgconf.ControlData) (fsm.LSN, error) {
-	history, err := d.ReadHistory(control.Timeline)
+	f, err := d.openTimeline(control.Timeline, control.SegmentSize)
 	if err != nil {
 		return 0, err
 	}
-	wal := timelineReader{host: d.host, history: history, size: fsm.LSN(control.SegmentSize)}
-	defer wal.close()
-	end, ok := pgconf.RecordEnd(control.Checkpoint, control.SegmentSize, wal.read)
+	defer f.Close()
+	end, ok := pgconf.RecordEnd(control.Checkpoint, control.SegmentSize, f.Read)
 	if !ok {
-		return 0, errors.Join(fmt.Errorf("no valid shutdown checkpoint record at %s", control.Checkpoint), wal.err)
+		return 0, errors.Join(fmt.Errorf("no valid shutdown checkpoint record at %s", control.Checkpoint), f.Err)
 	}
 	return end, nil
 }
@@ -59,17 +61,17 @@ func (d *Dir) FindExtent(p Progress, end fsm.LSN) (fsm.WALExtent, error) {
 	if err != nil {
 		return fsm.WALExtent{}, fmt.Errorf("check the end of the WAL: %w", err)
 	}
-	defer f.close()
-	scanner := pgconf.NewWALScanner(end, p.SegmentSize, f.read)
+	defer f.Close()
+	scanner := pgconf.NewWALScanner(end, p.SegmentSize, f.Read)
 	extent := scanner.FindExtent()
 	extent.Expected = max(p.ReceiveLSN, l.Flushed.LimitTo(f.history))
 	// A postmaster that has streamed up to the end knows its flush position exactly, so an ordinary failover needs no
 	// search. The start of a segment is only the position at which streaming was requested.
-	if hasStreamedToEnd := p.ReceiveLSN >= end && p.ReceiveLSN%f.size != 0; !hasStreamedToEnd {
+	if hasStreamedToEnd := p.ReceiveLSN >= end && p.ReceiveLSN%f.Size != 0; !hasStreamedToEnd {
 		extent.Expected = max(extent.Expected, f.findRecordsAfterGap(scanner, max(end, extent.Partial), l.Flushed))
 	}
-	if f.err != nil {
-		return fsm.WALExtent{}, fmt.Errorf("check the end of the WAL: %w", f.err)
+	if f.Err != nil {
+		return fsm.WALExtent{}, fmt.Errorf("check the end of the WAL: %w", f.Err)
 	}
 	return extent, nil
 }
@@ -88,19 +90,19 @@ func (f *timelineReader) findRecordsAfterGap(
 	}
 	entries, _ := f.host.Account.ReadDir(f.host.WALPath()) // Without a listing there is no evidence.
 	for _, entry := range slices.Backward(entries) {
-		_, start, ok := pgconf.ParseSegmentName(entry.Name(), uint64(f.size))
+		_, start, ok := pgconf.ParseSegmentName(entry.Name(), uint64(f.Size))
 		var head [16]byte
-		if !ok || start <= intact || !f.read(start, head[:]) || !pgconf.SegmentUsed(head[:], start) {
+		if !ok || start <= intact || !f.Read(start, head[:]) || !pgconf.SegmentUsed(head[:], start) {
 			continue
 		}
-		if found := scanner.FindRecordsBehindGap(f.history, start, start+min(f.size, searchLimit)); found != 0 {
+		if found := scanner.FindRecordsBehindGap(f.history, start, start+min(f.Size, searchLimit)); found != 0 {
 			return found
 		}
 	}
 	if record.Boot != BootID() {
 		return 0
 	}
-	return scanner.FindRecordsBehindGap(f.history, intact, min(intact-intact%f.size+f.size, intact+searchLimit))
+	return scanner.FindRecordsBehindGap(f.history, intact, min(intact-intact%f.Size+f.Size, intact+searchLimit))
 }
 
 // Summary describes the WAL in a data directory.
@@ -132,17 +134,17 @@ func (d *Dir) Summarize(ctx context.Context) (Summary, error) {
 	if err != nil {
 		return Summary{}, fmt.Errorf("read the WAL: %w", err)
 	}
-	defer f.close()
-	s := Summary{SystemID: c.SystemID, History: f.history, End: pgconf.WALEnd(c.Checkpoint, c.SegmentSize, f.read)}
-	scanner := pgconf.NewWALScanner(s.End, c.SegmentSize, f.read)
+	defer f.Close()
+	s := Summary{SystemID: c.SystemID, History: f.history, End: pgconf.WALEnd(c.Checkpoint, c.SegmentSize, f.Read)}
+	scanner := pgconf.NewWALScanner(s.End, c.SegmentSize, f.Read)
 	s.Extent, s.LastCommit = scanner.FindExtent(), scanner.FindLastCommit(commitSearchLimit)
 	s.Extent.Expected = max(l.Flushed.LimitTo(f.history), c.Checkpoint+1) // The checkpoint record must be complete.
 	if _, running := d.host.Postmaster.Running(); !running {
 		afterGap := f.findRecordsAfterGap(scanner, max(s.End, s.Extent.Partial), l.Flushed)
 		s.Extent.Expected = max(s.Extent.Expected, afterGap)
 	}
-	if f.err != nil {
-		return Summary{}, fmt.Errorf("read the WAL: %w", f.err)
+	if f.Err != nil {
+		return Summary{}, fmt.Errorf("read the WAL: %w", f.Err)
 	}
 	return s, nil
 }

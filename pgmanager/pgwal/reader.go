@@ -7,73 +7,14 @@ import (
 	"io/fs"
 	"math"
 	"os"
+	"slices"
 	"time"
 
 	"matriarch/fsm"
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgconf"
 )
-
-// openReader opens the WAL along the history of the newest timeline that is known or has a segment.
-func (d *Dir) openReader(known fsm.Timeline, segmentSize uint64) (*timelineReader, error) {
-	h, err := d.ReadHistory(max(known, d.NewestTimeline(math.MaxUint64, segmentSize)))
-	return &timelineReader{host: d.host, history: h, size: fsm.LSN(segmentSize)}, err
-}
-
-// timelineReader reads pg_wal as recovery does: each segment comes from the newest timeline that reaches into it.
-type timelineReader struct {
-	host       *host.Host
-	history    pgconf.History
-	size       fsm.LSN
-	file       *os.File // nil if the segment is missing
-	segmentEnd fsm.LSN  // the end of the segment that was opened last, or 0
-	err        error
-}
-
-func (f *timelineReader) close() {
-	if f.file != nil {
-		_ = f.file.Close()
-		f.file = nil
-	}
-}
-
-func (f *timelineReader) has(at fsm.LSN) bool {
-	var b [1]byte
-	return f.read(at, b[:])
-}
-
-func (f *timelineReader) read(at fsm.LSN, b []byte) bool {
-	start := at - at%f.size
-	if f.segmentEnd != start+f.size {
-		f.open(start)
-	}
-	if f.file == nil {
-		return false
-	}
-	n, err := f.file.ReadAt(b, int64(at-start))
-	if err != nil && !errors.Is(err, io.EOF) {
-		f.err = errors.Join(f.err, err)
-	}
-	return n == len(b)
-}
-
-func (f *timelineReader) open(start fsm.LSN) {
-	f.close()
-	f.segmentEnd = start + f.size
-	for _, tl := range f.history.Begun(f.segmentEnd) {
-		file, err := f.host.Account.Open(f.host.WALPath(pgconf.SegmentName(tl, start, uint64(f.size))))
-		if err == nil {
-			f.file = file
-			return
-		}
-		if !errors.Is(err, fs.ErrNotExist) {
-			f.err = errors.Join(f.err, err)
-		}
-	}
-}
-
-// walChunk is how much of a segment is read at once. It is the smallest possible segment size.
-const walChunk = 1 << 20
 
 // SegmentReader reads WAL from one segment file after the other.
 type SegmentReader struct {
@@ -81,49 +22,52 @@ type SegmentReader struct {
 	// Open returns the segment that begins at a position. The error is fs.ErrNotExist if there is no such segment.
 	Open func(start fsm.LSN) (*os.File, error)
 
-	file       *os.File
-	FileEnd    fsm.LSN // the position after the segment that was opened last
-	chunk      []byte
+	FileEnd fsm.LSN // the position after the last segment that could be opened
+	Missing bool    // whether a read has asked for a segment that does not exist
+	Err     error   // why reads have failed, unless the WAL simply ends there
+
+	file       *os.File // nil if the current segment could not be opened
+	currentEnd fsm.LSN  // the position after the current segment, or 0
+	chunk      []byte   // the buffer of ReadBuffered; nil if it is invalid
 	chunkStart fsm.LSN
-	Missing    bool  // whether a read has asked for a segment that does not exist
-	Err        error // why a read failed, unless the WAL simply ends there
 }
 
-// Read implements pgconf.ReadWAL.
+// Read implements pgconf.ReadWAL. A truncated segment is the end of the WAL, not an error.
 func (r *SegmentReader) Read(at fsm.LSN, b []byte) bool {
-	if start := at - at%walChunk; r.chunk == nil || start != r.chunkStart {
-		if err := r.loadChunk(start); err != nil {
-			if r.Missing = errors.Is(err, fs.ErrNotExist); !r.Missing {
-				r.Err = err
+	start := at - at%r.Size
+	if r.currentEnd != start+r.Size {
+		r.Close()
+		r.currentEnd = start + r.Size
+		file, err := r.Open(start)
+		if err != nil {
+			r.Missing, r.Err = errors.Is(err, fs.ErrNotExist), errors.Join(r.Err, errutil.IgnoreNotExist(err))
+			return false
+		}
+		r.file, r.FileEnd = file, r.currentEnd
+	}
+	if r.file == nil {
+		return false
+	}
+	n, err := r.file.ReadAt(b, int64(at-start))
+	if !errors.Is(err, io.EOF) {
+		r.Err = errors.Join(r.Err, err)
+	}
+	return n == len(b)
+}
+
+// ReadBuffered is Read for a scan of whole segments, which must be complete.
+func (r *SegmentReader) ReadBuffered(at fsm.LSN, b []byte) bool {
+	const chunkSize = 1 << 20 // the smallest possible segment
+	if start := at - at%chunkSize; r.chunk == nil || start != r.chunkStart {
+		r.chunk, r.chunkStart = slices.Grow(r.chunk[:0], chunkSize)[:chunkSize], start
+		if !r.Read(start, r.chunk) {
+			if r.chunk = nil; r.file != nil && r.Err == nil {
+				r.Err = fmt.Errorf("the WAL segment at %s is shorter than %d bytes", at-at%r.Size, uint64(r.Size))
 			}
 			return false
 		}
 	}
 	return copy(b, r.chunk[at-r.chunkStart:]) == len(b)
-}
-
-func (r *SegmentReader) loadChunk(start fsm.LSN) error {
-	segment := start - start%r.Size
-	if r.file == nil || r.FileEnd != segment+r.Size {
-		r.Close()
-		file, err := r.Open(segment)
-		if err != nil {
-			return err
-		}
-		r.file, r.FileEnd = file, segment+r.Size
-	}
-	if r.chunk == nil {
-		r.chunk = make([]byte, walChunk)
-	}
-	r.chunkStart = start
-	_, err := r.file.ReadAt(r.chunk, int64(start-segment))
-	if errors.Is(err, io.EOF) {
-		err = fmt.Errorf("the WAL segment at %s is shorter than %d bytes", segment, uint64(r.Size))
-	}
-	if err != nil {
-		r.chunk = nil
-	}
-	return err
 }
 
 // Close closes the current segment.
@@ -132,6 +76,33 @@ func (r *SegmentReader) Close() {
 		_ = r.file.Close()
 		r.file = nil
 	}
+}
+
+// timelineReader reads pg_wal as recovery does: each segment comes from the newest timeline that reaches into it.
+type timelineReader struct {
+	SegmentReader
+	host    *host.Host
+	history pgconf.History
+}
+
+// openReader opens the WAL along the history of the newest timeline that is known or has a segment.
+func (d *Dir) openReader(known fsm.Timeline, segmentSize uint64) (*timelineReader, error) {
+	return d.openTimeline(max(known, d.NewestTimeline(math.MaxUint64, segmentSize)), segmentSize)
+}
+
+// openTimeline opens the WAL along the history of a timeline.
+func (d *Dir) openTimeline(timeline fsm.Timeline, segmentSize uint64) (*timelineReader, error) {
+	h, err := d.ReadHistory(timeline)
+	open := func(start fsm.LSN) (*os.File, error) {
+		for _, tl := range h.Begun(start + fsm.LSN(segmentSize)) {
+			file, err := d.host.Account.Open(d.host.WALPath(pgconf.SegmentName(tl, start, segmentSize)))
+			if !errors.Is(err, fs.ErrNotExist) {
+				return file, err
+			}
+		}
+		return nil, fs.ErrNotExist
+	}
+	return &timelineReader{SegmentReader{Size: fsm.LSN(segmentSize), Open: open}, d.host, h}, err
 }
 
 // LastTimestamp returns the time of the last transaction or restore point in a segment in pg_wal. An archive that has
@@ -143,5 +114,5 @@ func (d *Dir) LastTimestamp(segment fsm.LogFile) time.Time {
 		return d.host.Account.Open(d.host.WALPath(name))
 	}}
 	defer r.Close()
-	return pgconf.LastTimestamp(segment.Start, uint64(size), r.Read)
+	return pgconf.LastTimestamp(segment.Start, uint64(size), r.ReadBuffered)
 }

@@ -11,7 +11,6 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
-	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -27,7 +26,7 @@ func (d *Dir) ReserveTimelines(timelines []fsm.Timeline) error {
 		if d.host.Exists(path) {
 			continue
 		}
-		if err := d.host.ReplaceFile(path, []byte(placeholderHistory), 0o600); err != nil {
+		if err := d.host.ReplaceFile(path, []byte(placeholderHistory)); err != nil {
 			return fmt.Errorf("keep timeline %d from being used twice: %w", tl, err)
 		}
 	}
@@ -47,7 +46,7 @@ func (d *Dir) RemoveReservations() error {
 			continue
 		}
 		path := filepath.Join(dir, e.Name())
-		b, err := d.host.Account.ReadFile(path, host.MaxConfSize)
+		b, err := d.host.ReadConfFile(path)
 		if err != nil || string(b) != placeholderHistory {
 			return err
 		}
@@ -89,7 +88,7 @@ func (d *Dir) BridgeTimelines(ctx context.Context) error {
 		b, err := d.host.Account.ReadFile(from, MaxSegmentSize)
 		if err == nil {
 			clear(b[min(int(e.End-start), len(b)):])
-			err = d.host.ReplaceFile(to, b, 0o600)
+			err = d.host.ReplaceFile(to, b)
 		}
 		if err != nil {
 			return fmt.Errorf("provide the WAL of timeline %d for standbys: %w", e.Timeline, err)

@@ -16,6 +16,7 @@ import (
 	"matriarch/internal/pgsql"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgwal"
 	"matriarch/pgmanager/settings"
 )
@@ -114,7 +115,8 @@ func (c *Cloner) clone(ctx context.Context, up Source, prefix bool, progress Pro
 	if err := settings.MakeStandby(c.host, l.Dir); err != nil {
 		return err
 	}
-	if err := c.data.Replace(host.Swap{From: l.Dir, Stamp: l.Stamp, Note: note, SystemID: src.systemID, Lineage: up.Lineage}); err != nil {
+	swap := host.Swap{From: l.Dir, Stamp: l.Stamp, Note: note, SystemID: src.systemID, Lineage: up.Lineage}
+	if err := c.data.Replace(swap); err != nil {
 		return err
 	}
 	c.host.Log.Info("data directory cloned", "from", up.Address(), "timeline", tl, "by_backup", up.Method.Backup != nil)
@@ -175,10 +177,7 @@ func (c *Cloner) backupTimeline(dir string) (fsm.Timeline, error) {
 		return 0, err
 	}
 	n, err := strconv.ParseUint(v, 10, 32)
-	if err != nil {
-		return 0, fmt.Errorf("read backup_label: %w", err)
-	}
-	return fsm.Timeline(n), nil
+	return fsm.Timeline(n), errutil.Wrap(err, "read backup_label")
 }
 
 // CheckSpace asks the source for its size, and returns an error if a clone could not be built now. It changes nothing.
@@ -191,10 +190,7 @@ func (c *Cloner) CheckSpace(ctx context.Context, up Source) error {
 	if err == nil {
 		_, err = c.data.CheckFits(l)
 	}
-	if err != nil {
-		return fmt.Errorf("clone from %s: %w", up.Address(), err)
-	}
-	return nil
+	return errutil.Wrap(err, "clone from %s", up.Address())
 }
 
 // copyUnarchivedWAL gives the finished clone in dir the WAL that its source has not archived yet. pg_basebackup marks
@@ -206,10 +202,7 @@ func (c *Cloner) copyUnarchivedWAL(ctx context.Context, up host.Upstream, dir st
 		return err
 	}
 	defer pgsql.Close(conn)
-	rows, err := conn.Query(ctx, "SELECT left(name, -length($1)) FROM pg_ls_archive_statusdir() WHERE right(name, length($1)) = $1 ORDER BY 1", pgwal.ReadySuffix)
-	if err != nil {
-		return err
-	}
+	rows, _ := conn.Query(ctx, "SELECT left(name, -length($1)) FROM pg_ls_archive_statusdir() WHERE right(name, length($1)) = $1 ORDER BY 1", pgwal.ReadySuffix)
 	waits, err := pgx.CollectRows(rows, pgx.RowTo[string])
 	if err != nil || len(waits) == 0 {
 		return err
@@ -230,7 +223,7 @@ func (c *Cloner) copyUnarchivedWAL(ctx context.Context, up host.Upstream, dir st
 			}
 		}
 		status := filepath.Join(dir, host.WALDirName, pgwal.StatusDir, name)
-		if err := c.host.ReplaceFile(status+pgwal.ReadySuffix, nil, 0o600); err != nil {
+		if err := c.host.ReplaceFile(status+pgwal.ReadySuffix, nil); err != nil {
 			return err
 		}
 		if err := c.host.RemoveFile(status + pgwal.DoneSuffix); err != nil {
@@ -246,7 +239,7 @@ const fetchChunkSize = 4 << 20
 // fetchWALFile copies a WAL file from another server.
 func (c *Cloner) fetchWALFile(ctx context.Context, conn *pgx.Conn, name, to string) error {
 	part := to + ".part"
-	defer c.host.Account.Do(func() error { return os.Remove(part) }) //nolint:errcheck // it has its name by now
+	defer c.host.RemoveFile(part) //nolint:errcheck // After success the file has been renamed.
 	for at := int64(0); ; at += fetchChunkSize {
 		var b []byte
 		if err := conn.QueryRow(ctx, "SELECT pg_read_binary_file('pg_wal/' || $1, $2, $3)", name, at,

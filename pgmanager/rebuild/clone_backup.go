@@ -17,6 +17,7 @@ import (
 	"matriarch/internal/pgsql"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgwal"
 )
 
@@ -61,10 +62,7 @@ func (c *Cloner) fromBackup(
 	if err := u.replay(func() (fsm.LSN, error) { return end, c.replayClone(ctx, u, p, checkpoint) }); err != nil {
 		return fmt.Errorf("replay the archived WAL: %w", err)
 	}
-	if err := c.copyConfiguration(ctx, primary, l.Dir); err != nil {
-		return fmt.Errorf("copy the primary's configuration files: %w", err)
-	}
-	return nil
+	return errutil.Wrap(c.copyConfiguration(ctx, primary, l.Dir), "copy the primary's configuration files")
 }
 
 // writeRestorePoint has the primary write a checkpoint and then the restore point of p, and switch to a new segment.
@@ -103,7 +101,7 @@ func (c *Cloner) replayClone(ctx context.Context, u *unpackedBackup, p RestoreSp
 		return err
 	}
 	args := c.staging.recoveryArgs(dir, p, plan, walForClone, "shutdown")
-	if _, err := c.host.Run(ctx, host.Command{Name: "postgres", Args: args}); err != nil {
+	if _, err := c.host.RunTool(ctx, "postgres", args...); err != nil {
 		return err
 	}
 	control, err := c.host.ControlDataOf(ctx, dir)
@@ -125,11 +123,8 @@ func (c *Cloner) copyConfiguration(ctx context.Context, from host.Upstream, dir 
 		return err
 	}
 	defer pgsql.Close(conn)
-	rows, err := conn.Query(ctx, `SELECT name, pg_read_binary_file(name) FROM (SELECT pg_ls_dir('.') UNION SELECT 'conf.d/' || pg_ls_dir('conf.d', true, false)) f (name)
+	rows, _ := conn.Query(ctx, `SELECT name, pg_read_binary_file(name) FROM (SELECT pg_ls_dir('.') UNION SELECT 'conf.d/' || pg_ls_dir('conf.d', true, false)) f (name)
 		WHERE name LIKE '%.conf' AND NOT (pg_stat_file(name, true)).isdir`)
-	if err != nil {
-		return err
-	}
 	var name string
 	var text []byte
 	_, err = pgx.ForEachRow(rows, []any{&name, &text}, func() error {
@@ -140,7 +135,7 @@ func (c *Cloner) copyConfiguration(ctx context.Context, from host.Upstream, dir 
 		if err != nil {
 			return err
 		}
-		return c.host.ReplaceFile(path, text, 0o600)
+		return c.host.ReplaceFile(path, text)
 	})
 	return err
 }

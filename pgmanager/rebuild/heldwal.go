@@ -13,6 +13,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/durable"
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -61,7 +62,7 @@ func (r *Rewinder) holdWAL(ctx context.Context, fork fsm.LSN) (held heldWAL, err
 
 // restoreHeldWAL writes back the held segments that pg_rewind has removed and that replay needs.
 func (r *Rewinder) restoreHeldWAL(ctx context.Context, held heldWAL) error {
-	from, err := r.backupStart(r.host.DataDir)
+	from, err := r.backupStart()
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil // nothing was rewound
 	}
@@ -94,15 +95,12 @@ func (r *Rewinder) restoreHeldWAL(ctx context.Context, held heldWAL) error {
 }
 
 // backupStart reads from backup_label where replay starts.
-func (r *Rewinder) backupStart(dir string) (fsm.LSN, error) {
-	v, err := r.host.ReadBackupLabel(dir, "START WAL LOCATION")
+func (r *Rewinder) backupStart() (fsm.LSN, error) {
+	v, err := r.host.ReadBackupLabel(r.host.DataDir, "START WAL LOCATION")
 	if err != nil {
 		return 0, err
 	}
 	at, _, _ := strings.Cut(v, " ")
 	lsn, err := fsm.ParseLSN(at)
-	if err != nil {
-		return 0, fmt.Errorf("read backup_label: %w", err)
-	}
-	return lsn, nil
+	return lsn, errutil.Wrap(err, "read backup_label")
 }

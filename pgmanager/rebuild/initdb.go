@@ -10,6 +10,7 @@ import (
 
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/settings"
 )
@@ -34,22 +35,23 @@ func (i *Initializer) InitDB(ctx context.Context) (systemID string, err error) {
 	if id, done, err := i.checkExisting(); done || err != nil {
 		return id, err
 	}
+	defer errutil.WrapResult(&err, "initialise %s", i.host.DataDir)
 	p, err := i.data.Locate()
 	if err == nil {
 		err = i.data.CheckReplaceable(p)
 	}
 	if err != nil {
-		return "", fmt.Errorf("initialise %s: %w", i.host.DataDir, err)
+		return "", err
 	}
 	tmp := p.Path + ".initdb"
 	if err := errors.Join(i.data.Discard(p, tmp), i.data.CreateSibling(tmp)); err != nil {
-		return "", fmt.Errorf("initialise %s: %w", i.host.DataDir, err)
+		return "", err
 	}
 	if err := i.CreateCluster(ctx, tmp); err != nil {
-		return "", fmt.Errorf("initialise %s: %w", i.host.DataDir, err)
+		return "", err
 	}
 	if err := settings.MakeStandby(i.host, tmp); err != nil {
-		return "", fmt.Errorf("initialise %s: %w", i.host.DataDir, err)
+		return "", err
 	}
 	id, err := host.SystemIDOf(i.host.Account, tmp)
 	if err != nil {
@@ -60,7 +62,7 @@ func (i *Initializer) InitDB(ctx context.Context) (systemID string, err error) {
 		return "", err
 	}
 	if err := i.data.MoveIn(tmp); err != nil {
-		return "", fmt.Errorf("initialise %s: %w", i.host.DataDir, err)
+		return "", err
 	}
 	i.host.Log.Info("data directory initialised", "path", i.host.DataDir, "system_id", id)
 	return id, nil
@@ -100,7 +102,7 @@ func (i *Initializer) initdb(ctx context.Context, dir string) error {
 		}
 		return all
 	}
-	_, err = i.host.Run(ctx, host.Command{Name: "initdb", Args: args("C.UTF-8")})
+	_, err = i.host.RunTool(ctx, "initdb", args("C.UTF-8")...)
 	if err == nil || !strings.Contains(err.Error(), "invalid locale") {
 		return err
 	}
@@ -108,7 +110,7 @@ func (i *Initializer) initdb(ctx context.Context, dir string) error {
 	if err := i.data.CreateSibling(dir); err != nil {
 		return err
 	}
-	_, err = i.host.Run(ctx, host.Command{Name: "initdb", Args: args("C")})
+	_, err = i.host.RunTool(ctx, "initdb", args("C")...)
 	return err
 }
 
@@ -122,10 +124,8 @@ func (i *Initializer) setInitialLimits(ctx context.Context, dir string) error {
 			args = append(args, "-c", l.Name+"="+v)
 		}
 	}
-	if _, err := i.host.Run(ctx, host.Command{Name: "postgres", Args: append(args, host.MaintenanceDB)}); err != nil {
-		return fmt.Errorf("set the first limits: %w", err)
-	}
-	return nil
+	_, err := i.host.RunTool(ctx, "postgres", append(args, host.MaintenanceDB)...)
+	return errutil.Wrap(err, "set the first limits")
 }
 
 // CreateCluster creates a database cluster with the node's limits in the empty directory dir.
@@ -150,8 +150,8 @@ func (i *Initializer) CreateScratchCluster(
 		return "", nil, nil, err
 	}
 	remove = func() error { return i.data.RemoveBeside(p, dir) }
-	if _, err = i.host.Run(ctx, host.Command{Name: "initdb", Args: []string{"--no-sync", "-D", dir}}); err == nil {
-		control, err = i.host.Account.ReadFile(filepath.Join(dir, "global", "pg_control"), host.MaxSmallFileSize)
+	if _, err = i.host.RunTool(ctx, "initdb", "--no-sync", "-D", dir); err == nil {
+		control, err = i.host.ReadSmallFile(filepath.Join(dir, "global", "pg_control"))
 	}
 	if err != nil {
 		return "", nil, nil, errors.Join(err, remove())

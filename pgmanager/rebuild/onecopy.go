@@ -28,7 +28,8 @@ func (c *Cloner) awaitSecondCopy(ctx context.Context, primary host.Upstream) err
 	}
 	defer pgsql.Close(conn)
 	var end string
-	if err := conn.QueryRow(ctx, "SELECT pg_current_wal_flush_lsn()::text").Scan(&end); err != nil { // fails on a standby
+	// The query fails on a standby.
+	if err := conn.QueryRow(ctx, "SELECT pg_current_wal_flush_lsn()::text").Scan(&end); err != nil {
 		return err
 	}
 	return poll(ctx, func() (has bool, err error) {

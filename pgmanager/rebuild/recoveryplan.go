@@ -17,6 +17,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/pgwal"
 	"matriarch/pgmanager/settings"
@@ -85,7 +86,7 @@ func (u *unpackedBackup) planRecovery(
 		Open: func(start fsm.LSN) (*os.File, error) { return wal.openSegment(ctx, start) },
 	}
 	defer r.Close()
-	plan.WALScan, err = pgconf.ScanWAL(backup, pgconf.RecoveryTarget{Time: p.To, Name: p.Point}, r.Read)
+	plan.WALScan, err = pgconf.ScanWAL(backup, pgconf.RecoveryTarget{Time: p.To, Name: p.Point}, r.ReadBuffered)
 	if err = errors.Join(err, r.Err); err != nil {
 		return plan, fmt.Errorf("read the archived WAL: %w", err)
 	}
@@ -131,7 +132,7 @@ func (s *Staging) readBackupState(ctx context.Context, dir string) (b pgconf.Bac
 		return b, err
 	}
 	b.Origins = s.host.ReadOrigins(dir)
-	b.Label, err = s.host.Account.ReadFile(filepath.Join(dir, "backup_label"), host.MaxSmallFileSize)
+	b.Label, err = s.host.ReadSmallFile(filepath.Join(dir, "backup_label"))
 	if errors.Is(err, fs.ErrNotExist) {
 		b.Label, err = nil, nil
 	}
@@ -194,7 +195,7 @@ func (s *Staging) findResourceManagerLibraries(dir string) []string {
 	names, libDir := s.files.ReadNextStartValues()[setting], s.host.Tools.LibraryDir()
 	for _, name := range []string{"postgresql.conf", host.AutoConfName} {
 		// A backup need not have these files.
-		file, _ := s.host.Account.ReadFile(filepath.Join(dir, name), host.MaxConfSize)
+		file, _ := s.host.ReadConfFile(filepath.Join(dir, name))
 		for _, line := range pgconf.ParseFile(file) {
 			if line.Name == setting {
 				names += "," + line.Value
@@ -256,16 +257,16 @@ const recoveryHBA = "matriarch-restore.hba"
 func (s *Staging) prepareRecovery(dir, authMethod string) (undo func() error, err error) {
 	hba, signal := filepath.Join(dir, recoveryHBA), filepath.Join(dir, "recovery.signal")
 	auto := filepath.Join(dir, host.AutoConfName)
-	content, err := s.host.Account.ReadFile(auto, host.MaxConfSize)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	content, err := s.host.ReadConfFile(auto)
+	if errutil.IgnoreNotExist(err) != nil {
 		return nil, err
 	}
 	undo = func() error {
-		return errors.Join(s.host.RemoveFile(hba), s.host.RemoveFile(signal), s.host.ReplaceFile(auto, content, 0o600))
+		return errors.Join(s.host.RemoveFile(hba), s.host.RemoveFile(signal), s.host.ReplaceFile(auto, content))
 	}
 	return undo, errors.Join(
-		s.host.ReplaceFile(hba, []byte("local all all "+authMethod+"\n"), 0o600),
-		s.host.ReplaceFile(signal, nil, 0o600),
+		s.host.ReplaceFile(hba, []byte("local all all "+authMethod+"\n")),
+		s.host.ReplaceFile(signal, nil),
 		s.host.RemoveFile(filepath.Join(dir, "standby.signal")),
 		s.host.RemoveFile(auto))
 }

@@ -79,7 +79,7 @@ func restartWith(n *pgtest.Node, settings ...string) {
 func startWith(n *pgtest.Node, settings ...string) {
 	n.T.Helper()
 	n.Must(n.Host.ReplaceFile(filepath.Join(n.Host.DataDir, host.AutoConfName),
-		[]byte(strings.Join(append(settings, "wal_keep_size = '4GB'\n"), "\n")), 0o600))
+		[]byte(strings.Join(append(settings, "wal_keep_size = '4GB'\n"), "\n"))))
 	start, err := n.Starter.Prepare(n.Ctx())
 	n.Must(err)
 	n.Must(n.Host.RemoveFile(filepath.Join(n.Host.DataDir, "standby.signal")))
@@ -118,7 +118,7 @@ func (b backedUp) wantRestored(p rebuild.RestoreSpec, database, query, want stri
 // sqlIn runs statements in another database than the maintenance database.
 func sqlIn(n *pgtest.Node, database string, statements ...string) {
 	n.T.Helper()
-	c, err := n.Sessions.ConnectWith(n.Ctx(), func(cfg *pgx.ConnConfig) { cfg.Database = database })
+	c, err := n.Sessions.Connect(n.Ctx(), func(cfg *pgx.ConnConfig) { cfg.Database = database })
 	n.Must(err)
 	defer pgsql.Close(c)
 	for _, s := range statements {
@@ -220,7 +220,7 @@ func TestRestoreWithinDropDatabase(t *testing.T) {
 	checkpointer := pgtest.Value[int](b.Node, "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'")
 	b.Must(syscall.Kill(checkpointer, syscall.SIGSTOP))
 	defer syscall.Kill(checkpointer, syscall.SIGCONT)
-	c, err := b.Sessions.ConnectWith(b.Ctx(), func(*pgx.ConnConfig) {})
+	c, err := b.Sessions.Connect(b.Ctx(), func(*pgx.ConnConfig) {})
 	b.Must(err)
 	defer pgsql.Close(c)
 	dropped := make(chan error)
@@ -324,7 +324,7 @@ func TestInvalidRecordIsNotEndOfArchive(t *testing.T) {
 	segment, err := b.Host.Account.ReadFile(path, size)
 	b.Must(err)
 	segment[damageAt%size] ^= 0xFF
-	b.Must(b.Host.ReplaceFile(path, segment, 0o600))
+	b.Must(b.Host.ReplaceFile(path, segment))
 	var last time.Time
 	for what, p := range map[string]rebuild.RestoreSpec{
 		"latest":                    p,

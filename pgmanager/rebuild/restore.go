@@ -1,6 +1,7 @@
 package rebuild
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,6 +15,7 @@ import (
 	"matriarch/internal/pgsql"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/settings"
 )
@@ -134,7 +136,7 @@ func (r *Restorer) recoverCopy(ctx context.Context, dir string, p RestoreSpec, p
 	rctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	go func() {
-		_, err := r.host.Run(rctx, host.Command{Name: "postgres", Args: args})
+		_, err := r.host.RunTool(rctx, "postgres", args...)
 		ended <- err
 	}()
 	if err := r.awaitPromotion(ctx, dir, ended); err != nil {
@@ -145,7 +147,7 @@ func (r *Restorer) recoverCopy(ctx context.Context, dir string, p RestoreSpec, p
 		err = r.visitDatabases(ctx, p.FixDatabase)
 	}
 	if err == nil {
-		_, err = r.host.Run(ctx, host.Command{Name: "pg_ctl", Args: []string{"-D", dir, "-m", "fast", "-t", "3600", "stop"}})
+		_, err = r.host.RunTool(ctx, "pg_ctl", "-D", dir, "-m", "fast", "-t", "3600", "stop")
 	}
 	if err != nil {
 		cancel()
@@ -169,12 +171,12 @@ func (r *Restorer) recoverCopy(ctx context.Context, dir string, p RestoreSpec, p
 // writes only the LSN, which does not help an operator who has to choose between timelines.
 func (r *Restorer) noteStopTime(dir string, timeline fsm.Timeline, scan pgconf.WALScan) error {
 	path := filepath.Join(dir, host.WALDirName, pgconf.HistoryName(timeline))
-	history, err := r.host.Account.ReadFile(path, host.MaxConfSize)
+	history, err := r.host.ReadConfFile(path)
 	if err != nil || scan.LastTime.IsZero() {
 		return err
 	}
 	note := scan.LastTime.Format(" (2006-01-02 15:04:05.999999+00)\n")
-	return r.host.ReplaceFile(path, []byte(strings.TrimRight(string(history), "\n")+note), 0o600)
+	return r.host.ReplaceFile(path, []byte(strings.TrimRight(string(history), "\n")+note))
 }
 
 // awaitPromotion returns once the copy has been promoted.
@@ -187,10 +189,7 @@ func (r *Restorer) awaitPromotion(ctx context.Context, dir string, ended chan er
 			if ctx.Err() != nil {
 				return context.Cause(ctx)
 			}
-			if err == nil {
-				err = errors.New("PostgreSQL ended before")
-			}
-			return err
+			return cmp.Or(err, errors.New("PostgreSQL ended before"))
 		case <-tick.C:
 		}
 	}
@@ -200,15 +199,10 @@ func (r *Restorer) awaitPromotion(ctx context.Context, dir string, ended chan er
 // VerifyChecksums verifies the data checksums of the finished copy, if it has any.
 func (r *Restorer) VerifyChecksums(ctx context.Context) error {
 	dir, now, _, err := r.inspectCopy(ctx)
-	if err != nil {
-		return fmt.Errorf("check a restored copy: %w", err)
+	if err == nil && now.Checksums {
+		_, err = r.host.RunTool(ctx, "pg_checksums", "--check", "-D", dir)
 	}
-	if now.Checksums {
-		if _, err := r.host.Run(ctx, host.Command{Name: "pg_checksums", Args: []string{"--check", "-D", dir}}); err != nil {
-			return fmt.Errorf("check a restored copy: %w", err)
-		}
-	}
-	return nil
+	return errutil.Wrap(err, "check a restored copy")
 }
 
 // ReadFork returns where the timeline of the finished copy began.
@@ -234,8 +228,7 @@ func (r *Restorer) inspectCopy(ctx context.Context) (dir string, now pgconf.Cont
 	if now, err = r.host.ControlDataOf(ctx, dir); err != nil {
 		return dir, now, fork, err
 	}
-	file, err := r.host.Account.ReadFile(filepath.Join(dir, host.WALDirName, pgconf.HistoryName(now.Timeline)),
-		host.MaxSmallFileSize)
+	file, err := r.host.ReadSmallFile(filepath.Join(dir, host.WALDirName, pgconf.HistoryName(now.Timeline)))
 	if err != nil {
 		return dir, now, fork, err
 	}
@@ -278,7 +271,8 @@ func (r *Restorer) InstallCopy(restore string) error {
 		return err
 	}
 	now := time.Now()
-	err = r.data.Replace(host.Swap{From: from, Stamp: host.Timestamp(now), Note: host.SetAsideNote{At: now.UTC(), For: "the past", Lineage: l.Lineage}, SystemID: id, Restore: restore})
+	note := host.SetAsideNote{At: now.UTC(), For: "the past", Lineage: l.Lineage}
+	err = r.data.Replace(host.Swap{From: from, Stamp: host.Timestamp(now), Note: note, SystemID: id, Restore: restore})
 	if err != nil {
 		return fmt.Errorf("put restored data in place: %w", err)
 	}
@@ -352,7 +346,7 @@ func (r *Restorer) visitDatabases(ctx context.Context, f func(context.Context, *
 }
 
 func (r *Restorer) inCopy(ctx context.Context, database string, f func(context.Context, *pgx.Conn) error) error {
-	c, err := r.sessions.ConnectToWith(ctx, host.Upstream{Host: r.host.SocketDir, Port: copyPort},
+	c, err := r.sessions.ConnectTo(ctx, host.Upstream{Host: r.host.SocketDir, Port: copyPort},
 		func(cfg *pgx.ConnConfig) {
 			cfg.Database, cfg.ConnectTimeout = database, 0
 			cfg.RuntimeParams["session_replication_role"] = "replica" // triggers of extensions need their libraries
@@ -379,7 +373,7 @@ func (r *Restorer) checkDroppedObjects(ctx context.Context, p RestoreSpec, scan 
 	return r.inCopy(ctx, host.MaintenanceDB, func(ctx context.Context, c *pgx.Conn) error {
 		var kind, name string
 		var xmax int64
-		rows, _ := c.Query(ctx, halfDroppedSQL) // ForEachRow returns the error.
+		rows, _ := c.Query(ctx, halfDroppedSQL)
 		_, err := pgx.ForEachRow(rows, []any{&kind, &name, &xmax}, func() error {
 			before, inProgress := scan.CatalogChangeInProgress(uint32(xmax))
 			if inProgress && (p.Point != "" || !p.To.IsZero()) {

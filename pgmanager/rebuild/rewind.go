@@ -18,6 +18,7 @@ import (
 	"matriarch/internal/durable"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/pgwal"
 	"matriarch/pgmanager/settings"
@@ -140,12 +141,18 @@ func (r *Rewinder) pgRewind(
 		"host": up.Host, "port": strconv.Itoa(up.Port), "user": src.role, "dbname": src.database,
 		"application_name": "matriarch rewind", "options": pgconf.Options(r.host.SessionSettings("")),
 	}
-	args := []string{"--target-pgdata=" + r.host.DataDir, "--source-server=" + ci.String(), "--no-ensure-shutdown", "--progress"}
 	restore, err := r.restoreArgs(ctx)
 	if err != nil {
 		return err
 	}
-	if _, err := r.host.Run(ctx, host.Command{Name: "pg_rewind", Args: append(args, restore...), Env: append(linkEnv(r.host.Config, up, r.host.TLSFilePaths().Superuser), pass...), OnLine: progressLines(progress)}); err != nil {
+	args := []string{
+		"--target-pgdata=" + r.host.DataDir, "--source-server=" + ci.String(), "--no-ensure-shutdown", "--progress",
+	}
+	_, err = r.host.Run(ctx, host.Command{
+		Name: "pg_rewind", Args: append(args, restore...), OnLine: progressLines(progress),
+		Env: append(linkEnv(r.host.Config, up, r.host.TLSFilePaths().Superuser), pass...),
+	})
+	if err != nil {
 		return err
 	}
 	return r.restoreHeldWAL(ctx, held)
@@ -159,7 +166,7 @@ func (r *Rewinder) restoreArgs(ctx context.Context) ([]string, error) {
 		}
 	}
 	args := append([]string{"-D", r.host.DataDir}, r.host.ConfigFileArgs()...)
-	out, err := r.host.Run(ctx, host.Command{Name: "postgres", Args: append(args, "-C", "restore_command")})
+	out, err := r.host.RunTool(ctx, "postgres", append(args, "-C", "restore_command")...)
 	if err != nil {
 		return nil, fmt.Errorf("read restore_command: %w", err)
 	}
@@ -189,10 +196,8 @@ func (r *Rewinder) recoverSingleUser(ctx context.Context) error {
 	args := append([]string{"--single", "-D", r.host.DataDir}, r.host.ConfigFileArgs()...)
 	args = append(args, "-c", "archive_mode=off", "-c", "synchronous_standby_names=", "-c", "wal_keep_size=2147483647",
 		"-c", "max_slot_wal_keep_size=-1", "template1")
-	if _, err := r.host.Run(ctx, host.Command{Name: "postgres", Args: args}); err != nil {
-		return fmt.Errorf("recover before the rewind: %w", err)
-	}
-	return nil
+	_, err := r.host.RunTool(ctx, "postgres", args...)
+	return errutil.Wrap(err, "recover before the rewind")
 }
 
 // controlSlack must stay free after WAL is set aside. The same disk holds the promises, and often the Raft log.
@@ -259,14 +264,8 @@ func (r *Rewinder) IsCatchingUp() bool { return r.catchingUp.Load() }
 // TrimWAL makes the WAL of a stopped standby end at fork, where its primary left timeline tl. The rest is set aside
 // first, as before a rewind. If the data files depend on that WAL, nothing changes and a rewind is needed. The call can
 // be repeated after a crash.
-func (r *Rewinder) TrimWAL(ctx context.Context, tl fsm.Timeline, fork fsm.LSN) error {
-	if err := r.trimWAL(ctx, tl, fork); err != nil {
-		return fmt.Errorf("set aside the WAL after %s: %w", fork, err)
-	}
-	return nil
-}
-
-func (r *Rewinder) trimWAL(ctx context.Context, tl fsm.Timeline, fork fsm.LSN) error {
+func (r *Rewinder) TrimWAL(ctx context.Context, tl fsm.Timeline, fork fsm.LSN) (err error) {
+	defer errutil.WrapResult(&err, "set aside the WAL after %s", fork)
 	if err := r.host.Postmaster.RequireStopped(); err != nil {
 		return err
 	}
@@ -281,7 +280,8 @@ func (r *Rewinder) trimWAL(ctx context.Context, tl fsm.Timeline, fork fsm.LSN) e
 	if err := r.setWALAside(ctx, fork); err != nil {
 		return err
 	}
-	if err := r.state.Update(func(l *host.LocalState) error { l.Flushed = host.FlushRecord{}; return nil }); err != nil {
+	err = r.state.Update(func(l *host.LocalState) error { l.Flushed = host.FlushRecord{}; return nil })
+	if err != nil {
 		return err
 	}
 	names, _, err := r.wal.ListFrom(ctx, fork)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"maps"
 	"os"
 	"path/filepath"
@@ -12,6 +11,7 @@ import (
 
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/settings"
 )
@@ -24,14 +24,14 @@ func (r *Restorer) SeparateFromOrigin(dir string) (removed []string, err error) 
 	}
 	for _, name := range []string{"postgresql.conf", host.AutoConfName} {
 		path := filepath.Join(dir, name)
-		old, err := r.host.Account.ReadFile(path, host.MaxConfSize)
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		old, err := r.host.ReadConfFile(path)
+		if errutil.IgnoreNotExist(err) != nil {
 			return nil, err
 		}
 		kept, gone := pgconf.ForCopy(old)
 		removed = append(removed, gone...)
 		// The file may be a link to the original's.
-		if err := errors.Join(r.host.RemoveFile(path), r.host.ReplaceFile(path, kept, 0o600)); err != nil {
+		if err := errors.Join(r.host.RemoveFile(path), r.host.ReplaceFile(path, kept)); err != nil {
 			return nil, err
 		}
 	}
@@ -46,7 +46,10 @@ func (r *Restorer) InstallSeparateCopy(ctx context.Context) error {
 		return err
 	}
 	dir, sql := p.Path+datadir.RestoreSuffix, ""
-	for role, password := range map[string]string{r.host.Superuser: r.host.SuperuserPassword, pgconf.ManagerRole: r.host.SuperuserPassword, r.host.ReplicationUser: r.host.ReplicationPassword} {
+	for role, password := range map[string]string{
+		r.host.Superuser: r.host.SuperuserPassword, pgconf.ManagerRole: r.host.SuperuserPassword,
+		r.host.ReplicationUser: r.host.ReplicationPassword,
+	} {
 		v, err := host.NewVerifier(password)
 		if err != nil {
 			return err
@@ -87,7 +90,7 @@ func (r *Restorer) runSingleInCopy(ctx context.Context, dir, sql string) error {
 		return err
 	}
 	path := filepath.Join(dir, "postgresql.conf")
-	content, err := r.host.Account.ReadFile(path, host.MaxConfSize)
+	content, err := r.host.ReadConfFile(path)
 	if err != nil {
 		return err
 	}
@@ -99,5 +102,5 @@ func (r *Restorer) runSingleInCopy(ctx context.Context, dir, sql string) error {
 	for _, name := range slices.Sorted(maps.Keys(lasting)) {
 		top = append(top, name+" = "+pgconf.QuoteSetting(lasting[name])+"\n"...)
 	}
-	return r.host.ReplaceFile(path, append(top, content...), 0o600)
+	return r.host.ReplaceFile(path, append(top, content...))
 }

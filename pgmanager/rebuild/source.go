@@ -16,6 +16,7 @@ import (
 	"matriarch/internal/pgsql"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -50,14 +51,13 @@ func InspectSource(ctx context.Context, s *host.Sessions, up host.Upstream) (Sou
 	}
 	defer pgsql.Close(c)
 	info.role, info.database = c.Config().User, c.Config().Database
-	var segment string
 	err = c.QueryRow(ctx, `SELECT s.system_identifier::text, pg_is_in_recovery(), c.timeline_id,
-		CASE WHEN pg_is_in_recovery() THEN '' ELSE substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8) END,
+		`+host.CurrentTimelineSQL+`,
 		EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1 AND slot_type = 'physical' AND NOT active
 			AND wal_status IS DISTINCT FROM 'lost'),
 		pg_tablespace_size('pg_default') + pg_tablespace_size('pg_global')
 		FROM pg_control_system() s, pg_control_checkpoint() c`, up.Slot).
-		Scan(&info.systemID, &info.inRecovery, &info.checkpoint, &segment, &info.slotFree, &info.Size)
+		Scan(&info.systemID, &info.inRecovery, &info.checkpoint, &info.Timeline, &info.slotFree, &info.Size)
 	if err != nil {
 		return info, fmt.Errorf("ask the source: %w", err)
 	}
@@ -65,40 +65,15 @@ func InspectSource(ctx context.Context, s *host.Sessions, up host.Upstream) (Sou
 		return info, fmt.Errorf("%w: %s there, %s expected here; check the address", ErrOtherSystem, info.systemID,
 			want)
 	}
-	if info.Tablespaces, err = queryTablespaces(ctx, c); err != nil {
+	rows, _ := c.Query(ctx, `SELECT oid::text, pg_tablespace_location(oid), coalesce(pg_tablespace_size(oid), 0)
+		FROM pg_tablespace WHERE starts_with(pg_tablespace_location(oid), '/')`)
+	if info.Tablespaces, err = pgx.CollectRows(rows, pgx.RowToStructByPos[datadir.Tablespace]); err != nil {
 		return info, fmt.Errorf("ask the source for its tablespaces: %w", err)
 	}
-	if segment != "" {
-		n, err := strconv.ParseUint(segment, 16, 32)
-		if err != nil {
-			return info, fmt.Errorf("ask the source for its timeline: %w", err)
-		}
-		info.Timeline = fsm.Timeline(n)
-		if info.Timeline != info.checkpoint {
-			if _, err := c.Exec(ctx, "CHECKPOINT"); err != nil {
-				return info, fmt.Errorf("checkpoint the source: %w", err)
-			}
-		}
+	if info.Timeline != 0 && info.Timeline != info.checkpoint {
+		_, err = c.Exec(ctx, "CHECKPOINT")
 	}
-	return info, nil
-}
-
-func queryTablespaces(ctx context.Context, c *pgx.Conn) ([]datadir.Tablespace, error) {
-	rows, err := c.Query(ctx, `SELECT oid::text, pg_tablespace_location(oid), coalesce(pg_tablespace_size(oid), 0) FROM pg_tablespace
-		WHERE starts_with(pg_tablespace_location(oid), '/')`)
-	if err != nil {
-		return nil, err
-	}
-	defer rows.Close()
-	var out []datadir.Tablespace
-	for rows.Next() {
-		var t datadir.Tablespace
-		if err := rows.Scan(&t.OID, &t.Path, &t.Size); err != nil {
-			return nil, err
-		}
-		out = append(out, t)
-	}
-	return out, rows.Err()
+	return info, errutil.Wrap(err, "checkpoint the source")
 }
 
 // ErrOtherSystem means that the other server belongs to another cluster.

@@ -18,6 +18,7 @@ import (
 	"matriarch/internal/durable"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/pgwal"
 	"matriarch/pgmanager/settings"
@@ -229,7 +230,7 @@ func (u *unpackedBackup) screen(start fsm.LSN, path string) error {
 	if !changed {
 		return nil
 	}
-	return u.staging.host.ReplaceFile(path, b, 0o600)
+	return u.staging.host.ReplaceFile(path, b)
 }
 
 func (u *unpackedBackup) link(t pgconf.NewTablespace) string {
@@ -242,7 +243,7 @@ const catalogVersionAt = 12
 // createTablespace does what replaying the record would do, but in a directory that belongs to the copy.
 func (u *unpackedBackup) createTablespace(t pgconf.NewTablespace) error {
 	s, link := u.staging, u.link(t)
-	control, err := s.host.Account.ReadFile(filepath.Join(u.layout.Dir, "global", "pg_control"), host.MaxSmallFileSize)
+	control, err := s.host.ReadSmallFile(filepath.Join(u.layout.Dir, "global", "pg_control"))
 	if err != nil || len(control) < catalogVersionAt+4 {
 		return errors.Join(errors.New("read the catalog version in pg_control"), err)
 	}
@@ -272,13 +273,13 @@ func (u *unpackedBackup) reveal(start fsm.LSN, path string) error {
 		return err
 	}
 	u.filter.Reveal(start, b)
-	return u.staging.host.ReplaceFile(path, b, 0o600)
+	return u.staging.host.ReplaceFile(path, b)
 }
 
 func (u *unpackedBackup) eachSegment(f func(start fsm.LSN, path string) error) error {
 	dir := filepath.Join(u.layout.Dir, host.WALDirName)
 	entries, err := u.staging.host.Account.ReadDir(dir)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if errutil.IgnoreNotExist(err) != nil {
 		return err
 	}
 	for _, e := range entries {

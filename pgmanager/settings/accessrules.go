@@ -1,6 +1,7 @@
 package settings
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -198,7 +199,7 @@ func (a *AccessRules) check(ctx context.Context, c *pgx.Conn, pid int, policy fa
 	if err := c.QueryRow(ctx, "SELECT current_setting('hba_file')").Scan(&hbaFile); err != nil {
 		return fmt.Errorf("check the access rules: %w: %w", ErrUnverified, err)
 	}
-	rows, _ := c.Query(ctx, refusedRulesSQL) // CollectRows returns the error.
+	rows, _ := c.Query(ctx, refusedRulesSQL)
 	refused, err := pgx.CollectRows(rows, pgx.RowToStructByPos[refusedRule])
 	patterns, patternErr := compilePatterns(ctx, c, newPatterns)
 	if err := errors.Join(err, patternErr); err != nil {
@@ -235,10 +236,7 @@ func (a *AccessRules) recordRefusedRules(hbaFile string, refused []refusedRule) 
 	a.adoptedError = fsm.Condition{}
 	if hbaFile != a.host.HBAFile() {
 		if len(refused) > 0 {
-			file := resolvePath(filepath.Dir(hbaFile), refused[0].File)
-			if refused[0].File == "" {
-				file = hbaFile
-			}
+			file := host.ResolvePath(filepath.Dir(hbaFile), cmp.Or(refused[0].File, hbaFile))
 			a.adoptedError = fsm.AdoptedHBAInvalid.With(file, refused[0].Line)
 		}
 		return

@@ -109,7 +109,7 @@ func TestInvalidRuleHeals(t *testing.T) {
 func TestInvalidMapKeepsNoOldMapping(t *testing.T) {
 	p := pgtest.Primary(t)
 	for _, line := range []string{"m /(SECRET app", "m a,SECRET app", "m @/no/such/file app", `m "SECRET app`} {
-		p.Must(p.Host.ReplaceFile(filepath.Join(p.Host.DataDir, "pg_ident.conf"), []byte("# maps\n"+line+"\nm a b\n"), 0o600))
+		p.Must(p.Host.ReplaceFile(filepath.Join(p.Host.DataDir, "pg_ident.conf"), []byte("# maps\n"+line+"\nm a b\n")))
 		p.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
 		inForce, err := os.ReadFile(p.Host.IdentFile())
 		p.Must(err)

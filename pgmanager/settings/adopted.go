@@ -4,12 +4,12 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"io/fs"
 	"path/filepath"
 
 	"matriarch/fsm"
 	"matriarch/internal/account"
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -99,7 +99,7 @@ func RemoveMemberRules(h *host.Host) error {
 			continue
 		}
 		_, err := h.EditFile(path, func(b []byte) []byte { return WithManagedBlock(b, nil) })
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if errutil.IgnoreNotExist(err) != nil {
 			h.Log.Warn("could not remove Matriarch's lines from the former pg_hba.conf", "path", path, "error", err)
 		}
 	}

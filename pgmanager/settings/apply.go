@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -42,13 +43,14 @@ var ErrUnverified = errors.New("the effective settings could not be read")
 // Apply atomically writes the managed settings and the access rules, and reports whether a file has changed. The server
 // loads them at the next Reload.
 func (a *Applier) Apply(w Desired) (changed bool, err error) {
+	defer errutil.WrapResult(&err, "apply settings")
 	record, err := host.ReadAdoptionRecord(a.host.Config)
 	if err != nil {
-		return false, fmt.Errorf("apply settings: %w", err)
+		return false, err
 	}
 	if err := errors.Join(a.host.MakeRunDirs(), WriteMainConf(a.host),
 		a.files.storeClusterParameters(w.Cluster)); err != nil {
-		return false, fmt.Errorf("apply settings: %w", err)
+		return false, err
 	}
 	s := a.files.Effective(w)
 	s.ReadOnly = s.ReadOnly && record.HBAFile == "" // An adopted server keeps accepting writes.
@@ -61,13 +63,9 @@ func (a *Applier) Apply(w Desired) (changed bool, err error) {
 	c1, err1 := a.access.write(&hba, replaceFailing)
 	c2, err2 := a.host.UpdateRunFile(a.host.ManagedFile(), pgconf.RenderManaged(s), host.PostgresReadable)
 	c3, err3 := a.files.applyToAdopted(w)
-	changed = c1 || c2 || c3
 	a.isOpen.Store(w.Phase == pgconf.Open)
 	a.passwordless.Store(a.host.UsesCertificates(w.Security) && !w.Security.PasswordLinks())
-	if err := errors.Join(err1, err2, err3); err != nil {
-		return changed, fmt.Errorf("apply settings: %w", err)
-	}
-	return changed, nil
+	return c1 || c2 || c3, errors.Join(err1, err2, err3)
 }
 
 // verifiedAfterReload lists the settings on which the safety of data depends.
@@ -154,22 +152,17 @@ func (a *Applier) awaitReload(ctx context.Context, c *pgx.Conn, pid int, before 
 
 func (a *Applier) checkEffective(ctx context.Context, c *pgx.Conn) error {
 	want := a.files.LastApplied()
-	rows, err := c.Query(ctx, `SELECT name, coalesce(setting, ''), source, coalesce(sourcefile, '') FROM pg_settings WHERE name = ANY($1)`, verifiedAfterReload)
-	if err != nil {
-		return fmt.Errorf("reload: %w: %w", ErrUnverified, err)
-	}
-	defer rows.Close()
+	rows, _ := c.Query(ctx, `SELECT name, coalesce(setting, ''), source, coalesce(sourcefile, '')
+		FROM pg_settings WHERE name = ANY($1)`, verifiedAfterReload)
 	var errs []error
-	for rows.Next() {
-		var name, value, source, file string
-		if err := rows.Scan(&name, &value, &source, &file); err != nil {
-			return fmt.Errorf("reload: %w: %w", ErrUnverified, err)
-		}
+	var name, value, source, file string
+	_, err := pgx.ForEachRow(rows, []any{&name, &value, &source, &file}, func() error {
 		if value != want[name] {
 			errs = append(errs, fmt.Errorf("reload: %s is overridden by %s %s: remove it there", name, source, file))
 		}
-	}
-	if err := rows.Err(); err != nil {
+		return nil
+	})
+	if err != nil {
 		return fmt.Errorf("reload: %w: %w", ErrUnverified, err)
 	}
 	return errors.Join(errs...)
@@ -180,13 +173,11 @@ func (a *Applier) checkEffective(ctx context.Context, c *pgx.Conn) error {
 // walreceiver is terminated even if the server does not answer; the error is then ErrUnverified.
 func (a *Applier) ClearUpstream(ctx context.Context, w Desired) error {
 	w.Upstream = nil
-	if _, err := a.Apply(w); err != nil {
-		return fmt.Errorf("clear the upstream: %w", err)
+	_, err := a.Apply(w)
+	if err == nil {
+		err = errors.Join(a.Reload(ctx), a.host.Postmaster.EndReceiver(ctx))
 	}
-	if err := errors.Join(a.Reload(ctx), a.host.Postmaster.EndReceiver(ctx)); err != nil {
-		return fmt.Errorf("clear the upstream: %w", err)
-	}
-	return nil
+	return errutil.Wrap(err, "clear the upstream")
 }
 
 // IsPasswordless reports whether no link uses the superuser's password under the last applied configuration.
@@ -195,7 +186,7 @@ func (a *Applier) IsPasswordless() bool { return a.passwordless.Load() }
 // ResetAlterSystem undoes ALTER SYSTEM for the managed settings. The server edits postgresql.auto.conf itself, because
 // a session may be changing the file. The change takes effect at the next reload.
 func (a *Applier) ResetAlterSystem(ctx context.Context, c *pgx.Conn) (removed []string, err error) {
-	b, err := a.host.Account.ReadFile(a.host.DataPath(host.AutoConfName), host.MaxConfSize)
+	b, err := a.host.ReadConfFile(a.host.DataPath(host.AutoConfName))
 	if err != nil {
 		return nil, fmt.Errorf("read the settings of ALTER SYSTEM: %w", err)
 	}

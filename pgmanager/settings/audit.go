@@ -160,7 +160,7 @@ func (a *Auditor) pendingValues(ctx context.Context, c *pgx.Conn, names []string
 	}
 	rows, _ := c.Query(ctx, `SELECT name, current_setting(name), coalesce((SELECT setting FROM pg_file_settings f
 			WHERE lower(f.name) = lower(s.name) ORDER BY seqno DESC LIMIT 1), '')
-		FROM pg_settings s WHERE name = ANY($1) ORDER BY name`, names) // ForEachRow returns the error.
+		FROM pg_settings s WHERE name = ANY($1) ORDER BY name`, names)
 	var name, current, pending string
 	_, err := pgx.ForEachRow(rows, []any{&name, &current, &pending}, func() error {
 		if name == identSetting || a.host.ReportableValue(strings.ToLower(name), current) != current {

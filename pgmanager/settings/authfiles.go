@@ -11,6 +11,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/account"
+	"matriarch/pgmanager/host"
 )
 
 // These limits apply to all files that the lines of one pg_hba.conf or pg_ident.conf name, taken together.
@@ -75,7 +76,7 @@ func (r *authReader) expand(line fsm.AuthLine, dir string, depth int) ([]fsm.Aut
 				expanded[i] = append(expanded[i], token)
 				continue
 			}
-			lines, err := r.readFile(resolvePath(dir, token.File()), depth)
+			lines, err := r.readFile(host.ResolvePath(dir, token.File()), depth)
 			if err != nil && i >= len(fsm.ParseAuthLine(line.WithoutOptions())) { // The path may be part of a password.
 				return nil, errors.New("an option has a word that begins with @, and that file cannot be used")
 			}
@@ -91,7 +92,7 @@ func (r *authReader) expand(line fsm.AuthLine, dir string, depth int) ([]fsm.Aut
 	if !expanded.IsInclude() {
 		return []fsm.AuthLine{expanded}, nil
 	}
-	lines, err := r.include(expanded.Word(0), resolvePath(dir, expanded.Word(1)), depth)
+	lines, err := r.include(expanded.Word(0), host.ResolvePath(dir, expanded.Word(1)), depth)
 	if err != nil && expanded.String() != line.String() { // The path comes from a file.
 		err = errors.New("an included file cannot be read")
 	}
@@ -167,11 +168,4 @@ func readFailure(err error) error {
 		return pathErr.Err
 	}
 	return err
-}
-
-func resolvePath(dir, path string) string {
-	if filepath.IsAbs(path) {
-		return path
-	}
-	return filepath.Join(dir, path)
 }

@@ -2,6 +2,7 @@ package settings
 
 import (
 	"bytes"
+	"regexp"
 	"strings"
 
 	"matriarch/pgmanager/host"
@@ -54,19 +55,13 @@ func parseExitReason(log []byte) (crash, fatal string) {
 			}
 		case strings.Contains(line, "PANIC:  "):
 			_, crash, _ = strings.Cut(line, "PANIC:  ")
-		case ended && !isSessionFatal(fatalText):
+		case ended && !sessionFatal.MatchString(fatalText):
 			fatal = fatalText
 		}
 	}
 	return crash, fatal
 }
 
-// isSessionFatal reports whether a FATAL message ended only a session, not the server.
-func isSessionFatal(message string) bool {
-	for _, s := range []string{"the database system is ", "terminating ", "no pg_hba.conf entry", "password authentication failed", "sorry, too many clients"} {
-		if strings.HasPrefix(message, s) {
-			return true
-		}
-	}
-	return false
-}
+// sessionFatal matches the FATAL messages that end only a session, not the server.
+var sessionFatal = regexp.MustCompile(`^(the database system is |terminating |no pg_hba\.conf entry|` +
+	`password authentication failed|sorry, too many clients)`)

@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -132,30 +133,30 @@ func (f *Files) UserArchiveCommands() (push, get string) {
 
 // LastApplied returns the settings in the managed file.
 func (f *Files) LastApplied() map[string]string {
+	return parseValues(host.ReadRunFile(f.host.ManagedFile()))
+}
+
+// readValues returns the settings in one of the user's files. It does not follow includes.
+func (f *Files) readValues(path string) map[string]string {
+	return parseValues(f.host.ReadConfFile(path))
+}
+
+// parseValues returns the last value of each setting in a file, and no values if reading the file has failed.
+func parseValues(content []byte, readErr error) map[string]string {
 	out := map[string]string{}
-	b, err := host.ReadRunFile(f.host.ManagedFile())
-	if err != nil {
-		return out
-	}
-	for _, s := range pgconf.ParseFile(b) {
-		out[s.Name] = s.Value
+	if readErr == nil {
+		for _, s := range pgconf.ParseFile(content) {
+			out[s.Name] = s.Value
+		}
 	}
 	return out
 }
 
 // ReadNextStartValues returns the values that the configuration files give the next start. It does not follow includes.
 func (f *Files) ReadNextStartValues() map[string]string {
-	out := map[string]string{}
-	read := func(file string) {
-		if b, err := f.host.Account.ReadFile(file, host.MaxConfSize); err == nil {
-			for _, s := range pgconf.ParseFile(b) {
-				out[s.Name] = s.Value
-			}
-		}
-	}
-	read(f.host.ConfigFile)
+	out := f.readValues(f.host.ConfigFile)
 	maps.Copy(out, f.LastApplied())
-	read(f.host.DataPath(host.AutoConfName))
+	maps.Copy(out, f.readValues(f.host.DataPath(host.AutoConfName)))
 	return out
 }
 
@@ -181,7 +182,7 @@ func (f *Files) usesManagedIdent() bool {
 	if _, running := f.host.Postmaster.Running(); !running {
 		return true
 	}
-	b, err := f.host.Account.ReadFile(f.host.DataPath("postmaster.opts"), host.MaxSmallFileSize)
+	b, err := f.host.ReadSmallFile(f.host.DataPath("postmaster.opts"))
 	return err == nil && bytes.Contains(b, []byte(identSetting+"="+f.host.IdentFile())) ||
 		f.LastApplied()[identSetting] == f.host.IdentFile()
 }
@@ -215,7 +216,7 @@ func ResolveUserConf(h *host.Host, configFile string) string {
 	if filepath.Base(configFile) != mainConfName {
 		return configFile
 	}
-	content, err := h.Account.ReadFile(configFile, host.MaxSmallFileSize)
+	content, err := h.ReadSmallFile(configFile)
 	if includes := pgconf.ParseFile(content); err == nil && len(includes) > 0 {
 		return includes[0].Value
 	}
@@ -248,7 +249,7 @@ func ensureInclude(h *host.Host, dir string) error {
 	}
 	_, err := h.EditFile(path, include)
 	if errors.Is(err, fs.ErrNotExist) {
-		return h.ReplaceFile(path, include(nil), 0o600)
+		return h.ReplaceFile(path, include(nil))
 	}
 	return err
 }
@@ -267,11 +268,8 @@ func RestoreInclude(h *host.Host) error {
 // pg_basebackup -R write such settings.
 func stripAutoConf(h *host.Host, dir string) (removed []string, err error) {
 	path := filepath.Join(dir, host.AutoConfName)
-	old, err := h.Account.ReadFile(path, host.MaxConfSize)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
-	}
-	if err != nil {
+	old, err := h.ReadConfFile(path)
+	if errutil.IgnoreNotExist(err) != nil {
 		return nil, fmt.Errorf("read %s: %w", path, err)
 	}
 	text, removed := pgconf.StripManaged(old)
@@ -280,5 +278,5 @@ func stripAutoConf(h *host.Host, dir string) (removed []string, err error) {
 	}
 	h.Log.Warn("settings in postgresql.auto.conf removed, they would override the managed ones", "path", path,
 		"settings", removed)
-	return removed, h.ReplaceFile(path, text, 0o600)
+	return removed, h.ReplaceFile(path, text)
 }

@@ -1,9 +1,9 @@
 package settings
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"io/fs"
 	"path/filepath"
 	"strings"
 
@@ -12,6 +12,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/pgsql"
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -25,8 +26,8 @@ const (
 // mapping only ever admits clients, so leaving one out is safe. The caller holds a.mu.
 func (a *AccessRules) loadableMaps() (lines []string, problems fsm.Conditions) {
 	path := a.userIdentFile()
-	content, err := a.host.Account.ReadFile(path, host.MaxConfSize)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	content, err := a.host.ReadConfFile(path)
+	if errutil.IgnoreNotExist(err) != nil {
 		problems.Add(fsm.IdentFileUnreadable.With(readFailure(err)))
 	}
 	a.newPatterns = nil
@@ -100,18 +101,8 @@ func compilePatterns(ctx context.Context, c *pgx.Conn, patterns []string) (map[s
 // userIdentFile returns the path of the pg_ident.conf that PostgreSQL would read without Matriarch.
 func (a *AccessRules) userIdentFile() string {
 	path := filepath.Join(filepath.Dir(a.host.ConfigFile), "pg_ident.conf")
-	if b, err := a.host.Account.ReadFile(a.host.ConfigFile, host.MaxConfSize); err == nil {
-		for _, s := range pgconf.ParseFile(b) {
-			if s.Name == identSetting {
-				path = s.Value
-			}
-		}
+	if own, ok := a.files.readValues(a.host.ConfigFile)[identSetting]; ok {
+		path = own
 	}
-	if p := a.host.Parameters[identSetting]; p != "" {
-		path = p
-	}
-	if !filepath.IsAbs(path) {
-		path = a.host.DataPath(path)
-	}
-	return path
+	return host.ResolvePath(a.host.DataDir, cmp.Or(a.host.Parameters[identSetting], path))
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -119,8 +120,7 @@ func (f *Files) dropUnchangedLimits(
 // the new limits to the WAL.
 func (f *Files) LowerLimits(ctx context.Context) error {
 	control, err := f.host.ControlData(ctx)
-	const asPrimary = "shut down"
-	if err != nil || control.State != asPrimary || f.host.HasStandbySignal() {
+	if err != nil || control.State != "shut down" || f.host.HasStandbySignal() {
 		return err
 	}
 	next, lower := f.nextLimits(pgconf.ControlData{}, nil), false
@@ -137,12 +137,6 @@ func (f *Files) LowerLimits(ctx context.Context) error {
 	if n := next["max_prepared_transactions"]; len(prepared) > n {
 		return fmt.Errorf("lower the limits: %d prepared transactions exist, and max_prepared_transactions is %d: end them first (pg_prepared_xacts)", len(prepared), n)
 	}
-	// An interruption would need crash recovery.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), SingleUserTimeout)
-	defer cancel()
 	f.host.Log.Info("lowering limits of PostgreSQL", "path", f.host.DataDir)
-	if err := f.RunSingleUser(ctx, f.host.ConfigFile, ""); err != nil {
-		return fmt.Errorf("lower the limits: %w", err)
-	}
-	return nil
+	return errutil.Wrap(f.RunSingleUserToEnd(ctx, ""), "lower the limits")
 }

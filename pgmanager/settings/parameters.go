@@ -1,16 +1,13 @@
 package settings
 
 import (
-	"encoding/json"
-	"errors"
-	"fmt"
-	"io/fs"
 	"maps"
 	"path/filepath"
 	"slices"
 
 	"matriarch/fsm"
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/internal/errutil"
 )
 
 // ClusterParameters holds what operators have set for the cluster, a group or a node. The node's configuration file
@@ -32,16 +29,9 @@ type ClusterParameters struct {
 
 // readClusterParameters returns nil if no parameters have been saved.
 func readClusterParameters(cfg host.Config) (*ClusterParameters, error) {
-	b, err := host.ReadRunFile(clusterParametersFile(cfg))
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
-	}
 	var saved ClusterParameters
-	if err == nil {
-		err = json.Unmarshal(b, &saved)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("read the operators' parameters: %w", err)
+	if err := host.ReadRunJSON(clusterParametersFile(cfg), &saved); err != nil {
+		return nil, errutil.Wrap(errutil.IgnoreNotExist(err), "read the operators' parameters")
 	}
 	return &saved, nil
 }
@@ -87,10 +77,7 @@ func (f *Files) storeClusterParameters(next ClusterParameters) error {
 		f.cluster.Store(&next)
 		return nil
 	}
-	b, err := json.Marshal(next)
-	if err == nil {
-		_, err = f.host.UpdateRunFile(clusterParametersFile(f.host.Config), b, host.AgentOnly)
-	}
+	err := f.host.UpdateRunJSON(clusterParametersFile(f.host.Config), next, host.AgentOnly)
 	f.cluster.Store(&next)
 	f.refusedMu.Lock()
 	clear(f.refused)

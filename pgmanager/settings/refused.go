@@ -35,13 +35,10 @@ func (x refusedConfLine) String() string {
 // restart, and removed lines, for which PostgreSQL names no file. The managed file is included twice, but each line is
 // returned once.
 func queryRefusedLines(ctx context.Context, c *pgx.Conn) ([]refusedConfLine, error) {
-	rows, err := c.Query(ctx, `SELECT sourcefile, coalesce(sourceline, 0), coalesce(name, ''), error FROM pg_file_settings f
+	rows, _ := c.Query(ctx, `SELECT sourcefile, coalesce(sourceline, 0), coalesce(name, ''), error FROM pg_file_settings f
 		WHERE error IS NOT NULL AND sourcefile IS NOT NULL
 			AND NOT EXISTS (SELECT FROM pg_settings s WHERE lower(s.name) = lower(f.name) AND s.pending_restart)
 		GROUP BY 1, 2, 3, 4 ORDER BY min(seqno) LIMIT 20`)
-	if err != nil {
-		return nil, err
-	}
 	return pgx.CollectRows(rows, func(r pgx.CollectableRow) (x refusedConfLine, err error) {
 		return x, r.Scan(&x.file, &x.line, &x.name, &x.text)
 	})
@@ -131,7 +128,7 @@ func (f *Files) parseRefusedLines(text string) (found []refusedConfLine) {
 				found = append(found, x)
 			}
 		} else if match := missingInclude.FindStringSubmatch(part); match != nil {
-			b, err := f.host.Account.ReadFile(f.host.ConfigFile, host.MaxConfSize)
+			b, err := f.host.ReadConfFile(f.host.ConfigFile)
 			if n := pgconf.LineOfInclude(b, filepath.Dir(f.host.ConfigFile), match[1]); err == nil && n > 0 {
 				found = append(found, refusedConfLine{f.host.ConfigFile, n, "", "names a file that is not there"})
 			}
@@ -142,7 +139,7 @@ func (f *Files) parseRefusedLines(text string) (found []refusedConfLine) {
 
 func (f *Files) findLastLine(name string) (refusedConfLine, bool) {
 	for _, file := range []string{f.host.DataPath(host.AutoConfName), f.host.ManagedFile(), f.host.ConfigFile} {
-		b, err := f.host.Account.ReadFile(file, host.MaxConfSize)
+		b, err := f.host.ReadConfFile(file)
 		if n := pgconf.LineOf(b, name); err == nil && n > 0 {
 			return refusedConfLine{file, n, name, "has a value that is refused"}, true
 		}

@@ -106,10 +106,7 @@ func FindServerLog(as account.Account, dataDir, logFile string) (path, format st
 	if format != "stderr" && format != "csvlog" && format != "jsonlog" {
 		return logFile, "stderr"
 	}
-	if !filepath.IsAbs(path) {
-		path = filepath.Join(dataDir, path)
-	}
-	return path, format
+	return host.ResolvePath(dataDir, path), format
 }
 
 // toStderrFormat converts the severity and the message of csvlog or jsonlog lines to the stderr format.

@@ -2,26 +2,26 @@ package settings
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"strconv"
 	"time"
 
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgconf"
 )
 
-// SingleUserTimeout bounds a run in single-user mode, including its crash recovery.
-const SingleUserTimeout = 5 * time.Minute
+// singleUserTimeout bounds a run in single-user mode, including its crash recovery.
+const singleUserTimeout = 5 * time.Minute
 
 // RunSingleUser runs one line of SQL, or none, in single-user mode. The server first recovers from a crash. It writes
 // WAL that a standby can replay, loads no libraries and does not wait for standbys.
-func (f *Files) RunSingleUser(ctx context.Context, configFile, sql string) error {
+func (f *Files) RunSingleUser(ctx context.Context, sql string) error {
 	var args []string
 	if origins := len(f.host.ReadOrigins(f.host.DataDir)); origins > f.Effective(Desired{}).Least(SlotLimit) {
 		args = []string{"-c", SlotLimit + "=" + strconv.Itoa(f.nextLimits(pgconf.ControlData{}, nil)[SlotLimit])}
 	}
-	_, err := RunSingleUserWith(ctx, f.host, f.host.DataDir, configFile, host.MaintenanceDB, sql, args...)
+	_, err := RunSingleUserWith(ctx, f.host, f.host.DataDir, f.host.ConfigFile, host.MaintenanceDB, sql, args...)
 	return err
 }
 
@@ -32,24 +32,25 @@ func (f *Files) RaiseMinimalWALLevel(ctx context.Context) error {
 	if err != nil || c.WALLevel != "minimal" || f.host.HasStandbySignal() {
 		return err
 	}
-	// A second attempt would take as long again.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), SingleUserTimeout)
-	defer cancel()
 	f.host.Log.Info("raising wal_level from minimal", "path", f.host.DataDir)
-	if err := f.RunSingleUser(ctx, f.host.ConfigFile, ""); err != nil {
-		return fmt.Errorf("raise wal_level: %w", err)
-	}
-	return nil
+	return errutil.Wrap(f.RunSingleUserToEnd(ctx, ""), "raise wal_level")
 }
 
-// RunSingleUserIn runs SQL in a data directory that does not have the managed settings yet. Recovery needs room for the
+// RunSingleUserToEnd is RunSingleUser that ignores the end of ctx, because an interruption would need crash recovery.
+func (f *Files) RunSingleUserToEnd(ctx context.Context, sql string) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), singleUserTimeout)
+	defer cancel()
+	return f.RunSingleUser(ctx, sql)
+}
+
+// RunSingleUserIn runs SQL while the data directory does not have the managed settings yet. Recovery needs room for the
 // prepared transactions, and Citus, which raises max_prepared_transactions by itself, is not loaded.
-func RunSingleUserIn(ctx context.Context, h *host.Host, dir, configFile, database, sql string) (string, error) {
-	control, err := h.ControlDataOf(ctx, dir)
+func RunSingleUserIn(ctx context.Context, h *host.Host, configFile, database, sql string) (string, error) {
+	control, err := h.ControlDataOf(ctx, h.DataDir)
 	if err != nil {
 		return "", err
 	}
-	return RunSingleUserWith(ctx, h, dir, configFile, database, sql, "-c",
+	return RunSingleUserWith(ctx, h, h.DataDir, configFile, database, sql, "-c",
 		"max_prepared_transactions="+strconv.Itoa(control.MaxPreparedXacts))
 }
 
@@ -63,12 +64,10 @@ func RunSingleUserWith(
 	args := slices.Concat([]string{"--single", "-D", dir}, host.ConfigArgs(dir, configFile), more)
 	settings := pgconf.Session(h.Tools.Version.Major(), map[string]string{
 		"exit_on_error": "on", "wal_level": "logical", "wal_log_hints": "on", "shared_preload_libraries": "",
-		"synchronous_standby_names": "",
-		"log_destination":           "stderr", "log_min_messages": "warning", "log_error_verbosity": "terse",
-		"log_min_error_statement": "panic",
-		"log_statement":           "none", "log_min_duration_statement": "-1", "log_min_duration_sample": "-1",
-		"log_transaction_sample_rate": "0",
-		"debug_print_parse":           "off", "debug_print_rewritten": "off", "debug_print_plan": "off",
+		"log_destination": "stderr", "log_min_messages": "warning", "log_error_verbosity": "terse",
+		"log_min_error_statement": "panic", "log_statement": "none", "log_min_duration_statement": "-1",
+		"log_min_duration_sample": "-1", "log_transaction_sample_rate": "0", "synchronous_standby_names": "",
+		"debug_print_parse": "off", "debug_print_rewritten": "off", "debug_print_plan": "off",
 	})
 	args = append(args, host.SettingArgs(settings)...)
 	out, err := h.Run(ctx, host.Command{Name: "postgres", Stdin: sql, Args: append(args, "--", database)})

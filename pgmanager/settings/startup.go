@@ -3,7 +3,6 @@ package settings
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -77,11 +76,7 @@ type fallbackStart struct {
 // LoadLastGoodStart loads the record of the last successful start, if an earlier agent has saved one.
 func (s *Startup) LoadLastGoodStart() {
 	var b goodStart
-	text, err := host.ReadRunFile(goodStartFile(s.host.Config))
-	if err == nil {
-		err = json.Unmarshal(text, &b)
-	}
-	if err == nil {
+	if err := host.ReadRunJSON(goodStartFile(s.host.Config), &b); err == nil {
 		s.lastGood.Store(&b)
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		s.host.Log.Warn("could not read the settings of PostgreSQL's last start", "error", err)
@@ -97,12 +92,10 @@ func (s *Startup) fallbackValues(ctx context.Context) map[string]string {
 		return nil
 	}
 	files, managed := s.files.ReadNextStartValues(), s.files.Effective(Desired{})
-	values := maps.Clone(files)
-	for name := range values {
+	values := map[string]string{}
+	for name := range files {
 		if was, ok := last.Settings[name]; ok && !managed.Sets(name) {
 			values[name] = was
-		} else {
-			delete(values, name)
 		}
 	}
 	dropUnneededFallbacks(ctx, s.host, values, files)
@@ -142,10 +135,7 @@ func (s *Startup) recordGoodStart(ctx context.Context, c *pgx.Conn, standby bool
 }
 
 func (s *Startup) saveGoodStart(b goodStart) error {
-	text, err := json.Marshal(b)
-	if err == nil {
-		_, err = s.host.UpdateRunFile(goodStartFile(s.host.Config), text, host.AgentOnly)
-	}
+	err := s.host.UpdateRunJSON(goodStartFile(s.host.Config), b, host.AgentOnly)
 	s.lastGood.Store(&b)
 	return err
 }
@@ -171,11 +161,8 @@ func changedAtNextStart(ctx context.Context, c *pgx.Conn, names []string) (later
 	}
 	maps.DeleteFunc(later, func(name, _ string) bool { return !slices.Contains(names, name) })
 	var name, value string
-	rows, err := c.Query(ctx, `SELECT lower(name), coalesce(setting, '') FROM pg_file_settings
+	rows, _ := c.Query(ctx, `SELECT lower(name), coalesce(setting, '') FROM pg_file_settings
 		WHERE error IS NOT NULL AND sourcefile IS NOT NULL AND lower(name) = ANY($1) ORDER BY seqno`, names)
-	if err != nil {
-		return nil, err
-	}
 	_, err = pgx.ForEachRow(rows, []any{&name, &value}, func() error { later[name] = value; return nil })
 	return later, err
 }
@@ -216,7 +203,7 @@ func (s *Startup) CheckFiles(ctx context.Context) {
 	args := append([]string{"-D", s.host.DataDir}, s.host.ConfigFileArgs()...)
 	args = append(args, "-c", "lc_messages=C", "-C", "port")
 	for range maxCheckRounds {
-		_, err := s.host.Run(ctx, host.Command{Name: "postgres", Args: args})
+		_, err := s.host.RunTool(ctx, "postgres", args...)
 		if err == nil {
 			now = s.fingerprintFiles()
 			s.checkedFiles.Store(&now)
@@ -243,12 +230,9 @@ const maxCheckRounds = 20
 // heldByCommandLine returns the settings that a fallback has put on the command line, where no reload changes them. The
 // values are those in the files.
 func heldByCommandLine(ctx context.Context, c *pgx.Conn) (map[string]string, error) {
-	rows, err := c.Query(ctx, `SELECT lower(name), setting, coalesce(CASE WHEN unit = 'MB' AND f.value ~* '^\s*\d+\s*[kmgt]b\s*$' THEN (pg_size_bytes(f.value) / 1048576)::text ELSE f.value END, boot_val, ''), coalesce(f.value, '')
+	rows, _ := c.Query(ctx, `SELECT lower(name), setting, coalesce(CASE WHEN unit = 'MB' AND f.value ~* '^\s*\d+\s*[kmgt]b\s*$' THEN (pg_size_bytes(f.value) / 1048576)::text ELSE f.value END, boot_val, ''), coalesce(f.value, '')
 		FROM pg_settings s LEFT JOIN LATERAL (SELECT setting AS value FROM pg_file_settings WHERE lower(name) = lower(s.name) ORDER BY seqno DESC LIMIT 1) f ON true
 		WHERE source = 'command line' AND context <> 'postmaster' AND `+checkedAtStartSQL)
-	if err != nil {
-		return nil, err
-	}
 	out := map[string]string{}
 	var name, now, then, text string
 	_, err = pgx.ForEachRow(rows, []any{&name, &now, &then, &text}, func() error {

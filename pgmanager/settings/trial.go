@@ -83,9 +83,12 @@ func runTrialServer(
 		}
 		fmt.Fprintf(&conf, "%s = %s\n", name, pgconf.QuoteSetting(value))
 	}
-	files := map[string][]byte{"postgresql.conf": []byte(conf.String()), "pg_hba.conf": []byte(strings.Join(append(slices.Clone(hba), rejectAll), "\n") + "\n"), "pg_ident.conf": nil}
+	rules := strings.Join(append(slices.Clone(hba), rejectAll), "\n") + "\n"
+	files := map[string][]byte{
+		"postgresql.conf": []byte(conf.String()), "pg_hba.conf": []byte(rules), "pg_ident.conf": nil,
+	}
 	for _, name := range []string{"PG_VERSION", "global/pg_control"} {
-		if files[name], err = h.Account.ReadFile(h.DataPath(name), host.MaxSmallFileSize); err != nil {
+		if files[name], err = h.ReadSmallFile(h.DataPath(name)); err != nil {
 			return err
 		}
 	}
@@ -94,7 +97,7 @@ func runTrialServer(
 		return err
 	}
 	var dir string
-	defer func() { err = errors.Join(err, h.Account.Do(func() error { return os.RemoveAll(dir) })) }()
+	defer func() { err = errors.Join(err, h.RemoveAll(dir)) }()
 	err = h.Account.Do(func() error {
 		if dir, err = os.MkdirTemp(h.SocketDir, ".matriarch-trial-"); err != nil {
 			return err

@@ -35,10 +35,7 @@ func (r *Reader) Read(file string, depth int) {
 	}
 	r.Budget -= int64(len(content))
 	for _, s := range pgconf.ParseFile(content) {
-		path := s.Value
-		if !filepath.IsAbs(path) {
-			path = filepath.Join(filepath.Dir(file), path)
-		}
+		path := host.ResolvePath(filepath.Dir(file), s.Value)
 		switch s.Name {
 		case "include", "include_if_exists":
 			r.Read(path, depth+1)
@@ -70,8 +67,8 @@ func ReadUserSettings(cfg host.Config) (settings []pgconf.Setting, hba []string)
 	}
 	record, _ := host.ReadAdoptionRecord(cfg)
 	r := Reader{Account: as, skip: cfg.ManagedFile(), Budget: budget}
-	r.Read(filepath.Join(cfg.DataDir, host.AutoConfName), 0)
-	r.Read(cmp.Or(cfg.ConfigFile, record.ConfigFile, filepath.Join(cfg.DataDir, "postgresql.conf")), 0)
+	r.Read(cfg.DataPath(host.AutoConfName), 0)
+	r.Read(cmp.Or(cfg.ConfigFile, record.ConfigFile, cfg.DataPath("postgresql.conf")), 0)
 	cluster, err := readClusterParameters(cfg)
 	if err != nil || cluster == nil {
 		return r.Settings, nil

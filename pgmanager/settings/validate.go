@@ -70,10 +70,7 @@ func (v *Validator) ValidateParameters(ctx context.Context, next ClusterParamete
 	}
 	defer release()
 	now := v.files.ClusterParameters()
-	names := maps.Clone(next.Parameters)
-	if names == nil {
-		names = map[string]string{}
-	}
+	names := maps.Collect(maps.All(next.Parameters))
 	maps.Copy(names, now.Parameters)
 	out := []Change{}
 	err = v.sessions.WithConn(ctx, "validate the parameters", func(c *pgx.Conn) error {
@@ -220,8 +217,8 @@ func (v *Validator) reservedConnections(next map[string]string) (kept, most int)
 		}
 		return std
 	}
-	return number("superuser_reserved_connections", 3) + number("reserved_connections", 0), number("max_connections",
-		100)
+	kept = number("superuser_reserved_connections", 3) + number("reserved_connections", 0)
+	return kept, number("max_connections", 100)
 }
 
 // validateInSession has the running server check a parameter of a loaded library, and returns its message or "".
@@ -258,10 +255,7 @@ func (v *Validator) validateStart(ctx context.Context, c *pgx.Conn, changes []Ch
 		return nil
 	}
 	asked := maps.Clone(conf)
-	rows, err := c.Query(ctx, "SELECT name, setting FROM pg_settings WHERE context = 'sighup' AND name ~ '^ssl' AND NOT name = ANY($1)", names)
-	if err != nil {
-		return err
-	}
+	rows, _ := c.Query(ctx, "SELECT name, setting FROM pg_settings WHERE context = 'sighup' AND name ~ '^ssl' AND NOT name = ANY($1)", names)
 	var name, value string
 	if _, err := pgx.ForEachRow(rows, []any{&name, &value},
 		func() error { conf[name] = value; return nil }); err != nil {
@@ -322,7 +316,7 @@ func checkInputFile(h *host.Host, name, value string) string {
 	if value == "" || !namesInputFile.MatchString(name) {
 		return ""
 	}
-	_, err := h.Account.ReadFile(resolvePath(h.DataDir, strings.TrimPrefix(value, "FILE:")), host.MaxConfSize)
+	_, err := h.ReadConfFile(host.ResolvePath(h.DataDir, strings.TrimPrefix(value, "FILE:")))
 	if errors.Is(err, account.ErrNotRegular) || errors.Is(err, account.ErrTooLarge) {
 		return fmt.Sprintf("it must name a regular file of at most %d MB", host.MaxConfSize>>20)
 	}

@@ -41,7 +41,7 @@ func (a *Auditor) checkSettings(ctx context.Context, c *pgx.Conn) fsm.Conditions
 		out.Add(a.collector.checkDisk())
 	}
 	for _, file := range []string{a.host.ConfigFile, a.host.DataPath(host.AutoConfName)} {
-		if b, err := a.host.Account.ReadFile(file, host.MaxConfSize); err == nil {
+		if b, err := a.host.ReadConfFile(file); err == nil {
 			for _, n := range pgconf.Disabled(b) {
 				out.Add(fsm.LineDisabled.With(file, n))
 			}
@@ -62,11 +62,8 @@ func (a *Auditor) checkSettings(ctx context.Context, c *pgx.Conn) fsm.Conditions
 // checkOverridden finds dangerous settings in other files, which the managed file overrides.
 func (a *Auditor) checkOverridden(ctx context.Context, c *pgx.Conn) (out fsm.Conditions, err error) {
 	safe, why := pgconf.Overridden(a.host.Tools.Version.Major())
-	rows, err := c.Query(ctx, `SELECT sourcefile || ' line ' || sourceline, lower(name), coalesce(setting, '') FROM pg_file_settings
+	rows, _ := c.Query(ctx, `SELECT sourcefile || ' line ' || sourceline, lower(name), coalesce(setting, '') FROM pg_file_settings
 		WHERE lower(name) = ANY($1) AND sourcefile <> $2 ORDER BY seqno`, slices.Collect(maps.Keys(safe)), a.host.ManagedFile())
-	if err != nil {
-		return nil, err
-	}
 	var place, name, value string
 	_, err = pgx.ForEachRow(rows, []any{&place, &name, &value}, func() error {
 		if !pgconf.SameValue(value, safe[name]) {
@@ -81,16 +78,13 @@ func (a *Auditor) checkOverridden(ctx context.Context, c *pgx.Conn) (out fsm.Con
 // checkSessionLibraries finds missing libraries that keep clients from logging in. PostgreSQL loads them at each login,
 // except at the agent's.
 func (a *Auditor) checkSessionLibraries(ctx context.Context, c *pgx.Conn) (out fsm.Conditions, err error) {
-	rows, err := c.Query(ctx, `SELECT value, place FROM (
+	rows, _ := c.Query(ctx, `SELECT value, place FROM (
 		(SELECT setting AS value, sourcefile || ' line ' || sourceline AS place FROM pg_file_settings
 			WHERE lower(name) = 'session_preload_libraries' ORDER BY seqno DESC LIMIT 1)
 		UNION ALL SELECT split_part(x, '=', 2), concat_ws(' ', 'ALTER', 'ROLE ' || coalesce(rolname, CASE setdatabase WHEN 0 THEN 'ALL' END), 'DATABASE ' || datname)
 			FROM pg_db_role_setting s LEFT JOIN pg_database d ON d.oid = s.setdatabase LEFT JOIN pg_roles r ON r.oid = s.setrole, unnest(setconfig) x
 			WHERE x LIKE 'session_preload_libraries=%') found
 		WHERE current_setting('dynamic_library_path') = '$libdir' ORDER BY place`)
-	if err != nil {
-		return nil, err
-	}
 	var value, place string
 	_, err = pgx.ForEachRow(rows, []any{&value, &place}, func() error {
 		if missing := a.host.Tools.MissingLibraries(value); len(missing) > 0 {
@@ -112,7 +106,7 @@ func (a *Auditor) checkReadOnly(ctx context.Context, c *pgx.Conn) (out fsm.Condi
 		UNION ALL SELECT '', sourcefile, sourceline FROM pg_file_settings
 			WHERE CASE WHEN lower(name) = 'default_transaction_read_only' AND applied AND sourcefile <> $1
 				THEN setting::bool END
-		ORDER BY 1, 2, 3`, a.host.ManagedFile()) // ForEachRow returns the error.
+		ORDER BY 1, 2, 3`, a.host.ManagedFile())
 	var database, file string
 	var line int
 	_, err = pgx.ForEachRow(rows, []any{&database, &file, &line}, func() error {
@@ -141,12 +135,9 @@ func (a *Auditor) checkCollations(ctx context.Context, c *pgx.Conn) (out fsm.Con
 	if a.host.Tools.Version.Major() < 15 {
 		return nil, nil
 	}
-	rows, err := c.Query(ctx, `SELECT string_agg(datname, ', ' ORDER BY datname), made, here FROM
+	rows, _ := c.Query(ctx, `SELECT string_agg(datname, ', ' ORDER BY datname), made, here FROM
 		(SELECT datname, datcollversion AS made, pg_database_collation_actual_version(oid) AS here FROM pg_database WHERE datallowconn) d
 		WHERE made <> here GROUP BY made, here ORDER BY made, here`)
-	if err != nil {
-		return nil, err
-	}
 	var names, made, here string
 	_, err = pgx.ForEachRow(rows, []any{&names, &made, &here}, func() error {
 		out.Add(fsm.CollationMismatch.With(names, made, here))

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"matriarch/internal/durable"
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -81,7 +82,7 @@ func listDatabaseDirs(dataDir string, major int) ([]databaseDir, error) {
 func listNames(dir string) ([]string, error) {
 	f, err := os.OpenFile(dir, os.O_RDONLY|unix.O_DIRECTORY, 0)
 	if err != nil {
-		return nil, ignoreNotExist(err)
+		return nil, errutil.IgnoreNotExist(err)
 	}
 	defer f.Close()
 	return f.Readdirnames(-1)
@@ -169,7 +170,7 @@ func (d databaseDir) unlinkReinstatedForks() error {
 	forks, reinstated, err := d.listPreserved()
 	for _, name := range forks {
 		if reinstated[relationOf(name)] {
-			err = errors.Join(err, ignoreNotExist(os.Remove(d.path(name))))
+			err = errors.Join(err, errutil.IgnoreNotExist(os.Remove(d.path(name))))
 		}
 	}
 	return err
@@ -191,7 +192,7 @@ func (d databaseDir) restoreInitForks() error {
 
 func (d databaseDir) removePreserved() error {
 	if _, err := os.Lstat(d.preservedPath("")); err != nil {
-		return ignoreNotExist(err)
+		return errutil.IgnoreNotExist(err)
 	}
 	if err := d.restoreInitForks(); err != nil {
 		return err
@@ -228,7 +229,7 @@ func (d databaseDir) resetGiSTIndex(relation string, checksums bool) error {
 			name += "." + strconv.Itoa(segment)
 		}
 		if err := rewritePages(d.preservedPath(name), page, reset); err != nil {
-			return ignoreNotExist(err) // The first missing segment is the end of the fork.
+			return errutil.IgnoreNotExist(err) // The first missing segment is the end of the fork.
 		}
 	}
 }

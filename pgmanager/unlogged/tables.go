@@ -110,9 +110,6 @@ func queryTables(ctx context.Context, c *pgx.Conn) ([]string, error) {
 	if hasCitus {
 		query += citusTablesSQL
 	}
-	rows, err := c.Query(ctx, query+" ORDER BY 1")
-	if err != nil {
-		return nil, err
-	}
+	rows, _ := c.Query(ctx, query+" ORDER BY 1")
 	return pgx.CollectRows(rows, pgx.RowTo[string])
 }

@@ -10,6 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/pgwal"
 )
@@ -34,25 +35,19 @@ func New(h *host.Host, sessions *host.Sessions, wal *pgwal.Dir) *Relations {
 // that the promotion leaves them alone. Otherwise the preserved contents are stale, and are discarded.
 //
 // The call may be repeated. The caller must call RemovePreservedLinks after the promotion.
-func (r *Relations) Reinstate(ctx context.Context, observe ObserveFunc) error {
-	text, err := r.host.Account.ReadFile(r.shutdownRecordPath(), host.MaxSmallFileSize)
+func (r *Relations) Reinstate(ctx context.Context, observe ObserveFunc) (err error) {
+	defer errutil.WrapResult(&err, "reinstate unlogged tables")
+	text, err := r.host.ReadSmallFile(r.shutdownRecordPath())
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("reinstate unlogged tables: %w", err)
+		return err
 	}
 	var record shutdownRecord
 	if json.Unmarshal(text, &record) != nil || record.Files == 0 {
 		return r.DiscardContents()
 	}
-	if err := r.reinstateForks(ctx, record, observe); err != nil {
-		return fmt.Errorf("reinstate unlogged tables: %w", err)
-	}
-	return nil
-}
-
-func (r *Relations) reinstateForks(ctx context.Context, record shutdownRecord, observe ObserveFunc) error {
 	inRecovery, replayed, err := observe()
 	if err != nil || !inRecovery {
 		return err // An earlier call has prepared the promotion, which is complete by now.
@@ -81,7 +76,7 @@ func (r *Relations) reinstateForks(ctx context.Context, record shutdownRecord, o
 }
 
 // DiscardContents gives up the preserved contents on a standby, which must happen before the standby replays
-// another server's WAL. It also undoes ReinstateUnlogged. It costs one stat call if nothing is preserved.
+// another server's WAL. It also undoes Reinstate. It costs one stat call if nothing is preserved.
 func (r *Relations) DiscardContents() error {
 	if err := r.eachPreservedDatabase(databaseDir.unlinkReinstatedForks); err != nil {
 		return fmt.Errorf("discard preserved unlogged tables: %w", err)
@@ -99,10 +94,7 @@ func (r *Relations) RemovePreservedLinks() error {
 	if err == nil {
 		err = r.host.RemoveFile(r.shutdownRecordPath())
 	}
-	if err != nil {
-		return fmt.Errorf("remove the preserved files of unlogged tables: %w", err)
-	}
-	return nil
+	return errutil.Wrap(err, "remove the preserved files of unlogged tables")
 }
 
 // eachPreservedDatabase is eachDatabase if a shutdown record exists, and does nothing otherwise.
@@ -113,7 +105,7 @@ func (r *Relations) eachPreservedDatabase(f func(databaseDir) error) error {
 	return r.eachDatabase(f)
 }
 
-// eachDatabase calls walkDatabases while holding unloggedMu.
+// eachDatabase calls walkDatabases while holding r.mu.
 func (r *Relations) eachDatabase(f func(databaseDir) error) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -134,13 +126,6 @@ func (r *Relations) walkDatabases(f func(databaseDir) error) error {
 		}
 		return nil
 	})
-}
-
-func ignoreNotExist(err error) error {
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	return err
 }
 
 // ObserveFunc returns the present state of the running server.
@@ -203,7 +188,7 @@ func (r *Relations) linkForks(control pgconf.ControlData) error {
 	if err != nil {
 		return err
 	}
-	if err := r.host.ReplaceFile(r.shutdownRecordPath(), text, 0o600); err != nil {
+	if err := r.host.ReplaceFile(r.shutdownRecordPath(), text); err != nil {
 		return err
 	}
 	return r.eachDatabase(func(d databaseDir) error { return d.preserveForks(forks[d]) })
