@@ -45,28 +45,44 @@ type Instance struct {
 	Slots        *Slots
 }
 
-// Assemble wires the parts for a host. Unlike New, it reads nothing from disk.
+// Assemble wires the parts for a host. Unlike New, it reads nothing from disk. The parts hold the locks and the
+// state of the server, so a process must have only one Instance for each server.
 func Assemble(h *host.Host) *Instance {
 	pg := &Instance{Host: h}
-	pg.State = host.NewStateStore(h)
+	pg.State = &host.StateStore{Host: h}
 	pg.Sessions = host.NewSessions(h)
-	pg.Credentials = host.NewCredentials(h, pg.State, pg.Sessions)
-	pg.WAL = pgwal.NewDir(h, pg.State, pg.Sessions)
-	pg.Data = datadir.NewDir(h, pg.State)
+	pg.Credentials = &host.Credentials{Host: h, State: pg.State, Sessions: pg.Sessions}
+	pg.WAL = &pgwal.Dir{Host: h, State: pg.State, Sessions: pg.Sessions}
+	pg.Data = &datadir.Dir{Host: h, State: pg.State}
 	pg.Unlogged = unlogged.New(h, pg.Sessions, pg.WAL)
-	pg.Settings = settings.NewFiles(h, pg.Sessions)
-	pg.LogCollector = settings.NewLogCollector(h, pg.Settings)
-	pg.Startup = settings.NewStartup(h, pg.Settings, pg.LogCollector)
+	pg.Settings = &settings.Files{Host: h, Sessions: pg.Sessions}
+	pg.LogCollector = &settings.LogCollector{Host: h, Files: pg.Settings}
+	pg.Startup = &settings.Startup{Host: h, Files: pg.Settings, Collector: pg.LogCollector}
 	pg.Access = settings.NewAccessRules(h, pg.Sessions, pg.Settings, pg.Startup)
-	pg.Applier = settings.NewApplier(h, pg.Sessions, pg.Settings, pg.Startup, pg.Access)
+	pg.Applier = &settings.Applier{
+		Host: h, Sessions: pg.Sessions, Files: pg.Settings, Startup: pg.Startup, Access: pg.Access,
+	}
 	pg.Validator = settings.NewValidator(h, pg.Sessions, pg.Settings)
-	pg.Auditor = settings.NewAuditor(h, pg.Settings, pg.LogCollector, pg.Startup, pg.Access, pg.Applier)
-	pg.Staging = rebuild.NewStaging(h, pg.State, pg.WAL, pg.Data, pg.Settings)
-	pg.Initializer = rebuild.NewInitializer(h, pg.State, pg.Sessions, pg.Data)
-	pg.Cloner = rebuild.NewCloner(h, pg.State, pg.Sessions, pg.Data, pg.Staging)
-	pg.Restorer = rebuild.NewRestorer(h, pg.State, pg.Sessions, pg.Data, pg.Staging)
-	pg.Rewinder = rebuild.NewRewinder(h, pg.State, pg.Sessions, pg.WAL, pg.Data, pg.Applier)
-	pg.Adopter = adopt.New(h, pg.State, pg.Sessions, pg.Data, pg.Settings)
+	pg.Auditor = &settings.Auditor{
+		Host: h, Files: pg.Settings, Collector: pg.LogCollector, Startup: pg.Startup, Access: pg.Access,
+		Applier: pg.Applier,
+	}
+	pg.Staging = &rebuild.Staging{
+		Host: h, State: pg.State, WAL: pg.WAL, Data: pg.Data, Files: pg.Settings,
+	}
+	pg.Initializer = &rebuild.Initializer{Host: h, State: pg.State, Sessions: pg.Sessions, Data: pg.Data}
+	pg.Cloner = &rebuild.Cloner{
+		Host: h, State: pg.State, Sessions: pg.Sessions, Data: pg.Data, Staging: pg.Staging,
+	}
+	pg.Restorer = &rebuild.Restorer{
+		Host: h, State: pg.State, Sessions: pg.Sessions, Data: pg.Data, Staging: pg.Staging,
+	}
+	pg.Rewinder = &rebuild.Rewinder{
+		Host: h, State: pg.State, Sessions: pg.Sessions, WAL: pg.WAL, Data: pg.Data, Applier: pg.Applier,
+	}
+	pg.Adopter = &adopt.Adopter{
+		Host: h, State: pg.State, Sessions: pg.Sessions, Data: pg.Data, Files: pg.Settings,
+	}
 	pg.loss = &lossDetector{
 		host: h, state: pg.State, checkpointWrite: make(chan struct{}, 1), flushWrite: make(chan struct{}, 1),
 	}

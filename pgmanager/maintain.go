@@ -16,11 +16,14 @@ import (
 
 // endNewestSenderSQL terminates the newest third-party walsender if all walsenders are in use and a member has none. It
 // spares base backups, because only a program that streams WAL can reconnect and continue.
-const endNewestSenderSQL = `SELECT application_name, pg_terminate_backend(pid) FROM (SELECT pid, application_name FROM pg_stat_replication r
+const endNewestSenderSQL = `SELECT application_name, pg_terminate_backend(pid) FROM (
+		SELECT pid, application_name FROM pg_stat_replication r
 		WHERE state <> 'backup' AND NOT starts_with(application_name, 'matriarch')
-			AND NOT EXISTS (SELECT FROM pg_replication_slots s WHERE s.active_pid = r.pid AND starts_with(s.slot_name, $1))
+			AND NOT EXISTS (SELECT FROM pg_replication_slots s
+				WHERE s.active_pid = r.pid AND starts_with(s.slot_name, $1))
 		ORDER BY backend_start DESC LIMIT 1) newest
-	WHERE (SELECT count(*) FROM pg_stat_replication WHERE application_name <> '` + replicationProbeName + `') >= current_setting('max_wal_senders')::int
+	WHERE (SELECT count(*) FROM pg_stat_replication WHERE application_name <> '` + replicationProbeName + `')
+			>= current_setting('max_wal_senders')::int
 		AND EXISTS (SELECT FROM pg_replication_slots WHERE starts_with(slot_name, $1) AND NOT active)`
 
 // reserveWALSender frees a walsender for a member that does not stream.
@@ -33,7 +36,8 @@ func (s *Server) reserveWALSender(ctx context.Context) error {
 			return nil
 		}
 		if err == nil {
-			s.host.Log.Warn("all walsenders were in use and a member had none: the newest link of another program was ended; raise max_wal_senders", "application", ended)
+			s.host.Log.Warn("all walsenders were in use and a member had none: "+
+				"the newest link of another program was ended; raise max_wal_senders", "application", ended)
 		}
 		return err
 	})

@@ -52,10 +52,6 @@ type Observation struct {
 	ReplayDelay  string    // standby: recovery_min_apply_delay as SHOW prints it; empty if not set
 	Receiver     *Receiver // nil when none streams
 
-	// SyncResets counts how often an ALTER SYSTEM SET synchronous_standby_names has been undone. Such a value may have
-	// been in force between two observations.
-	SyncResets uint64
-
 	// Flushed is how far the WAL is durable, without the epoch. It is zero on a standby that has not streamed yet.
 	Flushed fsm.WALPosition
 
@@ -69,13 +65,8 @@ type Observation struct {
 	SystemID        string
 	Version         pgconf.Version
 	PostmasterStart time.Time
-	PendingRestart  []string // settings that wait for a restart, at most some seconds old
-	Stale           bool     // PendingRestart and the conditions of settings are older than the last reload
-	LowersLimits    bool     // primary: a restart would lower limits of its standbys too, and raise none
-	Unconfirmed     []string // primary: subscriptions that acknowledge rows before a standby has them
 
-	Conditions fsm.Conditions // of the settings, the access rules and the server's log
-	Rules      []pgconf.Rule  // the rules of pg_hba.conf if one of them trusts an address, and nil otherwise
+	settings.Findings
 
 	newest      fsm.Timeline // standby: the newest timeline that the server knows
 	segmentSize uint64       // bytes
@@ -240,12 +231,9 @@ func (m *Monitor) query(ctx context.Context) (Observation, error) {
 	if err != nil {
 		return o, err
 	}
-	found, err := m.auditor.Audit(ctx, session.Conn, o.InRecovery, o.Conninfo != "")
-	if err != nil {
+	if o.Findings, err = m.auditor.Audit(ctx, session.Conn, o.InRecovery, o.Conninfo != ""); err != nil {
 		return o, err
 	}
-	o.PendingRestart, o.LowersLimits, o.Unconfirmed = found.PendingRestart, found.LowersLimits, found.Unconfirmed
-	o.Stale, o.SyncResets, o.Conditions, o.Rules = found.Stale, found.SyncResets, found.Conditions, found.Rules
 	if err := m.fillPosition(&o, r); err != nil {
 		return o, err
 	}
@@ -258,7 +246,9 @@ func (m *Monitor) query(ctx context.Context) (Observation, error) {
 
 // WALProgress returns the part of the observation that is needed to read the WAL of a standby.
 func (o Observation) WALProgress() pgwal.Progress {
-	return pgwal.Progress{Newest: o.newest, SegmentSize: o.segmentSize, ReceiveLSN: o.ReceiveLSN, ReplayLSN: o.ReplayLSN}
+	return pgwal.Progress{
+		Newest: o.newest, SegmentSize: o.segmentSize, ReceiveLSN: o.ReceiveLSN, ReplayLSN: o.ReplayLSN,
+	}
 }
 
 // hasAllWAL reports whether the server has all WAL of its group: it is the primary, or has received all that the

@@ -2,15 +2,13 @@ package pgmanager
 
 import (
 	"context"
-	"fmt"
-	"os"
-	"path/filepath"
 	"regexp"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -78,15 +76,14 @@ func (m *Monitor) readRecovery(ctx context.Context) {
 	if len(pids) == 0 {
 		return
 	}
-	title, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pids[0]))
-	found := recovering.FindStringSubmatch(string(title))
+	found := recovering.FindStringSubmatch(host.ReadProcessTitle(pids[0]))
 	if found == nil {
 		return
 	}
 	if m.recovery.size == 0 {
 		m.recovery.size, _ = m.staging.SegmentSize(ctx) // the next reading tries again
 	}
-	dir, size := m.host.WALPath(), m.recovery.size
+	size := m.recovery.size
 	tl, at, ok := pgconf.ParseSegmentName(found[1], size)
 	if !ok {
 		return
@@ -96,7 +93,7 @@ func (m *Monitor) readRecovery(ctx context.Context) {
 		end = max(end, before[1])
 	}
 	for ; ctx.Err() == nil; end += fsm.LSN(size) {
-		if path := filepath.Join(dir, pgconf.SegmentName(tl, end, size)); !m.host.Exists(path) ||
+		if path := m.host.WALPath(pgconf.SegmentName(tl, end, size)); !m.host.Exists(path) ||
 			!m.wal.IsSegmentUsed(path, end) {
 			break
 		}

@@ -44,7 +44,8 @@ func (r *Roles) Repair(ctx context.Context) (err error) {
 	var sql strings.Builder
 	sql.WriteString("DO $matriarch$ BEGIN ")
 	for _, role := range []string{r.host.Superuser, pgconf.ManagerRole} {
-		fmt.Fprintf(&sql, "IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = %s) THEN CREATE ROLE %[2]s; END IF; ALTER ROLE %[2]s SUPERUSER LOGIN VALID UNTIL 'infinity'; ",
+		fmt.Fprintf(&sql, "IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = %s) THEN CREATE ROLE %[2]s; END IF; "+
+			"ALTER ROLE %[2]s SUPERUSER LOGIN VALID UNTIL 'infinity'; ",
 			pgconf.QuoteLiteral(role), pgconf.QuoteIdent(role))
 	}
 	sql.WriteString("END $matriarch$;\n")
@@ -87,7 +88,8 @@ func (r *Roles) ensureMaintenanceDB(ctx context.Context, c *pgx.Conn) error {
 	sql := "ALTER DATABASE " + host.MaintenanceDB + " ALLOW_CONNECTIONS true"
 	switch {
 	case errors.Is(err, pgx.ErrNoRows): // this session may be in template1
-		sql = "CREATE DATABASE " + host.MaintenanceDB + " OWNER " + pgconf.QuoteIdent(r.host.Superuser) + " TEMPLATE template0"
+		sql = "CREATE DATABASE " + host.MaintenanceDB + " TEMPLATE template0 OWNER " +
+			pgconf.QuoteIdent(r.host.Superuser)
 	case err != nil || open:
 		return err
 	}
@@ -101,12 +103,10 @@ func (r *Roles) ensureMaintenanceDB(ctx context.Context, c *pgx.Conn) error {
 
 // ensureLinkRole creates a role without login and privileges on this server only. Every group creates its own.
 func ensureLinkRole(ctx context.Context, c *pgx.Conn) error {
-	var there bool
-	if err := c.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_roles WHERE rolname = $1)",
-		pgconf.LinkRole).Scan(&there); err != nil || there {
-		return err
+	found, err := c.Exec(ctx, "SELECT FROM pg_roles WHERE rolname = $1", pgconf.LinkRole)
+	if err == nil && found.RowsAffected() == 0 {
+		_, err = c.Exec(ctx, "CREATE ROLE "+pgconf.LinkRole+" NOLOGIN")
 	}
-	_, err := c.Exec(ctx, "CREATE ROLE "+pgconf.LinkRole+" NOLOGIN")
 	return err
 }
 
@@ -121,10 +121,12 @@ func ensureRole(ctx context.Context, c *pgx.Conn, r role) (was string, err error
 	var stored string
 	err = c.QueryRow(ctx, `SELECT coalesce(rolpassword, ''), concat_ws(', ',
 			CASE WHEN NOT rolcanlogin THEN 'NOLOGIN' END,
-			CASE WHEN $2 AND NOT rolsuper THEN 'NOSUPERUSER' WHEN NOT (rolsuper OR rolreplication) THEN 'NOREPLICATION' END,
+			CASE WHEN $2 AND NOT rolsuper THEN 'NOSUPERUSER'
+				WHEN NOT (rolsuper OR rolreplication) THEN 'NOREPLICATION' END,
 			CASE WHEN NOT rolsuper AND rolconnlimit >= 0 THEN 'CONNECTION LIMIT ' || rolconnlimit END,
 			CASE WHEN NOT $3 AND rolvaliduntil < 'infinity' THEN 'VALID UNTIL ' || rolvaliduntil END)
-		FROM pg_authid WHERE rolname = $1`, r.name, strings.HasPrefix(r.attributes, "SUPERUSER"), r.keep).Scan(&stored, &was)
+		FROM pg_authid WHERE rolname = $1`,
+		r.name, strings.HasPrefix(r.attributes, "SUPERUSER"), r.keep).Scan(&stored, &was)
 	verb := "ALTER"
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):
@@ -192,11 +194,8 @@ func (r *Roles) EnsureDatabase(ctx context.Context, name string) error {
 // ListDatabases lists the databases that allow connections.
 func (r *Roles) ListDatabases(ctx context.Context) (names []string, err error) {
 	err = r.sessions.WithConn(ctx, "list databases", func(c *pgx.Conn) error {
-		rows, err := c.Query(ctx, "SELECT datname::text FROM pg_database WHERE datallowconn ORDER BY 1")
-		if err == nil {
-			names, err = pgx.CollectRows(rows, pgx.RowTo[string])
-		}
-		return err
+		return c.QueryRow(ctx, "SELECT array_agg(datname::text ORDER BY datname) FROM pg_database WHERE datallowconn").
+			Scan(&names)
 	})
 	return names, err
 }

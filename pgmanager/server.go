@@ -156,14 +156,16 @@ func writeMark(ctx context.Context, c *pgx.Conn) error {
 // endBlockingSQL terminates the sessions that block replay. pg_blocking_pids does not know the startup process. In a
 // snapshot conflict only the oldest snapshots are certain to block replay, so only their sessions are terminated.
 const endBlockingSQL = `WITH replay AS (
-		SELECT pid, coalesce(wait_event_type, '') AS kind, coalesce(wait_event, '') AS event FROM pg_stat_activity WHERE backend_type = 'startup'),
+		SELECT pid, coalesce(wait_event_type, '') AS kind, coalesce(wait_event, '') AS event FROM pg_stat_activity
+			WHERE backend_type = 'startup'),
 	readers AS (
 		SELECT pid, age(backend_xmin) AS age FROM pg_stat_activity
 		WHERE backend_type = 'client backend' AND backend_xmin IS NOT NULL AND pid <> pg_backend_pid()),
 	blocking AS (
 		SELECT h.pid FROM replay r JOIN pg_locks w ON w.pid = r.pid AND NOT w.granted
 			JOIN pg_locks h ON h.granted AND h.pid <> w.pid
-			AND (h.locktype, h.database, h.relation, h.classid, h.objid) IS NOT DISTINCT FROM (w.locktype, w.database, w.relation, w.classid, w.objid)
+			AND (h.locktype, h.database, h.relation, h.classid, h.objid)
+				IS NOT DISTINCT FROM (w.locktype, w.database, w.relation, w.classid, w.objid)
 		UNION
 		SELECT d.pid FROM replay r, readers d
 		WHERE (r.event LIKE 'RecoveryConflict%' OR r.kind LIKE 'Buffer%') AND d.age = (SELECT max(age) FROM readers))

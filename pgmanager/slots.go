@@ -39,7 +39,8 @@ func (s *Slots) EnsureMembers(ctx context.Context, want []string) (created []str
 	}
 	err = s.sessions.WithConn(ctx, "ensure slots", func(c *pgx.Conn) error {
 		_, err := c.Exec(ctx, `SELECT pg_terminate_backend(active_pid, 1000) FROM pg_replication_slots
-			WHERE slot_type = 'physical' AND starts_with(slot_name, $1) AND active AND wal_status = 'lost'`, pgconf.SlotPrefix)
+			WHERE slot_type = 'physical' AND starts_with(slot_name, $1) AND active AND wal_status = 'lost'`,
+			pgconf.SlotPrefix)
 		if err != nil {
 			return err
 		}
@@ -49,23 +50,13 @@ func (s *Slots) EnsureMembers(ctx context.Context, want []string) (created []str
 		if err != nil {
 			return err
 		}
-		rows, _ := c.Query(ctx, `SELECT (pg_create_physical_replication_slot(n, true)).slot_name::text FROM unnest($1::text[]) n
+		rows, _ := c.Query(ctx, `SELECT (pg_create_physical_replication_slot(n, true)).slot_name::text
+			FROM unnest($1::text[]) n
 			WHERE NOT EXISTS (SELECT FROM pg_replication_slots s WHERE s.slot_name = n) ORDER BY n`, want)
 		created, err = pgx.CollectRows(rows, pgx.RowTo[string])
 		return err
 	})
 	return created, err
-}
-
-// TerminateSenders terminates the walsenders that use one of the slots or have one of the PIDs. It waits up to a second
-// for each, and returns their number.
-func (s *Slots) TerminateSenders(ctx context.Context, slots []string, pids []int) (n int, err error) {
-	err = s.sessions.WithConn(ctx, "end walsenders", func(c *pgx.Conn) error {
-		return c.QueryRow(ctx, `SELECT count(pg_terminate_backend(r.pid, 1000)) FROM pg_stat_replication r
-			WHERE r.pid = ANY($1) OR r.pid IN (SELECT active_pid FROM pg_replication_slots WHERE slot_name = ANY($2))`,
-			pids, slots).Scan(&n)
-	})
-	return n, err
 }
 
 // DropRelaySlots terminates the streams of cascading standbys that follow an epoch other than keep, and drops their
@@ -89,7 +80,8 @@ func (s *Slots) DropRelaySlots(ctx context.Context, keep fsm.Epoch) error {
 	return s.sessions.WithConn(ctx, what, func(c *pgx.Conn) error {
 		const inUse = "55006" // the standby has connected again meanwhile
 		return poll.Until(ctx, pollInterval, func() (bool, error) {
-			left, err := c.Exec(ctx, `SELECT CASE WHEN active THEN pg_terminate_backend(active_pid)::text ELSE pg_drop_replication_slot(slot_name)::text END
+			left, err := c.Exec(ctx, `SELECT CASE WHEN active THEN pg_terminate_backend(active_pid)::text
+				ELSE pg_drop_replication_slot(slot_name)::text END
 				FROM pg_replication_slots WHERE slot_name = ANY($1)`, names)
 			if pgsql.State(err) == inUse {
 				return false, nil
@@ -121,7 +113,8 @@ const failoverSlotsSince = 17
 // Drop drops a slot unless it is active. A missing slot is not an error.
 func (s *Slots) Drop(ctx context.Context, name string) error {
 	return s.sessions.Exec(ctx, "drop slot "+name,
-		"SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = $1 AND NOT active", name)
+		"SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = $1 AND NOT active",
+		name)
 }
 
 // Advance moves a slot on a standby forward. It also resets the xmin of a physical slot that is left from this server's
@@ -144,7 +137,8 @@ func (s *Slots) Advance(ctx context.Context, slot fsm.Slot, to fsm.LSN) error {
 // stays while its consumer is before that checkpoint.
 func resetXmin(ctx context.Context, c *pgx.Conn, name string, to fsm.LSN) error {
 	var keeps bool
-	err := c.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1 AND NOT active AND (xmin IS NOT NULL OR catalog_xmin IS NOT NULL))",
+	err := c.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_replication_slots
+		WHERE slot_name = $1 AND NOT active AND (xmin IS NOT NULL OR catalog_xmin IS NOT NULL))`,
 		name).Scan(&keeps)
 	if err != nil || !keeps {
 		return err

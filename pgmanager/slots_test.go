@@ -1,6 +1,7 @@
 package pgmanager_test
 
 import (
+	"fmt"
 	"slices"
 	"syscall"
 	"testing"
@@ -43,11 +44,7 @@ func TestSlots(t *testing.T) {
 		t.Fatal("made a slot without our prefix")
 	}
 	before := p.Eventually("has a sender", func(o pgmanager.Observation) bool { return len(o.Senders) == 1 }).Senders[0].PID
-	ended, err := p.Slots.TerminateSenders(p.Ctx(), nil, []int{before})
-	p.Must(err)
-	if ended != 1 {
-		t.Fatalf("ended %d walsenders", ended)
-	}
+	p.SQL(fmt.Sprintf("SELECT pg_terminate_backend(%d)", before))
 	p.Eventually("has a new sender", func(o pgmanager.Observation) bool { return len(o.Senders) == 1 && o.Senders[0].PID != before })
 	s.End(syscall.SIGQUIT)
 	p.Eventually("drops the slot", func(pgmanager.Observation) bool {

@@ -97,11 +97,13 @@ func QuerySlots(ctx context.Context, s *host.Sessions, up host.Upstream, member 
 		return out, err
 	}
 	defer pgsql.Close(c)
-	err = c.QueryRow(ctx, `SELECT json_agg(json_build_object('name', l.slot_name, 'type', l.slot_type, 'database', coalesce(l.database, ''),
-		'plugin', coalesce(l.plugin, ''), 'active', l.active, 'temporary', l.temporary, 'wal', coalesce(l.wal_status, ''),
-		'failover', coalesce((to_jsonb(l) ->> 'failover')::bool, false),
-		'restart', coalesce((l.restart_lsn - '0/0'::pg_lsn)::int8, 0), 'confirmed', coalesce((l.confirmed_flush_lsn - '0/0'::pg_lsn)::int8, 0),
-		'catalog_xmin', coalesce(l.catalog_xmin::text::int8, 0))),
+	err = c.QueryRow(ctx, `SELECT json_agg(json_build_object('name', l.slot_name, 'type', l.slot_type,
+			'database', coalesce(l.database, ''), 'plugin', coalesce(l.plugin, ''), 'active', l.active,
+			'temporary', l.temporary, 'wal', coalesce(l.wal_status, ''),
+			'failover', coalesce((to_jsonb(l) ->> 'failover')::bool, false),
+			'restart', coalesce((l.restart_lsn - '0/0'::pg_lsn)::int8, 0),
+			'confirmed', coalesce((l.confirmed_flush_lsn - '0/0'::pg_lsn)::int8, 0),
+			'catalog_xmin', coalesce(l.catalog_xmin::text::int8, 0))),
 		coalesce(bool_or(l.slot_name = $1 AND l.catalog_xmin IS NOT NULL), false)
 		FROM pg_replication_slots l`, member).Scan(&out.Slots, &out.Feedback)
 	return out, errutil.Wrap(err, "ask %s for its slots", up.Address())

@@ -141,7 +141,7 @@ func (n *node) wireDatabaseNode(ctx context.Context, common localadmin.Common, p
 	}
 	n.admin = &localadmin.DatabaseNode{Common: common, PG: n.pg}
 	n.disconnector = citusadmin.NewDisconnector(n.Env, n.pg)
-	if err := n.openPorts(n.admin, n.pg.Host.TLSPaths().Server); err != nil {
+	if err := n.openPorts(n.admin, n.pg.Host.TLSFilePaths().Server); err != nil {
 		return err
 	}
 	n.credentials = credentials.New(n.Env, n.pg, n.member.Refresh)

@@ -31,7 +31,7 @@ func (ad *Adopter) Adopt(ctx context.Context, a Adoption) error {
 	if err == nil {
 		err = ad.copyIdentFile(a)
 	}
-	return errutil.Wrap(err, "adopt %s", ad.host.DataDir)
+	return errutil.Wrap(err, "adopt %s", ad.Host.DataDir)
 }
 
 func (ad *Adopter) adoptStopped(ctx context.Context, a Adoption) error {
@@ -45,7 +45,7 @@ func (ad *Adopter) adoptStopped(ctx context.Context, a Adoption) error {
 	if err != nil {
 		return err
 	}
-	if _, err := settings.RunSingleUserIn(ctx, ad.host, a.ConfigFile, host.MaintenanceDB,
+	if _, err := settings.RunSingleUserIn(ctx, ad.Host, a.ConfigFile, host.MaintenanceDB,
 		sql); err != nil {
 		return fmt.Errorf("create Matriarch's roles in single-user mode: %w", err)
 	}
@@ -63,8 +63,8 @@ func (ad *Adopter) roleSQL(load func(rows [][2]string) string) (string, error) {
 	var verifiers [][2]string
 	b.WriteString("DO $matriarch$ BEGIN ")
 	for _, r := range []struct{ name, attributes, password string }{
-		{ad.host.Superuser, "SUPERUSER LOGIN", ad.host.SuperuserPassword},
-		{ad.host.ReplicationUser, "REPLICATION LOGIN", ad.host.ReplicationPassword},
+		{ad.Host.Superuser, "SUPERUSER LOGIN", ad.Host.SuperuserPassword},
+		{ad.Host.ReplicationUser, "REPLICATION LOGIN", ad.Host.ReplicationPassword},
 	} {
 		v, err := host.NewVerifier(r.password)
 		if err != nil {
@@ -73,7 +73,9 @@ func (ad *Adopter) roleSQL(load func(rows [][2]string) string) (string, error) {
 		verifiers = append(verifiers, [2]string{r.name, v})
 		name, ident, mark := pgconf.QuoteLiteral(r.name), pgconf.QuoteIdent(r.name), pgconf.QuoteLiteral(RoleMark)
 		here := "EXISTS (SELECT FROM pg_catalog.pg_authid WHERE rolname = " + name
-		fmt.Fprintf(&b, "IF %s AND pg_catalog.shobj_description(oid, 'pg_authid') IS DISTINCT FROM %s) THEN RAISE EXCEPTION 'role %% exists and was not made by Matriarch: rename it (ALTER ROLE ... RENAME TO ...)', %s; END IF; ", here, mark, name)
+		fmt.Fprintf(&b, "IF %s AND pg_catalog.shobj_description(oid, 'pg_authid') IS DISTINCT FROM %s) THEN RAISE "+
+			"EXCEPTION 'role %% exists and was not made by Matriarch: rename it (ALTER ROLE ... RENAME TO ...)', %s; "+
+			"END IF; ", here, mark, name)
 		fmt.Fprintf(&b, "IF NOT %s) THEN CREATE ROLE %s; COMMENT ON ROLE %s IS %s; END IF; ", here, ident, ident, mark)
 		fmt.Fprintf(&b, "ALTER ROLE %s %s VALID UNTIL 'infinity'; ", ident, r.attributes)
 	}
@@ -96,7 +98,7 @@ func (ad *Adopter) adoptRunning(ctx context.Context, a Adoption) error {
 	if !a.timelineIsCurrent { // The group learns the timeline from the control file.
 		sql += "CHECKPOINT;\n"
 	}
-	if _, err := ad.Psql(ctx, a, ad.host.SessionSettings("psql"), sql); err != nil {
+	if _, err := ad.Psql(ctx, a, ad.Host.SessionSettings("psql"), sql); err != nil {
 		return fmt.Errorf("create Matriarch's roles: %w", err)
 	}
 	if err := ad.saveRecord(a); err != nil {
@@ -114,52 +116,52 @@ const admitTimeout = 5 * time.Second
 func (ad *Adopter) admitSuperuser(ctx context.Context, a Adoption) error {
 	ctx, cancel := context.WithTimeout(ctx, admitTimeout)
 	defer cancel()
-	pid, ok := ad.host.Postmaster.Running()
+	pid, ok := ad.Host.Postmaster.Running()
 	if !ok {
 		return errors.New("the running server has ended meanwhile: adopt it stopped")
 	}
-	if _, err := ad.files.WriteMemberRules(settings.Desired{}); err != nil {
+	if _, err := ad.Files.WriteMemberRules(settings.Desired{}); err != nil {
 		return err
 	}
-	if err := ad.host.Postmaster.SendSIGHUP(pid); err != nil {
+	if err := ad.Host.Postmaster.SendSIGHUP(pid); err != nil {
 		return fmt.Errorf("have the running server read its pg_hba.conf: %w", err)
 	}
 	var err error
 	_ = poll.Until(ctx, 20*time.Millisecond, func() (bool, error) { // The last login's error says more than a timeout.
 		var c *pgx.Conn
-		c, err = ad.sessions.ConnectTo(ctx, host.Upstream{Host: a.SocketDir, Port: a.Port})
+		c, err = ad.Sessions.ConnectTo(ctx, host.Upstream{Host: a.SocketDir, Port: a.Port})
 		pgsql.Close(c)
 		return err == nil, nil
 	})
-	return errutil.Wrap(err, "log in as %s after a line for it was added to %s", ad.host.Superuser, a.HBAFile)
+	return errutil.Wrap(err, "log in as %s after a line for it was added to %s", ad.Host.Superuser, a.HBAFile)
 }
 
 func (ad *Adopter) saveRecord(a Adoption) error {
 	rec := host.AdoptionRecord{HBAFile: a.HBAFile}
-	if a.ConfigFile != ad.host.DataPath("postgresql.conf") {
+	if a.ConfigFile != ad.Host.DataPath("postgresql.conf") {
 		rec.ConfigFile = a.ConfigFile
 	}
-	return ad.host.WriteAdoptionRecord(rec)
+	return ad.Host.WriteAdoptionRecord(rec)
 }
 
 // undoAdoption reverts an adoption that has failed.
 func (ad *Adopter) undoAdoption() error {
-	return errors.Join(settings.RemoveMemberRules(ad.host), ad.host.Postmaster.SignalReload(),
-		host.RemoveRunFile(host.AdoptionRecordFile(ad.host.Config)))
+	return errors.Join(settings.RemoveMemberRules(ad.Host), ad.Host.Postmaster.SignalReload(),
+		host.RemoveRunFile(host.AdoptionRecordFile(ad.Host.Config)))
 }
 
 // copyIdentFile copies a pg_ident.conf that lies elsewhere into the data directory, from where clones get it.
 func (ad *Adopter) copyIdentFile(a Adoption) error {
-	to := ad.host.DataPath("pg_ident.conf")
-	if a.IdentFile == "" || a.IdentFile == to || ad.host.Exists(to) {
+	to := ad.Host.DataPath("pg_ident.conf")
+	if a.IdentFile == "" || a.IdentFile == to || ad.Host.Exists(to) {
 		return nil
 	}
-	b, err := ad.host.ReadConfFile(a.IdentFile)
+	b, err := ad.Host.ReadConfFile(a.IdentFile)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	if err == nil {
-		err = ad.host.ReplaceFile(to, b)
+		err = ad.Host.ReplaceFile(to, b)
 	}
 	return errutil.Wrap(err, "copy the identity maps for the other nodes")
 }

@@ -34,7 +34,7 @@ func (ad *Adopter) QueryCitus(ctx context.Context, a Adoption, query string) (js
 			all[db], err = ad.queryValue(ctx, a, db, query)
 		}
 		if err != nil {
-			return nil, fmt.Errorf("read the Citus metadata of database %s as %s: %w", db, ad.host.Account.Name, err)
+			return nil, fmt.Errorf("read the Citus metadata of database %s as %s: %w", db, ad.Host.Account.Name, err)
 		}
 	}
 	return json.Marshal(all)
@@ -44,13 +44,13 @@ var hexAnswer = regexp.MustCompile(`answer:([0-9a-f]+)`)
 
 // queryValue returns the one value of a query. The value is sent in hex, because single-user mode formats its output.
 func (ad *Adopter) queryValue(ctx context.Context, a Adoption, database, query string) (value []byte, err error) {
-	sql := "SELECT 'answer:' || encode(convert_to((" + strings.ReplaceAll(query, "\n",
-		" ") + ")::text, 'UTF8'), 'hex');\n"
+	sql := "SELECT 'answer:' || encode(convert_to((" + strings.ReplaceAll(query, "\n", " ") +
+		")::text, 'UTF8'), 'hex');\n"
 	var out string
 	if a.Running {
-		out, err = ad.psqlIn(ctx, a, database, ad.host.SessionSettings("psql"), sql)
+		out, err = ad.psqlIn(ctx, a, database, ad.Host.SessionSettings("psql"), sql)
 	} else {
-		out, err = settings.RunSingleUserIn(ctx, ad.host, a.ConfigFile, database, sql)
+		out, err = settings.RunSingleUserIn(ctx, ad.Host, a.ConfigFile, database, sql)
 	}
 	if err != nil {
 		return nil, err
@@ -68,7 +68,8 @@ var linkCredential = regexp.MustCompile(`\b(password|passfile|sslcert|sslkey)\s*
 // citus.node_conninfo.
 func (a Adoption) CheckCitusLinks() error {
 	if found := linkCredential.FindStringSubmatch(a.configured["citus.node_conninfo"]); found != nil {
-		return fmt.Errorf("citus.node_conninfo has %s, and Matriarch replaces this setting: move the credentials to pg_dist_authinfo first", found[1])
+		return fmt.Errorf("citus.node_conninfo has %s, and Matriarch replaces this setting: "+
+			"move the credentials to pg_dist_authinfo first", found[1])
 	}
 	return nil
 }

@@ -20,18 +20,11 @@ import (
 
 // Adopter takes over a server that Matriarch did not create, and releases a server again.
 type Adopter struct {
-	host     *host.Host
-	state    *host.StateStore
-	sessions *host.Sessions
-	data     *datadir.Dir
-	files    *settings.Files
-}
-
-// New returns the Adopter of a server. A server must have only one.
-func New(
-	h *host.Host, state *host.StateStore, sessions *host.Sessions, data *datadir.Dir, files *settings.Files,
-) *Adopter {
-	return &Adopter{host: h, state: state, sessions: sessions, data: data, files: files}
+	Host     *host.Host
+	State    *host.StateStore
+	Sessions *host.Sessions
+	Data     *datadir.Dir
+	Files    *settings.Files
 }
 
 // Adoption describes an existing data directory that can be adopted.
@@ -62,18 +55,13 @@ func (ad *Adopter) findTLSFiles(s map[string]string) (t TLSFiles, notes []string
 	if s["ssl"] != "on" {
 		return t, nil
 	}
-	full := func(path string) string {
-		if path == "" || filepath.IsAbs(path) {
-			return path
-		}
-		return ad.host.DataPath(path)
-	}
-	t = TLSFiles{full(s["ssl_cert_file"]), full(s["ssl_key_file"]), full(s["ssl_ca_file"])}
-	for _, file := range []string{t.CertFile, t.KeyFile, t.CAFile} {
-		if file == "" {
+	t = TLSFiles{s["ssl_cert_file"], s["ssl_key_file"], s["ssl_ca_file"]}
+	for _, file := range []*string{&t.CertFile, &t.KeyFile, &t.CAFile} {
+		if *file == "" {
 			continue
 		}
-		if err := ad.checkAdoptedFile(file); err != nil {
+		*file = host.ResolvePath(ad.Host.DataDir, *file)
+		if err := ad.checkAdoptedFile(*file); err != nil {
 			return TLSFiles{}, []string{"its certificate is not taken over, matriarch makes another: " + err.Error()}
 		}
 	}
@@ -83,16 +71,16 @@ func (ad *Adopter) findTLSFiles(s map[string]string) (t TLSFiles, notes []string
 // Inspect examines the data directory and the server that may run on it. It changes nothing. An error says why the
 // directory cannot be adopted, and what to do.
 func (ad *Adopter) Inspect(ctx context.Context) (_ Adoption, err error) {
-	defer errutil.WrapResult(&err, "adopt %s", ad.host.DataDir)
-	if err := ad.host.CheckDataDir(); err != nil {
+	defer errutil.WrapResult(&err, "adopt %s", ad.Host.DataDir)
+	if err := ad.Host.CheckDataDir(); err != nil {
 		return Adoption{}, err
 	}
-	c, err := ad.host.ControlData(ctx)
+	c, err := ad.Host.ControlData(ctx)
 	if err != nil {
 		return Adoption{}, err
 	}
 	a := Adoption{SystemID: c.SystemID, Timeline: c.LastTimeline(), timelineIsCurrent: true}
-	_, a.Running = ad.host.Postmaster.Running()
+	_, a.Running = ad.Host.Postmaster.Running()
 	if err := ad.checkAdoptable(c, a.Running); err != nil {
 		return a, err
 	}
@@ -105,7 +93,7 @@ func (ad *Adopter) Inspect(ctx context.Context) (_ Adoption, err error) {
 	if err != nil {
 		return a, err
 	}
-	if a.HBA, err = settings.ReadClientRules(ad.host.Account, a.HBAFile); err != nil {
+	if a.HBA, err = settings.ReadClientRules(ad.Host.Account, a.HBAFile); err != nil {
 		return a, err
 	}
 	a.Parameters, a.IdentFile = ad.keptParameters(s, a.configured), s["ident_file"]
@@ -117,19 +105,19 @@ func (ad *Adopter) Inspect(ctx context.Context) (_ Adoption, err error) {
 
 // checkAdoptable refuses a standby, another group's cluster and an unfinished clone or rewind.
 func (ad *Adopter) checkAdoptable(c pgconf.ControlData, running bool) error {
-	standby := ad.host.HasStandbySignal() || ad.host.Exists(ad.host.DataPath("recovery.signal"))
+	standby := ad.Host.HasStandbySignal() || ad.Host.Exists(ad.Host.DataPath("recovery.signal"))
 	if !running {
 		standby = standby || c.State == "shut down in recovery" || c.State == "in archive recovery"
 	}
-	l, err := ad.state.Read()
+	l, err := ad.State.Read()
 	switch {
 	case err != nil:
 		return err
 	case standby:
 		return errStandby
-	case ad.host.SystemID != "" && ad.host.SystemID != c.SystemID:
+	case ad.Host.SystemID != "" && ad.Host.SystemID != c.SystemID:
 		return fmt.Errorf("%w: it has system identifier %s, this group has %s", host.ErrForeignCluster, c.SystemID,
-			ad.host.SystemID)
+			ad.Host.SystemID)
 	case l.Unfinished != nil:
 		return fmt.Errorf("%w (%s)", host.ErrUnfinished, l.Unfinished.Kind)
 	}
@@ -141,14 +129,13 @@ var errStandby = errors.New("it is a standby: adopt its primary; this host then 
 // inspectedSettings lists the settings that an adoption depends on, besides those of adjustableSettings.
 var inspectedSettings = []string{
 	"config_file", "hba_file", "ident_file", "port", "unix_socket_directories", "listen_addresses", "wal_level",
-	"max_wal_senders",
-	"max_replication_slots", "shared_preload_libraries", "synchronous_standby_names", "ssl", "ssl_cert_file",
-	"ssl_key_file", "ssl_ca_file",
+	"max_wal_senders", "max_replication_slots", "shared_preload_libraries", "synchronous_standby_names",
+	"ssl", "ssl_cert_file", "ssl_key_file", "ssl_ca_file",
 }
 
 // adjustableSettings returns the managed settings whose value the user may choose.
 func (ad *Adopter) adjustableSettings() []string {
-	base := pgconf.Settings{Citus: ad.host.Citus}
+	base := pgconf.Settings{Citus: ad.Host.Citus}
 	var out []string
 	for name, v := range base.Managed() {
 		base.Parameters = map[string]string{name: v}
@@ -164,7 +151,7 @@ func (ad *Adopter) adjustableSettings() []string {
 func (ad *Adopter) inspectStopped(ctx context.Context, a *Adoption) (map[string]string, error) {
 	if a.ConfigFile = ad.findConfigFile(); a.ConfigFile == "" {
 		return nil, fmt.Errorf("its postgresql.conf was not found: start it once, or link its configuration to %s",
-			ad.host.DataPath("postgresql.conf"))
+			ad.Host.DataPath("postgresql.conf"))
 	}
 	s, err := ad.settingsOf(ctx, a.ConfigFile, append(ad.adjustableSettings(), inspectedSettings...))
 	if err != nil {
@@ -189,8 +176,8 @@ func (ad *Adopter) inspectStopped(ctx context.Context, a *Adoption) (map[string]
 func (ad *Adopter) settingsOf(ctx context.Context, file string, names []string) (map[string]string, error) {
 	s := map[string]string{}
 	for _, name := range names {
-		args := append([]string{"-D", ad.host.DataDir}, host.ConfigArgs(ad.host.DataDir, file)...)
-		out, err := ad.host.RunTool(ctx, "postgres", append(args, "-C", name)...)
+		args := append([]string{"-D", ad.Host.DataDir}, host.ConfigArgs(ad.Host.DataDir, file)...)
+		out, err := ad.Host.RunTool(ctx, "postgres", append(args, "-C", name)...)
 		if err != nil {
 			return nil, fmt.Errorf("read its setting %s: %w: correct %s", name, err, file)
 		}
@@ -201,10 +188,10 @@ func (ad *Adopter) settingsOf(ctx context.Context, file string, names []string) 
 
 // findConfigFile looks for postgresql.conf at the configured path, and then in the options of the last start.
 func (ad *Adopter) findConfigFile() string {
-	if ad.host.Exists(ad.host.ConfigFile) {
-		return ad.host.ConfigFile
+	if ad.Host.Exists(ad.Host.ConfigFile) {
+		return ad.Host.ConfigFile
 	}
-	b, err := ad.host.ReadSmallFile(ad.host.DataPath("postmaster.opts"))
+	b, err := ad.Host.ReadSmallFile(ad.Host.DataPath("postmaster.opts"))
 	if err != nil {
 		return ""
 	}
@@ -215,7 +202,7 @@ func (ad *Adopter) findConfigFile() string {
 		if dir {
 			path, ok = filepath.Join(word, "postgresql.conf"), true
 		}
-		if path = settings.ResolveUserConf(ad.host, path); ok && ad.host.Exists(path) {
+		if path = settings.ResolveUserConf(ad.Host, path); ok && ad.Host.Exists(path) {
 			return path
 		}
 		dir = word == "-D"
@@ -227,7 +214,8 @@ const inspectSQL = `SELECT json_build_object('in_recovery', pg_is_in_recovery(),
 	'timeline', ` + host.CurrentTimelineSQL + `,
 	'bad_lines', (SELECT array_agg(line_number ORDER BY line_number) FROM pg_hba_file_rules WHERE type IS NULL),
 	'settings', (SELECT json_object_agg(name, setting) FROM pg_settings WHERE name = ANY (%s::text[])),
-	'own', (SELECT json_object_agg(lower(name), current_setting(name)) FROM pg_settings WHERE source IN ('configuration file', 'command line')));
+	'own', (SELECT json_object_agg(lower(name), current_setting(name)) FROM pg_settings
+		WHERE source IN ('configuration file', 'command line')));
 `
 
 // inspectRunning queries the running server over its socket, as the OS user that owns it.
@@ -235,9 +223,9 @@ func (ad *Adopter) inspectRunning(ctx context.Context, a *Adoption) (map[string]
 	if err := ad.findSocket(a); err != nil {
 		return nil, err
 	}
-	if a.Port != ad.host.Port {
+	if a.Port != ad.Host.Port {
 		return nil, fmt.Errorf("the running server listens on port %d, not %d: give --pg-listen with port %d", a.Port,
-			ad.host.Port, a.Port)
+			ad.Host.Port, a.Port)
 	}
 	var ans struct {
 		InRecovery bool              `json:"in_recovery"`
@@ -253,10 +241,12 @@ func (ad *Adopter) inspectRunning(ctx context.Context, a *Adoption) (map[string]
 		return nil, ad.loginError(a, err)
 	}
 	if super != "on" {
-		return nil, fmt.Errorf("role %s of the running server is not a superuser: as one run ALTER ROLE %s SUPERUSER, or stop the server and adopt it stopped", ad.host.Account.Name, pgconf.QuoteIdent(ad.host.Account.Name))
+		return nil, fmt.Errorf("role %s of the running server is not a superuser: "+
+			"as one run ALTER ROLE %s SUPERUSER, or stop the server and adopt it stopped",
+			ad.Host.Account.Name, pgconf.QuoteIdent(ad.Host.Account.Name))
 	}
 	names := append(ad.adjustableSettings(), inspectedSettings...)
-	out, err := ad.Psql(ctx, *a, ad.host.SessionSettings("psql"),
+	out, err := ad.Psql(ctx, *a, ad.Host.SessionSettings("psql"),
 		fmt.Sprintf(inspectSQL, pgconf.QuoteLiteral("{"+strings.Join(names, ",")+"}")))
 	if err == nil {
 		err = json.Unmarshal([]byte(out), &ans)
@@ -265,7 +255,7 @@ func (ad *Adopter) inspectRunning(ctx context.Context, a *Adoption) (map[string]
 		return nil, fmt.Errorf("ask the running server: %w", err)
 	}
 	a.configured = ans.Own
-	a.ConfigFile, a.HBAFile = settings.ResolveUserConf(ad.host, ans.Settings["config_file"]), ans.Settings["hba_file"]
+	a.ConfigFile, a.HBAFile = settings.ResolveUserConf(ad.Host, ans.Settings["config_file"]), ans.Settings["hba_file"]
 	if ans.InRecovery {
 		return nil, errStandby
 	}
@@ -278,7 +268,7 @@ func (ad *Adopter) inspectRunning(ctx context.Context, a *Adoption) (map[string]
 }
 
 func (ad *Adopter) findSocket(a *Adoption) error {
-	p, err := ad.host.Postmaster.ReadPidFile(ad.host.DataDir)
+	p, err := ad.Host.Postmaster.ReadPidFile(ad.Host.DataDir)
 	if err != nil {
 		return fmt.Errorf("look for the running server: %w", err)
 	}
@@ -286,7 +276,8 @@ func (ad *Adopter) findSocket(a *Adoption) error {
 		return errors.New("the running server has not finished its start: wait until it answers, and try again")
 	}
 	if !filepath.IsAbs(p.SocketDir) {
-		return errors.New("the running server has no Unix socket: set unix_socket_directories and restart it, or stop it and adopt it stopped")
+		return errors.New("the running server has no Unix socket: set unix_socket_directories and restart it, " +
+			"or stop it and adopt it stopped")
 	}
 	a.Port = p.Port
 	if a.SocketDir, err = ad.adoptSocketDir(p.SocketDir); err != nil {
@@ -297,8 +288,10 @@ func (ad *Adopter) findSocket(a *Adoption) error {
 }
 
 func (ad *Adopter) loginError(a *Adoption, err error) error {
-	role := pgconf.QuoteIdent(ad.host.Account.Name)
-	return fmt.Errorf("log in to the running server as its OS user: %w: nothing was changed; let that user in (as a superuser: CREATE ROLE %s SUPERUSER LOGIN; first in pg_hba.conf: local %s %s peer; then SELECT pg_reload_conf()), or stop the server and adopt it stopped",
+	role := pgconf.QuoteIdent(ad.Host.Account.Name)
+	return fmt.Errorf("log in to the running server as its OS user: %w: nothing was changed; let that user in (as a "+
+		"superuser: CREATE ROLE %s SUPERUSER LOGIN; first in pg_hba.conf: local %s %s peer; "+
+		"then SELECT pg_reload_conf()), or stop the server and adopt it stopped",
 		err, role, host.MaintenanceDB, role)
 }
 
@@ -310,14 +303,14 @@ func (ad *Adopter) Psql(ctx context.Context, a Adoption, settings map[string]str
 func (ad *Adopter) psqlIn(
 	ctx context.Context, a Adoption, database string, settings map[string]string, sql string,
 ) (string, error) {
-	if !ad.host.Exists(ad.host.Tools.Path("psql")) {
+	if !ad.Host.Exists(ad.Host.Tools.Path("psql")) {
 		return "", fmt.Errorf("%s is missing: install PostgreSQL's client package of the same version",
-			ad.host.Tools.Path("psql"))
+			ad.Host.Tools.Path("psql"))
 	}
 	env := []string{"PGOPTIONS=" + pgconf.Options(settings)}
-	out, err := ad.host.Run(ctx, host.Command{Name: "psql", Stdin: sql, Env: env, Args: []string{
+	out, err := ad.Host.Run(ctx, host.Command{Name: "psql", Stdin: sql, Env: env, Args: []string{
 		"-X", "-q", "-A", "-t", "-w", "-v", "ON_ERROR_STOP=1", "-v", "VERBOSITY=terse", "-v", "SHOW_CONTEXT=never",
-		"-h", a.SocketDir, "-p", strconv.Itoa(a.Port), "-U", ad.host.Account.Name, "-d",
+		"-h", a.SocketDir, "-p", strconv.Itoa(a.Port), "-U", ad.Host.Account.Name, "-d",
 		pgconf.Conninfo{"dbname": database}.String(),
 	}})
 	return strings.TrimSpace(string(out)), err

@@ -23,24 +23,26 @@ func (ad *Adopter) describeAdoption(a Adoption, s map[string]string) []string {
 	add := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
 	if a.Running {
 		if reasons := ad.findRestartReasons(s); len(reasons) > 0 {
-			add("before standbys can stream, the running server needs a restart: %s; once it is adopted, stop it: matriarch starts it again", strings.Join(reasons, "; "))
+			add("before standbys can stream, the running server needs a restart: %s; once it is adopted, stop it: "+
+				"matriarch starts it again", strings.Join(reasons, "; "))
 		}
 		add("fencing is weak until the server's next start, which matriarch makes")
 	}
 	if names := s["synchronous_standby_names"]; names != "" {
 		add("synchronous_standby_names = %s is replaced by the group's own", pgconf.QuoteSetting(names))
 	}
-	if p, err := ad.data.Locate(); err == nil {
-		if err := ad.host.Account.Do(func() error { return datadir.CheckNoMounts(p.Path) }); err != nil {
+	if p, err := ad.Data.Locate(); err == nil {
+		if err := ad.Host.Account.Do(func() error { return datadir.CheckNoMounts(p.Path) }); err != nil {
 			add("%v", err)
 		}
 	}
-	if auto, err := ad.host.ReadConfFile(ad.host.DataPath(host.AutoConfName)); err == nil {
+	if auto, err := ad.Host.ReadConfFile(ad.Host.DataPath(host.AutoConfName)); err == nil {
 		if _, removed := pgconf.StripManaged(auto); len(removed) > 0 {
 			add("postgresql.auto.conf: %s will be removed, matriarch manages them", strings.Join(removed, ", "))
 		}
 	}
-	add("whatever starts this PostgreSQL today must not do so any more (Debian: systemctl disable postgresql): matriarch run starts it")
+	add("whatever starts this PostgreSQL today must not do so any more (Debian: systemctl disable postgresql): " +
+		"matriarch run starts it")
 	return out
 }
 
@@ -57,11 +59,11 @@ func (ad *Adopter) findRestartReasons(s map[string]string) []string {
 	}
 	few("max_wal_senders", enoughSenders)
 	few("max_replication_slots", enoughSlots)
-	if !listensOn(s["listen_addresses"], ad.host.Address) {
+	if !listensOn(s["listen_addresses"], ad.Host.Address) {
 		out = append(out, fmt.Sprintf("listen_addresses is %s, without %s", pgconf.QuoteSetting(s["listen_addresses"]),
-			ad.host.Address))
+			ad.Host.Address))
 	}
-	if ad.host.Citus && !slices.ContainsFunc(strings.Split(s["shared_preload_libraries"], ","),
+	if ad.Host.Citus && !slices.ContainsFunc(strings.Split(s["shared_preload_libraries"], ","),
 		func(l string) bool { return strings.Trim(l, `" `) == "citus" }) {
 		out = append(out, "shared_preload_libraries lacks citus")
 	}
@@ -86,5 +88,6 @@ func (ad *Adopter) describeRewindLimits(c pgconf.ControlData) []string {
 	if c.Checksums || c.WALLogHints {
 		return nil
 	}
-	return []string{"neither data checksums nor wal_log_hints were on: until the next checkpoint after a restart a diverged copy has to be cloned again"}
+	return []string{"neither data checksums nor wal_log_hints were on: " +
+		"until the next checkpoint after a restart a diverged copy has to be cloned again"}
 }

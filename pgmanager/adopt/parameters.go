@@ -17,17 +17,16 @@ import (
 // way.
 var hostSpecific = []string{
 	"config_file", "data_directory", "hba_file", "ident_file", "external_pid_file", "stats_temp_directory",
-	"krb_server_keyfile",
-	"ssl", "ssl_cert_file", "ssl_key_file", "ssl_ca_file", "ssl_crl_file", "ssl_crl_dir",
+	"krb_server_keyfile", "ssl", "ssl_cert_file", "ssl_key_file", "ssl_ca_file", "ssl_crl_file", "ssl_crl_dir",
 }
 
 // readConfiguredSettings returns the settings in the files of a stopped server, with their values at the next start.
 func (ad *Adopter) readConfiguredSettings(
 	ctx context.Context, file string, known map[string]string,
 ) (map[string]string, error) {
-	r := settings.Reader{Account: ad.host.Account, Budget: host.MaxConfSize}
+	r := settings.Reader{Account: ad.Host.Account, Budget: host.MaxConfSize}
 	r.Read(file, 0)
-	r.Read(ad.host.DataPath(host.AutoConfName), 0)
+	r.Read(ad.Host.DataPath(host.AutoConfName), 0)
 	own := map[string]string{}
 	var unknown []string
 	for _, s := range r.Settings {
@@ -45,14 +44,15 @@ func (ad *Adopter) readConfiguredSettings(
 
 // describeChanges returns a sentence for each of the owner's settings that the next start overrides.
 func (ad *Adopter) describeChanges(a Adoption) []string {
-	cfg := ad.host.Config
+	cfg := ad.Host.Config
 	cfg.SocketDir = cmp.Or(a.SocketDir, cfg.SocketDir)
 	s := settings.FromConfig(cfg, settings.Desired{})
-	s.Major = ad.host.Tools.Version.Major()
+	s.Major = ad.Host.Tools.Version.Major()
 	managed := s.Managed()
 	_, why := pgconf.Overridden(s.Major)
 	reportedElsewhere := append([]string{
-		"synchronous_standby_names", "shared_preload_libraries", "primary_conninfo", "primary_slot_name", "cluster_name",
+		"synchronous_standby_names", "shared_preload_libraries", "primary_conninfo", "primary_slot_name",
+		"cluster_name",
 	}, hostSpecific...)
 	var out []string
 	for _, name := range slices.Sorted(maps.Keys(a.configured)) {
@@ -70,7 +70,8 @@ func (ad *Adopter) describeChanges(a Adoption) []string {
 		out = append(out, note)
 	}
 	if len(a.Parameters) > 0 {
-		out = append(out, "its other settings are in postgresql.parameters of the configuration now, and come to every node that joins: change them there")
+		out = append(out, "its other settings are in postgresql.parameters of the configuration now, "+
+			"and come to every node that joins: change them there")
 	}
 	return out
 }
@@ -79,7 +80,7 @@ func (ad *Adopter) describeChanges(a Adoption) []string {
 // be missing.
 func (ad *Adopter) keptParameters(s, own map[string]string) map[string]string {
 	const room = 16 // databases, so that a value is not refused once a database is added
-	managed := pgconf.Settings{Citus: ad.host.Citus}.Managed()
+	managed := pgconf.Settings{Citus: ad.Host.Citus}.Managed()
 	out := map[string]string{}
 	for _, name := range slices.Sorted(slices.Values(ad.adjustableSettings())) {
 		v := s[name]
@@ -87,12 +88,12 @@ func (ad *Adopter) keptParameters(s, own map[string]string) map[string]string {
 			continue
 		}
 		out[name] = v
-		if (pgconf.Settings{Parameters: out, Citus: ad.host.Citus, Databases: room}).Validate() != nil {
+		if (pgconf.Settings{Parameters: out, Citus: ad.Host.Citus, Databases: room}).Validate() != nil {
 			delete(out, name)
 		}
 	}
 	for name, v := range own {
-		one := pgconf.Settings{Parameters: map[string]string{name: v}, Citus: ad.host.Citus, Databases: room}
+		one := pgconf.Settings{Parameters: map[string]string{name: v}, Citus: ad.Host.Citus, Databases: room}
 		if _, kept := out[name]; kept || slices.Contains(hostSpecific, name) || strings.ContainsAny(v, "\r\n") ||
 			one.Validate() != nil {
 			continue

@@ -21,15 +21,15 @@ func (ad *Adopter) adoptSocketDir(dir string) (string, error) {
 	dir = filepath.Clean(dir)
 	_, sure, err := account.Behind(dir)
 	if err == nil && !sure {
-		err = ad.host.Account.Do(func() (err error) {
+		err = ad.Host.Account.Do(func() (err error) {
 			dir, err = filepath.EvalSymlinks(dir)
 			return err
 		})
 	}
-	if err != nil {
-		return "", err
+	if err == nil {
+		err = ad.Host.CheckWritable(dir)
 	}
-	if err := ad.host.CheckWritable(dir); err != nil {
+	if err != nil {
 		return "", err
 	}
 	return dir, nil
@@ -39,13 +39,13 @@ func (ad *Adopter) adoptSocketDir(dir string) (string, error) {
 // agent reads such a file as the account that controls its path, and hands the content to PostgreSQL. Below the
 // directory of a third account, PostgreSQL's account might later point a link at a private file of that account.
 func (ad *Adopter) checkAdoptedFile(path string) error {
-	if _, err := ad.host.ReadConfFile(path); err != nil {
-		return fmt.Errorf("%s cannot read it: %w", ad.host.Account.Name, err)
+	if _, err := ad.Host.ReadConfFile(path); err != nil {
+		return fmt.Errorf("%s cannot read it: %w", ad.Host.Account.Name, err)
 	}
 	uid, err := account.Decides(path)
-	if err == nil && uid != 0 && uid != ad.host.Account.UID && os.Geteuid() == 0 {
+	if err == nil && uid != 0 && uid != ad.Host.Account.UID && os.Geteuid() == 0 {
 		err = fmt.Errorf("accounts other than root and %s can replace %s: "+
-			"to use the files anyway, name them under certificates in the configuration", ad.host.Account.Name, path)
+			"to use the files anyway, name them under certificates in the configuration", ad.Host.Account.Name, path)
 	}
 	return err
 }

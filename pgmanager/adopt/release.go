@@ -28,37 +28,38 @@ const standaloneHBA = "pg_hba.plain.conf"
 // no longer waits for standbys, and loses the slots of the members, which would retain WAL forever. The call can be
 // repeated.
 func (ad *Adopter) Release(ctx context.Context) (_ Standalone, err error) {
-	defer errutil.WrapResult(&err, "let %s run without matriarch", ad.host.DataDir)
+	defer errutil.WrapResult(&err, "let %s run without matriarch", ad.Host.DataDir)
 	p := Standalone{
-		Standby: ad.host.HasStandbySignal(), User: ad.host.Account.Name,
-		Start:      []string{ad.host.Tools.Path("pg_ctl"), "-D", ad.host.DataDir, "-l", ad.host.ServerLogFile},
-		ConfigFile: ad.host.ConfigFile, HBAFile: ad.host.DataPath(standaloneHBA),
+		Standby: ad.Host.HasStandbySignal(), User: ad.Host.Account.Name,
+		Start:      []string{ad.Host.Tools.Path("pg_ctl"), "-D", ad.Host.DataDir, "-l", ad.Host.ServerLogFile},
+		ConfigFile: ad.Host.ConfigFile, HBAFile: ad.Host.DataPath(standaloneHBA),
 	}
-	if len(ad.host.ConfigFileArgs()) > 0 {
-		p.Start = append(p.Start, "-o", "-c config_file="+ad.host.ConfigFile)
+	if len(ad.Host.ConfigFileArgs()) > 0 {
+		p.Start = append(p.Start, "-o", "-c config_file="+ad.Host.ConfigFile)
 	}
 	p.Start = append(p.Start, "start")
-	if err := ad.host.CheckDataDir(); err != nil {
+	if err := ad.Host.CheckDataDir(); err != nil {
 		return p, err
 	}
-	l, err := ad.state.Read()
+	l, err := ad.State.Read()
 	if err != nil {
 		return p, err
 	}
 	if l.IsBroken() {
 		return p, fmt.Errorf("%w (%s): there is nothing here to start", host.ErrUnfinished, l.Unfinished.Kind)
 	}
-	if err := ad.host.Postmaster.RequireStopped(); err != nil {
+	if err := ad.Host.Postmaster.RequireStopped(); err != nil {
 		return p, err
 	}
-	managed, err := host.ReadRunFile(ad.host.ManagedFile())
+	managed, err := host.ReadRunFile(ad.Host.ManagedFile())
 	if err != nil {
 		return p, err
 	}
 	if !p.Standby {
-		sql := fmt.Sprintf("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_type = 'physical' AND starts_with(slot_name, %s);\n",
+		sql := fmt.Sprintf("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_type = "+
+			"'physical' AND starts_with(slot_name, %s);\n",
 			pgconf.QuoteLiteral(pgconf.SlotPrefix))
-		if err := ad.files.RunSingleUser(ctx, sql); err != nil {
+		if err := ad.Files.RunSingleUser(ctx, sql); err != nil {
 			return p, fmt.Errorf("drop the slots of the group's standbys: %w", err)
 		}
 	}
@@ -66,30 +67,30 @@ func (ad *Adopter) Release(ctx context.Context) (_ Standalone, err error) {
 	if err != nil {
 		return p, err
 	}
-	if err := errors.Join(settings.RemoveMemberRules(ad.host),
-		ad.host.ReplaceFile(p.HBAFile, ad.standaloneRules())); err != nil {
+	if err := errors.Join(settings.RemoveMemberRules(ad.Host),
+		ad.Host.ReplaceFile(p.HBAFile, ad.standaloneRules())); err != nil {
 		return p, err
 	}
 	more = append(more, ad.standaloneArchiveSettings()...)
 	more = append(more, pgconf.Setting{Name: "hba_file", Value: p.HBAFile})
-	_, err = ad.host.EditFile(ad.host.ConfigFile, func(b []byte) []byte {
+	_, err = ad.Host.EditFile(ad.Host.ConfigFile, func(b []byte) []byte {
 		text, _ := pgconf.WithoutManaged(b, managed, more...)
 		return text
 	})
 	if err != nil {
 		return p, err
 	}
-	a, err := host.ReadAdoptionRecord(ad.host.Config)
+	a, err := host.ReadAdoptionRecord(ad.Host.Config)
 	if err != nil {
 		return p, err
 	}
 	a.HBAFile = p.HBAFile // The server may be adopted again while it runs.
-	return p, ad.host.WriteAdoptionRecord(a)
+	return p, ad.Host.WriteAdoptionRecord(a)
 }
 
 // standaloneArchiveSettings gives PostgreSQL the operator's archive and restore commands, which the agent used to run.
 func (ad *Adopter) standaloneArchiveSettings() (out []pgconf.Setting) {
-	push, get := ad.files.UserArchiveCommands()
+	push, get := ad.Files.UserArchiveCommands()
 	if push != "" {
 		out = append(out, pgconf.Setting{Name: "archive_mode", Value: "on"},
 			pgconf.Setting{Name: "archive_command", Value: push})
@@ -103,33 +104,33 @@ func (ad *Adopter) standaloneArchiveSettings() (out []pgconf.Setting) {
 // standaloneRules returns the access rules without those for members.
 func (ad *Adopter) standaloneRules() []byte {
 	rules := pgconf.RenderHBA(pgconf.HBA{
-		Phase: pgconf.Open, Superuser: ad.host.Superuser, ReplicationUser: ad.host.ReplicationUser,
-		Lines:           ad.files.ConfiguredRules(),
-		ClosedByDefault: ad.files.ClusterParameters().ClosedByDefault, NoTLS: ad.host.LacksTLS(),
+		Phase: pgconf.Open, Superuser: ad.Host.Superuser, ReplicationUser: ad.Host.ReplicationUser,
+		Lines:           ad.Files.ConfiguredRules(),
+		ClosedByDefault: ad.Files.ClusterParameters().ClosedByDefault, NoTLS: ad.Host.LacksTLS(),
 	})
 	_, rules, _ = bytes.Cut(rules, []byte("\n"))   // Drop the comment that names Matriarch.
-	if ad.host.Account.Name == ad.host.Superuser { // The owner of the data logs in without a password, as before.
-		rules = append([]byte("local all "+pgconf.QuoteIdent(ad.host.Superuser)+" peer\n"), rules...)
+	if ad.Host.Account.Name == ad.Host.Superuser { // The owner of the data logs in without a password, as before.
+		rules = append([]byte("local all "+pgconf.QuoteIdent(ad.Host.Superuser)+" peer\n"), rules...)
 	}
 	return rules
 }
 
 // copyCertificate copies the server's certificate into the data directory, because clients may require TLS.
 func (ad *Adopter) copyCertificate() ([]pgconf.Setting, error) {
-	if !ad.host.TLS {
+	if !ad.Host.TLS {
 		return nil, nil
 	}
 	out := []pgconf.Setting{{Name: "ssl", Value: "on"}}
-	pair := ad.host.TLSFilePaths().Server
+	pair := ad.Host.TLSFilePaths().Server
 	for _, f := range []struct{ setting, from, name string }{
 		{"ssl_cert_file", pair.Cert, "server.plain.crt"}, {"ssl_key_file", pair.Key, "server.plain.key"},
 	} {
-		b, err := ad.host.ReadConfFile(f.from)
+		b, err := ad.Host.ReadConfFile(f.from)
 		if err != nil {
 			return nil, fmt.Errorf("keep the server's certificate: %w", err)
 		}
-		to := ad.host.DataPath(f.name)
-		if err := ad.host.ReplaceFile(to, b); err != nil {
+		to := ad.Host.DataPath(f.name)
+		if err := ad.Host.ReplaceFile(to, b); err != nil {
 			return nil, err
 		}
 		out = append(out, pgconf.Setting{Name: f.setting, Value: to})

@@ -38,7 +38,7 @@ func (d *Dir) ListSetAside() ([]Aside, error) {
 	var out []Aside
 	for _, path := range paths {
 		a := Aside{Path: path}
-		if b, err := d.host.ReadConfFile(filepath.Join(path, noteFile)); err == nil &&
+		if b, err := d.Host.ReadConfFile(filepath.Join(path, noteFile)); err == nil &&
 			json.Unmarshal(b, &a.Note) != nil {
 			a.Note = host.SetAsideNote{}
 		}
@@ -56,7 +56,7 @@ func (d *Dir) asideDirs() (out []string, err error) {
 	dir, name := filepath.Split(p.Path)
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, fs.ErrPermission) {
-		entries, err = d.host.Account.ReadDir(dir)
+		entries, err = d.Host.Account.ReadDir(dir)
 	}
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -76,9 +76,9 @@ const asideMark = ".set-aside-"
 // read.
 func (d *Dir) AsidePaths() []string {
 	out, _ := d.asideDirs()
-	logs, _ := os.ReadDir(d.host.SetAsideWALDir())
+	logs, _ := os.ReadDir(d.Host.SetAsideWALDir())
 	for _, e := range logs {
-		out = append(out, filepath.Join(d.host.SetAsideWALDir(), e.Name()))
+		out = append(out, filepath.Join(d.Host.SetAsideWALDir(), e.Name()))
 	}
 	return out
 }
@@ -92,7 +92,7 @@ func (d *Dir) AsideFull() bool {
 			kept++
 		}
 	}
-	return err == nil && d.host.SetAsideLimit > 0 && kept >= d.host.SetAsideLimit
+	return err == nil && d.Host.SetAsideLimit > 0 && kept >= d.Host.SetAsideLimit
 }
 
 // CheckFits returns ErrNoRoom, ErrAsideFull or ErrMountPoint if a clone could not be built now. Otherwise it returns
@@ -105,19 +105,20 @@ func (d *Dir) CheckFits(l Layout) (spare []string, err error) {
 	if err != nil {
 		return nil, err
 	}
-	empty, err := host.IsEmptyDir(d.host.Account, d.host.DataDir)
+	empty, err := host.IsEmptyDir(d.Host.Account, d.Host.DataDir)
 	if err != nil {
 		return nil, err
 	}
-	if over := len(all) + 1 - d.host.SetAsideLimit; d.host.SetAsideLimit > 0 && over > 0 && !empty && !l.DeletesOld {
+	if over := len(all) + 1 - d.Host.SetAsideLimit; d.Host.SetAsideLimit > 0 && over > 0 && !empty && !l.DeletesOld {
 		for _, a := range all {
 			if a.Note.Prefix && len(spare) < over {
 				spare = append(spare, a.Path)
 			}
 		}
 		if len(spare) < over {
-			return nil, fmt.Errorf("%w: %d beside %s, %d allowed, and they may hold writes that the group does not have: look at them, then delete or move them, or raise postgresql.set_aside_limit",
-				ErrAsideFull, len(all), d.host.DataDir, d.host.SetAsideLimit)
+			return nil, fmt.Errorf("%w: %d beside %s, %d allowed, and they may hold writes that the group does not "+
+				"have: look at them, then delete or move them, or raise postgresql.set_aside_limit",
+				ErrAsideFull, len(all), d.Host.DataDir, d.Host.SetAsideLimit)
 		}
 	}
 	disks, err := d.sumPerDisk(l.Needs)
@@ -126,10 +127,12 @@ func (d *Dir) CheckFits(l Layout) (spare []string, err error) {
 	}
 	for _, usage := range disks {
 		if usage.Free < usage.Need && l.DeletesOld {
-			return nil, fmt.Errorf("%w on the disk of %s: even without the old data a clone needs %d MB more than is free: make room", ErrNoRoom, usage.dir, (usage.Need-usage.Free)>>20+1)
+			return nil, fmt.Errorf("%w on the disk of %s: even without the old data a clone needs %d MB more than is "+
+				"free: make room", ErrNoRoom, usage.dir, (usage.Need-usage.Free)>>20+1)
 		}
 		if usage.Free < usage.Need && len(spare) == 0 {
-			return nil, fmt.Errorf("%w on the disk of %s: a clone needs %d MB there, %d MB are free, and the old data stays until it is complete: make room, or see 'matriarch reinit --one-copy'",
+			return nil, fmt.Errorf("%w on the disk of %s: a clone needs %d MB there, %d MB are free, "+
+				"and the old data stays until it is complete: make room, or see 'matriarch reinit --one-copy'",
 				ErrNoRoom, usage.dir, usage.Need>>20, usage.Free>>20)
 		}
 	}
@@ -147,7 +150,7 @@ func (d *Dir) MakeRoom(ctx context.Context, src Footprint, one OneCopy) (Layout,
 		return l, err
 	}
 	for _, path := range spare {
-		d.host.Log.Info("deleting a data directory set aside: the group has all of its writes", "path", path)
+		d.Host.Log.Info("deleting a data directory set aside: the group has all of its writes", "path", path)
 		if err := d.Discard(l.Place, path); err != nil {
 			return l, fmt.Errorf("delete what was set aside: %w", err)
 		}
@@ -159,7 +162,7 @@ func (d *Dir) MakeRoom(ctx context.Context, src Footprint, one OneCopy) (Layout,
 func (d *Dir) writeNote(n host.SetAsideNote) error {
 	b, err := json.MarshalIndent(n, "", "  ")
 	if err != nil {
-		return fmt.Errorf("encode the note: %w", err)
+		return err
 	}
-	return d.host.ReplaceFile(d.host.DataPath(noteFile), append(b, '\n'))
+	return d.Host.ReplaceFile(d.Host.DataPath(noteFile), append(b, '\n'))
 }

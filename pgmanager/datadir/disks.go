@@ -14,42 +14,36 @@ import (
 // Disks returns the state of the file systems of the data directory and of pg_wal. It skips a missing directory, and
 // may hang if a disk hangs.
 func (d *Dir) Disks() (out []fsm.Disk) {
-	_ = d.host.Account.Do(func() error { // The function never fails.
-		out = d.statDisks()
+	_ = d.Host.Account.Do(func() error { // The function never fails.
+		var before unix.Fsid
+		for _, path := range []string{d.Host.DataDir, d.Host.WALPath()} {
+			var fs unix.Statfs_t
+			err := unix.Statfs(path, &fs)
+			switch {
+			case errors.Is(err, os.ErrNotExist):
+				continue
+			case err != nil:
+				out = append(out, fsm.Disk{Path: path, Inodes: -1, Errno: ErrnoName(err)})
+				continue
+			case len(out) > 0 && fs.Fsid == before:
+				continue
+			}
+			before = fs.Fsid
+			usage := fsm.Disk{
+				Path: path, Free: int64(fs.Bavail) * fs.Frsize, Inodes: -1, ReadOnly: fs.Flags&unix.ST_RDONLY != 0,
+			}
+			if fs.Files > 0 {
+				usage.Inodes = int64(fs.Ffree)
+			}
+			// A sync writes nothing new, but detects a file system that has stopped writing after an error.
+			// Some file systems cannot sync a directory.
+			if err := durable.SyncDir(path); err != nil && !errors.Is(err, unix.EINVAL) {
+				usage.Errno = ErrnoName(err)
+			}
+			out = append(out, usage)
+		}
 		return nil
 	})
-	return out
-}
-
-func (d *Dir) statDisks() []fsm.Disk {
-	var out []fsm.Disk
-	var before unix.Fsid
-	for _, path := range []string{d.host.DataDir, d.host.WALPath()} {
-		var fs unix.Statfs_t
-		err := unix.Statfs(path, &fs)
-		switch {
-		case errors.Is(err, os.ErrNotExist):
-			continue
-		case err != nil:
-			out = append(out, fsm.Disk{Path: path, Inodes: -1, Errno: ErrnoName(err)})
-			continue
-		case len(out) > 0 && fs.Fsid == before:
-			continue
-		}
-		before = fs.Fsid
-		usage := fsm.Disk{
-			Path: path, Free: int64(fs.Bavail) * fs.Frsize, Inodes: -1, ReadOnly: fs.Flags&unix.ST_RDONLY != 0,
-		}
-		if fs.Files > 0 {
-			usage.Inodes = int64(fs.Ffree)
-		}
-		// A sync writes nothing new, but detects a file system that has stopped writing after an error.
-		// Some file systems cannot sync a directory.
-		if err := durable.SyncDir(path); err != nil && !errors.Is(err, unix.EINVAL) {
-			usage.Errno = ErrnoName(err)
-		}
-		out = append(out, usage)
-	}
 	return out
 }
 

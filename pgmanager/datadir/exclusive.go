@@ -14,11 +14,11 @@ import (
 // server wrote it. Tools that restore files set their modification times.
 func (d *Dir) CancelExclusiveBackup() (err error) {
 	defer errutil.WrapResult(&err, "cancel an exclusive backup")
-	if method, _ := d.host.ReadBackupLabel(d.host.DataDir, "BACKUP METHOD"); method != "pg_start_backup" ||
+	if method, _ := d.Host.ReadBackupLabel(d.Host.DataDir, "BACKUP METHOD"); method != "pg_start_backup" ||
 		!d.crashedHere() {
 		return nil
 	}
-	info, err := d.host.Account.Stat(d.host.DataPath("backup_label"))
+	info, err := d.Host.Account.Stat(d.Host.DataPath("backup_label"))
 	if err != nil {
 		return err
 	}
@@ -26,20 +26,21 @@ func (d *Dir) CancelExclusiveBackup() (err error) {
 		return nil
 	}
 	for _, name := range []string{"tablespace_map", "backup_label"} {
-		path := d.host.DataPath(name)
-		err := d.host.Account.Do(func() error { return host.RenameDurably(path, path+".old") })
+		path := d.Host.DataPath(name)
+		err := d.Host.Account.Do(func() error { return host.RenameDurably(path, path+".old") })
 		if errutil.IgnoreNotExist(err) != nil {
 			return err
 		}
 	}
-	d.host.Log.Warn("the server crashed during an exclusive backup: backup_label is renamed to backup_label.old; that backup is invalid, make another")
+	d.Host.Log.Warn("the server crashed during an exclusive backup: backup_label is renamed to backup_label.old; " +
+		"that backup is invalid, make another")
 	return nil
 }
 
 // crashedHere reports whether postmaster.pid comes from a server that ran on these very files. The files of a copy are
 // newer than the start of the server.
 func (d *Dir) crashedHere() bool {
-	pid, perr := d.host.Postmaster.ReadPidFile(d.host.DataDir)
-	info, err := d.host.Account.Stat(d.host.DataPath("PG_VERSION"))
+	pid, perr := d.Host.Postmaster.ReadPidFile(d.Host.DataDir)
+	info, err := d.Host.Account.Stat(d.Host.DataPath("PG_VERSION"))
 	return perr == nil && err == nil && info.Sys().(*syscall.Stat_t).Ctim.Sec <= pid.Started.Unix()
 }

@@ -35,10 +35,10 @@ type Tablespace struct {
 // operator has chosen.
 type Layout struct {
 	Place       Place
-	Dir         string           // the new data directory, beside the old one
-	Stamp       string           // is part of the names of its directories
-	WAL         string           // the directory for its pg_wal; empty if pg_wal is not a link
-	Tablespaces []tablespaceMove // tablespaces
+	Dir         string // the new data directory, beside the old one
+	Stamp       string // is part of the names of its directories
+	WAL         string // the directory for its pg_wal; empty if pg_wal is not a link
+	Tablespaces []tablespaceMove
 	Needs       []SpaceNeed
 
 	Places        map[string]string // the old locations of pg_wal and, by OID, of the tablespaces
@@ -68,7 +68,7 @@ func (d *Dir) PlanLayout(src Footprint) (Layout, error) {
 	if err != nil {
 		return Layout{}, err
 	}
-	rec, err := d.state.Read()
+	rec, err := d.State.Read()
 	if err != nil {
 		return Layout{}, err
 	}
@@ -79,10 +79,12 @@ func (d *Dir) PlanLayout(src Footprint) (Layout, error) {
 	for _, o := range old {
 		at[filepath.Base(o.Link)] = ConfiguredLocation(o.Dir)
 	}
-	l := Layout{Place: p, Dir: p.Path + CloneSuffix, Stamp: host.Timestamp(time.Now()), Places: at, TablespaceMap: d.host.TablespaceMap}
-	l.Needs = []SpaceNeed{{filepath.Dir(p.Path), src.Size}}
 	walLocation := filepath.Dir(p.Path)
-	if dir := cmp.Or(d.host.WALDir, at[host.WALDirName]); dir != "" {
+	l := Layout{
+		Place: p, Dir: p.Path + CloneSuffix, Stamp: host.Timestamp(time.Now()), Places: at,
+		TablespaceMap: d.Host.TablespaceMap, Needs: []SpaceNeed{{walLocation, src.Size}},
+	}
+	if dir := cmp.Or(d.Host.WALDir, at[host.WALDirName]); dir != "" {
 		l.WAL, walLocation = ManagedDirFor(dir, "wal", l.Stamp), dir
 	}
 	l.Needs = append(l.Needs, SpaceNeed{walLocation, backupSlack})
@@ -130,9 +132,9 @@ func (d *Dir) checkLayout(l Layout) error {
 		return err
 	}
 	for _, dir := range l.Dirs()[1:] {
-		if err := d.host.Account.Do(func() error { return probeWritable(filepath.Dir(dir)) }); err != nil {
+		if err := d.Host.Account.Do(func() error { return probeWritable(filepath.Dir(dir)) }); err != nil {
 			return fmt.Errorf("make a directory for the clone in %s: %w: mount or make it, and let it belong to %s",
-				filepath.Dir(dir), err, d.host.Account.Name)
+				filepath.Dir(dir), err, d.Host.Account.Name)
 		}
 	}
 	return nil
@@ -151,7 +153,7 @@ func (d *Dir) sumPerDisk(needs []SpaceNeed) ([]DiskUsage, error) {
 	for _, n := range needs {
 		var dev uint64
 		var free int64
-		err := d.host.Account.Do(func() (err error) {
+		err := d.Host.Account.Do(func() (err error) {
 			dev, free, err = statDisk(n.Dir)
 			return err
 		})
@@ -201,7 +203,7 @@ const (
 // PlanClone lays out a clone, and decides whether the old data is deleted first.
 func (d *Dir) PlanClone(ctx context.Context, src Footprint, one OneCopy) (Layout, error) {
 	l, err := d.PlanLayout(src)
-	if err != nil || one == KeepOld || !d.host.HasData() {
+	if err != nil || one == KeepOld || !d.Host.HasData() {
 		return l, err
 	}
 	if _, short := d.CheckFits(l); one == DeleteIfShort && !errors.Is(short, ErrNoRoom) {
@@ -218,8 +220,8 @@ func (d *Dir) PlanClone(ctx context.Context, src Footprint, one OneCopy) (Layout
 // SizeOf estimates the size of the files in some directories. It skips other copies, and whatever it cannot read.
 func (d *Dir) SizeOf(ctx context.Context, dirs ...string) (size int64) {
 	for _, dir := range dirs {
-		entries, _ := d.host.Account.ReadDir(dir)
-		_ = d.host.Account.Do(func() error { // never fails
+		entries, _ := d.Host.Account.ReadDir(dir)
+		_ = d.Host.Account.Do(func() error { // never fails
 			for _, e := range entries {
 				if info, err := e.Info(); err == nil && info.Mode().IsRegular() {
 					size += info.Size()
@@ -239,12 +241,11 @@ func (d *Dir) SizeOf(ctx context.Context, dirs ...string) (size int64) {
 // PlanRestore lays out a restored copy of size bytes, and returns ErrNoRoom if it does not fit. Tablespaces count with
 // their present size.
 func (d *Dir) PlanRestore(ctx context.Context, size int64) (Layout, error) {
-	var now Footprint
-	old, err := d.ListParts(d.host.DataDir)
+	old, err := d.ListParts(d.Host.DataDir)
 	if err != nil {
 		return Layout{}, err
 	}
-	now.Size = size
+	now := Footprint{Size: size}
 	for _, o := range old {
 		if oid := filepath.Base(o.Link); oid != host.WALDirName {
 			t := Tablespace{OID: oid, Path: o.Dir, Size: min(now.Size, d.SizeOf(ctx, o.Dir))}
@@ -269,6 +270,12 @@ func (d *Dir) PlanRestore(ctx context.Context, size int64) (Layout, error) {
 // RestoreSuffix is appended to the name of the data directory for a restored copy.
 const RestoreSuffix = ".restore"
 
+// RestoreDir returns the path of the restored copy, which need not exist.
+func (d *Dir) RestoreDir() (string, error) {
+	p, err := d.Locate()
+	return p.Path + RestoreSuffix, err
+}
+
 // FreeBytes returns the free space on the file system of dir.
 func FreeBytes(dir string) (int64, error) {
 	_, free, err := statDisk(dir)
@@ -291,14 +298,14 @@ func (d *Dir) WatchUnpack(
 	})
 }
 
-// PollUntilStopped calls look every second until stop has returned. It calls less often if look is slow.
-func PollUntilStopped(ctx context.Context, look func(context.Context)) (stop func()) {
+// PollUntilStopped calls check every second until stop has returned. It calls less often if check is slow.
+func PollUntilStopped(ctx context.Context, check func(context.Context)) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
 	running.Go(func() {
 		for ctx.Err() == nil {
 			began := time.Now()
-			look(ctx)
+			check(ctx)
 			select {
 			case <-ctx.Done():
 			case <-time.After(time.Second + 10*time.Since(began)):

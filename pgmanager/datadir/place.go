@@ -23,15 +23,10 @@ import (
 
 // Dir is the data directory of the server, together with the directories that lie beside it.
 type Dir struct {
-	host  *host.Host
-	state *host.StateStore
+	Host  *host.Host
+	State *host.StateStore
 
 	sweepMu sync.Mutex // held while the remains of an interrupted clone are removed
-}
-
-// NewDir returns the Dir of a server. A server must have only one.
-func NewDir(h *host.Host, state *host.StateStore) *Dir {
-	return &Dir{host: h, state: state}
 }
 
 // ErrMountPoint means that the data directory or its pg_wal is a mount point, which a rename cannot replace.
@@ -44,7 +39,7 @@ type Place struct {
 }
 
 // Locate resolves the symbolic links in the path of the data directory.
-func (d *Dir) Locate() (Place, error) { return locate(d.host.Account, d.host.DataDir) }
+func (d *Dir) Locate() (Place, error) { return locate(d.Host.Account, d.Host.DataDir) }
 
 func locate(as account.Account, dataDir string) (Place, error) {
 	dir, sure, err := account.Behind(dataDir)
@@ -76,21 +71,21 @@ func resolveLinks(path string) (string, error) {
 // doBeside runs f with the rights that creating, renaming or removing directories beside the data directory needs.
 func (d *Dir) doBeside(p Place, f func() error) error {
 	if !p.RootControlled {
-		return d.host.Account.Do(f)
+		return d.Host.Account.Do(f)
 	}
-	return d.host.Account.At(filepath.Dir(p.Path), f)
+	return d.Host.Account.At(filepath.Dir(p.Path), f)
 }
 
 // CheckReplaceable returns an error if no other directory could replace the data directory. It leaves nothing behind.
 func (d *Dir) CheckReplaceable(p Place) error {
-	err := d.host.Account.Do(func() error { return CheckNoMounts(p.Path) })
-	if err != nil {
+	if err := d.Host.Account.Do(func() error { return CheckNoMounts(p.Path) }); err != nil {
 		return err
 	}
-	err = d.doBeside(p, func() error { return probeWritable(filepath.Dir(p.Path)) })
+	err := d.doBeside(p, func() error { return probeWritable(filepath.Dir(p.Path)) })
 	if err != nil {
-		return fmt.Errorf("make a directory beside %s: %w: the new data directory is built there; let %s write in %s, or set data_dir to %s, without a link that others than root can change",
-			p.Path, err, d.host.Account.Name, filepath.Dir(p.Path), p.Path)
+		return fmt.Errorf("make a directory beside %s: %w: the new data directory is built there; "+
+			"let %s write in %s, or set data_dir to %s, without a link that others than root can change",
+			p.Path, err, d.Host.Account.Name, filepath.Dir(p.Path), p.Path)
 	}
 	return nil
 }
@@ -128,12 +123,15 @@ func CheckNotMountPoint(osUser, dataDir string) error {
 // renaming, which fails on a mount point.
 func CheckNoMounts(dir string) error {
 	if mounted, err := isMountPoint(dir); mounted || err != nil {
-		return cmp.Or(err, fmt.Errorf("%w: nothing can take the place of %s: set data_dir to a directory in it, for instance %s; what is there already is moved into that while PostgreSQL is stopped",
+		return cmp.Or(err, fmt.Errorf("%w: nothing can take the place of %s: set data_dir to a directory in it, "+
+			"for instance %s; what is there already is moved into that while PostgreSQL is stopped",
 			ErrMountPoint, dir, filepath.Join(dir, "data")))
 	}
 	wal := filepath.Join(dir, host.WALDirName)
 	if mounted, err := isMountPoint(wal); mounted || err != nil {
-		return cmp.Or(err, fmt.Errorf("%w: the WAL of a clone would not lie on the disk that is mounted at %s: mount it elsewhere while PostgreSQL is stopped, and let %s be a link to a directory in it", ErrMountPoint, wal, wal))
+		return cmp.Or(err, fmt.Errorf("%w: the WAL of a clone would not lie on the disk that is mounted at %s: "+
+			"mount it elsewhere while PostgreSQL is stopped, and let %s be a link to a directory in it",
+			ErrMountPoint, wal, wal))
 	}
 	return nil
 }
@@ -188,7 +186,7 @@ func ManagedDirFor(chosen, part, stamp string) string {
 
 // ListParts lists the parts of the data directory dir that lie elsewhere.
 func (d *Dir) ListParts(dir string) (out []Part, err error) {
-	err = d.host.Account.Do(func() error {
+	err = d.Host.Account.Do(func() error {
 		links := []string{filepath.Join(dir, host.WALDirName)}
 		entries, err := os.ReadDir(filepath.Join(dir, "pg_tblspc"))
 		if errutil.IgnoreNotExist(err) != nil {
@@ -223,9 +221,9 @@ func (d *Dir) ListParts(dir string) (out []Part, err error) {
 func (d *Dir) isolateParts(dir, stamp string) {
 	all, err := d.ListParts(dir)
 	if err != nil {
-		d.host.Log.Warn("files outside the old data directory stay in place", "error", err)
+		d.Host.Log.Warn("files outside the old data directory stay in place", "error", err)
 	}
-	major := d.host.MajorOf(dir)
+	major := d.Host.MajorOf(dir)
 	for _, p := range all {
 		if IsManagedDir(p.Dir) {
 			continue
@@ -238,10 +236,10 @@ func (d *Dir) isolateParts(dir, stamp string) {
 		}
 		used, err := d.isUsedByServer(p.Dir)
 		if err == nil && !used {
-			err = d.host.Account.Do(func() error { return movePart(p, ManagedDirFor(p.Dir, name, stamp), belongs) })
+			err = d.Host.Account.Do(func() error { return movePart(p, ManagedDirFor(p.Dir, name, stamp), belongs) })
 		}
 		if err != nil || used {
-			d.host.Log.Warn("a part of the old data directory stays where it is", "path", p.Dir,
+			d.Host.Log.Warn("a part of the old data directory stays where it is", "path", p.Dir,
 				"used_by_another_server", used, "error", err)
 		}
 	}
@@ -292,7 +290,7 @@ func (d *Dir) isUsedByServer(dir string) (used bool, err error) {
 	seen := map[string]bool{}
 	for _, e := range entries {
 		pid, err := strconv.Atoi(e.Name())
-		if err != nil || !d.host.Account.Runs(pid) {
+		if err != nil || !d.Host.Account.Runs(pid) {
 			continue
 		}
 		cwd := filepath.Join("/proc", e.Name(), "cwd")
@@ -311,7 +309,7 @@ func (d *Dir) isUsedByServer(dir string) (used bool, err error) {
 
 // AnyPartIn reports whether one of the parts is the directory dir.
 func (d *Dir) AnyPartIn(parts []Part, dir string) (yes bool) {
-	_ = d.host.Account.Do(func() error { // A missing directory has no parts.
+	_ = d.Host.Account.Do(func() error { // A missing directory has no parts.
 		at, err := os.Stat(dir)
 		if err != nil {
 			return err
@@ -340,7 +338,7 @@ func (d *Dir) Discard(p Place, aside string) error {
 		if !IsManagedDir(o.Dir) || d.AnyPartIn(live, o.Dir) {
 			continue
 		}
-		if err := d.host.RemoveAll(o.Dir); err != nil {
+		if err := d.Host.RemoveAll(o.Dir); err != nil {
 			return err
 		}
 	}
@@ -350,7 +348,7 @@ func (d *Dir) Discard(p Place, aside string) error {
 // RemoveBeside removes a directory beside the data directory. It removes the contents with the rights of PostgreSQL's
 // account.
 func (d *Dir) RemoveBeside(p Place, path string) error {
-	left := d.host.RemoveAll(path)
+	left := d.Host.RemoveAll(path)
 	err := d.doBeside(p, func() error { return os.Remove(path) })
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -361,17 +359,18 @@ func (d *Dir) RemoveBeside(p Place, path string) error {
 // CheckPartsNotShared returns an error if the location of a part also holds parts of other copies, which pg_rewind
 // would delete.
 func (d *Dir) CheckPartsNotShared() error {
-	all, err := d.ListParts(d.host.DataDir)
+	all, err := d.ListParts(d.Host.DataDir)
 	if err != nil {
 		return err
 	}
 	for _, p := range all {
-		entries, err := d.host.Account.ReadDir(p.Dir)
+		entries, err := d.Host.Account.ReadDir(p.Dir)
 		if errutil.IgnoreNotExist(err) != nil {
 			return fmt.Errorf("look for what else is in a tablespace's directory: %w", err)
 		}
 		if slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return IsManagedDir(e.Name()) }) {
-			return fmt.Errorf("%s also has directories of other copies of the data, which pg_rewind would delete: a clone gets a directory of its own", p.Dir)
+			return fmt.Errorf("%s also has directories of other copies of the data, which pg_rewind would delete: "+
+				"a clone gets a directory of its own", p.Dir)
 		}
 	}
 	return nil
@@ -392,7 +391,8 @@ func DataSystemID(osUser, dataDir string) (string, error) {
 		return "", err
 	}
 	if _, err := as.Stat(filepath.Join(dataDir, "PG_VERSION")); err != nil {
-		return "", fmt.Errorf("data directory %s is not empty and holds no database cluster: move it away, or name another with --data-dir", dataDir)
+		return "", fmt.Errorf("data directory %s is not empty and holds no database cluster: move it away, "+
+			"or name another with --data-dir", dataDir)
 	}
 	return host.SystemIDOf(as, dataDir)
 }
@@ -400,7 +400,8 @@ func DataSystemID(osUser, dataDir string) (string, error) {
 // RefuseMountPoint returns an error if the data directory is the top of an empty file system, as initdb does.
 func RefuseMountPoint(as account.Account, dataDir string) error {
 	if entries, err := as.ReadDir(dataDir); err == nil && len(entries) == 1 && entries[0].Name() == "lost+found" {
-		return fmt.Errorf("data directory %s holds only lost+found, so it is a mount point: use a subdirectory, as in --data-dir %s", dataDir, filepath.Join(dataDir, "data"))
+		return fmt.Errorf("data directory %s holds only lost+found, so it is a mount point: use a subdirectory, "+
+			"as in --data-dir %s", dataDir, filepath.Join(dataDir, "data"))
 	}
 	return nil
 }

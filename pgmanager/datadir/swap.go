@@ -15,12 +15,12 @@ import (
 // Replace puts a finished copy in the place of the data directory. Once the swap is recorded it cannot be undone, and
 // ResumeSwap completes it after a crash.
 func (d *Dir) Replace(s host.Swap) error {
-	st, err := d.host.Account.Stat(s.From)
+	st, err := d.Host.Account.Stat(s.From)
 	if err != nil {
 		return err
 	}
 	s.Inode = host.Inode(st)
-	err = d.state.Update(func(l *host.LocalState) error {
+	err = d.State.Update(func(l *host.LocalState) error {
 		l.Unfinished, l.Scrap = &host.Unfinished{Kind: "clone", Since: s.Note.At, Prefix: s.Note.Prefix, Swap: &s}, nil
 		return nil
 	})
@@ -36,7 +36,7 @@ var errSwapLost = errors.New("the finished clone is gone")
 // ResumeSwap completes a swap that a crash has interrupted, and reports whether there was one. It needs no other
 // server. The remains of an incomplete clone are removed in the background.
 func (d *Dir) ResumeSwap() (done bool, err error) {
-	l, err := d.state.Read()
+	l, err := d.State.Read()
 	if err != nil {
 		return false, err
 	}
@@ -46,13 +46,13 @@ func (d *Dir) ResumeSwap() (done bool, err error) {
 		}
 		return false, nil
 	}
-	if err := d.host.Postmaster.RequireStopped(); err != nil {
+	if err := d.Host.Postmaster.RequireStopped(); err != nil {
 		return true, fmt.Errorf("put the finished clone in place: %w", err)
 	}
 	err = d.swap(*l.Unfinished.Swap)
 	if errors.Is(err, errSwapLost) {
-		d.host.Log.Warn("a clone has to be made again", "error", err)
-		return false, d.state.Update(func(l *host.LocalState) error {
+		d.Host.Log.Warn("a clone has to be made again", "error", err)
+		return false, d.State.Update(func(l *host.LocalState) error {
 			l.Unfinished.Swap = nil
 			return nil
 		})
@@ -60,7 +60,7 @@ func (d *Dir) ResumeSwap() (done bool, err error) {
 	if err != nil {
 		return true, fmt.Errorf("put the finished clone in place: %w", err)
 	}
-	d.host.Log.Info("a finished clone has taken the data directory's place", "path", d.host.DataDir)
+	d.Host.Log.Info("a finished clone has taken the data directory's place", "path", d.Host.DataDir)
 	return true, nil
 }
 
@@ -76,7 +76,7 @@ func (d *Dir) swap(s host.Swap) error {
 		return err
 	}
 	if now == s.Inode {
-		return d.state.MarkFinished(s.SystemID, s.Lineage)
+		return d.State.MarkFinished(s.SystemID, s.Lineage)
 	}
 	if next != s.Inode {
 		return fmt.Errorf("%w from %s", errSwapLost, s.From)
@@ -89,7 +89,7 @@ func (d *Dir) swap(s host.Swap) error {
 	if err := d.doBeside(p, func() error { return host.RenameDurably(s.From, p.Path) }); err != nil {
 		return err
 	}
-	return d.state.MarkFinished(s.SystemID, s.Lineage)
+	return d.State.MarkFinished(s.SystemID, s.Lineage)
 }
 
 // inodeOf returns the inode of a directory beside the data directory, or 0 if the directory is missing.
@@ -109,7 +109,7 @@ func (d *Dir) inodeOf(p Place, path string) (n uint64, err error) {
 
 // moveAside renames the data directory, after moving its parts into managed directories. It removes an empty one.
 func (d *Dir) moveAside(p Place, s host.Swap) error {
-	empty, err := host.IsEmptyDir(d.host.Account, p.Path)
+	empty, err := host.IsEmptyDir(d.Host.Account, p.Path)
 	if err != nil {
 		return err
 	}
@@ -117,14 +117,14 @@ func (d *Dir) moveAside(p Place, s host.Swap) error {
 		return d.doBeside(p, func() error { return os.Remove(p.Path) })
 	}
 	if err := d.writeNote(s.Note); err != nil { // Without a note the directory is never deleted.
-		d.host.Log.Warn("could not write the note for the old data directory", "error", err)
+		d.Host.Log.Warn("could not write the note for the old data directory", "error", err)
 	}
 	d.isolateParts(p.Path, s.Stamp+"-old")
 	aside := p.Path + asideMark + s.Stamp
 	if err := d.doBeside(p, func() error { return host.RenameDurably(p.Path, aside) }); err != nil {
 		return err
 	}
-	d.host.Log.Info("old data directory set aside", "path", aside)
+	d.Host.Log.Info("old data directory set aside", "path", aside)
 	return nil
 }
 
@@ -138,7 +138,7 @@ func (d *Dir) CreateSibling(path string) error {
 	if err := d.RemoveBeside(p, path); err != nil {
 		return fmt.Errorf("remove the rest of an interrupted run: %w", err)
 	}
-	return d.host.MakeDirWith(func(f func() error) error { return d.doBeside(p, f) }, path, 0o700)
+	return d.Host.MakeDirWith(func(f func() error) error { return d.doBeside(p, f) }, path, 0o700)
 }
 
 // MoveIn puts a finished directory in the place of a data directory that is empty or missing.
@@ -160,7 +160,7 @@ func (d *Dir) MoveIn(tmp string) error {
 func (d *Dir) RemoveScrap(all bool) error {
 	d.sweepMu.Lock()
 	defer d.sweepMu.Unlock()
-	l, err := d.state.Read()
+	l, err := d.State.Read()
 	if err != nil || len(l.Scrap) == 0 || (l.Unfinished != nil && !all) {
 		return err
 	}
@@ -172,13 +172,13 @@ func (d *Dir) RemoveScrap(all bool) error {
 		if filepath.Dir(path) == filepath.Dir(p.Path) {
 			err = d.RemoveBeside(p, path)
 		} else {
-			err = d.host.RemoveAll(path)
+			err = d.Host.RemoveAll(path)
 		}
 		if err != nil {
 			return err
 		}
 	}
-	return d.state.Update(func(l *host.LocalState) error {
+	return d.State.Update(func(l *host.LocalState) error {
 		l.Scrap = nil
 		return nil
 	})
@@ -187,18 +187,18 @@ func (d *Dir) RemoveScrap(all bool) error {
 // removeScrapInBackground is RemoveScrap for a goroutine. Removing may take long, and must not delay a start.
 func (d *Dir) removeScrapInBackground() {
 	if err := d.RemoveScrap(false); err != nil {
-		d.host.Log.Warn("could not remove the files of an interrupted clone: the next clone removes them", "error", err)
+		d.Host.Log.Warn("could not remove the files of an interrupted clone: the next clone removes them", "error", err)
 	}
 }
 
 // AbandonClone gives up an unfinished clone that has not touched the data directory, which can then be used as before.
 func (d *Dir) AbandonClone() error {
-	l, err := d.state.Read()
+	l, err := d.State.Read()
 	if err != nil || l.Unfinished == nil || !l.Unfinished.OldDataIntact {
 		return err
 	}
-	d.host.Log.Warn("incomplete clone abandoned; the existing data directory stays in use", "path", d.host.DataDir)
-	err = d.state.Update(func(l *host.LocalState) error {
+	d.Host.Log.Warn("incomplete clone abandoned; the existing data directory stays in use", "path", d.Host.DataDir)
+	err = d.State.Update(func(l *host.LocalState) error {
 		l.Unfinished = nil
 		return nil
 	})
@@ -213,7 +213,7 @@ func (d *Dir) AbandonClone() error {
 func (d *Dir) BeginClone(up host.Upstream, requestedSource string, prefix bool, l Layout) (host.SetAsideNote, error) {
 	now := time.Now().UTC()
 	n := host.SetAsideNote{At: now, For: up.Address(), Prefix: prefix}
-	err := d.state.Update(func(rec *host.LocalState) error {
+	err := d.State.Update(func(rec *host.LocalState) error {
 		u := rec.Unfinished
 		if u != nil {
 			n.Prefix = u.Kind == "clone" && u.Prefix && u.Epoch == up.Epoch
@@ -221,7 +221,7 @@ func (d *Dir) BeginClone(up host.Upstream, requestedSource string, prefix bool, 
 		n.Lineage = rec.Lineage
 		rec.Unfinished = &host.Unfinished{
 			Kind: "clone", Since: now, Prefix: n.Prefix, Epoch: up.Epoch, RequestedSource: requestedSource,
-			OldDataIntact: (u == nil || u.OldDataIntact) && d.host.HasData(),
+			OldDataIntact: (u == nil || u.OldDataIntact) && d.Host.HasData(),
 		}
 		if u != nil {
 			rec.Unfinished.Places = u.Places
@@ -234,7 +234,7 @@ func (d *Dir) BeginClone(up host.Upstream, requestedSource string, prefix bool, 
 
 // FinishDelete deletes the data directory if the record says so. It can be repeated after a crash.
 func (d *Dir) FinishDelete() error {
-	rec, err := d.state.Read()
+	rec, err := d.State.Read()
 	if err != nil || rec.Unfinished == nil || rec.Unfinished.Delete == "" {
 		return err
 	}
@@ -243,7 +243,7 @@ func (d *Dir) FinishDelete() error {
 		return err
 	}
 	s := host.Swap{Stamp: rec.Unfinished.Delete, Note: host.SetAsideNote{At: rec.Unfinished.Since, Prefix: true}}
-	d.host.Log.Warn("deleting the data directory to make room for its clone", "path", p.Path)
+	d.Host.Log.Warn("deleting the data directory to make room for its clone", "path", p.Path)
 	there, err := d.inodeOf(p, p.Path)
 	if there != 0 {
 		err = d.moveAside(p, s)
@@ -254,7 +254,7 @@ func (d *Dir) FinishDelete() error {
 	if err != nil {
 		return fmt.Errorf("delete the old data directory: %w", err)
 	}
-	return d.state.Update(func(rec *host.LocalState) error {
+	return d.State.Update(func(rec *host.LocalState) error {
 		rec.Unfinished.Delete = ""
 		return nil
 	})

@@ -59,13 +59,15 @@ func (c Config) Validate() error {
 		}
 	}
 	if rel, err := filepath.Rel(c.DataDir, c.RunDir); err == nil && filepath.IsLocal(rel) {
-		errs = append(errs, fmt.Errorf("run_dir %s lies inside data_dir, where a clone would replace it: choose another directory", c.RunDir))
+		errs = append(errs, fmt.Errorf("run_dir %s lies inside data_dir, where a clone would replace it: "+
+			"choose another directory", c.RunDir))
 	}
 	if c.Port < 1 || c.Port > 65535 {
 		errs = append(errs, fmt.Errorf("port %d: want 1 to 65535", c.Port))
 	}
 	if n := len(fmt.Sprintf("%s/.s.PGSQL.%d", c.SocketDir, c.Port)); n > maxSocketPath {
-		errs = append(errs, fmt.Errorf("socket_dir %s: the socket's path has %d bytes, %d are possible: choose a shorter one", c.SocketDir, n, maxSocketPath))
+		errs = append(errs, fmt.Errorf("socket_dir %s: the socket's path has %d bytes, %d are possible: "+
+			"choose a shorter one", c.SocketDir, n, maxSocketPath))
 	}
 	if c.Address == "" || c.Superuser == "" || c.ReplicationUser == "" || c.SuperuserPassword == "" ||
 		c.ReplicationPassword == "" {

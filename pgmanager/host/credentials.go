@@ -16,42 +16,37 @@ import (
 
 // Credentials writes the TLS files and the replication credential of each epoch.
 type Credentials struct {
-	host     *Host
-	state    *StateStore
-	sessions *Sessions
-}
-
-// NewCredentials returns the Credentials of a server. A server must have only one.
-func NewCredentials(h *Host, state *StateStore, sessions *Sessions) *Credentials {
-	return &Credentials{host: h, state: state, sessions: sessions}
+	Host     *Host
+	State    *StateStore
+	Sessions *Sessions
 }
 
 // WriteCredential writes the replication credential of an epoch, as a password, a certificate or both. It returns the
 // path for Upstream.PassFile, or ErrPromised if the epoch is below the promise.
 func (c *Credentials) WriteCredential(e fsm.Epoch, how pgconf.Security) (string, error) {
-	c.state.writeMu.Lock() // A concurrent promise must see this file.
-	defer c.state.writeMu.Unlock()
-	l, err := c.state.Read()
+	c.State.writeMu.Lock() // A concurrent promise must see this file.
+	defer c.State.writeMu.Unlock()
+	l, err := c.State.Read()
 	if err != nil {
 		return "", err
 	}
 	if e.Less(l.Promise) {
 		return "", fmt.Errorf("write the credential of epoch %s: %w: %s", e, ErrPromised, l.Promise)
 	}
-	if err := c.host.MakeRunDirs(); err != nil {
+	if err := c.Host.MakeRunDirs(); err != nil {
 		return "", err
 	}
-	path := filepath.Join(c.host.PassDir(), e.Suffix())
-	if c.host.UsesCertificates(how) {
+	path := filepath.Join(c.Host.PassDir(), e.Suffix())
+	if c.Host.UsesCertificates(how) {
 		if err := c.copyReplicationPair(path); err != nil {
 			return "", err
 		}
 	}
-	if c.host.UsesCertificates(how) && !how.PasswordLinks() {
+	if c.Host.UsesCertificates(how) && !how.PasswordLinks() {
 		return path, RemoveRunFile(path)
 	}
-	_, err = c.host.UpdateRunFile(path,
-		[]byte(pgconf.PassfileLine(c.host.ReplicationUser, c.sessions.Passwords().Replication)), PostgresOwned)
+	_, err = c.Host.UpdateRunFile(path,
+		[]byte(pgconf.PassfileLine(c.Host.ReplicationUser, c.Sessions.Passwords().Replication)), PostgresOwned)
 	return path, err
 }
 
@@ -59,9 +54,9 @@ func (c *Credentials) WriteCredential(e fsm.Epoch, how pgconf.Security) (string,
 // in for those epochs, even after a restart.
 func (c *Credentials) DropCredentialsBelow(e fsm.Epoch) (err error) {
 	defer errutil.WrapResult(&err, "drop credentials below epoch %s", e)
-	c.state.writeMu.Lock()
-	defer c.state.writeMu.Unlock()
-	dir := c.host.PassDir()
+	c.State.writeMu.Lock()
+	defer c.State.writeMu.Unlock()
+	dir := c.Host.PassDir()
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return errutil.IgnoreNotExist(err)
@@ -124,13 +119,13 @@ func (c Config) UsesCertificates(s pgconf.Security) bool { return c.TLS && s.Cer
 // get the new certificate too.
 func (c *Credentials) InstallTLS(f TLSFiles) (changed bool, err error) {
 	defer errutil.WrapResult(&err, "install certificates")
-	c.state.writeMu.Lock() // This must not restore a credential that a concurrent promise deletes.
-	defer c.state.writeMu.Unlock()
-	if err := c.host.MakeRunDirs(); err != nil {
+	c.State.writeMu.Lock() // This must not restore a credential that a concurrent promise deletes.
+	defer c.State.writeMu.Unlock()
+	if err := c.Host.MakeRunDirs(); err != nil {
 		return false, err
 	}
-	for _, x := range f.at(c.host.TLSFilePaths()) {
-		one, err := c.host.UpdateRunFile(x.path, *x.pem, PostgresOwned)
+	for _, x := range f.at(c.Host.TLSFilePaths()) {
+		one, err := c.Host.UpdateRunFile(x.path, *x.pem, PostgresOwned)
 		if err != nil {
 			return changed, err
 		}
@@ -141,11 +136,11 @@ func (c *Credentials) InstallTLS(f TLSFiles) (changed bool, err error) {
 
 // refreshCredentials gives the new certificate to the epochs that have one.
 func (c *Credentials) refreshCredentials() error {
-	entries, err := os.ReadDir(c.host.PassDir())
+	entries, err := os.ReadDir(c.Host.PassDir())
 	for _, e := range entries {
 		name, isCert := strings.CutSuffix(e.Name(), certSuffix)
 		if _, isEpoch := parseEpochSuffix(name); isCert && isEpoch && err == nil {
-			err = c.copyReplicationPair(filepath.Join(c.host.PassDir(), name))
+			err = c.copyReplicationPair(filepath.Join(c.Host.PassDir(), name))
 		}
 	}
 	return err
@@ -153,8 +148,8 @@ func (c *Credentials) refreshCredentials() error {
 
 // ReadTLS returns the installed certificates and keys. Missing files are not an error.
 func (c *Credentials) ReadTLS() (f TLSFiles, err error) {
-	for _, x := range f.at(c.host.TLSFilePaths()) {
-		if *x.pem, err = c.host.ReadConfFile(x.path); errutil.IgnoreNotExist(err) != nil {
+	for _, x := range f.at(c.Host.TLSFilePaths()) {
+		if *x.pem, err = c.Host.ReadConfFile(x.path); errutil.IgnoreNotExist(err) != nil {
 			return f, fmt.Errorf("read the installed certificates: %w", err)
 		}
 	}
@@ -190,18 +185,15 @@ func keyPairAt(base string) pgconf.KeyPair {
 
 // copyReplicationPair copies the replication certificate and its key beside the password file of an epoch.
 func (c *Credentials) copyReplicationPair(passFile string) error {
-	from, to := c.host.TLSFilePaths().Replication, keyPairAt(passFile)
+	from, to := c.Host.TLSFilePaths().Replication, keyPairAt(passFile)
 	for _, f := range []struct{ from, to string }{{from.Key, to.Key}, {from.Cert, to.Cert}} {
-		b, err := c.host.ReadConfFile(f.from)
+		b, err := c.Host.ReadConfFile(f.from)
 		if err != nil {
 			return fmt.Errorf("read the replication certificate: %w", err)
 		}
-		if _, err := c.host.UpdateRunFile(f.to, b, PostgresOwned); err != nil {
+		if _, err := c.Host.UpdateRunFile(f.to, b, PostgresOwned); err != nil {
 			return err
 		}
 	}
 	return nil
 }
-
-// TLSPaths names the files that InstallTLS writes.
-func (h *Host) TLSPaths() pgconf.TLS { return *h.TLSFilePaths() }

@@ -39,7 +39,8 @@ func (h *Host) CheckDataDir() error {
 		return fmt.Errorf("check the data directory: %w", err)
 	}
 	if uid := account.Owner(st); uid != h.Account.UID {
-		return fmt.Errorf("data directory %s belongs to uid %d, PostgreSQL runs as %s (uid %d): chown -R %s %s, or name its owner in postgresql.user",
+		return fmt.Errorf("data directory %s belongs to uid %d, PostgreSQL runs as %s (uid %d): chown -R %s %s, "+
+			"or name its owner in postgresql.user",
 			h.DataDir, uid, h.Account.Name, h.Account.UID, h.Account.Name, h.DataDir)
 	}
 	if perm := st.Mode().Perm(); perm&^0o750 != 0 {
@@ -50,7 +51,8 @@ func (h *Host) CheckDataDir() error {
 		return fmt.Errorf("data directory %s holds no PostgreSQL cluster: %w", h.DataDir, err)
 	}
 	if major := h.MajorOf(h.DataDir); major != h.Tools.Version.Major() {
-		return fmt.Errorf("data directory %s is of PostgreSQL %d, the programs in %s are %s: name the right directory with --pg-bin",
+		return fmt.Errorf("data directory %s is of PostgreSQL %d, the programs in %s are %s: "+
+			"name the right directory with --pg-bin",
 			h.DataDir, major, h.Tools.Dir, h.Tools.Version)
 	}
 	return nil
@@ -71,10 +73,7 @@ func (h *Host) WriteStandbySignal(dir string) error {
 
 // MajorOf returns the major version of the data directory dir, or 0 if it cannot be read.
 func (h *Host) MajorOf(dir string) int {
-	b, err := h.ReadSmallFile(filepath.Join(dir, "PG_VERSION"))
-	if err != nil {
-		return 0
-	}
+	b, _ := h.ReadSmallFile(filepath.Join(dir, "PG_VERSION")) // No content is no valid version.
 	v, err := pgconf.ParseVersion(string(b))
 	if err != nil {
 		return 0

@@ -78,9 +78,7 @@ func (h *Host) Execute(
 ) ([]byte, error) {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	cmd := exec.CommandContext(ctx, path, t.Args...)
-	cmd.Dir = "/"
-	cmd.Env = append(h.Environment(), t.Env...)
+	cmd := h.newProcess(ctx, path, t.Args, append(h.Environment(), t.Env...), grace)
 	// The whole process group is signalled, because pg_basebackup and initdb have children that keep writing.
 	kill := func() { _ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	var late *time.Timer
@@ -88,9 +86,6 @@ func (h *Host) Execute(
 		late = time.AfterFunc(grace, kill)
 		return syscall.Kill(-cmd.Process.Pid, cmp.Or(t.CancelSignal, syscall.SIGINT))
 	}
-	cmd.WaitDelay = grace
-	cmd.SysProcAttr = h.Account.ProcessAttributes()
-	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
 	var out chunks
 	limits := cmp.Or(t.output, toolOutput)
 	boundedOut := &limit.Output{To: &out, Name: "standard output", MaxMB: limits.stdoutMB, Stop: stop}
@@ -111,6 +106,14 @@ func (h *Host) Execute(
 		return nil, err
 	}
 	return bytes.Join(out, nil), err
+}
+
+// newProcess returns a command that runs as PostgreSQL's account, and dies with the thread that starts it.
+func (h *Host) newProcess(ctx context.Context, path string, args, env []string, grace time.Duration) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, path, args...)
+	cmd.Dir, cmd.Env, cmd.WaitDelay, cmd.SysProcAttr = "/", env, grace, h.Account.ProcessAttributes()
+	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
+	return cmd
 }
 
 // chunks collects output. Unlike a bytes.Buffer, it does not double its memory as it grows.
@@ -208,7 +211,8 @@ func (h *Host) RunProgram(ctx context.Context, argv, env []string, onLine func(l
 	name := filepath.Base(argv[0])
 	if h.runningPrograms.Add(1) > maxPrograms {
 		h.runningPrograms.Add(-1)
-		return nil, fmt.Errorf("start %s: %d programs before it have not ended: find out what they wait for, for instance a network file system", name, maxPrograms)
+		return nil, fmt.Errorf("start %s: %d programs before it have not ended: find out what they wait for, "+
+			"for instance a network file system", name, maxPrograms)
 	}
 	path := argv[0]
 	if own := h.Tools.Path(path); !strings.Contains(path, "/") && isFile(own) {
@@ -251,14 +255,12 @@ func (h *Host) RunProgram(ctx context.Context, argv, env []string, onLine func(l
 			mu.Lock()
 			left = true
 			mu.Unlock()
-			return nil, fmt.Errorf("%s: %w; it cannot be killed and is left behind: find out what it waits for, for instance a network file system", name, context.Cause(ctx))
+			return nil, fmt.Errorf("%s: %w; it cannot be killed and is left behind: find out what it waits for, "+
+				"for instance a network file system", name, context.Cause(ctx))
 		}
 	}
-	switch {
-	case ctx.Err() != nil:
-		return nil, fmt.Errorf("%s: %w", name, context.Cause(ctx))
-	case r.err != nil:
-		return nil, fmt.Errorf("%s: %w", name, r.err)
+	if err := cmp.Or(context.Cause(ctx), r.err); err != nil {
+		return nil, fmt.Errorf("%s: %w", name, err)
 	}
 	return r.out, nil
 }
@@ -282,13 +284,8 @@ const (
 func (h *Host) RunHook(ctx context.Context, name string, argv, env []string) error {
 	running, stop := context.WithCancel(ctx)
 	defer stop()
-	cmd := exec.CommandContext(running, argv[0], argv[1:]...)
-	cmd.Dir = "/"
-	cmd.Env = append(h.Account.Environment(), env...)
+	cmd := h.newProcess(running, argv[0], argv[1:], append(h.Account.Environment(), env...), hookGrace)
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	cmd.WaitDelay = hookGrace
-	cmd.SysProcAttr = h.Account.ProcessAttributes()
-	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
 	lines := 0
 	out := &TailWriter{onLine: func(line string) {
 		if line = strings.TrimSpace(line); line == "" {

@@ -30,7 +30,7 @@ type FlushUpdate struct {
 const flushFileSize = 512
 
 // FlushFilePath returns the path of flushed.json.
-func (s *StateStore) FlushFilePath() string { return filepath.Join(s.host.RunDir, "flushed.json") }
+func (s *StateStore) FlushFilePath() string { return filepath.Join(s.Host.RunDir, "flushed.json") }
 
 // applyFlushUpdate sets l.Flushed to the newest record. A missing or unreadable file leaves it unchanged.
 func (s *StateStore) applyFlushUpdate(l *LocalState) {
@@ -58,7 +58,7 @@ func (s *StateStore) SaveFlushUpdate(u FlushUpdate) error {
 		return err
 	}
 	// A new file cannot be a link to another one.
-	if err := s.host.WriteRunFile(s.FlushFilePath(), text, AgentOnly); err != nil {
+	if err := s.Host.WriteRunFile(s.FlushFilePath(), text, AgentOnly); err != nil {
 		return err
 	}
 	return account.Own(func() (err error) {

@@ -1,8 +1,11 @@
 package host
 
 import (
+	"os"
 	"slices"
 	"testing"
+
+	"matriarch/test/harness/pgtest"
 )
 
 // The programs of PostgreSQL get the environment of the agent, as an archive command needs it, but nothing that changes how they work.
@@ -37,4 +40,17 @@ func TestTitleIs(t *testing.T) {
 			t.Errorf("%q: %v", tc.title, got)
 		}
 	}
+}
+
+// A run directory of another account is refused, because root would trust the promise and the settings in it.
+func TestRootRefusesForeignRunDir(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root")
+	}
+	cfg := host.Config{User: "nobody", RunDir: t.TempDir()}
+	if err := os.Chown(cfg.RunDir, 4711, 4711); err != nil {
+		t.Fatal(err)
+	}
+	_, err := host.New(cfg, nil)
+	pgtest.Contains(t, err, "belongs to uid 4711", "chown -R root")
 }

@@ -26,7 +26,7 @@ func (s *Sessions) Passwords() Passwords { return *s.passwords.Load() }
 
 // StagePasswords makes logins also try a superuser password that is not yet in force everywhere.
 func (s *Sessions) StagePasswords(super string) {
-	now := *s.passwords.Load()
+	now := s.Passwords()
 	now.alternate, now.IsStaged = super, true
 	s.passwords.Store(&now)
 }
@@ -37,7 +37,7 @@ func (s *Sessions) SuperuserPassword() string { return s.passwords.Load().Superu
 // UsePasswords puts passwords in force. Logins still try the previous one, because a standby may not have replayed the
 // change.
 func (s *Sessions) UsePasswords(super, repl string) {
-	now := *s.passwords.Load()
+	now := s.Passwords()
 	if now.Superuser != super {
 		now.alternate = now.Superuser
 	}
@@ -61,7 +61,8 @@ func (s *Sessions) WritePassFile(up Upstream, role string) (env []string, done f
 const (
 	VerifierTableSQL = "SET LOCAL session_replication_role = replica; SET LOCAL log_error_verbosity = terse; " +
 		"CREATE TEMP TABLE verifiers (role name, verifier text) ON COMMIT DROP"
-	StoreVerifiersSQL = "UPDATE pg_catalog.pg_authid SET rolpassword = verifier FROM pg_temp.verifiers WHERE rolname = role"
+	StoreVerifiersSQL = "UPDATE pg_catalog.pg_authid SET rolpassword = verifier FROM pg_temp.verifiers " +
+		"WHERE rolname = role"
 )
 
 // CopyTextEscaper escapes a value for COPY.

@@ -61,11 +61,8 @@ func (pm *Postmaster) servesDataDir(pid int, dataDir string) bool {
 		return false
 	}
 	cwd, err := os.Stat(fmt.Sprintf("/proc/%d/cwd", pid))
-	if errors.Is(err, fs.ErrPermission) {
-		return true // The process is alive and cannot be inspected, so this is the safe answer.
-	}
-	if err != nil {
-		return false
+	if err != nil { // If the process is alive and cannot be inspected, yes is the safe answer.
+		return errors.Is(err, fs.ErrPermission)
 	}
 	dir, err := pm.host.Account.Stat(dataDir)
 	return err == nil && os.SameFile(cwd, dir)
@@ -86,11 +83,8 @@ func (pm *Postmaster) ReleaseStaleLocks() error {
 // releaseStaleLock releases one lock file. If dataDir is empty, the file names the data directory of its holder.
 func (pm *Postmaster) releaseStaleLock(path, dataDir string) error {
 	b, err := pm.host.ReadSmallFile(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
 	if err != nil {
-		return fmt.Errorf("read the lock file of the last start: %w", err)
+		return errutil.Wrap(errutil.IgnoreNotExist(err), "read the lock file of the last start")
 	}
 	p, err := pgconf.ParsePidFile(b)
 	if err == nil && (!pm.host.Account.Runs(p.PID) || pm.servesDataDir(p.PID, cmp.Or(dataDir, p.DataDir))) {
@@ -98,10 +92,8 @@ func (pm *Postmaster) releaseStaleLock(path, dataDir string) error {
 	}
 	_, rest, _ := strings.Cut(string(b), "\n")
 	pm.host.Log.Info("releasing the stale lock file of an earlier server", "path", path, "pid", p.PID)
-	if err := pm.host.ReplaceFile(path, []byte(strconv.Itoa(noProcess)+"\n"+rest)); err != nil {
-		return fmt.Errorf("free the lock of the last start: %w", err)
-	}
-	return nil
+	err = pm.host.ReplaceFile(path, []byte(strconv.Itoa(noProcess)+"\n"+rest))
+	return errutil.Wrap(err, "free the lock of the last start")
 }
 
 // SendSIGHUP sends SIGHUP to the postmaster.
@@ -193,24 +185,17 @@ func (pm *Postmaster) FindChildren(kind string) ([]int, error) {
 // isLivingChild reports whether pid is a child of parent and no zombie.
 func isLivingChild(pid, parent int) bool {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	if err != nil {
-		return false
-	}
-	i := bytes.LastIndexByte(b, ')') // The process name before it may contain any character.
-	if i < 0 {
-		return false
-	}
-	f := strings.Fields(string(b[i+1:]))
-	return len(f) > 1 && f[0] != "Z" && f[0] != "X" && f[1] == strconv.Itoa(parent)
+	f := strings.Fields(string(b[bytes.LastIndexByte(b, ')')+1:])) // The process name may contain any character.
+	return err == nil && len(f) > 1 && f[0] != "Z" && f[0] != "X" && f[1] == strconv.Itoa(parent)
 }
 
 // isKind looks at the process title, which is "postgres: <cluster_name>: <kind> ...".
-func isKind(pid int, kind string) bool {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-	if err != nil {
-		return false
-	}
-	return titleIs(string(bytes.TrimRight(bytes.ReplaceAll(b, []byte{0}, []byte{' '}), " ")), kind)
+func isKind(pid int, kind string) bool { return titleIs(ReadProcessTitle(pid), kind) }
+
+// ReadProcessTitle returns the command line of a process, or "" if the process has ended.
+func ReadProcessTitle(pid int) string {
+	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
+	return strings.TrimRight(strings.ReplaceAll(string(b), "\x00", " "), " ")
 }
 
 // titleIs accepts any cluster name, since an adopted server runs under its old one until its restart.

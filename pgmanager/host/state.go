@@ -18,7 +18,7 @@ import (
 
 // StateStore keeps the node's durable record about its data directory in local.json and flushed.json.
 type StateStore struct {
-	host *Host
+	Host *Host
 
 	writeMu sync.Mutex // held while local.json, or a file that must agree with it, is written
 
@@ -27,11 +27,6 @@ type StateStore struct {
 	cachedText []byte
 
 	flush flushFile
-}
-
-// NewStateStore returns the StateStore of a server. A server must have only one.
-func NewStateStore(h *Host) *StateStore {
-	return &StateStore{host: h}
 }
 
 // ErrPromised means that this node has promised a newer epoch than the requested one.
@@ -113,7 +108,7 @@ func (r *ReadySlots) NamesFor(e fsm.Epoch) []string {
 }
 
 // Path returns the path of local.json.
-func (s *StateStore) Path() string { return filepath.Join(s.host.RunDir, "local.json") }
+func (s *StateStore) Path() string { return filepath.Join(s.Host.RunDir, "local.json") }
 
 // Read returns the record, or an empty one if there is none. It does not wait for an update that is being written.
 func (s *StateStore) Read() (LocalState, error) {
@@ -126,7 +121,8 @@ func (s *StateStore) Read() (LocalState, error) {
 		err = json.Unmarshal(b, &l)
 	}
 	if err != nil {
-		return LocalState{}, fmt.Errorf("read the local record %s: %w; without it this node's data cannot be trusted: restore the file, or remove it together with the data directory", s.Path(), err)
+		return LocalState{}, fmt.Errorf("read the local record %s: %w; without it this node's data cannot be "+
+			"trusted: restore the file, or remove it together with the data directory", s.Path(), err)
 	}
 	if l.Lineage == nil {
 		l.Lineage = map[fsm.Timeline]fsm.Epoch{}
@@ -166,7 +162,7 @@ func (s *StateStore) Update(f func(*LocalState) error) error {
 		return err
 	}
 	l.Revision = rand.Text()
-	return s.host.writeRecord(s.Path(), l)
+	return s.Host.writeRecord(s.Path(), l)
 }
 
 // Promise durably rules out every epoch below e. It is idempotent, and returns ErrPromised if e is below the promise.

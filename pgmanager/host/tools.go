@@ -77,7 +77,8 @@ func findToolsFor(as account.Account, binDir string, major int) (Tools, error) {
 	if binDir != "" {
 		t, err := inspectTools(as, binDir)
 		if err == nil && major != 0 && t.Version.Major() != major {
-			err = fmt.Errorf("the data directory is of PostgreSQL %d, the programs in %s are %s: name the directory of version %d with --pg-bin", major, binDir, t.Version, major)
+			err = fmt.Errorf("the data directory is of PostgreSQL %d, the programs in %s are %s: "+
+				"name the directory of version %d with --pg-bin", major, binDir, t.Version, major)
 		}
 		return t, err
 	}
@@ -115,7 +116,8 @@ func searchTools(as account.Account, places []string, path string, major int) (T
 	if major != 0 {
 		want, example = fmt.Sprint(major), major
 	}
-	err := fmt.Errorf("%w: looked for version %s in %s and PATH; install it (Debian, Ubuntu: apt-get install postgresql-%d; RHEL, Fedora: dnf install postgresql%d-server) or name its directory with --pg-bin",
+	err := fmt.Errorf("%w: looked for version %s in %s and PATH; install it (Debian, Ubuntu: apt-get install "+
+		"postgresql-%d; RHEL, Fedora: dnf install postgresql%d-server) or name its directory with --pg-bin",
 		ErrNoPostgres, want, strings.Join(places, ", "), example, example)
 	return Tools{}, errors.Join(append([]error{err}, reasons...)...)
 }
@@ -128,7 +130,8 @@ func inspectTools(as account.Account, dir string) (Tools, error) {
 		return err == nil && st.Mode().IsRegular() && st.Mode()&0o111 != 0
 	})
 	if len(missing) > 0 {
-		return Tools{}, fmt.Errorf("%w: %s lacks %s: install the server package of the same version, or name another directory with --pg-bin",
+		return Tools{}, fmt.Errorf("%w: %s lacks %s: install the server package of the same version, "+
+			"or name another directory with --pg-bin",
 			ErrNoPostgres, dir, strings.Join(missing, ", "))
 	}
 	//nolint:forbidigo // The program only prints its version.

@@ -29,8 +29,8 @@ type Unarchived struct {
 
 // Unarchived lists the WAL files that wait to be archived.
 func (d *Dir) Unarchived() (u Unarchived, err error) {
-	dir := d.host.WALPath(StatusDir)
-	entries, err := d.host.Account.ReadDir(dir)
+	dir := d.Host.WALPath(StatusDir)
+	entries, err := d.Host.Account.ReadDir(dir)
 	if errutil.IgnoreNotExist(err) != nil {
 		return u, fmt.Errorf("look for WAL that waits for the archive: %w", err)
 	}
@@ -45,7 +45,7 @@ func (d *Dir) Unarchived() (u Unarchived, err error) {
 		} else {
 			u.Names = append(u.Names, name)
 		}
-		if st, err := d.host.Account.Stat(filepath.Join(dir, e.Name())); err == nil &&
+		if st, err := d.Host.Account.Stat(filepath.Join(dir, e.Name())); err == nil &&
 			(u.Oldest.IsZero() || st.ModTime().Before(u.Oldest)) {
 			u.Oldest = st.ModTime()
 		}
@@ -58,8 +58,8 @@ func (d *Dir) Unarchived() (u Unarchived, err error) {
 // MarkArchived marks files as done, so that PostgreSQL may remove them. It ignores files that are no longer marked as
 // ready.
 func (d *Dir) MarkArchived(names []string) error {
-	dir := d.host.WALPath(StatusDir)
-	err := d.host.Account.Do(func() error {
+	dir := d.Host.WALPath(StatusDir)
+	err := d.Host.Account.Do(func() error {
 		for _, name := range names {
 			err := os.Rename(filepath.Join(dir, name+ReadySuffix), filepath.Join(dir, name+DoneSuffix))
 			if errutil.IgnoreNotExist(err) != nil {
@@ -74,17 +74,16 @@ func (d *Dir) MarkArchived(names []string) error {
 // MarkReady marks segments without an archive status as ready, if wanted accepts them. When a timeline ends exactly at
 // the end of a segment, PostgreSQL does not mark that segment until it wants to remove it.
 func (d *Dir) MarkReady(wanted func(name string) bool) error {
-	wal := d.host.WALPath()
-	entries, err := d.host.Account.ReadDir(wal)
+	entries, err := d.listFiles()
 	if err != nil {
 		return fmt.Errorf("look for WAL that was not marked: %w", err)
 	}
 	for _, e := range entries {
-		status := filepath.Join(wal, StatusDir, e.Name())
-		if e.IsDir() || !wanted(e.Name()) || d.host.Exists(status+ReadySuffix) || d.host.Exists(status+DoneSuffix) {
+		status := d.Host.WALPath(StatusDir, e.Name())
+		if e.IsDir() || !wanted(e.Name()) || d.Host.Exists(status+ReadySuffix) || d.Host.Exists(status+DoneSuffix) {
 			continue
 		}
-		if err := d.host.ReplaceFile(status+ReadySuffix, nil); err != nil {
+		if err := d.Host.ReplaceFile(status+ReadySuffix, nil); err != nil {
 			return err
 		}
 	}
@@ -92,7 +91,7 @@ func (d *Dir) MarkReady(wanted func(name string) bool) error {
 }
 
 // ResolvePath returns the absolute form of a path that PostgreSQL has given. The path must lie in the data directory.
-func (d *Dir) ResolvePath(path string) (string, error) { return ResolveWithin(d.host.DataDir, path) }
+func (d *Dir) ResolvePath(path string) (string, error) { return ResolveWithin(d.Host.DataDir, path) }
 
 // ResolveWithin returns the absolute form of a path relative to dir, or an error if the path leaves dir.
 func ResolveWithin(dir, path string) (string, error) {
@@ -105,10 +104,10 @@ func ResolveWithin(dir, path string) (string, error) {
 
 // Listen opens the socket on which PostgreSQL sends WAL requests. Only PostgreSQL's account can connect.
 func (d *Dir) Listen(path string) (l net.Listener, err error) {
-	if err := d.host.MakeConfiguredDir(d.host.SocketDir, 0o755); err != nil { // The directory is missing after a boot.
+	if err := d.Host.MakeConfiguredDir(d.Host.SocketDir, 0o755); err != nil { // The directory is missing after a boot.
 		return nil, fmt.Errorf("listen for WAL requests: %w", err)
 	}
-	err = d.host.Account.Do(func() error {
+	err = d.Host.Account.Do(func() error {
 		// A killed agent leaves its socket behind.
 		if err := os.Remove(path); errutil.IgnoreNotExist(err) != nil {
 			return err
@@ -128,4 +127,4 @@ func (d *Dir) Listen(path string) (l net.Listener, err error) {
 }
 
 // SocketExists reports whether the socket of Listen still exists. Cleaners of temporary directories remove sockets.
-func (d *Dir) SocketExists(path string) bool { return d.host.Exists(path) }
+func (d *Dir) SocketExists(path string) bool { return d.Host.Exists(path) }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"time"
@@ -17,14 +18,9 @@ import (
 
 // Dir is the pg_wal directory of the server.
 type Dir struct {
-	host     *host.Host
-	state    *host.StateStore
-	sessions *host.Sessions
-}
-
-// NewDir returns the Dir of a server. A server must have only one.
-func NewDir(h *host.Host, state *host.StateStore, sessions *host.Sessions) *Dir {
-	return &Dir{host: h, state: state, sessions: sessions}
+	Host     *host.Host
+	State    *host.StateStore
+	Sessions *host.Sessions
 }
 
 // MaxSegmentSize is the largest size of a WAL segment in bytes.
@@ -32,8 +28,8 @@ const MaxSegmentSize = 1 << 30
 
 // FilePath returns the path of a file in pg_wal and its modification time, which is zero if the file does not exist.
 func (d *Dir) FilePath(name string) (path string, written time.Time) {
-	path = d.host.WALPath(name)
-	if st, err := d.host.Account.Stat(path); err == nil {
+	path = d.Host.WALPath(name)
+	if st, err := d.Host.Account.Stat(path); err == nil {
 		written = st.ModTime()
 	}
 	return path, written
@@ -41,8 +37,8 @@ func (d *Dir) FilePath(name string) (path string, written time.Time) {
 
 // ReadHistory returns the ancestry of a timeline. Without a history file the ancestry is empty.
 func (d *Dir) ReadHistory(tl fsm.Timeline) (pgconf.History, error) {
-	b, err := d.host.ReadConfFile(d.host.WALPath(pgconf.HistoryName(tl)))
-	if errors.Is(err, os.ErrNotExist) {
+	b, err := d.Host.ReadConfFile(d.Host.WALPath(pgconf.HistoryName(tl)))
+	if errors.Is(err, fs.ErrNotExist) {
 		return pgconf.History{Timeline: tl}, nil
 	}
 	if err != nil {
@@ -54,7 +50,7 @@ func (d *Dir) ReadHistory(tl fsm.Timeline) (pgconf.History, error) {
 // NewestTimeline returns the highest timeline that has a segment at or before pos.
 func (d *Dir) NewestTimeline(pos fsm.LSN, segSize uint64) fsm.Timeline {
 	var newest fsm.Timeline
-	entries, _ := d.host.Account.ReadDir(d.host.WALPath())
+	entries, _ := d.listFiles()
 	for _, e := range entries {
 		if tl, start, ok := pgconf.ParseSegmentName(e.Name(), segSize); ok && start <= pos {
 			newest = max(newest, tl)
@@ -65,7 +61,7 @@ func (d *Dir) NewestTimeline(pos fsm.LSN, segSize uint64) fsm.Timeline {
 
 // IsSegmentUsed reports whether a segment file holds WAL from the position start, and is not a recycled file.
 func (d *Dir) IsSegmentUsed(path string, start fsm.LSN) bool {
-	f, err := d.host.Account.Open(path)
+	f, err := d.Host.Account.Open(path)
 	if err != nil {
 		return true // The caller reports the error when it reads the file.
 	}
@@ -77,12 +73,11 @@ func (d *Dir) IsSegmentUsed(path string, start fsm.LSN) bool {
 
 // ListFrom returns the segments from a position on and all history files, with their total size in bytes.
 func (d *Dir) ListFrom(ctx context.Context, from fsm.LSN) (names []string, size int64, err error) {
-	c, err := d.host.ControlData(ctx)
+	c, err := d.Host.ControlData(ctx)
 	if err != nil {
 		return nil, 0, err
 	}
-	wal := d.host.WALPath()
-	entries, err := d.host.Account.ReadDir(wal)
+	entries, err := d.listFiles()
 	if err != nil {
 		return nil, 0, err
 	}
@@ -90,10 +85,10 @@ func (d *Dir) ListFrom(ctx context.Context, from fsm.LSN) (names []string, size 
 		_, history := pgconf.ParseHistoryName(e.Name())
 		_, start, segment := pgconf.ParseSegmentName(e.Name(), c.SegmentSize)
 		if !history && (!segment || uint64(start)+c.SegmentSize <= uint64(from) ||
-			!d.IsSegmentUsed(filepath.Join(wal, e.Name()), start)) {
+			!d.IsSegmentUsed(d.Host.WALPath(e.Name()), start)) {
 			continue
 		}
-		info, err := d.host.Account.Stat(filepath.Join(wal, e.Name()))
+		info, err := d.Host.Account.Stat(d.Host.WALPath(e.Name()))
 		if err != nil {
 			return nil, 0, err
 		}
@@ -105,19 +100,19 @@ func (d *Dir) ListFrom(ctx context.Context, from fsm.LSN) (names []string, size 
 // TrimSegment keeps the first bytes of a segment and zeroes the rest. If keep is 0, it removes the segment.
 func (d *Dir) TrimSegment(path string, keep fsm.LSN) error {
 	if keep == 0 {
-		return d.host.Account.Do(func() error {
+		return d.Host.Account.Do(func() error {
 			if err := os.Remove(path); err != nil {
 				return err
 			}
 			return durable.SyncDir(filepath.Dir(path))
 		})
 	}
-	b, err := d.host.Account.ReadFile(path, MaxSegmentSize)
+	b, err := d.Host.Account.ReadFile(path, MaxSegmentSize)
 	if err != nil {
 		return err
 	}
 	clear(b[min(keep, fsm.LSN(len(b))):])
-	return d.host.ReplaceFile(path, b)
+	return d.Host.ReplaceFile(path, b)
 }
 
 // Progress says how far a standby has come in its WAL.
@@ -130,7 +125,7 @@ type Progress struct {
 
 // FindOldest returns the position from which pg_wal has every segment up to the replay position of a standby.
 func (d *Dir) FindOldest(p Progress) (fsm.LSN, error) {
-	entries, err := d.host.Account.ReadDir(d.host.WALPath())
+	entries, err := d.listFiles()
 	if err != nil {
 		return 0, fmt.Errorf("list the WAL segments: %w", err)
 	}
@@ -147,3 +142,6 @@ func (d *Dir) FindOldest(p Progress) (fsm.LSN, error) {
 	}
 	return oldest, nil
 }
+
+// listFiles returns the entries of pg_wal, ordered by name.
+func (d *Dir) listFiles() ([]fs.DirEntry, error) { return d.Host.Account.ReadDir(d.Host.WALPath()) }

@@ -53,7 +53,7 @@ func (d *Dir) CheckpointEnd(control pgconf.ControlData) (fsm.LSN, error) {
 // FindExtent collects a standby's evidence of damaged or missing WAL. end is the end of the last complete record. The
 // walreceiver must have ended before p was observed.
 func (d *Dir) FindExtent(p Progress, end fsm.LSN) (fsm.WALExtent, error) {
-	l, err := d.state.Read()
+	l, err := d.State.Read()
 	if err != nil {
 		return fsm.WALExtent{}, err
 	}
@@ -88,7 +88,7 @@ func (f *timelineReader) findRecordsAfterGap(
 	if record.Boot == "" {
 		return 0
 	}
-	entries, _ := f.host.Account.ReadDir(f.host.WALPath()) // Without a listing there is no evidence.
+	entries, _ := f.dir.listFiles() // Without a listing there is no evidence.
 	for _, entry := range slices.Backward(entries) {
 		_, start, ok := pgconf.ParseSegmentName(entry.Name(), uint64(f.Size))
 		var head [16]byte
@@ -119,14 +119,14 @@ type Summary struct {
 // data directory.
 func (d *Dir) Summarize(ctx context.Context) (Summary, error) {
 	const commitSearchLimit = 32 << 20 // bytes
-	l, err := d.state.Read()           // The record is read first, because a running server advances it.
+	l, err := d.State.Read()           // The record is read first, because a running server advances it.
 	if err != nil {
 		return Summary{}, err
 	}
 	if l.IsBroken() {
 		return Summary{}, host.ErrUnfinished
 	}
-	c, err := d.host.ControlData(ctx)
+	c, err := d.Host.ControlData(ctx)
 	if err != nil {
 		return Summary{}, err
 	}
@@ -139,7 +139,7 @@ func (d *Dir) Summarize(ctx context.Context) (Summary, error) {
 	scanner := pgconf.NewWALScanner(s.End, c.SegmentSize, f.Read)
 	s.Extent, s.LastCommit = scanner.FindExtent(), scanner.FindLastCommit(commitSearchLimit)
 	s.Extent.Expected = max(l.Flushed.LimitTo(f.history), c.Checkpoint+1) // The checkpoint record must be complete.
-	if _, running := d.host.Postmaster.Running(); !running {
+	if _, running := d.Host.Postmaster.Running(); !running {
 		afterGap := f.findRecordsAfterGap(scanner, max(s.End, s.Extent.Partial), l.Flushed)
 		s.Extent.Expected = max(s.Extent.Expected, afterGap)
 	}

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgconf"
 )
@@ -81,7 +80,7 @@ func (r *SegmentReader) Close() {
 // timelineReader reads pg_wal as recovery does: each segment comes from the newest timeline that reaches into it.
 type timelineReader struct {
 	SegmentReader
-	host    *host.Host
+	dir     *Dir
 	history pgconf.History
 }
 
@@ -95,14 +94,14 @@ func (d *Dir) openTimeline(timeline fsm.Timeline, segmentSize uint64) (*timeline
 	h, err := d.ReadHistory(timeline)
 	open := func(start fsm.LSN) (*os.File, error) {
 		for _, tl := range h.Begun(start + fsm.LSN(segmentSize)) {
-			file, err := d.host.Account.Open(d.host.WALPath(pgconf.SegmentName(tl, start, segmentSize)))
+			file, err := d.Host.Account.Open(d.Host.WALPath(pgconf.SegmentName(tl, start, segmentSize)))
 			if !errors.Is(err, fs.ErrNotExist) {
 				return file, err
 			}
 		}
 		return nil, fs.ErrNotExist
 	}
-	return &timelineReader{SegmentReader{Size: fsm.LSN(segmentSize), Open: open}, d.host, h}, err
+	return &timelineReader{SegmentReader{Size: fsm.LSN(segmentSize), Open: open}, d, h}, err
 }
 
 // LastTimestamp returns the time of the last transaction or restore point in a segment in pg_wal. An archive that has
@@ -111,7 +110,7 @@ func (d *Dir) LastTimestamp(segment fsm.LogFile) time.Time {
 	size := segment.End - segment.Start
 	r := SegmentReader{Size: size, Open: func(start fsm.LSN) (*os.File, error) {
 		name := pgconf.SegmentName(segment.Timeline, start, uint64(size))
-		return d.host.Account.Open(d.host.WALPath(name))
+		return d.Host.Account.Open(d.Host.WALPath(name))
 	}}
 	defer r.Close()
 	return pgconf.LastTimestamp(segment.Start, uint64(size), r.ReadBuffered)

@@ -4,8 +4,6 @@ import (
 	"context"
 	"fmt"
 	"math"
-	"os"
-	"path/filepath"
 	"slices"
 
 	"github.com/jackc/pgx/v5"
@@ -22,11 +20,11 @@ const placeholderHistory = "# not a timeline of this server: its number is in us
 // promoted server ask for the history files of all of them.
 func (d *Dir) ReserveTimelines(timelines []fsm.Timeline) error {
 	for _, tl := range timelines {
-		path := d.host.WALPath(pgconf.HistoryName(tl))
-		if d.host.Exists(path) {
+		path := d.Host.WALPath(pgconf.HistoryName(tl))
+		if d.Host.Exists(path) {
 			continue
 		}
-		if err := d.host.ReplaceFile(path, []byte(placeholderHistory)); err != nil {
+		if err := d.Host.ReplaceFile(path, []byte(placeholderHistory)); err != nil {
 			return fmt.Errorf("keep timeline %d from being used twice: %w", tl, err)
 		}
 	}
@@ -36,8 +34,7 @@ func (d *Dir) ReserveTimelines(timelines []fsm.Timeline) error {
 // RemoveReservations removes the placeholders that no promotion has followed. A starting server would look for the
 // newest timeline, and fail because that timeline is not a child of its own.
 func (d *Dir) RemoveReservations() error {
-	dir := d.host.WALPath()
-	entries, err := d.host.Account.ReadDir(dir)
+	entries, err := d.listFiles()
 	if err != nil {
 		return err
 	}
@@ -45,12 +42,12 @@ func (d *Dir) RemoveReservations() error {
 		if _, ok := pgconf.ParseHistoryName(e.Name()); !ok {
 			continue
 		}
-		path := filepath.Join(dir, e.Name())
-		b, err := d.host.ReadConfFile(path)
+		path := d.Host.WALPath(e.Name())
+		b, err := d.Host.ReadConfFile(path)
 		if err != nil || string(b) != placeholderHistory {
 			return err
 		}
-		if err := d.host.Account.Do(func() error { return os.Remove(path) }); err != nil {
+		if err := d.Host.RemoveFile(path); err != nil {
 			return err
 		}
 	}
@@ -63,7 +60,7 @@ func (d *Dir) RemoveReservations() error {
 // the same bytes. A hard link would not do, because PostgreSQL recycles both names.
 func (d *Dir) BridgeTimelines(ctx context.Context) error {
 	var size uint64
-	err := d.sessions.WithConn(ctx, "read wal_segment_size", func(c *pgx.Conn) error {
+	err := d.Sessions.WithConn(ctx, "read wal_segment_size", func(c *pgx.Conn) error {
 		return c.QueryRow(ctx, "SELECT pg_size_bytes(current_setting('wal_segment_size'))").Scan(&size)
 	})
 	if err != nil {
@@ -79,16 +76,16 @@ func (d *Dir) BridgeTimelines(ctx context.Context) error {
 			continue
 		}
 		file := func(tl fsm.Timeline) string {
-			return d.host.WALPath(pgconf.SegmentName(tl, start, size))
+			return d.Host.WALPath(pgconf.SegmentName(tl, start, size))
 		}
 		from, to := file(h.At(start+fsm.LSN(size))), file(e.Timeline)
-		if d.host.Exists(to) || !d.host.Exists(from) {
+		if d.Host.Exists(to) || !d.Host.Exists(from) {
 			continue
 		}
-		b, err := d.host.Account.ReadFile(from, MaxSegmentSize)
+		b, err := d.Host.Account.ReadFile(from, MaxSegmentSize)
 		if err == nil {
 			clear(b[min(int(e.End-start), len(b)):])
-			err = d.host.ReplaceFile(to, b)
+			err = d.Host.ReplaceFile(to, b)
 		}
 		if err != nil {
 			return fmt.Errorf("provide the WAL of timeline %d for standbys: %w", e.Timeline, err)

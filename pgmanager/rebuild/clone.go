@@ -23,18 +23,11 @@ import (
 
 // Cloner replaces the data directory with a copy of another server or of a backup.
 type Cloner struct {
-	host     *host.Host
-	state    *host.StateStore
-	sessions *host.Sessions
-	data     *datadir.Dir
-	staging  *Staging
-}
-
-// NewCloner returns the Cloner of a server. A server must have only one.
-func NewCloner(
-	h *host.Host, state *host.StateStore, sessions *host.Sessions, data *datadir.Dir, staging *Staging,
-) *Cloner {
-	return &Cloner{host: h, state: state, sessions: sessions, data: data, staging: staging}
+	Host     *host.Host
+	State    *host.StateStore
+	Sessions *host.Sessions
+	Data     *datadir.Dir
+	Staging  *Staging
 }
 
 // CloneMethod says how a clone is built. The zero value is pg_basebackup at full speed, beside the old data.
@@ -55,14 +48,14 @@ type CloneMethod struct {
 // oldest first, when more than Config.SetAsideLimit are kept. The errors ErrAsideFull, ErrNoRoom and ErrMountPoint of
 // package datadir are returned before anything is changed.
 func (c *Cloner) Clone(ctx context.Context, up Source, prefix bool, progress ProgressFunc) error {
-	c.staging.mu.Lock() // A restore in progress ends soon, because no server runs here.
-	defer c.staging.mu.Unlock()
+	c.Staging.mu.Lock() // A restore in progress ends soon, because no server runs here.
+	defer c.Staging.mu.Unlock()
 	err := c.clone(ctx, up, prefix, progress)
 	if err == nil {
 		return nil
 	}
 	if ctx.Err() == nil { // The existing data is worth more than another attempt.
-		err = errors.Join(err, c.data.AbandonClone())
+		err = errors.Join(err, c.Data.AbandonClone())
 	}
 	if errors.Is(err, ErrFromBackup) {
 		return err
@@ -71,23 +64,23 @@ func (c *Cloner) Clone(ctx context.Context, up Source, prefix bool, progress Pro
 }
 
 func (c *Cloner) clone(ctx context.Context, up Source, prefix bool, progress ProgressFunc) error {
-	if err := c.host.Postmaster.RequireStopped(); err != nil {
+	if err := c.Host.Postmaster.RequireStopped(); err != nil {
 		return err
 	}
-	if done, err := c.data.ResumeSwap(); done {
+	if done, err := c.Data.ResumeSwap(); done {
 		return err
 	}
-	src, err := InspectSource(ctx, c.sessions, up.Upstream)
+	src, err := InspectSource(ctx, c.Sessions, up.Upstream)
 	if err != nil {
 		return err
 	}
-	if err := c.data.RemoveScrap(true); err != nil {
+	if err := c.Data.RemoveScrap(true); err != nil {
 		return fmt.Errorf("remove the rest of an interrupted clone: %w", err)
 	}
-	if err := c.data.FinishDelete(); err != nil {
+	if err := c.Data.FinishDelete(); err != nil {
 		return err
 	}
-	l, err := c.data.MakeRoom(ctx, src.Footprint, up.Method.OneCopy)
+	l, err := c.Data.MakeRoom(ctx, src.Footprint, up.Method.OneCopy)
 	if err != nil {
 		return err
 	}
@@ -96,7 +89,7 @@ func (c *Cloner) clone(ctx context.Context, up Source, prefix bool, progress Pro
 			return err
 		}
 	}
-	note, err := c.data.BeginClone(up.Upstream, up.Method.RequestedSource, prefix, l)
+	note, err := c.Data.BeginClone(up.Upstream, up.Method.RequestedSource, prefix, l)
 	if err != nil {
 		return err
 	}
@@ -105,21 +98,21 @@ func (c *Cloner) clone(ctx context.Context, up Source, prefix bool, progress Pro
 			return err
 		}
 	}
-	if err := c.data.CreateSibling(l.Dir); err != nil {
+	if err := c.Data.CreateSibling(l.Dir); err != nil {
 		return err
 	}
 	tl, err := c.fillClone(ctx, up, src, l, progress)
 	if err != nil {
 		return err
 	}
-	if err := settings.MakeStandby(c.host, l.Dir); err != nil {
+	if err := settings.MakeStandby(c.Host, l.Dir); err != nil {
 		return err
 	}
 	swap := host.Swap{From: l.Dir, Stamp: l.Stamp, Note: note, SystemID: src.systemID, Lineage: up.Lineage}
-	if err := c.data.Replace(swap); err != nil {
+	if err := c.Data.Replace(swap); err != nil {
 		return err
 	}
-	c.host.Log.Info("data directory cloned", "from", up.Address(), "timeline", tl, "by_backup", up.Method.Backup != nil)
+	c.Host.Log.Info("data directory cloned", "from", up.Address(), "timeline", tl, "by_backup", up.Method.Backup != nil)
 	return nil
 }
 
@@ -137,9 +130,16 @@ func (c *Cloner) fillClone(
 		return 0, err
 	}
 	if err := c.copyUnarchivedWAL(ctx, up.Upstream, l.Dir); err != nil { // The clone is still usable.
-		c.host.Log.Warn("could not copy the source's unarchived WAL: the archive has a gap if the source is lost before it archives that WAL", "from", up.Address(), "error", err)
+		c.Host.Log.Warn("could not copy the source's unarchived WAL: "+
+			"the archive has a gap if the source is lost before it archives that WAL",
+			"from", up.Address(), "error", err)
 	}
-	return c.backupTimeline(l.Dir)
+	start, err := c.Host.ReadBackupLabel(l.Dir, "START TIMELINE")
+	if err != nil {
+		return 0, err
+	}
+	n, err := strconv.ParseUint(start, 10, 32)
+	return fsm.Timeline(n), errutil.Wrap(err, "read backup_label")
 }
 
 func (c *Cloner) baseBackup(
@@ -154,41 +154,31 @@ func (c *Cloner) baseBackup(
 		cmd.Args = append(cmd.Args, "-S", up.Slot)
 	}
 	cmd.OnLine = progressLines(progress)
-	_, err = c.host.Run(ctx, cmd)
+	_, err = c.Host.Run(ctx, cmd)
 	return err
 }
 
 // baseBackupCommand returns a run of pg_basebackup against the source. done removes its password file. A cancelled run
 // is killed at once, because an election may be waiting for its end.
 func (c *Cloner) baseBackupCommand(up Source, args ...string) (cmd host.Command, done func(), err error) {
-	pass, done, err := c.sessions.WritePassFile(up.Upstream, c.host.ReplicationUser)
-	args = append(args, "-c", "fast", "-w", "-h", up.Host, "-p", strconv.Itoa(up.Port), "-U", c.host.ReplicationUser)
+	pass, done, err := c.Sessions.WritePassFile(up.Upstream, c.Host.ReplicationUser)
+	args = append(args, "-c", "fast", "-w", "-h", up.Host, "-p", strconv.Itoa(up.Port), "-U", c.Host.ReplicationUser)
 	if rate := up.Method.MaxRate; rate > 0 {
 		args = append(args, fmt.Sprintf("--max-rate=%dk", rate>>10))
 	}
-	env := append(linkEnv(c.host.Config, up.Upstream, c.host.TLSFilePaths().Replication), pass...)
+	env := append(linkEnv(c.Host.Config, up.Upstream, c.Host.TLSFilePaths().Replication), pass...)
 	return host.Command{Name: "pg_basebackup", Args: args, Env: env, CancelSignal: syscall.SIGKILL}, done, err
-}
-
-// backupTimeline reads from backup_label which timeline a base backup starts on.
-func (c *Cloner) backupTimeline(dir string) (fsm.Timeline, error) {
-	v, err := c.host.ReadBackupLabel(dir, "START TIMELINE")
-	if err != nil {
-		return 0, err
-	}
-	n, err := strconv.ParseUint(v, 10, 32)
-	return fsm.Timeline(n), errutil.Wrap(err, "read backup_label")
 }
 
 // CheckSpace asks the source for its size, and returns an error if a clone could not be built now. It changes nothing.
 func (c *Cloner) CheckSpace(ctx context.Context, up Source) error {
-	src, err := InspectSource(ctx, c.sessions, up.Upstream)
+	src, err := InspectSource(ctx, c.Sessions, up.Upstream)
 	var l datadir.Layout
 	if err == nil {
-		l, err = c.data.PlanClone(ctx, src.Footprint, up.Method.OneCopy)
+		l, err = c.Data.PlanClone(ctx, src.Footprint, up.Method.OneCopy)
 	}
 	if err == nil {
-		_, err = c.data.CheckFits(l)
+		_, err = c.Data.CheckFits(l)
 	}
 	return errutil.Wrap(err, "clone from %s", up.Address())
 }
@@ -197,24 +187,25 @@ func (c *Cloner) CheckSpace(ctx context.Context, up Source) error {
 // the WAL that it copies as archived, and copies none from before its start. If the source were lost, no node would
 // archive that WAL.
 func (c *Cloner) copyUnarchivedWAL(ctx context.Context, up host.Upstream, dir string) error {
-	conn, err := c.sessions.ConnectTo(ctx, up)
+	conn, err := c.Sessions.ConnectTo(ctx, up)
 	if err != nil {
 		return err
 	}
 	defer pgsql.Close(conn)
-	rows, _ := conn.Query(ctx, "SELECT left(name, -length($1)) FROM pg_ls_archive_statusdir() WHERE right(name, length($1)) = $1 ORDER BY 1", pgwal.ReadySuffix)
+	rows, _ := conn.Query(ctx, `SELECT left(name, -length($1)) FROM pg_ls_archive_statusdir()
+		WHERE right(name, length($1)) = $1 ORDER BY 1`, pgwal.ReadySuffix)
 	waits, err := pgx.CollectRows(rows, pgx.RowTo[string])
 	if err != nil || len(waits) == 0 {
 		return err
 	}
-	first, err := c.host.ReadBackupLabel(dir, "START WAL LOCATION") // 0/2000028 (file 000000010000000000000002)
+	first, err := c.Host.ReadBackupLabel(dir, "START WAL LOCATION") // 0/2000028 (file 000000010000000000000002)
 	if err != nil {
 		return err
 	}
 	_, first, _ = strings.Cut(strings.TrimSuffix(first, ")"), "(file ")
 	for _, name := range waits {
 		path := filepath.Join(dir, host.WALDirName, name)
-		if !c.host.Exists(path) {
+		if !c.Host.Exists(path) {
 			if len(name) == len(first) && name[8:] >= first[8:] { // The clone will stream this segment.
 				continue
 			}
@@ -223,10 +214,10 @@ func (c *Cloner) copyUnarchivedWAL(ctx context.Context, up host.Upstream, dir st
 			}
 		}
 		status := filepath.Join(dir, host.WALDirName, pgwal.StatusDir, name)
-		if err := c.host.ReplaceFile(status+pgwal.ReadySuffix, nil); err != nil {
+		if err := c.Host.ReplaceFile(status+pgwal.ReadySuffix, nil); err != nil {
 			return err
 		}
-		if err := c.host.RemoveFile(status + pgwal.DoneSuffix); err != nil {
+		if err := c.Host.RemoveFile(status + pgwal.DoneSuffix); err != nil {
 			return err
 		}
 	}
@@ -239,19 +230,19 @@ const fetchChunkSize = 4 << 20
 // fetchWALFile copies a WAL file from another server.
 func (c *Cloner) fetchWALFile(ctx context.Context, conn *pgx.Conn, name, to string) error {
 	part := to + ".part"
-	defer c.host.RemoveFile(part) //nolint:errcheck // After success the file has been renamed.
+	defer c.Host.RemoveFile(part) //nolint:errcheck // After success the file has been renamed.
 	for at := int64(0); ; at += fetchChunkSize {
 		var b []byte
 		if err := conn.QueryRow(ctx, "SELECT pg_read_binary_file('pg_wal/' || $1, $2, $3)", name, at,
 			fetchChunkSize).Scan(&b); err != nil {
 			return err
 		}
-		err := c.host.Account.Do(func() error { return writeAt(part, at, b) })
+		err := c.Host.Account.Do(func() error { return writeAt(part, at, b) })
 		if err != nil {
 			return err
 		}
 		if len(b) < fetchChunkSize {
-			return c.host.Account.Do(func() error { return host.RenameDurably(part, to) })
+			return c.Host.Account.Do(func() error { return host.RenameDurably(part, to) })
 		}
 	}
 }

@@ -41,7 +41,7 @@ func (c *Cloner) fromBackup(
 	defer watching.Wait()
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	u := c.staging.newUnpackedBackup(l)
+	u := c.Staging.newUnpackedBackup(l)
 	watching.Go(func() { cancel(c.watchBackup(ctx, primary, b, u, progress)) })
 	if err := u.unpack(ctx, b.Spec); err != nil {
 		return err
@@ -69,7 +69,7 @@ func (c *Cloner) fromBackup(
 func (c *Cloner) writeRestorePoint(
 	ctx context.Context, primary host.Upstream, p RestoreSpec,
 ) (checkpoint, end fsm.LSN, err error) {
-	conn, err := c.sessions.ConnectTo(ctx, primary)
+	conn, err := c.Sessions.ConnectTo(ctx, primary)
 	if err != nil {
 		return 0, 0, err
 	}
@@ -78,7 +78,8 @@ func (c *Cloner) writeRestorePoint(
 		return 0, 0, err
 	}
 	var tl fsm.Timeline
-	err = conn.QueryRow(ctx, "SELECT timeline_id, (checkpoint_lsn - '0/0')::int8, (pg_create_restore_point($1) - '0/0')::int8 FROM pg_control_checkpoint()", p.Point).Scan(&tl, &checkpoint, &end)
+	err = conn.QueryRow(ctx, `SELECT timeline_id, (checkpoint_lsn - '0/0')::int8,
+		(pg_create_restore_point($1) - '0/0')::int8 FROM pg_control_checkpoint()`, p.Point).Scan(&tl, &checkpoint, &end)
 	if err != nil {
 		return 0, 0, err
 	}
@@ -96,15 +97,15 @@ func (c *Cloner) replayClone(ctx context.Context, u *unpackedBackup, p RestoreSp
 	if err != nil {
 		return err
 	}
-	undo, err := c.staging.prepareRecovery(dir, "reject")
+	undo, err := c.Staging.prepareRecovery(dir, "reject")
 	if err != nil {
 		return err
 	}
-	args := c.staging.recoveryArgs(dir, p, plan, walForClone, "shutdown")
-	if _, err := c.host.RunTool(ctx, "postgres", args...); err != nil {
+	args := c.Staging.recoveryArgs(dir, p, plan, walForClone, "shutdown")
+	if _, err := c.Host.RunTool(ctx, "postgres", args...); err != nil {
 		return err
 	}
-	control, err := c.host.ControlDataOf(ctx, dir)
+	control, err := c.Host.ControlDataOf(ctx, dir)
 	if err != nil {
 		return err
 	}
@@ -112,30 +113,31 @@ func (c *Cloner) replayClone(ctx context.Context, u *unpackedBackup, p RestoreSp
 		return fmt.Errorf("the copy is %s at %s on timeline %d, and has to reach %s on timeline %d", control.State,
 			control.Checkpoint, control.Timeline, checkpoint, p.Timeline)
 	}
-	return errors.Join(undo(), c.host.Account.Do(func() error { return durable.SyncDir(dir) }))
+	return errors.Join(undo(), c.Host.Account.Do(func() error { return durable.SyncDir(dir) }))
 }
 
 // copyConfiguration copies the *.conf files of a server into dir. The WAL does not record changes to these files, not
 // even those by ALTER SYSTEM.
 func (c *Cloner) copyConfiguration(ctx context.Context, from host.Upstream, dir string) error {
-	conn, err := c.sessions.ConnectTo(ctx, from)
+	conn, err := c.Sessions.ConnectTo(ctx, from)
 	if err != nil {
 		return err
 	}
 	defer pgsql.Close(conn)
-	rows, _ := conn.Query(ctx, `SELECT name, pg_read_binary_file(name) FROM (SELECT pg_ls_dir('.') UNION SELECT 'conf.d/' || pg_ls_dir('conf.d', true, false)) f (name)
+	rows, _ := conn.Query(ctx, `SELECT name, pg_read_binary_file(name)
+		FROM (SELECT pg_ls_dir('.') UNION SELECT 'conf.d/' || pg_ls_dir('conf.d', true, false)) f (name)
 		WHERE name LIKE '%.conf' AND NOT (pg_stat_file(name, true)).isdir`)
 	var name string
 	var text []byte
 	_, err = pgx.ForEachRow(rows, []any{&name, &text}, func() error {
 		path, err := pgwal.ResolveWithin(dir, name)
 		if err == nil && strings.Contains(name, "/") {
-			err = c.host.Account.Do(func() error { return os.MkdirAll(filepath.Dir(path), 0o700) })
+			err = c.Host.Account.Do(func() error { return os.MkdirAll(filepath.Dir(path), 0o700) })
 		}
 		if err != nil {
 			return err
 		}
-		return c.host.ReplaceFile(path, text)
+		return c.Host.ReplaceFile(path, text)
 	})
 	return err
 }
@@ -151,15 +153,15 @@ func (c *Cloner) watchBackup(
 		if at, err := b.Archived(); err == nil && at.Timeline == b.Spec.Timeline && at.LSN > slot {
 			slot = at.LSN
 			if err := c.advanceOwnSlot(ctx, primary, slot); err != nil && ctx.Err() == nil {
-				c.host.Log.Warn("the primary keeps archived WAL for this node", "error", err)
+				c.Host.Log.Warn("the primary keeps archived WAL for this node", "error", err)
 			}
 		}
 		began := time.Now()
-		rec, err := c.state.Read()
+		rec, err := c.State.Read()
 		if err != nil {
 			return err
 		}
-		if size, n := c.data.SizeOf(ctx, rec.Scrap...), u.segments.Load(); size != bytes || n != segments {
+		if size, n := c.Data.SizeOf(ctx, rec.Scrap...), u.segments.Load(); size != bytes || n != segments {
 			bytes, segments, moved = size, n, time.Now()
 		}
 		if progress != nil {
@@ -177,12 +179,13 @@ func (c *Cloner) watchBackup(
 func (c *Cloner) advanceOwnSlot(ctx context.Context, primary host.Upstream, to fsm.LSN) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	conn, err := c.sessions.ConnectTo(ctx, primary)
+	conn, err := c.Sessions.ConnectTo(ctx, primary)
 	if err != nil {
 		return err
 	}
 	defer pgsql.Close(conn)
-	_, err = conn.Exec(ctx, "SELECT pg_replication_slot_advance(slot_name, $2::pg_lsn) FROM pg_replication_slots WHERE slot_name = $1 AND NOT active AND restart_lsn < $2::pg_lsn",
+	_, err = conn.Exec(ctx, `SELECT pg_replication_slot_advance(slot_name, $2::pg_lsn) FROM pg_replication_slots
+		WHERE slot_name = $1 AND NOT active AND restart_lsn < $2::pg_lsn`,
 		primary.Slot, to.String())
 	return err
 }

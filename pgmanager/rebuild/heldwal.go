@@ -34,23 +34,23 @@ func (h heldWAL) close() {
 
 // holdWAL opens the segments that end at or before fork, newest first.
 func (r *Rewinder) holdWAL(ctx context.Context, fork fsm.LSN) (held heldWAL, err error) {
-	c, err := r.host.ControlData(ctx)
+	c, err := r.Host.ControlData(ctx)
 	if err != nil {
 		return nil, err
 	}
-	wal := r.host.WALPath()
-	entries, err := r.host.Account.ReadDir(wal)
+	wal := r.Host.WALPath()
+	entries, err := r.Host.Account.ReadDir(wal)
 	if err != nil {
 		return nil, err
 	}
 	for _, e := range slices.Backward(entries) {
 		path := filepath.Join(wal, e.Name())
 		_, start, segment := pgconf.ParseSegmentName(e.Name(), c.SegmentSize)
-		if !segment || uint64(start)+c.SegmentSize > uint64(fork) || !r.wal.IsSegmentUsed(path, start) ||
+		if !segment || uint64(start)+c.SegmentSize > uint64(fork) || !r.WAL.IsSegmentUsed(path, start) ||
 			len(held) == maxHeldSegments {
 			continue
 		}
-		f, err := r.host.Account.Open(path)
+		f, err := r.Host.Account.Open(path)
 		if err != nil {
 			held.close()
 			return nil, fmt.Errorf("keep the WAL: %w", err)
@@ -62,14 +62,16 @@ func (r *Rewinder) holdWAL(ctx context.Context, fork fsm.LSN) (held heldWAL, err
 
 // restoreHeldWAL writes back the held segments that pg_rewind has removed and that replay needs.
 func (r *Rewinder) restoreHeldWAL(ctx context.Context, held heldWAL) error {
-	from, err := r.backupStart()
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil // nothing was rewound
-	}
+	start, err := r.Host.ReadBackupLabel(r.Host.DataDir, "START WAL LOCATION")
 	if err != nil {
-		return err
+		return errutil.IgnoreNotExist(err) // Without a label nothing was rewound.
 	}
-	c, err := r.host.ControlData(ctx)
+	start, _, _ = strings.Cut(start, " ")
+	from, err := fsm.ParseLSN(start)
+	if err != nil {
+		return fmt.Errorf("read backup_label: %w", err)
+	}
+	c, err := r.Host.ControlData(ctx)
 	if err != nil {
 		return err
 	}
@@ -79,7 +81,7 @@ func (r *Rewinder) restoreHeldWAL(ctx context.Context, held heldWAL) error {
 		if uint64(start)+c.SegmentSize <= uint64(from) {
 			continue
 		}
-		err := r.host.Account.Do(func() error { return host.CreateFile(f.Name(), f) })
+		err := r.Host.Account.Do(func() error { return host.CreateFile(f.Name(), f) })
 		switch {
 		case err == nil:
 			back++
@@ -90,17 +92,6 @@ func (r *Rewinder) restoreHeldWAL(ctx context.Context, held heldWAL) error {
 	if back == 0 {
 		return nil
 	}
-	r.host.Log.Info("restored WAL that the source of the rewind no longer has", "files", back, "from", from)
-	return r.host.Account.Do(func() error { return durable.SyncDir(r.host.WALPath()) })
-}
-
-// backupStart reads from backup_label where replay starts.
-func (r *Rewinder) backupStart() (fsm.LSN, error) {
-	v, err := r.host.ReadBackupLabel(r.host.DataDir, "START WAL LOCATION")
-	if err != nil {
-		return 0, err
-	}
-	at, _, _ := strings.Cut(v, " ")
-	lsn, err := fsm.ParseLSN(at)
-	return lsn, errutil.Wrap(err, "read backup_label")
+	r.Host.Log.Info("restored WAL that the source of the rewind no longer has", "files", back, "from", from)
+	return r.Host.Account.Do(func() error { return durable.SyncDir(r.Host.WALPath()) })
 }

@@ -17,15 +17,10 @@ import (
 
 // Initializer creates a new database cluster.
 type Initializer struct {
-	host     *host.Host
-	state    *host.StateStore
-	sessions *host.Sessions
-	data     *datadir.Dir
-}
-
-// NewInitializer returns the Initializer of a server. A server must have only one.
-func NewInitializer(h *host.Host, state *host.StateStore, sessions *host.Sessions, data *datadir.Dir) *Initializer {
-	return &Initializer{host: h, state: state, sessions: sessions, data: data}
+	Host     *host.Host
+	State    *host.StateStore
+	Sessions *host.Sessions
+	Data     *datadir.Dir
 }
 
 // InitDB creates a database cluster and returns its system identifier. It works beside the data directory and renames
@@ -35,105 +30,99 @@ func (i *Initializer) InitDB(ctx context.Context) (systemID string, err error) {
 	if id, done, err := i.checkExisting(); done || err != nil {
 		return id, err
 	}
-	defer errutil.WrapResult(&err, "initialise %s", i.host.DataDir)
-	p, err := i.data.Locate()
+	defer errutil.WrapResult(&err, "initialise %s", i.Host.DataDir)
+	p, err := i.Data.Locate()
 	if err == nil {
-		err = i.data.CheckReplaceable(p)
+		err = i.Data.CheckReplaceable(p)
 	}
 	if err != nil {
 		return "", err
 	}
 	tmp := p.Path + ".initdb"
-	if err := errors.Join(i.data.Discard(p, tmp), i.data.CreateSibling(tmp)); err != nil {
+	if err := errors.Join(i.Data.Discard(p, tmp), i.Data.CreateSibling(tmp)); err != nil {
 		return "", err
 	}
 	if err := i.CreateCluster(ctx, tmp); err != nil {
 		return "", err
 	}
-	if err := settings.MakeStandby(i.host, tmp); err != nil {
+	if err := settings.MakeStandby(i.Host, tmp); err != nil {
 		return "", err
 	}
-	id, err := host.SystemIDOf(i.host.Account, tmp)
+	id, err := host.SystemIDOf(i.Host.Account, tmp)
 	if err != nil {
 		return "", err
 	}
 	// The record comes first. A crash then leaves a record without data, which the next run overwrites.
-	if err := i.state.MarkFinished(id, nil); err != nil {
+	if err := i.State.MarkFinished(id, nil); err != nil {
 		return "", err
 	}
-	if err := i.data.MoveIn(tmp); err != nil {
+	if err := i.Data.MoveIn(tmp); err != nil {
 		return "", err
 	}
-	i.host.Log.Info("data directory initialised", "path", i.host.DataDir, "system_id", id)
+	i.Host.Log.Info("data directory initialised", "path", i.Host.DataDir, "system_id", id)
 	return id, nil
 }
 
 // checkExisting reports whether the data directory is one that InitDB or Clone has finished. Other data is an error.
 func (i *Initializer) checkExisting() (id string, done bool, err error) {
-	empty, err := host.IsEmptyDir(i.host.Account, i.host.DataDir)
+	empty, err := host.IsEmptyDir(i.Host.Account, i.Host.DataDir)
 	if err != nil || empty {
 		return "", false, err
 	}
-	l, err := i.state.Read()
+	l, err := i.State.Read()
 	if err != nil {
 		return "", false, err
 	}
-	id, err = i.host.ReadSystemID()
+	id, err = i.Host.ReadSystemID()
 	if err != nil || id != l.SystemID || l.Unfinished != nil {
 		return "", false, fmt.Errorf("initialise %s: %w: adopt it, choose another data_dir, or move it away",
-			i.host.DataDir, host.ErrForeignCluster)
+			i.Host.DataDir, host.ErrForeignCluster)
 	}
 	return id, true, nil
 }
 
 func (i *Initializer) initdb(ctx context.Context, dir string) error {
-	pwfile, done, err := i.host.WriteSecretFile(i.sessions.Passwords().Superuser + "\n")
+	pwfile, done, err := i.Host.WriteSecretFile(i.Sessions.Passwords().Superuser + "\n")
 	if err != nil {
 		return err
 	}
 	defer done()
-	args := func(locale string) []string {
-		all := []string{
-			"-D", dir, "--username=" + i.host.Superuser, "--pwfile=" + pwfile, "--auth=scram-sha-256",
+	run := func(locale string) error {
+		args := []string{
+			"-D", dir, "--username=" + i.Host.Superuser, "--pwfile=" + pwfile, "--auth=scram-sha-256",
 			"--encoding=UTF8", "--locale=" + locale, "--data-checksums",
 		}
-		if i.host.WALDir != "" {
-			all = append(all, "--waldir="+datadir.ManagedDirFor(i.host.WALDir, "wal", host.Timestamp(time.Now())))
+		if i.Host.WALDir != "" {
+			args = append(args, "--waldir="+datadir.ManagedDirFor(i.Host.WALDir, "wal", host.Timestamp(time.Now())))
 		}
-		return all
-	}
-	_, err = i.host.RunTool(ctx, "initdb", args("C.UTF-8")...)
-	if err == nil || !strings.Contains(err.Error(), "invalid locale") {
+		_, err := i.Host.RunTool(ctx, "initdb", args...)
 		return err
 	}
-	i.host.Log.Warn("locale C.UTF-8 is not installed, the cluster gets locale C")
-	if err := i.data.CreateSibling(dir); err != nil {
+	if err := run("C.UTF-8"); err == nil || !strings.Contains(err.Error(), "invalid locale") {
 		return err
 	}
-	_, err = i.host.RunTool(ctx, "initdb", args("C")...)
-	return err
+	i.Host.Log.Warn("locale C.UTF-8 is not installed, the cluster gets locale C")
+	if err := i.Data.CreateSibling(dir); err != nil {
+		return err
+	}
+	return run("C")
 }
 
-// setInitialLimits replaces the limits that initdb wrote to the control file with the node's. PostgreSQL is always
-// started as a standby, and a standby cannot start with lower limits.
-func (i *Initializer) setInitialLimits(ctx context.Context, dir string) error {
+// CreateCluster creates a database cluster in the empty directory dir, and replaces the limits in its control file with
+// the node's. PostgreSQL is always started as a standby, and a standby cannot start with lower limits.
+func (i *Initializer) CreateCluster(ctx context.Context, dir string) error {
+	if err := i.initdb(ctx, dir); err != nil {
+		return err
+	}
 	args := []string{"--single", "-D", dir, "-c", "shared_preload_libraries="}
-	managed := pgconf.Settings{Parameters: i.host.Parameters, Citus: i.host.Citus}.Managed()
+	managed := pgconf.Settings{Parameters: i.Host.Parameters, Citus: i.Host.Citus}.Managed()
 	for _, l := range settings.Limits {
 		if v, ok := managed[l.Name]; ok {
 			args = append(args, "-c", l.Name+"="+v)
 		}
 	}
-	_, err := i.host.RunTool(ctx, "postgres", append(args, host.MaintenanceDB)...)
+	_, err := i.Host.RunTool(ctx, "postgres", append(args, host.MaintenanceDB)...)
 	return errutil.Wrap(err, "set the first limits")
-}
-
-// CreateCluster creates a database cluster with the node's limits in the empty directory dir.
-func (i *Initializer) CreateCluster(ctx context.Context, dir string) error {
-	if err := i.initdb(ctx, dir); err != nil {
-		return err
-	}
-	return i.setInitialLimits(ctx, dir)
 }
 
 // CreateScratchCluster creates a temporary cluster beside the data directory, and returns its path and its control
@@ -141,17 +130,17 @@ func (i *Initializer) CreateCluster(ctx context.Context, dir string) error {
 func (i *Initializer) CreateScratchCluster(
 	ctx context.Context,
 ) (dir string, control []byte, remove func() error, err error) {
-	p, err := i.data.Locate()
+	p, err := i.Data.Locate()
 	if err != nil {
 		return "", nil, nil, err
 	}
 	dir = p.Path + ".initdb"
-	if err := i.data.CreateSibling(dir); err != nil {
+	if err := i.Data.CreateSibling(dir); err != nil {
 		return "", nil, nil, err
 	}
-	remove = func() error { return i.data.RemoveBeside(p, dir) }
-	if _, err = i.host.RunTool(ctx, "initdb", "--no-sync", "-D", dir); err == nil {
-		control, err = i.host.ReadSmallFile(filepath.Join(dir, "global", "pg_control"))
+	remove = func() error { return i.Data.RemoveBeside(p, dir) }
+	if _, err = i.Host.RunTool(ctx, "initdb", "--no-sync", "-D", dir); err == nil {
+		control, err = i.Host.ReadSmallFile(filepath.Join(dir, "global", "pg_control"))
 	}
 	if err != nil {
 		return "", nil, nil, errors.Join(err, remove())

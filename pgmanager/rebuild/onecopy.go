@@ -22,7 +22,7 @@ func (c *Cloner) awaitSecondCopy(ctx context.Context, primary host.Upstream) err
 	ctx, cancel := context.WithTimeoutCause(ctx, secondCopyWait,
 		errors.New("all of them lag behind: try again when one has caught up"))
 	defer cancel()
-	conn, err := c.sessions.ConnectTo(ctx, primary)
+	conn, err := c.Sessions.ConnectTo(ctx, primary)
 	if err != nil {
 		return err
 	}
@@ -33,7 +33,8 @@ func (c *Cloner) awaitSecondCopy(ctx context.Context, primary host.Upstream) err
 		return err
 	}
 	return poll(ctx, func() (has bool, err error) {
-		err = conn.QueryRow(ctx, `SELECT coalesce(bool_or(coalesce(flush_lsn >= $1::pg_lsn, false)), true) FROM pg_stat_replication JOIN pg_replication_slots ON pid = active_pid
+		err = conn.QueryRow(ctx, `SELECT coalesce(bool_or(coalesce(flush_lsn >= $1::pg_lsn, false)), true)
+			FROM pg_stat_replication JOIN pg_replication_slots ON pid = active_pid
 			WHERE starts_with(slot_name, $2) AND slot_name <> $3`, end, pgconf.SlotPrefix, primary.Slot).Scan(&has)
 		return has, err
 	})
@@ -43,19 +44,20 @@ func (c *Cloner) awaitSecondCopy(ctx context.Context, primary host.Upstream) err
 // directory is never started, and so that the locations of its parts are remembered.
 func (c *Cloner) deleteOld(ctx context.Context, primary host.Upstream, l datadir.Layout, note host.SetAsideNote) error {
 	if !note.Prefix {
-		return fmt.Errorf("delete %s: it may have writes that the primary lacks: look at it, then move or delete it yourself", c.host.DataDir)
+		return fmt.Errorf("delete %s: it may have writes that the primary lacks: look at it, "+
+			"then move or delete it yourself", c.Host.DataDir)
 	}
 	if err := c.awaitSecondCopy(ctx, primary); err != nil {
 		return fmt.Errorf("wait until another standby has this node's WAL: %w", err)
 	}
-	err := c.state.Update(func(rec *host.LocalState) error {
+	err := c.State.Update(func(rec *host.LocalState) error {
 		rec.Unfinished.OldDataIntact, rec.Unfinished.Delete, rec.Unfinished.Places = false, l.Stamp, l.Places
 		return ctx.Err() // An election cancels the clone, and needs the data.
 	})
 	if err != nil {
 		return err
 	}
-	return c.data.FinishDelete()
+	return c.Data.FinishDelete()
 }
 
 // checkSourceReadable takes a base backup of the source and discards it. It fails where a clone would fail: on a page
@@ -69,16 +71,16 @@ func (c *Cloner) checkSourceReadable(ctx context.Context, up Source, src SourceI
 	defer done()
 	var output checkOutput
 	switch {
-	case c.host.Tools.Version.Major() >= 15:
+	case c.Host.Tools.Version.Major() >= 15:
 		cmd.Args, cmd.OnLine = append(cmd.Args, "--target=blackhole"), output.addLine
-		_, err = c.host.Run(ctx, cmd)
+		_, err = c.Host.Run(ctx, cmd)
 	case len(src.Tablespaces) == 0:
 		script := []string{"/bin/sh", "-c", `exec pg_basebackup -Ft -D - "$@" >/dev/null`, "sh"}
-		if _, err = c.host.RunProgram(ctx, append(script, cmd.Args...), cmd.Env, output.addLine); err != nil {
+		if _, err = c.Host.RunProgram(ctx, append(script, cmd.Args...), cmd.Env, output.addLine); err != nil {
 			err = fmt.Errorf("pg_basebackup: %w: %s", err, output.last)
 		}
 	default: // PostgreSQL 14 cannot send several tablespaces to standard output.
-		c.host.Log.Warn("the source of the clone cannot be checked in advance: that needs PostgreSQL 15")
+		c.Host.Log.Warn("the source of the clone cannot be checked in advance: that needs PostgreSQL 15")
 	}
 	if err != nil && (ctx.Err() != nil || !output.failedOnlyOnRecycledWAL()) {
 		return fmt.Errorf("the data directory was not deleted, because %s cannot be cloned: %w; "+

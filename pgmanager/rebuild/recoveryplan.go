@@ -77,7 +77,7 @@ func (u *unpackedBackup) planRecovery(
 	if err != nil {
 		return plan, err
 	}
-	wal := archivedWAL{host: s.host, dir: dir, source: source, size: backup.Control.SegmentSize}
+	wal := archivedWAL{host: s.Host, dir: dir, source: source, size: backup.Control.SegmentSize}
 	if err := wal.readHistory(ctx, p.Timeline); err != nil {
 		return plan, err
 	}
@@ -128,11 +128,11 @@ func (w *archivedWAL) checkReachesTarget(p RestoreSpec, scan pgconf.WALScan, rea
 }
 
 func (s *Staging) readBackupState(ctx context.Context, dir string) (b pgconf.BackupState, err error) {
-	if b.Control, err = s.host.ControlDataOf(ctx, dir); err != nil {
+	if b.Control, err = s.Host.ControlDataOf(ctx, dir); err != nil {
 		return b, err
 	}
-	b.Origins = s.host.ReadOrigins(dir)
-	b.Label, err = s.host.ReadSmallFile(filepath.Join(dir, "backup_label"))
+	b.Origins = s.Host.ReadOrigins(dir)
+	b.Label, err = s.Host.ReadSmallFile(filepath.Join(dir, "backup_label"))
 	if errors.Is(err, fs.ErrNotExist) {
 		b.Label, err = nil, nil
 	}
@@ -157,7 +157,7 @@ func (s *Staging) recoverySettings(dir string, scan pgconf.WALScan) (map[string]
 // origins is the number of replication origins.
 func (s *Staging) dataSettings(dir string, control pgconf.ControlData, origins int) map[string]string {
 	values := formatSettings(control)
-	slots, _ := s.host.Account.ReadDir(filepath.Join(dir, "pg_replslot")) // Most backup tools leave the slots out.
+	slots, _ := s.Host.Account.ReadDir(filepath.Join(dir, "pg_replslot")) // Most backup tools leave the slots out.
 	for _, l := range settings.Limits {
 		need := l.Required(control)
 		if l.Name == settings.SlotLimit {
@@ -165,7 +165,7 @@ func (s *Staging) dataSettings(dir string, control pgconf.ControlData, origins i
 		}
 		values[l.Name] = strconv.Itoa(max(l.Default, need))
 	}
-	if s.host.Tools.Version.Major() >= settings.OriginLimitSince {
+	if s.Host.Tools.Version.Major() >= settings.OriginLimitSince {
 		values[settings.OriginLimit] = values[settings.SlotLimit]
 	}
 	return values
@@ -192,10 +192,10 @@ func formatSettings(control pgconf.ControlData) map[string]string {
 // all installed libraries are considered.
 func (s *Staging) findResourceManagerLibraries(dir string) []string {
 	const setting, longestLibrary = "shared_preload_libraries", 1 << 30
-	names, libDir := s.files.ReadNextStartValues()[setting], s.host.Tools.LibraryDir()
+	names, libDir := s.Files.ReadNextStartValues()[setting], s.Host.Tools.LibraryDir()
 	for _, name := range []string{"postgresql.conf", host.AutoConfName} {
 		// A backup need not have these files.
-		file, _ := s.host.ReadConfFile(filepath.Join(dir, name))
+		file, _ := s.Host.ReadConfFile(filepath.Join(dir, name))
 		for _, line := range pgconf.ParseFile(file) {
 			if line.Name == setting {
 				names += "," + line.Value
@@ -213,7 +213,7 @@ func (s *Staging) findResourceManagerLibraries(dir string) []string {
 		}
 	}
 	isUnrelated := func(path string) bool {
-		library, _ := s.host.Account.ReadFile(path, longestLibrary)
+		library, _ := s.Host.Account.ReadFile(path, longestLibrary)
 		return !bytes.Contains(library, []byte("RegisterCustomRmgr\x00"))
 	}
 	if found := slices.DeleteFunc(configured, isUnrelated); len(found) > 0 || libDir == "" {
@@ -232,12 +232,12 @@ func (s *Staging) recoveryArgs(dir string, p RestoreSpec, plan recoveryPlan, sou
 	settings := map[string]string{
 		"config_file": os.DevNull, "hba_file": filepath.Join(dir, recoveryHBA), "ident_file": os.DevNull,
 		"listen_addresses": "", "port": strconv.Itoa(copyPort),
-		"unix_socket_directories": s.host.SocketDir, "unix_socket_permissions": "0700",
+		"unix_socket_directories": s.Host.SocketDir, "unix_socket_permissions": "0700",
 		"huge_pages": "off", "hot_standby": "off", "autovacuum": "off", "max_logical_replication_workers": "0",
 		"wal_level": "logical", "wal_log_hints": "on", "restart_after_crash": "off",
 		"log_min_messages": "fatal", "log_line_prefix": "", // The operator sees the output if the server fails.
 		"recovery_target_timeline": strconv.Itoa(int(p.Timeline)), "recovery_target_action": action,
-		"restore_command": s.host.WALClient + " " + string(source) + " %f %p",
+		"restore_command": s.Host.WALClient + " " + string(source) + " %f %p",
 	}
 	// The archive may have grown since the scan, so even a recovery to its end needs a target.
 	if p.Point != "" {
@@ -257,16 +257,16 @@ const recoveryHBA = "matriarch-restore.hba"
 func (s *Staging) prepareRecovery(dir, authMethod string) (undo func() error, err error) {
 	hba, signal := filepath.Join(dir, recoveryHBA), filepath.Join(dir, "recovery.signal")
 	auto := filepath.Join(dir, host.AutoConfName)
-	content, err := s.host.ReadConfFile(auto)
+	content, err := s.Host.ReadConfFile(auto)
 	if errutil.IgnoreNotExist(err) != nil {
 		return nil, err
 	}
 	undo = func() error {
-		return errors.Join(s.host.RemoveFile(hba), s.host.RemoveFile(signal), s.host.ReplaceFile(auto, content))
+		return errors.Join(s.Host.RemoveFile(hba), s.Host.RemoveFile(signal), s.Host.ReplaceFile(auto, content))
 	}
 	return undo, errors.Join(
-		s.host.ReplaceFile(hba, []byte("local all all "+authMethod+"\n")),
-		s.host.ReplaceFile(signal, nil),
-		s.host.RemoveFile(filepath.Join(dir, "standby.signal")),
-		s.host.RemoveFile(auto))
+		s.Host.ReplaceFile(hba, []byte("local all all "+authMethod+"\n")),
+		s.Host.ReplaceFile(signal, nil),
+		s.Host.RemoveFile(filepath.Join(dir, "standby.signal")),
+		s.Host.RemoveFile(auto))
 }

@@ -22,18 +22,11 @@ import (
 
 // Restorer builds a restored copy beside the data directory, and puts the copy in its place.
 type Restorer struct {
-	host     *host.Host
-	state    *host.StateStore
-	sessions *host.Sessions
-	data     *datadir.Dir
-	staging  *Staging
-}
-
-// NewRestorer returns the Restorer of a server. A server must have only one.
-func NewRestorer(
-	h *host.Host, state *host.StateStore, sessions *host.Sessions, data *datadir.Dir, staging *Staging,
-) *Restorer {
-	return &Restorer{host: h, state: state, sessions: sessions, data: data, staging: staging}
+	Host     *host.Host
+	State    *host.StateStore
+	Sessions *host.Sessions
+	Data     *datadir.Dir
+	Staging  *Staging
 }
 
 // RestoreSpec describes a restored copy: its backup and its recovery target.
@@ -63,33 +56,34 @@ type RestoreSpec struct {
 
 // HasCopy reports whether the copy of a restore is finished.
 func (r *Restorer) HasCopy(restore string) bool {
-	l, err := r.state.Read()
+	l, err := r.State.Read()
 	return err == nil && l.RestoredCopy == restore
 }
 
 // BuildCopy builds a restored copy beside the data directory, whose server keeps running. The copy recovers without a
 // network address, and ends on a new timeline.
-func (r *Restorer) BuildCopy(ctx context.Context, p RestoreSpec) error {
-	r.staging.mu.Lock()
-	defer r.staging.mu.Unlock()
+func (r *Restorer) BuildCopy(ctx context.Context, p RestoreSpec) (err error) {
+	r.Staging.mu.Lock()
+	defer r.Staging.mu.Unlock()
 	if err := r.dropCopy(); err != nil {
 		return fmt.Errorf("remove an earlier restored copy: %w", err)
 	}
-	l, err := r.data.PlanRestore(ctx, p.Size)
+	defer errutil.WrapResult(&err, "make a restored copy")
+	l, err := r.Data.PlanRestore(ctx, p.Size)
 	if err != nil {
-		return fmt.Errorf("make a restored copy: %w", err)
+		return err
 	}
-	err = r.state.Update(func(rec *host.LocalState) error {
+	err = r.State.Update(func(rec *host.LocalState) error {
 		rec.RestoredCopy, rec.Scrap = "", l.Dirs()
 		return nil
 	})
 	if err == nil {
-		err = r.data.CreateSibling(l.Dir)
+		err = r.Data.CreateSibling(l.Dir)
 	}
 	if err != nil {
-		return fmt.Errorf("make a restored copy: %w", err)
+		return err
 	}
-	u := r.staging.newUnpackedBackup(l)
+	u := r.Staging.newUnpackedBackup(l)
 	var plan recoveryPlan
 	if err = u.unpack(ctx, p); err == nil {
 		err = u.replay(func() (_ fsm.LSN, err error) {
@@ -104,12 +98,12 @@ func (r *Restorer) BuildCopy(ctx context.Context, p RestoreSpec) error {
 		})
 	}
 	if err == nil {
-		err = settings.MakeStandby(r.host, l.Dir)
+		err = settings.MakeStandby(r.Host, l.Dir)
 	}
 	if err != nil {
-		return errors.Join(fmt.Errorf("make a restored copy: %w", err), r.data.RemoveScrap(true))
+		return errors.Join(err, r.Data.RemoveScrap(true))
 	}
-	return r.state.Update(func(rec *host.LocalState) error {
+	return r.State.Update(func(rec *host.LocalState) error {
 		rec.RestoredCopy, rec.RestoredLastCommitTime, rec.Scrap = p.ID, plan.LastTime, nil
 		return nil
 	})
@@ -117,7 +111,7 @@ func (r *Restorer) BuildCopy(ctx context.Context, p RestoreSpec) error {
 
 // CheckRoomForCopy returns ErrNoRoom unless a restored copy of size bytes fits beside the data directory.
 func (r *Restorer) CheckRoomForCopy(ctx context.Context, size int64) error {
-	_, err := r.data.PlanRestore(ctx, size)
+	_, err := r.Data.PlanRestore(ctx, size)
 	return err
 }
 
@@ -127,16 +121,16 @@ const copyPollInterval = 200 * time.Millisecond
 // recoverCopy replays the WAL up to the target. PostgreSQL promotes the copy there, so that no later start replays
 // further, and is then stopped.
 func (r *Restorer) recoverCopy(ctx context.Context, dir string, p RestoreSpec, plan recoveryPlan) error {
-	undo, err := r.staging.prepareRecovery(dir, "trust") // Only PostgreSQL's account can open the socket.
+	undo, err := r.Staging.prepareRecovery(dir, "trust") // Only PostgreSQL's account can open the socket.
 	if err != nil {
 		return err
 	}
-	args := r.staging.recoveryArgs(dir, p, plan, walForRestore, "promote")
+	args := r.Staging.recoveryArgs(dir, p, plan, walForRestore, "promote")
 	ended := make(chan error, 1)
 	rctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	go func() {
-		_, err := r.host.RunTool(rctx, "postgres", args...)
+		_, err := r.Host.RunTool(rctx, "postgres", args...)
 		ended <- err
 	}()
 	if err := r.awaitPromotion(ctx, dir, ended); err != nil {
@@ -147,7 +141,7 @@ func (r *Restorer) recoverCopy(ctx context.Context, dir string, p RestoreSpec, p
 		err = r.visitDatabases(ctx, p.FixDatabase)
 	}
 	if err == nil {
-		_, err = r.host.RunTool(ctx, "pg_ctl", "-D", dir, "-m", "fast", "-t", "3600", "stop")
+		_, err = r.Host.RunTool(ctx, "pg_ctl", "-D", dir, "-m", "fast", "-t", "3600", "stop")
 	}
 	if err != nil {
 		cancel()
@@ -157,7 +151,7 @@ func (r *Restorer) recoverCopy(ctx context.Context, dir string, p RestoreSpec, p
 	if err := <-ended; err != nil {
 		return err
 	}
-	now, err := r.host.ControlDataOf(ctx, dir)
+	now, err := r.Host.ControlDataOf(ctx, dir)
 	if err == nil && now.State != "shut down" {
 		err = fmt.Errorf("the copy did not stop cleanly: it is %s", now.State)
 	}
@@ -171,36 +165,36 @@ func (r *Restorer) recoverCopy(ctx context.Context, dir string, p RestoreSpec, p
 // writes only the LSN, which does not help an operator who has to choose between timelines.
 func (r *Restorer) noteStopTime(dir string, timeline fsm.Timeline, scan pgconf.WALScan) error {
 	path := filepath.Join(dir, host.WALDirName, pgconf.HistoryName(timeline))
-	history, err := r.host.ReadConfFile(path)
+	history, err := r.Host.ReadConfFile(path)
 	if err != nil || scan.LastTime.IsZero() {
 		return err
 	}
 	note := scan.LastTime.Format(" (2006-01-02 15:04:05.999999+00)\n")
-	return r.host.ReplaceFile(path, []byte(strings.TrimRight(string(history), "\n")+note))
+	return r.Host.ReplaceFile(path, []byte(strings.TrimRight(string(history), "\n")+note))
 }
 
 // awaitPromotion returns once the copy has been promoted.
 func (r *Restorer) awaitPromotion(ctx context.Context, dir string, ended chan error) error {
 	tick := time.NewTicker(copyPollInterval)
 	defer tick.Stop()
-	for !r.answersClients(dir) {
+	for {
+		// Without hot_standby the server is ready only once recovery has ended.
+		if p, err := r.Host.Postmaster.ReadPidFile(dir); err == nil && p.Status == "ready" {
+			return nil
+		}
 		select {
 		case err := <-ended:
-			if ctx.Err() != nil {
-				return context.Cause(ctx)
-			}
-			return cmp.Or(err, errors.New("PostgreSQL ended before"))
+			return cmp.Or(context.Cause(ctx), err, errors.New("PostgreSQL ended before"))
 		case <-tick.C:
 		}
 	}
-	return nil
 }
 
 // VerifyChecksums verifies the data checksums of the finished copy, if it has any.
 func (r *Restorer) VerifyChecksums(ctx context.Context) error {
 	dir, now, _, err := r.inspectCopy(ctx)
 	if err == nil && now.Checksums {
-		_, err = r.host.RunTool(ctx, "pg_checksums", "--check", "-D", dir)
+		_, err = r.Host.RunTool(ctx, "pg_checksums", "--check", "-D", dir)
 	}
 	return errutil.Wrap(err, "check a restored copy")
 }
@@ -211,7 +205,7 @@ func (r *Restorer) ReadFork(ctx context.Context) (*fsm.Fork, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read the history of the restored copy: %w", err)
 	}
-	l, err := r.state.Read()
+	l, err := r.State.Read()
 	if err != nil {
 		return nil, err
 	}
@@ -220,15 +214,13 @@ func (r *Restorer) ReadFork(ctx context.Context) (*fsm.Fork, error) {
 }
 
 func (r *Restorer) inspectCopy(ctx context.Context) (dir string, now pgconf.ControlData, fork fsm.Fork, err error) {
-	p, err := r.data.Locate()
+	if dir, err = r.Data.RestoreDir(); err == nil {
+		now, err = r.Host.ControlDataOf(ctx, dir)
+	}
 	if err != nil {
 		return dir, now, fork, err
 	}
-	dir = p.Path + datadir.RestoreSuffix
-	if now, err = r.host.ControlDataOf(ctx, dir); err != nil {
-		return dir, now, fork, err
-	}
-	file, err := r.host.ReadSmallFile(filepath.Join(dir, host.WALDirName, pgconf.HistoryName(now.Timeline)))
+	file, err := r.Host.ReadSmallFile(filepath.Join(dir, host.WALDirName, pgconf.HistoryName(now.Timeline)))
 	if err != nil {
 		return dir, now, fork, err
 	}
@@ -237,88 +229,82 @@ func (r *Restorer) inspectCopy(ctx context.Context) (dir string, now pgconf.Cont
 	return dir, now, fsm.Fork{Timeline: now.Timeline, Parent: from.Timeline, At: from.End}, err
 }
 
-// answersClients reports whether the server in dir accepts connections. Without hot_standby that is once recovery has
-// ended.
-func (r *Restorer) answersClients(dir string) bool {
-	p, err := r.host.Postmaster.ReadPidFile(dir)
-	return err == nil && p.Status == "ready"
-}
-
 // InstallCopy sets the data directory aside and puts the finished copy of a restore in its place. It is idempotent.
 func (r *Restorer) InstallCopy(restore string) error {
-	if err := r.host.Postmaster.RequireStopped(); err != nil {
+	if err := r.Host.Postmaster.RequireStopped(); err != nil {
 		return fmt.Errorf("put restored data in place: %w", err)
 	}
-	if _, err := r.data.ResumeSwap(); err != nil {
+	if _, err := r.Data.ResumeSwap(); err != nil {
 		return err
 	}
-	l, err := r.state.Read()
+	l, err := r.State.Read()
 	switch {
 	case err != nil:
 		return err
 	case l.InstalledRestore == restore:
 		return nil
 	case l.RestoredCopy != restore:
-		return errors.New("put restored data in place: the copy is not here any more: 'matriarch restore --abort' goes on with the former data")
+		return errors.New("put restored data in place: the copy is not here any more: " +
+			"'matriarch restore --abort' goes on with the former data")
 	}
-	p, err := r.data.Locate()
+	p, err := r.Data.Locate()
 	if err != nil {
 		return err
 	}
 	from := p.Path + datadir.RestoreSuffix
-	id, err := host.SystemIDOf(r.host.Account, from)
+	id, err := host.SystemIDOf(r.Host.Account, from)
 	if err != nil {
 		return err
 	}
 	now := time.Now()
 	note := host.SetAsideNote{At: now.UTC(), For: "the past", Lineage: l.Lineage}
-	err = r.data.Replace(host.Swap{From: from, Stamp: host.Timestamp(now), Note: note, SystemID: id, Restore: restore})
+	err = r.Data.Replace(host.Swap{From: from, Stamp: host.Timestamp(now), Note: note, SystemID: id, Restore: restore})
 	if err != nil {
 		return fmt.Errorf("put restored data in place: %w", err)
 	}
-	r.host.Log.Info("restored data has taken the data directory's place", "path", p.Path)
+	r.Host.Log.Info("restored data has taken the data directory's place", "path", p.Path)
 	return nil
 }
 
 // DropCopy removes the copy of an abandoned restore. It does nothing during a clone.
 func (r *Restorer) DropCopy() error {
-	if !r.staging.mu.TryLock() { // LocalState.Scrap belongs to the clone until it ends.
+	if !r.Staging.mu.TryLock() { // LocalState.Scrap belongs to the clone until it ends.
 		return nil
 	}
-	defer r.staging.mu.Unlock()
+	defer r.Staging.mu.Unlock()
 	return r.dropCopy()
 }
 
 func (r *Restorer) dropCopy() error {
-	l, err := r.state.Read()
+	l, err := r.State.Read()
 	if err != nil {
 		return err
 	}
 	if l.RestoredCopy == "" {
-		return r.data.RemoveScrap(false) // There may be an incomplete copy.
+		return r.Data.RemoveScrap(false) // There may be an incomplete copy.
 	}
-	p, err := r.data.Locate()
+	dir, err := r.Data.RestoreDir()
 	if err != nil {
 		return err
 	}
-	parts, err := r.data.ListParts(p.Path + datadir.RestoreSuffix)
+	parts, err := r.Data.ListParts(dir)
 	if err != nil {
 		return err
 	}
-	scrap := []string{p.Path + datadir.RestoreSuffix}
+	scrap := []string{dir}
 	for _, x := range parts {
 		if datadir.IsManagedDir(x.Dir) {
 			scrap = append(scrap, x.Dir)
 		}
 	}
-	err = r.state.Update(func(rec *host.LocalState) error {
+	err = r.State.Update(func(rec *host.LocalState) error {
 		rec.RestoredCopy, rec.Scrap = "", scrap
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	return r.data.RemoveScrap(true)
+	return r.Data.RemoveScrap(true)
 }
 
 // copyPort names the socket of a restored copy, which listens on no network address.
@@ -327,12 +313,10 @@ const copyPort = 1
 // visitDatabases opens every database of the running restored copy that allows connections, and calls f there unless f
 // is nil.
 func (r *Restorer) visitDatabases(ctx context.Context, f func(context.Context, *pgx.Conn) error) error {
-	if f == nil {
-		f = func(context.Context, *pgx.Conn) error { return nil }
-	}
 	var databases []string
 	err := r.inCopy(ctx, host.MaintenanceDB, func(ctx context.Context, c *pgx.Conn) error {
-		return c.QueryRow(ctx, "SELECT array_agg(datname::text) FROM pg_database WHERE datallowconn AND datconnlimit <> -2").Scan(&databases)
+		return c.QueryRow(ctx, `SELECT array_agg(datname::text) FROM pg_database
+			WHERE datallowconn AND datconnlimit <> -2`).Scan(&databases)
 	})
 	if err != nil {
 		return fmt.Errorf("list the databases: %w", err)
@@ -346,15 +330,15 @@ func (r *Restorer) visitDatabases(ctx context.Context, f func(context.Context, *
 }
 
 func (r *Restorer) inCopy(ctx context.Context, database string, f func(context.Context, *pgx.Conn) error) error {
-	c, err := r.sessions.ConnectTo(ctx, host.Upstream{Host: r.host.SocketDir, Port: copyPort},
+	c, err := r.Sessions.ConnectTo(ctx, host.Upstream{Host: r.Host.SocketDir, Port: copyPort},
 		func(cfg *pgx.ConnConfig) {
 			cfg.Database, cfg.ConnectTimeout = database, 0
 			cfg.RuntimeParams["session_replication_role"] = "replica" // triggers of extensions need their libraries
 		})
-	if err != nil {
+	defer pgsql.Close(c)
+	if err != nil || f == nil {
 		return err
 	}
-	defer pgsql.Close(c)
 	return f(ctx, c)
 }
 
@@ -381,7 +365,7 @@ func (r *Restorer) checkDroppedObjects(ctx context.Context, p RestoreSpec, scan 
 					"restore to %s or earlier to keep it, or to a later time to drop it",
 					kind, name, before.Format(time.RFC3339))
 			}
-			r.host.Log.Warn("the restored copy has an object whose DROP did not complete: drop it again",
+			r.Host.Log.Warn("the restored copy has an object whose DROP did not complete: drop it again",
 				"kind", kind, "name", name)
 			return nil
 		})

@@ -26,22 +26,14 @@ import (
 
 // Rewinder discards the WAL that a stopped server has beyond the history of its primary.
 type Rewinder struct {
-	host     *host.Host
-	state    *host.StateStore
-	sessions *host.Sessions
-	wal      *pgwal.Dir
-	data     *datadir.Dir
-	applier  *settings.Applier
+	Host     *host.Host
+	State    *host.StateStore
+	Sessions *host.Sessions
+	WAL      *pgwal.Dir
+	Data     *datadir.Dir
+	Applier  *settings.Applier
 
 	catchingUp atomic.Bool // a rewound server may be started to finish its rewind
-}
-
-// NewRewinder returns the Rewinder of a server. A server must have only one.
-func NewRewinder(
-	h *host.Host, state *host.StateStore, sessions *host.Sessions, wal *pgwal.Dir, data *datadir.Dir,
-	applier *settings.Applier,
-) *Rewinder {
-	return &Rewinder{host: h, state: state, sessions: sessions, wal: wal, data: data, applier: applier}
 }
 
 // Rewind discards what the stopped server wrote after from, where its history diverged from that of the primary up, and
@@ -60,7 +52,7 @@ func (r *Rewinder) Rewind(
 		return nil
 	}
 	err = fmt.Errorf("rewind to %s: %w", up.Address(), err)
-	return errors.Join(err, r.state.Update(func(l *host.LocalState) error {
+	return errors.Join(err, r.State.Update(func(l *host.LocalState) error {
 		if l.Unfinished != nil && l.Unfinished.Kind == "rewind" {
 			l.Unfinished.Error = err.Error()
 		}
@@ -71,13 +63,13 @@ func (r *Rewinder) Rewind(
 func (r *Rewinder) rewind(
 	ctx context.Context, up host.Upstream, from fsm.LSN, catchUp func(context.Context) error, progress ProgressFunc,
 ) error {
-	if err := r.host.CheckDataDir(); err != nil {
+	if err := r.Host.CheckDataDir(); err != nil {
 		return err
 	}
-	if err := r.host.Postmaster.RequireStopped(); err != nil {
+	if err := r.Host.Postmaster.RequireStopped(); err != nil {
 		return err
 	}
-	l, err := r.state.Read()
+	l, err := r.State.Read()
 	if err != nil {
 		return err
 	}
@@ -85,7 +77,7 @@ func (r *Rewinder) rewind(
 		return fmt.Errorf("%w (%s since %s): clone instead", host.ErrUnfinished, l.Unfinished.Kind,
 			l.Unfinished.Since.Format(time.RFC3339))
 	}
-	src, err := InspectSource(ctx, r.sessions, up)
+	src, err := InspectSource(ctx, r.Sessions, up)
 	if err != nil {
 		return err
 	}
@@ -95,10 +87,10 @@ func (r *Rewinder) rewind(
 	if err := r.setWALAside(ctx, from); err != nil {
 		return err
 	}
-	if err := r.state.MarkUnfinished("rewind"); err != nil {
+	if err := r.State.MarkUnfinished("rewind"); err != nil {
 		return err
 	}
-	if err := r.data.CheckPartsNotShared(); err != nil {
+	if err := r.Data.CheckPartsNotShared(); err != nil {
 		return err
 	}
 	if err := r.recoverSingleUser(ctx); err != nil {
@@ -107,7 +99,7 @@ func (r *Rewinder) rewind(
 	if err := r.pgRewind(ctx, up, src, from, progress); err != nil {
 		return err
 	}
-	if err := settings.MakeStandby(r.host, r.host.DataDir); err != nil {
+	if err := settings.MakeStandby(r.Host, r.Host.DataDir); err != nil {
 		return err
 	}
 	if catchUp != nil {
@@ -117,10 +109,10 @@ func (r *Rewinder) rewind(
 			return fmt.Errorf("catch up with the source: %w", err)
 		}
 	}
-	if err := r.state.MarkFinished(src.systemID, up.Lineage); err != nil {
+	if err := r.State.MarkFinished(src.systemID, up.Lineage); err != nil {
 		return err
 	}
-	r.host.Log.Info("data directory rewound", "to", up.Address(), "fork", from, "timeline", src.Timeline)
+	r.Host.Log.Info("data directory rewound", "to", up.Address(), "fork", from, "timeline", src.Timeline)
 	return nil
 }
 
@@ -132,25 +124,25 @@ func (r *Rewinder) pgRewind(
 		return err
 	}
 	defer held.close()
-	pass, done, err := r.sessions.WritePassFile(up, src.role)
+	pass, done, err := r.Sessions.WritePassFile(up, src.role)
 	if err != nil {
 		return err
 	}
 	defer done()
 	ci := pgconf.Conninfo{
 		"host": up.Host, "port": strconv.Itoa(up.Port), "user": src.role, "dbname": src.database,
-		"application_name": "matriarch rewind", "options": pgconf.Options(r.host.SessionSettings("")),
+		"application_name": "matriarch rewind", "options": pgconf.Options(r.Host.SessionSettings("")),
 	}
 	restore, err := r.restoreArgs(ctx)
 	if err != nil {
 		return err
 	}
 	args := []string{
-		"--target-pgdata=" + r.host.DataDir, "--source-server=" + ci.String(), "--no-ensure-shutdown", "--progress",
+		"--target-pgdata=" + r.Host.DataDir, "--source-server=" + ci.String(), "--no-ensure-shutdown", "--progress",
 	}
-	_, err = r.host.Run(ctx, host.Command{
+	_, err = r.Host.Run(ctx, host.Command{
 		Name: "pg_rewind", Args: append(args, restore...), OnLine: progressLines(progress),
-		Env: append(linkEnv(r.host.Config, up, r.host.TLSFilePaths().Superuser), pass...),
+		Env: append(linkEnv(r.Host.Config, up, r.Host.TLSFilePaths().Superuser), pass...),
 	})
 	if err != nil {
 		return err
@@ -160,13 +152,13 @@ func (r *Rewinder) pgRewind(
 
 // restoreArgs returns the options that make pg_rewind fetch removed WAL by the restore_command, if there is one.
 func (r *Rewinder) restoreArgs(ctx context.Context) ([]string, error) {
-	if r.host.WALClient != "" {
-		if _, err := r.applier.Apply(settings.Desired{Fetch: true}); err != nil {
+	if r.Host.WALClient != "" {
+		if _, err := r.Applier.Apply(settings.Desired{Fetch: true}); err != nil {
 			return nil, err
 		}
 	}
-	args := append([]string{"-D", r.host.DataDir}, r.host.ConfigFileArgs()...)
-	out, err := r.host.RunTool(ctx, "postgres", append(args, "-C", "restore_command")...)
+	args := append([]string{"-D", r.Host.DataDir}, r.Host.ConfigFileArgs()...)
+	out, err := r.Host.RunTool(ctx, "postgres", append(args, "-C", "restore_command")...)
 	if err != nil {
 		return nil, fmt.Errorf("read restore_command: %w", err)
 	}
@@ -174,8 +166,8 @@ func (r *Rewinder) restoreArgs(ctx context.Context) ([]string, error) {
 		return nil, nil
 	}
 	restore := []string{"--restore-target-wal"}
-	if r.host.ConfigFile != r.host.DataPath("postgresql.conf") {
-		restore = append(restore, "--config-file="+r.host.ConfigFile)
+	if r.Host.ConfigFile != r.Host.DataPath("postgresql.conf") {
+		restore = append(restore, "--config-file="+r.Host.ConfigFile)
 	}
 	return restore, nil
 }
@@ -183,20 +175,20 @@ func (r *Rewinder) restoreArgs(ctx context.Context) ([]string, error) {
 // recoverSingleUser completes crash recovery in single-user mode, because pg_rewind needs a clean shutdown. pg_rewind
 // would do this itself, but fails if standby.signal exists. The checkpoint must not remove WAL that pg_rewind reads.
 func (r *Rewinder) recoverSingleUser(ctx context.Context) error {
-	c, err := r.host.ControlData(ctx)
+	c, err := r.Host.ControlData(ctx)
 	if err != nil || c.Clean() {
 		return err
 	}
-	if err := errors.Join(r.data.CancelExclusiveBackup(), r.host.Postmaster.ReleaseStaleLocks()); err != nil {
+	if err := errors.Join(r.Data.CancelExclusiveBackup(), r.Host.Postmaster.ReleaseStaleLocks()); err != nil {
 		return err
 	}
-	if err := r.host.RemoveFile(r.host.DataPath("standby.signal")); err != nil {
+	if err := r.Host.RemoveFile(r.Host.DataPath("standby.signal")); err != nil {
 		return fmt.Errorf("recover before the rewind: %w", err)
 	}
-	args := append([]string{"--single", "-D", r.host.DataDir}, r.host.ConfigFileArgs()...)
+	args := append([]string{"--single", "-D", r.Host.DataDir}, r.Host.ConfigFileArgs()...)
 	args = append(args, "-c", "archive_mode=off", "-c", "synchronous_standby_names=", "-c", "wal_keep_size=2147483647",
 		"-c", "max_slot_wal_keep_size=-1", "template1")
-	_, err := r.host.RunTool(ctx, "postgres", args...)
+	_, err = r.Host.RunTool(ctx, "postgres", args...)
 	return errutil.Wrap(err, "recover before the rewind")
 }
 
@@ -206,11 +198,11 @@ const controlSlack = 64 << 20
 // setWALAside copies the WAL from a position on, and all history files, to the run directory. It returns
 // datadir.ErrNoRoom without copying if they do not fit.
 func (r *Rewinder) setWALAside(ctx context.Context, from fsm.LSN) error {
-	names, size, err := r.wal.ListFrom(ctx, from)
+	names, size, err := r.WAL.ListFrom(ctx, from)
 	if err != nil {
 		return fmt.Errorf("set the WAL aside: %w", err)
 	}
-	base := r.host.SetAsideWALDir()
+	base := r.Host.SetAsideWALDir()
 	var free int64
 	err = account.Own(func() error {
 		free, err = datadir.FreeBytes(base)
@@ -220,11 +212,12 @@ func (r *Rewinder) setWALAside(ctx context.Context, from fsm.LSN) error {
 		return err
 	}
 	if free < size+controlSlack {
-		return fmt.Errorf("%w in %s: %d MB of WAL have to be set aside before the rewind, %d MB are free, and %d MB have to stay free: look at what is there, move or delete it, or make room",
+		return fmt.Errorf("%w in %s: %d MB of WAL have to be set aside before the rewind, %d MB are free, "+
+			"and %d MB have to stay free: look at what is there, move or delete it, or make room",
 			datadir.ErrNoRoom, base, size>>20, free>>20, controlSlack>>20)
 	}
 	dir := filepath.Join(base, host.Timestamp(time.Now()))
-	if err := errors.Join(r.host.MakeRunDirs(), r.host.MakeRunDir(base), r.host.MakeRunDir(dir)); err != nil {
+	if err := errors.Join(r.Host.MakeRunDirs(), r.Host.MakeRunDir(base), r.Host.MakeRunDir(dir)); err != nil {
 		return err
 	}
 	if err := r.copyWAL(ctx, names, dir); err != nil {
@@ -233,29 +226,28 @@ func (r *Rewinder) setWALAside(ctx context.Context, from fsm.LSN) error {
 			return os.RemoveAll(dir)
 		}))
 	}
-	r.host.Log.Info("WAL set aside before the rewind", "path", dir, "from", from)
+	r.Host.Log.Info("WAL set aside before the rewind", "path", dir, "from", from)
 	return account.Own(func() error { return errors.Join(durable.SyncDir(dir), durable.SyncDir(base)) })
 }
 
+// copyWAL copies the named files of pg_wal into a directory in the run directory.
 func (r *Rewinder) copyWAL(ctx context.Context, names []string, to string) error {
 	for _, name := range names {
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
-		if err := r.copyFile(r.host.WALPath(name), filepath.Join(to, name)); err != nil {
+		src, err := r.Host.Account.Open(r.Host.WALPath(name))
+		if err != nil {
+			return err
+		}
+		err = account.Own(func() error {
+			return host.CreateFile(filepath.Join(to, name), io.LimitReader(src, pgwal.MaxSegmentSize))
+		})
+		if err := errors.Join(err, src.Close()); err != nil {
 			return err
 		}
 	}
 	return nil
-}
-
-func (r *Rewinder) copyFile(from, to string) error {
-	src, err := r.host.Account.Open(from)
-	if err != nil {
-		return err
-	}
-	defer src.Close()
-	return account.Own(func() error { return host.CreateFile(to, io.LimitReader(src, pgwal.MaxSegmentSize)) })
 }
 
 // IsCatchingUp reports whether the server may be started although its rewind is unfinished, in order to finish it.
@@ -266,10 +258,10 @@ func (r *Rewinder) IsCatchingUp() bool { return r.catchingUp.Load() }
 // be repeated after a crash.
 func (r *Rewinder) TrimWAL(ctx context.Context, tl fsm.Timeline, fork fsm.LSN) (err error) {
 	defer errutil.WrapResult(&err, "set aside the WAL after %s", fork)
-	if err := r.host.Postmaster.RequireStopped(); err != nil {
+	if err := r.Host.Postmaster.RequireStopped(); err != nil {
 		return err
 	}
-	c, err := r.host.ControlData(ctx)
+	c, err := r.Host.ControlData(ctx)
 	if err != nil {
 		return err
 	}
@@ -280,17 +272,17 @@ func (r *Rewinder) TrimWAL(ctx context.Context, tl fsm.Timeline, fork fsm.LSN) (
 	if err := r.setWALAside(ctx, fork); err != nil {
 		return err
 	}
-	err = r.state.Update(func(l *host.LocalState) error { l.Flushed = host.FlushRecord{}; return nil })
+	err = r.State.Update(func(l *host.LocalState) error { l.Flushed = host.FlushRecord{}; return nil })
 	if err != nil {
 		return err
 	}
-	names, _, err := r.wal.ListFrom(ctx, fork)
+	names, _, err := r.WAL.ListFrom(ctx, fork)
 	if err != nil {
 		return err
 	}
 	for _, name := range slices.Backward(names) { // Newest first, so that a crash leaves no gap.
 		if of, start, ok := pgconf.ParseSegmentName(name, c.SegmentSize); ok && of == tl {
-			if err := r.wal.TrimSegment(r.host.WALPath(name), fork-min(start, fork)); err != nil {
+			if err := r.WAL.TrimSegment(r.Host.WALPath(name), fork-min(start, fork)); err != nil {
 				return err
 			}
 		}

@@ -26,21 +26,14 @@ import (
 
 // Staging is the one copy that may be under construction beside the data directory: a clone or a restored copy.
 type Staging struct {
-	host  *host.Host
-	state *host.StateStore
-	wal   *pgwal.Dir
-	data  *datadir.Dir
-	files *settings.Files
+	Host  *host.Host
+	State *host.StateStore
+	WAL   *pgwal.Dir
+	Data  *datadir.Dir
+	Files *settings.Files
 
 	mu        sync.Mutex                     // held while a copy is built
 	replaying atomic.Pointer[unpackedBackup] // the copy that is asking for archived WAL, or nil
-}
-
-// NewStaging returns the Staging of a server. A server must have only one.
-func NewStaging(
-	h *host.Host, state *host.StateStore, wal *pgwal.Dir, data *datadir.Dir, files *settings.Files,
-) *Staging {
-	return &Staging{host: h, state: state, wal: wal, data: data, files: files}
 }
 
 // ResolveInCopy returns the absolute form of a path in the copy of a restore or of a clone from a backup. The path must
@@ -49,19 +42,19 @@ func (s *Staging) ResolveInCopy(path string) (string, error) {
 	if u := s.replaying.Load(); u != nil {
 		return pgwal.ResolveWithin(u.layout.Dir, path)
 	}
-	p, err := s.data.Locate()
+	dir, err := s.Data.RestoreDir()
 	if err != nil {
 		return "", err
 	}
-	return pgwal.ResolveWithin(p.Path+datadir.RestoreSuffix, path)
+	return pgwal.ResolveWithin(dir, path)
 }
 
 // SegmentSize returns the size of a WAL segment in bytes.
 func (s *Staging) SegmentSize(ctx context.Context) (uint64, error) {
-	c, err := s.host.ControlData(ctx)
+	c, err := s.Host.ControlData(ctx)
 	// The data directory may be lost, and be being restored.
-	if copyDir, perr := s.ResolveInCopy("."); err != nil && perr == nil && s.host.Exists(copyDir) {
-		c, err = s.host.ControlDataOf(ctx, copyDir)
+	if copyDir, perr := s.ResolveInCopy("."); err != nil && perr == nil && s.Host.Exists(copyDir) {
+		c, err = s.Host.ControlDataOf(ctx, copyDir)
 	}
 	return c.SegmentSize, err
 }
@@ -69,13 +62,13 @@ func (s *Staging) SegmentSize(ctx context.Context) (uint64, error) {
 // CloneReplays reports whether a clone from a backup is replaying archived WAL. There may be no data directory
 // meanwhile.
 func (s *Staging) CloneReplays() bool {
-	u := s.replaying.Load()
-	return u != nil && strings.HasSuffix(u.layout.Dir, datadir.CloneSuffix)
+	_, ok := s.ClonePosition()
+	return ok
 }
 
 // ClonePosition returns the start of the segment that a clone from a backup is replaying, if there is such a clone.
 func (s *Staging) ClonePosition() (at fsm.LSN, ok bool) {
-	if u := s.replaying.Load(); u != nil && s.CloneReplays() {
+	if u := s.replaying.Load(); u != nil && strings.HasSuffix(u.layout.Dir, datadir.CloneSuffix) {
 		return fsm.LSN(u.fetched.Load()), true
 	}
 	return 0, false
@@ -115,28 +108,29 @@ func (u *unpackedBackup) unpack(ctx context.Context, p RestoreSpec) error {
 	if err := p.Unpack(ctx, l.Dir, l.WAL, u.tablespaceDirs); err != nil || p.Tablespaces == nil {
 		return err
 	}
-	parts, err := s.data.ListParts(l.Dir)
+	parts, err := s.Data.ListParts(l.Dir)
 	if err != nil {
 		return err
 	}
 	for _, x := range parts {
 		if x.Dir != l.WAL && x.Dir != u.tablespaceDirs[filepath.Base(x.Link)] {
-			return fmt.Errorf("the backup tool has linked %s to %s, which another server may use: fix how it lists and restores tablespaces", x.Link, x.Dir)
+			return fmt.Errorf("the backup tool has linked %s to %s, which another server may use: "+
+				"fix how it lists and restores tablespaces", x.Link, x.Dir)
 		}
 	}
 	for oid, dir := range u.tablespaceDirs {
-		if !s.data.AnyPartIn(parts, dir) {
+		if !s.Data.AnyPartIn(parts, dir) {
 			return fmt.Errorf("the backup tool has not linked pg_tblspc/%s to %s: fix how it restores tablespaces", oid,
 				dir)
 		}
 	}
-	c, err := s.host.ControlDataOf(ctx, l.Dir)
+	c, err := s.Host.ControlDataOf(ctx, l.Dir)
 	if err != nil {
 		return err
 	}
 	u.size = c.SegmentSize
 	// With tablespace_map PostgreSQL would link the original locations again.
-	return errors.Join(s.host.RemoveFile(filepath.Join(l.Dir, "tablespace_map")), u.eachSegment(u.screen))
+	return errors.Join(s.Host.RemoveFile(filepath.Join(l.Dir, "tablespace_map")), u.eachSegment(u.screen))
 }
 
 // makeTablespaceDir creates the directory for a tablespace that the group has, or had, at location.
@@ -144,9 +138,10 @@ func (u *unpackedBackup) makeTablespaceDir(oid, location string) error {
 	s, dir := u.staging, u.layout.TablespaceDir(oid, location)
 	if place := datadir.ConfiguredLocation(location); u.separate && u.layout.TablespaceMap[place] == "" &&
 		u.isLocationUsed(place) {
-		return fmt.Errorf("place tablespace %s: %s has the files of another server: name a directory for the copy with --tablespace-map %[2]s=DIRECTORY", oid, place)
+		return fmt.Errorf("place tablespace %s: %s has the files of another server: "+
+			"name a directory for the copy with --tablespace-map %[2]s=DIRECTORY", oid, place)
 	}
-	err := s.state.Update(func(rec *host.LocalState) error {
+	err := s.State.Update(func(rec *host.LocalState) error {
 		if !slices.Contains(rec.Scrap, dir) {
 			rec.Scrap = append(rec.Scrap, dir)
 		}
@@ -155,8 +150,9 @@ func (u *unpackedBackup) makeTablespaceDir(oid, location string) error {
 	if err != nil {
 		return err
 	}
-	if err := s.host.Account.Do(func() error { return os.MkdirAll(dir, 0o700) }); err != nil {
-		return fmt.Errorf("make a directory for tablespace %s: %w: make %s and let it belong to %s, or name another place in postgresql.tablespace_map", oid, err, filepath.Dir(dir), s.host.Account.Name)
+	if err := s.Host.Account.Do(func() error { return os.MkdirAll(dir, 0o700) }); err != nil {
+		return fmt.Errorf("make a directory for tablespace %s: %w: make %s and let it belong to %s, "+
+			"or name another place in postgresql.tablespace_map", oid, err, filepath.Dir(dir), s.Host.Account.Name)
 	}
 	u.tablespaceDirs[oid] = dir
 	return nil
@@ -164,7 +160,7 @@ func (u *unpackedBackup) makeTablespaceDir(oid, location string) error {
 
 // isLocationUsed reports whether another data directory has a tablespace at a location.
 func (u *unpackedBackup) isLocationUsed(location string) bool {
-	entries, _ := u.staging.host.Account.ReadDir(location) // A missing directory is unused.
+	entries, _ := u.staging.Host.Account.ReadDir(location) // A missing directory is unused.
 	return slices.ContainsFunc(entries, func(e fs.DirEntry) bool {
 		return strings.HasPrefix(e.Name(), "PG_") || datadir.IsManagedDir(e.Name()) &&
 			!strings.HasSuffix(e.Name(), u.layout.Stamp)
@@ -209,7 +205,7 @@ func (s *Staging) ScreenWAL(start fsm.LSN, path string) error {
 }
 
 func (u *unpackedBackup) screen(start fsm.LSN, path string) error {
-	b, err := u.staging.host.Account.ReadFile(path, pgwal.MaxSegmentSize)
+	b, err := u.staging.Host.Account.ReadFile(path, pgwal.MaxSegmentSize)
 	if err != nil {
 		return err
 	}
@@ -219,7 +215,7 @@ func (u *unpackedBackup) screen(start fsm.LSN, path string) error {
 	}
 	for _, t := range found {
 		// PostgreSQL reads some segments twice, and a backup may have a tablespace that was created while it ran.
-		if slices.Contains(u.created, t) || u.staging.host.Exists(u.link(t)) {
+		if slices.Contains(u.created, t) || u.staging.Host.Exists(u.link(t)) {
 			continue
 		}
 		if err := u.createTablespace(t); err != nil {
@@ -230,7 +226,7 @@ func (u *unpackedBackup) screen(start fsm.LSN, path string) error {
 	if !changed {
 		return nil
 	}
-	return u.staging.host.ReplaceFile(path, b)
+	return u.staging.Host.ReplaceFile(path, b)
 }
 
 func (u *unpackedBackup) link(t pgconf.NewTablespace) string {
@@ -243,21 +239,21 @@ const catalogVersionAt = 12
 // createTablespace does what replaying the record would do, but in a directory that belongs to the copy.
 func (u *unpackedBackup) createTablespace(t pgconf.NewTablespace) error {
 	s, link := u.staging, u.link(t)
-	control, err := s.host.ReadSmallFile(filepath.Join(u.layout.Dir, "global", "pg_control"))
+	control, err := s.Host.ReadSmallFile(filepath.Join(u.layout.Dir, "global", "pg_control"))
 	if err != nil || len(control) < catalogVersionAt+4 {
 		return errors.Join(errors.New("read the catalog version in pg_control"), err)
 	}
-	version := fmt.Sprintf("PG_%d_%d", s.host.MajorOf(u.layout.Dir),
+	version := fmt.Sprintf("PG_%d_%d", s.Host.MajorOf(u.layout.Dir),
 		binary.NativeEndian.Uint32(control[catalogVersionAt:]))
 	if oid := filepath.Base(link); t.Location != "" {
 		if err := u.makeTablespaceDir(oid, t.Location); err != nil {
 			return err
 		}
-		if err := s.host.Account.Do(func() error { return os.Symlink(u.tablespaceDirs[oid], link) }); err != nil {
+		if err := s.Host.Account.Do(func() error { return os.Symlink(u.tablespaceDirs[oid], link) }); err != nil {
 			return err
 		}
 	}
-	return s.host.Account.Do(func() error {
+	return s.Host.Account.Do(func() error {
 		return errors.Join(os.MkdirAll(filepath.Join(link, version), 0o700), durable.SyncDir(link+"/"),
 			durable.SyncDir(link+"/.."), durable.SyncDir(filepath.Dir(link)))
 	})
@@ -268,24 +264,24 @@ func (u *unpackedBackup) reveal(start fsm.LSN, path string) error {
 	if !u.filter.Touches(start, start+fsm.LSN(u.size)) {
 		return nil
 	}
-	b, err := u.staging.host.Account.ReadFile(path, pgwal.MaxSegmentSize)
+	b, err := u.staging.Host.Account.ReadFile(path, pgwal.MaxSegmentSize)
 	if err != nil {
 		return err
 	}
 	u.filter.Reveal(start, b)
-	return u.staging.host.ReplaceFile(path, b)
+	return u.staging.Host.ReplaceFile(path, b)
 }
 
 func (u *unpackedBackup) eachSegment(f func(start fsm.LSN, path string) error) error {
 	dir := filepath.Join(u.layout.Dir, host.WALDirName)
-	entries, err := u.staging.host.Account.ReadDir(dir)
+	entries, err := u.staging.Host.Account.ReadDir(dir)
 	if errutil.IgnoreNotExist(err) != nil {
 		return err
 	}
 	for _, e := range entries {
 		path := filepath.Join(dir, e.Name())
 		if _, start, ok := pgconf.ParseSegmentName(strings.TrimSuffix(e.Name(), ".partial"), u.size); ok &&
-			u.staging.wal.IsSegmentUsed(path, start) {
+			u.staging.WAL.IsSegmentUsed(path, start) {
 			if err := f(start, path); err != nil {
 				return err
 			}
@@ -297,7 +293,7 @@ func (u *unpackedBackup) eachSegment(f func(start fsm.LSN, path string) error) e
 // dropUnused removes the tablespaces whose records recovery did not reach, and the directories of those that it
 // dropped.
 func (u *unpackedBackup) dropUnused(end fsm.LSN) error {
-	return u.staging.host.Account.Do(func() (err error) {
+	return u.staging.Host.Account.Do(func() (err error) {
 		for _, t := range u.created {
 			if t.At >= end {
 				err = errors.Join(err, os.RemoveAll(u.link(t)))

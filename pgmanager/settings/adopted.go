@@ -36,7 +36,7 @@ func WithManagedBlock(content, block []byte) []byte {
 // WriteMemberRules maintains Matriarch's block in the pg_hba.conf that an adopted server still reads. The block has the
 // generated rules for members only, because the file has its own lines for clients.
 func (f *Files) WriteMemberRules(w Desired) (changed bool, err error) {
-	a, err := host.ReadAdoptionRecord(f.host.Config)
+	a, err := host.ReadAdoptionRecord(f.Host.Config)
 	if err != nil || a.HBAFile == "" {
 		return false, err
 	}
@@ -44,17 +44,17 @@ func (f *Files) WriteMemberRules(w Desired) (changed bool, err error) {
 	members := f.memberRules(w)
 	members.Apart = true
 	block := pgconf.RenderHBA(members)
-	return f.host.EditFile(a.HBAFile, func(b []byte) []byte { return WithManagedBlock(b, block) })
+	return f.Host.EditFile(a.HBAFile, func(b []byte) []byte { return WithManagedBlock(b, block) })
 }
 
 // applyToAdopted makes an adopted server that has not been restarted yet use what Apply writes.
 func (f *Files) applyToAdopted(w Desired) (changed bool, err error) {
-	a, err := host.ReadAdoptionRecord(f.host.Config)
+	a, err := host.ReadAdoptionRecord(f.Host.Config)
 	if err != nil || a.HBAFile == "" {
 		return false, err
 	}
 	changed, err = f.WriteMemberRules(w)
-	return changed, errors.Join(err, ensureInclude(f.host, f.host.DataDir))
+	return changed, errors.Join(err, ensureInclude(f.Host, f.Host.DataDir))
 }
 
 // rejectAll stands for a pg_hba.conf without lines. An empty list would mean Matriarch's default rules, which admit

@@ -17,24 +17,17 @@ import (
 
 // Applier writes the desired configuration and makes the running server load it.
 type Applier struct {
-	host     *host.Host
-	sessions *host.Sessions
-	files    *Files
-	startup  *Startup
-	access   *AccessRules
+	Host     *host.Host
+	Sessions *host.Sessions
+	Files    *Files
+	Startup  *Startup
+	Access   *AccessRules
 
 	isOpen       atomic.Bool               // the last Apply admitted clients
 	passwordless atomic.Bool               // after the last Apply no link uses the superuser's password
 	reloaded     atomic.Bool               // the server has read its files since the last audit
 	signalledAt  atomic.Pointer[time.Time] // when the server was last told to reload
 	syncResets   atomic.Uint64             // counts the resets of synchronous_standby_names
-}
-
-// NewApplier returns the Applier of a server. A server must have only one.
-func NewApplier(
-	h *host.Host, sessions *host.Sessions, files *Files, startup *Startup, access *AccessRules,
-) *Applier {
-	return &Applier{host: h, sessions: sessions, files: files, startup: startup, access: access}
 }
 
 // ErrUnverified means that the server could not be asked whether it has loaded the new settings.
@@ -44,32 +37,34 @@ var ErrUnverified = errors.New("the effective settings could not be read")
 // loads them at the next Reload.
 func (a *Applier) Apply(w Desired) (changed bool, err error) {
 	defer errutil.WrapResult(&err, "apply settings")
-	record, err := host.ReadAdoptionRecord(a.host.Config)
+	record, err := host.ReadAdoptionRecord(a.Host.Config)
 	if err != nil {
 		return false, err
 	}
-	if err := errors.Join(a.host.MakeRunDirs(), WriteMainConf(a.host),
-		a.files.storeClusterParameters(w.Cluster)); err != nil {
+	err = errors.Join(a.Host.MakeRunDirs(), WriteMainConf(a.Host), a.Files.storeClusterParameters(w.Cluster))
+	if err != nil {
 		return false, err
 	}
-	s := a.files.Effective(w)
+	s := a.Files.Effective(w)
 	s.ReadOnly = s.ReadOnly && record.HBAFile == "" // An adopted server keeps accepting writes.
-	hba := a.files.memberRules(w)
+	hba := a.Files.memberRules(w)
 	// An invalid line of the user's may have made the last start fail, so the next start omits these lines.
-	hba.Apart = w.Phase == pgconf.Closed && a.startup.unanswered.Load() && len(a.files.ConfiguredRules()) > 0
+	hba.Apart = w.Phase == pgconf.Closed && a.Startup.unanswered.Load() && len(a.Files.ConfiguredRules()) > 0
 	if w.SlotSync {
 		hba.SlotDatabase = host.MaintenanceDB
 	}
-	c1, err1 := a.access.write(&hba, replaceFailing)
-	c2, err2 := a.host.UpdateRunFile(a.host.ManagedFile(), pgconf.RenderManaged(s), host.PostgresReadable)
-	c3, err3 := a.files.applyToAdopted(w)
+	c1, err1 := a.Access.write(&hba, replaceFailing)
+	c2, err2 := a.Host.UpdateRunFile(a.Host.ManagedFile(), pgconf.RenderManaged(s), host.PostgresReadable)
+	c3, err3 := a.Files.applyToAdopted(w)
 	a.isOpen.Store(w.Phase == pgconf.Open)
-	a.passwordless.Store(a.host.UsesCertificates(w.Security) && !w.Security.PasswordLinks())
+	a.passwordless.Store(a.Host.UsesCertificates(w.Security) && !w.Security.PasswordLinks())
 	return c1 || c2 || c3, errors.Join(err1, err2, err3)
 }
 
 // verifiedAfterReload lists the settings on which the safety of data depends.
-var verifiedAfterReload = []string{"primary_conninfo", "primary_slot_name", "synchronous_standby_names", "restore_command"}
+var verifiedAfterReload = []string{
+	"primary_conninfo", "primary_slot_name", "synchronous_standby_names", "restore_command",
+}
 
 const (
 	reloadPoll      = 2 * time.Millisecond
@@ -80,14 +75,14 @@ const (
 // that block the reload are commented out. An error names the source that overrides a value, or wraps ErrUnverified if
 // the server does not answer. Without a running server Reload does nothing.
 func (a *Applier) Reload(ctx context.Context) error {
-	pid, ok := a.host.Postmaster.Running()
+	pid, ok := a.Host.Postmaster.Running()
 	if !ok {
 		return nil
 	}
-	if err := RestoreInclude(a.host); err != nil {
-		a.host.Log.Warn("the managed settings may not be the last ones of postgresql.conf", "error", err)
+	if err := RestoreInclude(a.Host); err != nil {
+		a.Host.Log.Warn("the managed settings may not be the last ones of postgresql.conf", "error", err)
 	}
-	c, giveBack, connErr := a.sessions.Borrow(ctx)
+	c, giveBack, connErr := a.Sessions.Borrow(ctx)
 	var ended error
 	stripErr := connErr
 	if connErr == nil {
@@ -95,7 +90,7 @@ func (a *Applier) Reload(ctx context.Context) error {
 		_, stripErr = a.ResetAlterSystem(ctx, c)
 	}
 	if stripErr != nil {
-		removed, err := stripAutoConf(a.host, a.host.DataDir)
+		removed, err := stripAutoConf(a.Host, a.Host.DataDir)
 		if err != nil {
 			return fmt.Errorf("reload: %w", err)
 		}
@@ -104,7 +99,7 @@ func (a *Applier) Reload(ctx context.Context) error {
 	before, loadErr := loadTime(ctx, c, connErr)
 	now := time.Now()
 	a.signalledAt.Store(&now)
-	if err := a.host.Postmaster.SendSIGHUP(pid); err != nil {
+	if err := a.Host.Postmaster.SendSIGHUP(pid); err != nil {
 		return fmt.Errorf("reload: %w", err)
 	}
 	if loadErr != nil {
@@ -134,11 +129,11 @@ func (a *Applier) awaitReload(ctx context.Context, c *pgx.Conn, pid int, before 
 			return fmt.Errorf("reload: %w: %w", ErrUnverified, err)
 		}
 		if now.After(before) {
-			return errors.Join(a.checkEffective(ctx, c), a.access.check(ctx, c, pid, replaceFailing))
+			return errors.Join(a.checkEffective(ctx, c), a.Access.check(ctx, c, pid, replaceFailing))
 		}
 		if time.Since(begun) > reloadSlowAfter {
 			begun = time.Now()
-			if err := a.files.unblockReload(ctx, c, pid); err != nil {
+			if err := a.Files.unblockReload(ctx, c, pid); err != nil {
 				return fmt.Errorf("reload: %w", err)
 			}
 		}
@@ -151,7 +146,7 @@ func (a *Applier) awaitReload(ctx context.Context, c *pgx.Conn, pid int, before 
 }
 
 func (a *Applier) checkEffective(ctx context.Context, c *pgx.Conn) error {
-	want := a.files.LastApplied()
+	want := a.Files.LastApplied()
 	rows, _ := c.Query(ctx, `SELECT name, coalesce(setting, ''), source, coalesce(sourcefile, '')
 		FROM pg_settings WHERE name = ANY($1)`, verifiedAfterReload)
 	var errs []error
@@ -175,7 +170,7 @@ func (a *Applier) ClearUpstream(ctx context.Context, w Desired) error {
 	w.Upstream = nil
 	_, err := a.Apply(w)
 	if err == nil {
-		err = errors.Join(a.Reload(ctx), a.host.Postmaster.EndReceiver(ctx))
+		err = errors.Join(a.Reload(ctx), a.Host.Postmaster.EndReceiver(ctx))
 	}
 	return errutil.Wrap(err, "clear the upstream")
 }
@@ -186,13 +181,13 @@ func (a *Applier) IsPasswordless() bool { return a.passwordless.Load() }
 // ResetAlterSystem undoes ALTER SYSTEM for the managed settings. The server edits postgresql.auto.conf itself, because
 // a session may be changing the file. The change takes effect at the next reload.
 func (a *Applier) ResetAlterSystem(ctx context.Context, c *pgx.Conn) (removed []string, err error) {
-	b, err := a.host.ReadConfFile(a.host.DataPath(host.AutoConfName))
+	b, err := a.Host.ReadConfFile(a.Host.DataPath(host.AutoConfName))
 	if err != nil {
 		return nil, fmt.Errorf("read the settings of ALTER SYSTEM: %w", err)
 	}
 	_, removed = pgconf.StripManaged(b)
 	a.countSyncReset(removed)
-	return removed, ResetParameters(ctx, a.host, c, removed, "they would override the managed ones")
+	return removed, ResetParameters(ctx, a.Host, c, removed, "they would override the managed ones")
 }
 
 // countSyncReset advances Findings.SyncResets if the removed settings include synchronous_standby_names.

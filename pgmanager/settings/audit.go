@@ -17,26 +17,17 @@ import (
 // Auditor finds the settings of the running server that are wrong or wait for a restart. The lock of the monitoring
 // session guards its fields.
 type Auditor struct {
-	host      *host.Host
-	files     *Files
-	collector *LogCollector
-	startup   *Startup
-	access    *AccessRules
-	applier   *Applier
+	Host      *host.Host
+	Files     *Files
+	Collector *LogCollector
+	Startup   *Startup
+	Access    *AccessRules
+	Applier   *Applier
 
 	last        Findings
 	polls       int
 	hadUpstream bool      // the server had an upstream at the last observation
 	detachedAt  time.Time // when the current session saw the server lose its upstream
-}
-
-// NewAuditor returns the Auditor of a server. A server must have only one.
-func NewAuditor(
-	h *host.Host, files *Files, collector *LogCollector, startup *Startup, access *AccessRules, applier *Applier,
-) *Auditor {
-	return &Auditor{
-		host: h, files: files, collector: collector, startup: startup, access: access, applier: applier,
-	}
 }
 
 const (
@@ -50,7 +41,8 @@ const (
 const auditSQL = `SELECT
   (SELECT array_agg(name::text ORDER BY name) FROM pg_settings s WHERE pending_restart
     AND NOT (setting = boot_val AND NOT EXISTS (SELECT FROM pg_file_settings f WHERE lower(f.name) = lower(s.name)))),
-  (SELECT array_agg(format('%s in database %s', u.subname, d.datname) ORDER BY u.subname) FROM pg_subscription u JOIN pg_database d ON d.oid = u.subdbid
+  (SELECT array_agg(format('%s in database %s', u.subname, d.datname) ORDER BY u.subname)
+	FROM pg_subscription u JOIN pg_database d ON d.oid = u.subdbid
     WHERE u.subenabled AND u.subsynccommit IN ('off', 'local') AND NOT pg_is_in_recovery())`
 
 // isDue counts an observation and reports whether it includes an audit. An audit follows each reload, unless clients
@@ -65,7 +57,7 @@ func (a *Auditor) isDue(hasUpstream bool, now time.Time) bool {
 	}
 	periodic := a.polls%auditEvery == 0
 	a.polls++
-	return a.applier.isOpen.Load() && a.applier.reloaded.Swap(false) || periodic
+	return a.Applier.isOpen.Load() && a.Applier.reloaded.Swap(false) || periodic
 }
 
 // Findings describes the settings of a running server. Most of it comes from the last audit, and is some seconds old.
@@ -74,7 +66,9 @@ type Findings struct {
 	LowersLimits   bool     // a restart of this primary would lower limits of its standbys too, and raise none
 	Unconfirmed    []string // the subscriptions that acknowledge rows before a standby has them
 	Stale          bool     // the last audit is older than the last reload
-	SyncResets     uint64   // how often an ALTER SYSTEM SET synchronous_standby_names has been undone
+	// SyncResets counts how often an ALTER SYSTEM SET synchronous_standby_names has been undone. Such a value may have
+	// been in force between two observations.
+	SyncResets uint64
 
 	Conditions fsm.Conditions
 	Rules      []pgconf.Rule // the rules of pg_hba.conf if one of them trusts an address, and nil otherwise
@@ -83,9 +77,9 @@ type Findings struct {
 // Audit returns the findings about the server, which it renews when an audit is due. It is called for each observation,
 // with the monitoring session.
 func (a *Auditor) Audit(ctx context.Context, conn *pgx.Conn, inRecovery, hasUpstream bool) (Findings, error) {
-	if a.startup.unanswered.Swap(false) || a.startup.lastGood.Load() == nil {
-		if err := a.startup.recordGoodStart(ctx, conn, inRecovery); err != nil {
-			a.host.Log.Warn("could not record the settings that PostgreSQL started with", "error", err)
+	if a.Startup.unanswered.Swap(false) || a.Startup.lastGood.Load() == nil {
+		if err := a.Startup.recordGoodStart(ctx, conn, inRecovery); err != nil {
+			a.Host.Log.Warn("could not record the settings that PostgreSQL started with", "error", err)
 		}
 	}
 	if a.isDue(hasUpstream, time.Now()) {
@@ -94,10 +88,10 @@ func (a *Auditor) Audit(ctx context.Context, conn *pgx.Conn, inRecovery, hasUpst
 		}
 	}
 	found := a.last
-	found.Stale, found.SyncResets = a.applier.reloaded.Load(), a.applier.syncResets.Load()
+	found.Stale, found.SyncResets = a.Applier.reloaded.Load(), a.Applier.syncResets.Load()
 	found.Conditions = slices.Clone(found.Conditions)
-	found.Conditions.Add(a.startup.lastGood.Load().revertedSettings(a.host.Config))
-	if report := a.access.report.Load(); report != nil {
+	found.Conditions.Add(a.Startup.lastGood.Load().revertedSettings(a.Host.Config))
+	if report := a.Access.report.Load(); report != nil {
 		found.Conditions.Add(report.Invalid...)
 		found.Rules = report.rules
 	}
@@ -110,9 +104,9 @@ func (a *Auditor) OnNewSession() { a.hadUpstream, a.detachedAt = false, time.Tim
 // refresh audits the settings. This parses all configuration files several times.
 func (a *Auditor) refresh(ctx context.Context, conn *pgx.Conn, standby bool) error {
 	// Each session reloads by itself, and this one may not have yet.
-	if signalledAt := a.applier.signalledAt.Load(); signalledAt != nil {
+	if signalledAt := a.Applier.signalledAt.Load(); signalledAt != nil {
 		if at, err := loadTime(ctx, conn, nil); err == nil && at.Before(*signalledAt) {
-			a.applier.reloaded.Store(true)
+			a.Applier.reloaded.Store(true)
 		}
 	}
 	var pending, unconfirmed []string
@@ -123,13 +117,13 @@ func (a *Auditor) refresh(ctx context.Context, conn *pgx.Conn, standby bool) err
 	if pending, err = a.filterPending(ctx, conn, pending); err != nil {
 		return err
 	}
-	pending, lowers, err := a.files.dropUnchangedLimits(ctx, conn, standby, pending)
+	pending, lowers, err := a.Files.dropUnchangedLimits(ctx, conn, standby, pending)
 	if err != nil {
 		return err
 	}
-	a.startup.lastPending.Store(&pending)
+	a.Startup.lastPending.Store(&pending)
 	values := a.pendingValues(ctx, conn, pending)
-	if err := a.startup.clearFailedSettings(ctx, conn); err != nil {
+	if err := a.Startup.clearFailedSettings(ctx, conn); err != nil {
 		return err
 	}
 	a.last = Findings{PendingRestart: pending, LowersLimits: lowers, Unconfirmed: unconfirmed}
@@ -142,10 +136,10 @@ func (a *Auditor) refresh(ctx context.Context, conn *pgx.Conn, standby bool) err
 // filterPending removes the settings that a restart would not change because the command line overrides them. It adds
 // those that only a restart changes.
 func (a *Auditor) filterPending(ctx context.Context, c *pgx.Conn, pending []string) ([]string, error) {
-	safe, _ := pgconf.Overridden(a.host.Tools.Version.Major())
+	safe, _ := pgconf.Overridden(a.Host.Tools.Version.Major())
 	pending = slices.DeleteFunc(pending,
 		func(name string) bool { _, never := safe[name]; return never || name == identSetting })
-	if !a.files.usesManagedIdent() {
+	if !a.Files.usesManagedIdent() {
 		pending = append(pending, identSetting)
 	}
 	later, err := heldByCommandLine(ctx, c)
@@ -163,7 +157,7 @@ func (a *Auditor) pendingValues(ctx context.Context, c *pgx.Conn, names []string
 		FROM pg_settings s WHERE name = ANY($1) ORDER BY name`, names)
 	var name, current, pending string
 	_, err := pgx.ForEachRow(rows, []any{&name, &current, &pending}, func() error {
-		if name == identSetting || a.host.ReportableValue(strings.ToLower(name), current) != current {
+		if name == identSetting || a.Host.ReportableValue(strings.ToLower(name), current) != current {
 			found.Add(fsm.RestartPending.With(name))
 		} else {
 			found.Add(fsm.RestartPending.With(name, current, pending, true))

@@ -6,8 +6,8 @@ import (
 )
 
 func TestAuditWaitsForTheElection(t *testing.T) {
-	m := &Auditor{applier: &Applier{}}
-	m.applier.isOpen.Store(true)
+	m := &Auditor{Applier: &Applier{}}
+	m.Applier.isOpen.Store(true)
 	now := time.Now()
 	for _, look := range []struct {
 		name, upstream string
@@ -23,7 +23,7 @@ func TestAuditWaitsForTheElection(t *testing.T) {
 		{"nothing new since", "", time.Second, false, false},
 	} {
 		if now = now.Add(look.after); look.reload {
-			m.applier.reloaded.Store(true)
+			m.Applier.reloaded.Store(true)
 		}
 		if got := m.isDue(look.upstream != "", now); got != look.want {
 			t.Errorf("%s: audit %t", look.name, got)

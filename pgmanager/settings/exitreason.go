@@ -22,8 +22,8 @@ func (s *Startup) ExitReason(refused bool) string {
 }
 
 func (s *Startup) readExitReason() (crash, fatal string) {
-	path, format := FindServerLog(s.host.Account, s.host.DataDir, s.host.ServerLogFile)
-	b, err := s.host.Account.Tail(path, 0, tailSize)
+	path, format := FindServerLog(s.Host.Account, s.Host.DataDir, s.Host.ServerLogFile)
+	b, err := s.Host.Account.Tail(path, 0, tailSize)
 	if err != nil {
 		return "", ""
 	}

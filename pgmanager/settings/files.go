@@ -19,18 +19,13 @@ import (
 // Files knows what the configuration files of the server contain and should contain: the node's parameters, the
 // cluster's parameters, and the parameters that PostgreSQL has refused.
 type Files struct {
-	host     *host.Host
-	sessions *host.Sessions
+	Host     *host.Host
+	Sessions *host.Sessions
 
 	cluster atomic.Pointer[ClusterParameters]
 
 	refusedMu sync.Mutex        // guards refused
 	refused   map[string]string // maps each parameter that PostgreSQL refuses to the reason
-}
-
-// NewFiles returns the Files of a server. A server must have only one.
-func NewFiles(h *host.Host, sessions *host.Sessions) *Files {
-	return &Files{host: h, sessions: sessions}
 }
 
 // Desired is the part of the configuration that changes while PostgreSQL runs. The zero value describes a closed server
@@ -58,8 +53,7 @@ func FromConfig(c host.Config, w Desired) pgconf.Settings {
 		Name: c.Name, Host: c.Address, Port: c.Port, ListenAddresses: c.ListenAddresses, SocketDir: c.SocketDir,
 		DataDir: c.DataDir, LogBase: filepath.Dir(c.ServerLogFile),
 		HBAFile: c.HBAFile(), IdentFile: c.IdentFile(), SyncNames: w.SyncNames, Citus: c.Citus, Databases: w.Databases,
-		Links:  w.Links,
-		Secure: w.Security, ReadOnly: w.Phase < pgconf.Open, Parameters: map[string]string{},
+		Links: w.Links, Secure: w.Security, ReadOnly: w.Phase < pgconf.Open, Parameters: map[string]string{},
 	}
 	if c.TLS {
 		s.TLS = c.TLSFilePaths()
@@ -115,8 +109,8 @@ func (f *Files) Effective(w Desired) pgconf.Settings {
 	if g := f.cluster.Load(); g != nil {
 		w.Cluster = *g
 	}
-	s := FromConfig(f.host.Config, w)
-	s.Major, s.Mapped = f.host.Tools.Version.Major(), f.usesManagedIdent()
+	s := FromConfig(f.Host.Config, w)
+	s.Major, s.Mapped = f.Host.Tools.Version.Major(), f.usesManagedIdent()
 	f.refusedMu.Lock()
 	defer f.refusedMu.Unlock()
 	maps.DeleteFunc(s.Parameters, func(name, _ string) bool {
@@ -133,12 +127,12 @@ func (f *Files) UserArchiveCommands() (push, get string) {
 
 // LastApplied returns the settings in the managed file.
 func (f *Files) LastApplied() map[string]string {
-	return parseValues(host.ReadRunFile(f.host.ManagedFile()))
+	return parseValues(host.ReadRunFile(f.Host.ManagedFile()))
 }
 
 // readValues returns the settings in one of the user's files. It does not follow includes.
 func (f *Files) readValues(path string) map[string]string {
-	return parseValues(f.host.ReadConfFile(path))
+	return parseValues(f.Host.ReadConfFile(path))
 }
 
 // parseValues returns the last value of each setting in a file, and no values if reading the file has failed.
@@ -154,23 +148,23 @@ func parseValues(content []byte, readErr error) map[string]string {
 
 // ReadNextStartValues returns the values that the configuration files give the next start. It does not follow includes.
 func (f *Files) ReadNextStartValues() map[string]string {
-	out := f.readValues(f.host.ConfigFile)
+	out := f.readValues(f.Host.ConfigFile)
 	maps.Copy(out, f.LastApplied())
-	maps.Copy(out, f.readValues(f.host.DataPath(host.AutoConfName)))
+	maps.Copy(out, f.readValues(f.Host.DataPath(host.AutoConfName)))
 	return out
 }
 
 // memberRules returns the access rules without the user's lines.
 func (f *Files) memberRules(w Desired) pgconf.HBA {
 	h := pgconf.HBA{
-		Phase: w.Phase, Superuser: f.host.Superuser, ReplicationUser: f.host.ReplicationUser,
-		Mapped: f.usesManagedIdent(), Nodes: w.Nodes, Standbys: w.Standbys, Links: f.host.Citus,
-		ClosedByDefault: f.ClusterParameters().ClosedByDefault, NoTLS: f.host.LacksTLS(),
+		Phase: w.Phase, Superuser: f.Host.Superuser, ReplicationUser: f.Host.ReplicationUser,
+		Mapped: f.usesManagedIdent(), Nodes: w.Nodes, Standbys: w.Standbys, Links: f.Host.Citus,
+		ClosedByDefault: f.ClusterParameters().ClosedByDefault, NoTLS: f.Host.LacksTLS(),
 	}
 	if w.Standbys == nil {
 		h.Standbys = w.Nodes
 	}
-	if f.host.TLS {
+	if f.Host.TLS {
 		h.Security = w.Security
 	}
 	return h
@@ -179,20 +173,20 @@ func (f *Files) memberRules(w Desired) pgconf.HBA {
 // usesManagedIdent reports whether the server reads the generated pg_ident.conf. A server that Matriarch did not start
 // does not read it before its next start.
 func (f *Files) usesManagedIdent() bool {
-	if _, running := f.host.Postmaster.Running(); !running {
+	if _, running := f.Host.Postmaster.Running(); !running {
 		return true
 	}
-	b, err := f.host.ReadSmallFile(f.host.DataPath("postmaster.opts"))
-	return err == nil && bytes.Contains(b, []byte(identSetting+"="+f.host.IdentFile())) ||
-		f.LastApplied()[identSetting] == f.host.IdentFile()
+	b, err := f.Host.ReadSmallFile(f.Host.DataPath("postmaster.opts"))
+	return err == nil && bytes.Contains(b, []byte(identSetting+"="+f.Host.IdentFile())) ||
+		f.LastApplied()[identSetting] == f.Host.IdentFile()
 }
 
 // ConfiguredRules returns the user's lines of pg_hba.conf: those of the node's file, or else the cluster's.
 func (f *Files) ConfiguredRules() []string {
-	if len(f.host.HBA) == 0 {
+	if len(f.Host.HBA) == 0 {
 		return f.ClusterParameters().HBA
 	}
-	return f.host.HBA
+	return f.Host.HBA
 }
 
 func mainConfFile(c host.Config) string { return filepath.Join(c.RunDir, mainConfName) }

@@ -51,7 +51,7 @@ func (f *Files) nextLimits(control pgconf.ControlData, fallback map[string]strin
 		next[l.Name] = max(v, least.Least(l.Name), l.Required(control))
 	}
 	// Restored or cloned data may have more replication origins than this node's configuration allows.
-	next[SlotLimit] = max(next[SlotLimit], len(f.host.ReadOrigins(f.host.DataDir)))
+	next[SlotLimit] = max(next[SlotLimit], len(f.Host.ReadOrigins(f.Host.DataDir)))
 	return next
 }
 
@@ -71,11 +71,11 @@ func queryLimits(ctx context.Context, c *pgx.Conn) (map[string]int, error) {
 // LimitsTooLow reports whether the running server has a lower limit than its WAL needs. Replay has then stopped until a
 // restart, which raises the limit.
 func (f *Files) LimitsTooLow(ctx context.Context) (low bool, err error) {
-	control, err := f.host.ControlData(ctx)
+	control, err := f.Host.ControlData(ctx)
 	if err != nil {
 		return false, err
 	}
-	err = f.sessions.WithConn(ctx, "read the limits", func(c *pgx.Conn) error {
+	err = f.Sessions.WithConn(ctx, "read the limits", func(c *pgx.Conn) error {
 		have, err := queryLimits(ctx, c)
 		for _, l := range Limits {
 			low = low || err == nil && have[l.Name] < l.Required(control)
@@ -95,7 +95,7 @@ func (f *Files) dropUnchangedLimits(
 	}
 	var control pgconf.ControlData // A primary is not bound by its WAL.
 	if standby {
-		if control, err = f.host.ControlData(ctx); err != nil {
+		if control, err = f.Host.ControlData(ctx); err != nil {
 			return nil, false, err
 		}
 	}
@@ -119,8 +119,8 @@ func (f *Files) dropUnchangedLimits(
 // server starts as a standby, which needs the limits that its WAL was written with. So single-user mode first appends
 // the new limits to the WAL.
 func (f *Files) LowerLimits(ctx context.Context) error {
-	control, err := f.host.ControlData(ctx)
-	if err != nil || control.State != "shut down" || f.host.HasStandbySignal() {
+	control, err := f.Host.ControlData(ctx)
+	if err != nil || control.State != "shut down" || f.Host.HasStandbySignal() {
 		return err
 	}
 	next, lower := f.nextLimits(pgconf.ControlData{}, nil), false
@@ -130,13 +130,14 @@ func (f *Files) LowerLimits(ctx context.Context) error {
 	if !lower {
 		return nil
 	}
-	prepared, err := f.host.Account.ReadDir(f.host.DataPath("pg_twophase"))
+	prepared, err := f.Host.Account.ReadDir(f.Host.DataPath("pg_twophase"))
 	if err != nil {
 		return fmt.Errorf("lower the limits: %w", err)
 	}
 	if n := next["max_prepared_transactions"]; len(prepared) > n {
-		return fmt.Errorf("lower the limits: %d prepared transactions exist, and max_prepared_transactions is %d: end them first (pg_prepared_xacts)", len(prepared), n)
+		return fmt.Errorf("lower the limits: %d prepared transactions exist, and max_prepared_transactions is %d: "+
+			"end them first (pg_prepared_xacts)", len(prepared), n)
 	}
-	f.host.Log.Info("lowering limits of PostgreSQL", "path", f.host.DataDir)
+	f.Host.Log.Info("lowering limits of PostgreSQL", "path", f.Host.DataDir)
 	return errutil.Wrap(f.RunSingleUserToEnd(ctx, ""), "lower the limits")
 }

@@ -77,7 +77,7 @@ func (f *Files) storeClusterParameters(next ClusterParameters) error {
 		f.cluster.Store(&next)
 		return nil
 	}
-	err := f.host.UpdateRunJSON(clusterParametersFile(f.host.Config), next, host.AgentOnly)
+	err := f.Host.UpdateRunJSON(clusterParametersFile(f.Host.Config), next, host.AgentOnly)
 	f.cluster.Store(&next)
 	f.refusedMu.Lock()
 	clear(f.refused)
@@ -87,7 +87,7 @@ func (f *Files) storeClusterParameters(next ClusterParameters) error {
 
 // LoadClusterParameters loads the parameters that an earlier agent has saved.
 func (f *Files) LoadClusterParameters() error {
-	saved, err := readClusterParameters(f.host.Config)
+	saved, err := readClusterParameters(f.Host.Config)
 	f.cluster.Store(saved)
 	return err
 }

@@ -35,7 +35,8 @@ func (x refusedConfLine) String() string {
 // restart, and removed lines, for which PostgreSQL names no file. The managed file is included twice, but each line is
 // returned once.
 func queryRefusedLines(ctx context.Context, c *pgx.Conn) ([]refusedConfLine, error) {
-	rows, _ := c.Query(ctx, `SELECT sourcefile, coalesce(sourceline, 0), coalesce(name, ''), error FROM pg_file_settings f
+	rows, _ := c.Query(ctx, `SELECT sourcefile, coalesce(sourceline, 0), coalesce(name, ''), error
+		FROM pg_file_settings f
 		WHERE error IS NOT NULL AND sourcefile IS NOT NULL
 			AND NOT EXISTS (SELECT FROM pg_settings s WHERE lower(s.name) = lower(f.name) AND s.pending_restart)
 		GROUP BY 1, 2, 3, 4 ORDER BY min(seqno) LIMIT 20`)
@@ -48,7 +49,8 @@ func queryRefusedLines(ctx context.Context, c *pgx.Conn) ([]refusedConfLine, err
 // can apply any setting, because the server is then only slow.
 func (f *Files) unblockReload(ctx context.Context, c *pgx.Conn, pid int) error {
 	var takes bool
-	if err := c.QueryRow(ctx, "SELECT coalesce(bool_or(applied), false) FROM pg_file_settings").Scan(&takes); err != nil {
+	err := c.QueryRow(ctx, "SELECT coalesce(bool_or(applied), false) FROM pg_file_settings").Scan(&takes)
+	if err != nil {
 		return fmt.Errorf("%w: %w", ErrUnverified, err)
 	}
 	if takes {
@@ -61,7 +63,7 @@ func (f *Files) unblockReload(ctx context.Context, c *pgx.Conn, pid int) error {
 	if !f.commentOutLines(found) {
 		return fmt.Errorf("PostgreSQL reads none of its settings because of these lines, correct them: %v", found)
 	}
-	return f.host.Postmaster.SendSIGHUP(pid)
+	return f.Host.Postmaster.SendSIGHUP(pid)
 }
 
 // commentOutLines comments out the refused lines, and reports whether any file has changed.
@@ -74,19 +76,19 @@ func (f *Files) commentOutLines(found []refusedConfLine) (done bool) {
 		out := func(old []byte) []byte { return pgconf.Disable(old, lines[file]) }
 		var changed bool
 		var err error
-		if file == f.host.ManagedFile() {
+		if file == f.Host.ManagedFile() {
 			changed, err = f.dropRefusedParameters(found, out)
 		} else {
-			changed, err = f.host.EditFile(file, out)
+			changed, err = f.Host.EditFile(file, out)
 		}
 		if err != nil {
-			f.host.Log.Error("lines that PostgreSQL refuses cannot be commented out: correct them", "file", file,
+			f.Host.Log.Error("lines that PostgreSQL refuses cannot be commented out: correct them", "file", file,
 				"lines", lines[file], "error", err)
 		}
 		done = done || changed
 	}
 	if done {
-		f.host.Log.Error("lines that PostgreSQL refuses were commented out", "mistakes", fmt.Sprint(found))
+		f.Host.Log.Error("lines that PostgreSQL refuses were commented out", "mistakes", fmt.Sprint(found))
 	}
 	return done
 }
@@ -99,15 +101,15 @@ func (f *Files) dropRefusedParameters(found []refusedConfLine, out func([]byte) 
 		f.refused = map[string]string{}
 	}
 	for _, x := range found {
-		if x.file == f.host.ManagedFile() {
+		if x.file == f.Host.ManagedFile() {
 			f.refused[strings.ToLower(x.name)] = x.text
 		}
 	}
-	b, err := host.ReadRunFile(f.host.ManagedFile())
+	b, err := host.ReadRunFile(f.Host.ManagedFile())
 	if err != nil {
 		return false, err
 	}
-	return f.host.UpdateRunFile(f.host.ManagedFile(), out(b), host.PostgresReadable)
+	return f.Host.UpdateRunFile(f.Host.ManagedFile(), out(b), host.PostgresReadable)
 }
 
 var (
@@ -128,9 +130,9 @@ func (f *Files) parseRefusedLines(text string) (found []refusedConfLine) {
 				found = append(found, x)
 			}
 		} else if match := missingInclude.FindStringSubmatch(part); match != nil {
-			b, err := f.host.ReadConfFile(f.host.ConfigFile)
-			if n := pgconf.LineOfInclude(b, filepath.Dir(f.host.ConfigFile), match[1]); err == nil && n > 0 {
-				found = append(found, refusedConfLine{f.host.ConfigFile, n, "", "names a file that is not there"})
+			b, err := f.Host.ReadConfFile(f.Host.ConfigFile)
+			if n := pgconf.LineOfInclude(b, filepath.Dir(f.Host.ConfigFile), match[1]); err == nil && n > 0 {
+				found = append(found, refusedConfLine{f.Host.ConfigFile, n, "", "names a file that is not there"})
 			}
 		}
 	}
@@ -138,8 +140,8 @@ func (f *Files) parseRefusedLines(text string) (found []refusedConfLine) {
 }
 
 func (f *Files) findLastLine(name string) (refusedConfLine, bool) {
-	for _, file := range []string{f.host.DataPath(host.AutoConfName), f.host.ManagedFile(), f.host.ConfigFile} {
-		b, err := f.host.ReadConfFile(file)
+	for _, file := range []string{f.Host.DataPath(host.AutoConfName), f.Host.ManagedFile(), f.Host.ConfigFile} {
+		b, err := f.Host.ReadConfFile(file)
 		if n := pgconf.LineOf(b, name); err == nil && n > 0 {
 			return refusedConfLine{file, n, name, "has a value that is refused"}, true
 		}

@@ -20,16 +20,11 @@ import (
 
 // LogCollector checks that the logging collector of the server can write.
 type LogCollector struct {
-	host  *host.Host
-	files *Files
+	Host  *host.Host
+	Files *Files
 
 	disabled  atomic.Pointer[fsm.Condition] // why the server was started without its collector, or nil
 	diskCheck sync.Mutex                    // held while the collector's disk is checked
-}
-
-// NewLogCollector returns the LogCollector of a server. A server must have only one.
-func NewLogCollector(h *host.Host, files *Files) *LogCollector {
-	return &LogCollector{host: h, files: files}
 }
 
 // prepareStart creates the directory of the logging collector. A collector that cannot write keeps PostgreSQL from
@@ -37,25 +32,25 @@ func NewLogCollector(h *host.Host, files *Files) *LogCollector {
 func (l *LogCollector) prepareStart() []string {
 	var disabled *fsm.Condition
 	defer func() { l.disabled.Store(disabled) }()
-	s := l.files.Effective(Desired{}).Managed()
+	s := l.Files.Effective(Desired{}).Managed()
 	if !pgconf.SameValue(s["logging_collector"], "on") {
 		return nil
 	}
 	dir := s["log_directory"]
 	// Root creates only the default directory, because a parameter chooses any other.
-	if err := l.host.MakeConfiguredDir(pgconf.DefaultLogDirectory(filepath.Dir(l.host.ServerLogFile)),
+	if err := l.Host.MakeConfiguredDir(pgconf.DefaultLogDirectory(filepath.Dir(l.Host.ServerLogFile)),
 		0o750); err != nil {
-		l.host.Log.Warn("could not create the default directory of the logging collector", "error", err)
+		l.Host.Log.Warn("could not create the default directory of the logging collector", "error", err)
 	}
-	err := l.host.MakeDir(dir, 0o750)
+	err := l.Host.MakeDir(dir, 0o750)
 	if err == nil {
-		err = l.host.CheckWritable(dir)
+		err = l.Host.CheckWritable(dir)
 	}
 	if err == nil {
 		return nil
 	}
-	disabled = new(fsm.LogCollectorDisabled.With(l.host.ServerLogFile, l.host.Account.Name, readFailure(err)))
-	l.host.Log.Error("logging collector disabled: it could not write", "error", err)
+	disabled = new(fsm.LogCollectorDisabled.With(l.Host.ServerLogFile, l.Host.Account.Name, readFailure(err)))
+	l.Host.Log.Error("logging collector disabled: it could not write", "error", err)
 	return []string{"-c", "logging_collector=off"}
 }
 
@@ -67,7 +62,7 @@ const (
 // checkDisk returns a condition if the disk of the logging collector is full or hangs. A full disk loses lines, and a
 // disk that hangs blocks every session that logs something.
 func (l *LogCollector) checkDisk() fsm.Condition {
-	s := l.files.LastApplied()
+	s := l.Files.LastApplied()
 	if !pgconf.SameValue(s["logging_collector"], "on") {
 		return fsm.Condition{}
 	}
@@ -78,7 +73,7 @@ func (l *LogCollector) checkDisk() fsm.Condition {
 	go func() {
 		defer l.diskCheck.Unlock()
 		var fs unix.Statfs_t
-		err := l.host.Account.Do(func() error { return unix.Statfs(dir, &fs) })
+		err := l.Host.Account.Do(func() error { return unix.Statfs(dir, &fs) })
 		if err == nil && int64(fs.Bavail)*fs.Frsize < logDiskLow {
 			found <- fsm.LogDiskFull.With()
 		}
@@ -96,14 +91,11 @@ func (l *LogCollector) checkDisk() fsm.Condition {
 // collector, and before it starts, the server writes to logFile. PostgreSQL's account chooses the path, so the file
 // must be opened with the rights of that account.
 func FindServerLog(as account.Account, dataDir, logFile string) (path, format string) {
-	// PostgreSQL removes it at a start without a collector
+	// PostgreSQL removes this file at a start without a collector.
 	b, err := as.ReadFile(filepath.Join(dataDir, "current_logfiles"), host.MaxSmallFileSize)
-	if err != nil {
-		return logFile, "stderr"
-	}
 	line, _, _ := strings.Cut(string(b), "\n")
 	format, path, _ = strings.Cut(line, " ")
-	if format != "stderr" && format != "csvlog" && format != "jsonlog" {
+	if err != nil || format != "stderr" && format != "csvlog" && format != "jsonlog" {
 		return logFile, "stderr"
 	}
 	return host.ResolvePath(dataDir, path), format

@@ -18,21 +18,21 @@ const singleUserTimeout = 5 * time.Minute
 // WAL that a standby can replay, loads no libraries and does not wait for standbys.
 func (f *Files) RunSingleUser(ctx context.Context, sql string) error {
 	var args []string
-	if origins := len(f.host.ReadOrigins(f.host.DataDir)); origins > f.Effective(Desired{}).Least(SlotLimit) {
+	if origins := len(f.Host.ReadOrigins(f.Host.DataDir)); origins > f.Effective(Desired{}).Least(SlotLimit) {
 		args = []string{"-c", SlotLimit + "=" + strconv.Itoa(f.nextLimits(pgconf.ControlData{}, nil)[SlotLimit])}
 	}
-	_, err := RunSingleUserWith(ctx, f.host, f.host.DataDir, f.host.ConfigFile, host.MaintenanceDB, sql, args...)
+	_, err := RunSingleUserWith(ctx, f.Host, f.Host.DataDir, f.Host.ConfigFile, host.MaintenanceDB, sql, args...)
 	return err
 }
 
 // RaiseMinimalWALLevel prepares a server that ran with wal_level=minimal for a start as a standby. No standby can have
 // followed such a server, so the added WAL cannot diverge from another copy.
 func (f *Files) RaiseMinimalWALLevel(ctx context.Context) error {
-	c, err := f.host.ControlData(ctx)
-	if err != nil || c.WALLevel != "minimal" || f.host.HasStandbySignal() {
+	c, err := f.Host.ControlData(ctx)
+	if err != nil || c.WALLevel != "minimal" || f.Host.HasStandbySignal() {
 		return err
 	}
-	f.host.Log.Info("raising wal_level from minimal", "path", f.host.DataDir)
+	f.Host.Log.Info("raising wal_level from minimal", "path", f.Host.DataDir)
 	return errutil.Wrap(f.RunSingleUserToEnd(ctx, ""), "raise wal_level")
 }
 

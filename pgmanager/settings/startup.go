@@ -23,20 +23,15 @@ import (
 // Startup chooses the settings of the next start. If a start has failed, the next start uses the settings of the last
 // successful one.
 type Startup struct {
-	host      *host.Host
-	files     *Files
-	collector *LogCollector
+	Host      *host.Host
+	Files     *Files
+	Collector *LogCollector
 
 	unanswered   atomic.Bool                   // a server was started and has not answered yet
 	lastGood     atomic.Pointer[goodStart]     // nil if no successful start is known
 	fallback     atomic.Pointer[fallbackStart] // nil unless the last start used previous values
 	checkedFiles atomic.Pointer[string]        // the fingerprint of the files that CheckFiles last accepted
 	lastPending  atomic.Pointer[[]string]      // the settings that waited for a restart at the last audit
-}
-
-// NewStartup returns the Startup of a server. A server must have only one.
-func NewStartup(h *host.Host, files *Files, collector *LogCollector) *Startup {
-	return &Startup{host: h, files: files, collector: collector}
 }
 
 func goodStartFile(c host.Config) string { return filepath.Join(c.RunDir, "last-good-start.json") }
@@ -76,10 +71,10 @@ type fallbackStart struct {
 // LoadLastGoodStart loads the record of the last successful start, if an earlier agent has saved one.
 func (s *Startup) LoadLastGoodStart() {
 	var b goodStart
-	if err := host.ReadRunJSON(goodStartFile(s.host.Config), &b); err == nil {
+	if err := host.ReadRunJSON(goodStartFile(s.Host.Config), &b); err == nil {
 		s.lastGood.Store(&b)
 	} else if !errors.Is(err, fs.ErrNotExist) {
-		s.host.Log.Warn("could not read the settings of PostgreSQL's last start", "error", err)
+		s.Host.Log.Warn("could not read the settings of PostgreSQL's last start", "error", err)
 	}
 }
 
@@ -91,14 +86,14 @@ func (s *Startup) fallbackValues(ctx context.Context) map[string]string {
 		s.fallback.Store(nil)
 		return nil
 	}
-	files, managed := s.files.ReadNextStartValues(), s.files.Effective(Desired{})
+	files, managed := s.Files.ReadNextStartValues(), s.Files.Effective(Desired{})
 	values := map[string]string{}
 	for name := range files {
 		if was, ok := last.Settings[name]; ok && !managed.Sets(name) {
 			values[name] = was
 		}
 	}
-	dropUnneededFallbacks(ctx, s.host, values, files)
+	dropUnneededFallbacks(ctx, s.Host, values, files)
 	crash, fatal := s.readExitReason()
 	s.fallback.Store(&fallbackStart{values, cmp.Or(fatal, crash)})
 	return values
@@ -107,7 +102,8 @@ func (s *Startup) fallbackValues(ctx context.Context) map[string]string {
 // recordGoodStart saves the settings with which the server has started.
 func (s *Startup) recordGoodStart(ctx context.Context, c *pgx.Conn, standby bool) error {
 	var b goodStart
-	err := c.QueryRow(ctx, "SELECT json_object_agg(lower(name), setting) FROM pg_settings WHERE "+checkedAtStartSQL).Scan(&b.Settings)
+	err := c.QueryRow(ctx,
+		"SELECT json_object_agg(lower(name), setting) FROM pg_settings WHERE "+checkedAtStartSQL).Scan(&b.Settings)
 	if err != nil {
 		return err
 	}
@@ -116,18 +112,18 @@ func (s *Startup) recordGoodStart(ctx context.Context, c *pgx.Conn, standby bool
 		if err != nil {
 			return err
 		}
-		names, _, err := s.files.dropUnchangedLimits(ctx, c, standby, slices.Sorted(maps.Keys(later)))
+		names, _, err := s.Files.dropUnchangedLimits(ctx, c, standby, slices.Sorted(maps.Keys(later)))
 		if err != nil {
 			return err
 		}
 		maps.DeleteFunc(later, func(name, _ string) bool { return !slices.Contains(names, name) })
 		b.Rejected, b.Error = later, r.message
-		if g := s.files.cluster.Load(); g != nil &&
+		if g := s.Files.cluster.Load(); g != nil &&
 			slices.ContainsFunc(names, func(name string) bool { _, ok := g.Parameters[name]; return ok }) {
 			b.Revision = g.Revision
 		}
 		if len(later) > 0 {
-			s.host.Log.Error("new settings kept PostgreSQL from starting, it runs with the former values", "settings",
+			s.Host.Log.Error("new settings kept PostgreSQL from starting, it runs with the former values", "settings",
 				names, "error", r.message)
 		}
 	}
@@ -135,7 +131,7 @@ func (s *Startup) recordGoodStart(ctx context.Context, c *pgx.Conn, standby bool
 }
 
 func (s *Startup) saveGoodStart(b goodStart) error {
-	err := s.host.UpdateRunJSON(goodStartFile(s.host.Config), b, host.AgentOnly)
+	err := s.Host.UpdateRunJSON(goodStartFile(s.Host.Config), b, host.AgentOnly)
 	s.lastGood.Store(&b)
 	return err
 }
@@ -170,19 +166,19 @@ func changedAtNextStart(ctx context.Context, c *pgx.Conn, names []string) (later
 // Arguments returns the options of the postgres program for the next start, except the data directory.
 func (s *Startup) Arguments(ctx context.Context) ([]string, error) {
 	fallback := s.fallbackValues(ctx)
-	args := append(host.ConfigArgs(s.host.DataDir, mainConfFile(s.host.Config)), host.SettingArgs(fallback)...)
-	for _, setting := range pgconf.CommandLine(s.files.Effective(Desired{})) {
+	args := append(host.ConfigArgs(s.Host.DataDir, mainConfFile(s.Host.Config)), host.SettingArgs(fallback)...)
+	for _, setting := range pgconf.CommandLine(s.Files.Effective(Desired{})) {
 		args = append(args, "-c", setting.Name+"="+setting.Value)
 	}
-	control, err := s.host.ControlData(ctx)
+	control, err := s.Host.ControlData(ctx)
 	if err != nil {
 		return nil, err
 	}
-	next := s.files.nextLimits(control, fallback)
+	next := s.Files.nextLimits(control, fallback)
 	for _, l := range Limits {
 		args = append(args, "-c", l.Name+"="+strconv.Itoa(next[l.Name]))
 	}
-	return append(args, s.collector.prepareStart()...), nil
+	return append(args, s.Collector.prepareStart()...), nil
 }
 
 // MarkStarting records that a server is about to start. Unless it answers or is stopped, its start counts as failed.
@@ -200,15 +196,15 @@ func (s *Startup) CheckFiles(ctx context.Context) {
 	if last := s.checkedFiles.Load(); last != nil && *last == now && !s.unanswered.Load() {
 		return
 	}
-	args := append([]string{"-D", s.host.DataDir}, s.host.ConfigFileArgs()...)
+	args := append([]string{"-D", s.Host.DataDir}, s.Host.ConfigFileArgs()...)
 	args = append(args, "-c", "lc_messages=C", "-C", "port")
 	for range maxCheckRounds {
-		_, err := s.host.RunTool(ctx, "postgres", args...)
+		_, err := s.Host.RunTool(ctx, "postgres", args...)
 		if err == nil {
 			now = s.fingerprintFiles()
 			s.checkedFiles.Store(&now)
 		}
-		if err == nil || ctx.Err() != nil || !s.files.commentOutLines(s.files.parseRefusedLines(err.Error())) {
+		if err == nil || ctx.Err() != nil || !s.Files.commentOutLines(s.Files.parseRefusedLines(err.Error())) {
 			return // The start reports any other error.
 		}
 	}
@@ -216,8 +212,8 @@ func (s *Startup) CheckFiles(ctx context.Context) {
 
 // fingerprintFiles returns a text that changes when a user edits postgresql.conf or postgresql.auto.conf.
 func (s *Startup) fingerprintFiles() (out string) {
-	for _, file := range []string{s.host.ConfigFile, s.host.DataPath(host.AutoConfName)} {
-		if st, err := s.host.Account.Stat(file); err == nil {
+	for _, file := range []string{s.Host.ConfigFile, s.Host.DataPath(host.AutoConfName)} {
+		if st, err := s.Host.Account.Stat(file); err == nil {
 			out += fmt.Sprintln(host.Inode(st), st.Size(), st.ModTime())
 		}
 	}
@@ -230,12 +226,15 @@ const maxCheckRounds = 20
 // heldByCommandLine returns the settings that a fallback has put on the command line, where no reload changes them. The
 // values are those in the files.
 func heldByCommandLine(ctx context.Context, c *pgx.Conn) (map[string]string, error) {
-	rows, _ := c.Query(ctx, `SELECT lower(name), setting, coalesce(CASE WHEN unit = 'MB' AND f.value ~* '^\s*\d+\s*[kmgt]b\s*$' THEN (pg_size_bytes(f.value) / 1048576)::text ELSE f.value END, boot_val, ''), coalesce(f.value, '')
-		FROM pg_settings s LEFT JOIN LATERAL (SELECT setting AS value FROM pg_file_settings WHERE lower(name) = lower(s.name) ORDER BY seqno DESC LIMIT 1) f ON true
+	rows, _ := c.Query(ctx, `SELECT lower(name), setting, coalesce(CASE WHEN unit = 'MB'
+		AND f.value ~* '^\s*\d+\s*[kmgt]b\s*$' THEN (pg_size_bytes(f.value) / 1048576)::text
+		ELSE f.value END, boot_val, ''), coalesce(f.value, '')
+		FROM pg_settings s LEFT JOIN LATERAL (SELECT setting AS value FROM pg_file_settings
+			WHERE lower(name) = lower(s.name) ORDER BY seqno DESC LIMIT 1) f ON true
 		WHERE source = 'command line' AND context <> 'postmaster' AND `+checkedAtStartSQL)
 	out := map[string]string{}
 	var name, now, then, text string
-	_, err = pgx.ForEachRow(rows, []any{&name, &now, &then, &text}, func() error {
+	_, err := pgx.ForEachRow(rows, []any{&name, &now, &then, &text}, func() error {
 		if !pgconf.SameValue(now, then) {
 			out[name] = text
 		}

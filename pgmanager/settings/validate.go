@@ -111,14 +111,16 @@ func (v *Validator) validateParameter(
 		}
 	}
 	var context string
-	const look = `SELECT context, CASE WHEN source IN ('client', 'session') THEN coalesce((SELECT setting FROM pg_file_settings f WHERE lower(f.name) = $1 ORDER BY seqno DESC LIMIT 1), boot_val)
+	const query = `SELECT context, CASE WHEN source IN ('client', 'session') THEN coalesce(
+		(SELECT setting FROM pg_file_settings f WHERE lower(f.name) = $1 ORDER BY seqno DESC LIMIT 1), boot_val)
 		ELSE current_setting(name) END FROM pg_settings WHERE lower(name) = $1`
-	err := c.QueryRow(ctx, look, name).Scan(&context, &ch.Now)
+	err := c.QueryRow(ctx, query, name).Scan(&context, &ch.Now)
 	unknown := errors.Is(err, pgx.ErrNoRows)
 	if err != nil && !unknown {
 		return ch, err
 	}
-	const system = "SELECT coalesce((SELECT setting FROM pg_file_settings WHERE lower(name) = $1 AND sourcefile LIKE '%/" + host.AutoConfName + "' ORDER BY seqno DESC LIMIT 1), '')"
+	const system = "SELECT coalesce((SELECT setting FROM pg_file_settings WHERE lower(name) = $1 " +
+		"AND sourcefile LIKE '%/" + host.AutoConfName + "' ORDER BY seqno DESC LIMIT 1), '')"
 	if err := c.QueryRow(ctx, system, name).Scan(&ch.System); err != nil {
 		return ch, err
 	}
@@ -142,7 +144,8 @@ func (v *Validator) validateParameter(
 	}
 	if name == "shared_buffers" {
 		var bytes uint64
-		err := c.QueryRow(ctx, "SELECT CASE WHEN $1 ~ '^[0-9]+$' THEN $1::int8 * current_setting('block_size')::int8 ELSE pg_size_bytes($1) END", value).Scan(&bytes)
+		err := c.QueryRow(ctx, `SELECT CASE WHEN $1 ~ '^[0-9]+$' THEN $1::int8 * current_setting('block_size')::int8
+			ELSE pg_size_bytes($1) END`, value).Scan(&bytes)
 		if err == nil && bytes > hostMemory() {
 			ch.Refused = value + " is more memory than this host has"
 			return ch, nil
@@ -186,7 +189,8 @@ func (v *Validator) whyForbidden(name string, next map[string]string) string {
 		}
 	case "log_filename":
 		if value == "" || strings.Contains(value, "/") {
-			return "it names a file in log_directory: with another directory the logging collector keeps the server from starting"
+			return "it names a file in log_directory: with another directory the logging collector keeps the server " +
+				"from starting"
 		}
 	case "log_file_mode":
 		if n, err := strconv.ParseUint(value, 8, 32); err == nil && n&0o600 != 0o600 {
@@ -194,7 +198,8 @@ func (v *Validator) whyForbidden(name string, next map[string]string) string {
 		}
 	case "superuser_reserved_connections", "reserved_connections", "max_connections":
 		if kept, most := v.reservedConnections(next); kept >= most {
-			return fmt.Sprintf("%d connections would be reserved, and max_connections be %d: the server would not start", kept, most)
+			return fmt.Sprintf("%d connections would be reserved, and max_connections be %d: "+
+				"the server would not start", kept, most)
 		}
 	}
 	s := FromConfig(v.host.Config, Desired{})
@@ -255,7 +260,8 @@ func (v *Validator) validateStart(ctx context.Context, c *pgx.Conn, changes []Ch
 		return nil
 	}
 	asked := maps.Clone(conf)
-	rows, _ := c.Query(ctx, "SELECT name, setting FROM pg_settings WHERE context = 'sighup' AND name ~ '^ssl' AND NOT name = ANY($1)", names)
+	rows, _ := c.Query(ctx, `SELECT name, setting FROM pg_settings
+		WHERE context = 'sighup' AND name ~ '^ssl' AND NOT name = ANY($1)`, names)
 	var name, value string
 	if _, err := pgx.ForEachRow(rows, []any{&name, &value},
 		func() error { conf[name] = value; return nil }); err != nil {

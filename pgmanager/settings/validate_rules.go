@@ -13,18 +13,13 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// refusedLine returns the refusal of a line of pg_hba.conf or pg_ident.conf.
-func refusedLine(file, line, reason string) Change {
-	return Change{Name: file, Then: line, Refused: reason}
-}
-
 // lineExpander is authReader.expandLine or expandMap.
 type lineExpander func(reader *authReader, text, dir string) ([]fsm.AuthLine, error)
 
 // checkNamedFiles expands all lines of next under one size limit, as writing the file does. It returns the added lines
 // that pass, and the refusals of the lines that fail unless they fail in old too.
-func checkNamedFiles(h *host.Host,
-	file string, old, next []string, expand lineExpander,
+func checkNamedFiles(
+	h *host.Host, file string, old, next []string, expand lineExpander,
 ) (passed []string, refused []Change) {
 	failed := map[string]bool{}
 	reader := &authReader{as: h.Account}
@@ -40,9 +35,10 @@ func checkNamedFiles(h *host.Host,
 		case err == nil:
 			passed = append(passed, line)
 		case existed: // The caller may have no right to see this line's options.
-			refused = append(refused, refusedLine(file, fsm.ParseAuthLine(line).WithoutOptions(), err.Error()))
+			line = fsm.ParseAuthLine(line).WithoutOptions()
+			fallthrough
 		default:
-			refused = append(refused, refusedLine(file, line, err.Error()))
+			refused = append(refused, Change{Name: file, Then: line, Refused: err.Error()})
 		}
 	}
 	return passed, refused
@@ -78,7 +74,7 @@ func findRefusedRules(ctx context.Context, h *host.Host, lines []string) ([]Chan
 	case fsm.ParseAuthLine(lines[0]).ReadsFiles():
 		reason = "PostgreSQL refuses the line; its message is not shown, because it may quote a file"
 	}
-	return []Change{refusedLine("pg_hba.conf", lines[0], reason)}, nil
+	return []Change{{Name: "pg_hba.conf", Then: lines[0], Refused: reason}}, nil
 }
 
 // hbaNotLoaded is the last message of a start with an invalid pg_hba.conf.

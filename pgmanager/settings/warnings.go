@@ -18,30 +18,30 @@ import (
 
 // checkSettings returns the conditions of the running server's settings that an operator should correct.
 func (a *Auditor) checkSettings(ctx context.Context, c *pgx.Conn) fsm.Conditions {
-	out := slices.Clone(a.host.Conditions)
+	out := slices.Clone(a.Host.Conditions)
 	found, err := queryRefusedLines(ctx, c)
 	if err != nil {
 		return nil
 	}
 	for _, x := range found {
-		if x.file == a.host.ManagedFile() { // An operator cannot correct it in that file.
-			out.Add(fsm.ParameterRefused.With(a.files.isClusterParameter(x.name), x.name, x.text))
+		if x.file == a.Host.ManagedFile() { // An operator cannot correct it in that file.
+			out.Add(fsm.ParameterRefused.With(a.Files.isClusterParameter(x.name), x.name, x.text))
 		} else {
 			out.Add(fsm.LineRefused.With(x.file, x.line, x.name, x.text))
 		}
 	}
-	a.files.refusedMu.Lock()
-	for _, name := range slices.Sorted(maps.Keys(a.files.refused)) {
-		out.Add(fsm.ParameterOmitted.With(a.files.isClusterParameter(name), name, a.files.refused[name]))
+	a.Files.refusedMu.Lock()
+	for _, name := range slices.Sorted(maps.Keys(a.Files.refused)) {
+		out.Add(fsm.ParameterOmitted.With(a.Files.isClusterParameter(name), name, a.Files.refused[name]))
 	}
-	a.files.refusedMu.Unlock()
-	if disabled := a.collector.disabled.Load(); disabled != nil {
+	a.Files.refusedMu.Unlock()
+	if disabled := a.Collector.disabled.Load(); disabled != nil {
 		out.Add(*disabled)
 	} else {
-		out.Add(a.collector.checkDisk())
+		out.Add(a.Collector.checkDisk())
 	}
-	for _, file := range []string{a.host.ConfigFile, a.host.DataPath(host.AutoConfName)} {
-		if b, err := a.host.ReadConfFile(file); err == nil {
+	for _, file := range []string{a.Host.ConfigFile, a.Host.DataPath(host.AutoConfName)} {
+		if b, err := a.Host.ReadConfFile(file); err == nil {
 			for _, n := range pgconf.Disabled(b) {
 				out.Add(fsm.LineDisabled.With(file, n))
 			}
@@ -61,13 +61,15 @@ func (a *Auditor) checkSettings(ctx context.Context, c *pgx.Conn) fsm.Conditions
 
 // checkOverridden finds dangerous settings in other files, which the managed file overrides.
 func (a *Auditor) checkOverridden(ctx context.Context, c *pgx.Conn) (out fsm.Conditions, err error) {
-	safe, why := pgconf.Overridden(a.host.Tools.Version.Major())
-	rows, _ := c.Query(ctx, `SELECT sourcefile || ' line ' || sourceline, lower(name), coalesce(setting, '') FROM pg_file_settings
-		WHERE lower(name) = ANY($1) AND sourcefile <> $2 ORDER BY seqno`, slices.Collect(maps.Keys(safe)), a.host.ManagedFile())
+	safe, why := pgconf.Overridden(a.Host.Tools.Version.Major())
+	rows, _ := c.Query(ctx, `SELECT sourcefile || ' line ' || sourceline, lower(name), coalesce(setting, '')
+		FROM pg_file_settings
+		WHERE lower(name) = ANY($1) AND sourcefile <> $2 ORDER BY seqno`,
+		slices.Collect(maps.Keys(safe)), a.Host.ManagedFile())
 	var place, name, value string
 	_, err = pgx.ForEachRow(rows, []any{&place, &name, &value}, func() error {
 		if !pgconf.SameValue(value, safe[name]) {
-			shown := a.host.ReportableValue(name, pgconf.QuoteSetting(value))
+			shown := a.Host.ReportableValue(name, pgconf.QuoteSetting(value))
 			out.Add(fsm.SettingOverridden.With(place, name, shown, why[name]))
 		}
 		return nil
@@ -81,14 +83,16 @@ func (a *Auditor) checkSessionLibraries(ctx context.Context, c *pgx.Conn) (out f
 	rows, _ := c.Query(ctx, `SELECT value, place FROM (
 		(SELECT setting AS value, sourcefile || ' line ' || sourceline AS place FROM pg_file_settings
 			WHERE lower(name) = 'session_preload_libraries' ORDER BY seqno DESC LIMIT 1)
-		UNION ALL SELECT split_part(x, '=', 2), concat_ws(' ', 'ALTER', 'ROLE ' || coalesce(rolname, CASE setdatabase WHEN 0 THEN 'ALL' END), 'DATABASE ' || datname)
-			FROM pg_db_role_setting s LEFT JOIN pg_database d ON d.oid = s.setdatabase LEFT JOIN pg_roles r ON r.oid = s.setrole, unnest(setconfig) x
+		UNION ALL SELECT split_part(x, '=', 2), concat_ws(' ', 'ALTER',
+				'ROLE ' || coalesce(rolname, CASE setdatabase WHEN 0 THEN 'ALL' END), 'DATABASE ' || datname)
+			FROM pg_db_role_setting s LEFT JOIN pg_database d ON d.oid = s.setdatabase
+				LEFT JOIN pg_roles r ON r.oid = s.setrole, unnest(setconfig) x
 			WHERE x LIKE 'session_preload_libraries=%') found
 		WHERE current_setting('dynamic_library_path') = '$libdir' ORDER BY place`)
 	var value, place string
 	_, err = pgx.ForEachRow(rows, []any{&value, &place}, func() error {
-		if missing := a.host.Tools.MissingLibraries(value); len(missing) > 0 {
-			shown := a.host.ReportableValue("session_preload_libraries", strings.Join(missing, ", "))
+		if missing := a.Host.Tools.MissingLibraries(value); len(missing) > 0 {
+			shown := a.Host.ReportableValue("session_preload_libraries", strings.Join(missing, ", "))
 			out.Add(fsm.SessionLibraryMissing.With(shown, place))
 		}
 		return nil
@@ -106,7 +110,7 @@ func (a *Auditor) checkReadOnly(ctx context.Context, c *pgx.Conn) (out fsm.Condi
 		UNION ALL SELECT '', sourcefile, sourceline FROM pg_file_settings
 			WHERE CASE WHEN lower(name) = 'default_transaction_read_only' AND applied AND sourcefile <> $1
 				THEN setting::bool END
-		ORDER BY 1, 2, 3`, a.host.ManagedFile())
+		ORDER BY 1, 2, 3`, a.Host.ManagedFile())
 	var database, file string
 	var line int
 	_, err = pgx.ForEachRow(rows, []any{&database, &file, &line}, func() error {
@@ -123,8 +127,8 @@ func (a *Auditor) checkReadOnly(ctx context.Context, c *pgx.Conn) (out fsm.Condi
 		return nil
 	})
 	const name = "default_transaction_read_only"
-	if pgconf.SameValue(a.files.Effective(Desired{}).Parameters[name], "on") {
-		out.Add(fsm.ReadOnlyByParameter.With(a.files.isClusterParameter(name)))
+	if pgconf.SameValue(a.Files.Effective(Desired{}).Parameters[name], "on") {
+		out.Add(fsm.ReadOnlyByParameter.With(a.Files.isClusterParameter(name)))
 	}
 	return out, err
 }
@@ -132,11 +136,12 @@ func (a *Auditor) checkReadOnly(ctx context.Context, c *pgx.Conn) (out fsm.Condi
 // checkCollations finds databases whose text was sorted by another version of the C library or of ICU than this host
 // has. PostgreSQL records a database's version from 15 on.
 func (a *Auditor) checkCollations(ctx context.Context, c *pgx.Conn) (out fsm.Conditions, err error) {
-	if a.host.Tools.Version.Major() < 15 {
+	if a.Host.Tools.Version.Major() < 15 {
 		return nil, nil
 	}
 	rows, _ := c.Query(ctx, `SELECT string_agg(datname, ', ' ORDER BY datname), made, here FROM
-		(SELECT datname, datcollversion AS made, pg_database_collation_actual_version(oid) AS here FROM pg_database WHERE datallowconn) d
+		(SELECT datname, datcollversion AS made, pg_database_collation_actual_version(oid) AS here FROM pg_database
+			WHERE datallowconn) d
 		WHERE made <> here GROUP BY made, here ORDER BY made, here`)
 	var names, made, here string
 	_, err = pgx.ForEachRow(rows, []any{&names, &made, &here}, func() error {
@@ -154,15 +159,16 @@ func (a *Auditor) checkNextStart(ctx context.Context, c *pgx.Conn) fsm.Condition
 	}
 	var libraries string
 	err := c.QueryRow(ctx, `SELECT coalesce(setting, '') FROM pg_file_settings
-		WHERE lower(name) = 'shared_preload_libraries' AND current_setting('dynamic_library_path') = '$libdir' ORDER BY seqno DESC LIMIT 1`).Scan(&libraries)
+		WHERE lower(name) = 'shared_preload_libraries' AND current_setting('dynamic_library_path') = '$libdir'
+			ORDER BY seqno DESC LIMIT 1`).Scan(&libraries)
 	if err != nil { // none is set, or they are elsewhere
 		return fsm.Condition{}
 	}
-	missing := a.host.Tools.MissingLibraries(libraries)
+	missing := a.Host.Tools.MissingLibraries(libraries)
 	if len(missing) == 0 {
 		return fsm.Condition{}
 	}
-	return fsm.PreloadLibraryMissing.With(a.host.ReportableValue("shared_preload_libraries",
+	return fsm.PreloadLibraryMissing.With(a.Host.ReportableValue("shared_preload_libraries",
 		strings.Join(missing, ", ")))
 }
 
@@ -179,18 +185,21 @@ func hostMemory() uint64 {
 func (a *Auditor) checkSharedBuffers(ctx context.Context, c *pgx.Conn) fsm.Condition {
 	var buffers, place string
 	var bytes uint64
-	err := c.QueryRow(ctx, `SELECT setting, CASE WHEN setting ~ '^[0-9]+$' THEN setting::int8 * current_setting('block_size')::int8 ELSE pg_size_bytes(setting) END, sourcefile || ' line ' || sourceline
-		FROM pg_file_settings WHERE lower(name) = 'shared_buffers' ORDER BY seqno DESC LIMIT 1`).Scan(&buffers, &bytes, &place)
+	err := c.QueryRow(ctx, `SELECT setting, CASE WHEN setting ~ '^[0-9]+$'
+		THEN setting::int8 * current_setting('block_size')::int8 ELSE pg_size_bytes(setting) END,
+		sourcefile || ' line ' || sourceline
+		FROM pg_file_settings WHERE lower(name) = 'shared_buffers'
+			ORDER BY seqno DESC LIMIT 1`).Scan(&buffers, &bytes, &place)
 	if err != nil || bytes <= hostMemory() {
 		return fsm.Condition{}
 	}
-	return fsm.SharedBuffersTooLarge.With(a.host.ReportableValue("shared_buffers", buffers), place)
+	return fsm.SharedBuffersTooLarge.With(a.Host.ReportableValue("shared_buffers", buffers), place)
 }
 
 // isClusterParameter reports whether a parameter comes from the cluster's settings, and not from this node's file.
 func (f *Files) isClusterParameter(name string) bool {
 	_, isSet := f.ClusterParameters().Parameters[strings.ToLower(name)]
-	for own := range f.host.Parameters {
+	for own := range f.Host.Parameters {
 		isSet = isSet && !strings.EqualFold(strings.TrimSpace(own), name)
 	}
 	return isSet

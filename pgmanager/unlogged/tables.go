@@ -26,6 +26,8 @@ const unloggedTablesSQL = `SELECT format('%I.%I', n.nspname, c.relname)
 		SELECT FROM pg_depend d
 		WHERE d.classid = 'pg_class'::regclass AND d.objid = c.oid AND d.refclassid = 'pg_class'::regclass))`
 
+const hasCitusSQL = "SELECT to_regclass('pg_catalog.pg_dist_placement') IS NOT NULL"
+
 // citusTablesSQL leaves out the shards, and the distributed tables that have no shard in this node's group.
 const citusTablesSQL = `
 	AND NOT EXISTS (SELECT FROM pg_dist_shard s WHERE s.shardid::text = substring(c.relname FROM '_(\d+)$')
@@ -87,10 +89,20 @@ func (r *Relations) listTables(ctx context.Context) ([]Table, error) {
 	for _, database := range databases {
 		err := r.sessions.InDatabase(ctx, "list the unlogged tables of database "+database, database,
 			func(c *pgx.Conn) error {
-				names, err := queryTables(ctx, c)
-				for _, name := range names {
-					tables = append(tables, Table{Database: database, Name: name})
+				query := unloggedTablesSQL
+				var hasCitus bool
+				if err := c.QueryRow(ctx, hasCitusSQL).Scan(&hasCitus); err != nil {
+					return err
 				}
+				if hasCitus {
+					query += citusTablesSQL
+				}
+				rows, _ := c.Query(ctx, query+" ORDER BY 1")
+				table := Table{Database: database}
+				_, err := pgx.ForEachRow(rows, []any{&table.Name}, func() error {
+					tables = append(tables, table)
+					return nil
+				})
 				return err
 			})
 		if err != nil {
@@ -98,18 +110,4 @@ func (r *Relations) listTables(ctx context.Context) ([]Table, error) {
 		}
 	}
 	return tables, nil
-}
-
-func queryTables(ctx context.Context, c *pgx.Conn) ([]string, error) {
-	var hasCitus bool
-	err := c.QueryRow(ctx, "SELECT to_regclass('pg_catalog.pg_dist_placement') IS NOT NULL").Scan(&hasCitus)
-	if err != nil {
-		return nil, err
-	}
-	query := unloggedTablesSQL
-	if hasCitus {
-		query += citusTablesSQL
-	}
-	rows, _ := c.Query(ctx, query+" ORDER BY 1")
-	return pgx.CollectRows(rows, pgx.RowTo[string])
 }

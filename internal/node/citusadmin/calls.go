@@ -32,7 +32,7 @@ type Admin struct {
 func NewPool(e *env.Env, pg *pgmanager.Instance) *citus.Pool {
 	return citus.NewPool(metadata.Config{
 		User: pg.Host.Superuser, Password: pg.Sessions.SuperuserPassword,
-		TLS: pg.Host.TLSPaths(), Files: pg.Host.Account.Do,
+		TLS: *pg.Host.TLSFilePaths(), Files: pg.Host.Account.Do,
 		Security: func() pgconf.Security {
 			if !pg.Host.TLS {
 				return pgconf.Passwords
