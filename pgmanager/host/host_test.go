@@ -3,9 +3,8 @@ package host
 import (
 	"os"
 	"slices"
+	"strings"
 	"testing"
-
-	"matriarch/test/harness/pgtest"
 )
 
 // The programs of PostgreSQL get the environment of the agent, as an archive command needs it, but nothing that changes how they work.
@@ -47,10 +46,11 @@ func TestRootRefusesForeignRunDir(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")
 	}
-	cfg := host.Config{User: "nobody", RunDir: t.TempDir()}
+	cfg := Config{User: "nobody", RunDir: t.TempDir()}
 	if err := os.Chown(cfg.RunDir, 4711, 4711); err != nil {
 		t.Fatal(err)
 	}
-	_, err := host.New(cfg, nil)
-	pgtest.Contains(t, err, "belongs to uid 4711", "chown -R root")
+	if _, err := New(cfg, nil); err == nil || !strings.Contains(err.Error(), "belongs to uid 4711") {
+		t.Errorf("got %v, want a refusal", err)
+	}
 }
