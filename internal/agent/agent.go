@@ -86,7 +86,6 @@ type Agent struct {
 	// Only the loop uses the remaining fields.
 	jobs      jobRunner
 	observed  Observation // the latest observation
-	lastRule  string
 	senders   senderTracker
 	links     linksTracker
 	trial     trialTracker
@@ -170,8 +169,8 @@ func (a *Agent) awaitSentinel(ctx context.Context) {
 	}
 }
 
-// Stop shuts PostgreSQL down and releases the lease. The shutdown becomes immediate after fastTimeout. Run must have
-// returned.
+// Stop shuts PostgreSQL down and releases the lease. The shutdown becomes immediate if the fast shutdown fails, or
+// takes longer than fastTimeout. Run must have returned.
 func (a *Agent) Stop(ctx context.Context, fastTimeout time.Duration) error {
 	if err := a.sentinel.refresh(ctx); err != nil {
 		return fmt.Errorf("ask the sentinel: %w", err)
@@ -180,7 +179,7 @@ func (a *Agent) Stop(ctx context.Context, fastTimeout time.Duration) error {
 		fastCtx, cancel := context.WithTimeout(ctx, fastTimeout)
 		err := a.stopper.stopAfterHook(fastCtx)
 		cancel()
-		if err != nil && fastCtx.Err() != nil {
+		if err != nil {
 			err = a.stopper.stopImmediately(ctx)
 		}
 		if err != nil {

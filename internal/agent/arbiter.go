@@ -8,6 +8,7 @@ import (
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
+	"matriarch/internal/poll"
 )
 
 // Arbiter is the agent of a node without PostgreSQL. It sends keepalives so that the Raft leader knows that the node is
@@ -61,7 +62,7 @@ func (a *Arbiter) Run(ctx context.Context) error {
 		if a.isRemoved.Load() {
 			return ErrRemoved
 		}
-		if !sleep(ctx, wait) {
+		if !poll.Sleep(ctx, wait) {
 			return nil
 		}
 	}

@@ -1,11 +1,9 @@
 package agent
 
 import (
-	"context"
 	"fmt"
 	"log/slog"
 	"sync/atomic"
-	"time"
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
@@ -47,16 +45,6 @@ func (s signal) notify() {
 	select {
 	case s <- struct{}{}:
 	default:
-	}
-}
-
-// sleep waits for d. It returns false if ctx ends first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/poll"
 )
 
 // pledgeTimeout limits one round of requests for pledges.
@@ -60,7 +61,7 @@ func (k *failsafeKeeper) run(ctx context.Context) {
 	for {
 		k.pledge.syncWithStore(k.clock, k.store)
 		k.extendLease(ctx)
-		if !sleep(ctx, k.control.keepaliveInterval()/2) {
+		if !poll.Sleep(ctx, k.control.keepaliveInterval()/2) {
 			return
 		}
 	}

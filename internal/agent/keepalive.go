@@ -8,6 +8,7 @@ import (
 	"matriarch/consensus/lease"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent/health"
+	"matriarch/internal/poll"
 )
 
 // finalRenewalTimeout limits how long a stopping agent tries to renew its lease.
@@ -53,7 +54,7 @@ func (r *leaseRenewer) renewBeforeExit(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, finalRenewalTimeout)
 	defer cancel()
 	for {
-		if wait, answered := r.sendKeepalive(ctx); answered || !sleep(ctx, wait) {
+		if wait, answered := r.sendKeepalive(ctx); answered || !poll.Sleep(ctx, wait) {
 			return
 		}
 	}

@@ -101,12 +101,8 @@ func (a *Agent) publish(v decide.View, p decide.Plan) {
 	if old != nil {
 		snap.Decisions = old.Decisions
 	}
-	if p.Rule != a.lastRule {
-		a.lastRule = p.Rule
-		kept := snap.Decisions
-		if len(kept) >= maxDecisions {
-			kept = kept[1:]
-		}
+	if old == nil || p.Rule != old.Plan.Rule {
+		kept := snap.Decisions[max(0, len(snap.Decisions)-maxDecisions+1):]
 		snap.Decisions = append(slices.Clone(kept), Decision{At: snap.At, Rule: p.Rule, Name: p.Name, Reason: p.Reason})
 		a.log.Info("decided", "rule", p.Rule, "name", p.Name, "reason", p.Reason)
 		if a.cfg.OnDecision != nil {

@@ -10,6 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/poll"
 )
 
 const (
@@ -200,12 +201,8 @@ func (p *promoter) provisionedEpoch(databases []string) fsm.Epoch {
 
 // WaitOpen waits until PostgreSQL accepts clients as the primary of the given epoch or of a later one.
 func (a *Agent) WaitOpen(ctx context.Context, e fsm.Epoch) error {
-	for {
-		if c := a.cfg.Configurator.AppliedConf(); c.Phase == decide.Open && c.Upstream == "" && !c.Epoch.Less(e) {
-			return nil
-		}
-		if !sleep(ctx, openPollInterval) {
-			return fmt.Errorf("wait until the primary accepts clients: %w", ctx.Err())
-		}
-	}
+	return wrap("wait until the primary accepts clients", poll.Until(ctx, openPollInterval, func() (bool, error) {
+		c := a.cfg.Configurator.AppliedConf()
+		return c.Phase == decide.Open && c.Upstream == "" && !c.Epoch.Less(e), nil
+	}))
 }

@@ -7,6 +7,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/poll"
 )
 
 // RebuildSource is the member that a clone or a rewind copies from.
@@ -112,7 +113,7 @@ func (r *rebuilder) rewind(ctx context.Context, v decide.View, x decide.Rewind) 
 	defer cancel()
 	go func() { // The rewind is canceled when the epoch ends, because the WAL that it waits for will not arrive.
 		defer cancel()
-		for sleep(ctx, idleInterval) {
+		for poll.Sleep(ctx, idleInterval) {
 			if l := r.control.State().Groups[g.ID].Lease; l.Holder == "" || l.Epoch != x.Epoch {
 				return
 			}

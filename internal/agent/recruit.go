@@ -14,23 +14,20 @@ import (
 // Recruit answers the leader's call for an election. The node promises to follow no epoch below e, and reports where
 // its WAL ends.
 func (a *Agent) Recruit(ctx context.Context, e fsm.Epoch) (decide.Recruit, error) {
-	type result struct {
-		recruit decide.Recruit
-		err     error
-	}
-	results := make(chan result, 1)
+	var recruit decide.Recruit // The job writes it before it sends the result.
+	result := make(chan error, 1)
 	if err := a.runInLoop(ctx, "recruit", func(loopCtx context.Context) {
 		t, err := a.makeRoomForPromise(ctx, e)
 		if err != nil {
-			results <- result{err: err}
+			result <- err
 			return
 		}
-		a.jobs.start(loopCtx, shortJob("promising", func(jobCtx context.Context) error {
+		a.jobs.start(loopCtx, shortJob("promising", func(jobCtx context.Context) (err error) {
 			jobCtx, cancel := context.WithCancel(jobCtx)
 			defer cancel()
 			defer context.AfterFunc(ctx, cancel)()
-			recruit, err := a.recruiter.promise(jobCtx, t, e)
-			results <- result{recruit, err}
+			recruit, err = a.recruiter.promise(jobCtx, t, e)
+			result <- err
 			if err != nil {
 				return errRetry // The leader gets the error, and no backoff is needed.
 			}
@@ -40,10 +37,10 @@ func (a *Agent) Recruit(ctx context.Context, e fsm.Epoch) (decide.Recruit, error
 		return decide.Recruit{}, err
 	}
 	select {
-	case r := <-results:
-		return r.recruit, r.err
+	case err := <-result:
+		return recruit, err
 	case <-ctx.Done():
-		return decide.Recruit{}, fmt.Errorf("recruit: %w", ctx.Err())
+		return decide.Recruit{}, wrap("recruit", ctx.Err())
 	}
 }
 

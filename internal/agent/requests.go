@@ -9,6 +9,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/poll"
 )
 
 // busyRetryInterval is the time between two attempts of an operator's request while a job is running.
@@ -46,7 +47,7 @@ func (a *Agent) requestJob(ctx context.Context, name string, newJob func() (job,
 		if err == nil {
 			err = <-result
 		}
-		if !errors.Is(err, errBusy) || !sleep(retryCtx, busyRetryInterval) {
+		if !errors.Is(err, errBusy) || !poll.Sleep(retryCtx, busyRetryInterval) {
 			return err
 		}
 	}

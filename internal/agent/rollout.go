@@ -14,18 +14,18 @@ import (
 
 // linksTracker delays a new value of ReconnectGeneration until ShouldReconnect allows it.
 type linksTracker struct {
-	isInitialized   bool
 	applied, latest uint64
 	latestSince     time.Time
 }
 
 // update returns the value that PostgreSQL should use now.
 func (l *linksTracker) update(s *fsm.State) uint64 {
-	if latest := decide.ReconnectGeneration(s); latest != l.latest || !l.isInitialized {
+	isFirst := l.latestSince.IsZero()
+	if latest := decide.ReconnectGeneration(s); isFirst || latest != l.latest {
 		l.latest, l.latestSince = latest, time.Now()
 	}
-	if !l.isInitialized || l.applied != l.latest && decide.ShouldReconnect(s, time.Since(l.latestSince)) {
-		l.isInitialized, l.applied = true, l.latest
+	if isFirst || l.applied != l.latest && decide.ShouldReconnect(s, time.Since(l.latestSince)) {
+		l.applied = l.latest
 	}
 	return l.applied
 }

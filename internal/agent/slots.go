@@ -8,6 +8,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/poll"
 )
 
 // slotInterval is the time between two reconciliations of the permanent slots. After a failover, a consumer may
@@ -22,15 +23,8 @@ type slotKeeper struct {
 }
 
 func (k slotKeeper) run(ctx context.Context) {
-	tick := time.NewTicker(slotInterval)
-	defer tick.Stop()
 	lastLogged := ""
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	for poll.Sleep(ctx, slotInterval) {
 		switch err := k.reconcile(ctx); {
 		case err == nil:
 			lastLogged = ""

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"matriarch/fsm/decide"
+	"matriarch/internal/poll"
 )
 
 const (
@@ -83,7 +84,7 @@ func (s *starter) start(ctx context.Context, t Topology) error {
 		return fmt.Errorf("start PostgreSQL: %w", err)
 	}
 	// A postmaster that exits at once must count as a failure, or it would be started again without a backoff.
-	if !sleep(ctx, startupGrace) {
+	if !poll.Sleep(ctx, startupGrace) {
 		return ctx.Err()
 	}
 	if err := s.sentinel.refresh(ctx); err != nil {

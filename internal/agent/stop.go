@@ -7,6 +7,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/poll"
 )
 
 // Clients wait while a primary stops for planned work, so whatever delays the shutdown is ended after these times.
@@ -129,21 +130,15 @@ func (s *stopper) awaitRestartCheckpoint(ctx context.Context) bool {
 // terminateSlowSenders terminates the walsenders that delay a shutdown. It first waits for the shutdown checkpoint,
 // which takes long on a busy host: if the standbys miss that record, the former primary has to be rewound.
 func (s *stopper) terminateSlowSenders(ctx context.Context) {
-	tick := time.NewTicker(shutdownPollInterval)
-	defer tick.Stop()
 	deadline := time.Now().Add(senderTimeout)
-	for isWritten := false; time.Now().Before(deadline); {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
+	for time.Now().Before(deadline) && poll.Sleep(ctx, shutdownPollInterval) {
+		if _, _, isWritten, err := s.pg.ReadShutdownState(ctx); err == nil && isWritten {
+			poll.Sleep(ctx, senderGrace)
+			break
 		}
-		if isWritten {
-			continue
-		}
-		if _, _, ok, err := s.pg.ReadShutdownState(ctx); err == nil && ok {
-			isWritten, deadline = true, time.Now().Add(senderGrace)
-		}
+	}
+	if ctx.Err() != nil {
+		return
 	}
 	if err := s.endSenders(ctx); err != nil && ctx.Err() == nil {
 		s.log.Warn("walsenders delay the shutdown", "error", err)

@@ -50,7 +50,7 @@ func New(ctx context.Context, cfg config.Hooks, scope string, run executor, log 
 // PrePromote implements agent.Hooks. It fences the former primary, and then runs the operator's own check.
 func (h *Runner) PrePromote(ctx context.Context, t agent.Topology, e fsm.Epoch) error {
 	env := baseEnv(t, e)
-	if old, ok := formerPrimaryEnv(t); ok && len(h.cfg.FenceCommand) > 0 {
+	if old := formerPrimaryEnv(t); old != nil && len(h.cfg.FenceCommand) > 0 {
 		err := h.runHook(ctx, "fence_command", h.cfg.FenceCommand, append(env, old...))
 		if err != nil && (h.cfg.FenceFailure != "ignore" || ctx.Err() != nil) {
 			return err
@@ -59,13 +59,14 @@ func (h *Runner) PrePromote(ctx context.Context, t agent.Topology, e fsm.Epoch) 
 			h.log.Error("fence_command failed, promoting anyway", "error", err)
 		}
 	}
-	if len(h.cfg.PrePromote) == 0 {
-		return nil
-	}
 	return h.runHook(ctx, "pre_promote", h.cfg.PrePromote, env)
 }
 
+// runHook runs a command within the hooks' timeout. It does nothing if no command is configured.
 func (h *Runner) runHook(ctx context.Context, name string, argv, env []string) error {
+	if len(argv) == 0 {
+		return nil
+	}
 	ctx, cancel := context.WithTimeout(ctx, h.cfg.Timeout)
 	defer cancel()
 	return h.exec.RunHook(ctx, name, argv, env)
@@ -73,9 +74,6 @@ func (h *Runner) runHook(ctx context.Context, name string, argv, env []string) e
 
 // BeforeStop implements agent.Hooks.
 func (h *Runner) BeforeStop(ctx context.Context, t agent.Topology, role fsm.ServerRole) {
-	if len(h.cfg.BeforeStop) == 0 {
-		return
-	}
 	env := append(baseEnv(t, t.Group.Epoch), "MATRIARCH_ROLE="+string(role))
 	if err := h.runHook(ctx, "before_stop", h.cfg.BeforeStop, env); err != nil {
 		h.log.Error("before_stop failed, PostgreSQL is stopped anyway", "error", err)
@@ -138,39 +136,31 @@ func baseEnv(t agent.Topology, e fsm.Epoch) []string {
 		"MATRIARCH_GROUP=" + strconv.Itoa(int(t.Group.ID)), "MATRIARCH_EPOCH=" + e.String(),
 		"MATRIARCH_TIME=" + time.Now().UTC().Format(time.RFC3339),
 	}
-	for _, n := range t.Members {
-		if n.ID == t.Self {
-			env = append(env, "MATRIARCH_NODE="+n.Name, "MATRIARCH_POSTGRES="+n.Postgres)
-		}
+	if n, ok := t.Member(t.Self); ok {
+		env = append(env, "MATRIARCH_NODE="+n.Name, "MATRIARCH_POSTGRES="+n.Postgres)
 	}
 	return env
 }
 
-// formerPrimaryEnv returns the environment variables that describe the previous primary. It returns false if that
-// primary needs no fencing, because it is this node or has released its lease.
-func formerPrimaryEnv(t agent.Topology) ([]string, bool) {
-	if t.Group.Ended != nil {
-		return nil, false
-	}
+// formerPrimaryEnv returns the environment variables that describe the previous primary. It returns nil if that primary
+// needs no fencing, because it is this node or has released its lease.
+func formerPrimaryEnv(t agent.Topology) []string {
 	for i, g := range slices.Backward(t.Group.Grants) {
-		if g.Timeline == 0 && g.Epoch != t.Group.Epoch && i > 0 {
-			continue // The holder was never promoted.
+		if g.Epoch == t.Group.Epoch || g.Timeline == 0 && i > 0 {
+			continue // The holder is being promoted now, or was never promoted.
 		}
-		if g.Epoch == t.Group.Epoch {
-			continue // This is the grant that is being promoted.
+		if g.Holder == t.Self || t.Group.Ended != nil {
+			break
 		}
-		if g.Holder == t.Self {
-			return nil, false
+		epoch := "MATRIARCH_OLD_EPOCH=" + g.Epoch.String()
+		n, isMember := t.Member(g.Holder)
+		if !isMember {
+			return []string{"MATRIARCH_OLD_PRIMARY=" + string(g.Holder), epoch}
 		}
-		env := []string{"MATRIARCH_OLD_PRIMARY=" + string(g.Holder), "MATRIARCH_OLD_EPOCH=" + g.Epoch.String()}
-		for _, n := range t.Members {
-			if n.ID == g.Holder {
-				env[0] = "MATRIARCH_OLD_PRIMARY=" + n.Name
-				env = append(env, "MATRIARCH_OLD_POSTGRES="+n.Postgres, "MATRIARCH_OLD_PEER="+n.Peer,
-					"MATRIARCH_OLD_ZONE="+n.Zone)
-			}
+		return []string{
+			"MATRIARCH_OLD_PRIMARY=" + n.Name, epoch, "MATRIARCH_OLD_POSTGRES=" + n.Postgres,
+			"MATRIARCH_OLD_PEER=" + n.Peer, "MATRIARCH_OLD_ZONE=" + n.Zone,
 		}
-		return env, true
 	}
-	return nil, false
+	return nil
 }

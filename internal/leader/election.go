@@ -19,14 +19,6 @@ type election struct {
 	retryAt         map[fsm.NodeID]time.Time
 }
 
-type recruitAnswer struct {
-	group         fsm.GroupID
-	previousEpoch fsm.Epoch
-	node          fsm.NodeID
-	recruit       decide.Recruit
-	err           error
-}
-
 // recruitAll asks every member that has not answered for the next epoch, again after a refusal. It also asks members
 // that were ineligible or had lost WAL, because an operator may have repaired them.
 func (t *term) recruitAll(ctx context.Context, s *fsm.State, g fsm.Group) {
@@ -53,44 +45,41 @@ func (t *term) recruitAll(ctx context.Context, s *fsm.State, g fsm.Group) {
 			continue
 		}
 		e.inFlight[n.ID] = true
-		t.wg.Go(func() { t.recruitNode(ctx, g, n, next) })
+		t.wg.Go(func() {
+			callCtx, cancel := context.WithTimeout(ctx, recruitTimeout)
+			defer cancel()
+			recruit, err := t.cfg.Recruiter.Recruit(callCtx, n, next)
+			t.runInLoop(ctx, func() { t.onRecruitAnswer(g, n, recruit, err) })
+		})
 	}
 }
 
-func (t *term) recruitNode(ctx context.Context, g fsm.Group, n fsm.Node, next fsm.Epoch) {
-	actx, cancel := context.WithTimeout(ctx, recruitTimeout)
-	defer cancel()
-	r, err := t.cfg.Recruiter.Recruit(actx, n, next)
-	select {
-	case t.recruitAnswers <- recruitAnswer{group: g.ID, previousEpoch: g.Epoch, node: n.ID, recruit: r, err: err}:
-	case <-ctx.Done():
-	}
-}
-
-func (t *term) onRecruitAnswer(a recruitAnswer) {
-	e := t.elections[a.group]
-	if e == nil || e.previousEpoch != a.previousEpoch {
+// onRecruitAnswer records a member's answer, unless the election has ended. g is the group as it was when the member
+// was asked.
+func (t *term) onRecruitAnswer(g fsm.Group, n fsm.Node, recruit decide.Recruit, err error) {
+	e := t.elections[g.ID]
+	if e == nil || e.previousEpoch != g.Epoch {
 		return
 	}
-	delete(e.inFlight, a.node)
-	name := t.leadership.State().Name(a.node)
-	if a.err != nil {
-		if e.refusals[a.node] != a.err.Error() {
-			t.cfg.Log.Info("not recruited", "group", int(a.group), "node", name, "error", a.err)
+	delete(e.inFlight, n.ID)
+	if err != nil {
+		if e.refusals[n.ID] != err.Error() {
+			t.cfg.Log.Info("not recruited", "group", int(g.ID), "node", n.Name, "error", err)
 		}
-		e.refusals[a.node] = a.err.Error()
-		e.retryAt[a.node] = time.Now().Add(recruitRetryDelay)
+		e.refusals[n.ID] = err.Error()
+		delay := recruitRetryDelay
 		if time.Since(e.began) < decide.PlannedRecruit {
-			e.retryAt[a.node] = time.Now().Add(busyDecideInterval)
+			delay = busyDecideInterval
 		}
+		e.retryAt[n.ID] = time.Now().Add(delay)
 		return
 	}
-	delete(e.refusals, a.node)
-	e.retryAt[a.node] = time.Now().Add(ineligibleRetryDelay)
-	if e.recruits[a.node] == a.recruit {
+	delete(e.refusals, n.ID)
+	e.retryAt[n.ID] = time.Now().Add(ineligibleRetryDelay)
+	if e.recruits[n.ID] == recruit {
 		return
 	}
-	e.recruits[a.node] = a.recruit
-	t.cfg.Log.Info("recruited", "group", int(a.group), "node", name,
-		"timeline", int(a.recruit.Timeline), "lsn", a.recruit.LSN.String(), "lineage", a.recruit.Lineage.String())
+	e.recruits[n.ID] = recruit
+	t.cfg.Log.Info("recruited", "group", int(g.ID), "node", n.Name,
+		"timeline", int(recruit.Timeline), "lsn", recruit.LSN.String(), "lineage", recruit.Lineage.String())
 }

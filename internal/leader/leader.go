@@ -130,11 +130,9 @@ func (c *Leader) Run(ctx context.Context, lead Leadership) {
 		wg.Go(func() { c.writeScheduledRestorePoints(ctx, lead) })
 	}
 	t := &term{
-		Leader: c, leadership: lead, began: time.Now(),
-		elections: map[fsm.GroupID]*election{}, recruitAnswers: make(chan recruitAnswer),
-		operations: map[fsm.GroupID]*operationState{}, workResults: make(chan workResult),
-		probes: map[fsm.GroupID]*holderProbes{}, probeResults: make(chan probeResult),
-		pastDecisions: map[fsm.GroupID][]Decision{},
+		Leader: c, leadership: lead, began: time.Now(), results: make(chan func()),
+		elections: map[fsm.GroupID]*election{}, operations: map[fsm.GroupID]*operationState{},
+		probes: map[fsm.GroupID]*holderProbes{},
 	}
 	c.stopwatch.onTermBegin(t.began)
 	t.run(ctx)
@@ -145,16 +143,13 @@ func (c *Leader) Run(ctx context.Context, lead Leadership) {
 // term holds the state of the decision loop, which only the loop's goroutine uses.
 type term struct {
 	*Leader
-	leadership     Leadership
-	elections      map[fsm.GroupID]*election
-	recruitAnswers chan recruitAnswer
-	pastDecisions  map[fsm.GroupID][]Decision
-	operations     map[fsm.GroupID]*operationState
-	workResults    chan workResult
-	probes         map[fsm.GroupID]*holderProbes
-	probeResults   chan probeResult
-	began          time.Time
-	wg             sync.WaitGroup
+	leadership Leadership
+	elections  map[fsm.GroupID]*election
+	operations map[fsm.GroupID]*operationState
+	probes     map[fsm.GroupID]*holderProbes
+	results    chan func() // see runInLoop
+	began      time.Time
+	wg         sync.WaitGroup
 }
 
 func (t *term) run(ctx context.Context) {
@@ -165,16 +160,14 @@ func (t *term) run(ctx context.Context) {
 		if t.decideAllGroups(ctx) {
 			wait = busyDecideInterval
 		}
-		timer := time.NewTimer(wait)
-		t.handleNextEvent(ctx, timer.C)
+		t.handleNextEvent(ctx, time.After(wait))
 		// Deciding about all groups is expensive here, so events that arrive together are handled together.
 		if t.leadership.State().Large() {
-			timer.Reset(busyDecideInterval)
+			end := time.After(busyDecideInterval)
 			for more := true; more; {
-				more = t.handleNextEvent(ctx, timer.C)
+				more = t.handleNextEvent(ctx, end)
 			}
 		}
-		timer.Stop()
 	}
 }
 
@@ -186,14 +179,21 @@ func (t *term) handleNextEvent(ctx context.Context, end <-chan time.Time) bool {
 	case <-end:
 		return false
 	case <-t.wake:
-	case a := <-t.recruitAnswers:
-		t.onRecruitAnswer(a)
-	case r := <-t.workResults:
-		t.onWorkDone(r)
-	case x := <-t.probeResults:
-		t.onProbeResult(x)
+	case handle := <-t.results:
+		handle()
 	}
 	return true
+}
+
+// runInLoop lets the loop's goroutine handle the result of a call that ran outside it. It returns false if ctx ends
+// first.
+func (t *term) runInLoop(ctx context.Context, handle func()) bool {
+	select {
+	case t.results <- handle:
+		return true
+	case <-ctx.Done():
+		return false
+	}
 }
 
 // decideAllGroups decides once about every group. It reports whether an election, an operation or a probe is under way.
@@ -224,15 +224,16 @@ func (t *term) decideAllGroups(ctx context.Context) (busy bool) {
 		}
 		t.stopwatch.setSignsOfLife(id, t.lastSignsOfLife(g))
 		d := Decision{At: time.Now(), Rule: p.Rule, Name: p.Name, Reason: p.Reason, Class: p.Class}
+		past := before[id].Past
 		if before[id].Rule != p.Rule {
-			t.pastDecisions[id] = appendDecision(t.pastDecisions[id], d)
+			past = appendDecision(past, d)
 			t.stopwatch.onDecision(id, d)
 			t.cfg.Log.Info("decided", "group", int(id), "rule", p.Rule, "name", p.Name, "reason", p.Reason)
 			if t.cfg.Decided != nil {
 				t.cfg.Decided(id, p)
 			}
 		}
-		d.Past = t.pastDecisions[id]
+		d.Past = past
 		plans[id] = d
 		t.execute(ctx, s, g, p)
 		if timed, ok := t.stopwatch.takeTiming(s, id); ok {

@@ -47,14 +47,11 @@ func (c *Leader) maintainMetadata(ctx context.Context, lead Leadership) {
 	next, tookOver := time.Now(), false
 	var changed time.Time
 	for {
-		t := time.NewTimer(time.Until(next))
 		select {
 		case <-ctx.Done():
-			t.Stop()
 			return
-		case <-t.C:
+		case <-time.After(time.Until(next)):
 		case <-c.wakeMetadata:
-			t.Stop()
 			c.prewriteNewPrimary(ctx, lead)
 			if slices.Equal(primaryFingerprint(lead.State(), seen), seen) {
 				continue

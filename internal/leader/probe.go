@@ -35,14 +35,6 @@ type timedProbe struct {
 	at time.Time
 }
 
-type probeResult struct {
-	group fsm.GroupID
-	epoch fsm.Epoch
-	node  fsm.NodeID
-	probe decide.Probe
-	err   error
-}
-
 // freeProbeSlots returns how many more groups may be probed now.
 func (t *term) freeProbeSlots() int {
 	room := maxProbedGroups
@@ -80,30 +72,23 @@ func (t *term) probeHolder(ctx context.Context, s *fsm.State, g fsm.Group, witne
 	pr.startedAt = time.Now()
 	holder := s.Nodes[g.Lease.Holder]
 	for _, id := range witnesses {
-		n := s.Nodes[id]
 		pr.inFlight++
 		t.wg.Go(func() {
 			pctx, cancel := context.WithTimeout(ctx, probeTimeout)
 			defer cancel()
-			p, err := t.cfg.Recruiter.Probe(pctx, n, holder)
-			select {
-			case t.probeResults <- probeResult{g.ID, g.Epoch, n.ID, p, err}:
-			case <-ctx.Done():
-			}
+			p, err := t.cfg.Recruiter.Probe(pctx, s.Nodes[id], holder)
+			t.runInLoop(ctx, func() { pr.record(id, p, err) })
 		})
 	}
 }
 
-func (t *term) onProbeResult(x probeResult) {
-	pr := t.probes[x.group]
-	if pr == nil || pr.epoch != x.epoch {
-		return
-	}
-	pr.inFlight--
-	if x.err == nil {
-		pr.answers[x.node] = timedProbe{x.probe, time.Now()}
-		if !x.probe.Dead {
-			pr.lastReached = time.Now()
+// record stores the result of one probe. Once the group has another epoch, nothing reads p any more.
+func (p *holderProbes) record(witness fsm.NodeID, probe decide.Probe, err error) {
+	p.inFlight--
+	if err == nil {
+		p.answers[witness] = timedProbe{probe, time.Now()}
+		if !probe.Dead {
+			p.lastReached = time.Now()
 		}
 	}
 }

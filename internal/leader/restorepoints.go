@@ -10,6 +10,7 @@ import (
 	"matriarch/citus"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/poll"
 )
 
 // maxClockSkew is how far the clocks of hosts may differ.
@@ -21,14 +22,7 @@ func (c *Leader) writeScheduledRestorePoints(ctx context.Context, lead Leadershi
 	defer c.restorePointError.Store(nil)
 	began := time.Now()
 	var last time.Time
-	tick := time.NewTicker(decideInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	for poll.Sleep(ctx, decideInterval) {
 		s, now := lead.State(), time.Now()
 		every := s.Cluster.Settings.Backups.Points
 		if every == 0 || s.Cluster.Settings.Backups.Tool == "" {
@@ -69,7 +63,11 @@ func WritePoint(ctx context.Context, lead Leadership, pool *citus.Pool, p fsm.Po
 	defer cancel()
 	go func() { // A failover needs the pool, so it cancels the restore point.
 		defer cancel()
-		waitForPrimaryChange(ctx, lead, epochs)
+		for poll.Sleep(ctx, busyDecideInterval) {
+			if now, err := stableEpochs(lead.State()); err != nil || !maps.Equal(now, epochs) {
+				return
+			}
+		}
 	}()
 	if err := createRestorePoint(ctx, s, lead.Term(), pool, p); err != nil {
 		return p, err
@@ -112,20 +110,4 @@ func stableEpochs(s *fsm.State) (map[fsm.GroupID]fsm.Epoch, error) {
 		epochs[id] = g.Epoch
 	}
 	return epochs, nil
-}
-
-// waitForPrimaryChange returns when a group loses its primary, or ctx ends.
-func waitForPrimaryChange(ctx context.Context, lead Leadership, epochs map[fsm.GroupID]fsm.Epoch) {
-	tick := time.NewTicker(busyDecideInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
-		if now, err := stableEpochs(lead.State()); err != nil || !maps.Equal(now, epochs) {
-			return
-		}
-	}
 }

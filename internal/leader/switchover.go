@@ -1,6 +1,7 @@
 package leader
 
 import (
+	"cmp"
 	"context"
 	"strings"
 	"time"
@@ -41,18 +42,19 @@ const (
 
 // operationState is what the leader knows about a running switchover or restart.
 type operationState struct {
-	op, phase         string
-	phaseBegan        time.Time // phaseBegan is when this leader first saw the phase.
-	busy              bool
-	ready             bool
-	refusal           string
-	candidate         fsm.NodeID
-	steps             []fsm.Step // steps are the finished phases that have not been proposed yet.
-	proposedPhase     string     // proposedPhase is the last phase whose duration was proposed.
-	pause             Pause
-	pausedAt          time.Time
-	pauseDuration     time.Duration // pauseDuration is set when the pause ends.
-	endedTransactions []string
+	// Work is what the rules see. Elapsed is not set here, and Paused only once the pause has ended.
+	decide.Work
+	op            string
+	phaseBegan    time.Time  // when this leader first saw the phase
+	steps         []fsm.Step // the finished phases that have not been proposed yet
+	proposedPhase string     // the last phase whose duration was proposed
+	pause         Pause
+	pausedAt      time.Time
+}
+
+// finishStep adds the current phase and its duration to the steps.
+func (w *operationState) finishStep() {
+	w.steps = append(w.steps, fsm.Step{Phase: w.Phase, Took: time.Since(w.phaseBegan).Milliseconds()})
 }
 
 // workResult is the result of the work of one phase.
@@ -77,14 +79,14 @@ func (t *term) trackOperation(g fsm.Group) *operationState {
 		return nil
 	}
 	if w == nil {
-		w = &operationState{op: g.Op.ID, phase: g.Op.Phase, phaseBegan: time.Now()}
+		w = &operationState{Work: decide.Work{Phase: g.Op.Phase}, op: g.Op.ID, phaseBegan: time.Now()}
 		t.operations[g.ID] = w
 	}
-	if w.phase != g.Op.Phase {
-		if w.proposedPhase != w.phase {
-			w.steps = append(w.steps, fsm.Step{Phase: w.phase, Took: time.Since(w.phaseBegan).Milliseconds()})
+	if w.Phase != g.Op.Phase {
+		if w.proposedPhase != w.Phase {
+			w.finishStep()
 		}
-		w.phase, w.phaseBegan, w.busy, w.ready, w.refusal = g.Op.Phase, time.Now(), false, false, ""
+		w.Phase, w.phaseBegan, w.Busy, w.Ready, w.Refusal = g.Op.Phase, time.Now(), false, false, ""
 	}
 	if w.pause != nil && (isPauseLost(w.pause) || time.Since(w.pausedAt) > maxPause) {
 		t.cfg.Log.Warn("the pause ended before the operation: clients may see errors",
@@ -109,7 +111,7 @@ func (t *term) cancelPause(w *operationState) {
 		return
 	}
 	p := w.pause
-	w.pause, w.pauseDuration = nil, time.Since(w.pausedAt)
+	w.pause, w.Paused = nil, time.Since(w.pausedAt)
 	t.wg.Go(p.Cancel)
 }
 
@@ -117,10 +119,8 @@ func (w *operationState) progress() decide.Work {
 	if w == nil {
 		return decide.Work{}
 	}
-	v := decide.Work{
-		Phase: w.phase, Elapsed: time.Since(w.phaseBegan), Busy: w.busy, Ready: w.ready,
-		Refusal: w.refusal, Candidate: w.candidate, Paused: w.pauseDuration, Ended: w.endedTransactions,
-	}
+	v := w.Work
+	v.Elapsed = time.Since(w.phaseBegan)
 	if w.pause != nil {
 		v.Paused = time.Since(w.pausedAt)
 	}
@@ -130,7 +130,7 @@ func (w *operationState) progress() decide.Work {
 // startPhase starts the work of a phase outside the loop.
 func (t *term) startPhase(ctx context.Context, s *fsm.State, g fsm.Group, phase string) {
 	w := t.operations[g.ID]
-	if w == nil || w.busy {
+	if w == nil || w.Busy {
 		return
 	}
 	pl, term, p := t.cfg.Planner, t.leadership.Term(), w.pause
@@ -140,7 +140,7 @@ func (t *term) startPhase(ctx context.Context, s *fsm.State, g fsm.Group, phase 
 		t.onWorkDone(end)
 		return
 	}
-	w.busy = true
+	w.Busy = true
 	t.wg.Go(func() {
 		wctx, cancel := context.WithTimeout(ctx, phaseTimeout+g.Op.WaitMoves)
 		defer cancel()
@@ -156,40 +156,34 @@ func (t *term) startPhase(ctx context.Context, s *fsm.State, g fsm.Group, phase 
 				cancel()
 			}
 		}
-		select {
-		case t.workResults <- end:
-		case <-ctx.Done():
-			if end.pause != nil {
-				end.pause.Cancel()
-			}
+		if !t.runInLoop(ctx, func() { t.onWorkDone(end) }) && end.pause != nil {
+			end.pause.Cancel()
 		}
 	})
 }
 
 func (t *term) onWorkDone(r workResult) {
 	w := t.operations[r.group]
-	if w == nil || w.op != r.op || w.phase != r.phase {
+	if w == nil || w.op != r.op || w.Phase != r.phase {
 		if r.pause != nil { // The operation has ended in the meantime.
 			t.wg.Go(r.pause.Cancel)
 		}
 		return
 	}
-	w.busy, w.ready = false, r.err == nil
+	w.Busy, w.Ready = false, r.err == nil
 	if r.err != nil {
-		w.refusal = strings.Join(strings.Fields(r.err.Error()), " ") // Errors of libraries can have several lines.
+		w.Refusal = strings.Join(strings.Fields(r.err.Error()), " ") // Errors of libraries can have several lines.
 	}
 	nudge(t.wake)
-	if r.candidate != "" {
-		w.candidate = r.candidate
-	}
+	w.Candidate = cmp.Or(r.candidate, w.Candidate)
 	if r.pause != nil {
 		w.pause, w.pausedAt = r.pause, time.Now()
 		for _, b := range r.pause.Ended() {
-			w.endedTransactions = append(w.endedTransactions, b.String())
+			w.Ended = append(w.Ended, b.String())
 		}
 	}
 	if r.phase == fsm.Resume && w.pause != nil {
-		w.pauseDuration, w.pause = time.Since(w.pausedAt), nil
+		w.Paused, w.pause = time.Since(w.pausedAt), nil
 		nudge(t.wakeMetadata)
 	}
 }
@@ -198,9 +192,9 @@ func (t *term) onWorkDone(r workResult) {
 func (t *term) proposeNextPhase(ctx context.Context, g fsm.Group, a decide.MoveOperation) {
 	m := fsm.OperationMove{Group: g.ID, ID: a.ID, From: a.From, To: a.To, Node: a.Node, Text: a.Text}
 	if w := t.operations[g.ID]; w != nil && w.op == a.ID {
-		m.Steps = append(w.steps, fsm.Step{Phase: w.phase, Took: time.Since(w.phaseBegan).Milliseconds()})
-		m.PausedMS = w.pauseDuration.Milliseconds()
-		w.steps, w.proposedPhase = nil, w.phase
+		w.finishStep()
+		m.Steps, m.PausedMS = w.steps, w.Paused.Milliseconds()
+		w.steps, w.proposedPhase = nil, w.Phase
 	}
 	t.commit(ctx, m)
 }

@@ -296,7 +296,7 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 			Executable: exe, Args: []string{"sentinel", "--socket", cfg.Socket},
 			LogFile: filepath.Join(n.Config.StateDir, "sentinel.log"), Socket: cfg.Socket,
 		},
-		DataDir: n.pg.Host.DataDir, Account: n.pg.Host.Account, Log: n.Log,
+		DataDir: n.pg.Host.DataDir, Account: n.pg.Host.Account,
 		Watchdog: fence.WatchdogRequest{Mode: fence.WatchdogMode(cfg.Watchdog), Device: cfg.WatchdogDevice},
 	}, n.pg)
 	if err != nil {

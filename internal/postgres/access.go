@@ -8,6 +8,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/poll"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/fence"
 )
@@ -21,7 +22,6 @@ const (
 // AccessKeeper checks and repairs the agent's access to PostgreSQL. No decision waits for it.
 type AccessKeeper struct {
 	server
-	sentinel  *Sentinel
 	conf      *Configurator
 	superuser string
 	problem   atomic.Pointer[fsm.Condition] // the result of the last check
@@ -30,7 +30,7 @@ type AccessKeeper struct {
 // Run checks the access periodically until ctx ends.
 func (k *AccessKeeper) Run(ctx context.Context) error {
 	lastLogged := ""
-	for sleep(ctx, accessCheckInterval) {
+	for poll.Sleep(ctx, accessCheckInterval) {
 		problem, err := k.checkAndRepair(ctx)
 		k.problem.Store(&problem)
 		reason := problem.String()

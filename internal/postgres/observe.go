@@ -16,13 +16,12 @@ import (
 // Observer implements agent.Observer.
 type Observer struct {
 	server
-	sentinel *Sentinel
-	archive  Archive
-	conf     *Configurator
-	slots    *SlotManager
-	access   *AccessKeeper
-	stall    stallDetector
-	walEnd   atomic.Pointer[cachedWALEnd]
+	archive Archive
+	conf    *Configurator
+	slots   *SlotManager
+	access  *AccessKeeper
+	stall   stallDetector
+	walEnd  atomic.Pointer[cachedWALEnd]
 }
 
 // Local implements agent.Observer.
@@ -190,10 +189,11 @@ func (ob *Observer) SummarizeWAL(ctx context.Context) (decide.WALSummary, error)
 		return decide.WALSummary{}, err
 	}
 	_, isRunning := ob.pg.Host.Postmaster.Running()
+	isStandby := ob.pg.Host.HasStandbySignal()
 	s := decide.WALSummary{
 		SystemID: wal.SystemID, Timeline: wal.History.At(wal.End), End: wal.End, LastCommit: wal.LastCommit,
 		Extent: wal.Extent, IsOlderCopy: local.IsOlderCopy,
-		IsWritable: isRunning && !ob.pg.Host.HasStandbySignal(), IsStandby: ob.pg.Host.HasStandbySignal(),
+		IsWritable: isRunning && !isStandby, IsStandby: isStandby,
 	}
 	s.Lineage = local.LineageOf(s.Timeline)
 	for _, e := range wal.History.Entries {

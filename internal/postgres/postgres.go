@@ -56,19 +56,19 @@ type Adapters struct {
 
 // New returns the adapters for a server.
 func New(cfg Config) Adapters {
-	s := server{cfg.Instance, cfg.LinkSecurity, cfg.Log}
-	slots := &SlotManager{server: s}
+	s := server{cfg.Instance, cfg.Sentinel, cfg.LinkSecurity, cfg.Log}
+	slots := &SlotManager{server: s, creating: map[string]bool{}}
 	conf := &Configurator{server: s, slots: slots}
 	slots.conf = conf
-	access := &AccessKeeper{server: s, sentinel: cfg.Sentinel, conf: conf, superuser: s.pg.Host.Superuser}
+	access := &AccessKeeper{server: s, conf: conf, superuser: s.pg.Host.Superuser}
 	return Adapters{
 		Configurator: conf, Slots: slots, Access: access, Replayer: &Replayer{s}, Promoter: &Promoter{s, slots},
 		Observer: &Observer{
-			server: s, sentinel: cfg.Sentinel, archive: cfg.Archive, conf: conf, slots: slots, access: access,
+			server: s, archive: cfg.Archive, conf: conf, slots: slots, access: access,
 			stall: stallDetector{server: s},
 		},
 		Rebuilder: &Rebuilder{
-			server: s, sentinel: cfg.Sentinel, conf: conf, self: cfg.Self, state: cfg.State, openBackup: cfg.OpenBackup,
+			server: s, conf: conf, self: cfg.Self, state: cfg.State, openBackup: cfg.OpenBackup,
 		},
 	}
 }
@@ -76,6 +76,7 @@ func New(cfg Config) Adapters {
 // server is the local PostgreSQL, which every adapter works on.
 type server struct {
 	pg           *pgmanager.Instance
+	sentinel     *Sentinel
 	linkSecurity func() fsm.LinkSecurity
 	log          *slog.Logger
 }
@@ -104,14 +105,4 @@ func splitAddress(address string) (host string, port int, err error) {
 		return "", 0, fmt.Errorf("address %q of PostgreSQL: %w", address, err)
 	}
 	return host, port, nil
-}
-
-// sleep waits for d. It returns false if ctx ends first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
-	}
 }

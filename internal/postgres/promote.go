@@ -11,6 +11,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
+	"matriarch/internal/poll"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgconf"
 )
@@ -31,8 +32,6 @@ func (p *Promoter) PreparePromotion(ctx context.Context, t agent.Topology) error
 
 // AwaitPromotion implements agent.Promoter.
 func (p *Promoter) AwaitPromotion(ctx context.Context) (tl, parent fsm.Timeline, fork fsm.LSN, err error) {
-	tick := time.NewTicker(2 * time.Millisecond)
-	defer tick.Stop()
 	for {
 		p.pg.Server.AwaitPromotion(ctx, 100*time.Millisecond)
 		o := p.pg.Monitor.Observe(ctx)
@@ -45,10 +44,8 @@ func (p *Promoter) AwaitPromotion(ctx context.Context) (tl, parent fsm.Timeline,
 		if !o.Running {
 			return 0, 0, 0, errors.New("PostgreSQL ended during the promotion: see its log")
 		}
-		select {
-		case <-ctx.Done():
+		if !poll.Sleep(ctx, 2*time.Millisecond) {
 			return 0, 0, 0, fmt.Errorf("promotion still replays, at %s: %w", o.ReplayLSN, ctx.Err())
-		case <-tick.C:
 		}
 	}
 }
@@ -92,7 +89,7 @@ func (p *Promoter) PassSyncBarrier(ctx context.Context, t agent.Topology, c deci
 		if target != 0 && countFlushed(c.Sync.S, t.Group.Epoch, o, target) >= c.Sync.K {
 			return nil
 		}
-		if !sleep(ctx, pollInterval) {
+		if !poll.Sleep(ctx, pollInterval) {
 			return ctx.Err()
 		}
 	}

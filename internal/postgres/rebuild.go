@@ -27,7 +27,6 @@ var errServerExited = errors.New("PostgreSQL ended: see its log")
 // Rebuilder implements agent.Rebuilder. Only one clone or rewind runs at a time.
 type Rebuilder struct {
 	server
-	sentinel   *Sentinel
 	conf       *Configurator
 	self       fsm.NodeID
 	state      func() *fsm.State

@@ -8,6 +8,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/agent"
+	"matriarch/internal/poll"
 	"matriarch/pgmanager"
 )
 
@@ -43,7 +44,7 @@ func (r *Replayer) FindWALEnd(ctx context.Context) (agent.WALEnd, error) {
 				return r.addExtent(o, agent.WALEnd{Timeline: o.Timeline, LSN: o.ReplayLSN})
 			}
 		}
-		if !sleep(ctx, pollInterval) {
+		if !poll.Sleep(ctx, pollInterval) {
 			return agent.WALEnd{}, fmt.Errorf("its walreceiver does not end: %w", ctx.Err())
 		}
 	}

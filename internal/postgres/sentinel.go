@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net"
 	"sync"
 	"time"
@@ -25,7 +24,6 @@ type SentinelConfig struct {
 	Account account.Account // the account that PostgreSQL runs as
 	// Watchdog is sent to the sentinel on every new connection.
 	Watchdog fence.WatchdogRequest
-	Log      *slog.Logger
 }
 
 // Sentinel is the agent's connection to the parent of PostgreSQL.
@@ -87,25 +85,18 @@ func (s *Sentinel) dial(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	st, err := s.configureWatchdog(ctx, c)
-	if err != nil {
-		_ = c.Close()
-		return err
+	st := c.Greeting()
+	if s.cfg.Watchdog.Mode != "" {
+		if st, err = c.Watchdog(ctx, s.cfg.Watchdog); err != nil {
+			_ = c.Close()
+			return err
+		}
 	}
 	s.mu.Lock()
 	s.client, s.last = c, st
 	s.mu.Unlock()
 	go s.forwardEvents(c)
 	return nil
-}
-
-// configureWatchdog sends the watchdog setting, if there is one, and returns the sentinel's status.
-func (s *Sentinel) configureWatchdog(ctx context.Context, c *fence.Client) (fence.Status, error) {
-	w := s.cfg.Watchdog
-	if w.Mode == "" {
-		return c.Greeting(), nil
-	}
-	return c.Watchdog(ctx, w)
 }
 
 func (s *Sentinel) forwardEvents(c *fence.Client) {
@@ -133,11 +124,7 @@ func (s *Sentinel) Close() error { return s.conn().Close() }
 func (s *Sentinel) Shutdown(ctx context.Context) error { return s.conn().Shutdown(ctx) }
 
 // Instance implements agent.Sentinel.
-func (s *Sentinel) Instance() string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.last.Instance
-}
+func (s *Sentinel) Instance() string { return s.Status().Instance }
 
 // Status returns the sentinel's last answer.
 func (s *Sentinel) Status() fence.Status {
@@ -154,10 +141,9 @@ func (s *Sentinel) Events() <-chan struct{} { return s.events }
 
 // RememberedDeadline implements agent.Sentinel.
 func (s *Sentinel) RememberedDeadline() (fsm.Epoch, lease.Stamp, bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	d := s.last.Deadline
-	if d == nil || d.Instance != s.last.Instance {
+	st := s.Status()
+	d := st.Deadline
+	if d == nil || d.Instance != st.Instance {
 		return fsm.Epoch{}, lease.Stamp{}, false
 	}
 	return fsm.Epoch(d.Epoch), lease.Stamp{Raw: d.Raw, Boot: d.Boot}, true

@@ -232,9 +232,6 @@ func (m *SlotManager) createLogicalSlot(ctx context.Context, s decide.SlotStep) 
 	if m.creating[s.Slot.Name] {
 		return
 	}
-	if m.creating == nil {
-		m.creating = map[string]bool{}
-	}
 	m.creating[s.Slot.Name] = true
 	go func() {
 		if err := m.pg.Slots.Create(ctx, s.Slot); err == nil {
