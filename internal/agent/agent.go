@@ -24,6 +24,8 @@ type Config struct {
 	Self     fsm.NodeID
 	Control  Control
 	Sentinel Sentinel
+	Peers    Peers
+	Hooks    Hooks
 	Clock    lease.Clock
 	Log      *slog.Logger
 
@@ -46,9 +48,7 @@ type Config struct {
 	CheckDisks func() []fsm.Disk
 
 	// The remaining fields are optional. None of the functions may block.
-	Hooks       Hooks
-	Peers       Peers // Without Peers there is no failsafe.
-	AfterReload bool  // The agent was restarted to read its configuration again.
+	AfterReload bool // The agent was restarted to read its configuration again.
 	// OnDecision is called with every decision whose rule differs from the previous one.
 	OnDecision func(decide.Plan)
 	// OnRound is called in every round of the loop, which is at least every two seconds unless the loop hangs.
@@ -96,9 +96,6 @@ type Agent struct {
 
 // New returns an agent, which Run starts.
 func New(cfg Config) *Agent {
-	if cfg.Hooks == nil {
-		cfg.Hooks = noHooks{}
-	}
 	e := &env{
 		self: cfg.Self, log: cfg.Log, clock: cfg.Clock, wakeLoop: newSignal(), reportChanged: newSignal(),
 		control:  &controlPlane{Control: cfg.Control, self: cfg.Self, entryApplied: newSignal()},

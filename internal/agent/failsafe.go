@@ -2,7 +2,6 @@ package agent
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"slices"
 	"strings"
@@ -106,11 +105,7 @@ func (k *failsafeKeeper) requestPledges(
 			continue
 		}
 		wg.Go(func() {
-			err := errors.New("cannot be asked")
-			if k.peers != nil {
-				err = k.peers.RequestPledge(ctx, n, r)
-			}
-			if err != nil {
+			if err := k.peers.RequestPledge(ctx, n, r); err != nil {
 				mu.Lock()
 				defer mu.Unlock()
 				refusals[n.ID] = err.Error()

@@ -2,12 +2,18 @@ package agent
 
 import (
 	"errors"
+	"fmt"
 	"maps"
+	"math/rand/v2"
 	"testing"
 	"time"
 
+	"pgregory.net/rapid"
+
+	"matriarch/consensus/lease"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/test/harness/turn"
 )
 
 // enableFailsafe turns failsafe mode on for the fixture's group.
@@ -119,4 +125,612 @@ func TestMembersBecomeEligibleOnlyUnderLeaderRenewedLease(t *testing.T) {
 				b.callTimes["stop"], asked)
 		}
 	})
+}
+
+// This file models the protocol of docs/adr/0027-failsafe.md. The model has a group of three, a fourth node that joins,
+// an intermittent Raft leader, drifting clocks, lost and late messages, and agents that restart with an older state.
+// The leader grants a free lease to a random node, without an election. The parts under test are the real ones:
+// fsm.Apply, lease.Lessor, leaseTracker, pledgeGuard, decide.Hold and decide.MayPledge.
+
+// At no time may two servers accept writes.
+func TestFailsafeModel(t *testing.T) {
+	runs, upheld, successions := 0, 0, 0
+	turn.Property(t, func(t *rapid.T) {
+		m := newProtocol(rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 3)))
+		for range rapid.IntRange(300, 1500).Draw(t, "steps") {
+			m.step()
+			if open := m.writers(); len(open) > 1 {
+				t.Fatalf("at %s %v may write at once", m.now, open)
+			}
+		}
+		runs, upheld, successions = runs+1, upheld+m.extensions, successions+m.promotions
+	})
+	if 5*upheld < runs || successions < runs {
+		t.Errorf("%d times upheld, %d promotions in %d runs: the model shows nothing", upheld, successions, runs)
+	}
+}
+
+// Each rule has a schedule that produces two writers without the rule, and none with all rules.
+func TestFailsafeModelNeedsEveryRule(t *testing.T) {
+	for _, tc := range []struct {
+		name     string
+		schedule func(*protocol)
+		breaks   func(*protocol)
+	}{
+		{
+			"anybody may be granted the lease", (*protocol).newcomerUnknown,
+			func(m *protocol) { m.grantIneligible = true },
+		},
+		{
+			"a pledge does not prevent a promotion", (*protocol).holderCutOff,
+			func(m *protocol) { m.ignorePledges = true },
+		},
+		{
+			"a pledge is forgotten at a restart", (*protocol).membersRestart,
+			func(m *protocol) { m.forgetPledges = true },
+		},
+		{
+			"a restarted agent asks those it knows", (*protocol).holderRestarts,
+			func(m *protocol) { m.askUnconfirmed = true },
+		},
+		{
+			"members become eligible while pledges are in force", (*protocol).newcomerMeanwhile,
+			func(m *protocol) { m.makeEligibleAnytime = true },
+		},
+		{"pledges count from their arrival", (*protocol).slowAnswers, func(m *protocol) { m.countFromArrival = true }},
+		{"a pledge ends on the earlier clock", (*protocol).holderCutOff, func(m *protocol) { m.earlierClock = true }},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			for seed := range uint64(2000) {
+				if at := play(seed, tc.schedule, func(*protocol) {}); at != 0 {
+					t.Fatalf("seed %d: two writers at %s with all rules", seed, at)
+				}
+				if play(seed, tc.schedule, tc.breaks) != 0 {
+					t.Logf("seed %d", seed)
+					return
+				}
+			}
+			t.Error("never noticed")
+		})
+	}
+}
+
+// play runs a schedule after a quiet period, and returns the time at which there were two writers.
+func play(seed uint64, schedule, breaks func(*protocol)) time.Duration {
+	m := newProtocol(rand.New(rand.NewPCG(seed, 4)))
+	m.calm = true
+	m.run(3 * time.Second)
+	breaks(m)
+	schedule(m)
+	return m.run(15 * time.Second)
+}
+
+func (m *protocol) run(long time.Duration) time.Duration {
+	for end := m.now + long; m.now < end; {
+		m.step()
+		if len(m.writers()) > 1 {
+			return m.now
+		}
+	}
+	return 0
+}
+
+func (m *protocol) holder() (int, *member) {
+	for i, n := range m.nodes {
+		if n.id == m.state().Groups[0].LastHolder {
+			return i, n
+		}
+	}
+	return -1, nil
+}
+
+func (m *protocol) join() { m.apply(fsm.Join{Node: m.nodeOf(protoNodes - 1), Token: "t"}) }
+
+// holderCutOff separates the holder from the leader. The holder still reaches the members.
+func (m *protocol) holderCutOff() { _, h := m.holder(); h.reachesLeader = false }
+
+func (m *protocol) slowAnswers() { m.holderCutOff(); m.late = 0.4 }
+
+// membersRestart is holderCutOff with occasional restarts of the members' agents.
+func (m *protocol) membersRestart() {
+	m.holderCutOff()
+	for i := range 20 {
+		m.mail = append(m.mail, message{m.now + time.Duration(i)*600*time.Millisecond, func() {
+			if n := m.nodes[m.any()]; n.id != m.state().Groups[0].LastHolder {
+				m.restart(n)
+			}
+		}})
+	}
+}
+
+// newcomerUnknown lets a node join that the holder does not learn of, and that the leader prefers.
+func (m *protocol) newcomerUnknown() { m.holderCutOff(); m.join(); m.preferred = protoNodes - 1 }
+
+// holderRestarts restarts a holder that has made a new member eligible. The new agent's state is older.
+func (m *protocol) holderRestarts() {
+	before := len(m.log) - 1
+	m.join()
+	m.run(2 * time.Second)
+	m.newcomerKnown(before)
+}
+
+func (m *protocol) newcomerKnown(before int) {
+	i, h := m.holder()
+	m.holderCutOff()
+	m.preferred = protoNodes - 1
+	m.restart(h)
+	h.applied = min(h.applied, before)
+	m.cut[[2]int{min(i, m.preferred), max(i, m.preferred)}] = true
+}
+
+// newcomerMeanwhile lets a holder that receives the Raft log, but no answers to keepalives, learn of an unreachable new
+// member while pledges are in force.
+func (m *protocol) newcomerMeanwhile() {
+	i, h := m.holder()
+	h.losesKeepalives, m.preferred = true, protoNodes-1
+	m.cut[[2]int{min(i, m.preferred), max(i, m.preferred)}] = true
+	m.mail = append(m.mail, message{
+		m.now + 1500*time.Millisecond + time.Duration(m.rng.Int64N(int64(time.Second))), m.join,
+	})
+}
+
+const (
+	protoNodes = 4
+	protoTTL   = 5 * time.Second
+)
+
+// member is one node of the model.
+type member struct {
+	id              fsm.NodeID
+	raw, boot       float64 // the rates of the two clocks
+	applied         int     // the last entry in the member's copy of the state
+	generation      int     // counts the restarts of the agent
+	lease           *leaseTracker
+	pledge          *pledgeGuard
+	disk            decide.Local
+	bound           fsm.Epoch // the epoch under which the sentinel runs a primary
+	end             lease.Stamp
+	used            fsm.Epoch // newest epoch ever bound
+	reachesLeader   bool
+	losesKeepalives bool
+	asking          *pledgeRound
+}
+
+type pledgeRound struct {
+	asked lease.Stamp
+	epoch fsm.Epoch
+	of    []fsm.NodeID
+	open  map[fsm.NodeID]bool
+
+	timeout time.Duration
+}
+
+// Local implements pledgeStore.
+func (n *member) Local() (decide.Local, error) { return n.disk, nil }
+
+func (n *member) SetPledge(length time.Duration) error { n.disk.Pledge = length; return nil }
+
+type message struct {
+	at time.Duration
+	do func()
+}
+
+type protocol struct {
+	rng        *rand.Rand
+	now        time.Duration
+	nodes      []*member
+	log        []*fsm.State
+	lessor     *lease.Lessor // nil: no leader
+	leader     int           // the member whose clock the leader uses
+	mail       []message
+	cut        map[[2]int]bool
+	extensions int // how often pledges extended a lease
+	reqs       int
+
+	promotions int
+
+	calm      bool    // nothing breaks by itself
+	preferred int     // granted first, when a member; 0: drawn
+	late      float64 // how many messages take seconds
+
+	grantIneligible, ignorePledges, forgetPledges, askUnconfirmed bool
+	makeEligibleAnytime, countFromArrival, earlierClock           bool
+}
+
+func newProtocol(rng *rand.Rand) *protocol {
+	m := &protocol{rng: rng, late: 0.05, cut: map[[2]int]bool{}}
+	for i := range protoNodes {
+		n := &member{
+			id: fsm.NodeID('a' + rune(i)), raw: 1 + (rng.Float64()*2-1)*lease.Drift/1000,
+			boot: 1 + (rng.Float64()*2-1)*0.2, reachesLeader: true,
+			lease: &leaseTracker{}, pledge: newPledgeGuard(), disk: decide.Local{Lineage: map[fsm.Timeline]fsm.Epoch{}},
+		}
+		n.pledge.syncWithStore(m.clock(n), n)
+		m.nodes = append(m.nodes, n)
+	}
+	m.log = []*fsm.State{fsm.NewState()}
+	settings := fsm.DefaultSettings()
+	m.apply(fsm.Bootstrap{
+		ClusterID: "x", Incarnation: 1, Settings: settings, Node: m.nodeOf(0), Token: &fsm.Token{ID: "t", Uses: 9},
+	})
+	for i := range protoNodes - 1 {
+		if i > 0 {
+			m.apply(fsm.Join{Node: m.nodeOf(i), Token: "t"})
+		}
+	}
+	m.apply(fsm.Claim{Node: "a"})
+	m.apply(fsm.Initialised{Node: "a", SystemID: "s", Timeline: 1})
+	m.apply(fsm.GroupSet{Values: fsm.SettingValues{"mode": "off", "failsafe": "true"}})
+	m.elect(0)
+	return m
+}
+
+func (m *protocol) nodeOf(i int) fsm.Node {
+	return fsm.Node{
+		ID: m.nodes[i].id, Name: string(m.nodes[i].id), Peer: fmt.Sprint("p", i), Postgres: fmt.Sprint("q", i),
+		Protocol: fsm.Protocol,
+	}
+}
+
+func (m *protocol) clock(n *member) lease.Clock {
+	return func() lease.Stamp {
+		return lease.Stamp{
+			Raw:  time.Hour + time.Duration(float64(m.now)*n.raw),
+			Boot: time.Hour + time.Duration(float64(m.now)*n.boot),
+		}
+	}
+}
+
+func (m *protocol) read(n *member) lease.Stamp { return m.clock(n)() }
+func (m *protocol) state() *fsm.State          { return m.log[len(m.log)-1] }
+func (m *protocol) chance(p float64) bool      { return m.rng.Float64() < p }
+func (m *protocol) any() int                   { return m.rng.IntN(protoNodes) }
+
+// apply appends an entry to the Raft log. Only a leader calls it.
+func (m *protocol) apply(c fsm.Command) fsm.Result {
+	m.reqs++
+	data, err := fsm.Encode(c, fmt.Sprint("r", m.reqs), time.Unix(0, 0))
+	if err != nil {
+		panic(err)
+	}
+	s := m.state()
+	if _, grant := c.(fsm.GrantCmd); grant && m.grantIneligible {
+		free := *s
+		g := s.Groups[0]
+		g.Eligible = nil
+		free.Groups = map[fsm.GroupID]fsm.Group{0: g}
+		s = &free
+	}
+	next, res := fsm.Apply(s, uint64(len(m.log)), data)
+	m.log = append(m.log, next)
+	if m.lessor != nil {
+		m.lessor.Applied(m.read(m.nodes[m.leader]), next)
+	}
+	return res
+}
+
+func (m *protocol) elect(i int) {
+	m.leader = i
+	m.lessor = lease.NewLessor(m.read(m.nodes[i]), m.state())
+}
+
+// post delivers a message late, or loses it.
+func (m *protocol) post(do func()) {
+	if !m.calm && m.chance(0.03) {
+		return
+	}
+	wait := time.Duration(m.rng.Int64N(int64(60 * time.Millisecond)))
+	if m.chance(m.late) {
+		wait = time.Duration(m.rng.Int64N(int64(7 * time.Second)))
+	}
+	m.mail = append(m.mail, message{m.now + wait, do})
+}
+
+// step advances the time a little, and makes one random event happen.
+func (m *protocol) step() {
+	m.pass(time.Duration(m.rng.Int64N(int64(80 * time.Millisecond))))
+	for i, n := range m.nodes {
+		if m.chance(0.25) {
+			m.sendKeepalive(n)
+		}
+		if m.chance(0.25) {
+			m.requestPledges(i, n)
+		}
+		if m.chance(0.3) {
+			m.act(n)
+		}
+		if n.reachesLeader && m.lessor != nil && m.chance(0.4) && n.applied < len(m.log)-1 {
+			n.applied += 1 + m.rng.IntN(len(m.log)-1-n.applied)
+		}
+	}
+	if m.lessor != nil {
+		m.lead()
+	}
+	if !m.calm {
+		m.injectFault()
+	}
+}
+
+// pass advances the time from message to message, and lets the sentinels fence.
+func (m *protocol) pass(d time.Duration) {
+	for end := m.now + d; ; {
+		next, at := -1, end
+		for i, x := range m.mail {
+			if x.at <= at {
+				next, at = i, x.at
+			}
+		}
+		m.now = max(m.now, at)
+		for _, n := range m.nodes {
+			if !n.bound.IsZero() && !m.mayWrite(n) {
+				n.bound = fsm.Epoch{}
+			}
+		}
+		if next < 0 {
+			return
+		}
+		do := m.mail[next].do
+		m.mail = append(m.mail[:next:next], m.mail[next+1:]...)
+		do()
+	}
+}
+
+func (m *protocol) mayWrite(n *member) bool {
+	now := m.read(n)
+	return !n.bound.IsZero() && now.Raw < n.end.Raw && now.Boot < n.end.Boot
+}
+
+func (m *protocol) writers() (open []fsm.NodeID) {
+	for _, n := range m.nodes {
+		if m.mayWrite(n) {
+			open = append(open, n.id)
+		}
+	}
+	return open
+}
+
+// sendKeepalive sends a keepalive based on the member's copy of the state.
+func (m *protocol) sendKeepalive(n *member) {
+	l := m.log[n.applied].Groups[0].Lease
+	if l.Holder != n.id {
+		return
+	}
+	sent, run := m.read(n), n.generation
+	m.post(func() {
+		if m.lessor == nil || !n.reachesLeader || n.losesKeepalives {
+			return
+		}
+		m.lessor.Enter(m.read(m.nodes[m.leader]), m.state().Groups[0], l.Epoch, "i-"+string(n.id))
+		got, held := lease.Answer(m.state(), 0, n.id, "i-"+string(n.id), l.Epoch)
+		index := m.state().Index
+		m.post(func() {
+			if !held || n.generation != run {
+				return
+			}
+			if until, moved := n.lease.renew(sent, "i-"+string(n.id), lease.KeepaliveAnswer{
+				Held: true, Lease: got, Index: index,
+			}); moved {
+				m.setDeadline(n, got.Epoch, until)
+			}
+		})
+	})
+}
+
+// setDeadline gives a deadline to the member's sentinel.
+func (m *protocol) setDeadline(n *member, e fsm.Epoch, until lease.Stamp) {
+	if n.bound == e && m.mayWrite(n) {
+		n.end = lease.Stamp{Raw: max(n.end.Raw, until.Raw), Boot: max(n.end.Boot, until.Boot)}
+	}
+}
+
+// requestPledges models failsafeKeeper.extendLease.
+func (m *protocol) requestPledges(i int, n *member) {
+	s := m.log[n.applied]
+	g := s.Groups[0]
+	asked := m.read(n)
+	rule := decide.Hold(decide.HoldView{
+		Self: n.id, State: s, Instance: "i-" + string(n.id),
+		LeaseLeft: n.lease.timeLeft("i-"+string(n.id), g.Lease.Epoch, asked),
+		Sentinel:  decide.Sentinel{Connected: true, Postmaster: 1, Primary: m.mayWrite(n), Epoch: n.bound},
+		Confirmed: m.askUnconfirmed || n.lease.isConfirmed("i-"+string(n.id), g.Lease.Epoch, s.Index),
+	})
+	if !rule.Ask || n.asking != nil && m.now < n.asking.timeout {
+		return
+	}
+	q := &pledgeRound{
+		asked: asked, epoch: g.Lease.Epoch, of: membersOf(s, 0), open: map[fsm.NodeID]bool{},
+		timeout: m.now + 500*time.Millisecond + time.Duration(m.rng.Int64N(int64(3*time.Second))),
+	}
+	n.asking = q
+	for j, o := range m.nodes {
+		if _, known := s.Nodes[o.id]; !known || o == n {
+			continue
+		}
+		q.open[o.id] = true
+		m.post(func() {
+			if m.cut[[2]int{min(i, j), max(i, j)}] ||
+				!m.answerPledge(o, decide.PledgeRequest{Holder: n.id, Epoch: q.epoch, Length: protoTTL}) {
+				return
+			}
+			m.post(func() { m.answered(n, o, q) })
+		})
+	}
+	m.complete(n, q)
+}
+
+func (m *protocol) answered(n, o *member, q *pledgeRound) {
+	if n.asking == q {
+		delete(q.open, o.id)
+		m.complete(n, q)
+	}
+}
+
+func (m *protocol) complete(n *member, q *pledgeRound) {
+	if len(q.open) > 0 {
+		return
+	}
+	n.asking = nil
+	asked := q.asked
+	if m.countFromArrival {
+		asked = m.read(n)
+	}
+	instance := "i-" + string(n.id)
+	if m.askUnconfirmed && n.lease.holder != nil {
+		n.lease.confirmedEpoch = q.epoch
+	}
+	if until, moved := n.lease.extend(asked, m.read(n), instance, q.epoch, protoTTL, q.of); moved {
+		m.extensions++
+		m.setDeadline(n, q.epoch, until)
+	}
+}
+
+// answerPledge models Agent.Pledge.
+func (m *protocol) answerPledge(o *member, r decide.PledgeRequest) bool {
+	v := decide.PledgeView{
+		Self: o.id, State: m.log[o.applied], Hears: -1, Local: o.disk,
+		Sentinel: decide.Sentinel{Connected: true, Primary: m.mayWrite(o), Epoch: o.bound}, Asked: r,
+	}
+	if _, member := v.State.Nodes[o.id]; !member {
+		v.State = m.state() // A member's state always includes the member.
+	}
+	if rule, _ := decide.MayPledge(v); !rule.Give {
+		return false
+	}
+	return o.pledge.give(m.read(o), r.Length, o) == nil
+}
+
+// act models the loop of a lease holder's agent.
+func (m *protocol) act(n *member) {
+	n.pledge.syncWithStore(m.clock(n), n)
+	s := m.log[n.applied]
+	g, instance, now := s.Groups[0], "i-"+string(n.id), m.read(n)
+	e := g.Lease.Epoch
+	if g.Lease.Holder != n.id {
+		if !n.bound.IsZero() && n.bound.Less(g.Epoch) {
+			n.bound = fsm.Epoch{} // R112
+		}
+		return
+	}
+	switch last, _ := g.LastGrant(); {
+	case n.bound.IsZero() && n.used.Less(e) && n.lease.timeLeft(instance, e, now) > time.Second:
+		m.promote(n, e, now)
+	case n.bound != e:
+	case last.Timeline == 0:
+		m.propose(n, fsm.Promoted{Epoch: e, Timeline: fsm.Timeline(e.N + 1), Parent: 1})
+	case !g.Opened():
+		m.propose(n, fsm.SyncConfirm{Epoch: e})
+	case g.Failsafe || g.Eligible != nil:
+		nodes := membersOf(s, 0)
+		if len(g.Eligible) == len(nodes) {
+			return
+		}
+		if n.lease.isConfirmed(instance, e, s.Index) &&
+			(m.makeEligibleAnytime ||
+				n.lease.isRenewedByLeader(instance, e, s.Index) && n.lease.requirePledges(instance, e, nodes)) {
+			m.propose(n, fsm.EligibleSet{Epoch: e, Nodes: nodes})
+		}
+	}
+}
+
+func (m *protocol) promote(n *member, e fsm.Epoch, now lease.Stamp) {
+	if !m.ignorePledges && (!m.earlierClock || !n.pledge.isLoaded || n.pledge.pledge.Left(m.earlier(n)) > 0) {
+		if n.pledge.beginPromotion(now) != nil {
+			return
+		}
+		defer n.pledge.endPromotion()
+	}
+	n.disk.Lineage = map[fsm.Timeline]fsm.Epoch{0: e}
+	_, until, _ := n.lease.holder.Until()
+	n.bound, n.used, n.end = e, e, until
+	m.promotions++
+}
+
+// earlier returns a reading in which both clocks have the value of the faster one.
+func (m *protocol) earlier(n *member) lease.Stamp {
+	s := m.read(n)
+	fast := max(s.Raw, s.Boot)
+	return lease.Stamp{Raw: fast, Boot: fast}
+}
+
+// propose delivers a command to the node that is leader on arrival, even if the proposer has restarted.
+func (m *protocol) propose(n *member, c fsm.Command) {
+	m.post(func() {
+		if m.lessor != nil && n.reachesLeader {
+			m.apply(c)
+		}
+	})
+}
+
+// lead lets the leader expire and grant leases.
+func (m *protocol) lead() {
+	now := m.read(m.nodes[m.leader])
+	for _, x := range m.lessor.Expired(now) {
+		m.apply(x)
+	}
+	g := m.state().Groups[0]
+	if g.Held() || !m.chance(0.3) {
+		return
+	}
+	n := m.nodes[m.any()]
+	if m.preferred > 0 {
+		n = m.nodes[m.preferred]
+	}
+	if _, known := m.state().Nodes[n.id]; known {
+		m.apply(fsm.GrantCmd{Prev: g.Epoch, Holder: n.id, Instance: "i-" + string(n.id), TTL: protoTTL})
+	}
+}
+
+// injectFault causes or repairs one random fault.
+func (m *protocol) injectFault() {
+	n := m.nodes[m.any()]
+	switch dice := m.rng.IntN(1000); {
+	case dice < 4:
+		m.lessor = nil
+	case dice < 6:
+		m.holderCutOff()
+	case dice < 20 && m.lessor == nil:
+		m.elect(m.any())
+	case dice < 28:
+		n.reachesLeader = !n.reachesLeader
+	case dice < 30:
+		n.losesKeepalives = !n.losesKeepalives
+	case dice < 34:
+		for _, o := range m.nodes {
+			o.reachesLeader = m.chance(0.5)
+		}
+	case dice < 40:
+		i, j := m.any(), m.any()
+		m.cut[[2]int{min(i, j), max(i, j)}] = m.chance(0.3)
+	case dice < 55:
+		m.restart(n)
+	case dice < 60 && m.lessor != nil && len(m.state().Nodes) < protoNodes:
+		m.apply(fsm.Join{Node: m.nodeOf(protoNodes - 1), Token: "t"})
+	case dice < 62 && m.lessor != nil:
+		m.apply(fsm.GroupSet{Values: fsm.SettingValues{"failsafe": fmt.Sprint(m.chance(0.7))}})
+	case dice < 66 && !n.bound.IsZero():
+		e := n.bound
+		n.bound = fsm.Epoch{} // PostgreSQL ends
+		m.propose(n, fsm.Release{Epoch: e})
+	}
+}
+
+// restart replaces the member's agent by one with an older copy of the state and nothing in memory.
+func (m *protocol) restart(n *member) {
+	n.generation++
+	n.asking, n.lease, n.pledge = nil, &leaseTracker{}, newPledgeGuard()
+	n.applied -= m.rng.IntN(min(n.applied, 40) + 1)
+	if !n.bound.IsZero() {
+		n.lease.restore("i-"+string(n.id), n.bound, n.end)
+	}
+	if m.forgetPledges {
+		n.disk.Pledge = 0
+	}
+	n.pledge.syncWithStore(m.clock(n), n)
+}
+
+func membersOf(s *fsm.State, g fsm.GroupID) (ids []fsm.NodeID) {
+	for _, n := range s.Members(g) {
+		ids = append(ids, n.ID)
+	}
+	return ids
 }

@@ -193,10 +193,3 @@ type Hooks interface {
 	// Drain waits for the queued callbacks. Notify must not be called afterwards.
 	Drain(ctx context.Context)
 }
-
-type noHooks struct{}
-
-func (noHooks) PrePromote(context.Context, Topology, fsm.Epoch) error { return nil }
-func (noHooks) BeforeStop(context.Context, Topology, fsm.ServerRole)  {}
-func (noHooks) Notify(Topology, string, fsm.ServerRole, fsm.Epoch)    {}
-func (noHooks) Drain(context.Context)                                 {}

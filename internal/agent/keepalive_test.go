@@ -59,7 +59,7 @@ func TestChangesDoNotStarveKeepalives(t *testing.T) {
 	withAgent(t, "a", asPrimary, func(b *fixture) {
 		for range 100 {
 			time.Sleep(100 * time.Millisecond)
-			b.update(func() { b.obs.SetAsideCount++ })
+			b.update(func() { b.obs.SetAsidePaths = append(b.obs.SetAsidePaths, "old") })
 		}
 		if n := b.count("keepalive"); n < 18 || n > 60 {
 			b.t.Errorf("%d keepalives in 10 s of changes", n)

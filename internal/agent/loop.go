@@ -25,14 +25,12 @@ const (
 
 // Snapshot is the loop's latest decision, with the facts that it was based on.
 type Snapshot struct {
-	At            time.Time
-	View          decide.View
-	Plan          decide.Plan
-	Report        fsm.Report
-	SetAsidePaths []string
-	Slots         []decide.ObservedSlot
-	Replay        Replay
-	Decisions     []Decision // oldest first
+	At        time.Time
+	View      decide.View
+	Plan      decide.Plan
+	Report    fsm.Report
+	Observed  Observation
+	Decisions []Decision // oldest first
 }
 
 // Decision records that another rule began to apply.
@@ -93,10 +91,7 @@ func nextRoundIn(v decide.View, plan decide.Plan) time.Duration {
 
 // publish stores the decision as the new Snapshot, logs a change of rule, and notifies the hooks and the keepalives.
 func (a *Agent) publish(v decide.View, p decide.Plan) {
-	snap := &Snapshot{
-		At: time.Now(), View: v, Plan: p, Report: a.report(v, p),
-		SetAsidePaths: a.observed.SetAsidePaths, Slots: a.observed.Slots, Replay: a.observed.Replay,
-	}
+	snap := &Snapshot{At: time.Now(), View: v, Plan: p, Report: a.report(v, p), Observed: a.observed}
 	old := a.snapshot.Load()
 	if old != nil {
 		snap.Decisions = old.Decisions

@@ -29,9 +29,7 @@ type Observation struct {
 	LowersLimits   bool     // see fsm.Report.LowersLimits
 	SyncResets     uint64   // how often an ALTER SYSTEM SET synchronous_standby_names was undone; 0 if unknown
 
-	// The old data directories and WAL that were kept instead of being deleted.
-	SetAsideCount int
-	SetAsidePaths []string
+	SetAsidePaths []string // the old data directories and WAL that were kept instead of being deleted
 }
 
 // Replay describes how current a standby's data is.
@@ -102,7 +100,7 @@ func (a *Agent) observe(ctx context.Context) decide.View {
 	case v.Sentinel.Postmaster != 0 || v.Local.Unmanaged:
 		a.observeServer(ctx, s, v.Sentinel.Primary || g.Lease.Holder == a.self)
 	default:
-		a.observed = Observation{SetAsideCount: old.SetAsideCount, SetAsidePaths: old.SetAsidePaths}
+		a.observed = Observation{SetAsidePaths: old.SetAsidePaths}
 		a.observed.Conditions.Add(old.Conditions.Find(fsm.AsideLimitReached))
 	}
 	v.RolesEnsuredEpoch = a.promoter.provisionedEpoch(s.Cluster.Settings.Databases)

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"sync"
 	"time"
 
@@ -14,7 +15,7 @@ type presenceTracker struct {
 	mu         sync.Mutex
 	since      time.Time // when tracking began; no member counts as missing before
 	lastAnswer time.Time
-	seen       map[fsm.NodeID]time.Time
+	seen       map[fsm.NodeID]time.Time // It is cleared whenever since changes.
 }
 
 // update records the members that the leader sees now. An empty list means that the leader does not report them.
@@ -35,13 +36,6 @@ func (p *presenceTracker) update(present []fsm.NodeID) {
 	}
 }
 
-func (p *presenceTracker) lastSeenLocked(id fsm.NodeID) time.Time {
-	if at := p.seen[id]; at.After(p.since) {
-		return at
-	}
-	return p.since
-}
-
 // missing returns for how long each missing member has not been seen. One answer without a member is not enough,
 // because a new leader has not yet had a keepalive from every node.
 func (p *presenceTracker) missing(members []fsm.Node) map[fsm.NodeID]time.Duration {
@@ -52,7 +46,7 @@ func (p *presenceTracker) missing(members []fsm.Node) map[fsm.NodeID]time.Durati
 	}
 	missing := map[fsm.NodeID]time.Duration{}
 	for _, n := range members {
-		if seen := p.lastSeenLocked(n.ID); p.lastAnswer.Sub(seen) > decide.AliveWithin {
+		if seen := cmp.Or(p.seen[n.ID], p.since); p.lastAnswer.Sub(seen) > decide.AliveWithin {
 			missing[n.ID] = time.Since(seen)
 		}
 	}
@@ -67,7 +61,7 @@ func (p *presenceTracker) absent(members []fsm.Node, slotTTL time.Duration) (ids
 		return nil
 	}
 	for _, n := range members {
-		if time.Since(p.lastSeenLocked(n.ID)) >= slotTTL {
+		if time.Since(cmp.Or(p.seen[n.ID], p.since)) >= slotTTL {
 			ids = append(ids, n.ID)
 		}
 	}

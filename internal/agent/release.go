@@ -45,23 +45,24 @@ func (r *releaser) release(ctx context.Context, group fsm.GroupID, e fsm.Epoch, 
 		return err
 	}
 	cmd := fsm.Release{Group: group, Epoch: e, Reason: cmp.Or(reason, "its PostgreSQL has ended")}
-	if tl, last, ok, err := r.findCleanShutdown(ctx, e); err != nil {
+	if err := r.addCleanShutdown(ctx, &cmd); err != nil {
 		r.log.Warn("could not read PostgreSQL's shutdown state: the election continues without it", "error", err)
-	} else if ok {
-		cmd.Timeline, cmd.LSN = tl, last
 	}
 	_, err := r.control.propose(ctx, cmd)
 	return wrap("give the lease back", err)
 }
 
-// findCleanShutdown returns the position of the shutdown checkpoint, if it is on a timeline that the epoch created.
-func (r *releaser) findCleanShutdown(ctx context.Context, e fsm.Epoch) (fsm.Timeline, fsm.LSN, bool, error) {
+// addCleanShutdown adds the position of the shutdown checkpoint to cmd, if it is on a timeline that the epoch created.
+func (r *releaser) addCleanShutdown(ctx context.Context, cmd *fsm.Release) error {
 	local, err := r.store.Local()
 	if err != nil || !local.HasData || local.Unfinished != "" || local.Unmanaged {
-		return 0, 0, false, err
+		return err
 	}
 	tl, last, ok, err := r.pg.ReadShutdownState(ctx)
-	return tl, last, ok && local.LineageOf(tl) == e, err
+	if err == nil && ok && local.LineageOf(tl) == cmd.Epoch {
+		cmd.Timeline, cmd.LSN = tl, last
+	}
+	return err
 }
 
 // decline releases a lease under which the server was not promoted, so that another node can try. The sentinel refuses

@@ -19,7 +19,7 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 		Timeline: v.PG.Timeline, Receive: o.ReceiveLSN, Replay: v.PG.LSN, Flushed: o.Flushed, Archived: o.Archived,
 		PGVersion: o.Version, Rule: p.Rule, RuleClass: p.Class, Conditions: a.conditions(v), Free: v.Sentinel.InMaintenance,
 		Parameters: v.Conf.Revision, Pending: len(o.PendingRestart) > 0, LowersLimits: o.LowersLimits,
-		SetAside: o.SetAsideCount, Delay: o.ApplyDelay,
+		SetAside: len(o.SetAsidePaths), Delay: o.ApplyDelay,
 		Open: v.PG.Reachable && v.Conf.Phase == decide.Open && !isPromoting,
 	}
 	if r.Flushed.LSN != 0 {

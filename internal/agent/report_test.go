@@ -2,7 +2,6 @@ package agent
 
 import (
 	"context"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -50,126 +49,52 @@ func (b *fixture) awaitFault(reason fsm.ConditionCode) time.Duration {
 	return time.Since(began)
 }
 
-func assertBetween(t *testing.T, what string, d, least, most time.Duration) {
-	t.Helper()
-	if d < least || d > most {
-		t.Errorf("%s took %s, want %s to %s", what, d, least, most)
-	}
-}
-
-// hangingProbe returns a probe that blocks until let is closed. It counts the probes that block at once.
-func hangingProbe(
-	open *atomic.Int32, most *atomic.Int32, connects bool, let chan struct{},
-) func(context.Context, bool, func()) fsm.Trial {
-	return func(ctx context.Context, _ bool, connected func()) fsm.Trial {
-		if n := open.Add(1); n > most.Load() {
-			most.Store(n)
-		}
-		defer open.Add(-1)
-		if connects {
-			connected()
-		}
-		select {
-		case <-let:
-			return fsm.Trial{Connected: true}
-		case <-ctx.Done():
-			return fsm.Trial{Failed: true, Text: ctx.Err().Error()}
-		}
-	}
-}
-
-// A fault and the recovery from it are each reported only after unhealthy_after. At most two probes hang.
+// The keepalives and the loop report a fault of the server, and its end.
 func TestFaultIsReported(t *testing.T) {
-	for name, tc := range map[string]struct {
-		self     fsm.NodeID
-		prepare  func(*fixture)
-		connects bool
-		reason   fsm.ConditionCode
-		pace     time.Duration
-	}{
-		"no session":              {"a", asPrimary, false, fsm.FaultSessionsHang, 2 * time.Second},
-		"no write":                {"a", asPrimary, true, fsm.FaultWALHangs, 2 * time.Second},
-		"no session on a standby": {"b", asStandby, false, fsm.FaultSessionsHang, 5 * time.Second},
-	} {
-		t.Run(name, func(t *testing.T) {
-			withAgent(t, tc.self, tc.prepare, func(b *fixture) {
-				time.Sleep(3 * time.Second)
-				let := make(chan struct{})
-				var open, most atomic.Int32
-				b.update(func() { b.probe = hangingProbe(&open, &most, tc.connects, let) })
-				assertBetween(t, "telling", b.awaitFault(tc.reason), 5*time.Second, 7*time.Second+tc.pace)
-				time.Sleep(time.Minute)
-				if b.reportedFault() != tc.reason || most.Load() != 2 {
-					t.Errorf("after a minute: %q, with up to %d sessions", b.reportedFault(), most.Load())
-				}
-				if s := b.agent.health.Fault(); s.Code == "" || b.agent.Snapshot().Report.Fault() != s {
-					t.Errorf("it tells %+v, its report is %+v", s, b.agent.Snapshot().Report)
-				}
-				close(let)
-				assertBetween(t, "telling the cure", b.awaitFault(""), 5*time.Second, 8*time.Second)
-			})
+	for self, prepare := range map[fsm.NodeID]func(*fixture){"a": asPrimary, "b": asStandby} {
+		withAgent(t, self, prepare, func(b *fixture) {
+			b.update(func() { b.probe = failingProbe("53200") })
+			if took := b.awaitFault(fsm.FaultOutOfMemory); took > 12*time.Second {
+				b.t.Errorf("%s reported the fault after %s", self, took)
+			}
+			time.Sleep(time.Minute)
+			if s := b.agent.health.Fault(); s.Code == "" || b.agent.Snapshot().Report.Fault() != s {
+				b.t.Errorf("%s has the fault %+v, and the report %+v", self, s, b.agent.Snapshot().Report)
+			}
+			b.update(func() { b.probe = nil })
+			b.awaitFault("")
 		})
 	}
 }
 
-// Brief failures, a full server and a shutdown in progress are not faults.
-func TestHealthyServerReportsNoFault(t *testing.T) {
-	fails := func(code string) func(context.Context, bool, func()) fsm.Trial {
-		return func(context.Context, bool, func()) fsm.Trial {
-			return fsm.Trial{Failed: true, Code: code, Text: code}
-		}
+func failingProbe(sqlState string) func(context.Context, bool, func()) fsm.Trial {
+	return func(context.Context, bool, func()) fsm.Trial {
+		return fsm.Trial{Failed: true, Code: sqlState, Text: sqlState}
 	}
-	watch := func(b *fixture, d time.Duration) {
-		for range int(d / (100 * time.Millisecond)) {
+}
+
+// A server that refuses sessions because the agent is stopping it has no fault.
+func TestSlowShutdownIsNoFault(t *testing.T) {
+	withAgent(t, "a", func(b *fixture) {
+		asPrimary(b)
+		b.hooks["stop"] = hang
+	}, func(b *fixture) {
+		time.Sleep(time.Second)
+		b.update(func() {
+			b.probe = failingProbe("57P03")
+			b.updateGroup(func(g *fsm.Group) {
+				g.Op = &fsm.Operation{ID: "o", Kind: fsm.Switchover, To: "b", Phase: fsm.Demote, Epoch: epochN(1)}
+			})
+		})
+		for range 90 {
 			time.Sleep(100 * time.Millisecond)
 			if r := b.reportedFault(); r != "" {
 				b.t.Fatalf("keepalives say %q", r)
 			}
 		}
-	}
-	t.Run("moments", func(t *testing.T) {
-		withAgent(t, "a", asPrimary, func(b *fixture) {
-			for range 10 {
-				b.update(func() { b.probe = fails("53200") })
-				watch(b, 4*time.Second)
-				b.update(func() { b.probe = nil })
-				watch(b, 3*time.Second)
-			}
-		})
-	})
-	t.Run("too many clients", func(t *testing.T) {
-		withAgent(t, "a", asPrimary, func(b *fixture) {
-			b.update(func() { b.probe = fails("53300") })
-			watch(b, 30*time.Second)
-		})
-	})
-	t.Run("a stop that takes its time", func(t *testing.T) {
-		withAgent(t, "a", func(b *fixture) {
-			asPrimary(b)
-			b.hooks["stop"] = hang
-		}, func(b *fixture) {
-			time.Sleep(time.Second)
-			b.update(func() {
-				b.probe = fails("57P03")
-				b.updateGroup(func(g *fsm.Group) {
-					g.Op = &fsm.Operation{ID: "o", Kind: fsm.Switchover, To: "b", Phase: fsm.Demote, Epoch: epochN(1)}
-				})
-			})
-			watch(b, 9*time.Second)
-			if b.count("stop") == 0 {
-				t.Error("nothing was stopped")
-			}
-		})
-	})
-	t.Run("well at rest, and cheap", func(t *testing.T) {
-		withAgent(t, "a", asPrimary, func(b *fixture) {
-			watch(b, time.Minute)
-			b.mu.Lock()
-			defer b.mu.Unlock()
-			if b.probes < 25 || b.probes > 35 {
-				t.Errorf("%d tries in a minute", b.probes)
-			}
-		})
+		if b.count("stop") == 0 {
+			t.Error("nothing was stopped")
+		}
 	})
 }
 

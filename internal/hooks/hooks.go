@@ -17,7 +17,7 @@ type executor interface {
 	RunHook(ctx context.Context, name string, argv, env []string) error
 }
 
-// Runner implements agent.Hooks with the commands in the node's configuration.
+// Runner implements agent.Hooks with the commands in the node's configuration. The zero Runner runs no commands.
 type Runner struct {
 	cfg     config.Hooks
 	scope   string
@@ -122,6 +122,9 @@ func (h *Runner) runQueue(ctx context.Context) {
 
 // Drain implements agent.Hooks.
 func (h *Runner) Drain(ctx context.Context) {
+	if h.queue == nil {
+		return
+	}
 	close(h.queue)
 	select {
 	case <-h.drained:

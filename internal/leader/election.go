@@ -30,7 +30,7 @@ func (t *term) recruitAll(ctx context.Context, s *fsm.State, g fsm.Group) {
 		}
 		t.elections[g.ID] = e
 	}
-	only := fsm.NodeID("")
+	var only fsm.NodeID
 	if g.Op.Pausing() && time.Since(e.began) < decide.PlannedRecruit {
 		only = g.Op.To
 	}

@@ -79,11 +79,11 @@ func New(cfg Config) *Leader {
 
 // Changed must be called for every applied log entry. It never blocks. It wakes the loop only if the entry changed
 // something that rules depend on.
-func (c *Leader) Changed(prev, next *fsm.State) {
-	c.stopwatch.onApplied(time.Now(), prev, next)
+func (l *Leader) Changed(prev, next *fsm.State) {
+	l.stopwatch.onApplied(time.Now(), prev, next)
 	if fsm.Moved(prev, next) {
-		nudge(c.wake)
-		nudge(c.wakeMetadata)
+		nudge(l.wake)
+		nudge(l.wakeMetadata)
 	}
 }
 
@@ -95,15 +95,15 @@ func nudge(ch chan struct{}) {
 }
 
 // Plans returns the newest decision for each group. It returns nil on a node that does not lead.
-func (c *Leader) Plans() map[fsm.GroupID]Decision {
-	if p := c.plans.Load(); p != nil {
+func (l *Leader) Plans() map[fsm.GroupID]Decision {
+	if p := l.plans.Load(); p != nil {
 		return maps.Clone(*p)
 	}
 	return nil
 }
 
 // MetadataReport returns the result of the last check of the Citus metadata, or nil before the first.
-func (c *Leader) MetadataReport() *MetadataReport { return c.metadataReport.Load() }
+func (l *Leader) MetadataReport() *MetadataReport { return l.metadataReport.Load() }
 
 const (
 	// decideInterval bounds how late a silent lease holder is noticed.
@@ -122,22 +122,22 @@ const (
 )
 
 // Run serves one term. It returns when ctx has ended and all of its goroutines have finished.
-func (c *Leader) Run(ctx context.Context, lead Leadership) {
+func (l *Leader) Run(ctx context.Context, lead Leadership) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	if c.cfg.Citus != nil {
-		wg.Go(func() { c.maintainMetadata(ctx, lead) })
-		wg.Go(func() { c.writeScheduledRestorePoints(ctx, lead) })
+	if l.cfg.Citus != nil {
+		wg.Go(func() { l.maintainMetadata(ctx, lead) })
+		wg.Go(func() { l.writeScheduledRestorePoints(ctx, lead) })
 	}
 	t := &term{
-		Leader: c, leadership: lead, began: time.Now(), results: make(chan func()),
+		Leader: l, leadership: lead, began: time.Now(), results: make(chan func()),
 		elections: map[fsm.GroupID]*election{}, operations: map[fsm.GroupID]*operationState{},
 		probes: map[fsm.GroupID]*holderProbes{},
 	}
-	c.stopwatch.onTermBegin(t.began)
+	l.stopwatch.onTermBegin(t.began)
 	t.run(ctx)
-	c.stopwatch.onTermEnd()
-	c.plans.Store(nil)
+	l.stopwatch.onTermEnd()
+	l.plans.Store(nil)
 }
 
 // term holds the state of the decision loop, which only the loop's goroutine uses.

@@ -42,7 +42,7 @@ const (
 
 // maintainMetadata reconciles the Citus metadata at once when a group has a new open primary, and otherwise every
 // metadataInterval.
-func (c *Leader) maintainMetadata(ctx context.Context, lead Leadership) {
+func (l *Leader) maintainMetadata(ctx context.Context, lead Leadership) {
 	var seen []string
 	next, tookOver := time.Now(), false
 	var changed time.Time
@@ -51,8 +51,8 @@ func (c *Leader) maintainMetadata(ctx context.Context, lead Leadership) {
 		case <-ctx.Done():
 			return
 		case <-time.After(time.Until(next)):
-		case <-c.wakeMetadata:
-			c.prewriteNewPrimary(ctx, lead)
+		case <-l.wakeMetadata:
+			l.prewriteNewPrimary(ctx, lead)
 			if slices.Equal(primaryFingerprint(lead.State(), seen), seen) {
 				continue
 			}
@@ -64,13 +64,13 @@ func (c *Leader) maintainMetadata(ctx context.Context, lead Leadership) {
 		}
 		rctx, cancel := context.WithTimeout(ctx, metadataTimeout)
 		if !tookOver {
-			c.endEarlierSessions(rctx, lead.Term(), s)
+			l.endEarlierSessions(rctx, lead.Term(), s)
 			tookOver = true
 		}
-		rep, err := c.reconcileUntilPrimaryChanges(rctx, lead)
+		rep, err := l.reconcileUntilPrimaryChanges(rctx, lead)
 		cancel()
 		if errors.Is(err, errPrimaryChanging) {
-			c.prewriteNewPrimary(ctx, lead)
+			l.prewriteNewPrimary(ctx, lead)
 			next = time.Now()
 			continue
 		}
@@ -81,7 +81,7 @@ func (c *Leader) maintainMetadata(ctx context.Context, lead Leadership) {
 		if now := primaryFingerprint(s, seen); !slices.Equal(now, seen) {
 			seen, changed = now, time.Now()
 		}
-		c.publishMetadataReport(rep)
+		l.publishMetadataReport(rep)
 		if !rep.Synced && time.Since(changed) < metadataRetryWindow {
 			next = time.Now().Add(metadataRetryDelay)
 		}
@@ -93,47 +93,47 @@ var errPrimaryChanging = errors.New("a group gets another primary")
 
 // reconcileUntilPrimaryChanges runs one round. It cancels the round when a group is about to get a new primary, because
 // the round may be waiting for the old primary.
-func (c *Leader) reconcileUntilPrimaryChanges(ctx context.Context, lead Leadership) (rep MetadataReport, err error) {
+func (l *Leader) reconcileUntilPrimaryChanges(ctx context.Context, lead Leadership) (rep MetadataReport, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		rep, err = c.reconcileMetadata(ctx, lead)
+		rep, err = l.reconcileMetadata(ctx, lead)
 	}()
 	for {
 		select {
 		case <-done:
 			return rep, err
-		case <-c.wakeMetadata:
+		case <-l.wakeMetadata:
 		}
-		if g, ok := openingGroup(lead.State()); ok && g.Epoch != c.prewrittenEpoch {
+		if g, ok := openingGroup(lead.State()); ok && g.Epoch != l.prewrittenEpoch {
 			cancel()
 			<-done
 			return rep, errPrimaryChanging
 		}
-		defer nudge(c.wakeMetadata) // The change is handled after this round.
+		defer nudge(l.wakeMetadata) // The change is handled after this round.
 	}
 }
 
 // endEarlierSessions terminates the sessions of earlier Raft leaders, whose pause would block the first round. It skips
 // servers that do not answer; a timeout ends the sessions there.
-func (c *Leader) endEarlierSessions(ctx context.Context, term uint64, s *fsm.State) {
+func (l *Leader) endEarlierSessions(ctx context.Context, term uint64, s *fsm.State) {
 	ws, err := plan.WantAll(s)
 	if err == nil {
-		err = pause.TakeOver(ctx, c.cfg.Citus, term, ws, everyGroup)
+		err = pause.TakeOver(ctx, l.cfg.Citus, term, ws, everyGroup)
 	}
 	if err != nil {
-		c.cfg.Log.Debug("could not end all sessions of earlier Raft leaders", "error", err)
+		l.cfg.Log.Debug("could not end all sessions of earlier Raft leaders", "error", err)
 	}
 }
 
 // reconcileMetadata checks and repairs the metadata of every database. It reads the state again for each database,
 // because a round can take seconds. It returns only citus.ErrPaused; other errors are in the report.
-func (c *Leader) reconcileMetadata(ctx context.Context, lead Leadership) (MetadataReport, error) {
+func (l *Leader) reconcileMetadata(ctx context.Context, lead Leadership) (MetadataReport, error) {
 	out := MetadataReport{At: time.Now(), Synced: true}
 	databases := lead.State().Cluster.Settings.Databases
-	out.Left = c.closeUnlistedDatabases(databases)
+	out.Left = l.closeUnlistedDatabases(databases)
 	var errs []error
 	for _, db := range databases {
 		want, err := plan.Want(lead.State(), db)
@@ -141,7 +141,7 @@ func (c *Leader) reconcileMetadata(ctx context.Context, lead Leadership) (Metada
 			errs = append(errs, err)
 			continue
 		}
-		rep, err := c.cfg.Citus.Reconcile(ctx, lead.Term(), want)
+		rep, err := l.cfg.Citus.Reconcile(ctx, lead.Term(), want)
 		if errors.Is(err, citus.ErrPaused) {
 			return out, err
 		}
@@ -169,24 +169,24 @@ func (c *Leader) reconcileMetadata(ctx context.Context, lead Leadership) (Metada
 
 // closeUnlistedDatabases closes the sessions with databases that are no longer in the settings. It returns all such
 // databases, for the report.
-func (c *Leader) closeUnlistedDatabases(databases []string) []string {
-	c.unlistedDatabases = append(c.unlistedDatabases, c.cfg.Citus.CloseUnlistedDatabases(databases)...)
-	slices.Sort(c.unlistedDatabases)
-	c.unlistedDatabases = slices.DeleteFunc(slices.Compact(c.unlistedDatabases), func(db string) bool {
+func (l *Leader) closeUnlistedDatabases(databases []string) []string {
+	l.unlistedDatabases = append(l.unlistedDatabases, l.cfg.Citus.CloseUnlistedDatabases(databases)...)
+	slices.Sort(l.unlistedDatabases)
+	l.unlistedDatabases = slices.DeleteFunc(slices.Compact(l.unlistedDatabases), func(db string) bool {
 		return slices.Contains(databases, db)
 	})
-	return slices.Clone(c.unlistedDatabases)
+	return slices.Clone(l.unlistedDatabases)
 }
 
-func (c *Leader) publishMetadataReport(rep MetadataReport) {
-	old := c.metadataReport.Load()
+func (l *Leader) publishMetadataReport(rep MetadataReport) {
+	old := l.metadataReport.Load()
 	if rep.Error != "" && (old == nil || old.Error != rep.Error) {
-		c.cfg.Log.Warn("could not repair citus metadata", "error", rep.Error)
+		l.cfg.Log.Warn("could not repair citus metadata", "error", rep.Error)
 	}
 	for _, d := range rep.Differences {
-		c.cfg.Log.Info("citus metadata repaired", "difference", d)
+		l.cfg.Log.Info("citus metadata repaired", "difference", d)
 	}
-	c.metadataReport.Store(&rep)
+	l.metadataReport.Store(&rep)
 }
 
 // primaryFingerprint describes the databases, and each group's open primary and epoch. When it changes, pg_dist_node
@@ -218,13 +218,13 @@ const prewriteTimeout = 3 * time.Second
 
 // prewriteNewPrimary updates pg_dist_node on all other primaries, so that the rows point to a group's new primary the
 // moment it opens. If that fails, the next round repairs the rows.
-func (c *Leader) prewriteNewPrimary(ctx context.Context, lead Leadership) {
+func (l *Leader) prewriteNewPrimary(ctx context.Context, lead Leadership) {
 	s := lead.State()
 	g, ok := openingGroup(s)
-	if !ok || g.Epoch == c.prewrittenEpoch || !s.Cluster.Settings.Citus {
+	if !ok || g.Epoch == l.prewrittenEpoch || !s.Cluster.Settings.Citus {
 		return
 	}
-	c.prewrittenEpoch = g.Epoch
+	l.prewrittenEpoch = g.Epoch
 	wants, err := plan.WantAll(s.AsOpened(g.ID))
 	if err != nil {
 		return // The next round reports the error.
@@ -232,24 +232,24 @@ func (c *Leader) prewriteNewPrimary(ctx context.Context, lead Leadership) {
 	ctx, cancel := context.WithTimeout(ctx, prewriteTimeout)
 	defer cancel()
 	open, done := make(chan struct{}), make(chan error, 1)
-	go func() { done <- c.cfg.Citus.PrewriteAddress(ctx, lead.Term(), wants, g.ID, open) }()
+	go func() { done <- l.cfg.Citus.PrewriteAddress(ctx, lead.Term(), wants, g.ID, open) }()
 	before := primaryFingerprint(s, nil)
 	for {
 		select {
 		case err := <-done:
 			if err != nil {
-				c.cfg.Log.Debug("could not update pg_dist_node before the new primary opens",
+				l.cfg.Log.Debug("could not update pg_dist_node before the new primary opens",
 					"group", int(g.ID), "error", err)
 			}
 			return
-		case <-c.wakeMetadata:
+		case <-l.wakeMetadata:
 		}
 		now := lead.State()
 		switch at := now.Groups[g.ID]; {
 		case open == nil:
 		case at.Epoch == g.Epoch && at.Opened():
-			if c.cfg.WaitOpen != nil {
-				_ = c.cfg.WaitOpen(ctx, now, g.ID) // The rows are correct even if the wait fails.
+			if l.cfg.WaitOpen != nil {
+				_ = l.cfg.WaitOpen(ctx, now, g.ID) // The rows are correct even if the wait fails.
 			}
 			close(open)
 			open = nil

@@ -18,15 +18,15 @@ const maxClockSkew = 30 * time.Second
 
 // writeScheduledRestorePoints writes the scheduled restore points of a Citus cluster. It skips a point that cannot be
 // written in time.
-func (c *Leader) writeScheduledRestorePoints(ctx context.Context, lead Leadership) {
-	defer c.restorePointError.Store(nil)
+func (l *Leader) writeScheduledRestorePoints(ctx context.Context, lead Leadership) {
+	defer l.restorePointError.Store(nil)
 	began := time.Now()
 	var last time.Time
 	for poll.Sleep(ctx, decideInterval) {
 		s, now := lead.State(), time.Now()
 		every := s.Cluster.Settings.Backups.Points
 		if every == 0 || s.Cluster.Settings.Backups.Tool == "" {
-			c.restorePointError.Store(nil)
+			l.restorePointError.Store(nil)
 			continue
 		}
 		p := fsm.Scheduled(now.Truncate(every).Add(every), every)
@@ -36,17 +36,17 @@ func (c *Leader) writeScheduledRestorePoints(ctx context.Context, lead Leadershi
 		}
 		last = p.At
 		why := ""
-		if _, err := WritePoint(ctx, lead, c.cfg.Citus, p); err != nil && ctx.Err() == nil {
+		if _, err := WritePoint(ctx, lead, l.cfg.Citus, p); err != nil && ctx.Err() == nil {
 			why = err.Error()
-			c.cfg.Log.Warn("scheduled restore point skipped", "at", p.At, "error", err)
+			l.cfg.Log.Warn("scheduled restore point skipped", "at", p.At, "error", err)
 		}
-		c.restorePointError.Store(&why)
+		l.restorePointError.Store(&why)
 	}
 }
 
 // RestorePointError returns why the last scheduled restore point was skipped, or an empty string.
-func (c *Leader) RestorePointError() string {
-	if why := c.restorePointError.Load(); why != nil {
+func (l *Leader) RestorePointError() string {
+	if why := l.restorePointError.Load(); why != nil {
 		return *why
 	}
 	return ""

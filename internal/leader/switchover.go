@@ -57,15 +57,6 @@ func (w *operationState) finishStep() {
 	w.steps = append(w.steps, fsm.Step{Phase: w.Phase, Took: time.Since(w.phaseBegan).Milliseconds()})
 }
 
-// workResult is the result of the work of one phase.
-type workResult struct {
-	group     fsm.GroupID
-	op, phase string
-	candidate fsm.NodeID
-	pause     Pause
-	err       error
-}
-
 // trackOperation returns the state of the group's switchover or restart, or nil. It resets the state when the phase
 // changes, and cancels a pause whose operation has ended.
 func (t *term) trackOperation(g fsm.Group) *operationState {
@@ -133,56 +124,56 @@ func (t *term) startPhase(ctx context.Context, s *fsm.State, g fsm.Group, phase 
 	if w == nil || w.Busy {
 		return
 	}
-	pl, term, p := t.cfg.Planner, t.leadership.Term(), w.pause
-	end := workResult{group: g.ID, op: w.op, phase: phase}
-	if pl == nil {
-		end.candidate = g.Op.To
-		t.onWorkDone(end)
+	planner, term, held := t.cfg.Planner, t.leadership.Term(), w.pause
+	if planner == nil {
+		t.onWorkDone(g, phase, g.Op.To, nil, nil)
 		return
 	}
 	w.Busy = true
 	t.wg.Go(func() {
-		wctx, cancel := context.WithTimeout(ctx, phaseTimeout+g.Op.WaitMoves)
+		workCtx, cancel := context.WithTimeout(ctx, phaseTimeout+g.Op.WaitMoves)
 		defer cancel()
-		switch phase {
-		case fsm.Check:
-			end.candidate, end.err = pl.Check(wctx, term, s, g)
-		case fsm.Pause:
-			end.pause, end.err = pl.Pause(wctx, term, s, g)
-		case fsm.Resume:
-			if p != nil {
-				rctx, cancel := context.WithTimeout(wctx, resumeTimeout)
-				end.err = p.Resume(rctx, s)
-				cancel()
-			}
+		var candidate fsm.NodeID
+		var pause Pause
+		var err error
+		switch {
+		case phase == fsm.Check:
+			candidate, err = planner.Check(workCtx, term, s, g)
+		case phase == fsm.Pause:
+			pause, err = planner.Pause(workCtx, term, s, g)
+		case phase == fsm.Resume && held != nil:
+			resumeCtx, cancel := context.WithTimeout(workCtx, resumeTimeout)
+			err = held.Resume(resumeCtx, s)
+			cancel()
 		}
-		if !t.runInLoop(ctx, func() { t.onWorkDone(end) }) && end.pause != nil {
-			end.pause.Cancel()
+		if !t.runInLoop(ctx, func() { t.onWorkDone(g, phase, candidate, pause, err) }) && pause != nil {
+			pause.Cancel()
 		}
 	})
 }
 
-func (t *term) onWorkDone(r workResult) {
-	w := t.operations[r.group]
-	if w == nil || w.op != r.op || w.Phase != r.phase {
-		if r.pause != nil { // The operation has ended in the meantime.
-			t.wg.Go(r.pause.Cancel)
+// onWorkDone records the result of a phase. g is the group as it was when the work began.
+func (t *term) onWorkDone(g fsm.Group, phase string, candidate fsm.NodeID, pause Pause, err error) {
+	w := t.operations[g.ID]
+	if w == nil || w.op != g.Op.ID || w.Phase != phase {
+		if pause != nil { // The operation has ended in the meantime.
+			t.wg.Go(pause.Cancel)
 		}
 		return
 	}
-	w.Busy, w.Ready = false, r.err == nil
-	if r.err != nil {
-		w.Refusal = strings.Join(strings.Fields(r.err.Error()), " ") // Errors of libraries can have several lines.
+	w.Busy, w.Ready = false, err == nil
+	if err != nil {
+		w.Refusal = strings.Join(strings.Fields(err.Error()), " ") // Errors of libraries can have several lines.
 	}
 	nudge(t.wake)
-	w.Candidate = cmp.Or(r.candidate, w.Candidate)
-	if r.pause != nil {
-		w.pause, w.pausedAt = r.pause, time.Now()
-		for _, b := range r.pause.Ended() {
+	w.Candidate = cmp.Or(candidate, w.Candidate)
+	if pause != nil {
+		w.pause, w.pausedAt = pause, time.Now()
+		for _, b := range pause.Ended() {
 			w.Ended = append(w.Ended, b.String())
 		}
 	}
-	if r.phase == fsm.Resume && w.pause != nil {
+	if phase == fsm.Resume && w.pause != nil {
 		w.Paused, w.pause = time.Since(w.pausedAt), nil
 		nudge(t.wakeMetadata)
 	}

@@ -192,12 +192,11 @@ func (w *stopwatch) onTermEnd() {
 	w.leadingSince, w.signs = time.Time{}, nil
 }
 
+// setSignsOfLife must be called between onTermBegin and onTermEnd.
 func (w *stopwatch) setSignsOfLife(g fsm.GroupID, s signsOfLife) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.signs != nil {
-		w.signs[g] = s
-	}
+	w.signs[g] = s
 }
 
 // onDecision records what an election waited for. The history has no entries for such decisions.

@@ -64,7 +64,7 @@ func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observa
 		},
 		Conf: ob.conf.effectiveConf(t, o), ReceiveLSN: o.ReceiveLSN, Version: int(o.Version),
 		PendingRestart: o.PendingRestart, IsPendingStale: o.Stale, LowersLimits: o.LowersLimits,
-		SetAsideCount: len(setAside), SetAsidePaths: setAside, Conditions: o.Conditions,
+		SetAsidePaths: setAside, Conditions: o.Conditions,
 	}
 	out.Conditions.Add(ob.access.checkLogin(o), pgconf.FindExposure(o.Rules, t.Self, t.Proxies))
 	if len(setAside) > 0 && ob.pg.Data.AsideFull() {

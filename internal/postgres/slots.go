@@ -72,19 +72,7 @@ func (m *SlotManager) ReconcileSlots(
 	if err != nil {
 		return nil, errors.Join(idleErr, err)
 	}
-	steps := decide.PlanSlots(v)
-	for _, s := range steps {
-		switch {
-		case s.Do == decide.SlotCreate && s.Slot.Type == fsm.Logical:
-			m.createLogicalSlot(agentCtx, s)
-		case s.Do == decide.SlotMade:
-			commands = append(commands, fsm.SlotMade{Group: t.Group.ID, Name: s.Slot.Name})
-		case s.Do == decide.SlotClearUnsafe:
-			commands = append(commands,
-				fsm.SlotClearUnsafe{Group: t.Group.ID, Name: s.Slot.Name, Epoch: s.Slot.Unsafe.Epoch})
-		}
-	}
-	err = m.executeSteps(ctx, steps, host.ReadySlots{Epoch: t.Group.Epoch, Names: v.Ready})
+	commands, err = m.executeSteps(ctx, agentCtx, t.Group, v)
 	return commands, errors.Join(idleErr, err)
 }
 
@@ -188,16 +176,20 @@ func (m *SlotManager) isFeedbackRelayed(ctx context.Context, t agent.Topology, r
 	return false, nil
 }
 
-// executeSteps carries out a plan. A failure on one slot does not prevent the steps for the other slots.
-func (m *SlotManager) executeSteps(ctx context.Context, steps []decide.SlotStep, ready host.ReadySlots) error {
+// executeSteps plans and carries out the steps for v, and returns the commands that record them. A failure on one slot
+// does not prevent the steps for the other slots. The creation of a logical slot outlives ctx, and ends with agentCtx.
+func (m *SlotManager) executeSteps(
+	ctx, agentCtx context.Context, g fsm.Group, v decide.SlotView,
+) (commands []fsm.Command, _ error) {
 	var errs []error
 	var missing []string
-	for _, s := range steps {
+	for _, s := range decide.PlanSlots(v) {
 		var err error
 		switch s.Do {
 		case decide.SlotCreate:
 			if s.Slot.Type == fsm.Logical {
-				continue // See createLogicalSlot.
+				m.createLogicalSlot(agentCtx, s)
+				continue
 			}
 			err = m.pg.Slots.Create(ctx, s.Slot)
 		case decide.SlotDrop:
@@ -205,11 +197,15 @@ func (m *SlotManager) executeSteps(ctx context.Context, steps []decide.SlotStep,
 		case decide.SlotAdvance:
 			err = m.pg.Slots.Advance(ctx, s.Slot, s.To)
 		case decide.SlotReady:
-			ready.Names = append(ready.Names, s.Slot.Name)
-			err = m.pg.State.SetReadySlots(ready)
+			v.Ready = append(v.Ready, s.Slot.Name)
+			err = m.pg.State.SetReadySlots(host.ReadySlots{Epoch: g.Epoch, Names: v.Ready})
 		case decide.SlotCopy:
 			missing = append(missing, s.Slot.Name)
-		case decide.SlotTell, decide.SlotMade, decide.SlotClearUnsafe:
+		case decide.SlotMade:
+			commands = append(commands, fsm.SlotMade{Group: g.ID, Name: s.Slot.Name})
+		case decide.SlotClearUnsafe:
+			commands = append(commands, fsm.SlotClearUnsafe{Group: g.ID, Name: s.Slot.Name, Epoch: s.Slot.Unsafe.Epoch})
+		case decide.SlotTell:
 		}
 		if err == nil && (s.Do == decide.SlotCreate || s.Do == decide.SlotDrop || s.Do == decide.SlotReady) {
 			m.logStep(s)
@@ -217,7 +213,7 @@ func (m *SlotManager) executeSteps(ctx context.Context, steps []decide.SlotStep,
 		errs = append(errs, err)
 	}
 	m.setMissing(missing)
-	return errors.Join(errs...)
+	return commands, errors.Join(errs...)
 }
 
 func (m *SlotManager) logStep(s decide.SlotStep) {

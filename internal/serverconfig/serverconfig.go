@@ -1,6 +1,7 @@
 package serverconfig
 
 import (
+	"cmp"
 	"fmt"
 	"net"
 	"path/filepath"
@@ -16,12 +17,9 @@ import (
 
 // Load returns the server's configuration, with the passwords that are stored in the state directory.
 func Load(cfg config.Config, dir identity.Dir) (pghost.Config, error) {
-	super, err := dir.Secret(identity.Superuser)
-	if err != nil {
-		return pghost.Config{}, err
-	}
-	repl, err := dir.Secret(identity.Replication)
-	if err != nil {
+	super, superErr := dir.Secret(identity.Superuser)
+	repl, replErr := dir.Secret(identity.Replication)
+	if err := cmp.Or(superErr, replErr); err != nil {
 		return pghost.Config{}, err
 	}
 	return WithPasswords(cfg, super, repl)
@@ -34,16 +32,13 @@ func WithPasswords(cfg config.Config, super, repl string) (pghost.Config, error)
 	if err != nil {
 		return pghost.Config{}, fmt.Errorf("postgresql.advertise: %w", err)
 	}
-	listen, port, err := net.SplitHostPort(p.Listen)
-	if err != nil {
-		return pghost.Config{}, fmt.Errorf("postgresql.listen: %w", err)
-	}
-	num, err := strconv.Atoi(port)
-	if err != nil {
+	listen, portText, splitErr := net.SplitHostPort(p.Listen)
+	port, err := strconv.Atoi(portText)
+	if err = cmp.Or(splitErr, err); err != nil {
 		return pghost.Config{}, fmt.Errorf("postgresql.listen: %w", err)
 	}
 	return pghost.Config{
-		BinDir: p.BinDir, DataDir: p.DataDir, RunDir: runDir(cfg), SocketDir: p.SocketDir, Address: host, Port: num,
+		BinDir: p.BinDir, DataDir: p.DataDir, RunDir: runDir(cfg), SocketDir: p.SocketDir, Address: host, Port: port,
 		ListenAddresses: listenAddresses(listen), User: p.User, Superuser: p.Superuser,
 		ReplicationUser: p.ReplicationUser, SuperuserPassword: super,
 		ReplicationPassword: repl, Name: cfg.Node.Name, Parameters: p.Parameters, HBA: p.HBA, Citus: cfg.Citus.Enabled,

@@ -151,8 +151,8 @@ func NewSelf(snap *agent.Snapshot, now time.Time, p Processes) *Self {
 		Since: snap.At, Past: snap.Decisions,
 		Job: fsm.NodeState(v.Job), Failed: v.LastFailure, Instance: v.Instance, Epoch: v.Sentinel.Epoch,
 		Writable: v.Sentinel.Primary, Processes: p,
-		Postmaster: v.Sentinel.Postmaster, Sentinel: "ok", Report: snap.Report, SetAside: snap.SetAsidePaths,
-		Slots: snap.Slots,
+		Postmaster: v.Sentinel.Postmaster, Sentinel: "ok", Report: snap.Report, SetAside: snap.Observed.SetAsidePaths,
+		Slots: snap.Observed.Slots,
 	}
 	s.LeaseLeft = max(v.LeaseLeft-s.Age, 0)
 	if v.State != nil && !v.RolesEnsuredEpoch.IsZero() && v.RolesEnsuredEpoch == v.Sentinel.Epoch {
@@ -169,7 +169,7 @@ func NewSelf(snap *agent.Snapshot, now time.Time, p Processes) *Self {
 	}
 	s.Postgres = Postgres{
 		Reachable: v.PG.Reachable, Why: v.PG.UnreachableReason, InRecovery: v.PG.InRecovery, Streaming: v.PG.Streaming,
-		Phase: string(v.Conf.Phase), Replay: snap.Replay,
+		Phase: string(v.Conf.Phase), Replay: snap.Observed.Replay,
 	}
 	for _, x := range v.PG.Senders {
 		sender := Sender{Node: x.Node, Streaming: x.Streaming, Lag: x.Lag, Missing: x.Missing}

@@ -18,6 +18,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
+	"matriarch/internal/hooks"
 	"matriarch/internal/leader"
 	"matriarch/internal/peer"
 	"matriarch/transport"
@@ -145,6 +146,7 @@ func (h *host) add(i int, first *fsm.Bootstrap) (*node, error) {
 		Self: m.ID, Control: control{n}, Sentinel: sentinel{pg}, Peers: peers{n.client}, Clock: clock, Log: log,
 		Observer: pg, Recorder: pg, Configurator: pg, Rebuilder: pg, Replayer: pg, Promoter: pg, Slots: pg,
 		Shutdown: pg, EndSenders: pg.EndSenders, RepairRoles: pg.RepairRoles, Probe: pg.Probe, CheckDisks: pg.Disks,
+		Hooks: &hooks.Runner{},
 	})
 	transport.Register(rpc, "recruit", func(ctx context.Context, _ transport.Peer, e fsm.Epoch) (decide.Recruit, error) {
 		return n.agent.Recruit(ctx, e)

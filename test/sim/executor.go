@@ -57,7 +57,7 @@ func (h executor) Observe(ctx context.Context, r agent.Topology) agent.Observati
 	d := h.s.dir
 	o := agent.Observation{
 		PG:   decide.Postgres{Reachable: true, InRecovery: !p.primary, Timeline: p.timeline(), LSN: lsn(p.replayed)},
-		Conf: p.conf, ReceiveLSN: lsn(len(d.wal)), Version: 150004, SetAsideCount: h.s.aside,
+		Conf: p.conf, ReceiveLSN: lsn(len(d.wal)), Version: 150004, SetAsidePaths: make([]string, h.s.aside),
 		Flushed: fsm.WALPosition{Timeline: d.tl, LSN: lsn(len(d.wal))},
 	}
 	if !p.primary {

@@ -16,6 +16,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
+	"matriarch/internal/hooks"
 	"matriarch/internal/leader"
 	"matriarch/internal/peer"
 	"matriarch/transport"
@@ -210,7 +211,7 @@ func (m *machine) startAgent(first *fsm.Bootstrap) error {
 		Observer: pg, Recorder: pg, Configurator: pg, Rebuilder: pg, Replayer: pg, Promoter: pg, Slots: pg,
 		Shutdown: pg, EndSenders: pg.EndSenders, RepairRoles: pg.RepairRoles, Probe: pg.Probe, CheckDisks: pg.Disks,
 		Self: m.id, Control: control{p}, Sentinel: port{m, &p.gate}, Peers: control{p},
-		Clock: func() lease.Stamp { p.gate.pass(); return m.clock() }, Log: log,
+		Clock: func() lease.Stamp { p.gate.pass(); return m.clock() }, Log: log, Hooks: &hooks.Runner{},
 	})
 	transport.Register(rpc, "recruit", func(ctx context.Context, _ transport.Peer, req recruitRequest) (decide.Recruit, error) {
 		p.gate.pass()

@@ -25,17 +25,12 @@ const (
 	maxProbes = 2
 )
 
-// probe is a call of Checker.Probe that has not returned.
+// probe is one call of Checker.Probe.
 type probe struct {
 	began       time.Time
 	cancel      context.CancelFunc
-	isConnected bool
-}
-
-// probeEvent reports that a probe has connected, or has ended.
-type probeEvent struct {
-	probe  *probe
-	result *fsm.Trial // nil if the probe has only connected
+	isConnected atomic.Bool
+	result      fsm.Trial // valid once the probe was sent on Checker.endedProbes
 }
 
 // probeTarget identifies the server that is probed. When it changes, earlier results no longer count.
@@ -66,7 +61,7 @@ type Checker struct {
 	// Only the goroutine of Run uses the remaining fields.
 	target      probeTarget
 	probes      []*probe // oldest first
-	probeEvents chan probeEvent
+	endedProbes chan *probe
 	lastResult  fsm.Trial
 	nextCheck   time.Time
 
@@ -80,7 +75,7 @@ type Checker struct {
 
 // Run checks the server until ctx ends. It does not wait for a check that hangs on a disk.
 func (c *Checker) Run(ctx context.Context) {
-	c.probeEvents, c.diskResults = make(chan probeEvent), make(chan []fsm.Disk, 1)
+	c.endedProbes, c.diskResults = make(chan *probe), make(chan []fsm.Disk, 1)
 	defer c.cancelProbes()
 	for {
 		c.startDueChecks(ctx)
@@ -91,8 +86,8 @@ func (c *Checker) Run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case event := <-c.probeEvents:
-			c.onProbeEvent(event)
+		case p := <-c.endedProbes:
+			c.onProbeEnded(p)
 		case c.disks = <-c.diskResults:
 			began := c.diskCheckBegan
 			c.diskCheckBegan = time.Time{}
@@ -149,13 +144,11 @@ func (c *Checker) startDueChecks(ctx context.Context) {
 }
 
 func (c *Checker) runProbe(ctx context.Context, p *probe, isPrimary bool) {
-	send := func(result *fsm.Trial) {
-		select {
-		case c.probeEvents <- probeEvent{p, result}:
-		case <-ctx.Done():
-		}
+	p.result = c.Probe(ctx, isPrimary, func() { p.isConnected.Store(true) })
+	select {
+	case c.endedProbes <- p:
+	case <-ctx.Done():
 	}
-	send(new(c.Probe(ctx, isPrimary, func() { send(nil) })))
 }
 
 func (c *Checker) cancelProbes() {
@@ -165,21 +158,17 @@ func (c *Checker) cancelProbes() {
 	c.probes = nil
 }
 
-func (c *Checker) onProbeEvent(event probeEvent) {
-	i := slices.Index(c.probes, event.probe)
-	switch {
-	case i < 0: // The probe was canceled.
-		return
-	case event.result == nil:
-		event.probe.isConnected = true
+func (c *Checker) onProbeEnded(p *probe) {
+	i := slices.Index(c.probes, p)
+	if i < 0 { // The probe was canceled.
 		return
 	}
-	event.probe.cancel()
+	p.cancel()
 	c.probes = slices.Delete(c.probes, i, i+1)
-	if c.lastResult = *event.result; !c.lastResult.Failed {
+	if c.lastResult = p.result; !p.result.Failed {
 		c.cancelProbes() // After a success, a probe that still hangs proves nothing.
 	}
-	c.evaluate(event.probe.began)
+	c.evaluate(p.began)
 }
 
 // evaluate updates the health from all results. began is the start time of the check that has just ended, or the
@@ -191,7 +180,7 @@ func (c *Checker) evaluate(began time.Time) {
 		Trial: c.lastResult, Disks: c.disks,
 	}
 	if n := len(c.probes); n == maxProbes && now.Sub(c.probes[n-1].began) >= limit/2 {
-		signs.Hangs, signs.Trial.Connected = true, c.probes[n-1].isConnected
+		signs.Hangs, signs.Trial.Connected = true, c.probes[n-1].isConnected.Load()
 		signs.Stopped, began = c.IsFrozen(), c.probes[0].began
 	}
 	if !c.diskCheckBegan.IsZero() && now.Sub(c.diskCheckBegan) >= limit/2 {

@@ -45,7 +45,6 @@ type fixture struct {
 	answerPledge       func(fsm.Node, decide.PledgeRequest) error
 	rememberedEpoch    fsm.Epoch
 	probe              func(ctx context.Context, primary bool, connected func()) fsm.Trial // optional
-	probes             int
 	disks              []fsm.Disk
 	diskBlocked        chan struct{} // If not nil, Local blocks until it is closed.
 	createdSlots       []string      // slots that ReconcileSlots has made
@@ -111,7 +110,7 @@ func withAgent(t *testing.T, self fsm.NodeID, prepare func(*fixture), body func(
 			Shutdown: pg, EndSenders: pg.EndSenders, RepairRoles: pg.RepairRoles, Probe: pg.Probe, CheckDisks: pg.Disks,
 			Self: self, Control: fakeControl{b}, Peers: fakePeers{b}, Sentinel: &fakeSentinel{b, make(chan struct{})},
 			Clock: func() lease.Stamp { return lease.Stamp{Raw: time.Since(b.began), Boot: time.Since(b.began)} },
-			Log:   slog.New(slog.DiscardHandler),
+			Log:   slog.New(slog.DiscardHandler), Hooks: noHooks{},
 		})
 		go func() { b.done <- b.agent.Run(ctx) }()
 		defer func() {
@@ -388,7 +387,6 @@ func (p fakePostgres) MakeFirstCommit(ctx context.Context, e fsm.Epoch) error {
 func (p fakePostgres) Probe(ctx context.Context, primary bool, connected func()) fsm.Trial {
 	p.mu.Lock()
 	try := p.probe
-	p.probes++
 	p.mu.Unlock()
 	if try == nil {
 		connected()
@@ -512,3 +510,10 @@ func grantLeaseToB(b *fixture) {
 		g.Grants = append(g.Grants, fsm.Grant{Epoch: epochN(2), Holder: "b"})
 	})
 }
+
+type noHooks struct{}
+
+func (noHooks) PrePromote(context.Context, Topology, fsm.Epoch) error { return nil }
+func (noHooks) BeforeStop(context.Context, Topology, fsm.ServerRole)  {}
+func (noHooks) Notify(Topology, string, fsm.ServerRole, fsm.Epoch)    {}
+func (noHooks) Drain(context.Context)                                 {}

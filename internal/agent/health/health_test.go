@@ -1,0 +1,140 @@
+package health
+
+import (
+	"context"
+	"log/slog"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+)
+
+type probeFunc = func(ctx context.Context, onConnect func()) fsm.Trial
+
+// fixture is a running Checker with a fake server.
+type fixture struct {
+	*Checker
+	t      *testing.T
+	probe  atomic.Pointer[probeFunc] // If it is nil, probes succeed.
+	probes atomic.Int32
+}
+
+func withChecker(t *testing.T, isPrimary bool, body func(*fixture)) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) {
+		f, state := &fixture{t: t}, fsm.NewState()
+		f.Checker = &Checker{
+			Probe: func(ctx context.Context, _ bool, onConnect func()) fsm.Trial {
+				f.probes.Add(1)
+				if probe := f.probe.Load(); probe != nil {
+					return (*probe)(ctx, onConnect)
+				}
+				return fsm.Trial{Connected: true}
+			},
+			CheckDisks:   func() []fsm.Disk { return nil },
+			ServerStatus: func() decide.Sentinel { return decide.Sentinel{Postmaster: 1, Primary: isPrimary} },
+			IsFrozen:     func() bool { return false },
+			State:        func() *fsm.State { return state },
+			OnChange:     func() {},
+			Log:          slog.New(slog.DiscardHandler),
+		}
+		go f.Run(t.Context())
+		body(f)
+	})
+}
+
+func (f *fixture) setProbe(probe probeFunc) { f.probe.Store(&probe) }
+
+func (f *fixture) failProbes(sqlState string) {
+	f.setProbe(func(context.Context, func()) fsm.Trial { return fsm.Trial{Failed: true, Code: sqlState} })
+}
+
+// expectFault checks that the fault becomes want after at least the first duration, and at most the second.
+func (f *fixture) expectFault(want fsm.ConditionCode, least, most time.Duration) {
+	f.t.Helper()
+	began := time.Now()
+	for f.Fault().Code != want && time.Since(began) <= most {
+		time.Sleep(50 * time.Millisecond)
+	}
+	if took := time.Since(began); took < least || took > most {
+		f.t.Fatalf("the fault is %q after %s, want %q after %s to %s", f.Fault().Code, took, want, least, most)
+	}
+}
+
+func (f *fixture) expectNoFaultFor(d time.Duration) {
+	f.t.Helper()
+	for range d / (100 * time.Millisecond) {
+		time.Sleep(100 * time.Millisecond)
+		if fault := f.Fault(); fault.Code != "" {
+			f.t.Fatalf("the fault is %s", fault)
+		}
+	}
+}
+
+// A fault and the recovery from it are each reported only after unhealthy_after. At most two probes hang.
+func TestHangingProbesAreAFault(t *testing.T) {
+	for name, tc := range map[string]struct {
+		isPrimary, connects bool
+		fault               fsm.ConditionCode
+		interval            time.Duration
+	}{
+		"no session":              {true, false, fsm.FaultSessionsHang, 2 * time.Second},
+		"no write":                {true, true, fsm.FaultWALHangs, 2 * time.Second},
+		"no session on a standby": {false, false, fsm.FaultSessionsHang, 5 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withChecker(t, tc.isPrimary, func(f *fixture) {
+				time.Sleep(3 * time.Second)
+				release, before := make(chan struct{}), f.probes.Load()
+				f.setProbe(func(ctx context.Context, onConnect func()) fsm.Trial {
+					if tc.connects {
+						onConnect()
+					}
+					select {
+					case <-release:
+						return fsm.Trial{Connected: true}
+					case <-ctx.Done():
+						return fsm.Trial{Failed: true}
+					}
+				})
+				f.expectFault(tc.fault, 5*time.Second, 7*time.Second+tc.interval)
+				time.Sleep(time.Minute)
+				if n := f.probes.Load() - before; f.Fault().Code != tc.fault || n != 2 {
+					f.t.Errorf("after a minute the fault is %q, with %d probes", f.Fault().Code, n)
+				}
+				close(release)
+				f.expectFault("", 5*time.Second, 8*time.Second)
+			})
+		})
+	}
+}
+
+func TestBriefFailuresAreNoFault(t *testing.T) {
+	withChecker(t, true, func(f *fixture) {
+		for range 10 {
+			f.failProbes("53200")
+			f.expectNoFaultFor(4 * time.Second)
+			f.probe.Store(nil)
+			f.expectNoFaultFor(3 * time.Second)
+		}
+	})
+}
+
+func TestTooManyClientsAreNoFault(t *testing.T) {
+	withChecker(t, true, func(f *fixture) {
+		f.failProbes("53300")
+		f.expectNoFaultFor(30 * time.Second)
+	})
+}
+
+func TestHealthyPrimaryIsProbedEveryTwoSeconds(t *testing.T) {
+	withChecker(t, true, func(f *fixture) {
+		f.expectNoFaultFor(time.Minute)
+		if n := f.probes.Load(); n < 25 || n > 35 {
+			f.t.Errorf("%d probes in a minute", n)
+		}
+	})
+}
