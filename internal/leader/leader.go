@@ -42,8 +42,8 @@ type Config struct {
 	WaitOpen func(context.Context, *fsm.State, fsm.GroupID) error
 	Log      *slog.Logger
 	Describe decide.Describer
-	// Decided is called for each decision whose rule differs from that of the previous decision.
-	Decided func(fsm.GroupID, decide.ClusterPlan)
+	// OnDecision is called for each decision whose rule differs from that of the previous decision.
+	OnDecision func(fsm.GroupID, decide.ClusterPlan)
 }
 
 // Leader performs the duties of the Raft leader, in each term in which this node leads.
@@ -51,7 +51,7 @@ type Leader struct {
 	cfg               Config
 	wake              chan struct{}
 	wakeMetadata      chan struct{}
-	plans             atomic.Pointer[map[fsm.GroupID]Decision]
+	decisions         atomic.Pointer[map[fsm.GroupID]Decision]
 	metadataReport    atomic.Pointer[MetadataReport]
 	restorePointError atomic.Pointer[string]
 	stopwatch         stopwatch
@@ -77,26 +77,26 @@ func New(cfg Config) *Leader {
 	return &Leader{cfg: cfg, wake: make(chan struct{}, 1), wakeMetadata: make(chan struct{}, 1)}
 }
 
-// Changed must be called for every applied log entry. It never blocks. It wakes the loop only if the entry changed
+// StateChanged must be called for every applied log entry. It never blocks. It wakes the loop only if the entry changed
 // something that rules depend on.
-func (l *Leader) Changed(prev, next *fsm.State) {
+func (l *Leader) StateChanged(prev, next *fsm.State) {
 	l.stopwatch.onApplied(time.Now(), prev, next)
 	if fsm.Moved(prev, next) {
-		nudge(l.wake)
-		nudge(l.wakeMetadata)
+		notify(l.wake)
+		notify(l.wakeMetadata)
 	}
 }
 
-func nudge(ch chan struct{}) {
+func notify(ch chan struct{}) {
 	select {
 	case ch <- struct{}{}:
 	default:
 	}
 }
 
-// Plans returns the newest decision for each group. It returns nil on a node that does not lead.
-func (l *Leader) Plans() map[fsm.GroupID]Decision {
-	if p := l.plans.Load(); p != nil {
+// Decisions returns the newest decision for each group. It returns nil on a node that does not lead.
+func (l *Leader) Decisions() map[fsm.GroupID]Decision {
+	if p := l.decisions.Load(); p != nil {
 		return maps.Clone(*p)
 	}
 	return nil
@@ -137,7 +137,7 @@ func (l *Leader) Run(ctx context.Context, lead Leadership) {
 	l.stopwatch.onTermBegin(t.began)
 	t.run(ctx)
 	l.stopwatch.onTermEnd()
-	l.plans.Store(nil)
+	l.decisions.Store(nil)
 }
 
 // term holds the state of the decision loop, which only the loop's goroutine uses.
@@ -199,8 +199,8 @@ func (t *term) runInLoop(ctx context.Context, handle func()) bool {
 // decideAllGroups decides once about every group. It reports whether an election, an operation or a probe is under way.
 func (t *term) decideAllGroups(ctx context.Context) (busy bool) {
 	s := t.leadership.State()
-	before, plans := t.Plans(), make(map[fsm.GroupID]Decision, len(s.Groups))
-	room := t.freeProbeSlots()
+	before, plans := t.Decisions(), make(map[fsm.GroupID]Decision, len(s.Groups))
+	room := t.countFreeProbeSlots()
 	for _, id := range t.groupsBySilence(s) {
 		g := s.Groups[id]
 		if s.Large() && t.isIdle(g, before[id]) {
@@ -229,8 +229,8 @@ func (t *term) decideAllGroups(ctx context.Context) (busy bool) {
 			past = appendDecision(past, d)
 			t.stopwatch.onDecision(id, d)
 			t.cfg.Log.Info("decided", "group", int(id), "rule", p.Rule, "name", p.Name, "reason", p.Reason)
-			if t.cfg.Decided != nil {
-				t.cfg.Decided(id, p)
+			if t.cfg.OnDecision != nil {
+				t.cfg.OnDecision(id, p)
 			}
 		}
 		d.Past = past
@@ -242,7 +242,7 @@ func (t *term) decideAllGroups(ctx context.Context) (busy bool) {
 		busy = busy || t.elections[id] != nil || t.operations[id] != nil ||
 			p.Class == decide.ClassHolderDead || p.Class == decide.ClassProbing
 	}
-	t.plans.Store(&plans)
+	t.decisions.Store(&plans)
 	for _, end := range decide.EndExpiredTrials(s, time.Now()) {
 		t.commit(ctx, end)
 	}
@@ -392,6 +392,6 @@ func (t *term) commit(ctx context.Context, c fsm.Command) {
 	case !res.OK:
 		t.cfg.Log.Warn("proposal refused", "command", c.Kind(), "reason", res.Reason)
 	default:
-		nudge(t.wake)
+		notify(t.wake)
 	}
 }

@@ -35,8 +35,8 @@ type timedProbe struct {
 	at time.Time
 }
 
-// freeProbeSlots returns how many more groups may be probed now.
-func (t *term) freeProbeSlots() int {
+// countFreeProbeSlots returns how many more groups may be probed now.
+func (t *term) countFreeProbeSlots() int {
 	room := maxProbedGroups
 	for _, p := range t.probes {
 		if p.isBusy() {

@@ -36,7 +36,7 @@ func (l *Leader) writeScheduledRestorePoints(ctx context.Context, lead Leadershi
 		}
 		last = p.At
 		why := ""
-		if _, err := WritePoint(ctx, lead, l.cfg.Citus, p); err != nil && ctx.Err() == nil {
+		if _, err := WriteRestorePoint(ctx, lead, l.cfg.Citus, p); err != nil && ctx.Err() == nil {
 			why = err.Error()
 			l.cfg.Log.Warn("scheduled restore point skipped", "at", p.At, "error", err)
 		}
@@ -52,8 +52,8 @@ func (l *Leader) RestorePointError() string {
 	return ""
 }
 
-// WritePoint writes a restore point in all groups before p.At, and records it. It returns the point as recorded.
-func WritePoint(ctx context.Context, lead Leadership, pool *citus.Pool, p fsm.Point) (fsm.Point, error) {
+// WriteRestorePoint writes a restore point in all groups before p.At, and records it. It returns the point as recorded.
+func WriteRestorePoint(ctx context.Context, lead Leadership, pool *citus.Pool, p fsm.Point) (fsm.Point, error) {
 	s := lead.State()
 	epochs, err := stableEpochs(s)
 	if err != nil {

@@ -28,7 +28,7 @@ type stopwatch struct {
 	leadingSince time.Time   // leadingSince is zero on a follower.
 	// previousLeaderContact is the time of the previous leader's last entry, or zero if that is unknown.
 	previousLeaderContact time.Time
-	signs                 map[fsm.GroupID]signsOfLife
+	signsOfLife           map[fsm.GroupID]signsOfLife
 	changes               map[fsm.GroupID]*primaryChange
 	// lastMaintenance says when each group was last seen under maintenance.
 	lastMaintenance map[fsm.GroupID]time.Time
@@ -124,7 +124,7 @@ func (w *stopwatch) addSteps(now time.Time, change *primaryChange, prev, next *f
 
 // addFirstSteps estimates when writes stopped, given the event that ended the lease.
 func (w *stopwatch) addFirstSteps(now time.Time, change *primaryChange, was fsm.Group, h fsm.Event) {
-	s, leads := w.signs[was.ID], !w.leadingSince.IsZero()
+	s, leads := w.signsOfLife[was.ID], !w.leadingSince.IsZero()
 	silent := h.Kind == fsm.EventExpired || h.Class == decide.ClassHolderDead
 	add := func(at time.Time, kind fsm.EventKind) { change.add(at, fsm.Event{Kind: kind, Node: h.Node}) }
 	newLeader := leads && (s.keepalive.IsZero() || now.Sub(w.leadingSince) < maxEntryGap)
@@ -165,7 +165,7 @@ func (w *stopwatch) addFirstSteps(now time.Time, change *primaryChange, was fsm.
 func (w *stopwatch) onTermBegin(now time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.leadingSince, w.previousLeaderContact, w.signs = now, time.Time{}, map[fsm.GroupID]signsOfLife{}
+	w.leadingSince, w.previousLeaderContact, w.signsOfLife = now, time.Time{}, map[fsm.GroupID]signsOfLife{}
 	end, longest := now, time.Duration(0)
 	for _, at := range slices.Backward(w.applied) {
 		if end.Sub(at) > longest {
@@ -189,14 +189,14 @@ func (w *stopwatch) onTermBegin(now time.Time) {
 func (w *stopwatch) onTermEnd() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.leadingSince, w.signs = time.Time{}, nil
+	w.leadingSince, w.signsOfLife = time.Time{}, nil
 }
 
 // setSignsOfLife must be called between onTermBegin and onTermEnd.
 func (w *stopwatch) setSignsOfLife(g fsm.GroupID, s signsOfLife) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.signs[g] = s
+	w.signsOfLife[g] = s
 }
 
 // onDecision records what an election waited for. The history has no entries for such decisions.

@@ -24,7 +24,7 @@ func (n *node) onStateChange(prev, next *fsm.State) {
 		n.backups.Archiver.Changed()
 	}
 	if n.leader != nil {
-		n.leader.Changed(prev, next)
+		n.leader.StateChanged(prev, next)
 	}
 	if n.proxy != nil {
 		n.proxy.OnStateChange()

@@ -171,7 +171,7 @@ func (n *node) wireServices() {
 	planner := switchover.Planner{Env: n.Env, Citus: n.citus}
 	n.leader = leader.New(leader.Config{
 		Recruiter: peers{n.Router}, Citus: n.citus, Planner: planner, WaitOpen: planner.WaitOpen, Log: n.Log,
-		Decided: n.onGroupDecision, Describe: view.Describe,
+		OnDecision: n.onGroupDecision, Describe: view.Describe,
 	})
 	a := n.admin
 	a.Postgres, a.Sentinel, a.Agent, a.Leader = n.postgres, n.sentinel, n.agent, n.leader

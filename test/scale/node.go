@@ -206,7 +206,7 @@ func (n *node) changed(prev, next *fsm.State) {
 		n.agent.StateChanged(prev, next)
 	}
 	if n.h.From < lender { // the others never lead, and are not measured
-		n.duties.Changed(prev, next)
+		n.duties.StateChanged(prev, next)
 	}
 	if n.id != nodeID(0) || !fsm.Moved(prev, next) {
 		return

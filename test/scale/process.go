@@ -328,7 +328,7 @@ func (h *host) renewed() spread {
 
 // explain prints the leader's decisions about a group whose grant came late.
 func (h *host) explain(g fsm.GroupID, lost, granted time.Time) {
-	for _, d := range h.first.duties.Plans()[g].Past {
+	for _, d := range h.first.duties.Decisions()[g].Past {
 		if granted.Sub(lost) > 5*time.Second && d.At.After(lost) {
 			fmt.Fprintf(os.Stderr, "group %d after %d ms: %s %s\n", g, d.At.Sub(lost).Milliseconds(), d.Rule, d.Reason)
 		}

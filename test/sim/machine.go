@@ -292,7 +292,7 @@ func (p *process) changed(prev, next *fsm.State) {
 	if p.agent != nil {
 		p.agent.StateChanged(prev, next)
 	}
-	p.cond.Changed(prev, next)
+	p.cond.StateChanged(prev, next)
 }
 
 // control is consensus as the agent sees it.

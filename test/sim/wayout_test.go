@@ -72,7 +72,7 @@ func (s *scene) wayOut() string {
 // reason is why the group is as it is, by the leader; empty while there is none.
 func (s *scene) reason() string {
 	if p := s.w.leader().agent; p != nil {
-		return p.cond.Plans()[0].Reason
+		return p.cond.Decisions()[0].Reason
 	}
 	return ""
 }

@@ -151,7 +151,7 @@ func (jobs *Runner) createRestorePoint(ctx context.Context, name string) (fsm.Po
 		defer pool.Close()
 	}
 	now := time.Now()
-	return leader.WritePoint(ctx, l, pool, fsm.Point{Name: name, From: now, At: now.Add(fsm.PointLimit)})
+	return leader.WriteRestorePoint(ctx, l, pool, fsm.Point{Name: name, From: now, At: now.Add(fsm.PointLimit)})
 }
 
 // waitUntilArchived waits until the archive has all WAL that the primary has written so far.

@@ -71,7 +71,7 @@ func (n *DatabaseNode) HandleCalls() {
 // Status implements admin.Node. It does no I/O.
 func (n *DatabaseNode) Status(context.Context) view.Status {
 	st := n.baseStatus()
-	st.Plans = n.Leader.Plans()
+	st.Plans = n.Leader.Decisions()
 	if n.Proxy != nil {
 		st.Proxy = n.Proxy.Stats()
 	}
