@@ -127,9 +127,7 @@ func (a *Archiver) count() {
 		a.cfg.Log.Warn("could not measure the WAL that waits for the archive", "error", err)
 		return
 	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.behind = u
+	a.set(func() { a.behind = u })
 }
 
 // forget marks what the archive has by now. The file that PostgreSQL waits for it marks itself.

@@ -1,7 +1,6 @@
 package archive
 
 import (
-	"bufio"
 	"context"
 	"encoding/json"
 	"errors"
@@ -13,6 +12,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"matriarch/internal/poll"
 )
 
 // Verbs of a request.
@@ -86,18 +87,13 @@ func parse(args []string) (request, error) {
 }
 
 func ask(ctx context.Context, socket string, r request) answer {
-	d := net.Dialer{}
-	var c net.Conn
-	var err error
-	for begin := time.Now(); ; {
-		if c, err = d.DialContext(ctx, "unix", socket); err == nil || time.Since(begin) > agentAway {
-			break
-		}
-		select {
-		case <-ctx.Done():
+	var d net.Dialer
+	c, err := d.DialContext(ctx, "unix", socket)
+	for begin := time.Now(); err != nil && time.Since(begin) <= agentAway; {
+		if !poll.Sleep(ctx, agentAway/10) {
 			return answer{Code: endsNow}
-		case <-time.After(agentAway / 10):
 		}
+		c, err = d.DialContext(ctx, "unix", socket)
 	}
 	if err != nil {
 		return answer{endsNow, fmt.Sprintf("the agent does not answer (%v): PostgreSQL asks again; is matriarch running? systemctl status matriarch", err)}
@@ -106,7 +102,7 @@ func ask(ctx context.Context, socket string, r request) answer {
 	defer context.AfterFunc(ctx, func() { _ = c.Close() })()
 	var a answer
 	if err = json.NewEncoder(c).Encode(r); err == nil {
-		err = json.NewDecoder(bufio.NewReader(c)).Decode(&a)
+		err = json.NewDecoder(c).Decode(&a)
 	}
 	if err != nil {
 		return answer{endsNow, "the agent has ended meanwhile: PostgreSQL asks again"}

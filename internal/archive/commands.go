@@ -17,12 +17,7 @@ type Commands struct {
 	Archive string
 	Restore string // empty: what is in the archive cannot be read
 	DataDir string
-	Runner  Runner
-}
-
-// Runner runs programs as PostgreSQL's account; *host.Host is one.
-type Runner interface {
-	RunProgram(ctx context.Context, argv, env []string, onLine func(line string)) ([]byte, error)
+	Runner  backup.Runner
 }
 
 // Push implements Store. Most such commands refuse a file that is there already, even the same one.

@@ -8,6 +8,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/backup"
+	"matriarch/internal/poll"
 )
 
 // lack is what a standby asked for in vain.
@@ -46,10 +47,7 @@ func (a *Archiver) get(ctx context.Context, r request) answer {
 		a.missing(r.Name, f)
 	default: // nobody knows whether it is there: PostgreSQL would ask ten times a second
 		a.cfg.Log.Warn("could not look up a file in the archive", "file", r.Name, "error", err)
-		select {
-		case <-ctx.Done():
-		case <-time.After(tendEvery):
-		}
+		poll.Sleep(ctx, tendEvery)
 	}
 	return answer{failed, err.Error()}
 }
@@ -118,10 +116,7 @@ func (a *Archiver) insist(ctx context.Context, keeper Store, r request, to strin
 			return err
 		}
 		a.cfg.Log.Warn("could not fetch WAL for a restore: trying again", "file", r.Name, "error", err)
-		select {
-		case <-ctx.Done():
-		case <-time.After(tendEvery):
-		}
+		poll.Sleep(ctx, tendEvery)
 	}
 }
 

@@ -9,6 +9,8 @@ import (
 	"net"
 	"sync"
 	"time"
+
+	"matriarch/internal/poll"
 )
 
 // Run answers PostgreSQL until ctx ends.
@@ -25,10 +27,7 @@ func (a *Archiver) Run(ctx context.Context) error {
 			err = a.serveWhileThere(ctx, l)
 		} else { // no reason to end an agent
 			a.unheard(err)
-			select {
-			case <-ctx.Done():
-			case <-time.After(tendEvery):
-			}
+			poll.Sleep(ctx, tendEvery)
 		}
 		if err == nil {
 			a.cfg.Log.Warn("the WAL archiving socket was removed: creating it again", "socket", a.cfg.Socket)
@@ -54,14 +53,7 @@ func (a *Archiver) serveWhileThere(outer context.Context, l net.Listener) error 
 	defer cancel()
 	go func() {
 		defer cancel()
-		t := time.NewTicker(tendEvery)
-		defer t.Stop()
-		for ctx.Err() == nil && a.cfg.WAL.SocketExists(a.cfg.Socket) {
-			select {
-			case <-ctx.Done():
-			case <-t.C:
-			}
-		}
+		_ = poll.Until(ctx, tendEvery, func() (bool, error) { return !a.cfg.WAL.SocketExists(a.cfg.Socket), nil })
 	}()
 	if err := a.serve(ctx, l); outer.Err() != nil {
 		return err
@@ -81,10 +73,7 @@ func (a *Archiver) serve(ctx context.Context, l net.Listener) error {
 		}
 		if err != nil { // out of descriptors, or the client left early
 			a.cfg.Log.Warn("accept a call of PostgreSQL", "error", err)
-			select {
-			case <-ctx.Done():
-			case <-time.After(pause):
-			}
+			poll.Sleep(ctx, pause)
 			continue
 		}
 		calls.Go(func() { a.answer(ctx, c) })
@@ -100,6 +89,7 @@ func (a *Archiver) answer(ctx context.Context, c net.Conn) {
 	defer c.Close()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	// The buffer also takes the newline after the request, which the read below would mistake for the end.
 	in := bufio.NewReader(io.LimitReader(c, maxRequest))
 	var r request
 	if err := json.NewDecoder(in).Decode(&r); err != nil {

@@ -36,7 +36,7 @@ func call(ctx context.Context, run Runner, argv, env []string, progress func(lin
 			progress(line)
 		}
 	})
-	if exit := (*exec.ExitError)(nil); errors.As(err, &exit) {
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
 		// Viewers can read the error in the status and the history.
 		return out, exit.ExitCode(), fmt.Errorf("%w: %s", err, redactor().Clean(strings.Join(said, "; ")))
 	}

@@ -1,7 +1,6 @@
 package backup
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -119,12 +118,9 @@ func (s script) List(ctx context.Context) ([]Backup, error) {
 		return nil, wrap("list the backups", err)
 	}
 	var all []Backup
-	for line := range bytes.Lines(out) {
-		if line = bytes.TrimSpace(line); len(line) == 0 {
-			continue
-		}
+	for _, line := range lines(out) {
 		var l listed
-		err := json.Unmarshal(line, &l)
+		err := json.Unmarshal([]byte(line), &l)
 		start, err1 := fsm.ParseLSN(l.Start)
 		stop, err2 := fsm.ParseLSN(l.Stop)
 		if err := cmp.Or(err, err1, err2); err != nil || l.Label == "" || start == 0 || stop < start {

@@ -29,10 +29,11 @@ func NewWriter(w io.Writer, folder string, redactor Redactor, now time.Time) *Wr
 func (w *Writer) Add(name, content string) error {
 	content = w.redact.Clean(name, content)
 	h := &tar.Header{Name: path.Join(w.folder, path.Clean("/"+name)), Mode: 0o600, Size: int64(len(content)), ModTime: w.now, Format: tar.FormatPAX}
-	if err := w.tar.WriteHeader(h); err != nil {
-		return fmt.Errorf("add %s to the archive: %w", name, err)
+	err := w.tar.WriteHeader(h)
+	if err == nil {
+		_, err = io.WriteString(w.tar, content)
 	}
-	if _, err := io.WriteString(w.tar, content); err != nil {
+	if err != nil {
 		return fmt.Errorf("add %s to the archive: %w", name, err)
 	}
 	return nil

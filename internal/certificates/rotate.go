@@ -67,26 +67,20 @@ func (k *Keeper) show() (Report, error) {
 	if err != nil {
 		return out, err
 	}
-	held := []struct {
-		use string
-		pem []byte
-	}{{useNode, m.Cert}}
+	pems := map[string][]byte{useNode: m.Cert}
 	if k.cfg.Postgres != nil {
 		f, err := k.cfg.Postgres.ReadTLS()
 		if err != nil {
 			return out, err
 		}
-		held = append(held, []struct {
-			use string
-			pem []byte
-		}{{useServer, f.ServerCert}, {useSuperuser, f.SuperuserCert}, {useReplication, f.ReplicationCert}}...)
+		pems[useServer], pems[useSuperuser], pems[useReplication] = f.ServerCert, f.SuperuserCert, f.ReplicationCert
 	}
-	for _, h := range held {
-		c, err := pki.Describe(h.pem, bundle)
+	for _, use := range Uses(k.cfg.Postgres != nil)[1:] { // The first use is the CA.
+		c, err := pki.Describe(pems[use], bundle)
 		if err != nil {
-			return out, fmt.Errorf("certificate of %s: %w", h.use, err)
+			return out, fmt.Errorf("certificate of %s: %w", use, err)
 		}
-		out.Certs = append(out.Certs, Held{Use: h.use, Due: c.RenewAt(), Certificate: c})
+		out.Certs = append(out.Certs, Held{Use: use, Due: c.RenewAt(), Certificate: c})
 	}
 	return out, nil
 }
@@ -101,43 +95,23 @@ func (k *Keeper) Trust(ctx context.Context, certPEM, keyPEM []byte) error {
 	if ca.ClusterID() != k.cfg.Self.ClusterID {
 		return fmt.Errorf("the CA is of cluster %s, this node of %s", ca.ClusterID(), k.cfg.Self.ClusterID)
 	}
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if err := k.cfg.Dir.StageCA(certPEM, keyPEM); err != nil {
-		return err
-	}
-	return k.ensure(ctx, time.Now(), false)
+	return k.changeCAs(ctx, func() error { return k.cfg.Dir.StageCA(certPEM, keyPEM) })
 }
 
 // Sign is the second step: the CA with this fingerprint signs from now on, everything of this node first. It has to be trusted by all
 // nodes before.
 func (k *Keeper) Sign(ctx context.Context, fingerprint string) error {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if err := k.cfg.Dir.AdvanceCA(fingerprint); err != nil {
-		return err
-	}
-	return k.ensure(ctx, time.Now(), false)
+	return k.changeCAs(ctx, func() error { return k.cfg.Dir.AdvanceCA(fingerprint) })
 }
 
 // Forget takes back a Trust, as long as this CA does not sign here.
 func (k *Keeper) Forget(ctx context.Context, fingerprint string) error {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if err := k.cfg.Dir.ForgetCA(fingerprint); err != nil {
-		return err
-	}
-	return k.ensure(ctx, time.Now(), false)
+	return k.changeCAs(ctx, func() error { return k.cfg.Dir.ForgetCA(fingerprint) })
 }
 
 // Drop is the last step: no CA is trusted but the one with this fingerprint. All nodes have to show its certificates before.
 func (k *Keeper) Drop(ctx context.Context, fingerprint string) error {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if err := k.cfg.Dir.DropOldCA(fingerprint); err != nil {
-		return err
-	}
-	return k.ensure(ctx, time.Now(), false)
+	return k.changeCAs(ctx, func() error { return k.cfg.Dir.DropOldCA(fingerprint) })
 }
 
 // Hand gives certificate and key of the CA with this fingerprint, to members only: each of them has the key of the CA that signs.
@@ -155,4 +129,14 @@ func (k *Keeper) Hand(fingerprint string) (certPEM, keyPEM []byte, err error) {
 		}
 	}
 	return nil, nil, fmt.Errorf("%s does not have the CA %s", k.cfg.Self.Name, fingerprint)
+}
+
+// changeCAs runs one step of a rotation under the lock, and then brings the certificates in line with the new CAs.
+func (k *Keeper) changeCAs(ctx context.Context, step func() error) error {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if err := step(); err != nil {
+		return err
+	}
+	return k.ensure(ctx, time.Now(), false)
 }

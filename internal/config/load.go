@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"reflect"
 
-	"github.com/google/renameio/v2"
 	"go.yaml.in/yaml/v3"
 
 	"matriarch/internal/durable"
@@ -32,9 +31,8 @@ func Load(path string) (Config, error) {
 		return Config{}, err
 	}
 	c = c.Complete()
-	problems := c.problems()
-	errs := make([]error, 0, len(problems))
-	for _, p := range problems {
+	var errs []error
+	for _, p := range c.problems() {
 		at := path
 		if line := lines.of(p.path); line > 0 {
 			at = fmt.Sprintf("%s:%d", path, line)
@@ -57,12 +55,6 @@ func Free(path string) (bool, error) {
 	return errors.Is(yaml.NewDecoder(bytes.NewReader(data)).Decode(&doc), io.EOF), nil
 }
 
-// Parse reads YAML over the defaults, without completing or validating it. name stands for the file in errors.
-func Parse(data []byte, name string) (Config, error) {
-	c, _, err := parse(data, name)
-	return c, err
-}
-
 // Save validates the configuration and writes it atomically and durably with mode 0600, so that a crash leaves the old file or the new
 // one. The directory must exist.
 func (c Config) Save(path string) error {
@@ -76,24 +68,11 @@ func (c Config) Save(path string) error {
 	if err := errors.Join(enc.Encode(c), enc.Close()); err != nil {
 		return fmt.Errorf("save configuration %s: %w", path, err)
 	}
-	dir := filepath.Dir(path)
-	if err := replace(path, b.Bytes()); err != nil {
-		return fmt.Errorf("save configuration: %w: check that %s exists, is writable and has room", err, dir)
+	if err := durable.WritePrivateFile(path, b.Bytes()); err != nil {
+		return fmt.Errorf("save configuration: %w: check that %s exists, is writable and has room",
+			err, filepath.Dir(path))
 	}
-	return durable.SyncDir(dir)
-}
-
-// replace does without renameio.WriteFile, which would keep the mode of an older file.
-func replace(path string, data []byte) error {
-	f, err := renameio.NewPendingFile(path, renameio.WithTempDir(filepath.Dir(path)), renameio.WithStaticPermissions(0o600))
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(data)
-	if err == nil {
-		err = f.CloseAtomicallyReplace()
-	}
-	return errors.Join(err, f.Cleanup())
+	return nil
 }
 
 func parse(data []byte, name string) (Config, lineNumbers, error) {

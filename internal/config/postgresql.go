@@ -14,7 +14,7 @@ func (ps *problems) postgresql(p PostgreSQL) {
 	if p.User == "root" {
 		ps.add("postgresql.user", "PostgreSQL refuses to run as root: set postgres")
 	}
-	for _, r := range []struct{ path, value string }{{"postgresql.superuser", p.Superuser}, {"postgresql.replication_user", p.ReplicationUser}} {
+	for _, r := range []setting{{"postgresql.superuser", p.Superuser}, {"postgresql.replication_user", p.ReplicationUser}} {
 		if !roleName.MatchString(r.value) || strings.HasPrefix(r.value, "pg_") {
 			ps.add(r.path, "%q must be 1 to 63 of a-z, 0-9 and underscore, not start with a digit or pg_", r.value)
 		}

@@ -19,7 +19,7 @@ type field struct {
 
 // fieldsOf lists the keys of a struct type in their order of declaration.
 func fieldsOf(t reflect.Type, prefix string) []field {
-	fields := make([]field, 0, t.NumField())
+	var fields []field
 	for sf := range t.Fields() {
 		name, options, _ := strings.Cut(sf.Tag.Get("yaml"), ",")
 		f := field{

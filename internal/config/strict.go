@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"reflect"
 	"strings"
@@ -40,7 +41,7 @@ func (ck *checker) mapping(n *yaml.Node, t reflect.Type, path string) {
 		return
 	}
 	if n.Kind != yaml.MappingNode {
-		ck.fail(n, "%s: expected keys and values, found %s", orRoot(path), describe(n))
+		ck.fail(n, "%s: expected keys and values, found %s", cmp.Or(path, "the file"), describe(n))
 		return
 	}
 	fields := fieldsOf(t, path)
@@ -73,53 +74,51 @@ func (ck *checker) value(n *yaml.Node, t reflect.Type, path string) {
 	if isNull(n) {
 		return
 	}
-	want := expected(t)
-	switch t.Kind() {
-	case reflect.Map:
-		if n.Kind != yaml.MappingNode {
-			ck.fail(n, "%s: expected %s, found %s", path, want, describe(n))
-			return
-		}
+	switch {
+	case !hasType(n, t):
+		ck.fail(n, "%s: expected %s, found %s", path, expected(t), describe(n))
+	case t.Kind() == reflect.Map:
 		for i := 0; i+1 < len(n.Content); i += 2 {
 			at := path + "." + n.Content[i].Value
 			ck.lines[at] = n.Content[i].Line
 			ck.value(n.Content[i+1], t.Elem(), at)
 		}
-	case reflect.Slice:
-		if n.Kind != yaml.SequenceNode {
-			ck.fail(n, "%s: expected %s, found %s", path, want, describe(n))
-			return
-		}
+	case t.Kind() == reflect.Slice:
 		for i, item := range n.Content {
 			at := fmt.Sprintf("%s[%d]", path, i)
 			ck.lines[at] = item.Line
 			ck.value(item, t.Elem(), at)
 		}
-	default:
-		// Decode alone would cut 1.5 down to 1, and take a time without a unit for nanoseconds.
-		other := t.Kind() == reflect.Int && n.ShortTag() != "!!int" || t == durationType && n.ShortTag() != "!!str"
-		if n.Kind != yaml.ScalarNode || other || n.Decode(reflect.New(t).Interface()) != nil {
-			ck.fail(n, "%s: expected %s, found %s", path, want, describe(n))
-		}
 	}
 }
 
-func find(fields []field, key string) (field, bool) {
-	for _, f := range fields {
-		if f.key == key && !f.inline {
-			return f, true
-		}
+// hasType reports whether a node can be decoded as t. It does not check the elements of a map or a list.
+func hasType(n *yaml.Node, t reflect.Type) bool {
+	switch t.Kind() {
+	case reflect.Map:
+		return n.Kind == yaml.MappingNode
+	case reflect.Slice:
+		return n.Kind == yaml.SequenceNode
 	}
+	// Decode alone would truncate 1.5 to 1, and read a time without a unit as nanoseconds.
+	wrongTag := t.Kind() == reflect.Int && n.ShortTag() != "!!int" || t == durationType && n.ShortTag() != "!!str"
+	return n.Kind == yaml.ScalarNode && !wrongTag && n.Decode(reflect.New(t).Interface()) == nil
+}
+
+// find returns the field with this key, or else the inline field, which takes every other key.
+func find(fields []field, key string) (inline field, ok bool) {
 	for _, f := range fields {
 		if f.inline {
+			inline = f
+		} else if f.key == key {
 			return f, true
 		}
 	}
-	return field{}, false
+	return inline, inline.inline
 }
 
 func hint(key string, fields []field) string {
-	keys := make([]string, 0, len(fields))
+	var keys []string
 	for _, f := range fields {
 		keys = append(keys, f.key)
 	}
@@ -138,13 +137,6 @@ func target(n *yaml.Node) *yaml.Node {
 }
 
 func isNull(n *yaml.Node) bool { return n.Kind == yaml.ScalarNode && n.ShortTag() == "!!null" }
-
-func orRoot(path string) string {
-	if path == "" {
-		return "the file"
-	}
-	return path
-}
 
 func describe(n *yaml.Node) string {
 	switch n.Kind {

@@ -43,6 +43,9 @@ type problem struct {
 // Error starts with the YAML path.
 func (p problem) Error() string { return p.path + ": " + p.text }
 
+// setting is a YAML path and its value.
+type setting struct{ path, value string }
+
 type problems []problem
 
 func (ps *problems) add(path, format string, args ...any) {
@@ -51,7 +54,7 @@ func (ps *problems) add(path, format string, args ...any) {
 
 // Validate checks the completed configuration and joins everything that is wrong, each error with its YAML path and the remedy.
 func (c Config) Validate() error {
-	errs := make([]error, 0)
+	var errs []error
 	for _, p := range c.Complete().problems() {
 		errs = append(errs, p)
 	}
@@ -140,7 +143,7 @@ func (ps *problems) certificates(c Certificates) {
 	if (c.CertFile == "") != (c.KeyFile == "") {
 		ps.add("certificates.cert_file", "goes with key_file: set both or none")
 	}
-	for _, f := range []struct{ path, value string }{{"cert_file", c.CertFile}, {"key_file", c.KeyFile}, {"ca_file", c.CAFile}} {
+	for _, f := range []setting{{"cert_file", c.CertFile}, {"key_file", c.KeyFile}, {"ca_file", c.CAFile}} {
 		if f.value != "" && !filepath.IsAbs(f.value) {
 			ps.add("certificates."+f.path, "%q must be an absolute path", f.value)
 		}
@@ -206,7 +209,7 @@ func isForbiddenInText(r rune) bool {
 }
 
 func (ps *problems) addresses(c Config) {
-	listens := []struct{ path, value string }{
+	listens := []setting{
 		{"listen", c.Listen},
 		{"api.listen", c.API.Listen},
 		{"postgresql.listen", c.PostgreSQL.Listen},
@@ -229,7 +232,7 @@ func (ps *problems) addresses(c Config) {
 	} else {
 		ps.address("advertise", c.Advertise, false)
 	}
-	for _, a := range []struct{ path, value string }{
+	for _, a := range []setting{
 		{"api.advertise", c.API.Advertise}, {"postgresql.advertise", c.PostgreSQL.Advertise},
 	} {
 		// Empty only when the addresses that it follows from are wrong, which has been said.
@@ -301,7 +304,7 @@ func goodPath(path string) bool {
 // nesting keeps the directories apart: a clone renames data_dir as a whole, and removing one thing must never remove another.
 func (ps *problems) nesting(c Config) {
 	data, secrets := c.PostgreSQL.DataDir, c.SecretsDir()
-	for _, other := range []struct{ path, value string }{
+	for _, other := range []setting{
 		{"state_dir", c.StateDir},
 		{"raft_dir", c.RaftDir},
 		{"postgresql.socket_dir", c.PostgreSQL.SocketDir},
@@ -312,7 +315,7 @@ func (ps *problems) nesting(c Config) {
 			ps.add(other.path, "%s is inside postgresql.data_dir (%s), which a clone replaces: move it out", other.value, data)
 		}
 	}
-	for _, own := range []struct{ path, value string }{
+	for _, own := range []setting{
 		{"postgresql.data_dir", data},
 		{"postgresql.socket_dir", c.PostgreSQL.SocketDir},
 		{"postgresql.log_file", c.PostgreSQL.LogFile},
@@ -322,7 +325,7 @@ func (ps *problems) nesting(c Config) {
 			ps.add(own.path, "%s is inside raft_dir (%s): move it out", own.value, c.RaftDir)
 		}
 	}
-	for _, own := range []struct{ path, value string }{{"raft_dir", c.RaftDir}, {"postgresql.data_dir", data}, {"postgresql.socket_dir", c.PostgreSQL.SocketDir}} {
+	for _, own := range []setting{{"raft_dir", c.RaftDir}, {"postgresql.data_dir", data}, {"postgresql.socket_dir", c.PostgreSQL.SocketDir}} {
 		if inside(own.value, secrets) {
 			ps.add(own.path, "%s is inside %s, the place of the secrets: move it out", own.value, secrets)
 		}

@@ -37,10 +37,10 @@ func postgresql(f Facts, r *report) {
 	if major, _, _ := strings.Cut(server, "."); p.Data != "" && p.Data != major {
 		r.fail("name the directory of version "+p.Data+" in postgresql.bin_dir", "the data directory is of PostgreSQL %s, the programs are of %s", p.Data, server)
 	}
-	for _, problem := range p.AccessProblems {
+	for _, problem := range f.AccessProblems {
 		r.warn("correct the line: matriarch runbook access-rules", "%s", problem)
 	}
-	for _, d := range p.Doubts {
+	for _, d := range f.Doubts {
 		r.warn("correct the setting where it was made: matriarch runbook settings", "%s", d)
 	}
 	r.quiet("PostgreSQL %s in %s, all programs of that version", server, p.Dir)
@@ -103,7 +103,7 @@ func clock(f Facts, r *report) {
 	if c.Drift > 500 || c.Drift < -500 {
 		r.fail("look at the hypervisor's time settings and at the clocksource", "the steady clock runs %.0f ppm off the raw one: leases count on less than 500", c.Drift)
 	}
-	for _, p := range c.Peers {
+	for _, p := range f.PeerClocks {
 		switch off := p.Offset.Abs() - p.Within; {
 		case off > 30*time.Second:
 			r.fail("synchronise both clocks", "the clock of %s is %s from this one: a host so far off may not join", p.Name, p.Offset.Round(time.Second))
@@ -111,7 +111,7 @@ func clock(f Facts, r *report) {
 			r.warn("synchronise both clocks: times in logs and certificates suffer, leases do not", "the clock of %s is %s from this one", p.Name, p.Offset.Round(100*time.Millisecond))
 		}
 	}
-	r.quiet("synchronised, no jump, %d other nodes near", len(c.Peers))
+	r.quiet("synchronised, no jump, %d other nodes near", len(f.PeerClocks))
 }
 
 func clocksource(f Facts, r *report) {

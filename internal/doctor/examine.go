@@ -88,10 +88,7 @@ type report struct {
 	found []Finding
 }
 
-func (r *report) ok(format string, args ...any) {
-	r.found = append(r.found, Finding{Check: r.check, Level: OK, Says: fmt.Sprintf(format, args...)})
-}
-
+func (r *report) ok(format string, args ...any)       { r.add(OK, "", format, args...) }
 func (r *report) warn(do, format string, args ...any) { r.add(Warn, do, format, args...) }
 func (r *report) fail(do, format string, args ...any) { r.add(Fail, do, format, args...) }
 

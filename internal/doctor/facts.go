@@ -1,20 +1,13 @@
 package doctor
 
-import (
-	"time"
-
-	"matriarch/internal/config"
-)
+import "time"
 
 // Facts is what was seen of a host. An Err is the look that failed, in words.
 type Facts struct {
+	Request
+
 	Now         time.Time
-	Config      config.Config // complete; the defaults when there is no file
-	ConfigFile  string
-	ConfigErr   string // empty: read and valid
-	Configured  bool   // the file holds a configuration
-	Member      bool   // the state directory belongs to a cluster
-	AgentPID    int    // 0: no agent of this host answered
+	Member      bool // the state directory belongs to a cluster
 	SentinelUp  bool
 	UID         int
 	User        string // that PostgreSQL runs as
@@ -24,8 +17,6 @@ type Facts struct {
 	Clock       Clock
 	Disks       []Disk
 	Ports       []Port
-	Reach       []Reach
-	Places      []Place
 	Kernel      map[string]string // by path under /proc/sys or /sys; absent: could not be read
 	MemoryBytes uint64
 	Limits      map[string]Limit // by the name in /proc/PID/limits
@@ -33,10 +24,8 @@ type Facts struct {
 	Watchdog    Watchdog
 	Rights      []Right
 	Certs       []Cert
-	Strangers   []string          // nodes that show certificates of another CA
 	Units       map[string]string // what systemd says of a unit: enabled, disabled, masked, not-found; empty map: no systemd
 
-	ZoneWarnings []ZoneWarning
 }
 
 // PostgreSQL is the server's programs and data directory.
@@ -46,9 +35,7 @@ type PostgreSQL struct {
 	Versions map[string]string // of each program: "15.18"
 	Data     string            // major version of the data directory; empty: none yet
 	Preload  string            // shared_preload_libraries in effect for the data directory
-	Doubts   []string          // see Request
 
-	AccessProblems []string // see Request
 }
 
 // Citus is the extension's files for that server.
@@ -68,7 +55,6 @@ type Clock struct {
 	MaxError  time.Duration // by the kernel's estimate
 	Jump      time.Duration // of the wall clock against the steady one, while the doctor looked
 	Drift     float64       // of the steady clock against the raw one, in parts per million
-	Peers     []PeerClock
 }
 
 // PeerClock is another node's wall clock.
@@ -123,11 +109,10 @@ type Limit struct {
 
 // Name is a look-up of a host's name.
 type Name struct {
-	Name  string
-	Own   bool
-	Took  time.Duration
-	Addrs []string
-	Err   string
+	Name string
+	Own  bool
+	Took time.Duration
+	Err  string
 }
 
 // Watchdog is the kernel's.

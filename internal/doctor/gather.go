@@ -1,12 +1,15 @@
 package doctor
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"net"
 	"os"
 	"os/user"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -45,13 +48,7 @@ const (
 
 // Gather looks at the host. It takes a second or two, less than ten when much is wrong.
 func Gather(ctx context.Context, m Machine, q Request) Facts {
-	f := Facts{
-		Now: time.Now(), Config: q.Config, ConfigFile: q.ConfigFile, ConfigErr: q.ConfigErr, Configured: q.Configured, AgentPID: q.AgentPID, UID: os.Getuid(),
-		Member: identity.Dir(q.Config.StateDir).Exists(), Reach: q.Reach, Places: q.Places,
-		ZoneWarnings: q.ZoneWarnings,
-	}
-	f.Clock.Peers, f.Strangers, f.PostgreSQL.Doubts = q.PeerClocks, q.Strangers, q.Doubts
-	f.PostgreSQL.AccessProblems = q.AccessProblems
+	f := Facts{Request: q, Now: time.Now(), UID: os.Getuid(), Member: identity.Dir(q.Config.StateDir).Exists()}
 	f.SentinelUp = account.Own(func() error { return m.Dial(ctx, "unix", q.Config.Sentinel.Socket) }) == nil
 	var wg sync.WaitGroup
 	started := stamps()
@@ -91,19 +88,15 @@ func serverUser(cfg config.Config) (name, problem string) {
 			name = owner.Name
 		}
 	}
-	var err error
-	if name == "" {
-		var u *user.User
-		if u, err = user.Current(); err == nil {
-			return u.Username, ""
-		}
-	} else {
-		_, err = user.Lookup(name)
+	if name != "" {
+		_, err := user.Lookup(name)
+		return name, errorText(err)
 	}
+	u, err := user.Current()
 	if err != nil {
-		return name, err.Error()
+		return "", err.Error()
 	}
-	return name, ""
+	return u.Username, ""
 }
 
 // programs looks at the server and the extension.
@@ -116,10 +109,7 @@ func programs(ctx context.Context, m Machine, q Request, f *Facts) {
 	f.PostgreSQL.Dir, f.PostgreSQL.Versions = dir, map[string]string{}
 	for _, name := range []string{"postgres", "initdb", "pg_basebackup", "pg_rewind", "pg_controldata"} {
 		out, err := m.Output(ctx, f.User, filepath.Join(dir, name), "--version")
-		f.PostgreSQL.Versions[name] = versionIn(out)
-		if err != nil {
-			f.PostgreSQL.Versions[name] = err.Error()
-		}
+		f.PostgreSQL.Versions[name] = cmp.Or(errorText(err), versionIn(out))
 	}
 	if b, err := m.ReadFileAs(f.User, filepath.Join(q.Config.PostgreSQL.DataDir, "PG_VERSION")); err == nil {
 		f.PostgreSQL.Data = strings.TrimSpace(string(b))
@@ -151,10 +141,10 @@ func citusFiles(ctx context.Context, m Machine, user, bin, version string) Citus
 	}
 	var c Citus
 	for _, d := range libs {
-		if p := filepath.Join(d, "citus.so"); c.Library == "" {
-			if _, err := m.ReadFileAs(user, p); err == nil {
-				c.Library = p
-			}
+		p := filepath.Join(d, "citus.so")
+		if _, err := m.ReadFileAs(user, p); err == nil {
+			c.Library = p
+			break
 		}
 	}
 	for _, d := range shares {
@@ -219,38 +209,41 @@ func network(ctx context.Context, m Machine, f *Facts) {
 	for _, p := range f.Config.Peers {
 		add(p, false)
 	}
-	found := make(chan Name, len(hosts))
-	for h, own := range hosts {
-		go func() {
-			ctx, cancel := context.WithTimeout(ctx, lookupLimit)
-			defer cancel()
-			n := Name{Name: h, Own: own}
-			began := time.Now()
-			var err error
-			n.Addrs, err = m.Lookup(ctx, h)
-			n.Took = time.Since(began)
-			if err != nil {
-				n.Err = err.Error()
-			}
-			found <- n
-		}()
-	}
 	var wg sync.WaitGroup
-	for i := range f.Reach {
+	f.Names = make([]Name, len(hosts))
+	for i, host := range slices.Sorted(maps.Keys(hosts)) {
+		n := &f.Names[i]
+		n.Name, n.Own = host, hosts[host]
 		wg.Go(func() {
-			ctx, cancel := context.WithTimeout(ctx, dialLimit)
-			defer cancel()
-			began := time.Now()
-			if err := m.Dial(ctx, "tcp", f.Reach[i].Addr); err != nil {
-				f.Reach[i].Err = err.Error()
-			}
-			f.Reach[i].Took = time.Since(began)
+			n.Took, n.Err = measure(ctx, lookupLimit, func(ctx context.Context) error {
+				_, err := m.Lookup(ctx, host)
+				return err
+			})
+		})
+	}
+	for i := range f.Reach {
+		r := &f.Reach[i]
+		wg.Go(func() {
+			r.Took, r.Err = measure(ctx, dialLimit, func(ctx context.Context) error { return m.Dial(ctx, "tcp", r.Addr) })
 		})
 	}
 	wg.Wait()
-	for range hosts {
-		f.Names = append(f.Names, <-found)
+}
+
+// measure runs a probe with a timeout, and returns its duration and the text of its error.
+func measure(ctx context.Context, timeout time.Duration, probe func(context.Context) error) (time.Duration, string) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	began := time.Now()
+	problem := errorText(probe(ctx))
+	return time.Since(began), problem
+}
+
+func errorText(err error) string {
+	if err == nil {
+		return ""
 	}
+	return err.Error()
 }
 
 func unitStates(ctx context.Context, m Machine) map[string]string {
@@ -276,11 +269,9 @@ func files(cfg config.Config, member bool, server account.Account) ([]Right, []C
 	dir := identity.Dir(cfg.StateDir)
 	var out []Right
 	look := func(stat func(string) (os.FileInfo, error), path string, limit uint32, want int) {
-		r := Right{Path: path, Limit: limit, Want: want}
 		st, err := stat(path)
-		if err != nil {
-			r.Err = err.Error()
-		} else {
+		r := Right{Path: path, Limit: limit, Want: want, Err: errorText(err)}
+		if err == nil {
 			r.Mode = uint32(st.Mode().Perm())
 			if sys, ok := st.Sys().(*syscall.Stat_t); ok {
 				r.UID = int(sys.Uid)

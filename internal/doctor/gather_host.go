@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"cmp"
 	"context"
 	"crypto/x509"
 	"encoding/pem"
@@ -18,6 +19,7 @@ import (
 
 	"matriarch/internal/account"
 	"matriarch/internal/config"
+	"matriarch/internal/poll"
 )
 
 const (
@@ -68,7 +70,7 @@ func disks(cfg config.Config, server account.Account) []Disk {
 // nearest is the directory itself, or the first above it that exists.
 func nearest(dir string) string {
 	for dir != "/" && dir != "." && dir != "" {
-		if _, err := os.Stat(dir); err == nil || !errors.Is(err, fs.ErrNotExist) {
+		if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
 			return dir
 		}
 		dir = filepath.Dir(dir)
@@ -81,10 +83,7 @@ func fsName(magic int64) string {
 		unix.EXT4_SUPER_MAGIC: "ext4", unix.XFS_SUPER_MAGIC: "xfs", unix.BTRFS_SUPER_MAGIC: "btrfs", unix.TMPFS_MAGIC: "tmpfs", unix.NFS_SUPER_MAGIC: "nfs",
 		unix.OVERLAYFS_SUPER_MAGIC: "overlayfs", unix.FUSE_SUPER_MAGIC: "fuse", 0x2fc12fc1: "zfs",
 	}
-	if n, ok := names[magic]; ok {
-		return n
-	}
-	return fmt.Sprintf("file system %x", magic)
+	return cmp.Or(names[magic], fmt.Sprintf("file system %x", magic))
 }
 
 // timeSyncs does what a commit does, with a file of its own. The data directory is PostgreSQL's: its parent's disk is as good.
@@ -136,21 +135,17 @@ func memory(m Machine, f *Facts) {
 			f.Kernel[key] = strings.TrimSpace(string(b))
 		}
 	}
-	if b, err := m.ReadFile("/proc/meminfo"); err == nil {
-		for line := range strings.Lines(string(b)) {
-			if words := strings.Fields(line); len(words) == 3 && words[0] == "MemTotal:" {
-				kb, _ := strconv.ParseUint(words[1], 10, 64)
-				f.MemoryBytes = kb << 10
-			}
+	for line := range strings.Lines(readValue(m, "/proc/meminfo")) {
+		if words := strings.Fields(line); len(words) == 3 && words[0] == "MemTotal:" {
+			kb, _ := strconv.ParseUint(words[1], 10, 64)
+			f.MemoryBytes = kb << 10
 		}
 	}
 	pid := "self"
 	if f.AgentPID != 0 {
 		pid = strconv.Itoa(f.AgentPID)
 	}
-	if b, err := m.ReadFile("/proc/" + pid + "/limits"); err == nil {
-		f.Limits = parseLimits(string(b))
-	}
+	f.Limits = parseLimits(readValue(m, "/proc/"+pid+"/limits"))
 }
 
 // parseLimits reads /proc/PID/limits: name in 26 columns, soft, hard, units.
@@ -180,24 +175,23 @@ func limitOf(word string) (int64, error) {
 	return strconv.ParseInt(word, 10, 64)
 }
 
+// readValue returns the trimmed content of a file in /proc or /sys, or "" if the file cannot be read.
+func readValue(m Machine, path string) string {
+	b, _ := m.ReadFile(path)
+	return strings.TrimSpace(string(b))
+}
+
+// watchdogOf describes the watchdog device without opening it, which would arm it.
 func watchdogOf(m Machine, device string) Watchdog {
-	var w Watchdog
-	// Only looked at: opening it would start it.
-	if _, err := os.Stat(device); err == nil {
-		w.Exists = true
-	}
+	_, err := os.Stat(device)
 	name := filepath.Base(device)
 	if name == "watchdog" {
 		name = "watchdog0"
 	}
 	sys := "/sys/class/watchdog/" + name + "/"
-	if b, err := m.ReadFile(sys + "identity"); err == nil {
-		w.Identity = strings.TrimSpace(string(b))
+	return Watchdog{
+		Exists: err == nil, Identity: readValue(m, sys+"identity"), NoWayOut: readValue(m, sys+"nowayout") == "1",
 	}
-	if b, err := m.ReadFile(sys + "nowayout"); err == nil {
-		w.NoWayOut = strings.TrimSpace(string(b)) == "1"
-	}
-	return w
 }
 
 // stamp is three clocks at one moment.
@@ -215,26 +209,13 @@ func stamps() stamp {
 // timekeeping watches the clocks for at least half a second.
 func timekeeping(ctx context.Context, m Machine, from stamp, c *Clock) {
 	sys := "/sys/devices/system/clocksource/clocksource0/"
-	if b, err := m.ReadFile(sys + "current_clocksource"); err == nil {
-		c.Source = strings.TrimSpace(string(b))
-	}
-	if b, err := m.ReadFile(sys + "available_clocksource"); err == nil {
-		c.Available = strings.Fields(string(b))
-	}
+	c.Source = readValue(m, sys+"current_clocksource")
+	c.Available = strings.Fields(readValue(m, sys+"available_clocksource"))
 	var tx unix.Timex
 	state, err := unix.Adjtimex(&tx)
-	if err != nil {
-		c.SyncErr = err.Error()
-	}
+	c.SyncErr = errorText(err)
 	c.Synced, c.MaxError = state != unix.TIME_ERROR && tx.Status&unix.STA_UNSYNC == 0, time.Duration(tx.Maxerror)*time.Microsecond
-	if left := watchFor - (stamps().steady - from.steady); left > 0 {
-		t := time.NewTimer(left)
-		defer t.Stop()
-		select {
-		case <-t.C:
-		case <-ctx.Done():
-		}
-	}
+	poll.Sleep(ctx, watchFor-(stamps().steady-from.steady))
 	c.Jump, c.Drift = compare(from, stamps())
 }
 

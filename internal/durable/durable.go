@@ -1,9 +1,13 @@
-// Package durable makes changes to directories survive a power cut.
+// Package durable makes changes to files and directories survive a power cut.
 package durable
 
 import (
+	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
+
+	"github.com/google/renameio/v2"
 )
 
 // SyncDir syncs a directory, and with it the files that were created, renamed or removed there.
@@ -17,4 +21,21 @@ func SyncDir(path string) error {
 		return fmt.Errorf("sync directory %s: %w", path, err)
 	}
 	return nil
+}
+
+// WritePrivateFile replaces a file atomically and durably. The new file has mode 0600, whereas renameio.WriteFile would
+// keep the mode of the old file.
+func WritePrivateFile(path string, data []byte) error {
+	dir := filepath.Dir(path)
+	f, err := renameio.NewPendingFile(path, renameio.WithTempDir(dir), renameio.WithStaticPermissions(0o600))
+	if err != nil {
+		return err
+	}
+	if _, err = f.Write(data); err == nil {
+		err = f.CloseAtomicallyReplace()
+	}
+	if err = errors.Join(err, f.Cleanup()); err != nil {
+		return err
+	}
+	return SyncDir(dir)
 }

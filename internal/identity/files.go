@@ -8,8 +8,6 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/google/renameio/v2"
-
 	"matriarch/internal/account"
 	"matriarch/internal/durable"
 )
@@ -46,23 +44,34 @@ func writeJSON(path string, v any) error {
 
 // writeFile replaces path atomically and durably, mode 0600 whatever was there before.
 func writeFile(path string, data []byte) error {
-	return account.Own(func() error { return replace(path, data) })
+	return account.Own(func() error { return durable.WritePrivateFile(path, data) })
 }
 
-func replace(path string, data []byte) error {
-	dir := filepath.Dir(path)
-	f, err := renameio.NewPendingFile(path, renameio.WithTempDir(dir), renameio.WithStaticPermissions(0o600))
+// pemFile is the path and the content of a certificate or a key.
+type pemFile struct {
+	path string
+	data []byte
+}
+
+// writePEMFiles writes the files in the given order, and skips those without content.
+func writePEMFiles(files []pemFile) error {
+	for _, f := range files {
+		if len(f.data) == 0 {
+			continue
+		}
+		if err := writeFile(f.path, f.data); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// wrap prefixes an error with the action that failed. It returns nil for a nil error.
+func wrap(action string, err error) error {
 	if err != nil {
-		return err
+		return fmt.Errorf("%s: %w", action, err)
 	}
-	_, err = f.Write(data)
-	if err == nil {
-		err = f.CloseAtomicallyReplace()
-	}
-	if err = errors.Join(err, f.Cleanup()); err != nil {
-		return err
-	}
-	return durable.SyncDir(dir)
+	return nil
 }
 
 func privateDir(dir string) error {
@@ -77,9 +86,17 @@ func privateDir(dir string) error {
 	})
 }
 
-// remove removes a file; one that is not there is no error.
-func remove(path string) error {
-	err := account.Own(func() error { return os.Remove(path) })
+// remove removes the files in the given order. A missing file is no error.
+func remove(paths ...string) error {
+	for _, path := range paths {
+		if err := account.Own(func() error { return os.Remove(path) }); ignoreMissing(err) != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func ignoreMissing(err error) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}

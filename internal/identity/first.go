@@ -6,14 +6,13 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"path/filepath"
 
 	"matriarch/fsm"
 	"matriarch/internal/account"
 )
 
 // FirstFile holds the first command of a new cluster from bootstrap until its Raft log has it.
-func (d Dir) FirstFile() string { return filepath.Join(string(d), "bootstrap.json") }
+func (d Dir) FirstFile() string { return d.path("bootstrap.json") }
 
 // First reads the first command of a cluster; pending is false once its Raft log has it.
 func (d Dir) First() (first fsm.Bootstrap, pending bool, err error) {
@@ -36,11 +35,8 @@ func (d Dir) First() (first fsm.Bootstrap, pending bool, err error) {
 
 // DropFirst removes the first command: the Raft log has it.
 func (d Dir) DropFirst() error {
-	if err := account.Own(func() error { return os.Remove(d.FirstFile()) }); err != nil {
-		return fmt.Errorf("forget the first command: %w", err)
-	}
-	return nil
+	return wrap("forget the first command", account.Own(func() error { return os.Remove(d.FirstFile()) }))
 }
 
 // RebalanceFile is there from a join with --rebalance until shards have begun to move.
-func (d Dir) RebalanceFile() string { return filepath.Join(string(d), "rebalance-wanted") }
+func (d Dir) RebalanceFile() string { return d.path("rebalance-wanted") }

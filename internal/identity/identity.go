@@ -39,53 +39,54 @@ type Peer struct {
 const (
 	Superuser   = "superuser"   // password of the database superuser
 	Replication = "replication" // password of the replication user
-	Gossip      = "gossip"      // key of the gossip
 )
 
 // Dir is a node's state directory, config key state_dir.
 type Dir string
 
 // File is identity.json, whose presence says that the directory belongs to a cluster.
-func (d Dir) File() string { return filepath.Join(string(d), "identity.json") }
+func (d Dir) File() string { return d.path("identity.json") }
 
 // PeersFile lists the last known peers.
-func (d Dir) PeersFile() string { return filepath.Join(string(d), "peers.json") }
+func (d Dir) PeersFile() string { return d.path("peers.json") }
 
 // WatermarkFile records how far this node has applied the Raft log.
-func (d Dir) WatermarkFile() string { return filepath.Join(string(d), "applied-index") }
+func (d Dir) WatermarkFile() string { return d.path("applied-index") }
 
 // DropWatermark removes WatermarkFile, for a log that is replaced on purpose.
 func (d Dir) DropWatermark() error { return remove(d.WatermarkFile()) }
 
 // CertFile is the node's certificate.
-func (d Dir) CertFile() string { return filepath.Join(d.tlsDir(), "node.crt") }
+func (d Dir) CertFile() string { return d.path("tls/node.crt") }
 
 // KeyFile is the node's private key.
-func (d Dir) KeyFile() string { return filepath.Join(d.tlsDir(), "node.key") }
+func (d Dir) KeyFile() string { return d.path("tls/node.key") }
 
 // CAFile is the certificate of the cluster's CA, first, and of those that are trusted beside it while it is replaced.
-func (d Dir) CAFile() string { return filepath.Join(d.tlsDir(), "ca.crt") }
+func (d Dir) CAFile() string { return d.path("tls/ca.crt") }
 
 // CAKeyFile is the cluster's CA key: every node has it, so that any leader can sign.
-func (d Dir) CAKeyFile() string { return filepath.Join(d.tlsDir(), "ca.key") }
+func (d Dir) CAKeyFile() string { return d.path("tls/ca.key") }
 
 // NextCAFile is the certificate of the CA that will take over: trusted already, signing nothing yet. It is there during a rotation only.
-func (d Dir) NextCAFile() string { return filepath.Join(d.tlsDir(), "next.crt") }
+func (d Dir) NextCAFile() string { return d.path("tls/next.crt") }
 
 // NextCAKeyFile is the key of NextCAFile.
-func (d Dir) NextCAKeyFile() string { return filepath.Join(d.tlsDir(), "next.key") }
+func (d Dir) NextCAKeyFile() string { return d.path("tls/next.key") }
 
 // OldCAFile is the certificate of the CA that was replaced, as long as it is trusted.
-func (d Dir) OldCAFile() string { return filepath.Join(d.tlsDir(), "old.crt") }
+func (d Dir) OldCAFile() string { return d.path("tls/old.crt") }
 
 // OldCAKeyFile is the key of OldCAFile, which still signs its revocation list.
-func (d Dir) OldCAKeyFile() string { return filepath.Join(d.tlsDir(), "old.key") }
+func (d Dir) OldCAKeyFile() string { return d.path("tls/old.key") }
 
 // SecretFile is the file of a generated secret.
 func (d Dir) SecretFile(name string) string { return filepath.Join(d.secretsDir(), name) }
 
-func (d Dir) tlsDir() string     { return filepath.Join(string(d), "tls") }
-func (d Dir) secretsDir() string { return filepath.Join(string(d), "secrets") }
+func (d Dir) path(name string) string { return filepath.Join(string(d), name) }
+
+func (d Dir) tlsDir() string     { return d.path("tls") }
+func (d Dir) secretsDir() string { return d.path("secrets") }
 
 // Exists reports whether the directory belongs to a cluster.
 func (d Dir) Exists() bool {
@@ -114,16 +115,13 @@ func (d Dir) Save(id Identity) error {
 	if err != nil {
 		return fmt.Errorf("save identity: %w", err)
 	}
-	if err := writeJSON(d.File(), id); err != nil {
-		return fmt.Errorf("save identity: %w", err)
-	}
-	return nil
+	return wrap("save identity", writeJSON(d.File(), id))
 }
 
 // Peers reads the last known peers; none is no error.
 func (d Dir) Peers() ([]Peer, error) {
 	var out []Peer
-	if err := readJSON(d.PeersFile(), &out); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := readJSON(d.PeersFile(), &out); ignoreMissing(err) != nil {
 		return nil, fmt.Errorf("read peers: %w", err)
 	}
 	return out, nil
@@ -131,10 +129,7 @@ func (d Dir) Peers() ([]Peer, error) {
 
 // SavePeers replaces the list of known peers.
 func (d Dir) SavePeers(peers []Peer) error {
-	if err := writeJSON(d.PeersFile(), peers); err != nil {
-		return fmt.Errorf("save peers: %w", err)
-	}
-	return nil
+	return wrap("save peers", writeJSON(d.PeersFile(), peers))
 }
 
 // Material is a node's certificate and keys, in PEM. CAKey may be empty.
@@ -147,18 +142,9 @@ func (d Dir) SaveMaterial(m Material) error {
 	if err := privateDir(d.tlsDir()); err != nil {
 		return fmt.Errorf("save certificates: %w", err)
 	}
-	for _, f := range []struct {
-		path string
-		data []byte
-	}{{d.CAFile(), m.CA}, {d.CAKeyFile(), m.CAKey}, {d.KeyFile(), m.Key}, {d.CertFile(), m.Cert}} {
-		if len(f.data) == 0 {
-			continue
-		}
-		if err := writeFile(f.path, f.data); err != nil {
-			return fmt.Errorf("save certificates: %w", err)
-		}
-	}
-	return nil
+	return wrap("save certificates", writePEMFiles([]pemFile{
+		{d.CAFile(), m.CA}, {d.CAKeyFile(), m.CAKey}, {d.KeyFile(), m.Key}, {d.CertFile(), m.Cert},
+	}))
 }
 
 // SavePair replaces the node's certificate and key. A power cut in between leaves a pair that does not fit: see TLS.
@@ -169,10 +155,7 @@ func (d Dir) SavePair(cert, key []byte) error {
 	if err := d.SaveMaterial(Material{Cert: cert, Key: key}); err != nil {
 		return err
 	}
-	if err := remove(d.pendingFile()); err != nil {
-		return fmt.Errorf("save certificate: %w", err)
-	}
-	return nil
+	return wrap("save certificate", remove(d.pendingFile()))
 }
 
 // finishPair ends a SavePair that was cut off.
@@ -191,7 +174,7 @@ func (d Dir) finishPair() error {
 	return d.SavePair(both[:at], both[at:])
 }
 
-func (d Dir) pendingFile() string { return filepath.Join(d.tlsDir(), "renewed.pem") }
+func (d Dir) pendingFile() string { return d.path("tls/renewed.pem") }
 
 // TLS loads the node's identity for handshakes in the incarnation that Load tells.
 func (d Dir) TLS() (*transport.NodeTLS, error) {
@@ -211,13 +194,8 @@ func (d Dir) TLS() (*transport.NodeTLS, error) {
 
 // Material loads certificate, key and all CAs that are trusted now, without the CA's key.
 func (d Dir) Material() (m Material, err error) {
-	for _, f := range []struct {
-		path string
-		into *[]byte
-	}{{d.CertFile(), &m.Cert}, {d.KeyFile(), &m.Key}} {
-		if *f.into, err = readFile(f.path); err != nil {
-			return m, fmt.Errorf("load certificates: %w", err)
-		}
+	if m.Cert, m.Key, err = readPair(d.CertFile(), d.KeyFile()); err != nil {
+		return m, fmt.Errorf("load certificates: %w", err)
 	}
 	m.CA, err = d.Trusted()
 	return m, err
@@ -231,7 +209,7 @@ func (d Dir) Trusted() ([]byte, error) {
 	}
 	for _, path := range []string{d.NextCAFile(), d.OldCAFile()} {
 		more, err := readFile(path)
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if ignoreMissing(err) != nil {
 			return nil, fmt.Errorf("load CA: %w", err)
 		}
 		bundle = append(bundle, more...)
@@ -274,15 +252,22 @@ func (d Dir) CAs() ([]*pki.CA, error) {
 }
 
 func loadCA(certFile, keyFile string) (*pki.CA, error) {
-	cert, err := readFile(certFile)
-	if err != nil {
-		return nil, fmt.Errorf("load CA: %w", err)
-	}
-	key, err := readFile(keyFile)
+	cert, key, err := readPair(certFile, keyFile)
 	if err != nil {
 		return nil, fmt.Errorf("load CA: %w", err)
 	}
 	return pki.LoadCA(cert, key)
+}
+
+// readPair reads a certificate and its key. It returns neither unless it can read both.
+func readPair(certFile, keyFile string) (cert, key []byte, err error) {
+	if cert, err = readFile(certFile); err != nil {
+		return nil, nil, err
+	}
+	if key, err = readFile(keyFile); err != nil {
+		return nil, nil, err
+	}
+	return cert, key, nil
 }
 
 // CAFingerprint is the fingerprint that join tokens carry.

@@ -131,7 +131,7 @@ func TestLoadRefuses(t *testing.T) {
 	}
 	t.Run("missing secret", func(t *testing.T) {
 		d, _ := filled(t)
-		if _, err := d.Secret(Gossip); !errors.Is(err, fs.ErrNotExist) {
+		if _, err := d.Secret("unknown"); !errors.Is(err, fs.ErrNotExist) {
 			t.Fatal(err)
 		}
 	})

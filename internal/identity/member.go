@@ -15,21 +15,20 @@ import (
 // Member is a node as its configuration describes it to the cluster. The running node adds Settings and Proxy.
 func Member(cfg config.Config, id fsm.NodeID) fsm.Node {
 	t := cfg.Node.Tags
+	n := fsm.Node{
+		ID: id, Name: cfg.Node.Name, Group: fsm.NoGroup, Peer: cfg.Advertise, API: cfg.API.Advertise,
+		Zone: cfg.Node.Zone, Version: version.Number, Protocol: fsm.Protocol, Tags: fsm.Tags{User: t.User},
+	}
 	if cfg.Node.Arbiter {
-		return fsm.Node{
-			ID: id, Name: cfg.Node.Name, Group: fsm.NoGroup, Peer: cfg.Advertise, API: cfg.API.Advertise, Zone: cfg.Node.Zone, Version: version.Number,
-			Protocol: fsm.Protocol, Tags: fsm.Tags{User: t.User},
-		}
+		return n
 	}
-	return fsm.Node{
-		ID: id, Name: cfg.Node.Name, Group: fsm.GroupID(cfg.Node.Group), Peer: cfg.Advertise, Postgres: cfg.PostgreSQL.Advertise,
-		API: cfg.API.Advertise, Zone: cfg.Node.Zone, Version: version.Number, Protocol: fsm.Protocol,
-		Tags: fsm.Tags{
-			NoFailover: t.NoFailover || t.FailoverPriority == 0, NoSync: t.NoSync || t.NoStream, NoLoadBalance: t.NoLoadBalance,
-			CloneFrom: t.CloneFrom, FailoverPriority: t.FailoverPriority, SyncPriority: t.SyncPriority, User: t.User,
-			ReplicateFrom: t.ReplicateFrom, NoStream: t.NoStream,
-		},
+	n.Group, n.Postgres = fsm.GroupID(cfg.Node.Group), cfg.PostgreSQL.Advertise
+	n.Tags = fsm.Tags{
+		NoFailover: t.NoFailover || t.FailoverPriority == 0, NoSync: t.NoSync || t.NoStream,
+		NoLoadBalance: t.NoLoadBalance, CloneFrom: t.CloneFrom, ReplicateFrom: t.ReplicateFrom, NoStream: t.NoStream,
+		FailoverPriority: t.FailoverPriority, SyncPriority: t.SyncPriority, User: t.User,
 	}
+	return n
 }
 
 // HBASetting stands among a node's settings for its lines of pg_hba.conf.
@@ -76,11 +75,11 @@ func TagsFromWire(m map[string]string) fsm.Tags {
 	t.FailoverPriority, _ = strconv.Atoi(m["failover_priority"])
 	t.SyncPriority, _ = strconv.Atoi(m["sync_priority"])
 	for k, v := range m {
-		if len(k) > 5 && k[:5] == "user." {
+		if name, ok := strings.CutPrefix(k, "user."); ok && name != "" {
 			if t.User == nil {
 				t.User = map[string]string{}
 			}
-			t.User[k[5:]] = v
+			t.User[name] = v
 		}
 	}
 	return t

@@ -56,7 +56,7 @@ func (d Dir) StageCA(cert, key []byte) error {
 		return err
 	case signing == want || next == want:
 		return nil
-	case next != "" && next != want:
+	case next != "":
 		return fmt.Errorf("another rotation of the CA is under way here, to %s: finish that one with 'matriarch ca rotate', or if no node shows its certificates yet, forget it with 'matriarch ca rotate --abandon'", next)
 	}
 	if old, err := d.OldCA(); err != nil {
@@ -74,10 +74,7 @@ func (d Dir) StageCA(cert, key []byte) error {
 	if err := writeFile(d.NextCAKeyFile(), key); err != nil { // the certificate counts, so it comes last
 		return fmt.Errorf("stage CA: %w", err)
 	}
-	if err := writeFile(d.NextCAFile(), ca.CertPEM()); err != nil {
-		return fmt.Errorf("stage CA: %w", err)
-	}
-	return nil
+	return wrap("stage CA", writeFile(d.NextCAFile(), ca.CertPEM()))
 }
 
 // AdvanceCA makes the staged CA the one that signs; the present one stays trusted. Repeated it does nothing.
@@ -112,10 +109,7 @@ func (d Dir) finishAdvance() error {
 	if err := copyFile(d.NextCAFile(), d.CAFile()); err != nil {
 		return fmt.Errorf("change the CA: %w", err)
 	}
-	if err := d.removeNextCA(); err != nil {
-		return fmt.Errorf("change the CA: %w", err)
-	}
-	return nil
+	return wrap("change the CA", d.removeNextCA())
 }
 
 // DropOldCA ends the trust in every CA but the one that signs, which has to be this one.
@@ -130,10 +124,7 @@ func (d Dir) DropOldCA(fingerprint string) error {
 	if err := writeFile(d.CAFile(), ca.CertPEM()); err != nil { // a bundle from a join in between
 		return fmt.Errorf("drop the old CA: %w", err)
 	}
-	if err := d.removeOldCA(); err != nil {
-		return fmt.Errorf("drop the old CA: %w", err)
-	}
-	return nil
+	return wrap("drop the old CA", d.removeOldCA())
 }
 
 // ForgetCA ends the trust in a staged CA, if it is this one. One that signs already is not forgotten.
@@ -153,54 +144,26 @@ func (d Dir) ForgetCA(fingerprint string) error {
 	if next != fingerprint {
 		return nil
 	}
-	if err := d.removeNextCA(); err != nil {
-		return fmt.Errorf("forget the staged CA: %w", err)
-	}
-	return nil
+	return wrap("forget the staged CA", d.removeNextCA())
 }
 
 // removeNextCA begins with the certificate: left without its key it would be trusted and could never sign. removeOldCA begins with the key:
 // while the certificate is there, a rotation that a power cut interrupted is known and goes on.
-func (d Dir) removeNextCA() error { return removeAll(d.NextCAFile(), d.NextCAKeyFile()) }
-func (d Dir) removeOldCA() error  { return removeAll(d.OldCAKeyFile(), d.OldCAFile()) }
-
-func removeAll(paths ...string) error {
-	for _, path := range paths {
-		if err := remove(path); err != nil {
-			return err
-		}
-	}
-	return nil
-}
+func (d Dir) removeNextCA() error { return remove(d.NextCAFile(), d.NextCAKeyFile()) }
+func (d Dir) removeOldCA() error  { return remove(d.OldCAKeyFile(), d.OldCAFile()) }
 
 // Rotation is the CA that will take over and the one that was replaced, where a replacement is under way, each with its key.
 type Rotation struct {
 	NextCert, NextKey, OldCert, OldKey []byte
 }
 
-// Rotation reads how far the replacement of the CA has come here.
+// Rotation reads this node's state of a CA rotation. A certificate without its key is being removed, and is left out.
 func (d Dir) Rotation() (r Rotation, err error) {
-	for _, f := range []struct {
-		certFile, keyFile string
-		cert, key         *[]byte
-	}{{d.NextCAFile(), d.NextCAKeyFile(), &r.NextCert, &r.NextKey}, {d.OldCAFile(), d.OldCAKeyFile(), &r.OldCert, &r.OldKey}} {
-		cert, err := readFile(f.certFile)
-		if errors.Is(err, fs.ErrNotExist) {
-			continue
-		}
-		if err != nil {
-			return r, fmt.Errorf("read the rotation of the CA: %w", err)
-		}
-		key, err := readFile(f.keyFile)
-		if errors.Is(err, fs.ErrNotExist) { // on its way out
-			continue
-		}
-		if err != nil {
-			return r, fmt.Errorf("read the rotation of the CA: %w", err)
-		}
-		*f.cert, *f.key = cert, key
+	r.NextCert, r.NextKey, err = readPair(d.NextCAFile(), d.NextCAKeyFile())
+	if ignoreMissing(err) == nil {
+		r.OldCert, r.OldKey, err = readPair(d.OldCAFile(), d.OldCAKeyFile())
 	}
-	return r, nil
+	return r, wrap("read the rotation of the CA", ignoreMissing(err))
 }
 
 // SaveRotation makes this node as far as another is; what was staged or replaced here before is gone.
@@ -208,18 +171,10 @@ func (d Dir) SaveRotation(r Rotation) error {
 	if err := errors.Join(d.removeNextCA(), d.removeOldCA()); err != nil {
 		return fmt.Errorf("save the rotation of the CA: %w", err)
 	}
-	for _, f := range []struct {
-		path string
-		data []byte
-	}{{d.NextCAKeyFile(), r.NextKey}, {d.NextCAFile(), r.NextCert}, {d.OldCAKeyFile(), r.OldKey}, {d.OldCAFile(), r.OldCert}} {
-		if len(f.data) == 0 {
-			continue
-		}
-		if err := writeFile(f.path, f.data); err != nil {
-			return fmt.Errorf("save the rotation of the CA: %w", err)
-		}
-	}
-	return nil
+	return wrap("save the rotation of the CA", writePEMFiles([]pemFile{
+		{d.NextCAKeyFile(), r.NextKey}, {d.NextCAFile(), r.NextCert},
+		{d.OldCAKeyFile(), r.OldKey}, {d.OldCAFile(), r.OldCert},
+	}))
 }
 
 func copyFile(from, to string) error {
@@ -242,20 +197,17 @@ func (d Dir) StageSecrets(secrets map[string]string) error {
 	return d.SaveSecrets(staged)
 }
 
-// StagedSecret is the new one of a name; "" when there is none.
+// StagedSecret returns the staged password with this name, or "" if there is none.
 func (d Dir) StagedSecret(name string) (string, error) {
 	s, err := d.Secret(name + nextSuffix)
-	if errors.Is(err, fs.ErrNotExist) {
-		return "", nil
-	}
-	return s, err
+	return s, ignoreMissing(err)
 }
 
 // CommitSecrets puts the staged passwords in force. Repeated it does nothing.
 func (d Dir) CommitSecrets(names ...string) error {
 	for _, name := range names {
 		err := account.Own(func() error { return os.Rename(d.SecretFile(name+nextSuffix), d.SecretFile(name)) })
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if ignoreMissing(err) != nil {
 			return fmt.Errorf("put secret %s in force: %w", name, err)
 		}
 	}

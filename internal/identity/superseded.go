@@ -1,21 +1,18 @@
 package identity
 
 import (
-	"errors"
 	"fmt"
-	"io/fs"
-	"path/filepath"
 
 	"matriarch/fsm"
 )
 
-func (d Dir) supersededFile() string { return filepath.Join(string(d), "superseded.json") }
+func (d Dir) supersededFile() string { return d.path("superseded.json") }
 
 // Superseded returns the newer incarnation that this node has learned of, or the zero value. The record has no effect
 // once the node's own incarnation has reached it, which 'matriarch join' brings about.
 func (d Dir) Superseded() (fsm.Superseded, error) {
 	var by fsm.Superseded
-	if err := readJSON(d.supersededFile(), &by); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := readJSON(d.supersededFile(), &by); ignoreMissing(err) != nil {
 		return fsm.Superseded{}, fmt.Errorf("read whether this node is superseded: %w", err)
 	}
 	return by, nil

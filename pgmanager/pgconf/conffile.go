@@ -17,17 +17,14 @@ type Setting struct{ Name, Value string }
 // splitSetting reads one line of a configuration file; ok is false for blank lines, comments and rubbish.
 func splitSetting(line string) (s Setting, ok bool) {
 	line = strings.TrimSpace(line)
-	end := strings.IndexFunc(line, func(r rune) bool { return r == '=' || r == ' ' || r == '\t' })
-	if line == "" || line[0] == '#' || end <= 0 {
+	end := strings.IndexAny(line, "= \t")
+	if end <= 0 || line[0] == '#' {
 		return Setting{}, false
 	}
 	rest := strings.TrimLeft(line[end:], " \t")
 	rest = strings.TrimLeft(strings.TrimPrefix(rest, "="), " \t")
-	value, _, err := unquoteSetting(rest)
-	if err != nil {
-		return Setting{}, false
-	}
-	return Setting{Name: strings.ToLower(line[:end]), Value: value}, true
+	value, ok := unquoteSetting(rest)
+	return Setting{Name: strings.ToLower(line[:end]), Value: value}, ok
 }
 
 // ParseFile returns the settings of a configuration file in their order; for equal names PostgreSQL takes the last. Lines

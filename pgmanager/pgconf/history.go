@@ -27,9 +27,8 @@ func HistoryName(tl fsm.Timeline) string { return fmt.Sprintf("%08X.history", ui
 
 // ParseHistoryName reads what HistoryName wrote.
 func ParseHistoryName(name string) (fsm.Timeline, bool) {
-	hex, ok := strings.CutSuffix(name, ".history")
-	n, err := strconv.ParseUint(hex, 16, 32)
-	if !ok || len(hex) != 8 || err != nil || n == 0 || HistoryName(fsm.Timeline(n)) != name {
+	n, err := strconv.ParseUint(strings.TrimSuffix(name, ".history"), 16, 32)
+	if err != nil || n == 0 || HistoryName(fsm.Timeline(n)) != name {
 		return 0, false
 	}
 	return fsm.Timeline(n), true
@@ -43,19 +42,14 @@ func ParseHistory(tl fsm.Timeline, content []byte) (History, error) {
 		if line == "" || line[0] == '#' {
 			continue
 		}
-		f := strings.SplitN(line, "\t", 3)
-		if len(f) < 2 {
-			return History{}, fmt.Errorf("parse history of timeline %d: line %q: want timeline, tab, LSN", tl, line)
-		}
-		n, err := strconv.ParseUint(f[0], 10, 32)
-		lsn, err2 := fsm.ParseLSN(f[1])
+		parent, rest, _ := strings.Cut(line, "\t")
+		end, reason, _ := strings.Cut(rest, "\t")
+		n, err := strconv.ParseUint(parent, 10, 32)
+		lsn, err2 := fsm.ParseLSN(end)
 		if err != nil || err2 != nil || n == 0 || lsn == 0 {
 			return History{}, fmt.Errorf("parse history of timeline %d: line %q: want timeline, tab, LSN", tl, line)
 		}
-		e := HistoryEntry{Timeline: fsm.Timeline(n), End: lsn}
-		if len(f) == 3 {
-			e.Reason = f[2]
-		}
+		e := HistoryEntry{Timeline: fsm.Timeline(n), End: lsn, Reason: reason}
 		if e.Timeline <= newest || e.Timeline >= tl {
 			return History{}, fmt.Errorf("parse history of timeline %d: line %q is out of order", tl, line)
 		}

@@ -1,30 +1,10 @@
 package pgconf
 
-import (
-	"fmt"
-	"strings"
-)
+import "strings"
 
 // QuoteSetting renders a value for postgresql.conf. The file's strings know backslash escapes and hold no raw newline.
 func QuoteSetting(v string) string {
-	var b strings.Builder
-	b.WriteByte('\'')
-	for i := range len(v) {
-		switch c := v[i]; c {
-		case '\'':
-			b.WriteString("''")
-		case '\\':
-			b.WriteString(`\\`)
-		case '\n':
-			b.WriteString(`\n`)
-		case '\r':
-			b.WriteString(`\r`)
-		default:
-			b.WriteByte(c)
-		}
-	}
-	b.WriteByte('\'')
-	return b.String()
+	return "'" + strings.NewReplacer("'", "''", `\`, `\\`, "\n", `\n`, "\r", `\r`).Replace(v) + "'"
 }
 
 // QuoteWord renders a word for the shell that runs archive_command, in which a percent sign has a meaning of its own.
@@ -44,14 +24,14 @@ func QuoteLiteral(s string) string {
 	return q
 }
 
-// unquoteSetting reads one value of postgresql.conf, quoted or bare, and returns what follows it.
-func unquoteSetting(s string) (value, rest string, err error) {
+// unquoteSetting reads one value of postgresql.conf, quoted or bare. ok is false if a quote is not closed.
+func unquoteSetting(s string) (value string, ok bool) {
 	if !strings.HasPrefix(s, "'") {
 		end := strings.IndexAny(s, " \t#\r")
 		if end < 0 {
 			end = len(s)
 		}
-		return s[:end], s[end:], nil
+		return s[:end], true
 	}
 	var b strings.Builder
 	for i := 1; i < len(s); i++ {
@@ -60,41 +40,28 @@ func unquoteSetting(s string) (value, rest string, err error) {
 			b.WriteByte('\'')
 			i++
 		case s[i] == '\'':
-			return b.String(), s[i+1:], nil
+			return b.String(), true
 		case s[i] == '\\' && i+1 < len(s):
-			i++
-			i += unescape(&b, s[i:])
+			c, size := unescape(s[i+1:])
+			b.WriteByte(c)
+			i += size
 		default:
 			b.WriteByte(s[i])
 		}
 	}
-	return "", "", fmt.Errorf("unterminated quoted value %s", s)
+	return "", false
 }
 
-// unescape writes what the escape at the start of s (behind the backslash) stands for; it returns how many bytes beyond
-// the first it used.
-func unescape(b *strings.Builder, s string) int {
-	switch s[0] {
-	case 'b':
-		b.WriteByte('\b')
-	case 'f':
-		b.WriteByte('\f')
-	case 'n':
-		b.WriteByte('\n')
-	case 'r':
-		b.WriteByte('\r')
-	case 't':
-		b.WriteByte('\t')
-	case '0', '1', '2', '3', '4', '5', '6', '7':
-		n, v := 0, 0
-		for n < 3 && n < len(s) && s[n] >= '0' && s[n] <= '7' {
-			v = v<<3 + int(s[n]-'0')
-			n++
-		}
-		b.WriteByte(byte(v))
-		return n - 1
-	default:
-		b.WriteByte(s[0])
+// unescape decodes the escape sequence at the start of s, which follows a backslash. size is its length in bytes.
+func unescape(s string) (c byte, size int) {
+	if i := strings.IndexByte("bfnrt", s[0]); i >= 0 {
+		return "\b\f\n\r\t"[i], 1
 	}
-	return 0
+	for ; size < min(3, len(s)) && '0' <= s[size] && s[size] <= '7'; size++ {
+		c = c<<3 + s[size] - '0'
+	}
+	if size == 0 {
+		return s[0], 1
+	}
+	return c, size
 }

@@ -18,24 +18,21 @@ type Mark struct {
 // Marks finds such records in segments, given in order. It knows a record by its checksum, so it can begin anywhere and is not misled by one that a crash cut off.
 type Marks struct{ tail []byte }
 
-const (
-	markHeader = 24  // bytes of XLogRecord
-	markMost   = 128 // more than such a record has
-)
+// markMost is more than the size of a restore point record, in bytes.
+const markMost = 128
 
 // In returns the marks that end in a segment.
 func (m *Marks) In(segment []byte) (found []Mark) {
-	const shortPage, longPage = 24, 40
-	if len(segment) < longPage {
+	if len(segment) < longHeader {
 		return nil
 	}
 	start, size := binary.NativeEndian.Uint64(segment[8:]), int(binary.NativeEndian.Uint32(segment[36:]))
-	for at, header := 0, longPage; size > longPage && at+size <= len(segment); at, header = at+size, shortPage {
+	for at, header := 0, longHeader; size > longHeader && at+size <= len(segment); at, header = at+size, shortHeader {
 		old := len(m.tail)
 		m.tail = append(m.tail, segment[at+header:at+size]...)
-		for i := 0; i+markHeader < len(m.tail); i += 8 {
+		for i := 0; i+recordHeader < len(m.tail); i += 8 {
 			end := i + int(binary.NativeEndian.Uint32(m.tail[i:]))
-			if end <= max(old, i+markHeader) || end > min(len(m.tail), i+markMost) {
+			if end <= max(old, i+recordHeader) || end > min(len(m.tail), i+markMost) {
 				continue
 			}
 			if mark, ok := markOf(m.tail[i:end]); ok {
@@ -49,9 +46,9 @@ func (m *Marks) In(segment []byte) (found []Mark) {
 }
 
 func markOf(record []byte) (Mark, bool) {
-	const xlog, restorePoint, nameSize = 0, 0x70, 64
-	body := record[markHeader:]
-	if record[17] != xlog || record[16]&0xF0 != restorePoint || len(body) < nameSize {
+	const nameSize = 64
+	body := record[recordHeader:]
+	if !(walRecord{prefix: record}).is(rmXLOG, xlogRestorePoint) || len(body) < nameSize {
 		return Mark{}, false
 	}
 	if crc32.Update(crc32.Checksum(body, castagnoli), castagnoli, record[:20]) != binary.NativeEndian.Uint32(record[20:]) {

@@ -262,9 +262,6 @@ func (s Settings) Managed() map[string]string {
 		"log_destination":   "stderr",
 		"logging_collector": "off",
 	}
-	for k, n := range s.floors() {
-		m[k] = strconv.Itoa(n)
-	}
 	for k, v := range s.normal() {
 		if never[k].why == "" && namePattern.MatchString(k) {
 			m[k] = v
@@ -327,7 +324,7 @@ func CommandLine(s Settings) []Setting {
 		"listen_addresses", "port", "unix_socket_directories", "hba_file", "cluster_name", "wal_level", "hot_standby",
 		"wal_log_hints", "recovery_target_timeline", "restart_after_crash", "synchronous_commit",
 	}
-	out := make([]Setting, 0, len(keys)+len(atStart))
+	var out []Setting
 	for _, k := range append(keys, atStart...) {
 		out = append(out, Setting{k, m[k]})
 	}

@@ -33,9 +33,6 @@ func ParseVersion(s string) (Version, error) {
 		return 0, fmt.Errorf("parse PostgreSQL version %q: want for instance 15.18", s)
 	}
 	major, _ := strconv.Atoi(m[1])
-	minor := 0
-	if m[2] != "" {
-		minor, _ = strconv.Atoi(m[2])
-	}
+	minor, _ := strconv.Atoi(m[2]) // A missing minor version counts as 0.
 	return Version(major*10000 + minor), nil
 }

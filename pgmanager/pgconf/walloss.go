@@ -78,22 +78,14 @@ func (s WALScanner) FindLastCommit(maxBytes fsm.LSN) fsm.LSN {
 	return searched
 }
 
-// Resource managers and record types, as in PostgreSQL's rmgrlist.h and xact.h.
-const (
-	rmgrTransactionID    = 1
-	rmgrLogicalMessageID = 21
-
-	recordTypeMask           = 0x70
-	recordTypeCommit         = 0x00
-	recordTypePrepare        = 0x10
-	recordTypeCommitPrepared = 0x30
-)
-
 // findLastCommitIn returns the end of the last commit of a client in [from, to), or 0. ok is false if the range has an
 // invalid record. A transaction that wrote only a logical message of Matriarch is a health probe or a barrier.
 func (s WALScanner) findLastCommitIn(from, to fsm.LSN) (commit fsm.LSN, ok bool) {
 	wroteOnlyProbe := map[uint32]bool{}
+	const prefixSize = 96 // enough for the header, and for the prefix of a logical message
+	s.prefix = new(make([]byte, 0, prefixSize))
 	for at := from; at < to; {
+		*s.prefix = (*s.prefix)[:0]
 		start, end, ok := s.record(at, 0)
 		if !ok {
 			return 0, false
@@ -101,38 +93,15 @@ func (s WALScanner) findLastCommitIn(from, to fsm.LSN) (commit fsm.LSN, ok bool)
 		if at = end; start == 0 {
 			continue
 		}
-		record := s.readRecordStart(start, end)
-		if len(record) < recordHeader {
-			return 0, false
-		}
-		xid, kind, rmgr := binary.NativeEndian.Uint32(record[4:]), record[16]&recordTypeMask, record[17]
-		if rmgr != rmgrTransactionID {
-			onlyProbe, seen := wroteOnlyProbe[xid]
-			isProbe := rmgr == rmgrLogicalMessageID && bytes.Contains(record, []byte("matriarch\x00"))
-			wroteOnlyProbe[xid] = isProbe && (onlyProbe || !seen)
-		} else if kind == recordTypeCommit && !wroteOnlyProbe[xid] ||
-			kind == recordTypePrepare || kind == recordTypeCommitPrepared {
+		r := walRecord{prefix: *s.prefix}
+		if r.resourceManager() != rmTransaction {
+			onlyProbe, seen := wroteOnlyProbe[r.xid()]
+			isProbe := r.resourceManager() == rmLogicalMessage && bytes.Contains(r.prefix, []byte("matriarch\x00"))
+			wroteOnlyProbe[r.xid()] = isProbe && (onlyProbe || !seen)
+		} else if r.is(rmTransaction, xactCommit) && !wroteOnlyProbe[r.xid()] ||
+			r.is(rmTransaction, xactPrepare, xactCommitPrepared) {
 			commit = end
 		}
 	}
 	return commit, true
-}
-
-// readRecordStart returns the first bytes of a valid record without page headers, or nil if they cannot be read.
-func (s WALScanner) readRecordStart(start, end fsm.LSN) []byte {
-	const wanted = 96 // enough for the header, and for the prefix of a logical message
-	pageEnd := start - start%s.page + s.page
-	first := make([]byte, min(start+wanted, end, pageEnd)-start)
-	if !s.read(start, first) {
-		return nil
-	}
-	length := min(wanted, int(binary.NativeEndian.Uint32(first)))
-	if len(first) >= length {
-		return first[:length]
-	}
-	rest := make([]byte, length-len(first))
-	if head, ok := s.head(pageEnd); !ok || !s.read(pageEnd+head.size, rest) {
-		return nil
-	}
-	return append(first, rest...)
 }

@@ -13,7 +13,7 @@ import (
 // origin.h. They are the same in all supported versions.
 const (
 	rmXLOG, rmTransaction, rmHeap, rmOrigin = 0, 1, 10, 19
-	rmFirstCustom                           = 128
+	rmLogicalMessage, rmFirstCustom         = 21, 128
 
 	xlogShutdown, xlogBackupEnd, xlogParameterChange = 0x00, 0x50, 0x60
 	xlogRestorePoint, xlogEndOfRecovery              = 0x70, 0x90

@@ -23,7 +23,8 @@ func examine(t *testing.T, facts doctor.Facts, args ...string) (clitest.Result, 
 
 func TestDoctor(t *testing.T) {
 	facts := doctor.Facts{
-		ConfigFile: "/etc/matriarch/matriarch.yml", Config: config.Default().Complete(), User: "postgres",
+		Request:    doctor.Request{ConfigFile: "/etc/matriarch/matriarch.yml", Config: config.Default().Complete()},
+		User:       "postgres",
 		PostgreSQL: doctor.PostgreSQL{Err: "no PostgreSQL found"},
 	}
 	got, asked := examine(t, facts, "--peer", "10.9.9.9:7400", "--pg-bin", "/opt/bin")
