@@ -514,3 +514,23 @@ func TestFutureCommitTimeIsNotReported(t *testing.T) {
 		}
 	})
 }
+
+// TestOldStateDropsNoWAL: an agent that replays the Raft log passes through states that do not know the timeline of a file.
+func TestOldStateDropsNoWAL(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, "a")
+		current, pushed := make(chan error), ""
+		r.cfg.Current = func(context.Context) error { return <-current }
+		r.store.push = func(_ context.Context, name string) error { pushed = name; return nil }
+		got := r.hand(t.Context(), name(3, 9))
+		r.waits(got)
+		r.change(func(g *fsm.Group) {
+			g.Epoch, g.Lease.Epoch = ep(2), ep(2)
+			g.Grants = append(g.Grants, fsm.Grant{Epoch: ep(2), Holder: "a", Timeline: 3, Parent: 2, Fork: 8 * size})
+		})
+		close(current)
+		if r.want(got, 0); pushed != name(3, 9) {
+			t.Errorf("archived %q", pushed)
+		}
+	})
+}

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"matriarch/internal/backup"
 	"matriarch/internal/poll"
 )
 
@@ -109,4 +110,27 @@ func (a *Archiver) answer(ctx context.Context, c net.Conn) {
 		out = a.past(ctx, r)
 	}
 	_ = json.NewEncoder(c).Encode(out) // it is gone, and PostgreSQL asks again
+}
+
+// ServePast answers a restored copy on a host where no agent runs yet, until l is closed. It takes no WAL in. A fault ends the recovery: PostgreSQL must not take
+// it for the end of the WAL.
+func ServePast(ctx context.Context, l net.Listener, get func(ctx context.Context, name, path string) error) {
+	for {
+		c, err := l.Accept()
+		if err != nil {
+			_ = l.Close() // so that the copy does not wait
+			return
+		}
+		var r request
+		if json.NewDecoder(io.LimitReader(c, maxRequest)).Decode(&r) == nil && r.Do == past {
+			var out answer
+			if err := get(ctx, r.Name, r.Path); errors.Is(err, backup.ErrMissing) {
+				out = answer{Code: failed}
+			} else if err != nil {
+				out = answer{endsNow, err.Error()}
+			}
+			_ = json.NewEncoder(c).Encode(out) // without an answer the client ends the recovery
+		}
+		_ = c.Close()
+	}
 }

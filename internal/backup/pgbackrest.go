@@ -4,12 +4,14 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"math"
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -223,4 +225,140 @@ func asBaseBackup(progress func(string)) func(string) {
 		}
 		progress(fmt.Sprintf("%.0f/%.0f kB (%.0f%%)", cmp.Or(total*percent/100, sum), total, percent))
 	}
+}
+
+// keepAll is the largest value of pgBackRest's retention options.
+const keepAll = 9999999
+
+// Expire removes the backups one by one. It overrides every retention option of pgBackRest's configuration, because
+// pgBackRest would count backups that cannot be restored.
+func (p pgBackRest) Expire(ctx context.Context, labels []string, oldestKept string) error {
+	i, err := p.info(ctx)
+	if err != nil {
+		return wrap("expire backups", err)
+	}
+	if p.repo == 0 {
+		p.repo = i.Repo[0].Key
+	}
+	var full, expired []string
+	for _, b := range i.Backup {
+		if b.Database.Repo != p.repo {
+			continue
+		}
+		if b.Type == "full" {
+			full = append(full, b.Label)
+		}
+		if slices.Contains(labels, b.Label) || b.Type == "full" && b.Label < oldestKept { // Labels sort by time.
+			expired = append(expired, b.Label)
+		}
+	}
+	option := fmt.Sprintf("repo%d-retention-", p.repo)
+	for _, label := range expired {
+		full = slices.DeleteFunc(full, func(l string) bool { return l == label })
+		_, _, err := p.call(ctx, nil, "--set="+label, "--reset-"+option+"diff",
+			"--"+option+"full-type=count", fmt.Sprintf("--%sfull=%d", option, keepAll),
+			"--"+option+"archive-type=full", fmt.Sprintf("--%sarchive=%d", option, len(full)), // WAL of all that remain
+			"expire")
+		if err != nil {
+			return wrap("expire backup "+label, err)
+		}
+	}
+	return nil
+}
+
+var (
+	badFile     = regexp.MustCompile(`^((?:file missing|invalid) .+)`)
+	badBackup   = regexp.MustCompile(`backup: (\S+), status: ([^,]+),`)
+	noInfo      = regexp.MustCompile(`No usable .+`)
+	segmentFile = regexp.MustCompile(`(?m)/([0-9A-F]{24})-[0-9a-f]{40}(?:\.\w+)?$`) // of the repository, and not half written
+)
+
+var walFile = regexp.MustCompile(`\b([0-9A-F]{24})(\.partial|\.[0-9A-F]{8}\.backup)?\b`)
+
+// SegmentsIn returns the WAL segments that a message names, in order.
+func SegmentsIn(text string) (names []string) {
+	for _, m := range walFile.FindAllStringSubmatch(text, -1) {
+		if m[2] == "" {
+			names = append(names, m[1])
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// mostFiles is how many damaged files are named.
+const mostFiles = 20
+
+// Verify reads the report: pgBackRest ends with 0 whatever it finds.
+func (p pgBackRest) Verify(ctx context.Context) ([]string, error) {
+	const doing = "verify the repository"
+	var files []string
+	report, _, err := p.call(ctx, func(line string) {
+		if m := badFile.FindStringSubmatch(line); m != nil {
+			files = append(files, m[1])
+		}
+	}, "--output=text", "--job-retry=1", "verify") // by default a damaged file is read again after 15 s
+	if err != nil {
+		return nil, wrap(doing, err)
+	}
+	problems := noInfo.FindAllString(string(report), -1)
+	for _, m := range badBackup.FindAllStringSubmatch(string(report), -1) {
+		if m[2] != "valid" && m[2] != "in-progress" {
+			problems = append(problems, "backup "+m[1]+" is "+m[2])
+		}
+	}
+	if len(files) > mostFiles { // the newest segments decide what is recoverable
+		slices.SortStableFunc(files, func(a, b string) int { return strings.Compare(walFile.FindString(b), walFile.FindString(a)) })
+		files = append(files[:mostFiles], fmt.Sprintf("%d more files are damaged or missing", len(files)-mostFiles))
+	}
+	if problems = append(problems, files...); len(problems) == 0 && strings.Contains(string(report), "status: error") {
+		problems = append(problems, strings.Join(strings.Fields(string(report)), " "))
+	}
+	return problems, nil
+}
+
+func (p pgBackRest) Segments(ctx context.Context) (names []string, err error) {
+	const doing = "list the archived WAL"
+	i, err := p.info(ctx)
+	if err != nil {
+		return nil, wrap(doing, err)
+	}
+	for _, repo := range i.readable() {
+		list, _, err := p.withRepo(repo).call(ctx, nil, "--recurse", "repo-ls", i.archive(repo))
+		if err != nil {
+			return nil, wrap(doing, err)
+		}
+		for _, m := range segmentFile.FindAllSubmatch(list, -1) {
+			names = append(names, string(m[1]))
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names), nil
+}
+
+func (p pgBackRest) Tablespaces(ctx context.Context, label string) (map[string]string, error) {
+	doing := "list the tablespaces of backup " + label
+	out, _, err := p.call(ctx, nil, "--output=json", "--set="+label, "info")
+	if err != nil {
+		return nil, wrap(doing, err)
+	}
+	var all []struct {
+		Backup []struct {
+			Tablespace []struct {
+				OID         json.Number
+				Destination string
+			}
+		}
+	}
+	if err := json.Unmarshal(out, &all); err != nil {
+		return nil, wrap(doing, err)
+	}
+	if len(all) != 1 || len(all[0].Backup) != 1 {
+		return nil, fmt.Errorf("%s: the repository does not have it, or cannot be read: 'matriarch backup verify' shows which", doing)
+	}
+	spaces := map[string]string{}
+	for _, t := range all[0].Backup[0].Tablespace {
+		spaces[t.OID.String()] = t.Destination
+	}
+	return spaces, nil
 }

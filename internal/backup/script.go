@@ -183,3 +183,17 @@ func (s script) call(ctx context.Context, env []string, progress func(string), a
 	}
 	return out, code, err
 }
+
+func (s script) Tablespaces(ctx context.Context, label string) (map[string]string, error) {
+	doing := "list the tablespaces of backup " + label
+	out, _, err := s.call(ctx, nil, nil, "tablespaces", label)
+	if err != nil {
+		return nil, wrap(doing, err)
+	}
+	spaces := map[string]string{}
+	for _, line := range lines(out) {
+		oid, dir, _ := strings.Cut(line, "=")
+		spaces[oid] = dir
+	}
+	return spaces, nil
+}

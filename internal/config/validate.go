@@ -365,3 +365,95 @@ func (ps *problems) proxy(p Proxy) {
 		}
 	}
 }
+
+// disks checks the places of WAL and tablespaces.
+func (ps *problems) disks(c Config) {
+	check := func(key, dir string) {
+		if !goodPath(dir) {
+			ps.add(key, "%q must be an absolute path in its shortest form, for instance /srv/disk2/postgresql", dir)
+		}
+		for _, other := range []string{c.PostgreSQL.DataDir, c.RaftDir, c.SecretsDir()} {
+			if inside(dir, other) {
+				ps.add(key, "%s is inside %s: choose a directory of its own", dir, other)
+			}
+		}
+	}
+	if c.PostgreSQL.WALDir != "" {
+		check("postgresql.wal_dir", c.PostgreSQL.WALDir)
+	}
+	for _, from := range slices.Sorted(maps.Keys(c.PostgreSQL.TablespaceMap)) {
+		if !goodPath(from) {
+			ps.add("postgresql.tablespace_map", "%q must be a tablespace's location, an absolute path in its shortest form", from)
+		}
+		check("postgresql.tablespace_map", c.PostgreSQL.TablespaceMap[from])
+	}
+}
+
+const (
+	minHookTime = 100 * time.Millisecond
+	maxHookTime = 45 * time.Second // a promotion is given up after a minute
+	maxHandover = time.Minute      // TimeoutStopSec of the unit allows for no more
+)
+
+func (ps *problems) hooks(c Config) {
+	p := c.Hooks.Patroni
+	for _, h := range []struct {
+		path    string
+		command []string
+	}{
+		{"hooks.pre_promote", c.Hooks.PrePromote},
+		{"hooks.fence_command", c.Hooks.FenceCommand},
+		{"hooks.on_role_change", c.Hooks.OnRoleChange},
+		{"hooks.before_stop", c.Hooks.BeforeStop},
+		{"hooks.patroni.on_start", p.OnStart},
+		{"hooks.patroni.on_stop", p.OnStop},
+		{"hooks.patroni.on_restart", p.OnRestart},
+		{"hooks.patroni.on_reload", p.OnReload},
+		{"hooks.patroni.on_role_change", p.OnRoleChange},
+	} {
+		if len(h.command) > 0 && !goodPath(h.command[0]) {
+			ps.add(h.path, "%q must begin with the absolute path of a program", strings.Join(h.command, " "))
+		}
+	}
+	if d := c.Hooks.Timeout; d < minHookTime || d > maxHookTime {
+		ps.add("hooks.timeout", "%s must be %s to %s", d, minHookTime, maxHookTime)
+	}
+	if !goodPath(c.Sentinel.WatchdogDevice) {
+		ps.add("sentinel.watchdog_device", "%q must be an absolute path, for instance /dev/watchdog", c.Sentinel.WatchdogDevice)
+	}
+	if d := c.Stop.HandoverTimeout; d < 0 || d > maxHandover {
+		ps.add("stop.handover_timeout", "%s must be 0s (off) to %s", d, maxHandover)
+	}
+	if c.PostgreSQL.SetAsideLimit < 0 {
+		ps.add("postgresql.set_aside_limit", "%d must be 0 (no limit) or greater", c.PostgreSQL.SetAsideLimit)
+	}
+}
+
+func (ps *problems) postgresql(p PostgreSQL) {
+	if p.User != "" && !osUser.MatchString(p.User) {
+		ps.add("postgresql.user", "%q is not a name of an operating system user", p.User)
+	}
+	if p.User == "root" {
+		ps.add("postgresql.user", "PostgreSQL refuses to run as root: set postgres")
+	}
+	for _, r := range []setting{{"postgresql.superuser", p.Superuser}, {"postgresql.replication_user", p.ReplicationUser}} {
+		if !roleName.MatchString(r.value) || strings.HasPrefix(r.value, "pg_") {
+			ps.add(r.path, "%q must be 1 to 63 of a-z, 0-9 and underscore, not start with a digit or pg_", r.value)
+		}
+	}
+	if p.Superuser == p.ReplicationUser {
+		ps.add("postgresql.replication_user", "must not be the superuser %q: standbys get a role of their own", p.Superuser)
+	}
+	for _, name := range slices.Sorted(maps.Keys(p.Parameters)) {
+		if path := "postgresql.parameters." + name; !parameter.MatchString(name) {
+			ps.add(path, "is not a name of a PostgreSQL setting")
+		} else if strings.ContainsAny(p.Parameters[name], "\n\r\x00") {
+			ps.add(path, "must be one line")
+		}
+	}
+	for i, line := range p.HBA {
+		if strings.TrimSpace(line) == "" || strings.ContainsAny(line, "\n\r\x00") {
+			ps.add(fmt.Sprintf("postgresql.hba[%d]", i), "must be one line of pg_hba.conf, for instance host all all 10.0.0.0/8 scram-sha-256")
+		}
+	}
+}

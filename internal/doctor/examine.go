@@ -1,6 +1,9 @@
 package doctor
 
-import "fmt"
+import (
+	"fmt"
+	"io"
+)
 
 // Level is how a finding is to be taken.
 type Level string
@@ -101,4 +104,21 @@ func (r *report) quiet(format string, args ...any) {
 	if len(r.found) == 0 {
 		r.ok(format, args...)
 	}
+}
+
+// Print writes findings for people, with a line that counts them.
+func Print(w io.Writer, found []Finding) {
+	width := 0
+	for _, f := range found {
+		width = max(width, len(f.Check))
+	}
+	count := map[Level]int{}
+	for _, f := range found {
+		count[f.Level]++
+		fmt.Fprintf(w, "%-4s  %-*s  %s\n", f.Level, width, f.Check, f.Says)
+		if f.Do != "" {
+			fmt.Fprintf(w, "      %-*s  -> %s\n", width, "", f.Do)
+		}
+	}
+	fmt.Fprintf(w, "%d ok, %d warn, %d fail\n", count[OK], count[Warn], count[Fail])
 }

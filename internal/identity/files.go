@@ -102,3 +102,11 @@ func ignoreMissing(err error) error {
 	}
 	return err
 }
+
+func copyFile(from, to string) error {
+	b, err := readFile(from)
+	if err != nil {
+		return err
+	}
+	return writeFile(to, b)
+}

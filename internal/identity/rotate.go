@@ -4,9 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 
-	"matriarch/internal/account"
 	"matriarch/transport/pki"
 )
 
@@ -175,41 +173,4 @@ func (d Dir) SaveRotation(r Rotation) error {
 		{d.NextCAKeyFile(), r.NextKey}, {d.NextCAFile(), r.NextCert},
 		{d.OldCAKeyFile(), r.OldKey}, {d.OldCAFile(), r.OldCert},
 	}))
-}
-
-func copyFile(from, to string) error {
-	b, err := readFile(from)
-	if err != nil {
-		return err
-	}
-	return writeFile(to, b)
-}
-
-// nextSuffix marks a password that is not in force everywhere yet.
-const nextSuffix = ".next"
-
-// StageSecrets keeps new passwords beside the ones in force.
-func (d Dir) StageSecrets(secrets map[string]string) error {
-	staged := map[string]string{}
-	for name, s := range secrets {
-		staged[name+nextSuffix] = s
-	}
-	return d.SaveSecrets(staged)
-}
-
-// StagedSecret returns the staged password with this name, or "" if there is none.
-func (d Dir) StagedSecret(name string) (string, error) {
-	s, err := d.Secret(name + nextSuffix)
-	return s, ignoreMissing(err)
-}
-
-// CommitSecrets puts the staged passwords in force. Repeated it does nothing.
-func (d Dir) CommitSecrets(names ...string) error {
-	for _, name := range names {
-		err := account.Own(func() error { return os.Rename(d.SecretFile(name+nextSuffix), d.SecretFile(name)) })
-		if ignoreMissing(err) != nil {
-			return fmt.Errorf("put secret %s in force: %w", name, err)
-		}
-	}
-	return nil
 }

@@ -1,7 +1,10 @@
 package pgconf
 
 import (
+	"encoding/binary"
 	"fmt"
+	"hash/crc32"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -107,4 +110,17 @@ func (r *controlReader) lsn(key string) fsm.LSN {
 		r.err = fmt.Errorf("parse pg_controldata: %s: %w", key, err)
 	}
 	return l
+}
+
+// WithSystemID returns a control file with another system identifier; nil if it is damaged. Its checksum is where the fields end, which differs between versions.
+func WithSystemID(control []byte, id uint64) []byte {
+	for end := 8; end+4 <= len(control); end += 4 {
+		if crc32.Checksum(control[:end], castagnoli) == binary.NativeEndian.Uint32(control[end:]) {
+			out := slices.Clone(control)
+			binary.NativeEndian.PutUint64(out, id)
+			binary.NativeEndian.PutUint32(out[end:], crc32.Checksum(out[:end], castagnoli))
+			return out
+		}
+	}
+	return nil
 }

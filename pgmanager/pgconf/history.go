@@ -2,6 +2,7 @@ package pgconf
 
 import (
 	"fmt"
+	"iter"
 	"slices"
 	"strconv"
 	"strings"
@@ -94,4 +95,21 @@ func (h History) At(lsn fsm.LSN) fsm.Timeline {
 		}
 	}
 	return h.Timeline
+}
+
+// SegmentAt returns the name of the segment from which a recovery along the history reads the position start, which is
+// the first byte of a segment. size is that of a segment, in bytes.
+func (h History) SegmentAt(start fsm.LSN, size uint64) string {
+	return SegmentName(h.Begun(start + fsm.LSN(size))[0], start, size)
+}
+
+// ArchiveEnd returns the position after the last segment of the history among the named files, or 0 if there is none.
+// Partial segments do not count, nor do the segments of a timeline from its fork on.
+func (h History) ArchiveEnd(names iter.Seq[string], size uint64) (end fsm.LSN) {
+	for name := range names {
+		if _, start, ok := ParseSegmentName(name, size); ok && name == h.SegmentAt(start, size) {
+			end = max(end, start+fsm.LSN(size))
+		}
+	}
+	return end
 }

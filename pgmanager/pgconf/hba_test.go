@@ -2,118 +2,11 @@ package pgconf
 
 import (
 	"fmt"
-	"regexp"
 	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
-	"pgregory.net/rapid"
-
-	"matriarch/fsm"
-	"matriarch/test/harness/turn"
 )
-
-func TestParseVersion(t *testing.T) {
-	for _, tc := range []struct {
-		in    string
-		want  Version
-		shown string
-	}{
-		{"postgres (PostgreSQL) 15.18 (Debian 15.18-0+deb12u1)", 150018, "15.18"},
-		{"15\n", 150000, "15.0"},
-		{"18beta1", 180000, "18.0"},
-		{"pg_basebackup (PostgreSQL) 17rc1", 170000, "17.0"},
-		{"postgres (PostgreSQL) 19devel", 190000, "19.0"},
-	} {
-		got, err := ParseVersion(tc.in)
-		if err != nil || got != tc.want || got.String() != tc.shown {
-			t.Errorf("%q: %d %v", tc.in, got, err)
-		}
-	}
-	for _, in := range []string{"", "fifteen", "15.x", "9999.1", "postgres (EnterpriseDB) 15.1"} {
-		if v, err := ParseVersion(in); err == nil {
-			t.Errorf("%q: %d", in, v)
-		}
-	}
-	if Version(130009).Supported() || !Version(140000).Supported() || !Version(180006).Supported() || Version(190000).Supported() {
-		t.Error("supported versions are 14 to 18")
-	}
-}
-
-func TestSyncNames(t *testing.T) {
-	for _, tc := range []struct {
-		k     int
-		names []string
-		want  string
-	}{
-		{0, []string{"a"}, ""},
-		{1, nil, ""},
-		{1, []string{"m_a_e1_2"}, `ANY 1 ("m_a_e1_2")`},
-		{2, []string{"a", `b"c`}, `ANY 2 ("a", "b""c")`},
-	} {
-		if got := SyncNames(tc.k, tc.names); got != tc.want {
-			t.Errorf("%d %v: %s", tc.k, tc.names, got)
-		}
-	}
-	if got := FirstSyncNames(2, []string{"b", "a"}); got != `FIRST 2 ("b", "a")` {
-		t.Error(got)
-	}
-}
-
-func TestNames(t *testing.T) {
-	id := fsm.NodeID("3F2504E0-4f89-11d3-9a0c-0305e82c3301")
-	if got := AppName(id, fsm.Epoch{Inc: 1, N: 17}); got != "m_3f2504e0_e1_17" {
-		t.Error(got)
-	}
-	if got := SlotName(id); got != "m_3f2504e0_4f89_11d3_9a0c_0305e82c3301" {
-		t.Error(got)
-	}
-	slot := regexp.MustCompile(`^[a-z0-9_]{1,63}$`)
-	turn.Property(t, func(t *rapid.T) {
-		id := fsm.NodeID(rapid.String().Draw(t, "id"))
-		e := fsm.Epoch{Inc: rapid.Uint64().Draw(t, "inc"), N: rapid.Uint64().Draw(t, "n")}
-		if a := AppName(id, e); !slot.MatchString(a) || !strings.HasSuffix(a, e.Suffix()) || a == AppName(id, fsm.Epoch{Inc: e.Inc, N: e.N + 1}) {
-			t.Fatal(a)
-		}
-		if s := SlotName(id); !slot.MatchString(s) || !strings.HasPrefix(s, SlotPrefix) {
-			t.Fatal(s)
-		}
-	})
-}
-
-func TestConninfo(t *testing.T) {
-	c := Conninfo{"host": "h", "user": `o'b\x`, "dbname": "", "port": "5432"}
-	if got, want := c.String(), `host='h' port='5432' user='o\'b\\x'`; got != want {
-		t.Errorf("%s", got)
-	}
-	for _, tc := range []struct {
-		in   string
-		want Conninfo
-	}{
-		{"", Conninfo{}},
-		{"host=a port = 5 user= 'b c'  ", Conninfo{"host": "a", "port": "5", "user": "b c"}},
-		{`a=b\ c`, Conninfo{"a": "b c"}},
-	} {
-		if got, err := ParseConninfo(tc.in); err != nil || !cmp.Equal(got, tc.want) {
-			t.Errorf("%q: %v %v", tc.in, got, err)
-		}
-	}
-	for _, in := range []string{"host", "=x", "host='a", "postgres://u:secret@h/db", "a b=c"} {
-		_, err := ParseConninfo(in)
-		if err == nil || strings.Contains(err.Error(), "secret") {
-			t.Errorf("%q: %v", in, err)
-		}
-	}
-	if _, err := ParseConninfo("password=secret x"); err == nil || strings.Contains(err.Error(), "secret") {
-		t.Errorf("shows the password: %v", err)
-	}
-	turn.Property(t, func(t *rapid.T) {
-		c := Conninfo(rapid.MapOf(rapid.StringMatching(`[a-z_]{1,12}`), rapid.StringN(1, 20, -1)).Draw(t, "c"))
-		if got, err := ParseConninfo(c.String()); err != nil || !cmp.Equal(got, c) {
-			t.Fatalf("%v %v", got, err)
-		}
-	})
-}
 
 func TestRenderHBA(t *testing.T) {
 	const local = "local all \"boss\" scram-sha-256\nlocal all \"matriarch_manager\" scram-sha-256\n"
@@ -215,46 +108,4 @@ func TestClosedByDefault(t *testing.T) {
 			}
 		})
 	}
-}
-
-func TestRenderIdent(t *testing.T) {
-	got := string(RenderIdent("boss", []string{"root", "pg"}, []string{`mine "an app" app`, `include "/etc/more"`}))
-	_, got, _ = strings.Cut(got, "\n")
-	want := "matriarch \"root\" \"boss\"\nmatriarch \"pg\" \"boss\"\nmine \"an app\" app\ninclude \"/etc/more\"\n"
-	if diff := cmp.Diff(want, got); diff != "" {
-		t.Error(diff)
-	}
-	hba := string(RenderHBA(HBA{Superuser: "boss", ReplicationUser: "repl", Mapped: true}))
-	if !strings.Contains(hba, "\nlocal all \"boss\" peer map=matriarch\n") {
-		t.Error(hba)
-	}
-}
-
-func TestQuoteLiteral(t *testing.T) {
-	for in, want := range map[string]string{"a": "'a'", "o'b": "'o''b'", `a\b`: ` E'a\\b'`} {
-		if got := QuoteLiteral(in); got != want {
-			t.Errorf("%q: %s", in, got)
-		}
-	}
-	if got := PassfileLine(`a:b`, `c\d`); got != `*:*:*:a\:b:c\\d`+"\n" {
-		t.Errorf("%q", got)
-	}
-}
-
-func FuzzParseConninfo(f *testing.F) {
-	f.Add(`a='b\'c' d=e`)
-	f.Fuzz(func(t *testing.T, s string) {
-		c, err := ParseConninfo(s)
-		if err != nil {
-			return
-		}
-		for k, v := range c {
-			if v == "" {
-				delete(c, k)
-			}
-		}
-		if again, err := ParseConninfo(c.String()); err != nil || !cmp.Equal(c, again) {
-			t.Fatalf("%v %v %v", c, again, err)
-		}
-	})
 }

@@ -37,3 +37,19 @@ func FuzzHostileWAL(f *testing.F) {
 		filter.Reveal(l.from, hidden)
 	})
 }
+
+func FuzzParseFormats(f *testing.F) {
+	f.Add([]byte("4711\n/data\n1763843000\n5432\n"), "000000010000000000000003", "15.18")
+	f.Add([]byte("-4711\n/data\n1763843000\n5432\n"), "00000002.history", "18beta1")
+	f.Fuzz(func(t *testing.T, b []byte, name, version string) {
+		if p, err := ParsePidFile(b); err == nil && p.PID <= 0 {
+			t.Fatalf("pid %d", p.PID)
+		}
+		if tl, start, ok := ParseSegmentName(name, 1<<24); ok && SegmentName(tl, start, 1<<24) != name {
+			t.Fatal(name)
+		}
+		if v, err := ParseVersion(version); err == nil && v < 0 {
+			t.Fatal(v)
+		}
+	})
+}

@@ -11,6 +11,17 @@ import (
 	"matriarch/internal/config"
 )
 
+// CheckFolders refuses folders that others than root could change: they hold the node's keys, and facts that it relies on.
+func CheckFolders(cfg config.Config) error {
+	var errs []error
+	for key, dir := range map[string]string{"state_dir": cfg.StateDir, "raft_dir": cfg.RaftDir, "sentinel.socket": filepath.Dir(cfg.Sentinel.Socket)} {
+		if err := account.CheckOnlyRootCanChange(dir); err != nil {
+			errs = append(errs, fmt.Errorf("%s: %w", key, err))
+		}
+	}
+	return errors.Join(errs...)
+}
+
 // LoadConfig is config.Load for every caller that acts on the configuration. As root it refuses a file that another
 // account can change, because the file names the programs that root runs and the paths that root works on. The error
 // for a missing file wraps fs.ErrNotExist.

@@ -57,16 +57,3 @@ func markOf(record []byte) (Mark, bool) {
 	name, _, _ := bytes.Cut(body[len(body)-nameSize:], []byte{0})
 	return Mark{Name: string(name)}, true
 }
-
-// WithSystemID returns a control file with another system identifier; nil if it is damaged. Its checksum is where the fields end, which differs between versions.
-func WithSystemID(control []byte, id uint64) []byte {
-	for end := 8; end+4 <= len(control); end += 4 {
-		if crc32.Checksum(control[:end], castagnoli) == binary.NativeEndian.Uint32(control[end:]) {
-			out := slices.Clone(control)
-			binary.NativeEndian.PutUint64(out, id)
-			binary.NativeEndian.PutUint32(out[end:], crc32.Checksum(out[:end], castagnoli))
-			return out
-		}
-	}
-	return nil
-}

@@ -1,0 +1,85 @@
+package certificates
+
+import (
+	"fmt"
+	"time"
+
+	"matriarch/transport/pki"
+)
+
+// Report is what a node's certificates are like, for people and for who rotates the CA.
+type Report struct {
+	Node    string    `json:"node"`
+	Signing string    `json:"signing"`        // fingerprint of the CA that signs
+	Expires time.Time `json:"ca_not_after"`   // of that CA
+	Next    string    `json:"next,omitempty"` // fingerprint of the CA that will take over
+	Old     string    `json:"old,omitempty"`  // fingerprint of the CA that was replaced and is still trusted
+	Certs   []Held    `json:"certificates"`
+	Refused string    `json:"refused,omitempty"` // why files that the operator brought are not in use
+}
+
+// Signed reports whether every certificate is of the CA that signs now.
+func (r Report) Signed() bool {
+	for _, c := range r.Certs {
+		if c.Issuer != r.Signing && c.Issuer != "" {
+			return false
+		}
+	}
+	return true
+}
+
+// Held is one certificate in use.
+type Held struct {
+	Use string    `json:"use"` // node, server, superuser, replication
+	Due time.Time `json:"renewed_at"`
+	pki.Certificate
+}
+
+// Show describes what is in use.
+func (k *Keeper) Show() (Report, error) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.show()
+}
+
+func (k *Keeper) show() (Report, error) {
+	out := Report{Node: k.cfg.Self.Name}
+	if k.refused != nil {
+		out.Refused = k.refused.Error()
+	}
+	bundle, err := k.cfg.Dir.Trusted()
+	if err != nil {
+		return out, err
+	}
+	ca, err := pki.Describe(bundle, nil)
+	if err != nil {
+		return out, err
+	}
+	out.Signing, out.Expires = ca.Fingerprint, ca.NotAfter
+	if out.Next, err = k.cfg.Dir.NextCA(); err != nil {
+		return out, err
+	}
+	if out.Old, err = k.cfg.Dir.OldCA(); err != nil {
+		return out, err
+	}
+	m, err := k.cfg.Dir.Material()
+	if err != nil {
+		return out, err
+	}
+	pems := map[string][]byte{useNode: m.Cert}
+	if k.cfg.Postgres != nil {
+		f, err := k.cfg.Postgres.ReadTLS()
+		if err != nil {
+			return out, err
+		}
+		pems[useServer], pems[useSuperuser], pems[useReplication] = f.ServerCert, f.SuperuserCert, f.ReplicationCert
+	}
+	for _, use := range Uses(k.cfg.Postgres != nil)[1:] { // The first use is the CA.
+		c, err := pki.Describe(pems[use], bundle)
+		if err != nil {
+			return out, fmt.Errorf("certificate of %s: %w", use, err)
+		}
+		out.Certs = append(out.Certs, Held{Use: use, Due: c.RenewAt(), Certificate: c})
+	}
+	return out, nil
+}

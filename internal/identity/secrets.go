@@ -1,0 +1,111 @@
+package identity
+
+import (
+	"crypto/rand"
+	"encoding/base64"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"matriarch/internal/account"
+)
+
+// NewPassword returns a password of 192 random bits.
+func NewPassword() string {
+	b := make([]byte, 24)
+	_, _ = rand.Read(b) // It never fails.
+	return base64.RawURLEncoding.EncodeToString(b)
+}
+
+// nextSuffix marks a password that is not in force everywhere yet.
+const nextSuffix = ".next"
+
+// Names of the generated secrets.
+const (
+	Superuser   = "superuser"   // password of the database superuser
+	Replication = "replication" // password of the replication user
+)
+
+// SecretFile is the file of a generated secret.
+func (d Dir) SecretFile(name string) string { return filepath.Join(d.secretsDir(), name) }
+
+func (d Dir) secretsDir() string { return d.path("secrets") }
+
+// SaveSecrets writes the generated secrets, one file each.
+func (d Dir) SaveSecrets(secrets map[string]string) error {
+	if err := privateDir(d.secretsDir()); err != nil {
+		return fmt.Errorf("save secrets: %w", err)
+	}
+	for name, s := range secrets {
+		if name != filepath.Base(name) || name == "." || name == ".." {
+			return fmt.Errorf("save secrets: %q is not a name of a secret", name)
+		}
+		if err := writeFile(d.SecretFile(name), []byte(s+"\n")); err != nil {
+			return fmt.Errorf("save secret %s: %w", name, err)
+		}
+	}
+	return nil
+}
+
+// Secret reads one generated secret.
+func (d Dir) Secret(name string) (string, error) {
+	b, err := readFile(d.SecretFile(name))
+	if err != nil {
+		return "", fmt.Errorf("read secret %s: %w", name, err)
+	}
+	s := strings.TrimSpace(string(b))
+	if s == "" {
+		return "", fmt.Errorf("read secret %s: %s is empty: copy it from another node", name, d.SecretFile(name))
+	}
+	return s, nil
+}
+
+// Secrets reads all generated secrets by name.
+func (d Dir) Secrets() (map[string]string, error) {
+	var entries []fs.DirEntry
+	err := account.Own(func() (err error) {
+		entries, err = os.ReadDir(d.secretsDir())
+		return err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("read secrets: %w", err)
+	}
+	out := map[string]string{}
+	for _, e := range entries {
+		if !e.Type().IsRegular() || strings.HasPrefix(e.Name(), ".") {
+			continue
+		}
+		if out[e.Name()], err = d.Secret(e.Name()); err != nil {
+			return nil, err
+		}
+	}
+	return out, nil
+}
+
+// StageSecrets keeps new passwords beside the ones in force.
+func (d Dir) StageSecrets(secrets map[string]string) error {
+	staged := map[string]string{}
+	for name, s := range secrets {
+		staged[name+nextSuffix] = s
+	}
+	return d.SaveSecrets(staged)
+}
+
+// StagedSecret returns the staged password with this name, or "" if there is none.
+func (d Dir) StagedSecret(name string) (string, error) {
+	s, err := d.Secret(name + nextSuffix)
+	return s, ignoreMissing(err)
+}
+
+// CommitSecrets puts the staged passwords in force. Repeated it does nothing.
+func (d Dir) CommitSecrets(names ...string) error {
+	for _, name := range names {
+		err := account.Own(func() error { return os.Rename(d.SecretFile(name+nextSuffix), d.SecretFile(name)) })
+		if ignoreMissing(err) != nil {
+			return fmt.Errorf("put secret %s in force: %w", name, err)
+		}
+	}
+	return nil
+}

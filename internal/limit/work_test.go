@@ -1,0 +1,46 @@
+package limit
+
+import (
+	"context"
+	"sync"
+	"testing"
+	"testing/synctest"
+)
+
+func TestCoalescerSharesOnlyFreshResults(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var c Coalescer[int]
+		var wg sync.WaitGroup
+		queries, finish := 0, make(chan struct{})
+		call := func(ctx context.Context, want int) {
+			got, _ := c.Do(ctx, "key", func(ctx context.Context) int {
+				queries++
+				if <-finish; ctx.Err() != nil {
+					t.Error("a caller has cancelled a shared query")
+				}
+				return queries
+			})
+			if got != want {
+				t.Errorf("got the result of query %d, want %d", got, want)
+			}
+		}
+		impatient, cancel := context.WithCancel(t.Context())
+		wg.Go(func() { call(impatient, 1) })
+		synctest.Wait()
+		wg.Go(func() { call(impatient, 0) })
+		for range 100 {
+			wg.Go(func() { call(t.Context(), 2) })
+		}
+		synctest.Wait()
+		cancel()
+		synctest.Wait()
+		if queries != 1 {
+			t.Errorf("%d queries run at once", queries)
+		}
+		close(finish)
+		wg.Wait()
+		if queries != 2 || len(c.next) != 0 || len(c.running.byKey) != 0 {
+			t.Errorf("%d queries, %d batches, %d semaphores", queries, len(c.next), len(c.running.byKey))
+		}
+	})
+}

@@ -1,0 +1,21 @@
+package pgconf
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+)
+
+func TestRenderIdent(t *testing.T) {
+	got := string(RenderIdent("boss", []string{"root", "pg"}, []string{`mine "an app" app`, `include "/etc/more"`}))
+	_, got, _ = strings.Cut(got, "\n")
+	want := "matriarch \"root\" \"boss\"\nmatriarch \"pg\" \"boss\"\nmine \"an app\" app\ninclude \"/etc/more\"\n"
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Error(diff)
+	}
+	hba := string(RenderHBA(HBA{Superuser: "boss", ReplicationUser: "repl", Mapped: true}))
+	if !strings.Contains(hba, "\nlocal all \"boss\" peer map=matriarch\n") {
+		t.Error(hba)
+	}
+}
