@@ -5,43 +5,47 @@ import (
 	"crypto/subtle"
 	"crypto/x509"
 	"fmt"
-	"net"
 	"net/http"
 	"net/netip"
 	"slices"
 	"strings"
-	"time"
 )
 
-// Access says who may do what. The zero value lets everybody read what monitoring needs, as often as they like, and nobody write.
+// Access holds the rules for clients. The zero value lets every client read what monitoring needs, without a rate
+// limit, and lets no client write.
 type Access struct {
-	Names       []string       // names and addresses of this server beside the address that a connection arrives at
-	ReadsClosed bool           // all but the status of health checks needs a credential
-	Writes      bool           // whoever has a credential may change things
-	TLSOnly     bool           // plain HTTP is refused, for health checks as well
-	Allow       []netip.Prefix // clients' addresses; empty: all
-	Rate        int            // requests a second from one address; 0: no limit
-	// Credentials reads those that count now, so that a changed file needs no restart. Called for each request that needs one.
+	Names       []string       // this server's names and addresses, in addition to a connection's local address
+	ReadsClosed bool           // Everything except the status code of a health check needs a credential.
+	Writes      bool           // A client with a credential may make changes.
+	TLSOnly     bool           // Plain HTTP is refused, also for health checks.
+	Allow       []netip.Prefix // the permitted client addresses; all if empty
+	Rate        int            // requests per second from one address; no limit if 0
+	// Credentials returns the current credentials. Each request that needs them calls it, so that a changed file needs
+	// no restart.
 	Credentials func() (Credentials, error)
-	// Revoked reports whether a client's certificate, though valid, counts no more. nil: all valid ones count.
+	// Revoked reports whether a valid client certificate has been revoked. It may be nil.
 	Revoked func(*x509.Certificate) bool
 }
 
-// Credentials are what a client may show instead of a certificate. Empty ones let nobody in.
+// Credentials are the secrets that a client may present instead of a certificate. An empty secret admits no client.
 type Credentials struct {
-	Token    string // bearer token
-	User     string // of basic authentication, as Patroni's clients use it
+	Token    string // for bearer authentication
+	User     string // for basic authentication, which Patroni's clients use
 	Password string //nolint:gosec // a field, not a secret
 }
 
-// hasCertificate reports whether a request came with a client certificate that counts. It was verified in the handshake.
-func (a Access) hasCertificate(r *http.Request) bool {
-	return r.TLS != nil && len(r.TLS.VerifiedChains) > 0 && (a.Revoked == nil || !a.Revoked(r.TLS.VerifiedChains[0][0]))
+// readCredentials returns empty credentials if none are configured.
+func (a Access) readCredentials() (Credentials, error) {
+	if a.Credentials == nil {
+		return Credentials{}, nil
+	}
+	return a.Credentials()
 }
 
-// hasCredential reports whether a request carries a credential, right or wrong.
-func (a Access) hasCredential(r *http.Request) bool {
-	return r.Header.Get("Authorization") != "" || a.hasCertificate(r)
+// hasCertificate reports whether the TLS handshake has verified a client certificate that is not revoked.
+func (a Access) hasCertificate(r *http.Request) bool {
+	return r.TLS != nil && len(r.TLS.VerifiedChains) > 0 &&
+		(a.Revoked == nil || !a.Revoked(r.TLS.VerifiedChains[0][0]))
 }
 
 // admits reports whether a request carries one of the credentials.
@@ -63,37 +67,27 @@ func equalSecrets(a, b string) bool {
 	return subtle.ConstantTimeCompare(x[:], y[:]) == 1
 }
 
-// guesses is how many wrong credentials an address may show in a minute.
-const guesses = 20
+// guessesPerMinute limits the wrong credentials from one address.
+const guessesPerMinute = 20
 
-// gate judges every request before it is looked at.
-type gate struct {
-	access  Access
-	rate    *limiter
-	guesses *limiter
-	now     func() time.Time
-}
-
-func newGate(a Access) *gate {
-	return &gate{
-		access: a, now: time.Now, rate: newLimiter(float64(a.Rate), float64(a.Rate)*2), guesses: newLimiter(float64(guesses)/60, guesses),
-	}
-}
-
-// enter wraps everything: addresses, rates and the name that was asked for.
-func (g *gate) enter(next http.Handler) http.Handler {
+// checkClient refuses a request because of its address, its rate, its protocol or the host that it names.
+func (s *Server) checkClient(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		from := clientOf(r)
+		a, from := s.cfg.Access, clientAddr(r)
 		switch {
-		case !g.allowed(from):
-			writeError(w, http.StatusForbidden, "forbidden", "requests from this address are not allowed", "api.allow in the node's configuration lists the allowed addresses")
-		case g.access.Rate > 0 && !g.rate.take(from, g.now()):
+		case len(a.Allow) > 0 && !slices.ContainsFunc(a.Allow, func(p netip.Prefix) bool { return p.Contains(from) }):
+			writeError(w, http.StatusForbidden, "forbidden", "requests from this address are not allowed",
+				"api.allow in the node's configuration lists the allowed addresses")
+		case a.Rate > 0 && !s.requests.take(from, s.now()):
 			w.Header().Set("Retry-After", "1")
-			writeError(w, http.StatusTooManyRequests, "too_many", "too many requests from this address", "send fewer requests, or raise api.rate_limit")
-		case g.access.TLSOnly && r.TLS == nil:
-			writeError(w, http.StatusBadRequest, "plain_http", "this port speaks HTTPS only", "use https://, or set api.tls: off in the node's configuration")
-		case !g.access.isOwnHost(r):
-			writeError(w, http.StatusMisdirectedRequest, "misdirected", fmt.Sprintf("%q is not a name or address of this node", r.Host),
+			writeError(w, http.StatusTooManyRequests, "too_many", "too many requests from this address",
+				"send fewer requests, or raise api.rate_limit")
+		case a.TLSOnly && r.TLS == nil:
+			writeError(w, http.StatusBadRequest, "plain_http", "this port speaks HTTPS only",
+				"use https://, or set api.tls: off in the node's configuration")
+		case !a.isOwnHost(r):
+			writeError(w, http.StatusMisdirectedRequest, "misdirected",
+				fmt.Sprintf("%q is not a name or address of this node", r.Host),
 				"ask for the node's own name or address, or add this one to api.names in the node's configuration")
 		default:
 			next.ServeHTTP(w, r)
@@ -101,34 +95,26 @@ func (g *gate) enter(next http.Handler) http.Handler {
 	})
 }
 
-func (g *gate) allowed(from netip.Addr) bool {
-	contains := func(p netip.Prefix) bool { return p.Contains(from) }
-	return len(g.access.Allow) == 0 || slices.ContainsFunc(g.access.Allow, contains)
-}
-
-// authorised answers a request without the right credential itself.
-func (g *gate) authorised(w http.ResponseWriter, r *http.Request) bool {
-	var c Credentials
-	if g.access.Credentials != nil {
-		var err error
-		if c, err = g.access.Credentials(); err != nil {
-			writeError(w, http.StatusServiceUnavailable, "no_credentials", "the files with this node's credentials cannot be read", "see the node's log")
-			return false
-		}
-	}
-	if r.TLS == nil { // asked for one, a client would send it in clear
-		writeError(w, http.StatusForbidden, "plain_http", "this needs a credential, and credentials count over HTTPS only",
-			"set one (api in docs/configuration.md), then ask by https://; replace a secret that has been sent in clear")
+// authenticate reports whether a request has a valid credential. Otherwise it answers the request.
+func (s *Server) authenticate(w http.ResponseWriter, r *http.Request) bool {
+	switch c, err := s.cfg.Access.readCredentials(); {
+	case err != nil:
+		writeError(w, http.StatusServiceUnavailable, "no_credentials",
+			"the files with this node's credentials cannot be read", "see the node's log")
 		return false
-	}
-	if g.access.hasCertificate(r) {
+	case r.TLS == nil: // After a 401, the client would send its secret in clear text.
+		writeError(w, http.StatusForbidden, "plain_http",
+			"this needs a credential, and credentials count over HTTPS only",
+			"set one (api in docs/configuration.md), then ask by https://; "+
+				"replace a secret that has been sent in clear")
+		return false
+	case s.cfg.Access.hasCertificate(r):
 		return true
-	}
-	if r.Header.Get("Authorization") != "" {
-		switch allowed, correct := g.guesses.attempt(clientOf(r), g.now(), func() bool { return c.admits(r) }); {
-		case correct:
+	case r.Header.Get("Authorization") != "":
+		switch s.Guess(r, func() bool { return c.admits(r) }) {
+		case http.StatusOK:
 			return true
-		case !allowed:
+		case http.StatusTooManyRequests:
 			w.Header().Set("Retry-After", "60")
 			writeError(w, http.StatusTooManyRequests, "too_many", "too many wrong credentials from this address",
 				"wait a minute")
@@ -136,32 +122,28 @@ func (g *gate) authorised(w http.ResponseWriter, r *http.Request) bool {
 		}
 	}
 	w.Header().Set("WWW-Authenticate", `Basic realm="matriarch"`)
-	writeError(w, http.StatusUnauthorized, "unauthorized", "this needs a client certificate, a bearer token or a user name with password",
+	writeError(w, http.StatusUnauthorized, "unauthorized",
+		"this needs a client certificate, a bearer token or a user name with password",
 		"see api in docs/configuration.md; on a node, the command line shows the same without a credential")
 	return false
 }
 
-func clientOf(r *http.Request) netip.Addr {
-	host, _, err := net.SplitHostPort(r.RemoteAddr)
-	if err != nil {
-		return netip.Addr{}
-	}
-	a, _ := netip.ParseAddr(host) // none is in no list
-	return a.Unmap().WithZone("")
+// clientAddr returns the client's address. If that is invalid, it returns the zero Addr, which no network contains.
+func clientAddr(r *http.Request) netip.Addr {
+	client, _ := netip.ParseAddrPort(r.RemoteAddr)
+	return client.Addr().Unmap().WithZone("")
 }
 
-// ParseAllow reads addresses and networks.
-func ParseAllow(list []string) ([]netip.Prefix, error) {
-	var out []netip.Prefix
+// ParseAllow parses the addresses and networks of Access.Allow.
+func ParseAllow(list []string) (networks []netip.Prefix, _ error) {
 	for _, s := range list {
 		p, err := netip.ParsePrefix(s)
-		if a, aerr := netip.ParseAddr(s); aerr == nil {
-			p, err = netip.PrefixFrom(a, a.BitLen()), nil
-		}
-		if err != nil {
+		if addr, addrErr := netip.ParseAddr(s); addrErr == nil {
+			p = netip.PrefixFrom(addr, addr.BitLen())
+		} else if err != nil {
 			return nil, fmt.Errorf("%q is not an address or network: write 10.0.0.7 or 10.0.0.0/8", s)
 		}
-		out = append(out, p.Masked())
+		networks = append(networks, p.Masked())
 	}
-	return out, nil
+	return networks, nil
 }

@@ -216,7 +216,7 @@ func TestClosedReads(t *testing.T) {
 func TestRates(t *testing.T) {
 	now := time.Now()
 	s, _ := strangers(Access{Writes: true, Rate: 10})
-	s.gate.now = func() time.Time { return now }
+	s.now = func() time.Time { return now }
 	count := func(from string, n int, header ...string) (ok int) {
 		for range n {
 			if got := ask(t, s, from, "GET", "/cluster", "", header...); got.Code == 200 {
@@ -236,12 +236,12 @@ func TestRates(t *testing.T) {
 		t.Errorf("%d answers a second later, want 10", n)
 	}
 	s, _ = strangers(Access{Writes: true})
-	s.gate.now = func() time.Time { return now }
-	for range guesses {
+	s.now = func() time.Time { return now }
+	for range guessesPerMinute {
 		ask(t, s, "192.0.2.1", "POST", "/reload", "", "Authorization", basicWrong)
 	}
 	if got := ask(t, s, "192.0.2.1", "POST", "/reload", "", "Authorization", basicAdmin); got.Code != http.StatusTooManyRequests {
-		t.Errorf("after %d wrong passwords: %d", guesses, got.Code)
+		t.Errorf("after %d wrong passwords: %d", guessesPerMinute, got.Code)
 	}
 	if got := ask(t, s, "192.0.2.2", "POST", "/reload", "", "Authorization", basicAdmin); got.Code != http.StatusAccepted {
 		t.Errorf("somebody else meanwhile: %d", got.Code)

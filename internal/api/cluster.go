@@ -11,102 +11,98 @@ import (
 	"matriarch/internal/view"
 )
 
-// member is one row of /cluster.
+// member is one row of /cluster. Positions and lags are "unknown" if a standby has not reported them. Lags are in
+// bytes, and the primary has none.
 type member struct {
-	Name             string         `json:"name"`
-	Role             string         `json:"role"` // leader, sync_standby, quorum_standby, replica, arbiter
-	State            string         `json:"state"`
-	APIURL           string         `json:"api_url"`
-	Host             string         `json:"host"`
-	Port             int            `json:"port"`
-	Timeline         fsm.Timeline   `json:"timeline"` // the last known; 0: none yet
-	PendingRestart   bool           `json:"pending_restart,omitempty"`
-	PendingReason    reasons        `json:"pending_restart_reason,omitempty"`
-	ScheduledRestart *scheduled     `json:"scheduled_restart,omitempty"`
-	Tags             map[string]any `json:"tags,omitempty"`
-	ReceiveLSN       string         `json:"receive_lsn,omitempty"` // or "unknown"; absent on the leader
-	ReceiveLag       any            `json:"receive_lag,omitempty"` // bytes, or "unknown"; absent on the leader
-	ReplayLSN        string         `json:"replay_lsn,omitempty"`
-	ReplayLag        any            `json:"replay_lag,omitempty"`
-	LSN              string         `json:"lsn,omitempty"`
-	Lag              any            `json:"lag,omitempty"`
-	Group            fsm.GroupID    `json:"group"`
-	Epoch            string         `json:"epoch,omitempty"`
-	Fence            string         `json:"fence,omitempty"`
+	Name             string            `json:"name"`
+	Role             string            `json:"role"` // leader, sync_standby, quorum_standby, replica, arbiter
+	State            string            `json:"state"`
+	APIURL           string            `json:"api_url"`
+	Host             string            `json:"host"`
+	Port             int               `json:"port"`
+	Timeline         fsm.Timeline      `json:"timeline"` // the last known timeline, or 0
+	PendingRestart   bool              `json:"pending_restart,omitempty"`
+	PendingReason    pendingChanges    `json:"pending_restart_reason,omitempty"`
+	ScheduledRestart *scheduledRestart `json:"scheduled_restart,omitempty"`
+	Tags             map[string]any    `json:"tags,omitempty"`
+	ReceiveLSN       string            `json:"receive_lsn,omitempty"`
+	ReceiveLag       any               `json:"receive_lag,omitempty"`
+	ReplayLSN        string            `json:"replay_lsn,omitempty"`
+	ReplayLag        any               `json:"replay_lag,omitempty"`
+	LSN              string            `json:"lsn,omitempty"`
+	Lag              any               `json:"lag,omitempty"`
+	Group            fsm.GroupID       `json:"group"`
+	Epoch            string            `json:"epoch,omitempty"`
+	Fence            string            `json:"fence,omitempty"`
 }
 
 type cluster struct {
-	Members     []member    `json:"members"`
-	Scope       string      `json:"scope"`
-	Pause       bool        `json:"pause,omitempty"`
-	Switchover  *switchover `json:"scheduled_switchover,omitempty"`
-	Incarnation uint64      `json:"incarnation"`
-	Raft        raft        `json:"raft"`
-	Problems    []string    `json:"troubles,omitempty"` // of all groups, where the Raft leader is asked
+	Members     []member             `json:"members"`
+	Scope       string               `json:"scope"`
+	Pause       bool                 `json:"pause,omitempty"`
+	Switchover  *scheduledSwitchover `json:"scheduled_switchover,omitempty"`
+	Incarnation uint64               `json:"incarnation"`
+	Raft        raft                 `json:"raft"`
+	Problems    []string             `json:"troubles,omitempty"` // of all groups; only from the Raft leader
 }
 
-// switchover is one that waits for its time.
-type switchover struct {
+type scheduledSwitchover struct {
 	At   string `json:"at"`
 	From string `json:"from,omitempty"`
 	To   string `json:"to,omitempty"`
 }
 
-// clusterView shows the asked node's group, which is Patroni's whole cluster: its clients take the one leader for theirs. Arbiters belong to all.
+// clusterView shows the node's group and all arbiters. The group is Patroni's whole cluster, because Patroni's clients
+// expect a single leader. An arbiter shows all groups.
 func clusterView(st view.Status) any {
-	f := view.NewCluster(st)
+	c, g := view.NewCluster(st), ownGroup(st)
 	n, _ := st.OwnNode()
-	g := st.State.Groups[n.Group]
-	out := cluster{Scope: obs.Scope(f.ClusterID), Incarnation: f.Incarnation, Raft: nodeStatus(st).Raft, Members: []member{}, Pause: isPaused(g)}
-	if st.Raft.Leads || st.Raft.Leader == "" { // others cannot tell
-		out.Problems = f.HealthProblems
+	out := cluster{
+		Scope: obs.Scope(c.ClusterID), Incarnation: c.Incarnation, Raft: buildNodeStatus(st).Raft, Members: []member{},
+		Pause: isPaused(g),
 	}
-	for _, m := range f.Members {
+	if st.Raft.Leads || st.Raft.Leader == "" { // A follower does not know all problems.
+		out.Problems = c.HealthProblems
+	}
+	for _, m := range c.Members {
 		if m.Group == n.Group || m.Role == view.RoleArbiter || n.Arbiter() {
 			out.Members = append(out.Members, memberView(st, m))
 		}
 	}
 	slices.SortFunc(out.Members, func(a, b member) int { return cmp.Compare(a.Name, b.Name) })
 	if p := g.Planned; p != nil && p.Kind == fsm.Switchover {
-		out.Switchover = &switchover{At: isoformat(p.Due)}
-		for id, name := range map[fsm.NodeID]*string{g.Lease.Holder: &out.Switchover.From, p.To: &out.Switchover.To} {
-			if id != "" {
-				*name = st.State.Name(id)
-			}
-		}
+		from, to := st.State.Name(g.Lease.Holder), st.State.Name(p.To)
+		out.Switchover = &scheduledSwitchover{p.Due.UTC().Format(isoTime), from, to}
 	}
 	return out
 }
 
 func memberView(st view.Status, m view.Member) member {
 	host, port, _ := net.SplitHostPort(m.Host)
-	g, r := st.State.Groups[m.Group], st.State.Nodes[m.ID].Report
+	g := st.State.Groups[m.Group]
 	v := member{
-		Name: m.Name, Role: "replica", State: string(m.State), Host: host, Timeline: m.Timeline, PendingRestart: m.Pending, PendingReason: reasonsOf(r),
-		ScheduledRestart: plannedRestart(g, m.ID), Tags: m.Tags, Group: m.Group, Fence: m.Fence,
-		APIURL: "https://" + m.API + "/patroni", // told with a credential only, and these count over HTTPS only
+		Name: m.Name, Role: "replica", State: string(m.State), Host: host, Timeline: m.Timeline, Tags: m.Tags,
+		PendingRestart: m.Pending, PendingReason: listPendingChanges(st.State.Nodes[m.ID].Report),
+		ScheduledRestart: scheduledRestartOf(g, m.ID), Group: m.Group, Fence: m.Fence,
+		APIURL: "https://" + m.API + "/patroni", // The field needs a credential, so the client uses HTTPS.
 	}
 	v.Port, _ = strconv.Atoi(port)
-	if m.Role == view.RoleArbiter {
+	switch m.Role {
+	case view.RoleArbiter:
 		v.Role = "arbiter"
 		return v
-	}
-	if m.Role == view.RolePrimary {
+	case view.RolePrimary:
 		v.Role, v.LSN, v.Epoch = "leader", m.ReplayLSN, g.Epoch.String()
 		return v
-	}
-	if sync := g.Sync.Target(); m.Role == view.RoleQuorumStandby {
+	case view.RoleQuorumStandby:
 		v.Role = "quorum_standby"
-		if sync.K == len(sync.S) {
+		if sync := g.Sync.Target(); sync.K == len(sync.S) {
 			v.Role = "sync_standby"
 		}
 	}
-	v.ReceiveLSN, v.ReplayLSN, v.LSN = cmp.Or(m.ReceiveLSN, "unknown"), cmp.Or(m.ReplayLSN, "unknown"), cmp.Or(m.ReceiveLSN, m.ReplayLSN, "unknown")
+	v.ReceiveLSN, v.ReplayLSN = cmp.Or(m.ReceiveLSN, "unknown"), cmp.Or(m.ReplayLSN, "unknown")
 	v.ReceiveLag, v.ReplayLag = orUnknown(m.ReceiveLag), orUnknown(m.ReplayLag)
-	v.Lag = v.ReceiveLag
-	if m.ReceiveLag == nil {
-		v.Lag = v.ReplayLag
-	}
+	v.LSN, v.Lag = cmp.Or(m.ReceiveLSN, v.ReplayLSN), orUnknown(cmp.Or(m.ReceiveLag, m.ReplayLag))
 	return v
 }
 

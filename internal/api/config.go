@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,40 +26,32 @@ var ignoredKeys = []string{"loop_wait", "retry_timeout", "use_pg_rewind", "use_s
 
 // patroniKey maps a setting of Patroni to one of Matriarch.
 type patroniKey struct {
-	name           string
 	isGroupSetting bool
-	setting        string                            // the key for 'matriarch config set'
-	get            func(fsm.Settings, fsm.Group) any // the value in Patroni's form
-	convert        func(string) string               // from Patroni's form; nil if the forms are equal
+	setting        string              // the key for 'matriarch config set'
+	value          any                 // in Patroni's form
+	convert        func(string) string // from Patroni's form; nil if the forms are equal
 }
 
-var patroniKeys = []patroniKey{
-	{"ttl", false, "ttl", func(s fsm.Settings, _ fsm.Group) any { return s.TTL.Seconds() }, inSeconds},
-	{
-		"maximum_lag_on_failover", false, "maximum_lag",
-		func(s fsm.Settings, _ fsm.Group) any { return s.MaximumLag }, nil,
-	},
-	{
-		"primary_start_timeout", false, "restart_wait",
-		func(s fsm.Settings, _ fsm.Group) any { return s.RestartWait.Seconds() }, inSeconds,
-	},
-	{"pause", true, "paused", func(_ fsm.Settings, g fsm.Group) any { return isPaused(g) }, nil},
-	{"failsafe_mode", true, "failsafe", func(_ fsm.Settings, g fsm.Group) any { return g.Failsafe }, nil},
-	{
-		"synchronous_mode", true, "mode",
-		func(_ fsm.Settings, g fsm.Group) any { return patroniMode(g.Mode) }, convertMode,
-	},
-	{"synchronous_mode_strict", true, "strict", func(_ fsm.Settings, g fsm.Group) any { return g.Strict }, nil},
-	{
-		"synchronous_node_count", true, "synchronous_node_count",
-		func(_ fsm.Settings, g fsm.Group) any { return g.Confirmers() }, nil,
-	},
-	{
-		"maximum_lag_on_syncnode", true, "maximum_lag_on_syncnode",
-		func(_ fsm.Settings, g fsm.Group) any { return g.SyncLag }, orNoLimit,
-	},
+// patroniKeys returns Patroni's settings by name, with their values in s and g.
+func patroniKeys(s fsm.Settings, g fsm.Group) map[string]patroniKey {
+	var mode any = g.Mode == fsm.On
+	if g.Mode == fsm.Quorum {
+		mode = g.Mode
+	}
+	return map[string]patroniKey{
+		"ttl":                     {false, "ttl", s.TTL.Seconds(), inSeconds},
+		"maximum_lag_on_failover": {false, "maximum_lag", s.MaximumLag, nil},
+		"primary_start_timeout":   {false, "restart_wait", s.RestartWait.Seconds(), inSeconds},
+		"pause":                   {true, "paused", isPaused(g), nil},
+		"failsafe_mode":           {true, "failsafe", g.Failsafe, nil},
+		"synchronous_mode":        {true, "mode", mode, convertMode},
+		"synchronous_mode_strict": {true, "strict", g.Strict, nil},
+		"synchronous_node_count":  {true, "synchronous_node_count", g.Confirmers(), nil},
+		"maximum_lag_on_syncnode": {true, "maximum_lag_on_syncnode", g.SyncLag, convertNoLimit},
+	}
 }
 
+// inSeconds adds the unit to a plain number.
 func inSeconds(v string) string {
 	if strings.Trim(v, "0123456789.") == "" {
 		return v + "s"
@@ -66,40 +59,31 @@ func inSeconds(v string) string {
 	return v
 }
 
-func patroniMode(m fsm.Mode) any {
-	if m == fsm.Quorum {
-		return m
-	}
-	return m == fsm.On
-}
-
 func convertMode(v string) string {
-	switch v {
-	case "true":
-		return string(fsm.On)
-	case "false":
-		return string(fsm.Off)
-	}
-	return v
+	return cmp.Or(map[string]string{"true": string(fsm.On), "false": string(fsm.Off)}[v], v)
 }
 
-func orNoLimit(v string) string {
+// convertNoLimit replaces -1, which is Patroni's value for no limit.
+func convertNoLimit(v string) string {
 	if v == "-1" {
 		return "0"
 	}
 	return v
 }
 
-// configView shows the asked node's group in Patroni's shape, and the cluster's other settings as text.
+// configView shows the settings of this node's group in Patroni's form, and the cluster's other settings as text.
 func configView(st view.Status) any {
-	n, _ := st.OwnNode()
-	g, set := st.State.Groups[n.Group], st.State.Cluster.Settings
-	out := map[string]any{
-		"postgresql": postgresqlView(st.State.ParametersOf(n.ID, st.State.RevisionOf(n.ID))),
-		"matriarch":  matriarchSection(set),
-	}
-	for _, k := range patroniKeys {
-		out[k.name] = k.get(set, g)
+	g, set := ownGroup(st), st.State.Cluster.Settings
+	out := patroniDocument(set, g, effectiveParameters(st.State, st.Node))
+	out["matriarch"] = matriarchSection(set)
+	return out
+}
+
+// patroniDocument returns the part of /config that Patroni has too.
+func patroniDocument(set fsm.Settings, g fsm.Group, p fsm.Parameters) map[string]any {
+	out := map[string]any{"postgresql": postgresqlView(p)}
+	for name, k := range patroniKeys(set, g) {
+		out[name] = k.value
 	}
 	if slots := slotsView(g); len(slots) > 0 {
 		out["slots"] = slots
@@ -108,12 +92,11 @@ func configView(st view.Status) any {
 }
 
 // matriarchSection returns the cluster's settings for which Patroni has no key.
-func matriarchSection(set fsm.Settings) map[string]any {
-	out := map[string]any{}
-	for _, x := range fsm.ClusterSettings(&set) {
-		isSame := func(k patroniKey) bool { return !k.isGroupSetting && k.setting == x.Key }
-		if !slices.ContainsFunc(patroniKeys, isSame) {
-			out[x.Key] = x.Get()
+func matriarchSection(set fsm.Settings) map[string]string {
+	out := fsm.ClusterSettings(&set).Values()
+	for _, k := range patroniKeys(set, fsm.Group{}) {
+		if !k.isGroupSetting {
+			delete(out, k.setting)
 		}
 	}
 	return out
@@ -122,16 +105,15 @@ func matriarchSection(set fsm.Settings) map[string]any {
 // configure answers PATCH /config and PUT /config. null selects a key's default. A PUT treats a missing key as null,
 // except in the section matriarch.
 func (s *Server) configure(ctx context.Context, r request) (answer, error) {
-	whole := r.pattern == "PUT /config"
+	isPut := r.pattern == "PUT /config"
 	var doc map[string]any
-	if err := r.decodeRequired(&doc); err != nil {
+	if err := decodeRequiredBody(r.body, &doc); err != nil {
 		return answer{}, err
 	}
 	if len(doc) == 0 {
 		return answer{}, badRequestf("no setting is named")
 	}
-	_, n, _, err := s.localGroup(ctx)
-	if err != nil {
+	if _, _, err := s.localGroup(ctx); err != nil {
 		return answer{}, err
 	}
 	// Keys that already have the requested value are skipped, so this node's possibly older state is not enough.
@@ -140,20 +122,16 @@ func (s *Server) configure(ctx context.Context, r request) (answer, error) {
 	if err != nil {
 		return answer{}, err
 	}
-	if whole {
-		shown := configView(st).(map[string]any)
-		delete(shown, "matriarch")
-		shown["postgresql"] = postgresqlView(st.State.Cluster.Tuning.Scopes[parameterScope(st.State, n)])
-		nullMissingKeys(doc, shown)
+	n, _ := st.OwnNode()
+	if c := st.State.Cluster; isPut {
+		nullMissingKeys(doc, patroniDocument(c.Settings, ownGroup(st), c.Tuning.Scopes[parameterScope(st.State, n)]))
 	}
 	res, err := runner.Configure(ctx, st, ops.ConfigOptions{
 		Edit:  func(state *fsm.State) ([]fsm.Command, error) { return buildCommands(state, n, doc, r.by) },
-		Merge: !whole, // A repeated PUT would undo the concurrent change.
+		Merge: !isPut, // A repeated PUT would undo the concurrent change.
 	})
-	if invalid, ok := errors.AsType[*ops.InvalidError](err); ok {
-		return answer{}, badRequestf("%w", invalid.Err)
-	} else if err != nil {
-		return answer{}, withRefusalStatus(err, http.StatusConflict)
+	if err != nil {
+		return answer{}, explainConfigError(err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, applyTimeout)
 	defer cancel()
@@ -164,35 +142,47 @@ func (s *Server) configure(ctx context.Context, r request) (answer, error) {
 	return answer{http.StatusOK, configView(st)}, nil
 }
 
+// explainConfigError gives an error of ops.Runner.Configure its HTTP status.
+func explainConfigError(err error) error {
+	invalid, isInvalid := errors.AsType[*ops.InvalidError](err)
+	switch unvalidated, isUnvalidated := errors.AsType[ops.NodeErrors](err); {
+	case isInvalid:
+		return badRequestf("%w", invalid.Err)
+	case unvalidated.HasRefusal():
+		return badRequestf("%w", unvalidated)
+	case isUnvalidated: // The text of err recommends --force, which a request cannot use.
+		return fmt.Errorf("nothing was changed, because not every server could validate the parameters: %w",
+			unvalidated)
+	}
+	return withRefusalStatus(err, http.StatusConflict)
+}
+
 // nullMissingKeys sets each key of shown that doc does not have to null.
 func nullMissingKeys(doc, shown map[string]any) {
-	for k, v := range shown {
-		given, there := doc[k]
-		if !there {
-			doc[k] = nil
-			continue
-		}
-		inner, a := given.(map[string]any)
-		old, b := v.(map[string]any)
-		if a && b {
-			nullMissingKeys(inner, old)
+	for key, value := range shown {
+		if _, isGiven := doc[key]; !isGiven {
+			doc[key] = nil
+		} else if section, isSection := doc[key].(map[string]any); isSection {
+			shownSection, _ := value.(map[string]any)
+			nullMissingKeys(section, shownSection)
 		}
 	}
 }
 
 // buildCommands returns the commands that apply a document. A key that has the requested value already needs none.
-func buildCommands(s *fsm.State, n fsm.Node, doc map[string]any, by string) (todo []fsm.Command, err error) {
+func buildCommands(s *fsm.State, n fsm.Node, doc map[string]any, by string) (commands []fsm.Command, err error) {
 	g := s.Groups[n.Group]
-	set, policy := s.Cluster.Settings, fsm.GroupSet{Group: g.ID, By: by}
+	set, groupSet := s.Cluster.Settings, fsm.GroupSet{Group: g.ID, By: by}
+	keys, defaults := patroniKeys(set, g), patroniKeys(fsm.DefaultSettings(), set.NewGroup(g.ID))
 	for _, name := range slices.Sorted(maps.Keys(doc)) {
 		v := doc[name]
 		var more []fsm.Command
-		switch i := slices.IndexFunc(patroniKeys, func(k patroniKey) bool { return k.name == name }); {
+		switch key, isPatroniKey := keys[name]; {
 		case name == "pause" && g.Maintenance != nil && v != true:
 			err = statusErrorf(http.StatusConflict, "group %d is under maintenance, begun by %s: end it with "+
-				"'matriarch maintenance end --group %d'", g.ID, g.Maintenance.By, g.ID)
-		case i >= 0:
-			err = patroniKeys[i].change(&set, &policy, s.Cluster.Settings, g, v)
+				"'matriarch maintenance end --group %[1]d'", g.ID, g.Maintenance.By)
+		case isPatroniKey:
+			err = key.change(&set, &groupSet, name, cmp.Or(v, defaults[name].value))
 		case slices.Contains(ignoredKeys, name):
 		case name == "postgresql":
 			more, err = buildParameterCommands(s, n, v, by)
@@ -207,39 +197,33 @@ func buildCommands(s *fsm.State, n fsm.Node, doc map[string]any, by string) (tod
 		if err != nil {
 			return nil, err
 		}
-		todo = append(todo, more...)
+		commands = append(commands, more...)
 	}
 	if !reflect.DeepEqual(set, s.Cluster.Settings) {
-		todo = append(todo, s.Cluster.ReplaceSettings(set, by))
+		commands = append(commands, s.Cluster.ReplaceSettings(set, by))
 	}
-	if policy.Values != nil { // first, as it may be refused for want of standbys
-		todo = append([]fsm.Command{policy}, todo...)
+	if groupSet.Values != nil { // This command comes first, because it is refused if there are too few standbys.
+		commands = append([]fsm.Command{groupSet}, commands...)
 	}
-	return todo, nil
+	return commands, nil
 }
 
 // change sets one of Patroni's keys, unless it has the value already.
-func (k patroniKey) change(set *fsm.Settings, policy *fsm.GroupSet, now fsm.Settings, g fsm.Group, v any) error {
-	if v == nil {
-		v = k.get(fsm.DefaultSettings(), now.NewGroup(g.ID))
-	}
-	text, err := scalar(k.name, v)
-	if err != nil {
+func (k patroniKey) change(set *fsm.Settings, groupSet *fsm.GroupSet, name string, v any) error {
+	text, err := scalar(name, v)
+	if err != nil || text == fmt.Sprint(k.value) {
 		return err
-	}
-	if text == fmt.Sprint(k.get(now, g)) {
-		return nil
 	}
 	if k.convert != nil {
 		text = k.convert(text)
 	}
 	if k.isGroupSetting {
-		err = policy.Assign(k.setting + "=" + text)
+		err = groupSet.Assign(k.setting + "=" + text)
 	} else {
 		err = fsm.ClusterSettings(set).Set(k.setting, text)
 	}
 	if err != nil {
-		return badRequestf("%s: %w", k.name, err)
+		return badRequestf("%s: %w", name, err)
 	}
 	return nil
 }
@@ -247,28 +231,26 @@ func (k patroniKey) change(set *fsm.Settings, policy *fsm.GroupSet, now fsm.Sett
 // applyMatriarchSection changes the cluster's settings for which Patroni has no key.
 func applyMatriarchSection(set *fsm.Settings, v any) error {
 	section, err := object("matriarch", v)
-	if err != nil {
-		return err
-	}
 	for _, name := range slices.Sorted(maps.Keys(section)) {
 		v := section[name]
-		if v == nil {
-			v = matriarchSection(fsm.DefaultSettings())[name]
+		if value, isKnown := matriarchSection(fsm.DefaultSettings())[name]; v == nil && isKnown {
+			v = value
 		}
 		text, err := scalar("matriarch."+name, v)
 		if err != nil {
 			return err
 		}
-		if text == matriarchSection(*set)[name] {
+		if value, isKnown := matriarchSection(*set)[name]; isKnown && text == value {
 			continue
 		}
 		if err := fsm.ClusterSettings(set).Set(name, text); err != nil {
 			return badRequestf("matriarch: %w", err)
 		}
 	}
-	return nil
+	return err
 }
 
+// scalar returns a string, a number or a boolean of a document as text.
 func scalar(name string, v any) (string, error) {
 	switch v.(type) {
 	case map[string]any, []any, nil:

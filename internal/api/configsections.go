@@ -1,7 +1,6 @@
 package api
 
 import (
-	"cmp"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -11,17 +10,19 @@ import (
 	"matriarch/fsm"
 )
 
+// patroniSlot is an entry of the section slots.
+type patroniSlot struct {
+	Database string       `json:"database,omitempty"`
+	Plugin   string       `json:"plugin,omitempty"`
+	Type     fsm.SlotType `json:"type"`
+}
+
 func slotsView(g fsm.Group) map[string]any {
 	out := map[string]any{}
 	for _, s := range g.Slots {
-		if s.Dropped {
-			continue
+		if !s.Dropped {
+			out[s.Name] = patroniSlot{s.Database, s.Plugin, s.Type}
 		}
-		slot := map[string]any{"type": s.Type}
-		if s.Type == fsm.Logical {
-			slot["database"], slot["plugin"] = s.Database, s.Plugin
-		}
-		out[s.Name] = slot
 	}
 	return out
 }
@@ -34,6 +35,11 @@ func parameterScope(s *fsm.State, n fsm.Node) fsm.Scope {
 		return fsm.EveryServer
 	}
 	return group
+}
+
+// effectiveParameters returns the parameters of all scopes that apply to a node.
+func effectiveParameters(s *fsm.State, id fsm.NodeID) fsm.Parameters {
+	return s.ParametersOf(id, s.RevisionOf(id))
 }
 
 func postgresqlView(p fsm.Parameters) map[string]any {
@@ -62,20 +68,18 @@ func buildParameterCommands(s *fsm.State, n fsm.Node, v any, by string) ([]fsm.C
 		return nil, err
 	}
 	scope := parameterScope(s, n)
-	old, now := s.Cluster.Tuning.Scopes[scope], s.ParametersOf(n.ID, s.RevisionOf(n.ID))
-	next := fsm.Parameters{Values: maps.Clone(old.Values), HBA: old.HBA, Ident: old.Ident}
-	if next.Values == nil {
-		next.Values = map[string]string{}
-	}
+	old, effective := s.Cluster.Tuning.Scopes[scope], effectiveParameters(s, n.ID)
+	next := fsm.Parameters{Values: map[string]string{}, HBA: old.HBA, Ident: old.Ident}
+	maps.Copy(next.Values, old.Values)
 	for _, k := range slices.Sorted(maps.Keys(section)) {
 		switch {
 		case slices.Contains(ignoredKeys, k):
 		case k == "parameters":
-			err = mergeParameters(next.Values, now.Values, section[k])
+			err = mergeParameters(next.Values, effective.Values, section[k])
 		case k == "pg_hba":
-			next.HBA, err = parseLines(k, section[k], old.HBA, now.HBA)
+			next.HBA, err = parseLines(k, section[k], old.HBA, effective.HBA)
 		case k == "pg_ident":
-			next.Ident, err = parseLines(k, section[k], old.Ident, now.Ident)
+			next.Ident, err = parseLines(k, section[k], old.Ident, effective.Ident)
 		default:
 			err = badRequestf("postgresql.%s: there are parameters, pg_hba and pg_ident", k)
 		}
@@ -91,86 +95,69 @@ func buildParameterCommands(s *fsm.State, n fsm.Node, v any, by string) ([]fsm.C
 	}, nil
 }
 
-// mergeParameters skips values that are in force already, for instance through a wider scope.
-func mergeParameters(into, now map[string]string, v any) error {
+// mergeParameters applies the section parameters to a scope's values. It skips values that are in effect already, for
+// instance through a wider scope.
+func mergeParameters(values, effective map[string]string, v any) error {
 	section, err := object("postgresql.parameters", v)
-	if err != nil {
-		return err
-	}
 	if v == nil {
-		clear(into)
+		clear(values)
 	}
-	for name, value := range section {
-		low := strings.ToLower(name)
-		if value == nil {
-			_, here := into[low]
-			if _, there := now[low]; there && !here {
-				return badRequestf("%s is set, but not for this group: 'matriarch config show' shows for which "+
-					"servers, 'matriarch config set -p %s=null' resets it", low, low)
-			}
-			delete(into, low)
-			continue
-		}
-		text, err := scalar(name, value)
-		if err != nil {
+	for key, value := range section {
+		name := strings.ToLower(key)
+		_, isInScope := values[name]
+		current, isSet := effective[name]
+		switch text, err := scalar(key, value); {
+		case value == nil && isSet && !isInScope:
+			return badRequestf("%s is set, but not for this group: 'matriarch config show' shows for which "+
+				"servers, 'matriarch config set -p %[1]s=null' resets it", name)
+		case value == nil:
+			delete(values, name)
+		case err != nil:
 			return err
-		}
-		if was, there := now[low]; !there || was != text {
-			into[low] = text
+		case !isSet || current != text:
+			values[name] = text
 		}
 	}
-	return nil
+	return err
 }
 
-func parseLines(name string, v any, old, now []string) (out []string, err error) {
-	all, ok := v.([]any)
-	if !ok && v != nil {
+// parseLines returns the lines of pg_hba or pg_ident. If they are in effect already, it returns the scope's old lines.
+func parseLines(name string, v any, old, effective []string) (lines []string, _ error) {
+	items, isList := v.([]any)
+	for _, item := range items {
+		if line, ok := item.(string); ok {
+			lines = append(lines, line)
+		}
+	}
+	if !isList && v != nil || len(lines) < len(items) {
 		return nil, badRequestf("postgresql.%s: a list of lines is needed", name)
 	}
-	for _, x := range all {
-		l, ok := x.(string)
-		if !ok {
-			return nil, badRequestf("postgresql.%s: a list of lines is needed", name)
-		}
-		out = append(out, l)
-	}
-	if slices.Equal(out, now) {
+	if slices.Equal(lines, effective) {
 		return old, nil
 	}
-	return out, nil
+	return lines, nil
 }
 
 // buildSlotCommands makes slots permanent in the group, and drops the slots that are null.
-func buildSlotCommands(g fsm.Group, v any) (todo []fsm.Command, err error) {
+func buildSlotCommands(g fsm.Group, v any) (commands []fsm.Command, err error) {
 	section, err := object("slots", v)
+	present := slotsView(g)
 	if v == nil {
 		section = map[string]any{}
-		nullMissingKeys(section, slotsView(g))
+		nullMissingKeys(section, present)
 	}
 	for _, name := range slices.Sorted(maps.Keys(section)) {
-		i := slices.IndexFunc(g.Slots, func(x fsm.Slot) bool { return x.Name == name && !x.Dropped })
-		if section[name] == nil {
-			if i >= 0 {
-				todo = append(todo, fsm.SlotDrop{Group: g.ID, Name: name})
-			}
-			continue
-		}
-		var slot struct {
-			Type     fsm.SlotType `json:"type"`
-			Database string       `json:"database"`
-			Plugin   string       `json:"plugin"`
-		}
+		want := patroniSlot{Type: fsm.Physical}
 		b, _ := json.Marshal(section[name])
-		if err := (request{body: b}).decode(&slot); err != nil {
+		switch err := decodeBody(b, &want); {
+		case err != nil:
 			return nil, fmt.Errorf("slots.%s: %w", name, err)
-		}
-		want := fsm.Slot{
-			Name: name, Type: cmp.Or(slot.Type, fsm.Physical), Database: slot.Database,
-			Plugin: slot.Plugin,
-		}
-		if i < 0 || g.Slots[i].String() != want.String() {
-			todo = append(todo, fsm.SlotPut{Group: g.ID, Slot: want})
+		case section[name] != nil && present[name] != want:
+			slot := fsm.Slot{Name: name, Type: want.Type, Database: want.Database, Plugin: want.Plugin}
+			commands = append(commands, fsm.SlotPut{Group: g.ID, Slot: slot})
+		case section[name] == nil && present[name] != nil:
+			commands = append(commands, fsm.SlotDrop{Group: g.ID, Name: name})
 		}
 	}
-	return todo, err
+	return commands, err
 }

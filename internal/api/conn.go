@@ -19,7 +19,7 @@ const maxRequestBytes = maxHeader + maxBody + 16<<10
 // sniffListener returns each accepted connection as a sniffedConn.
 type sniffListener struct {
 	net.Listener
-	tls *tls.Config // nil: plain HTTP only
+	tls *tls.Config // nil if the port offers only plain HTTP
 }
 
 func (l sniffListener) Accept() (net.Conn, error) {
@@ -38,16 +38,14 @@ func (l sniffListener) Accept() (net.Conn, error) {
 // peekedConn is a connection whose first byte has been inspected, and is returned by the next Read.
 type peekedConn struct {
 	*limit.BudgetConn
-	first []byte
+	first bytes.Buffer
 }
 
 func (c *peekedConn) Read(p []byte) (int, error) {
-	if len(c.first) == 0 {
-		return c.BudgetConn.Read(p)
+	if c.first.Len() > 0 {
+		return c.first.Read(p)
 	}
-	n := copy(p, c.first)
-	c.first = c.first[n:]
-	return n, nil
+	return c.BudgetConn.Read(p)
 }
 
 // sniffedConn is a connection that speaks TLS if its first byte begins a handshake, and plain HTTP otherwise. A first
@@ -85,10 +83,10 @@ func (c *sniffedConn) readFirstHeader() error {
 	if _, err := c.plain.Read(first); err != nil {
 		return err
 	}
-	c.plain.first = first
-	if _, both := c.Conn.(*tls.Conn); both && first[0] == tlsHandshakeByte {
+	c.plain.first.Write(first)
+	if _, offersTLS := c.Conn.(*tls.Conn); offersTLS && first[0] == tlsHandshakeByte {
 		c.isTLS = true
-		_ = c.SetWriteDeadline(time.Now().Add(readTimeout)) // net/http sets one once it has a request
+		_ = c.SetWriteDeadline(time.Now().Add(readTimeout)) // net/http sets none for the handshake.
 	}
 	var err error
 	for whole := false; !whole && err == nil && len(c.head) < maxHeader; {
@@ -125,8 +123,7 @@ func storeConn(ctx context.Context, c net.Conn) context.Context {
 func withTLSState(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if c, ok := r.Context().Value(connKey{}).(*sniffedConn); ok && c.isTLS {
-			st := c.Conn.(*tls.Conn).ConnectionState()
-			r.TLS = &st
+			r.TLS = new(c.Conn.(*tls.Conn).ConnectionState())
 		}
 		next.ServeHTTP(w, r)
 	})

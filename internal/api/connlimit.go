@@ -25,16 +25,16 @@ type limitedConn struct {
 	listener *limitListener
 }
 
-func (c *limitListener) Accept() (net.Conn, error) {
-	conn, err := c.Listener.Accept()
+func (l *limitListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
 	if err != nil {
 		return nil, err
 	}
-	c.open.Add(limit.Source(conn.RemoteAddr().String()), conn, maxConnsPerSource, maxConns)
-	return &limitedConn{Conn: conn, listener: c}, nil
+	l.open.Add(limit.Source(conn.RemoteAddr().String()), conn, maxConnsPerSource, maxConns)
+	return &limitedConn{conn, l}, nil
 }
 
-func (g *limitedConn) Close() error {
-	g.listener.open.Remove(g.Conn)
-	return g.Conn.Close()
+func (c *limitedConn) Close() error {
+	c.listener.open.Remove(c.Conn)
+	return c.Conn.Close()
 }

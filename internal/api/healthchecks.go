@@ -9,101 +9,100 @@ import (
 	"matriarch/internal/view"
 )
 
-// checkFunc answers a health check; an error is a request that cannot be understood.
-type checkFunc func(st view.Status, q url.Values) (bool, error)
+// healthCheck reports whether a node passes a check. An error means that the query is invalid.
+type healthCheck func(view.Status, url.Values) (bool, error)
 
-// checks are the health checks by path.
-func checks() map[string]checkFunc {
-	out := map[string]checkFunc{
-		"/leader": func(st view.Status, _ url.Values) (bool, error) { return holdsLease(st), nil },
-		// No standby clusters in this version.
-		"/standby-leader": never, "/standby_leader": never,
-		"/replica":          standby,
-		"/read-only":        either(primary, standby),
-		"/health":           func(st view.Status, _ url.Values) (bool, error) { return running(st), nil },
-		"/liveness":         liveness,
-		"/readiness":        readiness,
-		"/quorum":           and(standby, inQuorum),
-		"/read-only-quorum": either(primary, and(standby, inQuorum)),
-		"/read-only-sync":   either(primary, and(standby, hasEveryCommit)),
-	}
-	for _, path := range []string{"/", "/primary", "/read-write", "/master"} {
-		out[path] = primary
-	}
-	for _, path := range []string{"/synchronous", "/sync"} {
-		out[path] = and(standby, hasEveryCommit)
-	}
-	for _, path := range []string{"/asynchronous", "/async"} {
-		out[path] = and(standby, not(inQuorum))
-	}
-	return out
+// healthChecks maps Patroni's paths to their checks.
+var healthChecks = map[string]healthCheck{
+	"/":                 checkPrimary,
+	"/primary":          checkPrimary,
+	"/read-write":       checkPrimary,
+	"/master":           checkPrimary,
+	"/leader":           withoutQuery(holdsLease),
+	"/standby-leader":   withoutQuery(isStandbyLeader),
+	"/standby_leader":   withoutQuery(isStandbyLeader),
+	"/replica":          checkStandby,
+	"/read-only":        orPrimary(checkStandby),
+	"/quorum":           standbyThat(isInQuorum),
+	"/read-only-quorum": orPrimary(standbyThat(isInQuorum)),
+	"/synchronous":      standbyThat(hasEveryCommit),
+	"/sync":             standbyThat(hasEveryCommit),
+	"/read-only-sync":   orPrimary(standbyThat(hasEveryCommit)),
+	"/asynchronous":     standbyThat(isAsynchronous),
+	"/async":            standbyThat(isAsynchronous),
+	"/health":           withoutQuery(isRunning),
+	"/liveness":         withoutQuery(isAlive),
+	"/readiness":        orPrimary(checkStandbyReady),
 }
 
-func never(view.Status, url.Values) (bool, error) { return false, nil }
+var checkPrimary = withoutQuery(isWritable)
 
-func and(a, b checkFunc) checkFunc {
+func withoutQuery(passes func(view.Status) bool) healthCheck {
+	return func(st view.Status, _ url.Values) (bool, error) { return passes(st), nil }
+}
+
+// orPrimary returns a check that a writable primary passes too.
+func orPrimary(check healthCheck) healthCheck {
 	return func(st view.Status, q url.Values) (bool, error) {
-		if ok, err := a(st, q); !ok || err != nil {
-			return false, err
+		if isWritable(st) {
+			return true, nil
 		}
-		return b(st, q)
+		return check(st, q)
 	}
 }
 
-func either(a, b checkFunc) checkFunc {
+// standbyThat returns checkStandby with a further condition.
+func standbyThat(passes func(view.Status) bool) healthCheck {
 	return func(st view.Status, q url.Values) (bool, error) {
-		if ok, err := a(st, q); ok || err != nil {
-			return ok, err
-		}
-		return b(st, q)
+		ok, err := checkStandby(st, q)
+		return ok && passes(st), err
 	}
 }
 
-func not(a checkFunc) checkFunc {
-	return func(st view.Status, q url.Values) (bool, error) {
-		ok, err := a(st, q)
-		return !ok && err == nil, err
+// ownGroup returns the node's group, or the zero Group if the node is an arbiter or has no state yet.
+func ownGroup(st view.Status) fsm.Group {
+	if n, ok := st.OwnNode(); ok {
+		return st.State.Groups[n.Group]
 	}
+	return fsm.Group{}
 }
 
-func primary(st view.Status, _ url.Values) (bool, error) {
+func isWritable(st view.Status) bool {
 	ok, _ := st.Writable()
-	return ok, nil
+	return ok
 }
 
-// holdsLease is Patroni's "holds the leader lock", whatever PostgreSQL does.
+// holdsLease is Patroni's "holds the leader lock", which does not depend on the state of PostgreSQL.
 func holdsLease(st view.Status) bool {
-	n, ok := st.OwnNode()
-	return ok && st.Self != nil && st.State.Groups[n.Group].Lease.Holder == n.ID && st.Self.LeaseLeft > 0
+	return st.Self != nil && ownGroup(st).Lease.Holder == st.Node && st.Self.LeaseLeft > 0
 }
 
-func running(st view.Status) bool { return st.Self != nil && st.Self.Postgres.Reachable }
+// isStandbyLeader is always false, because Matriarch has no standby clusters.
+func isStandbyLeader(view.Status) bool { return false }
 
-// standby passes for a running standby whose tags and lag the query allows.
-func standby(st view.Status, q url.Values) (bool, error) {
+func isRunning(st view.Status) bool { return st.Self != nil && st.Self.Postgres.Reachable }
+
+// checkStandby passes for a running standby whose tags and lag match the query.
+func checkStandby(st view.Status, q url.Values) (bool, error) {
 	n, ok := st.OwnNode()
-	if !ok || !running(st) || !st.Self.Postgres.InRecovery || n.Tags.NoLoadBalance {
-		return false, nil
-	}
-	if !st.State.Groups[n.Group].Current(st.Self.Report.Timeline) {
-		return false, nil // a restore has taken back what it shows
-	}
-	if want := q.Get("replication_state"); want != "" && want != replicationState(st.Self) {
+	switch wantedState := q.Get("replication_state"); {
+	case !ok, !isRunning(st), !st.Self.Postgres.InRecovery, n.Tags.NoLoadBalance,
+		!ownGroup(st).Current(st.Self.Report.Timeline), // A restore has discarded the standby's timeline.
+		wantedState != "" && wantedState != replicationState(st.Self),
+		st.Self.Report.Delay != "" && q.Get("lag") == "": // A delayed standby serves only clients that accept a lag.
 		return false, nil
 	}
 	tags := view.TagMap(n.Tags)
 	for key := range q {
-		if name, isTag := strings.CutPrefix(key, "tag_"); isTag && !strings.EqualFold(fmt.Sprint(tags[name]), q.Get(key)) {
+		name, isTag := strings.CutPrefix(key, "tag_")
+		if isTag && !strings.EqualFold(fmt.Sprint(tags[name]), q.Get(key)) {
 			return false, nil
 		}
 	}
-	if st.Self.Report.Delay != "" && q.Get("lag") == "" {
-		return false, nil // what it shows is old on purpose
-	}
-	return lagAllowed(st, q.Get("lag"), -1, st.Self.Report.Replay)
+	return checkLag(st, q, -1, st.Self.Report.Replay)
 }
 
-// replicationState is Patroni's name for how a standby gets WAL; empty: it gets none.
+// replicationState returns Patroni's name for a standby's source of WAL, or "" if the standby receives none.
 func replicationState(self *view.Self) string {
 	switch {
 	case self.Postgres.Streaming:
@@ -114,73 +113,54 @@ func replicationState(self *view.Self) string {
 	return ""
 }
 
-// lagAllowed compares a position with the primary's last known one. limit is Patroni's ?lag=: bytes or a size with a unit; empty means
-// the default, below 0 any lag.
-func lagAllowed(st view.Status, limit string, most int64, at fsm.LSN) (bool, error) {
-	if limit != "" {
-		var err error
-		if most, err = fsm.ParseBytes(limit); err != nil {
+// checkLag compares a position with the primary's last reported position. The query's lag, a size, replaces maxBytes.
+// A negative limit accepts any lag.
+func checkLag(st view.Status, q url.Values, maxBytes int64, position fsm.LSN) (ok bool, err error) {
+	if limit := q.Get("lag"); limit != "" {
+		if maxBytes, err = fsm.ParseBytes(limit); err != nil {
 			return false, fmt.Errorf("lag: %w", err)
 		}
 	}
-	if most < 0 {
-		return true, nil
-	}
-	n, _ := st.OwnNode()
-	p, known := st.State.Nodes[st.State.Groups[n.Group].Lease.Holder]
-	if !known || p.Report.Replay == 0 {
-		return false, nil
-	}
-	return int64(p.Report.Replay)-int64(at) <= most, nil
+	primary := st.State.Nodes[ownGroup(st).Lease.Holder].Report.Replay
+	return maxBytes < 0 || primary != 0 && int64(primary)-int64(position) <= maxBytes, nil
 }
 
-func inQuorum(st view.Status, _ url.Values) (bool, error) {
-	n, ok := st.OwnNode()
-	return ok && st.State.Groups[n.Group].Sync.Target().Has(n.ID), nil
+func isInQuorum(st view.Status) bool { return ownGroup(st).Sync.Target().Has(st.Node) }
+
+func isAsynchronous(st view.Status) bool { return !isInQuorum(st) }
+
+// hasEveryCommit reports whether every acknowledged commit has waited for this standby.
+func hasEveryCommit(st view.Status) bool {
+	sync := ownGroup(st).Sync
+	target := sync.Target()
+	return !sync.Joint() && !sync.Unknown && target.Has(st.Node) && target.K == len(target.S)
 }
 
-// hasEveryCommit passes when every acknowledged commit waited for this very standby.
-func hasEveryCommit(st view.Status, _ url.Values) (bool, error) {
-	n, ok := st.OwnNode()
-	if !ok {
-		return false, nil
-	}
-	sync := st.State.Groups[n.Group].Sync
-	t := sync.Target()
-	return !sync.Joint() && !sync.Unknown && t.Has(n.ID) && t.K == len(t.S), nil
-}
-
-// liveness passes while the node's loop turns.
-func liveness(st view.Status, _ url.Values) (bool, error) {
-	n, ok := st.OwnNode()
-	switch {
-	case st.Self == nil:
-		return false, nil
-	case !ok:
-		return true, nil // the loop turns and waits for the state
+// isAlive reports whether the agent's loop has run recently.
+func isAlive(st view.Status) bool {
+	if _, hasState := st.OwnNode(); st.Self == nil || !hasState {
+		return st.Self != nil
 	}
 	ttl := st.State.Cluster.Settings.TTL
 	if !st.Self.Writable {
 		ttl *= 2
 	}
-	return isPaused(st.State.Groups[n.Group]) || st.Self.Age <= ttl, nil
+	return isPaused(ownGroup(st)) || st.Self.Age <= ttl
 }
 
-// readiness passes for an open primary, and for a standby that streams and lags little: mode apply (default) or write says by which position.
-func readiness(st view.Status, q url.Values) (bool, error) {
-	if ok, err := primary(st, q); ok || err != nil {
-		return ok, err
-	}
-	if _, ok := st.OwnNode(); !ok || !running(st) || !st.Self.Postgres.Streaming {
+// checkStandbyReady passes for a streaming standby with little lag. The query's mode selects the replayed position
+// (apply, the default) or the received position (write).
+func checkStandbyReady(st view.Status, q url.Values) (bool, error) {
+	if _, ok := st.OwnNode(); !ok || !isRunning(st) || !st.Self.Postgres.Streaming {
 		return false, nil
 	}
-	at := st.Self.Report.Replay
+	position := st.Self.Report.Replay
 	switch mode := q.Get("mode"); mode {
 	case "", "apply":
 	case "write":
-		at = max(st.Self.Report.Receive, at)
+		position = max(st.Self.Report.Receive, position)
 	default:
 		return false, fmt.Errorf("mode: %q must be apply or write", mode)
 	}
-	return lagAllowed(st, q.Get("lag"), st.State.Cluster.Settings.MaximumLag, at)
+	return checkLag(st, q, st.State.Cluster.Settings.MaximumLag, position)
 }

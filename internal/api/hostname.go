@@ -4,6 +4,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"slices"
 	"strings"
 )
 
@@ -11,14 +12,9 @@ import (
 // read the answers. Ports are ignored. A request without a name passes, because load balancers send none and browsers
 // always send one.
 func (a Access) isOwnHost(r *http.Request) bool {
-	host := hostOf(r.Host)
-	if host == "" {
+	host := canonicalHost(r.Host)
+	if host == "" || slices.ContainsFunc(a.Names, func(name string) bool { return canonicalHost(name) == host }) {
 		return true
-	}
-	for _, name := range a.Names {
-		if hostOf(name) == host {
-			return true
-		}
 	}
 	local, ok := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr)
 	if !ok {
@@ -32,8 +28,8 @@ func (a Access) isOwnHost(r *http.Request) bool {
 	return addr == here || addr.IsLoopback() && here.IsLoopback()
 }
 
-// hostOf is a name or address in one spelling: without port, brackets, zone and the dot at the end.
-func hostOf(s string) string {
+// canonicalHost returns a name or address in lower case, without port, brackets, zone and trailing dot.
+func canonicalHost(s string) string {
 	if host, _, err := net.SplitHostPort(s); err == nil {
 		s = host
 	}

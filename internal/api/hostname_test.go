@@ -15,7 +15,7 @@ import (
 // TestOwnNames: a name that somebody else's DNS leads here gets no answer, and no health check is lost.
 func TestOwnNames(t *testing.T) {
 	s := server(viewtest.Status(viewtest.Coord1))
-	s.gate.access.Names = []string{"coord-1", "DB.example.com.", "2001:DB8::7"}
+	s.cfg.Access.Names = []string{"coord-1", "DB.example.com.", "2001:DB8::7"}
 	h := s.Handler()
 	for _, tc := range []struct {
 		arrived string

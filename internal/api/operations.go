@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/agent"
 	"matriarch/internal/ops"
 	"matriarch/internal/view"
@@ -26,17 +25,17 @@ const (
 	restartTimeout    = 5 * time.Minute  // as Patroni's primary_start_timeout
 )
 
-// localGroup returns the status of the asked node, that node, and its group, which is Patroni's whole cluster.
-func (s *Server) localGroup(ctx context.Context) (view.Status, fsm.Node, fsm.Group, error) {
+// localGroup returns the status of this node and its group, which is Patroni's whole cluster.
+func (s *Server) localGroup(ctx context.Context) (_ view.Status, _ fsm.Group, err error) {
 	st := s.cfg.Source.Status(ctx)
 	n, ok := st.OwnNode()
-	if !ok {
-		return st, n, fsm.Group{}, fmt.Errorf("%s has no copy of the cluster's state yet: ask another node", st.Name)
+	switch {
+	case !ok:
+		err = fmt.Errorf("%s has no copy of the cluster's state yet: ask another node", st.Name)
+	case n.Arbiter():
+		err = fmt.Errorf("%s is an arbiter and belongs to no group: ask another node", st.Name)
 	}
-	if n.Arbiter() {
-		return st, n, fsm.Group{}, fmt.Errorf("%s is an arbiter and belongs to no group: ask another node", st.Name)
-	}
-	return st, n, st.State.Groups[n.Group], nil
+	return st, ownGroup(st), err
 }
 
 // primaryChange is the body of POST /switchover and POST /failover.
@@ -73,11 +72,11 @@ func (c primaryChange) check(isFailover bool, s *fsm.State, g fsm.Group) error {
 // changePrimary answers POST /switchover and POST /failover. A failover that names the primary is a switchover.
 func (s *Server) changePrimary(ctx context.Context, r request) (answer, error) {
 	var c primaryChange
-	if err := r.decodeRequired(&c); err != nil {
+	if err := decodeRequiredBody(r.body, &c); err != nil {
 		return answer{}, err
 	}
 	c.Candidate = cmp.Or(c.Candidate, c.Member)
-	st, _, g, err := s.localGroup(ctx)
+	st, g, err := s.localGroup(ctx)
 	if err == nil {
 		err = c.check(r.pattern == "POST /failover", st.State, g)
 	}
@@ -111,10 +110,10 @@ func (s *Server) changePrimary(ctx context.Context, r request) (answer, error) {
 		return answer{}, err
 	}
 	a, err := s.runPrimaryChange(ctx, plan, g)
-	if err != nil {
-		return answer{}, err
+	if err == nil {
+		a.body = fmt.Sprint(a.body, <-warning)
 	}
-	return answer{a.status, fmt.Sprint(a.body) + <-warning}, nil
+	return a, err
 }
 
 // runPrimaryChange words the result as Patroni does, for which any other primary than before is a success.
@@ -123,7 +122,7 @@ func (s *Server) runPrimaryChange(ctx context.Context, plan *ops.OperationPlan, 
 	defer cancel()
 	op, reason := plan.Operation, "no other node became primary"
 	res, err := plan.Run(ctx)
-	if _, isAborted := errors.AsType[*ops.AbortedError](err); isAborted {
+	if is[*ops.AbortedError](err) {
 		reason, err = view.EndingText(res.Operation.Ending), nil
 		if before.Epoch.Less(res.Group.Epoch) { // An election has taken the operation's place.
 			read := func() (view.Status, error) { return s.cfg.Source.Status(ctx), nil }
@@ -131,8 +130,8 @@ func (s *Server) runPrimaryChange(ctx context.Context, plan *ops.OperationPlan, 
 		}
 	}
 	title, primary := strings.ToUpper(string(op.Kind[:1]))+string(op.Kind[1:]), res.Group.Lease.Holder
-	switch _, isUnfinished := errors.AsType[*ops.UnfinishedError](err); {
-	case isUnfinished:
+	switch {
+	case is[*ops.UnfinishedError](err):
 		return answer{}, fmt.Errorf("%s status unknown after %.0f seconds; operation may still be in progress",
 			title, switchoverTimeout.Seconds())
 	case err != nil:
@@ -175,7 +174,7 @@ func parseSchedule(text, operation string) (time.Time, error) {
 // cancelScheduled returns the handler that cancels the group's scheduled operation, if that is of the given kind.
 func (s *Server) cancelScheduled(kind fsm.OperationKind, success, notFound string) writeHandler {
 	return func(ctx context.Context, r request) (answer, error) {
-		_, _, g, err := s.localGroup(ctx)
+		_, g, err := s.localGroup(ctx)
 		if err != nil {
 			return answer{}, err
 		}
@@ -188,9 +187,9 @@ func (s *Server) cancelScheduled(kind fsm.OperationKind, success, notFound strin
 	}
 }
 
-// restart restarts the asked node's PostgreSQL, if the request's conditions hold at this moment.
+// restart restarts this node's PostgreSQL, if the request's conditions hold at this moment.
 func (s *Server) restart(ctx context.Context, r request) (answer, error) {
-	st, n, g, err := s.localGroup(ctx)
+	st, g, err := s.localGroup(ctx)
 	if err != nil {
 		return answer{}, err
 	}
@@ -203,7 +202,7 @@ func (s *Server) restart(ctx context.Context, r request) (answer, error) {
 	case isScheduled && g.Planned != nil && g.Planned.Kind == fsm.Restart:
 		return answer{}, statusErrorf(http.StatusConflict, "Another restart is already scheduled")
 	}
-	o.Groups, o.Node = []fsm.GroupID{g.ID}, n.ID
+	o.Groups, o.Node = []fsm.GroupID{g.ID}, st.Node
 	plan, err := s.runner(r, false).PlanRestart(ctx, st.State, o)
 	switch {
 	case errors.Is(err, ops.ErrStandbyScheduled):
@@ -216,24 +215,23 @@ func (s *Server) restart(ctx context.Context, r request) (answer, error) {
 	default:
 		err = plan.Run(ctx)
 	}
-	if aborted, ok := errors.AsType[*ops.AbortedError](err); ok {
-		err = errors.New(view.EndingText(aborted.Operation.Ending))
+	switch aborted, isAborted := errors.AsType[*ops.AbortedError](err); {
+	case isAborted:
+		err = errors.New("restart failed: " + view.EndingText(aborted.Operation.Ending))
+	case is[*ops.UnfinishedError](err) && g.Lease.Holder == st.Node:
+		err = errors.New("postgres is still starting")
+	case is[*ops.UnfinishedError](err):
+		err = fmt.Errorf("postgres is still starting: %w", err)
+	case err != nil:
+		err = fmt.Errorf("restart failed: %w", err)
 	}
-	if _, isUnfinished := errors.AsType[*ops.UnfinishedError](err); isUnfinished {
-		if g.Lease.Holder != n.ID {
-			return answer{}, fmt.Errorf("postgres is still starting: %w", err)
-		}
-		return answer{}, errors.New("postgres is still starting")
-	} else if err != nil {
-		return answer{}, fmt.Errorf("restart failed: %w", err)
-	}
-	return answer{http.StatusOK, "restarted successfully"}, nil
+	return answer{http.StatusOK, "restarted successfully"}, err
 }
 
 // parseRestart reads the body of POST /restart.
 func parseRestart(r request) (o ops.RestartOptions, err error) {
 	var body map[string]any
-	if err := r.decode(&body); err != nil {
+	if err := decodeBody(r.body, &body); err != nil {
 		return o, err
 	}
 	o.Timeout = restartTimeout
@@ -267,34 +265,33 @@ func parseRestart(r request) (o ops.RestartOptions, err error) {
 	return o, nil
 }
 
-// reload has the node read its configuration file again.
+// reload has this node read its configuration file again. As in Patroni, the answer does not wait for that.
 func (s *Server) reload(ctx context.Context, r request) (answer, error) {
-	if err := r.decode(&struct{}{}); err != nil {
+	if err := decodeBody(r.body, &struct{}{}); err != nil {
 		return answer{}, err
 	}
-	_, err := admin.Reload.Send(ctx, s.cfg.Source, rpc.Nearest, rpc.None{})
-	return answer{http.StatusAccepted, "reload scheduled"}, err
+	return answer{http.StatusAccepted, "reload scheduled"}, s.runner(r, false).BeginReload(ctx, rpc.Nearest)
 }
 
-// reinitialize starts a new clone of the asked node's PostgreSQL. Patroni's clients follow the progress on /patroni.
+// reinitialize starts a new clone of this node's PostgreSQL. Patroni's clients follow the progress on /patroni.
 func (s *Server) reinitialize(ctx context.Context, r request) (answer, error) {
-	if err := r.decode(&struct { // Patroni's keys are accepted, and have no effect.
+	if err := decodeBody(r.body, &struct { // Patroni's keys are accepted, and have no effect.
 		Force      bool `json:"force"`
 		FromLeader bool `json:"from_leader"`
 		Documented bool `json:"from-leader"`
 	}{}); err != nil {
 		return answer{}, err
 	}
-	st, n, g, err := s.localGroup(ctx)
+	st, g, err := s.localGroup(ctx)
 	switch {
 	case err != nil:
 		return answer{}, err
 	case !g.Held():
 		return answer{}, statusErrorf(http.StatusServiceUnavailable, "Cluster has no leader, can not reinitialize")
-	case g.Lease.Holder == n.ID:
+	case g.Lease.Holder == st.Node:
 		return answer{}, statusErrorf(http.StatusServiceUnavailable, "I am the leader, can not reinitialize")
 	}
-	plan, err := s.runner(r, false).PlanReinit(st.State, n, agent.ReinitRequest{})
+	plan, err := s.runner(r, false).PlanReinit(st.State, st.State.Nodes[st.Node], agent.ReinitRequest{})
 	if err == nil {
 		err = plan.Run(ctx)
 	}

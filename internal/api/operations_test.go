@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"net/http"
 	"strings"
@@ -148,98 +147,6 @@ func TestPatronisRequests(t *testing.T) {
 			})
 		})
 	}
-}
-
-// TestConfigOfPatroni: a document changes what it names, and what comes back is what holds. An empty list of changes means that nothing was given to the cluster.
-func TestConfigOfPatroni(t *testing.T) {
-	logical := func(w *writer) {
-		group(&w.st, 0, func(g *fsm.Group) {
-			g.Slots = []fsm.Slot{{Name: "cdc", Type: fsm.Logical, Database: "app", Plugin: "pgoutput"}}
-		})
-	}
-	for _, tc := range []struct {
-		method, body string
-		situation    func(*writer)
-		want         map[string]any // keys of the answer, by their path
-		kinds        string         // of the commands
-	}{
-		{"PATCH", `{"pause":true}`, nil, map[string]any{"pause": true}, "group_set"},
-		{"PATCH", `{"pause":false}`, paused, map[string]any{"pause": false}, "group_set"},
-		{"PATCH", `{"pause":null}`, paused, map[string]any{"pause": false}, "group_set"},
-		{"PATCH", `{"pause":false}`, nil, map[string]any{"pause": false}, ""},
-		{"PATCH", `{"synchronous_node_count":2}`, nil, map[string]any{"synchronous_node_count": 2.0}, "group_set"},
-		{"PATCH", `{"synchronous_mode":true,"synchronous_mode_strict":true}`, nil, map[string]any{"synchronous_mode": true, "synchronous_mode_strict": true}, "group_set"},
-		{"PATCH", `{"synchronous_mode":"off"}`, nil, map[string]any{"synchronous_mode": false}, "group_set"},
-		{"PATCH", `{"maximum_lag_on_syncnode":-1,"failsafe_mode":true}`, nil, map[string]any{"maximum_lag_on_syncnode": 0.0, "failsafe_mode": true}, "group_set"},
-		{"PATCH", `{"ttl":30,"loop_wait":10,"retry_timeout":10,"maximum_lag_on_failover":1048576}`, nil, map[string]any{"ttl": 30.0, "maximum_lag_on_failover": 1048576.0}, "settings_put"},
-		{"PATCH", `{"primary_start_timeout":"30s","matriarch":{"degrade_after":"3s"}}`, nil, map[string]any{"primary_start_timeout": 30.0, "matriarch.degrade_after": "3s"}, "settings_put"},
-		{"PATCH", `{"postgresql":{"use_pg_rewind":true,"parameters":{"work_mem":"64MB","Max_Connections":300}}}`, nil, map[string]any{"postgresql.parameters.work_mem": "64MB", "postgresql.parameters.max_connections": "300"}, "parameters_put"},
-		{"PATCH", `{"postgresql":{"pg_hba":["host all all 10.0.0.0/8 scram-sha-256"]}}`, nil, map[string]any{"postgresql.pg_hba": []any{"host all all 10.0.0.0/8 scram-sha-256"}}, "parameters_put"},
-		{"PATCH", `{"postgresql":{"parameters":{}}}`, nil, nil, ""},
-		{"PATCH", `{"slots":{"x":{"type":"physical"}}}`, nil, map[string]any{"slots.x.type": "physical"}, "slot_put"},
-		{"PATCH", `{"slots":{"cdc":{"type":"logical","database":"app","plugin":"pgoutput"}}}`, logical, map[string]any{"slots.cdc.plugin": "pgoutput"}, ""},
-		{"PATCH", `{"slots":{"cdc":null}}`, logical, map[string]any{"slots": nil}, "slot_drop"},
-		{"PATCH", `{"slots":{"x":null}}`, nil, nil, ""},
-		{"PUT", `{"ttl":5}`, func(w *writer) { paused(w); logical(w) }, map[string]any{"ttl": 5.0, "pause": false, "slots": nil, "synchronous_mode": "quorum"}, "group_set slot_drop"},
-		{"PUT", `{"ttl":30,"loop_wait":10,"postgresql":{"use_pg_rewind":true,"parameters":{"work_mem":"1MB"}}}`, nil, map[string]any{"ttl": 30.0, "postgresql.parameters.work_mem": "1MB"}, "parameters_put settings_put"},
-	} {
-		t.Run(tc.method+" "+tc.body, func(t *testing.T) {
-			s, w := strangers(Access{Writes: true})
-			if tc.situation != nil {
-				tc.situation(w)
-			}
-			got := ask(t, s, "192.0.2.1", tc.method, "/config", tc.body, "Authorization", basicAdmin)
-			var doc any
-			if err := json.Unmarshal(got.Body.Bytes(), &doc); err != nil || got.Code != http.StatusOK {
-				t.Fatalf("%d %s", got.Code, got.Body)
-			}
-			for path, want := range tc.want {
-				at := doc
-				for name := range strings.SplitSeq(path, ".") {
-					at = at.(map[string]any)[name]
-				}
-				if diff := cmp.Diff(want, at); diff != "" {
-					t.Errorf("%s: %s", path, diff)
-				}
-			}
-			var kinds []string
-			for _, c := range w.commands {
-				kinds = append(kinds, c.Kind())
-			}
-			if strings.Join(kinds, " ") != tc.kinds {
-				t.Errorf("%v, want %s", kinds, tc.kinds)
-			}
-		})
-	}
-	t.Run("set for all groups", func(t *testing.T) {
-		s, w := strangers(Access{Writes: true})
-		w.st.State = w.st.State.With(fsm.EveryServer, fsm.Parameters{Values: map[string]string{"work_mem": "1MB"}})
-		for method, want := range map[string]int{"PATCH": 400, "PUT": 200} {
-			text := map[string]string{"PATCH": `{"postgresql":{"parameters":{"work_mem":null}}}`, "PUT": `{"postgresql":{"parameters":{}}}`}[method]
-			if got := ask(t, s, "192.0.2.1", method, "/config", text, "Authorization", basicAdmin); got.Code != want || !strings.Contains(got.Body.String(), "work_mem") {
-				t.Errorf("%s: %d %s", method, got.Code, got.Body)
-			}
-		}
-		delete(w.st.State.Groups, 1)
-		w.st.State.Nodes["a"] = fsm.Node{ID: "a", Name: "a", Group: fsm.NoGroup}
-		if got := ask(t, s, "192.0.2.1", "PATCH", "/config", `{"postgresql":{"parameters":{"work_mem":null}}}`, "Authorization", basicAdmin); got.Code != 200 || strings.Contains(got.Body.String(), "work_mem") {
-			t.Errorf("with one group: %d %s", got.Code, got.Body)
-		}
-		w.st.State = w.st.State.With(fsm.OfGroup(0), fsm.Parameters{Values: map[string]string{"work_mem": "2MB"}})
-		if got := ask(t, s, "192.0.2.1", "PATCH", "/config", `{"postgresql":{"parameters":{"work_mem":"3MB"}}}`, "Authorization", basicAdmin); got.Code != 200 || !strings.Contains(got.Body.String(), `"3MB"`) {
-			t.Errorf("with one group that has its own: %d %s", got.Code, got.Body)
-		}
-	})
-	t.Run("what is shown may be put back", func(t *testing.T) {
-		s, w := strangers(Access{Writes: true})
-		logical(w)
-		w.st.State = w.st.State.With(fsm.EveryServer, fsm.Parameters{Values: map[string]string{"work_mem": "1MB"}, HBA: []string{"host all all all reject"}})
-		shown := ask(t, s, "192.0.2.1", "GET", "/config", "", "Authorization", basicAdmin).Body.String()
-		got := ask(t, s, "192.0.2.1", "PUT", "/config", shown, "Authorization", basicAdmin)
-		if got.Code != http.StatusOK || len(w.commands) > 0 || got.Body.String() != shown {
-			t.Errorf("%d %v\n%s\n%s", got.Code, w.commands, shown, got.Body)
-		}
-	})
 }
 
 // TestPlannedWorkIsShown: check_patroni and its like look for these keys.

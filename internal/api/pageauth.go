@@ -12,7 +12,7 @@ func (s *Server) Mount(page http.Handler) {
 	s.http.Handler = s.Handler()
 }
 
-// Certified is the name in a request's client certificate, and whether it has one that counts.
+// Certified returns the name in a request's client certificate, and whether the request has a valid one.
 func (s *Server) Certified(r *http.Request) (string, bool) {
 	if !s.cfg.Access.hasCertificate(r) {
 		return "", false
@@ -20,9 +20,9 @@ func (s *Server) Certified(r *http.Request) (string, bool) {
 	return r.TLS.VerifiedChains[0][0].Subject.CommonName, true
 }
 
-// Guess tries a credential under the port's limit on wrong ones. It answers 200, 403 or 429.
-func (s *Server) Guess(r *http.Request, right func() bool) int {
-	switch allowed, correct := s.gate.guesses.attempt(clientOf(r), s.gate.now(), right); {
+// Guess checks a credential under the port's limit on wrong credentials. It returns the HTTP status 200, 403 or 429.
+func (s *Server) Guess(r *http.Request, isCorrect func() bool) int {
+	switch allowed, correct := s.guesses.attempt(clientAddr(r), s.now(), isCorrect); {
 	case !allowed:
 		return http.StatusTooManyRequests
 	case correct:
@@ -31,22 +31,17 @@ func (s *Server) Guess(r *http.Request, right func() bool) int {
 	return http.StatusForbidden
 }
 
-// Password reports whether these are api.username and its password.
+// Password reports whether its arguments are api.username and that user's password.
 func (s *Server) Password(user, password string) bool {
-	return s.credentials().matchesPassword(user, password)
+	c, err := s.cfg.Access.readCredentials()
+	return err == nil && c.matchesPassword(user, password)
 }
 
-// Seal changes when the port's credentials do.
+// Seal returns a hash that changes when the port's credentials change. Unreadable credentials count as empty.
 func (s *Server) Seal() [sha256.Size]byte {
-	return sha256.Sum256(fmt.Appendf(nil, "%q", s.credentials()))
-}
-
-// credentials are none while their files cannot be read.
-func (s *Server) credentials() Credentials {
-	if read := s.cfg.Access.Credentials; read != nil {
-		if c, err := read(); err == nil {
-			return c
-		}
+	c, err := s.cfg.Access.readCredentials()
+	if err != nil {
+		c = Credentials{}
 	}
-	return Credentials{}
+	return sha256.Sum256(fmt.Appendf(nil, "%q", c))
 }

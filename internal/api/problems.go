@@ -1,6 +1,7 @@
 package api
 
 import (
+	"slices"
 	"time"
 
 	"matriarch/internal/view"
@@ -9,23 +10,22 @@ import (
 // problemList is the answer of /troubles.
 type problemList struct {
 	At       time.Time      `json:"at"`
-	Complete bool           `json:"complete"`         // this node is the Raft leader, which alone knows of every trouble
+	Complete bool           `json:"complete"`         // Only the Raft leader knows all problems.
 	Leader   string         `json:"leader,omitempty"` // the address of the leader's API
 	Summary  *view.Summary  `json:"summary,omitempty"`
 	Problems []view.Problem `json:"troubles"`
 }
 
-// problemsView asks no other node. So a follower gives no headline, and does not claim that the leader failed to answer.
+// problemsView asks no other node. A follower therefore gives no summary, and does not claim that the leader failed to
+// answer.
 func problemsView(st view.Status) any {
-	f := view.NewCluster(st)
-	out := problemList{At: st.At, Complete: st.Raft.Leads, Leader: st.State.Nodes[st.Raft.Leader].API, Problems: []view.Problem{}}
+	c := view.NewCluster(st)
+	out := problemList{At: st.At, Complete: st.Raft.Leads, Leader: st.State.Nodes[st.Raft.Leader].API}
 	if st.Raft.Leads || st.Raft.Leader == "" {
-		out.Summary = &f.Summary
+		out.Summary = &c.Summary
 	}
-	for _, t := range f.Problems {
-		if t.Code != "old-picture" {
-			out.Problems = append(out.Problems, t)
-		}
-	}
+	out.Problems = slices.DeleteFunc(append([]view.Problem{}, c.Problems...), func(p view.Problem) bool {
+		return p.Code == "old-picture"
+	})
 	return out
 }

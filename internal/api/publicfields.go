@@ -1,8 +1,8 @@
 package api
 
 import (
-	"bytes"
 	"encoding/json"
+	"slices"
 	"strings"
 
 	"matriarch/internal/view"
@@ -12,72 +12,47 @@ import (
 type resource struct {
 	view       func(view.Status) any
 	needsState bool
-	// public says for every field whether a client without a credential sees it. Public fields are those that health
-	// checks and monitoring need, and include no address, setting, file or text. A field that is not listed is private,
-	// and fails a test. If the map is nil, the whole resource needs a credential.
-	public map[string]bool
+	// public lists the fields that a client without a credential sees. They are the fields that health checks and
+	// monitoring need, and include no address, setting, file or text. If nil, the whole resource needs a credential.
+	public []string
 }
 
-func resources() map[string]resource {
-	return map[string]resource{
-		"/patroni":  {view: func(st view.Status) any { return nodeStatus(st) }, public: publicNodeFields},
-		"/failsafe": {view: func(st view.Status) any { return failsafeView(st) }, public: publicFailsafeFields},
-		"/cluster":  {view: clusterView, needsState: true, public: publicClusterFields},
-		"/troubles": {view: problemsView, needsState: true},
-		"/history":  {view: historyView, needsState: true},
-		"/config":   {view: configView, needsState: true},
-	}
+var resources = map[string]resource{
+	"/patroni":  {view: func(st view.Status) any { return buildNodeStatus(st) }, public: publicNodeFields},
+	"/failsafe": {view: failsafeView, public: publicFailsafeFields},
+	"/cluster":  {view: clusterView, needsState: true, public: publicClusterFields},
+	"/troubles": {view: problemsView, needsState: true},
+	"/history":  {view: historyView, needsState: true},
+	"/config":   {view: configView, needsState: true},
 }
 
 // publicNodeFields also applies to the bodies of health checks.
-var publicNodeFields = map[string]bool{
-	"state": true, "role": true, "postmaster_start_time": true, "server_version": true, "timeline": true,
-	"pending_restart": true, "scheduled_restart.schedule": true,
-	"xlog.location": true, "xlog.received_location": true, "xlog.replayed_location": true,
-	"xlog.replayed_timestamp": true, "xlog.paused": true,
-	"replication_state": true, "sync_standby": true, "quorum_standby": true,
-	"replication.application_name": true, "replication.state": true, "replication.sync_state": true,
-	"replication.sync_priority": true, "replication.lag": true,
-	"pause": true, "cluster_unlocked": true, "dcs_last_seen": true, "failsafe_mode_is_active": true,
-	"watchdog_failed": true,
-	"patroni.version": true, "patroni.scope": true, "patroni.name": true, "group": true, "lease_remaining_ms": true,
-	"sick":        true,
-	"raft.leader": true, "raft.term": true, "raft.state": true, "raft.applied": true,
-
-	"pending_restart_reason": false, "tags": false, "database_system_identifier": false, "epoch": false,
-	"fence": false, "sick_text": false, "rule": false, "reason": false,
+var publicNodeFields = []string{
+	"state", "role", "postmaster_start_time", "server_version", "timeline", "pending_restart",
+	"scheduled_restart.schedule", "xlog.location", "xlog.received_location", "xlog.replayed_location",
+	"xlog.replayed_timestamp", "xlog.paused", "replication_state", "sync_standby", "quorum_standby",
+	"replication.application_name", "replication.state", "replication.sync_state", "replication.sync_priority",
+	"replication.lag", "pause", "cluster_unlocked", "dcs_last_seen", "failsafe_mode_is_active", "watchdog_failed",
+	"patroni.version", "patroni.scope", "patroni.name", "group", "lease_remaining_ms", "sick", "raft.leader",
+	"raft.term", "raft.state", "raft.applied",
 }
 
-var publicFailsafeFields = map[string]bool{
-	"failsafe": true, "failsafe_active": true, "since": true, "lease_remaining_ms": true, "word_remaining_ms": true,
-
-	"reason": false, "without": false,
+var publicFailsafeFields = []string{
+	"failsafe", "failsafe_active", "since", "lease_remaining_ms", "word_remaining_ms",
 }
 
-var publicClusterFields = map[string]bool{
-	"members.name": true, "members.role": true, "members.state": true, "members.timeline": true,
-	"members.pending_restart": true, "members.scheduled_restart.schedule": true, "members.group": true,
-	"members.receive_lsn": true, "members.receive_lag": true, "members.replay_lsn": true,
-	"members.replay_lag": true, "members.lsn": true, "members.lag": true,
-	"scope": true, "pause": true, "scheduled_switchover.at": true, "scheduled_switchover.from": true,
-	"scheduled_switchover.to": true, "raft.leader": true, "raft.term": true, "raft.state": true,
-	"raft.applied": true,
-
-	"members.api_url": false, "members.host": false, "members.port": false, "members.tags": false,
-	"members.pending_restart_reason": false, "members.epoch": false, "members.fence": false,
-	"incarnation": false, "troubles": false,
+var publicClusterFields = []string{
+	"members.name", "members.role", "members.state", "members.timeline", "members.pending_restart",
+	"members.scheduled_restart.schedule", "members.group", "members.receive_lsn", "members.receive_lag",
+	"members.replay_lsn", "members.replay_lag", "members.lsn", "members.lag", "scope", "pause",
+	"scheduled_switchover.at", "scheduled_switchover.from", "scheduled_switchover.to", "raft.leader", "raft.term",
+	"raft.state", "raft.applied",
 }
 
 // keepPublicFields returns the part of a resource that a client without a credential may see.
-func keepPublicFields(whole any, public map[string]bool) any {
-	var out any
+func keepPublicFields(whole any, public []string) (out any) {
 	b, err := json.Marshal(whole)
-	if err != nil {
-		return nil
-	}
-	d := json.NewDecoder(bytes.NewReader(b))
-	d.UseNumber() // positions in the WAL are longer than a float
-	if d.Decode(&out) != nil {
+	if err != nil || decodeBody(b, &out) != nil {
 		return nil
 	}
 	dropPrivateFields(out, "", public)
@@ -85,31 +60,21 @@ func keepPublicFields(whole any, public map[string]bool) any {
 }
 
 // dropPrivateFields removes every field that is not public. A list adds nothing to a field's name.
-func dropPrivateFields(v any, under string, public map[string]bool) {
+func dropPrivateFields(v any, prefix string, public []string) {
 	switch v := v.(type) {
 	case []any:
-		for _, x := range v {
-			dropPrivateFields(x, under, public)
+		for _, item := range v {
+			dropPrivateFields(item, prefix, public)
 		}
 	case map[string]any:
-		for key, x := range v {
-			field := under + key
-			switch {
-			case public[field]:
-			case hasFields(field, public):
-				dropPrivateFields(x, field+".", public)
+		for key, value := range v {
+			switch field := prefix + key; {
+			case slices.Contains(public, field):
+			case slices.ContainsFunc(public, func(f string) bool { return strings.HasPrefix(f, field+".") }):
+				dropPrivateFields(value, field+".", public)
 			default:
 				delete(v, key)
 			}
 		}
 	}
-}
-
-func hasFields(field string, public map[string]bool) bool {
-	for f := range public {
-		if strings.HasPrefix(f, field+".") {
-			return true
-		}
-	}
-	return false
 }

@@ -36,13 +36,28 @@ func fieldsOf(t reflect.Type, under string) []string {
 	return out
 }
 
+// privateFields lists the fields that need a credential, for each resource that has public fields.
+var privateFields = map[string][]string{
+	"/patroni": {
+		"pending_restart_reason", "tags", "database_system_identifier", "epoch", "fence", "sick_text", "rule",
+		"reason",
+	},
+	"/failsafe": {
+		"reason", "without",
+	},
+	"/cluster": {
+		"members.api_url", "members.host", "members.port", "members.tags", "members.pending_restart_reason",
+		"members.epoch", "members.fence", "incarnation", "troubles",
+	},
+}
+
 // TestEveryFieldIsDecidedUpon: a new field is put among those that are told without a credential, or among the others.
 func TestEveryFieldIsDecidedUpon(t *testing.T) {
-	for path, v := range resources() {
+	for path, v := range resources {
 		if v.public == nil {
 			continue
 		}
-		have, want := slices.Sorted(slices.Values(fieldsOf(reflect.TypeOf(v.view(everything())), ""))), slices.Sorted(maps.Keys(v.public))
+		have, want := slices.Sorted(slices.Values(fieldsOf(reflect.TypeOf(v.view(everything())), ""))), slices.Sorted(slices.Values(slices.Concat(v.public, privateFields[path])))
 		if diff := cmp.Diff(want, have); diff != "" {
 			t.Errorf("%s (-table +fields):\n%s", path, diff)
 		}
@@ -55,7 +70,7 @@ func TestSecurityPageListsWhatIsTold(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for path, v := range resources() {
+	for path, v := range resources {
 		var listed, told []string
 		if row := regexp.MustCompile("(?m)^\\| `" + path + "` \\|(.*)\\|$").FindSubmatch(page); row != nil {
 			for _, f := range regexp.MustCompile("`([^`]+)`").FindAllSubmatch(row[1], -1) {
@@ -64,11 +79,7 @@ func TestSecurityPageListsWhatIsTold(t *testing.T) {
 		} else {
 			t.Errorf("%s is not in the list", path)
 		}
-		for f, yes := range v.public {
-			if yes {
-				told = append(told, f)
-			}
-		}
+		told = append(told, v.public...)
 		slices.Sort(listed)
 		slices.Sort(told)
 		if diff := cmp.Diff(told, listed); diff != "" {
@@ -90,8 +101,8 @@ func everything() view.Status {
 func TestStrangersAreToldLittle(t *testing.T) {
 	s, _ := strangers(Access{})
 	s.cfg.Source = source{st: everything()}
-	paths := slices.Collect(maps.Keys(checks()))
-	for path := range resources() {
+	paths := slices.Collect(maps.Keys(healthChecks))
+	for path := range resources {
 		paths = append(paths, path)
 	}
 	for _, path := range paths {

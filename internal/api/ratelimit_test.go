@@ -20,10 +20,10 @@ import (
 	"matriarch/transport/pki"
 )
 
-func stopClock(s *Server) { s.gate.now = func() time.Time { return viewtest.Now } }
+func stopClock(s *Server) { s.now = func() time.Time { return viewtest.Now } }
 
 func TestParallelCredentialsAreLimited(t *testing.T) {
-	const clients = 5 * guesses
+	const clients = 5 * guessesPerMinute
 	var reading, wg sync.WaitGroup
 	reading.Add(clients)
 	s, _ := guarded(Access{Writes: true}, func() (Credentials, error) {
@@ -42,14 +42,14 @@ func TestParallelCredentialsAreLimited(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	if compared.Load() != guesses {
-		t.Errorf("%d wrong passwords were compared, want %d", compared.Load(), guesses)
+	if compared.Load() != guessesPerMinute {
+		t.Errorf("%d wrong passwords were compared, want %d", compared.Load(), guessesPerMinute)
 	}
 }
 
 func TestParallelLoginsAreLimited(t *testing.T) {
-	const clients = 5 * guesses
-	for correct, want := range map[bool]int32{false: guesses, true: clients} {
+	const clients = 5 * guessesPerMinute
+	for correct, want := range map[bool]int32{false: guessesPerMinute, true: clients} {
 		s, _ := strangers(Access{})
 		stopClock(s)
 		var wg sync.WaitGroup

@@ -15,13 +15,13 @@ import (
 	"matriarch/internal/obs"
 )
 
-// Config is what a server is made of. Metrics may be nil: then /metrics is not found.
+// Config configures a Server.
 type Config struct {
 	Source  admin.Node
-	Metrics *obs.Metrics
+	Metrics *obs.Metrics // If nil, there is no /metrics.
 	Log     *slog.Logger
 	Access  Access
-	TLS     *tls.Config // for HTTPS on the same port; nil: plain HTTP only, and no credential counts
+	TLS     *tls.Config // for HTTPS on the same port. If nil, no credential is accepted.
 }
 
 const (
@@ -31,64 +31,71 @@ const (
 	maxBody     = 16 << 10
 )
 
-// Server answers HTTP.
+// Server is a node's HTTP server.
 type Server struct {
 	cfg  Config
-	gate *gate
 	http *http.Server
-	page http.Handler // nil: none
+	page http.Handler // nil until Mount
+	now  func() time.Time
 
-	renders limit.Semaphores
+	requests, guesses *limiter
+	renders           limit.Semaphores
 }
 
-// New makes a server; Serve starts it.
+// New returns a server, which Serve starts.
 func New(cfg Config) *Server {
-	s := &Server{cfg: cfg, gate: newGate(cfg.Access)}
+	rate := float64(cfg.Access.Rate)
+	s := &Server{
+		cfg: cfg, now: time.Now,
+		requests: newLimiter(rate, rate*2), guesses: newLimiter(guessesPerMinute/60.0, guessesPerMinute),
+	}
 	s.http = &http.Server{
-		Handler: s.Handler(), ReadHeaderTimeout: readTimeout / 2, ReadTimeout: readTimeout, WriteTimeout: readTimeout, IdleTimeout: idleTimeout,
-		DisableGeneralOptionsHandler: true, MaxHeaderBytes: maxHeader, ErrorLog: slog.NewLogLogger(cfg.Log.Handler(), slog.LevelDebug), ConnContext: storeConn,
+		Handler: s.Handler(), DisableGeneralOptionsHandler: true, MaxHeaderBytes: maxHeader, ConnContext: storeConn,
+		ReadHeaderTimeout: readTimeout / 2, ReadTimeout: readTimeout, WriteTimeout: readTimeout,
+		IdleTimeout: idleTimeout, ErrorLog: slog.NewLogLogger(cfg.Log.Handler(), slog.LevelDebug),
 	}
 	return s
 }
 
-// Serve answers on l until Close; then it returns nil.
+// Serve answers requests on l. It returns nil after Close.
 func (s *Server) Serve(l net.Listener) error {
 	l = sniffListener{&limitListener{Listener: l}, s.cfg.TLS}
-	if err := s.http.Serve(l); err != nil && !errors.Is(err, http.ErrServerClosed) {
+	if err := s.http.Serve(l); !errors.Is(err, http.ErrServerClosed) {
 		return fmt.Errorf("serve HTTP on %s: %w", l.Addr(), err)
 	}
 	return nil
 }
 
-// Close ends the server and its connections.
+// Close closes the listener and all connections.
 func (s *Server) Close() error { return s.http.Close() }
 
-// Handler answers all paths.
+// Handler returns the handler of all paths.
 func (s *Server) Handler() http.Handler {
 	mux := http.NewServeMux()
-	for path, check := range checks() {
+	for path, check := range healthChecks {
 		if path == "/" {
 			path = "/{$}"
 		}
-		mux.HandleFunc(path, s.guardRead(s.check(check)))
+		mux.HandleFunc(path, s.guardRead(s.serveCheck(check)))
 	}
-	for path, v := range resources() {
-		mux.HandleFunc(path, s.guardRead(s.limitRenders(s.show(v))))
+	for path, v := range resources {
+		mux.HandleFunc(path, s.guardRead(s.limitRenders(s.serveResource(v))))
 	}
 	if s.page != nil {
 		mux.Handle("/ui", s.page)
 		mux.Handle("/ui/", s.page)
 	}
 	if s.cfg.Metrics != nil {
-		mux.HandleFunc("/metrics", s.guardRead(s.limitRenders(s.metrics)))
+		mux.HandleFunc("/metrics", s.guardRead(s.limitRenders(s.serveMetrics)))
 	}
 	for pattern, do := range s.writeHandlers() {
 		mux.HandleFunc(pattern, s.guardWrite(do))
 	}
 	mux.HandleFunc("/", s.guardRead(func(w http.ResponseWriter, r *http.Request) {
-		writeError(w, http.StatusNotFound, "not_found", fmt.Sprintf("there is no %s here", r.URL.Path), "see docs for the paths; /cluster shows the cluster")
+		writeError(w, http.StatusNotFound, "not_found", fmt.Sprintf("there is no %s here", r.URL.Path),
+			"see docs for the paths; /cluster shows the cluster")
 	}))
-	return withTLSState(s.gate.enter(withCleanPath(http.MaxBytesHandler(mux, maxBody))))
+	return withTLSState(s.checkClient(withCleanPath(http.MaxBytesHandler(mux, maxBody))))
 }
 
 // guardRead refuses every method that would change something, and answers OPTIONS like HEAD.
@@ -98,23 +105,18 @@ func (s *Server) guardRead(next http.HandlerFunc) http.HandlerFunc {
 		case http.MethodGet, http.MethodHead:
 			next(w, r)
 		case http.MethodOptions:
-			next(statusOnly{w}, r)
+			next(&bufferedBody{ResponseWriter: w}, r) // The body is never sent.
 		default:
 			s.refuseMethod(w, r)
 		}
 	}
 }
 
-// statusOnly drops the body, as net/http does for HEAD.
-type statusOnly struct{ http.ResponseWriter }
-
-func (w statusOnly) Write(b []byte) (int, error) { return len(b), nil }
-
-// check answers 200 or 503 with the node's status. It asks for no credential, and shows no more to who has one.
-func (s *Server) check(ok checkFunc) http.HandlerFunc {
+// serveCheck answers 200 or 503 with the public fields of the node's status. It ignores credentials.
+func (s *Server) serveCheck(check healthCheck) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		st := s.cfg.Source.Status(r.Context())
-		pass, err := ok(st, r.URL.Query())
+		pass, err := check(st, r.URL.Query())
 		if err != nil {
 			writeError(w, http.StatusBadRequest, "bad_request", err.Error(), "")
 			return
@@ -124,24 +126,26 @@ func (s *Server) check(ok checkFunc) http.HandlerFunc {
 			code = http.StatusOK
 		}
 		if s.cfg.Access.ReadsClosed {
-			w.WriteHeader(code) // the status is all that a load balancer needs
+			w.WriteHeader(code) // A load balancer needs only the status code.
 			return
 		}
-		writeJSON(w, code, keepPublicFields(nodeStatus(st), publicNodeFields))
+		writeJSON(w, code, keepPublicFields(buildNodeStatus(st), publicNodeFields))
 	}
 }
 
-// show returns the whole resource to a client with a credential, and its public fields to other clients. A wrong
+// serveResource shows the whole resource to a client with a credential, and its public fields to other clients. A wrong
 // credential is refused, so that it counts against the limit on guesses.
-func (s *Server) show(v resource) http.HandlerFunc {
+func (s *Server) serveResource(v resource) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		whole := v.public == nil || s.cfg.Access.ReadsClosed || s.cfg.Access.hasCredential(r)
-		if whole && !s.gate.authorised(w, r) {
+		a := s.cfg.Access
+		whole := v.public == nil || a.ReadsClosed || r.Header.Get("Authorization") != "" || a.hasCertificate(r)
+		if whole && !s.authenticate(w, r) {
 			return
 		}
 		st := s.cfg.Source.Status(r.Context())
-		if v.needsState && (st.State == nil || st.State.Cluster.ID == "") { // it has just started
-			writeError(w, http.StatusServiceUnavailable, "no_state", "this node has no copy of the cluster's state yet", "ask another node, or wait until it has heard from a Raft leader")
+		if v.needsState && (st.State == nil || st.State.Cluster.ID == "") { // The node has just started.
+			writeError(w, http.StatusServiceUnavailable, "no_state", "this node has no copy of the cluster's state yet",
+				"ask another node, or wait until it has heard from a Raft leader")
 			return
 		}
 		out := v.view(st)
@@ -150,19 +154,6 @@ func (s *Server) show(v resource) http.HandlerFunc {
 		}
 		writeJSON(w, http.StatusOK, out)
 	}
-}
-
-func (s *Server) metrics(w http.ResponseWriter, r *http.Request) {
-	if s.cfg.Access.ReadsClosed && !s.gate.authorised(w, r) {
-		return
-	}
-	st := s.cfg.Source.Status(r.Context())
-	m := s.cfg.Metrics
-	if n, _ := st.OwnNode(); !n.Arbiter() { // there is no PostgreSQL to tell of
-		m.SetPatroni(patroniMetrics(st))
-	}
-	m.SetStatus(st)
-	m.Handler().ServeHTTP(w, r)
 }
 
 func writeJSON(w http.ResponseWriter, code int, v any) {
@@ -177,7 +168,7 @@ func writeJSON(w http.ResponseWriter, code int, v any) {
 	_, _ = w.Write(append(b, '\n'))
 }
 
-// apiError is the body of every answer that is an error.
+// apiError is the body of an error, except for those errors of writes that Patroni sends as text.
 type apiError struct {
 	Error struct {
 		Code    string `json:"code"`

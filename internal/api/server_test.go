@@ -9,7 +9,6 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -97,49 +96,6 @@ func situations() map[string]view.Status {
 	}
 }
 
-func TestHealthChecks(t *testing.T) {
-	primaryPaths := []string{"/", "/primary", "/read-write", "/master"}
-	always := []string{"/patroni", "/failsafe", "/cluster", "/history", "/config", "/metrics"}
-	alive := append([]string{"/health", "/liveness"}, always...)
-	want := map[string][]string{ // what answers 200; everything else answers 503
-		"primary":           slices.Concat(primaryPaths, alive, []string{"/leader", "/read-only", "/read-only-sync", "/read-only-quorum", "/readiness"}),
-		"quorum":            slices.Concat(alive, []string{"/replica", "/read-only", "/quorum", "/synchronous", "/sync", "/read-only-quorum", "/read-only-sync", "/readiness"}),
-		"async":             alive, // 16 MiB behind
-		"async, balanced":   slices.Concat(alive, []string{"/replica", "/read-only", "/asynchronous", "/async"}),
-		"granted, not open": slices.Concat(alive, []string{"/leader"}),
-		"lease over":        alive,
-		"revoked":           slices.Concat(alive, []string{"/leader"}),
-		"old primary":       alive,
-		"other epoch":       slices.Concat(alive, []string{"/leader"}),
-		"primary dead":      slices.Concat(always, []string{"/leader", "/liveness"}),
-		"loop stuck":        slices.Concat(always, []string{"/health", "/replica", "/read-only", "/quorum", "/synchronous", "/sync", "/read-only-quorum", "/read-only-sync", "/readiness"}),
-		"no loop yet":       always,
-		"no state yet":      {"/patroni", "/failsafe", "/metrics"},
-		"not streaming":     slices.Concat(alive, []string{"/replica", "/read-only", "/quorum", "/synchronous", "/sync", "/read-only-quorum", "/read-only-sync"}),
-	}
-	paths := always
-	for path := range checks() {
-		paths = append(paths, path)
-	}
-	sits := situations()
-	if len(sits) != len(want) {
-		t.Fatalf("%d situations, %d expectations", len(sits), len(want))
-	}
-	for name, st := range sits {
-		for _, path := range paths {
-			code := http.StatusServiceUnavailable
-			if slices.Contains(want[name], path) {
-				code = http.StatusOK
-			}
-			for _, method := range []string{http.MethodGet, http.MethodHead, http.MethodOptions} {
-				if w := get(t, st, method, path); w.Code != code {
-					t.Errorf("%s: %s %s answered %d, want %d", name, method, path, w.Code, code)
-				}
-			}
-		}
-	}
-}
-
 // Load balancers take a redirect for success, and so does not answer with one whatever the spelling.
 func TestSpelling(t *testing.T) {
 	sits := situations()
@@ -184,47 +140,6 @@ func TestKeysAlwaysThere(t *testing.T) {
 	}
 }
 
-func TestQueries(t *testing.T) {
-	balanced := situations()["async, balanced"]
-	for _, c := range []struct {
-		st     view.Status
-		target string
-		want   int
-	}{
-		{balanced, "/replica?lag=100", 503},
-		{balanced, "/replica?lag=100MB", 200},
-		{balanced, "/replica?lag=16MB", 200},
-		{balanced, "/replica?lag=1kB", 503},
-		{balanced, "/replica?lag=much", 400},
-		{balanced, "/replica?replication_state=streaming", 200},
-		{situations()["not streaming"], "/replica?replication_state=streaming", 503},
-		{balanced, "/replica?tag_disk=hdd", 200},
-		{balanced, "/replica?tag_disk=ssd", 503},
-		{balanced, "/replica?tag_nosync=true", 200},
-		{balanced, "/replica?tag_clonefrom=true", 503},
-		{balanced, "/readiness", 503},
-		{balanced, "/readiness?lag=100MB", 200},
-		{balanced, "/readiness?lag=100MB&mode=write", 200},
-		{balanced, "/readiness?mode=read", 400},
-		{viewtest.Status(viewtest.Coord1), "/primary?lag=rubbish&tag_x=y", 200}, // filters are for standbys
-	} {
-		if w := get(t, c.st, http.MethodGet, c.target); w.Code != c.want {
-			t.Errorf("%s answered %d, want %d: %s", c.target, w.Code, c.want, w.Body)
-		}
-	}
-}
-
-func TestQuorumOfTwoIsNotSynchronous(t *testing.T) {
-	st := with(viewtest.Coord2, func(st *view.Status) {
-		group(st, 0, func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, viewtest.Coord2, viewtest.Coord3)} })
-	})
-	for path, want := range map[string]int{"/quorum": 200, "/synchronous": 503} {
-		if w := get(t, st, http.MethodGet, path); w.Code != want {
-			t.Errorf("%s answered %d, want %d", path, w.Code, want)
-		}
-	}
-}
-
 func TestNothingIsWritten(t *testing.T) {
 	for _, method := range []string{http.MethodPost, http.MethodPut, http.MethodPatch, http.MethodDelete} {
 		for _, path := range []string{"/", "/primary", "/config", "/switchover", "/restart", "/metrics"} {
@@ -253,68 +168,6 @@ func body(t *testing.T, st view.Status, path string) any {
 		t.Fatal(err)
 	}
 	return v
-}
-
-func TestPatroniBody(t *testing.T) {
-	raft := map[string]any{"leader": "coord-1", "term": 3.0, "state": "leader", "applied": 42.0}
-	info := func(name string) map[string]any {
-		return map[string]any{"version": "4.1.4", "scope": "0aaaaaaa", "name": name}
-	}
-	want := map[string]any{
-		"state": "running", "role": "primary", "server_version": 150020.0, "postmaster_start_time": "2026-03-01 10:00:00.000000+00:00", "xlog": map[string]any{"location": 50331744.0},
-		"timeline": 2.0, "replication": []any{map[string]any{"application_name": "coord-2", "state": "streaming", "sync_state": "quorum", "sync_priority": 1.0, "lag": 0.0}},
-		"dcs_last_seen": 1772366400.0, "database_system_identifier": "7300000000000000001", "patroni": info("coord-1"), "group": 0.0, "epoch": "1.2", "lease_remaining_ms": 4200.0,
-		"rule": "R300 primary", "reason": "writable under epoch 1.2, 4.2s of the lease left", "raft": raft,
-	}
-	if diff := cmp.Diff(want, body(t, viewtest.Status(viewtest.Coord1), "/patroni")); diff != "" {
-		t.Error(diff)
-	}
-	raft = map[string]any{"leader": "coord-1", "term": 3.0, "state": "follower", "applied": 42.0}
-	want = map[string]any{
-		"state": "running", "role": "replica", "server_version": 150020.0, "postmaster_start_time": "2026-03-01 10:00:00.000000+00:00",
-		"xlog":     map[string]any{"received_location": 50331744.0, "replayed_location": 50331744.0, "paused": false},
-		"timeline": 2.0, "replication_state": "streaming", "sync_standby": true, "quorum_standby": true, "tags": map[string]any{"failover_priority": 5.0},
-		"dcs_last_seen": 1772366399.0, "database_system_identifier": "7300000000000000001", "patroni": info("coord-2"), "group": 0.0, "epoch": "1.2", "lease_remaining_ms": 0.0,
-		"rule": "R400 follows", "reason": "streams from the primary, 0 bytes behind", "raft": raft,
-	}
-	if diff := cmp.Diff(want, body(t, viewtest.Status(viewtest.Coord2), "/patroni")); diff != "" {
-		t.Error(diff)
-	}
-}
-
-func TestClusterBody(t *testing.T) {
-	members := body(t, viewtest.Status(viewtest.Coord1), "/cluster").(map[string]any)["members"].([]any)
-	var names []string
-	rows := map[string]map[string]any{}
-	for _, m := range members {
-		row := m.(map[string]any)
-		names = append(names, row["name"].(string))
-		rows[row["name"].(string)] = row
-	}
-	if !slices.IsSorted(names) || len(names) != 3 {
-		t.Errorf("members %v", names)
-	}
-	want := map[string]any{
-		"name": "coord-1", "role": "leader", "state": "running", "api_url": "https://10.0.0.1:8008/patroni", "host": "10.0.0.1", "port": 5432.0, "timeline": 2.0, "lsn": "0/3000060",
-		"group": 0.0, "epoch": "1.2",
-	}
-	if diff := cmp.Diff(want, rows["coord-1"]); diff != "" {
-		t.Error(diff)
-	}
-	want = map[string]any{
-		"name": "coord-3", "role": "replica", "state": "streaming", "api_url": "https://10.0.0.3:8008/patroni", "host": "10.0.0.3", "port": 5432.0, "timeline": 2.0, "group": 0.0,
-		"tags":        map[string]any{"nosync": true, "noloadbalance": true, "disk": "hdd"},
-		"receive_lsn": "0/2000060", "receive_lag": 16777216.0, "replay_lsn": "0/2000060", "replay_lag": 16777216.0, "lsn": "0/2000060", "lag": 16777216.0,
-	}
-	if diff := cmp.Diff(want, rows["coord-3"]); diff != "" {
-		t.Error(diff)
-	}
-	if got := body(t, viewtest.Status(viewtest.Coord2), "/cluster").(map[string]any)["troubles"]; got != nil {
-		t.Errorf("a node that does not lead knows of %v", got)
-	}
-	if rows["coord-2"]["role"] != "sync_standby" {
-		t.Errorf("coord-2: %v", rows["coord-2"]["role"])
-	}
 }
 
 func TestHistoryAndConfig(t *testing.T) {

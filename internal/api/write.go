@@ -2,6 +2,7 @@ package api
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -10,7 +11,6 @@ import (
 	"mime"
 	"net/http"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -77,34 +77,33 @@ func (s *Server) guardWrite(do writeHandler) http.HandlerFunc {
 			s.refuseMethod(w, r)
 			return
 		}
-		if !s.gate.authorised(w, r) {
+		if !s.authenticate(w, r) {
 			return
 		}
 		if err := crossOrigin.Check(r); err != nil {
 			writeError(w, http.StatusForbidden, "cross_origin", "a web page of another site sent this", "")
 			return
 		}
-		if kind, ok := jsonBody(r); !ok {
+		if contentType := r.Header.Get("Content-Type"); !mayBeJSON(contentType) {
 			writeError(w, http.StatusUnsupportedMediaType, "content_type",
-				fmt.Sprintf("the body is %s, and only application/json is understood", kind), "")
+				fmt.Sprintf("the body is %q, and only application/json is understood", contentType), "")
 			return
 		}
 		var a answer
 		body, err := io.ReadAll(r.Body)
-		if _, large := errors.AsType[*http.MaxBytesError](err); large {
+		if is[*http.MaxBytesError](err) {
 			err = statusErrorf(http.StatusRequestEntityTooLarge, "a request may have %d bytes", maxBody)
 		}
 		if err == nil {
-			conn := http.NewResponseController(w) // tests have none
+			conn := http.NewResponseController(w) // A test's recorder supports no deadlines.
 			_, _ = conn.SetReadDeadline(time.Time{}), conn.SetWriteDeadline(time.Time{})
-			a, err = do(context.WithoutCancel(r.Context()), request{r.Pattern, "http client " + clientOf(r).String(), body})
+			by := "http client " + clientAddr(r).String()
+			a, err = do(context.WithoutCancel(r.Context()), request{r.Pattern, by, body})
 			_ = conn.SetWriteDeadline(time.Now().Add(readTimeout))
 		}
 		if err != nil {
-			a = answer{http.StatusServiceUnavailable, err.Error()}
-			if why, ok := errors.AsType[statusError](err); ok {
-				a.status = why.status
-			}
+			withStatus, _ := errors.AsType[statusError](err)
+			a = answer{cmp.Or(withStatus.status, http.StatusServiceUnavailable), err.Error()}
 		}
 		a.write(w)
 	}
@@ -117,23 +116,25 @@ func (a answer) write(w http.ResponseWriter) {
 		return
 	}
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
-	w.Header().Set("X-Content-Type-Options", "nosniff") // it may name what the client sent
+	w.Header().Set("X-Content-Type-Options", "nosniff") // The text may quote the request.
 	w.WriteHeader(a.status)
 	_, _ = io.WriteString(w, text)
+}
+
+// is reports whether err wraps an error of the type E.
+func is[E error](err error) bool {
+	_, ok := errors.AsType[E](err)
+	return ok
 }
 
 // crossOrigin protects a browser that has a credential from requests of other sites.
 var crossOrigin = http.NewCrossOriginProtection()
 
-// jsonBody returns the content type, and whether the body may be read as JSON. It accepts a missing type, and also a
-// form, which curl -d sends in Patroni's own examples.
-func jsonBody(r *http.Request) (string, bool) {
-	said := r.Header.Get("Content-Type")
-	kind, _, err := mime.ParseMediaType(said)
-	if said == "" || kind == "application/json" || kind == "application/x-www-form-urlencoded" {
-		return kind, err == nil || said == ""
-	}
-	return strconv.Quote(said), false
+// mayBeJSON accepts JSON, a missing type, and a form, which curl -d sends in Patroni's own examples.
+func mayBeJSON(contentType string) bool {
+	kind, _, err := mime.ParseMediaType(contentType)
+	return contentType == "" ||
+		err == nil && (kind == "application/json" || kind == "application/x-www-form-urlencoded")
 }
 
 // refuseMethod answers 405 with the methods that the path supports.
@@ -154,15 +155,12 @@ func (s *Server) refuseMethod(w http.ResponseWriter, r *http.Request) {
 	writeError(w, http.StatusMethodNotAllowed, code, r.Method+" is not offered"+why, hint)
 }
 
-// decode refuses unknown keys, so that a typing error cannot change the meaning. An empty body is an empty object.
-func (r request) decode(into any) error {
-	if len(bytes.TrimSpace(r.body)) == 0 {
-		return nil
-	}
-	d := json.NewDecoder(bytes.NewReader(r.body))
+// decodeBody refuses unknown keys, so that a typing error cannot change the meaning. An empty body is an empty object.
+func decodeBody(body []byte, into any) error {
+	d := json.NewDecoder(bytes.NewReader(bytes.TrimSpace(body)))
 	d.DisallowUnknownFields()
-	d.UseNumber() // 1048576 shall not become 1.048576e+06
-	if err := d.Decode(into); err != nil {
+	d.UseNumber() // A float would print as 1.048576e+06, and cannot hold a WAL position.
+	if err := d.Decode(into); err != nil && !errors.Is(err, io.EOF) {
 		return badRequestf("read the request: %w", err)
 	}
 	if d.More() {
@@ -171,12 +169,12 @@ func (r request) decode(into any) error {
 	return nil
 }
 
-// decodeRequired is decode for a body that must not be empty.
-func (r request) decodeRequired(into any) error {
-	if len(bytes.TrimSpace(r.body)) == 0 {
+// decodeRequiredBody is decodeBody for a body that must not be empty.
+func decodeRequiredBody(body []byte, into any) error {
+	if len(bytes.TrimSpace(body)) == 0 {
 		return statusErrorf(http.StatusLengthRequired, "a JSON document is needed")
 	}
-	return r.decode(into)
+	return decodeBody(body, into)
 }
 
 // runner returns the Runner for a request. See ops.Local for readsLog.
@@ -186,14 +184,14 @@ func (s *Server) runner(r request, readsLog bool) *ops.Runner {
 }
 
 // authorizeCall limits the procedures to the calls that Patroni's requests need. In particular, a client cannot create
-// a backup repository, and can restart or clone only the node that it has asked.
+// a backup repository, and can restart, clone or reload only the node that it has asked.
 func (s *Server) authorizeCall(to fsm.Node, m *rpc.Method, _ any) error {
 	switch m.Name {
 	case admin.CheckPermission.Name, admin.Status.Name, admin.UnloggedTables.Name, admin.ValidateParameters.Name,
 		admin.CheckRepository.Name:
 		return nil
-	case admin.RestartStandby.Name, admin.Reinit.Name:
-		if to.ID == s.cfg.Source.Status(context.Background()).Node {
+	case admin.RestartStandby.Name, admin.Reinit.Name, admin.Reload.Name:
+		if to.ID == rpc.Nearest.ID || to.ID == s.cfg.Source.Status(context.Background()).Node {
 			return nil
 		}
 	}
@@ -202,8 +200,8 @@ func (s *Server) authorizeCall(to fsm.Node, m *rpc.Method, _ any) error {
 
 // withRefusalStatus gives err the HTTP status if the cluster has refused a command, and otherwise returns it unchanged.
 func withRefusalStatus(err error, status int) error {
-	_, isRefusal := errors.AsType[*ops.RefusedError](err)
-	if e, ok := errors.AsType[*transport.Error](err); isRefusal || ok && e.Code == transport.CodeRefused {
+	e, isAnswer := errors.AsType[*transport.Error](err)
+	if is[*ops.RefusedError](err) || isAnswer && e.Code == transport.CodeRefused {
 		return statusError{status, err}
 	}
 	return err

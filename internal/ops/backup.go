@@ -90,7 +90,7 @@ func (r *Runner) runJobs(
 	}
 	for _, g := range o.Groups {
 		var j job
-		err := r.pollCluster(ctx, time.Second, func(st view.Status) (bool, error) {
+		err := r.watchCluster(ctx, func(st view.Status) (bool, error) {
 			switch j = findJob(st.State.Groups[g.ID].Backups, ids[g.ID]); {
 			case j == job{}:
 				return false, errJobGone
@@ -99,12 +99,11 @@ func (r *Runner) runJobs(
 			case j.ending.Outcome != "":
 				return false, errors.New(view.EndingText(j.ending))
 			}
-			if own, err := fetchStatus(ctx, r.Client, st.State.Nodes[j.node]); err == nil && own.Backup != "" {
+			if own, err := r.fetchStatus(ctx, st.State.Nodes[j.node]); err == nil && own.Backup != "" {
 				r.showProgress(groupTask(g.ID, cmp.Or(own.Progress, progress.Stats{What: own.Backup})))
 			}
 			return false, nil
 		})
-		r.showProgress()
 		switch {
 		case err == nil:
 			o.OnDone(g.ID, title, j.took)
@@ -118,8 +117,8 @@ func (r *Runner) runJobs(
 	return failures
 }
 
-func groupTask(g fsm.GroupID, f progress.Stats) progress.Task {
-	return progress.Task{Name: fmt.Sprintf("group %d", g), Stats: f}
+func groupTask(g fsm.GroupID, stats progress.Stats) progress.Task {
+	return progress.Task{Name: fmt.Sprintf("group %d", g), Stats: stats}
 }
 
 // VerifyBackups has the group's primary read the whole repository, and returns the problems that it finds.

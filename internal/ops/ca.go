@@ -285,7 +285,7 @@ func (c *CARotation) takeStep(ctx context.Context, ca caKeyPair, step, result st
 			c.r.notify("%s %s", EscapeUnprintable(n.Name), result)
 		}
 	}
-	if failed != nil && (!c.o.Force || failed.hasRefusal()) {
+	if failed != nil && (!c.o.Force || failed.HasRefusal()) {
 		return failed
 	}
 	for _, n := range s.Members(fsm.NoGroup) {

@@ -1,13 +1,12 @@
 package ops
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"time"
-
-	"golang.org/x/sync/errgroup"
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
@@ -99,14 +98,10 @@ func (r *Runner) checkRepository(ctx context.Context, s *fsm.State, next fsm.Bac
 		return nil
 	}
 	askTools := func(nodes []fsm.Node, call *rpc.Call[fsm.Backups, rpc.None]) error {
-		all, ctx := errgroup.WithContext(ctx)
-		for _, n := range nodes {
-			all.Go(func() error {
-				_, err := call.Send(ctx, r.Client, n, next)
-				return err
-			})
-		}
-		return all.Wait()
+		return cmp.Or(askEach(nodes, func(n fsm.Node) error {
+			_, err := call.Send(ctx, r.Client, n, next)
+			return err
+		})...)
 	}
 	if !isNew {
 		if missing := askTools(listPrimaries(s), admin.CheckRepository); missing != nil {
@@ -167,4 +162,13 @@ func (r *Runner) ChangeSettings(
 		}
 	}
 	return nil
+}
+
+// ChangeGroupSettings commits a change of one group's settings, in the caller's name.
+func (r *Runner) ChangeGroupSettings(ctx context.Context, st view.Status, set fsm.GroupSet) error {
+	set.By = r.By
+	_, err := r.Configure(ctx, st, ConfigOptions{
+		Edit: func(*fsm.State) ([]fsm.Command, error) { return []fsm.Command{set}, nil },
+	})
+	return err
 }

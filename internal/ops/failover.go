@@ -8,7 +8,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/poll"
 	"matriarch/internal/view"
 )
 
@@ -45,6 +44,7 @@ func (r *Runner) PlanFailover(
 	return p, nil
 }
 
+// isSilent reports whether the Raft leader has no recent keepalive from a node.
 func isSilent(st view.Status, id fsm.NodeID) bool {
 	ago, heard := st.Heard[id]
 	return !heard || ago >= decide.AliveWithin
@@ -53,16 +53,14 @@ func isSilent(st view.Status, id fsm.NodeID) bool {
 // chooseStandby returns the standby that a switchover would choose. If the primary's agent is silent, no standby may
 // be streaming any more. The result is then empty, which leaves the choice to the election.
 func (r *Runner) chooseStandby(ctx context.Context, g fsm.Group) (to fsm.NodeID, err error) {
-	ctx, cancel := context.WithTimeout(ctx, keepaliveTimeout)
-	defer cancel()
 	var last view.Status
-	pollErr := r.pollCluster(ctx, poll.Interval, func(st view.Status) (bool, error) {
+	pollErr := r.awaitCluster(ctx, keepaliveTimeout, func(st view.Status) bool {
 		last = st
 		to, err = decide.ChooseCandidate(st.State, st.State.Groups[g.ID], "", st.Heard, view.Describe)
 		return err == nil || !slices.ContainsFunc(st.State.Members(g.ID), func(n fsm.Node) bool {
 			_, heard := st.Heard[n.ID]
 			return !heard
-		}), nil
+		})
 	})
 	switch {
 	case last.State == nil:

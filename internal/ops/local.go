@@ -10,8 +10,12 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// localStatusTimeout limits a question for another node's status, so that a dead node does not delay an HTTP answer.
-const localStatusTimeout = 2 * time.Second
+// localTimeouts shortens the timeouts of calls that go to several nodes, so that a dead node does not delay an HTTP
+// answer for long.
+var localTimeouts = map[string]time.Duration{
+	admin.Status.Name:             2 * time.Second,
+	admin.ValidateParameters.Name: 5 * time.Second,
+}
 
 // Local is the Client of a front end that runs inside a node. The node itself has the rights of an admin.
 type Local struct {
@@ -28,9 +32,9 @@ func (l Local) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp a
 	if err := l.Authorize(to, m, req); err != nil {
 		return err
 	}
-	if m.Name == admin.Status.Name {
+	if timeout, ok := localTimeouts[m.Name]; ok {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, localStatusTimeout)
+		ctx, cancel = context.WithTimeout(ctx, timeout)
 		defer cancel()
 	}
 	return l.Node.Send(ctx, to, m, req, resp)
@@ -41,7 +45,7 @@ func (l Local) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp a
 func (l Local) Cluster(ctx context.Context) (st view.Status, err error) {
 	st = l.Node.Status(ctx)
 	if leader, ok := st.State.Nodes[st.Raft.Leader]; ok && !st.Raft.Leads && !leader.Arbiter() {
-		led, _ := fetchStatus(ctx, l, leader) // Without an answer, no node counts as alive.
+		led, _ := admin.Status.Send(ctx, l, leader, rpc.None{}) // Without an answer, no node counts as alive.
 		st.Heard = led.Heard
 	}
 	if l.ReadsLog {

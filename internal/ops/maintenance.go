@@ -10,11 +10,10 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/poll"
 	"matriarch/internal/view"
 )
 
-// ServerState is what runs on a member, which an operator may have changed by hand during a maintenance.
+// ServerState is the state of a member's PostgreSQL, which an operator may have changed during a maintenance.
 type ServerState string
 
 // The states of a server.
@@ -60,11 +59,11 @@ func (all Servers) String() string {
 	return strings.Join(lines, "\n")
 }
 
-// InspectServers asks every member of a group what runs there.
+// InspectServers asks every member of a group for the state of its PostgreSQL.
 func (r *Runner) InspectServers(ctx context.Context, s *fsm.State, g fsm.Group) Servers {
 	return askEach(s.Members(g.ID), func(n fsm.Node) Server {
 		server := Server{Node: n.Name, Primary: n.ID == g.Lease.Holder, State: ServerUnreachable}
-		st, err := fetchStatus(ctx, r.Client, n)
+		st, err := r.fetchStatus(ctx, n)
 		if err != nil && isPortOpen(ctx, n.Postgres) { // The server may take writes that no agent reports.
 			server.State = ServerUnmanaged
 		}
@@ -125,15 +124,15 @@ func (r *Runner) PlanMaintenanceBegin(
 			return nil, fmt.Errorf("the agent of %s, the primary, does not answer: nothing was changed; "+
 				"start it first, or the primary stops and no other takes over", server.Node)
 		case server.job != "":
-			return nil, fmt.Errorf("%s: %s is under way: nothing was changed; wait for its end", server.Node,
-				server.job)
+			return nil, fmt.Errorf("%s: %s is under way: nothing was changed; wait for its end",
+				server.Node, server.job)
 		}
 	}
 	begin := fsm.MaintenanceSet{Group: g.ID, On: true, For: o.For, By: r.By}
 	return &MaintenancePlan{begin, s.Nodes[g.Lease.Holder], servers, r, o.Timeout}, nil
 }
 
-// PlanMaintenanceEnd chooses the primary by what runs on the members, and refuses where an operator has to decide. The
+// PlanMaintenanceEnd chooses the primary by the members' states, and refuses where an operator has to decide. The
 // node that receives the command also compares the members' commits, see decide.CheckMaintenanceEnd.
 func (r *Runner) PlanMaintenanceEnd(
 	ctx context.Context, s *fsm.State, g fsm.Group, o MaintenanceOptions,
@@ -209,23 +208,20 @@ func (p *MaintenancePlan) Run(ctx context.Context) error {
 			return self.Report.Free, nil
 		})
 		return orUnfinished(err, "%s, the primary, still stops PostgreSQL when its lease ends, although the "+
-			"maintenance has begun: 'matriarch maintenance end --group %d' takes it back; see 'matriarch explain "+
-			"%[1]s'",
-			p.Holder.Name, p.Group)
+			"maintenance has begun: 'matriarch maintenance end --group %d' takes it back; "+
+			"see 'matriarch explain %[1]s'", p.Holder.Name, p.Group)
 	}
-	ctx, cancel := context.WithTimeout(ctx, p.timeout)
-	defer cancel()
 	state := "its state is not known"
-	err := p.r.pollCluster(ctx, poll.Interval, func(st view.Status) (isWritable bool, _ error) {
+	err := p.r.awaitCluster(ctx, p.timeout, func(st view.Status) (isWritable bool) {
 		if n, isOpen := st.State.Primary(p.Group); isOpen { // If all servers were stopped, another may start first.
 			p.Holder = n
 		}
-		own, err := fetchStatus(ctx, p.r.Client, p.Holder)
+		own, err := p.r.fetchStatus(ctx, p.Holder)
 		if err == nil && own.Self != nil && own.State.Groups[p.Group].Maintenance == nil {
 			state = own.Self.Reason
 			isWritable, _ = own.Writable()
 		}
-		return isWritable, nil
+		return isWritable
 	})
 	return orUnfinished(err, "asked for, but group %d has no open primary yet: %s: %s", p.Group, p.Holder.Name, state)
 }

@@ -55,23 +55,6 @@ type OperationResult struct {
 	State     *fsm.State // nil for a scheduled operation
 }
 
-// AbortedError reports that the cluster accepted an operation and gave it up later.
-type AbortedError struct {
-	Group     fsm.GroupID
-	Operation fsm.Operation
-}
-
-func (e *AbortedError) Error() string {
-	op, reason := e.Operation, view.EndingText(e.Operation.Ending)
-	if op.Kind == fsm.Failover {
-		return "failover was given up: " + reason
-	}
-	if op.Forward() {
-		reason += ". The primary had been told to stop, so clients may have had errors: see 'matriarch status'"
-	}
-	return fmt.Sprintf("%s of group %d was given up: %s", op.Kind, e.Group, reason)
-}
-
 // AwaitOperation waits for the end of op, which was submitted when its group was in the state before. It ignores a
 // status without a state, and stops at an error of read. onStep may be nil.
 //
@@ -91,15 +74,17 @@ func AwaitOperation(
 		}
 		res.Group, res.State, reason = g, st.State, cmp.Or(st.Plans[g.ID].Reason, reason)
 		hasEnded := g.LastOp != nil && g.LastOp.ID == op.ID
+		isRunning := g.Op != nil && g.Op.ID == op.ID
 		if hasEnded {
 			res.Operation = *g.LastOp
-		} else if g.Op != nil && g.Op.ID == op.ID {
+		} else if isRunning {
 			res.Operation = *g.Op
 		}
 		for ; onStep != nil && reported < len(res.Operation.Steps); reported++ {
 			onStep(res.Operation.Steps[reported])
 		}
 		switch {
+		case isRunning: // A newer epoch may stem from an election that preceded the operation.
 		case op.Kind == fsm.Failover && before.Epoch.Less(g.Epoch): // A successful failover leaves only a new epoch.
 			return g.Opened(), nil
 		case hasEnded && !res.Operation.Succeeded():

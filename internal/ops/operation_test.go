@@ -36,7 +36,11 @@ func TestAwaitOperation(t *testing.T) {
 		"switchover with only a new epoch": {fsm.Switchover, opened, &UnfinishedError{}},
 		"failover done":                    {fsm.Failover, opened, nil},
 		"failover granted, but not open":   {fsm.Failover, granted, &UnfinishedError{}},
-		"failover given up":                {fsm.Failover, ended(fsm.Failed), &AbortedError{}},
+		"failover after another election": {fsm.Failover, func(g *fsm.Group, op fsm.Operation) {
+			opened(g, op)
+			running(g, op)
+		}, &UnfinishedError{}},
+		"failover given up": {fsm.Failover, ended(fsm.Failed), &AbortedError{}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/poll"
 	"matriarch/internal/view"
 )
 
@@ -74,10 +73,8 @@ func (patch ParameterPatch) apply(old fsm.Parameters) (fsm.Parameters, error) {
 func (r *Runner) ChangeParameters(
 	ctx context.Context, st view.Status, scope fsm.Scope, patch ParameterPatch, o ParameterOptions,
 ) error {
-	return r.putParameters(ctx, st, parameterEdit{
-		scope: scope, apply: patch.apply, merge: !patch.Replace,
-		ask: true,
-	}, o)
+	edit := parameterEdit{scope: scope, apply: patch.apply, merge: !patch.Replace, ask: true}
+	return r.putParameters(ctx, st, edit, o)
 }
 
 // parameterEdit computes the next parameters of a scope from the present ones.
@@ -122,12 +119,10 @@ func (r *Runner) putParameters(ctx context.Context, st view.Status, e parameterE
 // awaitParameters waits until every running server has applied the scope's revision after base. It records that
 // revision and the servers that are still behind in the report.
 func (r *Runner) awaitParameters(ctx context.Context, scope fsm.Scope, base uint64, report *ParameterReport) error {
-	ctx, cancel := context.WithTimeout(ctx, applyTimeout)
-	defer cancel()
-	err := r.pollCluster(ctx, poll.Interval, func(st view.Status) (bool, error) {
+	err := r.awaitCluster(ctx, applyTimeout, func(st view.Status) bool {
 		revision := st.State.Cluster.Tuning.Scopes[scope].Revision
 		if revision <= base {
-			return false, nil
+			return false
 		}
 		report.Revision, report.Waiting = revision, nil
 		for _, n := range r.refreshReports(ctx, listScopeNodes(st.State, scope)) {
@@ -135,7 +130,7 @@ func (r *Runner) awaitParameters(ctx context.Context, scope fsm.Scope, base uint
 				report.Waiting = append(report.Waiting, n.Name)
 			}
 		}
-		return len(report.Waiting) == 0, nil
+		return len(report.Waiting) == 0
 	})
 	if report.Revision != 0 {
 		return nil

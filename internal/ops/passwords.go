@@ -1,7 +1,6 @@
 package ops
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"maps"
@@ -10,34 +9,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/identity"
-	"matriarch/transport/rpc"
 )
-
-// ReadNewestState returns the replicated state with every committed entry, from a database node's own copy. It requires
-// the admin role and a Raft leader. The leader's status is no substitute, because an arbiter may be the leader.
-func ReadNewestState(ctx context.Context, s rpc.Sender) (*fsm.State, error) {
-	snapshot, err := admin.Snapshot.Send(ctx, s, rpc.Nearest, rpc.None{})
-	if err != nil {
-		return nil, err
-	}
-	return fsm.ReadSnapshot(bytes.NewReader(snapshot))
-}
-
-// keysAnswers holds the answers of the database nodes to one admin.KeysRequest.
-type keysAnswers = map[fsm.NodeID]admin.KeysAnswer
-
-// askKeys sends a request to every node of s except the arbiters. The second result is nil if all answered.
-func (r *Runner) askKeys(ctx context.Context, s *fsm.State, req admin.KeysRequest) (keysAnswers, NodeErrors) {
-	answers, failed := keysAnswers{}, NodeErrors(nil)
-	for _, n := range s.Servers() {
-		if a, err := admin.Keys.Send(ctx, r.Client, n, req); err != nil {
-			failed = append(failed, err)
-		} else {
-			answers[n.ID] = a
-		}
-	}
-	return answers, failed
-}
 
 // RotatePasswords replaces the generated passwords. It asks no arbiter, and always ends with passwords that it has
 // generated itself (decision 94).
@@ -92,8 +64,10 @@ func (r *Runner) installPasswords(ctx context.Context, passwords map[string]stri
 			return err
 		}
 		var failed NodeErrors
-		answers, failed = r.askKeys(ctx, s, req)
-		return failed.orNil()
+		if answers, failed = r.askKeys(ctx, s, req); failed != nil {
+			return failed
+		}
+		return nil
 	}
 	if err := ask(admin.KeysRequest{Do: admin.KeysStage, Secrets: passwords}); err != nil {
 		return fmt.Errorf("the old passwords are in force: %w", err)

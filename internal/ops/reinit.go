@@ -43,7 +43,7 @@ func (r *Runner) PlanReinit(s *fsm.State, n fsm.Node, o agent.ReinitRequest) (*R
 
 // Run starts the clone, and does not wait for it.
 func (p *ReinitPlan) Run(ctx context.Context) error {
-	st, err := fetchStatus(ctx, p.r.Client, p.node)
+	st, err := p.r.fetchStatus(ctx, p.node)
 	if err != nil {
 		return err
 	}

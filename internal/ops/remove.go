@@ -11,7 +11,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/poll"
 	"matriarch/internal/view"
 )
 
@@ -113,11 +112,8 @@ func (r *Runner) Remove(ctx context.Context, n fsm.Node) (err error) {
 				}
 			}()
 		}
-		ctx, cancel := context.WithTimeout(ctx, drainTimeout)
-		defer cancel()
-		if r.pollCluster(ctx, poll.Interval, func(st view.Status) (bool, error) {
-			return !st.State.Groups[g.ID].Sync.Has(n.ID), nil
-		}) != nil {
+		hasLeft := func(st view.Status) bool { return !st.State.Groups[g.ID].Sync.Has(n.ID) }
+		if r.awaitCluster(ctx, drainTimeout, hasLeft) != nil {
 			return fmt.Errorf("%s is still in the synchronous set of group %d after %s: "+
 				"see 'matriarch explain --group %[2]d'", n.Name, g.ID, drainTimeout)
 		}

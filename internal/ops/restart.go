@@ -184,7 +184,7 @@ func (p *RestartPlan) restartPrimary(ctx context.Context, n fsm.Node) error {
 	case res.Group.Lease.Holder != n.ID:
 		return errors.New("another node became primary")
 	}
-	st, err := fetchStatus(ctx, p.r.Client, n)
+	st, err := p.r.fetchStatus(ctx, n)
 	if err != nil || st.Self == nil {
 		return err
 	}
@@ -238,8 +238,8 @@ func (p *RestartPlan) restartStandby(ctx context.Context, n fsm.Node) error {
 	res, err := p.r.RestartStandby(ctx, n, p.o.Timeout)
 	switch {
 	case err != nil && len(p.Servers) > 1:
-		err = fmt.Errorf("%w; the restart stopped at this server; the order was: %s", err, strings.Join(p.Order(),
-			", "))
+		err = fmt.Errorf("%w; the restart stopped at this server; the order was: %s",
+			err, strings.Join(p.Order(), ", "))
 	case err == nil && p.o.OnStandby != nil:
 		p.o.OnStandby(res)
 	}
@@ -249,7 +249,7 @@ func (p *RestartPlan) restartStandby(ctx context.Context, n fsm.Node) error {
 // RestartStandby restarts one standby without the checks of PlanRestart, and waits until it streams again.
 func (r *Runner) RestartStandby(ctx context.Context, n fsm.Node, timeout time.Duration) (StandbyRestart, error) {
 	began := time.Now()
-	before, err := fetchStatus(ctx, r.Client, n)
+	before, err := r.fetchStatus(ctx, n)
 	if err == nil {
 		_, err = admin.RestartStandby.Send(ctx, r.Client, n, rpc.None{})
 	}

@@ -50,11 +50,10 @@ func (p *RestorePlan) Run(ctx context.Context) (restoredTo time.Time, err error)
 	if err := p.r.Submit(ctx, p.begin); err != nil {
 		return restoredTo, err
 	}
-	defer p.r.showProgress()
-	err = p.r.pollCluster(ctx, time.Second, func(st view.Status) (bool, error) {
+	err = p.r.watchCluster(ctx, func(st view.Status) (bool, error) {
 		var unfinished []progress.Task
 		for _, part := range p.Parts {
-			var f progress.Stats
+			var stats progress.Stats
 			g := st.State.Groups[part.Group]
 			switch hasEnded := g.LastRestore != nil && g.LastRestore.ID == part.ID; {
 			case hasEnded && !g.LastRestore.Succeeded():
@@ -63,18 +62,18 @@ func (p *RestorePlan) Run(ctx context.Context) (restoredTo time.Time, err error)
 				restoredTo = g.LastRestore.To
 				continue
 			case hasEnded:
-				f.What = "the restored data is in place; waiting for a primary"
+				stats.What = "the restored data is in place; waiting for a primary"
 			case g.Restore == nil || g.Restore.ID != part.ID:
 				return false, errJobGone
 			case g.Restore.Ready:
-				f.What = "the copy is complete"
+				stats.What = "the copy is complete"
 			default:
-				own, err := fetchStatus(ctx, p.r.Client, st.State.Nodes[g.Restore.Node])
-				if f = cmp.Or(own.Progress, progress.Stats{What: own.Backup}); err != nil {
-					f.What = st.State.Name(g.Restore.Node) + ", which makes the copy, does not answer"
+				own, err := p.r.fetchStatus(ctx, st.State.Nodes[g.Restore.Node])
+				if stats = cmp.Or(own.Progress, progress.Stats{What: own.Backup}); err != nil {
+					stats.What = st.State.Name(g.Restore.Node) + ", which makes the copy, does not answer"
 				}
 			}
-			unfinished = append(unfinished, groupTask(g.ID, f))
+			unfinished = append(unfinished, groupTask(g.ID, stats))
 		}
 		p.r.showProgress(unfinished...)
 		return len(unfinished) == 0, nil

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -39,59 +38,6 @@ type Runner struct {
 	Progress func(...progress.Task) // Each call replaces the tasks of the previous call.
 }
 
-// RefusedError reports that the cluster's state does not permit a request. Nothing was changed.
-type RefusedError struct {
-	Reason   string
-	Conflict bool // A concurrent change caused the refusal.
-}
-
-func (e *RefusedError) Error() string { return e.Reason }
-
-func refusef(format string, args ...any) error {
-	return &RefusedError{Reason: fmt.Sprintf(format, args...)}
-}
-
-// InvalidError reports that a change of the configuration failed its validation. Nothing was changed.
-type InvalidError struct{ Err error }
-
-func (e *InvalidError) Error() string { return "nothing was changed: " + e.Err.Error() }
-func (e *InvalidError) Unwrap() error { return e.Err }
-
-// UnfinishedError reports that the wait for some work ended before the work did. The work continues.
-type UnfinishedError struct {
-	Detail string // what was last seen, and how to follow the work
-}
-
-func (e *UnfinishedError) Error() string { return e.Detail }
-
-// orUnfinished replaces the error of a timeout or a cancellation by an UnfinishedError, and keeps any other result.
-func orUnfinished(err error, format string, args ...any) error {
-	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
-		return &UnfinishedError{fmt.Sprintf(format, args...)}
-	}
-	return err
-}
-
-// NodeErrors holds the errors of calls to several nodes.
-type NodeErrors []error
-
-func (e NodeErrors) Error() string {
-	return strings.ReplaceAll(errors.Join(e...).Error(), "\n", "; ")
-}
-
-func (e NodeErrors) orNil() error {
-	if e == nil {
-		return nil
-	}
-	return e
-}
-
-// hasRefusal reports whether one of the nodes answered with a refusal.
-func (e NodeErrors) hasRefusal() bool {
-	_, isRefusal := errors.AsType[*transport.Error](errors.Join(e...))
-	return isRefusal
-}
-
 // Submit proposes a command, and returns a refusal by the state machine as a RefusedError.
 func (r *Runner) Submit(ctx context.Context, c fsm.Command) error {
 	return AsError(r.Client.Submit(ctx, c))
@@ -106,14 +52,6 @@ func (r *Runner) Check(ctx context.Context, st view.Status, commands ...fsm.Comm
 		}
 	}
 	return AsError(st.State.Simulate(st.At, commands...))
-}
-
-// AsError returns the error of a submission, which is a RefusedError if the state machine has refused the command.
-func AsError(res fsm.Result, err error) error {
-	if err == nil && !res.OK {
-		return &RefusedError{res.Reason, res.Conflict}
-	}
-	return err
 }
 
 func (r *Runner) confirm(format string, args ...any) error {
@@ -135,12 +73,28 @@ func (r *Runner) showProgress(tasks ...progress.Task) {
 	}
 }
 
-// pollCluster reads the cluster's status until done returns true or an error, or ctx ends. It ignores failed reads,
+// await calls isDone until it returns true or an error, or until the timeout expires.
+func await(ctx context.Context, timeout time.Duration, isDone func(context.Context) (bool, error)) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	return poll.Until(ctx, poll.Interval, func() (bool, error) { return isDone(ctx) })
+}
+
+// awaitCluster reads the cluster's status until isDone returns true or the timeout expires. It ignores failed reads,
 // because nodes may be unreachable for a moment.
-func (r *Runner) pollCluster(ctx context.Context, every time.Duration, done func(view.Status) (bool, error)) error {
-	return poll.Until(ctx, every, func() (bool, error) {
+func (r *Runner) awaitCluster(ctx context.Context, timeout time.Duration, isDone func(view.Status) bool) error {
+	return await(ctx, timeout, func(ctx context.Context) (bool, error) {
+		st, err := r.Client.Cluster(ctx)
+		return err == nil && isDone(st), nil
+	})
+}
+
+// watchCluster is awaitCluster for long work. It reads once a second, and has no timeout.
+func (r *Runner) watchCluster(ctx context.Context, isDone func(view.Status) (bool, error)) error {
+	defer r.showProgress()
+	return poll.Until(ctx, time.Second, func() (bool, error) {
 		if st, err := r.Client.Cluster(ctx); err == nil {
-			return done(st)
+			return isDone(st)
 		}
 		return false, nil
 	})
@@ -151,9 +105,7 @@ func (r *Runner) pollCluster(ctx context.Context, every time.Duration, done func
 func (r *Runner) PollNode(
 	ctx context.Context, n fsm.Node, timeout time.Duration, done func(*view.Self) (bool, error),
 ) error {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	return poll.Until(ctx, poll.Interval, func() (bool, error) {
+	return await(ctx, timeout, func(ctx context.Context) (bool, error) {
 		if self := r.fetchSelf(ctx, n); self != nil {
 			return done(self)
 		}
@@ -161,13 +113,13 @@ func (r *Runner) PollNode(
 	})
 }
 
-func fetchStatus(ctx context.Context, s rpc.Sender, n fsm.Node) (view.Status, error) {
-	return admin.Status.Send(ctx, s, n, rpc.None{})
+func (r *Runner) fetchStatus(ctx context.Context, n fsm.Node) (view.Status, error) {
+	return admin.Status.Send(ctx, r.Client, n, rpc.None{})
 }
 
 // fetchSelf returns a database node's description of itself, or nil if the node does not answer.
 func (r *Runner) fetchSelf(ctx context.Context, n fsm.Node) *view.Self {
-	if st, err := fetchStatus(ctx, r.Client, n); err == nil {
+	if st, err := r.fetchStatus(ctx, n); err == nil {
 		return st.Self
 	}
 	return nil
@@ -207,10 +159,8 @@ const (
 func CallLeader[Req, Resp any](
 	ctx context.Context, c Client, call *rpc.Call[Req, Resp], req Req,
 ) (answer Resp, err error) {
-	electionCtx, cancel := context.WithTimeout(ctx, electionTimeout)
-	defer cancel()
-	askErr := errors.New("there is no Raft leader just now: see 'matriarch list'")
-	err = poll.Until(electionCtx, poll.Interval, func() (bool, error) {
+	callErr := errors.New("there is no Raft leader just now: see 'matriarch list'")
+	err = await(ctx, electionTimeout, func(electionCtx context.Context) (bool, error) {
 		st, err := c.Cluster(electionCtx)
 		if err != nil {
 			return false, err
@@ -223,25 +173,23 @@ func CallLeader[Req, Resp any](
 		if e, ok := errors.AsType[*transport.Error](err); ok && e.Code == transport.CodeNotLeader {
 			return false, nil
 		}
-		askErr = err
+		callErr = err
 		return true, nil
 	})
 	if err == nil || errors.Is(err, context.DeadlineExceeded) {
-		err = askErr
+		err = callErr
 	}
 	return answer, err
 }
 
 // checkWithNewLeader returns the result of check for st. It repeats a failed check for a while with newer statuses,
-// because a new Raft leader may not have heard from a healthy node yet.
+// because a new Raft leader may have no keepalive from a healthy node yet.
 func (r *Runner) checkWithNewLeader(ctx context.Context, st view.Status, check func(view.Status) error) error {
 	err := check(st)
 	if err != nil {
-		ctx, cancel := context.WithTimeout(ctx, keepaliveTimeout)
-		defer cancel()
-		_ = r.pollCluster(ctx, poll.Interval, func(st view.Status) (bool, error) {
+		_ = r.awaitCluster(ctx, keepaliveTimeout, func(st view.Status) bool {
 			err = check(st)
-			return err == nil, nil
+			return err == nil
 		})
 	}
 	return err

@@ -25,8 +25,16 @@ func (s UnreadSlot) String() string {
 	return fmt.Sprintf("slot %s of group %d has unread changes (%s of WAL)", s.Name, s.Group, progress.Size(s.Bytes))
 }
 
-// findUnreadSlots compares a group's permanent slots with the slots that its server reported.
-func findUnreadSlots(g fsm.Group, reported []decide.ObservedSlot) (unread []UnreadSlot) {
+// FetchUnreadSlots compares a group's permanent slots with the slots that its primary reports. Without an answer, every
+// permanent slot counts as unread.
+func (r *Runner) FetchUnreadSlots(ctx context.Context, s *fsm.State, id fsm.GroupID) (unread []UnreadSlot) {
+	g := s.Groups[id]
+	var reported []decide.ObservedSlot
+	if primary, isOpen := s.Primary(id); isOpen && len(g.Slots) > 0 {
+		if self := r.fetchSelf(ctx, primary); self != nil && self.Postgres.Reachable {
+			reported = self.Slots
+		}
+	}
 	for _, slot := range g.Slots {
 		if slot.Dropped {
 			continue
@@ -36,24 +44,13 @@ func findUnreadSlots(g fsm.Group, reported []decide.ObservedSlot) (unread []Unre
 			unread = append(unread, UnreadSlot{Name: slot.Name, Group: g.ID})
 			continue
 		}
-		r := reported[i]
-		end := int64(r.Restart) + r.Retained
-		if bytes := end - int64(max(r.Confirmed, r.Restart)); bytes > 0 {
+		seen := reported[i]
+		end := int64(seen.Restart) + seen.Retained
+		if bytes := end - int64(max(seen.Confirmed, seen.Restart)); bytes > 0 {
 			unread = append(unread, UnreadSlot{slot.Name, g.ID, bytes})
 		}
 	}
 	return unread
-}
-
-// FetchUnreadSlots asks the group's primary. Without an answer, every permanent slot counts as unread.
-func (r *Runner) FetchUnreadSlots(ctx context.Context, s *fsm.State, id fsm.GroupID) []UnreadSlot {
-	var reported []decide.ObservedSlot
-	if primary, open := s.Primary(id); open && len(s.Groups[id].Slots) > 0 {
-		if self := r.fetchSelf(ctx, primary); self != nil && self.Postgres.Reachable {
-			reported = self.Slots
-		}
-	}
-	return findUnreadSlots(s.Groups[id], reported)
 }
 
 // checkSlotsRead refuses to remove the last node of a group if that would discard unread changes of a slot.

@@ -56,17 +56,17 @@ func (r *Runner) validateParameters(
 	ctx context.Context, st view.Status, put fsm.ParametersPut, o ConfigOptions,
 ) (*ParameterReport, error) {
 	s, old, next := st.State, st.State.Cluster.Tuning.Scopes[put.Scope], put.Parameters
+	newHBA := addedLines(old.HBA, next.HBA)
 	if err := errors.Join(
-		pgconf.ValidateHBALines("hba", addedLines(old.HBA, next.HBA)),
+		pgconf.ValidateHBALines("hba", newHBA),
 		pgconf.ValidateIdentLines("ident", addedLines(old.Ident, next.Ident)),
 	); err != nil {
 		return nil, &InvalidError{err}
 	}
 	report := &ParameterReport{
-		Scope: s.ScopeName(put.Scope), Until: next.Until, Changes: []ParameterChange{}, Lines: DiffAccessRules(old,
-			next),
-		Warnings: pgconf.WarnOfWeakHBALines(addedLines(old.HBA, next.HBA)), Overridden: findOverrides(s, put.Scope,
-			old, next),
+		Scope: s.ScopeName(put.Scope), Until: next.Until, Changes: []ParameterChange{},
+		Lines: DiffAccessRules(old, next), Overridden: findOverrides(s, put.Scope, old, next),
+		Warnings: pgconf.WarnOfWeakHBALines(newHBA),
 	}
 	changed, nodes := s.With(put.Scope, next), listScopeNodes(s, put.Scope)
 	if put.Scope.Trial() {
@@ -102,9 +102,9 @@ func (r *Runner) validateParameters(
 	if exposure != "" {
 		report.Warnings = append(report.Warnings, exposure)
 	}
-	switch err := report.collectRefusals(); {
-	case err != nil:
-		return nil, &InvalidError{err}
+	switch refusals := report.collectRefusals(); {
+	case refusals != nil:
+		return nil, &InvalidError{refusals}
 	case unvalidated != nil && !o.Force:
 		return nil, fmt.Errorf("nothing was changed, as not every server could validate it; "+
 			"--force goes on without them: %w", unvalidated)
@@ -137,16 +137,15 @@ func (p *ParameterReport) addChanges(node string, changes []settings.Change) {
 	slices.SortStableFunc(p.Changes, func(a, b ParameterChange) int { return strings.Compare(a.Name, b.Name) })
 }
 
-// collectRefusals returns an error that lists the values which a server has refused, or nil.
-func (p *ParameterReport) collectRefusals() error {
-	var refusals NodeErrors
+// collectRefusals returns an error for each value that a server has refused.
+func (p *ParameterReport) collectRefusals() (refusals NodeErrors) {
 	for _, c := range p.Changes {
 		if c.Refused != "" {
 			refusals = append(refusals, fmt.Errorf("%s = %s: %s (%s)", c.Name, c.Then, c.Refused,
 				strings.Join(c.Nodes, ", ")))
 		}
 	}
-	return refusals.orNil()
+	return refusals
 }
 
 // listScopeNodes returns the nodes to which the parameters of a scope apply.

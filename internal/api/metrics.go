@@ -1,0 +1,49 @@
+package api
+
+import (
+	"net/http"
+
+	"matriarch/internal/obs"
+	"matriarch/internal/view"
+)
+
+func patroniMetrics(st view.Status) obs.Patroni {
+	_, isMember := st.OwnNode()
+	g := ownGroup(st)
+	p := obs.Patroni{
+		Version: patroniVersionNumber, ConsensusSeen: lastSeen(st), State: postgresState(st), Primary: isWritable(st),
+		ClusterUnlocked: isMember && !g.Held(), Paused: isPaused(g), PostgresRunning: isRunning(st),
+	}
+	if st.Self == nil {
+		return p
+	}
+	r, pg := st.Self.Report, st.Self.Postgres
+	p.FailsafeActive, p.PendingRestart = isFailsafeActive(st.Self), r.Pending
+	p.PostmasterStart = st.Self.Processes.PostmasterStarted
+	if !pg.Reachable {
+		return p
+	}
+	p.ServerVersion, p.Timeline = r.PGVersion, r.Timeline
+	if !pg.InRecovery {
+		p.Location = r.Replay
+		return p
+	}
+	p.Replica, p.Streaming, p.InArchiveRecovery = true, pg.Streaming, !pg.Streaming && r.Follows()
+	p.ReceivedLocation, p.ReplayedLocation = r.Receive, r.Replay
+	p.ReplayPaused, p.ReplayedTime = pg.Replay.Paused, pg.Replay.At
+	p.QuorumStandby, p.SyncStandby = isInQuorum(st), hasEveryCommit(st)
+	return p
+}
+
+func (s *Server) serveMetrics(w http.ResponseWriter, r *http.Request) {
+	if s.cfg.Access.ReadsClosed && !s.authenticate(w, r) {
+		return
+	}
+	st := s.cfg.Source.Status(r.Context())
+	m := s.cfg.Metrics
+	if n, _ := st.OwnNode(); !n.Arbiter() { // An arbiter has no PostgreSQL.
+		m.SetPatroni(patroniMetrics(st))
+	}
+	m.SetStatus(st)
+	m.Handler().ServeHTTP(w, r)
+}

@@ -1,0 +1,84 @@
+package ops
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"matriarch/fsm"
+	"matriarch/internal/view"
+	"matriarch/transport"
+)
+
+// RefusedError reports that the cluster's state does not permit a request. Nothing was changed.
+type RefusedError struct {
+	Reason   string
+	Conflict bool // A concurrent change caused the refusal.
+}
+
+func (e *RefusedError) Error() string { return e.Reason }
+
+func refusef(format string, args ...any) error {
+	return &RefusedError{Reason: fmt.Sprintf(format, args...)}
+}
+
+// InvalidError reports that a change of the configuration failed its validation. Nothing was changed.
+type InvalidError struct{ Err error }
+
+func (e *InvalidError) Error() string { return "nothing was changed: " + e.Err.Error() }
+
+func (e *InvalidError) Unwrap() error { return e.Err }
+
+// UnfinishedError reports that the wait for some work ended before the work did. The work continues.
+type UnfinishedError struct {
+	Detail string // what was last seen, and how to follow the work
+}
+
+func (e *UnfinishedError) Error() string { return e.Detail }
+
+// orUnfinished replaces the error of a timeout or a cancellation by an UnfinishedError, and keeps any other result.
+func orUnfinished(err error, format string, args ...any) error {
+	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
+		return &UnfinishedError{fmt.Sprintf(format, args...)}
+	}
+	return err
+}
+
+// NodeErrors holds the errors of calls to several nodes.
+type NodeErrors []error
+
+func (e NodeErrors) Error() string {
+	return strings.ReplaceAll(errors.Join(e...).Error(), "\n", "; ")
+}
+
+// HasRefusal reports whether one of the nodes answered with a refusal.
+func (e NodeErrors) HasRefusal() bool {
+	_, isRefusal := errors.AsType[*transport.Error](errors.Join(e...))
+	return isRefusal
+}
+
+// AbortedError reports that the cluster accepted an operation and gave it up later.
+type AbortedError struct {
+	Group     fsm.GroupID
+	Operation fsm.Operation
+}
+
+func (e *AbortedError) Error() string {
+	op, reason := e.Operation, view.EndingText(e.Operation.Ending)
+	if op.Kind == fsm.Failover {
+		return "failover was given up: " + reason
+	}
+	if op.Forward() {
+		reason += ". The primary had been told to stop, so clients may have had errors: see 'matriarch status'"
+	}
+	return fmt.Sprintf("%s of group %d was given up: %s", op.Kind, e.Group, reason)
+}
+
+// AsError returns the error of a submission, which is a RefusedError if the state machine has refused the command.
+func AsError(res fsm.Result, err error) error {
+	if err == nil && !res.OK {
+		return &RefusedError{res.Reason, res.Conflict}
+	}
+	return err
+}

@@ -1,0 +1,57 @@
+package ops
+
+import (
+	"fmt"
+	"regexp"
+	"strconv"
+	"strings"
+	"unicode"
+)
+
+// commandOn returns a matriarch command whose last argument is operand, also if operand looks like a flag.
+func commandOn(operand string, args ...string) string {
+	if strings.HasPrefix(operand, "-") {
+		args = append(args, "--")
+	}
+	return commandLine(append(args, operand)...)
+}
+
+// commandLine returns a matriarch command that is safe to paste into a shell, whatever the arguments contain.
+func commandLine(args ...string) string {
+	words := []string{"matriarch"}
+	for _, arg := range args {
+		words = append(words, quoteForShell(arg))
+	}
+	return strings.Join(words, " ")
+}
+
+var plainShellWord = regexp.MustCompile(`^[A-Za-z0-9_./:-][A-Za-z0-9_./:=-]*$`)
+
+// quoteForShell returns s as one word. A word with control characters uses the $'...' form of POSIX.1-2024 and bash.
+func quoteForShell(s string) string {
+	switch {
+	case plainShellWord.MatchString(s):
+		return s
+	case !strings.ContainsFunc(s, isUnprintable):
+		return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
+	}
+	var b strings.Builder
+	for _, c := range []byte(s) {
+		if c < ' ' || c > '~' || strings.ContainsRune(`'\!`, rune(c)) {
+			fmt.Fprintf(&b, `\%03o`, c)
+		} else {
+			b.WriteByte(c)
+		}
+	}
+	return "$'" + b.String() + "'"
+}
+
+func isUnprintable(r rune) bool { return !unicode.IsPrint(r) }
+
+// EscapeUnprintable keeps text from moving the cursor or reordering a line, by which it could hide an item.
+func EscapeUnprintable(s string) string {
+	if strings.ContainsFunc(s, isUnprintable) {
+		return strconv.Quote(s)
+	}
+	return s
+}
