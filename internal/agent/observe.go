@@ -120,7 +120,8 @@ func (a *Agent) observe(ctx context.Context) decide.View {
 	v.LeaseLeft = a.lease.timeLeft(v.Instance, epoch, now)
 	v.LeaseConfirmed = a.lease.isRenewedByLeader(v.Instance, epoch, s.Index)
 	v.PledgeLeft = max(a.pledge.timeLeft(now), 0)
-	if v.Sentinel.InMaintenance && g.Lease.Holder == a.self && (g.Maintenance != nil || v.Local.MaintenanceNumber > s.Index) {
+	mayBeInMaintenance := g.Maintenance != nil || v.Local.MaintenanceNumber > s.Index // The state may be stale.
+	if v.Sentinel.InMaintenance && g.Lease.Holder == a.self && mayBeInMaintenance {
 		v.LeaseLeft = g.Lease.TTL // A lease does not expire during maintenance.
 	}
 	return a.addRouteFacts(v)

@@ -153,7 +153,8 @@ func (r *recruiter) promise(ctx context.Context, t Topology, e fsm.Epoch) (decid
 		return rec, err
 	}
 	rec.Timeline, rec.LSN, rec.Extent, rec.ReplayObstacle = end.Timeline, end.LSN, end.Extent, end.ReplayBlocker
-	rec.Lineage, rec.IsOlderCopy, rec.StoppedAsPrimary = local.LineageOf(end.Timeline), local.IsOlderCopy, local.StoppedAsPrimary
+	rec.Lineage = local.LineageOf(end.Timeline)
+	rec.IsOlderCopy, rec.StoppedAsPrimary = local.IsOlderCopy, local.StoppedAsPrimary
 	if last, ok := t.Group.LastGrant(); ok && last.Holder == r.self && last.Timeline == 0 && rec.Lineage == last.Epoch {
 		return rec, r.recordInterruptedPromotion(ctx, t, end.Timeline, last.Epoch)
 	}

@@ -17,9 +17,9 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 	isPromoting := v.Sentinel.Primary && v.PG.InRecovery // The observation still shows the standby, which was open.
 	r := fsm.Report{
 		Timeline: v.PG.Timeline, Receive: o.ReceiveLSN, Replay: v.PG.LSN, Flushed: o.Flushed, Archived: o.Archived,
-		PGVersion: o.Version, Rule: p.Rule, RuleClass: p.Class, Conditions: a.conditions(v), Free: v.Sentinel.InMaintenance,
+		PGVersion: o.Version, Rule: p.Rule, RuleClass: p.Class, Conditions: a.conditions(v),
 		Parameters: v.Conf.Revision, Pending: len(o.PendingRestart) > 0, LowersLimits: o.LowersLimits,
-		SetAside: len(o.SetAsidePaths), Delay: o.ApplyDelay,
+		SetAside: len(o.SetAsidePaths), Delay: o.ApplyDelay, Free: v.Sentinel.InMaintenance,
 		Open: v.PG.Reachable && v.Conf.Phase == decide.Open && !isPromoting,
 	}
 	if r.Flushed.LSN != 0 {

@@ -34,7 +34,8 @@ type routeTracker struct {
 // hasRelayFailed updates the tracker, and reports whether the standby should avoid its relay for now.
 func (t *routeTracker) hasRelayFailed(v decide.View, now time.Time) bool {
 	switch {
-	case v.Conf.Via == "" || !v.PG.Reachable || v.PG.ReplayObstacle != "": // PostgreSQL does not connect while replay waits.
+	// PostgreSQL does not connect while replay is blocked.
+	case v.Conf.Via == "" || !v.PG.Reachable || v.PG.ReplayObstacle != "":
 		t.brokenSince, t.streamingSince = time.Time{}, time.Time{}
 	case v.PG.Streaming && t.streamingSince.IsZero():
 		t.streamingSince = now

@@ -43,7 +43,9 @@ func (k slotKeeper) reconcile(ctx context.Context) error {
 	}
 	v, g := snap.View, k.control.group(s)
 	primary, isOpen := s.Primary(g.ID)
-	hasUnsynced := slices.ContainsFunc(snap.Observed.Slots, func(x decide.ObservedSlot) bool { return x.Failover && !x.Synced })
+	hasUnsynced := slices.ContainsFunc(snap.Observed.Slots, func(x decide.ObservedSlot) bool {
+		return x.Failover && !x.Synced
+	})
 	hasCascade := slices.ContainsFunc(s.Members(g.ID), func(n fsm.Node) bool { return n.Tags.ReplicateFrom != "" })
 	if !isOpen || len(g.Slots) == 0 && !hasCascade && (!hasUnsynced || primary.ID == k.self) {
 		return nil

@@ -467,15 +467,15 @@ func TestLacks(t *testing.T) {
 		ask := func(name string) { r.get(t.Context(), request{Do: get, Name: name, Path: "pg_wal/x"}) }
 		at := fsm.LSN(2*size + 7)
 		for _, file := range []string{"00000002.history", name(2, 2), name(1, 2), "00000002.history"} {
-			if ask(file); r.Lacks(at) {
+			if ask(file); r.MissesWAL(at) {
 				t.Errorf("after %s", file)
 			}
 		}
-		if ask(name(2, 2)); !r.Lacks(at) || r.Lacks(at+size) || r.Lacks(at-size) {
+		if ask(name(2, 2)); !r.MissesWAL(at) || r.MissesWAL(at+size) || r.MissesWAL(at-size) {
 			t.Error("asked for all in vain")
 		}
 		err = nil
-		if ask(name(1, 2)); r.Lacks(at) {
+		if ask(name(1, 2)); r.MissesWAL(at) {
 			t.Error("it came")
 		}
 	})

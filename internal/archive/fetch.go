@@ -145,14 +145,14 @@ func (a *Archiver) missing(name string, f fsm.LogFile) {
 	}
 }
 
-// Gives reports whether this server can ask for log.
-func (a *Archiver) Gives() bool {
+// CanFetchWAL reports whether this server can ask for log.
+func (a *Archiver) CanFetchWAL() bool {
 	keeper, gives, err := a.cfg.Store(a.cfg.State())
 	return err == nil && keeper != nil && gives
 }
 
-// Lacks reports whether this standby has asked for the log at a position, and the archive does not have it.
-func (a *Archiver) Lacks(at fsm.LSN) bool {
+// MissesWAL reports whether this standby has asked for the log at a position, and the archive does not have it.
+func (a *Archiver) MissesWAL(at fsm.LSN) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.lacks.again && a.lacks.start <= at && at < a.lacks.end

@@ -32,7 +32,8 @@ func (ob *Observer) Local() (decide.Local, error) {
 	}
 	local := decide.Local{
 		HasData: ob.pg.Host.HasData(), Promise: l.Promise, Lineage: l.Lineage, Pledge: l.Pledge,
-		MaintenanceNumber: l.MaintenanceIndex, IsOlderCopy: l.IsOlderCopy, StoppedAsPrimary: ob.pg.Unlogged.StoppedAsPrimary(),
+		MaintenanceNumber: l.MaintenanceIndex, IsOlderCopy: l.IsOlderCopy,
+		StoppedAsPrimary: ob.pg.Unlogged.StoppedAsPrimary(),
 	}
 	if l.Unfinished != nil && l.Unfinished.OldDataIntact {
 		local.Reclone = true
@@ -59,8 +60,8 @@ func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observa
 	setAside := ob.pg.Data.AsidePaths()
 	out := agent.Observation{
 		PG: decide.Postgres{
-			Reachable: o.Reachable, UnreachableReason: o.Reason, RefusesLogins: o.Refused, InRecovery: o.InRecovery, Timeline: o.Timeline,
-			LSN: o.CurrentLSN,
+			Reachable: o.Reachable, UnreachableReason: o.Reason, RefusesLogins: o.Refused, InRecovery: o.InRecovery,
+			Timeline: o.Timeline, LSN: o.CurrentLSN,
 		},
 		Conf: ob.conf.effectiveConf(t, o), ReceiveLSN: o.ReceiveLSN, Version: int(o.Version),
 		PendingRestart: o.PendingRestart, IsPendingStale: o.Stale, LowersLimits: o.LowersLimits,
@@ -108,7 +109,7 @@ func (ob *Observer) addStandbyFacts(
 		}
 	}
 	pg.WALRemoved, pg.UpstreamRefusal = ob.stall.diagnose(ctx, t, out.Conf, o)
-	pg.HasArchive, pg.ArchiveMissesWAL = ob.archive.Gives(), ob.archive.Lacks(o.Position)
+	pg.HasArchive, pg.ArchiveMissesWAL = ob.archive.CanFetchWAL(), ob.archive.MissesWAL(o.Position)
 }
 
 // isStreaming reports whether a standby receives WAL. If the local WAL ends in a torn record, the walreceiver reports

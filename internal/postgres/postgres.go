@@ -37,10 +37,10 @@ type Config struct {
 type Archive interface {
 	// Report returns how much of a primary's WAL is archived, and a condition if archiving fails.
 	Report() (at fsm.Archived, failing fsm.Condition)
-	// Gives reports whether standbys can fetch WAL from the archive.
-	Gives() bool
-	// Lacks reports whether a standby has asked the archive for the WAL at a position without success.
-	Lacks(at fsm.LSN) bool
+	// CanFetchWAL reports whether standbys can fetch WAL from the archive.
+	CanFetchWAL() bool
+	// MissesWAL reports whether a standby has asked the archive for the WAL at a position without success.
+	MissesWAL(at fsm.LSN) bool
 }
 
 // Adapters holds the implementations of the agent's interfaces for one server.

@@ -38,10 +38,11 @@ func (cf *Configurator) prepareSettings(t agent.Topology, c decide.Conf) (settin
 	}
 	major := cf.pg.Host.Tools.Version.Major()
 	s := settings.Desired{
-		Phase: accessPhases[c.Phase], SyncNames: syncNames(c), Databases: len(t.Databases), Links: c.ReconnectGeneration,
+		Phase: accessPhases[c.Phase], SyncNames: syncNames(c), Databases: len(t.Databases),
 		Security: pgconf.Security(t.Security), Nodes: hbaHosts(members), Standbys: hbaHosts(members),
 		Cluster: serverconfig.ClusterParameters(t.Parameters), Archive: t.Backups.Tool, Fetch: c.FetchFromArchive,
 		Parameters: logicalSlotParameters(c, major), SlotSync: c.Logical && hasFailoverSlots(major),
+		Links: c.ReconnectGeneration,
 	}
 	s.Cluster.ClosedByDefault = t.ClosedByDefault
 	s.Cluster.Node, s.Cluster.Incarnation, s.Cluster.Index = t.Self, t.Incarnation, t.Index
