@@ -163,8 +163,8 @@ func (f *problemFinder) checkRaft() {
 		p.Since = f.timeAgo(st.Raft.LastContact)
 		others := slices.DeleteFunc(slices.Clone(r.Voters), func(name string) bool { return name == st.Name })
 		if len(others) > 0 { // Only a leader knows which voters are down.
-			p.Next = "repair the network, or on each voter that is down (check " + strings.Join(others,
-				", ") + "): systemctl start matriarch"
+			p.Next = "repair the network, or on each voter that is down (check " + strings.Join(others, ", ") +
+				"): systemctl start matriarch"
 		}
 		if st.failsafeActive() {
 			p.Does = fmt.Sprintf("keeps the primary %s up by failsafe while every member of its group answers", st.Name)

@@ -91,8 +91,8 @@ func (f *problemFinder) checkStandby(m Member, n fsm.Node, g fsm.Group) {
 		if m.State == fsm.StateRunning {
 			m.State = "PostgreSQL is up but receives no WAL"
 		}
-		p := f.addForMember(m, "not-streaming", "%s does not stream",
-			m.Name).withDetail(string(m.State)).withDetail(m.Failure)
+		p := f.addForMember(m, "not-streaming", "%s does not stream", m.Name).
+			withDetail(string(m.State)).withDetail(m.Failure)
 		switch {
 		case g.Maintenance != nil:
 			p.Does = "starts no server during maintenance"

@@ -11,9 +11,8 @@ import (
 // hostSizedSettings depend on the size of a host, so members may differ in them.
 var hostSizedSettings = []string{
 	"shared_buffers", "effective_cache_size", "work_mem", "maintenance_work_mem", "autovacuum_work_mem",
-	"logical_decoding_work_mem", "temp_buffers", "huge_pages",
-	"max_wal_size", "min_wal_size", "wal_buffers", "random_page_cost", "seq_page_cost", "effective_io_concurrency",
-	"maintenance_io_concurrency",
+	"logical_decoding_work_mem", "temp_buffers", "huge_pages", "max_wal_size", "min_wal_size", "wal_buffers",
+	"random_page_cost", "seq_page_cost", "effective_io_concurrency", "maintenance_io_concurrency",
 	"max_parallel_workers", "max_parallel_workers_per_gather", "max_parallel_maintenance_workers",
 }
 
