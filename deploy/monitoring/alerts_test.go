@@ -18,7 +18,7 @@ import (
 
 var update = flag.Bool("update", false, "write the table of docs/troubles.md")
 
-// pagedBy names the alert that fires for a trouble without one of its own.
+// pagedBy names the alert that fires for a problem without one of its own.
 var pagedBy = map[string]string{"not-initialised": "MatriarchNoPrimary", "primary-opening": "MatriarchNoPrimary", "old-picture": "MatriarchNodeDown"}
 
 func alertsFor(all []monitoring.Alert, code string) (names []string) {

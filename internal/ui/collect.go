@@ -11,6 +11,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/poll"
 	"matriarch/internal/view"
 	"matriarch/transport/rpc"
 )
@@ -175,18 +176,12 @@ type lagHistory struct {
 
 // Run samples the lag from this node's own copy of the state until ctx ends.
 func (s *Server) Run(ctx context.Context) error {
-	tick := time.NewTicker(sampleInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick.C:
-			s.lags.sample(view.Members(s.cfg.Source.Status(ctx)))
-			s.statuses.sweep(s.now())
-			s.citus.sweep(s.now())
-		}
+	for poll.Sleep(ctx, sampleInterval) {
+		s.lags.sample(view.Members(s.cfg.Source.Status(ctx)))
+		s.statuses.sweep(s.now())
+		s.citus.sweep(s.now())
 	}
+	return nil
 }
 
 func (l *lagHistory) sample(members []view.Member) {

@@ -144,7 +144,7 @@ func (o *operator) fetchCluster() (f view.Cluster, err error) {
 	return f, nil
 }
 
-// sees waits until both the list and the metric have a trouble.
+// sees waits until both the list and the metric have a problem.
 func (o *operator) sees(code string) (found view.Problem) {
 	o.c.T.Helper()
 	o.c.Eventually("the trouble "+code, func() error {
@@ -163,7 +163,7 @@ func (o *operator) sees(code string) (found view.Problem) {
 	return found
 }
 
-// fixed waits until the leader no longer lists a trouble.
+// fixed waits until the leader no longer lists a problem.
 func (o *operator) fixed(code string) {
 	o.c.T.Helper()
 	o.c.Eventually("the end of the trouble "+code, func() error {

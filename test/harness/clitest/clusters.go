@@ -32,7 +32,7 @@ func WithProblems() *Fake {
 	return f
 }
 
-// Eventful returns Troubled with a running clone, a failover, a planned switchover and wrong Citus metadata.
+// Eventful returns WithProblems with a running clone, a failover, a planned switchover and wrong Citus metadata.
 func Eventful() *Fake {
 	f, at := WithProblems(), viewtest.Now.Add(-time.Hour)
 	f.EditNode(viewtest.Work1, func(n *fsm.Node) {
