@@ -39,6 +39,15 @@ type transition struct {
 	at    time.Time
 }
 
+// store saves a changed group, appends the events to its history, and returns a success. A Tick must not call it.
+func (e transition) store(g Group, events ...Event) Result {
+	e.Groups[g.ID] = g
+	for _, event := range events {
+		e.record(g, event)
+	}
+	return done
+}
+
 // Apply is the state machine: it returns the state after the entry and the entry's answer. It never panics on content.
 // A refused command changes nothing but the index and the memory of its request id.
 func Apply(s *State, index uint64, data []byte) (*State, Result) {
@@ -117,12 +126,13 @@ func cloneWithout[K comparable, V any](m map[K]V, key K) map[K]V {
 	return m
 }
 
+// appendBounded returns a copy of list with one more item. It drops the oldest items beyond the limit.
+func appendBounded[T any](list []T, limit int, item T) []T {
+	return append(slices.Clone(list[max(0, len(list)-limit+1):]), item)
+}
+
 // rememberResult stores the answer for a proposer that repeats its request. That proposer gets a shortened reason.
 func (s *State) rememberResult(id string, res Result) {
 	res.Reason = rememberedRule.sanitize(res.Reason)
-	keep := s.Requests
-	if len(keep) >= maxRequests {
-		keep = keep[len(keep)-maxRequests+1:]
-	}
-	s.Requests = append(slices.Clone(keep), Request{ID: id, Result: res})
+	s.Requests = appendBounded(s.Requests, maxRequests, Request{ID: id, Result: res})
 }

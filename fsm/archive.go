@@ -74,8 +74,8 @@ const (
 // OnWay reports whether the beginning of a file, and whether all of it, belongs to the history of the group's newest
 // timeline.
 func (g Group) OnWay(f LogFile) (begins, all bool) {
-	last, ok := g.LastGrant()
-	if !ok || last.Timeline == 0 {
+	last, _ := g.LastGrant()
+	if last.Timeline == 0 {
 		return false, false
 	}
 	way := g.ancestry(last)
@@ -150,8 +150,7 @@ func (c ArchiveChecked) apply(e transition) Result {
 		}
 		g = recordInventory(e, g, Inventory{Repositories: c.Repositories, Backups: found, Holes: c.Holes})
 	}
-	e.Groups[c.Group] = g
-	return done
+	return e.store(g)
 }
 
 // Damaged reports whether the last verification found a backup damaged, or one that it builds on.
@@ -161,8 +160,8 @@ func (g Group) Damaged(b Backup) bool {
 
 // TimelineOf is the timeline from which recovery along the group's history reads the segment that ends at end.
 func (g Group) TimelineOf(end LSN) (tl Timeline) {
-	last, ok := g.LastGrant()
-	if !ok || last.Timeline == 0 {
+	last, _ := g.LastGrant()
+	if last.Timeline == 0 {
 		return 0
 	}
 	for _, gr := range g.ancestry(last) {

@@ -142,8 +142,7 @@ func (c BackupBegin) apply(e transition) Result {
 	if t := g.Backups.Testing; t != nil && t.First { // The test is repeated after the backup.
 		g.Backups.Testing = nil
 	}
-	e.Groups[c.Group] = g
-	return done
+	return e.store(g)
 }
 
 // BackupOver records the result of a backup, and the contents of the repository afterwards.
@@ -184,7 +183,5 @@ func (c BackupOver) apply(e transition) Result {
 	g.Backups.Run, g.Backups.Last = nil, &BackupResult{
 		BackupRun: *run, Ended: e.at, Ending: end, Stored: len(c.Made) > 0, ChecksumErrors: c.ChecksumErrors,
 	}
-	e.Groups[c.Group] = g
-	e.record(g, Event{Kind: EventBackupEnded, Node: run.Node, By: run.By, Ending: end})
-	return done
+	return e.store(g, Event{Kind: EventBackupEnded, Node: run.Node, By: run.By, Ending: end})
 }

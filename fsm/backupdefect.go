@@ -78,9 +78,8 @@ func (f BackupFacts) Check(b Backup) BackupDefect {
 // CheckBackup returns the first defect of one of the group's backups, or BackupUsable.
 func (g Group) CheckBackup(b Backup) BackupDefect {
 	repo := g.Backups.Repository(b.Repo)
-	_, hasTimeline := g.Recorded().LastGrant()
 	facts := BackupFacts{
-		Abandoned:      hasTimeline && !g.leadsThrough(b),
+		Abandoned:      g.LastPromotion().Timeline != 0 && !g.leadsThrough(b),
 		Unreachable:    repo.Unavailable != "",
 		HistoryMissing: repo.MissingHistory != 0,
 		Damaged:        g.Damaged(b),

@@ -51,16 +51,14 @@ func (Claim) Kind() string { return "claim" }
 
 func (c Claim) apply(e transition) Result {
 	g, ok := e.Groups[c.Group]
-	n, member := e.Nodes[c.Node]
 	switch {
-	case !ok || !member || n.Group != c.Group:
+	case !ok || !e.IsMember(c.Node, c.Group):
 		return refuse("claim group %d: node %s is not a member", c.Group, c.Node)
 	case g.SystemID != "":
 		return refuse("group %d is initialised already", c.Group)
 	}
 	g.ClaimedBy = c.Node
-	e.Groups[c.Group] = g
-	return done
+	return e.store(g)
 }
 
 // Initialised records the system identifier and the first timeline of a group's data.
@@ -92,9 +90,7 @@ func (c Initialised) apply(e transition) Result {
 	g.Sync.Pairs = []Pair{{}}
 	// The first timeline counts as created by the zero epoch.
 	g.Grants = []Grant{{Holder: c.Node, Timeline: c.Timeline}}
-	e.Groups[c.Group] = g
-	e.record(g, Event{Kind: EventInitialised, Node: c.Node, Timeline: c.Timeline})
-	return done
+	return e.store(g, Event{Kind: EventInitialised, Node: c.Node, Timeline: c.Timeline})
 }
 
 // Origin describes a cluster that began with existing data: adopted, or copied from backups.

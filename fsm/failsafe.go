@@ -1,9 +1,6 @@
 package fsm
 
-import (
-	"slices"
-	"strings"
-)
+import "slices"
 
 func init() { register(sanitizeText, EligibleSet{}) }
 
@@ -36,22 +33,13 @@ func (c EligibleSet) apply(e transition) Result {
 		return refuse("group %d: the primary itself must be among those that may take over", c.Group)
 	}
 	for _, id := range nodes {
-		if n, ok := e.Nodes[id]; !ok || n.Group != c.Group {
+		if !e.IsMember(id, c.Group) {
 			return refuse("group %d: %s is not a member", c.Group, e.Name(id))
 		}
 	}
 	g.Eligible = nodes
-	e.Groups[c.Group] = g
-	return done
+	return e.store(g)
 }
 
 // MayHold reports whether failsafe mode allows a member to be granted the lease.
 func (g Group) MayHold(n NodeID) bool { return g.Eligible == nil || slices.Contains(g.Eligible, n) }
-
-func joinNodeNames(e transition, ids []NodeID) string {
-	var out []string
-	for _, id := range ids {
-		out = append(out, e.Name(id))
-	}
-	return strings.Join(out, ", ")
-}

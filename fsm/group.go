@@ -96,11 +96,9 @@ func (s *State) GroupIDs() []GroupID { return slices.Sorted(maps.Keys(s.Groups))
 
 // AsOpened returns the state as it will be once the group is open to clients in its current epoch.
 func (s *State) AsOpened(id GroupID) *State {
-	next := *s
-	next.Groups = maps.Clone(s.Groups)
-	g := next.Groups[id]
+	next, g := *s, s.Groups[id]
 	g.Sync.Confirmed = g.Epoch
-	next.Groups[id] = g
+	next.Groups = cloneWith(s.Groups, id, g)
 	return &next
 }
 

@@ -77,8 +77,7 @@ func (c GroupSet) apply(e transition) Result {
 		g.Retired = *c.Retired
 		e.recordSwitch(g, g.Retired, EventRetired, EventReinstated, c.By)
 	}
-	e.Groups[c.Group] = g
-	return done
+	return e.store(g)
 }
 
 // Replication holds the settings that say how a group replicates.

@@ -151,9 +151,8 @@ type HistoryEntry struct {
 // record appends an event to a group's history, and sanitizes its strings. The event must not point into the state.
 func (e transition) record(g Group, event Event) {
 	sanitizeStrings(reflect.ValueOf(&event).Elem())
-	past := e.History[g.ID]
-	past = slices.Clone(past[max(0, len(past)-maxHistory+1):])
-	e.History[g.ID] = append(past, HistoryEntry{Index: e.index, At: e.at, Epoch: g.Epoch, Event: event})
+	entry := HistoryEntry{Index: e.index, At: e.at, Epoch: g.Epoch, Event: event}
+	e.History[g.ID] = appendBounded(e.History[g.ID], maxHistory, entry)
 }
 
 // recordSwitch records that a boolean setting has changed to value.

@@ -23,8 +23,7 @@ func (c Recovered) apply(e transition) Result {
 	for _, id := range e.GroupIDs() {
 		g := withLeaseRevoked(e.Groups[id])
 		g.Sync.Unknown, g.Ended = true, nil
-		e.Groups[id] = g
-		e.record(g, Event{Kind: EventRecovered, Number: c.Incarnation})
+		e.store(g, Event{Kind: EventRecovered, Number: c.Incarnation})
 	}
 	return done
 }
@@ -63,8 +62,7 @@ func (c Superseded) apply(e transition) Result {
 	e.Cluster.Superseded = c
 	for _, id := range e.GroupIDs() {
 		g := withLeaseRevoked(e.Groups[id])
-		e.Groups[id] = g
-		e.record(g, Event{Kind: EventSuperseded, Number: c.Incarnation})
+		e.store(g, Event{Kind: EventSuperseded, Number: c.Incarnation})
 	}
 	return done
 }

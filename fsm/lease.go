@@ -51,9 +51,8 @@ func (c GrantCmd) apply(e transition) Result {
 		return res
 	}
 	g := e.Groups[c.Group]
-	n, ok := e.Nodes[c.Holder]
 	switch {
-	case !ok || n.Group != c.Group:
+	case !e.IsMember(c.Holder, c.Group):
 		return refuse("grant group %d: node %s is not a member", c.Group, c.Holder)
 	case g.SystemID == "":
 		return refuse("grant group %d: it is not initialised", c.Group)
@@ -61,7 +60,7 @@ func (c GrantCmd) apply(e transition) Result {
 		return refuse("grant group %d: %s holds epoch %s", c.Group, e.Name(g.Lease.Holder), g.Lease.Epoch)
 	case !g.MayHold(c.Holder):
 		return refuse("grant group %d: %s joined without the last primary's knowledge, which may stay up by "+
-			"failsafe: only %s may take over", c.Group, e.Name(c.Holder), joinNodeNames(e, g.Eligible))
+			"failsafe: only %s may take over", c.Group, e.Name(c.Holder), e.JoinNames(g.Eligible))
 	case g.Epoch != c.Prev:
 		return refuse("grant group %d: the epoch is %s, not %s", c.Group, g.Epoch, c.Prev)
 	case c.Instance == "" || c.TTL <= 0:
@@ -74,7 +73,7 @@ func (c GrantCmd) apply(e transition) Result {
 	if g.Op == nil && g.LastHolder != "" && (c.Holder != g.LastHolder || g.Lease.Early) {
 		g.Moved, g.MovedEarly = e.at, g.Lease.Early
 	}
-	g.Epoch = nextEpoch(e, g)
+	g.Epoch = Epoch{Inc: max(e.Cluster.Incarnation, g.Epoch.Inc), N: g.Epoch.N + 1}
 	g.Lease = Lease{Holder: c.Holder, Instance: c.Instance, Epoch: g.Epoch, TTL: c.TTL}
 	g.LastHolder = c.Holder
 	// The pairs in force stay until the new one is confirmed. Otherwise a second failover could elect a node that
@@ -88,7 +87,7 @@ func (c GrantCmd) apply(e transition) Result {
 	gr.AcceptedLoss = g.Op != nil && g.Op.AcceptLoss || previous.AcceptedLoss && previous.Timeline == 0
 	if c.Adopt != 0 {
 		gr.Timeline, gr.Parent = c.Adopt, c.Adopt
-		last, _ := g.Recorded().LastGrant()
+		last := g.LastPromotion()
 		isLastPrimary := last.Holder == c.Holder && last.Timeline == c.Adopt && last.Epoch == c.From
 		gr.ContinuesTimeline = isLastPrimary && !g.Sync.Unknown && !gr.AcceptedLoss
 	}
@@ -105,13 +104,8 @@ func (c GrantCmd) apply(e transition) Result {
 	default:
 		g.Op = nil
 	}
-	e.Groups[c.Group] = g
-	e.record(g, Event{Kind: EventGranted, Node: c.Holder, LSN: c.LSN, Detail: c.Reason})
+	e.store(g, Event{Kind: EventGranted, Node: c.Holder, LSN: c.LSN, Detail: c.Reason})
 	return Result{OK: true, Epoch: g.Epoch}
-}
-
-func nextEpoch(e transition, g Group) Epoch {
-	return Epoch{Inc: max(e.Cluster.Incarnation, g.Epoch.Inc), N: g.Epoch.N + 1}
 }
 
 // Release frees a lease at its holder's request. No process of the holder's PostgreSQL may be running.
@@ -156,10 +150,7 @@ func (c Expire) apply(e transition) Result {
 // endLease frees a released or expired lease. end is nil unless the holder shut down cleanly.
 func endLease(e transition, id GroupID, epoch Epoch, kind EventKind, why string, end *End) Result {
 	g := e.Groups[id]
-	if !g.Held() || g.Lease.Epoch != epoch {
-		return refuse("group %d: epoch %s does not hold the lease", id, epoch)
-	}
-	if res := g.checkNotInMaintenance(); !res.OK {
+	if res := checkMayEndLease(e, id, epoch); !res.OK {
 		return res
 	}
 	holder := g.Lease.Holder
@@ -179,8 +170,7 @@ func endLease(e transition, id GroupID, epoch Epoch, kind EventKind, why string,
 		}
 		endOperation(e, &g, Ending{Failed, cause, e.Name(holder), g.Op.Phase, why})
 	}
-	e.Groups[id] = g
-	return done
+	return e.store(g)
 }
 
 // Revoke forbids any further renewal of a lease, and any change of the synchronous set in its epoch.
@@ -201,10 +191,7 @@ func (Revoke) Kind() string { return "revoke" }
 
 func (c Revoke) apply(e transition) Result {
 	g := e.Groups[c.Group]
-	if !g.Held() || g.Lease.Epoch != c.Epoch {
-		return refuse("group %d: epoch %s does not hold the lease", c.Group, c.Epoch)
-	}
-	if res := g.checkNotInMaintenance(); !res.OK {
+	if res := checkMayEndLease(e, c.Group, c.Epoch); !res.OK {
 		return res
 	}
 	switch {
@@ -222,12 +209,20 @@ func (c Revoke) apply(e transition) Result {
 		if g.Op.Pausing() {
 			endOperation(e, &g, Ending{Outcome: Failed, Cause: CauseLeaseRevoked, Detail: c.Reason})
 		}
-		e.Groups[c.Group] = g
-		e.record(g, Event{
+		e.store(g, Event{
 			Kind: EventRevoked, Node: g.Lease.Holder, Class: c.Class, Duration: c.Silent, Rule: c.Rule, Detail: c.Reason,
 		})
 	}
 	return done
+}
+
+// checkMayEndLease refuses a command unless its epoch holds the lease and the group is not under maintenance.
+func checkMayEndLease(e transition, id GroupID, epoch Epoch) Result {
+	g := e.Groups[id]
+	if !g.Held() || g.Lease.Epoch != epoch {
+		return refuse("group %d: epoch %s does not hold the lease", id, epoch)
+	}
+	return g.checkNotInMaintenance()
 }
 
 // checkLeaseHolder refuses a command unless its epoch holds the lease and the lease is not revoked.

@@ -73,8 +73,7 @@ func (c MaintenanceSet) apply(e transition) Result {
 	case m != nil && !m.Ending:
 		longer := *m
 		longer.Until, g.Maintenance = e.at.Add(c.For), &longer
-		e.Groups[c.Group] = g
-		return done
+		return e.store(g)
 	case !g.Opened() || g.Lease.Revoked:
 		return refuse("group %d has no open primary to leave alone; to keep Matriarch from choosing another: "+
 			"matriarch config set --group %d automatic_failover=false", c.Group, c.Group)
@@ -86,9 +85,7 @@ func (c MaintenanceSet) apply(e transition) Result {
 		next.At, next.PromotedByHand = ending.At, ending.PromotedByHand
 	}
 	g.Maintenance = &next
-	e.Groups[c.Group] = g
-	e.record(g, Event{Kind: EventMaintenanceBegun, Node: g.Lease.Holder, By: c.By})
-	return done
+	return e.store(g, Event{Kind: EventMaintenanceBegun, Node: g.Lease.Holder, By: c.By})
 }
 
 // NextPrimary returns the member of g whose data counts after the maintenance.
@@ -117,9 +114,7 @@ func (c MaintenanceOver) apply(e transition) Result {
 	if g.Held() && c.Instance != "" {
 		g.Lease.Instance = c.Instance
 	}
-	e.Groups[c.Group] = g
-	e.record(g, Event{Kind: EventMaintenanceEnded, Node: g.LastHolder})
-	return done
+	return e.store(g, Event{Kind: EventMaintenanceEnded, Node: g.LastHolder})
 }
 
 // checkNotInMaintenance refuses a command while the group is under maintenance.
@@ -138,17 +133,14 @@ func endMaintenance(e transition, g Group, c MaintenanceSet) Result {
 	if c.NextPrimary(g) == g.Lease.Holder {
 		m := *g.Maintenance
 		m.Ending, g.Maintenance = true, &m
-		e.Groups[g.ID] = g
-		e.record(g, Event{Kind: EventMaintenanceEnding, Node: g.Lease.Holder, By: c.By})
-		return done
+		return e.store(g, Event{Kind: EventMaintenanceEnding, Node: g.Lease.Holder, By: c.By})
 	}
-	if n, ok := e.Nodes[c.Primary]; !ok || n.Group != g.ID {
+	if !e.IsMember(c.Primary, g.ID) {
 		return refuse("%s is not a member of group %d", e.Name(c.Primary), g.ID)
 	}
 	was := g.Lease.Holder
 	g.Maintenance, g.Lease, g.Eligible, g.Sync.Unknown = nil, Lease{}, nil, true
-	e.Groups[g.ID] = g
-	e.record(g, Event{Kind: EventMaintenanceFailover, Node: was, Subject: e.Name(c.Primary), By: c.By})
+	e.store(g, Event{Kind: EventMaintenanceFailover, Node: was, Subject: e.Name(c.Primary), By: c.By})
 	return beginOperation(e, g, Operation{
 		ID: fmt.Sprintf("maintenance-%d", e.index), Kind: Failover, To: c.Primary, By: c.By, At: e.at,
 		Trust: true, WALCompared: !c.AcceptLoss,

@@ -50,6 +50,9 @@ type Tags struct {
 	NoStream      bool   `json:"nostream,omitempty"`      // NoStream makes the node read only the archive.
 }
 
+// ForbidPromotion reports whether the tags keep the node from becoming primary.
+func (t Tags) ForbidPromotion() bool { return t.NoFailover || t.FailoverPriority < 0 }
+
 // Proxy describes a node's proxy for clients. The zero value means that the node has none.
 type Proxy struct {
 	Sources            []string `json:"sources,omitempty"`     // CIDR networks that servers see it connect from
@@ -134,8 +137,8 @@ func putNode(e transition, n Node) Result {
 		return refuse("node %s was removed from this cluster permanently: put its state directory and its "+
 			"configuration file aside, and join again as a new node", n.Name)
 	}
-	if res := n.checkSize(); !res.OK {
-		return res
+	if data, err := json.Marshal(n); err != nil || len(data) > maxNode {
+		return refuse("node %s has too many tags or parameters: its record may have %d kB", n.Name, maxNode>>10)
 	}
 	if n.Protocol < e.Cluster.Gate {
 		return refuse("node %s runs matriarch %s, which knows version %d of the commands; this cluster works with "+
@@ -171,14 +174,6 @@ func putNode(e transition, n Node) Result {
 	return done
 }
 
-// checkSize bounds the number of a node's tags and settings.
-func (n Node) checkSize() Result {
-	if data, err := json.Marshal(n); err != nil || len(data) > maxNode {
-		return refuse("node %s has too many tags or parameters: its record may have %d kB", n.Name, maxNode>>10)
-	}
-	return done
-}
-
 // NodeRemove removes a node permanently. It is refused if the group needs the node or its data.
 type NodeRemove struct {
 	Node NodeID `json:"node"`
@@ -194,9 +189,8 @@ func (c NodeRemove) apply(e transition) Result {
 	}
 	g := e.Groups[n.Group]
 	only := len(e.Members(n.Group)) == 1
-	last := only && g.Retired // A retired group may lose its last member.
 	switch {
-	case last:
+	case only && g.Retired: // A retired group may lose its last member.
 	case only && g.SystemID != "" && n.Group != 0:
 		return refuse("node %s is the only node of group %d, whose data would be lost: retire the group first "+
 			"(matriarch citus remove-group %d)", n.Name, n.Group, n.Group)

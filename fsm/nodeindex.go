@@ -17,6 +17,15 @@ func (s *State) Members(g GroupID) []Node {
 	return out
 }
 
+// MemberIDs returns the ids of a group's nodes, oldest first.
+func (s *State) MemberIDs(g GroupID) []NodeID { return slices.Clone(s.nodeIndex.build(s).members[g]) }
+
+// IsMember reports whether a node exists and belongs to the group.
+func (s *State) IsMember(id NodeID, g GroupID) bool {
+	n, ok := s.Nodes[id]
+	return ok && n.Group == g
+}
+
 // Servers lists the nodes that are not arbiters, ordered by id.
 func (s *State) Servers() []Node {
 	var out []Node
@@ -93,4 +102,13 @@ func (s *State) Name(id NodeID) string {
 		return name
 	}
 	return string(id)
+}
+
+// JoinNames returns the names of the nodes, separated by commas.
+func (s *State) JoinNames(ids []NodeID) string {
+	var names []string
+	for _, id := range ids {
+		names = append(names, s.Name(id))
+	}
+	return strings.Join(names, ", ")
 }

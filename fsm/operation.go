@@ -136,20 +136,16 @@ func scheduleOperation(e transition, g Group, op Operation) Result {
 	}
 	op.Phase, op.Steps, op.Ending = "", nil, Ending{}
 	g.Planned = &op
-	e.Groups[g.ID] = g
-	e.record(g, Event{Kind: EventOperationPlanned, Operation: op.Kind, Node: op.To, By: op.By, Time: op.Due})
-	return done
+	return e.store(g, Event{Kind: EventOperationPlanned, Operation: op.Kind, Node: op.To, By: op.By, Time: op.Due})
 }
 
 // checkCandidate checks that the named node is a member that may become primary.
 func checkCandidate(e transition, g Group, op Operation) Result {
-	n, member := e.Nodes[op.To]
-	switch {
-	case op.To != "" && (!member || n.Group != g.ID):
+	switch n := e.Nodes[op.To]; {
+	case op.To == "":
+	case !e.IsMember(op.To, g.ID):
 		return refuse("%s is not a member of group %d", e.Name(op.To), g.ID)
-	case op.Kind == Failover:
-		return done
-	case op.Kind == Switchover && op.To != "" && (n.Tags.NoFailover || n.Tags.FailoverPriority < 0):
+	case op.Kind == Switchover && n.Tags.ForbidPromotion():
 		return refuse("%s is tagged nofailover: it may not become primary", n.Name)
 	}
 	return done
@@ -184,13 +180,11 @@ func beginOperation(e transition, g Group, op Operation) Result {
 	}
 	op.Steps, op.Ending = nil, Ending{}
 	g.Op = &op
-	e.Groups[g.ID] = g
 	event := Event{Kind: EventOperationBegun, Operation: op.Kind, Node: op.To, By: op.By}
 	if op.AcceptLoss {
 		event.Cause = CauseLossAccepted
 	}
-	e.record(g, event)
-	return done
+	return e.store(g, event)
 }
 
 // checkMayPauseClients requires an open primary, and that no other operation is pausing the cluster's clients.
@@ -246,7 +240,7 @@ func (c OperationMove) apply(e transition) Result {
 	if op.To == "" {
 		op.To = c.Node
 	}
-	if n, ok := e.Nodes[op.To]; !ok || n.Group != g.ID {
+	if !e.IsMember(op.To, g.ID) {
 		return refuse("group %d: the candidate is not a member", c.Group)
 	}
 	op.Steps = append(slices.Clone(op.Steps), c.Steps...)
@@ -259,8 +253,7 @@ func (c OperationMove) apply(e transition) Result {
 	if c.To == "" {
 		endOperation(e, &g, Ending{Outcome: Succeeded, Detail: c.Text})
 	}
-	e.Groups[g.ID] = g
-	return done
+	return e.store(g)
 }
 
 // beginScheduledOperation begins the operation that is due, and drops it if it cannot begin.
@@ -272,7 +265,6 @@ func beginScheduledOperation(e transition, g Group, c OperationMove) Result {
 	g.Planned = nil
 	e.Groups[g.ID] = g
 	if res := beginOperation(e, g, op); !res.OK {
-		g = e.Groups[g.ID]
 		recordOperationEnd(e, &g, op, EventOperationRefused, EndingOf(messageRule.sanitize(res.Reason)))
 		e.Groups[g.ID] = g
 	}
@@ -291,8 +283,7 @@ type OperationDrop struct {
 func (OperationDrop) Kind() string { return "operation_drop" }
 
 func (c OperationDrop) apply(e transition) Result {
-	c.Reason = messageRule.sanitize(c.Reason)
-	g, end := e.Groups[c.Group], Ending{Outcome: Failed, Detail: c.Reason}
+	g, end := e.Groups[c.Group], Ending{Outcome: Failed, Detail: messageRule.sanitize(c.Reason)}
 	if c.Cancel {
 		end.Outcome = Cancelled
 	}
@@ -307,6 +298,5 @@ func (c OperationDrop) apply(e transition) Result {
 	default:
 		endOperation(e, &g, end)
 	}
-	e.Groups[c.Group] = g
-	return done
+	return e.store(g)
 }

@@ -141,13 +141,8 @@ func (c ParametersPut) apply(e transition) Result {
 	}
 	t.Revision++
 	c.Parameters.Revision = t.Revision
-	t.Scopes = maps.Clone(t.Scopes)
-	if t.Scopes == nil {
-		t.Scopes = map[Scope]Parameters{}
-	}
-	t.Scopes[c.Scope] = c.Parameters
-	past := t.Past[max(0, len(t.Past)-maxRevisions+1):]
-	t.Past = append(slices.Clone(past), ParametersChange{
+	t.Scopes = cloneWith(t.Scopes, c.Scope, c.Parameters)
+	t.Past = appendBounded(t.Past, maxRevisions, ParametersChange{
 		Revision: t.Revision, At: e.at, By: c.By, Scope: c.Scope, Was: was, Undoes: c.Undoes,
 	})
 	for _, id := range e.GroupIDs() {
@@ -178,10 +173,8 @@ func (s *State) Tries(n NodeID) bool { return !s.Cluster.Tuning.Scopes[OnTrial(n
 
 // Changed names what differs, without the values: some are passwords.
 func Changed(a, b Parameters) []string {
-	all := maps.Clone(a.Values)
-	if all == nil {
-		all = map[string]string{}
-	}
+	all := map[string]string{}
+	maps.Copy(all, a.Values)
 	maps.Copy(all, b.Values)
 	maps.DeleteFunc(all, func(name, _ string) bool {
 		was, had := a.Values[name]
@@ -281,11 +274,7 @@ func (s *State) With(scope Scope, p Parameters) *State {
 	next := *s
 	next.Cluster.Tuning.Revision++
 	p.Revision = next.Cluster.Tuning.Revision
-	next.Cluster.Tuning.Scopes = maps.Clone(s.Cluster.Tuning.Scopes)
-	if next.Cluster.Tuning.Scopes == nil {
-		next.Cluster.Tuning.Scopes = map[Scope]Parameters{}
-	}
-	next.Cluster.Tuning.Scopes[scope] = p
+	next.Cluster.Tuning.Scopes = cloneWith(s.Cluster.Tuning.Scopes, scope, p)
 	return &next
 }
 
@@ -351,14 +340,13 @@ func (p Parameters) Validate() error {
 			}
 		}
 	}
-	for i, line := range p.HBA {
+	return cmp.Or(validateAuthLines("hba", p.HBA), validateAuthLines("ident", p.Ident))
+}
+
+func validateAuthLines(key string, lines []string) error {
+	for i, line := range lines {
 		if err := validateAuthLine(line); err != nil {
-			return fmt.Errorf("invalid line hba[%d]: %w", i, err)
-		}
-	}
-	for i, line := range p.Ident {
-		if err := validateAuthLine(line); err != nil {
-			return fmt.Errorf("invalid line ident[%d]: %w", i, err)
+			return fmt.Errorf("invalid line %s[%d]: %w", key, i, err)
 		}
 	}
 	return nil

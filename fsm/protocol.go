@@ -124,11 +124,8 @@ func versionOfFields(v reflect.Value) int {
 }
 
 func sinceTag(f reflect.StructField) int {
-	n, err := strconv.Atoi(f.Tag.Get("since"))
-	if err != nil {
-		return 1
-	}
-	return n
+	version, _ := strconv.Atoi(f.Tag.Get("since"))
+	return max(version, 1)
 }
 
 // GateSet finishes a rolling upgrade by raising Cluster.Gate. It is refused while a node's binary is older. An older

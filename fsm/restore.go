@@ -66,8 +66,7 @@ func (c RestoreBegin) apply(e transition) Result {
 	for _, part := range plan {
 		g := e.Groups[part.Group]
 		g.Restore, g.Backups.Testing = &part.Restore, nil // a test would be in the way
-		e.Groups[g.ID] = g
-		e.record(g, Event{Kind: EventRestoreBegun, Node: part.Node, Time: part.To, By: c.By})
+		e.store(g, Event{Kind: EventRestoreBegun, Node: part.Node, Time: part.To, By: c.By})
 	}
 	return done
 }
@@ -174,11 +173,10 @@ func endRestore(e transition, id GroupID, end Ending, left Cause) {
 	r := *g.Restore
 	g.Restore, g.LastRestore = nil, &RestoreResult{Restore: r, Ended: e.at, Ending: end}
 	if end.Succeeded() {
-		g.Returns = append(slices.Clone(g.Returns[max(0, len(g.Returns)-maxReturns+1):]),
+		g.Returns = appendBounded(g.Returns, maxReturns,
 			Return{From: e.at, To: r.To, Epoch: r.Epoch, Fork: r.Fork})
 	}
-	e.Groups[id] = g
-	e.record(g, Event{Kind: EventRestoreEnded, Node: r.Node, By: r.By, Time: r.To, Ending: end, Cause: left})
+	e.store(g, Event{Kind: EventRestoreEnded, Node: r.Node, By: r.By, Time: r.To, Ending: end, Cause: left})
 }
 
 // markRestoreReady records that a group's copy is complete. The last copy makes the restore final for all groups in the
@@ -208,8 +206,7 @@ func markRestoreReady(e transition, g Group, f *Fork) Result {
 		final := *x.Restore
 		final.Final, x.Restore = true, &final
 		x.Lease.Revoked = x.Held() // its holder stops, and gives it back
-		e.Groups[id] = x
-		e.record(x, Event{Kind: EventRestoreFinal, Node: final.Node, By: final.By})
+		e.store(x, Event{Kind: EventRestoreFinal, Node: final.Node, By: final.By})
 	}
 	return done
 }

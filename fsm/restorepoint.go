@@ -165,8 +165,7 @@ func (c PointMade) apply(e transition) Result {
 		if err := e.MayNamePoint(c.Name); err != nil {
 			return refuse("%v", err)
 		}
-		all := append(slices.Clone(e.NamedPoints), Point{c.Name, c.From.UTC(), at})
-		e.NamedPoints = all[max(0, len(all)-maxPoints):]
+		e.NamedPoints = appendBounded(e.NamedPoints, maxPoints, Point{c.Name, c.From.UTC(), at})
 		return done
 	}
 	all, every := slices.Clone(e.Points), e.Cluster.Settings.Backups.Points
@@ -178,9 +177,9 @@ func (c PointMade) apply(e transition) Result {
 	case last >= 0 && all[last].Every == every && at.Sub(all[last].To) == every:
 		all[last].To = at
 	default:
-		all = append(all, Points{at, at, every})
+		all = appendBounded(all, maxPoints, Points{at, at, every})
 	}
-	e.Points = all[max(0, len(all)-maxPoints):]
+	e.Points = all
 	return done
 }
 

@@ -73,8 +73,7 @@ func (c RestoreTestBegin) apply(e transition) Result {
 		ID: c.ID, Node: node, By: c.By, At: e.at,
 		Repo: backup.Repo, Backup: backup.Label, Epoch: g.Epoch, First: c.First,
 	}
-	e.Groups[c.Group] = g
-	return done
+	return e.store(g)
 }
 
 // RestoreTestOver records the result of a restore test.
@@ -132,9 +131,7 @@ func (c RestoreTestOver) apply(e transition) Result {
 		tested.Ended, tested.Ending = e.at, event.Ending
 		g.Backups.Tested, event.Kind = &tested, EventRestoreTestEnded
 	}
-	e.Groups[c.Group] = g
-	e.record(g, event)
-	return done
+	return e.store(g, event)
 }
 
 // BackupToTest returns the newest backup of a repository that is usable, or whose only defect is a failed restore

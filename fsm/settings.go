@@ -87,7 +87,8 @@ const (
 )
 
 // ClusterSettings returns the table of the cluster's settings, bound to the fields of s. A new setting needs a field in
-// Settings and a row here.
+// Settings and a row here. SettingsPut.apply validates changed values with this table, so its limits are part of the
+// protocol.
 func ClusterSettings(s *Settings) SettingTable {
 	return SettingTable{
 		{"ttl", "20s", durationValue(&s.TTL, MinTTL, time.Minute),
@@ -252,18 +253,21 @@ func (c SettingsPut) apply(e transition) Result {
 	if err := e.Cluster.Origin.MayArchive(c.Settings.Backups); err != nil {
 		return refuse("%v", err)
 	}
+	oldValues := ClusterSettings(&old).Values()
+	for _, setting := range ClusterSettings(&c.Settings) {
+		if value := setting.Get(); value != oldValues[setting.Key] {
+			if err := ClusterSettings(&Settings{}).Set(setting.Key, value); err != nil {
+				return refuse("%v", err)
+			}
+			e.recordAuthor(setting.Key, c.By)
+		}
+	}
 	if old.Backups.Tool != c.Settings.Backups.Tool || old.Backups.Name != c.Settings.Backups.Name {
 		resetBackupState(e)
 	}
 	e.Cluster.Settings = c.Settings
 	if c.Base != nil {
 		e.Cluster.SettingsRevision++
-	}
-	oldValues := ClusterSettings(&old).Values()
-	for _, setting := range ClusterSettings(&c.Settings) {
-		if setting.Get() != oldValues[setting.Key] {
-			e.recordAuthor(setting.Key, c.By)
-		}
 	}
 	return done
 }

@@ -3,6 +3,7 @@ package fsm
 import (
 	"maps"
 	"reflect"
+	"strings"
 	"testing"
 	"time"
 
@@ -165,6 +166,25 @@ func TestLinksGoStepByStep(t *testing.T) {
 		must(t, err)
 		if _, res := Apply(s, 1, b); res.OK != tc.ok {
 			t.Errorf("from %q to %q: %+v", tc.from, tc.to, res)
+		}
+	}
+}
+
+// A zero does not stand for the default. With backup_keep 0, for example, retention would keep no backup.
+func TestSettingsPutValidatesChangedValues(t *testing.T) {
+	s, _ := play(t, NewState(), boot)
+	for key, change := range map[string]func(*Settings){
+		"unhealthy_after":    func(s *Settings) { s.UnhealthyAfter = 0 },
+		"unhealthy_cooldown": func(s *Settings) { s.UnhealthyCooldown = 0 },
+		"backup_keep":        func(s *Settings) { s.Backups.Keep = 0 },
+		"backup_full_every":  func(s *Settings) { s.Backups.Full = 0 },
+		"backup_at":          func(s *Settings) { s.Backups.At = "" },
+		"restore_point":      func(s *Settings) { s.Backups.Points = -1 },
+		"default_mode":       func(s *Settings) { s.DefaultMode = "" },
+	} {
+		next, res := play(t, s, s.Cluster.ReplaceSettings(with(s.Cluster.Settings, change), "anna"))
+		if res.OK || !strings.HasPrefix(res.Reason, key) || !cmp.Equal(next.Cluster, s.Cluster) {
+			t.Errorf("%s: %+v", key, res)
 		}
 	}
 }

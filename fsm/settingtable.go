@@ -82,7 +82,7 @@ type settingValue struct {
 }
 
 // addedIn marks a group setting that a release after the first has added. The field of a cluster setting needs only the
-// tag that gate.go describes.
+// tag that protocol.go describes.
 func (v settingValue) addedIn(protocol int) settingValue {
 	v.since = protocol
 	return v

@@ -80,13 +80,11 @@ func (c SlotPut) apply(e transition) Result {
 		slots = append(slots, c.Slot)
 	}
 	g.Slots = slots
-	e.Groups[c.Group] = g
 	event := Event{Kind: EventSlotAdded, Slot: &c.Slot}
 	if c.Anew {
 		event.Kind = EventSlotReset
 	}
-	e.record(g, event)
-	return done
+	return e.store(g, event)
 }
 
 // SlotDrop has a permanent slot dropped on all members.
@@ -99,10 +97,9 @@ type SlotDrop struct {
 func (SlotDrop) Kind() string { return "slot_drop" }
 
 func (c SlotDrop) apply(e transition) Result {
-	return changeSlot(e, c.Group, c.Name, func(s *Slot) bool {
+	return changeSlot(e, c.Group, c.Name, func(s *Slot) {
 		s.Dropped = true
 		e.record(e.Groups[c.Group], Event{Kind: EventSlotDropped, Slot: new(*s)})
-		return true
 	})
 }
 
@@ -116,11 +113,7 @@ type SlotMade struct {
 func (SlotMade) Kind() string { return "slot_made" }
 
 func (c SlotMade) apply(e transition) Result {
-	return changeSlot(e, c.Group, c.Name, func(s *Slot) bool {
-		before := s.Made
-		s.Made = true
-		return !before
-	})
+	return changeSlot(e, c.Group, c.Name, func(s *Slot) { s.Made = true })
 }
 
 var slotName = regexp.MustCompile(`^[a-z0-9_]{1,63}$`)
@@ -182,16 +175,14 @@ func (g Group) HasLogicalSlots() bool {
 
 // forgetOldestDropped removes the oldest dropped slot from the list, to make room for another.
 func forgetOldestDropped(slots []Slot) []Slot {
-	if len(slots) < MaxSlots {
-		return slots
-	}
-	if i := slices.IndexFunc(slots, func(s Slot) bool { return s.Dropped }); i >= 0 {
+	if i := slices.IndexFunc(slots, func(s Slot) bool { return s.Dropped }); i >= 0 && len(slots) >= MaxSlots {
 		return slices.Delete(slots, i, i+1)
 	}
 	return slots
 }
 
-func changeSlot(e transition, id GroupID, name string, change func(*Slot) bool) Result {
+// changeSlot applies change to a copy of a permanent slot that is not dropped, and stores the result.
+func changeSlot(e transition, id GroupID, name string, change func(*Slot)) Result {
 	g, ok := e.Groups[id]
 	if !ok {
 		return refuse("group %d is not known", id)
@@ -200,12 +191,9 @@ func changeSlot(e transition, id GroupID, name string, change func(*Slot) bool) 
 	if i < 0 {
 		return refuse("slot %s is not a permanent slot of group %d", name, id)
 	}
-	slots := slices.Clone(g.Slots)
-	if change(&slots[i]) {
-		g.Slots = slots
-		e.Groups[id] = g
-	}
-	return done
+	g.Slots = slices.Clone(g.Slots)
+	change(&g.Slots[i])
+	return e.store(g)
 }
 
 // FailoverSlotsVersion is the first server_version_num whose primaries hold logical walsenders back until the
@@ -241,13 +229,11 @@ func (c SlotClearUnsafe) apply(e transition) Result {
 			return refuse("slot %s became unsafe again in epoch %s: see 'matriarch slots list'", c.Name, s.Unsafe.Epoch)
 		}
 	}
-	return changeSlot(e, c.Group, c.Name, func(s *Slot) bool {
-		if s.Unsafe == nil {
-			return false
+	return changeSlot(e, c.Group, c.Name, func(s *Slot) {
+		if s.Unsafe != nil {
+			s.Unsafe = nil
+			e.record(e.Groups[c.Group], Event{Kind: EventSlotSafe, Subject: s.Name})
 		}
-		s.Unsafe = nil
-		e.record(e.Groups[c.Group], Event{Kind: EventSlotSafe, Subject: s.Name})
-		return true
 	})
 }
 
@@ -284,7 +270,7 @@ func keepsDecodedWAL(e transition, g Group) bool {
 	promotion, _ := g.LastGrant()
 	earlier := g
 	earlier.Grants = g.Grants[:len(g.Grants)-1]
-	previous, _ := earlier.Recorded().LastGrant()
+	previous := earlier.LastPromotion()
 	continuesPrevious := promotion.Parent == previous.Timeline
 	switch {
 	case continuesPrevious && g.Ended.endsExactlyAt(promotion.Parent, previous.Epoch, promotion.Fork):

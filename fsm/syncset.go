@@ -80,8 +80,7 @@ func checkPair(e transition, g Group, p Pair, holder NodeID, least int) Result {
 		return refuse("group %d is strict: %d standbys confirm every commit, not %d", g.ID, least, p.K)
 	}
 	for _, id := range p.S {
-		n, ok := e.Nodes[id]
-		if !ok || n.Group != g.ID || id == holder {
+		if !e.IsMember(id, g.ID) || id == holder {
 			return refuse("group %d: %s cannot be in the synchronous set of %s", g.ID, e.Name(id), e.Name(holder))
 		}
 	}
@@ -117,22 +116,13 @@ func (c SyncPropose) apply(e transition) Result {
 	if g.Sync.Target().Equal(c.Pair) {
 		return done
 	}
-	if p := g.Through(c.Pair, mayBeSynchronous(e, g)); !p.Equal(c.Pair) {
+	isStandby := func(id NodeID) bool { return e.IsMember(id, g.ID) && id != g.Lease.Holder }
+	if p := g.Through(c.Pair, isStandby); !p.Equal(c.Pair) {
 		return refuse("group %d: the way to %d of %d leads through %d of %d, which covers what may be acknowledged "+
 			"meanwhile", c.Group, c.Pair.K, len(c.Pair.S), p.K, len(p.S))
 	}
 	g.Sync.Pairs, g.Sync.Asked = addPair(g.Sync.Pairs, c.Pair), e.index
-	e.Groups[c.Group] = g
-	e.record(g, Event{Kind: EventSyncProposed, Node: g.Lease.Holder, Detail: c.Reason})
-	return done
-}
-
-// mayBeSynchronous returns a function that reports whether a node may be in a pair of the group.
-func mayBeSynchronous(e transition, g Group) func(NodeID) bool {
-	return func(id NodeID) bool {
-		n, ok := e.Nodes[id]
-		return ok && n.Group == g.ID && id != g.Lease.Holder
-	}
+	return e.store(g, Event{Kind: EventSyncProposed, Node: g.Lease.Holder, Detail: c.Reason})
 }
 
 // Through returns the pair to propose on the way to next. That is next itself, or a pair that covers every commit that
@@ -204,8 +194,7 @@ func (c SyncConfirm) apply(e transition) Result {
 	if !opened {
 		openToClients(e, &g, CauseFirstCommit)
 	}
-	e.Groups[c.Group] = g
-	return done
+	return e.store(g)
 }
 
 // SyncOverridden records that the primary's effective synchronous_standby_names matched no pair in force, so that
@@ -232,8 +221,7 @@ func (c SyncOverridden) apply(e transition) Result {
 	}
 	distrustStandbys(e, &g)
 	g.Sync.Overridden = true
-	e.Groups[c.Group] = g
-	return done
+	return e.store(g)
 }
 
 // distrustStandbys puts the empty pair in force, which only the primary satisfies. Until a barrier that begins after

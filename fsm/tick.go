@@ -42,7 +42,7 @@ func (c Tick) apply(e transition) Result {
 // recordHealthChange adds a history entry when a node becomes unhealthy or healthy again.
 func recordHealthChange(e transition, n Node, r Report) {
 	switch was := n.Report.Fault(); {
-	case r.Fault().Code == was.Code:
+	case r.Fault().Code == was.Code || n.Arbiter(): // An arbiter has no group, and so no history.
 	case r.IsUnhealthy():
 		e.record(e.Groups[n.Group], Event{Kind: EventUnhealthy, Node: n.ID, Fault: r.Fault().shortened()})
 	default:

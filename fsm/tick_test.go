@@ -39,3 +39,11 @@ func TestSickness(t *testing.T) {
 		t.Errorf("%+v", res)
 	}
 }
+
+func TestArbiterCannotWriteToHistory(t *testing.T) {
+	s, _ := play(t, NewState(), boot, Join{node("x", NoGroup), "t"})
+	s, res := play(t, s, Tick{Reports: map[NodeID]Report{"x": {Conditions: Conditions{FaultNoSpace.With()}}}})
+	if !res.OK || len(s.History) != 0 {
+		t.Errorf("result %+v, history %+v", res, s.History)
+	}
+}

@@ -31,6 +31,12 @@ func (g Group) LastGrant() (Grant, bool) {
 	return g.Grants[len(g.Grants)-1], true
 }
 
+// LastPromotion returns the newest grant that has a timeline, or the zero Grant.
+func (g Group) LastPromotion() Grant {
+	last, _ := g.Recorded().LastGrant()
+	return last
+}
+
 // GrantOf returns the newest grant recorded for a timeline.
 func (g Group) GrantOf(tl Timeline) (Grant, bool) {
 	for _, gr := range slices.Backward(g.Grants) {
@@ -61,7 +67,7 @@ func (g Group) Descent(gr Grant) []Grant {
 // Lineage maps the newest timeline and its known ancestors to the epochs that created them.
 func (g Group) Lineage() map[Timeline]Epoch {
 	made := map[Timeline]Epoch{}
-	if last, ok := g.LastGrant(); ok && last.Timeline != 0 {
+	if last, _ := g.LastGrant(); last.Timeline != 0 {
 		for _, gr := range g.Descent(last) {
 			made[gr.Timeline] = gr.Epoch
 		}
@@ -125,8 +131,7 @@ func (c Promoted) apply(e transition) Result {
 		g.Ended = &end
 		openToClients(e, &g, CauseHasAllWAL)
 	}
-	e.Groups[c.Group] = g
-	return done
+	return e.store(g)
 }
 
 // openToClients lets clients connect to the primary of the newest epoch.

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"maps"
 	"regexp"
 	"slices"
 	"time"
@@ -92,8 +93,8 @@ func (c UserLogin) apply(e transition) Result {
 	if u, taken := e.UserOf(c.Key); taken {
 		return refuse("the key is that of user %s: log in with a new one", u.Name)
 	}
-	for _, u := range e.Users {
-		if u.Token != nil && u.Token.ID == c.Token {
+	for _, name := range slices.Sorted(maps.Keys(e.Users)) { // Nothing keeps two users from having the same token.
+		if u := e.Users[name]; u.Token != nil && u.Token.ID == c.Token {
 			u.Key, u.Token = c.Key, nil
 			e.Users = cloneWith(e.Users, u.Name, u)
 			return e.recordForCluster(Event{Kind: EventUserLoggedIn, Subject: u.Name})

@@ -81,3 +81,15 @@ func TestRoles(t *testing.T) {
 		}
 	}
 }
+
+func TestLoginWithSharedTokenIsDeterministic(t *testing.T) {
+	add := func(name string) Command {
+		return UserPut{User: User{Name: name, Role: Viewer, Token: &Token{ID: "u"}}}
+	}
+	s, _ := play(t, NewState(), boot, add("bob"), add("anna"), add("carl"))
+	for range 20 {
+		if next, _ := play(t, s, UserLogin{Token: "u", Key: "k"}); next.Users["anna"].Key != "k" {
+			t.Fatalf("users %+v", next.Users)
+		}
+	}
+}

@@ -65,7 +65,7 @@ var ArchiveRules = []ArchiveRule{
 	{
 		"A60", "waiting for the archive",
 		"this node archives the file if it becomes primary before the file is archived",
-		func(ArchiveView) bool { return true }, Keep,
+		always[ArchiveView], Keep,
 	},
 }
 
@@ -86,19 +86,17 @@ func (v ArchiveView) isInCurrentHistory() bool { _, all := v.group().OnWay(v.Fil
 // isRecordedPrimary reports whether this node holds the lease and its timeline is recorded.
 func (v ArchiveView) isRecordedPrimary() bool {
 	g := v.group()
-	last, ok := g.LastGrant()
-	return ok && g.Lease.Holder == v.Self && last.Epoch == g.Lease.Epoch && last.Timeline != 0
+	last, _ := g.LastGrant()
+	return g.Lease.Holder == v.Self && last.Epoch == g.Lease.Epoch && last.Timeline != 0
 }
 
 // MayFetchFromArchive reports whether a standby may get a file from the archive, which requires that its primary has
 // all of that file too. The end of a segment in which a timeline was left belongs to another history.
 func MayFetchFromArchive(s *fsm.State, self fsm.NodeID, promised fsm.Epoch, f fsm.LogFile) bool {
 	g := s.Groups[s.Nodes[self].Group]
-	last, ok := g.LastGrant()
-	if _, all := g.OnWay(f); !all || !ok {
-		return false
-	}
-	return g.Held() && g.Lease.Holder != self && last.Epoch == g.Lease.Epoch && !g.Lease.Epoch.Less(promised)
+	last, _ := g.LastGrant()
+	_, all := g.OnWay(f)
+	return all && g.Held() && g.Lease.Holder != self && last.Epoch == g.Lease.Epoch && !g.Lease.Epoch.Less(promised)
 }
 
 // IsTimelineUnrecorded reports whether an archive-only standby asks for a timeline before its agent has recorded which

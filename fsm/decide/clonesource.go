@@ -7,9 +7,8 @@ import (
 	"matriarch/fsm"
 )
 
-// The values of replica_sources.
+// These are the values of replica_sources, besides "auto".
 const (
-	SourceAuto   = "auto"
 	SourceBackup = "backup"
 	SourceMember = "member"
 )

@@ -23,7 +23,7 @@ func (f GroupFacts) awaitsRequestedCandidate() bool {
 // candidateGrace is how long the election waits for the candidate asked for.
 func (f GroupFacts) candidateGrace() time.Duration {
 	if to := f.Group.Op.To; f.Group.Op.Kind == fsm.Restart && f.isAlive(to) &&
-		!f.State.Nodes[to].Report.Conditions.Has(fsm.StartFails) {
+		!f.failsToStart(to) {
 		return RestartGrace
 	}
 	return AliveWithin
@@ -139,7 +139,7 @@ func (f GroupFacts) winnerText(w Recruit) string {
 		return "best"
 	case f.LastReportedLSN > w.LSN:
 		return fmt.Sprintf("named by %s, who accepts the loss of what it lacks (%d bytes of what %s had reported), one",
-			op.By, f.LastReportedLSN-w.LSN, f.State.Name(f.Group.LastHolder))
+			op.By, f.LastReportedLSN-w.LSN, f.lastHolderName())
 	}
 	return fmt.Sprintf("named by %s, who accepts the loss of what it lacks, one", op.By)
 }
@@ -182,7 +182,7 @@ func (f GroupFacts) syncCandidates(winner fsm.NodeID) (out []fsm.NodeID) {
 func (f GroupFacts) inFailoverCooldown() bool {
 	last := f.Group.LastHolder
 	return f.Group.Op == nil && failedGrantee(f.Group) == "" && f.changedPrimaryRecently() && f.isAlive(last) &&
-		!f.State.Nodes[last].Report.Conditions.Has(fsm.StartFails)
+		!f.failsToStart(last)
 }
 
 // awaitsCrashedPrimary reports whether a crashed primary gets time to start again.
@@ -190,7 +190,7 @@ func (f GroupFacts) awaitsCrashedPrimary() bool {
 	last := f.Group.LastHolder
 	return f.Group.Stay && f.Group.Op == nil && failedGrantee(f.Group) == "" && f.RecruitingFor < CrashRestartWait &&
 		f.RecentLeaseEnds <= maxCrashReturns &&
-		f.isAlive(last) && !f.lastPrimaryIsUnhealthy() && !f.State.Nodes[last].Report.Conditions.Has(fsm.StartFails)
+		f.isAlive(last) && !f.lastPrimaryIsUnhealthy() && !f.failsToStart(last)
 }
 
 // lastPrimaryIsRestarting reports whether the last primary was shut down cleanly, no operator has asked for another
@@ -206,7 +206,7 @@ func (f GroupFacts) lastPrimaryIsRestarting() bool {
 	}
 	released := g.Ended != nil && g.Ended.Epoch == g.Epoch
 	return released && f.RecruitingFor < RestartGrace && f.isAlive(last) &&
-		!f.State.Nodes[last].Report.Conditions.Has(fsm.StartFails)
+		!f.failsToStart(last)
 }
 
 // isFailoverOff reports whether only the last primary may be elected, because automatic_failover is off.

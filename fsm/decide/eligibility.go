@@ -33,7 +33,7 @@ func TakeoverObstacle(s *fsm.State, g fsm.Group, n fsm.Node, heard map[fsm.NodeI
 		return "it is the primary already"
 	case n.Postgres == "":
 		return "it has no PostgreSQL"
-	case n.Tags.NoFailover || n.Tags.FailoverPriority < 0:
+	case n.Tags.ForbidPromotion():
 		return "it is tagged nofailover"
 	case !g.MayHold(n.ID):
 		return "the primary has not made it eligible for failover yet"

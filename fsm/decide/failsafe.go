@@ -109,8 +109,8 @@ type PledgeRule struct {
 	ID   string
 	Name string
 	Why  string
-	When func(PledgeView, fsm.Group) bool
-	Text func(PledgeView, fsm.Group) string
+	When func(PledgeView) bool
+	Text func(PledgeView) string
 	Give bool
 }
 
@@ -125,63 +125,63 @@ const (
 var PledgeRules = []PledgeRule{
 	{
 		"W10", "not its group", "",
-		func(v PledgeView, _ fsm.Group) bool {
-			n, ok := v.State.Nodes[v.Self]
-			return !ok || n.Group != v.Asked.Group || v.Asked.Holder == v.Self
+		func(v PledgeView) bool {
+			return !v.State.IsMember(v.Self, v.Asked.Group) || v.Asked.Holder == v.Self
 		},
-		func(v PledgeView, _ fsm.Group) string {
+		func(v PledgeView) string {
 			return fmt.Sprintf("it is not another member of group %d", v.Asked.Group)
 		}, false,
 	},
 	{
 		"W20", "invalid pledge duration", "",
-		func(v PledgeView, _ fsm.Group) bool { return v.Asked.Length <= 0 || v.Asked.Length > MaxPledge },
-		func(v PledgeView, _ fsm.Group) string {
+		func(v PledgeView) bool { return v.Asked.Length <= 0 || v.Asked.Length > MaxPledge },
+		func(v PledgeView) string {
 			return fmt.Sprintf("%s is not a valid pledge duration", v.Asked.Length)
 		}, false,
 	},
 	{
 		"W30", "a promotion is under way", "",
-		func(v PledgeView, _ fsm.Group) bool { return v.Promoting },
-		func(PledgeView, fsm.Group) string { return "it is being promoted" }, false,
+		func(v PledgeView) bool { return v.Promoting },
+		func(PledgeView) string { return "it is being promoted" }, false,
 	},
 	{
 		"W40", "primary itself", "writable, being promoted, or unmanaged",
-		func(v PledgeView, _ fsm.Group) bool {
+		func(v PledgeView) bool {
 			return v.Sentinel.Primary || !v.Sentinel.Epoch.IsZero() || v.Local.Unmanaged
 		},
-		func(v PledgeView, _ fsm.Group) string {
+		func(v PledgeView) string {
 			return fmt.Sprintf("its own PostgreSQL is writable, or about to be: epoch %s", v.Sentinel.Epoch)
 		}, false,
 	},
 	{
 		"W50", "a newer epoch", "by its own durable records: it promised to leave this primary, " +
 			"or has followed or been another",
-		func(v PledgeView, _ fsm.Group) bool { return v.Asked.Epoch.Less(v.newestKnownEpoch()) },
-		func(v PledgeView, _ fsm.Group) string { return fmt.Sprintf("it knows epoch %s", v.newestKnownEpoch()) }, false,
+		func(v PledgeView) bool { return v.Asked.Epoch.Less(v.newestKnownEpoch()) },
+		func(v PledgeView) string { return fmt.Sprintf("it knows epoch %s", v.newestKnownEpoch()) }, false,
 	},
 	{
 		"W60", "the lease is over", "the majority has ended it",
-		func(v PledgeView, g fsm.Group) bool {
+		func(v PledgeView) bool {
+			g := v.State.Groups[v.Asked.Group]
 			return g.Epoch == v.Asked.Epoch && (g.Lease.Holder != v.Asked.Holder || g.Lease.Revoked)
 		},
-		func(v PledgeView, _ fsm.Group) string { return fmt.Sprintf("epoch %s is over", v.Asked.Epoch) }, false,
+		func(v PledgeView) string { return fmt.Sprintf("epoch %s is over", v.Asked.Epoch) }, false,
 	},
 	{
 		"W70", "a leader is heard", "there is a majority: the primary is cut off from it, and another may take over",
-		func(v PledgeView, _ fsm.Group) bool { return v.Hears >= 0 && v.Hears < leaderHeard },
-		func(v PledgeView, _ fsm.Group) string {
+		func(v PledgeView) bool { return v.Hears >= 0 && v.Hears < leaderHeard },
+		func(v PledgeView) string {
 			return fmt.Sprintf("it heard the Raft leader %s ago", round(v.Hears))
 		}, false,
 	},
 	{
 		"W80", "its fence does not answer", "a promotion ordered earlier could be hidden there",
-		func(v PledgeView, _ fsm.Group) bool { return !v.Sentinel.Connected || v.Sentinel.Silent > 0 },
-		func(PledgeView, fsm.Group) string { return "its sentinel does not answer" }, false,
+		func(v PledgeView) bool { return !v.Sentinel.Connected || v.Sentinel.Silent > 0 },
+		func(PledgeView) string { return "its sentinel does not answer" }, false,
 	},
 	{
-		"W90", "give the pledge", "", func(PledgeView, fsm.Group) bool { return true },
-		func(v PledgeView, _ fsm.Group) string {
+		"W90", "give the pledge", "", always[PledgeView],
+		func(v PledgeView) string {
 			return fmt.Sprintf("it stays a standby for %s", v.Asked.Length)
 		}, true,
 	},
@@ -189,24 +189,14 @@ var PledgeRules = []PledgeRule{
 
 // newestKnownEpoch is the newest epoch that the member has been part of.
 func (v PledgeView) newestKnownEpoch() fsm.Epoch {
-	e := v.Local.Promise
-	if g := v.State.Groups[v.Asked.Group]; e.Less(g.Epoch) {
-		e = g.Epoch
-	}
-	for _, made := range v.Local.Lineage {
-		if e.Less(made) {
-			e = made
-		}
-	}
-	return e
+	return v.Local.newestEpoch(v.Local.Promise, v.State.Groups[v.Asked.Group].Epoch)
 }
 
 // MayPledge decides whether a member pledges, and says why not in words that follow its name.
 func MayPledge(v PledgeView) (PledgeRule, string) {
-	g := v.State.Groups[v.Asked.Group]
 	for _, r := range PledgeRules {
-		if r.When(v, g) {
-			return r, r.Text(v, g)
+		if r.When(v) {
+			return r, r.Text(v)
 		}
 	}
 	return PledgeRule{ID: "W99", Name: "no rule matched"}, "no rule matched"

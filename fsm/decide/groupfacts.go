@@ -2,7 +2,6 @@ package decide
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -57,9 +56,7 @@ type GroupFacts struct {
 
 func groupFacts(v GroupView) GroupFacts {
 	f := GroupFacts{GroupView: v, Members: v.State.Members(v.Group.ID)}
-	var got []fsm.NodeID
 	for _, r := range v.Recruits {
-		got = append(got, r.Node)
 		if r.countsForQuorum(v.State, v.Group) {
 			f.QuorumRecruits = append(f.QuorumRecruits, r)
 		}
@@ -69,15 +66,14 @@ func groupFacts(v GroupView) GroupFacts {
 		f.Suffices, f.Shortfall = f.asyncSufficient()
 	}
 	op := v.Group.Op
-	isTrusted := op != nil && op.Trust && slices.Contains(got, op.To) && !f.namedPrimaryHasLostWAL()
+	isTrusted := op != nil && op.Trust && f.isRecruited(op.To) && !f.namedPrimaryHasLostWAL()
 	if isTrusted || f.acceptsLoss() && v.RecruitingFor >= AliveWithin {
 		f.Suffices, f.Shortfall = true, ""
 	}
 	f.Shortfall = f.withNodeNames(f.Shortfall)
 	f.Ranked = Candidates(v.State, v.Group, v.Recruits)
 	for _, n := range f.Members {
-		if ago, heard := v.SinceKeepalive[n.ID]; heard && ago < AliveWithin && !slices.Contains(got, n.ID) &&
-			v.Refusals[n.ID] == "" {
+		if f.isAlive(n.ID) && !f.isRecruited(n.ID) && v.Refusals[n.ID] == "" {
 			f.Pending = append(f.Pending, n.ID)
 		}
 	}
@@ -93,13 +89,6 @@ func (f GroupFacts) withNodeNames(text string) string {
 	return text
 }
 
-func (f GroupFacts) memberIDs() (ids []fsm.NodeID) {
-	for _, n := range f.Members {
-		ids = append(ids, n.ID)
-	}
-	return ids
-}
-
 func nodesOf(rs []Recruit) (ids []fsm.NodeID) {
 	for _, r := range rs {
 		ids = append(ids, r.Node)
@@ -110,22 +99,33 @@ func nodesOf(rs []Recruit) (ids []fsm.NodeID) {
 // asyncSufficient lets an asynchronous group elect a standby that is at most maximum_lag behind the last reported
 // position. The former primary first gets time to come back.
 func (f GroupFacts) asyncSufficient() (bool, string) {
-	ago, heard := f.SinceKeepalive[f.Group.LastHolder]
-	if heard && ago < AliveWithin && f.RecruitingFor < f.State.Cluster.Settings.RestartWait {
-		return false, fmt.Sprintf("asynchronous group: giving %s %s to come back", f.State.Name(f.Group.LastHolder),
-			(f.State.Cluster.Settings.RestartWait - f.RecruitingFor).Round(time.Second))
+	settings := f.State.Cluster.Settings
+	if f.isAlive(f.Group.LastHolder) && f.RecruitingFor < settings.RestartWait {
+		return false, fmt.Sprintf("asynchronous group: giving %s %s to come back", f.lastHolderName(),
+			(settings.RestartWait - f.RecruitingFor).Round(time.Second))
 	}
 	ranked := Candidates(f.State, f.Group, f.Recruits)
 	if len(ranked) == 0 {
 		return false, "no candidate has answered"
 	}
-	if lag := int64(f.LastReportedLSN) - int64(ranked[0].LSN); lag > f.State.Cluster.Settings.MaximumLag {
+	if lag := int64(f.LastReportedLSN) - int64(ranked[0].LSN); lag > settings.MaximumLag {
 		return false, fmt.Sprintf(
 			"asynchronous group: %s is %d bytes behind the last position known of %s, more than maximum_lag %d",
-			f.State.Name(ranked[0].Node), lag, f.State.Name(f.Group.LastHolder), f.State.Cluster.Settings.MaximumLag)
+			f.State.Name(ranked[0].Node), lag, f.lastHolderName(), settings.MaximumLag)
 	}
 	return true, ""
 }
 
 // HasQuorum reports whether the recruits of a view suffice for an election.
 func HasQuorum(v GroupView) bool { return groupFacts(v).Suffices }
+
+func (f GroupFacts) memberIDs() []fsm.NodeID { return f.State.MemberIDs(f.Group.ID) }
+
+func (f GroupFacts) holderName() string { return f.State.Name(f.Group.Lease.Holder) }
+
+func (f GroupFacts) lastHolderName() string { return f.State.Name(f.Group.LastHolder) }
+
+// failsToStart reports whether a member's PostgreSQL has been started repeatedly and has not answered.
+func (f GroupFacts) failsToStart(id fsm.NodeID) bool {
+	return f.State.Nodes[id].Report.Conditions.Has(fsm.StartFails)
+}

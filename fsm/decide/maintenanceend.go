@@ -37,7 +37,7 @@ type WALSummary struct {
 func CheckMaintenanceEnd(s *fsm.State, c fsm.MaintenanceSet, summaries map[fsm.NodeID]WALSummary) error {
 	g := s.Groups[c.Group]
 	next := c.NextPrimary(g)
-	if n, isMember := s.Nodes[next]; c.On || c.AcceptLoss || g.Maintenance == nil || !isMember || n.Group != g.ID {
+	if c.On || c.AcceptLoss || g.Maintenance == nil || !s.IsMember(next, g.ID) {
 		return nil // The state machine refuses the commands that are invalid.
 	}
 	e := maintenanceEnd{s, g, next, summaries}

@@ -1,10 +1,10 @@
 package decide
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"slices"
-	"strings"
 	"time"
 
 	"matriarch/fsm"
@@ -73,12 +73,7 @@ func (f Facts) newestKnownEpoch() fsm.Epoch {
 	if f.Primary {
 		e = f.Sentinel.Epoch
 	}
-	for _, made := range f.Local.Lineage {
-		if e.Less(made) {
-			e = made
-		}
-	}
-	return e
+	return f.Local.newestEpoch(e)
 }
 
 // hasOnlyPrimaryWAL reports whether the last server that this node followed is the present primary, under its present
@@ -91,12 +86,8 @@ func (f Facts) hasOnlyPrimaryWAL() bool {
 
 // isLastWriter reports whether this node made the group's newest timeline and still has it.
 func (f Facts) isLastWriter() bool {
-	for _, g := range slices.Backward(f.Group.Grants) {
-		if g.Timeline != 0 {
-			return g.Holder == f.Self && f.Local.LineageOf(g.Timeline) == g.Epoch
-		}
-	}
-	return false
+	last := f.Group.LastPromotion()
+	return last.Timeline != 0 && last.Holder == f.Self && f.Local.LineageOf(last.Timeline) == last.Epoch
 }
 
 // rejoinWithoutLogin returns the action for a standby that refuses the agent's logins, so that the end of its WAL is
@@ -193,13 +184,6 @@ func (f Facts) hasUnlistedMember() bool {
 		slices.ContainsFunc(f.memberIDs(), func(id fsm.NodeID) bool { return !f.Group.MayHold(id) })
 }
 
-func (f Facts) memberIDs() (ids []fsm.NodeID) {
-	for _, n := range f.State.Members(f.Group.ID) {
-		ids = append(ids, n.ID)
-	}
-	return ids
-}
-
 // needsClone reports whether there is no data here to start.
 func (f Facts) needsClone() bool { return !f.Local.HasData || f.Local.Unfinished != "" }
 
@@ -208,7 +192,7 @@ func (f Facts) cloneReason() string {
 	if f.Local.Reclone {
 		return "a clone was interrupted"
 	}
-	return orElse(f.Local.Unfinished, "no data directory")
+	return cmp.Or(f.Local.Unfinished, "no data directory")
 }
 
 // cloneSource prefers a streaming standby tagged for it, to spare the primary.
@@ -274,11 +258,10 @@ func (f Facts) withClusterSettings(c Conf) Conf {
 
 // LinkSecurity returns how connections between nodes are authenticated. It is empty for passwords.
 func LinkSecurity(s *fsm.State) string {
-	how := string(s.Cluster.Settings.PostgresTLS)
-	if how == string(fsm.LinksOff) {
-		how = ""
+	if how := s.Cluster.Settings.PostgresTLS; how != fsm.LinksOff {
+		return string(how)
 	}
-	return how
+	return ""
 }
 
 // ReconnectGeneration returns a number that changes after every change of primary in a Citus cluster. When it changes,
@@ -311,12 +294,7 @@ func ReconnectGeneration(s *fsm.State) uint64 {
 // because only a switchover or restart makes a stopped server primary again that soon.
 func ShouldReconnect(s *fsm.State, since time.Duration) bool {
 	const calm = 5 * time.Second
-	for _, g := range s.Groups {
-		if g.Op.Pausing() {
-			return true
-		}
-	}
-	return since >= calm
+	return anyGroupPausesClients(s) || since >= calm
 }
 
 // WantedRevision returns the revision of the cluster's parameters that a server should use. It uses the revision now,
@@ -396,18 +374,6 @@ func (f Facts) leaseText() string {
 	return fmt.Sprintf("with %s, epoch %s", f.State.Name(l.Holder), l.Epoch)
 }
 
-func (f Facts) nameList(ids []fsm.NodeID) string {
-	var out strings.Builder
-	out.WriteString("(")
-	for i, id := range ids {
-		if i > 0 {
-			out.WriteString(", ")
-		}
-		out.WriteString(f.State.Name(id))
-	}
-	return out.String() + ")"
-}
-
 func (f Facts) confText(c Conf) string {
 	up := "follows no server"
 	if c.Upstream != "" {
@@ -421,3 +387,9 @@ func (f Facts) confText(c Conf) string {
 	}
 	return fmt.Sprintf("access %s, %d of %s confirm, %s", c.Phase, c.Sync.K, f.nameList(c.Sync.S), up)
 }
+
+func (f Facts) memberIDs() []fsm.NodeID { return f.State.MemberIDs(f.Group.ID) }
+
+func (f Facts) holderName() string { return f.State.Name(f.Group.Lease.Holder) }
+
+func (f Facts) nameList(ids []fsm.NodeID) string { return "(" + f.State.JoinNames(ids) + ")" }

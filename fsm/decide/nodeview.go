@@ -1,6 +1,8 @@
 package decide
 
 import (
+	"maps"
+	"reflect"
 	"slices"
 	"time"
 
@@ -139,6 +141,11 @@ func (l Local) LineageOf(tl fsm.Timeline) fsm.Epoch {
 	return l.Lineage[0]
 }
 
+// newestEpoch returns the newest epoch in the lineage or among the others, which must not be empty.
+func (l Local) newestEpoch(others ...fsm.Epoch) fsm.Epoch {
+	return slices.MaxFunc(slices.AppendSeq(others, maps.Values(l.Lineage)), compareEpoch)
+}
+
 // Phase says which connections pg_hba.conf admits. Readers are admitted in every phase.
 type Phase string
 
@@ -177,13 +184,9 @@ type Conf struct {
 
 // Equal compares two configurations.
 func (c Conf) Equal(o Conf) bool {
-	return c.Phase == o.Phase && c.Sync.Equal(o.Sync) && slices.Equal(c.Order, o.Order) && c.Epoch == o.Epoch &&
-		c.Upstream == o.Upstream && c.Access == o.Access &&
-		c.ReconnectGeneration == o.ReconnectGeneration && c.DatabaseCount == o.DatabaseCount &&
-		c.Logical == o.Logical && c.Security == o.Security && c.Revision == o.Revision &&
-		c.AsyncIfPromoted == o.AsyncIfPromoted && c.ClosedByDefault == o.ClosedByDefault && c.Archive == o.Archive &&
-		c.FetchFromArchive == o.FetchFromArchive &&
-		c.Via == o.Via && c.NoStream == o.NoStream && c.Histories == o.Histories
+	sameLists := c.Sync.Equal(o.Sync) && slices.Equal(c.Order, o.Order)
+	c.Sync, c.Order = o.Sync, o.Order // An empty list equals nil.
+	return sameLists && reflect.DeepEqual(c, o)
 }
 
 // Detached returns the configuration of a standby that stops following. The other fields stay, because any other change

@@ -65,12 +65,7 @@ func lastWriter(g fsm.Group) fsm.NodeID {
 	if slices.ContainsFunc(g.Sync.Pairs, func(p fsm.Pair) bool { return p.K == 0 }) {
 		return ""
 	}
-	for _, gr := range slices.Backward(g.Grants) {
-		if gr.Timeline != 0 {
-			return gr.Holder
-		}
-	}
-	return ""
+	return g.LastPromotion().Holder
 }
 
 // pairsInForce returns the pairs that an election has to satisfy, and those of them that followed a holder's clean

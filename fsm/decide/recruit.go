@@ -1,9 +1,8 @@
 package decide
 
 import (
+	"cmp"
 	"fmt"
-	"slices"
-	"strings"
 
 	"matriarch/fsm"
 )
@@ -51,15 +50,7 @@ func isRecordedLineage(g fsm.Group, tl fsm.Timeline, lineage fsm.Epoch) bool {
 // isOnOldTimeline reports whether the setting check_timeline excludes a recruit, because it has not reached the newest
 // recorded timeline.
 func isOnOldTimeline(s *fsm.State, g fsm.Group, r Recruit) bool {
-	if !s.Cluster.Settings.CheckTimeline || g.Sync.Unknown {
-		return false
-	}
-	for _, gr := range slices.Backward(g.Grants) {
-		if gr.Timeline != 0 {
-			return r.Lineage.Less(gr.Epoch)
-		}
-	}
-	return false
+	return s.Cluster.Settings.CheckTimeline && !g.Sync.Unknown && r.Lineage.Less(g.LastPromotion().Epoch)
 }
 
 // followers are the recruits that can follow the winner at once and without a rewind, and may confirm commits.
@@ -79,7 +70,7 @@ func (f GroupFacts) refusalText() string {
 	for _, n := range f.Members {
 		why := f.Refusals[n.ID]
 		if n.Report.Conditions.Has(fsm.StartFails) && why != "" {
-			why = orElse(n.Report.Conditions.Find(fsm.ServerExited, fsm.ActionFailed).Args[0], why)
+			why = cmp.Or(n.Report.Conditions.Find(fsm.ServerExited, fsm.ActionFailed).Args[0], why)
 		}
 		for _, r := range f.Recruits {
 			switch {
@@ -101,8 +92,5 @@ func (f GroupFacts) refusalText() string {
 			parts = append(parts, n.Name+": "+why)
 		}
 	}
-	if len(parts) == 0 {
-		return ""
-	}
-	return " (" + strings.Join(parts, "; ") + ")"
+	return parenthesize(parts)
 }

@@ -1,6 +1,8 @@
 package decide
 
 import (
+	"cmp"
+	"strings"
 	"time"
 
 	"matriarch/fsm"
@@ -48,6 +50,14 @@ const (
 
 func rule[F, A any](id, name, why string, when func(F) bool, then func(F) (A, string)) Rule[F, A] {
 	return Rule[F, A]{ID: id, Name: name, Why: why, When: when, Then: then}
+}
+
+// always is the condition of the last rule of a table.
+func always[F any](F) bool { return true }
+
+// fixed is the decision of a node's rule whose action and reason do not depend on the facts.
+func fixed(action Action, reason string) func(Facts) (Action, string) {
+	return func(Facts) (Action, string) { return action, reason }
 }
 
 func (r Rule[F, A]) withClass(class fsm.RuleClass) Rule[F, A] {
@@ -101,14 +111,15 @@ func RuleBehind(e fsm.Event) string {
 	if e.Cause == fsm.CauseHasAllWAL { // The primary opened when it recorded its promotion.
 		e.Kind = fsm.EventPromoted
 	}
-	return orElse(e.Rule, eventRules[e.Kind])
+	return cmp.Or(e.Rule, eventRules[e.Kind])
 }
 
 func round(d time.Duration) time.Duration { return d.Round(10 * time.Millisecond) }
 
-func orElse(s, def string) string {
-	if s == "" {
-		return def
+// parenthesize returns the parts as a remark to append to a sentence. It is empty if there are no parts.
+func parenthesize(parts []string) string {
+	if len(parts) == 0 {
+		return ""
 	}
-	return s
+	return " (" + strings.Join(parts, "; ") + ")"
 }

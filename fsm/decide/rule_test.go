@@ -1,13 +1,17 @@
 package decide
 
 import (
+	"fmt"
 	"go/scanner"
 	"go/token"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/google/go-cmp/cmp"
 )
 
 // TestOnlyRuleTablesNameRuleIDs keeps code from depending on a rule's id. Such code should use the rule's class.
@@ -85,8 +89,56 @@ func TestTablesAreWellFormed(t *testing.T) {
 
 func TestEventRulesExist(t *testing.T) {
 	for kind, id := range eventRules {
-		if !strings.Contains(Markdown(), "| "+id+" |") {
+		if !strings.Contains(rulesMarkdown(), "| "+id+" |") {
 			t.Errorf("the event %s refers to the unknown rule %s", kind, id)
 		}
 	}
+}
+
+func TestRulesAreDocumented(t *testing.T) {
+	path := filepath.Join("..", "..", "docs", "rules.md")
+	if *update {
+		if err := os.WriteFile(path, []byte(rulesMarkdown()), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	b, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if d := cmp.Diff(string(b), rulesMarkdown()); d != "" {
+		t.Errorf("run `go test ./fsm/decide -update`:\n%s", d)
+	}
+}
+
+// rulesMarkdown renders the tables as markdown, in the order in which they are searched; docs/rules.md is its output.
+func rulesMarkdown() string {
+	var b strings.Builder
+	b.WriteString("# Rules\n\nGenerated from fsm/decide by `go test ./fsm/decide -update`. The first row that holds decides. `matriarch explain` prints which one that is.\n")
+	b.WriteString("\n## A node about its PostgreSQL\n\n| id | rule | why |\n|---|---|---|\n")
+	for _, r := range NodeRules {
+		fmt.Fprintf(&b, "| %s | %s | %s |\n", r.ID, r.Name, r.Why)
+	}
+	b.WriteString("\n## The leader about a group\n\n| id | rule | why |\n|---|---|---|\n")
+	for _, r := range ClusterRules {
+		fmt.Fprintf(&b, "| %s | %s | %s |\n", r.ID, r.Name, r.Why)
+	}
+	b.WriteString("\n## A primary without a majority, with failsafe\n\n| id | rule | why |\n|---|---|---|\n")
+	for _, r := range HoldRules {
+		fmt.Fprintf(&b, "| %s | %s | %s |\n", r.ID, r.Name, r.Why)
+	}
+	b.WriteString("\n## A member that is asked for its pledge\n\n| id | rule | why |\n|---|---|---|\n")
+	for _, r := range PledgeRules {
+		fmt.Fprintf(&b, "| %s | %s | %s |\n", r.ID, r.Name, r.Why)
+	}
+	b.WriteString("\n## A WAL file that PostgreSQL wants to archive\n\n| id | rule | why | answer " +
+		"|\n|---|---|---|---|\n")
+	for _, r := range ArchiveRules {
+		fmt.Fprintf(&b, "| %s | %s | %s | %s |\n", r.ID, r.Name, r.Why, r.Then)
+	}
+	b.WriteString("\n## The source of a clone\n\n| id | rule | why | source |\n|---|---|---|---|\n")
+	for _, r := range SourceRules {
+		fmt.Fprintf(&b, "| %s | %s | %s | %s |\n", r.ID, r.Name, r.Why, r.Then)
+	}
+	return b.String()
 }

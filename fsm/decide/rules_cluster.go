@@ -1,6 +1,7 @@
 package decide
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -66,7 +67,7 @@ var beginRules = []ClusterRule{
 		func(f GroupFacts) bool { return f.Group.SystemID == "" },
 		func(f GroupFacts) (ClusterAction, string) {
 			return nil, fmt.Sprintf("group %d is being initialised by %s",
-				f.Group.ID, orElse(f.State.Name(f.Group.ClaimedBy), "no member yet"))
+				f.Group.ID, cmp.Or(f.State.Name(f.Group.ClaimedBy), "no member yet"))
 		},
 	),
 }
@@ -80,7 +81,7 @@ var electionRules = []ClusterRule{
 		},
 		func(f GroupFacts) (ClusterAction, string) {
 			why := fmt.Sprintf("%s to %s asked for by %s",
-				f.Group.Op.Kind, orElse(f.State.Name(f.Group.Op.To), "the best standby"), f.Group.Op.By)
+				f.Group.Op.Kind, cmp.Or(f.State.Name(f.Group.Op.To), "the best standby"), f.Group.Op.By)
 			return RevokeLease{Epoch: f.Group.Lease.Epoch, Reason: why}, why
 		},
 	).withClass(ClassFailoverRequested),
@@ -89,7 +90,7 @@ var electionRules = []ClusterRule{
 		func(f GroupFacts) bool { return f.Group.Held() && f.Group.Lease.Revoked && !f.Group.Lease.Early },
 		func(f GroupFacts) (ClusterAction, string) {
 			return nil, fmt.Sprintf("epoch %s of %s is revoked: waiting until it is given back or expires",
-				f.Group.Epoch, f.State.Name(f.Group.Lease.Holder))
+				f.Group.Epoch, f.holderName())
 		},
 	).withClass(ClassAwaitingLeaseEnd),
 	rule(
@@ -98,10 +99,10 @@ var electionRules = []ClusterRule{
 		func(f GroupFacts) (ClusterAction, string) {
 			if _, heard := f.SinceKeepalive[f.Group.Lease.Holder]; !heard {
 				return nil, fmt.Sprintf("%s holds epoch %s, not heard since this Raft leader took over %s ago",
-					f.State.Name(f.Group.Lease.Holder), f.Group.Epoch, round(f.LeadingFor))
+					f.holderName(), f.Group.Epoch, round(f.LeadingFor))
 			}
 			return nil, fmt.Sprintf("%s holds epoch %s, last heard %s ago",
-				f.State.Name(f.Group.Lease.Holder), f.Group.Epoch, round(f.SinceKeepalive[f.Group.Lease.Holder]))
+				f.holderName(), f.Group.Epoch, round(f.SinceKeepalive[f.Group.Lease.Holder]))
 		},
 	).withClass(ClassHeld),
 	rule(
@@ -111,7 +112,7 @@ var electionRules = []ClusterRule{
 			return nil, fmt.Sprintf(
 				"group %d has no primary, and automatic_failover is off: bring %s back, "+
 					"switch it on (matriarch config set --group %d automatic_failover=true), or fail over by hand",
-				f.Group.ID, f.State.Name(f.Group.LastHolder), f.Group.ID)
+				f.Group.ID, f.lastHolderName(), f.Group.ID)
 		},
 	).withClass(ClassFailoverOff),
 	rule(
@@ -176,7 +177,7 @@ var electionRules = []ClusterRule{
 		},
 		func(f GroupFacts) (ClusterAction, string) {
 			return RecruitAll{}, fmt.Sprintf("%s took over %s ago and is up: waiting up to %s for it to come back%s",
-				f.State.Name(f.Group.LastHolder), round(f.SinceFailover), round(FailoverCooldown-f.SinceFailover),
+				f.lastHolderName(), round(f.SinceFailover), round(FailoverCooldown-f.SinceFailover),
 				f.refusalText())
 		},
 	).withClass(ClassElectionDelayed),
@@ -186,7 +187,7 @@ var electionRules = []ClusterRule{
 		func(f GroupFacts) bool { return f.awaitsCrashedPrimary() && !f.isRecruited(f.Group.LastHolder) },
 		func(f GroupFacts) (ClusterAction, string) {
 			return RecruitAll{}, fmt.Sprintf("on_crash is stay: waiting up to %s for %s%s",
-				CrashRestartWait, f.State.Name(f.Group.LastHolder), f.refusalText())
+				CrashRestartWait, f.lastHolderName(), f.refusalText())
 		},
 	).withClass(ClassElectionDelayed),
 	// This rule makes a clean stop and start of the primary a restart instead of a failover. See decision 85.
@@ -196,7 +197,7 @@ var electionRules = []ClusterRule{
 		func(f GroupFacts) bool { return f.lastPrimaryIsRestarting() && !f.isRecruited(f.Group.LastHolder) },
 		func(f GroupFacts) (ClusterAction, string) {
 			return RecruitAll{}, fmt.Sprintf("%s was shut down cleanly: waiting up to %s for it to start again%s",
-				f.State.Name(f.Group.LastHolder), RestartGrace, f.refusalText())
+				f.lastHolderName(), RestartGrace, f.refusalText())
 		},
 	).withClass(ClassElectionDelayed),
 	rule(
@@ -209,7 +210,7 @@ var electionRules = []ClusterRule{
 	).withClass(ClassElectionDelayed),
 	rule(
 		"C330", "the requested candidate cannot be elected", "",
-		func(f GroupFacts) bool { return f.awaitsRequestedCandidate() },
+		GroupFacts.awaitsRequestedCandidate,
 		func(f GroupFacts) (ClusterAction, string) {
 			why := fmt.Sprintf("%s does not have everything that %s has%s",
 				f.State.Name(f.opCandidate()), f.State.Name(f.Ranked[0].Node), f.refusalText())
@@ -226,7 +227,7 @@ var electionRules = []ClusterRule{
 			return RecruitAll{}, fmt.Sprintf(
 				"group %d: automatic_failover is off: waiting until %s is back with every acknowledged commit; "+
 					"switch it on, or fail over by hand, and another takes over%s", f.Group.ID,
-				f.State.Name(f.Group.LastHolder), f.refusalText())
+				f.lastHolderName(), f.refusalText())
 		},
 	).withClass(ClassElectionDelayed),
 	rule(
@@ -240,7 +241,7 @@ var electionRules = []ClusterRule{
 	).withClass(ClassNoCandidate),
 	rule(
 		"C400", "grant", "the recruits suffice and the best of them wins",
-		func(GroupFacts) bool { return true },
+		always,
 		func(f GroupFacts) (ClusterAction, string) {
 			w := *f.winner()
 			p := PairFor(f.Group, f.followers(w), f.syncCandidates(w.Node))

@@ -38,7 +38,7 @@ var earlyRules = []ClusterRule{
 		},
 		func(f GroupFacts) (ClusterAction, string) {
 			why := fmt.Sprintf("%s has been silent for %s, and %s",
-				f.State.Name(f.Group.Lease.Holder), round(f.knownHolderSilence()), f.probeText())
+				f.holderName(), round(f.knownHolderSilence()), f.probeText())
 			return RevokeLease{Epoch: f.Group.Epoch, Reason: why, Early: true}, why
 		},
 	).withClass(ClassHolderDead),
@@ -49,7 +49,7 @@ var earlyRules = []ClusterRule{
 		},
 		func(f GroupFacts) (ClusterAction, string) {
 			return ProbeHolder{f.witnesses()}, fmt.Sprintf("%s has been silent for %s%s",
-				f.State.Name(f.Group.Lease.Holder), round(f.knownHolderSilence()), f.probeSuffix())
+				f.holderName(), round(f.knownHolderSilence()), f.probeSuffix())
 		},
 	).withClass(ClassProbing),
 }
@@ -80,8 +80,7 @@ func (f GroupFacts) requiredSilence() time.Duration {
 func (f GroupFacts) witnesses() []fsm.NodeID {
 	var out []fsm.NodeID
 	for _, n := range f.Members {
-		if ago, heard := f.SinceKeepalive[n.ID]; heard && ago < AliveWithin && n.ID != f.Group.Lease.Holder &&
-			n.Postgres != "" {
+		if f.isAlive(n.ID) && n.ID != f.Group.Lease.Holder && n.Postgres != "" {
 			out = append(out, n.ID)
 		}
 	}

@@ -39,18 +39,14 @@ var maintenanceRules = onlyDuringMaintenance([]NodeRule{
 		"R015", "sentinel lost during maintenance",
 		"a PostgreSQL that the sentinel started has ended with it; one started by hand still runs",
 		func(f Facts) bool { return !f.Sentinel.Connected },
-		func(Facts) (Action, string) {
-			return ReplaceSentinel{}, "the sentinel is gone: starting another, and leaving PostgreSQL alone"
-		},
+		fixed(ReplaceSentinel{}, "the sentinel is gone: starting another, and leaving PostgreSQL alone"),
 	),
 	rule(
 		"R020", "maintenance, the state is older",
 		"after a restart without a majority the Raft log does not say yet that it has begun",
 		func(f Facts) bool { return f.Group.Maintenance == nil },
-		func(Facts) (Action, string) {
-			return nil, "PostgreSQL is left alone: when this node last had contact with its group, " +
-				"the group was under maintenance"
-		},
+		fixed(nil, "PostgreSQL is left alone: when this node last had contact with its group, "+
+			"the group was under maintenance"),
 	),
 	rule(
 		"R025", "watch a server started by hand", "it is not stopped; health checks and proxies know it again",
@@ -94,7 +90,7 @@ var maintenanceRules = onlyDuringMaintenance([]NodeRule{
 	rule(
 		"R040", "slots of the members, during maintenance", "a standby that was restarted goes on where it was",
 		func(f Facts) bool { return f.runsGroupPrimary() && f.PG.SlotsWrong },
-		func(Facts) (Action, string) { return ReconcileSlots{}, "the members' replication slots need work" },
+		fixed(ReconcileSlots{}, "the members' replication slots need work"),
 	),
 	rule(
 		"R045", "commits wait for standbys that are there",
@@ -105,7 +101,7 @@ var maintenanceRules = onlyDuringMaintenance([]NodeRule{
 	),
 	rule(
 		"R050", "under maintenance", "",
-		func(Facts) bool { return true },
+		always,
 		func(f Facts) (Action, string) { return nil, maintenanceText(f.Group) },
 	),
 })

@@ -1,6 +1,7 @@
 package decide
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -29,9 +30,7 @@ var startingRules = []NodeRule{
 		"R105", "sentinel lost", "PostgreSQL got SIGQUIT when its parent died; "+
 			"what is left is killed before another sentinel starts",
 		func(f Facts) bool { return !f.Sentinel.Connected },
-		func(Facts) (Action, string) {
-			return KillAll{}, "the sentinel is gone: killing what is left of PostgreSQL and starting another sentinel"
-		},
+		fixed(KillAll{}, "the sentinel is gone: killing what is left of PostgreSQL and starting another sentinel"),
 	),
 	rule(
 		"R110", "primary without a lease", "a primary must not write once another node could be elected",
@@ -71,9 +70,7 @@ var startingRules = []NodeRule{
 	rule(
 		"R114", "maintenance over", "a server that an operator made writable, without being the group's primary, stops",
 		func(f Facts) bool { return (f.Sentinel.InMaintenance || f.Local.MaintenanceNumber != 0) && f.Job == "" },
-		func(Facts) (Action, string) {
-			return EndMaintenance{}, "the maintenance is over: PostgreSQL is managed again"
-		},
+		fixed(EndMaintenance{}, "the maintenance is over: PostgreSQL is managed again"),
 	),
 	rule(
 		"R115", "holder without PostgreSQL",
@@ -84,7 +81,7 @@ var startingRules = []NodeRule{
 				!f.sentinelSilent()
 		},
 		func(f Facts) (Action, string) {
-			return Release{f.Epoch}, "no process of PostgreSQL is left: " + orElse(f.Sentinel.Exit, "it is not running")
+			return Release{f.Epoch}, "no process of PostgreSQL is left: " + cmp.Or(f.Sentinel.Exit, "it is not running")
 		},
 	),
 	rule(
@@ -154,7 +151,7 @@ var startingRules = []NodeRule{
 	rule(
 		"R124", "not a member yet", "the Raft log has not reached this node",
 		func(f Facts) bool { return !f.Member },
-		func(Facts) (Action, string) { return nil, "waiting for the cluster's state" },
+		fixed(nil, "waiting for the cluster's state"),
 	),
 	rule(
 		"R126", "backing off", "a failed action is not repeated at once",
@@ -167,9 +164,7 @@ var startingRules = []NodeRule{
 		"R128", "frozen unmanaged server",
 		"a kill freezes the postmaster first; an agent that dies in between leaves it so",
 		func(f Facts) bool { return f.Local.Unmanaged && f.Local.Frozen && f.HasGrant },
-		func(Facts) (Action, string) {
-			return KillAll{}, "an unmanaged PostgreSQL is stopped by a signal and cannot answer: killing it"
-		},
+		fixed(KillAll{}, "an unmanaged PostgreSQL is stopped by a signal and cannot answer: killing it"),
 	),
 	rule(
 		"R130", "foreign data directory", "another system identifier is another database",
@@ -244,16 +239,14 @@ var startingRules = []NodeRule{
 	rule(
 		"R145", "watch a standby started by hand", "it needs no lease",
 		func(f Facts) bool { return f.Local.Unmanaged && f.PG.Reachable && f.PG.InRecovery },
-		func(Facts) (Action, string) {
-			return WatchUnmanaged{}, "a standby runs here that matriarch did not start: watching it"
-		},
+		fixed(WatchUnmanaged{}, "a standby runs here that matriarch did not start: watching it"),
 	),
 	rule(
 		"R146", "waiting for a primary to clone", "",
 		func(f Facts) bool { return f.needsClone() && !f.Running },
 		func(f Facts) (Action, string) {
 			return nil, fmt.Sprintf("no usable data here (%s); waiting for a primary of group %d to clone from",
-				orElse(f.Local.Unfinished, "no data directory"), f.Group.ID)
+				cmp.Or(f.Local.Unfinished, "no data directory"), f.Group.ID)
 		},
 	),
 	rule(
@@ -298,7 +291,7 @@ var startingRules = []NodeRule{
 			a, how := f.rejoinWithoutLogin()
 			return a, fmt.Sprintf(
 				"PostgreSQL refuses Matriarch's logins (%s), which the primary has repaired there: %s %s",
-				f.PG.UnreachableReason, how, f.State.Name(f.Group.Lease.Holder))
+				f.PG.UnreachableReason, how, f.holderName())
 		},
 	),
 	rule(
@@ -309,7 +302,7 @@ var startingRules = []NodeRule{
 			if f.canFollowWhileStarting() {
 				return ConfigureStarting{f.wantStandbyConf()},
 					fmt.Sprintf("PostgreSQL is starting after a clean shutdown: following %s, which has all its WAL",
-						f.State.Name(f.Group.Lease.Holder))
+						f.holderName())
 			}
 			return nil, "PostgreSQL does not answer: " + f.PG.UnreachableReason
 		},
@@ -358,10 +351,8 @@ var primaryRules = []NodeRule{
 			return f.Primary && f.PG.SlotsWrong && (f.Group.Sync.Joint() || !f.Group.Attached()) &&
 				f.countUsableStandbys(t.S) < t.K
 		},
-		func(f Facts) (Action, string) {
-			return ReconcileSlots{}, "too few standbys stream to confirm commits, " +
-				"and the members' replication slots need work"
-		},
+		fixed(ReconcileSlots{}, "too few standbys stream to confirm commits, "+
+			"and the members' replication slots need work"),
 	),
 	rule(
 		"R220", "confirm the synchronous set",
@@ -390,7 +381,7 @@ var primaryRules = []NodeRule{
 	rule(
 		"R240", "slots of the members", "a member always streams through its own slot",
 		func(f Facts) bool { return f.Primary && f.PG.SlotsWrong },
-		func(Facts) (Action, string) { return ReconcileSlots{}, "the members' replication slots need work" },
+		fixed(ReconcileSlots{}, "the members' replication slots need work"),
 	),
 	rule(
 		"R245", "roles and databases", "every group has the same roles and databases",

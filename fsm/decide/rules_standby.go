@@ -15,7 +15,7 @@ var standbyRules = []NodeRule{
 			return TrimWAL{f.Epoch, f.PG.EndTimeline, f.unreplayedFork()},
 				fmt.Sprintf("timeline %d ends at %s here, but %s left it at %s: "+
 					"restarting to set the rest aside before it is replayed", f.PG.EndTimeline, f.PG.End,
-					f.State.Name(f.Group.Lease.Holder), f.unreplayedFork())
+					f.holderName(), f.unreplayedFork())
 		},
 	),
 	rule(
@@ -44,7 +44,7 @@ var standbyRules = []NodeRule{
 		"R300", "detach from a former primary",
 		"its position is compared with the new one's once nothing more arrives, "+
 			"and that server may come back on another timeline",
-		func(f Facts) bool { return f.followsEndedEpoch() },
+		Facts.followsEndedEpoch,
 		func(f Facts) (Action, string) {
 			return Configure{f.Conf.Detached()},
 				fmt.Sprintf("epoch %s ended: leaving %s", f.Conf.Epoch, f.State.Name(f.Conf.Upstream))
@@ -91,7 +91,7 @@ var standbyRules = []NodeRule{
 		func(f Facts) (Action, string) {
 			return Rewind{f.Group.Lease.Holder, f.Epoch, f.Fork},
 				fmt.Sprintf("timeline %d stands at %s here, but %s left it at %s and is on timeline %d: rewinding, "+
-					"the later WAL is set aside first", f.PG.Timeline, f.PG.LSN, f.State.Name(f.Group.Lease.Holder),
+					"the later WAL is set aside first", f.PG.Timeline, f.PG.LSN, f.holderName(),
 					f.Fork, f.LastGrant.Timeline)
 		},
 	),
@@ -100,7 +100,7 @@ var standbyRules = []NodeRule{
 		func(f Facts) bool { return f.CanFollow && f.Conf.Upstream == "" && f.Relation != Follows },
 		func(f Facts) (Action, string) {
 			return nil, fmt.Sprintf("%s from %s; waiting until it is open",
-				f.Relation, f.State.Name(f.Group.Lease.Holder))
+				f.Relation, f.holderName())
 		},
 	).withInterval(100 * time.Millisecond),
 	rule(
@@ -113,7 +113,7 @@ var standbyRules = []NodeRule{
 		func(f Facts) (Action, string) {
 			from := f.cloneSource()
 			return Clone{from, f.Epoch}, fmt.Sprintf("%s has removed the WAL this node needs: cloning from %s",
-				f.State.Name(f.Group.Lease.Holder), f.State.Name(from))
+				f.holderName(), f.State.Name(from))
 		},
 	),
 	rule(
@@ -121,7 +121,7 @@ var standbyRules = []NodeRule{
 		func(f Facts) bool { return f.CanFollow && !f.Conf.Equal(f.wantStandbyConf()) },
 		func(f Facts) (Action, string) {
 			return Configure{f.wantStandbyConf()}, fmt.Sprintf("following %s, epoch %s: %s",
-				f.State.Name(f.Group.Lease.Holder), f.Epoch, f.confText(f.wantStandbyConf()))
+				f.holderName(), f.Epoch, f.confText(f.wantStandbyConf()))
 		},
 	),
 	rule(
@@ -130,22 +130,20 @@ var standbyRules = []NodeRule{
 		func(f Facts) bool {
 			return f.CanFollow && f.PG.SlotsWrong && (f.PG.Streaming || f.Conf.FetchFromArchive)
 		},
-		func(Facts) (Action, string) {
-			return ReconcileSlots{}, "keeping slots only for the members that cascade from this node"
-		},
+		fixed(ReconcileSlots{}, "keeping slots only for the members that cascade from this node"),
 	),
 	rule(
 		"R337", "copy logical slots", "before PostgreSQL 17 a server reads slots at its start only",
 		func(f Facts) bool { return f.CanFollow && f.PG.Streaming && f.PG.CopySlots },
 		func(f Facts) (Action, string) {
 			return StopPG{}, fmt.Sprintf("restarting to take over logical slots of %s",
-				f.State.Name(f.Group.Lease.Holder))
+				f.holderName())
 		},
 	),
 	rule(
 		"R338", "the end of a trial", "some settings change by a restart only",
 		func(f Facts) bool { return f.CanFollow && (f.PG.Streaming || f.Conf.NoStream) && f.RunsExpiredTrial },
-		func(Facts) (Action, string) { return StopPG{}, "restarting without the settings whose trial has ended" },
+		fixed(StopPG{}, "restarting without the settings whose trial has ended"),
 	),
 	rule(
 		"R340", "standby", "",
@@ -182,7 +180,7 @@ var standbyRules = []NodeRule{
 	).withInterval(100 * time.Millisecond),
 	rule(
 		"R900", "no primary", "",
-		func(Facts) bool { return true },
+		always,
 		func(f Facts) (Action, string) {
 			text := fmt.Sprintf("standing at timeline %d, %s; group %d has no primary to follow: %s",
 				f.PG.Timeline, f.PG.LSN, f.Group.ID, f.leaseText())

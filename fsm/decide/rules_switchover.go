@@ -1,6 +1,7 @@
 package decide
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"time"
@@ -64,7 +65,7 @@ var plannedRules = []ClusterRule{
 			return f.canRollBack() && (f.Work.Refusal != "" || f.Work.Elapsed > f.checkLimit())
 		},
 		func(f GroupFacts) (ClusterAction, string) {
-			why := orElse(f.Work.Refusal, fmt.Sprintf("phase %s took longer than %s", f.Group.Op.Phase, f.checkLimit()))
+			why := cmp.Or(f.Work.Refusal, fmt.Sprintf("phase %s took longer than %s", f.Group.Op.Phase, f.checkLimit()))
 			return DropOperation{f.Group.Op.ID, why}, why
 		},
 	),
@@ -84,17 +85,11 @@ var plannedRules = []ClusterRule{
 	rule(
 		"C165", "check or pause", "choose and check the candidate, and make clients wait instead of fail",
 		func(f GroupFacts) bool { return f.canRollBack() && !f.Work.Ready },
-		func(f GroupFacts) (ClusterAction, string) {
-			why := fmt.Sprintf("%s: phase %s for %s", f.operationText(), f.Group.Op.Phase, round(f.Work.Elapsed))
-			if f.Work.Busy {
-				return nil, why
-			}
-			return StartWork{f.Group.Op.Phase}, why
-		},
+		GroupFacts.startPhaseWork,
 	),
 	rule(
 		"C170", "next phase", "",
-		func(f GroupFacts) bool { return f.canRollBack() },
+		GroupFacts.canRollBack,
 		func(f GroupFacts) (ClusterAction, string) {
 			op := f.Group.Op
 			next := map[string]string{fsm.Check: fsm.Pause, fsm.Pause: fsm.Demote}[op.Phase]
@@ -109,7 +104,7 @@ var plannedRules = []ClusterRule{
 		},
 		func(f GroupFacts) (ClusterAction, string) {
 			why := fmt.Sprintf("%s was asked to stop for a %s and has not for %s",
-				f.State.Name(f.Group.Lease.Holder), f.Group.Op.Kind, round(f.Work.Elapsed))
+				f.holderName(), f.Group.Op.Kind, round(f.Work.Elapsed))
 			return RevokeLease{Epoch: f.Group.Epoch, Reason: why}, why
 		},
 	),
@@ -118,22 +113,14 @@ var plannedRules = []ClusterRule{
 		func(f GroupFacts) bool {
 			return f.Group.Held() && f.Group.Op.Pausing() && f.Group.Op.Phase != fsm.Resume
 		},
-		func(f GroupFacts) (ClusterAction, string) {
-			return nil, fmt.Sprintf("%s: phase %s for %s", f.operationText(), f.Group.Op.Phase, round(f.Work.Elapsed))
-		},
+		func(f GroupFacts) (ClusterAction, string) { return nil, f.phaseText() },
 	),
 	rule(
 		"C195", "resume clients", "update pg_dist_node first, then resume waiting clients",
 		func(f GroupFacts) bool {
 			return f.Group.Op.Pausing() && f.Group.Op.Phase == fsm.Resume && !f.Work.Ready && f.Work.Refusal == ""
 		},
-		func(f GroupFacts) (ClusterAction, string) {
-			why := fmt.Sprintf("%s: phase resume for %s", f.operationText(), round(f.Work.Elapsed))
-			if f.Work.Busy {
-				return nil, why
-			}
-			return StartWork{fsm.Resume}, why
-		},
+		GroupFacts.startPhaseWork,
 	),
 	rule(
 		"C198", "planned work done", "",
@@ -154,7 +141,7 @@ func (f GroupFacts) isNextScheduled() bool {
 			return false
 		}
 	}
-	return !f.anyGroupPausesClients()
+	return !anyGroupPausesClients(f.State)
 }
 
 func (f GroupFacts) canRollBack() bool { return f.Group.Op.Pausing() && !f.Group.Op.Forward() }
@@ -175,12 +162,24 @@ func (f GroupFacts) demoteLimit() time.Duration {
 	return demoteLimit
 }
 
+// startPhaseWork starts the work of the operation's phase, unless that work is running.
+func (f GroupFacts) startPhaseWork() (ClusterAction, string) {
+	if f.Work.Busy {
+		return nil, f.phaseText()
+	}
+	return StartWork{f.Group.Op.Phase}, f.phaseText()
+}
+
+func (f GroupFacts) phaseText() string {
+	return fmt.Sprintf("%s: phase %s for %s", f.operationText(), f.Group.Op.Phase, round(f.Work.Elapsed))
+}
+
 func (f GroupFacts) operationText() string {
 	op := f.Group.Op
 	if op.Kind == fsm.Restart {
 		return "restart of " + f.State.Name(op.From)
 	}
-	return fmt.Sprintf("switchover %s -> %s", f.State.Name(op.From), orElse(f.State.Name(op.To), "the best standby"))
+	return fmt.Sprintf("switchover %s -> %s", f.State.Name(op.From), cmp.Or(f.State.Name(op.To), "the best standby"))
 }
 
 func (f GroupFacts) successText() string {

@@ -1,8 +1,8 @@
 package decide
 
 import (
+	"cmp"
 	"fmt"
-	"strings"
 	"time"
 
 	"matriarch/fsm"
@@ -28,7 +28,7 @@ var unhealthyRules = []ClusterRule{
 		"it still takes writes: a switchover is tried once, as a refusal would repeat",
 		func(f GroupFacts) bool {
 			return f.holderIsUnhealthy() && StillWrites(f.holderFault()) && f.unhealthyFailoverObstacle() == "" &&
-				f.Group.Opened() && !f.triedSwitchover() && !f.anyGroupPausesClients()
+				f.Group.Opened() && !f.triedSwitchover() && !anyGroupPausesClients(f.State)
 		},
 		func(f GroupFacts) (ClusterAction, string) {
 			to := bestCandidate(f.State, f.Group, f.healthyCandidates()).ID
@@ -40,7 +40,7 @@ var unhealthyRules = []ClusterRule{
 	),
 	rule(
 		"C138", "holder unhealthy, and stays", "",
-		func(f GroupFacts) bool { return f.holderIsUnhealthy() },
+		GroupFacts.holderIsUnhealthy,
 		func(f GroupFacts) (ClusterAction, string) {
 			return nil, f.faultText() + "; it stays primary: " + f.stayText()
 		},
@@ -54,9 +54,8 @@ func (f GroupFacts) holderFault() fsm.ConditionCode {
 
 // holderIsUnhealthy reports whether a live holder reports a fault while no operation is running or due.
 func (f GroupFacts) holderIsUnhealthy() bool {
-	ago, heard := f.SinceKeepalive[f.Group.Lease.Holder]
 	return f.Group.Held() && !f.Group.Lease.Revoked && f.Group.Op == nil && (!f.Due || f.Group.Planned == nil) &&
-		heard && ago < AliveWithin && f.holderFault() != ""
+		f.isAlive(f.Group.Lease.Holder) && f.holderFault() != ""
 }
 
 func (f GroupFacts) faultText() string {
@@ -97,7 +96,7 @@ func (f GroupFacts) unhealthyFailoverObstacle() string {
 func (f GroupFacts) healthyWitnesses() (out []fsm.NodeID) {
 	for _, n := range f.Members {
 		n.Tags.NoFailover, n.Tags.FailoverPriority = false, 0
-		if TakeoverObstacle(f.State, f.Group, n, f.SinceKeepalive, f.Describe) == "" && !f.wasRecentlyUnhealthy(n.ID) {
+		if f.healthyTakeoverObstacle(n) == "" {
 			out = append(out, n.ID)
 		}
 	}
@@ -109,10 +108,10 @@ func (f GroupFacts) stayText() string {
 	switch why := f.unhealthyFailoverObstacle(); {
 	case why != "":
 		return why
-	case f.anyGroupPausesClients():
+	case anyGroupPausesClients(f.State):
 		return "a switchover of another group is under way"
 	case f.Group.LastOp != nil && f.Group.LastOp.Sick && !f.Group.LastOp.Succeeded():
-		return "the switchover was refused: " + orElse(f.Group.LastOp.Detail, string(f.Group.LastOp.Cause))
+		return "the switchover was refused: " + cmp.Or(f.Group.LastOp.Detail, string(f.Group.LastOp.Cause))
 	}
 	return "a switchover was tried already"
 }
@@ -120,7 +119,7 @@ func (f GroupFacts) stayText() string {
 // healthyCandidates returns the standbys that could take over now and were not unhealthy recently.
 func (f GroupFacts) healthyCandidates() (out []fsm.Node) {
 	for _, n := range f.Members {
-		if TakeoverObstacle(f.State, f.Group, n, f.SinceKeepalive, f.Describe) == "" && !f.wasRecentlyUnhealthy(n.ID) {
+		if f.healthyTakeoverObstacle(n) == "" {
 			out = append(out, n)
 		}
 	}
@@ -139,21 +138,23 @@ func (f GroupFacts) wasRecentlyUnhealthy(id fsm.NodeID) bool {
 	return known && ago < f.State.Cluster.Settings.UnhealthyCooldown && !f.holderIsShuttingDown()
 }
 
+// healthyTakeoverObstacle is like TakeoverObstacle, but also excludes a member that was unhealthy recently.
+func (f GroupFacts) healthyTakeoverObstacle(n fsm.Node) string {
+	why := TakeoverObstacle(f.State, f.Group, n, f.SinceKeepalive, f.Describe)
+	if why == "" && f.wasRecentlyUnhealthy(n.ID) {
+		return fmt.Sprintf("it was unhealthy %s ago", f.SinceUnhealthy[n.ID].Round(time.Second))
+	}
+	return why
+}
+
 func (f GroupFacts) ineligibleText() string {
 	var parts []string
 	for _, n := range f.Members {
-		why := TakeoverObstacle(f.State, f.Group, n, f.SinceKeepalive, f.Describe)
-		if why == "" && f.wasRecentlyUnhealthy(n.ID) {
-			why = fmt.Sprintf("it was unhealthy %s ago", f.SinceUnhealthy[n.ID].Round(time.Second))
-		}
-		if why != "" && n.ID != f.Group.Lease.Holder {
+		if why := f.healthyTakeoverObstacle(n); why != "" && n.ID != f.Group.Lease.Holder {
 			parts = append(parts, n.Name+": "+why)
 		}
 	}
-	if len(parts) == 0 {
-		return ""
-	}
-	return " (" + strings.Join(parts, "; ") + ")"
+	return parenthesize(parts)
 }
 
 // triedSwitchover reports whether a switchover was begun for this fault already.
@@ -161,8 +162,8 @@ func (f GroupFacts) triedSwitchover() bool {
 	return f.SinceUnhealthySwitchover > 0 && f.SinceUnhealthySwitchover < f.State.Cluster.Settings.UnhealthyCooldown
 }
 
-func (f GroupFacts) anyGroupPausesClients() bool {
-	for _, g := range f.State.Groups {
+func anyGroupPausesClients(s *fsm.State) bool {
+	for _, g := range s.Groups {
 		if g.Op.Pausing() {
 			return true
 		}

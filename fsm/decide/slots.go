@@ -68,9 +68,6 @@ type SlotStep struct {
 	Condition fsm.ConditionCode // what SlotTell reports
 }
 
-// FailoverSlots is the first version whose standbys copy logical slots by themselves.
-const FailoverSlots = fsm.FailoverSlotsVersion
-
 // slotCase is one wanted slot and what is there of it.
 type slotCase struct {
 	SlotView
@@ -127,7 +124,7 @@ var slotRules = []slotRule{
 	{"S300", func(c slotCase) bool { return c.There == nil || c.There.Lost() || !c.There.is(c.Slot) }, "", "", ""},
 	{"S310", func(c slotCase) bool { return c.synced() && c.Here != nil && !c.Here.Synced && !c.Here.Active }, SlotDrop,
 		"it is left from this node's time as primary, and blocks the copy of the new primary's slot", ""},
-	{"S320", func(c slotCase) bool { return c.synced() }, "", "", ""},
+	{"S320", slotCase.synced, "", "", ""},
 	{"S330", func(c slotCase) bool { return c.Here != nil && c.Here.Lost() && !c.Here.Active }, SlotDrop,
 		"the WAL that it needs is gone here: another copy follows", ""},
 	{
@@ -142,7 +139,7 @@ var slotRules = []slotRule{
 	{"S338", func(c slotCase) bool { return c.Here == nil && c.isMissingWALOf(*c.There) }, "", "", ""},
 	{"S340", func(c slotCase) bool { return c.Here == nil && !c.logical() }, SlotCreate, "the primary has it", ""},
 	{"S350", func(c slotCase) bool { return c.Here == nil }, SlotCopy, "the primary has it", ""},
-	{"S360", func(c slotCase) bool { return c.whole() }, SlotReady, "its catalog rows are kept", ""},
+	{"S360", slotCase.whole, SlotReady, "its catalog rows are kept", ""},
 	{"S370", func(c slotCase) bool { return !c.Here.Active && c.target() > c.Here.at() }, SlotAdvance,
 		"the primary's slot has advanced", ""},
 }
@@ -191,7 +188,7 @@ func slotNamed(all []ObservedSlot, name string) *ObservedSlot {
 func (c slotCase) logical() bool { return c.Slot.Type == fsm.Logical }
 
 // synced reports whether PostgreSQL itself copies the slot to the standbys.
-func (c slotCase) synced() bool { return c.logical() && c.Version >= FailoverSlots }
+func (c slotCase) synced() bool { return c.logical() && c.Version >= fsm.FailoverSlotsVersion }
 
 // mustReplaceUnsafeSlot reports whether this primary has to replace an unsafe slot that an operator has reset.
 func (c slotCase) mustReplaceUnsafeSlot() bool { return c.Primary && c.Slot.AwaitsReplacement() }
@@ -247,7 +244,7 @@ func (c slotCase) whole() bool {
 func UnusableSlotCopies(v SlotView) (out []fsm.Slot) {
 	for _, w := range v.Wanted {
 		if s := slotNamed(v.Here, w.Name); s != nil && w.Type == fsm.Logical && !w.Dropped &&
-			v.Version < FailoverSlots && !slices.Contains(v.Ready, w.Name) {
+			v.Version < fsm.FailoverSlotsVersion && !slices.Contains(v.Ready, w.Name) {
 			out = append(out, w)
 		}
 	}
@@ -282,7 +279,7 @@ func CheckSlotCopies(v SlotView) fsm.Condition {
 	for _, w := range v.Wanted {
 		s := slotNamed(v.Here, w.Name)
 		whole := s != nil && !s.Temporary && !s.Lost() &&
-			(s.Synced || v.Version < FailoverSlots && slices.Contains(v.Ready, w.Name))
+			(s.Synced || v.Version < fsm.FailoverSlotsVersion && slices.Contains(v.Ready, w.Name))
 		if w.Type == fsm.Logical && w.Made && !w.Dropped && !whole && !slices.Contains(v.LostOnPrimary, w.Name) {
 			out = append(out, w.Name)
 		}

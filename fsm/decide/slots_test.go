@@ -142,7 +142,7 @@ func TestPlanSlotsIsSafe(t *testing.T) {
 			for _, s := range pool {
 				if rapid.Bool().Draw(t, label+s.Name) {
 					x := slot(s, lsn.Draw(t, "at"))
-					x.Active, x.Failover = rapid.Bool().Draw(t, "active"), s.Type == fsm.Logical && version >= FailoverSlots && rapid.Bool().Draw(t, "failover")
+					x.Active, x.Failover = rapid.Bool().Draw(t, "active"), s.Type == fsm.Logical && version >= fsm.FailoverSlotsVersion && rapid.Bool().Draw(t, "failover")
 					x.Synced = x.Failover && rapid.Bool().Draw(t, "synced")
 					x.WALStatus = rapid.SampledFrom([]string{"reserved", "lost", "unreserved"}).Draw(t, "wal")
 					x.CatalogXmin = rapid.Uint32().Draw(t, "xmin")
@@ -181,7 +181,7 @@ func TestPlanSlotsIsSafe(t *testing.T) {
 					t.Fatalf("%+v", s)
 				}
 			case SlotCopy, SlotReady:
-				if v.Primary || v.Version >= FailoverSlots || s.Slot.Type != fsm.Logical {
+				if v.Primary || v.Version >= fsm.FailoverSlotsVersion || s.Slot.Type != fsm.Logical {
 					t.Fatalf("%+v", s)
 				}
 			}

@@ -70,7 +70,7 @@ func (f Facts) relay() (id fsm.NodeID, fallback fsm.Condition) {
 		return "", fsm.DirectForPromotion.With()
 	case f.Group.Waits() && f.countOtherSyncStandbys() < f.Group.Confirmers():
 		return "", fsm.DirectForStrictGroup.With()
-	case f.Group.HasLogicalSlots() && n.Report.PGVersion >= FailoverSlots:
+	case f.Group.HasLogicalSlots() && n.Report.PGVersion >= fsm.FailoverSlotsVersion:
 		return "", fsm.DirectForSlotSync.With()
 	}
 	return n.ID, fsm.Condition{}
@@ -186,5 +186,5 @@ func (f Facts) upstreamName() string {
 	if f.Conf.Via != "" {
 		return f.State.Name(f.Conf.Via)
 	}
-	return f.State.Name(f.Group.Lease.Holder)
+	return f.holderName()
 }

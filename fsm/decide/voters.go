@@ -188,13 +188,7 @@ func later(a, b Elector) int {
 
 // mayAdd reports whether a change with one more, healthy, voter could be committed.
 func (e electorate) mayAdd() bool {
-	healthy := 1
-	for _, p := range e.voters {
-		if p.healthy() {
-			healthy++
-		}
-	}
-	return len(e.candidates) > 0 && healthy > (len(e.voters)+1)/2
+	return len(e.candidates) > 0 && healthyMajority(withElector(e.voters, e.candidates[0]))
 }
 
 func healthyMajority(voters []Elector) bool {

@@ -68,7 +68,7 @@ func primaryZoneRisk(s *fsm.State, g fsm.Group) (ZoneRisk, bool) {
 	for _, n := range s.Members(g.ID) {
 		if n.Zone != primary.Zone {
 			survivors = append(survivors, n.ID)
-			eligible = eligible || !n.Tags.NoFailover && n.Tags.FailoverPriority >= 0
+			eligible = eligible || !n.Tags.ForbidPromotion()
 		}
 	}
 	risk := ZoneRisk{Zone: primary.Zone, Group: g.ID, Cause: ZoneHasAllEligible}

@@ -205,4 +205,4 @@ func logicalSlotParameters(c decide.Conf, major int) map[string]string {
 	return parameters
 }
 
-func hasFailoverSlots(major int) bool { return major*10000 >= decide.FailoverSlots }
+func hasFailoverSlots(major int) bool { return major*10000 >= fsm.FailoverSlotsVersion }
