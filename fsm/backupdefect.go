@@ -149,9 +149,7 @@ func (g Group) rankForRestore(b Backup) int {
 	switch g.CheckBackup(b) {
 	case BackupUsable:
 		return 3
-	case BackupWALMissing: // The target may lie before the gap.
-		return 2
-	case BackupTestFailed: // The cause may have been the test's host, or WAL after the target.
+	case BackupWALMissing, BackupTestFailed: // The gap may follow the target, and a test may fail because of its host.
 		return 2
 	case BackupDamaged: // The files may have been repaired.
 		return 1

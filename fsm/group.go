@@ -106,9 +106,8 @@ func (s *State) AsOpened(id GroupID) *State {
 // until Primary returns it.
 func (s *State) Promoted(g GroupID) (Node, bool) {
 	gr := s.Groups[g]
-	last, ok := gr.LastGrant()
 	n, member := s.Nodes[gr.Lease.Holder]
-	return n, ok && member && last.Epoch == gr.Lease.Epoch && last.Timeline != 0 && !s.heldInEarlierIncarnation(gr)
+	return n, member && gr.IsPromotedIn(gr.Lease.Epoch) && !s.heldInEarlierIncarnation(gr)
 }
 
 // Primary returns the node that clients of the group may use, if there is one.

@@ -197,23 +197,20 @@ func (c Revoke) apply(e transition) Result {
 	switch {
 	case c.Early && (g.Mode == Off || g.NoEarly):
 		return refuse("group %d fails over at the end of a lease only", c.Group)
-	case c.Early && g.Lease.Revoked && !g.Lease.Early:
-		g.Lease.Early = true
-		e.Groups[c.Group] = g
+	case g.Lease.Revoked:
+		g.Lease.Early = g.Lease.Early || c.Early
+		return e.store(g)
 	}
-	if !g.Lease.Revoked {
-		g.Lease.Revoked, g.Lease.Early = true, c.Early
-		if c.Sick {
-			g.SickMoved = e.at
-		}
-		if g.Op.Pausing() {
-			endOperation(e, &g, Ending{Outcome: Failed, Cause: CauseLeaseRevoked, Detail: c.Reason})
-		}
-		e.store(g, Event{
-			Kind: EventRevoked, Node: g.Lease.Holder, Class: c.Class, Duration: c.Silent, Rule: c.Rule, Detail: c.Reason,
-		})
+	g.Lease.Revoked, g.Lease.Early = true, c.Early
+	if c.Sick {
+		g.SickMoved = e.at
 	}
-	return done
+	if g.Op.Pausing() {
+		endOperation(e, &g, Ending{Outcome: Failed, Cause: CauseLeaseRevoked, Detail: c.Reason})
+	}
+	return e.store(g, Event{
+		Kind: EventRevoked, Node: g.Lease.Holder, Class: c.Class, Duration: c.Silent, Rule: c.Rule, Detail: c.Reason,
+	})
 }
 
 // checkMayEndLease refuses a command unless its epoch holds the lease and the group is not under maintenance.
@@ -252,11 +249,8 @@ type End struct {
 // In reports whether a member has all WAL up to the shutdown. The member's WAL ends at lsn on timeline tl, which was
 // created in the epoch made.
 func (e *End) In(tl Timeline, made Epoch, lsn LSN) bool {
-	if e == nil {
-		return false
-	}
-	after := e.Epoch.Less(e.Seen) && !made.Less(e.Seen) // A timeline from Seen or later began with all of that WAL.
-	return after || e.endsExactlyAt(tl, made, lsn)
+	// A timeline from the epoch VisibleSince or later began with all of that WAL.
+	return e != nil && e.Epoch.Less(e.Seen) && !made.Less(e.Seen) || e.endsExactlyAt(tl, made, lsn)
 }
 
 // endsExactlyAt is like In, but requires that the member is still on the timeline of the shutdown.

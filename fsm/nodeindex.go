@@ -86,8 +86,8 @@ func (s *State) NodeByName(name string) (Node, bool) {
 		return n, true
 	}
 	for _, id := range s.NodeIDs() {
-		if s.Nodes[id].Name == name {
-			return s.Nodes[id], true
+		if n := s.Nodes[id]; n.Name == name {
+			return n, true
 		}
 	}
 	return Node{}, false

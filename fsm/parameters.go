@@ -37,6 +37,12 @@ func OnTrial(n NodeID) Scope { return Scope("trial/" + string(n)) }
 // Trial reports whether a scope is one of OnTrial.
 func (x Scope) Trial() bool { return strings.HasPrefix(string(x), "trial/") }
 
+// Node returns the node of a node's scope, or of a trial's.
+func (x Scope) Node() NodeID {
+	_, id, _ := strings.Cut(string(x), "/")
+	return NodeID(id)
+}
+
 // Parameters are what operators set for PostgreSQL in one scope. A node's own file stands above all of them.
 type Parameters struct {
 	Values map[string]string `json:"values,omitempty"` // settings of postgresql.conf, names in lower case
@@ -119,8 +125,11 @@ func (c ParametersPut) apply(e transition) Result {
 	if why := e.scopeMissing(c.Scope); why != "" && !exists {
 		return refuse("%s", why)
 	}
-	if why := e.whyNoTrial(c); why != "" {
-		return refuse("%s", why)
+	switch beginsTrial, n := c.Scope.Trial() && len(c.Parameters.Values) > 0, e.Nodes[c.Scope.Node()]; {
+	case beginsTrial == c.Parameters.Until.IsZero():
+		return refuse("a trial needs an end time, and only a trial may have one")
+	case beginsTrial && e.Groups[n.Group].Lease.Holder == n.ID:
+		return refuse("%s is the primary of group %d: only a standby tries parameters", n.Name, n.Group)
 	}
 	if was.Revision > c.Base {
 		who := "an unknown user"
@@ -152,20 +161,6 @@ func (c ParametersPut) apply(e transition) Result {
 		}
 	}
 	return done
-}
-
-// whyNoTrial returns why the command's parameters cannot be tried. It returns an empty string if they can, or if the
-// command begins no trial.
-func (s *State) whyNoTrial(c ParametersPut) string {
-	_, id, _ := strings.Cut(string(c.Scope), "/")
-	begins, n := c.Scope.Trial() && len(c.Parameters.Values) > 0, s.Nodes[NodeID(id)]
-	switch {
-	case begins == c.Parameters.Until.IsZero():
-		return "a trial needs an end time, and only a trial may have one"
-	case begins && s.Groups[n.Group].Lease.Holder == n.ID:
-		return fmt.Sprintf("%s is the primary of group %d: only a standby tries parameters", n.Name, n.Group)
-	}
-	return ""
 }
 
 // Tries reports whether a node's server has settings on trial.
@@ -376,12 +371,10 @@ func (p Parameters) AddsTo(old Parameters) bool {
 			return true
 		}
 	}
-	return len(addedLines(old.HBA, p.HBA)) > 0 || len(addedLines(old.Ident, p.Ident)) > 0
+	return addsLine(old.HBA, p.HBA) || addsLine(old.Ident, p.Ident)
 }
 
-// addedLines returns the lines of next that are not in old. It skips DefaultLine, which is not a rule itself.
-func addedLines(old, next []string) []string {
-	return slices.DeleteFunc(slices.Clone(next), func(l string) bool {
-		return IsDefaultLine(l) || slices.Contains(old, l)
-	})
+// addsLine reports whether next has a line that is not in old. DefaultLine does not count, because it is not a rule.
+func addsLine(old, next []string) bool {
+	return slices.ContainsFunc(next, func(l string) bool { return !IsDefaultLine(l) && !slices.Contains(old, l) })
 }

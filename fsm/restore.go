@@ -143,15 +143,8 @@ func (s *State) groupsInRestore(id string) (out []GroupID) {
 // given up its lease, so that no client can still write to the old data.
 func (s *State) Restorable(g GroupID) bool {
 	r := s.Groups[g].Restore
-	if r == nil || !r.Final {
-		return false
-	}
-	for _, id := range s.groupsInRestore(r.ID) {
-		if s.Groups[id].Held() {
-			return false
-		}
-	}
-	return true
+	isHeld := func(id GroupID) bool { return s.Groups[id].Held() }
+	return r != nil && r.Final && !slices.ContainsFunc(s.groupsInRestore(r.ID), isHeld)
 }
 
 // AfterAbort returns what remains if a restore is aborted now. An abort is allowed in every phase, because the node

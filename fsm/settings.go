@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"fmt"
-	"slices"
 	"time"
 )
 
@@ -243,8 +242,6 @@ func (c SettingsPut) apply(e transition) Result {
 	case c.Settings.TTL < MinTTL:
 		return refuse("ttl %s: at least %s, or one change of the Raft leader stops every primary",
 			c.Settings.TTL, MinTTL)
-	case !slices.Contains([]LinkSecurity{LinksOff, LinksBoth, LinksOn}, to):
-		return refuse("postgresql_tls %q: off, both or on", to)
 	case from != to && from != LinksBoth && to != LinksBoth:
 		return refuse("postgresql_tls goes from %s to %s by way of both: otherwise the nodes that change first could "+
 			"not connect to the others; set it to both, wait until 'matriarch list' shows all standbys streaming, "+

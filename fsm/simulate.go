@@ -19,5 +19,5 @@ func (s *State) Simulate(at time.Time, commands ...Command) (Result, error) {
 			return res, nil
 		}
 	}
-	return Result{OK: true}, nil
+	return done, nil
 }

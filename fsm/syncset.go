@@ -177,7 +177,6 @@ func (c SyncConfirm) apply(e transition) Result {
 	if res := checkLeaseHolder(g, c.Epoch); !res.OK {
 		return res
 	}
-	last, _ := g.LastGrant()
 	switch {
 	case !g.Sync.Target().Equal(NewPair(c.Pair.K, c.Pair.S...)):
 		return refuse("group %d: the synchronous set to confirm is not the proposed one", c.Group)
@@ -185,7 +184,7 @@ func (c SyncConfirm) apply(e transition) Result {
 		return refuse("group %d: the synchronous set to confirm was proposed again meanwhile", c.Group)
 	case c.Pair.K > len(c.Pair.S):
 		return refuse("group %d: nothing can be confirmed by %d of %d standbys", c.Group, c.Pair.K, len(c.Pair.S))
-	case last.Epoch != c.Epoch || last.Timeline == 0:
+	case !g.IsPromotedIn(c.Epoch):
 		return refuse("group %d: epoch %s has not recorded its promotion", c.Group, c.Epoch)
 	}
 	opened := g.Opened()

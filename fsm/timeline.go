@@ -37,6 +37,12 @@ func (g Group) LastPromotion() Grant {
 	return last
 }
 
+// IsPromotedIn reports whether the newest grant has the given epoch, and its promotion is recorded.
+func (g Group) IsPromotedIn(epoch Epoch) bool {
+	last, _ := g.LastGrant()
+	return last.Epoch == epoch && last.Timeline != 0
+}
+
 // GrantOf returns the newest grant recorded for a timeline.
 func (g Group) GrantOf(tl Timeline) (Grant, bool) {
 	for _, gr := range slices.Backward(g.Grants) {
@@ -107,9 +113,9 @@ func (Promoted) Kind() string { return "promoted" }
 
 func (c Promoted) apply(e transition) Result {
 	g := e.Groups[c.Group]
-	last, ok := g.LastGrant()
+	last, _ := g.LastGrant()
 	switch {
-	case !ok || last.Epoch != c.Epoch || c.Epoch.IsZero():
+	case last.Epoch != c.Epoch || c.Epoch.IsZero():
 		return refuse("group %d: epoch %s is not the newest grant", c.Group, c.Epoch)
 	case c.Timeline == 0:
 		return refuse("group %d: no timeline given", c.Group)

@@ -86,8 +86,7 @@ func (v ArchiveView) isInCurrentHistory() bool { _, all := v.group().OnWay(v.Fil
 // isRecordedPrimary reports whether this node holds the lease and its timeline is recorded.
 func (v ArchiveView) isRecordedPrimary() bool {
 	g := v.group()
-	last, _ := g.LastGrant()
-	return g.Lease.Holder == v.Self && last.Epoch == g.Lease.Epoch && last.Timeline != 0
+	return g.Lease.Holder == v.Self && g.IsPromotedIn(g.Lease.Epoch)
 }
 
 // MayFetchFromArchive reports whether a standby may get a file from the archive, which requires that its primary has
@@ -112,8 +111,8 @@ func IsTimelineUnrecorded(s *fsm.State, self fsm.NodeID, lineage map[fsm.Timelin
 // first number for which it finds no history file, and two timelines with one number would collide in the archive.
 // Numbers are reserved after a promotion that no standby followed, and if another server archives to the same place.
 func ReservedTimelines(g fsm.Group) (taken []fsm.Timeline) {
-	last, ok := g.LastGrant()
-	if !ok || last.Timeline != 0 || last.From.IsZero() {
+	last, _ := g.LastGrant()
+	if last.Timeline != 0 || last.From.IsZero() {
 		return nil
 	}
 	var stands, most fsm.Timeline

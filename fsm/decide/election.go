@@ -75,7 +75,7 @@ func (f GroupFacts) namedPrimaryHasLostWAL() bool {
 
 // failedGrantee returns the node whose grant has ended without a recorded promotion, if the newest grant did.
 func failedGrantee(g fsm.Group) fsm.NodeID {
-	if last, ok := g.LastGrant(); ok && last.Timeline == 0 && !g.Held() {
+	if last, _ := g.LastGrant(); last.Timeline == 0 && !g.Held() {
 		return last.Holder
 	}
 	return ""
@@ -177,20 +177,21 @@ func (f GroupFacts) syncCandidates(winner fsm.NodeID) (out []fsm.NodeID) {
 	return out
 }
 
-// inFailoverCooldown reports whether the group has just failed over, and its last holder was promoted and is alive, so
-// that it can come back.
-func (f GroupFacts) inFailoverCooldown() bool {
+// lastPrimaryCanReturn reports whether the last holder was promoted and can start again, and no operation is running.
+func (f GroupFacts) lastPrimaryCanReturn() bool {
 	last := f.Group.LastHolder
-	return f.Group.Op == nil && failedGrantee(f.Group) == "" && f.changedPrimaryRecently() && f.isAlive(last) &&
-		!f.failsToStart(last)
+	return f.Group.Op == nil && failedGrantee(f.Group) == "" && f.isAlive(last) && !f.failsToStart(last)
+}
+
+// inFailoverCooldown reports whether the group has just failed over, and its last holder can come back.
+func (f GroupFacts) inFailoverCooldown() bool {
+	return f.changedPrimaryRecently() && f.lastPrimaryCanReturn()
 }
 
 // awaitsCrashedPrimary reports whether a crashed primary gets time to start again.
 func (f GroupFacts) awaitsCrashedPrimary() bool {
-	last := f.Group.LastHolder
-	return f.Group.Stay && f.Group.Op == nil && failedGrantee(f.Group) == "" && f.RecruitingFor < CrashRestartWait &&
-		f.RecentLeaseEnds <= maxCrashReturns &&
-		f.isAlive(last) && !f.lastPrimaryIsUnhealthy() && !f.failsToStart(last)
+	return f.Group.Stay && f.RecruitingFor < CrashRestartWait && f.RecentLeaseEnds <= maxCrashReturns &&
+		f.lastPrimaryCanReturn() && !f.lastPrimaryIsUnhealthy()
 }
 
 // lastPrimaryIsRestarting reports whether the last primary was shut down cleanly, no operator has asked for another
@@ -205,8 +206,7 @@ func (f GroupFacts) lastPrimaryIsRestarting() bool {
 		return true
 	}
 	released := g.Ended != nil && g.Ended.Epoch == g.Epoch
-	return released && f.RecruitingFor < RestartGrace && f.isAlive(last) &&
-		!f.failsToStart(last)
+	return released && f.RecruitingFor < RestartGrace && f.lastPrimaryCanReturn()
 }
 
 // isFailoverOff reports whether only the last primary may be elected, because automatic_failover is off.

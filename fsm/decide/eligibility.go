@@ -17,11 +17,11 @@ const MaxPlannedLag = 16 << 20
 // reasons. If it is nil, a reason has the condition's code.
 type Describer func(fsm.Condition) string
 
-func (describe Describer) faultOf(n fsm.Node) string {
+func (describe Describer) text(c fsm.Condition) string {
 	if describe == nil {
-		return string(n.Report.Fault().Code)
+		return string(c.Code)
 	}
-	return describe(n.Report.Fault())
+	return describe(c)
 }
 
 // TakeoverObstacle says why a member cannot be the candidate of a switchover, or returns "".
@@ -40,7 +40,7 @@ func TakeoverObstacle(s *fsm.State, g fsm.Group, n fsm.Node, heard map[fsm.NodeI
 	case n.Report.Conditions.Has(fsm.CannotPromote):
 		return cmp.Or(n.Report.Conditions.Find(fsm.CannotPromote).Args[0], "it cannot be promoted")
 	case n.Report.IsUnhealthy():
-		return "it is unhealthy: " + describe.faultOf(n)
+		return "it is unhealthy: " + describe.text(n.Report.Fault())
 	case !known:
 		return "its agent is silent"
 	case ago >= AliveWithin:

@@ -55,9 +55,8 @@ func nodeFacts(v View) Facts {
 	f.Epoch = l.Epoch
 	f.LastGrant, f.HasGrant = f.Group.LastGrant()
 	f.StateIsStale = f.Group.Epoch.Less(f.newestKnownEpoch())
-	f.CanFollow = f.Member && !f.StateIsStale && f.Group.Held() && !f.NamedAsHolder && f.HasGrant &&
-		f.LastGrant.Epoch == l.Epoch &&
-		f.LastGrant.Timeline != 0 && !l.Epoch.Less(v.Local.Promise)
+	f.CanFollow = f.Member && !f.StateIsStale && f.Group.Held() && !f.NamedAsHolder &&
+		f.Group.IsPromotedIn(l.Epoch) && !l.Epoch.Less(v.Local.Promise)
 	// The primary of a strict group may need this node in order to open. It has every acknowledged commit even before
 	// it opens.
 	f.Clonable = f.CanFollow && (f.Group.Opened() || f.Group.Waits())
@@ -141,8 +140,8 @@ func Relate(g fsm.Group, tl fsm.Timeline, lsn fsm.LSN, lineage fsm.Epoch) (Relat
 			lineage = gr.Epoch
 		}
 	}
-	last, ok := g.LastGrant()
-	if !ok || last.Timeline == 0 || tl == 0 || !isRecordedLineage(g, tl, lineage) {
+	last, _ := g.LastGrant()
+	if last.Timeline == 0 || tl == 0 || !isRecordedLineage(g, tl, lineage) {
 		return Foreign, 0
 	}
 	made, _ := g.GrantOf(tl)
@@ -220,7 +219,7 @@ func (f Facts) wantPrimaryConf() Conf {
 	switch {
 	case f.Group.Opened():
 		c.Phase = Open
-	case f.LastGrant.Epoch == f.Epoch && f.LastGrant.Timeline != 0:
+	case f.Group.IsPromotedIn(f.Epoch):
 		c.Phase = Members
 	}
 	return c

@@ -1,7 +1,6 @@
 package decide
 
 import (
-	"strings"
 	"time"
 
 	"matriarch/fsm"
@@ -13,9 +12,8 @@ func EndExpiredTrials(s *fsm.State, now time.Time) (out []fsm.ParametersPut) {
 		if !scope.Trial() || p.Until.IsZero() {
 			continue
 		}
-		_, id, _ := strings.Cut(string(scope), "/")
-		primary, _ := s.Primary(s.Nodes[fsm.NodeID(id)].Group)
-		if string(primary.ID) == id || !now.Before(p.Until) {
+		primary, _ := s.Primary(s.Nodes[scope.Node()].Group)
+		if primary.ID == scope.Node() || !now.Before(p.Until) {
 			out = append(out, fsm.ParametersPut{Scope: scope, Base: s.Cluster.Tuning.Revision, By: "matriarch"})
 		}
 	}

@@ -61,15 +61,14 @@ func (f GroupFacts) preferred() []Recruit {
 		return f.Ranked
 	}
 	class := func(r Recruit) int {
-		switch {
+		switch n := f.State.Nodes[r.Node]; {
 		case r.Node == failedGrantee(f.Group):
 			return 6
 		case f.isLastResort(r):
 			return 5
-		case f.State.Nodes[r.Node].Report.IsReadOnlyLocally():
+		case n.Report.IsReadOnlyLocally():
 			return 4
-		case r.ReplayObstacle != "" || f.State.Nodes[r.Node].Report.Delay != "" ||
-			MissesSlotCopies(f.State.Nodes[r.Node]):
+		case r.ReplayObstacle != "" || n.Report.Delay != "" || MissesSlotCopies(n):
 			return 3
 		case f.State.Tries(r.Node):
 			return 2

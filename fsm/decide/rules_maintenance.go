@@ -21,11 +21,10 @@ func (f Facts) leavesServerAlone() bool {
 }
 
 func onlyDuringMaintenance(rules []NodeRule) []NodeRule {
-	out := slices.Clone(rules)
-	for i, r := range out {
-		out[i].When = func(f Facts) bool { return f.leavesServerAlone() && r.When(f) }
+	for i, r := range rules {
+		rules[i].When = func(f Facts) bool { return f.leavesServerAlone() && r.When(f) }
 	}
-	return out
+	return rules
 }
 
 // maintenanceRules stop, start and promote nothing.

@@ -60,7 +60,7 @@ func (f GroupFacts) holderIsUnhealthy() bool {
 
 func (f GroupFacts) faultText() string {
 	holder := f.State.Nodes[f.Group.Lease.Holder]
-	return holder.Name + " is unhealthy: " + f.Describe.faultOf(holder)
+	return holder.Name + " is unhealthy: " + f.Describe.text(holder.Report.Fault())
 }
 
 // unhealthyFailoverObstacle says why the group keeps a holder that is unhealthy, or "".

@@ -237,7 +237,8 @@ func (c slotCase) target() fsm.LSN {
 // standby needs, and kept those behind the copy until it did.
 func (c slotCase) whole() bool {
 	bound, known := c.Bounds[c.Slot.Name]
-	return c.logical() && c.Feedback && known && int32(c.Here.CatalogXmin-bound) >= 0 && !slices.Contains(c.Ready, c.Slot.Name) //nolint:gosec // transaction ids are compared so
+	return c.logical() && c.Feedback && known && !slices.Contains(c.Ready, c.Slot.Name) &&
+		int32(c.Here.CatalogXmin-bound) >= 0 //nolint:gosec // Transaction ids wrap around.
 }
 
 // UnusableSlotCopies lists the copies that a server which becomes primary must not keep: what they need may be gone.

@@ -183,8 +183,5 @@ func (f Facts) unreplayedFork() fsm.LSN {
 
 // upstreamName names the server that a standby is set to stream from.
 func (f Facts) upstreamName() string {
-	if f.Conf.Via != "" {
-		return f.State.Name(f.Conf.Via)
-	}
-	return f.holderName()
+	return f.State.Name(cmp.Or(f.Conf.Via, f.Group.Lease.Holder))
 }

@@ -49,6 +49,8 @@ type Config struct {
 
 	// The remaining fields are optional. None of the functions may block.
 	AfterReload bool // The agent was restarted to read its configuration again.
+	// Describe words the conditions that appear in the reasons of decisions.
+	Describe decide.Describer
 	// OnDecision is called with every decision whose rule differs from the previous one.
 	OnDecision func(decide.Plan)
 	// OnRound is called in every round of the loop, which is at least every two seconds unless the loop hangs.

@@ -313,6 +313,7 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 		Observer: pg.Observer, Configurator: pg.Configurator, Replayer: pg.Replayer, Slots: pg.Slots,
 		Recorder: n.pg.State, Shutdown: n.pg.Host, EndSenders: n.pg.Host.Postmaster.EndSenders,
 		RepairRoles: n.pg.Roles.Repair, Probe: n.pg.Monitor.Probe, CheckDisks: n.pg.Data.Disks,
+		Describe:     view.Describe,
 		Rebuilder:    shardguard.Rebuilder{Rebuilder: pg.Rebuilder, Guard: n.shards},
 		Promoter:     &citusadmin.AddressInvalidator{Promoter: pg.Promoter, Env: n.Env, PG: n.pg},
 		IsSuperseded: func() bool { return n.member.Superseded() != nil },
