@@ -63,19 +63,19 @@ type Config struct {
 type Archiver struct {
 	cfg Config
 
-	mu      sync.Mutex
-	changed chan struct{} // closed when the state moves
-	busy    string        // the last file that PostgreSQL wanted to forget: it marks that itself
-	swept   sweepKey      // under which this primary has looked for log that nobody had marked
-	since   time.Time     // when the store was given it; zero: it was not
-	deaf    string        // why PostgreSQL cannot ask; empty: it can
-	failure string        // why the last one was not taken; empty: it was
-	at      fsm.Archived  // what this primary knows to be there
-	behind  pgwal.Unarchived
-	lacks   lack
-	missed  lack    // by a restored copy
-	fetched fsm.LSN // see Fetched
-	size    uint64  // of a segment, in bytes; 0: not known yet
+	mu          sync.Mutex
+	changed     chan struct{} // closed when the state moves
+	currentFile string        // the last file that PostgreSQL wanted to forget: it marks that itself
+	requeued    requeueKey    // under which this primary has looked for log that nobody had marked
+	uploadStart time.Time     // when the store was given it; zero: it was not
+	listenError string        // why PostgreSQL cannot ask; empty: it can
+	failure     string        // why the last one was not taken; empty: it was
+	archived    fsm.Archived  // what this primary knows to be there
+	behind      pgwal.Unarchived
+	missing     missingSegment
+	missed      missingSegment // by a restored copy
+	fetched     fsm.LSN        // see Fetched
+	size        uint64         // of a segment, in bytes; 0: not known yet
 }
 
 // New makes an archiver; Run starts it.
@@ -89,57 +89,57 @@ func (a *Archiver) Changed() {
 	a.changed = make(chan struct{})
 }
 
-func (a *Archiver) next() <-chan struct{} {
+func (a *Archiver) nextChange() <-chan struct{} {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.changed
 }
 
-// tendEvery is how often the files that wait are counted.
-const tendEvery = 5 * time.Second
+// checkInterval is how often the files that wait are counted.
+const checkInterval = 5 * time.Second
 
-// tend lets PostgreSQL forget what the primary has handed in, and counts what waits.
-func (a *Archiver) tend(ctx context.Context) {
-	t := time.NewTicker(tendEvery)
+// maintainBacklog lets PostgreSQL forget what the primary has handed in, and counts what waits.
+func (a *Archiver) maintainBacklog(ctx context.Context) {
+	t := time.NewTicker(checkInterval)
 	defer t.Stop()
 	var last fsm.Archived
 	for {
-		changed := a.next()
+		changed := a.nextChange()
 		s := a.cfg.State()
 		g := s.Groups[s.Nodes[a.cfg.Self].Group]
 		if g.Archived != last {
 			last = g.Archived
-			a.forget(ctx, g)
+			a.releaseArchived(ctx, g)
 		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-changed:
 		case <-t.C:
-			a.count()
+			a.measureBacklog()
 		}
 	}
 }
 
-func (a *Archiver) count() {
+func (a *Archiver) measureBacklog() {
 	u, err := a.cfg.WAL.Unarchived()
 	if err != nil {
 		a.cfg.Log.Warn("could not measure the WAL that waits for the archive", "error", err)
 		return
 	}
-	a.set(func() { a.behind = u })
+	a.locked(func() { a.behind = u })
 }
 
-// forget marks what the archive has by now. The file that PostgreSQL waits for it marks itself.
-func (a *Archiver) forget(ctx context.Context, g fsm.Group) {
-	size, err := a.segment(ctx)
+// releaseArchived marks what the archive has by now. The file that PostgreSQL waits for it marks itself.
+func (a *Archiver) releaseArchived(ctx context.Context, g fsm.Group) {
+	size, err := a.segmentSize(ctx)
 	var u pgwal.Unarchived
 	if err == nil {
 		u, err = a.cfg.WAL.Unarchived()
 	}
 	if err == nil {
 		a.mu.Lock()
-		busy := a.busy
+		busy := a.currentFile
 		a.mu.Unlock()
 		err = a.cfg.WAL.MarkArchived(slices.DeleteFunc(u.Names, func(name string) bool {
 			f, err := pgconf.ParseLogFile(name, size)
@@ -154,37 +154,37 @@ func (a *Archiver) forget(ctx context.Context, g fsm.Group) {
 
 // push answers PostgreSQL, which wants to forget a file.
 func (a *Archiver) push(ctx context.Context, r request) answer {
-	f, err := a.file(ctx, r.Name)
+	f, err := a.parseFileName(ctx, r.Name)
 	if err != nil {
-		return answer{failed, err.Error()}
+		return answer{exitFailure, err.Error()}
 	}
 	if a.cfg.Current(ctx) != nil { // by an old state archiving is off, or this timeline unknown: the file would be dropped
-		return answer{Code: endsNow}
+		return answer{Code: exitAbort}
 	}
-	a.set(func() { a.busy = r.Name })
-	defer a.set(func() { a.since = time.Time{} })
+	a.locked(func() { a.currentFile = r.Name })
+	defer a.locked(func() { a.uploadStart = time.Time{} })
 	for {
-		changed := a.next()
+		changed := a.nextChange()
 		s := a.cfg.State()
-		keeper, verdict, rule, err := a.judge(s, f)
+		keeper, verdict, rule, err := a.decideFile(s, f)
 		if err != nil {
-			return a.refused(ctx, r.Name, err)
+			return a.failUpload(ctx, r.Name, err)
 		}
 		switch verdict {
 		case decide.Discard:
 			a.cfg.Log.Debug("WAL file released", "file", r.Name, "rule", rule)
-			a.set(func() {
+			a.locked(func() {
 				if a.failure = ""; keeper == nil { // list shows no archive that was switched off
-					a.at = fsm.Archived{Gap: a.at.Gap}
+					a.archived = fsm.Archived{Gap: a.archived.Gap}
 				}
 			})
 			return answer{}
 		case decide.Upload:
-			wanted, cancel := a.while(ctx, func() bool {
-				_, now, _, err := a.judge(a.cfg.State(), f)
+			wanted, cancel := a.contextWhile(ctx, func() bool {
+				_, now, _, err := a.decideFile(a.cfg.State(), f)
 				return err == nil && now == decide.Upload
 			})
-			out := a.handIn(wanted, s, keeper, r.Name, f)
+			out := a.upload(wanted, s, keeper, r.Name, f)
 			other := wanted.Err() != nil && ctx.Err() == nil
 			cancel()
 			if out.Code != 0 && other { // for instance without a backup tool, which had hung
@@ -194,24 +194,24 @@ func (a *Archiver) push(ctx context.Context, r request) answer {
 		}
 		select {
 		case <-ctx.Done():
-			return answer{Code: endsNow}
+			return answer{Code: exitAbort}
 		case <-changed:
 		}
 	}
 }
 
-func (a *Archiver) judge(s *fsm.State, f fsm.LogFile) (keeper Store, verdict decide.Verdict, rule string, err error) {
+func (a *Archiver) decideFile(s *fsm.State, f fsm.LogFile) (keeper Store, verdict decide.Verdict, rule string, err error) {
 	keeper, gives, err := a.cfg.Store(s)
 	verdict, rule = decide.Archive(decide.ArchiveView{State: s, Self: a.cfg.Self, File: f, Enabled: keeper != nil, Compares: gives})
 	return keeper, verdict, rule, err
 }
 
-// while returns a context that ends once ok, which is asked whenever the state moves, says no.
-func (a *Archiver) while(ctx context.Context, ok func() bool) (context.Context, context.CancelFunc) {
+// contextWhile returns a context that ends once ok, which is asked whenever the state moves, says no.
+func (a *Archiver) contextWhile(ctx context.Context, ok func() bool) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	go func() {
 		defer cancel()
-		for changed := a.next(); ctx.Err() == nil && ok(); changed = a.next() {
+		for changed := a.nextChange(); ctx.Err() == nil && ok(); changed = a.nextChange() {
 			select {
 			case <-ctx.Done():
 			case <-changed:
@@ -221,34 +221,34 @@ func (a *Archiver) while(ctx context.Context, ok func() bool) (context.Context, 
 	return ctx, cancel
 }
 
-func (a *Archiver) handIn(ctx context.Context, s *fsm.State, keeper Store, name string, f fsm.LogFile) answer {
-	a.set(func() { a.since = time.Now() })
-	if err := a.sweep(ctx, s, keeper); err != nil {
-		return a.refused(ctx, name, err)
+func (a *Archiver) upload(ctx context.Context, s *fsm.State, keeper Store, name string, f fsm.LogFile) answer {
+	a.locked(func() { a.uploadStart = time.Now() })
+	if err := a.requeueEarlierTimelines(ctx, s, keeper); err != nil {
+		return a.failUpload(ctx, name, err)
 	}
 	path, _ := a.cfg.WAL.FilePath(name)
 	err := keeper.Push(ctx, name, path)
 	if errors.Is(err, backup.ErrDiffers) {
-		err = a.differs(s, name, f, err)
+		err = a.handleConflict(s, name, f, err)
 	}
 	if err != nil {
-		return a.refused(ctx, name, err)
+		return a.failUpload(ctx, name, err)
 	}
-	a.took(ctx, f)
+	a.recordUpload(ctx, f)
 	return answer{}
 }
 
-// sweep has PostgreSQL hand in what it has not noticed of the timelines before the newest. Until then nobody knows how far the archive has everything. The histories of
+// requeueEarlierTimelines has PostgreSQL hand in what it has not noticed of the timelines before the newest. Until then nobody knows how far the archive has everything. The histories of
 // timelines from before somebody kept the log are handed in by the way: a restore asks for them.
-func (a *Archiver) sweep(ctx context.Context, s *fsm.State, keeper Store) error {
+func (a *Archiver) requeueEarlierTimelines(ctx context.Context, s *fsm.State, keeper Store) error {
 	g := s.Groups[s.Nodes[a.cfg.Self].Group]
 	a.mu.Lock()
-	done := a.swept == sweepKeyOf(s, g)
+	done := a.requeued == requeueKeyOf(s, g)
 	a.mu.Unlock()
 	if done {
 		return nil
 	}
-	size, err := a.segment(ctx)
+	size, err := a.segmentSize(ctx)
 	if err != nil {
 		return err
 	}
@@ -273,12 +273,12 @@ func (a *Archiver) sweep(ctx context.Context, s *fsm.State, keeper Store) error 
 			}
 		}
 	}
-	a.set(func() { a.swept = sweepKeyOf(s, g) })
+	a.locked(func() { a.requeued = requeueKeyOf(s, g) })
 	return nil
 }
 
-// differs says what to do about a file that is in the archive with another content, which stays. Whoever wrote that, a restart begins a timeline on which nobody is in the way.
-func (a *Archiver) differs(s *fsm.State, name string, f fsm.LogFile, err error) error {
+// handleConflict says what to do about a file that is in the archive with another content, which stays. Whoever wrote that, a restart begins a timeline on which nobody is in the way.
+func (a *Archiver) handleConflict(s *fsm.State, name string, f fsm.LogFile, err error) error {
 	g := s.Groups[s.Nodes[a.cfg.Self].Group]
 	last, _ := g.LastGrant()
 	_, all := g.OnWay(f)
@@ -286,7 +286,7 @@ func (a *Archiver) differs(s *fsm.State, name string, f fsm.LogFile, err error) 
 	case f.Timeline == last.Timeline:
 		return fmt.Errorf("%w: another server archives there under timeline %d, too: give each server its own archive; then 'matriarch restart --group %d' begins another timeline", err, f.Timeline, g.ID)
 	case f.Kind == fsm.Segment && all:
-		a.set(func() { a.at.Gap = max(a.at.Gap, f.End) })
+		a.locked(func() { a.archived.Gap = max(a.archived.Gap, f.End) })
 		a.cfg.Log.Error("the archive has another server's WAL under this name: backups that began before cannot be restored to a later time", "file", name)
 	default: // what counts of it is in the next timeline's first segment
 		a.cfg.Log.Warn("the archive keeps its existing file of this name, from an abandoned timeline", "file", name)
@@ -294,10 +294,10 @@ func (a *Archiver) differs(s *fsm.State, name string, f fsm.LogFile, err error) 
 	return nil
 }
 
-// refused tells people once that the log stays here. A client that has left is no failure: its server stops.
-func (a *Archiver) refused(ctx context.Context, name string, err error) answer {
+// failUpload tells people once that the log stays here. A client that has left is no failure: its server stops.
+func (a *Archiver) failUpload(ctx context.Context, name string, err error) answer {
 	if ctx.Err() != nil {
-		return answer{Code: endsNow}
+		return answer{Code: exitAbort}
 	}
 	a.mu.Lock()
 	news := a.failure == ""
@@ -306,11 +306,11 @@ func (a *Archiver) refused(ctx context.Context, name string, err error) answer {
 	if news {
 		a.cfg.Log.Error("WAL archiving failed: the WAL stays on this node", "file", name, "error", err)
 	}
-	return answer{failed, fmt.Sprintf("%s: %v", name, err)}
+	return answer{exitFailure, fmt.Sprintf("%s: %v", name, err)}
 }
 
-// took notes how far the archive has the log. PostgreSQL hands older files in first, but for some that it finds later.
-func (a *Archiver) took(ctx context.Context, f fsm.LogFile) {
+// recordUpload notes how far the archive has the log. PostgreSQL hands older files in first, but for some that it finds later.
+func (a *Archiver) recordUpload(ctx context.Context, f fsm.LogFile) {
 	var last time.Time
 	if f.Kind == fsm.Segment {
 		last = a.cfg.WAL.LastTimestamp(f)
@@ -319,7 +319,7 @@ func (a *Archiver) took(ctx context.Context, f fsm.LogFile) {
 		last = time.Time{} // Reports repeat the time, so the state would accept it once the clock has caught up.
 	}
 	u, err := a.cfg.WAL.Unarchived()
-	size, serr := a.segment(ctx)
+	size, serr := a.segmentSize(ctx)
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.failure = ""
@@ -329,7 +329,7 @@ func (a *Archiver) took(ctx context.Context, f fsm.LogFile) {
 	end := f.End
 	for _, name := range u.Names {
 		w, err := pgconf.ParseLogFile(name, size)
-		if err != nil || w.Kind != fsm.Segment || name == a.busy || w.Timeline > f.Timeline {
+		if err != nil || w.Kind != fsm.Segment || name == a.currentFile || w.Timeline > f.Timeline {
 			continue
 		}
 		if w.Timeline < f.Timeline { // all of this timeline waits for it
@@ -337,16 +337,16 @@ func (a *Archiver) took(ctx context.Context, f fsm.LogFile) {
 		}
 		end = min(end, w.Start)
 	}
-	if f.Timeline > a.at.Timeline || f.Timeline == a.at.Timeline && end > a.at.LSN {
-		a.at.Timeline, a.at.LSN = f.Timeline, end
+	if f.Timeline > a.archived.Timeline || f.Timeline == a.archived.Timeline && end > a.archived.LSN {
+		a.archived.Timeline, a.archived.LSN = f.Timeline, end
 		if end == f.End && !last.IsZero() {
-			a.at.To = last
+			a.archived.To = last
 		}
 	}
 }
 
-// hangs is how long the store may take for one file before people are told.
-const hangs = time.Minute
+// slowUpload is how long the store may take for one file before people are told.
+const slowUpload = time.Minute
 
 var errToolHangs = errors.New(
 	"the backup tool has been working on one file for more than a minute: does the repository answer?")
@@ -361,17 +361,17 @@ func (a *Archiver) Report() (at fsm.Archived, failing fsm.Condition) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if off { // no further file comes that would end the failure
-		a.failure, a.at = "", fsm.Archived{Gap: a.at.Gap}
+		a.failure, a.archived = "", fsm.Archived{Gap: a.archived.Gap}
 	}
 	switch {
-	case a.deaf != "":
-		failing = fsm.ArchiveFailing.With(a.deaf)
+	case a.listenError != "":
+		failing = fsm.ArchiveFailing.With(a.listenError)
 	case a.failure != "":
 		failing = fsm.ArchiveFailing.With(a.failure)
-	case !a.since.IsZero() && time.Since(a.since) > hangs:
+	case !a.uploadStart.IsZero() && time.Since(a.uploadStart) > slowUpload:
 		failing = fsm.ArchiveFailing.With(errToolHangs)
 	}
-	return a.at, failing
+	return a.archived, failing
 }
 
 // Behind is what waits on this node.
@@ -381,16 +381,16 @@ func (a *Archiver) Behind() pgwal.Unarchived {
 	return a.behind
 }
 
-func (a *Archiver) file(ctx context.Context, name string) (fsm.LogFile, error) {
-	size, err := a.segment(ctx)
+func (a *Archiver) parseFileName(ctx context.Context, name string) (fsm.LogFile, error) {
+	size, err := a.segmentSize(ctx)
 	if err != nil {
 		return fsm.LogFile{}, err
 	}
 	return pgconf.ParseLogFile(name, size)
 }
 
-// segment is the size of the log's files, which all of a group's servers have for ever.
-func (a *Archiver) segment(ctx context.Context) (uint64, error) {
+// segmentSize is the size of the log's files, which all of a group's servers have for ever.
+func (a *Archiver) segmentSize(ctx context.Context) (uint64, error) {
 	a.mu.Lock()
 	size := a.size
 	a.mu.Unlock()
@@ -399,12 +399,12 @@ func (a *Archiver) segment(ctx context.Context) (uint64, error) {
 	}
 	size, err := a.cfg.Staging.SegmentSize(ctx)
 	if err == nil {
-		a.set(func() { a.size = size })
+		a.locked(func() { a.size = size })
 	}
 	return size, err
 }
 
-func (a *Archiver) set(f func()) {
+func (a *Archiver) locked(f func()) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	f()

@@ -197,7 +197,7 @@ func TestStandbyWaitsForTheState(t *testing.T) {
 		got = r.hand(ctx, name(2, 5))
 		r.waits(got)
 		cancel()
-		r.want(got, endsNow)
+		r.want(got, exitAbort)
 		if r.log.Len() > 0 {
 			t.Errorf("said %s", &r.log)
 		}
@@ -234,7 +234,7 @@ func TestFailureIsToldOnceAndCleared(t *testing.T) {
 		full := errors.New("the disk is full")
 		r.store.push = func(context.Context, string) error { return full }
 		for range 3 {
-			r.want(r.hand(t.Context(), name(2, 4)), failed)
+			r.want(r.hand(t.Context(), name(2, 4)), exitFailure)
 		}
 		if _, problem := r.Report(); !strings.Contains(problem.Args[0], "disk is full") || strings.Count(r.log.String(), "\n") != 1 {
 			t.Errorf("reported %q, logged %s", problem, &r.log)
@@ -247,7 +247,7 @@ func TestFailureIsToldOnceAndCleared(t *testing.T) {
 		}
 
 		full = errors.New("full again")
-		r.want(r.hand(t.Context(), name(2, 5)), failed)
+		r.want(r.hand(t.Context(), name(2, 5)), exitFailure)
 		r.change(archived(2, 9))
 		r.want(r.hand(t.Context(), name(2, 5)), 0)
 		if _, problem := r.Report(); problem.Code != "" || strings.Count(r.log.String(), "\n") != 2 {
@@ -260,7 +260,7 @@ func TestFailureEndsWithArchiving(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, "a")
 		r.store.push = func(context.Context, string) error { return errors.New("the disk is full") }
-		r.want(r.hand(t.Context(), name(2, 4)), failed)
+		r.want(r.hand(t.Context(), name(2, 4)), exitFailure)
 		synctest.Wait()
 		r.cfg.Store = func(*fsm.State) (Store, bool, error) { return nil, false, nil }
 		if _, problem := r.Report(); problem.Code != "" {
@@ -275,7 +275,7 @@ func TestStoreThatHangs(t *testing.T) {
 		r.store.push = func(ctx context.Context, _ string) error { <-ctx.Done(); return ctx.Err() }
 		ctx, cancel := context.WithCancel(t.Context())
 		got := r.hand(ctx, name(2, 4))
-		time.Sleep(hangs)
+		time.Sleep(slowUpload)
 		if _, problem := r.Report(); problem.Code != "" {
 			t.Errorf("too early: %s", problem)
 		}
@@ -284,7 +284,7 @@ func TestStoreThatHangs(t *testing.T) {
 			t.Errorf("reported %q", problem)
 		}
 		cancel() // PostgreSQL stops
-		r.want(got, endsNow)
+		r.want(got, exitAbort)
 		if _, problem := r.Report(); problem.Code != "" || r.log.Len() > 0 {
 			t.Errorf("a stop is no failure: %q, %s", problem, &r.log)
 		}
@@ -322,8 +322,8 @@ func TestAnotherContent(t *testing.T) {
 		gap        fsm.LSN
 		says       string
 	}{
-		{"the newest timeline's history", "00000002.history", failed, 0, "matriarch restart --group 0"},
-		{"its log", name(2, 4), failed, 0, "matriarch restart --group 0"},
+		{"the newest timeline's history", "00000002.history", exitFailure, 0, "matriarch restart --group 0"},
+		{"its log", name(2, 4), exitFailure, 0, "matriarch restart --group 0"},
 		{"log of a timeline before", name(1, 2), 0, 3 * size, "cannot be restored"},
 		{"the end of a timeline before", name(1, 3) + ".partial", 0, 0, "keeps its existing file"},
 	} {
@@ -396,8 +396,8 @@ func TestForget(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		r.pg.waits = []string{name(1, 2), name(2, 3), name(2, 4), name(2, 5)}
 		got := r.hand(ctx, name(1, 2))
-		go r.tend(ctx)
-		time.Sleep(tendEvery)
+		go r.maintainBacklog(ctx)
+		time.Sleep(checkInterval)
 		synctest.Wait()
 		if u := r.Behind(); len(u.Names) != 4 || !u.Oldest.Equal(written) {
 			t.Errorf("%+v", u)
@@ -426,19 +426,19 @@ func TestGet(t *testing.T) {
 		took time.Duration
 	}{
 		{name: "a standby", self: "b", r: file, asks: true},
-		{name: "missing", self: "b", r: file, err: backup.ErrMissing, code: failed, asks: true},
-		{name: "a fault says nothing about the file", self: "b", r: file, err: errors.New("no route"), code: failed, asks: true, took: tendEvery},
-		{name: "a primary", self: "a", r: file, code: failed},
-		{name: "another history's", self: "b", r: other(func(r *request) { r.Name = name(3, 4) }), code: failed},
-		{name: "no file of the log", self: "b", r: other(func(r *request) { r.Name = "x" }), code: failed},
-		{name: "to another place", self: "b", r: other(func(r *request) { r.Path = "../x" }), code: failed},
-		{name: "recruited by a later primary", self: "b", r: file, edit: func(r *rig) { r.pg.promise = ep(2) }, code: failed},
+		{name: "missing", self: "b", r: file, err: backup.ErrMissing, code: exitFailure, asks: true},
+		{name: "a fault says nothing about the file", self: "b", r: file, err: errors.New("no route"), code: exitFailure, asks: true, took: checkInterval},
+		{name: "a primary", self: "a", r: file, code: exitFailure},
+		{name: "another history's", self: "b", r: other(func(r *request) { r.Name = name(3, 4) }), code: exitFailure},
+		{name: "no file of the log", self: "b", r: other(func(r *request) { r.Name = "x" }), code: exitFailure},
+		{name: "to another place", self: "b", r: other(func(r *request) { r.Path = "../x" }), code: exitFailure},
+		{name: "recruited by a later primary", self: "b", r: file, edit: func(r *rig) { r.pg.promise = ep(2) }, code: exitFailure},
 		{name: "without an archive", self: "b", r: file, edit: func(r *rig) {
 			r.cfg.Store = func(*fsm.State) (Store, bool, error) { return nil, false, nil }
-		}, code: failed},
+		}, code: exitFailure},
 		{name: "that cannot be read", self: "b", r: file, edit: func(r *rig) {
 			r.cfg.Store = func(*fsm.State) (Store, bool, error) { return r.store, false, nil }
-		}, code: failed},
+		}, code: exitFailure},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -493,7 +493,7 @@ func TestPromotionWaitsForNoArchive(t *testing.T) {
 		synctest.Wait()
 		r.waits(got)
 		r.change(func(g *fsm.Group) { g.Lease = fsm.Lease{} })
-		r.want(got, failed)
+		r.want(got, exitFailure)
 	})
 }
 

@@ -47,14 +47,14 @@ func Holes(g fsm.Group, repo fsm.Repository, backups []fsm.Backup, segments []st
 	return holes
 }
 
-// mostDamaged segments are in the state; the newest decide what is recoverable.
-const mostDamaged = 100
+// maxDamaged segments are in the state; the newest decide what is recoverable.
+const maxDamaged = 100
 
 // Damaged returns the WAL segments and the backups that a tool's problems name.
 func Damaged(problems []string, backups []fsm.Backup) (names []string) {
 	text := strings.Join(problems, "\n")
 	names = backup.SegmentsIn(text)
-	names = names[max(0, len(names)-mostDamaged):]
+	names = names[max(0, len(names)-maxDamaged):]
 	for _, b := range backups {
 		if regexp.MustCompile(`(^|\W)` + regexp.QuoteMeta(b.Label) + `(\W|$)`).MatchString(text) {
 			names = append(names, b.Label)
@@ -63,8 +63,8 @@ func Damaged(problems []string, backups []fsm.Backup) (names []string) {
 	return names
 }
 
-// mostForeign ends the search in an archive that answers every name with a file.
-const mostForeign = 64
+// maxForeign ends the search in an archive that answers every name with a file.
+const maxForeign = 64
 
 // Foreign finds the timelines that other servers have begun in a group's archive: those known that are still there, and those that follow the
 // group's own numbers, as PostgreSQL hands them out. get fetches a file, with the errors of Store.
@@ -80,7 +80,7 @@ func Foreign(ctx context.Context, g fsm.Group, get func(ctx context.Context, nam
 		}
 	}
 	next(most)
-	for i := 0; i < len(ask) && len(found) < mostForeign; i++ {
+	for i := 0; i < len(ask) && len(found) < maxForeign; i++ {
 		switch err := get(ctx, pgconf.HistoryName(ask[i])); {
 		case err == nil:
 			found = append(found, ask[i])

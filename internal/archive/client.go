@@ -41,12 +41,12 @@ type answer struct {
 // Codes that PostgreSQL tells apart: 1 to 125 is a failure after which it asks again, or a file that is not there. Above that the archiver ends, and is
 // started anew within 10 seconds: a server that stops does not wait for it.
 const (
-	failed  = 1
-	endsNow = 130
+	exitFailure = 1
+	exitAbort   = 130
 )
 
-// agentAway is how long an agent that does not answer the call is waited for: it may be starting.
-const agentAway = time.Second
+// dialTimeout is how long an agent that does not answer the call is waited for: it may be starting.
+const dialTimeout = time.Second
 
 // Ask carries one request of PostgreSQL's to the agent at socket, and returns the code with which the program has to end; text says why. It stands in the data
 // directory, and gives up once the server there stops.
@@ -55,10 +55,10 @@ func Ask(ctx context.Context, socket string, args []string) (code int, text stri
 	defer cancel()
 	r, err := parse(args)
 	if err != nil {
-		return failed, err.Error()
+		return exitFailure, err.Error()
 	}
 	stops := make(chan error, 1)
-	go func() { stops <- untilStop(ctx) }()
+	go func() { stops <- waitForShutdown(ctx) }()
 	got := make(chan answer, 1)
 	go func() { got <- ask(ctx, socket, r) }()
 	select {
@@ -69,7 +69,7 @@ func Ask(ctx context.Context, socket string, args []string) (code int, text stri
 			a := <-got // it is only later noticed that the server stops
 			return a.Code, a.Text
 		}
-		return endsNow, "PostgreSQL is stopping: " + r.Name + " comes later"
+		return exitAbort, "PostgreSQL is stopping: " + r.Name + " comes later"
 	}
 }
 
@@ -89,14 +89,14 @@ func parse(args []string) (request, error) {
 func ask(ctx context.Context, socket string, r request) answer {
 	var d net.Dialer
 	c, err := d.DialContext(ctx, "unix", socket)
-	for begin := time.Now(); err != nil && time.Since(begin) <= agentAway; {
-		if !poll.Sleep(ctx, agentAway/10) {
-			return answer{Code: endsNow}
+	for begin := time.Now(); err != nil && time.Since(begin) <= dialTimeout; {
+		if !poll.Sleep(ctx, dialTimeout/10) {
+			return answer{Code: exitAbort}
 		}
 		c, err = d.DialContext(ctx, "unix", socket)
 	}
 	if err != nil {
-		return answer{endsNow, fmt.Sprintf("the agent does not answer (%v): PostgreSQL asks again; is matriarch running? systemctl status matriarch", err)}
+		return answer{exitAbort, fmt.Sprintf("the agent does not answer (%v): PostgreSQL asks again; is matriarch running? systemctl status matriarch", err)}
 	}
 	defer c.Close()
 	defer context.AfterFunc(ctx, func() { _ = c.Close() })()
@@ -105,7 +105,7 @@ func ask(ctx context.Context, socket string, r request) answer {
 		err = json.NewDecoder(c).Decode(&a)
 	}
 	if err != nil {
-		return answer{endsNow, "the agent has ended meanwhile: PostgreSQL asks again"}
+		return answer{exitAbort, "the agent has ended meanwhile: PostgreSQL asks again"}
 	}
 	return a
 }
@@ -113,8 +113,8 @@ func ask(ctx context.Context, socket string, r request) answer {
 // pidFile is where a server writes that it stops.
 const pidFile = "postmaster.pid"
 
-// untilStop returns nil once the server of the working directory stops. pg_rewind calls from elsewhere, where there is none.
-func untilStop(ctx context.Context) error {
+// waitForShutdown returns nil once the server of the working directory stops. pg_rewind calls from elsewhere, where there is none.
+func waitForShutdown(ctx context.Context) error {
 	fd, err := unix.InotifyInit1(unix.IN_CLOEXEC | unix.IN_NONBLOCK)
 	if err != nil {
 		return err

@@ -59,7 +59,7 @@ func TestAsk(t *testing.T) {
 		{[]string{push}, "push %f"},
 		{nil, "push %f"},
 	} {
-		if code, text := Ask(t.Context(), socket, tc.args); code != failed || !strings.Contains(text, tc.want) {
+		if code, text := Ask(t.Context(), socket, tc.args); code != exitFailure || !strings.Contains(text, tc.want) {
 			t.Errorf("%q: %d %s, want %q", tc.args, code, text, tc.want)
 		}
 	}
@@ -105,7 +105,7 @@ func TestAskAnAgentThatEnds(t *testing.T) {
 	}()
 	for called := false; !called; { // it waits for the primary
 		r.mu.Lock()
-		called = r.busy != ""
+		called = r.currentFile != ""
 		r.mu.Unlock()
 	}
 	end()

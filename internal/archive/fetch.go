@@ -11,8 +11,8 @@ import (
 	"matriarch/internal/poll"
 )
 
-// lack is what a standby asked for in vain.
-type lack struct {
+// missingSegment is what a standby asked for in vain.
+type missingSegment struct {
 	start, end fsm.LSN
 	name       string
 	again      bool // for the second time
@@ -20,47 +20,47 @@ type lack struct {
 
 // get answers PostgreSQL, which lacks a file.
 func (a *Archiver) get(ctx context.Context, r request) answer {
-	f, err := a.file(ctx, r.Name)
+	f, err := a.parseFileName(ctx, r.Name)
 	to, perr := a.cfg.WAL.ResolvePath(r.Path)
 	if err := errors.Join(err, perr); err != nil {
-		return answer{failed, err.Error()}
+		return answer{exitFailure, err.Error()}
 	}
 	keeper, gives, err := a.cfg.Store(a.cfg.State())
 	local, lerr := a.cfg.Local()
 	if err := errors.Join(err, lerr); err != nil {
-		return answer{failed, err.Error()}
+		return answer{exitFailure, err.Error()}
 	}
 	serves := func() bool { return decide.MayFetchFromArchive(a.cfg.State(), a.cfg.Self, local.Promise, f) }
 	if keeper == nil || !gives || !serves() || decide.IsTimelineUnrecorded(a.cfg.State(), a.cfg.Self, local.Lineage, f) {
-		return answer{failed, r.Name + " is not for this server"}
+		return answer{exitFailure, r.Name + " is not for this server"}
 	}
-	ctx, cancel := a.while(ctx, serves) // a promotion does not wait for an archive that hangs
+	ctx, cancel := a.contextWhile(ctx, serves) // a promotion does not wait for an archive that hangs
 	defer cancel()
 	err = keeper.Get(ctx, r.Name, to)
 	switch {
 	case ctx.Err() != nil:
-		return answer{failed, r.Name + " is not for this server any more"}
+		return answer{exitFailure, r.Name + " is not for this server any more"}
 	case err == nil:
-		a.set(func() { a.lacks = lack{} })
+		a.locked(func() { a.missing = missingSegment{} })
 		return answer{}
 	case errors.Is(err, backup.ErrMissing):
-		a.missing(r.Name, f)
+		a.recordMissing(r.Name, f)
 	default: // nobody knows whether it is there: PostgreSQL would ask ten times a second
 		a.cfg.Log.Warn("could not look up a file in the archive", "file", r.Name, "error", err)
-		poll.Sleep(ctx, tendEvery)
+		poll.Sleep(ctx, checkInterval)
 	}
-	return answer{failed, err.Error()}
+	return answer{exitFailure, err.Error()}
 }
 
 // A copy asks an archive that fails so often, every few seconds. A clone gives up sooner, as it can turn to a member.
-const pastTries, cloneTries = 24, 3
+const restoreTries, cloneTries = 24, 3
 
-// past answers a restored copy, which goes along the group's own history.
-func (a *Archiver) past(ctx context.Context, r request) answer {
-	f, err := a.file(ctx, r.Name)
+// getForRestore answers a restored copy, which goes along the group's own history.
+func (a *Archiver) getForRestore(ctx context.Context, r request) answer {
+	f, err := a.parseFileName(ctx, r.Name)
 	to, perr := a.cfg.Staging.ResolveInCopy(r.Path)
 	if err := errors.Join(err, perr); err != nil {
-		return answer{failed, err.Error()}
+		return answer{exitFailure, err.Error()}
 	}
 	s := a.cfg.State()
 	keeper, gives, err := a.cfg.Store(s)
@@ -71,19 +71,19 @@ func (a *Archiver) past(ctx context.Context, r request) answer {
 	// The next timeline's first segment may be lost with its server. Up to the fork its parent's has the same.
 	cut := r.Do == past && f.Kind == fsm.Segment && begins && !all && !g.Archived.Has(g.TimelineOf(f.End), f.End)
 	if err != nil || keeper == nil || !gives || !all && !newer && !cut {
-		return answer{failed, r.Name + " is not part of the group's history"}
+		return answer{exitFailure, r.Name + " is not part of the group's history"}
 	}
 	if tool, ok := keeper.(backup.Tool); ok && r.Do == past {
 		if test := g.Backups.Testing; test != nil && test.Node == a.cfg.Self {
 			keeper = tool.Select(test.Repo) // A test proves one repository, so the WAL must come from there.
 		}
 	}
-	err = a.insist(ctx, keeper, r, to)
+	err = a.fetchWithRetries(ctx, keeper, r, to)
 	if errors.Is(err, backup.ErrMissing) {
 		if all && f.Kind == fsm.Segment && g.Archived.Has(f.Timeline, f.End) {
-			a.set(func() { a.missed = lack{end: f.End, name: r.Name} })
+			a.locked(func() { a.missed = missingSegment{end: f.End, name: r.Name} })
 		}
-		return answer{failed, err.Error()}
+		return answer{exitFailure, err.Error()}
 	}
 	if err == nil && cut {
 		err = a.cfg.WAL.TrimSegment(to, g.LeftAt(f.Timeline)-f.Start)
@@ -92,12 +92,12 @@ func (a *Archiver) past(ctx context.Context, r request) answer {
 		err = a.cfg.Staging.ScreenWAL(f.Start, to)
 	}
 	if err != nil { // PostgreSQL would take a mere failure for the end of the WAL
-		return answer{endsNow, err.Error()}
+		return answer{exitAbort, err.Error()}
 	}
-	a.set(func() {
+	a.locked(func() {
 		a.fetched = max(a.fetched, f.Start)
 		if f.End == a.missed.end { // PostgreSQL tries newer timelines first
-			a.missed = lack{}
+			a.missed = missingSegment{}
 		}
 	})
 	return answer{}
@@ -106,42 +106,42 @@ func (a *Archiver) past(ctx context.Context, r request) answer {
 // fetchLimit is for one file. Without it a restore test would hang with the repository, and raise no alert.
 const fetchLimit = 10 * time.Minute
 
-// insist fetches a file through a short outage of the repository. A damaged file fails for ever.
-func (a *Archiver) insist(ctx context.Context, keeper Store, r request, to string) error {
+// fetchWithRetries fetches a file through a short outage of the repository. A damaged file fails for ever.
+func (a *Archiver) fetchWithRetries(ctx context.Context, keeper Store, r request, to string) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, fetchLimit, errors.New("no answer for "+fetchLimit.String()+": check the repository"))
 	defer cancel()
 	for try := 1; ; try++ {
 		err := keeper.Get(ctx, r.Name, to)
-		if err == nil || errors.Is(err, backup.ErrMissing) || ctx.Err() != nil || try == pastTries || r.Do == clone && try == cloneTries {
+		if err == nil || errors.Is(err, backup.ErrMissing) || ctx.Err() != nil || try == restoreTries || r.Do == clone && try == cloneTries {
 			return err
 		}
 		a.cfg.Log.Warn("could not fetch WAL for a restore: trying again", "file", r.Name, "error", err)
-		poll.Sleep(ctx, tendEvery)
+		poll.Sleep(ctx, checkInterval)
 	}
 }
 
 // Missed names, and forgets, the segment that a restored copy asked for in vain although it was archived; empty: none.
 func (a *Archiver) Missed() (name string) {
-	a.set(func() { name, a.missed = a.missed.name, lack{} })
+	a.locked(func() { name, a.missed = a.missed.name, missingSegment{} })
 	return name
 }
 
 // Fetched returns, and forgets, the start of the newest segment that a restored copy has got; 0: none.
 func (a *Archiver) Fetched() (at fsm.LSN) {
-	a.set(func() { at, a.fetched = a.fetched, 0 })
+	a.locked(func() { at, a.fetched = a.fetched, 0 })
 	return at
 }
 
-// missing notes what is in the archive under no timeline: PostgreSQL asks for the newest first, and begins anew when none is there.
-func (a *Archiver) missing(name string, f fsm.LogFile) {
+// recordMissing notes what is in the archive under no timeline: PostgreSQL asks for the newest first, and begins anew when none is there.
+func (a *Archiver) recordMissing(name string, f fsm.LogFile) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	switch {
 	case f.Kind != fsm.Segment:
-	case a.lacks.start != f.Start || a.lacks.name == "":
-		a.lacks = lack{f.Start, f.End, name, false}
-	case a.lacks.name == name:
-		a.lacks.again = true
+	case a.missing.start != f.Start || a.missing.name == "":
+		a.missing = missingSegment{f.Start, f.End, name, false}
+	case a.missing.name == name:
+		a.missing.again = true
 	}
 }
 
@@ -155,5 +155,5 @@ func (a *Archiver) CanFetchWAL() bool {
 func (a *Archiver) MissesWAL(at fsm.LSN) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.lacks.again && a.lacks.start <= at && at < a.lacks.end
+	return a.missing.again && a.missing.start <= at && at < a.missing.end
 }

@@ -15,20 +15,22 @@ func TestWALForARestore(t *testing.T) {
 		r := newRig(t, "a")
 		r.change(func(g *fsm.Group) { g.Grants = append(g.Grants, fsm.Grant{Epoch: ep(2), Holder: "b"}) }) // b was lost before its promotion
 		r.store.get = func(context.Context, string) error { return nil }
-		ask := func(name string) int { return r.past(t.Context(), request{Do: past, Name: name, Path: "x"}).Code }
+		ask := func(name string) int {
+			return r.getForRestore(t.Context(), request{Do: past, Name: name, Path: "x"}).Code
+		}
 		if code := ask(name(1, 3)); code != 0 || r.pg.kept != 100 {
 			t.Errorf("code %d, %d bytes kept", code, r.pg.kept)
 		}
 		r.change(archived(2, 5))
-		if code := ask(name(1, 3)); code != failed {
+		if code := ask(name(1, 3)); code != exitFailure {
 			t.Errorf("its successor is archived: code %d", code)
 		}
 		r.store.get = func(context.Context, string) error { return errors.New("damaged") }
-		if code := ask(name(2, 4)); code != endsNow {
+		if code := ask(name(2, 4)); code != exitAbort {
 			t.Errorf("a damaged file: code %d", code)
 		}
 		r.store.get = func(ctx context.Context, _ string) error { <-ctx.Done(); return context.Cause(ctx) }
-		if code := ask(name(2, 4)); code != endsNow {
+		if code := ask(name(2, 4)); code != exitAbort {
 			t.Errorf("a repository that hangs: code %d", code)
 		}
 	})

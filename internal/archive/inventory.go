@@ -114,12 +114,12 @@ func ownTimelines(g fsm.Group) []fsm.Timeline {
 	return slices.Sorted(maps.Keys(timelines))
 }
 
-// sweepKey identifies the epoch and the place for which the archiver has pushed the files of earlier timelines.
-type sweepKey struct {
+// requeueKey identifies the epoch and the place for which the archiver has pushed the files of earlier timelines.
+type requeueKey struct {
 	epoch      fsm.Epoch
 	tool, name string
 }
 
-func sweepKeyOf(s *fsm.State, g fsm.Group) sweepKey {
-	return sweepKey{g.Epoch, s.Cluster.Settings.Backups.Tool, s.RepositoryName(g.ID)}
+func requeueKeyOf(s *fsm.State, g fsm.Group) requeueKey {
+	return requeueKey{g.Epoch, s.Cluster.Settings.Backups.Tool, s.RepositoryName(g.ID)}
 }

@@ -20,15 +20,15 @@ func (a *Archiver) Run(ctx context.Context) error {
 	defer tends.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	tends.Go(func() { a.tend(ctx) })
+	tends.Go(func() { a.maintainBacklog(ctx) })
 	for ctx.Err() == nil {
 		l, err := a.cfg.WAL.Listen(a.cfg.Socket)
 		if err == nil {
-			a.set(func() { a.deaf = "" })
-			err = a.serveWhileThere(ctx, l)
+			a.locked(func() { a.listenError = "" })
+			err = a.serveWhileSocketExists(ctx, l)
 		} else { // no reason to end an agent
-			a.unheard(err)
-			poll.Sleep(ctx, tendEvery)
+			a.recordListenError(err)
+			poll.Sleep(ctx, checkInterval)
 		}
 		if err == nil {
 			a.cfg.Log.Warn("the WAL archiving socket was removed: creating it again", "socket", a.cfg.Socket)
@@ -37,24 +37,24 @@ func (a *Archiver) Run(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// unheard tells people once that PostgreSQL cannot hand its log in.
-func (a *Archiver) unheard(err error) {
+// recordListenError tells people once that PostgreSQL cannot hand its log in.
+func (a *Archiver) recordListenError(err error) {
 	a.mu.Lock()
-	news := a.deaf == ""
-	a.deaf = err.Error()
+	news := a.listenError == ""
+	a.listenError = err.Error()
 	a.mu.Unlock()
 	if news {
 		a.cfg.Log.Error("could not open the WAL archiving socket", "error", err)
 	}
 }
 
-// serveWhileThere answers PostgreSQL until ctx ends, or the socket is removed.
-func (a *Archiver) serveWhileThere(outer context.Context, l net.Listener) error {
+// serveWhileSocketExists answers PostgreSQL until ctx ends, or the socket is removed.
+func (a *Archiver) serveWhileSocketExists(outer context.Context, l net.Listener) error {
 	ctx, cancel := context.WithCancel(outer)
 	defer cancel()
 	go func() {
 		defer cancel()
-		_ = poll.Until(ctx, tendEvery, func() (bool, error) { return !a.cfg.WAL.SocketExists(a.cfg.Socket), nil })
+		_ = poll.Until(ctx, checkInterval, func() (bool, error) { return !a.cfg.WAL.SocketExists(a.cfg.Socket), nil })
 	}()
 	if err := a.serve(ctx, l); outer.Err() != nil {
 		return err
@@ -74,19 +74,19 @@ func (a *Archiver) serve(ctx context.Context, l net.Listener) error {
 		}
 		if err != nil { // out of descriptors, or the client left early
 			a.cfg.Log.Warn("accept a call of PostgreSQL", "error", err)
-			poll.Sleep(ctx, pause)
+			poll.Sleep(ctx, acceptRetryDelay)
 			continue
 		}
-		calls.Go(func() { a.answer(ctx, c) })
+		calls.Go(func() { a.handleConn(ctx, c) })
 	}
 }
 
 // maxRequest is the size limit of a request, in bytes.
 const maxRequest = 64 << 10
 
-const pause = 100 * time.Millisecond
+const acceptRetryDelay = 100 * time.Millisecond
 
-func (a *Archiver) answer(ctx context.Context, c net.Conn) {
+func (a *Archiver) handleConn(ctx context.Context, c net.Conn) {
 	defer c.Close()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -100,21 +100,21 @@ func (a *Archiver) answer(ctx context.Context, c net.Conn) {
 		_, _ = c.Read(make([]byte, 1))
 		cancel()
 	}()
-	out := answer{failed, "this version of the agent does not know how to " + r.Do}
+	out := answer{exitFailure, "this version of the agent does not know how to " + r.Do}
 	switch r.Do {
 	case push:
 		out = a.push(ctx, r)
 	case get:
 		out = a.get(ctx, r)
 	case past, clone:
-		out = a.past(ctx, r)
+		out = a.getForRestore(ctx, r)
 	}
 	_ = json.NewEncoder(c).Encode(out) // it is gone, and PostgreSQL asks again
 }
 
-// ServePast answers a restored copy on a host where no agent runs yet, until l is closed. It takes no WAL in. A fault ends the recovery: PostgreSQL must not take
+// ServeRestore answers a restored copy on a host where no agent runs yet, until l is closed. It takes no WAL in. A fault ends the recovery: PostgreSQL must not take
 // it for the end of the WAL.
-func ServePast(ctx context.Context, l net.Listener, get func(ctx context.Context, name, path string) error) {
+func ServeRestore(ctx context.Context, l net.Listener, get func(ctx context.Context, name, path string) error) {
 	for {
 		c, err := l.Accept()
 		if err != nil {
@@ -125,9 +125,9 @@ func ServePast(ctx context.Context, l net.Listener, get func(ctx context.Context
 		if json.NewDecoder(io.LimitReader(c, maxRequest)).Decode(&r) == nil && r.Do == past {
 			var out answer
 			if err := get(ctx, r.Name, r.Path); errors.Is(err, backup.ErrMissing) {
-				out = answer{Code: failed}
+				out = answer{Code: exitFailure}
 			} else if err != nil {
-				out = answer{endsNow, err.Error()}
+				out = answer{exitAbort, err.Error()}
 			}
 			_ = json.NewEncoder(c).Encode(out) // without an answer the client ends the recovery
 		}

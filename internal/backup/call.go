@@ -16,8 +16,8 @@ import (
 // lastLines is how much of what a failed program said its error shows.
 const lastLines = 12
 
-// chatter is what a program says although all is well.
-var chatter = regexp.MustCompile(`^(INFO|DETAIL): `)
+// infoLine is what a program says although all is well.
+var infoLine = regexp.MustCompile(`^(INFO|DETAIL): `)
 
 var redactor = sync.OnceValue(func() *redact.Redactor { return redact.New(nil) })
 
@@ -28,7 +28,7 @@ func call(ctx context.Context, run Runner, argv, env []string, progress func(lin
 		if line = strings.TrimSpace(line); line == "" {
 			return
 		}
-		if !chatter.MatchString(line) {
+		if !infoLine.MatchString(line) {
 			said = append(said, line)
 			said = said[max(0, len(said)-lastLines):]
 		}
@@ -49,9 +49,9 @@ func read(ctx context.Context, run Runner, path string) ([]byte, error) {
 	return out, err
 }
 
-// finish takes the signal files out of a folder to which a backup was restored: how it is opened is the caller's matter. Without backup_label
+// finishRestore takes the signal files out of a folder to which a backup was restored: how it is opened is the caller's matter. Without backup_label
 // PostgreSQL would take what is there for the state at one moment, which it is not.
-func finish(ctx context.Context, run Runner, dir string) error {
+func finishRestore(ctx context.Context, run Runner, dir string) error {
 	if _, err := read(ctx, run, filepath.Join(dir, "backup_label")); err != nil {
 		return fmt.Errorf("it left no whole backup: %w", err)
 	}

@@ -43,13 +43,13 @@ func shortenMessage(message string) string {
 }
 
 // Segments leaves out every name that is not that of a WAL segment.
-func (s single) Segments(ctx context.Context) ([]string, error) {
+func (s checkedTool) Segments(ctx context.Context) ([]string, error) {
 	names, err := s.Tool.Segments(ctx)
 	return slices.DeleteFunc(names, func(name string) bool { return !segment.MatchString(name) }), err
 }
 
 // Tablespaces returns an error unless each tablespace has an OID and an absolute path without control characters.
-func (s single) Tablespaces(ctx context.Context, label string) (map[string]string, error) {
+func (s checkedTool) Tablespaces(ctx context.Context, label string) (map[string]string, error) {
 	spaces, err := s.Tool.Tablespaces(ctx, label)
 	for oid, dir := range spaces {
 		_, invalid := strconv.ParseUint(oid, 10, 32)

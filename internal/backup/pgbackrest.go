@@ -42,8 +42,8 @@ const (
 	codeFileMissing = 55 // stanza-create: one of the info files is lost
 )
 
-// advice says what to do about an exit code where pgBackRest does not.
-var advice = map[int]string{
+// hints says what to do about an exit code where pgBackRest does not.
+var hints = map[int]string{
 	37: "take the servers (pg1-path, pg2-path ...) out of pgBackRest's configuration: Matriarch names the server itself",
 	56: "take the servers (pg2-host ...) out of pgBackRest's configuration: Matriarch names the server itself",
 	62: "pgbackrest start lets it work again",
@@ -52,7 +52,7 @@ var advice = map[int]string{
 
 func (p pgBackRest) Prepare(ctx context.Context) error {
 	p.repo = 0
-	_, code, err := p.call(ctx, nil, p.server("--no-online", "stanza-create")...)
+	_, code, err := p.call(ctx, nil, p.withServerOptions("--no-online", "stanza-create")...)
 	if code == codeNotEmpty || code == codeFileMissing {
 		err = fmt.Errorf("%w; put archive.info and backup.info back, or begin again under a new name: "+
 			"matriarch config set backup=pgbackrest backup_name=NAME-%%g", err)
@@ -69,12 +69,12 @@ func (p pgBackRest) Push(ctx context.Context, name, path string) error {
 		return fmt.Errorf("archive %s: pgBackRest stores a file under the name that it has: %s", name, path)
 	}
 	if !segment.MatchString(name) { // the others it overwrites
-		if there, err := p.same(ctx, name, path); there || err != nil {
+		if there, err := p.isStoredEverywhere(ctx, name, path); there || err != nil {
 			return wrap("archive "+name, err)
 		}
 	}
 	// In the background it would push what it finds, and it would drop WAL if told to.
-	_, code, err := p.call(ctx, nil, p.server("--no-archive-async", "--reset-archive-push-queue-max", "archive-push", path)...)
+	_, code, err := p.call(ctx, nil, p.withServerOptions("--no-archive-async", "--reset-archive-push-queue-max", "archive-push", path)...)
 	if code == codeDiffers {
 		err = fmt.Errorf("%w: %w", ErrDiffers, err)
 	}
@@ -84,9 +84,9 @@ func (p pgBackRest) Push(ctx context.Context, name, path string) error {
 // segment matches the names of the files whose content pgBackRest compares itself.
 var segment = regexp.MustCompile(`^[0-9A-F]{24}(\.partial)?$`)
 
-// same reports whether every repository has a file with the content of the one at path. The error is ErrDiffers if
+// isStoredEverywhere reports whether every repository has a file with the content of the one at path. The error is ErrDiffers if
 // any repository has the file with other content.
-func (p pgBackRest) same(ctx context.Context, name, path string) (everywhere bool, err error) {
+func (p pgBackRest) isStoredEverywhere(ctx context.Context, name, path string) (everywhere bool, err error) {
 	i, err := p.info(ctx)
 	if err != nil {
 		return false, err
@@ -111,7 +111,7 @@ func (p pgBackRest) same(ctx context.Context, name, path string) (everywhere boo
 }
 
 func (p pgBackRest) Get(ctx context.Context, name, path string) error {
-	_, code, err := p.call(ctx, nil, p.server("--no-archive-async", "archive-get", name, path)...)
+	_, code, err := p.call(ctx, nil, p.withServerOptions("--no-archive-async", "archive-get", name, path)...)
 	if code == codeMissing {
 		err = ErrMissing
 	}
@@ -127,7 +127,7 @@ func (p pgBackRest) Create(ctx context.Context, full bool, progress func(line st
 	if full {
 		args[0] = "--type=full"
 	}
-	_, _, err := p.call(ctx, progress, p.server(append(args, "backup")...)...)
+	_, _, err := p.call(ctx, progress, p.withServerOptions(append(args, "backup")...)...)
 	return wrap("make a backup", err)
 }
 
@@ -173,11 +173,11 @@ func (p pgBackRest) Restore(ctx context.Context, label string, to Place) error {
 		return wrap("restore "+label, err)
 	}
 	// It writes recovery.signal for every type but "preserve", which leaves postgresql.auto.conf out.
-	return wrap("restore "+label, finish(ctx, p.run, to.Dir))
+	return wrap("restore "+label, finishRestore(ctx, p.run, to.Dir))
 }
 
-// server puts the options that name the server before others.
-func (p pgBackRest) server(args ...string) []string {
+// withServerOptions puts the options that name the server before others.
+func (p pgBackRest) withServerOptions(args ...string) []string {
 	return append([]string{"--pg1-path=" + p.DataDir, "--reset-pg1-host"}, args...)
 }
 
@@ -194,7 +194,7 @@ func (p pgBackRest) call(ctx context.Context, progress func(string), args ...str
 	if errors.Is(err, exec.ErrNotFound) {
 		return nil, 0, fmt.Errorf("%w: install the package pgbackrest on this host (Debian, Ubuntu: apt-get install pgbackrest; RHEL, Fedora: dnf install pgbackrest)", err)
 	}
-	if a := advice[code]; a != "" {
+	if a := hints[code]; a != "" {
 		err = fmt.Errorf("%w; %s", err, a)
 	}
 	return out, code, err
@@ -286,8 +286,8 @@ func SegmentsIn(text string) (names []string) {
 	return slices.Compact(names)
 }
 
-// mostFiles is how many damaged files are named.
-const mostFiles = 20
+// maxNamedFiles is how many damaged files are named.
+const maxNamedFiles = 20
 
 // Verify reads the report: pgBackRest ends with 0 whatever it finds.
 func (p pgBackRest) Verify(ctx context.Context) ([]string, error) {
@@ -307,9 +307,9 @@ func (p pgBackRest) Verify(ctx context.Context) ([]string, error) {
 			problems = append(problems, "backup "+m[1]+" is "+m[2])
 		}
 	}
-	if len(files) > mostFiles { // the newest segments decide what is recoverable
+	if len(files) > maxNamedFiles { // the newest segments decide what is recoverable
 		slices.SortStableFunc(files, func(a, b string) int { return strings.Compare(walFile.FindString(b), walFile.FindString(a)) })
-		files = append(files[:mostFiles], fmt.Sprintf("%d more files are damaged or missing", len(files)-mostFiles))
+		files = append(files[:maxNamedFiles], fmt.Sprintf("%d more files are damaged or missing", len(files)-maxNamedFiles))
 	}
 	if problems = append(problems, files...); len(problems) == 0 && strings.Contains(string(report), "status: error") {
 		problems = append(problems, strings.Join(strings.Fields(string(report)), " "))

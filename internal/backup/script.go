@@ -162,7 +162,7 @@ func (s script) Restore(ctx context.Context, label string, to Place) error {
 	env := []string{"MATRIARCH_WAL_DIR=" + to.WAL, "MATRIARCH_TABLESPACES=" + strings.Join(spaces, "\n")}
 	_, _, err := s.call(ctx, env, nil, "restore", label, to.Dir)
 	if err == nil {
-		err = finish(ctx, s.run, to.Dir)
+		err = finishRestore(ctx, s.run, to.Dir)
 	}
 	return wrap("restore "+label, err)
 }

@@ -90,22 +90,22 @@ type Runner interface {
 func New(kind string, s Server, run Runner) (Tool, error) {
 	switch {
 	case kind == fsm.PgBackRest:
-		return single{pgBackRest{Server: s, run: run}, new(sync.Map)}, nil
+		return checkedTool{pgBackRest{Server: s, run: run}, new(sync.Map)}, nil
 	case filepath.IsAbs(kind):
-		return single{script{s, run, kind}, new(sync.Map)}, nil
+		return checkedTool{script{s, run, kind}, new(sync.Map)}, nil
 	}
 	return nil, fmt.Errorf("backup tool %q: want pgbackrest, or the absolute path of a program that keeps backups, for instance /etc/matriarch/backup.sh", kind)
 }
 
-// single stores no file twice at once: pgBackRest would write both to the same place, and leave half of one if the other is killed.
-type single struct {
+// checkedTool stores no file twice at once: pgBackRest would write both to the same place, and leave half of one if the other is killed.
+type checkedTool struct {
 	Tool
 	pushing *sync.Map // The key is a file's name, and the value a channel that is closed when its push ends.
 }
 
-func (s single) Select(repo int) Tool { return single{s.Tool.Select(repo), s.pushing} }
+func (s checkedTool) Select(repo int) Tool { return checkedTool{s.Tool.Select(repo), s.pushing} }
 
-func (s single) Push(ctx context.Context, name, path string) error {
+func (s checkedTool) Push(ctx context.Context, name, path string) error {
 	done := make(chan struct{})
 	for {
 		other, busy := s.pushing.LoadOrStore(name, done)
@@ -125,7 +125,7 @@ func (s single) Push(ctx context.Context, name, path string) error {
 
 // List rounds the end of each backup up to the next second. Tools drop the fraction of the second, so a transaction may
 // have committed between the time that they report and the real end, and recovery cannot stop before the real end.
-func (s single) List(ctx context.Context) ([]Backup, error) {
+func (s checkedTool) List(ctx context.Context) ([]Backup, error) {
 	backups, err := s.Tool.List(ctx)
 	if err := checkBackups(backups); err != nil {
 		return nil, wrap("list the backups", err)

@@ -313,7 +313,7 @@ func damage(s *site) {
 			kept[path] = b
 		}
 		problems, err := s.Verify(s.ctx())
-		if err != nil || (len(problems) > 0) != (f.want != nil) || len(problems) > mostFiles+5 {
+		if err != nil || (len(problems) > 0) != (f.want != nil) || len(problems) > maxNamedFiles+5 {
 			s.t.Errorf("%s: %q, %v", f.what, problems, err)
 		}
 		for _, word := range f.want {

@@ -30,8 +30,8 @@ import (
 )
 
 const (
-	tailOf      = 512 << 10 // bytes of each log
-	filePatient = 10 * time.Second
+	maxLogTail   = 512 << 10 // bytes of each log
+	fetchTimeout = 10 * time.Second
 )
 
 // hostFiles are the texts about this host that a support bundle holds; what could not be had is told in errors.txt. Secrets may still be in
@@ -93,7 +93,7 @@ func Host(ctx context.Context, q doctor.Request, examine func(context.Context, d
 // addLogs adds the ends of the log files. PostgreSQL's account chooses where its log files lie, so they are read with
 // the rights of that account.
 func (h *hostFiles) addLogs(cfg config.Config) {
-	text, err := account.Account{}.Tail(filepath.Join(cfg.StateDir, "sentinel.log"), 0, tailOf)
+	text, err := account.Account{}.Tail(filepath.Join(cfg.StateDir, "sentinel.log"), 0, maxLogTail)
 	h.add("logs/sentinel.log", lastLines(string(text)), err)
 	pg := cfg.PostgreSQL
 	server, err := host.AccountFor(pg.User, pg.DataDir)
@@ -102,8 +102,8 @@ func (h *hostFiles) addLogs(cfg config.Config) {
 		return
 	}
 	addServerLog := func(name, path, format string) {
-		text, err := server.Tail(path, 0, tailOf)
-		h.add(name, redactServerLog(string(text), format, len(text) == tailOf), err)
+		text, err := server.Tail(path, 0, maxLogTail)
+		h.add(name, redactServerLog(string(text), format, len(text) == maxLogTail), err)
 	}
 	addServerLog("logs/postgresql.log", pg.LogFile, "stderr")
 	if path, format := settings.FindServerLog(server, pg.DataDir, pg.LogFile); path != pg.LogFile {
@@ -111,17 +111,17 @@ func (h *hostFiles) addLogs(cfg config.Config) {
 	}
 }
 
-// lastLines returns the complete lines within the last tailOf bytes. A partial line could begin within a secret.
+// lastLines returns the complete lines within the last maxLogTail bytes. A partial line could begin within a secret.
 func lastLines(text string) string {
-	if len(text) >= tailOf {
-		_, text, _ = strings.Cut(text[len(text)-tailOf:], "\n")
+	if len(text) >= maxLogTail {
+		_, text, _ = strings.Cut(text[len(text)-maxLogTail:], "\n")
 	}
 	return text
 }
 
 // fetchMetrics asks this node's own port, as Prometheus does.
 func fetchMetrics(ctx context.Context, listen string) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, filePatient)
+	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+config.Local(listen)+"/metrics", nil)
 	if err != nil {
@@ -159,7 +159,7 @@ func serverTables(ctx context.Context, cfg config.Config) (map[string]string, er
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, filePatient)
+	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
 	m, err := pgmanager.New(pg, slog.New(slog.DiscardHandler))
 	if err != nil {
@@ -193,7 +193,7 @@ func isSettingShown(name, vartype string) bool {
 	return vartype != "string" || slices.Contains(shownStrings, name) || authz.IsParameterVisible(name)
 }
 
-// tsv returns the result of a query as tab-separated text of about tailOf bytes at most. A column named setting is the
+// tsv returns the result of a query as tab-separated text of about maxLogTail bytes at most. A column named setting is the
 // value of the parameter that the first column names, with the parameter's type in the next column.
 func tsv(ctx context.Context, conn *pgx.Conn, query string) (string, error) {
 	rows, err := conn.Query(ctx, query, pgx.QueryExecModeSimpleProtocol)
@@ -207,14 +207,14 @@ func tsv(ctx context.Context, conn *pgx.Conn, query string) (string, error) {
 		b.WriteString(column.Name + "\t")
 	}
 	b.WriteString("\n")
-	for b.Len() < tailOf && rows.Next() {
+	for b.Len() < maxLogTail && rows.Next() {
 		values := rows.RawValues()
 		for i, value := range values {
 			isSetting := columns[i].Name == "setting" && len(value) > 0
 			if isSetting && !isSettingShown(string(values[0]), string(values[i+1])) {
 				value = []byte(authz.Hidden)
 			}
-			b.WriteString(oneLine.Replace(string(value[:min(len(value), tailOf)])) + "\t")
+			b.WriteString(oneLine.Replace(string(value[:min(len(value), maxLogTail)])) + "\t")
 		}
 		b.WriteString("\n")
 	}

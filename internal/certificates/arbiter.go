@@ -13,8 +13,8 @@ import (
 // Issue has another node sign a certificate for this one. It answers with all CAs that are trusted now, the one that signed first.
 type Issue func(ctx context.Context, csr []byte) (cert, cas []byte, err error)
 
-// issued renews the certificate of a node without the CA's key, and has it trust what the others trust.
-func (k *Keeper) issued(ctx context.Context, now time.Time, anew bool) error {
+// renewThroughPeer renews the certificate of a node without the CA's key, and has it trust what the others trust.
+func (k *Keeper) renewThroughPeer(ctx context.Context, now time.Time, anew bool) error {
 	m, err := k.cfg.Dir.Material()
 	if err != nil {
 		return err

@@ -47,20 +47,20 @@ type Config struct {
 
 // Keeper keeps them. Safe for concurrent use.
 type Keeper struct {
-	cfg     Config
-	wake    chan struct{}
-	mu      sync.Mutex
-	told    map[string]bool // what was complained of, so that it is said once
-	refused error           // why files of the operator's are not in use
-	unread  bool            // PostgreSQL was not told of its newest certificates yet
+	cfg         Config
+	wake        chan struct{}
+	mu          sync.Mutex
+	logged      map[string]bool // what was complained of, so that it is said once
+	refused     error           // why files of the operator's are not in use
+	needsReload bool            // PostgreSQL was not told of its newest certificates yet
 
-	ends atomic.Pointer[map[string]time.Time] // of what is in use; never nil
+	expiries atomic.Pointer[map[string]time.Time] // of what is in use; never nil
 }
 
 // New makes a keeper; it does nothing until it is asked.
 func New(cfg Config) *Keeper {
-	k := &Keeper{cfg: cfg, wake: make(chan struct{}, 1), told: map[string]bool{}}
-	k.ends.Store(&map[string]time.Time{})
+	k := &Keeper{cfg: cfg, wake: make(chan struct{}, 1), logged: map[string]bool{}}
+	k.expiries.Store(&map[string]time.Time{})
 	return k
 }
 
@@ -81,10 +81,10 @@ const (
 )
 
 // Expires is when what is in use ends, as of the last look; zero before the first. It never blocks.
-func (k *Keeper) Expires(use string) time.Time { return (*k.ends.Load())[use] }
+func (k *Keeper) Expires(use string) time.Time { return (*k.expiries.Load())[use] }
 
-// every is how often files of the operator's are looked at, and the longest time between two looks at ours.
-const every = 10 * time.Second
+// checkInterval is how often files of the operator's are looked at, and the longest time between two looks at ours.
+const checkInterval = 10 * time.Second
 
 // Run renews what is due until ctx ends.
 func (k *Keeper) Run(ctx context.Context) error {
@@ -98,26 +98,26 @@ func (k *Keeper) Run(ctx context.Context) error {
 		case <-k.wake:
 		}
 		_ = k.Ensure(ctx) // it was said
-		t.Reset(min(every, max(k.cfg.Life/20, 100*time.Millisecond)))
+		t.Reset(min(checkInterval, max(k.cfg.Life/20, 100*time.Millisecond)))
 	}
 }
 
-// Look makes Run look at once, for instance after a node was removed. It never blocks.
-func (k *Keeper) Look() {
+// Wake makes Run look at once, for instance after a node was removed. It never blocks.
+func (k *Keeper) Wake() {
 	select {
 	case k.wake <- struct{}{}:
 	default:
 	}
 }
 
-// say logs an error once, until all is well again.
-func (k *Keeper) say(err error) {
+// logOnce logs an error once, until all is well again.
+func (k *Keeper) logOnce(err error) {
 	if err == nil {
-		k.told = map[string]bool{}
+		k.logged = map[string]bool{}
 		return
 	}
-	if text := err.Error(); !k.told[text] {
-		k.told[text] = true
+	if text := err.Error(); !k.logged[text] {
+		k.logged[text] = true
 		k.cfg.Log.Warn("could not update all certificates", "error", err)
 	}
 }
@@ -128,13 +128,13 @@ func (k *Keeper) Ensure(ctx context.Context) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	err := k.ensure(ctx, time.Now(), false)
-	k.say(errors.Join(err, k.refused))
+	k.logOnce(errors.Join(err, k.refused))
 	if r, err := k.show(); err == nil {
 		ends := map[string]time.Time{useCA: r.Expires}
 		for _, c := range r.Certs {
 			ends[c.Use] = c.NotAfter
 		}
-		k.ends.Store(&ends)
+		k.expiries.Store(&ends)
 	}
 	return err
 }
@@ -155,41 +155,41 @@ func (k *Keeper) Renew(ctx context.Context) error {
 
 func (k *Keeper) ensure(ctx context.Context, now time.Time, anew bool) error {
 	if k.cfg.Issue != nil {
-		return k.issued(ctx, now, anew)
+		return k.renewThroughPeer(ctx, now, anew)
 	}
 	ca, err := k.cfg.Dir.CA()
 	if err != nil {
 		return err
 	}
 	ca.NodeLifetime = k.cfg.Life
-	if err := k.node(ca, now, anew); err != nil {
+	if err := k.ensureNodeCertificate(ca, now, anew); err != nil {
 		return err
 	}
 	if k.cfg.Postgres == nil {
 		return nil
 	}
-	changed, err := k.postgres(ca, now, anew)
+	changed, err := k.ensurePostgresCertificates(ca, now, anew)
 	if changed {
-		k.unread = true
+		k.needsReload = true
 		k.cfg.Log.Info("certificates of the server written", "node", k.cfg.Self.Name)
 	}
-	if err != nil || !k.unread {
+	if err != nil || !k.needsReload {
 		return err
 	}
 	if err := k.cfg.Reload(ctx); err != nil && !errors.Is(err, settings.ErrUnverified) { // a server that does not answer was told all the same
 		return fmt.Errorf("have PostgreSQL read its certificates: %w", err)
 	}
-	k.unread = false
+	k.needsReload = false
 	return nil
 }
 
-// node renews the certificate of the peer port.
-func (k *Keeper) node(ca *pki.CA, now time.Time, anew bool) error {
+// ensureNodeCertificate renews the certificate of the peer port.
+func (k *Keeper) ensureNodeCertificate(ca *pki.CA, now time.Time, anew bool) error {
 	m, err := k.cfg.Dir.Material()
 	if err != nil {
 		return err
 	}
-	if !anew && fresh(m.Cert, m.Key, ca, nil, now) {
+	if !anew && isCurrent(m.Cert, m.Key, ca, nil, now) {
 		return k.swap(m)
 	}
 	key, csr, err := pki.NewKeyAndCSR()
@@ -214,9 +214,9 @@ func (k *Keeper) swap(m identity.Material) error {
 	return k.cfg.TLS.Swap(m.Cert, m.Key, m.CA)
 }
 
-// fresh reports whether a certificate is of this CA, names these hosts (nil: any), is not due and has its key: a power cut can leave a
+// isCurrent reports whether a certificate is of this CA, names these hosts (nil: any), is not due and has its key: a power cut can leave a
 // new key beside an old certificate.
-func fresh(certPEM, keyPEM []byte, ca *pki.CA, hosts []string, now time.Time) bool {
+func isCurrent(certPEM, keyPEM []byte, ca *pki.CA, hosts []string, now time.Time) bool {
 	c, err := pki.Describe(certPEM, ca.CertPEM())
 	if err != nil || c.Issuer == "" || !now.Before(c.RenewAt()) || pki.CheckKeyPair(certPEM, keyPEM) != nil {
 		return false
@@ -233,8 +233,8 @@ func fresh(certPEM, keyPEM []byte, ca *pki.CA, hosts []string, now time.Time) bo
 	return true
 }
 
-// postgres puts PostgreSQL's certificates in place and reports whether one changed.
-func (k *Keeper) postgres(ca *pki.CA, now time.Time, anew bool) (bool, error) {
+// ensurePostgresCertificates puts PostgreSQL's certificates in place and reports whether one changed.
+func (k *Keeper) ensurePostgresCertificates(ca *pki.CA, now time.Time, anew bool) (bool, error) {
 	f, err := k.cfg.Postgres.ReadTLS()
 	if err != nil {
 		return false, err
@@ -243,8 +243,8 @@ func (k *Keeper) postgres(ca *pki.CA, now time.Time, anew bool) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	var theirs files
-	theirs, k.refused = k.brought(f, cluster, now)
+	var theirs externalFiles
+	theirs, k.refused = k.loadExternal(f, cluster, now)
 	f.CA = bytes.Join([][]byte{cluster, theirs.cas}, nil)
 	id := string(k.cfg.Self.NodeID)
 	for _, x := range []struct {
@@ -258,21 +258,21 @@ func (k *Keeper) postgres(ca *pki.CA, now time.Time, anew bool) (bool, error) {
 		switch {
 		case x.want.Role == "" && theirs.cert != nil:
 			*x.cert, *x.key = theirs.cert, theirs.key
-		case !anew && fresh(*x.cert, *x.key, ca, x.want.Hosts, now):
+		case !anew && isCurrent(*x.cert, *x.key, ca, x.want.Hosts, now):
 		default:
 			if *x.cert, *x.key, err = ca.IssuePostgres(x.want, now); err != nil {
 				return false, err
 			}
 		}
 	}
-	if f.CRL, err = k.revocations(f.CRL, now); err != nil {
+	if f.CRL, err = k.revocationLists(f.CRL, now); err != nil {
 		return false, err
 	}
 	return k.cfg.Postgres.InstallTLS(f)
 }
 
-// revocations signs the lists anew when those at hand are not the right ones.
-func (k *Keeper) revocations(have []byte, now time.Time) ([]byte, error) {
+// revocationLists signs the lists anew when those at hand are not the right ones.
+func (k *Keeper) revocationLists(have []byte, now time.Time) ([]byte, error) {
 	cas, err := k.cfg.Dir.CAs()
 	if err != nil {
 		return nil, err

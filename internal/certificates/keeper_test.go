@@ -152,7 +152,7 @@ func TestRenewal(t *testing.T) {
 		for range 40 {
 			time.Sleep(life / 4)
 			synctest.Wait()
-			if left := time.Until(b.cfg.TLS.Expires()); left < life/3-every || left > life {
+			if left := time.Until(b.cfg.TLS.Expires()); left < life/3-checkInterval || left > life {
 				t.Fatalf("the peer port's certificate has %s left", left)
 			}
 			r, err := b.Show()
@@ -160,7 +160,7 @@ func TestRenewal(t *testing.T) {
 				t.Fatalf("%+v: %v", r, err)
 			}
 			for _, c := range r.Certs {
-				if left := time.Until(c.NotAfter); left < life/3-every || left > life {
+				if left := time.Until(c.NotAfter); left < life/3-checkInterval || left > life {
 					t.Fatalf("the certificate for %s has %s left", c.Use, left)
 				}
 				seen[c.Fingerprint] = true
@@ -380,7 +380,7 @@ func TestBrought(t *testing.T) {
 			}
 			b.ours(f.SuperuserCert, "")
 			b.log.Reset()
-			b.told = map[string]bool{}
+			b.logged = map[string]bool{}
 		})
 	}
 }

@@ -37,8 +37,8 @@ func (k *Keeper) Drop(ctx context.Context, fingerprint string) error {
 	return k.changeCAs(ctx, func() error { return k.cfg.Dir.DropOldCA(fingerprint) })
 }
 
-// Hand gives certificate and key of the CA with this fingerprint, to members only: each of them has the key of the CA that signs.
-func (k *Keeper) Hand(fingerprint string) (certPEM, keyPEM []byte, err error) {
+// ExportCA gives certificate and key of the CA with this fingerprint, to members only: each of them has the key of the CA that signs.
+func (k *Keeper) ExportCA(fingerprint string) (certPEM, keyPEM []byte, err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	cas, err := k.cfg.Dir.CAs()

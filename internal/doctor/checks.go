@@ -45,7 +45,7 @@ func postgresql(f Facts, r *report) {
 	for _, d := range f.Doubts {
 		r.warn("correct the setting where it was made: matriarch runbook settings", "%s", d)
 	}
-	r.quiet("PostgreSQL %s in %s, all programs of that version", server, p.Dir)
+	r.okIfEmpty("PostgreSQL %s in %s, all programs of that version", server, p.Dir)
 }
 
 func citus(f Facts, r *report) {
@@ -70,7 +70,7 @@ func citus(f Facts, r *report) {
 	if first, _, _ := strings.Cut(p1(f.PostgreSQL.Preload), ","); f.PostgreSQL.Data != "" && f.PostgreSQL.Preload != "" && strings.Trim(first, `" `) != "citus" {
 		r.fail("take shared_preload_libraries out of postgresql.auto.conf (ALTER SYSTEM RESET): Matriarch puts citus first", "shared_preload_libraries is %q: citus must be first", f.PostgreSQL.Preload)
 	}
-	r.quiet("Citus %s, %s", c.Version, c.Library)
+	r.okIfEmpty("Citus %s, %s", c.Version, c.Library)
 }
 
 func p1(s string) string { return strings.TrimSpace(s) }
@@ -88,7 +88,7 @@ func units(f Facts, r *report) {
 			r.warn("systemctl disable "+u, "the unit %s is enabled: it may start a PostgreSQL that Matriarch does not know", u)
 		}
 	}
-	r.quiet("nothing else starts PostgreSQL")
+	r.okIfEmpty("nothing else starts PostgreSQL")
 }
 
 func clock(f Facts, r *report) {
@@ -113,7 +113,7 @@ func clock(f Facts, r *report) {
 			r.warn("synchronise both clocks: times in logs and certificates suffer, leases do not", "the clock of %s is %s from this one", p.Name, p.Offset.Round(100*time.Millisecond))
 		}
 	}
-	r.quiet("synchronised, no jump, %d other nodes near", len(f.PeerClocks))
+	r.okIfEmpty("synchronised, no jump, %d other nodes near", len(f.PeerClocks))
 }
 
 func clocksource(f Facts, r *report) {
@@ -148,7 +148,7 @@ func ports(f Facts, r *report) {
 			r.warn("restart the node: it was configured after it started", "%s %s: the node runs, and nothing listens there", p.Key, p.Addr)
 		}
 	}
-	r.quiet("%d ports free or this node's own", len(f.Ports))
+	r.okIfEmpty("%d ports free or this node's own", len(f.Ports))
 }
 
 // sites looks at where the votes are: with two servers the third vote decides which losses the other survives.
@@ -186,7 +186,7 @@ func sites(f Facts, r *report) {
 	case f.Config.Node.Arbiter:
 		r.ok("while a server is lost, every lease waits for this host: its fsync has to take less than 1 s, the network path to the servers less than 100 ms, at any time of the day")
 	}
-	r.quiet("hosts with a database: %d, arbiters: %d", len(servers), len(arbiters))
+	r.okIfEmpty("hosts with a database: %d, arbiters: %d", len(servers), len(arbiters))
 }
 
 func reach(f Facts, r *report) {
@@ -201,7 +201,7 @@ func reach(f Facts, r *report) {
 	if len(f.Reach) == 0 {
 		r.ok("no other node is known; --peer HOST:PORT names one")
 	}
-	r.quiet("%d ports of other nodes answer", len(f.Reach))
+	r.okIfEmpty("%d ports of other nodes answer", len(f.Reach))
 }
 
 func names(f Facts, r *report) {
@@ -217,7 +217,7 @@ func names(f Facts, r *report) {
 			r.warn("put it into /etc/hosts", "%s took %s to resolve", n.Name, n.Took.Round(time.Millisecond))
 		}
 	}
-	r.quiet("%d names resolve quickly", len(f.Names))
+	r.okIfEmpty("%d names resolve quickly", len(f.Names))
 }
 
 // joinAgain is how a node enters anew without a loss.
@@ -231,8 +231,8 @@ var renewals = map[CertUse]string{
 	CertBrought:  "replace the files that the configuration names; they are read within ten seconds, and 'matriarch certificates show' says what is wrong with them",
 }
 
-// soon is how long before its end a certificate should have been renewed: a quarter of a short life.
-func (c Cert) soon() time.Duration {
+// renewalMargin is how long before its end a certificate should have been renewed: a quarter of a short life.
+func (c Cert) renewalMargin() time.Duration {
 	const longest = 30 * 24 * time.Hour
 	if c.Life == 0 {
 		return longest
@@ -255,14 +255,14 @@ func certificates(f Facts, r *report) {
 			r.fail("no node lets it in to renew it: join again: "+joinAgain, "%s has expired on %s", c.File, c.NotAfter.Format(time.DateOnly))
 		case left <= 0:
 			r.fail(renewals[c.Use], "%s has expired on %s", c.File, c.NotAfter.Format(time.DateOnly))
-		case left < c.soon():
+		case left < c.renewalMargin():
 			r.warn(renewals[c.Use], "%s expires on %s", c.File, c.NotAfter.Format(time.DateOnly))
 		}
 	}
 	if len(f.Certs) == 0 {
 		r.ok("none yet")
 	}
-	r.quiet("%d certificates, none expires soon", len(f.Certs))
+	r.okIfEmpty("%d certificates, none expires soon", len(f.Certs))
 }
 
 const (
@@ -290,7 +290,7 @@ func diskSpace(f Facts, r *report) {
 			r.warn("use a local disk with ext4 or xfs", "%s is on %s: what is synced there may not outlive a crash, or may hang", d.Key, d.FS)
 		}
 	}
-	r.quiet("room on all of %d directories", len(f.Disks))
+	r.okIfEmpty("room on all of %d directories", len(f.Disks))
 }
 
 func diskFsync(f Facts, r *report) {
@@ -312,7 +312,7 @@ func diskFsync(f Facts, r *report) {
 	if len(parts) == 0 && len(r.found) == 0 {
 		r.warn("see disk-space", "no directory could be written, so nothing was timed")
 	}
-	r.quiet("%s", strings.Join(parts, "; "))
+	r.okIfEmpty("%s", strings.Join(parts, "; "))
 }
 
 func round(d time.Duration) time.Duration {
@@ -358,7 +358,7 @@ func kernel(f Facts, r *report) {
 	if len(f.Kernel) == 0 {
 		r.warn("look at /proc/sys/vm by hand", "the kernel's settings could not be read")
 	}
-	r.quiet("memory settings suit a database")
+	r.okIfEmpty("memory settings suit a database")
 }
 
 func limits(f Facts, r *report) {
@@ -387,7 +387,7 @@ func limits(f Facts, r *report) {
 		}
 		r.warn("use the unit that comes with Matriarch: "+w.unit, "%s %s: %d, less than %d: %s", name, whose, l.Soft, w.least, w.why)
 	}
-	r.quiet("%d limits %s suffice", len(want), whose)
+	r.okIfEmpty("%d limits %s suffice", len(want), whose)
 }
 
 func watchdog(f Facts, r *report) {
@@ -428,7 +428,7 @@ func rights(f Facts, r *report) {
 		}
 	}
 	if f.Config.Node.Arbiter {
-		r.quiet("root runs the node, its key is private")
+		r.okIfEmpty("root runs the node, its key is private")
 	}
-	r.quiet("root runs the node, %s runs PostgreSQL, secrets are private", f.User)
+	r.okIfEmpty("root runs the node, %s runs PostgreSQL, secrets are private", f.User)
 }

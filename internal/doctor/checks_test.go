@@ -41,7 +41,7 @@ func healthy() Facts {
 		Limits:      map[string]Limit{"Max open files": {65536, 65536}, "Max locked memory": {-1, -1}, "Max processes": {-1, -1}},
 		Names:       []Name{{Name: "n1", Own: true, Took: time.Millisecond}},
 		Watchdog:    Watchdog{Exists: true, Identity: "Software Watchdog"},
-		Rights:      []Right{{Path: "/s/superuser", Mode: 0o600, Limit: 0o600, Want: -1}, {Path: "/data", Mode: 0o700, Limit: 0o750, UID: 26, Want: 26}},
+		Rights:      []FilePermissions{{Path: "/s/superuser", Mode: 0o600, Limit: 0o600, Want: -1}, {Path: "/data", Mode: 0o700, Limit: 0o750, UID: 26, Want: 26}},
 		Certs:       []Cert{{File: "node.crt", NotAfter: now.AddDate(1, 0, 0), Use: CertNode}},
 		Units:       map[string]string{"matriarch": "enabled", "postgresql": "disabled"},
 	}

@@ -99,8 +99,8 @@ func (r *report) add(l Level, do, format string, args ...any) {
 	r.found = append(r.found, Finding{Check: r.check, Level: l, Says: fmt.Sprintf(format, args...), Do: do})
 }
 
-// quiet says ok when nothing was found.
-func (r *report) quiet(format string, args ...any) {
+// okIfEmpty says ok when nothing was found.
+func (r *report) okIfEmpty(format string, args ...any) {
 	if len(r.found) == 0 {
 		r.ok(format, args...)
 	}

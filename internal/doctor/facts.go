@@ -22,7 +22,7 @@ type Facts struct {
 	Limits      map[string]Limit // by the name in /proc/PID/limits
 	Names       []Name
 	Watchdog    Watchdog
-	Rights      []Right
+	Rights      []FilePermissions
 	Certs       []Cert
 	Units       map[string]string // what systemd says of a unit: enabled, disabled, masked, not-found; empty map: no systemd
 
@@ -122,8 +122,8 @@ type Watchdog struct {
 	NoWayOut bool
 }
 
-// Right is a file that only certain users may read.
-type Right struct {
+// FilePermissions is a file that only certain users may read.
+type FilePermissions struct {
 	Path  string
 	Mode  uint32 // permission bits
 	Limit uint32 // bits that may be set

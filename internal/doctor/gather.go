@@ -59,26 +59,26 @@ func Gather(ctx context.Context, m Machine, q Request) Facts {
 	f.SentinelUp = account.Own(func() error { return m.Dial(ctx, "unix", q.Config.Sentinel.Socket) }) == nil
 	var wg sync.WaitGroup
 	started := stamps()
-	wg.Go(func() { network(ctx, m, &f) })
+	wg.Go(func() { gatherNetwork(ctx, m, &f) })
 	if !q.Config.Node.Arbiter {
 		f.User, f.UserErr = serverUser(q.Config)
-		programs(ctx, m, q, &f)
+		gatherPrograms(ctx, m, q, &f)
 	}
 	server, err := account.Named(f.User)
 	if err != nil { // The checks report a missing account.
 		server = account.Nobody()
 	}
-	f.Disks = disks(q.Config, server)
-	f.Ports = listens(m, q.Config)
-	memory(m, &f)
+	f.Disks = gatherDisks(q.Config, server)
+	f.Ports = gatherPorts(m, q.Config)
+	gatherKernel(m, &f)
 	f.Watchdog = watchdogOf(m, q.Config.Sentinel.WatchdogDevice)
 	_ = account.Own(func() error { // what cannot be looked at says so
-		f.Rights, f.Certs = files(q.Config, f.Member, server)
+		f.Rights, f.Certs = gatherFiles(q.Config, f.Member, server)
 		return nil
 	})
 	f.Units = unitStates(ctx, m)
 	wg.Wait()
-	timekeeping(ctx, m, started, &f.Clock)
+	gatherClock(ctx, m, started, &f.Clock)
 	return f
 }
 
@@ -106,8 +106,8 @@ func serverUser(cfg config.Config) (name, problem string) {
 	return u.Username, ""
 }
 
-// programs looks at the server and the extension.
-func programs(ctx context.Context, m Machine, q Request, f *Facts) {
+// gatherPrograms looks at the server and the extension.
+func gatherPrograms(ctx context.Context, m Machine, q Request, f *Facts) {
 	dir, err := q.Find(q.Config.PostgreSQL.BinDir)
 	if err != nil {
 		f.PostgreSQL.Err = err.Error()
@@ -172,8 +172,8 @@ func citusFiles(ctx context.Context, m Machine, user, bin, version string) Citus
 	return c
 }
 
-// listens tries every address that the node would listen on.
-func listens(m Machine, cfg config.Config) []Port {
+// gatherPorts tries every address that the node would listen on.
+func gatherPorts(m Machine, cfg config.Config) []Port {
 	out := []Port{{Key: "listen", Addr: cfg.Listen}, {Key: "api.listen", Addr: cfg.API.Listen}}
 	if !cfg.Node.Arbiter {
 		out = append(out, Port{Key: "postgresql.listen", Addr: cfg.PostgreSQL.Listen})
@@ -194,8 +194,8 @@ func listens(m Machine, cfg config.Config) []Port {
 	return out
 }
 
-// network dials and resolves, all at once: the slowest is waited for once.
-func network(ctx context.Context, m Machine, f *Facts) {
+// gatherNetwork dials and resolves, all at once: the slowest is waited for once.
+func gatherNetwork(ctx context.Context, m Machine, f *Facts) {
 	hosts := map[string]bool{}
 	add := func(addr string, own bool) {
 		host, _, err := net.SplitHostPort(addr)
@@ -268,16 +268,16 @@ func unitStates(ctx context.Context, m Machine) map[string]string {
 	return out
 }
 
-// files are those whose owner and mode matter, and the certificates.
-func files(cfg config.Config, member bool, server account.Account) ([]Right, []Cert) {
+// gatherFiles are those whose owner and mode matter, and the certificates.
+func gatherFiles(cfg config.Config, member bool, server account.Account) ([]FilePermissions, []Cert) {
 	if !member {
 		return nil, nil
 	}
 	dir := identity.Dir(cfg.StateDir)
-	var out []Right
+	var out []FilePermissions
 	look := func(stat func(string) (os.FileInfo, error), path string, limit uint32, want int) {
 		st, err := stat(path)
-		r := Right{Path: path, Limit: limit, Want: want, Err: errorText(err)}
+		r := FilePermissions{Path: path, Limit: limit, Want: want, Err: errorText(err)}
 		if err == nil {
 			r.Mode = uint32(st.Mode().Perm())
 			if sys, ok := st.Sys().(*syscall.Stat_t); ok {
@@ -341,9 +341,9 @@ const (
 	watchFor  = 500 * time.Millisecond
 )
 
-// disks looks at every directory, once per disk where the fsync is concerned. It uses root's rights only on paths
+// gatherDisks looks at every directory, once per disk where the fsync is concerned. It uses root's rights only on paths
 // that root alone controls, and otherwise those of the server's account.
-func disks(cfg config.Config, server account.Account) []Disk {
+func gatherDisks(cfg config.Config, server account.Account) []Disk {
 	timed := map[uint64]Disk{}
 	var out []Disk
 	all := []Disk{{Key: "state_dir", Path: cfg.StateDir}, {Key: "raft_dir", Path: cfg.RaftDir}, {Key: "postgresql.data_dir", Path: cfg.PostgreSQL.DataDir}}
@@ -437,8 +437,8 @@ func (d *Disk) timeSyncs(dir string) {
 	d.Syncs, d.Median, d.Worst = len(took), took[len(took)/2], took[len(took)-1]
 }
 
-// memory reads settings, size and limits.
-func memory(m Machine, f *Facts) {
+// gatherKernel reads settings, size and limits.
+func gatherKernel(m Machine, f *Facts) {
 	f.Kernel = map[string]string{}
 	for key, path := range map[string]string{
 		"vm/overcommit_memory": "/proc/sys/vm/overcommit_memory", "vm/swappiness": "/proc/sys/vm/swappiness", "vm/zone_reclaim_mode": "/proc/sys/vm/zone_reclaim_mode",
@@ -519,8 +519,8 @@ func stamps() stamp {
 	return stamp{read(unix.CLOCK_REALTIME), read(unix.CLOCK_MONOTONIC), read(unix.CLOCK_MONOTONIC_RAW)}
 }
 
-// timekeeping watches the clocks for at least half a second.
-func timekeeping(ctx context.Context, m Machine, from stamp, c *Clock) {
+// gatherClock watches the clocks for at least half a second.
+func gatherClock(ctx context.Context, m Machine, from stamp, c *Clock) {
 	sys := "/sys/devices/system/clocksource/clocksource0/"
 	c.Source = readValue(m, sys+"current_clocksource")
 	c.Available = strings.Fields(readValue(m, sys+"available_clocksource"))
@@ -542,7 +542,7 @@ func compare(a, b stamp) (jump time.Duration, ppm float64) {
 
 func certificate(use CertUse, file string) Cert {
 	c := Cert{File: file, Use: use}
-	data, err := account.ReadConfigured(file, mostFile)
+	data, err := account.ReadConfigured(file, maxFileSize)
 	if err != nil {
 		c.Err = err.Error()
 		return c

@@ -33,7 +33,7 @@ type Local struct{}
 
 const commandLimit = 5 * time.Second
 
-const mostFile = 64 << 20 // bytes
+const maxFileSize = 64 << 20 // bytes
 
 // ReadFile reads a file of the kernel.
 func (Local) ReadFile(path string) ([]byte, error) { return os.ReadFile(path) }
@@ -44,7 +44,7 @@ func (Local) ReadFileAs(user, path string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return as.ReadFile(path, mostFile)
+	return as.ReadFile(path, maxFileSize)
 }
 
 // Output waits five seconds at most.

@@ -7,8 +7,8 @@ import (
 	"matriarch/internal/config"
 )
 
-// access is how every node of a cluster gets into PostgreSQL, lets clients in and sets it up; a join passes it on.
-type access struct {
+// joinSettings is how every node of a cluster gets into PostgreSQL, lets clients in and sets it up; a join passes it on.
+type joinSettings struct {
 	Superuser       string   `json:"superuser"`
 	ReplicationUser string   `json:"replication_user"`
 	HBA             []string `json:"hba,omitempty"`
@@ -17,21 +17,21 @@ type access struct {
 	Parameters map[string]string `json:"parameters,omitempty"`
 }
 
-// AccessOf encodes the access to PostgreSQL for a host that joins.
-func AccessOf(cfg config.Config) (json.RawMessage, error) {
-	b, err := json.Marshal(access{cfg.PostgreSQL.Superuser, cfg.PostgreSQL.ReplicationUser, cfg.PostgreSQL.HBA, cfg.Citus.Enabled, cfg.PostgreSQL.Parameters})
+// EncodeJoinSettings encodes the access to PostgreSQL for a host that joins.
+func EncodeJoinSettings(cfg config.Config) (json.RawMessage, error) {
+	b, err := json.Marshal(joinSettings{cfg.PostgreSQL.Superuser, cfg.PostgreSQL.ReplicationUser, cfg.PostgreSQL.HBA, cfg.Citus.Enabled, cfg.PostgreSQL.Parameters})
 	if err != nil {
 		return nil, fmt.Errorf("encode the access to PostgreSQL: %w", err)
 	}
 	return b, nil
 }
 
-// TakeAccess puts what AccessOf encoded into a joining host's configuration. The roles belong to the passwords; HBA lines and parameters set by hand stay.
-func TakeAccess(cfg *config.Config, settings json.RawMessage) error {
+// ApplyJoinSettings puts what EncodeJoinSettings encoded into a joining host's configuration. The roles belong to the passwords; HBA lines and parameters set by hand stay.
+func ApplyJoinSettings(cfg *config.Config, settings json.RawMessage) error {
 	if len(settings) == 0 {
 		return nil
 	}
-	a := access{Citus: cfg.Citus.Enabled}
+	a := joinSettings{Citus: cfg.Citus.Enabled}
 	if err := json.Unmarshal(settings, &a); err != nil {
 		return fmt.Errorf("read the cluster's access to PostgreSQL: %w", err)
 	}

@@ -12,13 +12,13 @@ import (
 func TestAccess(t *testing.T) {
 	first := config.Default()
 	first.PostgreSQL.HBA, first.PostgreSQL.Parameters = []string{"local all all peer"}, map[string]string{"archive_mode": "on", "shared_buffers": "8GB"}
-	sent, err := AccessOf(first)
+	sent, err := EncodeJoinSettings(first)
 	if err != nil {
 		t.Fatal(err)
 	}
 	joins := config.Default()
 	joins.PostgreSQL.Parameters = map[string]string{"shared_buffers": "1GB"}
-	if err := TakeAccess(&joins, sent); err != nil {
+	if err := ApplyJoinSettings(&joins, sent); err != nil {
 		t.Fatal(err)
 	}
 	if diff := cmp.Diff(map[string]string{"archive_mode": "on", "shared_buffers": "1GB"}, joins.PostgreSQL.Parameters); diff != "" {
@@ -37,7 +37,7 @@ func TestAccess(t *testing.T) {
 		t.Errorf("what is told of the settings: %v and %v", a, b)
 	}
 	plain := config.Default()
-	if err := TakeAccess(&plain, []byte(`{"superuser":"s","replication_user":"r","citus":true}`)); err != nil || plain.PostgreSQL.Parameters != nil {
+	if err := ApplyJoinSettings(&plain, []byte(`{"superuser":"s","replication_user":"r","citus":true}`)); err != nil || plain.PostgreSQL.Parameters != nil {
 		t.Errorf("%v %v", plain.PostgreSQL.Parameters, err)
 	}
 }

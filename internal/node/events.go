@@ -38,7 +38,7 @@ func (n *node) onStateChange(prev, next *fsm.State) {
 	if len(prev.Removed) != len(next.Removed) {
 		n.Mux.Recheck()
 		if n.credentials != nil {
-			n.credentials.Keeper.Look()
+			n.credentials.Keeper.Wake()
 		}
 	}
 	if len(prev.Nodes) != len(next.Nodes) || !slices.Equal(env.PeersOf(prev), env.PeersOf(next)) {

@@ -42,7 +42,7 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 	if err := process.SetTimerSlack(); err != nil {
 		log.Debug("could not set the timer slack", "error", err)
 	}
-	if err := identity.CheckFolders(cfg); err != nil {
+	if err := identity.CheckDirectories(cfg); err != nil {
 		return err
 	}
 	started := serverconfig.WithRunningLocation(ctx, cfg)

@@ -12,10 +12,10 @@ import (
 // Removed stands where a secret was.
 const Removed = "[removed]"
 
-// leastSecret is the length from which a given secret is looked for: a shorter one would take ordinary words out.
-const leastSecret = 6
+// minSecretLength is the length from which a given secret is looked for: a shorter one would take ordinary words out.
+const minSecretLength = 6
 
-const telling = `(?:passwd|password|passphrase|secret|credential|access_?key|api_?key|private_?key|authorization)`
+const secretKeyName = `(?:passwd|password|passphrase|secret|credential|access_?key|api_?key|private_?key|authorization)`
 
 const (
 	keyBegin = `-----BEGIN [A-Z ]*PRIVATE KEY-----`
@@ -49,12 +49,12 @@ func rules() []rule {
 		// SQL in a log: ALTER ROLE x PASSWORD 'y'.
 		mk(`(?i)\b(password)(\s+)(?:E?'(?:[^'\\\n]|\n\t|\\.|'')*'?|\$\$.*?\$\$)`, "${1}${2}'"+Removed+"'"),
 		// A key that tells, and a value in quotes: JSON, YAML, postgresql.conf, key='value'.
-		mk(`(?i)([\w.-]*`+telling+`[\w.-]*\\?["']?\s*[:=]\s*)\\?"(?:[^"\\\n]|\\.)*\\?"`, `${1}"`+Removed+`"`),
-		mk(`(?i)([\w.-]*`+telling+`[\w.-]*\\?["']?\s*[:=]\s*)'(?:[^'\\\n]|\\.|'')*'`, "${1}'"+Removed+"'"),
+		mk(`(?i)([\w.-]*`+secretKeyName+`[\w.-]*\\?["']?\s*[:=]\s*)\\?"(?:[^"\\\n]|\\.)*\\?"`, `${1}"`+Removed+`"`),
+		mk(`(?i)([\w.-]*`+secretKeyName+`[\w.-]*\\?["']?\s*[:=]\s*)'(?:[^'\\\n]|\\.|'')*'`, "${1}'"+Removed+"'"),
 		// The same at the beginning of a line, without quotes: the rest of the line.
-		mk(`(?im)^(\s*[\w.-]*`+telling+`[\w.-]*\s*[:=]\s*)[^\s"'\[][^\n]*`, "${1}"+Removed),
+		mk(`(?im)^(\s*[\w.-]*`+secretKeyName+`[\w.-]*\s*[:=]\s*)[^\s"'\[][^\n]*`, "${1}"+Removed),
 		// Elsewhere without quotes: up to the next blank. Connection strings and environments.
-		mk(`(?i)([\w.-]*(?:`+telling+`[\w.-]*|_key|token)=)[^\s"'&\[][^\s"'&,;]*`, "${1}"+Removed),
+		mk(`(?i)([\w.-]*(?:`+secretKeyName+`[\w.-]*|_key|token)=)[^\s"'&\[][^\s"'&,;]*`, "${1}"+Removed),
 	}
 }
 
@@ -77,7 +77,7 @@ func New(secrets []string) *Redactor {
 	var substrings, pairs []string
 	for _, s := range secrets {
 		switch s = strings.TrimSpace(s); {
-		case len(s) < leastSecret:
+		case len(s) < minSecretLength:
 		case plainWord.MatchString(s):
 			r.words[s] = true
 		default:

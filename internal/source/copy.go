@@ -48,12 +48,12 @@ func (c *Copier) Coordinator(ctx context.Context, to Target, timelines map[fsm.G
 		for _, id := range next {
 			g, err := c.open(ctx, id)
 			if err == nil {
-				err = g.survey(ctx, timelines[id], to)
+				err = g.chooseHistory(ctx, timelines[id], to)
 			}
 			if err != nil {
 				failed = append(failed, fmt.Errorf("read %s: %w", c.From.Of(id), err))
 			} else if timelines[id] != 0 {
-				if warning := g.superseded(ctx); warning != "" {
+				if warning := g.warnIfSuperseded(ctx); warning != "" {
 					c.Say("warning: %s", warning)
 				}
 			}
@@ -67,7 +67,7 @@ func (c *Copier) Coordinator(ctx context.Context, to Target, timelines map[fsm.G
 			return made, err
 		}
 		if before == "" || before != c.From.Point {
-			if made, err = c.make(ctx, groups[0], to.Time); err != nil {
+			if made, err = c.buildCopy(ctx, groups[0], to.Time); err != nil {
 				return made, err
 			}
 		}
@@ -112,12 +112,12 @@ func (c *Copier) Worker(ctx context.Context, id fsm.GroupID) (made Copy, err err
 	if err != nil {
 		return made, err
 	}
-	return c.make(ctx, g, time.Time{})
+	return c.buildCopy(ctx, g, time.Time{})
 }
 
 func (c *Copier) copyID(id fsm.GroupID) string { return c.From.Of(id) + " " + c.From.Point }
 
-const mostSegment = 1 << 30
+const maxSegmentSize = 1 << 30
 
 // open reaches a group in the repository. The tool gets a folder with nothing but a control file for a data directory.
 func (c *Copier) open(ctx context.Context, id fsm.GroupID) (*group, error) {
@@ -135,13 +135,13 @@ func (c *Copier) open(ctx context.Context, id fsm.GroupID) (*group, error) {
 		if err := r.Get(ctx, file, path); err != nil {
 			return nil, err
 		}
-		b, err := as.ReadFile(path, mostSegment)
+		b, err := as.ReadFile(path, maxSegmentSize)
 		return b, errors.Join(err, as.Do(func() error { return os.Remove(path) }))
 	}
 	return &group{Reader: r, id: id, name: c.From.Of(id), fetch: fetch, points: map[string]fsm.Backup{}}, err
 }
 
-func (c *Copier) make(ctx context.Context, g *group, to time.Time) (made Copy, err error) {
+func (c *Copier) buildCopy(ctx context.Context, g *group, to time.Time) (made Copy, err error) {
 	part := c.From.Parts[g.id]
 	p := rebuild.RestoreSpec{ID: c.copyID(g.id), Separate: true, To: to, Point: c.From.Point, Timeline: part.Timeline, Size: part.Size, FixDatabase: made.detach}
 	if p.Tablespaces, err = g.Tablespaces(ctx, part.Backup); err != nil {
@@ -177,7 +177,7 @@ func (c *Copier) make(ctx context.Context, g *group, to time.Time) (made Copy, e
 		c.Say("replaying WAL along timeline %d up to %s", part.Timeline, target)
 		replaying.Store(true)
 	}
-	scanWAL, replayWAL := c.wal(g, "reading WAL"), c.wal(g, "replaying WAL")
+	scanWAL, replayWAL := c.newWALFetcher(g, "reading WAL"), c.newWALFetcher(g, "replaying WAL")
 	l, err := c.PG.WAL.Listen(c.Socket)
 	if err != nil {
 		return made, err
@@ -186,7 +186,7 @@ func (c *Copier) make(ctx context.Context, g *group, to time.Time) (made Copy, e
 	defer serving.Wait()
 	defer l.Close()
 	serving.Go(func() {
-		archive.ServePast(ctx, l, func(ctx context.Context, name, path string) error {
+		archive.ServeRestore(ctx, l, func(ctx context.Context, name, path string) error {
 			if replaying.Load() {
 				return replayWAL(ctx, name, path)
 			}
@@ -204,15 +204,15 @@ func (g *group) explainShortWAL(err error, p rebuild.RestoreSpec, target string)
 	if !ok || short.At == 0 || short.InvalidAfter != 0 {
 		return err
 	}
-	if gap := g.endsAt(uint64(short.At) / g.size); gap != nil || short.Last.IsZero() || p.ArchiveEnd != 0 {
+	if gap := g.checkNoGapFrom(uint64(short.At) / g.size); gap != nil || short.Last.IsZero() || p.ArchiveEnd != 0 {
 		return cmp.Or(gap, err)
 	}
 	return fmt.Errorf("the archive has no commit after %s: choose a time up to %s, or --to latest",
 		target, short.Last.Format(time.RFC3339Nano))
 }
 
-// wal hands the copy its WAL, screened so that it writes into no tablespace of the original. step labels the progress.
-func (c *Copier) wal(g *group, step string) func(ctx context.Context, name, path string) error {
+// newWALFetcher hands the copy its WAL, screened so that it writes into no tablespace of the original. step labels the progress.
+func (c *Copier) newWALFetcher(g *group, step string) func(ctx context.Context, name, path string) error {
 	var meter progress.Meter
 	first, last := ^fsm.LSN(0), g.lastSegment()
 	return func(ctx context.Context, name, path string) error {

@@ -36,8 +36,8 @@ type group struct {
 	points   map[string]fsm.Backup // restore points found, each with the backup that leads to it
 }
 
-// survey finds the history, that of a timeline unless it is 0, and its backups from before the target.
-func (g *group) survey(ctx context.Context, timeline fsm.Timeline, to Target) error {
+// chooseHistory finds the history, that of a timeline unless it is 0, and its backups from before the target.
+func (g *group) chooseHistory(ctx context.Context, timeline fsm.Timeline, to Target) error {
 	all, err := g.List(ctx)
 	if err != nil {
 		return err
@@ -118,8 +118,8 @@ func (g *group) lastSegment() (last string) {
 // historyEnd returns the position after the last archived segment of the chosen history.
 func (g *group) historyEnd() fsm.LSN { return g.history.ArchiveEnd(maps.Keys(g.segments), g.size) }
 
-// endsAt returns an error if the history has a gap at its nth segment or later.
-func (g *group) endsAt(n uint64) error {
+// checkNoGapFrom returns an error if the history has a gap at its nth segment or later.
+func (g *group) checkNoGapFrom(n uint64) error {
 	for g.segments[g.segment(n)] {
 		n++
 	}
@@ -130,8 +130,8 @@ func (g *group) endsAt(n uint64) error {
 	return nil
 }
 
-// search reads the WAL after one more backup, going back, for restore points that the target can mean.
-func (g *group) search(ctx context.Context, to Target) error {
+// searchOlderBackup reads the WAL after one more backup, going back, for restore points that the target can mean.
+func (g *group) searchOlderBackup(ctx context.Context, to Target) error {
 	g.searched++
 	from, until := g.backups[len(g.backups)-g.searched], ^fsm.LSN(0)
 	if g.searched > 1 {
@@ -144,7 +144,7 @@ func (g *group) search(ctx context.Context, to Target) error {
 		case errors.Is(err, backup.ErrMissing) && to.Name != "": // a name means no other point for it
 			return nil
 		case errors.Is(err, backup.ErrMissing):
-			return g.endsAt(n)
+			return g.checkNoGapFrom(n)
 		case err != nil:
 			return err
 		}
@@ -190,7 +190,7 @@ func commonPoint(ctx context.Context, groups []*group, to Target) (string, error
 			if g.searched >= min(depth, len(g.backups)) {
 				continue
 			}
-			if err := g.search(ctx, to); err != nil {
+			if err := g.searchOlderBackup(ctx, to); err != nil {
 				return "", fmt.Errorf("look for restore points: %w", err)
 			}
 		}

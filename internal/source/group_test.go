@@ -102,7 +102,7 @@ func TestCommonPoint(t *testing.T) {
 		var groups []*group
 		for i, r := range []*repository{with(1, 2, 4, 5, 6).point(1, 3, release), tc.worker} {
 			g := &group{Reader: r, name: fmt.Sprint("g", i), fetch: r.fetch, points: map[string]fsm.Backup{}}
-			if err := g.survey(t.Context(), []fsm.Timeline{0, tc.timeline}[i], tc.to); err != nil {
+			if err := g.chooseHistory(t.Context(), []fsm.Timeline{0, tc.timeline}[i], tc.to); err != nil {
 				t.Fatalf("%s: %v", name, err)
 			}
 			groups = append(groups, g)
@@ -134,7 +134,7 @@ func TestBranches(t *testing.T) {
 		"two children":                   {with(1, 2).fork(2, 3).fork(3, 3).minutes(3, 3), "choose --timeline 7=2 (no WAL yet) or --timeline 7=3 "},
 	} {
 		g := &group{Reader: tc.repository, id: 7, fetch: tc.fetch}
-		err := g.survey(t.Context(), 0, Target{})
+		err := g.chooseHistory(t.Context(), 0, Target{})
 		got := fmt.Sprint("follows ", g.history.Timeline)
 		if err != nil {
 			got = err.Error()
@@ -158,10 +158,10 @@ func TestOlderTimelineWarns(t *testing.T) {
 	r := with(1, 2).fork(3, 3).minutes(3, 3)
 	for tl, warns := range map[fsm.Timeline]bool{1: true, 3: false} {
 		g := &group{Reader: r, id: 7, fetch: r.fetch}
-		if err := g.survey(t.Context(), tl, Target{}); err != nil {
+		if err := g.chooseHistory(t.Context(), tl, Target{}); err != nil {
 			t.Fatal(err)
 		}
-		if got := g.superseded(t.Context()); strings.HasSuffix(got, "--timeline 7=3") != warns {
+		if got := g.warnIfSuperseded(t.Context()); strings.HasSuffix(got, "--timeline 7=3") != warns {
 			t.Errorf("timeline %d: %q", tl, got)
 		}
 	}

@@ -75,7 +75,7 @@ func (g *group) onlyHistory(ctx context.Context, backups []fsm.Backup) (only pgc
 
 // describe says what tells a branch from the others.
 func (g *group) describe(ctx context.Context, h pgconf.History, branches []pgconf.History, newest fsm.Backup) string {
-	facts := []string{g.reach(ctx, h.Timeline)}
+	facts := []string{g.describeEnd(ctx, h.Timeline)}
 	for _, e := range h.Entries {
 		shared := !slices.ContainsFunc(branches, func(other pgconf.History) bool { return !slices.Contains(other.Entries, e) })
 		// PostgreSQL notes the recovery target: "before TIME", "after TIME" or "at restore point NAME".
@@ -92,8 +92,8 @@ func (g *group) describe(ctx context.Context, h pgconf.History, branches []pgcon
 
 const toSecond = time.DateTime + " UTC"
 
-// reach says how far the WAL of a timeline goes: as a time if one of its last segments has a restore point.
-func (g *group) reach(ctx context.Context, tl fsm.Timeline) string {
+// describeEnd says how far the WAL of a timeline goes: as a time if one of its last segments has a restore point.
+func (g *group) describeEnd(ctx context.Context, tl fsm.Timeline) string {
 	end, size := g.end(tl), fsm.LSN(g.size)
 	if end == 0 {
 		return "no WAL yet"
@@ -114,8 +114,8 @@ func (g *group) reach(ctx context.Context, tl fsm.Timeline) string {
 	return "WAL up to " + end.String()
 }
 
-// superseded is a warning if the archive has a newer history than the one that survey chose; else it is empty.
-func (g *group) superseded(ctx context.Context) string {
+// warnIfSuperseded is a warning if the archive has a newer history than the one that survey chose; else it is empty.
+func (g *group) warnIfSuperseded(ctx context.Context) string {
 	all, err := g.histories(ctx, g.backups)
 	if err != nil { // naming a timeline is also the way around a damaged history file
 		return fmt.Sprintf("could not look for newer timelines of group %d: %v", g.id, err)

@@ -43,7 +43,7 @@ func ParseFile(content []byte) []Setting {
 func StripManaged(content []byte) (rest []byte, removed []string) {
 	var out bytes.Buffer
 	for line := range strings.SplitAfterSeq(string(content), "\n") {
-		if s, ok := splitSetting(line); ok && beatsUs(s.Name) {
+		if s, ok := splitSetting(line); ok && conflictsWithManaged(s.Name) {
 			removed = append(removed, s.Name)
 			continue
 		}
@@ -144,7 +144,7 @@ func ForCopy(content []byte) (kept []byte, removed []string) {
 		outward := slices.ContainsFunc([]string{"_command", "file", "_dir", "_directory", "_libraries"}, func(end string) bool { return strings.HasSuffix(s.Name, end) })
 		switch {
 		case s.Name == "include" && filepath.Base(s.Value) == "managed.conf": // ours: no news
-		case outward || beatsUs(s.Name) || s.Name == "recovery_min_apply_delay":
+		case outward || conflictsWithManaged(s.Name) || s.Name == "recovery_min_apply_delay":
 			removed = append(removed, s.Name)
 		default:
 			kept = append(kept, s.Name+" = "+QuoteSetting(s.Value)+"\n"...)
@@ -153,8 +153,8 @@ func ForCopy(content []byte) (kept []byte, removed []string) {
 	return kept, removed
 }
 
-// lasting are the settings that Matriarch writes itself and that a server without it goes on with.
-var lasting = []string{
+// keptAfterUnmanaging are the settings that Matriarch writes itself and that a server without it goes on with.
+var keptAfterUnmanaging = []string{
 	"listen_addresses", "port", "unix_socket_directories", "cluster_name", "wal_level", "wal_log_hints", "password_encryption", "citus.local_hostname",
 }
 
@@ -164,7 +164,7 @@ func WithoutManaged(content, managed []byte, more ...Setting) (out []byte, chang
 	ours := Settings{TLS: &TLS{}, Citus: true}.fixed()
 	left := slices.DeleteFunc(ParseFile(managed), func(s Setting) bool {
 		_, fixed := ours[s.Name]
-		return fixed && !slices.Contains(lasting, s.Name)
+		return fixed && !slices.Contains(keptAfterUnmanaging, s.Name)
 	})
 	var b bytes.Buffer
 	for line := range strings.SplitAfterSeq(string(content), "\n") {

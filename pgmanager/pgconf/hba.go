@@ -73,7 +73,7 @@ func (h HBA) defaultLines() []string {
 		}
 		return out
 	}
-	return slices.Concat(refuse("all", h.Superuser)[1:], refuse("all", h.ReplicationUser), []string{
+	return slices.Concat(rejectRole("all", h.Superuser)[1:], rejectRole("all", h.ReplicationUser), []string{
 		"local all all scram-sha-256",
 		"host all all 0.0.0.0/0 scram-sha-256",
 		"host all all ::/0 scram-sha-256",
@@ -83,21 +83,21 @@ func (h HBA) defaultLines() []string {
 // linked reports whether members of LinkRole come by certificate.
 func (h HBA) linked() bool { return h.Phase >= Open && h.Links && h.Security.Certificates() }
 
-// refuse keeps a role of ours out. The members' lines have let in whoever needs it, and a password must not open the whole data, or every database
+// rejectRole keeps a role of ours out. The members' lines have let in whoever needs it, and a password must not open the whole data, or every database
 // by a logical slot, to everybody who reaches the port.
-func refuse(databases, role string) []string {
+func rejectRole(databases, role string) []string {
 	role = QuoteIdent(role)
 	return []string{"local " + databases + " " + role + " reject", "host " + databases + " " + role + " all reject"}
 }
 
-// reserved decides about our roles from elsewhere: lines that name them count, those for all do not.
-func (h HBA) reserved() []string {
+// reservedRoleLines decides about our roles from elsewhere: lines that name them count, those for all do not.
+func (h HBA) reservedRoleLines() []string {
 	out := rulesForRole(h.Lines, h.Superuser)
 	if len(out) > 0 && h.admitsMembersFromAnywhere() {
 		out = append(out, "hostssl all "+QuoteIdent(h.Superuser)+" all cert")
 	}
-	return slices.Concat(out, refuse(everyDatabase, h.Superuser)[1:],
-		rulesForRole(h.Lines, h.ReplicationUser), refuse(everyDatabase, h.ReplicationUser))
+	return slices.Concat(out, rejectRole(everyDatabase, h.Superuser)[1:],
+		rulesForRole(h.Lines, h.ReplicationUser), rejectRole(everyDatabase, h.ReplicationUser))
 }
 
 // admitsMembersFromAnywhere reports whether the superuser's certificate counts from an address that no node advertises,
@@ -126,7 +126,7 @@ func withDefault(lines, std []string) (out []string) {
 func (h HBA) renderClientRules() (lines []string, mayMatchSuperuser bool) {
 	userLines := withDefault(h.Lines, h.defaultLines())
 	if h.ClosedByDefault {
-		return append(h.reserved(), userLines...), len(rulesForRole(h.Lines, h.Superuser)) > 0
+		return append(h.reservedRoleLines(), userLines...), len(rulesForRole(h.Lines, h.Superuser)) > 0
 	}
 	return userLines, len(h.Lines) > 0
 }

@@ -18,8 +18,8 @@ type Mark struct {
 // Marks finds such records in segments, given in order. It knows a record by its checksum, so it can begin anywhere and is not misled by one that a crash cut off.
 type Marks struct{ tail []byte }
 
-// markMost is more than the size of a restore point record, in bytes.
-const markMost = 128
+// maxMarkSize is more than the size of a restore point record, in bytes.
+const maxMarkSize = 128
 
 // In returns the marks that end in a segment.
 func (m *Marks) In(segment []byte) (found []Mark) {
@@ -32,7 +32,7 @@ func (m *Marks) In(segment []byte) (found []Mark) {
 		m.tail = append(m.tail, segment[at+header:at+size]...)
 		for i := 0; i+recordHeader < len(m.tail); i += 8 {
 			end := i + int(binary.NativeEndian.Uint32(m.tail[i:]))
-			if end <= max(old, i+recordHeader) || end > min(len(m.tail), i+markMost) {
+			if end <= max(old, i+recordHeader) || end > min(len(m.tail), i+maxMarkSize) {
 				continue
 			}
 			if mark, ok := markOf(m.tail[i:end]); ok {
@@ -40,7 +40,7 @@ func (m *Marks) In(segment []byte) (found []Mark) {
 				found = append(found, mark)
 			}
 		}
-		m.tail = slices.Delete(m.tail, 0, max(0, len(m.tail)-markMost))
+		m.tail = slices.Delete(m.tail, 0, max(0, len(m.tail)-maxMarkSize))
 	}
 	return found
 }

@@ -52,9 +52,9 @@ const (
 	linksRange     = 600
 )
 
-// never are settings that cannot be set: they name files or targets that Matriarch decides by other means, or endanger the data. Where one
+// forbidden are settings that cannot be set: they name files or targets that Matriarch decides by other means, or endanger the data. Where one
 // stands in a file of the person's all the same, for instance in an adopted server's, safe is in force.
-var never = map[string]struct {
+var forbidden = map[string]struct {
 	why    string
 	safe   *string // nil: none is needed, or none is possible
 	before int     // the first major version that does not know it; 0: all do
@@ -86,7 +86,7 @@ var never = map[string]struct {
 // Overridden returns the settings that are in force as given here, whatever the person's files say, with the reason for each.
 func Overridden(major int) (safe, why map[string]string) {
 	safe, why = map[string]string{}, map[string]string{}
-	for name, x := range never {
+	for name, x := range forbidden {
 		known := (x.before == 0 || major != 0 && major < x.before) && major >= x.from
 		if x.safe != nil && known {
 			safe[name], why[name] = *x.safe, x.why
@@ -117,7 +117,7 @@ func (s Settings) fixed() map[string]string {
 		"restart_after_crash":          "off",
 		// Standbys keep what the archive lacks as well: the next primary hands it in.
 		"archive_mode":    "always",
-		"archive_command": cmp.Or(s.Archive, keepNowhere),
+		"archive_command": cmp.Or(s.Archive, discardWAL),
 		"restore_command": s.Fetch,
 	}
 	if s.NoStream { // each attempt asks the repository
@@ -141,11 +141,11 @@ func (s Settings) fixed() map[string]string {
 // Sets reports whether a setting is Matriarch's own, whatever the user's parameters say.
 func (s Settings) Sets(name string) bool {
 	_, ok := s.fixed()[name]
-	return ok || slices.Contains(atStart, name)
+	return ok || slices.Contains(commandLineOnly, name)
 }
 
-// keepNowhere is an archive_command that lets PostgreSQL forget its log.
-const keepNowhere = "true"
+// discardWAL is an archive_command that lets PostgreSQL forget its log.
+const discardWAL = "true"
 
 // Handed are settings that the agent works by, and PostgreSQL does not: what an operator says there is how the agent hands the log on.
 var Handed = []string{"archive_mode", "archive_command", "restore_command"}
@@ -159,17 +159,17 @@ func (s Settings) nodeConninfo() string {
 	return fmt.Sprintf("%s keepalives_idle=%d", how, keepalivesIdle+s.Links%linksRange)
 }
 
-// beatsUs reports whether a line of postgresql.auto.conf with this name has to go.
-func beatsUs(name string) bool {
-	if _, ok := never[name]; ok {
+// conflictsWithManaged reports whether a line of postgresql.auto.conf with this name has to go.
+func conflictsWithManaged(name string) bool {
+	if _, ok := forbidden[name]; ok {
 		return true
 	}
 	_, ok := Settings{TLS: &TLS{}, Citus: true}.fixed()[name]
 	return ok || name == "shared_preload_libraries"
 }
 
-// floors are defaults that the user may raise but not lower.
-func (s Settings) floors() map[string]int {
+// minimums are defaults that the user may raise but not lower.
+func (s Settings) minimums() map[string]int {
 	m := map[string]int{"max_wal_senders": minSenders, "max_replication_slots": minSlots, "max_worker_processes": minWorkers}
 	if s.Citus {
 		m["max_worker_processes"] = minWorkers + 4*max(s.Databases, 1)
@@ -179,14 +179,14 @@ func (s Settings) floors() map[string]int {
 }
 
 func (s Settings) maxConnections() int {
-	if n, err := strconv.Atoi(s.normal()["max_connections"]); err == nil {
+	if n, err := strconv.Atoi(s.normalizedParameters()["max_connections"]); err == nil {
 		return n
 	}
 	return defaultMaxConnections
 }
 
-// normal returns the user's parameters under PostgreSQL's spelling.
-func (s Settings) normal() map[string]string {
+// normalizedParameters returns the user's parameters under PostgreSQL's spelling.
+func (s Settings) normalizedParameters() map[string]string {
 	m := make(map[string]string, len(s.Parameters))
 	for _, k := range slices.Sorted(maps.Keys(s.Parameters)) { // one name in two spellings must not take turns
 		m[strings.ToLower(strings.TrimSpace(k))] = s.Parameters[k]
@@ -200,7 +200,7 @@ var namePattern = regexp.MustCompile(`^[a-z_][a-z0-9_$]*(\.[a-z_][a-z0-9_$]*)?$`
 // one error for each such parameter.
 func (s Settings) Validate() error {
 	var errs []error
-	for _, name := range slices.Sorted(maps.Keys(s.normal())) {
+	for _, name := range slices.Sorted(maps.Keys(s.normalizedParameters())) {
 		if !namePattern.MatchString(name) {
 			errs = append(errs, fmt.Errorf("parameter %q: not the name of a PostgreSQL setting", name))
 		} else if err := s.ValidateParameter(name); err != nil {
@@ -212,15 +212,15 @@ func (s Settings) Validate() error {
 
 // ValidateParameter checks the value of one of the user's parameters. The name must be in lower case.
 func (s Settings) ValidateParameter(name string) error {
-	value := s.normal()[name]
+	value := s.normalizedParameters()[name]
 	fixed, isFixed := s.fixed()[name]
-	least, hasFloor := s.floors()[name]
+	least, hasFloor := s.minimums()[name]
 	n, err := strconv.Atoi(value)
 	switch {
 	case strings.ContainsRune(value, 0):
 		return errors.New("its value contains a zero byte")
-	case never[name].why != "":
-		return fmt.Errorf("may not be set: %s; remove it", never[name].why)
+	case forbidden[name].why != "":
+		return fmt.Errorf("may not be set: %s; remove it", forbidden[name].why)
 	case isFixed && !SameValue(fixed, value) && !slices.Contains(Handed, name):
 		// An equal value is accepted, because users bring it along from their former tools.
 		return errors.New("Matriarch sets it itself; remove it") //nolint:staticcheck // The text begins with a name.
@@ -262,15 +262,15 @@ func (s Settings) Managed() map[string]string {
 		"log_destination":   "stderr",
 		"logging_collector": "off",
 	}
-	for k, v := range s.normal() {
-		if never[k].why == "" && namePattern.MatchString(k) {
+	for k, v := range s.normalizedParameters() {
+		if forbidden[k].why == "" && namePattern.MatchString(k) {
 			m[k] = v
 		}
 	}
 	if s.LogBase != "" {
 		m["log_directory"] = s.logDirectory(m["log_directory"])
 	}
-	for k, n := range s.floors() {
+	for k, n := range s.minimums() {
 		if v, err := strconv.Atoi(m[k]); err != nil || v < n {
 			m[k] = strconv.Itoa(n)
 		}
@@ -299,7 +299,7 @@ func citusFirst(libs string) string {
 }
 
 // Least is the lowest value that Matriarch works with, of settings that a person may raise; 0: any.
-func (s Settings) Least(name string) int { return s.floors()[name] }
+func (s Settings) Least(name string) int { return s.minimums()[name] }
 
 // RenderManaged renders the file that postgresql.conf includes, in a stable order.
 func RenderManaged(s Settings) []byte {
@@ -307,7 +307,7 @@ func RenderManaged(s Settings) []byte {
 	b.WriteString("# Written by Matriarch; changes are overwritten. Set parameters in Matriarch's configuration.\n")
 	m := s.Managed()
 	for _, k := range slices.Sorted(maps.Keys(m)) {
-		if slices.Contains(atStart, k) && (k != "ident_file" || !s.Mapped) {
+		if slices.Contains(commandLineOnly, k) && (k != "ident_file" || !s.Mapped) {
 			continue
 		}
 		fmt.Fprintf(&b, "%s = %s\n", k, QuoteSetting(m[k]))
@@ -325,14 +325,14 @@ func CommandLine(s Settings) []Setting {
 		"wal_log_hints", "recovery_target_timeline", "restart_after_crash", "synchronous_commit",
 	}
 	var out []Setting
-	for _, k := range append(keys, atStart...) {
+	for _, k := range append(keys, commandLineOnly...) {
 		out = append(out, Setting{k, m[k]})
 	}
 	return out
 }
 
-// atStart are settings that only the start command gives. In a file, each line that comes or goes would ask for a restart.
-var atStart = []string{
+// commandLineOnly are settings that only the start command gives. In a file, each line that comes or goes would ask for a restart.
+var commandLineOnly = []string{
 	"ident_file", "data_sync_retry", "ignore_invalid_pages", "recovery_target", "recovery_target_action", "recovery_target_inclusive", "recovery_target_lsn",
 	"recovery_target_name", "recovery_target_time", "recovery_target_xid",
 }

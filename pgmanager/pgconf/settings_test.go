@@ -142,7 +142,7 @@ func TestRenderedFileReadsBack(t *testing.T) {
 			got[x.Name] = x.Value
 		}
 		want := s.Managed()
-		for _, k := range atStart {
+		for _, k := range commandLineOnly {
 			delete(want, k)
 		}
 		if diff := cmp.Diff(want, got); diff != "" {
@@ -218,8 +218,8 @@ func TestDisable(t *testing.T) {
 
 func TestEveryNeverHasAReason(t *testing.T) {
 	fixed := Settings{TLS: &TLS{}, Citus: true}.fixed()
-	for k := range maps.Keys(never) {
-		if _, both := fixed[k]; both || never[k].why == "" {
+	for k := range maps.Keys(forbidden) {
+		if _, both := fixed[k]; both || forbidden[k].why == "" {
 			t.Errorf("%s is in both lists or has no reason", k)
 		}
 	}

@@ -32,7 +32,7 @@ const (
 
 	idTopXid, idOrigin, idLongData, idShortData = 252, 253, 254, 255
 
-	tablespaceMost = 2048 // bytes of a record with the longest path
+	maxTablespaceRecord = 2048 // bytes of a record with the longest path
 )
 
 // Hide turns the CREATE TABLESPACE records of a segment into no-op records, and returns those that end in it. A record that begins in the segment before
@@ -60,7 +60,7 @@ func (f *TablespaceFilter) Hide(start fsm.LSN, segment []byte) (found []NewTable
 			wanted := len(record) > 0
 			if left == 0 {
 				left, record = fsm.LSN(binary.NativeEndian.Uint32(segment[at-start:])), record[:0]
-				if wanted = left <= tablespaceMost; left < recordHeader {
+				if wanted = left <= maxTablespaceRecord; left < recordHeader {
 					return found, changed, nil
 				}
 			}
@@ -70,7 +70,7 @@ func (f *TablespaceFilter) Hide(start fsm.LSN, segment []byte) (found []NewTable
 			}
 			if had <= kindAt && createsTablespace(record) {
 				kind := at + fsm.LSN(kindAt-had)
-				flip(segment[kind-start:])
+				toggleNoop(segment[kind-start:])
 				f.hidden[kind], changed = [8]byte(segment[kind-start:]), true
 			}
 			if left -= n; left == 0 && createsTablespace(record) {
@@ -103,7 +103,7 @@ func (f *TablespaceFilter) Touches(start, end fsm.LSN) bool {
 func (f *TablespaceFilter) Reveal(start fsm.LSN, segment []byte) {
 	for at, kind := range f.hidden {
 		if start <= at && at < start+fsm.LSN(len(segment)) && bytes.HasPrefix(segment[at-start:], kind[:]) {
-			flip(segment[at-start:])
+			toggleNoop(segment[at-start:])
 		}
 	}
 }
@@ -112,9 +112,9 @@ func createsTablespace(record []byte) bool {
 	return len(record) >= recordHeader && record[kindAt]&0xF0 == 0 && record[kindAt+1] == rmTablespace
 }
 
-// flip changes the one kind of record into the other. A CRC is linear, and these are the last bytes that it covers: the rest of the record is not
+// toggleNoop changes the one kind of record into the other. A CRC is linear, and these are the last bytes that it covers: the rest of the record is not
 // needed, and a damaged record stays damaged.
-func flip(kind []byte) {
+func toggleNoop(kind []byte) {
 	sum := binary.NativeEndian.Uint32(kind[4:]) ^ crc32.Checksum(kind[:4], castagnoli)
 	kind[0] ^= infoNoop
 	kind[1] ^= rmTablespace

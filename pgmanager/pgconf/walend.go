@@ -30,7 +30,7 @@ func WALEnd(replayed fsm.LSN, segSize uint64, read ReadWAL) fsm.LSN {
 			return w.walk(first)
 		}
 	}
-	if passed, ok := w.passed(replayed); ok {
+	if passed, ok := w.findReplayedRecord(replayed); ok {
 		if end := w.walk(passed); end >= replayed { // Damage to records that are already replayed does no harm.
 			return end
 		}
@@ -57,9 +57,9 @@ const (
 	flagLong        = 2
 	flagOverwritten = 8 // that rest never came: another record begins here
 
-	recordHeader = 24
-	recordMost   = 1 << 30
-	checked      = 20 // bytes of the header that its checksum covers
+	recordHeader  = 24
+	maxRecordSize = 1 << 30
+	checked       = 20 // bytes of the header that its checksum covers
 )
 
 type wal struct {
@@ -108,8 +108,8 @@ func (w wal) head(page fsm.LSN) (h pageHead, ok bool) {
 	return h, true
 }
 
-// begins finds the first record that begins on a page; at is 0 where none does.
-func (w wal) begins(page fsm.LSN) (at fsm.LSN, ok bool) {
+// firstRecordOnPage finds the first record that begins on a page; at is 0 where none does.
+func (w wal) firstRecordOnPage(page fsm.LSN) (at fsm.LSN, ok bool) {
 	h, ok := w.head(page)
 	if !ok {
 		return 0, false
@@ -127,17 +127,17 @@ func (w wal) begins(page fsm.LSN) (at fsm.LSN, ok bool) {
 // firstRecord finds the first record that begins in a segment.
 func (w wal) firstRecord(start fsm.LSN) (fsm.LSN, bool) {
 	for page := start; page < start+w.segment; page += w.page {
-		if at, ok := w.begins(page); !ok || at != 0 {
+		if at, ok := w.firstRecordOnPage(page); !ok || at != 0 {
 			return at, ok
 		}
 	}
 	return 0, false
 }
 
-// passed finds a record that replay has passed, not far back.
-func (w wal) passed(replayed fsm.LSN) (fsm.LSN, bool) {
+// findReplayedRecord finds a record that replay has passed, not far back.
+func (w wal) findReplayedRecord(replayed fsm.LSN) (fsm.LSN, bool) {
 	for page := (replayed - 1) / w.page * w.page; page+w.segment > replayed; page -= w.page {
-		if at, ok := w.begins(page); !ok || at != 0 && at < replayed {
+		if at, ok := w.firstRecordOnPage(page); !ok || at != 0 && at < replayed {
 			return at, ok
 		}
 	}
@@ -180,7 +180,7 @@ func (w wal) record(at, before fsm.LSN) (start, end fsm.LSN, ok bool) {
 		return 0, page, false
 	}
 	left := fsm.LSN(binary.NativeEndian.Uint32(first[:]))
-	if left < recordHeader || left > recordMost {
+	if left < recordHeader || left > maxRecordSize {
 		return 0, page, false
 	}
 	var header [recordHeader]byte
@@ -196,7 +196,7 @@ func (w wal) record(at, before fsm.LSN) (start, end fsm.LSN, ok bool) {
 			*p = append(*p, part[:min(len(part), cap(*p)-len(*p))]...)
 		}
 		n := copy(header[got:], part)
-		if got += n; got == recordHeader && n > 0 && !follows(header, start, before) {
+		if got += n; got == recordHeader && n > 0 && !linksTo(header, start, before) {
 			return 0, page, false
 		}
 		sum = crc32.Update(sum, castagnoli, part[n:])
@@ -225,8 +225,8 @@ func (w wal) record(at, before fsm.LSN) (start, end fsm.LSN, ok bool) {
 	return start, end, true
 }
 
-// follows reports whether a record names the one before: a recycled segment has old ones, whole but for that.
-func follows(header [recordHeader]byte, start, before fsm.LSN) bool {
+// linksTo reports whether a record names the one before: a recycled segment has old ones, whole but for that.
+func linksTo(header [recordHeader]byte, start, before fsm.LSN) bool {
 	prev := fsm.LSN(binary.NativeEndian.Uint64(header[8:]))
 	return prev == before || before == 0 && prev < start
 }

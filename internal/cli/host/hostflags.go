@@ -198,7 +198,7 @@ func checkHost(cfg config.Config, adopt bool) (pghost.Tools, error) {
 		}
 		errs = append(errs, ln.Close())
 	}
-	errs = append(errs, cmp.Or(identity.CheckFolders(full), checkWritable(full.StateDir)))
+	errs = append(errs, cmp.Or(identity.CheckDirectories(full), checkWritable(full.StateDir)))
 	return tools, errors.Join(errs...)
 }
 

@@ -322,7 +322,7 @@ func applyJoinResponse(dir identity.Dir, cfg *config.Config, pending pendingJoin
 		return errors.New("the cluster answered with its secrets, which an arbiter must not have: " +
 			"nothing was written; upgrade matriarch on every node")
 	}
-	if err := identity.TakeAccess(cfg, res.Settings); err != nil {
+	if err := identity.ApplyJoinSettings(cfg, res.Settings); err != nil {
 		return err
 	}
 	if err := setOldRaftLogAside(dir, cfg.Complete().RaftDir, res.Incarnation); err != nil {

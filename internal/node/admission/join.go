@@ -247,7 +247,7 @@ func (gate *Gate) buildJoinResponse(r transport.JoinRequest) (transport.JoinResp
 	if out.Secrets, err = gate.Dir.Secrets(); err != nil {
 		return out, err
 	}
-	if out.Settings, err = identity.AccessOf(gate.Config); err != nil {
+	if out.Settings, err = identity.EncodeJoinSettings(gate.Config); err != nil {
 		return out, err
 	}
 	if rot.NextCert != nil || rot.OldCert != nil {

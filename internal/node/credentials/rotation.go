@@ -42,7 +42,7 @@ func (m *Manager) runRotationStep(ctx context.Context, r admin.KeysRequest) (a a
 			a.Secrets = map[string]string{}
 			a.Secrets[identity.Superuser], a.Secrets[identity.Replication], err = m.stagedPasswords()
 		} else {
-			a.Cert, a.Key, err = m.Keeper.Hand(r.CA)
+			a.Cert, a.Key, err = m.Keeper.ExportCA(r.CA)
 		}
 	case admin.KeysStage:
 		err = m.stagePasswords(r.Secrets)

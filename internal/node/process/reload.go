@@ -21,7 +21,7 @@ func CheckReloadable(now config.Config, file string) error {
 		return err
 	}
 	return errors.Join(errors.Join(PendingRestart(now.Complete(), next.Complete())...),
-		pgconf.ValidateHBALines("postgresql.hba", next.PostgreSQL.HBA), identity.CheckFolders(next))
+		pgconf.ValidateHBALines("postgresql.hba", next.PostgreSQL.HBA), identity.CheckDirectories(next))
 }
 
 // PendingRestart lists the configuration changes that take effect only after a restart of the whole node. PostgreSQL
