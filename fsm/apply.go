@@ -14,7 +14,7 @@ type Result struct {
 	OK     bool   `json:"ok"`
 	Reason string `json:"reason,omitempty"`
 	Epoch  Epoch  `json:"epoch"` // Epoch is the new epoch after a GrantCmd.
-	Index  uint64 `json:"-"`     // Index is that of a state with the entry. Only the proposer gets it.
+	Index  uint64 `json:"-"`     // Index is the entry's index. Only the proposer gets it.
 	Fatal  bool   `json:"-"`     // Fatal means that the command is unknown, and the node must stop.
 
 	// Conflict is true if the command was refused only because it was derived from an outdated revision. The proposer

@@ -50,29 +50,29 @@ func advanceArchivedTime(e transition, known, reported time.Time) time.Time {
 	return reported
 }
 
-// LogFile is a file that PostgreSQL archives.
+// WALFile is a file that PostgreSQL archives.
 type LogFile struct {
 	Kind     LogKind
 	Timeline Timeline
-	Start    LSN // the first byte; 0 for a history
-	End      LSN // the first byte behind it; 0 for a history
+	Start    LSN // Start is the position of the first byte, or 0 for a timeline history file.
+	End      LSN // End is the position after the last byte, or 0 for a timeline history file.
 }
 
-// LogKind tells what is in it.
+// WALFileKind says what a WALFile contains.
 type LogKind string
 
-// The kinds.
+// These are the kinds of archived files.
 const (
 	Segment LogKind = "segment"
 	// Partial is the last segment of a timeline that was left. The first segment of the next timeline has its valid
 	// WAL.
 	Partial LogKind = "partial"
-	Past    LogKind = "history" // of a timeline
-	Label   LogKind = "label"   // says where a base backup began and ended
+	Past    LogKind = "history"
+	Label   LogKind = "label"   // A backup history file says where a base backup began and ended.
 )
 
-// OnWay reports whether the beginning of a file, and whether all of it, belongs to the history of the group's newest
-// timeline.
+// InHistory reports whether the beginning of a file, and whether all of it, belongs to the history of the group's
+// newest timeline.
 func (g Group) OnWay(f LogFile) (begins, all bool) {
 	last, _ := g.LastGrant()
 	if last.Timeline == 0 {
@@ -93,17 +93,17 @@ func (g Group) OnWay(f LogFile) (begins, all bool) {
 	if f.Timeline == first.Parent {
 		return f.Start < first.Fork, f.End <= first.Fork
 	}
-	older := f.Timeline < first.Timeline // from before the first grant that is known
+	older := f.Timeline < first.Timeline // The file predates the oldest known grant.
 	return older, older
 }
 
-// Hole is a run of WAL segments that were archived and are not in the repository any more, or are damaged there.
+// WALGap is a run of WAL segments that were archived, but are now missing or damaged in the repository.
 type Hole struct {
-	First    string `json:"first"` // file names
+	First    string `json:"first"` // First and Last are names of WAL segments.
 	Last     string `json:"last"`
 	Segments int    `json:"segments"`
-	End      LSN    `json:"end"`               // the first byte after it
-	Damaged  bool   `json:"damaged,omitempty"` // at least one of them
+	End      LSN    `json:"end"`               // End is the position after the gap.
+	Damaged  bool   `json:"damaged,omitempty"` // At least one segment is damaged rather than missing.
 
 	Repo int `json:"repo,omitempty"` // Repo is the Repository.ID of the repository with the gap.
 }
@@ -124,11 +124,11 @@ func (h Hole) String() string {
 // ArchiveChecked records what the primary has found in its group's archive. It replaces the former findings.
 type ArchiveChecked struct {
 	Group   GroupID    `json:"group"`
-	Epoch   Epoch      `json:"epoch"` // in which the check began
+	Epoch   Epoch      `json:"epoch"` // Epoch is the group's epoch when the check began.
 	Holes   []Hole     `json:"holes,omitempty"`
 	Foreign []Timeline `json:"foreign,omitempty"`
 
-	// Repositories is empty if the check only looked for foreign timelines. Holes and Kept are then ignored.
+	// Repositories is empty if the check only looked for foreign timelines. Gaps and Catalog are then ignored.
 	Repositories []Repository `json:"repositories,omitempty"`
 	Kept         []Backup     `json:"kept,omitempty"`
 }
@@ -138,7 +138,7 @@ func (ArchiveChecked) Kind() string { return "archive_checked" }
 
 func (c ArchiveChecked) apply(e transition) Result {
 	g, ok := e.Groups[c.Group]
-	if !ok || g.Epoch != c.Epoch { // a timeline that looked foreign may be the new primary's
+	if !ok || g.Epoch != c.Epoch { // A timeline that looked foreign may be the new primary's.
 		return refuse("group %d: the primary changed while the archive was checked: try again", c.Group)
 	}
 	g.Backups.Foreign = c.Foreign
@@ -153,12 +153,12 @@ func (c ArchiveChecked) apply(e transition) Result {
 	return e.store(g)
 }
 
-// Damaged reports whether the last verification found a backup damaged, or one that it builds on.
+// IsDamaged reports whether the last verification found damage in a backup, or in a backup that it depends on.
 func (g Group) Damaged(b Backup) bool {
 	return dependsOnAny(g.Backups.Kept, b, g.Backups.Repository(b.Repo).Damaged)
 }
 
-// TimelineOf is the timeline from which recovery along the group's history reads the segment that ends at end.
+// TimelineOf returns the timeline on which recovery along the group's history reads the segment that ends at end.
 func (g Group) TimelineOf(end LSN) (tl Timeline) {
 	last, _ := g.LastGrant()
 	if last.Timeline == 0 {

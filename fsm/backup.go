@@ -22,22 +22,22 @@ func (s *State) RepositoryName(g GroupID) string {
 	return strings.ReplaceAll(name, "%g", strconv.Itoa(int(g)))
 }
 
-// GroupBackups are a group's base backups.
+// GroupBackups is the state of a group's base backups and restore tests.
 type GroupBackups struct {
-	Run  *BackupRun    `json:"run,omitempty"`  // under way
-	Last *BackupResult `json:"last,omitempty"` // how the newest one ended
-	Kept []Backup      `json:"kept,omitempty"` // in the repository when that ended, oldest first
+	Run  *BackupRun    `json:"run,omitempty"`  // Run is nil unless a backup is running.
+	Last *BackupResult `json:"last,omitempty"` // Last is the result of the newest run.
+	Kept []Backup      `json:"kept,omitempty"` // Catalog lists the stored backups, oldest first.
 
-	Testing *RestoreTest `json:"testing,omitempty"` // under way
-	Tested  *RestoreTest `json:"tested,omitempty"`  // how the last one ended
+	Testing *RestoreTest `json:"testing,omitempty"` // RunningTest is nil unless a test is running.
+	Tested  *RestoreTest `json:"tested,omitempty"`  // LastTest is the newest completed test.
 
-	Holes   []Hole     `json:"holes,omitempty"`   // in the archive since the oldest backup, oldest first
-	Foreign []Timeline `json:"foreign,omitempty"` // that other servers have begun in the archive, in order
+	Holes   []Hole     `json:"holes,omitempty"`   // Gaps lists the gaps in the archive, oldest first.
+	Foreign []Timeline `json:"foreign,omitempty"` // Foreign lists the timelines that other servers have archived.
 
 	Repositories []Repository `json:"repositories,omitempty"` // The repositories are ordered by ID.
 }
 
-// BackupRun is a backup under way. One node makes it, the primary, and it ends with the lease.
+// BackupRun is a running backup. The primary makes it, and it ends with the primary's lease.
 type BackupRun struct {
 	ID    string    `json:"id"`
 	Node  NodeID    `json:"node"`
@@ -68,23 +68,24 @@ func (r *BackupResult) FoundDamageOn(id NodeID) bool {
 	return r != nil && r.ChecksumErrors && r.Node == id
 }
 
-// Backup is one in the repository.
+// Backup is a base backup in a repository.
 type Backup struct {
 	Label    string    `json:"label"`
-	Full     bool      `json:"full,omitempty"` // it needs no other
+	Full     bool      `json:"full,omitempty"` // A full backup depends on no other backup.
 	Began    time.Time `json:"began"`
-	Ended    time.Time `json:"ended"` // from when on it can be restored to
+	Ended    time.Time `json:"ended"` // Ended is the earliest target of a restore from this backup.
 	Start    LSN       `json:"start"`
 	Stop     LSN       `json:"stop"`
 	Timeline Timeline  `json:"timeline"`
-	Size     int64     `json:"size,omitempty"`   // of the data, in bytes
-	Stored   int64     `json:"stored,omitempty"` // what it takes in the repository, in bytes
-	Failed   string    `json:"failed,omitempty"` // what is wrong with it, by the tool
+	Size     int64     `json:"size,omitempty"`   // Size is the size of the data in bytes.
+	Stored   int64     `json:"stored,omitempty"` // Stored is the size in the repository in bytes.
+	Failed   string    `json:"failed,omitempty"` // Failed is the error that the tool reports for the backup.
 
 	Repo int `json:"repo,omitempty"` // Repo is the Repository.ID of the repository that stores the backup.
 }
 
-// Recoverable is the time from which on, and up to which, a group can be restored; both are zero where it cannot.
+// RecoverableRange returns the earliest and latest time to which a group can be restored. Both are zero if it has no
+// usable backup.
 func (g Group) Recoverable() (from, to time.Time) {
 	if have := g.Usable(); len(have) > 0 {
 		return have[0].Ended, g.Archived.To
@@ -92,8 +93,8 @@ func (g Group) Recoverable() (from, to time.Time) {
 	return from, to
 }
 
-// Recoverable is like Group.Recoverable. For groups that must be restored together, the range begins at the first
-// restore point that follows a backup of each.
+// RecoverableRange is like Group.RecoverableRange. For groups that must be restored together, the range begins at the
+// first restore point that follows a backup of each.
 func (s *State) Recoverable(g Group) (from, to time.Time) {
 	if from, to = g.Recoverable(); !s.Together() || g.Retired || from.IsZero() {
 		return from, to
@@ -150,9 +151,9 @@ type BackupOver struct {
 	Group  GroupID  `json:"group"`
 	ID     string   `json:"id"`
 	Failed string   `json:"failed,omitempty"`
-	Kept   []Backup `json:"kept"` // Kept lists the stored backups. It is nil if they are unknown.
+	Kept   []Backup `json:"kept"` // Catalog lists the stored backups. It is nil if they are unknown.
 
-	// The next four fields are those of Inventory. They are ignored if Kept is nil.
+	// The next four fields are those of Inventory. They are ignored if Catalog is nil.
 	Repositories []Repository `json:"repositories,omitempty"`
 	Holes        []Hole       `json:"holes,omitempty"`
 	Made         []string     `json:"made,omitempty"`

@@ -98,32 +98,32 @@ type Origin struct {
 	// Awaited are the worker groups in the coordinator's metadata whose own data has not joined yet. They must not be
 	// initialised empty.
 	Awaited []GroupID `json:"awaited,omitempty"`
-	Source  *Source   `json:"source,omitempty"` // nil: it is no copy
+	Source  *Source   `json:"source,omitempty"` // Source is nil unless the cluster was created from backups.
 }
 
-// Source names the backups of another cluster that this one is a copy of.
+// Source names the backups of another cluster from which this cluster was created.
 type Source struct {
 	Tool string `json:"tool"`
-	Name string `json:"name"` // of a group in the repository, with %g for its number
+	Name string `json:"name"` // Name is a group's name in the repository; %g stands for its number.
 	// Point is the WAL name of the restore point at which every group stops.
 	Point string                 `json:"point,omitempty"`
 	Parts map[GroupID]SourcePart `json:"parts,omitempty"`
 }
 
-// SourcePart is one group's way to that point.
+// SourcePart says from which backup, and along which timeline, one group reaches Source.Point.
 type SourcePart struct {
 	Backup   string   `json:"backup"`
-	Size     int64    `json:"size,omitempty"` // in bytes
+	Size     int64    `json:"size,omitempty"` // Size is in bytes.
 	Timeline Timeline `json:"timeline"`
 }
 
-// Of is the name of a group in the repository.
+// NameOf returns a group's name in the repository.
 func (s Source) Of(g GroupID) string { return strings.ReplaceAll(s.Name, "%g", strconv.Itoa(int(g))) }
 
 // Awaits reports whether the first node of a group has to bring its data.
 func (o Origin) Awaits(g GroupID) bool { return slices.Contains(o.Awaited, g) }
 
-// HowToJoin is the command that brings an awaited group.
+// JoinHint returns the command with which an awaited group's first node joins.
 func (o Origin) HowToJoin(g GroupID) string {
 	if o.Source != nil {
 		return fmt.Sprintf("'matriarch join --from-backup --group %d' on a new host", g)

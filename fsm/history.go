@@ -110,7 +110,7 @@ type RuleClass string
 type Event struct {
 	Kind      EventKind     `json:"kind"`
 	Node      NodeID        `json:"node,omitempty"`
-	By        string        `json:"by,omitempty"` // By is the user who asked for it.
+	By        string        `json:"by,omitempty"` // By is the user who requested the change.
 	Operation OperationKind `json:"operation,omitempty"`
 	Cause     Cause         `json:"cause,omitempty"`
 	Class     RuleClass     `json:"class,omitempty"`

@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// NodeID is the random UUID a host draws when it bootstraps or joins. It never changes and is never reused.
+// NodeID is a random UUID that a host generates when it bootstraps or joins. It never changes and is never reused.
 type NodeID string
 
 // GroupID numbers a group: 0 is the coordinator, and higher numbers are workers.
@@ -43,7 +43,7 @@ type LSN uint64
 // String renders the LSN as PostgreSQL does: two hexadecimal halves.
 func (l LSN) String() string { return fmt.Sprintf("%X/%X", uint32(l>>32), uint32(l)) }
 
-// ParseLSN reads PostgreSQL's rendering; the empty string is 0.
+// ParseLSN parses an LSN in PostgreSQL's format. The empty string is 0.
 func ParseLSN(s string) (LSN, error) {
 	if s == "" {
 		return 0, nil

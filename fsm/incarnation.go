@@ -39,10 +39,10 @@ var (
 // Superseded records that 'matriarch recover' has replaced this control plane by a newer incarnation (decision 83). As
 // a command it revokes every lease. From then on the state refuses grants and joins.
 type Superseded struct {
-	Incarnation uint64 `json:"incarnation"`  // the newer one
-	Node        string `json:"node"`         // the name of a node that belongs to the newer incarnation
-	Address     string `json:"address"`      // host:port of that node's peer port
-	ID          NodeID `json:"id,omitempty"` // of that node
+	Incarnation uint64 `json:"incarnation"`  // Incarnation is the newer incarnation.
+	Node        string `json:"node"`         // Node names a member of the newer incarnation.
+	Address     string `json:"address"`      // Address is the host:port of the member's peer port.
+	ID          NodeID `json:"id,omitempty"` // ID is the member's id.
 }
 
 // Kind implements Command.

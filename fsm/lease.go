@@ -79,7 +79,7 @@ func (c GrantCmd) apply(e transition) Result {
 	// The pairs in force stay until the new one is confirmed. Otherwise a second failover could elect a node that
 	// satisfies neither.
 	if g.Ended != nil && g.Ended.Epoch == c.Prev {
-		g.Sync.Pairs = nil // Group.Ended has these pairs.
+		g.Sync.Pairs = nil // Group.Shutdown has these pairs.
 	}
 	g.Sync.Pairs, g.Sync.Asked = addPair(g.Sync.Pairs, c.Pair), e.index
 	gr := Grant{Epoch: g.Epoch, Holder: c.Holder, From: c.From, Stood: c.LSN}
@@ -240,20 +240,20 @@ type End struct {
 	Timeline Timeline `json:"timeline"`
 	LSN      LSN      `json:"lsn"`
 	Pairs    []Pair   `json:"pairs"` // Pairs were in force then. They apply to candidates without the record.
-	// Seen is not zero if clients may have read all of this WAL, including commits that were never acknowledged. No
-	// election may then lose any of it. If Seen is newer than Epoch, it is the first epoch in which clients could read
-	// that WAL.
+	// VisibleSince is not zero if clients may have read all of this WAL, including commits that were never
+	// acknowledged. No election may then lose any of it. If VisibleSince is newer than Epoch, it is the first epoch in
+	// which clients could read that WAL.
 	Seen Epoch `json:"seen,omitzero"`
 }
 
-// In reports whether a member has all WAL up to the shutdown. The member's WAL ends at lsn on timeline tl, which was
-// created in the epoch made.
+// IsContainedIn reports whether a member has all WAL up to the shutdown. The member's WAL ends at lsn on timeline tl,
+// which was created in the epoch made.
 func (e *End) In(tl Timeline, made Epoch, lsn LSN) bool {
 	// A timeline from the epoch VisibleSince or later began with all of that WAL.
 	return e != nil && e.Epoch.Less(e.Seen) && !made.Less(e.Seen) || e.endsExactlyAt(tl, made, lsn)
 }
 
-// endsExactlyAt is like In, but requires that the member is still on the timeline of the shutdown.
+// endsExactlyAt is like IsContainedIn, but requires that the member is still on the timeline of the shutdown.
 func (e *End) endsExactlyAt(tl Timeline, made Epoch, lsn LSN) bool {
 	return e != nil && tl == e.Timeline && made == e.Epoch && lsn > e.LSN
 }

@@ -36,7 +36,7 @@ func NewMachine(
 	return m
 }
 
-// State is the newest state; it may be older than the leader's.
+// State returns the newest state, which may be older than the leader's.
 func (m *Machine) State() *State { return m.state.Load() }
 
 // Apply implements raft.FSM.

@@ -16,7 +16,7 @@ func init() {
 // command that would end the lease is refused meanwhile. No other member can be granted the lease, so the primary needs
 // no deadline.
 type Maintenance struct {
-	Number uint64    `json:"number"` // index of the entry that began it
+	Number uint64    `json:"number"` // Number is the index of the entry that began the maintenance.
 	By     string    `json:"by"`
 	At     time.Time `json:"at"`
 	// Until is when the maintenance is reported as overdue. It does not end then.

@@ -13,29 +13,31 @@ func init() {
 
 // Operation is work on a group that an operator asked for.
 type Operation struct {
-	ID         string        `json:"id"`
-	Kind       OperationKind `json:"kind"`
-	From       NodeID        `json:"from,omitempty"` // the holder when it began
-	To         NodeID        `json:"to"`             // empty: the best standby
-	Trust      bool          `json:"trust,omitempty"`
-	AcceptLoss bool          `json:"accept_loss,omitempty"` // To wins whatever others may have
-	Force      bool          `json:"force,omitempty"`       // transactions in the way of the pause are ended
-	Phase      string        `json:"phase"`
-	Epoch      Epoch         `json:"epoch,omitzero"` // under which it works; it ends with it
-	By         string        `json:"by"`
-	At         time.Time     `json:"at"`
-	Due        time.Time     `json:"due,omitzero"` // not before
+	ID    string        `json:"id"`
+	Kind  OperationKind `json:"kind"`
+	From  NodeID        `json:"from,omitempty"` // From is the lease holder when the operation began.
+	To    NodeID        `json:"to"`             // To is the candidate. Empty means the best standby.
+	Trust bool          `json:"trust,omitempty"`
+	// To is elected even if other members may have more commits.
+	AcceptLoss bool      `json:"accept_loss,omitempty"`
+	Force      bool      `json:"force,omitempty"` // Transactions that block the pause are terminated.
+	Phase      string    `json:"phase"`
+	Epoch      Epoch     `json:"epoch,omitzero"` // The operation ends when this epoch ends.
+	By         string    `json:"by"`
+	At         time.Time `json:"at"`
+	Due        time.Time `json:"due,omitzero"` // Due is the scheduled time, if any.
 
-	Steps    []Step `json:"steps,omitempty"`     // phases that are over
-	PausedMS int64  `json:"paused_ms,omitempty"` // how long writes waited
+	Steps    []Step `json:"steps,omitempty"`     // Steps are the completed phases.
+	PausedMS int64  `json:"paused_ms,omitempty"` // PausedMS is how long writes waited.
 	Ending          // The ending is zero until the operation is over.
 
-	// WALCompared is set if Trust rests on a comparison of the members' WAL instead of an operator's word. The trust is
-	// void if To turns out to have lost WAL.
+	// WALCompared is set if Trust rests on a comparison of the members' WAL instead of an operator's assertion. The
+	// trust is void if To turns out to have lost WAL.
 	WALCompared bool `json:"compared,omitempty"`
 
-	Anyway bool `json:"anyway,omitempty"` // Anyway overrides automatic_failover=false.
-	Sick   bool `json:"sick,omitempty"`   // Sick marks an automatic switchover from an unhealthy primary.
+	// OverridesFailoverOff lets the operation run although automatic_failover is false.
+	Anyway bool `json:"anyway,omitempty"`
+	Sick   bool `json:"sick,omitempty"` // Sick marks an automatic switchover from an unhealthy primary.
 
 	// WaitMoves is how long the check waits for shard moves to end. With 0, a running move fails the check.
 	WaitMoves time.Duration `json:"wait_moves,omitempty"`

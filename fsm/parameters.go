@@ -19,22 +19,22 @@ func init() { register(refuseBadText, ParametersPut{}) }
 // scope wins, and a standby's trial wins over all of them.
 type Scope string
 
-// The two scopes without a name in them.
+// These scopes name no group and no node.
 const (
 	EveryServer Scope = "cluster"
 	AllWorkers  Scope = "workers"
 )
 
-// OfGroup is the scope of a group's servers.
+// GroupScope returns the scope of a group's servers.
 func OfGroup(g GroupID) Scope { return Scope("group/" + strconv.Itoa(int(g))) }
 
-// OfNode is the scope of one node's server.
+// NodeScope returns the scope of one node's server.
 func OfNode(n NodeID) Scope { return Scope("node/" + string(n)) }
 
-// OnTrial is the scope of what one standby tries for a while.
+// TrialScope returns the scope of the parameters that one standby uses for a limited time.
 func OnTrial(n NodeID) Scope { return Scope("trial/" + string(n)) }
 
-// Trial reports whether a scope is one of OnTrial.
+// IsTrial reports whether the scope was made by TrialScope.
 func (x Scope) Trial() bool { return strings.HasPrefix(string(x), "trial/") }
 
 // Node returns the node of a node's scope, or of a trial's.
@@ -43,19 +43,20 @@ func (x Scope) Node() NodeID {
 	return NodeID(id)
 }
 
-// Parameters are what operators set for PostgreSQL in one scope. A node's own file stands above all of them.
+// Parameters are the PostgreSQL parameters and access rules of one scope. A node's own file overrides all scopes but a
+// trial.
 type Parameters struct {
-	Values map[string]string `json:"values,omitempty"` // settings of postgresql.conf, names in lower case
+	Values map[string]string `json:"values,omitempty"` // Values are for postgresql.conf. Names are in lower case.
 	// HBA has the lines of pg_hba.conf for clients. DefaultLine, or an empty list, stands for those of the wider scope.
 	HBA      []string  `json:"hba,omitempty"`
-	Ident    []string  `json:"ident,omitempty"`    // lines of pg_ident.conf, as well
-	Revision uint64    `json:"revision,omitempty"` // of the last change
-	Until    time.Time `json:"until,omitzero"`     // of a trial: its end, by the leader's clock
-	// Tried is set by ParametersOf. It has the Values that are on trial, which override the node's own file.
+	Ident    []string  `json:"ident,omitempty"`    // Ident has the lines of pg_ident.conf.
+	Revision uint64    `json:"revision,omitempty"` // Revision is that of the last change.
+	Until    time.Time `json:"until,omitzero"`     // Until is the end of a trial, by the leader's clock.
+	// OnTrial is set by ParametersOf. It has the Values that are on trial, which override the node's own file.
 	Tried map[string]string `json:"tried,omitempty"`
 }
 
-// DefaultLine stands for the lines that would hold without the scope: a wider one's, or Matriarch's own.
+// DefaultLine stands for the lines of the wider scope, or for Matriarch's default lines if no wider scope has any.
 const DefaultLine = "default"
 
 // IsDefaultLine reports whether a line is DefaultLine, in any case and with any blanks around it.
@@ -77,32 +78,32 @@ func expandDefaultLine(wider, lines []string) []string {
 	return out
 }
 
-// Equal compares what is set.
+// Equal reports whether both have the same values, lines and end of trial.
 func (p Parameters) Equal(o Parameters) bool {
 	return maps.Equal(p.Values, o.Values) && slices.Equal(p.HBA, o.HBA) && slices.Equal(p.Ident, o.Ident) &&
 		p.Until.Equal(o.Until)
 }
 
-// Tuning is what operators have set for PostgreSQL in all scopes, and the last changes of it.
+// ClusterParameters holds the Parameters of all scopes, and their latest changes.
 type Tuning struct {
 	Revision uint64               `json:"revision,omitempty"`
 	Scopes   map[Scope]Parameters `json:"scopes,omitempty"`
 	Past     []ParametersChange   `json:"past,omitempty"` // oldest first
 }
 
-// ParametersChange is one revision. What it set is in the next one of its scope, or in force.
+// ParametersChange records one revision with the parameters that it replaced.
 type ParametersChange struct {
 	Revision uint64     `json:"revision"`
 	At       time.Time  `json:"at"`
 	By       string     `json:"by"`
 	Scope    Scope      `json:"scope"`
 	Was      Parameters `json:"was"`
-	Undoes   uint64     `json:"undoes,omitempty"` // the first revision that it took back; 0: it is none that does
+	Undoes   uint64     `json:"undoes,omitempty"` // Undoes is the oldest revision that this one reverts, or 0.
 }
 
 const (
 	maxRevisions  = 30
-	maxParameters = 64 << 10 // bytes of one scope: all of it is in the log and in every snapshot
+	maxParameters = 64 << 10 // The limit is in bytes, and applies to each scope.
 )
 
 // ParametersPut replaces the PostgreSQL parameters and access rules of one scope.
@@ -112,7 +113,7 @@ type ParametersPut struct {
 	Base       uint64     `json:"base"`
 	Parameters Parameters `json:"parameters"`
 	By         string     `json:"by"`
-	Undoes     uint64     `json:"undoes,omitempty"` // as in ParametersChange
+	Undoes     uint64     `json:"undoes,omitempty"` // See ParametersChange.
 }
 
 // Kind implements Command.
@@ -163,10 +164,11 @@ func (c ParametersPut) apply(e transition) Result {
 	return done
 }
 
-// Tries reports whether a node's server has settings on trial.
+// HasTrial reports whether a node's server has parameters on trial.
 func (s *State) Tries(n NodeID) bool { return !s.Cluster.Tuning.Scopes[OnTrial(n)].Until.IsZero() }
 
-// Changed names what differs, without the values: some are passwords.
+// ChangedParameters returns the names of the parameters and files that differ. It omits the values, which may be
+// passwords.
 func Changed(a, b Parameters) []string {
 	all := map[string]string{}
 	maps.Copy(all, a.Values)
@@ -186,7 +188,7 @@ func Changed(a, b Parameters) []string {
 	return names
 }
 
-// scopeMissing says what a scope names that is not there.
+// describeInvalidScope says why a scope refers to no servers. It is empty for a valid scope.
 func (s *State) scopeMissing(scope Scope) string {
 	kind, name, _ := strings.Cut(string(scope), "/")
 	switch {
@@ -209,12 +211,12 @@ func (s *State) scopeMissing(scope Scope) string {
 	return fmt.Sprintf("%q names no servers", scope)
 }
 
-// reaches reports whether a scope has servers of a group.
+// scopeCovers reports whether a scope includes a server of the group.
 func (s *State) reaches(scope Scope, g GroupID) bool {
 	return slices.ContainsFunc(s.Members(g), func(n Node) bool { return slices.Contains(scopes(n), scope) })
 }
 
-// scopes of a node, the widest first.
+// scopesOf returns the scopes that apply to a node, widest first.
 func scopes(n Node) []Scope {
 	if n.Arbiter() {
 		return nil
@@ -252,7 +254,7 @@ func (s *State) ParametersOf(id NodeID, revision uint64) Parameters {
 	return out
 }
 
-// RevisionOf is the last change of parameters that concerned a node; 0: none.
+// RevisionOf returns the last revision that changed a scope of the node, or 0.
 func (s *State) RevisionOf(id NodeID) (last uint64) {
 	n, ok := s.Nodes[id]
 	if !ok || s.Cluster.Tuning.Revision == 0 {
@@ -264,7 +266,7 @@ func (s *State) RevisionOf(id NodeID) (last uint64) {
 	return last
 }
 
-// With is the state as it would be with other parameters in a scope.
+// WithParameters returns the state as it would be with other parameters in a scope.
 func (s *State) With(scope Scope, p Parameters) *State {
 	next := *s
 	next.Cluster.Tuning.Revision++
@@ -273,7 +275,7 @@ func (s *State) With(scope Scope, p Parameters) *State {
 	return &next
 }
 
-// At is what was set in every scope after a revision; ok is false when that is too long ago to be known.
+// At returns the parameters of all scopes as of a revision. ok is false if that revision is not known.
 func (t Tuning) At(revision uint64) (scopes map[Scope]Parameters, ok bool) {
 	oldest := t.Revision
 	if len(t.Past) > 0 {
@@ -291,7 +293,7 @@ func (t Tuning) At(revision uint64) (scopes map[Scope]Parameters, ok bool) {
 	return scopes, true
 }
 
-// Before is the revision before the last change that was not taken back.
+// UndoTarget returns the revision before the last change that has not been reverted.
 func (t Tuning) Before() uint64 {
 	last := t.Revision
 	for _, c := range slices.Backward(t.Past) {
@@ -302,7 +304,7 @@ func (t Tuning) Before() uint64 {
 	return max(last, 1) - 1
 }
 
-// ScopeName writes a scope for people.
+// ScopeName returns a scope's name for display.
 func (s *State) ScopeName(scope Scope) string {
 	kind, name, _ := strings.Cut(string(scope), "/")
 	switch {

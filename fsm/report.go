@@ -81,7 +81,7 @@ type Report struct {
 	Flushed WALPosition `json:"flushed,omitzero"`
 }
 
-// SameButLSN reports whether only positions, progress and times differ.
+// EqualIgnoringProgress reports whether only positions, progress and times differ.
 func (r Report) SameButLSN(o Report) bool {
 	if !slices.Equal(r.Conditions, o.Conditions) {
 		return false

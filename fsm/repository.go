@@ -21,12 +21,12 @@ type Repository struct {
 
 	// Since is when the repository was first found, or found to have lost all of its backups.
 	Since time.Time `json:"since,omitzero"`
-	// Proved is when a restore test from the repository last passed.
+	// TestPassedAt is when a restore test from the repository last passed.
 	Proved time.Time `json:"proved,omitzero"`
 	// TestFailure is why the last restore test from the repository failed. It is empty if that test passed.
 	TestFailure string `json:"test_failure,omitempty"`
-	// Unrestorable means that a restore test failed, neither for want of room nor by an interruption, and that no test
-	// has passed since.
+	// Unrestorable means that a restore test failed for a reason other than disk space or an interruption, and that no
+	// test has passed since.
 	Unrestorable bool `json:"unrestorable,omitempty"`
 	// FailedBackups has the labels of the backups whose last restore test failed in that way.
 	FailedBackups []string `json:"failed_backups,omitempty"`

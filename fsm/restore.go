@@ -15,24 +15,24 @@ func init() {
 // clients are not affected until Final is set.
 type Restore struct {
 	ID    string    `json:"id"`
-	Node  NodeID    `json:"node"`  // on whose disks the copy is made
-	Epoch Epoch     `json:"epoch"` // that the group had: the copy's timeline has the number of the next one
-	To    time.Time `json:"to"`    // nothing that was committed later is in it
+	Node  NodeID    `json:"node"`  // Node builds the restored copy.
+	Epoch Epoch     `json:"epoch"` // Epoch is the group's epoch when the restore began.
+	To    time.Time `json:"to"`    // The copy has no commit from after To.
 	By    string    `json:"by"`
 	At    time.Time `json:"at"`
-	Fork  *Fork     `json:"fork,omitempty"` // of the finished copy
+	Fork  *Fork     `json:"fork,omitempty"` // Fork is where the finished copy's timeline begins.
 	// Point is the common restore point of all groups. If it is empty, the group is restored alone, to the time To.
 	Point string `json:"point,omitempty"`
-	Ready bool   `json:"ready,omitempty"` // the copy is complete
-	Final bool   `json:"final,omitempty"` // and takes the place of the data
+	Ready bool   `json:"ready,omitempty"` // The copy is complete.
+	Final bool   `json:"final,omitempty"` // The copy is about to replace the data directory.
 
 	// The copy has every commit from before Since, so its backup must be older.
 	Since  time.Time `json:"since,omitzero"`
-	Latest bool      `json:"latest,omitempty"` // the copy replays the whole archive
-	Down   bool      `json:"down,omitempty"`   // the group has no open primary, so the archive gets nothing more
+	Latest bool      `json:"latest,omitempty"` // The copy replays the whole archive.
+	Down   bool      `json:"down,omitempty"`   // The group has no open primary, so the archive does not grow.
 }
 
-// OperationID is that of the failover which promotes the restored copy.
+// OperationID returns the id of the failover that promotes the restored copy.
 func (r Restore) OperationID() string { return "restore-" + r.ID }
 
 // RestoreResult is how a restore ended.
@@ -51,8 +51,8 @@ type RestoreBegin struct {
 	To    time.Time `json:"to"`
 	By    string    `json:"by"`
 
-	Name   string   `json:"name,omitempty"`   // of a restore point, or Latest, instead of To
-	Silent []NodeID `json:"silent,omitempty"` // nodes that cannot make a copy
+	Name   string   `json:"name,omitempty"`   // Name is a restore point or Latest. It replaces To.
+	Silent []NodeID `json:"silent,omitempty"` // Silent lists the nodes that cannot build a copy.
 }
 
 // Kind implements Command.
@@ -65,7 +65,7 @@ func (c RestoreBegin) apply(e transition) Result {
 	}
 	for _, part := range plan {
 		g := e.Groups[part.Group]
-		g.Restore, g.Backups.Testing = &part.Restore, nil // a test would be in the way
+		g.Restore, g.Backups.Testing = &part.Restore, nil // The restore needs the test's disk space.
 		e.store(g, Event{Kind: EventRestoreBegun, Node: part.Node, Time: part.To, By: c.By})
 	}
 	return done
@@ -76,9 +76,9 @@ func (c RestoreBegin) apply(e transition) Result {
 type RestoreMove struct {
 	Group  GroupID `json:"group"`
 	ID     string  `json:"id"`
-	Done   bool    `json:"done,omitempty"` // the copy has taken the place of the data
+	Done   bool    `json:"done,omitempty"` // The copy has replaced the data directory.
 	Failed string  `json:"failed,omitempty"`
-	Fork   *Fork   `json:"fork,omitempty"` // of the finished copy
+	Fork   *Fork   `json:"fork,omitempty"` // See Restore.Fork.
 
 	// ArchivedTo is the latest time that can be restored, if the restore failed at a gap or an invalid WAL record.
 	ArchivedTo time.Time `json:"archived_to,omitzero"`
@@ -107,17 +107,17 @@ func (c RestoreMove) apply(e transition) Result {
 		return refuse("group %d: its primary, or that of another group, has not stopped yet", c.Group)
 	case c.Done:
 		endRestore(e, c.Group, Ending{Outcome: Succeeded}, "")
-		// Nobody else has this history: the data there counts because people have decided so.
+		// No other member has the restored history, so the synchronous set proves nothing.
 		g = e.Groups[c.Group]
 		g.Sync.Unknown, g.Ended, g.Eligible = true, nil, nil
-		if r.Fork != nil { // what the archive has beyond it is of the history that was left
+		if r.Fork != nil { // Archived WAL beyond the fork belongs to the abandoned history.
 			g.Archived = Archived{Timeline: r.Fork.Timeline, LSN: r.Fork.At, To: r.To, Gap: g.Archived.Gap}
 			// bootstrap --from-backup reads only the archive, so the range ends at the last replayed transaction.
 			if r.Fork.LastTime.Before(r.To) {
 				g.Archived.To = r.Fork.LastTime
 			}
 		}
-		if e.Together() || len(e.Active()) == 1 { // else the other groups still have them
+		if e.Together() || len(e.Active()) == 1 { // Otherwise the other groups still have these points.
 			dropAbandonedPoints(e, *r)
 		}
 		return beginOperation(e, g, Operation{
@@ -198,7 +198,7 @@ func markRestoreReady(e transition, g Group, f *Fork) Result {
 		x := e.Groups[id]
 		final := *x.Restore
 		final.Final, x.Restore = true, &final
-		x.Lease.Revoked = x.Held() // its holder stops, and gives it back
+		x.Lease.Revoked = x.Held() // The holder then stops and releases the lease.
 		e.store(x, Event{Kind: EventRestoreFinal, Node: final.Node, By: final.By})
 	}
 	return done
@@ -216,13 +216,13 @@ type Fork struct {
 
 // Return records a completed restore. The group's history has nothing from the time between To and From.
 type Return struct {
-	From  time.Time `json:"from"` // when the restore ended
+	From  time.Time `json:"from"` // From is when the restore ended.
 	To    time.Time `json:"to"`
-	Epoch Epoch     `json:"epoch"`          // the last one before
-	Fork  *Fork     `json:"fork,omitempty"` // of the copy, whose timeline no grant made
+	Epoch Epoch     `json:"epoch"`          // Epoch is the last epoch before the restore.
+	Fork  *Fork     `json:"fork,omitempty"` // Fork begins the copy's timeline, which no grant created.
 }
 
-// maxReturns are remembered.
+// maxPastRestores is the number of completed restores that a group remembers.
 const maxReturns = 100
 
 // TakenBack explains why a time cannot be reached if a restore has removed it from the group's history.

@@ -12,7 +12,7 @@ type RestorePart struct {
 	Restore
 
 	Group  GroupID
-	Backup Backup // that it starts from
+	Backup Backup // Backup is where the restore starts.
 }
 
 // PlanRestore returns what a restore does in each group, or why it is refused. The dry run and RestoreBegin use the
@@ -53,7 +53,7 @@ func (s *State) PlanRestore(c RestoreBegin, now time.Time) ([]RestorePart, error
 	return plan, nil
 }
 
-// target says where recovery stops.
+// resolveRestoreTarget returns a Restore that says where recovery stops.
 func (s *State) target(c RestoreBegin, groups []GroupID, now time.Time) (Restore, error) {
 	to := c.To.UTC()
 	if c.Name == Latest {
@@ -82,7 +82,7 @@ func (s *State) target(c RestoreBegin, groups []GroupID, now time.Time) (Restore
 	return Restore{To: p.At, Since: p.From, Point: p.InWAL()}, nil
 }
 
-// restorer is the node that makes the copy and becomes primary with it; empty: none can.
+// chooseRestoreNode returns the node that builds the copy and becomes primary with it. It is empty if no node can.
 func (s *State) restorer(g Group, silent []NodeID) (best NodeID) {
 	if g.Held() {
 		return g.Lease.Holder
@@ -95,7 +95,8 @@ func (s *State) restorer(g Group, silent []NodeID) (best NodeID) {
 	return best
 }
 
-// mayRestore returns what keeps a group from a restore just now. asked is the time that the person gave, if any.
+// checkMayRestore returns an error if the group cannot be restored now. asked is the time that the operator gave, if
+// any.
 func (s *State) mayRestore(g Group, r Restore, asked time.Time) error {
 	switch archiving := s.Nodes[r.Node].Report.ArchiveError(); {
 	case g.Restore != nil:
@@ -115,7 +116,7 @@ func (s *State) mayRestore(g Group, r Restore, asked time.Time) error {
 	case !r.Down && archiving != "" && g.NeedsUnarchivedWAL(r):
 		return fmt.Errorf("the archive does not take the WAL of group %d, which the restore needs: %s", g.ID, archiving)
 	}
-	for _, n := range s.Members(g.ID) { // each sets its data aside once more
+	for _, n := range s.Members(g.ID) { // Every member will set its data directory aside.
 		if n.Report.Conditions.Has(AsideLimitReached) {
 			return fmt.Errorf("%s keeps as many data directories aside as it may: 'matriarch status %s' shows where; "+
 				"delete those you do not need, then restore again", n.Name, n.Name)
@@ -149,7 +150,7 @@ func (g Group) firstBackup() time.Time {
 	return time.Time{}
 }
 
-// earliest says how far back the groups can go together.
+// describeFirstPoint says how far back the groups can be restored together.
 func (s *State) earliest() string {
 	if first := s.firstPoint(Group.firstBackup); !first.IsZero() {
 		return "the first usable restore point is at " + first.UTC().Format(toSecond)
@@ -157,7 +158,7 @@ func (s *State) earliest() string {
 	return "no restore point follows a backup of every group yet: see 'matriarch backup list'"
 }
 
-// startOf is the backup that a restore starts from.
+// chooseRestoreBackup returns the backup from which a restore starts.
 func (s *State) startOf(g Group, r Restore) (Backup, error) {
 	b, ok := g.BackupFor(g.Backups.Kept, r.Since)
 	switch first := g.firstBackup(); {

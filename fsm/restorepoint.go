@@ -11,9 +11,9 @@ func init() { register(refuseBadText, PointMade{}) }
 
 // Point is a restore point that all groups have.
 type Point struct {
-	Name string    `json:"name,omitempty"` // a person's; empty: the schedule made it
-	From time.Time `json:"from"`           // it has everything that was committed before
-	At   time.Time `json:"at"`             // it has nothing that was committed later
+	Name string    `json:"name,omitempty"` // Name is empty for a scheduled point.
+	From time.Time `json:"from"`           // The point includes every commit from before From.
+	At   time.Time `json:"at"`             // The point includes no commit from after At.
 }
 
 // Points is a run of scheduled restore points without a gap.
@@ -32,7 +32,7 @@ func Scheduled(at time.Time, every time.Duration) Point {
 	return Point{From: at.Add(-min(every, PointLimit)).UTC(), At: at.UTC()}
 }
 
-// PointName is the name of a scheduled restore point in the WAL.
+// ScheduledPointName returns the name that a scheduled restore point has in the WAL.
 func PointName(at time.Time) string { return "matriarch " + at.UTC().Format(time.RFC3339) }
 
 // InWAL returns the point's name in the WAL. An operator's name gets a time as a suffix, because recovery stops at the
@@ -50,7 +50,7 @@ const Latest = "latest"
 // pointName leaves room for the time within PostgreSQL's 63 bytes.
 var pointName = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9_.-]{0,37}$`)
 
-// MayNamePoint returns why a new restore point cannot have a name, or nil.
+// CheckPointName returns an error if a new restore point cannot have the name.
 func (s *State) MayNamePoint(name string) error {
 	if !pointName.MatchString(name) || name == Latest || name == "matriarch" {
 		return fmt.Errorf("%q cannot name a restore point: begin with a letter and use up to 38 letters, digits, "+
@@ -62,7 +62,7 @@ func (s *State) MayNamePoint(name string) error {
 	return nil
 }
 
-// PointNamed finds a person's restore point.
+// PointNamed returns the restore point that an operator created with the name.
 func (s *State) PointNamed(name string) (Point, bool) {
 	if i := slices.IndexFunc(s.NamedPoints, func(p Point) bool { return p.Name == name }); i >= 0 {
 		return s.NamedPoints[i], true
@@ -70,7 +70,7 @@ func (s *State) PointNamed(name string) (Point, bool) {
 	return Point{}, false
 }
 
-// PointBefore is the last restore point at a time or before it.
+// PointBefore returns the last restore point at or before a time.
 func (s *State) PointBefore(to time.Time) (last Point, ok bool) {
 	if runs := pointsUpTo(s.Points, to); len(runs) > 0 {
 		run := runs[len(runs)-1]
@@ -101,13 +101,13 @@ func (s *State) firstPoint(ended func(Group) time.Time) (first time.Time) {
 	}
 	for _, p := range s.NamedPoints {
 		if !p.From.Before(from) && (first.IsZero() || p.At.Before(first)) {
-			first = p.At.Add(time.Second - 1).Truncate(time.Second) // people give whole seconds
+			first = p.At.Add(time.Second - 1).Truncate(time.Second) // Operators give targets in whole seconds.
 		}
 	}
 	return first
 }
 
-// PointsAfter leaves out the scheduled points that a backup which ended at a time cannot reach.
+// PointsAfter returns the scheduled points that can be reached from a backup that ended at the given time.
 func (s *State) PointsAfter(ended time.Time) (out []Points) {
 	for _, r := range s.Points {
 		if early := ended.Sub(Scheduled(r.From, r.Every).From); early > 0 {
@@ -120,7 +120,7 @@ func (s *State) PointsAfter(ended time.Time) (out []Points) {
 	return out
 }
 
-// pointsUpTo leaves out the points after a time.
+// pointsUpTo returns the runs without the points after a time.
 func pointsUpTo(runs []Points, to time.Time) (out []Points) {
 	for _, r := range runs {
 		if r.From.After(to) {
@@ -148,7 +148,7 @@ type PointMade struct {
 	At     time.Time         `json:"at"`
 	Epochs map[GroupID]Epoch `json:"epochs"`
 	Name   string            `json:"name,omitempty"`
-	From   time.Time         `json:"from,omitzero"` // of one with a name
+	From   time.Time         `json:"from,omitzero"` // From is set only for a named point.
 }
 
 // Kind implements Command.

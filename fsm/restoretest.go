@@ -14,10 +14,10 @@ func init() {
 // removes it.
 type RestoreTest struct {
 	ID    string    `json:"id"`
-	Node  NodeID    `json:"node"` // on whose disks; a standby if one streams
+	Node  NodeID    `json:"node"` // Node runs the test. It is a streaming standby if there is one.
 	By    string    `json:"by"`
 	At    time.Time `json:"at"`
-	Ended time.Time `json:"ended,omitzero"` // zero: under way
+	Ended time.Time `json:"ended,omitzero"` // Ended is zero while the test runs.
 	Ending
 
 	Repo  int   `json:"repo,omitempty"`  // Repo is the Repository.ID of the repository under test.
@@ -33,7 +33,7 @@ type RestoreTestBegin struct {
 	ID    string  `json:"id"`
 	By    string  `json:"by"`
 
-	// Repo is the Repository.ID to test. With 0, the repository that was proved longest ago is tested.
+	// Repo is the Repository.ID to test. With 0, the repository whose last passed test is oldest is tested.
 	Repo int `json:"repo,omitempty"`
 	// First marks the automatic test after the first backup in a repository. It gives way to any other work.
 	First bool `json:"first,omitempty"`
@@ -80,7 +80,7 @@ func (c RestoreTestBegin) apply(e transition) Result {
 type RestoreTestOver struct {
 	Group  GroupID `json:"group"`
 	ID     string  `json:"id"`
-	Failed string  `json:"failed,omitempty"` // why; empty: a restore works
+	Failed string  `json:"failed,omitempty"` // Failed is the error. It is empty if the test passed.
 
 	// Interrupted means that the test's node stopped. NoRoom means that its disk is too small for the copy.
 	// In both cases a first test has no result, and is tried again later.

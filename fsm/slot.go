@@ -17,12 +17,12 @@ func init() {
 type Slot struct {
 	Name     string   `json:"name"`
 	Type     SlotType `json:"type"`
-	Database string   `json:"database,omitempty"` // of a logical one
-	Plugin   string   `json:"plugin,omitempty"`   // of a logical one
+	Database string   `json:"database,omitempty"` // Only a logical slot has a database and a plugin.
+	Plugin   string   `json:"plugin,omitempty"`  
 	// Made means that the slot has existed. A lost logical slot is then created again only on request, because its
 	// consumer would silently miss changes.
 	Made    bool `json:"made,omitempty"`
-	Dropped bool `json:"dropped,omitempty"` // not wanted any more: dropped wherever it is found unused
+	Dropped bool `json:"dropped,omitempty"` // Every member drops the slot once it is inactive.
 
 	// Unsafe is set while the consumer of a logical slot may have skipped changes after a failover.
 	Unsafe *SlotFork `json:"unsafe,omitempty"`
@@ -31,13 +31,13 @@ type Slot struct {
 // SlotType is PostgreSQL's slot_type.
 type SlotType string
 
-// The types of slots.
+// These are the types of slots.
 const (
 	Physical SlotType = "physical"
 	Logical  SlotType = "logical"
 )
 
-// MaxSlots bounds a group's permanent slots, those not wanted any more included.
+// MaxSlots limits the number of a group's permanent slots, including the dropped ones.
 const MaxSlots = 32
 
 // SlotPut adds a permanent replication slot to a group.
@@ -87,7 +87,7 @@ func (c SlotPut) apply(e transition) Result {
 	return e.store(g, event)
 }
 
-// SlotDrop has a permanent slot dropped on all members.
+// SlotDrop makes all members drop a permanent slot.
 type SlotDrop struct {
 	Group GroupID `json:"group"`
 	Name  string  `json:"name"`
@@ -103,7 +103,7 @@ func (c SlotDrop) apply(e transition) Result {
 	})
 }
 
-// SlotMade records that a primary has made the slot.
+// SlotCreated records that a primary has created the slot.
 type SlotMade struct {
 	Group GroupID `json:"group"`
 	Name  string  `json:"name"`
@@ -124,12 +124,12 @@ var pluginName = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_-]{0,62}$`)
 // maxDatabaseName is PostgreSQL's NAMEDATALEN - 1, in bytes.
 const maxDatabaseName = 63
 
-// reservedSlots are the beginnings of names that others manage.
+// reservedSlots maps the reserved prefixes of slot names to their owners.
 var reservedSlots = map[string]string{
 	"m_": "the members' own", "citus_": "Citus'", "pg_conflict_detection": "PostgreSQL's own",
 }
 
-// Check reports what is wrong with a slot that an operator asks for.
+// Check returns an error unless an operator may add the slot.
 func (s Slot) Check() error {
 	if !slotName.MatchString(s.Name) {
 		return fmt.Errorf("slot %q: a name is 1 to 63 of a-z, 0-9 and underscore", s.Name)
@@ -155,12 +155,12 @@ func (s Slot) Check() error {
 	return nil
 }
 
-// hasSameDefinition reports whether two slots are of one kind.
+// hasSameDefinition reports whether two slots have the same name, type, database and plugin.
 func (s Slot) hasSameDefinition(o Slot) bool {
 	return s.Name == o.Name && s.Type == o.Type && s.Database == o.Database && s.Plugin == o.Plugin
 }
 
-// String says what the slot is.
+// String returns the slot's name and definition.
 func (s Slot) String() string {
 	if s.Type == Physical {
 		return s.Name + " (physical)"

@@ -6,12 +6,12 @@ import (
 	"io"
 )
 
-// snapshotFormat is the version written.
+// snapshotFormat is the version of the snapshot's layout.
 const snapshotFormat = 1
 
 type snapshotFile struct {
 	Format    int    `json:"format"`
-	MinReader int    `json:"min_reader"` // the oldest binary's Protocol that may read it
+	MinReader int    `json:"min_reader"` // MinReader is the lowest Protocol that may read the snapshot.
 	State     *State `json:"state"`
 }
 

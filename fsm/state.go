@@ -18,7 +18,7 @@ type State struct {
 	Points      []Points `json:"points,omitempty"`       // Points are the scheduled restore points, oldest first.
 	NamedPoints []Point  `json:"named_points,omitempty"` // NamedPoints are the operators' ones, oldest first.
 
-	lastChange uint64 // lastChange is the index of the last entry that Moved reports.
+	lastChange uint64 // lastChange is the index of the last entry that StateChanged reports.
 	nodeIndex  *nodeIndex
 }
 
@@ -29,7 +29,7 @@ type Cluster struct {
 	Incarnation uint64   `json:"incarnation"`
 	Gate        int      `json:"gate"` // Gate is the protocol version that the log may use.
 	Settings    Settings `json:"settings"`
-	Tuning      Tuning   `json:"tuning,omitzero"` // Tuning has the PostgreSQL parameters.
+	Tuning      Tuning   `json:"tuning,omitzero"` // Parameters has the PostgreSQL parameters.
 	Origin      Origin   `json:"origin,omitzero"`
 
 	Superseded Superseded `json:"superseded,omitzero"` // Superseded is zero unless a newer incarnation exists.

@@ -11,17 +11,17 @@ type Pair struct {
 	S []NodeID `json:"s"`
 }
 
-// NewPair sorts and copies the set.
+// NewPair returns a pair with a sorted copy of the set, without duplicates.
 func NewPair(k int, s ...NodeID) Pair {
 	s = slices.Clone(s)
 	slices.Sort(s)
 	return Pair{K: k, S: slices.Compact(s)}
 }
 
-// Equal compares two pairs.
+// Equal reports whether two pairs from NewPair are the same.
 func (p Pair) Equal(o Pair) bool { return p.K == o.K && slices.Equal(p.S, o.S) }
 
-// Has reports membership.
+// Has reports whether the node is in the set.
 func (p Pair) Has(n NodeID) bool { return slices.Contains(p.S, n) }
 
 // Sync records which members must have an acknowledged commit. During a change there are several pairs, and an election
@@ -31,7 +31,7 @@ type Sync struct {
 	Confirmed Epoch  `json:"confirmed"` // Confirmed is the newest epoch that was opened to clients.
 	// Unknown means that the pairs prove nothing, as after 'matriarch recover'.
 	Unknown bool `json:"unknown,omitempty"`
-	// Asked is the index of the entry that asked for the last pair.
+	// ProposalIndex is the index of the entry that proposed the last pair.
 	Asked uint64 `json:"asked,omitempty"`
 	// Overridden is true from a SyncOverridden command until the next barrier has passed.
 	Overridden bool `json:"overridden,omitempty"`
@@ -164,8 +164,8 @@ type SyncConfirm struct {
 	Group GroupID `json:"group"`
 	Epoch Epoch   `json:"epoch"`
 	Pair  Pair    `json:"pair"`
-	// Asked is the Sync.Asked of the confirmed proposal, because the same pair may have been proposed again since. 0
-	// skips that check.
+	// ProposalIndex is the Sync.ProposalIndex of the confirmed proposal, because the same pair may have been proposed
+	// again since. 0 skips that check.
 	Asked uint64 `json:"asked,omitempty"`
 }
 

@@ -56,7 +56,7 @@ func (g Group) GrantOf(tl Timeline) (Grant, bool) {
 // Descent returns a grant and the grants of its known ancestor timelines, newest first.
 func (g Group) Descent(gr Grant) []Grant {
 	way := []Grant{gr}
-	i := len(g.Grants) - 1 // parents are older
+	i := len(g.Grants) - 1 // A parent precedes its child.
 	for gr.Parent != 0 && gr.Parent != gr.Timeline {
 		for i >= 0 && !g.Grants[i].isParentOf(gr) {
 			i--
@@ -163,7 +163,7 @@ func (g Group) Current(tl Timeline) bool {
 	return last.Fork == nil || tl >= last.Fork.Timeline
 }
 
-// ancestry is like Descent, but continues through the timelines that restores have created.
+// ancestryAcrossRestores is like Ancestry, but continues through the timelines that restores have created.
 func (g Group) ancestry(last Grant) []Grant {
 	way := g.Descent(last)
 	for {

@@ -13,31 +13,31 @@ func init() {
 	register(keepText, UserDrop{})
 }
 
-// Role is what a user may do. Each role may do what those before it may.
+// Role says what a user may do. Each role includes the rights of the lower roles.
 type Role string
 
-// The roles, the least first.
+// These are the roles, lowest first.
 const (
-	Viewer   Role = "viewer"   // looks
-	Operator Role = "operator" // moves primaries, restarts, tunes
-	Admin    Role = "admin"    // everything
+	Viewer   Role = "viewer"   // A viewer may only read.
+	Operator Role = "operator" // An operator may also change primaries, restart servers and set parameters.
+	Admin    Role = "admin"    // An admin may do everything.
 )
 
-// Roles lists them, the least first.
+// Roles lists the roles, lowest first.
 func Roles() []Role { return []Role{Viewer, Operator, Admin} }
 
-// Covers reports whether the role may do what another may.
+// Covers reports whether the role has all rights of the other role.
 func (r Role) Covers(other Role) bool {
 	return slices.Contains(Roles(), other) && slices.Index(Roles(), r) >= slices.Index(Roles(), other)
 }
 
-// User is a person or a machine that is no node and may ask the nodes.
+// User is an operator or a program that may call the nodes without being a node.
 type User struct {
 	Name    string    `json:"name"`
 	Role    Role      `json:"role"`
-	Key     string    `json:"key,omitempty"`    // hash of its public key; empty until it has logged in
-	Token   *Token    `json:"token,omitempty"`  // with which it logs in, once
-	Expires time.Time `json:"expires,omitzero"` // zero: never
+	Key     string    `json:"key,omitempty"`    // Key is the hash of the public key. It is empty before the login.
+	Token   *Token    `json:"token,omitempty"`  // Token allows one login.
+	Expires time.Time `json:"expires,omitzero"` // Expires is zero if the user never expires.
 }
 
 // UserPut adds a user, or changes its role and expiry. It replaces the login token if User has one, and keeps the key.
@@ -79,7 +79,7 @@ func (c UserPut) apply(e transition) Result {
 
 // UserLogin gives a user a key in exchange for its token. The proposer has checked the token's secret.
 type UserLogin struct {
-	Token string `json:"token"` // id
+	Token string `json:"token"` // Token is the token's id.
 	Key   string `json:"key"`
 }
 
@@ -153,7 +153,7 @@ func (c Asked) apply(e transition) Result {
 	return done
 }
 
-// UserOf finds who has a key.
+// UserOf returns the user whose key has the given hash.
 func (s *State) UserOf(key string) (User, bool) {
 	for _, u := range s.Users {
 		if key != "" && u.Key == key {
@@ -163,7 +163,7 @@ func (s *State) UserOf(key string) (User, bool) {
 	return User{}, false
 }
 
-// Without an @, which stands in the names of accounts on nodes.
+// userName excludes the @, which marks the names of operating system accounts on nodes.
 var userName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$`)
 
 // recordForCluster adds an event that belongs to no group to the history of the first group.

@@ -9,14 +9,14 @@ import (
 
 // HealthSigns are what a node observes through new sessions to its PostgreSQL, and on its disks.
 type HealthSigns struct {
-	Running        bool       // a postmaster of the sentinel's lives
-	Primary        bool       // and it is writable
-	ChildrenRemain bool       // the postmaster is gone, and others of its processes are not, though killed
-	Stopped        bool       // the postmaster does not run, by the kernel's word: SIGSTOP, or a debugger
-	Hangs          bool       // a trial has had long enough and did not end: Trial tells how far it is
-	Trial          fsm.Trial  // the newest that ended; the zero Trial succeeded
-	Silent         bool       // the file systems do not answer
-	Disks          []fsm.Disk // those of the data directory and of its log
+	Running        bool       // The sentinel's postmaster is running.
+	Primary        bool       // The server is writable.
+	ChildrenRemain bool       // The postmaster has exited, but some of its children survive SIGKILL.
+	Stopped        bool       // The postmaster is stopped by SIGSTOP or a debugger.
+	Hangs          bool       // A health check has timed out. Check says how far it got.
+	Trial          fsm.Trial  // Check is the latest health check. The zero value is a success.
+	Silent         bool       // The file systems do not answer.
+	Disks          []fsm.Disk // Disks are the file systems of the data directory and the WAL.
 }
 
 // StillWrites reports whether a server with this fault still takes writes, so that a switchover can replace it.
@@ -26,21 +26,21 @@ const (
 	// DiskLow is the free space below which a disk counts as full. It is two WAL segments, because PostgreSQL panics
 	// when it cannot create one.
 	DiskLow = 32 << 20
-	// diskEased is how much there must be before a disk that was full is not full any more.
+	// diskRecovered is the free space at which a full disk counts as healthy again.
 	diskEased = 2 * DiskLow
 )
 
 func readOnly(d fsm.Disk) bool { return d.ReadOnly || d.Errno == "EROFS" }
 func failing(d fsm.Disk) bool  { return d.Errno == "EIO" }
 
-// failed reports whether the trial failed with the given SQLSTATE, errno or message of PostgreSQL.
+// failed reports whether the health check failed with the given SQLSTATE, errno or message of PostgreSQL.
 func (s HealthSigns) failed(code, errno, words string) bool {
 	t := s.Trial
 	return t.Failed && !s.Hangs &&
 		(code != "" && t.Code == code || t.Errno == errno || words != "" && strings.Contains(t.Text, words))
 }
 
-// path is that of the first disk for which something holds.
+// findDisk returns the path of the first disk that matches, or an empty string.
 func (s HealthSigns) path(is func(fsm.Disk) bool) string {
 	for _, d := range s.Disks {
 		if is(d) {
@@ -95,7 +95,7 @@ func Diagnose(s HealthSigns, previous fsm.ConditionCode) fsm.Condition {
 	return fsm.Condition{}
 }
 
-// InconclusiveReason says why a trial that failed says nothing of PostgreSQL's health, or "".
+// InconclusiveReason describes a failed health check that is not a fault. It is empty for a successful check.
 func InconclusiveReason(t fsm.Trial) string {
 	switch {
 	case !t.Failed:
@@ -112,13 +112,14 @@ func InconclusiveReason(t fsm.Trial) string {
 
 // HealthTracker follows a server's health over time, so that a single observation neither reports nor clears a fault.
 type HealthTracker struct {
-	Now   fsm.Condition // the fault that is reported
+	Now   fsm.Condition // Fault is the fault that is reported.
 	since time.Time
 	looks int
 }
 
-// Look takes in what was found. began is when the look at it began: what hangs was ill from its beginning. Two looks at
-// least, and patience in time, must agree before what is told changes between sick and well.
+// Observe returns the tracker after an observation that started at began. A change between healthy and unhealthy needs
+// at least two observations that agree, over at least the time delay. A fault counts from the start of its observation,
+// because a check that hangs was failing from the start.
 func (c HealthTracker) Look(found fsm.Condition, began, now time.Time, patience time.Duration) HealthTracker {
 	if (found.Code == "") == (c.Now.Code == "") {
 		c.since, c.looks = time.Time{}, 0
@@ -129,7 +130,7 @@ func (c HealthTracker) Look(found fsm.Condition, began, now time.Time, patience 
 	}
 	if c.looks++; c.since.IsZero() {
 		if c.since = began; found.Code == "" {
-			c.since = now // what ended well after a long time was not well before
+			c.since = now // A slow success does not show that the server was healthy earlier.
 		}
 	}
 	if c.looks >= 2 && now.Sub(c.since) >= patience {
@@ -138,5 +139,6 @@ func (c HealthTracker) Look(found fsm.Condition, began, now time.Time, patience 
 	return c
 }
 
-// Turning reports whether looks disagree with what is told: then the next should come soon.
+// IsChanging reports whether the latest observations contradict the reported health. The next check should then come
+// soon.
 func (c HealthTracker) Turning() bool { return c.looks > 0 }

@@ -7,7 +7,7 @@ import (
 	"matriarch/fsm"
 )
 
-// ObservedSlot is a replication slot as one server has it.
+// ObservedSlot is a row of a server's pg_replication_slots.
 type ObservedSlot struct {
 	Name        string       `json:"name"`
 	Type        fsm.SlotType `json:"type"`
@@ -15,47 +15,48 @@ type ObservedSlot struct {
 	Plugin      string       `json:"plugin,omitempty"`
 	Active      bool         `json:"active"`
 	Temporary   bool         `json:"temporary,omitempty"`
-	Failover    bool         `json:"failover,omitempty"` // from PostgreSQL 17: standbys copy it
-	Synced      bool         `json:"synced,omitempty"`   // from PostgreSQL 17: such a copy
+	Failover    bool         `json:"failover,omitempty"` // Standbys synchronize the slot (PostgreSQL 17).
+	Synced      bool         `json:"synced,omitempty"`   // The slot is a synchronized copy (PostgreSQL 17).
 	WALStatus   string       `json:"wal_status,omitempty"`
-	Restart     fsm.LSN      `json:"restart"`             // the log is kept from here on
-	Confirmed   fsm.LSN      `json:"confirmed,omitempty"` // of a logical one
+	Restart     fsm.LSN      `json:"restart"`             // Restart is restart_lsn.
+	Confirmed   fsm.LSN      `json:"confirmed,omitempty"` // Confirmed is confirmed_flush_lsn.
 	CatalogXmin uint32       `json:"catalog_xmin,omitempty"`
-	Retained    int64        `json:"retained"` // bytes of log that it keeps
+	Retained    int64        `json:"retained"` // Retained is the retained WAL in bytes.
 }
 
-// Lost reports whether the log that the slot needs is gone.
+// Lost reports whether WAL that the slot needs has been removed.
 func (s ObservedSlot) Lost() bool { return s.WALStatus == "lost" }
 
 // SlotView holds everything that the plan for a server's permanent slots depends on.
 type SlotView struct {
-	Primary       bool
-	Version       int               // as server_version_num
-	Wanted        []fsm.Slot        // of the group, those not wanted any more included
-	Here          []ObservedSlot    // on this server
-	There         []ObservedSlot    // on the primary, of a standby
-	Databases     []string          // on the primary; nil: not known
-	Replayed      fsm.LSN           // of a standby
-	OldestWAL     fsm.LSN           // start of a standby's contiguous WAL
-	Feedback      bool              // the primary keeps catalog rows for this standby
-	Bounds        map[string]uint32 // where the primary's slot kept rows from when it was first seen to do that
-	Ready         []string          // copies known to be whole
-	LostOnPrimary []string          // logical slots that the primary of this standby has lost
+	Primary   bool
+	Version   int            // Version is server_version_num.
+	Wanted    []fsm.Slot     // Wanted are the group's permanent slots, including the dropped ones.
+	Here      []ObservedSlot // Local are the slots of this server.
+	There     []ObservedSlot // OnPrimary are the slots of a standby's primary.
+	Databases []string       // Databases are those of the primary. Nil means unknown.
+	Replayed  fsm.LSN        // Replayed is a standby's replay position.
+	OldestWAL fsm.LSN        // OldestWAL is the start of a standby's contiguous WAL.
+	Feedback  bool           // The primary keeps catalog rows for this standby.
+	// Bounds has the catalog_xmin of each slot of the primary when Feedback was first seen.
+	Bounds        map[string]uint32
+	Ready         []string // Ready lists the copies that are known to be usable.
+	LostOnPrimary []string // LostOnPrimary lists the logical slots that the primary has lost.
 }
 
-// SlotAction is what is done about one slot.
+// SlotAction is one kind of step in a plan for slots.
 type SlotAction string
 
-// What is done about slots.
+// These are the actions.
 const (
 	SlotCreate      SlotAction = "create"
 	SlotDrop        SlotAction = "drop"
-	SlotAdvance     SlotAction = "advance" // a standby's, to To
-	SlotCopy        SlotAction = "copy"    // the primary's, which takes a restart
-	SlotMade        SlotAction = "made"    // record that it is there
-	SlotClearUnsafe SlotAction = "safe"    // record that the unsafe slot is gone
-	SlotReady       SlotAction = "ready"   // the copy is whole
-	SlotTell        SlotAction = "tell"    // nothing but to say so
+	SlotAdvance     SlotAction = "advance" // Advance a standby's slot to SlotStep.To.
+	SlotCopy        SlotAction = "copy"    // Copy the primary's slot, which requires a restart.
+	SlotMade        SlotAction = "made"    // Record that the slot exists.
+	SlotClearUnsafe SlotAction = "safe"    // Record that the unsafe slot is dropped.
+	SlotReady       SlotAction = "ready"   // Record that the copy is usable.
+	SlotTell        SlotAction = "tell"    // Only report a condition.
 )
 
 // SlotStep is one step of the plan.
@@ -65,10 +66,10 @@ type SlotStep struct {
 	Slot      fsm.Slot
 	To        fsm.LSN
 	Reason    string
-	Condition fsm.ConditionCode // what SlotTell reports
+	Condition fsm.ConditionCode // SlotReport reports this condition.
 }
 
-// slotCase is one wanted slot and what is there of it.
+// slotCase is one permanent slot with its instances on this server and on the primary. Each is nil if missing.
 type slotCase struct {
 	SlotView
 	Slot  fsm.Slot
@@ -81,11 +82,11 @@ type slotRule struct {
 	ID        string
 	When      func(c slotCase) bool
 	Do        SlotAction
-	Why       string            // for the log
-	Condition fsm.ConditionCode // what SlotTell reports
+	Why       string           
+	Condition fsm.ConditionCode // SlotReport reports this condition.
 }
 
-// slotRules is ordered: what must go, the primary, the standby.
+// slotRules is ordered: dropped slots and name conflicts, then the rules of a primary, then those of a standby.
 var slotRules = []slotRule{
 	{"S100", func(c slotCase) bool { return c.Slot.Dropped && c.Here != nil && !c.Here.Active && !c.Here.Synced },
 		SlotDrop, "it is no longer permanent", ""},
@@ -144,7 +145,7 @@ var slotRules = []slotRule{
 		"the primary's slot has advanced", ""},
 }
 
-// PlanSlots says what to do about a server's permanent slots, by the first rule that holds for each.
+// PlanSlots returns the steps for a server's permanent slots. The first rule that holds decides for each slot.
 func PlanSlots(v SlotView) []SlotStep {
 	var out []SlotStep
 	for _, w := range v.Wanted {
@@ -209,15 +210,15 @@ func (c slotCase) hasDatabase() bool {
 	return c.Databases == nil || slices.Contains(c.Databases, c.Slot.Database)
 }
 
-// is reports whether the slot is what is wanted.
+// matches reports whether the slot has the definition of a permanent slot.
 func (s ObservedSlot) is(w fsm.Slot) bool {
 	return s.Type == w.Type && !s.Temporary && s.Database == w.Database && s.Plugin == w.Plugin
 }
 
-// begun reports whether PostgreSQL is about to make the slot. If that is broken off, there is none.
+// isBeingCreated reports whether PostgreSQL is still creating the slot. The slot vanishes if that is interrupted.
 func (s ObservedSlot) begun() bool { return s.Type == fsm.Logical && s.Confirmed == 0 && !s.Lost() }
 
-// at is where the slot stands.
+// position returns how far the slot's consumer has got.
 func (s ObservedSlot) at() fsm.LSN {
 	if s.Type == fsm.Logical {
 		return s.Confirmed
@@ -225,7 +226,7 @@ func (s ObservedSlot) at() fsm.LSN {
 	return s.Restart
 }
 
-// target is where a standby's slot may be moved: not beyond the primary's, nor beyond what is replayed.
+// target returns how far a standby's slot may advance: neither beyond the primary's slot nor beyond replay.
 func (c slotCase) target() fsm.LSN {
 	if c.Primary || c.There == nil {
 		return 0
@@ -233,15 +234,16 @@ func (c slotCase) target() fsm.LSN {
 	return min(c.There.at(), c.Replayed)
 }
 
-// whole reports whether a copy has just become usable after a promotion: the primary keeps the catalog rows that this
-// standby needs, and kept those behind the copy until it did.
+// copyBecameUsable reports whether a copy that is not marked ready would now work after a promotion. The primary must
+// keep the catalog rows that this standby needs, and its own slot must have kept them until then.
 func (c slotCase) whole() bool {
 	bound, known := c.Bounds[c.Slot.Name]
 	return c.logical() && c.Feedback && known && !slices.Contains(c.Ready, c.Slot.Name) &&
 		int32(c.Here.CatalogXmin-bound) >= 0 //nolint:gosec // Transaction ids wrap around.
 }
 
-// UnusableSlotCopies lists the copies that a server which becomes primary must not keep: what they need may be gone.
+// UnusableSlotCopies lists the copies that a server must drop when it becomes primary, because the catalog rows that
+// they need may have been removed.
 func UnusableSlotCopies(v SlotView) (out []fsm.Slot) {
 	for _, w := range v.Wanted {
 		if s := slotNamed(v.Here, w.Name); s != nil && w.Type == fsm.Logical && !w.Dropped &&

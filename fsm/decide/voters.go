@@ -10,20 +10,20 @@ import (
 	"matriarch/fsm"
 )
 
-// Elector is a node as the Raft leader sees it.
+// RaftPeer is a node as the Raft leader sees it.
 type Elector struct {
 	ID         fsm.NodeID
 	Name       string
 	Group      fsm.GroupID
 	Zone       string
 	NeverVoter bool
-	Leader     bool          // the leader itself
-	Voter      bool          // has a vote now
-	Heard      time.Duration // since the leader last heard from it; 0 for the leader
-	CaughtUp   bool          // has nearly the whole log
+	Leader     bool          // The node is the leader.
+	Voter      bool          // The node is a voter at present.
+	Heard      time.Duration // SinceContact is the age of its last answer. It is 0 for the leader.
+	CaughtUp   bool          // The node has nearly the whole Raft log.
 }
 
-// aliveWithin is how recently a peer that counts as healthy was heard.
+// aliveWithin is how recently a peer must have answered to count as healthy.
 const aliveWithin = 2 * time.Second
 
 func (p Elector) healthy() bool { return p.Leader || p.Heard <= aliveWithin }
@@ -33,11 +33,11 @@ func (p Elector) arbiter() bool { return p.Group == fsm.NoGroup }
 // VoterOp is what happens to one node's vote.
 type VoterOp int
 
-// The operations.
+// These are the operations.
 const (
-	KeepVoters  VoterOp = iota // nothing to do
-	AddVoter                   // give the node a vote
-	DemoteVoter                // take its vote away
+	KeepVoters VoterOp = iota
+	AddVoter
+	DemoteVoter
 )
 
 // VoterChange is one change of the Raft configuration.
@@ -47,11 +47,14 @@ type VoterChange struct {
 	Reason string
 }
 
-// Voters decides the next single change of the voters. Wanted are 1, 3 or 5 of the eligible nodes, no dead one (unheard
-// for deadAfter, if that is set) while a caught-up node can take its place, no group and no zone with a majority where
-// that can be had. An arbiter votes where there is one, but there are never as many of them as hosts with a PostgreSQL:
-// an arbiter that leads hands on, to one of those. A replacement is added first; a vote is taken only while the rest
-// has a healthy majority. Sitting voters stay unless one of these reasons speaks against them.
+// NextVoterChange returns the next single change of the Raft configuration. It aims at 1, 3 or 5 voters.
+//
+// A voter that has been silent for deadAfter (0 means never) is replaced if a caught-up node is available. No group and
+// no zone gets a majority if that can be avoided. An arbiter votes if there is one, but arbiters stay in the minority,
+// because an arbiter that leads must transfer the leadership to a database node.
+//
+// A replacement is added first, and a voter is demoted only if the others have a healthy majority. Voters are changed
+// for no other reason.
 func Voters(peers []Elector, deadAfter time.Duration) VoterChange {
 	e := newElectorate(peers, deadAfter)
 	switch {
@@ -68,9 +71,9 @@ type electorate struct {
 	voters     []Elector
 	candidates []Elector
 	wanted     int
-	groups     int // distinct ones among the eligible nodes
+	groups     int // groups and zones count the distinct values among the eligible nodes.
 	zones      int
-	arbiter    bool // one has a vote, or could have
+	arbiter    bool // An arbiter is a voter or a candidate.
 }
 
 func newElectorate(peers []Elector, deadAfter time.Duration) electorate {
@@ -107,13 +110,13 @@ func newElectorate(peers []Elector, deadAfter time.Duration) electorate {
 	return e
 }
 
-// useful is how many of these can vote at the same time, with the arbiters in the minority.
+// maxVoters returns how many of the peers can vote together while the arbiters stay in the minority.
 func useful(peers []Elector) int {
 	servers := len(slices.DeleteFunc(slices.Clone(peers), Elector.arbiter))
 	return min(len(peers), max(2*servers-1, 0))
 }
 
-// grow adds a voter if that leads to an odd number: two voters stand less than one.
+// grow adds a voter only on the way to an odd number, because two voters tolerate no more failures than one.
 func (e electorate) grow() VoterChange {
 	within := min(e.wanted, useful(slices.Concat(e.voters, e.candidates)))
 	if within -= 1 - within%2; len(e.voters) >= within || !e.mayAdd() {
@@ -126,8 +129,8 @@ func (e electorate) grow() VoterChange {
 		fmt.Sprintf("%d voters wanted, there are %d: %s gets a vote", e.wanted, len(e.voters), best.Name)}
 }
 
-// replace adds the node that would cure the gravest flaw in the place of another voter. Taking the other's vote is the
-// next change.
+// replace adds the candidate that best corrects a serious flaw by replacing a voter. The next change demotes that
+// voter.
 func (e electorate) replace() VoterChange {
 	if !e.mayAdd() {
 		return VoterChange{}
@@ -161,7 +164,7 @@ func (e electorate) fault(in, out Elector) string {
 	return "no group or zone shall have a majority of the votes"
 }
 
-// demote takes one vote too many, unless the rest could not decide anything.
+// demote removes one surplus voter, unless the others would have no healthy majority.
 func (e electorate) demote() VoterChange {
 	var rest []Elector
 	var out Elector
@@ -181,12 +184,12 @@ func (e electorate) demote() VoterChange {
 		fmt.Sprintf("%d voters wanted, there are %d: %s loses its vote", e.wanted, len(e.voters), out.Name)}
 }
 
-// later prefers to demote others than the leader, and among them the one heard of last.
+// compareForDemotion sorts the leader last, and the other peers by their silence, longest first.
 func later(a, b Elector) int {
 	return cmp.Or(compareBool(!a.Leader, !b.Leader), cmp.Compare(b.Heard, a.Heard))
 }
 
-// mayAdd reports whether a change with one more, healthy, voter could be committed.
+// mayAdd reports whether a configuration with one more candidate could be committed. All candidates are healthy.
 func (e electorate) mayAdd() bool {
 	return len(e.candidates) > 0 && healthyMajority(withElector(e.voters, e.candidates[0]))
 }
@@ -201,14 +204,15 @@ func healthyMajority(voters []Elector) bool {
 	return healthy > len(voters)/2
 }
 
-// flaws of a set of voters, the gravest first. The first five are worth a change of voters, the rest only a choice.
+// flaws rates a set of voters. The fields are ordered by severity, and lower values are better. The first five justify
+// a change of voters; the others only break ties.
 type flaws struct {
-	arbiters    int // votes by which they have a majority
-	unfit       int // dead or tagged
-	groupExcess int // votes by which a group has a majority
+	arbiters    int // arbiters is the number of their votes beyond a minority.
+	unfit       int // ineligible counts the voters that are dead or tagged never_voter.
+	groupExcess int // groupExcess and zoneExcess are like arbiters, for the largest group and zone.
 	zoneExcess  int
-	noArbiter   int // 1: none votes, though there is one
-	zoneSquares int // the smaller, the more even
+	noArbiter   int // noArbiter is 1 if an arbiter is available, but none votes.
+	zoneSquares int // zoneSquares and groupSquares are lowest for an even distribution.
 	sameGroup   int
 }
 
@@ -241,7 +245,7 @@ func (e electorate) flaws(voters []Elector) flaws {
 	return f
 }
 
-// graver compares what is worth a change of voters.
+// compareSerious compares only the flaws that justify a change of voters.
 func (f flaws) graver(o flaws) int {
 	return cmp.Or(cmp.Compare(f.arbiters, o.arbiters), cmp.Compare(f.unfit, o.unfit),
 		cmp.Compare(f.groupExcess, o.groupExcess), cmp.Compare(f.zoneExcess, o.zoneExcess),
@@ -258,14 +262,14 @@ func withoutElector(voters []Elector, p Elector) []Elector {
 	return slices.DeleteFunc(slices.Clone(voters), func(v Elector) bool { return v.ID == p.ID })
 }
 
-// KeepsMajorityWithout reports whether the voters without one of them have a healthy majority.
+// KeepsMajorityWithout reports whether the other voters have a healthy majority without the given node.
 func KeepsMajorityWithout(peers []Elector, id fsm.NodeID) bool {
 	return healthyMajority(slices.DeleteFunc(slices.Clone(peers),
 		func(p Elector) bool { return !p.Voter || p.ID == id }))
 }
 
-// Successor chooses who shall lead when the leader would rather not: a fit and healthy voter that is no arbiter,
-// whoever was heard of last.
+// ChooseNextLeader returns the target of a leadership transfer: the healthy, caught-up voter that answered last. It
+// excludes arbiters and nodes tagged never_voter.
 func Successor(peers []Elector) (Elector, bool) {
 	fit := slices.DeleteFunc(slices.Clone(peers), func(p Elector) bool {
 		return !p.Voter || p.Leader || p.NeverVoter || p.arbiter() || !p.CaughtUp || !p.healthy()
