@@ -78,7 +78,7 @@ func TestSlowNodeKeepsItsOneConnection(t *testing.T) {
 	bubble(t, func(t *testing.T, h *harness) {
 		all := h.cluster(0, 0)
 		l, slow := all[0], all[1]
-		for i := 0; !l.State().Large(); i++ {
+		for i := 0; !l.State().IsLarge(); i++ {
 			token := fmt.Sprint("absent", i)
 			h.submit(l, fsm.TokenPut{Token: fsm.Token{ID: token, Uses: 1}})
 			h.submit(l, fsm.Join{Node: node(fsm.NodeID(token), token+":7400", fsm.GroupID(i+1)), Token: token})

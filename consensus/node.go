@@ -242,7 +242,7 @@ func (n *Node) start(peers *streams) (rf *raft.Raft, err error) {
 	n.net.admitted = make(chan raft.RPC)
 	go n.logCheck.filterMessages(peers.ctx, n.net.NetworkTransport.Consumer(), n.net.admitted)
 	peers.extraTimeout = func(to raft.ServerID) time.Duration {
-		if n.net.hasVote(to) || !n.State().Large() {
+		if n.net.hasVote(to) || !n.State().IsLarge() {
 			return 0
 		}
 		return 4 * t.Transport // no commit waits for this node, and each timeout costs a busy leader a handshake

@@ -28,7 +28,7 @@ func (t *network) announce(s *fsm.State, groups []fsm.GroupID) {
 	for _, g := range groups {
 		c.mu.Lock()
 		c.lastChange = max(c.lastChange, s.Index)
-		toAll := g <= 0 || !s.Large()
+		toAll := g <= 0 || !s.IsLarge()
 		if toAll {
 			c.lastUrgentChange = max(c.lastUrgentChange, s.Index)
 		}

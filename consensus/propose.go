@@ -40,7 +40,7 @@ const (
 // not allowed.
 func (n *Node) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	data, err := n.encodeProposal(c, rand.Text())
-	if newer, ok := errors.AsType[*fsm.Newer](err); ok {
+	if newer, ok := errors.AsType[*fsm.GateError](err); ok {
 		return fsm.Result{Reason: newer.Error()}, nil
 	}
 	if err != nil {
@@ -102,7 +102,7 @@ func (n *Node) proposeOnce(ctx context.Context, data []byte) (fsm.Result, error)
 // is safe.
 func (n *Node) encodeProposal(c fsm.Command, id string) ([]byte, error) {
 	gate := n.State().Cluster.Gate
-	c, err := fsm.Fit(c, gate)
+	c, err := fsm.AdaptToGate(c, gate)
 	if err != nil {
 		return nil, err
 	}
@@ -130,7 +130,7 @@ func checkProposal(data []byte, gate int) error {
 	}
 	if gate > 0 && env.V > gate {
 		return &transport.Error{
-			Code: transport.CodeRefused, Message: (&fsm.Newer{Kind: env.Type, Needs: env.V, Gate: gate}).Error(),
+			Code: transport.CodeRefused, Message: (&fsm.GateError{Kind: env.Type, Required: env.V, Gate: gate}).Error(),
 		}
 	}
 	return nil

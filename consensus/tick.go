@@ -213,12 +213,12 @@ func (t *term) tick(ctx context.Context, wg *sync.WaitGroup, changed ...fsm.Grou
 	t.lessor.Applied(t.n.cfg.Clock(), s)
 	reports := map[fsm.NodeID]fsm.Report{}
 	for _, b := range batch {
-		b.Report = fsm.Known(b.Report, s.Cluster.Gate)
+		b.Report = fsm.WithoutNewerFields(b.Report, s.Cluster.Gate)
 		if g, ok := s.Groups[b.Group]; ok && g.Lease.Holder == b.Node {
 			t.lessor.Enter(b.received, g, b.Epoch, b.Instance)
 		}
 		if t.shouldReplicate(s, b) {
-			if !b.Report.SameButLSN(s.Nodes[b.Node].Report) {
+			if !b.Report.EqualIgnoringProgress(s.Nodes[b.Node].Report) {
 				changed = append(changed, b.Group)
 			}
 			reports[b.Node] = b.Report
@@ -239,7 +239,7 @@ func (t *term) shouldReplicate(s *fsm.State, b beat) bool {
 	switch r := n.Report; {
 	case !known:
 		return false
-	case !b.Report.SameButLSN(r):
+	case !b.Report.EqualIgnoringProgress(r):
 		return true
 	case b.Report.Archived != r.Archived:
 		if g := s.Groups[b.Group]; g.Backups.Run != nil || g.Restore != nil { // Both wait for the archive.

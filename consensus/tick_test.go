@@ -31,7 +31,7 @@ func (h *harness) grant(p *peer, g fsm.GroupID, instance string) fsm.Epoch {
 		h.submit(l, fsm.Initialised{Group: g, Node: p.id, SystemID: "sys", Timeline: 1})
 	}
 	s := l.State()
-	return h.submit(l, fsm.GrantCmd{
+	return h.submit(l, fsm.GrantLease{
 		Group: g, Prev: s.Groups[g].Epoch, Holder: p.id, Instance: instance, TTL: s.Cluster.Settings.TTL, Reason: "test",
 	}).Epoch
 }
@@ -550,7 +550,7 @@ func conduct(rng func(int) int) func(context.Context, Leadership) {
 				m := s.Members(g.ID)
 				n := m[rng(len(m))]
 				if h, ok := l.LastKeepalive(n.ID); ok && time.Since(h.At) < time.Second {
-					_, _ = l.Propose(ctx, fsm.GrantCmd{Group: g.ID, Prev: g.Epoch, Holder: n.ID, Instance: h.Instance, TTL: s.Cluster.Settings.TTL, Reason: "chaos"})
+					_, _ = l.Propose(ctx, fsm.GrantLease{Group: g.ID, Prev: g.Epoch, Holder: n.ID, Instance: h.Instance, TTL: s.Cluster.Settings.TTL, Reason: "chaos"})
 				}
 			}
 		}

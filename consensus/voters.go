@@ -100,7 +100,7 @@ func (n *Node) manageMembership(ctx context.Context, t *term) {
 // transferFromArbiter transfers leadership to a database node, which can elect primaries. The arbiter won because its
 // log was the newest, and the others have caught up by now.
 func (n *Node) transferFromArbiter(t *term, s *fsm.State) {
-	if to, ok := decide.Successor(n.electors(t, s, t.servers())); ok {
+	if to, ok := decide.ChooseNextLeader(n.electors(t, s, t.servers())); ok {
 		n.cfg.Log.Info("leadership moves", "to", to.ID, "name", to.Name, "reason", "this node is an arbiter")
 		n.tryTransfer(t.transferTo(to.ID))
 	}
@@ -154,7 +154,7 @@ func (n *Node) reconcileServers(t *term, s *fsm.State) bool {
 			return true
 		}
 	}
-	c := decide.Voters(electors, s.Cluster.Settings.DeadVoterAfter)
+	c := decide.NextVoterChange(electors, s.Cluster.Settings.DeadVoterAfter)
 	switch id := raft.ServerID(c.Node); {
 	case c.Op == decide.AddVoter:
 		n.net.voters.Store(nil) // A new voter must never be throttled.
@@ -185,13 +185,13 @@ func (n *Node) awaitMembershipChange(t *term, what string, id fsm.NodeID, reason
 }
 
 // electors describes the Raft servers for decide.Voters. A server that is no longer a member is ineligible as a voter.
-func (n *Node) electors(t *term, s *fsm.State, servers []raft.Server) []decide.Elector {
+func (n *Node) electors(t *term, s *fsm.State, servers []raft.Server) []decide.RaftPeer {
 	last := t.rf.LastIndex()
-	var out []decide.Elector
+	var out []decide.RaftPeer
 	for _, v := range servers {
 		id := fsm.NodeID(v.ID)
 		node, member := s.Nodes[id]
-		e := decide.Elector{
+		e := decide.RaftPeer{
 			ID: id, Name: s.Name(id), Group: node.Group, Zone: node.Zone, NeverVoter: node.Tags.NeverVoter || !member,
 			Voter: v.Suffrage == raft.Voter, Leader: id == n.cfg.ID, CaughtUp: id == n.cfg.ID,
 		}
@@ -200,7 +200,7 @@ func (n *Node) electors(t *term, s *fsm.State, servers []raft.Server) []decide.E
 			if answeredAt.Before(t.ready) {
 				answeredAt = t.ready // It may have answered an earlier leader.
 			}
-			e.Heard, e.CaughtUp = time.Since(answeredAt), match > 0 && match+maxCaughtUpLag >= last
+			e.SinceContact, e.CaughtUp = time.Since(answeredAt), match > 0 && match+maxCaughtUpLag >= last
 		}
 		out = append(out, e)
 	}
@@ -214,7 +214,7 @@ func (n *Node) transferFromLeaseHolder(t *term, s *fsm.State) {
 		time.Since(n.lastTransfer) < minTransferInterval || !t.isSafeToTransfer(s) {
 		return
 	}
-	free := slices.DeleteFunc(n.electors(t, s, t.servers()), func(e decide.Elector) bool { return holdsLease(s, e.ID) })
+	free := slices.DeleteFunc(n.electors(t, s, t.servers()), func(e decide.RaftPeer) bool { return holdsLease(s, e.ID) })
 	n.transferToBest(t, free, "this host holds a lease, and the new leader's host does not")
 }
 
@@ -223,7 +223,7 @@ func (n *Node) transferFromLeaseHolder(t *term, s *fsm.State) {
 func (t *term) isSafeToTransfer(s *fsm.State) bool {
 	for _, g := range s.Groups {
 		ago, _ := Leadership{Term: t.number, t: t}.Heard(g.Lease.Holder)
-		if g.Op.Pausing() || g.Held() && g.Maintenance == nil && ago > decide.EarlyAfter {
+		if g.Op.BlocksClients() || g.Held() && g.Maintenance == nil && ago > decide.EarlyAfter {
 			return false
 		}
 	}
@@ -243,7 +243,7 @@ func (n *Node) TransferLeader(to fsm.NodeID) (fsm.NodeID, error) {
 		return "", fmt.Errorf("transfer leadership: %w", err)
 	}
 	all := n.electors(t, s, f.Configuration().Servers)
-	best, ok := decide.Successor(slices.DeleteFunc(slices.Clone(all), func(e decide.Elector) bool {
+	best, ok := decide.ChooseNextLeader(slices.DeleteFunc(slices.Clone(all), func(e decide.RaftPeer) bool {
 		return to != "" && e.ID != to || to == "" && holdsLease(s, e.ID)
 	}))
 	switch {
@@ -254,7 +254,7 @@ func (n *Node) TransferLeader(to fsm.NodeID) (fsm.NodeID, error) {
 		return "", fmt.Errorf("transfer leadership: %s cannot lead now: it must be another voter that answers and has "+
 			"nearly all of the Raft log; 'matriarch list' shows the voters", s.Name(to))
 	case !ok:
-		if best, ok = decide.Successor(all); !ok {
+		if best, ok = decide.ChooseNextLeader(all); !ok {
 			return "", errors.New("transfer leadership: no other voter answers and has nearly all of the Raft log: " +
 				"'matriarch list' shows the voters")
 		}
@@ -277,8 +277,8 @@ func holdsLease(s *fsm.State, id fsm.NodeID) bool {
 
 // transferToBest transfers leadership to the best healthy voter, at most once in minTransferInterval. It reports
 // whether it tried.
-func (n *Node) transferToBest(t *term, electors []decide.Elector, reason string) bool {
-	to, ok := decide.Successor(electors)
+func (n *Node) transferToBest(t *term, electors []decide.RaftPeer, reason string) bool {
+	to, ok := decide.ChooseNextLeader(electors)
 	if !ok || time.Since(n.lastTransfer) < minTransferInterval {
 		return false
 	}

@@ -13,7 +13,7 @@ import (
 type Result struct {
 	OK     bool   `json:"ok"`
 	Reason string `json:"reason,omitempty"`
-	Epoch  Epoch  `json:"epoch"` // Epoch is the new epoch after a GrantCmd.
+	Epoch  Epoch  `json:"epoch"` // Epoch is the new epoch after a GrantLease.
 	Index  uint64 `json:"-"`     // Index is the entry's index. Only the proposer gets it.
 	Fatal  bool   `json:"-"`     // Fatal means that the command is unknown, and the node must stop.
 

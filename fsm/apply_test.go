@@ -56,7 +56,7 @@ var (
 		SyncPropose{Group: 0, Epoch: ep(1), Pair: NewPair(1, "b")}, SyncConfirm{Group: 0, Epoch: ep(1), Pair: NewPair(1, "b")},
 		SyncPropose{Group: 0, Epoch: ep(1), Pair: NewPair(1, "b", "c")}, SyncConfirm{Group: 0, Epoch: ep(1), Pair: NewPair(1, "b", "c")})
 	opened1 = append(slices.Clip(members), TokenPut{Token{ID: "t2", Uses: 1}}, Claim{1, "w"}, Initialised{1, "w", "sys1", 1},
-		GrantCmd{Group: 1, Holder: "w", Instance: "i-w", TTL: 5 * time.Second, Pair: NewPair(0)}, Promoted{1, ep(1), 2, 1, 100, false}, SyncConfirm{Group: 1, Epoch: ep(1), Pair: Pair{}})
+		GrantLease{Group: 1, Holder: "w", Instance: "i-w", TTL: 5 * time.Second, Pair: NewPair(0)}, Promoted{1, ep(1), 2, 1, 100, false}, SyncConfirm{Group: 1, Epoch: ep(1), Pair: Pair{}})
 	freed = append(slices.Clip(quorate), Expire{0, ep(1)})
 )
 
@@ -66,7 +66,7 @@ var (
 	untaken = append(slices.Clip(trusted), EligibleSet{0, ep(1), []NodeID{"a", "b"}}, Expire{0, ep(1)})
 )
 
-func grantTo(id NodeID, prev uint64, s ...NodeID) GrantCmd {
+func grantTo(id NodeID, prev uint64, s ...NodeID) GrantLease {
 	p := NewPair(0)
 	if len(s) > 0 {
 		p = NewPair(1, s...)
@@ -75,7 +75,7 @@ func grantTo(id NodeID, prev uint64, s ...NodeID) GrantCmd {
 	if prev > 0 {
 		e = ep(prev)
 	}
-	return GrantCmd{Group: 0, Prev: e, Holder: id, Instance: "i-" + string(id), TTL: 5 * time.Second, Pair: p}
+	return GrantLease{Group: 0, Prev: e, Holder: id, Instance: "i-" + string(id), TTL: 5 * time.Second, Pair: p}
 }
 
 func seq(base []Command, more ...Command) []Command { return append(slices.Clip(base), more...) }
@@ -146,15 +146,15 @@ func TestApplyRefusals(t *testing.T) {
 		{"take in without the primary", trusted, EligibleSet{0, ep(1), []NodeID{"b"}}, "primary itself"},
 		{"take in a stranger", trusted, EligibleSet{0, ep(1), []NodeID{"a", "w"}}, "n-w is not a member"},
 		{"grant on an old epoch", freed, grantTo("b", 0), "the epoch is 1.1"},
-		{"grant without instance", initial, GrantCmd{Group: 0, Holder: "a", TTL: time.Second}, "instance or ttl missing"},
-		{"grant without ttl", initial, GrantCmd{Group: 0, Holder: "a", Instance: "i"}, "instance or ttl missing"},
+		{"grant without instance", initial, GrantLease{Group: 0, Holder: "a", TTL: time.Second}, "instance or ttl missing"},
+		{"grant without ttl", initial, GrantLease{Group: 0, Holder: "a", Instance: "i"}, "instance or ttl missing"},
 		{"grant with the holder in its set", initial, grantTo("a", 0, "a", "b"), "cannot be in the synchronous set"},
 		{"grant with a stranger in the set", initial, grantTo("a", 0, "x"), "cannot be in the synchronous set"},
 		{"grant with another group's node in the set", initial, grantTo("a", 0, "w"), "cannot be in the synchronous set"},
-		{"grant that nobody confirms", initial, GrantCmd{Group: 0, Holder: "a", Instance: "i", TTL: time.Second, Pair: Pair{0, []NodeID{"b"}}}, "not a set that can confirm"},
-		{"grant with too many to confirm", initial, GrantCmd{Group: 0, Holder: "a", Instance: "i", TTL: time.Second, Pair: Pair{2, []NodeID{"b"}}}, "not a set that can confirm"},
-		{"grant counting one twice", initial, GrantCmd{Group: 0, Holder: "a", Instance: "i", TTL: time.Second, Pair: Pair{2, []NodeID{"b", "b"}}}, "not a set that can confirm"},
-		{"grant with a negative count", initial, GrantCmd{Group: 0, Holder: "a", Instance: "i", TTL: time.Second, Pair: Pair{-1, nil}}, "not a set that can confirm"},
+		{"grant that nobody confirms", initial, GrantLease{Group: 0, Holder: "a", Instance: "i", TTL: time.Second, Pair: Pair{0, []NodeID{"b"}}}, "not a set that can confirm"},
+		{"grant with too many to confirm", initial, GrantLease{Group: 0, Holder: "a", Instance: "i", TTL: time.Second, Pair: Pair{2, []NodeID{"b"}}}, "not a set that can confirm"},
+		{"grant counting one twice", initial, GrantLease{Group: 0, Holder: "a", Instance: "i", TTL: time.Second, Pair: Pair{2, []NodeID{"b", "b"}}}, "not a set that can confirm"},
+		{"grant with a negative count", initial, GrantLease{Group: 0, Holder: "a", Instance: "i", TTL: time.Second, Pair: Pair{-1, nil}}, "not a set that can confirm"},
 		{"synchronous grant of an asynchronous group", append(slices.Clip(initial), GroupSet{Group: 0, Values: SettingValues{"mode": "off"}}), grantTo("a", 0, "b"), "asynchronously"},
 		{"release of a free lease", freed, Release{Group: 0, Epoch: ep(1)}, "does not hold the lease"},
 		{"release of another epoch", granted, Release{Group: 0, Epoch: ep(2)}, "does not hold the lease"},
@@ -181,7 +181,7 @@ func TestApplyRefusals(t *testing.T) {
 		{"negative lag", members, GroupSet{Group: 0, Values: SettingValues{"maximum_lag_on_syncnode": "-1"}}, "is not a size"},
 		{"more than there are", opened, SyncPropose{Group: 0, Epoch: ep(1), Pair: NewPair(2, "b")}, "not a set that can confirm"},
 		{"strict and fewer", append(slices.Clip(opened), GroupSet{Group: 0, Values: SettingValues{"strict": "true", "synchronous_node_count": "2"}}), SyncPropose{Group: 0, Epoch: ep(1), Pair: NewPair(1, "b")}, "is strict: 2 standbys confirm"},
-		{"strict and a holder with fewer", append(slices.Clip(freed), GroupSet{Group: 0, Values: SettingValues{"strict": "true", "synchronous_node_count": "2"}}), GrantCmd{Group: 0, Prev: ep(1), Holder: "b", Instance: "i", TTL: time.Second, Pair: NewPair(1, "a")}, "is strict"},
+		{"strict and a holder with fewer", append(slices.Clip(freed), GroupSet{Group: 0, Values: SettingValues{"strict": "true", "synchronous_node_count": "2"}}), GrantLease{Group: 0, Prev: ep(1), Holder: "b", Instance: "i", TTL: time.Second, Pair: NewPair(1, "a")}, "is strict"},
 		{"confirm what nobody can", append(slices.Clip(opened), GroupSet{Group: 0, Values: SettingValues{"strict": "true", "synchronous_node_count": "2"}}, SyncPropose{Group: 0, Epoch: ep(1), Pair: NewPair(2, "b")}), SyncConfirm{Group: 0, Epoch: ep(1), Pair: NewPair(2, "b")}, "nothing can be confirmed by 2 of 1"},
 		{"loss without a name", opened, OperationPut{Group: 0, Operation: Operation{ID: "op", Kind: Failover, AcceptLoss: true}}, "a node that is named"},
 		{"loss in a switchover", opened, OperationPut{Group: 0, Operation: Operation{ID: "op", Kind: Switchover, To: "b", AcceptLoss: true}}, "a node that is named"},
@@ -290,7 +290,7 @@ func TestApplyEffects(t *testing.T) {
 		{"the epoch after recovery is above all before", seq(freed, Recovered{2}, grantTo("b", 1)), func(s *State) any { return []any{g0(s).Epoch, g0(s).Sync.Unknown} }, []any{Epoch{2, 2}, true}},
 		{
 			"the first confirmation makes sync known", seq(freed, Recovered{2}, grantTo("b", 1), Promoted{0, Epoch{2, 2}, 3, 2, 1, false}, SyncConfirm{Group: 0, Epoch: Epoch{2, 2}, Pair: Pair{}}), func(s *State) any { return g0(s).Sync },
-			Sync{Pairs: []Pair{{}}, Confirmed: Epoch{2, 2}, Asked: 16},
+			Sync{Pairs: []Pair{{}}, Confirmed: Epoch{2, 2}, ProposalIndex: 16},
 		},
 		{"replication is noted", seq(members, GroupSet{Group: 0, Values: SettingValues{"mode": "on", "strict": "true", "synchronous_node_count": "2", "maximum_lag_on_syncnode": "9"}}), func(s *State) any { return s.History[0][len(s.History[0])-1].Event }, Event{Kind: EventReplication, Before: Replication{Quorum, 1, false, 0}, After: Replication{On, 2, true, 9}}},
 		{"and only when it changes", seq(members, GroupSet{Group: 0, Values: SettingValues{"mode": "quorum", "synchronous_node_count": "1"}}), func(s *State) any { return len(s.History[0]) }, 0},
@@ -299,7 +299,7 @@ func TestApplyEffects(t *testing.T) {
 		}, []Event{{Kind: EventFailoverOff, By: "ann@pg1"}, {Kind: EventFailoverOn, By: "eve@pg3"}}},
 		{"twice is once", seq(members, GroupSet{Group: 0, Values: SettingValues{"automatic_failover": "false"}, By: "ann@pg1"}, GroupSet{Group: 0, Values: SettingValues{"automatic_failover": "false"}, By: "bob@pg2"}), func(s *State) any { return len(s.History[0]) }, 1},
 		{"who changed replication", seq(members, GroupSet{Group: 0, Values: SettingValues{"mode": "off"}, By: "ann@pg1"}), func(s *State) any { return s.History[0][0].Event }, Event{Kind: EventReplication, Before: Replication{Quorum, 1, false, 0}, After: Replication{Off, 1, false, 0}, By: "ann@pg1"}},
-		{"policy", seq(members, GroupSet{Group: 0, Values: SettingValues{"mode": "off", "automatic_failover": "false"}}, GroupSet{Group: 0, Values: SettingValues{"automatic_failover": "true"}}), func(s *State) any { return []any{g0(s).Mode, g0(s).Paused} }, []any{Off, false}},
+		{"policy", seq(members, GroupSet{Group: 0, Values: SettingValues{"mode": "off", "automatic_failover": "false"}}, GroupSet{Group: 0, Values: SettingValues{"automatic_failover": "true"}}), func(s *State) any { return []any{g0(s).Mode, g0(s).AutoFailoverOff} }, []any{Off, false}},
 		{"the last node of a retired group", seq(opened1, GroupSet{Group: 1, Retired: new(true)}, NodeRemove{"w"}), func(s *State) any { return []any{s.Removed["w"], s.GroupIDs()} }, []any{"n-w", []GroupID{0}}},
 		{
 			"retired and taken back", seq(opened1, GroupSet{Group: 1, Retired: new(true)}, GroupSet{Group: 1, Retired: new(true)}, GroupSet{Group: 1, Retired: new(false)}),

@@ -51,34 +51,34 @@ func advanceArchivedTime(e transition, known, reported time.Time) time.Time {
 }
 
 // WALFile is a file that PostgreSQL archives.
-type LogFile struct {
-	Kind     LogKind
+type WALFile struct {
+	Kind     WALFileKind
 	Timeline Timeline
 	Start    LSN // Start is the position of the first byte, or 0 for a timeline history file.
 	End      LSN // End is the position after the last byte, or 0 for a timeline history file.
 }
 
 // WALFileKind says what a WALFile contains.
-type LogKind string
+type WALFileKind string
 
 // These are the kinds of archived files.
 const (
-	Segment LogKind = "segment"
+	Segment WALFileKind = "segment"
 	// Partial is the last segment of a timeline that was left. The first segment of the next timeline has its valid
 	// WAL.
-	Partial LogKind = "partial"
-	Past    LogKind = "history"
-	Label   LogKind = "label"   // A backup history file says where a base backup began and ended.
+	Partial         WALFileKind = "partial"
+	TimelineHistory WALFileKind = "history"
+	BackupHistory   WALFileKind = "label" // A backup history file says where a base backup began and ended.
 )
 
 // InHistory reports whether the beginning of a file, and whether all of it, belongs to the history of the group's
 // newest timeline.
-func (g Group) OnWay(f LogFile) (begins, all bool) {
+func (g Group) InHistory(f WALFile) (begins, all bool) {
 	last, _ := g.LastGrant()
 	if last.Timeline == 0 {
 		return false, false
 	}
-	way := g.ancestry(last)
+	way := g.ancestryAcrossRestores(last)
 	for i, gr := range way {
 		if gr.Timeline != f.Timeline {
 			continue
@@ -98,7 +98,7 @@ func (g Group) OnWay(f LogFile) (begins, all bool) {
 }
 
 // WALGap is a run of WAL segments that were archived, but are now missing or damaged in the repository.
-type Hole struct {
+type WALGap struct {
 	First    string `json:"first"` // First and Last are names of WAL segments.
 	Last     string `json:"last"`
 	Segments int    `json:"segments"`
@@ -108,7 +108,7 @@ type Hole struct {
 	Repo int `json:"repo,omitempty"` // Repo is the Repository.ID of the repository with the gap.
 }
 
-func (h Hole) String() string {
+func (h WALGap) String() string {
 	switch {
 	case h.Damaged && h.Segments == 1:
 		return "WAL segment " + h.First + " is damaged in the archive"
@@ -125,12 +125,12 @@ func (h Hole) String() string {
 type ArchiveChecked struct {
 	Group   GroupID    `json:"group"`
 	Epoch   Epoch      `json:"epoch"` // Epoch is the group's epoch when the check began.
-	Holes   []Hole     `json:"holes,omitempty"`
+	Gaps    []WALGap   `json:"holes,omitempty"`
 	Foreign []Timeline `json:"foreign,omitempty"`
 
 	// Repositories is empty if the check only looked for foreign timelines. Gaps and Catalog are then ignored.
 	Repositories []Repository `json:"repositories,omitempty"`
-	Kept         []Backup     `json:"kept,omitempty"`
+	Catalog      []Backup     `json:"kept,omitempty"`
 }
 
 // Kind implements Command.
@@ -143,19 +143,19 @@ func (c ArchiveChecked) apply(e transition) Result {
 	}
 	g.Backups.Foreign = c.Foreign
 	if len(c.Repositories) > 0 && g.Backups.HasInventory() {
-		found := c.Kept
+		found := c.Catalog
 		if g.Backups.Run != nil { // A new backup counts only once its run has ended.
-			isNew := func(b Backup) bool { return !hasLabel(g.Backups.Kept, b.Label) }
+			isNew := func(b Backup) bool { return !hasLabel(g.Backups.Catalog, b.Label) }
 			found = slices.DeleteFunc(slices.Clone(found), isNew)
 		}
-		g = recordInventory(e, g, Inventory{Repositories: c.Repositories, Backups: found, Holes: c.Holes})
+		g = recordInventory(e, g, Inventory{Repositories: c.Repositories, Backups: found, Gaps: c.Gaps})
 	}
 	return e.store(g)
 }
 
 // IsDamaged reports whether the last verification found damage in a backup, or in a backup that it depends on.
-func (g Group) Damaged(b Backup) bool {
-	return dependsOnAny(g.Backups.Kept, b, g.Backups.Repository(b.Repo).Damaged)
+func (g Group) IsDamaged(b Backup) bool {
+	return dependsOnAny(g.Backups.Catalog, b, g.Backups.Repository(b.Repo).Damaged)
 }
 
 // TimelineOf returns the timeline on which recovery along the group's history reads the segment that ends at end.
@@ -164,7 +164,7 @@ func (g Group) TimelineOf(end LSN) (tl Timeline) {
 	if last.Timeline == 0 {
 		return 0
 	}
-	for _, gr := range g.ancestry(last) {
+	for _, gr := range g.ancestryAcrossRestores(last) {
 		if gr.Fork < end {
 			return gr.Timeline
 		}

@@ -71,28 +71,28 @@ func TestOnWay(t *testing.T) {
 	for _, tc := range []struct {
 		name        string
 		grants      []Grant
-		file        LogFile
+		file        WALFile
 		begins, all bool
 	}{
-		{"the newest", grants, LogFile{Segment, 5, 208, 224}, true, true},
-		{"its parent", grants, LogFile{Segment, 4, 176, 192}, true, true},
-		{"up to where that was left", grants, LogFile{Segment, 4, 184, 200}, true, true},
-		{"the segment in which it was left", grants, LogFile{Segment, 4, 192, 208}, true, false},
-		{"behind that", grants, LogFile{Segment, 4, 208, 224}, false, false},
-		{"a branch that nobody followed", grants, LogFile{Segment, 3, 112, 128}, false, false},
-		{"before the branches", grants, LogFile{Segment, 2, 64, 80}, true, true},
-		{"behind the one followed", grants, LogFile{Segment, 2, 112, 128}, false, false},
-		{"the timeline of a copied directory", grants, LogFile{Segment, 1, 16, 32}, true, true},
-		{"behind where that was left", grants, LogFile{Segment, 1, 64, 80}, false, false},
-		{"older than all that is known", grants[2:], LogFile{Segment, 1, 16, 32}, true, true},
-		{"of a parent that is not known any more", grants[2:], LogFile{Segment, 2, 96, 112}, true, false},
-		{"a history", grants, LogFile{Kind: Past, Timeline: 5}, true, true},
-		{"of a branch", grants, LogFile{Kind: Past, Timeline: 3}, false, false},
-		{"of another server", grants, LogFile{Kind: Past, Timeline: 6}, false, false},
-		{"no promotion yet", append(grants[:3:3], Grant{Epoch: ep(4)}), LogFile{Segment, 4, 176, 192}, false, false},
-		{"no group", nil, LogFile{Segment, 1, 16, 32}, false, false},
+		{"the newest", grants, WALFile{Segment, 5, 208, 224}, true, true},
+		{"its parent", grants, WALFile{Segment, 4, 176, 192}, true, true},
+		{"up to where that was left", grants, WALFile{Segment, 4, 184, 200}, true, true},
+		{"the segment in which it was left", grants, WALFile{Segment, 4, 192, 208}, true, false},
+		{"behind that", grants, WALFile{Segment, 4, 208, 224}, false, false},
+		{"a branch that nobody followed", grants, WALFile{Segment, 3, 112, 128}, false, false},
+		{"before the branches", grants, WALFile{Segment, 2, 64, 80}, true, true},
+		{"behind the one followed", grants, WALFile{Segment, 2, 112, 128}, false, false},
+		{"the timeline of a copied directory", grants, WALFile{Segment, 1, 16, 32}, true, true},
+		{"behind where that was left", grants, WALFile{Segment, 1, 64, 80}, false, false},
+		{"older than all that is known", grants[2:], WALFile{Segment, 1, 16, 32}, true, true},
+		{"of a parent that is not known any more", grants[2:], WALFile{Segment, 2, 96, 112}, true, false},
+		{"a history", grants, WALFile{Kind: TimelineHistory, Timeline: 5}, true, true},
+		{"of a branch", grants, WALFile{Kind: TimelineHistory, Timeline: 3}, false, false},
+		{"of another server", grants, WALFile{Kind: TimelineHistory, Timeline: 6}, false, false},
+		{"no promotion yet", append(grants[:3:3], Grant{Epoch: ep(4)}), WALFile{Segment, 4, 176, 192}, false, false},
+		{"no group", nil, WALFile{Segment, 1, 16, 32}, false, false},
 	} {
-		if begins, all := (Group{Grants: tc.grants}).OnWay(tc.file); begins != tc.begins || all != tc.all {
+		if begins, all := (Group{Grants: tc.grants}).InHistory(tc.file); begins != tc.begins || all != tc.all {
 			t.Errorf("%s: begins %v, all %v", tc.name, begins, all)
 		}
 	}
@@ -101,15 +101,15 @@ func TestOnWay(t *testing.T) {
 // TestOnWayAfterRestores: timeline 2 was left at 60 for the copy 3, which was left at 70 for 4.
 func TestOnWayAfterRestores(t *testing.T) {
 	g := Group{
-		Grants:  []Grant{{Epoch: ep(1), Timeline: 2, Parent: 1, Fork: 50}, {Epoch: ep(2), Timeline: 4, Parent: 3, Fork: 70}},
-		Returns: []Return{{Epoch: ep(1), Fork: &Fork{Timeline: 3, Parent: 2, At: 60}}},
+		Grants:       []Grant{{Epoch: ep(1), Timeline: 2, Parent: 1, Fork: 50}, {Epoch: ep(2), Timeline: 4, Parent: 3, Fork: 70}},
+		PastRestores: []PastRestore{{Epoch: ep(1), Fork: &Fork{Timeline: 3, Parent: 2, At: 60}}},
 	}
-	for file, want := range map[LogFile][2]bool{
+	for file, want := range map[WALFile][2]bool{
 		{Segment, 4, 80, 96}: {true, true}, {Segment, 3, 48, 64}: {true, true}, {Segment, 3, 64, 80}: {true, false},
 		{Segment, 2, 32, 48}: {true, true}, {Segment, 2, 48, 64}: {true, false}, {Segment, 2, 64, 80}: {false, false},
 		{Segment, 1, 32, 48}: {true, true}, {Segment, 1, 64, 80}: {false, false},
 	} {
-		if begins, all := g.OnWay(file); begins != want[0] || all != want[1] {
+		if begins, all := g.InHistory(file); begins != want[0] || all != want[1] {
 			t.Errorf("%+v: begins %v, all %v", file, begins, all)
 		}
 	}
@@ -121,11 +121,11 @@ func TestOnWayAfterRestores(t *testing.T) {
 
 func TestArchiveChecked(t *testing.T) {
 	start, _ := play(t, NewState(), alone...)
-	b := start.Groups[0].Backups.Kept[0]
-	checked := func(epoch Epoch, repo Repository, holes ...Hole) ArchiveChecked {
-		return ArchiveChecked{Epoch: epoch, Repositories: []Repository{repo}, Kept: []Backup{b}, Holes: holes}
+	b := start.Groups[0].Backups.Catalog[0]
+	checked := func(epoch Epoch, repo Repository, holes ...WALGap) ArchiveChecked {
+		return ArchiveChecked{Epoch: epoch, Repositories: []Repository{repo}, Catalog: []Backup{b}, Gaps: holes}
 	}
-	intact, hole := checked(ep(1), Repository{}), checked(ep(1), Repository{}, Hole{Segments: 1, End: b.Start + 1})
+	intact, hole := checked(ep(1), Repository{}), checked(ep(1), Repository{}, WALGap{Segments: 1, End: b.Start + 1})
 	emptied := ArchiveChecked{Epoch: ep(1), Repositories: []Repository{{}}}
 	unmounted := ArchiveChecked{Epoch: ep(1), Repositories: []Repository{{Unavailable: "not mounted"}}}
 	for name, tc := range map[string]struct {
@@ -133,10 +133,10 @@ func TestArchiveChecked(t *testing.T) {
 		usable int
 	}{
 		"a hole after the backup began": {[]Command{hole}, 0},
-		"a hole before":                 {[]Command{checked(ep(1), Repository{}, Hole{Segments: 1, End: b.Start})}, 1},
+		"a hole before":                 {[]Command{checked(ep(1), Repository{}, WALGap{Segments: 1, End: b.Start})}, 1},
 		"the segment is back":           {[]Command{hole, intact}, 1},
 		"only timelines were checked":   {[]Command{hole, ArchiveChecked{Epoch: ep(1)}}, 0},
-		"found in another epoch":        {[]Command{checked(ep(2), Repository{}, hole.Holes...)}, 1},
+		"found in another epoch":        {[]Command{checked(ep(2), Repository{}, hole.Gaps...)}, 1},
 		"the backup is damaged":         {[]Command{checked(ep(1), Repository{Damaged: []string{b.Label}})}, 0},
 		"the history is missing":        {[]Command{checked(ep(1), Repository{MissingHistory: 2})}, 0},
 		"the backup is gone":            {[]Command{emptied}, 0},
@@ -144,8 +144,8 @@ func TestArchiveChecked(t *testing.T) {
 		"the mount is missing":          {[]Command{unmounted}, 0},
 		"the mount returns":             {[]Command{unmounted, intact}, 1},
 	} {
-		if s, _ := play(t, start, tc.log...); len(s.Groups[0].Usable()) != tc.usable {
-			t.Errorf("%s: %v are usable, want %d", name, s.Groups[0].Usable(), tc.usable)
+		if s, _ := play(t, start, tc.log...); len(s.Groups[0].UsableBackups()) != tc.usable {
+			t.Errorf("%s: %v are usable, want %d", name, s.Groups[0].UsableBackups(), tc.usable)
 		}
 	}
 }
@@ -153,19 +153,19 @@ func TestArchiveChecked(t *testing.T) {
 func TestDamagedBackups(t *testing.T) {
 	s, _ := play(t, NewState(), alone...)
 	g := s.Groups[0]
-	b := g.Backups.Kept[0]
-	g.Backups.Kept = nil
+	b := g.Backups.Catalog[0]
+	g.Backups.Catalog = nil
 	for i, label := range []string{"A", "a", "B", "b"} {
 		b.Label, b.Full = label, i%2 == 0
-		g.Backups.Kept = append(g.Backups.Kept, b)
+		g.Backups.Catalog = append(g.Backups.Catalog, b)
 	}
 	for damaged, want := range map[string]string{"": "AaBb from b", "A": "Bb from b", "b": "AaB from B", "B": "Aa from a", "A B": " from b"} {
 		g.Backups.Repositories = []Repository{{Damaged: strings.Fields(damaged)}}
 		var usable strings.Builder
-		for _, u := range g.Usable() {
+		for _, u := range g.UsableBackups() {
 			usable.WriteString(u.Label)
 		}
-		if from, _ := g.BackupFor(g.Backups.Kept, b.Ended); usable.String()+" from "+from.Label != want {
+		if from, _ := g.BackupFor(g.Backups.Catalog, b.Ended); usable.String()+" from "+from.Label != want {
 			t.Errorf("%q damaged: %s from %s, want %s", damaged, &usable, from.Label, want)
 		}
 	}

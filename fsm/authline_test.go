@@ -54,7 +54,7 @@ func TestUnsafeLinesAreRefused(t *testing.T) {
 		`host all all all ident map=SECRET\ # x`, "host all all all ldap ldapbindpasswd=SECRET\nx", "a\x00b",
 	} {
 		for _, p := range []Parameters{{HBA: []string{line}}, {Ident: []string{line}}} {
-			_, res := play(t, s, ParametersPut{Scope: EveryServer, Parameters: p})
+			_, res := play(t, s, ParametersPut{Scope: ClusterScope, Parameters: p})
 			if res.OK || strings.Contains(res.Reason, "SECRET") {
 				t.Errorf("%q: %+v", line, res)
 			}
@@ -62,15 +62,15 @@ func TestUnsafeLinesAreRefused(t *testing.T) {
 	}
 	for _, p := range []Parameters{
 		values("a.key=SECRET", "1"), values("ARCHIVE_COMMAND", "x"), values("a\n", "x"),
-		{Tried: values("A", "x").Values},
+		{OnTrial: values("A", "x").Values},
 	} {
-		_, res := play(t, s, ParametersPut{Scope: EveryServer, Parameters: p})
+		_, res := play(t, s, ParametersPut{Scope: ClusterScope, Parameters: p})
 		if res.OK || strings.Contains(res.Reason, "SECRET") {
 			t.Errorf("%+v: %+v", p, res)
 		}
 	}
 	valid := Parameters{HBA: []string{`host all @/banned all reject`, `host "@a" include all md5`, "# a note"}}
-	if _, res := play(t, s, ParametersPut{Scope: EveryServer, Parameters: valid}); !res.OK {
+	if _, res := play(t, s, ParametersPut{Scope: ClusterScope, Parameters: valid}); !res.OK {
 		t.Error(res.Reason)
 	}
 }
@@ -84,7 +84,7 @@ func TestDefaultLineWithBlanks(t *testing.T) {
 
 func TestControlCharacterRefusalNamesTheParameter(t *testing.T) {
 	s, _ := play(t, NewState(), boot)
-	_, res := play(t, s, ParametersPut{Scope: EveryServer, Parameters: values("archive_command", "SECRET\x1b")})
+	_, res := play(t, s, ParametersPut{Scope: ClusterScope, Parameters: values("archive_command", "SECRET\x1b")})
 	if res.OK || !strings.Contains(res.Reason, "archive_command") || strings.Contains(res.Reason, "SECRET") {
 		t.Errorf("%+v", res)
 	}

@@ -24,14 +24,14 @@ func (s *State) RepositoryName(g GroupID) string {
 
 // GroupBackups is the state of a group's base backups and restore tests.
 type GroupBackups struct {
-	Run  *BackupRun    `json:"run,omitempty"`  // Run is nil unless a backup is running.
-	Last *BackupResult `json:"last,omitempty"` // Last is the result of the newest run.
-	Kept []Backup      `json:"kept,omitempty"` // Catalog lists the stored backups, oldest first.
+	Run     *BackupRun    `json:"run,omitempty"`  // Run is nil unless a backup is running.
+	Last    *BackupResult `json:"last,omitempty"` // Last is the result of the newest run.
+	Catalog []Backup      `json:"kept,omitempty"` // Catalog lists the stored backups, oldest first.
 
-	Testing *RestoreTest `json:"testing,omitempty"` // RunningTest is nil unless a test is running.
-	Tested  *RestoreTest `json:"tested,omitempty"`  // LastTest is the newest completed test.
+	RunningTest *RestoreTest `json:"testing,omitempty"` // RunningTest is nil unless a test is running.
+	LastTest    *RestoreTest `json:"tested,omitempty"`  // LastTest is the newest completed test.
 
-	Holes   []Hole     `json:"holes,omitempty"`   // Gaps lists the gaps in the archive, oldest first.
+	Gaps    []WALGap   `json:"holes,omitempty"`   // Gaps lists the gaps in the archive, oldest first.
 	Foreign []Timeline `json:"foreign,omitempty"` // Foreign lists the timelines that other servers have archived.
 
 	Repositories []Repository `json:"repositories,omitempty"` // The repositories are ordered by ID.
@@ -86,8 +86,8 @@ type Backup struct {
 
 // RecoverableRange returns the earliest and latest time to which a group can be restored. Both are zero if it has no
 // usable backup.
-func (g Group) Recoverable() (from, to time.Time) {
-	if have := g.Usable(); len(have) > 0 {
+func (g Group) RecoverableRange() (from, to time.Time) {
+	if have := g.UsableBackups(); len(have) > 0 {
 		return have[0].Ended, g.Archived.To
 	}
 	return from, to
@@ -95,11 +95,11 @@ func (g Group) Recoverable() (from, to time.Time) {
 
 // RecoverableRange is like Group.RecoverableRange. For groups that must be restored together, the range begins at the
 // first restore point that follows a backup of each.
-func (s *State) Recoverable(g Group) (from, to time.Time) {
-	if from, to = g.Recoverable(); !s.Together() || g.Retired || from.IsZero() {
+func (s *State) RecoverableRange(g Group) (from, to time.Time) {
+	if from, to = g.RecoverableRange(); !s.NeedsCommonRestorePoint() || g.Retired || from.IsZero() {
 		return from, to
 	}
-	from = s.firstPoint(func(g Group) time.Time { ended, _ := g.Recoverable(); return ended })
+	from = s.firstPoint(func(g Group) time.Time { ended, _ := g.RecoverableRange(); return ended })
 	if from.IsZero() || to.Before(from) {
 		to = from
 	}
@@ -108,7 +108,7 @@ func (s *State) Recoverable(g Group) (from, to time.Time) {
 
 // resetBackupState clears the catalog when the repository changes. The result of a running backup is then ignored.
 func resetBackupState(e transition) {
-	e.Points, e.NamedPoints = nil, nil
+	e.ScheduledPoints, e.NamedPoints = nil, nil
 	for id, g := range e.Groups {
 		g.Backups = GroupBackups{}
 		e.Groups[id] = g
@@ -140,22 +140,22 @@ func (c BackupBegin) apply(e transition) Result {
 		return refuse("group %d has no open primary, which makes its backups", c.Group)
 	}
 	g.Backups.Run = &BackupRun{ID: c.ID, Node: g.Lease.Holder, Epoch: g.Epoch, Full: c.Full, By: c.By, At: e.at}
-	if t := g.Backups.Testing; t != nil && t.First { // The test is repeated after the backup.
-		g.Backups.Testing = nil
+	if t := g.Backups.RunningTest; t != nil && t.First { // The test is repeated after the backup.
+		g.Backups.RunningTest = nil
 	}
 	return e.store(g)
 }
 
 // BackupOver records the result of a backup, and the contents of the repository afterwards.
 type BackupOver struct {
-	Group  GroupID  `json:"group"`
-	ID     string   `json:"id"`
-	Failed string   `json:"failed,omitempty"`
-	Kept   []Backup `json:"kept"` // Catalog lists the stored backups. It is nil if they are unknown.
+	Group   GroupID  `json:"group"`
+	ID      string   `json:"id"`
+	Failed  string   `json:"failed,omitempty"`
+	Catalog []Backup `json:"kept"` // Catalog lists the stored backups. It is nil if they are unknown.
 
 	// The next four fields are those of Inventory. They are ignored if Catalog is nil.
 	Repositories []Repository `json:"repositories,omitempty"`
-	Holes        []Hole       `json:"holes,omitempty"`
+	Gaps         []WALGap     `json:"holes,omitempty"`
 	Made         []string     `json:"made,omitempty"`
 	Expired      []string     `json:"expired,omitempty"`
 
@@ -173,13 +173,13 @@ func (c BackupOver) apply(e transition) Result {
 		return refuse("group %d: backup %s is not under way", c.Group, c.ID)
 	}
 	end := EndingOf(c.Failed)
-	primaryLeft := g.Lease.Epoch != run.Epoch || g.Lease.Revoked || g.Op.Forward()
+	primaryLeft := g.Lease.Epoch != run.Epoch || g.Lease.Revoked || g.Op.IsIrreversible()
 	// After a change of primary, the tool knows only that its server went away.
 	if c.Interrupted || c.Failed != "" && !c.ChecksumErrors && primaryLeft {
 		end = Ending{Outcome: Interrupted}
 	}
-	if c.Kept != nil && (end.Succeeded() || len(c.Made) > 0 || g.Backups.HasInventory()) {
-		g = recordInventory(e, g, Inventory{c.Repositories, c.Kept, c.Holes, c.Made, c.Expired})
+	if c.Catalog != nil && (end.Succeeded() || len(c.Made) > 0 || g.Backups.HasInventory()) {
+		g = recordInventory(e, g, Inventory{c.Repositories, c.Catalog, c.Gaps, c.Made, c.Expired})
 	}
 	g.Backups.Run, g.Backups.Last = nil, &BackupResult{
 		BackupRun: *run, Ended: e.at, Ending: end, Stored: len(c.Made) > 0, ChecksumErrors: c.ChecksumErrors,

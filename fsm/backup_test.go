@@ -54,10 +54,10 @@ func TestMostBackupsAreListed(t *testing.T) {
 	for i := range 2 * maxBackups {
 		many = append(many, begunAt("x", LSN(i)))
 	}
-	s, _ := play(t, NewState(), seq(keeping, BackupBegin{Group: 0, ID: "k", By: "me"}, BackupOver{Group: 0, ID: "k", Kept: many})...)
+	s, _ := play(t, NewState(), seq(keeping, BackupBegin{Group: 0, ID: "k", By: "me"}, BackupOver{Group: 0, ID: "k", Catalog: many})...)
 	g := s.Groups[0]
-	if len(g.Backups.Kept) != maxBackups || g.Backups.Kept[maxBackups-1].Start != many[2*maxBackups-1].Start {
-		t.Errorf("%d are kept", len(g.Backups.Kept))
+	if len(g.Backups.Catalog) != maxBackups || g.Backups.Catalog[maxBackups-1].Start != many[2*maxBackups-1].Start {
+		t.Errorf("%d are kept", len(g.Backups.Catalog))
 	}
 	h := s.History[0][len(s.History[0])-1]
 	if g.Backups.Run != nil || g.Backups.Last == nil || h.Kind != EventBackupEnded || !h.Ending.Succeeded() {

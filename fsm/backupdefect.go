@@ -79,14 +79,14 @@ func (f BackupFacts) Check(b Backup) BackupDefect {
 func (g Group) CheckBackup(b Backup) BackupDefect {
 	repo := g.Backups.Repository(b.Repo)
 	facts := BackupFacts{
-		Abandoned:      g.LastPromotion().Timeline != 0 && !g.leadsThrough(b),
+		Abandoned:      g.LastPromotion().Timeline != 0 && !g.historyContains(b),
 		Unreachable:    repo.Unavailable != "",
 		HistoryMissing: repo.MissingHistory != 0,
-		Damaged:        g.Damaged(b),
-		TestFailed:     dependsOnAny(g.Backups.Kept, b, repo.FailedBackups),
+		Damaged:        g.IsDamaged(b),
+		TestFailed:     dependsOnAny(g.Backups.Catalog, b, repo.FailedBackups),
 		ArchivedFrom:   g.Archived.Gap,
 	}
-	for _, h := range g.Backups.Holes {
+	for _, h := range g.Backups.Gaps {
 		if h.Repo == b.Repo {
 			facts.CompleteFrom = max(facts.CompleteFrom, h.End)
 		}
@@ -94,9 +94,9 @@ func (g Group) CheckBackup(b Backup) BackupDefect {
 	return facts.Check(b)
 }
 
-// Usable returns the backups without a defect, oldest first.
-func (g Group) Usable() (usable []Backup) {
-	for _, b := range g.Backups.Kept {
+// UsableBackups returns the backups without a defect, oldest first.
+func (g Group) UsableBackups() (usable []Backup) {
+	for _, b := range g.Backups.Catalog {
 		if g.CheckBackup(b) == BackupUsable {
 			usable = append(usable, b)
 		}
@@ -104,8 +104,8 @@ func (g Group) Usable() (usable []Backup) {
 	return usable
 }
 
-// UsableIn returns the backups without a defect in one repository, oldest first.
-func (g Group) UsableIn(repo int) []Backup { return BackupsIn(g.Usable(), repo) }
+// UsableBackupsIn returns the backups without a defect in one repository, oldest first.
+func (g Group) UsableBackupsIn(repo int) []Backup { return BackupsIn(g.UsableBackups(), repo) }
 
 // BackupsIn returns the backups that are stored in one repository, in their given order.
 func BackupsIn(all []Backup, repo int) []Backup {

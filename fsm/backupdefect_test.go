@@ -14,7 +14,7 @@ func groupWithBackups(t *testing.T) Group {
 	g.Archived.Gap = 0
 	g.Backups = GroupBackups{
 		Repositories: []Repository{{ID: 1}, {ID: 2}},
-		Kept: []Backup{
+		Catalog: []Backup{
 			{Label: "older", Repo: 1, Full: true, Timeline: 2, Start: 10, Stop: 20},
 			{Label: "newer", Repo: 2, Full: true, Timeline: 2, Start: 30, Stop: 40},
 		},
@@ -24,21 +24,21 @@ func groupWithBackups(t *testing.T) Group {
 
 func TestCheckBackup(t *testing.T) {
 	for want, edit := range map[BackupDefect]func(*Group){
-		BackupChecksumErrors: func(g *Group) { g.Backups.Kept[1].Failed = "base/5/16384" },
-		BackupAbandoned:      func(g *Group) { g.Backups.Kept[1].Stop = 101 }, // by a failover, without a restore
+		BackupChecksumErrors: func(g *Group) { g.Backups.Catalog[1].Failed = "base/5/16384" },
+		BackupAbandoned:      func(g *Group) { g.Backups.Catalog[1].Stop = 101 }, // by a failover, without a restore
 		BackupUnreachable:    func(g *Group) { g.Backups.Repositories[1].Unavailable = "not mounted" },
 		BackupHistoryMissing: func(g *Group) { g.Backups.Repositories[1].MissingHistory = 3 },
 		BackupDamaged:        func(g *Group) { g.Backups.Repositories[1].Damaged = []string{"newer"} },
 		BackupTestFailed:     func(g *Group) { g.Backups.Repositories[1].FailedBackups = []string{"newer"} },
-		BackupWALMissing:     func(g *Group) { g.Backups.Holes = []Hole{{Repo: 2, End: 48}} },
+		BackupWALMissing:     func(g *Group) { g.Backups.Gaps = []WALGap{{Repo: 2, End: 48}} },
 	} {
 		g := groupWithBackups(t)
 		edit(&g)
-		if got := g.CheckBackup(g.Backups.Kept[1]); got != want || got.Describe() == "" {
+		if got := g.CheckBackup(g.Backups.Catalog[1]); got != want || got.Describe() == "" {
 			t.Errorf("defect %q, want %q", got, want)
 		}
-		from, _ := g.BackupFor(g.Backups.Kept, epochZero)
-		if usable := labels(g.Usable()); usable != "older" || from.Label != "older" {
+		from, _ := g.BackupFor(g.Backups.Catalog, epochZero)
+		if usable := labels(g.UsableBackups()); usable != "older" || from.Label != "older" {
 			t.Errorf("%s: %q are usable and a restore starts from %q, want the other repository",
 				want, usable, from.Label)
 		}
@@ -49,11 +49,11 @@ func TestCheckBackup(t *testing.T) {
 func TestRestoreFromUnavailableRepository(t *testing.T) {
 	g := groupWithBackups(t)
 	g.Backups.Repositories = []Repository{{ID: 1, Unavailable: "not mounted"}, {ID: 2, MissingHistory: 3}}
-	if b, ok := g.BackupFor(g.Backups.Kept, epochZero); ok {
+	if b, ok := g.BackupFor(g.Backups.Catalog, epochZero); ok {
 		t.Errorf("with a primary, a restore starts from %s", b.Label)
 	}
 	g.Lease = Lease{}
-	if _, ok := g.BackupFor(g.Backups.Kept, epochZero); !ok {
+	if _, ok := g.BackupFor(g.Backups.Catalog, epochZero); !ok {
 		t.Error("without a primary, a restore is refused")
 	}
 }
@@ -61,7 +61,7 @@ func TestRestoreFromUnavailableRepository(t *testing.T) {
 // TestUsableBackups: nothing is called recoverable that lies before a time in which nobody kept the log.
 func TestUsableBackups(t *testing.T) {
 	run := func(failed string, kept ...Backup) []Command {
-		over := BackupOver{Group: 0, ID: "k", Failed: failed, Kept: kept}
+		over := BackupOver{Group: 0, ID: "k", Failed: failed, Catalog: kept}
 		if failed == "" && len(kept) > 0 {
 			over.Made = []string{kept[len(kept)-1].Label}
 		}
@@ -82,7 +82,7 @@ func TestUsableBackups(t *testing.T) {
 		{"one is damaged", seq(run("", a), run("", a, torn, c)...), "a b c", "a c"},
 		{"one failed", seq(run("", a), run("why", a)...), "a", "a"},
 		{"what is there is not known", seq(run("", a), run("")...), "a", "a"},
-		{"the repository was emptied", seq(run("", a), BackupBegin{Group: 0, ID: "k"}, BackupOver{Group: 0, ID: "k", Failed: "why", Kept: []Backup{}}), "", ""},
+		{"the repository was emptied", seq(run("", a), BackupBegin{Group: 0, ID: "k"}, BackupOver{Group: 0, ID: "k", Failed: "why", Catalog: []Backup{}}), "", ""},
 		{"the first since the tool was chosen; others were there", run("", a, b), "a b", "b"},
 		{"nobody kept the log for a while", seq(run("", a), seq([]Command{tool(""), tool(PgBackRest)}, run("", a, b)...)...), "a b", "b"},
 		{"nor is there a backup since", seq(run("", a), seq([]Command{tool(""), tool(PgBackRest)}, run("why", a)...)...), "", ""},
@@ -91,11 +91,11 @@ func TestUsableBackups(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			s, res := play(t, NewState(), seq(keeping, tc.cmds...)...)
 			g := s.Groups[0]
-			if !res.OK || labels(g.Backups.Kept) != tc.kept || labels(g.Usable()) != tc.usable {
-				t.Errorf("%+v: kept %q, usable %q, want %q and %q", res, labels(g.Backups.Kept), labels(g.Usable()), tc.kept, tc.usable)
+			if !res.OK || labels(g.Backups.Catalog) != tc.kept || labels(g.UsableBackups()) != tc.usable {
+				t.Errorf("%+v: kept %q, usable %q, want %q and %q", res, labels(g.Backups.Catalog), labels(g.UsableBackups()), tc.kept, tc.usable)
 			}
-			from, _ := g.Recoverable()
-			if tc.usable == "" != from.IsZero() || tc.usable != "" && !from.Equal(g.Usable()[0].Ended) {
+			from, _ := g.RecoverableRange()
+			if tc.usable == "" != from.IsZero() || tc.usable != "" && !from.Equal(g.UsableBackups()[0].Ended) {
 				t.Errorf("recoverable from %s", from)
 			}
 		})

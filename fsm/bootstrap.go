@@ -118,22 +118,24 @@ type SourcePart struct {
 }
 
 // NameOf returns a group's name in the repository.
-func (s Source) Of(g GroupID) string { return strings.ReplaceAll(s.Name, "%g", strconv.Itoa(int(g))) }
+func (s Source) NameOf(g GroupID) string {
+	return strings.ReplaceAll(s.Name, "%g", strconv.Itoa(int(g)))
+}
 
 // Awaits reports whether the first node of a group has to bring its data.
 func (o Origin) Awaits(g GroupID) bool { return slices.Contains(o.Awaited, g) }
 
 // JoinHint returns the command with which an awaited group's first node joins.
-func (o Origin) HowToJoin(g GroupID) string {
+func (o Origin) JoinHint(g GroupID) string {
 	if o.Source != nil {
 		return fmt.Sprintf("'matriarch join --from-backup --group %d' on a new host", g)
 	}
 	return "'matriarch join --adopt' on the host of its primary"
 }
 
-// MayArchive returns an error if a copy of another cluster would use the original's name in the repository. The copy
+// CheckBackupName returns an error if a copy of another cluster would use the original's name in the repository. The copy
 // has the original's system identifiers, so the tool would accept its WAL and expire the original's backups.
-func (o Origin) MayArchive(b Backups) error {
+func (o Origin) CheckBackupName(b Backups) error {
 	if o.Source != nil && b.Name == o.Source.Name {
 		return fmt.Errorf("backup_name %s belongs to the cluster that this one was copied from: choose another, or "+
 			"leave it empty", b.Name)

@@ -67,7 +67,7 @@ func Wrap(c Command) (Envelope, error) {
 		return Envelope{}, fmt.Errorf("encode %s: %w", c.Kind(), err)
 	}
 	_, ignore := c.(ignorable)
-	return Envelope{V: Needs(c), Type: c.Kind(), Ignore: ignore, Body: body}, nil
+	return Envelope{V: RequiredProtocol(c), Type: c.Kind(), Ignore: ignore, Body: body}, nil
 }
 
 var errUnknownCommand = errors.New("unknown command")

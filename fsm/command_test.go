@@ -24,19 +24,19 @@ func everyCommand() []Command {
 	}
 	report := Report{
 		State: "streaming", Role: "standby", Timeline: 2, Receive: 16, Replay: 15, Epoch: ep(1), PGVersion: 150004, Rule: "R340", Conditions: Conditions{WeakFence.With()},
-		Pending: true, SetAside: 1,
+		PendingRestart: true, SetAside: 1,
 	}
 	return []Command{
 		boot,
 		Join{full, "t"},
 		NodePut{full},
-		TokenPut{Token{ID: "u", Hash: "h", Expires: epochZero, Uses: 1, Made: epochZero}},
+		TokenPut{Token{ID: "u", Hash: "h", Expires: epochZero, Uses: 1, Created: epochZero}},
 		TokenDrop{"u"},
 		SettingsPut{Settings: recorded()},
 		Claim{0, "a"},
 		Initialised{0, "a", "7301", 1},
 		Tick{map[NodeID]Report{"b": report}},
-		GrantCmd{Group: 0, Holder: "a", Instance: "i", TTL: 5 * time.Second, Pair: NewPair(0), LSN: 7, Reason: "why", Adopt: 1},
+		GrantLease{Group: 0, Holder: "a", Instance: "i", TTL: 5 * time.Second, Pair: NewPair(0), LSN: 7, Reason: "why", Adopt: 1},
 		Promoted{0, ep(1), 1, 1, 100, false},
 		SyncConfirm{Group: 0, Epoch: ep(1), Pair: Pair{}},
 		SyncPropose{Group: 0, Epoch: ep(1), Pair: NewPair(1, "b"), Reason: "why"},
@@ -65,16 +65,16 @@ func everyCommand() []Command {
 		GroupSet{Group: 0, Values: SettingValues{"failsafe": "true"}},
 		EligibleSet{Group: 0, Epoch: ep(1), Nodes: []NodeID{"a"}},
 		SlotPut{Group: 0, Slot: Slot{Name: "cdc", Type: Logical, Database: "app", Plugin: "pgoutput"}},
-		SlotMade{0, "cdc"},
-		SlotPut{Group: 0, Slot: Slot{Name: "cdc", Type: Logical, Database: "app", Plugin: "pgoutput"}, Anew: true},
+		SlotCreated{0, "cdc"},
+		SlotPut{Group: 0, Slot: Slot{Name: "cdc", Type: Logical, Database: "app", Plugin: "pgoutput"}, Reset: true},
 		SlotPut{Group: 0, Slot: Slot{Name: "archive", Type: Physical}},
 		SlotDrop{0, "archive"},
 		Tick{map[NodeID]Report{"a": {State: "running", Role: "primary", Epoch: ep(1), Conditions: Conditions{FaultDiskFull.With("/data", 32)}}}},
 		GroupSet{Group: 0, Values: SettingValues{"failover_on_unhealthy": "false"}},
-		OperationPut{Group: 0, Operation: Operation{ID: "h", Kind: "switchover", To: "b", Sick: true, By: "matriarch", At: epochZero}},
-		Revoke{Group: 0, Epoch: ep(1), Reason: "why", Sick: true},
-		GrantCmd{Group: 0, Prev: ep(1), Holder: "a", Instance: "i", TTL: 5 * time.Second, Pair: NewPair(0), LSN: 110, Reason: "why", From: ep(1)},
-		ParametersPut{Scope: EveryServer, Parameters: Parameters{Values: map[string]string{"work_mem": "1MB"}, HBA: []string{"default"}}, By: "me"},
+		OperationPut{Group: 0, Operation: Operation{ID: "h", Kind: "switchover", To: "b", FromUnhealthy: true, By: "matriarch", At: epochZero}},
+		Revoke{Group: 0, Epoch: ep(1), Reason: "why", Unhealthy: true},
+		GrantLease{Group: 0, Prev: ep(1), Holder: "a", Instance: "i", TTL: 5 * time.Second, Pair: NewPair(0), LSN: 110, Reason: "why", From: ep(1)},
+		ParametersPut{Scope: ClusterScope, Parameters: Parameters{Values: map[string]string{"work_mem": "1MB"}, HBA: []string{"default"}}, By: "me"},
 		MaintenanceSet{Group: 0, On: true, For: time.Hour, By: "me"},
 		MaintenanceSet{Group: 0, Primary: "a", By: "me"},
 		MaintenanceOver{Group: 0, Number: 47, Instance: "i"},
@@ -84,28 +84,28 @@ func everyCommand() []Command {
 		}},
 		UserLogin{"u", "key"},
 		UserDrop{"bob", "me"},
-		Asked{"a", "restart", "ann"},
+		RecordRequest{"a", "restart", "ann"},
 		SettingsPut{Settings: with(recorded(), func(s *Settings) {
-			s.Backups = Backups{Tool: PgBackRest, Name: "x-%g", At: "02:30", Full: time.Hour, Keep: 3}
+			s.Backups = Backups{Tool: PgBackRest, Name: "x-%g", At: "02:30", FullEvery: time.Hour, Keep: 3}
 		})},
 		BackupBegin{Group: 0, ID: "k", Full: true, By: "me"},
-		BackupOver{Group: 0, ID: "k", Failed: "why", Kept: []Backup{{
+		BackupOver{Group: 0, ID: "k", Failed: "why", Catalog: []Backup{{
 			Label: "f", Full: true, Began: epochZero, Ended: epochZero, Start: 1, Stop: 2, Timeline: 2, Size: 3, Stored: 4, Failed: "torn",
 		}}},
 		Tick{map[NodeID]Report{"a": {State: "running", Role: "primary", Archived: Archived{Timeline: 2, LSN: 16, To: epochZero, Gap: 8}, Conditions: Conditions{ArchiveFailing.With("why")}}}},
-		PointMade{At: epochZero, Epochs: map[GroupID]Epoch{0: ep(3)}},
+		RestorePointCreated{At: epochZero, Epochs: map[GroupID]Epoch{0: ep(3)}},
 		RestoreBegin{Group: 0, All: true, ID: "r", To: epochZero, By: "me"},
 		RestoreMove{Group: 0, ID: "r", Done: true, Failed: "why"},
 		RestoreTestBegin{Group: 0, ID: "t", By: "me"},
 		RestoreTestOver{Group: 0, ID: "t", Failed: "why"},
 		RestoreMove{Group: 0, ID: "r", Fork: &Fork{Timeline: 3, Parent: 2, At: 8}},
 		ArchiveChecked{
-			Group: 0, Epoch: ep(3), Holes: []Hole{{First: "a", Last: "b", Segments: 2, End: 8}}, Foreign: []Timeline{4},
+			Group: 0, Epoch: ep(3), Gaps: []WALGap{{First: "a", Last: "b", Segments: 2, End: 8}}, Foreign: []Timeline{4},
 		},
 		Revoke{Group: 0, Epoch: ep(1), Reason: "why", Rule: "C130", Silent: time.Second},
-		Timed{Group: 0, Epoch: ep(1), Timing: Timing{Steps: []TimedEvent{{1, Event{Kind: EventOpened, Rule: "R220", Detail: "why"}}}, AtLeast: true}},
+		RecordTiming{Group: 0, Epoch: ep(1), Timing: Timing{Steps: []TimedEvent{{1, Event{Kind: EventOpened, Rule: "R220", Detail: "why"}}}, AtLeast: true}},
 		SettingsPut{Settings: with(recorded(), func(s *Settings) {
-			s.Backups = Backups{Tool: PgBackRest, Name: "x-%g", At: "02:30", Full: time.Hour, Keep: 4}
+			s.Backups = Backups{Tool: PgBackRest, Name: "x-%g", At: "02:30", FullEvery: time.Hour, Keep: 4}
 		}), By: "me"},
 		SyncOverridden{Group: 0, Epoch: ep(1)},
 		SlotClearUnsafe{Group: 0, Name: "cdc", Epoch: ep(1)},

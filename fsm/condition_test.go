@@ -33,7 +33,7 @@ func TestConditionsAreBounded(t *testing.T) {
 		if name != "many codes" && (!stored.IsUnhealthy() || !stored.IsReadOnlyLocally()) {
 			t.Errorf("%s have displaced a condition that elections depend on", name)
 		}
-		if !stored.SameButLSN(sent.Sanitized()) || !stored.SameButLSN(stored.Sanitized()) {
+		if !stored.EqualIgnoringProgress(sent.Sanitized()) || !stored.EqualIgnoringProgress(stored.Sanitized()) {
 			t.Errorf("%s: the report would be replicated again", name)
 		}
 		if !slices.Equal(sent.Conditions, original) {
@@ -44,10 +44,10 @@ func TestConditionsAreBounded(t *testing.T) {
 
 func TestReportsDifferByConditions(t *testing.T) {
 	with := func(cs ...Condition) Report { return Report{Conditions: cs} }
-	if !with().SameButLSN(Report{Conditions: Conditions{}}) {
+	if !with().EqualIgnoringProgress(Report{Conditions: Conditions{}}) {
 		t.Error("an empty list differs from none")
 	}
-	if with().SameButLSN(with(WeakFence.With())) || with(SlotLost.With("a")).SameButLSN(with(SlotLost.With("b"))) {
+	if with().EqualIgnoringProgress(with(WeakFence.With())) || with(SlotLost.With("a")).EqualIgnoringProgress(with(SlotLost.With("b"))) {
 		t.Error("a changed condition would not be replicated")
 	}
 }

@@ -21,22 +21,22 @@ type Group struct {
 	ID GroupID `json:"id"`
 
 	// GroupSettings describes these fields.
-	Mode      Mode  `json:"mode"`
-	Strict    bool  `json:"strict,omitempty"`
-	SyncCount int   `json:"synchronous_node_count,omitempty"`
-	SyncLag   int64 `json:"maximum_lag_on_syncnode,omitempty"`
-	Paused    bool  `json:"paused,omitempty"`
-	NoEarly   bool  `json:"no_early,omitempty"`
-	NoSick    bool  `json:"no_sick,omitempty"`
-	Failsafe  bool  `json:"failsafe,omitempty"`
-	Stay      bool  `json:"stay_on_crash,omitempty"`
+	Mode             Mode  `json:"mode"`
+	Strict           bool  `json:"strict,omitempty"`
+	SyncCount        int   `json:"synchronous_node_count,omitempty"`
+	SyncLag          int64 `json:"maximum_lag_on_syncnode,omitempty"`
+	AutoFailoverOff  bool  `json:"paused,omitempty"`
+	EarlyFailoverOff bool  `json:"no_early,omitempty"`
+	KeepUnhealthy    bool  `json:"no_sick,omitempty"`
+	Failsafe         bool  `json:"failsafe,omitempty"`
+	StayOnCrash      bool  `json:"stay_on_crash,omitempty"`
 
-	// SickMoved is the time of the last failover from an unhealthy primary.
-	SickMoved time.Time `json:"sick_moved,omitzero"`
-	// Moved is the time of the last unplanned change of primary.
-	Moved time.Time `json:"moved,omitzero"`
-	// MovedEarly means that this change did not wait for the lease to expire.
-	MovedEarly bool `json:"moved_early,omitempty"`
+	// UnhealthyFailoverAt is the time of the last failover from an unhealthy primary.
+	UnhealthyFailoverAt time.Time `json:"sick_moved,omitzero"`
+	// FailoverAt is the time of the last unplanned change of primary.
+	FailoverAt time.Time `json:"moved,omitzero"`
+	// FailedOverEarly means that this change did not wait for the lease to expire.
+	FailedOverEarly bool `json:"moved_early,omitempty"`
 	// Retired means that the group has left the Citus metadata, so that even its last member may be removed.
 	Retired bool `json:"retired,omitempty"`
 	// Eligible lists the members that may be granted the lease, because a primary in failsafe mode relies on their
@@ -51,29 +51,29 @@ type Group struct {
 	LastHolder NodeID  `json:"last_holder"` // LastHolder had the last Grant, or initialised the group.
 	Sync       Sync    `json:"sync"`
 	Grants     []Grant `json:"grants"` // oldest first
-	// Ended is where the last primary shut down cleanly. It is cleared when a later primary's synchronous set is
+	// Shutdown is where the last primary shut down cleanly. It is cleared when a later primary's synchronous set is
 	// confirmed.
-	Ended   *End       `json:"ended,omitempty"`
-	Op      *Operation `json:"op,omitempty"`
-	Planned *Operation `json:"planned,omitempty"` // Planned is scheduled for a later time.
-	LastOp  *Operation `json:"last_op,omitempty"` // LastOp is the operation that ended last.
-	Slots   []Slot     `json:"slots,omitempty"`   // Slots are the permanent replication slots.
+	Shutdown *CleanShutdown `json:"ended,omitempty"`
+	Op       *Operation     `json:"op,omitempty"`
+	Planned  *Operation     `json:"planned,omitempty"` // Planned is scheduled for a later time.
+	LastOp   *Operation     `json:"last_op,omitempty"` // LastOp is the operation that ended last.
+	Slots    []Slot         `json:"slots,omitempty"`   // Slots are the permanent replication slots.
 
 	Maintenance *Maintenance `json:"maintenance,omitempty"` // Maintenance is nil while Matriarch manages the servers.
 	Archived    Archived     `json:"archived,omitzero"`
 	Backups     GroupBackups `json:"backups,omitzero"`
 
-	Restore     *Restore       `json:"restore,omitempty"` // Restore is nil unless a restore is running.
-	LastRestore *RestoreResult `json:"last_restore,omitempty"`
-	Returns     []Return       `json:"returns,omitempty"` // Returns are the completed restores, oldest first.
+	Restore      *Restore       `json:"restore,omitempty"` // Restore is nil unless a restore is running.
+	LastRestore  *RestoreResult `json:"last_restore,omitempty"`
+	PastRestores []PastRestore  `json:"returns,omitempty"` // Returns are the completed restores, oldest first.
 }
 
-// Confirmers returns how many standbys must acknowledge a commit if enough are available. The result is never less than
+// RequiredStandbys returns how many standbys must acknowledge a commit if enough are available. The result is never less than
 // 1.
-func (g Group) Confirmers() int { return max(g.SyncCount, 1) }
+func (g Group) RequiredStandbys() int { return max(g.SyncCount, 1) }
 
-// Waits reports whether commits wait for missing standbys, instead of going on with fewer.
-func (g Group) Waits() bool { return g.Strict && g.Mode != Off }
+// IsStrict reports whether commits wait for missing standbys, instead of going on with fewer.
+func (g Group) IsStrict() bool { return g.Strict && g.Mode != Off }
 
 // Held reports whether a member has the lease.
 func (g Group) Held() bool { return g.Lease.Holder != "" }
@@ -83,7 +83,7 @@ func (g Group) Opened() bool { return g.Held() && g.Sync.Confirmed == g.Epoch }
 
 // Attached reports whether the group is open and the new primary's synchronous set is confirmed. Until then commits
 // wait for the first standby.
-func (g Group) Attached() bool { return g.Opened() && g.Ended == nil }
+func (g Group) Attached() bool { return g.Opened() && g.Shutdown == nil }
 
 // ArchiveOnly reports whether a standby gets its WAL only from the archive. A standby that is tagged nostream keeps
 // streaming while commits may wait for it.
@@ -102,9 +102,9 @@ func (s *State) AsOpened(id GroupID) *State {
 	return &next
 }
 
-// Promoted returns the lease holder if its promotion is recorded. Standbys may then follow it, but clients must wait
+// PromotedPrimary returns the lease holder if its promotion is recorded. Standbys may then follow it, but clients must wait
 // until Primary returns it.
-func (s *State) Promoted(g GroupID) (Node, bool) {
+func (s *State) PromotedPrimary(g GroupID) (Node, bool) {
 	gr := s.Groups[g]
 	n, member := s.Nodes[gr.Lease.Holder]
 	return n, member && gr.IsPromotedIn(gr.Lease.Epoch) && !s.heldInEarlierIncarnation(gr)

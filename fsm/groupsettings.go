@@ -67,8 +67,8 @@ func (c GroupSet) apply(e transition) Result {
 	if g.Replication() != before.Replication() { // The primary then adapts its synchronous set.
 		e.record(g, Event{Kind: EventReplication, Before: before.Replication(), After: g.Replication(), By: c.By})
 	}
-	if g.Paused != before.Paused {
-		e.recordSwitch(g, g.Paused, EventFailoverOff, EventFailoverOn, c.By)
+	if g.AutoFailoverOff != before.AutoFailoverOff {
+		e.recordSwitch(g, g.AutoFailoverOff, EventFailoverOff, EventFailoverOn, c.By)
 	}
 	if g.Failsafe != before.Failsafe {
 		e.recordSwitch(g, g.Failsafe, EventFailsafeOn, EventFailsafeOff, c.By)
@@ -90,7 +90,7 @@ type Replication struct {
 
 // Replication returns the group's replication settings.
 func (g Group) Replication() Replication {
-	return Replication{g.Mode, g.Confirmers(), g.Strict, g.SyncLag}
+	return Replication{g.Mode, g.RequiredStandbys(), g.Strict, g.SyncLag}
 }
 
 // String lists the settings by the names that operators use.

@@ -1,8 +1,8 @@
 package fsm
 
-// Trial is the result of one health check. The check opens a new session. On a primary it also writes and flushes a WAL
+// HealthCheck is the result of one health check. The check opens a new session. On a primary it also writes and flushes a WAL
 // record, without waiting for a standby.
-type Trial struct {
+type HealthCheck struct {
 	Failed    bool
 	Connected bool   // Connected means that the session was established.
 	Code      string // Code is the SQLSTATE of PostgreSQL's error, if any.

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-func init() { register(sanitizeText, Timed{}) }
+func init() { register(sanitizeText, RecordTiming{}) }
 
 // EventKind says what happened. Package view has the sentence for each kind, which shows the fields that the kind uses.
 type EventKind string
@@ -128,7 +128,7 @@ type Event struct {
 	Role     Role          `json:"role,omitempty"`
 	Fault    Condition     `json:"fault,omitzero"`
 	Slot     *Slot         `json:"slot,omitempty"`
-	Gap      *Hole         `json:"gap,omitempty"`
+	Gap      *WALGap       `json:"gap,omitempty"`
 	Before   Replication   `json:"before,omitzero"`
 	After    Replication   `json:"after,omitzero"`
 
@@ -177,18 +177,18 @@ type TimedEvent struct {
 	Event
 }
 
-// Timed attaches a timing to the EventOpened of an epoch.
-type Timed struct {
+// RecordTiming attaches a timing to the EventOpened of an epoch.
+type RecordTiming struct {
 	Group  GroupID `json:"group"`
 	Epoch  Epoch   `json:"epoch"`
 	Timing Timing  `json:"timing"`
 }
 
 // Kind implements Command.
-func (Timed) Kind() string { return "timed" }
+func (RecordTiming) Kind() string { return "timed" }
 
 // apply keeps the first timing: a later leader knows less.
-func (c Timed) apply(e transition) Result {
+func (c RecordTiming) apply(e transition) Result {
 	past := slices.Clone(e.History[c.Group])
 	for i, h := range past {
 		if h.Kind == EventOpened && h.Epoch == c.Epoch && h.Timing == nil && len(c.Timing.Steps) > 0 {

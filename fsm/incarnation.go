@@ -22,7 +22,7 @@ func (c Recovered) apply(e transition) Result {
 	e.Cluster.Incarnation, e.Cluster.Superseded = c.Incarnation, Superseded{}
 	for _, id := range e.GroupIDs() {
 		g := withLeaseRevoked(e.Groups[id])
-		g.Sync.Unknown, g.Ended = true, nil
+		g.Sync.Unknown, g.Shutdown = true, nil
 		e.store(g, Event{Kind: EventRecovered, Number: c.Incarnation})
 	}
 	return done

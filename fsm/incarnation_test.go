@@ -28,7 +28,7 @@ func TestNoPrimaryFromBeforeRecovery(t *testing.T) {
 	}
 	s, _ = play(t, s, Recovered{2})
 	_, open := s.Primary(0)
-	_, promoted := s.Promoted(0)
+	_, promoted := s.PromotedPrimary(0)
 	if open || promoted {
 		t.Errorf("the holder of incarnation 1 counts: primary %v, promoted %v", open, promoted)
 	}

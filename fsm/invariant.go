@@ -9,7 +9,7 @@ func Invariant(prev, next *State) error {
 		if err := groupInvariant(next, g); err != nil {
 			return fmt.Errorf("group %d: %w", id, err)
 		}
-		if g.Op.Pausing() {
+		if g.Op.BlocksClients() {
 			pausing++
 		}
 		p, ok := prev.Groups[id]
@@ -52,7 +52,7 @@ func groupInvariant(s *State, g Group) error {
 			return fmt.Errorf("holder %s is in its own synchronous set", g.Lease.Holder)
 		}
 	}
-	if g.Op.Pausing() && g.Op.Epoch != g.Epoch {
+	if g.Op.BlocksClients() && g.Op.Epoch != g.Epoch {
 		return fmt.Errorf("a %s of epoch %s is left in epoch %s", g.Op.Kind, g.Op.Epoch, g.Epoch)
 	}
 	if g.Eligible != nil && !g.MayHold(g.LastHolder) {

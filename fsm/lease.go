@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-func init() { register(sanitizeText, GrantCmd{}, Release{}, Expire{}, Revoke{}) }
+func init() { register(sanitizeText, GrantLease{}, Release{}, Expire{}, Revoke{}) }
 
 // Lease is the right of one node to run the writable primary of the group.
 type Lease struct {
@@ -28,9 +28,9 @@ func SameBoot(a, b string) bool {
 	return ok && also && boot == other
 }
 
-// GrantCmd gives a group's lease to the winner of an election, and begins a new epoch. The lease must be free, or
+// GrantLease gives a group's lease to the winner of an election, and begins a new epoch. The lease must be free, or
 // revoked for an early failover.
-type GrantCmd struct {
+type GrantLease struct {
 	Group    GroupID       `json:"group"`
 	Prev     Epoch         `json:"prev"` // Prev must be the group's current epoch.
 	Holder   NodeID        `json:"holder"`
@@ -44,9 +44,9 @@ type GrantCmd struct {
 }
 
 // Kind implements Command.
-func (GrantCmd) Kind() string { return "grant" }
+func (GrantLease) Kind() string { return "grant" }
 
-func (c GrantCmd) apply(e transition) Result {
+func (c GrantLease) apply(e transition) Result {
 	if res := e.checkNotSuperseded(); !res.OK {
 		return res
 	}
@@ -67,22 +67,22 @@ func (c GrantCmd) apply(e transition) Result {
 		return refuse("grant group %d: instance or ttl missing", c.Group)
 	}
 	c.Pair = NewPair(c.Pair.K, c.Pair.S...)
-	if res := checkPair(e, g, c.Pair, c.Holder, g.Confirmers()); !res.OK {
+	if res := checkPair(e, g, c.Pair, c.Holder, g.RequiredStandbys()); !res.OK {
 		return res
 	}
 	if g.Op == nil && g.LastHolder != "" && (c.Holder != g.LastHolder || g.Lease.Early) {
-		g.Moved, g.MovedEarly = e.at, g.Lease.Early
+		g.FailoverAt, g.FailedOverEarly = e.at, g.Lease.Early
 	}
 	g.Epoch = Epoch{Inc: max(e.Cluster.Incarnation, g.Epoch.Inc), N: g.Epoch.N + 1}
 	g.Lease = Lease{Holder: c.Holder, Instance: c.Instance, Epoch: g.Epoch, TTL: c.TTL}
 	g.LastHolder = c.Holder
 	// The pairs in force stay until the new one is confirmed. Otherwise a second failover could elect a node that
 	// satisfies neither.
-	if g.Ended != nil && g.Ended.Epoch == c.Prev {
+	if g.Shutdown != nil && g.Shutdown.Epoch == c.Prev {
 		g.Sync.Pairs = nil // Group.Shutdown has these pairs.
 	}
-	g.Sync.Pairs, g.Sync.Asked = addPair(g.Sync.Pairs, c.Pair), e.index
-	gr := Grant{Epoch: g.Epoch, Holder: c.Holder, From: c.From, Stood: c.LSN}
+	g.Sync.Pairs, g.Sync.ProposalIndex = addPair(g.Sync.Pairs, c.Pair), e.index
+	gr := Grant{Epoch: g.Epoch, Holder: c.Holder, From: c.From, ElectedLSN: c.LSN}
 	previous, _ := g.LastGrant() // A grant that ended without a promotion passes AcceptedLoss on to the next grant.
 	gr.AcceptedLoss = g.Op != nil && g.Op.AcceptLoss || previous.AcceptedLoss && previous.Timeline == 0
 	if c.Adopt != 0 {
@@ -99,7 +99,7 @@ func (c GrantCmd) apply(e transition) Result {
 	case g.Op.promotes(c.Holder):
 		op := *g.Op
 		op.Epoch, g.Op = g.Epoch, &op
-	case g.Op.Pausing():
+	case g.Op.BlocksClients():
 		endOperation(e, &g, Ending{Outcome: Failed, Cause: CauseOtherPrimary, Primary: e.Name(c.Holder)})
 	default:
 		g.Op = nil
@@ -124,11 +124,11 @@ func (Release) Kind() string { return "release" }
 func (c Release) apply(e transition) Result {
 	g := e.Groups[c.Group]
 	last, _ := g.LastGrant()
-	var end *End
+	var end *CleanShutdown
 	if c.LSN != 0 && last.Epoch == c.Epoch && last.Timeline == c.Timeline && !g.Sync.Unknown {
-		end = &End{Epoch: c.Epoch, Timeline: c.Timeline, LSN: c.LSN, Pairs: slices.Clone(g.Sync.Pairs)}
-		if g.Ended != nil {
-			end.Pairs, end.Seen = append(slices.Clone(g.Ended.Pairs), end.Pairs...), g.Ended.Seen
+		end = &CleanShutdown{Epoch: c.Epoch, Timeline: c.Timeline, LSN: c.LSN, Pairs: slices.Clone(g.Sync.Pairs)}
+		if g.Shutdown != nil {
+			end.Pairs, end.VisibleSince = append(slices.Clone(g.Shutdown.Pairs), end.Pairs...), g.Shutdown.VisibleSince
 		}
 	}
 	return endLease(e, c.Group, c.Epoch, EventReleased, c.Reason, end)
@@ -148,7 +148,7 @@ func (c Expire) apply(e transition) Result {
 }
 
 // endLease frees a released or expired lease. end is nil unless the holder shut down cleanly.
-func endLease(e transition, id GroupID, epoch Epoch, kind EventKind, why string, end *End) Result {
+func endLease(e transition, id GroupID, epoch Epoch, kind EventKind, why string, end *CleanShutdown) Result {
 	g := e.Groups[id]
 	if res := checkMayEndLease(e, id, epoch); !res.OK {
 		return res
@@ -156,14 +156,14 @@ func endLease(e transition, id GroupID, epoch Epoch, kind EventKind, why string,
 	holder := g.Lease.Holder
 	g.Lease = Lease{}
 	if end != nil {
-		g.Ended = end
+		g.Shutdown = end
 	}
 	e.record(g, Event{Kind: kind, Node: holder, Detail: why})
 	switch {
 	case end != nil && g.Op.Demoting(epoch):
 		op := *g.Op
 		op.Phase, g.Op = Promote, &op
-	case g.Op.Pausing():
+	case g.Op.BlocksClients():
 		cause := CauseLeaseReleased
 		if kind == EventExpired {
 			cause = CauseLeaseExpired
@@ -175,11 +175,11 @@ func endLease(e transition, id GroupID, epoch Epoch, kind EventKind, why string,
 
 // Revoke forbids any further renewal of a lease, and any change of the synchronous set in its epoch.
 type Revoke struct {
-	Group  GroupID `json:"group"`
-	Epoch  Epoch   `json:"epoch"`
-	Reason string  `json:"reason"`
-	Early  bool    `json:"early,omitempty"` // Early lets the next Grant precede the lease's expiry.
-	Sick   bool    `json:"sick,omitempty"`  // Sick means that the holder is replaced because it is unhealthy.
+	Group     GroupID `json:"group"`
+	Epoch     Epoch   `json:"epoch"`
+	Reason    string  `json:"reason"`
+	Early     bool    `json:"early,omitempty"` // Early lets the next Grant precede the lease's expiry.
+	Unhealthy bool    `json:"sick,omitempty"`  // Sick means that the holder is replaced because it is unhealthy.
 
 	Class  RuleClass     `json:"class,omitempty"`
 	Rule   string        `json:"rule,omitempty"`   // Rule is the id of the deciding rule, for display.
@@ -195,17 +195,17 @@ func (c Revoke) apply(e transition) Result {
 		return res
 	}
 	switch {
-	case c.Early && (g.Mode == Off || g.NoEarly):
+	case c.Early && (g.Mode == Off || g.EarlyFailoverOff):
 		return refuse("group %d fails over at the end of a lease only", c.Group)
 	case g.Lease.Revoked:
 		g.Lease.Early = g.Lease.Early || c.Early
 		return e.store(g)
 	}
 	g.Lease.Revoked, g.Lease.Early = true, c.Early
-	if c.Sick {
-		g.SickMoved = e.at
+	if c.Unhealthy {
+		g.UnhealthyFailoverAt = e.at
 	}
-	if g.Op.Pausing() {
+	if g.Op.BlocksClients() {
 		endOperation(e, &g, Ending{Outcome: Failed, Cause: CauseLeaseRevoked, Detail: c.Reason})
 	}
 	return e.store(g, Event{
@@ -233,9 +233,9 @@ func checkLeaseHolder(g Group, epoch Epoch) Result {
 	return done
 }
 
-// End is the position at which a primary shut down cleanly: its last WAL record begins at LSN. A member with that
+// CleanShutdown is the position at which a primary shut down cleanly: its last WAL record begins at LSN. A member with that
 // record has every commit that was acknowledged up to that epoch, whatever the pairs in force were.
-type End struct {
+type CleanShutdown struct {
 	Epoch    Epoch    `json:"epoch"`
 	Timeline Timeline `json:"timeline"`
 	LSN      LSN      `json:"lsn"`
@@ -243,17 +243,17 @@ type End struct {
 	// VisibleSince is not zero if clients may have read all of this WAL, including commits that were never
 	// acknowledged. No election may then lose any of it. If VisibleSince is newer than Epoch, it is the first epoch in
 	// which clients could read that WAL.
-	Seen Epoch `json:"seen,omitzero"`
+	VisibleSince Epoch `json:"seen,omitzero"`
 }
 
 // IsContainedIn reports whether a member has all WAL up to the shutdown. The member's WAL ends at lsn on timeline tl,
 // which was created in the epoch made.
-func (e *End) In(tl Timeline, made Epoch, lsn LSN) bool {
+func (e *CleanShutdown) IsContainedIn(tl Timeline, made Epoch, lsn LSN) bool {
 	// A timeline from the epoch VisibleSince or later began with all of that WAL.
-	return e != nil && e.Epoch.Less(e.Seen) && !made.Less(e.Seen) || e.endsExactlyAt(tl, made, lsn)
+	return e != nil && e.Epoch.Less(e.VisibleSince) && !made.Less(e.VisibleSince) || e.endsExactlyAt(tl, made, lsn)
 }
 
 // endsExactlyAt is like IsContainedIn, but requires that the member is still on the timeline of the shutdown.
-func (e *End) endsExactlyAt(tl Timeline, made Epoch, lsn LSN) bool {
+func (e *CleanShutdown) endsExactlyAt(tl Timeline, made Epoch, lsn LSN) bool {
 	return e != nil && tl == e.Timeline && made == e.Epoch && lsn > e.LSN
 }

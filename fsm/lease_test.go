@@ -18,14 +18,14 @@ func TestUnaskedChange(t *testing.T) {
 		"early, and to itself": {[]Command{Revoke{Group: 0, Epoch: ep(1), Early: true}, grantTo("a", 1)}, true, true},
 	} {
 		s, res := play(t, openGroup(t), c.cmds...)
-		if g := s.Groups[0]; !res.OK || !g.Moved.Equal(epochZero) == c.moved || g.MovedEarly != c.early {
-			t.Errorf("%s: %+v, moved %s, early %t", name, res, g.Moved, g.MovedEarly)
+		if g := s.Groups[0]; !res.OK || !g.FailoverAt.Equal(epochZero) == c.moved || g.FailedOverEarly != c.early {
+			t.Errorf("%s: %+v, moved %s, early %t", name, res, g.FailoverAt, g.FailedOverEarly)
 		}
 	}
 }
 
 func TestOnlyTheLastPrimaryContinuesItsTimeline(t *testing.T) {
-	adopt := func(id NodeID, tl Timeline, from Epoch) GrantCmd {
+	adopt := func(id NodeID, tl Timeline, from Epoch) GrantLease {
 		c := grantTo(id, 1)
 		c.Adopt, c.From = tl, from
 		return c

@@ -30,7 +30,7 @@ type Maintenance struct {
 // recordPromotionByHand remembers that a member was promoted during maintenance. Its later reports no longer show that.
 func recordPromotionByHand(e transition, n Node, r Report) {
 	g := e.Groups[n.Group]
-	if g.Maintenance == nil || !r.Free || r.Role != RolePrimary || n.ID == g.Lease.Holder {
+	if g.Maintenance == nil || !r.InMaintenance || r.Role != RolePrimary || n.ID == g.Lease.Holder {
 		return
 	}
 	if m := *g.Maintenance; !slices.Contains(m.PromotedByHand, n.ID) {

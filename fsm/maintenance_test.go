@@ -102,7 +102,7 @@ func TestMaintenanceRefusals(t *testing.T) {
 }
 
 func TestMaintenanceRemembersPromotionByHand(t *testing.T) {
-	primary, stopped := Report{Free: true, Role: "primary"}, Report{Free: true}
+	primary, stopped := Report{InMaintenance: true, Role: "primary"}, Report{InMaintenance: true}
 	s, _ := play(t, NewState(), append(slices.Clip(quorate), MaintenanceSet{On: true, For: time.Hour},
 		Tick{Reports: map[NodeID]Report{"a": primary, "b": primary, "c": stopped}},
 		Tick{Reports: map[NodeID]Report{"b": primary}},

@@ -206,8 +206,8 @@ func (c NodeRemove) apply(e transition) Result {
 			"only copy", n.Name, n.Group)
 	}
 	e.Nodes, e.nodeIndex = cloneWithout(e.Nodes, c.Node), &nodeIndex{}
-	e.Cluster.Tuning.Scopes = cloneWithout(e.Cluster.Tuning.Scopes, OfNode(c.Node))
-	delete(e.Cluster.Tuning.Scopes, OnTrial(c.Node))
+	e.Cluster.Parameters.Scopes = cloneWithout(e.Cluster.Parameters.Scopes, NodeScope(c.Node))
+	delete(e.Cluster.Parameters.Scopes, TrialScope(c.Node))
 	e.Removed = cloneWith(e.Removed, c.Node, n.Name)
 	if n.Arbiter() {
 		return done

@@ -22,11 +22,11 @@ func TestArbiter(t *testing.T) {
 		t.Errorf("it counts as a server: %v", s.Servers())
 	}
 	for name, c := range map[string]Command{
-		"a lease":    GrantCmd{Group: 0, Prev: ep(1), Holder: "z", Instance: "i", Pair: NewPair(0)},
+		"a lease":    GrantLease{Group: 0, Prev: ep(1), Holder: "z", Instance: "i", Pair: NewPair(0)},
 		"a vote":     SyncPropose{Group: 0, Epoch: ep(1), Pair: NewPair(1, "z")},
 		"a claim":    Claim{0, "z"},
 		"a group":    NodePut{with(z, func(n *Node) { n.Group = 0 })},
-		"parameters": ParametersPut{Scope: OfNode("z"), Parameters: Parameters{Values: map[string]string{"work_mem": "1MB"}}},
+		"parameters": ParametersPut{Scope: NodeScope("z"), Parameters: Parameters{Values: map[string]string{"work_mem": "1MB"}}},
 		"a primary":  opTo("z", false),
 	} {
 		if _, res := play(t, s, c); res.OK {

@@ -37,9 +37,9 @@ func (s *State) Servers() []Node {
 	return out
 }
 
-// Large reports whether the cluster has so many nodes that a change may reach an unaffected node a second late. See
+// IsLarge reports whether the cluster has so many nodes that a change may reach an unaffected node a second late. See
 // decision 75.
-func (s *State) Large() bool { return len(s.Nodes) >= 50 }
+func (s *State) IsLarge() bool { return len(s.Nodes) >= 50 }
 
 // Addresses returns the addresses of all PostgreSQL servers, each followed by a space. The result is cached.
 func (s *State) Addresses() string { return s.nodeIndex.build(s).addresses }

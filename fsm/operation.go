@@ -36,8 +36,8 @@ type Operation struct {
 	WALCompared bool `json:"compared,omitempty"`
 
 	// OverridesFailoverOff lets the operation run although automatic_failover is false.
-	Anyway bool `json:"anyway,omitempty"`
-	Sick   bool `json:"sick,omitempty"` // Sick marks an automatic switchover from an unhealthy primary.
+	OverridesFailoverOff bool `json:"anyway,omitempty"`
+	FromUnhealthy        bool `json:"sick,omitempty"` // Sick marks an automatic switchover from an unhealthy primary.
 
 	// WaitMoves is how long the check waits for shard moves to end. With 0, a running move fails the check.
 	WaitMoves time.Duration `json:"wait_moves,omitempty"`
@@ -68,22 +68,24 @@ const (
 	Resume  = "resume"
 )
 
-// Pausing reports whether the operation makes the cluster's clients wait.
-func (o *Operation) Pausing() bool {
+// BlocksClients reports whether the operation makes the cluster's clients wait.
+func (o *Operation) BlocksClients() bool {
 	return o != nil && (o.Kind == Switchover || o.Kind == Restart)
 }
 
 // Demoting reports whether the holder of an epoch has been asked to stop cleanly.
-func (o *Operation) Demoting(e Epoch) bool { return o.Pausing() && o.Phase == Demote && o.Epoch == e }
+func (o *Operation) Demoting(e Epoch) bool {
+	return o.BlocksClients() && o.Phase == Demote && o.Epoch == e
+}
 
-// Forward reports whether the operation can no longer be rolled back.
-func (o *Operation) Forward() bool {
-	return o.Pausing() && slices.Contains([]string{Demote, Promote, Resume}, o.Phase)
+// IsIrreversible reports whether the operation can no longer be rolled back.
+func (o *Operation) IsIrreversible() bool {
+	return o.BlocksClients() && slices.Contains([]string{Demote, Promote, Resume}, o.Phase)
 }
 
 // promotes reports whether the operation waits for this holder to open.
 func (o *Operation) promotes(holder NodeID) bool {
-	return o.Pausing() && o.Phase == Promote && o.To == holder
+	return o.BlocksClients() && o.Phase == Promote && o.To == holder
 }
 
 // endOperation ends the group's operation.
@@ -118,10 +120,10 @@ func (c OperationPut) apply(e transition) Result {
 		return refuse("operation %q: use failover, switchover or restart", op.Kind)
 	case g.Op != nil && g.Op.ID == op.ID || g.Planned != nil && g.Planned.ID == op.ID:
 		return done
-	case g.Restore != nil && op.Pausing() && op.Due.IsZero():
+	case g.Restore != nil && op.BlocksClients() && op.Due.IsZero():
 		return refuse("group %d: a restore that %s asked for is under way, and this would end it: wait, or cancel it "+
 			"with 'matriarch restore --abort'", c.Group, g.Restore.By)
-	case op.Pausing() && !op.Due.IsZero():
+	case op.BlocksClients() && !op.Due.IsZero():
 		return scheduleOperation(e, g, op)
 	}
 	return beginOperation(e, g, op)
@@ -171,7 +173,7 @@ func beginOperation(e transition, g Group, op Operation) Result {
 	case g.Held() && g.Lease.Holder == op.To && op.Kind != Restart:
 		return refuse("%s is the primary of group %d already", e.Name(op.To), g.ID)
 	}
-	if op.Pausing() {
+	if op.BlocksClients() {
 		if res := checkMayPauseClients(e, g, op); !res.OK {
 			return res
 		}
@@ -192,7 +194,7 @@ func beginOperation(e transition, g Group, op Operation) Result {
 // checkMayPauseClients requires an open primary, and that no other operation is pausing the cluster's clients.
 func checkMayPauseClients(e transition, g Group, op Operation) Result {
 	switch {
-	case g.Paused && !op.Anyway:
+	case g.AutoFailoverOff && !op.OverridesFailoverOff:
 		return refuse("group %d: automatic_failover is off (matriarch config set --group %d automatic_failover=true)",
 			g.ID, g.ID)
 	case !g.Opened():
@@ -201,7 +203,7 @@ func checkMayPauseClients(e transition, g Group, op Operation) Result {
 		return refuse("group %d: the lease of %s is revoked, a failover is under way", g.ID, e.Name(g.Lease.Holder))
 	}
 	for _, id := range e.GroupIDs() {
-		if o := e.Groups[id].Op; o.Pausing() {
+		if o := e.Groups[id].Op; o.BlocksClients() {
 			return refuse("group %d: a %s of group %d is under way, and one at a time may pause the cluster",
 				g.ID, o.Kind, id)
 		}
@@ -233,7 +235,7 @@ func (c OperationMove) apply(e transition) Result {
 	switch {
 	case g.Op == nil || g.Op.ID != c.ID:
 		return refuse("group %d has no such operation", c.Group)
-	case !g.Op.Pausing() || g.Op.Phase != c.From:
+	case !g.Op.BlocksClients() || g.Op.Phase != c.From:
 		return refuse("group %d: the %s is in phase %s, not %s", c.Group, g.Op.Kind, g.Op.Phase, c.From)
 	case g.Op.Epoch != g.Epoch:
 		return refuse("group %d: the %s belongs to epoch %s, which has ended", c.Group, g.Op.Kind, g.Op.Epoch)
@@ -249,8 +251,8 @@ func (c OperationMove) apply(e transition) Result {
 	op.PausedMS = max(op.PausedMS, c.PausedMS)
 	op.Phase = c.To
 	g.Op = &op
-	if op.Sick && c.To == Demote {
-		g.SickMoved = e.at
+	if op.FromUnhealthy && c.To == Demote {
+		g.UnhealthyFailoverAt = e.at
 	}
 	if c.To == "" {
 		endOperation(e, &g, Ending{Outcome: Succeeded, Detail: c.Text})
@@ -295,7 +297,7 @@ func (c OperationDrop) apply(e transition) Result {
 		g.Planned = nil
 	case g.Op == nil || g.Op.ID != c.ID:
 		return refuse("group %d has no such operation", c.Group)
-	case c.Cancel && g.Op.Forward():
+	case c.Cancel && g.Op.IsIrreversible():
 		return refuse("group %d: the %s is in phase %s, and can no longer be cancelled", c.Group, g.Op.Kind, g.Op.Phase)
 	default:
 		endOperation(e, &g, end)

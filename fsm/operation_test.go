@@ -56,7 +56,7 @@ func TestSwitchoverThroughItsPhases(t *testing.T) {
 	if g.Op != nil || g.LastOp == nil || !g.LastOp.Succeeded() || g.LastOp.To != "b" || g.LastOp.From != "a" || g.LastOp.PausedMS != 142 || g.LastOp.Detail != "switched over" {
 		t.Errorf("op %+v, last %+v", g.Op, g.LastOp)
 	}
-	if g.Ended != nil {
+	if g.Shutdown != nil {
 		t.Error("the old end is of no use after the next holder has confirmed")
 	}
 }
@@ -135,7 +135,7 @@ func TestOperationRefusals(t *testing.T) {
 func TestOnePauseInTheFormation(t *testing.T) {
 	s, _ := play(t, NewState(), append(slices.Clip(quorate),
 		Claim{1, "w"}, Initialised{1, "w", "sys1", 1},
-		GrantCmd{Group: 1, Holder: "w", Instance: "i", TTL: time.Second}, Promoted{1, ep(1), 2, 1, 100, false}, SyncConfirm{Group: 1, Epoch: ep(1), Pair: Pair{}},
+		GrantLease{Group: 1, Holder: "w", Instance: "i", TTL: time.Second}, Promoted{1, ep(1), 2, 1, 100, false}, SyncConfirm{Group: 1, Epoch: ep(1), Pair: Pair{}},
 		ask(Switchover, "b"))...)
 	put := ask(Restart, "")
 	put.Group, put.Operation.ID = 1, "second"
@@ -183,14 +183,14 @@ func TestClientsEnterWithEverything(t *testing.T) {
 		return s
 	}
 	for name, s := range map[string]*State{"without the last record": stands(500, true), "commits may not wait yet": stands(600, false)} {
-		if g := s.Groups[0]; g.Opened() || g.Op.Phase != Promote || !g.Ended.Seen.IsZero() {
+		if g := s.Groups[0]; g.Opened() || g.Op.Phase != Promote || !g.Shutdown.VisibleSince.IsZero() {
 			t.Errorf("%s: it is open", name)
 		}
 	}
 	s := stands(600, true)
 	g := s.Groups[0]
-	if !g.Opened() || g.Attached() || g.Op.Phase != Resume || g.Ended.Seen != ep(2) {
-		t.Fatalf("%+v, %+v", g, g.Ended)
+	if !g.Opened() || g.Attached() || g.Op.Phase != Resume || g.Shutdown.VisibleSince != ep(2) {
+		t.Fatalf("%+v, %+v", g, g.Shutdown)
 	}
 	for name, tc := range map[string]struct {
 		tl   Timeline
@@ -198,7 +198,7 @@ func TestClientsEnterWithEverything(t *testing.T) {
 		lsn  LSN
 		want bool
 	}{"the former holder": {2, ep(1), 600, true}, "one that lacks the last record": {2, ep(1), 500, false}, "one that has begun to follow": {3, ep(2), 600, true}} {
-		if got := g.Ended.In(tc.tl, tc.made, tc.lsn); got != tc.want {
+		if got := g.Shutdown.IsContainedIn(tc.tl, tc.made, tc.lsn); got != tc.want {
 			t.Errorf("%s: %v", name, got)
 		}
 	}
@@ -206,7 +206,7 @@ func TestClientsEnterWithEverything(t *testing.T) {
 		t.Error("the end is in force although standbys have confirmed")
 	}
 	after, _ := play(t, s, Release{Group: 0, Epoch: ep(2), Timeline: 3, LSN: 700})
-	if e := after.Groups[0].Ended; e.Seen != ep(2) || e.In(3, ep(2), 700) || !e.In(3, ep(2), 701) {
+	if e := after.Groups[0].Shutdown; e.VisibleSince != ep(2) || e.IsContainedIn(3, ep(2), 700) || !e.IsContainedIn(3, ep(2), 701) {
 		t.Errorf("the next end: %+v", e)
 	}
 	g3 := grantTo("c", 2, "a", "b")
@@ -227,7 +227,7 @@ func TestRestartStays(t *testing.T) {
 // TestEndKeepsEarlierPairs: a holder that ends before it has confirmed does not make the pairs before it forgotten.
 func TestEndKeepsEarlierPairs(t *testing.T) {
 	s, res := play(t, NewState(), append(slices.Clip(quorate), releasedAt(1, 2), grantTo("b", 1, "a"), Promoted{0, ep(2), 3, 2, 600, false}, releasedAt(2, 3))...)
-	end := s.Groups[0].Ended
+	end := s.Groups[0].Shutdown
 	if !res.OK || end == nil || end.Epoch != ep(2) || len(end.Pairs) != 2 || !end.Pairs[0].Equal(NewPair(1, "b", "c")) || !end.Pairs[1].Equal(NewPair(1, "a")) {
 		t.Errorf("%+v %+v", res, end)
 	}

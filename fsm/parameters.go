@@ -21,21 +21,21 @@ type Scope string
 
 // These scopes name no group and no node.
 const (
-	EveryServer Scope = "cluster"
-	AllWorkers  Scope = "workers"
+	ClusterScope Scope = "cluster"
+	WorkersScope Scope = "workers"
 )
 
 // GroupScope returns the scope of a group's servers.
-func OfGroup(g GroupID) Scope { return Scope("group/" + strconv.Itoa(int(g))) }
+func GroupScope(g GroupID) Scope { return Scope("group/" + strconv.Itoa(int(g))) }
 
 // NodeScope returns the scope of one node's server.
-func OfNode(n NodeID) Scope { return Scope("node/" + string(n)) }
+func NodeScope(n NodeID) Scope { return Scope("node/" + string(n)) }
 
 // TrialScope returns the scope of the parameters that one standby uses for a limited time.
-func OnTrial(n NodeID) Scope { return Scope("trial/" + string(n)) }
+func TrialScope(n NodeID) Scope { return Scope("trial/" + string(n)) }
 
 // IsTrial reports whether the scope was made by TrialScope.
-func (x Scope) Trial() bool { return strings.HasPrefix(string(x), "trial/") }
+func (x Scope) IsTrial() bool { return strings.HasPrefix(string(x), "trial/") }
 
 // Node returns the node of a node's scope, or of a trial's.
 func (x Scope) Node() NodeID {
@@ -52,8 +52,8 @@ type Parameters struct {
 	Ident    []string  `json:"ident,omitempty"`    // Ident has the lines of pg_ident.conf.
 	Revision uint64    `json:"revision,omitempty"` // Revision is that of the last change.
 	Until    time.Time `json:"until,omitzero"`     // Until is the end of a trial, by the leader's clock.
-	// OnTrial is set by ParametersOf. It has the Values that are on trial, which override the node's own file.
-	Tried map[string]string `json:"tried,omitempty"`
+	// TrialScope is set by ParametersOf. It has the Values that are on trial, which override the node's own file.
+	OnTrial map[string]string `json:"tried,omitempty"`
 }
 
 // DefaultLine stands for the lines of the wider scope, or for Matriarch's default lines if no wider scope has any.
@@ -85,10 +85,10 @@ func (p Parameters) Equal(o Parameters) bool {
 }
 
 // ClusterParameters holds the Parameters of all scopes, and their latest changes.
-type Tuning struct {
+type ClusterParameters struct {
 	Revision uint64               `json:"revision,omitempty"`
 	Scopes   map[Scope]Parameters `json:"scopes,omitempty"`
-	Past     []ParametersChange   `json:"past,omitempty"` // oldest first
+	Changes  []ParametersChange   `json:"past,omitempty"` // oldest first
 }
 
 // ParametersChange records one revision with the parameters that it replaced.
@@ -97,7 +97,7 @@ type ParametersChange struct {
 	At       time.Time  `json:"at"`
 	By       string     `json:"by"`
 	Scope    Scope      `json:"scope"`
-	Was      Parameters `json:"was"`
+	Previous Parameters `json:"was"`
 	Undoes   uint64     `json:"undoes,omitempty"` // Undoes is the oldest revision that this one reverts, or 0.
 }
 
@@ -120,13 +120,13 @@ type ParametersPut struct {
 func (ParametersPut) Kind() string { return "parameters_put" }
 
 func (c ParametersPut) apply(e transition) Result {
-	t := &e.Cluster.Tuning
+	t := &e.Cluster.Parameters
 	// The parameters of a group outlive its last node and apply to a later group of that number, so they stay editable.
 	was, exists := t.Scopes[c.Scope]
-	if why := e.scopeMissing(c.Scope); why != "" && !exists {
+	if why := e.describeInvalidScope(c.Scope); why != "" && !exists {
 		return refuse("%s", why)
 	}
-	switch beginsTrial, n := c.Scope.Trial() && len(c.Parameters.Values) > 0, e.Nodes[c.Scope.Node()]; {
+	switch beginsTrial, n := c.Scope.IsTrial() && len(c.Parameters.Values) > 0, e.Nodes[c.Scope.Node()]; {
 	case beginsTrial == c.Parameters.Until.IsZero():
 		return refuse("a trial needs an end time, and only a trial may have one")
 	case beginsTrial && e.Groups[n.Group].Lease.Holder == n.ID:
@@ -134,8 +134,8 @@ func (c ParametersPut) apply(e transition) Result {
 	}
 	if was.Revision > c.Base {
 		who := "an unknown user"
-		if i := slices.IndexFunc(t.Past, func(p ParametersChange) bool { return p.Revision == was.Revision }); i >= 0 {
-			who = t.Past[i].By
+		if i := slices.IndexFunc(t.Changes, func(p ParametersChange) bool { return p.Revision == was.Revision }); i >= 0 {
+			who = t.Changes[i].By
 		}
 		return refuseConflict("%s made a concurrent change: revision %d changed the same parameters, and yours began "+
 			"with revision %d; see 'matriarch config history', then edit again", who, was.Revision, c.Base)
@@ -152,12 +152,12 @@ func (c ParametersPut) apply(e transition) Result {
 	t.Revision++
 	c.Parameters.Revision = t.Revision
 	t.Scopes = cloneWith(t.Scopes, c.Scope, c.Parameters)
-	t.Past = appendBounded(t.Past, maxRevisions, ParametersChange{
-		Revision: t.Revision, At: e.at, By: c.By, Scope: c.Scope, Was: was, Undoes: c.Undoes,
+	t.Changes = appendBounded(t.Changes, maxRevisions, ParametersChange{
+		Revision: t.Revision, At: e.at, By: c.By, Scope: c.Scope, Previous: was, Undoes: c.Undoes,
 	})
 	for _, id := range e.GroupIDs() {
-		if e.reaches(c.Scope, id) {
-			names := strings.Join(Changed(was, c.Parameters), ", ")
+		if e.scopeCovers(c.Scope, id) {
+			names := strings.Join(ChangedParameters(was, c.Parameters), ", ")
 			e.record(e.Groups[id], Event{Kind: EventParameters, Number: t.Revision, Subject: names, By: c.By})
 		}
 	}
@@ -165,11 +165,13 @@ func (c ParametersPut) apply(e transition) Result {
 }
 
 // HasTrial reports whether a node's server has parameters on trial.
-func (s *State) Tries(n NodeID) bool { return !s.Cluster.Tuning.Scopes[OnTrial(n)].Until.IsZero() }
+func (s *State) HasTrial(n NodeID) bool {
+	return !s.Cluster.Parameters.Scopes[TrialScope(n)].Until.IsZero()
+}
 
 // ChangedParameters returns the names of the parameters and files that differ. It omits the values, which may be
 // passwords.
-func Changed(a, b Parameters) []string {
+func ChangedParameters(a, b Parameters) []string {
 	all := map[string]string{}
 	maps.Copy(all, a.Values)
 	maps.Copy(all, b.Values)
@@ -189,14 +191,14 @@ func Changed(a, b Parameters) []string {
 }
 
 // describeInvalidScope says why a scope refers to no servers. It is empty for a valid scope.
-func (s *State) scopeMissing(scope Scope) string {
+func (s *State) describeInvalidScope(scope Scope) string {
 	kind, name, _ := strings.Cut(string(scope), "/")
 	switch {
-	case scope == EveryServer || scope == AllWorkers:
+	case scope == ClusterScope || scope == WorkersScope:
 		return ""
 	case kind == "group":
 		n, _ := strconv.Atoi(name)
-		if g := GroupID(n); scope == OfGroup(g) && s.Groups[g].ID == g && len(s.Members(g)) > 0 {
+		if g := GroupID(n); scope == GroupScope(g) && s.Groups[g].ID == g && len(s.Members(g)) > 0 {
 			return ""
 		}
 		return fmt.Sprintf("group %s is not known", name)
@@ -212,20 +214,20 @@ func (s *State) scopeMissing(scope Scope) string {
 }
 
 // scopeCovers reports whether a scope includes a server of the group.
-func (s *State) reaches(scope Scope, g GroupID) bool {
-	return slices.ContainsFunc(s.Members(g), func(n Node) bool { return slices.Contains(scopes(n), scope) })
+func (s *State) scopeCovers(scope Scope, g GroupID) bool {
+	return slices.ContainsFunc(s.Members(g), func(n Node) bool { return slices.Contains(scopesOf(n), scope) })
 }
 
 // scopesOf returns the scopes that apply to a node, widest first.
-func scopes(n Node) []Scope {
+func scopesOf(n Node) []Scope {
 	if n.Arbiter() {
 		return nil
 	}
-	out := []Scope{EveryServer}
+	out := []Scope{ClusterScope}
 	if n.Group != 0 {
-		out = append(out, AllWorkers)
+		out = append(out, WorkersScope)
 	}
-	return append(out, OfGroup(n.Group), OfNode(n.ID), OnTrial(n.ID))
+	return append(out, GroupScope(n.Group), NodeScope(n.ID), TrialScope(n.ID))
 }
 
 // ParametersOf returns the parameters of a node's server as of a revision. If that revision is too old to be known, it
@@ -235,20 +237,20 @@ func (s *State) ParametersOf(id NodeID, revision uint64) Parameters {
 	if !ok || revision == 0 {
 		return Parameters{}
 	}
-	set, known := s.Cluster.Tuning.At(revision)
+	set, known := s.Cluster.Parameters.At(revision)
 	if !known {
-		set = s.Cluster.Tuning.Scopes
+		set = s.Cluster.Parameters.Scopes
 	}
 	out := Parameters{Revision: revision, Values: map[string]string{}}
-	for _, scope := range scopes(n) {
+	for _, scope := range scopesOf(n) {
 		p := set[scope]
 		maps.Copy(out.Values, p.Values)
 		out.HBA = expandDefaultLine(out.HBA, p.HBA)
 		if len(p.Ident) > 0 {
 			out.Ident = p.Ident
 		}
-		if scope.Trial() {
-			out.Tried = p.Values
+		if scope.IsTrial() {
+			out.OnTrial = p.Values
 		}
 	}
 	return out
@@ -257,46 +259,46 @@ func (s *State) ParametersOf(id NodeID, revision uint64) Parameters {
 // RevisionOf returns the last revision that changed a scope of the node, or 0.
 func (s *State) RevisionOf(id NodeID) (last uint64) {
 	n, ok := s.Nodes[id]
-	if !ok || s.Cluster.Tuning.Revision == 0 {
+	if !ok || s.Cluster.Parameters.Revision == 0 {
 		return 0
 	}
-	for _, scope := range scopes(n) {
-		last = max(last, s.Cluster.Tuning.Scopes[scope].Revision)
+	for _, scope := range scopesOf(n) {
+		last = max(last, s.Cluster.Parameters.Scopes[scope].Revision)
 	}
 	return last
 }
 
 // WithParameters returns the state as it would be with other parameters in a scope.
-func (s *State) With(scope Scope, p Parameters) *State {
+func (s *State) WithParameters(scope Scope, p Parameters) *State {
 	next := *s
-	next.Cluster.Tuning.Revision++
-	p.Revision = next.Cluster.Tuning.Revision
-	next.Cluster.Tuning.Scopes = cloneWith(s.Cluster.Tuning.Scopes, scope, p)
+	next.Cluster.Parameters.Revision++
+	p.Revision = next.Cluster.Parameters.Revision
+	next.Cluster.Parameters.Scopes = cloneWith(s.Cluster.Parameters.Scopes, scope, p)
 	return &next
 }
 
 // At returns the parameters of all scopes as of a revision. ok is false if that revision is not known.
-func (t Tuning) At(revision uint64) (scopes map[Scope]Parameters, ok bool) {
+func (t ClusterParameters) At(revision uint64) (scopes map[Scope]Parameters, ok bool) {
 	oldest := t.Revision
-	if len(t.Past) > 0 {
-		oldest = t.Past[0].Revision - 1
+	if len(t.Changes) > 0 {
+		oldest = t.Changes[0].Revision - 1
 	}
 	if revision > t.Revision || revision < oldest {
 		return nil, false
 	}
 	scopes = maps.Clone(t.Scopes)
-	for _, c := range slices.Backward(t.Past) {
+	for _, c := range slices.Backward(t.Changes) {
 		if c.Revision > revision {
-			scopes[c.Scope] = c.Was
+			scopes[c.Scope] = c.Previous
 		}
 	}
 	return scopes, true
 }
 
 // UndoTarget returns the revision before the last change that has not been reverted.
-func (t Tuning) Before() uint64 {
+func (t ClusterParameters) UndoTarget() uint64 {
 	last := t.Revision
-	for _, c := range slices.Backward(t.Past) {
+	for _, c := range slices.Backward(t.Changes) {
 		if c.Revision == last && c.Undoes > 0 {
 			last = c.Undoes - 1
 		}
@@ -308,9 +310,9 @@ func (t Tuning) Before() uint64 {
 func (s *State) ScopeName(scope Scope) string {
 	kind, name, _ := strings.Cut(string(scope), "/")
 	switch {
-	case scope == EveryServer:
+	case scope == ClusterScope:
 		return "the cluster"
-	case scope == AllWorkers:
+	case scope == WorkersScope:
 		return "all workers"
 	case kind == "group":
 		return "group " + name
@@ -329,7 +331,7 @@ var (
 // validation on each server both call it before anything else. The error quotes no value and no option of a line,
 // because the replicated state keeps it.
 func (p Parameters) Validate() error {
-	for _, values := range []map[string]string{p.Values, p.Tried} {
+	for _, values := range []map[string]string{p.Values, p.OnTrial} {
 		for _, name := range slices.Sorted(maps.Keys(values)) {
 			if !parameterName.MatchString(name) || strings.ContainsAny(values[name], "\n\r\x00") {
 				return fmt.Errorf("invalid parameter %q: a parameter has a name in lower case and a value of one line",

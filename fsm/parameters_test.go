@@ -21,61 +21,61 @@ func TestParameters(t *testing.T) {
 	s, _ := play(t, NewState(), boot, Join{worker, "t"})
 	put := func(scope Scope, p Parameters) {
 		t.Helper()
-		next, res := play(t, s, ParametersPut{Scope: scope, Base: s.Cluster.Tuning.Revision, Parameters: p, By: "anna"})
+		next, res := play(t, s, ParametersPut{Scope: scope, Base: s.Cluster.Parameters.Revision, Parameters: p, By: "anna"})
 		if !res.OK {
 			t.Fatalf("%s: %s", scope, res.Reason)
 		}
 		s = next
 	}
-	put(EveryServer, values("work_mem", "1MB", "jit", "off"))
-	put(AllWorkers, values("work_mem", "2MB"))
-	put(OfGroup(1), Parameters{HBA: []string{"default"}})
-	put(OfNode("w"), values("work_mem", "3MB"))
-	put(OfNode("w"), values("work_mem", "3MB")) // no change, no revision
+	put(ClusterScope, values("work_mem", "1MB", "jit", "off"))
+	put(WorkersScope, values("work_mem", "2MB"))
+	put(GroupScope(1), Parameters{HBA: []string{"default"}})
+	put(NodeScope("w"), values("work_mem", "3MB"))
+	put(NodeScope("w"), values("work_mem", "3MB")) // no change, no revision
 	if got := s.ParametersOf("a", s.RevisionOf("a")); got.Revision != 1 || !cmp.Equal(got.Values, map[string]string{"work_mem": "1MB", "jit": "off"}) || got.HBA != nil {
 		t.Errorf("the coordinator's server has %+v", got)
 	}
 	if got := s.ParametersOf("w", s.RevisionOf("w")); got.Revision != 4 || !cmp.Equal(got.Values, map[string]string{"work_mem": "3MB", "jit": "off"}) || !cmp.Equal(got.HBA, []string{"default"}) {
 		t.Errorf("the worker's server has %+v", got)
 	}
-	then, ok := s.Cluster.Tuning.At(2)
-	if !ok || then[AllWorkers].Values["work_mem"] != "2MB" || len(then[OfNode("w")].Values) != 0 || len(then[OfGroup(1)].HBA) != 0 {
+	then, ok := s.Cluster.Parameters.At(2)
+	if !ok || then[WorkersScope].Values["work_mem"] != "2MB" || len(then[NodeScope("w")].Values) != 0 || len(then[GroupScope(1)].HBA) != 0 {
 		t.Errorf("revision 2 was %+v", then)
 	}
-	s.Cluster.Tuning.Scopes = map[Scope]Parameters{EveryServer: {HBA: []string{"reject all", "default"}}, AllWorkers: {HBA: []string{"host a", "default"}}, OfNode("w"): {HBA: []string{"host b", "default"}}}
-	if got := s.ParametersOf("w", s.Cluster.Tuning.Revision).HBA; !cmp.Equal(got, []string{"host b", "host a", "reject all", "default"}) {
+	s.Cluster.Parameters.Scopes = map[Scope]Parameters{ClusterScope: {HBA: []string{"reject all", "default"}}, WorkersScope: {HBA: []string{"host a", "default"}}, NodeScope("w"): {HBA: []string{"host b", "default"}}}
+	if got := s.ParametersOf("w", s.Cluster.Parameters.Revision).HBA; !cmp.Equal(got, []string{"host b", "host a", "reject all", "default"}) {
 		t.Errorf("lines %q", got)
 	}
-	if _, ok := s.Cluster.Tuning.At(5); ok {
+	if _, ok := s.Cluster.Parameters.At(5); ok {
 		t.Error("a revision that is yet to come is known")
 	}
 	if h := s.History[1]; len(h) == 0 || h[len(h)-1].Subject != "work_mem" || h[len(h)-1].By != "anna" {
 		t.Errorf("history %+v", h)
 	}
-	if s, _ = play(t, s, NodeRemove{"w"}); len(s.Cluster.Tuning.Scopes[OfNode("w")].Values) != 0 {
+	if s, _ = play(t, s, NodeRemove{"w"}); len(s.Cluster.Parameters.Scopes[NodeScope("w")].Values) != 0 {
 		t.Error("a removed node keeps its parameters")
 	}
 }
 
 func TestParametersRefused(t *testing.T) {
-	s, _ := play(t, NewState(), boot, ParametersPut{Scope: EveryServer, Parameters: values("work_mem", "1MB"), By: "anna"})
+	s, _ := play(t, NewState(), boot, ParametersPut{Scope: ClusterScope, Parameters: values("work_mem", "1MB"), By: "anna"})
 	for _, c := range []struct {
 		name string
 		put  ParametersPut
 		want string
 	}{
-		{"somebody was quicker", ParametersPut{Scope: EveryServer, Parameters: values("jit", "off")}, "anna made a concurrent change"},
-		{"no such group", ParametersPut{Scope: OfGroup(7), Base: 1}, "group 7 is not known"},
-		{"no such node", ParametersPut{Scope: OfNode("x"), Base: 1}, "node x is not a member"},
+		{"somebody was quicker", ParametersPut{Scope: ClusterScope, Parameters: values("jit", "off")}, "anna made a concurrent change"},
+		{"no such group", ParametersPut{Scope: GroupScope(7), Base: 1}, "group 7 is not known"},
+		{"no such node", ParametersPut{Scope: NodeScope("x"), Base: 1}, "node x is not a member"},
 		{"a scope of another version", ParametersPut{Scope: "zone/a", Base: 1}, "names no servers"},
-		{"two lines", ParametersPut{Scope: EveryServer, Base: 1, Parameters: values("work_mem", "1MB\nfsync = off")}, "one line"},
-		{"an include", ParametersPut{Scope: EveryServer, Base: 1, Parameters: Parameters{HBA: []string{"include /etc/passwd"}}}, "no include"},
-		{"an empty line", ParametersPut{Scope: EveryServer, Base: 1, Parameters: Parameters{HBA: []string{" "}}}, "one line is needed"},
-		{"a name with a value", ParametersPut{Scope: EveryServer, Base: 1, Parameters: values("fsync = off #", "1")}, "one line"},
-		{"too much", ParametersPut{Scope: EveryServer, Base: 1, Parameters: values("a.b", strings.Repeat("x", maxParameters))}, "64 kB"},
+		{"two lines", ParametersPut{Scope: ClusterScope, Base: 1, Parameters: values("work_mem", "1MB\nfsync = off")}, "one line"},
+		{"an include", ParametersPut{Scope: ClusterScope, Base: 1, Parameters: Parameters{HBA: []string{"include /etc/passwd"}}}, "no include"},
+		{"an empty line", ParametersPut{Scope: ClusterScope, Base: 1, Parameters: Parameters{HBA: []string{" "}}}, "one line is needed"},
+		{"a name with a value", ParametersPut{Scope: ClusterScope, Base: 1, Parameters: values("fsync = off #", "1")}, "one line"},
+		{"too much", ParametersPut{Scope: ClusterScope, Base: 1, Parameters: values("a.b", strings.Repeat("x", maxParameters))}, "64 kB"},
 	} {
 		next, res := play(t, s, c.put)
-		if res.OK || !strings.Contains(res.Reason, c.want) || next.Cluster.Tuning.Revision != 1 {
+		if res.OK || !strings.Contains(res.Reason, c.want) || next.Cluster.Parameters.Revision != 1 {
 			t.Errorf("%s: %+v", c.name, res)
 		}
 	}
@@ -85,12 +85,12 @@ func TestParametersRefused(t *testing.T) {
 func TestRevisionsEnd(t *testing.T) {
 	s, _ := play(t, NewState(), boot)
 	for i := range maxRevisions + 5 {
-		s, _ = play(t, s, ParametersPut{Scope: EveryServer, Base: uint64(i), Parameters: values("a.b", strings.Repeat("x", i+1))})
+		s, _ = play(t, s, ParametersPut{Scope: ClusterScope, Base: uint64(i), Parameters: values("a.b", strings.Repeat("x", i+1))})
 	}
-	if _, ok := s.Cluster.Tuning.At(4); ok {
+	if _, ok := s.Cluster.Parameters.At(4); ok {
 		t.Error("revision 4 is known")
 	}
-	if then, ok := s.Cluster.Tuning.At(5); !ok || len(then[EveryServer].Values["a.b"]) != 5 {
+	if then, ok := s.Cluster.Parameters.At(5); !ok || len(then[ClusterScope].Values["a.b"]) != 5 {
 		t.Errorf("revision 5 was %+v", then)
 	}
 }
@@ -98,23 +98,23 @@ func TestRevisionsEnd(t *testing.T) {
 // TestTrial: one standby tries parameters above all others; a primary does not, and nothing else has an end.
 func TestTrial(t *testing.T) {
 	until := func(p Parameters) Parameters { p.Until = epochZero; return p }
-	s, _ := play(t, NewState(), boot, ParametersPut{Scope: OfNode("a"), Parameters: values("work_mem", "1MB")})
-	s, res := play(t, s, ParametersPut{Scope: OnTrial("a"), Base: 1, Parameters: until(values("work_mem", "2MB"))})
-	if got := s.ParametersOf("a", s.RevisionOf("a")); !res.OK || !s.Tries("a") || got.Values["work_mem"] != "2MB" || got.Tried["work_mem"] != "2MB" {
+	s, _ := play(t, NewState(), boot, ParametersPut{Scope: NodeScope("a"), Parameters: values("work_mem", "1MB")})
+	s, res := play(t, s, ParametersPut{Scope: TrialScope("a"), Base: 1, Parameters: until(values("work_mem", "2MB"))})
+	if got := s.ParametersOf("a", s.RevisionOf("a")); !res.OK || !s.HasTrial("a") || got.Values["work_mem"] != "2MB" || got.OnTrial["work_mem"] != "2MB" {
 		t.Fatalf("%+v: %+v", res, got)
 	}
-	s, _ = play(t, s, ParametersPut{Scope: OnTrial("a"), Base: 2})
-	if got := s.ParametersOf("a", s.RevisionOf("a")); s.Tries("a") || got.Values["work_mem"] != "1MB" || got.Revision != 3 {
+	s, _ = play(t, s, ParametersPut{Scope: TrialScope("a"), Base: 2})
+	if got := s.ParametersOf("a", s.RevisionOf("a")); s.HasTrial("a") || got.Values["work_mem"] != "1MB" || got.Revision != 3 {
 		t.Errorf("after the trial: %+v", got)
 	}
 	g := s.Groups[0]
 	g.Lease.Holder = "a"
 	s.Groups[0] = g
 	for want, put := range map[string]ParametersPut{
-		"is the primary":            {Scope: OnTrial("a"), Base: 3, Parameters: until(values("work_mem", "2MB"))},
-		"a trial needs an end time": {Scope: OnTrial("a"), Base: 3, Parameters: values("work_mem", "2MB")},
-		"only a trial may have one": {Scope: EveryServer, Base: 3, Parameters: until(values("work_mem", "2MB"))},
-		"node x is not a memb":      {Scope: OnTrial("x"), Base: 3, Parameters: until(values("work_mem", "2MB"))},
+		"is the primary":            {Scope: TrialScope("a"), Base: 3, Parameters: until(values("work_mem", "2MB"))},
+		"a trial needs an end time": {Scope: TrialScope("a"), Base: 3, Parameters: values("work_mem", "2MB")},
+		"only a trial may have one": {Scope: ClusterScope, Base: 3, Parameters: until(values("work_mem", "2MB"))},
+		"node x is not a memb":      {Scope: TrialScope("x"), Base: 3, Parameters: until(values("work_mem", "2MB"))},
 	} {
 		if _, res := play(t, s, put); res.OK || !strings.Contains(res.Reason, want) {
 			t.Errorf("%s: %+v", want, res)

@@ -51,7 +51,7 @@ func drawCommand(t *rapid.T, s *State) Command {
 	case 6:
 		return Tick{map[NodeID]Report{n: {State: "running", Receive: LSN(tl), Archived: Archived{Timeline: tl / 2, LSN: LSN(tl), Gap: LSN(tl / 3)}}}}
 	case 7, 8, 9:
-		return GrantCmd{Group: gid, Prev: e, Holder: n, Instance: "i", TTL: time.Second, Pair: p, Adopt: tl / 8}
+		return GrantLease{Group: gid, Prev: e, Holder: n, Instance: "i", TTL: time.Second, Pair: p, Adopt: tl / 8}
 	case 10:
 		r := Release{Group: gid, Epoch: e}
 		if last, _ := g.LastGrant(); rapid.Bool().Draw(t, "in good order") {
@@ -100,7 +100,7 @@ func drawCommand(t *rapid.T, s *State) Command {
 	case 32, 33:
 		return BackupBegin{Group: gid, ID: "k"}
 	case 34:
-		return BackupOver{Group: gid, ID: "k", Kept: []Backup{{Label: "k", Start: LSN(tl)}}}
+		return BackupOver{Group: gid, ID: "k", Catalog: []Backup{{Label: "k", Start: LSN(tl)}}}
 	}
 	return Recovered{uint64(tl)}
 }

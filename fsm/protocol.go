@@ -34,8 +34,8 @@ func (c GateSet) since() int { return c.Gate }
 // since makes a cluster begin with the protocol version of its first node.
 func (c Bootstrap) since() int { return c.Node.Protocol }
 
-// Needs returns the lowest protocol version that has the command and all fields that are set in it.
-func Needs(c Command) int {
+// RequiredProtocol returns the lowest protocol version that has the command and all fields that are set in it.
+func RequiredProtocol(c Command) int {
 	need := 1
 	if n, ok := c.(versioned); ok {
 		need = n.since()
@@ -43,42 +43,42 @@ func Needs(c Command) int {
 	return max(need, versionOfFields(reflect.ValueOf(c)))
 }
 
-// Newer is the error for a command that is newer than the gate.
-type Newer struct {
-	Kind        string
-	Needs, Gate int
+// GateError is the error for a command that is newer than the gate.
+type GateError struct {
+	Kind           string
+	Required, Gate int
 }
 
 // Error implements error.
-func (n *Newer) Error() string {
+func (n *GateError) Error() string {
 	return fmt.Sprintf("this needs command version %d (%s), and the cluster still works with version %d, "+
 		"so that older binaries can take part: upgrade every node, then run `matriarch upgrade finish`",
-		n.Needs, n.Kind, n.Gate)
+		n.Required, n.Kind, n.Gate)
 }
 
-// Fit returns the command in a form that may enter the log of a cluster with the given gate. A node's description of
+// AdaptToGate returns the command in a form that may enter the log of a cluster with the given gate. A node's description of
 // itself loses its newer fields. Any other command that is newer than the gate is refused with *Newer. The gate is 0
 // before the cluster is bootstrapped.
-func Fit(c Command, gate int) (Command, error) {
-	if gate == 0 || Needs(c) <= gate {
+func AdaptToGate(c Command, gate int) (Command, error) {
+	if gate == 0 || RequiredProtocol(c) <= gate {
 		return c, nil
 	}
 	switch newer := c.(type) {
 	case Join:
-		c = Known(newer, gate)
+		c = WithoutNewerFields(newer, gate)
 	case NodePut:
-		c = Known(newer, gate)
+		c = WithoutNewerFields(newer, gate)
 	case GateSet:
 		return c, nil // GateSet.apply checks the versions of the nodes.
 	}
-	if need := Needs(c); need > gate {
-		return nil, &Newer{c.Kind(), need, gate}
+	if need := RequiredProtocol(c); need > gate {
+		return nil, &GateError{c.Kind(), need, gate}
 	}
 	return c, nil
 }
 
-// Known returns v, a plain struct, without the fields that are newer than the gate.
-func Known[T any](v T, gate int) T {
+// WithoutNewerFields returns v, a plain struct, without the fields that are newer than the gate.
+func WithoutNewerFields[T any](v T, gate int) T {
 	clearNewerFields(reflect.ValueOf(&v).Elem(), gate)
 	return v
 }
@@ -138,7 +138,7 @@ type GateSet struct {
 func (GateSet) Kind() string { return "gate_set" }
 
 func (c GateSet) apply(e transition) Result {
-	if old := e.Outdated(c.Gate); len(old) > 0 {
+	if old := e.OutdatedNodes(c.Gate); len(old) > 0 {
 		return refuse("version %d of the commands is not known to every node: upgrade matriarch on %s first",
 			c.Gate, strings.Join(old, ", "))
 	}
@@ -146,8 +146,8 @@ func (c GateSet) apply(e transition) Result {
 	return done
 }
 
-// Outdated returns the name and release of each node whose binary does not know a protocol version.
-func (s *State) Outdated(gate int) []string {
+// OutdatedNodes returns the name and release of each node whose binary does not know a protocol version.
+func (s *State) OutdatedNodes(gate int) []string {
 	var out []string
 	for _, n := range s.Nodes {
 		if n.Protocol < gate {

@@ -53,7 +53,7 @@ func TestNeeds(t *testing.T) {
 		"bootstrap":   {Bootstrap{Node: Node{Protocol: 2}}, 2},
 		"command":     {futureCommand{}, Protocol + 1},
 	} {
-		if got := Needs(tt.c); got != tt.want {
+		if got := RequiredProtocol(tt.c); got != tt.want {
 			t.Errorf("%s: needs %d, want %d", name, got, tt.want)
 		}
 	}
@@ -64,7 +64,7 @@ func TestKnown(t *testing.T) {
 	for gate, want := range map[int]sample{
 		1: {A: 1, In: inner{Old: 1}}, 2: {A: 1, B: new(true), C: []byte{1}, In: inner{Old: 1}}, 3: full,
 	} {
-		if d := cmp.Diff(want, Known(full, gate)); d != "" {
+		if d := cmp.Diff(want, WithoutNewerFields(full, gate)); d != "" {
 			t.Errorf("gate %d: %s", gate, d)
 		}
 	}
@@ -72,16 +72,16 @@ func TestKnown(t *testing.T) {
 
 // Nothing newer than the gate ever comes out of Fit, and a refusal says what to do.
 func TestFit(t *testing.T) {
-	if _, err := Fit(sample{B: new(true)}, 1); err == nil || !strings.Contains(err.Error(), "upgrade every node") {
+	if _, err := AdaptToGate(sample{B: new(true)}, 1); err == nil || !strings.Contains(err.Error(), "upgrade every node") {
 		t.Errorf("error %v", err)
 	}
-	if c, err := Fit(sample{B: new(true)}, 2); err != nil || Needs(c) != 2 {
+	if c, err := AdaptToGate(sample{B: new(true)}, 2); err != nil || RequiredProtocol(c) != 2 {
 		t.Errorf("%v, %v", c, err)
 	}
 	for _, c := range everyCommand() {
 		for gate := 1; gate <= Protocol; gate++ {
-			got, err := Fit(c, gate)
-			if _, raises := c.(GateSet); err == nil && !raises && Needs(got) > gate {
+			got, err := AdaptToGate(c, gate)
+			if _, raises := c.(GateSet); err == nil && !raises && RequiredProtocol(got) > gate {
 				t.Errorf("gate %d lets %+v through", gate, got)
 			}
 		}
@@ -141,7 +141,7 @@ func TestRollingUpgrade(t *testing.T) {
 
 	s, _ := play(t, NewState(), boot, Join{node("b", 0), "t"}, NodePut{upgraded("a")})
 	for _, c := range additions {
-		if _, err := Fit(c, s.Cluster.Gate); err == nil || !strings.Contains(err.Error(), "upgrade finish") {
+		if _, err := AdaptToGate(c, s.Cluster.Gate); err == nil || !strings.Contains(err.Error(), "upgrade finish") {
 			t.Errorf("%+v before the gate was raised: error %v", c, err)
 		}
 	}
@@ -154,7 +154,7 @@ func TestRollingUpgrade(t *testing.T) {
 	if !res.OK {
 		t.Fatal(res.Reason)
 	}
-	if _, err := Fit(GateSet{next}, s.Cluster.Gate); err != nil {
+	if _, err := AdaptToGate(GateSet{next}, s.Cluster.Gate); err != nil {
 		t.Fatal(err)
 	}
 	for _, c := range append(additions, GateSet{next}) {
@@ -171,7 +171,7 @@ func TestRollingUpgrade(t *testing.T) {
 		t.Fatalf("the gate is %d, want %d", s.Cluster.Gate, next)
 	}
 	for _, c := range additions {
-		if got, err := Fit(c, s.Cluster.Gate); err != nil || !reflect.DeepEqual(got, c) {
+		if got, err := AdaptToGate(c, s.Cluster.Gate); err != nil || !reflect.DeepEqual(got, c) {
 			t.Errorf("%+v after the gate was raised: %+v, %v", c, got, err)
 		}
 	}

@@ -43,26 +43,26 @@ const (
 // Report is what a node last reported about its PostgreSQL. Elections use it only to rank safe candidates, and to
 // exclude a member whose WAL no longer reaches Flushed.
 type Report struct {
-	At        time.Time  `json:"at,omitzero"` // by the leader's clock, for display
-	State     NodeState  `json:"state"`
-	Role      ServerRole `json:"role"`
-	Timeline  Timeline   `json:"timeline"`
-	Receive   LSN        `json:"receive"`
-	Replay    LSN        `json:"replay"`
-	Epoch     Epoch      `json:"epoch"` // the epoch that the node holds or follows
-	PGVersion int        `json:"pg_version,omitempty"`
-	Rule      string     `json:"rule"`
-	RuleClass RuleClass  `json:"rule_class,omitempty"`
-	Open      bool       `json:"open,omitempty"` // The pg_hba.conf in force admits clients.
-	Free      bool       `json:"free,omitempty"` // The agent leaves PostgreSQL alone, for maintenance.
+	At            time.Time  `json:"at,omitzero"` // by the leader's clock, for display
+	State         NodeState  `json:"state"`
+	Role          ServerRole `json:"role"`
+	Timeline      Timeline   `json:"timeline"`
+	Receive       LSN        `json:"receive"`
+	Replay        LSN        `json:"replay"`
+	Epoch         Epoch      `json:"epoch"` // the epoch that the node holds or follows
+	PGVersion     int        `json:"pg_version,omitempty"`
+	Rule          string     `json:"rule"`
+	RuleClass     RuleClass  `json:"rule_class,omitempty"`
+	Open          bool       `json:"open,omitempty"` // The pg_hba.conf in force admits clients.
+	InMaintenance bool       `json:"free,omitempty"` // The agent leaves PostgreSQL alone, for maintenance.
 
-	Conditions Conditions `json:"conditions,omitempty"`
-	SickAt     time.Time  `json:"sick_at,omitzero"` // when the node last had a fault; Apply sets it
+	Conditions  Conditions `json:"conditions,omitempty"`
+	UnhealthyAt time.Time  `json:"sick_at,omitzero"` // when the node last had a fault; Apply sets it
 
-	Parameters   uint64 `json:"parameters,omitempty"` // the revision of parameters that PostgreSQL has read
-	Pending      bool   `json:"pending_restart,omitempty"`
-	LowersLimits bool   `json:"lowers_limits,omitempty"` // A restart lowers limits, so this primary restarts first.
-	SetAside     int    `json:"set_aside,omitempty"`     // the number of data directories that are kept aside
+	Parameters     uint64 `json:"parameters,omitempty"` // the revision of parameters that PostgreSQL has read
+	PendingRestart bool   `json:"pending_restart,omitempty"`
+	LowersLimits   bool   `json:"lowers_limits,omitempty"` // A restart lowers limits, so this primary restarts first.
+	SetAside       int    `json:"set_aside,omitempty"`     // the number of data directories that are kept aside
 
 	Delay    string `json:"delay,omitempty"`    // recovery_min_apply_delay of a standby; empty: none
 	Via      NodeID `json:"via,omitempty"`      // the standby that this one streams from; empty: the primary
@@ -73,7 +73,7 @@ type Report struct {
 	Replayed int64         `json:"replayed,omitempty"`  // bytes of WAL replayed since the standby fell far behind
 	ToReplay int64         `json:"to_replay,omitempty"` // bytes from that position to the end of WAL
 	Rate     int64         `json:"rate,omitempty"`      // of the clone, rewind or replay, in bytes per second
-	Left     time.Duration `json:"left,omitempty"`      // the estimated time until its end; 0: unknown
+	TimeLeft time.Duration `json:"left,omitempty"`      // the estimated time until its end; 0: unknown
 
 	// Archived is how far a primary has archived its WAL.
 	Archived Archived `json:"archived,omitzero"`
@@ -82,13 +82,13 @@ type Report struct {
 }
 
 // EqualIgnoringProgress reports whether only positions, progress and times differ.
-func (r Report) SameButLSN(o Report) bool {
+func (r Report) EqualIgnoringProgress(o Report) bool {
 	if !slices.Equal(r.Conditions, o.Conditions) {
 		return false
 	}
-	r.At, r.Receive, r.Replay, r.Copied, r.ToCopy, r.SickAt = o.At, o.Receive, o.Replay, o.Copied, o.ToCopy, o.SickAt
+	r.At, r.Receive, r.Replay, r.Copied, r.ToCopy, r.UnhealthyAt = o.At, o.Receive, o.Replay, o.Copied, o.ToCopy, o.UnhealthyAt
 	r.Archived.Timeline, r.Archived.LSN, r.Archived.To = o.Archived.Timeline, o.Archived.LSN, o.Archived.To
-	r.Replayed, r.ToReplay, r.Rate, r.Left = o.Replayed, o.ToReplay, o.Rate, o.Left
+	r.Replayed, r.ToReplay, r.Rate, r.TimeLeft = o.Replayed, o.ToReplay, o.Rate, o.TimeLeft
 	r.Flushed, r.Conditions = o.Flushed, o.Conditions // An empty list equals nil.
 	return reflect.DeepEqual(r, o)
 }

@@ -22,7 +22,7 @@ type Repository struct {
 	// Since is when the repository was first found, or found to have lost all of its backups.
 	Since time.Time `json:"since,omitzero"`
 	// TestPassedAt is when a restore test from the repository last passed.
-	Proved time.Time `json:"proved,omitzero"`
+	TestPassedAt time.Time `json:"proved,omitzero"`
 	// TestFailure is why the last restore test from the repository failed. It is empty if that test passed.
 	TestFailure string `json:"test_failure,omitempty"`
 	// Unrestorable means that a restore test failed for a reason other than disk space or an interruption, and that no
@@ -65,10 +65,10 @@ func (b GroupBackups) Repository(id int) Repository {
 }
 
 // HasInventory reports whether the group has stored a backup since the backup tool and the name were chosen.
-func (b GroupBackups) HasInventory() bool { return len(b.Kept) > 0 || len(b.Repositories) > 0 }
+func (b GroupBackups) HasInventory() bool { return len(b.Catalog) > 0 || len(b.Repositories) > 0 }
 
-// DescribeHole returns a sentence for display, which names the repository if the group has several.
-func (b GroupBackups) DescribeHole(h Hole) string {
+// DescribeGap returns a sentence for display, which names the repository if the group has several.
+func (b GroupBackups) DescribeGap(h WALGap) string {
 	if len(b.Repositories) > 1 {
 		return b.Repository(h.Repo).Name() + ": " + h.String()
 	}
@@ -79,7 +79,7 @@ func (b GroupBackups) DescribeHole(h Hole) string {
 type Inventory struct {
 	Repositories []Repository // The repositories are ordered by ID.
 	Backups      []Backup     // The backups are ordered by their end.
-	Holes        []Hole
+	Gaps         []WALGap
 	Made         []string // Made has the labels of the backups that were made just before the check.
 	Expired      []string // Expired has the labels of the backups that retention removed just before the check.
 }
@@ -100,13 +100,13 @@ func (g Group) WithInventory(inv Inventory, now time.Time) Group {
 			g.Archived.Gap = max(g.Archived.Gap, inv.Backups[i].Start)
 		}
 	}
-	backups, holes, repos := slices.Clone(inv.Backups), slices.Clone(inv.Holes), slices.Clone(inv.Repositories)
+	backups, holes, repos := slices.Clone(inv.Backups), slices.Clone(inv.Gaps), slices.Clone(inv.Repositories)
 	for i, found := range repos {
-		old, oldBackups := known.Repository(found.ID), BackupsIn(known.Kept, found.ID)
+		old, oldBackups := known.Repository(found.ID), BackupsIn(known.Catalog, found.ID)
 		if found.Unavailable != "" {
 			old.Unavailable = found.Unavailable
 			repos[i], backups = old, append(backups, oldBackups...)
-			for _, h := range known.Holes {
+			for _, h := range known.Gaps {
 				if h.Repo == found.ID {
 					holes = append(holes, h)
 				}
@@ -123,7 +123,7 @@ func (g Group) WithInventory(inv Inventory, now time.Time) Group {
 		}
 	}
 	slices.SortStableFunc(backups, func(a, b Backup) int { return a.Ended.Compare(b.Ended) })
-	g.Backups.Kept, g.Backups.Holes, g.Backups.Repositories = backups, holes, repos
+	g.Backups.Catalog, g.Backups.Gaps, g.Backups.Repositories = backups, holes, repos
 	return g
 }
 
@@ -164,19 +164,19 @@ func recordInventory(e transition, g Group, inv Inventory) Group {
 			record(Event{Kind: EventTimelineFileMissing, Repo: r.ID, Timeline: r.MissingHistory})
 		}
 	}
-	for _, h := range next.Backups.Holes {
-		if !slices.Contains(g.Backups.Holes, h) {
+	for _, h := range next.Backups.Gaps {
+		if !slices.Contains(g.Backups.Gaps, h) {
 			record(Event{Kind: EventArchiveGap, Repo: h.Repo, Gap: &h})
 		}
 	}
-	for _, b := range g.Backups.Kept {
+	for _, b := range g.Backups.Catalog {
 		switch {
-		case !hasLabel(next.Backups.Kept, b.Label) && !slices.Contains(inv.Expired, b.Label):
+		case !hasLabel(next.Backups.Catalog, b.Label) && !slices.Contains(inv.Expired, b.Label):
 			record(Event{Kind: EventBackupGone, Subject: b.Label})
-		case next.Damaged(b) && !g.Damaged(b):
+		case next.IsDamaged(b) && !g.IsDamaged(b):
 			record(Event{Kind: EventBackupDamaged, Subject: b.Label})
 		}
 	}
-	next.Backups.Kept = newestBackups(next.Backups.Kept)
+	next.Backups.Catalog = newestBackups(next.Backups.Catalog)
 	return next
 }

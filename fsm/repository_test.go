@@ -5,18 +5,18 @@ import "testing"
 // inventoried is a group of one with the backup "a" in repository 1.
 var inventoried = seq(keeping, BackupBegin{ID: "k"}, BackupOver{
 	ID: "k", Repositories: []Repository{{ID: 1}}, Made: []string{"a"},
-	Kept: []Backup{{Label: "a", Repo: 1, Full: true}},
+	Catalog: []Backup{{Label: "a", Repo: 1, Full: true}},
 })
 
 func TestFirstRestoreTestGivesWay(t *testing.T) {
 	first := seq(inventoried, RestoreTestBegin{ID: "first", Repo: 1, First: true})
 	for _, cmd := range []Command{BackupBegin{ID: "l"}, RestoreTestBegin{ID: "asked"}} {
 		s, _ := play(t, NewState(), first...)
-		if s.Groups[0].Backups.Testing == nil {
+		if s.Groups[0].Backups.RunningTest == nil {
 			t.Fatal("the first test has not begun")
 		}
 		s, res := play(t, s, cmd)
-		if test := s.Groups[0].Backups.Testing; !res.OK || test != nil && test.First {
+		if test := s.Groups[0].Backups.RunningTest; !res.OK || test != nil && test.First {
 			t.Errorf("%s: %+v, under way: %+v", cmd.Kind(), res, test)
 		}
 	}
@@ -36,9 +36,9 @@ func TestResultOfFirstRestoreTest(t *testing.T) {
 		s, _ := play(t, NewState(), seq(inventoried, RestoreTestBegin{ID: "t", First: true}, tc.over)...)
 		b := s.Groups[0].Backups
 		repo := b.Repository(1)
-		if repo.Proved.IsZero() == tc.proved || repo.NextTest.IsZero() != tc.proved ||
+		if repo.TestPassedAt.IsZero() == tc.proved || repo.NextTest.IsZero() != tc.proved ||
 			(b.RestoreTestFailure() != "") != tc.failed {
-			t.Errorf("%s: %+v, last test %+v", name, repo, b.Tested)
+			t.Errorf("%s: %+v, last test %+v", name, repo, b.LastTest)
 		}
 	}
 }
@@ -58,7 +58,7 @@ func TestProofEndsWithRepository(t *testing.T) {
 		"another repository is there": {Inventory{Repositories: repo, Backups: replacement}, false},
 	} {
 		got := s.Groups[0].WithInventory(tc.found, epochZero).Backups
-		if got.Repository(1).Proved.IsZero() == tc.proved || len(got.Kept) != 1 {
+		if got.Repository(1).TestPassedAt.IsZero() == tc.proved || len(got.Catalog) != 1 {
 			t.Errorf("%s: %+v", name, got)
 		}
 	}

@@ -65,7 +65,7 @@ func (c RestoreBegin) apply(e transition) Result {
 	}
 	for _, part := range plan {
 		g := e.Groups[part.Group]
-		g.Restore, g.Backups.Testing = &part.Restore, nil // The restore needs the test's disk space.
+		g.Restore, g.Backups.RunningTest = &part.Restore, nil // The restore needs the test's disk space.
 		e.store(g, Event{Kind: EventRestoreBegun, Node: part.Node, Time: part.To, By: c.By})
 	}
 	return done
@@ -98,18 +98,18 @@ func (c RestoreMove) apply(e transition) Result {
 			g.Archived.To = advanceArchivedTime(e, g.Archived.To, c.ArchivedTo)
 			e.Groups[c.Group] = g
 		}
-		left := e.AfterAbort(c.ID)
+		left := e.EffectOfAbort(c.ID)
 		for _, id := range e.groupsInRestore(c.ID) {
 			endRestore(e, id, EndingOf(c.Failed), left)
 		}
 		return done
-	case c.Done && !e.Restorable(c.Group):
+	case c.Done && !e.MayInstallCopy(c.Group):
 		return refuse("group %d: its primary, or that of another group, has not stopped yet", c.Group)
 	case c.Done:
 		endRestore(e, c.Group, Ending{Outcome: Succeeded}, "")
 		// No other member has the restored history, so the synchronous set proves nothing.
 		g = e.Groups[c.Group]
-		g.Sync.Unknown, g.Ended, g.Eligible = true, nil, nil
+		g.Sync.Unknown, g.Shutdown, g.Eligible = true, nil, nil
 		if r.Fork != nil { // Archived WAL beyond the fork belongs to the abandoned history.
 			g.Archived = Archived{Timeline: r.Fork.Timeline, LSN: r.Fork.At, To: r.To, Gap: g.Archived.Gap}
 			// bootstrap --from-backup reads only the archive, so the range ends at the last replayed transaction.
@@ -117,7 +117,7 @@ func (c RestoreMove) apply(e transition) Result {
 				g.Archived.To = r.Fork.LastTime
 			}
 		}
-		if e.Together() || len(e.Active()) == 1 { // Otherwise the other groups still have these points.
+		if e.NeedsCommonRestorePoint() || len(e.ActiveGroups()) == 1 { // Otherwise the other groups still have these points.
 			dropAbandonedPoints(e, *r)
 		}
 		return beginOperation(e, g, Operation{
@@ -139,23 +139,23 @@ func (s *State) groupsInRestore(id string) (out []GroupID) {
 	return out
 }
 
-// Restorable reports whether a finished copy may replace a group's data. Every former primary in the restore must have
+// MayInstallCopy reports whether a finished copy may replace a group's data. Every former primary in the restore must have
 // given up its lease, so that no client can still write to the old data.
-func (s *State) Restorable(g GroupID) bool {
+func (s *State) MayInstallCopy(g GroupID) bool {
 	r := s.Groups[g].Restore
 	isHeld := func(id GroupID) bool { return s.Groups[id].Held() }
 	return r != nil && r.Final && !slices.ContainsFunc(s.groupsInRestore(r.ID), isHeld)
 }
 
-// AfterAbort returns what remains if a restore is aborted now. An abort is allowed in every phase, because the node
+// EffectOfAbort returns what remains if a restore is aborted now. An abort is allowed in every phase, because the node
 // with a copy may be lost permanently.
-func (s *State) AfterAbort(id string) Cause {
+func (s *State) EffectOfAbort(id string) Cause {
 	for _, g := range s.Groups {
 		if g.LastRestore != nil && g.LastRestore.ID == id && g.LastRestore.Succeeded() {
 			return CausePartlyRestored
 		}
 	}
-	if slices.ContainsFunc(s.groupsInRestore(id), s.Restorable) {
+	if slices.ContainsFunc(s.groupsInRestore(id), s.MayInstallCopy) {
 		return CauseMaybeSwapped
 	}
 	return CauseDataUnchanged
@@ -166,8 +166,8 @@ func endRestore(e transition, id GroupID, end Ending, left Cause) {
 	r := *g.Restore
 	g.Restore, g.LastRestore = nil, &RestoreResult{Restore: r, Ended: e.at, Ending: end}
 	if end.Succeeded() {
-		g.Returns = appendBounded(g.Returns, maxReturns,
-			Return{From: e.at, To: r.To, Epoch: r.Epoch, Fork: r.Fork})
+		g.PastRestores = appendBounded(g.PastRestores, maxPastRestores,
+			PastRestore{From: e.at, To: r.To, Epoch: r.Epoch, Fork: r.Fork})
 	}
 	e.store(g, Event{Kind: EventRestoreEnded, Node: r.Node, By: r.By, Time: r.To, Ending: end, Cause: left})
 }
@@ -214,8 +214,8 @@ type Fork struct {
 	LastTime time.Time `json:"last_time,omitzero"`
 }
 
-// Return records a completed restore. The group's history has nothing from the time between To and From.
-type Return struct {
+// PastRestore records a completed restore. The group's history has nothing from the time between To and From.
+type PastRestore struct {
 	From  time.Time `json:"from"` // From is when the restore ended.
 	To    time.Time `json:"to"`
 	Epoch Epoch     `json:"epoch"`          // Epoch is the last epoch before the restore.
@@ -223,11 +223,11 @@ type Return struct {
 }
 
 // maxPastRestores is the number of completed restores that a group remembers.
-const maxReturns = 100
+const maxPastRestores = 100
 
-// TakenBack explains why a time cannot be reached if a restore has removed it from the group's history.
-func (g Group) TakenBack(to time.Time) string {
-	for _, r := range slices.Backward(g.Returns) {
+// DescribeUndoneTime explains why a time cannot be reached if a restore has removed it from the group's history.
+func (g Group) DescribeUndoneTime(to time.Time) string {
+	for _, r := range slices.Backward(g.PastRestores) {
 		if to.After(r.To) && to.Before(r.From) {
 			return fmt.Sprintf("the restore to %s, done at %s, has taken %s back: "+
 				"what was written then is in the data directories set aside on the hosts of group %d",

@@ -26,13 +26,13 @@ func (s *State) PlanRestore(c RestoreBegin, now time.Time) ([]RestorePart, error
 		return nil, errors.New("backups are off: choose a tool (matriarch config set backup=pgbackrest)")
 	case c.To.After(now):
 		return nil, fmt.Errorf("%s is in the future", c.To.UTC().Format(toSecond))
-	case s.Together() && !c.All:
+	case s.NeedsCommonRestorePoint() && !c.All:
 		return nil, fmt.Errorf("group %d belongs to a Citus cluster of %d groups, and alone would not fit the others "+
-			"any more: restore all of them, without --group", c.Group, len(s.Active()))
-	case s.Together():
-		groups = s.Active()
+			"any more: restore all of them, without --group", c.Group, len(s.ActiveGroups()))
+	case s.NeedsCommonRestorePoint():
+		groups = s.ActiveGroups()
 	}
-	r, err := s.target(c, groups, now)
+	r, err := s.resolveRestoreTarget(c, groups, now)
 	if err != nil {
 		return nil, err
 	}
@@ -40,11 +40,11 @@ func (s *State) PlanRestore(c RestoreBegin, now time.Time) ([]RestorePart, error
 	var plan []RestorePart
 	for _, id := range groups {
 		g := s.Groups[id]
-		r.Epoch, r.Node, r.Down = g.Epoch, s.restorer(g, c.Silent), !g.Opened()
-		if err := s.mayRestore(g, r, c.To); err != nil {
+		r.Epoch, r.Node, r.Down = g.Epoch, s.chooseRestoreNode(g, c.Silent), !g.Opened()
+		if err := s.checkMayRestore(g, r, c.To); err != nil {
 			return nil, err
 		}
-		b, err := s.startOf(g, r)
+		b, err := s.chooseRestoreBackup(g, r)
 		if err != nil {
 			return nil, err
 		}
@@ -54,7 +54,7 @@ func (s *State) PlanRestore(c RestoreBegin, now time.Time) ([]RestorePart, error
 }
 
 // resolveRestoreTarget returns a Restore that says where recovery stops.
-func (s *State) target(c RestoreBegin, groups []GroupID, now time.Time) (Restore, error) {
+func (s *State) resolveRestoreTarget(c RestoreBegin, groups []GroupID, now time.Time) (Restore, error) {
 	to := c.To.UTC()
 	if c.Name == Latest {
 		to = now.UTC()
@@ -71,19 +71,19 @@ func (s *State) target(c RestoreBegin, groups []GroupID, now time.Time) (Restore
 			return Restore{}, fmt.Errorf("there is no restore point %q: 'matriarch backup list' shows them; a time "+
 				"is written as 2026-12-21 02:10:30", c.Name)
 		}
-	case !s.Together() && c.Name == Latest:
+	case !s.NeedsCommonRestorePoint() && c.Name == Latest:
 		return Restore{To: to, Since: now, Latest: true}, nil
-	case !s.Together():
+	case !s.NeedsCommonRestorePoint():
 		return Restore{To: to, Since: to}, nil
 	case !ok:
 		return Restore{}, fmt.Errorf("there is no restore point that all groups have at %s or before it: %s",
-			to.Format(toSecond), s.earliest())
+			to.Format(toSecond), s.describeFirstPoint())
 	}
-	return Restore{To: p.At, Since: p.From, Point: p.InWAL()}, nil
+	return Restore{To: p.At, Since: p.From, Point: p.WALName()}, nil
 }
 
 // chooseRestoreNode returns the node that builds the copy and becomes primary with it. It is empty if no node can.
-func (s *State) restorer(g Group, silent []NodeID) (best NodeID) {
+func (s *State) chooseRestoreNode(g Group, silent []NodeID) (best NodeID) {
 	if g.Held() {
 		return g.Lease.Holder
 	}
@@ -97,7 +97,7 @@ func (s *State) restorer(g Group, silent []NodeID) (best NodeID) {
 
 // checkMayRestore returns an error if the group cannot be restored now. asked is the time that the operator gave, if
 // any.
-func (s *State) mayRestore(g Group, r Restore, asked time.Time) error {
+func (s *State) checkMayRestore(g Group, r Restore, asked time.Time) error {
 	switch archiving := s.Nodes[r.Node].Report.ArchiveError(); {
 	case g.Restore != nil:
 		return fmt.Errorf("group %d: a restore that %s asked for is under way: 'matriarch restore --abort' cancels it",
@@ -106,10 +106,10 @@ func (s *State) mayRestore(g Group, r Restore, asked time.Time) error {
 		return errors.New(g.checkNotInMaintenance().Reason)
 	case r.Node == "":
 		return fmt.Errorf("group %d has no running node that may become primary: start one, or join a new one", g.ID)
-	case g.TakenBack(asked) != "":
-		return errors.New(g.TakenBack(asked))
-	case g.TakenBack(r.To) != "" && !r.Latest:
-		return errors.New(g.TakenBack(r.To))
+	case g.DescribeUndoneTime(asked) != "":
+		return errors.New(g.DescribeUndoneTime(asked))
+	case g.DescribeUndoneTime(r.To) != "" && !r.Latest:
+		return errors.New(g.DescribeUndoneTime(r.To))
 	case r.Down && r.To.After(g.archiveCoversUntil()):
 		return fmt.Errorf("group %d has no open primary, and its archive ends at %s: choose an earlier target, or "+
 			"--to latest", g.ID, g.Archived.To.UTC().Format(toSecond))
@@ -128,8 +128,8 @@ func (s *State) mayRestore(g Group, r Restore, asked time.Time) error {
 // archiveCoversUntil returns the time up to which the archive has every commit of the group's history. After a restore
 // that is at least the restore's target, even if the last transaction is older.
 func (g Group) archiveCoversUntil() time.Time {
-	if n := len(g.Returns); n > 0 && g.Returns[n-1].To.After(g.Archived.To) {
-		return g.Returns[n-1].To
+	if n := len(g.PastRestores); n > 0 && g.PastRestores[n-1].To.After(g.Archived.To) {
+		return g.PastRestores[n-1].To
 	}
 	return g.Archived.To
 }
@@ -142,7 +142,7 @@ func (g Group) NeedsUnarchivedWAL(r Restore) bool {
 // firstBackup returns the end of the oldest backup that a restore can start from, even if a gap in the archive follows
 // it.
 func (g Group) firstBackup() time.Time {
-	for _, kept := range g.Backups.Kept {
+	for _, kept := range g.Backups.Catalog {
 		if _, usable := g.BackupFor([]Backup{kept}, kept.Ended); usable {
 			return kept.Ended
 		}
@@ -151,7 +151,7 @@ func (g Group) firstBackup() time.Time {
 }
 
 // describeFirstPoint says how far back the groups can be restored together.
-func (s *State) earliest() string {
+func (s *State) describeFirstPoint() string {
 	if first := s.firstPoint(Group.firstBackup); !first.IsZero() {
 		return "the first usable restore point is at " + first.UTC().Format(toSecond)
 	}
@@ -159,16 +159,16 @@ func (s *State) earliest() string {
 }
 
 // chooseRestoreBackup returns the backup from which a restore starts.
-func (s *State) startOf(g Group, r Restore) (Backup, error) {
-	b, ok := g.BackupFor(g.Backups.Kept, r.Since)
+func (s *State) chooseRestoreBackup(g Group, r Restore) (Backup, error) {
+	b, ok := g.BackupFor(g.Backups.Catalog, r.Since)
 	switch first := g.firstBackup(); {
 	case ok:
 		return b, nil
 	case first.IsZero():
 		return b, fmt.Errorf("group %d has no backup to restore: 'matriarch backup create' makes one", g.ID)
-	case s.Together():
+	case s.NeedsCommonRestorePoint():
 		return b, fmt.Errorf("the target means the restore point of %s, which began before the first backup of group "+
-			"%d ended: %s", r.To.Format(toSecond), g.ID, s.earliest())
+			"%d ended: %s", r.To.Format(toSecond), g.ID, s.describeFirstPoint())
 	default:
 		return b, fmt.Errorf("%s is before the first backup: group %d can be restored to %s and later",
 			r.Since.Format(toSecond), g.ID, first.UTC().Format(toSecond))

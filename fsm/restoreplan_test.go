@@ -11,7 +11,7 @@ import (
 func TestRestoreTargets(t *testing.T) {
 	ago := func(d time.Duration) time.Time { return epochZero.Add(-d) }
 	named := func(name string, at time.Time) Command {
-		return PointMade{Name: name, From: at, At: at, Epochs: map[GroupID]Epoch{0: ep(1), 1: ep(1)}}
+		return RestorePointCreated{Name: name, From: at, At: at, Epochs: map[GroupID]Epoch{0: ep(1), 1: ep(1)}}
 	}
 	down := []Command{Tick{map[NodeID]Report{"a": {Archived: Archived{Timeline: 2, LSN: 500, To: ago(time.Minute)}}}}, Expire{0, ep(1)}}
 	release := named("release", ago(time.Hour))
@@ -29,10 +29,10 @@ func TestRestoreTargets(t *testing.T) {
 		{"latest", alone, RestoreBegin{Name: Latest}, Restore{Node: "a", To: epochZero, Latest: true}, ""},
 		{"latest without a primary", seq(alone, down...), RestoreBegin{Name: Latest}, Restore{Node: "a", To: ago(time.Minute), Latest: true, Down: true}, ""},
 		{"the primary's host is lost", seq(alone, down...), RestoreBegin{To: ago(time.Hour), Silent: []NodeID{"a"}}, Restore{Node: "b", To: ago(time.Hour), Down: true}, ""},
-		{"the next primary was lost before its promotion", seq(seq(alone, down...), GrantCmd{Prev: ep(1), Holder: "a", Instance: "i", TTL: 5 * time.Second, Pair: NewPair(0)}, Expire{0, ep(2)}), RestoreBegin{To: ago(time.Hour)}, Restore{Node: "a", To: ago(time.Hour), Down: true}, ""},
+		{"the next primary was lost before its promotion", seq(seq(alone, down...), GrantLease{Prev: ep(1), Holder: "a", Instance: "i", TTL: 5 * time.Second, Pair: NewPair(0)}, Expire{0, ep(2)}), RestoreBegin{To: ago(time.Hour)}, Restore{Node: "a", To: ago(time.Hour), Down: true}, ""},
 		{"all hosts are lost", seq(alone, down...), RestoreBegin{Name: Latest, Silent: []NodeID{"a", "b", "c"}}, Restore{}, "no running node"},
 		{"beyond the archive", seq(alone, down...), RestoreBegin{To: epochZero}, Restore{}, "--to latest"},
-		{"latest of all groups", seq(together, release), RestoreBegin{All: true, Name: Latest}, Restore{Node: "a", To: epochZero, Point: PointName(epochZero)}, ""},
+		{"latest of all groups", seq(together, release), RestoreBegin{All: true, Name: Latest}, Restore{Node: "a", To: epochZero, Point: ScheduledPointName(epochZero)}, ""},
 		{"a time means the last point before it", seq(together, release), RestoreBegin{All: true, To: ago(time.Second)}, Restore{Node: "a", To: ago(time.Hour), Point: inWAL}, ""},
 		{"latest of all groups is in every archive", seq(seq(together, release), down...), RestoreBegin{All: true, Name: Latest}, Restore{Node: "a", To: ago(time.Hour), Point: inWAL, Down: true}, ""},
 	} {

@@ -7,39 +7,39 @@ import (
 	"time"
 )
 
-func init() { register(refuseBadText, PointMade{}) }
+func init() { register(refuseBadText, RestorePointCreated{}) }
 
-// Point is a restore point that all groups have.
-type Point struct {
+// RestorePoint is a restore point that all groups have.
+type RestorePoint struct {
 	Name string    `json:"name,omitempty"` // Name is empty for a scheduled point.
 	From time.Time `json:"from"`           // The point includes every commit from before From.
 	At   time.Time `json:"at"`             // The point includes no commit from after At.
 }
 
-// Points is a run of scheduled restore points without a gap.
-type Points struct {
+// RestorePointRun is a run of scheduled restore points without a gap.
+type RestorePointRun struct {
 	From  time.Time     `json:"from"`
 	To    time.Time     `json:"to"`
 	Every time.Duration `json:"every"`
 }
 
-// PointLimit bounds how long a restore point may take, and so how long commits wait for it.
-const PointLimit = 3 * time.Second
+// RestorePointTimeout bounds how long a restore point may take, and so how long commits wait for it.
+const RestorePointTimeout = 3 * time.Second
 
-// Scheduled returns the restore point for a time on the schedule. The point is written just before that time, so that
+// ScheduledPoint returns the restore point for a time on the schedule. The point is written just before that time, so that
 // it contains no later commit.
-func Scheduled(at time.Time, every time.Duration) Point {
-	return Point{From: at.Add(-min(every, PointLimit)).UTC(), At: at.UTC()}
+func ScheduledPoint(at time.Time, every time.Duration) RestorePoint {
+	return RestorePoint{From: at.Add(-min(every, RestorePointTimeout)).UTC(), At: at.UTC()}
 }
 
 // ScheduledPointName returns the name that a scheduled restore point has in the WAL.
-func PointName(at time.Time) string { return "matriarch " + at.UTC().Format(time.RFC3339) }
+func ScheduledPointName(at time.Time) string { return "matriarch " + at.UTC().Format(time.RFC3339) }
 
-// InWAL returns the point's name in the WAL. An operator's name gets a time as a suffix, because recovery stops at the
+// WALName returns the point's name in the WAL. An operator's name gets a time as a suffix, because recovery stops at the
 // first record with a name, and a failed attempt may have left such a record.
-func (p Point) InWAL() string {
+func (p RestorePoint) WALName() string {
 	if p.Name == "" {
-		return PointName(p.At)
+		return ScheduledPointName(p.At)
 	}
 	return p.Name + " " + p.From.UTC().Format("2006-01-02T15:04:05.000Z")
 }
@@ -51,7 +51,7 @@ const Latest = "latest"
 var pointName = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9_.-]{0,37}$`)
 
 // CheckPointName returns an error if a new restore point cannot have the name.
-func (s *State) MayNamePoint(name string) error {
+func (s *State) CheckPointName(name string) error {
 	if !pointName.MatchString(name) || name == Latest || name == "matriarch" {
 		return fmt.Errorf("%q cannot name a restore point: begin with a letter and use up to 38 letters, digits, "+
 			"'_', '.' and '-'; latest and matriarch are reserved", name)
@@ -63,18 +63,18 @@ func (s *State) MayNamePoint(name string) error {
 }
 
 // PointNamed returns the restore point that an operator created with the name.
-func (s *State) PointNamed(name string) (Point, bool) {
-	if i := slices.IndexFunc(s.NamedPoints, func(p Point) bool { return p.Name == name }); i >= 0 {
+func (s *State) PointNamed(name string) (RestorePoint, bool) {
+	if i := slices.IndexFunc(s.NamedPoints, func(p RestorePoint) bool { return p.Name == name }); i >= 0 {
 		return s.NamedPoints[i], true
 	}
-	return Point{}, false
+	return RestorePoint{}, false
 }
 
 // PointBefore returns the last restore point at or before a time.
-func (s *State) PointBefore(to time.Time) (last Point, ok bool) {
-	if runs := pointsUpTo(s.Points, to); len(runs) > 0 {
+func (s *State) PointBefore(to time.Time) (last RestorePoint, ok bool) {
+	if runs := pointsUpTo(s.ScheduledPoints, to); len(runs) > 0 {
 		run := runs[len(runs)-1]
-		last = Scheduled(run.To, run.Every)
+		last = ScheduledPoint(run.To, run.Every)
 	}
 	for _, p := range s.NamedPoints {
 		if !p.At.After(to) && p.From.After(last.From) {
@@ -88,7 +88,7 @@ func (s *State) PointBefore(to time.Time) (last Point, ok bool) {
 // returns when a group's first backup ended.
 func (s *State) firstPoint(ended func(Group) time.Time) (first time.Time) {
 	var from time.Time
-	for _, id := range s.Active() {
+	for _, id := range s.ActiveGroups() {
 		switch at := ended(s.Groups[id]); {
 		case at.IsZero():
 			return first
@@ -108,9 +108,9 @@ func (s *State) firstPoint(ended func(Group) time.Time) (first time.Time) {
 }
 
 // PointsAfter returns the scheduled points that can be reached from a backup that ended at the given time.
-func (s *State) PointsAfter(ended time.Time) (out []Points) {
-	for _, r := range s.Points {
-		if early := ended.Sub(Scheduled(r.From, r.Every).From); early > 0 {
+func (s *State) PointsAfter(ended time.Time) (out []RestorePointRun) {
+	for _, r := range s.ScheduledPoints {
+		if early := ended.Sub(ScheduledPoint(r.From, r.Every).From); early > 0 {
 			r.From = r.From.Add((early + r.Every - 1).Truncate(r.Every))
 		}
 		if !r.From.After(r.To) {
@@ -121,7 +121,7 @@ func (s *State) PointsAfter(ended time.Time) (out []Points) {
 }
 
 // pointsUpTo returns the runs without the points after a time.
-func pointsUpTo(runs []Points, to time.Time) (out []Points) {
+func pointsUpTo(runs []RestorePointRun, to time.Time) (out []RestorePointRun) {
 	for _, r := range runs {
 		if r.From.After(to) {
 			break
@@ -136,15 +136,15 @@ func pointsUpTo(runs []Points, to time.Time) (out []Points) {
 
 // dropAbandonedPoints drops the restore points after the target of a restore.
 func dropAbandonedPoints(e transition, r Restore) {
-	e.Points = pointsUpTo(e.Points, r.To)
-	e.NamedPoints = slices.DeleteFunc(slices.Clone(e.NamedPoints), func(p Point) bool {
-		return p.At.After(r.Since) && p.InWAL() != r.Point
+	e.ScheduledPoints = pointsUpTo(e.ScheduledPoints, r.To)
+	e.NamedPoints = slices.DeleteFunc(slices.Clone(e.NamedPoints), func(p RestorePoint) bool {
+		return p.At.After(r.Since) && p.WALName() != r.Point
 	})
 }
 
-// PointMade records a restore point. It is refused if a group has begun another epoch since the point was requested,
+// RestorePointCreated records a restore point. It is refused if a group has begun another epoch since the point was requested,
 // because a promoted standby may be missing the point.
-type PointMade struct {
+type RestorePointCreated struct {
 	At     time.Time         `json:"at"`
 	Epochs map[GroupID]Epoch `json:"epochs"`
 	Name   string            `json:"name,omitempty"`
@@ -152,23 +152,23 @@ type PointMade struct {
 }
 
 // Kind implements Command.
-func (PointMade) Kind() string { return "point_made" }
+func (RestorePointCreated) Kind() string { return "point_made" }
 
-func (c PointMade) apply(e transition) Result {
-	for _, id := range e.Active() {
+func (c RestorePointCreated) apply(e transition) Result {
+	for _, id := range e.ActiveGroups() {
 		if g := e.Groups[id]; c.Epochs[id] != g.Epoch || !g.Held() || g.Lease.Revoked {
 			return refuse("group %d has lost its primary, or begun another timeline, meanwhile", id)
 		}
 	}
 	at := c.At.UTC()
 	if c.Name != "" {
-		if err := e.MayNamePoint(c.Name); err != nil {
+		if err := e.CheckPointName(c.Name); err != nil {
 			return refuse("%v", err)
 		}
-		e.NamedPoints = appendBounded(e.NamedPoints, maxPoints, Point{c.Name, c.From.UTC(), at})
+		e.NamedPoints = appendBounded(e.NamedPoints, maxPoints, RestorePoint{c.Name, c.From.UTC(), at})
 		return done
 	}
-	all, every := slices.Clone(e.Points), e.Cluster.Settings.Backups.Points
+	all, every := slices.Clone(e.ScheduledPoints), e.Cluster.Settings.Backups.PointEvery
 	switch last := len(all) - 1; {
 	case every == 0:
 		return refuse("restore_point_every is off")
@@ -177,21 +177,23 @@ func (c PointMade) apply(e transition) Result {
 	case last >= 0 && all[last].Every == every && at.Sub(all[last].To) == every:
 		all[last].To = at
 	default:
-		all = appendBounded(all, maxPoints, Points{at, at, every})
+		all = appendBounded(all, maxPoints, RestorePointRun{at, at, every})
 	}
-	e.Points = all
+	e.ScheduledPoints = all
 	return done
 }
 
 // maxPoints is how many runs of scheduled points are remembered, and how many named points.
 const maxPoints = 1000
 
-// Active lists the groups that have data and are not retired.
-func (s *State) Active() []GroupID {
+// ActiveGroups lists the groups that have data and are not retired.
+func (s *State) ActiveGroups() []GroupID {
 	return slices.DeleteFunc(s.GroupIDs(), func(id GroupID) bool {
 		return s.Groups[id].Retired || s.Groups[id].SystemID == ""
 	})
 }
 
-// Together reports whether the groups share transactions, and so can only be restored to a common restore point.
-func (s *State) Together() bool { return s.Cluster.Settings.Citus && len(s.Active()) > 1 }
+// NeedsCommonRestorePoint reports whether the groups share transactions, and so can only be restored to a common restore point.
+func (s *State) NeedsCommonRestorePoint() bool {
+	return s.Cluster.Settings.Citus && len(s.ActiveGroups()) > 1
+}

@@ -12,12 +12,12 @@ func TestPoints(t *testing.T) {
 	minute := func(m int) time.Time { return epochZero.Truncate(time.Minute).Add(time.Duration(m) * time.Minute) }
 	at := func(minutes ...int) (out []Command) {
 		for _, m := range minutes {
-			out = append(out, PointMade{At: minute(m), Epochs: map[GroupID]Epoch{0: ep(1)}})
+			out = append(out, RestorePointCreated{At: minute(m), Epochs: map[GroupID]Epoch{0: ep(1)}})
 		}
 		return out
 	}
 	s, _ := play(t, NewState(), seq(opened, at(1, 2, 3, 7, 8)...)...)
-	if diff := cmp.Diff([]Points{{minute(1), minute(3), time.Minute}, {minute(7), minute(8), time.Minute}}, s.Points); diff != "" {
+	if diff := cmp.Diff([]RestorePointRun{{minute(1), minute(3), time.Minute}, {minute(7), minute(8), time.Minute}}, s.ScheduledPoints); diff != "" {
 		t.Error(diff)
 	}
 	for asked, want := range map[time.Duration]int{0: -1, time.Minute: 1, 150 * time.Second: 2, 5 * time.Minute: 3, 7 * time.Minute: 7, time.Hour: 8} {
@@ -26,7 +26,7 @@ func TestPoints(t *testing.T) {
 			t.Errorf("before %s: %s %t, want minute %d", asked, got, ok, want)
 		}
 	}
-	for _, c := range []PointMade{{At: minute(8), Epochs: map[GroupID]Epoch{0: ep(1)}}, {At: minute(9), Epochs: map[GroupID]Epoch{0: ep(2)}}} {
+	for _, c := range []RestorePointCreated{{At: minute(8), Epochs: map[GroupID]Epoch{0: ep(1)}}, {At: minute(9), Epochs: map[GroupID]Epoch{0: ep(2)}}} {
 		if _, res := play(t, s, c); res.OK {
 			t.Errorf("taken: %+v", c)
 		}
@@ -37,8 +37,8 @@ func TestFirstUsablePoint(t *testing.T) {
 	s, _ := play(t, NewState(), together...)
 	ended := epochZero.Add(-24 * time.Hour)
 	// The second point may have been written just before the backup ended.
-	s.Points = []Points{{ended.Add(-29 * time.Second), epochZero, 30 * time.Second}}
-	first, _ := s.Recoverable(s.Groups[1])
+	s.ScheduledPoints = []RestorePointRun{{ended.Add(-29 * time.Second), epochZero, 30 * time.Second}}
+	first, _ := s.RecoverableRange(s.Groups[1])
 	if _, err := s.PlanRestore(RestoreBegin{All: true, To: first}, epochZero); err != nil || first.Sub(ended) != 31*time.Second {
 		t.Errorf("%s: %v", first, err)
 	}

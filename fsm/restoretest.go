@@ -45,7 +45,7 @@ func (RestoreTestBegin) Kind() string { return "restore_test_begin" }
 func (c RestoreTestBegin) apply(e transition) Result {
 	g, ok := e.Groups[c.Group]
 	backup, hasBackup := g.BackupToTest(c.Repo)
-	switch run := g.Backups.Testing; {
+	switch run := g.Backups.RunningTest; {
 	case !ok:
 		return refuse("group %d is not known", c.Group)
 	case run != nil && (c.First || !run.First):
@@ -57,7 +57,7 @@ func (c RestoreTestBegin) apply(e transition) Result {
 		return refuse("group %d has no open primary: a restore test can wait until it has", c.Group)
 	case c.First && g.Backups.Run != nil:
 		return refuse("group %d: a backup is under way", c.Group)
-	case !hasBackup && len(g.Backups.Kept) > 0:
+	case !hasBackup && len(g.Backups.Catalog) > 0:
 		return refuse("group %d has no usable backup to test: 'matriarch backup list' shows why", c.Group)
 	case !hasBackup:
 		return refuse("group %d has no backup to test: matriarch backup create", c.Group)
@@ -69,7 +69,7 @@ func (c RestoreTestBegin) apply(e transition) Result {
 			break
 		}
 	}
-	g.Backups.Testing = &RestoreTest{
+	g.Backups.RunningTest = &RestoreTest{
 		ID: c.ID, Node: node, By: c.By, At: e.at,
 		Repo: backup.Repo, Backup: backup.Label, Epoch: g.Epoch, First: c.First,
 	}
@@ -93,13 +93,13 @@ func (RestoreTestOver) Kind() string { return "restore_test_over" }
 
 func (c RestoreTestOver) apply(e transition) Result {
 	g := e.Groups[c.Group]
-	run := g.Backups.Testing
+	run := g.Backups.RunningTest
 	if run == nil || run.ID != c.ID {
 		return refuse("group %d: restore test %s is not under way", c.Group, c.ID)
 	}
 	interrupted := c.Failed != "" && (c.Interrupted || g.Epoch != run.Epoch)
 	postponed := run.First && (interrupted || c.NoRoom)
-	g.Backups.Testing, g.Backups.Repositories = nil, slices.Clone(g.Backups.Repositories)
+	g.Backups.RunningTest, g.Backups.Repositories = nil, slices.Clone(g.Backups.Repositories)
 	for i := range g.Backups.Repositories {
 		r := &g.Backups.Repositories[i]
 		if r.ID != run.Repo {
@@ -110,7 +110,7 @@ func (c RestoreTestOver) apply(e transition) Result {
 		}
 		switch {
 		case c.Failed == "":
-			r.Proved, r.Unrestorable, r.FailedBackups = e.at, false, g.failedBackupsAfterPass(*run)
+			r.TestPassedAt, r.Unrestorable, r.FailedBackups = e.at, false, g.failedBackupsAfterPass(*run)
 		case interrupted:
 			r.NextTest = e.at.Add(retestAfterInterruption)
 		case c.NoRoom:
@@ -129,7 +129,7 @@ func (c RestoreTestOver) apply(e transition) Result {
 	if !postponed {
 		tested := *run
 		tested.Ended, tested.Ending = e.at, event.Ending
-		g.Backups.Tested, event.Kind = &tested, EventRestoreTestEnded
+		g.Backups.LastTest, event.Kind = &tested, EventRestoreTestEnded
 	}
 	return e.store(g, event)
 }
@@ -137,11 +137,11 @@ func (c RestoreTestOver) apply(e transition) Result {
 // BackupToTest returns the newest backup of a repository that is usable, or whose only defect is a failed restore
 // test. repo is as in RestoreTestBegin. ok is false if there is no such backup.
 func (g Group) BackupToTest(repo int) (backup Backup, ok bool) {
-	for _, b := range g.Backups.Kept {
+	for _, b := range g.Backups.Catalog {
 		if defect := g.CheckBackup(b); defect != BackupUsable && defect != BackupTestFailed {
 			continue
 		}
-		provedEarlier := g.Backups.Repository(b.Repo).Proved.Before(g.Backups.Repository(backup.Repo).Proved)
+		provedEarlier := g.Backups.Repository(b.Repo).TestPassedAt.Before(g.Backups.Repository(backup.Repo).TestPassedAt)
 		if b.Repo == repo || repo == 0 && (!ok || b.Repo == backup.Repo || provedEarlier) {
 			backup, ok = b, true
 		}
@@ -158,13 +158,13 @@ const (
 // listedFailedBackups returns a copy of a repository's FailedBackups, without the backups that have expired.
 func (g Group) listedFailedBackups(repo int) []string {
 	labels := slices.Clone(g.Backups.Repository(repo).FailedBackups)
-	return slices.DeleteFunc(labels, func(label string) bool { return !hasLabel(g.Backups.Kept, label) })
+	return slices.DeleteFunc(labels, func(label string) bool { return !hasLabel(g.Backups.Catalog, label) })
 }
 
 // failedBackupsAfterPass returns the FailedBackups of a repository after a test has passed. The test has proved its
 // backup and those that the backup depends on, but no others.
 func (g Group) failedBackupsAfterPass(test RestoreTest) (labels []string) {
-	proved := backupChain(g.Backups.Kept, Backup{Repo: test.Repo, Label: test.Backup})
+	proved := backupChain(g.Backups.Catalog, Backup{Repo: test.Repo, Label: test.Backup})
 	for _, label := range g.listedFailedBackups(test.Repo) {
 		if !hasLabel(proved, label) {
 			labels = append(labels, label)
@@ -180,8 +180,8 @@ func (b GroupBackups) RestoreTestFailure() string {
 			return r.Name() + ": " + r.TestFailure
 		}
 	}
-	if b.Tested != nil {
-		return b.Tested.Detail
+	if b.LastTest != nil {
+		return b.LastTest.Detail
 	}
 	return ""
 }

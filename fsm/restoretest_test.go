@@ -34,14 +34,14 @@ func TestRestoreTest(t *testing.T) {
 		})
 	}
 	s, _ := play(t, NewState(), seq(have, begin, over, BackupBegin{Group: 0, ID: "l"}, BackupOver{Group: 0, ID: "l"})...)
-	if b := s.Groups[0].Backups; b.Testing != nil || b.Tested == nil || b.Tested.Ending != EndingOf("why") || b.Tested.Node != "a" || b.Tested.Ended.Before(epochZero.Add(-time.Hour)) {
+	if b := s.Groups[0].Backups; b.RunningTest != nil || b.LastTest == nil || b.LastTest.Ending != EndingOf("why") || b.LastTest.Node != "a" || b.LastTest.Ended.Before(epochZero.Add(-time.Hour)) {
 		t.Errorf("after the end, and another backup: %+v", b)
 	}
 }
 
 func TestOnlyRealFailureMarksRepositoryUnrestorable(t *testing.T) {
 	s, _ := play(t, NewState(), inventoried...)
-	repo := s.Groups[0].Usable()[0].Repo
+	repo := s.Groups[0].UsableBackups()[0].Repo
 	for i, step := range []struct {
 		over RestoreTestOver
 		want bool
@@ -64,7 +64,7 @@ func TestFailedRestoreTestMakesBackupUnusable(t *testing.T) {
 	var kept []Backup
 	store := func(label string, full bool) []Command {
 		kept = append(kept, Backup{Label: label, Full: full, Timeline: 2, Ended: epochZero.Add(-time.Hour)})
-		return []Command{BackupBegin{}, BackupOver{Kept: slices.Clone(kept), Repositories: []Repository{{}}}}
+		return []Command{BackupBegin{}, BackupOver{Catalog: slices.Clone(kept), Repositories: []Repository{{}}}}
 	}
 	test := func(over RestoreTestOver) []Command { return []Command{RestoreTestBegin{}, over} }
 	fail, pass := test(RestoreTestOver{Failed: "why"}), test(RestoreTestOver{})
@@ -87,8 +87,8 @@ func TestFailedRestoreTestMakesBackupUnusable(t *testing.T) {
 	} {
 		s, _ = play(t, s, step.commands...)
 		g := s.Groups[0]
-		from, _ := g.BackupFor(g.Backups.Kept, epochZero)
-		if usable := labels(g.Usable()); usable != step.usable || from.Label != step.from {
+		from, _ := g.BackupFor(g.Backups.Catalog, epochZero)
+		if usable := labels(g.UsableBackups()); usable != step.usable || from.Label != step.from {
 			t.Errorf("%s: %q are usable and a restore starts from %q, want %q and %q",
 				step.what, usable, from.Label, step.usable, step.from)
 		}

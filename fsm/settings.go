@@ -48,13 +48,13 @@ type Settings struct {
 
 // Backups are the settings for WAL archiving and base backups.
 type Backups struct {
-	Tool   string        `json:"tool,omitempty"`   // Tool is PgBackRest, a program's path, or empty for no backups.
-	Name   string        `json:"name,omitempty"`   // See State.RepositoryName.
-	At     string        `json:"at,omitempty"`     // At is the time of the daily backup, as 15:04 in UTC, or Never.
-	Full   time.Duration `json:"full,omitempty"`   // Full is the interval between full backups.
-	Keep   int           `json:"keep,omitempty"`   // Keep is the number of full backups that are retained.
-	Points time.Duration `json:"points,omitempty"` // Points is the interval between restore points, or 0 for none.
-	Test   time.Duration `json:"test,omitempty"`   // Test is the interval between restore tests, or 0 for none.
+	Tool       string        `json:"tool,omitempty"`   // Tool is PgBackRest, a program's path, or empty for no backups.
+	Name       string        `json:"name,omitempty"`   // See State.RepositoryName.
+	At         string        `json:"at,omitempty"`     // At is the time of the daily backup, as 15:04 in UTC, or Never.
+	FullEvery  time.Duration `json:"full,omitempty"`   // Full is the interval between full backups.
+	Keep       int           `json:"keep,omitempty"`   // Keep is the number of full backups that are retained.
+	PointEvery time.Duration `json:"points,omitempty"` // Points is the interval between restore points, or 0 for none.
+	TestEvery  time.Duration `json:"test,omitempty"`   // Test is the interval between restore tests, or 0 for none.
 
 	// SkipFirstTest turns off the restore test that follows the first backup in each repository.
 	SkipFirstTest bool `json:"skip_first_test,omitempty"`
@@ -140,11 +140,11 @@ func ClusterSettings(s *Settings) SettingTable {
 			"what a group is called in the repository; %g is its number. Empty: a name that no other cluster has"},
 		{"backup_at", "01:00", textValue(&s.Backups.At, isBackupTime, "a time of day such as 01:30, or off"),
 			"when backups are made every day, in UTC: 01:30; off: after the first only by 'matriarch backup create'"},
-		{"backup_full_every", "168h0m0s", durationValue(&s.Backups.Full, time.Hour, 366*day),
+		{"backup_full_every", "168h0m0s", durationValue(&s.Backups.FullEvery, time.Hour, 366*day),
 			"a full backup is made once the newest is this old; those between have only what changed"},
 		{"backup_keep", "2", intValue(&s.Backups.Keep, 1, 1000),
 			"full backups that are kept; older ones expire, and with them the WAL from before the oldest"},
-		{"restore_point_every", "1m0s", orOff(&s.Backups.Points, wholeSecondsValue(&s.Backups.Points, day)),
+		{"restore_point_every", "1m0s", orOff(&s.Backups.PointEvery, wholeSecondsValue(&s.Backups.PointEvery, day)),
 			"how often a Citus cluster writes a restore point; it can be restored to these only; off: only with " +
 				"'matriarch backup point'"},
 		{"restore_test_every", "once", restoreTestValue(&s.Backups),
@@ -186,17 +186,17 @@ func GroupSettings(g *Group) SettingTable {
 			"how many standbys confirm a commit"},
 		{"maximum_lag_on_syncnode", "0", sizeValue(&g.SyncLag),
 			"bytes that a synchronous standby may lack before it leaves the set; 0: any"},
-		{AutomaticFailover, "true", switchValue(&g.Paused, "false", "true"),
+		{AutomaticFailover, "true", switchValue(&g.AutoFailoverOff, "false", "true"),
 			"false: the primary stays where it is, also when it fails; all else is managed (see also: matriarch " +
 				"maintenance)"},
-		{"early_failover", "true", switchValue(&g.NoEarly, "false", "true"),
+		{"early_failover", "true", switchValue(&g.EarlyFailoverOff, "false", "true"),
 			"false: a failover always waits for the end of the lease"},
-		{"failover_on_unhealthy", "true", switchValue(&g.NoSick, "false", "true"),
+		{"failover_on_unhealthy", "true", switchValue(&g.KeepUnhealthy, "false", "true"),
 			"false: a primary that is unhealthy (full, hung or read-only disk, hung server) stays primary while it " +
 				"lives"},
 		{"failsafe", "false", boolValue(&g.Failsafe),
 			"true: without a Raft majority the primary stays up as long as every member of the group answers it"},
-		{"on_crash", "failover", switchValue(&g.Stay, "stay", "failover"),
+		{"on_crash", "failover", switchValue(&g.StayOnCrash, "stay", "failover"),
 			"stay: a primary whose PostgreSQL crashed gets 10 s to be primary again; failover: the best standby " +
 				"takes over at once"},
 	}
@@ -247,7 +247,7 @@ func (c SettingsPut) apply(e transition) Result {
 			"not connect to the others; set it to both, wait until 'matriarch list' shows all standbys streaming, "+
 			"then to %s", from, to, to)
 	}
-	if err := e.Cluster.Origin.MayArchive(c.Settings.Backups); err != nil {
+	if err := e.Cluster.Origin.CheckBackupName(c.Settings.Backups); err != nil {
 		return refuse("%v", err)
 	}
 	oldValues := ClusterSettings(&old).Values()

@@ -101,7 +101,7 @@ func TestBackupSettings(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	want := Backups{Tool: "/opt/takeoff", Name: "shop-%g", At: "23:30", Full: 72 * time.Hour, Keep: 5, Test: 7 * 24 * time.Hour}
+	want := Backups{Tool: "/opt/takeoff", Name: "shop-%g", At: "23:30", FullEvery: 72 * time.Hour, Keep: 5, TestEvery: 7 * 24 * time.Hour}
 	if diff := cmp.Diff(want, s.Backups); diff != "" {
 		t.Error(diff)
 	}
@@ -110,7 +110,7 @@ func TestBackupSettings(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	if s.Backups.Tool != "" || s.Backups.Name != "" || s.Backups.At != Never || s.Backups.Test != 0 ||
+	if s.Backups.Tool != "" || s.Backups.Name != "" || s.Backups.At != Never || s.Backups.TestEvery != 0 ||
 		!s.Backups.SkipFirstTest {
 		t.Errorf("off: %+v", s.Backups)
 	}
@@ -177,9 +177,9 @@ func TestSettingsPutValidatesChangedValues(t *testing.T) {
 		"unhealthy_after":    func(s *Settings) { s.UnhealthyAfter = 0 },
 		"unhealthy_cooldown": func(s *Settings) { s.UnhealthyCooldown = 0 },
 		"backup_keep":        func(s *Settings) { s.Backups.Keep = 0 },
-		"backup_full_every":  func(s *Settings) { s.Backups.Full = 0 },
+		"backup_full_every":  func(s *Settings) { s.Backups.FullEvery = 0 },
 		"backup_at":          func(s *Settings) { s.Backups.At = "" },
-		"restore_point":      func(s *Settings) { s.Backups.Points = -1 },
+		"restore_point":      func(s *Settings) { s.Backups.PointEvery = -1 },
 		"default_mode":       func(s *Settings) { s.DefaultMode = "" },
 	} {
 		next, res := play(t, s, s.Cluster.ReplaceSettings(with(s.Cluster.Settings, change), "anna"))

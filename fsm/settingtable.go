@@ -212,8 +212,8 @@ func restoreTestValue(b *Backups) settingValue {
 	const once = "once"
 	return settingValue{
 		Get: func() string {
-			if b.Test != 0 {
-				return b.Test.String()
+			if b.TestEvery != 0 {
+				return b.TestEvery.String()
 			}
 			return switchValue(&b.SkipFirstTest, off, once).Get()
 		},
@@ -222,7 +222,7 @@ func restoreTestValue(b *Backups) settingValue {
 			if text != off && text != once && (d < time.Hour || d > 366*day) {
 				return mustBe(false, text, "once, off, or a duration from 1h to 8784h")
 			}
-			b.Test, b.SkipFirstTest = d, text == off
+			b.TestEvery, b.SkipFirstTest = d, text == off
 			return nil
 		},
 	}

@@ -6,7 +6,7 @@ import "time"
 // refusal, or else a success.
 func (s *State) Simulate(at time.Time, commands ...Command) (Result, error) {
 	for _, c := range commands {
-		c, err := Fit(c, s.Cluster.Gate)
+		c, err := AdaptToGate(c, s.Cluster.Gate)
 		if err != nil {
 			return Result{}, err
 		}

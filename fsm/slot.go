@@ -9,7 +9,7 @@ import (
 
 func init() {
 	register(refuseBadText, SlotPut{})
-	register(sanitizeText, SlotMade{}, SlotClearUnsafe{})
+	register(sanitizeText, SlotCreated{}, SlotClearUnsafe{})
 	register(keepText, SlotDrop{})
 }
 
@@ -18,10 +18,10 @@ type Slot struct {
 	Name     string   `json:"name"`
 	Type     SlotType `json:"type"`
 	Database string   `json:"database,omitempty"` // Only a logical slot has a database and a plugin.
-	Plugin   string   `json:"plugin,omitempty"`  
-	// Made means that the slot has existed. A lost logical slot is then created again only on request, because its
+	Plugin   string   `json:"plugin,omitempty"`
+	// Created means that the slot has existed. A lost logical slot is then created again only on request, because its
 	// consumer would silently miss changes.
-	Made    bool `json:"made,omitempty"`
+	Created bool `json:"made,omitempty"`
 	Dropped bool `json:"dropped,omitempty"` // Every member drops the slot once it is inactive.
 
 	// Unsafe is set while the consumer of a logical slot may have skipped changes after a failover.
@@ -44,7 +44,7 @@ const MaxSlots = 32
 type SlotPut struct {
 	Group GroupID `json:"group"`
 	Slot  Slot    `json:"slot"`
-	Anew  bool    `json:"anew,omitempty"` // Anew asks to create a lost slot again. Its consumer must start over.
+	Reset bool    `json:"anew,omitempty"` // Anew asks to create a lost slot again. Its consumer must start over.
 }
 
 // Kind implements Command.
@@ -58,15 +58,15 @@ func (c SlotPut) apply(e transition) Result {
 	if err := c.Slot.Check(); err != nil {
 		return refuse("%v", err)
 	}
-	c.Slot.Made, c.Slot.Dropped, c.Slot.Unsafe = false, false, nil
+	c.Slot.Created, c.Slot.Dropped, c.Slot.Unsafe = false, false, nil
 	slots := slices.Clone(g.Slots)
 	i := slices.IndexFunc(slots, func(s Slot) bool { return s.Name == c.Slot.Name })
 	switch {
 	case i >= 0 && !slots[i].Dropped && !slots[i].hasSameDefinition(c.Slot):
 		return refuse("slot %s is a permanent one already: drop it first", slots[i])
-	case i >= 0 && !slots[i].Dropped && !c.Anew:
+	case i >= 0 && !slots[i].Dropped && !c.Reset:
 		return refuse("slot %s is permanent already", slots[i])
-	case i < 0 && c.Anew:
+	case i < 0 && c.Reset:
 		return refuse("slot %s is not a permanent slot of group %d", c.Slot.Name, c.Group)
 	case i >= 0:
 		if slots[i].hasSameDefinition(c.Slot) { // The report stays until the primary has dropped the unsafe slot.
@@ -81,7 +81,7 @@ func (c SlotPut) apply(e transition) Result {
 	}
 	g.Slots = slots
 	event := Event{Kind: EventSlotAdded, Slot: &c.Slot}
-	if c.Anew {
+	if c.Reset {
 		event.Kind = EventSlotReset
 	}
 	return e.store(g, event)
@@ -104,16 +104,16 @@ func (c SlotDrop) apply(e transition) Result {
 }
 
 // SlotCreated records that a primary has created the slot.
-type SlotMade struct {
+type SlotCreated struct {
 	Group GroupID `json:"group"`
 	Name  string  `json:"name"`
 }
 
 // Kind implements Command.
-func (SlotMade) Kind() string { return "slot_made" }
+func (SlotCreated) Kind() string { return "slot_made" }
 
-func (c SlotMade) apply(e transition) Result {
-	return changeSlot(e, c.Group, c.Name, func(s *Slot) { s.Made = true })
+func (c SlotCreated) apply(e transition) Result {
+	return changeSlot(e, c.Group, c.Name, func(s *Slot) { s.Created = true })
 }
 
 var slotName = regexp.MustCompile(`^[a-z0-9_]{1,63}$`)
@@ -241,7 +241,7 @@ func (c SlotClearUnsafe) apply(e transition) Result {
 func (s Slot) IsUnsafe() bool { return s.Unsafe != nil && !s.Dropped }
 
 // AwaitsReplacement reports whether an operator has reset an unsafe slot that the primary has not dropped yet.
-func (s Slot) AwaitsReplacement() bool { return s.IsUnsafe() && !s.Made }
+func (s Slot) AwaitsReplacement() bool { return s.IsUnsafe() && !s.Created }
 
 // markUnsafeSlots marks the group's logical slots if the promotion that was just recorded in the newest grant may
 // have discarded WAL that a consumer has seen.
@@ -252,7 +252,7 @@ func markUnsafeSlots(e transition, g *Group) {
 	promotion, _ := g.LastGrant()
 	g.Slots = slices.Clone(g.Slots)
 	for i, s := range g.Slots {
-		if s.Type != Logical || s.Dropped || !s.Made {
+		if s.Type != Logical || s.Dropped || !s.Created {
 			continue
 		}
 		fork := SlotFork{Epoch: promotion.Epoch, LSN: promotion.Fork}
@@ -273,7 +273,7 @@ func keepsDecodedWAL(e transition, g Group) bool {
 	previous := earlier.LastPromotion()
 	continuesPrevious := promotion.Parent == previous.Timeline
 	switch {
-	case continuesPrevious && g.Ended.endsExactlyAt(promotion.Parent, previous.Epoch, promotion.Fork):
+	case continuesPrevious && g.Shutdown.endsExactlyAt(promotion.Parent, previous.Epoch, promotion.Fork):
 		return true // The new primary has replayed the shutdown checkpoint of the previous primary.
 	case promotion.AcceptedLoss || g.Sync.Unknown:
 		return false

@@ -20,8 +20,8 @@ func TestSlotCommands(t *testing.T) {
 		{"twice", []Command{put(logical)}, put(logical), "permanent already"},
 		{"another of that name", []Command{put(logical)}, put(Slot{Name: "cdc", Type: Physical}), "drop it first"},
 		{"after it was dropped", []Command{put(logical), SlotDrop{0, "cdc"}}, put(Slot{Name: "cdc", Type: Physical}), ""},
-		{"anew", []Command{put(logical)}, SlotPut{Group: 0, Slot: logical, Anew: true}, ""},
-		{"anew, unknown", nil, SlotPut{Group: 0, Slot: logical, Anew: true}, "not a permanent slot"},
+		{"anew", []Command{put(logical)}, SlotPut{Group: 0, Slot: logical, Reset: true}, ""},
+		{"anew, unknown", nil, SlotPut{Group: 0, Slot: logical, Reset: true}, "not a permanent slot"},
 		{"a member's", nil, put(Slot{Name: "m_a", Type: Physical}), "members' own"},
 		{"Citus'", nil, put(Slot{Name: "citus_shard_move_slot_1", Type: Physical}), "Citus'"},
 		{"bad name", nil, put(Slot{Name: "A-b", Type: Physical}), "a-z"},
@@ -30,7 +30,7 @@ func TestSlotCommands(t *testing.T) {
 		{"no type", nil, put(Slot{Name: "a"}), "physical or logical"},
 		{"unknown group", nil, SlotPut{Group: 7, Slot: logical}, "group 7"},
 		{"drop unknown", nil, SlotDrop{0, "cdc"}, "not a permanent slot"},
-		{"made unknown", nil, SlotMade{0, "cdc"}, "not a permanent slot"},
+		{"made unknown", nil, SlotCreated{0, "cdc"}, "not a permanent slot"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s, _ := play(t, NewState(), append([]Command{boot}, tc.first...)...)
@@ -44,13 +44,13 @@ func TestSlotCommands(t *testing.T) {
 
 func TestSlotsAreRemembered(t *testing.T) {
 	logical := Slot{Name: "cdc", Type: Logical, Database: "app", Plugin: "pgoutput"}
-	s, _ := play(t, NewState(), boot, SlotPut{Group: 0, Slot: logical}, SlotMade{0, "cdc"})
-	if got := s.Groups[0].Slots; len(got) != 1 || !got[0].Made || !s.Groups[0].HasLogicalSlots() {
+	s, _ := play(t, NewState(), boot, SlotPut{Group: 0, Slot: logical}, SlotCreated{0, "cdc"})
+	if got := s.Groups[0].Slots; len(got) != 1 || !got[0].Created || !s.Groups[0].HasLogicalSlots() {
 		t.Fatalf("%+v", got)
 	}
 	before := s
-	s, _ = play(t, s, SlotPut{Group: 0, Slot: logical, Anew: true})
-	if s.Groups[0].Slots[0].Made || !before.Groups[0].Slots[0].Made {
+	s, _ = play(t, s, SlotPut{Group: 0, Slot: logical, Reset: true})
+	if s.Groups[0].Slots[0].Created || !before.Groups[0].Slots[0].Created {
 		t.Errorf("%+v, and the state before %+v", s.Groups[0].Slots, before.Groups[0].Slots)
 	}
 	s, _ = play(t, s, SlotDrop{0, "cdc"})
@@ -72,8 +72,8 @@ var cdcSlot = Slot{Name: "cdc", Type: Logical, Database: "app", Plugin: "pgoutpu
 func stateWithSlots(t *testing.T, version int) *State {
 	t.Helper()
 	s, _ := play(t, NewState(), append(slices.Clip(quorate),
-		SlotPut{Slot: cdcSlot}, SlotMade{0, "cdc"}, SlotPut{Slot: Slot{Name: "wal", Type: Physical}},
-		SlotMade{0, "wal"},
+		SlotPut{Slot: cdcSlot}, SlotCreated{0, "cdc"}, SlotPut{Slot: Slot{Name: "wal", Type: Physical}},
+		SlotCreated{0, "wal"},
 		Tick{map[NodeID]Report{"a": {PGVersion: version}, "b": {PGVersion: version}, "c": {PGVersion: version}}})...)
 	return s
 }
@@ -156,7 +156,7 @@ func TestPromotionMarksUnsafeSlots(t *testing.T) {
 func TestUnsafeSlotStaysReportedUntilCleared(t *testing.T) {
 	unsafe, _ := play(t, stateWithSlots(t, 150004), Expire{0, ep(1)}, grantTo("b", 1, "c"), promotedAt(2, 2, 400))
 	for name, commands := range map[string][]Command{
-		"reset":        {SlotPut{Slot: cdcSlot, Anew: true}},
+		"reset":        {SlotPut{Slot: cdcSlot, Reset: true}},
 		"drop and add": {SlotDrop{0, "cdc"}, SlotPut{Slot: cdcSlot}},
 	} {
 		if s, _ := play(t, unsafe, commands...); !s.Groups[0].Slots[0].AwaitsReplacement() {

@@ -15,8 +15,8 @@ type State struct {
 
 	Authors map[string]Author `json:"authors,omitempty"` // The key is a setting's key, or a GroupKey.
 
-	Points      []Points `json:"points,omitempty"`       // Points are the scheduled restore points, oldest first.
-	NamedPoints []Point  `json:"named_points,omitempty"` // NamedPoints are the operators' ones, oldest first.
+	ScheduledPoints []RestorePointRun `json:"points,omitempty"`       // Points are the scheduled restore points, oldest first.
+	NamedPoints     []RestorePoint    `json:"named_points,omitempty"` // NamedPoints are the operators' ones, oldest first.
 
 	lastChange uint64 // lastChange is the index of the last entry that StateChanged reports.
 	nodeIndex  *nodeIndex
@@ -26,11 +26,11 @@ type State struct {
 type Cluster struct {
 	ID string `json:"id"`
 	// Incarnation is raised by 'matriarch recover'. It is part of every epoch and of the TLS handshake.
-	Incarnation uint64   `json:"incarnation"`
-	Gate        int      `json:"gate"` // Gate is the protocol version that the log may use.
-	Settings    Settings `json:"settings"`
-	Tuning      Tuning   `json:"tuning,omitzero"` // Parameters has the PostgreSQL parameters.
-	Origin      Origin   `json:"origin,omitzero"`
+	Incarnation uint64            `json:"incarnation"`
+	Gate        int               `json:"gate"` // Gate is the protocol version that the log may use.
+	Settings    Settings          `json:"settings"`
+	Parameters  ClusterParameters `json:"tuning,omitzero"` // Parameters has the PostgreSQL parameters.
+	Origin      Origin            `json:"origin,omitzero"`
 
 	Superseded Superseded `json:"superseded,omitzero"` // Superseded is zero unless a newer incarnation exists.
 
@@ -58,6 +58,8 @@ func NewState() *State {
 	}
 }
 
-// Moved reports whether next differs from the earlier state prev in more than positions and progress. Most entries are
+// StateChanged reports whether next differs from the earlier state prev in more than positions and progress. Most entries are
 // ticks that change nothing else, and loops that act on the state need not wake up for them.
-func Moved(prev, next *State) bool { return prev.lastChange != next.lastChange || next.lastChange == 0 }
+func StateChanged(prev, next *State) bool {
+	return prev.lastChange != next.lastChange || next.lastChange == 0
+}

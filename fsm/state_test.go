@@ -10,8 +10,8 @@ func TestMoved(t *testing.T) {
 	s := NewState()
 	for _, c := range freed {
 		next, res := play(t, s, c)
-		if !res.OK || !Moved(s, next) {
-			t.Errorf("%s: %+v, moved %v", c.Kind(), res, Moved(s, next))
+		if !res.OK || !StateChanged(s, next) {
+			t.Errorf("%s: %+v, moved %v", c.Kind(), res, StateChanged(s, next))
 		}
 		s = next
 	}
@@ -42,7 +42,7 @@ func TestMoved(t *testing.T) {
 	}
 	for _, tt := range tests {
 		next, res := play(t, s, tt.cmd)
-		if got := Moved(s, next); got != tt.want {
+		if got := StateChanged(s, next); got != tt.want {
 			t.Errorf("%s: moved %v, want %v (%+v)", tt.name, got, tt.want, res)
 		}
 	}

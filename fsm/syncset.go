@@ -32,7 +32,7 @@ type Sync struct {
 	// Unknown means that the pairs prove nothing, as after 'matriarch recover'.
 	Unknown bool `json:"unknown,omitempty"`
 	// ProposalIndex is the index of the entry that proposed the last pair.
-	Asked uint64 `json:"asked,omitempty"`
+	ProposalIndex uint64 `json:"asked,omitempty"`
 	// Overridden is true from a SyncOverridden command until the next barrier has passed.
 	Overridden bool `json:"overridden,omitempty"`
 }
@@ -55,10 +55,10 @@ func (s Sync) Has(n NodeID) bool {
 
 // pairs returns every pair that an election may have to satisfy.
 func (g Group) pairs() []Pair {
-	if g.Ended == nil {
+	if g.Shutdown == nil {
 		return g.Sync.Pairs
 	}
-	return append(slices.Clone(g.Ended.Pairs), g.Sync.Pairs...)
+	return append(slices.Clone(g.Shutdown.Pairs), g.Sync.Pairs...)
 }
 
 func addPair(pairs []Pair, p Pair) []Pair {
@@ -69,14 +69,14 @@ func addPair(pairs []Pair, p Pair) []Pair {
 // checkPair validates a pair from NewPair, which has removed duplicates. least is the lowest K that a strict group
 // accepts.
 func checkPair(e transition, g Group, p Pair, holder NodeID, least int) Result {
-	waits := g.Waits() && p.K >= least
+	waits := g.IsStrict() && p.K >= least
 	if p.K < 0 || (p.K > len(p.S) && !waits) || (p.K == 0 && len(p.S) > 0) {
 		return refuse("group %d: %d of %d synchronous standbys is not a set that can confirm", g.ID, p.K, len(p.S))
 	}
 	switch {
 	case g.Mode == Off && p.K > 0:
 		return refuse("group %d replicates asynchronously: it has no synchronous set", g.ID)
-	case g.Waits() && p.K < least:
+	case g.IsStrict() && p.K < least:
 		return refuse("group %d is strict: %d standbys confirm every commit, not %d", g.ID, least, p.K)
 	}
 	for _, id := range p.S {
@@ -104,7 +104,7 @@ func (c SyncPropose) apply(e transition) Result {
 		return res
 	}
 	c.Pair = NewPair(c.Pair.K, c.Pair.S...)
-	least := g.Confirmers() // A pair that covers those in force may have the lowest K among them.
+	least := g.RequiredStandbys() // A pair that covers those in force may have the lowest K among them.
 	for _, p := range g.Sync.Pairs {
 		if p.K > 0 {
 			least = min(least, p.K)
@@ -117,22 +117,22 @@ func (c SyncPropose) apply(e transition) Result {
 		return done
 	}
 	isStandby := func(id NodeID) bool { return e.IsMember(id, g.ID) && id != g.Lease.Holder }
-	if p := g.Through(c.Pair, isStandby); !p.Equal(c.Pair) {
+	if p := g.NextPairTowards(c.Pair, isStandby); !p.Equal(c.Pair) {
 		return refuse("group %d: the way to %d of %d leads through %d of %d, which covers what may be acknowledged "+
 			"meanwhile", c.Group, c.Pair.K, len(c.Pair.S), p.K, len(p.S))
 	}
-	g.Sync.Pairs, g.Sync.Asked = addPair(g.Sync.Pairs, c.Pair), e.index
+	g.Sync.Pairs, g.Sync.ProposalIndex = addPair(g.Sync.Pairs, c.Pair), e.index
 	return e.store(g, Event{Kind: EventSyncProposed, Node: g.Lease.Holder, Detail: c.Reason})
 }
 
-// Through returns the pair to propose on the way to next. That is next itself, or a pair that covers every commit that
+// NextPairTowards returns the pair to propose on the way to next. That is next itself, or a pair that covers every commit that
 // may be acknowledged during the change.
 //
 // Each walsender reads a new synchronous_standby_names at its own time. It releases commits with the k that it has
 // read, and counts every standby whose walsender has found itself in a list (SyncRepGetSyncRecPtr). During the change
 // from 1 of (a) to 2 of (a, b), a commit may therefore be acknowledged by b alone. Elections must allow for that, so
 // some pair in force must have the lowest k and all members of the pairs.
-func (g Group) Through(next Pair, member func(NodeID) bool) Pair {
+func (g Group) NextPairTowards(next Pair, member func(NodeID) bool) Pair {
 	all := append(slices.Clone(g.Sync.Pairs), next)
 	k, ids := next.K, []NodeID{}
 	for _, p := range all {
@@ -166,7 +166,7 @@ type SyncConfirm struct {
 	Pair  Pair    `json:"pair"`
 	// ProposalIndex is the Sync.ProposalIndex of the confirmed proposal, because the same pair may have been proposed
 	// again since. 0 skips that check.
-	Asked uint64 `json:"asked,omitempty"`
+	ProposalIndex uint64 `json:"asked,omitempty"`
 }
 
 // Kind implements Command.
@@ -180,7 +180,7 @@ func (c SyncConfirm) apply(e transition) Result {
 	switch {
 	case !g.Sync.Target().Equal(NewPair(c.Pair.K, c.Pair.S...)):
 		return refuse("group %d: the synchronous set to confirm is not the proposed one", c.Group)
-	case c.Asked != 0 && c.Asked != g.Sync.Asked:
+	case c.ProposalIndex != 0 && c.ProposalIndex != g.Sync.ProposalIndex:
 		return refuse("group %d: the synchronous set to confirm was proposed again meanwhile", c.Group)
 	case c.Pair.K > len(c.Pair.S):
 		return refuse("group %d: nothing can be confirmed by %d of %d standbys", c.Group, c.Pair.K, len(c.Pair.S))
@@ -188,8 +188,8 @@ func (c SyncConfirm) apply(e transition) Result {
 		return refuse("group %d: epoch %s has not recorded its promotion", c.Group, c.Epoch)
 	}
 	opened := g.Opened()
-	g.Sync = Sync{Pairs: []Pair{g.Sync.Target()}, Confirmed: c.Epoch, Asked: g.Sync.Asked}
-	g.Ended = nil
+	g.Sync = Sync{Pairs: []Pair{g.Sync.Target()}, Confirmed: c.Epoch, ProposalIndex: g.Sync.ProposalIndex}
+	g.Shutdown = nil
 	if !opened {
 		openToClients(e, &g, CauseFirstCommit)
 	}
@@ -230,5 +230,5 @@ func distrustStandbys(e transition, g *Group) {
 		return
 	}
 	g.Sync.Pairs = slices.Insert(slices.DeleteFunc(slices.Clone(g.Sync.Pairs), Pair{}.Equal), 0, Pair{})
-	g.Sync.Asked = e.index
+	g.Sync.ProposalIndex = e.index
 }

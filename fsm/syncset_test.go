@@ -25,7 +25,7 @@ func TestThrough(t *testing.T) {
 				if steps > 2 {
 					t.Fatalf("no end on the way to %+v: %+v", next, g.Sync.Pairs)
 				}
-				g.Sync.Pairs = addPair(g.Sync.Pairs, g.Through(next, all))
+				g.Sync.Pairs = addPair(g.Sync.Pairs, g.NextPairTowards(next, all))
 			}
 			for _, k := range g.Sync.Pairs { // one walsender's k, everybody's lists
 				mixed := Pair{K: k.K}
@@ -56,12 +56,12 @@ func TestChangesLeadThroughACover(t *testing.T) {
 func TestLateConfirmation(t *testing.T) {
 	propose := func(s ...NodeID) Command { return SyncPropose{Group: 0, Epoch: ep(1), Pair: NewPair(1, s...)} }
 	s, _ := play(t, openGroup(t), propose("b"))
-	late := SyncConfirm{Group: 0, Epoch: ep(1), Pair: NewPair(1, "b"), Asked: s.Groups[0].Sync.Asked}
+	late := SyncConfirm{Group: 0, Epoch: ep(1), Pair: NewPair(1, "b"), ProposalIndex: s.Groups[0].Sync.ProposalIndex}
 	s, _ = play(t, s, propose("b", "c"), propose("b"))
 	if _, res := play(t, s, late); res.OK || !strings.Contains(res.Reason, "proposed again") {
 		t.Errorf("%+v", res)
 	}
-	late.Asked = s.Groups[0].Sync.Asked
+	late.ProposalIndex = s.Groups[0].Sync.ProposalIndex
 	if _, res := play(t, s, late); !res.OK {
 		t.Errorf("%+v", res)
 	}
@@ -71,7 +71,7 @@ func TestOverrideVoidsPairsUntilNewBarrier(t *testing.T) {
 	pair := NewPair(1, "b")
 	s, _ := play(t, NewState(), opened...)
 	s, _ = play(t, s, SyncPropose{Group: 0, Epoch: ep(1), Pair: pair}, SyncConfirm{Group: 0, Epoch: ep(1), Pair: pair})
-	earlier := s.Groups[0].Sync.Asked
+	earlier := s.Groups[0].Sync.ProposalIndex
 	if _, res := play(t, s, SyncOverridden{Group: 0, Epoch: ep(2)}); res.OK {
 		t.Error("an override was accepted for another epoch")
 	}
@@ -80,10 +80,10 @@ func TestOverrideVoidsPairsUntilNewBarrier(t *testing.T) {
 	if !sync.Overridden || !slices.EqualFunc(sync.Pairs, []Pair{{}, pair}, Pair.Equal) {
 		t.Fatalf("after the override: %+v", sync)
 	}
-	if _, res := play(t, s, SyncConfirm{Group: 0, Epoch: ep(1), Pair: pair, Asked: earlier}); res.OK {
+	if _, res := play(t, s, SyncConfirm{Group: 0, Epoch: ep(1), Pair: pair, ProposalIndex: earlier}); res.OK {
 		t.Error("a barrier from before the override was accepted")
 	}
-	s, _ = play(t, s, SyncConfirm{Group: 0, Epoch: ep(1), Pair: pair, Asked: sync.Asked})
+	s, _ = play(t, s, SyncConfirm{Group: 0, Epoch: ep(1), Pair: pair, ProposalIndex: sync.ProposalIndex})
 	if sync = s.Groups[0].Sync; sync.Overridden || sync.Joint() {
 		t.Errorf("after a new barrier: %+v", sync)
 	}

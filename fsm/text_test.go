@@ -165,11 +165,11 @@ func TestOrdinaryTextIsKept(t *testing.T) {
 	warnings := Conditions{ConfigOutdated.With("one"), ConfigOutdated.With("two")}
 	s, res := play(t, s,
 		SlotPut{Slot: Slot{Name: "x", Type: Logical, Database: "Größe 数据", Plugin: "wal2json"}},
-		ParametersPut{Scope: OfGroup(0), Parameters: config},
+		ParametersPut{Scope: GroupScope(0), Parameters: config},
 		Tick{map[NodeID]Report{"b": {Conditions: warnings}}},
 		Release{Epoch: ep(1), Reason: "first\nsecond " + strings.Repeat("x", 100_000) + " remedy"},
 	)
-	if !res.OK || !s.Cluster.Tuning.Scopes[OfGroup(0)].Equal(config) || !slices.Equal(s.Nodes["b"].Report.Conditions, warnings) {
+	if !res.OK || !s.Cluster.Parameters.Scopes[GroupScope(0)].Equal(config) || !slices.Equal(s.Nodes["b"].Report.Conditions, warnings) {
 		t.Errorf("%+v, warnings %q", res, s.Nodes["b"].Report.Conditions)
 	}
 	text := s.History[0][len(s.History[0])-1].Detail
@@ -199,7 +199,7 @@ func TestRememberedRefusalsAreShort(t *testing.T) {
 		}
 	}
 
-	s, _ = play(t, s, Asked{What: strings.Repeat("<", 4000)})
+	s, _ = play(t, s, RecordRequest{What: strings.Repeat("<", 4000)})
 	if size := encodedSize(t, s.History[0][len(s.History[0])-1].Detail); size > 4100 {
 		t.Errorf("a line of the history has %d bytes", size)
 	}

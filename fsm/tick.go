@@ -21,12 +21,12 @@ func (c Tick) apply(e transition) Result {
 	for _, id := range slices.Sorted(maps.Keys(c.Reports)) { // The history must not depend on the order of a map.
 		r := c.Reports[id]
 		if n, ok := e.Nodes[id]; ok {
-			r.At, r.SickAt = e.at, n.Report.SickAt
+			r.At, r.UnhealthyAt = e.at, n.Report.UnhealthyAt
 			r.Flushed = e.Groups[n.Group].highestFlushed(n.Report.Flushed, r.Flushed)
 			if r.IsUnhealthy() || n.Report.IsUnhealthy() {
-				r.SickAt = e.at
+				r.UnhealthyAt = e.at
 			}
-			if !r.SameButLSN(n.Report) {
+			if !r.EqualIgnoringProgress(n.Report) {
 				e.lastChange = e.index
 			}
 			recordHealthChange(e, n, r)

@@ -28,14 +28,14 @@ func TestSickness(t *testing.T) {
 	if got := strings.Join(kinds(), " "); got != "unhealthy healthy" {
 		t.Errorf("history %q", got)
 	}
-	if r := s.Nodes["b"].Report; !r.SickAt.Equal(epochZero) || r.IsUnhealthy() {
+	if r := s.Nodes["b"].Report; !r.UnhealthyAt.Equal(epochZero) || r.IsUnhealthy() {
 		t.Errorf("report %+v", r)
 	}
-	if !s.Groups[0].SickMoved.IsZero() {
+	if !s.Groups[0].UnhealthyFailoverAt.IsZero() {
 		t.Error("the group was never taken from anybody")
 	}
 	s, res := play(t, s, GroupSet{Group: 0, Values: SettingValues{"failover_on_unhealthy": "false"}})
-	if !res.OK || !s.Groups[0].NoSick {
+	if !res.OK || !s.Groups[0].KeepUnhealthy {
 		t.Errorf("%+v", res)
 	}
 }

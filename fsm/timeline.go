@@ -13,8 +13,8 @@ type Grant struct {
 	Fork     LSN      `json:"fork"`     // Fork is the position at which Timeline leaves Parent.
 	// From is the epoch that created the holder's timeline at its election. Zero means the newest epoch that created a
 	// timeline with that number.
-	From  Epoch `json:"from,omitzero"`
-	Stood LSN   `json:"stood,omitempty"` // Stood is the end of the holder's WAL at its election, or 0.
+	From       Epoch `json:"from,omitzero"`
+	ElectedLSN LSN   `json:"stood,omitempty"` // Stood is the end of the holder's WAL at its election, or 0.
 
 	// AcceptedLoss is set if an operator has used --accept-data-loss since the previous promotion.
 	AcceptedLoss bool `json:"accepted_loss,omitempty"`
@@ -33,7 +33,7 @@ func (g Group) LastGrant() (Grant, bool) {
 
 // LastPromotion returns the newest grant that has a timeline, or the zero Grant.
 func (g Group) LastPromotion() Grant {
-	last, _ := g.Recorded().LastGrant()
+	last, _ := g.UpToLastPromotion().LastGrant()
 	return last
 }
 
@@ -53,8 +53,8 @@ func (g Group) GrantOf(tl Timeline) (Grant, bool) {
 	return Grant{}, false
 }
 
-// Descent returns a grant and the grants of its known ancestor timelines, newest first.
-func (g Group) Descent(gr Grant) []Grant {
+// Ancestry returns a grant and the grants of its known ancestor timelines, newest first.
+func (g Group) Ancestry(gr Grant) []Grant {
 	way := []Grant{gr}
 	i := len(g.Grants) - 1 // A parent precedes its child.
 	for gr.Parent != 0 && gr.Parent != gr.Timeline {
@@ -74,7 +74,7 @@ func (g Group) Descent(gr Grant) []Grant {
 func (g Group) Lineage() map[Timeline]Epoch {
 	made := map[Timeline]Epoch{}
 	if last, _ := g.LastGrant(); last.Timeline != 0 {
-		for _, gr := range g.Descent(last) {
+		for _, gr := range g.Ancestry(last) {
 			made[gr.Timeline] = gr.Epoch
 		}
 	}
@@ -129,12 +129,12 @@ func (c Promoted) apply(e transition) Result {
 	g.Grants[len(g.Grants)-1] = last
 	e.record(g, Event{Kind: EventPromoted, Node: last.Holder, Timeline: c.Timeline, Parent: c.Parent, LSN: c.Fork})
 	markUnsafeSlots(e, &g)
-	if c.Armed && checkLeaseHolder(g, c.Epoch).OK && g.Ended.endsExactlyAt(c.Parent, last.From, last.Stood) {
-		end := *g.Ended
-		if !end.Epoch.Less(end.Seen) {
-			end.Seen = c.Epoch
+	if c.Armed && checkLeaseHolder(g, c.Epoch).OK && g.Shutdown.endsExactlyAt(c.Parent, last.From, last.ElectedLSN) {
+		end := *g.Shutdown
+		if !end.Epoch.Less(end.VisibleSince) {
+			end.VisibleSince = c.Epoch
 		}
-		g.Ended = &end
+		g.Shutdown = &end
 		openToClients(e, &g, CauseHasAllWAL)
 	}
 	return e.store(g)
@@ -154,50 +154,50 @@ func openToClients(e transition, g *Group, cause Cause) {
 	e.record(*g, Event{Kind: EventOpened, Node: g.Lease.Holder, Timeline: last.Timeline, Cause: cause})
 }
 
-// Current reports whether a timeline belongs to the group's history since the last restore.
-func (g Group) Current(tl Timeline) bool {
-	if len(g.Returns) == 0 {
+// IsCurrentTimeline reports whether a timeline belongs to the group's history since the last restore.
+func (g Group) IsCurrentTimeline(tl Timeline) bool {
+	if len(g.PastRestores) == 0 {
 		return true
 	}
-	last := g.Returns[len(g.Returns)-1]
+	last := g.PastRestores[len(g.PastRestores)-1]
 	return last.Fork == nil || tl >= last.Fork.Timeline
 }
 
 // ancestryAcrossRestores is like Ancestry, but continues through the timelines that restores have created.
-func (g Group) ancestry(last Grant) []Grant {
-	way := g.Descent(last)
+func (g Group) ancestryAcrossRestores(last Grant) []Grant {
+	way := g.Ancestry(last)
 	for {
 		first := way[len(way)-1]
-		i := slices.IndexFunc(g.Returns, func(r Return) bool {
+		i := slices.IndexFunc(g.PastRestores, func(r PastRestore) bool {
 			return r.Fork != nil && r.Fork.Timeline == first.Parent && r.Fork.Parent < r.Fork.Timeline
 		})
 		if i < 0 {
 			return way
 		}
-		r := g.Returns[i]
+		r := g.PastRestores[i]
 		way = append(way, Grant{Timeline: r.Fork.Timeline, Parent: r.Fork.Parent, Fork: r.Fork.At})
 		for _, gr := range slices.Backward(g.Grants) {
 			if gr.Timeline == r.Fork.Parent && !r.Epoch.Less(gr.Epoch) {
-				way = append(way, g.Descent(gr)...)
+				way = append(way, g.Ancestry(gr)...)
 				break
 			}
 		}
 	}
 }
 
-// Recorded returns the group without its latest grants that created no timeline, whose holders may be lost. A restore
+// UpToLastPromotion returns the group without its latest grants that created no timeline, whose holders may be lost. A restore
 // follows the history of the result.
-func (g Group) Recorded() Group {
+func (g Group) UpToLastPromotion() Group {
 	for last, ok := g.LastGrant(); ok && last.Timeline == 0; last, ok = g.LastGrant() {
 		g.Grants = g.Grants[:len(g.Grants)-1]
 	}
 	return g
 }
 
-// LeftAt returns the position at which the group's history leaves a timeline, or 0 if it does not.
-func (g Group) LeftAt(tl Timeline) LSN {
+// ForkPoint returns the position at which the group's history leaves a timeline, or 0 if it does not.
+func (g Group) ForkPoint(tl Timeline) LSN {
 	last, _ := g.LastGrant()
-	for _, gr := range g.ancestry(last) {
+	for _, gr := range g.ancestryAcrossRestores(last) {
 		if gr.Parent == tl {
 			return gr.Fork
 		}
@@ -205,8 +205,8 @@ func (g Group) LeftAt(tl Timeline) LSN {
 	return 0
 }
 
-// leadsThrough reports whether a backup belongs to the group's timeline history.
-func (g Group) leadsThrough(b Backup) bool {
-	_, all := g.Recorded().OnWay(LogFile{Kind: Segment, Timeline: b.Timeline, Start: b.Start, End: b.Stop})
+// historyContains reports whether a backup belongs to the group's timeline history.
+func (g Group) historyContains(b Backup) bool {
+	_, all := g.UpToLastPromotion().InHistory(WALFile{Kind: Segment, Timeline: b.Timeline, Start: b.Start, End: b.Stop})
 	return all
 }

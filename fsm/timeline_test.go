@@ -11,7 +11,7 @@ func TestGrantsThatMadeNothingGoFirst(t *testing.T) {
 	}
 	g := s.Groups[0]
 	made, known := g.GrantOf(2)
-	if !known || len(g.Descent(made)) != 2 || len(g.Grants) != maxGrants || g.Grants[maxGrants-1].Epoch != ep(maxGrants+6) {
+	if !known || len(g.Ancestry(made)) != 2 || len(g.Grants) != maxGrants || g.Grants[maxGrants-1].Epoch != ep(maxGrants+6) {
 		t.Errorf("timeline 2 is known: %t; %d grants", known, len(g.Grants))
 	}
 }

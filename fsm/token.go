@@ -16,7 +16,7 @@ type Token struct {
 	Hash    string    `json:"hash"`
 	Expires time.Time `json:"expires"`
 	Uses    int       `json:"uses"` // Uses is the number of remaining uses.
-	Made    time.Time `json:"made"`
+	Created time.Time `json:"made"`
 }
 
 // These limits keep the state small enough for one answer of a node, on which 'matriarch ca rotate' depends.

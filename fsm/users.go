@@ -9,7 +9,7 @@ import (
 
 func init() {
 	register(refuseBadText, UserPut{}, UserLogin{})
-	register(sanitizeText, Asked{})
+	register(sanitizeText, RecordRequest{})
 	register(keepText, UserDrop{})
 }
 
@@ -123,18 +123,18 @@ func (c UserDrop) apply(e transition) Result {
 	return e.recordForCluster(Event{Kind: EventUserRemoved, Subject: c.Name, By: c.By})
 }
 
-// Asked records in the history a user's request that changes nothing else in the state, such as a reload.
-type Asked struct {
+// RecordRequest records in the history a user's request that changes nothing else in the state, such as a reload.
+type RecordRequest struct {
 	Node NodeID `json:"node,omitempty"`
 	What string `json:"what"`
 	By   string `json:"by"`
 }
 
 // Kind implements Command.
-func (Asked) Kind() string { return "asked" }
+func (RecordRequest) Kind() string { return "asked" }
 
 // apply skips a repetition of the last history entry, because one CLI command may call every node.
-func (c Asked) apply(e transition) Result {
+func (c RecordRequest) apply(e transition) Result {
 	all := e.GroupIDs()
 	if len(all) == 0 {
 		return done

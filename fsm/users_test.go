@@ -51,12 +51,12 @@ func TestUsers(t *testing.T) {
 func TestAskedOnce(t *testing.T) {
 	s, _ := play(t, NewState(), opened...)
 	before := len(s.History[0])
-	s, _ = play(t, s, Asked{What: "a renewal of certificates", By: "ann"}, Asked{What: "a renewal of certificates", By: "ann"}, Asked{Node: "b", What: "restart", By: "ann"})
+	s, _ = play(t, s, RecordRequest{What: "a renewal of certificates", By: "ann"}, RecordRequest{What: "a renewal of certificates", By: "ann"}, RecordRequest{Node: "b", What: "restart", By: "ann"})
 	got := s.History[0][before:]
 	if len(got) != 2 || got[0].Event != (Event{Kind: EventRequest, Detail: "a renewal of certificates", By: "ann"}) || got[1].Node != "b" {
 		t.Errorf("%+v", got)
 	}
-	next, _ := Apply(s, s.Index+1, mustEncode(t, Asked{Node: "b", What: "restart", By: "ann"}, epochZero.Add(time.Hour)))
+	next, _ := Apply(s, s.Index+1, mustEncode(t, RecordRequest{Node: "b", What: "restart", By: "ann"}, epochZero.Add(time.Hour)))
 	if len(next.History[0]) != len(s.History[0])+1 {
 		t.Error("an hour later it is another request")
 	}

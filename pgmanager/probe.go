@@ -14,7 +14,7 @@ import (
 
 // Probe opens a new session on the Unix socket, as a client would. On a primary it also commits a WAL record without
 // waiting for standbys. Only ctx limits its duration. connected is called once the session is open.
-func (m *Monitor) Probe(ctx context.Context, primary bool, connected func()) fsm.Trial {
+func (m *Monitor) Probe(ctx context.Context, primary bool, connected func()) fsm.HealthCheck {
 	c, err := m.sessions.Connect(ctx, func(cfg *pgx.ConnConfig) {
 		cfg.ConnectTimeout = 0
 		cfg.RuntimeParams["application_name"] = "matriarch probe"
@@ -35,11 +35,11 @@ func (m *Monitor) Probe(ctx context.Context, primary bool, connected func()) fsm
 }
 
 // trialOf extracts from an error what a diagnosis needs.
-func trialOf(err error, connected bool) fsm.Trial {
+func trialOf(err error, connected bool) fsm.HealthCheck {
 	if err == nil {
-		return fsm.Trial{Connected: connected}
+		return fsm.HealthCheck{Connected: connected}
 	}
-	t := fsm.Trial{Failed: true, Connected: connected, Text: err.Error(), Errno: datadir.ErrnoName(err)}
+	t := fsm.HealthCheck{Failed: true, Connected: connected, Text: err.Error(), Errno: datadir.ErrnoName(err)}
 	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
 		t.Code, t.Text = pg.Code, fmt.Sprintf("%s (%s)", pg.Message, pg.Code)
 	}

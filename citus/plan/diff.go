@@ -113,7 +113,7 @@ func describeAwaitedGroups(want Wanted, coordinator Actual) (out []string) {
 	for _, g := range want.Origin.Awaited {
 		if row, has := coordinator.PrimaryRow(g); has {
 			out = append(out, fmt.Sprintf("group %d (%s) is not managed yet: run %s, and start matriarch there",
-				g, row.Addr, want.Origin.HowToJoin(g)))
+				g, row.Addr, want.Origin.JoinHint(g)))
 		}
 	}
 	return out

@@ -89,7 +89,7 @@ func Want(s *fsm.State, database string) (Wanted, error) {
 		}
 		n, ok := s.Primary(id)
 		if id == 0 && !ok { // A promoted coordinator's rows must be correct before clients or its daemon use them.
-			n, ok = s.Promoted(id)
+			n, ok = s.PromotedPrimary(id)
 		}
 		if !ok {
 			if g.SystemID != "" {

@@ -410,7 +410,7 @@ func (m *model) lead() {
 		if m.chance(0.1) {
 			m.ttl = time.Duration(1500+m.rng.IntN(2000)) * time.Millisecond
 		}
-		m.propose(fsm.GrantCmd{Prev: g.Epoch, Holder: fsm.NodeID(fmt.Sprint(w)), Instance: fmt.Sprint("i", w), TTL: m.ttl})
+		m.propose(fsm.GrantLease{Prev: g.Epoch, Holder: fsm.NodeID(fmt.Sprint(w)), Instance: fmt.Sprint("i", w), TTL: m.ttl})
 	}
 }
 
@@ -429,7 +429,7 @@ func (m *model) commit() {
 		m.pending = m.pending[1:]
 		g := m.state.Groups[0]
 		switch c := e.cmd.(type) {
-		case fsm.GrantCmd:
+		case fsm.GrantLease:
 			if !g.Held() && g.Epoch == c.Prev {
 				g.Epoch.N++
 				g.Lease = fsm.Lease{Holder: c.Holder, Instance: c.Instance, Epoch: g.Epoch, TTL: c.TTL}

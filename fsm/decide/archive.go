@@ -6,7 +6,7 @@ import "matriarch/fsm"
 type ArchiveView struct {
 	State    *fsm.State
 	Self     fsm.NodeID
-	File     fsm.LogFile
+	File     fsm.WALFile
 	Enabled  bool // The WAL is archived at all.
 	Compares bool // The tool can compare a file with the archived file of the same name.
 }
@@ -44,7 +44,7 @@ var ArchiveRules = []ArchiveRule{
 		"A30", "a primary archives its WAL",
 		"one node of a group archives, and only recorded timelines, so two histories never share a file name",
 		func(v ArchiveView) bool {
-			begins, all := v.group().OnWay(v.File)
+			begins, all := v.group().InHistory(v.File)
 			return v.isRecordedPrimary() && (all || begins && v.File.Kind == fsm.Partial)
 		}, Upload,
 	},
@@ -81,7 +81,7 @@ func Archive(v ArchiveView) (verdict Verdict, rule string) {
 
 func (v ArchiveView) group() fsm.Group { return v.State.Groups[v.State.Nodes[v.Self].Group] }
 
-func (v ArchiveView) isInCurrentHistory() bool { _, all := v.group().OnWay(v.File); return all }
+func (v ArchiveView) isInCurrentHistory() bool { _, all := v.group().InHistory(v.File); return all }
 
 // isRecordedPrimary reports whether this node holds the lease and its timeline is recorded.
 func (v ArchiveView) isRecordedPrimary() bool {
@@ -91,17 +91,17 @@ func (v ArchiveView) isRecordedPrimary() bool {
 
 // MayFetchFromArchive reports whether a standby may get a file from the archive, which requires that its primary has
 // all of that file too. The end of a segment in which a timeline was left belongs to another history.
-func MayFetchFromArchive(s *fsm.State, self fsm.NodeID, promised fsm.Epoch, f fsm.LogFile) bool {
+func MayFetchFromArchive(s *fsm.State, self fsm.NodeID, promised fsm.Epoch, f fsm.WALFile) bool {
 	g := s.Groups[s.Nodes[self].Group]
 	last, _ := g.LastGrant()
-	_, all := g.OnWay(f)
+	_, all := g.InHistory(f)
 	return all && g.Held() && g.Lease.Holder != self && last.Epoch == g.Lease.Epoch && !g.Lease.Epoch.Less(promised)
 }
 
 // IsTimelineUnrecorded reports whether an archive-only standby asks for a timeline before its agent has recorded which
 // epoch made that timeline. The standby's restore_command is always set, and with that WAL its data would count as
 // another history.
-func IsTimelineUnrecorded(s *fsm.State, self fsm.NodeID, lineage map[fsm.Timeline]fsm.Epoch, f fsm.LogFile) bool {
+func IsTimelineUnrecorded(s *fsm.State, self fsm.NodeID, lineage map[fsm.Timeline]fsm.Epoch, f fsm.WALFile) bool {
 	n := s.Nodes[self]
 	made, known := s.Groups[n.Group].Lineage()[f.Timeline]
 	return n.Tags.NoStream && known && lineage[f.Timeline] != made

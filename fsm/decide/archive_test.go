@@ -7,12 +7,12 @@ import (
 	"matriarch/fsm"
 )
 
-func segment(tl fsm.Timeline, start fsm.LSN) fsm.LogFile {
-	return fsm.LogFile{Kind: fsm.Segment, Timeline: tl, Start: start, End: start + 20}
+func segment(tl fsm.Timeline, start fsm.LSN) fsm.WALFile {
+	return fsm.WALFile{Kind: fsm.Segment, Timeline: tl, Start: start, End: start + 20}
 }
 
 // forgets is the question of a node of world() about a file of the log, which an archive that can be compared keeps.
-func forgets(self fsm.NodeID, f fsm.LogFile, edit ...func(*fsm.Group)) ArchiveView {
+func forgets(self fsm.NodeID, f fsm.WALFile, edit ...func(*fsm.Group)) ArchiveView {
 	return ArchiveView{State: world(edit...), Self: self, File: f, Enabled: true, Compares: true}
 }
 
@@ -33,8 +33,8 @@ var archiveExamples = []struct {
 	{"a primary's, archived before it was restarted", "A20", forgets("a", segment(2, 140), archived(2, 160)), Discard},
 	{"the primary's", "A30", forgets("a", segment(2, 140), archived(2, 140)), Upload},
 	{"of the timeline before, which a new primary received", "A30", forgets("b", segment(2, 140), openB, archived(2, 140)), Upload},
-	{"the history of its own timeline", "A30", forgets("b", fsm.LogFile{Kind: fsm.Past, Timeline: 3}, openB), Upload},
-	{"the end of the timeline before", "A30", forgets("b", fsm.LogFile{Kind: fsm.Partial, Timeline: 2, Start: 170, End: 190}, openB), Upload},
+	{"the history of its own timeline", "A30", forgets("b", fsm.WALFile{Kind: fsm.TimelineHistory, Timeline: 3}, openB), Upload},
+	{"the end of the timeline before", "A30", forgets("b", fsm.WALFile{Kind: fsm.Partial, Timeline: 2, Start: 170, End: 190}, openB), Upload},
 	{"a primary's, of a branch that was left", "A40", forgets("b", segment(2, 180), openB), Discard},
 	{"the segment in which it was left, which a standby took for whole", "A40", forgets("b", segment(2, 170), openB), Discard},
 	{"what a former primary had alone", "A40", forgets("a", segment(2, 180), openB), Discard},
@@ -67,7 +67,7 @@ func TestMayFetchFromArchive(t *testing.T) {
 	for _, tc := range []struct {
 		name     string
 		self     fsm.NodeID
-		file     fsm.LogFile
+		file     fsm.WALFile
 		promised uint64
 		edit     func(*fsm.Group)
 		want     bool

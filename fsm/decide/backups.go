@@ -44,7 +44,7 @@ func RestoreTestsDue(s *fsm.State, now time.Time, silent func(fsm.NodeID) bool) 
 	set := s.Cluster.Settings.Backups
 	for _, id := range s.GroupIDs() {
 		g := s.Groups[id]
-		run, last := g.Backups.Testing, g.Backups.Tested
+		run, last := g.Backups.RunningTest, g.Backups.LastTest
 		if run != nil && (s.Nodes[run.Node].ID == "" || silent(run.Node)) {
 			why := s.Name(run.Node) + ", which was running it, does not answer"
 			out = append(out, fsm.RestoreTestOver{Group: id, ID: run.ID, Failed: why, Interrupted: true})
@@ -56,8 +56,8 @@ func RestoreTestsDue(s *fsm.State, now time.Time, silent func(fsm.NodeID) bool) 
 		if !set.SkipFirstTest && g.Op == nil {
 			begin.Repo, begin.First = unprovedRepository(g, now)
 		}
-		scheduled := set.Test != 0 &&
-			(last == nil || now.Sub(last.At) >= set.Test || !last.Succeeded() && now.Sub(last.Ended) >= almostOneDay)
+		scheduled := set.TestEvery != 0 &&
+			(last == nil || now.Sub(last.At) >= set.TestEvery || !last.Succeeded() && now.Sub(last.Ended) >= almostOneDay)
 		if _, hasBackup := g.BackupToTest(0); begin.First || scheduled && hasBackup {
 			out = append(out, begin)
 		}
@@ -68,7 +68,7 @@ func RestoreTestsDue(s *fsm.State, now time.Time, silent func(fsm.NodeID) bool) 
 // unprovedRepository returns a repository whose first restore test is due.
 func unprovedRepository(g fsm.Group, now time.Time) (id int, ok bool) {
 	for _, r := range g.Backups.Repositories {
-		if _, hasBackup := g.BackupToTest(r.ID); hasBackup && r.Proved.IsZero() && !now.Before(r.NextTest) {
+		if _, hasBackup := g.BackupToTest(r.ID); hasBackup && r.TestPassedAt.IsZero() && !now.Before(r.NextTest) {
 			return r.ID, true
 		}
 	}
@@ -78,7 +78,7 @@ func unprovedRepository(g fsm.Group, now time.Time) (id int, ok bool) {
 // hasNewEmptyRepository reports whether a repository without backups has appeared since a time.
 func hasNewEmptyRepository(g fsm.Group, since time.Time) bool {
 	return slices.ContainsFunc(g.Backups.Repositories, func(r fsm.Repository) bool {
-		return r.IsUsable() && r.Since.After(since) && len(fsm.BackupsIn(g.Backups.Kept, r.ID)) == 0
+		return r.IsUsable() && r.Since.After(since) && len(fsm.BackupsIn(g.Backups.Catalog, r.ID)) == 0
 	})
 }
 
@@ -96,7 +96,7 @@ func isBackupDue(b fsm.Backups, g fsm.Group, now time.Time) bool {
 		return false
 	}
 	var began time.Time
-	if usable := g.Usable(); len(usable) > 0 {
+	if usable := g.UsableBackups(); len(usable) > 0 {
 		began = usable[len(usable)-1].Began
 	}
 	// A run that stored a backup or found bad pages is not repeated before the next time of day. Frequent repeats would
@@ -130,14 +130,14 @@ func NeedsFull(b fsm.Backups, g fsm.Group, now time.Time) bool {
 }
 
 func needsFullIn(b fsm.Backups, g fsm.Group, repo int, now time.Time) bool {
-	return !CanExtend(g, repo) || !slices.ContainsFunc(g.UsableIn(repo), func(k fsm.Backup) bool {
-		return k.Full && now.Sub(k.Began) < b.Full-(24*time.Hour-almostOneDay)
+	return !CanExtend(g, repo) || !slices.ContainsFunc(g.UsableBackupsIn(repo), func(k fsm.Backup) bool {
+		return k.Full && now.Sub(k.Began) < b.FullEvery-(24*time.Hour-almostOneDay)
 	})
 }
 
 // CanExtend reports whether a repository may get an incremental backup. Tools base it on their newest backup, so that
 // backup has to be usable.
 func CanExtend(g fsm.Group, repo int) bool {
-	all := fsm.BackupsIn(g.Backups.Kept, repo)
+	all := fsm.BackupsIn(g.Backups.Catalog, repo)
 	return len(all) > 0 && g.CheckBackup(all[len(all)-1]) == fsm.BackupUsable
 }

@@ -72,7 +72,7 @@ var SourceRules = []SourceRule{
 // Source says where a clone comes from. b is the newest usable backup.
 func Source(v SourceView) (rule SourceRule, b fsm.Backup) {
 	g := v.State.Groups[v.Group]
-	b, _ = g.BackupFor(g.Usable(), time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC))
+	b, _ = g.BackupFor(g.UsableBackups(), time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC))
 	for _, rule = range SourceRules {
 		if rule.When(v, b) {
 			break

@@ -30,7 +30,7 @@ func TestSource(t *testing.T) {
 		"the newest that is ours": {kept: []fsm.Backup{dear, cheap, left}, failed: "dear", rule: "B60", label: "cheap"},
 		"too much WAL":            {kept: []fsm.Backup{dear}, rule: "B70"},
 	} {
-		s := world(openB, archived(3, 400), func(g *fsm.Group) { g.Backups.Kept, g.Archived.Gap = tc.kept, tc.gap })
+		s := world(openB, archived(3, 400), func(g *fsm.Group) { g.Backups.Catalog, g.Archived.Gap = tc.kept, tc.gap })
 		primary := s.Nodes["b"]
 		if tc.problem != "" {
 			primary.Report.Conditions.Add(fsm.ArchiveFailing.With(tc.problem))
@@ -55,9 +55,9 @@ func TestFindingsCount(t *testing.T) {
 	for want, found := range map[string]fsm.GroupBackups{
 		"changes": {},
 		"full":    {Repositories: []fsm.Repository{{Damaged: []string{"changes"}}}},
-		"":        {Holes: []fsm.Hole{{End: 8}}},
+		"":        {Gaps: []fsm.WALGap{{End: 8}}},
 	} {
-		found.Kept = kept
+		found.Catalog = kept
 		s := fsm.NewState()
 		s.Groups[0] = fsm.Group{Grants: []fsm.Grant{{Timeline: 1}}, Backups: found}
 		_, b := Source(SourceView{State: s})

@@ -190,7 +190,7 @@ func (f GroupFacts) inFailoverCooldown() bool {
 
 // awaitsCrashedPrimary reports whether a crashed primary gets time to start again.
 func (f GroupFacts) awaitsCrashedPrimary() bool {
-	return f.Group.Stay && f.RecruitingFor < CrashRestartWait && f.RecentLeaseEnds <= maxCrashReturns &&
+	return f.Group.StayOnCrash && f.RecruitingFor < CrashRestartWait && f.RecentLeaseEnds <= maxCrashReturns &&
 		f.lastPrimaryCanReturn() && !f.lastPrimaryIsUnhealthy()
 }
 
@@ -205,12 +205,12 @@ func (f GroupFacts) lastPrimaryIsRestarting() bool {
 	if r := f.recruitOf(last); r != nil && r.StoppedAsPrimary {
 		return true
 	}
-	released := g.Ended != nil && g.Ended.Epoch == g.Epoch
+	released := g.Shutdown != nil && g.Shutdown.Epoch == g.Epoch
 	return released && f.RecruitingFor < RestartGrace && f.lastPrimaryCanReturn()
 }
 
 // isFailoverOff reports whether only the last primary may be elected, because automatic_failover is off.
-func (f GroupFacts) isFailoverOff() bool { return f.Group.Paused && f.Group.Op == nil }
+func (f GroupFacts) isFailoverOff() bool { return f.Group.AutoFailoverOff && f.Group.Op == nil }
 
 func (f GroupFacts) isAlive(id fsm.NodeID) bool {
 	ago, heard := f.SinceKeepalive[id]

@@ -56,9 +56,9 @@ func TakeoverObstacle(s *fsm.State, g fsm.Group, n fsm.Node, heard map[fsm.NodeI
 			s.Name(g.Lease.Holder), cmp.Or(n.Report.State, "nothing"))
 	case g.Mode != fsm.Off && !g.Sync.Target().Has(n.ID):
 		return "it is not in the synchronous set, so it may lack commits"
-	case g.Waits() && countSyncCandidates(s, g, n.ID, heard) < g.Confirmers():
+	case g.IsStrict() && countSyncCandidates(s, g, n.ID, heard) < g.RequiredStandbys():
 		return fmt.Sprintf("the group is strict, and its commits would wait: %d standbys have to confirm them, "+
-			"%d would be there", g.Confirmers(), countSyncCandidates(s, g, n.ID, heard))
+			"%d would be there", g.RequiredStandbys(), countSyncCandidates(s, g, n.ID, heard))
 	}
 	return ""
 }

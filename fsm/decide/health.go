@@ -9,14 +9,14 @@ import (
 
 // HealthSigns are what a node observes through new sessions to its PostgreSQL, and on its disks.
 type HealthSigns struct {
-	Running        bool       // The sentinel's postmaster is running.
-	Primary        bool       // The server is writable.
-	ChildrenRemain bool       // The postmaster has exited, but some of its children survive SIGKILL.
-	Stopped        bool       // The postmaster is stopped by SIGSTOP or a debugger.
-	Hangs          bool       // A health check has timed out. Check says how far it got.
-	Trial          fsm.Trial  // Check is the latest health check. The zero value is a success.
-	Silent         bool       // The file systems do not answer.
-	Disks          []fsm.Disk // Disks are the file systems of the data directory and the WAL.
+	Running        bool            // The sentinel's postmaster is running.
+	Primary        bool            // The server is writable.
+	ChildrenRemain bool            // The postmaster has exited, but some of its children survive SIGKILL.
+	Stopped        bool            // The postmaster is stopped by SIGSTOP or a debugger.
+	Hangs          bool            // A health check has timed out. Check says how far it got.
+	Check          fsm.HealthCheck // Check is the latest health check. The zero value is a success.
+	Silent         bool            // The file systems do not answer.
+	Disks          []fsm.Disk      // Disks are the file systems of the data directory and the WAL.
 }
 
 // StillWrites reports whether a server with this fault still takes writes, so that a switchover can replace it.
@@ -27,21 +27,21 @@ const (
 	// when it cannot create one.
 	DiskLow = 32 << 20
 	// diskRecovered is the free space at which a full disk counts as healthy again.
-	diskEased = 2 * DiskLow
+	diskRecovered = 2 * DiskLow
 )
 
-func readOnly(d fsm.Disk) bool { return d.ReadOnly || d.Errno == "EROFS" }
-func failing(d fsm.Disk) bool  { return d.Errno == "EIO" }
+func isReadOnly(d fsm.Disk) bool { return d.ReadOnly || d.Errno == "EROFS" }
+func hasIOError(d fsm.Disk) bool { return d.Errno == "EIO" }
 
 // failed reports whether the health check failed with the given SQLSTATE, errno or message of PostgreSQL.
 func (s HealthSigns) failed(code, errno, words string) bool {
-	t := s.Trial
+	t := s.Check
 	return t.Failed && !s.Hangs &&
 		(code != "" && t.Code == code || t.Errno == errno || words != "" && strings.Contains(t.Text, words))
 }
 
 // findDisk returns the path of the first disk that matches, or an empty string.
-func (s HealthSigns) path(is func(fsm.Disk) bool) string {
+func (s HealthSigns) findDisk(is func(fsm.Disk) bool) string {
 	for _, d := range s.Disks {
 		if is(d) {
 			return d.Path
@@ -57,23 +57,23 @@ func (s HealthSigns) path(is func(fsm.Disk) bool) string {
 // host would do no better with a wrong password.
 func Diagnose(s HealthSigns, previous fsm.ConditionCode) fsm.Condition {
 	if !s.Running || s.ChildrenRemain {
-		s.Trial, s.Hangs = fsm.Trial{}, false // Other rules handle a server that is not running.
+		s.Check, s.Hangs = fsm.HealthCheck{}, false // Other rules handle a server that is not running.
 	}
 	low := int64(DiskLow)
 	if previous == fsm.FaultDiskFull || previous == fsm.FaultNoSpace {
-		low = diskEased
+		low = diskRecovered
 	}
 	full := func(d fsm.Disk) bool { return d.Errno == "" && (d.Free < low || d.Inodes == 0) }
 	switch {
 	case s.Silent || s.ChildrenRemain:
 		return fsm.FaultDiskHangs.With(!s.Silent)
-	case s.path(readOnly) != "":
-		return fsm.FaultReadOnly.With(s.path(readOnly))
-	case s.path(failing) != "":
-		return fsm.FaultIOError.With(s.path(failing))
+	case s.findDisk(isReadOnly) != "":
+		return fsm.FaultReadOnly.With(s.findDisk(isReadOnly))
+	case s.findDisk(hasIOError) != "":
+		return fsm.FaultIOError.With(s.findDisk(hasIOError))
 	case s.Hangs && s.Stopped:
 		return fsm.FaultStopped.With()
-	case s.Hangs && (!s.Trial.Connected || !s.Primary) || s.Trial.Errno == "EAGAIN":
+	case s.Hangs && (!s.Check.Connected || !s.Primary) || s.Check.Errno == "EAGAIN":
 		return fsm.FaultSessionsHang.With()
 	case s.Hangs:
 		return fsm.FaultWALHangs.With()
@@ -85,18 +85,18 @@ func Diagnose(s HealthSigns, previous fsm.ConditionCode) fsm.Condition {
 		return fsm.FaultIOError.With()
 	case s.failed("53200", "ENOMEM", "could not fork"):
 		return fsm.FaultOutOfMemory.With()
-	case s.Primary && s.Trial.Failed && s.Trial.Code == "57P03":
+	case s.Primary && s.Check.Failed && s.Check.Code == "57P03":
 		return fsm.FaultShuttingDown.With()
 	case s.Primary && s.failed("", "ECONNREFUSED", ""):
 		return fsm.FaultRefuses.With()
-	case s.path(full) != "":
-		return fsm.FaultDiskFull.With(s.path(full), low>>20)
+	case s.findDisk(full) != "":
+		return fsm.FaultDiskFull.With(s.findDisk(full), low>>20)
 	}
 	return fsm.Condition{}
 }
 
 // InconclusiveReason describes a failed health check that is not a fault. It is empty for a successful check.
-func InconclusiveReason(t fsm.Trial) string {
+func InconclusiveReason(t fsm.HealthCheck) string {
 	switch {
 	case !t.Failed:
 		return ""
@@ -112,33 +112,33 @@ func InconclusiveReason(t fsm.Trial) string {
 
 // HealthTracker follows a server's health over time, so that a single observation neither reports nor clears a fault.
 type HealthTracker struct {
-	Now   fsm.Condition // Fault is the fault that is reported.
-	since time.Time
-	looks int
+	Fault        fsm.Condition // Fault is the fault that is reported.
+	since        time.Time
+	observations int
 }
 
 // Observe returns the tracker after an observation that started at began. A change between healthy and unhealthy needs
 // at least two observations that agree, over at least the time delay. A fault counts from the start of its observation,
 // because a check that hangs was failing from the start.
-func (c HealthTracker) Look(found fsm.Condition, began, now time.Time, patience time.Duration) HealthTracker {
-	if (found.Code == "") == (c.Now.Code == "") {
-		c.since, c.looks = time.Time{}, 0
+func (c HealthTracker) Observe(found fsm.Condition, began, now time.Time, patience time.Duration) HealthTracker {
+	if (found.Code == "") == (c.Fault.Code == "") {
+		c.since, c.observations = time.Time{}, 0
 		if found.Code != "" {
-			c.Now = found
+			c.Fault = found
 		}
 		return c
 	}
-	if c.looks++; c.since.IsZero() {
+	if c.observations++; c.since.IsZero() {
 		if c.since = began; found.Code == "" {
 			c.since = now // A slow success does not show that the server was healthy earlier.
 		}
 	}
-	if c.looks >= 2 && now.Sub(c.since) >= patience {
-		c = HealthTracker{Now: found}
+	if c.observations >= 2 && now.Sub(c.since) >= patience {
+		c = HealthTracker{Fault: found}
 	}
 	return c
 }
 
 // IsChanging reports whether the latest observations contradict the reported health. The next check should then come
 // soon.
-func (c HealthTracker) Turning() bool { return c.looks > 0 }
+func (c HealthTracker) IsChanging() bool { return c.observations > 0 }

@@ -35,8 +35,8 @@ func ill(id fsm.NodeID, lsn fsm.LSN) Recruit {
 	return r
 }
 
-func failedWith(code, errno, text string) fsm.Trial {
-	return fsm.Trial{Failed: true, Code: code, Errno: errno, Text: text}
+func failedWith(code, errno, text string) fsm.HealthCheck {
+	return fsm.HealthCheck{Failed: true, Code: code, Errno: errno, Text: text}
 }
 
 func disk(free, inodes int64) fsm.Disk { return fsm.Disk{Path: "/d", Free: free, Inodes: inodes} }
@@ -54,8 +54,8 @@ func TestDiagnose(t *testing.T) {
 	standby := func(s *HealthSigns) { s.Primary = false }
 	down := func(s *HealthSigns) { s.Running = false }
 	hangs := func(s *HealthSigns) { s.Hangs = true }
-	connected := func(s *HealthSigns) { s.Trial.Connected = true }
-	trial := func(x fsm.Trial) func(*HealthSigns) { return func(s *HealthSigns) { s.Trial = x } }
+	connected := func(s *HealthSigns) { s.Check.Connected = true }
+	trial := func(x fsm.HealthCheck) func(*HealthSigns) { return func(s *HealthSigns) { s.Check = x } }
 	disks := func(d ...fsm.Disk) func(*HealthSigns) { return func(s *HealthSigns) { s.Disks = d } }
 	for _, tc := range []struct {
 		name      string
@@ -134,8 +134,8 @@ func TestHealthTracker(t *testing.T) {
 	} {
 		var c HealthTracker
 		for i, l := range looks {
-			if c = c.Look(l.found, at(l.began), at(l.at), patience); c.Now.Code != l.told {
-				t.Errorf("%s: look %d tells %q, want %q", name, i, c.Now.Code, l.told)
+			if c = c.Observe(l.found, at(l.began), at(l.at), patience); c.Fault.Code != l.told {
+				t.Errorf("%s: look %d tells %q, want %q", name, i, c.Fault.Code, l.told)
 			}
 		}
 	}
@@ -151,15 +151,15 @@ func (w *ward) ago(at time.Time) time.Duration {
 func (w *ward) view(recruits []Recruit) GroupView {
 	g := w.group()
 	v := GroupView{
-		State: w.s, Group: g, SinceKeepalive: map[fsm.NodeID]time.Duration{}, LeadingFor: time.Hour, Recruits: recruits, SinceUnhealthyFailover: w.ago(g.SickMoved),
+		State: w.s, Group: g, SinceKeepalive: map[fsm.NodeID]time.Duration{}, LeadingFor: time.Hour, Recruits: recruits, SinceUnhealthyFailover: w.ago(g.UnhealthyFailoverAt),
 		SinceUnhealthy: map[fsm.NodeID]time.Duration{}, SinceFailover: time.Hour,
 	}
-	if g.LastOp != nil && g.LastOp.Sick {
+	if g.LastOp != nil && g.LastOp.FromUnhealthy {
 		v.SinceUnhealthySwitchover = w.ago(g.LastOp.At)
 	}
 	for _, id := range w.ids {
 		v.SinceKeepalive[id] = 0
-		if at := w.s.Nodes[id].Report.SickAt; !at.IsZero() {
+		if at := w.s.Nodes[id].Report.UnhealthyAt; !at.IsZero() {
 			v.SinceUnhealthy[id] = w.ago(at)
 		}
 	}
@@ -223,7 +223,7 @@ func (w *ward) settle() {
 }
 
 func (w *ward) ailedIn(id fsm.NodeID, d time.Duration) bool {
-	at := w.s.Nodes[id].Report.SickAt
+	at := w.s.Nodes[id].Report.UnhealthyAt
 	return !at.IsZero() && w.now.Sub(at) < d
 }
 

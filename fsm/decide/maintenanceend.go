@@ -92,7 +92,7 @@ func (e maintenanceEnd) checkNextPrimary() error {
 func (e maintenanceEnd) checkMember(n fsm.Node) error {
 	next, isHolder := e.state.Name(e.next), n.ID == e.group.Lease.Holder
 	wasPrimary := isHolder || slices.Contains(e.group.Maintenance.PromotedByHand, n.ID)
-	tookPart := n.Report.Free && !n.Report.At.Before(e.group.Maintenance.At) // Someone may have promoted such a member.
+	tookPart := n.Report.InMaintenance && !n.Report.At.Before(e.group.Maintenance.At) // Someone may have promoted such a member.
 	wal, answered := e.summaries[n.ID]
 	switch {
 	case !answered && (!e.keepsPrimary() || tookPart):
@@ -137,7 +137,7 @@ func (e maintenanceEnd) describeLoss(id fsm.NodeID) string {
 func (e maintenanceEnd) hasCommitsOf(other WALSummary) bool {
 	next, timeline := e.summaries[e.next], other.timelineAt(other.LastCommit)
 	_, isRecorded := e.group.GrantOf(timeline)
-	if fork := e.group.LeftAt(timeline); fork != 0 {
+	if fork := e.group.ForkPoint(timeline); fork != 0 {
 		other.LastCommit = min(other.LastCommit, fork) // An earlier election has discarded the rest.
 	}
 	if !isRecorded && !other.IsStandby {

@@ -111,7 +111,7 @@ func TestPrimaryBehindItsReportBlocksEndOfMaintenance(t *testing.T) {
 func TestMemberThatFellSilentBlocksEndOfMaintenance(t *testing.T) {
 	s := world()
 	g, b := s.Groups[0], s.Nodes["b"]
-	g.Maintenance, b.Report = &fsm.Maintenance{}, fsm.Report{Free: true, Role: "standby", Timeline: 2}
+	g.Maintenance, b.Report = &fsm.Maintenance{}, fsm.Report{InMaintenance: true, Role: "standby", Timeline: 2}
 	s.Groups[0], s.Nodes["b"] = g, b
 	err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, nil)
 	if err == nil || !strings.Contains(err.Error(), "the WAL of n-b is unknown") {

@@ -60,9 +60,9 @@ type (
 	// DeclineGrant releases the lease of Epoch, because replay ended before Stood or on a timeline that From did not
 	// make.
 	DeclineGrant struct {
-		Epoch fsm.Epoch
-		Stood fsm.LSN
-		From  fsm.Epoch
+		Epoch      fsm.Epoch
+		ElectedLSN fsm.LSN
+		From       fsm.Epoch
 	}
 	// Promote makes PostgreSQL writable under the lease of Epoch.
 	Promote struct {

@@ -59,7 +59,7 @@ func nodeFacts(v View) Facts {
 		f.Group.IsPromotedIn(l.Epoch) && !l.Epoch.Less(v.Local.Promise)
 	// The primary of a strict group may need this node in order to open. It has every acknowledged commit even before
 	// it opens.
-	f.Clonable = f.CanFollow && (f.Group.Opened() || f.Group.Waits())
+	f.Clonable = f.CanFollow && (f.Group.Opened() || f.Group.IsStrict())
 	if f.CanFollow {
 		f.Relation, f.Fork = Relate(f.Group, f.PG.Timeline, f.PG.LSN, v.Local.LineageOf(f.PG.Timeline))
 	}
@@ -136,7 +136,7 @@ const (
 // timeline, by the node's own record. The returned LSN is where the primary's history left that timeline.
 func Relate(g fsm.Group, tl fsm.Timeline, lsn fsm.LSN, lineage fsm.Epoch) (Relation, fsm.LSN) {
 	for _, gr := range g.Grants {
-		if gr.ContinuesTimeline && gr.Timeline == tl && gr.From == lineage && lsn <= gr.Stood {
+		if gr.ContinuesTimeline && gr.Timeline == tl && gr.From == lineage && lsn <= gr.ElectedLSN {
 			lineage = gr.Epoch
 		}
 	}
@@ -148,13 +148,13 @@ func Relate(g fsm.Group, tl fsm.Timeline, lsn fsm.LSN, lineage fsm.Epoch) (Relat
 	if made == last {
 		return Follows, lsn
 	}
-	theirs := g.Descent(last)
+	theirs := g.Ancestry(last)
 	switch i := slices.Index(theirs, made); {
 	case i > 0 && lsn <= theirs[i-1].Fork:
 		return Follows, theirs[i-1].Fork
 	case i > 0:
 		return Diverged, theirs[i-1].Fork
-	case rewindable(g.Descent(made), theirs):
+	case rewindable(g.Ancestry(made), theirs):
 		return Diverged, 0
 	}
 	return Foreign, 0
@@ -278,7 +278,7 @@ func ReconnectGeneration(s *fsm.State) uint64 {
 	for _, g := range s.Groups {
 		n += max(g.Sync.Confirmed.N, 1) - 1
 		switch op := g.Op; {
-		case !op.Pausing():
+		case !op.BlocksClients():
 		case op.Kind == fsm.Restart && (op.Phase == fsm.Demote || op.Phase == fsm.Promote):
 			n++
 		case op.Kind == fsm.Switchover && op.Phase == fsm.Resume && g.Sync.Confirmed.N > 1:
@@ -342,8 +342,8 @@ func (f Facts) isReplayingForPromotion() bool {
 
 // replayMissedElectedLSN reports whether replay has ended without reaching the WAL for which this node was elected.
 func (f Facts) replayMissedElectedLSN() bool {
-	return f.LastGrant.Epoch == f.Epoch && f.LastGrant.Timeline == 0 && f.LastGrant.Stood != 0 &&
-		(f.PG.LSN < f.LastGrant.Stood || f.Local.LineageOf(f.PG.Timeline) != f.LastGrant.From)
+	return f.LastGrant.Epoch == f.Epoch && f.LastGrant.Timeline == 0 && f.LastGrant.ElectedLSN != 0 &&
+		(f.PG.LSN < f.LastGrant.ElectedLSN || f.Local.LineageOf(f.PG.Timeline) != f.LastGrant.From)
 }
 
 func (f Facts) sentinelSilent() bool { return f.Sentinel.Silent >= SentinelSilence }
@@ -357,7 +357,7 @@ func (f Facts) followsEndedEpoch() bool {
 	if !f.Member || f.StateIsStale || f.NamedAsHolder || f.Conf.Upstream == "" || f.Conf.Epoch == f.Epoch {
 		return false
 	}
-	return f.Group.Held() || !f.Group.Op.Pausing() || f.Group.Op.To != f.Self
+	return f.Group.Held() || !f.Group.Op.BlocksClients() || f.Group.Op.To != f.Self
 }
 
 func (f Facts) leaseText() string {

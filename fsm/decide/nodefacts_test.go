@@ -25,7 +25,7 @@ func TestWantedRevision(t *testing.T) {
 		{"the standby itself", "streaming", old, 0, "b", next},
 	} {
 		s := fsm.NewState()
-		s.Cluster.Tuning = fsm.Tuning{Revision: next, Scopes: map[fsm.Scope]fsm.Parameters{fsm.EveryServer: {Revision: next}}}
+		s.Cluster.Parameters = fsm.ClusterParameters{Revision: next, Scopes: map[fsm.Scope]fsm.Parameters{fsm.ClusterScope: {Revision: next}}}
 		s.Nodes["a"], s.Nodes["b"] = fsm.Node{ID: "a"}, fsm.Node{ID: "b", Report: fsm.Report{State: c.state, Parameters: c.read}}
 		s.Groups[0] = fsm.Group{Lease: fsm.Lease{Holder: "a"}}
 		if got := WantedRevision(s, c.self, old, c.waited); got != c.holders {
@@ -53,7 +53,7 @@ func TestStandbyFollowsPrimaryThatWasAdoptedAgain(t *testing.T) {
 	promoted := fsm.Grant{Epoch: ep(1), Holder: "a", Timeline: 2, Parent: 1, Fork: 100}
 	adopted := func(n uint64, continues bool) fsm.Grant {
 		return fsm.Grant{
-			Epoch: ep(n), Holder: "a", Timeline: 2, Parent: 2, From: ep(n - 1), Stood: 300,
+			Epoch: ep(n), Holder: "a", Timeline: 2, Parent: 2, From: ep(n - 1), ElectedLSN: 300,
 			ContinuesTimeline: continues,
 		}
 	}

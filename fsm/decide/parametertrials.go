@@ -8,13 +8,13 @@ import (
 
 // EndExpiredTrials ends the trials of settings whose time has come, and those on a node that has become primary.
 func EndExpiredTrials(s *fsm.State, now time.Time) (out []fsm.ParametersPut) {
-	for scope, p := range s.Cluster.Tuning.Scopes {
-		if !scope.Trial() || p.Until.IsZero() {
+	for scope, p := range s.Cluster.Parameters.Scopes {
+		if !scope.IsTrial() || p.Until.IsZero() {
 			continue
 		}
 		primary, _ := s.Primary(s.Nodes[scope.Node()].Group)
 		if primary.ID == scope.Node() || !now.Before(p.Until) {
-			out = append(out, fsm.ParametersPut{Scope: scope, Base: s.Cluster.Tuning.Revision, By: "matriarch"})
+			out = append(out, fsm.ParametersPut{Scope: scope, Base: s.Cluster.Parameters.Revision, By: "matriarch"})
 		}
 	}
 	return out

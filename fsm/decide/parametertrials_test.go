@@ -11,12 +11,12 @@ import (
 func TestEndExpiredTrials(t *testing.T) {
 	end := time.Date(2026, 3, 1, 3, 0, 0, 0, time.UTC)
 	s := fsm.NewState()
-	s.Cluster.Tuning.Scopes = map[fsm.Scope]fsm.Parameters{fsm.OnTrial("b"): {Until: end}}
+	s.Cluster.Parameters.Scopes = map[fsm.Scope]fsm.Parameters{fsm.TrialScope("b"): {Until: end}}
 	s.Nodes["a"], s.Nodes["b"] = fsm.Node{ID: "a", Name: "a"}, fsm.Node{ID: "b", Name: "b"}
 	if got := EndExpiredTrials(s, end.Add(-time.Second)); len(got) != 0 {
 		t.Errorf("before its end: %+v", got)
 	}
-	if got := EndExpiredTrials(s, end); len(got) != 1 || got[0].Scope != fsm.OnTrial("b") || !got[0].Parameters.Until.IsZero() {
+	if got := EndExpiredTrials(s, end); len(got) != 1 || got[0].Scope != fsm.TrialScope("b") || !got[0].Parameters.Until.IsZero() {
 		t.Errorf("at its end: %+v", got)
 	}
 	e := fsm.Epoch{N: 1}

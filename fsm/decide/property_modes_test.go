@@ -66,7 +66,7 @@ func (l *lab) apply(c fsm.Command) fsm.Result {
 // grant gives the free lease away and promotes at once.
 func (l *lab) grant(to fsm.NodeID, p fsm.Pair) {
 	g := l.group()
-	if res := l.apply(fsm.GrantCmd{Prev: g.Epoch, Holder: to, Instance: "i", TTL: time.Second, Pair: p}); !res.OK {
+	if res := l.apply(fsm.GrantLease{Prev: g.Epoch, Holder: to, Instance: "i", TTL: time.Second, Pair: p}); !res.OK {
 		l.t.Fatal(res.Reason)
 	}
 	l.conf, l.acting = Conf{}, nil
@@ -124,7 +124,7 @@ func (l *lab) commit() {
 			l.acked = append(l.acked, l.logs[h]...)
 			slices.Sort(l.acked)
 			l.acked = slices.Compact(l.acked)
-			if g := l.group(); g.Waits() && p.Equal(g.Sync.Target()) && n < g.Confirmers() && !g.Sync.Joint() && p.K >= g.Confirmers() {
+			if g := l.group(); g.IsStrict() && p.Equal(g.Sync.Target()) && n < g.RequiredStandbys() && !g.Sync.Joint() && p.K >= g.RequiredStandbys() {
 				l.t.Fatalf("strict group acknowledged with %d", n)
 			}
 			return
@@ -322,14 +322,14 @@ func TestModesSettle(t *testing.T) {
 		switch {
 		case g.Mode == fsm.Off:
 			want = 0
-		case g.Waits() && want < g.Confirmers():
-			if p.K != g.Confirmers() {
+		case g.IsStrict() && want < g.RequiredStandbys():
+			if p.K != g.RequiredStandbys() {
 				t.Fatalf("strict: %+v", p)
 			}
 			return
 		}
-		if len(p.S) != want || p.K != min(g.Confirmers(), want) || l.group().Sync.Joint() || !l.group().Opened() || stale {
-			t.Fatalf("settled at %+v with %d standbys, k %d, mode %s, strict %v; acting %+v, rule %+v", l.group().Sync, want, g.Confirmers(), g.Mode, g.Strict, l.acting, Node(l.view()))
+		if len(p.S) != want || p.K != min(g.RequiredStandbys(), want) || l.group().Sync.Joint() || !l.group().Opened() || stale {
+			t.Fatalf("settled at %+v with %d standbys, k %d, mode %s, strict %v; acting %+v, rule %+v", l.group().Sync, want, g.RequiredStandbys(), g.Mode, g.Strict, l.acting, Node(l.view()))
 		}
 	})
 }

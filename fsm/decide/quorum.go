@@ -42,7 +42,7 @@ func Sufficient(g fsm.Group, members, r []fsm.NodeID, atEnd bool) (bool, string)
 	if slices.Contains(r, g.LastHolder) || slices.Contains(r, lastWriter(g)) {
 		return true, ""
 	}
-	if e := g.Ended; !atEnd && e != nil && !e.Seen.IsZero() {
+	if e := g.Shutdown; !atEnd && e != nil && !e.VisibleSince.IsZero() {
 		return false, fmt.Sprintf(
 			"clients may have read all that the primary of epoch %s had when it stopped; "+
 				"the members that answered lack some of that WAL", e.Epoch)
@@ -72,16 +72,18 @@ func lastWriter(g fsm.Group) fsm.NodeID {
 // shutdown.
 func pairsInForce(g fsm.Group) (all, since []fsm.Pair) {
 	switch {
-	case g.Ended == nil:
+	case g.Shutdown == nil:
 		return g.Sync.Pairs, g.Sync.Pairs
-	case g.Ended.Epoch == g.Epoch: // No lease was granted since.
-		return g.Ended.Pairs, nil
+	case g.Shutdown.Epoch == g.Epoch: // No lease was granted since.
+		return g.Shutdown.Pairs, nil
 	}
-	return slices.Concat(g.Ended.Pairs, g.Sync.Pairs), g.Sync.Pairs
+	return slices.Concat(g.Shutdown.Pairs, g.Sync.Pairs), g.Sync.Pairs
 }
 
 // hasShutdownRecord reports whether a recruit has everything that the holder which stopped cleanly had.
-func hasShutdownRecord(g fsm.Group, r Recruit) bool { return g.Ended.In(r.Timeline, r.Lineage, r.LSN) }
+func hasShutdownRecord(g fsm.Group, r Recruit) bool {
+	return g.Shutdown.IsContainedIn(r.Timeline, r.Lineage, r.LSN)
+}
 
 func missingStandbysText(p fsm.Pair, r []fsm.NodeID) string {
 	if p.K == 0 {

@@ -70,7 +70,7 @@ func (f GroupFacts) preferred() []Recruit {
 			return 4
 		case r.ReplayObstacle != "" || n.Report.Delay != "" || MissesSlotCopies(n):
 			return 3
-		case f.State.Tries(r.Node):
+		case f.State.HasTrial(r.Node):
 			return 2
 		}
 		return 1
@@ -92,7 +92,7 @@ func bestCandidate(s *fsm.State, g fsm.Group, fit []fsm.Node) fsm.Node {
 	return slices.MinFunc(fit, func(a, b fsm.Node) int {
 		return cmp.Or(
 			compareBool(!a.Report.IsReadOnlyLocally(), !b.Report.IsReadOnlyLocally()),
-			compareBool(!MissesSlotCopies(a), !MissesSlotCopies(b)), compareBool(!s.Tries(a.ID), !s.Tries(b.ID)),
+			compareBool(!MissesSlotCopies(a), !MissesSlotCopies(b)), compareBool(!s.HasTrial(a.ID), !s.HasTrial(b.ID)),
 			compareWishes(s, g, a, b),
 			cmp.Compare(b.Report.Receive, a.Report.Receive), cmp.Compare(a.Name, b.Name),
 		)

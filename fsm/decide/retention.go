@@ -21,7 +21,7 @@ func PlanExpiry(g fsm.Group, repo, keep int) (plan Expiry) {
 	if g.Backups.Repository(repo).Problem() != "" || IsExpirySuspended(g, repo) {
 		return plan
 	}
-	all := fsm.BackupsIn(g.Backups.Kept, repo)
+	all := fsm.BackupsIn(g.Backups.Catalog, repo)
 	var usableFull []int
 	for i, b := range all {
 		if b.Full && g.CheckBackup(b) == fsm.BackupUsable {
@@ -44,7 +44,7 @@ func PlanExpiry(g fsm.Group, repo, keep int) (plan Expiry) {
 // IsExpirySuspended reports whether a restore or a restore test keeps all backups in a repository from expiring.
 func IsExpirySuspended(g fsm.Group, repo int) bool {
 	// A running restore or restore test may be reading a backup that would expire.
-	if g.Restore != nil || g.Backups.Testing != nil {
+	if g.Restore != nil || g.Backups.RunningTest != nil {
 		return true
 	}
 	// After a failed test, an older backup may be the only one that can be restored.

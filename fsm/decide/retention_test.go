@@ -25,9 +25,9 @@ func groupWith(backups string) fsm.Group {
 			b.Timeline = 1
 		}
 		if label == "gap" {
-			g.Backups.Holes = append(g.Backups.Holes, fsm.Hole{Repo: 1, End: start})
+			g.Backups.Gaps = append(g.Backups.Gaps, fsm.WALGap{Repo: 1, End: start})
 		} else {
-			g.Backups.Kept = append(g.Backups.Kept, b)
+			g.Backups.Catalog = append(g.Backups.Catalog, b)
 		}
 	}
 	g.Backups.Repositories = []fsm.Repository{repo, {ID: 2}}
@@ -65,7 +65,7 @@ func TestPlanExpiry(t *testing.T) {
 
 func TestExpiryIsPerRepository(t *testing.T) {
 	g := groupWith("F1 F2 F3")
-	g.Backups.Kept[0].Repo = 2
+	g.Backups.Catalog[0].Repo = 2
 	if first, second := PlanExpiry(g, 1, 1), PlanExpiry(g, 2, 1); len(first.Labels) != 1 || len(second.Labels) != 0 {
 		t.Errorf("%q expire in repo1 and %q in repo2, want only F2", first.Labels, second.Labels)
 	}
@@ -84,13 +84,13 @@ func TestFirstRestoreTestOfEachRepository(t *testing.T) {
 	}{
 		"not proved":  {second: fsm.Repository{ID: 2}, want: 2},
 		"turned off":  {second: fsm.Repository{ID: 2}, off: true},
-		"proved":      {second: fsm.Repository{ID: 2, Proved: now}},
+		"proved":      {second: fsm.Repository{ID: 2, TestPassedAt: now}},
 		"postponed":   {second: fsm.Repository{ID: 2, NextTest: at("3 12:01")}},
 		"unavailable": {second: fsm.Repository{ID: 2, Unavailable: "why"}},
 	} {
 		s := world(func(g *fsm.Group) {
-			g.Backups.Kept = []fsm.Backup{{Label: "a", Repo: 1}, {Label: "b", Repo: 2}}
-			g.Backups.Repositories = []fsm.Repository{{ID: 1, Proved: now}, tc.second}
+			g.Backups.Catalog = []fsm.Backup{{Label: "a", Repo: 1}, {Label: "b", Repo: 2}}
+			g.Backups.Repositories = []fsm.Repository{{ID: 1, TestPassedAt: now}, tc.second}
 		})
 		s.Cluster.Settings.Backups.Tool, s.Cluster.Settings.Backups.SkipFirstTest = fsm.PgBackRest, tc.off
 		got := 0
@@ -107,7 +107,7 @@ func TestFirstRestoreTestOfEachRepository(t *testing.T) {
 func TestStoredBackupIsNotRepeatedAtOnce(t *testing.T) {
 	last := over("4 01:00", "4 01:10", "wrong checksums")
 	last.Stored = true
-	g := fsm.Group{Backups: fsm.GroupBackups{Kept: copies("3 01:00 full"), Last: last}}
+	g := fsm.Group{Backups: fsm.GroupBackups{Catalog: copies("3 01:00 full"), Last: last}}
 	if isBackupDue(fsm.DefaultSettings().Backups, g, at("4 12:00")) || !isBackupDue(fsm.DefaultSettings().Backups, g, at("5 01:00")) {
 		t.Error("the next backup is not the one of the next day")
 	}
@@ -120,7 +120,7 @@ func TestStoredBackupIsNotRepeatedAtOnce(t *testing.T) {
 func TestRestoresSuspendExpiry(t *testing.T) {
 	for name, change := range map[string]func(*fsm.Group){
 		"a restore":      func(g *fsm.Group) { g.Restore = &fsm.Restore{} },
-		"a running test": func(g *fsm.Group) { g.Backups.Testing = &fsm.RestoreTest{} },
+		"a running test": func(g *fsm.Group) { g.Backups.RunningTest = &fsm.RestoreTest{} },
 		"a failed test":  func(g *fsm.Group) { g.Backups.Repositories[0].Unrestorable = true },
 	} {
 		g := groupWith("F1 F2 F3")

@@ -77,7 +77,7 @@ var electionRules = []ClusterRule{
 		"C200", "revoke for a requested failover",
 		"renewals end; the holder stops and gives the lease back, or it expires",
 		func(f GroupFacts) bool {
-			return f.Group.Held() && f.Group.Op != nil && !f.Group.Op.Pausing() && !f.Group.Lease.Revoked
+			return f.Group.Held() && f.Group.Op != nil && !f.Group.Op.BlocksClients() && !f.Group.Lease.Revoked
 		},
 		func(f GroupFacts) (ClusterAction, string) {
 			why := fmt.Sprintf("%s to %s asked for by %s",
@@ -127,7 +127,7 @@ var electionRules = []ClusterRule{
 		"C305", "planned work that became an outage",
 		"it would keep every other group from planned work, for as long as this one waits",
 		func(f GroupFacts) bool {
-			return f.Group.Op.Pausing() && !f.Suffices && f.RecruitingFor > f.outageLimit()
+			return f.Group.Op.BlocksClients() && !f.Suffices && f.RecruitingFor > f.outageLimit()
 		},
 		func(f GroupFacts) (ClusterAction, string) {
 			why := fmt.Sprintf("%s: no primary for %s: %s%s; the group waits on without it",
@@ -147,7 +147,7 @@ var electionRules = []ClusterRule{
 	rule(
 		"C320", "short grace for further answers", "",
 		func(f GroupFacts) bool {
-			return len(f.Pending) > 0 && f.QuorumFor < RecruitGrace && (!f.Group.Op.Pausing() || f.winner() == nil)
+			return len(f.Pending) > 0 && f.QuorumFor < RecruitGrace && (!f.Group.Op.BlocksClients() || f.winner() == nil)
 		},
 		func(f GroupFacts) (ClusterAction, string) {
 			return nil, fmt.Sprintf("%d recruited suffice; waiting %s for %d more",
@@ -245,7 +245,7 @@ var electionRules = []ClusterRule{
 		func(f GroupFacts) (ClusterAction, string) {
 			w := *f.winner()
 			p := PairFor(f.Group, f.followers(w), f.syncCandidates(w.Node))
-			if f.Group.Op.Pausing() {
+			if f.Group.Op.BlocksClients() {
 				p = f.plannedPair(w.Node)
 			}
 			return GrantLease{w, p}, fmt.Sprintf(

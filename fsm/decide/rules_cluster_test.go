@@ -69,8 +69,8 @@ func work(phase string, w Work) func(*GroupView) {
 // ended: the holder stopped cleanly, its last record beginning there.
 func ended(at fsm.LSN) func(*GroupView) {
 	return edit(func(g *fsm.Group) {
-		g.Ended = &fsm.End{Epoch: ep(1), Timeline: 2, LSN: at, Pairs: []fsm.Pair{fsm.NewPair(1, "b", "c")}}
-		g.Sync.Pairs = g.Ended.Pairs
+		g.Shutdown = &fsm.CleanShutdown{Epoch: ep(1), Timeline: 2, LSN: at, Pairs: []fsm.Pair{fsm.NewPair(1, "b", "c")}}
+		g.Sync.Pairs = g.Shutdown.Pairs
 	})
 }
 
@@ -100,7 +100,7 @@ func asked(v *GroupView) { v.RecruitingFor, v.QuorumFor = time.Minute, time.Minu
 
 // afterEnd: after the clean end another was granted the lease, and failed; a may have confirmed commits for it.
 func afterEnd(g *fsm.Group) {
-	g.Ended = &fsm.End{Epoch: ep(1), Timeline: 2, LSN: 199, Pairs: []fsm.Pair{fsm.NewPair(2, "b", "c")}}
+	g.Shutdown = &fsm.CleanShutdown{Epoch: ep(1), Timeline: 2, LSN: 199, Pairs: []fsm.Pair{fsm.NewPair(2, "b", "c")}}
 	g.Epoch, g.LastHolder = ep(2), "c"
 	g.Grants = append(g.Grants, fsm.Grant{Epoch: ep(2), Holder: "c"})
 	g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, "a")}
@@ -111,9 +111,9 @@ func changed(ago time.Duration) func(*GroupView) { return func(v *GroupView) { v
 func nobody(v *GroupView) { v.Recruits, v.RecruitingFor, v.QuorumFor = nil, 0, 0 }
 
 // stay: on_crash is stay.
-func stay(v *GroupView) { v.Group.Stay = true }
+func stay(v *GroupView) { v.Group.StayOnCrash = true }
 
-func pausedGroup(v *GroupView) { v.Group.Paused, v.Group.LastHolder = true, "a" }
+func pausedGroup(v *GroupView) { v.Group.AutoFailoverOff, v.Group.LastHolder = true, "a" }
 
 // alone: a restarts on request, and has the only copy of what was acknowledged last.
 func alone(v *GroupView) {
@@ -147,22 +147,22 @@ var clusterExamples = []struct {
 	{"its port is closed, it may start again", "C135", election(held, silent(ProbeAfter), probes(true, true), closedPort, stay), "ProbeHolder"},
 	{"its port is closed, its agent lives", "C220", election(held, probes(true, true), closedPort), ""},
 	{"gone, one standby is away", "C220", election(held, silent(3*time.Second), probes(true), func(v *GroupView) { v.SinceKeepalive["c"] = time.Minute }), ""},
-	{"gone, but early failover is off", "C220", election(held, silent(3*time.Second), probes(true, true), edit(func(g *fsm.Group) { g.NoEarly = true })), ""},
-	{"gone, but the group is paused", "C220", election(held, silent(3*time.Second), probes(true, true), edit(func(g *fsm.Group) { g.Paused = true })), ""},
+	{"gone, but early failover is off", "C220", election(held, silent(3*time.Second), probes(true, true), edit(func(g *fsm.Group) { g.EarlyFailoverOff = true })), ""},
+	{"gone, but the group is paused", "C220", election(held, silent(3*time.Second), probes(true, true), edit(func(g *fsm.Group) { g.AutoFailoverOff = true })), ""},
 	{"gone, but commits did not wait", "C220", election(held, silent(3*time.Second), probes(true, true), edit(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{{}} })), ""},
 	{"gone, but a pair in force needs nobody", "C220", election(held, silent(3*time.Second), probes(true, true), edit(func(g *fsm.Group) { g.Sync.Pairs = append(g.Sync.Pairs, fsm.Pair{}) })), ""},
-	{"gone, but the group has just failed over early", "C220", election(held, silent(3*time.Second), probes(true, true), func(v *GroupView) { v.SinceFailover, v.Group.MovedEarly = 5*time.Second, true }), ""},
+	{"gone, but the group has just failed over early", "C220", election(held, silent(3*time.Second), probes(true, true), func(v *GroupView) { v.SinceFailover, v.Group.FailedOverEarly = 5*time.Second, true }), ""},
 	{"gone, the group has just changed otherwise", "C130", election(held, silent(3*time.Second), probes(true, true), changed(5*time.Second)), "RevokeLease"},
 	{"it was the Raft leader, and its silence caused the election", "C130", election(held, probes(true, true), func(v *GroupView) { delete(v.SinceKeepalive, "a"); v.LeadingFor, v.HolderSilence = 0, time.Second }), "RevokeLease"},
 	{"it was the Raft leader, and a standby reaches it", "C135", election(held, probes(true, false), func(v *GroupView) { delete(v.SinceKeepalive, "a"); v.LeadingFor, v.HolderSilence = 0, time.Second }), "ProbeHolder"},
 	{"gone before this leader came", "C130", election(held, probes(true, true), func(v *GroupView) { delete(v.SinceKeepalive, "a"); v.LeadingFor = 2 * time.Second }), "RevokeLease"},
 	{"sick", "C136", election(held, sick("a", fsm.FaultWALHangs)), "RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: wal_hangs Early:true Unhealthy:true}"},
-	{"sick, early failover is off", "C136", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.NoEarly = true })), "RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: wal_hangs Early:false Unhealthy:true}"},
+	{"sick, early failover is off", "C136", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.EarlyFailoverOff = true })), "RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: wal_hangs Early:false Unhealthy:true}"},
 	{"sick, and silent", "C220", election(held, sick("a", fsm.FaultWALHangs), silent(time.Hour), func(v *GroupView) { v.Probing = true }), ""},
 	{"sick, and a failover asked for", "C200", election(held, sick("a", fsm.FaultWALHangs), op("b", false)), "RevokeLease{Epoch:1.1"},
 	{"sick, but planned work begins", "C150", election(held, sick("a", fsm.FaultWALHangs), func(v *GroupView) { v.Due, v.Group.Planned = true, &fsm.Operation{ID: "p", Kind: fsm.Switchover} }), "MoveOperation"},
-	{"sick, but switched off", "C138", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.NoSick = true })), ""},
-	{"sick, but paused", "C138", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.Paused = true })), ""},
+	{"sick, but switched off", "C138", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.KeepUnhealthy = true })), ""},
+	{"sick, but paused", "C138", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.AutoFailoverOff = true })), ""},
 	{"sick, but asynchronous", "C138", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.Mode = fsm.Off })), ""},
 	{"sick, but after a recovery", "C138", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.Sync.Unknown = true })), ""},
 	{"sick, as another was", "C138", election(held, sick("a", fsm.FaultWALHangs), func(v *GroupView) { v.SinceUnhealthyFailover = 9 * time.Minute }), ""},

@@ -70,7 +70,7 @@ func (f GroupFacts) requiredSilence() time.Duration {
 			return EarlyAfter
 		}
 	}
-	if f.Group.Stay || f.Group.Op.Pausing() || len(f.Probes) < len(f.witnesses()) {
+	if f.Group.StayOnCrash || f.Group.Op.BlocksClients() || len(f.Probes) < len(f.witnesses()) {
 		return EarlyAfter
 	}
 	return ProbeAfter
@@ -122,9 +122,9 @@ func (f GroupFacts) earlyFailoverObstacle() string {
 		return "it has no primary"
 	case g.Lease.Revoked:
 		return "the lease is revoked already"
-	case g.Paused:
+	case g.AutoFailoverOff:
 		return "automatic_failover is off"
-	case g.NoEarly:
+	case g.EarlyFailoverOff:
 		return "early_failover is off"
 	case g.Mode == fsm.Off:
 		return "it replicates asynchronously"
@@ -132,7 +132,7 @@ func (f GroupFacts) earlyFailoverObstacle() string {
 		return "it has one member"
 	case g.Sync.Unknown:
 		return "the synchronous set is unknown"
-	case g.MovedEarly && f.changedPrimaryRecently():
+	case g.FailedOverEarly && f.changedPrimaryRecently():
 		return fmt.Sprintf("it failed over early %s ago", round(f.SinceFailover))
 	}
 	alive := slices.DeleteFunc(f.witnesses(),

@@ -138,7 +138,7 @@ func (f Facts) maintenanceConf() Conf {
 	}
 	c := f.wantPrimaryConf()
 	there := slices.DeleteFunc(slices.Clone(c.Sync.S), func(id fsm.NodeID) bool { return f.removalReason(id) != "" })
-	if !f.Group.Waits() {
+	if !f.Group.IsStrict() {
 		c.Sync = f.pairOf(there)
 		c.Order = SyncOrder(f.State, f.Group, there)
 	}

@@ -104,7 +104,7 @@ func restored(g *fsm.Group) {
 func stood(at fsm.LSN) func(*fsm.Group) {
 	return func(g *fsm.Group) {
 		g.Grants = slices.Clone(g.Grants)
-		g.Grants[len(g.Grants)-1].Stood, g.Grants[len(g.Grants)-1].From = at, ep(1)
+		g.Grants[len(g.Grants)-1].ElectedLSN, g.Grants[len(g.Grants)-1].From = at, ep(1)
 	}
 }
 

@@ -15,7 +15,7 @@ var promotionRules = []NodeRule{
 		func(f Facts) (Action, string) {
 			return Configure{f.wantPrimaryConf()},
 				fmt.Sprintf("epoch %s is granted; replaying without delay, at %s of %s",
-					f.Epoch, f.PG.LSN, f.LastGrant.Stood)
+					f.Epoch, f.PG.LSN, f.LastGrant.ElectedLSN)
 		},
 	),
 	rule(
@@ -24,7 +24,7 @@ var promotionRules = []NodeRule{
 		func(f Facts) bool { return f.isReplayingForPromotion() && f.PG.ReplayObstacle != "" },
 		func(f Facts) (Action, string) {
 			return UnblockReplay{}, fmt.Sprintf("epoch %s is granted; replay stands at %s of %s: %s; ending that",
-				f.Epoch, f.PG.LSN, f.LastGrant.Stood, f.PG.ReplayObstacle)
+				f.Epoch, f.PG.LSN, f.LastGrant.ElectedLSN, f.PG.ReplayObstacle)
 		},
 	).withInterval(20 * time.Millisecond),
 	rule(
@@ -41,9 +41,9 @@ var promotionRules = []NodeRule{
 			return f.HoldsValidLease && !f.Primary && f.StateIsFresh && f.replayMissedElectedLSN()
 		},
 		func(f Facts) (Action, string) {
-			return DeclineGrant{f.Epoch, f.LastGrant.Stood, f.LastGrant.From},
+			return DeclineGrant{f.Epoch, f.LastGrant.ElectedLSN, f.LastGrant.From},
 				fmt.Sprintf("epoch %s was granted for the WAL up to %s, but replay ended at %s on timeline %d: "+
-					"giving the lease back", f.Epoch, f.LastGrant.Stood, f.PG.LSN, f.PG.Timeline)
+					"giving the lease back", f.Epoch, f.LastGrant.ElectedLSN, f.PG.LSN, f.PG.Timeline)
 		},
 	),
 	rule(

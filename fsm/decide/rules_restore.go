@@ -18,7 +18,7 @@ var (
 			if f.Running {
 				return StopPG{}, "the restored copy is complete: stopping PostgreSQL to switch to it"
 			}
-			if !f.State.Restorable(f.Group.ID) {
+			if !f.State.MayInstallCopy(f.Group.ID) {
 				return nil, "the restored copy is complete; waiting until the primaries of all groups have stopped"
 			}
 			return InstallRestoredCopy{f.Group.Restore.ID},

@@ -111,20 +111,20 @@ var plannedRules = []ClusterRule{
 	rule(
 		"C190", "change of primary under way", "",
 		func(f GroupFacts) bool {
-			return f.Group.Held() && f.Group.Op.Pausing() && f.Group.Op.Phase != fsm.Resume
+			return f.Group.Held() && f.Group.Op.BlocksClients() && f.Group.Op.Phase != fsm.Resume
 		},
 		func(f GroupFacts) (ClusterAction, string) { return nil, f.phaseText() },
 	),
 	rule(
 		"C195", "resume clients", "update pg_dist_node first, then resume waiting clients",
 		func(f GroupFacts) bool {
-			return f.Group.Op.Pausing() && f.Group.Op.Phase == fsm.Resume && !f.Work.Ready && f.Work.Refusal == ""
+			return f.Group.Op.BlocksClients() && f.Group.Op.Phase == fsm.Resume && !f.Work.Ready && f.Work.Refusal == ""
 		},
 		GroupFacts.startPhaseWork,
 	),
 	rule(
 		"C198", "planned work done", "",
-		func(f GroupFacts) bool { return f.Group.Op.Pausing() && f.Group.Op.Phase == fsm.Resume },
+		func(f GroupFacts) bool { return f.Group.Op.BlocksClients() && f.Group.Op.Phase == fsm.Resume },
 		func(f GroupFacts) (ClusterAction, string) {
 			text := f.successText()
 			return MoveOperation{ID: f.Group.Op.ID, From: fsm.Resume, Text: text}, text
@@ -144,7 +144,9 @@ func (f GroupFacts) isNextScheduled() bool {
 	return !anyGroupPausesClients(f.State)
 }
 
-func (f GroupFacts) canRollBack() bool { return f.Group.Op.Pausing() && !f.Group.Op.Forward() }
+func (f GroupFacts) canRollBack() bool {
+	return f.Group.Op.BlocksClients() && !f.Group.Op.IsIrreversible()
+}
 
 // checkLimit adds the time that the operator has allowed for shard moves to finish.
 func (f GroupFacts) checkLimit() time.Duration {
@@ -206,8 +208,8 @@ func (f GroupFacts) successText() string {
 func (f GroupFacts) plannedPair(winner fsm.NodeID) fsm.Pair {
 	var out []fsm.NodeID
 	for _, n := range f.Members {
-		was := n.ID == f.Group.Op.From || (f.Group.Ended != nil && len(f.Group.Ended.Pairs) > 0 &&
-			f.Group.Ended.Pairs[len(f.Group.Ended.Pairs)-1].Has(n.ID))
+		was := n.ID == f.Group.Op.From || (f.Group.Shutdown != nil && len(f.Group.Shutdown.Pairs) > 0 &&
+			f.Group.Shutdown.Pairs[len(f.Group.Shutdown.Pairs)-1].Has(n.ID))
 		if was && n.ID != winner && !n.Tags.NoSync {
 			out = append(out, n.ID)
 		}

@@ -34,7 +34,7 @@ var unhealthyRules = []ClusterRule{
 			to := bestCandidate(f.State, f.Group, f.healthyCandidates()).ID
 			return BeginOperation{fsm.Operation{
 				ID: fmt.Sprintf("sick-%d-%s", f.Group.ID, f.Group.Epoch), Kind: fsm.Switchover, To: to,
-				By: "matriarch, as the primary is unhealthy", Sick: true,
+				By: "matriarch, as the primary is unhealthy", FromUnhealthy: true,
 			}}, f.faultText() + "; switching over to " + f.State.Name(to)
 		},
 	),
@@ -67,9 +67,9 @@ func (f GroupFacts) faultText() string {
 func (f GroupFacts) unhealthyFailoverObstacle() string {
 	g, cool := f.Group, f.State.Cluster.Settings.UnhealthyCooldown
 	switch {
-	case g.NoSick:
+	case g.KeepUnhealthy:
 		return "failover_on_unhealthy is off"
-	case g.Paused:
+	case g.AutoFailoverOff:
 		return "automatic_failover is off"
 	case g.Mode == fsm.Off:
 		return "it replicates asynchronously, so that a standby may lack commits"
@@ -110,7 +110,7 @@ func (f GroupFacts) stayText() string {
 		return why
 	case anyGroupPausesClients(f.State):
 		return "a switchover of another group is under way"
-	case f.Group.LastOp != nil && f.Group.LastOp.Sick && !f.Group.LastOp.Succeeded():
+	case f.Group.LastOp != nil && f.Group.LastOp.FromUnhealthy && !f.Group.LastOp.Succeeded():
 		return "the switchover was refused: " + cmp.Or(f.Group.LastOp.Detail, string(f.Group.LastOp.Cause))
 	}
 	return "a switchover was tried already"
@@ -164,7 +164,7 @@ func (f GroupFacts) triedSwitchover() bool {
 
 func anyGroupPausesClients(s *fsm.State) bool {
 	for _, g := range s.Groups {
-		if g.Op.Pausing() {
+		if g.Op.BlocksClients() {
 			return true
 		}
 	}

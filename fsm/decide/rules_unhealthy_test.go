@@ -40,7 +40,7 @@ func TestUnhealthyFailoverNeverFlaps(t *testing.T) {
 			switch a := p.Action.(type) {
 			case RevokeLease:
 				w.taken(t, cool, sick, p)
-				w.at(fsm.Revoke{Epoch: a.Epoch, Reason: a.Reason, Early: a.Early, Sick: a.Unhealthy})
+				w.at(fsm.Revoke{Epoch: a.Epoch, Reason: a.Reason, Early: a.Early, Unhealthy: a.Unhealthy})
 				w.at(fsm.Release{Epoch: a.Epoch})
 				w.elect(t, cool, sick)
 				handovers++

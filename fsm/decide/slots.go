@@ -32,8 +32,8 @@ type SlotView struct {
 	Primary   bool
 	Version   int            // Version is server_version_num.
 	Wanted    []fsm.Slot     // Wanted are the group's permanent slots, including the dropped ones.
-	Here      []ObservedSlot // Local are the slots of this server.
-	There     []ObservedSlot // OnPrimary are the slots of a standby's primary.
+	Local     []ObservedSlot // Local are the slots of this server.
+	OnPrimary []ObservedSlot // OnPrimary are the slots of a standby's primary.
 	Databases []string       // Databases are those of the primary. Nil means unknown.
 	Replayed  fsm.LSN        // Replayed is a standby's replay position.
 	OldestWAL fsm.LSN        // OldestWAL is the start of a standby's contiguous WAL.
@@ -53,10 +53,10 @@ const (
 	SlotDrop        SlotAction = "drop"
 	SlotAdvance     SlotAction = "advance" // Advance a standby's slot to SlotStep.To.
 	SlotCopy        SlotAction = "copy"    // Copy the primary's slot, which requires a restart.
-	SlotMade        SlotAction = "made"    // Record that the slot exists.
+	SlotCreated     SlotAction = "made"    // Record that the slot exists.
 	SlotClearUnsafe SlotAction = "safe"    // Record that the unsafe slot is dropped.
 	SlotReady       SlotAction = "ready"   // Record that the copy is usable.
-	SlotTell        SlotAction = "tell"    // Only report a condition.
+	SlotReport      SlotAction = "tell"    // Only report a condition.
 )
 
 // SlotStep is one step of the plan.
@@ -72,9 +72,9 @@ type SlotStep struct {
 // slotCase is one permanent slot with its instances on this server and on the primary. Each is nil if missing.
 type slotCase struct {
 	SlotView
-	Slot  fsm.Slot
-	Here  *ObservedSlot
-	There *ObservedSlot
+	Slot      fsm.Slot
+	Local     *ObservedSlot
+	OnPrimary *ObservedSlot
 }
 
 // slotRule is one row of the table.
@@ -82,66 +82,68 @@ type slotRule struct {
 	ID        string
 	When      func(c slotCase) bool
 	Do        SlotAction
-	Why       string           
+	Why       string
 	Condition fsm.ConditionCode // SlotReport reports this condition.
 }
 
 // slotRules is ordered: dropped slots and name conflicts, then the rules of a primary, then those of a standby.
 var slotRules = []slotRule{
-	{"S100", func(c slotCase) bool { return c.Slot.Dropped && c.Here != nil && !c.Here.Active && !c.Here.Synced },
+	{"S100", func(c slotCase) bool { return c.Slot.Dropped && c.Local != nil && !c.Local.Active && !c.Local.Synced },
 		SlotDrop, "it is no longer permanent", ""},
 	{"S110", func(c slotCase) bool { return c.Slot.Dropped }, "", "", ""},
-	{"S120", func(c slotCase) bool { return c.Here != nil && !c.Here.is(c.Slot) }, SlotTell, "", fsm.SlotNameTaken},
+	{"S120", func(c slotCase) bool { return c.Local != nil && !c.Local.matches(c.Slot) }, SlotReport, "", fsm.SlotNameTaken},
 
 	{
-		"S180", func(c slotCase) bool { return c.mustReplaceUnsafeSlot() && c.Here == nil },
+		"S180", func(c slotCase) bool { return c.mustReplaceUnsafeSlot() && c.Local == nil },
 		SlotClearUnsafe, "the unsafe slot is dropped", "",
 	},
 	{
-		"S185", func(c slotCase) bool { return c.mustReplaceUnsafeSlot() && c.Here.Active },
-		SlotTell, "", fsm.SlotResetBlocked,
+		"S185", func(c slotCase) bool { return c.mustReplaceUnsafeSlot() && c.Local.Active },
+		SlotReport, "", fsm.SlotResetBlocked,
 	},
 	{"S190", slotCase.mustReplaceUnsafeSlot, SlotDrop, "it is unsafe, and an operator has reset it", ""},
 	{
-		"S210", func(c slotCase) bool { return c.Primary && c.Here == nil && c.logical() && !c.hasDatabase() },
-		SlotTell, "", fsm.SlotDatabaseMissing,
+		"S210", func(c slotCase) bool { return c.Primary && c.Local == nil && c.isLogical() && !c.hasDatabase() },
+		SlotReport, "", fsm.SlotDatabaseMissing,
 	},
 	{
-		"S200", func(c slotCase) bool { return c.Primary && c.Here == nil && c.logical() && c.Slot.Made },
-		SlotTell, "", fsm.SlotMissing,
+		"S200", func(c slotCase) bool { return c.Primary && c.Local == nil && c.isLogical() && c.Slot.Created },
+		SlotReport, "", fsm.SlotMissing,
 	},
-	{"S220", func(c slotCase) bool { return c.Primary && c.Here == nil }, SlotCreate, "a permanent slot is missing",
+	{"S220", func(c slotCase) bool { return c.Primary && c.Local == nil }, SlotCreate, "a permanent slot is missing",
 		""},
-	{"S230", func(c slotCase) bool { return c.Primary && c.Here.Lost() && c.logical() && c.Slot.Made }, SlotTell, "",
+	{"S230", func(c slotCase) bool { return c.Primary && c.Local.Lost() && c.isLogical() && c.Slot.Created }, SlotReport, "",
 		fsm.SlotLost},
-	{"S240", func(c slotCase) bool { return c.Primary && c.Here.Lost() && !c.Here.Active }, SlotDrop,
+	{"S240", func(c slotCase) bool { return c.Primary && c.Local.Lost() && !c.Local.Active }, SlotDrop,
 		"the WAL that it needs is gone: it is made again", ""},
-	{"S245", func(c slotCase) bool { return c.Primary && c.Here.begun() }, SlotTell, "", fsm.SlotCreationWaits},
-	{"S250", func(c slotCase) bool { return c.Primary && !c.Slot.Made }, SlotMade, "it is there", ""},
-	{"S260", func(c slotCase) bool { return c.Primary && c.synced() && !c.Here.Failover }, SlotTell, "",
+	{"S245", func(c slotCase) bool { return c.Primary && c.Local.isBeingCreated() }, SlotReport, "", fsm.SlotCreationWaits},
+	{"S250", func(c slotCase) bool { return c.Primary && !c.Slot.Created }, SlotCreated, "it is there", ""},
+	{"S260", func(c slotCase) bool { return c.Primary && c.isSyncedByPostgres() && !c.Local.Failover }, SlotReport, "",
 		fsm.SlotWithoutFailover},
 	{"S290", func(c slotCase) bool { return c.Primary }, "", "", ""},
 
-	{"S300", func(c slotCase) bool { return c.There == nil || c.There.Lost() || !c.There.is(c.Slot) }, "", "", ""},
-	{"S310", func(c slotCase) bool { return c.synced() && c.Here != nil && !c.Here.Synced && !c.Here.Active }, SlotDrop,
+	{"S300", func(c slotCase) bool { return c.OnPrimary == nil || c.OnPrimary.Lost() || !c.OnPrimary.matches(c.Slot) }, "", "", ""},
+	{"S310", func(c slotCase) bool {
+		return c.isSyncedByPostgres() && c.Local != nil && !c.Local.Synced && !c.Local.Active
+	}, SlotDrop,
 		"it is left from this node's time as primary, and blocks the copy of the new primary's slot", ""},
-	{"S320", slotCase.synced, "", "", ""},
-	{"S330", func(c slotCase) bool { return c.Here != nil && c.Here.Lost() && !c.Here.Active }, SlotDrop,
+	{"S320", slotCase.isSyncedByPostgres, "", "", ""},
+	{"S330", func(c slotCase) bool { return c.Local != nil && c.Local.Lost() && !c.Local.Active }, SlotDrop,
 		"the WAL that it needs is gone here: another copy follows", ""},
 	{
 		"S335", slotCase.copyIsAhead,
 		SlotDrop, "the copy is ahead of the primary's slot and would skip changes: another copy follows", "",
 	},
 	{
-		"S337", func(c slotCase) bool { return c.Here != nil && !c.Here.Active && c.isMissingWALOf(*c.Here) },
+		"S337", func(c slotCase) bool { return c.Local != nil && !c.Local.Active && c.isMissingWALOf(*c.Local) },
 		SlotDrop, "this standby does not have the WAL that the copy needs: another copy follows", "",
 	},
 	// A copy is useless until the consumer has moved on to WAL that this standby has.
-	{"S338", func(c slotCase) bool { return c.Here == nil && c.isMissingWALOf(*c.There) }, "", "", ""},
-	{"S340", func(c slotCase) bool { return c.Here == nil && !c.logical() }, SlotCreate, "the primary has it", ""},
-	{"S350", func(c slotCase) bool { return c.Here == nil }, SlotCopy, "the primary has it", ""},
-	{"S360", slotCase.whole, SlotReady, "its catalog rows are kept", ""},
-	{"S370", func(c slotCase) bool { return !c.Here.Active && c.target() > c.Here.at() }, SlotAdvance,
+	{"S338", func(c slotCase) bool { return c.Local == nil && c.isMissingWALOf(*c.OnPrimary) }, "", "", ""},
+	{"S340", func(c slotCase) bool { return c.Local == nil && !c.isLogical() }, SlotCreate, "the primary has it", ""},
+	{"S350", func(c slotCase) bool { return c.Local == nil }, SlotCopy, "the primary has it", ""},
+	{"S360", slotCase.copyBecameUsable, SlotReady, "its catalog rows are kept", ""},
+	{"S370", func(c slotCase) bool { return !c.Local.Active && c.target() > c.Local.position() }, SlotAdvance,
 		"the primary's slot has advanced", ""},
 }
 
@@ -149,7 +151,7 @@ var slotRules = []slotRule{
 func PlanSlots(v SlotView) []SlotStep {
 	var out []SlotStep
 	for _, w := range v.Wanted {
-		c := slotCase{SlotView: v, Slot: w, Here: slotNamed(v.Here, w.Name), There: slotNamed(v.There, w.Name)}
+		c := slotCase{SlotView: v, Slot: w, Local: slotNamed(v.Local, w.Name), OnPrimary: slotNamed(v.OnPrimary, w.Name)}
 		for _, r := range slotRules {
 			if !r.When(c) {
 				continue
@@ -166,9 +168,9 @@ func PlanSlots(v SlotView) []SlotStep {
 
 // orphanedSlots returns the failover slots that a former primary still owns. They block the copying of slots.
 func (v SlotView) orphanedSlots() (out []SlotStep) {
-	for _, s := range v.Here {
+	for _, s := range v.Local {
 		named := slices.ContainsFunc(v.Wanted, func(w fsm.Slot) bool { return w.Name == s.Name })
-		if !v.Primary && s.Failover && !s.Synced && !s.Active && !named && slotNamed(v.There, s.Name) != nil {
+		if !v.Primary && s.Failover && !s.Synced && !s.Active && !named && slotNamed(v.OnPrimary, s.Name) != nil {
 			out = append(out, SlotStep{Do: SlotDrop, Rule: "S400", Slot: fsm.Slot{Name: s.Name, Type: s.Type},
 				Reason: "a failover slot left from this node's time as primary, " +
 					"which blocks the copy of the new primary's slot"})
@@ -186,10 +188,12 @@ func slotNamed(all []ObservedSlot, name string) *ObservedSlot {
 	return nil
 }
 
-func (c slotCase) logical() bool { return c.Slot.Type == fsm.Logical }
+func (c slotCase) isLogical() bool { return c.Slot.Type == fsm.Logical }
 
-// synced reports whether PostgreSQL itself copies the slot to the standbys.
-func (c slotCase) synced() bool { return c.logical() && c.Version >= fsm.FailoverSlotsVersion }
+// isSyncedByPostgres reports whether PostgreSQL itself copies the slot to the standbys.
+func (c slotCase) isSyncedByPostgres() bool {
+	return c.isLogical() && c.Version >= fsm.FailoverSlotsVersion
+}
 
 // mustReplaceUnsafeSlot reports whether this primary has to replace an unsafe slot that an operator has reset.
 func (c slotCase) mustReplaceUnsafeSlot() bool { return c.Primary && c.Slot.AwaitsReplacement() }
@@ -197,13 +201,13 @@ func (c slotCase) mustReplaceUnsafeSlot() bool { return c.Primary && c.Slot.Awai
 // copyIsAhead reports whether a standby's copy has a position that neither the primary's slot nor replay has reached.
 // Such a position stems from a timeline that the group has left.
 func (c slotCase) copyIsAhead() bool {
-	return c.Here != nil && c.logical() && !c.Here.Active && c.Here.Confirmed > max(c.There.Confirmed, c.Replayed)
+	return c.Local != nil && c.isLogical() && !c.Local.Active && c.Local.Confirmed > max(c.OnPrimary.Confirmed, c.Replayed)
 }
 
 // isMissingWALOf reports whether decoding from a logical slot would start before this standby's WAL, as after a clone.
 // PostgreSQL shows such a slot as reserved, and fails only when it reads the WAL.
 func (c slotCase) isMissingWALOf(s ObservedSlot) bool {
-	return c.logical() && s.Restart != 0 && s.Restart < c.OldestWAL
+	return c.isLogical() && s.Restart != 0 && s.Restart < c.OldestWAL
 }
 
 func (c slotCase) hasDatabase() bool {
@@ -211,15 +215,17 @@ func (c slotCase) hasDatabase() bool {
 }
 
 // matches reports whether the slot has the definition of a permanent slot.
-func (s ObservedSlot) is(w fsm.Slot) bool {
+func (s ObservedSlot) matches(w fsm.Slot) bool {
 	return s.Type == w.Type && !s.Temporary && s.Database == w.Database && s.Plugin == w.Plugin
 }
 
 // isBeingCreated reports whether PostgreSQL is still creating the slot. The slot vanishes if that is interrupted.
-func (s ObservedSlot) begun() bool { return s.Type == fsm.Logical && s.Confirmed == 0 && !s.Lost() }
+func (s ObservedSlot) isBeingCreated() bool {
+	return s.Type == fsm.Logical && s.Confirmed == 0 && !s.Lost()
+}
 
 // position returns how far the slot's consumer has got.
-func (s ObservedSlot) at() fsm.LSN {
+func (s ObservedSlot) position() fsm.LSN {
 	if s.Type == fsm.Logical {
 		return s.Confirmed
 	}
@@ -228,25 +234,25 @@ func (s ObservedSlot) at() fsm.LSN {
 
 // target returns how far a standby's slot may advance: neither beyond the primary's slot nor beyond replay.
 func (c slotCase) target() fsm.LSN {
-	if c.Primary || c.There == nil {
+	if c.Primary || c.OnPrimary == nil {
 		return 0
 	}
-	return min(c.There.at(), c.Replayed)
+	return min(c.OnPrimary.position(), c.Replayed)
 }
 
 // copyBecameUsable reports whether a copy that is not marked ready would now work after a promotion. The primary must
 // keep the catalog rows that this standby needs, and its own slot must have kept them until then.
-func (c slotCase) whole() bool {
+func (c slotCase) copyBecameUsable() bool {
 	bound, known := c.Bounds[c.Slot.Name]
-	return c.logical() && c.Feedback && known && !slices.Contains(c.Ready, c.Slot.Name) &&
-		int32(c.Here.CatalogXmin-bound) >= 0 //nolint:gosec // Transaction ids wrap around.
+	return c.isLogical() && c.Feedback && known && !slices.Contains(c.Ready, c.Slot.Name) &&
+		int32(c.Local.CatalogXmin-bound) >= 0 //nolint:gosec // Transaction ids wrap around.
 }
 
 // UnusableSlotCopies lists the copies that a server must drop when it becomes primary, because the catalog rows that
 // they need may have been removed.
 func UnusableSlotCopies(v SlotView) (out []fsm.Slot) {
 	for _, w := range v.Wanted {
-		if s := slotNamed(v.Here, w.Name); s != nil && w.Type == fsm.Logical && !w.Dropped &&
+		if s := slotNamed(v.Local, w.Name); s != nil && w.Type == fsm.Logical && !w.Dropped &&
 			v.Version < fsm.FailoverSlotsVersion && !slices.Contains(v.Ready, w.Name) {
 			out = append(out, w)
 		}
@@ -268,7 +274,7 @@ func LastServedGrant(g fsm.Group, lineage map[fsm.Timeline]fsm.Epoch) fsm.Grant 
 // GoneSlots lists the logical slots that were created once and that the primary of a standby no longer has.
 func GoneSlots(v SlotView) (names []string) {
 	for _, w := range v.Wanted {
-		if s := slotNamed(v.There, w.Name); w.Type == fsm.Logical && w.Made && (s == nil || s.Lost()) {
+		if s := slotNamed(v.OnPrimary, w.Name); w.Type == fsm.Logical && w.Created && (s == nil || s.Lost()) {
 			names = append(names, w.Name)
 		}
 	}
@@ -280,10 +286,10 @@ func GoneSlots(v SlotView) (names []string) {
 func CheckSlotCopies(v SlotView) fsm.Condition {
 	var out []string
 	for _, w := range v.Wanted {
-		s := slotNamed(v.Here, w.Name)
+		s := slotNamed(v.Local, w.Name)
 		whole := s != nil && !s.Temporary && !s.Lost() &&
 			(s.Synced || v.Version < fsm.FailoverSlotsVersion && slices.Contains(v.Ready, w.Name))
-		if w.Type == fsm.Logical && w.Made && !w.Dropped && !whole && !slices.Contains(v.LostOnPrimary, w.Name) {
+		if w.Type == fsm.Logical && w.Created && !w.Dropped && !whole && !slices.Contains(v.LostOnPrimary, w.Name) {
 			out = append(out, w.Name)
 		}
 	}
@@ -296,13 +302,13 @@ func CheckSlotCopies(v SlotView) fsm.Condition {
 // CheckPrimarySlots returns the conditions of a primary's slots. The names of the members' slots have the given prefix.
 func CheckPrimarySlots(v SlotView, memberPrefix string) (found fsm.Conditions) {
 	for _, s := range PlanSlots(v) {
-		if s.Do == SlotTell {
+		if s.Do == SlotReport {
 			found.Add(s.Condition.With(s.Slot.Name))
 		}
 	}
-	for _, s := range v.Here {
+	for _, s := range v.Local {
 		switch {
-		case s.Temporary || citusSlot(s.Name):
+		case s.Temporary || isCitusSlot(s.Name):
 		case s.WALStatus == "unreserved":
 			found.Add(fsm.SlotUnreserved.With(s.Name))
 		case strings.HasPrefix(s.Name, memberPrefix):
@@ -316,7 +322,7 @@ func CheckPrimarySlots(v SlotView, memberPrefix string) (found fsm.Conditions) {
 	return found
 }
 
-// citusSlot reports whether Citus created the slot for a shard move. Citus also drops such slots.
-func citusSlot(name string) bool {
+// isCitusSlot reports whether Citus created the slot for a shard move. Citus also drops such slots.
+func isCitusSlot(name string) bool {
 	return strings.HasPrefix(name, "citus_shard_move_") || strings.HasPrefix(name, "citus_shard_split_")
 }

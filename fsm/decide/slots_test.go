@@ -17,7 +17,7 @@ var (
 	archive = fsm.Slot{Name: "archive", Type: fsm.Physical}
 )
 
-func made(s fsm.Slot) fsm.Slot    { s.Made = true; return s }
+func made(s fsm.Slot) fsm.Slot    { s.Created = true; return s }
 func dropped(s fsm.Slot) fsm.Slot { s.Dropped = true; return s }
 
 func slot(w fsm.Slot, at fsm.LSN, edit ...func(*ObservedSlot)) ObservedSlot {
@@ -46,43 +46,43 @@ func TestPlanSlots(t *testing.T) {
 		view SlotView
 		want string
 	}{
-		{"nothing wanted", SlotView{Primary: true, Here: seenSlots(slot(fsm.Slot{Name: "theirs", Type: fsm.Physical}, 1), slot(fsm.Slot{Name: "citus_shard_move_slot_1", Type: fsm.Logical}, 1))}, ""},
+		{"nothing wanted", SlotView{Primary: true, Local: seenSlots(slot(fsm.Slot{Name: "theirs", Type: fsm.Physical}, 1), slot(fsm.Slot{Name: "citus_shard_move_slot_1", Type: fsm.Logical}, 1))}, ""},
 		{"primary, physical", SlotView{Primary: true, Wanted: wants(archive)}, "S220 create archive"},
 		{"primary, physical, again", SlotView{Primary: true, Wanted: wants(made(archive))}, "S220 create archive"},
 		{"primary, logical", SlotView{Primary: true, Wanted: wants(cdc), Databases: []string{"app"}}, "S220 create cdc"},
 		{"primary, logical, no database yet", SlotView{Primary: true, Wanted: wants(cdc), Databases: []string{"postgres"}}, "S210 tell cdc"},
 		{"primary, logical, never behind its consumer's back", SlotView{Primary: true, Wanted: wants(made(cdc)), Databases: []string{"app"}}, "S200 tell cdc"},
-		{"primary, just made", SlotView{Primary: true, Wanted: wants(cdc), Here: seenSlots(slot(cdc, 5))}, "S250 made cdc"},
-		{"primary, transactions run", SlotView{Primary: true, Wanted: wants(cdc), Here: seenSlots(slot(cdc, 0, active))}, "S245 tell cdc"},
-		{"primary, at rest", SlotView{Primary: true, Wanted: wants(made(cdc)), Here: seenSlots(slot(cdc, 5))}, ""},
-		{"primary, physical lost", SlotView{Primary: true, Wanted: wants(made(archive)), Here: seenSlots(slot(archive, 5, lost))}, "S240 drop archive"},
-		{"primary, logical lost", SlotView{Primary: true, Wanted: wants(made(cdc)), Here: seenSlots(slot(cdc, 5, lost))}, "S230 tell cdc"},
-		{"primary, logical lost and reset", SlotView{Primary: true, Wanted: wants(cdc), Here: seenSlots(slot(cdc, 5, lost))}, "S240 drop cdc"},
-		{"primary, other plugin", SlotView{Primary: true, Wanted: wants(cdc), Here: seenSlots(slot(cdc, 5, func(s *ObservedSlot) { s.Plugin = "test_decoding" }))}, "S120 tell cdc"},
-		{"primary, not wanted any more", SlotView{Primary: true, Wanted: wants(dropped(cdc)), Here: seenSlots(slot(cdc, 5))}, "S100 drop cdc"},
-		{"primary, not wanted but in use", SlotView{Primary: true, Wanted: wants(dropped(cdc)), Here: seenSlots(slot(cdc, 5, active))}, ""},
-		{"primary 17, no failover slot", SlotView{Primary: true, Version: pg17, Wanted: wants(made(cdc)), Here: seenSlots(slot(cdc, 5))}, "S260 tell cdc"},
-		{"primary 17", SlotView{Primary: true, Version: pg17, Wanted: wants(made(cdc)), Here: seenSlots(slot(cdc, 5, failover))}, ""},
+		{"primary, just made", SlotView{Primary: true, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 5))}, "S250 made cdc"},
+		{"primary, transactions run", SlotView{Primary: true, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 0, active))}, "S245 tell cdc"},
+		{"primary, at rest", SlotView{Primary: true, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5))}, ""},
+		{"primary, physical lost", SlotView{Primary: true, Wanted: wants(made(archive)), Local: seenSlots(slot(archive, 5, lost))}, "S240 drop archive"},
+		{"primary, logical lost", SlotView{Primary: true, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5, lost))}, "S230 tell cdc"},
+		{"primary, logical lost and reset", SlotView{Primary: true, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 5, lost))}, "S240 drop cdc"},
+		{"primary, other plugin", SlotView{Primary: true, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 5, func(s *ObservedSlot) { s.Plugin = "test_decoding" }))}, "S120 tell cdc"},
+		{"primary, not wanted any more", SlotView{Primary: true, Wanted: wants(dropped(cdc)), Local: seenSlots(slot(cdc, 5))}, "S100 drop cdc"},
+		{"primary, not wanted but in use", SlotView{Primary: true, Wanted: wants(dropped(cdc)), Local: seenSlots(slot(cdc, 5, active))}, ""},
+		{"primary 17, no failover slot", SlotView{Primary: true, Version: pg17, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5))}, "S260 tell cdc"},
+		{"primary 17", SlotView{Primary: true, Version: pg17, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5, failover))}, ""},
 
 		{"standby, primary lacks it", SlotView{Wanted: wants(cdc, archive)}, ""},
-		{"standby, lost there", SlotView{Wanted: wants(cdc), There: seenSlots(slot(cdc, 5, lost))}, ""},
-		{"standby, physical", SlotView{Wanted: wants(archive), There: seenSlots(slot(archive, 5))}, "S340 create archive"},
-		{"standby, physical behind", SlotView{Wanted: wants(archive), Here: seenSlots(slot(archive, 5)), There: seenSlots(slot(archive, 9)), Replayed: 7}, "S370 advance archive to 0/7"},
-		{"standby, physical ahead", SlotView{Wanted: wants(archive), Here: seenSlots(slot(archive, 10)), There: seenSlots(slot(archive, 9)), Replayed: 12}, ""},
-		{"standby 15, logical", SlotView{Version: pg15, Wanted: wants(cdc), There: seenSlots(slot(cdc, 5))}, "S350 copy cdc"},
-		{"standby 15, logical behind", SlotView{Version: pg15, Wanted: wants(cdc), Here: seenSlots(slot(cdc, 5)), There: seenSlots(slot(cdc, 9)), Replayed: 20}, "S370 advance cdc to 0/9"},
-		{"standby 15, logical lost", SlotView{Version: pg15, Wanted: wants(cdc), Here: seenSlots(slot(cdc, 5, lost)), There: seenSlots(slot(cdc, 9))}, "S330 drop cdc"},
-		{"standby 15, rows not kept yet", SlotView{Version: pg15, Wanted: wants(cdc), Here: seenSlots(slot(cdc, 9)), There: seenSlots(slot(cdc, 9)), Replayed: 20, Bounds: map[string]uint32{"cdc": 10}}, ""},
-		{"standby 15, rows may be gone", SlotView{Version: pg15, Wanted: wants(cdc), Here: seenSlots(slot(cdc, 9)), There: seenSlots(slot(cdc, 9)), Replayed: 20, Bounds: map[string]uint32{"cdc": 11}, Feedback: true}, ""},
-		{"standby 15, whole", SlotView{Version: pg15, Wanted: wants(cdc), Here: seenSlots(slot(cdc, 9)), There: seenSlots(slot(cdc, 9)), Replayed: 20, Bounds: map[string]uint32{"cdc": 10}, Feedback: true}, "S360 ready cdc to 0/9"},
-		{"standby 15, whole, around the end of the numbers", SlotView{Version: pg15, Wanted: wants(cdc), Here: seenSlots(slot(cdc, 9)), There: seenSlots(slot(cdc, 9)), Replayed: 20, Bounds: map[string]uint32{"cdc": 1<<32 - 5}, Feedback: true}, "S360 ready cdc to 0/9"},
-		{"standby 15, known to be whole", SlotView{Version: pg15, Wanted: wants(cdc), Here: seenSlots(slot(cdc, 9)), There: seenSlots(slot(cdc, 9)), Replayed: 20, Bounds: map[string]uint32{"cdc": 10}, Feedback: true, Ready: []string{"cdc"}}, ""},
-		{"standby 17, copied", SlotView{Version: pg17, Wanted: wants(cdc), Here: seenSlots(slot(cdc, 5, synced)), There: seenSlots(slot(cdc, 9, failover)), Replayed: 20}, ""},
-		{"standby 17, its own from before", SlotView{Version: pg17, Wanted: wants(cdc), Here: seenSlots(slot(cdc, 5, failover)), There: seenSlots(slot(cdc, 9, failover)), Replayed: 20}, "S310 drop cdc to 0/9"},
-		{"standby 17, its own is the only one", SlotView{Version: pg17, Wanted: wants(cdc), Here: seenSlots(slot(cdc, 5, failover))}, ""},
-		{"standby 17, not wanted any more", SlotView{Version: pg17, Wanted: wants(dropped(cdc)), Here: seenSlots(slot(cdc, 5, synced))}, ""},
-		{"standby 17, somebody's failover slot from before", SlotView{Version: pg17, Here: seenSlots(slot(cdc, 5, failover)), There: seenSlots(slot(cdc, 9, failover))}, "S400 drop cdc"},
-		{"standby, somebody's slot", SlotView{Version: pg17, Here: seenSlots(slot(cdc, 5)), There: seenSlots(slot(cdc, 9))}, ""},
+		{"standby, lost there", SlotView{Wanted: wants(cdc), OnPrimary: seenSlots(slot(cdc, 5, lost))}, ""},
+		{"standby, physical", SlotView{Wanted: wants(archive), OnPrimary: seenSlots(slot(archive, 5))}, "S340 create archive"},
+		{"standby, physical behind", SlotView{Wanted: wants(archive), Local: seenSlots(slot(archive, 5)), OnPrimary: seenSlots(slot(archive, 9)), Replayed: 7}, "S370 advance archive to 0/7"},
+		{"standby, physical ahead", SlotView{Wanted: wants(archive), Local: seenSlots(slot(archive, 10)), OnPrimary: seenSlots(slot(archive, 9)), Replayed: 12}, ""},
+		{"standby 15, logical", SlotView{Version: pg15, Wanted: wants(cdc), OnPrimary: seenSlots(slot(cdc, 5))}, "S350 copy cdc"},
+		{"standby 15, logical behind", SlotView{Version: pg15, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 5)), OnPrimary: seenSlots(slot(cdc, 9)), Replayed: 20}, "S370 advance cdc to 0/9"},
+		{"standby 15, logical lost", SlotView{Version: pg15, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 5, lost)), OnPrimary: seenSlots(slot(cdc, 9))}, "S330 drop cdc"},
+		{"standby 15, rows not kept yet", SlotView{Version: pg15, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 9)), OnPrimary: seenSlots(slot(cdc, 9)), Replayed: 20, Bounds: map[string]uint32{"cdc": 10}}, ""},
+		{"standby 15, rows may be gone", SlotView{Version: pg15, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 9)), OnPrimary: seenSlots(slot(cdc, 9)), Replayed: 20, Bounds: map[string]uint32{"cdc": 11}, Feedback: true}, ""},
+		{"standby 15, whole", SlotView{Version: pg15, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 9)), OnPrimary: seenSlots(slot(cdc, 9)), Replayed: 20, Bounds: map[string]uint32{"cdc": 10}, Feedback: true}, "S360 ready cdc to 0/9"},
+		{"standby 15, whole, around the end of the numbers", SlotView{Version: pg15, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 9)), OnPrimary: seenSlots(slot(cdc, 9)), Replayed: 20, Bounds: map[string]uint32{"cdc": 1<<32 - 5}, Feedback: true}, "S360 ready cdc to 0/9"},
+		{"standby 15, known to be whole", SlotView{Version: pg15, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 9)), OnPrimary: seenSlots(slot(cdc, 9)), Replayed: 20, Bounds: map[string]uint32{"cdc": 10}, Feedback: true, Ready: []string{"cdc"}}, ""},
+		{"standby 17, copied", SlotView{Version: pg17, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 5, synced)), OnPrimary: seenSlots(slot(cdc, 9, failover)), Replayed: 20}, ""},
+		{"standby 17, its own from before", SlotView{Version: pg17, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 5, failover)), OnPrimary: seenSlots(slot(cdc, 9, failover)), Replayed: 20}, "S310 drop cdc to 0/9"},
+		{"standby 17, its own is the only one", SlotView{Version: pg17, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 5, failover))}, ""},
+		{"standby 17, not wanted any more", SlotView{Version: pg17, Wanted: wants(dropped(cdc)), Local: seenSlots(slot(cdc, 5, synced))}, ""},
+		{"standby 17, somebody's failover slot from before", SlotView{Version: pg17, Local: seenSlots(slot(cdc, 5, failover)), OnPrimary: seenSlots(slot(cdc, 9, failover))}, "S400 drop cdc"},
+		{"standby, somebody's slot", SlotView{Version: pg17, Local: seenSlots(slot(cdc, 5)), OnPrimary: seenSlots(slot(cdc, 9))}, ""},
 	} {
 		var got []string
 		for _, s := range PlanSlots(tc.view) {
@@ -102,7 +102,7 @@ func TestPlanSlots(t *testing.T) {
 }
 
 func TestUnusableSlotCopies(t *testing.T) {
-	v := SlotView{Primary: true, Version: 150000, Wanted: wants(made(cdc), made(archive)), Here: seenSlots(slot(cdc, 5), slot(archive, 5), slot(fsm.Slot{Name: "theirs", Type: fsm.Logical}, 5))}
+	v := SlotView{Primary: true, Version: 150000, Wanted: wants(made(cdc), made(archive)), Local: seenSlots(slot(cdc, 5), slot(archive, 5), slot(fsm.Slot{Name: "theirs", Type: fsm.Logical}, 5))}
 	if got := UnusableSlotCopies(v); len(got) != 1 || got[0].Name != "cdc" {
 		t.Errorf("%v", got)
 	}
@@ -117,7 +117,7 @@ func TestUnusableSlotCopies(t *testing.T) {
 }
 
 func TestSlotConditions(t *testing.T) {
-	v := SlotView{Primary: true, Wanted: wants(made(cdc), made(archive)), Here: seenSlots(
+	v := SlotView{Primary: true, Wanted: wants(made(cdc), made(archive)), Local: seenSlots(
 		slot(archive, 1, func(s *ObservedSlot) { s.WALStatus = "unreserved" }), slot(fsm.Slot{Name: "m_a", Type: fsm.Physical}, 1),
 		slot(fsm.Slot{Name: "citus_shard_move_slot_1", Type: fsm.Logical}, 1), slot(fsm.Slot{Name: "used", Type: fsm.Physical}, 1, active),
 		slot(fsm.Slot{Name: "left", Type: fsm.Physical}, 1), slot(fsm.Slot{Name: "gone", Type: fsm.Physical}, 1, lost),
@@ -153,19 +153,19 @@ func TestPlanSlotsIsSafe(t *testing.T) {
 		}
 		v := SlotView{
 			Primary: rapid.Bool().Draw(t, "primary"), Version: version,
-			Here: some("here"), Replayed: lsn.Draw(t, "replayed"), Feedback: rapid.Bool().Draw(t, "feedback"),
+			Local: some("here"), Replayed: lsn.Draw(t, "replayed"), Feedback: rapid.Bool().Draw(t, "feedback"),
 		}
 		if !v.Primary {
-			v.There = some("there")
+			v.OnPrimary = some("there")
 		}
 		for _, w := range pool[:2] {
 			if rapid.Bool().Draw(t, "wanted"+w.Name) {
-				w.Made, w.Dropped = rapid.Bool().Draw(t, "made"), rapid.Bool().Draw(t, "dropped")
+				w.Created, w.Dropped = rapid.Bool().Draw(t, "made"), rapid.Bool().Draw(t, "dropped")
 				v.Wanted = append(v.Wanted, w)
 			}
 		}
 		for _, s := range PlanSlots(v) {
-			here, there := slotNamed(v.Here, s.Slot.Name), slotNamed(v.There, s.Slot.Name)
+			here, there := slotNamed(v.Local, s.Slot.Name), slotNamed(v.OnPrimary, s.Slot.Name)
 			wanted := slices.ContainsFunc(v.Wanted, func(w fsm.Slot) bool { return w.Name == s.Slot.Name })
 			switch s.Do {
 			case SlotDrop:
@@ -173,11 +173,11 @@ func TestPlanSlotsIsSafe(t *testing.T) {
 					t.Fatalf("%+v of %+v", s, here)
 				}
 			case SlotAdvance:
-				if v.Primary || here.Active || s.To > there.at() || s.To > v.Replayed || s.To <= here.at() {
+				if v.Primary || here.Active || s.To > there.position() || s.To > v.Replayed || s.To <= here.position() {
 					t.Fatalf("%+v of %+v", s, here)
 				}
 			case SlotCreate:
-				if here != nil || s.Slot.Dropped || s.Slot.Type == fsm.Logical && (s.Slot.Made || !v.Primary) {
+				if here != nil || s.Slot.Dropped || s.Slot.Type == fsm.Logical && (s.Slot.Created || !v.Primary) {
 					t.Fatalf("%+v", s)
 				}
 			case SlotCopy, SlotReady:
@@ -198,13 +198,13 @@ func TestLackingSlots(t *testing.T) {
 		want string
 	}{
 		{"no copy", SlotView{Version: pg15, Wanted: wants(made(cdc))}, "cdc"},
-		{"a copy that is not whole", SlotView{Version: pg15, Wanted: wants(made(cdc)), Here: seenSlots(slot(cdc, 5))}, "cdc"},
-		{"a whole copy", SlotView{Version: pg15, Wanted: wants(made(cdc)), Here: seenSlots(slot(cdc, 5)), Ready: []string{"cdc"}}, ""},
+		{"a copy that is not whole", SlotView{Version: pg15, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5))}, "cdc"},
+		{"a whole copy", SlotView{Version: pg15, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5)), Ready: []string{"cdc"}}, ""},
 		{"one that was whole and is gone", SlotView{Version: pg15, Wanted: wants(made(cdc)), Ready: []string{"cdc"}}, "cdc"},
-		{"PostgreSQL copies it", SlotView{Version: pg17, Wanted: wants(made(cdc)), Here: seenSlots(slot(cdc, 5, synced))}, ""},
-		{"PostgreSQL is about to copy it", SlotView{Version: pg17, Wanted: wants(made(cdc)), Here: seenSlots(slot(cdc, 5, synced, func(s *ObservedSlot) { s.Temporary = true }))}, "cdc"},
-		{"a copy that has lost its log", SlotView{Version: pg17, Wanted: wants(made(cdc)), Here: seenSlots(slot(cdc, 5, synced, lost))}, "cdc"},
-		{"its own from before", SlotView{Version: pg17, Wanted: wants(made(cdc)), Here: seenSlots(slot(cdc, 5, failover))}, "cdc"},
+		{"PostgreSQL copies it", SlotView{Version: pg17, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5, synced))}, ""},
+		{"PostgreSQL is about to copy it", SlotView{Version: pg17, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5, synced, func(s *ObservedSlot) { s.Temporary = true }))}, "cdc"},
+		{"a copy that has lost its log", SlotView{Version: pg17, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5, synced, lost))}, "cdc"},
+		{"its own from before", SlotView{Version: pg17, Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, 5, failover))}, "cdc"},
 		{"not made, not wanted, physical", SlotView{Version: pg15, Wanted: wants(cdc, made(dropped(cdc)), made(archive))}, ""},
 	} {
 		if got := CheckSlotCopies(tc.view); (got.Code == "") != (tc.want == "") || got.Args[0] != tc.want {
@@ -217,11 +217,11 @@ func TestPlanSlotsAfterFailover(t *testing.T) {
 	reset := cdc
 	reset.Unsafe = &fsm.SlotFork{Epoch: ep(2), LSN: 5}
 	primary := func(wanted fsm.Slot, here ...ObservedSlot) SlotView {
-		return SlotView{Primary: true, Wanted: wants(wanted), Here: here}
+		return SlotView{Primary: true, Wanted: wants(wanted), Local: here}
 	}
 	standby := func(at fsm.LSN) SlotView {
 		return SlotView{
-			Wanted: wants(made(cdc)), Here: seenSlots(slot(cdc, at)), There: seenSlots(slot(cdc, 9)), Replayed: 20,
+			Wanted: wants(made(cdc)), Local: seenSlots(slot(cdc, at)), OnPrimary: seenSlots(slot(cdc, 9)), Replayed: 20,
 		}
 	}
 	withoutDatabase := primary(made(cdc))
@@ -254,7 +254,7 @@ func TestStandbyExpectsNoCopyOfALostSlot(t *testing.T) {
 	if v.LostOnPrimary = GoneSlots(v); CheckSlotCopies(v).Code != "" {
 		t.Error(CheckSlotCopies(v))
 	}
-	v.There = seenSlots(slot(cdc, 5))
+	v.OnPrimary = seenSlots(slot(cdc, 5))
 	if v.LostOnPrimary = GoneSlots(v); CheckSlotCopies(v).Code == "" {
 		t.Error("the missing copy is not reported")
 	}
@@ -299,7 +299,7 @@ func TestSlotIsNotCopiedWithoutItsWAL(t *testing.T) {
 		"a copy begins before the standby's WAL":   {at(15), at(40), SlotDrop},
 		"a copy has its WAL":                       {at(16), at(40), ""},
 	} {
-		view := SlotView{Wanted: wants(made(cdc)), Here: tc.here, There: tc.there, Replayed: 60, OldestWAL: 16}
+		view := SlotView{Wanted: wants(made(cdc)), Local: tc.here, OnPrimary: tc.there, Replayed: 60, OldestWAL: 16}
 		var got SlotAction
 		for _, step := range PlanSlots(view) {
 			got = step.Do

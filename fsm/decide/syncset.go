@@ -18,10 +18,10 @@ const (
 // PairFor chooses the synchronous pair of a new holder: K of the members that can follow it at once. A strict group
 // with too few of them names all members that might connect, and its commits wait until K have.
 func PairFor(g fsm.Group, followers, all []fsm.NodeID) fsm.Pair {
-	switch k := g.Confirmers(); {
+	switch k := g.RequiredStandbys(); {
 	case g.Mode == fsm.Off:
 		return fsm.Pair{}
-	case g.Waits() && len(followers) < k:
+	case g.IsStrict() && len(followers) < k:
 		return fsm.NewPair(k, all...)
 	case len(followers) == 0:
 		return fsm.Pair{}
@@ -38,7 +38,7 @@ func (f Facts) nextSyncChange() (fsm.Pair, string, bool) {
 		return p, why, ok
 	}
 	t := f.Group.Sync.Target()
-	via := f.Group.Through(p, func(id fsm.NodeID) bool { return id != f.Self && slices.Contains(f.memberIDs(), id) })
+	via := f.Group.NextPairTowards(p, func(id fsm.NodeID) bool { return id != f.Self && slices.Contains(f.memberIDs(), id) })
 	if !via.Equal(p) {
 		why = fmt.Sprintf("by way of %d of %s: %s", via.K, f.nameList(via.S), why)
 	}
@@ -66,7 +66,7 @@ func (f Facts) targetSyncChange() (fsm.Pair, string, bool) {
 		return p, fmt.Sprintf("commits wait for %d of %s, not %d: %s",
 			p.K, f.nameList(p.S), target.K, f.Group.Replication()), true
 	}
-	waits := f.Group.Waits() && f.countUsableStandbys(target.S) < target.K
+	waits := f.Group.IsStrict() && f.countUsableStandbys(target.S) < target.K
 	if !waits && (f.Group.Sync.Joint() || !f.Group.Attached()) {
 		return fsm.Pair{}, "", false
 	}
@@ -122,8 +122,8 @@ func (f Facts) hadEarlierGrant() bool {
 
 // pairOf returns the pair for a set of standbys, with K as the settings require.
 func (f Facts) pairOf(s []fsm.NodeID) fsm.Pair {
-	k := f.Group.Confirmers()
-	if !f.Group.Waits() {
+	k := f.Group.RequiredStandbys()
+	if !f.Group.IsStrict() {
 		k = min(k, len(s))
 	}
 	return fsm.NewPair(k, s...)
@@ -132,7 +132,7 @@ func (f Facts) pairOf(s []fsm.NodeID) fsm.Pair {
 // removalReason says why a member should leave the synchronous set, or returns "".
 func (f Facts) removalReason(id fsm.NodeID) string {
 	patience := f.Settings.DegradeAfter
-	if f.Group.Op.Pausing() || f.Group.Opened() && !f.Group.Attached() {
+	if f.Group.Op.BlocksClients() || f.Group.Opened() && !f.Group.Attached() {
 		patience = min(patience, AttachTimeout) // clients wait for it
 	}
 	n, member := f.State.Nodes[id]
@@ -181,7 +181,7 @@ func (f Facts) hasEnoughBetterRankedStandbys(n fsm.Node) bool {
 	preferred := slices.DeleteFunc(slices.Clone(f.Group.Sync.Target().S), func(id fsm.NodeID) bool {
 		return f.syncRank(f.State.Nodes[id]) >= rank
 	})
-	return f.countUsableStandbys(preferred) >= f.Group.Confirmers()
+	return f.countUsableStandbys(preferred) >= f.Group.RequiredStandbys()
 }
 
 // syncRank orders standbys for the synchronous set, lowest first. A delay weighs more than the zone (decision 84).
@@ -197,7 +197,7 @@ func (f Facts) syncRank(n fsm.Node) (rank int) {
 
 // mayRemoveStandby keeps a strict group from removing a member before enough others stream.
 func (f Facts) mayRemoveStandby(target fsm.Pair, id fsm.NodeID) bool {
-	return !f.Group.Waits() || f.countUsableStandbys(without(target.S, id)) >= f.Group.Confirmers()
+	return !f.Group.IsStrict() || f.countUsableStandbys(without(target.S, id)) >= f.Group.RequiredStandbys()
 }
 
 // countUsableStandbys counts the members that stream and have no reason to leave.

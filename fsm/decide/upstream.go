@@ -68,7 +68,7 @@ func (f Facts) relay() (id fsm.NodeID, fallback fsm.Condition) {
 	// The check of a switchover refuses a cascading candidate.
 	case f.Group.Op != nil && f.Group.Op.To == f.Self && f.Group.Op.Phase != fsm.Check:
 		return "", fsm.DirectForPromotion.With()
-	case f.Group.Waits() && f.countOtherSyncStandbys() < f.Group.Confirmers():
+	case f.Group.IsStrict() && f.countOtherSyncStandbys() < f.Group.RequiredStandbys():
 		return "", fsm.DirectForStrictGroup.With()
 	case f.Group.HasLogicalSlots() && n.Report.PGVersion >= fsm.FailoverSlotsVersion:
 		return "", fsm.DirectForSlotSync.With()
@@ -132,7 +132,7 @@ func (f Facts) followedPromotedRelay() bool {
 // skipsTimeline reports whether a number is unused between this standby's timeline and the primary's. PostgreSQL
 // requests history files from an archive in sequence, and stops at the first missing one.
 func (f Facts) skipsTimeline() bool {
-	return slices.ContainsFunc(f.Group.Descent(f.LastGrant), func(g fsm.Grant) bool {
+	return slices.ContainsFunc(f.Group.Ancestry(f.LastGrant), func(g fsm.Grant) bool {
 		return g.Timeline > f.PG.Timeline && g.Timeline > g.Parent+1
 	})
 }

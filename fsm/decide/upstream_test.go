@@ -151,7 +151,7 @@ func TestWhoConfirms(t *testing.T) {
 
 func TestUnrecorded(t *testing.T) {
 	v := standby(archiveOnly)
-	file := fsm.LogFile{Timeline: 2}
+	file := fsm.WALFile{Timeline: 2}
 	if IsTimelineUnrecorded(v.State, "b", v.Local.Lineage, file) || !IsTimelineUnrecorded(v.State, "b", nil, file) {
 		t.Error("the archive must serve a timeline exactly when its epoch is recorded")
 	}

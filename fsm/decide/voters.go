@@ -11,24 +11,24 @@ import (
 )
 
 // RaftPeer is a node as the Raft leader sees it.
-type Elector struct {
-	ID         fsm.NodeID
-	Name       string
-	Group      fsm.GroupID
-	Zone       string
-	NeverVoter bool
-	Leader     bool          // The node is the leader.
-	Voter      bool          // The node is a voter at present.
-	Heard      time.Duration // SinceContact is the age of its last answer. It is 0 for the leader.
-	CaughtUp   bool          // The node has nearly the whole Raft log.
+type RaftPeer struct {
+	ID           fsm.NodeID
+	Name         string
+	Group        fsm.GroupID
+	Zone         string
+	NeverVoter   bool
+	Leader       bool          // The node is the leader.
+	Voter        bool          // The node is a voter at present.
+	SinceContact time.Duration // SinceContact is the age of its last answer. It is 0 for the leader.
+	CaughtUp     bool          // The node has nearly the whole Raft log.
 }
 
 // aliveWithin is how recently a peer must have answered to count as healthy.
 const aliveWithin = 2 * time.Second
 
-func (p Elector) healthy() bool { return p.Leader || p.Heard <= aliveWithin }
+func (p RaftPeer) healthy() bool { return p.Leader || p.SinceContact <= aliveWithin }
 
-func (p Elector) arbiter() bool { return p.Group == fsm.NoGroup }
+func (p RaftPeer) arbiter() bool { return p.Group == fsm.NoGroup }
 
 // VoterOp is what happens to one node's vote.
 type VoterOp int
@@ -55,7 +55,7 @@ type VoterChange struct {
 //
 // A replacement is added first, and a voter is demoted only if the others have a healthy majority. Voters are changed
 // for no other reason.
-func Voters(peers []Elector, deadAfter time.Duration) VoterChange {
+func NextVoterChange(peers []RaftPeer, deadAfter time.Duration) VoterChange {
 	e := newElectorate(peers, deadAfter)
 	switch {
 	case len(e.voters) > e.wanted:
@@ -68,23 +68,23 @@ func Voters(peers []Elector, deadAfter time.Duration) VoterChange {
 
 type electorate struct {
 	deadAfter  time.Duration
-	voters     []Elector
-	candidates []Elector
+	voters     []RaftPeer
+	candidates []RaftPeer
 	wanted     int
 	groups     int // groups and zones count the distinct values among the eligible nodes.
 	zones      int
 	arbiter    bool // An arbiter is a voter or a candidate.
 }
 
-func newElectorate(peers []Elector, deadAfter time.Duration) electorate {
+func newElectorate(peers []RaftPeer, deadAfter time.Duration) electorate {
 	if deadAfter <= 0 {
 		deadAfter = math.MaxInt64
 	}
 	e := electorate{deadAfter: deadAfter}
 	groups, zones := map[fsm.GroupID]bool{}, map[string]bool{}
 	peers = slices.Clone(peers)
-	slices.SortFunc(peers, func(a, b Elector) int { return cmp.Compare(a.ID, b.ID) })
-	var eligible []Elector
+	slices.SortFunc(peers, func(a, b RaftPeer) int { return cmp.Compare(a.ID, b.ID) })
+	var eligible []RaftPeer
 	for _, p := range peers {
 		if !p.NeverVoter {
 			eligible = append(eligible, p)
@@ -98,8 +98,8 @@ func newElectorate(peers []Elector, deadAfter time.Duration) electorate {
 		}
 	}
 	e.groups, e.zones = len(groups), len(zones)
-	e.arbiter = slices.ContainsFunc(slices.Concat(e.voters, e.candidates), Elector.arbiter)
-	switch n := useful(eligible); {
+	e.arbiter = slices.ContainsFunc(slices.Concat(e.voters, e.candidates), RaftPeer.arbiter)
+	switch n := maxVoters(eligible); {
 	case n >= 5:
 		e.wanted = 5
 	case n >= 3:
@@ -111,19 +111,19 @@ func newElectorate(peers []Elector, deadAfter time.Duration) electorate {
 }
 
 // maxVoters returns how many of the peers can vote together while the arbiters stay in the minority.
-func useful(peers []Elector) int {
-	servers := len(slices.DeleteFunc(slices.Clone(peers), Elector.arbiter))
+func maxVoters(peers []RaftPeer) int {
+	servers := len(slices.DeleteFunc(slices.Clone(peers), RaftPeer.arbiter))
 	return min(len(peers), max(2*servers-1, 0))
 }
 
 // grow adds a voter only on the way to an odd number, because two voters tolerate no more failures than one.
 func (e electorate) grow() VoterChange {
-	within := min(e.wanted, useful(slices.Concat(e.voters, e.candidates)))
+	within := min(e.wanted, maxVoters(slices.Concat(e.voters, e.candidates)))
 	if within -= 1 - within%2; len(e.voters) >= within || !e.mayAdd() {
 		return VoterChange{}
 	}
-	best := slices.MinFunc(e.candidates, func(a, b Elector) int {
-		return compareFlaws(e.flaws(withElector(e.voters, a)), e.flaws(withElector(e.voters, b)))
+	best := slices.MinFunc(e.candidates, func(a, b RaftPeer) int {
+		return compareFlaws(e.flaws(withPeer(e.voters, a)), e.flaws(withPeer(e.voters, b)))
 	})
 	return VoterChange{AddVoter, best.ID,
 		fmt.Sprintf("%d voters wanted, there are %d: %s gets a vote", e.wanted, len(e.voters), best.Name)}
@@ -140,24 +140,24 @@ func (e electorate) replace() VoterChange {
 	var best flaws
 	for _, in := range e.candidates {
 		for _, out := range e.voters {
-			f := e.flaws(withElector(withoutElector(e.voters, out), in))
-			if f.graver(now) >= 0 || (change.Op != KeepVoters && compareFlaws(f, best) >= 0) {
+			f := e.flaws(withPeer(withoutPeer(e.voters, out), in))
+			if f.compareSerious(now) >= 0 || (change.Op != KeepVoters && compareFlaws(f, best) >= 0) {
 				continue
 			}
 			best = f
 			change = VoterChange{AddVoter, in.ID,
-				fmt.Sprintf("%s gets a vote in place of %s: %s", in.Name, out.Name, e.fault(in, out))}
+				fmt.Sprintf("%s gets a vote in place of %s: %s", in.Name, out.Name, e.replacementReason(in, out))}
 		}
 	}
 	return change
 }
 
-func (e electorate) fault(in, out Elector) string {
+func (e electorate) replacementReason(in, out RaftPeer) string {
 	switch {
 	case out.NeverVoter:
 		return "it is tagged never_voter"
-	case out.Heard >= e.deadAfter && !out.Leader:
-		return fmt.Sprintf("it has been silent for %s", out.Heard.Truncate(time.Second))
+	case out.SinceContact >= e.deadAfter && !out.Leader:
+		return fmt.Sprintf("it has been silent for %s", out.SinceContact.Truncate(time.Second))
 	case in.arbiter():
 		return "an arbiter votes where there is one"
 	}
@@ -166,14 +166,14 @@ func (e electorate) fault(in, out Elector) string {
 
 // demote removes one surplus voter, unless the others would have no healthy majority.
 func (e electorate) demote() VoterChange {
-	var rest []Elector
-	var out Elector
+	var rest []RaftPeer
+	var out RaftPeer
 	for _, p := range e.voters {
-		r := withoutElector(e.voters, p)
+		r := withoutPeer(e.voters, p)
 		if !healthyMajority(r) {
 			continue
 		}
-		if rest == nil || cmp.Or(compareFlaws(e.flaws(r), e.flaws(rest)), later(p, out)) < 0 {
+		if rest == nil || cmp.Or(compareFlaws(e.flaws(r), e.flaws(rest)), compareForDemotion(p, out)) < 0 {
 			rest, out = r, p
 		}
 	}
@@ -185,16 +185,16 @@ func (e electorate) demote() VoterChange {
 }
 
 // compareForDemotion sorts the leader last, and the other peers by their silence, longest first.
-func later(a, b Elector) int {
-	return cmp.Or(compareBool(!a.Leader, !b.Leader), cmp.Compare(b.Heard, a.Heard))
+func compareForDemotion(a, b RaftPeer) int {
+	return cmp.Or(compareBool(!a.Leader, !b.Leader), cmp.Compare(b.SinceContact, a.SinceContact))
 }
 
 // mayAdd reports whether a configuration with one more candidate could be committed. All candidates are healthy.
 func (e electorate) mayAdd() bool {
-	return len(e.candidates) > 0 && healthyMajority(withElector(e.voters, e.candidates[0]))
+	return len(e.candidates) > 0 && healthyMajority(withPeer(e.voters, e.candidates[0]))
 }
 
-func healthyMajority(voters []Elector) bool {
+func healthyMajority(voters []RaftPeer) bool {
 	healthy := 0
 	for _, p := range voters {
 		if p.healthy() {
@@ -207,24 +207,24 @@ func healthyMajority(voters []Elector) bool {
 // flaws rates a set of voters. The fields are ordered by severity, and lower values are better. The first five justify
 // a change of voters; the others only break ties.
 type flaws struct {
-	arbiters    int // arbiters is the number of their votes beyond a minority.
-	unfit       int // ineligible counts the voters that are dead or tagged never_voter.
-	groupExcess int // groupExcess and zoneExcess are like arbiters, for the largest group and zone.
-	zoneExcess  int
-	noArbiter   int // noArbiter is 1 if an arbiter is available, but none votes.
-	zoneSquares int // zoneSquares and groupSquares are lowest for an even distribution.
-	sameGroup   int
+	arbiters     int // arbiters is the number of their votes beyond a minority.
+	ineligible   int // ineligible counts the voters that are dead or tagged never_voter.
+	groupExcess  int // groupExcess and zoneExcess are like arbiters, for the largest group and zone.
+	zoneExcess   int
+	noArbiter    int // noArbiter is 1 if an arbiter is available, but none votes.
+	zoneSquares  int // zoneSquares and groupSquares are lowest for an even distribution.
+	groupSquares int
 }
 
-func (e electorate) flaws(voters []Elector) flaws {
+func (e electorate) flaws(voters []RaftPeer) flaws {
 	var f flaws
 	groups, zones := map[fsm.GroupID]int{}, map[string]int{}
-	if e.arbiter && !slices.ContainsFunc(voters, Elector.arbiter) {
+	if e.arbiter && !slices.ContainsFunc(voters, RaftPeer.arbiter) {
 		f.noArbiter = 1
 	}
 	for _, p := range voters {
-		if p.NeverVoter || (!p.Leader && p.Heard >= e.deadAfter) {
-			f.unfit++
+		if p.NeverVoter || (!p.Leader && p.SinceContact >= e.deadAfter) {
+			f.ineligible++
 		}
 		groups[p.Group]++
 		zones[p.Zone]++
@@ -234,7 +234,7 @@ func (e electorate) flaws(voters []Elector) flaws {
 		if e.groups >= 3 {
 			f.groupExcess = max(f.groupExcess, n-len(voters)/2)
 		}
-		f.sameGroup += n * n
+		f.groupSquares += n * n
 	}
 	for _, n := range zones {
 		if e.zones >= 3 {
@@ -246,37 +246,39 @@ func (e electorate) flaws(voters []Elector) flaws {
 }
 
 // compareSerious compares only the flaws that justify a change of voters.
-func (f flaws) graver(o flaws) int {
-	return cmp.Or(cmp.Compare(f.arbiters, o.arbiters), cmp.Compare(f.unfit, o.unfit),
+func (f flaws) compareSerious(o flaws) int {
+	return cmp.Or(cmp.Compare(f.arbiters, o.arbiters), cmp.Compare(f.ineligible, o.ineligible),
 		cmp.Compare(f.groupExcess, o.groupExcess), cmp.Compare(f.zoneExcess, o.zoneExcess),
 		cmp.Compare(f.noArbiter, o.noArbiter))
 }
 
 func compareFlaws(a, b flaws) int {
-	return cmp.Or(a.graver(b), cmp.Compare(a.zoneSquares, b.zoneSquares), cmp.Compare(a.sameGroup, b.sameGroup))
+	return cmp.Or(a.compareSerious(b), cmp.Compare(a.zoneSquares, b.zoneSquares), cmp.Compare(a.groupSquares, b.groupSquares))
 }
 
-func withElector(voters []Elector, p Elector) []Elector { return append(slices.Clone(voters), p) }
+func withPeer(voters []RaftPeer, p RaftPeer) []RaftPeer { return append(slices.Clone(voters), p) }
 
-func withoutElector(voters []Elector, p Elector) []Elector {
-	return slices.DeleteFunc(slices.Clone(voters), func(v Elector) bool { return v.ID == p.ID })
+func withoutPeer(voters []RaftPeer, p RaftPeer) []RaftPeer {
+	return slices.DeleteFunc(slices.Clone(voters), func(v RaftPeer) bool { return v.ID == p.ID })
 }
 
 // KeepsMajorityWithout reports whether the other voters have a healthy majority without the given node.
-func KeepsMajorityWithout(peers []Elector, id fsm.NodeID) bool {
+func KeepsMajorityWithout(peers []RaftPeer, id fsm.NodeID) bool {
 	return healthyMajority(slices.DeleteFunc(slices.Clone(peers),
-		func(p Elector) bool { return !p.Voter || p.ID == id }))
+		func(p RaftPeer) bool { return !p.Voter || p.ID == id }))
 }
 
 // ChooseNextLeader returns the target of a leadership transfer: the healthy, caught-up voter that answered last. It
 // excludes arbiters and nodes tagged never_voter.
-func Successor(peers []Elector) (Elector, bool) {
-	fit := slices.DeleteFunc(slices.Clone(peers), func(p Elector) bool {
+func ChooseNextLeader(peers []RaftPeer) (RaftPeer, bool) {
+	fit := slices.DeleteFunc(slices.Clone(peers), func(p RaftPeer) bool {
 		return !p.Voter || p.Leader || p.NeverVoter || p.arbiter() || !p.CaughtUp || !p.healthy()
 	})
 	if len(fit) == 0 {
-		return Elector{}, false
+		return RaftPeer{}, false
 	}
 	return slices.MinFunc(fit,
-		func(a, b Elector) int { return cmp.Or(cmp.Compare(a.Heard, b.Heard), cmp.Compare(a.ID, b.ID)) }), true
+		func(a, b RaftPeer) int {
+			return cmp.Or(cmp.Compare(a.SinceContact, b.SinceContact), cmp.Compare(a.ID, b.ID))
+		}), true
 }

@@ -17,11 +17,11 @@ const deadAfter = time.Minute
 
 // electors reads "a0 b0* c1! d_ ...": name, group, _ for an arbiter; * has a vote, L leads (and has one), ! is dead, ? is silent for 5 s,
 // - is not caught up, t is tagged never_voter, and /z is the zone.
-func electors(spec string) []Elector {
-	var out []Elector
+func electors(spec string) []RaftPeer {
+	var out []RaftPeer
 	for f := range strings.FieldsSeq(spec) {
 		f, zone, _ := strings.Cut(f, "/")
-		e := Elector{ID: fsm.NodeID(f[:1]), Name: f[:1], Group: fsm.GroupID(f[1] - '0'), Zone: zone, CaughtUp: true}
+		e := RaftPeer{ID: fsm.NodeID(f[:1]), Name: f[:1], Group: fsm.GroupID(f[1] - '0'), Zone: zone, CaughtUp: true}
 		if f[1] == '_' {
 			e.Group = fsm.NoGroup
 		}
@@ -32,9 +32,9 @@ func electors(spec string) []Elector {
 			case 'L':
 				e.Voter, e.Leader = true, true
 			case '!':
-				e.Heard = 2 * deadAfter
+				e.SinceContact = 2 * deadAfter
 			case '?':
-				e.Heard = 5 * time.Second
+				e.SinceContact = 5 * time.Second
 			case '-':
 				e.CaughtUp = false
 			case 't':
@@ -91,7 +91,7 @@ func TestVoters(t *testing.T) {
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			c := Voters(electors(tt.peers), deadAfter)
+			c := NextVoterChange(electors(tt.peers), deadAfter)
 			got := map[VoterOp]string{KeepVoters: "", AddVoter: "+", DemoteVoter: "-"}[c.Op] + string(c.Node)
 			if got != tt.want {
 				t.Errorf("Voters(%s) = %s (%s), want %q", tt.peers, got, c.Reason, tt.want)
@@ -104,13 +104,13 @@ func TestVoters(t *testing.T) {
 func TestVotersConverge(t *testing.T) {
 	turn.Property(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 12).Draw(t, "nodes")
-		peers := make([]Elector, n)
+		peers := make([]RaftPeer, n)
 		for i := range peers {
-			peers[i] = Elector{
+			peers[i] = RaftPeer{
 				ID: fsm.NodeID(fmt.Sprintf("n%02d", i)), Group: fsm.GroupID(rapid.IntRange(-1, 4).Draw(t, "group")),
 				Zone: rapid.SampledFrom([]string{"x", "y", "z"}).Draw(t, "zone"), NeverVoter: rapid.IntRange(0, 9).Draw(t, "tag") == 0,
 				CaughtUp: rapid.IntRange(0, 9).Draw(t, "caught up") > 0, Voter: rapid.Bool().Draw(t, "voter"),
-				Heard: rapid.SampledFrom([]time.Duration{0, 0, 0, 5 * time.Second, 2 * deadAfter}).Draw(t, "heard"),
+				SinceContact: rapid.SampledFrom([]time.Duration{0, 0, 0, 5 * time.Second, 2 * deadAfter}).Draw(t, "heard"),
 			}
 		}
 		peers[0].Leader, peers[0].Voter = true, true
@@ -118,11 +118,11 @@ func TestVotersConverge(t *testing.T) {
 			if step > 3*n+5 {
 				t.Fatalf("no rest after %d changes", step)
 			}
-			c := Voters(peers, deadAfter)
+			c := NextVoterChange(peers, deadAfter)
 			if c.Op == KeepVoters {
 				break
 			}
-			i := slices.IndexFunc(peers, func(p Elector) bool { return p.ID == c.Node })
+			i := slices.IndexFunc(peers, func(p RaftPeer) bool { return p.ID == c.Node })
 			p := &peers[i]
 			if p.Voter == (c.Op == AddVoter) {
 				t.Fatalf("change without effect: %+v", c)
@@ -131,7 +131,7 @@ func TestVotersConverge(t *testing.T) {
 				t.Fatalf("vote for an unfit node: %+v", *p)
 			}
 			p.Voter = c.Op == AddVoter
-			var voters []Elector
+			var voters []RaftPeer
 			for _, p := range peers {
 				if p.Voter {
 					voters = append(voters, p)
@@ -148,15 +148,15 @@ func TestVotersConverge(t *testing.T) {
 func TestVotersHealthyOutcome(t *testing.T) {
 	turn.Property(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 12).Draw(t, "nodes")
-		peers := make([]Elector, n)
+		peers := make([]RaftPeer, n)
 		groups := map[fsm.GroupID]int{}
 		for i := range peers {
-			peers[i] = Elector{ID: fsm.NodeID(fmt.Sprintf("n%02d", i)), Group: fsm.GroupID(rapid.IntRange(0, 4).Draw(t, "group")), CaughtUp: true}
+			peers[i] = RaftPeer{ID: fsm.NodeID(fmt.Sprintf("n%02d", i)), Group: fsm.GroupID(rapid.IntRange(0, 4).Draw(t, "group")), CaughtUp: true}
 			groups[peers[i].Group]++
 		}
 		peers[0].Leader, peers[0].Voter = true, true
 		for range 40 {
-			c := Voters(peers, deadAfter)
+			c := NextVoterChange(peers, deadAfter)
 			for i := range peers {
 				if peers[i].ID == c.Node {
 					peers[i].Voter = c.Op == AddVoter
@@ -201,9 +201,9 @@ func TestVotersHealthyOutcome(t *testing.T) {
 func TestArbitersVote(t *testing.T) {
 	turn.Property(t, func(t *rapid.T) {
 		servers, arbiters := rapid.IntRange(1, 6).Draw(t, "servers"), rapid.IntRange(1, 3).Draw(t, "arbiters")
-		peers := make([]Elector, servers+arbiters)
+		peers := make([]RaftPeer, servers+arbiters)
 		for i := range peers {
-			peers[i] = Elector{ID: fsm.NodeID(fmt.Sprintf("n%02d", i)), CaughtUp: true, Zone: rapid.SampledFrom([]string{"", "x", "y"}).Draw(t, "zone")}
+			peers[i] = RaftPeer{ID: fsm.NodeID(fmt.Sprintf("n%02d", i)), CaughtUp: true, Zone: rapid.SampledFrom([]string{"", "x", "y"}).Draw(t, "zone")}
 			if i >= servers {
 				peers[i].Group = fsm.NoGroup
 			}
@@ -211,7 +211,7 @@ func TestArbitersVote(t *testing.T) {
 		peers[0].Leader, peers[0].Voter = true, true
 		votes := map[bool]int{}
 		for range 40 {
-			c := Voters(peers, deadAfter)
+			c := NextVoterChange(peers, deadAfter)
 			votes = map[bool]int{}
 			for i := range peers {
 				if peers[i].ID == c.Node {
@@ -233,7 +233,7 @@ func TestArbitersVote(t *testing.T) {
 
 func TestSuccessorIsNoArbiter(t *testing.T) {
 	for spec, want := range map[string]fsm.NodeID{"a0L z_*": "", "a0L b0* z_*": "b", "a0* z_L": "a", "a0*! z_L": ""} {
-		if got, _ := Successor(electors(spec)); got.ID != want {
+		if got, _ := ChooseNextLeader(electors(spec)); got.ID != want {
 			t.Errorf("%s: %q, want %q", spec, got.ID, want)
 		}
 	}

@@ -11,7 +11,7 @@ import (
 // sign of a loss. An answer with such a loss proves nothing (decision 80).
 func (r Recruit) describeLoss(s *fsm.State, g fsm.Group) string {
 	reported := s.Nodes[r.Node].Report.Flushed
-	if fork := g.Recorded().LeftAt(reported.Timeline); fork != 0 {
+	if fork := g.UpToLastPromotion().ForkPoint(reported.Timeline); fork != 0 {
 		reported.LSN = min(reported.LSN, fork) // WAL after the fork point holds no acknowledged commit.
 	}
 	isBehindReport := r.Lineage.Less(reported.Epoch) ||

@@ -160,7 +160,7 @@ var VerifyBackups = rpc.Declare(rpc.Call[rpc.None, []string]{
 })
 
 // CreateRestorePoint has the Raft leader write a restore point with the given name in all groups.
-var CreateRestorePoint = rpc.Declare(rpc.Call[string, fsm.Point]{
+var CreateRestorePoint = rpc.Declare(rpc.Call[string, fsm.RestorePoint]{
 	Name: "backup_point", Timeout: longTimeout, ErrorFormat: "%s: %w",
 	Purpose: "create a restore point", Allowed: rpc.OperatorLevel,
 })

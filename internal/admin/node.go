@@ -110,7 +110,7 @@ func checkEnoughStandbys(s *fsm.State, c fsm.GroupSet) error {
 		return nil
 	}
 	g, known := s.Groups[c.Group]
-	if isValid := c.SetValues(&g) == nil; !known || !isValid || !g.Waits() {
+	if isValid := c.SetValues(&g) == nil; !known || !isValid || !g.IsStrict() {
 		return nil
 	}
 	standbys := 0
@@ -119,12 +119,12 @@ func checkEnoughStandbys(s *fsm.State, c fsm.GroupSet) error {
 			standbys++
 		}
 	}
-	if standbys >= g.Confirmers() {
+	if standbys >= g.RequiredStandbys() {
 		return nil
 	}
 	return rpc.RefuseWithHint(
 		fmt.Sprintf("group %d has %d standbys that can confirm a commit, and each commit would wait for %d",
-			g.ID, standbys, g.Confirmers()),
+			g.ID, standbys, g.RequiredStandbys()),
 		"add standbys first, or choose a smaller synchronous_node_count")
 }
 

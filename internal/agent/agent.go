@@ -44,7 +44,7 @@ type Config struct {
 	// the repair writes.
 	RepairRoles func(context.Context) error
 	// Probe and CheckDisks are described in health.Checker.
-	Probe      func(ctx context.Context, isPrimary bool, onConnect func()) fsm.Trial
+	Probe      func(ctx context.Context, isPrimary bool, onConnect func()) fsm.HealthCheck
 	CheckDisks func() []fsm.Disk
 
 	// The remaining fields are optional. None of the functions may block.
@@ -201,7 +201,7 @@ func (a *Agent) Stop(ctx context.Context, fastTimeout time.Duration) error {
 // change a decision.
 func (a *Agent) StateChanged(prev, next *fsm.State) {
 	a.control.entryApplied.notify()
-	if fsm.Moved(prev, next) {
+	if fsm.StateChanged(prev, next) {
 		a.wakeLoop.notify()
 		a.renewer.stateChanged.notify()
 	}

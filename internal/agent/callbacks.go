@@ -77,7 +77,7 @@ func (a *Agent) runCallbacks(v decide.View, r fsm.Report) {
 		return
 	}
 	op := v.State.Groups[self.Group].Op
-	isPlanned := op.Pausing() && op.Kind == fsm.Restart && op.From == v.Self && op.Forward()
+	isPlanned := op.BlocksClients() && op.Kind == fsm.Restart && op.From == v.Self && op.IsIrreversible()
 	isRestarting := isPlanned || a.callbacks.isRestartRequested
 	now := serverState{v.Sentinel.Postmaster, r.Role, isRestarting, callbackRevision(v)}
 	// The role is not final in a planned restart either, because a primary starts as a standby.

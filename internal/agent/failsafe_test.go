@@ -394,7 +394,7 @@ func (m *protocol) apply(c fsm.Command) fsm.Result {
 		panic(err)
 	}
 	s := m.state()
-	if _, grant := c.(fsm.GrantCmd); grant && m.grantIneligible {
+	if _, grant := c.(fsm.GrantLease); grant && m.grantIneligible {
 		free := *s
 		g := s.Groups[0]
 		g.Eligible = nil
@@ -676,7 +676,7 @@ func (m *protocol) lead() {
 		n = m.nodes[m.preferred]
 	}
 	if _, known := m.state().Nodes[n.id]; known {
-		m.apply(fsm.GrantCmd{Prev: g.Epoch, Holder: n.id, Instance: "i-" + string(n.id), TTL: protoTTL})
+		m.apply(fsm.GrantLease{Prev: g.Epoch, Holder: n.id, Instance: "i-" + string(n.id), TTL: protoTTL})
 	}
 }
 

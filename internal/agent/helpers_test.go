@@ -44,7 +44,7 @@ type fixture struct {
 	sinceLeaderContact time.Duration
 	answerPledge       func(fsm.Node, decide.PledgeRequest) error
 	rememberedEpoch    fsm.Epoch
-	probe              func(ctx context.Context, primary bool, connected func()) fsm.Trial // optional
+	probe              func(ctx context.Context, primary bool, connected func()) fsm.HealthCheck // optional
 	disks              []fsm.Disk
 	diskBlocked        chan struct{} // If not nil, Local blocks until it is closed.
 	createdSlots       []string      // slots that ReconcileSlots has made
@@ -269,7 +269,7 @@ func (p fakePostgres) CheckCloneSpace(ctx context.Context, n fsm.Node, _ CloneOp
 func (p fakePostgres) ReconcileSlots(ctx context.Context, r Topology, primary fsm.Node) ([]fsm.Command, error) {
 	var results []fsm.Command
 	for _, name := range p.createdSlots {
-		results = append(results, fsm.SlotMade{Group: r.Group.ID, Name: name})
+		results = append(results, fsm.SlotCreated{Group: r.Group.ID, Name: name})
 	}
 	return results, p.call(ctx, "keep-slots %s of %s absent=%v", r.Self, primary.ID, r.Absent)
 }
@@ -384,13 +384,13 @@ func (p fakePostgres) MakeFirstCommit(ctx context.Context, e fsm.Epoch) error {
 	return p.call(ctx, "commit %s", e)
 }
 
-func (p fakePostgres) Probe(ctx context.Context, primary bool, connected func()) fsm.Trial {
+func (p fakePostgres) Probe(ctx context.Context, primary bool, connected func()) fsm.HealthCheck {
 	p.mu.Lock()
 	try := p.probe
 	p.mu.Unlock()
 	if try == nil {
 		connected()
-		return fsm.Trial{Connected: true}
+		return fsm.HealthCheck{Connected: true}
 	}
 	return try(ctx, primary, connected)
 }

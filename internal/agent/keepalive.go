@@ -86,7 +86,7 @@ func (r *leaseRenewer) sendKeepalive(ctx context.Context) (wait time.Duration, a
 		k.Epoch = l.Epoch
 	}
 	timeout := 2 * interval
-	if s.Large() { // A timeout closes the connection, and a handshake costs a busy leader more than many keepalives.
+	if s.IsLarge() { // A timeout closes the connection, and a handshake costs a busy leader more than many keepalives.
 		timeout = s.Cluster.Settings.TTL / 4
 	}
 	sent := r.clock()

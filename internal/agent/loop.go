@@ -107,7 +107,7 @@ func (a *Agent) publish(v decide.View, p decide.Plan) {
 	a.snapshot.Store(snap)
 	a.runCallbacks(v, snap.Report)
 	switch {
-	case old != nil && old.Report.SameButLSN(snap.Report):
+	case old != nil && old.Report.EqualIgnoringProgress(snap.Report):
 	case old != nil && snap.Report.Open && !old.Report.Open:
 		a.renewer.opened.notify()
 	default:

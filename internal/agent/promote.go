@@ -151,7 +151,7 @@ func (p *promoter) confirmSyncSet(ctx context.Context, t Topology, x decide.Conf
 		}
 		return err
 	}
-	done := fsm.SyncConfirm{Group: t.Group.ID, Epoch: x.Epoch, Pair: x.Pair, Asked: t.Group.Sync.Asked}
+	done := fsm.SyncConfirm{Group: t.Group.ID, Epoch: x.Epoch, Pair: x.Pair, ProposalIndex: t.Group.Sync.ProposalIndex}
 	if err := p.control.submit(ctx, done); err != nil || t.Group.Opened() {
 		return err
 	}

@@ -72,8 +72,8 @@ func (r *rebuilder) confirmInitClaim(ctx context.Context, t Topology) error {
 // its group is strict and may need this standby in order to open.
 func (r *rebuilder) confirmPrimary(ctx context.Context, group fsm.GroupID, e fsm.Epoch) error {
 	return r.control.confirmDecision(ctx, group, func(s *fsm.State, g fsm.Group) bool {
-		_, isPromoted := s.Promoted(g.ID)
-		return g.Epoch == e && (g.Opened() || isPromoted && g.Waits())
+		_, isPromoted := s.PromotedPrimary(g.ID)
+		return g.Epoch == e && (g.Opened() || isPromoted && g.IsStrict())
 	})
 }
 
@@ -134,7 +134,7 @@ func (r *rebuilder) trimWAL(ctx context.Context, t Topology, x decide.TrimWAL) e
 // installRestore replaces the data directory with the result of a restore, unless an operator has canceled the restore.
 func (r *rebuilder) installRestore(ctx context.Context, t Topology, id string) error {
 	if err := r.control.confirmDecision(ctx, t.Group.ID, func(s *fsm.State, g fsm.Group) bool {
-		return g.Restore != nil && g.Restore.ID == id && s.Restorable(t.Group.ID)
+		return g.Restore != nil && g.Restore.ID == id && s.MayInstallCopy(t.Group.ID)
 	}); err != nil {
 		return err
 	}

@@ -95,9 +95,9 @@ func (r *releaser) declineIfReplayFellShort(ctx context.Context, t Topology, x d
 	if err != nil {
 		return err
 	}
-	if end.LSN >= x.Stood && local.LineageOf(end.Timeline) == x.From {
+	if end.LSN >= x.ElectedLSN && local.LineageOf(end.Timeline) == x.From {
 		return errRetry
 	}
 	return r.decline(ctx, t.Group.ID, x.Epoch, fmt.Errorf("its WAL was to reach %s, and replay ended at %s on "+
-		"timeline %d: damaged WAL, or another branch in the WAL archive", x.Stood, end.LSN, end.Timeline))
+		"timeline %d: damaged WAL, or another branch in the WAL archive", x.ElectedLSN, end.LSN, end.Timeline))
 }

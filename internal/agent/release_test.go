@@ -27,7 +27,7 @@ func TestWinnerFinishesReplayOrReleasesLease(t *testing.T) {
 						b.obs.PG.ReplayComplete, b.obs.PG.LSN, b.obs.PG.ReplayObstacle = true, ends, ""
 						return nil
 					}
-					b.updateGroup(func(g *fsm.Group) { g.Grants[2].Stood, g.Grants[2].From = 100, epochN(1) })
+					b.updateGroup(func(g *fsm.Group) { g.Grants[2].ElectedLSN, g.Grants[2].From = 100, epochN(1) })
 				})
 				time.Sleep(500 * time.Millisecond)
 				want := []string{"configure closed", "free replay", "promote 1.2"}

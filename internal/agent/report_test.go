@@ -67,9 +67,9 @@ func TestFaultIsReported(t *testing.T) {
 	}
 }
 
-func failingProbe(sqlState string) func(context.Context, bool, func()) fsm.Trial {
-	return func(context.Context, bool, func()) fsm.Trial {
-		return fsm.Trial{Failed: true, Code: sqlState, Text: sqlState}
+func failingProbe(sqlState string) func(context.Context, bool, func()) fsm.HealthCheck {
+	return func(context.Context, bool, func()) fsm.HealthCheck {
+		return fsm.HealthCheck{Failed: true, Code: sqlState, Text: sqlState}
 	}
 }
 

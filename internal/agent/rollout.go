@@ -53,8 +53,8 @@ type trialTracker []string
 // needsRestart reports whether a trial has ended, but one of its parameters stays in effect until a restart.
 func (t *trialTracker) needsRestart(v decide.View, o Observation) bool {
 	switch {
-	case v.State.Tries(v.Self):
-		*t = slices.Collect(maps.Keys(v.State.Cluster.Tuning.Scopes[fsm.OnTrial(v.Self)].Values))
+	case v.State.HasTrial(v.Self):
+		*t = slices.Collect(maps.Keys(v.State.Cluster.Parameters.Scopes[fsm.TrialScope(v.Self)].Values))
 		return false
 	case v.Sentinel.Postmaster == 0: // The next start does not use the parameters.
 		*t = nil

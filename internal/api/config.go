@@ -46,7 +46,7 @@ func patroniKeys(s fsm.Settings, g fsm.Group) map[string]patroniKey {
 		"failsafe_mode":           {true, "failsafe", g.Failsafe, nil},
 		"synchronous_mode":        {true, "mode", mode, convertMode},
 		"synchronous_mode_strict": {true, "strict", g.Strict, nil},
-		"synchronous_node_count":  {true, "synchronous_node_count", g.Confirmers(), nil},
+		"synchronous_node_count":  {true, "synchronous_node_count", g.RequiredStandbys(), nil},
 		"maximum_lag_on_syncnode": {true, "maximum_lag_on_syncnode", g.SyncLag, convertNoLimit},
 	}
 }
@@ -124,7 +124,7 @@ func (s *Server) configure(ctx context.Context, r request) (answer, error) {
 	}
 	n, _ := st.OwnNode()
 	if c := st.State.Cluster; isPut {
-		nullMissingKeys(doc, patroniDocument(c.Settings, ownGroup(st), c.Tuning.Scopes[parameterScope(st.State, n)]))
+		nullMissingKeys(doc, patroniDocument(c.Settings, ownGroup(st), c.Parameters.Scopes[parameterScope(st.State, n)]))
 	}
 	res, err := runner.Configure(ctx, st, ops.ConfigOptions{
 		Edit:  func(state *fsm.State) ([]fsm.Command, error) { return buildCommands(state, n, doc, r.by) },

@@ -171,7 +171,7 @@ func TestConfigOfPatroni(t *testing.T) {
 	}
 	t.Run("set for all groups", func(t *testing.T) {
 		s, w := strangers(Access{Writes: true})
-		w.st.State = w.st.State.With(fsm.EveryServer, fsm.Parameters{Values: map[string]string{"work_mem": "1MB"}})
+		w.st.State = w.st.State.WithParameters(fsm.ClusterScope, fsm.Parameters{Values: map[string]string{"work_mem": "1MB"}})
 		for method, want := range map[string]int{"PATCH": 400, "PUT": 200} {
 			text := map[string]string{"PATCH": `{"postgresql":{"parameters":{"work_mem":null}}}`, "PUT": `{"postgresql":{"parameters":{}}}`}[method]
 			if got := ask(t, s, "192.0.2.1", method, "/config", text, "Authorization", basicAdmin); got.Code != want || !strings.Contains(got.Body.String(), "work_mem") {
@@ -183,7 +183,7 @@ func TestConfigOfPatroni(t *testing.T) {
 		if got := ask(t, s, "192.0.2.1", "PATCH", "/config", `{"postgresql":{"parameters":{"work_mem":null}}}`, "Authorization", basicAdmin); got.Code != 200 || strings.Contains(got.Body.String(), "work_mem") {
 			t.Errorf("with one group: %d %s", got.Code, got.Body)
 		}
-		w.st.State = w.st.State.With(fsm.OfGroup(0), fsm.Parameters{Values: map[string]string{"work_mem": "2MB"}})
+		w.st.State = w.st.State.WithParameters(fsm.GroupScope(0), fsm.Parameters{Values: map[string]string{"work_mem": "2MB"}})
 		if got := ask(t, s, "192.0.2.1", "PATCH", "/config", `{"postgresql":{"parameters":{"work_mem":"3MB"}}}`, "Authorization", basicAdmin); got.Code != 200 || !strings.Contains(got.Body.String(), `"3MB"`) {
 			t.Errorf("with one group that has its own: %d %s", got.Code, got.Body)
 		}
@@ -191,7 +191,7 @@ func TestConfigOfPatroni(t *testing.T) {
 	t.Run("what is shown may be put back", func(t *testing.T) {
 		s, w := strangers(Access{Writes: true})
 		logical(w)
-		w.st.State = w.st.State.With(fsm.EveryServer, fsm.Parameters{Values: map[string]string{"work_mem": "1MB"}, HBA: []string{"host all all all reject"}})
+		w.st.State = w.st.State.WithParameters(fsm.ClusterScope, fsm.Parameters{Values: map[string]string{"work_mem": "1MB"}, HBA: []string{"host all all all reject"}})
 		shown := ask(t, s, "192.0.2.1", "GET", "/config", "", "Authorization", basicAdmin).Body.String()
 		got := ask(t, s, "192.0.2.1", "PUT", "/config", shown, "Authorization", basicAdmin)
 		if got.Code != http.StatusOK || len(w.commands) > 0 || got.Body.String() != shown {

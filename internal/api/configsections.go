@@ -30,9 +30,9 @@ func slotsView(g fsm.Group) map[string]any {
 // parameterScope returns the scope that Patroni's parameters apply to, which is the node's group. In a cluster with one
 // group it is all servers, as for 'matriarch config set', unless the group has parameters that would override those.
 func parameterScope(s *fsm.State, n fsm.Node) fsm.Scope {
-	group := fsm.OfGroup(n.Group)
-	if len(s.Groups) == 1 && s.Cluster.Tuning.Scopes[group].Equal(fsm.Parameters{}) {
-		return fsm.EveryServer
+	group := fsm.GroupScope(n.Group)
+	if len(s.Groups) == 1 && s.Cluster.Parameters.Scopes[group].Equal(fsm.Parameters{}) {
+		return fsm.ClusterScope
 	}
 	return group
 }
@@ -68,7 +68,7 @@ func buildParameterCommands(s *fsm.State, n fsm.Node, v any, by string) ([]fsm.C
 		return nil, err
 	}
 	scope := parameterScope(s, n)
-	old, effective := s.Cluster.Tuning.Scopes[scope], effectiveParameters(s, n.ID)
+	old, effective := s.Cluster.Parameters.Scopes[scope], effectiveParameters(s, n.ID)
 	next := fsm.Parameters{Values: map[string]string{}, HBA: old.HBA, Ident: old.Ident}
 	maps.Copy(next.Values, old.Values)
 	for _, k := range slices.Sorted(maps.Keys(section)) {
@@ -91,7 +91,7 @@ func buildParameterCommands(s *fsm.State, n fsm.Node, v any, by string) ([]fsm.C
 		return nil, nil
 	}
 	return []fsm.Command{
-		fsm.ParametersPut{Scope: scope, Base: s.Cluster.Tuning.Revision, Parameters: next, By: by},
+		fsm.ParametersPut{Scope: scope, Base: s.Cluster.Parameters.Revision, Parameters: next, By: by},
 	}, nil
 }
 

@@ -87,7 +87,7 @@ func checkStandby(st view.Status, q url.Values) (bool, error) {
 	n, ok := st.OwnNode()
 	switch wantedState := q.Get("replication_state"); {
 	case !ok, !isRunning(st), !st.Self.Postgres.InRecovery, n.Tags.NoLoadBalance,
-		!ownGroup(st).Current(st.Self.Report.Timeline), // A restore has discarded the standby's timeline.
+		!ownGroup(st).IsCurrentTimeline(st.Self.Report.Timeline), // A restore has discarded the standby's timeline.
 		wantedState != "" && wantedState != replicationState(st.Self),
 		st.Self.Report.Delay != "" && q.Get("lag") == "": // A delayed standby serves only clients that accept a lag.
 		return false, nil

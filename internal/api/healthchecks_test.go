@@ -16,7 +16,7 @@ func TestStandbyFromBeforeRestore(t *testing.T) {
 	n, _ := st.OwnNode()
 	for made, want := range map[fsm.Timeline]bool{st.Self.Report.Timeline: true, st.Self.Report.Timeline + 1: false} {
 		g := st.State.Groups[n.Group]
-		g.Returns = []fsm.Return{{Fork: &fsm.Fork{Timeline: made, Parent: made - 1}}}
+		g.PastRestores = []fsm.PastRestore{{Fork: &fsm.Fork{Timeline: made, Parent: made - 1}}}
 		st.State.Groups[n.Group] = g
 		if ok, err := checkStandby(st, nil); err != nil || ok != want {
 			t.Errorf("the copy has timeline %d, this standby %d: %v, %v", made, st.Self.Report.Timeline, ok, err)

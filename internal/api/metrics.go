@@ -18,7 +18,7 @@ func patroniMetrics(st view.Status) obs.Patroni {
 		return p
 	}
 	r, pg := st.Self.Report, st.Self.Postgres
-	p.FailsafeActive, p.PendingRestart = isFailsafeActive(st.Self), r.Pending
+	p.FailsafeActive, p.PendingRestart = isFailsafeActive(st.Self), r.PendingRestart
 	p.PostmasterStart = st.Self.Processes.PostmasterStarted
 	if !pg.Reachable {
 		return p

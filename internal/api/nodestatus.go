@@ -156,7 +156,7 @@ func buildNodeStatus(st view.Status) node {
 }
 
 // isPaused is Patroni's pause: no other primary is chosen automatically.
-func isPaused(g fsm.Group) bool { return g.Paused || g.Maintenance != nil }
+func isPaused(g fsm.Group) bool { return g.AutoFailoverOff || g.Maintenance != nil }
 
 // addObservations fills the fields that come from the node's agent, and not from the replicated state.
 func (out *node) addObservations(st view.Status) {
@@ -164,7 +164,7 @@ func (out *node) addObservations(st view.Status) {
 	out.LeaseRemaining, out.Fence, out.Failsafe = self.LeaseLeft.Milliseconds(), view.FenceOf(r), isFailsafeActive(self)
 	out.Sick, out.SickText = string(r.Fault().Code), view.Describe(r.Fault())
 	out.Rule, out.Reason = self.Rule+" "+self.Name, self.Reason
-	out.PendingRestart, out.PendingReason = r.Pending, listPendingChanges(r)
+	out.PendingRestart, out.PendingReason = r.PendingRestart, listPendingChanges(r)
 	out.WatchdogFailed = r.Conditions.Has(fsm.WatchdogFailed)
 	out.ServerVersion, out.Timeline = r.PGVersion, r.Timeline
 	if self.Postmaster != 0 {

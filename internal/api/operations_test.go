@@ -38,9 +38,9 @@ func planned(kind fsm.OperationKind) func(*writer) {
 	}
 }
 
-func paused(w *writer) { group(&w.st, 0, func(g *fsm.Group) { g.Paused = true }) }
+func paused(w *writer) { group(&w.st, 0, func(g *fsm.Group) { g.AutoFailoverOff = true }) }
 
-func waiting(st *view.Status) { st.Self.Report.Pending = true }
+func waiting(st *view.Status) { st.Self.Report.PendingRestart = true }
 
 // TestPatronisRequests plays what Patroni's clients send, and expects Patroni's codes and texts: the clients take 200 for done, and all else for an
 // error. The asked node is coord-1, the primary, unless the situation makes it another.
@@ -156,7 +156,7 @@ func TestPlannedWorkIsShown(t *testing.T) {
 		planned(kind)(w)
 		w.st.Self.Postgres.Replay.Paused = true
 		n := w.st.State.Nodes[viewtest.Coord1]
-		n.Report.Pending = true
+		n.Report.PendingRestart = true
 		n.Report.Conditions.Add(fsm.RestartPending.With("max_connections", 100, 200, true),
 			fsm.RestartPending.With("shared_preload_libraries", "a, b", "", true))
 		w.st.State.Nodes[n.ID], w.st.Self.Report = n, n.Report
@@ -241,7 +241,7 @@ func TestRequestsHaveTheChecksOfTheCommandLine(t *testing.T) {
 			"PATCH /config", `{"postgresql":{"parameters":{"work_mem":"21XB"}}}`, func(w *writer) {
 				own := fsm.Parameters{Values: map[string]string{"work_mem": "1MB"}}
 				for _, n := range w.st.State.Members(0) {
-					w.st.State = w.st.State.With(fsm.OfNode(n.ID), own)
+					w.st.State = w.st.State.WithParameters(fsm.NodeScope(n.ID), own)
 				}
 				w.validate = func(_ context.Context, _ fsm.Node, p fsm.Parameters) ([]settings.Change, error) {
 					if p.Values["work_mem"] == "21XB" {

@@ -245,7 +245,7 @@ func TestMetricsOfTheFormation(t *testing.T) {
 		st.Heard[viewtest.Coord3] = 12 * time.Second
 		delete(st.Heard, viewtest.Work1)
 		st.Metadata.Synced = false
-		group(st, 1, func(g *fsm.Group) { g.Paused, g.Lease.Holder = true, "" })
+		group(st, 1, func(g *fsm.Group) { g.AutoFailoverOff, g.Lease.Holder = true, "" })
 	})
 	text := get(t, leader, http.MethodGet, "/metrics").Body.String()
 	for _, want := range []string{

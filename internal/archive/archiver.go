@@ -32,7 +32,7 @@ type WALDir interface {
 	MarkArchived(names []string) error
 	MarkReady(wanted func(name string) bool) error
 	FilePath(name string) (path string, written time.Time)
-	LastTimestamp(segment fsm.LogFile) time.Time
+	LastTimestamp(segment fsm.WALFile) time.Time
 	ResolvePath(path string) (string, error)
 	TrimSegment(path string, keep fsm.LSN) error
 }
@@ -143,7 +143,7 @@ func (a *Archiver) releaseArchived(ctx context.Context, g fsm.Group) {
 		a.mu.Unlock()
 		err = a.cfg.WAL.MarkArchived(slices.DeleteFunc(u.Names, func(name string) bool {
 			f, err := pgconf.ParseLogFile(name, size)
-			_, all := g.OnWay(f)
+			_, all := g.InHistory(f)
 			return err != nil || name == busy || !all || !g.Archived.Has(f.Timeline, f.End)
 		}))
 	}
@@ -200,7 +200,7 @@ func (a *Archiver) push(ctx context.Context, r request) answer {
 	}
 }
 
-func (a *Archiver) decideFile(s *fsm.State, f fsm.LogFile) (keeper Store, verdict decide.Verdict, rule string, err error) {
+func (a *Archiver) decideFile(s *fsm.State, f fsm.WALFile) (keeper Store, verdict decide.Verdict, rule string, err error) {
 	keeper, gives, err := a.cfg.Store(s)
 	verdict, rule = decide.Archive(decide.ArchiveView{State: s, Self: a.cfg.Self, File: f, Enabled: keeper != nil, Compares: gives})
 	return keeper, verdict, rule, err
@@ -221,7 +221,7 @@ func (a *Archiver) contextWhile(ctx context.Context, ok func() bool) (context.Co
 	return ctx, cancel
 }
 
-func (a *Archiver) upload(ctx context.Context, s *fsm.State, keeper Store, name string, f fsm.LogFile) answer {
+func (a *Archiver) upload(ctx context.Context, s *fsm.State, keeper Store, name string, f fsm.WALFile) answer {
 	a.locked(func() { a.uploadStart = time.Now() })
 	if err := a.requeueEarlierTimelines(ctx, s, keeper); err != nil {
 		return a.failUpload(ctx, name, err)
@@ -255,7 +255,7 @@ func (a *Archiver) requeueEarlierTimelines(ctx context.Context, s *fsm.State, ke
 	last, _ := g.LastGrant()
 	err = a.cfg.WAL.MarkReady(func(name string) bool {
 		f, err := pgconf.ParseLogFile(name, size)
-		_, all := g.OnWay(f)
+		_, all := g.InHistory(f)
 		return err == nil && f.Kind == fsm.Segment && f.Timeline < last.Timeline && all && !g.Archived.Has(f.Timeline, f.End)
 	})
 	if err != nil {
@@ -278,10 +278,10 @@ func (a *Archiver) requeueEarlierTimelines(ctx context.Context, s *fsm.State, ke
 }
 
 // handleConflict says what to do about a file that is in the archive with another content, which stays. Whoever wrote that, a restart begins a timeline on which nobody is in the way.
-func (a *Archiver) handleConflict(s *fsm.State, name string, f fsm.LogFile, err error) error {
+func (a *Archiver) handleConflict(s *fsm.State, name string, f fsm.WALFile, err error) error {
 	g := s.Groups[s.Nodes[a.cfg.Self].Group]
 	last, _ := g.LastGrant()
-	_, all := g.OnWay(f)
+	_, all := g.InHistory(f)
 	switch {
 	case f.Timeline == last.Timeline:
 		return fmt.Errorf("%w: another server archives there under timeline %d, too: give each server its own archive; then 'matriarch restart --group %d' begins another timeline", err, f.Timeline, g.ID)
@@ -310,7 +310,7 @@ func (a *Archiver) failUpload(ctx context.Context, name string, err error) answe
 }
 
 // recordUpload notes how far the archive has the log. PostgreSQL hands older files in first, but for some that it finds later.
-func (a *Archiver) recordUpload(ctx context.Context, f fsm.LogFile) {
+func (a *Archiver) recordUpload(ctx context.Context, f fsm.WALFile) {
 	var last time.Time
 	if f.Kind == fsm.Segment {
 		last = a.cfg.WAL.LastTimestamp(f)
@@ -381,10 +381,10 @@ func (a *Archiver) Behind() pgwal.Unarchived {
 	return a.behind
 }
 
-func (a *Archiver) parseFileName(ctx context.Context, name string) (fsm.LogFile, error) {
+func (a *Archiver) parseFileName(ctx context.Context, name string) (fsm.WALFile, error) {
 	size, err := a.segmentSize(ctx)
 	if err != nil {
-		return fsm.LogFile{}, err
+		return fsm.WALFile{}, err
 	}
 	return pgconf.ParseLogFile(name, size)
 }

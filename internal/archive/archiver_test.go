@@ -56,7 +56,7 @@ func (s *server) FilePath(name string) (path string, at time.Time) {
 	return "/data/pg_wal/" + name, at
 }
 
-func (*server) LastTimestamp(fsm.LogFile) time.Time { return written }
+func (*server) LastTimestamp(fsm.WALFile) time.Time { return written }
 
 func (s *server) Local() (host.LocalState, error) { return host.LocalState{Promise: s.promise}, nil }
 
@@ -500,7 +500,7 @@ func TestPromotionWaitsForNoArchive(t *testing.T) {
 // serverWithFastClock writes commits with a timestamp in the future.
 type serverWithFastClock struct{ *server }
 
-func (serverWithFastClock) LastTimestamp(fsm.LogFile) time.Time { return time.Now().Add(time.Hour) }
+func (serverWithFastClock) LastTimestamp(fsm.WALFile) time.Time { return time.Now().Add(time.Hour) }
 
 func TestFutureCommitTimeIsNotReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -15,7 +15,7 @@ import (
 
 // Holes finds the WAL that a group has archived since the oldest of the backups in one repository, and that is damaged
 // or not among that repository's segments. A segment of another history fills no gap. size is that of a segment.
-func Holes(g fsm.Group, repo fsm.Repository, backups []fsm.Backup, segments []string, size uint64) (holes []fsm.Hole) {
+func Holes(g fsm.Group, repo fsm.Repository, backups []fsm.Backup, segments []string, size uint64) (holes []fsm.WALGap) {
 	i := slices.IndexFunc(backups, func(b fsm.Backup) bool { return !g.CheckBackup(b).IsPermanent() })
 	if i < 0 {
 		return nil
@@ -23,7 +23,7 @@ func Holes(g fsm.Group, repo fsm.Repository, backups []fsm.Backup, segments []st
 	have := map[fsm.LSN]bool{}
 	for _, name := range segments {
 		f, err := pgconf.ParseLogFile(name, size)
-		if _, all := g.OnWay(f); err == nil && all && f.Kind == fsm.Segment {
+		if _, all := g.InHistory(f); err == nil && all && f.Kind == fsm.Segment {
 			have[f.Start] = have[f.Start] || !slices.Contains(repo.Damaged, name)
 		}
 	}
@@ -39,7 +39,7 @@ func Holes(g fsm.Group, repo fsm.Repository, backups []fsm.Backup, segments []st
 		}
 		name := pgconf.SegmentName(tl, at, size)
 		if len(holes) == 0 || holes[len(holes)-1].End != at {
-			holes = append(holes, fsm.Hole{First: name, Repo: repo.ID})
+			holes = append(holes, fsm.WALGap{First: name, Repo: repo.ID})
 		}
 		h := &holes[len(holes)-1]
 		h.Last, h.End, h.Segments, h.Damaged = name, at+step, h.Segments+1, h.Damaged || listed
@@ -96,11 +96,11 @@ func Foreign(ctx context.Context, g fsm.Group, get func(ctx context.Context, nam
 // Problems returns what the state knows to be wrong with a group's repositories, as sentences for backup verify.
 func Problems(g fsm.Group) (problems []string) {
 	add := func(format string, args ...any) { problems = append(problems, fmt.Sprintf(format, args...)) }
-	for _, h := range g.Backups.Holes {
+	for _, h := range g.Backups.Gaps {
 		add("%s: no restore gets past that; put the WAL back, or run 'matriarch backup create --full'",
-			g.Backups.DescribeHole(h))
+			g.Backups.DescribeGap(h))
 	}
-	for _, b := range g.Backups.Kept {
+	for _, b := range g.Backups.Catalog {
 		if g.CheckBackup(b) == fsm.BackupChecksumErrors {
 			add("backup %s cannot be used: %s; see 'matriarch runbook no-backup'", b.Label, b.Failed)
 		}
@@ -112,10 +112,10 @@ func Problems(g fsm.Group) (problems []string) {
 		switch _, canBeTested := g.BackupToTest(r.ID); {
 		case r.Problem() != "":
 			add("%s; see 'matriarch runbook archive-behind'", r.Problem())
-		case len(g.UsableIn(r.ID)) == 0 && canBeTested:
+		case len(g.UsableBackupsIn(r.ID)) == 0 && canBeTested:
 			add("there is no usable backup in %s since a restore test failed: remove the cause and run "+
 				"'matriarch backup test', or run 'matriarch backup create --full'", r.Name())
-		case len(g.UsableIn(r.ID)) == 0:
+		case len(g.UsableBackupsIn(r.ID)) == 0:
 			add("there is no usable backup in %s: 'matriarch backup create --full' makes one", r.Name())
 		}
 	}

@@ -15,31 +15,31 @@ import (
 func TestHoles(t *testing.T) {
 	all := []string{name(1, 0), name(1, 1), name(1, 2), name(2, 3), name(2, 4), name(2, 5)}
 	others := []string{name(1, 3), name(1, 4), name(3, 4), name(2, 4) + ".partial"} // fill no hole
-	hole := func(from, to int) fsm.Hole {
-		return fsm.Hole{First: all[from], Last: all[to], Segments: to - from + 1, End: fsm.LSN((to + 1) * size)}
+	hole := func(from, to int) fsm.WALGap {
+		return fsm.WALGap{First: all[from], Last: all[to], Segments: to - from + 1, End: fsm.LSN((to + 1) * size)}
 	}
 	backups := []fsm.Backup{{Timeline: 3, Start: 40, Stop: 90}, {Timeline: 1, Start: size + 40, Stop: size + 90}, {Timeline: 2, Start: 4*size + 40, Stop: 4*size + 90}}
 	for what, tc := range map[string]struct {
 		lost []int
 		edit func(*fsm.Group)
-		want []fsm.Hole
+		want []fsm.WALGap
 	}{
 		"none":                      {},
 		"before the oldest backup":  {lost: []int{0}},
-		"the first and the last":    {lost: []int{1, 5}, want: []fsm.Hole{hole(1, 1), hole(5, 5)}},
-		"across the fork":           {lost: []int{2, 3, 4}, want: []fsm.Hole{hole(2, 4)}},
+		"the first and the last":    {lost: []int{1, 5}, want: []fsm.WALGap{hole(1, 1), hole(5, 5)}},
+		"across the fork":           {lost: []int{2, 3, 4}, want: []fsm.WALGap{hole(2, 4)}},
 		"not archived yet":          {lost: []int{5}, edit: archived(2, 5)},
 		"the old primary was ahead": {lost: []int{3, 4, 5}, edit: archived(1, 5)},
 		"while archiving was off":   {lost: []int{2}, edit: func(g *fsm.Group) { g.Archived.Gap = 4 * size }},
 		"no backup counts":          {lost: []int{5}, edit: func(g *fsm.Group) { g.Archived.Gap = 5 * size }},
-		"a fork between segments":   {lost: []int{2, 3}, edit: func(g *fsm.Group) { g.Grants[1].Fork = 3 * size }, want: []fsm.Hole{hole(2, 3)}},
+		"a fork between segments":   {lost: []int{2, 3}, edit: func(g *fsm.Group) { g.Grants[1].Fork = 3 * size }, want: []fsm.WALGap{hole(2, 3)}},
 		"damaged": {
 			edit: func(g *fsm.Group) { markDamaged(g, all[4], others[0]) },
-			want: []fsm.Hole{{First: all[4], Last: all[4], Segments: 1, End: 5 * size, Damaged: true}},
+			want: []fsm.WALGap{{First: all[4], Last: all[4], Segments: 1, End: 5 * size, Damaged: true}},
 		},
 		"known already": {
-			lost: []int{2}, edit: func(g *fsm.Group) { g.Backups.Holes = []fsm.Hole{hole(2, 2)} },
-			want: []fsm.Hole{hole(2, 2)},
+			lost: []int{2}, edit: func(g *fsm.Group) { g.Backups.Gaps = []fsm.WALGap{hole(2, 2)} },
+			want: []fsm.WALGap{hole(2, 2)},
 		},
 	} {
 		g := newRig(t, "a").state.Load().Groups[0]

@@ -64,17 +64,17 @@ func (a *Archiver) getForRestore(ctx context.Context, r request) answer {
 	}
 	s := a.cfg.State()
 	keeper, gives, err := a.cfg.Store(s)
-	g := s.Groups[s.Nodes[a.cfg.Self].Group].Recorded()
+	g := s.Groups[s.Nodes[a.cfg.Self].Group].UpToLastPromotion()
 	last, _ := g.LastGrant()
-	begins, all := g.OnWay(f)
-	newer := f.Kind == fsm.Past && f.Timeline > last.Timeline // which are taken: the copy begins one of its own
+	begins, all := g.InHistory(f)
+	newer := f.Kind == fsm.TimelineHistory && f.Timeline > last.Timeline // which are taken: the copy begins one of its own
 	// The next timeline's first segment may be lost with its server. Up to the fork its parent's has the same.
 	cut := r.Do == past && f.Kind == fsm.Segment && begins && !all && !g.Archived.Has(g.TimelineOf(f.End), f.End)
 	if err != nil || keeper == nil || !gives || !all && !newer && !cut {
 		return answer{exitFailure, r.Name + " is not part of the group's history"}
 	}
 	if tool, ok := keeper.(backup.Tool); ok && r.Do == past {
-		if test := g.Backups.Testing; test != nil && test.Node == a.cfg.Self {
+		if test := g.Backups.RunningTest; test != nil && test.Node == a.cfg.Self {
 			keeper = tool.Select(test.Repo) // A test proves one repository, so the WAL must come from there.
 		}
 	}
@@ -86,7 +86,7 @@ func (a *Archiver) getForRestore(ctx context.Context, r request) answer {
 		return answer{exitFailure, err.Error()}
 	}
 	if err == nil && cut {
-		err = a.cfg.WAL.TrimSegment(to, g.LeftAt(f.Timeline)-f.Start)
+		err = a.cfg.WAL.TrimSegment(to, g.ForkPoint(f.Timeline)-f.Start)
 	}
 	if err == nil && f.Kind == fsm.Segment {
 		err = a.cfg.Staging.ScreenWAL(f.Start, to)
@@ -133,7 +133,7 @@ func (a *Archiver) Fetched() (at fsm.LSN) {
 }
 
 // recordMissing notes what is in the archive under no timeline: PostgreSQL asks for the newest first, and begins anew when none is there.
-func (a *Archiver) recordMissing(name string, f fsm.LogFile) {
+func (a *Archiver) recordMissing(name string, f fsm.WALFile) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	switch {

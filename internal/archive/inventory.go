@@ -52,7 +52,7 @@ func (in Inspector) Inspect(ctx context.Context, g fsm.Group, made []string) fsm
 	g = g.WithInventory(inv, g.Archived.To) // The first backup decides from where on WAL is expected.
 	for _, repo := range inv.Repositories {
 		holes := Holes(g, repo, fsm.BackupsIn(inv.Backups, repo.ID), segments[repo.ID], in.SegmentSize)
-		inv.Holes = append(inv.Holes, holes[max(0, len(holes)-maxHoles):]...)
+		inv.Gaps = append(inv.Gaps, holes[max(0, len(holes)-maxHoles):]...)
 	}
 	return inv
 }
@@ -105,8 +105,8 @@ func (in Inspector) ensureHistory(
 // ownTimelines returns, in order, the timelines of the group's history and those that its restores began. PostgreSQL's
 // search for the latest timeline stops at a missing number, so the archive needs the history files of both kinds.
 func ownTimelines(g fsm.Group) []fsm.Timeline {
-	timelines := g.Recorded().Lineage()
-	for _, r := range g.Returns {
+	timelines := g.UpToLastPromotion().Lineage()
+	for _, r := range g.PastRestores {
 		if r.Fork != nil {
 			timelines[r.Fork.Timeline] = r.Epoch
 		}

@@ -82,7 +82,7 @@ func check(table []rpc.Rule, r rpc.Request, name string, content any) (rpc.Rule,
 // listPrivileged names the parameters for which a change requires the admin role, as a suffix for an error message.
 func listPrivileged(r rpc.Request, content any) string {
 	if c, ok := content.(fsm.ParametersPut); ok {
-		if names := privilegedChanges(r.State.Cluster.Tuning.Scopes[c.Scope], c.Parameters); len(names) > 0 {
+		if names := privilegedChanges(r.State.Cluster.Parameters.Scopes[c.Scope], c.Parameters); len(names) > 0 {
 			return ": " + strings.Join(names, ", ")
 		}
 	}

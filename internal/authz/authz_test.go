@@ -32,7 +32,7 @@ func marshal(t *testing.T, v any) json.RawMessage {
 // stateWithSecret returns a state whose parameters include one that operators may not set.
 func stateWithSecret() *fsm.State {
 	s := viewtest.Status(viewtest.Coord1).State
-	s.Cluster.Tuning = fsm.Tuning{Revision: 3, Scopes: map[fsm.Scope]fsm.Parameters{fsm.EveryServer: {
+	s.Cluster.Parameters = fsm.ClusterParameters{Revision: 3, Scopes: map[fsm.Scope]fsm.Parameters{fsm.ClusterScope: {
 		Values: map[string]string{"work_mem": "4MB", "archive_command": "push s3cr3t"}, Revision: 3,
 	}}}
 	return s
@@ -40,13 +40,13 @@ func stateWithSecret() *fsm.State {
 
 // edited returns the parameters of stateWithSecret with one value set.
 func edited(name, value string) fsm.Parameters {
-	p := stateWithSecret().Cluster.Tuning.Scopes[fsm.EveryServer]
+	p := stateWithSecret().Cluster.Parameters.Scopes[fsm.ClusterScope]
 	p.Values[name] = value
 	return p
 }
 
 func put(p fsm.Parameters) fsm.ParametersPut {
-	return fsm.ParametersPut{Scope: fsm.EveryServer, Base: 3, Parameters: p}
+	return fsm.ParametersPut{Scope: fsm.ClusterScope, Base: 3, Parameters: p}
 }
 
 // lowestRole returns the lowest role that may make a call, or "" if no user may.
@@ -106,7 +106,7 @@ func TestRolesForRequests(t *testing.T) {
 	futureBase.Base++
 	extendedTrial.Parameters.Until = time.Unix(1e9, 0)
 	onTrial := edited("work_mem", "4MB")
-	onTrial.Tried = maps.Clone(onTrial.Values)
+	onTrial.OnTrial = maps.Clone(onTrial.Values)
 	restore := fsm.RestoreBegin{}
 	program := fsm.Backups{Tool: "/tmp/x"}
 	for _, tc := range []struct {
@@ -145,9 +145,9 @@ func TestRolesForRequests(t *testing.T) {
 
 func TestOperatorCannotClaimToUndoAdminChange(t *testing.T) {
 	s := stateWithSecret()
-	s.Cluster.Tuning.Past = []fsm.ParametersChange{
-		{Revision: 2, Scope: fsm.EveryServer, Was: edited("archive_command", "old")},
-		{Revision: 3, Scope: fsm.EveryServer, Was: edited("work_mem", "8MB")},
+	s.Cluster.Parameters.Changes = []fsm.ParametersChange{
+		{Revision: 2, Scope: fsm.ClusterScope, Previous: edited("archive_command", "old")},
+		{Revision: 3, Scope: fsm.ClusterScope, Previous: edited("work_mem", "8MB")},
 	}
 	for undoes, want := range map[uint64]fsm.Role{1: fsm.Admin, 2: fsm.Admin, 3: fsm.Operator} {
 		request := put(edited("work_mem", "8MB"))

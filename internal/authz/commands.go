@@ -61,10 +61,10 @@ var commandRules = []rpc.Rule{
 
 	allowNodes[fsm.Join]("add a host that has shown a join token"),
 	allowNodes[fsm.UserLogin]("record the key of a user who has shown a token"),
-	allowNodes[fsm.Asked]("record a user's request in the history"),
+	allowNodes[fsm.RecordRequest]("record a user's request in the history"),
 	allowNodes[fsm.Claim]("claim the right to run initdb"),
 	allowNodes[fsm.Initialised]("record a group's system identifier"),
-	allowNodes[fsm.GrantCmd]("grant a lease"),
+	allowNodes[fsm.GrantLease]("grant a lease"),
 	allowNodes[fsm.Release]("release a lease"),
 	allowNodes[fsm.Revoke]("revoke a lease"),
 	allowNodes[fsm.Promoted]("record a new timeline"),
@@ -73,13 +73,13 @@ var commandRules = []rpc.Rule{
 	allowNodes[fsm.SyncOverridden]("record an override of synchronous_standby_names"),
 	allowNodes[fsm.EligibleSet]("make members eligible in failsafe mode"),
 	allowNodes[fsm.OperationMove]("advance an operation"),
-	allowNodes[fsm.Timed]("record how long a failover took"),
+	allowNodes[fsm.RecordTiming]("record how long a failover took"),
 	allowNodes[fsm.MaintenanceOver]("record that a maintenance has ended"),
-	allowNodes[fsm.SlotMade]("record that a slot exists"),
+	allowNodes[fsm.SlotCreated]("record that a slot exists"),
 	allowNodes[fsm.BackupOver]("record the result of a backup"),
 	allowNodes[fsm.RestoreTestOver]("record the result of a restore test"),
 	allowNodes[fsm.ArchiveChecked]("record the contents of the repository"),
-	allowNodes[fsm.PointMade]("record a restore point"),
+	allowNodes[fsm.RestorePointCreated]("record a restore point"),
 	allowNodes[fsm.Superseded]("stop this cluster after a recovery elsewhere"),
 
 	// Only the Raft leader itself appends these commands. No caller can propose them.
@@ -115,7 +115,7 @@ func isCommandForUsers(kind string) bool {
 func setsOnlyOperatorFields(_ rpc.Request, c fsm.OperationPut) bool {
 	op := c.Operation
 	return reflect.DeepEqual(op, fsm.Operation{
-		ID: op.ID, Kind: op.Kind, To: op.To, Force: op.Force, By: op.By, At: op.At, Due: op.Due, Anyway: op.Anyway,
+		ID: op.ID, Kind: op.Kind, To: op.To, Force: op.Force, By: op.By, At: op.At, Due: op.Due, OverridesFailoverOff: op.OverridesFailoverOff,
 		WaitMoves: op.WaitMoves,
 	})
 }
@@ -123,14 +123,14 @@ func setsOnlyOperatorFields(_ rpc.Request, c fsm.OperationPut) bool {
 // changesOnlyAllowedParameters compares the command with the state. The state machine refuses the command if the scope
 // has changed since c.Base, so the comparison stays valid unless c.Base lies in the future.
 func changesOnlyAllowedParameters(r rpc.Request, c fsm.ParametersPut) bool {
-	tuning := r.State.Cluster.Tuning
+	tuning := r.State.Cluster.Parameters
 	return c.Base <= tuning.Revision && len(privilegedChanges(tuning.Scopes[c.Scope], c.Parameters)) == 0 &&
 		(c.Undoes == 0 || hasOnlyAllowedChangesSince(tuning, c.Undoes-1))
 }
 
 // hasOnlyAllowedChangesSince checks the revisions that a rollback claims to undo. The next rollback skips them, so a
 // false claim would make an admin restore older privileged values.
-func hasOnlyAllowedChangesSince(tuning fsm.Tuning, revision uint64) bool {
+func hasOnlyAllowedChangesSince(tuning fsm.ClusterParameters, revision uint64) bool {
 	earlier, isKnown := tuning.At(revision)
 	for scope, current := range tuning.Scopes {
 		if len(privilegedChanges(earlier[scope], current)) > 0 {

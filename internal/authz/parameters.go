@@ -76,7 +76,7 @@ func privilegedChanges(current, next fsm.Parameters) []string {
 		))))
 	}
 	current.HBA, next.HBA = normalizeHBA(current.HBA), normalizeHBA(next.HBA)
-	return slices.DeleteFunc(fsm.Changed(current, next), MayOperatorSet)
+	return slices.DeleteFunc(fsm.ChangedParameters(current, next), MayOperatorSet)
 }
 
 // normalizeHBA returns nil for a list that only stands for the default lines, because both have the same meaning.
@@ -90,6 +90,6 @@ func normalizeHBA(lines []string) []string {
 // DiffersOnlyInAllowedParameters reports whether an operator could change the called node's parameters to next.
 func DiffersOnlyInAllowedParameters(r rpc.Request, next fsm.Parameters) bool {
 	current := r.State.ParametersOf(r.To, r.State.RevisionOf(r.To))
-	trialChanges := privilegedChanges(fsm.Parameters{Values: current.Tried}, fsm.Parameters{Values: next.Tried})
+	trialChanges := privilegedChanges(fsm.Parameters{Values: current.OnTrial}, fsm.Parameters{Values: next.OnTrial})
 	return len(privilegedChanges(current, next)) == 0 && len(trialChanges) == 0
 }

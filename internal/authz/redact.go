@@ -27,13 +27,13 @@ func RedactStatus(st view.Status) view.Status {
 		return st
 	}
 	state := *st.State
-	tuning := &state.Cluster.Tuning
-	tuning.Scopes, tuning.Past = maps.Clone(tuning.Scopes), slices.Clone(tuning.Past)
+	tuning := &state.Cluster.Parameters
+	tuning.Scopes, tuning.Changes = maps.Clone(tuning.Scopes), slices.Clone(tuning.Changes)
 	for scope, p := range tuning.Scopes {
 		tuning.Scopes[scope] = RedactParameters(p)
 	}
-	for i, change := range tuning.Past {
-		tuning.Past[i].Was = RedactParameters(change.Was)
+	for i, change := range tuning.Changes {
+		tuning.Changes[i].Previous = RedactParameters(change.Previous)
 	}
 	st.State = &state
 	return st
@@ -42,7 +42,7 @@ func RedactStatus(st view.Status) view.Status {
 // RedactParameters returns a copy of p without the values that a viewer may not see, and without the options of its
 // pg_hba.conf lines.
 func RedactParameters(p fsm.Parameters) fsm.Parameters {
-	p.Values, p.Tried, p.HBA = redactValues(p.Values), redactValues(p.Tried), slices.Clone(p.HBA)
+	p.Values, p.OnTrial, p.HBA = redactValues(p.Values), redactValues(p.OnTrial), slices.Clone(p.HBA)
 	for i, line := range p.HBA {
 		p.HBA[i] = RedactHBALine(line)
 	}

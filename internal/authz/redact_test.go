@@ -15,10 +15,10 @@ import (
 func TestViewerSeesOnlyAllowListedValues(t *testing.T) {
 	values := map[string]string{"archive_command": "s3cr3t", "app.endpoint": "s3cr3t", "work_mem": "7MB"}
 	lines := []string{`host all all all radius radiussecrets="a,s3cr3t"`}
-	p := fsm.Parameters{Values: values, Tried: values, HBA: lines}
+	p := fsm.Parameters{Values: values, OnTrial: values, HBA: lines}
 	st := viewtest.Status(viewtest.Coord1)
-	st.State.Cluster.Tuning = fsm.Tuning{
-		Revision: 2, Scopes: map[fsm.Scope]fsm.Parameters{fsm.EveryServer: p}, Past: []fsm.ParametersChange{{Was: p}},
+	st.State.Cluster.Parameters = fsm.ClusterParameters{
+		Revision: 2, Scopes: map[fsm.Scope]fsm.Parameters{fsm.ClusterScope: p}, Changes: []fsm.ParametersChange{{Previous: p}},
 	}
 	before := string(marshal(t, st))
 	authz.RedactStatus(st)

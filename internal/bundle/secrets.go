@@ -86,11 +86,11 @@ func readKeysAndPasswords(cfg config.Config) (secrets []string, err error) {
 
 // stateFragments returns the fragments of the hidden values of the cluster's present and past parameters.
 func stateFragments(s *fsm.State) (secrets []string) {
-	for _, p := range s.Cluster.Tuning.Scopes {
+	for _, p := range s.Cluster.Parameters.Scopes {
 		secrets = append(secrets, parameterSecrets(p)...)
 	}
-	for _, change := range s.Cluster.Tuning.Past {
-		secrets = append(secrets, parameterSecrets(change.Was)...)
+	for _, change := range s.Cluster.Parameters.Changes {
+		secrets = append(secrets, parameterSecrets(change.Previous)...)
 	}
 	return secrets
 }

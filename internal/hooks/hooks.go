@@ -152,7 +152,7 @@ func formerPrimaryEnv(t agent.Topology) []string {
 		if g.Epoch == t.Group.Epoch || g.Timeline == 0 && i > 0 {
 			continue // The holder is being promoted now, or was never promoted.
 		}
-		if g.Holder == t.Self || t.Group.Ended != nil {
+		if g.Holder == t.Self || t.Group.Shutdown != nil {
 			break
 		}
 		epoch := "MATRIARCH_OLD_EPOCH=" + g.Epoch.String()

@@ -41,7 +41,7 @@ func epochOf(n uint64) fsm.Epoch { return fsm.Epoch{Inc: 1, N: n} }
 func topologyWithGrants(grants []fsm.Grant, ended bool) agent.Topology {
 	r := agent.Topology{Self: "b", Group: fsm.Group{ID: 3, Epoch: grants[len(grants)-1].Epoch, Grants: grants}}
 	if ended {
-		r.Group.Ended = &fsm.End{}
+		r.Group.Shutdown = &fsm.CleanShutdown{}
 	}
 	for _, id := range []fsm.NodeID{"a", "b", "c"} {
 		r.Members = append(r.Members, fsm.Node{ID: id, Name: "host-" + string(id), Postgres: string(id) + ":5432"})

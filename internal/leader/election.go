@@ -31,7 +31,7 @@ func (t *term) recruitAll(ctx context.Context, s *fsm.State, g fsm.Group) {
 		t.elections[g.ID] = e
 	}
 	var only fsm.NodeID
-	if g.Op.Pausing() && time.Since(e.began) < decide.PlannedRecruit {
+	if g.Op.BlocksClients() && time.Since(e.began) < decide.PlannedRecruit {
 		only = g.Op.To
 	}
 	next := fsm.Epoch{Inc: max(s.Cluster.Incarnation, g.Epoch.Inc), N: g.Epoch.N + 1}

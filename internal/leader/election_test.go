@@ -30,7 +30,7 @@ func (b *fakeCluster) Heard(fsm.NodeID) (time.Duration, bool) { return 0, true }
 func (b *fakeCluster) Submit(_ context.Context, c fsm.Command) (fsm.Result, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if g, ok := c.(fsm.GrantCmd); ok && g.Holder == "a" && b.grantedAt.IsZero() {
+	if g, ok := c.(fsm.GrantLease); ok && g.Holder == "a" && b.grantedAt.IsZero() {
 		b.grantedAt = time.Now()
 	}
 	return fsm.Result{Reason: "this is a bench"}, nil

@@ -81,7 +81,7 @@ func New(cfg Config) *Leader {
 // something that rules depend on.
 func (l *Leader) StateChanged(prev, next *fsm.State) {
 	l.stopwatch.onApplied(time.Now(), prev, next)
-	if fsm.Moved(prev, next) {
+	if fsm.StateChanged(prev, next) {
 		notify(l.wake)
 		notify(l.wakeMetadata)
 	}
@@ -162,7 +162,7 @@ func (t *term) run(ctx context.Context) {
 		}
 		t.handleNextEvent(ctx, time.After(wait))
 		// Deciding about all groups is expensive here, so events that arrive together are handled together.
-		if t.leadership.State().Large() {
+		if t.leadership.State().IsLarge() {
 			end := time.After(busyDecideInterval)
 			for more := true; more; {
 				more = t.handleNextEvent(ctx, end)
@@ -203,7 +203,7 @@ func (t *term) decideAllGroups(ctx context.Context) (busy bool) {
 	room := t.countFreeProbeSlots()
 	for _, id := range t.groupsBySilence(s) {
 		g := s.Groups[id]
-		if s.Large() && t.isIdle(g, before[id]) {
+		if s.IsLarge() && t.isIdle(g, before[id]) {
 			plans[id] = before[id]
 			continue
 		}
@@ -286,13 +286,13 @@ const restoreTestMaxSilence = time.Minute
 // fillElapsedTimes sets the ages of earlier failovers and faults. They may precede this term, so it uses the wall
 // clock. A clock that was set back delays a change of primary, and never causes one.
 func fillElapsedTimes(s *fsm.State, g fsm.Group, v *decide.GroupView) {
-	v.SinceFailover, v.SinceUnhealthyFailover, v.SinceUnhealthy = timeSince(g.Moved), timeSince(g.SickMoved),
+	v.SinceFailover, v.SinceUnhealthyFailover, v.SinceUnhealthy = timeSince(g.FailoverAt), timeSince(g.UnhealthyFailoverAt),
 		map[fsm.NodeID]time.Duration{}
-	if g.LastOp != nil && g.LastOp.Sick {
+	if g.LastOp != nil && g.LastOp.FromUnhealthy {
 		v.SinceUnhealthySwitchover = timeSince(g.LastOp.At)
 	}
 	for _, n := range s.Members(g.ID) {
-		if at := n.Report.SickAt; !at.IsZero() {
+		if at := n.Report.UnhealthyAt; !at.IsZero() {
 			v.SinceUnhealthy[n.ID] = timeSince(at)
 		}
 	}
@@ -322,7 +322,7 @@ func (t *term) groupView(s *fsm.State, g fsm.Group, e *election) decide.GroupVie
 		return v
 	}
 	for _, h := range s.History[g.ID] {
-		if g.Stay && (h.Kind == fsm.EventReleased || h.Kind == fsm.EventExpired) &&
+		if g.StayOnCrash && (h.Kind == fsm.EventReleased || h.Kind == fsm.EventExpired) &&
 			h.Node == g.LastHolder && time.Since(h.At) < decide.CrashRestartWindow {
 			v.RecentLeaseEnds++
 		}
@@ -356,7 +356,7 @@ func (t *term) execute(ctx context.Context, s *fsm.State, g fsm.Group, p decide.
 	case decide.RevokeLease:
 		silent, _ := t.leadership.Heard(g.Lease.Holder)
 		t.commit(ctx, fsm.Revoke{
-			Group: g.ID, Epoch: a.Epoch, Reason: a.Reason, Early: a.Early, Sick: a.Unhealthy,
+			Group: g.ID, Epoch: a.Epoch, Reason: a.Reason, Early: a.Early, Unhealthy: a.Unhealthy,
 			Rule: p.Rule, Class: p.Class, Silent: silent,
 		})
 	case decide.DropOperation:
@@ -369,7 +369,7 @@ func (t *term) execute(ctx context.Context, s *fsm.State, g fsm.Group, p decide.
 	case decide.MoveOperation:
 		t.proposeNextPhase(ctx, g, a)
 	case decide.GrantLease:
-		cmd := fsm.GrantCmd{
+		cmd := fsm.GrantLease{
 			Group: g.ID, Prev: g.Epoch, Holder: a.To.Node, Instance: a.To.Instance, TTL: s.Cluster.Settings.TTL,
 			Pair: a.Pair, LSN: a.To.LSN, Reason: p.Reason, From: a.To.Lineage,
 		}

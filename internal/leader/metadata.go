@@ -196,7 +196,7 @@ func primaryFingerprint(s *fsm.State, before []string) []string {
 	for i, id := range s.GroupIDs() {
 		text := fmt.Sprint(id, " ")
 		n, open := s.Primary(id)
-		p, promoted := s.Promoted(id)
+		p, promoted := s.PromotedPrimary(id)
 		switch {
 		case s.Groups[id].Retired:
 			text += "retired"
@@ -268,7 +268,7 @@ func openingGroup(s *fsm.State) (found fsm.Group, ok bool) {
 		if !g.Held() || g.Opened() || g.Retired || id == 0 {
 			continue
 		}
-		if ok || g.Op.Pausing() {
+		if ok || g.Op.BlocksClients() {
 			return fsm.Group{}, false
 		}
 		found, ok = g, true

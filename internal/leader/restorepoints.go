@@ -24,14 +24,14 @@ func (l *Leader) writeScheduledRestorePoints(ctx context.Context, lead Leadershi
 	var last time.Time
 	for poll.Sleep(ctx, decideInterval) {
 		s, now := lead.State(), time.Now()
-		every := s.Cluster.Settings.Backups.Points
+		every := s.Cluster.Settings.Backups.PointEvery
 		if every == 0 || s.Cluster.Settings.Backups.Tool == "" {
 			l.restorePointError.Store(nil)
 			continue
 		}
-		p := fsm.Scheduled(now.Truncate(every).Add(every), every)
+		p := fsm.ScheduledPoint(now.Truncate(every).Add(every), every)
 		early := now.Sub(began) < min(every, maxClockSkew) // The previous leader may have used this point's name.
-		if early || now.Before(p.From) || !p.At.After(last) || !s.Together() {
+		if early || now.Before(p.From) || !p.At.After(last) || !s.NeedsCommonRestorePoint() {
 			continue
 		}
 		last = p.At
@@ -53,7 +53,7 @@ func (l *Leader) RestorePointError() string {
 }
 
 // WriteRestorePoint writes a restore point in all groups before p.At, and records it. It returns the point as recorded.
-func WriteRestorePoint(ctx context.Context, lead Leadership, pool *citus.Pool, p fsm.Point) (fsm.Point, error) {
+func WriteRestorePoint(ctx context.Context, lead Leadership, pool *citus.Pool, p fsm.RestorePoint) (fsm.RestorePoint, error) {
 	s := lead.State()
 	epochs, err := stableEpochs(s)
 	if err != nil {
@@ -72,7 +72,7 @@ func WriteRestorePoint(ctx context.Context, lead Leadership, pool *citus.Pool, p
 	if err := createRestorePoint(ctx, s, lead.Term(), pool, p); err != nil {
 		return p, err
 	}
-	made := fsm.PointMade{At: p.At, Epochs: epochs}
+	made := fsm.RestorePointCreated{At: p.At, Epochs: epochs}
 	if p.Name != "" {
 		p.At = time.Now()
 		made.Name, made.From, made.At = p.Name, p.From, p.At
@@ -84,27 +84,27 @@ func WriteRestorePoint(ctx context.Context, lead Leadership, pool *citus.Pool, p
 	return p, err
 }
 
-func createRestorePoint(ctx context.Context, s *fsm.State, term uint64, pool *citus.Pool, p fsm.Point) error {
+func createRestorePoint(ctx context.Context, s *fsm.State, term uint64, pool *citus.Pool, p fsm.RestorePoint) error {
 	wants, err := plan.WantAll(s)
 	if err != nil {
 		return err
 	}
-	if s.Together() && len(wants) > 0 {
-		return pool.CreateRestorePoint(ctx, term, wants, p.InWAL(), p.At)
+	if s.NeedsCommonRestorePoint() && len(wants) > 0 {
+		return pool.CreateRestorePoint(ctx, term, wants, p.WALName(), p.At)
 	}
 	want, err := plan.Want(s, "postgres")
 	if err != nil {
 		return err
 	}
-	return pool.CreatePlainRestorePoint(ctx, term, want, p.InWAL())
+	return pool.CreatePlainRestorePoint(ctx, term, want, p.WALName())
 }
 
 // stableEpochs returns the epochs of all groups. It fails if a group has no primary or is about to change it.
 func stableEpochs(s *fsm.State) (map[fsm.GroupID]fsm.Epoch, error) {
 	epochs := map[fsm.GroupID]fsm.Epoch{}
-	for _, id := range s.Active() {
+	for _, id := range s.ActiveGroups() {
 		g := s.Groups[id]
-		if !g.Opened() || g.Lease.Revoked || g.Op.Pausing() {
+		if !g.Opened() || g.Lease.Revoked || g.Op.BlocksClients() {
 			return nil, fmt.Errorf("group %d has no primary, or is about to have another", id)
 		}
 		epochs[id] = g.Epoch

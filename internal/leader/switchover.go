@@ -61,12 +61,12 @@ func (w *operationState) finishStep() {
 // changes, and cancels a pause whose operation has ended.
 func (t *term) trackOperation(g fsm.Group) *operationState {
 	w := t.operations[g.ID]
-	if w != nil && (!g.Op.Pausing() || g.Op.ID != w.op) {
+	if w != nil && (!g.Op.BlocksClients() || g.Op.ID != w.op) {
 		t.cancelPause(w)
 		delete(t.operations, g.ID)
 		w = nil
 	}
-	if !g.Op.Pausing() {
+	if !g.Op.BlocksClients() {
 		return nil
 	}
 	if w == nil {

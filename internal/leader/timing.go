@@ -58,7 +58,7 @@ func (change *primaryChange) add(at time.Time, event fsm.Event) {
 
 // acknowledgesCommits reports whether a group acknowledges commits, as far as the state knows.
 func acknowledgesCommits(g fsm.Group) bool {
-	return g.Opened() && !g.Lease.Revoked && !g.Op.Forward() && (g.Attached() || g.Sync.Target().K == 0)
+	return g.Opened() && !g.Lease.Revoked && !g.Op.IsIrreversible() && (g.Attached() || g.Sync.Target().K == 0)
 }
 
 // onApplied records the steps that one log entry has caused.
@@ -69,7 +69,7 @@ func (w *stopwatch) onApplied(now time.Time, prev, next *fsm.State) {
 		w.steadySince = now
 	}
 	w.applied = append(w.applied[max(0, len(w.applied)-63):], now)
-	if !fsm.Moved(prev, next) {
+	if !fsm.StateChanged(prev, next) {
 		return
 	}
 	if w.changes == nil {
@@ -99,7 +99,7 @@ func (w *stopwatch) onApplied(now time.Time, prev, next *fsm.State) {
 // addSteps records the effects of one log entry on one group.
 func (w *stopwatch) addSteps(now time.Time, change *primaryChange, prev, next *fsm.State, id fsm.GroupID) {
 	was, g := prev.Groups[id], next.Groups[id]
-	if g.Op.Forward() && !was.Op.Forward() {
+	if g.Op.IsIrreversible() && !was.Op.IsIrreversible() {
 		change.add(now, fsm.Event{Kind: fsm.EventClientsPaused, Node: g.Op.From})
 	}
 	for _, h := range next.History[id] {
@@ -112,7 +112,7 @@ func (w *stopwatch) addSteps(now time.Time, change *primaryChange, prev, next *f
 		change.add(now, h.Event)
 	}
 	switch {
-	case was.Opened() && was.Op.Forward() && g.Op == nil && g.LastOp != nil && g.LastOp.Succeeded():
+	case was.Opened() && was.Op.IsIrreversible() && g.Op == nil && g.LastOp != nil && g.LastOp.Succeeded():
 		change.add(now, fsm.Event{Kind: fsm.EventClientsResumed})
 	case was.Opened() && !was.Attached() && g.Attached():
 		change.add(now, fsm.Event{Kind: fsm.EventStandbysAttached})
@@ -217,15 +217,15 @@ func (w *stopwatch) onDecision(g fsm.GroupID, d Decision) {
 
 // takeTiming removes a finished change and returns its timing. It returns false if there is none, or if the history has
 // the timing already.
-func (w *stopwatch) takeTiming(s *fsm.State, g fsm.GroupID) (fsm.Timed, bool) {
+func (w *stopwatch) takeTiming(s *fsm.State, g fsm.GroupID) (fsm.RecordTiming, bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	change := w.changes[g]
 	if change == nil || change.openedEpoch.IsZero() {
-		return fsm.Timed{}, false
+		return fsm.RecordTiming{}, false
 	}
 	delete(w.changes, g)
-	c := fsm.Timed{Group: g, Epoch: change.openedEpoch, Timing: fsm.Timing{AtLeast: change.atLeast}}
+	c := fsm.RecordTiming{Group: g, Epoch: change.openedEpoch, Timing: fsm.Timing{AtLeast: change.atLeast}}
 	var ms int64
 	for _, m := range change.steps {
 		ms = max(ms, m.at.Sub(change.steps[0].at).Milliseconds())

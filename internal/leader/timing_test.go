@@ -43,7 +43,7 @@ func (w *timedNode) ticks(n int) {
 }
 
 func (w *timedNode) elect(to fsm.NodeID, n uint64) {
-	w.apply(100, fsm.GrantCmd{Prev: w.s.Groups[0].Epoch, Holder: to, Instance: "i", TTL: 20 * time.Second},
+	w.apply(100, fsm.GrantLease{Prev: w.s.Groups[0].Epoch, Holder: to, Instance: "i", TTL: 20 * time.Second},
 		fsm.Promoted{Epoch: epoch(n), Timeline: fsm.Timeline(n + 1)}, fsm.SyncConfirm{Epoch: epoch(n)})
 }
 
@@ -122,7 +122,7 @@ func TestStopwatch(t *testing.T) {
 			} else if !ok {
 				return
 			}
-			w.apply(1, c, fsm.Timed{Epoch: c.Epoch, Timing: fsm.Timing{Steps: []fsm.TimedEvent{{Event: fsm.Event{Kind: "of a later leader"}}}}})
+			w.apply(1, c, fsm.RecordTiming{Epoch: c.Epoch, Timing: fsm.Timing{Steps: []fsm.TimedEvent{{Event: fsm.Event{Kind: "of a later leader"}}}}})
 			kept := w.s.History[0][len(w.s.History[0])-1].Timing
 			var got []string
 			if kept.AtLeast {

@@ -29,7 +29,7 @@ func (n *node) onStateChange(prev, next *fsm.State) {
 	if n.proxy != nil {
 		n.proxy.OnStateChange()
 	}
-	if n.disconnector != nil && fsm.Moved(prev, next) {
+	if n.disconnector != nil && fsm.StateChanged(prev, next) {
 		n.disconnector.OnPrimaryChange()
 	}
 	if len(prev.Users) != len(next.Users) {

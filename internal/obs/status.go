@@ -128,13 +128,13 @@ func collectBackups(e emitter, st view.Status, g fsm.Group) {
 	age := 0.0
 	if st.State.Cluster.Settings.Backups.Tool != "" {
 		age = math.Inf(1)
-		if usable := g.Usable(); len(usable) > 0 {
+		if usable := g.UsableBackups(); len(usable) > 0 {
 			age = max(0, st.At.Sub(usable[len(usable)-1].Ended).Seconds())
 		}
 	}
-	from, _ := g.Recoverable()
+	from, _ := g.RecoverableRange()
 	missing := 0
-	for _, gap := range g.Backups.Holes {
+	for _, gap := range g.Backups.Gaps {
 		missing += gap.Segments
 	}
 	e.gauge("matriarch_group_recoverable_from_timestamp_seconds", seconds(from),

@@ -47,8 +47,8 @@ func (i AccessItem) String() string {
 // ListAccess returns everything in s that grants access or runs code, in a fixed order (decision 94).
 func ListAccess(s *fsm.State) []AccessItem {
 	items := slices.Concat(listNodes(s), listCredentials(s))
-	for _, scope := range slices.Sorted(maps.Keys(s.Cluster.Tuning.Scopes)) {
-		items = append(items, listParameters(s, scope, s.Cluster.Tuning.Scopes[scope])...)
+	for _, scope := range slices.Sorted(maps.Keys(s.Cluster.Parameters.Scopes)) {
+		items = append(items, listParameters(s, scope, s.Cluster.Parameters.Scopes[scope])...)
 	}
 	items = append(items, listSettings(s.Cluster.Settings)...)
 	if source := s.Cluster.Origin.Source; source != nil {
@@ -100,7 +100,7 @@ func listCredentials(s *fsm.State) (items []AccessItem) {
 // contains its position, because the first matching rule applies.
 func listParameters(s *fsm.State, scope fsm.Scope, p fsm.Parameters) (items []AccessItem) {
 	add := func(kind accessKind, name, value string, configArgs ...string) {
-		if scope.Trial() {
+		if scope.IsTrial() {
 			configArgs = []string{"try", "--end"}
 		}
 		removal := commandLine(slices.Concat([]string{"config"}, configArgs, scopeArguments(s, scope))...)
@@ -128,9 +128,9 @@ func listParameters(s *fsm.State, scope fsm.Scope, p fsm.Parameters) (items []Ac
 func scopeArguments(s *fsm.State, scope fsm.Scope) []string {
 	kind, name, _ := strings.Cut(string(scope), "/")
 	switch {
-	case scope == fsm.EveryServer:
+	case scope == fsm.ClusterScope:
 		return nil
-	case scope == fsm.AllWorkers:
+	case scope == fsm.WorkersScope:
 		return []string{"--workers"}
 	case kind == "group":
 		return []string{"--group", name}

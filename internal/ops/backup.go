@@ -46,12 +46,12 @@ func findJob(b fsm.GroupBackups, id string) job {
 	switch {
 	case b.Last != nil && b.Last.ID == id:
 		return job{ending: b.Last.Ending, took: b.Last.Ended.Sub(b.Last.At)}
-	case b.Tested != nil && b.Tested.ID == id:
-		return job{ending: b.Tested.Ending, took: b.Tested.Ended.Sub(b.Tested.At)}
+	case b.LastTest != nil && b.LastTest.ID == id:
+		return job{ending: b.LastTest.Ending, took: b.LastTest.Ended.Sub(b.LastTest.At)}
 	case b.Run != nil && b.Run.ID == id:
 		return job{node: b.Run.Node}
-	case b.Testing != nil && b.Testing.ID == id:
-		return job{node: b.Testing.Node}
+	case b.RunningTest != nil && b.RunningTest.ID == id:
+		return job{node: b.RunningTest.Node}
 	}
 	return job{}
 }
@@ -135,9 +135,9 @@ func (r *Runner) VerifyBackups(ctx context.Context, s *fsm.State, id fsm.GroupID
 }
 
 // CreateRestorePoint writes a named restore point in all groups.
-func (r *Runner) CreateRestorePoint(ctx context.Context, s *fsm.State, name string) (fsm.Point, error) {
-	if err := s.MayNamePoint(name); err != nil {
-		return fsm.Point{}, err
+func (r *Runner) CreateRestorePoint(ctx context.Context, s *fsm.State, name string) (fsm.RestorePoint, error) {
+	if err := s.CheckPointName(name); err != nil {
+		return fsm.RestorePoint{}, err
 	}
 	point, err := CallLeader(ctx, r.Client, admin.CreateRestorePoint, name)
 	if err != nil {

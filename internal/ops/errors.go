@@ -69,7 +69,7 @@ func (e *AbortedError) Error() string {
 	if op.Kind == fsm.Failover {
 		return "failover was given up: " + reason
 	}
-	if op.Forward() {
+	if op.IsIrreversible() {
 		reason += ". The primary had been told to stop, so clients may have had errors: see 'matriarch status'"
 	}
 	return fmt.Sprintf("%s of group %d was given up: %s", op.Kind, e.Group, reason)

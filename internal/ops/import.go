@@ -40,9 +40,9 @@ func (r *Runner) ImportParameters(ctx context.Context, st view.Status, o Paramet
 		return res, fmt.Errorf("nothing was changed, as not every node reported its file; "+
 			"--force goes on without them: %w", missing)
 	}
-	scopes := []fsm.Scope{fsm.EveryServer, fsm.AllWorkers}
+	scopes := []fsm.Scope{fsm.ClusterScope, fsm.WorkersScope}
 	for _, g := range s.GroupIDs() {
-		scopes = append(scopes, fsm.OfGroup(g))
+		scopes = append(scopes, fsm.GroupScope(g))
 	}
 	var edits []parameterEdit
 	for _, scope := range scopes {
@@ -91,7 +91,7 @@ func extractCommon(
 		})
 		// In a narrower scope, the placeholder for the default rules would stand for the wider scope's lines.
 		if len(own.HBA) == 0 || !slices.Equal(common.HBA, own.HBA) ||
-			scope != fsm.EveryServer && slices.Contains(own.HBA, fsm.DefaultLine) {
+			scope != fsm.ClusterScope && slices.Contains(own.HBA, fsm.DefaultLine) {
 			common.HBA = nil
 		}
 		names = append(names, n.Name)

@@ -205,7 +205,7 @@ func (p *MaintenancePlan) Run(ctx context.Context) error {
 	}
 	if p.On {
 		err := p.r.PollNode(ctx, p.Holder, p.timeout, func(self *view.Self) (bool, error) {
-			return self.Report.Free, nil
+			return self.Report.InMaintenance, nil
 		})
 		return orUnfinished(err, "%s, the primary, still stops PostgreSQL when its lease ends, although the "+
 			"maintenance has begun: 'matriarch maintenance end --group %d' takes it back; "+

@@ -105,7 +105,7 @@ func AwaitOperation(
 // cancels it.
 func (r *Runner) PlanCancel(g fsm.Group) (*fsm.Operation, fsm.OperationDrop, error) {
 	op := cmp.Or(g.Planned, g.Op)
-	if !op.Pausing() {
+	if !op.BlocksClients() {
 		return nil, fsm.OperationDrop{}, fmt.Errorf("group %d has nothing planned", g.ID)
 	}
 	return op, fsm.OperationDrop{Group: g.ID, ID: op.ID, Reason: "cancelled by " + r.By, Cancel: true}, nil

@@ -94,7 +94,7 @@ func (r *Runner) putParameters(ctx context.Context, st view.Status, e parameterE
 	res, err := r.Configure(ctx, st, ConfigOptions{
 		Merge: e.merge, DryRun: o.DryRun, Force: o.Force, skipQuestions: !e.ask,
 		Edit: func(s *fsm.State) ([]fsm.Command, error) {
-			t := s.Cluster.Tuning
+			t := s.Cluster.Parameters
 			next, err := e.apply(t.Scopes[e.scope])
 			if err != nil || next.Equal(t.Scopes[e.scope]) {
 				return nil, err
@@ -108,7 +108,7 @@ func (r *Runner) putParameters(ctx context.Context, st view.Status, e parameterE
 	case res.Parameters == nil:
 		res.Parameters = &ParameterReport{Scope: st.State.ScopeName(e.scope), IsEmpty: true}
 	case !o.DryRun:
-		err = r.awaitParameters(ctx, e.scope, res.Base.Cluster.Tuning.Revision, res.Parameters)
+		err = r.awaitParameters(ctx, e.scope, res.Base.Cluster.Parameters.Revision, res.Parameters)
 	}
 	if err == nil {
 		o.OnChange(res.Parameters)
@@ -120,7 +120,7 @@ func (r *Runner) putParameters(ctx context.Context, st view.Status, e parameterE
 // revision and the servers that are still behind in the report.
 func (r *Runner) awaitParameters(ctx context.Context, scope fsm.Scope, base uint64, report *ParameterReport) error {
 	err := r.awaitCluster(ctx, applyTimeout, func(st view.Status) bool {
-		revision := st.State.Cluster.Tuning.Scopes[scope].Revision
+		revision := st.State.Cluster.Parameters.Scopes[scope].Revision
 		if revision <= base {
 			return false
 		}
@@ -165,7 +165,7 @@ type RollbackPlan struct {
 
 // PlanRollback returns nil if the revision has the present parameters. A trial that has ended does not begin again.
 func (r *Runner) PlanRollback(st view.Status, revision uint64) *RollbackPlan {
-	p, t := &RollbackPlan{r: r, st: st}, st.State.Cluster.Tuning
+	p, t := &RollbackPlan{r: r, st: st}, st.State.Cluster.Parameters
 	scopes, _ := t.At(revision)
 	for _, scope := range slices.Sorted(maps.Keys(scopes)) {
 		if former := scopes[scope]; !former.Equal(t.Scopes[scope]) && former.Until.IsZero() {
@@ -202,8 +202,8 @@ var ErrEmptyTrial = errors.New("no value is left to try")
 // BeginTrial sets parameters on a standby for a while, and restarts it if they need that. If the restart fails, the
 // trial ends at once.
 func (r *Runner) BeginTrial(ctx context.Context, st view.Status, n fsm.Node, o TrialOptions) error {
-	scope := fsm.OnTrial(n.ID)
-	next, _ := ParameterPatch{Values: o.Values}.apply(st.State.Cluster.Tuning.Scopes[scope])
+	scope := fsm.TrialScope(n.ID)
+	next, _ := ParameterPatch{Values: o.Values}.apply(st.State.Cluster.Parameters.Scopes[scope])
 	switch {
 	case st.State.Groups[n.Group].Lease.Holder == n.ID:
 		return fmt.Errorf("%s is the primary of group %d: name one of its standbys", n.Name, n.Group)
@@ -233,7 +233,7 @@ func (r *Runner) BeginTrial(ctx context.Context, st view.Status, n fsm.Node, o T
 		return nil
 	}
 	if st, err = r.Client.Cluster(ctx); err == nil {
-		err = r.Submit(ctx, fsm.ParametersPut{Scope: scope, Base: st.State.Cluster.Tuning.Revision, By: r.By})
+		err = r.Submit(ctx, fsm.ParametersPut{Scope: scope, Base: st.State.Cluster.Parameters.Revision, By: r.By})
 	}
 	if err != nil {
 		return fmt.Errorf("%w\nend the trial: %w", restartErr, err)
@@ -243,5 +243,5 @@ func (r *Runner) BeginTrial(ctx context.Context, st view.Status, n fsm.Node, o T
 
 // EndTrial ends a node's trial before its time.
 func (r *Runner) EndTrial(ctx context.Context, st view.Status, n fsm.Node, o ParameterOptions) error {
-	return r.putParameters(ctx, st, replaceWith(fsm.OnTrial(n.ID), fsm.Parameters{}), o)
+	return r.putParameters(ctx, st, replaceWith(fsm.TrialScope(n.ID), fsm.Parameters{}), o)
 }

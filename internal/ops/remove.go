@@ -29,15 +29,15 @@ func (r *Runner) CheckRemoval(ctx context.Context, st view.Status, n fsm.Node) e
 // checkMajorityWithout refuses to remove a voter while the other live voters are no majority, because the set of
 // voters could not be changed any more.
 func checkMajorityWithout(st view.Status, n fsm.Node) error {
-	var voters []decide.Elector
+	var voters []decide.RaftPeer
 	var silent []string
 	for id, suffrage := range st.Raft.Suffrage {
 		if suffrage != "voter" {
 			continue
 		}
-		v := decide.Elector{ID: id, Voter: true}
+		v := decide.RaftPeer{ID: id, Voter: true}
 		if _, isSilent := st.Silence(id); isSilent {
-			v.Heard = math.MaxInt64
+			v.SinceContact = math.MaxInt64
 			if id != n.ID {
 				silent = append(silent, st.State.Name(id))
 			}
@@ -73,10 +73,10 @@ func (r *Runner) checkGroupWithout(ctx context.Context, s *fsm.State, n fsm.Node
 	case g.Maintenance != nil && g.Sync.Has(n.ID):
 		return refusef("commits of group %d may wait for %s, which cannot be changed under maintenance: "+
 			"first 'matriarch maintenance end --group %[1]d'", g.ID, n.Name)
-	case g.Waits() && left < g.Confirmers() && left < countSyncCandidates(s, g, ""):
+	case g.IsStrict() && left < g.RequiredStandbys() && left < countSyncCandidates(s, g, ""):
 		return refusef("group %d is strict and its commits need %d standbys: %s would leave %d, and they would wait "+
 			"for ever; first add a standby, or 'matriarch config set --group %[1]d strict=false', "+
-			"or a lower synchronous_node_count", g.ID, g.Confirmers(), n.Name, left)
+			"or a lower synchronous_node_count", g.ID, g.RequiredStandbys(), n.Name, left)
 	}
 	return nil
 }

@@ -74,7 +74,7 @@ func (r *Runner) PlanRestart(ctx context.Context, s *fsm.State, o RestartOptions
 		})
 		switch version := pgconf.Version(n.Report.PGVersion); {
 		case o.Node != "" && n.ID != o.Node, n.Postgres == "":
-		case o.OnlyPending && !n.Report.Pending && !lowersLimits:
+		case o.OnlyPending && !n.Report.PendingRestart && !lowersLimits:
 		case o.OlderThan != 0 && (version == 0 || version >= o.OlderThan):
 		case isPrimary && o.SkipPrimaries, !isPrimary && o.SkipStandbys:
 		case isPrimary:
@@ -117,7 +117,7 @@ func (p *RestartPlan) checkServer(n fsm.Node, members []fsm.Node) error {
 			view.Describe(n.Report.Conditions.Find(fsm.StartBlockers...)))
 	case p.o.Force:
 		return nil
-	case !p.isPrimary(n) && g.Op.Pausing() && g.Op.Phase != fsm.Resume:
+	case !p.isPrimary(n) && g.Op.BlocksClients() && g.Op.Phase != fsm.Resume:
 		return fmt.Errorf("a %s of group %d is under way: nothing was restarted; wait for its end", g.Op.Kind, g.ID)
 	}
 	hasStreamingStandby := slices.ContainsFunc(members, func(m fsm.Node) bool {
@@ -225,7 +225,7 @@ func (p *RestartPlan) restartWithLowerLimits(ctx context.Context, n fsm.Node) er
 		return fmt.Errorf("%s: it has not caught up with the restarted primary: %w: see 'matriarch explain %[1]s'; "+
 			"then run 'matriarch restart --all --pending'", n.Name, err)
 	}
-	if heldBack == "" || n.Report.Pending || !p.o.OnlyPending {
+	if heldBack == "" || n.Report.PendingRestart || !p.o.OnlyPending {
 		err = p.restartStandby(ctx, n)
 	}
 	if heldBack != "" && err == nil && p.o.OnStandby != nil {

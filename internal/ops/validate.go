@@ -55,7 +55,7 @@ func (p *ParameterReport) NeedsRestart() bool {
 func (r *Runner) validateParameters(
 	ctx context.Context, st view.Status, put fsm.ParametersPut, o ConfigOptions,
 ) (*ParameterReport, error) {
-	s, old, next := st.State, st.State.Cluster.Tuning.Scopes[put.Scope], put.Parameters
+	s, old, next := st.State, st.State.Cluster.Parameters.Scopes[put.Scope], put.Parameters
 	newHBA := addedLines(old.HBA, next.HBA)
 	if err := errors.Join(
 		pgconf.ValidateHBALines("hba", newHBA),
@@ -68,8 +68,8 @@ func (r *Runner) validateParameters(
 		Lines: DiffAccessRules(old, next), Overridden: findOverrides(s, put.Scope, old, next),
 		Warnings: pgconf.WarnOfWeakHBALines(newHBA),
 	}
-	changed, nodes := s.With(put.Scope, next), listScopeNodes(s, put.Scope)
-	if put.Scope.Trial() {
+	changed, nodes := s.WithParameters(put.Scope, next), listScopeNodes(s, put.Scope)
+	if put.Scope.IsTrial() {
 		report.Trial = nodes[0].Name
 	}
 	type answer struct {
@@ -150,9 +150,9 @@ func (p *ParameterReport) collectRefusals() (refusals NodeErrors) {
 
 // listScopeNodes returns the nodes to which the parameters of a scope apply.
 func listScopeNodes(s *fsm.State, scope fsm.Scope) (nodes []fsm.Node) {
-	changed := s.With(scope, fsm.Parameters{})
+	changed := s.WithParameters(scope, fsm.Parameters{})
 	for _, id := range s.NodeIDs() {
-		if changed.RevisionOf(id) > s.Cluster.Tuning.Revision && !s.Nodes[id].Arbiter() {
+		if changed.RevisionOf(id) > s.Cluster.Parameters.Revision && !s.Nodes[id].Arbiter() {
 			nodes = append(nodes, s.Nodes[id])
 		}
 	}
@@ -163,10 +163,10 @@ func listScopeNodes(s *fsm.State, scope fsm.Scope) (nodes []fsm.Node) {
 func findOverrides(s *fsm.State, scope fsm.Scope, old, next fsm.Parameters) (overrides []string) {
 	rank := func(scope fsm.Scope) int {
 		kind, _, _ := strings.Cut(string(scope), "/")
-		return slices.Index([]string{string(fsm.EveryServer), string(fsm.AllWorkers), "group", "node", "trial"}, kind)
+		return slices.Index([]string{string(fsm.ClusterScope), string(fsm.WorkersScope), "group", "node", "trial"}, kind)
 	}
-	for _, other := range slices.Sorted(maps.Keys(s.Cluster.Tuning.Scopes)) {
-		for name := range s.Cluster.Tuning.Scopes[other].Values {
+	for _, other := range slices.Sorted(maps.Keys(s.Cluster.Parameters.Scopes)) {
+		for name := range s.Cluster.Parameters.Scopes[other].Values {
 			was, had := old.Values[name]
 			is, has := next.Values[name]
 			if rank(other) > rank(scope) && (had != has || was != is) {

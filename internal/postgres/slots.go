@@ -53,7 +53,7 @@ func (m *SlotManager) ReconcileSlots(
 	idleErr := m.advanceIdleSlots(ctx, t, o)
 	v := newSlotView(t, o)
 	switch {
-	case len(v.Wanted) == 0 && !slices.ContainsFunc(v.Here, func(s decide.ObservedSlot) bool { return s.Failover }):
+	case len(v.Wanted) == 0 && !slices.ContainsFunc(v.Local, func(s decide.ObservedSlot) bool { return s.Failover }):
 	case v.Primary:
 		v.Databases, err = m.pg.Roles.ListDatabases(ctx)
 	case m.conf.AppliedConf().NoStream: // An archive-only standby sends no feedback, so copies of slots are useless.
@@ -78,7 +78,7 @@ func (m *SlotManager) ReconcileSlots(
 
 func newSlotView(t agent.Topology, o pgmanager.Observation) decide.SlotView {
 	return decide.SlotView{
-		Primary: !o.InRecovery, Version: int(o.Version), Wanted: t.Group.Slots, Here: translateSlots(o.Slots),
+		Primary: !o.InRecovery, Version: int(o.Version), Wanted: t.Group.Slots, Local: translateSlots(o.Slots),
 		Replayed: o.ReplayLSN,
 	}
 }
@@ -122,7 +122,7 @@ func (m *SlotManager) addPrimarySlots(
 	if err != nil {
 		return err
 	}
-	v.There, v.Feedback = translateSlots(source.Slots), source.Feedback
+	v.OnPrimary, v.Feedback = translateSlots(source.Slots), source.Feedback
 	v.LostOnPrimary = decide.GoneSlots(*v)
 	if relay := m.conf.AppliedConf().Via; relay != "" {
 		if v.Feedback, err = m.isFeedbackRelayed(ctx, t, relay); err != nil {
@@ -130,7 +130,7 @@ func (m *SlotManager) addPrimarySlots(
 		}
 	}
 	existsHere := func(name string) bool {
-		return slices.ContainsFunc(v.Here, func(s decide.ObservedSlot) bool { return s.Name == name })
+		return slices.ContainsFunc(v.Local, func(s decide.ObservedSlot) bool { return s.Name == name })
 	}
 	wasReady := l.ReadySlots.NamesFor(t.Group.Epoch)
 	v.Ready = slices.DeleteFunc(slices.Clone(wasReady), func(name string) bool { return !existsHere(name) })
@@ -144,7 +144,7 @@ func (m *SlotManager) addPrimarySlots(
 	if m.bounds == nil || m.boundsEpoch != t.Group.Epoch {
 		m.boundsEpoch, m.bounds = t.Group.Epoch, map[string]uint32{}
 	}
-	for _, s := range v.There {
+	for _, s := range v.OnPrimary {
 		if _, isKnown := m.bounds[s.Name]; !isKnown && v.Feedback && existsHere(s.Name) {
 			m.bounds[s.Name] = s.CatalogXmin
 		}
@@ -201,11 +201,11 @@ func (m *SlotManager) executeSteps(
 			err = m.pg.State.SetReadySlots(host.ReadySlots{Epoch: g.Epoch, Names: v.Ready})
 		case decide.SlotCopy:
 			missing = append(missing, s.Slot.Name)
-		case decide.SlotMade:
-			commands = append(commands, fsm.SlotMade{Group: g.ID, Name: s.Slot.Name})
+		case decide.SlotCreated:
+			commands = append(commands, fsm.SlotCreated{Group: g.ID, Name: s.Slot.Name})
 		case decide.SlotClearUnsafe:
 			commands = append(commands, fsm.SlotClearUnsafe{Group: g.ID, Name: s.Slot.Name, Epoch: s.Slot.Unsafe.Epoch})
-		case decide.SlotTell:
+		case decide.SlotReport:
 		}
 		if err == nil && (s.Do == decide.SlotCreate || s.Do == decide.SlotDrop || s.Do == decide.SlotReady) {
 			m.logStep(s)

@@ -40,13 +40,13 @@ func (p *ReportTracker) AddToReport(now time.Time, r fsm.Report, primary, replay
 		r.Replayed, r.ToReplay = int64(replayed-p.replayStart), int64(end-p.replayStart)
 	}
 	f := p.meter.Measure(now, OfReport(r))
-	r.Rate, r.Left = f.Rate, f.Left.Round(time.Second)
+	r.Rate, r.TimeLeft = f.Rate, f.Left.Round(time.Second)
 	return r
 }
 
 // OfReport returns the progress of the clone, rewind or long replay in a report, or the zero value if there is none.
 func OfReport(r fsm.Report) Stats {
-	f := Stats{What: "cloning", Done: r.Copied, Total: r.ToCopy, Rate: r.Rate, Left: r.Left}
+	f := Stats{What: "cloning", Done: r.Copied, Total: r.ToCopy, Rate: r.Rate, Left: r.TimeLeft}
 	switch {
 	case r.ToReplay > 0:
 		f.What, f.Done, f.Total = "replaying WAL", r.Replayed, r.ToReplay

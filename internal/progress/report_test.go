@@ -31,7 +31,7 @@ func TestReportTracker(t *testing.T) {
 		{fsm.Report{Role: "standby", Replay: 1 << 20, Delay: "1h"}, ""},
 	} {
 		got := p.AddToReport(time.Unix(int64(10*i), 0), c.r, 200<<20, 0, 0)
-		if OfReport(got).String() != c.want || !got.SameButLSN(c.r) {
+		if OfReport(got).String() != c.want || !got.EqualIgnoringProgress(c.r) {
 			t.Errorf("step %d: %q, want %q", i, OfReport(got), c.want)
 		}
 	}

@@ -51,7 +51,7 @@ func (c *Copier) Coordinator(ctx context.Context, to Target, timelines map[fsm.G
 				err = g.chooseHistory(ctx, timelines[id], to)
 			}
 			if err != nil {
-				failed = append(failed, fmt.Errorf("read %s: %w", c.From.Of(id), err))
+				failed = append(failed, fmt.Errorf("read %s: %w", c.From.NameOf(id), err))
 			} else if timelines[id] != 0 {
 				if warning := g.warnIfSuperseded(ctx); warning != "" {
 					c.Say("warning: %s", warning)
@@ -115,14 +115,14 @@ func (c *Copier) Worker(ctx context.Context, id fsm.GroupID) (made Copy, err err
 	return c.buildCopy(ctx, g, time.Time{})
 }
 
-func (c *Copier) copyID(id fsm.GroupID) string { return c.From.Of(id) + " " + c.From.Point }
+func (c *Copier) copyID(id fsm.GroupID) string { return c.From.NameOf(id) + " " + c.From.Point }
 
 const maxSegmentSize = 1 << 30
 
 // open reaches a group in the repository. The tool gets a folder with nothing but a control file for a data directory.
 func (c *Copier) open(ctx context.Context, id fsm.GroupID) (*group, error) {
 	dir, as := filepath.Join(c.scratch, fmt.Sprint("group-", id)), c.PG.Host.Account
-	r, systemID, err := backup.NewReader(ctx, c.From.Tool, backup.Server{Name: c.From.Of(id), DataDir: dir}, c.PG.Host)
+	r, systemID, err := backup.NewReader(ctx, c.From.Tool, backup.Server{Name: c.From.NameOf(id), DataDir: dir}, c.PG.Host)
 	if err != nil {
 		return nil, err
 	}
@@ -138,7 +138,7 @@ func (c *Copier) open(ctx context.Context, id fsm.GroupID) (*group, error) {
 		b, err := as.ReadFile(path, maxSegmentSize)
 		return b, errors.Join(err, as.Do(func() error { return os.Remove(path) }))
 	}
-	return &group{Reader: r, id: id, name: c.From.Of(id), fetch: fetch, points: map[string]fsm.Backup{}}, err
+	return &group{Reader: r, id: id, name: c.From.NameOf(id), fetch: fetch, points: map[string]fsm.Backup{}}, err
 }
 
 func (c *Copier) buildCopy(ctx context.Context, g *group, to time.Time) (made Copy, err error) {

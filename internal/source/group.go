@@ -156,7 +156,7 @@ func (g *group) searchOlderBackup(ctx context.Context, to Target) error {
 			if to.admits(m.Name, at) {
 				g.points[m.Name] = from
 			}
-			if m.Name == fsm.PointName(at) && !to.Time.IsZero() && !at.Before(to.Time) {
+			if m.Name == fsm.ScheduledPointName(at) && !to.Time.IsZero() && !at.Before(to.Time) {
 				return nil
 			}
 		}
@@ -175,8 +175,8 @@ func (t Target) admits(point string, at time.Time) bool {
 func pointTime(name string) (at time.Time, ours bool) {
 	_, stamp, _ := strings.Cut(name, " ")
 	at, err := time.Parse(time.RFC3339, stamp)
-	if name != fsm.PointName(at) {
-		at = at.Add(fsm.PointLimit)
+	if name != fsm.ScheduledPointName(at) {
+		at = at.Add(fsm.RestorePointTimeout)
 	}
 	return at, err == nil
 }

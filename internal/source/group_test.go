@@ -58,7 +58,7 @@ func (r *repository) point(tl fsm.Timeline, n int, name string) *repository {
 
 func (r *repository) minutes(tl fsm.Timeline, all ...int) *repository {
 	for _, n := range all {
-		r.point(tl, n, fsm.PointName(minute(n)))
+		r.point(tl, n, fsm.ScheduledPointName(minute(n)))
 	}
 	return r
 }
@@ -81,7 +81,7 @@ func with(minutes ...int) *repository {
 func TestCommonPoint(t *testing.T) {
 	long := with(1, 2)
 	long.files[pgconf.SegmentName(1, 99*size, size)] = make([]byte, size)
-	release := fsm.Point{Name: "release", From: minute(3)}.InWAL()
+	release := fsm.RestorePoint{Name: "release", From: minute(3)}.WALName()
 	for name, tc := range map[string]struct {
 		worker   *repository
 		to       Target

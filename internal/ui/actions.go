@@ -122,7 +122,7 @@ func (a *plan) pause(context.Context) error {
 	a.addEffect("Clients notice nothing now. If the primary fails, the group takes no writes until it is back or a " +
 		"person acts.")
 	a.setAutomaticFailover("false")
-	return either(a.g.Paused, errors.New("automatic failover is off already"), nil)
+	return either(a.g.AutoFailoverOff, errors.New("automatic failover is off already"), nil)
 }
 
 func (a *plan) resume(context.Context) error {
@@ -131,7 +131,7 @@ func (a *plan) resume(context.Context) error {
 	a.addEffect("%s", either(a.g.Held(), "If the primary fails, a standby takes over.",
 		"The group has no primary: an election begins at once."))
 	a.setAutomaticFailover("true")
-	return either(a.g.Paused, nil, errors.New("automatic failover is on already"))
+	return either(a.g.AutoFailoverOff, nil, errors.New("automatic failover is on already"))
 }
 
 func (a *plan) beginMaintenance(ctx context.Context) error {
@@ -185,7 +185,7 @@ func (a *plan) restart(ctx context.Context) error {
 		a.addEffect("Commits need this standby, and wait %s.", either(a.g.Strict, "until it is back",
 			"for up to "+a.state.Cluster.Settings.DegradeAfter.String()))
 	}
-	a.audit = fsm.Asked{Node: n.ID, What: "restart of " + n.Name}
+	a.audit = fsm.RecordRequest{Node: n.ID, What: "restart of " + n.Name}
 	a.run = func(ctx context.Context) error { // The page does not wait until the standby streams again.
 		_, err := admin.RestartStandby.Send(ctx, a.runner.Client, n, rpc.None{})
 		return err
@@ -217,7 +217,7 @@ func (a *plan) stopRebalance(ctx context.Context) error {
 				x.Database)
 		}
 	}
-	a.audit = fsm.Asked{What: "citus stop"}
+	a.audit = fsm.RecordRequest{What: "citus stop"}
 	a.run = func(ctx context.Context) error {
 		_, err := ask(ctx, admin.CitusStop)
 		return err

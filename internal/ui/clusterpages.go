@@ -136,7 +136,7 @@ func (p *screen) backups() {
 	}
 	all.fact("Tool", "%s", set.Tool)
 	when := either(set.At == fsm.Never, "on request only", "daily at "+set.At+" UTC")
-	all.fact("Backups", "%s; a full one every %s; %d full ones are kept", when, view.Span(set.Full), set.Keep)
+	all.fact("Backups", "%s; a full one every %s; %d full ones are kept", when, view.Span(set.FullEvery), set.Keep)
 	if point, ok := state.PointBefore(p.st.At); ok {
 		all.fact("Last restore point", "%s", p.formatWithAge(point.At))
 	}
@@ -160,12 +160,12 @@ func (p *screen) backupsOf(g fsm.Group) section {
 			s.Faults = append(s.Faults, r.Problem())
 		}
 	}
-	for _, h := range b.Holes {
-		s.Faults = append(s.Faults, b.DescribeHole(h))
+	for _, h := range b.Gaps {
+		s.Faults = append(s.Faults, b.DescribeGap(h))
 	}
 	s.fact("WAL archived", "%s", either(g.Archived.To.IsZero(), "none yet", "up to "+p.formatWithAge(g.Archived.To)))
-	switch from, to := p.st.State.Recoverable(g); {
-	case len(g.Usable()) == 0:
+	switch from, to := p.st.State.RecoverableRange(g); {
+	case len(g.UsableBackups()) == 0:
 		s.Faults = append(s.Faults, "the group cannot be restored: it has no usable backup")
 	case from.IsZero():
 		s.fact("Can be restored", "not yet: no restore point follows a backup of every group")
@@ -178,9 +178,9 @@ func (p *screen) backupsOf(g fsm.Group) section {
 	if r := g.Restore; r != nil {
 		s.fact("Restore under way", "requested by %s", r.By)
 	}
-	switch t := b.Tested; {
-	case b.Testing != nil:
-		s.fact("Restore test", "under way since %s", p.formatWithAge(b.Testing.At))
+	switch t := b.LastTest; {
+	case b.RunningTest != nil:
+		s.fact("Restore test", "under way since %s", p.formatWithAge(b.RunningTest.At))
 	case t == nil:
 		s.fact("Restore test", "never run")
 	case b.RestoreTestFailure() != "":
@@ -189,7 +189,7 @@ func (p *screen) backupsOf(g fsm.Group) section {
 		s.fact("Restore test", "passed %s", p.formatWithAge(t.Ended))
 	}
 	s.Table.Head = []string{"Backup", "Kind", "Finished", "Data", "In the repository"}
-	for _, k := range slices.Backward(b.Kept) {
+	for _, k := range slices.Backward(b.Catalog) {
 		kind := either(k.Full, "full", "incremental")
 		if len(b.Repositories) > 1 {
 			kind += " in " + b.Repository(k.Repo).Name()
@@ -234,7 +234,7 @@ func (p *screen) settings() {
 
 // parametersSection hides values that may hold secrets from every role, because pages end up in screenshots.
 func parametersSection(state *fsm.State) section {
-	t := state.Cluster.Tuning
+	t := state.Cluster.Parameters
 	s := section{
 		Title: "PostgreSQL parameters",
 		Hint:  "To set one: 'matriarch config set -p NAME=VALUE'. Those in the file of a node are not shown.",
@@ -242,18 +242,18 @@ func parametersSection(state *fsm.State) section {
 	s.Table.Head = []string{"Parameter", "Value", "For", "Changed by"}
 	for _, scope := range slices.Sorted(maps.Keys(t.Scopes)) {
 		authors, after := map[string]string{}, t.Scopes[scope]
-		for _, c := range slices.Backward(t.Past) {
+		for _, c := range slices.Backward(t.Changes) {
 			if c.Scope != scope {
 				continue
 			}
-			for _, name := range fsm.Changed(c.Was, after) {
+			for _, name := range fsm.ChangedParameters(c.Previous, after) {
 				authors[name] = cmp.Or(authors[name], c.By+", "+formatTime(c.At))
 			}
-			after = c.Was
+			after = c.Previous
 		}
 		now := authz.RedactParameters(t.Scopes[scope])
 		lines := map[string][]string{"pg_hba.conf": now.HBA, "pg_ident.conf": now.Ident}
-		for _, name := range fsm.Changed(fsm.Parameters{}, now) {
+		for _, name := range fsm.ChangedParameters(fsm.Parameters{}, now) {
 			s.Table.add(name, cmp.Or(now.Values[name], strings.Join(lines[name], "\n")), state.ScopeName(scope),
 				authors[name])
 		}

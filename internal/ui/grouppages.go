@@ -124,9 +124,9 @@ func (p *screen) offeredActions(g fsm.Group) (out []link) {
 	}
 	calm := g.Opened() && g.Op == nil && g.Maintenance == nil
 	offer(calm, "Switch over", "switchover")
-	offer(g.Planned != nil || g.Op.Pausing() && !g.Op.Forward(), "Cancel the operation", "cancel")
-	offer(!g.Paused, "Pause failover", "pause")
-	offer(g.Paused, "Resume failover", "resume")
+	offer(g.Planned != nil || g.Op.BlocksClients() && !g.Op.IsIrreversible(), "Cancel the operation", "cancel")
+	offer(!g.AutoFailoverOff, "Pause failover", "pause")
+	offer(g.AutoFailoverOff, "Resume failover", "resume")
 	offer(calm, "Begin maintenance", "maintenance-begin")
 	offer(g.Maintenance != nil, "End maintenance", "maintenance-end")
 	offer(calm && len(p.st.State.Members(g.ID)) > 1, "Restart a standby", "restart")
@@ -140,7 +140,7 @@ func (p *screen) why() {
 		Rules, Explained []view.RuleCheck
 		Members, Past    table
 		Resume           bool
-	}{Rules: view.CheckRules(p.st, p.Group), Resume: g.Paused && p.ReadOnly == ""}
+	}{Rules: view.CheckRules(p.st, p.Group), Resume: g.AutoFailoverOff && p.ReadOnly == ""}
 	for i, r := range b.Rules {
 		if r.Text != "" || i == len(b.Rules)-1 { // The last rule elects the new primary.
 			b.Explained = append(b.Explained, r)

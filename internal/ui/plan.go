@@ -40,7 +40,7 @@ type plan struct {
 	subject string                      // the operation or the jobs that the action ends; not part of Command
 	options url.Values                  // The dry run adds its own choices.
 	cmd     fsm.Command                 // the action's command; nil if it only makes a call
-	audit   fsm.Asked                   // the history's entry for an action without a command
+	audit   fsm.RecordRequest           // the history's entry for an action without a command
 	run     func(context.Context) error // carries the action out; nil: cmd is submitted
 }
 

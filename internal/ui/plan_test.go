@@ -37,8 +37,8 @@ func TestActions(t *testing.T) {
 		action, command, confirm, reason string
 		done                             func(fsm.Group) bool
 	}{
-		{"pause", "config set --group 1 automatic_failover=false", "", "new disks", func(g fsm.Group) bool { return g.Paused }},
-		{"resume", "config set --group 1 automatic_failover=true", "", "done", func(g fsm.Group) bool { return !g.Paused }},
+		{"pause", "config set --group 1 automatic_failover=false", "", "new disks", func(g fsm.Group) bool { return g.AutoFailoverOff }},
+		{"resume", "config set --group 1 automatic_failover=true", "", "done", func(g fsm.Group) bool { return !g.AutoFailoverOff }},
 		{"restart?node=work1-3", "restart --node work1-3", "work1-3", "", func(fsm.Group) bool { return v.Calls[admin.RestartStandby.Name+" work1-3"] == 1 }},
 		{"rebalance-stop", "citus rebalance --stop", "", "", func(fsm.Group) bool { return v.Calls[admin.CitusStop.Name] == 1 }},
 		{"switchover?node=work1-3&at=2030-03-02T03:00", "switchover --group 1 --at 2030-03-02T02:00:00Z --candidate work1-3", "work1-2", "", func(g fsm.Group) bool { return g.Planned.To == "work1-3" }},

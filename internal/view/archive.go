@@ -33,11 +33,11 @@ func newArchive(s *fsm.State, g fsm.Group) *Archive {
 	if primary.Replay != 0 {
 		a.Behind = lag(primary.Replay, g.Archived.LSN)
 	}
-	if a.From, a.To = s.Recoverable(g); a.To.Before(a.From) {
+	if a.From, a.To = s.RecoverableRange(g); a.To.Before(a.From) {
 		a.To = time.Time{}
 	}
 	for _, r := range g.Backups.Repositories {
-		a.Proofs = append(a.Proofs, RestoreProof{r.ID, r.Proved})
+		a.Proofs = append(a.Proofs, RestoreProof{r.ID, r.TestPassedAt})
 	}
 	return &a
 }

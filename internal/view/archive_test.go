@@ -12,7 +12,7 @@ func TestRangeHasNoEndBeforeItIsArchived(t *testing.T) {
 	s := fsm.NewState()
 	s.Cluster.Settings.Backups.Tool = fsm.PgBackRest
 	g := fsm.Group{Archived: fsm.Archived{To: ended.Add(-time.Second)}}
-	g.Backups.Kept = []fsm.Backup{{Full: true, Ended: ended}}
+	g.Backups.Catalog = []fsm.Backup{{Full: true, Ended: ended}}
 	if a := newArchive(s, g); !a.From.Equal(ended) || !a.To.IsZero() {
 		t.Errorf("recoverable from %s to %s, want no end", a.From, a.To)
 	}

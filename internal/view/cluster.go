@@ -127,10 +127,10 @@ func newGroup(st Status, g fsm.Group) Group {
 	s := st.State
 	v := Group{
 		ID: g.ID, Mode: g.Mode, Primary: s.Name(g.Lease.Holder), Open: g.Opened(), Epoch: g.Epoch.String(),
-		Sync: pairText(s, g, g.Sync.Target()), Paused: g.Paused, Retired: g.Retired, Maintenance: g.Maintenance,
+		Sync: pairText(s, g, g.Sync.Target()), Paused: g.AutoFailoverOff, Retired: g.Retired, Maintenance: g.Maintenance,
 		Restore:  g.Restore,
-		Degraded: g.Mode != fsm.Off && g.Opened() && g.Sync.Target().K < min(g.Confirmers(), countSyncCandidates(s, g)),
-		Strict:   g.Strict, SyncCount: g.Confirmers(), SyncLag: g.SyncLag, Waiting: commitsWait(st, g),
+		Degraded: g.Mode != fsm.Off && g.Opened() && g.Sync.Target().K < min(g.RequiredStandbys(), countSyncCandidates(s, g)),
+		Strict:   g.Strict, SyncCount: g.RequiredStandbys(), SyncLag: g.SyncLag, Waiting: commitsWait(st, g),
 		Archive: newArchive(s, g), Operation: newOperationView(s, g.Op), Planned: newOperationView(s, g.Planned),
 	}
 	switch {
@@ -168,7 +168,7 @@ func countSyncCandidates(s *fsm.State, g fsm.Group) (n int) {
 
 // commitsWait reports whether a strict group has fewer live, streaming standbys than a commit needs.
 func commitsWait(st Status, g fsm.Group) bool {
-	if !g.Waits() || !g.Held() {
+	if !g.IsStrict() || !g.Held() {
 		return false
 	}
 	target, n := g.Sync.Target(), 0

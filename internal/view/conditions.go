@@ -284,7 +284,7 @@ func SettingWarnings(conditions fsm.Conditions) (warnings []string) {
 // maintenance. The result is empty for an ordinary fence.
 func FenceOf(r fsm.Report) string {
 	switch {
-	case r.Free:
+	case r.InMaintenance:
 		return "none"
 	case r.Conditions.Has(fsm.WeakFence):
 		return "weak"

@@ -39,8 +39,8 @@ func CheckRules(st Status, id fsm.GroupID) (out []RuleCheck) {
 // earlyFailoverObstacle says why a failover would now wait for the end of the lease, or returns "".
 func earlyFailoverObstacle(st Status, g fsm.Group) string {
 	v := decide.GroupView{State: st.State, Group: g, SinceKeepalive: st.Heard}
-	if !g.Moved.IsZero() {
-		v.SinceFailover = max(st.At.Sub(g.Moved), 1)
+	if !g.FailoverAt.IsZero() {
+		v.SinceFailover = max(st.At.Sub(g.FailoverAt), 1)
 	}
 	return decide.EarlyFailoverObstacle(v)
 }
@@ -64,7 +64,7 @@ func explainSkippedRule(st Status, g fsm.Group, class fsm.RuleClass) string {
 		return "no failover was requested"
 	case class == decide.ClassHeld:
 		return "the lease of " + st.State.Name(g.LastHolder) + " has ended"
-	case class == decide.ClassFailoverOff && !g.Paused:
+	case class == decide.ClassFailoverOff && !g.AutoFailoverOff:
 		return "automatic failover is on"
 	case class == decide.ClassNoQuorum:
 		return "enough members have answered"
@@ -80,7 +80,7 @@ func DescribeTakeover(st Status, g fsm.Group) string {
 		return ""
 	case g.Maintenance != nil:
 		return "no node would take over: the group is under maintenance"
-	case g.Paused:
+	case g.AutoFailoverOff:
 		return "no node would take over: automatic failover is off"
 	case unfit != nil:
 		return "no standby is ready to take over: " + unfit.Error()

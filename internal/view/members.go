@@ -85,7 +85,7 @@ func newMember(st Status, n fsm.Node) Member {
 		Group: n.Group, Name: n.Name, ID: n.ID, Host: n.Postgres, Peer: n.Peer, API: n.API, Role: roleOf(g, n),
 		State: cmp.Or(r.State, "not heard of yet"), Timeline: r.Timeline,
 		Tags: TagMap(n.Tags), Zone: n.Zone, Version: n.Version, Suffrage: st.Raft.Suffrage[n.ID], Fence: FenceOf(r),
-		Pending: r.Pending, SetAside: r.SetAside, Delay: r.Delay, Copied: r.Copied, ToCopy: r.ToCopy,
+		Pending: r.PendingRestart, SetAside: r.SetAside, Delay: r.Delay, Copied: r.Copied, ToCopy: r.ToCopy,
 
 		Fault:           Describe(r.Fault()),
 		Failure:         DescribeFailure(r),

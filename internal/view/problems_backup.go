@@ -22,9 +22,9 @@ func (f *problemFinder) checkArchive(g fsm.Group) {
 			}
 		}
 	}
-	for _, h := range g.Backups.Holes {
-		text := g.Backups.DescribeHole(h)
-		if slices.ContainsFunc(g.UsableIn(h.Repo), func(b fsm.Backup) bool { return b.Start >= h.End }) {
+	for _, h := range g.Backups.Gaps {
+		text := g.Backups.DescribeGap(h)
+		if slices.ContainsFunc(g.UsableBackupsIn(h.Repo), func(b fsm.Backup) bool { return b.Start >= h.End }) {
 			f.addForGroup("old-archive-gap", g.ID, "%s: a newer backup covers the present", text)
 		} else {
 			f.addForGroup("archive-gap", g.ID, "%s", text).withDetail("no restore gets past that")
@@ -40,7 +40,7 @@ func (f *problemFinder) checkBackups(g fsm.Group) {
 		return
 	}
 	var missing *Problem
-	if have := g.Usable(); len(have) == 0 {
+	if have := g.UsableBackups(); len(have) == 0 {
 		missing = f.addAboutGroup("no-backup", g.ID, "has no backup that can be restored")
 	} else if last := have[len(have)-1].Ended; f.st.At.Sub(last) > maxBackupAge {
 		missing = f.addForGroup("no-backup", g.ID, "the newest backup is %s old", Span(f.st.At.Sub(last)))
@@ -69,11 +69,11 @@ func (f *problemFinder) checkBackups(g fsm.Group) {
 			missing.Does, missing.Next = p.Does, p.Next
 		}
 	}
-	if why := g.Backups.RestoreTestFailure(); why != "" && g.Backups.Tested != nil {
+	if why := g.Backups.RestoreTestFailure(); why != "" && g.Backups.LastTest != nil {
 		p := f.addForGroup("restore-test-failed", g.ID, "the last restore test failed: %s", why)
-		p.Since = g.Backups.Tested.Ended
+		p.Since = g.Backups.LastTest.Ended
 	}
-	for _, b := range g.Backups.Kept {
+	for _, b := range g.Backups.Catalog {
 		if slices.Contains(g.Backups.Repository(b.Repo).Damaged, b.Label) {
 			f.addForGroup("backup-damaged", g.ID, "files of backup %s are damaged", b.Label)
 		}
@@ -83,7 +83,7 @@ func (f *problemFinder) checkBackups(g fsm.Group) {
 // repositoryWithoutBackup returns a repository that can be read, but has no usable backup.
 func repositoryWithoutBackup(g fsm.Group) (fsm.Repository, bool) {
 	for _, r := range g.Backups.Repositories {
-		if r.Problem() == "" && len(g.UsableIn(r.ID)) == 0 {
+		if r.Problem() == "" && len(g.UsableBackupsIn(r.ID)) == 0 {
 			return r, true
 		}
 	}
@@ -94,16 +94,16 @@ func repositoryWithoutBackup(g fsm.Group) (fsm.Repository, bool) {
 // all, it counts from when every group had a backup, because an earlier point would be useless.
 func (f *problemFinder) checkRestorePoints() {
 	s := f.st.State
-	every := s.Cluster.Settings.Backups.Points
-	if f.st.RestorePointError == "" || every == 0 || !s.Together() {
+	every := s.Cluster.Settings.Backups.PointEvery
+	if f.st.RestorePointError == "" || every == 0 || !s.NeedsCommonRestorePoint() {
 		return
 	}
 	p, found := s.PointBefore(f.st.At)
 	since, effect := p.At, "newer commits cannot be restored"
 	if !found {
 		effect = "the cluster cannot be restored"
-		for _, id := range s.Active() {
-			from, _ := s.Groups[id].Recoverable()
+		for _, id := range s.ActiveGroups() {
+			from, _ := s.Groups[id].RecoverableRange()
 			if from.IsZero() {
 				return
 			}

@@ -82,7 +82,7 @@ func (f *problemFinder) explainElection(p *Problem, g fsm.Group) {
 		return isSync || id == g.LastHolder || g.Sync.Unknown
 	})
 	switch {
-	case g.Paused && g.Op == nil:
+	case g.AutoFailoverOff && g.Op == nil:
 		p.Does = fmt.Sprintf("waits for %s and promotes no other member", s.Name(g.LastHolder))
 		p.Next = fmt.Sprintf("start %s, or: matriarch failover --group {group}", s.Name(g.LastHolder))
 	case plan.Class == decide.ClassNoQuorum && len(missing) > 0:

@@ -49,7 +49,7 @@ func (f *problemFinder) addSilentMember(m Member, n fsm.Node, g fsm.Group) {
 		switch {
 		case needsPrimary(f.st, g):
 			p.Does, p.Next = "waits for {node}: no running standby is sure to have every commit", "start {node}"
-		case g.Paused:
+		case g.AutoFailoverOff:
 			p.Does = "waits for {node} and promotes no other member"
 			p.Next = "start {node}, or: matriarch failover --group {group}"
 		case ago > 0:
@@ -147,7 +147,7 @@ func (f *problemFinder) checkWarnings(m Member, r fsm.Report) {
 		f.addForMember(m, "arbiter-idle", "the arbiter %s has no vote while only one host has a database", m.Name)
 	}
 	f.checkConditions(m, r)
-	if p := f.st.State.Cluster.Tuning.Scopes[fsm.OnTrial(m.ID)]; !p.Until.IsZero() {
+	if p := f.st.State.Cluster.Parameters.Scopes[fsm.TrialScope(m.ID)]; !p.Until.IsZero() {
 		f.addForMember(m, "trial", "%s tries %s for another %s", m.Name,
 			strings.Join(slices.Sorted(maps.Keys(p.Values)), ", "), Span(p.Until.Sub(f.st.At)))
 	}

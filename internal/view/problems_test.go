@@ -35,18 +35,18 @@ func backedUp(age time.Duration) edit {
 	return func(st *view.Status) {
 		st.State.Cluster.Settings.Backups.Tool = fsm.PgBackRest
 		for id := range st.State.Groups {
-			viewtest.ChangeGroup(st, id, func(g *fsm.Group) { g.Backups.Kept = []fsm.Backup{{Ended: ago(age)}} })
+			viewtest.ChangeGroup(st, id, func(g *fsm.Group) { g.Backups.Catalog = []fsm.Backup{{Ended: ago(age)}} })
 		}
 	}
 }
 
-func gap(g *fsm.Group) { g.Backups.Holes = []fsm.Hole{{First: "07", Segments: 1, End: 8}} }
+func gap(g *fsm.Group) { g.Backups.Gaps = []fsm.WALGap{{First: "07", Segments: 1, End: 8}} }
 
 func pointFails(st *view.Status) { st.RestorePointError = "timeout" }
 
 func lastPoint(age time.Duration) edit {
 	return func(st *view.Status) {
-		st.State.Points = []fsm.Points{{From: ago(time.Hour), To: ago(age), Every: time.Minute}}
+		st.State.ScheduledPoints = []fsm.RestorePointRun{{From: ago(time.Hour), To: ago(age), Every: time.Minute}}
 	}
 }
 
@@ -119,7 +119,7 @@ var wordings = []struct {
 		g.Strict, g.SyncCount, g.Sync.Pairs[0].K, g.Sync.Confirmed = true, 2, 2, fsm.Epoch{}
 	}))},
 	{"primary-opening", "group 1: clients wait while work1-2 becomes primary", 0, edited(group1(func(g *fsm.Group) { g.Sync.Confirmed = fsm.Epoch{} }))},
-	{"primary-opening", "group 1: commits on work1-2 wait for its first standby", 0, edited(group1(func(g *fsm.Group) { g.Ended = &fsm.End{} }))},
+	{"primary-opening", "group 1: commits on work1-2 wait for its first standby", 0, edited(group1(func(g *fsm.Group) { g.Shutdown = &fsm.CleanShutdown{} }))},
 	{"primary-unhealthy", "work1-2 is unhealthy: it refuses sessions: its own log has the reason; it stays primary: why", time.Minute, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.FaultRefuses.With()) }), func(st *view.Status) {
 		st.Plans[1] = leader.Decision{Rule: "C138", Class: decide.ClassUnhealthyStays, Reason: "work1-2 is unhealthy: it refuses sessions: its own log has the reason; it stays primary: why"}
 		viewtest.Happened(st, 1, time.Minute, fsm.Event{Kind: fsm.EventUnhealthy, Node: viewtest.Work2})
@@ -148,14 +148,14 @@ var wordings = []struct {
 	})},
 	{"archive-failing", "work1-2 cannot archive WAL: no space", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.ArchiveFailing.With("no space")) }))},
 	{"archive-gap", "group 1: WAL segment 07 is missing from the archive: no restore gets past that", 0, edited(backedUp(time.Hour), group1(gap))},
-	{"old-archive-gap", "group 1: WAL segment 07 is missing from the archive: a newer backup covers the present", 0, edited(backedUp(time.Hour), group1(gap), group1(func(g *fsm.Group) { g.Backups.Kept[0].Start = 8 }))},
+	{"old-archive-gap", "group 1: WAL segment 07 is missing from the archive: a newer backup covers the present", 0, edited(backedUp(time.Hour), group1(gap), group1(func(g *fsm.Group) { g.Backups.Catalog[0].Start = 8 }))},
 	{"foreign-timeline", "group 1: another server has begun timeline 9 in the archive", 0, edited(group1(func(g *fsm.Group) { g.Backups.Foreign = []fsm.Timeline{9} }))},
 	{
 		"slot-unsafe",
 		"slot cdc of group 1 is unsafe: its consumer has skipped changes if it had read beyond 0/10 " +
 			"before the primary changed", 0,
 		edited(group1(func(g *fsm.Group) {
-			g.Slots = []fsm.Slot{{Name: "cdc", Type: fsm.Logical, Made: true, Unsafe: &fsm.SlotFork{LSN: 16}}}
+			g.Slots = []fsm.Slot{{Name: "cdc", Type: fsm.Logical, Created: true, Unsafe: &fsm.SlotFork{LSN: 16}}}
 		})),
 	},
 	{"lease-late", "coord-1 renews its lease late: 2.0 of 5 s are left", 0, edited(func(st *view.Status) { st.Self.LeaseLeft = 2 * time.Second })},
@@ -190,7 +190,7 @@ var wordings = []struct {
 	{
 		"backup-damaged", "group 1: files of backup F are damaged", 0,
 		edited(backedUp(time.Hour), group1(func(g *fsm.Group) {
-			g.Backups.Kept = []fsm.Backup{{Label: "F"}}
+			g.Backups.Catalog = []fsm.Backup{{Label: "F"}}
 			g.Backups.Repositories = []fsm.Repository{{Damaged: []string{"F"}}}
 		})),
 	},
@@ -202,14 +202,14 @@ var wordings = []struct {
 		})),
 	},
 	{"restore-test-failed", "group 1: the last restore test failed: why", time.Minute, edited(backedUp(time.Hour), group1(func(g *fsm.Group) {
-		g.Backups.Tested = &fsm.RestoreTest{Ending: fsm.EndingOf("why"), Ended: ago(time.Minute)}
+		g.Backups.LastTest = &fsm.RestoreTest{Ending: fsm.EndingOf("why"), Ended: ago(time.Minute)}
 	}))},
 	{"no-restore-point", "no restore point for 4 min, so newer commits cannot be restored: timeout", 4 * time.Minute, edited(backedUp(time.Hour), pointFails, lastPoint(4*time.Minute))},
 	{"no-restore-point", "no restore point for 60 min, so the cluster cannot be restored: timeout", time.Hour, edited(backedUp(time.Hour), pointFails)},
 	{"certificate-expires", "work1-1 has certificates that expire within 14 days: node", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.CertificatesExpire.With("node")) }))},
 	{"standby-lags", "work1-1 is 300 MB behind its primary", 0, edited(primary(func(r *fsm.Report) { r.Replay += 300 << 20 }))},
 	{"slow-failover", "group 1: a failover would wait for work1-1 to return", 0, edited(silent(viewtest.Work1))},
-	{"slow-failover", "group 1: a failover would wait for the lease (5 s): early_failover is off", 0, edited(group1(func(g *fsm.Group) { g.NoEarly = true }))},
+	{"slow-failover", "group 1: a failover would wait for the lease (5 s): early_failover is off", 0, edited(group1(func(g *fsm.Group) { g.EarlyFailoverOff = true }))},
 	{"slow-failover", "group 1 cannot fail over while it has no synchronous standby", 0, viewtest.Degraded()},
 	{"upstream-unused", "work1-1 streams from the primary, not from relay: relay is silent", 0, edited(func(st *view.Status) {
 		viewtest.ChangeNode(st, viewtest.Work1, func(n *fsm.Node) {
@@ -236,7 +236,7 @@ var wordings = []struct {
 	{"weak-fence", "work1-2 has a weak fence: Matriarch did not start its PostgreSQL", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.WeakFence.With()) }))},
 	{"set-aside", "work1-1 has set aside 2 copies of its former data", 0, edited(standby(func(r *fsm.Report) { r.SetAside = 2 }))},
 	{"trial", "work1-1 tries jit for another 5 min", 0, edited(func(st *view.Status) {
-		st.State.Cluster.Tuning.Scopes = map[fsm.Scope]fsm.Parameters{fsm.OnTrial(viewtest.Work1): {Values: map[string]string{"jit": "on"}, Until: ago(-5 * time.Minute)}}
+		st.State.Cluster.Parameters.Scopes = map[fsm.Scope]fsm.Parameters{fsm.TrialScope(viewtest.Work1): {Values: map[string]string{"jit": "on"}, Until: ago(-5 * time.Minute)}}
 	})},
 	{"retired", "group 1 is retired: Citus no longer uses it", 0, edited(group1(func(g *fsm.Group) { g.Retired = true }))},
 	{"arbiter-idle", "the arbiter coord-1 has no vote while only one host has a database", 0, edited(arbiterLeads, func(st *view.Status) {

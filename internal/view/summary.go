@@ -37,7 +37,7 @@ func newSummary(st Status, c Cluster) Summary {
 		p = c.Problems[0]
 	}
 	unsaved := slices.IndexFunc(c.Problems, func(p Problem) bool {
-		return p.Code == "no-backup" && len(st.State.Groups[p.Group].Usable()) == 0
+		return p.Code == "no-backup" && len(st.State.Groups[p.Group].UsableBackups()) == 0
 	})
 	switch {
 	case st.Superseded != nil:
@@ -142,7 +142,7 @@ func noWritesHeadline(st Status, all []Problem) string {
 		}
 		text += Span(st.At.Sub(p.Since))
 	}
-	if g.Maintenance != nil || g.Paused && g.Op == nil && p.Code != "primary-opening" {
+	if g.Maintenance != nil || g.AutoFailoverOff && g.Op == nil && p.Code != "primary-opening" {
 		text += ". Failover is off: you must act"
 	}
 	var more []fsm.GroupID

@@ -9,13 +9,13 @@ import (
 )
 
 // ParseLogFile reads the name of a file that PostgreSQL archives. segSize is in bytes.
-func ParseLogFile(name string, segSize uint64) (fsm.LogFile, error) {
+func ParseLogFile(name string, segSize uint64) (fsm.WALFile, error) {
 	if tl, ok := ParseHistoryName(name); ok {
-		return fsm.LogFile{Kind: fsm.Past, Timeline: tl}, nil
+		return fsm.WALFile{Kind: fsm.TimelineHistory, Timeline: tl}, nil
 	}
 	base, more, _ := strings.Cut(name, ".")
 	tl, start, ok := ParseSegmentName(base, segSize)
-	f := fsm.LogFile{Timeline: tl, Start: start, End: start + fsm.LSN(segSize)}
+	f := fsm.WALFile{Timeline: tl, Start: start, End: start + fsm.LSN(segSize)}
 	switch {
 	case !ok:
 	case more == "" && name == base:
@@ -23,10 +23,10 @@ func ParseLogFile(name string, segSize uint64) (fsm.LogFile, error) {
 	case more == "partial":
 		f.Kind = fsm.Partial
 	case label.MatchString(more):
-		f.Kind = fsm.Label
+		f.Kind = fsm.BackupHistory
 	}
 	if f.Kind == "" {
-		return fsm.LogFile{}, fmt.Errorf("%q is not a WAL file name", name)
+		return fsm.WALFile{}, fmt.Errorf("%q is not a WAL file name", name)
 	}
 	return f, nil
 }

@@ -11,12 +11,12 @@ import (
 
 func TestParseLogFile(t *testing.T) {
 	const size = 16 << 20
-	for name, want := range map[string]fsm.LogFile{
+	for name, want := range map[string]fsm.WALFile{
 		"000000020000000100000003":                 {Kind: fsm.Segment, Timeline: 2, Start: 0x1_03000000, End: 0x1_04000000},
 		"0000000200000001000000FF":                 {Kind: fsm.Segment, Timeline: 2, Start: 0x1_FF000000, End: 0x2_00000000},
 		"000000020000000100000003.partial":         {Kind: fsm.Partial, Timeline: 2, Start: 0x1_03000000, End: 0x1_04000000},
-		"000000020000000100000003.00000028.backup": {Kind: fsm.Label, Timeline: 2, Start: 0x1_03000000, End: 0x1_04000000},
-		"0000001A.history":                         {Kind: fsm.Past, Timeline: 26},
+		"000000020000000100000003.00000028.backup": {Kind: fsm.BackupHistory, Timeline: 2, Start: 0x1_03000000, End: 0x1_04000000},
+		"0000001A.history":                         {Kind: fsm.TimelineHistory, Timeline: 26},
 	} {
 		got, err := ParseLogFile(name, size)
 		if d := cmp.Diff(want, got); err != nil || d != "" {

@@ -106,7 +106,7 @@ func (d *Dir) openTimeline(timeline fsm.Timeline, segmentSize uint64) (*timeline
 
 // LastTimestamp returns the time of the last transaction or restore point in a segment in pg_wal. An archive that has
 // the segment can be restored to that time. The result is zero if the segment has no such record or cannot be read.
-func (d *Dir) LastTimestamp(segment fsm.LogFile) time.Time {
+func (d *Dir) LastTimestamp(segment fsm.WALFile) time.Time {
 	size := segment.End - segment.Start
 	r := SegmentReader{Size: size, Open: func(start fsm.LSN) (*os.File, error) {
 		name := pgconf.SegmentName(segment.Timeline, start, uint64(size))

@@ -181,7 +181,7 @@ func TestRecoveryStopsAfterLastCommit(t *testing.T) {
 	b.Must(err)
 	size := fsm.LSN(control.SegmentSize)
 	start := (end - 1) / size * size
-	last := b.WAL.LastTimestamp(fsm.LogFile{Timeline: 2, Start: start, End: start + size})
+	last := b.WAL.LastTimestamp(fsm.WALFile{Timeline: 2, Start: start, End: start + size})
 	const shops = "SELECT count(*) FROM pg_database WHERE datname = 'shop'"
 	b.wantRestored(rebuild.RestoreSpec{To: last}, host.MaintenanceDB, shops, "0")
 	if fork, err := b.Restorer.ReadFork(b.Ctx()); err != nil || !fork.LastTime.Equal(last) {

@@ -60,7 +60,7 @@ type Change struct {
 // for input that fsm.Parameters.Validate refuses; PostgreSQL itself validates the rest. Calls run one at a time, and
 // fail if too many are waiting.
 func (v *Validator) ValidateParameters(ctx context.Context, next ClusterParameters) ([]Change, error) {
-	input := fsm.Parameters{Values: next.Parameters, Tried: next.Tried, HBA: next.HBA, Ident: next.Ident}
+	input := fsm.Parameters{Values: next.Parameters, OnTrial: next.Tried, HBA: next.HBA, Ident: next.Ident}
 	if err := input.Validate(); err != nil {
 		return nil, err
 	}

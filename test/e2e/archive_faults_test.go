@@ -35,7 +35,7 @@ func threeWithBackup(t *testing.T) (c *cluster.Cluster, primary *cluster.Node) {
 }
 
 // archivedInState writes a segment, and waits until the state says that the archive has it.
-func archivedInState(c *cluster.Cluster) (name string, f fsm.LogFile) {
+func archivedInState(c *cluster.Cluster) (name string, f fsm.WALFile) {
 	c.T.Helper()
 	c.WaitPrimary(0).Exec("postgres", "SELECT pg_logical_emit_message(false, 'x', 'x')")
 	name = archived(c)
@@ -114,7 +114,7 @@ func TestMissingSegment(t *testing.T) {
 	steps.run(p)
 	waitGauge(c, missing, 1)
 	waitGauge(c, "matriarch_group_restore_test_failed", 0)
-	says("recoverable from " + c.GroupState(0).Backups.Kept[1].Ended.Local().Format(time.DateTime))
+	says("recoverable from " + c.GroupState(0).Backups.Catalog[1].Ended.Local().Format(time.DateTime))
 
 	mustRun(t, p, "restore", "--to", before, "--yes")
 	wantNumber(t, c.WaitPrimary(0), "SELECT count(*) FROM accounts", 1000)
@@ -132,7 +132,7 @@ func TestDamagedSegment(t *testing.T) {
 	says := func(text string) { c.Eventually(text, func() error { return listed(t, p, text, true) }) }
 	wantNumber(t, p, "SELECT setting::int FROM pg_settings WHERE name = 'archive_timeout'", 60)
 	work(c, p, "config", "set", "-p", "archive_timeout=0") // the test says which segment has which row
-	becomes(c, p, "app", fmt.Sprintf("SELECT (now() > to_timestamp(%d))::int", c.GroupState(0).Backups.Kept[0].Ended.Unix()+1), 1)
+	becomes(c, p, "app", fmt.Sprintf("SELECT (now() > to_timestamp(%d))::int", c.GroupState(0).Backups.Catalog[0].Ended.Unix()+1), 1)
 	p.Exec("app", "INSERT INTO kept VALUES (2)")
 	archiveNow(c, p)
 	p.Exec("app", "INSERT INTO kept VALUES (4)")

@@ -60,7 +60,7 @@ func (f folder) whole(from, to fsm.LSN) error {
 		}
 		for _, e := range entries {
 			file, err := pgconf.ParseLogFile(e.Name(), size)
-			if _, all := g.OnWay(file); err == nil && file.Kind == fsm.Segment && file.Start == at && all {
+			if _, all := g.InHistory(file); err == nil && file.Kind == fsm.Segment && file.Start == at && all {
 				found = true
 			}
 		}

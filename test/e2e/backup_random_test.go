@@ -164,9 +164,9 @@ func (r *backupRun) expireBackups() {
 // promisedTarget waits until backup list promises a range, and draws a time from it.
 func (r *backupRun) promisedTarget() time.Time {
 	var list []struct {
-		From      time.Time    `json:"recoverable_from"`
-		To        time.Time    `json:"recoverable_to"`
-		TakenBack []fsm.Return `json:"taken_back"`
+		From      time.Time         `json:"recoverable_from"`
+		To        time.Time         `json:"recoverable_to"`
+		TakenBack []fsm.PastRestore `json:"taken_back"`
 	}
 	r.c.Eventually("backup list promises a range", func() error {
 		list = nil
@@ -206,7 +206,7 @@ func exactTime(at time.Time) string { return at.UTC().Format(time.RFC3339Nano) }
 // waitBackupIdle waits until no automatic backup can expire a part of the range.
 func (r *backupRun) waitBackupIdle() {
 	r.c.Eventually("a backup exists, and none is running", func() error {
-		if b := r.c.GroupState(0).Backups; b.Run != nil || len(b.Kept) == 0 {
+		if b := r.c.GroupState(0).Backups; b.Run != nil || len(b.Catalog) == 0 {
 			return fmt.Errorf("%+v", b)
 		}
 		return nil

@@ -52,8 +52,8 @@ func waitBackups(c *cluster.Cluster, n int) {
 		if b.Last != nil && !b.Last.Succeeded() {
 			c.T.Fatalf("a backup failed: %s", b.Last.Detail)
 		}
-		if len(b.Kept) < n {
-			return fmt.Errorf("%d are there, the last one %+v, under way %+v", len(b.Kept), b.Last, b.Run)
+		if len(b.Catalog) < n {
+			return fmt.Errorf("%d are there, the last one %+v, under way %+v", len(b.Catalog), b.Last, b.Run)
 		}
 		return nil
 	})

@@ -108,7 +108,7 @@ func TestFromBackupTargets(t *testing.T) {
 	work(prod, p, "config", "set", "-p", "archive_timeout=0") // the test says where the archive ends
 	work(prod, p, "backup", "point", "release")
 	p.Exec("app", "INSERT INTO kept VALUES (2)")
-	becomes(prod, p, "app", fmt.Sprintf("SELECT (now() > to_timestamp(%d))::int", prod.GroupState(0).Backups.Kept[0].Ended.Unix()+1), 1)
+	becomes(prod, p, "app", fmt.Sprintf("SELECT (now() > to_timestamp(%d))::int", prod.GroupState(0).Backups.Catalog[0].Ended.Unix()+1), 1)
 	between := query[time.Time](t, p, "SELECT now()")
 	p.Exec("app", "INSERT INTO kept VALUES (4)")
 	archiveNow(prod, p)

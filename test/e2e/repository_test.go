@@ -36,7 +36,7 @@ func waitProved(c *cluster.Cluster, repositories int) {
 		g := st.State.Groups[0]
 		proved := 0
 		for _, r := range g.Backups.Repositories {
-			if !r.Proved.IsZero() && len(g.UsableIn(r.ID)) > 0 {
+			if !r.TestPassedAt.IsZero() && len(g.UsableBackupsIn(r.ID)) > 0 {
 				proved++
 			}
 		}
@@ -124,7 +124,7 @@ func TestChecksumErrors(t *testing.T) {
 	c, p := threeWithBackup(t)
 	standby := others(c.Nodes, p)[0]
 	mustRun(t, p, "config", "set", "backup_keep=1", "replica_sources=member")
-	good := c.GroupState(0).Backups.Kept[0].Label
+	good := c.GroupState(0).Backups.Catalog[0].Label
 	file := damagePage(t, p)
 
 	// No backup has seen the page yet, so the clone has to find it.
@@ -137,8 +137,8 @@ func TestChecksumErrors(t *testing.T) {
 	for range 2 {
 		wantOutput(t, p.CLI("backup", "create", "--full"), false, file)
 	}
-	if g := c.GroupState(0); len(g.Backups.Kept) != 2 || len(g.Usable()) != 1 || g.Usable()[0].Label != good {
-		t.Fatalf("want the good backup and the newest damaged one: %+v", g.Backups.Kept)
+	if g := c.GroupState(0); len(g.Backups.Catalog) != 2 || len(g.UsableBackups()) != 1 || g.UsableBackups()[0].Label != good {
+		t.Fatalf("want the good backup and the newest damaged one: %+v", g.Backups.Catalog)
 	}
 	wantOutput(t, p.CLI("status"), true, file)
 	wantOutput(t, p.CLI("backup", "verify"), false, file)
@@ -149,7 +149,7 @@ func TestChecksumErrors(t *testing.T) {
 	c.WaitPrimary(0, p)
 	work(c, p, "backup", "create")
 	mustRun(t, p, "backup", "verify")
-	if kept := c.GroupState(0).Backups.Kept; len(kept) != 1 || kept[0].Label == good {
+	if kept := c.GroupState(0).Backups.Catalog; len(kept) != 1 || kept[0].Label == good {
 		t.Errorf("want only the new backup: %+v", kept)
 	}
 
@@ -171,8 +171,8 @@ func TestChecksumErrorsWithScript(t *testing.T) {
 	mustRun(t, p, "backup", "create")
 	file := damagePage(t, p)
 	wantOutput(t, p.CLI("backup", "create"), false, file)
-	if g := c.GroupState(0); !g.Backups.Last.ChecksumErrors || len(g.Backups.Kept) != 1 || len(g.Usable()) != 1 {
-		t.Errorf("%+v, last %+v", g.Backups.Kept, g.Backups.Last)
+	if g := c.GroupState(0); !g.Backups.Last.ChecksumErrors || len(g.Backups.Catalog) != 1 || len(g.UsableBackups()) != 1 {
+		t.Errorf("%+v, last %+v", g.Backups.Catalog, g.Backups.Last)
 	}
 	mustRun(t, p, "backup", "verify")
 }
@@ -197,8 +197,8 @@ func TestSecondRepository(t *testing.T) {
 	c, p, name := backedUpAlone(t)
 	addSecondRepository(c, p, name)
 	mustRun(t, p, "backup", "create", "--full")
-	if g := c.GroupState(0); len(g.Backups.Kept) != 2 || len(g.UsableIn(1)) != 1 || len(g.UsableIn(2)) != 1 {
-		t.Fatalf("want one backup in each repository: %+v", g.Backups.Kept)
+	if g := c.GroupState(0); len(g.Backups.Catalog) != 2 || len(g.UsableBackupsIn(1)) != 1 || len(g.UsableBackupsIn(2)) != 1 {
+		t.Fatalf("want one backup in each repository: %+v", g.Backups.Catalog)
 	}
 	wantOutput(t, p.CLI("backup", "test"), true, "restore test from repo2 done")
 

@@ -44,7 +44,7 @@ func backedUp(t *testing.T, workers ...[]string) *cluster.Cluster {
 	mustRun(t, c.Nodes[0], "config", "set", "backup=pgbackrest", "restore_point_every=3s")
 	c.WaitState("all groups have a backup", func(st view.Status) error {
 		for id, g := range st.State.Groups {
-			if len(g.Backups.Kept) == 0 {
+			if len(g.Backups.Catalog) == 0 {
 				return fmt.Errorf("group %d: none yet: %+v", id, g.Backups)
 			}
 		}
@@ -59,7 +59,7 @@ func waitPoint(c *cluster.Cluster, after time.Time) (at time.Time) {
 	c.WaitState("a restore point of all groups", func(st view.Status) error {
 		p, _ := st.State.PointBefore(time.Now())
 		if at = p.At; !p.From.After(after) {
-			return fmt.Errorf("none after %s: %s %+v", after, st.RestorePointError, st.State.Points)
+			return fmt.Errorf("none after %s: %s %+v", after, st.RestorePointError, st.State.ScheduledPoints)
 		}
 		return nil
 	})

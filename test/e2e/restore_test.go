@@ -243,7 +243,7 @@ func TestLossAfterRestore(t *testing.T) {
 		wantNumber(t, n, "SELECT count(*) FROM marks", 1)
 		waitNumber(c, n, "SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready'", 0)
 	}
-	if usable := c.GroupState(0).Usable(); len(usable) != 1 {
+	if usable := c.GroupState(0).UsableBackups(); len(usable) != 1 {
 		t.Errorf("a backup of the abandoned history counts: %+v", usable)
 	}
 	archived(c)

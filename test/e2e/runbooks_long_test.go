@@ -346,7 +346,7 @@ func TestRunbooksOfBackups(t *testing.T) {
 		permit(t, "archive", 0o750)
 		o.next(p)
 		c.WaitState("a new backup", func(st status) error {
-			if len(st.State.Groups[0].Usable()) == 0 {
+			if len(st.State.Groups[0].UsableBackups()) == 0 {
 				return errors.New("none yet")
 			}
 			return nil

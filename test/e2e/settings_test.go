@@ -110,7 +110,7 @@ func TestSettings(t *testing.T) {
 		for _, v := range []string{"150", "90"} {
 			setParameters(c, nodes, func(p map[string]string) { p["max_connections"] = v })
 			c.WaitState("the primary waits for a restart", func(st view.Status) error {
-				if g := st.State.Groups[0]; !st.State.Nodes[g.Lease.Holder].Report.Pending {
+				if g := st.State.Groups[0]; !st.State.Nodes[g.Lease.Holder].Report.PendingRestart {
 					return errors.New("nothing is pending there")
 				}
 				return nil

@@ -236,7 +236,7 @@ func primaryOn(c *cluster.Cluster, n *cluster.Node) {
 	c.T.Helper()
 	c.WaitState("the group has cooled down", func(st status) error {
 		for _, x := range st.State.Nodes {
-			if at := x.Report.SickAt; time.Since(at) < st.State.Cluster.Settings.UnhealthyCooldown {
+			if at := x.Report.UnhealthyAt; time.Since(at) < st.State.Cluster.Settings.UnhealthyCooldown {
 				return fmt.Errorf("%s was sick %s ago", x.Name, time.Since(at))
 			}
 		}
@@ -291,7 +291,7 @@ func TestSickDisk(t *testing.T) {
 		}})
 	}
 	chapter("nearly full", "disk_full", "the disk of "+d.at+" is full", func() { d.fill(24) }, func() {
-		if op := c.GroupState(0).LastOp; op == nil || !op.Sick || !op.Succeeded() {
+		if op := c.GroupState(0).LastOp; op == nil || !op.FromUnhealthy || !op.Succeeded() {
 			t.Errorf("no clean switchover: %+v", op)
 		}
 		d.ease()

@@ -232,7 +232,7 @@ func TestSwitchoverBroken(t *testing.T) {
 						continue
 					}
 					g := st.State.Groups[0]
-					if g.Op != nil && (g.Op.Phase == phase || phase == fsm.Demote && g.Op.Forward()) {
+					if g.Op != nil && (g.Op.Phase == phase || phase == fsm.Demote && g.Op.IsIrreversible()) {
 						seen = g.Op.Phase
 						break
 					}

@@ -208,7 +208,7 @@ func (n *node) changed(prev, next *fsm.State) {
 	if n.h.From < lender { // the others never lead, and are not measured
 		n.duties.StateChanged(prev, next)
 	}
-	if n.id != nodeID(0) || !fsm.Moved(prev, next) {
+	if n.id != nodeID(0) || !fsm.StateChanged(prev, next) {
 		return
 	}
 	n.h.mu.Lock()

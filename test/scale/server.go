@@ -248,9 +248,9 @@ func (*server) ActivateSyncCommit(context.Context) error                      { 
 func (*server) MakeFirstCommit(context.Context, fsm.Epoch) error              { return nil }
 func (*server) Disks() []fsm.Disk                                             { return nil }
 func (*server) EnsureRolesAndDatabases(context.Context, agent.Topology) error { return nil }
-func (*server) Probe(_ context.Context, _ bool, connected func()) fsm.Trial {
+func (*server) Probe(_ context.Context, _ bool, connected func()) fsm.HealthCheck {
 	connected()
-	return fsm.Trial{Connected: true}
+	return fsm.HealthCheck{Connected: true}
 }
 
 // sentinel is the server's parent.

@@ -180,14 +180,14 @@ func (h executor) fetch(ctx context.Context, from fsm.Node, e fsm.Epoch) (copied
 }
 
 // Probe is a session that writes through the log, on a primary. The record itself is left out: one more or less proves nothing here.
-func (h executor) Probe(ctx context.Context, primary bool, connected func()) fsm.Trial {
+func (h executor) Probe(ctx context.Context, primary bool, connected func()) fsm.HealthCheck {
 	if err := h.enter(ctx, 0, 5); err != nil {
-		return fsm.Trial{Failed: true, Text: err.Error()}
+		return fsm.HealthCheck{Failed: true, Text: err.Error()}
 	}
 	defer h.leave()
 	p, err := h.answering(ctx)
 	if err != nil {
-		return fsm.Trial{Failed: true, Text: err.Error()}
+		return fsm.HealthCheck{Failed: true, Text: err.Error()}
 	}
 	h.s.w.mu.Unlock()
 	connected()
@@ -197,9 +197,9 @@ func (h executor) Probe(ctx context.Context, primary bool, connected func()) fsm
 		err = p.flushed(ctx) // the session stays where it is when nobody waits for it any more
 	}
 	if err != nil {
-		return fsm.Trial{Failed: true, Connected: true, Text: err.Error()}
+		return fsm.HealthCheck{Failed: true, Connected: true, Text: err.Error()}
 	}
-	return fsm.Trial{Connected: true}
+	return fsm.HealthCheck{Connected: true}
 }
 
 // onDisk waits for the disk.

@@ -161,7 +161,7 @@ func (n *nemesis) onPhase(id fsm.GroupID, phase string) <-chan struct{} {
 	defer n.w.mu.Unlock()
 	n.w.watching = append(n.w.watching, func(next *fsm.State) bool {
 		op := next.Groups[id].Op
-		if !op.Pausing() || op.Phase != phase {
+		if !op.BlocksClients() || op.Phase != phase {
 			return false
 		}
 		n.w.noteLocked("group %d: phase %s", id, phase)

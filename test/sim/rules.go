@@ -59,13 +59,13 @@ func (p *process) leaderState(s *fsm.State) *fsm.State {
 		return withoutFlushPositions(s)
 	}
 	if w.lacks(ruleSick) {
-		return changed(s, func(g fsm.Group) fsm.Group { g.NoSick = true; return g })
+		return changed(s, func(g fsm.Group) fsm.Group { g.KeepUnhealthy = true; return g })
 	}
 	if w.lacks(ruleSeen) {
 		return changed(s, func(g fsm.Group) fsm.Group {
-			if g.Ended != nil {
-				end := *g.Ended
-				end.Seen, g.Ended = fsm.Epoch{}, &end
+			if g.Shutdown != nil {
+				end := *g.Shutdown
+				end.VisibleSince, g.Shutdown = fsm.Epoch{}, &end
 			}
 			return g
 		})
@@ -101,7 +101,7 @@ func (p *process) agentState(s *fsm.State) *fsm.State {
 		return changed(s, func(g fsm.Group) fsm.Group {
 			g.Grants = slices.Clone(g.Grants)
 			for i := range g.Grants {
-				g.Grants[i].Stood = 0
+				g.Grants[i].ElectedLSN = 0
 			}
 			return g
 		})

@@ -90,8 +90,8 @@ func (w *World) tune(ctx context.Context, via *machine, id fsm.GroupID) error {
 	}
 	sctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
-	base := p.node.State().Cluster.Tuning.Revision
-	_, err := control{p}.Submit(sctx, fsm.ParametersPut{Scope: fsm.OfGroup(id), Base: base, Parameters: fsm.Parameters{Values: map[string]string{"sim.revision": fmt.Sprint(base)}}})
+	base := p.node.State().Cluster.Parameters.Revision
+	_, err := control{p}.Submit(sctx, fsm.ParametersPut{Scope: fsm.GroupScope(id), Base: base, Parameters: fsm.Parameters{Values: map[string]string{"sim.revision": fmt.Sprint(base)}}})
 	return err
 }
 

@@ -22,5 +22,5 @@ func (w *World) excludedByZone(standby *machine, g fsm.Group) bool {
 			elsewhere++
 		}
 	}
-	return standby.zone() == zone && elsewhere >= g.Confirmers()
+	return standby.zone() == zone && elsewhere >= g.RequiredStandbys()
 }

@@ -30,7 +30,7 @@ type probe struct {
 	began       time.Time
 	cancel      context.CancelFunc
 	isConnected atomic.Bool
-	result      fsm.Trial // valid once the probe was sent on Checker.endedProbes
+	result      fsm.HealthCheck // valid once the probe was sent on Checker.endedProbes
 }
 
 // probeTarget identifies the server that is probed. When it changes, earlier results no longer count.
@@ -44,7 +44,7 @@ type probeTarget struct {
 type Checker struct {
 	// Probe opens a new session, and calls onConnect once it is open. On a primary it then writes WAL and flushes it
 	// locally.
-	Probe func(ctx context.Context, isPrimary bool, onConnect func()) fsm.Trial
+	Probe func(ctx context.Context, isPrimary bool, onConnect func()) fsm.HealthCheck
 	// CheckDisks examines the file systems of the data directory and of pg_wal. It hangs if they hang.
 	CheckDisks func() []fsm.Disk
 	// ServerStatus returns the status of the server that is to be probed.
@@ -62,7 +62,7 @@ type Checker struct {
 	target      probeTarget
 	probes      []*probe // oldest first
 	endedProbes chan *probe
-	lastResult  fsm.Trial
+	lastResult  fsm.HealthCheck
 	nextCheck   time.Time
 
 	disks          []fsm.Disk
@@ -80,7 +80,7 @@ func (c *Checker) Run(ctx context.Context) {
 	for {
 		c.startDueChecks(ctx)
 		wait := max(time.Until(c.nextCheck), time.Millisecond)
-		if c.course.Turning() || len(c.probes) > 0 || !c.diskCheckBegan.IsZero() {
+		if c.course.IsChanging() || len(c.probes) > 0 || !c.diskCheckBegan.IsZero() {
 			wait = recheckInterval
 		}
 		select {
@@ -110,14 +110,14 @@ func (c *Checker) startDueChecks(ctx context.Context) {
 	status := c.ServerStatus()
 	if target := (probeTarget{status.Postmaster, status.Primary, status.ChildrenRemain}); target != c.target {
 		c.cancelProbes()
-		c.target, c.lastResult, c.nextCheck = target, fsm.Trial{}, time.Time{}
+		c.target, c.lastResult, c.nextCheck = target, fsm.HealthCheck{}, time.Time{}
 	}
 	now := time.Now()
 	if now.Before(c.nextCheck) {
 		return
 	}
 	switch {
-	case c.course.Turning():
+	case c.course.IsChanging():
 		c.nextCheck = now.Add(recheckInterval)
 	case c.target.isPrimary:
 		c.nextCheck = now.Add(primaryProbeInterval)
@@ -177,22 +177,22 @@ func (c *Checker) evaluate(began time.Time) {
 	now, limit := time.Now(), c.unhealthyAfter()
 	signs := decide.HealthSigns{
 		Running: c.target.postmaster != 0, Primary: c.target.isPrimary, ChildrenRemain: c.target.hasLeftovers,
-		Trial: c.lastResult, Disks: c.disks,
+		Check: c.lastResult, Disks: c.disks,
 	}
 	if n := len(c.probes); n == maxProbes && now.Sub(c.probes[n-1].began) >= limit/2 {
-		signs.Hangs, signs.Trial.Connected = true, c.probes[n-1].isConnected.Load()
+		signs.Hangs, signs.Check.Connected = true, c.probes[n-1].isConnected.Load()
 		signs.Stopped, began = c.IsFrozen(), c.probes[0].began
 	}
 	if !c.diskCheckBegan.IsZero() && now.Sub(c.diskCheckBegan) >= limit/2 {
 		signs.Silent, began = true, c.diskCheckBegan
 	}
-	before := c.course.Now
-	c.course = c.course.Look(decide.Diagnose(signs, before.Code), began, now, limit)
-	if c.course.Now != before {
-		c.publish(before, c.course.Now)
+	before := c.course.Fault
+	c.course = c.course.Observe(decide.Diagnose(signs, before.Code), began, now, limit)
+	if c.course.Fault != before {
+		c.publish(before, c.course.Fault)
 	}
 	if reason := decide.InconclusiveReason(c.lastResult); reason != c.lastWarning {
-		if c.lastWarning = reason; reason != "" && c.course.Now.Code == "" && !c.course.Turning() {
+		if c.lastWarning = reason; reason != "" && c.course.Fault.Code == "" && !c.course.IsChanging() {
 			c.Log.Warn("could not check PostgreSQL's health", "reason", reason)
 		}
 	}

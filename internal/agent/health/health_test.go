@@ -12,7 +12,7 @@ import (
 	"matriarch/fsm/decide"
 )
 
-type probeFunc = func(ctx context.Context, onConnect func()) fsm.Trial
+type probeFunc = func(ctx context.Context, onConnect func()) fsm.HealthCheck
 
 // fixture is a running Checker with a fake server.
 type fixture struct {
@@ -27,12 +27,12 @@ func withChecker(t *testing.T, isPrimary bool, body func(*fixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		f, state := &fixture{t: t}, fsm.NewState()
 		f.Checker = &Checker{
-			Probe: func(ctx context.Context, _ bool, onConnect func()) fsm.Trial {
+			Probe: func(ctx context.Context, _ bool, onConnect func()) fsm.HealthCheck {
 				f.probes.Add(1)
 				if probe := f.probe.Load(); probe != nil {
 					return (*probe)(ctx, onConnect)
 				}
-				return fsm.Trial{Connected: true}
+				return fsm.HealthCheck{Connected: true}
 			},
 			CheckDisks:   func() []fsm.Disk { return nil },
 			ServerStatus: func() decide.Sentinel { return decide.Sentinel{Postmaster: 1, Primary: isPrimary} },
@@ -49,7 +49,7 @@ func withChecker(t *testing.T, isPrimary bool, body func(*fixture)) {
 func (f *fixture) setProbe(probe probeFunc) { f.probe.Store(&probe) }
 
 func (f *fixture) failProbes(sqlState string) {
-	f.setProbe(func(context.Context, func()) fsm.Trial { return fsm.Trial{Failed: true, Code: sqlState} })
+	f.setProbe(func(context.Context, func()) fsm.HealthCheck { return fsm.HealthCheck{Failed: true, Code: sqlState} })
 }
 
 // expectFault checks that the fault becomes want after at least the first duration, and at most the second.
@@ -89,15 +89,15 @@ func TestHangingProbesAreAFault(t *testing.T) {
 			withChecker(t, tc.isPrimary, func(f *fixture) {
 				time.Sleep(3 * time.Second)
 				release, before := make(chan struct{}), f.probes.Load()
-				f.setProbe(func(ctx context.Context, onConnect func()) fsm.Trial {
+				f.setProbe(func(ctx context.Context, onConnect func()) fsm.HealthCheck {
 					if tc.connects {
 						onConnect()
 					}
 					select {
 					case <-release:
-						return fsm.Trial{Connected: true}
+						return fsm.HealthCheck{Connected: true}
 					case <-ctx.Done():
-						return fsm.Trial{Failed: true}
+						return fsm.HealthCheck{Failed: true}
 					}
 				})
 				f.expectFault(tc.fault, 5*time.Second, 7*time.Second+tc.interval)

@@ -79,7 +79,7 @@ func listTokens(c *cli.Context, f *cmdutil.Factory) error {
 }
 
 func newTokenView(t fsm.Token, now time.Time) tokenView {
-	v := tokenView{ID: t.ID, Expires: t.Expires, Uses: t.Uses, Made: t.Made, State: "good"}
+	v := tokenView{ID: t.ID, Expires: t.Expires, Uses: t.Uses, Made: t.Created, State: "good"}
 	switch {
 	case t.Uses <= 0:
 		v.State = "used up"

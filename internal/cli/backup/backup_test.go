@@ -34,8 +34,8 @@ func TestListsShowTheArchive(t *testing.T) {
 	f.EditGroup(1, func(g *fsm.Group) {
 		g.Archived = fsm.Archived{Timeline: 2, LSN: 0x2000000, To: viewtest.Now.Add(-time.Hour)}
 		g.Backups = fsm.GroupBackups{
-			Kept: []fsm.Backup{{Label: "20260228-020000F", Full: true, Ended: viewtest.Now.AddDate(0, 0, -1)}}, Foreign: []fsm.Timeline{9},
-			Holes: []fsm.Hole{{First: "000000020000000000000001", Segments: 1, End: 0x2000000}},
+			Catalog: []fsm.Backup{{Label: "20260228-020000F", Full: true, Ended: viewtest.Now.AddDate(0, 0, -1)}}, Foreign: []fsm.Timeline{9},
+			Gaps: []fsm.WALGap{{First: "000000020000000000000001", Segments: 1, End: 0x2000000}},
 		}
 	})
 	clitest.Golden(t, "list-archive", clitest.Invoke(t, f, "", "list").Out+clitest.Invoke(t, f, "", "backup", "list", "--group", "1").Out)
@@ -58,7 +58,7 @@ func TestBackupCreate(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			f := clitest.BackedUp()
-			f.EditGroup(0, func(g *fsm.Group) { g.Backups.Kept = g.Backups.Kept[:2] }) // The newest backup is usable.
+			f.EditGroup(0, func(g *fsm.Group) { g.Backups.Catalog = g.Backups.Catalog[:2] }) // The newest backup is usable.
 			var asked []string
 			f.OnSubmit = func(r fsm.Command) (fsm.Result, error) {
 				b := r.(fsm.BackupBegin)
@@ -114,8 +114,8 @@ func TestBackupVerify(t *testing.T) {
 
 func TestBackupListBeginsAtARestorePoint(t *testing.T) {
 	f, hourAgo := clitest.BackedUp(), viewtest.Now.Add(-time.Hour)
-	f.Leader.State.Points = []fsm.Points{{From: hourAgo, To: viewtest.Now, Every: 30 * time.Second}}
+	f.Leader.State.ScheduledPoints = []fsm.RestorePointRun{{From: hourAgo, To: viewtest.Now, Every: 30 * time.Second}}
 	clitest.WantPhrases(t, clitest.Invoke(t, f, "", "backup", "list").Out, "Group 0 cannot be restored yet")
-	f.EditGroup(1, func(g *fsm.Group) { g.Backups.Kept = []fsm.Backup{{Ended: hourAgo.Add(7 * time.Second)}} })
+	f.EditGroup(1, func(g *fsm.Group) { g.Backups.Catalog = []fsm.Backup{{Ended: hourAgo.Add(7 * time.Second)}} })
 	clitest.WantPhrases(t, clitest.Invoke(t, f, "", "backup", "list", "--group", "0").Out, "restore points from 2026-03-01 12:00:30", "every 30s from 2026-03-01 12:00:30")
 }

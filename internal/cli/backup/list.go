@@ -19,18 +19,18 @@ import (
 
 // groupBackups is the result of backup list for one group.
 type groupBackups struct {
-	Group     fsm.GroupID       `json:"group"`
-	From      time.Time         `json:"recoverable_from,omitzero"`
-	To        time.Time         `json:"recoverable_to,omitzero"`
-	Backups   []listedBackup    `json:"backups"`
-	Run       *fsm.BackupRun    `json:"under_way,omitempty"`
-	Last      *fsm.BackupResult `json:"last,omitempty"`
-	Tested    *fsm.RestoreTest  `json:"restore_test,omitempty"`
-	Returns   []fsm.Return      `json:"taken_back,omitempty"`
-	Points    []fsm.Points      `json:"restore_points,omitempty"`
-	Named     []fsm.Point       `json:"named_restore_points,omitempty"`
-	Holes     []fsm.Hole        `json:"missing_wal,omitempty"`
-	Archiving string            `json:"archive_error,omitempty"`
+	Group     fsm.GroupID           `json:"group"`
+	From      time.Time             `json:"recoverable_from,omitzero"`
+	To        time.Time             `json:"recoverable_to,omitzero"`
+	Backups   []listedBackup        `json:"backups"`
+	Run       *fsm.BackupRun        `json:"under_way,omitempty"`
+	Last      *fsm.BackupResult     `json:"last,omitempty"`
+	Tested    *fsm.RestoreTest      `json:"restore_test,omitempty"`
+	Returns   []fsm.PastRestore     `json:"taken_back,omitempty"`
+	Points    []fsm.RestorePointRun `json:"restore_points,omitempty"`
+	Named     []fsm.RestorePoint    `json:"named_restore_points,omitempty"`
+	Holes     []fsm.WALGap          `json:"missing_wal,omitempty"`
+	Archiving string                `json:"archive_error,omitempty"`
 
 	Repositories []fsm.Repository `json:"repositories,omitempty"`
 
@@ -56,15 +56,15 @@ func listBackups(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	out := []groupBackups{}
 	for _, g := range groups {
 		b := groupBackups{
-			Group: g.ID, Run: g.Backups.Run, Last: g.Backups.Last, Tested: g.Backups.Tested, Returns: g.Returns,
+			Group: g.ID, Run: g.Backups.Run, Last: g.Backups.Last, Tested: g.Backups.LastTest, Returns: g.PastRestores,
 			Archiving: st.State.Nodes[g.Lease.Holder].Report.ArchiveError(), Repositories: g.Backups.Repositories,
-			Points: st.State.Points, Named: st.State.NamedPoints, Holes: g.Backups.Holes, group: g,
+			Points: st.State.ScheduledPoints, Named: st.State.NamedPoints, Holes: g.Backups.Gaps, group: g,
 		}
-		for _, k := range g.Backups.Kept {
+		for _, k := range g.Backups.Catalog {
 			b.Backups = append(b.Backups, listedBackup{k, g.CheckBackup(k)})
 		}
-		b.From, b.To = st.State.Recoverable(g)
-		b.needsPoint = st.State.Together() && !g.Retired && len(g.Usable()) > 0
+		b.From, b.To = st.State.RecoverableRange(g)
+		b.needsPoint = st.State.NeedsCommonRestorePoint() && !g.Retired && len(g.UsableBackups()) > 0
 		out = append(out, b)
 	}
 	return f.Print(out, func(w tty.Stream) {
@@ -74,8 +74,8 @@ func listBackups(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		var from time.Time
 		for _, g := range st.State.Groups {
 			isListed := slices.ContainsFunc(out, func(b groupBackups) bool { return b.Group == g.ID })
-			counts := st.State.Together() && !g.Retired || isListed
-			if ended, _ := g.Recoverable(); counts && ended.After(from) {
+			counts := st.State.NeedsCommonRestorePoint() && !g.Retired || isListed
+			if ended, _ := g.RecoverableRange(); counts && ended.After(from) {
 				from = ended
 			}
 		}
@@ -111,7 +111,7 @@ func (b groupBackups) render(w tty.Stream) {
 		}
 	}
 	for _, h := range b.Holes {
-		fmt.Fprintf(w, "%s: an older backup can be restored only up to there.\n", b.group.Backups.DescribeHole(h))
+		fmt.Fprintf(w, "%s: an older backup can be restored only up to there.\n", b.group.Backups.DescribeGap(h))
 	}
 	for _, r := range b.Returns {
 		if !b.From.IsZero() && r.From.After(b.From) {
@@ -161,7 +161,7 @@ func (b groupBackups) renderTable(w tty.Stream) {
 // renderPoints shows the restore points that are not older than the oldest backup.
 func renderPoints(w tty.Stream, st view.Status, from time.Time) {
 	s := st.State
-	if s.Together() {
+	if s.NeedsCommonRestorePoint() {
 		fmt.Fprintln(w, "The groups go back together, and only to a restore point:")
 		runs := s.PointsAfter(from)
 		const shown = 5

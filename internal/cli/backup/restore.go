@@ -92,7 +92,7 @@ func abortRestore(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if err != nil {
 		return err
 	}
-	return f.Done("%s", view.EndingText(fsm.Ending{Cause: st.State.AfterAbort(id)}))
+	return f.Done("%s", view.EndingText(fsm.Ending{Cause: st.State.EffectOfAbort(id)}))
 }
 
 // restoreText describes a planned restore, with times in the zone of now.
@@ -119,7 +119,7 @@ func restoreText(s *fsm.State, plan []fsm.RestorePart, now time.Time) string {
 			line += ", needs " + progress.Size(part.Backup.Size)
 		}
 		lines = append(lines, line)
-		for _, h := range s.Groups[part.Group].Backups.Holes {
+		for _, h := range s.Groups[part.Group].Backups.Gaps {
 			if h.End > part.Backup.Start {
 				lines = append(lines, "    It fails unless the target lies before the missing WAL segment "+h.First+".")
 				break

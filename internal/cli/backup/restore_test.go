@@ -20,7 +20,7 @@ func recoverable() *clitest.Fake {
 	f.Leader.State.Cluster.Settings.Backups.Tool, f.Leader.State.Cluster.Settings.Citus = fsm.PgBackRest, false
 	f.EditGroup(1, func(g *fsm.Group) {
 		last, _ := g.LastGrant()
-		g.Backups.Kept = []fsm.Backup{{Label: "f", Full: true, Ended: viewtest.Now.Add(-24 * time.Hour), Timeline: last.Timeline}}
+		g.Backups.Catalog = []fsm.Backup{{Label: "f", Full: true, Ended: viewtest.Now.Add(-24 * time.Hour), Timeline: last.Timeline}}
 	})
 	return f
 }
@@ -29,8 +29,8 @@ func TestRestoreTimes(t *testing.T) {
 	f := recoverable()
 	at := viewtest.Now.Add(-time.Hour).UTC()
 	f.EditGroup(1, func(g *fsm.Group) {
-		g.Backups.Holes = []fsm.Hole{{First: "000000020000000000000007", End: 1 << 27}}
-		g.Returns = []fsm.Return{{To: at.Add(-3 * time.Hour), From: at.Add(-time.Hour)}}
+		g.Backups.Gaps = []fsm.WALGap{{First: "000000020000000000000007", End: 1 << 27}}
+		g.PastRestores = []fsm.PastRestore{{To: at.Add(-3 * time.Hour), From: at.Add(-time.Hour)}}
 	})
 	for to, want := range map[string]string{
 		at.Format(time.DateTime + " MST"):                       "back to " + render.Time(at),

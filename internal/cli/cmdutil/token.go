@@ -64,7 +64,7 @@ func (f *Factory) IssueToken(clusterID, fingerprint, addr string, ttl time.Durat
 	expires := now.Add(ttl)
 	token := pki.NewToken(clusterID, fingerprint, expires, addr)
 	text, err := token.Encode()
-	record := fsm.Token{ID: token.ID, Hash: pki.HashSecret(token.Secret), Expires: expires, Uses: uses, Made: now}
+	record := fsm.Token{ID: token.ID, Hash: pki.HashSecret(token.Secret), Expires: expires, Uses: uses, Created: now}
 	return IssuedToken{text, addr, record}, err
 }
 

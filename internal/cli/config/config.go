@@ -108,7 +108,7 @@ func showConfig(c *cli.Context, f *cmdutil.Factory) error {
 		return err
 	}
 	settings := fsm.ClusterSettings(&st.State.Cluster.Settings)
-	v := configView{Cluster: settings.Values(), PostgreSQL: st.State.Cluster.Tuning.Scopes}
+	v := configView{Cluster: settings.Values(), PostgreSQL: st.State.Cluster.Parameters.Scopes}
 	var text []byte
 	if at.User == nil {
 		if text, err = yaml.Marshal(at.Node); err == nil {

@@ -77,7 +77,7 @@ func editParameters(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if err != nil {
 		return err
 	}
-	text := formatDocument(st.State.ScopeName(scope), st.State.Cluster.Tuning.Scopes[scope])
+	text := formatDocument(st.State.ScopeName(scope), st.State.Cluster.Parameters.Scopes[scope])
 	text, file, err := runEditor(c.Context, f, text)
 	if err != nil {
 		return err

@@ -21,19 +21,19 @@ import (
 var revisionHeader = []string{"Revision", "Time", "By", "For", "Change"}
 
 func showHistory(_ *cli.Context, f *cmdutil.Factory, st view.Status) error {
-	t := st.State.Cluster.Tuning
+	t := st.State.Cluster.Parameters
 	var rows [][]string
-	for _, x := range slices.Backward(t.Past) {
+	for _, x := range slices.Backward(t.Changes) {
 		rows = append(rows, []string{
 			strconv.FormatUint(x.Revision, 10), render.Time(x.At), x.By,
 			st.State.ScopeName(x.Scope), strings.Join(diffRevisions(t, x.Revision-1, x.Revision), "\n"),
 		})
 	}
-	return f.PrintGrid(t.Past, revisionHeader, rows, "Revision")
+	return f.PrintGrid(t.Changes, revisionHeader, rows, "Revision")
 }
 
 // diffRevisions returns one line for each difference between two revisions.
-func diffRevisions(t fsm.Tuning, from, to uint64) (out []string) {
+func diffRevisions(t fsm.ClusterParameters, from, to uint64) (out []string) {
 	a, _ := t.At(from)
 	b, _ := t.At(to)
 	for _, scope := range slices.Sorted(maps.Keys(b)) {
@@ -52,7 +52,7 @@ func diffRevisions(t fsm.Tuning, from, to uint64) (out []string) {
 }
 
 func showDiff(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
-	t := st.State.Cluster.Tuning
+	t := st.State.Cluster.Parameters
 	from, err := parseRevision(c, t, 0, 1)
 	if err != nil {
 		return err
@@ -79,7 +79,7 @@ func formatValue(p fsm.Parameters, name string) string {
 
 // parseRevision reads the argument with the index arg. Without the argument, it goes back by before from the newest
 // revision.
-func parseRevision(c *cli.Context, t fsm.Tuning, arg int, before uint64) (uint64, error) {
+func parseRevision(c *cli.Context, t fsm.ClusterParameters, arg int, before uint64) (uint64, error) {
 	if t.Revision == 0 {
 		return 0, fmt.Errorf("PostgreSQL's parameters were never changed: 'matriarch config set -p NAME=VALUE' does")
 	}
@@ -98,8 +98,8 @@ func parseRevision(c *cli.Context, t fsm.Tuning, arg int, before uint64) (uint64
 }
 
 func rollBack(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
-	t := st.State.Cluster.Tuning
-	to, err := parseRevision(c, t, 0, t.Revision-t.Before())
+	t := st.State.Cluster.Parameters
+	to, err := parseRevision(c, t, 0, t.Revision-t.UndoTarget())
 	if err != nil {
 		return err
 	}

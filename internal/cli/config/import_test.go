@@ -23,19 +23,19 @@ func TestImportParameters(t *testing.T) {
 			HBA:    []string{"host all all 10.0.0.0/8 scram-sha-256", fsm.DefaultLine},
 		}
 	}
-	if got := clitest.Invoke(t, f, "", "config", "import", "--dry-run"); got.Code != 0 || f.Leader.State.Cluster.Tuning.Revision != 0 {
+	if got := clitest.Invoke(t, f, "", "config", "import", "--dry-run"); got.Code != 0 || f.Leader.State.Cluster.Parameters.Revision != 0 {
 		t.Errorf("%+v", got)
 	}
 	got := clitest.Invoke(t, f, "", "config", "import")
 	clitest.Golden(t, "config-import", got.Out)
 	set := map[fsm.Scope]fsm.Parameters{}
-	for scope, p := range f.Leader.State.Cluster.Tuning.Scopes {
+	for scope, p := range f.Leader.State.Cluster.Parameters.Scopes {
 		set[scope] = fsm.Parameters{Values: p.Values, HBA: p.HBA}
 	}
 	if diff := cmp.Diff(map[fsm.Scope]fsm.Parameters{
-		fsm.EveryServer: {Values: map[string]string{"work_mem": "8MB"}, HBA: []string{"host all all 10.0.0.0/8 scram-sha-256", fsm.DefaultLine}},
-		fsm.AllWorkers:  {Values: map[string]string{"geqo": "false"}},
-		fsm.OfGroup(0):  {Values: map[string]string{"geqo": "true"}},
+		fsm.ClusterScope:  {Values: map[string]string{"work_mem": "8MB"}, HBA: []string{"host all all 10.0.0.0/8 scram-sha-256", fsm.DefaultLine}},
+		fsm.WorkersScope:  {Values: map[string]string{"geqo": "false"}},
+		fsm.GroupScope(0): {Values: map[string]string{"geqo": "true"}},
 	}, set); diff != "" || got.Code != 0 {
 		t.Errorf("%+v\n%s", got, diff)
 	}

@@ -98,21 +98,21 @@ func repeatedValues(c *cli.Context, flag string) []string {
 func parseScope(c *cli.Context, s *fsm.State) (fsm.Scope, error) {
 	var out []fsm.Scope
 	if c.IsSet("group") {
-		out = append(out, fsm.OfGroup(fsm.GroupID(c.Int("group"))))
+		out = append(out, fsm.GroupScope(fsm.GroupID(c.Int("group"))))
 	}
 	if c.Bool("workers") {
-		out = append(out, fsm.AllWorkers)
+		out = append(out, fsm.WorkersScope)
 	}
 	if name := c.String("node"); name != "" {
 		n, ok := s.NodeByName(name)
 		if !ok {
 			return "", fmt.Errorf("there is no node %s: 'matriarch list' shows them", name)
 		}
-		out = append(out, fsm.OfNode(n.ID))
+		out = append(out, fsm.NodeScope(n.ID))
 	}
 	switch len(out) {
 	case 0:
-		return fsm.EveryServer, nil
+		return fsm.ClusterScope, nil
 	case 1:
 		return out[0], nil
 	}

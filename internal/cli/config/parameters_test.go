@@ -74,7 +74,7 @@ func TestSetParameters(t *testing.T) {
 	if got.Code != 0 {
 		t.Fatal(got)
 	}
-	now := f.Leader.State.Cluster.Tuning.Scopes[fsm.EveryServer]
+	now := f.Leader.State.Cluster.Parameters.Scopes[fsm.ClusterScope]
 	if !cmp.Equal(now.Values, map[string]string{"work_mem": "64MB", "max_connections": "300", "geqo": "off"}) || !cmp.Equal(now.HBA, []string{"host app app 10.0.0.0/8 scram-sha-256", "default"}) {
 		t.Errorf("%+v", now)
 	}
@@ -90,14 +90,14 @@ func TestSetParameters(t *testing.T) {
 		{[]string{"ttl=6s", "--workers"}, "are for PostgreSQL's parameters"},
 		{[]string{"--drop-hba", "host x"}, "no line"},
 	} {
-		if got := clitest.Invoke(t, f, "", append([]string{"config", "set"}, c.args...)...); got.Code == 0 || !strings.Contains(got.Err, c.want) || f.Leader.State.Cluster.Tuning.Revision != 1 {
+		if got := clitest.Invoke(t, f, "", append([]string{"config", "set"}, c.args...)...); got.Code == 0 || !strings.Contains(got.Err, c.want) || f.Leader.State.Cluster.Parameters.Revision != 1 {
 			t.Errorf("%v: %+v", c.args, got)
 		}
 	}
 	if got := clitest.Invoke(t, f, "", "config", "set", "-p", "work_mem=null", "--drop-hba", "host app app 10.0.0.0/8 scram-sha-256"); got.Code != 0 {
 		t.Fatal(got)
 	}
-	if now := f.Leader.State.Cluster.Tuning.Scopes[fsm.EveryServer]; len(now.Values) != 2 || now.HBA != nil {
+	if now := f.Leader.State.Cluster.Parameters.Scopes[fsm.ClusterScope]; len(now.Values) != 2 || now.HBA != nil {
 		t.Errorf("%+v", now)
 	}
 }
@@ -129,10 +129,10 @@ func TestHiddenParameters(t *testing.T) {
 	own := fsm.Parameters{Values: map[string]string{"work_mem": "1MB"}, HBA: []string{"host all all all md5"}}
 	var set []fsm.ParametersPut
 	for _, g := range clitest.NewFake().Leader.State.GroupIDs() {
-		set = append(set, fsm.ParametersPut{Scope: fsm.OfGroup(g), Base: 9, Parameters: own, By: "anna"})
+		set = append(set, fsm.ParametersPut{Scope: fsm.GroupScope(g), Base: 9, Parameters: own, By: "anna"})
 	}
 	f := tuned(t, set...)
-	before := f.Leader.State.Cluster.Tuning.Revision
+	before := f.Leader.State.Cluster.Parameters.Revision
 	judge := f.OnValidate
 	f.OnValidate = func(n fsm.Node, p fsm.Parameters) ([]settings.Change, error) {
 		out, err := judge(n, p)
@@ -145,7 +145,7 @@ func TestHiddenParameters(t *testing.T) {
 		return out, err
 	}
 	for _, args := range [][]string{{"-p", "work_mem=21XB"}, {"--add-hba", "host all all 10.0.0.0 md5"}} {
-		if got := clitest.Invoke(t, f, "", append([]string{"config", "set"}, args...)...); got.Code == 0 || !strings.Contains(got.Err, "invalid") || f.Leader.State.Cluster.Tuning.Revision != before {
+		if got := clitest.Invoke(t, f, "", append([]string{"config", "set"}, args...)...); got.Code == 0 || !strings.Contains(got.Err, "invalid") || f.Leader.State.Cluster.Parameters.Revision != before {
 			t.Errorf("%+v", got)
 		}
 	}
@@ -164,10 +164,10 @@ func TestDefaultLinesGo(t *testing.T) {
 	if got := clitest.Invoke(t, f, "", "config", "apply", file, "--dry-run"); got.Code != 0 || !strings.Contains(got.Out, "pg_hba.conf without the default lines") {
 		t.Errorf("%+v", got)
 	}
-	if got := clitest.Invoke(t, f, "", "config", "apply", file); got.Code == 0 || !strings.Contains(got.Err, "not confirmed") || f.Leader.State.Cluster.Tuning.Revision != 0 {
+	if got := clitest.Invoke(t, f, "", "config", "apply", file); got.Code == 0 || !strings.Contains(got.Err, "not confirmed") || f.Leader.State.Cluster.Parameters.Revision != 0 {
 		t.Errorf("%+v", got)
 	}
-	if got := clitest.Invoke(t, f, "", "config", "apply", file, "--yes"); got.Code != 0 || f.Leader.State.Cluster.Tuning.Revision != 1 {
+	if got := clitest.Invoke(t, f, "", "config", "apply", file, "--yes"); got.Code != 0 || f.Leader.State.Cluster.Parameters.Revision != 1 {
 		t.Errorf("%+v", got)
 	}
 	if got := clitest.Invoke(t, f, "", "config", "rollback"); got.Code != 0 || !strings.Contains(got.Out, "pg_hba.conf with the default lines") {
@@ -188,7 +188,7 @@ func TestParametersTwoPeople(t *testing.T) {
 	f.OnSubmit = func(r fsm.Command) (fsm.Result, error) {
 		if quick {
 			quick = false
-			if res, err := submit(fsm.ParametersPut{Scope: fsm.EveryServer, Base: 9, Parameters: fsm.Parameters{Values: map[string]string{"geqo": "off"}}, By: "anna"}); err != nil || !res.OK {
+			if res, err := submit(fsm.ParametersPut{Scope: fsm.ClusterScope, Base: 9, Parameters: fsm.Parameters{Values: map[string]string{"geqo": "off"}}, By: "anna"}); err != nil || !res.OK {
 				t.Error(res, err)
 			}
 		}
@@ -197,7 +197,7 @@ func TestParametersTwoPeople(t *testing.T) {
 	if got := clitest.Invoke(t, f, "", "config", "set", "-p", "work_mem=1MB"); got.Code != 0 {
 		t.Fatal(got)
 	}
-	if now := f.Leader.State.Cluster.Tuning.Scopes[fsm.EveryServer]; !cmp.Equal(now.Values, map[string]string{"work_mem": "1MB", "geqo": "off"}) {
+	if now := f.Leader.State.Cluster.Parameters.Scopes[fsm.ClusterScope]; !cmp.Equal(now.Values, map[string]string{"work_mem": "1MB", "geqo": "off"}) {
 		t.Errorf("%+v", now)
 	}
 	quick = true
@@ -211,17 +211,17 @@ func TestParametersTwoPeople(t *testing.T) {
 }
 
 func TestParametersInAnEditor(t *testing.T) {
-	f := tuned(t, fsm.ParametersPut{Scope: fsm.AllWorkers, Parameters: fsm.Parameters{Values: map[string]string{"work_mem": "1MB", "geqo": "off"}}, By: "anna"})
+	f := tuned(t, fsm.ParametersPut{Scope: fsm.WorkersScope, Parameters: fsm.Parameters{Values: map[string]string{"work_mem": "1MB", "geqo": "off"}}, By: "anna"})
 	t.Setenv("VISUAL", "")
 	t.Setenv("EDITOR", `sed -i -e 's/work_mem: .*/work_mem: 0600/' -e '/geqo/d'`)
 	if got := clitest.Invoke(t, f, "", "config", "edit", "--workers"); got.Code != 0 {
 		t.Fatal(got)
 	}
-	if now := f.Leader.State.Cluster.Tuning.Scopes[fsm.AllWorkers]; !cmp.Equal(now.Values, map[string]string{"work_mem": "0600"}) {
+	if now := f.Leader.State.Cluster.Parameters.Scopes[fsm.WorkersScope]; !cmp.Equal(now.Values, map[string]string{"work_mem": "0600"}) {
 		t.Errorf("%+v", now)
 	}
 	t.Setenv("EDITOR", "truncate -s 0")
-	if got := clitest.Invoke(t, f, "", "config", "edit", "--workers"); got.Code != 0 || f.Leader.State.Cluster.Tuning.Revision != 2 {
+	if got := clitest.Invoke(t, f, "", "config", "edit", "--workers"); got.Code != 0 || f.Leader.State.Cluster.Parameters.Revision != 2 {
 		t.Errorf("an emptied file: %+v", got)
 	}
 	t.Setenv("EDITOR", `echo 'work_mem: 1MB' >`)
@@ -237,7 +237,7 @@ func TestParametersHistory(t *testing.T) {
 	set := func(base uint64, kv string, scope fsm.Scope) fsm.ParametersPut {
 		return fsm.ParametersPut{Scope: scope, Base: base, Parameters: fsm.Parameters{Values: map[string]string{"work_mem": kv}}, By: "anna"}
 	}
-	f := tuned(t, set(0, "1MB", fsm.EveryServer), set(1, "2MB", fsm.EveryServer), set(2, "3MB", fsm.OfGroup(1)))
+	f := tuned(t, set(0, "1MB", fsm.ClusterScope), set(1, "2MB", fsm.ClusterScope), set(2, "3MB", fsm.GroupScope(1)))
 	t.Setenv("TZ", "UTC")
 	clitest.Golden(t, "config-history", clitest.Invoke(t, f, "", "config", "history").Out)
 	if got := clitest.Invoke(t, f, "", "config", "diff", "1"); got.Code != 0 || !strings.Contains(got.Out, "revision 1 -> 3\n  work_mem: 1MB -> 2MB\n  work_mem: not set -> 3MB") {
@@ -246,13 +246,13 @@ func TestParametersHistory(t *testing.T) {
 	if got := clitest.Invoke(t, f, "", "config", "rollback", "1"); got.Code != 0 {
 		t.Fatal(got)
 	}
-	if s := f.Leader.State.Cluster.Tuning; s.Revision != 5 || s.Scopes[fsm.EveryServer].Values["work_mem"] != "1MB" || len(s.Scopes[fsm.OfGroup(1)].Values) != 0 {
+	if s := f.Leader.State.Cluster.Parameters; s.Revision != 5 || s.Scopes[fsm.ClusterScope].Values["work_mem"] != "1MB" || len(s.Scopes[fsm.GroupScope(1)].Values) != 0 {
 		t.Errorf("%+v", s.Scopes)
 	}
-	f = tuned(t, set(0, "1MB", fsm.EveryServer), set(1, "2MB", fsm.EveryServer), set(2, "3MB", fsm.EveryServer))
+	f = tuned(t, set(0, "1MB", fsm.ClusterScope), set(1, "2MB", fsm.ClusterScope), set(2, "3MB", fsm.ClusterScope))
 	f.OnValidate = func(fsm.Node, fsm.Parameters) ([]settings.Change, error) { return nil, errors.New("no answer") }
 	for _, want := range []string{"2MB", "1MB", "", ""} { // each goes one further, whoever answers
-		if got := clitest.Invoke(t, f, "", "config", "rollback"); got.Code != 0 || f.Leader.State.Cluster.Tuning.Scopes[fsm.EveryServer].Values["work_mem"] != want {
+		if got := clitest.Invoke(t, f, "", "config", "rollback"); got.Code != 0 || f.Leader.State.Cluster.Parameters.Scopes[fsm.ClusterScope].Values["work_mem"] != want {
 			t.Errorf("not back at %q: %+v", want, got)
 		}
 	}
@@ -268,16 +268,16 @@ func TestRollbackAsksBeforeRestoringAProgram(t *testing.T) {
 		"map eve postgres":        {Ident: []string{"map eve postgres"}},
 	} {
 		f := tuned(t,
-			fsm.ParametersPut{Scope: fsm.AllWorkers, Parameters: planted},
-			fsm.ParametersPut{Scope: fsm.AllWorkers, Base: 1},
+			fsm.ParametersPut{Scope: fsm.WorkersScope, Parameters: planted},
+			fsm.ParametersPut{Scope: fsm.WorkersScope, Base: 1},
 		)
 		got := clitest.Invoke(t, f, "", "config", "rollback")
-		if clitest.WantPhrases(t, got.Err, name, "not confirmed"); f.Leader.State.Cluster.Tuning.Revision != 2 {
+		if clitest.WantPhrases(t, got.Err, name, "not confirmed"); f.Leader.State.Cluster.Parameters.Revision != 2 {
 			t.Errorf("%s came back without a question", name)
 			continue
 		}
 		got = clitest.Invoke(t, f, "", "config", "rollback", "--yes")
-		if clitest.WantPhrases(t, got.Err, name); !f.Leader.State.Cluster.Tuning.Scopes[fsm.AllWorkers].Equal(planted) {
+		if clitest.WantPhrases(t, got.Err, name); !f.Leader.State.Cluster.Parameters.Scopes[fsm.WorkersScope].Equal(planted) {
 			t.Errorf("%s: %+v", name, got)
 		}
 	}

@@ -86,7 +86,7 @@ func renderChanges(w tty.Stream, changes []ops.ParameterChange) {
 // renderParameters lists the parameters and access rules that are set, the widest scope first.
 func renderParameters(w tty.Stream, s *fsm.State) {
 	var rows [][]string
-	scopes := s.Cluster.Tuning.Scopes
+	scopes := s.Cluster.Parameters.Scopes
 	for _, scope := range slices.Sorted(maps.Keys(scopes)) {
 		p, servers := scopes[scope], s.ScopeName(scope)
 		for _, name := range slices.Sorted(maps.Keys(p.Values)) {

@@ -15,7 +15,7 @@ import (
 func TestTryParameters(t *testing.T) {
 	f := tuned(t)
 	f.Leader.At = viewtest.Now
-	scope := fsm.OnTrial(viewtest.Coord2)
+	scope := fsm.TrialScope(viewtest.Coord2)
 	args := []string{"config", "try", "-p", "max_connections=300", "--node", "coord-2"}
 	for _, c := range []struct {
 		args []string
@@ -29,28 +29,28 @@ func TestTryParameters(t *testing.T) {
 		{[]string{"config", "try", "-p", "work_mem=1MB", "--node", "coord-1"}, "is the primary of group 0"},
 		{[]string{"config", "try", "-p", "wrk_mem=1MB", "--node", "coord-2"}, "no such parameter"},
 	} {
-		if got := clitest.Invoke(t, f, "", c.args...); got.Code == 0 || !strings.Contains(got.Err, c.want) || len(f.Actions) > 0 || f.Leader.State.Cluster.Tuning.Revision != 0 {
+		if got := clitest.Invoke(t, f, "", c.args...); got.Code == 0 || !strings.Contains(got.Err, c.want) || len(f.Actions) > 0 || f.Leader.State.Cluster.Parameters.Revision != 0 {
 			t.Errorf("%v: %+v", c.args, got)
 		}
 	}
 	got := clitest.Invoke(t, f, "", append(args, "--yes")...)
-	now := f.Leader.State.Cluster.Tuning.Scopes[scope]
+	now := f.Leader.State.Cluster.Parameters.Scopes[scope]
 	if got.Code != 0 || now.Values["max_connections"] != "300" || !now.Until.Equal(viewtest.Now.Add(2*time.Hour).Truncate(time.Second)) || !slices.Equal(f.Actions, []string{"coord-2"}) {
 		t.Errorf("%+v: %+v, restarted %v", got, now, f.Actions)
 	}
 	if got := clitest.Invoke(t, f, "", "list"); !strings.Contains(got.Out, "tries max_connections for another") {
 		t.Errorf("%+v", got)
 	}
-	if got := clitest.Invoke(t, f, "", "config", "try", "--end", "--node", "coord-2"); got.Code != 0 || f.Leader.State.Tries(viewtest.Coord2) {
+	if got := clitest.Invoke(t, f, "", "config", "try", "--end", "--node", "coord-2"); got.Code != 0 || f.Leader.State.HasTrial(viewtest.Coord2) {
 		t.Errorf("%+v", got)
 	}
-	if got := clitest.Invoke(t, f, "", "config", "rollback"); got.Code != 0 || f.Leader.State.Tries(viewtest.Coord2) || !strings.Contains(got.Out, "nothing to change") {
+	if got := clitest.Invoke(t, f, "", "config", "rollback"); got.Code != 0 || f.Leader.State.HasTrial(viewtest.Coord2) || !strings.Contains(got.Out, "nothing to change") {
 		t.Errorf("%+v", got)
 	}
 	f.OnRestart = func(n fsm.Node) {
 		f.EditNode(n.ID, func(n *fsm.Node) { n.Report.Conditions.Add(fsm.SettingsReverted.With("max_connections")) })
 	}
-	if got := clitest.Invoke(t, f, "", append(args, "--yes")...); got.Code == 0 || !strings.Contains(got.Err, "the trial has ended") || f.Leader.State.Tries(viewtest.Coord2) {
+	if got := clitest.Invoke(t, f, "", append(args, "--yes")...); got.Code == 0 || !strings.Contains(got.Err, "the trial has ended") || f.Leader.State.HasTrial(viewtest.Coord2) {
 		t.Errorf("%+v", got)
 	}
 }

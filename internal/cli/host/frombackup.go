@@ -103,7 +103,7 @@ func copyCoordinator(
 		err = errors.New("its data needs Citus: leave --no-citus out")
 	}
 	if err != nil {
-		return data, errors.Join(fmt.Errorf("copy %s: %w", opts.from.Of(0), err), copier.PG.Restorer.DropCopy())
+		return data, errors.Join(fmt.Errorf("copy %s: %w", opts.from.NameOf(0), err), copier.PG.Restorer.DropCopy())
 	}
 	cfg.PostgreSQL.Superuser, cfg.Citus.Enabled = made.Superuser, made.Census != nil
 	f.Note(append(made.Notes,
@@ -142,7 +142,7 @@ func copyWorker(
 	defer copier.PG.Close()
 	made, err := copier.Worker(ctx, g)
 	if err != nil {
-		return data, fmt.Errorf("copy %s: %w", copier.From.Of(g), err)
+		return data, fmt.Errorf("copy %s: %w", copier.From.NameOf(g), err)
 	}
 	f.Note(made.Notes...)
 	data.install = func(m *pgmanager.Instance) error { return m.Restorer.InstallSeparateCopy(ctx) }

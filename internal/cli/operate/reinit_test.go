@@ -25,7 +25,7 @@ func TestReinit(t *testing.T) {
 		{"asked and not agreed", "no\n", []string{"coord-2"}, nil, "", "nothing was changed"},
 		{"from a backup", "", []string{"coord-2", "--from-backup", "--yes"}, func(f *clitest.Fake) {
 			f.EditGroup(0, func(g *fsm.Group) {
-				g.Grants, g.Backups.Kept = []fsm.Grant{{Epoch: g.Epoch, Timeline: 2}}, []fsm.Backup{{Label: "monday", Timeline: 2}}
+				g.Grants, g.Backups.Catalog = []fsm.Grant{{Epoch: g.Epoch, Timeline: 2}}, []fsm.Backup{{Label: "monday", Timeline: 2}}
 			})
 		}, "coord-2 from a backup", "coord-2 is being cloned from backup monday"},
 		{"without a backup", "", []string{"coord-2", "--from-backup", "--yes"}, nil, "", "no usable backup"},

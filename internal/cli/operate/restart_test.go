@@ -31,7 +31,7 @@ func TestRestartOrder(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			f := switching(func(op *fsm.Operation) { op.Outcome, op.Detail = fsm.Succeeded, "restarted" })
-			f.EditNode(viewtest.Coord3, func(n *fsm.Node) { n.Report.Pending = true })
+			f.EditNode(viewtest.Coord3, func(n *fsm.Node) { n.Report.PendingRestart = true })
 			for _, id := range f.Leader.State.NodeIDs() {
 				f.EditNode(id, func(n *fsm.Node) { n.Report.PGVersion = 150018 })
 			}
@@ -55,7 +55,7 @@ func TestRestartOrder(t *testing.T) {
 				t.Errorf("%v: before the primary %v restarted", args, f.Actions)
 			}
 		})
-		f.EditNode(viewtest.Coord1, func(n *fsm.Node) { n.Report.Pending, n.Report.LowersLimits = true, true })
+		f.EditNode(viewtest.Coord1, func(n *fsm.Node) { n.Report.PendingRestart, n.Report.LowersLimits = true, true })
 		got := clitest.Invoke(t, f, "", append([]string{"restart", "--yes"}, args...)...)
 		if got.Code != 0 || len(f.Submitted) != 1 || !slices.Equal(f.Actions, []string{"coord-2", "coord-3"}) {
 			t.Errorf("%v: %+v: standbys %v", args, got, f.Actions)
@@ -75,7 +75,7 @@ func TestRestartOrder(t *testing.T) {
 func TestStandbysRestartWithTheLowerLimits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := switching(func(op *fsm.Operation) { op.Outcome, op.Detail = fsm.Succeeded, "restarted" })
-		f.EditNode(viewtest.Coord1, func(n *fsm.Node) { n.Report.Pending, n.Report.LowersLimits = true, true })
+		f.EditNode(viewtest.Coord1, func(n *fsm.Node) { n.Report.PendingRestart, n.Report.LowersLimits = true, true })
 		f.EditGroup(0, func(g *fsm.Group) { g.Grants = []fsm.Grant{{Epoch: g.Epoch, Timeline: 9, Fork: 5000}} })
 		f.EditNode(viewtest.Coord2, func(n *fsm.Node) { n.Report.Replay, n.Report.Delay = 100, "1h" })
 		f.EditNode(viewtest.Coord3, func(n *fsm.Node) { n.Report.Replay = 4999 })

@@ -93,7 +93,7 @@ func awaitSlot(c *cli.Context, f *cmdutil.Factory, g fsm.GroupID, name string) e
 		if p, ok := st.State.Primary(g); ok {
 			why = cmp.Or(view.DescribeSlot(p.Report, name), "see 'matriarch slots list'")
 		}
-		created := func(s fsm.Slot) bool { return s.Name == name && s.Made && !s.IsUnsafe() }
+		created := func(s fsm.Slot) bool { return s.Name == name && s.Created && !s.IsUnsafe() }
 		return slices.ContainsFunc(st.State.Groups[g].Slots, created), nil
 	})
 	if err != nil {
@@ -244,7 +244,7 @@ func resetSlot(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if err != nil {
 		return err
 	}
-	reset := fsm.SlotPut{Group: id, Slot: s, Anew: true}
+	reset := fsm.SlotPut{Group: id, Slot: s, Reset: true}
 	switch {
 	case c.Bool("keep") && !s.IsUnsafe():
 		return fmt.Errorf("slots reset: slot %s of group %d is not reported as unsafe: nothing was changed",

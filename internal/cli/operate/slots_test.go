@@ -34,8 +34,8 @@ func TestSlotsChange(t *testing.T) {
 		{
 			"reset cdc", fsm.SlotPut{Slot: fsm.Slot{
 				Name: "cdc", Type: fsm.Logical, Database: "app", Plugin: "pgoutput",
-				Made: true,
-			}, Anew: true}, "made again",
+				Created: true,
+			}, Reset: true}, "made again",
 		},
 		{"drop archive", fsm.SlotDrop{Group: 1, Name: "archive"}, "slot archive of group 1 is dropped"},
 		{"drop archive --group 0", nil, "not a permanent slot here"},
@@ -43,9 +43,9 @@ func TestSlotsChange(t *testing.T) {
 	} {
 		t.Run(tc.args, func(t *testing.T) {
 			f := clitest.NewFake()
-			f.EditGroup(0, func(g *fsm.Group) { made := logical; made.Made = true; g.Slots = []fsm.Slot{made} })
+			f.EditGroup(0, func(g *fsm.Group) { made := logical; made.Created = true; g.Slots = []fsm.Slot{made} })
 			f.EditGroup(1, func(g *fsm.Group) {
-				g.Slots = []fsm.Slot{{Name: "archive", Type: fsm.Physical, Made: true}}
+				g.Slots = []fsm.Slot{{Name: "archive", Type: fsm.Physical, Created: true}}
 			})
 			got := clitest.Invoke(t, f, "", append([]string{"slots"}, strings.Fields(tc.args)...)...)
 			if !strings.Contains(got.Out+got.Err, tc.says) || (got.Code == 0) != (tc.want != nil) {
@@ -77,7 +77,7 @@ func TestSlotIsWaitedFor(t *testing.T) {
 
 func TestSlotsList(t *testing.T) {
 	f := clitest.NewFake()
-	f.EditGroup(0, func(g *fsm.Group) { g.Slots = []fsm.Slot{{Name: "cdc", Type: fsm.Logical, Made: true}} })
+	f.EditGroup(0, func(g *fsm.Group) { g.Slots = []fsm.Slot{{Name: "cdc", Type: fsm.Logical, Created: true}} })
 	st := f.Nodes[viewtest.Coord1]
 	st.Self.Slots = []decide.ObservedSlot{
 		{Name: "m_a", Type: fsm.Physical, Active: true, WALStatus: "reserved", Retained: 2048}, {

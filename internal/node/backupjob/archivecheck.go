@@ -110,7 +110,7 @@ func (jobs *Runner) checkArchive(ctx context.Context, list bool, damaged map[int
 	case len(inv.Repositories) == 0 && isForeignKnown:
 		return foreignErr
 	}
-	c.Repositories, c.Kept, c.Holes = inv.Repositories, inv.Backups, inv.Holes
+	c.Repositories, c.Catalog, c.Gaps = inv.Repositories, inv.Backups, inv.Gaps
 	if isForeignKnown && reflect.DeepEqual(known.WithInventory(inv, time.Now()).Backups, known.Backups) {
 		return nil
 	}

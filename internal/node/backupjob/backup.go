@@ -49,10 +49,10 @@ func (jobs *Runner) runBackup(ctx context.Context, run fsm.BackupRun) {
 	}
 	over := fsm.BackupOver{
 		Group: jobs.Group(), ID: run.ID, Made: job.made, Expired: job.expired, ChecksumErrors: job.checksumErrors,
-		Repositories: job.found.Repositories, Holes: job.found.Holes,
+		Repositories: job.found.Repositories, Gaps: job.found.Gaps,
 	}
 	if len(job.found.Repositories) > 0 {
-		over.Kept = append([]fsm.Backup{}, job.found.Backups...) // An empty list differs from nil.
+		over.Catalog = append([]fsm.Backup{}, job.found.Backups...) // An empty list differs from nil.
 	}
 	if err != nil {
 		over.Failed = strings.ReplaceAll(err.Error(), "\n", "; ")
@@ -104,7 +104,7 @@ func (j *backupJob) createBackup(ctx context.Context, repo int) error {
 		return err
 	}
 	g := j.runner.GroupState()
-	g.Backups.Kept = before
+	g.Backups.Catalog = before
 	copied := j.runner.newProgressMeter("backing up")
 	err = tool.Create(ctx, j.run.Full || !decide.CanExtend(g, repo), func(line string) {
 		if done, total, ok := rebuild.ParseProgress(line); ok {
@@ -152,13 +152,13 @@ func (j *backupJob) checkAndExpire(ctx context.Context) error {
 	}
 	var failures []error
 	for _, label := range j.made {
-		i := slices.IndexFunc(g.Backups.Kept, func(b fsm.Backup) bool { return b.Label == label })
+		i := slices.IndexFunc(g.Backups.Catalog, func(b fsm.Backup) bool { return b.Label == label })
 		if i < 0 {
 			failures = append(failures,
 				fmt.Errorf("backup %s was not found again: run 'matriarch backup verify'", label))
 			continue
 		}
-		b := g.Backups.Kept[i]
+		b := g.Backups.Catalog[i]
 		if defect := g.CheckBackup(b); defect != fsm.BackupUsable && defect != fsm.BackupChecksumErrors {
 			failures = append(failures,
 				fmt.Errorf("backup %s cannot be used: %s; run 'matriarch backup verify'", label, defect.Describe()))
@@ -180,7 +180,7 @@ func (j *backupJob) checkAndExpire(ctx context.Context) error {
 		j.found = j.found.WithoutBackups(j.expired) // This result is recorded if the next check fails.
 		_, _, err = j.inspect(ctx)
 		j.expired = nil // The list is rebuilt with the dependent backups, which the tool also removed.
-		for _, b := range withoutBackups(g.Backups.Kept, j.found.Backups) {
+		for _, b := range withoutBackups(g.Backups.Catalog, j.found.Backups) {
 			j.expired = append(j.expired, b.Label)
 		}
 	}

@@ -134,16 +134,16 @@ func adaptCitusMetadata(ctx context.Context, c *pgx.Conn, s *fsm.State) error {
 }
 
 // createRestorePoint writes a restore point that an operator has named.
-func (jobs *Runner) createRestorePoint(ctx context.Context, name string) (fsm.Point, error) {
+func (jobs *Runner) createRestorePoint(ctx context.Context, name string) (fsm.RestorePoint, error) {
 	if _, _, err := jobs.openTool(fsm.Backups{}); err != nil {
-		return fsm.Point{}, err
+		return fsm.RestorePoint{}, err
 	}
 	l := jobs.Leading.Load()
 	if l == nil {
-		return fsm.Point{}, env.ErrNotLeader
+		return fsm.RestorePoint{}, env.ErrNotLeader
 	}
-	if err := jobs.State().MayNamePoint(name); err != nil {
-		return fsm.Point{}, err
+	if err := jobs.State().CheckPointName(name); err != nil {
+		return fsm.RestorePoint{}, err
 	}
 	pool := jobs.citus
 	if pool == nil {
@@ -151,7 +151,7 @@ func (jobs *Runner) createRestorePoint(ctx context.Context, name string) (fsm.Po
 		defer pool.Close()
 	}
 	now := time.Now()
-	return leader.WriteRestorePoint(ctx, l, pool, fsm.Point{Name: name, From: now, At: now.Add(fsm.PointLimit)})
+	return leader.WriteRestorePoint(ctx, l, pool, fsm.RestorePoint{Name: name, From: now, At: now.Add(fsm.RestorePointTimeout)})
 }
 
 // waitUntilArchived waits until the archive has all WAL that the primary has written so far.
@@ -211,7 +211,7 @@ func (jobs *Runner) restoreFromBackup(
 	if err != nil {
 		return err
 	}
-	test := g.Backups.Testing
+	test := g.Backups.RunningTest
 	isTest := test != nil && test.ID == p.ID
 	if isTest {
 		t = t.Select(test.Repo)
@@ -235,7 +235,7 @@ func (jobs *Runner) restoreFromBackup(
 			return err
 		}
 	}
-	if err := setSource(ctx, &p, t, from, g.Recorded()); err != nil {
+	if err := setSource(ctx, &p, t, from, g.UpToLastPromotion()); err != nil {
 		return err
 	}
 	jobs.reportStep(stepPrefix + "restoring backup " + from.Label)

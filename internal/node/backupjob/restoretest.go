@@ -13,7 +13,7 @@ import (
 
 // assignedRestoreTest returns the restore test that this node has to run, or nil.
 func (jobs *Runner) assignedRestoreTest() *fsm.RestoreTest {
-	t := jobs.GroupState().Backups.Testing
+	t := jobs.GroupState().Backups.RunningTest
 	if t == nil || t.Node != jobs.Self.NodeID {
 		return nil
 	}

@@ -65,7 +65,7 @@ func (jobs *Runner) openTool(settings fsm.Backups) (*fsm.State, backup.Tool, err
 		state.Cluster.Settings.Backups = settings
 	}
 	// Not even a check may touch the repository from which this cluster was copied.
-	if err := state.Cluster.Origin.MayArchive(settings); err != nil {
+	if err := state.Cluster.Origin.CheckBackupName(settings); err != nil {
 		return nil, nil, err
 	}
 	tool, err := jobs.tools.Tool(&state)

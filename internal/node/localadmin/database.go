@@ -115,8 +115,8 @@ func (n *DatabaseNode) Submit(ctx context.Context, c fsm.Command) (fsm.Result, e
 	if set, ok := c.(fsm.MaintenanceSet); ok && !set.On && !set.AcceptLoss {
 		return n.endMaintenance(ctx, set)
 	}
-	if put, ok := c.(fsm.OperationPut); ok && n.State().Groups[put.Group].Paused {
-		put.Operation.Anyway = true
+	if put, ok := c.(fsm.OperationPut); ok && n.State().Groups[put.Group].AutoFailoverOff {
+		put.Operation.OverridesFailoverOff = true
 		c = put
 	}
 	return n.Consensus.Submit(ctx, c)

@@ -103,7 +103,7 @@ func (m *Member) announceSelf(ctx context.Context, s *fsm.State) bool {
 	if !ok {
 		return true
 	}
-	want := fsm.Known(m.describeSelf(ctx), s.Cluster.Gate)
+	want := fsm.WithoutNewerFields(m.describeSelf(ctx), s.Cluster.Gate)
 	want.Joined, want.Report = have.Joined, have.Report
 	want.Tags.NoSync = want.Tags.NoSync || m.leaving.Load()
 	if isSameNode(have, want) {

@@ -103,7 +103,7 @@ func (ts *targets) Stopping(ctx context.Context, t proxy.Target) bool {
 		return false
 	}
 	group := ts.state().Nodes[t.Node].Group
-	if ts.state().Groups[group].Op.Pausing() {
+	if ts.state().Groups[group].Op.BlocksClients() {
 		ts.catchUp(ctx)
 	}
 	g := ts.state().Groups[group]

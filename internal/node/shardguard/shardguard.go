@@ -65,7 +65,7 @@ func (n *Guard) CheckLocalData(ctx context.Context) error {
 func (n *Guard) checkMemberMayBeDiscarded(ctx context.Context, s *fsm.State, member fsm.Node) error {
 	holders, err := n.queryShardHolders(ctx, s, member.Group)
 	if err != nil {
-		if g := s.Groups[member.Group]; g.Opened() || !g.Waits() {
+		if g := s.Groups[member.Group]; g.Opened() || !g.IsStrict() {
 			return fmt.Errorf("could not check whether this server has the only copy of shards: %w", err)
 		}
 		n.Log.Warn("could not check where shards are placed", "group", member.Group, "error", err)
@@ -147,7 +147,7 @@ func (n *Guard) queryShardHolders(ctx context.Context, s *fsm.State, g fsm.Group
 func metadataServers(s *fsm.State, g fsm.GroupID) []plan.Addr {
 	var servers []plan.Addr
 	for _, id := range append([]fsm.GroupID{0, g}, s.GroupIDs()...) {
-		primary, promoted := s.Promoted(id)
+		primary, promoted := s.PromotedPrimary(id)
 		addr, err := plan.ParseAddr(primary.Postgres)
 		if !promoted || err != nil || s.Groups[id].Retired || slices.Contains(servers, addr) {
 			continue

@@ -109,7 +109,7 @@ func (h *Handover) newLeaderCheck() func() error {
 // isPausing reports whether an operation is pausing the cluster.
 func isPausing(s *fsm.State) bool {
 	for _, g := range s.Groups {
-		if g.Op.Pausing() {
+		if g.Op.BlocksClients() {
 			return true
 		}
 	}
@@ -132,7 +132,7 @@ func (h *Handover) drain(ctx context.Context) error {
 // isRequiredForCommits reports whether the group's primary cannot commit without this standby.
 func (h *Handover) isRequiredForCommits() bool {
 	g := h.GroupState()
-	if !g.Opened() || g.Lease.Holder == h.Self.NodeID || g.Waits() {
+	if !g.Opened() || g.Lease.Holder == h.Self.NodeID || g.IsStrict() {
 		return false // A strict group keeps the standby until another one replaces it.
 	}
 	for _, p := range g.Sync.Pairs {

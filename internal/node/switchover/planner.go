@@ -43,7 +43,7 @@ func (pl Planner) Check(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 		if to, err = pl.chooseCandidate(ctx, s, g, g.Op.To); err != nil {
 			return "", err
 		}
-		if err := checkSlotsCopied(s.Nodes[to]); err != nil && !g.Op.Force && !g.Op.Sick {
+		if err := checkSlotsCopied(s.Nodes[to]); err != nil && !g.Op.Force && !g.Op.FromUnhealthy {
 			return "", err
 		}
 	}
@@ -71,7 +71,7 @@ func (pl Planner) chooseCandidate(
 	ctx context.Context, s *fsm.State, g fsm.Group, asked fsm.NodeID,
 ) (fsm.NodeID, error) {
 	choose := decide.ChooseSwitchoverCandidate
-	if g.Op != nil && g.Op.Sick { // The leader's rule has chosen the candidate with the same function.
+	if g.Op != nil && g.Op.FromUnhealthy { // The leader's rule has chosen the candidate with the same function.
 		choose = decide.ChooseCandidate
 	}
 	for end := time.Now().Add(candidateTimeout); ; {

@@ -20,11 +20,11 @@ func WithProblems() *Fake {
 		g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, viewtest.Coord2), fsm.NewPair(1, viewtest.Coord2, viewtest.Coord3)}
 	})
 	f.EditGroup(1, func(g *fsm.Group) {
-		g.Paused = true
+		g.AutoFailoverOff = true
 		g.Sync.Pairs = []fsm.Pair{{}}
 	})
 	f.EditNode(viewtest.Work2, func(n *fsm.Node) {
-		n.Report.Conditions, n.Report.Pending = fsm.Conditions{{Code: fsm.WeakFence}}, true
+		n.Report.Conditions, n.Report.PendingRestart = fsm.Conditions{{Code: fsm.WeakFence}}, true
 	})
 	f.EditNode(viewtest.Work1, func(n *fsm.Node) { n.Report = fsm.Report{State: "creating replica"} })
 	f.Leader.Heard[viewtest.Coord3] = 12 * time.Second
@@ -36,7 +36,7 @@ func WithProblems() *Fake {
 func Eventful() *Fake {
 	f, at := WithProblems(), viewtest.Now.Add(-time.Hour)
 	f.EditNode(viewtest.Work1, func(n *fsm.Node) {
-		n.Report.Copied, n.Report.ToCopy, n.Report.Rate, n.Report.Left = 37<<30, 100<<30, 215<<20, 5*time.Minute
+		n.Report.Copied, n.Report.ToCopy, n.Report.Rate, n.Report.TimeLeft = 37<<30, 100<<30, 215<<20, 5*time.Minute
 	})
 	f.Leader.State.History[1] = append(f.Leader.State.History[1],
 		fsm.HistoryEntry{
@@ -72,7 +72,7 @@ func BackedUp() *Fake {
 	at := viewtest.Now.Add(-34 * time.Hour)
 	f.EditGroup(0, func(g *fsm.Group) {
 		g.Archived = fsm.Archived{Timeline: 2, LSN: 0x3000000, To: viewtest.Now.Add(-time.Minute)}
-		g.Backups.Kept = []fsm.Backup{
+		g.Backups.Catalog = []fsm.Backup{
 			{
 				Label: "20260228-020000F", Full: true, Began: at, Ended: at.Add(10 * time.Minute), Size: 3 << 30,
 				Stored: 900 << 20,
@@ -96,7 +96,7 @@ func BackedUp() *Fake {
 }
 
 // CDCSlot is a permanent logical slot.
-var CDCSlot = fsm.Slot{Name: "cdc", Type: fsm.Logical, Database: "app", Plugin: "pgoutput", Made: true}
+var CDCSlot = fsm.Slot{Name: "cdc", Type: fsm.Logical, Database: "app", Plugin: "pgoutput", Created: true}
 
 // FakeWithSlot returns a cluster whose group 1 has a permanent slot, and whose primary reports the given slots.
 func FakeWithSlot(slot fsm.Slot, reported ...decide.ObservedSlot) *Fake {

@@ -82,7 +82,7 @@ func (c *Cluster) WaitPrimary(g int, other ...*Node) (p *Node) {
 
 // opening reports whether the state says open a moment before PostgreSQL is. A primary that stays closed for long is a test's own doing.
 func opening(r fsm.Report, g fsm.Group) bool {
-	return (!r.Open || r.Epoch != g.Epoch) && time.Since(g.Moved) < 10*time.Second
+	return (!r.Open || r.Epoch != g.Epoch) && time.Since(g.FailoverAt) < 10*time.Second
 }
 
 func names(ns []*Node) []string {
@@ -165,7 +165,7 @@ func (c *Cluster) unhealthy(st view.Status, g fsm.Group) (bad []string) {
 			add("%s is %s in epoch %s: %s", m.Name, self.Report.State, self.Report.Epoch, self.Reason)
 		case self.Job != "" || !self.Report.Open:
 			add("%s lets nobody in yet: %s", m.Name, self.Job)
-		case !m.Report.SameButLSN(self.Report.Sanitized()):
+		case !m.Report.EqualIgnoringProgress(self.Report.Sanitized()):
 			add("the leader has an old report of %s", m.Name)
 		case !g.Sync.Target().Has(m.ID) && !m.Tags.NoSync:
 			add("%s confirms nothing yet", m.Name)

@@ -65,7 +65,7 @@ func (c *Cluster) Elect(to fsm.NodeID) {
 		reports[n.ID] = r
 	}
 	c.Apply(
-		fsm.GrantCmd{Group: g.ID, Prev: g.Epoch, Holder: to, Instance: "i", TTL: 20 * time.Second, Pair: pair, Reason: "it has every commit"},
+		fsm.GrantLease{Group: g.ID, Prev: g.Epoch, Holder: to, Instance: "i", TTL: 20 * time.Second, Pair: pair, Reason: "it has every commit"},
 		fsm.Promoted{Group: g.ID, Epoch: e, Timeline: tl, Parent: tl - 1, Fork: fsm.LSN(e.N) * 16 << 20},
 		fsm.SyncConfirm{Group: g.ID, Epoch: e, Pair: pair}, fsm.Tick{Reports: reports},
 	)
@@ -89,14 +89,14 @@ func (c *Cluster) build() {
 		}
 		c.Apply(fsm.Claim{Group: id, Node: first}, fsm.Initialised{Group: id, Node: first, SystemID: prefix, Timeline: 1})
 		c.Elect(first)
-		c.Apply(fsm.BackupBegin{Group: id, ID: prefix, Full: true, By: "anna"}, fsm.BackupOver{Group: id, ID: prefix, Kept: []fsm.Backup{
+		c.Apply(fsm.BackupBegin{Group: id, ID: prefix, Full: true, By: "anna"}, fsm.BackupOver{Group: id, ID: prefix, Catalog: []fsm.Backup{
 			{Label: "20300301-010000F", Full: true, Began: c.Now, Ended: c.Now, Start: 20 << 20, Stop: 21 << 20, Timeline: 2, Size: 40 << 30, Stored: 9 << 30},
 		}})
 	}
 	set.DegradeAfter = 3 * time.Second
 	c.Apply(
 		fsm.SettingsPut{Settings: set, By: "anna"},
-		fsm.ParametersPut{Scope: fsm.EveryServer, By: Hostile, Parameters: fsm.Parameters{
+		fsm.ParametersPut{Scope: fsm.ClusterScope, By: Hostile, Parameters: fsm.Parameters{
 			Values: map[string]string{"work_mem": "64MB", "ssl_passphrase_command": "echo " + Secret}, HBA: []string{"hostssl all all all ldap ldapbindpasswd=" + Secret},
 		}},
 	)
@@ -106,7 +106,7 @@ func (c *Cluster) build() {
 	}
 	c.Now = c.Now.Add(14 * time.Minute)
 	c.Elect("work1-2")
-	c.Apply(fsm.Timed{Group: 1, Epoch: c.State.Groups[1].Epoch, Timing: fsm.Timing{Steps: []fsm.TimedEvent{
+	c.Apply(fsm.RecordTiming{Group: 1, Epoch: c.State.Groups[1].Epoch, Timing: fsm.Timing{Steps: []fsm.TimedEvent{
 		{Event: fsm.Event{Kind: fsm.EventLastKeepalive, Node: "work1-1"}},
 		{MS: 1020, Event: fsm.Event{Kind: fsm.EventRevoked, Rule: "C130", Class: decide.ClassHolderDead, Detail: "work1-1 has been silent for 1s"}},
 		{MS: 1065, Event: fsm.Event{Kind: fsm.EventGranted, Node: "work1-2", Detail: "it has every commit"}},

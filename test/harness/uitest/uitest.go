@@ -112,7 +112,7 @@ func (c *Cluster) Status(context.Context) (st view.Status) {
 func (c *Cluster) status(id fsm.NodeID) view.Status {
 	s, r := c.State, c.State.Nodes[id].Report
 	g := s.Groups[s.Nodes[id].Group]
-	r.Free = g.Maintenance != nil
+	r.InMaintenance = g.Maintenance != nil
 	st := view.Status{
 		Node: id, Name: string(id), At: c.Now, State: s,
 		Raft: view.Raft{Leader: "coord-2", Leads: id == "coord-2", LastContact: c.Unheard, Suffrage: map[fsm.NodeID]string{"coord-2": "voter", "work1-3": "voter"}},

@@ -78,7 +78,7 @@ func withoutPrimary(st view.Status, plan leader.Decision) view.Status {
 // Paused has automatic failover off in group 1.
 func Paused() view.Status {
 	st := Healthy()
-	ChangeGroup(&st, 1, func(g *fsm.Group) { g.Paused = true })
+	ChangeGroup(&st, 1, func(g *fsm.Group) { g.AutoFailoverOff = true })
 	Happened(&st, 1, 20*time.Minute, fsm.Event{Kind: fsm.EventFailoverOff, By: "anna"})
 	return st
 }

@@ -68,7 +68,7 @@ func State() *fsm.State {
 			{Index: 11, At: Now.Add(-time.Hour), Epoch: Epoch, Event: promoted},
 		}
 	}
-	s.Tokens["a1b2c3d4"] = fsm.Token{ID: "a1b2c3d4", Hash: "hash-of-a-secret", Expires: Now.Add(24 * time.Hour), Uses: 3, Made: Now}
+	s.Tokens["a1b2c3d4"] = fsm.Token{ID: "a1b2c3d4", Hash: "hash-of-a-secret", Expires: Now.Add(24 * time.Hour), Uses: 3, Created: Now}
 	return s
 }
 
