@@ -1,11 +1,11 @@
-// Package account does file work with the rights of the account that PostgreSQL runs as, however many rights this process has.
+// Package account accesses files with the permissions of PostgreSQL's account, even in a process that runs as root.
 //
-// Whoever is superuser in the database has that account, and may put a link, a pipe or a device in the place of every file that it can
-// write. So a process of root's must not go by path where that account could have been: here the kernel checks each step with the
-// account's own rights, and only regular files are opened. pgmanager and the sentinel call it, and whatever else looks into
-// PostgreSQL's directories.
+// A database superuser controls that account, and may replace any file that it can write by a link, a pipe or a device.
+// So root must not follow a path that the account could have changed. Here the kernel checks each step with the
+// account's permissions, and only regular files are opened. pgmanager, the sentinel and all other code that looks into
+// PostgreSQL's directories use this package.
 //
-// It must never open a file of the account's with the rights of root, nor start a process while a thread has the account's rights.
+// It must never open a file of the account as root, nor start a process while a thread has the account's identity.
 package account
 
 import (
@@ -81,8 +81,9 @@ func (a Account) Environment() []string {
 	return []string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG=C.UTF-8", "HOME=" + a.Home, "USER=" + a.Name, "LOGNAME=" + a.Name}
 }
 
-// Do runs f, which only works on files, with the rights of the account. f runs on a thread of its own, whose file system identity is the
-// account's: it is not visible to other threads, and the account cannot signal or trace it. f starts no process and no goroutine.
+// Do runs f with the account's file permissions. f runs on its own thread, whose file system identity is the account's.
+// Other threads are not affected, and the account cannot signal or trace the thread. f must start no process and no
+// goroutine.
 func (a Account) Do(f func() error) error {
 	switch {
 	case os.Geteuid() != 0: // it has the account's rights and no others
@@ -143,7 +144,8 @@ func setGroups(groups []uint32) error {
 	return nil
 }
 
-// setID calls setfsuid or setfsgid, which answer with the number before, whatever happened: the second call, with no valid number, tells.
+// setID calls setfsuid or setfsgid. These return the previous ID even on failure, so a second call with an invalid ID
+// checks the result.
 func setID(call uintptr, id uint32) error {
 	_, _, _ = syscall.RawSyscall(call, uintptr(id), 0, 0)
 	if now, _, _ := syscall.RawSyscall(call, ^uintptr(0), 0, 0); uint32(now) != id {

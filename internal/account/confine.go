@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Places are the folders in which root's rights on files are still needed once a process is confined. What is not there is left out.
+// Places are the directories in which a confined process still needs root's file permissions. Missing ones are skipped.
 type Places struct {
 	Own     []string // the process's own folders
 	Entries []string // folders in which it makes, renames and removes folders for PostgreSQL's account, and no more
@@ -36,16 +36,19 @@ type wall struct {
 	creatable []string // see Places.Create
 }
 
-// keptRights are the capabilities that stay: to act as PostgreSQL's account and to give it files, to signal and to look at its processes, to
-// open low ports, and what the sentinel protects itself with, which this process may have to start again.
+// keptRights are the capabilities that a confined process keeps: to act as PostgreSQL's account and give it files, to
+// signal and inspect its processes, to open low ports, and those that a sentinel needs if this process has to start
+// one.
 var keptRights = []uint{
-	unix.CAP_CHOWN, unix.CAP_SETUID, unix.CAP_SETGID, unix.CAP_KILL, unix.CAP_SYS_PTRACE, unix.CAP_NET_BIND_SERVICE, unix.CAP_IPC_LOCK, unix.CAP_SYS_NICE,
+	unix.CAP_CHOWN, unix.CAP_SETUID, unix.CAP_SETGID, unix.CAP_KILL, unix.CAP_SYS_PTRACE, unix.CAP_NET_BIND_SERVICE,
+	unix.CAP_IPC_LOCK, unix.CAP_SYS_NICE,
 	unix.CAP_SYS_RESOURCE,
 }
 
-// Confine takes root's rights on files from every thread of this process, for good. Own gives them back to one piece of work, within places
-// where the kernel has Landlock (5.13). Children get root's rights anew, but for the capabilities. walled tells whether Landlock is there.
-// To a process without the rights of root it does nothing, and one that uses cgo cannot do it (syscall.ENOTSUP).
+// Confine permanently drops root's file permissions from every thread of this process. Own restores them for one
+// function, and only within p if the kernel has Landlock (5.13), which walled reports. Children regain root's
+// permissions, except for the dropped capabilities. Confine does nothing in an unprivileged process, and returns
+// syscall.ENOTSUP in one that uses cgo.
 func Confine(p Places) (walled bool, err error) {
 	if os.Geteuid() != 0 || confined.Load() != nil {
 		return false, nil
@@ -90,12 +93,13 @@ func capabilities(kept []uint) (unix.CapUserHeader, [2]unix.CapUserData) {
 	for i := range data {
 		data[i].Effective = data[i].Permitted
 	}
-	data[unix.CAP_CHOWN/32].Effective &^= 1 << (unix.CAP_CHOWN % 32) // the kernel gives it to threads with root's rights on files, see Own
+	// the kernel gives it to threads with root's rights on files, see Own
+	data[unix.CAP_CHOWN/32].Effective &^= 1 << (unix.CAP_CHOWN % 32)
 	return unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, data
 }
 
-// Own runs f, which works on files of this process's own, with the rights that the process had before it was confined. f starts no process and
-// no goroutine.
+// Own runs f, which works on this process's own files, with the permissions from before Confine. f must start no
+// process and no goroutine.
 func Own(f func() error) error {
 	w := confined.Load()
 	if w == nil {
@@ -172,7 +176,8 @@ func (p Places) rules() (int, error) {
 		all |= unix.LANDLOCK_ACCESS_FS_TRUNCATE
 	}
 	attr := unix.LandlockRulesetAttr{Handled_access_fs: all}
-	set, _, errno := syscall.Syscall(unix.SYS_LANDLOCK_CREATE_RULESET, uintptr(unsafe.Pointer(&attr)), unsafe.Sizeof(attr.Handled_access_fs), 0)
+	set, _, errno := syscall.Syscall(unix.SYS_LANDLOCK_CREATE_RULESET, uintptr(unsafe.Pointer(&attr)),
+		unsafe.Sizeof(attr.Handled_access_fs), 0)
 	if errno != 0 {
 		return -1, errno
 	}

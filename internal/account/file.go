@@ -19,8 +19,9 @@ var ErrNotRegular = errors.New("this is not a regular file")
 // ErrTooLarge means that a file is larger than one of its kind can be.
 var ErrTooLarge = errors.New("the file is too large")
 
-// Open opens a regular file for reading, with the rights of the account. What is no regular file is never opened: to open a pipe would wait,
-// to open a device may do something. Links are followed, as PostgreSQL does with its configuration and its log, but not those of /proc.
+// Open opens a regular file for reading, with the account's permissions. It opens nothing else, because opening a pipe
+// would block and opening a device may have effects. It follows links, as PostgreSQL does for its configuration and its
+// log, except those of /proc.
 func (a Account) Open(path string) (f *os.File, err error) {
 	err = a.Do(func() error {
 		f, err = openRegular(path, a.UID == 0)
@@ -32,7 +33,8 @@ func (a Account) Open(path string) (f *os.File, err error) {
 func openRegular(path string, own bool) (*os.File, error) {
 	how := unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_MAGICLINKS}
 	at, err := unix.Openat2(unix.AT_FDCWD, path, &how)
-	if errors.Is(err, unix.ENOSYS) || errors.Is(err, unix.EPERM) { // before Linux 5.6, or a filter that does not know it
+	if errors.Is(err, unix.ENOSYS) || errors.Is(err, unix.EPERM) {
+		// before Linux 5.6, or a filter that does not know it
 		at, err = unix.Open(path, unix.O_PATH|unix.O_CLOEXEC, 0)
 	}
 	if err != nil {
@@ -44,7 +46,8 @@ func openRegular(path string, own bool) (*os.File, error) {
 	if err := errors.Join(unix.Fstat(at, &st), unix.Fstatfs(at, &on)); err != nil {
 		return nil, &fs.PathError{Op: "stat", Path: path, Err: err}
 	}
-	if st.Mode&unix.S_IFMT != unix.S_IFREG || (on.Type == unix.PROC_SUPER_MAGIC && !own) { // what the kernel says of this process is not for others
+	if st.Mode&unix.S_IFMT != unix.S_IFREG || (on.Type == unix.PROC_SUPER_MAGIC && !own) {
+		// what the kernel says of this process is not for others
 		return nil, &fs.PathError{Op: "open", Path: path, Err: ErrNotRegular}
 	}
 	// The same inode, whatever the path leads to by now.
@@ -111,8 +114,8 @@ func (a Account) ReadDir(path string) (entries []fs.DirEntry, err error) {
 	return entries, err
 }
 
-// At runs f, which makes, renames or removes entries of the folder dir, with the rights of this process where only root decides what dir
-// is and has in it, and else with those of the account. dir must come from the node's file.
+// At runs f, which creates, renames or removes entries of dir. It uses this process's permissions if only root controls
+// dir and its entries, and otherwise the account's. dir must come from the node's configuration.
 func (a Account) At(dir string, f func() error) error {
 	if decides, err := Decides(dir); err == nil && decides == 0 {
 		return Own(f)
@@ -120,7 +123,7 @@ func (a Account) At(dir string, f func() error) error {
 	return a.Do(f)
 }
 
-// Passage makes a folder, and what is missing above it, that all accounts can pass through, whatever this process's umask.
+// Passage creates a directory and its missing parents so that all accounts can traverse them, whatever the umask.
 func Passage(path string) error {
 	there := func() bool { st, err := os.Stat(path); return err == nil && st.IsDir() }
 	if there() {
@@ -203,15 +206,16 @@ func CheckOnlyRootCanChangeOnceCreated(path string) error {
 // maxLinks is where the kernel gives up, too.
 const maxLinks = 40
 
-// Decides tells which account can change what an absolute path leads to, or what is in that folder: 0 when only root can. That is the owner of
-// the first folder or file on the way, links included, that does not belong to root. What is not there yet belongs to who decides on its folder.
+// Decides returns the account that can change what an absolute path leads to, or the entries of that directory. That is
+// the owner of the first component, links included, that root does not own, or 0 if there is none. A missing component
+// belongs to the account that controls its parent.
 func Decides(path string) (uid uint32, err error) {
 	w, err := follow(path)
 	return w.uid, err
 }
 
-// Behind follows the links of an absolute path and tells where it leads. sure says that root alone decided on that: every link and every folder on
-// the way is root's, whoever has what lies at its end. To a process without the rights of root it makes no difference.
+// Behind resolves the links of an absolute path. sure is true if root owns every link and directory on the way, whoever
+// owns the target. In an unprivileged process the distinction does not matter.
 func Behind(path string) (real string, sure bool, err error) {
 	w, err := follow(path)
 	if err != nil {

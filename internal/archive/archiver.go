@@ -18,7 +18,7 @@ import (
 	"matriarch/pgmanager/pgwal"
 )
 
-// Store keeps files of the log outside of the cluster. Its errors are those of backup.Tool.
+// Store keeps WAL files outside the cluster. Its errors are those of backup.Tool.
 type Store interface {
 	Push(ctx context.Context, name, path string) error
 	Get(ctx context.Context, name, path string) error
@@ -44,44 +44,44 @@ type Staging interface {
 	ScreenWAL(start fsm.LSN, path string) error
 }
 
-// Config is what an archiver is made of.
+// Config holds the dependencies of an Archiver.
 type Config struct {
 	Self    fsm.NodeID
-	Socket  string // where PostgreSQL asks
+	Socket  string // the path of the Unix socket that the client calls
 	State   func() *fsm.State
 	WAL     WALDir
 	Staging Staging
 	Local   func() (host.LocalState, error)
 	// Current returns once State has caught up with the Raft log after the agent's start.
 	Current func(context.Context) error
-	// Store answers who keeps the log now; nil: nobody. It may be asked for files, too, if gives says so.
+	// Store returns the configured archive, or nil if archiving is off. gives is true if it supports Get.
 	Store func(*fsm.State) (keeper Store, gives bool, err error)
 	Log   *slog.Logger
 }
 
-// Archiver answers PostgreSQL.
+// Archiver serves the archive_command and restore_command of this node's server.
 type Archiver struct {
 	cfg Config
 
 	mu          sync.Mutex
-	changed     chan struct{} // closed when the state moves
-	currentFile string        // the last file that PostgreSQL wanted to forget: it marks that itself
-	requeued    requeueKey    // under which this primary has looked for log that nobody had marked
-	uploadStart time.Time     // when the store was given it; zero: it was not
-	listenError string        // why PostgreSQL cannot ask; empty: it can
-	failure     string        // why the last one was not taken; empty: it was
-	archived    fsm.Archived  // what this primary knows to be there
+	changed     chan struct{} // closed when the replicated state changes
+	currentFile string        // the file of the latest archive_command, which PostgreSQL marks itself
+	requeued    requeueKey    // for which requeueEarlierTimelines has run
+	uploadStart time.Time     // when the running upload began; zero if none runs
+	listenError string        // why the socket cannot be opened; empty if it is open
+	failure     string        // why the latest upload failed; empty if it succeeded
+	archived    fsm.Archived  // how far this primary has archived
 	behind      pgwal.Unarchived
 	missing     missingSegment
-	missed      missingSegment // by a restored copy
+	missed      missingSegment // the segment that a restored copy did not find
 	fetched     fsm.LSN        // see Fetched
 	size        uint64         // of a segment, in bytes; 0: not known yet
 }
 
-// New makes an archiver; Run starts it.
+// New returns an Archiver, which serves requests once Run is called.
 func New(cfg Config) *Archiver { return &Archiver{cfg: cfg, changed: make(chan struct{})} }
 
-// Changed tells that the state moved. It never blocks.
+// Changed signals that the replicated state has changed. It never blocks.
 func (a *Archiver) Changed() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -95,10 +95,10 @@ func (a *Archiver) nextChange() <-chan struct{} {
 	return a.changed
 }
 
-// checkInterval is how often the files that wait are counted.
+// checkInterval is the interval for measuring the backlog, and for retries.
 const checkInterval = 5 * time.Second
 
-// maintainBacklog lets PostgreSQL forget what the primary has handed in, and counts what waits.
+// maintainBacklog releases the WAL that the primary has archived, and measures the WAL that still waits.
 func (a *Archiver) maintainBacklog(ctx context.Context) {
 	t := time.NewTicker(checkInterval)
 	defer t.Stop()
@@ -130,7 +130,8 @@ func (a *Archiver) measureBacklog() {
 	a.locked(func() { a.behind = u })
 }
 
-// releaseArchived marks what the archive has by now. The file that PostgreSQL waits for it marks itself.
+// releaseArchived marks the files that the primary has archived as done. It skips the file of the running
+// archive_command, which PostgreSQL marks itself.
 func (a *Archiver) releaseArchived(ctx context.Context, g fsm.Group) {
 	size, err := a.segmentSize(ctx)
 	var u pgwal.Unarchived
@@ -152,13 +153,14 @@ func (a *Archiver) releaseArchived(ctx context.Context, g fsm.Group) {
 	}
 }
 
-// push answers PostgreSQL, which wants to forget a file.
+// push serves archive_command. After a success PostgreSQL may recycle the file.
 func (a *Archiver) push(ctx context.Context, r request) answer {
 	f, err := a.parseFileName(ctx, r.Name)
 	if err != nil {
 		return answer{exitFailure, err.Error()}
 	}
-	if a.cfg.Current(ctx) != nil { // by an old state archiving is off, or this timeline unknown: the file would be dropped
+	// In a stale state archiving may be off or the timeline unknown, and the file would be dropped.
+	if a.cfg.Current(ctx) != nil {
 		return answer{Code: exitAbort}
 	}
 	a.locked(func() { a.currentFile = r.Name })
@@ -174,7 +176,7 @@ func (a *Archiver) push(ctx context.Context, r request) answer {
 		case decide.Discard:
 			a.cfg.Log.Debug("WAL file released", "file", r.Name, "rule", rule)
 			a.locked(func() {
-				if a.failure = ""; keeper == nil { // list shows no archive that was switched off
+				if a.failure = ""; keeper == nil { // The status must not show an archive that is turned off.
 					a.archived = fsm.Archived{Gap: a.archived.Gap}
 				}
 			})
@@ -187,7 +189,7 @@ func (a *Archiver) push(ctx context.Context, r request) answer {
 			out := a.upload(wanted, s, keeper, r.Name, f)
 			other := wanted.Err() != nil && ctx.Err() == nil
 			cancel()
-			if out.Code != 0 && other { // for instance without a backup tool, which had hung
+			if out.Code != 0 && other { // For instance, a backup tool that hung was turned off.
 				continue
 			}
 			return out
@@ -206,7 +208,7 @@ func (a *Archiver) decideFile(s *fsm.State, f fsm.WALFile) (keeper Store, verdic
 	return keeper, verdict, rule, err
 }
 
-// contextWhile returns a context that ends once ok, which is asked whenever the state moves, says no.
+// contextWhile returns a context that ends once ok returns false. ok is called after each change of the state.
 func (a *Archiver) contextWhile(ctx context.Context, ok func() bool) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	go func() {
@@ -238,8 +240,9 @@ func (a *Archiver) upload(ctx context.Context, s *fsm.State, keeper Store, name 
 	return answer{}
 }
 
-// requeueEarlierTimelines has PostgreSQL hand in what it has not noticed of the timelines before the newest. Until then nobody knows how far the archive has everything. The histories of
-// timelines from before somebody kept the log are handed in by the way: a restore asks for them.
+// requeueEarlierTimelines makes PostgreSQL archive the segments of earlier timelines that it has not marked as ready.
+// Until then it is unknown how far the archive is complete. It also uploads the history files of the timelines from
+// before archiving began, because a restore asks for them.
 func (a *Archiver) requeueEarlierTimelines(ctx context.Context, s *fsm.State, keeper Store) error {
 	g := s.Groups[s.Nodes[a.cfg.Self].Group]
 	a.mu.Lock()
@@ -256,12 +259,13 @@ func (a *Archiver) requeueEarlierTimelines(ctx context.Context, s *fsm.State, ke
 	err = a.cfg.WAL.MarkReady(func(name string) bool {
 		f, err := pgconf.ParseLogFile(name, size)
 		_, all := g.InHistory(f)
-		return err == nil && f.Kind == fsm.Segment && f.Timeline < last.Timeline && all && !g.Archived.Has(f.Timeline, f.End)
+		return err == nil && f.Kind == fsm.Segment && f.Timeline < last.Timeline &&
+			all && !g.Archived.Has(f.Timeline, f.End)
 	})
 	if err != nil {
 		return err
 	}
-	if _, gives, _ := a.cfg.Store(s); gives { // it takes a file twice
+	if _, gives, _ := a.cfg.Store(s); gives { // Such a store accepts the same file twice.
 		for _, tl := range ownTimelines(g) {
 			name := pgconf.HistoryName(tl)
 			path, written := a.cfg.WAL.FilePath(name)
@@ -277,24 +281,28 @@ func (a *Archiver) requeueEarlierTimelines(ctx context.Context, s *fsm.State, ke
 	return nil
 }
 
-// handleConflict says what to do about a file that is in the archive with another content, which stays. Whoever wrote that, a restart begins a timeline on which nobody is in the way.
+// handleConflict handles a file that the archive has with other content, which stays there. On the current timeline
+// that is an error, and a restart helps because it begins a new timeline.
 func (a *Archiver) handleConflict(s *fsm.State, name string, f fsm.WALFile, err error) error {
 	g := s.Groups[s.Nodes[a.cfg.Self].Group]
 	last, _ := g.LastGrant()
 	_, all := g.InHistory(f)
 	switch {
 	case f.Timeline == last.Timeline:
-		return fmt.Errorf("%w: another server archives there under timeline %d, too: give each server its own archive; then 'matriarch restart --group %d' begins another timeline", err, f.Timeline, g.ID)
+		return fmt.Errorf("%w: another server archives there under timeline %d, too: give each server its own archive; then 'matriarch restart --group %d' begins another timeline",
+			err, f.Timeline, g.ID)
 	case f.Kind == fsm.Segment && all:
 		a.locked(func() { a.archived.Gap = max(a.archived.Gap, f.End) })
-		a.cfg.Log.Error("the archive has another server's WAL under this name: backups that began before cannot be restored to a later time", "file", name)
-	default: // what counts of it is in the next timeline's first segment
+		a.cfg.Log.Error("the archive has another server's WAL under this name: backups that began before cannot be restored to a later time",
+			"file", name)
+	default: // The valid part of the file is also in the next timeline's first segment.
 		a.cfg.Log.Warn("the archive keeps its existing file of this name, from an abandoned timeline", "file", name)
 	}
 	return nil
 }
 
-// failUpload tells people once that the log stays here. A client that has left is no failure: its server stops.
+// failUpload records a failed upload, and logs the first of a series. A client that has disconnected is no failure,
+// because its server is stopping.
 func (a *Archiver) failUpload(ctx context.Context, name string, err error) answer {
 	if ctx.Err() != nil {
 		return answer{Code: exitAbort}
@@ -309,7 +317,8 @@ func (a *Archiver) failUpload(ctx context.Context, name string, err error) answe
 	return answer{exitFailure, fmt.Sprintf("%s: %v", name, err)}
 }
 
-// recordUpload notes how far the archive has the log. PostgreSQL hands older files in first, but for some that it finds later.
+// recordUpload advances the archived position. PostgreSQL archives older files first, except for some that it finds
+// later, so the position stops before the oldest waiting segment.
 func (a *Archiver) recordUpload(ctx context.Context, f fsm.WALFile) {
 	var last time.Time
 	if f.Kind == fsm.Segment {
@@ -332,7 +341,7 @@ func (a *Archiver) recordUpload(ctx context.Context, f fsm.WALFile) {
 		if err != nil || w.Kind != fsm.Segment || name == a.currentFile || w.Timeline > f.Timeline {
 			continue
 		}
-		if w.Timeline < f.Timeline { // all of this timeline waits for it
+		if w.Timeline < f.Timeline { // The position cannot advance until the earlier timeline is complete.
 			return
 		}
 		end = min(end, w.Start)
@@ -345,7 +354,7 @@ func (a *Archiver) recordUpload(ctx context.Context, f fsm.WALFile) {
 	}
 }
 
-// slowUpload is how long the store may take for one file before people are told.
+// slowUpload is how long one upload may take before it is reported as hanging.
 const slowUpload = time.Minute
 
 var errToolHangs = errors.New(
@@ -354,13 +363,13 @@ var errToolHangs = errors.New(
 // Report returns how far this primary has archived its WAL, and a condition if archiving fails.
 func (a *Archiver) Report() (at fsm.Archived, failing fsm.Condition) {
 	off := false
-	if s := a.cfg.State(); s.Cluster.Settings.Backups.Tool == "" { // to set a tool up may touch the disk
+	if s := a.cfg.State(); s.Cluster.Settings.Backups.Tool == "" { // Setting up a tool may touch the disk.
 		keeper, _, err := a.cfg.Store(s)
 		off = keeper == nil && err == nil
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if off { // no further file comes that would end the failure
+	if off { // No further upload will clear the failure.
 		a.failure, a.archived = "", fsm.Archived{Gap: a.archived.Gap}
 	}
 	switch {
@@ -374,7 +383,7 @@ func (a *Archiver) Report() (at fsm.Archived, failing fsm.Condition) {
 	return a.archived, failing
 }
 
-// Behind is what waits on this node.
+// Behind returns the WAL on this node that waits for the archive.
 func (a *Archiver) Behind() pgwal.Unarchived {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -389,7 +398,7 @@ func (a *Archiver) parseFileName(ctx context.Context, name string) (fsm.WALFile,
 	return pgconf.ParseLogFile(name, size)
 }
 
-// segmentSize is the size of the log's files, which all of a group's servers have for ever.
+// segmentSize returns the size of a WAL segment in bytes, which never changes within a group.
 func (a *Archiver) segmentSize(ctx context.Context) (uint64, error) {
 	a.mu.Lock()
 	size := a.size

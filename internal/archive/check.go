@@ -47,7 +47,7 @@ func Holes(g fsm.Group, repo fsm.Repository, backups []fsm.Backup, segments []st
 	return holes
 }
 
-// maxDamaged segments are in the state; the newest decide what is recoverable.
+// maxDamaged is how many damaged segments the state lists. The newest decide what is recoverable.
 const maxDamaged = 100
 
 // Damaged returns the WAL segments and the backups that a tool's problems name.
@@ -66,8 +66,9 @@ func Damaged(problems []string, backups []fsm.Backup) (names []string) {
 // maxForeign ends the search in an archive that answers every name with a file.
 const maxForeign = 64
 
-// Foreign finds the timelines that other servers have begun in a group's archive: those known that are still there, and those that follow the
-// group's own numbers, as PostgreSQL hands them out. get fetches a file, with the errors of Store.
+// Foreign finds the timelines that other servers have begun in a group's archive: the known ones that still exist, and
+// those that follow the group's highest number, as PostgreSQL assigns them. get fetches a file, with the errors of
+// Store.
 func Foreign(ctx context.Context, g fsm.Group, get func(ctx context.Context, name string) error) (found []fsm.Timeline, err error) {
 	var most fsm.Timeline
 	for _, gr := range g.Grants {

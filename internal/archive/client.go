@@ -16,7 +16,7 @@ import (
 	"matriarch/internal/poll"
 )
 
-// Verbs of a request.
+// These are the operations of a request.
 const (
 	push = "push"
 	get  = "get"
@@ -25,7 +25,7 @@ const (
 	clone = "clone" // the same for a clone from a backup
 )
 
-// request is one line to the agent, answer the line that comes back.
+// request is the line of JSON that the client sends to the agent.
 type request struct {
 	Do      string `json:"do"`
 	Name    string `json:"name"`              // of the file
@@ -38,18 +38,18 @@ type answer struct {
 	Text string `json:"text,omitempty"`
 }
 
-// Codes that PostgreSQL tells apart: 1 to 125 is a failure after which it asks again, or a file that is not there. Above that the archiver ends, and is
-// started anew within 10 seconds: a server that stops does not wait for it.
+// PostgreSQL distinguishes these exit codes. 1 to 125 means a failure that it retries, or a missing file. After a
+// higher code its archiver exits and is restarted within 10 seconds, and a stopping server does not wait for it.
 const (
 	exitFailure = 1
 	exitAbort   = 130
 )
 
-// dialTimeout is how long an agent that does not answer the call is waited for: it may be starting.
+// dialTimeout is how long the client waits for an agent that may be starting.
 const dialTimeout = time.Second
 
-// Ask carries one request of PostgreSQL's to the agent at socket, and returns the code with which the program has to end; text says why. It stands in the data
-// directory, and gives up once the server there stops.
+// Ask sends one request of PostgreSQL to the agent at socket, and returns the exit code and a message. The working
+// directory must be the data directory. Ask gives up once the server begins to stop.
 func Ask(ctx context.Context, socket string, args []string) (code int, text string) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -66,7 +66,7 @@ func Ask(ctx context.Context, socket string, args []string) (code int, text stri
 		return a.Code, a.Text
 	case err := <-stops:
 		if err != nil {
-			a := <-got // it is only later noticed that the server stops
+			a := <-got // The shutdown cannot be watched, so only the answer ends the call.
 			return a.Code, a.Text
 		}
 		return exitAbort, "PostgreSQL is stopping: " + r.Name + " comes later"
@@ -110,10 +110,11 @@ func ask(ctx context.Context, socket string, r request) answer {
 	return a
 }
 
-// pidFile is where a server writes that it stops.
+// pidFile is the file in which a server records that it is stopping.
 const pidFile = "postmaster.pid"
 
-// waitForShutdown returns nil once the server of the working directory stops. pg_rewind calls from elsewhere, where there is none.
+// waitForShutdown returns nil once the server in the working directory begins to stop. It returns an error under
+// pg_rewind, which calls from a directory without a server.
 func waitForShutdown(ctx context.Context) error {
 	fd, err := unix.InotifyInit1(unix.IN_CLOEXEC | unix.IN_NONBLOCK)
 	if err != nil {

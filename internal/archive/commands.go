@@ -37,7 +37,7 @@ func (c Commands) Push(ctx context.Context, name, path string) error {
 	return nil
 }
 
-// Get implements Store. Such a command does not tell a file that is missing from an archive that does not answer.
+// Get implements Store. Such a command does not distinguish a missing file from an unreachable archive.
 func (c Commands) Get(ctx context.Context, name, path string) error {
 	err := c.shell(ctx, "restore_command", pgconf.Command(c.Restore, name, path, ""))
 	if _, said := errors.AsType[*exec.ExitError](err); said && ctx.Err() == nil {
@@ -48,7 +48,8 @@ func (c Commands) Get(ctx context.Context, name, path string) error {
 
 func (c Commands) shell(ctx context.Context, what, command string) error {
 	var said string
-	_, err := c.Runner.RunProgram(ctx, []string{"/bin/sh", "-c", "cd " + quote(c.DataDir) + " && " + command}, nil, func(line string) {
+	argv := []string{"/bin/sh", "-c", "cd " + quote(c.DataDir) + " && " + command}
+	_, err := c.Runner.RunProgram(ctx, argv, nil, func(line string) {
 		if line = strings.TrimSpace(line); line != "" {
 			said = ": " + line
 		}

@@ -1,10 +1,10 @@
-// Package archive stands between PostgreSQL and the archive of its log.
+// Package archive connects PostgreSQL with the WAL archive.
 //
-// PostgreSQL's archive_command and restore_command are a thin client (client.go) that asks the agent on the same host (server.go). The agent answers by the
-// table of fsm/decide (archiver.go) and runs the operator's tool as a child of its own: one that hangs keeps neither PostgreSQL from stopping nor a lease.
-// Standbys keep their log until the primary has handed it in, so that no failover leaves a gap.
+// PostgreSQL's archive_command and restore_command are a thin client (client.go, the command wal) that calls the agent
+// on the same host (server.go). The agent decides by the rules of fsm/decide (archiver.go, fetch.go) and runs the
+// operator's backup tool as its own child, so a tool that hangs delays neither a shutdown nor a lease. Standbys keep
+// their WAL until the primary has archived it, so that no failover leaves a gap.
 //
-// Called by: internal/node, and by the verb wal, which is the client.
-//
-// It must never tell PostgreSQL to forget log that may be missing in the archive, nor give a standby log that its primary does not have.
+// The package must never release WAL that may be missing from the archive, nor give a standby WAL that its primary does
+// not have.
 package archive

@@ -11,14 +11,14 @@ import (
 	"matriarch/internal/poll"
 )
 
-// missingSegment is what a standby asked for in vain.
+// missingSegment is a segment that recovery requested and that the archive does not have.
 type missingSegment struct {
 	start, end fsm.LSN
 	name       string
-	again      bool // for the second time
+	again      bool // It was requested a second time.
 }
 
-// get answers PostgreSQL, which lacks a file.
+// get serves the restore_command of a standby.
 func (a *Archiver) get(ctx context.Context, r request) answer {
 	f, err := a.parseFileName(ctx, r.Name)
 	to, perr := a.cfg.WAL.ResolvePath(r.Path)
@@ -45,17 +45,18 @@ func (a *Archiver) get(ctx context.Context, r request) answer {
 		return answer{}
 	case errors.Is(err, backup.ErrMissing):
 		a.recordMissing(r.Name, f)
-	default: // nobody knows whether it is there: PostgreSQL would ask ten times a second
+	default: // The archive has failed. Without a delay PostgreSQL would ask ten times a second.
 		a.cfg.Log.Warn("could not look up a file in the archive", "file", r.Name, "error", err)
 		poll.Sleep(ctx, checkInterval)
 	}
 	return answer{exitFailure, err.Error()}
 }
 
-// A copy asks an archive that fails so often, every few seconds. A clone gives up sooner, as it can turn to a member.
+// A restore and a clone try a failing archive this many times. A clone gives up sooner, because it can copy from a
+// member instead.
 const restoreTries, cloneTries = 24, 3
 
-// getForRestore answers a restored copy, which goes along the group's own history.
+// getForRestore serves the restore_command of a restored copy, which follows the group's own history.
 func (a *Archiver) getForRestore(ctx context.Context, r request) answer {
 	f, err := a.parseFileName(ctx, r.Name)
 	to, perr := a.cfg.Staging.ResolveInCopy(r.Path)
@@ -67,8 +68,9 @@ func (a *Archiver) getForRestore(ctx context.Context, r request) answer {
 	g := s.Groups[s.Nodes[a.cfg.Self].Group].UpToLastPromotion()
 	last, _ := g.LastGrant()
 	begins, all := g.InHistory(f)
-	newer := f.Kind == fsm.TimelineHistory && f.Timeline > last.Timeline // which are taken: the copy begins one of its own
-	// The next timeline's first segment may be lost with its server. Up to the fork its parent's has the same.
+	newer := f.Kind == fsm.TimelineHistory && f.Timeline > last.Timeline // The copy must see these to choose an unused timeline.
+	// The next timeline's first segment may be lost with its server. Up to the fork, the parent's segment has the same
+	// content.
 	cut := r.Do == past && f.Kind == fsm.Segment && begins && !all && !g.Archived.Has(g.TimelineOf(f.End), f.End)
 	if err != nil || keeper == nil || !gives || !all && !newer && !cut {
 		return answer{exitFailure, r.Name + " is not part of the group's history"}
@@ -106,9 +108,10 @@ func (a *Archiver) getForRestore(ctx context.Context, r request) answer {
 // fetchLimit is for one file. Without it a restore test would hang with the repository, and raise no alert.
 const fetchLimit = 10 * time.Minute
 
-// fetchWithRetries fetches a file through a short outage of the repository. A damaged file fails for ever.
+// fetchWithRetries fetches a file despite a short outage of the repository. A damaged file fails every time.
 func (a *Archiver) fetchWithRetries(ctx context.Context, keeper Store, r request, to string) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, fetchLimit, errors.New("no answer for "+fetchLimit.String()+": check the repository"))
+	ctx, cancel := context.WithTimeoutCause(ctx, fetchLimit,
+		errors.New("no answer for "+fetchLimit.String()+": check the repository"))
 	defer cancel()
 	for try := 1; ; try++ {
 		err := keeper.Get(ctx, r.Name, to)
@@ -120,19 +123,20 @@ func (a *Archiver) fetchWithRetries(ctx context.Context, keeper Store, r request
 	}
 }
 
-// Missed names, and forgets, the segment that a restored copy asked for in vain although it was archived; empty: none.
+// Missed returns and clears the name of an archived segment that a restored copy did not find, or "".
 func (a *Archiver) Missed() (name string) {
 	a.locked(func() { name, a.missed = a.missed.name, missingSegment{} })
 	return name
 }
 
-// Fetched returns, and forgets, the start of the newest segment that a restored copy has got; 0: none.
+// Fetched returns and clears the start of the newest segment that a restored copy has received, or 0.
 func (a *Archiver) Fetched() (at fsm.LSN) {
 	a.locked(func() { at, a.fetched = a.fetched, 0 })
 	return at
 }
 
-// recordMissing notes what is in the archive under no timeline: PostgreSQL asks for the newest first, and begins anew when none is there.
+// recordMissing notes a segment that the archive does not have. PostgreSQL tries each timeline, newest first, and then
+// starts again, so the second request for a name shows that no timeline has the segment.
 func (a *Archiver) recordMissing(name string, f fsm.WALFile) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -145,13 +149,13 @@ func (a *Archiver) recordMissing(name string, f fsm.WALFile) {
 	}
 }
 
-// CanFetchWAL reports whether this server can ask for log.
+// CanFetchWAL reports whether this server can read WAL from the archive.
 func (a *Archiver) CanFetchWAL() bool {
 	keeper, gives, err := a.cfg.Store(a.cfg.State())
 	return err == nil && keeper != nil && gives
 }
 
-// MissesWAL reports whether this standby has asked for the log at a position, and the archive does not have it.
+// MissesWAL reports whether this standby has requested the WAL at a position, and the archive does not have it.
 func (a *Archiver) MissesWAL(at fsm.LSN) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()

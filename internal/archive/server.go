@@ -14,7 +14,7 @@ import (
 	"matriarch/internal/poll"
 )
 
-// Run answers PostgreSQL until ctx ends.
+// Run serves PostgreSQL's requests until ctx ends.
 func (a *Archiver) Run(ctx context.Context) error {
 	var tends sync.WaitGroup
 	defer tends.Wait()
@@ -26,7 +26,7 @@ func (a *Archiver) Run(ctx context.Context) error {
 		if err == nil {
 			a.locked(func() { a.listenError = "" })
 			err = a.serveWhileSocketExists(ctx, l)
-		} else { // no reason to end an agent
+		} else { // The agent continues without the socket.
 			a.recordListenError(err)
 			poll.Sleep(ctx, checkInterval)
 		}
@@ -37,7 +37,7 @@ func (a *Archiver) Run(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// recordListenError tells people once that PostgreSQL cannot hand its log in.
+// recordListenError records why the socket cannot be opened, and logs the first error of a series.
 func (a *Archiver) recordListenError(err error) {
 	a.mu.Lock()
 	news := a.listenError == ""
@@ -48,7 +48,7 @@ func (a *Archiver) recordListenError(err error) {
 	}
 }
 
-// serveWhileSocketExists answers PostgreSQL until ctx ends, or the socket is removed.
+// serveWhileSocketExists serves requests until ctx ends or the socket is removed.
 func (a *Archiver) serveWhileSocketExists(outer context.Context, l net.Listener) error {
 	ctx, cancel := context.WithCancel(outer)
 	defer cancel()
@@ -62,7 +62,7 @@ func (a *Archiver) serveWhileSocketExists(outer context.Context, l net.Listener)
 	return nil
 }
 
-// serve answers PostgreSQL until ctx ends. A client that is gone is worked for no more.
+// serve accepts requests until ctx ends. A request is canceled when its client disconnects.
 func (a *Archiver) serve(ctx context.Context, l net.Listener) error {
 	defer context.AfterFunc(ctx, func() { _ = l.Close() })()
 	var calls sync.WaitGroup
@@ -96,7 +96,7 @@ func (a *Archiver) handleConn(ctx context.Context, c net.Conn) {
 	if err := json.NewDecoder(in).Decode(&r); err != nil {
 		return
 	}
-	go func() { // it says nothing more: this is its end
+	go func() { // The client sends nothing more, so the read ends when it disconnects.
 		_, _ = c.Read(make([]byte, 1))
 		cancel()
 	}()
@@ -109,11 +109,12 @@ func (a *Archiver) handleConn(ctx context.Context, c net.Conn) {
 	case past, clone:
 		out = a.getForRestore(ctx, r)
 	}
-	_ = json.NewEncoder(c).Encode(out) // it is gone, and PostgreSQL asks again
+	_ = json.NewEncoder(c).Encode(out) // If the client is gone, PostgreSQL retries.
 }
 
-// ServeRestore answers a restored copy on a host where no agent runs yet, until l is closed. It takes no WAL in. A fault ends the recovery: PostgreSQL must not take
-// it for the end of the WAL.
+// ServeRestore serves the restore_command of a restored copy on a host where no agent runs yet, until l is closed. It
+// archives nothing. An error other than backup.ErrMissing aborts the recovery, because PostgreSQL must not take it for
+// the end of the WAL.
 func ServeRestore(ctx context.Context, l net.Listener, get func(ctx context.Context, name, path string) error) {
 	for {
 		c, err := l.Accept()

@@ -13,10 +13,10 @@ import (
 	"matriarch/internal/redact"
 )
 
-// lastLines is how much of what a failed program said its error shows.
+// lastLines is how many lines of a failed program's standard error its error shows.
 const lastLines = 12
 
-// infoLine is what a program says although all is well.
+// infoLine matches the lines of standard error that report no problem.
 var infoLine = regexp.MustCompile(`^(INFO|DETAIL): `)
 
 var redactor = sync.OnceValue(func() *redact.Redactor { return redact.New(nil) })
@@ -43,19 +43,20 @@ func call(ctx context.Context, run Runner, argv, env []string, progress func(lin
 	return out, 0, err
 }
 
-// read returns what is at path, by the rights of PostgreSQL's account.
+// read reads a file with the permissions of PostgreSQL's account.
 func read(ctx context.Context, run Runner, path string) ([]byte, error) {
 	out, _, err := call(ctx, run, []string{"cat", path}, nil, nil)
 	return out, err
 }
 
-// finishRestore takes the signal files out of a folder to which a backup was restored: how it is opened is the caller's matter. Without backup_label
-// PostgreSQL would take what is there for the state at one moment, which it is not.
+// finishRestore removes the signal files from a restored backup, because the caller decides how to start it. It fails
+// without backup_label: PostgreSQL would take the files for a consistent snapshot, which they are not.
 func finishRestore(ctx context.Context, run Runner, dir string) error {
 	if _, err := read(ctx, run, filepath.Join(dir, "backup_label")); err != nil {
 		return fmt.Errorf("it left no whole backup: %w", err)
 	}
-	_, _, err := call(ctx, run, []string{"rm", "-f", filepath.Join(dir, "recovery.signal"), filepath.Join(dir, "standby.signal")}, nil, nil)
+	_, _, err := call(ctx, run,
+		[]string{"rm", "-f", filepath.Join(dir, "recovery.signal"), filepath.Join(dir, "standby.signal")}, nil, nil)
 	return err
 }
 

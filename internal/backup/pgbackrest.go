@@ -16,8 +16,8 @@ import (
 	"strings"
 )
 
-// pgBackRest runs the program of that name. Its configuration file is the operator's and says where
-// the repository is. All that concerns the server, and what would break a promise of Tool, is on the command line, where it counts more.
+// pgBackRest runs the program pgbackrest. The operator's configuration file says where the repository is. The options
+// that describe the server, or that Tool's guarantees depend on, are on the command line, which overrides that file.
 type pgBackRest struct {
 	Server
 	run  Runner
@@ -42,7 +42,7 @@ const (
 	codeFileMissing = 55 // stanza-create: one of the info files is lost
 )
 
-// hints says what to do about an exit code where pgBackRest does not.
+// hints has advice for the exit codes for which pgBackRest gives none.
 var hints = map[int]string{
 	37: "take the servers (pg1-path, pg2-path ...) out of pgBackRest's configuration: Matriarch names the server itself",
 	56: "take the servers (pg2-host ...) out of pgBackRest's configuration: Matriarch names the server itself",
@@ -58,7 +58,8 @@ func (p pgBackRest) Prepare(ctx context.Context) error {
 			"matriarch config set backup=pgbackrest backup_name=NAME-%%g", err)
 	}
 	if code == codeForeign {
-		err = fmt.Errorf("%w; after pg_upgrade run pgbackrest --stanza=%s --pg1-path=%s --no-online stanza-upgrade once; else this name is another server's: choose another one", err, p.Name, p.DataDir)
+		err = fmt.Errorf("%w; after pg_upgrade run pgbackrest --stanza=%s --pg1-path=%s --no-online stanza-upgrade once; else this name is another server's: choose another one",
+			err, p.Name, p.DataDir)
 	}
 	return wrap("prepare the repository", err)
 }
@@ -68,13 +69,14 @@ func (p pgBackRest) Push(ctx context.Context, name, path string) error {
 	if filepath.Base(path) != name {
 		return fmt.Errorf("archive %s: pgBackRest stores a file under the name that it has: %s", name, path)
 	}
-	if !segment.MatchString(name) { // the others it overwrites
+	if !segment.MatchString(name) { // pgBackRest would overwrite other files.
 		if there, err := p.isStoredEverywhere(ctx, name, path); there || err != nil {
 			return wrap("archive "+name, err)
 		}
 	}
-	// In the background it would push what it finds, and it would drop WAL if told to.
-	_, code, err := p.call(ctx, nil, p.withServerOptions("--no-archive-async", "--reset-archive-push-queue-max", "archive-push", path)...)
+	// In asynchronous mode pgBackRest would push other files too, and with a queue limit it would drop WAL.
+	_, code, err := p.call(ctx, nil,
+		p.withServerOptions("--no-archive-async", "--reset-archive-push-queue-max", "archive-push", path)...)
 	if code == codeDiffers {
 		err = fmt.Errorf("%w: %w", ErrDiffers, err)
 	}
@@ -84,8 +86,8 @@ func (p pgBackRest) Push(ctx context.Context, name, path string) error {
 // segment matches the names of the files whose content pgBackRest compares itself.
 var segment = regexp.MustCompile(`^[0-9A-F]{24}(\.partial)?$`)
 
-// isStoredEverywhere reports whether every repository has a file with the content of the one at path. The error is ErrDiffers if
-// any repository has the file with other content.
+// isStoredEverywhere reports whether every repository has a file with the content of the one at path. The error is
+// ErrDiffers if any repository has the file with other content.
 func (p pgBackRest) isStoredEverywhere(ctx context.Context, name, path string) (everywhere bool, err error) {
 	i, err := p.info(ctx)
 	if err != nil {
@@ -122,7 +124,8 @@ func (p pgBackRest) Create(ctx context.Context, full bool, progress func(line st
 	args := []string{
 		"--type=incr", "--start-fast", "--archive-check", "--no-backup-standby", "--reset-pg1-database",
 		"--no-archive-mode-check", // servers run with archive_mode=always, and yet only the primary pushes
-		"--pg1-socket-path=" + p.SocketDir, "--pg1-port=" + strconv.Itoa(p.Port), "--pg1-user=" + p.User, "--no-expire-auto",
+		"--pg1-socket-path=" + p.SocketDir, "--pg1-port=" + strconv.Itoa(p.Port), "--pg1-user=" + p.User,
+		"--no-expire-auto",
 	}
 	if full {
 		args[0] = "--type=full"
@@ -150,8 +153,10 @@ func (p pgBackRest) List(ctx context.Context) ([]Backup, error) {
 
 func (p pgBackRest) Restore(ctx context.Context, label string, to Place) error {
 	args := []string{
-		"--set=" + label, "--pg1-path=" + to.Dir, "--reset-pg1-host", "--no-delta", "--no-link-all", "--archive-mode=preserve",
-		"--type=default", "--target-timeline=current", "--reset-recovery-option", // else newer versions insist on the newest timeline, which may be another server's
+		"--set=" + label, "--pg1-path=" + to.Dir, "--reset-pg1-host", "--no-delta", "--no-link-all",
+		"--archive-mode=preserve",
+		// Otherwise newer versions insist on the newest timeline, which may be another server's.
+		"--type=default", "--target-timeline=current", "--reset-recovery-option",
 		"--reset-db-include", "--reset-db-exclude", "--reset-tablespace-map-all",
 	}
 	for oid, dir := range to.Spaces {
@@ -172,11 +177,11 @@ func (p pgBackRest) Restore(ctx context.Context, label string, to Place) error {
 	if _, _, err := call(ctx, p.run, []string{"sed", "-i", "-E", added, filepath.Join(to.Dir, "postgresql.auto.conf")}, nil, nil); err != nil {
 		return wrap("restore "+label, err)
 	}
-	// It writes recovery.signal for every type but "preserve", which leaves postgresql.auto.conf out.
+	// pgBackRest writes recovery.signal for every type but "preserve", which leaves postgresql.auto.conf out.
 	return wrap("restore "+label, finishRestore(ctx, p.run, to.Dir))
 }
 
-// withServerOptions puts the options that name the server before others.
+// withServerOptions prepends the options that name the server.
 func (p pgBackRest) withServerOptions(args ...string) []string {
 	return append([]string{"--pg1-path=" + p.DataDir, "--reset-pg1-host"}, args...)
 }
@@ -190,9 +195,12 @@ func (p pgBackRest) call(ctx context.Context, progress func(string), args ...str
 	if progress != nil {
 		level, progress = "detail", asBaseBackup(progress)
 	}
-	out, code, err = call(ctx, p.run, append([]string{"pgbackrest", "--stanza=" + p.Name, "--log-level-console=off", "--log-level-stderr=" + level}, args...), nil, progress)
+	out, code, err = call(ctx, p.run,
+		append([]string{"pgbackrest", "--stanza=" + p.Name, "--log-level-console=off", "--log-level-stderr=" + level}, args...),
+		nil, progress)
 	if errors.Is(err, exec.ErrNotFound) {
-		return nil, 0, fmt.Errorf("%w: install the package pgbackrest on this host (Debian, Ubuntu: apt-get install pgbackrest; RHEL, Fedora: dnf install pgbackrest)", err)
+		return nil, 0, fmt.Errorf("%w: install the package pgbackrest on this host (Debian, Ubuntu: apt-get install pgbackrest; RHEL, Fedora: dnf install pgbackrest)",
+			err)
 	}
 	if a := hints[code]; a != "" {
 		err = fmt.Errorf("%w; %s", err, a)
@@ -203,8 +211,9 @@ func (p pgBackRest) call(ctx context.Context, progress func(string), args ...str
 // fileDone matches a file's size, and how much of the backup is done with it.
 var fileDone = regexp.MustCompile(`([\d.]+)([KMGT]?)B, ([\d.]+)%\)`)
 
-// asBaseBackup turns what pgBackRest says of single files into pg_basebackup's progress lines. It does not tell the total, which follows from
-// sizes and percentages. Both are rounded, so an estimate stays as long as it is nearly right.
+// asBaseBackup turns pgBackRest's lines about single files into pg_basebackup's progress lines. pgBackRest does not
+// report the total, so it is estimated from sizes and percentages. Both are rounded, so an estimate is kept while it is
+// within 2%.
 func asBaseBackup(progress func(string)) func(string) {
 	var sum, total float64 // kB
 	return func(line string) {
@@ -267,10 +276,11 @@ func (p pgBackRest) Expire(ctx context.Context, labels []string, oldestKept stri
 }
 
 var (
-	badFile     = regexp.MustCompile(`^((?:file missing|invalid) .+)`)
-	badBackup   = regexp.MustCompile(`backup: (\S+), status: ([^,]+),`)
-	noInfo      = regexp.MustCompile(`No usable .+`)
-	segmentFile = regexp.MustCompile(`(?m)/([0-9A-F]{24})-[0-9a-f]{40}(?:\.\w+)?$`) // of the repository, and not half written
+	badFile   = regexp.MustCompile(`^((?:file missing|invalid) .+)`)
+	badBackup = regexp.MustCompile(`backup: (\S+), status: ([^,]+),`)
+	noInfo    = regexp.MustCompile(`No usable .+`)
+	// of the repository, and not half written
+	segmentFile = regexp.MustCompile(`(?m)/([0-9A-F]{24})-[0-9a-f]{40}(?:\.\w+)?$`)
 )
 
 var walFile = regexp.MustCompile(`\b([0-9A-F]{24})(\.partial|\.[0-9A-F]{8}\.backup)?\b`)
@@ -286,10 +296,10 @@ func SegmentsIn(text string) (names []string) {
 	return slices.Compact(names)
 }
 
-// maxNamedFiles is how many damaged files are named.
+// maxNamedFiles is how many damaged files Verify names.
 const maxNamedFiles = 20
 
-// Verify reads the report: pgBackRest ends with 0 whatever it finds.
+// Verify parses the report, because pgBackRest exits with 0 whatever it finds.
 func (p pgBackRest) Verify(ctx context.Context) ([]string, error) {
 	const doing = "verify the repository"
 	var files []string
@@ -308,8 +318,10 @@ func (p pgBackRest) Verify(ctx context.Context) ([]string, error) {
 		}
 	}
 	if len(files) > maxNamedFiles { // the newest segments decide what is recoverable
-		slices.SortStableFunc(files, func(a, b string) int { return strings.Compare(walFile.FindString(b), walFile.FindString(a)) })
-		files = append(files[:maxNamedFiles], fmt.Sprintf("%d more files are damaged or missing", len(files)-maxNamedFiles))
+		slices.SortStableFunc(files,
+			func(a, b string) int { return strings.Compare(walFile.FindString(b), walFile.FindString(a)) })
+		files = append(files[:maxNamedFiles],
+			fmt.Sprintf("%d more files are damaged or missing", len(files)-maxNamedFiles))
 	}
 	if problems = append(problems, files...); len(problems) == 0 && strings.Contains(string(report), "status: error") {
 		problems = append(problems, strings.Join(strings.Fields(string(report)), " "))
@@ -354,7 +366,8 @@ func (p pgBackRest) Tablespaces(ctx context.Context, label string) (map[string]s
 		return nil, wrap(doing, err)
 	}
 	if len(all) != 1 || len(all[0].Backup) != 1 {
-		return nil, fmt.Errorf("%s: the repository does not have it, or cannot be read: 'matriarch backup verify' shows which", doing)
+		return nil, fmt.Errorf("%s: the repository does not have it, or cannot be read: 'matriarch backup verify' shows which",
+			doing)
 	}
 	spaces := map[string]string{}
 	for _, t := range all[0].Backup[0].Tablespace {

@@ -59,7 +59,8 @@ func (p pgBackRest) readInfo(ctx context.Context, options ...string) (i info, er
 	}
 	var all []info
 	if err := json.Unmarshal(out, &all); err != nil || len(all) != 1 || len(all[0].Repo) == 0 {
-		return i, fmt.Errorf("read what pgbackrest info says: %w: %.200s", cmp.Or(err, errors.New("want one stanza")), out)
+		return i, fmt.Errorf("read what pgbackrest info says: %w: %.200s", cmp.Or(err, errors.New("want one stanza")),
+			out)
 	}
 	return all[0], nil
 }
@@ -146,8 +147,10 @@ func (i info) backups() (all []Backup, err error) {
 			failed = "pages have wrong checksums: pgbackrest --stanza=" + i.Name + " --set=" + b.Label + " info names the files"
 		}
 		all = append(all, Backup{
-			Label: b.Label, Full: b.Type == "full", Began: time.Unix(b.Timestamp.Start, 0).UTC(), Ended: time.Unix(b.Timestamp.Stop, 0).UTC(),
-			Start: start, Stop: stop, Timeline: fsm.Timeline(timeline), Size: b.Info.Size, Stored: b.Info.Repository.Delta, Failed: failed,
+			Label: b.Label, Full: b.Type == "full", Began: time.Unix(b.Timestamp.Start, 0).UTC(),
+			Ended: time.Unix(b.Timestamp.Stop, 0).UTC(),
+			Start: start, Stop: stop, Timeline: fsm.Timeline(timeline), Size: b.Info.Size,
+			Stored: b.Info.Repository.Delta, Failed: failed,
 			Repo: b.Database.Repo,
 		})
 	}

@@ -30,15 +30,15 @@ import (
 //	tablespaces LABEL    print OID=DIRECTORY for each tablespace of a backup, a line each
 //	restore LABEL DIR    write a backup to the folder DIR, which is missing or empty
 //
-// It ends with 0 when that is done, with exitMissing and exitDiffers, and with any other code for a fault. What it says on stderr is the error's
-// text, and for create its progress. The server is in its environment, see env.
+// It ends with 0 when that is done, with exitMissing and exitDiffers, and with any other code for a fault. What it says
+// on stderr is the error's text, and for create its progress. The server is in its environment, see env.
 type script struct {
 	Server
 	run  Runner
 	path string
 }
 
-// The exit codes that mean something are none that a shell, or a program which it calls last, ends with by accident.
+// These exit codes are unlikely to come from a shell, or from its last command, by accident.
 const (
 	exitMissing = 44 // get: the repository does not have the file
 	exitDiffers = 45 // push: it has another file of that name
@@ -124,10 +124,12 @@ func (s script) List(ctx context.Context) ([]Backup, error) {
 		start, err1 := fsm.ParseLSN(l.Start)
 		stop, err2 := fsm.ParseLSN(l.Stop)
 		if err := cmp.Or(err, err1, err2); err != nil || l.Label == "" || start == 0 || stop < start {
-			return nil, fmt.Errorf("list the backups: read what %s says: %w: %.300s", s.path, cmp.Or(err, errors.New("want a label, and start and stop in the WAL")), line)
+			return nil, fmt.Errorf("list the backups: read what %s says: %w: %.300s", s.path,
+				cmp.Or(err, errors.New("want a label, and start and stop in the WAL")), line)
 		}
 		all = append(all, Backup{
-			Label: l.Label, Full: l.Full, Began: l.Began, Ended: l.Ended, Start: start, Stop: stop, Timeline: l.Timeline, Size: l.Size, Stored: l.Stored, Failed: l.Failed,
+			Label: l.Label, Full: l.Full, Began: l.Began, Ended: l.Ended, Start: start, Stop: stop,
+			Timeline: l.Timeline, Size: l.Size, Stored: l.Stored, Failed: l.Failed,
 		})
 	}
 	slices.SortStableFunc(all, func(a, b Backup) int { return a.Ended.Compare(b.Ended) })
@@ -153,7 +155,7 @@ func lines(out []byte) (all []string) {
 	return all
 }
 
-// Restore tells the script of other places by MATRIARCH_WAL_DIR, the folder for pg_wal, and MATRIARCH_TABLESPACES, lines of OID=DIRECTORY.
+// Restore passes the directory for pg_wal in MATRIARCH_WAL_DIR, and lines of OID=DIRECTORY in MATRIARCH_TABLESPACES.
 func (s script) Restore(ctx context.Context, label string, to Place) error {
 	var spaces []string
 	for _, oid := range slices.Sorted(maps.Keys(to.Spaces)) {
@@ -170,7 +172,8 @@ func (s script) Restore(ctx context.Context, label string, to Place) error {
 // env names the server. PostgreSQL's own programs come first in PATH.
 func (s script) env() []string {
 	return []string{
-		"MATRIARCH_NAME=" + s.Name, "MATRIARCH_DATA_DIR=" + s.DataDir, "MATRIARCH_SOCKET_DIR=" + s.SocketDir, "MATRIARCH_PORT=" + strconv.Itoa(s.Port),
+		"MATRIARCH_NAME=" + s.Name, "MATRIARCH_DATA_DIR=" + s.DataDir, "MATRIARCH_SOCKET_DIR=" + s.SocketDir,
+		"MATRIARCH_PORT=" + strconv.Itoa(s.Port),
 		"MATRIARCH_USER=" + s.User,
 	}
 }
@@ -179,7 +182,8 @@ func (s script) env() []string {
 func (s script) call(ctx context.Context, env []string, progress func(string), args ...string) (out []byte, code int, err error) {
 	out, code, err = call(ctx, s.run, append([]string{s.path}, args...), append(s.env(), env...), progress)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) {
-		err = fmt.Errorf("%w: put the program on every host of the group, for PostgreSQL's account to run, with the interpreter that its first line names", err)
+		err = fmt.Errorf("%w: put the program on every host of the group, for PostgreSQL's account to run, with the interpreter that its first line names",
+			err)
 	}
 	return out, code, err
 }

@@ -38,15 +38,15 @@ type Repository struct {
 	Err error // Err is why the group cannot be found or read there.
 }
 
-// Place is where a backup is restored. Folders are missing or empty.
+// Place is where a backup is restored. Each directory must be missing or empty.
 type Place struct {
 	Dir    string
 	WAL    string            // of pg_wal; empty: inside Dir
-	Spaces map[string]string // tablespace OID -> folder; others return to where they were
+	Spaces map[string]string // by tablespace OID; other tablespaces return to their original directories
 }
 
-// Tool keeps the WAL and the backups of one group. Its methods may be called from several goroutines; the caller makes sure that only one
-// node of a group runs Create. Paths are absolute.
+// Tool keeps the WAL and the backups of one group. Its methods may be called from several goroutines; the caller makes
+// sure that only one node of a group runs Create. Paths are absolute.
 type Tool interface {
 	// Repositories returns the configured repositories, ordered by ID. An error means that not even these are known.
 	Repositories(ctx context.Context) ([]Repository, error)
@@ -57,9 +57,10 @@ type Tool interface {
 	// Prepare creates the group in each repository that does not have it. A missing mount looks like such a
 	// repository, so Prepare must never be a reaction to an error.
 	Prepare(ctx context.Context) error
-	// Push stores one file of pg_wal under its name. With the same content it may be repeated; with another one the error is ErrDiffers.
+	// Push stores one file of pg_wal under its name. With the same content it may be repeated; with another one the
+	// error is ErrDiffers.
 	Push(ctx context.Context, name, path string) error
-	// Get fetches one. What is at path counts only when the error is nil.
+	// Get fetches a WAL file. The content at path is valid only if the error is nil.
 	Get(ctx context.Context, name, path string) error
 	// Create makes a backup of the running primary and waits until its WAL is archived. It removes no backup. Pages
 	// with wrong checksums result in ErrChecksums, or in a backup that List reports as failed.
@@ -67,21 +68,21 @@ type Tool interface {
 	// Expire removes backups, the backups that depend on them, and the WAL from before the oldest remaining backup.
 	// If oldestKept is not empty, it also removes older backups that List omits, such as those from before pg_upgrade.
 	Expire(ctx context.Context, labels []string, oldestKept string) error
-	// List tells what there is, oldest first. A repository that is not prepared, or not mounted, is an error.
+	// List returns the backups, oldest first. A repository that is not prepared, or not mounted, is an error.
 	List(ctx context.Context) ([]Backup, error)
 	// Segments names the WAL segments in the repository, of all timelines.
 	Segments(ctx context.Context) ([]string, error)
 	// Verify reads the whole repository, and says in sentences what is damaged. It need not notice missing WAL.
 	Verify(ctx context.Context) (problems []string, err error)
-	// Tablespaces tells where each tablespace of a backup was, by its OID. Without any the map is empty, not nil.
+	// Tablespaces returns the original directory of each tablespace of a backup by OID. The map is never nil.
 	Tablespaces(ctx context.Context, label string) (map[string]string, error)
 	// Restore writes a backup and its backup_label, and neither settings for a recovery nor a signal file.
 	Restore(ctx context.Context, label string, to Place) error
 }
 
-// Runner runs a program as PostgreSQL's account, never longer than ctx allows, and returns its stdout. PostgreSQL's own programs come first in
-// its PATH. onLine gets each line of its stderr. An error wraps *exec.ExitError, or exec.ErrNotFound or fs.ErrNotExist where the program is not
-// installed.
+// Runner runs a program as PostgreSQL's account, never longer than ctx allows, and returns its stdout. PostgreSQL's own
+// programs come first in its PATH. onLine gets each line of its stderr. An error wraps *exec.ExitError, or
+// exec.ErrNotFound or fs.ErrNotExist where the program is not installed.
 type Runner interface {
 	RunProgram(ctx context.Context, argv, env []string, onLine func(line string)) ([]byte, error)
 }
@@ -94,10 +95,12 @@ func New(kind string, s Server, run Runner) (Tool, error) {
 	case filepath.IsAbs(kind):
 		return checkedTool{script{s, run, kind}, new(sync.Map)}, nil
 	}
-	return nil, fmt.Errorf("backup tool %q: want pgbackrest, or the absolute path of a program that keeps backups, for instance /etc/matriarch/backup.sh", kind)
+	return nil, fmt.Errorf("backup tool %q: want pgbackrest, or the absolute path of a program that keeps backups, for instance /etc/matriarch/backup.sh",
+		kind)
 }
 
-// checkedTool stores no file twice at once: pgBackRest would write both to the same place, and leave half of one if the other is killed.
+// checkedTool wraps every tool. It validates the tool's output, and serializes pushes of the same file: pgBackRest
+// would write both to the same place, and leave half a file if one of them is killed.
 type checkedTool struct {
 	Tool
 	pushing *sync.Map // The key is a file's name, and the value a channel that is closed when its push ends.
@@ -145,7 +148,8 @@ type Reader interface {
 	Restore(ctx context.Context, label string, to Place) error
 }
 
-// NewReader opens a group of another cluster. Unless systemID is 0, Get needs a control file with that identifier in s.DataDir: pgBackRest finds the archive by it.
+// NewReader opens a group of another cluster. Unless systemID is 0, Get needs a control file with that identifier in
+// s.DataDir: pgBackRest finds the archive by it.
 func NewReader(ctx context.Context, kind string, s Server, run Runner) (r Reader, systemID uint64, err error) {
 	if r, err = New(kind, s, run); err != nil || kind != fsm.PgBackRest {
 		return r, 0, err

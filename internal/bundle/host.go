@@ -34,8 +34,8 @@ const (
 	fetchTimeout = 10 * time.Second
 )
 
-// hostFiles are the texts about this host that a support bundle holds; what could not be had is told in errors.txt. Secrets may still be in
-// them: see HostSecrets.
+// hostFiles collects this host's files for a support bundle, and the errors for errors.txt. The files may still contain
+// secrets; see HostSecrets.
 type hostFiles struct {
 	files map[string]string
 	errs  []string
@@ -76,7 +76,8 @@ func Host(ctx context.Context, q doctor.Request, examine func(context.Context, d
 	h.add("metrics.txt", metrics, err)
 
 	if facts.PostgreSQL.Dir != "" {
-		out, err := m.Output(ctx, facts.User, filepath.Join(facts.PostgreSQL.Dir, "pg_controldata"), "-D", cfg.PostgreSQL.DataDir)
+		out, err := m.Output(ctx, facts.User, filepath.Join(facts.PostgreSQL.Dir, "pg_controldata"), "-D",
+			cfg.PostgreSQL.DataDir)
 		h.add("postgresql/pg_controldata.txt", out, err)
 	}
 	tables, err := serverTables(ctx, cfg)
@@ -193,8 +194,8 @@ func isSettingShown(name, vartype string) bool {
 	return vartype != "string" || slices.Contains(shownStrings, name) || authz.IsParameterVisible(name)
 }
 
-// tsv returns the result of a query as tab-separated text of about maxLogTail bytes at most. A column named setting is the
-// value of the parameter that the first column names, with the parameter's type in the next column.
+// tsv returns the result of a query as tab-separated text of about maxLogTail bytes at most. A column named setting is
+// the value of the parameter that the first column names, with the parameter's type in the next column.
 func tsv(ctx context.Context, conn *pgx.Conn, query string) (string, error) {
 	rows, err := conn.Query(ctx, query, pgx.QueryExecModeSimpleProtocol)
 	if err != nil {

@@ -10,10 +10,10 @@ import (
 	"matriarch/transport/pki"
 )
 
-// Issue has another node sign a certificate for this one. It answers with all CAs that are trusted now, the one that signed first.
+// Issue has another node sign a certificate for this one. cas are all trusted CAs, beginning with the issuer.
 type Issue func(ctx context.Context, csr []byte) (cert, cas []byte, err error)
 
-// renewThroughPeer renews the certificate of a node without the CA's key, and has it trust what the others trust.
+// renewThroughPeer renews the certificate of a node without the CA's key, and adopts the CAs that the peer trusts.
 func (k *Keeper) renewThroughPeer(ctx context.Context, now time.Time, anew bool) error {
 	m, err := k.cfg.Dir.Material()
 	if err != nil {
@@ -33,14 +33,17 @@ func (k *Keeper) renewThroughPeer(ctx context.Context, now time.Time, anew bool)
 	cert, cas, err := k.cfg.Issue(ctx, csr)
 	switch {
 	case err != nil && !now.Before(have.NotAfter):
-		return fmt.Errorf("this node's certificate expired on %s, and no node lets it in any more: join again, with a new token and the same state directory: %w", have.NotAfter.Format(time.DateOnly), err)
+		return fmt.Errorf("this node's certificate expired on %s, and no node lets it in any more: join again, with a new token and the same state directory: %w",
+			have.NotAfter.Format(time.DateOnly), err)
 	case err != nil:
 		return fmt.Errorf("have another node renew this node's certificate: %w", err)
 	}
 	if c, err := pki.Describe(cert, cas); err != nil || c.Issuer == "" || pki.CheckKeyPair(cert, key) != nil {
-		return errors.Join(errors.New("have another node renew this node's certificate: it answered with one that does not fit"), err)
+		return errors.Join(errors.New("have another node renew this node's certificate: it answered with one that does not fit"),
+			err)
 	}
-	if err := k.cfg.Dir.SaveMaterial(identity.Material{CA: cas}); err != nil { // first, as the others must be trusted whatever this node shows
+	// The CAs come first, because the peers must be trusted whichever certificate this node presents.
+	if err := k.cfg.Dir.SaveMaterial(identity.Material{CA: cas}); err != nil {
 		return err
 	}
 	if err := k.cfg.Dir.SavePair(cert, key); err != nil {

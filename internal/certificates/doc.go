@@ -1,14 +1,15 @@
-// Package certificates keeps a node's certificates: its own for the peer port, and those of its PostgreSQL. It issues them, renews
-// them after two thirds of their life, follows a change of the CA or of files that the operator brought, and keeps the list of
-// removed nodes' certificates that PostgreSQL refuses. An arbiter has no CA: another node issues its certificate.
+// Package certificates maintains a node's certificates: the one for the peer port, and those of its PostgreSQL. It
+// issues them, renews them after two thirds of their lifetime, follows changes of the CA and of the operator's files,
+// and maintains the revocation list for removed nodes. An arbiter has no CA key, so another node issues its
+// certificate.
 //
-// internal/node makes one Keeper, calls Ensure before the first handshake and Run afterwards; the calls of `matriarch
-// certificates` and `matriarch ca rotate` reach the same Keeper, which does one thing at a time.
+// internal/node creates one Keeper, calls Ensure before the first handshake, and then calls Run. The commands
+// `matriarch certificates` and `matriarch ca rotate` reach the same Keeper, which does one thing at a time.
 //
-// Invariants: a file changes before anything that is told of it; nothing is ever issued by a CA that is only about to be trusted; what
-// is replaced stays valid to its end, so that no connection is cut. The replacement of a CA has three steps (Trust, Sign, Drop), each
-// durable and safe to repeat, and the package itself never goes from one to the next: who asks has seen that all nodes took the one
-// before.
+// A file is written before its reader is notified. A CA that is only staged never issues a certificate. A replaced
+// certificate stays valid until it expires, so that no connection is cut. A CA rotation has three steps (Trust, Sign,
+// Drop), each durable and idempotent. The package never advances by itself: the caller checks that all nodes have
+// completed the previous step.
 //
-// The package must never log a key or send one to a node that did not prove its membership.
+// The package must never log a key or send one to a node that has not proved its membership.
 package certificates

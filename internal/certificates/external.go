@@ -11,15 +11,16 @@ import (
 	"matriarch/transport/pki"
 )
 
-// maxPEMSize bounds files that the operator brings, in bytes.
+// maxPEMSize is the size limit of the operator's files, in bytes.
 const maxPEMSize = 4 << 20
 
-// externalFiles are what the operator brings: a server's certificate with its key, none where the server shows one of ours, and CAs that are
-// trusted beside the cluster's.
+// externalFiles are the operator's server certificate with its key, and the CAs that are trusted in addition to the
+// cluster's. cert and key are nil if the server uses a certificate of the cluster's CA.
 type externalFiles struct{ cert, key, cas []byte }
 
-// loadExternal is what of the operator's is to be used, beside these CAs of the cluster. What is wrong with his files is refused, and then
-// it is what was in use before. They are judged together: a server never shows what its own node would not trust.
+// loadExternal returns the operator's files that are to be used. cluster is the cluster's CA bundle. If a file is
+// invalid, the installed one stays in use and refused says why. The files are validated together, so that a server
+// never presents a certificate that its own node would not trust.
 func (k *Keeper) loadExternal(installed pghost.TLSFiles, cluster []byte, now time.Time) (use externalFiles, refused error) {
 	before := externalFiles{installed.ServerCert, installed.ServerKey, pki.ExternalCAs(installed.CA)}
 	cas, caErr := k.loadExternalCAs(now)
@@ -34,7 +35,8 @@ func (k *Keeper) loadExternal(installed pghost.TLSFiles, cluster []byte, now tim
 	if err == nil {
 		return externalFiles{cert, key, cas}, caErr
 	}
-	refused = errors.Join(caErr, fmt.Errorf("certificates.cert_file and key_file: %w; the previous ones stay in use", err))
+	refused = errors.Join(caErr,
+		fmt.Errorf("certificates.cert_file and key_file: %w; the previous ones stay in use", err))
 	if c, err := pki.Describe(before.cert, cluster); err != nil || c.Issuer != "" {
 		return externalFiles{cas: cas}, refused
 	}
@@ -63,7 +65,7 @@ func (k *Keeper) loadExternalPair(cas []byte, now time.Time) (cert, key []byte, 
 	if key, err = account.ReadConfigured(k.cfg.Own.KeyFile, maxPEMSize); err != nil {
 		return nil, nil, err
 	}
-	if err := pki.CheckKeyPair(cert, key); err != nil { // or half of it was replaced so far
+	if err := pki.CheckKeyPair(cert, key); err != nil { // Perhaps only one of the two has been replaced so far.
 		return nil, nil, err
 	}
 	cert = pki.ExtractCertificates(cert)

@@ -18,16 +18,16 @@ import (
 	"matriarch/transport/pki"
 )
 
-// Postgres is where PostgreSQL's certificates go.
+// Postgres stores PostgreSQL's certificates.
 type Postgres interface {
 	ReadTLS() (pghost.TLSFiles, error)
 	InstallTLS(pghost.TLSFiles) (changed bool, err error)
 }
 
-// Own names files that the operator brought. Empty: none.
+// Own names the operator's own certificate files. Each may be empty.
 type Own struct{ CertFile, KeyFile, CAFile string }
 
-// Config says whose certificates are kept.
+// Config describes the node whose certificates a Keeper maintains.
 type Config struct {
 	Dir      identity.Dir
 	Self     identity.Identity
@@ -45,26 +45,26 @@ type Config struct {
 	Log      *slog.Logger
 }
 
-// Keeper keeps them. Safe for concurrent use.
+// Keeper issues and renews a node's certificates. It is safe for concurrent use.
 type Keeper struct {
 	cfg         Config
 	wake        chan struct{}
 	mu          sync.Mutex
-	logged      map[string]bool // what was complained of, so that it is said once
+	logged      map[string]bool // the errors that have been logged
 	refused     error           // why files of the operator's are not in use
-	needsReload bool            // PostgreSQL was not told of its newest certificates yet
+	needsReload bool            // PostgreSQL has not reloaded its newest certificates yet
 
-	expiries atomic.Pointer[map[string]time.Time] // of what is in use; never nil
+	expiries atomic.Pointer[map[string]time.Time] // by use; never nil
 }
 
-// New makes a keeper; it does nothing until it is asked.
+// New returns a Keeper. It does not touch any file.
 func New(cfg Config) *Keeper {
 	k := &Keeper{cfg: cfg, wake: make(chan struct{}, 1), logged: map[string]bool{}}
 	k.expiries.Store(&map[string]time.Time{})
 	return k
 }
 
-// Uses are the uses of certificates that Expires knows.
+// Uses returns the uses of certificates that Expires knows, beginning with the CA.
 func Uses(postgres bool) []string {
 	if postgres {
 		return []string{useCA, useNode, useServer, useSuperuser, useReplication}
@@ -80,10 +80,10 @@ const (
 	useReplication = "replication"
 )
 
-// Expires is when what is in use ends, as of the last look; zero before the first. It never blocks.
+// Expires returns when the certificate with this use expires, or zero before the first Ensure. It never blocks.
 func (k *Keeper) Expires(use string) time.Time { return (*k.expiries.Load())[use] }
 
-// checkInterval is how often files of the operator's are looked at, and the longest time between two looks at ours.
+// checkInterval is the longest time between two checks of the certificates.
 const checkInterval = 10 * time.Second
 
 // Run renews what is due until ctx ends.
@@ -97,12 +97,12 @@ func (k *Keeper) Run(ctx context.Context) error {
 		case <-t.C:
 		case <-k.wake:
 		}
-		_ = k.Ensure(ctx) // it was said
+		_ = k.Ensure(ctx) // Ensure logs its error.
 		t.Reset(min(checkInterval, max(k.cfg.Life/20, 100*time.Millisecond)))
 	}
 }
 
-// Wake makes Run look at once, for instance after a node was removed. It never blocks.
+// Wake makes Run check the certificates at once, for instance after a node was removed. It never blocks.
 func (k *Keeper) Wake() {
 	select {
 	case k.wake <- struct{}{}:
@@ -110,7 +110,7 @@ func (k *Keeper) Wake() {
 	}
 }
 
-// logOnce logs an error once, until all is well again.
+// logOnce logs each distinct error once. A nil error resets it.
 func (k *Keeper) logOnce(err error) {
 	if err == nil {
 		k.logged = map[string]bool{}
@@ -122,8 +122,8 @@ func (k *Keeper) logOnce(err error) {
 	}
 }
 
-// Ensure makes every certificate what it should be now, and tells PostgreSQL when something changed for it. Files of the operator's that
-// are refused are logged, and no error.
+// Ensure issues the certificates that are missing or due, and reloads PostgreSQL if its files have changed. An invalid
+// file of the operator is logged, and is no error.
 func (k *Keeper) Ensure(ctx context.Context) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -139,14 +139,14 @@ func (k *Keeper) Ensure(ctx context.Context) error {
 	return err
 }
 
-// Hold runs something while no certificate or CA of this node changes.
+// Hold runs f while no certificate or CA of this node can change.
 func (k *Keeper) Hold(f func() error) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return f()
 }
 
-// Renew issues every certificate anew.
+// Renew replaces every certificate, whether it is due or not.
 func (k *Keeper) Renew(ctx context.Context) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -176,14 +176,15 @@ func (k *Keeper) ensure(ctx context.Context, now time.Time, anew bool) error {
 	if err != nil || !k.needsReload {
 		return err
 	}
-	if err := k.cfg.Reload(ctx); err != nil && !errors.Is(err, settings.ErrUnverified) { // a server that does not answer was told all the same
+	// A server that does not answer has still received the signal.
+	if err := k.cfg.Reload(ctx); err != nil && !errors.Is(err, settings.ErrUnverified) {
 		return fmt.Errorf("have PostgreSQL read its certificates: %w", err)
 	}
 	k.needsReload = false
 	return nil
 }
 
-// ensureNodeCertificate renews the certificate of the peer port.
+// ensureNodeCertificate renews the certificate of the peer port if necessary.
 func (k *Keeper) ensureNodeCertificate(ca *pki.CA, now time.Time, anew bool) error {
 	m, err := k.cfg.Dir.Material()
 	if err != nil {
@@ -214,14 +215,14 @@ func (k *Keeper) swap(m identity.Material) error {
 	return k.cfg.TLS.Swap(m.Cert, m.Key, m.CA)
 }
 
-// isCurrent reports whether a certificate is of this CA, names these hosts (nil: any), is not due and has its key: a power cut can leave a
-// new key beside an old certificate.
+// isCurrent reports whether a certificate was issued by this CA, names these hosts, is not due and matches its key. A
+// power cut can leave a new key beside an old certificate.
 func isCurrent(certPEM, keyPEM []byte, ca *pki.CA, hosts []string, now time.Time) bool {
 	c, err := pki.Describe(certPEM, ca.CertPEM())
 	if err != nil || c.Issuer == "" || !now.Before(c.RenewAt()) || pki.CheckKeyPair(certPEM, keyPEM) != nil {
 		return false
 	}
-	// A life that was made shorter holds for what was issued under the longer one.
+	// A shortened lifetime also applies to certificates that were issued before.
 	if ca.NodeLifetime > 0 && c.NotAfter.Sub(now) > ca.NodeLifetime {
 		return false
 	}
@@ -233,7 +234,7 @@ func isCurrent(certPEM, keyPEM []byte, ca *pki.CA, hosts []string, now time.Time
 	return true
 }
 
-// ensurePostgresCertificates puts PostgreSQL's certificates in place and reports whether one changed.
+// ensurePostgresCertificates installs PostgreSQL's certificates and reports whether any file has changed.
 func (k *Keeper) ensurePostgresCertificates(ca *pki.CA, now time.Time, anew bool) (bool, error) {
 	f, err := k.cfg.Postgres.ReadTLS()
 	if err != nil {
@@ -271,7 +272,7 @@ func (k *Keeper) ensurePostgresCertificates(ca *pki.CA, now time.Time, anew bool
 	return k.cfg.Postgres.InstallTLS(f)
 }
 
-// revocationLists signs the lists anew when those at hand are not the right ones.
+// revocationLists returns the installed revocation lists if they are current, and signs new ones otherwise.
 func (k *Keeper) revocationLists(have []byte, now time.Time) ([]byte, error) {
 	cas, err := k.cfg.Dir.CAs()
 	if err != nil {

@@ -7,7 +7,7 @@ import (
 	"matriarch/transport/pki"
 )
 
-// Report is what a node's certificates are like, for people and for who rotates the CA.
+// Report describes a node's certificates, for display and for the command that rotates the CA.
 type Report struct {
 	Node    string    `json:"node"`
 	Signing string    `json:"signing"`        // fingerprint of the CA that signs
@@ -15,7 +15,7 @@ type Report struct {
 	Next    string    `json:"next,omitempty"` // fingerprint of the CA that will take over
 	Old     string    `json:"old,omitempty"`  // fingerprint of the CA that was replaced and is still trusted
 	Certs   []Held    `json:"certificates"`
-	Refused string    `json:"refused,omitempty"` // why files that the operator brought are not in use
+	Refused string    `json:"refused,omitempty"` // why the operator's own files are not in use
 }
 
 // Signed reports whether every certificate is of the CA that signs now.
@@ -35,7 +35,7 @@ type Held struct {
 	pki.Certificate
 }
 
-// Show describes what is in use.
+// Show describes the certificates in use.
 func (k *Keeper) Show() (Report, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()

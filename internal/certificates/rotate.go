@@ -8,8 +8,8 @@ import (
 	"matriarch/transport/pki"
 )
 
-// Trust is the first step of a rotation: this node also accepts who shows a certificate of the next CA, and has its key. Another CA
-// than the one of a rotation under way is refused.
+// Trust is the first step of a rotation: this node stores the next CA with its key, and accepts its certificates. It
+// refuses a CA other than that of a rotation in progress.
 func (k *Keeper) Trust(ctx context.Context, certPEM, keyPEM []byte) error {
 	ca, err := pki.LoadCA(certPEM, keyPEM)
 	if err != nil {
@@ -21,23 +21,25 @@ func (k *Keeper) Trust(ctx context.Context, certPEM, keyPEM []byte) error {
 	return k.changeCAs(ctx, func() error { return k.cfg.Dir.StageCA(certPEM, keyPEM) })
 }
 
-// Sign is the second step: the CA with this fingerprint signs from now on, everything of this node first. It has to be trusted by all
-// nodes before.
+// Sign is the second step: the CA with this fingerprint signs from now on, and reissues this node's certificates. All
+// nodes must trust it already.
 func (k *Keeper) Sign(ctx context.Context, fingerprint string) error {
 	return k.changeCAs(ctx, func() error { return k.cfg.Dir.AdvanceCA(fingerprint) })
 }
 
-// Forget takes back a Trust, as long as this CA does not sign here.
+// Forget undoes Trust, unless the CA already signs on this node.
 func (k *Keeper) Forget(ctx context.Context, fingerprint string) error {
 	return k.changeCAs(ctx, func() error { return k.cfg.Dir.ForgetCA(fingerprint) })
 }
 
-// Drop is the last step: no CA is trusted but the one with this fingerprint. All nodes have to show its certificates before.
+// Drop is the last step: only the CA with this fingerprint stays trusted. All nodes must already present its
+// certificates.
 func (k *Keeper) Drop(ctx context.Context, fingerprint string) error {
 	return k.changeCAs(ctx, func() error { return k.cfg.Dir.DropOldCA(fingerprint) })
 }
 
-// ExportCA gives certificate and key of the CA with this fingerprint, to members only: each of them has the key of the CA that signs.
+// ExportCA returns the certificate and the key of the CA with this fingerprint. They may be sent only to members, each
+// of which has the signing CA's key anyway.
 func (k *Keeper) ExportCA(fingerprint string) (certPEM, keyPEM []byte, err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()

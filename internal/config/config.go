@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// Config is a node's configuration. The tags are its description: `help` is the meaning of a key, `derived` says what an empty value
-// becomes in Complete, `values` lists all that are allowed.
+// Config is a node's configuration. The tags are its description: `help` is the meaning of a key, `derived` says what
+// an empty value becomes in Complete, `values` lists all that are allowed.
 type Config struct {
 	Node       Node       `yaml:"node"`
 	Listen     string     `yaml:"listen" help:"Address and port for the other nodes: Raft, RPC, gossip and joining share it, all in mutual TLS."`
@@ -170,7 +170,8 @@ type Hooks struct {
 	Timeout      time.Duration `yaml:"timeout" help:"Longest time for one run of a hook; then it is killed, and counts as failed."`
 }
 
-// Callbacks are commands as Patroni calls them: with the action, the role (primary or replica) and the cluster's name as further arguments. Empty: none.
+// Callbacks are commands as Patroni calls them: with the action, the role (primary or replica) and the cluster's name
+// as further arguments. Empty: none.
 type Callbacks struct {
 	OnStart      []string `yaml:"on_start,omitempty" help:"Command and arguments as of Patroni's callback: called with on_start, primary or replica, and the cluster's name, after PostgreSQL was started in the role it had."`
 	OnStop       []string `yaml:"on_stop,omitempty" help:"The same with on_stop, after PostgreSQL has ended."`
@@ -201,7 +202,8 @@ func Default() Config {
 
 		Citus: Citus{Enabled: true},
 		Proxy: Proxy{
-			Standby: ProxyStandby{Groups: "coordinator", MaxLagBytes: 16 << 20}, MaxConnections: 1000, WaitLimit: 10 * time.Second, ConnectTimeout: 3 * time.Second,
+			Standby: ProxyStandby{Groups: "coordinator", MaxLagBytes: 16 << 20}, MaxConnections: 1000,
+			WaitLimit: 10 * time.Second, ConnectTimeout: 3 * time.Second,
 		},
 		Log:      Log{Level: "info", Format: "auto"},
 		Sentinel: Sentinel{Watchdog: "off", WatchdogDevice: "/dev/watchdog"},
@@ -210,8 +212,8 @@ func Default() Config {
 	}
 }
 
-// Complete returns c with every empty value filled in that follows from others; nothing follows from a value that is itself wrong.
-// bin_dir, user and hba stay empty: they follow from the machine or belong to the server's own rules.
+// Complete returns c with every empty value filled in that follows from others; nothing follows from a value that is
+// itself wrong. bin_dir, user and hba stay empty: they follow from the machine or belong to the server's own rules.
 func (c Config) Complete() Config {
 	fill := func(value *string, derived string) {
 		if *value == "" {
@@ -233,7 +235,8 @@ func (c Config) Complete() Config {
 	return c
 }
 
-// Local is where programs on this host reach what listens at an address. No name server is needed for that, unless the address is a name.
+// Local is where programs on this host reach what listens at an address. No name server is needed for that, unless the
+// address is a name.
 func Local(listen string) string {
 	_, port, err := net.SplitHostPort(listen)
 	if err != nil || !everyAddress(listen) {
@@ -242,7 +245,8 @@ func Local(listen string) string {
 	return net.JoinHostPort("127.0.0.1", port)
 }
 
-// SecretsDir is the directory, mode 0700, of the node's key and certificate, the CA and the generated passwords, each in a file of mode 0600.
+// SecretsDir is the directory, mode 0700, of the node's key and certificate, the CA and the generated passwords, each
+// in a file of mode 0600.
 func (c Config) SecretsDir() string { return filepath.Join(c.StateDir, "secrets") }
 
 // joinHostPort takes the host of one address and the port of another; "" unless both can be had.

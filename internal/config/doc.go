@@ -1,14 +1,14 @@
-// Package config reads, checks and writes the one YAML file that tells a node who and where it is.
+// Package config reads, validates and writes a node's YAML file.
 //
-// The file holds what belongs to this host: names, addresses, directories. What belongs to the cluster (lease times, durability, the
-// groups) lives in the replicated state, and secrets live in files of mode 0600 in the directory that [Config.SecretsDir] names; neither
-// ever enters this file. bootstrap and join write it, run and the other verbs read it.
+// The file holds what belongs to this host: names, addresses and directories. Cluster settings (lease times,
+// durability, groups) are in the replicated state, and secrets are in files of mode 0600 in [Config.SecretsDir]. The
+// commands bootstrap and join write the file, and the other commands read it.
 //
-// Invariants: a key that is not known is an error, never ignored. The struct is the only description: the reference
-// (docs/configuration.md) and the sample (sample.yaml) are made from it by `go generate`, and tests compare them.
+// An unknown key is an error. The struct is the only schema: `go generate` makes the reference (docs/configuration.md)
+// and the sample (sample.yaml) from it, and tests compare them.
 //
-// The package must never look at the machine beyond the file itself: whether a directory exists, a port is free or PostgreSQL is
-// installed is found out by those who use them.
+// The package examines nothing on the host but the file. Its callers find out whether a directory exists, a port is
+// free or PostgreSQL is installed.
 package config
 
 //go:generate go test -run ^TestGenerated -update .

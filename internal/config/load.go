@@ -15,12 +15,13 @@ import (
 	"matriarch/internal/durable"
 )
 
-// Load reads the file, completes it and validates it. The error names the file and, one a line, everything that is wrong with it.
+// Load reads, completes and validates the file. The error has one line for each problem, with the file's name.
 func Load(path string) (Config, error) {
 	data, err := os.ReadFile(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return Config{}, fmt.Errorf("read configuration: %w: make it with 'matriarch bootstrap' or 'matriarch join', or name another with --config", err)
+		return Config{}, fmt.Errorf("read configuration: %w: make it with 'matriarch bootstrap' or 'matriarch join', or name another with --config",
+			err)
 	case errors.Is(err, fs.ErrPermission):
 		return Config{}, fmt.Errorf("read configuration: %w: run as the owner of the file", err)
 	case err != nil:
@@ -42,7 +43,8 @@ func Load(path string) (Config, error) {
 	return c, errors.Join(errs...)
 }
 
-// Free reports whether bootstrap or join may write this file: it is not there, or holds no setting, as the one that packages install.
+// Free reports whether bootstrap or join may write this file: it is missing, or it has no setting, like the file that
+// packages install.
 func Free(path string) (bool, error) {
 	data, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -55,8 +57,8 @@ func Free(path string) (bool, error) {
 	return errors.Is(yaml.NewDecoder(bytes.NewReader(data)).Decode(&doc), io.EOF), nil
 }
 
-// Save validates the configuration and writes it atomically and durably with mode 0600, so that a crash leaves the old file or the new
-// one. The directory must exist.
+// Save validates the configuration and writes it atomically and durably with mode 0600, so that a crash leaves the old
+// file or the new one. The directory must exist.
 func (c Config) Save(path string) error {
 	if err := c.Validate(); err != nil {
 		return fmt.Errorf("save configuration %s: %w", path, err)
@@ -85,7 +87,8 @@ func parse(data []byte, name string) (Config, lineNumbers, error) {
 		return c, nil, fmt.Errorf("%s: %w", name, err)
 	}
 	if err := dec.Decode(new(yaml.Node)); !errors.Is(err, io.EOF) {
-		return c, nil, fmt.Errorf("%s: more than one YAML document: keep one and remove the line '---' with what follows it", name)
+		return c, nil, fmt.Errorf("%s: more than one YAML document: keep one and remove the line '---' with what follows it",
+			name)
 	}
 	ck := checker{file: name, lines: lineNumbers{}}
 	ck.mapping(doc.Content[0], reflect.TypeFor[Config](), "")

@@ -52,7 +52,8 @@ func (ps *problems) add(path, format string, args ...any) {
 	*ps = append(*ps, problem{path, fmt.Sprintf(format, args...)})
 }
 
-// Validate checks the completed configuration and joins everything that is wrong, each error with its YAML path and the remedy.
+// Validate checks the completed configuration and joins everything that is wrong, each error with its YAML path and the
+// remedy.
 func (c Config) Validate() error {
 	var errs []error
 	for _, p := range c.Complete().problems() {
@@ -83,16 +84,18 @@ func (c Config) problems() problems {
 	return ps
 }
 
-// arbiter refuses what takes a PostgreSQL, or a certificate of one.
+// arbiter refuses the settings that need a PostgreSQL server or its certificate.
 func (ps *problems) arbiter(c Config) {
 	if c.Node.Group != 0 {
-		ps.add("node.group", "%d is for a node with a PostgreSQL, which an arbiter does not have: remove it", c.Node.Group)
+		ps.add("node.group", "%d is for a node with a PostgreSQL, which an arbiter does not have: remove it",
+			c.Node.Group)
 	}
 	for kind := range c.Proxy.Listeners() {
 		ps.add("proxy."+kind+".listen", "an arbiter has no proxy: remove it")
 	}
 	if (c.API.TLS == "on" || c.API.Writes == "on") && c.API.CertFile == "" {
-		ps.add("api.cert_file", "is missing: an arbiter has no server certificate of its own for api.tls and api.writes")
+		ps.add("api.cert_file",
+			"is missing: an arbiter has no server certificate of its own for api.tls and api.writes")
 	}
 }
 
@@ -103,7 +106,8 @@ func (ps *problems) api(a API) {
 	}{
 		{a.UI != "" && a.UI != "on" && a.UI != "off", "ui", "must be on or off"},
 		{a.RateLimit < 0, "rate_limit", "must be 0 (no limit) or greater"},
-		{(a.Writes == "on" || a.Reads == "closed") && !a.credential(), "writes", "and closed reads need a credential: set client_ca_file, token_file, or username and password_file"},
+		{(a.Writes == "on" || a.Reads == "closed") && !a.credential(), "writes",
+			"and closed reads need a credential: set client_ca_file, token_file, or username and password_file"},
 		{(a.CertFile == "") != (a.KeyFile == ""), "cert_file", "goes with key_file: set both or none"},
 		{(a.Username == "") != (a.PasswordFile == ""), "username", "goes with password_file: set both or none"},
 	} {
@@ -186,7 +190,7 @@ func (ps *problems) node(n Node) {
 // maxTagValue is the longest value that the replicated state accepts, in bytes.
 const maxTagValue = 1 << 10
 
-// userTags refuses what looks like a mistyped tag of ours: it would silently do nothing.
+// userTags refuses a tag that looks like a mistyped built-in tag, because it would silently have no effect.
 func (ps *problems) userTags(t Tags) {
 	known := []string{"nofailover", "nosync", "noloadbalance", "clonefrom", "replicatefrom", "nostream", "failover_priority", "sync_priority"}
 	for _, name := range slices.Sorted(maps.Keys(t.User)) {
@@ -228,7 +232,8 @@ func (ps *problems) addresses(c Config) {
 		}
 	}
 	if c.Advertise == "" {
-		ps.add("advertise", "is missing, and %q is not an address others can dial: set host:port of this node", c.Listen)
+		ps.add("advertise", "is missing, and %q is not an address others can dial: set host:port of this node",
+			c.Listen)
 	} else {
 		ps.address("advertise", c.Advertise, false)
 	}
@@ -288,7 +293,8 @@ func (ps *problems) paths(c Config) {
 		}
 	}
 	if n := len(c.PostgreSQL.SocketDir); n > maxSocketPath-len(longestSocketName) {
-		ps.add("postgresql.socket_dir", "is %d bytes long, a Unix socket allows %d: set a shorter one", n, maxSocketPath-len(longestSocketName))
+		ps.add("postgresql.socket_dir", "is %d bytes long, a Unix socket allows %d: set a shorter one", n,
+			maxSocketPath-len(longestSocketName))
 	}
 	if n := len(c.Sentinel.Socket); n > maxSocketPath {
 		ps.add("sentinel.socket", "is %d bytes long, a Unix socket allows %d: set a shorter one", n, maxSocketPath)
@@ -301,7 +307,8 @@ func goodPath(path string) bool {
 	return filepath.IsAbs(path) && filepath.Clean(path) == path && path != "/" && !strings.ContainsAny(path, "\n\x00")
 }
 
-// nesting keeps the directories apart: a clone renames data_dir as a whole, and removing one thing must never remove another.
+// nesting keeps the directories apart: a clone renames data_dir as a whole, and removing one thing must never remove
+// another.
 func (ps *problems) nesting(c Config) {
 	data, secrets := c.PostgreSQL.DataDir, c.SecretsDir()
 	for _, other := range []setting{
@@ -312,7 +319,8 @@ func (ps *problems) nesting(c Config) {
 		{"sentinel.socket", c.Sentinel.Socket},
 	} {
 		if inside(other.value, data) {
-			ps.add(other.path, "%s is inside postgresql.data_dir (%s), which a clone replaces: move it out", other.value, data)
+			ps.add(other.path, "%s is inside postgresql.data_dir (%s), which a clone replaces: move it out",
+				other.value, data)
 		}
 	}
 	for _, own := range []setting{
@@ -340,7 +348,8 @@ func inside(path, dir string) bool {
 	return path != "" && dir != "" && (path == dir || strings.HasPrefix(path, strings.TrimSuffix(dir, "/")+"/"))
 }
 
-// Limits of the proxy's times: shorter than the shortest no server answers, longer than the longest no client waits.
+// These bound the proxy's timeouts. No server answers faster than the minimum, and no client waits longer than the
+// maximum.
 const (
 	minProxyTime = 100 * time.Millisecond
 	maxProxyTime = 10 * time.Minute
@@ -348,7 +357,8 @@ const (
 
 func (ps *problems) proxy(p Proxy) {
 	if p.MaxConnections < 1 || p.MaxConnections > 100_000 {
-		ps.add("proxy.max_connections", "%d must be 1 to 100000; to close a listener, leave its listen empty", p.MaxConnections)
+		ps.add("proxy.max_connections", "%d must be 1 to 100000; to close a listener, leave its listen empty",
+			p.MaxConnections)
 	}
 	if p.MaxPerClient < 0 {
 		ps.add("proxy.max_per_client", "%d must be 0 (no limit) or greater", p.MaxPerClient)
@@ -366,7 +376,7 @@ func (ps *problems) proxy(p Proxy) {
 	}
 }
 
-// disks checks the places of WAL and tablespaces.
+// disks checks the directories for WAL and tablespaces.
 func (ps *problems) disks(c Config) {
 	check := func(key, dir string) {
 		if !goodPath(dir) {
@@ -383,7 +393,8 @@ func (ps *problems) disks(c Config) {
 	}
 	for _, from := range slices.Sorted(maps.Keys(c.PostgreSQL.TablespaceMap)) {
 		if !goodPath(from) {
-			ps.add("postgresql.tablespace_map", "%q must be a tablespace's location, an absolute path in its shortest form", from)
+			ps.add("postgresql.tablespace_map",
+				"%q must be a tablespace's location, an absolute path in its shortest form", from)
 		}
 		check("postgresql.tablespace_map", c.PostgreSQL.TablespaceMap[from])
 	}
@@ -419,7 +430,8 @@ func (ps *problems) hooks(c Config) {
 		ps.add("hooks.timeout", "%s must be %s to %s", d, minHookTime, maxHookTime)
 	}
 	if !goodPath(c.Sentinel.WatchdogDevice) {
-		ps.add("sentinel.watchdog_device", "%q must be an absolute path, for instance /dev/watchdog", c.Sentinel.WatchdogDevice)
+		ps.add("sentinel.watchdog_device", "%q must be an absolute path, for instance /dev/watchdog",
+			c.Sentinel.WatchdogDevice)
 	}
 	if d := c.Stop.HandoverTimeout; d < 0 || d > maxHandover {
 		ps.add("stop.handover_timeout", "%s must be 0s (off) to %s", d, maxHandover)
@@ -442,7 +454,8 @@ func (ps *problems) postgresql(p PostgreSQL) {
 		}
 	}
 	if p.Superuser == p.ReplicationUser {
-		ps.add("postgresql.replication_user", "must not be the superuser %q: standbys get a role of their own", p.Superuser)
+		ps.add("postgresql.replication_user", "must not be the superuser %q: standbys get a role of their own",
+			p.Superuser)
 	}
 	for _, name := range slices.Sorted(maps.Keys(p.Parameters)) {
 		if path := "postgresql.parameters." + name; !parameter.MatchString(name) {
@@ -453,7 +466,8 @@ func (ps *problems) postgresql(p PostgreSQL) {
 	}
 	for i, line := range p.HBA {
 		if strings.TrimSpace(line) == "" || strings.ContainsAny(line, "\n\r\x00") {
-			ps.add(fmt.Sprintf("postgresql.hba[%d]", i), "must be one line of pg_hba.conf, for instance host all all 10.0.0.0/8 scram-sha-256")
+			ps.add(fmt.Sprintf("postgresql.hba[%d]", i),
+				"must be one line of pg_hba.conf, for instance host all all 10.0.0.0/8 scram-sha-256")
 		}
 	}
 }

@@ -12,11 +12,13 @@ import (
 func configuration(f Facts, r *report) {
 	switch {
 	case f.ConfigErr != "":
-		r.fail("correct the file, or run this as root if only root may read it; nothing else was examined", "%s", f.ConfigErr)
+		r.fail("correct the file, or run this as root if only root may read it; nothing else was examined", "%s",
+			f.ConfigErr)
 	case !f.Configured:
 		r.ok("%s is not written yet: the defaults are examined", f.ConfigFile)
 	case !f.Member:
-		r.fail("'matriarch join' or 'matriarch bootstrap' makes this host a node and writes the file; move this one away first", "%s is there, but %s belongs to no cluster", f.ConfigFile, f.Config.StateDir)
+		r.fail("'matriarch join' or 'matriarch bootstrap' makes this host a node and writes the file; move this one away first",
+			"%s is there, but %s belongs to no cluster", f.ConfigFile, f.Config.StateDir)
 	case f.Config.Node.Arbiter:
 		r.ok("%s is valid: node %s, an arbiter", f.ConfigFile, f.Config.Node.Name)
 	default:
@@ -27,17 +29,20 @@ func configuration(f Facts, r *report) {
 func postgresql(f Facts, r *report) {
 	p := f.PostgreSQL
 	if p.Err != "" {
-		r.fail("install PostgreSQL 14 to 18 with its server programs, or name their directory in postgresql.bin_dir", "%s", p.Err)
+		r.fail("install PostgreSQL 14 to 18 with its server programs, or name their directory in postgresql.bin_dir",
+			"%s", p.Err)
 		return
 	}
 	server := p.Versions["postgres"]
 	for _, name := range slices.Sorted(maps.Keys(p.Versions)) {
 		if v := p.Versions[name]; v != server {
-			r.fail("install the programs of one version, from one package source", "%s is of version %q, postgres of %q", name, v, server)
+			r.fail("install the programs of one version, from one package source",
+				"%s is of version %q, postgres of %q", name, v, server)
 		}
 	}
 	if major, _, _ := strings.Cut(server, "."); p.Data != "" && p.Data != major {
-		r.fail("name the directory of version "+p.Data+" in postgresql.bin_dir", "the data directory is of PostgreSQL %s, the programs are of %s", p.Data, server)
+		r.fail("name the directory of version "+p.Data+" in postgresql.bin_dir",
+			"the data directory is of PostgreSQL %s, the programs are of %s", p.Data, server)
 	}
 	for _, problem := range f.AccessProblems {
 		r.warn("correct the line: matriarch runbook access-rules", "%s", problem)
@@ -65,10 +70,12 @@ func citus(f Facts, r *report) {
 	case c.Control == "":
 		r.fail(install, "%s is there, citus.control is not", c.Library)
 	case c.StandIn:
-		r.warn("install the Citus project's package before there is data", "Citus %s is the stand-in for tests, not the real extension", c.Version)
+		r.warn("install the Citus project's package before there is data",
+			"Citus %s is the stand-in for tests, not the real extension", c.Version)
 	}
 	if first, _, _ := strings.Cut(p1(f.PostgreSQL.Preload), ","); f.PostgreSQL.Data != "" && f.PostgreSQL.Preload != "" && strings.Trim(first, `" `) != "citus" {
-		r.fail("take shared_preload_libraries out of postgresql.auto.conf (ALTER SYSTEM RESET): Matriarch puts citus first", "shared_preload_libraries is %q: citus must be first", f.PostgreSQL.Preload)
+		r.fail("take shared_preload_libraries out of postgresql.auto.conf (ALTER SYSTEM RESET): Matriarch puts citus first",
+			"shared_preload_libraries is %q: citus must be first", f.PostgreSQL.Preload)
 	}
 	r.okIfEmpty("Citus %s, %s", c.Version, c.Library)
 }
@@ -85,7 +92,8 @@ func units(f Facts, r *report) {
 		case u == "matriarch" && f.Member && state != "enabled":
 			r.warn("systemctl enable matriarch", "the unit matriarch is %s: after a reboot the node stays down", state)
 		case u != "matriarch" && state == "enabled" && !f.Config.Node.Arbiter:
-			r.warn("systemctl disable "+u, "the unit %s is enabled: it may start a PostgreSQL that Matriarch does not know", u)
+			r.warn("systemctl disable "+u,
+				"the unit %s is enabled: it may start a PostgreSQL that Matriarch does not know", u)
 		}
 	}
 	r.okIfEmpty("nothing else starts PostgreSQL")
@@ -95,22 +103,28 @@ func clock(f Facts, r *report) {
 	c := f.Clock
 	switch {
 	case c.SyncErr != "":
-		r.warn("look with 'timedatectl' or 'chronyc tracking'", "could not check whether the clock is synchronised: %s", c.SyncErr)
+		r.warn("look with 'timedatectl' or 'chronyc tracking'", "could not check whether the clock is synchronised: %s",
+			c.SyncErr)
 	case !c.Synced:
-		r.warn("install chrony or systemd-timesyncd and see that it reaches a time source", "the kernel says that the clock is not synchronised")
+		r.warn("install chrony or systemd-timesyncd and see that it reaches a time source",
+			"the kernel says that the clock is not synchronised")
 	}
 	if jump := c.Jump.Abs(); jump > 50*time.Millisecond {
-		r.warn("let the time service slew instead of step; look for two of them", "the wall clock jumped by %s during the check", c.Jump.Round(time.Millisecond))
+		r.warn("let the time service slew instead of step; look for two of them",
+			"the wall clock jumped by %s during the check", c.Jump.Round(time.Millisecond))
 	}
 	if c.Drift > 500 || c.Drift < -500 {
-		r.fail("look at the hypervisor's time settings and at the clocksource", "the steady clock runs %.0f ppm off the raw one: leases count on less than 500", c.Drift)
+		r.fail("look at the hypervisor's time settings and at the clocksource",
+			"the steady clock runs %.0f ppm off the raw one: leases count on less than 500", c.Drift)
 	}
 	for _, p := range f.PeerClocks {
 		switch off := p.Offset.Abs() - p.Within; {
 		case off > 30*time.Second:
-			r.fail("synchronise both clocks", "the clock of %s is %s from this one: a host so far off may not join", p.Name, p.Offset.Round(time.Second))
+			r.fail("synchronise both clocks", "the clock of %s is %s from this one: a host so far off may not join",
+				p.Name, p.Offset.Round(time.Second))
 		case off > time.Second:
-			r.warn("synchronise both clocks: times in logs and certificates suffer, leases do not", "the clock of %s is %s from this one", p.Name, p.Offset.Round(100*time.Millisecond))
+			r.warn("synchronise both clocks: times in logs and certificates suffer, leases do not",
+				"the clock of %s is %s from this one", p.Name, p.Offset.Round(100*time.Millisecond))
 		}
 	}
 	r.okIfEmpty("synchronised, no jump, %d other nodes near", len(f.PeerClocks))
@@ -121,7 +135,8 @@ func clocksource(f Facts, r *report) {
 	c := f.Clock
 	switch {
 	case c.Source == "":
-		r.warn("cat /sys/devices/system/clocksource/clocksource0/current_clocksource", "the kernel's clocksource could not be read")
+		r.warn("cat /sys/devices/system/clocksource/clocksource0/current_clocksource",
+			"the kernel's clocksource could not be read")
 	case slices.Contains(good, c.Source):
 		r.ok("%s", c.Source)
 	default:
@@ -143,9 +158,11 @@ func ports(f Facts, r *report) {
 		case p.Err != "":
 			r.fail("change "+p.Key+" in the configuration", "%s %s cannot be listened on: %s", p.Key, p.Addr, p.Err)
 		case p.InUse && !ours:
-			r.fail("'ss -ltnp' shows the process: stop it, or change "+p.Key, "%s %s is in use by another program", p.Key, p.Addr)
+			r.fail("'ss -ltnp' shows the process: stop it, or change "+p.Key, "%s %s is in use by another program",
+				p.Key, p.Addr)
 		case !p.InUse && ours && p.Key != "postgresql.listen":
-			r.warn("restart the node: it was configured after it started", "%s %s: the node runs, and nothing listens there", p.Key, p.Addr)
+			r.warn("restart the node: it was configured after it started",
+				"%s %s: the node runs, and nothing listens there", p.Key, p.Addr)
 		}
 	}
 	r.okIfEmpty("%d ports free or this node's own", len(f.Ports))
@@ -164,14 +181,19 @@ func sites(f Facts, r *report) {
 		servers, zones[p.Zone] = append(servers, p), p.Name
 	}
 	if len(servers) == 2 && len(arbiters) == 0 {
-		r.warn("add a small third host at a third site: 'matriarch join --arbiter'", "%s and %s have one vote between them: when the host that has it is lost, the other stops, too", servers[0].Name, servers[1].Name)
+		r.warn("add a small third host at a third site: 'matriarch join --arbiter'",
+			"%s and %s have one vote between them: when the host that has it is lost, the other stops, too",
+			servers[0].Name, servers[1].Name)
 	}
 	for _, a := range arbiters {
 		there := zones[a.Zone]
 		if i := slices.IndexFunc(servers, func(s Place) bool { return s.Host == a.Host }); i >= 0 {
-			r.warn("give the arbiter a host of its own, at a third site", "the arbiter %s shares its host with %s: they are lost together", a.Name, servers[i].Name)
+			r.warn("give the arbiter a host of its own, at a third site",
+				"the arbiter %s shares its host with %s: they are lost together", a.Name, servers[i].Name)
 		} else if zoned && len(zones) > 1 && there != "" {
-			r.warn("place the arbiter at a third site", "the arbiter %s is in zone %s, as %s is: the loss of %s may stop the servers elsewhere, too", a.Name, a.Zone, there, a.Zone)
+			r.warn("place the arbiter at a third site",
+				"the arbiter %s is in zone %s, as %s is: the loss of %s may stop the servers elsewhere, too", a.Name,
+				a.Zone, there, a.Zone)
 		}
 	}
 	for _, w := range f.ZoneWarnings {
@@ -182,7 +204,8 @@ func sites(f Facts, r *report) {
 	case len(f.Places) == 0:
 		r.ok("no other node is known")
 	case len(arbiters) > 0 && !zoned:
-		r.warn("set node.zone on every node, and place the arbiter at a third site", "cannot tell whether a majority survives the loss of one site: not every node has a zone")
+		r.warn("set node.zone on every node, and place the arbiter at a third site",
+			"cannot tell whether a majority survives the loss of one site: not every node has a zone")
 	case f.Config.Node.Arbiter:
 		r.ok("while a server is lost, every lease waits for this host: its fsync has to take less than 1 s, the network path to the servers less than 100 ms, at any time of the day")
 	}
@@ -193,9 +216,11 @@ func reach(f Facts, r *report) {
 	for _, x := range f.Reach {
 		switch {
 		case x.Err != "":
-			r.fail("start the node there, and let this port through every firewall between", "%s of %s, %s, cannot be reached: %s", x.What, x.Node, x.Addr, x.Err)
+			r.fail("start the node there, and let this port through every firewall between",
+				"%s of %s, %s, cannot be reached: %s", x.What, x.Node, x.Addr, x.Err)
 		case x.Took > 100*time.Millisecond:
-			r.warn("look at the network between: every commit waits for a standby's answer, every lease for the leader's", "%s of %s, %s, took %s to answer", x.What, x.Node, x.Addr, x.Took.Round(time.Millisecond))
+			r.warn("look at the network between: every commit waits for a standby's answer, every lease for the leader's",
+				"%s of %s, %s, took %s to answer", x.What, x.Node, x.Addr, x.Took.Round(time.Millisecond))
 		}
 	}
 	if len(f.Reach) == 0 {
@@ -212,7 +237,8 @@ func names(f Facts, r *report) {
 		case n.Err != "":
 			r.fail("put it into /etc/hosts, or use addresses", "%s is not found: %s", n.Name, n.Err)
 		case n.Took > time.Second:
-			r.fail("put it into /etc/hosts, or fix /etc/resolv.conf: a failover would wait for it", "%s took %s to resolve", n.Name, n.Took.Round(time.Millisecond))
+			r.fail("put it into /etc/hosts, or fix /etc/resolv.conf: a failover would wait for it",
+				"%s took %s to resolve", n.Name, n.Took.Round(time.Millisecond))
 		case n.Took > 100*time.Millisecond:
 			r.warn("put it into /etc/hosts", "%s took %s to resolve", n.Name, n.Took.Round(time.Millisecond))
 		}
@@ -242,7 +268,8 @@ func (c Cert) renewalMargin() time.Duration {
 
 func certificates(f Facts, r *report) {
 	for _, name := range f.Strangers {
-		r.fail("the CA was replaced while this node was away: join it again: "+joinAgain, "%s shows a certificate of another CA than this node's", name)
+		r.fail("the CA was replaced while this node was away: join it again: "+joinAgain,
+			"%s shows a certificate of another CA than this node's", name)
 	}
 	for _, c := range f.Certs {
 		left := c.NotAfter.Sub(f.Now)
@@ -252,7 +279,8 @@ func certificates(f Facts, r *report) {
 		case c.Err != "":
 			r.fail("put it back from a backup, or join again: "+joinAgain, "%s: %s", c.File, c.Err)
 		case left <= 0 && c.Use == CertNode && f.Config.Node.Arbiter:
-			r.fail("no node lets it in to renew it: join again: "+joinAgain, "%s has expired on %s", c.File, c.NotAfter.Format(time.DateOnly))
+			r.fail("no node lets it in to renew it: join again: "+joinAgain, "%s has expired on %s", c.File,
+				c.NotAfter.Format(time.DateOnly))
 		case left <= 0:
 			r.fail(renewals[c.Use], "%s has expired on %s", c.File, c.NotAfter.Format(time.DateOnly))
 		case left < c.renewalMargin():
@@ -281,13 +309,15 @@ func diskSpace(f Facts, r *report) {
 		case d.Free < 256*mib || d.Free < d.Total/50:
 			r.fail("make room: see 'matriarch runbook disk-full'", "%s has %d MB left", where, d.Free/mib)
 		case d.Free < gib || d.Free < d.Total/10:
-			r.warn("make room before it is needed: a clone sets the old data directory aside", "%s has %d MB left of %d", where, d.Free/mib, d.Total/mib)
+			r.warn("make room before it is needed: a clone sets the old data directory aside",
+				"%s has %d MB left of %d", where, d.Free/mib, d.Total/mib)
 		}
 		if d.Err == "" && d.Inodes < 10000 && d.Inodes > 0 {
 			r.warn("find what makes many small files there", "%s has %d inodes left", where, d.Inodes)
 		}
 		if d.FS == "nfs" || d.FS == "fuse" || d.FS == "tmpfs" || d.FS == "overlayfs" {
-			r.warn("use a local disk with ext4 or xfs", "%s is on %s: what is synced there may not outlive a crash, or may hang", d.Key, d.FS)
+			r.warn("use a local disk with ext4 or xfs",
+				"%s is on %s: what is synced there may not outlive a crash, or may hang", d.Key, d.FS)
 		}
 	}
 	r.okIfEmpty("room on all of %d directories", len(f.Disks))
@@ -302,9 +332,11 @@ func diskFsync(f Facts, r *report) {
 		took := fmt.Sprintf("%s: median %s, worst %s of %d", d.Key, round(d.Median), round(d.Worst), d.Syncs)
 		switch {
 		case d.Worst > 3*time.Second:
-			r.fail("find what else writes there; give raft_dir a disk of its own", "%s: a stall on a majority of the nodes that is as long as a lease stops every primary", took)
+			r.fail("find what else writes there; give raft_dir a disk of its own",
+				"%s: a stall on a majority of the nodes that is as long as a lease stops every primary", took)
 		case d.Worst > 500*time.Millisecond || d.Median > 10*time.Millisecond:
-			r.warn("find what else writes there; use disks with a protected write cache", "%s: every commit waits for that", took)
+			r.warn("find what else writes there; use disks with a protected write cache",
+				"%s: every commit waits for that", took)
 		default:
 			parts = append(parts, took)
 		}
@@ -329,7 +361,8 @@ func diskShared(f Facts, r *report) {
 	}
 	raft, data := by["raft_dir"], by["postgresql.data_dir"]
 	if raft.FS != "" && data.FS != "" && raft.Device == data.Device {
-		r.warn("put raft_dir on another disk when the data's is busy: a lease is only as steady as its fsync", "raft_dir and the data directory share a disk")
+		r.warn("put raft_dir on another disk when the data's is busy: a lease is only as steady as its fsync",
+			"raft_dir and the data directory share a disk")
 		return
 	}
 	r.ok("raft_dir has another disk than the data directory")
@@ -341,19 +374,24 @@ func kernel(f Facts, r *report) {
 		return n, err == nil
 	}
 	if n, ok := get("vm/overcommit_memory"); ok && n != 2 {
-		r.warn("sysctl vm.overcommit_memory=2 (with vm.overcommit_ratio to suit)", "vm.overcommit_memory is %d: short of memory, the kernel kills a backend, and PostgreSQL restarts all sessions", n)
+		r.warn("sysctl vm.overcommit_memory=2 (with vm.overcommit_ratio to suit)",
+			"vm.overcommit_memory is %d: short of memory, the kernel kills a backend, and PostgreSQL restarts all sessions",
+			n)
 	}
 	if n, ok := get("vm/swappiness"); ok && n > 10 {
-		r.warn("sysctl vm.swappiness=1", "vm.swappiness is %d: idle sessions are swapped out for the sake of the file cache", n)
+		r.warn("sysctl vm.swappiness=1",
+			"vm.swappiness is %d: idle sessions are swapped out for the sake of the file cache", n)
 	}
 	if n, ok := get("vm/zone_reclaim_mode"); ok && n != 0 {
 		r.warn("sysctl vm.zone_reclaim_mode=0", "vm.zone_reclaim_mode is %d: memory of other sockets is left unused", n)
 	}
 	if strings.Contains(f.Kernel["transparent_hugepage"], "[always]") {
-		r.warn("echo madvise > /sys/kernel/mm/transparent_hugepage/enabled", "transparent huge pages are always on: their compaction stalls backends")
+		r.warn("echo madvise > /sys/kernel/mm/transparent_hugepage/enabled",
+			"transparent huge pages are always on: their compaction stalls backends")
 	}
 	if n, ok := get("vm/nr_hugepages"); ok && n == 0 && f.MemoryBytes > 32*gib {
-		r.warn("set vm.nr_hugepages for shared_buffers ('postgres -C shared_memory_size_in_huge_pages' shows how many)", "no huge pages on a host with %d GB of memory", f.MemoryBytes/gib)
+		r.warn("set vm.nr_hugepages for shared_buffers ('postgres -C shared_memory_size_in_huge_pages' shows how many)",
+			"no huge pages on a host with %d GB of memory", f.MemoryBytes/gib)
 	}
 	if len(f.Kernel) == 0 {
 		r.warn("look at /proc/sys/vm by hand", "the kernel's settings could not be read")
@@ -371,9 +409,10 @@ func limits(f Facts, r *report) {
 		unit  string
 		why   string
 	}{
-		"Max open files":    {4096, "LimitNOFILE=65536", "connections and files of PostgreSQL"},
-		"Max locked memory": {64 * mib, "LimitMEMLOCK=infinity", "the sentinel locks its memory, so that it can fence while the host swaps"},
-		"Max processes":     {4096, "TasksMax=infinity", "every session of PostgreSQL is a process"},
+		"Max open files": {4096, "LimitNOFILE=65536", "connections and files of PostgreSQL"},
+		"Max locked memory": {64 * mib, "LimitMEMLOCK=infinity",
+			"the sentinel locks its memory, so that it can fence while the host swaps"},
+		"Max processes": {4096, "TasksMax=infinity", "every session of PostgreSQL is a process"},
 	}
 	for _, name := range slices.Sorted(maps.Keys(want)) {
 		w := want[name]
@@ -385,7 +424,8 @@ func limits(f Facts, r *report) {
 		if f.AgentPID == 0 && l.Hard >= w.least {
 			continue
 		}
-		r.warn("use the unit that comes with Matriarch: "+w.unit, "%s %s: %d, less than %d: %s", name, whose, l.Soft, w.least, w.why)
+		r.warn("use the unit that comes with Matriarch: "+w.unit, "%s %s: %d, less than %d: %s", name, whose, l.Soft,
+			w.least, w.why)
 	}
 	r.okIfEmpty("%d limits %s suffice", len(want), whose)
 }
@@ -398,13 +438,16 @@ func watchdog(f Facts, r *report) {
 	}
 	switch {
 	case mode == "off" && w.Exists:
-		r.ok("off: nothing stops a primary whose agent and sentinel both hang; %s is there and could be used (sentinel.watchdog)", f.Config.Sentinel.WatchdogDevice)
+		r.ok("off: nothing stops a primary whose agent and sentinel both hang; %s is there and could be used (sentinel.watchdog)",
+			f.Config.Sentinel.WatchdogDevice)
 	case mode == "off":
 		r.ok("off: nothing stops a primary whose agent and sentinel both hang")
 	case !w.Exists:
-		need("load a driver: 'modprobe softdog', or better the hardware's; or set sentinel.watchdog: off", "sentinel.watchdog is %s, and there is no %s", mode, f.Config.Sentinel.WatchdogDevice)
+		need("load a driver: 'modprobe softdog', or better the hardware's; or set sentinel.watchdog: off",
+			"sentinel.watchdog is %s, and there is no %s", mode, f.Config.Sentinel.WatchdogDevice)
 	case w.NoWayOut:
-		need("load the driver with nowayout=0: an orderly stop of PostgreSQL would reset the machine", "the driver %s cannot be stopped (nowayout)", w.Identity)
+		need("load the driver with nowayout=0: an orderly stop of PostgreSQL would reset the machine",
+			"the driver %s cannot be stopped (nowayout)", w.Identity)
 	default:
 		r.ok("%s: %s, %s", mode, f.Config.Sentinel.WatchdogDevice, w.Identity)
 	}
@@ -412,17 +455,20 @@ func watchdog(f Facts, r *report) {
 
 func rights(f Facts, r *report) {
 	if f.UserErr != "" {
-		r.fail("install PostgreSQL's package, which makes the user, or name another in postgresql.user", "PostgreSQL's user %s: %s", f.User, f.UserErr)
+		r.fail("install PostgreSQL's package, which makes the user, or name another in postgresql.user",
+			"PostgreSQL's user %s: %s", f.User, f.UserErr)
 	}
 	if f.UID != 0 {
-		r.warn("run the node as root: it still starts PostgreSQL as its own user", "not root: no real-time priority, no locked memory, no protection from the OOM killer; and what root owns was not examined")
+		r.warn("run the node as root: it still starts PostgreSQL as its own user",
+			"not root: no real-time priority, no locked memory, no protection from the OOM killer; and what root owns was not examined")
 	}
 	for _, x := range f.Rights {
 		switch {
 		case x.Err != "":
 			r.fail("run as the user that runs the node, or repeat the join", "%s: %s", x.Path, x.Err)
 		case x.Mode&^x.Limit != 0:
-			r.fail(fmt.Sprintf("chmod %04o %s; if others had access to this host, take it as leaked", x.Mode&x.Limit, x.Path), "%s has mode %04o: others may read it", x.Path, x.Mode)
+			r.fail(fmt.Sprintf("chmod %04o %s; if others had access to this host, take it as leaked", x.Mode&x.Limit, x.Path),
+				"%s has mode %04o: others may read it", x.Path, x.Mode)
 		case x.Want >= 0 && x.UID != x.Want:
 			r.fail(fmt.Sprintf("chown %d %s", x.Want, x.Path), "%s belongs to user %d, not %d", x.Path, x.UID, x.Want)
 		}

@@ -1,10 +1,10 @@
-// Package doctor looks at a host before it becomes a node, and afterwards, and says what is wrong and what to do.
+// Package doctor examines a host before or after it becomes a node, and reports problems with their remedies.
 //
-// cmd calls Gather for the facts and Examine for the findings. Gather does all the looking; Examine is a pure table of checks over the facts,
-// so every check is tested with facts that no real host has.
+// Gather collects the facts, and Examine derives the findings. Examine is a pure table of checks, so each check can be
+// tested with invented facts.
 //
-// Invariants: nothing on the host is changed, but for one small file in each directory whose fsync is timed, which is removed; every look ends
-// within its time; a finding that is not ok says what to do.
+// Nothing on the host is changed, except for a temporary file in each directory whose fsync is timed. Every probe has a
+// timeout. Every finding that is not ok has a remedy.
 //
-// It must never repair anything, start or stop anything, nor show a secret.
+// The package must never repair, start or stop anything, nor show a secret.
 package doctor

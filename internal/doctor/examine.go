@@ -5,7 +5,7 @@ import (
 	"io"
 )
 
-// Level is how a finding is to be taken.
+// Level is the severity of a finding.
 type Level string
 
 // The levels.
@@ -56,8 +56,8 @@ func Checks() []Check {
 	}
 }
 
-// Examine runs every check. Each gives at least one finding. Where the configuration cannot be read nobody knows what to examine, and the
-// first finding says so.
+// Examine runs every check, and each yields at least one finding. If the configuration cannot be read, that is the only
+// finding.
 func Examine(f Facts) []Finding {
 	var out []Finding
 	for _, c := range Checks() {
@@ -99,14 +99,14 @@ func (r *report) add(l Level, do, format string, args ...any) {
 	r.found = append(r.found, Finding{Check: r.check, Level: l, Says: fmt.Sprintf(format, args...), Do: do})
 }
 
-// okIfEmpty says ok when nothing was found.
+// okIfEmpty adds an ok finding unless the check has found something.
 func (r *report) okIfEmpty(format string, args ...any) {
 	if len(r.found) == 0 {
 		r.ok(format, args...)
 	}
 }
 
-// Print writes findings for people, with a line that counts them.
+// Print writes the findings as text, followed by a summary line.
 func Print(w io.Writer, found []Finding) {
 	width := 0
 	for _, f := range found {

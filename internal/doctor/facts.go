@@ -2,7 +2,7 @@ package doctor
 
 import "time"
 
-// Facts is what was seen of a host. An Err is the look that failed, in words.
+// Facts are the observations of a host. Each Err field is the error of a failed probe.
 type Facts struct {
 	Request
 
@@ -24,8 +24,8 @@ type Facts struct {
 	Watchdog    Watchdog
 	Rights      []FilePermissions
 	Certs       []Cert
-	Units       map[string]string // what systemd says of a unit: enabled, disabled, masked, not-found; empty map: no systemd
-
+	// what systemd says of a unit: enabled, disabled, masked, not-found; empty map: no systemd
+	Units map[string]string
 }
 
 // PostgreSQL is the server's programs and data directory.
@@ -122,13 +122,13 @@ type Watchdog struct {
 	NoWayOut bool
 }
 
-// FilePermissions is a file that only certain users may read.
+// FilePermissions describes a file that only certain users may read.
 type FilePermissions struct {
 	Path  string
 	Mode  uint32 // permission bits
 	Limit uint32 // bits that may be set
 	UID   int
-	Want  int // owner; -1: whoever
+	Want  int // the required owner, or -1 for any
 	Err   string
 }
 

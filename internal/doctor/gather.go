@@ -39,7 +39,7 @@ type Request struct {
 	Reach      []Reach     // addresses to try; Took and Err are filled in
 	PeerClocks []PeerClock // as the nodes that answered have them
 	Strangers  []string    // nodes that show certificates of another CA
-	Doubts     []string    // what the nodes' PostgreSQL find wrong with their settings and hosts, each with the node's name
+	Doubts     []string    // the nodes' warnings about their settings and hosts, each with the node's name
 
 	AccessProblems []string // access rules that do not load, or that a proxy exposes
 
@@ -53,7 +53,7 @@ const (
 	lookupLimit = 3 * time.Second
 )
 
-// Gather looks at the host. It takes a second or two, less than ten when much is wrong.
+// Gather collects the facts. It takes a second or two, and less than ten if many probes time out.
 func Gather(ctx context.Context, m Machine, q Request) Facts {
 	f := Facts{Request: q, Now: time.Now(), UID: os.Getuid(), Member: identity.Dir(q.Config.StateDir).Exists()}
 	f.SentinelUp = account.Own(func() error { return m.Dial(ctx, "unix", q.Config.Sentinel.Socket) }) == nil
@@ -106,7 +106,7 @@ func serverUser(cfg config.Config) (name, problem string) {
 	return u.Username, ""
 }
 
-// gatherPrograms looks at the server and the extension.
+// gatherPrograms examines PostgreSQL's programs and the Citus extension.
 func gatherPrograms(ctx context.Context, m Machine, q Request, f *Facts) {
 	dir, err := q.Find(q.Config.PostgreSQL.BinDir)
 	if err != nil {
@@ -120,7 +120,8 @@ func gatherPrograms(ctx context.Context, m Machine, q Request, f *Facts) {
 	}
 	if b, err := m.ReadFileAs(f.User, filepath.Join(q.Config.PostgreSQL.DataDir, "PG_VERSION")); err == nil {
 		f.PostgreSQL.Data = strings.TrimSpace(string(b))
-		f.PostgreSQL.Preload, _ = m.Output(ctx, f.User, filepath.Join(dir, "postgres"), "-D", q.Config.PostgreSQL.DataDir, "-C", "shared_preload_libraries")
+		f.PostgreSQL.Preload, _ = m.Output(ctx, f.User, filepath.Join(dir, "postgres"), "-D",
+			q.Config.PostgreSQL.DataDir, "-C", "shared_preload_libraries")
 	}
 	f.Citus = citusFiles(ctx, m, f.User, dir, f.PostgreSQL.Versions["postgres"])
 }
@@ -194,7 +195,7 @@ func gatherPorts(m Machine, cfg config.Config) []Port {
 	return out
 }
 
-// gatherNetwork dials and resolves, all at once: the slowest is waited for once.
+// gatherNetwork dials the other nodes and resolves their names, all concurrently.
 func gatherNetwork(ctx context.Context, m Machine, f *Facts) {
 	hosts := map[string]bool{}
 	add := func(addr string, own bool) {
@@ -231,7 +232,8 @@ func gatherNetwork(ctx context.Context, m Machine, f *Facts) {
 	for i := range f.Reach {
 		r := &f.Reach[i]
 		wg.Go(func() {
-			r.Took, r.Err = measure(ctx, dialLimit, func(ctx context.Context) error { return m.Dial(ctx, "tcp", r.Addr) })
+			r.Took, r.Err = measure(ctx, dialLimit,
+				func(ctx context.Context) error { return m.Dial(ctx, "tcp", r.Addr) })
 		})
 	}
 	wg.Wait()
@@ -268,7 +270,7 @@ func unitStates(ctx context.Context, m Machine) map[string]string {
 	return out
 }
 
-// gatherFiles are those whose owner and mode matter, and the certificates.
+// gatherFiles examines the files whose owner and mode matter, and the certificates.
 func gatherFiles(cfg config.Config, member bool, server account.Account) ([]FilePermissions, []Cert) {
 	if !member {
 		return nil, nil
@@ -341,7 +343,7 @@ const (
 	watchFor  = 500 * time.Millisecond
 )
 
-// gatherDisks looks at every directory, once per disk where the fsync is concerned. It uses root's rights only on paths
+// gatherDisks examines each directory, and times fsync once for each device. It uses root's permissions only on paths
 // that root alone controls, and otherwise those of the server's account.
 func gatherDisks(cfg config.Config, server account.Account) []Disk {
 	timed := map[uint64]Disk{}
@@ -393,13 +395,15 @@ func nearest(dir string) string {
 
 func fsName(magic int64) string {
 	names := map[int64]string{
-		unix.EXT4_SUPER_MAGIC: "ext4", unix.XFS_SUPER_MAGIC: "xfs", unix.BTRFS_SUPER_MAGIC: "btrfs", unix.TMPFS_MAGIC: "tmpfs", unix.NFS_SUPER_MAGIC: "nfs",
+		unix.EXT4_SUPER_MAGIC: "ext4", unix.XFS_SUPER_MAGIC: "xfs", unix.BTRFS_SUPER_MAGIC: "btrfs",
+		unix.TMPFS_MAGIC: "tmpfs", unix.NFS_SUPER_MAGIC: "nfs",
 		unix.OVERLAYFS_SUPER_MAGIC: "overlayfs", unix.FUSE_SUPER_MAGIC: "fuse", 0x2fc12fc1: "zfs",
 	}
 	return cmp.Or(names[magic], fmt.Sprintf("file system %x", magic))
 }
 
-// timeSyncs does what a commit does, with a file of its own. The data directory is PostgreSQL's: its parent's disk is as good.
+// timeSyncs times synced writes to a temporary file. For a data directory it uses the parent, so that PostgreSQL never
+// sees the file.
 func timeSyncs(as account.Account, d *Disk) {
 	dir := d.Path
 	if _, err := as.Stat(filepath.Join(dir, "PG_VERSION")); err == nil {
@@ -437,12 +441,14 @@ func (d *Disk) timeSyncs(dir string) {
 	d.Syncs, d.Median, d.Worst = len(took), took[len(took)/2], took[len(took)-1]
 }
 
-// gatherKernel reads settings, size and limits.
+// gatherKernel reads the kernel's memory settings, the size of the memory and the resource limits.
 func gatherKernel(m Machine, f *Facts) {
 	f.Kernel = map[string]string{}
 	for key, path := range map[string]string{
-		"vm/overcommit_memory": "/proc/sys/vm/overcommit_memory", "vm/swappiness": "/proc/sys/vm/swappiness", "vm/zone_reclaim_mode": "/proc/sys/vm/zone_reclaim_mode",
-		"vm/nr_hugepages": "/proc/sys/vm/nr_hugepages", "transparent_hugepage": "/sys/kernel/mm/transparent_hugepage/enabled",
+		"vm/overcommit_memory": "/proc/sys/vm/overcommit_memory", "vm/swappiness": "/proc/sys/vm/swappiness",
+		"vm/zone_reclaim_mode": "/proc/sys/vm/zone_reclaim_mode",
+		"vm/nr_hugepages":      "/proc/sys/vm/nr_hugepages",
+		"transparent_hugepage": "/sys/kernel/mm/transparent_hugepage/enabled",
 	} {
 		if b, err := m.ReadFile(path); err == nil {
 			f.Kernel[key] = strings.TrimSpace(string(b))
@@ -513,13 +519,13 @@ type stamp struct{ wall, steady, raw time.Duration }
 func stamps() stamp {
 	read := func(clock int32) time.Duration {
 		var ts unix.Timespec
-		_ = unix.ClockGettime(clock, &ts) // these three always are
+		_ = unix.ClockGettime(clock, &ts) // These clocks always exist.
 		return time.Duration(ts.Nano())
 	}
 	return stamp{read(unix.CLOCK_REALTIME), read(unix.CLOCK_MONOTONIC), read(unix.CLOCK_MONOTONIC_RAW)}
 }
 
-// gatherClock watches the clocks for at least half a second.
+// gatherClock watches the clocks for at least half a second after from.
 func gatherClock(ctx context.Context, m Machine, from stamp, c *Clock) {
 	sys := "/sys/devices/system/clocksource/clocksource0/"
 	c.Source = readValue(m, sys+"current_clocksource")

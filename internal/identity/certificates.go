@@ -22,7 +22,8 @@ func (d Dir) CAFile() string { return d.path("tls/ca.crt") }
 // CAKeyFile is the cluster's CA key: every node has it, so that any leader can sign.
 func (d Dir) CAKeyFile() string { return d.path("tls/ca.key") }
 
-// NextCAFile is the certificate of the CA that will take over: trusted already, signing nothing yet. It is there during a rotation only.
+// NextCAFile is the certificate of the CA that will take over: trusted already, signing nothing yet. It is there during
+// a rotation only.
 func (d Dir) NextCAFile() string { return d.path("tls/next.crt") }
 
 // NextCAKeyFile is the key of NextCAFile.

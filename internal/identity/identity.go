@@ -65,7 +65,8 @@ func (d Dir) Load() (Identity, error) {
 	case err != nil:
 		return Identity{}, fmt.Errorf("read identity: %w", err)
 	case id.ClusterID == "" || id.NodeID == "" || id.Name == "" || id.Incarnation == 0:
-		return Identity{}, fmt.Errorf("read identity: %s is incomplete: restore it from a backup, or empty %s and join again", d.File(), d)
+		return Identity{}, fmt.Errorf("read identity: %s is incomplete: restore it from a backup, or empty %s and join again",
+			d.File(), d)
 	}
 	return id, nil
 }

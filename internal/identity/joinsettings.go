@@ -7,7 +7,7 @@ import (
 	"matriarch/internal/config"
 )
 
-// joinSettings is how every node of a cluster gets into PostgreSQL, lets clients in and sets it up; a join passes it on.
+// joinSettings are the PostgreSQL settings that a joining node inherits from the cluster.
 type joinSettings struct {
 	Superuser       string   `json:"superuser"`
 	ReplicationUser string   `json:"replication_user"`
@@ -17,7 +17,7 @@ type joinSettings struct {
 	Parameters map[string]string `json:"parameters,omitempty"`
 }
 
-// EncodeJoinSettings encodes the access to PostgreSQL for a host that joins.
+// EncodeJoinSettings encodes this node's PostgreSQL settings for a joining node.
 func EncodeJoinSettings(cfg config.Config) (json.RawMessage, error) {
 	b, err := json.Marshal(joinSettings{cfg.PostgreSQL.Superuser, cfg.PostgreSQL.ReplicationUser, cfg.PostgreSQL.HBA, cfg.Citus.Enabled, cfg.PostgreSQL.Parameters})
 	if err != nil {
@@ -26,7 +26,8 @@ func EncodeJoinSettings(cfg config.Config) (json.RawMessage, error) {
 	return b, nil
 }
 
-// ApplyJoinSettings puts what EncodeJoinSettings encoded into a joining host's configuration. The roles belong to the passwords; HBA lines and parameters set by hand stay.
+// ApplyJoinSettings merges the result of EncodeJoinSettings into a joining node's configuration. The role names are
+// always taken, because the passwords belong to them. Local pg_hba.conf lines and parameters stay.
 func ApplyJoinSettings(cfg *config.Config, settings json.RawMessage) error {
 	if len(settings) == 0 {
 		return nil

@@ -47,7 +47,8 @@ func DigestSettings(p config.PostgreSQL, secret string) (digests map[string]stri
 	for name, v := range p.Parameters {
 		add(strings.ToLower(name), v)
 	}
-	add(HBASetting, strings.Join(p.HBA, "\n")) // always: a node without any entry has told nothing
+	// The entry is always present, so an empty map means that nothing was reported.
+	add(HBASetting, strings.Join(p.HBA, "\n"))
 	return out, digest("")
 }
 

@@ -11,7 +11,8 @@ import (
 	"matriarch/internal/config"
 )
 
-// CheckDirectories refuses folders that others than root could change: they hold the node's keys, and facts that it relies on.
+// CheckDirectories refuses directories that an account other than root can change. They hold the node's keys and its
+// durable state.
 func CheckDirectories(cfg config.Config) error {
 	var errs []error
 	for key, dir := range map[string]string{"state_dir": cfg.StateDir, "raft_dir": cfg.RaftDir, "sentinel.socket": filepath.Dir(cfg.Sentinel.Socket)} {

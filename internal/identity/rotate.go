@@ -55,12 +55,14 @@ func (d Dir) StageCA(cert, key []byte) error {
 	case signing == want || next == want:
 		return nil
 	case next != "":
-		return fmt.Errorf("another rotation of the CA is under way here, to %s: finish that one with 'matriarch ca rotate', or if no node shows its certificates yet, forget it with 'matriarch ca rotate --abandon'", next)
+		return fmt.Errorf("another rotation of the CA is under way here, to %s: finish that one with 'matriarch ca rotate', or if no node shows its certificates yet, forget it with 'matriarch ca rotate --abandon'",
+			next)
 	}
 	if old, err := d.OldCA(); err != nil {
 		return err
 	} else if old != "" {
-		return fmt.Errorf("the last rotation of the CA is not finished here, %s is still trusted: finish it with 'matriarch ca rotate'", old)
+		return fmt.Errorf("the last rotation of the CA is not finished here, %s is still trusted: finish it with 'matriarch ca rotate'",
+			old)
 	}
 	signingKey, err := readFile(d.CAKeyFile())
 	if err != nil {
@@ -69,7 +71,8 @@ func (d Dir) StageCA(cert, key []byte) error {
 	if _, err := pki.LoadCA(cert, signingKey); err == nil {
 		return fmt.Errorf("the CA %s has the key of the present CA: a rotation needs a new key", want)
 	}
-	if err := writeFile(d.NextCAKeyFile(), key); err != nil { // the certificate counts, so it comes last
+	// The certificate marks the CA as staged, so it is written last.
+	if err := writeFile(d.NextCAKeyFile(), key); err != nil {
 		return fmt.Errorf("stage CA: %w", err)
 	}
 	return wrap("stage CA", writeFile(d.NextCAFile(), ca.CertPEM()))
@@ -99,7 +102,7 @@ func (d Dir) AdvanceCA(fingerprint string) error {
 	return d.finishAdvance()
 }
 
-// finishAdvance ends an AdvanceCA that has come as far as the key: that is where it turns from undone to done.
+// finishAdvance completes an interrupted AdvanceCA. Replacing the CA's key is the commit point.
 func (d Dir) finishAdvance() error {
 	if _, err := loadCA(d.NextCAFile(), d.CAKeyFile()); err != nil {
 		return nil //nolint:nilerr // no staged CA, or the present one still has its key: there is nothing to finish
@@ -119,7 +122,8 @@ func (d Dir) DropOldCA(fingerprint string) error {
 	if ca.Fingerprint() != fingerprint {
 		return fmt.Errorf("the CA %s does not sign here yet: run 'matriarch ca rotate' again", fingerprint)
 	}
-	if err := writeFile(d.CAFile(), ca.CertPEM()); err != nil { // a bundle from a join in between
+	// A join during the rotation has left a bundle of CAs in the file.
+	if err := writeFile(d.CAFile(), ca.CertPEM()); err != nil {
 		return fmt.Errorf("drop the old CA: %w", err)
 	}
 	return wrap("drop the old CA", d.removeOldCA())
@@ -145,12 +149,13 @@ func (d Dir) ForgetCA(fingerprint string) error {
 	return wrap("forget the staged CA", d.removeNextCA())
 }
 
-// removeNextCA begins with the certificate: left without its key it would be trusted and could never sign. removeOldCA begins with the key:
-// while the certificate is there, a rotation that a power cut interrupted is known and goes on.
+// removeNextCA removes the certificate first, because without its key it would be trusted and could never sign.
+// removeOldCA removes the key first, because the certificate shows that an interrupted rotation must be resumed.
 func (d Dir) removeNextCA() error { return remove(d.NextCAFile(), d.NextCAKeyFile()) }
 func (d Dir) removeOldCA() error  { return remove(d.OldCAKeyFile(), d.OldCAFile()) }
 
-// Rotation is the CA that will take over and the one that was replaced, where a replacement is under way, each with its key.
+// Rotation is the CA that will take over and the one that was replaced, where a replacement is under way, each with its
+// key.
 type Rotation struct {
 	NextCert, NextKey, OldCert, OldKey []byte
 }
@@ -164,7 +169,7 @@ func (d Dir) Rotation() (r Rotation, err error) {
 	return r, wrap("read the rotation of the CA", ignoreMissing(err))
 }
 
-// SaveRotation makes this node as far as another is; what was staged or replaced here before is gone.
+// SaveRotation replaces this node's state of a CA rotation by that of another node.
 func (d Dir) SaveRotation(r Rotation) error {
 	if err := errors.Join(d.removeNextCA(), d.removeOldCA()); err != nil {
 		return fmt.Errorf("save the rotation of the CA: %w", err)

@@ -12,9 +12,9 @@ const (
 	// A server that refuses is asked again after this, doubled up to the second; a change of the source comes first.
 	firstRetry, maxRetry = 50 * time.Millisecond, 500 * time.Millisecond
 
-	// settling is how long after it was listed a server may still turn clients away by pg_hba.conf: its agent opens that file once it has seen in the
-	// state that it may.
-	settling = 2 * time.Second
+	// hbaGracePeriod is how long a newly listed server may still reject clients by pg_hba.conf. Its agent opens that
+	// file only after it has seen the new state.
+	hbaGracePeriod = 2 * time.Second
 )
 
 var (
@@ -25,7 +25,8 @@ var (
 	errGone     = fmt.Errorf("%w: it closed its connection while it waited", errClient)
 )
 
-// attach finds a server that takes the client's session. The first bytes have then been exchanged, and nothing is buffered here.
+// attach finds a server that takes the client's session. The first bytes have then been exchanged, and nothing is
+// buffered here.
 func (v *visit) attach() (*seat, *net.TCPConn, error) {
 	limit := time.Now().Add(v.l.WaitLimit)
 	over := time.NewTimer(v.l.WaitLimit)
@@ -44,7 +45,8 @@ func (v *visit) attach() (*seat, *net.TCPConn, error) {
 				return nil, nil, err
 			}
 			tried[s.pair()] = true
-			if last == nil || time.Now().Before(limit) { // else the limit itself cut this try short, and an earlier answer says more
+			if last == nil || time.Now().Before(limit) {
+				// else the limit itself cut this try short, and an earlier answer says more
 				last = fmt.Errorf("%s at %s: %w", s.Name, s.Addr, err)
 			}
 			continue
@@ -63,15 +65,18 @@ func (v *visit) attach() (*seat, *net.TCPConn, error) {
 		case err != nil:
 			return nil, nil, err
 		case waited && last != nil:
-			return nil, nil, fmt.Errorf("%w: waited %s for %s; last answer: %w", errWaited, v.l.WaitLimit, v.l.Kind.wanted(), last)
+			return nil, nil, fmt.Errorf("%w: waited %s for %s; last answer: %w", errWaited, v.l.WaitLimit,
+				v.l.Kind.wanted(), last)
 		case waited:
-			return nil, nil, fmt.Errorf("%w: waited %s for %s, there is none", errWaited, v.l.WaitLimit, v.l.Kind.wanted())
+			return nil, nil, fmt.Errorf("%w: waited %s for %s, there is none", errWaited, v.l.WaitLimit,
+				v.l.Kind.wanted())
 		}
 		clear(tried)
 	}
 }
 
-// wait returns when it is worth trying again, or reports that the time is over. A client that leaves frees its place at once.
+// wait returns when another attempt is worthwhile, or reports that the time is over. A client that disconnects frees
+// its slot at once.
 func (v *visit) wait(changed <-chan struct{}, retry, over <-chan time.Time) (bool, error) {
 	gone, stop := watchHangup(v.ctx, v.client)
 	defer stop()
@@ -88,8 +93,8 @@ func (v *visit) wait(changed <-chan struct{}, retry, over <-chan time.Time) (boo
 	return false, nil
 }
 
-// try connects to one server and plays the beginning of the session, up to the point of no return. An error that is not errClient leaves
-// v.packet as what the next server has to be sent.
+// try connects to one server and relays the start of the session, until the session is committed to that server. After
+// an error other than errClient, v.packet is the packet to send to the next server.
 func (v *visit) try(s *seat, limit time.Time) (*net.TCPConn, error) {
 	ctx, cancel := context.WithDeadline(s.ctx, v.soon(limit))
 	defer cancel()
@@ -134,7 +139,7 @@ func (v *visit) greet(s *seat, server *net.TCPConn, limit time.Time) error {
 			if err != nil {
 				return err
 			}
-			if a.state == stateNotNow || a.state == stateNotLetIn && time.Since(s.since) < settling {
+			if a.state == stateNotNow || a.state == stateNotLetIn && time.Since(s.since) < hbaGracePeriod {
 				return errors.New(a.message)
 			}
 			return v.send(a.raw)

@@ -18,8 +18,8 @@ const (
 
 var errHeader = errors.New("malformed PROXY header")
 
-// readHeader reads a PROXY header of version 2 and nothing behind it. The address is not valid where the header names none: health checks of
-// the load balancer (LOCAL) and families other than IP.
+// readHeader reads a PROXY header of version 2 and nothing after it. The address is invalid if the header has none, as
+// for a load balancer's health check (LOCAL) or a family other than IP.
 func readHeader(r io.Reader) (netip.AddrPort, error) {
 	var none netip.AddrPort
 	head := make([]byte, fixedHeader)

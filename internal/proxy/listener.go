@@ -95,7 +95,7 @@ func (l *listener) serve(ctx context.Context, conn *net.TCPConn, crowded bool) {
 	if err != nil {
 		l.log.Debug("connection ended", "client", v.from.String(), "error", err)
 	}
-	farewell(conn)
+	closeGracefully(conn)
 }
 
 // prepare makes the kernel notice a peer that is gone.
@@ -135,7 +135,7 @@ func (v *visit) run(crowded bool) error {
 	if v.l.ProxyProtocol {
 		from, err := readHeader(v.client)
 		if err != nil {
-			return v.unheard(err)
+			return v.countStartupFailure(err)
 		}
 		if from.IsValid() {
 			v.from = from
@@ -148,24 +148,29 @@ func (v *visit) run(crowded bool) error {
 		return v.client.Close()
 	}
 	if err := v.next(); err != nil {
-		return v.unheard(err)
+		return v.countStartupFailure(err)
 	}
 	switch {
 	case v.packet.opening == wantCancel:
 		return v.cancel()
 	case crowded:
-		return v.refuse(RefusedLimit, stateTooMany, fmt.Sprintf("too many connections: the proxy takes %d here", v.l.MaxConns), "Raise the listener's limit of connections, or use a connection pool.")
+		return v.refuse(RefusedLimit, stateTooMany,
+			fmt.Sprintf("too many connections: the proxy takes %d here", v.l.MaxConns),
+			"Raise the listener's limit of connections, or use a connection pool.")
 	case excess > 0:
-		return v.refuse(RefusedClientLimit, stateTooMany, fmt.Sprintf("too many connections from %s: the proxy takes %d from one address", v.from.Addr(), v.l.MaxPerClient), "Raise the listener's limit for one client, or use a connection pool.")
+		return v.refuse(RefusedClientLimit, stateTooMany,
+			fmt.Sprintf("too many connections from %s: the proxy takes %d from one address", v.from.Addr(), v.l.MaxPerClient),
+			"Raise the listener's limit for one client, or use a connection pool.")
 	}
 	s, server, err := v.attach()
 	switch {
 	case errors.Is(err, errIsCancel):
 		return v.cancel()
 	case errors.Is(err, errWaited):
-		return errors.Join(err, v.refuse(RefusedNoServer, stateNotNow, err.Error(), "Try again; the cluster's state says why there is none."))
+		return errors.Join(err,
+			v.refuse(RefusedNoServer, stateNotNow, err.Error(), "Try again; the cluster's state says why there is none."))
 	case errors.Is(err, errClient):
-		return v.unheard(err)
+		return v.countStartupFailure(err)
 	case err != nil:
 		return err
 	}
@@ -176,7 +181,7 @@ func (v *visit) run(crowded bool) error {
 	if errors.Is(err, errDeposed) {
 		v.l.count.deposed.Add(1)
 	}
-	farewell(v.client, server)
+	closeGracefully(v.client, server)
 	return err
 }
 
@@ -187,9 +192,9 @@ func (v *visit) next() (err error) {
 	return err
 }
 
-// unheard counts why a client never got as far as asking for a session. One that only opens and closes the port is a health check, and one that
-// closes between two packets wants encryption or nothing: neither is a refusal.
-func (v *visit) unheard(err error) error {
+// countStartupFailure counts why a client never requested a session. Two cases are not refusals: a health check that
+// only opens and closes the port, and a client that insists on encryption and closes between two packets.
+func (v *visit) countStartupFailure(err error) error {
 	switch {
 	case v.ctx.Err() != nil || errors.Is(err, io.EOF):
 	case errors.Is(err, os.ErrDeadlineExceeded):
@@ -200,8 +205,8 @@ func (v *visit) unheard(err error) error {
 	return err
 }
 
-// refuse tells a client why, in its own protocol. Encryption is declined on the way, since only the servers can do it: a client that insists on it
-// hangs up instead of reading the reason.
+// refuse sends the client an error in PostgreSQL's protocol. It declines encryption, which only the servers can do, so
+// a client that insists on encryption disconnects without reading the reason.
 func (v *visit) refuse(why Reason, state, message, hint string) error {
 	for range 3 { // PostgreSQL takes one request for TLS and one for GSSAPI
 		switch v.packet.opening {
@@ -229,7 +234,8 @@ func (v *visit) refuse(why Reason, state, message, hint string) error {
 	return nil
 }
 
-// cancel takes a cancel request to every server of the listener, and returns when they have seen to it: the client waits for that.
+// cancel forwards a cancel request to every server of the listener. It returns when they have processed it, because the
+// client waits for that.
 func (v *visit) cancel() error {
 	v.l.count.cancels.Add(1)
 	ctx, cancel := context.WithTimeout(v.ctx, v.l.ConnectTimeout)

@@ -37,11 +37,14 @@ func (k Kind) wanted() string {
 
 // Target is a server that sessions may go to.
 type Target struct {
-	Node     fsm.NodeID
-	Name     string    // of the node, for people
-	Addr     string    // host:port of PostgreSQL
-	Epoch    fsm.Epoch // a session ends when its node is listed under another epoch; for standbys leave it zero, so that readers outlive a failover
-	Draining bool      // keeps the sessions it has and gets no new ones: about to stop, lagging, or tagged noloadbalance
+	Node fsm.NodeID
+	Name string // of the node, for people
+	Addr string // host:port of PostgreSQL
+	// a session ends when its node is listed under another epoch; for standbys leave it zero, so that readers outlive a
+	// failover
+	Epoch fsm.Epoch
+	// keeps the sessions it has and gets no new ones: about to stop, lagging, or tagged noloadbalance
+	Draining bool
 }
 
 // Source tells which node has which role.
@@ -50,7 +53,8 @@ type Source interface {
 	Targets(k Kind) []Target
 	// Changed returns a channel that is closed when Targets may answer differently from now on.
 	Changed() <-chan struct{}
-	// Stopping reports whether a listed server was told to stop since. It is asked before each connection, and may wait briefly.
+	// Stopping reports whether a listed server was told to stop since. It is asked before each connection, and may wait
+	// briefly.
 	Stopping(ctx context.Context, t Target) bool
 }
 
@@ -72,10 +76,12 @@ type Config struct {
 	Listeners []Listener
 	Source    Source
 	Log       *slog.Logger
-	Dial      func(ctx context.Context, network, addr string) (net.Conn, error) // must give TCP connections; default net.Dialer's
-	// UserTimeout is how long sent data may stay unacknowledged before a connection is given up, on both sides. Zero leaves it to the
-	// system (about 15 minutes). The kernel applies it to a peer that lives but does not read, too: a COPY that waits for a lock, or a client
-	// that pages through a result, is cut after this time. So it must exceed the longest such wait.
+	// must give TCP connections; default net.Dialer's
+	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
+	// UserTimeout is how long sent data may stay unacknowledged before a connection is given up, on both sides. Zero
+	// leaves it to the system (about 15 minutes). The kernel applies it to a peer that lives but does not read, too: a
+	// COPY that waits for a lock, or a client that pages through a result, is cut after this time. So it must exceed
+	// the longest such wait.
 	UserTimeout time.Duration
 }
 
@@ -123,13 +129,15 @@ func (c Listener) withDefaults() Listener {
 func open(c Listener, cfg Config) (*listener, error) {
 	switch {
 	case c.Kind != Coordinator && c.Kind != Worker && c.Kind != Standby:
-		return nil, fmt.Errorf("open a proxy port: unknown kind %q; use %s, %s or %s", c.Kind, Coordinator, Worker, Standby)
+		return nil, fmt.Errorf("open a proxy port: unknown kind %q; use %s, %s or %s", c.Kind, Coordinator, Worker,
+			Standby)
 	case c.MaxConns < 0 || c.MaxPerClient < 0 || c.WaitLimit < 0 || c.ConnectTimeout < 0 || c.StartupTimeout < 0 || cfg.UserTimeout < 0:
 		return nil, fmt.Errorf("open the %s proxy port: a limit of %s is negative", c.Kind, c.Setting)
 	}
 	l, err := net.Listen("tcp", c.Addr)
 	if err != nil {
-		return nil, fmt.Errorf("open the %s proxy port: %w; give %s another address, or stop what uses it", c.Kind, err, c.Setting)
+		return nil, fmt.Errorf("open the %s proxy port: %w; give %s another address, or stop what uses it", c.Kind, err,
+			c.Setting)
 	}
 	return &listener{
 		Listener: c, tcp: l.(*net.TCPListener), source: cfg.Source, dialer: cfg.Dial, userTimeout: cfg.UserTimeout,
@@ -179,7 +187,8 @@ func (p *Proxy) follow(ctx context.Context) {
 func (p *Proxy) refresh() {
 	for _, l := range p.listeners {
 		for t, n := range l.roster.update(p.cfg.Source.Targets(l.Kind)) {
-			l.log.Info("ended sessions of a server that lost its role", "node", t.Name, "epoch", t.Epoch.String(), "sessions", n)
+			l.log.Info("ended sessions of a server that lost its role", "node", t.Name, "epoch", t.Epoch.String(),
+				"sessions", n)
 		}
 	}
 }

@@ -284,7 +284,7 @@ func TestServersThatAreNotReady(t *testing.T) {
 			p := start(t, src, Listener{Kind: Worker})
 			since := time.Now().Add(time.Hour) // no stall settles it
 			if tc.settled {
-				since = time.Now().Add(-settling)
+				since = time.Now().Add(-hbaGracePeriod)
 			}
 			p.listeners[0].roster.mu.Lock()
 			p.listeners[0].roster.since[a.target(1).pair()] = since

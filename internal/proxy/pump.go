@@ -17,8 +17,8 @@ import (
 // lingerTime is how long a side that is said goodbye to has to close its own end before its connection is dropped.
 const lingerTime = time.Second
 
-// pump copies both ways until the session is over. A client that has finished sending still gets its answers; a server that closes, a broken
-// side or the end of ctx ends both directions at once. The connections stay open.
+// pump copies both ways until the session is over. A client that has finished sending still gets its answers; a server
+// that closes, a broken side or the end of ctx ends both directions at once. The connections stay open.
 func pump(ctx context.Context, client, server *net.TCPConn, n *counters) error {
 	_ = client.SetDeadline(time.Time{})
 	_ = server.SetDeadline(time.Time{})
@@ -61,8 +61,9 @@ func pump(ctx context.Context, client, server *net.TCPConn, n *counters) error {
 	return nil
 }
 
-// relay copies from src to dst, inside the kernel, until src has no more to send. It waits for bytes before it copies them, and so holds a pipe
-// (two file descriptors, and memory that counts against a limit per user) only while bytes move, not for each idle session.
+// relay copies from src to dst, inside the kernel, until src has no more to send. It waits for bytes before it copies
+// them, and so holds a pipe (two file descriptors, and memory that counts against a limit per user) only while bytes
+// move, not for each idle session.
 func relay(dst, src *net.TCPConn, n *atomic.Uint64) error {
 	raw, err := src.SyscallConn()
 	if err != nil {
@@ -105,7 +106,8 @@ func readable(raw sysConn) (int, error) {
 	return max(n, 0), err
 }
 
-// watchHangup closes gone when the client closes its connection. It reads nothing. After stop, which must be called, reading is possible again.
+// watchHangup closes gone when the client closes its connection. It reads nothing. After stop, which must be called,
+// reading is possible again.
 func watchHangup(ctx context.Context, client *net.TCPConn) (gone <-chan struct{}, stop func()) {
 	hung, quit := make(chan struct{}), make(chan struct{})
 	until(ctx, client, time.Time{})
@@ -127,9 +129,9 @@ func watchHangup(ctx context.Context, client *net.TCPConn) (gone <-chan struct{}
 	}
 }
 
-// farewell closes connections so that what was sent arrives: it finishes sending, and reads away what still comes, since closing with bytes
-// unread makes the kernel send a reset that would overtake it.
-func farewell(conns ...*net.TCPConn) {
+// closeGracefully closes connections without losing sent data. It ends its own direction and discards incoming bytes,
+// because closing with unread bytes makes the kernel send a reset that would overtake the data.
+func closeGracefully(conns ...*net.TCPConn) {
 	var wg sync.WaitGroup
 	for _, c := range conns {
 		wg.Go(func() {

@@ -80,8 +80,8 @@ func (r *roster) update(targets []Target) map[Target]int {
 	return ended
 }
 
-// take gives a seat at the open target with the fewest sessions, those in avoid excepted. Without one it returns the channel that is closed
-// at the next change.
+// take gives a seat at the open target with the fewest sessions, those in avoid excepted. Without one it returns the
+// channel that is closed at the next change.
 func (r *roster) take(ctx context.Context, avoid map[pair]bool) (*seat, <-chan struct{}) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -131,7 +131,8 @@ func (r *roster) servers() []ServerStats {
 	defer r.mu.Unlock()
 	var out []ServerStats
 	for _, t := range r.targets {
-		out = append(out, ServerStats{Name: t.Name, Addr: t.Addr, Sessions: len(r.seats[t.pair()]), Draining: t.Draining})
+		out = append(out,
+			ServerStats{Name: t.Name, Addr: t.Addr, Sessions: len(r.seats[t.pair()]), Draining: t.Draining})
 	}
 	return out
 }

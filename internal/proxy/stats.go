@@ -68,9 +68,11 @@ func (p *Proxy) Stats() []ListenerStats {
 		refused := maps.Clone(c.refused)
 		c.mu.Unlock()
 		out = append(out, ListenerStats{
-			Kind: l.Kind, Addr: l.tcp.Addr().String(), Accepted: c.accepted.Load(), Active: int(c.active.Load()), Waiting: int(c.waiting.Load()),
-			Refused: refused, Cancels: c.cancels.Load(), Deposed: c.deposed.Load(), ToServer: c.toServer.Load(), ToClient: c.toClient.Load(),
-			Servers: l.roster.servers(),
+			Kind: l.Kind, Addr: l.tcp.Addr().String(), Accepted: c.accepted.Load(), Active: int(c.active.Load()),
+			Waiting: int(c.waiting.Load()),
+			Refused: refused, Cancels: c.cancels.Load(), Deposed: c.deposed.Load(), ToServer: c.toServer.Load(),
+			ToClient: c.toClient.Load(),
+			Servers:  l.roster.servers(),
 		})
 	}
 	return out

@@ -34,8 +34,8 @@ type Copier struct {
 	control []byte
 }
 
-// Coordinator copies group 0, and completes From with what the workers need. Only the data tells which workers there were, and only their archives where all can stop:
-// so the copy is made again until both agree.
+// Coordinator copies group 0, and completes From with what the workers need. Only the restored data shows which workers
+// existed, and only their archives show where all groups can stop. So the restore is repeated until both agree.
 func (c *Copier) Coordinator(ctx context.Context, to Target, timelines map[fsm.GroupID]fsm.Timeline) (made Copy, err error) {
 	var remove func() error
 	if c.scratch, c.control, remove, err = c.PG.Initializer.CreateScratchCluster(ctx); err != nil {
@@ -119,7 +119,7 @@ func (c *Copier) copyID(id fsm.GroupID) string { return c.From.NameOf(id) + " " 
 
 const maxSegmentSize = 1 << 30
 
-// open reaches a group in the repository. The tool gets a folder with nothing but a control file for a data directory.
+// open opens a group in the repository. The tool's data directory contains only a control file.
 func (c *Copier) open(ctx context.Context, id fsm.GroupID) (*group, error) {
 	dir, as := filepath.Join(c.scratch, fmt.Sprint("group-", id)), c.PG.Host.Account
 	r, systemID, err := backup.NewReader(ctx, c.From.Tool, backup.Server{Name: c.From.NameOf(id), DataDir: dir}, c.PG.Host)
@@ -128,7 +128,8 @@ func (c *Copier) open(ctx context.Context, id fsm.GroupID) (*group, error) {
 	}
 	err = as.Do(func() error {
 		global := filepath.Join(dir, "global")
-		return errors.Join(os.MkdirAll(global, 0o700), os.WriteFile(filepath.Join(global, "pg_control"), pgconf.WithSystemID(c.control, systemID), 0o600))
+		return errors.Join(os.MkdirAll(global, 0o700),
+			os.WriteFile(filepath.Join(global, "pg_control"), pgconf.WithSystemID(c.control, systemID), 0o600))
 	})
 	fetch := func(ctx context.Context, file string) ([]byte, error) {
 		path := filepath.Join(dir, file)
@@ -211,7 +212,8 @@ func (g *group) explainShortWAL(err error, p rebuild.RestoreSpec, target string)
 		target, short.Last.Format(time.RFC3339Nano))
 }
 
-// newWALFetcher hands the copy its WAL, screened so that it writes into no tablespace of the original. step labels the progress.
+// newWALFetcher returns the function that gives the copy its WAL, screened so that replay writes into no tablespace of
+// the original. step labels the progress.
 func (c *Copier) newWALFetcher(g *group, step string) func(ctx context.Context, name, path string) error {
 	var meter progress.Meter
 	first, last := ^fsm.LSN(0), g.lastSegment()
@@ -240,7 +242,8 @@ func (c *Copier) newWALFetcher(g *group, step string) func(ctx context.Context, 
 		if _, end, known := pgconf.ParseSegmentName(last, uint64(st.Size())); known {
 			replayed.Total = int64(max(end, start)-first) + st.Size()
 		}
-		// Where a timeline's first segment is missing PostgreSQL takes its parent's, and would replay it beyond the fork.
+		// Where a timeline's first segment is missing PostgreSQL takes its parent's, and would replay it beyond the
+		// fork.
 		switch keep := onHistory(g.history, tl, start, fsm.LSN(st.Size())); {
 		case keep == 0:
 			return backup.ErrMissing

@@ -32,7 +32,8 @@ func (x *Copy) note(what string, names []string) {
 const (
 	superuserSQL = `SELECT rolname FROM pg_roles WHERE oid = 10 OR rolsuper AND shobj_description(oid, 'pg_authid') = $1 ORDER BY oid DESC LIMIT 1`
 
-	// The catalog is shared, so this reaches closed databases, too. With its connection even DROP SUBSCRIPTION could drop slots of the original.
+	// The catalog is shared, so this reaches closed databases, too. With its connection even DROP SUBSCRIPTION could
+	// drop slots of the original.
 	subscriptionsSQL = `UPDATE pg_subscription SET subenabled = false, subslotname = NULL, subconninfo = 'host=' || $1 WHERE subconninfo <> 'host=' || $1 RETURNING subname::text`
 
 	// The former host stays readable. An empty hostaddr beats that of a service file.
@@ -56,7 +57,8 @@ func (x *Copy) detach(ctx context.Context, c *pgx.Conn) error {
 	}
 	if l != nil {
 		if len(l.Workers) > 0 && l.Group != x.group {
-			return fmt.Errorf("this backup holds group %d, not group %d: check the name given to --from-backup", l.Group, x.group)
+			return fmt.Errorf("this backup holds group %d, not group %d: check the name given to --from-backup",
+				l.Group, x.group)
 		}
 		if x.Census == nil {
 			x.Census = citus.Topology{}
@@ -66,7 +68,8 @@ func (x *Copy) detach(ctx context.Context, c *pgx.Conn) error {
 	for _, step := range []struct{ sql, what string }{
 		{subscriptionsSQL, "subscriptions disabled, without slot and connection"},
 		{serversSQL, "foreign servers of database " + db + " that lead nowhere now"},
-		{othersSQL, "foreign servers of database " + db + " that are unchanged, and may reach what the original reaches"},
+		{othersSQL,
+			"foreign servers of database " + db + " that are unchanged, and may reach what the original reaches"},
 	} {
 		rows, _ := c.Query(ctx, step.sql, citus.DetachedHostPrefix)
 		names, err := pgx.CollectRows(rows, pgx.RowTo[string])
@@ -85,10 +88,13 @@ func (x *Copy) detach(ctx context.Context, c *pgx.Conn) error {
 func (x *Copy) describe(ctx context.Context, c *pgx.Conn) error {
 	var listed bool
 	var last []string
-	err := c.QueryRow(ctx, "SELECT to_regclass('matriarch.databases') IS NOT NULL, array_remove(ARRAY[pg_last_xact_replay_timestamp()::text], NULL)").Scan(&listed, &last)
+	err := c.QueryRow(ctx,
+		"SELECT to_regclass('matriarch.databases') IS NOT NULL, array_remove(ARRAY[pg_last_xact_replay_timestamp()::text], NULL)").Scan(&listed,
+		&last)
 	x.note("last transaction in the copy", last)
 	if err != nil || !listed {
 		return err
 	}
-	return c.QueryRow(ctx, "SELECT array_agg(name ORDER BY made) FROM matriarch.databases JOIN pg_database ON datname = name").Scan(&x.Databases)
+	return c.QueryRow(ctx,
+		"SELECT array_agg(name ORDER BY made) FROM matriarch.databases JOIN pg_database ON datname = name").Scan(&x.Databases)
 }

@@ -18,7 +18,7 @@ import (
 // Target is where a copy ends. The zero value is the end of the archive.
 type Target struct {
 	Time time.Time
-	Name string // of a person's restore point
+	Name string // of an operator's restore point
 }
 
 // group is what the repository has of one group.
@@ -36,7 +36,8 @@ type group struct {
 	points   map[string]fsm.Backup // restore points found, each with the backup that leads to it
 }
 
-// chooseHistory finds the history, that of a timeline unless it is 0, and its backups from before the target.
+// chooseHistory selects the history of a timeline, or the only history if timeline is 0, and its backups that ended
+// before the target.
 func (g *group) chooseHistory(ctx context.Context, timeline fsm.Timeline, to Target) error {
 	all, err := g.List(ctx)
 	if err != nil {
@@ -68,7 +69,8 @@ func (g *group) chooseHistory(ctx context.Context, timeline fsm.Timeline, to Tar
 			pgconf.HistoryName(g.history.Timeline))
 	}
 	if len(g.backups) == 0 {
-		return fmt.Errorf("no backup on the way to timeline %d ended before the target: choose a later one", g.history.Timeline)
+		return fmt.Errorf("no backup on the way to timeline %d ended before the target: choose a later one",
+			g.history.Timeline)
 	}
 	if b := g.newest(); !g.segments[pgconf.SegmentName(b.Timeline, b.Start, g.size)] {
 		return fmt.Errorf("the archive lacks the WAL of backup %s: choose a time before it", b.Label)
@@ -78,7 +80,7 @@ func (g *group) chooseHistory(ctx context.Context, timeline fsm.Timeline, to Tar
 
 func (g *group) newest() fsm.Backup { return g.backups[len(g.backups)-1] }
 
-// listSegments also finds their size, on which their names depend.
+// listSegments lists the archived segments and finds their size, on which their names depend.
 func (g *group) listSegments(ctx context.Context) error {
 	names, err := g.Segments(ctx)
 	if err != nil {
@@ -130,7 +132,8 @@ func (g *group) checkNoGapFrom(n uint64) error {
 	return nil
 }
 
-// searchOlderBackup reads the WAL after one more backup, going back, for restore points that the target can mean.
+// searchOlderBackup reads the WAL that follows the next older backup, and collects the restore points that fit the
+// target.
 func (g *group) searchOlderBackup(ctx context.Context, to Target) error {
 	g.searched++
 	from, until := g.backups[len(g.backups)-g.searched], ^fsm.LSN(0)
@@ -141,7 +144,7 @@ func (g *group) searchOlderBackup(ctx context.Context, to Target) error {
 	for n := uint64(from.Stop) / g.size; n <= uint64(until)/g.size; n++ {
 		file, err := g.fetch(ctx, g.segment(n))
 		switch {
-		case errors.Is(err, backup.ErrMissing) && to.Name != "": // a name means no other point for it
+		case errors.Is(err, backup.ErrMissing) && to.Name != "": // A gap cannot make a name refer to another point.
 			return nil
 		case errors.Is(err, backup.ErrMissing):
 			return g.checkNoGapFrom(n)
@@ -171,7 +174,7 @@ func (t Target) admits(point string, at time.Time) bool {
 	return t.Time.IsZero() || !at.After(t.Time)
 }
 
-// pointTime returns the time after which a restore point of ours has no commit. See fsm.Point.InWAL.
+// pointTime returns the time after which one of Matriarch's restore points has no commit. See fsm.Point.InWAL.
 func pointTime(name string) (at time.Time, ours bool) {
 	_, stamp, _ := strings.Cut(name, " ")
 	at, err := time.Parse(time.RFC3339, stamp)
@@ -181,7 +184,8 @@ func pointTime(name string) (at time.Time, ours bool) {
 	return at, err == nil
 }
 
-// commonPoint is the newest restore point for the target that every group's archive has. Archives end at different times, and a failover can lose a point in one.
+// commonPoint returns the newest restore point for the target that every group's archive has. Archives end at different
+// times, and a failover can lose a point in one of them.
 func commonPoint(ctx context.Context, groups []*group, to Target) (string, error) {
 	for depth := 1; ; depth++ {
 		more := false
@@ -205,7 +209,8 @@ func commonPoint(ctx context.Context, groups []*group, to Target) (string, error
 	for _, g := range groups {
 		found = append(found, fmt.Sprintf("%s has %d", g.name, len(g.points)))
 	}
-	return "", fmt.Errorf("no restore point for this target is in the archive of every group (%s): choose another target, or wait until its WAL is archived", strings.Join(found, ", "))
+	return "", fmt.Errorf("no restore point for this target is in the archive of every group (%s): choose another target, or wait until its WAL is archived",
+		strings.Join(found, ", "))
 }
 
 func newestShared(groups []*group) (best string) {

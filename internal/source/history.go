@@ -13,10 +13,11 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// lookAhead is how many timeline numbers in a row have to be unused for the archive to end there. Promotions skip numbers.
+// lookAhead is how many timeline numbers in a row have to be unused for the archive to end there. Promotions skip
+// numbers.
 const lookAhead = 16
 
-// historyOf has no entries for the first timeline, and for a number that is not in use.
+// historyOf reads a timeline's history. The result has no entries for timeline 1, and for an unused number.
 func (g *group) historyOf(ctx context.Context, tl fsm.Timeline) (pgconf.History, error) {
 	file, err := g.fetch(ctx, pgconf.HistoryName(tl))
 	if err != nil && !errors.Is(err, backup.ErrMissing) {
@@ -25,7 +26,8 @@ func (g *group) historyOf(ctx context.Context, tl fsm.Timeline) (pgconf.History,
 	return pgconf.ParseHistory(tl, file)
 }
 
-// histories returns those that may be the cluster's own, oldest first. The cluster made the backups, and never returns to a lower timeline.
+// histories returns the histories that may be the cluster's own, oldest first. The cluster made the backups, and never
+// returns to a lower timeline.
 func (g *group) histories(ctx context.Context, backups []fsm.Backup) (all []pgconf.History, err error) {
 	first := fsm.Timeline(1)
 	for _, b := range backups {
@@ -41,12 +43,13 @@ func (g *group) histories(ctx context.Context, backups []fsm.Backup) (all []pgco
 		}
 	}
 	return slices.DeleteFunc(all, func(h pgconf.History) bool {
-		return h.Timeline != first && !slices.ContainsFunc(backups, func(b fsm.Backup) bool { return h.At(b.Stop) == b.Timeline })
+		leadsHere := func(b fsm.Backup) bool { return h.At(b.Stop) == b.Timeline }
+		return h.Timeline != first && !slices.ContainsFunc(backups, leadsHere)
 	}), nil
 }
 
-// onlyHistory returns the history that contains all others. A restore of the cluster and a copy that archives there leave the same kind of branch, so only the
-// operator can choose between branches.
+// onlyHistory returns the history that contains all others. A restore of the cluster and a copy that archives there
+// leave the same kind of branch, so only the operator can choose between branches.
 func (g *group) onlyHistory(ctx context.Context, backups []fsm.Backup) (only pgconf.History, err error) {
 	all, err := g.histories(ctx, backups)
 	if err != nil {
@@ -56,7 +59,8 @@ func (g *group) onlyHistory(ctx context.Context, backups []fsm.Backup) (only pgc
 	for _, h := range all {
 		end := g.end(h.Timeline)
 		continues := func(next pgconf.History) bool {
-			return slices.ContainsFunc(next.Entries, func(e pgconf.HistoryEntry) bool { return e.Timeline == h.Timeline && e.End >= end })
+			return slices.ContainsFunc(next.Entries,
+				func(e pgconf.HistoryEntry) bool { return e.Timeline == h.Timeline && e.End >= end })
 		}
 		if !slices.ContainsFunc(all, continues) {
 			only, branches = h, append(branches, h)
@@ -70,14 +74,16 @@ func (g *group) onlyHistory(ctx context.Context, backups []fsm.Backup) (only pgc
 		choices = append(choices, g.describe(ctx, h, branches, backups[len(backups)-1]))
 	}
 	return only, fmt.Errorf("the archive's history branches: choose %s; unless another server has archived there, the original went on with timeline %d, "+
-		"and a lower one has what a restore or failover discarded; 'matriarch list --columns member,tl' on the original shows its current timeline", strings.Join(choices, " or "), only.Timeline)
+		"and a lower one has what a restore or failover discarded; 'matriarch list --columns member,tl' on the original shows its current timeline", strings.Join(choices,
+		" or "), only.Timeline)
 }
 
-// describe says what tells a branch from the others.
+// describe returns the flag that selects a branch, with the facts that distinguish it from the others.
 func (g *group) describe(ctx context.Context, h pgconf.History, branches []pgconf.History, newest fsm.Backup) string {
 	facts := []string{g.describeEnd(ctx, h.Timeline)}
 	for _, e := range h.Entries {
-		shared := !slices.ContainsFunc(branches, func(other pgconf.History) bool { return !slices.Contains(other.Entries, e) })
+		shared := !slices.ContainsFunc(branches,
+			func(other pgconf.History) bool { return !slices.Contains(other.Entries, e) })
 		// PostgreSQL notes the recovery target: "before TIME", "after TIME" or "at restore point NAME".
 		if word, _, _ := strings.Cut(e.Reason, " "); !shared && slices.Contains([]string{"before", "after", "at"}, word) {
 			facts = append(facts, "follows a restore that stopped "+e.Reason)
@@ -92,7 +98,7 @@ func (g *group) describe(ctx context.Context, h pgconf.History, branches []pgcon
 
 const toSecond = time.DateTime + " UTC"
 
-// describeEnd says how far the WAL of a timeline goes: as a time if one of its last segments has a restore point.
+// describeEnd says how far a timeline's WAL goes, as a time if one of its last segments has a restore point.
 func (g *group) describeEnd(ctx context.Context, tl fsm.Timeline) string {
 	end, size := g.end(tl), fsm.LSN(g.size)
 	if end == 0 {
@@ -114,14 +120,15 @@ func (g *group) describeEnd(ctx context.Context, tl fsm.Timeline) string {
 	return "WAL up to " + end.String()
 }
 
-// warnIfSuperseded is a warning if the archive has a newer history than the one that survey chose; else it is empty.
+// warnIfSuperseded returns a warning if the archive has a newer history than the chosen one, or else "".
 func (g *group) warnIfSuperseded(ctx context.Context) string {
 	all, err := g.histories(ctx, g.backups)
 	if err != nil { // naming a timeline is also the way around a damaged history file
 		return fmt.Sprintf("could not look for newer timelines of group %d: %v", g.id, err)
 	}
 	if newest := all[len(all)-1].Timeline; newest > g.history.Timeline {
-		return fmt.Sprintf("the copy of group %d ends on timeline %d, but the archive has newer history: for that, use --timeline %[1]d=%[3]d", g.id, g.history.Timeline, newest)
+		return fmt.Sprintf("the copy of group %d ends on timeline %d, but the archive has newer history: for that, use --timeline %[1]d=%[3]d",
+			g.id, g.history.Timeline, newest)
 	}
 	return ""
 }

@@ -79,16 +79,18 @@ func (s *sentinel) due(now Stamp) (at Stamp, ok bool) {
 	return at, ok
 }
 
-// nearer is when to look again at what is due in left. Go's timers go by a slewed clock: half the way, then half of the rest, keeps that small.
-func (s *sentinel) nearer(left time.Duration) time.Duration {
+// nextWakeup returns how long to sleep before an event that is due in left. Go's timers use a slewed clock, and
+// repeatedly sleeping for half of the rest keeps the error small.
+func (s *sentinel) nextWakeup(left time.Duration) time.Duration {
 	if s.alarm == nil {
 		return min(left, checkEvery)
 	}
 	return min(left, max(left/2, checkEvery))
 }
 
-// wind sets the alarm, which rings when the machine resumes from a suspend that lasted beyond what is due: Go's timers stand still meanwhile.
-func (s *sentinel) wind(now Stamp) {
+// setAlarm sets the alarm that fires when the machine resumes from a suspend that outlasted a deadline. Go's timers
+// stand still during a suspend.
+func (s *sentinel) setAlarm(now Stamp) {
 	if s.alarm == nil || s.phase == idle || s.phase == killing {
 		return
 	}

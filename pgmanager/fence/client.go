@@ -19,8 +19,8 @@ var ErrClosed = errors.New("the connection to the sentinel has ended")
 // eventQueue is how many events wait for a slow reader; then the oldest are dropped.
 const eventQueue = 64
 
-// Client is the agent's connection to the sentinel. Its methods may be called by several goroutines. A refusal is an *Error; every other error
-// means that the outcome is unknown.
+// Client is the agent's connection to the sentinel. Its methods may be called by several goroutines. A refusal is an
+// *Error; every other error means that the outcome is unknown.
 type Client struct {
 	nc      net.Conn
 	version string
@@ -86,7 +86,8 @@ func (c *Client) Instance() string { return c.first.Instance }
 // Greeting returns the status at the time of Dial.
 func (c *Client) Greeting() Status { return c.first }
 
-// Events delivers what the sentinel pushes. The channel ends with event Closed; it keeps the newest 64 for a reader that is late.
+// Events delivers what the sentinel pushes. The channel ends with event Closed; it keeps the newest 64 for a reader
+// that is late.
 func (c *Client) Events() <-chan Event { return c.events }
 
 // Close ends the connection. PostgreSQL runs on.
@@ -114,7 +115,8 @@ func (c *Client) Start(ctx context.Context, r StartRequest) (Status, error) {
 	return c.status(ctx, Request{Op: OpStart, Start: &r})
 }
 
-// Promote orders the promotion under epoch e and returns at once; event RoleChange tells that the server left recovery. It may be repeated.
+// Promote orders the promotion under epoch e and returns at once; event RoleChange tells that the server left recovery.
+// It may be repeated.
 func (c *Client) Promote(ctx context.Context, e Epoch) (Status, error) {
 	return c.status(ctx, Request{Op: OpPromote, Epoch: &e})
 }

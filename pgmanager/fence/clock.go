@@ -8,7 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Stamp is one instant on both clocks that leases are measured by. It has a meaning on this host until its next boot only.
+// Stamp is one instant on both clocks that leases are measured by. It has a meaning on this host until its next boot
+// only.
 type Stamp struct {
 	Raw  time.Duration // CLOCK_MONOTONIC_RAW: not slewed by NTP, stops in suspend
 	Boot time.Duration // CLOCK_BOOTTIME: slewed, counts suspend
@@ -33,7 +34,8 @@ func (s Stamp) Add(d time.Duration) Stamp { return Stamp{Raw: s.Raw + d, Boot: s
 // Until returns the time from now to s on the clock that gets there first; zero or less: s is reached.
 func (s Stamp) Until(now Stamp) time.Duration { return min(s.Raw-now.Raw, s.Boot-now.Boot) }
 
-// Epoch numbers the leases of a group: incarnation of the control plane, then a counter. The zero Epoch stands before all.
+// Epoch numbers the leases of a group: incarnation of the control plane, then a counter. The zero Epoch stands before
+// all.
 type Epoch struct {
 	Inc uint64 `json:"inc"`
 	N   uint64 `json:"n"`

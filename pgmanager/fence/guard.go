@@ -2,7 +2,8 @@ package fence
 
 import "time"
 
-// SoftStop is how long before the deadline the postmaster gets SIGQUIT, so that it usually ends in order before it is killed.
+// SoftStop is how long before the deadline the postmaster gets SIGQUIT, so that it usually ends in order before it is
+// killed.
 const SoftStop = time.Second
 
 // guard knows what the server's right to write rests on. It is plain data and reads no clock.
@@ -20,7 +21,8 @@ type guard struct {
 func (g *guard) accept(d Deadline, now Stamp) error {
 	switch {
 	case d.Instance != g.instance:
-		return refuse(ErrInstance, "the deadline is for sentinel instance %s, this is %s: ask for a new grant", d.Instance, g.instance)
+		return refuse(ErrInstance, "the deadline is for sentinel instance %s, this is %s: ask for a new grant",
+			d.Instance, g.instance)
 	case d.Epoch.IsZero():
 		return refuse(ErrInvalid, "the deadline has no epoch")
 	case d.Epoch.Less(g.latest.Epoch):
@@ -38,7 +40,8 @@ func (g *guard) accept(d Deadline, now Stamp) error {
 	return nil
 }
 
-// bind ties the running standby to epoch e, which makes it a server that must end with e. again: it was tied to e before.
+// bind ties the running standby to epoch e, so that the server must end with that lease. again is true if it was
+// already tied to e.
 func (g *guard) bind(e Epoch, now Stamp) (again bool, err error) {
 	switch {
 	case e.IsZero():
@@ -46,9 +49,11 @@ func (g *guard) bind(e Epoch, now Stamp) (again bool, err error) {
 	case g.bound.Epoch == e:
 		return true, nil
 	case !g.bound.Epoch.IsZero() || g.primary:
-		return false, refuse(ErrEpoch, "the server runs under epoch %s: stop it, then start and promote it under %s", g.bound.Epoch, e)
+		return false, refuse(ErrEpoch, "the server runs under epoch %s: stop it, then start and promote it under %s",
+			g.bound.Epoch, e)
 	case g.latest.Epoch != e:
-		return false, refuse(ErrDeadline, "the current deadline is of epoch %s, not %s: send the deadline first", g.latest.Epoch, e)
+		return false, refuse(ErrDeadline, "the current deadline is of epoch %s, not %s: send the deadline first",
+			g.latest.Epoch, e)
 	case !g.promoted.Less(e):
 		return false, refuse(ErrEpoch, "epoch %s has promoted before: ask for a new grant", e)
 	case g.latest.Left(now) <= SoftStop:
@@ -69,7 +74,8 @@ func (g *guard) renounce(e Epoch) error {
 	return nil
 }
 
-// adopt takes in a server that runs already, primary or standby, with at most grace to wait for a deadline. One that people work on needs none.
+// adopt registers a running primary or standby, which may wait up to grace for a deadline. A server that is left to the
+// operator needs none.
 func (g *guard) adopt(primary bool, e *Epoch, grace time.Duration, now Stamp) error {
 	g.primary = primary
 	switch {
@@ -100,7 +106,8 @@ func (g *guard) hold(d *Deadline, now Stamp) error {
 		case d.Passed(now):
 			return refuse(ErrDeadline, "hold: the deadline of epoch %s is over", d.Epoch)
 		case !g.bound.Epoch.IsZero() && g.bound.Epoch != d.Epoch:
-			return refuse(ErrEpoch, "hold: the server runs under epoch %s, not %s: stop it first", g.bound.Epoch, d.Epoch)
+			return refuse(ErrEpoch, "hold: the server runs under epoch %s, not %s: stop it first", g.bound.Epoch,
+				d.Epoch)
 		}
 		if err := g.accept(*d, now); err != nil {
 			return err

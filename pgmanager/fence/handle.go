@@ -111,7 +111,8 @@ func (s *sentinel) emit(k Kind, reason string) {
 
 func (s *sentinel) status() Status {
 	st := Status{
-		Instance: s.guard.instance, SentinelPID: os.Getpid(), Role: RoleNone, Epoch: s.guard.bound.Epoch, Deadline: s.guard.shown(), LastExit: s.last,
+		Instance: s.guard.instance, SentinelPID: os.Getpid(), Role: RoleNone, Epoch: s.guard.bound.Epoch,
+		Deadline: s.guard.shown(), LastExit: s.last,
 		Watchdog: s.dog.status(Clock()), Free: s.guard.free,
 	}
 	if s.pm == nil {
@@ -193,7 +194,8 @@ func (s *sentinel) adopt(r *AdoptRequest) error {
 	return nil
 }
 
-// promote orders the promotion. It is carried out as soon as the postmaster can hear; event role tells that it came about.
+// promote orders the promotion, which is carried out as soon as the postmaster can handle the signal. The event role
+// reports its completion.
 func (s *sentinel) promote(e *Epoch) error {
 	if e == nil {
 		return refuse(ErrInvalid, "promote: no epoch in it")

@@ -14,7 +14,8 @@ import (
 // capIPCLock lifts the limit of locked memory.
 const capIPCLock = 14
 
-// harden makes the process small and hard to starve. What is not allowed is left: the fence stays right, only less punctual under stress.
+// harden protects the process from memory and CPU starvation. It skips the steps that are not permitted: fencing stays
+// correct, but may be less punctual under load.
 func harden(log *slog.Logger) {
 	runtime.GOMAXPROCS(2)
 	debug.SetGCPercent(25)
@@ -33,7 +34,8 @@ func harden(log *slog.Logger) {
 	}
 }
 
-// lockMemory keeps pages in memory once they are touched. Under a limit it must not try: later allocations would fail and end the process.
+// lockMemory keeps pages in memory once they are touched. Under a limit it must not try: later allocations would fail
+// and end the process.
 func lockMemory() error {
 	var lim unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_MEMLOCK, &lim); err != nil {
@@ -54,8 +56,8 @@ func capable(c uint) bool {
 	return unix.Capget(&hdr, &data[0]) == nil && data[c/32].Effective&(1<<(c%32)) != 0
 }
 
-// realTime raises every thread, since a timer may wake any of them. Threads made later inherit it. The calling thread is the one that forks
-// the postmaster, which must not inherit it.
+// realTime raises every thread, since a timer may wake any of them. Threads made later inherit it. The calling thread
+// is the one that forks the postmaster, which must not inherit it.
 func realTime() error {
 	self := unix.Gettid()
 	for range 2 { // the second pass finds threads born during the first

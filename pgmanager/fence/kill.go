@@ -18,43 +18,45 @@ const (
 	longestNap = 50 * time.Millisecond
 )
 
-// Processes lists the pids of an account whose working directory is dataDir, which is where PostgreSQL's processes stay. The caller must be
-// allowed to look at them: root, or their own user. It is for an agent whose sentinel does not answer; otherwise the sentinel knows better.
+// Processes lists the pids of an account whose working directory is dataDir, which is where PostgreSQL's processes
+// stay. The caller must be allowed to look at them: root, or their own user. It is for an agent whose sentinel does not
+// answer; otherwise the sentinel knows better.
 func Processes(as account.Account, dataDir string) ([]int, error) {
 	ps, err := inDir(as, dataDir)
 	if err != nil {
 		return nil, err
 	}
 	out := make([]int, 0, len(ps))
-	for _, p := range own(ps) {
+	for _, p := range withoutOtherContainers(ps) {
 		out = append(out, p.pid)
 	}
 	return out, nil
 }
 
-// KillAll kills every process of the PostgreSQL that runs as an account in dataDir, whatever its parent is, and returns nil once none is left.
-// When ctx ends first, the error tells how many are.
+// KillAll kills every process of the PostgreSQL that runs as an account in dataDir, whatever its parent is, and returns
+// nil once none is left. When ctx ends first, the error tells how many are.
 func KillAll(ctx context.Context, as account.Account, dataDir string) error {
 	nap := firstNap
 	for {
-		left, err := sweep(as, dataDir)
+		left, err := killInDir(as, dataDir)
 		if left == 0 && err == nil {
 			return nil
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("kill PostgreSQL in %s: %d processes left: %w", dataDir, left, errors.Join(ctx.Err(), err))
+			return fmt.Errorf("kill PostgreSQL in %s: %d processes left: %w", dataDir, left,
+				errors.Join(ctx.Err(), err))
 		case <-time.After(nap):
 			nap = min(2*nap, longestNap)
 		}
 	}
 }
 
-// sweep kills what it finds in dir and returns how many processes that were. The postmaster is frozen first: it could fork between the look and
-// the kill, and its death would send signals to children that are better killed.
-func sweep(as account.Account, dir string) (found int, err error) {
+// killInDir kills the processes in dir and returns their number. It stops the postmaster first, which could otherwise
+// fork between the scan and the kill, and whose death would signal children that should be killed instead.
+func killInDir(as account.Account, dir string) (found int, err error) {
 	ps, err := inDir(as, dir)
-	if ps = own(ps); err != nil || len(ps) == 0 {
+	if ps = withoutOtherContainers(ps); err != nil || len(ps) == 0 {
 		return 0, err
 	}
 	var errs []error
@@ -65,7 +67,7 @@ func sweep(as account.Account, dir string) (found int, err error) {
 	if err != nil {
 		return len(ps), err
 	}
-	again = own(again)
+	again = withoutOtherContainers(again)
 	heads := roots(again)
 	for _, p := range again {
 		if _, head := heads[p.pid]; !head {
@@ -106,7 +108,7 @@ func (s *sentinel) mayLog(now Stamp) bool {
 func (s *sentinel) killOnce(mayLog bool) (int, error) {
 	switch {
 	case s.pm.adopted() && !s.guard.free: // after one that people work on, another postmaster may have come
-		n, err := sweep(s.pm.as, s.pm.dir)
+		n, err := killInDir(s.pm.as, s.pm.dir)
 		if err != nil {
 			n = max(n, 1)
 		}

@@ -5,21 +5,22 @@ import (
 	"os"
 )
 
-// lateWriter hands lines to a goroutine and never waits: a log on a hung or full disk must not keep the sentinel from fencing. Lines that do
-// not fit in the queue are dropped. The file is opened for each batch, so that it may be rotated away.
-type lateWriter struct {
+// asyncWriter hands lines to a goroutine and never waits: a log on a hung or full disk must not keep the sentinel from
+// fencing. Lines that do not fit in the queue are dropped. The file is opened for each batch, so that it may be rotated
+// away.
+type asyncWriter struct {
 	lines chan []byte
 	done  chan struct{}
 }
 
-func newLateWriter(file string) *lateWriter {
-	w := &lateWriter{lines: make(chan []byte, 256), done: make(chan struct{})}
+func newLateWriter(file string) *asyncWriter {
+	w := &asyncWriter{lines: make(chan []byte, 256), done: make(chan struct{})}
 	go w.run(file)
 	return w
 }
 
 // Write queues one line.
-func (w *lateWriter) Write(b []byte) (int, error) {
+func (w *asyncWriter) Write(b []byte) (int, error) {
 	select {
 	case w.lines <- append([]byte(nil), b...):
 	default:
@@ -27,7 +28,7 @@ func (w *lateWriter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-func (w *lateWriter) run(file string) {
+func (w *asyncWriter) run(file string) {
 	defer close(w.done)
 	for line := range w.lines {
 		out := io.WriteCloser(os.Stderr)

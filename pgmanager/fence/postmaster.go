@@ -36,7 +36,8 @@ type postmaster struct {
 
 func (p *postmaster) adopted() bool { return p.pidfd >= 0 }
 
-// signal reaches exactly this postmaster: a child keeps its pid until it is reaped, an adopted one is held by its pidfd.
+// signal reaches exactly this postmaster: a child keeps its pid until it is reaped, an adopted one is held by its
+// pidfd.
 func (p *postmaster) signal(sig unix.Signal) error {
 	err := error(nil)
 	if p.adopted() {
@@ -50,7 +51,8 @@ func (p *postmaster) signal(sig unix.Signal) error {
 	return nil
 }
 
-// isStandby reports whether dir is marked as a standby's. Doubt counts as no, since a server without the mark may be writable.
+// isStandby reports whether dir has standby.signal. An error counts as no, because a server without the file may be
+// writable.
 func isStandby(as account.Account, dir string) bool {
 	return as.Do(func() error {
 		_, err := os.Lstat(filepath.Join(dir, "standby.signal"))
@@ -58,7 +60,8 @@ func isStandby(as account.Account, dir string) bool {
 	}) == nil
 }
 
-// spawn forks a postmaster. The calling thread must live as long as this process: the kernel sends SIGQUIT when it ends.
+// spawn forks a postmaster. The calling thread must live as long as this process: the kernel sends SIGQUIT when it
+// ends.
 func spawn(r StartRequest) (*postmaster, error) {
 	as := account.Account{UID: r.UID, GID: r.GID, Groups: r.Groups}
 	if err := checkStart(as, r); err != nil {
@@ -88,7 +91,8 @@ func spawn(r StartRequest) (*postmaster, error) {
 	if seen, err := readProc(pid); err == nil {
 		p.proc = seen
 	}
-	// The sentinel's own protection must not pass to the server. Without the right to protect itself there is nothing to take back.
+	// The sentinel's own protection must not pass to the server. Without the right to protect itself there is nothing
+	// to take back.
 	_ = as.Do(func() error { return oomScore(pid, 0) })
 	_, _, _ = unix.Syscall(unix.SYS_IOPRIO_SET, ioprioProcess, uintptr(pid), 0)
 	return p, nil
@@ -103,7 +107,8 @@ func checkStart(as account.Account, r StartRequest) error {
 		return refuse(ErrInvalid, "start needs the arguments -D %s", r.Dir)
 	}
 	if !isStandby(as, r.Dir) {
-		return refuse(ErrNotStandby, "%s/standby.signal is missing: PostgreSQL is started as a standby only, create it first", r.Dir)
+		return refuse(ErrNotStandby,
+			"%s/standby.signal is missing: PostgreSQL is started as a standby only, create it first", r.Dir)
 	}
 	left, err := inDir(as, r.Dir)
 	if err != nil {
@@ -117,9 +122,11 @@ func checkStart(as account.Account, r StartRequest) error {
 	return nil
 }
 
-// openLog opens the server's log, which belongs to its account, and makes it with the rights of the account that decides on the folder.
+// openLog opens the server's log, which belongs to the server's account. A missing log is created with the permissions
+// of the account that controls its directory.
 func openLog(as account.Account, path string) (log *os.File, err error) {
-	const flags = os.O_WRONLY | os.O_APPEND | unix.O_NOFOLLOW | unix.O_NONBLOCK // a pipe without a reader must not hold us up
+	// a pipe without a reader must not hold us up
+	const flags = os.O_WRONLY | os.O_APPEND | unix.O_NOFOLLOW | unix.O_NONBLOCK
 	err = as.At(filepath.Dir(path), func() error {
 		log, err = os.OpenFile(path, flags|os.O_CREATE|os.O_EXCL, 0o600)
 		if err == nil {
@@ -142,8 +149,9 @@ func openLog(as account.Account, path string) (log *os.File, err error) {
 	return log, nil
 }
 
-// orderPromotion asks the postmaster to promote, once it can hear: a signal before its handlers are set would kill it, and a trigger file
-// before its recovery begins would be removed. done is false when it is too early. valid is asked last, after the slow file system.
+// orderPromotion asks the postmaster to promote. done is false if it is too early: a signal would kill a postmaster
+// that has no handlers yet, and a trigger file would be removed when recovery begins. valid is checked last, after the
+// file system calls, which may be slow.
 func (p *postmaster) orderPromotion(valid func() bool) (done bool, err error) {
 	f, err := readPidFile(p.as, p.dir)
 	if err != nil || f.pid != p.pid || f.state == "" {
@@ -159,7 +167,8 @@ func (p *postmaster) orderPromotion(valid func() bool) (done bool, err error) {
 	return true, p.signal(unix.SIGUSR1)
 }
 
-// create makes an empty file that belongs to the server. One that is there already is left as it is; a link is never followed.
+// create makes an empty file that belongs to the server. One that is there already is left as it is; a link is never
+// followed.
 func (p *postmaster) create(path string) error {
 	return p.as.Do(func() error {
 		f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
@@ -208,10 +217,12 @@ func parsePidFile(s string) (pidFile, error) {
 	return f, nil
 }
 
-// adopt takes hold of a running postmaster. The pidfd comes first: what is verified after it cannot be another process of the same pid.
+// adopt takes hold of a running postmaster. The pidfd comes first: what is verified after it cannot be another process
+// of the same pid.
 func adopt(r AdoptRequest) (*postmaster, error) {
 	if r.PID < 2 || !filepath.IsAbs(r.Dir) || r.GraceMS < 0 {
-		return nil, refuse(ErrInvalid, "adopt needs a pid, the absolute path of the data directory and no negative grace")
+		return nil, refuse(ErrInvalid,
+			"adopt needs a pid, the absolute path of the data directory and no negative grace")
 	}
 	fd, err := unix.PidfdOpen(r.PID, 0)
 	if err != nil {
@@ -263,8 +274,9 @@ func identify(r AdoptRequest) (*postmaster, error) {
 	case !newDirectory(as, r.Dir).holds(r.PID):
 		return nil, refuse(ErrIdentity, "process %d does not work in %s: postmaster.pid is stale", r.PID, r.Dir)
 	case math.Abs(float64(seen.startedAt().Sub(f.start))) > float64(clockStep):
-		return nil, refuse(ErrIdentity, "process %d began at %s, postmaster.pid says %s: it is stale or the clock was set; restart PostgreSQL instead",
-			r.PID, seen.startedAt().UTC().Format(time.RFC3339), f.start.UTC().Format(time.RFC3339))
+		return nil,
+			refuse(ErrIdentity, "process %d began at %s, postmaster.pid says %s: it is stale or the clock was set; restart PostgreSQL instead",
+				r.PID, seen.startedAt().UTC().Format(time.RFC3339), f.start.UTC().Format(time.RFC3339))
 	}
 	return &postmaster{proc: seen, dir: r.Dir, as: as, started: f.start}, nil
 }

@@ -40,7 +40,8 @@ func (p proc) collector() bool {
 	return p.postgres() && p.signals("SigIgn")&requests == requests
 }
 
-// stuck reports whether it was killed and waits in the kernel, as an archive_command does on a file system that hangs. It never runs again.
+// stuck reports whether it was killed and waits in the kernel, as an archive_command does on a file system that hangs.
+// It never runs again.
 func (p proc) stuck() bool {
 	return p.state == 'D' && (p.signals("SigPnd")|p.signals("ShdPnd"))&(1<<(unix.SIGKILL-1)) != 0
 }
@@ -62,8 +63,8 @@ func (p proc) startedAt() time.Time {
 	return time.Now().Add(time.Duration(p.start)*tick - Clock().Boot)
 }
 
-// newInstance draws a number for a sentinel. What stands before the dash tells this boot of this host, or of this container, from
-// any other: a copied disk brings neither the kernel's boot id nor the start of process 1 with it.
+// newInstance generates a sentinel's ID. The part before the dash identifies this boot of this host or container: a
+// copied disk has neither the kernel's boot ID nor the start time of process 1.
 func newInstance() string {
 	id := make([]byte, 16)
 	_, _ = rand.Read(id) // cannot fail
@@ -145,9 +146,9 @@ func descendants(root int) ([]proc, error) {
 	return out, nil
 }
 
-// inDir lists the processes of an account whose working directory is dir: PostgreSQL's, and programs that they started. The caller itself and
-// people's shells (with a terminal, and not postgres) are let alone. A zombie has no working directory and does not count,
-// nor does a stuck program other than postgres.
+// inDir lists the processes of an account whose working directory is dir: PostgreSQL's, and the programs that they
+// started. It omits the caller, operators' shells (which have a terminal and are not postgres), zombies, and stuck
+// programs other than postgres.
 func inDir(as account.Account, dir string) ([]proc, error) {
 	all, err := pids()
 	if err != nil {
@@ -167,9 +168,11 @@ func inDir(as account.Account, dir string) ([]proc, error) {
 	return out, nil
 }
 
-// own leaves out processes of other containers, which can be seen where containers share the host's process ids: they are for their own node to end.
-func own(ps []proc) []proc {
-	return slices.DeleteFunc(ps, func(p proc) bool { return !same(procPath(os.Getpid(), "ns/pid"), procPath(p.pid, "ns/pid")) })
+// withoutOtherContainers omits the processes of other containers, which are visible if containers share the host's PID
+// namespace. Their own node must end them.
+func withoutOtherContainers(ps []proc) []proc {
+	return slices.DeleteFunc(ps,
+		func(p proc) bool { return !same(procPath(os.Getpid(), "ns/pid"), procPath(p.pid, "ns/pid")) })
 }
 
 // same reports whether two paths lead to one and the same thing. In doubt they do not.
@@ -179,7 +182,8 @@ func same(a, b string) bool {
 	return err1 == nil && err2 == nil && os.SameFile(x, y)
 }
 
-// directory recognises the working directory of processes by its inode. A name says little: containers have the same ones.
+// directory recognises the working directory of processes by its inode. A name says little: containers have the same
+// ones.
 type directory struct {
 	path string
 	info os.FileInfo // nil when it is gone, or its disk does not answer
@@ -212,7 +216,8 @@ func (d directory) holds(pid int) bool {
 	return left == d.path && (deleted || d.info == nil || err != nil) && same("/", procPath(pid, "root"))
 }
 
-// signal sends to the very process that was seen, never to a later one of the same pid. A process that is gone is no error.
+// signal sends to the very process that was seen, never to a later one of the same pid. A process that is gone is no
+// error.
 func (p proc) signal(sig unix.Signal) error {
 	fd, err := unix.PidfdOpen(p.pid, 0)
 	if err == unix.ESRCH {

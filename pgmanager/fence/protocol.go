@@ -12,7 +12,8 @@ const MaxLine = 128 << 10
 // Op names a request.
 type Op string
 
-// The requests. Ping and status need no hello, and may come over any connection; the others belong to the agent, which says hello first.
+// The requests. Ping and status need no hello, and may come over any connection; the others belong to the agent, which
+// says hello first.
 const (
 	OpHello    Op = "hello"
 	OpPing     Op = "ping"
@@ -30,7 +31,8 @@ const (
 	OpHold     Op = "hold"     // a primary goes on under the deadline in it; without one it ends at once
 )
 
-// Request is one line from the agent. Fields that an older sentinel does not know are ignored by it, an unknown Op is refused.
+// Request is one line from the agent. Fields that an older sentinel does not know are ignored by it, an unknown Op is
+// refused.
 type Request struct {
 	ID       uint64        `json:"id"`
 	Op       Op            `json:"op"`
@@ -69,8 +71,8 @@ type StopRequest struct {
 	TimeoutMS int64 `json:"timeout_ms"`
 }
 
-// AdoptRequest puts a running postmaster, not started by the sentinel, under its watch. If it is a primary without a valid deadline,
-// one must come within GraceMS milliseconds.
+// AdoptRequest puts a running postmaster, not started by the sentinel, under its watch. If it is a primary without a
+// valid deadline, one must come within GraceMS milliseconds.
 type AdoptRequest struct {
 	PID     int    `json:"pid"`
 	Dir     string `json:"dir"` // PGDATA, absolute
@@ -98,14 +100,16 @@ type Status struct {
 	Epoch       Epoch     `json:"epoch"` // of the ordered promotion or the running primary; zero: none
 	Deadline    *Deadline `json:"deadline,omitempty"`
 	Weak        bool      `json:"weak"` // adopted: no parent here, so the fence is weaker
-	// Left counts processes of that PostgreSQL. It is exact when 0; otherwise it need not include grandchildren of the postmaster.
+	// Left counts processes of that PostgreSQL. It is exact when 0; otherwise it need not include grandchildren of the
+	// postmaster.
 	Left     int             `json:"left"`
 	LastExit *Exit           `json:"last_exit,omitempty"`
 	Watchdog *WatchdogStatus `json:"watchdog,omitempty"`
 	Free     bool            `json:"free,omitempty"` // let_go came, and no hold since
 }
 
-// Exit tells how the last server ended. Code 0 does not mean a clean end: PostgreSQL says so after an immediate stop as well.
+// Exit describes how the last server ended. Code 0 does not imply a clean shutdown: PostgreSQL also returns it after an
+// immediate one.
 type Exit struct {
 	Code   int       `json:"code"`   // exit code, -1: ended by a signal, or unknown
 	Signal int       `json:"signal"` // 0: none, or unknown

@@ -9,8 +9,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// DropStartup gives back the pages of the program file that only start-up touched. They are clean pages of a file: what is
-// needed again is read again. It returns how many bytes of mappings it looked at; a failure costs nothing but memory.
+// DropStartup gives back the pages of the program file that only start-up touched. They are clean pages of a file: what
+// is needed again is read again. It returns how many bytes of mappings it looked at; a failure costs nothing but
+// memory.
 func DropStartup() (bytes uint64, err error) {
 	exe, err := os.Readlink("/proc/self/exe")
 	if err != nil {

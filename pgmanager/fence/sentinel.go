@@ -74,8 +74,9 @@ type sentinel struct {
 	leave   bool
 }
 
-// Run is the sentinel. It serves the socket until an agent asks for shutdown, or SIGTERM comes or ctx ends, and refuses each of these while a
-// process of PostgreSQL is left. SIGHUP, SIGINT and SIGPIPE are ignored. The error says why it could not begin.
+// Run is the sentinel. It serves the socket until an agent asks for shutdown, or SIGTERM comes or ctx ends, and refuses
+// each of these while a process of PostgreSQL is left. SIGHUP, SIGINT and SIGPIPE are ignored. The error says why it
+// could not begin.
 func Run(ctx context.Context, cfg Config) error {
 	runtime.LockOSThread() // for ever: the postmaster's parent-death signal hangs on this thread
 	w := newLateWriter(cfg.LogFile)
@@ -135,7 +136,7 @@ func (s *sentinel) loop(ctx context.Context) {
 		case <-timer.C:
 		}
 		s.step(Clock())
-		s.wind(Clock())
+		s.setAlarm(Clock())
 		timer.Stop()
 		if d, ok := s.next(Clock()); ok {
 			timer.Reset(max(d, time.Millisecond))
@@ -279,9 +280,11 @@ func (s *sentinel) fence(now Stamp) {
 	s.fenced = true
 	switch {
 	case !s.guard.bound.Epoch.IsZero():
-		s.reason = fmt.Sprintf("the lease of epoch %s ends in %v", s.guard.bound.Epoch, s.guard.bound.Left(now).Round(time.Millisecond))
+		s.reason = fmt.Sprintf("the lease of epoch %s ends in %v", s.guard.bound.Epoch,
+			s.guard.bound.Left(now).Round(time.Millisecond))
 		if over := -s.guard.bound.Left(now); over > 0 { // this process was stopped, or the machine slept
-			s.reason = fmt.Sprintf("the lease of epoch %s ended %v ago", s.guard.bound.Epoch, over.Round(time.Millisecond))
+			s.reason = fmt.Sprintf("the lease of epoch %s ended %v ago", s.guard.bound.Epoch,
+				over.Round(time.Millisecond))
 		}
 	case s.guard.grace != nil:
 		s.reason = "no deadline came for the adopted primary"
@@ -334,7 +337,8 @@ func (s *sentinel) killPass(now Stamp) {
 
 // finish reports that nothing is left.
 func (s *sentinel) finish() {
-	s.log.Info("server ended", "postmaster", s.pm.pid, "code", s.exit.Code, "signal", s.exit.Signal, "fenced", s.exit.Fenced, "reason", s.exit.Reason)
+	s.log.Info("server ended", "postmaster", s.pm.pid, "code", s.exit.Code, "signal", s.exit.Signal, "fenced",
+		s.exit.Fenced, "reason", s.exit.Reason)
 	if s.pm.adopted() {
 		_ = unix.Close(s.pm.pidfd)
 	}
@@ -365,7 +369,7 @@ func (s *sentinel) next(now Stamp) (time.Duration, bool) {
 		d = pat
 	}
 	if at, ok := s.due(now); ok {
-		d = min(d, s.nearer(at.Until(now)))
+		d = min(d, s.nextWakeup(at.Until(now)))
 	}
 	if !s.guard.primary {
 		d = min(d, s.roleAt.Until(now))

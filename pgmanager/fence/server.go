@@ -54,7 +54,8 @@ type conn struct {
 // listen takes the lock, so that two sentinels never serve one socket, and replaces a socket that a dead one left.
 func listen(path string, log *slog.Logger) (*server, error) {
 	if len(path) > maxSockPath {
-		return nil, fmt.Errorf("listen on %s: the path is longer than %d bytes, choose a shorter one", path, maxSockPath)
+		return nil, fmt.Errorf("listen on %s: the path is longer than %d bytes, choose a shorter one", path,
+			maxSockPath)
 	}
 	lock, err := os.OpenFile(path+".lock", os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {

@@ -244,7 +244,7 @@ func TestSpawnIsPunctual(t *testing.T) {
 	must(t, unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(own.Nanoseconds()), 0, 0, 0))
 	defer func() { must(t, unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(before), 0, 0, 0)) }()
 	cmd := exec.Command("/bin/sleep", "60")
-	must(t, startPunctually(cmd.Start))
+	must(t, startWithDefaultTimerSlack(cmd.Start))
 	defer func() {
 		_ = cmd.Process.Kill()
 		_ = cmd.Wait()

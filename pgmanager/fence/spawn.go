@@ -27,8 +27,8 @@ type SpawnConfig struct {
 	Socket     string   // the socket that Args makes it serve
 }
 
-// Spawn starts a sentinel that outlives the caller, unless one answers on the socket already, and returns once it answers. The caller's
-// supervisor must not kill it along with the agent (systemd: KillMode=process).
+// Spawn starts a sentinel that outlives the caller, unless one answers on the socket already, and returns once it
+// answers. The caller's supervisor must not kill it along with the agent (systemd: KillMode=process).
 func Spawn(ctx context.Context, cfg SpawnConfig) error {
 	ctx, cancel := context.WithTimeout(ctx, spawnWithin)
 	defer cancel()
@@ -50,7 +50,7 @@ func Spawn(ctx context.Context, cfg SpawnConfig) error {
 	if os.Geteuid() == 0 { // with root's rights on files, which the caller may have given up
 		cmd.SysProcAttr.Credential = &syscall.Credential{}
 	}
-	if err := startPunctually(cmd.Start); err != nil {
+	if err := startWithDefaultTimerSlack(cmd.Start); err != nil {
 		return fmt.Errorf("start sentinel: %w", err)
 	}
 	ended := make(chan error, 1)
@@ -61,8 +61,9 @@ func Spawn(ctx context.Context, cfg SpawnConfig) error {
 // usualSlack is how late the kernel may end a sleep of an ordinary process.
 const usualSlack = 50 * time.Microsecond
 
-// startPunctually starts a process with the usual slack of timers, whatever the caller's own is: the sentinel and PostgreSQL inherit it.
-func startPunctually(start func() error) error {
+// startWithDefaultTimerSlack starts a process with the usual slack of timers, whatever the caller's own is: the
+// sentinel and PostgreSQL inherit it.
+func startWithDefaultTimerSlack(start func() error) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	own, err := unix.PrctlRetInt(unix.PR_GET_TIMERSLACK, 0, 0, 0, 0)

@@ -47,12 +47,13 @@ const (
 	// watchdogTimeout is asked of the device, which may know longer ones only.
 	watchdogTimeout = 2 * time.Second
 	patEvery        = 400 * time.Millisecond
-	// In the last moments in which it may be patted it is patted more often: an orderly fence has the whole of its timeout then.
+	// In the last moments in which it may be patted it is patted more often: an orderly fence has the whole of its
+	// timeout then.
 	lastMoments   = 100 * time.Millisecond
 	patEveryAtEnd = 20 * time.Millisecond
 	doubt         = 30 * time.Second // a watchdog that was not to be had counts as failed for so long
-	// killLead is how long before the end everything is killed while the watchdog is armed: after an orderly fence nothing is left when
-	// the machine would be reset.
+	// killLead is how long before the end everything is killed while the watchdog is armed: after an orderly fence
+	// nothing is left when the machine would be reset.
 	killLead = 300 * time.Millisecond
 )
 
@@ -70,10 +71,12 @@ type device interface {
 // openDevice opens a watchdog, which begins to count with that. Tests put another one in its place.
 type openDevice func(path string) (device, error)
 
-// mayPat is the rule: a machine whose watchdog is patted now is reset by now + timeout, which must not be later than end.
+// mayPat is the rule: a machine whose watchdog is patted now is reset by now + timeout, which must not be later than
+// end.
 func mayPat(now, end Stamp, timeout time.Duration) bool { return end.Until(now) >= timeout }
 
-// patIn returns the time until the next pat of a watchdog patted at last; ok is false when none may come before end any more.
+// patIn returns the time until the next pat of a watchdog patted at last; ok is false when none may come before end any
+// more.
 func patIn(now, last, end Stamp, timeout time.Duration) (d time.Duration, ok bool) {
 	if !mayPat(now, end, timeout) {
 		return 0, false
@@ -121,7 +124,8 @@ func (w *watchdog) tryArm(now, end Stamp) error {
 	if w.dev == nil {
 		dev, err := w.open(w.Device)
 		if err != nil {
-			return fmt.Errorf("open watchdog: %w: load a driver (modprobe softdog), give this user the right to it, and see that no other program uses it (systemd: RuntimeWatchdogSec=0)", err)
+			return fmt.Errorf("open watchdog: %w: load a driver (modprobe softdog), give this user the right to it, and see that no other program uses it (systemd: RuntimeWatchdogSec=0)",
+				err)
 		}
 		w.dev = dev
 	}
@@ -132,7 +136,8 @@ func (w *watchdog) tryArm(now, end Stamp) error {
 	case took < time.Second:
 		err = fmt.Errorf("set the watchdog's timeout: it answers %v, at least 1s is needed", took)
 	case !mayPat(now, end, took):
-		err = fmt.Errorf("the watchdog's shortest timeout is %v, which is too long for a lease that ends in %v: raise the setting ttl", took, end.Until(now).Round(time.Millisecond))
+		err = fmt.Errorf("the watchdog's shortest timeout is %v, which is too long for a lease that ends in %v: raise the setting ttl",
+			took, end.Until(now).Round(time.Millisecond))
 	default:
 		w.timeout, w.stuck = took, false
 		err = w.dev.pat()
@@ -180,7 +185,8 @@ func (w *watchdog) next(now, end Stamp) (time.Duration, bool) {
 	return patIn(now, w.last, end, w.timeout)
 }
 
-// disarm stops the device once nothing of the server is left. One that its driver does not let stop is patted on, since the machine is well.
+// disarm stops the device once nothing of the server is left. One that its driver does not let stop is patted on, since
+// the machine is well.
 func (w *watchdog) disarm(now Stamp) {
 	if w.dev == nil || w.stuck {
 		return
@@ -209,7 +215,8 @@ func (w *watchdog) close() {
 		return
 	}
 	if w.stuck || w.dev.disarm() != nil {
-		w.log.Error("the machine will be reset: its watchdog cannot be stopped", "device", w.Device, "timeout", w.timeout.String())
+		w.log.Error("the machine will be reset: its watchdog cannot be stopped", "device", w.Device, "timeout",
+			w.timeout.String())
 		w.dev.abandon()
 	}
 	w.dev = nil
@@ -263,7 +270,8 @@ func (k kernelWatchdog) setTimeout(d time.Duration) (time.Duration, error) {
 	return time.Duration(int32(took)) * time.Second, nil
 }
 
-// disarm asks the driver first: one loaded with nowayout says that it is busy, while after a close without its consent the machine is reset.
+// disarm asks the driver first: one loaded with nowayout says that it is busy, while after a close without its consent
+// the machine is reset.
 func (k kernelWatchdog) disarm() error {
 	err := unix.IoctlSetPointerInt(int(k.f.Fd()), unix.WDIOC_SETOPTIONS, unix.WDIOS_DISABLECARD)
 	if err == unix.EBUSY {

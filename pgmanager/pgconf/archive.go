@@ -33,8 +33,8 @@ func ParseLogFile(name string, segSize uint64) (fsm.WALFile, error) {
 
 var label = regexp.MustCompile(`^[0-9A-F]{8}\.backup$`)
 
-// Command renders an archive_command or restore_command as PostgreSQL does: %f is the file's name, %p its path, %r the name of the file from which
-// recovery would start again, %% a percent sign.
+// Command renders an archive_command or restore_command as PostgreSQL does: %f is the file's name, %p its path, %r the
+// name of the file from which recovery would start again, %% a percent sign.
 func Command(template, name, path, restart string) string {
 	return strings.NewReplacer("%%", "%", "%f", name, "%p", path, "%r", restart).Replace(template)
 }

@@ -27,8 +27,8 @@ func splitSetting(line string) (s Setting, ok bool) {
 	return Setting{Name: strings.ToLower(line[:end]), Value: value}, ok
 }
 
-// ParseFile returns the settings of a configuration file in their order; for equal names PostgreSQL takes the last. Lines
-// it does not understand are left out.
+// ParseFile returns the settings of a configuration file in their order; for equal names PostgreSQL takes the last.
+// Lines it does not understand are left out.
 func ParseFile(content []byte) []Setting {
 	var out []Setting
 	for line := range strings.SplitSeq(string(content), "\n") {
@@ -39,7 +39,8 @@ func ParseFile(content []byte) []Setting {
 	return out
 }
 
-// StripManaged removes the lines of postgresql.auto.conf that would beat a managed setting, and names them.
+// StripManaged removes the lines of postgresql.auto.conf that would override a managed setting, and returns their
+// names.
 func StripManaged(content []byte) (rest []byte, removed []string) {
 	var out bytes.Buffer
 	for line := range strings.SplitAfterSeq(string(content), "\n") {
@@ -57,7 +58,8 @@ func StripManaged(content []byte) (rest []byte, removed []string) {
 func EnsureInclude(content []byte, path string) (out []byte, changed bool) {
 	want := "include " + QuoteSetting(path) + " " + includeMark
 	lines := strings.Split(strings.TrimRight(string(content), "\n"), "\n")
-	lines = slices.DeleteFunc(lines, func(l string) bool { return strings.HasSuffix(strings.TrimSpace(l), includeMark) })
+	lines = slices.DeleteFunc(lines,
+		func(l string) bool { return strings.HasSuffix(strings.TrimSpace(l), includeMark) })
 	if len(lines) == 1 && lines[0] == "" {
 		lines = nil
 	}
@@ -68,8 +70,8 @@ func EnsureInclude(content []byte, path string) (out []byte, changed bool) {
 // refusedMark begins a line that Disable has turned into a comment.
 const refusedMark = "# refused by PostgreSQL: "
 
-// Disable turns lines, counted from 1, into comments. A file without a newline at its end only gets that: PostgreSQL counts a line less in its
-// last one.
+// Disable turns lines, counted from 1, into comments. If the file does not end with a newline, Disable only appends
+// one, because PostgreSQL reports an error in such a last line with a number that is too low.
 func Disable(content []byte, lines []int) []byte {
 	if len(content) > 0 && content[len(content)-1] != '\n' {
 		return append(bytes.Clone(content), '\n')
@@ -106,7 +108,8 @@ func LineOf(content []byte, name string) (line int) {
 	return line
 }
 
-// LineOfInclude is the last line, counted from 1, that includes path; 0: none does. dir is where the file lies that content is of.
+// LineOfInclude is the last line, counted from 1, that includes path; 0: none does. dir is where the file lies that
+// content is of.
 func LineOfInclude(content []byte, dir, path string) (line int) {
 	for i, l := range strings.Split(string(content), "\n") {
 		s, ok := splitSetting(l)
@@ -123,7 +126,7 @@ func LineOfInclude(content []byte, dir, path string) (line int) {
 	return line
 }
 
-// SameValue compares two values of one setting as people write them: booleans have several names.
+// SameValue compares two values of one setting, and treats the spellings of a boolean as equal.
 func SameValue(a, b string) bool {
 	plain := func(v string) string {
 		switch v = strings.ToLower(strings.TrimSpace(v)); v {
@@ -137,13 +140,15 @@ func SameValue(a, b string) bool {
 	return plain(a) == plain(b)
 }
 
-// ForCopy returns the settings of a configuration file that a separate copy of its server may keep, and names the others: commands, libraries and paths can lead back
-// to the original.
+// ForCopy returns the settings of a configuration file that a separate copy of its server may keep, and names the
+// others: commands, libraries and paths can lead back to the original.
 func ForCopy(content []byte) (kept []byte, removed []string) {
 	for _, s := range ParseFile(content) {
-		outward := slices.ContainsFunc([]string{"_command", "file", "_dir", "_directory", "_libraries"}, func(end string) bool { return strings.HasSuffix(s.Name, end) })
+		outward := slices.ContainsFunc([]string{"_command", "file", "_dir", "_directory", "_libraries"},
+			func(end string) bool { return strings.HasSuffix(s.Name, end) })
 		switch {
-		case s.Name == "include" && filepath.Base(s.Value) == "managed.conf": // ours: no news
+		// Matriarch's own include is not worth reporting.
+		case s.Name == "include" && filepath.Base(s.Value) == "managed.conf":
 		case outward || conflictsWithManaged(s.Name) || s.Name == "recovery_min_apply_delay":
 			removed = append(removed, s.Name)
 		default:
@@ -153,13 +158,14 @@ func ForCopy(content []byte) (kept []byte, removed []string) {
 	return kept, removed
 }
 
-// keptAfterUnmanaging are the settings that Matriarch writes itself and that a server without it goes on with.
+// keptAfterUnmanaging are the managed settings that a server keeps when Matriarch no longer manages it.
 var keptAfterUnmanaging = []string{
-	"listen_addresses", "port", "unix_socket_directories", "cluster_name", "wal_level", "wal_log_hints", "password_encryption", "citus.local_hostname",
+	"listen_addresses", "port", "unix_socket_directories", "cluster_name", "wal_level", "wal_log_hints",
+	"password_encryption", "citus.local_hostname",
 }
 
-// WithoutManaged returns postgresql.conf with settings in the place of the line that includes the managed file: what that file says and is not
-// about being a member of a group, then more. changed is false when there is no such line.
+// WithoutManaged returns postgresql.conf with the managed include line replaced by settings: those of the managed file
+// that do not concern replication or membership, and then more. changed is false if there is no such line.
 func WithoutManaged(content, managed []byte, more ...Setting) (out []byte, changed bool) {
 	ours := Settings{TLS: &TLS{}, Citus: true}.fixed()
 	left := slices.DeleteFunc(ParseFile(managed), func(s Setting) bool {

@@ -112,7 +112,8 @@ func (r *controlReader) lsn(key string) fsm.LSN {
 	return l
 }
 
-// WithSystemID returns a control file with another system identifier; nil if it is damaged. Its checksum is where the fields end, which differs between versions.
+// WithSystemID returns a control file with another system identifier; nil if it is damaged. Its checksum is where the
+// fields end, which differs between versions.
 func WithSystemID(control []byte, id uint64) []byte {
 	for end := 8; end+4 <= len(control); end += 4 {
 		if crc32.Checksum(control[:end], castagnoli) == binary.NativeEndian.Uint32(control[end:]) {

@@ -36,9 +36,9 @@ func (r Rule) TrustsAddress() bool {
 }
 
 // FindExposure returns a condition for the first rule that admits the clients of a proxy without a credential, or the
-// zero Condition. PostgreSQL sees such clients at the proxy's address. rules are in the order of the file, server is the
-// node whose PostgreSQL uses them, and proxies are the nodes with a proxy. A rule with a host name, or with samenet, is
-// assumed to match every proxy.
+// zero Condition. PostgreSQL sees such clients at the proxy's address. rules are in the order of the file, server is
+// the node whose PostgreSQL uses them, and proxies are the nodes with a proxy. A rule with a host name, or with
+// samenet, is assumed to match every proxy.
 func FindExposure(rules []Rule, server fsm.NodeID, proxies []fsm.Node) fsm.Condition {
 	for i, rule := range rules {
 		if !rule.TrustsAddress() {

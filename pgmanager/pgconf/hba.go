@@ -12,9 +12,9 @@ import (
 // Phase says who may connect.
 type Phase int
 
-// The phases in the order in which they open. Clients enter in each, by the user's lines: one that is refused for want of a line in
-// pg_hba.conf tries no other of its hosts. But before the last phase their transactions are read-only, which clients that look for a primary
-// take for a standby; and only the members replicate.
+// These are the phases in the order in which a server opens. The user's lines admit clients in every phase, because a
+// client that pg_hba.conf rejects does not try its other hosts. But before Open, transactions are read-only, so clients
+// that look for a primary take the server for a standby, and only members may replicate.
 const (
 	Closed  Phase = iota // clients, and the manager through the Unix socket
 	Members              // also the cluster's nodes: replication, and the superuser for Citus, rewind and metadata
@@ -46,16 +46,17 @@ type HBA struct {
 	Links           bool     // also members of LinkRole come from the nodes, with the nodes' certificates: Citus' links
 	SlotDatabase    string   // where standbys ask for slots; empty: nowhere
 	Lines           []string // the user's; empty admits every client with a password, but neither of our roles
-	Apart           bool     // no line is for clients: theirs are elsewhere, or in doubt
+	Apart           bool     // no client lines are written, because they are in another file or not known to be valid
 	ClosedByDefault bool     // lines for all are not for our roles, and the default ones want TLS
 	NoTLS           bool     // the server speaks none
 }
 
-// ManagerRole is a second superuser, for nodes only: with it a node still enters when something was done to the first, and from whatever
-// address. It needs the generated password everywhere, and over the network a certificate as well.
+// ManagerRole is a second superuser, only for nodes. It lets a node connect from any address even if the first
+// superuser was altered. It needs the generated password everywhere, and also a certificate over the network.
 const ManagerRole = "matriarch_manager"
 
-// LinkRole is the role whose members Citus may log in between nodes by certificate alone. It has no login and no rights itself.
+// LinkRole is the role whose members Citus may log in between nodes by certificate alone. It has no login and no rights
+// itself.
 const LinkRole = "matriarch_links"
 
 // defaultLines admit clients with a password from everywhere, but neither of our roles.
@@ -66,7 +67,9 @@ func (h HBA) defaultLines() []string {
 			how = "host"
 		}
 		out := []string{"local all all scram-sha-256", how + " all all all scram-sha-256"}
-		if h.linked() { // with TLS these need a certificate from there: the clients of a proxy that have none go on without
+		// With TLS, these roles need a certificate from a node's address. A proxy's clients have none, and connect
+		// without TLS.
+		if h.linked() {
 			for _, n := range h.Nodes {
 				out = append(out, "hostnossl all +"+LinkRole+" "+hbaAddress(n)+" scram-sha-256")
 			}
@@ -83,14 +86,16 @@ func (h HBA) defaultLines() []string {
 // linked reports whether members of LinkRole come by certificate.
 func (h HBA) linked() bool { return h.Phase >= Open && h.Links && h.Security.Certificates() }
 
-// rejectRole keeps a role of ours out. The members' lines have let in whoever needs it, and a password must not open the whole data, or every database
-// by a logical slot, to everybody who reaches the port.
+// rejectRole returns the lines that reject one of Matriarch's roles. The members' lines have already admitted the
+// nodes. A password alone must not give every client that reaches the port all data, for instance through a logical
+// slot.
 func rejectRole(databases, role string) []string {
 	role = QuoteIdent(role)
 	return []string{"local " + databases + " " + role + " reject", "host " + databases + " " + role + " all reject"}
 }
 
-// reservedRoleLines decides about our roles from elsewhere: lines that name them count, those for all do not.
+// reservedRoleLines returns the rules for Matriarch's roles from other addresses. The user's lines apply only if they
+// name the role.
 func (h HBA) reservedRoleLines() []string {
 	out := rulesForRole(h.Lines, h.Superuser)
 	if len(out) > 0 && h.admitsMembersFromAnywhere() {
@@ -132,8 +137,8 @@ func (h HBA) renderClientRules() (lines []string, mayMatchSuperuser bool) {
 }
 
 // RenderHBA renders the pg_hba file. The first matching line counts, hence the manager's come first and the user's
-// cannot lock it out. Where nodes show certificates their addresses do not matter: a reverse name may differ, and a node may come from an
-// address at which it does not listen.
+// cannot lock it out. Where nodes show certificates their addresses do not matter: a reverse name may differ, and a
+// node may come from an address at which it does not listen.
 func RenderHBA(h HBA) []byte {
 	var b strings.Builder
 	line := func(f ...string) { b.WriteString(strings.Join(f, " ") + "\n") }
@@ -164,7 +169,7 @@ func RenderHBA(h HBA) []byte {
 			}
 			switch h.Security {
 			case Required:
-			case Both: // whoever shows no certificate comes without TLS, or would be refused above
+			case Both: // A client without a certificate must connect without TLS, or the line above refuses it.
 				line("hostnossl", database, role, n, "scram-sha-256")
 			default:
 				line("host", database, role, n, "scram-sha-256")

@@ -55,7 +55,8 @@ func ParseHistory(tl fsm.Timeline, content []byte) (History, error) {
 			return History{}, fmt.Errorf("parse history of timeline %d: line %q is out of order", tl, line)
 		}
 		newest = e.Timeline
-		// After a recovery to a point before its target timeline began, PostgreSQL names that timeline as the parent all the same.
+		// After a recovery to a point before its target timeline began, PostgreSQL names that timeline as the parent
+		// all the same.
 		if p, ok := h.Parent(); ok && e.End < p.End {
 			i := slices.IndexFunc(h.Entries, func(o HistoryEntry) bool { return o.End >= e.End })
 			e.Timeline, h.Entries = h.Entries[i].Timeline, h.Entries[:i]
@@ -73,7 +74,7 @@ func (h History) Parent() (HistoryEntry, bool) {
 	return h.Entries[len(h.Entries)-1], true
 }
 
-// Begun lists the timelines that begin before lsn, newest first: recovery looks for a log file under their names in this order.
+// Begun lists the timelines that begin before lsn, newest first. Recovery looks for a WAL segment in this order.
 func (h History) Begun(lsn fsm.LSN) []fsm.Timeline {
 	var out []fsm.Timeline
 	tl := h.Timeline
@@ -86,8 +87,8 @@ func (h History) Begun(lsn fsm.LSN) []fsm.Timeline {
 	return append(out, tl)
 }
 
-// At returns the timeline whose log ends exactly at lsn: nobody who stands at or before a fork owns anything of the
-// timeline made there, whatever his receiver was told.
+// At returns the timeline of WAL that ends exactly at lsn. A server at or before a fork has no WAL of the timeline that
+// begins there, whatever its walreceiver was told.
 func (h History) At(lsn fsm.LSN) fsm.Timeline {
 	for _, e := range h.Entries {
 		if lsn <= e.End {

@@ -15,7 +15,8 @@ type Mark struct {
 	End  fsm.LSN
 }
 
-// Marks finds such records in segments, given in order. It knows a record by its checksum, so it can begin anywhere and is not misled by one that a crash cut off.
+// Marks finds restore point records in consecutive segments. It recognizes a record by its checksum, so it can begin
+// anywhere and is not misled by a record that a crash cut off.
 type Marks struct{ tail []byte }
 
 // maxMarkSize is more than the size of a restore point record, in bytes.

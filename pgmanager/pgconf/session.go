@@ -12,8 +12,8 @@ const (
 	MostMessage = 16 << 20    // bytes
 )
 
-// session lists what a database's owner, a role, or postgresql.conf could change about a session of ours. Every version from
-// OldestMajor on knows these settings.
+// session lists what a database's owner, a role, or postgresql.conf could change about a session of ours. Every version
+// from OldestMajor on knows these settings.
 var session = map[string]string{
 	// what the names in a statement mean, and whose rights it has
 	"search_path":              "pg_catalog, pg_temp",
@@ -62,8 +62,9 @@ const (
 	eventScript = "event_triggers"
 )
 
-// Session returns the settings with which a superuser's session of ours begins, at a server of this major version; with 0, those that
-// every version knows. Sent with the start packet, they beat postgresql.conf, ALTER ROLE and ALTER DATABASE. What is in more beats them.
+// Session returns the settings with which a superuser's session of ours begins, at a server of this major version; with
+// 0, those that every version knows. Sent with the start packet, they beat postgresql.conf, ALTER ROLE and ALTER
+// DATABASE. What is in more beats them.
 func Session(major int, more map[string]string) map[string]string {
 	s := maps.Clone(session)
 	if major >= sessionNew {

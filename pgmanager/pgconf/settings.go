@@ -14,17 +14,18 @@ import (
 
 // Settings is everything that the managed configuration file depends on.
 type Settings struct {
-	Name            string            // cluster_name, shown in process titles
-	Major           int               // version of PostgreSQL; 0: any, so that only settings that every version knows are written
-	Host            string            // address under which other nodes reach this PostgreSQL
-	Port            int               // TCP port, also part of the socket's name
-	ListenAddresses string            // as listen_addresses; empty means Host and loopback are up to the caller
-	SocketDir       string            // folder of the Unix socket
-	DataDir         string            // data directory; empty: not known
-	LogBase         string            // see DefaultLogDirectory; if empty, log_directory stays as it is
-	HBAFile         string            // absolute path of the generated pg_hba file
-	IdentFile       string            // and of the generated pg_ident file
-	Mapped          bool              // the server knows IdentFile, or is yet to start: the file names it, too, for a person who starts it by hand
+	Name            string // cluster_name, shown in process titles
+	Major           int    // version of PostgreSQL; 0: any, so that only settings that every version knows are written
+	Host            string // address under which other nodes reach this PostgreSQL
+	Port            int    // TCP port, also part of the socket's name
+	ListenAddresses string // as listen_addresses; empty means Host and loopback are up to the caller
+	SocketDir       string // directory of the Unix socket
+	DataDir         string // data directory; empty: not known
+	LogBase         string // see DefaultLogDirectory; if empty, log_directory stays as it is
+	HBAFile         string // absolute path of the generated pg_hba file
+	IdentFile       string // and of the generated pg_ident file
+	// the server uses IdentFile or has yet to start; the managed file then names it too, for a start by hand
+	Mapped          bool
 	SyncNames       string            // as SyncNames renders it; empty for none
 	PrimaryConninfo string            // empty for a node without upstream
 	PrimarySlotName string            // empty for none
@@ -34,8 +35,8 @@ type Settings struct {
 	TLS             *TLS              // nil leaves PostgreSQL's ssl to the user
 	Secure          Security          // how Citus reaches other nodes
 	ReadOnly        bool              // transactions begin read-only, but for sessions that say otherwise
-	Archive         string            // archive_command, which hands a file of the log to the agent; empty: the log is kept nowhere else
-	Fetch           string            // restore_command of a standby that lacks log; empty: it has what it streams
+	Archive         string            // archive_command, which passes WAL to the agent; empty if WAL is not archived
+	Fetch           string            // restore_command of a standby that is missing WAL; empty if it only streams
 	NoStream        bool              // the standby gets all WAL by Fetch
 	Parameters      map[string]string // the user's own; Validate tells which are refused
 }
@@ -46,28 +47,30 @@ const (
 	minSlots              = 16
 	minWorkers            = 16
 
-	// Citus compares the text of its links' conninfo, so the number that asks for new ones goes where it does no harm: into the
-	// seconds before an idle connection is probed.
+	// Citus compares the text of its links' conninfo, so the number that asks for new ones goes where it does no harm:
+	// into the seconds before an idle connection is probed.
 	keepalivesIdle = 60
 	linksRange     = 600
 )
 
-// forbidden are settings that cannot be set: they name files or targets that Matriarch decides by other means, or endanger the data. Where one
-// stands in a file of the person's all the same, for instance in an adopted server's, safe is in force.
+// forbidden lists the settings that a user may not set, because they name files or targets that Matriarch chooses, or
+// endanger the data. If a user's file has one anyway, for instance on an adopted server, safe overrides it.
 var forbidden = map[string]struct {
 	why    string
 	safe   *string // nil: none is needed, or none is possible
 	before int     // the first major version that does not know it; 0: all do
 	from   int     // the first that does
 }{
-	"config_file":                {why: "it is chosen by the manager's config_file"},
-	"data_directory":             {why: "it is chosen by the manager's data_dir"},
-	"include":                    {why: "put includes into postgresql.conf"},
-	"include_dir":                {why: "put includes into postgresql.conf"},
-	"include_if_exists":          {why: "put includes into postgresql.conf"},
-	"fsync":                      {why: "without it a crash loses acknowledged writes", safe: new("on")},
-	"full_page_writes":           {why: "without it a crash can tear pages, and pg_rewind refuses", safe: new("on")},
-	"data_sync_retry":            {why: "after a failed write to the disk PostgreSQL would go on without what was lost", safe: new("off")},
+	"config_file":       {why: "it is chosen by the manager's config_file"},
+	"data_directory":    {why: "it is chosen by the manager's data_dir"},
+	"include":           {why: "put includes into postgresql.conf"},
+	"include_dir":       {why: "put includes into postgresql.conf"},
+	"include_if_exists": {why: "put includes into postgresql.conf"},
+	"fsync":             {why: "without it a crash loses acknowledged writes", safe: new("on")},
+	"full_page_writes":  {why: "without it a crash can tear pages, and pg_rewind refuses", safe: new("on")},
+	"data_sync_retry": {
+		why: "after a failed write to the disk PostgreSQL would go on without what was lost", safe: new("off"),
+	},
 	"archive_library":            {why: "Matriarch archives WAL with archive_command", safe: new(""), from: 15},
 	"promote_trigger_file":       {why: "only the manager promotes", safe: new(""), before: 16},
 	"recovery_target":            {why: "a standby has to follow to the end", safe: new("")},
@@ -83,7 +86,7 @@ var forbidden = map[string]struct {
 	"ignore_invalid_pages":       {why: "it hides that a standby lacks data", safe: new("off")},
 }
 
-// Overridden returns the settings that are in force as given here, whatever the person's files say, with the reason for each.
+// Overridden returns the settings that override the user's files, with the reason for each.
 func Overridden(major int) (safe, why map[string]string) {
 	safe, why = map[string]string{}, map[string]string{}
 	for name, x := range forbidden {
@@ -115,7 +118,7 @@ func (s Settings) fixed() map[string]string {
 		"primary_slot_name":            s.PrimarySlotName,
 		"recovery_target_timeline":     "latest",
 		"restart_after_crash":          "off",
-		// Standbys keep what the archive lacks as well: the next primary hands it in.
+		// Standbys also keep WAL until it is archived, because the next primary may have to archive it.
 		"archive_mode":    "always",
 		"archive_command": cmp.Or(s.Archive, discardWAL),
 		"restore_command": s.Fetch,
@@ -144,10 +147,11 @@ func (s Settings) Sets(name string) bool {
 	return ok || slices.Contains(commandLineOnly, name)
 }
 
-// discardWAL is an archive_command that lets PostgreSQL forget its log.
+// discardWAL is an archive_command that lets PostgreSQL recycle its WAL.
 const discardWAL = "true"
 
-// Handed are settings that the agent works by, and PostgreSQL does not: what an operator says there is how the agent hands the log on.
+// Handed are the settings that the agent applies in place of PostgreSQL: they say how the agent archives and fetches
+// WAL.
 var Handed = []string{"archive_mode", "archive_command", "restore_command"}
 
 // nodeConninfo is how Citus reaches the other nodes; user, host and port are not among the keywords it allows.
@@ -159,7 +163,7 @@ func (s Settings) nodeConninfo() string {
 	return fmt.Sprintf("%s keepalives_idle=%d", how, keepalivesIdle+s.Links%linksRange)
 }
 
-// conflictsWithManaged reports whether a line of postgresql.auto.conf with this name has to go.
+// conflictsWithManaged reports whether a setting must be removed from postgresql.auto.conf.
 func conflictsWithManaged(name string) bool {
 	if _, ok := forbidden[name]; ok {
 		return true
@@ -168,7 +172,7 @@ func conflictsWithManaged(name string) bool {
 	return ok || name == "shared_preload_libraries"
 }
 
-// minimums are defaults that the user may raise but not lower.
+// minimums returns the defaults that the user may raise but not lower.
 func (s Settings) minimums() map[string]int {
 	m := map[string]int{"max_wal_senders": minSenders, "max_replication_slots": minSlots, "max_worker_processes": minWorkers}
 	if s.Citus {
@@ -185,7 +189,7 @@ func (s Settings) maxConnections() int {
 	return defaultMaxConnections
 }
 
-// normalizedParameters returns the user's parameters under PostgreSQL's spelling.
+// normalizedParameters returns the user's parameters with their names in lower case.
 func (s Settings) normalizedParameters() map[string]string {
 	m := make(map[string]string, len(s.Parameters))
 	for _, k := range slices.Sorted(maps.Keys(s.Parameters)) { // one name in two spellings must not take turns
@@ -196,8 +200,8 @@ func (s Settings) normalizedParameters() map[string]string {
 
 var namePattern = regexp.MustCompile(`^[a-z_][a-z0-9_$]*(\.[a-z_][a-z0-9_$]*)?$`)
 
-// Validate refuses the user's parameters that Matriarch sets itself or that would break one of its guarantees. It returns
-// one error for each such parameter.
+// Validate refuses the user's parameters that Matriarch sets itself or that would break one of its guarantees. It
+// returns one error for each such parameter.
 func (s Settings) Validate() error {
 	var errs []error
 	for _, name := range slices.Sorted(maps.Keys(s.normalizedParameters())) {
@@ -298,7 +302,7 @@ func citusFirst(libs string) string {
 	return strings.Join(out, ",")
 }
 
-// Least is the lowest value that Matriarch works with, of settings that a person may raise; 0: any.
+// Least returns the lowest value that Matriarch accepts for a setting, or 0 if there is no limit.
 func (s Settings) Least(name string) int { return s.minimums()[name] }
 
 // RenderManaged renders the file that postgresql.conf includes, in a stable order.
@@ -315,9 +319,9 @@ func RenderManaged(s Settings) []byte {
 	return []byte(b.String())
 }
 
-// CommandLine returns the settings that the start command carries, where neither postgresql.conf nor ALTER SYSTEM beats
-// them: they never change while PostgreSQL runs, and a wrong one takes the server out of the manager's control or lets
-// commits return before a standby has them.
+// CommandLine returns the settings for the start command, where neither postgresql.conf nor ALTER SYSTEM can override
+// them. They never change while PostgreSQL runs, and a wrong value would take the server out of the manager's control
+// or let commits return before a standby has them.
 func CommandLine(s Settings) []Setting {
 	m := s.Managed()
 	keys := []string{
@@ -331,8 +335,10 @@ func CommandLine(s Settings) []Setting {
 	return out
 }
 
-// commandLineOnly are settings that only the start command gives. In a file, each line that comes or goes would ask for a restart.
+// commandLineOnly are the settings that only the start command gives. In a file, adding or removing one would mark a
+// restart as pending.
 var commandLineOnly = []string{
-	"ident_file", "data_sync_retry", "ignore_invalid_pages", "recovery_target", "recovery_target_action", "recovery_target_inclusive", "recovery_target_lsn",
-	"recovery_target_name", "recovery_target_time", "recovery_target_xid",
+	"ident_file", "data_sync_retry", "ignore_invalid_pages", "recovery_target", "recovery_target_action",
+	"recovery_target_inclusive", "recovery_target_lsn", "recovery_target_name",
+	"recovery_target_time", "recovery_target_xid",
 }

@@ -58,7 +58,8 @@ func SlotName(node fsm.NodeID) string {
 // RelayPrefix begins the names of the slots on a standby.
 const RelayPrefix = SlotPrefix + "via_"
 
-// RelaySlotName is the member's slot on the standby that it cascades from. It changes with the epoch, so that a walreceiver of an older one gets no WAL.
+// RelaySlotName is the member's slot on the standby that it cascades from. It changes with the epoch, so that a
+// walreceiver of an older one gets no WAL.
 func RelaySlotName(node fsm.NodeID, e fsm.Epoch) string {
 	n := RelayPrefix + e.Suffix() + "_" + sanitize(string(node))
 	return n[:min(len(n), MaxName)]

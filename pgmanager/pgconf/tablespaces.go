@@ -17,8 +17,9 @@ type NewTablespace struct {
 	Location string // empty: inside pg_tblspc
 }
 
-// TablespaceFilter hides CREATE TABLESPACE records from a server that replays them. Such a record has an absolute path, and PostgreSQL has no setting
-// that maps it: a second copy on the same host would write into the files of the first. The zero value is ready for use.
+// TablespaceFilter hides CREATE TABLESPACE records from a server that replays them. Such a record has an absolute path,
+// and PostgreSQL has no setting that maps it: a second copy on the same host would write into the files of the first.
+// The zero value is ready for use.
 type TablespaceFilter struct {
 	begun  map[fsm.LSN][]byte  // the first bytes of the record that goes on in the segment at that position
 	hidden map[fsm.LSN][8]byte // what Hide wrote where
@@ -26,7 +27,8 @@ type TablespaceFilter struct {
 
 // As in PostgreSQL's rmgrlist.h, pg_control.h and xlogrecord.h.
 const (
-	kindAt       = 16 // in a record's header: xl_info, xl_rmid, padding and xl_crc. Records are aligned, so these 8 bytes lie on one page
+	// in a record's header: xl_info, xl_rmid, padding and xl_crc. Records are aligned, so these 8 bytes lie on one page
+	kindAt       = 16
 	rmTablespace = 5
 	infoNoop     = 0x20
 
@@ -35,8 +37,9 @@ const (
 	maxTablespaceRecord = 2048 // bytes of a record with the longest path
 )
 
-// Hide turns the CREATE TABLESPACE records of a segment into no-op records, and returns those that end in it. A record that begins in the segment before
-// is found if Hide has seen that segment. changed reports whether the segment is now another.
+// Hide turns the CREATE TABLESPACE records of a segment into no-op records, and returns those that end in it. A record
+// that begins in the segment before is found if Hide has seen that segment. changed reports whether the segment is now
+// another.
 func (f *TablespaceFilter) Hide(start fsm.LSN, segment []byte) (found []NewTablespace, changed bool, err error) {
 	if f.begun == nil {
 		f.begun, f.hidden = map[fsm.LSN][]byte{}, map[fsm.LSN][8]byte{}
@@ -76,7 +79,8 @@ func (f *TablespaceFilter) Hide(start fsm.LSN, segment []byte) (found []NewTable
 			if left -= n; left == 0 && createsTablespace(record) {
 				t, ok := parseTablespace(record[recordHeader:])
 				if t.At = at; !ok {
-					return nil, changed, fmt.Errorf("read the CREATE TABLESPACE record at %s: its format is not known", at)
+					return nil, changed, fmt.Errorf("read the CREATE TABLESPACE record at %s: its format is not known",
+						at)
 				}
 				found = append(found, t)
 			}
@@ -112,8 +116,8 @@ func createsTablespace(record []byte) bool {
 	return len(record) >= recordHeader && record[kindAt]&0xF0 == 0 && record[kindAt+1] == rmTablespace
 }
 
-// toggleNoop changes the one kind of record into the other. A CRC is linear, and these are the last bytes that it covers: the rest of the record is not
-// needed, and a damaged record stays damaged.
+// toggleNoop turns a CREATE TABLESPACE record into a no-op record, or back. A CRC is linear and covers these bytes
+// last, so the rest of the record is not needed, and a damaged record stays damaged.
 func toggleNoop(kind []byte) {
 	sum := binary.NativeEndian.Uint32(kind[4:]) ^ crc32.Checksum(kind[:4], castagnoli)
 	kind[0] ^= infoNoop

@@ -3,7 +3,8 @@ package pgconf
 // Security says how the nodes' PostgreSQL prove themselves to each other. The empty string is Passwords.
 type Security string
 
-// The steps of a cluster that moves from passwords to certificates, or back. Neighbours understand each other, whichever is first.
+// The steps of a cluster that moves from passwords to certificates, or back. Neighbours understand each other,
+// whichever is first.
 const (
 	Passwords Security = "off"  // links log in with a password, and use TLS where it is offered
 	Both      Security = "both" // links show a certificate and demand one; servers accept the password as well
@@ -28,7 +29,8 @@ type TLS struct {
 	CRLFile     string  // of nodes that were removed; empty: none
 }
 
-// Link is how a client proves itself and checks the server. The host has to be a name or address in the server's certificate.
+// Link is how a client proves itself and checks the server. The host has to be a name or address in the server's
+// certificate.
 func (t TLS) Link(as KeyPair) Conninfo {
 	return Conninfo{"sslmode": "verify-full", "sslrootcert": t.CAFile, "sslcert": as.Cert, "sslkey": as.Key}
 }

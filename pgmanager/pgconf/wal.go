@@ -8,14 +8,15 @@ import (
 	"matriarch/fsm"
 )
 
-// SegmentName is the name of the file that holds the byte at lsn. segSize is in bytes, a power of two from 1 MB to 1 GB.
+// SegmentName is the name of the file that holds the byte at lsn. segSize is in bytes, a power of two from 1 MB to 1
+// GB.
 func SegmentName(tl fsm.Timeline, lsn fsm.LSN, segSize uint64) string {
 	perID := (uint64(1) << 32) / segSize
 	seg := uint64(lsn) / segSize
 	return fmt.Sprintf("%08X%08X%08X", uint32(tl), seg/perID, seg%perID)
 }
 
-// ParseSegmentName returns the timeline and first LSN of a log file; ok is false for other names.
+// ParseSegmentName returns the timeline and first LSN of a WAL segment. ok is false for other names.
 func ParseSegmentName(name string, segSize uint64) (tl fsm.Timeline, start fsm.LSN, ok bool) {
 	if len(name) != 24 || !ValidSegmentSize(segSize) {
 		return 0, 0, false
@@ -34,8 +35,8 @@ func ParseSegmentName(name string, segSize uint64) (tl fsm.Timeline, start fsm.L
 // ValidSegmentSize reports whether PostgreSQL could have been initialised with this size in bytes.
 func ValidSegmentSize(n uint64) bool { return n >= 1<<20 && n <= 1<<30 && n&(n-1) == 0 }
 
-// SegmentUsed reports whether a log file whose first bytes are head has been written under its present name; a recycled
-// one still carries the address of its former life.
+// SegmentUsed reports whether a segment that begins with head was written under its present name. A recycled segment
+// still has its former address.
 func SegmentUsed(head []byte, start fsm.LSN) bool {
 	return len(head) >= 16 && binary.NativeEndian.Uint64(head[8:16]) == uint64(start)
 }

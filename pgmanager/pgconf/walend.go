@@ -7,11 +7,12 @@ import (
 	"matriarch/fsm"
 )
 
-// ReadWAL fills b with the log from at on and reports whether all of it is there. A call never crosses the end of a segment.
+// ReadWAL fills b with the WAL from at on, and reports whether all of it exists. A call never crosses the end of a
+// segment.
 type ReadWAL func(at fsm.LSN, b []byte) bool
 
-// WALEnd finds the end of the log on disk, as recovery will: behind the last whole record. replayed is a position that replay has reached.
-// It may be long before the end: of the segments in between only the first bytes are read.
+// WALEnd returns the end of the last complete WAL record on disk, as recovery will find it. replayed is a position that
+// replay has reached. It may be long before the end: only the first bytes of the segments in between are read.
 func WALEnd(replayed fsm.LSN, segSize uint64, read ReadWAL) fsm.LSN {
 	w := wal{segment: fsm.LSN(segSize), read: read}
 	last := replayed - replayed%w.segment
@@ -23,8 +24,8 @@ func WALEnd(replayed fsm.LSN, segSize uint64, read ReadWAL) fsm.LSN {
 			return replayed
 		}
 	}
-	// It begins with a record that is whole for certain: one behind it may be left over from the file's former life, and only the name of the
-	// record before tells.
+	// The walk begins at a record that is certainly current. A later one may be left over in a recycled segment, which
+	// only its link to the previous record reveals.
 	for whole := last - w.segment; whole > replayed; whole -= w.segment {
 		if first, ok := w.firstRecord(whole); ok {
 			return w.walk(first)
@@ -108,7 +109,7 @@ func (w wal) head(page fsm.LSN) (h pageHead, ok bool) {
 	return h, true
 }
 
-// firstRecordOnPage finds the first record that begins on a page; at is 0 where none does.
+// firstRecordOnPage finds the first record that begins on a page. at is 0 if none does.
 func (w wal) firstRecordOnPage(page fsm.LSN) (at fsm.LSN, ok bool) {
 	h, ok := w.head(page)
 	if !ok {
@@ -134,7 +135,7 @@ func (w wal) firstRecord(start fsm.LSN) (fsm.LSN, bool) {
 	return 0, false
 }
 
-// findReplayedRecord finds a record that replay has passed, not far back.
+// findReplayedRecord finds a record that begins less than a segment before replayed.
 func (w wal) findReplayedRecord(replayed fsm.LSN) (fsm.LSN, bool) {
 	for page := (replayed - 1) / w.page * w.page; page+w.segment > replayed; page -= w.page {
 		if at, ok := w.firstRecordOnPage(page); !ok || at != 0 && at < replayed {
@@ -225,7 +226,8 @@ func (w wal) record(at, before fsm.LSN) (start, end fsm.LSN, ok bool) {
 	return start, end, true
 }
 
-// linksTo reports whether a record names the one before: a recycled segment has old ones, whole but for that.
+// linksTo reports whether a record's xl_prev is before. The old records of a recycled segment are valid except for this
+// link.
 func linksTo(header [recordHeader]byte, start, before fsm.LSN) bool {
 	prev := fsm.LSN(binary.NativeEndian.Uint64(header[8:]))
 	return prev == before || before == 0 && prev < start
