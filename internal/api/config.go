@@ -133,9 +133,8 @@ func (s *Server) configure(ctx context.Context, r request) (answer, error) {
 	if err != nil {
 		return answer{}, explainConfigError(err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, applyTimeout)
-	defer cancel()
-	_ = poll.Until(ctx, poll.Interval, func() (bool, error) { // After a timeout, the answer shows an older state.
+	// After a timeout, the answer shows an older state.
+	_ = poll.Within(ctx, applyTimeout, func(ctx context.Context) (bool, error) {
 		st = s.cfg.Source.Status(ctx)
 		return st.State.Index >= res.Index, nil
 	})

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -147,11 +148,12 @@ func buildSlotCommands(g fsm.Group, v any) (commands []fsm.Command, err error) {
 		nullMissingKeys(section, present)
 	}
 	for _, name := range slices.Sorted(maps.Keys(section)) {
-		want := patroniSlot{Type: fsm.Physical}
+		var want patroniSlot
 		b, _ := json.Marshal(section[name])
-		switch err := decodeBody(b, &want); {
-		case err != nil:
+		if err := decodeBody(b, &want); err != nil {
 			return nil, fmt.Errorf("slots.%s: %w", name, err)
+		}
+		switch want.Type = cmp.Or(want.Type, fsm.Physical); {
 		case section[name] != nil && present[name] != want:
 			slot := fsm.Slot{Name: name, Type: want.Type, Database: want.Database, Plugin: want.Plugin}
 			commands = append(commands, fsm.SlotPut{Group: g.ID, Slot: slot})

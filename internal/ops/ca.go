@@ -68,7 +68,7 @@ func (r *Runner) PlanCARotation(ctx context.Context, o CARotationOptions) (*CARo
 	if err != nil {
 		return nil, err
 	}
-	answers, missing := r.askKeys(ctx, s, admin.KeysRequest{Do: admin.KeysShow})
+	answers, missing := askKeys(ctx, r.Client, s, admin.KeysRequest{Do: admin.KeysShow})
 	for _, n := range s.Members(fsm.NoGroup) {
 		if _, err := r.askArbiter(ctx, n, false); err != nil {
 			missing = append(missing, err)
@@ -303,7 +303,7 @@ func (c *CARotation) checkRotated(ctx context.Context, s *fsm.State, fingerprint
 		return report.Signing == fingerprint && report.Next == "" && report.Old == "" && report.Signed()
 	}
 	var errs []error
-	answers, failed := c.r.askKeys(ctx, s, admin.KeysRequest{Do: admin.KeysShow})
+	answers, failed := askKeys(ctx, c.r.Client, s, admin.KeysRequest{Do: admin.KeysShow})
 	if failed != nil && !c.o.Force {
 		errs = append(errs, fmt.Errorf("not all nodes answered: %w: run it again", failed))
 	}

@@ -154,7 +154,7 @@ func (r *Runner) ChangeSettings(
 		return err
 	}
 	for _, n := range listPrimaries(res.Base) {
-		if err := r.PollNode(ctx, n, databasesTimeout, func(self *view.Self) (bool, error) {
+		if err := r.awaitNode(ctx, n, databasesTimeout, func(self *view.Self) (bool, error) {
 			return slices.Equal(self.Databases, next.Databases), nil
 		}); err != nil {
 			return orUnfinished(err,

@@ -23,10 +23,10 @@ func ReadNewestState(ctx context.Context, s rpc.Sender) (*fsm.State, error) {
 }
 
 // askKeys sends a request to every node of s except the arbiters. The second result is nil if all answered.
-func (r *Runner) askKeys(ctx context.Context, s *fsm.State, req admin.KeysRequest) (keysAnswers, NodeErrors) {
+func askKeys(ctx context.Context, c Client, s *fsm.State, req admin.KeysRequest) (keysAnswers, NodeErrors) {
 	answers, failed := keysAnswers{}, NodeErrors(nil)
 	for _, n := range s.Servers() {
-		if a, err := admin.Keys.Send(ctx, r.Client, n, req); err != nil {
+		if a, err := admin.Keys.Send(ctx, c, n, req); err != nil {
 			failed = append(failed, err)
 		} else {
 			answers[n.ID] = a

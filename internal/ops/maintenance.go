@@ -204,7 +204,7 @@ func (p *MaintenancePlan) Run(ctx context.Context) error {
 		return err
 	}
 	if p.On {
-		err := p.r.PollNode(ctx, p.Holder, p.timeout, func(self *view.Self) (bool, error) {
+		err := p.r.awaitNode(ctx, p.Holder, p.timeout, func(self *view.Self) (bool, error) {
 			return self.Report.InMaintenance, nil
 		})
 		return orUnfinished(err, "%s, the primary, still stops PostgreSQL when its lease ends, although the "+

@@ -227,7 +227,7 @@ func (r *Runner) BeginTrial(ctx context.Context, st view.Status, n fsm.Node, o T
 	if err != nil || !report.NeedsRestart() {
 		return err
 	}
-	restart, restartErr := r.RestartStandby(ctx, n, o.Timeout)
+	restart, restartErr := r.restartStandby(ctx, n, o.Timeout)
 	if restartErr == nil {
 		o.OnRestart(restart)
 		return nil

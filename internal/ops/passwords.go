@@ -18,7 +18,7 @@ func (r *Runner) RotatePasswords(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	answers, missing := r.askKeys(ctx, s, admin.KeysRequest{Do: admin.KeysShow})
+	answers, missing := askKeys(ctx, r.Client, s, admin.KeysRequest{Do: admin.KeysShow})
 	if missing != nil {
 		return refusef("every database node has to take part: %v", missing)
 	}
@@ -40,11 +40,11 @@ func (r *Runner) RotatePasswords(ctx context.Context) error {
 	if staged >= 0 { // Some roles may have the staged passwords already, so all nodes must keep knowing them.
 		var a admin.KeysAnswer
 		if a, err = admin.Keys.Send(ctx, r.Client, nodes[staged], admin.KeysRequest{Do: admin.KeysExport}); err == nil {
-			err = r.installPasswords(ctx, a.Secrets)
+			err = installPasswords(ctx, r.Client, a.Secrets)
 		}
 	}
 	if err == nil {
-		err = r.installPasswords(ctx, map[string]string{
+		err = installPasswords(ctx, r.Client, map[string]string{
 			identity.Superuser: identity.NewPassword(), identity.Replication: identity.NewPassword(),
 		})
 	}
@@ -56,15 +56,15 @@ func (r *Runner) RotatePasswords(ctx context.Context) error {
 
 // installPasswords stages the passwords on all database nodes, sets them on the primaries, puts them in force, and
 // verifies that no other passwords have taken their place meanwhile.
-func (r *Runner) installPasswords(ctx context.Context, passwords map[string]string) error {
+func installPasswords(ctx context.Context, c Client, passwords map[string]string) error {
 	var s *fsm.State
 	var answers keysAnswers
 	ask := func(req admin.KeysRequest) (err error) {
-		if s, err = ReadNewestState(ctx, r.Client); err != nil { // A node may have joined since the last step.
+		if s, err = ReadNewestState(ctx, c); err != nil { // A node may have joined since the last step.
 			return err
 		}
 		var failed NodeErrors
-		if answers, failed = r.askKeys(ctx, s, req); failed != nil {
+		if answers, failed = askKeys(ctx, c, s, req); failed != nil {
 			return failed
 		}
 		return nil
@@ -72,7 +72,7 @@ func (r *Runner) installPasswords(ctx context.Context, passwords map[string]stri
 	if err := ask(admin.KeysRequest{Do: admin.KeysStage, Secrets: passwords}); err != nil {
 		return fmt.Errorf("the old passwords are in force: %w", err)
 	}
-	err := r.setPasswordsOnPrimaries(ctx, s)
+	err := setPasswordsOnPrimaries(ctx, c, s)
 	if err == nil {
 		err = ask(admin.KeysRequest{Do: admin.KeysCommit})
 	}
@@ -90,13 +90,13 @@ func (r *Runner) installPasswords(ctx context.Context, passwords map[string]stri
 	return nil
 }
 
-func (r *Runner) setPasswordsOnPrimaries(ctx context.Context, s *fsm.State) error {
+func setPasswordsOnPrimaries(ctx context.Context, c Client, s *fsm.State) error {
 	for _, id := range s.GroupIDs() {
 		n, ok := s.Primary(id)
 		if !ok {
 			return fmt.Errorf("group %d has no primary", id)
 		}
-		if _, err := admin.Keys.Send(ctx, r.Client, n, admin.KeysRequest{Do: admin.KeysSet}); err != nil {
+		if _, err := admin.Keys.Send(ctx, c, n, admin.KeysRequest{Do: admin.KeysSet}); err != nil {
 			return err
 		}
 	}

@@ -7,6 +7,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/poll"
 	"matriarch/transport/rpc"
 )
 
@@ -28,7 +29,7 @@ func (r *Runner) Reload(ctx context.Context, n fsm.Node) error {
 	if err := r.BeginReload(ctx, n); err != nil {
 		return err
 	}
-	err = await(ctx, reloadTimeout, func(ctx context.Context) (bool, error) {
+	err = poll.Within(ctx, reloadTimeout, func(ctx context.Context) (bool, error) {
 		st, err := r.fetchStatus(ctx, n)
 		return err == nil && st.Began.After(before.Began), nil
 	})

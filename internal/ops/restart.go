@@ -208,7 +208,7 @@ func (p *RestartPlan) restartWithLowerLimits(ctx context.Context, n fsm.Node) er
 	}
 	restart, _ := st.State.Groups[n.Group].LastGrant()
 	var heldBack string
-	err = p.r.PollNode(ctx, n, p.o.Timeout, func(self *view.Self) (bool, error) {
+	err = p.r.awaitNode(ctx, n, p.o.Timeout, func(self *view.Self) (bool, error) {
 		switch r := self.Report; {
 		case r.Replay >= restart.Fork:
 			return r.Follows(), nil
@@ -235,7 +235,7 @@ func (p *RestartPlan) restartWithLowerLimits(ctx context.Context, n fsm.Node) er
 }
 
 func (p *RestartPlan) restartStandby(ctx context.Context, n fsm.Node) error {
-	res, err := p.r.RestartStandby(ctx, n, p.o.Timeout)
+	res, err := p.r.restartStandby(ctx, n, p.o.Timeout)
 	switch {
 	case err != nil && len(p.Servers) > 1:
 		err = fmt.Errorf("%w; the restart stopped at this server; the order was: %s",
@@ -246,18 +246,24 @@ func (p *RestartPlan) restartStandby(ctx context.Context, n fsm.Node) error {
 	return err
 }
 
-// RestartStandby restarts one standby without the checks of PlanRestart, and waits until it streams again.
-func (r *Runner) RestartStandby(ctx context.Context, n fsm.Node, timeout time.Duration) (StandbyRestart, error) {
+// BeginStandbyRestart has a standby restart, without the checks of PlanRestart. It does not wait for the restart.
+func (r *Runner) BeginStandbyRestart(ctx context.Context, n fsm.Node) error {
+	_, err := admin.RestartStandby.Send(ctx, r.Client, n, rpc.None{})
+	return err
+}
+
+// restartStandby is BeginStandbyRestart, and returns when the standby streams again.
+func (r *Runner) restartStandby(ctx context.Context, n fsm.Node, timeout time.Duration) (StandbyRestart, error) {
 	began := time.Now()
 	before, err := r.fetchStatus(ctx, n)
 	if err == nil {
-		_, err = admin.RestartStandby.Send(ctx, r.Client, n, rpc.None{})
+		err = r.BeginStandbyRestart(ctx, n)
 	}
 	if err != nil {
 		return StandbyRestart{}, err
 	}
 	state := "it does not answer"
-	err = r.PollNode(ctx, n, timeout, func(self *view.Self) (bool, error) {
+	err = r.awaitNode(ctx, n, timeout, func(self *view.Self) (bool, error) {
 		switch {
 		case before.Self != nil && self.Postmaster == before.Self.Postmaster:
 			state = "it has not stopped"

@@ -73,17 +73,10 @@ func (r *Runner) showProgress(tasks ...progress.Task) {
 	}
 }
 
-// await calls isDone until it returns true or an error, or until the timeout expires.
-func await(ctx context.Context, timeout time.Duration, isDone func(context.Context) (bool, error)) error {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	return poll.Until(ctx, poll.Interval, func() (bool, error) { return isDone(ctx) })
-}
-
 // awaitCluster reads the cluster's status until isDone returns true or the timeout expires. It ignores failed reads,
 // because nodes may be unreachable for a moment.
 func (r *Runner) awaitCluster(ctx context.Context, timeout time.Duration, isDone func(view.Status) bool) error {
-	return await(ctx, timeout, func(ctx context.Context) (bool, error) {
+	return poll.Within(ctx, timeout, func(ctx context.Context) (bool, error) {
 		st, err := r.Client.Cluster(ctx)
 		return err == nil && isDone(st), nil
 	})
@@ -100,12 +93,12 @@ func (r *Runner) watchCluster(ctx context.Context, isDone func(view.Status) (boo
 	})
 }
 
-// PollNode reads a database node's status until done returns true or an error, or until the timeout expires. It ignores
-// failed reads.
-func (r *Runner) PollNode(
+// awaitNode reads a database node's status until done returns true or an error, or until the timeout expires. It
+// ignores failed reads.
+func (r *Runner) awaitNode(
 	ctx context.Context, n fsm.Node, timeout time.Duration, done func(*view.Self) (bool, error),
 ) error {
-	return await(ctx, timeout, func(ctx context.Context) (bool, error) {
+	return poll.Within(ctx, timeout, func(ctx context.Context) (bool, error) {
 		if self := r.fetchSelf(ctx, n); self != nil {
 			return done(self)
 		}
@@ -160,7 +153,7 @@ func CallLeader[Req, Resp any](
 	ctx context.Context, c Client, call *rpc.Call[Req, Resp], req Req,
 ) (answer Resp, err error) {
 	callErr := errors.New("there is no Raft leader just now: see 'matriarch list'")
-	err = await(ctx, electionTimeout, func(electionCtx context.Context) (bool, error) {
+	err = poll.Within(ctx, electionTimeout, func(electionCtx context.Context) (bool, error) {
 		st, err := c.Cluster(electionCtx)
 		if err != nil {
 			return false, err

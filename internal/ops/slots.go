@@ -1,15 +1,71 @@
 package ops
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/progress"
+	"matriarch/internal/view"
 )
+
+// AddSlot makes a slot permanent in a group, and waits until the primary has created it.
+func (r *Runner) AddSlot(ctx context.Context, g fsm.GroupID, slot fsm.Slot, timeout time.Duration) error {
+	unfinished := fmt.Sprintf("slot %s is permanent in group %d, but not there yet", slot, g)
+	return r.putSlot(ctx, fsm.SlotPut{Group: g, Slot: slot}, timeout, unfinished)
+}
+
+// slotReleaseTimeout is how long a primary may take to report that a stopped consumer has released its slot.
+const slotReleaseTimeout = 3 * time.Second
+
+// RecreateSlot drops an unsafe slot and waits until the primary has created it again. It fails unless the primary
+// reports that no consumer uses the slot.
+func (r *Runner) RecreateSlot(
+	ctx context.Context, s *fsm.State, g fsm.GroupID, slot fsm.Slot, timeout time.Duration,
+) error {
+	primary, ok := s.Primary(g)
+	if !ok {
+		return fmt.Errorf("group %d has no primary: nothing was changed; see 'matriarch status'", g)
+	}
+	var isInUse bool
+	err := r.awaitNode(ctx, primary, slotReleaseTimeout, func(self *view.Self) (bool, error) {
+		isInUse = slices.ContainsFunc(self.Slots, func(x decide.ObservedSlot) bool {
+			return x.Name == slot.Name && x.Active
+		})
+		return !isInUse, nil
+	})
+	switch {
+	case isInUse:
+		return fmt.Errorf("slot %s is in use on %s: nothing was changed; stop its consumer first",
+			slot.Name, primary.Name)
+	case err != nil:
+		return fmt.Errorf("%s does not answer: nothing was changed", primary.Name)
+	}
+	unfinished := fmt.Sprintf("slot %s of group %d is not created again yet", slot.Name, g)
+	return r.putSlot(ctx, fsm.SlotPut{Group: g, Slot: slot, Reset: true}, timeout, unfinished)
+}
+
+// putSlot submits put and waits for the slot. After a timeout, the error has the text unfinished and the cause.
+func (r *Runner) putSlot(ctx context.Context, put fsm.SlotPut, timeout time.Duration, unfinished string) error {
+	if err := r.Submit(ctx, put); err != nil {
+		return err
+	}
+	cause := "its group has no primary that could make it"
+	err := r.awaitCluster(ctx, timeout, func(st view.Status) bool {
+		if p, ok := st.State.Primary(put.Group); ok {
+			cause = cmp.Or(view.DescribeSlot(p.Report, put.Slot.Name), "see 'matriarch slots list'")
+		}
+		return slices.ContainsFunc(st.State.Groups[put.Group].Slots, func(s fsm.Slot) bool {
+			return s.Name == put.Slot.Name && s.Created && !s.IsUnsafe()
+		})
+	})
+	return orUnfinished(err, "%s: %s", unfinished, cause)
+}
 
 // UnreadSlot is a permanent slot whose consumer has not confirmed all WAL of its group.
 type UnreadSlot struct {

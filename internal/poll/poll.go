@@ -25,6 +25,13 @@ func Until(ctx context.Context, interval time.Duration, isDone func() (bool, err
 	}
 }
 
+// Within is Until with the default interval and a timeout. isDone receives the context that the timeout ends.
+func Within(ctx context.Context, timeout time.Duration, isDone func(context.Context) (bool, error)) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	return Until(ctx, Interval, func() (bool, error) { return isDone(ctx) })
+}
+
 // Sleep waits for a while, and reports false when ctx ended before.
 func Sleep(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(d)

@@ -187,8 +187,7 @@ func (a *plan) restart(ctx context.Context) error {
 	}
 	a.audit = fsm.RecordRequest{Node: n.ID, What: "restart of " + n.Name}
 	a.run = func(ctx context.Context) error { // The page does not wait until the standby streams again.
-		_, err := admin.RestartStandby.Send(ctx, a.runner.Client, n, rpc.None{})
-		return err
+		return a.runner.BeginStandbyRestart(ctx, n)
 	}
 	st, err := admin.Status.Send(ctx, a.runner.Client, n, rpc.None{})
 	if err != nil || st.Self == nil || !st.Self.Postgres.Reachable {

@@ -15,6 +15,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/ops"
+	"matriarch/internal/poll"
 	"matriarch/internal/view"
 	"matriarch/transport/rpc"
 )
@@ -207,7 +208,7 @@ func addGroup(c *cli.Context, f *cmdutil.Factory, id fsm.GroupID) error {
 	if err := f.Submit(c.Context, fsm.GroupSet{Group: id, Retired: new(false), By: cmdutil.Operator()}); err != nil {
 		return err
 	}
-	err = cmdutil.Await(c.Context, wait, func(ctx context.Context) (bool, error) {
+	err = poll.Within(c.Context, wait, func(ctx context.Context) (bool, error) {
 		answers, err := admin.CitusStatus.Send(ctx, f.Client, rpc.Nearest, admin.CitusRequest{})
 		return err == nil && isRegistered(answers, id), nil
 	})

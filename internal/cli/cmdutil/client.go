@@ -11,7 +11,6 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
-	"matriarch/internal/poll"
 	"matriarch/internal/view"
 	"matriarch/transport"
 	"matriarch/transport/rpc"
@@ -174,11 +173,4 @@ func (f *Factory) Apply(ctx context.Context, cmd fsm.Command, format string, arg
 		return err
 	}
 	return f.Done(format, args...)
-}
-
-// Await polls isDone until it reports true or an error, or until the timeout expires.
-func Await(ctx context.Context, timeout time.Duration, isDone func(context.Context) (bool, error)) error {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	return poll.Until(ctx, poll.Interval, func() (bool, error) { return isDone(ctx) })
 }

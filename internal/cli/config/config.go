@@ -174,11 +174,16 @@ func runSet(c *cli.Context, f *cmdutil.Factory) error {
 
 // setGroupSettings implements config set with --group.
 func setGroupSettings(c *cli.Context, f *cmdutil.Factory) error {
-	set := fsm.GroupSet{Group: fsm.GroupID(c.Int("group")), By: cmdutil.Operator()}
+	set := fsm.GroupSet{Group: fsm.GroupID(c.Int("group"))}
 	for _, a := range c.Args().Slice() {
 		if err := set.Assign(a); err != nil {
 			return cmdutil.Usagef("%v", err)
 		}
 	}
-	return f.Apply(c.Context, set, "set %s for group %d", strings.Join(c.Args().Slice(), " "), set.Group)
+	return f.RunProcedure(c.Context, func(st view.Status) error {
+		if err := f.Ops.ChangeGroupSettings(c.Context, st, set); err != nil {
+			return err
+		}
+		return f.Done("set %s for group %d", strings.Join(c.Args().Slice(), " "), set.Group)
+	})
 }

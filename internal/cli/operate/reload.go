@@ -2,24 +2,17 @@ package operate
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/view"
-	"matriarch/transport/rpc"
 )
-
-// reloadTimeout is how long an agent may take to restart.
-const reloadTimeout = 30 * time.Second
 
 func reloadCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
@@ -49,7 +42,7 @@ func reloadNodes(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	var reloaded []string
 	var errs []error
 	for _, n := range nodes {
-		if err := reloadNode(c.Context, f.Client, n); err != nil {
+		if err := f.Ops.Reload(c.Context, n); err != nil {
 			errs = append(errs, err)
 		} else {
 			reloaded = append(reloaded, n.Name)
@@ -60,23 +53,4 @@ func reloadNodes(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		return fmt.Errorf("%w\nread again by %s", err, cmp.Or(strings.Join(reloaded, ", "), "no node"))
 	}
 	return f.Done("read again by %s", strings.Join(reloaded, ", "))
-}
-
-// reloadNode returns when the node answers with its new configuration.
-func reloadNode(ctx context.Context, cl cmdutil.Client, n fsm.Node) error {
-	before, err := cl.StatusOf(ctx, n)
-	if err != nil {
-		return fmt.Errorf("reload: %w", err)
-	}
-	if _, err := admin.Reload.Send(ctx, cl, n, rpc.None{}); err != nil {
-		return err
-	}
-	err = cmdutil.Await(ctx, reloadTimeout, func(ctx context.Context) (bool, error) {
-		now, err := cl.StatusOf(ctx, n)
-		return err == nil && now.Began.After(before.Began), nil
-	})
-	if err != nil {
-		return fmt.Errorf("reload %s: its agent has not restarted: see 'journalctl -u matriarch' there", n.Name)
-	}
-	return nil
 }

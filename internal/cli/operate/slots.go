@@ -1,11 +1,9 @@
 package operate
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strconv"
 	"time"
 
@@ -15,7 +13,6 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/ops"
 	"matriarch/internal/progress"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
@@ -73,33 +70,13 @@ func addSlot(c *cli.Context, f *cmdutil.Factory) error {
 	if err := s.Check(); err != nil {
 		return cmdutil.Usagef("%v", err)
 	}
-	if err := f.Submit(c.Context, fsm.SlotPut{Group: g, Slot: s}); err != nil {
+	if err := f.Connect(); err != nil {
 		return err
 	}
-	if err := awaitSlot(c, f, g, s.Name); err != nil {
-		return fmt.Errorf("slots add: slot %s is permanent in group %d, but not there yet: %w", s, g, err)
+	if err := f.Ops.AddSlot(c.Context, g, s, c.Duration("wait")); err != nil {
+		return f.NameError(err)
 	}
 	return f.Done("slot %s is permanent in group %d", s, g)
-}
-
-// awaitSlot returns when the primary has created a slot. After --wait, its error says what the primary waits for.
-func awaitSlot(c *cli.Context, f *cmdutil.Factory, g fsm.GroupID, name string) error {
-	why := "its group has no primary that could make it"
-	err := cmdutil.Await(c.Context, c.Duration("wait"), func(ctx context.Context) (bool, error) {
-		st, err := f.Client.Cluster(ctx)
-		if err != nil {
-			return false, nil //nolint:nilerr // The next attempt may succeed.
-		}
-		if p, ok := st.State.Primary(g); ok {
-			why = cmp.Or(view.DescribeSlot(p.Report, name), "see 'matriarch slots list'")
-		}
-		created := func(s fsm.Slot) bool { return s.Name == name && s.Created && !s.IsUnsafe() }
-		return slices.ContainsFunc(st.State.Groups[g].Slots, created), nil
-	})
-	if err != nil {
-		return errors.New(why)
-	}
-	return nil
 }
 
 func dropSlot(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
@@ -244,7 +221,6 @@ func resetSlot(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if err != nil {
 		return err
 	}
-	reset := fsm.SlotPut{Group: id, Slot: s, Reset: true}
 	switch {
 	case c.Bool("keep") && !s.IsUnsafe():
 		return fmt.Errorf("slots reset: slot %s of group %d is not reported as unsafe: nothing was changed",
@@ -253,42 +229,11 @@ func resetSlot(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		keep := fsm.SlotClearUnsafe{Group: id, Name: s.Name, Epoch: s.Unsafe.Epoch}
 		return f.Apply(c.Context, keep, "slot %s of group %d is kept, and is no longer reported as unsafe", s.Name, id)
 	case !s.IsUnsafe():
+		reset := fsm.SlotPut{Group: id, Slot: s, Reset: true}
 		return f.Apply(c.Context, reset, "slot %s of group %d is made again where it is lost", s.Name, id)
 	}
-	if err := checkSlotIsIdle(c.Context, f.Ops, st.State, id, s.Name); err != nil {
-		return fmt.Errorf("slots reset: %w", err)
-	}
-	if err := f.Submit(c.Context, reset); err != nil {
-		return err
-	}
-	if err := awaitSlot(c, f, id, s.Name); err != nil {
-		return fmt.Errorf("slots reset: slot %s of group %d is not created again yet: %w", s.Name, id, err)
+	if err := f.Ops.RecreateSlot(c.Context, st.State, id, s, c.Duration("wait")); err != nil {
+		return f.NameError(err)
 	}
 	return f.Done("slot %s of group %d was created again: now copy the consumer's data again", s.Name, id)
 }
-
-// checkSlotIsIdle returns an error unless the group's primary reports that no consumer uses the slot.
-func checkSlotIsIdle(ctx context.Context, r *ops.Runner, s *fsm.State, id fsm.GroupID, name string) error {
-	primary, ok := s.Primary(id)
-	if !ok {
-		return fmt.Errorf("group %d has no primary: nothing was changed; see 'matriarch status'", id)
-	}
-	problem := fmt.Errorf("%s does not answer: nothing was changed", primary.Name)
-	err := r.PollNode(ctx, primary, slotReleaseTimeout, func(self *view.Self) (bool, error) {
-		for _, slot := range self.Slots {
-			if slot.Name == name && slot.Active {
-				problem = fmt.Errorf("slot %s is in use on %s: nothing was changed; stop its consumer first",
-					name, primary.Name)
-				return false, nil
-			}
-		}
-		return true, nil
-	})
-	if err != nil {
-		return problem
-	}
-	return nil
-}
-
-// slotReleaseTimeout is how long a primary may take to report that a stopped consumer has released its slot.
-const slotReleaseTimeout = 3 * time.Second
