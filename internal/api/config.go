@@ -124,7 +124,8 @@ func (s *Server) configure(ctx context.Context, r request) (answer, error) {
 	}
 	n, _ := st.OwnNode()
 	if c := st.State.Cluster; isPut {
-		nullMissingKeys(doc, patroniDocument(c.Settings, ownGroup(st), c.Parameters.Scopes[parameterScope(st.State, n)]))
+		parameters := c.Parameters.Scopes[parameterScope(st.State, n)]
+		nullMissingKeys(doc, patroniDocument(c.Settings, ownGroup(st), parameters))
 	}
 	res, err := runner.Configure(ctx, st, ops.ConfigOptions{
 		Edit:  func(state *fsm.State) ([]fsm.Command, error) { return buildCommands(state, n, doc, r.by) },

@@ -21,7 +21,8 @@ type SwitchoverOptions struct {
 func (r *Runner) PlanSwitchover(g fsm.Group, o SwitchoverOptions) *OperationPlan {
 	p := r.planOperation(g, fsm.Switchover, o.Timeout+o.WaitMoves)
 	op := &p.Operation
-	op.To, op.Due, op.Force, op.WaitMoves, op.OverridesFailoverOff = o.Candidate, o.At, o.Force, o.WaitMoves, g.AutoFailoverOff
+	op.To, op.Due, op.Force, op.WaitMoves = o.Candidate, o.At, o.Force, o.WaitMoves
+	op.OverridesFailoverOff = g.AutoFailoverOff
 	return p
 }
 

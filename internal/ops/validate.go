@@ -161,9 +161,10 @@ func listScopeNodes(s *fsm.State, scope fsm.Scope) (nodes []fsm.Node) {
 
 // findOverrides names the changed parameters that a narrower scope sets too.
 func findOverrides(s *fsm.State, scope fsm.Scope, old, next fsm.Parameters) (overrides []string) {
+	widestFirst := []string{string(fsm.ClusterScope), string(fsm.WorkersScope), "group", "node", "trial"}
 	rank := func(scope fsm.Scope) int {
 		kind, _, _ := strings.Cut(string(scope), "/")
-		return slices.Index([]string{string(fsm.ClusterScope), string(fsm.WorkersScope), "group", "node", "trial"}, kind)
+		return slices.Index(widestFirst, kind)
 	}
 	for _, other := range slices.Sorted(maps.Keys(s.Cluster.Parameters.Scopes)) {
 		for name := range s.Cluster.Parameters.Scopes[other].Values {
