@@ -73,7 +73,7 @@ func (n *Node) setElectionTimeouts(rf *raft.Raft, votes bool) {
 	}
 }
 
-// manageMembership keeps Raft's servers equal to the state's nodes, applies decide.Voters, and moves leadership away
+// manageMembership keeps Raft's servers equal to the state's nodes, applies decide.NextVoterChange, and moves leadership away
 // from arbiters and lease holders.
 func (n *Node) manageMembership(ctx context.Context, t *term) {
 	tick := time.Tick(membershipInterval)
@@ -184,7 +184,7 @@ func (n *Node) awaitMembershipChange(t *term, what string, id fsm.NodeID, reason
 	return true
 }
 
-// electors describes the Raft servers for decide.Voters. A server that is no longer a member is ineligible as a voter.
+// electors describes the Raft servers for decide.NextVoterChange. A server that is no longer a member is ineligible as a voter.
 func (n *Node) electors(t *term, s *fsm.State, servers []raft.Server) []decide.RaftPeer {
 	last := t.rf.LastIndex()
 	var out []decide.RaftPeer

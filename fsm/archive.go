@@ -125,7 +125,7 @@ func (h WALGap) String() string {
 type ArchiveChecked struct {
 	Group   GroupID    `json:"group"`
 	Epoch   Epoch      `json:"epoch"` // Epoch is the group's epoch when the check began.
-	Gaps    []WALGap   `json:"holes,omitempty"`
+	Gaps    []WALGap   `json:"gaps,omitempty"`
 	Foreign []Timeline `json:"foreign,omitempty"`
 
 	// Repositories is empty if the check only looked for foreign timelines. Gaps and Catalog are then ignored.

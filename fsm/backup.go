@@ -31,7 +31,7 @@ type GroupBackups struct {
 	RunningTest *RestoreTest `json:"testing,omitempty"` // RunningTest is nil unless a test is running.
 	LastTest    *RestoreTest `json:"tested,omitempty"`  // LastTest is the newest completed test.
 
-	Gaps    []WALGap   `json:"holes,omitempty"`   // Gaps lists the gaps in the archive, oldest first.
+	Gaps    []WALGap   `json:"gaps,omitempty"`    // Gaps lists the gaps in the archive, oldest first.
 	Foreign []Timeline `json:"foreign,omitempty"` // Foreign lists the timelines that other servers have archived.
 
 	Repositories []Repository `json:"repositories,omitempty"` // The repositories are ordered by ID.
@@ -155,7 +155,7 @@ type BackupOver struct {
 
 	// The next four fields are those of Inventory. They are ignored if Catalog is nil.
 	Repositories []Repository `json:"repositories,omitempty"`
-	Gaps         []WALGap     `json:"holes,omitempty"`
+	Gaps         []WALGap     `json:"gaps,omitempty"`
 	Made         []string     `json:"made,omitempty"`
 	Expired      []string     `json:"expired,omitempty"`
 

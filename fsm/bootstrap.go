@@ -133,8 +133,8 @@ func (o Origin) JoinHint(g GroupID) string {
 	return "'matriarch join --adopt' on the host of its primary"
 }
 
-// CheckBackupName returns an error if a copy of another cluster would use the original's name in the repository. The copy
-// has the original's system identifiers, so the tool would accept its WAL and expire the original's backups.
+// CheckBackupName returns an error if a copy of another cluster would use the original's name in the repository. The
+// copy has the original's system identifiers, so the tool would accept its WAL and expire the original's backups.
 func (o Origin) CheckBackupName(b Backups) error {
 	if o.Source != nil && b.Name == o.Source.Name {
 		return fmt.Errorf("backup_name %s belongs to the cluster that this one was copied from: choose another, or "+

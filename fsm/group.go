@@ -25,18 +25,18 @@ type Group struct {
 	Strict           bool  `json:"strict,omitempty"`
 	SyncCount        int   `json:"synchronous_node_count,omitempty"`
 	SyncLag          int64 `json:"maximum_lag_on_syncnode,omitempty"`
-	AutoFailoverOff  bool  `json:"paused,omitempty"`
-	EarlyFailoverOff bool  `json:"no_early,omitempty"`
-	KeepUnhealthy    bool  `json:"no_sick,omitempty"`
+	AutoFailoverOff  bool  `json:"auto_failover_off,omitempty"`
+	EarlyFailoverOff bool  `json:"early_failover_off,omitempty"`
+	KeepUnhealthy    bool  `json:"keep_unhealthy,omitempty"`
 	Failsafe         bool  `json:"failsafe,omitempty"`
 	StayOnCrash      bool  `json:"stay_on_crash,omitempty"`
 
 	// UnhealthyFailoverAt is the time of the last failover from an unhealthy primary.
-	UnhealthyFailoverAt time.Time `json:"sick_moved,omitzero"`
+	UnhealthyFailoverAt time.Time `json:"unhealthy_failover_at,omitzero"`
 	// FailoverAt is the time of the last unplanned change of primary.
-	FailoverAt time.Time `json:"moved,omitzero"`
+	FailoverAt time.Time `json:"failover_at,omitzero"`
 	// FailedOverEarly means that this change did not wait for the lease to expire.
-	FailedOverEarly bool `json:"moved_early,omitempty"`
+	FailedOverEarly bool `json:"failed_over_early,omitempty"`
 	// Retired means that the group has left the Citus metadata, so that even its last member may be removed.
 	Retired bool `json:"retired,omitempty"`
 	// Eligible lists the members that may be granted the lease, because a primary in failsafe mode relies on their
@@ -65,11 +65,11 @@ type Group struct {
 
 	Restore      *Restore       `json:"restore,omitempty"` // Restore is nil unless a restore is running.
 	LastRestore  *RestoreResult `json:"last_restore,omitempty"`
-	PastRestores []PastRestore  `json:"returns,omitempty"` // Returns are the completed restores, oldest first.
+	PastRestores []PastRestore  `json:"past_restores,omitempty"` // PastRestores are the completed restores, oldest first.
 }
 
-// RequiredStandbys returns how many standbys must acknowledge a commit if enough are available. The result is never less than
-// 1.
+// RequiredStandbys returns how many standbys must acknowledge a commit if enough are available. The result is never
+// less than 1.
 func (g Group) RequiredStandbys() int { return max(g.SyncCount, 1) }
 
 // IsStrict reports whether commits wait for missing standbys, instead of going on with fewer.
@@ -102,8 +102,8 @@ func (s *State) AsOpened(id GroupID) *State {
 	return &next
 }
 
-// PromotedPrimary returns the lease holder if its promotion is recorded. Standbys may then follow it, but clients must wait
-// until Primary returns it.
+// PromotedPrimary returns the lease holder if its promotion is recorded. Standbys may then follow it, but clients must
+// wait until Primary returns it.
 func (s *State) PromotedPrimary(g GroupID) (Node, bool) {
 	gr := s.Groups[g]
 	n, member := s.Nodes[gr.Lease.Holder]

@@ -75,7 +75,7 @@ const (
 	EventRestoreTestEnded     EventKind = "restore_test_ended"
 	EventRestoreTestPostponed EventKind = "restore_test_postponed"
 	EventRestoreBegun         EventKind = "restore_begun"
-	EventRestoreFinal         EventKind = "restore_final" // The primary stops next, and the restored copy replaces its data.
+	EventRestoreFinal         EventKind = "restore_final" // The copy is about to replace the primary's data.
 	EventRestoreEnded         EventKind = "restore_ended"
 )
 

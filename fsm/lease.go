@@ -178,8 +178,8 @@ type Revoke struct {
 	Group     GroupID `json:"group"`
 	Epoch     Epoch   `json:"epoch"`
 	Reason    string  `json:"reason"`
-	Early     bool    `json:"early,omitempty"` // Early lets the next Grant precede the lease's expiry.
-	Unhealthy bool    `json:"sick,omitempty"`  // Sick means that the holder is replaced because it is unhealthy.
+	Early     bool    `json:"early,omitempty"`     // Early lets the next Grant precede the lease's expiry.
+	Unhealthy bool    `json:"unhealthy,omitempty"` // Unhealthy means that the holder is replaced because it is unhealthy.
 
 	Class  RuleClass     `json:"class,omitempty"`
 	Rule   string        `json:"rule,omitempty"`   // Rule is the id of the deciding rule, for display.
@@ -233,8 +233,8 @@ func checkLeaseHolder(g Group, epoch Epoch) Result {
 	return done
 }
 
-// CleanShutdown is the position at which a primary shut down cleanly: its last WAL record begins at LSN. A member with that
-// record has every commit that was acknowledged up to that epoch, whatever the pairs in force were.
+// CleanShutdown is the position at which a primary shut down cleanly: its last WAL record begins at LSN. A member with
+// that record has every commit that was acknowledged up to that epoch, whatever the pairs in force were.
 type CleanShutdown struct {
 	Epoch    Epoch    `json:"epoch"`
 	Timeline Timeline `json:"timeline"`

@@ -36,8 +36,8 @@ type Operation struct {
 	WALCompared bool `json:"compared,omitempty"`
 
 	// OverridesFailoverOff lets the operation run although automatic_failover is false.
-	OverridesFailoverOff bool `json:"anyway,omitempty"`
-	FromUnhealthy        bool `json:"sick,omitempty"` // Sick marks an automatic switchover from an unhealthy primary.
+	OverridesFailoverOff bool `json:"overrides_failover_off,omitempty"`
+	FromUnhealthy        bool `json:"from_unhealthy,omitempty"` // FromUnhealthy marks an automatic switchover from an unhealthy primary.
 
 	// WaitMoves is how long the check waits for shard moves to end. With 0, a running move fails the check.
 	WaitMoves time.Duration `json:"wait_moves,omitempty"`

@@ -134,8 +134,10 @@ func (c ParametersPut) apply(e transition) Result {
 	}
 	if was.Revision > c.Base {
 		who := "an unknown user"
-		if i := slices.IndexFunc(t.Changes, func(p ParametersChange) bool { return p.Revision == was.Revision }); i >= 0 {
-			who = t.Changes[i].By
+		for _, change := range t.Changes {
+			if change.Revision == was.Revision {
+				who = change.By
+			}
 		}
 		return refuseConflict("%s made a concurrent change: revision %d changed the same parameters, and yours began "+
 			"with revision %d; see 'matriarch config history', then edit again", who, was.Revision, c.Base)

@@ -56,9 +56,9 @@ func (n *GateError) Error() string {
 		n.Required, n.Kind, n.Gate)
 }
 
-// AdaptToGate returns the command in a form that may enter the log of a cluster with the given gate. A node's description of
-// itself loses its newer fields. Any other command that is newer than the gate is refused with *Newer. The gate is 0
-// before the cluster is bootstrapped.
+// AdaptToGate returns the command in a form that may enter the log of a cluster with the given gate. A node's
+// description of itself loses its newer fields. Any other command that is newer than the gate is refused with
+// *GateError. The gate is 0 before the cluster is bootstrapped.
 func AdaptToGate(c Command, gate int) (Command, error) {
 	if gate == 0 || RequiredProtocol(c) <= gate {
 		return c, nil

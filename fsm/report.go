@@ -53,11 +53,11 @@ type Report struct {
 	PGVersion     int        `json:"pg_version,omitempty"`
 	Rule          string     `json:"rule"`
 	RuleClass     RuleClass  `json:"rule_class,omitempty"`
-	Open          bool       `json:"open,omitempty"` // The pg_hba.conf in force admits clients.
-	InMaintenance bool       `json:"free,omitempty"` // The agent leaves PostgreSQL alone, for maintenance.
+	Open          bool       `json:"open,omitempty"`           // The pg_hba.conf in force admits clients.
+	InMaintenance bool       `json:"in_maintenance,omitempty"` // The agent leaves PostgreSQL alone, for maintenance.
 
 	Conditions  Conditions `json:"conditions,omitempty"`
-	UnhealthyAt time.Time  `json:"sick_at,omitzero"` // when the node last had a fault; Apply sets it
+	UnhealthyAt time.Time  `json:"unhealthy_at,omitzero"` // when the node last had a fault; Apply sets it
 
 	Parameters     uint64 `json:"parameters,omitempty"` // the revision of parameters that PostgreSQL has read
 	PendingRestart bool   `json:"pending_restart,omitempty"`
@@ -86,10 +86,10 @@ func (r Report) EqualIgnoringProgress(o Report) bool {
 	if !slices.Equal(r.Conditions, o.Conditions) {
 		return false
 	}
-	r.At, r.Receive, r.Replay, r.Copied, r.ToCopy, r.UnhealthyAt = o.At, o.Receive, o.Replay, o.Copied, o.ToCopy, o.UnhealthyAt
+	r.At, r.Receive, r.Replay, r.Copied, r.ToCopy = o.At, o.Receive, o.Replay, o.Copied, o.ToCopy
 	r.Archived.Timeline, r.Archived.LSN, r.Archived.To = o.Archived.Timeline, o.Archived.LSN, o.Archived.To
 	r.Replayed, r.ToReplay, r.Rate, r.TimeLeft = o.Replayed, o.ToReplay, o.Rate, o.TimeLeft
-	r.Flushed, r.Conditions = o.Flushed, o.Conditions // An empty list equals nil.
+	r.Flushed, r.UnhealthyAt, r.Conditions = o.Flushed, o.UnhealthyAt, o.Conditions // An empty list equals nil.
 	return reflect.DeepEqual(r, o)
 }
 

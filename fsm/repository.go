@@ -22,7 +22,7 @@ type Repository struct {
 	// Since is when the repository was first found, or found to have lost all of its backups.
 	Since time.Time `json:"since,omitzero"`
 	// TestPassedAt is when a restore test from the repository last passed.
-	TestPassedAt time.Time `json:"proved,omitzero"`
+	TestPassedAt time.Time `json:"test_passed_at,omitzero"`
 	// TestFailure is why the last restore test from the repository failed. It is empty if that test passed.
 	TestFailure string `json:"test_failure,omitempty"`
 	// Unrestorable means that a restore test failed for a reason other than disk space or an interruption, and that no

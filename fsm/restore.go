@@ -117,7 +117,7 @@ func (c RestoreMove) apply(e transition) Result {
 				g.Archived.To = r.Fork.LastTime
 			}
 		}
-		if e.NeedsCommonRestorePoint() || len(e.ActiveGroups()) == 1 { // Otherwise the other groups still have these points.
+		if e.NeedsCommonRestorePoint() || len(e.ActiveGroups()) == 1 { // Otherwise other groups keep these points.
 			dropAbandonedPoints(e, *r)
 		}
 		return beginOperation(e, g, Operation{
@@ -139,8 +139,8 @@ func (s *State) groupsInRestore(id string) (out []GroupID) {
 	return out
 }
 
-// MayInstallCopy reports whether a finished copy may replace a group's data. Every former primary in the restore must have
-// given up its lease, so that no client can still write to the old data.
+// MayInstallCopy reports whether a finished copy may replace a group's data. Every former primary in the restore must
+// have given up its lease, so that no client can still write to the old data.
 func (s *State) MayInstallCopy(g GroupID) bool {
 	r := s.Groups[g].Restore
 	isHeld := func(id GroupID) bool { return s.Groups[id].Held() }

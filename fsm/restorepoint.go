@@ -26,8 +26,8 @@ type RestorePointRun struct {
 // RestorePointTimeout bounds how long a restore point may take, and so how long commits wait for it.
 const RestorePointTimeout = 3 * time.Second
 
-// ScheduledPoint returns the restore point for a time on the schedule. The point is written just before that time, so that
-// it contains no later commit.
+// ScheduledPoint returns the restore point for a time on the schedule. The point is written just before that time, so
+// that it contains no later commit.
 func ScheduledPoint(at time.Time, every time.Duration) RestorePoint {
 	return RestorePoint{From: at.Add(-min(every, RestorePointTimeout)).UTC(), At: at.UTC()}
 }
@@ -35,8 +35,8 @@ func ScheduledPoint(at time.Time, every time.Duration) RestorePoint {
 // ScheduledPointName returns the name that a scheduled restore point has in the WAL.
 func ScheduledPointName(at time.Time) string { return "matriarch " + at.UTC().Format(time.RFC3339) }
 
-// WALName returns the point's name in the WAL. An operator's name gets a time as a suffix, because recovery stops at the
-// first record with a name, and a failed attempt may have left such a record.
+// WALName returns the point's name in the WAL. An operator's name gets a time as a suffix, because recovery stops at
+// the first record with a name, and a failed attempt may have left such a record.
 func (p RestorePoint) WALName() string {
 	if p.Name == "" {
 		return ScheduledPointName(p.At)
@@ -142,8 +142,8 @@ func dropAbandonedPoints(e transition, r Restore) {
 	})
 }
 
-// RestorePointCreated records a restore point. It is refused if a group has begun another epoch since the point was requested,
-// because a promoted standby may be missing the point.
+// RestorePointCreated records a restore point. It is refused if a group has begun another epoch since the point was
+// requested, because a promoted standby may be missing the point.
 type RestorePointCreated struct {
 	At     time.Time         `json:"at"`
 	Epochs map[GroupID]Epoch `json:"epochs"`
@@ -193,7 +193,8 @@ func (s *State) ActiveGroups() []GroupID {
 	})
 }
 
-// NeedsCommonRestorePoint reports whether the groups share transactions, and so can only be restored to a common restore point.
+// NeedsCommonRestorePoint reports whether the groups share transactions, and so can only be restored to a common
+// restore point.
 func (s *State) NeedsCommonRestorePoint() bool {
 	return s.Cluster.Settings.Citus && len(s.ActiveGroups()) > 1
 }

@@ -141,7 +141,8 @@ func (g Group) BackupToTest(repo int) (backup Backup, ok bool) {
 		if defect := g.CheckBackup(b); defect != BackupUsable && defect != BackupTestFailed {
 			continue
 		}
-		provedEarlier := g.Backups.Repository(b.Repo).TestPassedAt.Before(g.Backups.Repository(backup.Repo).TestPassedAt)
+		passedAt := g.Backups.Repository(b.Repo).TestPassedAt
+		provedEarlier := passedAt.Before(g.Backups.Repository(backup.Repo).TestPassedAt)
 		if b.Repo == repo || repo == 0 && (!ok || b.Repo == backup.Repo || provedEarlier) {
 			backup, ok = b, true
 		}

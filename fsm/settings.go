@@ -51,10 +51,10 @@ type Backups struct {
 	Tool       string        `json:"tool,omitempty"`   // Tool is PgBackRest, a program's path, or empty for no backups.
 	Name       string        `json:"name,omitempty"`   // See State.RepositoryName.
 	At         string        `json:"at,omitempty"`     // At is the time of the daily backup, as 15:04 in UTC, or Never.
-	FullEvery  time.Duration `json:"full,omitempty"`   // Full is the interval between full backups.
+	FullEvery  time.Duration `json:"full,omitempty"`   // FullEvery is the interval between full backups.
 	Keep       int           `json:"keep,omitempty"`   // Keep is the number of full backups that are retained.
-	PointEvery time.Duration `json:"points,omitempty"` // Points is the interval between restore points, or 0 for none.
-	TestEvery  time.Duration `json:"test,omitempty"`   // Test is the interval between restore tests, or 0 for none.
+	PointEvery time.Duration `json:"points,omitempty"` // PointEvery is the interval between restore points, or 0 for none.
+	TestEvery  time.Duration `json:"test,omitempty"`   // TestEvery is the interval between restore tests, or 0 for none.
 
 	// SkipFirstTest turns off the restore test that follows the first backup in each repository.
 	SkipFirstTest bool `json:"skip_first_test,omitempty"`

@@ -44,7 +44,7 @@ const MaxSlots = 32
 type SlotPut struct {
 	Group GroupID `json:"group"`
 	Slot  Slot    `json:"slot"`
-	Reset bool    `json:"anew,omitempty"` // Anew asks to create a lost slot again. Its consumer must start over.
+	Reset bool    `json:"reset,omitempty"` // Reset asks to create a lost slot again. Its consumer must start over.
 }
 
 // Kind implements Command.

@@ -15,8 +15,8 @@ type State struct {
 
 	Authors map[string]Author `json:"authors,omitempty"` // The key is a setting's key, or a GroupKey.
 
-	ScheduledPoints []RestorePointRun `json:"points,omitempty"`       // Points are the scheduled restore points, oldest first.
-	NamedPoints     []RestorePoint    `json:"named_points,omitempty"` // NamedPoints are the operators' ones, oldest first.
+	ScheduledPoints []RestorePointRun `json:"points,omitempty"`       // oldest first
+	NamedPoints     []RestorePoint    `json:"named_points,omitempty"` // oldest first
 
 	lastChange uint64 // lastChange is the index of the last entry that StateChanged reports.
 	nodeIndex  *nodeIndex
@@ -29,7 +29,7 @@ type Cluster struct {
 	Incarnation uint64            `json:"incarnation"`
 	Gate        int               `json:"gate"` // Gate is the protocol version that the log may use.
 	Settings    Settings          `json:"settings"`
-	Parameters  ClusterParameters `json:"tuning,omitzero"` // Parameters has the PostgreSQL parameters.
+	Parameters  ClusterParameters `json:"parameters,omitzero"` // Parameters has the PostgreSQL parameters.
 	Origin      Origin            `json:"origin,omitzero"`
 
 	Superseded Superseded `json:"superseded,omitzero"` // Superseded is zero unless a newer incarnation exists.
@@ -58,8 +58,8 @@ func NewState() *State {
 	}
 }
 
-// StateChanged reports whether next differs from the earlier state prev in more than positions and progress. Most entries are
-// ticks that change nothing else, and loops that act on the state need not wake up for them.
+// StateChanged reports whether next differs from the earlier state prev in more than positions and progress. Most
+// entries are ticks that change nothing else, and loops that act on the state need not wake up for them.
 func StateChanged(prev, next *State) bool {
 	return prev.lastChange != next.lastChange || next.lastChange == 0
 }

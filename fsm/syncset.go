@@ -125,8 +125,8 @@ func (c SyncPropose) apply(e transition) Result {
 	return e.store(g, Event{Kind: EventSyncProposed, Node: g.Lease.Holder, Detail: c.Reason})
 }
 
-// NextPairTowards returns the pair to propose on the way to next. That is next itself, or a pair that covers every commit that
-// may be acknowledged during the change.
+// NextPairTowards returns the pair to propose on the way to next. That is next itself, or a pair that covers every
+// commit that may be acknowledged during the change.
 //
 // Each walsender reads a new synchronous_standby_names at its own time. It releases commits with the k that it has
 // read, and counts every standby whose walsender has found itself in a list (SyncRepGetSyncRecPtr). During the change

@@ -14,12 +14,12 @@ type Grant struct {
 	// From is the epoch that created the holder's timeline at its election. Zero means the newest epoch that created a
 	// timeline with that number.
 	From       Epoch `json:"from,omitzero"`
-	ElectedLSN LSN   `json:"stood,omitempty"` // Stood is the end of the holder's WAL at its election, or 0.
+	ElectedLSN LSN   `json:"elected_lsn,omitempty"` // ElectedLSN is the end of the holder's WAL at its election, or 0.
 
 	// AcceptedLoss is set if an operator has used --accept-data-loss since the previous promotion.
 	AcceptedLoss bool `json:"accepted_loss,omitempty"`
 	// ContinuesTimeline is set if the holder was adopted while it ran on the timeline that it had as the last primary,
-	// as after pg_ctl restart. The WAL of epoch From, up to Stood, is then also the WAL of this grant.
+	// as after pg_ctl restart. The WAL of epoch From, up to ElectedLSN, is then also the WAL of this grant.
 	ContinuesTimeline bool `json:"continues,omitempty"`
 }
 
@@ -185,8 +185,8 @@ func (g Group) ancestryAcrossRestores(last Grant) []Grant {
 	}
 }
 
-// UpToLastPromotion returns the group without its latest grants that created no timeline, whose holders may be lost. A restore
-// follows the history of the result.
+// UpToLastPromotion returns the group without its latest grants that created no timeline, whose holders may be lost. A
+// restore follows the history of the result.
 func (g Group) UpToLastPromotion() Group {
 	for last, ok := g.LastGrant(); ok && last.Timeline == 0; last, ok = g.LastGrant() {
 		g.Grants = g.Grants[:len(g.Grants)-1]

@@ -258,7 +258,7 @@ type keepalive struct {
 
 type logEntry struct {
 	term   int
-	cmd    any // fsm.GrantCmd, fsm.Expire or []keepalive
+	cmd    any // fsm.GrantLease, fsm.Expire or []keepalive
 	commit time.Duration
 }
 

@@ -56,8 +56,8 @@ func RestoreTestsDue(s *fsm.State, now time.Time, silent func(fsm.NodeID) bool) 
 		if !set.SkipFirstTest && g.Op == nil {
 			begin.Repo, begin.First = unprovedRepository(g, now)
 		}
-		scheduled := set.TestEvery != 0 &&
-			(last == nil || now.Sub(last.At) >= set.TestEvery || !last.Succeeded() && now.Sub(last.Ended) >= almostOneDay)
+		scheduled := set.TestEvery != 0 && (last == nil || now.Sub(last.At) >= set.TestEvery ||
+			!last.Succeeded() && now.Sub(last.Ended) >= almostOneDay)
 		if _, hasBackup := g.BackupToTest(0); begin.First || scheduled && hasBackup {
 			out = append(out, begin)
 		}

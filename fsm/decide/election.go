@@ -98,8 +98,7 @@ const (
 
 // manualFailoverHint returns the command that elects a primary from the members that have answered.
 func (f GroupFacts) manualFailoverHint() string {
-	starting := slices.ContainsFunc(f.memberIDs(),
-		func(id fsm.NodeID) bool { return f.isAlive(id) && !f.isRecruited(id) })
+	starting := slices.ContainsFunc(f.Members, func(n fsm.Node) bool { return f.isAlive(n.ID) && !f.isRecruited(n.ID) })
 	if f.RecruitingFor < failoverHintAfter || starting && f.RecruitingFor < failoverHintAfterIfStarting ||
 		f.Group.Op != nil {
 		return ""
@@ -134,20 +133,14 @@ func (f GroupFacts) manualFailoverHint() string {
 // winnerText says why the recruit was chosen.
 func (f GroupFacts) winnerText(w Recruit) string {
 	op := f.Group.Op
-	switch {
-	case op == nil || op.To != w.Node || !op.AcceptLoss || f.hasQuorum() && f.hasAllCommits(w):
+	switch hasQuorum, _ := f.witnessesHaveAllCommits(); {
+	case op == nil || op.To != w.Node || !op.AcceptLoss || hasQuorum && f.hasAllCommits(w):
 		return "best"
 	case f.LastReportedLSN > w.LSN:
 		return fmt.Sprintf("named by %s, who accepts the loss of what it lacks (%d bytes of what %s had reported), one",
 			op.By, f.LastReportedLSN-w.LSN, f.lastHolderName())
 	}
 	return fmt.Sprintf("named by %s, who accepts the loss of what it lacks, one", op.By)
-}
-
-// hasQuorum reports whether the recruits suffice by themselves.
-func (f GroupFacts) hasQuorum() bool {
-	ok, _ := f.witnessesHaveAllCommits()
-	return ok
 }
 
 // witnessesHaveAllCommits reports whether the recruits that prove something have every acknowledged commit, and if not,

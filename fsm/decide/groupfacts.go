@@ -119,8 +119,6 @@ func (f GroupFacts) asyncSufficient() (bool, string) {
 // HasQuorum reports whether the recruits of a view suffice for an election.
 func HasQuorum(v GroupView) bool { return groupFacts(v).Suffices }
 
-func (f GroupFacts) memberIDs() []fsm.NodeID { return f.State.MemberIDs(f.Group.ID) }
-
 func (f GroupFacts) holderName() string { return f.State.Name(f.Group.Lease.Holder) }
 
 func (f GroupFacts) lastHolderName() string { return f.State.Name(f.Group.LastHolder) }

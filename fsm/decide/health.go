@@ -120,7 +120,7 @@ type HealthTracker struct {
 // Observe returns the tracker after an observation that started at began. A change between healthy and unhealthy needs
 // at least two observations that agree, over at least the time delay. A fault counts from the start of its observation,
 // because a check that hangs was failing from the start.
-func (c HealthTracker) Observe(found fsm.Condition, began, now time.Time, patience time.Duration) HealthTracker {
+func (c HealthTracker) Observe(found fsm.Condition, began, now time.Time, delay time.Duration) HealthTracker {
 	if (found.Code == "") == (c.Fault.Code == "") {
 		c.since, c.observations = time.Time{}, 0
 		if found.Code != "" {
@@ -133,7 +133,7 @@ func (c HealthTracker) Observe(found fsm.Condition, began, now time.Time, patien
 			c.since = now // A slow success does not show that the server was healthy earlier.
 		}
 	}
-	if c.observations >= 2 && now.Sub(c.since) >= patience {
+	if c.observations >= 2 && now.Sub(c.since) >= delay {
 		c = HealthTracker{Fault: found}
 	}
 	return c

@@ -92,7 +92,8 @@ func (e maintenanceEnd) checkNextPrimary() error {
 func (e maintenanceEnd) checkMember(n fsm.Node) error {
 	next, isHolder := e.state.Name(e.next), n.ID == e.group.Lease.Holder
 	wasPrimary := isHolder || slices.Contains(e.group.Maintenance.PromotedByHand, n.ID)
-	tookPart := n.Report.InMaintenance && !n.Report.At.Before(e.group.Maintenance.At) // Someone may have promoted such a member.
+	// An operator may have promoted a member that took part in the maintenance.
+	tookPart := n.Report.InMaintenance && !n.Report.At.Before(e.group.Maintenance.At)
 	wal, answered := e.summaries[n.ID]
 	switch {
 	case !answered && (!e.keepsPrimary() || tookPart):

@@ -57,8 +57,8 @@ type (
 	ConfigureStarting struct{ Conf Conf }
 	// UnblockReplay removes whatever blocks the replay of an elected standby.
 	UnblockReplay struct{}
-	// DeclineGrant releases the lease of Epoch, because replay ended before Stood or on a timeline that From did not
-	// make.
+	// DeclineGrant releases the lease of Epoch, because replay ended before ElectedLSN or on a timeline that From did
+	// not make.
 	DeclineGrant struct {
 		Epoch      fsm.Epoch
 		ElectedLSN fsm.LSN

@@ -147,7 +147,8 @@ var electionRules = []ClusterRule{
 	rule(
 		"C320", "short grace for further answers", "",
 		func(f GroupFacts) bool {
-			return len(f.Pending) > 0 && f.QuorumFor < RecruitGrace && (!f.Group.Op.BlocksClients() || f.winner() == nil)
+			return len(f.Pending) > 0 && f.QuorumFor < RecruitGrace &&
+				(!f.Group.Op.BlocksClients() || f.winner() == nil)
 		},
 		func(f GroupFacts) (ClusterAction, string) {
 			return nil, fmt.Sprintf("%d recruited suffice; waiting %s for %d more",
@@ -266,10 +267,9 @@ func (f GroupFacts) initialiser() fsm.NodeID {
 		return f.Group.ClaimedBy
 	}
 	for _, n := range f.Members {
-		ago, heard := f.SinceKeepalive[n.ID]
-		switch {
+		switch _, heard := f.SinceKeepalive[n.ID]; {
 		case n.Postgres == "":
-		case heard && ago < AliveWithin:
+		case f.isAlive(n.ID):
 			return n.ID
 		case !heard && f.LeadingFor < firstHostWait:
 			return "" // The oldest member should initialise the group, and may still be starting.

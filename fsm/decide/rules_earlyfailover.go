@@ -1,6 +1,7 @@
 package decide
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -48,8 +49,8 @@ var earlyRules = []ClusterRule{
 			return f.earlyFailoverObstacle() == "" && f.knownHolderSilence() >= ProbeAfter && !f.Probing
 		},
 		func(f GroupFacts) (ClusterAction, string) {
-			return ProbeHolder{f.witnesses()}, fmt.Sprintf("%s has been silent for %s%s",
-				f.holderName(), round(f.knownHolderSilence()), f.probeSuffix())
+			return ProbeHolder{f.witnesses()}, fmt.Sprintf("%s has been silent for %s; %s",
+				f.holderName(), round(f.knownHolderSilence()), cmp.Or(f.probeText(), "asking its standbys"))
 		},
 	).withClass(ClassProbing),
 }
@@ -105,13 +106,6 @@ func (f GroupFacts) probeText() string {
 		}
 	}
 	return strings.Join(parts, "; ")
-}
-
-func (f GroupFacts) probeSuffix() string {
-	if text := f.probeText(); text != "" {
-		return "; " + text
-	}
-	return "; asking its standbys"
 }
 
 // earlyFailoverObstacle says why the group could not fail over before the end of the lease and without loss, or "".

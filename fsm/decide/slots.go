@@ -91,7 +91,8 @@ var slotRules = []slotRule{
 	{"S100", func(c slotCase) bool { return c.Slot.Dropped && c.Local != nil && !c.Local.Active && !c.Local.Synced },
 		SlotDrop, "it is no longer permanent", ""},
 	{"S110", func(c slotCase) bool { return c.Slot.Dropped }, "", "", ""},
-	{"S120", func(c slotCase) bool { return c.Local != nil && !c.Local.matches(c.Slot) }, SlotReport, "", fsm.SlotNameTaken},
+	{"S120", func(c slotCase) bool { return c.Local != nil && !c.Local.matches(c.Slot) },
+		SlotReport, "", fsm.SlotNameTaken},
 
 	{
 		"S180", func(c slotCase) bool { return c.mustReplaceUnsafeSlot() && c.Local == nil },
@@ -112,17 +113,19 @@ var slotRules = []slotRule{
 	},
 	{"S220", func(c slotCase) bool { return c.Primary && c.Local == nil }, SlotCreate, "a permanent slot is missing",
 		""},
-	{"S230", func(c slotCase) bool { return c.Primary && c.Local.Lost() && c.isLogical() && c.Slot.Created }, SlotReport, "",
-		fsm.SlotLost},
+	{"S230", func(c slotCase) bool { return c.Primary && c.Local.Lost() && c.isLogical() && c.Slot.Created },
+		SlotReport, "", fsm.SlotLost},
 	{"S240", func(c slotCase) bool { return c.Primary && c.Local.Lost() && !c.Local.Active }, SlotDrop,
 		"the WAL that it needs is gone: it is made again", ""},
-	{"S245", func(c slotCase) bool { return c.Primary && c.Local.isBeingCreated() }, SlotReport, "", fsm.SlotCreationWaits},
+	{"S245", func(c slotCase) bool { return c.Primary && c.Local.isBeingCreated() },
+		SlotReport, "", fsm.SlotCreationWaits},
 	{"S250", func(c slotCase) bool { return c.Primary && !c.Slot.Created }, SlotCreated, "it is there", ""},
 	{"S260", func(c slotCase) bool { return c.Primary && c.isSyncedByPostgres() && !c.Local.Failover }, SlotReport, "",
 		fsm.SlotWithoutFailover},
 	{"S290", func(c slotCase) bool { return c.Primary }, "", "", ""},
 
-	{"S300", func(c slotCase) bool { return c.OnPrimary == nil || c.OnPrimary.Lost() || !c.OnPrimary.matches(c.Slot) }, "", "", ""},
+	{"S300", func(c slotCase) bool { return c.OnPrimary == nil || c.OnPrimary.Lost() || !c.OnPrimary.matches(c.Slot) },
+		"", "", ""},
 	{"S310", func(c slotCase) bool {
 		return c.isSyncedByPostgres() && c.Local != nil && !c.Local.Synced && !c.Local.Active
 	}, SlotDrop,
@@ -151,7 +154,7 @@ var slotRules = []slotRule{
 func PlanSlots(v SlotView) []SlotStep {
 	var out []SlotStep
 	for _, w := range v.Wanted {
-		c := slotCase{SlotView: v, Slot: w, Local: slotNamed(v.Local, w.Name), OnPrimary: slotNamed(v.OnPrimary, w.Name)}
+		c := slotCase{v, w, slotNamed(v.Local, w.Name), slotNamed(v.OnPrimary, w.Name)}
 		for _, r := range slotRules {
 			if !r.When(c) {
 				continue
@@ -201,7 +204,8 @@ func (c slotCase) mustReplaceUnsafeSlot() bool { return c.Primary && c.Slot.Awai
 // copyIsAhead reports whether a standby's copy has a position that neither the primary's slot nor replay has reached.
 // Such a position stems from a timeline that the group has left.
 func (c slotCase) copyIsAhead() bool {
-	return c.Local != nil && c.isLogical() && !c.Local.Active && c.Local.Confirmed > max(c.OnPrimary.Confirmed, c.Replayed)
+	return c.Local != nil && c.isLogical() && !c.Local.Active &&
+		c.Local.Confirmed > max(c.OnPrimary.Confirmed, c.Replayed)
 }
 
 // isMissingWALOf reports whether decoding from a logical slot would start before this standby's WAL, as after a clone.

@@ -38,7 +38,8 @@ func (f Facts) nextSyncChange() (fsm.Pair, string, bool) {
 		return p, why, ok
 	}
 	t := f.Group.Sync.Target()
-	via := f.Group.NextPairTowards(p, func(id fsm.NodeID) bool { return id != f.Self && slices.Contains(f.memberIDs(), id) })
+	isStandby := func(id fsm.NodeID) bool { return id != f.Self && f.State.IsMember(id, f.Group.ID) }
+	via := f.Group.NextPairTowards(p, isStandby)
 	if !via.Equal(p) {
 		why = fmt.Sprintf("by way of %d of %s: %s", via.K, f.nameList(via.S), why)
 	}

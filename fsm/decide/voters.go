@@ -253,7 +253,8 @@ func (f flaws) compareSerious(o flaws) int {
 }
 
 func compareFlaws(a, b flaws) int {
-	return cmp.Or(a.compareSerious(b), cmp.Compare(a.zoneSquares, b.zoneSquares), cmp.Compare(a.groupSquares, b.groupSquares))
+	return cmp.Or(a.compareSerious(b), cmp.Compare(a.zoneSquares, b.zoneSquares),
+		cmp.Compare(a.groupSquares, b.groupSquares))
 }
 
 func withPeer(voters []RaftPeer, p RaftPeer) []RaftPeer { return append(slices.Clone(voters), p) }

@@ -174,7 +174,7 @@ func (t Target) admits(point string, at time.Time) bool {
 	return t.Time.IsZero() || !at.After(t.Time)
 }
 
-// pointTime returns the time after which one of Matriarch's restore points has no commit. See fsm.Point.InWAL.
+// pointTime returns the time after which one of Matriarch's restore points has no commit. See fsm.RestorePoint.WALName.
 func pointTime(name string) (at time.Time, ours bool) {
 	_, stamp, _ := strings.Cut(name, " ")
 	at, err := time.Parse(time.RFC3339, stamp)
