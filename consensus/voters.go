@@ -73,8 +73,8 @@ func (n *Node) setElectionTimeouts(rf *raft.Raft, votes bool) {
 	}
 }
 
-// manageMembership keeps Raft's servers equal to the state's nodes, applies decide.NextVoterChange, and moves leadership away
-// from arbiters and lease holders.
+// manageMembership keeps Raft's servers equal to the state's nodes, applies decide.NextVoterChange, and moves
+// leadership away from arbiters and lease holders.
 func (n *Node) manageMembership(ctx context.Context, t *term) {
 	tick := time.Tick(membershipInterval)
 	leases, changed := listLeases(n.State()), t.ready
@@ -184,7 +184,8 @@ func (n *Node) awaitMembershipChange(t *term, what string, id fsm.NodeID, reason
 	return true
 }
 
-// electors describes the Raft servers for decide.NextVoterChange. A server that is no longer a member is ineligible as a voter.
+// electors describes the Raft servers for decide.NextVoterChange. A server that is no longer a member is
+// ineligible as a voter.
 func (n *Node) electors(t *term, s *fsm.State, servers []raft.Server) []decide.RaftPeer {
 	last := t.rf.LastIndex()
 	var out []decide.RaftPeer
@@ -214,7 +215,8 @@ func (n *Node) transferFromLeaseHolder(t *term, s *fsm.State) {
 		time.Since(n.lastTransfer) < minTransferInterval || !t.isSafeToTransfer(s) {
 		return
 	}
-	free := slices.DeleteFunc(n.electors(t, s, t.servers()), func(e decide.RaftPeer) bool { return holdsLease(s, e.ID) })
+	free := slices.DeleteFunc(n.electors(t, s, t.servers()),
+		func(e decide.RaftPeer) bool { return holdsLease(s, e.ID) })
 	n.transferToBest(t, free, "this host holds a lease, and the new leader's host does not")
 }
 

@@ -65,7 +65,7 @@ type Group struct {
 
 	Restore      *Restore       `json:"restore,omitempty"` // Restore is nil unless a restore is running.
 	LastRestore  *RestoreResult `json:"last_restore,omitempty"`
-	PastRestores []PastRestore  `json:"past_restores,omitempty"` // PastRestores are the completed restores, oldest first.
+	PastRestores []PastRestore  `json:"past_restores,omitempty"` // oldest first
 }
 
 // RequiredStandbys returns how many standbys must acknowledge a commit if enough are available. The result is never

@@ -179,7 +179,7 @@ type Revoke struct {
 	Epoch     Epoch   `json:"epoch"`
 	Reason    string  `json:"reason"`
 	Early     bool    `json:"early,omitempty"`     // Early lets the next Grant precede the lease's expiry.
-	Unhealthy bool    `json:"unhealthy,omitempty"` // Unhealthy means that the holder is replaced because it is unhealthy.
+	Unhealthy bool    `json:"unhealthy,omitempty"` // The holder is replaced because it is unhealthy.
 
 	Class  RuleClass     `json:"class,omitempty"`
 	Rule   string        `json:"rule,omitempty"`   // Rule is the id of the deciding rule, for display.

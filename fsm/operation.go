@@ -37,7 +37,7 @@ type Operation struct {
 
 	// OverridesFailoverOff lets the operation run although automatic_failover is false.
 	OverridesFailoverOff bool `json:"overrides_failover_off,omitempty"`
-	FromUnhealthy        bool `json:"from_unhealthy,omitempty"` // FromUnhealthy marks an automatic switchover from an unhealthy primary.
+	FromUnhealthy        bool `json:"from_unhealthy,omitempty"` // Matriarch replaces an unhealthy primary.
 
 	// WaitMoves is how long the check waits for shard moves to end. With 0, a running move fails the check.
 	WaitMoves time.Duration `json:"wait_moves,omitempty"`

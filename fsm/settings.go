@@ -53,8 +53,8 @@ type Backups struct {
 	At         string        `json:"at,omitempty"`     // At is the time of the daily backup, as 15:04 in UTC, or Never.
 	FullEvery  time.Duration `json:"full,omitempty"`   // FullEvery is the interval between full backups.
 	Keep       int           `json:"keep,omitempty"`   // Keep is the number of full backups that are retained.
-	PointEvery time.Duration `json:"points,omitempty"` // PointEvery is the interval between restore points, or 0 for none.
-	TestEvery  time.Duration `json:"test,omitempty"`   // TestEvery is the interval between restore tests, or 0 for none.
+	PointEvery time.Duration `json:"points,omitempty"` // Zero turns scheduled restore points off.
+	TestEvery  time.Duration `json:"test,omitempty"`   // Zero turns scheduled restore tests off.
 
 	// SkipFirstTest turns off the restore test that follows the first backup in each repository.
 	SkipFirstTest bool `json:"skip_first_test,omitempty"`

@@ -18,7 +18,7 @@ type Expiry struct {
 // PlanExpiry applies the retention rules of decision 87 to one repository of a group. Only usable full backups count
 // towards keep, so an unusable backup never displaces a usable one.
 func PlanExpiry(g fsm.Group, repo, keep int) (plan Expiry) {
-	if g.Backups.Repository(repo).Problem() != "" || IsExpirySuspended(g, repo) {
+	if !g.Backups.Repository(repo).IsUsable() || IsExpirySuspended(g, repo) {
 		return plan
 	}
 	all := fsm.BackupsIn(g.Backups.Catalog, repo)

@@ -115,8 +115,9 @@ func isCommandForUsers(kind string) bool {
 func setsOnlyOperatorFields(_ rpc.Request, c fsm.OperationPut) bool {
 	op := c.Operation
 	return reflect.DeepEqual(op, fsm.Operation{
-		ID: op.ID, Kind: op.Kind, To: op.To, Force: op.Force, By: op.By, At: op.At, Due: op.Due, OverridesFailoverOff: op.OverridesFailoverOff,
-		WaitMoves: op.WaitMoves,
+		ID: op.ID, Kind: op.Kind, To: op.To, Force: op.Force, By: op.By, At: op.At, Due: op.Due,
+		OverridesFailoverOff: op.OverridesFailoverOff,
+		WaitMoves:            op.WaitMoves,
 	})
 }
 

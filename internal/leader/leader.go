@@ -286,8 +286,8 @@ const restoreTestMaxSilence = time.Minute
 // fillElapsedTimes sets the ages of earlier failovers and faults. They may precede this term, so it uses the wall
 // clock. A clock that was set back delays a change of primary, and never causes one.
 func fillElapsedTimes(s *fsm.State, g fsm.Group, v *decide.GroupView) {
-	v.SinceFailover, v.SinceUnhealthyFailover, v.SinceUnhealthy = timeSince(g.FailoverAt), timeSince(g.UnhealthyFailoverAt),
-		map[fsm.NodeID]time.Duration{}
+	v.SinceFailover, v.SinceUnhealthyFailover = timeSince(g.FailoverAt), timeSince(g.UnhealthyFailoverAt)
+	v.SinceUnhealthy = map[fsm.NodeID]time.Duration{}
 	if g.LastOp != nil && g.LastOp.FromUnhealthy {
 		v.SinceUnhealthySwitchover = timeSince(g.LastOp.At)
 	}

@@ -53,7 +53,9 @@ func (l *Leader) RestorePointError() string {
 }
 
 // WriteRestorePoint writes a restore point in all groups before p.At, and records it. It returns the point as recorded.
-func WriteRestorePoint(ctx context.Context, lead Leadership, pool *citus.Pool, p fsm.RestorePoint) (fsm.RestorePoint, error) {
+func WriteRestorePoint(
+	ctx context.Context, lead Leadership, pool *citus.Pool, p fsm.RestorePoint,
+) (fsm.RestorePoint, error) {
 	s := lead.State()
 	epochs, err := stableEpochs(s)
 	if err != nil {

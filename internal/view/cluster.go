@@ -127,10 +127,12 @@ func newGroup(st Status, g fsm.Group) Group {
 	s := st.State
 	v := Group{
 		ID: g.ID, Mode: g.Mode, Primary: s.Name(g.Lease.Holder), Open: g.Opened(), Epoch: g.Epoch.String(),
-		Sync: pairText(s, g, g.Sync.Target()), Paused: g.AutoFailoverOff, Retired: g.Retired, Maintenance: g.Maintenance,
-		Restore:  g.Restore,
-		Degraded: g.Mode != fsm.Off && g.Opened() && g.Sync.Target().K < min(g.RequiredStandbys(), countSyncCandidates(s, g)),
-		Strict:   g.Strict, SyncCount: g.RequiredStandbys(), SyncLag: g.SyncLag, Waiting: commitsWait(st, g),
+		Sync: pairText(s, g, g.Sync.Target()), Paused: g.AutoFailoverOff, Retired: g.Retired,
+		Maintenance: g.Maintenance,
+		Restore:     g.Restore,
+		Degraded: g.Mode != fsm.Off && g.Opened() &&
+			g.Sync.Target().K < min(g.RequiredStandbys(), countSyncCandidates(s, g)),
+		Strict: g.Strict, SyncCount: g.RequiredStandbys(), SyncLag: g.SyncLag, Waiting: commitsWait(st, g),
 		Archive: newArchive(s, g), Operation: newOperationView(s, g.Op), Planned: newOperationView(s, g.Planned),
 	}
 	switch {

@@ -151,7 +151,8 @@ func (jobs *Runner) createRestorePoint(ctx context.Context, name string) (fsm.Re
 		defer pool.Close()
 	}
 	now := time.Now()
-	return leader.WriteRestorePoint(ctx, l, pool, fsm.RestorePoint{Name: name, From: now, At: now.Add(fsm.RestorePointTimeout)})
+	point := fsm.RestorePoint{Name: name, From: now, At: now.Add(fsm.RestorePointTimeout)}
+	return leader.WriteRestorePoint(ctx, l, pool, point)
 }
 
 // waitUntilArchived waits until the archive has all WAL that the primary has written so far.
