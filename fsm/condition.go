@@ -182,32 +182,44 @@ func (cs Conditions) Find(codes ...ConditionCode) Condition {
 // Has reports whether a condition has one of the codes.
 func (cs Conditions) Has(codes ...ConditionCode) bool { return cs.Find(codes...).Code != "" }
 
-// truncate cuts the list to maxConditions and maxConditionBytes. It keeps the first condition of each code in
-// preference to repetitions, so that hundreds of warnings cannot displace a condition that an election depends on.
+// truncate cuts the list to maxConditions and maxConditionBytes. It drops repetitions of a code first, and gives each
+// code an equal share of the space, so that warnings cannot displace a condition that an election depends on.
 func (cs Conditions) truncate() Conditions {
+	if cs.countFitting() == len(cs) {
+		return cs
+	}
 	var firsts, repeats Conditions
-	seen := map[ConditionCode]bool{}
 	for _, c := range cs {
-		if seen[c.Code] {
-			repeats = append(repeats, c)
+		if len(firsts) < maxConditions && !firsts.Has(c.Code) {
+			firsts = append(firsts, c)
 		} else {
-			firsts, seen[c.Code] = append(firsts, c), true
+			repeats = append(repeats, c)
 		}
 	}
-	ranked, size := append(firsts, repeats...), 0
-	for i, c := range ranked {
-		data, _ := json.Marshal(c) // Strings always encode.
-		if size += len(data); size > maxConditionBytes || i == maxConditions {
-			return ranked[:i:i]
-		}
+	const overhead = 100 // bytes for the code and the JSON syntax
+	for i, c := range firsts {
+		firsts[i] = c.shortened(maxConditionBytes/len(firsts) - overhead)
 	}
-	return cs
+	ranked := append(firsts, repeats...)
+	return slices.Clip(ranked[:ranked.countFitting()])
 }
 
-// shortened returns a condition that is no larger than one message, for the history.
-func (c Condition) shortened() Condition {
+// countFitting returns how many conditions at the start of the list are within the limits.
+func (cs Conditions) countFitting() int {
+	size := 0
+	for i, c := range cs {
+		data, _ := json.Marshal(c) // Strings always encode.
+		if size += len(data); size > maxConditionBytes || i == maxConditions {
+			return i
+		}
+	}
+	return len(cs)
+}
+
+// shortened returns the condition with arguments of at most maxBytes in total.
+func (c Condition) shortened(maxBytes int) Condition {
 	for i, arg := range c.Args {
-		c.Args[i] = textRule{maxBytes: maxMessage / len(c.Args)}.sanitize(arg)
+		c.Args[i] = textRule{maxBytes: maxBytes / len(c.Args)}.sanitize(arg)
 	}
 	return c
 }

@@ -13,6 +13,7 @@ func TestConditionsAreBounded(t *testing.T) {
 	for name, condition := range map[string]func(i int) Condition{
 		"many repetitions": func(i int) Condition { return LineDisabled.With("postgresql.conf", i) },
 		"long repetitions": func(int) Condition { return LineRefused.With(long, long, long, long) },
+		"long warnings":    func(i int) Condition { return ConditionCode(fmt.Sprint(i%60)).With(long, long, long, long) },
 		"many codes":       func(i int) Condition { return ConditionCode(fmt.Sprint(i, long)).With() },
 	} {
 		var sent Report

@@ -44,8 +44,8 @@ func recordHealthChange(e transition, n Node, r Report) {
 	switch was := n.Report.Fault(); {
 	case r.Fault().Code == was.Code || n.Arbiter(): // An arbiter has no group, and so no history.
 	case r.IsUnhealthy():
-		e.record(e.Groups[n.Group], Event{Kind: EventUnhealthy, Node: n.ID, Fault: r.Fault().shortened()})
+		e.record(e.Groups[n.Group], Event{Kind: EventUnhealthy, Node: n.ID, Fault: r.Fault().shortened(maxMessage)})
 	default:
-		e.record(e.Groups[n.Group], Event{Kind: EventHealthy, Node: n.ID, Fault: was.shortened()})
+		e.record(e.Groups[n.Group], Event{Kind: EventHealthy, Node: n.ID, Fault: was.shortened(maxMessage)})
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -261,8 +262,15 @@ func TestRequestsHaveTheChecksOfTheCommandLine(t *testing.T) {
 				if got.Code != tc.want || !strings.Contains(got.Body.String(), tc.says) {
 					t.Errorf("%d %s\nwant %d %s", got.Code, got.Body, tc.want, tc.says)
 				}
-				if w.acts+len(w.commands) > 0 {
-					t.Errorf("carried out: %v, %d calls", w.commands, w.acts)
+				changes := slices.DeleteFunc(slices.Clone(w.commands), func(c fsm.Command) bool {
+					r, ok := c.(fsm.RecordRequest)
+					return ok && r.What == "check of a backup tool" && r.By != ""
+				})
+				if w.acts+len(changes) > 0 {
+					t.Errorf("carried out: %v, %d calls", changes, w.acts)
+				}
+				if isRecorded := len(changes) < len(w.commands); isRecorded != (w.repositoryErr != nil) {
+					t.Errorf("the history must show exactly the runs of a backup tool: %v", w.commands)
 				}
 			})
 		})

@@ -179,19 +179,24 @@ func decodeRequiredBody(body []byte, into any) error {
 
 // runner returns the Runner for a request. See ops.Local for readsLog.
 func (s *Server) runner(r request, readsLog bool) *ops.Runner {
-	client := ops.Local{Node: s.cfg.Source, Authorize: s.authorizeCall, ReadsLog: readsLog}
+	authorize := func(ctx context.Context, to fsm.Node, m *rpc.Method, _ any) error {
+		return s.authorizeCall(ctx, r.by, to, m)
+	}
+	client := ops.Local{Node: s.cfg.Source, Authorize: authorize, ReadsLog: readsLog}
 	return &ops.Runner{Client: client, By: r.by, Now: time.Now}
 }
 
 // authorizeCall limits the procedures to the calls that Patroni's requests need. In particular, a client cannot create
 // a backup repository, and can restart, clone or reload only the node that it has asked.
-func (s *Server) authorizeCall(to fsm.Node, m *rpc.Method, _ any) error {
+func (s *Server) authorizeCall(ctx context.Context, by string, to fsm.Node, m *rpc.Method) error {
 	switch m.Name {
-	case admin.CheckPermission.Name, admin.Status.Name, admin.UnloggedTables.Name, admin.ValidateParameters.Name,
-		admin.CheckRepository.Name:
+	case admin.CheckPermission.Name, admin.Status.Name, admin.UnloggedTables.Name, admin.ValidateParameters.Name:
 		return nil
+	case admin.CheckRepository.Name:
+		// The check runs a program that the client has named, so the history shows it even if the change is refused.
+		return ops.AsError(s.cfg.Source.Submit(ctx, fsm.RecordRequest{What: "check of a backup tool", By: by}))
 	case admin.RestartStandby.Name, admin.Reinit.Name, admin.Reload.Name:
-		if to.ID == rpc.Nearest.ID || to.ID == s.cfg.Source.Status(context.Background()).Node {
+		if to.ID == rpc.Nearest.ID || to.ID == s.cfg.Source.Status(ctx).Node {
 			return nil
 		}
 	}

@@ -22,14 +22,14 @@ type Local struct {
 	Node admin.Node
 	// Authorize returns an error unless the front end's caller may make the call. It receives each command before its
 	// submission, as the request of admin.CheckPermission.
-	Authorize func(to fsm.Node, m *rpc.Method, req any) error
+	Authorize func(ctx context.Context, to fsm.Node, m *rpc.Method, req any) error
 	// ReadsLog makes Cluster read the state through the Raft log. Otherwise the node's copy may be a moment old.
 	ReadsLog bool
 }
 
 // Send implements rpc.Sender.
 func (l Local) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp any) error {
-	if err := l.Authorize(to, m, req); err != nil {
+	if err := l.Authorize(ctx, to, m, req); err != nil {
 		return err
 	}
 	if timeout, ok := localTimeouts[m.Name]; ok {

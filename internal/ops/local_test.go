@@ -1,6 +1,7 @@
 package ops
 
 import (
+	"context"
 	"errors"
 	"testing"
 
@@ -12,7 +13,7 @@ import (
 // A front end's refusal stops calls and commands before they reach the node, which is nil here.
 func TestLocalAuthorizesEverything(t *testing.T) {
 	denied := errors.New("denied")
-	l := Local{Authorize: func(fsm.Node, *rpc.Method, any) error { return denied }}
+	l := Local{Authorize: func(context.Context, fsm.Node, *rpc.Method, any) error { return denied }}
 	if _, err := admin.RestartStandby.Send(t.Context(), l, rpc.Nearest, rpc.None{}); !errors.Is(err, denied) {
 		t.Errorf("call: %v", err)
 	}

@@ -2,6 +2,7 @@ package ops
 
 import (
 	"context"
+	"errors"
 	"reflect"
 	"testing"
 	"testing/synctest"
@@ -64,4 +65,29 @@ func TestAwaitOperation(t *testing.T) {
 			})
 		})
 	}
+}
+
+// laggingClient accepts every command, and keeps reporting a state that is older than the command.
+type laggingClient struct {
+	Client
+	status view.Status
+}
+
+func (c laggingClient) Submit(context.Context, fsm.Command) (fsm.Result, error) {
+	return fsm.Result{OK: true, Index: c.status.State.Index + 1}, nil
+}
+
+func (c laggingClient) Cluster(context.Context) (view.Status, error) { return c.status, nil }
+
+func TestEarlierElectionIsNotTheResultOfFailover(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		st := viewtest.Status(viewtest.Coord1)
+		before := st.State.Groups[1]
+		before.Epoch.N-- // The group was read before its latest election.
+		r := &Runner{Client: laggingClient{status: st}, Now: time.Now}
+		_, err := r.planOperation(before, fsm.Failover, time.Minute).Run(t.Context())
+		if _, isUnfinished := errors.AsType[*UnfinishedError](err); !isUnfinished {
+			t.Errorf("got %v, want an UnfinishedError", err)
+		}
+	})
 }

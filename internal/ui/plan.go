@@ -106,7 +106,7 @@ func (p *screen) buildPlan(ctx context.Context, options url.Values, reason strin
 	a.st = p.s.cfg.Source.Status(ctx)
 	a.st.State, a.state = state, state
 	caller := rpc.CallerWithRole(p.Who.role(state, p.s.now()))
-	authorize := func(to fsm.Node, m *rpc.Method, request any) error {
+	authorize := func(_ context.Context, to fsm.Node, m *rpc.Method, request any) error {
 		body, err := json.Marshal(request)
 		if err == nil {
 			_, err = authz.CheckCall(rpc.Request{Caller: caller, To: to.ID, State: state}, m.Name, body)
