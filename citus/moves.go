@@ -38,6 +38,12 @@ type Job struct {
 	Errors      []string       `json:"errors,omitempty"` // messages of failed or retried tasks
 }
 
+// These are the states of a job and of a task that callers tell apart (citus_job_status and citus_task_status).
+const (
+	JobFinished = "finished"
+	TaskRunning = "running"
+)
+
 // Active reports whether the job is moving shards or is about to.
 func (j Job) Active() bool {
 	return slices.Contains([]string{"scheduled", "running", "cancelling", "failing"}, j.State)

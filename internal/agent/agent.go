@@ -12,6 +12,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent/health"
+	"matriarch/internal/poll"
 	"matriarch/internal/progress"
 )
 
@@ -99,8 +100,8 @@ type Agent struct {
 // New returns an agent, which Run starts.
 func New(cfg Config) *Agent {
 	e := &env{
-		self: cfg.Self, log: cfg.Log, clock: cfg.Clock, wakeLoop: newSignal(), reportChanged: newSignal(),
-		control:  &controlPlane{Control: cfg.Control, self: cfg.Self, entryApplied: newSignal()},
+		self: cfg.Self, log: cfg.Log, clock: cfg.Clock, wakeLoop: poll.NewSignal(), reportChanged: poll.NewSignal(),
+		control:  &controlPlane{Control: cfg.Control, self: cfg.Self, entryApplied: poll.NewSignal()},
 		sentinel: &sentinelMonitor{Sentinel: cfg.Sentinel},
 		store:    localStore{cfg.Observer, cfg.Recorder},
 		pledge:   newPledgeGuard(),
@@ -109,9 +110,9 @@ func New(cfg Config) *Agent {
 	checker := &health.Checker{
 		Probe: cfg.Probe, CheckDisks: cfg.CheckDisks, ServerStatus: stop.statusUnlessStopping, Log: cfg.Log,
 		IsFrozen: cfg.Sentinel.IsPostmasterFrozen, State: cfg.Control.State,
-		OnChange: func() { e.wakeLoop.notify(); e.reportChanged.notify() },
+		OnChange: func() { e.wakeLoop.Notify(); e.reportChanged.Notify() },
 	}
-	renewer := &leaseRenewer{env: e, health: checker, stateChanged: newSignal(), opened: newSignal()}
+	renewer := &leaseRenewer{env: e, health: checker, stateChanged: poll.NewSignal(), opened: poll.NewSignal()}
 	overrides := &syncOverrideTracker{env: e, pg: cfg.Configurator}
 	release := &releaser{env: e, pg: cfg.Shutdown, replayer: cfg.Replayer, overrides: overrides}
 	return &Agent{
@@ -200,10 +201,10 @@ func (a *Agent) Stop(ctx context.Context, fastTimeout time.Duration) error {
 // StateChanged must be called for every applied Raft entry. It never blocks, and wakes the loop only if the entry can
 // change a decision.
 func (a *Agent) StateChanged(prev, next *fsm.State) {
-	a.control.entryApplied.notify()
+	a.control.entryApplied.Notify()
 	if fsm.StateChanged(prev, next) {
-		a.wakeLoop.notify()
-		a.renewer.stateChanged.notify()
+		a.wakeLoop.Notify()
+		a.renewer.stateChanged.Notify()
 	}
 }
 
@@ -211,7 +212,7 @@ func (a *Agent) StateChanged(prev, next *fsm.State) {
 // show the removal.
 func (a *Agent) MarkRemoved() {
 	a.renewer.isRemoved.Store(true)
-	a.wakeLoop.notify()
+	a.wakeLoop.Notify()
 }
 
 // Snapshot returns the latest decision, or nil before the first one.

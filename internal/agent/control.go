@@ -9,6 +9,7 @@ import (
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
+	"matriarch/internal/poll"
 )
 
 // applyTimeout is how long propose waits for a committed command to reach this node's copy of the state.
@@ -18,7 +19,7 @@ const applyTimeout = 300 * time.Millisecond
 type controlPlane struct {
 	Control
 	self         fsm.NodeID
-	entryApplied signal
+	entryApplied poll.Signal
 	presence     presenceTracker
 	revision     revisionTracker
 }

@@ -7,6 +7,7 @@ import (
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
+	"matriarch/internal/poll"
 )
 
 // env holds the dependencies and the state that the parts of an agent share. Every field is safe for concurrent use.
@@ -21,8 +22,8 @@ type env struct {
 	pledge   *pledgeGuard
 	snapshot atomic.Pointer[Snapshot] // written by the loop only
 
-	wakeLoop      signal
-	reportChanged signal // asks for an early keepalive
+	wakeLoop      poll.Signal
+	reportChanged poll.Signal // asks for an early keepalive
 }
 
 // localStore reads and writes the node's durable record.
@@ -34,18 +35,6 @@ type localStore struct {
 // setTimelineEpoch records that a timeline belongs to an epoch.
 func (s localStore) setTimelineEpoch(tl fsm.Timeline, e fsm.Epoch) error {
 	return s.SetLineage(map[fsm.Timeline]fsm.Epoch{tl: e})
-}
-
-// signal wakes one goroutine. Notifications that arrive while the goroutine is busy are merged into one.
-type signal chan struct{}
-
-func newSignal() signal { return make(signal, 1) }
-
-func (s signal) notify() {
-	select {
-	case s <- struct{}{}:
-	default:
-	}
 }
 
 // wrap prefixes an error with the step that failed. It returns nil if err is nil.

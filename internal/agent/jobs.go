@@ -90,5 +90,5 @@ func (r *jobRunner) finish(err error) {
 		r.retryAt = time.Now().Add(min(100*time.Millisecond<<min(r.failures, 10), limit))
 		r.log.Error("action failed", "action", j.name, "error", err, "again_in", time.Until(r.retryAt).String())
 	}
-	r.wakeLoop.notify()
+	r.wakeLoop.Notify()
 }

@@ -18,8 +18,8 @@ const finalRenewalTimeout = time.Second
 type leaseRenewer struct {
 	*env
 	health       *health.Checker
-	stateChanged signal      // A newly granted lease may be waiting for its first keepalive.
-	opened       signal      // PostgreSQL has begun to admit clients, and some clients are waiting for that report.
+	stateChanged poll.Signal // A newly granted lease may be waiting for its first keepalive.
+	opened       poll.Signal // PostgreSQL has begun to admit clients, and some clients are waiting for that report.
 	isRemoved    atomic.Bool // The node was removed from the cluster.
 }
 
@@ -98,7 +98,7 @@ func (r *leaseRenewer) sendKeepalive(ctx context.Context) (wait time.Duration, a
 		return interval / 5, false
 	}
 	if answer.Removed && r.isRemoved.CompareAndSwap(false, true) {
-		r.wakeLoop.notify()
+		r.wakeLoop.Notify()
 	}
 	r.control.presence.update(answer.Present)
 	if answer.Held {

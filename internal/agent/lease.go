@@ -125,6 +125,6 @@ func (e *env) onLeaseExtended(ctx context.Context, epoch fsm.Epoch, until lease.
 		e.log.Warn("hand the deadline to the sentinel", "epoch", epoch.String(), "error", err)
 	}
 	if snap := e.snapshot.Load(); snap == nil || snap.View.LeaseLeft <= 0 {
-		e.wakeLoop.notify()
+		e.wakeLoop.Notify()
 	}
 }

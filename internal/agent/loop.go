@@ -109,8 +109,8 @@ func (a *Agent) publish(v decide.View, p decide.Plan) {
 	switch {
 	case old != nil && old.Report.EqualIgnoringProgress(snap.Report):
 	case old != nil && snap.Report.Open && !old.Report.Open:
-		a.renewer.opened.notify()
+		a.renewer.opened.Notify()
 	default:
-		a.reportChanged.notify()
+		a.reportChanged.Notify()
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"matriarch/fsm/decide"
+	"matriarch/internal/poll"
 )
 
 const (
@@ -26,13 +27,13 @@ type sentinelMonitor struct {
 
 // run pings the sentinel often enough to notice its silence, and at once after each of its events. It wakes the loop
 // when the status has changed or a silence may have ended.
-func (m *sentinelMonitor) run(ctx context.Context, control *controlPlane, wakeLoop signal) {
+func (m *sentinelMonitor) run(ctx context.Context, control *controlPlane, wakeLoop poll.Signal) {
 	for ctx.Err() == nil {
 		before := m.status()
 		_ = m.refresh(ctx) // The loop sees a failure as silence.
 		after := m.status()
 		if after.Silent = before.Silent; after != before || before.Silent >= decide.SentinelSilence {
-			wakeLoop.notify()
+			wakeLoop.Notify()
 		}
 		interval := idlePingInterval
 		if g := control.group(control.State()); before.Primary || g.Lease.Holder == control.self {

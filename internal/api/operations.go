@@ -123,11 +123,8 @@ func (s *Server) runPrimaryChange(ctx context.Context, plan *ops.OperationPlan, 
 	op, reason := plan.Operation, "no other node became primary"
 	res, err := plan.Run(ctx)
 	if is[*ops.AbortedError](err) {
-		reason, err = view.EndingText(res.Operation.Ending), nil
-		if before.Epoch.Less(res.Group.Epoch) { // An election has taken the operation's place.
-			read := func() (view.Status, error) { return s.cfg.Source.Status(ctx), nil }
-			res, err = ops.AwaitOperation(ctx, read, before, fsm.Operation{Kind: fsm.Failover}, nil)
-		}
+		reason = view.EndingText(res.Operation.Ending)
+		res, err = plan.AwaitElection(ctx, res)
 	}
 	title, primary := strings.ToUpper(string(op.Kind[:1]))+string(op.Kind[1:]), res.Group.Lease.Holder
 	switch {

@@ -12,6 +12,7 @@ import (
 	"matriarch/citus"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/poll"
 )
 
 // Leadership gives access to the cluster during one term as Raft leader.
@@ -49,8 +50,8 @@ type Config struct {
 // Leader performs the duties of the Raft leader, in each term in which this node leads.
 type Leader struct {
 	cfg               Config
-	wake              chan struct{}
-	wakeMetadata      chan struct{}
+	wake              poll.Signal
+	wakeMetadata      poll.Signal
 	decisions         atomic.Pointer[map[fsm.GroupID]Decision]
 	metadataReport    atomic.Pointer[MetadataReport]
 	restorePointError atomic.Pointer[string]
@@ -74,7 +75,7 @@ type Decision struct {
 
 // New returns a Leader, which is idle until Run is called.
 func New(cfg Config) *Leader {
-	return &Leader{cfg: cfg, wake: make(chan struct{}, 1), wakeMetadata: make(chan struct{}, 1)}
+	return &Leader{cfg: cfg, wake: poll.NewSignal(), wakeMetadata: poll.NewSignal()}
 }
 
 // StateChanged must be called for every applied log entry. It never blocks. It wakes the loop only if the entry changed
@@ -82,15 +83,8 @@ func New(cfg Config) *Leader {
 func (l *Leader) StateChanged(prev, next *fsm.State) {
 	l.stopwatch.onApplied(time.Now(), prev, next)
 	if fsm.StateChanged(prev, next) {
-		notify(l.wake)
-		notify(l.wakeMetadata)
-	}
-}
-
-func notify(ch chan struct{}) {
-	select {
-	case ch <- struct{}{}:
-	default:
+		l.wake.Notify()
+		l.wakeMetadata.Notify()
 	}
 }
 
@@ -392,6 +386,6 @@ func (t *term) commit(ctx context.Context, c fsm.Command) {
 	case !res.OK:
 		t.cfg.Log.Warn("proposal refused", "command", c.Kind(), "reason", res.Reason)
 	default:
-		notify(t.wake)
+		t.wake.Notify()
 	}
 }

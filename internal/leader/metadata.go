@@ -112,7 +112,7 @@ func (l *Leader) reconcileUntilPrimaryChanges(ctx context.Context, lead Leadersh
 			<-done
 			return rep, errPrimaryChanging
 		}
-		defer notify(l.wakeMetadata) // The change is handled after this round.
+		defer l.wakeMetadata.Notify() // The change is handled after this round.
 	}
 }
 

@@ -165,7 +165,7 @@ func (t *term) onWorkDone(g fsm.Group, phase string, candidate fsm.NodeID, pause
 	if err != nil {
 		w.Refusal = strings.Join(strings.Fields(err.Error()), " ") // Errors of libraries can have several lines.
 	}
-	notify(t.wake)
+	t.wake.Notify()
 	w.Candidate = cmp.Or(candidate, w.Candidate)
 	if pause != nil {
 		w.pause, w.pausedAt = pause, time.Now()
@@ -175,7 +175,7 @@ func (t *term) onWorkDone(g fsm.Group, phase string, candidate fsm.NodeID, pause
 	}
 	if phase == fsm.Resume && w.pause != nil {
 		w.Paused, w.pause = time.Since(w.pausedAt), nil
-		notify(t.wakeMetadata)
+		t.wakeMetadata.Notify()
 	}
 }
 

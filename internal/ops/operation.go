@@ -53,6 +53,16 @@ func (p *OperationPlan) Run(ctx context.Context) (OperationResult, error) {
 	return AwaitOperation(ctx, read, p.before, p.Operation, p.OnStep)
 }
 
+// AwaitElection waits for the election that has taken the place of an aborted operation. If there is no such election,
+// it returns aborted, which is the result of Run.
+func (p *OperationPlan) AwaitElection(ctx context.Context, aborted OperationResult) (OperationResult, error) {
+	if !p.before.Epoch.Less(aborted.Group.Epoch) {
+		return aborted, nil
+	}
+	read := func() (view.Status, error) { return p.r.Client.Cluster(ctx) }
+	return AwaitOperation(ctx, read, p.before, fsm.Operation{Kind: fsm.Failover}, nil)
+}
+
 // OperationResult describes an operation and its group as they were last seen.
 type OperationResult struct {
 	Operation fsm.Operation

@@ -69,11 +69,11 @@ func (r *Runner) checkGroupWithout(ctx context.Context, s *fsm.State, n fsm.Node
 	case g.Lease.Holder == n.ID:
 		return refusef("%s is the primary of group %d: first 'matriarch switchover --group %[2]d'", n.Name, g.ID)
 	}
-	switch left := countSyncCandidates(s, g, n.ID); {
+	switch left := countStrictStandbys(s, g, n.ID); {
 	case g.Maintenance != nil && g.Sync.Has(n.ID):
 		return refusef("commits of group %d may wait for %s, which cannot be changed under maintenance: "+
 			"first 'matriarch maintenance end --group %[1]d'", g.ID, n.Name)
-	case g.IsStrict() && left < g.RequiredStandbys() && left < countSyncCandidates(s, g, ""):
+	case g.IsStrict() && left < g.RequiredStandbys() && left < countStrictStandbys(s, g, ""):
 		return refusef("group %d is strict and its commits need %d standbys: %s would leave %d, and they would wait "+
 			"for ever; first add a standby, or 'matriarch config set --group %[1]d strict=false', "+
 			"or a lower synchronous_node_count", g.ID, g.RequiredStandbys(), n.Name, left)
@@ -81,8 +81,9 @@ func (r *Runner) checkGroupWithout(ctx context.Context, s *fsm.State, n fsm.Node
 	return nil
 }
 
-// countSyncCandidates counts the standbys of a group that can be synchronous, except the given node.
-func countSyncCandidates(s *fsm.State, g fsm.Group, except fsm.NodeID) (n int) {
+// countStrictStandbys counts the standbys of a group that can be synchronous, except the given node. A cascading
+// standby counts, because it streams from the primary when a strict group needs it.
+func countStrictStandbys(s *fsm.State, g fsm.Group, except fsm.NodeID) (n int) {
 	for _, m := range s.Members(g.ID) {
 		if m.ID != g.Lease.Holder && m.ID != except && !m.Tags.NoSync && m.Postgres != "" {
 			n++

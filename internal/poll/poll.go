@@ -1,4 +1,4 @@
-// Package poll waits for a condition by checking it repeatedly.
+// Package poll waits for a condition by checking it repeatedly, or when a Signal says that it may have changed.
 package poll
 
 import (

@@ -112,8 +112,9 @@ func (a *plan) cancel(context.Context) error {
 }
 
 func (a *plan) setAutomaticFailover(value string) {
-	a.Reason = true
-	a.cmd = fsm.GroupSet{Group: a.g.ID, Values: fsm.SettingValues{fsm.AutomaticFailover: value}, By: a.runner.By}
+	set := fsm.GroupSet{Group: a.g.ID, Values: fsm.SettingValues{fsm.AutomaticFailover: value}, By: a.runner.By}
+	a.Reason, a.cmd = true, set
+	a.run = func(ctx context.Context) error { return a.runner.ChangeGroupSettings(ctx, a.st, set) }
 }
 
 func (a *plan) pause(context.Context) error {

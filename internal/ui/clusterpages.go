@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"matriarch/citus"
+	citusplan "matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/authz"
@@ -78,7 +79,7 @@ func metadataSection(d citus.DatabaseStatus, age time.Duration) section {
 		}
 		for _, n := range d.Nodes {
 			if i := slices.IndexFunc(n.Rows, isWanted); i >= 0 {
-				if copies++; n.Group == 0 && want.Role == "primary" {
+				if copies++; n.Group == 0 && want.Role == citusplan.RolePrimary {
 					shards = either(n.Rows[i].TakesShards, "yes", "no")
 				}
 			}

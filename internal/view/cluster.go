@@ -131,7 +131,7 @@ func newGroup(st Status, g fsm.Group) Group {
 		Maintenance: g.Maintenance,
 		Restore:     g.Restore,
 		Degraded: g.Mode != fsm.Off && g.Opened() &&
-			g.Sync.Target().K < min(g.RequiredStandbys(), countSyncCandidates(s, g)),
+			g.Sync.Target().K < min(g.RequiredStandbys(), countDirectStandbys(s, g)),
 		Strict: g.Strict, SyncCount: g.RequiredStandbys(), SyncLag: g.SyncLag, Waiting: commitsWait(st, g),
 		Archive: newArchive(s, g), Operation: newOperationView(s, g.Op), Planned: newOperationView(s, g.Planned),
 	}
@@ -158,8 +158,8 @@ func newGroup(st Status, g fsm.Group) Group {
 	return v
 }
 
-// countSyncCandidates counts the members that could acknowledge commits of the holder.
-func countSyncCandidates(s *fsm.State, g fsm.Group) (n int) {
+// countDirectStandbys counts the members that could acknowledge commits of the holder.
+func countDirectStandbys(s *fsm.State, g fsm.Group) (n int) {
 	for _, m := range s.Members(g.ID) {
 		if m.ID != g.Lease.Holder && !m.Tags.NoSync && !m.Report.Cascades {
 			n++

@@ -24,7 +24,7 @@ func (f *problemFinder) checkSettings(g fsm.Group) {
 	if !ok {
 		return
 	}
-	if have := countSyncCandidates(s, g); g.Mode != fsm.Off && g.SyncCount > max(have, 1) {
+	if have := countDirectStandbys(s, g); g.Mode != fsm.Off && g.SyncCount > max(have, 1) {
 		f.addForGroup("too-few-standbys", g.ID, "synchronous_node_count is %d, but %s can confirm commits", g.SyncCount,
 			pluralize(have, "standby", "standbys"))
 	}

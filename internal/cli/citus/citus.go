@@ -2,6 +2,7 @@ package citus
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -15,9 +16,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/ops"
-	"matriarch/internal/poll"
 	"matriarch/internal/view"
-	"matriarch/transport/rpc"
 )
 
 func citusCommand(f *cmdutil.Factory) *cli.Command {
@@ -190,7 +189,6 @@ func removeGroup(c *cli.Context, f *cmdutil.Factory, g fsm.GroupID) error {
 }
 
 func addGroup(c *cli.Context, f *cmdutil.Factory, id fsm.GroupID) error {
-	wait := c.Duration("wait")
 	st, err := f.LeaderStatus(c.Context)
 	if err != nil {
 		return err
@@ -205,32 +203,11 @@ func addGroup(c *cli.Context, f *cmdutil.Factory, id fsm.GroupID) error {
 			"see 'matriarch citus status'", id)
 	}
 	f.Warn(view.MissingSlotWarnings(st.State, id)...)
-	if err := f.Submit(c.Context, fsm.GroupSet{Group: id, Retired: new(false), By: cmdutil.Operator()}); err != nil {
-		return err
-	}
-	err = poll.Within(c.Context, wait, func(ctx context.Context) (bool, error) {
-		answers, err := admin.CitusStatus.Send(ctx, f.Client, rpc.Nearest, admin.CitusRequest{})
-		return err == nil && isRegistered(answers, id), nil
-	})
-	if err != nil {
-		return fmt.Errorf("add-group: group %d is taken back, but not registered after %s: "+
-			"see 'matriarch citus status'", id, wait)
+	err = ops.ReturnGroup(c.Context, f.Ops, id, c.Duration("wait"))
+	if _, isUnfinished := errors.AsType[*ops.UnfinishedError](err); isUnfinished {
+		return fmt.Errorf("add-group: %w", err)
+	} else if err != nil {
+		return f.NameError(err)
 	}
 	return f.Done("group %d is registered again; 'matriarch citus rebalance' gives it shards", id)
-}
-
-// isRegistered reports whether the coordinator has the group's row in every database.
-func isRegistered(answers []admin.CitusAnswer, g fsm.GroupID) bool {
-	for _, a := range answers {
-		has := false
-		for _, n := range a.Status.Nodes {
-			for _, r := range n.Rows {
-				has = has || n.Group == 0 && r.Group == g && r.Role == "primary" && r.Active
-			}
-		}
-		if !has {
-			return false
-		}
-	}
-	return len(answers) > 0
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"matriarch/citus"
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/cli/cmdutil"
@@ -190,7 +191,7 @@ func reportEndedJobs(f *cmdutil.Factory, answers []admin.CitusAnswer) error {
 	}
 	var bad []string
 	for _, a := range answers {
-		if j := a.Progress.Job; j.State != "finished" {
+		if j := a.Progress.Job; j.State != citus.JobFinished {
 			state := fmt.Sprintf("database %s: job %d is %s", a.Database, j.ID, j.State)
 			bad = append(bad, strings.Join(append([]string{state}, j.Errors...), ": "))
 		}
@@ -259,7 +260,7 @@ func (ms moveMeters) progressLines(now time.Time, answers []admin.CitusAnswer) (
 		// many colocated shards.
 		const unit = 1 << 20
 		if total > 0 {
-			part += min(float64(copied)/float64(total), 1) * float64(max(j.Tasks["running"], 1))
+			part += min(float64(copied)/float64(total), 1) * float64(max(j.Tasks[citus.TaskRunning], 1))
 		}
 		if j.Active() {
 			out[job].Left = ms.measure(now, a.Database, int64(part*unit), int64(all)*unit).Left

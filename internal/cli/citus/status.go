@@ -133,7 +133,7 @@ func renderDifferences(w tty.Stream, d citus.DatabaseStatus) {
 // findRow returns the row that corresponds to want. It finds a primary by its group, and a standby by its address.
 func findRow(rows []citus.NodeRow, want citus.WantedRow) (citus.NodeRow, bool) {
 	for _, r := range rows {
-		if r.Group == want.Group && r.Role == want.Role && (want.Role == "primary" || r.Addr == want.Addr) {
+		if r.Group == want.Group && r.Role == want.Role && (want.Role == plan.RolePrimary || r.Addr == want.Addr) {
 			return r, true
 		}
 	}

@@ -58,7 +58,7 @@ func (adm *Admin) requestRebalance(ctx context.Context) (jobs []int64, err error
 		return nil, err
 	}
 	g := adm.Group()
-	isSyncedPrimary := func(r citus.NodeRow) bool { return r.Group == g && r.Role == "primary" && r.Synced }
+	isSyncedPrimary := func(r citus.NodeRow) bool { return r.Group == g && r.Role == plan.RolePrimary && r.Synced }
 	for _, d := range adm.Citus.Admin.Status(ctx, ws) {
 		if !slices.ContainsFunc(d.Nodes, func(n citus.NodeStatus) bool {
 			return n.Group == 0 && slices.ContainsFunc(n.Rows, isSyncedPrimary)
