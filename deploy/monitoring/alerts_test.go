@@ -90,7 +90,7 @@ func TestProblemKindsAreDocumented(t *testing.T) {
 	var want strings.Builder
 	alerts, words := mustAlerts(t), strings.NewReplacer("{group}", "G", "{node}", "NODE")
 	for _, k := range view.ProblemKinds {
-		fmt.Fprintf(&want, "| `%s` | %s | %s | %s | [%s](runbooks/%[5]s.md) | %s |\n", k.Code, k.Grade, words.Replace(k.Does), words.Replace(k.Next), k.Runbook, strings.Join(alertsFor(alerts, k.Code), ", "))
+		fmt.Fprintf(&want, "| `%s` | %s | %s | %s | [%s](runbooks/%[5]s.md) | %s |\n", k.Code, k.Grade, words.Replace(k.Reaction), words.Replace(k.Next), k.Runbook, strings.Join(alertsFor(alerts, k.Code), ", "))
 	}
 	intro, got, _ := strings.Cut(string(page), header)
 	if *update {

@@ -161,8 +161,8 @@ func (f GroupFacts) recruitOf(id fsm.NodeID) *Recruit {
 }
 
 // syncCandidates lists the members other than the winner that may confirm commits.
-func (f GroupFacts) syncCandidates(winner fsm.NodeID) (out []fsm.NodeID) {
-	for _, n := range f.Members {
+func syncCandidates(members []fsm.Node, winner fsm.NodeID) (out []fsm.NodeID) {
+	for _, n := range members {
 		if n.ID != winner && !n.Tags.NoSync && n.Postgres != "" {
 			out = append(out, n.ID)
 		}

@@ -44,7 +44,7 @@ func TestSufficientSetsMeetEveryAcknowledgement(t *testing.T) {
 	check := func(n int, pairs []fsm.Pair) {
 		g := fsm.Group{LastHolder: holder, Sync: fsm.Sync{Pairs: pairs}}
 		for _, r := range subsets(n) {
-			got, why := Sufficient(g, nil, r, false)
+			got, why := Sufficient(new(fsm.State), g, nil, r, false)
 			want := true
 			for _, p := range pairs {
 				for _, acked := range subsets(n) {
@@ -62,7 +62,7 @@ func TestSufficientSetsMeetEveryAcknowledgement(t *testing.T) {
 			if got != want || got == (why != "") {
 				t.Fatalf("pairs %v, recruited %v: sufficient %v (%q), want %v", pairs, r, got, why, want)
 			}
-			if ok, _ := Sufficient(g, nil, append(r, holder), false); !ok {
+			if ok, _ := Sufficient(new(fsm.State), g, nil, append(r, holder), false); !ok {
 				t.Fatalf("pairs %v: the last holder does not suffice", pairs)
 			}
 		}
@@ -87,14 +87,14 @@ func TestSufficientSetsMeetEveryAcknowledgement(t *testing.T) {
 			check(4, []fsm.Pair{a, b})
 		}
 	}
-	if ok, _ := Sufficient(fsm.Group{}, nil, nil, false); ok {
+	if ok, _ := Sufficient(new(fsm.State), fsm.Group{}, nil, nil, false); ok {
 		t.Error("a group without any pair has a sufficient set")
 	}
 	unknown := fsm.Group{LastHolder: holder, Sync: fsm.Sync{Unknown: true, Pairs: []fsm.Pair{{}}}}
-	if ok, _ := Sufficient(unknown, []fsm.NodeID{"a", holder}, []fsm.NodeID{holder}, false); ok {
+	if ok, _ := Sufficient(new(fsm.State), unknown, []fsm.NodeID{"a", holder}, []fsm.NodeID{holder}, false); ok {
 		t.Error("with an unknown set the last holder alone suffices")
 	}
-	if ok, _ := Sufficient(unknown, []fsm.NodeID{"a", holder}, []fsm.NodeID{holder, "a"}, false); !ok {
+	if ok, _ := Sufficient(new(fsm.State), unknown, []fsm.NodeID{"a", holder}, []fsm.NodeID{holder, "a"}, false); !ok {
 		t.Error("with an unknown set all members do not suffice")
 	}
 }
@@ -105,14 +105,14 @@ func TestTheLastWriterHasEverything(t *testing.T) {
 		LastHolder: "b", Sync: fsm.Sync{Pairs: []fsm.Pair{fsm.NewPair(1, "b", "c"), fsm.NewPair(1, "c")}},
 		Grants: []fsm.Grant{{Epoch: ep(1), Holder: "a", Timeline: 2}, {Epoch: ep(2), Holder: "b"}},
 	}
-	if ok, _ := Sufficient(g, nil, []fsm.NodeID{"a"}, false); !ok {
+	if ok, _ := Sufficient(new(fsm.State), g, nil, []fsm.NodeID{"a"}, false); !ok {
 		t.Error("the last writer does not suffice")
 	}
 	alone, newer := g, g
 	alone.Sync.Pairs = append(slices.Clone(g.Sync.Pairs), fsm.Pair{})
 	newer.Grants = []fsm.Grant{g.Grants[0], {Epoch: ep(2), Holder: "b", Timeline: 3}}
 	for name, g := range map[string]fsm.Group{"commits of b might have waited for nobody": alone, "b did promote": newer} {
-		if ok, _ := Sufficient(g, nil, []fsm.NodeID{"a"}, false); ok {
+		if ok, _ := Sufficient(new(fsm.State), g, nil, []fsm.NodeID{"a"}, false); ok {
 			t.Errorf("%s, and a suffices", name)
 		}
 	}
@@ -321,7 +321,7 @@ func TestGrantIsSafe(t *testing.T) {
 		if grant.To.IsOlderCopy {
 			t.Fatalf("%s wins with an older copy of its data", grant.To.Node)
 		}
-		if ok, why := Sufficient(g, all, proven, hasShutdownRecord(g, grant.To)); !ok {
+		if ok, why := Sufficient(new(fsm.State), g, all, proven, hasShutdownRecord(g, grant.To)); !ok {
 			t.Fatalf("%s wins at %v, but what it has proves nothing: %s; recruits %+v, pairs %v, last %s", grant.To.Node, grant.To.LSN, why, v.Recruits, g.Sync.Pairs, g.LastHolder)
 		}
 		for _, id := range grant.Pair.S {

@@ -2,7 +2,6 @@ package decide
 
 import (
 	"fmt"
-	"strings"
 	"time"
 
 	"matriarch/fsm"
@@ -70,7 +69,6 @@ func groupFacts(v GroupView) GroupFacts {
 	if isTrusted || f.acceptsLoss() && v.RecruitingFor >= AliveWithin {
 		f.Suffices, f.Shortfall = true, ""
 	}
-	f.Shortfall = f.withNodeNames(f.Shortfall)
 	f.Ranked = Candidates(v.State, v.Group, v.Recruits)
 	for _, n := range f.Members {
 		if f.isAlive(n.ID) && !f.isRecruited(n.ID) && v.Refusals[n.ID] == "" {
@@ -78,15 +76,6 @@ func groupFacts(v GroupView) GroupFacts {
 		}
 	}
 	return f
-}
-
-// withNodeNames replaces the members' ids in a sentence by their names.
-func (f GroupFacts) withNodeNames(text string) string {
-	for _, n := range f.Members {
-		text = strings.ReplaceAll(text, string(n.ID)+" ", n.Name+" ")
-		text = strings.ReplaceAll(text, string(n.ID)+",", n.Name+",")
-	}
-	return text
 }
 
 func nodesOf(rs []Recruit) (ids []fsm.NodeID) {

@@ -33,8 +33,8 @@ const (
 func isReadOnly(d fsm.Disk) bool { return d.ReadOnly || d.Errno == "EROFS" }
 func hasIOError(d fsm.Disk) bool { return d.Errno == "EIO" }
 
-// failed reports whether the health check failed with the given SQLSTATE, errno or message of PostgreSQL.
-func (s HealthSigns) failed(code, errno, words string) bool {
+// checkFailedWith reports whether the health check failed with the given SQLSTATE, errno or message of PostgreSQL.
+func (s HealthSigns) checkFailedWith(code, errno, words string) bool {
 	t := s.Check
 	return t.Failed && !s.Hangs &&
 		(code != "" && t.Code == code || t.Errno == errno || words != "" && strings.Contains(t.Text, words))
@@ -77,17 +77,17 @@ func Diagnose(s HealthSigns, previous fsm.ConditionCode) fsm.Condition {
 		return fsm.FaultSessionsHang.With()
 	case s.Hangs:
 		return fsm.FaultWALHangs.With()
-	case s.failed("53100", "ENOSPC", "No space left on device"):
+	case s.checkFailedWith("53100", "ENOSPC", "No space left on device"):
 		return fsm.FaultNoSpace.With()
-	case s.failed("", "EROFS", "Read-only file system"):
+	case s.checkFailedWith("", "EROFS", "Read-only file system"):
 		return fsm.FaultReadOnly.With()
-	case s.failed("58030", "EIO", "Input/output error"):
+	case s.checkFailedWith("58030", "EIO", "Input/output error"):
 		return fsm.FaultIOError.With()
-	case s.failed("53200", "ENOMEM", "could not fork"):
+	case s.checkFailedWith("53200", "ENOMEM", "could not fork"):
 		return fsm.FaultOutOfMemory.With()
 	case s.Primary && s.Check.Failed && s.Check.Code == "57P03":
 		return fsm.FaultShuttingDown.With()
-	case s.Primary && s.failed("", "ECONNREFUSED", ""):
+	case s.Primary && s.checkFailedWith("", "ECONNREFUSED", ""):
 		return fsm.FaultRefuses.With()
 	case s.findDisk(full) != "":
 		return fsm.FaultDiskFull.With(s.findDisk(full), low>>20)

@@ -3,7 +3,6 @@ package decide
 import (
 	"fmt"
 	"slices"
-	"strings"
 
 	"matriarch/fsm"
 )
@@ -27,8 +26,8 @@ func intersectsEveryQuorum(p fsm.Pair, r []fsm.NodeID) bool {
 // Sufficient reports whether the recruited nodes r together certainly have every acknowledged commit, and otherwise
 // says who is missing. They do if they include the last holder or the last writer with intact data, or if they
 // intersect the quorums of every pair in force. atEnd means that r has the shutdown checkpoint of a holder, which
-// satisfies the pairs that were in force at that shutdown.
-func Sufficient(g fsm.Group, members, r []fsm.NodeID, atEnd bool) (bool, string) {
+// satisfies the pairs that were in force at that shutdown. s only supplies the names of the nodes.
+func Sufficient(s *fsm.State, g fsm.Group, members, r []fsm.NodeID, atEnd bool) (bool, string) {
 	if g.Sync.Unknown {
 		for _, m := range members {
 			if !slices.Contains(r, m) {
@@ -53,7 +52,7 @@ func Sufficient(g fsm.Group, members, r []fsm.NodeID, atEnd bool) (bool, string)
 	}
 	for _, p := range pairs {
 		if !intersectsEveryQuorum(p, r) {
-			return false, missingStandbysText(p, r)
+			return false, missingStandbysText(s, p, r)
 		}
 	}
 	return atEnd || len(pairs) > 0, ""
@@ -85,16 +84,11 @@ func hasShutdownRecord(g fsm.Group, r Recruit) bool {
 	return g.Shutdown.IsContainedIn(r.Timeline, r.Lineage, r.LSN)
 }
 
-func missingStandbysText(p fsm.Pair, r []fsm.NodeID) string {
+func missingStandbysText(s *fsm.State, p fsm.Pair, r []fsm.NodeID) string {
 	if p.K == 0 {
 		return "only the last primary has every acknowledged commit: no standby was synchronous"
 	}
-	var names []string
-	for _, id := range p.S {
-		if !slices.Contains(r, id) {
-			names = append(names, string(id))
-		}
-	}
+	missing := slices.DeleteFunc(slices.Clone(p.S), func(id fsm.NodeID) bool { return slices.Contains(r, id) })
 	return fmt.Sprintf("any %d of %d standbys could have acknowledged a commit; %s did not answer",
-		p.K, len(p.S), strings.Join(names, ", "))
+		p.K, len(p.S), s.JoinNames(missing))
 }

@@ -229,7 +229,7 @@ func (l *lab) best(r []fsm.NodeID) fsm.NodeID {
 // check: whatever set could elect now has every acknowledged commit.
 func (l *lab) check() {
 	for _, r := range subsets(len(l.ids)) {
-		if ok, _ := Sufficient(l.group(), l.ids, r, false); !ok || len(r) == 0 {
+		if ok, _ := Sufficient(new(fsm.State), l.group(), l.ids, r, false); !ok || len(r) == 0 {
 			continue
 		}
 		w := l.best(r)
@@ -249,7 +249,7 @@ func (l *lab) failover() {
 			r = append(r, id)
 		}
 	}
-	if ok, _ := Sufficient(l.group(), l.ids, r, false); !ok || len(r) == 0 {
+	if ok, _ := Sufficient(new(fsm.State), l.group(), l.ids, r, false); !ok || len(r) == 0 {
 		return
 	}
 	w := l.best(r)

@@ -14,7 +14,7 @@ import (
 //  1. the newest timeline, by the epoch that made it: the numbers of dead branches may be higher;
 //  2. the greatest position, as all others can follow it without a rewind;
 //  3. a member that has not just failed to promote, then one that is not read-only, then one that is not delayed;
-//  4. the operator's wishes, see compareWishes;
+//  4. the operator's preference, see compareFailoverPreference;
 //  5. a member of the synchronous set;
 //  6. the name.
 func Candidates(s *fsm.State, g fsm.Group, recruits []Recruit) []Recruit {
@@ -38,7 +38,7 @@ func Candidates(s *fsm.State, g fsm.Group, recruits []Recruit) []Recruit {
 			compareBool(a.Node != failedGrantee(g), b.Node != failedGrantee(g)),
 			compareBool(!na.Report.IsReadOnlyLocally(), !nb.Report.IsReadOnlyLocally()),
 			compareBool(na.Report.Delay == "", nb.Report.Delay == ""),
-			compareWishes(s, g, na, nb),
+			compareFailoverPreference(s, g, na, nb),
 			compareBool(target.Has(a.Node), target.Has(b.Node)),
 			cmp.Compare(na.Name, nb.Name),
 		)
@@ -85,7 +85,7 @@ func (f GroupFacts) preferred() []Recruit {
 //
 //  1. one that is not read-only, then one that has copies of all permanent slots;
 //  2. one that has no settings on trial;
-//  3. the operator's wishes, see compareWishes;
+//  3. the operator's preference, see compareFailoverPreference;
 //  4. the greatest position;
 //  5. the name.
 func bestCandidate(s *fsm.State, g fsm.Group, fit []fsm.Node) fsm.Node {
@@ -93,17 +93,17 @@ func bestCandidate(s *fsm.State, g fsm.Group, fit []fsm.Node) fsm.Node {
 		return cmp.Or(
 			compareBool(!a.Report.IsReadOnlyLocally(), !b.Report.IsReadOnlyLocally()),
 			compareBool(!MissesSlotCopies(a), !MissesSlotCopies(b)), compareBool(!s.HasTrial(a.ID), !s.HasTrial(b.ID)),
-			compareWishes(s, g, a, b),
+			compareFailoverPreference(s, g, a, b),
 			cmp.Compare(b.Report.Receive, a.Report.Receive), cmp.Compare(a.Name, b.Name),
 		)
 	})
 }
 
-// compareWishes compares by what operators say of members:
+// compareFailoverPreference compares by what operators say of members:
 //
 //  1. the tag failover_priority, the highest first;
 //  2. the setting failover_zone_preference.
-func compareWishes(s *fsm.State, g fsm.Group, a, b fsm.Node) int {
+func compareFailoverPreference(s *fsm.State, g fsm.Group, a, b fsm.Node) int {
 	return cmp.Or(cmp.Compare(b.Tags.FailoverPriority, a.Tags.FailoverPriority), compareZone(s, g, a, b))
 }
 

@@ -131,7 +131,7 @@ var electionRules = []ClusterRule{
 		},
 		func(f GroupFacts) (ClusterAction, string) {
 			why := fmt.Sprintf("%s: no primary for %s: %s%s; the group waits on without it",
-				f.operationText(), round(f.RecruitingFor), f.Shortfall, f.refusalText())
+				operationText(f.State, f.Group.Op), round(f.RecruitingFor), f.Shortfall, f.refusalText())
 			return DropOperation{f.Group.Op.ID, why}, why
 		},
 	).withClass(ClassElectionDelayed),
@@ -245,7 +245,7 @@ var electionRules = []ClusterRule{
 		always,
 		func(f GroupFacts) (ClusterAction, string) {
 			w := *f.winner()
-			p := PairFor(f.Group, f.followers(w), f.syncCandidates(w.Node))
+			p := PairFor(f.Group, f.followers(w), syncCandidates(f.Members, w.Node))
 			if f.Group.Op.BlocksClients() {
 				p = f.plannedPair(w.Node)
 			}

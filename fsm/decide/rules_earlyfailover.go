@@ -35,11 +35,11 @@ var earlyRules = []ClusterRule{
 		"evidence of both kinds; then the lease is not renewed, and the standbys decide",
 		func(f GroupFacts) bool {
 			return f.earlyFailoverObstacle() == "" && f.knownHolderSilence() >= f.requiredSilence() &&
-				f.probesFoundHolderDead()
+				allProbesFoundDead(f.Probes)
 		},
 		func(f GroupFacts) (ClusterAction, string) {
 			why := fmt.Sprintf("%s has been silent for %s, and %s",
-				f.holderName(), round(f.knownHolderSilence()), f.probeText())
+				f.holderName(), round(f.knownHolderSilence()), probeText(f.Members, f.Probes))
 			return RevokeLease{Epoch: f.Group.Epoch, Reason: why, Early: true}, why
 		},
 	).withClass(ClassHolderDead),
@@ -50,7 +50,8 @@ var earlyRules = []ClusterRule{
 		},
 		func(f GroupFacts) (ClusterAction, string) {
 			return ProbeHolder{f.witnesses()}, fmt.Sprintf("%s has been silent for %s; %s",
-				f.holderName(), round(f.knownHolderSilence()), cmp.Or(f.probeText(), "asking its standbys"))
+				f.holderName(), round(f.knownHolderSilence()),
+				cmp.Or(probeText(f.Members, f.Probes), "asking its standbys"))
 		},
 	).withClass(ClassProbing),
 }
@@ -88,20 +89,20 @@ func (f GroupFacts) witnesses() []fsm.NodeID {
 	return out
 }
 
-// probesFoundHolderDead reports whether there is a probe, and no probe has reached the holder.
-func (f GroupFacts) probesFoundHolderDead() bool {
-	for _, p := range f.Probes {
+// allProbesFoundDead reports whether there is a probe, and no probe has reached the holder.
+func allProbesFoundDead(probes map[fsm.NodeID]Probe) bool {
+	for _, p := range probes {
 		if !p.Dead {
 			return false
 		}
 	}
-	return len(f.Probes) > 0
+	return len(probes) > 0
 }
 
-func (f GroupFacts) probeText() string {
+func probeText(members []fsm.Node, probes map[fsm.NodeID]Probe) string {
 	var parts []string
-	for _, n := range f.Members {
-		if p, ok := f.Probes[n.ID]; ok {
+	for _, n := range members {
+		if p, ok := probes[n.ID]; ok {
 			parts = append(parts, n.Name+": "+p.Text)
 		}
 	}
@@ -134,7 +135,7 @@ func (f GroupFacts) earlyFailoverObstacle() string {
 	pairs, _ := pairsInForce(g)
 	for _, p := range pairs {
 		if !intersectsEveryQuorum(p, alive) {
-			return "not enough of its standbys are up: " + f.withNodeNames(missingStandbysText(p, alive))
+			return "not enough of its standbys are up: " + missingStandbysText(f.State, p, alive)
 		}
 	}
 	if len(pairs) == 0 {

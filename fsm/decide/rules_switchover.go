@@ -51,7 +51,7 @@ var plannedRules = []ClusterRule{
 	rule(
 		"C150", "begin planned work", "one group after the other: only one at a time may make clients wait",
 		func(f GroupFacts) bool {
-			return f.Due && f.Group.Planned != nil && f.Group.Op == nil && f.isNextScheduled()
+			return f.Due && f.Group.Planned != nil && f.Group.Op == nil && isNextScheduled(f.State, f.Group)
 		},
 		func(f GroupFacts) (ClusterAction, string) {
 			p := f.Group.Planned
@@ -62,10 +62,11 @@ var plannedRules = []ClusterRule{
 	rule(
 		"C160", "planned work refused", "nothing has changed yet: clients go on with the primary they have",
 		func(f GroupFacts) bool {
-			return f.canRollBack() && (f.Work.Refusal != "" || f.Work.Elapsed > f.checkLimit())
+			return f.canRollBack() && (f.Work.Refusal != "" || f.Work.Elapsed > phaseLimit(f.Group.Op))
 		},
 		func(f GroupFacts) (ClusterAction, string) {
-			why := cmp.Or(f.Work.Refusal, fmt.Sprintf("phase %s took longer than %s", f.Group.Op.Phase, f.checkLimit()))
+			op := f.Group.Op
+			why := cmp.Or(f.Work.Refusal, fmt.Sprintf("phase %s took longer than %s", op.Phase, phaseLimit(op)))
 			return DropOperation{f.Group.Op.ID, why}, why
 		},
 	),
@@ -94,13 +95,13 @@ var plannedRules = []ClusterRule{
 			op := f.Group.Op
 			next := map[string]string{fsm.Check: fsm.Pause, fsm.Pause: fsm.Demote}[op.Phase]
 			return MoveOperation{ID: op.ID, From: op.Phase, To: next, Node: f.Work.Candidate},
-				fmt.Sprintf("%s: %s done after %s", f.operationText(), op.Phase, round(f.Work.Elapsed))
+				fmt.Sprintf("%s: %s done after %s", operationText(f.State, op), op.Phase, round(f.Work.Elapsed))
 		},
 	),
 	rule(
 		"C180", "the holder does not stop", "it is too late to roll back: the group fails over",
 		func(f GroupFacts) bool {
-			return f.Group.Held() && f.Group.Op.Demoting(f.Group.Epoch) && f.Work.Elapsed > f.demoteLimit()
+			return f.Group.Held() && f.Group.Op.Demoting(f.Group.Epoch) && f.Work.Elapsed > demoteLimitFor(f.Group.Op)
 		},
 		func(f GroupFacts) (ClusterAction, string) {
 			why := fmt.Sprintf("%s was asked to stop for a %s and has not for %s",
@@ -126,39 +127,40 @@ var plannedRules = []ClusterRule{
 		"C198", "planned work done", "",
 		func(f GroupFacts) bool { return f.Group.Op.BlocksClients() && f.Group.Op.Phase == fsm.Resume },
 		func(f GroupFacts) (ClusterAction, string) {
-			text := f.successText()
+			text := successText(f.State, f.Group, f.Work)
 			return MoveOperation{ID: f.Group.Op.ID, From: fsm.Resume, Text: text}, text
 		},
 	),
 }
 
-// isNextScheduled reports whether no group pauses clients, and this group's scheduled operation is the earliest. The
+// isNextScheduled reports whether no group pauses clients, and g's scheduled operation is the earliest. The
 // lower group number wins a tie.
-func (f GroupFacts) isNextScheduled() bool {
-	for id, o := range f.State.Groups {
-		p, mine := o.Planned, f.Group.Planned
-		if id != f.Group.ID && p != nil && (p.Due.Before(mine.Due) || p.Due.Equal(mine.Due) && id < f.Group.ID) {
+func isNextScheduled(s *fsm.State, g fsm.Group) bool {
+	for id, o := range s.Groups {
+		p, mine := o.Planned, g.Planned
+		if id != g.ID && p != nil && (p.Due.Before(mine.Due) || p.Due.Equal(mine.Due) && id < g.ID) {
 			return false
 		}
 	}
-	return !anyGroupPausesClients(f.State)
+	return !anyGroupPausesClients(s)
 }
 
 func (f GroupFacts) canRollBack() bool {
 	return f.Group.Op.BlocksClients() && !f.Group.Op.IsIrreversible()
 }
 
-// checkLimit adds the time that the operator has allowed for shard moves to finish.
-func (f GroupFacts) checkLimit() time.Duration {
-	if f.Group.Op.Phase == fsm.Check {
-		return checkLimit + f.Group.Op.WaitMoves
+// phaseLimit returns how long a phase before the demotion may take. The check also gets the time that the operator
+// has allowed for shard moves to finish.
+func phaseLimit(op *fsm.Operation) time.Duration {
+	if op.Phase == fsm.Check {
+		return checkLimit + op.WaitMoves
 	}
 	return checkLimit
 }
 
-// demoteLimit leaves a restart the time for its shutdown checkpoint.
-func (f GroupFacts) demoteLimit() time.Duration {
-	if f.Group.Op.Kind == fsm.Restart {
+// demoteLimitFor leaves a restart the time for its shutdown checkpoint.
+func demoteLimitFor(op *fsm.Operation) time.Duration {
+	if op.Kind == fsm.Restart {
 		return demoteLimit + RestartCheckpointLimit
 	}
 	return demoteLimit
@@ -173,32 +175,32 @@ func (f GroupFacts) startPhaseWork() (ClusterAction, string) {
 }
 
 func (f GroupFacts) phaseText() string {
-	return fmt.Sprintf("%s: phase %s for %s", f.operationText(), f.Group.Op.Phase, round(f.Work.Elapsed))
+	op := f.Group.Op
+	return fmt.Sprintf("%s: phase %s for %s", operationText(f.State, op), op.Phase, round(f.Work.Elapsed))
 }
 
-func (f GroupFacts) operationText() string {
-	op := f.Group.Op
+func operationText(s *fsm.State, op *fsm.Operation) string {
 	if op.Kind == fsm.Restart {
-		return "restart of " + f.State.Name(op.From)
+		return "restart of " + s.Name(op.From)
 	}
-	return fmt.Sprintf("switchover %s -> %s", f.State.Name(op.From), cmp.Or(f.State.Name(op.To), "the best standby"))
+	return fmt.Sprintf("switchover %s -> %s", s.Name(op.From), cmp.Or(s.Name(op.To), "the best standby"))
 }
 
-func (f GroupFacts) successText() string {
-	op := f.Group.Op
-	text := fmt.Sprintf("switched over group %d: %s -> %s", f.Group.ID, f.State.Name(op.From), f.State.Name(op.To))
+func successText(s *fsm.State, g fsm.Group, work Work) string {
+	op := g.Op
+	text := fmt.Sprintf("switched over group %d: %s -> %s", g.ID, s.Name(op.From), s.Name(op.To))
 	if op.Kind == fsm.Restart {
-		text = fmt.Sprintf("restarted %s, primary of group %d", f.State.Name(op.From), f.Group.ID)
+		text = fmt.Sprintf("restarted %s, primary of group %d", s.Name(op.From), g.ID)
 	}
-	if f.Work.Paused > 0 {
-		text += fmt.Sprintf(", writes paused %d ms", f.Work.Paused.Milliseconds())
+	if work.Paused > 0 {
+		text += fmt.Sprintf(", writes paused %d ms", work.Paused.Milliseconds())
 	}
-	if len(f.Work.Ended) > 0 {
-		text += "; ended blocking transactions: " + strings.Join(f.Work.Ended, ", ")
+	if len(work.Ended) > 0 {
+		text += "; ended blocking transactions: " + strings.Join(work.Ended, ", ")
 	}
-	if f.Work.Refusal != "" {
+	if work.Refusal != "" {
 		text += "; not all rows of pg_dist_node could be written in the pause, Matriarch writes them later: " +
-			f.Work.Refusal
+			work.Refusal
 	}
 	return text
 }
@@ -214,5 +216,5 @@ func (f GroupFacts) plannedPair(winner fsm.NodeID) fsm.Pair {
 			out = append(out, n.ID)
 		}
 	}
-	return PairFor(f.Group, out, f.syncCandidates(winner))
+	return PairFor(f.Group, out, syncCandidates(f.Members, winner))
 }

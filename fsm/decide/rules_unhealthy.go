@@ -85,7 +85,7 @@ func (f GroupFacts) unhealthyFailoverObstacle() string {
 	pairs, _ := pairsInForce(g)
 	for _, p := range pairs {
 		if well := f.healthyWitnesses(); !intersectsEveryQuorum(p, well) {
-			return "the healthy standbys may lack commits: " + f.withNodeNames(missingStandbysText(p, well)) +
+			return "the healthy standbys may lack commits: " + missingStandbysText(f.State, p, well) +
 				f.ineligibleText()
 		}
 	}

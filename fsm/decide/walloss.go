@@ -47,5 +47,5 @@ func (f GroupFacts) checkSufficient(witnesses []fsm.NodeID, atEnd bool) (bool, s
 		}
 		g.LastHolder = g.Grants[i-1].Holder
 	}
-	return Sufficient(g, f.State.MemberIDs(g.ID), witnesses, atEnd)
+	return Sufficient(f.State, g, f.State.MemberIDs(g.ID), witnesses, atEnd)
 }

@@ -234,8 +234,8 @@ func (c *Client) Cluster(ctx context.Context) (view.Status, error) {
 	}
 	lctx, cancel := context.WithTimeout(ctx, leaderTimeout)
 	defer cancel()
-	if led, err := c.StatusOf(lctx, leader); err == nil && led.State != nil {
-		return led, nil
+	if leaderStatus, err := c.StatusOf(lctx, leader); err == nil && leaderStatus.State != nil {
+		return leaderStatus, nil
 	}
 	return st, nil
 }

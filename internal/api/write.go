@@ -177,12 +177,12 @@ func decodeRequiredBody(body []byte, into any) error {
 	return decodeBody(body, into)
 }
 
-// runner returns the Runner for a request. See ops.Local for readsLog.
-func (s *Server) runner(r request, readsLog bool) *ops.Runner {
+// runner returns the Runner for a request. See ops.Local for linearizable.
+func (s *Server) runner(r request, linearizable bool) *ops.Runner {
 	authorize := func(ctx context.Context, to fsm.Node, m *rpc.Method, _ any) error {
 		return s.authorizeCall(ctx, r.by, to, m)
 	}
-	client := ops.Local{Node: s.cfg.Source, Authorize: authorize, ReadsLog: readsLog}
+	client := ops.Local{Node: s.cfg.Source, Authorize: authorize, Linearizable: linearizable}
 	return &ops.Runner{Client: client, By: r.by, Now: time.Now}
 }
 

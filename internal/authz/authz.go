@@ -33,11 +33,11 @@ func CheckCall(r rpc.Request, call string, body json.RawMessage) (rpc.Rule, erro
 		return rpc.Rule{}, &transport.Error{Code: transport.CodeBadRequest, Message: "decode request: " + err.Error()}
 	}
 	// A call for users may carry only the kinds of commands that some user may send, even if the caller is a node.
-	if m.IsForUsers() && !isCommandForUsers(command.Kind()) {
+	if m.AllowsAdmin() && !isCommandForUsers(command.Kind()) {
 		return rpc.Rule{}, deny(0, 0, fmt.Sprintf("%q as an administrative command", command.Kind()))
 	}
 	rule, err = CheckCommand(r, command)
-	if m.IsDryRun {
+	if m.SkipAudit {
 		rule.Audit = ""
 	}
 	return rule, err

@@ -84,7 +84,7 @@ func callRules() (rules []rpc.Rule) {
 	for _, carriesCommand := range []bool{true, false} {
 		for _, isForUsers := range []bool{true, false} {
 			for _, m := range rpc.Methods() {
-				if (m.Command != nil) == carriesCommand && m.IsForUsers() == isForUsers {
+				if (m.Command != nil) == carriesCommand && m.AllowsAdmin() == isForUsers {
 					rules = append(rules, m.Rules...)
 				}
 			}

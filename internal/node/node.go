@@ -116,14 +116,14 @@ func wire(
 	}
 	n.metrics = obs.NewMetrics(obs.Scope(n.Self.ClusterID), n.Self.Name, version.Number)
 	n.events = obs.Events{Log: log, Metrics: n.metrics}
-	common := localadmin.Common{Env: n.Env, Member: n.member, ConfigFile: file}
+	base := localadmin.BaseNode{Env: n.Env, Member: n.member, ConfigFile: file}
 	if cfg.Node.Arbiter {
-		return n, n.wireArbiter(common)
+		return n, n.wireArbiter(base)
 	}
-	return n, n.wireDatabaseNode(ctx, common, pendingRestart)
+	return n, n.wireDatabaseNode(ctx, base, pendingRestart)
 }
 
-func (n *node) wireDatabaseNode(ctx context.Context, common localadmin.Common, pendingRestart []error) error {
+func (n *node) wireDatabaseNode(ctx context.Context, base localadmin.BaseNode, pendingRestart []error) error {
 	pgcfg, err := serverconfig.Load(n.Config, n.Dir)
 	if err != nil {
 		return err
@@ -139,7 +139,7 @@ func (n *node) wireDatabaseNode(ctx context.Context, common localadmin.Common, p
 	if err := n.openManager(pgcfg); err != nil {
 		return err
 	}
-	n.admin = &localadmin.DatabaseNode{Common: common, PG: n.pg}
+	n.admin = &localadmin.DatabaseNode{BaseNode: base, PG: n.pg}
 	n.disconnector = citusadmin.NewDisconnector(n.Env, n.pg)
 	if err := n.openPorts(n.admin, n.pg.Host.TLSFilePaths().Server); err != nil {
 		return err
@@ -185,7 +185,7 @@ func (n *node) wireServices() {
 	n.http.HandleCalls()
 	switchover.HandleCalls(n.Router, n.pg)
 	admin.WouldSwitch.Handle(n.Router, planner.DryRun)
-	peer.Probe.Handle(n.Router, (&probe.Prober{Env: n.Env, PG: n.pg}).Probe)
+	peer.Probe.Handle(n.Router, (&probe.Prober{State: n.State, Listen: n.Config.Listen, PG: n.pg}).Probe)
 	peer.Recruit.Handle(n.Router, n.agent.Recruit)
 	peer.WaitOpen.Handle(n.Router, rpc.NoAnswer(n.agent.WaitOpen))
 	peer.Pledge.HandleFrom(n.Router, n.answerPledge)
@@ -193,12 +193,12 @@ func (n *node) wireServices() {
 }
 
 // wireArbiter creates the parts of a node that only votes. It has no PostgreSQL, no proxy and none of the secrets.
-func (n *node) wireArbiter(common localadmin.Common) error {
+func (n *node) wireArbiter(base localadmin.BaseNode) error {
 	if err := credentials.CheckNoSecrets(n.Dir); err != nil {
 		return err
 	}
 	n.arbiter = &agent.Arbiter{Self: n.Self.NodeID, Log: n.Log, OnRound: n.systemd.Alive}
-	local := &localadmin.Arbiter{Common: common, Agent: n.arbiter}
+	local := &localadmin.Arbiter{BaseNode: base, Agent: n.arbiter}
 	if err := n.openPorts(local, pgconf.KeyPair{}); err != nil {
 		return err
 	}
@@ -307,15 +307,17 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 		State: n.Consensus.State, LinkSecurity: n.LinkSecurity, OpenBackup: n.backups.OpenBackup,
 	})
 	pg := n.postgres
-	n.shards = &shardguard.Guard{Env: n.Env, Citus: n.citus, Postgres: pg.Observer}
+	n.shards = &shardguard.Guard{Self: n.Self.NodeID, State: n.State, Log: n.Log, Citus: n.citus, Postgres: pg.Observer}
 	n.agent = agent.New(agent.Config{
 		Self: n.Self.NodeID, Control: control{n.Consensus}, Sentinel: n.sentinel, Peers: peers{n.Router}, Clock: clock,
 		Observer: pg.Observer, Configurator: pg.Configurator, Replayer: pg.Replayer, Slots: pg.Slots,
 		Recorder: n.pg.State, Shutdown: n.pg.Host, EndSenders: n.pg.Host.Postmaster.EndSenders,
 		RepairRoles: n.pg.Roles.Repair, Probe: n.pg.Monitor.Probe, CheckDisks: n.pg.Data.Disks,
-		Describe:     view.Describe,
-		Rebuilder:    shardguard.Rebuilder{Rebuilder: pg.Rebuilder, Guard: n.shards},
-		Promoter:     &citusadmin.AddressInvalidator{Promoter: pg.Promoter, Env: n.Env, PG: n.pg},
+		Describe:  view.Describe,
+		Rebuilder: shardguard.Rebuilder{Rebuilder: pg.Rebuilder, Guard: n.shards},
+		Promoter: &citusadmin.AddressInvalidator{
+			Promoter: pg.Promoter, Self: n.Self.NodeID, State: n.State, PG: n.pg,
+		},
 		IsSuperseded: func() bool { return n.member.Superseded() != nil },
 		Hooks:        hooks.New(ctx, n.Config.Hooks, obs.Scope(n.Self.ClusterID), n.pg.Host, n.Log),
 		Log:          n.Log, OnDecision: n.onNodeDecision, OnRound: n.systemd.Alive, AfterReload: reloaded,

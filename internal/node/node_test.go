@@ -153,7 +153,7 @@ func newPermissionBed(t *testing.T) *permissionBed {
 	server.rpc, server.Client = transport.NewRPCServer(nil), transport.NewClient(server.Dialer)
 	server.Router = rpc.NewRouter(server.Self.NodeID, server.rpc, server.Client)
 	server.member, server.http = membership.New(server.Env), &httpport.Port{Env: server.Env}
-	server.admin = &localadmin.DatabaseNode{Common: localadmin.Common{Env: server.Env}}
+	server.admin = &localadmin.DatabaseNode{BaseNode: localadmin.BaseNode{Env: server.Env}}
 	pg := pgmanager.Assemble(&host.Host{})
 	credentials.New(server.Env, pg, nil)
 	backupjob.New(server.Env, pg, nil)

@@ -23,8 +23,8 @@ type Local struct {
 	// Authorize returns an error unless the front end's caller may make the call. It receives each command before its
 	// submission, as the request of admin.CheckPermission.
 	Authorize func(ctx context.Context, to fsm.Node, m *rpc.Method, req any) error
-	// ReadsLog makes Cluster read the state through the Raft log. Otherwise the node's copy may be a moment old.
-	ReadsLog bool
+	// Linearizable makes Cluster read the state through the Raft log. Otherwise the node's copy may be a moment old.
+	Linearizable bool
 }
 
 // Send implements rpc.Sender.
@@ -45,10 +45,10 @@ func (l Local) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp a
 func (l Local) Cluster(ctx context.Context) (st view.Status, err error) {
 	st = l.Node.Status(ctx)
 	if leader, ok := st.State.Nodes[st.Raft.Leader]; ok && !st.Raft.Leads && !leader.Arbiter() {
-		led, _ := admin.Status.Send(ctx, l, leader, rpc.None{}) // Without an answer, no node counts as alive.
-		st.Heard = led.Heard
+		leaderStatus, _ := admin.Status.Send(ctx, l, leader, rpc.None{}) // Without an answer, no node counts as alive.
+		st.Heard = leaderStatus.Heard
 	}
-	if l.ReadsLog {
+	if l.Linearizable {
 		ctx, cancel := context.WithTimeout(ctx, admin.Snapshot.Timeout)
 		defer cancel()
 		st.State, err = l.Node.Snapshot(ctx)

@@ -102,6 +102,6 @@ func needsPrimary(st Status, g fsm.Group) bool {
 			alive = append(alive, n.ID)
 		}
 	}
-	enough, _ := decide.Sufficient(g, all, alive, false)
+	enough, _ := decide.Sufficient(st.State, g, all, alive, false)
 	return st.Raft.Leads && (len(alive) == 0 || g.Mode != fsm.Off && !enough)
 }

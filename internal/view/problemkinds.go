@@ -2,14 +2,14 @@ package view
 
 import "slices"
 
-// ProblemKind is what all problems with one code have in common. In Does and Next, {group} and {node} stand for the
+// ProblemKind is what all problems with one code have in common. In Reaction and Next, {group} and {node} stand for the
 // problem's group and node.
 type ProblemKind struct {
-	Code    string
-	Grade   Grade
-	Runbook string
-	Does    string // completes "Matriarch ..."
-	Next    string
+	Code     string
+	Grade    Grade
+	Runbook  string
+	Reaction string // completes "Matriarch ..."
+	Next     string
 }
 
 // ProblemKinds has every kind of problem, in the order in which status lists them: the most severe first, and a cause

@@ -27,15 +27,15 @@ func (g Grade) Sign() string { return map[Grade]string{Down: "X", Risk: "!", Not
 // Problem is one item of what status lists: something that is wrong, or that an operator should know. Its sentences
 // begin in lower case and have no full stop.
 type Problem struct {
-	Code    string      `json:"code"`
-	Grade   Grade       `json:"grade"`
-	Group   fsm.GroupID `json:"group"`          // fsm.NoGroup: none
-	Node    string      `json:"node,omitempty"` // the node's name
-	Since   time.Time   `json:"since,omitzero"` // zero: unknown
-	Text    string      `json:"text"`           // names the group or the node
-	Does    string      `json:"does"`           // what Matriarch does about it
-	Next    string      `json:"next"`           // the operator's next step
-	Runbook string      `json:"runbook"`        // a name for 'matriarch runbook'
+	Code     string      `json:"code"`
+	Grade    Grade       `json:"grade"`
+	Group    fsm.GroupID `json:"group"`          // fsm.NoGroup: none
+	Node     string      `json:"node,omitempty"` // the node's name
+	Since    time.Time   `json:"since,omitzero"` // zero: unknown
+	Text     string      `json:"text"`           // names the group or the node
+	Reaction string      `json:"does"`           // what Matriarch does about it
+	Next     string      `json:"next"`           // the operator's next step
+	Runbook  string      `json:"runbook"`        // a name for 'matriarch runbook'
 
 	// Headline is Text without the group's number in front, and without details such as a tool's whole message.
 	Headline string `json:"-"`
@@ -54,10 +54,10 @@ type problemFinder struct {
 // newProblem returns a problem with the defaults of its kind. The code must be in ProblemKinds.
 func newProblem(code string) Problem {
 	k := ProblemKinds[rank(code)]
-	return Problem{Code: code, Grade: k.Grade, Does: k.Does, Next: k.Next, Runbook: k.Runbook}
+	return Problem{Code: code, Grade: k.Grade, Reaction: k.Reaction, Next: k.Next, Runbook: k.Runbook}
 }
 
-// add records a problem. The caller may then set Since, and replace the defaults of Does and Next.
+// add records a problem. The caller may then set Since, and replace the defaults of Reaction and Next.
 func (f *problemFinder) add(code string, group fsm.GroupID, node, format string, args ...any) *Problem {
 	p := newProblem(code)
 	p.Group, p.Node, p.Text = group, node, fmt.Sprintf(format, args...)
@@ -124,7 +124,7 @@ func findProblems(st Status, c Cluster) []Problem {
 			continue
 		}
 		fill := strings.NewReplacer("{group}", strconv.Itoa(int(p.Group)), "{node}", p.Node)
-		p.Does, p.Next = fill.Replace(p.Does), fill.Replace(p.Next)
+		p.Reaction, p.Next = fill.Replace(p.Reaction), fill.Replace(p.Next)
 		if p.Since.IsZero() {
 			p.Since = st.ProblemStarts[p.Key()]
 		}
@@ -154,7 +154,7 @@ func (f *problemFinder) checkRaft() {
 	switch {
 	case r.Leader == "" && len(st.LogLoss) > 0:
 		p := f.addForCluster("no-leader", "%s", st.Abstentions())
-		p.Does = "waits until a majority of intact voters has elected a leader, which then fills the log"
+		p.Reaction = "waits until a majority of intact voters has elected a leader, which then fills the log"
 		p.Next = "start the other voters; where raft_dir is not mounted, mount it and restart matriarch"
 	case r.Leader == "":
 		p := f.addForCluster("no-leader",
@@ -167,7 +167,7 @@ func (f *problemFinder) checkRaft() {
 				"): systemctl start matriarch"
 		}
 		if st.failsafeActive() {
-			p.Does = fmt.Sprintf("keeps the primary %s up by failsafe while every member of its group answers", st.Name)
+			p.Reaction = fmt.Sprintf("keeps the primary %s up by failsafe while every member of its group answers", st.Name)
 		}
 	case !st.Raft.Leads:
 		f.addForCluster("old-picture", "the Raft leader %s did not answer, and %s may not know of every trouble",

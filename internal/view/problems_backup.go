@@ -49,7 +49,7 @@ func (f *problemFinder) checkBackups(g fsm.Group) {
 		missing = f.addAboutGroup("no-backup", g.ID, "has no usable backup in %s", repo.Name())
 	}
 	if missing != nil && g.Backups.Run != nil {
-		missing.Does, missing.Next = "is making a backup now", "follow it: matriarch backup list --group {group}"
+		missing.Reaction, missing.Next = "is making a backup now", "follow it: matriarch backup list --group {group}"
 	}
 	switch b := g.Backups.Last; {
 	case b == nil || b.Succeeded():
@@ -59,14 +59,14 @@ func (f *problemFinder) checkBackups(g fsm.Group) {
 	case !b.Interrupted():
 		p := f.addForGroup("backup-failed", g.ID, "the last backup failed").withDetail(b.Detail)
 		if p.Since = b.Ended; b.Stored {
-			p.Does = "makes the next backup as backup_at says"
+			p.Reaction = "makes the next backup as backup_at says"
 		}
 	case g.Backups.Run == nil:
 		p := f.addForGroup("backup-failed", g.ID, "a change or restart of the primary interrupted the last backup")
-		p.Since, p.Does = b.Ended, "repeats the interrupted backup after a minute"
+		p.Since, p.Reaction = b.Ended, "repeats the interrupted backup after a minute"
 		p.Next = "wait; to follow it: matriarch backup list --group {group}"
 		if missing != nil {
-			missing.Does, missing.Next = p.Does, p.Next
+			missing.Reaction, missing.Next = p.Reaction, p.Next
 		}
 	}
 	if why := g.Backups.RestoreTestFailure(); why != "" && g.Backups.LastTest != nil {

@@ -83,22 +83,22 @@ func (f *problemFinder) explainElection(p *Problem, g fsm.Group) {
 	})
 	switch {
 	case g.AutoFailoverOff && g.Op == nil:
-		p.Does = fmt.Sprintf("waits for %s and promotes no other member", s.Name(g.LastHolder))
+		p.Reaction = fmt.Sprintf("waits for %s and promotes no other member", s.Name(g.LastHolder))
 		p.Next = fmt.Sprintf("start %s, or: matriarch failover --group {group}", s.Name(g.LastHolder))
 	case plan.Class == decide.ClassNoQuorum && len(missing) > 0:
-		p.Does = fmt.Sprintf("waits for %s, which may have newer commits (%s)", strings.Join(missing, " or "),
+		p.Reaction = fmt.Sprintf("waits for %s, which may have newer commits (%s)", strings.Join(missing, " or "),
 			plan.Rule)
 		p.Next = "start " + strings.Join(missing, " and ")
 	case plan.Class == decide.ClassNoQuorum:
-		p.Does = "waits until it is sure that a member has every commit (" + plan.Rule + ")"
+		p.Reaction = "waits until it is sure that a member has every commit (" + plan.Rule + ")"
 	case plan.Class == decide.ClassNoCandidate:
-		p.Does = "finds no member that it may promote (" + plan.Rule + ")"
+		p.Reaction = "finds no member that it may promote (" + plan.Rule + ")"
 		p.Next = "matriarch explain --group {group}"
 	case plan.Class == decide.ClassAwaitingLeaseEnd:
-		p.Does = fmt.Sprintf("waits up to %s for the lease of %s to end (%s)", Span(g.Lease.TTL),
+		p.Reaction = fmt.Sprintf("waits up to %s for the lease of %s to end (%s)", Span(g.Lease.TTL),
 			s.Name(g.Lease.Holder), plan.Rule)
 	case g.Op != nil:
-		p.Does = describeOperation(g)
+		p.Reaction = describeOperation(g)
 	}
 }
 
@@ -208,19 +208,19 @@ func (f *problemFinder) checkPolicy(g Group, raw fsm.Group) {
 func (f *problemFinder) addSlowFailover(g fsm.Group, why string) {
 	if len(f.st.State.Members(g.ID)) < 2 {
 		p := f.addAboutGroup("too-few-standbys", g.ID, "has no standby, so it cannot fail over")
-		p.Does, p.Next = "restarts the primary if it fails", "join another host to the group: matriarch token create"
+		p.Reaction, p.Next = "restarts the primary if it fails", "join another host to the group: matriarch token create"
 		return
 	}
 	if g.Sync.Target().K == 0 { // No standby could take over, however long it waited.
 		p := f.addAboutGroup("slow-failover", g.ID, "cannot fail over while it has no synchronous standby")
-		p.Does = "waits for the primary to return if it fails"
+		p.Reaction = "waits for the primary to return if it fails"
 		return
 	}
 	missing := f.silentMembers(g.ID, g.Sync.Target().Has)
 	if len(missing) >= g.Sync.Target().K { // The silent standbys alone may have confirmed a commit.
 		p := f.addForGroup("slow-failover", g.ID, "a failover would wait for %s to return",
 			strings.Join(missing, " or "))
-		p.Does = "promotes no standby that may lack commits"
+		p.Reaction = "promotes no standby that may lack commits"
 		return
 	}
 	f.addForGroup("slow-failover", g.ID, "a failover would wait for the lease (%s): %s", Span(g.Lease.TTL), why)

@@ -48,12 +48,12 @@ func (f *problemFinder) addSilentMember(m Member, n fsm.Node, g fsm.Group) {
 		p = f.addForMember(m, "primary-silent", "%s is silent, and it is the primary of group %d", m.Name, m.Group)
 		switch {
 		case needsPrimary(f.st, g):
-			p.Does, p.Next = "waits for {node}: no running standby is sure to have every commit", "start {node}"
+			p.Reaction, p.Next = "waits for {node}: no running standby is sure to have every commit", "start {node}"
 		case g.AutoFailoverOff:
-			p.Does = "waits for {node} and promotes no other member"
+			p.Reaction = "waits for {node} and promotes no other member"
 			p.Next = "start {node}, or: matriarch failover --group {group}"
 		case ago > 0:
-			p.Does = "elects a new primary when the lease ends, within " + Span(g.Lease.TTL-ago)
+			p.Reaction = "elects a new primary when the lease ends, within " + Span(g.Lease.TTL-ago)
 		}
 	default:
 		p = f.addForMember(m, "node-silent", "%s is silent", m.Name)
@@ -95,9 +95,9 @@ func (f *problemFinder) checkStandby(m Member, n fsm.Node, g fsm.Group) {
 			withDetail(string(m.State)).withDetail(m.Failure)
 		switch {
 		case g.Maintenance != nil:
-			p.Does = "starts no server during maintenance"
+			p.Reaction = "starts no server during maintenance"
 		case n.Report.RuleClass == decide.ClassNeedsOperator:
-			p.Does = "leaves its data directory alone until you decide"
+			p.Reaction = "leaves its data directory alone until you decide"
 		case m.isRebuilding():
 			p.Next = m.rebuildHint()
 		}
@@ -134,10 +134,10 @@ func (f *problemFinder) addUnhealthyMember(m Member, n fsm.Node) {
 	switch plan := f.st.Plans[m.Group]; plan.Class {
 	case decide.ClassUnhealthyStays: // Only the leader's rule knows the reason.
 		p.Text = plan.Reason
-		p.Does = "leaves {node} primary (" + plan.Rule + ")"
+		p.Reaction = "leaves {node} primary (" + plan.Rule + ")"
 		p.Next = "repair the host, or: matriarch failover --group {group}"
 	case decide.ClassMaintenance:
-		p.Does = "does not fail over during maintenance"
+		p.Reaction = "does not fail over during maintenance"
 	}
 }
 

@@ -271,7 +271,7 @@ func TestProblems(t *testing.T) {
 			t.Errorf("%s: %q since %s, want %q since %s", c.code, got.Text, got.Since, c.text, since)
 		}
 		f := view.NewCluster(c.st)
-		for _, text := range []string{got.Does, got.Next, f.Summary.Headline, strings.Join(strings.Fields(got.Text), " ")} {
+		for _, text := range []string{got.Reaction, got.Next, f.Summary.Headline, strings.Join(strings.Fields(got.Text), " ")} {
 			if text == "" || unfit.MatchString(text) {
 				t.Errorf("%s: %q is empty, or has a placeholder, a time without a zone or a word to avoid", c.code, text)
 			}

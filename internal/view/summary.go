@@ -69,7 +69,7 @@ func newSummary(st Status, c Cluster) Summary {
 		p = Problem{}
 	}
 	s.Sign = cmp.Or(s.Sign, p.Grade.Sign())
-	s.Grade, s.Now, s.You, s.Runbook = p.Grade, p.Does, p.Next, p.Runbook
+	s.Grade, s.Now, s.You, s.Runbook = p.Grade, p.Reaction, p.Next, p.Runbook
 	for _, g := range c.Groups {
 		if g.Operation != nil && s.Now == "" {
 			s.Now = describeOperation(st.State.Groups[g.ID])

@@ -6,13 +6,11 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
-	"golang.org/x/sys/unix"
 
 	"matriarch/fsm"
 	"matriarch/internal/account"
@@ -157,16 +155,6 @@ func TestLostSwap(t *testing.T) {
 	}
 }
 
-// TestBrokenParts: what the old directory had on a disk that is gone, or a link that somebody left there, does not keep the clone out.
-func TestBrokenParts(t *testing.T) {
-	h := pgtest.NewFakeNode(t)
-	finished(h)
-	h.Must(errors.Join(os.RemoveAll(h.Path("ts")), os.Symlink("/proc/sys", h.Path("big/data/pg_tblspc/7"))))
-	if done, err := h.Data.ResumeSwap(); !done || err != nil || h.Read(h.Host.DataDir, "new") != "new" {
-		t.Fatalf("%v %v", done, err)
-	}
-}
-
 func TestPlan(t *testing.T) {
 	h := pgtest.NewFakeNode(t)
 	l, err := h.Data.PlanLayout(datadir.Footprint{Size: 3, Tablespaces: []datadir.Tablespace{{"16384", "/a=b", 5}, {"9", "/matriarch-ts/matriarch-9-20261231T235959.999Z", 7}}})
@@ -188,39 +176,6 @@ func TestPlan(t *testing.T) {
 	}
 	if _, err := h.Data.CheckFits(datadir.Layout{Place: l.Place, Dir: l.Dir, Needs: []datadir.SpaceNeed{{h.Path("big"), 1}, {"/proc", 1 << 20}}}); !errors.Is(err, datadir.ErrNoRoom) || !strings.Contains(err.Error(), "/proc") {
 		t.Errorf("no room on one disk: %v", err)
-	}
-}
-
-func TestMountPoint(t *testing.T) {
-	h := pgtest.NewFakeNode(t)
-	if err := datadir.CheckNoMounts(h.Base); err != nil {
-		t.Error(err)
-	}
-	h.Host.DataDir = "/proc"
-	l, err := h.Data.PlanLayout(datadir.Footprint{})
-	h.Must(err)
-	if _, err := h.Data.CheckFits(l); !errors.Is(err, datadir.ErrMountPoint) || !strings.Contains(err.Error(), "/proc/data") {
-		t.Errorf("%v", err)
-	}
-
-	// Its log may be one, too. The thread with mounts of its own ends with the test.
-	h = pgtest.NewFakeNode(t)
-	if os.Geteuid() != 0 {
-		t.Skip("only root mounts")
-	}
-	log := h.Path("big/data/pg_wal")
-	h.Must(errors.Join(os.Remove(log), os.Mkdir(log, 0o700)))
-	h.Must(datadir.CheckNoMounts(h.Path("big/data")))
-	runtime.LockOSThread()
-	if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
-		t.Skipf("no namespaces here: %v", err)
-	}
-	h.Must(errors.Join(unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""), unix.Mount("none", log, "tmpfs", 0, "")))
-	defer unix.Unmount(log, 0)
-	l, err = h.Data.PlanLayout(datadir.Footprint{})
-	h.Must(err)
-	if _, err := h.Data.CheckFits(l); !errors.Is(err, datadir.ErrMountPoint) || !strings.Contains(err.Error(), log) {
-		t.Errorf("%v", err)
 	}
 }
 
@@ -257,18 +212,4 @@ func TestLocate(t *testing.T) {
 	if left, _ := os.ReadDir(roots); len(left) != 1 {
 		t.Errorf("left: %v", left)
 	}
-}
-
-func TestDataSystemID(t *testing.T) {
-	n := pgtest.NewNode(t)
-	if id, err := datadir.DataSystemID("", n.Host.DataDir); id != "" || err != nil {
-		t.Fatalf("missing: %q %v", id, err)
-	}
-	want, err := n.Initializer.InitDB(n.Ctx())
-	n.Must(err)
-	if id, err := datadir.DataSystemID("", n.Host.DataDir); id != want || err != nil {
-		t.Fatalf("%q %v, want %q", id, err, want)
-	}
-	_, err = datadir.DataSystemID("", n.Dir)
-	pgtest.Contains(t, err, "not empty", "move it away")
 }

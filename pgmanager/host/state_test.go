@@ -2,8 +2,10 @@ package host_test
 
 import (
 	"errors"
+	"io/fs"
 	"log/slog"
 	"os"
+	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -57,4 +59,23 @@ func TestRunDirBelongsToRoot(t *testing.T) {
 	}
 	err = m.Host.Account.Do(func() error { _, err := os.ReadFile(m.Host.ManagedFile()); return err })
 	n.Must(err)
+
+	link, target := n.Host.SetAsideWALDir(), t.TempDir()
+	if err := m.Host.Account.Do(func() error { return os.Symlink(target, link) }); !errors.Is(err, fs.ErrPermission) {
+		t.Fatalf("PostgreSQL's account creates a link in the run directory: got %v, want a permission error", err)
+	}
+
+	// The account could have planted a link in a run directory that it owns, so root refuses such a directory.
+	uid, gid := int(m.Host.Account.UID), int(m.Host.Account.GID)
+	n.Must(errors.Join(os.Symlink(target, link), os.Lchown(link, uid, gid), os.Chown(n.Host.RunDir, uid, gid)))
+	_, err = pgmanager.New(n.Host.Config, slog.New(slog.DiscardHandler))
+	if err == nil || !strings.Contains(err.Error(), "root would trust its files") {
+		t.Errorf("a run directory of PostgreSQL's account: got %v, want a refusal", err)
+	}
+
+	// After an operator has given the directory to root, the link still does not count as a directory.
+	n.Must(errors.Join(os.Chown(n.Host.RunDir, 0, 0), os.Lchown(link, 0, 0)))
+	if err := m.Host.MakeRunDir(link); !errors.Is(err, fs.ErrExist) {
+		t.Errorf("a link in the place of a directory: got %v, want a refusal", err)
+	}
 }

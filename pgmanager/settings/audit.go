@@ -160,7 +160,8 @@ func (a *Auditor) pendingValues(ctx context.Context, c *pgx.Conn, names []string
 		if name == identSetting || a.Host.ReportableValue(strings.ToLower(name), current) != current {
 			found.Add(fsm.RestartPending.With(name))
 		} else {
-			found.Add(fsm.RestartPending.With(name, current, pending, true))
+			const valuesAreVisible = true
+			found.Add(fsm.RestartPending.With(name, current, pending, valuesAreVisible))
 		}
 		return nil
 	})

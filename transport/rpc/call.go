@@ -38,8 +38,8 @@ type Call[Req, Resp any] struct {
 
 	// Command returns the state machine command in a request. The caller needs the permission for that command too.
 	Command func(Req) (fsm.Command, error)
-	// IsDryRun is true if the command is only checked, so that the history must not record it.
-	IsDryRun bool
+	// SkipAudit keeps the call out of the history. It is for a call that checks its command without submitting it.
+	SkipAudit bool
 	// SetAuthor names the authenticated user in a request, whatever author the client has sent. Every request that
 	// names its author needs it.
 	SetAuthor func(user string, req Req) (Req, error)
@@ -65,7 +65,7 @@ type Exception[Req any] struct {
 // Method is a Call without its types, for code that treats all calls alike. Its functions take and return JSON.
 type Method struct {
 	Name                      string
-	ToArbiter, IsDryRun       bool
+	ToArbiter, SkipAudit      bool
 	ErrorFormat, NoAnswerHint string
 	Rules                     []Rule // in the order in which they apply
 	Unredacted                Caller
@@ -85,7 +85,7 @@ func Declare[Req, Resp any](c Call[Req, Resp]) *Call[Req, Resp] {
 		panic("rpc: call " + c.Name + " is declared twice")
 	}
 	m := &Method{
-		Name: c.Name, ToArbiter: c.ToArbiter, IsDryRun: c.IsDryRun, Unredacted: c.Unredacted,
+		Name: c.Name, ToArbiter: c.ToArbiter, SkipAudit: c.SkipAudit, Unredacted: c.Unredacted,
 		ErrorFormat: c.ErrorFormat, NoAnswerHint: c.NoAnswerHint,
 	}
 	for _, e := range c.Exceptions {
@@ -145,9 +145,9 @@ func Lookup(name string) *Method {
 	return nil
 }
 
-// IsForUsers reports whether a user with some role may make the call. The errors of such a call are written for
-// operators.
-func (m *Method) IsForUsers() bool {
+// AllowsAdmin reports whether a rule allows the call to a user with the admin role. That role may do whatever a lower
+// one may, so these are the calls for users. Their errors are written for operators.
+func (m *Method) AllowsAdmin() bool {
 	return slices.ContainsFunc(m.Rules, func(r Rule) bool { return r.Allowed&Admin != 0 })
 }
 

@@ -15,8 +15,8 @@ type Sender interface {
 	Send(ctx context.Context, to fsm.Node, m *Method, req, resp any) error
 }
 
-// Nearest is a destination that leaves the choice to the Sender. A node answers the call itself, and the command line
-// asks the first node that is reachable.
+// Nearest is a destination that leaves the choice of the node to the Sender. Inside a node, where the Sender is a
+// Router, it means that node itself. On the command line it means the first node that answers.
 var Nearest = fsm.Node{ID: "(nearest)"}
 
 // Client is a Sender that dials the peer address of the destination.
@@ -29,7 +29,7 @@ func (c Client) Send(ctx context.Context, to fsm.Node, m *Method, req, resp any)
 		send = c.Call
 	}
 	err := send(ctx, to.Peer, string(to.ID), m.Name, req, resp)
-	if answer, ok := errors.AsType[*transport.Error](err); ok && m.IsForUsers() {
+	if answer, ok := errors.AsType[*transport.Error](err); ok && m.AllowsAdmin() {
 		return answer // An operator needs neither the call's name nor the address.
 	}
 	return err
@@ -64,7 +64,7 @@ func (r *Router) Send(ctx context.Context, to fsm.Node, m *Method, req, resp any
 // impossible.
 func (r *Router) RefuseUnhandled() {
 	for _, m := range methods {
-		if r.local[m.Name] == nil && m.IsForUsers() {
+		if r.local[m.Name] == nil && m.AllowsAdmin() {
 			transport.Register(r.server, m.Name, func(context.Context, transport.Peer, any) (None, error) {
 				return None{}, Refusef("%v", transport.ErrArbiter)
 			})
@@ -80,7 +80,7 @@ func (c *Call[Req, Resp]) Handle(r *Router, handle func(context.Context, Req) (R
 // HandleFrom is Handle for a handler that needs to know the calling node.
 func (c *Call[Req, Resp]) HandleFrom(r *Router, handle func(context.Context, transport.Peer, Req) (Resp, error)) {
 	// The failure of an operator's call is a refusal, unless a command may have reached the Raft log or time ran out.
-	failuresAreRefusals := c.method.IsForUsers() && c.Command == nil
+	failuresAreRefusals := c.method.AllowsAdmin() && c.Command == nil
 	serve := func(ctx context.Context, from transport.Peer, req Req) (Resp, error) {
 		resp, err := handle(ctx, from, req)
 		_, hasCode := errors.AsType[*transport.Error](err)

@@ -153,7 +153,7 @@ func checkDataForBootstrap(osUser, dataDir string, adopt bool) error {
 	if err != nil {
 		return err
 	}
-	if err := datadir.RefuseMountPoint(as, dataDir); err != nil {
+	if err := datadir.CheckNotOnlyLostAndFound(as, dataDir); err != nil {
 		return err
 	}
 	entries, err := as.ReadDir(dataDir)

@@ -46,8 +46,8 @@ func Problems(w tty.Stream, cluster view.Cluster, full bool) {
 		if full && !t.Since.IsZero() {
 			w.PlainItem("  Since ", Time(t.Since))
 		}
-		if full && t.Does != cluster.Summary.Now {
-			w.PlainItem("  Now   ", LocalTimes(t.Does))
+		if full && t.Reaction != cluster.Summary.Now {
+			w.PlainItem("  Now   ", LocalTimes(t.Reaction))
 		}
 		switch {
 		case t.Next == cluster.Summary.You:

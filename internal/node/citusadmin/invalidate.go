@@ -9,7 +9,6 @@ import (
 	"matriarch/citus"
 	"matriarch/fsm"
 	"matriarch/internal/agent"
-	"matriarch/internal/node/env"
 	"matriarch/internal/pgsql"
 	"matriarch/pgmanager"
 )
@@ -18,8 +17,9 @@ import (
 // The leader could only do that after clients have entered.
 type AddressInvalidator struct {
 	agent.Promoter
-	Env *env.Env
-	PG  *pgmanager.Instance
+	Self  fsm.NodeID
+	State func() *fsm.State
+	PG    *pgmanager.Instance
 
 	invalidated sync.Map // by database, the epoch in which its addresses were invalidated
 }
@@ -42,8 +42,8 @@ func (p *AddressInvalidator) MakeFirstCommit(ctx context.Context, e fsm.Epoch) e
 }
 
 func (p *AddressInvalidator) invalidateAddresses(ctx context.Context) error {
-	s := p.Env.State()
-	group := s.Groups[s.Nodes[p.Env.Self.NodeID].Group]
+	s := p.State()
+	group := s.Groups[s.Nodes[p.Self].Group]
 	if !s.Cluster.Settings.Citus || !s.AwaitsFirstPrimary(group.ID) {
 		return nil
 	}

@@ -13,7 +13,7 @@ import (
 
 // Arbiter implements admin.Node on an arbiter.
 type Arbiter struct {
-	Common
+	BaseNode
 	Agent *agent.Arbiter
 }
 

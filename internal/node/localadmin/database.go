@@ -30,7 +30,7 @@ import (
 
 // DatabaseNode implements admin.Node on a node with a PostgreSQL. All fields must be set before the node serves.
 type DatabaseNode struct {
-	Common
+	BaseNode
 	PG       *pgmanager.Instance
 	Postgres postgres.Adapters
 	Sentinel *postgres.Sentinel

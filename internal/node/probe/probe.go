@@ -14,7 +14,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/node/env"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/transport"
@@ -22,8 +21,9 @@ import (
 
 // Prober answers peer.Probe.
 type Prober struct {
-	*env.Env
-	PG *pgmanager.Instance
+	State  func() *fsm.State
+	Listen string // the node's peer address, from whose IP address the probe connects
+	PG     *pgmanager.Instance
 }
 
 const (
@@ -43,7 +43,7 @@ func (pr *Prober) Probe(ctx context.Context, primary fsm.NodeID) (decide.Probe, 
 	if !known {
 		return decide.Probe{}, errors.New("probe the primary: it is not a node of this cluster")
 	}
-	port := func(ctx context.Context) error { return sendSSLRequest(ctx, pr.Config.Listen, p.Postgres) }
+	port := func(ctx context.Context) error { return sendSSLRequest(ctx, pr.Listen, p.Postgres) }
 	return checkPrimary(ctx, port, func(ctx context.Context) (ago time.Duration, streams bool) {
 		rec := pr.PG.Monitor.Observe(ctx).Receiver
 		// A relay sends messages even if the primary is dead.

@@ -4,6 +4,7 @@ package shardguard
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"net"
 	"slices"
 	"time"
@@ -12,7 +13,6 @@ import (
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/internal/agent"
-	"matriarch/internal/node/env"
 	"matriarch/transport/rpc"
 )
 
@@ -23,7 +23,9 @@ const (
 
 // Guard checks that a server holds no shards of another group.
 type Guard struct {
-	*env.Env
+	Self     fsm.NodeID
+	State    func() *fsm.State
+	Log      *slog.Logger
 	Citus    *citus.Pool // nil without Citus
 	Postgres agent.LocalReader
 }
@@ -57,7 +59,7 @@ func (n *Guard) CheckLocalData(ctx context.Context) error {
 		return nil
 	}
 	s := n.State()
-	return n.checkMemberMayBeDiscarded(ctx, s, s.Nodes[n.Self.NodeID])
+	return n.checkMemberMayBeDiscarded(ctx, s, s.Nodes[n.Self])
 }
 
 // checkMemberMayBeDiscarded returns an error if the member has the shards of another group, or if no primary answers.

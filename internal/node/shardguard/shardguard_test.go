@@ -10,7 +10,6 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/internal/node/env"
 )
 
 // coldStartState returns a Citus cluster of one group whose primary is promoted, but not open yet. No server listens
@@ -56,7 +55,7 @@ func TestShardGuardWithoutAnswer(t *testing.T) {
 		tt.change(&g)
 		s.Groups[0] = g
 		var log strings.Builder
-		n := &Guard{Citus: citus.NewPool(metadata.Config{User: "postgres", Password: func() string { return "" }}), Env: &env.Env{Log: slog.New(slog.NewTextHandler(&log, nil))}}
+		n := &Guard{Citus: citus.NewPool(metadata.Config{User: "postgres", Password: func() string { return "" }}), Log: slog.New(slog.NewTextHandler(&log, nil))}
 		err := n.checkMemberMayBeDiscarded(t.Context(), s, s.Nodes["b"])
 		warned := strings.Contains(log.String(), "could not check")
 		if (err == nil) != tt.allowed || warned != tt.allowed {

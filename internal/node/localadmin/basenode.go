@@ -20,14 +20,14 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// Common is the part of admin.Node that database nodes and arbiters share.
-type Common struct {
+// BaseNode is the part of admin.Node that database nodes and arbiters share.
+type BaseNode struct {
 	*env.Env
 	Member     *membership.Member
 	ConfigFile string
 }
 
-func (n *Common) handleCommonCalls(node admin.Node) {
+func (n *BaseNode) handleCommonCalls(node admin.Node) {
 	admin.Serve(n.Router, node)
 	admin.Support.Handle(n.Router, rpc.NoRequest(n.collectSupportFiles))
 	admin.Reload.Handle(n.Router, rpc.NoAnswer(n.reload))
@@ -40,7 +40,7 @@ func (n *Common) handleCommonCalls(node admin.Node) {
 var startedAt = time.Now()
 
 // baseStatus returns the part of the status that does not depend on PostgreSQL.
-func (n *Common) baseStatus() view.Status {
+func (n *BaseNode) baseStatus() view.Status {
 	raft := n.Consensus.Status()
 	st := view.Status{
 		Node: n.Self.NodeID, Name: n.Self.Name, Version: version.Number, At: time.Now(), Began: startedAt,
@@ -62,14 +62,14 @@ func (n *Common) baseStatus() view.Status {
 }
 
 // Send implements admin.Node.
-func (n *Common) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp any) error {
+func (n *BaseNode) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp any) error {
 	return n.Router.Send(ctx, to, m, req, resp)
 }
 
 // Snapshot implements admin.Node.
-func (n *Common) Snapshot(ctx context.Context) (*fsm.State, error) { return n.Consensus.Read(ctx) }
+func (n *BaseNode) Snapshot(ctx context.Context) (*fsm.State, error) { return n.Consensus.Read(ctx) }
 
-func (n *Common) reload(context.Context, rpc.None) error {
+func (n *BaseNode) reload(context.Context, rpc.None) error {
 	if err := process.CheckReloadable(n.Config, n.ConfigFile); err != nil {
 		return fmt.Errorf("nothing was changed: %w", err)
 	}
@@ -77,7 +77,7 @@ func (n *Common) reload(context.Context, rpc.None) error {
 }
 
 // collectSupportFiles answers admin.Support. It removes all secrets before the files leave this host.
-func (n *Common) collectSupportFiles(ctx context.Context) (map[string]string, error) {
+func (n *BaseNode) collectSupportFiles(ctx context.Context) (map[string]string, error) {
 	secrets, err := bundle.HostSecrets(n.Config)
 	if err != nil {
 		return nil, err

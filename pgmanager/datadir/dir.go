@@ -1,0 +1,38 @@
+package datadir
+
+import (
+	"fmt"
+	"path/filepath"
+	"sync"
+
+	"matriarch/pgmanager/host"
+)
+
+// Dir is the data directory of the server, together with the directories that lie beside it.
+type Dir struct {
+	Host  *host.Host
+	State *host.StateStore
+
+	sweepMu sync.Mutex // held while the remains of an interrupted clone are removed
+}
+
+// DataSystemID returns the system identifier of the cluster in a data directory, or "" if the directory is empty or
+// missing. Any other content is an error. osUser is passed to host.AccountFor.
+func DataSystemID(osUser, dataDir string) (string, error) {
+	as, err := host.AccountFor(osUser, dataDir)
+	if err != nil {
+		return "", err
+	}
+	empty, err := host.IsEmptyDir(as, dataDir)
+	if err != nil || empty {
+		return "", err
+	}
+	if err := CheckNotOnlyLostAndFound(as, dataDir); err != nil {
+		return "", err
+	}
+	if _, err := as.Stat(filepath.Join(dataDir, "PG_VERSION")); err != nil {
+		return "", fmt.Errorf("data directory %s is not empty and holds no database cluster: move it away, "+
+			"or name another with --data-dir", dataDir)
+	}
+	return host.SystemIDOf(as, dataDir)
+}

@@ -1,0 +1,80 @@
+package datadir
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
+
+	"matriarch/internal/account"
+	"matriarch/pgmanager/host"
+)
+
+// ErrMountPoint means that the data directory or its pg_wal is a mount point, which a rename cannot replace.
+var ErrMountPoint = errors.New("a mount point is where a clone has to put a directory")
+
+// CheckNotMountPoint returns ErrMountPoint if a data directory or its pg_wal is a mount point. osUser is passed to
+// host.AccountFor.
+func CheckNotMountPoint(osUser, dataDir string) error {
+	as, err := host.AccountFor(osUser, dataDir)
+	if err != nil {
+		return err
+	}
+	p, err := locate(as, dataDir)
+	if errors.Is(err, unix.ENOTDIR) {
+		return nil // The path leads through a file. Creating the directory reports that.
+	}
+	if err != nil {
+		return err
+	}
+	return as.Do(func() error { return CheckNoMounts(p.Path) })
+}
+
+// CheckNoMounts returns an error if the data directory dir or its pg_wal is a mount point. A clone replaces both by
+// renaming, which fails on a mount point.
+func CheckNoMounts(dir string) error {
+	if mounted, err := isMountPoint(dir); mounted || err != nil {
+		return cmp.Or(err, fmt.Errorf("%w: nothing can take the place of %s: set data_dir to a directory in it, "+
+			"for instance %s; what is there already is moved into that while PostgreSQL is stopped",
+			ErrMountPoint, dir, filepath.Join(dir, "data")))
+	}
+	wal := filepath.Join(dir, host.WALDirName)
+	if mounted, err := isMountPoint(wal); mounted || err != nil {
+		return cmp.Or(err, fmt.Errorf("%w: the WAL of a clone would not lie on the disk that is mounted at %s: "+
+			"mount it elsewhere while PostgreSQL is stopped, and let %s be a link to a directory in it",
+			ErrMountPoint, wal, wal))
+	}
+	return nil
+}
+
+func isMountPoint(dir string) (bool, error) {
+	var st unix.Statx_t
+	err := unix.Statx(unix.AT_FDCWD, dir, unix.AT_SYMLINK_NOFOLLOW, unix.STATX_INO, &st)
+	if errors.Is(err, unix.ENOENT) {
+		return false, nil
+	}
+	if err != nil {
+		return false, &fs.PathError{Op: "look at", Path: dir, Err: err}
+	}
+	if st.Attributes_mask&unix.STATX_ATTR_MOUNT_ROOT != 0 { // from Linux 5.8 on
+		return st.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0, nil
+	}
+	var up unix.Statx_t
+	if err := unix.Statx(unix.AT_FDCWD, filepath.Dir(dir), 0, unix.STATX_INO, &up); err != nil {
+		return false, &fs.PathError{Op: "look at", Path: filepath.Dir(dir), Err: err}
+	}
+	return up.Dev_major != st.Dev_major || up.Dev_minor != st.Dev_minor, nil
+}
+
+// CheckNotOnlyLostAndFound returns an error if the data directory holds only lost+found. It is then the top of an empty
+// file system, which initdb refuses too.
+func CheckNotOnlyLostAndFound(as account.Account, dataDir string) error {
+	if entries, err := as.ReadDir(dataDir); err == nil && len(entries) == 1 && entries[0].Name() == "lost+found" {
+		return fmt.Errorf("data directory %s holds only lost+found, so it is a mount point: use a subdirectory, "+
+			"as in --data-dir %s", dataDir, filepath.Join(dataDir, "data"))
+	}
+	return nil
+}
