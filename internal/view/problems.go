@@ -167,7 +167,8 @@ func (f *problemFinder) checkRaft() {
 				"): systemctl start matriarch"
 		}
 		if st.failsafeActive() {
-			p.Reaction = fmt.Sprintf("keeps the primary %s up by failsafe while every member of its group answers", st.Name)
+			p.Reaction = fmt.Sprintf("keeps the primary %s up by failsafe while every member of its group answers",
+				st.Name)
 		}
 	case !st.Raft.Leads:
 		f.addForCluster("old-picture", "the Raft leader %s did not answer, and %s may not know of every trouble",
