@@ -35,7 +35,7 @@ func TestAlertsFollowTheProblemKinds(t *testing.T) {
 	name := regexp.MustCompile(`\{\{ \$labels\.\w+ \}\}|\{group\}|\{node\}|\bG\b`)
 	seen := map[string]bool{}
 	for _, a := range alerts {
-		k, ok := view.KindOf(a.Labels["code"])
+		k, ok := view.KindOf(view.ProblemCode(a.Labels["code"]))
 		if !ok || seen[a.Name] || a.Annotations["summary"] == "" || a.Annotations["description"] == "" {
 			t.Errorf("%s needs a name of its own, a code of view.ProblemKinds, a summary and a description", a.Name)
 			continue
@@ -53,12 +53,12 @@ func TestAlertsFollowTheProblemKinds(t *testing.T) {
 		if page := a.Annotations["page"]; !strings.Contains(page, "/ui/") || !strings.Contains(page, "group/") {
 			t.Errorf("%s has no link to its group's page", a.Name)
 		}
-		if strings.Contains(a.Expr, "matriarch_trouble") && !strings.Contains(a.Expr, `code="`+k.Code+`"`) {
+		if strings.Contains(a.Expr, "matriarch_trouble") && !strings.Contains(a.Expr, `code="`+string(k.Code)+`"`) {
 			t.Errorf("%s asks for another code than its own: %s", a.Name, a.Expr)
 		}
 	}
 	for _, k := range view.ProblemKinds {
-		if k.Grade != view.Note && alertsFor(alerts, k.Code) == nil {
+		if k.Grade != view.Note && alertsFor(alerts, string(k.Code)) == nil {
 			t.Errorf("no alert pages for %s", k.Code)
 		}
 	}
@@ -88,9 +88,10 @@ func TestProblemKindsAreDocumented(t *testing.T) {
 		t.Fatal(err)
 	}
 	var want strings.Builder
-	alerts, words := mustAlerts(t), strings.NewReplacer("{group}", "G", "{node}", "NODE")
+	alerts := mustAlerts(t)
 	for _, k := range view.ProblemKinds {
-		fmt.Fprintf(&want, "| `%s` | %s | %s | %s | [%s](runbooks/%[5]s.md) | %s |\n", k.Code, k.Grade, words.Replace(k.Reaction), words.Replace(k.Next), k.Runbook, strings.Join(alertsFor(alerts, k.Code), ", "))
+		words := strings.NewReplacer("{group}", "G", "{node}", "NODE", "{runbook}", "matriarch runbook "+k.Runbook)
+		fmt.Fprintf(&want, "| `%s` | %s | %s | %s | [%s](runbooks/%[5]s.md) | %s |\n", k.Code, k.Grade, words.Replace(k.Reaction), words.Replace(k.Next), k.Runbook, strings.Join(alertsFor(alerts, string(k.Code)), ", "))
 	}
 	intro, got, _ := strings.Cut(string(page), header)
 	if *update {

@@ -25,7 +25,7 @@ func problemsView(st view.Status) any {
 		out.Summary = &c.Summary
 	}
 	out.Problems = slices.DeleteFunc(append([]view.Problem{}, c.Problems...), func(p view.Problem) bool {
-		return p.Code == "old-picture"
+		return p.Code == view.ProblemOldPicture
 	})
 	return out
 }

@@ -19,10 +19,10 @@ func TestProblemsAreThoseOfTheList(t *testing.T) {
 		}
 		return out
 	}
-	notInJSON := cmpopts.IgnoreFields(view.Problem{}, "Headline")
+	notInJSON := cmp.Options{cmpopts.IgnoreFields(view.Problem{}, "Headline", "Help"), cmpopts.IgnoreFields(view.Summary{}, "Help", "Key")}
 	for name, st := range viewtest.States() {
 		got, want := read(st), view.NewCluster(st)
-		if diff := cmp.Diff(want.Problems, got.Problems, notInJSON) + cmp.Diff(&want.Summary, got.Summary); diff != "" || got.Complete != st.Raft.Leads {
+		if diff := cmp.Diff(want.Problems, got.Problems, notInJSON) + cmp.Diff(&want.Summary, got.Summary, notInJSON); diff != "" || got.Complete != st.Raft.Leads {
 			t.Errorf("%s: complete %v\n%s", name, got.Complete, diff)
 		}
 	}

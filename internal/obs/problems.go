@@ -11,12 +11,12 @@ const problemHelp = "1 for each trouble that status lists, 0 for a code without 
 // collectProblems sends a series for each problem. A node other than the Raft leader reports only the lack of a leader.
 func collectProblems(e emitter, problems []view.Problem, isLeader bool) {
 	labelled := func(p view.Problem) emitter {
-		return e.with("code", p.Code).with("grade", string(p.Grade)).
+		return e.with("code", string(p.Code)).with("grade", string(p.Grade)).
 			with("group", groupLabel(p.Group)).with("member", p.Node)
 	}
-	codes, keys := map[string]bool{}, map[string]bool{}
+	codes, keys := map[view.ProblemCode]bool{}, map[string]bool{}
 	for _, p := range problems {
-		if keys[p.Key()] || !isLeader && p.Code != "no-leader" { // A duplicate series would fail the whole scrape.
+		if keys[p.Key()] || !isLeader && p.Code != view.ProblemNoLeader { // A duplicate series would fail the whole scrape.
 			continue
 		}
 		codes[p.Code], keys[p.Key()] = true, true

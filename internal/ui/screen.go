@@ -185,7 +185,7 @@ func (p *screen) newCard(g view.Group) card {
 	if p.st.State.Cluster.Settings.Citus {
 		c.Kind = either(g.ID == 0, "coordinator", "worker")
 	}
-	isReadOnly := func(t view.Problem) bool { return t.Group == g.ID && t.Code == "read-only" }
+	isReadOnly := func(t view.Problem) bool { return t.Group == g.ID && t.Code == view.ProblemReadOnly }
 	switch grade := p.grade(g.ID); {
 	case p.isStale():
 		c.State, c.Tone = "? unknown", "old"

@@ -24,7 +24,7 @@ const (
 // condition its severity. Status does not list the conditions under the empty code.
 //
 // Sentences and hints are templates of text/template, in which $1 to $4 are the condition's arguments.
-var conditionSentences = map[string]map[fsm.ConditionCode]string{
+var conditionSentences = map[ProblemCode]map[fsm.ConditionCode]string{
 	"bad-setting": {
 		fsm.ConfigOutdated:   "{{$1}}",
 		fsm.ParameterRefused: "PostgreSQL refuses the parameter {{$2}} ({{$3}}): " + parameterHint,
@@ -54,7 +54,7 @@ var conditionSentences = map[string]map[fsm.ConditionCode]string{
 		fsm.PIDFileChanged: "its postmaster.pid was removed or changed: PostgreSQL stops itself within a minute",
 	},
 	"restart-pending": {fsm.RestartPending: `{{$1}}{{if $4}} {{$2}} -> {{or $3 "its default"}}{{end}}`},
-	"read-only": {
+	ProblemReadOnly: {
 		fsm.ReadOnlyByDatabase:    readOnlyIsOn + " by ALTER DATABASE {{$1}}",
 		fsm.ReadOnlyByRole:        readOnlyIsOn + " by ALTER ROLE ALL",
 		fsm.ReadOnlyByFile:        readOnlyIsOn + " by {{$1}} line {{$2}}",
@@ -174,7 +174,7 @@ var conditionHints = map[fsm.ConditionCode]string{
 }
 
 // problemPredicates continue the node's name in the text of a problem, before the sentences of its conditions.
-var problemPredicates = map[string]string{
+var problemPredicates = map[ProblemCode]string{
 	"restart-pending":     " needs a restart of PostgreSQL",
 	"weak-fence":          " has a weak fence",
 	"cannot-promote":      " cannot become primary",
@@ -186,11 +186,14 @@ var problemPredicates = map[string]string{
 const readOnlyEffect = "clients find no server that takes writes: "
 
 // conditionWording is what status shows for a condition.
-type conditionWording struct{ problem, sentence, hint string }
+type conditionWording struct {
+	problem        ProblemCode
+	sentence, hint string
+}
 
 // conditionTemplates are the parsed sentence and hint of a condition.
 type conditionTemplates struct {
-	problem        string
+	problem        ProblemCode
 	sentence, hint *template.Template
 }
 
@@ -238,7 +241,7 @@ func Describe(c fsm.Condition) string {
 }
 
 // describeProblem joins the sentences of the conditions that belong to one kind of problem.
-func describeProblem(conditions fsm.Conditions, problem string) string {
+func describeProblem(conditions fsm.Conditions, problem ProblemCode) string {
 	var sentences []string
 	for _, c := range conditions {
 		if _, ok := conditionSentences[problem][c.Code]; ok {
@@ -259,7 +262,7 @@ func DescribeSlot(r fsm.Report, name string) string {
 
 // AccessProblems describes a rule of pg_hba.conf that a proxy exposes, and the access rules that do not load.
 func AccessProblems(conditions fsm.Conditions) (problems []string) {
-	for _, kind := range []string{"proxy-exposes-trust", "access-rule-invalid"} {
+	for _, kind := range []ProblemCode{"proxy-exposes-trust", "access-rule-invalid"} {
 		if text := describeProblem(conditions, kind); text != "" {
 			problems = append(problems, text)
 		}
@@ -273,7 +276,7 @@ func SettingWarnings(conditions fsm.Conditions) (warnings []string) {
 		switch row := renderCondition(c); row.problem {
 		case "bad-setting":
 			warnings = append(warnings, row.sentence)
-		case "read-only":
+		case ProblemReadOnly:
 			warnings = append(warnings, readOnlyEffect+row.sentence)
 		}
 	}
@@ -296,7 +299,7 @@ func FenceOf(r fsm.Report) string {
 // conditions share one problem for each kind.
 func (f *problemFinder) checkConditions(m Member, r fsm.Report) {
 	// The checks of a primary, of a standby and of a node's health list these kinds, where they apply.
-	isListed := map[string]bool{
+	isListed := map[ProblemCode]bool{
 		"": true, "action-fails": true, "archive-failing": true, "upstream-unused": true, "node-unhealthy": true,
 		"watchdog-failed": r.Conditions.Has(fsm.CannotPromote),
 	}
@@ -306,7 +309,7 @@ func (f *problemFinder) checkConditions(m Member, r fsm.Report) {
 		switch {
 		case isListed[problem]:
 			continue
-		case problem == "read-only" && m.Role == RolePrimary:
+		case problem == ProblemReadOnly && m.Role == RolePrimary:
 			detail = readOnlyEffect + detail
 			// A database beside the cluster's own may be read-only on purpose.
 			databases := f.st.State.Cluster.Settings.Databases
@@ -315,7 +318,7 @@ func (f *problemFinder) checkConditions(m Member, r fsm.Report) {
 			}
 		case c.Code == fsm.ReadOnlyByDatabase || c.Code == fsm.ReadOnlyByRole:
 			continue // The catalog is the same on every member, and the primary reports it.
-		case problem == "read-only":
+		case problem == ProblemReadOnly:
 			problem, predicate = "bad-setting", " would take no writes as primary"
 		case problem != "bad-setting":
 			isListed[problem], detail = true, describeProblem(r.Conditions, problem)

@@ -2,10 +2,34 @@ package view
 
 import "slices"
 
+// ProblemCode identifies a kind of problem. ProblemKinds has all codes.
+type ProblemCode string
+
+// These are the codes that the program treats specially.
+const (
+	ProblemNoLeader   ProblemCode = "no-leader"
+	ProblemOldPicture ProblemCode = "old-picture"
+	ProblemReadOnly   ProblemCode = "read-only"
+
+	problemPrimaryChanged     ProblemCode = "primary-changed"
+	problemPrimarySilent      ProblemCode = "primary-silent"
+	problemPrimaryUnhealthy   ProblemCode = "primary-unhealthy"
+	problemPrimaryOpening     ProblemCode = "primary-opening"
+	problemTwoPrimaries       ProblemCode = "two-primaries"
+	problemSlowRaft           ProblemCode = "slow-raft"
+	problemPrimaryFlaps       ProblemCode = "primary-flaps"
+	problemSyncOverridden     ProblemCode = "sync-overridden"
+	problemSlotUnsafe         ProblemCode = "slot-unsafe"
+	problemNoBackup           ProblemCode = "no-backup"
+	problemPaused             ProblemCode = "paused"
+	problemMaintenance        ProblemCode = "maintenance"
+	problemMaintenanceOverdue ProblemCode = "maintenance-overdue"
+)
+
 // ProblemKind is what all problems with one code have in common. In Reaction and Next, {group} and {node} stand for the
-// problem's group and node.
+// problem's group and node. In Next, {runbook} stands for the command that shows the runbook.
 type ProblemKind struct {
-	Code     string
+	Code     ProblemCode
 	Grade    Grade
 	Runbook  string
 	Reaction string // completes "Matriarch ..."
@@ -20,11 +44,11 @@ var ProblemKinds = []ProblemKind{
 		"join the node to the new cluster with the command in: matriarch status",
 	},
 	{
-		"no-leader", Down, "lost-majority", "keeps trying to elect a Raft leader",
+		ProblemNoLeader, Down, "lost-majority", "keeps trying to elect a Raft leader",
 		"start the voters that are down, or repair the network between them",
 	},
 	{
-		"two-primaries", Down, "maintenance", "stops no server during maintenance",
+		problemTwoPrimaries, Down, "maintenance", "stops no server during maintenance",
 		"stop one, and name the other: matriarch maintenance end --group {group} --primary NODE",
 	},
 	{
@@ -35,7 +59,7 @@ var ProblemKinds = []ProblemKind{
 		"no-primary", Down, "no-primary", "elects a member that has every acknowledged commit",
 		"if it lasts: matriarch explain --group {group}",
 	},
-	{"primary-silent", Down, "node-down", "fails over, at the latest when the lease ends", "check the host of {node}"},
+	{problemPrimarySilent, Down, "node-down", "fails over, at the latest when the lease ends", "check the host of {node}"},
 	{
 		"primary-stopped", Down, "maintenance", "starts no server during maintenance",
 		"start PostgreSQL, or: matriarch maintenance end --group {group}",
@@ -45,20 +69,20 @@ var ProblemKinds = []ProblemKind{
 		"bring a standby back, or: matriarch config set --group {group} strict=false",
 	},
 	{
-		"primary-opening", Down, "no-primary", "promotes {node} and connects its standbys",
+		problemPrimaryOpening, Down, "no-primary", "promotes {node} and connects its standbys",
 		"if it lasts: matriarch explain {node}",
 	},
 	{
-		"read-only", Down, "settings", "leaves the correction to you, and does not fail over",
+		ProblemReadOnly, Down, "settings", "leaves the correction to you, and does not fail over",
 		"reset default_transaction_read_only with the command in: matriarch status",
 	},
 	{
-		"primary-unhealthy", Down, "unhealthy-host", "hands the group over to a healthy standby",
+		problemPrimaryUnhealthy, Down, "unhealthy-host", "hands the group over to a healthy standby",
 		"repair the host: matriarch status {node}",
 	},
 
 	{
-		"old-picture", Risk, "lost-majority", "shows this node's copy of the cluster state",
+		ProblemOldPicture, Risk, "lost-majority", "shows this node's copy of the cluster state",
 		"on another host: matriarch status",
 	},
 	{
@@ -74,7 +98,7 @@ var ProblemKinds = []ProblemKind{
 		"if it lasts: matriarch explain --group {group}",
 	},
 	{
-		"sync-overridden", Risk, "node-does-not-stream",
+		problemSyncOverridden, Risk, "node-does-not-stream",
 		"restores the setting, and elects no standby until they catch up", "if it lasts: matriarch explain {node}",
 	},
 	{
@@ -92,11 +116,11 @@ var ProblemKinds = []ProblemKind{
 	},
 	{
 		"proxy-exposes-trust", Risk, "access-rules", "keeps the line in force and the proxy open",
-		"remove or narrow the line: matriarch runbook access-rules",
+		"remove or narrow the line: {runbook}",
 	},
 	{
 		"access-rule-invalid", Risk, "access-rules", "rejects those clients until the line loads again",
-		"correct the line or its file: matriarch runbook access-rules",
+		"correct the line or its file: {runbook}",
 	},
 	{"citus-metadata", Risk, "citus-metadata", "keeps trying to repair pg_dist_node", "matriarch citus status"},
 	{
@@ -112,8 +136,8 @@ var ProblemKinds = []ProblemKind{
 		"put the WAL back, or: matriarch backup create --group {group} --full",
 	},
 	{
-		"slot-unsafe", Risk, "unsafe-slot", "keeps the slot, and reports it until you act",
-		"resynchronize the consumer: matriarch runbook unsafe-slot",
+		problemSlotUnsafe, Risk, "unsafe-slot", "keeps the slot, and reports it until you act",
+		"resynchronize the consumer: {runbook}",
 	},
 	{
 		"checksum-errors", Risk, "no-backup", "keeps the usable backups, and tries again as backup_at says",
@@ -132,24 +156,24 @@ var ProblemKinds = []ProblemKind{
 		"if it lasts: matriarch status {node}",
 	},
 	{
-		"slow-raft", Risk, "slow-disk", "stops the primaries if a commit outlasts their leases",
+		problemSlowRaft, Risk, "slow-disk", "stops the primaries if a commit outlasts their leases",
 		"on each voter: matriarch doctor",
 	},
 	{
-		"primary-flaps", Risk, "after-failover", "fails over each time the primary fails",
+		problemPrimaryFlaps, Risk, "after-failover", "fails over each time the primary fails",
 		"find the cause: matriarch history --group {group}",
 	},
 
 	{
-		"maintenance-overdue", Note, "maintenance", "leaves PostgreSQL alone and does not fail over",
+		problemMaintenanceOverdue, Note, "maintenance", "leaves PostgreSQL alone and does not fail over",
 		"if the work is done: matriarch maintenance end --group {group}",
 	},
 	{
-		"maintenance", Note, "maintenance", "leaves PostgreSQL alone and does not fail over",
+		problemMaintenance, Note, "maintenance", "leaves PostgreSQL alone and does not fail over",
 		"when the work is done: matriarch maintenance end --group {group}",
 	},
 	{
-		"paused", Note, "paused", "promotes no other member if the primary fails",
+		problemPaused, Note, "paused", "promotes no other member if the primary fails",
 		"matriarch config set --group {group} automatic_failover=true",
 	},
 	{
@@ -157,10 +181,10 @@ var ProblemKinds = []ProblemKind{
 		"wait, or cancel it: matriarch restore --abort",
 	},
 	{
-		"primary-changed", Note, "after-failover", "takes a former primary back as a standby",
+		problemPrimaryChanged, Note, "after-failover", "takes a former primary back as a standby",
 		"find the cause: matriarch history --group {group}",
 	},
-	{"no-backup", Note, "no-backup", "makes backups as backup_at says", "matriarch backup create --group {group}"},
+	{problemNoBackup, Note, "no-backup", "makes backups as backup_at says", "matriarch backup create --group {group}"},
 	{
 		"backup-failed", Note, "no-backup", "repeats a scheduled backup after 15 minutes",
 		"fix the cause, then: matriarch backup create --group {group}",
@@ -217,7 +241,7 @@ var ProblemKinds = []ProblemKind{
 	},
 	{
 		"bad-setting", Note, "settings", "leaves the correction to you",
-		"correct the setting where it was made: matriarch runbook settings",
+		"correct the setting where it was made: {runbook}",
 	},
 	{
 		"settings-differ", Note, "settings", "lets each node keep the settings of its own file",
@@ -255,7 +279,7 @@ var ProblemKinds = []ProblemKind{
 }
 
 // KindOf returns the kind with the given code, and whether there is one.
-func KindOf(code string) (ProblemKind, bool) {
+func KindOf(code ProblemCode) (ProblemKind, bool) {
 	if i := rank(code); i >= 0 {
 		return ProblemKinds[i], true
 	}
@@ -263,18 +287,18 @@ func KindOf(code string) (ProblemKind, bool) {
 }
 
 // rank returns the index of a code in ProblemKinds, or -1.
-func rank(code string) int {
+func rank(code ProblemCode) int {
 	return slices.IndexFunc(ProblemKinds, func(k ProblemKind) bool { return k.Code == code })
 }
 
 // affectsHealth reports whether the problem keeps the cluster from being healthy. Two risks cover a past period and
 // outlast their cause. They do not count, because a playbook that waits for health would wait for that period to end.
 func (p Problem) affectsHealth() bool {
-	return p.Grade != Note && p.Code != "slow-raft" && p.Code != "primary-flaps"
+	return p.Grade != Note && p.Code != problemSlowRaft && p.Code != problemPrimaryFlaps
 }
 
 // FailsCheck reports whether the problem makes 'status --check' exit with 1. That is so if clients cannot write, and if
 // acknowledged commits may be missing from a standby or a logical consumer that was promised to have them.
 func (p Problem) FailsCheck() bool {
-	return p.Grade == Down || p.Code == "sync-overridden" || p.Code == "slot-unsafe"
+	return p.Grade == Down || p.Code == problemSyncOverridden || p.Code == problemSlotUnsafe
 }

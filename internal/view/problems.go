@@ -27,7 +27,7 @@ func (g Grade) Sign() string { return map[Grade]string{Down: "X", Risk: "!", Not
 // Problem is one item of what status lists: something that is wrong, or that an operator should know. Its sentences
 // begin in lower case and have no full stop.
 type Problem struct {
-	Code     string      `json:"code"`
+	Code     ProblemCode `json:"code"`
 	Grade    Grade       `json:"grade"`
 	Group    fsm.GroupID `json:"group"`          // fsm.NoGroup: none
 	Node     string      `json:"node,omitempty"` // the node's name
@@ -39,6 +39,8 @@ type Problem struct {
 
 	// Headline is Text without the group's number in front, and without details such as a tool's whole message.
 	Headline string `json:"-"`
+	// Help is the command that shows the runbook. It is empty if Next has that command.
+	Help string `json:"-"`
 }
 
 // Key identifies a problem for as long as it lasts.
@@ -52,13 +54,14 @@ type problemFinder struct {
 }
 
 // newProblem returns a problem with the defaults of its kind. The code must be in ProblemKinds.
-func newProblem(code string) Problem {
+func newProblem(code ProblemCode) Problem {
 	k := ProblemKinds[rank(code)]
-	return Problem{Code: code, Grade: k.Grade, Reaction: k.Reaction, Next: k.Next, Runbook: k.Runbook}
+	help := "matriarch runbook " + k.Runbook
+	return Problem{Code: code, Grade: k.Grade, Reaction: k.Reaction, Next: k.Next, Runbook: k.Runbook, Help: help}
 }
 
 // add records a problem. The caller may then set Since, and replace the defaults of Reaction and Next.
-func (f *problemFinder) add(code string, group fsm.GroupID, node, format string, args ...any) *Problem {
+func (f *problemFinder) add(code ProblemCode, group fsm.GroupID, node, format string, args ...any) *Problem {
 	p := newProblem(code)
 	p.Group, p.Node, p.Text = group, node, fmt.Sprintf(format, args...)
 	p.Headline, f.found = p.Text, append(f.found, &p)
@@ -66,17 +69,17 @@ func (f *problemFinder) add(code string, group fsm.GroupID, node, format string,
 }
 
 // addForCluster records a problem that belongs to no group or node.
-func (f *problemFinder) addForCluster(code, format string, args ...any) *Problem {
+func (f *problemFinder) addForCluster(code ProblemCode, format string, args ...any) *Problem {
 	return f.add(code, fsm.NoGroup, "", format, args...)
 }
 
 // addAboutGroup records a problem whose sentence has the group as its subject. The format continues "group 1 ".
-func (f *problemFinder) addAboutGroup(code string, group fsm.GroupID, format string, args ...any) *Problem {
+func (f *problemFinder) addAboutGroup(code ProblemCode, group fsm.GroupID, format string, args ...any) *Problem {
 	return f.add(code, group, "", fmt.Sprintf("group %d %s", group, format), args...)
 }
 
 // addForGroup records a problem whose text, but not its headline, begins with "group 1: ".
-func (f *problemFinder) addForGroup(code string, group fsm.GroupID, format string, args ...any) *Problem {
+func (f *problemFinder) addForGroup(code ProblemCode, group fsm.GroupID, format string, args ...any) *Problem {
 	p := f.add(code, group, "", format, args...)
 	p.Text = fmt.Sprintf("group %d: %s", group, p.Text)
 	return p
@@ -120,10 +123,13 @@ func findProblems(st Status, c Cluster) []Problem {
 	}
 	out := make([]Problem, 0, len(f.found))
 	for _, p := range f.found {
-		if p.Code == "primary-changed" && f.isDown(p.Group) { // The group has failed again since that recovery.
+		if p.Code == problemPrimaryChanged && f.isDown(p.Group) { // The group has failed again since that recovery.
 			continue
 		}
-		fill := strings.NewReplacer("{group}", strconv.Itoa(int(p.Group)), "{node}", p.Node)
+		fill := strings.NewReplacer("{group}", strconv.Itoa(int(p.Group)), "{node}", p.Node, "{runbook}", p.Help)
+		if strings.Contains(p.Next, "{runbook}") {
+			p.Help = ""
+		}
 		p.Reaction, p.Next = fill.Replace(p.Reaction), fill.Replace(p.Next)
 		if p.Since.IsZero() {
 			p.Since = st.ProblemStarts[p.Key()]
@@ -144,7 +150,9 @@ func (f *problemFinder) isDown(g fsm.GroupID) bool {
 }
 
 // Uncertain reports whether clients may still write although the problem has the grade Down.
-func (p Problem) Uncertain() bool { return p.Code == "primary-silent" || p.Code == "primary-unhealthy" }
+func (p Problem) Uncertain() bool {
+	return p.Code == problemPrimarySilent || p.Code == problemPrimaryUnhealthy
+}
 
 // slowTick is the limit of the alert MatriarchSlowTick.
 const slowTick = time.Second
@@ -153,11 +161,11 @@ func (f *problemFinder) checkRaft() {
 	st, r := f.st, f.cluster.Raft
 	switch {
 	case r.Leader == "" && len(st.LogLoss) > 0:
-		p := f.addForCluster("no-leader", "%s", st.Abstentions())
+		p := f.addForCluster(ProblemNoLeader, "%s", st.Abstentions())
 		p.Reaction = "waits until a majority of intact voters has elected a leader, which then fills the log"
 		p.Next = "start the other voters; where raft_dir is not mounted, mount it and restart matriarch"
 	case r.Leader == "":
-		p := f.addForCluster("no-leader",
+		p := f.addForCluster(ProblemNoLeader,
 			"%s hears no Raft leader: a majority of the voters (%s) must run and reach each other", st.Name,
 			strings.Join(r.Voters, ", "))
 		p.Since = f.timeAgo(st.Raft.LastContact)
@@ -171,10 +179,10 @@ func (f *problemFinder) checkRaft() {
 				st.Name)
 		}
 	case !st.Raft.Leads:
-		f.addForCluster("old-picture", "the Raft leader %s did not answer, and %s may not know of every trouble",
+		f.addForCluster(ProblemOldPicture, "the Raft leader %s did not answer, and %s may not know of every trouble",
 			r.Leader, st.Name)
 	case st.Raft.SlowestTick > slowTick:
-		f.addForCluster("slow-raft", "a Raft commit took %.1f s within the last minute", st.Raft.SlowestTick.Seconds())
+		f.addForCluster(problemSlowRaft, "a Raft commit took %.1f s within the last minute", st.Raft.SlowestTick.Seconds())
 	}
 	if st.State.Nodes[st.Raft.Leader].Arbiter() {
 		f.add("arbiter-leads", fsm.NoGroup, r.Leader, "the arbiter %s is the Raft leader and cannot elect primaries",

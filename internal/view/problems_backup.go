@@ -41,12 +41,12 @@ func (f *problemFinder) checkBackups(g fsm.Group) {
 	}
 	var missing *Problem
 	if have := g.UsableBackups(); len(have) == 0 {
-		missing = f.addAboutGroup("no-backup", g.ID, "has no backup that can be restored")
+		missing = f.addAboutGroup(problemNoBackup, g.ID, "has no backup that can be restored")
 	} else if last := have[len(have)-1].Ended; f.st.At.Sub(last) > maxBackupAge {
-		missing = f.addForGroup("no-backup", g.ID, "the newest backup is %s old", Span(f.st.At.Sub(last)))
+		missing = f.addForGroup(problemNoBackup, g.ID, "the newest backup is %s old", Span(f.st.At.Sub(last)))
 		missing.Since = last.Add(maxBackupAge)
 	} else if repo, ok := repositoryWithoutBackup(g); ok {
-		missing = f.addAboutGroup("no-backup", g.ID, "has no usable backup in %s", repo.Name())
+		missing = f.addAboutGroup(problemNoBackup, g.ID, "has no usable backup in %s", repo.Name())
 	}
 	if missing != nil && g.Backups.Run != nil {
 		missing.Reaction, missing.Next = "is making a backup now", "follow it: matriarch backup list --group {group}"

@@ -43,10 +43,10 @@ func (f *problemFinder) checkWrites(g Group, raw fsm.Group) bool {
 		f.addAboutGroup("commits-wait", g.ID, "is strict and waiting for a standby: commits on %s need %s", g.Primary,
 			g.Sync)
 	case !g.Open:
-		p := f.addForGroup("primary-opening", g.ID, "clients wait while %s becomes primary", g.Primary)
+		p := f.addForGroup(problemPrimaryOpening, g.ID, "clients wait while %s becomes primary", g.Primary)
 		p.Node, p.Since = g.Primary, lost
 	case !raw.Sync.Unknown && !raw.Attached() && k > 0:
-		f.addForGroup("primary-opening", g.ID, "commits on %s wait for its first standby", g.Primary).Node = g.Primary
+		f.addForGroup(problemPrimaryOpening, g.ID, "commits on %s wait for its first standby", g.Primary).Node = g.Primary
 	default:
 		return true
 	}
@@ -126,7 +126,7 @@ func (f *problemFinder) checkDurability(g Group, raw fsm.Group) {
 		p := f.addForGroup("sync-unknown", g.ID, "the synchronous set is unknown after 'matriarch recover'")
 		p.Since = f.st.lastEvent(g.ID, fsm.EventRecovered, "").At
 	case raw.Sync.Overridden:
-		f.addForGroup("sync-overridden", g.ID, "synchronous_standby_names on %s was changed outside "+
+		f.addForGroup(problemSyncOverridden, g.ID, "synchronous_standby_names on %s was changed outside "+
 			"Matriarch, so its standbys may be missing commits", g.Primary).Node = g.Primary
 	case g.Degraded && k > 0:
 		p := f.addForGroup("degraded", g.ID, "commits wait for %s instead of %d", pluralize(k, "standby", "standbys"),
@@ -176,7 +176,7 @@ func (f *problemFinder) unreplicatedSince(g fsm.Group) time.Time {
 // checkPolicy adds the problems that follow from an operator's settings and requests.
 func (f *problemFinder) checkPolicy(g Group, raw fsm.Group) {
 	if g.Paused {
-		p := f.addForGroup("paused", g.ID, "automatic_failover is off")
+		p := f.addForGroup(problemPaused, g.ID, "automatic_failover is off")
 		p.Since = f.st.lastEvent(g.ID, fsm.EventFailoverOff, "").At
 	}
 	if r := g.Restore; r != nil {
@@ -188,11 +188,11 @@ func (f *problemFinder) checkPolicy(g Group, raw fsm.Group) {
 	switch m := g.Maintenance; {
 	case m == nil:
 	case f.st.At.After(m.Until):
-		p := f.addAboutGroup("maintenance-overdue", g.ID, "is under maintenance by %s, which should have ended %s ago",
+		p := f.addAboutGroup(problemMaintenanceOverdue, g.ID, "is under maintenance by %s, which should have ended %s ago",
 			m.By, Span(f.st.At.Sub(m.Until)))
 		p.Since = m.Until
 	default:
-		p := f.addAboutGroup("maintenance", g.ID, "is under maintenance by %s, planned for another %s", m.By,
+		p := f.addAboutGroup(problemMaintenance, g.ID, "is under maintenance by %s, planned for another %s", m.By,
 			Span(m.Until.Sub(f.st.At)))
 		p.Since = m.At
 	}
@@ -241,9 +241,9 @@ func (f *problemFinder) checkFailovers(g Group) {
 	}
 	switch n := len(times); {
 	case n > maxLossesPerHour:
-		f.addAboutGroup("primary-flaps", g.ID, "lost its primary %d times in the last hour", n).Since = times[0]
+		f.addAboutGroup(problemPrimaryFlaps, g.ID, "lost its primary %d times in the last hour", n).Since = times[0]
 	case n > 0 && g.Open && f.st.At.Sub(times[n-1]) < recentChangeWindow:
-		f.addAboutGroup("primary-changed", g.ID, "has recovered from the loss of its primary").Since = times[n-1]
+		f.addAboutGroup(problemPrimaryChanged, g.ID, "has recovered from the loss of its primary").Since = times[n-1]
 	}
 }
 

@@ -16,7 +16,7 @@ const (
 	leaseShort = 0.45
 )
 
-func (f *problemFinder) addForMember(m Member, code, format string, args ...any) *Problem {
+func (f *problemFinder) addForMember(m Member, code ProblemCode, format string, args ...any) *Problem {
 	return f.add(code, m.Group, m.Name, format, args...)
 }
 
@@ -122,9 +122,9 @@ func (f *problemFinder) hasNoUpstream(g fsm.Group) bool {
 }
 
 func (f *problemFinder) addUnhealthyMember(m Member, n fsm.Node) {
-	code := "node-unhealthy"
+	code := ProblemCode("node-unhealthy")
 	if m.Role == RolePrimary {
-		code = "primary-unhealthy"
+		code = problemPrimaryUnhealthy
 	}
 	p := f.addForMember(m, code, "%s is unhealthy", m.Name).withDetail(m.Fault)
 	p.Since = f.st.lastEvent(m.Group, fsm.EventUnhealthy, n.ID).At

@@ -249,7 +249,7 @@ var wordings = []struct {
 
 func problemOf(st view.Status, code string) view.Problem {
 	for _, t := range view.NewCluster(st).Problems {
-		if t.Code == code {
+		if string(t.Code) == code {
 			return t
 		}
 	}
@@ -292,10 +292,10 @@ func TestEveryCodeHasAGradeARunbookAndAWording(t *testing.T) {
 		if _, ok := runbooks.Text(k.Runbook); !ok {
 			t.Errorf("%s: there is no runbook %q", k.Code, k.Runbook)
 		}
-		if !worded[k.Code] {
+		if !worded[string(k.Code)] {
 			t.Errorf("%s is twice in the table, or missing in wordings", k.Code)
 		}
-		delete(worded, k.Code)
+		delete(worded, string(k.Code))
 		i := slices.Index(grades, k.Grade)
 		if i < 0 {
 			t.Fatalf("%s: grade %q is unknown or out of order", k.Code, k.Grade)
@@ -369,6 +369,7 @@ func TestFiveAnswers(t *testing.T) {
 	want := view.Summary{
 		Grade: view.Down, Sign: "X", Headline: "Group 1 takes no writes for 12 s", Now: "waits for work1-1 or work1-2, which may have newer commits (C310)",
 		You: "start work1-1 and work1-2", Runbook: "no-primary", Last: "7 s ago, group 1: work1-2 stopped being primary (unplanned)",
+		Help: "matriarch runbook no-primary", Key: "Group 1 takes no writes",
 	}
 	if got := view.NewCluster(viewtest.NoPrimary()).Summary; got != want {
 		t.Errorf("%+v", got)

@@ -37,7 +37,7 @@ func UnsafeSlotHint(group fsm.GroupID, s fsm.Slot) string {
 func (f *problemFinder) checkUnsafeSlots(g fsm.Group) {
 	for _, s := range g.Slots {
 		if s.IsUnsafe() {
-			p := f.add("slot-unsafe", g.ID, "", "slot %s of group %d is unsafe", s.Name, g.ID)
+			p := f.add(problemSlotUnsafe, g.ID, "", "slot %s of group %d is unsafe", s.Name, g.ID)
 			p.Text, p.Next = UnsafeSlotText(g.ID, s), UnsafeSlotHint(g.ID, s)
 		}
 	}

@@ -23,6 +23,9 @@ type Summary struct {
 	Last     string        `json:"last,omitempty"` // what changed last
 	Age      time.Duration `json:"age_ns"`         // the age of the state when the node answered
 	Old      bool          `json:"old,omitempty"`  // The state may be stale.
+
+	Help string `json:"-"` // see Problem
+	Key  string `json:"-"` // identifies what the headline says, apart from ages and measurements
 }
 
 const healthyHeadline = "All groups take writes"
@@ -37,7 +40,7 @@ func newSummary(st Status, c Cluster) Summary {
 		p = c.Problems[0]
 	}
 	unsaved := slices.IndexFunc(c.Problems, func(p Problem) bool {
-		return p.Code == "no-backup" && len(st.State.Groups[p.Group].UsableBackups()) == 0
+		return p.Code == problemNoBackup && len(st.State.Groups[p.Group].UsableBackups()) == 0
 	})
 	switch {
 	case st.Superseded != nil:
@@ -47,20 +50,23 @@ func newSummary(st Status, c Cluster) Summary {
 	case st.Raft.Leader == "" && st.Raft.Suffrage[st.Node] == "voter":
 		s.Headline = noMajorityHeadline(st)
 	case s.Old:
-		p = newProblem("old-picture")
+		p = newProblem(ProblemOldPicture)
 		s.Sign, s.Headline = "?", fmt.Sprintf("Old picture: %s heard the leader %s ago", st.Name, Span(s.Age))
 		if st.Raft.LastContact < 0 {
 			s.Headline = fmt.Sprintf("Old picture: %s has heard no leader since it started", st.Name)
+		} else {
+			s.Key = p.Key() + st.Name
 		}
 	case p.Grade == Down:
-		s.Headline = noWritesHeadline(st, c.Problems)
+		s.Headline, s.Key = noWritesHeadline(st, c.Problems, p.Since), noWritesHeadline(st, c.Problems, time.Time{})
 	case c.Misrouted() != "":
 		p = newProblem("citus-metadata")
 		s.Headline = c.Misrouted()
 	case p.Grade == Risk:
-		s.Headline = healthyHeadline + ". " + riskHeadline(p)
-	case p.Code == "paused" || p.Code == "maintenance" || p.Code == "maintenance-overdue":
-		s.Sign, s.Headline = "=", healthyHeadline+". "+failoverOffHeadline(st, c)
+		s.Headline, s.Key = healthyHeadline+". "+riskHeadline(p), p.Key()
+	case p.Code == problemPaused || p.Code == problemMaintenance || p.Code == problemMaintenanceOverdue:
+		text, age := failoverOffHeadline(st, c)
+		s.Sign, s.Headline, s.Key = "=", healthyHeadline+". "+text+age, text
 	case unsaved >= 0: // The problem remains a note, so that playbooks do not wait for the first backup.
 		p = c.Problems[unsaved]
 		p.Grade = Risk
@@ -68,8 +74,8 @@ func newSummary(st Status, c Cluster) Summary {
 	default:
 		p = Problem{}
 	}
-	s.Sign = cmp.Or(s.Sign, p.Grade.Sign())
-	s.Grade, s.Now, s.You, s.Runbook = p.Grade, p.Reaction, p.Next, p.Runbook
+	s.Sign, s.Key = cmp.Or(s.Sign, p.Grade.Sign()), cmp.Or(s.Key, s.Headline)
+	s.Grade, s.Now, s.You, s.Runbook, s.Help = p.Grade, p.Reaction, p.Next, p.Runbook, p.Help
 	for _, g := range c.Groups {
 		if g.Operation != nil && s.Now == "" {
 			s.Now = describeOperation(st.State.Groups[g.ID])
@@ -121,28 +127,29 @@ func noMajorityHeadline(st Status) string {
 	return "No majority: writes have stopped, or stop within " + Span(ttl)
 }
 
-func noWritesHeadline(st Status, all []Problem) string {
+// noWritesHeadline words the first problem, with its age unless since is zero.
+func noWritesHeadline(st Status, all []Problem, since time.Time) string {
 	p := all[0]
 	g := st.State.Groups[p.Group]
 	text := fmt.Sprintf("Group %d takes no writes", p.Group)
 	switch p.Code {
-	case "two-primaries":
+	case problemTwoPrimaries:
 		text = fmt.Sprintf("Group %d has two writable servers", p.Group)
-	case "read-only":
+	case ProblemReadOnly:
 		text = fmt.Sprintf("Group %d takes no writes: %s is read-only", p.Group, p.Node)
-	case "primary-silent":
+	case problemPrimarySilent:
 		text = fmt.Sprintf("Group %d may take no writes: %s is silent", p.Group, p.Node)
-	case "primary-unhealthy":
+	case problemPrimaryUnhealthy:
 		text = fmt.Sprintf("Group %d may take no writes: %s is unhealthy", p.Group, p.Node)
 	}
-	if !p.Since.IsZero() {
+	if !since.IsZero() {
 		text += " for "
 		if ago, silent := st.Silence(g.LastHolder); silent && ago == 0 { // The silence began before this term.
 			text += "at least "
 		}
-		text += Span(st.At.Sub(p.Since))
+		text += Span(st.At.Sub(since))
 	}
-	if g.Maintenance != nil || g.AutoFailoverOff && g.Op == nil && p.Code != "primary-opening" {
+	if g.Maintenance != nil || g.AutoFailoverOff && g.Op == nil && p.Code != problemPrimaryOpening {
 		text += ". Failover is off: you must act"
 	}
 	var more []fsm.GroupID
@@ -165,25 +172,26 @@ func riskHeadline(p Problem) string {
 	return fmt.Sprintf("Group %d at risk: %s", p.Group, p.Headline)
 }
 
-// failoverOffHeadline names the groups that do not fail over. For a single group it also says who asked for that.
-func failoverOffHeadline(st Status, c Cluster) string {
+// failoverOffHeadline names the groups that do not fail over. For a single group it also says who asked for that,
+// and age continues the text with how long ago that was.
+func failoverOffHeadline(st Status, c Cluster) (text, age string) {
 	var ids []fsm.GroupID
 	for _, g := range c.Groups {
 		if g.Paused || g.Maintenance != nil {
 			ids = append(ids, g.ID)
 		}
 	}
-	text := "Automatic failover is off in " + groupList(ids)
+	text = "Automatic failover is off in " + groupList(ids)
 	if len(ids) > 1 {
-		return text
+		return text, ""
 	}
 	if m := st.State.Groups[ids[0]].Maintenance; m != nil {
-		return fmt.Sprintf("Group %d is under maintenance: %s, %s ago", ids[0], m.By, Span(st.At.Sub(m.At)))
+		return fmt.Sprintf("Group %d is under maintenance: %s", ids[0], m.By), ", " + Span(st.At.Sub(m.At)) + " ago"
 	}
 	if h := st.lastEvent(ids[0], fsm.EventFailoverOff, ""); h.By != "" {
-		text += fmt.Sprintf(": %s, %s ago", h.By, Span(st.At.Sub(h.At)))
+		return text + ": " + h.By, ", " + Span(st.At.Sub(h.At)) + " ago"
 	}
-	return text
+	return text, ""
 }
 
 func groupList(ids []fsm.GroupID) string {

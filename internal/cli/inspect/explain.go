@@ -130,7 +130,7 @@ func groupExplanation(st view.Status, cluster view.Cluster, v view.Group) explan
 		Subject: fmt.Sprintf("group %d", g.ID), Rule: plan.Rule, Name: plan.Name, Reason: plan.Reason,
 		History: past[max(0, len(past)-maxExplainedEvents):], Lease: &g.Lease, Sync: &g.Sync,
 		Findings: slices.DeleteFunc(slices.Clone(cluster.Problems), func(t view.Problem) bool {
-			return t.Group != g.ID && t.Code != "no-leader" || t.Grade == view.Note
+			return t.Group != g.ID && t.Code != view.ProblemNoLeader || t.Grade == view.Note
 		}),
 	}
 	switch {

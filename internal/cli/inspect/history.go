@@ -71,7 +71,7 @@ func historyColumnsFlag() cli.Flag {
 func warnOfOldHistory(w tty.Stream, cluster view.Cluster) {
 	if s := cluster.Summary; cluster.Raft.Leader == "" {
 		w.Item(render.GradeStyle(s.Grade), s.Sign+" ", s.Headline)
-		render.NextStep(w, s.You, s.Runbook)
+		render.NextStep(w, s.You, s.Help)
 		w.Linef("This history lacks what happened since %s lost the Raft leader.\n", cluster.AnsweredBy)
 	}
 }

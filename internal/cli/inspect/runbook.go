@@ -44,7 +44,7 @@ func showRunbook(c *cli.Context, f *cmdutil.Factory) error {
 		return listRunbooks(f)
 	}
 	name := c.Args().First()
-	if k, ok := view.KindOf(name); ok {
+	if k, ok := view.KindOf(view.ProblemCode(name)); ok {
 		name = k.Runbook
 	}
 	text, ok := runbooks.Text(name)

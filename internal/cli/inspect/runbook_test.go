@@ -24,7 +24,7 @@ func TestRunbookNeedsNoCluster(t *testing.T) {
 		}
 	}
 	for _, k := range view.ProblemKinds {
-		if out, code := read(k.Code); code != 0 || !strings.HasPrefix(out, runbooks.Title(k.Runbook)) {
+		if out, code := read(string(k.Code)); code != 0 || !strings.HasPrefix(out, runbooks.Title(k.Runbook)) {
 			t.Errorf("%s: exit %d\n%s", k.Code, code, out)
 		}
 	}

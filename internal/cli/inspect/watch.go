@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -254,20 +253,28 @@ func isFactMissing(in []fact, x fact) bool {
 	return !slices.ContainsFunc(in, func(y fact) bool { return y.key == x.key })
 }
 
-// agePattern matches durations, which change although nothing has happened.
-var agePattern = regexp.MustCompile(`(?: for)? (?:[\d.]+ ?(?:ms|s|min|m|h|days))+\b`)
-
-func listFacts(cluster view.Cluster) (out []fact) {
-	state := func(text string) { out = append(out, fact{key: agePattern.ReplaceAllString(text, ""), onStart: text}) }
-	state(strings.TrimSpace(cluster.Summary.Sign + " " + cluster.Summary.Headline))
-	state("Raft leader: " + cmp.Or(cluster.Raft.Leader, "none"))
+// listFacts returns the facts of a cluster. Their keys have no ages, which change although nothing has happened.
+func listFacts(cluster view.Cluster) []fact {
+	s := cluster.Summary
+	leader := "Raft leader: " + cmp.Or(cluster.Raft.Leader, "none")
+	out := []fact{
+		{key: s.Sign + s.Key, onStart: strings.TrimSpace(s.Sign + " " + s.Headline)},
+		{key: leader, onStart: leader},
+	}
 	for _, g := range cluster.Groups {
-		for _, text := range render.DescribeOperations(cluster, g) {
-			state(fmt.Sprintf("group %d: %s", g.ID, text))
+		for _, op := range []*view.OperationView{g.Operation, g.Planned} {
+			if op != nil {
+				text := fmt.Sprintf("group %d: %s", g.ID, render.OperationText(*op, cluster.At))
+				out = append(out, fact{key: fmt.Sprint(g.ID, *op), onStart: text})
+			}
 		}
 	}
 	for _, m := range cluster.Members {
-		state(m.Name + ": " + m.Role + ", " + render.StateText(m))
+		text := m.Name + ": " + m.Role + ", " + render.StateText(m)
+		if m.Silent && cluster.Raft.Leader != "" {
+			m.State = "" // It says how long the silence has lasted.
+		}
+		out = append(out, fact{key: m.Name + m.Role + render.StateText(m), onStart: text})
 		out = append(out, fact{key: string(m.ID), onEnd: m.Name + " has left the cluster"})
 		if p := m.Progress; p.What != "" {
 			out = append(out, fact{key: fmt.Sprint(m.ID, p.What, p.Percent()/10), onStart: m.Name + ": " + p.String()})
@@ -276,7 +283,7 @@ func listFacts(cluster view.Cluster) (out []fact) {
 	for _, t := range cluster.Problems {
 		out = append(out, fact{
 			fmt.Sprint(t.Code, t.Grade, t.Group, t.Node), t.Grade.Sign() + " " + t.Text, "over: " + t.Text,
-			t.Code != "no-leader",
+			t.Code != view.ProblemNoLeader,
 		})
 	}
 	return out

@@ -34,7 +34,8 @@ func raftText(r view.RaftView) string {
 	return out
 }
 
-func operationText(op view.OperationView, now time.Time) string {
+// OperationText describes a running or planned operation at the time now.
+func OperationText(op view.OperationView, now time.Time) string {
 	what := fmt.Sprintf("%s to %s", op.Kind, cmp.Or(op.To, "the best candidate"))
 	if op.Kind == fsm.Restart {
 		what = "restart of the primary"

@@ -25,16 +25,14 @@ func Summary(w tty.Stream, cluster view.Cluster) {
 	}
 	w.PlainItem("  Seen  ", seen)
 	w.PlainItem("  Now   ", LocalTimes(s.Now))
-	NextStep(w, s.You, s.Runbook)
+	NextStep(w, s.You, s.Help)
 	w.PlainItem("  Last  ", LocalTimes(s.Last))
 }
 
-// NextStep prints the operator's next step, and the runbook unless the step names it.
-func NextStep(w tty.Stream, next, runbook string) {
+// NextStep prints the operator's next step, and the command for help. Either may be empty.
+func NextStep(w tty.Stream, next, help string) {
 	w.PlainItem("  You   ", LocalTimes(next))
-	if runbook != "" && !strings.Contains(next, "matriarch runbook") {
-		w.PlainItem("  Help  ", "matriarch runbook "+runbook)
-	}
+	w.PlainItem("  Help  ", help)
 }
 
 // Problems prints each problem with the operator's next step, unless the summary has that step. With full, it adds the
@@ -52,7 +50,7 @@ func Problems(w tty.Stream, cluster view.Cluster, full bool) {
 		switch {
 		case t.Next == cluster.Summary.You:
 		case full:
-			NextStep(w, t.Next, t.Runbook)
+			NextStep(w, t.Next, t.Help)
 		default:
 			w.PlainItem("  -> ", LocalTimes(t.Next))
 		}
@@ -115,7 +113,7 @@ func GroupKind(g view.Group) string {
 func DescribeOperations(cluster view.Cluster, g view.Group) (out []string) {
 	for _, op := range []*view.OperationView{g.Operation, g.Planned} {
 		if op != nil {
-			out = append(out, operationText(*op, cluster.At))
+			out = append(out, OperationText(*op, cluster.At))
 		}
 	}
 	return out
