@@ -79,7 +79,7 @@ func drawCommand(t *rapid.T, s *State) Command {
 		}
 		return OperationPut{Group: gid, Operation: op}
 	case 21, 22:
-		phases := []string{"", Check, Pause, Demote, Promote, Resume}
+		phases := []OperationPhase{"", Check, Pause, Demote, Promote, Resume}
 		return OperationMove{Group: gid, ID: "o", From: rapid.SampledFrom(phases).Draw(t, "from"), To: rapid.SampledFrom(phases).Draw(t, "to"), Node: n}
 	case 23:
 		return OperationDrop{Group: gid, ID: "o", Cancel: rapid.Bool().Draw(t, "cancel")}

@@ -19,13 +19,13 @@ type Operation struct {
 	To    NodeID        `json:"to"`             // To is the candidate. Empty means the best standby.
 	Trust bool          `json:"trust,omitempty"`
 	// To is elected even if other members may have more commits.
-	AcceptLoss bool      `json:"accept_loss,omitempty"`
-	Force      bool      `json:"force,omitempty"` // Transactions that block the pause are terminated.
-	Phase      string    `json:"phase"`
-	Epoch      Epoch     `json:"epoch,omitzero"` // The operation ends when this epoch ends.
-	By         string    `json:"by"`
-	At         time.Time `json:"at"`
-	Due        time.Time `json:"due,omitzero"` // Due is the scheduled time, if any.
+	AcceptLoss bool           `json:"accept_loss,omitempty"`
+	Force      bool           `json:"force,omitempty"` // Transactions that block the pause are terminated.
+	Phase      OperationPhase `json:"phase"`
+	Epoch      Epoch          `json:"epoch,omitzero"` // The operation ends when this epoch ends.
+	By         string         `json:"by"`
+	At         time.Time      `json:"at"`
+	Due        time.Time      `json:"due,omitzero"` // Due is the scheduled time, if any.
 
 	Steps    []Step `json:"steps,omitempty"`     // Steps are the completed phases.
 	PausedMS int64  `json:"paused_ms,omitempty"` // PausedMS is how long writes waited.
@@ -45,8 +45,8 @@ type Operation struct {
 
 // Step is a completed phase. Took is 0 if the Raft leader changed during the phase.
 type Step struct {
-	Phase string `json:"phase"`
-	Took  int64  `json:"ms"`
+	Phase OperationPhase `json:"phase"`
+	Took  int64          `json:"ms"`
 }
 
 // OperationKind says what an operation does.
@@ -59,13 +59,16 @@ const (
 	Restart    OperationKind = "restart" // The primary restarts and stays primary.
 )
 
+// OperationPhase is a step of a switchover or a restart.
+type OperationPhase string
+
 // These are the phases of a switchover or a restart. The operation can be rolled back only before Demote.
 const (
-	Check   = "check"
-	Pause   = "pause"
-	Demote  = "demote"
-	Promote = "promote"
-	Resume  = "resume"
+	Check   OperationPhase = "check"
+	Pause   OperationPhase = "pause"
+	Demote  OperationPhase = "demote"
+	Promote OperationPhase = "promote"
+	Resume  OperationPhase = "resume"
 )
 
 // BlocksClients reports whether the operation makes the cluster's clients wait.
@@ -80,7 +83,7 @@ func (o *Operation) Demoting(e Epoch) bool {
 
 // IsIrreversible reports whether the operation can no longer be rolled back.
 func (o *Operation) IsIrreversible() bool {
-	return o.BlocksClients() && slices.Contains([]string{Demote, Promote, Resume}, o.Phase)
+	return o.BlocksClients() && slices.Contains([]OperationPhase{Demote, Promote, Resume}, o.Phase)
 }
 
 // promotes reports whether the operation waits for this holder to open.
@@ -214,14 +217,14 @@ func checkMayPauseClients(e transition, g Group, op Operation) Result {
 // OperationMove advances an operation to its next phase. An empty From begins a scheduled operation, and an empty To
 // ends the operation successfully.
 type OperationMove struct {
-	Group    GroupID `json:"group"`
-	ID       string  `json:"id"`
-	From     string  `json:"from"`
-	To       string  `json:"to"`
-	Node     NodeID  `json:"node,omitempty"` // Node is the candidate, if the operator named none.
-	Steps    []Step  `json:"steps,omitempty"`
-	PausedMS int64   `json:"paused_ms,omitempty"`
-	Text     string  `json:"text,omitempty"` // Text describes the outcome when To is empty.
+	Group    GroupID        `json:"group"`
+	ID       string         `json:"id"`
+	From     OperationPhase `json:"from"`
+	To       OperationPhase `json:"to"`
+	Node     NodeID         `json:"node,omitempty"` // Node is the candidate, if the operator named none.
+	Steps    []Step         `json:"steps,omitempty"`
+	PausedMS int64          `json:"paused_ms,omitempty"`
+	Text     string         `json:"text,omitempty"` // Text describes the outcome when To is empty.
 }
 
 // Kind implements Command.

@@ -11,7 +11,7 @@ func ask(kind OperationKind, to NodeID) OperationPut {
 	return OperationPut{Group: 0, Operation: Operation{ID: "op", Kind: kind, To: to, By: "me"}}
 }
 
-func move(from, to string) OperationMove {
+func move(from, to OperationPhase) OperationMove {
 	return OperationMove{Group: 0, ID: "op", From: from, To: to, Node: "b", Steps: []Step{{from, 7}}}
 }
 
@@ -30,7 +30,7 @@ func TestSwitchoverThroughItsPhases(t *testing.T) {
 	s, _ := play(t, NewState(), quorate...)
 	for i, st := range []struct {
 		cmd   Command
-		phase string
+		phase OperationPhase
 	}{
 		{ask(Switchover, ""), Check},
 		{move(Check, Pause), Pause},

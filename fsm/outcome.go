@@ -38,10 +38,10 @@ const (
 
 // Ending records how a piece of work ended. Code decides by Outcome and Cause; view.EndingText words an Ending.
 type Ending struct {
-	Outcome Outcome `json:"outcome,omitempty"`
-	Cause   Cause   `json:"cause,omitempty"`
-	Primary string  `json:"primary,omitempty"` // Primary is the name of the node that Cause refers to.
-	InPhase string  `json:"in_phase,omitempty"`
+	Outcome Outcome        `json:"outcome,omitempty"`
+	Cause   Cause          `json:"cause,omitempty"`
+	Primary string         `json:"primary,omitempty"` // Primary is the name of the node that Cause refers to.
+	InPhase OperationPhase `json:"in_phase,omitempty"`
 	// Detail is the explanation of a rule, a tool or an operator. It is only displayed, never inspected.
 	Detail string `json:"detail,omitempty"`
 }

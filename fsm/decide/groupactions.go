@@ -29,13 +29,14 @@ type (
 	// BeginOperation begins an operation that no operator has requested.
 	BeginOperation struct{ Operation fsm.Operation }
 	// StartWork starts the work of an operation's phase, outside the leader's loop.
-	StartWork struct{ Phase string }
+	StartWork struct{ Phase fsm.OperationPhase }
 	// MoveOperation takes an operation to its next phase. From is empty when a scheduled operation begins, and To is
 	// empty when an operation ends.
 	MoveOperation struct {
-		ID, From, To string
-		Node         fsm.NodeID
-		Text         string // Text describes the result, at the end.
+		ID       string
+		From, To fsm.OperationPhase
+		Node     fsm.NodeID
+		Text     string // Text describes the result, at the end.
 	}
 )
 

@@ -77,7 +77,7 @@ func TestStandbyFollowsPrimaryThatWasAdoptedAgain(t *testing.T) {
 
 // TestReconnectGeneration: after every change of primary there is another number, and during a switchover's pause there is none.
 func TestReconnectGeneration(t *testing.T) {
-	op := func(kind fsm.OperationKind, phase string) *fsm.Operation {
+	op := func(kind fsm.OperationKind, phase fsm.OperationPhase) *fsm.Operation {
 		return &fsm.Operation{Kind: kind, Phase: phase}
 	}
 	links := func(confirmed uint64, op *fsm.Operation) uint64 {

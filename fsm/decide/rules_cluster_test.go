@@ -59,7 +59,7 @@ func op(to fsm.NodeID, trust bool) func(*GroupView) {
 }
 
 // work is a switchover from a to b, in one of its phases.
-func work(phase string, w Work) func(*GroupView) {
+func work(phase fsm.OperationPhase, w Work) func(*GroupView) {
 	return func(v *GroupView) {
 		w.Phase = phase
 		v.Work, v.Group.Op = w, &fsm.Operation{ID: "o", Kind: fsm.Switchover, From: "a", To: "b", Phase: phase, Epoch: v.Group.Epoch, By: "me"}

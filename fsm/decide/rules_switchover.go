@@ -11,7 +11,7 @@ import (
 
 // Work is the leader's progress in the present phase of a switchover or restart.
 type Work struct {
-	Phase     string
+	Phase     fsm.OperationPhase
 	Elapsed   time.Duration // Elapsed counts from when this leader first saw the phase.
 	Busy      bool          // The phase's work is running.
 	Ready     bool          // The phase's work has succeeded.
@@ -93,7 +93,7 @@ var plannedRules = []ClusterRule{
 		GroupFacts.canRollBack,
 		func(f GroupFacts) (ClusterAction, string) {
 			op := f.Group.Op
-			next := map[string]string{fsm.Check: fsm.Pause, fsm.Pause: fsm.Demote}[op.Phase]
+			next := map[fsm.OperationPhase]fsm.OperationPhase{fsm.Check: fsm.Pause, fsm.Pause: fsm.Demote}[op.Phase]
 			return MoveOperation{ID: op.ID, From: op.Phase, To: next, Node: f.Work.Candidate},
 				fmt.Sprintf("%s: %s done after %s", operationText(f.State, op), op.Phase, round(f.Work.Elapsed))
 		},

@@ -56,7 +56,7 @@ func TestUnhealthyFailoverNeverFlaps(t *testing.T) {
 					t.Fatalf("switches over to %s: %s", a.Operation.To, why)
 				}
 				w.at(fsm.OperationPut{Operation: a.Operation})
-				for _, phase := range [][2]string{{fsm.Check, fsm.Pause}, {fsm.Pause, fsm.Demote}} {
+				for _, phase := range [][2]fsm.OperationPhase{{fsm.Check, fsm.Pause}, {fsm.Pause, fsm.Demote}} {
 					w.at(fsm.OperationMove{ID: a.Operation.ID, From: phase[0], To: phase[1]})
 				}
 				w.at(fsm.Release{Epoch: w.group().Epoch})

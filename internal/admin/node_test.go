@@ -38,7 +38,7 @@ func TestFailoverInsists(t *testing.T) {
 	}
 	for name, tc := range map[string]struct {
 		kind  fsm.OperationKind
-		phase string
+		phase fsm.OperationPhase
 		free  bool
 		want  string // the operation afterwards
 	}{

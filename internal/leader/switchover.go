@@ -45,9 +45,9 @@ type operationState struct {
 	// Work is what the rules see. Elapsed is not set here, and Paused only once the pause has ended.
 	decide.Work
 	op            string
-	phaseBegan    time.Time  // when this leader first saw the phase
-	steps         []fsm.Step // the finished phases that have not been proposed yet
-	proposedPhase string     // the last phase whose duration was proposed
+	phaseBegan    time.Time          // when this leader first saw the phase
+	steps         []fsm.Step         // the finished phases that have not been proposed yet
+	proposedPhase fsm.OperationPhase // the last phase whose duration was proposed
 	pause         Pause
 	pausedAt      time.Time
 }
@@ -119,7 +119,7 @@ func (w *operationState) progress() decide.Work {
 }
 
 // startPhase starts the work of a phase outside the loop.
-func (t *term) startPhase(ctx context.Context, s *fsm.State, g fsm.Group, phase string) {
+func (t *term) startPhase(ctx context.Context, s *fsm.State, g fsm.Group, phase fsm.OperationPhase) {
 	w := t.operations[g.ID]
 	if w == nil || w.Busy {
 		return
@@ -153,7 +153,7 @@ func (t *term) startPhase(ctx context.Context, s *fsm.State, g fsm.Group, phase 
 }
 
 // onWorkDone records the result of a phase. g is the group as it was when the work began.
-func (t *term) onWorkDone(g fsm.Group, phase string, candidate fsm.NodeID, pause Pause, err error) {
+func (t *term) onWorkDone(g fsm.Group, phase fsm.OperationPhase, candidate fsm.NodeID, pause Pause, err error) {
 	w := t.operations[g.ID]
 	if w == nil || w.op != g.Op.ID || w.Phase != phase {
 		if pause != nil { // The operation has ended in the meantime.

@@ -65,15 +65,15 @@ type Group struct {
 
 // OperationView is work on a group that an operator asked for.
 type OperationView struct {
-	ID    string            `json:"id"`
-	Kind  fsm.OperationKind `json:"kind"`
-	From  string            `json:"from,omitempty"`
-	To    string            `json:"to,omitempty"`
-	Phase string            `json:"phase,omitempty"`
-	By    string            `json:"by"`
-	At    time.Time         `json:"at"`
-	Due   time.Time         `json:"due,omitzero"` // not before
-	Trust bool              `json:"trust,omitempty"`
+	ID    string             `json:"id"`
+	Kind  fsm.OperationKind  `json:"kind"`
+	From  string             `json:"from,omitempty"`
+	To    string             `json:"to,omitempty"`
+	Phase fsm.OperationPhase `json:"phase,omitempty"`
+	By    string             `json:"by"`
+	At    time.Time          `json:"at"`
+	Due   time.Time          `json:"due,omitzero"` // not before
+	Trust bool               `json:"trust,omitempty"`
 
 	AcceptLoss bool `json:"accept_loss,omitempty"`
 }

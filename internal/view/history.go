@@ -122,7 +122,7 @@ func EndingText(e fsm.Ending) string {
 	case e.Cause == "":
 		return e.Detail
 	}
-	return strings.NewReplacer("{primary}", e.Primary, "{phase}", e.InPhase, "{detail}", e.Detail).
+	return strings.NewReplacer("{primary}", e.Primary, "{phase}", string(e.InPhase), "{detail}", e.Detail).
 		Replace(causeWording[e.Cause])
 }
 

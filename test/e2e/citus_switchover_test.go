@@ -32,7 +32,7 @@ func TestCitusSwitchoverBroken(t *testing.T) {
 	})
 
 	var chapters []cluster.Chapter
-	for _, phase := range []string{fsm.Check, fsm.Pause, fsm.Demote, fsm.Promote, fsm.Resume} {
+	for _, phase := range []fsm.OperationPhase{fsm.Check, fsm.Pause, fsm.Demote, fsm.Promote, fsm.Resume} {
 		for _, v := range []struct {
 			name string
 			pick func(coord, old, to *cluster.Node) *cluster.Node
@@ -40,7 +40,7 @@ func TestCitusSwitchoverBroken(t *testing.T) {
 			{"coordinator", func(coord, _, _ *cluster.Node) *cluster.Node { return coord }},
 			{"candidate", func(_, _, to *cluster.Node) *cluster.Node { return to }},
 		} {
-			chapters = append(chapters, cluster.Chapter{Name: phase + ", " + v.name, Play: func(t *testing.T) {
+			chapters = append(chapters, cluster.Chapter{Name: string(phase) + ", " + v.name, Play: func(t *testing.T) {
 				coord, old := c.WaitPrimary(0), c.WaitPrimary(2)
 				to := c.Named("b1")
 				if to == old {
@@ -72,9 +72,9 @@ func TestCitusSwitchoverBroken(t *testing.T) {
 }
 
 // meet returns when a node first shows that phase of the group's operation, or a later one, or that it is over.
-func meet(n *cluster.Node, g fsm.GroupID, phase string, before *fsm.Operation) string {
-	order := []string{fsm.Check, fsm.Pause, fsm.Demote, fsm.Promote, fsm.Resume}
-	rank := func(p string) int {
+func meet(n *cluster.Node, g fsm.GroupID, phase fsm.OperationPhase, before *fsm.Operation) string {
+	order := []fsm.OperationPhase{fsm.Check, fsm.Pause, fsm.Demote, fsm.Promote, fsm.Resume}
+	rank := func(p fsm.OperationPhase) int {
 		for i, x := range order {
 			if x == p {
 				return i
@@ -90,7 +90,7 @@ func meet(n *cluster.Node, g fsm.GroupID, phase string, before *fsm.Operation) s
 		gr := st.State.Groups[g]
 		switch {
 		case gr.Op != nil && rank(gr.Op.Phase) >= rank(phase):
-			return gr.Op.Phase
+			return string(gr.Op.Phase)
 		case gr.LastOp != nil && (before == nil || gr.LastOp.ID != before.ID):
 			return "over"
 		}

@@ -36,7 +36,7 @@ func TestSwitchover(t *testing.T) {
 		})
 		var phases []string
 		for _, s := range op.Steps {
-			phases = append(phases, s.Phase)
+			phases = append(phases, string(s.Phase))
 		}
 		if !op.Succeeded() || op.To != to.ID() {
 			t.Errorf("%+v", op)
@@ -204,7 +204,7 @@ func TestSwitchoverBroken(t *testing.T) {
 	c, nodes := three(t)
 	w := c.Write(0)
 	var chapters []cluster.Chapter
-	for _, phase := range []string{fsm.Demote, fsm.Promote} {
+	for _, phase := range []fsm.OperationPhase{fsm.Demote, fsm.Promote} {
 		for _, v := range []struct {
 			name string
 			kill func(old, to, leader *cluster.Node)
@@ -216,7 +216,7 @@ func TestSwitchoverBroken(t *testing.T) {
 			{"the candidate's postmaster", func(_, to, _ *cluster.Node) { to.Kill9(cluster.Postmaster) }, func(_, _, _ *cluster.Node) {}},
 			{"the leader's agent", func(_, _, leader *cluster.Node) { leader.Kill9(cluster.Agent) }, func(_, _, leader *cluster.Node) { leader.Start() }},
 		} {
-			chapters = append(chapters, cluster.Chapter{Name: phase + ", " + v.name, Play: func(t *testing.T) {
+			chapters = append(chapters, cluster.Chapter{Name: string(phase) + ", " + v.name, Play: func(t *testing.T) {
 				old := c.WaitPrimary(0)
 				to := others(nodes, old)[0]
 				leader := c.Named(c.State().Name(c.Status().Node))
@@ -233,7 +233,7 @@ func TestSwitchoverBroken(t *testing.T) {
 					}
 					g := st.State.Groups[0]
 					if g.Op != nil && (g.Op.Phase == phase || phase == fsm.Demote && g.Op.IsIrreversible()) {
-						seen = g.Op.Phase
+						seen = string(g.Op.Phase)
 						break
 					}
 					if g.LastOp != nil && g.Lease.Holder == to.ID() {

@@ -248,7 +248,7 @@ func TestSwitchoverPhases(t *testing.T) {
 	}
 	draw := rand.New(rand.NewPCG(turn.Seed(), 0)) //nolint:gosec // replayable on purpose
 	t.Logf("MATRIARCH_SEED=%d plays the same", turn.Seed())
-	for _, phase := range []string{fsm.Check, fsm.Pause, fsm.Demote, fsm.Promote, fsm.Resume} {
+	for _, phase := range []fsm.OperationPhase{fsm.Check, fsm.Pause, fsm.Demote, fsm.Promote, fsm.Resume} {
 		for _, strike := range strikes {
 			now := plays
 			if os.Getenv("MATRIARCH_SIM_PHASE_SEEDS") == "" {
@@ -269,7 +269,7 @@ func TestSwitchoverPhases(t *testing.T) {
 	}
 }
 
-func (s *scene) struck(op fsm.Operation, phase string, wait time.Duration, strike func(s *scene)) string {
+func (s *scene) struck(op fsm.Operation, phase fsm.OperationPhase, wait time.Duration, strike func(s *scene)) string {
 	w, hit := s.w, s.onPhase(0, phase)
 	s.pending.Go(func() {
 		select {
@@ -285,7 +285,7 @@ func (s *scene) struck(op fsm.Operation, phase string, wait time.Duration, strik
 	select {
 	case <-hit:
 	case <-time.After(20 * time.Second):
-		return "never reached phase " + phase
+		return "never reached phase " + string(phase)
 	}
 	done := s.over(40 * time.Second)
 	if done == nil || done.Outcome == "" {

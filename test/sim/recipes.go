@@ -155,7 +155,7 @@ func (n *nemesis) lateThaw(id fsm.GroupID) {
 }
 
 // onPhase tells when any node's state first shows a phase of the group's planned work.
-func (n *nemesis) onPhase(id fsm.GroupID, phase string) <-chan struct{} {
+func (n *nemesis) onPhase(id fsm.GroupID, phase fsm.OperationPhase) <-chan struct{} {
 	hit := make(chan struct{})
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
@@ -177,7 +177,7 @@ func (n *nemesis) handover(id fsm.GroupID) {
 	if p == nil || len(standbys) == 0 {
 		return
 	}
-	phases := []string{fsm.Pause, fsm.Demote, fsm.Demote, fsm.Promote, fsm.Promote, fsm.Resume}
+	phases := []fsm.OperationPhase{fsm.Pause, fsm.Demote, fsm.Demote, fsm.Promote, fsm.Promote, fsm.Resume}
 	before, _ := n.w.lease(id)
 	hit := n.onPhase(id, phases[n.w.draw(0, 5)])
 	if n.w.chance(0.4) {

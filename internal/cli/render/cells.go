@@ -45,7 +45,7 @@ func OperationText(op view.OperationView, now time.Time) string {
 	}
 	out := fmt.Sprintf("%s asked for by %s %s ago", what, op.By, Age(now, op.At))
 	if op.Phase != "" {
-		out += ", phase " + op.Phase
+		out += ", phase " + string(op.Phase)
 	}
 	if op.Trust {
 		out += ", its data to be trusted"

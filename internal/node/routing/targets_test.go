@@ -209,7 +209,7 @@ func TestStale(t *testing.T) {
 
 // During planned work a new connection goes by the leader's state, and at other times it costs the leader nothing.
 func TestStoppingAsksTheLeader(t *testing.T) {
-	phase := func(p string) *fsm.State {
+	phase := func(p fsm.OperationPhase) *fsm.State {
 		return castState(group(0, func(g *fsm.Group) { g.Op = &fsm.Operation{Kind: fsm.Switchover, Phase: p, Epoch: second} }))
 	}
 	released := castState(group(0, func(g *fsm.Group) { g.Lease = fsm.Lease{} }))
