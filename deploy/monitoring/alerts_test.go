@@ -45,7 +45,7 @@ func TestAlertsFollowTheProblemKinds(t *testing.T) {
 		if k.Grade == view.Note {
 			severity = "ticket"
 		}
-		want := []string{string(k.Grade), severity, "matriarch runbook " + k.Runbook, name.ReplaceAllString(k.Next, "_")}
+		want := []string{string(k.Grade), severity, "matriarch runbook " + k.Runbook, name.ReplaceAllString(strings.ReplaceAll(k.Next, "{runbook}", "matriarch runbook "+k.Runbook), "_")}
 		got := []string{a.Labels["grade"], a.Labels["severity"], a.Annotations["runbook"], name.ReplaceAllString(a.Annotations["next"], "_")}
 		if !slices.Equal(got, want) {
 			t.Errorf("%s has %q, the table %q", a.Name, got, want)
