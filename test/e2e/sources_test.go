@@ -182,7 +182,7 @@ func TestBackupFailsAClone(t *testing.T) {
 	}
 	for _, tc := range []struct{ verb, command, says string }{
 		{"restore", "echo damaged >&2; exit 1", "damaged"},
-		{"get", "[ $2 != " + lost + " ] || exit 44", "before configured recovery target"},
+		{"get", "[ $2 != " + lost + " ] || exit 44", "the archived WAL ends at"},
 		{"get", "echo unreachable >&2; exit 1", "unreachable"},
 		{"restore", "echo 'echo disk full >&2; exit 1' >$BACKUP_FOLDER/push", "disk full"},
 	} {
