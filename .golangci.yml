@@ -88,6 +88,8 @@ linters:
             - matriarch/transport
             - matriarch/consensus
             - matriarch/internal/account$
+            - matriarch/internal/limit$
+            - matriarch/internal/poll$
         lease:
           list-mode: strict
           files: ["**/consensus/lease/*.go", "!$test"]
@@ -128,6 +130,7 @@ linters:
             - $gostd
             - github.com/jackc/pgx/v5
             - golang.org/x/sync
+            - golang.org/x/sys
             - matriarch/fsm$
             - matriarch/citus
             - matriarch/pgmanager/pgconf$
@@ -167,6 +170,7 @@ linters:
             - $gostd
             - matriarch/fsm
             - matriarch/citus$
+            - matriarch/citus/plan$
             - matriarch/docs/runbooks$
             - matriarch/transport/rpc$
             - matriarch/internal/admin$
@@ -263,7 +267,7 @@ linters:
         - { name: error-return }
         - { name: error-strings }
         - { name: exported }
-        - { name: function-length, arguments: [0, 60] }
+        - { name: function-length, arguments: [0, 70] }
         - { name: indent-error-flow }
         - { name: package-comments }
         - { name: range }
@@ -289,6 +293,7 @@ linters:
       - { linters: [forbidigo], text: "pure package", path-except: ^(fsm|pgmanager/pgconf|citus/plan)/ }
       - { linters: [forbidigo], text: "pure package", path: _test\.go$ }
       - { linters: [forbidigo], text: "sleep:|exit:|context:|print:", path: _test\.go$ }
+      - { linters: [forbidigo], text: "sleep:|exit:|context:", path: ^test/harness/pgtest/ }
       - { linters: [forbidigo], text: "sleep:|context:", path: ^test/ }
       - { linters: [forbidigo], text: "exit:|context:|print:", path: ^(cmd|deploy|internal/cli)/ }
       - { linters: [forbidigo], text: "context:", path: ^internal/node/ }

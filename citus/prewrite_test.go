@@ -35,7 +35,7 @@ func TestAhead(t *testing.T) {
 		name  string
 		opens bool
 	}{{"it does not open", false}, {"it opens", true}} {
-		pgsql.Close(citus.ExistingSession(f.Pool, plan.Endpoint{f.Servers[2].Addr, citustest.AppDB}).Conn) // as a round that was broken off may leave it
+		pgsql.Close(citus.ExistingSession(f.Pool, plan.Endpoint{Addr: f.Servers[2].Addr, Database: citustest.AppDB}).Conn) // as a round that was broken off may leave it
 		ctx, cancel := context.WithCancel(t.Context())
 		open, done := make(chan struct{}), make(chan error, 1)
 		go func() { done <- f.Pool.PrewriteAddress(ctx, f.Term, []plan.Wanted{want}, 1, open) }()
@@ -66,7 +66,7 @@ func TestAhead(t *testing.T) {
 		}
 	}
 	for _, g := range []fsm.GroupID{0, 2} {
-		if s := citus.ExistingSession(f.Pool, plan.Endpoint{f.Servers[g].Addr, citustest.AppDB}); s == nil {
+		if s := citus.ExistingSession(f.Pool, plan.Endpoint{Addr: f.Servers[g].Addr, Database: citustest.AppDB}); s == nil {
 			t.Errorf("the session with group %d is gone", g)
 		}
 	}

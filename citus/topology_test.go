@@ -10,7 +10,7 @@ import (
 )
 
 func TestCensus(t *testing.T) {
-	here := Worker{2, plan.Addr{"w", 5432}, "shards"}
+	here := Worker{2, plan.Addr{Host: "w", Port: 5432}, "shards"}
 	view := func(own, g fsm.GroupID, w Worker) Layout { return Layout{own, map[fsm.GroupID]Worker{g: w}} }
 	coordinator := Topology{"shop": view(0, 3, here), "alone": {}}
 	for want, worker := range map[string]Topology{
@@ -18,7 +18,7 @@ func TestCensus(t *testing.T) {
 		"not group 3 in database shop":    {"other": view(3, 3, here)},
 		"it is not group 3":               {"shop": view(7, 3, here)},
 		"it is node 5 at w:5432":          {"shop": view(3, 3, Worker{5, here.Addr, here.Shards})},
-		"it is node 2 at staging:5432":    {"shop": view(3, 3, Worker{2, plan.Addr{"staging", 5432}, here.Shards})},
+		"it is node 2 at staging:5432":    {"shop": view(3, 3, Worker{2, plan.Addr{Host: "staging", Port: 5432}, here.Shards})},
 		"in database shop it has other s": {"shop": view(3, 3, Worker{2, here.Addr, "older"})},
 	} {
 		if err := coordinator.CheckWorker(worker, 3); !strings.Contains(fmt.Sprint(err), want) {

@@ -88,88 +88,158 @@ const (
 // ClusterSettings returns the table of the cluster's settings, bound to the fields of s. A new setting needs a field in
 // Settings and a row here. SettingsPut.apply validates changed values with this table, so its limits are part of the
 // protocol.
+//
+//nolint:revive // The function is one table.
 func ClusterSettings(s *Settings) SettingTable {
 	return SettingTable{
-		{"ttl", "20s", durationValue(&s.TTL, MinTTL, time.Minute),
-			"length of a lease; a running lease keeps its own"},
-		{"dead_voter_after", "1m0s", durationValue(&s.DeadVoterAfter, 5*time.Second, day),
-			"a voter unreachable for this long is replaced"},
-		{"degrade_after", "2s", durationValue(&s.DegradeAfter, 500*time.Millisecond, time.Hour),
-			"a synchronous standby missing this long leaves the set"},
-		{"maximum_lag", "1MB", sizeValue(&s.MaximumLag),
-			"bytes that a candidate of an asynchronous group may lack"},
-		{"restart_wait", "30s", durationValue(&s.RestartWait, 0, time.Hour),
-			"time for a crashed primary of an asynchronous group to come back"},
-		{"leader_avoid", "true", boolValue(&s.LeaderAvoid),
-			"keep Raft leadership off hosts of primaries"},
-		{"citus", "true", boolValue(&s.Citus),
-			"create the extension and keep pg_dist_node right"},
-		{"databases", "app", databasesValue(&s.Databases),
+		{
+			"ttl", "20s", durationValue(&s.TTL, MinTTL, time.Minute),
+			"length of a lease; a running lease keeps its own",
+		},
+		{
+			"dead_voter_after", "1m0s", durationValue(&s.DeadVoterAfter, 5*time.Second, day),
+			"a voter unreachable for this long is replaced",
+		},
+		{
+			"degrade_after", "2s", durationValue(&s.DegradeAfter, 500*time.Millisecond, time.Hour),
+			"a synchronous standby missing this long leaves the set",
+		},
+		{
+			"maximum_lag", "1MB", sizeValue(&s.MaximumLag),
+			"bytes that a candidate of an asynchronous group may lack",
+		},
+		{
+			"restart_wait", "30s", durationValue(&s.RestartWait, 0, time.Hour),
+			"time for a crashed primary of an asynchronous group to come back",
+		},
+		{
+			"leader_avoid", "true", boolValue(&s.LeaderAvoid),
+			"keep Raft leadership off hosts of primaries",
+		},
+		{
+			"citus", "true", boolValue(&s.Citus),
+			"create the extension and keep pg_dist_node right",
+		},
+		{
+			"databases", "app", databasesValue(&s.Databases),
 			"databases that every group has, separated by commas; each is made once, and left alone when it is " +
-				"removed from the list"},
-		{"default_mode", "quorum", choiceValue(&s.DefaultMode, Quorum, On, Off),
-			"replication mode of new groups: quorum, on or off"},
-		{"failover_zone_preference", "none", choiceValue(&s.FailoverZone, "same", "other", "none"),
-			"among equal candidates, prefer the old primary's zone: same, other or none"},
-		{"synchronous_zone_preference", "none", choiceValue(&s.SyncZone, "other", "none"),
-			"prefer synchronous standbys outside the primary's zone: other or none"},
-		{"check_timeline", "false", boolValue(&s.CheckTimeline),
-			"only members on the newest timeline may become primary"},
-		{"member_slots_ttl", "30m0s", durationValue(&s.MemberSlotsTTL, 0, 30*day),
-			"a member that is silent for this long loses its replication slot; 0s: never"},
-		{"rewind_failure", "clone", choiceValue(&s.RewindFailure, "clone", "stop"),
-			"after a rewind that failed: clone, or stop and wait for 'matriarch reinit'"},
-		{"maximum_clock_skew", "30s", durationValue(&s.MaximumClockSkew, time.Second, time.Hour),
-			"how far the clock of a joining host may be off"},
-		{"unhealthy_after", "5s", durationValue(&s.UnhealthyAfter, time.Second, 10*time.Minute),
-			"how long PostgreSQL must look unhealthy, or healthy again, to count as such"},
-		{"unhealthy_cooldown", "10m0s", durationValue(&s.UnhealthyCooldown, time.Second, day),
+				"removed from the list",
+		},
+		{
+			"default_mode", "quorum", choiceValue(&s.DefaultMode, Quorum, On, Off),
+			"replication mode of new groups: quorum, on or off",
+		},
+		{
+			"failover_zone_preference", "none", choiceValue(&s.FailoverZone, "same", "other", "none"),
+			"among equal candidates, prefer the old primary's zone: same, other or none",
+		},
+		{
+			"synchronous_zone_preference", "none", choiceValue(&s.SyncZone, "other", "none"),
+			"prefer synchronous standbys outside the primary's zone: other or none",
+		},
+		{
+			"check_timeline", "false", boolValue(&s.CheckTimeline),
+			"only members on the newest timeline may become primary",
+		},
+		{
+			"member_slots_ttl", "30m0s", durationValue(&s.MemberSlotsTTL, 0, 30*day),
+			"a member that is silent for this long loses its replication slot; 0s: never",
+		},
+		{
+			"rewind_failure", "clone", choiceValue(&s.RewindFailure, "clone", "stop"),
+			"after a rewind that failed: clone, or stop and wait for 'matriarch reinit'",
+		},
+		{
+			"maximum_clock_skew", "30s", durationValue(&s.MaximumClockSkew, time.Second, time.Hour),
+			"how far the clock of a joining host may be off",
+		},
+		{
+			"unhealthy_after", "5s", durationValue(&s.UnhealthyAfter, time.Second, 10*time.Minute),
+			"how long PostgreSQL must look unhealthy, or healthy again, to count as such",
+		},
+		{
+			"unhealthy_cooldown", "10m0s", durationValue(&s.UnhealthyCooldown, time.Second, day),
 			"least time between failovers from an unhealthy primary; a node that was unhealthy within it does not " +
-				"take over"},
-		{"postgresql_tls", "on", choiceValue(&s.PostgresTLS, LinksOn, LinksBoth, LinksOff),
+				"take over",
+		},
+		{
+			"postgresql_tls", "on", choiceValue(&s.PostgresTLS, LinksOn, LinksBoth, LinksOff),
 			"how the nodes' PostgreSQL servers authenticate to each other: on (certificates only), both " +
-				"(certificates, passwords still accepted) or off"},
-		{"closed_by_default", "true", boolValue(&s.ClosedByDefault),
-			"clients need TLS, and the superuser a line of its own, unless lines of pg_hba.conf say otherwise"},
+				"(certificates, passwords still accepted) or off",
+		},
+		{
+			"closed_by_default", "true", boolValue(&s.ClosedByDefault),
+			"clients need TLS, and the superuser a line of its own, unless lines of pg_hba.conf say otherwise",
+		},
 
-		{"backup", off, orOff(&s.Backups.Tool, textValue(&s.Backups.Tool, isBackupTool,
-			"pgbackrest or the absolute path of a program that is on every node")),
-			"tool for WAL archiving and backups: pgbackrest, the path of a program of your own, or off"},
-		{"backup_name", "", textValue(&s.Backups.Name, repositoryName.MatchString,
-			"letters, digits, hyphens, underscores and dots, with %g once for the group's number"),
-			"what a group is called in the repository; %g is its number. Empty: a name that no other cluster has"},
-		{"backup_at", "01:00", textValue(&s.Backups.At, isBackupTime, "a time of day such as 01:30, or off"),
-			"when backups are made every day, in UTC: 01:30; off: after the first only by 'matriarch backup create'"},
-		{"backup_full_every", "168h0m0s", durationValue(&s.Backups.FullEvery, time.Hour, 366*day),
-			"a full backup is made once the newest is this old; those between have only what changed"},
-		{"backup_keep", "2", intValue(&s.Backups.Keep, 1, 1000),
-			"full backups that are kept; older ones expire, and with them the WAL from before the oldest"},
-		{"restore_point_every", "1m0s", orOff(&s.Backups.PointEvery, wholeSecondsValue(&s.Backups.PointEvery, day)),
+		{
+			"backup", off, orOff(&s.Backups.Tool, textValue(&s.Backups.Tool, isBackupTool,
+				"pgbackrest or the absolute path of a program that is on every node")),
+			"tool for WAL archiving and backups: pgbackrest, the path of a program of your own, or off",
+		},
+		{
+			"backup_name", "", textValue(&s.Backups.Name, repositoryName.MatchString,
+				"letters, digits, hyphens, underscores and dots, with %g once for the group's number"),
+			"what a group is called in the repository; %g is its number. Empty: a name that no other cluster has",
+		},
+		{
+			"backup_at", "01:00", textValue(&s.Backups.At, isBackupTime, "a time of day such as 01:30, or off"),
+			"when backups are made every day, in UTC: 01:30; off: after the first only by 'matriarch backup create'",
+		},
+		{
+			"backup_full_every", "168h0m0s", durationValue(&s.Backups.FullEvery, time.Hour, 366*day),
+			"a full backup is made once the newest is this old; those between have only what changed",
+		},
+		{
+			"backup_keep", "2", intValue(&s.Backups.Keep, 1, 1000),
+			"full backups that are kept; older ones expire, and with them the WAL from before the oldest",
+		},
+		{
+			"restore_point_every", "1m0s", orOff(&s.Backups.PointEvery, wholeSecondsValue(&s.Backups.PointEvery, day)),
 			"how often a Citus cluster writes a restore point; it can be restored to these only; off: only with " +
-				"'matriarch backup point'"},
-		{"restore_test_every", "once", restoreTestValue(&s.Backups),
+				"'matriarch backup point'",
+		},
+		{
+			"restore_test_every", "once", restoreTestValue(&s.Backups),
 			"how often a restore is tested beside a member's data; once: after the first backup in each repository; " +
-				"off: only with 'matriarch backup test'"},
+				"off: only with 'matriarch backup test'",
+		},
 
-		{"replica_sources", "auto", choiceValue(&s.ReplicaSources, "auto", "backup", "member"),
+		{
+			"replica_sources", "auto", choiceValue(&s.ReplicaSources, "auto", "backup", "member"),
 			"where new standbys come from: auto (a backup if that is cheaper), backup (whenever there is one) or " +
-				"member"},
-		{"replica_max_rate", off, orOff(&s.ReplicaMaxRate, rateValue(&s.ReplicaMaxRate)),
-			"bytes a second that a clone may read from a member, or off"},
-		{"replica_one_copy", "false", boolValue(&s.ReplicaOneCopy),
-			"a standby that fell too far behind deletes its data first if its clone does not fit beside it"},
+				"member",
+		},
+		{
+			"replica_max_rate", off, orOff(&s.ReplicaMaxRate, rateValue(&s.ReplicaMaxRate)),
+			"bytes a second that a clone may read from a member, or off",
+		},
+		{
+			"replica_one_copy", "false", boolValue(&s.ReplicaOneCopy),
+			"a standby that fell too far behind deletes its data first if its clone does not fit beside it",
+		},
 
-		{"citus_secondaries", "true", boolValue(&s.CitusSecondaries),
-			"register standbys in pg_dist_node as secondaries"},
-		{"citus_secondary_lag", "16MB", sizeValue(&s.CitusSecondaryLag),
-			"bytes that a registered standby may have left to replay"},
-		{"citus_pause", "full", choiceValue(&s.CitusPause, "full", "group", off),
-			"what waits during a switchover: full (everything, no errors), group (writes to its shards) or off"},
-		{"pause_lock_timeout", "5s", durationValue(&s.PauseLockTimeout, 500*time.Millisecond, time.Minute),
-			"how long a switchover waits for transactions in its way"},
-		{"citus_pool_port", "0", intValue(&s.CitusPoolPort, 0, 65535),
+		{
+			"citus_secondaries", "true", boolValue(&s.CitusSecondaries),
+			"register standbys in pg_dist_node as secondaries",
+		},
+		{
+			"citus_secondary_lag", "16MB", sizeValue(&s.CitusSecondaryLag),
+			"bytes that a registered standby may have left to replay",
+		},
+		{
+			"citus_pause", "full", choiceValue(&s.CitusPause, "full", "group", off),
+			"what waits during a switchover: full (everything, no errors), group (writes to its shards) or off",
+		},
+		{
+			"pause_lock_timeout", "5s", durationValue(&s.PauseLockTimeout, 500*time.Millisecond, time.Minute),
+			"how long a switchover waits for transactions in its way",
+		},
+		{
+			"citus_pool_port", "0", intValue(&s.CitusPoolPort, 0, 65535),
 			"port of a connection pool on every node, for Citus' connections between nodes; tried before it is set; " +
-				"0: none"},
+				"0: none",
+		},
 	}
 }
 
@@ -177,28 +247,46 @@ func ClusterSettings(s *Settings) SettingTable {
 // and a row here. GroupSet.apply parses values with this table, so its keys and limits are part of the protocol.
 func GroupSettings(g *Group) SettingTable {
 	return SettingTable{
-		{"mode", "quorum", choiceValue(&g.Mode, Quorum, On, Off),
+		{
+			"mode", "quorum", choiceValue(&g.Mode, Quorum, On, Off),
 			"quorum: a commit waits for any of the standbys; on: for the first by tag sync_priority; off: for none, " +
-				"and a failover may lose it"},
-		{"strict", "false", boolValue(&g.Strict),
-			"true: commits wait while too few standbys are connected"},
-		{"synchronous_node_count", "1", intValue(&g.SyncCount, 1, MaxSyncCount),
-			"how many standbys confirm a commit"},
-		{"maximum_lag_on_syncnode", "0", sizeValue(&g.SyncLag),
-			"bytes that a synchronous standby may lack before it leaves the set; 0: any"},
-		{AutomaticFailover, "true", switchValue(&g.AutoFailoverOff, "false", "true"),
+				"and a failover may lose it",
+		},
+		{
+			"strict", "false", boolValue(&g.Strict),
+			"true: commits wait while too few standbys are connected",
+		},
+		{
+			"synchronous_node_count", "1", intValue(&g.SyncCount, 1, MaxSyncCount),
+			"how many standbys confirm a commit",
+		},
+		{
+			"maximum_lag_on_syncnode", "0", sizeValue(&g.SyncLag),
+			"bytes that a synchronous standby may lack before it leaves the set; 0: any",
+		},
+		{
+			AutomaticFailover, "true", switchValue(&g.AutoFailoverOff, "false", "true"),
 			"false: the primary stays where it is, also when it fails; all else is managed (see also: matriarch " +
-				"maintenance)"},
-		{"early_failover", "true", switchValue(&g.EarlyFailoverOff, "false", "true"),
-			"false: a failover always waits for the end of the lease"},
-		{"failover_on_unhealthy", "true", switchValue(&g.KeepUnhealthy, "false", "true"),
+				"maintenance)",
+		},
+		{
+			"early_failover", "true", switchValue(&g.EarlyFailoverOff, "false", "true"),
+			"false: a failover always waits for the end of the lease",
+		},
+		{
+			"failover_on_unhealthy", "true", switchValue(&g.KeepUnhealthy, "false", "true"),
 			"false: a primary that is unhealthy (full, hung or read-only disk, hung server) stays primary while it " +
-				"lives"},
-		{"failsafe", "false", boolValue(&g.Failsafe),
-			"true: without a Raft majority the primary stays up as long as every member of the group answers it"},
-		{"on_crash", "failover", switchValue(&g.StayOnCrash, "stay", "failover"),
+				"lives",
+		},
+		{
+			"failsafe", "false", boolValue(&g.Failsafe),
+			"true: without a Raft majority the primary stays up as long as every member of the group answers it",
+		},
+		{
+			"on_crash", "failover", switchValue(&g.StayOnCrash, "stay", "failover"),
 			"stay: a primary whose PostgreSQL crashed gets 10 s to be primary again; failover: the best standby " +
-				"takes over at once"},
+				"takes over at once",
+		},
 	}
 }
 

@@ -10,7 +10,9 @@ func (pg *Instance) Loss() *lossDetector { return pg.loss }
 
 const ReplicationProbeName = replicationProbeName
 
-var DirectoryIdentity = (*lossDetector).directoryIdentity
-var HasAllWAL = (Observation).hasAllWAL
-var ObserveSQL = observeSQL
-var ReserveWALSender = (*Server).reserveWALSender
+var (
+	DirectoryIdentity = (*lossDetector).directoryIdentity
+	HasAllWAL         = Observation.hasAllWAL
+	ObserveSQL        = observeSQL
+	ReserveWALSender  = (*Server).reserveWALSender
+)

@@ -195,7 +195,7 @@ func TestFlushUpdateLastsUntilItIsCleared(t *testing.T) {
 	save := func(record host.FlushRecord) {
 		l, err := n.State.Read()
 		n.Must(err)
-		n.Must(n.State.SaveFlushUpdate(host.FlushUpdate{l.Revision, record}))
+		n.Must(n.State.SaveFlushUpdate(host.FlushUpdate{Revision: l.Revision, Record: record}))
 	}
 	check := func(when string, want host.FlushRecord) {
 		t.Helper()

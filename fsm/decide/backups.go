@@ -31,8 +31,10 @@ func BackupsDue(s *fsm.State, now time.Time) (out []fsm.Command) {
 		case run != nil || b.Tool == "" || !g.Opened() || g.Op != nil || g.Maintenance != nil || g.Restore != nil:
 		case isBackupDue(b, g, now):
 			full := NeedsFull(b, g, now) || g.Backups.Last.Interrupted() && g.Backups.Last.Full
-			out = append(out, fsm.BackupBegin{Group: id, ID: fmt.Sprintf("%d-%d", id, s.Index), Full: full,
-				By: "matriarch"})
+			out = append(out, fsm.BackupBegin{
+				Group: id, ID: fmt.Sprintf("%d-%d", id, s.Index), Full: full,
+				By: "matriarch",
+			})
 		}
 	}
 	return out

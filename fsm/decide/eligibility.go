@@ -26,7 +26,8 @@ func (describe Describer) text(c fsm.Condition) string {
 
 // TakeoverObstacle says why a member cannot be the candidate of a switchover, or returns "".
 func TakeoverObstacle(s *fsm.State, g fsm.Group, n fsm.Node, heard map[fsm.NodeID]time.Duration,
-	describe Describer) string {
+	describe Describer,
+) string {
 	ago, known := heard[n.ID]
 	switch {
 	case n.ID == g.Lease.Holder:
@@ -69,7 +70,8 @@ func MissesSlotCopies(n fsm.Node) bool { return n.Report.Conditions.Has(fsm.Slot
 // countSyncCandidates counts the members that could confirm a candidate's commits at once: the streaming standbys and
 // the present primary.
 func countSyncCandidates(s *fsm.State, g fsm.Group, candidate fsm.NodeID,
-	heard map[fsm.NodeID]time.Duration) (count int) {
+	heard map[fsm.NodeID]time.Duration,
+) (count int) {
 	for _, n := range s.Members(g.ID) {
 		if n.ID == candidate || n.Tags.NoSync {
 			continue

@@ -35,10 +35,14 @@ type HoldRule struct {
 // HoldRules are searched in order; the last always holds.
 var HoldRules = []HoldRule{
 	{"F10", "failsafe is off", "", func(_ HoldView, g fsm.Group) bool { return !g.Failsafe }, false},
-	{"F15", "under maintenance", "the lease does not end",
-		func(_ HoldView, g fsm.Group) bool { return g.Maintenance != nil }, false},
-	{"F20", "not an open primary", "only a primary with a valid lease can extend its deadline",
-		HoldView.isNotOpenPrimary, false},
+	{
+		"F15", "under maintenance", "the lease does not end",
+		func(_ HoldView, g fsm.Group) bool { return g.Maintenance != nil }, false,
+	},
+	{
+		"F20", "not an open primary", "only a primary with a valid lease can extend its deadline",
+		HoldView.isNotOpenPrimary, false,
+	},
 	{
 		"F30", "its fence does not answer", "a server that cannot be fenced gets no extension",
 		func(v HoldView, _ fsm.Group) bool {
@@ -59,8 +63,10 @@ var HoldRules = []HoldRule{
 		"F60", "the lease is long enough", "a change of the Raft leader takes a second or two",
 		func(v HoldView, g fsm.Group) bool { return v.LeaseLeft > pledgeThreshold(g.Lease.TTL) }, false,
 	},
-	{"F90", "ask every member for a pledge", "a member does not become primary while its pledge lasts",
-		func(HoldView, fsm.Group) bool { return true }, true},
+	{
+		"F90", "ask every member for a pledge", "a member does not become primary while its pledge lasts",
+		func(HoldView, fsm.Group) bool { return true }, true,
+	},
 }
 
 // pledgeThreshold returns the remaining lease time at which the members are asked. They must have answered before

@@ -207,15 +207,19 @@ func (f Facts) cloneSource() fsm.NodeID {
 // PrimaryConf returns the configuration of a lease holder. It keeps the values of was that change on their own
 // schedule.
 func PrimaryConf(s *fsm.State, self fsm.NodeID, was Conf) Conf {
-	return nodeFacts(View{State: s, Self: self, ReconnectGeneration: was.ReconnectGeneration,
-		Revision: was.Revision}).wantPrimaryConf()
+	return nodeFacts(View{
+		State: s, Self: self, ReconnectGeneration: was.ReconnectGeneration,
+		Revision: was.Revision,
+	}).wantPrimaryConf()
 }
 
 // wantPrimaryConf returns the configuration of the lease holder, before and after its promotion.
 func (f Facts) wantPrimaryConf() Conf {
 	target := f.Group.Sync.Target()
-	c := f.withClusterSettings(Conf{Phase: Closed, Sync: target, Order: SyncOrder(f.State, f.Group, target.S),
-		Epoch: f.Epoch})
+	c := f.withClusterSettings(Conf{
+		Phase: Closed, Sync: target, Order: SyncOrder(f.State, f.Group, target.S),
+		Epoch: f.Epoch,
+	})
 	switch {
 	case f.Group.Opened():
 		c.Phase = Open
@@ -228,8 +232,10 @@ func (f Facts) wantPrimaryConf() Conf {
 // wantStandbyConf returns the configuration of a standby. A standby opens only after it has streamed, because a former
 // primary may have commits that were never acknowledged.
 func (f Facts) wantStandbyConf() Conf {
-	c := f.withClusterSettings(Conf{Phase: f.Conf.Phase, Epoch: f.Epoch, Upstream: f.Group.Lease.Holder,
-		FetchFromArchive: f.needsArchiveWAL()})
+	c := f.withClusterSettings(Conf{
+		Phase: f.Conf.Phase, Epoch: f.Epoch, Upstream: f.Group.Lease.Holder,
+		FetchFromArchive: f.needsArchiveWAL(),
+	})
 	if f.Group.ArchiveOnly(f.Node) {
 		c.NoStream, c.FetchFromArchive, c.Histories = true, true, f.skipsTimeline()
 	} else {

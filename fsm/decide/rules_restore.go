@@ -42,8 +42,10 @@ var (
 func AbortOvertakenRestores(s *fsm.State) (out []fsm.Command) {
 	for _, id := range s.GroupIDs() {
 		if g := s.Groups[id]; g.Restore != nil && !g.Restore.Final && g.Restore.Epoch != g.Epoch {
-			out = append(out, fsm.RestoreMove{Group: id, ID: g.Restore.ID,
-				Failed: fmt.Sprintf("group %d has elected a primary meanwhile; restore again", id)})
+			out = append(out, fsm.RestoreMove{
+				Group: id, ID: g.Restore.ID,
+				Failed: fmt.Sprintf("group %d has elected a primary meanwhile; restore again", id),
+			})
 		}
 	}
 	return out

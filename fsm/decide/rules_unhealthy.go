@@ -19,8 +19,10 @@ var unhealthyRules = []ClusterRule{
 		},
 		func(f GroupFacts) (ClusterAction, string) {
 			why := f.faultText()
-			return RevokeLease{Epoch: f.Group.Epoch, Reason: why, Early: f.earlyFailoverObstacle() == "",
-				Unhealthy: !f.holderIsShuttingDown()}, why
+			return RevokeLease{
+				Epoch: f.Group.Epoch, Reason: why, Early: f.earlyFailoverObstacle() == "",
+				Unhealthy: !f.holderIsShuttingDown(),
+			}, why
 		},
 	).withClass(ClassHolderUnhealthy),
 	rule(

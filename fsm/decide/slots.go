@@ -88,11 +88,15 @@ type slotRule struct {
 
 // slotRules is ordered: dropped slots and name conflicts, then the rules of a primary, then those of a standby.
 var slotRules = []slotRule{
-	{"S100", func(c slotCase) bool { return c.Slot.Dropped && c.Local != nil && !c.Local.Active && !c.Local.Synced },
-		SlotDrop, "it is no longer permanent", ""},
+	{
+		"S100", func(c slotCase) bool { return c.Slot.Dropped && c.Local != nil && !c.Local.Active && !c.Local.Synced },
+		SlotDrop, "it is no longer permanent", "",
+	},
 	{"S110", func(c slotCase) bool { return c.Slot.Dropped }, "", "", ""},
-	{"S120", func(c slotCase) bool { return c.Local != nil && !c.Local.matches(c.Slot) },
-		SlotReport, "", fsm.SlotNameTaken},
+	{
+		"S120", func(c slotCase) bool { return c.Local != nil && !c.Local.matches(c.Slot) },
+		SlotReport, "", fsm.SlotNameTaken,
+	},
 
 	{
 		"S180", func(c slotCase) bool { return c.mustReplaceUnsafeSlot() && c.Local == nil },
@@ -111,28 +115,44 @@ var slotRules = []slotRule{
 		"S200", func(c slotCase) bool { return c.Primary && c.Local == nil && c.isLogical() && c.Slot.Created },
 		SlotReport, "", fsm.SlotMissing,
 	},
-	{"S220", func(c slotCase) bool { return c.Primary && c.Local == nil }, SlotCreate, "a permanent slot is missing",
-		""},
-	{"S230", func(c slotCase) bool { return c.Primary && c.Local.Lost() && c.isLogical() && c.Slot.Created },
-		SlotReport, "", fsm.SlotLost},
-	{"S240", func(c slotCase) bool { return c.Primary && c.Local.Lost() && !c.Local.Active }, SlotDrop,
-		"the WAL that it needs is gone: it is made again", ""},
-	{"S245", func(c slotCase) bool { return c.Primary && c.Local.isBeingCreated() },
-		SlotReport, "", fsm.SlotCreationWaits},
+	{
+		"S220", func(c slotCase) bool { return c.Primary && c.Local == nil }, SlotCreate, "a permanent slot is missing",
+		"",
+	},
+	{
+		"S230", func(c slotCase) bool { return c.Primary && c.Local.Lost() && c.isLogical() && c.Slot.Created },
+		SlotReport, "", fsm.SlotLost,
+	},
+	{
+		"S240", func(c slotCase) bool { return c.Primary && c.Local.Lost() && !c.Local.Active }, SlotDrop,
+		"the WAL that it needs is gone: it is made again", "",
+	},
+	{
+		"S245", func(c slotCase) bool { return c.Primary && c.Local.isBeingCreated() },
+		SlotReport, "", fsm.SlotCreationWaits,
+	},
 	{"S250", func(c slotCase) bool { return c.Primary && !c.Slot.Created }, SlotCreated, "it is there", ""},
-	{"S260", func(c slotCase) bool { return c.Primary && c.isSyncedByPostgres() && !c.Local.Failover }, SlotReport, "",
-		fsm.SlotWithoutFailover},
+	{
+		"S260", func(c slotCase) bool { return c.Primary && c.isSyncedByPostgres() && !c.Local.Failover }, SlotReport, "",
+		fsm.SlotWithoutFailover,
+	},
 	{"S290", func(c slotCase) bool { return c.Primary }, "", "", ""},
 
-	{"S300", func(c slotCase) bool { return c.OnPrimary == nil || c.OnPrimary.Lost() || !c.OnPrimary.matches(c.Slot) },
-		"", "", ""},
-	{"S310", func(c slotCase) bool {
-		return c.isSyncedByPostgres() && c.Local != nil && !c.Local.Synced && !c.Local.Active
-	}, SlotDrop,
-		"it is left from this node's time as primary, and blocks the copy of the new primary's slot", ""},
+	{
+		"S300", func(c slotCase) bool { return c.OnPrimary == nil || c.OnPrimary.Lost() || !c.OnPrimary.matches(c.Slot) },
+		"", "", "",
+	},
+	{
+		"S310", func(c slotCase) bool {
+			return c.isSyncedByPostgres() && c.Local != nil && !c.Local.Synced && !c.Local.Active
+		}, SlotDrop,
+		"it is left from this node's time as primary, and blocks the copy of the new primary's slot", "",
+	},
 	{"S320", slotCase.isSyncedByPostgres, "", "", ""},
-	{"S330", func(c slotCase) bool { return c.Local != nil && c.Local.Lost() && !c.Local.Active }, SlotDrop,
-		"the WAL that it needs is gone here: another copy follows", ""},
+	{
+		"S330", func(c slotCase) bool { return c.Local != nil && c.Local.Lost() && !c.Local.Active }, SlotDrop,
+		"the WAL that it needs is gone here: another copy follows", "",
+	},
 	{
 		"S335", slotCase.copyIsAhead,
 		SlotDrop, "the copy is ahead of the primary's slot and would skip changes: another copy follows", "",
@@ -146,8 +166,10 @@ var slotRules = []slotRule{
 	{"S340", func(c slotCase) bool { return c.Local == nil && !c.isLogical() }, SlotCreate, "the primary has it", ""},
 	{"S350", func(c slotCase) bool { return c.Local == nil }, SlotCopy, "the primary has it", ""},
 	{"S360", slotCase.copyBecameUsable, SlotReady, "its catalog rows are kept", ""},
-	{"S370", func(c slotCase) bool { return !c.Local.Active && c.target() > c.Local.position() }, SlotAdvance,
-		"the primary's slot has advanced", ""},
+	{
+		"S370", func(c slotCase) bool { return !c.Local.Active && c.target() > c.Local.position() }, SlotAdvance,
+		"the primary's slot has advanced", "",
+	},
 }
 
 // PlanSlots returns the steps for a server's permanent slots. The first rule that holds decides for each slot.
@@ -160,8 +182,10 @@ func PlanSlots(v SlotView) []SlotStep {
 				continue
 			}
 			if r.Do != "" {
-				out = append(out, SlotStep{Do: r.Do, Rule: r.ID, Slot: w, To: c.target(), Reason: r.Why,
-					Condition: r.Condition})
+				out = append(out, SlotStep{
+					Do: r.Do, Rule: r.ID, Slot: w, To: c.target(), Reason: r.Why,
+					Condition: r.Condition,
+				})
 			}
 			break
 		}
@@ -174,9 +198,11 @@ func (v SlotView) orphanedSlots() (out []SlotStep) {
 	for _, s := range v.Local {
 		named := slices.ContainsFunc(v.Wanted, func(w fsm.Slot) bool { return w.Name == s.Name })
 		if !v.Primary && s.Failover && !s.Synced && !s.Active && !named && slotNamed(v.OnPrimary, s.Name) != nil {
-			out = append(out, SlotStep{Do: SlotDrop, Rule: "S400", Slot: fsm.Slot{Name: s.Name, Type: s.Type},
+			out = append(out, SlotStep{
+				Do: SlotDrop, Rule: "S400", Slot: fsm.Slot{Name: s.Name, Type: s.Type},
 				Reason: "a failover slot left from this node's time as primary, " +
-					"which blocks the copy of the new primary's slot"})
+					"which blocks the copy of the new primary's slot",
+			})
 		}
 	}
 	return out

@@ -125,8 +125,10 @@ func (e electorate) grow() VoterChange {
 	best := slices.MinFunc(e.candidates, func(a, b RaftPeer) int {
 		return compareFlaws(e.flaws(withPeer(e.voters, a)), e.flaws(withPeer(e.voters, b)))
 	})
-	return VoterChange{AddVoter, best.ID,
-		fmt.Sprintf("%d voters wanted, there are %d: %s gets a vote", e.wanted, len(e.voters), best.Name)}
+	return VoterChange{
+		AddVoter, best.ID,
+		fmt.Sprintf("%d voters wanted, there are %d: %s gets a vote", e.wanted, len(e.voters), best.Name),
+	}
 }
 
 // replace adds the candidate that best corrects a serious flaw by replacing a voter. The next change demotes that
@@ -145,8 +147,10 @@ func (e electorate) replace() VoterChange {
 				continue
 			}
 			best = f
-			change = VoterChange{AddVoter, in.ID,
-				fmt.Sprintf("%s gets a vote in place of %s: %s", in.Name, out.Name, e.replacementReason(in, out))}
+			change = VoterChange{
+				AddVoter, in.ID,
+				fmt.Sprintf("%s gets a vote in place of %s: %s", in.Name, out.Name, e.replacementReason(in, out)),
+			}
 		}
 	}
 	return change
@@ -180,8 +184,10 @@ func (e electorate) demote() VoterChange {
 	if rest == nil {
 		return VoterChange{}
 	}
-	return VoterChange{DemoteVoter, out.ID,
-		fmt.Sprintf("%d voters wanted, there are %d: %s loses its vote", e.wanted, len(e.voters), out.Name)}
+	return VoterChange{
+		DemoteVoter, out.ID,
+		fmt.Sprintf("%d voters wanted, there are %d: %s loses its vote", e.wanted, len(e.voters), out.Name),
+	}
 }
 
 // compareForDemotion sorts the leader last, and the other peers by their silence, longest first.

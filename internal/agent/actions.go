@@ -38,6 +38,8 @@ func (a *Agent) act(ctx context.Context, v decide.View, action decide.Action) {
 }
 
 // jobFor returns the job that carries out an action. Every job that can do harm checks its epoch again when it runs.
+//
+//nolint:revive // The function is one switch over all actions.
 func (a *Agent) jobFor(v decide.View, action decide.Action) job {
 	t := a.control.topology(v.State)
 	switch x := action.(type) {

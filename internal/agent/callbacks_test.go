@@ -27,11 +27,13 @@ func TestCallbackTracker(t *testing.T) {
 	}{
 		{
 			"the agent comes back to a server that runs", false,
-			[]serverState{up(7, ""), up(7, "primary"), up(7, "primary")}, "",
+			[]serverState{up(7, ""), up(7, "primary"), up(7, "primary")},
+			"",
 		},
 		{
 			"and may have been told to read its configuration again", true,
-			[]serverState{up(7, ""), up(7, "primary"), up(7, "primary")}, "on_reload primary",
+			[]serverState{up(7, ""), up(7, "primary"), up(7, "primary")},
+			"on_reload primary",
 		},
 		{
 			"first start, and a promotion", false,
@@ -39,23 +41,28 @@ func TestCallbackTracker(t *testing.T) {
 			"on_start standby, on_role_change primary",
 		},
 		{
-			"a switchover", false, []serverState{up(7, "primary"), down, up(8, ""), up(8, "standby")},
+			"a switchover", false,
+			[]serverState{up(7, "primary"), down, up(8, ""), up(8, "standby")},
 			"on_stop primary, on_role_change standby",
 		},
 		{
-			"a restart", false, []serverState{up(7, "primary"), restart, restart, up(8, ""), up(8, "primary")},
+			"a restart", false,
+			[]serverState{up(7, "primary"), restart, restart, up(8, ""), up(8, "primary")},
 			"on_restart primary",
 		},
 		{
 			"a restart that another node's promotion ends", false,
-			[]serverState{up(7, "primary"), restart, down, up(8, "standby")}, "on_role_change standby",
+			[]serverState{up(7, "primary"), restart, down, up(8, "standby")},
+			"on_role_change standby",
 		},
 		{
-			"a crash that no round has seen", false, []serverState{up(7, "standby"), up(8, ""), up(8, "standby")},
+			"a crash that no round has seen", false,
+			[]serverState{up(7, "standby"), up(8, ""), up(8, "standby")},
 			"on_stop standby, on_start standby",
 		},
 		{
-			"another failed start", false, []serverState{up(7, "standby"), down, up(8, ""), down, up(9, "standby")},
+			"another failed start", false,
+			[]serverState{up(7, "standby"), down, up(8, ""), down, up(9, "standby")},
 			"on_stop standby, on_start standby",
 		},
 		{
@@ -76,7 +83,8 @@ func TestCallbackTracker(t *testing.T) {
 		},
 		{
 			"other parameters by a restart", false,
-			[]serverState{up(7, "standby"), restart, revision(up(8, "standby"), 2)}, "on_restart standby",
+			[]serverState{up(7, "standby"), restart, revision(up(8, "standby"), 2)},
+			"on_restart standby",
 		},
 	} {
 		c, got := callbackTracker{afterReload: tt.reloaded}, []string{}

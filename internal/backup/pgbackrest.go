@@ -279,7 +279,7 @@ var (
 	badFile   = regexp.MustCompile(`^((?:file missing|invalid) .+)`)
 	badBackup = regexp.MustCompile(`backup: (\S+), status: ([^,]+),`)
 	noInfo    = regexp.MustCompile(`No usable .+`)
-	// of the repository, and not half written
+	// segmentFile matches a completely written WAL segment in the repository.
 	segmentFile = regexp.MustCompile(`(?m)/([0-9A-F]{24})-[0-9a-f]{40}(?:\.\w+)?$`)
 )
 

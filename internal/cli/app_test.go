@@ -433,8 +433,11 @@ func TestColour(t *testing.T) {
 		term, noColor, flag string
 		want                bool
 	}{
-		{"xterm", "0", "auto", false}, {"dumb", "", "auto", false}, {"xterm", "", "never", false},
-		{"dumb", "1", "always", true}, {"xterm", "", "auto", true},
+		{"xterm", "0", "auto", false},
+		{"dumb", "", "auto", false},
+		{"xterm", "", "never", false},
+		{"dumb", "1", "always", true},
+		{"xterm", "", "auto", true},
 	} {
 		t.Setenv("TERM", c.term)
 		t.Setenv("NO_COLOR", c.noColor)

@@ -35,7 +35,8 @@ func TestArrange(t *testing.T) {
 func TestGlobalFlagBeforeTheCommand(t *testing.T) {
 	file := clitest.NodeConfig(t)
 	for _, args := range [][]string{
-		{"--config", file, "config", "validate"}, {"config", "validate", "--config", file},
+		{"--config", file, "config", "validate"},
+		{"config", "validate", "--config", file},
 		{"config", "validate", file},
 	} {
 		if got := clitest.Invoke(t, clitest.NewFake(), "", args...); got.Code != 0 ||

@@ -106,8 +106,10 @@ func (ps *problems) api(a API) {
 	}{
 		{a.UI != "" && a.UI != "on" && a.UI != "off", "ui", "must be on or off"},
 		{a.RateLimit < 0, "rate_limit", "must be 0 (no limit) or greater"},
-		{(a.Writes == "on" || a.Reads == "closed") && !a.credential(), "writes",
-			"and closed reads need a credential: set client_ca_file, token_file, or username and password_file"},
+		{
+			(a.Writes == "on" || a.Reads == "closed") && !a.credential(), "writes",
+			"and closed reads need a credential: set client_ca_file, token_file, or username and password_file",
+		},
 		{(a.CertFile == "") != (a.KeyFile == ""), "cert_file", "goes with key_file: set both or none"},
 		{(a.Username == "") != (a.PasswordFile == ""), "username", "goes with password_file: set both or none"},
 	} {

@@ -410,8 +410,10 @@ func limits(f Facts, r *report) {
 		why   string
 	}{
 		"Max open files": {4096, "LimitNOFILE=65536", "connections and files of PostgreSQL"},
-		"Max locked memory": {64 * mib, "LimitMEMLOCK=infinity",
-			"the sentinel locks its memory, so that it can fence while the host swaps"},
+		"Max locked memory": {
+			64 * mib, "LimitMEMLOCK=infinity",
+			"the sentinel locks its memory, so that it can fence while the host swaps",
+		},
 		"Max processes": {4096, "TasksMax=infinity", "every session of PostgreSQL is a process"},
 	}
 	for _, name := range slices.Sorted(maps.Keys(want)) {

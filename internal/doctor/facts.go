@@ -35,7 +35,6 @@ type PostgreSQL struct {
 	Versions map[string]string // of each program: "15.18"
 	Data     string            // major version of the data directory; empty: none yet
 	Preload  string            // shared_preload_libraries in effect for the data directory
-
 }
 
 // Citus is the extension's files for that server.

@@ -71,18 +71,24 @@ func TestPrePromote(t *testing.T) {
 		{"after a failure", all, crashed, false, "", []string{"fence_command", "pre_promote"}, "host-a", false},
 		{"after a switchover", all, crashed, true, "", []string{"pre_promote"}, "", false},
 		{
-			"this node again", all, []fsm.Grant{{Epoch: epochOf(8), Holder: "b", Timeline: 4}, current}, false, "",
-			[]string{"pre_promote"}, "", false,
+			"this node again", all,
+			[]fsm.Grant{{Epoch: epochOf(8), Holder: "b", Timeline: 4}, current},
+			false, "",
+			[]string{"pre_promote"},
+			"", false,
 		},
 		{
 			"a candidate before gave up", all,
 			[]fsm.Grant{{Epoch: epochOf(7), Holder: "a", Timeline: 4}, {Epoch: epochOf(8), Holder: "c"}, current},
-			false, "", []string{"fence_command", "pre_promote"}, "host-a", false,
+			false, "",
+			[]string{"fence_command", "pre_promote"},
+			"host-a", false,
 		},
 		{"the fence fails", all, crashed, false, "fence_command", []string{"fence_command"}, "host-a", true},
 		{
 			"the fence fails, ignored", lenient, crashed, false, "fence_command",
-			[]string{"fence_command", "pre_promote"}, "host-a", false,
+			[]string{"fence_command", "pre_promote"},
+			"host-a", false,
 		},
 		{"the check fails", all, crashed, true, "pre_promote", []string{"pre_promote"}, "", true},
 	} {

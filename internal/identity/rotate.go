@@ -175,7 +175,9 @@ func (d Dir) SaveRotation(r Rotation) error {
 		return fmt.Errorf("save the rotation of the CA: %w", err)
 	}
 	return wrap("save the rotation of the CA", writePEMFiles([]pemFile{
-		{d.NextCAKeyFile(), r.NextKey}, {d.NextCAFile(), r.NextCert},
-		{d.OldCAKeyFile(), r.OldKey}, {d.OldCAFile(), r.OldCert},
+		{d.NextCAKeyFile(), r.NextKey},
+		{d.NextCAFile(), r.NextCert},
+		{d.OldCAKeyFile(), r.OldKey},
+		{d.OldCAFile(), r.OldCert},
 	}))
 }

@@ -20,7 +20,9 @@ func TestCheckLogin(t *testing.T) {
 	}{
 		{"well", pgmanager.Observation{Running: true, Reachable: true}, nil, ""},
 		{
-			"starting", pgmanager.Observation{Running: true, Reason: "the database system is starting up (57P03)"}, nil,
+			"starting",
+			pgmanager.Observation{Running: true, Reason: "the database system is starting up (57P03)"},
+			nil,
 			"",
 		},
 		{
@@ -31,7 +33,9 @@ func TestCheckLogin(t *testing.T) {
 			nil, "ALTER ROLE boss SUPERUSER LOGIN",
 		},
 		{
-			"no socket", pgmanager.Observation{Running: true, Reachable: true}, &removed,
+			"no socket",
+			pgmanager.Observation{Running: true, Reachable: true},
+			&removed,
 			"its Unix socket /run/socket was removed",
 		},
 		{"no server", pgmanager.Observation{}, &removed, ""},

@@ -21,7 +21,8 @@ func testTopology() agent.Topology {
 	return agent.Topology{
 		Self: self, Group: fsm.Group{Epoch: epoch(2), Grants: []fsm.Grant{{}, {Epoch: epoch(1)}, {Epoch: epoch(2)}}},
 		Members: []fsm.Node{
-			{ID: self, Postgres: "10.0.0.1:5432"}, {ID: other, Postgres: "10.0.0.2:5432"},
+			{ID: self, Postgres: "10.0.0.1:5432"},
+			{ID: other, Postgres: "10.0.0.2:5432"},
 			{ID: third, Postgres: "10.0.0.3:5432"},
 		},
 	}

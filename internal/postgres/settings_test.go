@@ -70,23 +70,32 @@ func TestLogicalSlotParameters(t *testing.T) {
 		{"no logical slots", decide.Conf{Phase: decide.Open, Sync: pair}, 17, nil},
 		{"primary 15", decide.Conf{Phase: decide.Open, Sync: pair, Logical: true}, 15, map[string]string{}},
 		{
-			"primary 17", decide.Conf{Phase: decide.Open, Sync: pair, Logical: true}, 17,
+			"primary 17",
+			decide.Conf{Phase: decide.Open, Sync: pair, Logical: true},
+			17,
 			map[string]string{"synchronized_standby_slots": pgconf.SlotName(other) + ", " + pgconf.SlotName(third)},
 		},
 		{
-			"primary 17, nobody confirms", decide.Conf{Phase: decide.Open, Logical: true}, 17,
+			"primary 17, nobody confirms",
+			decide.Conf{Phase: decide.Open, Logical: true},
+			17,
 			map[string]string{"synchronized_standby_slots": ""},
 		},
 		{
 			"about to be promoted: the slots are not there yet",
-			decide.Conf{Phase: decide.Closed, Sync: pair, Logical: true}, 17, nil,
+			decide.Conf{Phase: decide.Closed, Sync: pair, Logical: true},
+			17, nil,
 		},
 		{
-			"standby 15", decide.Conf{Phase: decide.Open, Upstream: other, Logical: true}, 15,
+			"standby 15",
+			decide.Conf{Phase: decide.Open, Upstream: other, Logical: true},
+			15,
 			map[string]string{"hot_standby_feedback": "on"},
 		},
 		{
-			"standby 17", decide.Conf{Phase: decide.Closed, Upstream: other, Logical: true}, 17,
+			"standby 17",
+			decide.Conf{Phase: decide.Closed, Upstream: other, Logical: true},
+			17,
 			map[string]string{"hot_standby_feedback": "on", "sync_replication_slots": "on"},
 		},
 	} {

@@ -68,8 +68,10 @@ func (x *Copy) detach(ctx context.Context, c *pgx.Conn) error {
 	for _, step := range []struct{ sql, what string }{
 		{subscriptionsSQL, "subscriptions disabled, without slot and connection"},
 		{serversSQL, "foreign servers of database " + db + " that lead nowhere now"},
-		{othersSQL,
-			"foreign servers of database " + db + " that are unchanged, and may reach what the original reaches"},
+		{
+			othersSQL,
+			"foreign servers of database " + db + " that are unchanged, and may reach what the original reaches",
+		},
 	} {
 		rows, _ := c.Query(ctx, step.sql, citus.DetachedHostPrefix)
 		names, err := pgx.CollectRows(rows, pgx.RowTo[string])

@@ -4,6 +4,8 @@ package datadir
 
 const AsideMark = asideMark
 
-var Locate = locate
-var SumPerDisk = (*Dir).sumPerDisk
-var WriteNote = (*Dir).writeNote
+var (
+	Locate     = locate
+	SumPerDisk = (*Dir).sumPerDisk
+	WriteNote  = (*Dir).writeNote
+)

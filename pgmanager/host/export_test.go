@@ -8,12 +8,16 @@ func (h *Host) RunningPrograms() *atomic.Int32 { return &h.runningPrograms }
 
 func (s *Sessions) Spare() chan spareSession { return s.spare }
 
-const AllInUse = allInUse
-const FallbackDB = fallbackDB
-const NoProcess = noProcess
+const (
+	AllInUse   = allInUse
+	FallbackDB = fallbackDB
+	NoProcess  = noProcess
+)
 
-var ConnConfig = (*Sessions).connConfig
-var SearchTools = searchTools
-var TlsDir = (Config).tlsDir
+var (
+	ConnConfig  = (*Sessions).connConfig
+	SearchTools = searchTools
+	TlsDir      = Config.tlsDir
+)
 
 func (s *Sessions) DropSpare() { s.dropSpare() }

@@ -20,6 +20,7 @@ import (
 // FileAccess says who may read a file in the run directory. Only the agent writes there, so the files can be trusted.
 type FileAccess int
 
+// These constants are the kinds of access.
 const (
 	AgentOnly        FileAccess = iota // only the agent
 	PostgresReadable                   // PostgreSQL too, for its settings

@@ -95,10 +95,11 @@ func (c Config) loopbackAddress() string {
 	return first
 }
 
-const (
-	fallbackDB       = "template1"   // used if MaintenanceDB was dropped, renamed or closed
-	ReplicationParam = "replication" // the startup parameter that makes a session a walsender
-)
+// fallbackDB is used if MaintenanceDB was dropped, renamed or closed.
+const fallbackDB = "template1"
+
+// ReplicationParam is the startup parameter that makes a session a walsender.
+const ReplicationParam = "replication"
 
 // login tries each role, password and database until one is accepted. A user can break any of them by altering a role
 // or a database, which the primary repairs later. During a password change, a standby may know either password. If

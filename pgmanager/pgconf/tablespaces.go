@@ -27,7 +27,8 @@ type TablespaceFilter struct {
 
 // As in PostgreSQL's rmgrlist.h, pg_control.h and xlogrecord.h.
 const (
-	// in a record's header: xl_info, xl_rmid, padding and xl_crc. Records are aligned, so these 8 bytes lie on one page
+	// kindAt is the offset in a record's header of xl_info, xl_rmid, padding and xl_crc. Records are aligned, so these
+	// 8 bytes lie on one page.
 	kindAt       = 16
 	rmTablespace = 5
 	infoNoop     = 0x20

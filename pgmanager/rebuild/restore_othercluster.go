@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
@@ -45,7 +46,7 @@ func (r *Restorer) InstallSeparateCopy(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	sql := ""
+	var sql strings.Builder
 	for role, password := range map[string]string{
 		r.Host.Superuser: r.Host.SuperuserPassword, pgconf.ManagerRole: r.Host.SuperuserPassword,
 		r.Host.ReplicationUser: r.Host.ReplicationPassword,
@@ -54,11 +55,11 @@ func (r *Restorer) InstallSeparateCopy(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		sql += fmt.Sprintf("UPDATE pg_authid SET rolpassword = %s WHERE rolname = %s;\n", pgconf.QuoteLiteral(v),
+		fmt.Fprintf(&sql, "UPDATE pg_authid SET rolpassword = %s WHERE rolname = %s;\n", pgconf.QuoteLiteral(v),
 			pgconf.QuoteLiteral(role))
 	}
 	if err = r.Host.RemoveFile(filepath.Join(dir, "standby.signal")); err == nil {
-		err = r.runSingleInCopy(ctx, dir, sql)
+		err = r.runSingleInCopy(ctx, dir, sql.String())
 	}
 	if err = errors.Join(err, r.Host.WriteStandbySignal(dir)); err != nil {
 		return fmt.Errorf("set the passwords of the copy: %w", err)

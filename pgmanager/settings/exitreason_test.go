@@ -65,7 +65,7 @@ func TestExitReason(t *testing.T) {
 			t.Errorf("%s: %q", format, got)
 		}
 	}
-	if got := (pgmanager.Assemble(&host.Host{Config: host.Config{ServerLogFile: "/nowhere"}})).Startup.ExitReason(true); got != "" {
+	if got := pgmanager.Assemble(&host.Host{Config: host.Config{ServerLogFile: "/nowhere"}}).Startup.ExitReason(true); got != "" {
 		t.Errorf("no log says %q", got)
 	}
 }

@@ -14,14 +14,18 @@ func (f *Files) Cluster() *atomic.Pointer[ClusterParameters] { return &f.cluster
 
 func (v *Validator) Queue() *validationQueue { return &v.queue }
 
-const MaxAuthBytes = maxAuthBytes
-const MaxValidations = maxValidations
+const (
+	MaxAuthBytes   = maxAuthBytes
+	MaxValidations = maxValidations
+)
 
 type RefusedRule = refusedRule
 
-var PrepareStart = (*LogCollector).prepareStart
-var RecordRefusedRules = (*AccessRules).recordRefusedRules
-var ValidateInSession = validateInSession
+var (
+	PrepareStart       = (*LogCollector).prepareStart
+	RecordRefusedRules = (*AccessRules).recordRefusedRules
+	ValidateInSession  = validateInSession
+)
 
 // AuditNext makes the next observation include an audit.
 func (a *Auditor) AuditNext() { a.polls = 0 }

@@ -39,9 +39,7 @@ type server struct {
 	events   chan struct{}
 }
 
-var (
-	_ agent.Sentinel = sentinel{}
-)
+var _ agent.Sentinel = sentinel{}
 
 func (w *world) add(id fsm.NodeID) *server {
 	w.mu.Lock()

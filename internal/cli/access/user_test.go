@@ -31,8 +31,11 @@ func TestUserAdd(t *testing.T) {
 		t.Errorf("login line %q", made.Login)
 	}
 	for _, bad := range [][]string{
-		{"anna"}, {"anna", "--role", "root"}, {"anna", "--role", "admin", "--for", "3"},
-		{"anna", "--role", "admin", "--for", "d"}, {"anna", "--role", "admin", "--for", "-1d"},
+		{"anna"},
+		{"anna", "--role", "root"},
+		{"anna", "--role", "admin", "--for", "3"},
+		{"anna", "--role", "admin", "--for", "d"},
+		{"anna", "--role", "admin", "--for", "-1d"},
 	} {
 		f := clitest.NewFake()
 		if got := clitest.Invoke(t, f, "", append([]string{"user", "add"}, bad...)...); got.Code != 2 ||

@@ -28,7 +28,8 @@ func TestDrainAndRemove(t *testing.T) {
 		"drain":   {"drain 1", "", nil, 0, []string{admin.CitusDrain.Name}, "app: job 5 has begun"},
 		"undrain": {"drain 1 --undo", "", nil, 0, []string{admin.CitusUndrain.Name}, "takes shards again"},
 		"drain refused": {
-			"drain 9", "", errors.New("there is no group 9"), 1, []string{admin.CitusDrain.Name},
+			"drain 9", "", errors.New("there is no group 9"), 1,
+			[]string{admin.CitusDrain.Name},
 			"drain: there is no group 9",
 		},
 		"remove": {

@@ -165,8 +165,12 @@ func (s *session) restored() {
 func TestWatch(t *testing.T) {
 	s := startWatch(t, "xterm")
 	for _, step := range [][2]string{
-		{"1\r", "work1-1 would take over"}, {"h", "No writes"}, {"?", "No key changes"},
-		{"?7", "there is no group 7"}, {"a", "coord-3"}, {" ", "Frozen"},
+		{"1\r", "work1-1 would take over"},
+		{"h", "No writes"},
+		{"?", "No key changes"},
+		{"?7", "there is no group 7"},
+		{"a", "coord-3"},
+		{" ", "Frozen"},
 	} {
 		s.press(step[0])
 		s.shows(step[1])
@@ -225,7 +229,8 @@ func TestWatchPrintsALineForEachChange(t *testing.T) {
 	s := startWatch(t, "dumb")
 	for _, step := range [][2]string{
 		{"silent", "CET  ? connection refused"},
-		{"troubled", "CET  work1-1: Standby, creating replica"}, {"", "CET  over: "},
+		{"troubled", "CET  work1-1: Standby, creating replica"},
+		{"", "CET  over: "},
 	} {
 		s.cluster(step[0])
 		s.shows(step[1])

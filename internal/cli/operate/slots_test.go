@@ -20,11 +20,13 @@ func TestSlotsChange(t *testing.T) {
 		says string
 	}{
 		{
-			"add archive --group 1", fsm.SlotPut{Group: 1, Slot: fsm.Slot{Name: "archive", Type: fsm.Physical}},
+			"add archive --group 1",
+			fsm.SlotPut{Group: 1, Slot: fsm.Slot{Name: "archive", Type: fsm.Physical}},
 			"slot archive (physical) is permanent in group 1",
 		},
 		{
-			"add cdc --type logical --database app --plugin pgoutput", fsm.SlotPut{Slot: logical},
+			"add cdc --type logical --database app --plugin pgoutput",
+			fsm.SlotPut{Slot: logical},
 			"slot cdc (logical, database app, plugin pgoutput) is permanent in group 0",
 		},
 		{"add cdc --type logical", nil, "needs a database and a plugin"},

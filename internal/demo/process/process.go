@@ -59,7 +59,7 @@ const killTimeout = 10 * time.Second
 
 // KillAll simulates a power failure: it stops and then kills the processes that which returns, until none is left.
 func KillAll(which func() ([]Process, error)) error {
-	for deadline := time.Now().Add(killTimeout); ; time.Sleep(2 * time.Millisecond) {
+	for deadline := time.Now().Add(killTimeout); ; time.Sleep(2 * time.Millisecond) { //nolint:forbidigo // polls /proc
 		left, err := which()
 		if err != nil || len(left) == 0 {
 			return err

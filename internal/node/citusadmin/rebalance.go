@@ -27,7 +27,7 @@ func (adm *Admin) RebalanceAfterJoin(ctx context.Context) error {
 	file := adm.Dir.RebalanceFile()
 	st, err := os.Stat(file)
 	if err != nil || adm.Citus == nil {
-		return nil
+		return nil //nolint:nilerr // Without the file, no rebalance was requested.
 	}
 	for poll.Sleep(ctx, rebalanceRetryInterval) {
 		job, err := adm.requestRebalance(ctx)

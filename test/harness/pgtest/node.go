@@ -385,20 +385,20 @@ func (n *Node) Upstream(s *Node, e fsm.Epoch) host.Upstream {
 	return host.Upstream{Lineage: l.Lineage, Host: n.Host.Address, Port: n.Host.Port, AppName: pgconf.AppName(s.ID, e), Slot: pgconf.SlotName(s.ID), PassFile: pass, Epoch: e}
 }
 
-// Follow starts s as a standby of n and waits until it streams.
-func (s *Node) Follow(n *Node, e fsm.Epoch) {
-	s.T.Helper()
-	_, err := n.Slots.EnsureMembers(n.Ctx(), []string{pgconf.SlotName(s.ID)})
-	n.Must(err)
-	up := n.Upstream(s, e)
-	if s.Cmd == nil {
-		_, err := s.Applier.Apply(settings.Desired{Phase: pgconf.Members, Nodes: Everyone, Upstream: &up})
-		s.Must(err)
-		s.Start()
+// Follow starts n as a standby of primary and waits until it streams.
+func (n *Node) Follow(primary *Node, e fsm.Epoch) {
+	n.T.Helper()
+	_, err := primary.Slots.EnsureMembers(primary.Ctx(), []string{pgconf.SlotName(n.ID)})
+	primary.Must(err)
+	up := primary.Upstream(n, e)
+	if n.Cmd == nil {
+		_, err := n.Applier.Apply(settings.Desired{Phase: pgconf.Members, Nodes: Everyone, Upstream: &up})
+		n.Must(err)
+		n.Start()
 	} else {
-		s.Apply(settings.Desired{Phase: pgconf.Members, Nodes: Everyone, Upstream: &up})
+		n.Apply(settings.Desired{Phase: pgconf.Members, Nodes: Everyone, Upstream: &up})
 	}
-	s.Eventually("streams", func(o pgmanager.Observation) bool { return o.Receiver != nil && o.Receiver.Status == "streaming" })
+	n.Eventually("streams", func(o pgmanager.Observation) bool { return o.Receiver != nil && o.Receiver.Status == "streaming" })
 }
 
 // Clone makes a running standby of n.
