@@ -222,10 +222,13 @@ func (k patroniKey) change(set *fsm.Settings, groupSet *fsm.GroupSet, name strin
 	} else {
 		err = fsm.ClusterSettings(set).Set(k.setting, text)
 	}
-	if err != nil {
-		return badRequestf("%s: %w", name, err)
+	switch {
+	case err == nil:
+		return nil
+	case name == k.setting: // The error already names the setting.
+		return badRequestf("%w", err)
 	}
-	return nil
+	return badRequestf("%s: %w", name, err)
 }
 
 // applyMatriarchSection changes the cluster's settings for which Patroni has no key.

@@ -36,7 +36,8 @@ func checkMajorityWithout(st view.Status, n fsm.Node) error {
 			continue
 		}
 		v := decide.RaftPeer{ID: id, Voter: true}
-		if _, isSilent := st.Silence(id); isSilent {
+		_, hasSentKeepalive := st.Heard[id] // Just after an election, no node counts as silent yet.
+		if _, isSilent := st.Silence(id); isSilent || !hasSentKeepalive {
 			v.SinceContact = math.MaxInt64
 			if id != n.ID {
 				silent = append(silent, st.State.Name(id))
