@@ -182,10 +182,11 @@ func (cs Conditions) Find(codes ...ConditionCode) Condition {
 // Has reports whether a condition has one of the codes.
 func (cs Conditions) Has(codes ...ConditionCode) bool { return cs.Find(codes...).Code != "" }
 
-// truncate cuts the list to maxConditions and maxConditionBytes. It drops repetitions of a code first, and gives each
-// code an equal share of the space, so that warnings cannot displace a condition that an election depends on.
+// truncate cuts the list to maxConditions and maxConditionBytes. The first condition of each code is shortened to an
+// equal share of the space, and repetitions get the rest, so that warnings cannot displace a condition that an election
+// depends on.
 func (cs Conditions) truncate() Conditions {
-	if cs.countFitting() == len(cs) {
+	if cs.countWithinLimits() == len(cs) {
 		return cs
 	}
 	var firsts, repeats Conditions
@@ -201,11 +202,11 @@ func (cs Conditions) truncate() Conditions {
 		firsts[i] = c.shortened(maxConditionBytes/len(firsts) - overhead)
 	}
 	ranked := append(firsts, repeats...)
-	return slices.Clip(ranked[:ranked.countFitting()])
+	return slices.Clip(ranked[:ranked.countWithinLimits()])
 }
 
-// countFitting returns how many conditions at the start of the list are within the limits.
-func (cs Conditions) countFitting() int {
+// countWithinLimits returns how many conditions at the start of the list are within the limits.
+func (cs Conditions) countWithinLimits() int {
 	size := 0
 	for i, c := range cs {
 		data, _ := json.Marshal(c) // Strings always encode.

@@ -27,6 +27,9 @@ type ConfigOptions struct {
 	CreateRepository bool
 
 	skipQuestions bool // The caller has asked its own question about access rules.
+	// BeforeRepositoryCheck is called before the servers run a new backup tool. Its error ends the change. It may be
+	// nil.
+	BeforeRepositoryCheck func() error
 }
 
 // ConfigResult describes a change of the configuration.
@@ -71,7 +74,7 @@ func (r *Runner) configureOnce(ctx context.Context, st view.Status, o ConfigOpti
 		case fsm.ParametersPut:
 			res.Parameters, err = r.validateParameters(ctx, st, c, o)
 		case fsm.SettingsPut:
-			err = r.checkRepository(ctx, st.State, c.Settings.Backups, o.CreateRepository && !o.DryRun)
+			err = r.checkRepository(ctx, st.State, c.Settings.Backups, o)
 		}
 		if err != nil {
 			return res, err
@@ -90,12 +93,18 @@ func (r *Runner) configureOnce(ctx context.Context, st view.Status, o ConfigOpti
 	return res, nil
 }
 
-// checkRepository requires that every server finds a new backup repository, before the settings name it. If create is
-// true, the primaries first create what is missing, also in the present repository.
-func (r *Runner) checkRepository(ctx context.Context, s *fsm.State, next fsm.Backups, create bool) (err error) {
+// checkRepository requires that every server finds a new backup repository, before the settings name it. With
+// CreateRepository, the primaries first create what is missing, also in the present repository.
+func (r *Runner) checkRepository(ctx context.Context, s *fsm.State, next fsm.Backups, o ConfigOptions) (err error) {
+	create := o.CreateRepository && !o.DryRun
 	isNew := next.Tool != s.Cluster.Settings.Backups.Tool || next.Name != s.Cluster.Settings.Backups.Name
 	if next.Tool == "" || !isNew && !create {
 		return nil
+	}
+	if o.BeforeRepositoryCheck != nil {
+		if err := o.BeforeRepositoryCheck(); err != nil {
+			return err
+		}
 	}
 	askTools := func(nodes []fsm.Node, call *rpc.Call[fsm.Backups, rpc.None]) error {
 		return cmp.Or(askEach(nodes, func(n fsm.Node) error {

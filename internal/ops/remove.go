@@ -11,7 +11,9 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/admin"
 	"matriarch/internal/view"
+	"matriarch/transport/rpc"
 )
 
 // drainTimeout is how long a standby may take to leave the synchronous set.
@@ -19,38 +21,55 @@ const drainTimeout = 30 * time.Second
 
 // CheckRemoval refuses a removal that would lose data, block commits, or leave Raft without a majority.
 func (r *Runner) CheckRemoval(ctx context.Context, st view.Status, n fsm.Node) error {
-	err := r.checkWithNewLeader(ctx, st, func(st view.Status) error { return checkMajorityWithout(st, n) })
-	if err != nil || n.Arbiter() {
+	if err := checkMajority(ctx, r, st, n); err != nil || n.Arbiter() {
 		return err
 	}
 	return r.checkGroupWithout(ctx, st.State, n)
 }
 
-// checkMajorityWithout refuses to remove a voter while the other live voters are no majority, because the set of
-// voters could not be changed any more.
-func checkMajorityWithout(st view.Status, n fsm.Node) error {
-	var voters []decide.RaftPeer
-	var silent []string
-	for id, suffrage := range st.Raft.Suffrage {
-		if suffrage != "voter" {
-			continue
-		}
-		v := decide.RaftPeer{ID: id, Voter: true}
-		_, hasSentKeepalive := st.Heard[id] // Just after an election, no node counts as silent yet.
-		if _, isSilent := st.Silence(id); isSilent || !hasSentKeepalive {
-			v.SinceContact = math.MaxInt64
-			if id != n.ID {
-				silent = append(silent, st.State.Name(id))
-			}
-		}
-		voters = append(voters, v)
-	}
-	if st.Raft.Suffrage[n.ID] != "voter" || len(silent) == 0 || decide.KeepsMajorityWithout(voters, n.ID) {
+// checkMajority refuses to remove a voter while the other live voters are no majority, because the set of voters could
+// not be changed any more. It asks the voters themselves, because the Raft leader notices a dead node only after some
+// seconds, and knows nothing about it just after an election.
+func checkMajority(ctx context.Context, r *Runner, st view.Status, n fsm.Node) error {
+	if st.Raft.Suffrage[n.ID] != "voter" {
 		return nil
 	}
-	slices.Sort(silent)
-	return refusef("%s votes, and without it most of the %d voters are away, so that primaries would stop: "+
-		"first bring back %s, or take it out with 'matriarch remove'", n.Name, len(voters), strings.Join(silent, ", "))
+	var nodes []fsm.Node
+	for id, suffrage := range st.Raft.Suffrage {
+		if suffrage == "voter" {
+			voter := st.State.Nodes[id]
+			voter.ID = id // A removed node remains a voter for a moment.
+			nodes = append(nodes, voter)
+		}
+	}
+	answers := askEach(nodes, func(voter fsm.Node) bool {
+		if voter.ID == n.ID || voter.Peer == "" {
+			return false
+		}
+		_, err := admin.Status.Send(ctx, r.Client, voter, rpc.None{})
+		return err == nil
+	})
+	return r.checkWithNewLeader(ctx, st, func(st view.Status) error {
+		var voters []decide.RaftPeer
+		var silent []string
+		for i, node := range nodes {
+			v := decide.RaftPeer{ID: node.ID, Voter: true}
+			if _, isSilent := st.Silence(v.ID); isSilent || v.ID != n.ID && !answers[i] {
+				v.SinceContact = math.MaxInt64
+				if v.ID != n.ID {
+					silent = append(silent, st.State.Name(v.ID))
+				}
+			}
+			voters = append(voters, v)
+		}
+		if len(silent) == 0 || decide.KeepsMajorityWithout(voters, n.ID) {
+			return nil
+		}
+		slices.Sort(silent)
+		return refusef("%s votes, and without it most of the %d voters are away, so that primaries would stop: "+
+			"first bring back %s, or take it out with 'matriarch remove'",
+			n.Name, len(voters), strings.Join(silent, ", "))
+	})
 }
 
 // checkGroupWithout refuses to remove a database node that its group needs.
@@ -119,6 +138,10 @@ func (r *Runner) Remove(ctx context.Context, n fsm.Node) (err error) {
 			return fmt.Errorf("%s is still in the synchronous set of group %d after %s: "+
 				"see 'matriarch explain --group %[2]d'", n.Name, g.ID, drainTimeout)
 		}
+	}
+	// A voter may have failed while the operator was reading the question, or while the synchronous set changed.
+	if err := checkMajority(ctx, r, st, n); err != nil {
+		return err
 	}
 	return r.Submit(ctx, fsm.NodeRemove{Node: n.ID})
 }

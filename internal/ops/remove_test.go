@@ -1,30 +1,67 @@
 package ops
 
 import (
+	"context"
+	"errors"
 	"testing"
+	"testing/synctest"
 
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/viewtest"
+	"matriarch/transport/rpc"
 )
 
-func TestRemovalCountsOnlyVotersThatSentKeepalives(t *testing.T) {
+// votersClient is a cluster in which one node does not answer.
+type votersClient struct {
+	status    view.Status
+	dead      fsm.NodeID
+	submitted []fsm.Command
+}
+
+func (c *votersClient) Cluster(context.Context) (view.Status, error) { return c.status, nil }
+
+func (c *votersClient) Submit(_ context.Context, command fsm.Command) (fsm.Result, error) {
+	c.submitted = append(c.submitted, command)
+	return fsm.Result{OK: true}, nil
+}
+
+func (c *votersClient) Send(_ context.Context, to fsm.Node, _ *rpc.Method, _, _ any) error {
+	if to.ID == c.dead {
+		return errors.New("connection refused")
+	}
+	return nil
+}
+
+func TestRemovalKeepsMajority(t *testing.T) {
+	const removed, other = viewtest.Coord2, viewtest.Coord3
+	unchanged := func(*view.Status) {}
+	newLeader := func(st *view.Status) { clear(st.Heard) }
+	follower := func(st *view.Status) { st.Raft.Leads, st.Heard = false, nil }
 	for name, tc := range map[string]struct {
 		change    func(*view.Status)
+		dead      fsm.NodeID
 		isAllowed bool
 	}{
-		"all voters are alive":          {func(*view.Status) {}, true},
-		"another voter is silent":       {func(st *view.Status) { delete(st.Heard, viewtest.Coord3) }, false},
-		"a new leader has no keepalive": {func(st *view.Status) { clear(st.Heard) }, false},
-		"a follower has answered":       {func(st *view.Status) { st.Raft.Leads, st.Heard = false, nil }, false},
+		"all voters are alive":            {unchanged, "", true},
+		"all are alive, under a follower": {follower, "", true},
+		"the removed voter is dead":       {newLeader, removed, true},
+		"another voter has just died":     {unchanged, other, false},
+		"another died before an election": {newLeader, other, false},
+		"another is cut off from Raft":    {func(st *view.Status) { delete(st.Heard, other) }, "", false},
 	} {
-		st := viewtest.Status(viewtest.Coord1)
-		st.Raft.Suffrage = map[fsm.NodeID]string{
-			viewtest.Coord1: "voter", viewtest.Coord2: "voter", viewtest.Coord3: "voter",
-		}
-		tc.change(&st)
-		if err := checkMajorityWithout(st, st.State.Nodes[viewtest.Coord2]); (err == nil) != tc.isAllowed {
-			t.Errorf("%s: got %v", name, err)
-		}
+		synctest.Test(t, func(t *testing.T) {
+			st := viewtest.Status(viewtest.Coord1)
+			st.Raft.Suffrage = map[fsm.NodeID]string{viewtest.Coord1: "voter", removed: "voter", other: "voter"}
+			coordinator := st.State.Groups[0]
+			coordinator.Sync.Pairs = nil
+			st.State.Groups[0] = coordinator
+			tc.change(&st)
+			client := &votersClient{status: st, dead: tc.dead}
+			err := (&Runner{Client: client}).Remove(t.Context(), st.State.Nodes[removed])
+			if (err == nil) != tc.isAllowed || (len(client.submitted) > 0) != tc.isAllowed {
+				t.Errorf("%s: submitted %v, error %v", name, client.submitted, err)
+			}
+		})
 	}
 }
