@@ -28,48 +28,51 @@ func (r *Runner) CheckRemoval(ctx context.Context, st view.Status, n fsm.Node) e
 }
 
 // checkMajority refuses to remove a voter while the other live voters are no majority, because the set of voters could
-// not be changed any more. It asks the voters themselves, because the Raft leader notices a dead node only after some
-// seconds, and knows nothing about it just after an election.
+// not be changed any more.
 func checkMajority(ctx context.Context, r *Runner, st view.Status, n fsm.Node) error {
-	if st.Raft.Suffrage[n.ID] != "voter" {
-		return nil
-	}
-	var nodes []fsm.Node
-	for id, suffrage := range st.Raft.Suffrage {
-		if suffrage == "voter" {
-			voter := st.State.Nodes[id]
-			voter.ID = id // A removed node remains a voter for a moment.
-			nodes = append(nodes, voter)
-		}
-	}
-	answers := askEach(nodes, func(voter fsm.Node) bool {
-		if voter.ID == n.ID || voter.Peer == "" {
-			return false
-		}
-		_, err := admin.Status.Send(ctx, r.Client, voter, rpc.None{})
-		return err == nil
-	})
 	return r.checkWithNewLeader(ctx, st, func(st view.Status) error {
-		var voters []decide.RaftPeer
-		var silent []string
-		for i, node := range nodes {
-			v := decide.RaftPeer{ID: node.ID, Voter: true}
-			if _, isSilent := st.Silence(v.ID); isSilent || v.ID != n.ID && !answers[i] {
-				v.SinceContact = math.MaxInt64
-				if v.ID != n.ID {
-					silent = append(silent, st.State.Name(v.ID))
-				}
-			}
-			voters = append(voters, v)
-		}
-		if len(silent) == 0 || decide.KeepsMajorityWithout(voters, n.ID) {
+		if st.Raft.Suffrage[n.ID] != "voter" {
 			return nil
 		}
-		slices.Sort(silent)
+		var nodes []fsm.Node
+		for id, suffrage := range st.Raft.Suffrage {
+			if suffrage == "voter" {
+				voter := st.State.Nodes[id]
+				voter.ID = id // A removed node remains a voter for a moment.
+				nodes = append(nodes, voter)
+			}
+		}
+		voters := askEach(nodes, func(voter fsm.Node) decide.RaftPeer {
+			peer := decide.RaftPeer{ID: voter.ID, Voter: true}
+			if _, isSilent := st.Silence(voter.ID); isSilent || voter.ID != n.ID && !hasRaftLeader(ctx, r, voter) {
+				peer.SinceContact = math.MaxInt64
+			}
+			return peer
+		})
+		var absent []string
+		for _, v := range voters {
+			if v.ID != n.ID && v.SinceContact > 0 {
+				absent = append(absent, st.State.Name(v.ID))
+			}
+		}
+		if len(absent) == 0 || decide.KeepsMajorityWithout(voters, n.ID) {
+			return nil
+		}
+		slices.Sort(absent)
 		return refusef("%s votes, and without it most of the %d voters are away, so that primaries would stop: "+
 			"first bring back %s, or take it out with 'matriarch remove'",
-			n.Name, len(voters), strings.Join(silent, ", "))
+			n.Name, len(voters), strings.Join(absent, ", "))
 	})
+}
+
+// hasRaftLeader asks a voter whether it is in contact with a Raft leader. The leader itself notices a dead node only
+// after some seconds, and knows nothing about it just after an election.
+func hasRaftLeader(ctx context.Context, r *Runner, voter fsm.Node) bool {
+	if voter.Peer == "" {
+		return false
+	}
+	st, err := admin.Status.Send(ctx, r.Client, voter, rpc.None{})
+	return err == nil && st.Raft.Leader != ""
 }
 
 // checkGroupWithout refuses to remove a database node that its group needs.
@@ -140,7 +143,10 @@ func (r *Runner) Remove(ctx context.Context, n fsm.Node) (err error) {
 		}
 	}
 	// A voter may have failed while the operator was reading the question, or while the synchronous set changed.
-	if err := checkMajority(ctx, r, st, n); err != nil {
+	if st, err = r.Client.Cluster(ctx); err == nil {
+		err = checkMajority(ctx, r, st, n)
+	}
+	if err != nil {
 		return err
 	}
 	return r.Submit(ctx, fsm.NodeRemove{Node: n.ID})

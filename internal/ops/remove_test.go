@@ -8,6 +8,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/view"
+	"matriarch/test/harness/rpctest"
 	"matriarch/test/harness/viewtest"
 	"matriarch/transport/rpc"
 )
@@ -16,6 +17,7 @@ import (
 type votersClient struct {
 	status    view.Status
 	dead      fsm.NodeID
+	cutOff    fsm.NodeID // This node answers, but knows no Raft leader.
 	submitted []fsm.Command
 }
 
@@ -26,11 +28,14 @@ func (c *votersClient) Submit(_ context.Context, command fsm.Command) (fsm.Resul
 	return fsm.Result{OK: true}, nil
 }
 
-func (c *votersClient) Send(_ context.Context, to fsm.Node, _ *rpc.Method, _, _ any) error {
-	if to.ID == c.dead {
+func (c *votersClient) Send(_ context.Context, to fsm.Node, _ *rpc.Method, _, resp any) error {
+	switch to.ID {
+	case c.dead:
 		return errors.New("connection refused")
+	case c.cutOff:
+		return rpctest.Answer(resp, view.Status{}, nil)
 	}
-	return nil
+	return rpctest.Answer(resp, c.status, nil)
 }
 
 func TestRemovalKeepsMajority(t *testing.T) {
@@ -39,16 +44,17 @@ func TestRemovalKeepsMajority(t *testing.T) {
 	newLeader := func(st *view.Status) { clear(st.Heard) }
 	follower := func(st *view.Status) { st.Raft.Leads, st.Heard = false, nil }
 	for name, tc := range map[string]struct {
-		change    func(*view.Status)
-		dead      fsm.NodeID
-		isAllowed bool
+		change       func(*view.Status)
+		dead, cutOff fsm.NodeID
+		isAllowed    bool
 	}{
-		"all voters are alive":            {unchanged, "", true},
-		"all are alive, under a follower": {follower, "", true},
-		"the removed voter is dead":       {newLeader, removed, true},
-		"another voter has just died":     {unchanged, other, false},
-		"another died before an election": {newLeader, other, false},
-		"another is cut off from Raft":    {func(st *view.Status) { delete(st.Heard, other) }, "", false},
+		"all voters are alive":                   {unchanged, "", "", true},
+		"all are alive, under a follower":        {follower, "", "", true},
+		"the removed voter is dead":              {newLeader, removed, "", true},
+		"another voter has just died":            {unchanged, other, "", false},
+		"another died before an election":        {newLeader, other, "", false},
+		"another sends no keepalives":            {func(st *view.Status) { delete(st.Heard, other) }, "", "", false},
+		"another was cut off before an election": {newLeader, "", other, false},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			st := viewtest.Status(viewtest.Coord1)
@@ -57,7 +63,7 @@ func TestRemovalKeepsMajority(t *testing.T) {
 			coordinator.Sync.Pairs = nil
 			st.State.Groups[0] = coordinator
 			tc.change(&st)
-			client := &votersClient{status: st, dead: tc.dead}
+			client := &votersClient{status: st, dead: tc.dead, cutOff: tc.cutOff}
 			err := (&Runner{Client: client}).Remove(t.Context(), st.State.Nodes[removed])
 			if (err == nil) != tc.isAllowed || (len(client.submitted) > 0) != tc.isAllowed {
 				t.Errorf("%s: submitted %v, error %v", name, client.submitted, err)
