@@ -9,7 +9,7 @@ import (
 )
 
 func TestConditionsAreBounded(t *testing.T) {
-	long := strings.Repeat("<", 10_000)
+	long := strings.Repeat("<", 1000) // JSON encodes each in six bytes.
 	for name, condition := range map[string]func(i int) Condition{
 		"many repetitions": func(i int) Condition { return LineDisabled.With("postgresql.conf", i) },
 		"long repetitions": func(int) Condition { return LineRefused.With(long, long, long, long) },
