@@ -151,7 +151,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	err := a.loop(ctx)
 	cancel()
 	if a.jobs.current != nil {
-		_ = <-a.jobs.done // The job was cancelled.
+		<-a.jobs.done //nolint:errcheck // The job was cancelled.
 	}
 	wg.Wait()
 	return err
