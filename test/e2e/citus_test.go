@@ -158,7 +158,17 @@ func TestCitus(t *testing.T) {
 		}
 		c.WaitPrimary(0).Exec("web", "DROP TABLE pages")
 		leftAlone(c, a1, "app", "web")
-		c.WaitPrimary(0).Exec("postgres", "DROP DATABASE web") // nobody is in it
+		// Only Citus itself may stay in the database: the deadlock detector of each worker keeps a session open.
+		c.Eventually("Matriarch closes its sessions in the database", func() error {
+			names, err := cluster.Query[[]string](c.WaitPrimary(0), "app", `SELECT array(SELECT application_name
+				FROM pg_stat_activity WHERE datname = 'web' AND backend_type = 'client backend'
+				AND application_name NOT LIKE 'citus\_internal%')`)
+			if err == nil && len(names) > 0 {
+				err = fmt.Errorf("sessions remain: %q", names)
+			}
+			return err
+		})
+		c.WaitPrimary(0).Exec("postgres", "DROP DATABASE web WITH (FORCE)")
 		if r := a1.CLI("config", "set", "citus_pool_port=1"); r.Code != 1 || !strings.Contains(r.Err, "nothing was changed") || !strings.Contains(r.Err, a1.Name+": ") {
 			t.Errorf("a port where no pool is: exit %d %s", r.Code, r.Err)
 		}
