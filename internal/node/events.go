@@ -33,10 +33,10 @@ func (n *node) onStateChange(prev, next *fsm.State) {
 		n.disconnector.OnPrimaryChange()
 	}
 	if len(prev.Users) != len(next.Users) {
-		n.Mux.Recheck() // This closes the connections of a removed user.
+		n.Env.Mux.Recheck() // This closes the connections of a removed user.
 	}
 	if len(prev.Removed) != len(next.Removed) {
-		n.Mux.Recheck()
+		n.Env.Mux.Recheck()
 		if n.credentials != nil {
 			n.credentials.Keeper.Wake()
 		}
@@ -54,8 +54,8 @@ func (n *node) lead(ctx context.Context, l consensus.Leadership) {
 		return // An arbiter elects no primary, and transfers its leadership at once.
 	}
 	term := &env.Leadership{Leadership: l}
-	n.Leading.Store(term)
-	defer n.Leading.Store(nil)
+	n.Env.Leading.Store(term)
+	defer n.Env.Leading.Store(nil)
 	n.leader.Run(ctx, term)
 }
 

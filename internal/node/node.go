@@ -57,7 +57,7 @@ import (
 
 // node holds the parts of a running daemon. They are created in the order of their dependencies, and closed in reverse.
 type node struct {
-	*env.Env
+	Env         *env.Env
 	systemd     process.Notifier
 	metrics     *obs.Metrics
 	events      obs.Events
@@ -96,25 +96,25 @@ func wire(
 			err = errors.Join(err, n.close())
 		}
 	}()
-	if n.Self, err = n.Dir.Load(); err != nil {
+	if n.Env.Self, err = n.Env.Dir.Load(); err != nil {
 		return n, err
 	}
-	if n.TLS, err = n.Dir.TLS(); err != nil {
+	if n.Env.TLS, err = n.Env.Dir.TLS(); err != nil {
 		return n, err
 	}
-	n.Dialer = &transport.Dialer{
+	n.Env.Dialer = &transport.Dialer{
 		Network:  transport.TCP{Source: transport.SourceOf(cfg.Listen)},
-		Identity: n.TLS, OnNewerIncarnation: n.member.OnNewerIncarnation,
+		Identity: n.Env.TLS, OnNewerIncarnation: n.member.OnNewerIncarnation,
 	}
-	n.Client = transport.NewClient(n.Dialer)
+	n.Env.Client = transport.NewClient(n.Env.Dialer)
 	// A copy of another host must neither vote nor confirm commits, so this check precedes Raft and PostgreSQL.
-	if err := n.member.CheckNotDuplicate(ctx, n.KnownPeers()[n.Self.NodeID]); err != nil {
+	if err := n.member.CheckNotDuplicate(ctx, n.Env.KnownPeers()[n.Env.Self.NodeID]); err != nil {
 		return n, err
 	}
 	if err := n.member.LoadSuperseded(); err != nil {
 		return n, err
 	}
-	n.metrics = obs.NewMetrics(obs.Scope(n.Self.ClusterID), n.Self.Name, version.Number)
+	n.metrics = obs.NewMetrics(obs.Scope(n.Env.Self.ClusterID), n.Env.Self.Name, version.Number)
 	n.events = obs.Events{Log: log, Metrics: n.metrics}
 	base := localadmin.BaseNode{Env: n.Env, Member: n.member, ConfigFile: file}
 	if cfg.Node.Arbiter {
@@ -124,12 +124,12 @@ func wire(
 }
 
 func (n *node) wireDatabaseNode(ctx context.Context, base localadmin.BaseNode, pendingRestart []error) error {
-	pgcfg, err := serverconfig.Load(n.Config, n.Dir)
+	pgcfg, err := serverconfig.Load(n.Env.Config, n.Env.Dir)
 	if err != nil {
 		return err
 	}
 	for _, w := range pendingRestart {
-		n.Log.Warn("the configuration is older than the file", "reason", w)
+		n.Env.Log.Warn("the configuration is older than the file", "reason", w)
 		pgcfg.Conditions.Add(fsm.ConfigOutdated.With(w))
 	}
 	pgcfg.IsValueVisible = authz.IsParameterVisible
@@ -170,7 +170,7 @@ func (n *node) wireDatabaseNode(ctx context.Context, base localadmin.BaseNode, p
 func (n *node) wireServices() {
 	planner := switchover.Planner{Env: n.Env, Citus: n.citus}
 	n.leader = leader.New(leader.Config{
-		Recruiter: peers{n.Router}, Citus: n.citus, Planner: planner, WaitOpen: planner.WaitOpen, Log: n.Log,
+		Recruiter: peers{n.Env.Router}, Citus: n.citus, Planner: planner, WaitOpen: planner.WaitOpen, Log: n.Env.Log,
 		OnDecision: n.onGroupDecision, Describe: view.Describe,
 	})
 	a := n.admin
@@ -183,33 +183,33 @@ func (n *node) wireServices() {
 	a.Citus.HandleCalls()
 	n.member.HandleCalls()
 	n.http.HandleCalls()
-	switchover.HandleCalls(n.Router, n.pg)
-	admin.WouldSwitch.Handle(n.Router, planner.DryRun)
-	peer.Probe.Handle(n.Router, (&probe.Prober{State: n.State, Listen: n.Config.Listen, PG: n.pg}).Probe)
-	peer.Recruit.Handle(n.Router, n.agent.Recruit)
-	peer.WaitOpen.Handle(n.Router, rpc.NoAnswer(n.agent.WaitOpen))
-	peer.Pledge.HandleFrom(n.Router, n.answerPledge)
-	peer.SummarizeWAL.Handle(n.Router, rpc.NoRequest(n.postgres.Observer.SummarizeWAL))
+	switchover.HandleCalls(n.Env.Router, n.pg)
+	admin.WouldSwitch.Handle(n.Env.Router, planner.DryRun)
+	peer.Probe.Handle(n.Env.Router, (&probe.Prober{State: n.Env.State, Listen: n.Env.Config.Listen, PG: n.pg}).Probe)
+	peer.Recruit.Handle(n.Env.Router, n.agent.Recruit)
+	peer.WaitOpen.Handle(n.Env.Router, rpc.NoAnswer(n.agent.WaitOpen))
+	peer.Pledge.HandleFrom(n.Env.Router, n.answerPledge)
+	peer.SummarizeWAL.Handle(n.Env.Router, rpc.NoRequest(n.postgres.Observer.SummarizeWAL))
 }
 
 // wireArbiter creates the parts of a node that only votes. It has no PostgreSQL, no proxy and none of the secrets.
 func (n *node) wireArbiter(base localadmin.BaseNode) error {
-	if err := credentials.CheckNoSecrets(n.Dir); err != nil {
+	if err := credentials.CheckNoSecrets(n.Env.Dir); err != nil {
 		return err
 	}
-	n.arbiter = &agent.Arbiter{Self: n.Self.NodeID, Log: n.Log, OnRound: n.systemd.Alive}
+	n.arbiter = &agent.Arbiter{Self: n.Env.Self.NodeID, Log: n.Env.Log, OnRound: n.systemd.Alive}
 	local := &localadmin.Arbiter{BaseNode: base, Agent: n.arbiter}
 	if err := n.openPorts(local, pgconf.KeyPair{}); err != nil {
 		return err
 	}
-	n.arbiter.Control = control{n.Consensus}
+	n.arbiter.Control = control{n.Env.Consensus}
 	n.credentials = credentials.NewForArbiter(n.Env)
 	n.exportExpiry(certificates.Uses(false))
 	n.join = (&admission.Gate{Env: n.Env}).NewServer()
 	local.HandleCalls()
 	n.member.HandleCalls()
 	n.http.HandleCalls()
-	n.Router.RefuseUnhandled()
+	n.Env.Router.RefuseUnhandled()
 	return nil
 }
 
@@ -222,10 +222,10 @@ func (n *node) exportExpiry(uses []string) {
 
 // openManager creates the manager of this node's PostgreSQL, resumes interrupted work, and checks the data directory.
 func (n *node) openManager(cfg host.Config) (err error) {
-	if n.pg, err = pgmanager.New(cfg, n.Log); err != nil {
+	if n.pg, err = pgmanager.New(cfg, n.Env.Log); err != nil {
 		return err
 	}
-	staged, err := n.Dir.StagedSecret(identity.Superuser)
+	staged, err := n.Env.Dir.StagedSecret(identity.Superuser)
 	if err != nil {
 		return err
 	}
@@ -233,7 +233,7 @@ func (n *node) openManager(cfg host.Config) (err error) {
 		n.pg.Sessions.StagePasswords(staged)
 	}
 	if _, err := n.pg.Data.ResumeSwap(); err != nil { // The agent's rules start another clone.
-		n.Log.Error("an interrupted clone", "error", err)
+		n.Env.Log.Error("an interrupted clone", "error", err)
 	}
 	return n.pg.Host.CheckData()
 }
@@ -247,39 +247,40 @@ func (n *node) openPorts(local admin.Node, cert pgconf.KeyPair) (err error) {
 // openPeerPort opens the peer port and the control plane.
 func (n *node) openPeerPort() (err error) {
 	guard := &access.Guard{Env: n.Env}
-	n.Mux, err = transport.Listen(n.Dialer.Network, n.Config.Listen, transport.ServerConfig{
-		Identity: n.TLS, Log: n.Log, Allow: guard.AuthorizeConnection,
+	n.Env.Mux, err = transport.Listen(n.Env.Dialer.Network, n.Env.Config.Listen, transport.ServerConfig{
+		Identity: n.Env.TLS, Log: n.Env.Log, Allow: guard.AuthorizeConnection,
 		Tokens:             func() []string { return admission.TokenHashes(n.Env) },
-		OnNewerIncarnation: n.member.OnNewerIncarnation, ClusterSize: n.ClusterSize,
+		OnNewerIncarnation: n.member.OnNewerIncarnation, ClusterSize: n.Env.ClusterSize,
 	})
 	if err != nil {
-		return config.ListenError(err, "listen", n.Config.Listen)
+		return config.ListenError(err, "listen", n.Env.Config.Listen)
 	}
-	n.rpc = transport.NewRPCServer(n.Log)
+	n.rpc = transport.NewRPCServer(n.Env.Log)
 	n.rpc.Guard(guard.AuthorizeCall)
-	n.Router = rpc.NewRouter(n.Self.NodeID, n.rpc, n.Client)
+	n.Env.Router = rpc.NewRouter(n.Env.Self.NodeID, n.rpc, n.Env.Client)
 	n.users = guard.NewUserServer()
-	n.Consensus, err = consensus.Open(consensus.Config{
-		ID: n.Self.NodeID, Name: n.Self.Name, Advertise: n.Config.Advertise, Dir: n.Config.RaftDir,
-		Seeds: n.KnownPeers(), Contacts: n.Config.Peers,
-		Mux: n.Mux, Dialer: n.Dialer, RPC: n.rpc, Client: n.Client, Clock: clock, Log: n.Log,
-		OnChange: n.onStateChange, OnTick: n.metrics.ObserveTick, Lead: n.lead, WatermarkFile: n.Dir.WatermarkFile(),
+	n.Env.Consensus, err = consensus.Open(consensus.Config{
+		ID: n.Env.Self.NodeID, Name: n.Env.Self.Name, Advertise: n.Env.Config.Advertise, Dir: n.Env.Config.RaftDir,
+		Seeds: n.Env.KnownPeers(), Contacts: n.Env.Config.Peers,
+		Mux: n.Env.Mux, Dialer: n.Env.Dialer, RPC: n.rpc, Client: n.Env.Client, Clock: clock, Log: n.Env.Log,
+		OnChange: n.onStateChange, OnTick: n.metrics.ObserveTick, Lead: n.lead,
+		WatermarkFile: n.Env.Dir.WatermarkFile(),
 	})
-	n.Opened.Store(err == nil)
-	n.Mux.Recheck() // Until now, the removed nodes were unknown.
+	n.Env.Opened.Store(err == nil)
+	n.Env.Mux.Recheck() // Until now, the removed nodes were unknown.
 	return err
 }
 
 // bootstrapIfPending writes the first entry of the Raft log, if the command bootstrap has prepared one.
 func (n *node) bootstrapIfPending() error {
-	first, pending, err := n.Dir.First()
+	first, pending, err := n.Env.Dir.First()
 	if err != nil || !pending {
 		return err
 	}
-	if err := n.Consensus.Bootstrap(first); err != nil && !errors.Is(err, consensus.ErrBootstrapped) {
+	if err := n.Env.Consensus.Bootstrap(first); err != nil && !errors.Is(err, consensus.ErrBootstrapped) {
 		return err
 	}
-	return n.Dir.DropFirst()
+	return n.Env.Dir.DropFirst()
 }
 
 // wireAgent connects to the sentinel, or starts one, and creates the agent.
@@ -290,11 +291,11 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 	if err != nil {
 		return fmt.Errorf("find our own program: %w", err)
 	}
-	cfg := n.Config.Sentinel
+	cfg := n.Env.Config.Sentinel
 	n.sentinel, err = postgres.OpenSentinel(ctx, postgres.SentinelConfig{
 		Spawn: fence.SpawnConfig{
 			Executable: exe, Args: []string{"sentinel", "--socket", cfg.Socket},
-			LogFile: filepath.Join(n.Config.StateDir, "sentinel.log"), Socket: cfg.Socket,
+			LogFile: filepath.Join(n.Env.Config.StateDir, "sentinel.log"), Socket: cfg.Socket,
 		},
 		DataDir: n.pg.Host.DataDir, Account: n.pg.Host.Account,
 		Watchdog: fence.WatchdogRequest{Mode: fence.WatchdogMode(cfg.Watchdog), Device: cfg.WatchdogDevice},
@@ -303,24 +304,27 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 		return err
 	}
 	n.postgres = postgres.New(postgres.Config{
-		Self: n.Self.NodeID, Instance: n.pg, Sentinel: n.sentinel, Archive: n.backups.Archiver, Log: n.Log,
-		State: n.Consensus.State, LinkSecurity: n.LinkSecurity, OpenBackup: n.backups.OpenBackup,
+		Self: n.Env.Self.NodeID, Instance: n.pg, Sentinel: n.sentinel, Archive: n.backups.Archiver, Log: n.Env.Log,
+		State: n.Env.Consensus.State, LinkSecurity: n.Env.LinkSecurity, OpenBackup: n.backups.OpenBackup,
 	})
 	pg := n.postgres
-	n.shards = &shardguard.Guard{Self: n.Self.NodeID, State: n.State, Log: n.Log, Citus: n.citus, Postgres: pg.Observer}
+	n.shards = &shardguard.Guard{
+		Self: n.Env.Self.NodeID, State: n.Env.State, Log: n.Env.Log, Citus: n.citus, Postgres: pg.Observer,
+	}
 	n.agent = agent.New(agent.Config{
-		Self: n.Self.NodeID, Control: control{n.Consensus}, Sentinel: n.sentinel, Peers: peers{n.Router}, Clock: clock,
+		Self: n.Env.Self.NodeID, Control: control{n.Env.Consensus}, Sentinel: n.sentinel,
+		Peers: peers{n.Env.Router}, Clock: clock,
 		Observer: pg.Observer, Configurator: pg.Configurator, Replayer: pg.Replayer, Slots: pg.Slots,
 		Recorder: n.pg.State, Shutdown: n.pg.Host, EndSenders: n.pg.Host.Postmaster.EndSenders,
 		RepairRoles: n.pg.Roles.Repair, Probe: n.pg.Monitor.Probe, CheckDisks: n.pg.Data.Disks,
 		Describe:  view.Describe,
 		Rebuilder: shardguard.Rebuilder{Rebuilder: pg.Rebuilder, Guard: n.shards},
 		Promoter: &citusadmin.AddressInvalidator{
-			Promoter: pg.Promoter, Self: n.Self.NodeID, State: n.State, PG: n.pg,
+			Promoter: pg.Promoter, Self: n.Env.Self.NodeID, State: n.Env.State, PG: n.pg,
 		},
 		IsSuperseded: func() bool { return n.member.Superseded() != nil },
-		Hooks:        hooks.New(ctx, n.Config.Hooks, obs.Scope(n.Self.ClusterID), n.pg.Host, n.Log),
-		Log:          n.Log, OnDecision: n.onNodeDecision, OnRound: n.systemd.Alive, AfterReload: reloaded,
+		Hooks:        hooks.New(ctx, n.Env.Config.Hooks, obs.Scope(n.Env.Self.ClusterID), n.pg.Host, n.Env.Log),
+		Log:          n.Env.Log, OnDecision: n.onNodeDecision, OnRound: n.systemd.Alive, AfterReload: reloaded,
 		RecoveryProgress: n.pg.Monitor.RecoveryProgress, Expiring: n.credentials.ExpiringSoon,
 	})
 	return nil
@@ -334,7 +338,7 @@ func (n *node) run(ctx context.Context) error {
 		g.Go(func() error { return n.member.WatchForRemoval(ctx, n.arbiter.MarkRemoved) })
 		g.Go(func() error {
 			defer n.closeServers()
-			return n.Consensus.Run(ctx)
+			return n.Env.Consensus.Run(ctx)
 		})
 		startLoops(ctx, g, n.arbiter.Run)
 		return ignoreError(g.Wait(), context.Canceled)
@@ -349,7 +353,7 @@ func (n *node) run(ctx context.Context) error {
 	raftCtx, endRaft := context.WithCancel(context.WithoutCancel(ctx))
 	g.Go(func() error {
 		defer n.closeServers()
-		return n.Consensus.Run(raftCtx)
+		return n.Env.Consensus.Run(raftCtx)
 	})
 	g.Go(func() error {
 		defer endRaft() // Raft outlives the agent, so that the agent's last commands are still committed.
@@ -381,9 +385,9 @@ func startLoops(ctx context.Context, g *errgroup.Group, loops ...func(context.Co
 
 // startCommonParts starts the goroutines that database nodes and arbiters share.
 func (n *node) startCommonParts(ctx context.Context, g *errgroup.Group) {
-	g.Go(func() error { return n.rpc.Serve(n.Mux.Listener(transport.KindRPC)) })
-	g.Go(func() error { return n.join.Serve(n.Mux.Listener(transport.KindJoin)) })
-	g.Go(func() error { return n.users.Serve(n.Mux.Listener(transport.KindUser)) })
+	g.Go(func() error { return n.rpc.Serve(n.Env.Mux.Listener(transport.KindRPC)) })
+	g.Go(func() error { return n.join.Serve(n.Env.Mux.Listener(transport.KindJoin)) })
+	g.Go(func() error { return n.users.Serve(n.Env.Mux.Listener(transport.KindUser)) })
 	n.http.Start(ctx, g)
 	startLoops(ctx, g, n.member.KeepPeers, n.member.AnnounceStart, n.member.WatchForDuplicate,
 		n.member.RetireWhenSuperseded, n.releaseStartupMemory, n.credentials.Keeper.Run)
@@ -393,7 +397,7 @@ func (n *node) startCommonParts(ctx context.Context, g *errgroup.Group) {
 func (n *node) releaseStartupMemory(ctx context.Context) error {
 	if poll.Sleep(ctx, releaseMemoryAfter) {
 		if _, err := fence.DropStartup(); err != nil {
-			n.Log.Debug("could not release start-up memory", "error", err)
+			n.Env.Log.Debug("could not release start-up memory", "error", err)
 		}
 		debug.FreeOSMemory()
 	}
@@ -407,7 +411,7 @@ func (n *node) stopPostgres() error {
 	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
 	defer cancel()
 	if err := n.agent.Stop(ctx, cleanShutdownTimeout); err != nil {
-		n.Log.Warn("could not shut down cleanly", "error", err)
+		n.Env.Log.Warn("could not shut down cleanly", "error", err)
 	}
 	return n.sentinel.Shutdown(ctx)
 }
@@ -422,7 +426,7 @@ func ignoreError(err, expected error) error {
 
 // closeServers makes the goroutines that serve the ports return.
 func (n *node) closeServers() {
-	for _, server := range []io.Closer{n.http, n.join, n.users, n.rpc, n.Mux} {
+	for _, server := range []io.Closer{n.http, n.join, n.users, n.rpc, n.Env.Mux} {
 		_ = server.Close()
 	}
 }
@@ -439,14 +443,14 @@ func (n *node) close() error {
 	if n.sentinel != nil {
 		errs = append(errs, ignoreError(n.sentinel.Close(), net.ErrClosed))
 	}
-	if n.Consensus != nil {
-		errs = append(errs, n.Consensus.Close())
+	if n.Env.Consensus != nil {
+		errs = append(errs, n.Env.Consensus.Close())
 	}
-	if n.Client != nil {
-		n.Client.Close()
+	if n.Env.Client != nil {
+		n.Env.Client.Close()
 	}
-	if n.Mux != nil {
-		errs = append(errs, n.Mux.Close())
+	if n.Env.Mux != nil {
+		errs = append(errs, n.Env.Mux.Close())
 	}
 	if n.pg != nil {
 		n.pg.Close()

@@ -150,8 +150,8 @@ func newPermissionBed(t *testing.T) *permissionBed {
 	b.must(err)
 
 	server := b.listen("server", b.ca.SignCSR)
-	server.rpc, server.Client = transport.NewRPCServer(nil), transport.NewClient(server.Dialer)
-	server.Router = rpc.NewRouter(server.Self.NodeID, server.rpc, server.Client)
+	server.rpc, server.Env.Client = transport.NewRPCServer(nil), transport.NewClient(server.Env.Dialer)
+	server.Env.Router = rpc.NewRouter(server.Env.Self.NodeID, server.rpc, server.Env.Client)
 	server.member, server.http = membership.New(server.Env), &httpport.Port{Env: server.Env}
 	server.admin = &localadmin.DatabaseNode{BaseNode: localadmin.BaseNode{Env: server.Env}}
 	pg := pgmanager.Assemble(&host.Host{})
@@ -161,18 +161,18 @@ func newPermissionBed(t *testing.T) *permissionBed {
 	b.startConsensus(server)
 	b.calls = slices.Sorted(slices.Values(server.rpc.Calls()))
 	arbiter := b.listen("arbiter", b.ca.SignArbiterCSR)
-	arbiter.Consensus = server.Consensus
+	arbiter.Env.Consensus = server.Env.Consensus
 	b.serveCountingHandlers(server)
 	b.serveCountingHandlers(arbiter)
 	relay := (&access.Guard{Env: server.Env}).NewUserServer()
 	t.Cleanup(func() { relay.Close() })
-	go relay.Serve(server.Mux.Listener(transport.KindUser))
+	go relay.Serve(server.Env.Mux.Listener(transport.KindUser))
 
 	b.callers = []testCaller{
-		{"db", rpc.DatabaseNode, transport.NewClient(b.newDialer("db", b.ca.SignCSR)), server.Config.Listen},
-		{"gone", rpc.RemovedNode, transport.NewClient(b.newDialer("gone", b.ca.SignCSR)), server.Config.Listen},
-		{"arbiter", rpc.Arbiter, transport.NewClient(arbiter.Dialer), server.Config.Listen},
-		{"arbiter", rpc.LocalArbiter, transport.NewClient(arbiter.Dialer), arbiter.Config.Listen},
+		{"db", rpc.DatabaseNode, transport.NewClient(b.newDialer("db", b.ca.SignCSR)), server.Env.Config.Listen},
+		{"gone", rpc.RemovedNode, transport.NewClient(b.newDialer("gone", b.ca.SignCSR)), server.Env.Config.Listen},
+		{"arbiter", rpc.Arbiter, transport.NewClient(arbiter.Env.Dialer), server.Env.Config.Listen},
+		{"arbiter", rpc.LocalArbiter, transport.NewClient(arbiter.Env.Dialer), arbiter.Env.Config.Listen},
 	}
 	b.submit(server, fsm.Join{Node: fsm.Node{ID: "gone", Name: "gone", Protocol: fsm.Protocol}, Token: "token"})
 	b.submit(server, fsm.NodeRemove{Node: "gone"})
@@ -183,7 +183,7 @@ func newPermissionBed(t *testing.T) *permissionBed {
 		b.submit(server, fsm.UserPut{User: fsm.User{Name: name, Role: role, Token: &fsm.Token{ID: name}}})
 		b.submit(server, fsm.UserLogin{Token: name, Key: key.Hash()})
 		dialer := &transport.UserDialer{Network: transport.TCP{}, ClusterID: "cluster", Key: key, CAs: b.ca.CertPEM()}
-		caller := testCaller{name, rpc.CallerWithRole(role), transport.NewUserClient(dialer), server.Config.Listen}
+		caller := testCaller{name, rpc.CallerWithRole(role), transport.NewUserClient(dialer), server.Env.Config.Listen}
 		b.callers = append(b.callers, caller)
 	}
 	return b
@@ -198,7 +198,7 @@ func (b *permissionBed) must(err error) {
 
 func (b *permissionBed) submit(n *node, c fsm.Command) {
 	b.t.Helper()
-	if res, err := n.Consensus.Submit(b.t.Context(), c); err != nil || !res.OK {
+	if res, err := n.Env.Consensus.Submit(b.t.Context(), c); err != nil || !res.OK {
 		b.t.Fatalf("%s: %+v, %v", c.Kind(), res, err)
 	}
 }
@@ -218,34 +218,34 @@ func (b *permissionBed) newDialer(id string, sign signFunc) *transport.Dialer {
 func (b *permissionBed) listen(id string, sign signFunc) *node {
 	n := &node{Env: &env.Env{Log: slog.New(slog.DiscardHandler), Dialer: b.newDialer(id, sign)}}
 	var err error
-	n.Mux, err = transport.Listen(transport.TCP{}, "127.0.0.1:0", transport.ServerConfig{
-		Identity: n.Dialer.Identity, Allow: (&access.Guard{Env: n.Env}).AuthorizeConnection,
+	n.Env.Mux, err = transport.Listen(transport.TCP{}, "127.0.0.1:0", transport.ServerConfig{
+		Identity: n.Env.Dialer.Identity, Allow: (&access.Guard{Env: n.Env}).AuthorizeConnection,
 	})
 	b.must(err)
-	b.t.Cleanup(func() { n.Mux.Close() })
-	n.Self.NodeID, n.Config.Listen = fsm.NodeID(id), n.Mux.Addr().String()
+	b.t.Cleanup(func() { n.Env.Mux.Close() })
+	n.Env.Self.NodeID, n.Env.Config.Listen = fsm.NodeID(id), n.Env.Mux.Addr().String()
 	return n
 }
 
 func (b *permissionBed) startConsensus(n *node) {
 	var err error
-	n.Consensus, err = consensus.Open(consensus.Config{
-		ID: n.Self.NodeID, Advertise: n.Config.Listen, Dir: b.t.TempDir(), Mux: n.Mux, Dialer: n.Dialer, RPC: n.rpc,
-		Client: n.Client, Clock: clock, Log: n.Log,
+	n.Env.Consensus, err = consensus.Open(consensus.Config{
+		ID: n.Env.Self.NodeID, Advertise: n.Env.Config.Listen, Dir: b.t.TempDir(), Mux: n.Env.Mux, Dialer: n.Env.Dialer, RPC: n.rpc,
+		Client: n.Env.Client, Clock: clock, Log: n.Env.Log,
 	})
 	b.must(err)
-	b.must(n.Consensus.Bootstrap(fsm.Bootstrap{
+	b.must(n.Env.Consensus.Bootstrap(fsm.Bootstrap{
 		ClusterID: "cluster", Incarnation: 1, Settings: fsm.DefaultSettings(), Token: &fsm.Token{ID: "token", Uses: 1},
-		Node: fsm.Node{ID: n.Self.NodeID, Name: "server", Peer: n.Config.Listen, Protocol: fsm.Protocol},
+		Node: fsm.Node{ID: n.Env.Self.NodeID, Name: "server", Peer: n.Env.Config.Listen, Protocol: fsm.Protocol},
 	}))
-	n.Opened.Store(true)
+	n.Env.Opened.Store(true)
 	stopped := make(chan error)
-	go func() { stopped <- n.Consensus.Run(b.t.Context()) }()
+	go func() { stopped <- n.Env.Consensus.Run(b.t.Context()) }()
 	b.t.Cleanup(func() {
 		<-stopped
-		n.Consensus.Close()
+		n.Env.Consensus.Close()
 	})
-	_, err = n.Consensus.Read(b.t.Context())
+	_, err = n.Env.Consensus.Read(b.t.Context())
 	b.must(err)
 }
 
@@ -259,5 +259,5 @@ func (b *permissionBed) serveCountingHandlers(n *node) {
 		})
 	}
 	b.t.Cleanup(func() { server.Close() })
-	go server.Serve(n.Mux.Listener(transport.KindRPC))
+	go server.Serve(n.Env.Mux.Listener(transport.KindRPC))
 }

@@ -55,7 +55,7 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 	if err != nil {
 		return err
 	}
-	log.Info("node runs", "node", n.Self.Name, "group", cfg.Node.Group, "arbiter", cfg.Node.Arbiter,
+	log.Info("node runs", "node", n.Env.Self.Name, "group", cfg.Node.Group, "arbiter", cfg.Node.Arbiter,
 		"version", version.Number, "peer", cfg.Advertise, "api", cfg.API.Listen)
 	n.systemd.Ready()
 	go n.handleSignals(ctx, cancel, signals, file)
@@ -107,14 +107,14 @@ func (n *node) handleSignals(ctx context.Context, end context.CancelCauseFunc, s
 		if first != syscall.SIGHUP {
 			break
 		}
-		if err := process.CheckReloadable(n.Config, file); err != nil {
-			n.Log.Error("could not reload the configuration: the node keeps the current one", "error", err)
+		if err := process.CheckReloadable(n.Env.Config, file); err != nil {
+			n.Env.Log.Error("could not reload the configuration: the node keeps the current one", "error", err)
 			first = nil
 		}
 	}
 	if first == syscall.SIGINT {
 		n.systemd.Stopping("hands over")
-		hctx, cancel := context.WithTimeout(ctx, n.Config.Stop.HandoverTimeout)
+		hctx, cancel := context.WithTimeout(ctx, n.Env.Config.Stop.HandoverTimeout)
 		go func() {
 			select {
 			case <-signals:

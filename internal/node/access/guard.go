@@ -11,11 +11,13 @@ import (
 )
 
 // Guard checks the connections and calls that reach a node's peer port.
-type Guard struct{ *env.Env }
+type Guard struct{ Env *env.Env }
 
 // AuthorizeCall checks a node's call against the permission table. The RPC server calls it before every handler.
 func (g *Guard) AuthorizeCall(from transport.Peer, call string, body []byte) error {
-	r := rpc.Request{Caller: g.classifyCaller(from), From: fsm.NodeID(from.NodeID), To: g.Self.NodeID, State: g.State()}
+	r := rpc.Request{
+		Caller: g.classifyCaller(from), From: fsm.NodeID(from.NodeID), To: g.Env.Self.NodeID, State: g.Env.State(),
+	}
 	_, err := authz.CheckCall(r, call, body)
 	return err
 }
@@ -23,14 +25,14 @@ func (g *Guard) AuthorizeCall(from transport.Peer, call string, body []byte) err
 // classifyCaller returns the kind of a calling node. Its certificate identifies an arbiter even if this node's copy of
 // the state does not have it yet.
 func (g *Guard) classifyCaller(p transport.Peer) rpc.Caller {
-	state, id := g.State(), fsm.NodeID(p.NodeID)
+	state, id := g.Env.State(), fsm.NodeID(p.NodeID)
 	_, isRemoved := state.Removed[id]
 	switch {
 	case isRemoved:
 		return rpc.RemovedNode
 	case !p.IsArbiter && !state.Nodes[id].Arbiter():
 		return rpc.DatabaseNode
-	case id == g.Self.NodeID:
+	case id == g.Env.Self.NodeID:
 		return rpc.LocalArbiter
 	}
 	return rpc.Arbiter
@@ -40,14 +42,14 @@ func (g *Guard) classifyCaller(p transport.Peer) rpc.Caller {
 // still connect for calls, because it learns of its removal through one.
 func (g *Guard) AuthorizeConnection(k transport.Kind, p transport.Peer) error {
 	switch {
-	case k == transport.KindUser && g.Config.Node.Arbiter:
+	case k == transport.KindUser && g.Env.Config.Node.Arbiter:
 		return errors.New("an arbiter does not serve users: connect to a node with a database")
-	case k == transport.KindUser && !g.Opened.Load():
+	case k == transport.KindUser && !g.Env.Opened.Load():
 		return errors.New("the node is starting: try again in a moment")
 	case k == transport.KindUser:
-		_, err := findUser(g.State(), p.Key)
+		_, err := findUser(g.Env.State(), p.Key)
 		return err
-	case k != transport.KindRPC && g.Opened.Load() && g.classifyCaller(p) == rpc.RemovedNode:
+	case k != transport.KindRPC && g.Env.Opened.Load() && g.classifyCaller(p) == rpc.RemovedNode:
 		return errors.New("this node was removed from the cluster permanently")
 	}
 	return nil

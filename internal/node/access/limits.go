@@ -22,14 +22,14 @@ const callsPerViewer = 2
 
 // isViewerOrUnknown reports whether this node's copy of the state gives a key no role above viewer.
 func (g *Guard) isViewerOrUnknown(key string) bool {
-	u, _ := g.State().UserOf(key)
+	u, _ := g.Env.State().UserOf(key)
 	return !u.Role.Covers(fsm.Operator)
 }
 
 // NewUserServer returns the server for users' calls, with the limits of their roles.
 func (g *Guard) NewUserServer() *transport.RPCServer {
 	var calls limit.Semaphores
-	server := transport.NewRelayServer(g.Log, func(
+	server := transport.NewRelayServer(g.Env.Log, func(
 		ctx context.Context, from transport.Peer, to, call string, body json.RawMessage,
 	) (json.RawMessage, error) {
 		if g.isViewerOrUnknown(from.Key) {
@@ -56,8 +56,8 @@ func (g *Guard) NewUserServer() *transport.RPCServer {
 // citusReader returns the node that reads the status of Citus for viewers: the Raft leader unless it is an arbiter, and
 // otherwise this node. A viewer who could choose the node could make every node connect to the same primary.
 func (g *Guard) citusReader() fsm.NodeID {
-	if leader, ok := g.State().Nodes[g.Consensus.Status().Leader]; ok && !leader.Arbiter() {
+	if leader, ok := g.Env.State().Nodes[g.Env.Consensus.Status().Leader]; ok && !leader.Arbiter() {
 		return leader.ID
 	}
-	return g.Self.NodeID
+	return g.Env.Self.NodeID
 }

@@ -43,8 +43,8 @@ func (g *Guard) relay(
 	ctx context.Context, from transport.Peer, to, call string, body json.RawMessage,
 ) (json.RawMessage, error) {
 	// This node's own address needs no name resolution.
-	dest := fsm.Node{ID: g.Self.NodeID, Peer: cmp.Or(config.Local(g.Config.Listen), g.Config.Advertise)}
-	if other, known := g.State().Nodes[fsm.NodeID(to)]; known && other.ID != dest.ID {
+	dest := fsm.Node{ID: g.Env.Self.NodeID, Peer: cmp.Or(config.Local(g.Env.Config.Listen), g.Env.Config.Advertise)}
+	if other, known := g.Env.State().Nodes[fsm.NodeID(to)]; known && other.ID != dest.ID {
 		dest = other
 	} else if !known && to != "" {
 		return nil, rpc.Refusef("there is no such node in this cluster")
@@ -58,7 +58,7 @@ func (g *Guard) relay(
 		if rule.AuditNamesNode {
 			entry.Node = dest.ID
 		}
-		if _, err := g.Consensus.Submit(ctx, entry); err != nil {
+		if _, err := g.Env.Consensus.Submit(ctx, entry); err != nil {
 			return nil, fmt.Errorf("nothing was done: write the history: %w", err)
 		}
 	}
@@ -69,7 +69,7 @@ func (g *Guard) relay(
 		}
 	}
 	// The call gets a new connection, because the last step of a CA rotation closes older ones.
-	client := rpc.Client{Client: transport.NewClient(g.Dialer)}
+	client := rpc.Client{Client: transport.NewClient(g.Env.Dialer)}
 	defer client.Close()
 	var answer json.RawMessage
 	if err := client.Send(ctx, dest, method, body, &answer); errors.Is(err, transport.ErrArbiter) {
@@ -87,13 +87,13 @@ func (g *Guard) relay(
 func (g *Guard) authorizeUser(
 	ctx context.Context, key string, to fsm.NodeID, call string, body json.RawMessage,
 ) (u fsm.User, rule rpc.Rule, err error) {
-	r := rpc.Request{Caller: rpc.Viewer, To: to, State: g.State()}
+	r := rpc.Request{Caller: rpc.Viewer, To: to, State: g.Env.State()}
 	if _, err := authz.CheckCall(r, call, body); err != nil && !g.isViewerOrUnknown(key) {
 		ctx, cancel := context.WithTimeout(ctx, stateReadTimeout)
 		defer cancel()
-		if r.State, err = g.Consensus.Read(ctx); err != nil {
+		if r.State, err = g.Env.Consensus.Read(ctx); err != nil {
 			return u, rule, rpc.Refusef("nothing was done: %s hears no Raft leader, and changes nothing for users "+
-				"meanwhile (%v): ask another node, or work on a node itself", g.Self.Name, err)
+				"meanwhile (%v): ask another node, or work on a node itself", g.Env.Self.Name, err)
 		}
 	}
 	if u, err = findUser(r.State, key); err != nil {

@@ -24,7 +24,7 @@ import (
 
 // Gate answers the hosts and users who show a token. On an arbiter only Env is set.
 type Gate struct {
-	*env.Env
+	Env         *env.Env
 	Credentials *credentials.Manager
 	Shards      *shardguard.Guard
 	Citus       *citus.Pool // nil without Citus
@@ -34,10 +34,10 @@ type Gate struct {
 
 // NewServer returns the server for the connections of kind transport.KindJoin.
 func (gate *Gate) NewServer() *transport.JoinServer {
-	if gate.Config.Node.Arbiter {
-		return transport.NewJoinServer(gate.Log, gate.redirectToLeader)
+	if gate.Env.Config.Node.Arbiter {
+		return transport.NewJoinServer(gate.Env.Log, gate.redirectToLeader)
 	}
-	server := transport.NewJoinServer(gate.Log, gate.admit)
+	server := transport.NewJoinServer(gate.Env.Log, gate.admit)
 	server.HandleOrigins(gate.describeOrigin)
 	server.HandleLogins(gate.login)
 	return server
@@ -63,13 +63,14 @@ func TokenHashes(e *env.Env) []string {
 
 // admit checks a host's request to join, records the new node, and returns its credentials.
 func (gate *Gate) admit(ctx context.Context, r transport.JoinRequest) (none transport.JoinResponse, _ error) {
-	if err := checkJoin(gate.State(), gate.Consensus.Status(), r, time.Now(), gate.admitted.contains(r)); err != nil {
+	isAdmitted := gate.admitted.contains(r)
+	if err := checkJoin(gate.Env.State(), gate.Env.Consensus.Status(), r, time.Now(), isAdmitted); err != nil {
 		return none, err
 	}
-	if err := gate.checkAdopted(ctx, gate.State(), r); err != nil {
+	if err := gate.checkAdopted(ctx, gate.Env.State(), r); err != nil {
 		return none, err
 	}
-	if err := gate.Shards.CheckGroupNumberFree(ctx, gate.State(), fsm.GroupID(r.Group)); err != nil {
+	if err := gate.Shards.CheckGroupNumberFree(ctx, gate.Env.State(), fsm.GroupID(r.Group)); err != nil {
 		return none, err
 	}
 	node := fsm.Node{
@@ -77,7 +78,7 @@ func (gate *Gate) admit(ctx context.Context, r transport.JoinRequest) (none tran
 		Peer: r.Addresses.Peer, Postgres: r.Addresses.PG, API: r.Addresses.API,
 		Zone: r.Zone, Tags: identity.TagsFromWire(r.Tags), Version: r.Version, Protocol: r.Commands,
 	}
-	res, err := gate.Consensus.Submit(ctx, fsm.Join{Node: node, Token: r.TokenID})
+	res, err := gate.Env.Consensus.Submit(ctx, fsm.Join{Node: node, Token: r.TokenID})
 	if err != nil {
 		return none, fmt.Errorf("record the new node: %w", err)
 	}
@@ -210,9 +211,9 @@ func majorVersion(v string) string {
 
 // buildJoinResponse signs the new node's certificate, and adds the cluster's secrets unless the node is an arbiter.
 func (gate *Gate) buildJoinResponse(r transport.JoinRequest) (transport.JoinResponse, error) {
-	s := gate.State()
+	s := gate.Env.State()
 	out := transport.JoinResponse{
-		ClusterID: gate.Self.ClusterID, Incarnation: s.Cluster.Incarnation, ServerTime: time.Now(),
+		ClusterID: gate.Env.Self.ClusterID, Incarnation: s.Cluster.Incarnation, ServerTime: time.Now(),
 	}
 	for _, p := range env.PeersOf(s) {
 		out.Peers = append(out.Peers, transport.PeerAddr{NodeID: string(p.ID), Name: p.Name, Addr: p.Addr})
@@ -229,8 +230,8 @@ func (gate *Gate) buildJoinResponse(r transport.JoinRequest) (transport.JoinResp
 	var ca *pki.CA
 	var rot identity.Rotation
 	err := gate.Credentials.Keeper.Hold(func() (err error) {
-		if ca, err = gate.Dir.CA(); err == nil {
-			rot, err = gate.Dir.Rotation()
+		if ca, err = gate.Env.Dir.CA(); err == nil {
+			rot, err = gate.Env.Dir.Rotation()
 		}
 		return err
 	})
@@ -244,10 +245,10 @@ func (gate *Gate) buildJoinResponse(r transport.JoinRequest) (transport.JoinResp
 	if out.CAKeyPEM, err = ca.KeyPEM(); err != nil {
 		return out, err
 	}
-	if out.Secrets, err = gate.Dir.Secrets(); err != nil {
+	if out.Secrets, err = gate.Env.Dir.Secrets(); err != nil {
 		return out, err
 	}
-	if out.Settings, err = identity.EncodeJoinSettings(gate.Config); err != nil {
+	if out.Settings, err = identity.EncodeJoinSettings(gate.Env.Config); err != nil {
 		return out, err
 	}
 	if rot.NextCert != nil || rot.OldCert != nil {
@@ -260,5 +261,5 @@ func (gate *Gate) buildJoinResponse(r transport.JoinRequest) (transport.JoinResp
 
 // redirectToLeader is an arbiter's answer to a client that has a token. The client sends no secret to an arbiter.
 func (gate *Gate) redirectToLeader(context.Context, transport.JoinRequest) (transport.JoinResponse, error) {
-	return transport.JoinResponse{}, notLeaderError(gate.State(), gate.Consensus.Status())
+	return transport.JoinResponse{}, notLeaderError(gate.Env.State(), gate.Env.Consensus.Status())
 }

@@ -14,7 +14,7 @@ import (
 // login registers a user's key in exchange for a token. It checks the secret first, because the caller may be an
 // unauthenticated client that overheard the proof.
 func (gate *Gate) login(ctx context.Context, r transport.LoginRequest) (res transport.LoginResponse, err error) {
-	for _, u := range gate.State().Users {
+	for _, u := range gate.Env.State().Users {
 		if u.Token == nil || u.Token.ID != r.TokenID || !pki.SecretMatches(r.Secret, u.Token.Hash) {
 			continue
 		}
@@ -22,15 +22,15 @@ func (gate *Gate) login(ctx context.Context, r transport.LoginRequest) (res tran
 			return res, rpc.Refusef("the token expired at %s: make another with 'matriarch user add' on a node",
 				u.Token.Expires.Format(time.RFC3339))
 		}
-		done, err := gate.Consensus.Submit(ctx, fsm.UserLogin{Token: r.TokenID, Key: r.Key})
+		done, err := gate.Env.Consensus.Submit(ctx, fsm.UserLogin{Token: r.TokenID, Key: r.Key})
 		if err != nil {
 			return res, fmt.Errorf("record the user's key: %w", err)
 		}
 		if !done.OK {
 			return res, rpc.Refusef("%s", done.Reason)
 		}
-		res = transport.LoginResponse{User: u.Name, Role: string(u.Role), CAs: gate.TLS.CAs()}
-		for _, server := range gate.State().Servers() {
+		res = transport.LoginResponse{User: u.Name, Role: string(u.Role), CAs: gate.Env.TLS.CAs()}
+		for _, server := range gate.Env.State().Servers() {
 			res.Nodes = append(res.Nodes, server.Peer)
 		}
 		return res, nil

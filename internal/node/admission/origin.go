@@ -17,7 +17,7 @@ import (
 
 // describeOrigin tells a host that is about to restore a group from which backups the cluster was created.
 func (gate *Gate) describeOrigin(r transport.JoinRequest) (any, error) {
-	s := gate.State()
+	s := gate.Env.State()
 	if t, known := s.Tokens[r.TokenID]; !known || !pki.SecretMatches(r.Secret, t.Hash) || time.Now().After(t.Expires) {
 		return nil, rpc.Refusef("the join token is not known to this cluster, or has expired: " +
 			"make one with `matriarch token create` on a node")

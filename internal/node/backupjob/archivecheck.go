@@ -29,15 +29,15 @@ func (jobs *Runner) WatchArchive(ctx context.Context) error {
 	var epoch fsm.Epoch
 	var made string
 	return poll.Until(ctx, pollInterval, func() (bool, error) {
-		s := jobs.State()
-		g := s.Groups[jobs.Group()]
+		s := jobs.Env.State()
+		g := s.Groups[jobs.Env.Group()]
 		if last := g.Backups.Last; last != nil && (last.ID != made || g.Epoch != epoch) {
 			if g.Epoch != epoch { // A backup lists the repositories itself.
 				listed = time.Time{}
 			}
 			made, epoch, checked = last.ID, g.Epoch, time.Time{}
 		}
-		if !jobs.IsPrimary(s) || g.Maintenance != nil || g.Restore != nil ||
+		if !jobs.Env.IsPrimary(s) || g.Maintenance != nil || g.Restore != nil ||
 			time.Since(checked) < foreignCheckInterval {
 			return false, nil
 		}
@@ -51,7 +51,7 @@ func (jobs *Runner) WatchArchive(ctx context.Context) error {
 			listed = checked
 		}
 		if err != nil && ctx.Err() == nil {
-			jobs.Log.Warn("the archive could not be checked", "error", err)
+			jobs.Env.Log.Warn("the archive could not be checked", "error", err)
 		}
 		return false, nil
 	})
@@ -60,11 +60,11 @@ func (jobs *Runner) WatchArchive(ctx context.Context) error {
 // readArchiveState returns the newest state and this node's group, with the archiver's own position. It must be called
 // before a repository is listed: all WAL that the group calls archived has to be in the listing.
 func (jobs *Runner) readArchiveState(ctx context.Context) (*fsm.State, fsm.Group, error) {
-	s, err := jobs.Consensus.Read(ctx)
+	s, err := jobs.Env.Consensus.Read(ctx)
 	if err != nil {
 		return nil, fsm.Group{}, fmt.Errorf("check the archive: %w", err)
 	}
-	g := s.Groups[jobs.Group()]
+	g := s.Groups[jobs.Env.Group()]
 	if at, _ := jobs.Archiver.Report(); at.Has(g.Archived.Timeline, g.Archived.LSN) { // The state lags by some seconds.
 		g.Archived.Timeline, g.Archived.LSN = at.Timeline, at.LSN
 	}
@@ -82,8 +82,8 @@ func (jobs *Runner) checkArchive(ctx context.Context, list bool, damaged map[int
 		return err
 	}
 	isPrimaryWithSameSettings := func() bool {
-		now := jobs.State()
-		return jobs.IsPrimary(now) && now.Cluster.Settings.Backups == s.Cluster.Settings.Backups
+		now := jobs.Env.State()
+		return jobs.Env.IsPrimary(now) && now.Cluster.Settings.Backups == s.Cluster.Settings.Backups
 	}
 	g := withDamage(known, damaged)
 	c := fsm.ArchiveChecked{Group: g.ID, Epoch: g.Epoch}
@@ -103,7 +103,7 @@ func (jobs *Runner) checkArchive(ctx context.Context, list bool, damaged map[int
 	})
 	isForeignKnown := slices.Equal(c.Foreign, g.Backups.Foreign)
 	switch {
-	case !jobs.IsPrimary(s) || !isPrimaryWithSameSettings():
+	case !jobs.Env.IsPrimary(s) || !isPrimaryWithSameSettings():
 		return errors.New("check the archive: the primary or the backup settings changed meanwhile: try again")
 	case err != nil:
 		return err
@@ -221,12 +221,12 @@ func (jobs *Runner) verifyBackups(ctx context.Context) (problems []string, err e
 			toolProblems = append(toolProblems, text)
 		}
 	}
-	if now := jobs.State().Cluster.Settings.Backups; was.Tool != now.Tool || was.Name != now.Name {
+	if now := jobs.Env.State().Cluster.Settings.Backups; was.Tool != now.Tool || was.Name != now.Name {
 		return nil, errors.New("verify the repository: the cluster has changed to another one meanwhile: try again")
 	}
 	// The tool may have read for hours, so its findings are returned even if they cannot be recorded.
 	if err := jobs.checkArchive(ctx, true, damaged); err != nil {
 		problems = append(problems, err.Error())
 	}
-	return slices.Concat(problems, archive.Problems(jobs.GroupState()), toolProblems), nil
+	return slices.Concat(problems, archive.Problems(jobs.Env.GroupState()), toolProblems), nil
 }

@@ -48,7 +48,7 @@ func (jobs *Runner) runBackup(ctx context.Context, run fsm.BackupRun) {
 		return // The next agent begins again.
 	}
 	over := fsm.BackupOver{
-		Group: jobs.Group(), ID: run.ID, Made: job.made, Expired: job.expired, ChecksumErrors: job.checksumErrors,
+		Group: jobs.Env.Group(), ID: run.ID, Made: job.made, Expired: job.expired, ChecksumErrors: job.checksumErrors,
 		Repositories: job.found.Repositories, Gaps: job.found.Gaps,
 	}
 	if len(job.found.Repositories) > 0 {
@@ -56,19 +56,19 @@ func (jobs *Runner) runBackup(ctx context.Context, run fsm.BackupRun) {
 	}
 	if err != nil {
 		over.Failed = strings.ReplaceAll(err.Error(), "\n", "; ")
-		jobs.Log.Error("backup failed", "error", err)
+		jobs.Env.Log.Error("backup failed", "error", err)
 	} else {
-		jobs.Log.Info("backup done", "full", run.Full, "took", time.Since(began).String())
+		jobs.Env.Log.Info("backup done", "full", run.Full, "took", time.Since(began).String())
 	}
 	if _, err := jobs.recordResult(ctx, over); err != nil {
-		jobs.Log.Warn("could not record the end of a backup yet", "error", err) // The backup is then repeated.
+		jobs.Env.Log.Warn("could not record the end of a backup yet", "error", err) // The backup is then repeated.
 	}
 }
 
 // createBackups makes a backup into each repository. It makes none unless all repositories are readable, because no WAL
 // is archived while one is missing.
 func (j *backupJob) createBackups(ctx context.Context) (err error) {
-	s := j.runner.State()
+	s := j.runner.Env.State()
 	if j.tool, err = j.runner.tools.requireTool(s); err != nil {
 		return err
 	}
@@ -103,7 +103,7 @@ func (j *backupJob) createBackup(ctx context.Context, repo int) error {
 	if err != nil {
 		return err
 	}
-	g := j.runner.GroupState()
+	g := j.runner.Env.GroupState()
 	g.Backups.Catalog = before
 	copied := j.runner.newProgressMeter("backing up")
 	err = tool.Create(ctx, j.run.Full || !decide.CanExtend(g, repo), func(line string) {
@@ -189,11 +189,11 @@ func (j *backupJob) checkAndExpire(ctx context.Context) error {
 
 // mayExpire reads the state again, because a restore or a restore test may have begun during the listing.
 func (j *backupJob) mayExpire(ctx context.Context, repo int) (bool, error) {
-	s, err := j.runner.Consensus.Read(ctx)
+	s, err := j.runner.Env.Consensus.Read(ctx)
 	if err != nil {
 		return false, fmt.Errorf("expire old backups: %w", err)
 	}
-	return !decide.IsExpirySuspended(s.Groups[j.runner.Group()], repo), nil
+	return !decide.IsExpirySuspended(s.Groups[j.runner.Env.Group()], repo), nil
 }
 
 // inspect checks the repositories, and returns the group as it will be once the findings are recorded.
@@ -232,7 +232,7 @@ func requireRepositories(ctx context.Context, t backup.Tool) ([]backup.Repositor
 // host sees another group's stanza, which rules out a missing mount. While no group has a backup, only the first
 // attempt after the choice of the tool may.
 func (jobs *Runner) mayCreateStanza(ctx context.Context, s *fsm.State) bool {
-	own := s.Groups[jobs.Group()].Backups
+	own := s.Groups[jobs.Env.Group()].Backups
 	if own.HasInventory() {
 		return false
 	}

@@ -24,7 +24,7 @@ import (
 // RunRestores runs the restores and restore tests that the state assigns to this node, until ctx ends.
 func (jobs *Runner) RunRestores(ctx context.Context) error {
 	// With a state that is older than a running restore, the loop would remove that restore's copy.
-	if err := jobs.CatchUp(ctx); err != nil {
+	if err := jobs.Env.CatchUp(ctx); err != nil {
 		return err
 	}
 	return poll.Until(ctx, pollInterval, func() (bool, error) {
@@ -33,9 +33,9 @@ func (jobs *Runner) RunRestores(ctx context.Context) error {
 		}
 		if r := jobs.assignedRestore(); r != nil {
 			jobs.runRestore(ctx, r)
-		} else if jobs.GroupState().Restore == nil {
+		} else if jobs.Env.GroupState().Restore == nil {
 			if err := jobs.pg.Restorer.DropCopy(); err != nil {
-				jobs.Log.Warn("could not remove the copy of an aborted restore", "error", err)
+				jobs.Env.Log.Warn("could not remove the copy of an aborted restore", "error", err)
 			}
 		}
 		return false, nil
@@ -44,7 +44,7 @@ func (jobs *Runner) RunRestores(ctx context.Context) error {
 
 // runRestore builds the restored copy unless it exists already, and records the result.
 func (jobs *Runner) runRestore(ctx context.Context, r *fsm.Restore) {
-	over := fsm.RestoreMove{Group: jobs.Group(), ID: r.ID}
+	over := fsm.RestoreMove{Group: jobs.Env.Group(), ID: r.ID}
 	var err error
 	if !jobs.pg.Restorer.HasCopy(r.ID) {
 		err = jobs.runWhile(ctx, func() bool { return jobs.isRestoreCurrent(r) },
@@ -62,7 +62,7 @@ func (jobs *Runner) runRestore(ctx context.Context, r *fsm.Restore) {
 		if early, ok := errors.AsType[*rebuild.WALEndsEarlyError](err); ok {
 			over.ArchivedTo = early.Last
 		}
-		jobs.Log.Error("restore failed", "error", err)
+		jobs.Env.Log.Error("restore failed", "error", err)
 	}
 	res, err := jobs.recordResult(ctx, over)
 	if err == nil && !res.OK && over.Failed == "" {
@@ -70,14 +70,14 @@ func (jobs *Runner) runRestore(ctx context.Context, r *fsm.Restore) {
 		_, err = jobs.recordResult(ctx, over)
 	}
 	if err != nil {
-		jobs.Log.Warn("could not record the end of a restore yet", "error", err)
+		jobs.Env.Log.Warn("could not record the end of a restore yet", "error", err)
 	}
 }
 
 // assignedRestore returns the restore for which this node has to build a copy, or nil.
 func (jobs *Runner) assignedRestore() *fsm.Restore {
-	r := jobs.GroupState().Restore
-	if r == nil || r.Node != jobs.Self.NodeID || r.Ready {
+	r := jobs.Env.GroupState().Restore
+	if r == nil || r.Node != jobs.Env.Self.NodeID || r.Ready {
 		return nil
 	}
 	return r
@@ -86,22 +86,23 @@ func (jobs *Runner) assignedRestore() *fsm.Restore {
 // isRestoreCurrent reports whether a restore can still succeed. It cannot after a change of the primary, because the
 // former primary may have to be cloned.
 func (jobs *Runner) isRestoreCurrent(r *fsm.Restore) bool {
-	now, s := jobs.assignedRestore(), jobs.State()
-	return now != nil && now.ID == r.ID && s.Groups[jobs.Group()].Epoch == r.Epoch && (r.Down || jobs.IsPrimary(s))
+	now, s := jobs.assignedRestore(), jobs.Env.State()
+	return now != nil && now.ID == r.ID && s.Groups[jobs.Env.Group()].Epoch == r.Epoch &&
+		(r.Down || jobs.Env.IsPrimary(s))
 }
 
 func (jobs *Runner) buildRestoredCopy(ctx context.Context, r fsm.Restore) error {
 	if !jobs.isRestoreCurrent(&r) {
 		return fmt.Errorf("group %d has another primary, or timeline, than when the restore began: restore again",
-			jobs.Group())
+			jobs.Env.Group())
 	}
-	if !r.Down && jobs.GroupState().NeedsUnarchivedWAL(r) {
+	if !r.Down && jobs.Env.GroupState().NeedsUnarchivedWAL(r) {
 		if err := jobs.waitUntilArchived(ctx); err != nil {
 			return err
 		}
 	}
-	s := jobs.State()
-	p := rebuild.RestoreSpec{ID: r.ID, To: r.To, Point: r.Point, ArchiveEnd: s.Groups[jobs.Group()].Archived.LSN}
+	s := jobs.Env.State()
+	p := rebuild.RestoreSpec{ID: r.ID, To: r.To, Point: r.Point, ArchiveEnd: s.Groups[jobs.Env.Group()].Archived.LSN}
 	if r.Latest {
 		p.To = time.Time{}
 	}
@@ -138,11 +139,11 @@ func (jobs *Runner) createRestorePoint(ctx context.Context, name string) (fsm.Re
 	if _, _, err := jobs.openTool(fsm.Backups{}); err != nil {
 		return fsm.RestorePoint{}, err
 	}
-	l := jobs.Leading.Load()
+	l := jobs.Env.Leading.Load()
 	if l == nil {
 		return fsm.RestorePoint{}, env.ErrNotLeader
 	}
-	if err := jobs.State().CheckPointName(name); err != nil {
+	if err := jobs.Env.State().CheckPointName(name); err != nil {
 		return fsm.RestorePoint{}, err
 	}
 	pool := jobs.citus
@@ -164,11 +165,11 @@ func (jobs *Runner) waitUntilArchived(ctx context.Context) error {
 		return err
 	}
 	err = poll.Until(ctx, poll.Interval, func() (bool, error) {
-		now := jobs.State()
-		if why := now.Nodes[jobs.Self.NodeID].Report.ArchiveError(); why != "" {
+		now := jobs.Env.State()
+		if why := now.Nodes[jobs.Env.Self.NodeID].Report.ArchiveError(); why != "" {
 			jobs.reportStep(step + ": " + why)
 		}
-		return now.Groups[jobs.Group()].Archived.Has(tl, end), nil
+		return now.Groups[jobs.Env.Group()].Archived.Has(tl, end), nil
 	})
 	if err != nil {
 		return fmt.Errorf("wait until the archive has the WAL up to %s: %w", end, err)
@@ -186,7 +187,7 @@ func (jobs *Runner) archiveBackupEnd(ctx context.Context) {
 	poll.Sleep(ctx, time.Until(time.Now().Truncate(time.Second).Add(time.Second)))
 	isAssigned := func() bool { return jobs.assignedBackup() != nil }
 	if err := jobs.runWhile(ctx, isAssigned, jobs.waitUntilArchived); err != nil {
-		jobs.Log.Warn("the WAL that follows the backup is not archived yet", "error", err)
+		jobs.Env.Log.Warn("the WAL that follows the backup is not archived yet", "error", err)
 	}
 }
 
@@ -206,8 +207,8 @@ func (jobs *Runner) newProgressMeter(what string) func(done, total int64) {
 func (jobs *Runner) restoreFromBackup(
 	ctx context.Context, p rebuild.RestoreSpec, before time.Time, stepPrefix string,
 ) error {
-	s := jobs.State()
-	g := s.Groups[jobs.Group()]
+	s := jobs.Env.State()
+	g := s.Groups[jobs.Env.Group()]
 	t, err := jobs.tools.requireTool(s)
 	if err != nil {
 		return err
@@ -258,10 +259,10 @@ func (jobs *Runner) restoreFromBackup(
 
 // OpenBackup returns the specification with which a clone restores a backup.
 func (jobs *Runner) OpenBackup(ctx context.Context, b fsm.Backup) (p rebuild.RestoreSpec, err error) {
-	s := jobs.State()
+	s := jobs.Env.State()
 	t, err := jobs.tools.requireTool(s)
 	if err == nil {
-		err = setSource(ctx, &p, t, b, s.Groups[jobs.Group()])
+		err = setSource(ctx, &p, t, b, s.Groups[jobs.Env.Group()])
 	}
 	return p, err
 }

@@ -13,8 +13,8 @@ import (
 
 // assignedRestoreTest returns the restore test that this node has to run, or nil.
 func (jobs *Runner) assignedRestoreTest() *fsm.RestoreTest {
-	t := jobs.GroupState().Backups.RunningTest
-	if t == nil || t.Node != jobs.Self.NodeID {
+	t := jobs.Env.GroupState().Backups.RunningTest
+	if t == nil || t.Node != jobs.Env.Self.NodeID {
 		return nil
 	}
 	return t
@@ -34,13 +34,13 @@ func (jobs *Runner) runRestoreTest(ctx context.Context, t fsm.RestoreTest) {
 	if ctx.Err() != nil || !isCurrent() {
 		return // The next agent begins again, or other work has taken the test's place.
 	}
-	over := fsm.RestoreTestOver{Group: jobs.Group(), ID: t.ID}
+	over := fsm.RestoreTestOver{Group: jobs.Env.Group(), ID: t.ID}
 	if err != nil {
 		over.Failed, over.Interrupted, over.NoRoom = err.Error(), stopped.Load(), errors.Is(err, datadir.ErrNoRoom)
-		jobs.Log.Warn("restore test did not pass", "error", err)
+		jobs.Env.Log.Warn("restore test did not pass", "error", err)
 	}
 	if _, err := jobs.recordResult(ctx, over); err != nil {
-		jobs.Log.Warn("could not record the end of a restore test yet", "error", err) // The test is then repeated.
+		jobs.Env.Log.Warn("could not record the end of a restore test yet", "error", err) // The test is then repeated.
 	}
 }
 
@@ -50,7 +50,7 @@ const firstTestReserve = 1 << 30
 
 func (jobs *Runner) restoreAndVerify(ctx context.Context, t fsm.RestoreTest) error {
 	const stepPrefix = "restore test: "
-	g := jobs.GroupState()
+	g := jobs.Env.GroupState()
 	if b, ok := g.BackupToTest(t.Repo); t.First && ok {
 		if err := jobs.pg.Restorer.CheckRoomForCopy(ctx, b.Size+b.Size/2+firstTestReserve); err != nil {
 			return err

@@ -21,7 +21,7 @@ import (
 
 // Runner runs the backups, restores and restore tests that the state assigns to this node.
 type Runner struct {
-	*env.Env
+	Env      *env.Env
 	Archiver *archive.Archiver
 
 	pg       *pgmanager.Instance
@@ -60,7 +60,7 @@ func (jobs *Runner) handleCalls(r *rpc.Router) {
 // openTool returns the backup tool for the given settings, and a copy of the state that has these settings. The zero
 // value stands for the current settings.
 func (jobs *Runner) openTool(settings fsm.Backups) (*fsm.State, backup.Tool, error) {
-	state := *jobs.State()
+	state := *jobs.Env.State()
 	if settings != (fsm.Backups{}) {
 		state.Cluster.Settings.Backups = settings
 	}
@@ -82,7 +82,7 @@ func (jobs *Runner) prepareRepositories(ctx context.Context, settings fsm.Backup
 	if err != nil {
 		return err
 	}
-	if !jobs.IsPrimary(s) {
+	if !jobs.Env.IsPrimary(s) {
 		return errors.New("prepare the repository: this node is not the primary any more: try again")
 	}
 	if err := t.Prepare(ctx); err != nil {
@@ -91,7 +91,7 @@ func (jobs *Runner) prepareRepositories(ctx context.Context, settings fsm.Backup
 	if _, err := requireRepositories(ctx, t); err != nil {
 		return err
 	}
-	next, now := s.Cluster.Settings.Backups, jobs.State().Cluster.Settings.Backups
+	next, now := s.Cluster.Settings.Backups, jobs.Env.State().Cluster.Settings.Backups
 	if next.Tool != now.Tool || next.Name != now.Name {
 		return nil
 	}
@@ -112,10 +112,10 @@ func (jobs *Runner) RunBackups(ctx context.Context) error {
 
 // assignedBackup returns the backup that this node has to make, or nil.
 func (jobs *Runner) assignedBackup() *fsm.BackupRun {
-	s := jobs.State()
-	g := s.Groups[jobs.Group()]
+	s := jobs.Env.State()
+	g := s.Groups[jobs.Env.Group()]
 	run := g.Backups.Run
-	if run != nil && run.Node == jobs.Self.NodeID && g.Lease.Epoch == run.Epoch && jobs.IsPrimary(s) {
+	if run != nil && run.Node == jobs.Env.Self.NodeID && g.Lease.Epoch == run.Epoch && jobs.Env.IsPrimary(s) {
 		return run
 	}
 	return nil
@@ -124,9 +124,9 @@ func (jobs *Runner) assignedBackup() *fsm.BackupRun {
 // recordResult records the end of a job, and waits until this node's copy of the state has the entry. With an older
 // state the node would begin the job again.
 func (jobs *Runner) recordResult(ctx context.Context, over fsm.Command) (fsm.Result, error) {
-	res, err := jobs.Consensus.Submit(ctx, over)
+	res, err := jobs.Env.Consensus.Submit(ctx, over)
 	if err == nil {
-		_, err = jobs.Consensus.Read(ctx)
+		_, err = jobs.Env.Consensus.Read(ctx)
 	}
 	return res, err
 }

@@ -22,7 +22,7 @@ import (
 
 // Admin reads and changes the Citus metadata for operators.
 type Admin struct {
-	*env.Env
+	Env   *env.Env
 	Citus *citus.Pool // nil without Citus
 
 	reads limit.Coalescer[admin.CitusAnswer]
@@ -48,7 +48,7 @@ func (adm *Admin) HandleCalls() {
 		admin.CitusStatus, admin.CitusProgress, admin.CitusPlan,
 		admin.CitusRebalance, admin.CitusStop, admin.CitusDrain, admin.CitusUndrain, admin.CitusRemove,
 	} {
-		call.Handle(adm.Router, func(ctx context.Context, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
+		call.Handle(adm.Env.Router, func(ctx context.Context, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
 			return adm.answer(ctx, call, r)
 		})
 	}
@@ -58,7 +58,7 @@ func (adm *Admin) HandleCalls() {
 func (adm *Admin) answer(
 	ctx context.Context, call *admin.CitusCall, r admin.CitusRequest,
 ) ([]admin.CitusAnswer, error) {
-	state := adm.State()
+	state := adm.Env.State()
 	if adm.Citus == nil || !state.Cluster.Settings.Citus {
 		return nil, errors.New("this cluster has no Citus: see citus and citus.enabled in 'matriarch config show'")
 	}
@@ -78,7 +78,7 @@ func (adm *Admin) answer(
 		}), nil
 	}
 
-	l := adm.Leading.Load()
+	l := adm.Env.Leading.Load()
 	if l == nil {
 		return nil, env.ErrNotLeader
 	}
@@ -146,7 +146,7 @@ func inEachDatabase(ws []plan.Wanted, do func(plan.Wanted, *admin.CitusAnswer) e
 // removeGroup removes a group from the metadata of every database. It marks the group as retired first, because the
 // leader would otherwise register it again while its rows are deleted.
 func (adm *Admin) removeGroup(ctx context.Context, l *env.Leadership, g fsm.GroupID, dropCopies bool) error {
-	ws, err := plan.WantAll(adm.State())
+	ws, err := plan.WantAll(adm.Env.State())
 	if err == nil {
 		err = adm.Citus.Admin.CheckRemovable(ctx, ws, g)
 	}
@@ -159,7 +159,7 @@ func (adm *Admin) removeGroup(ctx context.Context, l *env.Leadership, g fsm.Grou
 	if err != nil {
 		return err
 	}
-	if ws, err = plan.WantAll(adm.State()); err == nil {
+	if ws, err = plan.WantAll(adm.Env.State()); err == nil {
 		err = adm.Citus.Admin.RemoveGroup(ctx, l.Term(), ws, g)
 	}
 	switch {
@@ -173,7 +173,7 @@ func (adm *Admin) removeGroup(ctx context.Context, l *env.Leadership, g fsm.Grou
 }
 
 func (adm *Admin) setRetired(ctx context.Context, g fsm.GroupID, retired bool) error {
-	res, err := adm.Consensus.Submit(ctx, fsm.GroupSet{Group: g, Retired: &retired})
+	res, err := adm.Env.Consensus.Submit(ctx, fsm.GroupSet{Group: g, Retired: &retired})
 	if err == nil && !res.OK {
 		err = errors.New(res.Reason)
 	}

@@ -16,7 +16,7 @@ import (
 
 // Disconnector closes the connections of this node's PostgreSQL to the former primaries of other groups.
 type Disconnector struct {
-	*env.Env
+	Env  *env.Env
 	pg   *pgmanager.Instance
 	wake chan struct{} // signals that a group's primary may have changed
 }
@@ -42,15 +42,15 @@ const (
 // Run frees the sessions that wait for the former primary of another group, until ctx ends. Such sessions hold locks,
 // and a frozen or lost host never closes their connections.
 func (dc *Disconnector) Run(ctx context.Context) error {
-	if dc.CatchUp(ctx) != nil {
+	if dc.Env.CatchUp(ctx) != nil {
 		return nil //nolint:nilerr // The node is stopping.
 	}
 	var since map[fsm.NodeID]time.Time
 	for {
-		s, next := dc.State(), map[fsm.NodeID]time.Time{}
+		s, next := dc.Env.State(), map[fsm.NodeID]time.Time{}
 		wake, retry := dc.wake, (<-chan time.Time)(nil)
 		var addrs []netip.AddrPort
-		for _, d := range decide.ReplacedPrimaries(s, dc.Self.NodeID) {
+		for _, d := range decide.ReplacedPrimaries(s, dc.Env.Self.NodeID) {
 			next[d.ID] = cmp.Or(since[d.ID], time.Now())
 			age := time.Since(next[d.ID])
 			if age >= disconnectPeriod {
@@ -77,12 +77,12 @@ func (dc *Disconnector) Run(ctx context.Context) error {
 func (dc *Disconnector) disconnect(addrs []netip.AddrPort) time.Duration {
 	closed, err := dc.pg.Host.Postmaster.Disconnect(addrs)
 	if err != nil {
-		dc.Log.Warn("sessions may wait for a former primary until its host answers: "+
+		dc.Env.Log.Warn("sessions may wait for a former primary until its host answers: "+
 			"stop its PostgreSQL or restart that host", "error", err)
 		return disconnectPeriod
 	}
 	if closed > 0 {
-		dc.Log.Info("closed connections to a former primary", "connections", closed, "addresses", addrs)
+		dc.Env.Log.Info("closed connections to a former primary", "connections", closed, "addresses", addrs)
 	}
 	return disconnectInterval
 }

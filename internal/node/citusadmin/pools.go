@@ -16,7 +16,7 @@ func (adm *Admin) CheckPoolPort(ctx context.Context, c fsm.Command) error {
 	if !ok || adm.Citus == nil {
 		return nil
 	}
-	s := adm.State()
+	s := adm.Env.State()
 	port := put.Settings.CitusPoolPort
 	if port == 0 || port == s.Cluster.Settings.CitusPoolPort {
 		return nil

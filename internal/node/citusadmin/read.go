@@ -40,7 +40,7 @@ func (adm *Admin) readShared(
 
 func (adm *Admin) readStatus(ctx context.Context, w plan.Wanted) admin.CitusAnswer {
 	status := adm.Citus.Admin.Status(ctx, []plan.Wanted{w})[0]
-	state := adm.State()
+	state := adm.Env.State()
 	if port := state.Cluster.Settings.CitusPoolPort; port != 0 {
 		if err := adm.tryPools(ctx, state, port, []string{w.Database}); err != nil {
 			failures := strings.ReplaceAll(err.Error(), "\n", ", nor of ")

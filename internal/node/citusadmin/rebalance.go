@@ -24,7 +24,7 @@ const (
 // RebalanceAfterJoin starts a rebalance once this node's group is registered with Citus, if the command join asked for
 // one.
 func (adm *Admin) RebalanceAfterJoin(ctx context.Context) error {
-	file := adm.Dir.RebalanceFile()
+	file := adm.Env.Dir.RebalanceFile()
 	st, err := os.Stat(file)
 	if err != nil || adm.Citus == nil {
 		return nil //nolint:nilerr // Without the file, no rebalance was requested.
@@ -33,16 +33,17 @@ func (adm *Admin) RebalanceAfterJoin(ctx context.Context) error {
 		job, err := adm.requestRebalance(ctx)
 		switch {
 		case err == nil:
-			adm.Log.Info("shards move to the new group", "group", adm.Config.Node.Group, "jobs", job)
+			adm.Env.Log.Info("shards move to the new group", "group", adm.Env.Config.Node.Group, "jobs", job)
 		case time.Since(st.ModTime()) > registrationTimeout:
-			adm.Log.Error("the rebalance asked for at the join was given up: start it with 'matriarch citus rebalance'",
+			adm.Env.Log.Error(
+				"the rebalance asked for at the join was given up: start it with 'matriarch citus rebalance'",
 				"error", err)
 		default:
-			adm.Log.Debug("not rebalanced yet", "error", err)
+			adm.Env.Log.Debug("not rebalanced yet", "error", err)
 			continue
 		}
 		if err := account.Own(func() error { return os.Remove(file) }); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			adm.Log.Warn("could not clear the rebalance request", "file", file, "error", err)
+			adm.Env.Log.Warn("could not clear the rebalance request", "file", file, "error", err)
 		}
 		break
 	}
@@ -52,12 +53,12 @@ func (adm *Admin) RebalanceAfterJoin(ctx context.Context) error {
 // requestRebalance has the Raft leader start a rebalance, if the group's primary is registered and synced in every
 // database.
 func (adm *Admin) requestRebalance(ctx context.Context) (jobs []int64, err error) {
-	s := adm.State()
+	s := adm.Env.State()
 	ws, err := plan.WantAll(s)
 	if err != nil {
 		return nil, err
 	}
-	g := adm.Group()
+	g := adm.Env.Group()
 	isSyncedPrimary := func(r citus.NodeRow) bool { return r.Group == g && r.Role == plan.RolePrimary && r.Synced }
 	for _, d := range adm.Citus.Admin.Status(ctx, ws) {
 		if !slices.ContainsFunc(d.Nodes, func(n citus.NodeStatus) bool {
@@ -66,11 +67,11 @@ func (adm *Admin) requestRebalance(ctx context.Context) (jobs []int64, err error
 			return nil, fmt.Errorf("group %d is not registered in database %s yet", g, d.Database)
 		}
 	}
-	leader, ok := s.Nodes[adm.Consensus.Status().Leader]
+	leader, ok := s.Nodes[adm.Env.Consensus.Status().Leader]
 	if !ok {
 		return nil, errors.New("there is no Raft leader just now")
 	}
-	out, err := admin.CitusRebalance.Send(ctx, adm.Router, leader, admin.CitusRequest{})
+	out, err := admin.CitusRebalance.Send(ctx, adm.Env.Router, leader, admin.CitusRequest{})
 	for _, a := range out {
 		jobs = append(jobs, a.Job)
 		if a.Error != "" {

@@ -27,7 +27,7 @@ import (
 
 // Manager keeps a node's certificates and passwords, and answers the calls about them.
 type Manager struct {
-	*env.Env
+	Env    *env.Env
 	Keeper *certificates.Keeper
 
 	pg               *pgmanager.Instance // nil on an arbiter
@@ -38,8 +38,8 @@ type Manager struct {
 func NewForArbiter(e *env.Env) *Manager {
 	m := &Manager{Env: e}
 	m.Keeper = certificates.New(certificates.Config{
-		Dir: m.Dir, Self: m.Self, TLS: m.TLS, Life: m.Config.Certificates.Lifetime, Issue: m.requestCertificate,
-		Log: m.Log,
+		Dir: e.Dir, Self: e.Self, TLS: e.TLS, Life: e.Config.Certificates.Lifetime, Issue: m.requestCertificate,
+		Log: e.Log,
 	})
 	admin.Certificates.Handle(e.Router, m.describeCertificates)
 	return m
@@ -48,16 +48,16 @@ func NewForArbiter(e *env.Env) *Manager {
 // New returns the Manager of a database node, and registers its handlers. Call Keeper.Ensure before PostgreSQL starts.
 func New(e *env.Env, pg *pgmanager.Instance, onPasswordChange func()) *Manager {
 	m := &Manager{Env: e, pg: pg, onPasswordChange: onPasswordChange}
-	c, server := m.Config.Certificates, pg.Host
+	c, server := e.Config.Certificates, pg.Host
 	cfg := certificates.Config{
-		Dir: m.Dir, Self: m.Self, TLS: m.TLS, Host: server.Address, Hosts: ServerNames(m.Config),
-		Super: server.Superuser, Repl: server.ReplicationUser, Life: c.Lifetime, Removed: m.removedNodes, Log: m.Log,
+		Dir: e.Dir, Self: e.Self, TLS: e.TLS, Host: server.Address, Hosts: ServerNames(e.Config),
+		Super: server.Superuser, Repl: server.ReplicationUser, Life: c.Lifetime, Removed: m.removedNodes, Log: e.Log,
 		Own: certificates.Own{CertFile: c.CertFile, KeyFile: c.KeyFile, CAFile: c.CAFile},
 	}
 	if server.TLS {
 		cfg.Postgres, cfg.Reload = pg.Credentials, pg.Applier.Reload
 	} else {
-		m.Log.Warn("the server keeps the certificates that postgresql.parameters names: " +
+		e.Log.Warn("the server keeps the certificates that postgresql.parameters names: " +
 			"this server is no part of postgresql_tls until they are removed there")
 	}
 	m.Keeper = certificates.New(cfg)
@@ -98,7 +98,7 @@ func ServerNames(cfg config.Config) []string {
 
 // removedNodes lists the nodes whose certificates are revoked. known is false while the node has no state.
 func (m *Manager) removedNodes() (uuids []string, known bool) {
-	s := m.State()
+	s := m.Env.State()
 	for _, id := range slices.Sorted(maps.Keys(s.Removed)) {
 		uuids = append(uuids, string(id))
 	}
@@ -107,7 +107,7 @@ func (m *Manager) removedNodes() (uuids []string, known bool) {
 
 // issueCertificate renews the certificate of the calling arbiter.
 func (m *Manager) issueCertificate(_ context.Context, from transport.Peer, csr []byte) (peer.IssuedCertificate, error) {
-	caller, ok := m.State().Nodes[fsm.NodeID(from.NodeID)]
+	caller, ok := m.Env.State().Nodes[fsm.NodeID(from.NodeID)]
 	if !ok {
 		return peer.IssuedCertificate{}, rpc.Refusef("node %s is not a member of this cluster", from.NodeID)
 	}
@@ -117,15 +117,15 @@ func (m *Manager) issueCertificate(_ context.Context, from transport.Peer, csr [
 // SignForArbiter signs the certificate request, in PEM, of the arbiter with the given id and name.
 func (m *Manager) SignForArbiter(csr []byte, id, name string) (out peer.IssuedCertificate, err error) {
 	err = m.Keeper.Hold(func() error {
-		ca, err := m.Dir.CA()
+		ca, err := m.Env.Dir.CA()
 		if err != nil {
 			return err
 		}
-		ca.NodeLifetime = m.Config.Certificates.Lifetime
+		ca.NodeLifetime = m.Env.Config.Certificates.Lifetime
 		if out.Cert, err = ca.SignArbiterCSR(csr, id, name, time.Now()); err != nil {
 			return rpc.Refusef("certificate request: %v", err)
 		}
-		out.CAs, err = m.Dir.Trusted()
+		out.CAs, err = m.Env.Dir.Trusted()
 		return err
 	})
 	return out, err
@@ -134,8 +134,8 @@ func (m *Manager) SignForArbiter(csr []byte, id, name string) (out peer.IssuedCe
 // requestCertificate implements certificates.Issue. It asks one database node after the other.
 func (m *Manager) requestCertificate(ctx context.Context, csr []byte) (cert, cas []byte, err error) {
 	errs := []error{errors.New("no node with the CA's key answers")}
-	for _, to := range m.State().Servers() {
-		out, err := peer.IssueCertificate.Send(ctx, m.Router, to, csr)
+	for _, to := range m.Env.State().Servers() {
+		out, err := peer.IssueCertificate.Send(ctx, m.Env.Router, to, csr)
 		if err == nil {
 			return out.Cert, out.CAs, nil
 		}

@@ -15,7 +15,7 @@ import (
 func (m *Manager) describeCertificates(ctx context.Context, r admin.CertificatesRequest) (certificates.Report, error) {
 	if r.Renew {
 		err := m.Keeper.Renew(ctx)
-		m.Mux.Recheck() // An arbiter may have stopped trusting a CA.
+		m.Env.Mux.Recheck() // An arbiter may have stopped trusting a CA.
 		if err != nil {
 			return certificates.Report{}, err
 		}
@@ -33,10 +33,10 @@ func (m *Manager) runRotationStep(ctx context.Context, r admin.KeysRequest) (a a
 		err = m.Keeper.Sign(ctx, r.CA)
 	case admin.KeysDrop:
 		err = m.Keeper.Drop(ctx, r.CA)
-		m.Mux.Recheck()
+		m.Env.Mux.Recheck()
 	case admin.KeysForget:
 		err = m.Keeper.Forget(ctx, r.CA)
-		m.Mux.Recheck()
+		m.Env.Mux.Recheck()
 	case admin.KeysExport:
 		if r.CA == "" {
 			a.Secrets = map[string]string{}
@@ -56,11 +56,11 @@ func (m *Manager) runRotationStep(ctx context.Context, r admin.KeysRequest) (a a
 	if err != nil {
 		return admin.KeysAnswer{}, err
 	}
-	m.Log.Info("keys", "asked", r.Do)
+	m.Env.Log.Info("keys", "asked", r.Do)
 	if a.Report, err = m.Keeper.Show(); err != nil {
 		return admin.KeysAnswer{}, err
 	}
-	staged, err := m.Dir.StagedSecret(identity.Superuser)
+	staged, err := m.Env.Dir.StagedSecret(identity.Superuser)
 	a.Staged = staged != ""
 	return a, err
 }
@@ -76,7 +76,7 @@ func (m *Manager) stagePasswords(secrets map[string]string) error {
 	if !validPassword.MatchString(super) || !validPassword.MatchString(repl) || len(secrets) != 2 {
 		return errors.New("exactly two passwords are needed, each of 1 to 256 visible ASCII characters")
 	}
-	if err := m.Dir.StageSecrets(secrets); err != nil {
+	if err := m.Env.Dir.StageSecrets(secrets); err != nil {
 		return err
 	}
 	m.pg.Sessions.StagePasswords(super)
@@ -99,7 +99,7 @@ func (m *Manager) commitPasswords() error {
 	if err != nil {
 		return err
 	}
-	if err := m.Dir.CommitSecrets(identity.Superuser, identity.Replication); err != nil {
+	if err := m.Env.Dir.CommitSecrets(identity.Superuser, identity.Replication); err != nil {
 		return err
 	}
 	m.pg.Sessions.UsePasswords(super, repl)
@@ -110,8 +110,8 @@ func (m *Manager) commitPasswords() error {
 // stagedPasswords returns the staged passwords, or the current ones if they were committed already.
 func (m *Manager) stagedPasswords() (super, repl string, err error) {
 	for name, into := range map[string]*string{identity.Superuser: &super, identity.Replication: &repl} {
-		if *into, err = m.Dir.StagedSecret(name); err == nil && *into == "" {
-			*into, err = m.Dir.Secret(name)
+		if *into, err = m.Env.Dir.StagedSecret(name); err == nil && *into == "" {
+			*into, err = m.Env.Dir.Secret(name)
 		}
 		if err != nil {
 			return "", "", err

@@ -17,11 +17,11 @@ import (
 
 // mountPage adds the web page to the port.
 func (p *Port) mountPage(s admin.Node) {
-	a := p.Config.API
+	a := p.Env.Config.API
 	p.page = ui.New(ui.Config{
-		Source: s, Auth: p.api, Log: p.Log, Now: time.Now, Writes: a.Writes == "on",
+		Source: s, Auth: p.api, Log: p.Env.Log, Now: time.Now, Writes: a.Writes == "on",
 		ReadsClosed: a.Reads == "closed", HTTPS: a.HTTPS(), Passwords: a.Username != "",
-		TrustedCAs: func() []byte { return p.TLS.CAs() },
+		TrustedCAs: func() []byte { return p.Env.TLS.CAs() },
 	})
 	p.api.Mount(p.page)
 }
@@ -50,7 +50,7 @@ func (p *Port) invite(ctx context.Context, from transport.Peer, r admin.PageRequ
 	}
 	code := p.page.IssueLoginCode(ctx, ui.Requester{Node: fsm.NodeID(from.NodeID), IsArbiter: from.IsArbiter}, r)
 	return admin.PageLink{
-		URL: "https://" + p.Config.API.Advertise + "/ui/login", Code: code, Writes: p.Config.API.Writes == "on",
+		URL: "https://" + p.Env.Config.API.Advertise + "/ui/login", Code: code, Writes: p.Env.Config.API.Writes == "on",
 		Fingerprint: fmt.Sprintf("%x", sha256.Sum256(cfg.Certificates[0].Certificate[0])),
 	}, nil
 }

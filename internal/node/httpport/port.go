@@ -27,7 +27,7 @@ import (
 
 // Port is the HTTP port of a node.
 type Port struct {
-	*env.Env
+	Env *env.Env
 
 	api      *api.Server
 	listener net.Listener
@@ -38,20 +38,20 @@ type Port struct {
 // Open opens the port, which Start then serves. own is the certificate for HTTPS if the configuration names none.
 func Open(e *env.Env, s admin.Node, metrics *obs.Metrics, own pgconf.KeyPair) (_ *Port, err error) {
 	p := &Port{Env: e}
-	p.listener, err = net.Listen("tcp", p.Config.API.Listen) //nolint:noctx // Listening does not block.
+	p.listener, err = net.Listen("tcp", e.Config.API.Listen) //nolint:noctx // Listening does not block.
 	if err != nil {
-		return nil, config.ListenError(err, "api.listen", p.Config.API.Listen)
+		return nil, config.ListenError(err, "api.listen", e.Config.API.Listen)
 	}
-	access, err := apiAccess(p.Config)
+	access, err := apiAccess(e.Config)
 	if err != nil {
 		return nil, errors.Join(err, p.listener.Close())
 	}
 	access.Revoked = p.isRevoked
-	cfg := api.Config{Source: s, Metrics: metrics, Log: p.Log, Access: access}
-	p.https = newTLSConfig(p.Config.API, own, p.Log)
-	page := p.Config.API.UI != "off"
+	cfg := api.Config{Source: s, Metrics: metrics, Log: e.Log, Access: access}
+	p.https = newTLSConfig(e.Config.API, own, e.Log)
+	page := e.Config.API.UI != "off"
 	switch {
-	case p.Config.API.HTTPS():
+	case e.Config.API.HTTPS():
 		cfg.TLS = p.https
 	case page:
 		cfg.TLS = p.tlsWhileInvited()
@@ -64,7 +64,7 @@ func Open(e *env.Env, s admin.Node, metrics *obs.Metrics, own pgconf.KeyPair) (_
 }
 
 // HandleCalls registers the handler of admin.Page.
-func (p *Port) HandleCalls() { admin.Page.HandleFrom(p.Router, p.invite) }
+func (p *Port) HandleCalls() { admin.Page.HandleFrom(p.Env.Router, p.invite) }
 
 // Start serves the port in goroutines of g until Close is called and ctx has ended.
 func (p *Port) Start(ctx context.Context, g *errgroup.Group) {
@@ -163,6 +163,6 @@ func (p *Port) isRevoked(c *x509.Certificate) bool {
 	if pki.IsPostgresCertificate(c) {
 		return true
 	}
-	_, isRemoved := p.State().Removed[fsm.NodeID(pki.NodeIDOf(c))]
+	_, isRemoved := p.Env.State().Removed[fsm.NodeID(pki.NodeIDOf(c))]
 	return isRemoved
 }

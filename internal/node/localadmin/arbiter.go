@@ -34,10 +34,10 @@ func (n *Arbiter) Status(context.Context) view.Status {
 // Submit implements admin.Node. The Raft leader checks what an arbiter proposes, but the arbiter itself may be that
 // leader, and the HTTP port calls this method directly.
 func (n *Arbiter) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
-	self := n.Self.NodeID
-	r := rpc.Request{Caller: rpc.LocalArbiter, From: self, To: self, State: n.State()}
+	self := n.Env.Self.NodeID
+	r := rpc.Request{Caller: rpc.LocalArbiter, From: self, To: self, State: n.Env.State()}
 	if _, err := authz.CheckCommand(r, c); err != nil {
 		return fsm.Result{}, err
 	}
-	return n.Consensus.Submit(ctx, c)
+	return n.Env.Consensus.Submit(ctx, c)
 }

@@ -22,17 +22,17 @@ import (
 
 // BaseNode is the part of admin.Node that database nodes and arbiters share.
 type BaseNode struct {
-	*env.Env
+	Env        *env.Env
 	Member     *membership.Member
 	ConfigFile string
 }
 
 func (n *BaseNode) handleCommonCalls(node admin.Node) {
-	admin.Serve(n.Router, node)
-	admin.Support.Handle(n.Router, rpc.NoRequest(n.collectSupportFiles))
-	admin.Reload.Handle(n.Router, rpc.NoAnswer(n.reload))
-	admin.TransferLeader.Handle(n.Router, func(_ context.Context, to fsm.NodeID) (fsm.NodeID, error) {
-		return n.Consensus.TransferLeader(to)
+	admin.Serve(n.Env.Router, node)
+	admin.Support.Handle(n.Env.Router, rpc.NoRequest(n.collectSupportFiles))
+	admin.Reload.Handle(n.Env.Router, rpc.NoAnswer(n.reload))
+	admin.TransferLeader.Handle(n.Env.Router, func(_ context.Context, to fsm.NodeID) (fsm.NodeID, error) {
+		return n.Env.Consensus.TransferLeader(to)
 	})
 }
 
@@ -41,10 +41,10 @@ var startedAt = time.Now()
 
 // baseStatus returns the part of the status that does not depend on PostgreSQL.
 func (n *BaseNode) baseStatus() view.Status {
-	raft := n.Consensus.Status()
+	raft := n.Env.Consensus.Status()
 	st := view.Status{
-		Node: n.Self.NodeID, Name: n.Self.Name, Version: version.Number, At: time.Now(), Began: startedAt,
-		State: n.State(), Superseded: n.Member.Superseded(),
+		Node: n.Env.Self.NodeID, Name: n.Env.Self.Name, Version: version.Number, At: time.Now(), Began: startedAt,
+		State: n.Env.State(), Superseded: n.Member.Superseded(),
 		Raft: view.Raft{
 			Leader: raft.Leader, Leads: raft.Leading, State: "follower", Term: raft.Term, Applied: raft.Applied,
 			Commit: raft.Commit, Suffrage: raft.Suffrage, LastContact: raft.LastContact, SlowestTick: raft.SlowestTick,
@@ -56,21 +56,23 @@ func (n *BaseNode) baseStatus() view.Status {
 		st.Raft.State = "candidate"
 	}
 	if raft.LogLoss != "" {
-		st.LogLoss = map[string]string{n.Self.Name: string(raft.LogLoss)}
+		st.LogLoss = map[string]string{n.Env.Self.Name: string(raft.LogLoss)}
 	}
 	return st
 }
 
 // Send implements admin.Node.
 func (n *BaseNode) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp any) error {
-	return n.Router.Send(ctx, to, m, req, resp)
+	return n.Env.Router.Send(ctx, to, m, req, resp)
 }
 
 // Snapshot implements admin.Node.
-func (n *BaseNode) Snapshot(ctx context.Context) (*fsm.State, error) { return n.Consensus.Read(ctx) }
+func (n *BaseNode) Snapshot(ctx context.Context) (*fsm.State, error) {
+	return n.Env.Consensus.Read(ctx)
+}
 
 func (n *BaseNode) reload(context.Context, rpc.None) error {
-	if err := process.CheckReloadable(n.Config, n.ConfigFile); err != nil {
+	if err := process.CheckReloadable(n.Env.Config, n.ConfigFile); err != nil {
 		return fmt.Errorf("nothing was changed: %w", err)
 	}
 	return syscall.Kill(os.Getpid(), syscall.SIGHUP)
@@ -78,13 +80,13 @@ func (n *BaseNode) reload(context.Context, rpc.None) error {
 
 // collectSupportFiles answers admin.Support. It removes all secrets before the files leave this host.
 func (n *BaseNode) collectSupportFiles(ctx context.Context) (map[string]string, error) {
-	secrets, err := bundle.HostSecrets(n.Config)
+	secrets, err := bundle.HostSecrets(n.Env.Config)
 	if err != nil {
 		return nil, err
 	}
-	q := doctor.Request{Config: n.Config, Configured: true, AgentPID: os.Getpid(), Find: serverconfig.FindBinDir}
+	q := doctor.Request{Config: n.Env.Config, Configured: true, AgentPID: os.Getpid(), Find: serverconfig.FindBinDir}
 	files := bundle.Host(ctx, q, doctor.Here)
-	redactor := bundle.NewRedactor(secrets, n.State())
+	redactor := bundle.NewRedactor(secrets, n.Env.State())
 	for name, text := range files {
 		files[name] = redactor.Clean(name, text)
 	}

@@ -46,7 +46,7 @@ type DatabaseNode struct {
 
 // HandleCalls registers the handlers of the operators' calls, except those that a part of the node registers itself.
 func (n *DatabaseNode) HandleCalls() {
-	r := n.Router
+	r := n.Env.Router
 	n.handleCommonCalls(n)
 	admin.RestartStandby.Handle(r, func(ctx context.Context, _ rpc.None) (rpc.None, error) {
 		return rpc.None{}, n.Agent.Restart(ctx)
@@ -55,10 +55,10 @@ func (n *DatabaseNode) HandleCalls() {
 	admin.UnloggedTables.Handle(r, rpc.NoRequest(n.listUnloggedTables))
 	admin.ValidateParameters.Handle(r, n.validateParameters)
 	admin.LocalParameters.Handle(r, func(context.Context, rpc.None) (fsm.Parameters, error) {
-		return serverconfig.PortableParameters(n.Config.PostgreSQL), nil
+		return serverconfig.PortableParameters(n.Env.Config.PostgreSQL), nil
 	})
 	admin.Snapshot.Handle(r, func(ctx context.Context, _ rpc.None) (json.RawMessage, error) {
-		state, err := n.Consensus.Read(ctx)
+		state, err := n.Env.Consensus.Read(ctx)
 		if err != nil {
 			return nil, err
 		}
@@ -85,7 +85,7 @@ func (n *DatabaseNode) Status(context.Context) view.Status {
 	st.Backlog = view.ArchiveBacklog{Files: len(backlog.Names), Since: backlog.Oldest}
 	if st.Raft.Leads {
 		st.Metadata, st.RestorePointError = n.Leader.MetadataReport(), n.Leader.RestorePointError()
-		st.Heard = n.LastSeen(st.State)
+		st.Heard = n.Env.LastSeen(st.State)
 	} else {
 		st.Missed = n.Agent.MissingMembers()
 	}
@@ -115,11 +115,11 @@ func (n *DatabaseNode) Submit(ctx context.Context, c fsm.Command) (fsm.Result, e
 	if set, ok := c.(fsm.MaintenanceSet); ok && !set.On && !set.AcceptLoss {
 		return n.endMaintenance(ctx, set)
 	}
-	if put, ok := c.(fsm.OperationPut); ok && n.State().Groups[put.Group].AutoFailoverOff {
+	if put, ok := c.(fsm.OperationPut); ok && n.Env.State().Groups[put.Group].AutoFailoverOff {
 		put.Operation.OverridesFailoverOff = true
 		c = put
 	}
-	return n.Consensus.Submit(ctx, c)
+	return n.Env.Consensus.Submit(ctx, c)
 }
 
 func (n *DatabaseNode) listUnloggedTables(ctx context.Context) ([]unlogged.Table, error) {
@@ -138,14 +138,14 @@ func (n *DatabaseNode) validateParameters(ctx context.Context, p fsm.Parameters)
 
 // reinit answers admin.Reinit. The slow checks run here, so that they do not block the agent's loop.
 func (n *DatabaseNode) reinit(ctx context.Context, r agent.ReinitRequest) error {
-	src, err := agent.ResolveCloneSource(n.State(), n.Self.NodeID, r.From)
+	src, err := agent.ResolveCloneSource(n.Env.State(), n.Env.Self.NodeID, r.From)
 	if err != nil {
 		return err
 	}
 	if err := n.Shards.CheckLocalData(ctx); err != nil {
 		return err
 	}
-	if last := n.State().Groups[src.Group].Backups.Last; r.OneCopy && last.FoundDamageOn(src.ID) {
+	if last := n.Env.State().Groups[src.Group].Backups.Last; r.OneCopy && last.FoundDamageOn(src.ID) {
 		return fmt.Errorf("--one-copy would delete data that may be the only intact copy: "+
 			"the last backup, of the source %s, failed: %s", src.Name, last.Detail)
 	}

@@ -14,7 +14,7 @@ import (
 // endMaintenance asks the members for their WAL, and proposes the end of a maintenance unless that might discard
 // commits. Every such request without AcceptLoss comes through here, whichever client sent it.
 func (n *DatabaseNode) endMaintenance(ctx context.Context, end fsm.MaintenanceSet) (fsm.Result, error) {
-	s, err := n.Consensus.Read(ctx)
+	s, err := n.Env.Consensus.Read(ctx)
 	if err != nil {
 		return fsm.Result{}, fmt.Errorf("read the newest state: %w", err)
 	}
@@ -25,9 +25,9 @@ func (n *DatabaseNode) endMaintenance(ctx context.Context, end fsm.MaintenanceSe
 	var mu sync.Mutex
 	summaries := map[fsm.NodeID]decide.WALSummary{}
 	ask := func(member fsm.Node) {
-		summary, err := peer.SummarizeWAL.Send(ctx, n.Router, member, rpc.None{})
+		summary, err := peer.SummarizeWAL.Send(ctx, n.Env.Router, member, rpc.None{})
 		if err != nil {
-			n.Log.Warn("could not get a summary of a member's WAL", "member", member.Name, "error", err)
+			n.Env.Log.Warn("could not get a summary of a member's WAL", "member", member.Name, "error", err)
 			return
 		}
 		mu.Lock()
@@ -47,5 +47,5 @@ func (n *DatabaseNode) endMaintenance(ctx context.Context, end fsm.MaintenanceSe
 		return fsm.Result{Reason: "nothing was changed: " + err.Error()}, nil //nolint:nilerr // A refusal is a Result.
 	}
 	end.Number = g.Maintenance.Number
-	return n.Consensus.Submit(ctx, end)
+	return n.Env.Consensus.Submit(ctx, end)
 }

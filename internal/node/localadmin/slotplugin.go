@@ -14,7 +14,7 @@ func (n *DatabaseNode) checkSlotPlugin(ctx context.Context, c fsm.Command) error
 	if !ok || put.Slot.Type != fsm.Logical || put.Slot.Check() != nil {
 		return nil //nolint:nilerr // The state machine refuses an invalid slot.
 	}
-	primary, open := n.State().Primary(put.Group)
+	primary, open := n.Env.State().Primary(put.Group)
 	if !open {
 		return nil
 	}

@@ -13,10 +13,10 @@ func (m *Member) Superseded() *fsm.Superseded { return m.superseded.Load() }
 
 // OnNewerIncarnation is called when a handshake has shown a node of a newer incarnation. It must not block.
 func (m *Member) OnNewerIncarnation(peer transport.Peer, incarnation uint64) {
-	if !m.Opened.Load() {
+	if !m.Env.Opened.Load() {
 		return // Both sides keep dialing, so another handshake follows.
 	}
-	if member, ok := maySupersede(m.Consensus.NewestState(), fsm.NodeID(peer.NodeID)); ok {
+	if member, ok := maySupersede(m.Env.Consensus.NewestState(), fsm.NodeID(peer.NodeID)); ok {
 		m.Supersede(fsm.Superseded{Incarnation: incarnation, Node: member.Name, Address: member.Peer, ID: member.ID})
 	}
 }
@@ -30,11 +30,11 @@ func maySupersede(s *fsm.State, id fsm.NodeID) (fsm.Node, bool) {
 
 // Supersede takes this node out of service, if the incarnation is newer than its own. It does not block.
 func (m *Member) Supersede(by fsm.Superseded) {
-	if by.Incarnation <= m.Self.Incarnation {
+	if by.Incarnation <= m.Env.Self.Incarnation {
 		return
 	}
-	if err := by.Validate(m.Self.Incarnation); err != nil {
-		m.Log.Warn("ignoring an invalid claim of a newer incarnation", "error", err)
+	if err := by.Validate(m.Env.Self.Incarnation); err != nil {
+		m.Env.Log.Warn("ignoring an invalid claim of a newer incarnation", "error", err)
 	} else if m.superseded.CompareAndSwap(nil, &by) {
 		close(m.supersededSet)
 	}
@@ -42,7 +42,7 @@ func (m *Member) Supersede(by fsm.Superseded) {
 
 // LoadSuperseded reads from disk whether the node is superseded. The agent must know that before its first decision.
 func (m *Member) LoadSuperseded() error {
-	by, err := m.Dir.Superseded()
+	by, err := m.Env.Dir.Superseded()
 	m.Supersede(by)
 	return err
 }
@@ -56,19 +56,20 @@ func (m *Member) RetireWhenSuperseded(ctx context.Context) error {
 	case <-m.supersededSet:
 	}
 	by := *m.superseded.Load()
-	if err := m.Dir.SaveSuperseded(by); err != nil {
-		m.Log.Error("could not record that this node is superseded", "error", err)
+	if err := m.Env.Dir.SaveSuperseded(by); err != nil {
+		m.Env.Log.Error("could not record that this node is superseded", "error", err)
 	}
-	m.Log.Error("'matriarch recover' has replaced this cluster: this node runs no PostgreSQL until it has joined again",
-		"incarnation", m.Self.Incarnation, "newer_incarnation", by.Incarnation, "hint", view.RejoinHint(by))
-	if m.Config.Node.Arbiter {
+	m.Env.Log.Error(
+		"'matriarch recover' has replaced this cluster: this node runs no PostgreSQL until it has joined again",
+		"incarnation", m.Env.Self.Incarnation, "newer_incarnation", by.Incarnation, "hint", view.RejoinHint(by))
+	if m.Env.Config.Node.Arbiter {
 		return nil
 	}
 	// Submit retries until a leader has answered, and fails only when the node stops.
-	if res, err := m.Consensus.Submit(ctx, by); err != nil {
-		m.Log.Warn("could not revoke the leases of the replaced cluster", "error", err)
+	if res, err := m.Env.Consensus.Submit(ctx, by); err != nil {
+		m.Env.Log.Warn("could not revoke the leases of the replaced cluster", "error", err)
 	} else if !res.OK {
-		m.Log.Warn("could not revoke the leases of the replaced cluster", "reason", res.Reason)
+		m.Env.Log.Warn("could not revoke the leases of the replaced cluster", "reason", res.Reason)
 	}
 	return nil
 }

@@ -18,7 +18,7 @@ import (
 // Member keeps the cluster's record of this node up to date, and notices when the node no longer belongs to the
 // cluster.
 type Member struct {
-	*env.Env
+	Env *env.Env
 
 	changed chan struct{} // signals KeepPeers
 	leaving atomic.Bool   // The node is about to stop, so that no commit should wait for it.
@@ -34,8 +34,8 @@ func New(e *env.Env) *Member {
 
 // HandleCalls registers the handlers of the calls about membership.
 func (m *Member) HandleCalls() {
-	peer.WasRemoved.HandleFrom(m.Router, m.answerWasRemoved)
-	peer.Identify.HandleFrom(m.Router, m.identify)
+	peer.WasRemoved.HandleFrom(m.Env.Router, m.answerWasRemoved)
+	peer.Identify.HandleFrom(m.Env.Router, m.identify)
 }
 
 // AnnounceLeaving tags this node as nosync until its next start.
@@ -61,10 +61,10 @@ func (m *Member) KeepPeers(ctx context.Context) error {
 			return nil
 		case <-m.changed:
 		}
-		s := m.State()
+		s := m.Env.State()
 		if peers := env.PeersOf(s); len(peers) > 0 {
-			if err := m.Dir.SavePeers(peers); err != nil {
-				m.Log.Warn("could not save the known peers", "error", err)
+			if err := m.Env.Dir.SavePeers(peers); err != nil {
+				m.Env.Log.Warn("could not save the known peers", "error", err)
 			}
 		}
 		m.announceSelf(ctx, s)
@@ -75,7 +75,7 @@ func (m *Member) KeepPeers(ctx context.Context) error {
 // enough, because the node's previous run may have changed its entry while it stopped.
 func (m *Member) AnnounceStart(ctx context.Context) error {
 	for isDone := false; !isDone; {
-		s, err := m.Consensus.Read(ctx)
+		s, err := m.Env.Consensus.Read(ctx)
 		isDone = err != nil || m.announceSelf(ctx, s) // An error means that ctx has ended.
 	}
 	return nil
@@ -83,15 +83,15 @@ func (m *Member) AnnounceStart(ctx context.Context) error {
 
 // describeSelf returns what the replicated state should record about this node.
 func (m *Member) describeSelf(ctx context.Context) fsm.Node {
-	self := identity.Member(m.Config, m.Self.NodeID)
+	self := identity.Member(m.Env.Config, m.Env.Self.NodeID)
 	if self.Arbiter() {
 		return self
 	}
-	self.Proxy = serverconfig.DescribeProxy(ctx, m.Config)
-	if secret, err := m.Dir.Secret(identity.Superuser); err != nil {
-		m.Log.Warn("this node's settings cannot be compared with those of other nodes", "error", err)
+	self.Proxy = serverconfig.DescribeProxy(ctx, m.Env.Config)
+	if secret, err := m.Env.Dir.Secret(identity.Superuser); err != nil {
+		m.Env.Log.Warn("this node's settings cannot be compared with those of other nodes", "error", err)
 	} else {
-		self.Settings, self.SettingsKey = identity.DigestSettings(m.Config.PostgreSQL, secret)
+		self.Settings, self.SettingsKey = identity.DigestSettings(m.Env.Config.PostgreSQL, secret)
 	}
 	return self
 }
@@ -99,7 +99,7 @@ func (m *Member) describeSelf(ctx context.Context) fsm.Node {
 // announceSelf proposes this node's entry if the state differs from the configuration. It returns false if no answer
 // came in time.
 func (m *Member) announceSelf(ctx context.Context, s *fsm.State) bool {
-	have, ok := s.Nodes[m.Self.NodeID]
+	have, ok := s.Nodes[m.Env.Self.NodeID]
 	if !ok {
 		return true
 	}
@@ -114,9 +114,9 @@ func (m *Member) announceSelf(ctx context.Context, s *fsm.State) bool {
 	}
 	pctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	res, err := m.Consensus.Submit(pctx, fsm.NodePut{Node: want})
+	res, err := m.Env.Consensus.Submit(pctx, fsm.NodePut{Node: want})
 	if err != nil || !res.OK {
-		m.Log.Warn("the cluster refused this node's configuration", "reason", res.Reason, "error", err)
+		m.Env.Log.Warn("the cluster refused this node's configuration", "reason", res.Reason, "error", err)
 	}
 	return !errors.Is(err, consensus.ErrNoLeader) && !errors.Is(err, consensus.ErrUnknownOutcome)
 }

@@ -13,7 +13,7 @@ import (
 
 // answerWasRemoved handles peer.WasRemoved. A removal is permanent, so any copy of the state that has it is right.
 func (m *Member) answerWasRemoved(_ context.Context, from transport.Peer, _ rpc.None) (bool, error) {
-	_, isRemoved := m.State().Removed[fsm.NodeID(from.NodeID)]
+	_, isRemoved := m.Env.State().Removed[fsm.NodeID(from.NodeID)]
 	return isRemoved, nil
 }
 
@@ -26,15 +26,15 @@ const (
 // A node that was removed while it was down has a copy of the state that does not show the removal.
 func (m *Member) WatchForRemoval(ctx context.Context, onRemoved func()) error {
 	for poll.Sleep(ctx, askInterval) {
-		heard := m.Consensus.Status().LastContact
-		if _, member := m.State().Nodes[m.Self.NodeID]; member && heard >= 0 && heard < maxLeaderSilence {
+		heard := m.Env.Consensus.Status().LastContact
+		if _, member := m.Env.State().Nodes[m.Env.Self.NodeID]; member && heard >= 0 && heard < maxLeaderSilence {
 			continue
 		}
-		for id, addr := range m.KnownPeers() {
-			if id == m.Self.NodeID {
+		for id, addr := range m.Env.KnownPeers() {
+			if id == m.Env.Self.NodeID {
 				continue
 			}
-			isRemoved, err := peer.WasRemoved.Send(ctx, m.Router, fsm.Node{ID: id, Peer: addr}, rpc.None{})
+			isRemoved, err := peer.WasRemoved.Send(ctx, m.Env.Router, fsm.Node{ID: id, Peer: addr}, rpc.None{})
 			if err == nil && isRemoved {
 				onRemoved()
 				return nil

@@ -16,8 +16,8 @@ import (
 
 // Handover prepares the stop of this node, so that its clients are interrupted as little as possible.
 type Handover struct {
-	*env.Env
-	PG *pgmanager.Instance // nil on an arbiter
+	Env *env.Env
+	PG  *pgmanager.Instance // nil on an arbiter
 	// AnnounceLeaving has the primary remove this node from its synchronous standbys.
 	AnnounceLeaving func()
 }
@@ -34,18 +34,19 @@ const (
 // standbys, so that no commit waits for it. A step that fails is logged and skipped, because the stop loses no data
 // either way.
 func (h *Handover) Run(ctx context.Context) {
-	if s := h.State(); h.IsPrimary(s) && len(s.Members(h.Group())) > 1 {
+	if s := h.Env.State(); h.Env.IsPrimary(s) && len(s.Members(h.Env.Group())) > 1 {
 		h.warnOfUnloggedTables(ctx)
 		began := time.Now()
 		if err := h.switchOver(ctx); err != nil {
-			h.Log.Warn("stopping without a switchover: another member takes over once PostgreSQL is down",
-				"group", h.Config.Node.Group, "error", err)
+			h.Env.Log.Warn("stopping without a switchover: another member takes over once PostgreSQL is down",
+				"group", h.Env.Config.Node.Group, "error", err)
 		} else {
-			h.Log.Info("handed over before the stop", "group", h.Config.Node.Group, "took", time.Since(began).String())
+			h.Env.Log.Info("handed over before the stop",
+				"group", h.Env.Config.Node.Group, "took", time.Since(began).String())
 		}
 	}
 	if err := h.drain(ctx); err != nil {
-		h.Log.Info("stopping while still in the synchronous set: commits may wait until it counts as missing",
+		h.Env.Log.Info("stopping while still in the synchronous set: commits may wait until it counts as missing",
 			"error", err)
 	}
 }
@@ -55,9 +56,10 @@ func (h *Handover) warnOfUnloggedTables(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	if tables, err := h.PG.Unlogged.ListTables(ctx); err != nil {
-		h.Log.Warn("could not list the unlogged tables, which are emptied if another member takes over", "error", err)
+		h.Env.Log.Warn("could not list the unlogged tables, which are emptied if another member takes over",
+			"error", err)
 	} else if len(tables) > 0 {
-		h.Log.Warn("unlogged tables are emptied if another member takes over", "tables", fmt.Sprint(tables))
+		h.Env.Log.Warn("unlogged tables are emptied if another member takes over", "tables", fmt.Sprint(tables))
 	}
 }
 
@@ -66,28 +68,28 @@ func (h *Handover) warnOfUnloggedTables(ctx context.Context) {
 func (h *Handover) switchOver(ctx context.Context) error {
 	checkLeader := h.newLeaderCheck()
 	return poll.Until(ctx, poll.Interval, func() (bool, error) {
-		s := h.State()
+		s := h.Env.State()
 		switch {
-		case !h.IsPrimary(s):
+		case !h.Env.IsPrimary(s):
 			return true, nil
 		case isPausing(s):
 			return false, checkLeader()
 		}
-		op := ops.NewOperation(fsm.Switchover, "the stop of "+h.Self.Name, time.Now())
+		op := ops.NewOperation(fsm.Switchover, "the stop of "+h.Env.Self.Name, time.Now())
 		actx, cancel := context.WithTimeout(ctx, requestTimeout)
 		defer cancel()
-		res, err := h.Consensus.Submit(actx, fsm.OperationPut{Group: h.Group(), Operation: op})
+		res, err := h.Env.Consensus.Submit(actx, fsm.OperationPut{Group: h.Env.Group(), Operation: op})
 		switch {
 		case err != nil:
 			return false, fmt.Errorf("ask for a switchover: %w", err)
-		case !res.OK && isPausing(h.State()):
+		case !res.OK && isPausing(h.Env.State()):
 			return false, nil
 		case !res.OK:
 			return false, fmt.Errorf("switchover refused: %s", res.Reason)
 		}
 		checkLeader := h.newLeaderCheck()
-		read := func() (view.Status, error) { return view.Status{State: h.State()}, checkLeader() }
-		_, err = ops.AwaitOperation(ctx, read, s.Groups[h.Group()], op, nil)
+		read := func() (view.Status, error) { return view.Status{State: h.Env.State()}, checkLeader() }
+		_, err = ops.AwaitOperation(ctx, read, s.Groups[h.Env.Group()], op, nil)
 		return true, err
 	})
 }
@@ -96,7 +98,7 @@ func (h *Handover) switchOver(ctx context.Context) error {
 func (h *Handover) newLeaderCheck() func() error {
 	seen := time.Now()
 	return func() error {
-		if h.Consensus.Status().Leader != "" {
+		if h.Env.Consensus.Status().Leader != "" {
 			seen = time.Now()
 		}
 		if time.Since(seen) > requestTimeout {
@@ -131,12 +133,12 @@ func (h *Handover) drain(ctx context.Context) error {
 
 // isRequiredForCommits reports whether the group's primary cannot commit without this standby.
 func (h *Handover) isRequiredForCommits() bool {
-	g := h.GroupState()
-	if !g.Opened() || g.Lease.Holder == h.Self.NodeID || g.IsStrict() {
+	g := h.Env.GroupState()
+	if !g.Opened() || g.Lease.Holder == h.Env.Self.NodeID || g.IsStrict() {
 		return false // A strict group keeps the standby until another one replaces it.
 	}
 	for _, p := range g.Sync.Pairs {
-		if p.Has(h.Self.NodeID) && p.K >= len(p.S) {
+		if p.Has(h.Env.Self.NodeID) && p.K >= len(p.S) {
 			return true
 		}
 	}

@@ -86,18 +86,18 @@ func (pl Planner) Pause(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 		err = h.Warm(ctx, next)
 	}
 	if err != nil {
-		pl.Log.Debug("no session with the candidate before the pause", "error", err)
+		pl.Env.Log.Debug("no session with the candidate before the pause", "error", err)
 	}
 	if err := h.Hold(ctx); err != nil {
 		h.Cancel()
 		return nil, err
 	}
 	for _, b := range h.Ended() {
-		pl.Log.Warn("ended a transaction that blocked the pause", "blocker", b.String())
+		pl.Env.Log.Warn("ended a transaction that blocked the pause", "blocker", b.String())
 	}
 	go func() { // The goroutine ends with the pause.
 		if err := h.Stage(ws, next); err != nil {
-			pl.Log.Info("pg_dist_node is updated after the promotion instead of before it", "error", err)
+			pl.Env.Log.Info("pg_dist_node is updated after the promotion instead of before it", "error", err)
 		}
 	}()
 	return clientPause{h, pl, g.ID}, nil
@@ -118,11 +118,11 @@ func (h clientPause) Resume(ctx context.Context, s *fsm.State) error {
 		return err
 	}
 	if err := h.planner.WaitOpen(ctx, s, h.group); err != nil {
-		h.planner.Log.Warn("resuming clients, although the new primary may not accept them yet",
+		h.planner.Env.Log.Warn("resuming clients, although the new primary may not accept them yet",
 			"group", int(h.group), "error", err)
 	}
 	t, err := h.Pause.Resume(ctx, ws)
-	h.planner.Log.Info("pause over",
+	h.planner.Env.Log.Info("pause over",
 		"lock", t.Lock.String(), "rows", t.Rows.String(), "write", t.Write.String(), "held", t.Held.String())
 	return err
 }
@@ -138,7 +138,7 @@ func (pl Planner) awaitMoves(ctx context.Context, g fsm.Group) error {
 	ctx, cancel := context.WithTimeout(ctx, g.Op.WaitMoves)
 	defer cancel()
 	for {
-		s := pl.State()
+		s := pl.Env.State()
 		if op := s.Groups[g.ID].Op; op == nil || op.ID != g.Op.ID {
 			return errAbortedDuringMoves
 		}

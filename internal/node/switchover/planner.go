@@ -21,7 +21,7 @@ import (
 
 // Planner implements leader.Planner. It runs on the Raft leader.
 type Planner struct {
-	*env.Env
+	Env   *env.Env
 	Citus *citus.Pool // nil without Citus
 }
 
@@ -31,7 +31,7 @@ func (pl Planner) Check(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 		if err := pl.awaitMoves(ctx, g); err != nil {
 			return "", err
 		}
-		s = pl.State()
+		s = pl.Env.State()
 		g = s.Groups[g.ID]
 		if g.Op == nil {
 			return "", errAbortedDuringMoves
@@ -75,7 +75,7 @@ func (pl Planner) chooseCandidate(
 		choose = decide.ChooseCandidate
 	}
 	for end := time.Now().Add(candidateTimeout); ; {
-		heard := pl.LastSeen(s)
+		heard := pl.Env.LastSeen(s)
 		to, err := choose(s, g, asked, heard, view.Describe)
 		mayImprove := false
 		for _, m := range s.Members(g.ID) {
@@ -89,7 +89,7 @@ func (pl Planner) chooseCandidate(
 		if !poll.Sleep(ctx, poll.Interval) {
 			return "", ctx.Err()
 		}
-		s = pl.State()
+		s = pl.Env.State()
 		g = s.Groups[g.ID]
 	}
 }
@@ -103,7 +103,7 @@ func (pl Planner) checkpointBoth(ctx context.Context, s *fsm.State, holder, to f
 	go pl.cancelOnSilence(ctx, cancel, s, holder, to)
 	g, gctx := errgroup.WithContext(ctx)
 	request := func(id fsm.NodeID, at *peer.Position) (err error) {
-		if *at, err = peer.Checkpoint.Send(gctx, pl.Router, s.Nodes[id], rpc.None{}); err != nil {
+		if *at, err = peer.Checkpoint.Send(gctx, pl.Env.Router, s.Nodes[id], rpc.None{}); err != nil {
 			return fmt.Errorf("have %s write its dirty pages out: %w; "+
 				"if it is just restarting, try again in a few seconds", s.Nodes[id].Name, err)
 		}
@@ -135,7 +135,7 @@ func (pl Planner) checkpointBoth(ctx context.Context, s *fsm.State, holder, to f
 // checkReplays refuses a candidate that does not reach a WAL position of its primary. A hung WAL receiver still appears
 // to be streaming.
 func (pl Planner) checkReplays(ctx context.Context, n fsm.Node, to fsm.LSN) error {
-	switch why, err := peer.WaitReplay.Send(ctx, pl.Router, n, to); {
+	switch why, err := peer.WaitReplay.Send(ctx, pl.Env.Router, n, to); {
 	case err != nil:
 		return fmt.Errorf("%s does not answer: %w", n.Name, err)
 	case why != "":
@@ -155,7 +155,7 @@ func (pl Planner) cancelOnSilence(
 	ctx context.Context, cancel context.CancelCauseFunc, s *fsm.State, nodes ...fsm.NodeID,
 ) {
 	_ = poll.Until(ctx, 5*poll.Interval, func() (bool, error) {
-		heard := pl.LastSeen(s)
+		heard := pl.Env.LastSeen(s)
 		for _, id := range nodes {
 			if ago, known := heard[id]; known && ago > maxSilence {
 				cancel(fmt.Errorf("%s %w for %s", s.Name(id), errSilent, maxSilence))
@@ -172,7 +172,7 @@ func (pl Planner) WaitOpen(ctx context.Context, s *fsm.State, g fsm.GroupID) err
 	if !ok {
 		return fmt.Errorf("group %d has no open primary", g)
 	}
-	_, err := peer.WaitOpen.Send(ctx, pl.Router, p, s.Groups[g].Epoch)
+	_, err := peer.WaitOpen.Send(ctx, pl.Env.Router, p, s.Groups[g].Epoch)
 	return err
 }
 
@@ -181,11 +181,11 @@ const dryRunTimeout = time.Minute
 
 // DryRun returns the node that a switchover would make primary. It changes nothing.
 func (pl Planner) DryRun(ctx context.Context, q admin.SwitchQuestion) (fsm.NodeID, error) {
-	l := pl.Leading.Load()
+	l := pl.Env.Leading.Load()
 	if l == nil {
 		return "", env.ErrNotLeader
 	}
-	s := pl.State()
+	s := pl.Env.State()
 	g, ok := s.Groups[q.Group]
 	switch {
 	case !ok:
@@ -200,7 +200,7 @@ func (pl Planner) DryRun(ctx context.Context, q admin.SwitchQuestion) (fsm.NodeI
 	}
 	to, err := pl.chooseCandidate(ctx, s, g, q.To)
 	switch {
-	case pl.Leading.Load() != l: // A node that no longer leads receives no keepalives.
+	case pl.Env.Leading.Load() != l: // A node that no longer leads receives no keepalives.
 		return "", env.ErrNotLeader
 	case err != nil:
 		return "", err
