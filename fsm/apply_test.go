@@ -85,7 +85,7 @@ func with[T any](v T, f func(*T)) T { f(&v); return v }
 //go:fix inline
 
 func opTo(id NodeID, trust bool) OperationPut {
-	return OperationPut{Group: 0, Operation: Operation{ID: "op", Kind: "failover", To: id, Trust: trust, By: "me"}}
+	return OperationPut{Group: 0, Operation: Operation{ID: "op", Kind: "failover", To: id, Trust: trust, By: UserAuthor("me")}}
 }
 
 func weak() Settings {
@@ -294,11 +294,11 @@ func TestApplyEffects(t *testing.T) {
 		},
 		{"replication is noted", seq(members, GroupSet{Group: 0, Values: SettingValues{"mode": "on", "strict": "true", "synchronous_node_count": "2", "maximum_lag_on_syncnode": "9"}}), func(s *State) any { return s.History[0][len(s.History[0])-1].Event }, Event{Kind: EventReplication, Before: Replication{Quorum, 1, false, 0}, After: Replication{On, 2, true, 9}}},
 		{"and only when it changes", seq(members, GroupSet{Group: 0, Values: SettingValues{"mode": "quorum", "synchronous_node_count": "1"}}), func(s *State) any { return len(s.History[0]) }, 0},
-		{"who paused it is noted", seq(members, GroupSet{Group: 0, Values: SettingValues{"automatic_failover": "false"}, By: "ann@pg1"}, GroupSet{Group: 0, Values: SettingValues{"automatic_failover": "false"}, By: "bob@pg2"}, GroupSet{Group: 0, Values: SettingValues{"automatic_failover": "true"}, By: "eve@pg3"}), func(s *State) any {
+		{"who paused it is noted", seq(members, GroupSet{Group: 0, Values: SettingValues{"automatic_failover": "false"}, By: Author{Kind: AuthorAccount, Name: "ann", Host: "pg1"}}, GroupSet{Group: 0, Values: SettingValues{"automatic_failover": "false"}, By: Author{Kind: AuthorAccount, Name: "bob", Host: "pg2"}}, GroupSet{Group: 0, Values: SettingValues{"automatic_failover": "true"}, By: Author{Kind: AuthorAccount, Name: "eve", Host: "pg3"}}), func(s *State) any {
 			return []Event{s.History[0][0].Event, s.History[0][len(s.History[0])-1].Event}
-		}, []Event{{Kind: EventFailoverOff, By: "ann@pg1"}, {Kind: EventFailoverOn, By: "eve@pg3"}}},
-		{"twice is once", seq(members, GroupSet{Group: 0, Values: SettingValues{"automatic_failover": "false"}, By: "ann@pg1"}, GroupSet{Group: 0, Values: SettingValues{"automatic_failover": "false"}, By: "bob@pg2"}), func(s *State) any { return len(s.History[0]) }, 1},
-		{"who changed replication", seq(members, GroupSet{Group: 0, Values: SettingValues{"mode": "off"}, By: "ann@pg1"}), func(s *State) any { return s.History[0][0].Event }, Event{Kind: EventReplication, Before: Replication{Quorum, 1, false, 0}, After: Replication{Off, 1, false, 0}, By: "ann@pg1"}},
+		}, []Event{{Kind: EventFailoverOff, By: Author{Kind: AuthorAccount, Name: "ann", Host: "pg1"}}, {Kind: EventFailoverOn, By: Author{Kind: AuthorAccount, Name: "eve", Host: "pg3"}}}},
+		{"twice is once", seq(members, GroupSet{Group: 0, Values: SettingValues{"automatic_failover": "false"}, By: Author{Kind: AuthorAccount, Name: "ann", Host: "pg1"}}, GroupSet{Group: 0, Values: SettingValues{"automatic_failover": "false"}, By: Author{Kind: AuthorAccount, Name: "bob", Host: "pg2"}}), func(s *State) any { return len(s.History[0]) }, 1},
+		{"who changed replication", seq(members, GroupSet{Group: 0, Values: SettingValues{"mode": "off"}, By: Author{Kind: AuthorAccount, Name: "ann", Host: "pg1"}}), func(s *State) any { return s.History[0][0].Event }, Event{Kind: EventReplication, Before: Replication{Quorum, 1, false, 0}, After: Replication{Off, 1, false, 0}, By: Author{Kind: AuthorAccount, Name: "ann", Host: "pg1"}}},
 		{"policy", seq(members, GroupSet{Group: 0, Values: SettingValues{"mode": "off", "automatic_failover": "false"}}, GroupSet{Group: 0, Values: SettingValues{"automatic_failover": "true"}}), func(s *State) any { return []any{g0(s).Mode, g0(s).AutoFailoverOff} }, []any{Off, false}},
 		{"the last node of a retired group", seq(opened1, GroupSet{Group: 1, Retired: new(true)}, NodeRemove{"w"}), func(s *State) any { return []any{s.Removed["w"], s.GroupIDs()} }, []any{"n-w", []GroupID{0}}},
 		{

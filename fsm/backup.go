@@ -43,7 +43,7 @@ type BackupRun struct {
 	Node  NodeID    `json:"node"`
 	Epoch Epoch     `json:"epoch"`
 	Full  bool      `json:"full,omitempty"`
-	By    string    `json:"by"`
+	By    Author    `json:"by"`
 	At    time.Time `json:"at"`
 }
 
@@ -120,7 +120,7 @@ type BackupBegin struct {
 	Group GroupID `json:"group"`
 	ID    string  `json:"id"`
 	Full  bool    `json:"full,omitempty"`
-	By    string  `json:"by"`
+	By    Author  `json:"by"`
 }
 
 // Kind implements Command.

@@ -10,7 +10,7 @@ import (
 var keeping = seq(opened, SettingsPut{Settings: with(recorded(), func(s *Settings) { s.Backups.Tool = PgBackRest })})
 
 func TestBackupCommands(t *testing.T) {
-	begin := BackupBegin{Group: 0, ID: "k", By: "me"}
+	begin := BackupBegin{Group: 0, ID: "k", By: UserAuthor("me")}
 	for _, tc := range []struct {
 		name   string
 		first  []Command
@@ -54,7 +54,7 @@ func TestMostBackupsAreListed(t *testing.T) {
 	for i := range 2 * maxBackups {
 		many = append(many, begunAt("x", LSN(i)))
 	}
-	s, _ := play(t, NewState(), seq(keeping, BackupBegin{Group: 0, ID: "k", By: "me"}, BackupOver{Group: 0, ID: "k", Catalog: many})...)
+	s, _ := play(t, NewState(), seq(keeping, BackupBegin{Group: 0, ID: "k", By: UserAuthor("me")}, BackupOver{Group: 0, ID: "k", Catalog: many})...)
 	g := s.Groups[0]
 	if len(g.Backups.Catalog) != maxBackups || g.Backups.Catalog[maxBackups-1].Start != many[2*maxBackups-1].Start {
 		t.Errorf("%d are kept", len(g.Backups.Catalog))

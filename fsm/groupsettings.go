@@ -17,7 +17,7 @@ type GroupSet struct {
 	// Retired takes a worker group out of the Citus metadata, or returns it. The proposer must have checked that the
 	// group has no shards.
 	Retired *bool  `json:"retired,omitempty"`
-	By      string `json:"by,omitempty"`
+	By      Author `json:"by,omitzero"`
 }
 
 // Kind implements Command.

@@ -110,7 +110,7 @@ type RuleClass string
 type Event struct {
 	Kind      EventKind     `json:"kind"`
 	Node      NodeID        `json:"node,omitempty"`
-	By        string        `json:"by,omitempty"` // By is the user who requested the change.
+	By        Author        `json:"by,omitzero"`
 	Operation OperationKind `json:"operation,omitempty"`
 	Cause     Cause         `json:"cause,omitempty"`
 	Class     RuleClass     `json:"class,omitempty"`
@@ -156,7 +156,7 @@ func (e transition) record(g Group, event Event) {
 }
 
 // recordSwitch records that a boolean setting has changed to value.
-func (e transition) recordSwitch(g Group, value bool, ifTrue, ifFalse EventKind, by string) {
+func (e transition) recordSwitch(g Group, value bool, ifTrue, ifFalse EventKind, by Author) {
 	event := Event{Kind: ifFalse, By: by}
 	if value {
 		event.Kind = ifTrue

@@ -17,7 +17,7 @@ func init() {
 // no deadline.
 type Maintenance struct {
 	Number uint64    `json:"number"` // Number is the index of the entry that began the maintenance.
-	By     string    `json:"by"`
+	By     Author    `json:"by"`
 	At     time.Time `json:"at"`
 	// Until is when the maintenance is reported as overdue. It does not end then.
 	Until  time.Time `json:"until"`
@@ -47,7 +47,7 @@ type MaintenanceSet struct {
 	// Primary, at the end, is the member whose data the group keeps. Empty means the lease holder. By naming another
 	// member, the operator asserts that the former primary is stopped, and gives up commits that only it has.
 	Primary NodeID `json:"primary,omitempty"`
-	By      string `json:"by"`
+	By      Author `json:"by"`
 	// AcceptLoss, at the end, discards the commits that other members have, or may have, and the next primary does not.
 	// Without it the node that receives the request calls decide.CheckMaintenanceEnd before it proposes the command.
 	AcceptLoss bool `json:"accept_loss,omitempty"`

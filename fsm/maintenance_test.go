@@ -8,9 +8,9 @@ import (
 )
 
 var (
-	begin      = MaintenanceSet{Group: 0, On: true, For: time.Hour, By: "anna"}
+	begin      = MaintenanceSet{Group: 0, On: true, For: time.Hour, By: UserAuthor("anna")}
 	maintained = seq(quorate, begin)
-	ending     = seq(maintained, MaintenanceSet{Group: 0, By: "anna"})
+	ending     = seq(maintained, MaintenanceSet{Group: 0, By: UserAuthor("anna")})
 )
 
 // TestMaintenanceKeepsTheLease: whatever would end the primary's lease, or begin another, is refused by the log itself.
@@ -60,17 +60,17 @@ func TestMaintenanceEnds(t *testing.T) {
 
 // TestMaintenanceGetsLonger: a second begin moves the time at which it counts as forgotten.
 func TestMaintenanceGetsLonger(t *testing.T) {
-	s, res := play(t, NewState(), seq(maintained, MaintenanceSet{Group: 0, On: true, For: 3 * time.Hour, By: "bert"})...)
+	s, res := play(t, NewState(), seq(maintained, MaintenanceSet{Group: 0, On: true, For: 3 * time.Hour, By: UserAuthor("bert")})...)
 	m := s.Groups[0].Maintenance
 	before, _ := play(t, NewState(), maintained...)
-	if !res.OK || m.By != "anna" || m.Number != before.Groups[0].Maintenance.Number || !m.Until.Equal(epochZero.Add(3*time.Hour)) {
+	if !res.OK || m.By != UserAuthor("anna") || m.Number != before.Groups[0].Maintenance.Number || !m.Until.Equal(epochZero.Add(3*time.Hour)) {
 		t.Errorf("%+v, %+v", res, m)
 	}
 }
 
 // TestMaintenanceEndsWithAnotherPrimary: a person vouches for it, so that its data is trusted.
 func TestMaintenanceEndsWithAnotherPrimary(t *testing.T) {
-	s, res := play(t, NewState(), seq(maintained, MaintenanceSet{Group: 0, Primary: "b", By: "anna"})...)
+	s, res := play(t, NewState(), seq(maintained, MaintenanceSet{Group: 0, Primary: "b", By: UserAuthor("anna")})...)
 	g := s.Groups[0]
 	if !res.OK || g.Held() || g.Maintenance != nil || g.Op == nil || g.Op.To != "b" || !g.Op.Trust {
 		t.Fatalf("%+v, %+v", res, g)

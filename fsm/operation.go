@@ -23,7 +23,7 @@ type Operation struct {
 	Force      bool           `json:"force,omitempty"` // Transactions that block the pause are terminated.
 	Phase      OperationPhase `json:"phase"`
 	Epoch      Epoch          `json:"epoch,omitzero"` // The operation ends when this epoch ends.
-	By         string         `json:"by"`
+	By         Author         `json:"by"`
 	At         time.Time      `json:"at"`
 	Due        time.Time      `json:"due,omitzero"` // Due is the scheduled time, if any.
 

@@ -8,7 +8,7 @@ import (
 )
 
 func ask(kind OperationKind, to NodeID) OperationPut {
-	return OperationPut{Group: 0, Operation: Operation{ID: "op", Kind: kind, To: to, By: "me"}}
+	return OperationPut{Group: 0, Operation: Operation{ID: "op", Kind: kind, To: to, By: UserAuthor("me")}}
 }
 
 func move(from, to OperationPhase) OperationMove {

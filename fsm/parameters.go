@@ -95,7 +95,7 @@ type ClusterParameters struct {
 type ParametersChange struct {
 	Revision uint64     `json:"revision"`
 	At       time.Time  `json:"at"`
-	By       string     `json:"by"`
+	By       Author     `json:"by"`
 	Scope    Scope      `json:"scope"`
 	Previous Parameters `json:"was"`
 	Undoes   uint64     `json:"undoes,omitempty"` // Undoes is the oldest revision that this one reverts, or 0.
@@ -112,7 +112,7 @@ type ParametersPut struct {
 	// Base is the revision that was edited. The command is refused if the scope has changed since.
 	Base       uint64     `json:"base"`
 	Parameters Parameters `json:"parameters"`
-	By         string     `json:"by"`
+	By         Author     `json:"by"`
 	Undoes     uint64     `json:"undoes,omitempty"` // See ParametersChange.
 }
 
@@ -136,7 +136,7 @@ func (c ParametersPut) apply(e transition) Result {
 		who := "an unknown user"
 		for _, change := range t.Changes {
 			if change.Revision == was.Revision {
-				who = change.By
+				who = change.By.String()
 			}
 		}
 		return refuseConflict("%s made a concurrent change: revision %d changed the same parameters, and yours began "+

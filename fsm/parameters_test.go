@@ -21,7 +21,7 @@ func TestParameters(t *testing.T) {
 	s, _ := play(t, NewState(), boot, Join{worker, "t"})
 	put := func(scope Scope, p Parameters) {
 		t.Helper()
-		next, res := play(t, s, ParametersPut{Scope: scope, Base: s.Cluster.Parameters.Revision, Parameters: p, By: "anna"})
+		next, res := play(t, s, ParametersPut{Scope: scope, Base: s.Cluster.Parameters.Revision, Parameters: p, By: UserAuthor("anna")})
 		if !res.OK {
 			t.Fatalf("%s: %s", scope, res.Reason)
 		}
@@ -49,7 +49,7 @@ func TestParameters(t *testing.T) {
 	if _, ok := s.Cluster.Parameters.At(5); ok {
 		t.Error("a revision that is yet to come is known")
 	}
-	if h := s.History[1]; len(h) == 0 || h[len(h)-1].Subject != "work_mem" || h[len(h)-1].By != "anna" {
+	if h := s.History[1]; len(h) == 0 || h[len(h)-1].Subject != "work_mem" || h[len(h)-1].By != UserAuthor("anna") {
 		t.Errorf("history %+v", h)
 	}
 	if s, _ = play(t, s, NodeRemove{"w"}); len(s.Cluster.Parameters.Scopes[NodeScope("w")].Values) != 0 {
@@ -58,7 +58,7 @@ func TestParameters(t *testing.T) {
 }
 
 func TestParametersRefused(t *testing.T) {
-	s, _ := play(t, NewState(), boot, ParametersPut{Scope: ClusterScope, Parameters: values("work_mem", "1MB"), By: "anna"})
+	s, _ := play(t, NewState(), boot, ParametersPut{Scope: ClusterScope, Parameters: values("work_mem", "1MB"), By: UserAuthor("anna")})
 	for _, c := range []struct {
 		name string
 		put  ParametersPut

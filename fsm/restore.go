@@ -18,7 +18,7 @@ type Restore struct {
 	Node  NodeID    `json:"node"`  // Node builds the restored copy.
 	Epoch Epoch     `json:"epoch"` // Epoch is the group's epoch when the restore began.
 	To    time.Time `json:"to"`    // The copy has no commit from after To.
-	By    string    `json:"by"`
+	By    Author    `json:"by"`
 	At    time.Time `json:"at"`
 	Fork  *Fork     `json:"fork,omitempty"` // Fork is where the finished copy's timeline begins.
 	// Point is the common restore point of all groups. If it is empty, the group is restored alone, to the time To.
@@ -49,7 +49,7 @@ type RestoreBegin struct {
 	All   bool      `json:"all,omitempty"`
 	ID    string    `json:"id"`
 	To    time.Time `json:"to"`
-	By    string    `json:"by"`
+	By    Author    `json:"by"`
 
 	Name   string   `json:"name,omitempty"`   // Name is a restore point or Latest. It replaces To.
 	Silent []NodeID `json:"silent,omitempty"` // Silent lists the nodes that cannot build a copy.

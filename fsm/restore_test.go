@@ -21,7 +21,7 @@ func yesterdays(g GroupID) BackupOver {
 var alone = seq(opened, SettingsPut{Settings: with(recorded(), func(s *Settings) { s.Backups.Tool, s.Citus = PgBackRest, false })}, BackupBegin{ID: "b"}, yesterdays(0))
 
 func TestRestore(t *testing.T) {
-	begin, ready, done := RestoreBegin{Group: 0, ID: "r", To: epochZero, By: "me"}, RestoreMove{Group: 0, ID: "r"}, RestoreMove{Group: 0, ID: "r", Done: true}
+	begin, ready, done := RestoreBegin{Group: 0, ID: "r", To: epochZero, By: UserAuthor("me")}, RestoreMove{Group: 0, ID: "r"}, RestoreMove{Group: 0, ID: "r", Done: true}
 	all := with(begin, func(c *RestoreBegin) { c.All = true })
 	ready1, done1 := RestoreMove{Group: 1, ID: "r"}, RestoreMove{Group: 1, ID: "r", Done: true}
 	early := with(begin, func(c *RestoreBegin) { c.To = epochZero.Add(-2 * time.Hour) })

@@ -15,7 +15,7 @@ func init() {
 type RestoreTest struct {
 	ID    string    `json:"id"`
 	Node  NodeID    `json:"node"` // Node runs the test. It is a streaming standby if there is one.
-	By    string    `json:"by"`
+	By    Author    `json:"by"`
 	At    time.Time `json:"at"`
 	Ended time.Time `json:"ended,omitzero"` // Ended is zero while the test runs.
 	Ending
@@ -31,7 +31,7 @@ type RestoreTest struct {
 type RestoreTestBegin struct {
 	Group GroupID `json:"group"`
 	ID    string  `json:"id"`
-	By    string  `json:"by"`
+	By    Author  `json:"by"`
 
 	// Repo is the Repository.ID to test. With 0, the repository whose last passed test is oldest is tested.
 	Repo int `json:"repo,omitempty"`

@@ -9,7 +9,7 @@ import (
 
 func TestRestoreTest(t *testing.T) {
 	have := alone
-	begin, over := RestoreTestBegin{Group: 0, ID: "t", By: "me"}, RestoreTestOver{Group: 0, ID: "t", Failed: "why"}
+	begin, over := RestoreTestBegin{Group: 0, ID: "t", By: UserAuthor("me")}, RestoreTestOver{Group: 0, ID: "t", Failed: "why"}
 	for _, tc := range []struct {
 		name   string
 		first  []Command

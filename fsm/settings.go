@@ -310,11 +310,11 @@ type SettingsPut struct {
 	// Base is the Cluster.SettingsRevision from which Settings were derived. If the revision has changed since, the
 	// command is refused with Result.Conflict. A nil Base skips that check; operators' requests must have one.
 	Base *uint64 `json:"base,omitempty"`
-	By   string  `json:"by,omitempty"`
+	By   Author  `json:"by,omitzero"`
 }
 
 // ReplaceSettings returns the command that replaces the settings, provided that they are still those of c.
-func (c Cluster) ReplaceSettings(settings Settings, by string) SettingsPut {
+func (c Cluster) ReplaceSettings(settings Settings, by Author) SettingsPut {
 	return SettingsPut{Settings: settings, Base: &c.SettingsRevision, By: by}
 }
 
@@ -357,9 +357,9 @@ func (c SettingsPut) apply(e transition) Result {
 	return done
 }
 
-// Author says who last changed a setting, and when.
-type Author struct {
-	By string    `json:"by"`
+// SettingChange says who last changed a setting, and when.
+type SettingChange struct {
+	By Author    `json:"by"`
 	At time.Time `json:"at"`
 }
 
@@ -367,8 +367,8 @@ type Author struct {
 func GroupKey(g GroupID, key string) string { return fmt.Sprintf("%d/%s", g, key) }
 
 // recordAuthor does nothing for a change that Matriarch makes by itself, which has no author.
-func (e transition) recordAuthor(key, by string) {
-	if by != "" {
-		e.Authors = cloneWith(e.Authors, key, Author{by, e.at})
+func (e transition) recordAuthor(key string, by Author) {
+	if by.Kind != "" {
+		e.Authors = cloneWith(e.Authors, key, SettingChange{by, e.at})
 	}
 }

@@ -12,8 +12,8 @@ import (
 
 func TestOutdatedSettingsAreRefused(t *testing.T) {
 	s, _ := play(t, NewState(), boot)
-	first := s.Cluster.ReplaceSettings(with(s.Cluster.Settings, func(s *Settings) { s.TTL = time.Minute }), "anna")
-	second := s.Cluster.ReplaceSettings(with(s.Cluster.Settings, func(s *Settings) { s.CheckTimeline = true }), "bob")
+	first := s.Cluster.ReplaceSettings(with(s.Cluster.Settings, func(s *Settings) { s.TTL = time.Minute }), UserAuthor("anna"))
+	second := s.Cluster.ReplaceSettings(with(s.Cluster.Settings, func(s *Settings) { s.CheckTimeline = true }), UserAuthor("bob"))
 	s, res := play(t, s, first, second)
 	if res.OK || !res.Conflict || s.Cluster.Settings.TTL != time.Minute || s.Cluster.Settings.CheckTimeline {
 		t.Errorf("result %+v, settings %+v", res, s.Cluster.Settings)
@@ -63,16 +63,16 @@ func TestEveryFieldHasARow(t *testing.T) {
 func TestEverySettingHasItsAuthor(t *testing.T) {
 	s, _ := play(t, NewState(), members...)
 	for _, x := range GroupSettings(new(s.Groups[1])) {
-		set := GroupSet{Group: 1, By: "anna"}
+		set := GroupSet{Group: 1, By: UserAuthor("anna")}
 		must(t, set.Assign(x.Key+"="+x.Get()))
 		next, _ := play(t, s, set)
-		if len(next.Authors) != 1 || next.Authors[GroupKey(1, x.Key)].By != "anna" || !cmp.Equal(next.Groups, s.Groups) {
+		if len(next.Authors) != 1 || next.Authors[GroupKey(1, x.Key)].By != UserAuthor("anna") || !cmp.Equal(next.Groups, s.Groups) {
 			t.Errorf("%s: authors %v, group %+v", x.Key, next.Authors, next.Groups[1])
 		}
 	}
-	put := SettingsPut{Settings: s.Cluster.Settings, By: "anna"}
+	put := SettingsPut{Settings: s.Cluster.Settings, By: UserAuthor("anna")}
 	put.Settings.TTL++
-	if s, _ = play(t, s, put); len(s.Authors) != 1 || s.Authors["ttl"].By != "anna" {
+	if s, _ = play(t, s, put); len(s.Authors) != 1 || s.Authors["ttl"].By != UserAuthor("anna") {
 		t.Errorf("authors %v", s.Authors)
 	}
 }
@@ -182,7 +182,7 @@ func TestSettingsPutValidatesChangedValues(t *testing.T) {
 		"restore_point":      func(s *Settings) { s.Backups.PointEvery = -1 },
 		"default_mode":       func(s *Settings) { s.DefaultMode = "" },
 	} {
-		next, res := play(t, s, s.Cluster.ReplaceSettings(with(s.Cluster.Settings, change), "anna"))
+		next, res := play(t, s, s.Cluster.ReplaceSettings(with(s.Cluster.Settings, change), UserAuthor("anna")))
 		if res.OK || !strings.HasPrefix(res.Reason, key) || !cmp.Equal(next.Cluster, s.Cluster) {
 			t.Errorf("%s: %+v", key, res)
 		}

@@ -13,7 +13,7 @@ type State struct {
 
 	Users map[string]User `json:"users,omitempty"` // The key is the user's name.
 
-	Authors map[string]Author `json:"authors,omitempty"` // The key is a setting's key, or a GroupKey.
+	Authors map[string]SettingChange `json:"authors,omitempty"` // The key is a setting's key, or a GroupKey.
 
 	ScheduledPoints []RestorePointRun `json:"points,omitempty"`       // oldest first
 	NamedPoints     []RestorePoint    `json:"named_points,omitempty"` // oldest first

@@ -154,6 +154,8 @@ func walkStrings(v reflect.Value, field string, rule textRule, visit stringVisit
 			case !f.IsExported():
 			case f.Type == reflect.TypeFor[Parameters]():
 				walkStrings(v.Field(i), f.Name, parameterRule, visit)
+			case f.Type == reflect.TypeFor[Author](): // Its four strings together are no longer than one message.
+				walkStrings(v.Field(i), f.Name, nameRule, visit)
 			case f.Type == reflect.TypeFor[Conditions]():
 				walkStrings(v.Field(i), f.Name, rule, visit)
 				v.Field(i).Set(reflect.ValueOf(v.Field(i).Interface().(Conditions).truncate()))

@@ -43,7 +43,7 @@ type User struct {
 // UserPut adds a user, or changes its role and expiry. It replaces the login token if User has one, and keeps the key.
 type UserPut struct {
 	User User   `json:"user"`
-	By   string `json:"by"`
+	By   Author `json:"by"`
 
 	// RevokeToken discards the user's pending token, unless User has a new one.
 	RevokeToken bool `json:"revoke_token,omitempty"`
@@ -106,7 +106,7 @@ func (c UserLogin) apply(e transition) Result {
 // UserDrop removes a user.
 type UserDrop struct {
 	Name string `json:"name"`
-	By   string `json:"by"`
+	By   Author `json:"by"`
 }
 
 // Kind implements Command.
@@ -116,7 +116,7 @@ func (c UserDrop) apply(e transition) Result {
 	switch _, ok := e.Users[c.Name]; {
 	case !ok:
 		return refuse("user %s is not known", c.Name)
-	case c.By == c.Name: // The user could not receive the answer.
+	case c.By == UserAuthor(c.Name): // The user could not receive the answer.
 		return refuse("users cannot remove themselves: ask another admin, or root on a node")
 	}
 	e.Users = cloneWithout(e.Users, c.Name)
@@ -127,7 +127,7 @@ func (c UserDrop) apply(e transition) Result {
 type RecordRequest struct {
 	Node NodeID `json:"node,omitempty"`
 	What string `json:"what"`
-	By   string `json:"by"`
+	By   Author `json:"by"`
 }
 
 // Kind implements Command.

@@ -9,7 +9,7 @@ import (
 
 func TestUsers(t *testing.T) {
 	invited := func(name string, r Role, token string) UserPut {
-		return UserPut{User: User{Name: name, Role: r, Token: &Token{ID: token, Hash: "h"}}, By: "me"}
+		return UserPut{User: User{Name: name, Role: r, Token: &Token{ID: token, Hash: "h"}}, By: UserAuthor("me")}
 	}
 	s, _ := play(t, NewState(), append(slices.Clip(opened), invited("ann", Operator, "t1"), UserLogin{"t1", "key-a"}, invited("bob", Viewer, "t2"))...)
 	for name, tt := range map[string]struct {
@@ -20,10 +20,10 @@ func TestUsers(t *testing.T) {
 		"a key belongs to one":    {UserLogin{"t2", "key-a"}, "that of user ann"},
 		"a node's account":        {invited("root@h1", Admin, "t3"), "a name has"},
 		"no role":                 {invited("eve", "", "t3"), "use viewer, operator or admin"},
-		"another role of nobody":  {UserPut{User: User{Name: "eve", Role: Admin}, By: "me"}, "not known"},
-		"removed, but never made": {UserDrop{"eve", "me"}, "not known"},
-		"itself":                  {UserDrop{"ann", "ann"}, "cannot remove themselves"},
-		"another role":            {UserPut{User: User{Name: "ann", Role: Admin}, By: "me"}, ""},
+		"another role of nobody":  {UserPut{User: User{Name: "eve", Role: Admin}, By: UserAuthor("me")}, "not known"},
+		"removed, but never made": {UserDrop{"eve", UserAuthor("me")}, "not known"},
+		"itself":                  {UserDrop{"ann", UserAuthor("ann")}, "cannot remove themselves"},
+		"another role":            {UserPut{User: User{Name: "ann", Role: Admin}, By: UserAuthor("me")}, ""},
 		"logs in anew":            {invited("ann", Operator, "t3"), ""},
 	} {
 		next, res := play(t, s, tt.c)
@@ -39,7 +39,7 @@ func TestUsers(t *testing.T) {
 	} else if _, old := next.UserOf("key-a"); old {
 		t.Error("the key before the last is still good")
 	}
-	if next, _ := play(t, s, UserDrop{"ann", "me"}); len(next.Users) != 1 || len(s.Users) != 2 {
+	if next, _ := play(t, s, UserDrop{"ann", UserAuthor("me")}); len(next.Users) != 1 || len(s.Users) != 2 {
 		t.Errorf("%+v, and before %+v", next.Users, s.Users)
 	}
 	if u, found := s.UserOf(""); found {
@@ -51,12 +51,12 @@ func TestUsers(t *testing.T) {
 func TestAskedOnce(t *testing.T) {
 	s, _ := play(t, NewState(), opened...)
 	before := len(s.History[0])
-	s, _ = play(t, s, RecordRequest{What: "a renewal of certificates", By: "ann"}, RecordRequest{What: "a renewal of certificates", By: "ann"}, RecordRequest{Node: "b", What: "restart", By: "ann"})
+	s, _ = play(t, s, RecordRequest{What: "a renewal of certificates", By: UserAuthor("ann")}, RecordRequest{What: "a renewal of certificates", By: UserAuthor("ann")}, RecordRequest{Node: "b", What: "restart", By: UserAuthor("ann")})
 	got := s.History[0][before:]
-	if len(got) != 2 || got[0].Event != (Event{Kind: EventRequest, Detail: "a renewal of certificates", By: "ann"}) || got[1].Node != "b" {
+	if len(got) != 2 || got[0].Event != (Event{Kind: EventRequest, Detail: "a renewal of certificates", By: UserAuthor("ann")}) || got[1].Node != "b" {
 		t.Errorf("%+v", got)
 	}
-	next, _ := Apply(s, s.Index+1, mustEncode(t, RecordRequest{Node: "b", What: "restart", By: "ann"}, epochZero.Add(time.Hour)))
+	next, _ := Apply(s, s.Index+1, mustEncode(t, RecordRequest{Node: "b", What: "restart", By: UserAuthor("ann")}, epochZero.Add(time.Hour)))
 	if len(next.History[0]) != len(s.History[0])+1 {
 		t.Error("an hour later it is another request")
 	}

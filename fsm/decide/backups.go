@@ -33,7 +33,7 @@ func BackupsDue(s *fsm.State, now time.Time) (out []fsm.Command) {
 			full := NeedsFull(b, g, now) || g.Backups.Last.Interrupted() && g.Backups.Last.Full
 			out = append(out, fsm.BackupBegin{
 				Group: id, ID: fmt.Sprintf("%d-%d", id, s.Index), Full: full,
-				By: "matriarch",
+				By: fsm.Author{Kind: fsm.AuthorMatriarch},
 			})
 		}
 	}
@@ -54,7 +54,7 @@ func RestoreTestsDue(s *fsm.State, now time.Time, silent func(fsm.NodeID) bool) 
 		if run != nil || !g.Opened() || g.Maintenance != nil || g.Restore != nil || g.Backups.Run != nil {
 			continue
 		}
-		begin := fsm.RestoreTestBegin{Group: id, ID: fmt.Sprintf("%d-%d", id, s.Index), By: "matriarch"}
+		begin := fsm.RestoreTestBegin{Group: id, ID: fmt.Sprintf("%d-%d", id, s.Index), By: fsm.Author{Kind: fsm.AuthorMatriarch}}
 		if !set.SkipFirstTest && g.Op == nil {
 			begin.Repo, begin.First = unprovedRepository(g, now)
 		}

@@ -30,7 +30,7 @@ func zones(prefer string) func(*GroupView) {
 
 func accepts(to fsm.NodeID) func(*GroupView) {
 	return edit(func(g *fsm.Group) {
-		g.Op = &fsm.Operation{ID: "o", Kind: fsm.Failover, To: to, AcceptLoss: true, By: "me"}
+		g.Op = &fsm.Operation{ID: "o", Kind: fsm.Failover, To: to, AcceptLoss: true, By: fsm.UserAuthor("me")}
 	})
 }
 

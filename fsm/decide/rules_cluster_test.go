@@ -55,14 +55,16 @@ func held(v *GroupView) {
 }
 
 func op(to fsm.NodeID, trust bool) func(*GroupView) {
-	return edit(func(g *fsm.Group) { g.Op = &fsm.Operation{ID: "o", Kind: "failover", To: to, Trust: trust, By: "me"} })
+	return edit(func(g *fsm.Group) {
+		g.Op = &fsm.Operation{ID: "o", Kind: "failover", To: to, Trust: trust, By: fsm.UserAuthor("me")}
+	})
 }
 
 // work is a switchover from a to b, in one of its phases.
 func work(phase fsm.OperationPhase, w Work) func(*GroupView) {
 	return func(v *GroupView) {
 		w.Phase = phase
-		v.Work, v.Group.Op = w, &fsm.Operation{ID: "o", Kind: fsm.Switchover, From: "a", To: "b", Phase: phase, Epoch: v.Group.Epoch, By: "me"}
+		v.Work, v.Group.Op = w, &fsm.Operation{ID: "o", Kind: fsm.Switchover, From: "a", To: "b", Phase: phase, Epoch: v.Group.Epoch, By: fsm.UserAuthor("me")}
 	}
 }
 
@@ -127,7 +129,7 @@ var clusterExamples = []struct {
 	want       string // of the action
 }{
 	{"superseded", "C040", election(func(v *GroupView) { v.State.Cluster.Superseded.Incarnation = 2 }), ""},
-	{"under maintenance, and the holder is silent", "C050", election(held, silent(time.Hour), probes(true, true), edit(func(g *fsm.Group) { g.Maintenance = &fsm.Maintenance{By: "anna", Ending: true} })), ""},
+	{"under maintenance, and the holder is silent", "C050", election(held, silent(time.Hour), probes(true, true), edit(func(g *fsm.Group) { g.Maintenance = &fsm.Maintenance{By: fsm.UserAuthor("anna"), Ending: true} })), ""},
 	{"a restore", "C060", election(edit(restored)), ""},
 	{"a new group", "C100", election(edit(func(g *fsm.Group) { *g = fsm.Group{} })), "ClaimGroup{Node:a}"},
 	{"the beginner died", "C100", election(edit(func(g *fsm.Group) { *g = fsm.Group{ClaimedBy: "a"} }), func(v *GroupView) { v.SinceKeepalive["a"] = time.Hour }), "ClaimGroup{Node:b}"},

@@ -159,12 +159,14 @@ type nodeExample struct {
 
 // kept: the group is under maintenance, and its sentinels leave the servers alone.
 func kept(v *View) {
-	group(func(g *fsm.Group) { g.Maintenance = &fsm.Maintenance{Number: 9, By: "anna"} })(v)
+	group(func(g *fsm.Group) { g.Maintenance = &fsm.Maintenance{Number: 9, By: fsm.UserAuthor("anna")} })(v)
 	v.Sentinel.InMaintenance, v.Local.MaintenanceNumber = true, 9
 }
 
 func isEnding(v *View) {
-	group(func(g *fsm.Group) { g.Maintenance = &fsm.Maintenance{Number: 9, By: "anna", Ending: true} })(v)
+	group(func(g *fsm.Group) {
+		g.Maintenance = &fsm.Maintenance{Number: 9, By: fsm.UserAuthor("anna"), Ending: true}
+	})(v)
 }
 
 func byHand(v *View) { v.Sentinel.Postmaster, v.Sentinel.Primary, v.Local.Unmanaged = 0, false, true }

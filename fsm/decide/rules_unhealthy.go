@@ -36,7 +36,7 @@ var unhealthyRules = []ClusterRule{
 			to := bestCandidate(f.State, f.Group, f.healthyCandidates()).ID
 			return BeginOperation{fsm.Operation{
 				ID: fmt.Sprintf("sick-%d-%s", f.Group.ID, f.Group.Epoch), Kind: fsm.Switchover, To: to,
-				By: "matriarch, as the primary is unhealthy", FromUnhealthy: true,
+				By: fsm.Author{Kind: fsm.AuthorHealthCheck}, FromUnhealthy: true,
 			}}, f.faultText() + "; switching over to " + f.State.Name(to)
 		},
 	),

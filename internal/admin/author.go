@@ -18,23 +18,28 @@ func setCommandAuthor(user string, env fsm.Envelope) (fsm.Envelope, error) {
 	}
 	settable := reflect.New(reflect.TypeOf(cmd)).Elem()
 	settable.Set(reflect.ValueOf(cmd))
-	setByFields(settable, user)
+	replaceAuthors(settable, fsm.UserAuthor(user))
 	return fsm.Wrap(settable.Interface().(fsm.Command))
 }
 
-// setByFields sets every string field named By in v and in the structs that v contains or points to.
-func setByFields(v reflect.Value, user string) {
+// replaceAuthors overwrites every fsm.Author in v. It is the only protection against forged authors, so
+// TestNoCommandKeepsForgedAuthor fails if any command has an author that it does not reach.
+func replaceAuthors(v reflect.Value, by fsm.Author) {
 	switch v.Kind() {
 	case reflect.Pointer:
-		setByFields(v.Elem(), user) // A nil pointer gives the invalid kind.
+		replaceAuthors(v.Elem(), by) // A nil pointer gives the invalid kind.
+	case reflect.Slice:
+		for i := range v.Len() {
+			replaceAuthors(v.Index(i), by)
+		}
 	case reflect.Struct:
+		if v.Type() == reflect.TypeOf(by) {
+			v.Set(reflect.ValueOf(by))
+			return
+		}
 		for f, value := range v.Fields() {
-			switch {
-			case !f.IsExported():
-			case f.Name == "By" && f.Type.Kind() == reflect.String:
-				value.SetString(user)
-			default:
-				setByFields(value, user)
+			if f.IsExported() {
+				replaceAuthors(value, by)
 			}
 		}
 	}

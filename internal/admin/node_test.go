@@ -52,7 +52,7 @@ func TestFailoverInsists(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			n := &node{st: viewtest.Status(viewtest.Coord1), real: true}
 			g := n.st.State.Groups[0]
-			g.Op = &fsm.Operation{ID: "old", Kind: tc.kind, Phase: tc.phase, From: viewtest.Coord1, To: viewtest.Coord1, Epoch: g.Epoch, By: "ann"}
+			g.Op = &fsm.Operation{ID: "old", Kind: tc.kind, Phase: tc.phase, From: viewtest.Coord1, To: viewtest.Coord1, Epoch: g.Epoch, By: fsm.UserAuthor("ann")}
 			if tc.free {
 				g.Lease = fsm.Lease{}
 			}
@@ -66,7 +66,7 @@ func TestFailoverInsists(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer cl.Close()
-			failover := fsm.Operation{ID: "new", Kind: fsm.Failover, To: viewtest.Coord2, By: "bob"}
+			failover := fsm.Operation{ID: "new", Kind: fsm.Failover, To: viewtest.Coord2, By: fsm.UserAuthor("bob")}
 			if tc.free && tc.want == "old" {
 				failover.To = "unknown"
 			}

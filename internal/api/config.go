@@ -174,7 +174,7 @@ func nullMissingKeys(doc, shown map[string]any) {
 }
 
 // buildCommands returns the commands that apply a document. A key that has the requested value already needs none.
-func buildCommands(s *fsm.State, n fsm.Node, doc map[string]any, by string) (commands []fsm.Command, err error) {
+func buildCommands(s *fsm.State, n fsm.Node, doc map[string]any, by fsm.Author) (commands []fsm.Command, err error) {
 	g := s.Groups[n.Group]
 	set, groupSet := s.Cluster.Settings, fsm.GroupSet{Group: g.ID, By: by}
 	keys, defaults := patroniKeys(set, g), patroniKeys(fsm.DefaultSettings(), set.NewGroup(g.ID))

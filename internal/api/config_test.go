@@ -29,7 +29,7 @@ func (w *racingWriter) Submit(ctx context.Context, c fsm.Command) (fsm.Result, e
 		w.raced = true
 		settings := w.st.State.Cluster.Settings
 		settings.DegradeAfter = 9 * time.Second
-		if _, err := w.writer.Submit(ctx, w.st.State.Cluster.ReplaceSettings(settings, "anna")); err != nil {
+		if _, err := w.writer.Submit(ctx, w.st.State.Cluster.ReplaceSettings(settings, fsm.UserAuthor("anna"))); err != nil {
 			return fsm.Result{}, err
 		}
 	}

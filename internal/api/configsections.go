@@ -60,7 +60,7 @@ func postgresqlView(p fsm.Parameters) map[string]any {
 
 // buildParameterCommands merges the section postgresql into the parameters of the node's scope. null removes a
 // parameter, and a list replaces the present lines.
-func buildParameterCommands(s *fsm.State, n fsm.Node, v any, by string) ([]fsm.Command, error) {
+func buildParameterCommands(s *fsm.State, n fsm.Node, v any, by fsm.Author) ([]fsm.Command, error) {
 	if v == nil {
 		v = map[string]any{"parameters": nil, "pg_hba": nil, "pg_ident": nil}
 	}

@@ -121,7 +121,9 @@ func TestPatronisRequests(t *testing.T) {
 		{"POST /reload", ``, nil, 202, "reload scheduled"},
 
 		{"PATCH /config", `{"pause":false}`, func(w *writer) {
-			group(&w.st, 0, func(g *fsm.Group) { g.Maintenance = &fsm.Maintenance{By: "root@db1"} })
+			group(&w.st, 0, func(g *fsm.Group) {
+				g.Maintenance = &fsm.Maintenance{By: fsm.Author{Kind: fsm.AuthorAccount, Name: "root", Host: "db1"}}
+			})
 		}, 409, "group 0 is under maintenance, begun by root@db1: end it with 'matriarch maintenance end --group 0'"},
 		{"PATCH /config", `{"synchronous_mode_strict":true,"synchronous_node_count":5,"ttl":30}`, nil, 409, "group 0 has 1 standbys that can confirm a commit, and each commit would wait for 5: add standbys first, or choose a smaller synchronous_node_count"},
 
@@ -264,7 +266,7 @@ func TestRequestsHaveTheChecksOfTheCommandLine(t *testing.T) {
 				}
 				changes := slices.DeleteFunc(slices.Clone(w.commands), func(c fsm.Command) bool {
 					r, ok := c.(fsm.RecordRequest)
-					return ok && r.What == "check of a backup tool" && r.By != ""
+					return ok && r.What == "check of a backup tool" && r.By.Kind == fsm.AuthorREST
 				})
 				if w.acts+len(changes) > 0 {
 					t.Errorf("carried out: %v, %d calls", changes, w.acts)

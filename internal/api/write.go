@@ -24,7 +24,7 @@ import (
 // request is an authorized request that changes something.
 type request struct {
 	pattern string // the key in writeHandlers
-	by      string // for the history
+	by      fsm.Author
 	body    []byte
 }
 
@@ -97,7 +97,7 @@ func (s *Server) guardWrite(do writeHandler) http.HandlerFunc {
 		if err == nil {
 			conn := http.NewResponseController(w) // A test's recorder supports no deadlines.
 			_, _ = conn.SetReadDeadline(time.Time{}), conn.SetWriteDeadline(time.Time{})
-			by := "http client " + clientAddr(r).String()
+			by := fsm.Author{Kind: fsm.AuthorREST, Host: clientAddr(r).String()}
 			a, err = do(context.WithoutCancel(r.Context()), request{r.Pattern, by, body})
 			_ = conn.SetWriteDeadline(time.Now().Add(readTimeout))
 		}

@@ -14,7 +14,7 @@ import (
 )
 
 // NewOperation returns an operation with a new ID.
-func NewOperation(kind fsm.OperationKind, by string, now time.Time) fsm.Operation {
+func NewOperation(kind fsm.OperationKind, by fsm.Author, now time.Time) fsm.Operation {
 	return fsm.Operation{ID: uuid.NewString(), Kind: kind, By: by, At: now.UTC().Truncate(time.Millisecond)}
 }
 
@@ -123,5 +123,5 @@ func (r *Runner) PlanCancel(g fsm.Group) (*fsm.Operation, fsm.OperationDrop, err
 	if !op.BlocksClients() {
 		return nil, fsm.OperationDrop{}, fmt.Errorf("group %d has nothing planned", g.ID)
 	}
-	return op, fsm.OperationDrop{Group: g.ID, ID: op.ID, Reason: "cancelled by " + r.By, Cancel: true}, nil
+	return op, fsm.OperationDrop{Group: g.ID, ID: op.ID, Reason: "cancelled by " + r.By.String(), Cancel: true}, nil
 }

@@ -45,7 +45,7 @@ func TestAwaitOperation(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				st, op := viewtest.Status(viewtest.Coord1), NewOperation(tc.kind, "anna", viewtest.Now)
+				st, op := viewtest.Status(viewtest.Coord1), NewOperation(tc.kind, fsm.UserAuthor("anna"), viewtest.Now)
 				before, after := st.State.Groups[1], st.State.Groups[1]
 				tc.change(&after, op)
 				st.State.Groups[1] = after

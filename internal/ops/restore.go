@@ -86,7 +86,7 @@ func (p *RestorePlan) Run(ctx context.Context) (restoredTo time.Time, err error)
 func (r *Runner) AbortRestore(ctx context.Context, s *fsm.State, groups []fsm.GroupID) (string, error) {
 	for _, id := range groups {
 		if restore := s.Groups[id].Restore; restore != nil {
-			return restore.ID, r.Submit(ctx, fsm.RestoreMove{Group: id, ID: restore.ID, Failed: "given up by " + r.By})
+			return restore.ID, r.Submit(ctx, fsm.RestoreMove{Group: id, ID: restore.ID, Failed: "given up by " + r.By.String()})
 		}
 	}
 	return "", errors.New("none is under way")

@@ -30,7 +30,7 @@ type Client interface {
 // Runner carries out procedures for one caller. Its callbacks may be nil.
 type Runner struct {
 	Client Client
-	By     string // the author of changes, for the history
+	By     fsm.Author
 	Now    func() time.Time
 
 	Confirm  func(question string) error // An error stops the procedure. Without the callback, the answer is yes.

@@ -207,7 +207,7 @@ func (p *screen) settings() {
 	state := p.st.State
 	author := func(key string) string {
 		a, ok := state.Authors[key]
-		return either(ok, a.By+", "+formatTime(a.At), "")
+		return either(ok, a.By.String()+", "+formatTime(a.At), "")
 	}
 	head := []string{"Setting", "Value", "Default", "Changed by", "Meaning"}
 	all := section{Title: "Cluster", Table: table{Head: head}, Hint: "To change one: 'matriarch config set KEY=VALUE'."}
@@ -248,7 +248,7 @@ func parametersSection(state *fsm.State) section {
 				continue
 			}
 			for _, name := range fsm.ChangedParameters(c.Previous, after) {
-				authors[name] = cmp.Or(authors[name], c.By+", "+formatTime(c.At))
+				authors[name] = cmp.Or(authors[name], c.By.String()+", "+formatTime(c.At))
 			}
 			after = c.Previous
 		}

@@ -115,7 +115,7 @@ func (p *screen) buildPlan(ctx context.Context, options url.Values, reason strin
 	}
 	a.runner = &ops.Runner{
 		Client: ops.Local{Node: p.s.cfg.Source, Authorize: authorize}, Now: p.s.now,
-		By: fmt.Sprintf("%s (web page, %s%s)", p.Who.Name, clientHost(p.r), either(reason == "", "", ": "+reason)),
+		By: fsm.Author{Kind: fsm.AuthorPage, Name: p.Who.Name, Host: clientHost(p.r), Reason: reason},
 	}
 	if err := actions[p.r.PathValue("action")](a, ctx); err != nil || a.cmd == nil {
 		return a, err
@@ -192,7 +192,7 @@ func (s *Server) executeAction(w http.ResponseWriter, r *http.Request) {
 		s.renderMessage(w, p, http.StatusConflict, "Nothing was changed", "Refused: "+err.Error())
 		return
 	}
-	s.cfg.Log.Info("action on the web page", "by", a.runner.By, "command", a.Command)
+	s.cfg.Log.Info("action on the web page", "by", a.runner.By.String(), "command", a.Command)
 	err = a.execute(ctx)
 	s.statuses.invalidate()
 	s.citus.invalidate()

@@ -182,7 +182,7 @@ func TestCancelEndsWhatItShowed(t *testing.T) {
 	const cancel = "/ui/group/1/cancel"
 	v := root(t, "healthy")
 	ask := func(id string, due time.Time) {
-		v.Apply(fsm.OperationPut{Group: 1, Operation: fsm.Operation{ID: id, Kind: fsm.Switchover, To: "work1-1", By: id, At: v.Now, Due: due}})
+		v.Apply(fsm.OperationPut{Group: 1, Operation: fsm.Operation{ID: id, Kind: fsm.Switchover, To: "work1-1", By: fsm.UserAuthor(id), At: v.Now, Due: due}})
 	}
 	ask("planned", v.Now.Add(time.Hour))
 	ask("running", time.Time{})

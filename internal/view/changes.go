@@ -88,9 +88,9 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 	for _, h := range s.History[g] {
 		switch {
 		case h.Kind == fsm.EventRestoreFinal:
-			kind, by = Restored, h.By
+			kind, by = Restored, h.By.String()
 		case h.Kind == fsm.EventOperationBegun:
-			if by = h.By; kind != Restored { // A restore ends with a failover, which promotes the copy.
+			if by = h.By.String(); kind != Restored { // A restore ends with a failover, which promotes the copy.
 				kind = h.Operation
 			}
 		case h.Kind == fsm.EventOperationEnded && h.Ending.Succeeded():

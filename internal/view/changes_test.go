@@ -14,9 +14,9 @@ import (
 
 func TestChanges(t *testing.T) {
 	c := uitest.New(t, "healthy", api.Access{})
-	c.Apply(fsm.OperationPut{Operation: fsm.Operation{ID: "a", Kind: fsm.Failover, To: "coord-2", By: "anna"}})
+	c.Apply(fsm.OperationPut{Operation: fsm.Operation{ID: "a", Kind: fsm.Failover, To: "coord-2", By: fsm.UserAuthor("anna")}})
 	c.Elect("coord-2")
-	c.Apply(fsm.OperationPut{Operation: fsm.Operation{ID: "b", Kind: fsm.Switchover, By: "bob"}}, fsm.OperationDrop{ID: "b"})
+	c.Apply(fsm.OperationPut{Operation: fsm.Operation{ID: "b", Kind: fsm.Switchover, By: fsm.UserAuthor("bob")}}, fsm.OperationDrop{ID: "b"})
 	c.Apply(fsm.Expire{Epoch: c.State.Groups[0].Epoch})
 	var got []string
 	for _, x := range view.Changes(c.State) {
@@ -32,7 +32,7 @@ func TestChanges(t *testing.T) {
 
 func TestSwitchoverThatFailsHalfway(t *testing.T) {
 	c := uitest.New(t, "healthy", api.Access{})
-	c.Apply(fsm.OperationPut{Operation: fsm.Operation{ID: "a", Kind: fsm.Switchover, To: "coord-2", By: "anna"}},
+	c.Apply(fsm.OperationPut{Operation: fsm.Operation{ID: "a", Kind: fsm.Switchover, To: "coord-2", By: fsm.UserAuthor("anna")}},
 		fsm.OperationMove{ID: "a", From: fsm.Check, To: fsm.Demote}, fsm.Release{Epoch: c.State.Groups[0].Epoch, Reason: "it crashed"})
 	c.Elect("coord-1")
 	all := view.ChangesOf(c.State, 0)
@@ -46,7 +46,7 @@ func TestOldestSwitchoverStaysPlanned(t *testing.T) {
 	for last, want := range map[fsm.Event]fsm.OperationKind{
 		{Kind: fsm.EventOperationEnded, Operation: fsm.Switchover, Ending: fsm.EndingOf("")}: fsm.Switchover,
 		{Kind: fsm.EventOperationEnded, Operation: fsm.Restart, Ending: fsm.EndingOf("")}:    fsm.Restart,
-		{Kind: fsm.EventOperationBegun, Operation: fsm.Restart, By: "anna"}:                  view.Unplanned,
+		{Kind: fsm.EventOperationBegun, Operation: fsm.Restart, By: fsm.UserAuthor("anna")}:  view.Unplanned,
 	} {
 		s.History[0] = nil
 		for _, e := range []fsm.Event{{Kind: fsm.EventReleased}, {Kind: fsm.EventGranted}, {Kind: fsm.EventOpened}, last} {

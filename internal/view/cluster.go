@@ -83,7 +83,7 @@ func newOperationView(s *fsm.State, op *fsm.Operation) *OperationView {
 		return nil
 	}
 	return &OperationView{
-		ID: op.ID, Kind: op.Kind, From: s.Name(op.From), To: s.Name(op.To), Phase: op.Phase, By: op.By, At: op.At,
+		ID: op.ID, Kind: op.Kind, From: s.Name(op.From), To: s.Name(op.To), Phase: op.Phase, By: op.By.String(), At: op.At,
 		Due: op.Due, Trust: op.Trust, AcceptLoss: op.AcceptLoss,
 	}
 }

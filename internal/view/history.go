@@ -149,10 +149,11 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event) string {
 		return ""
 	}
 	node, repo, stamp := s.Name(e.Node), fsm.Repository{ID: e.Repo}.Name(), e.Time.Format(time.RFC3339)
+	by := e.By.String()
 	// A Replacer does not search the values that it inserts, so a value may contain braces.
 	return strings.NewReplacer(
 		"{node}", node, "{ to node}", when(e.Node != "" && e.Operation != fsm.Restart, " to "+node),
-		"{by}", e.By, "{, by}", when(e.By != "", ", asked for by "+e.By),
+		"{by}", by, "{, by}", when(by != "", ", asked for by "+by),
 		"{repo}", repo, "{repo: }", when(len(s.Groups[g].Backups.Repositories) > 1, repo+": "),
 		"{rfc3339}", stamp, "{ until}", when(!e.Time.IsZero(), " until "+stamp),
 		"{time}", e.Time.UTC().Format(time.DateTime+" UTC"), "{duration}", e.Duration.Round(time.Second).String(),
@@ -168,6 +169,7 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event) string {
 // HistoryEntry is an entry of a group's history with its wording.
 type HistoryEntry struct {
 	fsm.HistoryEntry
+	By    string `json:"by,omitempty"`
 	Label string `json:"label"` // Label is one word that related kinds of events share.
 	Text  string `json:"text"`
 }
@@ -175,7 +177,7 @@ type HistoryEntry struct {
 // History returns the history of a group, oldest first.
 func History(s *fsm.State, g fsm.GroupID) (out []HistoryEntry) {
 	for _, h := range s.History[g] {
-		out = append(out, HistoryEntry{h, eventWording[h.Kind].label, EventText(s, g, h.Event)})
+		out = append(out, HistoryEntry{h, h.By.String(), eventWording[h.Kind].label, EventText(s, g, h.Event)})
 	}
 	return out
 }

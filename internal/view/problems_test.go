@@ -55,7 +55,7 @@ func changedPrimary(times int, asked bool) edit {
 		for i := range times {
 			age := time.Duration(times-i) * time.Minute
 			if asked {
-				viewtest.Happened(st, 1, age, fsm.Event{Kind: fsm.EventOperationBegun, Operation: fsm.Switchover, By: "anna"})
+				viewtest.Happened(st, 1, age, fsm.Event{Kind: fsm.EventOperationBegun, Operation: fsm.Switchover, By: fsm.UserAuthor("anna")})
 			}
 			viewtest.Happened(st, 1, age, fsm.Event{Kind: fsm.EventReleased, Node: viewtest.Work1, Detail: "released"})
 			viewtest.Happened(st, 1, age, fsm.Event{Kind: fsm.EventOpened, Node: viewtest.Work2})
@@ -172,7 +172,9 @@ var wordings = []struct {
 	{"maintenance-overdue", "group 1 is under maintenance by anna, which should have ended 5 min ago", 5 * time.Minute, edited(from(viewtest.Maintenance), group1(func(g *fsm.Group) { g.Maintenance.Until = ago(5 * time.Minute) }))},
 	{"maintenance", "group 1 is under maintenance by anna, planned for another 60 min", 20 * time.Minute, viewtest.Maintenance()},
 	{"paused", "group 1: automatic_failover is off", 20 * time.Minute, viewtest.Paused()},
-	{"restoring", "group 1: anna is restoring it to 2026-03-01 11:00:00 UTC", time.Minute, edited(group1(func(g *fsm.Group) { g.Restore = &fsm.Restore{By: "anna", To: ago(time.Hour), At: ago(time.Minute)} }))},
+	{"restoring", "group 1: anna is restoring it to 2026-03-01 11:00:00 UTC", time.Minute, edited(group1(func(g *fsm.Group) {
+		g.Restore = &fsm.Restore{By: fsm.UserAuthor("anna"), To: ago(time.Hour), At: ago(time.Minute)}
+	}))},
 	{"primary-changed", "group 1 has recovered from the loss of its primary", time.Minute, edited(changedPrimary(4, false))},
 	{"no-backup", "group 0: the newest backup is 40 h old", 4 * time.Hour, edited(backedUp(40 * time.Hour))},
 	{"no-backup", "group 1 has no backup that can be restored", 0, edited(backedUp(time.Hour), group1(func(g *fsm.Group) { g.Archived.Gap = 1 }))},

@@ -188,8 +188,8 @@ func failoverOffHeadline(st Status, c Cluster) (text, age string) {
 	if m := st.State.Groups[ids[0]].Maintenance; m != nil {
 		return fmt.Sprintf("Group %d is under maintenance: %s", ids[0], m.By), ", " + Span(st.At.Sub(m.At)) + " ago"
 	}
-	if h := st.lastEvent(ids[0], fsm.EventFailoverOff, ""); h.By != "" {
-		return text + ": " + h.By, ", " + Span(st.At.Sub(h.At)) + " ago"
+	if h := st.lastEvent(ids[0], fsm.EventFailoverOff, ""); h.By.Kind != "" {
+		return text + ": " + h.By.String(), ", " + Span(st.At.Sub(h.At)) + " ago"
 	}
 	return text, ""
 }

@@ -13,7 +13,7 @@ import (
 
 func TestLast(t *testing.T) {
 	asked := viewtest.PausedNoPrimary()
-	viewtest.Happened(&asked, 1, 4*time.Second, fsm.Event{Kind: fsm.EventOperationBegun, Operation: fsm.Failover, By: "anna"})
+	viewtest.Happened(&asked, 1, 4*time.Second, fsm.Event{Kind: fsm.EventOperationBegun, Operation: fsm.Failover, By: fsm.UserAuthor("anna")})
 	viewtest.Happened(&asked, 1, 3*time.Second, fsm.Event{Kind: fsm.EventOpened, Node: viewtest.Work1})
 	alone := edited(from(viewtest.Degraded), changedPrimary(1, true))
 	viewtest.Happened(&alone, 1, 30*time.Second, fsm.Event{Kind: fsm.EventSyncProposed, Node: viewtest.Work2, Detail: "work1-1 leaves"})
@@ -84,11 +84,11 @@ func TestUnheardPrimaryHasNoAge(t *testing.T) {
 func TestRestoreIsNoFailure(t *testing.T) {
 	for want, st := range map[string]view.Status{"restore by anna": viewtest.Healthy(), "unplanned, then restore by anna": viewtest.NoPrimary()} {
 		up := st.State.Groups[1].Held()
-		viewtest.Happened(&st, 1, 4*time.Second, fsm.Event{Kind: fsm.EventRestoreFinal, Node: viewtest.Work2, By: "anna"})
+		viewtest.Happened(&st, 1, 4*time.Second, fsm.Event{Kind: fsm.EventRestoreFinal, Node: viewtest.Work2, By: fsm.UserAuthor("anna")})
 		if up {
 			viewtest.Happened(&st, 1, 3*time.Second, fsm.Event{Kind: fsm.EventReleased, Node: viewtest.Work2, Detail: "immediate shutdown"})
 		}
-		viewtest.Happened(&st, 1, 2*time.Second, fsm.Event{Kind: fsm.EventOperationBegun, Operation: fsm.Failover, By: "anna"})
+		viewtest.Happened(&st, 1, 2*time.Second, fsm.Event{Kind: fsm.EventOperationBegun, Operation: fsm.Failover, By: fsm.UserAuthor("anna")})
 		viewtest.Happened(&st, 1, time.Second, fsm.Event{Kind: fsm.EventOpened, Node: viewtest.Work2})
 		all := view.ChangesOf(st.State, 1)
 		if c := all[len(all)-1]; c.Origin() != want || (c.Cause == "") != up {

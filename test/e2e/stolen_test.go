@@ -283,7 +283,7 @@ func (x *intruder) plantInState() {
 	now := x.c.State().Cluster
 	settings := now.Settings
 	settings.Backups.Tool = program
-	put := now.ReplaceSettings(settings, "root@n1")
+	put := now.ReplaceSettings(settings, fsm.UserAuthor("root@n1"))
 	_, err = x.forge(x.stolen)().Submit(x.c.T.Context(), put)
 	x.must(err)
 	x.ways["a backup program"] = func() error {

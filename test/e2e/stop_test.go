@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/turn"
@@ -33,7 +34,7 @@ func TestOrderlyStop(t *testing.T) {
 		}
 		if log := old.Log(); strings.Contains(log, "stopping without a switchover") {
 			t.Log("no leader answered in time on this machine: that it was a switchover is not judged")
-		} else if op := c.GroupState(0).LastOp; op == nil || !op.Succeeded() || op.By != "the stop of "+old.Name {
+		} else if op := c.GroupState(0).LastOp; op == nil || !op.Succeeded() || op.By != (fsm.Author{Kind: fsm.AuthorNodeStop, Name: old.Name}) {
 			t.Errorf("the last operation is no finished switchover of the stop: %+v", op)
 		}
 		w.WaitAck()

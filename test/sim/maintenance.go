@@ -10,7 +10,7 @@ import (
 // maintain has people work on a group's servers: they stop and start PostgreSQL by hand, and know nothing of what breaks besides.
 func (n *nemesis) maintain(id fsm.GroupID) {
 	w := n.w
-	n.maintenance(n.ctx, fsm.MaintenanceSet{Group: id, On: true, For: time.Hour, By: "nemesis"})
+	n.maintenance(n.ctx, fsm.MaintenanceSet{Group: id, On: true, For: time.Hour, By: fsm.UserAuthor("nemesis")})
 	for end := time.Now().Add(w.draw(time.Second, 20*time.Second)); time.Now().Before(end); {
 		if m := n.any(); m.group == id && w.chance(0.5) {
 			m.byHand()
@@ -28,7 +28,7 @@ func (n *nemesis) maintain(id fsm.GroupID) {
 // endMaintenance asks until it is over. Whether it ever began may not be known.
 func (n *nemesis) endMaintenance(id fsm.GroupID) {
 	for n.maintained(id) && pause(n.w.ctx, time.Second) == nil {
-		n.maintenance(n.w.ctx, fsm.MaintenanceSet{Group: id, By: "nemesis"})
+		n.maintenance(n.w.ctx, fsm.MaintenanceSet{Group: id, By: fsm.UserAuthor("nemesis")})
 	}
 }
 

@@ -194,7 +194,7 @@ func (h *held) Resume(ctx context.Context, s *fsm.State) error {
 func (n *nemesis) plan(id fsm.GroupID) {
 	w := n.w
 	_, standbys := n.cast(id)
-	op := fsm.Operation{Kind: fsm.Switchover, By: "nemesis", At: time.Now()}
+	op := fsm.Operation{Kind: fsm.Switchover, By: fsm.UserAuthor("nemesis"), At: time.Now()}
 	switch dice := w.draw(0, 9); {
 	case dice < 3:
 		op.Kind = fsm.Restart

@@ -133,7 +133,7 @@ func manySeeds(few int) int {
 }
 
 func (s *scene) operation(kind fsm.OperationKind, named bool) fsm.Operation {
-	op := fsm.Operation{Kind: kind, By: "test", At: time.Now()}
+	op := fsm.Operation{Kind: kind, By: fsm.UserAuthor("test"), At: time.Now()}
 	if kind == fsm.Switchover && named {
 		op.To = s.to.id
 	}

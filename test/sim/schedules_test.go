@@ -178,7 +178,7 @@ func (s *scene) twin() string {
 
 // failedOver: an operator wants another primary.
 func (s *scene) failedOver() string {
-	if err := s.submit(s.to, 0, fsm.Operation{Kind: fsm.Failover, To: s.to.id, By: "test", At: time.Now()}); err != nil {
+	if err := s.submit(s.to, 0, fsm.Operation{Kind: fsm.Failover, To: s.to.id, By: fsm.UserAuthor("test"), At: time.Now()}); err != nil {
 		return "refused: " + err.Error()
 	}
 	_ = pause(s.ctx, 12*time.Second)
@@ -351,7 +351,7 @@ func (s *scene) readAtTheEnd() string {
 	slow(4 * time.Second)
 	_ = pause(s.ctx, s.w.draw(1500*time.Millisecond, 2*time.Second))
 	before, _ := s.w.lease(0)
-	if err := s.submit(s.w.leader(), 0, fsm.Operation{Kind: fsm.Switchover, To: ahead.id, By: "me", At: time.Now()}); err != nil {
+	if err := s.submit(s.w.leader(), 0, fsm.Operation{Kind: fsm.Switchover, To: ahead.id, By: fsm.UserAuthor("me"), At: time.Now()}); err != nil {
 		return err.Error()
 	}
 	if s.nextHolder(0, before, 15*time.Second) == ahead && s.soon(5*time.Second, func() bool { return ahead.server.proc != nil && ahead.server.proc.primary }) {
@@ -474,13 +474,13 @@ func (s *scene) restored() string {
 
 // maintained begins the maintenance of the first group and waits until its primary is left alone.
 func (s *scene) maintained() bool {
-	s.maintenance(s.ctx, fsm.MaintenanceSet{Group: 0, On: true, For: time.Hour, By: "anna"})
+	s.maintenance(s.ctx, fsm.MaintenanceSet{Group: 0, On: true, For: time.Hour, By: fsm.UserAuthor("anna")})
 	return s.soon(10*time.Second, func() bool { return s.old.sentinel.free })
 }
 
 // released ends it, and returns at the moment when it is over.
 func (s *scene) released() bool {
-	s.maintenance(s.ctx, fsm.MaintenanceSet{Group: 0, By: "anna"})
+	s.maintenance(s.ctx, fsm.MaintenanceSet{Group: 0, By: fsm.UserAuthor("anna")})
 	for end := time.Now().Add(10 * time.Second); time.Now().Before(end) && pause(s.ctx, time.Millisecond) == nil; {
 		if s.w.newest().Maintenance == nil {
 			return true

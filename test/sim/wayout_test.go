@@ -86,7 +86,7 @@ func (s *scene) follow(name string, trust bool) string {
 	w.mu.Unlock()
 	ctx, cancel := context.WithTimeout(s.ctx, 10*time.Second)
 	defer cancel()
-	op := fsm.Operation{ID: "way out", Kind: fsm.Failover, To: w.machines[i].id, Trust: trust, AcceptLoss: !trust, By: "ann"}
+	op := fsm.Operation{ID: "way out", Kind: fsm.Failover, To: w.machines[i].id, Trust: trust, AcceptLoss: !trust, By: fsm.UserAuthor("ann")}
 	res, err := control{w.leader().agent}.Submit(ctx, fsm.OperationPut{Group: 0, Operation: op})
 	if err != nil || !res.OK {
 		return fmt.Sprintf("refused: %s %v", res.Reason, err)

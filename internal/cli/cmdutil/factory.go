@@ -16,6 +16,7 @@ import (
 	"github.com/urfave/cli/v2"
 	"golang.org/x/term"
 
+	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/config"
@@ -169,17 +170,14 @@ func (f *Factory) ask(word, question string) error {
 	return nil
 }
 
-// Operator returns user@host of the caller, which the cluster's history records as the author of a change.
-func Operator() string {
+// Operator returns the caller's account, which the cluster's history records as the author of a change.
+func Operator() fsm.Author {
 	name := "an unknown user"
 	if u, err := user.Current(); err == nil {
 		name = u.Username
 	}
-	host, err := os.Hostname()
-	if err != nil {
-		return name
-	}
-	return name + "@" + host
+	host, _ := os.Hostname() // The host is optional.
+	return fsm.Author{Kind: fsm.AuthorAccount, Name: name, Host: host}
 }
 
 // CancelOnInterrupt returns a context that Ctrl-C and SIGTERM cancel. From then on they do not end the process, so the

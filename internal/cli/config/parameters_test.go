@@ -129,7 +129,7 @@ func TestHiddenParameters(t *testing.T) {
 	own := fsm.Parameters{Values: map[string]string{"work_mem": "1MB"}, HBA: []string{"host all all all md5"}}
 	var set []fsm.ParametersPut
 	for _, g := range clitest.NewFake().Leader.State.GroupIDs() {
-		set = append(set, fsm.ParametersPut{Scope: fsm.GroupScope(g), Base: 9, Parameters: own, By: "anna"})
+		set = append(set, fsm.ParametersPut{Scope: fsm.GroupScope(g), Base: 9, Parameters: own, By: fsm.UserAuthor("anna")})
 	}
 	f := tuned(t, set...)
 	before := f.Leader.State.Cluster.Parameters.Revision
@@ -188,7 +188,7 @@ func TestParametersTwoPeople(t *testing.T) {
 	f.OnSubmit = func(r fsm.Command) (fsm.Result, error) {
 		if quick {
 			quick = false
-			if res, err := submit(fsm.ParametersPut{Scope: fsm.ClusterScope, Base: 9, Parameters: fsm.Parameters{Values: map[string]string{"geqo": "off"}}, By: "anna"}); err != nil || !res.OK {
+			if res, err := submit(fsm.ParametersPut{Scope: fsm.ClusterScope, Base: 9, Parameters: fsm.Parameters{Values: map[string]string{"geqo": "off"}}, By: fsm.UserAuthor("anna")}); err != nil || !res.OK {
 				t.Error(res, err)
 			}
 		}
@@ -211,7 +211,7 @@ func TestParametersTwoPeople(t *testing.T) {
 }
 
 func TestParametersInAnEditor(t *testing.T) {
-	f := tuned(t, fsm.ParametersPut{Scope: fsm.WorkersScope, Parameters: fsm.Parameters{Values: map[string]string{"work_mem": "1MB", "geqo": "off"}}, By: "anna"})
+	f := tuned(t, fsm.ParametersPut{Scope: fsm.WorkersScope, Parameters: fsm.Parameters{Values: map[string]string{"work_mem": "1MB", "geqo": "off"}}, By: fsm.UserAuthor("anna")})
 	t.Setenv("VISUAL", "")
 	t.Setenv("EDITOR", `sed -i -e 's/work_mem: .*/work_mem: 0600/' -e '/geqo/d'`)
 	if got := clitest.Invoke(t, f, "", "config", "edit", "--workers"); got.Code != 0 {
@@ -235,7 +235,7 @@ func TestParametersInAnEditor(t *testing.T) {
 
 func TestParametersHistory(t *testing.T) {
 	set := func(base uint64, kv string, scope fsm.Scope) fsm.ParametersPut {
-		return fsm.ParametersPut{Scope: scope, Base: base, Parameters: fsm.Parameters{Values: map[string]string{"work_mem": kv}}, By: "anna"}
+		return fsm.ParametersPut{Scope: scope, Base: base, Parameters: fsm.Parameters{Values: map[string]string{"work_mem": kv}}, By: fsm.UserAuthor("anna")}
 	}
 	f := tuned(t, set(0, "1MB", fsm.ClusterScope), set(1, "2MB", fsm.ClusterScope), set(2, "3MB", fsm.GroupScope(1)))
 	t.Setenv("TZ", "UTC")

@@ -29,7 +29,7 @@ func printLoginLink(c *cli.Context, f *cmdutil.Factory) error {
 	if err != nil {
 		return err
 	}
-	link, err := admin.Page.Send(c.Context, f.Client, n, admin.PageRequest{By: cmdutil.Operator()})
+	link, err := admin.Page.Send(c.Context, f.Client, n, admin.PageRequest{By: cmdutil.Operator().String()})
 	if err != nil {
 		return err
 	}

@@ -58,7 +58,7 @@ func TestFailover(t *testing.T) {
 		t.Errorf("%v", v)
 	}
 	op := f.Submitted[0].(fsm.OperationPut).Operation
-	if op.To != viewtest.Work1 || op.Kind != "failover" || op.ID == "" || !strings.Contains(op.By, "@") {
+	if op.To != viewtest.Work1 || op.Kind != "failover" || op.ID == "" || op.By.Kind != fsm.AuthorAccount || op.By.Host == "" {
 		t.Errorf("without a candidate the best standby is named: %+v", op)
 	}
 	if f.ClusterCalls < 3 {

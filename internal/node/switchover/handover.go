@@ -75,7 +75,7 @@ func (h *Handover) switchOver(ctx context.Context) error {
 		case isPausing(s):
 			return false, checkLeader()
 		}
-		op := ops.NewOperation(fsm.Switchover, "the stop of "+h.Env.Self.Name, time.Now())
+		op := ops.NewOperation(fsm.Switchover, fsm.Author{Kind: fsm.AuthorNodeStop, Name: h.Env.Self.Name}, time.Now())
 		actx, cancel := context.WithTimeout(ctx, requestTimeout)
 		defer cancel()
 		res, err := h.Env.Consensus.Submit(actx, fsm.OperationPut{Group: h.Env.Group(), Operation: op})

@@ -15,7 +15,7 @@ func WithProblems() *Fake {
 	f := NewFake()
 	f.EditGroup(0, func(g *fsm.Group) {
 		g.Op = &fsm.Operation{
-			ID: "op", Kind: "failover", To: viewtest.Coord2, By: "root@h1", At: viewtest.Now.Add(-3 * time.Second),
+			ID: "op", Kind: "failover", To: viewtest.Coord2, By: fsm.Author{Kind: fsm.AuthorAccount, Name: "root", Host: "h1"}, At: viewtest.Now.Add(-3 * time.Second),
 		}
 		g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, viewtest.Coord2), fsm.NewPair(1, viewtest.Coord2, viewtest.Coord3)}
 	})
@@ -49,7 +49,7 @@ func Eventful() *Fake {
 			}},
 		},
 		fsm.HistoryEntry{Index: 13, At: at, Event: fsm.Event{
-			Kind: fsm.EventOperationPlanned, Operation: fsm.Switchover, By: "anna",
+			Kind: fsm.EventOperationPlanned, Operation: fsm.Switchover, By: fsm.UserAuthor("anna"),
 			Time: time.Date(2026, 3, 2, 2, 0, 0, 0, time.UTC),
 		}})
 	f.OnCitus = func(fsm.NodeID, string, admin.CitusRequest) ([]admin.CitusAnswer, error) {
@@ -89,7 +89,7 @@ func BackedUp() *Fake {
 			Ended: viewtest.Now.Add(-time.Hour), Ending: fsm.EndingOf("no space left on device"),
 		}
 		g.Backups.Run = &fsm.BackupRun{
-			ID: "k", Node: viewtest.Work2, By: "matriarch", At: viewtest.Now.Add(-time.Minute),
+			ID: "k", Node: viewtest.Work2, By: fsm.Author{Kind: fsm.AuthorMatriarch}, At: viewtest.Now.Add(-time.Minute),
 		}
 	})
 	return f

@@ -26,10 +26,10 @@ var States = map[string]func(*Cluster){
 	},
 	"no-primary": losePrimary,
 	"paused": func(c *Cluster) {
-		c.Apply(fsm.GroupSet{Group: 1, Values: fsm.SettingValues{fsm.AutomaticFailover: "false"}, By: "anna"})
+		c.Apply(fsm.GroupSet{Group: 1, Values: fsm.SettingValues{fsm.AutomaticFailover: "false"}, By: fsm.UserAuthor("anna")})
 	},
 	"paused-no-primary": func(c *Cluster) {
-		c.Apply(fsm.GroupSet{Group: 1, Values: fsm.SettingValues{fsm.AutomaticFailover: "false"}, By: Hostile})
+		c.Apply(fsm.GroupSet{Group: 1, Values: fsm.SettingValues{fsm.AutomaticFailover: "false"}, By: fsm.UserAuthor(Hostile)})
 		losePrimary(c)
 	},
 	"no-leader": func(c *Cluster) { c.Unheard = 2 * time.Second },
@@ -89,14 +89,14 @@ func (c *Cluster) build() {
 		}
 		c.Apply(fsm.Claim{Group: id, Node: first}, fsm.Initialised{Group: id, Node: first, SystemID: prefix, Timeline: 1})
 		c.Elect(first)
-		c.Apply(fsm.BackupBegin{Group: id, ID: prefix, Full: true, By: "anna"}, fsm.BackupOver{Group: id, ID: prefix, Catalog: []fsm.Backup{
+		c.Apply(fsm.BackupBegin{Group: id, ID: prefix, Full: true, By: fsm.UserAuthor("anna")}, fsm.BackupOver{Group: id, ID: prefix, Catalog: []fsm.Backup{
 			{Label: "20300301-010000F", Full: true, Began: c.Now, Ended: c.Now, Start: 20 << 20, Stop: 21 << 20, Timeline: 2, Size: 40 << 30, Stored: 9 << 30},
 		}})
 	}
 	set.DegradeAfter = 3 * time.Second
 	c.Apply(
-		fsm.SettingsPut{Settings: set, By: "anna"},
-		fsm.ParametersPut{Scope: fsm.ClusterScope, By: Hostile, Parameters: fsm.Parameters{
+		fsm.SettingsPut{Settings: set, By: fsm.UserAuthor("anna")},
+		fsm.ParametersPut{Scope: fsm.ClusterScope, By: fsm.UserAuthor(Hostile), Parameters: fsm.Parameters{
 			Values: map[string]string{"work_mem": "64MB", "ssl_passphrase_command": "echo " + Secret}, HBA: []string{"hostssl all all all ldap ldapbindpasswd=" + Secret},
 		}},
 	)

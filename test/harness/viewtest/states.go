@@ -79,7 +79,7 @@ func withoutPrimary(st view.Status, plan leader.Decision) view.Status {
 func Paused() view.Status {
 	st := Healthy()
 	ChangeGroup(&st, 1, func(g *fsm.Group) { g.AutoFailoverOff = true })
-	Happened(&st, 1, 20*time.Minute, fsm.Event{Kind: fsm.EventFailoverOff, By: "anna"})
+	Happened(&st, 1, 20*time.Minute, fsm.Event{Kind: fsm.EventFailoverOff, By: fsm.UserAuthor("anna")})
 	return st
 }
 
@@ -96,9 +96,9 @@ func PausedNoPrimary() view.Status {
 func Maintenance() view.Status {
 	st := Healthy()
 	ChangeGroup(&st, 1, func(g *fsm.Group) {
-		g.Maintenance = &fsm.Maintenance{By: "anna", At: Now.Add(-20 * time.Minute), Until: Now.Add(time.Hour)}
+		g.Maintenance = &fsm.Maintenance{By: fsm.UserAuthor("anna"), At: Now.Add(-20 * time.Minute), Until: Now.Add(time.Hour)}
 	})
-	Happened(&st, 1, 20*time.Minute, fsm.Event{Kind: fsm.EventMaintenanceBegun, Node: Work2, By: "anna"})
+	Happened(&st, 1, 20*time.Minute, fsm.Event{Kind: fsm.EventMaintenanceBegun, Node: Work2, By: fsm.UserAuthor("anna")})
 	st.Plans[1] = leader.Decision{At: Now, Rule: "C050", Class: decide.ClassMaintenance, Name: "under maintenance", Reason: "group 1 is under maintenance"}
 	return st
 }

@@ -1,0 +1,51 @@
+package fsm
+
+// AuthorKind says who or what has requested a change, and through which front end.
+type AuthorKind string
+
+// These are the kinds of authors. Each comment names the fields of Author that the kind uses.
+const (
+	AuthorUser        AuthorKind = "user"         // Name is a User who has used the command line.
+	AuthorAccount     AuthorKind = "account"      // Name is an operating system account on the node Host.
+	AuthorREST        AuthorKind = "rest"         // Host is the address of a client of the REST API.
+	AuthorPage        AuthorKind = "page"         // Name has used the web page from Host, and may have given a Reason.
+	AuthorNodeStop    AuthorKind = "node_stop"    // Name is a node that hands its primary over, because it is stopping.
+	AuthorMatriarch   AuthorKind = "matriarch"    // A schedule or a deadline has caused the change.
+	AuthorHealthCheck AuthorKind = "health_check" // The primary is unhealthy.
+)
+
+// Author says who has requested a change. The zero value means nobody. In a user's command, the node that has
+// authenticated the user replaces every value of this type.
+type Author struct {
+	Kind   AuthorKind `json:"kind"`
+	Name   string     `json:"name,omitempty"`
+	Host   string     `json:"host,omitempty"`
+	Reason string     `json:"reason,omitempty"`
+}
+
+// UserAuthor returns the author of the changes that a user makes on the command line.
+func UserAuthor(name string) Author { return Author{Kind: AuthorUser, Name: name} }
+
+// String names the author in a sentence.
+func (a Author) String() string {
+	switch a.Kind {
+	case AuthorAccount:
+		if a.Host != "" {
+			return a.Name + "@" + a.Host
+		}
+	case AuthorREST:
+		return "http client " + a.Host
+	case AuthorPage:
+		if a.Reason != "" {
+			a.Host += ": " + a.Reason
+		}
+		return a.Name + " (web page, " + a.Host + ")"
+	case AuthorNodeStop:
+		return "the stop of " + a.Name
+	case AuthorMatriarch:
+		return "matriarch"
+	case AuthorHealthCheck:
+		return "matriarch, as the primary is unhealthy"
+	}
+	return a.Name
+}
