@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"fmt"
+	"reflect"
 	"time"
 )
 
@@ -338,14 +339,21 @@ func (c SettingsPut) apply(e transition) Result {
 	if err := e.Cluster.Origin.CheckBackupName(c.Settings.Backups); err != nil {
 		return refuse("%v", err)
 	}
-	oldValues := ClusterSettings(&old).Values()
+	oldValues, parsed := ClusterSettings(&old).Values(), old
 	for _, setting := range ClusterSettings(&c.Settings) {
 		if value := setting.Get(); value != oldValues[setting.Key] {
-			if err := ClusterSettings(&Settings{}).Set(setting.Key, value); err != nil {
+			if err := ClusterSettings(&parsed).Set(setting.Key, value); err != nil {
 				return refuse("%v", err)
 			}
 			e.recordAuthor(setting.Key, c.By)
 		}
+	}
+	// An invalid field can have a valid text: the database "a,b" reads as two databases, and the tool "off" as none.
+	if len(c.Settings.Databases)+len(parsed.Databases) == 0 {
+		parsed.Databases = c.Settings.Databases // A nil list equals an empty one.
+	}
+	if !reflect.DeepEqual(parsed, c.Settings) {
+		return refuse("the settings contain a value that 'matriarch config set' would not store")
 	}
 	if old.Backups.Tool != c.Settings.Backups.Tool || old.Backups.Name != c.Settings.Backups.Name {
 		resetBackupState(e)

@@ -188,3 +188,26 @@ func TestSettingsPutValidatesChangedValues(t *testing.T) {
 		}
 	}
 }
+
+func TestSettingsPutValidatesFieldsAndNotOnlyTheirText(t *testing.T) {
+	s, _ := play(t, NewState(), boot)
+	twoDatabases := with(s.Cluster.Settings, func(s *Settings) { s.Databases = []string{"a", "b"} })
+	s, _ = play(t, s, s.Cluster.ReplaceSettings(twoDatabases, UserAuthor("anna")))
+	for name, tc := range map[string]struct {
+		change func(*Settings)
+		want   bool
+	}{
+		"comma, with unchanged text": {func(s *Settings) { s.Databases = []string{"a,b"} }, false},
+		"comma":                      {func(s *Settings) { s.Databases = []string{"c,d"} }, false},
+		"space":                      {func(s *Settings) { s.Databases = []string{" c"} }, false},
+		"empty name":                 {func(s *Settings) { s.Databases = []string{""} }, false},
+		"tool named off":             {func(s *Settings) { s.Backups.Tool = "off" }, false},
+		"empty list":                 {func(s *Settings) { s.Databases = []string{} }, true},
+		"tool":                       {func(s *Settings) { s.Backups.Tool = PgBackRest }, true},
+	} {
+		_, res := play(t, s, s.Cluster.ReplaceSettings(with(s.Cluster.Settings, tc.change), UserAuthor("anna")))
+		if res.OK != tc.want {
+			t.Errorf("%s: %+v", name, res)
+		}
+	}
+}
