@@ -93,9 +93,7 @@ func (n *Node) proposeOnce(ctx context.Context, data []byte) (fsm.Result, error)
 		a.Index = a.State.Index
 		return a.Result, nil
 	}
-	ans, err := askLeader(ctx, n, Propose, ProposeRequest{data})
-	ans.Result.Index = ans.Index
-	return ans.Result, err
+	return askLeader(ctx, n, Propose, ProposeRequest{data})
 }
 
 // encodeProposal encodes a command in a version that the cluster's gate allows. The gate never falls, so a stale state

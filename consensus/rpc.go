@@ -11,7 +11,7 @@ import (
 )
 
 // Propose asks the leader to append a command. The guard of Config.RPC decides who may propose which command.
-var Propose = rpc.Declare(rpc.Call[ProposeRequest, proposeAnswer]{
+var Propose = rpc.Declare(rpc.Call[ProposeRequest, fsm.Result]{
 	Name: "propose", Purpose: "propose a command to the Raft leader", Allowed: rpc.Members,
 	Command: func(r ProposeRequest) (fsm.Command, error) { return fsm.Decode(r.Data) },
 })
@@ -31,11 +31,6 @@ type ProposeRequest struct {
 	Data []byte `json:"data"` // an encoded command with its request id
 }
 
-type proposeAnswer struct {
-	Result fsm.Result `json:"result"`
-	Index  uint64     `json:"index"`
-}
-
 type readAnswer struct {
 	Index uint64 `json:"index"` // everything committed at the time of the call is in the state of this index
 	Term  uint64 `json:"term"`  // of the entry at Index
@@ -46,20 +41,21 @@ func (n *Node) register() {
 	router := rpc.NewRouter(n.cfg.ID, n.cfg.RPC, n.cfg.Client)
 	Propose.HandleFrom(router, func(
 		ctx context.Context, from transport.Peer, req ProposeRequest,
-	) (proposeAnswer, error) {
+	) (fsm.Result, error) {
 		if err := checkProposal(req.Data, n.State().Cluster.Gate); err != nil {
-			return proposeAnswer{}, err
+			return fsm.Result{}, err
 		}
 		t, err := n.leading()
 		if err != nil {
-			return proposeAnswer{}, err
+			return fsm.Result{}, err
 		}
 		a, err := t.propose(ctx, req.Data)
 		if err != nil {
-			return proposeAnswer{}, toWire(err)
+			return fsm.Result{}, toWire(err)
 		}
 		n.net.expedite(a.State.Index, fsm.NodeID(from.NodeID))
-		return proposeAnswer{a.Result, a.State.Index}, nil
+		a.Index = a.State.Index
+		return a.Result, nil
 	})
 	keepaliveCall.HandleFrom(router, func(
 		ctx context.Context, from transport.Peer, k lease.Keepalive,

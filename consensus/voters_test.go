@@ -343,7 +343,7 @@ func TestGateHolds(t *testing.T) {
 		newer := bytes.Replace(data, []byte(`"v":1`), []byte(`"v":9`), 1)
 		for _, p := range all {
 			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
-			var ans proposeAnswer
+			var ans fsm.Result
 			err := p.book.call(ctx, p.cfg.Client.Call, h.leader().id, "propose", ProposeRequest{newer}, &ans)
 			cancel()
 			if p != h.leader() && (err == nil || !strings.Contains(err.Error(), "upgrade every node")) {

@@ -14,8 +14,11 @@ type Result struct {
 	OK     bool   `json:"ok"`
 	Reason string `json:"reason,omitempty"`
 	Epoch  Epoch  `json:"epoch"` // Epoch is the new epoch after a GrantLease.
-	Index  uint64 `json:"-"`     // Index is the entry's index. Only the proposer gets it.
 	Fatal  bool   `json:"-"`     // Fatal means that the command is unknown, and the node must stop.
+
+	// Index is the index of a state that includes the entry. The Raft leader sets it in its answer, so that the proposer
+	// can recognize an older state. It is zero in the replicated state.
+	Index uint64 `json:"index,omitempty"`
 
 	// Conflict is true if the command was refused only because it was derived from an outdated revision. The proposer
 	// may read the state again and repeat its change.

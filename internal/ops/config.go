@@ -47,7 +47,7 @@ func (r *Runner) Configure(ctx context.Context, st view.Status, o ConfigOptions)
 		if !isRefusal || !refusal.Conflict || !o.Merge || retries == maxConflictRetries {
 			return res, err
 		}
-		if st, err = r.Client.Cluster(ctx); err != nil {
+		if st, err = readCluster(ctx, r); err != nil {
 			return res, err
 		}
 	}
@@ -84,11 +84,10 @@ func (r *Runner) configureOnce(ctx context.Context, st view.Status, o ConfigOpti
 		return res, nil
 	}
 	for _, c := range commands {
-		applied, err := r.Client.Submit(ctx, c)
-		if err := AsError(applied, err); err != nil {
+		if err := r.Submit(ctx, c); err != nil {
 			return res, err
 		}
-		res.Index = max(res.Index, applied.Index)
+		res.Index = max(res.Index, r.submitted)
 	}
 	return res, nil
 }

@@ -36,18 +36,13 @@ func (r *Runner) planOperation(g fsm.Group, kind fsm.OperationKind, timeout time
 
 // Run submits the operation and waits for its end. It does not wait for a scheduled operation.
 func (p *OperationPlan) Run(ctx context.Context) (OperationResult, error) {
-	submitted, err := p.r.Client.Submit(ctx, p.OperationPut)
-	if err := AsError(submitted, err); err != nil || !p.Operation.Due.IsZero() {
+	if err := p.r.Submit(ctx, p.OperationPut); err != nil || !p.Operation.Due.IsZero() {
 		return OperationResult{Operation: p.Operation}, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, p.timeout)
 	defer cancel()
 	read := func() (view.Status, error) {
-		st, _ := p.r.Client.Cluster(ctx) // Nodes may be unreachable for a moment.
-		if st.State != nil && st.State.Index < submitted.Index {
-			// An election that preceded the operation would be mistaken for its result.
-			return view.Status{}, nil
-		}
+		st, _ := readCluster(ctx, p.r) // Nodes may be unreachable for a moment.
 		return st, nil
 	}
 	return AwaitOperation(ctx, read, p.before, p.Operation, p.OnStep)
@@ -59,7 +54,7 @@ func (p *OperationPlan) AwaitElection(ctx context.Context, aborted OperationResu
 	if !p.before.Epoch.Less(aborted.Group.Epoch) {
 		return aborted, nil
 	}
-	read := func() (view.Status, error) { return p.r.Client.Cluster(ctx) }
+	read := func() (view.Status, error) { return readCluster(ctx, p.r) }
 	return AwaitOperation(ctx, read, p.before, fsm.Operation{Kind: fsm.Failover}, nil)
 }
 

@@ -2,6 +2,7 @@ package ops
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"reflect"
 	"testing"
@@ -73,8 +74,11 @@ type laggingClient struct {
 	status view.Status
 }
 
-func (c laggingClient) Submit(context.Context, fsm.Command) (fsm.Result, error) {
-	return fsm.Result{OK: true, Index: c.status.State.Index + 1}, nil
+// Submit passes its result through JSON, as the command line's connection does.
+func (c laggingClient) Submit(context.Context, fsm.Command) (res fsm.Result, err error) {
+	data, _ := json.Marshal(fsm.Result{OK: true, Index: c.status.State.Index + 1})
+	err = json.Unmarshal(data, &res)
+	return res, err
 }
 
 func (c laggingClient) Cluster(context.Context) (view.Status, error) { return c.status, nil }

@@ -143,7 +143,7 @@ func (r *Runner) awaitParameters(ctx context.Context, scope fsm.Scope, base uint
 func (r *Runner) putEach(ctx context.Context, st view.Status, edits []parameterEdit, o ParameterOptions) (err error) {
 	for _, e := range edits {
 		if err = r.putParameters(ctx, st, e, o); err == nil {
-			st, err = r.Client.Cluster(ctx)
+			st, err = readCluster(ctx, r)
 		}
 		if err != nil {
 			return err
@@ -232,7 +232,7 @@ func (r *Runner) BeginTrial(ctx context.Context, st view.Status, n fsm.Node, o T
 		o.OnRestart(restart)
 		return nil
 	}
-	if st, err = r.Client.Cluster(ctx); err == nil {
+	if st, err = readCluster(ctx, r); err == nil {
 		err = r.Submit(ctx, fsm.ParametersPut{Scope: scope, Base: st.State.Cluster.Parameters.Revision, By: r.By})
 	}
 	if err != nil {

@@ -59,7 +59,7 @@ func (p *ReinitPlan) Await(ctx context.Context) (cloned agent.CloneResult, err e
 	err = poll.Until(ctx, poll.Interval, func() (bool, error) {
 		self := p.r.fetchSelf(ctx, p.node)
 		if self == nil {
-			if st, err := p.r.Client.Cluster(ctx); err == nil && st.State.Removed[p.node.ID] != "" {
+			if st, err := readCluster(ctx, p.r); err == nil && st.State.Removed[p.node.ID] != "" {
 				return false, fmt.Errorf("%s: it was removed from the cluster meanwhile", name)
 			}
 			return false, nil

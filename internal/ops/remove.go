@@ -118,7 +118,7 @@ func countStrictStandbys(s *fsm.State, g fsm.Group, except fsm.NodeID) (n int) {
 // Remove removes a node that CheckRemoval has accepted. It first has the primary take the node out of the synchronous
 // set, by the tag nosync. After an error it restores the tag, also if ctx has ended.
 func (r *Runner) Remove(ctx context.Context, n fsm.Node) (err error) {
-	st, err := r.Client.Cluster(ctx)
+	st, err := readCluster(ctx, r)
 	if err != nil {
 		return err
 	}
@@ -143,7 +143,7 @@ func (r *Runner) Remove(ctx context.Context, n fsm.Node) (err error) {
 		}
 	}
 	// A voter may have failed while the operator was reading the question, or while the synchronous set changed.
-	if st, err = r.Client.Cluster(ctx); err == nil {
+	if st, err = readCluster(ctx, r); err == nil {
 		err = checkMajority(ctx, r, st, n)
 	}
 	if err != nil {

@@ -202,7 +202,7 @@ func checkParametersApplied(n fsm.Node, self *view.Self) error {
 // restartWithLowerLimits restarts a standby when it has replayed its primary's restart, whose WAL has the lower limits.
 // Before that, the standby would start with the former limits.
 func (p *RestartPlan) restartWithLowerLimits(ctx context.Context, n fsm.Node) error {
-	st, err := p.r.Client.Cluster(ctx)
+	st, err := readCluster(ctx, p.r)
 	if err != nil {
 		return err
 	}

@@ -36,11 +36,31 @@ type Runner struct {
 	Confirm  func(question string) error // An error stops the procedure. Without the callback, the answer is yes.
 	Notify   func(message string)
 	Progress func(...progress.Task) // Each call replaces the tasks of the previous call.
+
+	submitted uint64 // the index of a state that includes every command that Submit has proposed
 }
 
 // Submit proposes a command, and returns a refusal by the state machine as a RefusedError.
 func (r *Runner) Submit(ctx context.Context, c fsm.Command) error {
-	return AsError(r.Client.Submit(ctx, c))
+	res, err := r.Client.Submit(ctx, c)
+	r.submitted = max(r.submitted, res.Index)
+	return AsError(res, err)
+}
+
+// catchUpTimeout is how long a node may take to apply a committed command.
+const catchUpTimeout = 10 * time.Second
+
+// readCluster returns a status that includes every command that r has submitted. A follower may answer with an older
+// state, in which a procedure would mistake earlier events for its result.
+func readCluster(ctx context.Context, r *Runner) (st view.Status, err error) {
+	err = poll.Within(ctx, catchUpTimeout, func(context.Context) (bool, error) {
+		st, err = r.Client.Cluster(ctx)
+		return err == nil && (r.submitted == 0 || st.State != nil && st.State.Index >= r.submitted), err
+	})
+	if err != nil && st.State != nil {
+		return view.Status{}, fmt.Errorf("%s has not applied the last change yet: %w", st.Name, err)
+	}
+	return st, err
 }
 
 // Check returns an error unless the caller may submit the commands, and the state in st accepts them. It changes
@@ -77,7 +97,7 @@ func (r *Runner) showProgress(tasks ...progress.Task) {
 // because nodes may be unreachable for a moment.
 func (r *Runner) awaitCluster(ctx context.Context, timeout time.Duration, isDone func(view.Status) bool) error {
 	return poll.Within(ctx, timeout, func(ctx context.Context) (bool, error) {
-		st, err := r.Client.Cluster(ctx)
+		st, err := readCluster(ctx, r)
 		return err == nil && isDone(st), nil
 	})
 }
@@ -86,7 +106,7 @@ func (r *Runner) awaitCluster(ctx context.Context, timeout time.Duration, isDone
 func (r *Runner) watchCluster(ctx context.Context, isDone func(view.Status) (bool, error)) error {
 	defer r.showProgress()
 	return poll.Until(ctx, time.Second, func() (bool, error) {
-		if st, err := r.Client.Cluster(ctx); err == nil {
+		if st, err := readCluster(ctx, r); err == nil {
 			return isDone(st)
 		}
 		return false, nil

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/viewtest"
 )
@@ -42,6 +43,31 @@ func TestNewLeader(t *testing.T) {
 		began := time.Now()
 		if r.checkWithNewLeader(t.Context(), full, check) == nil || time.Since(began) != keepaliveTimeout {
 			t.Errorf("a dead node is detected after %s", time.Since(began))
+		}
+	})
+}
+
+func TestNoReadReturnsAStateOlderThanASubmission(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		st := viewtest.Status(viewtest.Coord1)
+		r := &Runner{Client: laggingClient{status: st}}
+		if err := r.Submit(t.Context(), fsm.SlotDrop{}); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := readCluster(t.Context(), r); err == nil {
+			t.Error("readCluster accepts the older state")
+		}
+		if r.awaitCluster(t.Context(), time.Minute, func(view.Status) bool { return true }) == nil {
+			t.Error("awaitCluster accepts the older state")
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		if r.watchCluster(ctx, func(view.Status) (bool, error) { return true, nil }) == nil {
+			t.Error("watchCluster accepts the older state")
+		}
+		st.State.Index++
+		if _, err := readCluster(t.Context(), r); err != nil {
+			t.Errorf("after the node has caught up: %v", err)
 		}
 	})
 }
