@@ -154,7 +154,7 @@ linters:
         config:
           list-mode: strict
           files: ["**/internal/config/*.go", "!$test"]
-          allow: [$gostd, go.yaml.in/yaml/v3, github.com/google/renameio/v2, github.com/google/uuid, matriarch/internal/durable$]
+          allow: [$gostd, go.yaml.in/yaml/v3, github.com/google/renameio/v2, github.com/google/uuid, matriarch/fsm$, matriarch/internal/durable$]
         terminal:
           list-mode: strict
           files: ["**/internal/tty/*.go", "**/internal/progress/*.go", "!$test"]

@@ -32,7 +32,9 @@ func (c Recovered) apply(e transition) Result {
 const maxIncarnationStep = 1000
 
 var (
-	nodeName = regexp.MustCompile(`^[a-z0-9-]{1,40}$`)
+	// NodeNamePattern matches the valid names of nodes.
+	NodeNamePattern = regexp.MustCompile(`^[a-z0-9-]{1,40}$`)
+
 	hostPort = regexp.MustCompile(`^(\w[\w.-]{0,253}|\[[\w:][\w:.%-]{0,253}\]):[0-9]{1,5}$`)
 )
 
@@ -75,7 +77,7 @@ func (c Superseded) Validate(current uint64) error {
 		return fmt.Errorf("incarnation %d is not newer than %d", c.Incarnation, current)
 	case c.Incarnation-current > maxIncarnationStep:
 		return fmt.Errorf("incarnation %d is more than %d ahead of %d", c.Incarnation, maxIncarnationStep, current)
-	case !nodeName.MatchString(c.Node):
+	case !NodeNamePattern.MatchString(c.Node):
 		return fmt.Errorf("invalid node name %q", c.Node)
 	case !hostPort.MatchString(c.Address):
 		return fmt.Errorf("invalid address %q", c.Address)

@@ -27,11 +27,13 @@ func (c Commands) Push(ctx context.Context, name, path string) error {
 		return err
 	}
 	there := path + ".archived"
-	defer c.shell(context.WithoutCancel(ctx), "remove the copy", "rm -f "+quote(there)) //nolint:errcheck // the next one takes its place
+	//nolint:errcheck // The next copy replaces one that is left.
+	defer c.shell(context.WithoutCancel(ctx), "remove the copy", "rm -f "+pgconf.QuoteForShell(there))
 	if gerr := c.Get(ctx, name, there); gerr != nil {
 		return err
 	}
-	if cerr := c.shell(ctx, "compare with the archive", "cmp "+quote(path)+" "+quote(there)); cerr != nil {
+	compare := "cmp " + pgconf.QuoteForShell(path) + " " + pgconf.QuoteForShell(there)
+	if cerr := c.shell(ctx, "compare with the archive", compare); cerr != nil {
 		return fmt.Errorf("%w: %w", backup.ErrDiffers, cerr)
 	}
 	return nil
@@ -48,7 +50,7 @@ func (c Commands) Get(ctx context.Context, name, path string) error {
 
 func (c Commands) shell(ctx context.Context, what, command string) error {
 	var said string
-	argv := []string{"/bin/sh", "-c", "cd " + quote(c.DataDir) + " && " + command}
+	argv := []string{"/bin/sh", "-c", "cd " + pgconf.QuoteForShell(c.DataDir) + " && " + command}
 	_, err := c.Runner.RunProgram(ctx, argv, nil, func(line string) {
 		if line = strings.TrimSpace(line); line != "" {
 			said = ": " + line
@@ -61,5 +63,3 @@ func (c Commands) shell(ctx context.Context, what, command string) error {
 	}
 	return nil
 }
-
-func quote(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }

@@ -15,6 +15,8 @@ import (
 	"unicode"
 
 	"github.com/google/uuid"
+
+	"matriarch/fsm"
 )
 
 // maxSocketPath is what the kernel takes for the path of a Unix socket, in bytes, without the closing NUL.
@@ -24,7 +26,6 @@ const maxSocketPath = 107
 const longestSocketName = "/.s.PGSQL.65535"
 
 var (
-	nodeName  = regexp.MustCompile(`^[a-z0-9-]{1,40}$`)
 	zoneName  = regexp.MustCompile(`^[A-Za-z0-9._-]{0,63}$`)
 	roleName  = regexp.MustCompile(`^[a-z_][a-z0-9_]{0,62}$`)
 	osUser    = regexp.MustCompile(`^[a-z_][a-z0-9_-]{0,31}$`)
@@ -164,7 +165,7 @@ func (ps *problems) node(n Node) {
 	}
 	if n.Name == "" {
 		ps.add("node.name", "is missing: give the node a name of 1 to 40 letters a-z, digits and hyphens")
-	} else if !nodeName.MatchString(n.Name) {
+	} else if !fsm.NodeNamePattern.MatchString(n.Name) {
 		ps.add("node.name", "%q must be 1 to 40 of a-z, 0-9 and hyphen", n.Name)
 	}
 	if n.Group < 0 {
@@ -181,7 +182,7 @@ func (ps *problems) node(n Node) {
 	}
 	switch from := n.Tags.ReplicateFrom; {
 	case from == "":
-	case !nodeName.MatchString(from) || from == n.Name:
+	case !fsm.NodeNamePattern.MatchString(from) || from == n.Name:
 		ps.add("node.tags.replicatefrom", "%q must be the name of another member of the group", from)
 	case n.Tags.NoStream:
 		ps.add("node.tags.replicatefrom", "a node tagged nostream streams from no member: remove one of the two tags")

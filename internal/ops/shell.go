@@ -6,6 +6,8 @@ import (
 	"strconv"
 	"strings"
 	"unicode"
+
+	"matriarch/pgmanager/pgconf"
 )
 
 // commandOn returns a matriarch command whose last argument is operand, also if operand looks like a flag.
@@ -17,8 +19,11 @@ func commandOn(operand string, args ...string) string {
 }
 
 // commandLine returns a matriarch command that is safe to paste into a shell, whatever the arguments contain.
-func commandLine(args ...string) string {
-	words := []string{"matriarch"}
+func commandLine(args ...string) string { return "matriarch " + JoinForShell(args) }
+
+// JoinForShell returns a command line, with quotes around the arguments that need them.
+func JoinForShell(args []string) string {
+	var words []string
 	for _, arg := range args {
 		words = append(words, quoteForShell(arg))
 	}
@@ -33,7 +38,7 @@ func quoteForShell(s string) string {
 	case plainShellWord.MatchString(s):
 		return s
 	case !strings.ContainsFunc(s, isUnprintable):
-		return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
+		return pgconf.QuoteForShell(s)
 	}
 	var b strings.Builder
 	for _, c := range []byte(s) {

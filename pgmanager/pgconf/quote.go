@@ -8,9 +8,10 @@ func QuoteSetting(v string) string {
 }
 
 // QuoteWord renders a word for the shell that runs archive_command, in which a percent sign has a meaning of its own.
-func QuoteWord(s string) string {
-	return "'" + strings.NewReplacer("'", `'\''`, "%", "%%").Replace(s) + "'"
-}
+func QuoteWord(s string) string { return QuoteForShell(strings.ReplaceAll(s, "%", "%%")) }
+
+// QuoteForShell returns s in single quotes, as one word of a POSIX shell.
+func QuoteForShell(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }
 
 // QuoteIdent renders an SQL identifier; pg_hba.conf and synchronous_standby_names use the same form.
 func QuoteIdent(s string) string { return `"` + strings.ReplaceAll(s, `"`, `""`) + `"` }

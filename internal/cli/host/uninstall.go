@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
-	"strings"
 
 	"github.com/urfave/cli/v2"
 
@@ -15,6 +14,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
+	"matriarch/internal/ops"
 	"matriarch/internal/serverconfig"
 	"matriarch/internal/tty"
 	"matriarch/pgmanager"
@@ -71,7 +71,7 @@ func uninstall(c *cli.Context, f *cmdutil.Factory) error {
 	return f.Print(plain, func(w tty.Stream) {
 		fmt.Fprintf(w, "PostgreSQL in %s no longer needs matriarch. It is stopped\nsettings  %s\naccess    %s\n",
 			cfg.PostgreSQL.DataDir, plain.ConfigFile, plain.HBAFile)
-		fmt.Fprintf(w, "start it  runuser -u %s -- %s\n", plain.User, joinForShell(plain.Start))
+		fmt.Fprintf(w, "start it  runuser -u %s -- %s\n", plain.User, ops.JoinForShell(plain.Start))
 		if plain.Standby {
 			fmt.Fprintln(w, "it was a standby when it stopped, and starts as one: "+
 				"'pg_ctl promote' makes it take writes. Do that on one host of a group only")
@@ -130,15 +130,4 @@ func whyWritesMayBeMissing(s *fsm.State, self fsm.NodeID) string {
 			"and another member may have taken over since. If none has, this is the right host"
 	}
 	return ""
-}
-
-// joinForShell returns a command line, with quotes around the arguments that need them.
-func joinForShell(args []string) string {
-	out := make([]string, len(args))
-	for i, a := range args {
-		if out[i] = a; strings.ContainsAny(a, " '\"$\\") {
-			out[i] = "'" + strings.ReplaceAll(a, "'", `'\''`) + "'"
-		}
-	}
-	return strings.Join(out, " ")
 }
