@@ -84,7 +84,7 @@ func everyCommand() []Command {
 		}},
 		UserLogin{"u", "key"},
 		UserDrop{"bob", UserAuthor("me")},
-		RecordRequest{"a", "restart", UserAuthor("ann")},
+		RecordRequest{"a", AuditNodeRemoval, "b", UserAuthor("ann")},
 		SettingsPut{Settings: with(recorded(), func(s *Settings) {
 			s.Backups = Backups{Tool: PgBackRest, Name: "x-%g", At: "02:30", FullEvery: time.Hour, Keep: 3}
 		})},

@@ -112,6 +112,7 @@ type Event struct {
 	Node      NodeID        `json:"node,omitempty"`
 	By        Author        `json:"by,omitzero"`
 	Operation OperationKind `json:"operation,omitempty"`
+	Audit     AuditKind     `json:"audit,omitempty"`
 	Cause     Cause         `json:"cause,omitempty"`
 	Class     RuleClass     `json:"class,omitempty"`
 	Ending    Ending        `json:"ending,omitzero"`

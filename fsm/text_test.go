@@ -199,9 +199,15 @@ func TestRememberedRefusalsAreShort(t *testing.T) {
 		}
 	}
 
-	s, _ = play(t, s, RecordRequest{What: strings.Repeat("<", 4000)})
-	if size := encodedSize(t, s.History[0][len(s.History[0])-1].Detail); size > 4100 {
+	s, _ = play(t, s, RecordRequest{Subject: strings.Repeat("<", 4000)})
+	if size := encodedSize(t, s.History[0][len(s.History[0])-1].Subject); size > 4100 {
 		t.Errorf("a line of the history has %d bytes", size)
+	}
+	long := strings.Repeat("<\x1b", 4000)
+	s, _ = play(t, s, RecordRequest{By: Author{AuthorKind(long), long, long, long}})
+	by := s.History[0][len(s.History[0])-1].By
+	if size := encodedSize(t, by); by.Name == "" || size > 4200 || strings.Contains(by.Reason, "\x1b") {
+		t.Errorf("an author has %d bytes: %.40q", size, by.Reason)
 	}
 }
 

@@ -9,7 +9,6 @@ import (
 
 func init() {
 	register(refuseBadText, UserPut{}, UserLogin{})
-	register(sanitizeText, RecordRequest{})
 	register(keepText, UserDrop{})
 }
 
@@ -121,36 +120,6 @@ func (c UserDrop) apply(e transition) Result {
 	}
 	e.Users = cloneWithout(e.Users, c.Name)
 	return e.recordForCluster(Event{Kind: EventUserRemoved, Subject: c.Name, By: c.By})
-}
-
-// RecordRequest records in the history a user's request that changes nothing else in the state, such as a reload.
-type RecordRequest struct {
-	Node NodeID `json:"node,omitempty"`
-	What string `json:"what"`
-	By   Author `json:"by"`
-}
-
-// Kind implements Command.
-func (RecordRequest) Kind() string { return "asked" }
-
-// apply skips a repetition of the last history entry, because one CLI command may call every node.
-func (c RecordRequest) apply(e transition) Result {
-	all := e.GroupIDs()
-	if len(all) == 0 {
-		return done
-	}
-	id := all[0]
-	if n, ok := e.Nodes[c.Node]; ok && !n.Arbiter() {
-		id = n.Group
-	}
-	event := Event{Kind: EventRequest, Node: c.Node, Detail: c.What, By: c.By}
-	if past := e.History[id]; len(past) > 0 {
-		if last := past[len(past)-1]; last.Event == event && e.at.Sub(last.At) < time.Minute {
-			return done
-		}
-	}
-	e.record(e.Groups[id], event)
-	return done
 }
 
 // UserOf returns the user whose key has the given hash.

@@ -47,21 +47,6 @@ func TestUsers(t *testing.T) {
 	}
 }
 
-// TestAskedOnce: what is asked of every node is one line.
-func TestAskedOnce(t *testing.T) {
-	s, _ := play(t, NewState(), opened...)
-	before := len(s.History[0])
-	s, _ = play(t, s, RecordRequest{What: "a renewal of certificates", By: UserAuthor("ann")}, RecordRequest{What: "a renewal of certificates", By: UserAuthor("ann")}, RecordRequest{Node: "b", What: "restart", By: UserAuthor("ann")})
-	got := s.History[0][before:]
-	if len(got) != 2 || got[0].Event != (Event{Kind: EventRequest, Detail: "a renewal of certificates", By: UserAuthor("ann")}) || got[1].Node != "b" {
-		t.Errorf("%+v", got)
-	}
-	next, _ := Apply(s, s.Index+1, mustEncode(t, RecordRequest{Node: "b", What: "restart", By: UserAuthor("ann")}, epochZero.Add(time.Hour)))
-	if len(next.History[0]) != len(s.History[0])+1 {
-		t.Error("an hour later it is another request")
-	}
-}
-
 func mustEncode(t *testing.T, c Command, at time.Time) []byte {
 	t.Helper()
 	b, err := Encode(c, "", at)

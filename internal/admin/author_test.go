@@ -93,6 +93,14 @@ func TestNoCommandKeepsForgedAuthor(t *testing.T) {
 	}
 }
 
+func TestUsersCheckToolsAsThemselves(t *testing.T) {
+	body := []byte(`{"tool":"/tmp/x","by":{"kind":"account","name":"root","host":"h1"}}`)
+	got, err := rpc.Lookup(CheckRepository.Name).SetAuthor("anna", body)
+	if err != nil || string(got) != `{"tool":"/tmp/x","by":{"kind":"user","name":"anna"}}` {
+		t.Errorf("%s, %v", got, err)
+	}
+}
+
 func TestUsersLogInAsThemselves(t *testing.T) {
 	got, err := rpc.Lookup(Page.Name).SetAuthor("anna", []byte(`{"by":"root@h1","user":false}`))
 	if err != nil || string(got) != `{"by":"anna","user":true}` {

@@ -89,20 +89,20 @@ var Support = rpc.Declare(rpc.Call[rpc.None, map[string]string]{
 // RestartStandby begins a restart of a node's PostgreSQL, which must be a standby.
 var RestartStandby = rpc.Declare(rpc.Call[rpc.None, rpc.None]{
 	Name: "restart_standby", Timeout: shortTimeout, ErrorFormat: "%s: %w",
-	Purpose: "restart a standby", Allowed: rpc.OperatorLevel, Audit: "restart", AuditNamesNode: true,
+	Purpose: "restart a standby", Allowed: rpc.OperatorLevel, Audit: fsm.AuditRestart, AuditNamesNode: true,
 })
 
 // Reinit has a standby begin to replace its data directory with a new clone.
 var Reinit = rpc.Declare(rpc.Call[agent.ReinitRequest, rpc.None]{
 	Name: "reinit", Timeout: longTimeout, ErrorFormat: "%s: %w",
-	Purpose: "clone a standby again", Allowed: rpc.OperatorLevel, Audit: "reinit", AuditNamesNode: true,
+	Purpose: "clone a standby again", Allowed: rpc.OperatorLevel, Audit: fsm.AuditReinit, AuditNamesNode: true,
 })
 
 // Reload has a node begin to reload its configuration file, if the file is valid.
 var Reload = rpc.Declare(rpc.Call[rpc.None, rpc.None]{
 	Name: "reload", Timeout: shortTimeout, ToArbiter: true, ErrorFormat: "reload %s: %w",
 	Purpose: "reload the node's file", Allowed: rpc.OperatorLevel | rpc.LocalArbiter,
-	Audit: "reload", AuditNamesNode: true,
+	Audit: fsm.AuditReload, AuditNamesNode: true,
 })
 
 // TransferLeader has the Raft leader transfer its leadership to the given node, or to the best voter if the id is
@@ -110,7 +110,7 @@ var Reload = rpc.Declare(rpc.Call[rpc.None, rpc.None]{
 var TransferLeader = rpc.Declare(rpc.Call[fsm.NodeID, fsm.NodeID]{
 	Name: "transfer_leader", Timeout: shortTimeout, ToArbiter: true,
 	Purpose: "transfer Raft's leadership", Allowed: rpc.OperatorLevel | rpc.LocalArbiter,
-	Audit: "transfer of Raft's leadership", AuditNamesNode: true,
+	Audit: fsm.AuditLeaderTransfer, AuditNamesNode: true,
 })
 
 // ValidateParameters returns what the given parameters would change on a node's PostgreSQL. It changes nothing.
@@ -134,23 +134,34 @@ var LocalParameters = rpc.Declare(rpc.Call[rpc.None, fsm.Parameters]{
 	Purpose: "read the parameters in the node's file", Allowed: rpc.AdminLevel,
 })
 
-// CheckRepository checks that a node can run the backup tool, and that the repositories are ready for its group. The
-// request holds the settings to check. The zero value stands for the current settings.
-var CheckRepository = rpc.Declare(rpc.Call[fsm.Backups, rpc.None]{
+// CheckRepository checks that a node can run the backup tool, and that the repositories are ready for its group. With
+// other settings than the current ones, the node runs a program that the caller has named. So the handler first records
+// the call in the history, whichever front end has made it.
+var CheckRepository = rpc.Declare(rpc.Call[RepositoryCheck, rpc.None]{
 	Name: "backup_check", Timeout: longTimeout, ErrorFormat: "%s: %w",
 	Purpose: "run another backup program, or use other settings", Allowed: rpc.AdminLevel,
-	Exceptions: []rpc.Exception[fsm.Backups]{{
+	Exceptions: []rpc.Exception[RepositoryCheck]{{
 		Purpose: "check the configured repository", Allowed: rpc.OperatorLevel,
-		If: func(_ rpc.Request, settings fsm.Backups) bool { return settings == fsm.Backups{} },
+		If: func(_ rpc.Request, c RepositoryCheck) bool { return c.Backups == fsm.Backups{} },
 	}},
+	SetAuthor: func(user string, c RepositoryCheck) (RepositoryCheck, error) {
+		return RepositoryCheck{c.Backups, fsm.UserAuthor(user)}, nil
+	},
 })
 
-// CreateRepository has a primary create its group in the repositories that do not have it. The request is that of
-// CheckRepository.
+// RepositoryCheck is the request of CheckRepository.
+type RepositoryCheck struct {
+	fsm.Backups // The zero value stands for the current settings.
+
+	By fsm.Author `json:"by"`
+}
+
+// CreateRepository has a primary create its group in the repositories that do not have it. The request holds the
+// settings, as in RepositoryCheck.
 var CreateRepository = rpc.Declare(rpc.Call[fsm.Backups, rpc.None]{
 	Name: "backup_prepare", Timeout: longTimeout, ErrorFormat: "%s: %w",
 	Purpose: "create a repository", Allowed: rpc.AdminLevel,
-	Audit: "creation of the backup repository", AuditNamesNode: true,
+	Audit: fsm.AuditRepositoryCreation, AuditNamesNode: true,
 })
 
 // VerifyBackups has the backup tool read the whole repository. The answer lists the problems that it found.
@@ -187,16 +198,16 @@ var (
 
 // Only the Raft leader answers these calls, because every change of the metadata carries its term.
 var (
-	CitusRebalance = citusChange("citus_rebalance", "start a rebalance", rpc.OperatorLevel, "citus rebalance")
-	CitusStop      = citusChange("citus_stop", "stop a rebalance", rpc.OperatorLevel, "citus stop")
-	CitusDrain     = citusChange("citus_drain", "drain a worker group", rpc.OperatorLevel, "citus drain")
+	CitusRebalance = citusChange("citus_rebalance", "start a rebalance", rpc.OperatorLevel, fsm.AuditCitusRebalance)
+	CitusStop      = citusChange("citus_stop", "stop a rebalance", rpc.OperatorLevel, fsm.AuditCitusStop)
+	CitusDrain     = citusChange("citus_drain", "drain a worker group", rpc.OperatorLevel, fsm.AuditCitusDrain)
 	CitusUndrain   = citusChange("citus_undrain", "let a worker group take shards again", rpc.OperatorLevel,
-		"citus undrain")
+		fsm.AuditCitusUndrain)
 	CitusRemove = citusChange("citus_remove_group", "remove a worker group", rpc.AdminLevel,
-		"removal of a worker group")
+		fsm.AuditCitusRemove)
 )
 
-func citusChange(name, purpose string, allowed rpc.Caller, audit string) *CitusCall {
+func citusChange(name, purpose string, allowed rpc.Caller, audit fsm.AuditKind) *CitusCall {
 	return rpc.Declare(CitusCall{
 		Name: name, Timeout: citusWorkTimeout, Purpose: purpose, Allowed: allowed, Audit: audit,
 		NoAnswerHint: "'matriarch citus status' and 'matriarch citus rebalance --watch'",
@@ -226,7 +237,7 @@ type CitusAnswer struct {
 var Certificates = rpc.Declare(rpc.Call[CertificatesRequest, certificates.Report]{
 	Name: "certificates", Timeout: longTimeout, ToArbiter: true, ErrorFormat: "%s: %w",
 	Purpose: "renew the node's certificates", Allowed: rpc.AdminLevel | rpc.LocalArbiter,
-	Audit: "renewal of certificates",
+	Audit: fsm.AuditCertificateRenewal,
 	Exceptions: []rpc.Exception[CertificatesRequest]{{
 		Purpose: "describe the node's certificates", Allowed: rpc.ViewerLevel,
 		If: func(_ rpc.Request, r CertificatesRequest) bool { return r == CertificatesRequest{} },
@@ -243,12 +254,12 @@ type CertificatesRequest struct {
 var Keys = rpc.Declare(rpc.Call[KeysRequest, KeysAnswer]{
 	Name: "keys", Timeout: longTimeout, ErrorFormat: "%s: %w",
 	Purpose: "read or replace the CA's key and the passwords", Allowed: rpc.AdminLevel,
-	Audit: "work on certificates or passwords",
+	Audit: fsm.AuditKeyRotation,
 })
 
 // Snapshot returns the newest committed state, including the hashes of secrets, in the format of fsm.WriteSnapshot.
 var Snapshot = rpc.Declare(rpc.Call[rpc.None, json.RawMessage]{
 	Name: "snapshot", Timeout: longTimeout, ErrorFormat: "read the state from %s: %w",
 	Purpose: "save the whole state", Allowed: rpc.AdminLevel,
-	Audit: "snapshot of the control plane", AuditNamesNode: true,
+	Audit: fsm.AuditSnapshot, AuditNamesNode: true,
 })

@@ -14,6 +14,7 @@ import (
 	"net/http/httptest"
 	"net/netip"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -43,6 +44,7 @@ type writer struct {
 
 	others        map[fsm.NodeID]view.Status // replaces the healthy status of other nodes
 	repositoryErr error
+	checkedBy     atomic.Pointer[fsm.Author] // the author of the last check of a backup tool
 	validate      func(context.Context, fsm.Node, fsm.Parameters) ([]settings.Change, error)
 }
 
@@ -108,6 +110,7 @@ func (w *writer) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp
 		}
 		*resp.(*view.Status) = st
 	case admin.CheckRepository.Name:
+		w.checkedBy.Store(new(req.(admin.RepositoryCheck).By))
 		err = w.repositoryErr
 	case admin.UnloggedTables.Name:
 		*resp.(*[]unlogged.Table) = w.unlogged

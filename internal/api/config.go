@@ -130,10 +130,6 @@ func (s *Server) configure(ctx context.Context, r request) (answer, error) {
 	res, err := runner.Configure(ctx, st, ops.ConfigOptions{
 		Edit:  func(state *fsm.State) ([]fsm.Command, error) { return buildCommands(state, n, doc, r.by) },
 		Merge: !isPut, // A repeated PUT would undo the concurrent change.
-		// The check runs a program that the client has named, so the history shows it even if the change is refused.
-		BeforeRepositoryCheck: func() error {
-			return ops.AsError(s.cfg.Source.Submit(ctx, fsm.RecordRequest{What: "check of a backup tool", By: r.by}))
-		},
 	})
 	if err != nil {
 		return answer{}, explainConfigError(err)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"net/http"
-	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -264,15 +263,13 @@ func TestRequestsHaveTheChecksOfTheCommandLine(t *testing.T) {
 				if got.Code != tc.want || !strings.Contains(got.Body.String(), tc.says) {
 					t.Errorf("%d %s\nwant %d %s", got.Code, got.Body, tc.want, tc.says)
 				}
-				changes := slices.DeleteFunc(slices.Clone(w.commands), func(c fsm.Command) bool {
-					r, ok := c.(fsm.RecordRequest)
-					return ok && r.What == "check of a backup tool" && r.By.Kind == fsm.AuthorREST
-				})
-				if w.acts+len(changes) > 0 {
-					t.Errorf("carried out: %v, %d calls", changes, w.acts)
+				if w.acts+len(w.commands) > 0 {
+					t.Errorf("carried out: %v, %d calls", w.commands, w.acts)
 				}
-				if isRecorded := len(changes) < len(w.commands); isRecorded != (w.repositoryErr != nil) {
-					t.Errorf("the history must show exactly the runs of a backup tool: %v", w.commands)
+				by := w.checkedBy.Load()
+				if (by != nil) != (w.repositoryErr != nil) ||
+					by != nil && *by != (fsm.Author{Kind: fsm.AuthorREST, Host: "192.0.2.1"}) {
+					t.Errorf("a backup tool must run only for its check, in the client's name: %v", by)
 				}
 			})
 		})

@@ -48,9 +48,9 @@ func CheckCommand(r rpc.Request, c fsm.Command) (rpc.Rule, error) {
 	rule, err := check(commandRules, r, c.Kind(), c)
 	switch c := c.(type) {
 	case fsm.NodePut:
-		rule.Audit += " " + nodeName(r.State, c.Node.ID)
+		rule.AuditSubject = r.State.Nodes[c.Node.ID].Name
 	case fsm.NodeRemove:
-		rule.Audit += " " + nodeName(r.State, c.Node)
+		rule.AuditSubject = r.State.Nodes[c.Node].Name
 	}
 	return rule, err
 }
@@ -108,12 +108,4 @@ func deny(caller, allowed rpc.Caller, detail string) error {
 	}
 	e.Message = fmt.Sprintf("permission denied: %s (%s)", e.Message, detail)
 	return e
-}
-
-// nodeName returns a name for the history, which must not contain text that a client chose.
-func nodeName(s *fsm.State, id fsm.NodeID) string {
-	if n, ok := s.Nodes[id]; ok {
-		return n.Name
-	}
-	return "an unknown node"
 }

@@ -247,9 +247,9 @@ func TestAdminCallCarriesOnlyUserCommands(t *testing.T) {
 func TestOnlyRealRequestsAreAudited(t *testing.T) {
 	r := rpc.Request{Caller: rpc.Admin, State: stateWithSecret()}
 	removal := marshal(t, fsm.NodeRemove{Node: "\nforged line"})
-	wantAudits := map[string]string{admin.Submit.Name: "removal of an unknown node", admin.CheckPermission.Name: ""}
+	wantAudits := map[string]fsm.AuditKind{admin.Submit.Name: fsm.AuditNodeRemoval, admin.CheckPermission.Name: ""}
 	for call, want := range wantAudits {
-		if rule, err := authz.CheckCall(r, call, removal); err != nil || rule.Audit != want {
+		if rule, err := authz.CheckCall(r, call, removal); err != nil || rule.Audit != want || rule.AuditSubject != "" {
 			t.Errorf("%s: got %q and %v, want %q", call, rule.Audit, err, want)
 		}
 	}

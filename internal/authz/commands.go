@@ -32,32 +32,32 @@ var commandRules = []rpc.Rule{
 	allowIf(rpc.OperatorLevel, "add a physical slot, or one with an allow-listed plugin",
 		func(_ rpc.Request, c fsm.SlotPut) bool {
 			return c.Slot.Plugin == "" || slices.Contains(operatorPlugins, c.Slot.Plugin)
-		}).AuditedAs("permanent replication slot"),
-	allow[fsm.SlotPut](rpc.AdminLevel, "add a slot with another plugin").AuditedAs("permanent replication slot"),
-	allow[fsm.SlotDrop](rpc.OperatorLevel, "drop a slot").AuditedAs("end of a permanent replication slot"),
+		}).AuditedAs(fsm.AuditSlotPut),
+	allow[fsm.SlotPut](rpc.AdminLevel, "add a slot with another plugin").AuditedAs(fsm.AuditSlotPut),
+	allow[fsm.SlotDrop](rpc.OperatorLevel, "drop a slot").AuditedAs(fsm.AuditSlotDrop),
 	allow[fsm.SlotClearUnsafe](rpc.OperatorLevel, "clear the report of an unsafe slot").
-		AuditedAs("end of the report of an unsafe slot"),
+		AuditedAs(fsm.AuditSlotClearUnsafe),
 	allow[fsm.BackupBegin](rpc.OperatorLevel, "create a backup"),
-	allow[fsm.RestoreTestBegin](rpc.OperatorLevel, "test a restore").AuditedAs("restore test"),
+	allow[fsm.RestoreTestBegin](rpc.OperatorLevel, "test a restore").AuditedAs(fsm.AuditRestoreTest),
 	allow[fsm.RestoreBegin](rpc.AdminLevel, "restore to a point in time"),
-	allow[fsm.RestoreMove](rpc.AdminLevel, "abort or advance a restore").AuditedAs("end of a restore"),
+	allow[fsm.RestoreMove](rpc.AdminLevel, "abort or advance a restore").AuditedAs(fsm.AuditRestoreAbort),
 	allow[fsm.SettingsPut](rpc.AdminLevel, "change the cluster's settings").
-		AuditedAs("change of the cluster's settings"),
-	allow[fsm.TokenPut](rpc.AdminLevel, "create a join token").AuditedAs("join token"),
-	allow[fsm.TokenDrop](rpc.AdminLevel, "revoke a join token").AuditedAs("end of a join token"),
+		AuditedAs(fsm.AuditSettings),
+	allow[fsm.TokenPut](rpc.AdminLevel, "create a join token").AuditedAs(fsm.AuditTokenPut),
+	allow[fsm.TokenDrop](rpc.AdminLevel, "revoke a join token").AuditedAs(fsm.AuditTokenDrop),
 	allow[fsm.UserPut](rpc.AdminLevel, "add or change a user"),
 	allow[fsm.UserDrop](rpc.AdminLevel, "remove a user"),
-	allow[fsm.GateSet](rpc.AdminLevel, "finish an upgrade").AuditedAs("end of the upgrade"),
+	allow[fsm.GateSet](rpc.AdminLevel, "finish an upgrade").AuditedAs(fsm.AuditUpgradeFinish),
 	allowIf(rpc.AdminLevel|rpc.Arbiters, "update an arbiter's entry (an arbiter: only its own)",
 		func(r rpc.Request, c fsm.NodePut) bool {
 			_, isNameAnID := r.State.Nodes[fsm.NodeID(c.Node.Name)] // Commands would mistake the name for that node.
 			return c.Node.ID == r.From && !isNameAnID && c.Node.Arbiter() && c.Node.Postgres == ""
-		}).AuditedAs("change of the tags of"),
-	allow[fsm.NodePut](rpc.AdminLevel, "update any other entry").AuditedAs("change of the tags of"),
+		}).AuditedAs(fsm.AuditNodeTags),
+	allow[fsm.NodePut](rpc.AdminLevel, "update any other entry").AuditedAs(fsm.AuditNodeTags),
 	allowIf(rpc.AdminLevel|rpc.Arbiters, "remove a node (an arbiter: only itself)",
 		func(r rpc.Request, c fsm.NodeRemove) bool { return c.Node == r.From }).
-		AuditedAs("removal of"),
-	allow[fsm.NodeRemove](rpc.AdminLevel, "remove any other node").AuditedAs("removal of"),
+		AuditedAs(fsm.AuditNodeRemoval),
+	allow[fsm.NodeRemove](rpc.AdminLevel, "remove any other node").AuditedAs(fsm.AuditNodeRemoval),
 
 	allowNodes[fsm.Join]("add a host that has shown a join token"),
 	allowNodes[fsm.UserLogin]("record the key of a user who has shown a token"),

@@ -11,7 +11,6 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/view"
-	"matriarch/transport/rpc"
 )
 
 // ConfigOptions describes a change of settings, parameters or slots.
@@ -27,9 +26,6 @@ type ConfigOptions struct {
 	CreateRepository bool
 
 	skipQuestions bool // The caller has asked its own question about access rules.
-	// BeforeRepositoryCheck is called before the servers run a new backup tool. Its error ends the change. It may be
-	// nil.
-	BeforeRepositoryCheck func() error
 }
 
 // ConfigResult describes a change of the configuration.
@@ -100,19 +96,14 @@ func (r *Runner) checkRepository(ctx context.Context, s *fsm.State, next fsm.Bac
 	if next.Tool == "" || !isNew && !create {
 		return nil
 	}
-	if o.BeforeRepositoryCheck != nil {
-		if err := o.BeforeRepositoryCheck(); err != nil {
-			return err
-		}
-	}
-	askTools := func(nodes []fsm.Node, call *rpc.Call[fsm.Backups, rpc.None]) error {
+	check := func(nodes []fsm.Node) error {
 		return cmp.Or(askEach(nodes, func(n fsm.Node) error {
-			_, err := call.Send(ctx, r.Client, n, next)
+			_, err := admin.CheckRepository.Send(ctx, r.Client, n, admin.RepositoryCheck{Backups: next, By: r.By})
 			return err
 		})...)
 	}
 	if !isNew {
-		if missing := askTools(listPrimaries(s), admin.CheckRepository); missing != nil {
+		if missing := check(listPrimaries(s)); missing != nil {
 			if err := r.confirm("%v. A new, empty repository will be created there. "+
 				"If a mount is missing, stop here and mount it.", missing); err != nil {
 				return fmt.Errorf("%w; a new, empty repository would be created, because %w", err, missing)
@@ -120,10 +111,13 @@ func (r *Runner) checkRepository(ctx context.Context, s *fsm.State, next fsm.Bac
 		}
 	}
 	if create {
-		err = askTools(listPrimaries(s), admin.CreateRepository)
+		err = cmp.Or(askEach(listPrimaries(s), func(n fsm.Node) error {
+			_, err := admin.CreateRepository.Send(ctx, r.Client, n, next)
+			return err
+		})...)
 	}
 	if err == nil {
-		err = askTools(s.Servers(), admin.CheckRepository)
+		err = check(s.Servers())
 	}
 	if err != nil {
 		return &InvalidError{err}

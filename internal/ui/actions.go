@@ -186,7 +186,7 @@ func (a *plan) restart(ctx context.Context) error {
 		a.addEffect("Commits need this standby, and wait %s.", either(a.g.Strict, "until it is back",
 			"for up to "+a.state.Cluster.Settings.DegradeAfter.String()))
 	}
-	a.audit = fsm.RecordRequest{Node: n.ID, What: "restart of " + n.Name}
+	a.audit = fsm.RecordRequest{Node: n.ID, What: fsm.AuditNodeRestart}
 	a.run = func(ctx context.Context) error { // The page does not wait until the standby streams again.
 		return a.runner.BeginStandbyRestart(ctx, n)
 	}
@@ -217,7 +217,7 @@ func (a *plan) stopRebalance(ctx context.Context) error {
 				x.Database)
 		}
 	}
-	a.audit = fsm.RecordRequest{What: "citus stop"}
+	a.audit = fsm.RecordRequest{What: fsm.AuditCitusStop}
 	a.run = func(ctx context.Context) error {
 		_, err := ask(ctx, admin.CitusStop)
 		return err

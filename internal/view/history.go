@@ -1,6 +1,7 @@
 package view
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"time"
@@ -71,7 +72,7 @@ var eventWording = map[fsm.EventKind]struct{ label, text string }{
 	fsm.EventUserSet:          {"user", "user {subject} is {role}{ until}{, by}"},
 	fsm.EventUserLoggedIn:     {"user", "user {subject} logged in with a new key"},
 	fsm.EventUserRemoved:      {"user", "user {subject} removed{, by}"},
-	fsm.EventRequest:          {"asked", "{detail}{, by}"},
+	fsm.EventRequest:          {"asked", "{, by}"}, // The text follows that of auditWording.
 
 	fsm.EventBackupEnded:          {backupLabel, "backup done{, by}"},
 	fsm.EventBackupGone:           {backupLabel, "backup {subject} is gone from the repository"},
@@ -99,6 +100,36 @@ var eventWording = map[fsm.EventKind]struct{ label, text string }{
 	fsm.EventRecruiting:        {"recruiting", "{detail}"},
 	fsm.EventElectionWaiting:   {"waiting", "{detail}"},
 	fsm.EventStandbysAttached:  {"attached", "the synchronous set confirms commits"},
+}
+
+// auditWording has the template that describes each kind of request.
+var auditWording = map[fsm.AuditKind]string{
+	fsm.AuditRestart:            "restart",
+	fsm.AuditNodeRestart:        "restart of {node}",
+	fsm.AuditReinit:             "reinit",
+	fsm.AuditReload:             "reload",
+	fsm.AuditLeaderTransfer:     "transfer of Raft's leadership",
+	fsm.AuditRepositoryCheck:    "check of a backup tool",
+	fsm.AuditRepositoryCreation: "creation of the backup repository",
+	fsm.AuditRestoreTest:        "restore test",
+	fsm.AuditRestoreAbort:       "end of a restore",
+	fsm.AuditCitusRebalance:     "citus rebalance",
+	fsm.AuditCitusStop:          "citus stop",
+	fsm.AuditCitusDrain:         "citus drain",
+	fsm.AuditCitusUndrain:       "citus undrain",
+	fsm.AuditCitusRemove:        "removal of a worker group",
+	fsm.AuditCertificateRenewal: "renewal of certificates",
+	fsm.AuditKeyRotation:        "work on certificates or passwords",
+	fsm.AuditSnapshot:           "snapshot of the control plane",
+	fsm.AuditSlotPut:            "permanent replication slot",
+	fsm.AuditSlotDrop:           "end of a permanent replication slot",
+	fsm.AuditSlotClearUnsafe:    "end of the report of an unsafe slot",
+	fsm.AuditSettings:           "change of the cluster's settings",
+	fsm.AuditTokenPut:           "join token",
+	fsm.AuditTokenDrop:          "end of a join token",
+	fsm.AuditUpgradeFinish:      "end of the upgrade",
+	fsm.AuditNodeTags:           "change of the tags of {member}",
+	fsm.AuditNodeRemoval:        "removal of {member}",
 }
 
 // failureWording replaces the template of eventWording for work that did not succeed.
@@ -138,7 +169,7 @@ func EndingText(e fsm.Ending) string {
 
 // EventText returns the sentence for an event of a group.
 func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event) string {
-	template := eventWording[e.Kind].text
+	template := auditWording[e.Audit] + eventWording[e.Kind].text
 	if failure, ok := failureWording[e.Kind]; ok && !e.Ending.Succeeded() {
 		template = failure
 	}
@@ -162,7 +193,7 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event) string {
 		"{timeline}", fmt.Sprint(e.Timeline), "{parent}", fmt.Sprint(e.Parent), "{lsn}", e.LSN.String(),
 		"{before}", e.Before.String(), "{after}", e.After.String(), "{slot}", fmt.Sprint(e.Slot), "{gap}",
 		fmt.Sprint(e.Gap),
-		"{fault}", Describe(e.Fault),
+		"{member}", cmp.Or(e.Subject, "an unknown node"), "{fault}", Describe(e.Fault),
 	).Replace(template)
 }
 

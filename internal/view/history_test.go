@@ -22,6 +22,9 @@ func TestEveryEventKindHasWording(t *testing.T) {
 		for _, failure := range []string{"", "why"} {
 			e := fsm.Event{Kind: fsm.EventKind(m[1]), Detail: "detail", Ending: fsm.EndingOf(failure)}
 			e.Ending.Detail = "why"
+			if e.Kind == fsm.EventRequest {
+				e.Audit = fsm.AuditReload
+			}
 			s.History[0] = append(s.History[0], fsm.HistoryEntry{Event: e})
 		}
 	}
@@ -32,6 +35,20 @@ func TestEveryEventKindHasWording(t *testing.T) {
 	for _, h := range entries {
 		if h.Label == "" || h.Text == "" || strings.Contains(h.Text, "{") {
 			t.Errorf("%s has the label %q and the text %q", h.Kind, h.Label, h.Text)
+		}
+	}
+}
+
+func TestEveryAuditKindHasWording(t *testing.T) {
+	source, err := os.ReadFile("../../fsm/audit.go")
+	kinds := regexp.MustCompile(`AuditKind = "(\w+)"`).FindAllSubmatch(source, -1)
+	if len(kinds) == 0 {
+		t.Fatal("found no kinds of requests:", err)
+	}
+	for _, m := range kinds {
+		e := fsm.Event{Kind: fsm.EventRequest, Audit: fsm.AuditKind(m[1])}
+		if text := view.EventText(fsm.NewState(), 0, e); text == "" || strings.Contains(text, "{") {
+			t.Errorf("%s has the text %q", e.Audit, text)
 		}
 	}
 }
@@ -54,7 +71,8 @@ func TestEventText(t *testing.T) {
 		},
 		"paused: no automatic change of primary, asked for by ann": {Kind: fsm.EventFailoverOff, By: fsm.UserAuthor("ann")},
 		"no longer paused, asked for by eve":                       {Kind: fsm.EventFailoverOn, By: fsm.UserAuthor("eve")},
-		"a {node} in a value, asked for by ann":                    {Kind: fsm.EventRequest, Detail: "a {node} in a value", By: fsm.UserAuthor("ann")},
+		"removal of an unknown node":                               {Kind: fsm.EventRequest, Audit: fsm.AuditNodeRemoval},
+		"removal of a {node} in a value, asked for by ann":         {Kind: fsm.EventRequest, Audit: fsm.AuditNodeRemoval, Subject: "a {node} in a value", By: fsm.UserAuthor("ann")},
 		"failover to work1-1 asked for by ann, who accepts the loss of data": {
 			Kind: fsm.EventOperationBegun, Operation: fsm.Failover, Node: node, By: fsm.UserAuthor("ann"), Cause: fsm.CauseLossAccepted,
 		},

@@ -31,7 +31,7 @@ type Call[Req, Resp any] struct {
 	// Purpose, Allowed, Audit and AuditNamesNode form the Rule for every request that no exception covers.
 	Purpose        string
 	Allowed        Caller
-	Audit          string
+	Audit          fsm.AuditKind
 	AuditNamesNode bool
 	// Exceptions are rules for particular requests. The first exception that covers a request applies.
 	Exceptions []Exception[Req]

@@ -45,9 +45,12 @@ type Rule struct {
 	Purpose string // describes the requests that the rule covers, for the manual and for error messages
 	Allowed Caller
 
-	// Audit is the text with which a user's request is recorded in the history. It is empty if the request changes
-	// nothing, or if the state machine records it.
-	Audit string
+	// Audit is the kind under which a user's request is recorded in the history. It is empty if the request changes
+	// nothing, or if the state machine or the call's handler records it.
+	Audit fsm.AuditKind
+	// AuditSubject is the name of the node that a command changes. The permission check sets it from the state, so a
+	// client cannot choose it.
+	AuditSubject string
 	// AuditNamesNode is true if the history entry names the node that was called.
 	AuditNamesNode bool
 
@@ -56,7 +59,7 @@ type Rule struct {
 }
 
 // AuditedAs returns a copy of the rule with the given Audit.
-func (r Rule) AuditedAs(text string) Rule {
-	r.Audit = text
+func (r Rule) AuditedAs(kind fsm.AuditKind) Rule {
+	r.Audit = kind
 	return r
 }

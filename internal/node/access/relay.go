@@ -54,7 +54,7 @@ func (g *Guard) relay(
 		return nil, err
 	}
 	if rule.Audit != "" {
-		entry := fsm.RecordRequest{What: rule.Audit, By: fsm.UserAuthor(u.Name)}
+		entry := fsm.RecordRequest{What: rule.Audit, Subject: rule.AuditSubject, By: fsm.UserAuthor(u.Name)}
 		if rule.AuditNamesNode {
 			entry.Node = dest.ID
 		}

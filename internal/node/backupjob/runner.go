@@ -3,6 +3,7 @@ package backupjob
 import (
 	"context"
 	"errors"
+	"fmt"
 	"sync/atomic"
 	"time"
 
@@ -45,8 +46,11 @@ func New(e *env.Env, pg *pgmanager.Instance, pool *citus.Pool) *Runner {
 func (jobs *Runner) Progress() *progress.Stats { return jobs.progress.Load() }
 
 func (jobs *Runner) handleCalls(r *rpc.Router) {
-	admin.CheckRepository.Handle(r, rpc.NoAnswer(func(ctx context.Context, settings fsm.Backups) error {
-		_, tool, err := jobs.openTool(settings)
+	admin.CheckRepository.Handle(r, rpc.NoAnswer(func(ctx context.Context, c admin.RepositoryCheck) error {
+		if err := auditCheck(ctx, jobs.Env.Consensus.Submit, c); err != nil {
+			return err
+		}
+		_, tool, err := jobs.openTool(c.Backups)
 		if err == nil {
 			_, err = requireRepositories(ctx, tool)
 		}
@@ -55,6 +59,19 @@ func (jobs *Runner) handleCalls(r *rpc.Router) {
 	admin.CreateRepository.Handle(r, rpc.NoAnswer(jobs.prepareRepositories))
 	admin.VerifyBackups.Handle(r, rpc.NoRequest(jobs.verifyBackups))
 	admin.CreateRestorePoint.Handle(r, jobs.createRestorePoint)
+}
+
+// auditCheck records the check of a tool that the caller has named, so that the history shows the run of that program
+// even if the change is refused. The state machine merges the records of all nodes into one entry.
+func auditCheck(
+	ctx context.Context, submit func(context.Context, fsm.Command) (fsm.Result, error), c admin.RepositoryCheck,
+) error {
+	if c.Backups != (fsm.Backups{}) {
+		if _, err := submit(ctx, fsm.RecordRequest{What: fsm.AuditRepositoryCheck, By: c.By}); err != nil {
+			return fmt.Errorf("nothing was done: write the history: %w", err)
+		}
+	}
+	return nil
 }
 
 // openTool returns the backup tool for the given settings, and a copy of the state that has these settings. The zero

@@ -1,0 +1,69 @@
+package fsm
+
+import "time"
+
+func init() { register(sanitizeText, RecordRequest{}) }
+
+// AuditKind says what a user has requested in an EventRequest. Package view has the text for each kind.
+type AuditKind string
+
+// These requests are recorded in the history.
+const (
+	AuditRestart            AuditKind = "restart"
+	AuditNodeRestart        AuditKind = "node_restart" // The web page has restarted a standby.
+	AuditReinit             AuditKind = "reinit"
+	AuditReload             AuditKind = "reload"
+	AuditLeaderTransfer     AuditKind = "leader_transfer"
+	AuditRepositoryCheck    AuditKind = "repository_check"
+	AuditRepositoryCreation AuditKind = "repository_creation"
+	AuditRestoreTest        AuditKind = "restore_test"
+	AuditRestoreAbort       AuditKind = "restore_abort"
+	AuditCitusRebalance     AuditKind = "citus_rebalance"
+	AuditCitusStop          AuditKind = "citus_stop"
+	AuditCitusDrain         AuditKind = "citus_drain"
+	AuditCitusUndrain       AuditKind = "citus_undrain"
+	AuditCitusRemove        AuditKind = "citus_remove"
+	AuditCertificateRenewal AuditKind = "certificate_renewal"
+	AuditKeyRotation        AuditKind = "key_rotation"
+	AuditSnapshot           AuditKind = "snapshot"
+	AuditSlotPut            AuditKind = "slot_put"
+	AuditSlotDrop           AuditKind = "slot_drop"
+	AuditSlotClearUnsafe    AuditKind = "slot_clear_unsafe"
+	AuditSettings           AuditKind = "settings"
+	AuditTokenPut           AuditKind = "token_put"
+	AuditTokenDrop          AuditKind = "token_drop"
+	AuditUpgradeFinish      AuditKind = "upgrade_finish"
+	AuditNodeTags           AuditKind = "node_tags"    // Subject is the name of the node, if it is a member.
+	AuditNodeRemoval        AuditKind = "node_removal" // Subject is as for AuditNodeTags.
+)
+
+// RecordRequest records in the history a user's request that changes nothing else in the state, such as a reload.
+type RecordRequest struct {
+	Node    NodeID    `json:"node,omitempty"`
+	What    AuditKind `json:"what"`
+	Subject string    `json:"subject,omitempty"`
+	By      Author    `json:"by"`
+}
+
+// Kind implements Command.
+func (RecordRequest) Kind() string { return "asked" }
+
+// apply skips a repetition of the last history entry, because one CLI command may call every node.
+func (c RecordRequest) apply(e transition) Result {
+	all := e.GroupIDs()
+	if len(all) == 0 {
+		return done
+	}
+	id := all[0]
+	if n, ok := e.Nodes[c.Node]; ok && !n.Arbiter() {
+		id = n.Group
+	}
+	event := Event{Kind: EventRequest, Node: c.Node, Audit: c.What, Subject: c.Subject, By: c.By}
+	if past := e.History[id]; len(past) > 0 {
+		if last := past[len(past)-1]; last.Event == event && e.at.Sub(last.At) < time.Minute {
+			return done
+		}
+	}
+	e.record(e.Groups[id], event)
+	return done
+}
