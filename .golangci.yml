@@ -181,7 +181,7 @@ linters:
             - matriarch/internal/view$
         ops:
           list-mode: lax
-          files: ["**/internal/ops/*.go", "!$test"]
+          files: ["**/internal/ops/*.go", "**/internal/ops/*/*.go", "!$test"]
           deny:
             - { pkg: github.com/urfave/cli, desc: "a procedure knows no front end" }
             - { pkg: net/http, desc: "a procedure knows no front end" }

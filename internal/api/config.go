@@ -10,16 +10,11 @@ import (
 	"reflect"
 	"slices"
 	"strings"
-	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/ops"
-	"matriarch/internal/poll"
 	"matriarch/internal/view"
 )
-
-// applyTimeout is how long an answer waits until this node has applied the requested change.
-const applyTimeout = 2 * time.Second
 
 // ignoredKeys are settings of Patroni that need no counterpart.
 var ignoredKeys = []string{"loop_wait", "retry_timeout", "use_pg_rewind", "use_slots"}
@@ -134,12 +129,7 @@ func (s *Server) configure(ctx context.Context, r request) (answer, error) {
 	if err != nil {
 		return answer{}, explainConfigError(err)
 	}
-	// After a timeout, the answer shows an older state.
-	_ = poll.Within(ctx, applyTimeout, func(ctx context.Context) (bool, error) {
-		st = s.cfg.Source.Status(ctx)
-		return st.State.Index >= res.Index, nil
-	})
-	return answer{http.StatusOK, configView(st)}, nil
+	return answer{http.StatusOK, configView(ops.AwaitApplied(ctx, s.cfg.Source, res.Index))}, nil
 }
 
 // explainConfigError gives an error of ops.Runner.Configure its HTTP status.
@@ -172,7 +162,7 @@ func nullMissingKeys(doc, shown map[string]any) {
 // buildCommands returns the commands that apply a document. A key that has the requested value already needs none.
 func buildCommands(s *fsm.State, n fsm.Node, doc map[string]any, by fsm.Author) (commands []fsm.Command, err error) {
 	g := s.Groups[n.Group]
-	set, groupSet := s.Cluster.Settings, fsm.GroupSet{Group: g.ID, By: by}
+	set, groupSet := s.Cluster.Settings, fsm.GroupSet{Group: g.ID}
 	keys, defaults := patroniKeys(set, g), patroniKeys(fsm.DefaultSettings(), set.NewGroup(g.ID))
 	for _, name := range slices.Sorted(maps.Keys(doc)) {
 		v := doc[name]
@@ -202,8 +192,8 @@ func buildCommands(s *fsm.State, n fsm.Node, doc map[string]any, by fsm.Author) 
 	if !reflect.DeepEqual(set, s.Cluster.Settings) {
 		commands = append(commands, s.Cluster.ReplaceSettings(set, by))
 	}
-	if groupSet.Values != nil { // This command comes first, because it is refused if there are too few standbys.
-		commands = append([]fsm.Command{groupSet}, commands...)
+	if groupSet.Values != nil {
+		commands = append(commands, groupSet)
 	}
 	return commands, nil
 }

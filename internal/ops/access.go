@@ -13,26 +13,27 @@ import (
 	"matriarch/internal/view"
 )
 
-// accessKind is the kind of an AccessItem.
-type accessKind string
+// AccessKind is the kind of an AccessItem.
+type AccessKind string
 
+// These are the kinds of access items.
 const (
-	accessNode       accessKind = "node"
-	accessUser       accessKind = "user"
-	accessLoginToken accessKind = "login token"
-	accessJoinToken  accessKind = "join token"
-	accessParameter  accessKind = "parameter"
-	accessHBA        accessKind = "pg_hba.conf"
-	accessIdent      accessKind = "pg_ident.conf"
-	accessSetting    accessKind = "setting"
-	accessSlot       accessKind = "slot"
-	accessOperation  accessKind = "operation"
+	AccessNode       AccessKind = "node"
+	AccessUser       AccessKind = "user"
+	AccessLoginToken AccessKind = "login token"
+	AccessJoinToken  AccessKind = "join token"
+	AccessParameter  AccessKind = "parameter"
+	AccessHBA        AccessKind = "pg_hba.conf"
+	AccessIdent      AccessKind = "pg_ident.conf"
+	AccessSetting    AccessKind = "setting"
+	AccessSlot       AccessKind = "slot"
+	AccessOperation  AccessKind = "operation"
 )
 
 // AccessItem is an entry of the replicated state that grants access or runs code. It names no author, because a node
 // can forge authors. An attacker may have chosen Name and Value.
 type AccessItem struct {
-	Kind  accessKind `json:"kind"`
+	Kind  AccessKind `json:"kind"`
 	Name  string     `json:"name"`
 	Value string     `json:"value"`
 	// Removal is a shell command that removes the item, with all arguments quoted, or else a shell comment.
@@ -53,7 +54,7 @@ func ListAccess(s *fsm.State) []AccessItem {
 	items = append(items, listSettings(s.Cluster.Settings)...)
 	if source := s.Cluster.Origin.Source; source != nil {
 		const advice = "# This cannot be removed. If you do not recognize it, never use 'matriarch join --from-backup'."
-		items = append(items, AccessItem{accessSetting, "backup program of the original cluster", source.Tool, advice})
+		items = append(items, AccessItem{AccessSetting, "backup program of the original cluster", source.Tool, advice})
 	}
 	for _, id := range s.GroupIDs() {
 		items = append(items, listGroupItems(s.Groups[id])...)
@@ -68,14 +69,14 @@ func listNodes(s *fsm.State) (items []AccessItem) {
 		if n.Arbiter() {
 			value = fmt.Sprintf("arbiter, peer %s, HTTP %s", n.Peer, n.API)
 		}
-		items = append(items, AccessItem{accessNode, n.Name, value, commandOn(n.Name, "remove")})
+		items = append(items, AccessItem{AccessNode, n.Name, value, CommandOn(n.Name, "remove")})
 	}
 	return items
 }
 
 func listCredentials(s *fsm.State) (items []AccessItem) {
 	for _, name := range slices.Sorted(maps.Keys(s.Users)) {
-		u, removal := s.Users[name], commandOn(name, "user", "remove")
+		u, removal := s.Users[name], CommandOn(name, "user", "remove")
 		value := fmt.Sprintf("%s, no key", u.Role)
 		if u.Key != "" {
 			value = fmt.Sprintf("%s, key %s", u.Role, u.Key)
@@ -83,15 +84,15 @@ func listCredentials(s *fsm.State) (items []AccessItem) {
 		if !u.Expires.IsZero() {
 			value += ", until " + view.Time(u.Expires, nil)
 		}
-		items = append(items, AccessItem{accessUser, name, value, removal})
+		items = append(items, AccessItem{AccessUser, name, value, removal})
 		if t := u.Token; t != nil {
 			value := fmt.Sprintf("for user %s, until %s", name, view.Time(t.Expires, nil))
-			items = append(items, AccessItem{accessLoginToken, t.ID, value, removal})
+			items = append(items, AccessItem{AccessLoginToken, t.ID, value, removal})
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(s.Tokens)) {
 		value := fmt.Sprintf("%d uses left, until %s", s.Tokens[id].Uses, view.Time(s.Tokens[id].Expires, nil))
-		items = append(items, AccessItem{accessJoinToken, id, value, commandOn(id, "token", "revoke")})
+		items = append(items, AccessItem{AccessJoinToken, id, value, CommandOn(id, "token", "revoke")})
 	}
 	return items
 }
@@ -99,7 +100,7 @@ func listCredentials(s *fsm.State) (items []AccessItem) {
 // listParameters returns the parameters of p that only an admin may set, and all its access rules. A rule's name
 // contains its position, because the first matching rule applies.
 func listParameters(s *fsm.State, scope fsm.Scope, p fsm.Parameters) (items []AccessItem) {
-	add := func(kind accessKind, name, value string, configArgs ...string) {
+	add := func(kind AccessKind, name, value string, configArgs ...string) {
 		if scope.IsTrial() {
 			configArgs = []string{"try", "--end"}
 		}
@@ -108,7 +109,7 @@ func listParameters(s *fsm.State, scope fsm.Scope, p fsm.Parameters) (items []Ac
 	}
 	for _, name := range slices.Sorted(maps.Keys(p.Values)) {
 		if !authz.MayOperatorSet(name) {
-			add(accessParameter, name, p.Values[name], "set", "-p", name+"=null")
+			add(AccessParameter, name, p.Values[name], "set", "-p", name+"=null")
 		}
 	}
 	for i, line := range p.HBA {
@@ -116,10 +117,10 @@ func listParameters(s *fsm.State, scope fsm.Scope, p fsm.Parameters) (items []Ac
 		if line == fsm.DefaultLine { // Without a replacement for the default rules, clients are locked out.
 			removal = []string{"edit"}
 		}
-		add(accessHBA, fmt.Sprintf("line %d", i+1), line, removal...)
+		add(AccessHBA, fmt.Sprintf("line %d", i+1), line, removal...)
 	}
 	for i, line := range p.Ident {
-		add(accessIdent, fmt.Sprintf("line %d", i+1), line, "edit")
+		add(AccessIdent, fmt.Sprintf("line %d", i+1), line, "edit")
 	}
 	return items
 }
@@ -141,7 +142,7 @@ func scopeArguments(s *fsm.State, scope fsm.Scope) []string {
 // listSettings returns the settings that name a program, redirect connections or weaken authentication.
 func listSettings(set fsm.Settings) (items []AccessItem) {
 	add := func(key, value, safeValue string) {
-		items = append(items, AccessItem{accessSetting, key, value, commandLine("config", "set", key+"="+safeValue)})
+		items = append(items, AccessItem{AccessSetting, key, value, commandLine("config", "set", key+"="+safeValue)})
 	}
 	if set.Backups.Tool != "" {
 		add("backup", set.Backups.Tool, "off")
@@ -166,24 +167,24 @@ func listSettings(set fsm.Settings) (items []AccessItem) {
 // included because the servers of such a group are not restarted.
 func listGroupItems(g fsm.Group) (items []AccessItem) {
 	group := strconv.Itoa(int(g.ID))
-	add := func(kind accessKind, name, value string, args ...string) {
+	add := func(kind AccessKind, name, value string, args ...string) {
 		removal := commandLine(append(args, "--group", group)...)
 		items = append(items, AccessItem{kind, name + " in group " + group, value, removal})
 	}
 	for _, slot := range g.Slots {
 		if slot.Plugin != "" && !slot.Dropped {
 			value := fmt.Sprintf("plugin %s, database %s", slot.Plugin, slot.Database)
-			add(accessSlot, slot.Name, value, "slots", "drop", slot.Name)
+			add(AccessSlot, slot.Name, value, "slots", "drop", slot.Name)
 		}
 	}
 	if op := g.Planned; op != nil {
-		add(accessOperation, string(op.Kind), "scheduled for "+view.Time(op.Due, nil), "switchover", "--cancel")
+		add(AccessOperation, string(op.Kind), "scheduled for "+view.Time(op.Due, nil), "switchover", "--cancel")
 	}
 	if r := g.Restore; r != nil {
-		add(accessOperation, "restore", "to "+view.Time(r.To, nil), "restore", "--abort")
+		add(AccessOperation, "restore", "to "+view.Time(r.To, nil), "restore", "--abort")
 	}
 	if m := g.Maintenance; m != nil {
-		add(accessOperation, "maintenance", "since "+view.Time(m.At, nil), "maintenance", "end")
+		add(AccessOperation, "maintenance", "since "+view.Time(m.At, nil), "maintenance", "end")
 	}
 	return items
 }
@@ -203,5 +204,5 @@ func UserAddCommand(u fsm.User, now time.Time) string {
 		const day = 24 * time.Hour
 		args = append(args, "--for", fmt.Sprintf("%dd", max(1, u.Expires.Sub(now).Round(day)/day)))
 	}
-	return commandOn(u.Name, args...)
+	return CommandOn(u.Name, args...)
 }

@@ -59,6 +59,13 @@ func (r *Runner) configureOnce(ctx context.Context, st view.Status, o ConfigOpti
 	if err != nil {
 		return res, err
 	}
+	for i, c := range commands {
+		// A group's settings come first, because Check cannot foresee the node's refusal for too few standbys.
+		if set, ok := c.(fsm.GroupSet); ok {
+			set.By = r.By
+			commands = slices.Concat([]fsm.Command{set}, commands[:i], commands[i+1:])
+		}
+	}
 	if err := r.Check(ctx, st, commands...); err != nil {
 		if _, isRefusal := errors.AsType[*RefusedError](err); isRefusal {
 			err = &InvalidError{err}
@@ -104,7 +111,7 @@ func (r *Runner) checkRepository(ctx context.Context, s *fsm.State, next fsm.Bac
 	}
 	if !isNew {
 		if missing := check(listPrimaries(s)); missing != nil {
-			if err := r.confirm("%v. A new, empty repository will be created there. "+
+			if err := r.Confirmf("%v. A new, empty repository will be created there. "+
 				"If a mount is missing, stop here and mount it.", missing); err != nil {
 				return fmt.Errorf("%w; a new, empty repository would be created, because %w", err, missing)
 			}
@@ -166,9 +173,8 @@ func (r *Runner) ChangeSettings(
 	return nil
 }
 
-// ChangeGroupSettings commits a change of one group's settings, in the caller's name.
+// ChangeGroupSettings is Configure for a change of nothing but one group's settings.
 func (r *Runner) ChangeGroupSettings(ctx context.Context, st view.Status, set fsm.GroupSet) error {
-	set.By = r.By
 	_, err := r.Configure(ctx, st, ConfigOptions{
 		Edit: func(*fsm.State) ([]fsm.Command, error) { return []fsm.Command{set}, nil },
 	})

@@ -1,7 +1,7 @@
 // Package ops implements each procedure that an operator can ask for: switchover, failover, restart, reinit,
-// reload, maintenance, removal of a node, changes of settings, parameters and slots, backup, restore, and the rotation
-// of the CA and of the passwords. The command line, the REST API and the web page parse a request, call a Runner, and
-// print the result (decision 99).
+// reload, maintenance, removal of a node, transfer of Raft leadership, the end of an upgrade, changes of settings,
+// parameters and slots, backup and restore. Package credentials has the procedures for tokens, users and rotations. The
+// command line, the REST API and the web page parse a request, call a procedure, and print the result (decision 99).
 //
 // Most procedures have two parts. A Plan method checks the request and changes nothing. The front end shows the plan
 // and asks for confirmation, and then calls the plan's Run method. A procedure that learns only on its way what needs

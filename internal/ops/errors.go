@@ -19,7 +19,8 @@ type RefusedError struct {
 
 func (e *RefusedError) Error() string { return e.Reason }
 
-func refusef(format string, args ...any) error {
+// Refusef returns a RefusedError with a formatted reason.
+func Refusef(format string, args ...any) error {
 	return &RefusedError{Reason: fmt.Sprintf(format, args...)}
 }
 

@@ -97,7 +97,7 @@ func extractCommon(
 		names = append(names, n.Name)
 	}
 	for _, n := range nodes {
-		rest := fsm.Parameters{Values: maps.Clone(files[n.ID].Values), HBA: subtract(files[n.ID].HBA, common.HBA)}
+		rest := fsm.Parameters{Values: maps.Clone(files[n.ID].Values), HBA: Subtract(files[n.ID].HBA, common.HBA)}
 		for name := range common.Values {
 			delete(rest.Values, name)
 		}

@@ -6,6 +6,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/poll"
 	"matriarch/internal/view"
 	"matriarch/transport/rpc"
 )
@@ -64,4 +65,16 @@ func (l Local) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	ctx, cancel := context.WithTimeout(ctx, admin.Submit.Timeout)
 	defer cancel()
 	return admin.CheckAndSubmit(ctx, l.Node, c)
+}
+
+// localApplyTimeout is how long an HTTP answer waits until its node has applied the requested change.
+const localApplyTimeout = 2 * time.Second
+
+// AwaitApplied returns the node's status once its state has reached the index. After a timeout the state is older.
+func AwaitApplied(ctx context.Context, node admin.Node, index uint64) (st view.Status) {
+	_ = poll.Within(ctx, localApplyTimeout, func(ctx context.Context) (bool, error) {
+		st = node.Status(ctx)
+		return st.State.Index >= index, nil
+	})
+	return st
 }

@@ -61,7 +61,7 @@ func (patch ParameterPatch) apply(old fsm.Parameters) (fsm.Parameters, error) {
 		if !slices.Contains(next.HBA, line) {
 			return next, fmt.Errorf("no line %q is set: 'matriarch config show' lists them", line)
 		}
-		next.HBA = subtract(next.HBA, []string{line})
+		next.HBA = Subtract(next.HBA, []string{line})
 	}
 	if slices.Equal(next.HBA, []string{fsm.DefaultLine}) {
 		next.HBA = nil
@@ -173,7 +173,7 @@ func (r *Runner) PlanRollback(st view.Status, revision uint64) *RollbackPlan {
 			e.undoes = revision + 1
 			p.edits = append(p.edits, e)
 			present := listParameters(st.State, scope, t.Scopes[scope])
-			p.Restored = append(p.Restored, subtract(listParameters(st.State, scope, former), present)...)
+			p.Restored = append(p.Restored, Subtract(listParameters(st.State, scope, former), present)...)
 		}
 	}
 	if p.edits == nil {
@@ -219,7 +219,7 @@ func (r *Runner) BeginTrial(ctx context.Context, st view.Status, n fsm.Node, o T
 	case len(report.Silent) > 0:
 		err = fmt.Errorf("%s does not answer: nothing was changed", n.Name)
 	case report.NeedsRestart():
-		err = r.confirm("PostgreSQL restarts on %s now, and when the trial is over.", n.Name)
+		err = r.Confirmf("PostgreSQL restarts on %s now, and when the trial is over.", n.Name)
 	}
 	if err == nil {
 		err = r.putParameters(ctx, st, replaceWith(scope, next), ParameterOptions{OnChange: o.OnChange})

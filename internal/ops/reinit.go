@@ -79,7 +79,7 @@ func (p *ReinitPlan) Await(ctx context.Context) (cloned agent.CloneResult, err e
 			return false, nil
 		case c != nil && (before.Cloned == nil || !c.At.Equal(before.Cloned.At)):
 			cloned = *c
-		case before.Postmaster != 0 && len(subtract(self.SetAside, before.SetAside)) == 0:
+		case before.Postmaster != 0 && len(Subtract(self.SetAside, before.SetAside)) == 0:
 			return false, fmt.Errorf("%s: the clone was given up, and the node streams with the data that it had: "+
 				"its log has the reason; try again", name)
 		}

@@ -2,7 +2,9 @@ package ops
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"matriarch/fsm"
@@ -20,8 +22,27 @@ func (r *Runner) BeginReload(ctx context.Context, n fsm.Node) error {
 	return err
 }
 
-// Reload is BeginReload, and returns when the node answers with its new configuration.
-func (r *Runner) Reload(ctx context.Context, n fsm.Node) error {
+// Reload reloads nodes one after the other, or all nodes of s if none is given. It continues after an error, and
+// returns the sorted names of the reloaded nodes.
+func Reload(ctx context.Context, r *Runner, s *fsm.State, nodes []fsm.Node) (reloaded []string, errs error) {
+	if len(nodes) == 0 {
+		for _, id := range s.NodeIDs() {
+			nodes = append(nodes, s.Nodes[id])
+		}
+	}
+	for _, n := range nodes {
+		if err := reloadNode(ctx, r, n); err != nil {
+			errs = errors.Join(errs, err)
+		} else {
+			reloaded = append(reloaded, n.Name)
+		}
+	}
+	slices.Sort(reloaded)
+	return reloaded, errs
+}
+
+// reloadNode is BeginReload, and returns when the node answers with its new configuration.
+func reloadNode(ctx context.Context, r *Runner, n fsm.Node) error {
 	before, err := r.fetchStatus(ctx, n)
 	if err != nil {
 		return fmt.Errorf("reload: %w", err)

@@ -59,7 +59,7 @@ func checkMajority(ctx context.Context, r *Runner, st view.Status, n fsm.Node) e
 			return nil
 		}
 		slices.Sort(absent)
-		return refusef("%s votes, and without it most of the %d voters are away, so that primaries would stop: "+
+		return Refusef("%s votes, and without it most of the %d voters are away, so that primaries would stop: "+
 			"first bring back %s, or take it out with 'matriarch remove'",
 			n.Name, len(voters), strings.Join(absent, ", "))
 	})
@@ -88,16 +88,16 @@ func (r *Runner) checkGroupWithout(ctx context.Context, s *fsm.State, n fsm.Node
 		if g.ID != 0 && s.Cluster.Settings.Citus {
 			remedy = fmt.Sprintf(": first 'matriarch citus drain %d' and 'matriarch citus remove-group %[1]d'", g.ID)
 		}
-		return refusef("%s is the only node of group %d, its data would go with it%s", n.Name, g.ID, remedy)
+		return Refusef("%s is the only node of group %d, its data would go with it%s", n.Name, g.ID, remedy)
 	case g.Lease.Holder == n.ID:
-		return refusef("%s is the primary of group %d: first 'matriarch switchover --group %[2]d'", n.Name, g.ID)
+		return Refusef("%s is the primary of group %d: first 'matriarch switchover --group %[2]d'", n.Name, g.ID)
 	}
 	switch left := countStrictStandbys(s, g, n.ID); {
 	case g.Maintenance != nil && g.Sync.Has(n.ID):
-		return refusef("commits of group %d may wait for %s, which cannot be changed under maintenance: "+
+		return Refusef("commits of group %d may wait for %s, which cannot be changed under maintenance: "+
 			"first 'matriarch maintenance end --group %[1]d'", g.ID, n.Name)
 	case g.IsStrict() && left < g.RequiredStandbys() && left < countStrictStandbys(s, g, ""):
-		return refusef("group %d is strict and its commits need %d standbys: %s would leave %d, and they would wait "+
+		return Refusef("group %d is strict and its commits need %d standbys: %s would leave %d, and they would wait "+
 			"for ever; first add a standby, or 'matriarch config set --group %[1]d strict=false', "+
 			"or a lower synchronous_node_count", g.ID, g.RequiredStandbys(), n.Name, left)
 	}

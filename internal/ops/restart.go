@@ -100,6 +100,19 @@ func (r *Runner) PlanRestart(ctx context.Context, s *fsm.State, o RestartOptions
 	return p, nil
 }
 
+// CheckRoutineRestart is PlanRestart for one standby, for a caller that does not follow the restart. It also refuses a
+// standby that does not answer, and a group that has no primary or has a running operation.
+func CheckRoutineRestart(ctx context.Context, r *Runner, s *fsm.State, n fsm.Node) error {
+	if g := s.Groups[n.Group]; !g.Opened() || g.Op != nil {
+		return errors.New("the group has no primary, or other work is under way")
+	}
+	if self := r.fetchSelf(ctx, n); self == nil || !self.Postgres.Reachable {
+		return fmt.Errorf("%s or its PostgreSQL does not answer", n.Name)
+	}
+	_, err := r.PlanRestart(ctx, s, RestartOptions{Groups: []fsm.GroupID{n.Group}, Node: n.ID})
+	return err
+}
+
 func (p *RestartPlan) isPrimary(n fsm.Node) bool { return p.groups[n.Group].Lease.Holder == n.ID }
 
 // checkServer returns an error if n must not restart. members are the members of its group, including n.

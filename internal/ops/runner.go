@@ -74,14 +74,16 @@ func (r *Runner) Check(ctx context.Context, st view.Status, commands ...fsm.Comm
 	return AsError(st.State.Simulate(st.At, commands...))
 }
 
-func (r *Runner) confirm(format string, args ...any) error {
+// Confirmf calls Confirm, if it is set, with a formatted question.
+func (r *Runner) Confirmf(format string, args ...any) error {
 	if r.Confirm == nil {
 		return nil
 	}
 	return r.Confirm(fmt.Sprintf(format, args...))
 }
 
-func (r *Runner) notify(format string, args ...any) {
+// Notifyf calls Notify, if it is set, with a formatted message.
+func (r *Runner) Notifyf(format string, args ...any) {
 	if r.Notify != nil {
 		r.Notify(fmt.Sprintf(format, args...))
 	}
@@ -167,12 +169,14 @@ const (
 	keepaliveTimeout = 3 * time.Second
 )
 
+var errNoLeader = errors.New("there is no Raft leader just now: see 'matriarch list'")
+
 // CallLeader makes a call to the Raft leader. It repeats the call only if the node answers that it is no longer the
 // leader, because then the node has done nothing.
 func CallLeader[Req, Resp any](
 	ctx context.Context, c Client, call *rpc.Call[Req, Resp], req Req,
 ) (answer Resp, err error) {
-	callErr := errors.New("there is no Raft leader just now: see 'matriarch list'")
+	callErr := errNoLeader
 	err = poll.Within(ctx, electionTimeout, func(electionCtx context.Context) (bool, error) {
 		st, err := c.Cluster(electionCtx)
 		if err != nil {
@@ -208,7 +212,7 @@ func (r *Runner) checkWithNewLeader(ctx context.Context, st view.Status, check f
 	return err
 }
 
-// subtract returns the items that others does not contain.
-func subtract[T comparable](items, others []T) []T {
+// Subtract returns the items that others does not contain.
+func Subtract[T comparable](items, others []T) []T {
 	return slices.DeleteFunc(slices.Clone(items), func(item T) bool { return slices.Contains(others, item) })
 }

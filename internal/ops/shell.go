@@ -10,8 +10,8 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// commandOn returns a matriarch command whose last argument is operand, also if operand looks like a flag.
-func commandOn(operand string, args ...string) string {
+// CommandOn returns a matriarch command whose last argument is operand, also if operand looks like a flag.
+func CommandOn(operand string, args ...string) string {
 	if strings.HasPrefix(operand, "-") {
 		args = append(args, "--")
 	}

@@ -23,11 +23,27 @@ func (r *Runner) AddSlot(ctx context.Context, g fsm.GroupID, slot fsm.Slot, time
 // slotReleaseTimeout is how long a primary may take to report that a stopped consumer has released its slot.
 const slotReleaseTimeout = 3 * time.Second
 
-// RecreateSlot drops an unsafe slot and waits until the primary has created it again. It fails unless the primary
-// reports that no consumer uses the slot.
-func (r *Runner) RecreateSlot(
-	ctx context.Context, s *fsm.State, g fsm.GroupID, slot fsm.Slot, timeout time.Duration,
-) error {
+// SlotResetOptions describes the reset of a permanent slot.
+type SlotResetOptions struct {
+	Group   fsm.GroupID
+	Slot    fsm.Slot
+	Keep    bool          // Only clears the report that the slot is unsafe.
+	Timeout time.Duration // how long to wait for the replacement of an unsafe slot
+}
+
+// ResetSlot has a lost slot created again. It drops an unsafe slot first, and waits until the primary has created it
+// again. That fails unless the primary reports that no consumer uses the slot.
+func ResetSlot(ctx context.Context, r *Runner, s *fsm.State, o SlotResetOptions) error {
+	g, slot := o.Group, o.Slot
+	reset := fsm.SlotPut{Group: g, Slot: slot, Reset: true}
+	switch {
+	case o.Keep && !slot.IsUnsafe():
+		return fmt.Errorf("slot %s of group %d is not reported as unsafe: nothing was changed", slot.Name, g)
+	case o.Keep:
+		return r.Submit(ctx, fsm.SlotClearUnsafe{Group: g, Name: slot.Name, Epoch: slot.Unsafe.Epoch})
+	case !slot.IsUnsafe():
+		return r.Submit(ctx, reset)
+	}
 	primary, ok := s.Primary(g)
 	if !ok {
 		return fmt.Errorf("group %d has no primary: nothing was changed; see 'matriarch status'", g)
@@ -47,7 +63,7 @@ func (r *Runner) RecreateSlot(
 		return fmt.Errorf("%s does not answer: nothing was changed", primary.Name)
 	}
 	unfinished := fmt.Sprintf("slot %s of group %d is not created again yet", slot.Name, g)
-	return r.putSlot(ctx, fsm.SlotPut{Group: g, Slot: slot, Reset: true}, timeout, unfinished)
+	return r.putSlot(ctx, reset, o.Timeout, unfinished)
 }
 
 // putSlot submits put and waits for the slot. After a timeout, the error has the text unfinished and the cause.
@@ -119,6 +135,6 @@ func (r *Runner) checkSlotsRead(ctx context.Context, s *fsm.State, last fsm.Node
 	if len(details) == 0 {
 		return nil
 	}
-	return refusef("%s is the last node of group %d, and %s: let the consumer finish, then run %s",
+	return Refusef("%s is the last node of group %d, and %s: let the consumer finish, then run %s",
 		last.Name, last.Group, strings.Join(details, ", and "), strings.Join(commands, " and "))
 }

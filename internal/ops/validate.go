@@ -111,13 +111,13 @@ func (r *Runner) validateParameters(
 	case o.DryRun || o.skipQuestions:
 		return report, nil
 	case hasDefaultRules(old.HBA) && !hasDefaultRules(next.HBA):
-		if err := r.confirm("The current lines of pg_hba.conf for %s are replaced. Clients that match no new line "+
+		if err := r.Confirmf("The current lines of pg_hba.conf for %s are replaced. Clients that match no new line "+
 			"are locked out; a line 'default' among them keeps the others.", report.Scope); err != nil {
 			return nil, err
 		}
 	}
 	if exposure != "" {
-		if err := r.confirm("After this change, %s.", exposure); err != nil {
+		if err := r.Confirmf("After this change, %s.", exposure); err != nil {
 			return nil, fmt.Errorf("%w: after this change, %s", err, exposure)
 		}
 	}
@@ -199,7 +199,7 @@ func hasDefaultRules(hba []string) bool {
 
 // addedLines returns the lines of next that old does not have, except the placeholder for the default rules.
 func addedLines(old, next []string) []string {
-	return subtract(subtract(next, old), []string{fsm.DefaultLine})
+	return Subtract(Subtract(next, old), []string{fsm.DefaultLine})
 }
 
 // DiffAccessRules describes each line of pg_hba.conf and pg_ident.conf that a change adds or removes.

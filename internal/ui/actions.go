@@ -11,7 +11,6 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/ops"
 	"matriarch/internal/view"
-	"matriarch/transport/rpc"
 )
 
 // actions lists the actions of the page. Each function fills a plan and changes nothing. No action gives up a commit,
@@ -177,8 +176,6 @@ func (a *plan) restart(ctx context.Context) error {
 		return err
 	case n.ID == "":
 		return errors.New("choose a standby")
-	case !a.g.Opened() || a.g.Op != nil:
-		return errors.New("the group has no primary, or other work is under way")
 	}
 	a.Command, a.Confirm = "matriarch restart --node "+n.Name, n.Name
 	a.addEffect("PostgreSQL on %s shuts down cleanly and starts again. Its sessions end.", n.Name)
@@ -190,12 +187,7 @@ func (a *plan) restart(ctx context.Context) error {
 	a.run = func(ctx context.Context) error { // The page does not wait until the standby streams again.
 		return a.runner.BeginStandbyRestart(ctx, n)
 	}
-	st, err := admin.Status.Send(ctx, a.runner.Client, n, rpc.None{})
-	if err != nil || st.Self == nil || !st.Self.Postgres.Reachable {
-		return fmt.Errorf("%s or its PostgreSQL does not answer", n.Name)
-	}
-	_, err = a.runner.PlanRestart(ctx, a.state, ops.RestartOptions{Groups: []fsm.GroupID{a.g.ID}, Node: n.ID})
-	return err
+	return ops.CheckRoutineRestart(ctx, a.runner, a.state, n)
 }
 
 func (a *plan) stopRebalance(ctx context.Context) error {

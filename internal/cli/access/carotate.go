@@ -12,6 +12,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/ops"
+	"matriarch/internal/ops/credentials"
 	"matriarch/internal/tty"
 	"matriarch/transport"
 )
@@ -51,10 +52,11 @@ func runCARotate(c *cli.Context, f *cmdutil.Factory) error {
 	}
 	r, closeClient := f.NewRunner(nil), func() {}
 	defer func() { closeClient() }()
-	o := ops.CARotationOptions{Force: c.Bool("force"), KeepUsers: c.Bool("keep-users"), OnRemoveUser: func(u fsm.User) {
+	o := credentials.CARotationOptions{Force: c.Bool("force"), KeepUsers: c.Bool("keep-users")}
+	o.OnRemoveUser = func(u fsm.User) {
 		fmt.Fprintf(f.Err, "removing user %s; if you recognize the user and the role, run afterwards:\n    %s\n",
 			ops.EscapeUnprintable(u.Name), ops.UserAddCommand(u, f.Now()))
-	}}
+	}
 	o.Reconnect = func() error { // Each call reads this host's present certificate and CAs.
 		target, err := f.Target()
 		if err != nil {
@@ -78,14 +80,14 @@ func runCARotate(c *cli.Context, f *cmdutil.Factory) error {
 		return err
 	}
 	if c.Bool("dry-run") {
-		s, err := ops.ReadNewestState(c.Context, r.Client)
+		s, err := credentials.ReadNewestState(c.Context, r.Client)
 		if err != nil {
 			return f.NameError(err)
 		}
 		items := ops.ListAccess(s)
 		return f.Print(items, func(w tty.Stream) { printAccess(w, items) })
 	}
-	rotation, err := r.PlanCARotation(c.Context, o)
+	rotation, err := credentials.PlanCARotation(c.Context, r, o)
 	switch {
 	case err != nil:
 	case c.Bool("abandon"):
@@ -97,7 +99,7 @@ func runCARotate(c *cli.Context, f *cmdutil.Factory) error {
 }
 
 // rotateCA shows what grants access and what the rotation is going to do, asks for confirmation, and runs it.
-func rotateCA(ctx context.Context, f *cmdutil.Factory, r *ops.Runner, rotation *ops.CARotation) error {
+func rotateCA(ctx context.Context, f *cmdutil.Factory, r *ops.Runner, rotation *credentials.CARotation) error {
 	if rotation.Missing != nil {
 		r.Notify(fmt.Sprintf("These nodes keep the old CA and are locked out: %v. After a theft the attacker can "+
 			"still control them: remove them instead of joining them again.", rotation.Missing))
@@ -127,7 +129,7 @@ func rotateCA(ctx context.Context, f *cmdutil.Factory, r *ops.Runner, rotation *
 	return f.Done("the CA is %s", fingerprint)
 }
 
-func abandonRotation(ctx context.Context, f *cmdutil.Factory, rotation *ops.CARotation) error {
+func abandonRotation(ctx context.Context, f *cmdutil.Factory, rotation *credentials.CARotation) error {
 	switch wasUnfinished, err := rotation.Abandon(ctx); {
 	case err != nil:
 		return err

@@ -11,7 +11,7 @@ import (
 	"matriarch/internal/certificates"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/ops"
+	"matriarch/internal/ops/credentials"
 	"matriarch/internal/view"
 )
 
@@ -42,21 +42,20 @@ var certificateHeader = []string{"Node", "Certificate", "CA", "Valid until", "Re
 // showCertificates implements show and renew. It fails if a node does not answer, or refuses the operator's files.
 func showCertificates(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	request := admin.CertificatesRequest{Renew: f.Command == "renew"}
+	answers, unanswered := credentials.FetchCertificates(c.Context, f.Client, st.State, request)
 	reports := []certificates.Report{}
 	var rows [][]string
-	var unanswered ops.NodeErrors
 	var refusals []error
 	for _, id := range st.State.NodeIDs() {
 		n := st.State.Nodes[id]
-		report, err := admin.Certificates.Send(c.Context, f.Client, n, request)
-		if err != nil {
-			unanswered = append(unanswered, err)
+		report, hasAnswered := answers[id]
+		if !hasAnswered {
 			continue
 		}
 		reports = append(reports, report)
 		for _, x := range report.Certs {
 			rows = append(rows, []string{
-				n.Name, x.Use, ops.ShortFingerprint(x.Issuer), render.Time(x.NotAfter), render.Time(x.Due),
+				n.Name, x.Use, credentials.ShortFingerprint(x.Issuer), render.Time(x.NotAfter), render.Time(x.Due),
 				strings.Join(x.Hosts, " "),
 			})
 		}

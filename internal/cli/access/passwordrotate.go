@@ -4,6 +4,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/ops/credentials"
 )
 
 func passwordCommand(f *cmdutil.Factory) *cli.Command {
@@ -26,7 +27,7 @@ func rotatePasswords(c *cli.Context, f *cmdutil.Factory) error {
 	if err := f.Connect(); err != nil {
 		return err
 	}
-	if err := f.Ops.RotatePasswords(c.Context); err != nil {
+	if err := credentials.RotatePasswords(c.Context, f.Ops); err != nil {
 		return f.NameError(err)
 	}
 	return f.Done("new passwords are in force")

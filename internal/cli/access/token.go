@@ -1,7 +1,6 @@
 package access
 
 import (
-	"context"
 	"fmt"
 	"maps"
 	"slices"
@@ -11,9 +10,9 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
+	"matriarch/internal/ops/credentials"
 	"matriarch/internal/tty"
 )
 
@@ -103,34 +102,17 @@ func createToken(c *cli.Context, f *cmdutil.Factory) error {
 	if ttl < time.Minute || ttl > 365*24*time.Hour || uses < 1 || uses > 10000 {
 		return cmdutil.Usagef("ttl %s and uses %d: from 1m to a year, from 1 to 10000", ttl, uses)
 	}
-	token, err := issueToken(c.Context, f, ttl, uses)
+	st, err := f.NearestStatus(c.Context)
 	if err != nil {
 		return err
 	}
-	if err := f.Submit(c.Context, fsm.TokenPut{Token: token.Record}); err != nil {
-		return err
+	token, err := credentials.CreateJoinToken(c.Context, f.Ops, st, credentials.TokenOptions{TTL: ttl, Uses: uses})
+	if err != nil {
+		return f.NameError(err)
 	}
 	made := createdToken{token.Record.ID, token.Text, token.CommandLine("join"), token.Record.Expires, uses}
 	return f.Print(made, func(w tty.Stream) {
 		fmt.Fprintf(w, "%s\n\nRun this on the new host, with --name and --group. Good until %s for %d hosts; "+
 			"revoke it with: matriarch token revoke %s\n", made.Join, render.Time(made.Expires), uses, made.ID)
 	})
-}
-
-// issueToken makes a join token or a login token that leads to the first node that answers.
-func issueToken(ctx context.Context, f *cmdutil.Factory, ttl time.Duration, uses int) (cmdutil.IssuedToken, error) {
-	st, err := f.NearestStatus(ctx)
-	if err != nil {
-		return cmdutil.IssuedToken{}, err
-	}
-	n, _ := st.OwnNode()
-	keys, err := admin.Keys.Send(ctx, f.Client, n, admin.KeysRequest{Do: admin.KeysShow})
-	if err != nil {
-		return cmdutil.IssuedToken{}, fmt.Errorf("%s: learn the cluster's CA: %w", f.Command, err)
-	}
-	if keys.Report.Next != "" || keys.Report.Old != "" {
-		fmt.Fprintln(f.Err, "The cluster's CA is being replaced ('matriarch ca rotate'): "+
-			"the end of that revokes this token.")
-	}
-	return f.IssueToken(st.State.Cluster.ID, keys.Report.Signing, n.Peer, ttl, uses)
 }

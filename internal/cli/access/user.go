@@ -1,6 +1,7 @@
 package access
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -13,6 +14,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
+	"matriarch/internal/ops/credentials"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
 )
@@ -66,9 +68,6 @@ func userCommand(f *cmdutil.Factory) *cli.Command {
 // noExpiry is the value of --for that gives access without an end.
 const noExpiry = "never"
 
-// loginTokenTTL is how long a login token is valid.
-const loginTokenTTL = time.Hour
-
 // addedUser is the result of 'user add'. Token contains the secret, which is shown only once.
 type addedUser struct {
 	User    string    `json:"user"`
@@ -81,36 +80,29 @@ type addedUser struct {
 // addUser adds a user, or gives a known user a new login token. Without --for, a known user's expiry stays.
 func addUser(c *cli.Context, f *cmdutil.Factory) error {
 	u, lifetime := fsm.User{Name: c.Args().First(), Role: fsm.Role(c.String("role"))}, c.String("for")
-	now := f.Now().UTC().Truncate(time.Second)
 	if lifetime != "" && lifetime != noExpiry {
 		d, err := parseLifetime(lifetime)
 		if err != nil {
 			return cmdutil.Usagef("--for: %v", err)
 		}
-		u.Expires = now.Add(d)
+		u.Expires = f.Now().UTC().Truncate(time.Second).Add(d)
 	}
 	if !slices.Contains(fsm.Roles(), u.Role) {
 		return cmdutil.Usagef("--role %q: use viewer, operator or admin", u.Role)
 	}
-	st, err := f.LeaderStatus(c.Context)
+	st, err := f.NearestStatus(c.Context)
 	if err != nil {
 		return err
 	}
-	if lifetime == "" {
-		if u.Expires = st.State.Users[u.Name].Expires; !u.Expires.IsZero() && !now.Before(u.Expires) {
-			return cmdutil.Usagef("the access of %s ended at %s: say with --for how long the new one lasts, "+
-				"as 90d or %s", u.Name, render.Time(u.Expires), noExpiry)
-		}
+	o := credentials.UserOptions{User: u, KeepExpiry: lifetime == ""}
+	token, err := credentials.AddUser(c.Context, f.Ops, st, o)
+	if ended, ok := errors.AsType[credentials.AccessEndedError](err); ok {
+		return cmdutil.Usagef("the access of %s ended at %s: say with --for how long the new one lasts, "+
+			"as 90d or %s", u.Name, render.Time(ended.At), noExpiry)
+	} else if err != nil {
+		return f.NameError(err)
 	}
-	token, err := issueToken(c.Context, f, loginTokenTTL, 1)
-	if err != nil {
-		return err
-	}
-	u.Token = &token.Record
-	if err := f.Submit(c.Context, fsm.UserPut{User: u, By: cmdutil.Operator()}); err != nil {
-		return err
-	}
-	made := addedUser{u.Name, u.Role, token.Text, token.CommandLine("login"), u.Token.Expires}
+	made := addedUser{u.Name, u.Role, token.Text, token.CommandLine("login"), token.Record.Expires}
 	return f.Print(made, func(w tty.Stream) {
 		fmt.Fprintf(w, "%s\n\nRun this on the machine of %s, who may then do what the role %s allows. "+
 			"Good once, until %s.\n", made.Login, u.Name, u.Role, render.Time(made.Expires))

@@ -5,11 +5,9 @@ import (
 	"io"
 	"os"
 	"strings"
-	"time"
 
 	"github.com/urfave/cli/v2"
 
-	"matriarch/fsm"
 	"matriarch/transport/pki"
 )
 
@@ -49,30 +47,4 @@ func ReadToken(c *cli.Context) (token pki.Token, err error) {
 		return token, fmt.Errorf("read the join token: %w", err)
 	}
 	return pki.ParseToken(strings.TrimSpace(string(b)))
-}
-
-// IssuedToken is a new join token or login token.
-type IssuedToken struct {
-	Text   string    // contains the secret, and is shown to the operator once
-	Addr   string    // the node that the token leads to
-	Record fsm.Token // what the cluster stores, with only a hash of the secret
-}
-
-// IssueToken makes a token for the cluster whose CA has the given fingerprint.
-func (f *Factory) IssueToken(clusterID, fingerprint, addr string, ttl time.Duration, uses int) (IssuedToken, error) {
-	now := f.Now().UTC().Truncate(time.Second)
-	expires := now.Add(ttl)
-	token := pki.NewToken(clusterID, fingerprint, expires, addr)
-	text, err := token.Encode()
-	record := fsm.Token{ID: token.ID, Hash: pki.HashSecret(token.Secret), Expires: expires, Uses: uses, Created: now}
-	return IssuedToken{text, addr, record}, err
-}
-
-// CommandLine returns the join or login command for another host. It quotes an IPv6 address, because shells take its
-// brackets for a pattern.
-func (t IssuedToken) CommandLine(command string) string {
-	if strings.HasPrefix(t.Addr, "[") {
-		t.Addr = "'" + t.Addr + "'"
-	}
-	return fmt.Sprintf("matriarch %s %s --token %s", command, t.Addr, t.Text)
 }

@@ -20,6 +20,7 @@ import (
 	"matriarch/internal/cli/render"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
+	"matriarch/internal/ops/credentials"
 	"matriarch/internal/tty"
 	"matriarch/pgmanager/datadir"
 	pghost "matriarch/pgmanager/host"
@@ -174,7 +175,7 @@ type firstNode struct {
 	material identity.Material
 	secrets  map[string]string
 	command  fsm.Bootstrap
-	token    cmdutil.IssuedToken
+	token    credentials.IssuedToken
 }
 
 func newFirstNode(f *cmdutil.Factory, cfg config.Config, opts bootstrapOptions) (firstNode, error) {
@@ -192,8 +193,8 @@ func newFirstNode(f *cmdutil.Factory, cfg config.Config, opts bootstrapOptions) 
 	if m.material, err = issueNodeMaterial(ca, node, f.Now()); err != nil {
 		return m, err
 	}
-	if m.token, err = f.IssueToken(clusterID, ca.Fingerprint(), cfg.Advertise, opts.tokenTTL,
-		opts.tokenUses); err != nil {
+	if m.token, err = credentials.NewToken(clusterID, ca.Fingerprint(), cfg.Advertise, f.Now(),
+		credentials.TokenOptions{TTL: opts.tokenTTL, Uses: opts.tokenUses}); err != nil {
 		return m, fmt.Errorf("make the join token: %w", err)
 	}
 	m.command = fsm.Bootstrap{

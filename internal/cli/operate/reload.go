@@ -2,15 +2,14 @@ package operate
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/ops"
 	"matriarch/internal/view"
 )
 
@@ -24,7 +23,6 @@ func reloadCommand(f *cmdutil.Factory) *cli.Command {
 	}
 }
 
-// reloadNodes reloads the named nodes one after the other, or all nodes if none is named.
 func reloadNodes(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	var nodes []fsm.Node
 	for _, name := range c.Args().Slice() {
@@ -34,22 +32,8 @@ func reloadNodes(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		}
 		nodes = append(nodes, n)
 	}
-	if len(nodes) == 0 {
-		for _, id := range st.State.NodeIDs() {
-			nodes = append(nodes, st.State.Nodes[id])
-		}
-	}
-	var reloaded []string
-	var errs []error
-	for _, n := range nodes {
-		if err := f.Ops.Reload(c.Context, n); err != nil {
-			errs = append(errs, err)
-		} else {
-			reloaded = append(reloaded, n.Name)
-		}
-	}
-	slices.Sort(reloaded)
-	if err := errors.Join(errs...); err != nil {
+	reloaded, err := ops.Reload(c.Context, f.Ops, st.State, nodes)
+	if err != nil {
 		return fmt.Errorf("%w\nread again by %s", err, cmp.Or(strings.Join(reloaded, ", "), "no node"))
 	}
 	return f.Done("read again by %s", strings.Join(reloaded, ", "))

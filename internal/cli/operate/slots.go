@@ -13,6 +13,7 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
+	"matriarch/internal/ops"
 	"matriarch/internal/progress"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
@@ -221,19 +222,14 @@ func resetSlot(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if err != nil {
 		return err
 	}
-	switch {
-	case c.Bool("keep") && !s.IsUnsafe():
-		return fmt.Errorf("slots reset: slot %s of group %d is not reported as unsafe: nothing was changed",
-			s.Name, id)
-	case c.Bool("keep"):
-		keep := fsm.SlotClearUnsafe{Group: id, Name: s.Name, Epoch: s.Unsafe.Epoch}
-		return f.Apply(c.Context, keep, "slot %s of group %d is kept, and is no longer reported as unsafe", s.Name, id)
-	case !s.IsUnsafe():
-		reset := fsm.SlotPut{Group: id, Slot: s, Reset: true}
-		return f.Apply(c.Context, reset, "slot %s of group %d is made again where it is lost", s.Name, id)
-	}
-	if err := f.Ops.RecreateSlot(c.Context, st.State, id, s, c.Duration("wait")); err != nil {
+	o := ops.SlotResetOptions{Group: id, Slot: s, Keep: c.Bool("keep"), Timeout: c.Duration("wait")}
+	switch err := ops.ResetSlot(c.Context, f.Ops, st.State, o); {
+	case err != nil:
 		return f.NameError(err)
+	case o.Keep:
+		return f.Done("slot %s of group %d is kept, and is no longer reported as unsafe", s.Name, id)
+	case !s.IsUnsafe():
+		return f.Done("slot %s of group %d is made again where it is lost", s.Name, id)
 	}
 	return f.Done("slot %s of group %d was created again: now copy the consumer's data again", s.Name, id)
 }

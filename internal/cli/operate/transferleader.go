@@ -1,13 +1,11 @@
 package operate
 
 import (
-	"fmt"
-
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/ops"
 	"matriarch/internal/view"
 )
 
@@ -22,24 +20,19 @@ func transferLeaderCommand(f *cmdutil.Factory) *cli.Command {
 	}
 }
 
-func transferLeader(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
-	leader, ok := st.State.Nodes[st.Raft.Leader]
-	if !ok {
-		return fmt.Errorf("%s: there is no Raft leader just now: see 'matriarch list'", f.Command)
-	}
+func transferLeader(c *cli.Context, f *cmdutil.Factory, st view.Status) (err error) {
 	var to fsm.Node
-	var err error
 	if name := c.Args().First(); name != "" {
 		if to, err = cmdutil.FindNode(st.State, name); err != nil {
 			return err
 		}
-		if to.ID == leader.ID {
-			return f.Done("%s leads already", to.Name)
-		}
 	}
-	newLeader, err := admin.TransferLeader.Send(c.Context, f.Client, leader, to.ID)
-	if err != nil {
-		return fmt.Errorf("%s: %w", f.Command, err)
+	newLeader, err := ops.TransferLeader(c.Context, f.Client, st, to.ID)
+	switch {
+	case err != nil:
+		return f.NameError(err)
+	case to.ID == st.Raft.Leader:
+		return f.Done("%s leads already", to.Name)
 	}
-	return f.Done("%s hands leadership to %s", leader.Name, st.State.Name(newLeader))
+	return f.Done("%s hands leadership to %s", st.State.Name(st.Raft.Leader), st.State.Name(newLeader))
 }

@@ -8,9 +8,9 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
+	"matriarch/internal/ops"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
 )
@@ -32,7 +32,7 @@ func upgradeCommand(f *cmdutil.Factory) *cli.Command {
 				Name: "finish", Usage: "enable the features that every node's binary supports",
 				Description: "From then on older binaries cannot take part any more: they stop and say so. " +
 					"Refused while a node's binary is older.\nExample:\n   matriarch upgrade finish",
-				Action: f.ClusterAction(finishUpgrade),
+				Action: f.ProcedureAction(finishUpgrade),
 			},
 		},
 	}
@@ -60,11 +60,14 @@ func showUpgrade(_ *cli.Context, f *cmdutil.Factory, st view.Status) error {
 }
 
 func finishUpgrade(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
-	u := view.NewUpgrade(st.State)
-	if !u.Open() {
+	version, isRaised, err := ops.FinishUpgrade(c.Context, f.Ops, st.State)
+	switch {
+	case err != nil:
+		return err
+	case !isRaised:
 		return f.Done("nothing to finish: the cluster works with command version %d, the newest that all nodes know",
-			u.Gate)
+			version)
 	}
-	return f.Apply(c.Context, fsm.GateSet{Gate: u.Known},
-		"the cluster works with command version %d from now on; binaries that do not know it cannot take part", u.Known)
+	return f.Done("the cluster works with command version %d from now on; binaries that do not know it cannot take "+
+		"part", version)
 }

@@ -1,4 +1,4 @@
-package cmdutil
+package credentials
 
 import (
 	"strings"

@@ -1,4 +1,4 @@
-package ops
+package credentials
 
 import (
 	"bytes"
@@ -14,6 +14,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/certificates"
+	"matriarch/internal/ops"
 	"matriarch/transport/pki"
 )
 
@@ -31,10 +32,10 @@ type CARotationOptions struct {
 
 // CARotation is a rotation of the CA in which all nodes can take part. Decision 94 gives the reasons for its steps.
 type CARotation struct {
-	State   *fsm.State // The operator reviews ListAccess of this state before Run.
-	Missing NodeErrors // the nodes that do not answer; nil without Force
+	State   *fsm.State     // The operator reviews ListAccess of this state before Run.
+	Missing ops.NodeErrors // the nodes that do not answer; nil without Force
 
-	r       *Runner
+	r       *ops.Runner
 	o       CARotationOptions
 	answers keysAnswers
 }
@@ -63,29 +64,29 @@ func (ca caKeyPair) buildRequest(step string) admin.KeysRequest {
 }
 
 // PlanCARotation asks all nodes which CAs they trust.
-func (r *Runner) PlanCARotation(ctx context.Context, o CARotationOptions) (*CARotation, error) {
+func PlanCARotation(ctx context.Context, r *ops.Runner, o CARotationOptions) (*CARotation, error) {
 	s, err := ReadNewestState(ctx, r.Client)
 	if err != nil {
 		return nil, err
 	}
 	answers, missing := askKeys(ctx, r.Client, s, admin.KeysRequest{Do: admin.KeysShow})
 	for _, n := range s.Members(fsm.NoGroup) {
-		if _, err := r.askArbiter(ctx, n, false); err != nil {
+		if _, err := askArbiter(ctx, r, n, false); err != nil {
 			missing = append(missing, err)
 		}
 	}
 	if missing != nil && !o.Force {
-		return nil, refusef("every node has to take part: %v: bring it back or remove it, "+
+		return nil, ops.Refusef("every node has to take part: %v: bring it back or remove it, "+
 			"or use --force, after which it has to join again", missing)
 	}
 	return &CARotation{s, missing, r, o, answers}, nil
 }
 
 // askArbiter returns an arbiter's certificates. It quotes an error, because the arbiter may have chosen the text.
-func (r *Runner) askArbiter(ctx context.Context, n fsm.Node, renew bool) (certificates.Report, error) {
+func askArbiter(ctx context.Context, r *ops.Runner, n fsm.Node, renew bool) (certificates.Report, error) {
 	report, err := admin.Certificates.Send(ctx, r.Client, n, admin.CertificatesRequest{Renew: renew})
 	if err != nil {
-		err = fmt.Errorf("the call to arbiter %s failed: %q", EscapeUnprintable(n.Name), err.Error())
+		err = fmt.Errorf("the call to arbiter %s failed: %q", ops.EscapeUnprintable(n.Name), err.Error())
 	}
 	return report, err
 }
@@ -97,9 +98,9 @@ func (c *CARotation) Run(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	expected := slices.DeleteFunc(ListAccess(c.State), func(item AccessItem) bool {
-		return item.Kind == accessJoinToken || item.Kind == accessLoginToken ||
-			item.Kind == accessUser && !c.KeepsUser(c.State.Users[item.Name])
+	expected := slices.DeleteFunc(ops.ListAccess(c.State), func(item ops.AccessItem) bool {
+		return item.Kind == ops.AccessJoinToken || item.Kind == ops.AccessLoginToken ||
+			item.Kind == ops.AccessUser && !c.KeepsUser(c.State.Users[item.Name])
 	})
 	if err := c.revokeCredentials(ctx, c.State); err != nil {
 		return "", fmt.Errorf("stopped before the first step: %w: run it again", err)
@@ -166,9 +167,9 @@ func (c *CARotation) revokeCredentials(ctx context.Context, s *fsm.State) error 
 }
 
 // checkAccessUnchanged returns an error that lists how the items in s differ from those that the operator reviewed.
-func checkAccessUnchanged(s *fsm.State, reviewed []AccessItem) error {
-	now := ListAccess(s)
-	changes := FormatItems("- ", subtract(reviewed, now)) + FormatItems("+ ", subtract(now, reviewed))
+func checkAccessUnchanged(s *fsm.State, reviewed []ops.AccessItem) error {
+	now := ops.ListAccess(s)
+	changes := ops.FormatItems("- ", ops.Subtract(reviewed, now)) + ops.FormatItems("+ ", ops.Subtract(now, reviewed))
 	if changes == "" {
 		return nil
 	}
@@ -191,8 +192,8 @@ func (c *CARotation) FindUnfinished() (string, fsm.Node, error) {
 		}
 	}
 	if len(staged) > 1 {
-		return "", fsm.Node{}, refusef("%d different rotations are unfinished: make sure that no operator is running "+
-			"one, then run 'matriarch ca rotate --abandon'", len(staged))
+		return "", fsm.Node{}, ops.Refusef("%d different rotations are unfinished: make sure that no operator is "+
+			"running one, then run 'matriarch ca rotate --abandon'", len(staged))
 	}
 	for fingerprint, n := range staged {
 		return fingerprint, n, nil
@@ -277,20 +278,20 @@ func (c *CARotation) takeStep(ctx context.Context, ca caKeyPair, step, result st
 	if err != nil {
 		return err
 	}
-	var failed NodeErrors
+	var failed ops.NodeErrors
 	for _, n := range s.Servers() {
 		if _, err := admin.Keys.Send(ctx, c.r.Client, n, ca.forNode(n.ID).buildRequest(step)); err != nil {
 			failed = append(failed, err)
 		} else {
-			c.r.notify("%s %s", EscapeUnprintable(n.Name), result)
+			c.r.Notifyf("%s %s", ops.EscapeUnprintable(n.Name), result)
 		}
 	}
 	if failed != nil && (!c.o.Force || failed.HasRefusal()) {
 		return failed
 	}
 	for _, n := range s.Members(fsm.NoGroup) {
-		if _, err := c.r.askArbiter(ctx, n, true); err != nil {
-			c.r.notify("%v", err)
+		if _, err := askArbiter(ctx, c.r, n, true); err != nil {
+			c.r.Notifyf("%v", err)
 		}
 	}
 	return nil
@@ -314,9 +315,9 @@ func (c *CARotation) checkRotated(ctx context.Context, s *fsm.State, fingerprint
 	}
 	for _, n := range s.Members(fsm.NoGroup) {
 		// Only a renewal proves that an arbiter has dropped the old CA: its report names just the CA that signs.
-		if report, err := c.r.askArbiter(ctx, n, true); err == nil && !isRotated(report) || err != nil && !c.o.Force {
+		if report, err := askArbiter(ctx, c.r, n, true); err == nil && !isRotated(report) || err != nil && !c.o.Force {
 			errs = append(errs, fmt.Errorf("arbiter %s has not adopted the new CA: remove it with '%s', "+
-				"or join it again if you trust it", EscapeUnprintable(n.Name), commandOn(n.Name, "remove")))
+				"or join it again if you trust it", ops.EscapeUnprintable(n.Name), ops.CommandOn(n.Name, "remove")))
 		}
 	}
 	return errors.Join(errs...)
@@ -332,14 +333,14 @@ func (c *CARotation) Abandon(ctx context.Context) (bool, error) {
 	}
 	for _, n := range c.State.Servers() {
 		if report := c.answers[n.ID].Report; report.Old != "" || staged[report.Signing] {
-			return false, refusef("%s shows certificates of the new CA, or did: "+
+			return false, ops.Refusef("%s shows certificates of the new CA, or did: "+
 				"only forward is possible, with 'matriarch ca rotate'", n.Name)
 		}
 	}
 	if len(staged) == 0 {
 		return false, nil
 	}
-	err := c.r.confirm("The unfinished CA rotation is abandoned. Make sure that no other operator is running it.")
+	err := c.r.Confirmf("The unfinished CA rotation is abandoned. Make sure that no other operator is running it.")
 	if err != nil {
 		return false, err
 	}

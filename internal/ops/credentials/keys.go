@@ -1,4 +1,4 @@
-package ops
+package credentials
 
 import (
 	"bytes"
@@ -6,6 +6,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/ops"
 	"matriarch/transport/rpc"
 )
 
@@ -23,8 +24,8 @@ func ReadNewestState(ctx context.Context, s rpc.Sender) (*fsm.State, error) {
 }
 
 // askKeys sends a request to every node of s except the arbiters. The second result is nil if all answered.
-func askKeys(ctx context.Context, c Client, s *fsm.State, req admin.KeysRequest) (keysAnswers, NodeErrors) {
-	answers, failed := keysAnswers{}, NodeErrors(nil)
+func askKeys(ctx context.Context, c ops.Client, s *fsm.State, req admin.KeysRequest) (keysAnswers, ops.NodeErrors) {
+	answers, failed := keysAnswers{}, ops.NodeErrors(nil)
 	for _, n := range s.Servers() {
 		if a, err := admin.Keys.Send(ctx, c, n, req); err != nil {
 			failed = append(failed, err)

@@ -1,4 +1,4 @@
-package ops
+package credentials
 
 import (
 	"context"
@@ -9,31 +9,32 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/identity"
+	"matriarch/internal/ops"
 )
 
 // RotatePasswords replaces the generated passwords. It asks no arbiter, and always ends with passwords that it has
 // generated itself (decision 94).
-func (r *Runner) RotatePasswords(ctx context.Context) error {
+func RotatePasswords(ctx context.Context, r *ops.Runner) error {
 	s, err := ReadNewestState(ctx, r.Client)
 	if err != nil {
 		return err
 	}
 	answers, missing := askKeys(ctx, r.Client, s, admin.KeysRequest{Do: admin.KeysShow})
 	if missing != nil {
-		return refusef("every database node has to take part: %v", missing)
+		return ops.Refusef("every database node has to take part: %v", missing)
 	}
 	if s.Cluster.Settings.PostgresTLS == fsm.LinksOff {
-		return refusef("with postgresql_tls off, links log in with the password and would fail in between: " +
+		return ops.Refusef("with postgresql_tls off, links log in with the password and would fail in between: " +
 			"first 'matriarch config set postgresql_tls=both'")
 	}
 	nodes := s.Servers()
 	staged := slices.IndexFunc(nodes, func(n fsm.Node) bool { return answers[n.ID].Staged })
 	if staged >= 0 {
-		r.notify("An unfinished password rotation was found on %s. It is finished first, and its passwords are then "+
+		r.Notifyf("An unfinished password rotation was found on %s. It is finished first, and its passwords are then "+
 			"replaced too. If no operator began it, an attacker did: see docs/security.md#when-a-secret-leaks.",
-			EscapeUnprintable(nodes[staged].Name))
+			ops.EscapeUnprintable(nodes[staged].Name))
 	}
-	err = r.confirm("The passwords of the superuser and of the replication user are replaced in every group.")
+	err = r.Confirmf("The passwords of the superuser and of the replication user are replaced in every group.")
 	if err != nil {
 		return err
 	}
@@ -56,14 +57,14 @@ func (r *Runner) RotatePasswords(ctx context.Context) error {
 
 // installPasswords stages the passwords on all database nodes, sets them on the primaries, puts them in force, and
 // verifies that no other passwords have taken their place meanwhile.
-func installPasswords(ctx context.Context, c Client, passwords map[string]string) error {
+func installPasswords(ctx context.Context, c ops.Client, passwords map[string]string) error {
 	var s *fsm.State
 	var answers keysAnswers
 	ask := func(req admin.KeysRequest) (err error) {
 		if s, err = ReadNewestState(ctx, c); err != nil { // A node may have joined since the last step.
 			return err
 		}
-		var failed NodeErrors
+		var failed ops.NodeErrors
 		if answers, failed = askKeys(ctx, c, s, req); failed != nil {
 			return failed
 		}
@@ -84,13 +85,13 @@ func installPasswords(ctx context.Context, c Client, passwords map[string]string
 	}
 	for _, n := range s.Servers() {
 		if a := answers[n.ID]; a.Staged || !maps.Equal(a.Secrets, passwords) {
-			return fmt.Errorf("%s has passwords of a concurrent rotation", EscapeUnprintable(n.Name))
+			return fmt.Errorf("%s has passwords of a concurrent rotation", ops.EscapeUnprintable(n.Name))
 		}
 	}
 	return nil
 }
 
-func setPasswordsOnPrimaries(ctx context.Context, c Client, s *fsm.State) error {
+func setPasswordsOnPrimaries(ctx context.Context, c ops.Client, s *fsm.State) error {
 	for _, id := range s.GroupIDs() {
 		n, ok := s.Primary(id)
 		if !ok {

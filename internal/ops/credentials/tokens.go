@@ -1,0 +1,102 @@
+package credentials
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/ops"
+	"matriarch/internal/view"
+	"matriarch/transport/pki"
+)
+
+// IssuedToken is a new join token or login token.
+type IssuedToken struct {
+	Text   string    // contains the secret, and is shown to the operator once
+	Addr   string    // the node that the token leads to
+	Record fsm.Token // what the cluster stores, with only a hash of the secret
+}
+
+// CommandLine returns the join or login command for another host. It quotes an IPv6 address, because shells take its
+// brackets for a pattern.
+func (t IssuedToken) CommandLine(command string) string {
+	if strings.HasPrefix(t.Addr, "[") {
+		t.Addr = "'" + t.Addr + "'"
+	}
+	return fmt.Sprintf("matriarch %s %s --token %s", command, t.Addr, t.Text)
+}
+
+// TokenOptions describes a new token.
+type TokenOptions struct {
+	TTL  time.Duration
+	Uses int
+}
+
+// NewToken makes a token for the cluster whose CA has the given fingerprint. It does not store the token.
+func NewToken(clusterID, fingerprint, addr string, now time.Time, o TokenOptions) (IssuedToken, error) {
+	now = now.UTC().Truncate(time.Second)
+	expires := now.Add(o.TTL)
+	token := pki.NewToken(clusterID, fingerprint, expires, addr)
+	text, err := token.Encode()
+	record := fsm.Token{ID: token.ID, Hash: pki.HashSecret(token.Secret), Expires: expires, Uses: o.Uses, Created: now}
+	return IssuedToken{text, addr, record}, err
+}
+
+// issueToken makes a token that leads to the node whose status is nearest.
+func issueToken(ctx context.Context, r *ops.Runner, nearest view.Status, o TokenOptions) (IssuedToken, error) {
+	n, _ := nearest.OwnNode()
+	keys, err := admin.Keys.Send(ctx, r.Client, n, admin.KeysRequest{Do: admin.KeysShow})
+	if err != nil {
+		return IssuedToken{}, fmt.Errorf("learn the cluster's CA: %w", err)
+	}
+	if keys.Report.Next != "" || keys.Report.Old != "" {
+		r.Notifyf("The cluster's CA is being replaced ('matriarch ca rotate'): the end of that revokes this token.")
+	}
+	return NewToken(nearest.State.Cluster.ID, keys.Report.Signing, n.Peer, r.Now(), o)
+}
+
+// CreateJoinToken makes and stores a join token that leads to the node whose status is nearest.
+func CreateJoinToken(ctx context.Context, r *ops.Runner, nearest view.Status, o TokenOptions) (IssuedToken, error) {
+	token, err := issueToken(ctx, r, nearest, o)
+	if err == nil {
+		err = r.Submit(ctx, fsm.TokenPut{Token: token.Record})
+	}
+	return token, err
+}
+
+// loginTokenTTL is how long a login token is valid.
+const loginTokenTTL = time.Hour
+
+// UserOptions describes the user that AddUser adds.
+type UserOptions struct {
+	User       fsm.User // Only Name, Role and Expires are set.
+	KeepExpiry bool     // Replaces User.Expires by the expiry of a known user.
+}
+
+// AccessEndedError reports that KeepExpiry would keep an expiry that has passed.
+type AccessEndedError struct{ At time.Time }
+
+func (AccessEndedError) Error() string { return "the user's access has ended" }
+
+// AddUser adds a user, or gives a known user a new login token. The token leads to the node whose status is nearest.
+func AddUser(ctx context.Context, r *ops.Runner, nearest view.Status, o UserOptions) (IssuedToken, error) {
+	u := o.User
+	if o.KeepExpiry {
+		st, err := r.Client.Cluster(ctx)
+		if err != nil {
+			return IssuedToken{}, err
+		}
+		if u.Expires = st.State.Users[u.Name].Expires; !u.Expires.IsZero() && !r.Now().Before(u.Expires) {
+			return IssuedToken{}, AccessEndedError{u.Expires}
+		}
+	}
+	token, err := issueToken(ctx, r, nearest, TokenOptions{loginTokenTTL, 1})
+	if err == nil {
+		u.Token = &token.Record
+		err = r.Submit(ctx, fsm.UserPut{User: u, By: r.By})
+	}
+	return token, err
+}
