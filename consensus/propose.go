@@ -41,7 +41,7 @@ const (
 func (n *Node) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	data, err := n.encodeProposal(c, rand.Text())
 	if newer, ok := errors.AsType[*fsm.GateError](err); ok {
-		return fsm.Result{Reason: newer.Error()}, nil
+		return newer.Refusal(), nil
 	}
 	if err != nil {
 		return fsm.Result{}, err

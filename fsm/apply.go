@@ -9,10 +9,12 @@ import (
 	"time"
 )
 
-// Result is the answer to one entry. If OK is false, Reason explains the refusal to the operator.
+// Result is the answer to one entry. If OK is false, Reason explains the refusal, and Hint may name the
+// remedy. wording.Refusal joins the two for the operator.
 type Result struct {
 	OK     bool   `json:"ok"`
 	Reason string `json:"reason,omitempty"`
+	Hint   Hint   `json:"hint,omitzero"`
 	Epoch  Epoch  `json:"epoch"` // Epoch is the new epoch after a GrantLease.
 	Fatal  bool   `json:"-"`     // Fatal means that the command is unknown, and the node must stop.
 

@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"fmt"
 	"slices"
 	"time"
 )
@@ -106,19 +105,6 @@ type WALGap struct {
 	Damaged  bool   `json:"damaged,omitempty"` // At least one segment is damaged rather than missing.
 
 	Repo int `json:"repo,omitempty"` // Repo is the Repository.ID of the repository with the gap.
-}
-
-func (h WALGap) String() string {
-	switch {
-	case h.Damaged && h.Segments == 1:
-		return "WAL segment " + h.First + " is damaged in the archive"
-	case h.Damaged:
-		return fmt.Sprintf("%d WAL segments, %s to %s, are damaged or missing in the archive",
-			h.Segments, h.First, h.Last)
-	case h.Segments == 1:
-		return "WAL segment " + h.First + " is missing from the archive"
-	}
-	return fmt.Sprintf("%d WAL segments, %s to %s, are missing from the archive", h.Segments, h.First, h.Last)
 }
 
 // ArchiveChecked records what the primary has found in its group's archive. It replaces the former findings.

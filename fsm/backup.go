@@ -132,7 +132,7 @@ func (c BackupBegin) apply(e transition) Result {
 	case !ok:
 		return refuse("group %d is not known", c.Group)
 	case e.Cluster.Settings.Backups.Tool == "":
-		return refuse("backups are off: choose a tool (matriarch config set backup=pgbackrest)")
+		return refuse("backups are off: choose a tool").withHint(HintChooseBackupTool, "")
 	case run != nil:
 		return refuse("group %d: a backup that %s asked for is under way since %s",
 			c.Group, run.By, run.At.UTC().Format("15:04 UTC"))

@@ -21,20 +21,6 @@ const (
 	BackupTestFailed      BackupDefect = "restore_test_failed"
 )
 
-// Describe returns a phrase for display. It is empty for BackupUsable.
-func (d BackupDefect) Describe() string {
-	return map[BackupDefect]string{
-		BackupChecksumErrors:  "it has checksum errors",
-		BackupAbandoned:       "it is on an abandoned timeline",
-		BackupBeforeArchiving: "archiving was interrupted after it",
-		BackupUnreachable:     "its repository cannot be read",
-		BackupHistoryMissing:  "the timeline history is missing from its repository",
-		BackupDamaged:         "its files are damaged",
-		BackupWALMissing:      "later WAL is missing or damaged",
-		BackupTestFailed:      "it failed a restore test",
-	}[d]
-}
-
 // IsPermanent reports whether no repair of the repository can remove the defect.
 func (d BackupDefect) IsPermanent() bool {
 	return d == BackupChecksumErrors || d == BackupAbandoned || d == BackupBeforeArchiving

@@ -34,7 +34,7 @@ func TestCheckBackup(t *testing.T) {
 	} {
 		g := groupWithBackups(t)
 		edit(&g)
-		if got := g.CheckBackup(g.Backups.Catalog[1]); got != want || got.Describe() == "" {
+		if got := g.CheckBackup(g.Backups.Catalog[1]); got != want {
 			t.Errorf("defect %q, want %q", got, want)
 		}
 		from, _ := g.BackupFor(g.Backups.Catalog, epochZero)

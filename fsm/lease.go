@@ -168,7 +168,7 @@ func endLease(e transition, id GroupID, epoch Epoch, kind EventKind, why string,
 		if kind == EventExpired {
 			cause = CauseLeaseExpired
 		}
-		endOperation(e, &g, Ending{Failed, cause, e.Name(holder), g.Op.Phase, why})
+		endOperation(e, &g, Ending{Outcome: Failed, Cause: cause, Primary: e.Name(holder), InPhase: g.Op.Phase, Detail: why})
 	}
 	return e.store(g)
 }

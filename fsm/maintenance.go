@@ -75,8 +75,7 @@ func (c MaintenanceSet) apply(e transition) Result {
 		longer.Until, g.Maintenance = e.at.Add(c.For), &longer
 		return e.store(g)
 	case !g.Opened() || g.Lease.Revoked:
-		return refuse("group %d has no open primary to leave alone; to keep Matriarch from choosing another: "+
-			"matriarch config set --group %d automatic_failover=false", c.Group, c.Group)
+		return refuse("group %d has no open primary to leave alone", c.Group).withHint(HintDisableFailover, c.Group)
 	case g.Op != nil:
 		return refuse("group %d: a %s asked for by %s is under way: wait for its end", c.Group, g.Op.Kind, g.Op.By)
 	}
@@ -120,8 +119,8 @@ func (c MaintenanceOver) apply(e transition) Result {
 // checkNotInMaintenance refuses a command while the group is under maintenance.
 func (g Group) checkNotInMaintenance() Result {
 	if m := g.Maintenance; m != nil {
-		return refuse("group %d is under maintenance, begun by %s: end it first (matriarch maintenance end --group %d)",
-			g.ID, m.By, g.ID)
+		return refuse("group %d is under maintenance, begun by %s: end it first", g.ID, m.By).
+			withHint(HintEndMaintenance, g.ID)
 	}
 	return done
 }

@@ -93,10 +93,10 @@ func (c Join) apply(e transition) Result {
 	_, known := e.Nodes[c.Node.ID]
 	switch {
 	case !ok:
-		return refuse("join token %s is not known here: it was revoked, or belongs to another cluster; make one with "+
-			"`matriarch token create`", c.Token)
+		return refuse("join token %s is not known here: it was revoked, or belongs to another cluster", c.Token).
+			withHint(HintCreateToken, "")
 	case !known && t.Uses <= 0:
-		return refuse("join token %s is used up: make another with `matriarch token create`", c.Token)
+		return refuse("join token %s is used up", c.Token).withHint(HintCreateAnotherToken, "")
 	}
 	if res := checkAwaitedGroup(e, c.Node); !res.OK {
 		return res
@@ -192,8 +192,8 @@ func (c NodeRemove) apply(e transition) Result {
 	switch {
 	case only && g.Retired: // A retired group may lose its last member.
 	case only && g.SystemID != "" && n.Group != 0:
-		return refuse("node %s is the only node of group %d, whose data would be lost: retire the group first "+
-			"(matriarch citus remove-group %d)", n.Name, n.Group, n.Group)
+		return refuse("node %s is the only node of group %d, whose data would be lost: retire the group first",
+			n.Name, n.Group).withHint(HintRetireGroup, n.Group)
 	case only && g.SystemID != "":
 		return refuse("node %s is the only node of the coordinator's group, whose data would be lost", n.Name)
 	case g.Lease.Holder == c.Node:

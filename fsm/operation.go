@@ -124,8 +124,8 @@ func (c OperationPut) apply(e transition) Result {
 	case g.Op != nil && g.Op.ID == op.ID || g.Planned != nil && g.Planned.ID == op.ID:
 		return done
 	case g.Restore != nil && op.BlocksClients() && op.Due.IsZero():
-		return refuse("group %d: a restore that %s asked for is under way, and this would end it: wait, or cancel it "+
-			"with 'matriarch restore --abort'", c.Group, g.Restore.By)
+		return refuse("group %d: a restore that %s asked for is under way, and this would end it: wait, or cancel it",
+			c.Group, g.Restore.By).withHint(HintAbortRestore, "")
 	case op.BlocksClients() && !op.Due.IsZero():
 		return scheduleOperation(e, g, op)
 	}
@@ -198,10 +198,9 @@ func beginOperation(e transition, g Group, op Operation) Result {
 func checkMayPauseClients(e transition, g Group, op Operation) Result {
 	switch {
 	case g.AutoFailoverOff && !op.OverridesFailoverOff:
-		return refuse("group %d: automatic_failover is off (matriarch config set --group %d automatic_failover=true)",
-			g.ID, g.ID)
+		return refuse("group %d: automatic_failover is off", g.ID).withHint(HintEnableFailover, g.ID)
 	case !g.Opened():
-		return refuse("group %d has no open primary to take over from: use `matriarch failover --group %d`", g.ID, g.ID)
+		return refuse("group %d has no open primary to take over from", g.ID).withHint(HintFailOver, g.ID)
 	case g.Lease.Revoked:
 		return refuse("group %d: the lease of %s is revoked, a failover is under way", g.ID, e.Name(g.Lease.Holder))
 	}
@@ -272,7 +271,8 @@ func beginScheduledOperation(e transition, g Group, c OperationMove) Result {
 	g.Planned = nil
 	e.Groups[g.ID] = g
 	if res := beginOperation(e, g, op); !res.OK {
-		recordOperationEnd(e, &g, op, EventOperationRefused, EndingOf(messageRule.sanitize(res.Reason)))
+		ending := Ending{Outcome: Failed, Detail: messageRule.sanitize(res.Reason), Hint: res.Hint}
+		recordOperationEnd(e, &g, op, EventOperationRefused, ending)
 		e.Groups[g.ID] = g
 	}
 	return done

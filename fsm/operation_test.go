@@ -70,16 +70,16 @@ func TestOperationEndsWithItsLease(t *testing.T) {
 		cmd    Command
 		ending Ending // The zero value means that the operation goes on.
 	}{
-		{"expired in check", append(slices.Clip(quorate), ask(Switchover, "b")), Expire{0, ep(1)}, Ending{Failed, CauseLeaseExpired, "n-a", "check", ""}},
+		{"expired in check", append(slices.Clip(quorate), ask(Switchover, "b")), Expire{0, ep(1)}, Ending{Failed, CauseLeaseExpired, "n-a", "check", "", Hint{}}},
 		{"revoked in check", append(slices.Clip(quorate), ask(Switchover, "b")), Revoke{Group: 0, Epoch: ep(1), Reason: "why"}, Ending{Outcome: Failed, Cause: CauseLeaseRevoked, Detail: "why"}},
-		{"expired in demote", demoting, Expire{0, ep(1)}, Ending{Failed, CauseLeaseExpired, "n-a", "demote", ""}},
-		{"released without an end", demoting, Release{Group: 0, Epoch: ep(1)}, Ending{Failed, CauseLeaseReleased, "n-a", Demote, ""}},
-		{"released with an end on another timeline", demoting, releasedAt(1, 9), Ending{Failed, CauseLeaseReleased, "n-a", Demote, releasedAt(1, 9).Reason}},
+		{"expired in demote", demoting, Expire{0, ep(1)}, Ending{Failed, CauseLeaseExpired, "n-a", "demote", "", Hint{}}},
+		{"released without an end", demoting, Release{Group: 0, Epoch: ep(1)}, Ending{Failed, CauseLeaseReleased, "n-a", Demote, "", Hint{}}},
+		{"released with an end on another timeline", demoting, releasedAt(1, 9), Ending{Failed, CauseLeaseReleased, "n-a", Demote, releasedAt(1, 9).Reason, Hint{}}},
 		{"released in good order", demoting, releasedAt(1, 2), Ending{}},
 		{"granted to another", append(slices.Clip(demoting), releasedAt(1, 2)), grantTo("c", 1, "a"), Ending{Outcome: Failed, Cause: CauseOtherPrimary, Primary: "n-c"}},
 		{"granted back", append(slices.Clip(demoting), releasedAt(1, 2)), grantTo("a", 1, "b"), Ending{Outcome: Failed, Cause: CauseOtherPrimary, Primary: "n-a"}},
 		{"granted as planned", append(slices.Clip(demoting), releasedAt(1, 2)), grantTo("b", 1, "a"), Ending{}},
-		{"expired before the first commit", append(slices.Clip(demoting), releasedAt(1, 2), grantTo("b", 1, "a")), Expire{0, ep(2)}, Ending{Failed, CauseLeaseExpired, "n-b", Promote, ""}},
+		{"expired before the first commit", append(slices.Clip(demoting), releasedAt(1, 2), grantTo("b", 1, "a")), Expire{0, ep(2)}, Ending{Failed, CauseLeaseExpired, "n-b", Promote, "", Hint{}}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s, res := play(t, NewState(), append(slices.Clip(tc.setup), tc.cmd)...)

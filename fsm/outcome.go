@@ -44,6 +44,8 @@ type Ending struct {
 	InPhase OperationPhase `json:"in_phase,omitempty"`
 	// Detail is the explanation of a rule, a tool or an operator. It is only displayed, never inspected.
 	Detail string `json:"detail,omitempty"`
+	// Hint is the remedy if Detail is the reason of a refusal.
+	Hint Hint `json:"hint,omitzero"`
 }
 
 // EndingOf returns a failure with the given message, or a success if the message is empty.

@@ -140,7 +140,7 @@ func (c ParametersPut) apply(e transition) Result {
 			}
 		}
 		return refuseConflict("%s made a concurrent change: revision %d changed the same parameters, and yours began "+
-			"with revision %d; see 'matriarch config history', then edit again", who, was.Revision, c.Base)
+			"with revision %d", who, was.Revision, c.Base).withHint(HintEditAgain, "")
 	}
 	if err := c.Parameters.Validate(); err != nil {
 		return refuse("%s", err)
@@ -306,22 +306,6 @@ func (t ClusterParameters) UndoTarget() uint64 {
 		}
 	}
 	return max(last, 1) - 1
-}
-
-// ScopeName returns a scope's name for display.
-func (s *State) ScopeName(scope Scope) string {
-	kind, name, _ := strings.Cut(string(scope), "/")
-	switch {
-	case scope == ClusterScope:
-		return "the cluster"
-	case scope == WorkersScope:
-		return "all workers"
-	case kind == "group":
-		return "group " + name
-	case kind == "trial":
-		return "a trial on " + s.Name(NodeID(name))
-	}
-	return cmp.Or(s.Name(NodeID(name)), name)
 }
 
 var (

@@ -52,9 +52,11 @@ type GateError struct {
 // Error implements error.
 func (n *GateError) Error() string {
 	return fmt.Sprintf("this needs command version %d (%s), and the cluster still works with version %d, "+
-		"so that older binaries can take part: upgrade every node, then run `matriarch upgrade finish`",
-		n.Required, n.Kind, n.Gate)
+		"so that older binaries can take part: upgrade every node", n.Required, n.Kind, n.Gate)
 }
+
+// Refusal returns the error as the answer to the command.
+func (n *GateError) Refusal() Result { return refuse("%v", n).withHint(HintFinishUpgrade, "") }
 
 // AdaptToGate returns the command in a form that may enter the log of a cluster with the given gate. A node's
 // description of itself loses its newer fields. Any other command that is newer than the gate is refused with

@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"fmt"
 	"slices"
 	"time"
 )
@@ -34,27 +33,8 @@ type Repository struct {
 	NextTest time.Time `json:"next_test,omitzero"`
 }
 
-// Name returns "repo2" for pgBackRest's second repository, and "the repository" for the ID 0.
-func (r Repository) Name() string {
-	if r.ID == 0 {
-		return "the repository"
-	}
-	return fmt.Sprint("repo", r.ID)
-}
-
 // IsUsable reports whether backups in the repository can be restored at all.
 func (r Repository) IsUsable() bool { return r.Unavailable == "" && r.MissingHistory == 0 }
-
-// Problem returns a sentence for display if no backup in the repository can be restored, and else an empty string.
-func (r Repository) Problem() string {
-	switch {
-	case r.Unavailable != "":
-		return r.Name() + " cannot be read: " + r.Unavailable
-	case r.MissingHistory != 0:
-		return fmt.Sprintf("the history file of timeline %d is missing or damaged in %s", r.MissingHistory, r.Name())
-	}
-	return ""
-}
 
 // Repository returns the record of one repository. It has no findings if the repository was never checked.
 func (b GroupBackups) Repository(id int) Repository {
@@ -66,14 +46,6 @@ func (b GroupBackups) Repository(id int) Repository {
 
 // HasInventory reports whether the group has stored a backup since the backup tool and the name were chosen.
 func (b GroupBackups) HasInventory() bool { return len(b.Catalog) > 0 || len(b.Repositories) > 0 }
-
-// DescribeGap returns a sentence for display, which names the repository if the group has several.
-func (b GroupBackups) DescribeGap(h WALGap) string {
-	if len(b.Repositories) > 1 {
-		return b.Repository(h.Repo).Name() + ": " + h.String()
-	}
-	return h.String()
-}
 
 // Inventory is the result of one check of all repositories of a group.
 type Inventory struct {

@@ -37,7 +37,7 @@ func TestResultOfFirstRestoreTest(t *testing.T) {
 		b := s.Groups[0].Backups
 		repo := b.Repository(1)
 		if repo.TestPassedAt.IsZero() == tc.proved || repo.NextTest.IsZero() != tc.proved ||
-			(b.RestoreTestFailure() != "") != tc.failed {
+			(b.LastTest != nil && b.LastTest.Detail != "") != tc.failed {
 			t.Errorf("%s: %+v, last test %+v", name, repo, b.LastTest)
 		}
 	}

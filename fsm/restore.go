@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"fmt"
 	"slices"
 	"time"
 )
@@ -59,9 +58,9 @@ type RestoreBegin struct {
 func (RestoreBegin) Kind() string { return "restore_begin" }
 
 func (c RestoreBegin) apply(e transition) Result {
-	plan, err := e.PlanRestore(c, e.at)
-	if err != nil {
-		return refuse("%v", err)
+	plan, res := e.PlanRestore(c, e.at)
+	if !res.OK {
+		return res
 	}
 	for _, part := range plan {
 		g := e.Groups[part.Group]
@@ -127,7 +126,7 @@ func (c RestoreMove) apply(e transition) Result {
 	return markRestoreReady(e, g, c.Fork)
 }
 
-const toSecond = "2006-01-02 15:04:05 UTC"
+const toSecond = "2006-01-02 15:04:05 MST"
 
 // groupsInRestore lists the groups that take part in a restore.
 func (s *State) groupsInRestore(id string) (out []GroupID) {
@@ -224,15 +223,3 @@ type PastRestore struct {
 
 // maxPastRestores is the number of completed restores that a group remembers.
 const maxPastRestores = 100
-
-// DescribeUndoneTime explains why a time cannot be reached if a restore has removed it from the group's history.
-func (g Group) DescribeUndoneTime(to time.Time) string {
-	for _, r := range slices.Backward(g.PastRestores) {
-		if to.After(r.To) && to.Before(r.From) {
-			return fmt.Sprintf("the restore to %s, done at %s, has taken %s back: "+
-				"what was written then is in the data directories set aside on the hosts of group %d",
-				r.To.UTC().Format(toSecond), r.From.UTC().Format(toSecond), to.UTC().Format(toSecond), g.ID)
-		}
-	}
-	return ""
-}

@@ -101,8 +101,8 @@ func TestRestoreWhileArchivingFails(t *testing.T) {
 		{RestoreBegin{To: archivedTo.Add(time.Microsecond)}, false},
 		{RestoreBegin{Name: Latest}, false},
 	} {
-		if _, err := s.PlanRestore(tc.ask, epochZero); (err == nil) != tc.allowed {
-			t.Errorf("%+v: error %v, want allowed = %v", tc.ask, err, tc.allowed)
+		if _, res := s.PlanRestore(tc.ask, epochZero); res.OK != tc.allowed {
+			t.Errorf("%+v: error %v, want allowed = %v", tc.ask, res, tc.allowed)
 		}
 	}
 }
@@ -120,8 +120,8 @@ func TestRangeAfterRestoreEndsWithLastTransaction(t *testing.T) {
 		if _, to := s.Groups[0].RecoverableRange(); !to.Equal(tc.want) {
 			t.Errorf("last transaction at %s: the range ends at %s, want %s", tc.last, to, tc.want)
 		}
-		if _, err := s.PlanRestore(RestoreBegin{To: target}, epochZero); err != nil {
-			t.Errorf("last transaction at %s: the same target is refused: %v", tc.last, err)
+		if _, res := s.PlanRestore(RestoreBegin{To: target}, epochZero); !res.OK {
+			t.Errorf("last transaction at %s: the same target is refused: %v", tc.last, res)
 		}
 	}
 }
@@ -131,10 +131,10 @@ func TestFailedRestoreAllowsTargetBeforeDamage(t *testing.T) {
 	beforeDamage := epochZero.Add(-time.Second)
 	s, _ := play(t, NewState(), seq(alone, reportArchived(epochZero.Add(-time.Minute)), Expire{0, ep(1)},
 		RestoreBegin{Name: Latest}, RestoreMove{Failed: "invalid record", ArchivedTo: beforeDamage})...)
-	if _, err := s.PlanRestore(RestoreBegin{To: beforeDamage}, epochZero); err != nil {
-		t.Error(err)
+	if _, res := s.PlanRestore(RestoreBegin{To: beforeDamage}, epochZero); !res.OK {
+		t.Error(res)
 	}
-	if _, err := s.PlanRestore(RestoreBegin{To: epochZero}, epochZero); err == nil {
+	if _, res := s.PlanRestore(RestoreBegin{To: epochZero}, epochZero); res.OK {
 		t.Error("a later target is accepted")
 	}
 }

@@ -1,8 +1,6 @@
 package fsm
 
 import (
-	"errors"
-	"fmt"
 	"slices"
 	"time"
 )
@@ -16,45 +14,57 @@ type RestorePart struct {
 }
 
 // PlanRestore returns what a restore does in each group, or why it is refused. The dry run and RestoreBegin use the
-// same plan.
-func (s *State) PlanRestore(c RestoreBegin, now time.Time) ([]RestorePart, error) {
+// same plan. A refusal gives its times in the zone of now.
+func (s *State) PlanRestore(c RestoreBegin, now time.Time) ([]RestorePart, Result) {
+	return restorePlanner{s, now.Location()}.planRestore(c, now)
+}
+
+// restorePlanner is the state, and the time zone of the operator who asks for a restore.
+type restorePlanner struct {
+	*State
+	zone *time.Location
+}
+
+func (s restorePlanner) formatTime(t time.Time) string { return t.In(s.zone).Format(toSecond) }
+
+func (s restorePlanner) planRestore(c RestoreBegin, now time.Time) ([]RestorePart, Result) {
 	groups := []GroupID{c.Group}
 	switch _, known := s.Groups[c.Group]; {
 	case !known:
-		return nil, fmt.Errorf("group %d is not known", c.Group)
+		return nil, refuse("group %d is not known", c.Group)
 	case s.Cluster.Settings.Backups.Tool == "":
-		return nil, errors.New("backups are off: choose a tool (matriarch config set backup=pgbackrest)")
+		return nil, refuse("backups are off: choose a tool").withHint(HintChooseBackupTool, "")
 	case c.To.After(now):
-		return nil, fmt.Errorf("%s is in the future", c.To.UTC().Format(toSecond))
+		return nil, refuse("%s is in the future", s.formatTime(c.To))
 	case s.NeedsCommonRestorePoint() && !c.All:
-		return nil, fmt.Errorf("group %d belongs to a Citus cluster of %d groups, and alone would not fit the others "+
+		return nil, refuse("group %d belongs to a Citus cluster of %d groups, and alone would not fit the others "+
 			"any more: restore all of them, without --group", c.Group, len(s.ActiveGroups()))
 	case s.NeedsCommonRestorePoint():
 		groups = s.ActiveGroups()
 	}
-	r, err := s.resolveRestoreTarget(c, groups, now)
-	if err != nil {
-		return nil, err
+	r, res := s.resolveRestoreTarget(c, groups, now)
+	if !res.OK {
+		return nil, res
 	}
 	r.ID, r.By, r.At = c.ID, c.By, now
 	var plan []RestorePart
 	for _, id := range groups {
 		g := s.Groups[id]
 		r.Epoch, r.Node, r.Down = g.Epoch, s.chooseRestoreNode(g, c.Silent), !g.Opened()
-		if err := s.checkMayRestore(g, r, c.To); err != nil {
-			return nil, err
+		if res := s.checkMayRestore(g, r, c.To); !res.OK {
+			return nil, res
 		}
-		b, err := s.chooseRestoreBackup(g, r)
-		if err != nil {
-			return nil, err
+		b, res := s.chooseRestoreBackup(g, r)
+		if !res.OK {
+			return nil, res
 		}
 		plan = append(plan, RestorePart{r, id, b})
 	}
-	return plan, nil
+	return plan, done
 }
 
 // resolveRestoreTarget returns a Restore that says where recovery stops.
-func (s *State) resolveRestoreTarget(c RestoreBegin, groups []GroupID, now time.Time) (Restore, error) {
+func (s restorePlanner) resolveRestoreTarget(c RestoreBegin, groups []GroupID, now time.Time) (Restore, Result) {
 	to := c.To.UTC()
 	if c.Name == Latest {
 		to = now.UTC()
@@ -68,18 +78,17 @@ func (s *State) resolveRestoreTarget(c RestoreBegin, groups []GroupID, now time.
 	switch {
 	case c.Name != "" && c.Name != Latest:
 		if p, ok = s.PointNamed(c.Name); !ok {
-			return Restore{}, fmt.Errorf("there is no restore point %q: 'matriarch backup list' shows them; a time "+
-				"is written as 2026-12-21 02:10:30", c.Name)
+			return Restore{}, refuse("there is no restore point %q", c.Name).withHint(HintListPoints, "")
 		}
 	case !s.NeedsCommonRestorePoint() && c.Name == Latest:
-		return Restore{To: to, Since: now, Latest: true}, nil
+		return Restore{To: to, Since: now, Latest: true}, done
 	case !s.NeedsCommonRestorePoint():
-		return Restore{To: to, Since: to}, nil
+		return Restore{To: to, Since: to}, done
 	case !ok:
-		return Restore{}, fmt.Errorf("there is no restore point that all groups have at %s or before it: %s",
-			to.Format(toSecond), s.describeFirstPoint())
+		return Restore{}, s.refuseEarlyTarget("there is no restore point that all groups have at %s or before it",
+			s.formatTime(to))
 	}
-	return Restore{To: p.At, Since: p.From, Point: p.WALName()}, nil
+	return Restore{To: p.At, Since: p.From, Point: p.WALName()}, done
 }
 
 // chooseRestoreNode returns the node that builds the copy and becomes primary with it. It is empty if no node can.
@@ -95,34 +104,32 @@ func (s *State) chooseRestoreNode(g Group, silent []NodeID) (best NodeID) {
 	return best
 }
 
-// checkMayRestore returns an error if the group cannot be restored now. asked is the time that the operator gave, if
-// any.
-func (s *State) checkMayRestore(g Group, r Restore, asked time.Time) error {
+// checkMayRestore refuses if the group cannot be restored now. asked is the time that the operator gave, if any.
+func (s restorePlanner) checkMayRestore(g Group, r Restore, asked time.Time) Result {
 	switch archiving := s.Nodes[r.Node].Report.ArchiveError(); {
 	case g.Restore != nil:
-		return fmt.Errorf("group %d: a restore that %s asked for is under way: 'matriarch restore --abort' cancels it",
-			g.ID, g.Restore.By)
+		return refuse("group %d: a restore that %s asked for is under way", g.ID, g.Restore.By).
+			withHint(HintAbortOtherRestore, "")
 	case g.Maintenance != nil:
-		return errors.New(g.checkNotInMaintenance().Reason)
+		return g.checkNotInMaintenance()
 	case r.Node == "":
-		return fmt.Errorf("group %d has no running node that may become primary: start one, or join a new one", g.ID)
-	case g.DescribeUndoneTime(asked) != "":
-		return errors.New(g.DescribeUndoneTime(asked))
-	case g.DescribeUndoneTime(r.To) != "" && !r.Latest:
-		return errors.New(g.DescribeUndoneTime(r.To))
+		return refuse("group %d has no running node that may become primary: start one, or join a new one", g.ID)
+	case !s.checkNotUndone(g, asked).OK:
+		return s.checkNotUndone(g, asked)
+	case !s.checkNotUndone(g, r.To).OK && !r.Latest:
+		return s.checkNotUndone(g, r.To)
 	case r.Down && r.To.After(g.archiveCoversUntil()):
-		return fmt.Errorf("group %d has no open primary, and its archive ends at %s: choose an earlier target, or "+
-			"--to latest", g.ID, g.Archived.To.UTC().Format(toSecond))
+		return refuse("group %d has no open primary, and its archive ends at %s: choose an earlier target, or "+
+			"--to latest", g.ID, s.formatTime(g.Archived.To))
 	case !r.Down && archiving != "" && g.NeedsUnarchivedWAL(r):
-		return fmt.Errorf("the archive does not take the WAL of group %d, which the restore needs: %s", g.ID, archiving)
+		return refuse("the archive does not take the WAL of group %d, which the restore needs: %s", g.ID, archiving)
 	}
 	for _, n := range s.Members(g.ID) { // Every member will set its data directory aside.
 		if n.Report.Conditions.Has(AsideLimitReached) {
-			return fmt.Errorf("%s keeps as many data directories aside as it may: 'matriarch status %s' shows where; "+
-				"delete those you do not need, then restore again", n.Name, n.Name)
+			return refuse("%s keeps as many data directories aside as it may", n.Name).withHint(HintDeleteAside, n.Name)
 		}
 	}
-	return nil
+	return done
 }
 
 // archiveCoversUntil returns the time up to which the archive has every commit of the group's history. After a restore
@@ -150,27 +157,40 @@ func (g Group) firstBackup() time.Time {
 	return time.Time{}
 }
 
-// describeFirstPoint says how far back the groups can be restored together.
-func (s *State) describeFirstPoint() string {
-	if first := s.firstPoint(Group.firstBackup); !first.IsZero() {
-		return "the first usable restore point is at " + first.UTC().Format(toSecond)
-	}
-	return "no restore point follows a backup of every group yet: see 'matriarch backup list'"
-}
-
 // chooseRestoreBackup returns the backup from which a restore starts.
-func (s *State) chooseRestoreBackup(g Group, r Restore) (Backup, error) {
+func (s restorePlanner) chooseRestoreBackup(g Group, r Restore) (Backup, Result) {
 	b, ok := g.BackupFor(g.Backups.Catalog, r.Since)
 	switch first := g.firstBackup(); {
 	case ok:
-		return b, nil
+		return b, done
 	case first.IsZero():
-		return b, fmt.Errorf("group %d has no backup to restore: 'matriarch backup create' makes one", g.ID)
+		return b, refuse("group %d has no backup to restore", g.ID).withHint(HintBackUpForRestore, "")
 	case s.NeedsCommonRestorePoint():
-		return b, fmt.Errorf("the target means the restore point of %s, which began before the first backup of group "+
-			"%d ended: %s", r.To.Format(toSecond), g.ID, s.describeFirstPoint())
+		return b, s.refuseEarlyTarget("the target means the restore point of %s, which began before the first "+
+			"backup of group %d ended", s.formatTime(r.To), g.ID)
 	default:
-		return b, fmt.Errorf("%s is before the first backup: group %d can be restored to %s and later",
-			r.Since.Format(toSecond), g.ID, first.UTC().Format(toSecond))
+		return b, refuse("%s is before the first backup: group %d can be restored to %s and later",
+			s.formatTime(r.Since), g.ID, s.formatTime(first))
 	}
+}
+
+// refuseEarlyTarget refuses a target, and adds how far back the groups can be restored together.
+func (s restorePlanner) refuseEarlyTarget(format string, args ...any) Result {
+	if first := s.firstPoint(Group.firstBackup); !first.IsZero() {
+		return refuse(format+": the first usable restore point is at %s", append(args, s.formatTime(first))...)
+	}
+	return refuse(format+": no restore point follows a backup of every group yet", args...).
+		withHint(HintListBackups, "")
+}
+
+// checkNotUndone refuses a time that an earlier restore has removed from the group's history.
+func (s restorePlanner) checkNotUndone(g Group, to time.Time) Result {
+	for _, r := range slices.Backward(g.PastRestores) {
+		if to.After(r.To) && to.Before(r.From) {
+			return refuse("the restore to %s, done at %s, has taken %s back: "+
+				"what was written then is in the data directories set aside on the hosts of group %d",
+				s.formatTime(r.To), s.formatTime(r.From), s.formatTime(to), g.ID)
+		}
+	}
+	return done
 }

@@ -57,7 +57,7 @@ func (s *State) CheckPointName(name string) error {
 			"'_', '.' and '-'; latest and matriarch are reserved", name)
 	}
 	if p, ok := s.PointNamed(name); ok {
-		return fmt.Errorf("restore point %s exists since %s: choose another name", name, p.At.Format(toSecond))
+		return fmt.Errorf("restore point %s exists since %s: choose another name", name, p.At.UTC().Format(toSecond))
 	}
 	return nil
 }

@@ -39,12 +39,12 @@ func TestFirstUsablePoint(t *testing.T) {
 	// The second point may have been written just before the backup ended.
 	s.ScheduledPoints = []RestorePointRun{{ended.Add(-29 * time.Second), epochZero, 30 * time.Second}}
 	first, _ := s.RecoverableRange(s.Groups[1])
-	if _, err := s.PlanRestore(RestoreBegin{All: true, To: first}, epochZero); err != nil || first.Sub(ended) != 31*time.Second {
-		t.Errorf("%s: %v", first, err)
+	if _, res := s.PlanRestore(RestoreBegin{All: true, To: first}, epochZero); !res.OK || first.Sub(ended) != 31*time.Second {
+		t.Errorf("%s: %v", first, res)
 	}
 	for _, early := range []time.Duration{time.Second, time.Hour} {
-		if _, err := s.PlanRestore(RestoreBegin{All: true, To: first.Add(-early)}, epochZero); err == nil || !strings.HasSuffix(err.Error(), first.Format(toSecond)) {
-			t.Errorf("%s earlier: %v", early, err)
+		if _, res := s.PlanRestore(RestoreBegin{All: true, To: first.Add(-early)}, epochZero); res.OK || !strings.HasSuffix(res.Reason, first.Format(toSecond)) {
+			t.Errorf("%s earlier: %v", early, res)
 		}
 	}
 }

@@ -58,9 +58,9 @@ func (c RestoreTestBegin) apply(e transition) Result {
 	case c.First && g.Backups.Run != nil:
 		return refuse("group %d: a backup is under way", c.Group)
 	case !hasBackup && len(g.Backups.Catalog) > 0:
-		return refuse("group %d has no usable backup to test: 'matriarch backup list' shows why", c.Group)
+		return refuse("group %d has no usable backup to test", c.Group).withHint(HintListDefects, "")
 	case !hasBackup:
-		return refuse("group %d has no backup to test: matriarch backup create", c.Group)
+		return refuse("group %d has no backup to test", c.Group).withHint(HintBackUpForTest, "")
 	}
 	node := g.Lease.Holder
 	for _, n := range slices.Backward(e.Members(c.Group)) {
@@ -172,17 +172,4 @@ func (g Group) failedBackupsAfterPass(test RestoreTest) (labels []string) {
 		}
 	}
 	return labels
-}
-
-// RestoreTestFailure returns why the last restore test failed, in any of the repositories, or an empty string.
-func (b GroupBackups) RestoreTestFailure() string {
-	for _, r := range b.Repositories {
-		if r.TestFailure != "" && len(b.Repositories) > 1 {
-			return r.Name() + ": " + r.TestFailure
-		}
-	}
-	if b.LastTest != nil {
-		return b.LastTest.Detail
-	}
-	return ""
 }

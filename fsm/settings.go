@@ -148,7 +148,7 @@ func ClusterSettings(s *Settings) SettingTable {
 		},
 		{
 			"rewind_failure", "clone", choiceValue(&s.RewindFailure, "clone", "stop"),
-			"after a rewind that failed: clone, or stop and wait for 'matriarch reinit'",
+			"after a rewind that failed: clone, or stop",
 		},
 		{
 			"maximum_clock_skew", "30s", durationValue(&s.MaximumClockSkew, time.Second, time.Hour),
@@ -185,7 +185,7 @@ func ClusterSettings(s *Settings) SettingTable {
 		},
 		{
 			"backup_at", "01:00", textValue(&s.Backups.At, isBackupTime, "a time of day such as 01:30, or off"),
-			"when backups are made every day, in UTC: 01:30; off: after the first only by 'matriarch backup create'",
+			"when backups are made every day, in UTC: 01:30",
 		},
 		{
 			"backup_full_every", "168h0m0s", durationValue(&s.Backups.FullEvery, time.Hour, 366*day),
@@ -197,13 +197,11 @@ func ClusterSettings(s *Settings) SettingTable {
 		},
 		{
 			"restore_point_every", "1m0s", orOff(&s.Backups.PointEvery, wholeSecondsValue(&s.Backups.PointEvery, day)),
-			"how often a Citus cluster writes a restore point; it can be restored to these only; off: only with " +
-				"'matriarch backup point'",
+			"how often a Citus cluster writes a restore point; it can be restored to these only",
 		},
 		{
 			"restore_test_every", "once", restoreTestValue(&s.Backups),
-			"how often a restore is tested beside a member's data; once: after the first backup in each repository; " +
-				"off: only with 'matriarch backup test'",
+			"how often a restore is tested beside a member's data; once: after the first backup in each repository",
 		},
 
 		{
@@ -333,8 +331,7 @@ func (c SettingsPut) apply(e transition) Result {
 			c.Settings.TTL, MinTTL)
 	case from != to && from != LinksBoth && to != LinksBoth:
 		return refuse("postgresql_tls goes from %s to %s by way of both: otherwise the nodes that change first could "+
-			"not connect to the others; set it to both, wait until 'matriarch list' shows all standbys streaming, "+
-			"then to %s", from, to, to)
+			"not connect to the others", from, to).withHint(HintChangeTLSInSteps, to)
 	}
 	if err := e.Cluster.Origin.CheckBackupName(c.Settings.Backups); err != nil {
 		return refuse("%v", err)

@@ -1,12 +1,18 @@
 package fsm
 
-import "time"
+import (
+	"errors"
+	"time"
+)
 
 // Simulate applies commands to a copy of the state, as if they entered the log at the given time. It returns the first
 // refusal, or else a success.
 func (s *State) Simulate(at time.Time, commands ...Command) (Result, error) {
 	for _, c := range commands {
 		c, err := AdaptToGate(c, s.Cluster.Gate)
+		if newer, ok := errors.AsType[*GateError](err); ok {
+			return newer.Refusal(), nil
+		}
 		if err != nil {
 			return Result{}, err
 		}

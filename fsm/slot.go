@@ -226,7 +226,7 @@ func (SlotClearUnsafe) Kind() string { return "slot_safe" }
 func (c SlotClearUnsafe) apply(e transition) Result {
 	for _, s := range e.Groups[c.Group].Slots {
 		if s.Name == c.Name && s.IsUnsafe() && s.Unsafe.Epoch != c.Epoch {
-			return refuse("slot %s became unsafe again in epoch %s: see 'matriarch slots list'", c.Name, s.Unsafe.Epoch)
+			return refuse("slot %s became unsafe again in epoch %s", c.Name, s.Unsafe.Epoch).withHint(HintListSlots, "")
 		}
 	}
 	return changeSlot(e, c.Group, c.Name, func(s *Slot) {

@@ -50,8 +50,8 @@ func (c TokenPut) apply(e transition) Result {
 		return res
 	}
 	if _, known := e.Tokens[c.Token.ID]; !known && len(e.Tokens) >= maxTokens {
-		return refuse("the cluster has %d join tokens already, including expired ones: "+
-			"revoke some with 'matriarch token revoke'", len(e.Tokens))
+		return refuse("the cluster has %d join tokens already, including expired ones", len(e.Tokens)).
+			withHint(HintRevokeTokens, "")
 	}
 	e.Tokens = cloneWith(e.Tokens, c.Token.ID, c.Token)
 	return done

@@ -62,7 +62,7 @@ func (c UserPut) apply(e transition) Result {
 	case !known && u.Token == nil:
 		return refuse("user %s is not known", u.Name)
 	case !known && len(e.Users) >= maxUsers:
-		return refuse("the cluster has %d users already: remove some with 'matriarch user remove'", len(e.Users))
+		return refuse("the cluster has %d users already", len(e.Users)).withHint(HintRemoveUsers, "")
 	case u.Token != nil:
 		if res := u.Token.checkIdentifiers(); !res.OK {
 			return res
@@ -99,7 +99,7 @@ func (c UserLogin) apply(e transition) Result {
 			return e.recordForCluster(Event{Kind: EventUserLoggedIn, Subject: u.Name})
 		}
 	}
-	return refuse("token %s was used or revoked: ask an admin to create another with 'matriarch user add'", c.Token)
+	return refuse("token %s was used or revoked", c.Token).withHint(HintAskForLogin, "")
 }
 
 // UserDrop removes a user.

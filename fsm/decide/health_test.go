@@ -3,7 +3,6 @@ package decide
 import (
 	"fmt"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -109,9 +108,6 @@ func TestDiagnose(t *testing.T) {
 				t.Errorf("%s is not among the reasons", tc.want)
 			}
 		})
-	}
-	if why := InconclusiveReason(failedWith("53300", "", "sorry")); !strings.Contains(why, "counts as healthy") {
-		t.Errorf("too many clients: %q", why)
 	}
 }
 

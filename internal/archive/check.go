@@ -10,6 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/backup"
+	"matriarch/internal/view/wording"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -99,7 +100,7 @@ func Problems(g fsm.Group) (problems []string) {
 	add := func(format string, args ...any) { problems = append(problems, fmt.Sprintf(format, args...)) }
 	for _, h := range g.Backups.Gaps {
 		add("%s: no restore gets past that; put the WAL back, or run 'matriarch backup create --full'",
-			g.Backups.DescribeGap(h))
+			wording.GapIn(g.Backups, h))
 	}
 	for _, b := range g.Backups.Catalog {
 		if g.CheckBackup(b) == fsm.BackupChecksumErrors {
@@ -111,13 +112,13 @@ func Problems(g fsm.Group) (problems []string) {
 	}
 	for _, r := range g.Backups.Repositories {
 		switch _, canBeTested := g.BackupToTest(r.ID); {
-		case r.Problem() != "":
-			add("%s; see 'matriarch runbook archive-behind'", r.Problem())
+		case !r.IsUsable():
+			add("%s; see 'matriarch runbook archive-behind'", wording.RepositoryProblem(r))
 		case len(g.UsableBackupsIn(r.ID)) == 0 && canBeTested:
 			add("there is no usable backup in %s since a restore test failed: remove the cause and run "+
-				"'matriarch backup test', or run 'matriarch backup create --full'", r.Name())
+				"'matriarch backup test', or run 'matriarch backup create --full'", wording.RepositoryName(r.ID))
 		case len(g.UsableBackupsIn(r.ID)) == 0:
-			add("there is no usable backup in %s: 'matriarch backup create --full' makes one", r.Name())
+			add("there is no usable backup in %s: 'matriarch backup create --full' makes one", wording.RepositoryName(r.ID))
 		}
 	}
 	return problems

@@ -114,8 +114,7 @@ func (d *Demo) command(ctx context.Context, args ...string) ([]byte, error) {
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil {
-		message := strings.TrimSpace(strings.TrimPrefix(stderr.String(), "matriarch: "))
-		return nil, fmt.Errorf("matriarch %s: %w: %s", args[0], err, message)
+		return nil, fmt.Errorf("matriarch %s: %w: %s", args[0], err, strings.TrimSpace(stderr.String()))
 	}
 	return out, nil
 }

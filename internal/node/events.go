@@ -89,7 +89,7 @@ func (n *node) emitEvents(prev, next *fsm.State) {
 			}
 			n.events.Emit(context.Background(), obs.Event{
 				Kind: kind, Node: next.Name(h.Node), Group: id, Epoch: h.Epoch,
-				Message: view.EventText(next, id, h.Event),
+				Message: view.EventText(next, id, h.Event, nil),
 			})
 			if kind == obs.FailoverDone {
 				n.metrics.CountFailover(id)

@@ -11,6 +11,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/authz"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 )
 
 // AccessKind is the kind of an AccessItem.
@@ -105,7 +106,7 @@ func listParameters(s *fsm.State, scope fsm.Scope, p fsm.Parameters) (items []Ac
 			configArgs = []string{"try", "--end"}
 		}
 		removal := commandLine(slices.Concat([]string{"config"}, configArgs, scopeArguments(s, scope))...)
-		items = append(items, AccessItem{kind, name + " for " + s.ScopeName(scope), value, removal})
+		items = append(items, AccessItem{kind, name + " for " + wording.ScopeName(s, scope), value, removal})
 	}
 	for _, name := range slices.Sorted(maps.Keys(p.Values)) {
 		if !authz.MayOperatorSet(name) {

@@ -15,6 +15,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/progress"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 	"matriarch/transport/rpc"
 )
 
@@ -62,7 +63,7 @@ func (r *Runner) TestRestores(ctx context.Context, o BackupOptions) (err error) 
 		title, repos := "restore test", map[fsm.GroupID]int{}
 		for _, g := range o.Groups {
 			if all := g.Backups.Repositories; len(all) > 1 {
-				title, repos[g.ID] = "restore test from "+all[i].Name(), all[i].ID
+				title, repos[g.ID] = "restore test from "+wording.RepositoryName(all[i].ID), all[i].ID
 			}
 		}
 		begin := func(g fsm.Group, id string) fsm.Command {

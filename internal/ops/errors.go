@@ -8,6 +8,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 	"matriarch/transport"
 )
 
@@ -79,7 +80,7 @@ func (e *AbortedError) Error() string {
 // AsError returns the error of a submission, which is a RefusedError if the state machine has refused the command.
 func AsError(res fsm.Result, err error) error {
 	if err == nil && !res.OK {
-		return &RefusedError{res.Reason, res.Conflict}
+		return &RefusedError{wording.Refusal(res), res.Conflict}
 	}
 	return err
 }

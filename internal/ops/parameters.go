@@ -10,6 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 )
 
 // applyTimeout is how long a change of parameters may take to reach every running server.
@@ -106,7 +107,7 @@ func (r *Runner) putParameters(ctx context.Context, st view.Status, e parameterE
 	switch {
 	case err != nil:
 	case res.Parameters == nil:
-		res.Parameters = &ParameterReport{Scope: st.State.ScopeName(e.scope), IsEmpty: true}
+		res.Parameters = &ParameterReport{Scope: wording.ScopeName(st.State, e.scope), IsEmpty: true}
 	case !o.DryRun:
 		err = r.awaitParameters(ctx, e.scope, res.Base.Cluster.Parameters.Revision, res.Parameters)
 	}

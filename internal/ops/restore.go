@@ -41,8 +41,8 @@ func (r *Runner) PlanRestore(ctx context.Context, st view.Status, o RestoreOptio
 	if err := admin.CheckMaySubmit(ctx, r.Client, begin); err != nil {
 		return nil, err
 	}
-	parts, err := st.State.PlanRestore(begin, r.Now())
-	return &RestorePlan{parts, r, begin}, err
+	parts, res := st.State.PlanRestore(begin, r.Now())
+	return &RestorePlan{parts, r, begin}, AsError(res, nil)
 }
 
 // Run begins the restore, waits until all its groups take writes again, and returns the time that they went back to.

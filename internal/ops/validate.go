@@ -14,6 +14,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/serverconfig"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/settings"
 )
@@ -64,7 +65,7 @@ func (r *Runner) validateParameters(
 		return nil, &InvalidError{err}
 	}
 	report := &ParameterReport{
-		Scope: s.ScopeName(put.Scope), Until: next.Until, Changes: []ParameterChange{},
+		Scope: wording.ScopeName(s, put.Scope), Until: next.Until, Changes: []ParameterChange{},
 		Lines: DiffAccessRules(old, next), Overridden: findOverrides(s, put.Scope, old, next),
 		Warnings: pgconf.WarnOfWeakHBALines(newHBA),
 	}
@@ -171,7 +172,7 @@ func findOverrides(s *fsm.State, scope fsm.Scope, old, next fsm.Parameters) (ove
 			was, had := old.Values[name]
 			is, has := next.Values[name]
 			if rank(other) > rank(scope) && (had != has || was != is) {
-				overrides = append(overrides, fmt.Sprintf("%s for %s", name, s.ScopeName(other)))
+				overrides = append(overrides, fmt.Sprintf("%s for %s", name, wording.ScopeName(s, other)))
 			}
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/authz"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 )
 
 // section is one box of the pages for Citus, backups and settings.
@@ -23,7 +24,7 @@ type section struct {
 	Facts       [][2]string
 	Done, Whole int // of a progress bar
 	Table       table
-	Hint        string
+	Hint        string // Hint is Markdown.
 	Actions     []link
 	Folded      bool
 }
@@ -45,7 +46,7 @@ func (p *screen) citus() {
 	case err != nil:
 		out = append(out, section{
 			Title: "Not read from PostgreSQL", Faults: []string{err.Error()},
-			Hint: "The page keeps asking. On a node: 'matriarch citus status'.",
+			Hint: "The page keeps asking. On a node: `matriarch citus status`.",
 		})
 	}
 	for _, a := range p.rows.value {
@@ -92,7 +93,7 @@ func metadataSection(d citus.DatabaseStatus, age time.Duration) section {
 func (p *screen) shardMoves(a admin.CitusAnswer) section {
 	s := section{
 		Title: "Shard moves in " + a.Database,
-		Hint:  "No rebalance is running. 'matriarch citus rebalance --plan' shows what one would move.",
+		Hint:  "No rebalance is running. `matriarch citus rebalance --plan` shows what one would move.",
 	}
 	if a.Progress == nil || a.Error != "" {
 		return section{Title: s.Title, Faults: []string{a.Error}}
@@ -102,7 +103,7 @@ func (p *screen) shardMoves(a admin.CitusAnswer) section {
 		s.fact(fmt.Sprintf("Job %d", j.ID), "%s, %d of %d moves done", j.State, done, all)
 		if s.Faults = j.Errors; j.Active() {
 			s.Done, s.Whole = done, all
-			s.Hint = "A switchover is refused while a shard moves. 'matriarch citus rebalance --stop' stops the job."
+			s.Hint = "A switchover is refused while a shard moves. `matriarch citus rebalance --stop` stops the job."
 			if j.Started != nil && done > 0 {
 				perMove := p.st.At.Sub(*j.Started) / time.Duration(done)
 				s.fact("Time left", "about %s", view.Span(perMove*time.Duration(all-done)))
@@ -127,13 +128,13 @@ func (p *screen) backups() {
 	if set.Tool == "" {
 		p.Body = []section{{
 			Title: "Unknown", Hint: "No backup tool is set: Matriarch makes no backups of this cluster, and does " +
-				"not know of yours. See 'matriarch backup --help'.",
+				"not know of yours. See `matriarch backup --help`.",
 		}}
 		return
 	}
 	all := section{
 		Title: "Schedule",
-		Hint:  "To make a backup: 'matriarch backup create --group G'. To restore: 'matriarch restore --help'.",
+		Hint:  "To make a backup: `matriarch backup create --group G`. To restore: `matriarch restore --help`.",
 	}
 	all.fact("Tool", "%s", set.Tool)
 	when := either(set.At == fsm.Never, "on request only", "daily at "+set.At+" UTC")
@@ -157,12 +158,12 @@ func (p *screen) backupsOf(g fsm.Group) section {
 		s.Faults = append(s.Faults, "the last backup failed: "+view.EndingText(b.Last.Ending))
 	}
 	for _, r := range b.Repositories {
-		if r.Problem() != "" {
-			s.Faults = append(s.Faults, r.Problem())
+		if !r.IsUsable() {
+			s.Faults = append(s.Faults, wording.RepositoryProblem(r))
 		}
 	}
 	for _, h := range b.Gaps {
-		s.Faults = append(s.Faults, b.DescribeGap(h))
+		s.Faults = append(s.Faults, wording.GapIn(b, h))
 	}
 	s.fact("WAL archived", "%s", either(g.Archived.To.IsZero(), "none yet", "up to "+p.formatWithAge(g.Archived.To)))
 	switch from, to := p.st.State.RecoverableRange(g); {
@@ -184,8 +185,8 @@ func (p *screen) backupsOf(g fsm.Group) section {
 		s.fact("Restore test", "under way since %s", p.formatWithAge(b.RunningTest.At))
 	case t == nil:
 		s.fact("Restore test", "never run")
-	case b.RestoreTestFailure() != "":
-		s.Faults = append(s.Faults, "the last restore test failed: "+b.RestoreTestFailure())
+	case wording.RestoreTestFailure(b) != "":
+		s.Faults = append(s.Faults, "the last restore test failed: "+wording.RestoreTestFailure(b))
 	default:
 		s.fact("Restore test", "passed %s", p.formatWithAge(t.Ended))
 	}
@@ -193,7 +194,7 @@ func (p *screen) backupsOf(g fsm.Group) section {
 	for _, k := range slices.Backward(b.Catalog) {
 		kind := either(k.Full, "full", "incremental")
 		if len(b.Repositories) > 1 {
-			kind += " in " + b.Repository(k.Repo).Name()
+			kind += " in " + wording.RepositoryName(k.Repo)
 		}
 		if defect := view.DescribeDefect(g, k); defect != "" {
 			kind += ", " + defect
@@ -210,9 +211,9 @@ func (p *screen) settings() {
 		return either(ok, a.By.String()+", "+formatTime(a.At), "")
 	}
 	head := []string{"Setting", "Value", "Default", "Changed by", "Meaning"}
-	all := section{Title: "Cluster", Table: table{Head: head}, Hint: "To change one: 'matriarch config set KEY=VALUE'."}
+	all := section{Title: "Cluster", Table: table{Head: head}, Hint: "To change one: `matriarch config set KEY=VALUE`."}
 	for _, x := range fsm.ClusterSettings(&state.Cluster.Settings) {
-		all.Table.add(x.Key, x.Get(), x.Default, author(x.Key), x.Help)
+		all.Table.add(x.Key, x.Get(), x.Default, author(x.Key), wording.SettingHelp(x))
 	}
 	slices.SortStableFunc(all.Table.Rows, func(a, b []string) int { // Changed settings come first.
 		return either(a[1] == a[2], 1, 0) - either(b[1] == b[2], 1, 0)
@@ -223,7 +224,7 @@ func (p *screen) settings() {
 		own := fsm.GroupSettings(new(state.Groups[id]))
 		s := section{
 			Title: fmt.Sprintf("Group %d", id), Table: table{Head: head[:4]}, Folded: maps.Equal(own.Values(), usual),
-			Hint: fmt.Sprintf("To change one: 'matriarch config set --group %d KEY=VALUE'.", id),
+			Hint: fmt.Sprintf("To change one: `matriarch config set --group %d KEY=VALUE`.", id),
 		}
 		for _, x := range own {
 			s.Table.add(x.Key, x.Get(), usual[x.Key], author(fsm.GroupKey(id, x.Key)))
@@ -238,7 +239,7 @@ func parametersSection(state *fsm.State) section {
 	t := state.Cluster.Parameters
 	s := section{
 		Title: "PostgreSQL parameters",
-		Hint:  "To set one: 'matriarch config set -p NAME=VALUE'. Those in the file of a node are not shown.",
+		Hint:  "To set one: `matriarch config set -p NAME=VALUE`. Those in the file of a node are not shown.",
 	}
 	s.Table.Head = []string{"Parameter", "Value", "For", "Changed by"}
 	for _, scope := range slices.Sorted(maps.Keys(t.Scopes)) {
@@ -255,7 +256,7 @@ func parametersSection(state *fsm.State) section {
 		now := authz.RedactParameters(t.Scopes[scope])
 		lines := map[string][]string{"pg_hba.conf": now.HBA, "pg_ident.conf": now.Ident}
 		for _, name := range fsm.ChangedParameters(fsm.Parameters{}, now) {
-			s.Table.add(name, cmp.Or(now.Values[name], strings.Join(lines[name], "\n")), state.ScopeName(scope),
+			s.Table.add(name, cmp.Or(now.Values[name], strings.Join(lines[name], "\n")), wording.ScopeName(state, scope),
 				authors[name])
 		}
 	}

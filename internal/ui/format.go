@@ -36,20 +36,12 @@ func formatSize(n int64) string {
 }
 
 var (
-	quotedCommand   = regexp.MustCompile("(?:&#39;|`)((?:matriarch|systemctl|journalctl) .*?)(?:&#39;|`)")
-	trailingCommand = regexp.MustCompile(`(^|: )((?:matriarch|systemctl|journalctl) [-\w =.]+)$`)
-	markup          = regexp.MustCompile("`([^`]+)`" + `|\*\*(.+?)\*\*|\[([^]]+)\]\(([^)#]*)[^)]*\)`)
-	listItem        = regexp.MustCompile(`^([-*]|\d+\.) +(.*)`)
+	markup   = regexp.MustCompile("`([^`]+)`" + `|\*\*(.+?)\*\*|\[([^]]+)\]\(([^)#]*)[^)]*\)`)
+	listItem = regexp.MustCompile(`^([-*]|\d+\.) +(.*)`)
 )
 
-// prose escapes a message, and sets the commands that it quotes, or ends with, as code.
-func prose(text string) template.HTML {
-	text = trailingCommand.ReplaceAllString(html.EscapeString(text), "$1<code>$2</code>")
-	return template.HTML(quotedCommand.ReplaceAllString(text, "<code>$1</code>"))
-}
-
-// inline escapes a line of a runbook, and renders its code, bold text and links. Only links to other runbooks become
-// anchors.
+// inline escapes a line of a runbook or a hint of the page, and renders its code, bold text and links. Only links to
+// runbooks become anchors.
 func inline(text string) template.HTML { return template.HTML(renderMarkup(html.EscapeString(text))) }
 
 func renderMarkup(escaped string) string {

@@ -226,7 +226,7 @@ func (p *screen) history() {
 		if b.Groups = append(b.Groups, filter("Group "+name, name, show)); group != "" && group != name {
 			continue
 		}
-		for _, h := range view.History(s, id) {
+		for _, h := range view.History(s, id, nil) {
 			if show == "" {
 				lines = append(lines, line{h.Index, h.At, name, h.Label, h.Text})
 			}

@@ -55,7 +55,7 @@ var files embed.FS
 
 // templates are parsed on first use, because the sentinel and the command line are the same binary.
 var templates = sync.OnceValue(func() *template.Template {
-	funcs := template.FuncMap{"time": formatTime, "inline": inline, "prose": prose, "capitalize": capitalize}
+	funcs := template.FuncMap{"time": formatTime, "inline": inline, "capitalize": capitalize}
 	return template.Must(template.New("").Funcs(funcs).ParseFS(files, "templates/*.html"))
 })
 

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/view/wording"
 )
 
 // Archive is the state of a group's WAL archive.
@@ -52,6 +53,6 @@ func DescribeDefect(g fsm.Group, b fsm.Backup) string {
 	case fsm.BackupDamaged:
 		return "damaged: see backup verify"
 	default:
-		return "unusable: " + defect.Describe()
+		return "unusable: " + wording.Defect(defect)
 	}
 }

@@ -100,7 +100,7 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 		case h.Kind == fsm.EventOperationEnded || h.Kind == fsm.EventOperationRefused:
 			kind, by = Unplanned, ""
 			if len(out) > 0 {
-				out[len(out)-1].markAborted(EventText(s, g, h.Event))
+				out[len(out)-1].markAborted(EventText(s, g, h.Event, nil))
 			}
 		}
 		if !h.Kind.ChangesPrimary() {
@@ -138,7 +138,7 @@ func newChange(s *fsm.State, g fsm.GroupID, h fsm.HistoryEntry, kind fsm.Operati
 	switch {
 	case h.Kind.EndsLease():
 		if c.From = s.Name(h.Node); kind == Unplanned {
-			c.Cause = EventText(s, g, h.Event)
+			c.Cause = EventText(s, g, h.Event, nil)
 		}
 	case h.Epoch.N <= 1:
 		c.Kind = First
@@ -153,7 +153,7 @@ func newChange(s *fsm.State, g fsm.GroupID, h fsm.HistoryEntry, kind fsm.Operati
 }
 
 func newStep(s *fsm.State, g fsm.GroupID, e fsm.Event) Step {
-	return Step{Kind: eventWording[e.Kind].label, Rule: decide.RuleBehind(e), Text: EventText(s, g, e)}
+	return Step{Kind: eventWording[e.Kind].label, Rule: decide.RuleBehind(e), Text: EventText(s, g, e, nil)}
 }
 
 // applyTiming replaces the steps from the history, whose times come from several clocks, by the measured steps.

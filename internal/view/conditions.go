@@ -324,6 +324,6 @@ func (f *problemFinder) checkConditions(m Member, r fsm.Report) {
 			isListed[problem], detail = true, describeProblem(r.Conditions, problem)
 		}
 		p := f.addForMember(m, problem, "%s%s", m.Name, predicate).withDetail(detail)
-		p.Next = cmp.Or(row.hint, p.Next)
+		p.Step = cmp.Or(NextStep{Advice: row.hint}, p.Step)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/view/wording"
 )
 
 // The summary of a cluster skips most events with these labels.
@@ -161,14 +162,14 @@ func EndingText(e fsm.Ending) string {
 	case e.Outcome == fsm.Interrupted:
 		return "a change or restart of the primary interrupted it; Matriarch repeats it after a minute"
 	case e.Cause == "":
-		return e.Detail
+		return e.Detail + wording.Hint(e.Hint)
 	}
 	return strings.NewReplacer("{primary}", e.Primary, "{phase}", string(e.InPhase), "{detail}", e.Detail).
 		Replace(causeWording[e.Cause])
 }
 
-// EventText returns the sentence for an event of a group.
-func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event) string {
+// EventText returns the sentence for an event of a group. The zone is the reader's, as in Status.Zone.
+func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) string {
 	template := auditWording[e.Audit] + eventWording[e.Kind].text
 	if failure, ok := failureWording[e.Kind]; ok && !e.Ending.Succeeded() {
 		template = failure
@@ -179,20 +180,26 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event) string {
 		}
 		return ""
 	}
-	node, repo, stamp := s.Name(e.Node), fsm.Repository{ID: e.Repo}.Name(), e.Time.Format(time.RFC3339)
+	node, repo, stamp := s.Name(e.Node), wording.RepositoryName(e.Repo), e.Time.Format(time.RFC3339)
 	by := e.By.String()
+	if zone != nil {
+		stamp = Time(e.Time, zone)
+	}
+	gap := ""
+	if e.Gap != nil {
+		gap = wording.Gap(*e.Gap)
+	}
 	// A Replacer does not search the values that it inserts, so a value may contain braces.
 	return strings.NewReplacer(
 		"{node}", node, "{ to node}", when(e.Node != "" && e.Operation != fsm.Restart, " to "+node),
 		"{by}", by, "{, by}", when(by != "", ", asked for by "+by),
 		"{repo}", repo, "{repo: }", when(len(s.Groups[g].Backups.Repositories) > 1, repo+": "),
 		"{rfc3339}", stamp, "{ until}", when(!e.Time.IsZero(), " until "+stamp),
-		"{time}", e.Time.UTC().Format(time.DateTime+" UTC"), "{duration}", e.Duration.Round(time.Second).String(),
+		"{time}", Time(e.Time, cmp.Or(zone, time.UTC)), "{duration}", e.Duration.Round(time.Second).String(),
 		"{operation}", string(e.Operation), "{cause}", causeWording[e.Cause], "{ending}", EndingText(e.Ending),
 		"{subject}", e.Subject, "{detail}", e.Detail, "{role}", string(e.Role), "{number}", fmt.Sprint(e.Number),
 		"{timeline}", fmt.Sprint(e.Timeline), "{parent}", fmt.Sprint(e.Parent), "{lsn}", e.LSN.String(),
-		"{before}", e.Before.String(), "{after}", e.After.String(), "{slot}", fmt.Sprint(e.Slot), "{gap}",
-		fmt.Sprint(e.Gap),
+		"{before}", e.Before.String(), "{after}", e.After.String(), "{slot}", fmt.Sprint(e.Slot), "{gap}", gap,
 		"{member}", cmp.Or(e.Subject, "an unknown node"), "{fault}", Describe(e.Fault),
 	).Replace(template)
 }
@@ -206,9 +213,9 @@ type HistoryEntry struct {
 }
 
 // History returns the history of a group, oldest first.
-func History(s *fsm.State, g fsm.GroupID) (out []HistoryEntry) {
+func History(s *fsm.State, g fsm.GroupID, zone *time.Location) (out []HistoryEntry) {
 	for _, h := range s.History[g] {
-		out = append(out, HistoryEntry{h, h.By.String(), eventWording[h.Kind].label, EventText(s, g, h.Event)})
+		out = append(out, HistoryEntry{h, h.By.String(), eventWording[h.Kind].label, EventText(s, g, h.Event, zone)})
 	}
 	return out
 }

@@ -28,7 +28,7 @@ func TestEveryEventKindHasWording(t *testing.T) {
 			s.History[0] = append(s.History[0], fsm.HistoryEntry{Event: e})
 		}
 	}
-	entries := view.History(s, 0)
+	entries := view.History(s, 0, nil)
 	if len(entries) == 0 {
 		t.Fatal("found no kinds of events")
 	}
@@ -91,7 +91,7 @@ func TestEventText(t *testing.T) {
 			Kind: fsm.EventRestoreEnded, Ending: fsm.EndingOf("why"), Cause: fsm.CauseDataUnchanged,
 		},
 	} {
-		if got := view.EventText(s, 1, e); got != want {
+		if got := view.EventText(s, 1, e, nil); got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}

@@ -33,7 +33,20 @@ type ProblemKind struct {
 	Grade    Grade
 	Runbook  string
 	Reaction string // completes "Matriarch ..."
-	Next     string
+	Next     NextStep
+}
+
+// NextStep is what the operator should do about a problem. Either part may be empty.
+type NextStep struct {
+	Advice  string
+	Command string // a shell command that follows the advice
+}
+
+func (s NextStep) String() string {
+	if s.Advice != "" && s.Command != "" {
+		return s.Advice + ": " + s.Command
+	}
+	return s.Advice + s.Command
 }
 
 // ProblemKinds has every kind of problem, in the order in which status lists them: the most severe first, and a cause
@@ -41,240 +54,274 @@ type ProblemKind struct {
 var ProblemKinds = []ProblemKind{
 	{
 		"superseded", Down, "lost-majority", "keeps PostgreSQL stopped on the nodes of the replaced cluster",
-		"join the node to the new cluster with the command in: matriarch status",
+		NextStep{"join the node to the new cluster with the command in", "matriarch status"},
 	},
 	{
 		ProblemNoLeader, Down, "lost-majority", "keeps trying to elect a Raft leader",
-		"start the voters that are down, or repair the network between them",
+		NextStep{Advice: "start the voters that are down, or repair the network between them"},
 	},
 	{
 		problemTwoPrimaries, Down, "maintenance", "stops no server during maintenance",
-		"stop one, and name the other: matriarch maintenance end --group {group} --primary NODE",
+		NextStep{"stop one, and name the other", "matriarch maintenance end --group {group} --primary NODE"},
 	},
 	{
 		"not-initialised", Down, "no-primary", "lets one member create the first data directory",
-		"if it lasts: matriarch explain --group {group}",
+		NextStep{"if it lasts", "matriarch explain --group {group}"},
 	},
 	{
 		"no-primary", Down, "no-primary", "elects a member that has every acknowledged commit",
-		"if it lasts: matriarch explain --group {group}",
+		NextStep{"if it lasts", "matriarch explain --group {group}"},
 	},
-	{problemPrimarySilent, Down, "node-down", "fails over, at the latest when the lease ends", "check the host of {node}"},
+	{
+		problemPrimarySilent, Down, "node-down", "fails over, at the latest when the lease ends",
+		NextStep{Advice: "check the host of {node}"},
+	},
 	{
 		"primary-stopped", Down, "maintenance", "starts no server during maintenance",
-		"start PostgreSQL, or: matriarch maintenance end --group {group}",
+		NextStep{"start PostgreSQL, or", "matriarch maintenance end --group {group}"},
 	},
 	{
 		"commits-wait", Down, "commits-wait", "lets commits wait until enough standbys confirm them",
-		"bring a standby back, or: matriarch config set --group {group} strict=false",
+		NextStep{"bring a standby back, or", "matriarch config set --group {group} strict=false"},
 	},
 	{
 		problemPrimaryOpening, Down, "no-primary", "promotes {node} and connects its standbys",
-		"if it lasts: matriarch explain {node}",
+		NextStep{"if it lasts", "matriarch explain {node}"},
 	},
 	{
 		ProblemReadOnly, Down, "settings", "leaves the correction to you, and does not fail over",
-		"reset default_transaction_read_only with the command in: matriarch status",
+		NextStep{"reset default_transaction_read_only with the command in", "matriarch status"},
 	},
 	{
 		problemPrimaryUnhealthy, Down, "unhealthy-host", "hands the group over to a healthy standby",
-		"repair the host: matriarch status {node}",
+		NextStep{"repair the host", "matriarch status {node}"},
 	},
 
 	{
 		ProblemOldPicture, Risk, "lost-majority", "shows this node's copy of the cluster state",
-		"on another host: matriarch status",
+		NextStep{"on another host", "matriarch status"},
 	},
 	{
 		"arbiter-leads", Risk, "lost-majority", "hands leadership over once another voter has caught up",
-		"start the voters that have a database",
+		NextStep{Advice: "start the voters that have a database"},
 	},
 	{
 		"unfenced", Risk, "weak-fence", "stops that server as soon as the agent there runs",
-		"start matriarch on {node}, or stop PostgreSQL there",
+		NextStep{Advice: "start matriarch on {node}, or stop PostgreSQL there"},
 	},
 	{
 		"sync-unknown", Risk, "lost-majority", "records a new synchronous set",
-		"if it lasts: matriarch explain --group {group}",
+		NextStep{"if it lasts", "matriarch explain --group {group}"},
 	},
 	{
 		problemSyncOverridden, Risk, "node-does-not-stream",
-		"restores the setting, and elects no standby until they catch up", "if it lasts: matriarch explain {node}",
+		"restores the setting, and elects no standby until they catch up",
+		NextStep{"if it lasts", "matriarch explain {node}"},
 	},
 	{
 		"degraded", Risk, "node-does-not-stream", "makes each standby synchronous once it has caught up",
-		"bring the standbys back: matriarch list --group {group}",
+		NextStep{"bring the standbys back", "matriarch list --group {group}"},
 	},
-	{"node-silent", Risk, "node-down", "takes {node} back when it returns", "on {node}: systemctl status matriarch"},
+	{
+		"node-silent", Risk, "node-down", "takes {node} back when it returns",
+		NextStep{"on {node}", "systemctl status matriarch"},
+	},
 	{
 		"node-unhealthy", Risk, "unhealthy-host", "prefers other members in a failover",
-		"repair the host: matriarch status {node}",
+		NextStep{"repair the host", "matriarch status {node}"},
 	},
 	{
 		"not-streaming", Risk, "node-does-not-stream", "starts, rewinds or clones {node} as needed",
-		"matriarch explain {node}",
+		NextStep{Command: "matriarch explain {node}"},
 	},
 	{
 		"proxy-exposes-trust", Risk, "access-rules", "keeps the line in force and the proxy open",
-		"remove or narrow the line: {runbook}",
+		NextStep{"remove or narrow the line", "{runbook}"},
 	},
 	{
 		"access-rule-invalid", Risk, "access-rules", "rejects those clients until the line loads again",
-		"correct the line or its file: {runbook}",
+		NextStep{"correct the line or its file", "{runbook}"},
 	},
-	{"citus-metadata", Risk, "citus-metadata", "keeps trying to repair pg_dist_node", "matriarch citus status"},
+	{
+		"citus-metadata", Risk, "citus-metadata", "keeps trying to repair pg_dist_node",
+		NextStep{Command: "matriarch citus status"},
+	},
 	{
 		"repository-unusable", Risk, "archive-behind", "checks the repository every minute, and creates no new one",
-		"repair the mount or the configuration, then: matriarch backup verify --group {group}",
+		NextStep{"repair the mount or the configuration, then", "matriarch backup verify --group {group}"},
 	},
 	{
 		"archive-failing", Risk, "archive-behind", "keeps the WAL on every member and tries again",
-		"repair the archive before pg_wal fills the disk",
+		NextStep{Advice: "repair the archive before pg_wal fills the disk"},
 	},
 	{
 		"archive-gap", Risk, "no-backup", "checks the archive every hour and after each backup",
-		"put the WAL back, or: matriarch backup create --group {group} --full",
+		NextStep{"put the WAL back, or", "matriarch backup create --group {group} --full"},
 	},
 	{
 		problemSlotUnsafe, Risk, "unsafe-slot", "keeps the slot, and reports it until you act",
-		"resynchronize the consumer: {runbook}",
+		NextStep{"resynchronize the consumer", "{runbook}"},
 	},
 	{
 		"checksum-errors", Risk, "no-backup", "keeps the usable backups, and tries again as backup_at says",
-		"switch over from {node}, then: matriarch backup create --group {group} --full",
+		NextStep{"switch over from {node}, then", "matriarch backup create --group {group} --full"},
 	},
 	{
 		"lease-late", Risk, "slow-disk", "stops the primary if its lease ends",
-		"on {node} and on each voter: matriarch doctor",
+		NextStep{"on {node} and on each voter", "matriarch doctor"},
 	},
 	{
 		"sync-changing", Risk, "node-does-not-stream", "waits until the new set has confirmed a commit",
-		"if it lasts: matriarch explain {node}",
+		NextStep{"if it lasts", "matriarch explain {node}"},
 	},
 	{
 		"not-synchronous", Risk, "standby-lags", "makes {node} synchronous once it has caught up",
-		"if it lasts: matriarch status {node}",
+		NextStep{"if it lasts", "matriarch status {node}"},
 	},
 	{
 		problemSlowRaft, Risk, "slow-disk", "stops the primaries if a commit outlasts their leases",
-		"on each voter: matriarch doctor",
+		NextStep{"on each voter", "matriarch doctor"},
 	},
 	{
 		problemPrimaryFlaps, Risk, "after-failover", "fails over each time the primary fails",
-		"find the cause: matriarch history --group {group}",
+		NextStep{"find the cause", "matriarch history --group {group}"},
 	},
 
 	{
 		problemMaintenanceOverdue, Note, "maintenance", "leaves PostgreSQL alone and does not fail over",
-		"if the work is done: matriarch maintenance end --group {group}",
+		NextStep{"if the work is done", "matriarch maintenance end --group {group}"},
 	},
 	{
 		problemMaintenance, Note, "maintenance", "leaves PostgreSQL alone and does not fail over",
-		"when the work is done: matriarch maintenance end --group {group}",
+		NextStep{"when the work is done", "matriarch maintenance end --group {group}"},
 	},
 	{
 		problemPaused, Note, "paused", "promotes no other member if the primary fails",
-		"matriarch config set --group {group} automatic_failover=true",
+		NextStep{Command: "matriarch config set --group {group} automatic_failover=true"},
 	},
 	{
 		"restoring", Note, "unfinished-work", "restores a copy beside the data, then switches to it",
-		"wait, or cancel it: matriarch restore --abort",
+		NextStep{"wait, or cancel it", "matriarch restore --abort"},
 	},
 	{
 		problemPrimaryChanged, Note, "after-failover", "takes a former primary back as a standby",
-		"find the cause: matriarch history --group {group}",
+		NextStep{"find the cause", "matriarch history --group {group}"},
 	},
-	{problemNoBackup, Note, "no-backup", "makes backups as backup_at says", "matriarch backup create --group {group}"},
+	{
+		problemNoBackup, Note, "no-backup", "makes backups as backup_at says",
+		NextStep{Command: "matriarch backup create --group {group}"},
+	},
 	{
 		"backup-failed", Note, "no-backup", "repeats a scheduled backup after 15 minutes",
-		"fix the cause, then: matriarch backup create --group {group}",
+		NextStep{"fix the cause, then", "matriarch backup create --group {group}"},
 	},
 	{
 		"backup-damaged", Note, "no-backup", "does not count that backup for the range or for retention",
-		"matriarch backup create --group {group} --full",
+		NextStep{Command: "matriarch backup create --group {group} --full"},
 	},
 	{
 		"restore-test-failed", Note, "no-backup", "keeps the backups as they are",
-		"matriarch backup verify --group {group}",
+		NextStep{Command: "matriarch backup verify --group {group}"},
 	},
 	{
 		"no-restore-point", Note, "no-restore-point", "tries again in each period of restore_point_every",
-		"fix the cause, then: matriarch backup point NAME",
+		NextStep{"fix the cause, then", "matriarch backup point NAME"},
 	},
 	{
 		"old-archive-gap", Note, "no-backup", "lists the gap until the older backups expire",
-		"see what can be restored: matriarch backup list --group {group}",
+		NextStep{"see what can be restored", "matriarch backup list --group {group}"},
 	},
 	{
 		"foreign-timeline", Note, "archive-behind", "follows no such timeline, and skips its number",
-		"find that server, and stop its archiving",
+		NextStep{Advice: "find that server, and stop its archiving"},
 	},
 	{
 		"certificate-expires", Note, "certificate-expires", "renews the certificates that it issued, but not the CA",
-		"matriarch certificates show",
+		NextStep{Command: "matriarch certificates show"},
 	},
-	{"standby-lags", Note, "standby-lags", "keeps the WAL that {node} still needs", "on {node}: matriarch doctor"},
+	{
+		"standby-lags", Note, "standby-lags", "keeps the WAL that {node} still needs",
+		NextStep{"on {node}", "matriarch doctor"},
+	},
 	{
 		"upstream-unused", Note, "node-does-not-stream", "returns to that standby when it can",
-		"repair that standby, or correct the tag replicatefrom of {node}",
+		NextStep{Advice: "repair that standby, or correct the tag replicatefrom of {node}"},
 	},
 	{
 		"slow-failover", Note, "node-down", "fails over only after the lease has ended",
-		"matriarch explain --group {group}",
+		NextStep{Command: "matriarch explain --group {group}"},
 	},
 	{
 		"zone-loss", Note, "settings", "would wait for that zone to return",
-		"spread voters and standbys over zones, and: matriarch config set synchronous_zone_preference=other",
+		NextStep{"spread voters and standbys over zones, and", "matriarch config set synchronous_zone_preference=other"},
 	},
-	{"cannot-promote", Note, "node-warning", "does not promote {node}", "on {node}: matriarch doctor"},
-	{"watchdog-failed", Note, "node-warning", "fences PostgreSQL without the watchdog", "on {node}: matriarch doctor"},
-	{"action-fails", Note, "node-warning", "tries again", "matriarch explain {node}"},
-	{"slots", Note, "node-warning", "leaves the decision to you", "matriarch slots list"},
-	{"login", Note, "node-warning", "repairs its own roles, and restarts nothing", "matriarch status {node}"},
+	{
+		"cannot-promote", Note, "node-warning", "does not promote {node}",
+		NextStep{"on {node}", "matriarch doctor"},
+	},
+	{
+		"watchdog-failed", Note, "node-warning", "fences PostgreSQL without the watchdog",
+		NextStep{"on {node}", "matriarch doctor"},
+	},
+	{
+		"action-fails", Note, "node-warning", "tries again",
+		NextStep{Command: "matriarch explain {node}"},
+	},
+	{
+		"slots", Note, "node-warning", "leaves the decision to you",
+		NextStep{Command: "matriarch slots list"},
+	},
+	{
+		"login", Note, "node-warning", "repairs its own roles, and restarts nothing",
+		NextStep{Command: "matriarch status {node}"},
+	},
 	{
 		"prepared-transaction", Note, "citus-metadata", "ends only those that Citus began in a listed database",
-		"matriarch citus status",
+		NextStep{Command: "matriarch citus status"},
 	},
 	{
 		"database-unlisted", Note, "citus-metadata", "does not update its pg_dist_node after a failover",
-		"drop the database, or add it to the setting databases",
+		NextStep{Advice: "drop the database, or add it to the setting databases"},
 	},
 	{
 		"bad-setting", Note, "settings", "leaves the correction to you",
-		"correct the setting where it was made: {runbook}",
+		NextStep{"correct the setting where it was made", "{runbook}"},
 	},
 	{
 		"settings-differ", Note, "settings", "lets each node keep the settings of its own file",
-		"make postgresql.parameters and postgresql.hba the same in both files",
+		NextStep{Advice: "make postgresql.parameters and postgresql.hba the same in both files"},
 	},
 	{
 		"too-few-standbys", Note, "settings", "uses the standbys that exist, unless the group is strict",
-		"add a standby, or lower synchronous_node_count",
+		NextStep{Advice: "add a standby, or lower synchronous_node_count"},
 	},
 	{
 		"restart-pending", Note, "restart-pending", "restarts it only when you ask",
-		"matriarch restart --group {group} --pending",
+		NextStep{Command: "matriarch restart --group {group} --pending"},
 	},
-	{"weak-fence", Note, "weak-fence", "has to search for its processes to stop it", "matriarch restart --node {node}"},
+	{
+		"weak-fence", Note, "weak-fence", "has to search for its processes to stop it",
+		NextStep{Command: "matriarch restart --node {node}"},
+	},
 	{
 		"set-aside", Note, "set-aside", "keeps whatever may be the only copy of a write",
-		"inspect the data, then delete it: matriarch status {node}",
+		NextStep{"inspect the data, then delete it", "matriarch status {node}"},
 	},
 	{
 		"trial", Note, "unfinished-work", "prefers other members in a failover",
-		"to end it now: matriarch config try --end --node {node}",
+		NextStep{"to end it now", "matriarch config try --end --node {node}"},
 	},
 	{
 		"retired", Note, "unfinished-work", "keeps its servers running",
-		"remove its nodes, or: matriarch citus add-group {group}",
+		NextStep{"remove its nodes, or", "matriarch citus add-group {group}"},
 	},
 	{
 		"arbiter-idle", Note, "unfinished-work", "gives it a vote once there are three nodes",
-		"join a second host with a database",
+		NextStep{Advice: "join a second host with a database"},
 	},
 	{
 		"upgrade-open", Note, "unfinished-work", "keeps new features off, so that you can still downgrade",
-		"matriarch upgrade finish",
+		NextStep{Command: "matriarch upgrade finish"},
 	},
 }
 

@@ -39,6 +39,8 @@ type Problem struct {
 
 	// Headline is Text without the group's number in front, and without details such as a tool's whole message.
 	Headline string `json:"-"`
+	// Step is Next in its parts, for a front end that sets a command apart.
+	Step NextStep `json:"-"`
 	// Help is the command that shows the runbook. It is empty if Next has that command.
 	Help string `json:"-"`
 }
@@ -57,10 +59,10 @@ type problemFinder struct {
 func newProblem(code ProblemCode) Problem {
 	k := ProblemKinds[rank(code)]
 	help := "matriarch runbook " + k.Runbook
-	return Problem{Code: code, Grade: k.Grade, Reaction: k.Reaction, Next: k.Next, Runbook: k.Runbook, Help: help}
+	return Problem{Code: code, Grade: k.Grade, Reaction: k.Reaction, Step: k.Next, Runbook: k.Runbook, Help: help}
 }
 
-// add records a problem. The caller may then set Since, and replace the defaults of Reaction and Next.
+// add records a problem. The caller may then set Since, and replace the defaults of Reaction and Step.
 func (f *problemFinder) add(code ProblemCode, group fsm.GroupID, node, format string, args ...any) *Problem {
 	p := newProblem(code)
 	p.Group, p.Node, p.Text = group, node, fmt.Sprintf(format, args...)
@@ -127,10 +129,11 @@ func findProblems(st Status, c Cluster) []Problem {
 			continue
 		}
 		fill := strings.NewReplacer("{group}", strconv.Itoa(int(p.Group)), "{node}", p.Node, "{runbook}", p.Help)
-		if strings.Contains(p.Next, "{runbook}") {
+		if p.Step.Command == "{runbook}" {
 			p.Help = ""
 		}
-		p.Reaction, p.Next = fill.Replace(p.Reaction), fill.Replace(p.Next)
+		p.Step = NextStep{fill.Replace(p.Step.Advice), fill.Replace(p.Step.Command)}
+		p.Reaction, p.Next = fill.Replace(p.Reaction), p.Step.String()
 		if p.Since.IsZero() {
 			p.Since = st.ProblemStarts[p.Key()]
 		}
@@ -163,7 +166,7 @@ func (f *problemFinder) checkRaft() {
 	case r.Leader == "" && len(st.LogLoss) > 0:
 		p := f.addForCluster(ProblemNoLeader, "%s", st.Abstentions())
 		p.Reaction = "waits until a majority of intact voters has elected a leader, which then fills the log"
-		p.Next = "start the other voters; where raft_dir is not mounted, mount it and restart matriarch"
+		p.Step = NextStep{Advice: "start the other voters; where raft_dir is not mounted, mount it and restart matriarch"}
 	case r.Leader == "":
 		p := f.addForCluster(ProblemNoLeader,
 			"%s hears no Raft leader: a majority of the voters (%s) must run and reach each other", st.Name,
@@ -171,8 +174,10 @@ func (f *problemFinder) checkRaft() {
 		p.Since = f.timeAgo(st.Raft.LastContact)
 		others := slices.DeleteFunc(slices.Clone(r.Voters), func(name string) bool { return name == st.Name })
 		if len(others) > 0 { // Only a leader knows which voters are down.
-			p.Next = "repair the network, or on each voter that is down (check " + strings.Join(others, ", ") +
-				"): systemctl start matriarch"
+			p.Step = NextStep{
+				"repair the network, or on each voter that is down (check " + strings.Join(others, ", ") + ")",
+				"systemctl start matriarch",
+			}
 		}
 		if st.failsafeActive() {
 			p.Reaction = fmt.Sprintf("keeps the primary %s up by failsafe while every member of its group answers",

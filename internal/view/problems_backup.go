@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/view/wording"
 )
 
 const (
@@ -15,15 +16,15 @@ const (
 // checkArchive adds the defects that the primary has found in the group's archive.
 func (f *problemFinder) checkArchive(g fsm.Group) {
 	for _, r := range g.Backups.Repositories {
-		if r.Problem() != "" {
-			p := f.addForGroup("repository-unusable", g.ID, "%s", r.Problem())
+		if !r.IsUsable() {
+			p := f.addForGroup("repository-unusable", g.ID, "%s", wording.RepositoryProblem(r))
 			if r.Unavailable != "" {
-				p.Headline = r.Name() + " cannot be read"
+				p.Headline = wording.RepositoryName(r.ID) + " cannot be read"
 			}
 		}
 	}
 	for _, h := range g.Backups.Gaps {
-		text := g.Backups.DescribeGap(h)
+		text := wording.GapIn(g.Backups, h)
 		if slices.ContainsFunc(g.UsableBackupsIn(h.Repo), func(b fsm.Backup) bool { return b.Start >= h.End }) {
 			f.addForGroup("old-archive-gap", g.ID, "%s: a newer backup covers the present", text)
 		} else {
@@ -46,10 +47,10 @@ func (f *problemFinder) checkBackups(g fsm.Group) {
 		missing = f.addForGroup(problemNoBackup, g.ID, "the newest backup is %s old", Span(f.st.At.Sub(last)))
 		missing.Since = last.Add(maxBackupAge)
 	} else if repo, ok := repositoryWithoutBackup(g); ok {
-		missing = f.addAboutGroup(problemNoBackup, g.ID, "has no usable backup in %s", repo.Name())
+		missing = f.addAboutGroup(problemNoBackup, g.ID, "has no usable backup in %s", wording.RepositoryName(repo.ID))
 	}
 	if missing != nil && g.Backups.Run != nil {
-		missing.Reaction, missing.Next = "is making a backup now", "follow it: matriarch backup list --group {group}"
+		missing.Reaction, missing.Step = "is making a backup now", NextStep{"follow it", "matriarch backup list --group {group}"}
 	}
 	switch b := g.Backups.Last; {
 	case b == nil || b.Succeeded():
@@ -64,12 +65,12 @@ func (f *problemFinder) checkBackups(g fsm.Group) {
 	case g.Backups.Run == nil:
 		p := f.addForGroup("backup-failed", g.ID, "a change or restart of the primary interrupted the last backup")
 		p.Since, p.Reaction = b.Ended, "repeats the interrupted backup after a minute"
-		p.Next = "wait; to follow it: matriarch backup list --group {group}"
+		p.Step = NextStep{"wait; to follow it", "matriarch backup list --group {group}"}
 		if missing != nil {
-			missing.Reaction, missing.Next = p.Reaction, p.Next
+			missing.Reaction, missing.Step = p.Reaction, p.Step
 		}
 	}
-	if why := g.Backups.RestoreTestFailure(); why != "" && g.Backups.LastTest != nil {
+	if why := wording.RestoreTestFailure(g.Backups); why != "" && g.Backups.LastTest != nil {
 		p := f.addForGroup("restore-test-failed", g.ID, "the last restore test failed: %s", why)
 		p.Since = g.Backups.LastTest.Ended
 	}
@@ -83,7 +84,7 @@ func (f *problemFinder) checkBackups(g fsm.Group) {
 // repositoryWithoutBackup returns a repository that can be read, but has no usable backup.
 func repositoryWithoutBackup(g fsm.Group) (fsm.Repository, bool) {
 	for _, r := range g.Backups.Repositories {
-		if r.Problem() == "" && len(g.UsableBackupsIn(r.ID)) == 0 {
+		if r.IsUsable() && len(g.UsableBackupsIn(r.ID)) == 0 {
 			return r, true
 		}
 	}

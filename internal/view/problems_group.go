@@ -84,16 +84,16 @@ func (f *problemFinder) explainElection(p *Problem, g fsm.Group) {
 	switch {
 	case g.AutoFailoverOff && g.Op == nil:
 		p.Reaction = fmt.Sprintf("waits for %s and promotes no other member", s.Name(g.LastHolder))
-		p.Next = fmt.Sprintf("start %s, or: matriarch failover --group {group}", s.Name(g.LastHolder))
+		p.Step = NextStep{"start " + s.Name(g.LastHolder) + ", or", "matriarch failover --group {group}"}
 	case plan.Class == decide.ClassNoQuorum && len(missing) > 0:
 		p.Reaction = fmt.Sprintf("waits for %s, which may have newer commits (%s)", strings.Join(missing, " or "),
 			plan.Rule)
-		p.Next = "start " + strings.Join(missing, " and ")
+		p.Step = NextStep{Advice: "start " + strings.Join(missing, " and ")}
 	case plan.Class == decide.ClassNoQuorum:
 		p.Reaction = "waits until it is sure that a member has every commit (" + plan.Rule + ")"
 	case plan.Class == decide.ClassNoCandidate:
 		p.Reaction = "finds no member that it may promote (" + plan.Rule + ")"
-		p.Next = "matriarch explain --group {group}"
+		p.Step = NextStep{Command: "matriarch explain --group {group}"}
 	case plan.Class == decide.ClassAwaitingLeaseEnd:
 		p.Reaction = fmt.Sprintf("waits up to %s for the lease of %s to end (%s)", Span(g.Lease.TTL),
 			s.Name(g.Lease.Holder), plan.Rule)
@@ -131,10 +131,10 @@ func (f *problemFinder) checkDurability(g Group, raw fsm.Group) {
 	case g.Degraded && k > 0:
 		p := f.addForGroup("degraded", g.ID, "commits wait for %s instead of %d", pluralize(k, "standby", "standbys"),
 			g.SyncCount)
-		p.Next = f.degradedHint(g.ID)
+		p.Step = f.degradedHint(g.ID)
 	case g.Degraded:
 		p := f.addForGroup("degraded", g.ID, "commits stand on %s alone", g.Primary)
-		p.Since, p.Next = f.unreplicatedSince(raw), f.degradedHint(g.ID)
+		p.Since, p.Step = f.unreplicatedSince(raw), f.degradedHint(g.ID)
 	case len(g.Joint) > 0:
 		p := f.addForGroup("sync-changing", g.ID, "the synchronous set is changing from %s",
 			strings.Join(g.Joint, " to "))
@@ -143,26 +143,28 @@ func (f *problemFinder) checkDurability(g Group, raw fsm.Group) {
 }
 
 // degradedHint returns the next step for the member that needs an operator most.
-func (f *problemFinder) degradedHint(g fsm.GroupID) string {
-	var down, stuck, lagging, rebuilding string
+func (f *problemFinder) degradedHint(g fsm.GroupID) NextStep {
+	var down, stuck, lagging, rebuilding NextStep
 	for _, m := range f.cluster.Members {
 		switch n := f.st.State.Nodes[m.ID]; {
 		case m.Group != g || f.st.isLeaderless():
 		case m.Role == RolePrimary && m.Silent:
-			return "start " + m.Name
+			return NextStep{Advice: "start " + m.Name}
 		case m.Role != RoleStandby || m.Delay != "" || n.Tags.NoSync || n.Report.Cascades:
 		case m.Silent:
-			down = "on " + m.Name + ": systemctl status matriarch"
+			down = NextStep{"on " + m.Name, "systemctl status matriarch"}
 		case m.isRebuilding():
 			rebuilding = m.rebuildHint()
 		case m.State == fsm.StateStreaming:
-			lagging = fmt.Sprintf("%s is connected, but lags or hangs; if it lasts, check its walreceiver process, "+
-				"disk and network: matriarch status %[1]s", m.Name)
+			lagging = NextStep{
+				m.Name + " is connected, but lags or hangs; if it lasts, check its walreceiver process, " +
+					"disk and network", "matriarch status " + m.Name,
+			}
 		default:
-			stuck = "if it lasts: matriarch explain " + m.Name
+			stuck = NextStep{"if it lasts", "matriarch explain " + m.Name}
 		}
 	}
-	return cmp.Or(down, stuck, lagging, rebuilding, newProblem("degraded").Next)
+	return cmp.Or(down, stuck, lagging, rebuilding, newProblem("degraded").Step)
 }
 
 // unreplicatedSince returns when the present primary lost its last synchronous standby, or the zero time.
@@ -180,9 +182,9 @@ func (f *problemFinder) checkPolicy(g Group, raw fsm.Group) {
 		p.Since = f.st.lastEvent(g.ID, fsm.EventFailoverOff, "").At
 	}
 	if r := g.Restore; r != nil {
-		p := f.addForGroup("restoring", g.ID, "%s is restoring it to %s", r.By, Time(r.To, time.UTC))
+		p := f.addForGroup("restoring", g.ID, "%s is restoring it to %s", r.By, Time(r.To, cmp.Or(f.st.Zone, time.UTC)))
 		if p.Since = r.At; r.Final {
-			p.Next = "wait: it can no longer be cancelled"
+			p.Step = NextStep{Advice: "wait: it can no longer be cancelled"}
 		}
 	}
 	switch m := g.Maintenance; {
@@ -208,7 +210,7 @@ func (f *problemFinder) checkPolicy(g Group, raw fsm.Group) {
 func (f *problemFinder) addSlowFailover(g fsm.Group, why string) {
 	if len(f.st.State.Members(g.ID)) < 2 {
 		p := f.addAboutGroup("too-few-standbys", g.ID, "has no standby, so it cannot fail over")
-		p.Reaction, p.Next = "restarts the primary if it fails", "join another host to the group: matriarch token create"
+		p.Reaction, p.Step = "restarts the primary if it fails", NextStep{"join another host to the group", "matriarch token create"}
 		return
 	}
 	if g.Sync.Target().K == 0 { // No standby could take over, however long it waited.

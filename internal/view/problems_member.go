@@ -48,10 +48,10 @@ func (f *problemFinder) addSilentMember(m Member, n fsm.Node, g fsm.Group) {
 		p = f.addForMember(m, "primary-silent", "%s is silent, and it is the primary of group %d", m.Name, m.Group)
 		switch {
 		case needsPrimary(f.st, g):
-			p.Reaction, p.Next = "waits for {node}: no running standby is sure to have every commit", "start {node}"
+			p.Reaction, p.Step = "waits for {node}: no running standby is sure to have every commit", NextStep{Advice: "start {node}"}
 		case g.AutoFailoverOff:
 			p.Reaction = "waits for {node} and promotes no other member"
-			p.Next = "start {node}, or: matriarch failover --group {group}"
+			p.Step = NextStep{"start {node}, or", "matriarch failover --group {group}"}
 		case ago > 0:
 			p.Reaction = "elects a new primary when the lease ends, within " + Span(g.Lease.TTL-ago)
 		}
@@ -99,7 +99,7 @@ func (f *problemFinder) checkStandby(m Member, n fsm.Node, g fsm.Group) {
 		case n.Report.RuleClass == decide.ClassNeedsOperator:
 			p.Reaction = "leaves its data directory alone until you decide"
 		case m.isRebuilding():
-			p.Next = m.rebuildHint()
+			p.Step = m.rebuildHint()
 		}
 	case n.Report.Cascades || m.Delay != "": // It is not meant to be synchronous.
 	case decide.InPrimaryZone(f.st.State, g.Lease.Holder, n): // It is synchronous only when too few others are.
@@ -135,7 +135,7 @@ func (f *problemFinder) addUnhealthyMember(m Member, n fsm.Node) {
 	case decide.ClassUnhealthyStays: // Only the leader's rule knows the reason.
 		p.Text = plan.Reason
 		p.Reaction = "leaves {node} primary (" + plan.Rule + ")"
-		p.Next = "repair the host, or: matriarch failover --group {group}"
+		p.Step = NextStep{"repair the host, or", "matriarch failover --group {group}"}
 	case decide.ClassMaintenance:
 		p.Reaction = "does not fail over during maintenance"
 	}
@@ -162,6 +162,6 @@ func (m Member) isRebuilding() bool {
 	return m.State.IsRebuilding() && m.Failure == ""
 }
 
-func (m Member) rebuildHint() string {
-	return "wait until " + m.Name + " is rebuilt; to follow it: matriarch list --watch"
+func (m Member) rebuildHint() NextStep {
+	return NextStep{"wait until " + m.Name + " is rebuilt; to follow it", "matriarch list --watch"}
 }

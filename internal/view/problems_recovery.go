@@ -8,34 +8,43 @@ import (
 )
 
 // RejoinHint tells an operator how a superseded node joins the newer incarnation.
-func RejoinHint(by fsm.Superseded) string {
-	return fmt.Sprintf("get a token on %s (matriarch token create), stop matriarch here, "+
-		"and run: matriarch join %s --token TOKEN", by.Node, by.Address)
+func RejoinHint(by fsm.Superseded) NextStep {
+	return NextStep{
+		"get a token on " + by.Node + " (matriarch token create), stop matriarch here, and run",
+		"matriarch join " + by.Address + " --token TOKEN",
+	}
 }
 
 // ZoneWarning is a zone whose loss would leave a group without a primary.
 type ZoneWarning struct {
 	Group fsm.GroupID // fsm.NoGroup: every group
 	Text  string
-	Hint  string
+	Hint  NextStep
 }
 
 // ZoneWarnings words decide.ZoneRisks for status and doctor.
 func ZoneWarnings(st Status) (warnings []ZoneWarning) {
 	for _, risk := range decide.ZoneRisks(st.State, st.Raft.voters()) {
-		who, why, hint := fmt.Sprintf("group %d", risk.Group), "", ""
+		who, why, hint := fmt.Sprintf("group %d", risk.Group), "", NextStep{}
 		switch risk.Cause {
 		case decide.ZoneHasRaftQuorum:
 			who, why = "every group", "the Raft voters in other zones are no majority"
-			hint = "use three zones; an arbiter is enough for the third: matriarch join --arbiter --zone ZONE"
+			hint = NextStep{
+				"use three zones; an arbiter is enough for the third",
+				"matriarch join --arbiter --zone ZONE",
+			}
 		case decide.ZoneHasAllEligible:
 			why = "no member in another zone may be promoted"
-			hint = fmt.Sprintf("join a host in another zone: matriarch join --group %d --zone ZONE", risk.Group)
+			hint = NextStep{
+				"join a host in another zone", fmt.Sprintf("matriarch join --group %d --zone ZONE", risk.Group),
+			}
 		case decide.ZoneHasSyncStandbys:
 			why = "a commit may be acknowledged by standbys in that zone alone"
-			hint = "matriarch config set synchronous_zone_preference=other"
+			hint = NextStep{Command: "matriarch config set synchronous_zone_preference=other"}
 			if st.State.Cluster.Settings.SyncZone == decide.ZoneOther {
-				hint = fmt.Sprintf("start or add standbys in other zones: matriarch list --group %d", risk.Group)
+				hint = NextStep{
+					"start or add standbys in other zones", fmt.Sprintf("matriarch list --group %d", risk.Group),
+				}
 			}
 		}
 		text := fmt.Sprintf("the loss of zone %s would leave %s without a primary: %s", risk.Zone, who, why)
@@ -46,13 +55,13 @@ func ZoneWarnings(st Status) (warnings []ZoneWarning) {
 
 func (f *problemFinder) checkZones() {
 	for _, w := range ZoneWarnings(f.st) {
-		f.add("zone-loss", w.Group, "", "%s", w.Text).Next = w.Hint
+		f.add("zone-loss", w.Group, "", "%s", w.Text).Step = w.Hint
 	}
 }
 
 func (f *problemFinder) checkSuperseded() {
 	if by := f.st.Superseded; by != nil {
 		f.addForCluster("superseded", "%s belongs to a cluster that 'matriarch recover' has replaced by "+
-			"incarnation %d", f.st.Name, by.Incarnation).Next = RejoinHint(*by)
+			"incarnation %d", f.st.Name, by.Incarnation).Step = RejoinHint(*by)
 	}
 }

@@ -38,7 +38,7 @@ func (f *problemFinder) checkUnsafeSlots(g fsm.Group) {
 	for _, s := range g.Slots {
 		if s.IsUnsafe() {
 			p := f.add(problemSlotUnsafe, g.ID, "", "slot %s of group %d is unsafe", s.Name, g.ID)
-			p.Text, p.Next = UnsafeSlotText(g.ID, s), UnsafeSlotHint(g.ID, s)
+			p.Text, p.Step = UnsafeSlotText(g.ID, s), NextStep{Advice: UnsafeSlotHint(g.ID, s)}
 		}
 	}
 }

@@ -46,6 +46,9 @@ type Status struct {
 	// LogLoss says, by node name, why a node does not vote: its Raft log is "missing" or "outdated". A node reports
 	// itself, and admin.Client adds the nodes whose answers it could not use.
 	LogLoss map[string]string `json:"log_loss,omitempty"`
+
+	// Zone is the reader's time zone, for the times within sentences. Only the command line knows it; nil means UTC.
+	Zone *time.Location `json:"-"`
 }
 
 // ArchiveBacklog describes the WAL files that wait to be archived.

@@ -24,8 +24,9 @@ type Summary struct {
 	Age      time.Duration `json:"age_ns"`         // the age of the state when the node answered
 	Old      bool          `json:"old,omitempty"`  // The state may be stale.
 
-	Help string `json:"-"` // see Problem
-	Key  string `json:"-"` // identifies what the headline says, apart from ages and measurements
+	Step NextStep `json:"-"` // You in its parts
+	Help string   `json:"-"` // see Problem
+	Key  string   `json:"-"` // identifies what the headline says, apart from ages and measurements
 }
 
 const healthyHeadline = "All groups take writes"
@@ -75,7 +76,8 @@ func newSummary(st Status, c Cluster) Summary {
 		p = Problem{}
 	}
 	s.Sign, s.Key = cmp.Or(s.Sign, p.Grade.Sign()), cmp.Or(s.Key, s.Headline)
-	s.Grade, s.Now, s.You, s.Runbook, s.Help = p.Grade, p.Reaction, p.Next, p.Runbook, p.Help
+	s.Grade, s.Now, s.You, s.Runbook, s.Help = p.Grade, p.Reaction, p.Step.String(), p.Runbook, p.Help
+	s.Step = p.Step
 	for _, g := range c.Groups {
 		if g.Operation != nil && s.Now == "" {
 			s.Now = describeOperation(st.State.Groups[g.ID])
@@ -227,7 +229,7 @@ func lastChange(st Status, groups []Group) string {
 	if last.Kind == "" {
 		return ""
 	}
-	text := EventText(st.State, group, last.Event)
+	text := EventText(st.State, group, last.Event, st.Zone)
 	if last.Kind.ChangesPrimary() { // The whole change of primary is more informative than its last step.
 		if changes := ChangesOf(st.State, group); len(changes) > 0 {
 			c := changes[len(changes)-1]

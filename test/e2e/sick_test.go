@@ -90,7 +90,7 @@ func TestSickPostmaster(t *testing.T) {
 			gap, _ := w.Gap(at)
 			tell(t, "the gap after the kernel ended one session", gap)
 			// The lease does not wait for a log that is read slowly.
-			told = strings.Contains(fmt.Sprint(view.History(c.State(), 0)), "was terminated by signal 9") || told
+			told = strings.Contains(fmt.Sprint(view.History(c.State(), 0, nil)), "was terminated by signal 9") || told
 			c.WaitHealthy()
 		}
 		if !moved || !told {
@@ -105,7 +105,7 @@ func TestSickPostmaster(t *testing.T) {
 		w.WaitAck()
 		gap, _ := w.Gap(at)
 		tell(t, "the gap of the writer, whose session went on at first,", gap)
-		history := fmt.Sprint(view.History(c.State(), 0))
+		history := fmt.Sprint(view.History(c.State(), 0, nil))
 		if !strings.Contains(history, old.Name+" is unhealthy: its postmaster is stopped (SIGSTOP") {
 			t.Errorf("the history does not say why: %s", history)
 		}

@@ -11,6 +11,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/view/wording"
 )
 
 const (
@@ -191,7 +192,7 @@ func (c *Checker) evaluate(began time.Time) {
 	if c.course.Fault != before {
 		c.publish(before, c.course.Fault)
 	}
-	if reason := decide.InconclusiveReason(c.lastResult); reason != c.lastWarning {
+	if reason := wording.InconclusiveReason(c.lastResult); reason != c.lastWarning {
 		if c.lastWarning = reason; reason != "" && c.course.Fault.Code == "" && !c.course.IsChanging() {
 			c.Log.Warn("could not check PostgreSQL's health", "reason", reason)
 		}

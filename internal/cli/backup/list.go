@@ -15,6 +15,7 @@ import (
 	"matriarch/internal/progress"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 )
 
 // groupBackups is the result of backup list for one group.
@@ -106,12 +107,12 @@ func (b groupBackups) render(w tty.Stream) {
 			render.Time(b.To))
 	}
 	for _, r := range b.Repositories {
-		if r.Problem() != "" {
-			w.Linef("Problem: %s", r.Problem())
+		if !r.IsUsable() {
+			w.Linef("Problem: %s", wording.RepositoryProblem(r))
 		}
 	}
 	for _, h := range b.Holes {
-		fmt.Fprintf(w, "%s: an older backup can be restored only up to there.\n", b.group.Backups.DescribeGap(h))
+		fmt.Fprintf(w, "%s: an older backup can be restored only up to there.\n", wording.GapIn(b.group.Backups, h))
 	}
 	for _, r := range b.Returns {
 		if !b.From.IsZero() && r.From.After(b.From) {
@@ -149,7 +150,7 @@ func (b groupBackups) renderTable(w tty.Stream) {
 		}
 		kind = cmp.Or(view.DescribeDefect(b.group, k.Backup), kind)
 		if len(b.Repositories) > 1 {
-			kind = fsm.Repository{ID: k.Repo}.Name() + ", " + kind
+			kind = wording.RepositoryName(k.Repo) + ", " + kind
 		}
 		rows = append(rows, []string{
 			k.Label, kind, render.Time(k.Ended), progress.Size(k.Size), progress.Size(k.Stored),

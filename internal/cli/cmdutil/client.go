@@ -79,7 +79,7 @@ func (f *Factory) Connect() error {
 	}
 	cl, err := f.Open(target)
 	if err == nil {
-		f.Client = accessWatcher{cl, f.onAccessLost}
+		f.Client = accessWatcher{localTimes{cl, f}, f.onAccessLost}
 		f.Ops = f.NewRunner(f.Client)
 	}
 	return err
@@ -99,6 +99,28 @@ func (f *Factory) NearestStatus(ctx context.Context) (view.Status, error) {
 		return view.Status{}, err
 	}
 	return f.Client.Status(ctx)
+}
+
+// localTimes gives the local time zone to each status whose views are printed as text.
+type localTimes struct {
+	Client
+
+	f *Factory
+}
+
+func (l localTimes) Cluster(ctx context.Context) (view.Status, error) {
+	return l.setZone(l.Client.Cluster(ctx))
+}
+
+func (l localTimes) Status(ctx context.Context) (view.Status, error) {
+	return l.setZone(l.Client.Status(ctx))
+}
+
+func (l localTimes) setZone(st view.Status, err error) (view.Status, error) {
+	if l.f.IsTable() {
+		st.Zone = l.f.Now().Location()
+	}
+	return st, err
 }
 
 // accessWatcher cancels a waiting command when the user's access is revoked.

@@ -18,7 +18,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
-	"matriarch/internal/cli/render"
 	"matriarch/internal/config"
 	"matriarch/internal/doctor"
 	"matriarch/internal/identity"
@@ -100,7 +99,7 @@ func (f *Factory) Execute(ctx context.Context, command func(context.Context) err
 		tty.Of(f.Err).Linef("matriarch: %v: see '%s --help'", err, f.CommandPath)
 		return 2
 	}
-	tty.Of(f.Err).Linef("matriarch: %s", render.LocalTimes(err.Error()))
+	tty.Of(f.Err).Linef("matriarch: %v", err)
 	return 1
 }
 

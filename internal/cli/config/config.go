@@ -16,6 +16,7 @@ import (
 	"matriarch/internal/serverconfig"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -68,7 +69,7 @@ func configCommand(f *cmdutil.Factory) *cli.Command {
 func settingsHelp(table fsm.SettingTable) string {
 	var b strings.Builder
 	for _, s := range table {
-		fmt.Fprintf(&b, "   %-24s  %s\n", s.Key, s.Help)
+		fmt.Fprintf(&b, "   %-24s  %s\n", s.Key, wording.SettingHelp(s))
 	}
 	return b.String()
 }
@@ -121,7 +122,7 @@ func showConfig(c *cli.Context, f *cmdutil.Factory) error {
 	return f.Print(v, func(w tty.Stream) {
 		var rows [][]string
 		for _, s := range settings {
-			rows = append(rows, []string{s.Key, s.Get(), s.Default, s.Help})
+			rows = append(rows, []string{s.Key, s.Get(), s.Default, wording.SettingHelp(s)})
 		}
 		render.Grid(w, settingHeader, rows)
 		renderParameters(w, st.State)

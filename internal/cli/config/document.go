@@ -19,6 +19,7 @@ import (
 	"matriarch/internal/ops"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 )
 
 // document is the YAML form of parameters that config edit and config apply read.
@@ -77,7 +78,7 @@ func editParameters(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if err != nil {
 		return err
 	}
-	text := formatDocument(st.State.ScopeName(scope), st.State.Cluster.Parameters.Scopes[scope])
+	text := formatDocument(wording.ScopeName(st.State, scope), st.State.Cluster.Parameters.Scopes[scope])
 	text, file, err := runEditor(c.Context, f, text)
 	if err != nil {
 		return err

@@ -16,6 +16,7 @@ import (
 	"matriarch/internal/ops"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 )
 
 var revisionHeader = []string{"Revision", "Time", "By", "For", "Change"}
@@ -26,7 +27,7 @@ func showHistory(_ *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	for _, x := range slices.Backward(t.Changes) {
 		rows = append(rows, []string{
 			strconv.FormatUint(x.Revision, 10), render.Time(x.At), x.By.String(),
-			st.State.ScopeName(x.Scope), strings.Join(diffRevisions(t, x.Revision-1, x.Revision), "\n"),
+			wording.ScopeName(st.State, x.Scope), strings.Join(diffRevisions(t, x.Revision-1, x.Revision), "\n"),
 		})
 	}
 	return f.PrintGrid(t.Changes, revisionHeader, rows, "Revision")

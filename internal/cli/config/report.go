@@ -12,6 +12,7 @@ import (
 	"matriarch/internal/cli/render"
 	"matriarch/internal/ops"
 	"matriarch/internal/tty"
+	"matriarch/internal/view/wording"
 )
 
 // printReport prints the effect of a change of parameters.
@@ -88,7 +89,7 @@ func renderParameters(w tty.Stream, s *fsm.State) {
 	var rows [][]string
 	scopes := s.Cluster.Parameters.Scopes
 	for _, scope := range slices.Sorted(maps.Keys(scopes)) {
-		p, servers := scopes[scope], s.ScopeName(scope)
+		p, servers := scopes[scope], wording.ScopeName(s, scope)
 		for _, name := range slices.Sorted(maps.Keys(p.Values)) {
 			rows = append(rows, []string{servers, name, p.Values[name]})
 		}

@@ -22,6 +22,7 @@ import (
 	"matriarch/internal/identity"
 	"matriarch/internal/ops/credentials"
 	"matriarch/internal/tty"
+	"matriarch/internal/view/wording"
 	"matriarch/pgmanager/datadir"
 	pghost "matriarch/pgmanager/host"
 	"matriarch/transport/pki"
@@ -143,7 +144,7 @@ func bootstrap(ctx context.Context, f *cmdutil.Factory, opts bootstrapOptions) e
 		return errors.Join(fmt.Errorf("write the configuration: %w", err), m.remove(dir))
 	}
 	for _, g := range data.origin.Awaited {
-		f.Note(fmt.Sprintf("worker group %d comes next: once this node runs, run %s", g, data.origin.JoinHint(g)))
+		f.Note(fmt.Sprintf("worker group %d comes next: once this node runs, run %s", g, wording.JoinHint(data.origin, g)))
 	}
 	return m.print(f, cfg.Node.Group)
 }

@@ -119,7 +119,7 @@ func explainGroup(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 
 // groupExplanation returns the Raft leader's current rule for a group, with the group's problems and history.
 func groupExplanation(st view.Status, cluster view.Cluster, v view.Group) explanation {
-	g, past := st.State.Groups[v.ID], view.History(st.State, v.ID)
+	g, past := st.State.Groups[v.ID], view.History(st.State, v.ID, st.Zone)
 	plan, ok := st.Plans[g.ID]
 	if !ok {
 		plan = leader.Decision{
@@ -168,7 +168,7 @@ func (e explanation) renderReasons(w tty.Stream) {
 	w.PlainItem("If the primary failed now: ", e.IfLost)
 	render.Problems(w, view.Cluster{Problems: e.Findings}, true)
 	w.Item(tty.Yellow, "! ", e.Without)
-	w.PlainItem("Rule ", fmt.Sprintf("%s %s: %s", e.Rule, e.Name, render.LocalTimes(e.Reason)))
+	w.PlainItem("Rule ", fmt.Sprintf("%s %s: %s", e.Rule, e.Name, e.Reason))
 	if !e.Since.IsZero() {
 		w.Linef("     since %s", render.Time(e.Since))
 	}
@@ -190,6 +190,6 @@ func (e explanation) renderReasons(w tty.Stream) {
 		return
 	}
 	for _, l := range earlier {
-		w.PlainItem(render.Time(l.At)+"  ", l.Kind+": "+render.LocalTimes(l.Text))
+		w.PlainItem(render.Time(l.At)+"  ", l.Kind+": "+l.Text)
 	}
 }

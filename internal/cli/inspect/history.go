@@ -39,7 +39,7 @@ func showHistory(c *cli.Context, f *cmdutil.Factory) error {
 	if err != nil {
 		return err
 	}
-	lines := listEvents(st.State, cluster.Groups)
+	lines := listEvents(st, cluster.Groups)
 	if !f.IsTable() {
 		warnOfOldHistory(tty.Of(f.Err), cluster)
 	}
@@ -100,14 +100,14 @@ func newHistoryLine(h view.HistoryEntry) historyLine {
 	return l
 }
 
-func listEvents(s *fsm.State, groups []view.Group) []historyLine {
+func listEvents(st view.Status, groups []view.Group) []historyLine {
 	out := []historyLine{}
 	for _, g := range groups {
-		for _, h := range view.History(s, g.ID) {
+		for _, h := range view.History(st.State, g.ID, st.Zone) {
 			l := newHistoryLine(h)
 			l.Group = g.ID
 			if h.Node != "" {
-				l.Node = s.Name(h.Node)
+				l.Node = st.State.Name(h.Node)
 			}
 			out = append(out, l)
 		}
@@ -124,7 +124,7 @@ var eventColumns = tty.Columns[historyLine]{
 	{Header: "Epoch", From: 120, Cell: func(l historyLine) string { return l.Epoch }},
 	{Header: "TL", From: 120, Right: true, Cell: func(l historyLine) string { return render.TimelineText(l.Timeline) }},
 	{Header: "LSN", From: 200, Right: true, Cell: func(l historyLine) string { return l.LSN }},
-	{Header: "What", Cell: func(l historyLine) string { return render.LocalTimes(l.Text) }},
+	{Header: "What", Cell: func(l historyLine) string { return l.Text }},
 }
 
 var changeColumns = tty.Columns[view.Change]{
@@ -183,7 +183,7 @@ func renderChanges(w tty.Stream, changes []view.Change, now time.Time) {
 	if len(caused) > 0 && len(w.Columns) == 0 {
 		w.Linef("\nCauses of the last unplanned changes:")
 		for _, c := range caused[max(0, len(caused)-maxRecentLines):] {
-			w.PlainItem(render.Time(c.At)+"  ", render.LocalTimes(c.Cause))
+			w.PlainItem(render.Time(c.At)+"  ", c.Cause)
 		}
 	}
 }

@@ -134,7 +134,7 @@ func addClusterFiles(st view.Status, files map[string]string) {
 	cluster := view.NewCluster(st)
 	files["formation/formation.json"] = indentedJSON(cluster)
 	files["formation/state.json"] = indentedJSON(st.State)
-	files["formation/history.json"] = indentedJSON(listEvents(st.State, cluster.Groups))
+	files["formation/history.json"] = indentedJSON(listEvents(st, cluster.Groups))
 	files["formation/list.txt"] = renderText(func(w tty.Stream) { render.List(w, cluster) })
 	for _, g := range cluster.Groups {
 		files[fmt.Sprintf("formation/explain-group-%d.txt", g.ID)] = renderText(groupExplanation(st, cluster, g).render)

@@ -204,7 +204,7 @@ func (w *watch) printChanges(ctx context.Context, f *cmdutil.Factory, group *fsm
 		if !table {
 			out = tty.Of(f.Err)
 		}
-		printLine := func(text string) { out.PlainItem(render.Time(w.now())+"  ", render.LocalTimes(text)) }
+		printLine := func(text string) { out.PlainItem(render.Time(w.now())+"  ", text) }
 		if err != nil && w.err == nil {
 			printLine("? " + err.Error())
 		} else if err == nil && w.err != nil {

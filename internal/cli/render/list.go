@@ -9,6 +9,7 @@ import (
 	"matriarch/internal/progress"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 )
 
 // MemberColumns are the columns of the table of members.
@@ -119,7 +120,7 @@ func DescribeProofs(a *view.Archive) (lines []string) {
 	for _, p := range a.Proofs {
 		from := ""
 		if len(a.Proofs) > 1 {
-			from = " from " + fsm.Repository{ID: p.Repo}.Name()
+			from = " from " + wording.RepositoryName(p.Repo)
 		}
 		if p.At.IsZero() {
 			lines = append(lines, "no restore"+from+" has been proved yet; 'matriarch backup test' tries one")

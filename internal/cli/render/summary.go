@@ -18,20 +18,20 @@ func GradeStyle(g view.Grade) tty.Style {
 // doing, what the operator should do, and the last change.
 func Summary(w tty.Stream, cluster view.Cluster) {
 	s := cluster.Summary
-	w.Item(GradeStyle(s.Grade), strings.TrimLeft(s.Sign+" ", " "), LocalTimes(s.Headline))
+	w.Item(GradeStyle(s.Grade), strings.TrimLeft(s.Sign+" ", " "), s.Headline)
 	seen := Time(cluster.At) + " by " + cluster.AnsweredBy
 	if s.Age >= time.Second {
 		seen += ", which heard the Raft leader " + view.Span(s.Age) + " before"
 	}
 	w.PlainItem("  Seen  ", seen)
-	w.PlainItem("  Now   ", LocalTimes(s.Now))
+	w.PlainItem("  Now   ", s.Now)
 	NextStep(w, s.You, s.Help)
-	w.PlainItem("  Last  ", LocalTimes(s.Last))
+	w.PlainItem("  Last  ", s.Last)
 }
 
 // NextStep prints the operator's next step, and the command for help. Either may be empty.
 func NextStep(w tty.Stream, next, help string) {
-	w.PlainItem("  You   ", LocalTimes(next))
+	w.PlainItem("  You   ", next)
 	w.PlainItem("  Help  ", help)
 }
 
@@ -39,20 +39,20 @@ func NextStep(w tty.Stream, next, help string) {
 // start time, Matriarch's action and the runbook to each problem that is more than a note.
 func Problems(w tty.Stream, cluster view.Cluster, full bool) {
 	for _, t := range cluster.Problems {
-		w.Item(GradeStyle(t.Grade), t.Grade.Sign()+" ", LocalTimes(t.Text))
+		w.Item(GradeStyle(t.Grade), t.Grade.Sign()+" ", t.Text)
 		full := full && t.Grade != view.Note
 		if full && !t.Since.IsZero() {
 			w.PlainItem("  Since ", Time(t.Since))
 		}
 		if full && t.Reaction != cluster.Summary.Now {
-			w.PlainItem("  Now   ", LocalTimes(t.Reaction))
+			w.PlainItem("  Now   ", t.Reaction)
 		}
 		switch {
 		case t.Next == cluster.Summary.You:
 		case full:
 			NextStep(w, t.Next, t.Help)
 		default:
-			w.PlainItem("  -> ", LocalTimes(t.Next))
+			w.PlainItem("  -> ", t.Next)
 		}
 	}
 }

@@ -17,6 +17,7 @@ import (
 	"matriarch/internal/node/shardguard"
 	"matriarch/internal/version"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 	"matriarch/transport"
 	"matriarch/transport/pki"
 	"matriarch/transport/rpc"
@@ -83,7 +84,7 @@ func (gate *Gate) admit(ctx context.Context, r transport.JoinRequest) (none tran
 		return none, fmt.Errorf("record the new node: %w", err)
 	}
 	if !res.OK {
-		return none, rpc.Refusef("%s", res.Reason)
+		return none, rpc.Refusef("%s", wording.Refusal(res))
 	}
 	gate.admitted.add(r)
 	return gate.buildJoinResponse(r)

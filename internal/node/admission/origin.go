@@ -10,6 +10,7 @@ import (
 	"matriarch/citus"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/view/wording"
 	"matriarch/transport"
 	"matriarch/transport/pki"
 	"matriarch/transport/rpc"
@@ -35,7 +36,7 @@ func checkAwaited(s *fsm.State, r transport.JoinRequest) error {
 	case !known && len(s.Members(g)) > 0: // The state machine refuses the join, and names the awaited node.
 		return nil
 	}
-	return rpc.Refusef("group %d has data that is not in this cluster yet: first run %s", g, o.JoinHint(g))
+	return rpc.Refusef("group %d has data that is not in this cluster yet: first run %s", g, wording.JoinHint(o, g))
 }
 
 // checkAdopted compares the metadata of a worker that is to be adopted with the coordinator's current metadata.

@@ -14,6 +14,7 @@ import (
 	"matriarch/internal/archive"
 	"matriarch/internal/backup"
 	"matriarch/internal/poll"
+	"matriarch/internal/view/wording"
 )
 
 const (
@@ -94,7 +95,7 @@ func (jobs *Runner) checkArchive(ctx context.Context, list bool, damaged map[int
 			c.Foreign = g.Backups.Foreign
 		}
 		_, failing := jobs.Archiver.Report()
-		hasProblem := func(r fsm.Repository) bool { return r.Problem() != "" }
+		hasProblem := func(r fsm.Repository) bool { return !r.IsUsable() }
 		suspect := foreignErr != nil || failing.Code != "" || slices.ContainsFunc(g.Backups.Repositories, hasProblem)
 		if g.Backups.HasInventory() && (list || suspect) {
 			inv, err = jobs.tools.inspect(ctx, s, g, nil)
@@ -216,7 +217,7 @@ func (jobs *Runner) verifyBackups(ctx context.Context) (problems []string, err e
 		}
 		for _, text := range found {
 			if len(repos) > 1 {
-				text = fsm.Repository{ID: r.ID}.Name() + ": " + text
+				text = wording.RepositoryName(r.ID) + ": " + text
 			}
 			toolProblems = append(toolProblems, text)
 		}

@@ -11,6 +11,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/backup"
+	"matriarch/internal/view/wording"
 	"matriarch/pgmanager/rebuild"
 )
 
@@ -89,7 +90,7 @@ func (j *backupJob) createBackups(ctx context.Context) (err error) {
 			return fmt.Errorf("%w; %s", err, adviseOnChecksumErrors(s, j.run.Node))
 		}
 		if err != nil && len(repos) > 1 {
-			err = fmt.Errorf("%s: %w", fsm.Repository{ID: r.ID}.Name(), err)
+			err = fmt.Errorf("%s: %w", wording.RepositoryName(r.ID), err)
 		}
 		failures = append(failures, err)
 	}
@@ -161,7 +162,7 @@ func (j *backupJob) checkAndExpire(ctx context.Context) error {
 		b := g.Backups.Catalog[i]
 		if defect := g.CheckBackup(b); defect != fsm.BackupUsable && defect != fsm.BackupChecksumErrors {
 			failures = append(failures,
-				fmt.Errorf("backup %s cannot be used: %s; run 'matriarch backup verify'", label, defect.Describe()))
+				fmt.Errorf("backup %s cannot be used: %s; run 'matriarch backup verify'", label, wording.Defect(defect)))
 			continue
 		}
 		plan := decide.PlanExpiry(g, b.Repo, s.Cluster.Settings.Backups.Keep)
@@ -222,7 +223,7 @@ func requireRepositories(ctx context.Context, t backup.Tool) ([]backup.Repositor
 	repos, err := t.Repositories(ctx)
 	for _, r := range repos {
 		if err == nil && r.Err != nil {
-			err = fmt.Errorf("%s cannot be read: %w", fsm.Repository{ID: r.ID}.Name(), r.Err)
+			err = fmt.Errorf("%s cannot be read: %w", wording.RepositoryName(r.ID), r.Err)
 		}
 	}
 	return repos, err

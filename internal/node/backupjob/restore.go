@@ -18,6 +18,7 @@ import (
 	"matriarch/internal/node/env"
 	"matriarch/internal/poll"
 	"matriarch/internal/progress"
+	"matriarch/internal/view/wording"
 	"matriarch/pgmanager/rebuild"
 )
 
@@ -66,7 +67,7 @@ func (jobs *Runner) runRestore(ctx context.Context, r *fsm.Restore) {
 	}
 	res, err := jobs.recordResult(ctx, over)
 	if err == nil && !res.OK && over.Failed == "" {
-		over.Failed = res.Reason
+		over.Failed = wording.Refusal(res)
 		_, err = jobs.recordResult(ctx, over)
 	}
 	if err != nil {

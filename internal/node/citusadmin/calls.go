@@ -15,6 +15,7 @@ import (
 	"matriarch/internal/limit"
 	"matriarch/internal/node/env"
 	"matriarch/internal/pgsql"
+	"matriarch/internal/view/wording"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/transport/rpc"
@@ -175,7 +176,7 @@ func (adm *Admin) removeGroup(ctx context.Context, l *env.Leadership, g fsm.Grou
 func (adm *Admin) setRetired(ctx context.Context, g fsm.GroupID, retired bool) error {
 	res, err := adm.Env.Consensus.Submit(ctx, fsm.GroupSet{Group: g, Retired: &retired})
 	if err == nil && !res.OK {
-		err = errors.New(res.Reason)
+		err = errors.New(wording.Refusal(res))
 	}
 	return err
 }

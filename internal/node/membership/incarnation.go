@@ -61,7 +61,8 @@ func (m *Member) RetireWhenSuperseded(ctx context.Context) error {
 	}
 	m.Env.Log.Error(
 		"'matriarch recover' has replaced this cluster: this node runs no PostgreSQL until it has joined again",
-		"incarnation", m.Env.Self.Incarnation, "newer_incarnation", by.Incarnation, "hint", view.RejoinHint(by))
+		"incarnation", m.Env.Self.Incarnation, "newer_incarnation", by.Incarnation,
+		"hint", view.RejoinHint(by).String())
 	if m.Env.Config.Node.Arbiter {
 		return nil
 	}

@@ -13,6 +13,7 @@ import (
 	"matriarch/internal/node/env"
 	"matriarch/internal/peer"
 	"matriarch/internal/serverconfig"
+	"matriarch/internal/view/wording"
 )
 
 // Member keeps the cluster's record of this node up to date, and notices when the node no longer belongs to the
@@ -116,7 +117,7 @@ func (m *Member) announceSelf(ctx context.Context, s *fsm.State) bool {
 	defer cancel()
 	res, err := m.Env.Consensus.Submit(pctx, fsm.NodePut{Node: want})
 	if err != nil || !res.OK {
-		m.Env.Log.Warn("the cluster refused this node's configuration", "reason", res.Reason, "error", err)
+		m.Env.Log.Warn("the cluster refused this node's configuration", "reason", wording.Refusal(res), "error", err)
 	}
 	return !errors.Is(err, consensus.ErrNoLeader) && !errors.Is(err, consensus.ErrUnknownOutcome)
 }

@@ -11,6 +11,7 @@ import (
 	"matriarch/internal/ops"
 	"matriarch/internal/poll"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 	"matriarch/pgmanager"
 )
 
@@ -85,7 +86,7 @@ func (h *Handover) switchOver(ctx context.Context) error {
 		case !res.OK && isPausing(h.Env.State()):
 			return false, nil
 		case !res.OK:
-			return false, fmt.Errorf("switchover refused: %s", res.Reason)
+			return false, fmt.Errorf("switchover refused: %s", wording.Refusal(res))
 		}
 		checkLeader := h.newLeaderCheck()
 		read := func() (view.Status, error) { return view.Status{State: h.Env.State()}, checkLeader() }

@@ -1,0 +1,75 @@
+package wording
+
+import (
+	"fmt"
+
+	"matriarch/fsm"
+)
+
+// Defect says why a backup is not usable. It is empty for BackupUsable.
+func Defect(d fsm.BackupDefect) string {
+	return map[fsm.BackupDefect]string{
+		fsm.BackupChecksumErrors:  "it has checksum errors",
+		fsm.BackupAbandoned:       "it is on an abandoned timeline",
+		fsm.BackupBeforeArchiving: "archiving was interrupted after it",
+		fsm.BackupUnreachable:     "its repository cannot be read",
+		fsm.BackupHistoryMissing:  "the timeline history is missing from its repository",
+		fsm.BackupDamaged:         "its files are damaged",
+		fsm.BackupWALMissing:      "later WAL is missing or damaged",
+		fsm.BackupTestFailed:      "it failed a restore test",
+	}[d]
+}
+
+// RepositoryName returns "repo2" for pgBackRest's second repository, and "the repository" for the ID 0.
+func RepositoryName(id int) string {
+	if id == 0 {
+		return "the repository"
+	}
+	return fmt.Sprint("repo", id)
+}
+
+// RepositoryProblem says why no backup in a repository can be restored. It is empty for a usable repository.
+func RepositoryProblem(r fsm.Repository) string {
+	switch name := RepositoryName(r.ID); {
+	case r.Unavailable != "":
+		return name + " cannot be read: " + r.Unavailable
+	case r.MissingHistory != 0:
+		return fmt.Sprintf("the history file of timeline %d is missing or damaged in %s", r.MissingHistory, name)
+	}
+	return ""
+}
+
+// Gap says which WAL segments are missing or damaged.
+func Gap(h fsm.WALGap) string {
+	switch {
+	case h.Damaged && h.Segments == 1:
+		return "WAL segment " + h.First + " is damaged in the archive"
+	case h.Damaged:
+		return fmt.Sprintf("%d WAL segments, %s to %s, are damaged or missing in the archive",
+			h.Segments, h.First, h.Last)
+	case h.Segments == 1:
+		return "WAL segment " + h.First + " is missing from the archive"
+	}
+	return fmt.Sprintf("%d WAL segments, %s to %s, are missing from the archive", h.Segments, h.First, h.Last)
+}
+
+// GapIn is like Gap, but also names the repository if the group has several.
+func GapIn(b fsm.GroupBackups, h fsm.WALGap) string {
+	if len(b.Repositories) > 1 {
+		return RepositoryName(h.Repo) + ": " + Gap(h)
+	}
+	return Gap(h)
+}
+
+// RestoreTestFailure returns why the last restore test failed, in any of the repositories, or an empty string.
+func RestoreTestFailure(b fsm.GroupBackups) string {
+	for _, r := range b.Repositories {
+		if r.TestFailure != "" && len(b.Repositories) > 1 {
+			return RepositoryName(r.ID) + ": " + r.TestFailure
+		}
+	}
+	if b.LastTest != nil {
+		return b.LastTest.Detail
+	}
+	return ""
+}

@@ -1,0 +1,52 @@
+package wording
+
+import (
+	"fmt"
+	"strings"
+
+	"matriarch/fsm"
+)
+
+// hintTexts continue the reason of a refusal. The braces stand for the hint's argument.
+var hintTexts = map[fsm.HintCode]string{
+	fsm.HintAbortOtherRestore: ": 'matriarch restore --abort' cancels it",
+	fsm.HintAbortRestore:      " with 'matriarch restore --abort'",
+	fsm.HintAskForLogin:       ": ask an admin to create another with 'matriarch user add'",
+	fsm.HintBackUpForRestore:  ": 'matriarch backup create' makes one",
+	fsm.HintBackUpForTest:     ": matriarch backup create",
+	fsm.HintChangeTLSInSteps: "; set it to both, wait until 'matriarch list' " +
+		"shows all standbys streaming, then to {}",
+	fsm.HintChooseBackupTool:   " (matriarch config set backup=pgbackrest)",
+	fsm.HintCreateAnotherToken: ": make another with `matriarch token create`",
+	fsm.HintCreateToken:        "; make one with `matriarch token create`",
+	fsm.HintDeleteAside: ": 'matriarch status {}' shows where; delete those " +
+		"you do not need, then restore again",
+	fsm.HintDisableFailover: "; to keep Matriarch from choosing another: matriarch " +
+		"config set --group {} automatic_failover=false",
+	fsm.HintEditAgain:      "; see 'matriarch config history', then edit again",
+	fsm.HintEnableFailover: " (matriarch config set --group {} automatic_failover=true)",
+	fsm.HintEndMaintenance: " (matriarch maintenance end --group {})",
+	fsm.HintFailOver:       ": use `matriarch failover --group {}`",
+	fsm.HintFinishUpgrade:  ", then run `matriarch upgrade finish`",
+	fsm.HintListBackups:    ": see 'matriarch backup list'",
+	fsm.HintListDefects:    ": 'matriarch backup list' shows why",
+	fsm.HintListPoints:     ": 'matriarch backup list' shows them; a time is written as 2026-12-21 02:10:30",
+	fsm.HintListSlots:      ": see 'matriarch slots list'",
+	fsm.HintRemoveUsers:    ": remove some with 'matriarch user remove'",
+	fsm.HintRetireGroup:    " (matriarch citus remove-group {})",
+	fsm.HintRevokeTokens:   ": revoke some with 'matriarch token revoke'",
+}
+
+// Hint returns the text that follows the reason of a refusal. It is empty for an unknown code.
+func Hint(h fsm.Hint) string { return strings.ReplaceAll(hintTexts[h.Code], "{}", h.Arg) }
+
+// Refusal says why a command was refused, and what the operator can do.
+func Refusal(res fsm.Result) string { return res.Reason + Hint(res.Hint) }
+
+// JoinHint returns the command with which an awaited group's first node joins.
+func JoinHint(o fsm.Origin, g fsm.GroupID) string {
+	if o.Source != nil {
+		return fmt.Sprintf("'matriarch join --from-backup --group %d' on a new host", g)
+	}
+	return "'matriarch join --adopt' on the host of its primary"
+}

@@ -1,0 +1,35 @@
+package wording
+
+import (
+	"cmp"
+	"strings"
+
+	"matriarch/fsm"
+)
+
+// settingHints continue the help of the settings that refer to a command.
+var settingHints = map[string]string{
+	"rewind_failure":      " and wait for 'matriarch reinit'",
+	"backup_at":           "; off: after the first only by 'matriarch backup create'",
+	"restore_point_every": "; off: only with 'matriarch backup point'",
+	"restore_test_every":  "; off: only with 'matriarch backup test'",
+}
+
+// SettingHelp returns the help text of a setting.
+func SettingHelp(s fsm.Setting) string { return s.Help + settingHints[s.Key] }
+
+// ScopeName returns a scope's name for display.
+func ScopeName(s *fsm.State, scope fsm.Scope) string {
+	kind, name, _ := strings.Cut(string(scope), "/")
+	switch {
+	case scope == fsm.ClusterScope:
+		return "the cluster"
+	case scope == fsm.WorkersScope:
+		return "all workers"
+	case kind == "group":
+		return "group " + name
+	case kind == "trial":
+		return "a trial on " + s.Name(fsm.NodeID(name))
+	}
+	return cmp.Or(s.Name(fsm.NodeID(name)), name)
+}
