@@ -115,7 +115,7 @@ func TestApplyRefusals(t *testing.T) {
 		{"put into another group", members, NodePut{node("b", 1)}, "cannot move to group 1"},
 		{"remove a stranger", members, NodeRemove{"x"}, "not a member"},
 		{"remove the holder", granted, NodeRemove{"a"}, "holds the lease"},
-		{"remove the only node of a group", opened1, NodeRemove{"w"}, "citus remove-group 1"},
+		{"remove the only node of a group", opened1, NodeRemove{"w"}, "retire the group first {retire_group 1}"},
 		{"remove the only node of the coordinator", append(slices.Clip(opened), NodeRemove{"b"}, NodeRemove{"c"}), NodeRemove{"a"}, "only node of the coordinator's group"},
 		{"remove the only node of a group taken back", append(slices.Clip(opened1), GroupSet{Group: 1, Retired: new(true)}, GroupSet{Group: 1, Retired: new(false)}), NodeRemove{"w"}, "only node of group 1"},
 		{"remove the holder of a retired group of two", append(slices.Clip(opened1), Join{node("w2", 1), "t2"}, GroupSet{Group: 1, Retired: new(true)}), NodeRemove{"w"}, "holds the lease"},
@@ -200,7 +200,7 @@ func TestApplyRefusals(t *testing.T) {
 			}
 			data, _ := Encode(tc.cmd, "", epochZero)
 			after, res := Apply(before, before.Index+1, data)
-			if res.OK || !strings.Contains(res.Reason, tc.why) {
+			if res.OK || !strings.Contains(fmt.Sprint(res.Reason, " ", res.Hint), tc.why) {
 				t.Fatalf("got %+v, want a refusal with %q", res, tc.why)
 			}
 			want := *before

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -18,7 +19,7 @@ func TestBackupCommands(t *testing.T) {
 		refuse string
 	}{
 		{"begin", keeping, begin, ""},
-		{"nobody keeps backups", opened, begin, "config set backup="},
+		{"nobody keeps backups", opened, begin, string(HintChooseBackupTool)},
 		{"one is under way", seq(keeping, begin), BackupBegin{Group: 0, ID: "l"}, "that me asked for is under way"},
 		{"no primary", seq(keeping, Expire{0, ep(1)}), begin, "no open primary"},
 		{"unknown group", keeping, BackupBegin{Group: 7, ID: "k"}, "group 7 is not known"},
@@ -30,7 +31,7 @@ func TestBackupCommands(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			s, _ := play(t, NewState(), tc.first...)
 			_, res := play(t, s, tc.cmd)
-			if res.OK != (tc.refuse == "") || !strings.Contains(res.Reason, tc.refuse) {
+			if res.OK != (tc.refuse == "") || !strings.Contains(fmt.Sprint(res.Reason, " ", res.Hint), tc.refuse) {
 				t.Errorf("%+v, want %q", res, tc.refuse)
 			}
 		})

@@ -168,7 +168,9 @@ func endLease(e transition, id GroupID, epoch Epoch, kind EventKind, why string,
 		if kind == EventExpired {
 			cause = CauseLeaseExpired
 		}
-		endOperation(e, &g, Ending{Outcome: Failed, Cause: cause, Primary: e.Name(holder), InPhase: g.Op.Phase, Detail: why})
+		endOperation(e, &g, Ending{
+			Outcome: Failed, Cause: cause, Primary: e.Name(holder), InPhase: g.Op.Phase, Detail: why,
+		})
 	}
 	return e.store(g)
 }

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -33,11 +34,11 @@ func TestRestore(t *testing.T) {
 		refuse string
 	}{
 		{"begin", alone, begin, ""},
-		{"nobody keeps backups", seq(opened, SettingsPut{Settings: with(recorded(), func(s *Settings) { s.Citus = false })}), begin, "config set backup="},
+		{"nobody keeps backups", seq(opened, SettingsPut{Settings: with(recorded(), func(s *Settings) { s.Citus = false })}), begin, string(HintChooseBackupTool)},
 		{"the future", alone, with(begin, func(c *RestoreBegin) { c.To = epochZero.Add(time.Hour) }), "is in the future"},
-		{"twice", seq(alone, begin), begin, "--abort"},
+		{"twice", seq(alone, begin), begin, "{abort_"},
 		{"no primary", seq(alone, stop), begin, "no open primary"},
-		{"no room for one more aside", seq(alone, Tick{map[NodeID]Report{"a": {Conditions: Conditions{AsideLimitReached.With()}}}}), begin, "delete those you do not need"},
+		{"no room for one more aside", seq(alone, Tick{map[NodeID]Report{"a": {Conditions: Conditions{AsideLimitReached.With()}}}}), begin, "{delete_aside n-a}"},
 		{"under maintenance", seq(alone, MaintenanceSet{Group: 0, On: true, For: time.Hour}), begin, "under maintenance"},
 		{"ready", seq(alone, begin), ready, ""},
 		{"another one is ready", seq(alone, begin), RestoreMove{Group: 0, ID: "q"}, "not under way"},
@@ -51,7 +52,7 @@ func TestRestore(t *testing.T) {
 
 		{"a time that was taken back, after another one was given up", seq(alone, early, ready, stop, done, GrantLease{Group: 0, Prev: ep(1), Holder: "a", Instance: "i", TTL: 5 * time.Second, Pair: NewPair(0)}, Promoted{0, ep(2), 4, 3, 90, false}, SyncConfirm{Group: 0, Epoch: ep(2), Pair: Pair{}}, early, RestoreMove{Group: 0, ID: "r", Failed: "why"}), with(begin, func(c *RestoreBegin) { c.To = epochZero.Add(-time.Hour) }), "has taken"},
 		{"the archive does not answer", seq(alone, Tick{map[NodeID]Report{"a": {Conditions: Conditions{ArchiveFailing.With("no disk")}}}}), begin, "no disk"},
-		{"a switchover meanwhile", seq(alone, begin), ask(Switchover, ""), "--abort"},
+		{"a switchover meanwhile", seq(alone, begin), ask(Switchover, ""), "{abort_"},
 
 		{"one of several groups", together, begin, "restore all of them"},
 		{"all groups, before the first point", together, with(all, func(c *RestoreBegin) { c.To = epochZero.Add(-time.Minute) }), "no restore point"},
@@ -64,7 +65,7 @@ func TestRestore(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			s, _ := play(t, NewState(), tc.first...)
 			_, res := play(t, s, tc.cmd)
-			if res.OK != (tc.refuse == "") || !strings.Contains(res.Reason, tc.refuse) {
+			if res.OK != (tc.refuse == "") || !strings.Contains(fmt.Sprint(res.Reason, " ", res.Hint), tc.refuse) {
 				t.Errorf("%+v, want %q", res, tc.refuse)
 			}
 		})

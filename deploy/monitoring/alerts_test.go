@@ -45,7 +45,7 @@ func TestAlertsFollowTheProblemKinds(t *testing.T) {
 		if k.Grade == view.Note {
 			severity = "ticket"
 		}
-		want := []string{string(k.Grade), severity, "matriarch runbook " + k.Runbook, name.ReplaceAllString(strings.ReplaceAll(k.Next, "{runbook}", "matriarch runbook "+k.Runbook), "_")}
+		want := []string{string(k.Grade), severity, "matriarch runbook " + k.Runbook, name.ReplaceAllString(strings.ReplaceAll(k.Next.String(), "{runbook}", "matriarch runbook "+k.Runbook), "_")}
 		got := []string{a.Labels["grade"], a.Labels["severity"], a.Annotations["runbook"], name.ReplaceAllString(a.Annotations["next"], "_")}
 		if !slices.Equal(got, want) {
 			t.Errorf("%s has %q, the table %q", a.Name, got, want)
@@ -91,7 +91,7 @@ func TestProblemKindsAreDocumented(t *testing.T) {
 	alerts := mustAlerts(t)
 	for _, k := range view.ProblemKinds {
 		words := strings.NewReplacer("{group}", "G", "{node}", "NODE", "{runbook}", "matriarch runbook "+k.Runbook)
-		fmt.Fprintf(&want, "| `%s` | %s | %s | %s | [%s](runbooks/%[5]s.md) | %s |\n", k.Code, k.Grade, words.Replace(k.Reaction), words.Replace(k.Next), k.Runbook, strings.Join(alertsFor(alerts, string(k.Code)), ", "))
+		fmt.Fprintf(&want, "| `%s` | %s | %s | %s | [%s](runbooks/%[5]s.md) | %s |\n", k.Code, k.Grade, words.Replace(k.Reaction), words.Replace(k.Next.String()), k.Runbook, strings.Join(alertsFor(alerts, string(k.Code)), ", "))
 	}
 	intro, got, _ := strings.Cut(string(page), header)
 	if *update {

@@ -118,7 +118,8 @@ func Problems(g fsm.Group) (problems []string) {
 			add("there is no usable backup in %s since a restore test failed: remove the cause and run "+
 				"'matriarch backup test', or run 'matriarch backup create --full'", wording.RepositoryName(r.ID))
 		case len(g.UsableBackupsIn(r.ID)) == 0:
-			add("there is no usable backup in %s: 'matriarch backup create --full' makes one", wording.RepositoryName(r.ID))
+			add("there is no usable backup in %s: 'matriarch backup create --full' makes one",
+				wording.RepositoryName(r.ID))
 		}
 	}
 	return problems

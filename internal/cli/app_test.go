@@ -346,7 +346,7 @@ func TestAdviceNamesCommandsThatExist(t *testing.T) {
 		texts["runbook "+name], _ = runbooks.Text(name)
 	}
 	for _, k := range view.ProblemKinds {
-		texts["trouble "+string(k.Code)] = k.Next
+		texts["trouble "+string(k.Code)] = k.Next.String()
 	}
 	for name, st := range viewtest.States() {
 		texts["state "+name] = view.NewCluster(st).Summary.You

@@ -256,8 +256,8 @@ func parametersSection(state *fsm.State) section {
 		now := authz.RedactParameters(t.Scopes[scope])
 		lines := map[string][]string{"pg_hba.conf": now.HBA, "pg_ident.conf": now.Ident}
 		for _, name := range fsm.ChangedParameters(fsm.Parameters{}, now) {
-			s.Table.add(name, cmp.Or(now.Values[name], strings.Join(lines[name], "\n")), wording.ScopeName(state, scope),
-				authors[name])
+			s.Table.add(name, cmp.Or(now.Values[name], strings.Join(lines[name], "\n")),
+				wording.ScopeName(state, scope), authors[name])
 		}
 	}
 	return s

@@ -47,7 +47,7 @@ func TestEveryAuditKindHasWording(t *testing.T) {
 	}
 	for _, m := range kinds {
 		e := fsm.Event{Kind: fsm.EventRequest, Audit: fsm.AuditKind(m[1])}
-		if text := view.EventText(fsm.NewState(), 0, e); text == "" || strings.Contains(text, "{") {
+		if text := view.EventText(fsm.NewState(), 0, e, nil); text == "" || strings.Contains(text, "{") {
 			t.Errorf("%s has the text %q", e.Audit, text)
 		}
 	}

@@ -253,7 +253,9 @@ var ProblemKinds = []ProblemKind{
 	},
 	{
 		"zone-loss", Note, "settings", "would wait for that zone to return",
-		NextStep{"spread voters and standbys over zones, and", "matriarch config set synchronous_zone_preference=other"},
+		NextStep{
+			"spread voters and standbys over zones, and", "matriarch config set synchronous_zone_preference=other",
+		},
 	},
 	{
 		"cannot-promote", Note, "node-warning", "does not promote {node}",

@@ -166,7 +166,9 @@ func (f *problemFinder) checkRaft() {
 	case r.Leader == "" && len(st.LogLoss) > 0:
 		p := f.addForCluster(ProblemNoLeader, "%s", st.Abstentions())
 		p.Reaction = "waits until a majority of intact voters has elected a leader, which then fills the log"
-		p.Step = NextStep{Advice: "start the other voters; where raft_dir is not mounted, mount it and restart matriarch"}
+		p.Step = NextStep{
+			Advice: "start the other voters; where raft_dir is not mounted, mount it and restart matriarch",
+		}
 	case r.Leader == "":
 		p := f.addForCluster(ProblemNoLeader,
 			"%s hears no Raft leader: a majority of the voters (%s) must run and reach each other", st.Name,

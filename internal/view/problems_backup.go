@@ -50,7 +50,8 @@ func (f *problemFinder) checkBackups(g fsm.Group) {
 		missing = f.addAboutGroup(problemNoBackup, g.ID, "has no usable backup in %s", wording.RepositoryName(repo.ID))
 	}
 	if missing != nil && g.Backups.Run != nil {
-		missing.Reaction, missing.Step = "is making a backup now", NextStep{"follow it", "matriarch backup list --group {group}"}
+		missing.Reaction = "is making a backup now"
+		missing.Step = NextStep{"follow it", "matriarch backup list --group {group}"}
 	}
 	switch b := g.Backups.Last; {
 	case b == nil || b.Succeeded():

@@ -210,7 +210,8 @@ func (f *problemFinder) checkPolicy(g Group, raw fsm.Group) {
 func (f *problemFinder) addSlowFailover(g fsm.Group, why string) {
 	if len(f.st.State.Members(g.ID)) < 2 {
 		p := f.addAboutGroup("too-few-standbys", g.ID, "has no standby, so it cannot fail over")
-		p.Reaction, p.Step = "restarts the primary if it fails", NextStep{"join another host to the group", "matriarch token create"}
+		p.Reaction = "restarts the primary if it fails"
+		p.Step = NextStep{"join another host to the group", "matriarch token create"}
 		return
 	}
 	if g.Sync.Target().K == 0 { // No standby could take over, however long it waited.

@@ -48,7 +48,8 @@ func (f *problemFinder) addSilentMember(m Member, n fsm.Node, g fsm.Group) {
 		p = f.addForMember(m, "primary-silent", "%s is silent, and it is the primary of group %d", m.Name, m.Group)
 		switch {
 		case needsPrimary(f.st, g):
-			p.Reaction, p.Step = "waits for {node}: no running standby is sure to have every commit", NextStep{Advice: "start {node}"}
+			p.Reaction = "waits for {node}: no running standby is sure to have every commit"
+			p.Step = NextStep{Advice: "start {node}"}
 		case g.AutoFailoverOff:
 			p.Reaction = "waits for {node} and promotes no other member"
 			p.Step = NextStep{"start {node}, or", "matriarch failover --group {group}"}

@@ -144,7 +144,8 @@ func bootstrap(ctx context.Context, f *cmdutil.Factory, opts bootstrapOptions) e
 		return errors.Join(fmt.Errorf("write the configuration: %w", err), m.remove(dir))
 	}
 	for _, g := range data.origin.Awaited {
-		f.Note(fmt.Sprintf("worker group %d comes next: once this node runs, run %s", g, wording.JoinHint(data.origin, g)))
+		f.Note(fmt.Sprintf("worker group %d comes next: once this node runs, run %s", g,
+			wording.JoinHint(data.origin, g)))
 	}
 	return m.print(f, cfg.Node.Group)
 }

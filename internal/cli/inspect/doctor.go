@@ -111,7 +111,7 @@ func addClusterFacts(ctx context.Context, f *cmdutil.Factory, q *doctor.Request)
 			q.Places = append(q.Places, doctor.Place{Name: n.Name, Zone: n.Zone, Host: host, Arbiter: n.Arbiter()})
 		}
 		for _, w := range view.ZoneWarnings(st) {
-			q.ZoneWarnings = append(q.ZoneWarnings, doctor.ZoneWarning{Text: w.Text, Hint: w.Hint})
+			q.ZoneWarnings = append(q.ZoneWarnings, doctor.ZoneWarning{Text: w.Text, Hint: w.Hint.String()})
 		}
 	}
 	if nodes == nil {

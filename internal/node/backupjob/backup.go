@@ -162,7 +162,8 @@ func (j *backupJob) checkAndExpire(ctx context.Context) error {
 		b := g.Backups.Catalog[i]
 		if defect := g.CheckBackup(b); defect != fsm.BackupUsable && defect != fsm.BackupChecksumErrors {
 			failures = append(failures,
-				fmt.Errorf("backup %s cannot be used: %s; run 'matriarch backup verify'", label, wording.Defect(defect)))
+				fmt.Errorf("backup %s cannot be used: %s; run 'matriarch backup verify'", label,
+					wording.Defect(defect)))
 			continue
 		}
 		plan := decide.PlanExpiry(g, b.Repo, s.Cluster.Settings.Backups.Keep)
