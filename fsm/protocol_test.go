@@ -141,8 +141,8 @@ func TestRollingUpgrade(t *testing.T) {
 
 	s, _ := play(t, NewState(), boot, Join{node("b", 0), "t"}, NodePut{upgraded("a")})
 	for _, c := range additions {
-		if _, err := AdaptToGate(c, s.Cluster.Gate); err == nil || !strings.Contains(err.Error(), "upgrade finish") {
-			t.Errorf("%+v before the gate was raised: error %v", c, err)
+		if res, err := s.Simulate(epochZero, c); res.OK || res.Hint.Code != HintFinishUpgrade {
+			t.Errorf("%+v before the gate was raised: %+v, error %v", c, res, err)
 		}
 	}
 	if _, res := applyAsNewBinary(s, GateSet{next}); res.OK || !strings.Contains(res.Reason, "upgrade matriarch on n-b") {
