@@ -136,6 +136,11 @@ linters:
             - matriarch/pgmanager/pgconf$
             - matriarch/internal/poll$
             - matriarch/internal/pgsql$
+            - matriarch/internal/view/citusview$
+        citusview:
+          list-mode: strict
+          files: ["**/internal/view/citusview/*.go", "!$test"]
+          allow: [$gostd, matriarch/citus/plan$, matriarch/pgmanager/pgconf$]
         transport:
           list-mode: strict
           files: ["**/transport/*.go", "**/transport/pki/*.go", "**/transport/transporttest/*.go", "!$test"]
@@ -179,6 +184,7 @@ linters:
             - matriarch/internal/ops$
             - matriarch/internal/poll$
             - matriarch/internal/view$
+            - matriarch/internal/view/citusview$
         ops:
           list-mode: lax
           files: ["**/internal/ops/*.go", "**/internal/ops/*/*.go", "!$test"]

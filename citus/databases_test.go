@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"matriarch/citus/plan"
+	"matriarch/internal/view/citusview"
 	"matriarch/test/harness/citustest"
 	"matriarch/test/harness/turn"
 )
@@ -26,7 +27,7 @@ func TestDroppedDatabaseStaysAway(t *testing.T) {
 		if there() {
 			t.Fatal("an empty database is back")
 		}
-		if d := f.Pool.Admin.Status(t.Context(), f.Wants())[0]; d.InSync() || !strings.Contains(strings.Join(d.Problems, ""), "it was dropped") || len(d.Differences) > 0 {
+		if d := f.Pool.Admin.Status(t.Context(), f.Wants())[0]; d.InSync() || !strings.Contains(citusview.Join(d.Problems), "it was dropped") || len(d.Differences) > 0 {
 			t.Errorf("status %+v", d)
 		}
 		if len(rep.Differences) > 0 || rep.Synced {
@@ -70,7 +71,7 @@ func TestOwnersWithoutAWay(t *testing.T) {
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
 	f.Items(10)
-	status := func() string { return strings.Join(f.Pool.Admin.Status(t.Context(), f.Wants())[0].Problems, "; ") }
+	status := func() string { return citusview.Join(f.Pool.Admin.Status(t.Context(), f.Wants())[0].Problems) }
 	if got := status(); got != "" {
 		t.Fatal(got)
 	}

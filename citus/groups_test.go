@@ -73,7 +73,7 @@ func TestStatus(t *testing.T) {
 	f.Servers[1].Exec(citustest.AppDB, "UPDATE pg_dist_node SET nodename = '127.254.0.1' WHERE groupid = 0")
 	want.Primaries[7] = plan.Primary{}
 	got := f.Pool.Admin.Status(t.Context(), []plan.Wanted{want})[0]
-	if got.InSync() || len(got.Differences) != 1 || len(got.Nodes) != 3 || got.Nodes[2].Error == "" || !strings.HasPrefix(got.Nodes[1].Rows[0].Addr, "127.254.0.1:") {
+	if got.InSync() || len(got.Differences) != 1 || len(got.Nodes) != 3 || got.Nodes[2].Error.Code == "" || !strings.HasPrefix(got.Nodes[1].Rows[0].Addr, "127.254.0.1:") {
 		t.Errorf("%+v", got)
 	}
 	var name string

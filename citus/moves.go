@@ -35,7 +35,7 @@ type Job struct {
 	Started     *time.Time     `json:"started,omitempty"`
 	Finished    *time.Time     `json:"finished,omitempty"`
 	Tasks       map[string]int `json:"tasks"`            // how many are blocked, runnable, running, done, error, ...
-	Errors      []string       `json:"errors,omitempty"` // messages of failed or retried tasks
+	Errors      []plan.Finding `json:"errors,omitempty"` // of failed or retried tasks
 }
 
 // These are the states of a job and of a task that callers tell apart (citus_job_status and citus_task_status).
@@ -107,7 +107,7 @@ func (j *Job) parseDetails(details []byte) error {
 	j.Tasks = d.Counts
 	for _, t := range d.Tasks {
 		if t.Message != "" {
-			j.Errors = append(j.Errors, fmt.Sprintf("task %d, tried again %d times: %s", t.ID, t.Retried, t.Message))
+			j.Errors = append(j.Errors, plan.TaskFailed.With(t.ID, t.Retried, t.Message))
 		}
 	}
 	return nil
@@ -141,9 +141,9 @@ func (adm *Admin) Progress(ctx context.Context, want plan.Wanted) (Progress, err
 	return out, nil
 }
 
-// MovesRunning describes the running moves and the active job of one database, which would keep a switchover from
+// MovesRunning lists the running moves and the active job of one database, which would keep a switchover from
 // getting its locks. It needs no term.
-func (adm *Admin) MovesRunning(ctx context.Context, want plan.Wanted) ([]string, error) {
+func (adm *Admin) MovesRunning(ctx context.Context, want plan.Wanted) ([]plan.Finding, error) {
 	g, err := adm.Progress(ctx, want)
 	const undefinedFunction = "42883" // a Citus that cannot rebalance in the background
 	if pgsql.State(err) == undefinedFunction {
@@ -152,16 +152,14 @@ func (adm *Admin) MovesRunning(ctx context.Context, want plan.Wanted) ([]string,
 	if err != nil {
 		return nil, err
 	}
-	var out []string
+	var out []plan.Finding
 	if g.Job != nil && g.Job.Active() {
 		done, all := g.Job.Done()
-		out = append(out, fmt.Sprintf("rebalance job %d of database %s is %s, %d of %d moves done",
-			g.Job.ID, want.Database, g.Job.State, done, all))
+		out = append(out, plan.JobActive.With(g.Job.ID, want.Database, g.Job.State, done, all))
 	}
 	for _, m := range g.Moves {
 		if m.State != "done" {
-			out = append(out, fmt.Sprintf("shard %d of %s in database %s moves from %s to %s",
-				m.Shard, m.Table, want.Database, m.From, m.To))
+			out = append(out, plan.ShardMoving.With(m.Shard, m.Table, want.Database, m.From, m.To))
 		}
 	}
 	return out, nil

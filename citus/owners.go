@@ -24,25 +24,24 @@ type owner struct {
 	login bool
 }
 
-func (o owner) describe(at plan.Addr, certificates bool) string {
-	role := pgconf.QuoteIdent(o.name)
-	what := fmt.Sprintf("role %s owns table %s, and Citus cannot log in as it to group %d at %s: making, "+
-		"copying and moving tables fails for all roles; ", o.name, o.table, o.group, at)
+// problem returns the finding for an owner that the server at the address has refused.
+func (o owner) problem(at plan.Addr, certificates bool) plan.Finding {
+	code := plan.OwnerLacksPassword
 	switch {
 	case !o.login:
-		return what + "run ALTER ROLE " + role + " LOGIN there and on all other groups"
+		code = plan.OwnerLacksLogin
 	case certificates:
-		return what + "run GRANT " + pgconf.LinkRole + " TO " + role + " there"
+		code = plan.OwnerLacksLinkRole
 	}
-	return what + "put its password into pg_dist_authinfo on every node"
+	return code.With(o.name, o.table, o.group, at, pgconf.QuoteIdent(o.name))
 }
 
-// describeRefusedOwners names the roles that own distributed tables and cannot log in between the nodes. Citus creates,
+// findRefusedOwners names the roles that own distributed tables and cannot log in between the nodes. Citus creates,
 // copies and moves a table as its owner, so one such role makes create_distributed_table and rebalancing fail for all
 // roles.
-func (adm *Admin) describeRefusedOwners(
+func (adm *Admin) findRefusedOwners(
 	ctx context.Context, want plan.Wanted, seen map[fsm.GroupID]plan.Actual,
-) []string {
+) []plan.Finding {
 	if seen[0].Extension == "" {
 		return nil
 	}
@@ -67,7 +66,7 @@ func (adm *Admin) describeRefusedOwners(
 	slices.SortFunc(found, func(a, b owner) int {
 		return strings.Compare(fmt.Sprint(a.group, a.name), fmt.Sprint(b.group, b.name))
 	})
-	return adm.describeFailedLogins(ctx, want, found)
+	return adm.findFailedLogins(ctx, want, found)
 }
 
 // listOwnersWithoutCredentials lists the owners that have neither the right to use the cluster's certificates nor a
@@ -93,9 +92,9 @@ func (adm *Admin) listOwnersWithoutCredentials(ctx context.Context, g fsm.GroupI
 	}, sql, pgconf.LinkRole)
 }
 
-// describeFailedLogins makes Citus connect from the coordinator as each owner, and describes the failures. The user's
+// findFailedLogins makes Citus connect from the coordinator as each owner, and returns the failures. The user's
 // own rules in pg_hba.conf may admit an owner.
-func (adm *Admin) describeFailedLogins(ctx context.Context, want plan.Wanted, owners []owner) (problems []string) {
+func (adm *Admin) findFailedLogins(ctx context.Context, want plan.Wanted, owners []owner) (problems []plan.Finding) {
 	const check = "SELECT citus_check_connection_to_node($1, $2::int)"
 	// The status already reports a coordinator that does not answer.
 	_ = adm.Dialer.Inspect(ctx, want.Primaries[0].Addr, want.Database, func(ctx context.Context, c *pgx.Conn) error {
@@ -108,7 +107,7 @@ func (adm *Admin) describeFailedLogins(ctx context.Context, want plan.Wanted, ow
 				return tx.QueryRow(ctx, check, at.Host, at.Port).Scan(&ok)
 			})
 			if err == nil && !ok {
-				problems = append(problems, o.describe(at, adm.Dialer.Security().Certificates()))
+				problems = append(problems, o.problem(at, adm.Dialer.Security().Certificates()))
 			}
 		}
 		return nil

@@ -21,12 +21,12 @@ const memberTimeout = 15 * time.Second
 // Report is the outcome of one round for one database.
 type Report struct {
 	Database    string          `json:"database"`
-	Synced      bool            `json:"synced"`             // all copies are correct, and nothing was left to do
-	Differences []string        `json:"-"`                  // found in this round, and corrected if possible
-	Problems    []string        `json:"problems,omitempty"` // need an operator
-	Waits       []string        `json:"-"`                  // obstacles that no step can remove now
-	Prepared    []plan.Prepared `json:"-"`                  // old ones of any database on the servers that answered
-	Recovered   int             `json:"-"`                  // prepared transactions finished
+	Synced      bool            `json:"synced"` // all copies are correct, and nothing was left to do
+	Differences []plan.Finding  `json:"-"`      // found in this round, and corrected if possible
+	Problems    []plan.Finding  `json:"-"`      // need an operator
+	Waits       []plan.Finding  `json:"-"`      // obstacles that no step can remove now
+	Prepared    []plan.Prepared `json:"-"`      // old ones of any database on the servers that answered
+	Recovered   int             `json:"-"`      // prepared transactions finished
 	Rows        []RowStatus     `json:"rows"`
 }
 
@@ -238,7 +238,7 @@ func (r *round) applyInTransaction(ctx context.Context, g fsm.GroupID, durable b
 func (r *round) fillReport(ctx context.Context, steps []plan.Step) {
 	for _, s := range slices.Concat(r.earlySteps, steps) {
 		if _, ok := s.(plan.RecoverPrepared); !ok {
-			r.report.Differences = append(r.report.Differences, s.String())
+			r.report.Differences = append(r.report.Differences, s.Difference())
 		}
 	}
 	r.report.Prepared = r.Admin.listOldPrepared(r.want, r.seen)
@@ -250,7 +250,7 @@ func (r *round) fillReport(ctx context.Context, steps []plan.Step) {
 			s, err := r.session(ctx, at)
 			return s, func() {}, err
 		}
-		r.report.Waits = append(r.report.Waits, metadata.DescribeMetadataLockers(ctx, r.want, r.seen, borrow)...)
+		r.report.Waits = append(r.report.Waits, metadata.FindMetadataLockers(ctx, r.want, r.seen, borrow)...)
 	}
 	r.report.Synced = errors.Join(r.errs...) == nil &&
 		len(r.report.Differences)+len(r.report.Problems)+len(r.report.Waits) == 0

@@ -2,7 +2,6 @@ package citus
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -18,16 +17,16 @@ type DatabaseStatus struct {
 	Database    string          `json:"database"`
 	Wanted      []WantedRow     `json:"wanted"`
 	Nodes       []NodeStatus    `json:"nodes"`
-	Differences []string        `json:"differences,omitempty"` // the next rounds correct them
-	Problems    []string        `json:"problems,omitempty"`    // need an operator
-	Waits       []string        `json:"waits,omitempty"`       // obstacles that no step can remove now
+	Differences []plan.Finding  `json:"differences,omitempty"` // the next rounds correct them
+	Problems    []plan.Finding  `json:"problems,omitempty"`    // need an operator
+	Waits       []plan.Finding  `json:"waits,omitempty"`       // obstacles that no step can remove now
 	Prepared    []plan.Prepared `json:"prepared,omitempty"`    // old ones of any database
 }
 
 // InSync reports whether every node answered, Citus has synchronized all of them, and nothing differs.
 func (d DatabaseStatus) InSync() bool {
 	for _, n := range d.Nodes {
-		if n.Error != "" {
+		if n.Error.Code != "" {
 			return false
 		}
 		for _, r := range n.Rows {
@@ -50,12 +49,12 @@ type WantedRow struct {
 
 // NodeStatus is the metadata on the primary of one group.
 type NodeStatus struct {
-	Group      fsm.GroupID `json:"group"`
-	Addr       string      `json:"addr"`
-	Error      string      `json:"error,omitempty"`
-	Extension  string      `json:"extension,omitempty"` // version; empty: not created
-	InRecovery bool        `json:"in_recovery,omitempty"`
-	Rows       []NodeRow   `json:"rows"`
+	Group      fsm.GroupID  `json:"group"`
+	Addr       string       `json:"addr"`
+	Error      plan.Finding `json:"error,omitzero"`
+	Extension  string       `json:"extension,omitempty"` // version; empty: not created
+	InRecovery bool         `json:"in_recovery,omitempty"`
+	Rows       []NodeRow    `json:"rows"`
 }
 
 // NodeRow is one row of a node's pg_dist_node with its entry in pg_dist_poolinfo.
@@ -77,13 +76,13 @@ func nodeStatus(g fsm.GroupID, at plan.Addr, seen map[fsm.GroupID]plan.Actual, e
 	n := NodeStatus{Group: g, Addr: at.String(), Extension: a.Extension, InRecovery: a.InRecovery}
 	switch {
 	case err != nil:
-		n.Error = err.Error()
+		n.Error = plan.ReadFailed.With(err)
 	case at.IsZero():
-		n.Error = fmt.Sprintf("group %d has no primary now", g)
+		n.Error = plan.NoPrimary.With(g)
 	case a.Dropped:
-		n.Error = "the database was dropped there"
+		n.Error.Code = plan.DatabaseGone
 	case !answered || a.Missing:
-		n.Error = "the database does not exist there yet"
+		n.Error.Code = plan.DatabasePending
 	}
 	for _, r := range a.Rows {
 		n.Rows = append(n.Rows, NodeRow{
@@ -111,12 +110,12 @@ func (adm *Admin) statusOf(ctx context.Context, want plan.Wanted) DatabaseStatus
 	seen, failed := adm.Dialer.ObserveAll(ctx, want, adm.observeWithRetry)
 	d := DatabaseStatus{Database: want.Database, Waits: plan.Waits(want, seen)}
 	d.Prepared = adm.listOldPrepared(want, seen)
-	d.Problems = append(plan.Problems(want, seen), adm.describeRefusedOwners(ctx, want, seen)...)
+	d.Problems = append(plan.Problems(want, seen), adm.findRefusedOwners(ctx, want, seen)...)
 	if len(d.Waits) > 0 {
-		d.Waits = append(d.Waits, metadata.DescribeMetadataLockers(ctx, want, seen, adm.Dialer.DialOnce)...)
+		d.Waits = append(d.Waits, metadata.FindMetadataLockers(ctx, want, seen, adm.Dialer.DialOnce)...)
 	}
 	for _, s := range plan.Diff(want, seen) {
-		d.Differences = append(d.Differences, s.String())
+		d.Differences = append(d.Differences, s.Difference())
 	}
 	for _, g := range want.Groups() {
 		d.Nodes = append(d.Nodes, nodeStatus(g, want.Primaries[g].Addr, seen, failed[g]))

@@ -7,6 +7,7 @@ import (
 
 	"matriarch/citus"
 	"matriarch/citus/plan"
+	"matriarch/internal/view/citusview"
 	"matriarch/test/harness/citustest"
 	"matriarch/test/harness/turn"
 )
@@ -65,7 +66,7 @@ func TestPreparedIsTold(t *testing.T) {
 		t.Fatalf("%+v", rep)
 	}
 	for i, says := range []string{"config set databases", "ROLLBACK PREPARED 'mine'"} {
-		if text := rep.Prepared[i].String(); !strings.Contains(text, "in database other") || !strings.Contains(text, says) {
+		if text := citusview.DescribePrepared(rep.Prepared[i]); !strings.Contains(text, "in database other") || !strings.Contains(text, says) {
 			t.Errorf("%s, want %s", text, says)
 		}
 	}

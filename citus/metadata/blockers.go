@@ -13,58 +13,18 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/pgsql"
 	"matriarch/internal/poll"
+	"matriarch/internal/view/citusview"
 	"matriarch/pgmanager/pgconf"
 )
 
-// Blocker is a transaction that holds a lock for which Matriarch waits.
+// Blocker is a lock holder, with what is needed to terminate its session.
 type Blocker struct {
-	Database string        `json:"database"`
-	Group    fsm.GroupID   `json:"group"` // on whose primary
-	Node     plan.Addr     `json:"node"`
-	Pid      int           `json:"pid,omitempty"` // 0: a prepared transaction
-	GID      string        `json:"gid,omitempty"` // of a prepared transaction
-	User     string        `json:"user"`
-	App      string        `json:"app"`
-	State    string        `json:"state"`   // as in pg_stat_activity
-	Command  string        `json:"command"` // first word of its last statement, no more
-	Move     bool          `json:"move"`    // it moves shards
-	Age      time.Duration `json:"age"`     // of the transaction
+	plan.LockHolder
 
 	Began       time.Time `json:"-"`
 	backend     string
 	isMatriarch bool
 	Session     Querier `json:"-"` // a session on the same server and database
-}
-
-func (b Blocker) String() string {
-	return fmt.Sprintf("database %s of group %d at %s: %s", b.Database, b.Group, b.Node, b.describeTransaction())
-}
-
-// describeTransaction describes the transaction without its server and database.
-func (b Blocker) describeTransaction() string {
-	age := b.Age.Round(time.Millisecond)
-	if b.GID != "" {
-		return fmt.Sprintf("prepared transaction %s, user %s, %s old", pgconf.QuoteLiteral(b.GID), b.User, age)
-	}
-	s := fmt.Sprintf("pid %d, user %s, application %q, %s for %s", b.Pid, b.User, b.App, b.State, age)
-	if b.Move {
-		s = "shard move, " + s
-	}
-	if b.Command != "" {
-		s += " (" + b.Command + ")"
-	}
-	return s
-}
-
-// Remedy tells an operator how to end the transaction.
-func (b Blocker) Remedy() string {
-	switch {
-	case b.GID != "":
-		return plan.PreparedRemedy(b.GID)
-	case b.Move:
-		return "SELECT citus_rebalance_stop() on the coordinator ends it"
-	}
-	return fmt.Sprintf("SELECT pg_terminate_backend(%d) there ends it", b.Pid)
 }
 
 // heldLocks lists transactions that have been running for 100 ms and hold a lock. The caller appends a condition.
@@ -112,16 +72,16 @@ const locksOfWaiter = `coalesce(l.pid, 0) = ANY (pg_blocking_pids($1::int)) AND 
 // blockerCheckInterval is how often a slow session is checked for blockers. It must be shorter than lockTimeout.
 const blockerCheckInterval = 500 * time.Millisecond
 
-// DescribeMetadataLockers describes the transactions that block changes of pg_dist_node on the observed primaries.
+// FindMetadataLockers lists the transactions that block changes of pg_dist_node on the observed primaries.
 // Citus' daemon waits for them without logging. open returns a session and a function that releases it.
-func DescribeMetadataLockers(
+func FindMetadataLockers(
 	ctx context.Context, want plan.Wanted, seen map[fsm.GroupID]plan.Actual,
 	open func(context.Context, plan.Endpoint) (Querier, func(), error),
-) []string {
+) []plan.Finding {
 	const ofRows = `l.database = (SELECT oid FROM pg_database WHERE datname = current_database())
 		AND l.locktype = 'relation' AND l.relation = 'pg_catalog.pg_dist_node'::regclass
 		AND l.mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')`
-	var out []string
+	var out []plan.Finding
 	for _, g := range want.Groups() {
 		if seen[g].Extension == "" {
 			continue
@@ -134,7 +94,7 @@ func DescribeMetadataLockers(
 		end()
 		for _, b := range UserBlockers(found) {
 			b.Group, b.Node = g, want.Primaries[g].Addr
-			out = append(out, "pg_dist_node is locked in "+b.String()+": "+b.Remedy())
+			out = append(out, plan.Finding{Code: plan.RowsLocked, Holder: b.LockHolder})
 		}
 	}
 	return out
@@ -196,7 +156,7 @@ func (d *Dialer) withBlockersInError(ctx context.Context, c *pgx.Conn, f func() 
 	}
 	var list []string
 	for _, b := range UserBlockers(<-seen) {
-		list = append(list, b.describeTransaction()+": "+b.Remedy())
+		list = append(list, citusview.DescribeTransaction(b.LockHolder)+": "+citusview.Remedy(b.LockHolder))
 	}
 	if len(list) == 0 {
 		return err

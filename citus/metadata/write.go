@@ -12,6 +12,7 @@ import (
 
 	"matriarch/citus/plan"
 	"matriarch/internal/pgsql"
+	"matriarch/internal/view/citusview"
 )
 
 // appName begins the application_name of every session; the Raft term follows.
@@ -167,7 +168,7 @@ const avoidWakingDaemon = `UPDATE pg_dist_node SET metadatasynced = false WHERE 
 		AND backend_type <> 'client backend' AND datname = current_database())`
 
 func queueStep(b *pgx.Batch, step plan.Step, force bool) error {
-	what := step.String()
+	what := citusview.Describe(step.Difference())
 	switch s := step.(type) {
 	case plan.UpdateNode:
 		const update = `SELECT citus_update_node(nodeid, $4, $5::int, $7, $6::int) FROM pg_dist_node
@@ -248,7 +249,7 @@ func queueSequenceBlocks(b *pgx.Batch, s plan.RecordSequenceBlocks) {
 	for i, name := range names {
 		blocks[i] = s.Blocks[name]
 	}
-	queue(b, s.String(), nil, upsert, int(s.Group), names, blocks)
+	queue(b, citusview.Describe(s.Difference()), nil, upsert, int(s.Group), names, blocks)
 }
 
 // Write runs f in a transaction that has locked pg_dist_node and proven the session's term. Only a durable transaction

@@ -14,6 +14,7 @@ import (
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/internal/pgsql"
+	"matriarch/internal/view/citusview"
 )
 
 // These conditions select the locks that conflict with a pause. A full pause needs pg_dist_node. A group pause needs
@@ -132,7 +133,7 @@ func (e *Blocked) Error() string {
 	var list []string
 	remedy := "--force does not end prepared transactions"
 	for _, b := range e.Blockers {
-		list = append(list, b.String()+": "+b.Remedy())
+		list = append(list, citusview.DescribeHolder(b.LockHolder)+": "+citusview.Remedy(b.LockHolder))
 		if b.Pid != 0 {
 			remedy = "wait for them, end them, or use --force"
 		}

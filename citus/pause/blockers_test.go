@@ -13,6 +13,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/pause"
 	"matriarch/internal/pgsql"
+	"matriarch/internal/view/citusview"
 	"matriarch/test/harness/citustest"
 )
 
@@ -92,11 +93,11 @@ func pauseCheckLocked(t *testing.T, f *citustest.Cluster) {
 	<-time.After(150 * time.Millisecond)
 	f.Servers[0].Exec(citustest.AppDB, "UPDATE pg_dist_node SET metadatasynced = false WHERE groupid = 1")
 	refusals, err := pause.Check(t.Context(), f.Pool, f.Term, f.Wants(), 2)
-	if err != nil || len(refusals) != 1 || !strings.Contains(refusals[0].Text, "ROLLBACK PREPARED 'xa1'") {
+	if err != nil || len(refusals) != 1 || !strings.Contains(citusview.Join(refusals[0].Findings), "ROLLBACK PREPARED 'xa1'") {
 		t.Errorf("%v, %v, want the transaction that has locked the rows", refusals, err)
 	}
 	rep, _ := f.Pool.Reconcile(t.Context(), f.Term, f.Want())
-	if got := strings.Join(rep.Waits, "; "); rep.Synced || !strings.Contains(got, "ROLLBACK PREPARED 'xa1'") {
+	if got := citusview.Join(rep.Waits); rep.Synced || !strings.Contains(got, "ROLLBACK PREPARED 'xa1'") {
 		t.Errorf("%q, want the transaction that has locked the rows", got)
 	}
 	f.Ended(c, "xa1")

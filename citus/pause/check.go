@@ -29,13 +29,11 @@ const (
 
 // Refusal is one reason not to begin a switchover now.
 type Refusal struct {
-	Kind     RefusalKind `json:"kind"`
-	Database string      `json:"database"`
-	Group    fsm.GroupID `json:"group"` // whose primary has the problem
-	Text     string      `json:"text"`
+	Kind     RefusalKind
+	Database string
+	Group    fsm.GroupID    // whose primary has the problem
+	Findings []plan.Finding // the reason, followed by any transactions that cause it
 }
-
-func (r Refusal) String() string { return fmt.Sprintf("database %s: %s", r.Database, r.Text) }
 
 // Check returns the reasons for which the metadata does not allow a pause for a group. It takes no locks and ignores
 // blocking transactions, for which Hold waits. The error is ErrPaused or that of ctx.
@@ -58,7 +56,7 @@ func Check(
 		}
 		for _, g := range slices.Sorted(maps.Keys(failed)) {
 			if g != group || g == 0 { // A pause does not use the switching worker's own metadata.
-				c.refuse(RefusalUnreachable, g, "%v", failed[g])
+				c.refuse(RefusalUnreachable, g, plan.ReadFailed.With(failed[g]))
 			}
 		}
 		c.checkServers()
@@ -67,9 +65,8 @@ func Check(
 			c.checkMoves(pool.Admin.MovesRunning(ctx, w))
 		}
 		if i := slices.IndexFunc(c.refusals, func(r Refusal) bool { return r.Kind == RefusalUnsynced }); i >= 0 {
-			for _, l := range metadata.DescribeMetadataLockers(ctx, w, c.seen, pool.Dialer.DialOnce) {
-				c.refusals[i].Text += "; " + l
-			}
+			lockers := metadata.FindMetadataLockers(ctx, w, c.seen, pool.Dialer.DialOnce)
+			c.refusals[i].Findings = append(c.refusals[i].Findings, lockers...)
 		}
 		out = append(out, c.refusals...)
 	}
@@ -82,16 +79,14 @@ type checker struct {
 	refusals []Refusal
 }
 
-func (c *checker) refuse(kind RefusalKind, g fsm.GroupID, format string, args ...any) {
-	text := fmt.Sprintf(format, args...)
-	c.refusals = append(c.refusals, Refusal{Kind: kind, Database: c.want.Database, Group: g, Text: text})
+func (c *checker) refuse(kind RefusalKind, g fsm.GroupID, findings ...plan.Finding) {
+	c.refusals = append(c.refusals, Refusal{Kind: kind, Database: c.want.Database, Group: g, Findings: findings})
 }
 
 func (c *checker) checkServers() {
 	for _, g := range c.want.Groups() {
 		if a, ok := c.seen[g]; ok && plan.IsWrongServer(c.want.Primaries[g], a) {
-			c.refuse(RefusalRows, g, "the server of group %d at %s is not the expected primary",
-				g, c.want.Primaries[g].Addr)
+			c.refuse(RefusalRows, g, plan.UnexpectedPrimary.With(g, c.want.Primaries[g].Addr))
 		}
 	}
 }
@@ -107,21 +102,20 @@ func (c *checker) checkRows() {
 		for _, g := range c.want.Groups() {
 			row, ok := a.PrimaryRow(g)
 			if want := c.want.Primaries[g].Addr; ok && !want.IsZero() && row.Addr != want {
-				c.refuse(RefusalRows, on, "row %d of group %d leads to %s in the copy of group %d, wanted %s",
-					row.NodeID, g, row.Addr, on, want)
+				c.refuse(RefusalRows, on, plan.AddressStale.With(row.NodeID, g, row.Addr, on, want))
 			}
 			if ok && on == 0 && g != 0 && row.HasMetadata && !row.Synced {
-				c.refuse(RefusalUnsynced, g, "metadata of group %d is not in sync", g)
+				c.refuse(RefusalUnsynced, g, plan.Unsynced.With(g))
 			}
 		}
 	}
 }
 
-func (c *checker) checkMoves(running []string, err error) {
+func (c *checker) checkMoves(running []plan.Finding, err error) {
 	if err != nil && !errors.Is(err, context.Canceled) {
-		c.refuse(RefusalMove, 0, "cannot tell whether shards move: %v", err)
+		c.refuse(RefusalMove, 0, plan.MovesUnknown.With(err))
 	}
 	for _, m := range running {
-		c.refuse(RefusalMove, 0, "%s", m)
+		c.refuse(RefusalMove, 0, m)
 	}
 }

@@ -37,55 +37,46 @@ func Diff(want Wanted, actual map[fsm.GroupID]Actual) []Step {
 	return d.steps
 }
 
-// Problems describes the differences that Diff cannot correct, and that need an operator.
-func Problems(want Wanted, actual map[fsm.GroupID]Actual) []string {
-	var out []string
+// Problems returns the differences that Diff cannot correct, and that need an operator.
+func Problems(want Wanted, actual map[fsm.GroupID]Actual) []Finding {
+	var out []Finding
 	for _, g := range want.Groups() {
 		a, ok := actual[g]
 		if p := want.Primaries[g]; ok && IsWrongServer(p, a) {
-			out = append(out, fmt.Sprintf("server of group %d at %s is not the wanted primary "+
-				"(in recovery %v, timeline %d, wanted %d)",
-				g, p.Addr, a.InRecovery, a.Timeline, p.Timeline))
+			out = append(out, WrongServer.With(g, p.Addr, a.InRecovery, a.Timeline, p.Timeline))
 			continue
 		}
 		if a.Dropped {
-			out = append(out, fmt.Sprintf("group %d at %s has no database %s any more: it was dropped, "+
-				"and Matriarch creates a database only once; create it there yourself, "+
-				"or take it off the list: 'matriarch config set databases=...'",
-				g, want.Primaries[g].Addr, want.Database))
+			out = append(out, DatabaseDropped.With(g, want.Primaries[g].Addr, want.Database))
 			continue
 		}
 		if ok && a.LocalGroup != 0 && a.LocalGroup != g {
-			out = append(out, fmt.Sprintf("server of group %d calls itself group %d: "+
-				"it was registered elsewhere before", g, a.LocalGroup))
+			out = append(out, WrongLocalGroup.With(g, a.LocalGroup))
 		}
 		row, has := actual[0].PrimaryRow(g)
 		if ok && has && g != 0 && row.HasMetadata && a.LocalGroup == 0 && a.Extension != "" {
-			// An activation by hand would restart the worker's sequences at values that it has used.
-			out = append(out, fmt.Sprintf("server of group %d is registered but holds no metadata: restore it, or "+
-				"have Matriarch activate it by running UPDATE pg_dist_node SET isactive = false WHERE nodeid = %d "+
-				"on the coordinator", g, row.NodeID))
+			out = append(out, MetadataLost.With(g, row.NodeID))
 		}
 	}
 	for _, r := range actual[0].Rows {
-		if problem := describeForeignRow(want, r); problem != "" {
+		if problem, found := checkForeignRow(want, r); found {
 			out = append(out, problem)
 		}
 	}
 	return out
 }
 
-// Waits describes why the metadata is not in sync although no step is possible now.
-func Waits(want Wanted, actual map[fsm.GroupID]Actual) []string {
+// Waits returns the reasons why the metadata is not in sync although no step is possible now.
+func Waits(want Wanted, actual map[fsm.GroupID]Actual) []Finding {
 	c, answers := actual[0]
 	switch {
 	case want.Primaries[0].Addr.IsZero():
-		return []string{"the coordinator has no primary, so its rows cannot be compared"}
+		return []Finding{{Code: NoCoordinator}}
 	case !answers || c.Missing || c.Extension == "": // The caller reports these cases.
 		return nil
 	}
 	var away []string
-	out := describeAwaitedGroups(want, c)
+	out := findAwaitedGroups(want, c)
 	for _, g := range want.Groups() {
 		if row, has := c.PrimaryRow(g); has && row.HasMetadata && want.Primaries[g].Addr.IsZero() {
 			away = append(away, fmt.Sprint(g))
@@ -96,24 +87,25 @@ func Waits(want Wanted, actual map[fsm.GroupID]Actual) []string {
 		switch {
 		case want.IsRetired(g) || want.Primaries[g].Addr.IsZero():
 		case !has && len(away) > 0:
-			out = append(out, fmt.Sprintf("group %d has no row: Citus adds one only when each group that is "+
-				"registered has a primary, and group %s has none", g, strings.Join(away, ", ")))
+			out = append(out, RowAwaitsPrimaries.With(g, strings.Join(away, ", ")))
 		case !has:
-			out = append(out, fmt.Sprintf("group %d has no row yet: Citus adds one as soon as all others answer and "+
-				"are in sync", g))
+			out = append(out, RowAwaitsSync.With(g))
 		case !row.Synced:
-			out = append(out, fmt.Sprintf("Citus has not synced the metadata of group %d yet", g))
+			out = append(out, SyncPending.With(g))
 		}
 	}
 	return out
 }
 
-// describeAwaitedGroups names the workers that have a row and are not members yet.
-func describeAwaitedGroups(want Wanted, coordinator Actual) (out []string) {
+// findAwaitedGroups lists the workers that have a row and are not members yet.
+func findAwaitedGroups(want Wanted, coordinator Actual) (out []Finding) {
+	code := AdoptionAwaited
+	if want.Origin.Source != nil {
+		code = RestoreAwaited
+	}
 	for _, g := range want.Origin.Awaited {
 		if row, has := coordinator.PrimaryRow(g); has {
-			out = append(out, fmt.Sprintf("group %d (%s) is not managed yet: run %s, and start matriarch there",
-				g, row.Addr, want.Origin.JoinHint(g)))
+			out = append(out, code.With(g, row.Addr))
 		}
 	}
 	return out

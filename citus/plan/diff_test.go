@@ -3,8 +3,8 @@ package plan
 import (
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
-	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -351,7 +351,7 @@ func TestProblems(t *testing.T) {
 			w, a := formation()
 			tt.do(&w, a)
 			if got := Problems(w, a); len(got) != tt.want {
-				t.Errorf("problems %q, want %d", got, tt.want)
+				t.Errorf("problems %v, want %d", got, tt.want)
 			}
 		})
 	}
@@ -361,33 +361,32 @@ func TestProblems(t *testing.T) {
 func TestWaits(t *testing.T) {
 	for name, c := range map[string]struct {
 		do   func(*Wanted, map[fsm.GroupID]Actual)
-		want string // empty: in sync
+		want []Finding // nil: in sync
 	}{
-		"in order": {func(*Wanted, map[fsm.GroupID]Actual) {}, ""},
+		"in order": {func(*Wanted, map[fsm.GroupID]Actual) {}, nil},
 		"no coordinator": {func(w *Wanted, a map[fsm.GroupID]Actual) {
 			w.Primaries[0] = Primary{}
 			delete(a, 0)
-		}, "coordinator has no primary"},
+		}, []Finding{{Code: NoCoordinator}}},
 		"a worker without a primary": {func(w *Wanted, a map[fsm.GroupID]Actual) {
 			w.Primaries[2] = Primary{}
 			delete(a, 2)
-		}, ""},
+		}, nil},
 		"a new worker meanwhile": {func(w *Wanted, a map[fsm.GroupID]Actual) {
 			w.Primaries[2], w.Primaries[3] = Primary{}, Primary{Addr: addr("w3")}
 			a[3] = Actual{Extension: "13.2-1", Ready: true}
 			delete(a, 2)
-		}, "group 3 has no row: Citus adds one only when each group that is registered has a primary, and group 2 has none"},
+		}, []Finding{RowAwaitsPrimaries.With(3, 2)}},
 		"a new worker while a copy is old": {func(w *Wanted, a map[fsm.GroupID]Actual) {
 			w.Primaries[3] = Primary{Addr: addr("w3")}
 			a[3] = Actual{Extension: "13.2-1", Ready: true}
 			edit(a, 0, func(x *Actual) { x.Rows[1].Synced = false })
-		}, "not synced the metadata of group 1"},
+		}, []Finding{SyncPending.With(1), RowAwaitsSync.With(3)}},
 	} {
 		w, a := formation()
 		c.do(&w, a)
-		got := strings.Join(Waits(w, a), "; ")
-		if (got == "") != (c.want == "") || !strings.Contains(got, c.want) {
-			t.Errorf("%s: %q, want %q", name, got, c.want)
+		if got := Waits(w, a); !reflect.DeepEqual(got, c.want) {
+			t.Errorf("%s: %v, want %v", name, got, c.want)
 		}
 	}
 }

@@ -1,10 +1,6 @@
 package plan
 
-import (
-	"fmt"
-
-	"matriarch/fsm"
-)
+import "matriarch/fsm"
 
 // Member names a node of the cluster.
 type Member struct {
@@ -32,29 +28,23 @@ func standbysByAddr(s *fsm.State) map[Addr]Member {
 	return out
 }
 
-// describeForeignRow returns the problem that a row of the coordinator poses, or "" if Matriarch manages the row.
-func describeForeignRow(want Wanted, r Row) string {
+// checkForeignRow returns the problem that a row of the coordinator poses, or false if Matriarch manages the row.
+func checkForeignRow(want Wanted, r Row) (Finding, bool) {
 	_, managed := want.Primaries[r.Group]
 	managed = managed || want.IsRetired(r.Group) || want.Origin.Awaits(r.Group)
 	member, isMember := want.Standbys[r.Addr]
-	args := fmt.Sprintf("('%s', %d)", r.Addr.Host, r.Addr.Port)
+	code := ForeignSecondary
 	switch {
 	case r.Clone && isMember:
-		return fmt.Sprintf("row %d registers %s, a member of group %d, as a Citus clone: do not promote it; "+
-			"run SELECT citus_remove_clone_node%s on the coordinator", r.NodeID, member.Name, member.Group, args)
+		return MemberIsClone.With(r.NodeID, member.Name, member.Group, r.Addr.Host, r.Addr.Port), true
 	case managed:
-		return ""
+		return Finding{}, false
 	case isMember && r.IsPrimary():
-		return fmt.Sprintf("row %d registers %s, a member of group %d, as the primary of group %d, so %[2]s may have "+
-			"the only copy of shards: keep its data, and see 'matriarch runbook citus-metadata'",
-			r.NodeID, member.Name, member.Group, r.Group)
+		return MemberHasShards.With(r.NodeID, member.Name, member.Group, r.Group), true
+	case r.Clone:
+		code = ForeignClone
+	case r.IsPrimary():
+		code = ForeignPrimary
 	}
-	hint := "remove it with citus_remove_node" + args
-	if r.Clone {
-		hint = "it is a Citus clone; remove it with citus_remove_clone_node" + args
-	} else if r.IsPrimary() {
-		hint = "move its shards away with citus_drain_node" + args + ", then " + hint
-	}
-	return fmt.Sprintf("row %d at %s belongs to group %d, which the cluster does not have: %s",
-		r.NodeID, r.Addr, r.Group, hint)
+	return code.With(r.NodeID, r.Addr, r.Group, r.Addr.Host, r.Addr.Port), true
 }

@@ -1,7 +1,7 @@
 package plan
 
 import (
-	"strings"
+	"reflect"
 	"testing"
 
 	"matriarch/fsm"
@@ -12,25 +12,21 @@ func TestForeignRowProblems(t *testing.T) {
 		return with(row(9, g, host), func(r *Row) { r.Role, r.Active, r.Clone = "unavailable", false, true })
 	}
 	for name, tt := range map[string]struct {
-		row          Row
-		want, absent string
+		row  Row
+		want Finding
 	}{
-		"a member as a clone": {
-			clone(3, "w1b"), "citus_remove_clone_node('w1b', 5432)", "citus_remove_node",
-		},
-		"a clone under a group's number": {
-			clone(1, "w1b"), "registers standby, a member of group 1", "citus_remove_node",
-		},
-		"a promoted member":   {row(9, 3, "w1b"), "standby may have the only copy", "citus_remove_node"},
-		"a clone elsewhere":   {clone(3, "x"), "citus_remove_clone_node('x', 5432)", "member"},
-		"a primary elsewhere": {row(9, 3, "x"), "citus_drain_node('x', 5432), then remove", "member"},
+		"a member as a clone":            {clone(3, "w1b"), MemberIsClone.With(9, "standby", 1, "w1b", 5432)},
+		"a clone under a group's number": {clone(1, "w1b"), MemberIsClone.With(9, "standby", 1, "w1b", 5432)},
+		"a promoted member":              {row(9, 3, "w1b"), MemberHasShards.With(9, "standby", 1, 3)},
+		"a clone elsewhere":              {clone(3, "x"), ForeignClone.With(9, "x:5432", 3, "x", 5432)},
+		"a primary elsewhere":            {row(9, 3, "x"), ForeignPrimary.With(9, "x:5432", 3, "x", 5432)},
 	} {
 		w, a := formation()
 		w.Standbys = map[Addr]Member{addr("w1b"): {Name: "standby", Group: 1}}
 		everywhere(a, func(a *Actual) { a.Rows = append(a.Rows, tt.row) })
 		got := Problems(w, a)
-		if len(got) != 1 || !strings.Contains(got[0], tt.want) || strings.Contains(got[0], tt.absent) {
-			t.Errorf("%s: %q", name, got)
+		if !reflect.DeepEqual(got, []Finding{tt.want}) {
+			t.Errorf("%s: %v", name, got)
 		}
 	}
 }

@@ -4,17 +4,17 @@ import "matriarch/fsm"
 
 // Row is one row of pg_dist_node.
 type Row struct {
-	NodeID      int
-	Group       fsm.GroupID
-	Addr        Addr
-	Rack        string
-	Role        string // primary, secondary, unavailable
-	Cluster     string
-	Active      bool
-	HasMetadata bool
-	Synced      bool // as the coordinator sees it; meaningless in a worker's copy
-	TakesShards bool
-	Clone       bool // made by citus_add_clone_node: the operator's own
+	NodeID      int         `json:"node_id"`
+	Group       fsm.GroupID `json:"group"`
+	Addr        Addr        `json:"addr"`
+	Rack        string      `json:"rack"`
+	Role        string      `json:"role"` // primary, secondary, unavailable
+	Cluster     string      `json:"cluster"`
+	Active      bool        `json:"active"`
+	HasMetadata bool        `json:"has_metadata"`
+	Synced      bool        `json:"synced"` // as the coordinator sees it; meaningless in a worker's copy
+	TakesShards bool        `json:"takes_shards"`
+	Clone       bool        `json:"clone"` // made by citus_add_clone_node: the operator's own
 }
 
 // IsPrimary reports whether the row has the role of a primary.

@@ -1,16 +1,13 @@
 package plan
 
-import (
-	"fmt"
-
-	"matriarch/fsm"
-)
+import "matriarch/fsm"
 
 // Step is one change of the metadata, safe to repeat. The set is closed.
 type Step interface {
 	// On is the group on whose primary the step runs.
 	On() fsm.GroupID
-	String() string
+	// Difference is the difference that the step corrects.
+	Difference() Finding
 }
 
 // CreateExtension creates the database, the extension and the schema matriarch on a group's primary.
@@ -32,9 +29,8 @@ type AdvanceGroupSequence struct{ Highest fsm.GroupID }
 // On is the coordinator.
 func (AdvanceGroupSequence) On() fsm.GroupID { return 0 }
 
-func (s AdvanceGroupSequence) String() string {
-	return fmt.Sprintf("pg_dist_groupid_seq is not past group %d", s.Highest)
-}
+// Difference implements Step.
+func (s AdvanceGroupSequence) Difference() Finding { return GroupSequenceBehind.With(s.Highest) }
 
 // AddSecondary registers a standby. Citus does not connect to it.
 type AddSecondary struct {
@@ -139,77 +135,60 @@ func (s DropPool) On() fsm.GroupID { return s.Node }
 // On is the node that began the transactions.
 func (s RecoverPrepared) On() fsm.GroupID { return s.Node }
 
-func (s CreateExtension) String() string {
-	return fmt.Sprintf("group %d lacks the database, the extension or table matriarch.conductor", s.Group)
+// Difference implements Step.
+func (s CreateExtension) Difference() Finding { return ExtensionMissing.With(s.Group) }
+
+// Difference implements Step.
+func (s SetCoordinatorHost) Difference() Finding { return CoordinatorRowMissing.With(s.Addr) }
+
+// Difference implements Step.
+func (s AddNode) Difference() Finding { return PrimaryRowMissing.With(s.Group, s.Addr) }
+
+// Difference implements Step.
+func (s RemoveNode) Difference() Finding {
+	return RowSurplus.With(s.Row.NodeID, s.Row.Group, s.Row.Addr)
 }
 
-func (s SetCoordinatorHost) String() string {
-	return fmt.Sprintf("coordinator has no row; wanted %s", s.Addr)
-}
+// Difference implements Step.
+func (s UpdateNode) Difference() Finding { return AddressWrong.With(s.NodeID, s.Group, s.From, s.To) }
 
-func (s AddNode) String() string {
-	return fmt.Sprintf("group %d has no row; wanted %s", s.Group, s.Addr)
-}
+// Difference implements Step.
+func (s UpdateRow) Difference() Finding { return CopyAddressWrong.With(s.NodeID, s.Node, s.From, s.To) }
 
-func (s RemoveNode) String() string {
-	return fmt.Sprintf("row %d of group %d at %s must be removed", s.Row.NodeID, s.Row.Group, s.Row.Addr)
-}
-
-func (s UpdateNode) String() string {
-	return fmt.Sprintf("row %d of group %d led to %s; wanted %s", s.NodeID, s.Group, s.From, s.To)
-}
-
-func (s UpdateRow) String() string {
-	return fmt.Sprintf("row %d led to %s in the copy of group %d; wanted %s", s.NodeID, s.From, s.Node, s.To)
-}
-
-func (s CopyRow) String() string {
+// Difference implements Step.
+func (s CopyRow) Difference() Finding {
 	if s.Node == 0 {
-		return fmt.Sprintf("row %d at %s missing on the coordinator", s.Row.NodeID, s.Row.Addr)
+		return RowDeleted.With(s.Row.NodeID, s.Row.Addr)
 	}
-	return fmt.Sprintf("row %d at %s missing in the copy of group %d", s.Row.NodeID, s.Row.Addr, s.Node)
+	return CopyRowMissing.With(s.Row.NodeID, s.Node, s.Row.Addr)
 }
 
-func (s DropRow) String() string {
-	return fmt.Sprintf("row %d at %s left over in the copy of group %d", s.Row.NodeID, s.Row.Addr, s.Node)
+// Difference implements Step.
+func (s DropRow) Difference() Finding { return CopyRowSurplus.With(s.Row.NodeID, s.Node, s.Row.Addr) }
+
+// Difference implements Step.
+func (s RecoverPrepared) Difference() Finding { return RecoveryDue.With(s.Node) }
+
+// Difference implements Step.
+func (s AddSecondary) Difference() Finding { return StandbyRowMissing.With(s.Group, s.Addr) }
+
+// Difference implements Step.
+func (s ActivateNode) Difference() Finding {
+	return RowInactive.With(s.Row.NodeID, s.Row.Group, s.Row.Addr)
 }
 
-func (s RecoverPrepared) String() string {
-	return fmt.Sprintf("prepared transactions of group %d due for recovery", s.Node)
+// Difference implements Step.
+func (s FixRow) Difference() Finding {
+	f := RowWrong.With(s.Row.NodeID)
+	f.Rows = []Row{s.Was, s.Row}
+	return f
 }
 
-func (s AddSecondary) String() string {
-	return fmt.Sprintf("standby %s of group %d has no row", s.Addr, s.Group)
-}
+// Difference implements Step.
+func (s SetPool) Difference() Finding { return PoolEntryWrong.With(s.NodeID, s.Node, s.Info) }
 
-func (s ActivateNode) String() string {
-	return fmt.Sprintf("row %d of group %d at %s is inactive or without metadata",
-		s.Row.NodeID, s.Row.Group, s.Row.Addr)
-}
-
-func (s FixRow) String() string {
-	return fmt.Sprintf("row %d was %s; wanted %s", s.Row.NodeID, describeRow(s.Was), describeRow(s.Row))
-}
-
-// describeRow describes what FixRow can change.
-func describeRow(r Row) string {
-	active := "active"
-	if !r.Active {
-		active = "inactive"
-	}
-	if r.Group == 0 && r.IsPrimary() && !r.Synced {
-		active += " and unsynced"
-	}
-	return fmt.Sprintf("%s %s of group %d in cluster %s", active, r.Role, r.Group, r.Cluster)
-}
-
-func (s SetPool) String() string {
-	return fmt.Sprintf("pool entry of row %d missing or different on group %d; wanted %s", s.NodeID, s.Node, s.Info)
-}
-
-func (s DropPool) String() string {
-	return fmt.Sprintf("pool entry of row %d left over on group %d", s.NodeID, s.Node)
-}
+// Difference implements Step.
+func (s DropPool) Difference() Finding { return PoolEntrySurplus.With(s.NodeID, s.Node) }
 
 // AsRowUpdates replaces each UpdateNode in steps by an UpdateRow, in place. A pause already holds the locks that
 // citus_update_node would take, and writes all copies itself. Citus' daemon would only repeat that work while clients
@@ -233,9 +212,8 @@ type RecordSequenceBlocks struct {
 // On is the coordinator.
 func (RecordSequenceBlocks) On() fsm.GroupID { return 0 }
 
-func (s RecordSequenceBlocks) String() string {
-	return fmt.Sprintf("record the used sequence blocks of group %d", s.Group)
-}
+// Difference implements Step.
+func (s RecordSequenceBlocks) Difference() Finding { return BlocksUnrecorded.With(s.Group) }
 
 // SequenceBlocks maps the quoted, schema-qualified names of sequences to blocks. A sequence that has run ahead of its
 // group has an entry of its own, so that a user who calls setval uses up the values of that sequence only.

@@ -12,16 +12,19 @@ import (
 	"matriarch/citus/pause"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/view/citusview"
 )
 
 // MetadataReport is the result of one check of the Citus metadata.
 type MetadataReport struct {
-	At          time.Time `json:"at"`
-	Synced      bool      `json:"synced"`
-	Differences []string  `json:"differences,omitempty"`
-	Error       string    `json:"error,omitempty"`
+	At          time.Time      `json:"at"`
+	Synced      bool           `json:"synced"`
+	Differences []plan.Finding `json:"differences,omitempty"`
+	Error       string         `json:"error,omitempty"`
+	// Problems lists the differences that need an operator.
+	Problems []plan.Finding `json:"problems,omitempty"`
 	// Waits lists what has to happen before the remaining differences can be repaired.
-	Waits []string       `json:"waits,omitempty"`
+	Waits []plan.Finding `json:"waits,omitempty"`
 	Rows  []citus.Report `json:"rows,omitempty"`
 	// Left lists the databases that are no longer in the settings, and so no longer maintained.
 	Left []string `json:"left,omitempty"`
@@ -148,16 +151,10 @@ func (l *Leader) reconcileMetadata(ctx context.Context, lead Leadership) (Metada
 		if err != nil {
 			errs = append(errs, fmt.Errorf("database %s: %w", db, err))
 		}
-		for _, d := range rep.Differences {
-			out.Differences = append(out.Differences, db+": "+d)
-		}
-		for _, w := range rep.Waits {
-			out.Waits = append(out.Waits, db+": "+w)
-		}
+		out.Differences = append(out.Differences, plan.InDatabase(db, rep.Differences)...)
+		out.Problems = append(out.Problems, plan.InDatabase(db, rep.Problems)...)
+		out.Waits = append(out.Waits, plan.InDatabase(db, rep.Waits)...)
 		out.Prepared = plan.MergePrepared(out.Prepared, rep.Prepared)
-		for _, p := range rep.Problems {
-			errs = append(errs, fmt.Errorf("database %s: %s", db, p))
-		}
 		out.Synced = out.Synced && rep.Synced
 		out.Rows = append(out.Rows, rep)
 	}
@@ -180,11 +177,12 @@ func (l *Leader) closeUnlistedDatabases(databases []string) []string {
 
 func (l *Leader) publishMetadataReport(rep MetadataReport) {
 	old := l.metadataReport.Load()
-	if rep.Error != "" && (old == nil || old.Error != rep.Error) {
-		l.cfg.Log.Warn("could not repair citus metadata", "error", rep.Error)
+	failures := citusview.DescribeFailures(rep.Error, rep.Problems)
+	if failures != "" && (old == nil || citusview.DescribeFailures(old.Error, old.Problems) != failures) {
+		l.cfg.Log.Warn("could not repair citus metadata", "error", failures)
 	}
 	for _, d := range rep.Differences {
-		l.cfg.Log.Info("citus metadata repaired", "difference", d)
+		l.cfg.Log.Info("citus metadata repaired", "difference", citusview.Describe(d))
 	}
 	l.metadataReport.Store(&rep)
 }

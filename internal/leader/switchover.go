@@ -9,6 +9,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/view/citusview"
 )
 
 // Planner does the parts of a switchover or restart that involve PostgreSQL. Its methods run outside the loop and end
@@ -170,7 +171,7 @@ func (t *term) onWorkDone(g fsm.Group, phase fsm.OperationPhase, candidate fsm.N
 	if pause != nil {
 		w.pause, w.pausedAt = pause, time.Now()
 		for _, b := range pause.Ended() {
-			w.Ended = append(w.Ended, b.String())
+			w.Ended = append(w.Ended, citusview.DescribeHolder(b.LockHolder))
 		}
 	}
 	if phase == fsm.Resume && w.pause != nil {

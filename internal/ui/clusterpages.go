@@ -14,6 +14,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/authz"
 	"matriarch/internal/view"
+	"matriarch/internal/view/citusview"
 	"matriarch/internal/view/wording"
 )
 
@@ -51,7 +52,7 @@ func (p *screen) citus() {
 	}
 	for _, a := range p.rows.value {
 		if a.Status != nil {
-			out = append(out, metadataSection(*a.Status, p.s.now().Sub(p.rows.at)))
+			out = append(out, metadataSection(view.NewCitusStatus(*a.Status), p.s.now().Sub(p.rows.at)))
 		}
 	}
 	for _, a := range p.moves.value {
@@ -60,7 +61,7 @@ func (p *screen) citus() {
 	p.Title, p.Body = "Citus", out
 }
 
-func metadataSection(d citus.DatabaseStatus, age time.Duration) section {
+func metadataSection(d view.CitusStatus, age time.Duration) section {
 	s := section{Title: "Metadata of " + d.Database, Faults: slices.Concat(d.Problems, d.Waits, d.Differences)}
 	s.fact("pg_dist_node", "%s, read %s ago", either(d.InSync(), "in sync on every primary", "not in sync"),
 		view.Span(age))
@@ -70,7 +71,7 @@ func metadataSection(d citus.DatabaseStatus, age time.Duration) section {
 		}
 	}
 	for _, x := range d.Prepared {
-		s.Faults = append(s.Faults, x.String())
+		s.Faults = append(s.Faults, citusview.DescribePrepared(x))
 	}
 	s.Table.Head = []string{"Group", "Role", "Address", "Copies that have this row", "Takes shards"}
 	for _, want := range d.Wanted {
@@ -101,7 +102,7 @@ func (p *screen) shardMoves(a admin.CitusAnswer) section {
 	if j := a.Progress.Job; j != nil {
 		done, all := j.Done()
 		s.fact(fmt.Sprintf("Job %d", j.ID), "%s, %d of %d moves done", j.State, done, all)
-		if s.Faults = j.Errors; j.Active() {
+		if s.Faults = citusview.DescribeEach(j.Errors); j.Active() {
 			s.Done, s.Whole = done, all
 			s.Hint = "A switchover is refused while a shard moves. `matriarch citus rebalance --stop` stops the job."
 			if j.Started != nil && done > 0 {

@@ -8,21 +8,20 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/leader"
 )
 
 // Cluster is the whole cluster as list and status show it.
 type Cluster struct {
-	ClusterID   string                 `json:"cluster_id"`
-	Incarnation uint64                 `json:"incarnation"`
-	AnsweredBy  string                 `json:"answered_by"`
-	At          time.Time              `json:"at"`
-	Index       uint64                 `json:"index"` // the last applied Raft log entry
-	Members     []Member               `json:"members"`
-	Groups      []Group                `json:"groups"`
-	Raft        RaftView               `json:"raft"`
-	Metadata    *leader.MetadataReport `json:"metadata,omitempty"`
-	Summary     Summary                `json:"summary"`
+	ClusterID   string    `json:"cluster_id"`
+	Incarnation uint64    `json:"incarnation"`
+	AnsweredBy  string    `json:"answered_by"`
+	At          time.Time `json:"at"`
+	Index       uint64    `json:"index"` // the last applied Raft log entry
+	Members     []Member  `json:"members"`
+	Groups      []Group   `json:"groups"`
+	Raft        RaftView  `json:"raft"`
+	Metadata    *Metadata `json:"metadata,omitempty"`
+	Summary     Summary   `json:"summary"`
 	// Problems has the most severe first. The fields below are derived from it.
 	Problems       []Problem `json:"findings"`
 	Healthy        bool      `json:"healthy"`
@@ -102,7 +101,7 @@ func NewCluster(st Status) Cluster {
 	s := st.State
 	c := Cluster{
 		ClusterID: s.Cluster.ID, Incarnation: s.Cluster.Incarnation, AnsweredBy: st.Name, At: st.At, Index: s.Index,
-		Members: Members(st), Metadata: st.Metadata,
+		Members: Members(st), Metadata: newMetadata(st.Metadata),
 		Raft: RaftView{
 			Leader: s.Name(st.Raft.Leader), Term: st.Raft.Term, Voters: sortedNames(s, st.Raft.voters()),
 			SlowestTickMS: st.Raft.SlowestTick.Milliseconds(), LastContactMS: st.Raft.LastContact.Milliseconds(),

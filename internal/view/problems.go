@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/view/citusview"
 )
 
 // Grade is the severity of a problem. The empty grade means that there is no problem.
@@ -202,7 +203,7 @@ func (st Status) failsafeActive() bool {
 }
 
 func (f *problemFinder) checkCitus() {
-	md := f.st.Metadata
+	md := newMetadata(f.st.Metadata)
 	switch {
 	case !f.st.State.Cluster.Settings.Citus || !f.st.Raft.Leads:
 	case md == nil:
@@ -217,7 +218,8 @@ func (f *problemFinder) checkCitus() {
 		return
 	}
 	for _, x := range md.Prepared {
-		f.add("prepared-transaction", x.Group, "", "%s", x).Since = md.At.Add(-time.Duration(x.Seconds) * time.Second)
+		f.add("prepared-transaction", x.Group, "", "%s", citusview.DescribePrepared(x)).
+			Since = md.At.Add(-time.Duration(x.Seconds) * time.Second)
 	}
 	for _, db := range md.Left {
 		f.addForCluster("database-unlisted", "database %s is no longer in the setting databases", db)

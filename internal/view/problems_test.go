@@ -14,6 +14,7 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/leader"
 	"matriarch/internal/view"
+	"matriarch/internal/view/citusview"
 	"matriarch/test/harness/viewtest"
 )
 
@@ -144,7 +145,7 @@ var wordings = []struct {
 	{"citus-metadata", "Citus metadata has not been checked yet", 0, edited(func(st *view.Status) { st.Metadata = nil })},
 	{"citus-metadata", "Citus metadata is not in sync", 0, edited(func(st *view.Status) { st.Metadata.Synced = false })},
 	{"citus-metadata", "Citus metadata is not in sync: a; b", 0, edited(func(st *view.Status) {
-		st.Metadata = &leader.MetadataReport{Differences: []string{"a"}, Waits: []string{"b"}}
+		st.Metadata = &leader.MetadataReport{Differences: []plan.Finding{{Code: "a"}}, Waits: []plan.Finding{{Code: "b"}}}
 	})},
 	{"archive-failing", "work1-2 cannot archive WAL: no space", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.ArchiveFailing.With("no space")) }))},
 	{"archive-gap", "group 1: WAL segment 07 is missing from the archive: no restore gets past that", 0, edited(backedUp(time.Hour), group1(gap))},
@@ -223,7 +224,7 @@ var wordings = []struct {
 	{"action-fails", "work1-2: why", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.ActionFailed.With("why")) }))},
 	{"slots", "work1-2: slot x, which Matriarch does not manage, is not in use and keeps WAL", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.UnmanagedSlotIdle.With("x")) }))},
 	{"login", "work1-2: its Unix socket /s was removed: programs on this host cannot log in through it until PostgreSQL is restarted", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.SocketRemoved.With("/s")) }))},
-	{"prepared-transaction", plan.Prepared{Seconds: 200}.String(), 201 * time.Second, edited(func(st *view.Status) { st.Metadata.Prepared = []plan.Prepared{{Seconds: 200}} })},
+	{"prepared-transaction", citusview.DescribePrepared(plan.Prepared{Seconds: 200}), 201 * time.Second, edited(func(st *view.Status) { st.Metadata.Prepared = []plan.Prepared{{Seconds: 200}} })},
 	{"database-unlisted", "database old is no longer in the setting databases", 0, edited(func(st *view.Status) { st.Metadata.Left = []string{"old"} })},
 	{"proxy-exposes-trust", "work1-1: the line \"x\" of pg_hba.conf lets every client of the proxy on p log in without a password", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.ProxyExposesTrust.With("x", "p")) }))},
 	{"access-rule-invalid", "work1-1: 2 more lines do not load", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.MoreAccessRulesFail.With(2)) }))},

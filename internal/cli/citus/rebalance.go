@@ -19,6 +19,7 @@ import (
 	"matriarch/internal/poll"
 	"matriarch/internal/progress"
 	"matriarch/internal/tty"
+	"matriarch/internal/view/citusview"
 	"matriarch/transport/rpc"
 )
 
@@ -193,7 +194,7 @@ func reportEndedJobs(f *cmdutil.Factory, answers []admin.CitusAnswer) error {
 	for _, a := range answers {
 		if j := a.Progress.Job; j.State != citus.JobFinished {
 			state := fmt.Sprintf("database %s: job %d is %s", a.Database, j.ID, j.State)
-			bad = append(bad, strings.Join(append([]string{state}, j.Errors...), ": "))
+			bad = append(bad, strings.Join(append([]string{state}, citusview.DescribeEach(j.Errors)...), ": "))
 		}
 	}
 	if len(bad) > 0 {
@@ -265,7 +266,7 @@ func (ms moveMeters) progressLines(now time.Time, answers []admin.CitusAnswer) (
 		if j.Active() {
 			out[job].Left = ms.measure(now, a.Database, int64(part*unit), int64(all)*unit).Left
 		}
-		for _, e := range j.Errors {
+		for _, e := range citusview.DescribeEach(j.Errors) {
 			out = append(out, render.Step("  error", strings.Join(strings.Fields(e), " ")))
 		}
 	}

@@ -71,7 +71,7 @@ func TestRebalanceWatched(t *testing.T) {
 
 func TestRebalance(t *testing.T) {
 	failed := jobProgress("failed", 1, 2)
-	failed[0].Progress.Job.Errors = []string{"task 3, tried again 30 times: no such host"}
+	failed[0].Progress.Job.Errors = []plan.Finding{plan.TaskFailed.With(3, 30, "no such host")}
 	for name, c := range map[string]struct {
 		args     string
 		progress []admin.CitusAnswer

@@ -15,6 +15,8 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/tty"
+	"matriarch/internal/view"
+	"matriarch/internal/view/citusview"
 	"matriarch/transport/rpc"
 )
 
@@ -29,10 +31,10 @@ func showStatus(c *cli.Context, f *cmdutil.Factory) error {
 		return fmt.Errorf("citus status: %w", err)
 	}
 	inSync := true
-	var all []citus.DatabaseStatus
+	var all []view.CitusStatus
 	var prepared []plan.Prepared
 	for _, a := range answers {
-		all = append(all, *a.Status)
+		all = append(all, view.NewCitusStatus(*a.Status))
 		inSync = inSync && a.Status.InSync()
 		prepared = plan.MergePrepared(prepared, a.Status.Prepared)
 	}
@@ -46,7 +48,7 @@ func showStatus(c *cli.Context, f *cmdutil.Factory) error {
 			renderDifferences(w, d)
 		}
 		for _, x := range prepared {
-			w.PlainItem("- ", x.String())
+			w.PlainItem("- ", citusview.DescribePrepared(x))
 		}
 		for _, d := range all {
 			renderDatabase(w, d)
@@ -75,7 +77,7 @@ var metadataColumns = tty.Columns[[]string]{
 func cellAt(i int) func([]string) string { return func(cells []string) string { return cells[i] } }
 
 // renderDatabase prints a line for each row of pg_dist_node that is wanted or that exists.
-func renderDatabase(w tty.Stream, d citus.DatabaseStatus) {
+func renderDatabase(w tty.Stream, d view.CitusStatus) {
 	var onCoordinator []citus.NodeRow
 	for _, n := range d.Nodes {
 		if n.Group == 0 {
@@ -108,7 +110,7 @@ func renderDatabase(w tty.Stream, d citus.DatabaseStatus) {
 	}
 }
 
-func renderDifferences(w tty.Stream, d citus.DatabaseStatus) {
+func renderDifferences(w tty.Stream, d view.CitusStatus) {
 	for _, n := range d.Nodes {
 		if n.Error != "" {
 			w.Item(tty.Yellow, "  ! ", fmt.Sprintf("group %d at %s: %s", n.Group, n.Addr, n.Error))
@@ -140,7 +142,7 @@ func findRow(rows []citus.NodeRow, want citus.WantedRow) (citus.NodeRow, bool) {
 	return citus.NodeRow{}, false
 }
 
-func metadataCells(d citus.DatabaseStatus, want citus.WantedRow, have citus.NodeRow, ok bool) []string {
+func metadataCells(d view.CitusStatus, want citus.WantedRow, have citus.NodeRow, ok bool) []string {
 	role := want.Role
 	if have.Cluster != "" && have.Cluster != "default" {
 		role += " in " + have.Cluster
@@ -165,7 +167,7 @@ func metadataCells(d citus.DatabaseStatus, want citus.WantedRow, have citus.Node
 }
 
 // describeOtherCopies compares a row of the coordinator with the same row on every worker that has metadata.
-func describeOtherCopies(d citus.DatabaseStatus, row citus.NodeRow) string {
+func describeOtherCopies(d view.CitusStatus, row citus.NodeRow) string {
 	same := 0
 	var others []string
 	for _, n := range d.Nodes {

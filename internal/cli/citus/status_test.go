@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"matriarch/citus"
+	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/test/harness/clitest"
@@ -64,9 +65,9 @@ func brokenStatus() citus.DatabaseStatus {
 	})
 	other := d.Nodes[1].Rows
 	other[0].Addr = "10.0.0.2:5432"
-	d.Nodes = append(d.Nodes, citus.NodeStatus{Group: 2, Addr: "10.0.0.6:5432", Error: "connection refused"})
-	d.Differences = []string{"group 1: row 1 goes from 10.0.0.2:5432 to 10.0.0.1:5432"}
-	d.Problems = []string{"row 9 at 10.0.0.9:5432 belongs to group 7, which the cluster does not have"}
+	d.Nodes = append(d.Nodes, citus.NodeStatus{Group: 2, Addr: "10.0.0.6:5432", Error: plan.ReadFailed.With("connection refused")})
+	d.Differences = []plan.Finding{plan.CopyAddressWrong.With(1, 1, "10.0.0.2:5432", "10.0.0.1:5432")}
+	d.Problems = []plan.Finding{plan.ForeignPrimary.With(9, "10.0.0.9:5432", 7, "10.0.0.9", 5432)}
 	return d
 }
 

@@ -2,7 +2,6 @@ package citusadmin
 
 import (
 	"context"
-	"strings"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -43,8 +42,7 @@ func (adm *Admin) readStatus(ctx context.Context, w plan.Wanted) admin.CitusAnsw
 	state := adm.Env.State()
 	if port := state.Cluster.Settings.CitusPoolPort; port != 0 {
 		if err := adm.tryPools(ctx, state, port, []string{w.Database}); err != nil {
-			failures := strings.ReplaceAll(err.Error(), "\n", ", nor of ")
-			status.Problems = append(status.Problems, "Citus does not get through the connection pool of "+failures)
+			status.Problems = append(status.Problems, plan.PoolsFail.With(err))
 		}
 	}
 	return admin.CitusAnswer{Database: w.Database, Status: &status}

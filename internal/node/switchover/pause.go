@@ -13,6 +13,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/leader"
 	"matriarch/internal/poll"
+	"matriarch/internal/view/citusview"
 )
 
 // metadataSyncTimeout is how long a check waits for the maintenance daemon of Citus, which syncs the workers' metadata
@@ -47,7 +48,7 @@ func (pl Planner) checkPause(ctx context.Context, term uint64, s *fsm.State, g f
 	}
 	var texts []string
 	for _, r := range refusals {
-		texts = append(texts, r.String())
+		texts = append(texts, fmt.Sprintf("database %s: %s", r.Database, citusview.Join(r.Findings)))
 	}
 	return errors.New(strings.Join(texts, "; "))
 }
@@ -93,7 +94,7 @@ func (pl Planner) Pause(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 		return nil, err
 	}
 	for _, b := range h.Ended() {
-		pl.Env.Log.Warn("ended a transaction that blocked the pause", "blocker", b.String())
+		pl.Env.Log.Warn("ended a transaction that blocked the pause", "blocker", citusview.DescribeHolder(b.LockHolder))
 	}
 	go func() { // The goroutine ends with the pause.
 		if err := h.Stage(ws, next); err != nil {
@@ -152,16 +153,16 @@ func (pl Planner) awaitMoves(ctx context.Context, g fsm.Group) error {
 		if err != nil {
 			return fmt.Errorf("whether shards move is not known after %s: %w", g.Op.WaitMoves, err)
 		}
-		return fmt.Errorf("shards still move after %s: %s", g.Op.WaitMoves, strings.Join(moving, "; "))
+		return fmt.Errorf("shards still move after %s: %s", g.Op.WaitMoves, citusview.Join(moving))
 	}
 }
 
-func (pl Planner) listMoves(ctx context.Context, s *fsm.State) ([]string, error) {
+func (pl Planner) listMoves(ctx context.Context, s *fsm.State) ([]plan.Finding, error) {
 	ws, err := plan.WantAll(s)
 	if err != nil {
 		return nil, err
 	}
-	var out []string
+	var out []plan.Finding
 	for _, w := range ws {
 		moves, err := pl.Citus.Admin.MovesRunning(ctx, w)
 		if err != nil {

@@ -24,6 +24,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/pgsql"
 	"matriarch/internal/poll"
+	"matriarch/internal/view/citusview"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -123,7 +124,7 @@ func (f *Cluster) Settle() []string {
 	var err error
 	for deadline := time.Now().Add(Timeout); time.Now().Before(deadline); {
 		last, err = f.Round()
-		found = append(found, last.Differences...)
+		found = append(found, citusview.DescribeEach(last.Differences)...)
 		if last.Synced {
 			return found
 		}

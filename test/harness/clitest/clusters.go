@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"matriarch/citus"
+	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/admin"
@@ -57,9 +58,9 @@ func Eventful() *Fake {
 		return []admin.CitusAnswer{{Status: &citus.DatabaseStatus{
 			Database: "app", Wanted: []citus.WantedRow{{Group: 1, Role: "primary", Addr: "10.0.0.5:5432"}},
 			Nodes: []citus.NodeStatus{
-				{Rows: []citus.NodeRow{row}}, {Group: 1, Addr: "10.0.0.5:5432", Error: "connection refused"},
+				{Rows: []citus.NodeRow{row}}, {Group: 1, Addr: "10.0.0.5:5432", Error: plan.ReadFailed.With("connection refused")},
 			},
-			Differences: []string{"group 0: row 2 goes from 10.0.0.4:5432 to 10.0.0.5:5432"},
+			Differences: []plan.Finding{plan.AddressWrong.With(2, 1, "10.0.0.4:5432", "10.0.0.5:5432")},
 		}}}, nil
 	}
 	return f
