@@ -182,6 +182,7 @@ linters:
             - matriarch/internal/authz$
             - matriarch/internal/limit$
             - matriarch/internal/ops$
+            - matriarch/internal/ops/citusops$
             - matriarch/internal/poll$
             - matriarch/internal/view$
             - matriarch/internal/view/citusview$

@@ -5,11 +5,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/ops"
+	"matriarch/internal/ops/citusops"
 	"matriarch/internal/view"
 )
 
@@ -192,27 +195,12 @@ func (a *plan) restart(ctx context.Context) error {
 
 func (a *plan) stopRebalance(ctx context.Context) error {
 	a.Title, a.Button, a.Command = "Stop the rebalance?", "Stop the rebalance", "matriarch citus rebalance --stop"
-	ask := func(ctx context.Context, call *admin.CitusCall) ([]admin.CitusAnswer, error) {
-		out, err := ops.CallLeader(ctx, a.runner.Client, call, admin.CitusRequest{})
-		for _, x := range out {
-			if x.Error != "" {
-				err = errors.Join(err, fmt.Errorf("database %s: %s", x.Database, x.Error))
-			}
-		}
-		return out, err
-	}
-	all, err := ask(ctx, admin.CitusProgress)
-	for _, x := range all {
-		if x.Progress != nil && x.Progress.Job != nil && x.Progress.Job.Active() {
-			a.subject += fmt.Sprintf("%q %d ", x.Database, x.Progress.Job.ID)
-			a.addEffect("Job %d in %s is cancelled. Shards that have moved stay where they are.", x.Progress.Job.ID,
-				x.Database)
-		}
+	jobs, err := citusops.FetchActiveJobs(ctx, a.runner, citusops.MoveOptions{})
+	for _, database := range slices.Sorted(maps.Keys(jobs)) {
+		a.subject += fmt.Sprintf("%q %d ", database, jobs[database])
+		a.addEffect("Job %d in %s is cancelled. Shards that have moved stay where they are.", jobs[database], database)
 	}
 	a.audit = fsm.RecordRequest{What: fsm.AuditCitusStop}
-	a.run = func(ctx context.Context) error {
-		_, err := ask(ctx, admin.CitusStop)
-		return err
-	}
+	a.run = func(ctx context.Context) error { return citusops.StopRebalance(ctx, a.runner, citusops.MoveOptions{}) }
 	return cmp.Or(err, either(len(a.Effects) == 0, errors.New("no rebalance is running"), nil))
 }

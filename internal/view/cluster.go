@@ -3,6 +3,7 @@ package view
 import (
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -201,4 +202,13 @@ func namesOf(s *fsm.State, ids []fsm.NodeID) (names []string) {
 
 func sortedNames(s *fsm.State, ids []fsm.NodeID) []string {
 	return slices.Sorted(slices.Values(namesOf(s, ids)))
+}
+
+// GroupNames lists the groups, for an error about a group that does not exist.
+func GroupNames(cluster Cluster) string {
+	var ids []string
+	for _, g := range cluster.Groups {
+		ids = append(ids, strconv.Itoa(int(g.ID)))
+	}
+	return "groups are " + strings.Join(ids, ", ")
 }

@@ -1,22 +1,17 @@
 package citus
 
 import (
-	"context"
-	"errors"
 	"fmt"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/urfave/cli/v2"
 
 	"matriarch/citus"
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/cli/render"
 	"matriarch/internal/ops"
-	"matriarch/internal/view"
+	"matriarch/internal/ops/citusops"
 )
 
 func citusCommand(f *cmdutil.Factory) *cli.Command {
@@ -107,7 +102,8 @@ func moveFlags() []cli.Flag {
 
 // moveOptions are the options of the commands that move shards.
 type moveOptions struct {
-	request  admin.CitusRequest
+	citusops.MoveOptions
+
 	watch    bool
 	interval time.Duration
 }
@@ -124,9 +120,8 @@ func readMoveFlags(c *cli.Context) (opts moveOptions, err error) {
 	if seconds < 0.05 || seconds > 3600 {
 		return opts, cmdutil.Usagef("interval %v must be 0.05 to 3600 seconds", seconds)
 	}
-	request := admin.CitusRequest{
-		Database: c.String("database"), Options: citus.RebalanceOptions{Strategy: c.String("strategy"), Mode: mode},
-	}
+	transfer := citus.RebalanceOptions{Strategy: c.String("strategy"), Mode: mode}
+	request := citusops.MoveOptions{Database: c.String("database"), Transfer: transfer, Join: c.Bool("watch")}
 	return moveOptions{request, c.Bool("watch"), time.Duration(seconds * float64(time.Second))}, nil
 }
 
@@ -141,29 +136,13 @@ func withGroupArgument(f *cmdutil.Factory, run func(*cli.Context, *cmdutil.Facto
 	}
 }
 
-// callLeader sends a request that changes the metadata, which only the Raft leader may do.
-func callLeader(
-	ctx context.Context, f *cmdutil.Factory, call *admin.CitusCall, req admin.CitusRequest,
-) ([]admin.CitusAnswer, error) {
-	if err := f.Connect(); err != nil {
-		return nil, err
+// nameError puts the command's name before the error of a procedure.
+func nameError(f *cmdutil.Factory, err error) error {
+	switch err.(type) { //nolint:errorlint // The procedures return these errors unwrapped.
+	case citusops.DatabaseErrors, *ops.UnfinishedError:
+		return fmt.Errorf("%s: %w", f.Command, err)
 	}
-	answers, err := ops.CallLeader(ctx, f.Client, call, req)
-	return answers, f.NameError(err)
-}
-
-// joinDatabaseErrors returns one error with the failures of all databases, or nil if there were none.
-func joinDatabaseErrors(f *cmdutil.Factory, answers []admin.CitusAnswer) error {
-	var failures []string
-	for _, a := range answers {
-		if a.Error != "" {
-			failures = append(failures, strings.ReplaceAll(a.Error, "\n", "; "))
-		}
-	}
-	if len(failures) == 0 {
-		return nil
-	}
-	return fmt.Errorf("%s: %s", f.Command, strings.Join(failures, "; "))
+	return f.NameError(err)
 }
 
 func removeGroup(c *cli.Context, f *cmdutil.Factory, g fsm.GroupID) error {
@@ -171,18 +150,19 @@ func removeGroup(c *cli.Context, f *cmdutil.Factory, g fsm.GroupID) error {
 	if err != nil {
 		return err
 	}
-	warnOfUnreadSlots(c.Context, f, st.State, g)
-	req := admin.CitusRequest{Group: g, DropCopies: c.Bool("drop-copies")}
+	opts := citusops.RemoveOptions{Group: g, DropCopies: c.Bool("drop-copies")}
+	plan := citusops.PlanRemoveGroup(c.Context, f.Ops, st.State, opts)
+	warnOfUnreadSlots(f, plan.UnreadSlots)
 	question := fmt.Sprintf("Group %d leaves the Citus metadata of every database. "+
 		"Its data directories stay as they are.", g)
-	if req.DropCopies {
+	if opts.DropCopies {
 		question += " Each replicated shard that it holds will have one copy fewer."
 	}
 	if err := f.Confirm("yes", question); err != nil {
 		return err
 	}
-	if _, err := callLeader(c.Context, f, admin.CitusRemove, req); err != nil {
-		return err
+	if err := plan.Run(c.Context); err != nil {
+		return nameError(f, err)
 	}
 	return f.Done("group %d is out of the metadata; take its nodes out with 'matriarch remove NODE', "+
 		"or the group back with 'matriarch citus add-group %d'", g, g)
@@ -193,21 +173,14 @@ func addGroup(c *cli.Context, f *cmdutil.Factory, id fsm.GroupID) error {
 	if err != nil {
 		return err
 	}
-	g, ok := st.State.Groups[id]
-	switch {
-	case !ok:
-		return fmt.Errorf("add-group: there is no group %d: %s; a new one begins with 'matriarch join --group %d'", id,
-			render.GroupNames(view.NewCluster(st)), id)
-	case !g.Retired:
-		return fmt.Errorf("add-group: group %d is not retired: it is registered by itself, "+
-			"see 'matriarch citus status'", id)
-	}
-	f.Warn(view.MissingSlotWarnings(st.State, id)...)
-	err = ops.ReturnGroup(c.Context, f.Ops, id, c.Duration("wait"))
-	if _, isUnfinished := errors.AsType[*ops.UnfinishedError](err); isUnfinished {
+	opts := citusops.ReturnOptions{Group: id, Timeout: c.Duration("wait")}
+	plan, err := citusops.PlanReturnGroup(f.Ops, st, opts)
+	if err != nil {
 		return fmt.Errorf("add-group: %w", err)
-	} else if err != nil {
-		return f.NameError(err)
+	}
+	f.Warn(plan.MissingSlots...)
+	if err := plan.Run(c.Context); err != nil {
+		return nameError(f, err)
 	}
 	return f.Done("group %d is registered again; 'matriarch citus rebalance' gives it shards", id)
 }

@@ -3,9 +3,9 @@ package citus
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 	"time"
 
@@ -16,52 +16,45 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/poll"
+	"matriarch/internal/ops/citusops"
 	"matriarch/internal/progress"
 	"matriarch/internal/tty"
 	"matriarch/internal/view/citusview"
-	"matriarch/transport/rpc"
 )
 
 // rebalance spreads the shards over the groups, prints the moves that this would take, or stops the moves.
 func rebalance(c *cli.Context, f *cmdutil.Factory) error {
 	opts, err := readMoveFlags(c)
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case c.Bool("plan") && c.Bool("stop"):
+	}
+	if c.Bool("plan") && c.Bool("stop") {
 		return cmdutil.Usagef("--plan and --stop: give one of them")
-	case c.Bool("stop"):
-		return changeMetadata(c.Context, f, admin.CitusStop, opts.request,
-			"the running job is cancelled; shards that were moved stay where they are")
 	}
 	if err := f.Connect(); err != nil {
 		return err
 	}
-	if opts.watch {
-		if jobs := fetchActiveJobs(c.Context, f.Client, opts.request); len(jobs) > 0 {
-			return watchMoves(c.Context, f, opts, jobs)
+	if c.Bool("stop") {
+		if err := citusops.StopRebalance(c.Context, f.Ops, opts.MoveOptions); err != nil {
+			return nameError(f, err)
 		}
+		return f.Done("the running job is cancelled; shards that were moved stay where they are")
 	}
-	plan, err := admin.CitusPlan.Send(c.Context, f.Client, rpc.Nearest, opts.request)
+	plan, err := citusops.PlanRebalance(c.Context, f.Ops, opts.MoveOptions)
 	if err != nil {
 		return fmt.Errorf("rebalance: %w", err)
 	}
-	if err := joinDatabaseErrors(f, plan); err != nil {
-		return err
+	if plan.Active != nil {
+		return watchMoves(c.Context, f, opts, plan.Active)
 	}
-	st, err := f.Client.Cluster(c.Context)
-	if err != nil {
-		return err
-	}
-	warnOfMissingSlots(f, st.State)
+	f.Warn(plan.MissingSlots...)
 	if c.Bool("plan") {
-		return f.Print(plan, func(w tty.Stream) { renderPlan(w, plan) })
+		return f.Print(plan.Moves, func(w tty.Stream) { renderPlan(w, plan.Moves) })
 	}
 	if f.IsTable() {
-		renderPlan(tty.Of(f.Out), plan)
+		renderPlan(tty.Of(f.Out), plan.Moves)
 	}
-	return startMoves(c.Context, f, admin.CitusRebalance, opts, "shards are balanced")
+	return startMoves(c.Context, f, plan, opts, "shards are balanced")
 }
 
 func drainGroup(c *cli.Context, f *cmdutil.Factory, group fsm.GroupID) error {
@@ -69,47 +62,32 @@ func drainGroup(c *cli.Context, f *cmdutil.Factory, group fsm.GroupID) error {
 	if err != nil {
 		return err
 	}
-	opts.request.Group = group
-	if c.Bool("undo") {
-		done := fmt.Sprintf("group %d takes shards again; nothing moves before the next 'matriarch citus rebalance'",
-			group)
-		return changeMetadata(c.Context, f, admin.CitusUndrain, opts.request, done)
-	}
 	st, err := f.LeaderStatus(c.Context)
 	if err != nil {
 		return err
 	}
-	warnOfUnreadSlots(c.Context, f, st.State, group)
-	warnOfMissingSlots(f, st.State, group)
-	return startMoves(c.Context, f, admin.CitusDrain, opts, fmt.Sprintf("group %d has no shards", group))
-}
-
-// changeMetadata makes a call that starts no job, and prints done if it has succeeded in all databases.
-func changeMetadata(
-	ctx context.Context, f *cmdutil.Factory, call *admin.CitusCall, req admin.CitusRequest, done string,
-) error {
-	answers, err := callLeader(ctx, f, call, req)
-	if err := cmp.Or(err, joinDatabaseErrors(f, answers)); err != nil {
-		return err
-	}
-	return f.Done("%s", done)
-}
-
-// startMoves starts a background job in each database, and watches the jobs if the user asked for that. It prints
-// idleReason for a database in which nothing has to move.
-func startMoves(
-	ctx context.Context, f *cmdutil.Factory, call *admin.CitusCall, opts moveOptions, idleReason string,
-) error {
-	answers, err := callLeader(ctx, f, call, opts.request)
-	if err != nil {
-		return err
-	}
-	jobs := map[string]int64{}
-	for _, a := range answers {
-		if a.Job != 0 {
-			jobs[a.Database] = a.Job
+	if c.Bool("undo") {
+		if err := citusops.Undrain(c.Context, f.Ops, group, opts.MoveOptions); err != nil {
+			return nameError(f, err)
 		}
+		return f.Done("group %d takes shards again; nothing moves before the next 'matriarch citus rebalance'", group)
 	}
+	plan := citusops.PlanDrain(c.Context, f.Ops, st.State, group, opts.MoveOptions)
+	warnOfUnreadSlots(f, plan.UnreadSlots)
+	f.Warn(plan.MissingSlots...)
+	return startMoves(c.Context, f, plan, opts, fmt.Sprintf("group %d has no shards", group))
+}
+
+// startMoves runs a plan and prints its jobs, and watches them if the user asked for that. It prints idleReason for a
+// database in which nothing has to move.
+func startMoves(
+	ctx context.Context, f *cmdutil.Factory, plan citusops.MovePlan, opts moveOptions, idleReason string,
+) error {
+	answers, err := plan.Run(ctx)
+	if err != nil && answers == nil {
+		return nameError(f, err)
+	}
+	jobs := answers.Jobs()
 	watch := opts.watch && len(jobs) > 0
 	if f.IsTable() {
 		for _, a := range answers {
@@ -129,78 +107,35 @@ func startMoves(
 			return err
 		}
 	}
-	if err := joinDatabaseErrors(f, answers); err != nil || !watch {
-		return err
+	if err != nil || !watch {
+		return nameError(f, err)
 	}
 	return watchMoves(ctx, f, opts, jobs)
 }
 
-// fetchActiveJobs returns the id of the running job in each database. It ignores an error, which the next call reports.
-func fetchActiveJobs(ctx context.Context, cl cmdutil.Client, req admin.CitusRequest) map[string]int64 {
-	answers, _ := admin.CitusProgress.Send(ctx, cl, rpc.Nearest, req)
-	jobs := map[string]int64{}
-	for _, a := range answers {
-		if a.Progress != nil && a.Progress.Job != nil && a.Progress.Job.Active() {
-			jobs[a.Database] = a.Progress.Job.ID
-		}
-	}
-	return jobs
-}
-
-// watchMoves shows the jobs' progress until all have ended. It keeps asking while the coordinator fails over.
-func watchMoves(ctx context.Context, f *cmdutil.Factory, opts moveOptions, jobs map[string]int64) error {
-	ctx = f.CancelOnInterrupt(ctx)
+// watchMoves shows the jobs' progress until all have ended.
+func watchMoves(ctx context.Context, f *cmdutil.Factory, opts moveOptions, jobs citusops.Jobs) error {
 	show, meters := tty.NewLive(io.Discard), moveMeters{}
 	if f.IsTable() {
 		show = tty.NewLive(f.Out)
 	}
-	for {
-		answers, err := admin.CitusProgress.Send(ctx, f.Client, rpc.Nearest,
-			admin.CitusRequest{Database: opts.request.Database})
-		answers = slices.DeleteFunc(answers, func(a admin.CitusAnswer) bool { return jobs[a.Database] == 0 })
-		err = cmp.Or(err, joinDatabaseErrors(f, answers))
-		switch {
-		case ctx.Err() != nil:
-			return fmt.Errorf("%s: not finished; it continues in the background: "+
-				"'matriarch citus rebalance --watch' shows it again", f.Command)
-		case err != nil:
-			show.Show(render.Step("progress unknown, asking again", err.Error()))
-		default:
-			show.Show(meters.progressLines(f.Now(), answers)...)
-			if haveJobsEnded(answers, jobs) {
-				return reportEndedJobs(f, answers)
+	answers, err := citusops.WatchJobs(f.CancelOnInterrupt(ctx), f.Ops, jobs, citusops.WatchOptions{
+		Database: opts.Database, Interval: opts.interval,
+		OnProgress: func(answers citusops.Answers, err error) {
+			if _, inDatabases := errors.AsType[citusops.DatabaseErrors](err); inDatabases {
+				err = nameError(f, err)
 			}
-		}
-		poll.Sleep(ctx, opts.interval)
+			if err != nil {
+				show.Show(render.Step("progress unknown, asking again", err.Error()))
+			} else {
+				show.Show(meters.progressLines(f.Now(), answers)...)
+			}
+		},
+	})
+	if answers != nil && !f.IsTable() {
+		err = cmp.Or(f.Print(answers, nil), err)
 	}
-}
-
-func haveJobsEnded(answers []admin.CitusAnswer, jobs map[string]int64) bool {
-	for _, a := range answers {
-		if j := a.Progress.Job; j == nil || j.ID < jobs[a.Database] || j.Active() {
-			return false
-		}
-	}
-	return len(answers) == len(jobs)
-}
-
-func reportEndedJobs(f *cmdutil.Factory, answers []admin.CitusAnswer) error {
-	if !f.IsTable() {
-		if err := f.Print(answers, nil); err != nil {
-			return err
-		}
-	}
-	var bad []string
-	for _, a := range answers {
-		if j := a.Progress.Job; j.State != citus.JobFinished {
-			state := fmt.Sprintf("database %s: job %d is %s", a.Database, j.ID, j.State)
-			bad = append(bad, strings.Join(append([]string{state}, citusview.DescribeEach(j.Errors)...), ": "))
-		}
-	}
-	if len(bad) > 0 {
-		return fmt.Errorf("%s: %s", f.Command, strings.Join(bad, "; "))
-	}
-	return nil
+	return nameError(f, err)
 }
 
 var moveHeader = []string{"Table", "Shard", "Size", "From", "To"}

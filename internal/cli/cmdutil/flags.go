@@ -64,7 +64,7 @@ func ViewGroup(st view.Status, group *fsm.GroupID) (view.Cluster, error) {
 // KeepGroup returns the view without all other groups and their members. It reuses the view's slices.
 func KeepGroup(cluster view.Cluster, id fsm.GroupID) (view.Cluster, error) {
 	if !slices.ContainsFunc(cluster.Groups, func(g view.Group) bool { return g.ID == id }) {
-		return cluster, fmt.Errorf("there is no group %d: %s", id, render.GroupNames(cluster))
+		return cluster, fmt.Errorf("there is no group %d: %s", id, view.GroupNames(cluster))
 	}
 	cluster.Groups = slices.DeleteFunc(cluster.Groups, func(g view.Group) bool { return g.ID != id })
 	cluster.Members = slices.DeleteFunc(cluster.Members, func(m view.Member) bool { return m.Group != id })
@@ -77,7 +77,7 @@ func FindGroup(c *cli.Context, st view.Status) (fsm.Group, error) {
 	if !c.IsSet("group") {
 		ids := st.State.GroupIDs()
 		if len(ids) != 1 {
-			return fsm.Group{}, Usagef("--group is missing (%s)", render.GroupNames(view.NewCluster(st)))
+			return fsm.Group{}, Usagef("--group is missing (%s)", view.GroupNames(view.NewCluster(st)))
 		}
 		id = ids[0]
 	}

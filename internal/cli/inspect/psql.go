@@ -17,7 +17,6 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/account"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/cli/render"
 	"matriarch/internal/identity"
 	"matriarch/internal/serverconfig"
 	"matriarch/internal/tty"
@@ -97,7 +96,7 @@ func buildConninfo(c *cli.Context, f *cmdutil.Factory, database string) (pgconf.
 		}
 	}
 	if len(hosts) == 0 {
-		return nil, fmt.Errorf("%s: group %d has no server: %s", f.Command, id, render.GroupNames(view.NewCluster(st)))
+		return nil, fmt.Errorf("%s: group %d has no server: %s", f.Command, id, view.GroupNames(view.NewCluster(st)))
 	}
 	conninfo := pgconf.Conninfo{
 		"host": strings.Join(hosts, ","), "port": strings.Join(ports, ","),

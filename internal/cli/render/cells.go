@@ -14,15 +14,6 @@ import (
 	"matriarch/internal/view"
 )
 
-// GroupNames lists the groups, for an error about a group that does not exist.
-func GroupNames(cluster view.Cluster) string {
-	var ids []string
-	for _, g := range cluster.Groups {
-		ids = append(ids, strconv.Itoa(int(g.ID)))
-	}
-	return "groups are " + strings.Join(ids, ", ")
-}
-
 func raftText(r view.RaftView) string {
 	out := fmt.Sprintf("leader %s, term %d, voters %s", cmp.Or(r.Leader, "none"), r.Term, strings.Join(r.Voters, " "))
 	if r.SlowestTickMS > 0 {

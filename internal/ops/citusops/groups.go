@@ -1,0 +1,104 @@
+package citusops
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"matriarch/citus"
+	"matriarch/citus/plan"
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/ops"
+	"matriarch/internal/poll"
+	"matriarch/internal/view"
+	"matriarch/transport/rpc"
+)
+
+// RemoveOptions are the options of PlanRemoveGroup.
+type RemoveOptions struct {
+	Group      fsm.GroupID
+	DropCopies bool // DropCopies gives up the group's replicas of shards that other groups have too.
+}
+
+// RemovePlan is the removal of a worker group from the Citus metadata.
+type RemovePlan struct {
+	UnreadSlots []ops.UnreadSlot
+
+	r *ops.Runner
+	o RemoveOptions
+}
+
+// PlanRemoveGroup prepares to remove a drained group from the metadata of every database.
+func PlanRemoveGroup(ctx context.Context, r *ops.Runner, s *fsm.State, o RemoveOptions) RemovePlan {
+	return RemovePlan{r.FetchUnreadSlots(ctx, s, o.Group), r, o}
+}
+
+// Run removes the group. The Raft leader refuses while the group has the only copy of a shard.
+func (p RemovePlan) Run(ctx context.Context) error {
+	request := admin.CitusRequest{Group: p.o.Group, DropCopies: p.o.DropCopies}
+	_, err := callLeader(ctx, p.r, admin.CitusRemove, request)
+	return err
+}
+
+// ReturnOptions are the options of PlanReturnGroup.
+type ReturnOptions struct {
+	Group   fsm.GroupID
+	Timeout time.Duration // Timeout bounds the wait for the group's registration.
+}
+
+// ReturnPlan is the return of a retired group to the Citus metadata.
+type ReturnPlan struct {
+	MissingSlots []string // warnings
+
+	r *ops.Runner
+	o ReturnOptions
+}
+
+// PlanReturnGroup checks that the group exists and is retired.
+func PlanReturnGroup(r *ops.Runner, st view.Status, o ReturnOptions) (ReturnPlan, error) {
+	var refusal string
+	switch g, ok := st.State.Groups[o.Group]; {
+	case !ok:
+		refusal = fmt.Sprintf("there is no group %d: %s; a new one begins with 'matriarch join --group %[1]d'",
+			o.Group, view.GroupNames(view.NewCluster(st)))
+	case !g.Retired:
+		refusal = fmt.Sprintf("group %d is not retired: it is registered by itself, see 'matriarch citus status'", g.ID)
+	default:
+		return ReturnPlan{view.MissingSlotWarnings(st.State, o.Group), r, o}, nil
+	}
+	return ReturnPlan{}, &ops.RefusedError{Reason: refusal}
+}
+
+// Run takes the group back, and waits until it is in the Citus metadata of every database.
+func (p ReturnPlan) Run(ctx context.Context) error {
+	r, id := p.r, p.o.Group
+	if err := r.Submit(ctx, fsm.GroupSet{Group: id, Retired: new(false), By: r.By}); err != nil {
+		return err
+	}
+	err := poll.Within(ctx, p.o.Timeout, func(ctx context.Context) (bool, error) {
+		answers, err := admin.CitusStatus.Send(ctx, r.Client, rpc.Nearest, admin.CitusRequest{})
+		return err == nil && isRegistered(answers, id), nil
+	})
+	if err != nil {
+		return &ops.UnfinishedError{Detail: fmt.Sprintf(
+			"group %d is taken back, but not registered after %s: see 'matriarch citus status'", id, p.o.Timeout)}
+	}
+	return nil
+}
+
+// isRegistered reports whether the coordinator has the group's row in every database.
+func isRegistered(answers []admin.CitusAnswer, g fsm.GroupID) bool {
+	isPrimary := func(r citus.NodeRow) bool { return r.Group == g && r.Role == plan.RolePrimary && r.Active }
+	for _, a := range answers {
+		has := false
+		for _, n := range a.Status.Nodes {
+			has = has || n.Group == 0 && slices.ContainsFunc(n.Rows, isPrimary)
+		}
+		if !has {
+			return false
+		}
+	}
+	return len(answers) > 0
+}
