@@ -125,14 +125,6 @@ func (s Source) NameOf(g GroupID) string {
 // Awaits reports whether the first node of a group has to bring its data.
 func (o Origin) Awaits(g GroupID) bool { return slices.Contains(o.Awaited, g) }
 
-// JoinHint returns the command with which an awaited group's first node joins.
-func (o Origin) JoinHint(g GroupID) string {
-	if o.Source != nil {
-		return fmt.Sprintf("'matriarch join --from-backup --group %d' on a new host", g)
-	}
-	return "'matriarch join --adopt' on the host of its primary"
-}
-
 // CheckBackupName returns an error if a copy of another cluster would use the original's name in the repository. The
 // copy has the original's system identifiers, so the tool would accept its WAL and expire the original's backups.
 func (o Origin) CheckBackupName(b Backups) error {

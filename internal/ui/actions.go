@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/ops"
 	"matriarch/internal/ops/citusops"
 	"matriarch/internal/view"
