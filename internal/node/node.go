@@ -124,12 +124,13 @@ func wire(
 }
 
 func (n *node) wireDatabaseNode(ctx context.Context, base localadmin.BaseNode, pendingRestart []error) error {
-	pgcfg, err := serverconfig.Load(n.Env.Config, n.Env.Dir)
+	e := n.Env
+	pgcfg, err := serverconfig.Load(e.Config, e.Dir)
 	if err != nil {
 		return err
 	}
 	for _, w := range pendingRestart {
-		n.Env.Log.Warn("the configuration is older than the file", "reason", w)
+		e.Log.Warn("the configuration is older than the file", "reason", w)
 		pgcfg.Conditions.Add(fsm.ConfigOutdated.With(w))
 	}
 	pgcfg.IsValueVisible = authz.IsParameterVisible
@@ -140,25 +141,25 @@ func (n *node) wireDatabaseNode(ctx context.Context, base localadmin.BaseNode, p
 		return err
 	}
 	n.admin = &localadmin.DatabaseNode{BaseNode: base, PG: n.pg}
-	n.disconnector = citusadmin.NewDisconnector(n.Env, n.pg)
+	n.disconnector = citusadmin.NewDisconnector(e, n.pg)
 	if err := n.openPorts(n.admin, n.pg.Host.TLSFilePaths().Server); err != nil {
 		return err
 	}
-	n.credentials = credentials.New(n.Env, n.pg, n.member.Refresh)
+	n.credentials = credentials.New(e, n.pg, n.member.Refresh)
 	n.exportExpiry(certificates.Uses(pgcfg.TLS))
 	if err := n.credentials.Keeper.Ensure(ctx); err != nil {
 		return err
 	}
-	if n.proxy, err = routing.Open(n.Env, func() agent.Failsafe { return n.agent.Failsafe() }); err != nil {
+	if n.proxy, err = routing.Open(e, func() agent.Failsafe { return n.agent.Failsafe() }); err != nil {
 		return err
 	}
 	if err := n.bootstrapIfPending(); err != nil {
 		return err
 	}
 	if pgcfg.Citus {
-		n.citus = citusadmin.NewPool(n.Env, n.pg)
+		n.citus = citusadmin.NewPool(e, n.pg)
 	}
-	n.backups = backupjob.New(n.Env, n.pg, n.citus)
+	n.backups = backupjob.New(e, n.pg, n.citus)
 	if err := n.wireAgent(ctx); err != nil {
 		return err
 	}
@@ -168,48 +169,50 @@ func (n *node) wireDatabaseNode(ctx context.Context, base localadmin.BaseNode, p
 
 // wireServices creates the leader's loop, and registers the handlers that need a running agent.
 func (n *node) wireServices() {
-	planner := switchover.Planner{Env: n.Env, Citus: n.citus}
+	e := n.Env
+	planner := switchover.Planner{Env: e, Citus: n.citus}
 	n.leader = leader.New(leader.Config{
-		Recruiter: peers{n.Env.Router}, Citus: n.citus, Planner: planner, WaitOpen: planner.WaitOpen, Log: n.Env.Log,
+		Recruiter: peers{e.Router}, Citus: n.citus, Planner: planner, WaitOpen: planner.WaitOpen, Log: e.Log,
 		OnDecision: n.onGroupDecision, Describe: view.Describe,
 	})
 	a := n.admin
 	a.Postgres, a.Sentinel, a.Agent, a.Leader = n.postgres, n.sentinel, n.agent, n.leader
 	a.Backups, a.Shards, a.Proxy = n.backups, n.shards, n.proxy
-	a.Citus = &citusadmin.Admin{Env: n.Env, Citus: n.citus}
-	n.join = (&admission.Gate{Env: n.Env, Credentials: n.credentials, Shards: n.shards, Citus: n.citus}).NewServer()
+	a.Citus = &citusadmin.Admin{Env: e, Citus: n.citus}
+	n.join = (&admission.Gate{Env: e, Credentials: n.credentials, Shards: n.shards, Citus: n.citus}).NewServer()
 
 	a.HandleCalls()
 	a.Citus.HandleCalls()
 	n.member.HandleCalls()
 	n.http.HandleCalls()
-	switchover.HandleCalls(n.Env.Router, n.pg)
-	admin.WouldSwitch.Handle(n.Env.Router, planner.DryRun)
-	peer.Probe.Handle(n.Env.Router, (&probe.Prober{State: n.Env.State, Listen: n.Env.Config.Listen, PG: n.pg}).Probe)
-	peer.Recruit.Handle(n.Env.Router, n.agent.Recruit)
-	peer.WaitOpen.Handle(n.Env.Router, rpc.NoAnswer(n.agent.WaitOpen))
-	peer.Pledge.HandleFrom(n.Env.Router, n.answerPledge)
-	peer.SummarizeWAL.Handle(n.Env.Router, rpc.NoRequest(n.postgres.Observer.SummarizeWAL))
+	switchover.HandleCalls(e.Router, n.pg)
+	admin.WouldSwitch.Handle(e.Router, planner.DryRun)
+	peer.Probe.Handle(e.Router, (&probe.Prober{State: e.State, Listen: e.Config.Listen, PG: n.pg}).Probe)
+	peer.Recruit.Handle(e.Router, n.agent.Recruit)
+	peer.WaitOpen.Handle(e.Router, rpc.NoAnswer(n.agent.WaitOpen))
+	peer.Pledge.HandleFrom(e.Router, n.answerPledge)
+	peer.SummarizeWAL.Handle(e.Router, rpc.NoRequest(n.postgres.Observer.SummarizeWAL))
 }
 
 // wireArbiter creates the parts of a node that only votes. It has no PostgreSQL, no proxy and none of the secrets.
 func (n *node) wireArbiter(base localadmin.BaseNode) error {
-	if err := credentials.CheckNoSecrets(n.Env.Dir); err != nil {
+	e := n.Env
+	if err := credentials.CheckNoSecrets(e.Dir); err != nil {
 		return err
 	}
-	n.arbiter = &agent.Arbiter{Self: n.Env.Self.NodeID, Log: n.Env.Log, OnRound: n.systemd.Alive}
+	n.arbiter = &agent.Arbiter{Self: e.Self.NodeID, Log: e.Log, OnRound: n.systemd.Alive}
 	local := &localadmin.Arbiter{BaseNode: base, Agent: n.arbiter}
 	if err := n.openPorts(local, pgconf.KeyPair{}); err != nil {
 		return err
 	}
-	n.arbiter.Control = control{n.Env.Consensus}
-	n.credentials = credentials.NewForArbiter(n.Env)
+	n.arbiter.Control = control{e.Consensus}
+	n.credentials = credentials.NewForArbiter(e)
 	n.exportExpiry(certificates.Uses(false))
-	n.join = (&admission.Gate{Env: n.Env}).NewServer()
+	n.join = (&admission.Gate{Env: e}).NewServer()
 	local.HandleCalls()
 	n.member.HandleCalls()
 	n.http.HandleCalls()
-	n.Env.Router.RefuseUnhandled()
+	e.Router.RefuseUnhandled()
 	return nil
 }
 
@@ -246,28 +249,29 @@ func (n *node) openPorts(local admin.Node, cert pgconf.KeyPair) (err error) {
 
 // openPeerPort opens the peer port and the control plane.
 func (n *node) openPeerPort() (err error) {
-	guard := &access.Guard{Env: n.Env}
-	n.Env.Mux, err = transport.Listen(n.Env.Dialer.Network, n.Env.Config.Listen, transport.ServerConfig{
-		Identity: n.Env.TLS, Log: n.Env.Log, Allow: guard.AuthorizeConnection,
-		Tokens:             func() []string { return admission.TokenHashes(n.Env) },
-		OnNewerIncarnation: n.member.OnNewerIncarnation, ClusterSize: n.Env.ClusterSize,
+	e := n.Env
+	guard := &access.Guard{Env: e}
+	e.Mux, err = transport.Listen(e.Dialer.Network, e.Config.Listen, transport.ServerConfig{
+		Identity: e.TLS, Log: e.Log, Allow: guard.AuthorizeConnection,
+		Tokens:             func() []string { return admission.TokenHashes(e) },
+		OnNewerIncarnation: n.member.OnNewerIncarnation, ClusterSize: e.ClusterSize,
 	})
 	if err != nil {
-		return config.ListenError(err, "listen", n.Env.Config.Listen)
+		return config.ListenError(err, "listen", e.Config.Listen)
 	}
-	n.rpc = transport.NewRPCServer(n.Env.Log)
+	n.rpc = transport.NewRPCServer(e.Log)
 	n.rpc.Guard(guard.AuthorizeCall)
-	n.Env.Router = rpc.NewRouter(n.Env.Self.NodeID, n.rpc, n.Env.Client)
+	e.Router = rpc.NewRouter(e.Self.NodeID, n.rpc, e.Client)
 	n.users = guard.NewUserServer()
-	n.Env.Consensus, err = consensus.Open(consensus.Config{
-		ID: n.Env.Self.NodeID, Name: n.Env.Self.Name, Advertise: n.Env.Config.Advertise, Dir: n.Env.Config.RaftDir,
-		Seeds: n.Env.KnownPeers(), Contacts: n.Env.Config.Peers,
-		Mux: n.Env.Mux, Dialer: n.Env.Dialer, RPC: n.rpc, Client: n.Env.Client, Clock: clock, Log: n.Env.Log,
+	e.Consensus, err = consensus.Open(consensus.Config{
+		ID: e.Self.NodeID, Name: e.Self.Name, Advertise: e.Config.Advertise, Dir: e.Config.RaftDir,
+		Seeds: e.KnownPeers(), Contacts: e.Config.Peers,
+		Mux: e.Mux, Dialer: e.Dialer, RPC: n.rpc, Client: e.Client, Clock: clock, Log: e.Log,
 		OnChange: n.onStateChange, OnTick: n.metrics.ObserveTick, Lead: n.lead,
-		WatermarkFile: n.Env.Dir.WatermarkFile(),
+		WatermarkFile: e.Dir.WatermarkFile(),
 	})
-	n.Env.Opened.Store(err == nil)
-	n.Env.Mux.Recheck() // Until now, the removed nodes were unknown.
+	e.Opened.Store(err == nil)
+	e.Mux.Recheck() // Until now, the removed nodes were unknown.
 	return err
 }
 
@@ -285,17 +289,18 @@ func (n *node) bootstrapIfPending() error {
 
 // wireAgent connects to the sentinel, or starts one, and creates the agent.
 func (n *node) wireAgent(ctx context.Context) (err error) {
+	e := n.Env
 	_, reloaded := os.LookupEnv(reloadedVariable)
 	_ = os.Unsetenv(reloadedVariable) // Neither PostgreSQL nor a later start may inherit the variable.
 	exe, err := os.Executable()
 	if err != nil {
 		return fmt.Errorf("find our own program: %w", err)
 	}
-	cfg := n.Env.Config.Sentinel
+	cfg := e.Config.Sentinel
 	n.sentinel, err = postgres.OpenSentinel(ctx, postgres.SentinelConfig{
 		Spawn: fence.SpawnConfig{
 			Executable: exe, Args: []string{"sentinel", "--socket", cfg.Socket},
-			LogFile: filepath.Join(n.Env.Config.StateDir, "sentinel.log"), Socket: cfg.Socket,
+			LogFile: filepath.Join(e.Config.StateDir, "sentinel.log"), Socket: cfg.Socket,
 		},
 		DataDir: n.pg.Host.DataDir, Account: n.pg.Host.Account,
 		Watchdog: fence.WatchdogRequest{Mode: fence.WatchdogMode(cfg.Watchdog), Device: cfg.WatchdogDevice},
@@ -304,27 +309,27 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 		return err
 	}
 	n.postgres = postgres.New(postgres.Config{
-		Self: n.Env.Self.NodeID, Instance: n.pg, Sentinel: n.sentinel, Archive: n.backups.Archiver, Log: n.Env.Log,
-		State: n.Env.Consensus.State, LinkSecurity: n.Env.LinkSecurity, OpenBackup: n.backups.OpenBackup,
+		Self: e.Self.NodeID, Instance: n.pg, Sentinel: n.sentinel, Archive: n.backups.Archiver, Log: e.Log,
+		State: e.Consensus.State, LinkSecurity: e.LinkSecurity, OpenBackup: n.backups.OpenBackup,
 	})
 	pg := n.postgres
 	n.shards = &shardguard.Guard{
-		Self: n.Env.Self.NodeID, State: n.Env.State, Log: n.Env.Log, Citus: n.citus, Postgres: pg.Observer,
+		Self: e.Self.NodeID, State: e.State, Log: e.Log, Citus: n.citus, Postgres: pg.Observer,
 	}
 	n.agent = agent.New(agent.Config{
-		Self: n.Env.Self.NodeID, Control: control{n.Env.Consensus}, Sentinel: n.sentinel,
-		Peers: peers{n.Env.Router}, Clock: clock,
+		Self: e.Self.NodeID, Control: control{e.Consensus}, Sentinel: n.sentinel,
+		Peers: peers{e.Router}, Clock: clock,
 		Observer: pg.Observer, Configurator: pg.Configurator, Replayer: pg.Replayer, Slots: pg.Slots,
 		Recorder: n.pg.State, Shutdown: n.pg.Host, EndSenders: n.pg.Host.Postmaster.EndSenders,
 		RepairRoles: n.pg.Roles.Repair, Probe: n.pg.Monitor.Probe, CheckDisks: n.pg.Data.Disks,
 		Describe:  view.Describe,
 		Rebuilder: shardguard.Rebuilder{Rebuilder: pg.Rebuilder, Guard: n.shards},
 		Promoter: &citusadmin.AddressInvalidator{
-			Promoter: pg.Promoter, Self: n.Env.Self.NodeID, State: n.Env.State, PG: n.pg,
+			Promoter: pg.Promoter, Self: e.Self.NodeID, State: e.State, PG: n.pg,
 		},
 		IsSuperseded: func() bool { return n.member.Superseded() != nil },
-		Hooks:        hooks.New(ctx, n.Env.Config.Hooks, obs.Scope(n.Env.Self.ClusterID), n.pg.Host, n.Env.Log),
-		Log:          n.Env.Log, OnDecision: n.onNodeDecision, OnRound: n.systemd.Alive, AfterReload: reloaded,
+		Hooks:        hooks.New(ctx, e.Config.Hooks, obs.Scope(e.Self.ClusterID), n.pg.Host, e.Log),
+		Log:          e.Log, OnDecision: n.onNodeDecision, OnRound: n.systemd.Alive, AfterReload: reloaded,
 		RecoveryProgress: n.pg.Monitor.RecoveryProgress, Expiring: n.credentials.ExpiringSoon,
 	})
 	return nil

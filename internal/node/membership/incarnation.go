@@ -50,27 +50,28 @@ func (m *Member) LoadSuperseded() error {
 // RetireWhenSuperseded waits until the node is superseded. It then records that on disk and in the Raft log, from which
 // the nodes that cannot reach the newer incarnation learn of it. The agent stops PostgreSQL by itself.
 func (m *Member) RetireWhenSuperseded(ctx context.Context) error {
+	e := m.Env
 	select {
 	case <-ctx.Done():
 		return nil
 	case <-m.supersededSet:
 	}
 	by := *m.superseded.Load()
-	if err := m.Env.Dir.SaveSuperseded(by); err != nil {
-		m.Env.Log.Error("could not record that this node is superseded", "error", err)
+	if err := e.Dir.SaveSuperseded(by); err != nil {
+		e.Log.Error("could not record that this node is superseded", "error", err)
 	}
-	m.Env.Log.Error(
+	e.Log.Error(
 		"'matriarch recover' has replaced this cluster: this node runs no PostgreSQL until it has joined again",
-		"incarnation", m.Env.Self.Incarnation, "newer_incarnation", by.Incarnation,
+		"incarnation", e.Self.Incarnation, "newer_incarnation", by.Incarnation,
 		"hint", view.RejoinHint(by).String())
-	if m.Env.Config.Node.Arbiter {
+	if e.Config.Node.Arbiter {
 		return nil
 	}
 	// Submit retries until a leader has answered, and fails only when the node stops.
-	if res, err := m.Env.Consensus.Submit(ctx, by); err != nil {
-		m.Env.Log.Warn("could not revoke the leases of the replaced cluster", "error", err)
+	if res, err := e.Consensus.Submit(ctx, by); err != nil {
+		e.Log.Warn("could not revoke the leases of the replaced cluster", "error", err)
 	} else if !res.OK {
-		m.Env.Log.Warn("could not revoke the leases of the replaced cluster", "reason", res.Reason)
+		e.Log.Warn("could not revoke the leases of the replaced cluster", "reason", res.Reason)
 	}
 	return nil
 }

@@ -35,19 +35,20 @@ const (
 // standbys, so that no commit waits for it. A step that fails is logged and skipped, because the stop loses no data
 // either way.
 func (h *Handover) Run(ctx context.Context) {
-	if s := h.Env.State(); h.Env.IsPrimary(s) && len(s.Members(h.Env.Group())) > 1 {
+	e := h.Env
+	if s := e.State(); e.IsPrimary(s) && len(s.Members(e.Group())) > 1 {
 		h.warnOfUnloggedTables(ctx)
 		began := time.Now()
 		if err := h.switchOver(ctx); err != nil {
-			h.Env.Log.Warn("stopping without a switchover: another member takes over once PostgreSQL is down",
-				"group", h.Env.Config.Node.Group, "error", err)
+			e.Log.Warn("stopping without a switchover: another member takes over once PostgreSQL is down",
+				"group", e.Config.Node.Group, "error", err)
 		} else {
-			h.Env.Log.Info("handed over before the stop",
-				"group", h.Env.Config.Node.Group, "took", time.Since(began).String())
+			e.Log.Info("handed over before the stop",
+				"group", e.Config.Node.Group, "took", time.Since(began).String())
 		}
 	}
 	if err := h.drain(ctx); err != nil {
-		h.Env.Log.Info("stopping while still in the synchronous set: commits may wait until it counts as missing",
+		e.Log.Info("stopping while still in the synchronous set: commits may wait until it counts as missing",
 			"error", err)
 	}
 }
@@ -67,30 +68,31 @@ func (h *Handover) warnOfUnloggedTables(ctx context.Context) {
 // switchOver requests a switchover, and waits until this node is no longer the primary. Only one operation may pause
 // the cluster at a time, so nodes that stop together take turns.
 func (h *Handover) switchOver(ctx context.Context) error {
+	e := h.Env
 	checkLeader := h.newLeaderCheck()
 	return poll.Until(ctx, poll.Interval, func() (bool, error) {
-		s := h.Env.State()
+		s := e.State()
 		switch {
-		case !h.Env.IsPrimary(s):
+		case !e.IsPrimary(s):
 			return true, nil
 		case isPausing(s):
 			return false, checkLeader()
 		}
-		op := ops.NewOperation(fsm.Switchover, fsm.Author{Kind: fsm.AuthorNodeStop, Name: h.Env.Self.Name}, time.Now())
+		op := ops.NewOperation(fsm.Switchover, fsm.Author{Kind: fsm.AuthorNodeStop, Name: e.Self.Name}, time.Now())
 		actx, cancel := context.WithTimeout(ctx, requestTimeout)
 		defer cancel()
-		res, err := h.Env.Consensus.Submit(actx, fsm.OperationPut{Group: h.Env.Group(), Operation: op})
+		res, err := e.Consensus.Submit(actx, fsm.OperationPut{Group: e.Group(), Operation: op})
 		switch {
 		case err != nil:
 			return false, fmt.Errorf("ask for a switchover: %w", err)
-		case !res.OK && isPausing(h.Env.State()):
+		case !res.OK && isPausing(e.State()):
 			return false, nil
 		case !res.OK:
 			return false, fmt.Errorf("switchover refused: %s", wording.Refusal(res))
 		}
 		checkLeader := h.newLeaderCheck()
-		read := func() (view.Status, error) { return view.Status{State: h.Env.State()}, checkLeader() }
-		_, err = ops.AwaitOperation(ctx, read, s.Groups[h.Env.Group()], op, nil)
+		read := func() (view.Status, error) { return view.Status{State: e.State()}, checkLeader() }
+		_, err = ops.AwaitOperation(ctx, read, s.Groups[e.Group()], op, nil)
 		return true, err
 	})
 }
