@@ -39,7 +39,7 @@ var ClusterRules = slices.Concat(beginRules, earlyRules, unhealthyRules, planned
 
 var beginRules = []ClusterRule{
 	rule(
-		"C040", "cluster superseded", "only the incarnation that 'matriarch recover' made may have primaries",
+		"C040", "cluster superseded", "only the incarnation that a recovery made may have primaries",
 		func(f GroupFacts) bool { return f.State.Cluster.Superseded.Incarnation != 0 },
 		func(f GroupFacts) (ClusterAction, string) {
 			newer := f.State.Cluster.Superseded.Incarnation

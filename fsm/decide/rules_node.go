@@ -86,7 +86,7 @@ var startingRules = []NodeRule{
 	),
 	rule(
 		"R116", "node superseded",
-		"the cluster that 'matriarch recover' replaced must not serve its successor's clients",
+		"the cluster that a recovery replaced must not serve its successor's clients",
 		func(f Facts) bool { return f.Superseded && (f.Primary || f.Job == "") },
 		func(f Facts) (Action, string) {
 			const cause = "a newer incarnation has replaced this cluster: "
