@@ -32,7 +32,7 @@ func (h *harness) grant(p *peer, g fsm.GroupID, instance string) fsm.Epoch {
 	}
 	s := l.State()
 	return h.submit(l, fsm.GrantLease{
-		Group: g, Prev: s.Groups[g].Epoch, Holder: p.id, Instance: instance, TTL: s.Cluster.Settings.TTL, Reason: "test",
+		Group: g, Prev: s.Groups[g].Epoch, Holder: p.id, Instance: instance, TTL: s.Cluster.Settings.TTL, Reason: fsm.Quote("test"),
 	}).Epoch
 }
 
@@ -93,7 +93,7 @@ func TestKeepaliveAnswers(t *testing.T) {
 		if a, err := all[2].beat(1, "i1", e); err != nil || a.Held {
 			t.Errorf("another node with the holder's instance: %+v, %v", a, err)
 		}
-		h.submit(all[0], fsm.Revoke{Group: 1, Epoch: e, Reason: "test"})
+		h.submit(all[0], fsm.Revoke{Group: 1, Epoch: e, Reason: fsm.Quote("test")})
 		if a, err := holder.beat(1, "i1", e); err != nil || a.Held || !a.Lease.Revoked {
 			t.Errorf("revoked: %+v, %v", a, err)
 		}
@@ -550,7 +550,7 @@ func conduct(rng func(int) int) func(context.Context, Leadership) {
 				m := s.Members(g.ID)
 				n := m[rng(len(m))]
 				if h, ok := l.LastKeepalive(n.ID); ok && time.Since(h.At) < time.Second {
-					_, _ = l.Propose(ctx, fsm.GrantLease{Group: g.ID, Prev: g.Epoch, Holder: n.ID, Instance: h.Instance, TTL: s.Cluster.Settings.TTL, Reason: "chaos"})
+					_, _ = l.Propose(ctx, fsm.GrantLease{Group: g.ID, Prev: g.Epoch, Holder: n.ID, Instance: h.Instance, TTL: s.Cluster.Settings.TTL, Reason: fsm.Quote("chaos")})
 				}
 			}
 		}

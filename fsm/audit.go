@@ -1,6 +1,9 @@
 package fsm
 
-import "time"
+import (
+	"reflect"
+	"time"
+)
 
 func init() { register(sanitizeText, RecordRequest{}) }
 
@@ -60,7 +63,8 @@ func (c RecordRequest) apply(e transition) Result {
 	}
 	event := Event{Kind: EventRequest, Node: c.Node, Audit: c.What, Subject: c.Subject, By: c.By}
 	if past := e.History[id]; len(past) > 0 {
-		if last := past[len(past)-1]; last.Event == event && e.at.Sub(last.At) < time.Minute {
+		last := past[len(past)-1]
+		if reflect.DeepEqual(last.Event, event) && e.at.Sub(last.At) < time.Minute {
 			return done
 		}
 	}

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"reflect"
 	"testing"
 	"time"
 )
@@ -11,7 +12,7 @@ func TestAskedOnce(t *testing.T) {
 	before := len(s.History[0])
 	s, _ = play(t, s, RecordRequest{What: AuditCertificateRenewal, By: UserAuthor("ann")}, RecordRequest{What: AuditCertificateRenewal, By: UserAuthor("ann")}, RecordRequest{Node: "b", What: AuditRestart, By: UserAuthor("ann")})
 	got := s.History[0][before:]
-	if len(got) != 2 || got[0].Event != (Event{Kind: EventRequest, Audit: AuditCertificateRenewal, By: UserAuthor("ann")}) || got[1].Node != "b" {
+	if len(got) != 2 || !reflect.DeepEqual(got[0].Event, Event{Kind: EventRequest, Audit: AuditCertificateRenewal, By: UserAuthor("ann")}) || got[1].Node != "b" {
 		t.Errorf("%+v", got)
 	}
 	next, _ := Apply(s, s.Index+1, mustEncode(t, RecordRequest{Node: "b", What: AuditRestart, By: UserAuthor("ann")}, epochZero.Add(time.Hour)))

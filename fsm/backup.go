@@ -150,7 +150,7 @@ func (c BackupBegin) apply(e transition) Result {
 type BackupOver struct {
 	Group   GroupID  `json:"group"`
 	ID      string   `json:"id"`
-	Failed  string   `json:"failed,omitempty"`
+	Failed  Reason   `json:"failed,omitzero"`
 	Catalog []Backup `json:"kept"` // Catalog lists the stored backups. It is nil if they are unknown.
 
 	// The next four fields are those of Inventory. They are ignored if Catalog is nil.
@@ -175,7 +175,7 @@ func (c BackupOver) apply(e transition) Result {
 	end := EndingOf(c.Failed)
 	primaryLeft := g.Lease.Epoch != run.Epoch || g.Lease.Revoked || g.Op.IsIrreversible()
 	// After a change of primary, the tool knows only that its server went away.
-	if c.Interrupted || c.Failed != "" && !c.ChecksumErrors && primaryLeft {
+	if c.Interrupted || !c.Failed.IsZero() && !c.ChecksumErrors && primaryLeft {
 		end = Ending{Outcome: Interrupted}
 	}
 	if c.Catalog != nil && (end.Succeeded() || len(c.Made) > 0 || g.Backups.HasInventory()) {

@@ -84,7 +84,7 @@ func TestRepositoryName(t *testing.T) {
 
 func TestBackupInterrupted(t *testing.T) {
 	for want, between := range map[bool]Command{true: Expire{0, ep(1)}, false: Tick{}} {
-		s, _ := play(t, NewState(), seq(alone, BackupBegin{ID: "c"}, between, BackupOver{ID: "c", Failed: "connection lost"})...)
+		s, _ := play(t, NewState(), seq(alone, BackupBegin{ID: "c"}, between, BackupOver{ID: "c", Failed: Quote("connection lost")})...)
 		if last := s.Groups[0].Backups.Last; last.Interrupted() != want {
 			t.Errorf("after %s: %+v", between.Kind(), last)
 		}

@@ -61,7 +61,7 @@ func TestRestoreFromUnavailableRepository(t *testing.T) {
 // TestUsableBackups: nothing is called recoverable that lies before a time in which nobody kept the log.
 func TestUsableBackups(t *testing.T) {
 	run := func(failed string, kept ...Backup) []Command {
-		over := BackupOver{Group: 0, ID: "k", Failed: failed, Catalog: kept}
+		over := BackupOver{Group: 0, ID: "k", Failed: Quote(failed), Catalog: kept}
 		if failed == "" && len(kept) > 0 {
 			over.Made = []string{kept[len(kept)-1].Label}
 		}
@@ -82,7 +82,7 @@ func TestUsableBackups(t *testing.T) {
 		{"one is damaged", seq(run("", a), run("", a, torn, c)...), "a b c", "a c"},
 		{"one failed", seq(run("", a), run("why", a)...), "a", "a"},
 		{"what is there is not known", seq(run("", a), run("")...), "a", "a"},
-		{"the repository was emptied", seq(run("", a), BackupBegin{Group: 0, ID: "k"}, BackupOver{Group: 0, ID: "k", Failed: "why", Catalog: []Backup{}}), "", ""},
+		{"the repository was emptied", seq(run("", a), BackupBegin{Group: 0, ID: "k"}, BackupOver{Group: 0, ID: "k", Failed: Quote("why"), Catalog: []Backup{}}), "", ""},
 		{"the first since the tool was chosen; others were there", run("", a, b), "a b", "b"},
 		{"nobody kept the log for a while", seq(run("", a), seq([]Command{tool(""), tool(PgBackRest)}, run("", a, b)...)...), "a b", "b"},
 		{"nor is there a backup since", seq(run("", a), seq([]Command{tool(""), tool(PgBackRest)}, run("why", a)...)...), "", ""},

@@ -133,9 +133,9 @@ type Event struct {
 	Before   Replication   `json:"before,omitzero"`
 	After    Replication   `json:"after,omitzero"`
 
-	// Rule is the id of the rule that decided, and Detail is the explanation of a rule or a tool. Both are only
-	// displayed, never inspected.
+	// Rule is the id of the rule that decided, and Detail is the message of a tool. These fields are only displayed.
 	Rule   string `json:"rule,omitempty"`
+	Reason Reason `json:"reason,omitzero"`
 	Detail string `json:"detail,omitempty"`
 }
 

@@ -38,7 +38,7 @@ type GrantLease struct {
 	TTL      time.Duration `json:"ttl"`
 	Pair     Pair          `json:"pair"`
 	LSN      LSN           `json:"lsn"` // LSN is the end of the winner's WAL.
-	Reason   string        `json:"reason"`
+	Reason   Reason        `json:"reason,omitzero"`
 	Adopt    Timeline      `json:"adopt,omitempty"` // Adopt is the winner's timeline if it is writable already.
 	From     Epoch         `json:"from,omitzero"`   // From is the epoch that created the winner's timeline.
 }
@@ -104,7 +104,7 @@ func (c GrantLease) apply(e transition) Result {
 	default:
 		g.Op = nil
 	}
-	e.store(g, Event{Kind: EventGranted, Node: c.Holder, LSN: c.LSN, Detail: c.Reason})
+	e.store(g, Event{Kind: EventGranted, Node: c.Holder, LSN: c.LSN, Reason: c.Reason})
 	return Result{OK: true, Epoch: g.Epoch}
 }
 
@@ -112,7 +112,7 @@ func (c GrantLease) apply(e transition) Result {
 type Release struct {
 	Group  GroupID `json:"group"`
 	Epoch  Epoch   `json:"epoch"`
-	Reason string  `json:"reason"`
+	Reason Reason  `json:"reason,omitzero"`
 	// Timeline and LSN locate the start of the last WAL record after a clean shutdown.
 	Timeline Timeline `json:"timeline,omitempty"`
 	LSN      LSN      `json:"lsn,omitempty"`
@@ -144,11 +144,11 @@ type Expire struct {
 func (Expire) Kind() string { return "expire" }
 
 func (c Expire) apply(e transition) Result {
-	return endLease(e, c.Group, c.Epoch, EventExpired, "", nil)
+	return endLease(e, c.Group, c.Epoch, EventExpired, Reason{}, nil)
 }
 
 // endLease frees a released or expired lease. end is nil unless the holder shut down cleanly.
-func endLease(e transition, id GroupID, epoch Epoch, kind EventKind, why string, end *CleanShutdown) Result {
+func endLease(e transition, id GroupID, epoch Epoch, kind EventKind, why Reason, end *CleanShutdown) Result {
 	g := e.Groups[id]
 	if res := checkMayEndLease(e, id, epoch); !res.OK {
 		return res
@@ -158,7 +158,7 @@ func endLease(e transition, id GroupID, epoch Epoch, kind EventKind, why string,
 	if end != nil {
 		g.Shutdown = end
 	}
-	e.record(g, Event{Kind: kind, Node: holder, Detail: why})
+	e.record(g, Event{Kind: kind, Node: holder, Reason: why})
 	switch {
 	case end != nil && g.Op.Demoting(epoch):
 		op := *g.Op
@@ -169,7 +169,7 @@ func endLease(e transition, id GroupID, epoch Epoch, kind EventKind, why string,
 			cause = CauseLeaseExpired
 		}
 		endOperation(e, &g, Ending{
-			Outcome: Failed, Cause: cause, Primary: e.Name(holder), InPhase: g.Op.Phase, Detail: why,
+			Outcome: Failed, Cause: cause, Primary: e.Name(holder), InPhase: g.Op.Phase, Reason: why,
 		})
 	}
 	return e.store(g)
@@ -179,7 +179,7 @@ func endLease(e transition, id GroupID, epoch Epoch, kind EventKind, why string,
 type Revoke struct {
 	Group     GroupID `json:"group"`
 	Epoch     Epoch   `json:"epoch"`
-	Reason    string  `json:"reason"`
+	Reason    Reason  `json:"reason,omitzero"`
 	Early     bool    `json:"early,omitempty"`     // Early lets the next Grant precede the lease's expiry.
 	Unhealthy bool    `json:"unhealthy,omitempty"` // The holder is replaced because it is unhealthy.
 
@@ -208,10 +208,10 @@ func (c Revoke) apply(e transition) Result {
 		g.UnhealthyFailoverAt = e.at
 	}
 	if g.Op.BlocksClients() {
-		endOperation(e, &g, Ending{Outcome: Failed, Cause: CauseLeaseRevoked, Detail: c.Reason})
+		endOperation(e, &g, Ending{Outcome: Failed, Cause: CauseLeaseRevoked, Reason: c.Reason})
 	}
 	return e.store(g, Event{
-		Kind: EventRevoked, Node: g.Lease.Holder, Class: c.Class, Duration: c.Silent, Rule: c.Rule, Detail: c.Reason,
+		Kind: EventRevoked, Node: g.Lease.Holder, Class: c.Class, Duration: c.Silent, Rule: c.Rule, Reason: c.Reason,
 	})
 }
 

@@ -100,6 +100,7 @@ func endOperation(e transition, g *Group, end Ending) {
 
 // recordOperationEnd stores an operation as the group's last one, and adds its ending to the history.
 func recordOperationEnd(e transition, g *Group, op Operation, kind EventKind, end Ending) {
+	end.Reason.sanitize() // OperationDrop keeps its text, and a refusal may quote the operation.
 	op.Ending, g.LastOp = end, &op
 	e.record(*g, Event{Kind: kind, Operation: op.Kind, Node: op.To, By: op.By, Ending: end})
 }
@@ -223,7 +224,7 @@ type OperationMove struct {
 	Node     NodeID         `json:"node,omitempty"` // Node is the candidate, if the operator named none.
 	Steps    []Step         `json:"steps,omitempty"`
 	PausedMS int64          `json:"paused_ms,omitempty"`
-	Text     string         `json:"text,omitempty"` // Text describes the outcome when To is empty.
+	Reason   Reason         `json:"reason,omitzero"` // Reason describes the outcome when To is empty.
 }
 
 // Kind implements Command.
@@ -257,7 +258,7 @@ func (c OperationMove) apply(e transition) Result {
 		g.UnhealthyFailoverAt = e.at
 	}
 	if c.To == "" {
-		endOperation(e, &g, Ending{Outcome: Succeeded, Detail: c.Text})
+		endOperation(e, &g, Ending{Outcome: Succeeded, Reason: c.Reason})
 	}
 	return e.store(g)
 }
@@ -271,7 +272,7 @@ func beginScheduledOperation(e transition, g Group, c OperationMove) Result {
 	g.Planned = nil
 	e.Groups[g.ID] = g
 	if res := beginOperation(e, g, op); !res.OK {
-		ending := Ending{Outcome: Failed, Detail: messageRule.sanitize(res.Reason), Hint: res.Hint}
+		ending := Ending{Outcome: Failed, Reason: Quote(res.Reason), Hint: res.Hint}
 		recordOperationEnd(e, &g, op, EventOperationRefused, ending)
 		e.Groups[g.ID] = g
 	}
@@ -282,7 +283,7 @@ func beginScheduledOperation(e transition, g Group, c OperationMove) Result {
 type OperationDrop struct {
 	Group  GroupID `json:"group"`
 	ID     string  `json:"id"`
-	Reason string  `json:"reason"`
+	Reason Reason  `json:"reason,omitzero"`
 	Cancel bool    `json:"cancel,omitempty"` // Cancel is refused once the operation cannot be rolled back.
 }
 
@@ -290,7 +291,7 @@ type OperationDrop struct {
 func (OperationDrop) Kind() string { return "operation_drop" }
 
 func (c OperationDrop) apply(e transition) Result {
-	g, end := e.Groups[c.Group], Ending{Outcome: Failed, Detail: messageRule.sanitize(c.Reason)}
+	g, end := e.Groups[c.Group], Ending{Outcome: Failed, Reason: c.Reason}
 	if c.Cancel {
 		end.Outcome = Cancelled
 	}

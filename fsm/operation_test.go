@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -50,10 +51,10 @@ func TestSwitchoverThroughItsPhases(t *testing.T) {
 		}
 	}
 	end := move(Resume, "")
-	end.Text, end.PausedMS = "switched over", 142
+	end.Reason, end.PausedMS = Quote("switched over"), 142
 	s, _ = play(t, s, end)
 	g := s.Groups[0]
-	if g.Op != nil || g.LastOp == nil || !g.LastOp.Succeeded() || g.LastOp.To != "b" || g.LastOp.From != "a" || g.LastOp.PausedMS != 142 || g.LastOp.Detail != "switched over" {
+	if g.Op != nil || g.LastOp == nil || !g.LastOp.Succeeded() || g.LastOp.To != "b" || g.LastOp.From != "a" || g.LastOp.PausedMS != 142 || g.LastOp.Reason.Value != "switched over" {
 		t.Errorf("op %+v, last %+v", g.Op, g.LastOp)
 	}
 	if g.Shutdown != nil {
@@ -70,16 +71,16 @@ func TestOperationEndsWithItsLease(t *testing.T) {
 		cmd    Command
 		ending Ending // The zero value means that the operation goes on.
 	}{
-		{"expired in check", append(slices.Clip(quorate), ask(Switchover, "b")), Expire{0, ep(1)}, Ending{Failed, CauseLeaseExpired, "n-a", "check", "", Hint{}}},
-		{"revoked in check", append(slices.Clip(quorate), ask(Switchover, "b")), Revoke{Group: 0, Epoch: ep(1), Reason: "why"}, Ending{Outcome: Failed, Cause: CauseLeaseRevoked, Detail: "why"}},
-		{"expired in demote", demoting, Expire{0, ep(1)}, Ending{Failed, CauseLeaseExpired, "n-a", "demote", "", Hint{}}},
-		{"released without an end", demoting, Release{Group: 0, Epoch: ep(1)}, Ending{Failed, CauseLeaseReleased, "n-a", Demote, "", Hint{}}},
+		{"expired in check", append(slices.Clip(quorate), ask(Switchover, "b")), Expire{0, ep(1)}, Ending{Failed, CauseLeaseExpired, "n-a", "check", Reason{}, Hint{}}},
+		{"revoked in check", append(slices.Clip(quorate), ask(Switchover, "b")), Revoke{Group: 0, Epoch: ep(1), Reason: Quote("why")}, Ending{Outcome: Failed, Cause: CauseLeaseRevoked, Reason: Quote("why")}},
+		{"expired in demote", demoting, Expire{0, ep(1)}, Ending{Failed, CauseLeaseExpired, "n-a", "demote", Reason{}, Hint{}}},
+		{"released without an end", demoting, Release{Group: 0, Epoch: ep(1)}, Ending{Failed, CauseLeaseReleased, "n-a", Demote, Reason{}, Hint{}}},
 		{"released with an end on another timeline", demoting, releasedAt(1, 9), Ending{Failed, CauseLeaseReleased, "n-a", Demote, releasedAt(1, 9).Reason, Hint{}}},
 		{"released in good order", demoting, releasedAt(1, 2), Ending{}},
 		{"granted to another", append(slices.Clip(demoting), releasedAt(1, 2)), grantTo("c", 1, "a"), Ending{Outcome: Failed, Cause: CauseOtherPrimary, Primary: "n-c"}},
 		{"granted back", append(slices.Clip(demoting), releasedAt(1, 2)), grantTo("a", 1, "b"), Ending{Outcome: Failed, Cause: CauseOtherPrimary, Primary: "n-a"}},
 		{"granted as planned", append(slices.Clip(demoting), releasedAt(1, 2)), grantTo("b", 1, "a"), Ending{}},
-		{"expired before the first commit", append(slices.Clip(demoting), releasedAt(1, 2), grantTo("b", 1, "a")), Expire{0, ep(2)}, Ending{Failed, CauseLeaseExpired, "n-b", Promote, "", Hint{}}},
+		{"expired before the first commit", append(slices.Clip(demoting), releasedAt(1, 2), grantTo("b", 1, "a")), Expire{0, ep(2)}, Ending{Failed, CauseLeaseExpired, "n-b", Promote, Reason{}, Hint{}}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s, res := play(t, NewState(), append(slices.Clip(tc.setup), tc.cmd)...)
@@ -90,7 +91,7 @@ func TestOperationEndsWithItsLease(t *testing.T) {
 			switch {
 			case tc.ending.Outcome == "" && g.Op == nil:
 				t.Errorf("over: %+v", g.LastOp)
-			case tc.ending.Outcome != "" && (g.Op != nil || g.LastOp == nil || g.LastOp.Ending != tc.ending):
+			case tc.ending.Outcome != "" && (g.Op != nil || g.LastOp == nil || !reflect.DeepEqual(g.LastOp.Ending, tc.ending)):
 				t.Errorf("op %+v, last %+v, want %+v", g.Op, g.LastOp, tc.ending)
 			}
 		})
@@ -160,12 +161,12 @@ func TestPlannedOperation(t *testing.T) {
 	if g := begun.Groups[0]; g.Planned != nil || g.Op == nil || g.Op.Phase != Check || g.Op.From != "a" {
 		t.Errorf("op %+v, planned %+v", g.Op, g.Planned)
 	}
-	dropped, _ := play(t, s, OperationDrop{Group: 0, ID: "op", Reason: "thought better of it", Cancel: true})
+	dropped, _ := play(t, s, OperationDrop{Group: 0, ID: "op", Reason: Quote("thought better of it"), Cancel: true})
 	if g := dropped.Groups[0]; g.Planned != nil || g.LastOp == nil || g.LastOp.Succeeded() {
 		t.Errorf("planned %+v, last %+v", g.Planned, g.LastOp)
 	}
 	late, res := play(t, s, Expire{0, ep(1)}, OperationMove{Group: 0, ID: "op", To: Check})
-	if g := late.Groups[0]; !res.OK || g.Op != nil || g.Planned != nil || !strings.Contains(g.LastOp.Detail, "no open primary") {
+	if g := late.Groups[0]; !res.OK || g.Op != nil || g.Planned != nil || !strings.Contains(g.LastOp.Reason.Value, "no open primary") {
 		t.Errorf("%+v: op %+v, planned %+v, last %+v", res, g.Op, g.Planned, g.LastOp)
 	}
 }

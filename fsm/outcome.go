@@ -42,18 +42,17 @@ type Ending struct {
 	Cause   Cause          `json:"cause,omitempty"`
 	Primary string         `json:"primary,omitempty"` // Primary is the name of the node that Cause refers to.
 	InPhase OperationPhase `json:"in_phase,omitempty"`
-	// Detail is the explanation of a rule, a tool or an operator. It is only displayed, never inspected.
-	Detail string `json:"detail,omitempty"`
+	Reason  Reason         `json:"reason,omitzero"`
 	// Hint is the remedy if Detail is the reason of a refusal.
 	Hint Hint `json:"hint,omitzero"`
 }
 
-// EndingOf returns a failure with the given message, or a success if the message is empty.
-func EndingOf(failure string) Ending {
-	if failure == "" {
+// EndingOf returns a failure with the given reason, or a success if there is none.
+func EndingOf(failure Reason) Ending {
+	if failure.IsZero() {
 		return Ending{Outcome: Succeeded}
 	}
-	return Ending{Outcome: Failed, Detail: failure}
+	return Ending{Outcome: Failed, Reason: failure}
 }
 
 // Succeeded reports whether the work has ended and reached its goal.

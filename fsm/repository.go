@@ -23,7 +23,7 @@ type Repository struct {
 	// TestPassedAt is when a restore test from the repository last passed.
 	TestPassedAt time.Time `json:"test_passed_at,omitzero"`
 	// TestFailure is why the last restore test from the repository failed. It is empty if that test passed.
-	TestFailure string `json:"test_failure,omitempty"`
+	TestFailure Reason `json:"test_failure,omitzero"`
 	// Unrestorable means that a restore test failed for a reason other than disk space or an interruption, and that no
 	// test has passed since.
 	Unrestorable bool `json:"unrestorable,omitempty"`

@@ -28,16 +28,16 @@ func TestResultOfFirstRestoreTest(t *testing.T) {
 		proved, failed bool
 	}{
 		"passed":      {RestoreTestOver{}, true, false},
-		"failed":      {RestoreTestOver{Failed: "why"}, false, true},
-		"no room":     {RestoreTestOver{Failed: "why", NoRoom: true}, false, false},
-		"interrupted": {RestoreTestOver{Failed: "why", Interrupted: true}, false, false},
+		"failed":      {RestoreTestOver{Failed: Quote("why")}, false, true},
+		"no room":     {RestoreTestOver{Failed: Quote("why"), NoRoom: true}, false, false},
+		"interrupted": {RestoreTestOver{Failed: Quote("why"), Interrupted: true}, false, false},
 	} {
 		tc.over.ID = "t"
 		s, _ := play(t, NewState(), seq(inventoried, RestoreTestBegin{ID: "t", First: true}, tc.over)...)
 		b := s.Groups[0].Backups
 		repo := b.Repository(1)
 		if repo.TestPassedAt.IsZero() == tc.proved || repo.NextTest.IsZero() != tc.proved ||
-			(b.LastTest != nil && b.LastTest.Detail != "") != tc.failed {
+			(b.LastTest != nil && !b.LastTest.Reason.IsZero()) != tc.failed {
 			t.Errorf("%s: %+v, last test %+v", name, repo, b.LastTest)
 		}
 	}

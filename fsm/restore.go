@@ -76,7 +76,7 @@ type RestoreMove struct {
 	Group  GroupID `json:"group"`
 	ID     string  `json:"id"`
 	Done   bool    `json:"done,omitempty"` // The copy has replaced the data directory.
-	Failed string  `json:"failed,omitempty"`
+	Failed Reason  `json:"failed,omitzero"`
 	Fork   *Fork   `json:"fork,omitempty"` // See Restore.Fork.
 
 	// ArchivedTo is the latest time that can be restored, if the restore failed at a gap or an invalid WAL record.
@@ -92,7 +92,7 @@ func (c RestoreMove) apply(e transition) Result {
 		return refuse("group %d: restore %s is not under way", c.Group, c.ID)
 	}
 	switch r := g.Restore; {
-	case c.Failed != "":
+	case !c.Failed.IsZero():
 		if r.Down { // No primary reports this time, and the operator needs it as the next target.
 			g.Archived.To = advanceArchivedTime(e, g.Archived.To, c.ArchivedTo)
 			e.Groups[c.Group] = g

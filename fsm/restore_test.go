@@ -46,11 +46,11 @@ func TestRestore(t *testing.T) {
 		{"in place while the primary runs", seq(alone, begin, ready), done, "has not stopped yet"},
 		{"in place before it is final", seq(alone, begin, stop), done, "has not stopped yet"},
 		{"in place", seq(alone, begin, ready, stop), done, ""},
-		{"given up", seq(alone, begin), RestoreMove{Group: 0, ID: "r", Failed: "why"}, ""},
-		{"given up at the last moment", seq(alone, begin, ready, stop), RestoreMove{Group: 0, ID: "r", Failed: "why"}, ""},
+		{"given up", seq(alone, begin), RestoreMove{Group: 0, ID: "r", Failed: Quote("why")}, ""},
+		{"given up at the last moment", seq(alone, begin, ready, stop), RestoreMove{Group: 0, ID: "r", Failed: Quote("why")}, ""},
 		{"the same time once more", seq(alone, begin, ready, stop, done, GrantLease{Group: 0, Prev: ep(1), Holder: "a", Instance: "i", TTL: 5 * time.Second, Pair: NewPair(0)}, Promoted{0, ep(2), 4, 3, 90, false}, SyncConfirm{Group: 0, Epoch: ep(2), Pair: Pair{}}), begin, ""},
 
-		{"a time that was taken back, after another one was given up", seq(alone, early, ready, stop, done, GrantLease{Group: 0, Prev: ep(1), Holder: "a", Instance: "i", TTL: 5 * time.Second, Pair: NewPair(0)}, Promoted{0, ep(2), 4, 3, 90, false}, SyncConfirm{Group: 0, Epoch: ep(2), Pair: Pair{}}, early, RestoreMove{Group: 0, ID: "r", Failed: "why"}), with(begin, func(c *RestoreBegin) { c.To = epochZero.Add(-time.Hour) }), "has taken"},
+		{"a time that was taken back, after another one was given up", seq(alone, early, ready, stop, done, GrantLease{Group: 0, Prev: ep(1), Holder: "a", Instance: "i", TTL: 5 * time.Second, Pair: NewPair(0)}, Promoted{0, ep(2), 4, 3, 90, false}, SyncConfirm{Group: 0, Epoch: ep(2), Pair: Pair{}}, early, RestoreMove{Group: 0, ID: "r", Failed: Quote("why")}), with(begin, func(c *RestoreBegin) { c.To = epochZero.Add(-time.Hour) }), "has taken"},
 		{"the archive does not answer", seq(alone, Tick{map[NodeID]Report{"a": {Conditions: Conditions{ArchiveFailing.With("no disk")}}}}), begin, "no disk"},
 		{"a switchover meanwhile", seq(alone, begin), ask(Switchover, ""), "{abort_"},
 
@@ -60,7 +60,7 @@ func TestRestore(t *testing.T) {
 		{"in place, while another group has a primary", seq(together, all, ready, ready1, stop), done, "or that of another group"},
 		{"in place, all have stopped", seq(together, all, ready, ready1, stop, stop1), done, ""},
 		{"the other one follows", seq(together, all, ready, ready1, stop, stop1, done), done1, ""},
-		{"given up where the copy is lost", seq(together, all, ready, ready1, stop, stop1, done), RestoreMove{Group: 1, ID: "r", Failed: "why"}, ""},
+		{"given up where the copy is lost", seq(together, all, ready, ready1, stop, stop1, done), RestoreMove{Group: 1, ID: "r", Failed: Quote("why")}, ""},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s, _ := play(t, NewState(), tc.first...)
@@ -131,7 +131,7 @@ func TestRangeAfterRestoreEndsWithLastTransaction(t *testing.T) {
 func TestFailedRestoreAllowsTargetBeforeDamage(t *testing.T) {
 	beforeDamage := epochZero.Add(-time.Second)
 	s, _ := play(t, NewState(), seq(alone, reportArchived(epochZero.Add(-time.Minute)), Expire{0, ep(1)},
-		RestoreBegin{Name: Latest}, RestoreMove{Failed: "invalid record", ArchivedTo: beforeDamage})...)
+		RestoreBegin{Name: Latest}, RestoreMove{Failed: Quote("invalid record"), ArchivedTo: beforeDamage})...)
 	if _, res := s.PlanRestore(RestoreBegin{To: beforeDamage}, epochZero); !res.OK {
 		t.Error(res)
 	}

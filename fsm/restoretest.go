@@ -80,7 +80,7 @@ func (c RestoreTestBegin) apply(e transition) Result {
 type RestoreTestOver struct {
 	Group  GroupID `json:"group"`
 	ID     string  `json:"id"`
-	Failed string  `json:"failed,omitempty"` // Failed is the error. It is empty if the test passed.
+	Failed Reason  `json:"failed,omitzero"` // Failed is the error. It is empty if the test passed.
 
 	// Interrupted means that the test's node stopped. NoRoom means that its disk is too small for the copy.
 	// In both cases a first test has no result, and is tried again later.
@@ -97,7 +97,7 @@ func (c RestoreTestOver) apply(e transition) Result {
 	if run == nil || run.ID != c.ID {
 		return refuse("group %d: restore test %s is not under way", c.Group, c.ID)
 	}
-	interrupted := c.Failed != "" && (c.Interrupted || g.Epoch != run.Epoch)
+	interrupted := !c.Failed.IsZero() && (c.Interrupted || g.Epoch != run.Epoch)
 	postponed := run.First && (interrupted || c.NoRoom)
 	g.Backups.RunningTest, g.Backups.Repositories = nil, slices.Clone(g.Backups.Repositories)
 	for i := range g.Backups.Repositories {
@@ -109,7 +109,7 @@ func (c RestoreTestOver) apply(e transition) Result {
 			r.TestFailure = c.Failed
 		}
 		switch {
-		case c.Failed == "":
+		case c.Failed.IsZero():
 			r.TestPassedAt, r.Unrestorable, r.FailedBackups = e.at, false, g.failedBackupsAfterPass(*run)
 		case interrupted:
 			r.NextTest = e.at.Add(retestAfterInterruption)

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -9,7 +10,7 @@ import (
 
 func TestRestoreTest(t *testing.T) {
 	have := alone
-	begin, over := RestoreTestBegin{Group: 0, ID: "t", By: UserAuthor("me")}, RestoreTestOver{Group: 0, ID: "t", Failed: "why"}
+	begin, over := RestoreTestBegin{Group: 0, ID: "t", By: UserAuthor("me")}, RestoreTestOver{Group: 0, ID: "t", Failed: Quote("why")}
 	for _, tc := range []struct {
 		name   string
 		first  []Command
@@ -34,7 +35,7 @@ func TestRestoreTest(t *testing.T) {
 		})
 	}
 	s, _ := play(t, NewState(), seq(have, begin, over, BackupBegin{Group: 0, ID: "l"}, BackupOver{Group: 0, ID: "l"})...)
-	if b := s.Groups[0].Backups; b.RunningTest != nil || b.LastTest == nil || b.LastTest.Ending != EndingOf("why") || b.LastTest.Node != "a" || b.LastTest.Ended.Before(epochZero.Add(-time.Hour)) {
+	if b := s.Groups[0].Backups; b.RunningTest != nil || b.LastTest == nil || !reflect.DeepEqual(b.LastTest.Ending, EndingOf(Quote("why"))) || b.LastTest.Node != "a" || b.LastTest.Ended.Before(epochZero.Add(-time.Hour)) {
 		t.Errorf("after the end, and another backup: %+v", b)
 	}
 }
@@ -46,10 +47,10 @@ func TestOnlyRealFailureMarksRepositoryUnrestorable(t *testing.T) {
 		over RestoreTestOver
 		want bool
 	}{
-		{RestoreTestOver{Failed: "why", NoRoom: true}, false},
-		{RestoreTestOver{Failed: "why", Interrupted: true}, false},
-		{RestoreTestOver{Failed: "why"}, true},
-		{RestoreTestOver{Failed: "why", NoRoom: true}, true},
+		{RestoreTestOver{Failed: Quote("why"), NoRoom: true}, false},
+		{RestoreTestOver{Failed: Quote("why"), Interrupted: true}, false},
+		{RestoreTestOver{Failed: Quote("why")}, true},
+		{RestoreTestOver{Failed: Quote("why"), NoRoom: true}, true},
 		{RestoreTestOver{}, false},
 	} {
 		s, _ = play(t, s, RestoreTestBegin{Repo: repo}, step.over)
@@ -67,15 +68,15 @@ func TestFailedRestoreTestMakesBackupUnusable(t *testing.T) {
 		return []Command{BackupBegin{}, BackupOver{Catalog: slices.Clone(kept), Repositories: []Repository{{}}}}
 	}
 	test := func(over RestoreTestOver) []Command { return []Command{RestoreTestBegin{}, over} }
-	fail, pass := test(RestoreTestOver{Failed: "why"}), test(RestoreTestOver{})
+	fail, pass := test(RestoreTestOver{Failed: Quote("why")}), test(RestoreTestOver{})
 	for _, step := range []struct {
 		what         string
 		commands     []Command
 		usable, from string
 	}{
 		{"a first backup", store("a", true), "a", "a"},
-		{"no room", test(RestoreTestOver{Failed: "why", NoRoom: true}), "a", "a"},
-		{"an interruption", test(RestoreTestOver{Failed: "why", Interrupted: true}), "a", "a"},
+		{"no room", test(RestoreTestOver{Failed: Quote("why"), NoRoom: true}), "a", "a"},
+		{"an interruption", test(RestoreTestOver{Failed: Quote("why"), Interrupted: true}), "a", "a"},
 		{"the only backup fails", fail, "", "a"},
 		{"it passes", pass, "a", "a"},
 		{"a second backup", store("b", true), "a b", "b"},

@@ -92,7 +92,7 @@ type SyncPropose struct {
 	Group  GroupID `json:"group"`
 	Epoch  Epoch   `json:"epoch"`
 	Pair   Pair    `json:"pair"`
-	Reason string  `json:"reason"`
+	Reason Reason  `json:"reason,omitzero"`
 }
 
 // Kind implements Command.
@@ -122,7 +122,7 @@ func (c SyncPropose) apply(e transition) Result {
 			"meanwhile", c.Group, c.Pair.K, len(c.Pair.S), p.K, len(p.S))
 	}
 	g.Sync.Pairs, g.Sync.ProposalIndex = addPair(g.Sync.Pairs, c.Pair), e.index
-	return e.store(g, Event{Kind: EventSyncProposed, Node: g.Lease.Holder, Detail: c.Reason})
+	return e.store(g, Event{Kind: EventSyncProposed, Node: g.Lease.Holder, Reason: c.Reason})
 }
 
 // NextPairTowards returns the pair to propose on the way to next. That is next itself, or a pair that covers every

@@ -14,10 +14,12 @@ import (
 
 // These limits are in bytes. Sanitized text is measured as JSON encodes it, which takes up to six bytes for one.
 const (
-	maxName             = 1 << 10  // The limit applies to each string of a command that is checked.
-	maxMessage          = 4 << 10  // The limit applies to each string of a command that is sanitized.
-	maxConditionBytes   = 48 << 10 // The limit applies to all conditions of a report in JSON.
-	maxNode             = 64 << 10 // The limit applies to a Node in JSON.
+	maxName             = 1 << 10         // The limit applies to each string of a command that is checked.
+	maxMessage          = 4 << 10         // The limit applies to each string of a command that is sanitized.
+	maxConditionBytes   = 48 << 10        // The limit applies to all conditions of a report in JSON.
+	maxNode             = 64 << 10        // The limit applies to a Node in JSON.
+	maxReason           = maxMessage + 64 // The limit applies to a Reason in JSON, and has room for one message.
+	minReasonString     = 32              // The strings of a Reason are never cut shorter, so that codes stay intact.
 	maxRequestID        = 128
 	maxRememberedReason = 512 // The limit applies to a refusal in State.Requests.
 )
@@ -156,6 +158,8 @@ func walkStrings(v reflect.Value, field string, rule textRule, visit stringVisit
 				walkStrings(v.Field(i), f.Name, parameterRule, visit)
 			case f.Type == reflect.TypeFor[Author](): // Its four strings together are no longer than one message.
 				walkStrings(v.Field(i), f.Name, nameRule, visit)
+			case f.Type == reflect.TypeFor[Reason]():
+				v.Field(i).Addr().Interface().(*Reason).sanitize()
 			case f.Type == reflect.TypeFor[Conditions]():
 				walkStrings(v.Field(i), f.Name, rule, visit)
 				v.Field(i).Set(reflect.ValueOf(v.Field(i).Interface().(Conditions).truncate()))

@@ -167,12 +167,12 @@ func TestOrdinaryTextIsKept(t *testing.T) {
 		SlotPut{Slot: Slot{Name: "x", Type: Logical, Database: "Größe 数据", Plugin: "wal2json"}},
 		ParametersPut{Scope: GroupScope(0), Parameters: config},
 		Tick{map[NodeID]Report{"b": {Conditions: warnings}}},
-		Release{Epoch: ep(1), Reason: "first\nsecond " + strings.Repeat("x", 100_000) + " remedy"},
+		Release{Epoch: ep(1), Reason: Quote("first\nsecond " + strings.Repeat("x", 100_000) + " remedy")},
 	)
 	if !res.OK || !s.Cluster.Parameters.Scopes[GroupScope(0)].Equal(config) || !slices.Equal(s.Nodes["b"].Report.Conditions, warnings) {
 		t.Errorf("%+v, warnings %q", res, s.Nodes["b"].Report.Conditions)
 	}
-	text := s.History[0][len(s.History[0])-1].Detail
+	text := s.History[0][len(s.History[0])-1].Reason.Value
 	if !strings.Contains(text, "first; second") || !strings.HasSuffix(text, " remedy") || len(text) > 4096 {
 		t.Errorf("the history has %d bytes: %.100q", len(text), text)
 	}

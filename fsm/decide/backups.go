@@ -27,7 +27,7 @@ func BackupsDue(s *fsm.State, now time.Time) (out []fsm.Command) {
 		case run != nil && (g.Lease.Holder != run.Node || g.Lease.Epoch != run.Epoch):
 			out = append(out, fsm.BackupOver{Group: id, ID: run.ID, Interrupted: true})
 		case run != nil && b.Tool == "":
-			out = append(out, fsm.BackupOver{Group: id, ID: run.ID, Failed: "the setting backup is off"})
+			out = append(out, fsm.BackupOver{Group: id, ID: run.ID, Failed: fsm.ReasonBackupsOff.With()})
 		case run != nil || b.Tool == "" || !g.Opened() || g.Op != nil || g.Maintenance != nil || g.Restore != nil:
 		case isBackupDue(b, g, now):
 			full := NeedsFull(b, g, now) || g.Backups.Last.Interrupted() && g.Backups.Last.Full
@@ -48,7 +48,7 @@ func RestoreTestsDue(s *fsm.State, now time.Time, silent func(fsm.NodeID) bool) 
 		g := s.Groups[id]
 		run, last := g.Backups.RunningTest, g.Backups.LastTest
 		if run != nil && (s.Nodes[run.Node].ID == "" || silent(run.Node)) {
-			why := s.Name(run.Node) + ", which was running it, does not answer"
+			why := fsm.ReasonTesterSilent.With(s.Name(run.Node))
 			out = append(out, fsm.RestoreTestOver{Group: id, ID: run.ID, Failed: why, Interrupted: true})
 		}
 		if run != nil || !g.Opened() || g.Maintenance != nil || g.Restore != nil || g.Backups.Run != nil {

@@ -31,7 +31,7 @@ var interrupted = &fsm.BackupResult{
 }
 
 func over(began, end, failed string) *fsm.BackupResult {
-	return &fsm.BackupResult{BackupRun: fsm.BackupRun{At: at(began)}, Ended: at(end), Ending: fsm.EndingOf(failed)}
+	return &fsm.BackupResult{BackupRun: fsm.BackupRun{At: at(began)}, Ended: at(end), Ending: fsm.EndingOf(fsm.Quote(failed))}
 }
 
 func TestBackupsDue(t *testing.T) {
@@ -90,7 +90,7 @@ func TestBackupsDue(t *testing.T) {
 				case fsm.BackupBegin:
 					got += map[bool]string{true: "full", false: "changes"}[c.Full]
 				case fsm.BackupOver:
-					got += map[bool]string{true: "interrupted", false: c.Failed}[c.Interrupted]
+					got += map[bool]string{true: "interrupted", false: DescribeForTest(c.Failed)}[c.Interrupted]
 				}
 			}
 			if tc.want == "" && got != "" || !strings.HasPrefix(got, tc.want) {
@@ -107,7 +107,7 @@ func TestBackupsDue(t *testing.T) {
 func TestRestoreTestsDue(t *testing.T) {
 	const week = 7 * 24 * time.Hour
 	tested := func(began, failed string) fsm.GroupBackups {
-		return fsm.GroupBackups{Catalog: copies("3 01:30 full"), LastTest: &fsm.RestoreTest{At: at(began), Ended: at(began), Ending: fsm.EndingOf(failed)}}
+		return fsm.GroupBackups{Catalog: copies("3 01:30 full"), LastTest: &fsm.RestoreTest{At: at(began), Ended: at(began), Ending: fsm.EndingOf(fsm.Quote(failed))}}
 	}
 	running := fsm.GroupBackups{Catalog: copies("3 01:30 full"), RunningTest: &fsm.RestoreTest{ID: "k", Node: "b"}}
 	for _, tc := range []struct {
@@ -146,7 +146,7 @@ func TestRestoreTestsDue(t *testing.T) {
 				case fsm.RestoreTestBegin:
 					got += "begin"
 				case fsm.RestoreTestOver:
-					got += c.Failed
+					got += DescribeForTest(c.Failed)
 				}
 			}
 			if tc.want == "" && got != "" || !strings.HasPrefix(got, tc.want) {

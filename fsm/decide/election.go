@@ -130,22 +130,22 @@ func (f GroupFacts) manualFailoverHint() string {
 		"goes on with what %s has", first, f.Group.ID, name, how, name)
 }
 
-// winnerText says why the recruit was chosen.
-func (f GroupFacts) winnerText(w Recruit) string {
+// explainWinner says why the recruit was chosen.
+func (f GroupFacts) explainWinner(w Recruit) fsm.Reason {
 	op := f.Group.Op
 	switch hasQuorum, _ := f.witnessesHaveAllCommits(); {
 	case op == nil || op.To != w.Node || !op.AcceptLoss || hasQuorum && f.hasAllCommits(w):
-		return "best"
+		return fsm.ReasonBestRecruit.With()
 	case f.LastReportedLSN > w.LSN:
-		return fmt.Sprintf("named by %s, who accepts the loss of what it lacks (%d bytes of what %s had reported), one",
-			op.By, f.LastReportedLSN-w.LSN, f.lastHolderName())
+		lost := fsm.ReasonBytesLost.With(uint64(f.LastReportedLSN-w.LSN), f.lastHolderName())
+		return fsm.ReasonLossAccepted.With(op.By, fsm.ReasonRemark.With(lost))
 	}
-	return fmt.Sprintf("named by %s, who accepts the loss of what it lacks, one", op.By)
+	return fsm.ReasonLossAccepted.With(op.By, "")
 }
 
 // witnessesHaveAllCommits reports whether the recruits that prove something have every acknowledged commit, and if not,
 // why.
-func (f GroupFacts) witnessesHaveAllCommits() (bool, string) {
+func (f GroupFacts) witnessesHaveAllCommits() (bool, fsm.Reason) {
 	hasLastRecord := slices.ContainsFunc(f.QuorumRecruits,
 		func(r Recruit) bool { return hasShutdownRecord(f.Group, r) })
 	return f.checkSufficient(nodesOf(f.QuorumRecruits), hasLastRecord)

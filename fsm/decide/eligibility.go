@@ -13,15 +13,16 @@ import (
 // MaxPlannedLag is how many bytes a candidate may be behind when clients are paused for it.
 const MaxPlannedLag = 16 << 20
 
-// Describer returns the sentence for a condition; package view has the sentences. It affects only the wording of
-// reasons. If it is nil, a reason has the condition's code.
-type Describer func(fsm.Condition) string
+// Describer returns the sentence for a reason or a condition; package view has the sentences. It affects only
+// Decision.Reason. If it is nil, that has codes and arguments.
+type Describer func(fsm.Describable) string
 
-func (describe Describer) text(c fsm.Condition) string {
+// Text returns the sentence for a value.
+func (describe Describer) Text(value fsm.Describable) string {
 	if describe == nil {
-		return string(c.Code)
+		return fmt.Sprint(value)
 	}
-	return describe(c)
+	return describe(value)
 }
 
 // TakeoverObstacle says why a member cannot be the candidate of a switchover, or returns "".
@@ -41,7 +42,7 @@ func TakeoverObstacle(s *fsm.State, g fsm.Group, n fsm.Node, heard map[fsm.NodeI
 	case n.Report.Conditions.Has(fsm.CannotPromote):
 		return cmp.Or(n.Report.Conditions.Find(fsm.CannotPromote).Args[0], "it cannot be promoted")
 	case n.Report.IsUnhealthy():
-		return "it is unhealthy: " + describe.text(n.Report.Fault())
+		return "it is unhealthy: " + describe.Text(n.Report.Fault())
 	case !known:
 		return "its agent is silent"
 	case ago >= AliveWithin:

@@ -59,7 +59,7 @@ func TestSufficientSetsMeetEveryAcknowledgement(t *testing.T) {
 					}
 				}
 			}
-			if got != want || got == (why != "") {
+			if got != want || got == (!why.IsZero()) {
 				t.Fatalf("pairs %v, recruited %v: sufficient %v (%q), want %v", pairs, r, got, why, want)
 			}
 			if ok, _ := Sufficient(new(fsm.State), g, nil, append(r, holder), false); !ok {

@@ -11,21 +11,25 @@ type (
 	// RevokeLease ends the renewals of a lease.
 	RevokeLease struct {
 		Epoch     fsm.Epoch
-		Reason    string
+		Reason    fsm.Reason
 		Early     bool // The next grant does not wait for the end of the lease.
 		Unhealthy bool // The lease is revoked because its holder is unhealthy.
 	}
 	// ProbeHolder asks members whether the holder lives.
 	ProbeHolder struct{ Witnesses []fsm.NodeID }
-	// RecruitAll asks every member for its promise and position.
-	RecruitAll struct{}
+	// RecruitAll asks every member for its promise and position. Reason is set only when an election begins.
+	RecruitAll struct{ Reason fsm.Reason }
 	// GrantLease gives the lease away.
 	GrantLease struct {
-		To   Recruit
-		Pair fsm.Pair
+		To     Recruit
+		Pair   fsm.Pair
+		Reason fsm.Reason
 	}
 	// DropOperation aborts an operation.
-	DropOperation struct{ ID, Reason string }
+	DropOperation struct {
+		ID     string
+		Reason fsm.Reason
+	}
 	// BeginOperation begins an operation that no operator has requested.
 	BeginOperation struct{ Operation fsm.Operation }
 	// StartWork starts the work of an operation's phase, outside the leader's loop.
@@ -36,7 +40,7 @@ type (
 		ID       string
 		From, To fsm.OperationPhase
 		Node     fsm.NodeID
-		Text     string // Text describes the result, at the end.
+		Reason   fsm.Reason // Reason describes the result, at the end.
 	}
 )
 

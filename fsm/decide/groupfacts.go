@@ -1,7 +1,6 @@
 package decide
 
 import (
-	"fmt"
 	"time"
 
 	"matriarch/fsm"
@@ -48,7 +47,7 @@ type GroupFacts struct {
 	Members        []fsm.Node
 	QuorumRecruits []Recruit // QuorumRecruits are the recruits whose WAL is evidence of acknowledged commits.
 	Suffices       bool
-	Shortfall      string
+	Shortfall      fsm.Reason
 	Ranked         []Recruit
 	Pending        []fsm.NodeID // Pending lists the live members that have neither answered nor refused.
 }
@@ -67,7 +66,7 @@ func groupFacts(v GroupView) GroupFacts {
 	op := v.Group.Op
 	isTrusted := op != nil && op.Trust && f.isRecruited(op.To) && !f.namedPrimaryHasLostWAL()
 	if isTrusted || f.acceptsLoss() && v.RecruitingFor >= AliveWithin {
-		f.Suffices, f.Shortfall = true, ""
+		f.Suffices, f.Shortfall = true, fsm.Reason{}
 	}
 	f.Ranked = Candidates(v.State, v.Group, v.Recruits)
 	for _, n := range f.Members {
@@ -87,22 +86,21 @@ func nodesOf(rs []Recruit) (ids []fsm.NodeID) {
 
 // asyncSufficient lets an asynchronous group elect a standby that is at most maximum_lag behind the last reported
 // position. The former primary first gets time to come back.
-func (f GroupFacts) asyncSufficient() (bool, string) {
+func (f GroupFacts) asyncSufficient() (bool, fsm.Reason) {
 	settings := f.State.Cluster.Settings
 	if f.isAlive(f.Group.LastHolder) && f.RecruitingFor < settings.RestartWait {
-		return false, fmt.Sprintf("asynchronous group: giving %s %s to come back", f.lastHolderName(),
+		return false, fsm.ReasonAwaitingAsyncPrimary.With(f.lastHolderName(),
 			(settings.RestartWait - f.RecruitingFor).Round(time.Second))
 	}
 	ranked := Candidates(f.State, f.Group, f.Recruits)
 	if len(ranked) == 0 {
-		return false, "no candidate has answered"
+		return false, fsm.ReasonNoCandidate.With()
 	}
 	if lag := int64(f.LastReportedLSN) - int64(ranked[0].LSN); lag > settings.MaximumLag {
-		return false, fmt.Sprintf(
-			"asynchronous group: %s is %d bytes behind the last position known of %s, more than maximum_lag %d",
+		return false, fsm.ReasonCandidateLags.With(
 			f.State.Name(ranked[0].Node), lag, f.lastHolderName(), settings.MaximumLag)
 	}
-	return true, ""
+	return true, fsm.Reason{}
 }
 
 // HasQuorum reports whether the recruits of a view suffice for an election.
@@ -115,4 +113,14 @@ func (f GroupFacts) lastHolderName() string { return f.State.Name(f.Group.LastHo
 // failsToStart reports whether a member's PostgreSQL has been started repeatedly and has not answered.
 func (f GroupFacts) failsToStart(id fsm.NodeID) bool {
 	return f.State.Nodes[id].Report.Conditions.Has(fsm.StartFails)
+}
+
+// dropOperation is the decision to abort an operation.
+func (f GroupFacts) dropOperation(op *fsm.Operation, why fsm.Reason) (ClusterAction, string) {
+	return DropOperation{op.ID, why}, f.Describe.Text(why)
+}
+
+// nameCandidate returns the name of an operation's candidate, which the operator may have left open.
+func (f GroupFacts) nameCandidate() fsm.Reason {
+	return fsm.Quote(f.State.Name(f.Group.Op.To)).Or(fsm.ReasonBestStandby.With())
 }

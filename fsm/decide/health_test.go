@@ -147,7 +147,8 @@ func (w *ward) ago(at time.Time) time.Duration {
 func (w *ward) view(recruits []Recruit) GroupView {
 	g := w.group()
 	v := GroupView{
-		State: w.s, Group: g, SinceKeepalive: map[fsm.NodeID]time.Duration{}, LeadingFor: time.Hour, Recruits: recruits, SinceUnhealthyFailover: w.ago(g.UnhealthyFailoverAt),
+		Describe: func(d fsm.Describable) string { return DescribeForTest(d) },
+		State:    w.s, Group: g, SinceKeepalive: map[fsm.NodeID]time.Duration{}, LeadingFor: time.Hour, Recruits: recruits, SinceUnhealthyFailover: w.ago(g.UnhealthyFailoverAt),
 		SinceUnhealthy: map[fsm.NodeID]time.Duration{}, SinceFailover: time.Hour,
 	}
 	if g.LastOp != nil && g.LastOp.FromUnhealthy {

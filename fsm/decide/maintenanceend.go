@@ -34,13 +34,15 @@ type WALSummary struct {
 // the next primary must be the newest, because that server may still be writing.
 //
 // The synchronous set proves nothing during maintenance, so the next primary must have every commit of every member.
-func CheckMaintenanceEnd(s *fsm.State, c fsm.MaintenanceSet, summaries map[fsm.NodeID]WALSummary) error {
+func CheckMaintenanceEnd(
+	s *fsm.State, c fsm.MaintenanceSet, summaries map[fsm.NodeID]WALSummary, describe Describer,
+) error {
 	g := s.Groups[c.Group]
 	next := c.NextPrimary(g)
 	if c.On || c.AcceptLoss || g.Maintenance == nil || !s.IsMember(next, g.ID) {
 		return nil // The state machine refuses the commands that are invalid.
 	}
-	e := maintenanceEnd{s, g, next, summaries}
+	e := maintenanceEnd{s, g, next, summaries, describe}
 	err := e.checkNextPrimary()
 	if err != nil {
 		return err
@@ -53,8 +55,8 @@ func CheckMaintenanceEnd(s *fsm.State, c fsm.MaintenanceSet, summaries map[fsm.N
 			err = e.checkMember(n)
 		}
 	}
-	if loss := e.describeLoss(next); loss != "" && err == nil {
-		err = fmt.Errorf("%s may no longer have all its commits: %s", s.Name(next), loss)
+	if loss := e.describeLoss(next); !loss.IsZero() && err == nil {
+		err = fmt.Errorf("%s may no longer have all its commits: %s", s.Name(next), describe.Text(loss))
 	}
 	if err != nil {
 		return fmt.Errorf("%w. To go on with the data of %s and lose such commits: "+
@@ -69,6 +71,7 @@ type maintenanceEnd struct {
 	group     fsm.Group
 	next      fsm.NodeID
 	summaries map[fsm.NodeID]WALSummary
+	describe  Describer
 }
 
 func (e maintenanceEnd) keepsPrimary() bool { return e.next == e.group.Lease.Holder }
@@ -111,8 +114,8 @@ func (e maintenanceEnd) checkMember(n fsm.Node) error {
 		return fmt.Errorf("%s does not answer or has no usable data directory, so %s may have commits that %[1]s "+
 			"does not have. Start the agent of %[1]s; its PostgreSQL can stay stopped", next, n.Name)
 	}
-	if loss := e.describeLoss(n.ID); loss != "" && (wasPrimary || !wal.IsStandby) {
-		return fmt.Errorf("%s may have had commits that %s does not have: %s", n.Name, next, loss)
+	if loss := e.describeLoss(n.ID); !loss.IsZero() && (wasPrimary || !wal.IsStandby) {
+		return fmt.Errorf("%s may have had commits that %s does not have: %s", n.Name, next, e.describe.Text(loss))
 	}
 	if !e.hasCommitsOf(wal) {
 		return fmt.Errorf("%s has commits that %s does not have, up to %s on timeline %d. Name %[1]s with --primary",
@@ -121,11 +124,11 @@ func (e maintenanceEnd) checkMember(n fsm.Node) error {
 	return nil
 }
 
-// describeLoss is Recruit.describeLoss for a member's summary. The result is empty if there is no usable summary.
-func (e maintenanceEnd) describeLoss(id fsm.NodeID) string {
+// describeLoss is Recruit.describeLoss for a member's summary. The result is zero if there is no usable summary.
+func (e maintenanceEnd) describeLoss(id fsm.NodeID) fsm.Reason {
 	wal := e.summaries[id]
 	if wal.SystemID == "" {
-		return ""
+		return fsm.Reason{}
 	}
 	answer := Recruit{
 		Node: id, Timeline: wal.Timeline, Lineage: wal.Lineage, LSN: wal.End, Extent: wal.Extent,

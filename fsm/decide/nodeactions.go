@@ -110,7 +110,7 @@ type (
 	ProposeSync struct {
 		Epoch  fsm.Epoch
 		Pair   fsm.Pair
-		Reason string
+		Reason fsm.Reason
 	}
 )
 

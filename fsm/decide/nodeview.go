@@ -62,7 +62,7 @@ type Sentinel struct {
 	Primary           bool          // The server is writable, however it was promoted.
 	Epoch             fsm.Epoch     // Epoch is the epoch of the promotion.
 	Adopted           bool          // The sentinel did not start this postmaster.
-	Exit              string        // Exit says how the last postmaster ended.
+	Exit              fsm.Reason    // Exit says how the last postmaster ended.
 	ExitMessage       string        // ExitMessage is the reason that the server's log gave, if any.
 	Watchdog          fsm.Condition // Watchdog is zero if the watchdog is off.
 	PromotionObstacle string        // PromotionObstacle says why the sentinel would refuse a promotion.

@@ -1,7 +1,6 @@
 package decide
 
 import (
-	"fmt"
 	"slices"
 
 	"matriarch/fsm"
@@ -27,24 +26,20 @@ func intersectsEveryQuorum(p fsm.Pair, r []fsm.NodeID) bool {
 // says who is missing. They do if they include the last holder or the last writer with intact data, or if they
 // intersect the quorums of every pair in force. atEnd means that r has the shutdown checkpoint of a holder, which
 // satisfies the pairs that were in force at that shutdown. s only supplies the names of the nodes.
-func Sufficient(s *fsm.State, g fsm.Group, members, r []fsm.NodeID, atEnd bool) (bool, string) {
+func Sufficient(s *fsm.State, g fsm.Group, members, r []fsm.NodeID, atEnd bool) (bool, fsm.Reason) {
 	if g.Sync.Unknown {
 		for _, m := range members {
 			if !slices.Contains(r, m) {
-				return false, "the synchronous set is unknown since the control plane was rebuilt: " +
-					"every member of the group must answer, or an operator must name the data directory to trust " +
-					"(matriarch failover --group G --candidate N --trust)"
+				return false, fsm.ReasonSyncSetUnknown.With()
 			}
 		}
-		return len(members) > 0, ""
+		return len(members) > 0, fsm.Reason{}
 	}
 	if slices.Contains(r, g.LastHolder) || slices.Contains(r, lastWriter(g)) {
-		return true, ""
+		return true, fsm.Reason{}
 	}
 	if e := g.Shutdown; !atEnd && e != nil && !e.VisibleSince.IsZero() {
-		return false, fmt.Sprintf(
-			"clients may have read all that the primary of epoch %s had when it stopped; "+
-				"the members that answered lack some of that WAL", e.Epoch)
+		return false, fsm.ReasonVisibleWALMissing.With(e.Epoch)
 	}
 	pairs, since := pairsInForce(g)
 	if atEnd {
@@ -52,10 +47,10 @@ func Sufficient(s *fsm.State, g fsm.Group, members, r []fsm.NodeID, atEnd bool) 
 	}
 	for _, p := range pairs {
 		if !intersectsEveryQuorum(p, r) {
-			return false, missingStandbysText(s, p, r)
+			return false, explainMissingStandbys(s, p, r)
 		}
 	}
-	return atEnd || len(pairs) > 0, ""
+	return atEnd || len(pairs) > 0, fsm.Reason{}
 }
 
 // lastWriter returns the node of the last recorded promotion. Later holders had no standby, so they acknowledged no
@@ -84,11 +79,10 @@ func hasShutdownRecord(g fsm.Group, r Recruit) bool {
 	return g.Shutdown.IsContainedIn(r.Timeline, r.Lineage, r.LSN)
 }
 
-func missingStandbysText(s *fsm.State, p fsm.Pair, r []fsm.NodeID) string {
+func explainMissingStandbys(s *fsm.State, p fsm.Pair, r []fsm.NodeID) fsm.Reason {
 	if p.K == 0 {
-		return "only the last primary has every acknowledged commit: no standby was synchronous"
+		return fsm.ReasonNoSyncStandby.With()
 	}
 	missing := slices.DeleteFunc(slices.Clone(p.S), func(id fsm.NodeID) bool { return slices.Contains(r, id) })
-	return fmt.Sprintf("any %d of %d standbys could have acknowledged a commit; %s did not answer",
-		p.K, len(p.S), s.JoinNames(missing))
+	return fsm.ReasonStandbysMissing.With(p.K, len(p.S), s.JoinNames(missing))
 }

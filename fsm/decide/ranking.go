@@ -68,7 +68,7 @@ func (f GroupFacts) preferred() []Recruit {
 			return 5
 		case n.Report.IsReadOnlyLocally():
 			return 4
-		case r.ReplayObstacle != "" || n.Report.Delay != "" || MissesSlotCopies(n):
+		case r.ReplayBlocked || n.Report.Delay != "" || MissesSlotCopies(n):
 			return 3
 		case f.State.HasTrial(r.Node):
 			return 2

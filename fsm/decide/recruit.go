@@ -1,11 +1,6 @@
 package decide
 
-import (
-	"cmp"
-	"fmt"
-
-	"matriarch/fsm"
-)
+import "matriarch/fsm"
 
 // Recruit is a node's answer to recruitment. The node follows no primary any more, and reports the end of its WAL,
 // replayed or not.
@@ -16,8 +11,8 @@ type Recruit struct {
 	Timeline fsm.Timeline `json:"timeline"`
 	Lineage  fsm.Epoch    `json:"lineage"` // Lineage is the epoch that made Timeline, by the node's own record.
 	LSN      fsm.LSN      `json:"lsn"`
-	// ReplayObstacle says what blocks the node's replay. The node streams only after the replay.
-	ReplayObstacle string `json:"waits,omitempty"`
+	// ReplayBlocked is set if something blocks the node's replay. The node streams only after the replay.
+	ReplayBlocked bool `json:"waits,omitempty"`
 	// Primary is set for an adopted server that is writable already.
 	Primary bool `json:"primary,omitempty"`
 	// PromotionObstacle says why the node must not become primary now. Its promise still counts.
@@ -58,19 +53,22 @@ func (f GroupFacts) followers(w Recruit) []fsm.NodeID {
 	var out []fsm.NodeID
 	for _, r := range f.Recruits {
 		if r.Node != w.Node && r.Lineage == w.Lineage && r.Timeline == w.Timeline && r.LSN <= w.LSN &&
-			r.ReplayObstacle == "" && !f.State.Nodes[r.Node].Tags.NoSync {
+			!r.ReplayBlocked && !f.State.Nodes[r.Node].Tags.NoSync {
 			out = append(out, r.Node)
 		}
 	}
 	return out
 }
 
-func (f GroupFacts) refusalText() string {
-	var parts []string
+func (f GroupFacts) refusalText() string { return f.Describe.Text(f.listRefusals()) }
+
+// listRefusals returns a remark on the members that are not recruited or cannot be elected. It is zero without any.
+func (f GroupFacts) listRefusals() fsm.Reason {
+	var parts []any
 	for _, n := range f.Members {
-		why := f.Refusals[n.ID]
-		if n.Report.Conditions.Has(fsm.StartFails) && why != "" {
-			why = cmp.Or(n.Report.Conditions.Find(fsm.ServerExited, fsm.ActionFailed).Args[0], why)
+		why := fsm.Quote(f.Refusals[n.ID])
+		if n.Report.Conditions.Has(fsm.StartFails) && !why.IsZero() {
+			why = fsm.Quote(n.Report.Conditions.Find(fsm.ServerExited, fsm.ActionFailed).Args[0]).Or(why)
 		}
 		for _, r := range f.Recruits {
 			switch {
@@ -78,19 +76,20 @@ func (f GroupFacts) refusalText() string {
 			case r.HasLostWAL(f.State, f.Group):
 				why = r.describeLoss(f.State, f.Group)
 			case r.PromotionObstacle == "" && isOnOldTimeline(f.State, f.Group, r):
-				why = fmt.Sprintf(
-					"has not reached the newest timeline, which the setting check_timeline asks for: "+
-						"it is on timeline %d", r.Timeline)
+				why = fsm.ReasonOldTimeline.With(r.Timeline)
 			default:
-				why = r.PromotionObstacle
+				why = fsm.Quote(r.PromotionObstacle)
 				if !f.Group.MayHold(r.Node) {
-					why = "joined without the last primary's knowledge, which may stay up by failsafe"
+					why = fsm.ReasonNotEligible.With()
 				}
 			}
 		}
-		if why != "" {
-			parts = append(parts, n.Name+": "+why)
+		if !why.IsZero() {
+			parts = append(parts, fsm.ReasonAbout.With(n.Name, why))
 		}
 	}
-	return parenthesize(parts)
+	if len(parts) == 0 {
+		return fsm.Reason{}
+	}
+	return fsm.ReasonRemark.With(fsm.ReasonList.With(parts...))
 }

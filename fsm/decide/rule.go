@@ -2,7 +2,6 @@ package decide
 
 import (
 	"cmp"
-	"strings"
 	"time"
 
 	"matriarch/fsm"
@@ -73,6 +72,7 @@ func (r Rule[F, A]) withInterval(interval time.Duration) Rule[F, A] {
 // Decision is the result of the rule that holds.
 type Decision[A any] struct {
 	Rule     string // Rule is the rule's id.
+	Index    int    // Index is the rule's position in its table. It tells whether two decisions come from the same rule.
 	Name     string
 	Class    fsm.RuleClass
 	Interval time.Duration
@@ -89,13 +89,13 @@ type (
 
 // evaluate applies the first rule that holds. The last rule of each table always holds.
 func evaluate[F, A any](rules []Rule[F, A], facts F) Decision[A] {
-	for _, r := range rules {
+	for i, r := range rules {
 		if r.When(facts) {
 			action, reason := r.Then(facts)
-			return Decision[A]{r.ID, r.Name, r.Class, r.Interval, reason, action}
+			return Decision[A]{r.ID, i, r.Name, r.Class, r.Interval, reason, action}
 		}
 	}
-	return Decision[A]{Name: "nothing holds", Reason: "no rule matched"}
+	return Decision[A]{Index: len(rules), Name: "nothing holds", Reason: "no rule matched"}
 }
 
 // eventRules has the rule that causes an event, for the kinds of events that only one rule causes.
@@ -115,11 +115,3 @@ func RuleBehind(e fsm.Event) string {
 }
 
 func round(d time.Duration) time.Duration { return d.Round(10 * time.Millisecond) }
-
-// parenthesize returns the parts as a remark to append to a sentence. It is empty if there are no parts.
-func parenthesize(parts []string) string {
-	if len(parts) == 0 {
-		return ""
-	}
-	return " (" + strings.Join(parts, "; ") + ")"
-}

@@ -37,6 +37,15 @@ func Cluster(v GroupView) ClusterPlan { return evaluate(ClusterRules, groupFacts
 // ClusterRules is ordered: the beginning of a group, a holder that is gone, planned work, the lease, elections.
 var ClusterRules = slices.Concat(beginRules, earlyRules, unhealthyRules, plannedRules, electionRules)
 
+// ClusterRuleIndex finds the rule that a stored or reported id names, for display.
+var ClusterRuleIndex = func() map[string]int {
+	index := map[string]int{}
+	for i, r := range ClusterRules {
+		index[r.ID] = i
+	}
+	return index
+}()
+
 var beginRules = []ClusterRule{
 	rule(
 		"C040", "cluster superseded", "only the incarnation that a recovery made may have primaries",
@@ -80,9 +89,8 @@ var electionRules = []ClusterRule{
 			return f.Group.Held() && f.Group.Op != nil && !f.Group.Op.BlocksClients() && !f.Group.Lease.Revoked
 		},
 		func(f GroupFacts) (ClusterAction, string) {
-			why := fmt.Sprintf("%s to %s asked for by %s",
-				f.Group.Op.Kind, cmp.Or(f.State.Name(f.Group.Op.To), "the best standby"), f.Group.Op.By)
-			return RevokeLease{Epoch: f.Group.Lease.Epoch, Reason: why}, why
+			why := fsm.ReasonFailoverRequested.With(f.Group.Op.Kind, f.nameCandidate(), f.Group.Op.By)
+			return RevokeLease{Epoch: f.Group.Lease.Epoch, Reason: why}, f.Describe.Text(why)
 		},
 	).withClass(ClassFailoverRequested),
 	rule(
@@ -119,8 +127,8 @@ var electionRules = []ClusterRule{
 		"C300", "recruit", "members promise to follow no older epoch, and report their WAL positions",
 		func(f GroupFacts) bool { return f.RecruitingFor == 0 },
 		func(f GroupFacts) (ClusterAction, string) {
-			return RecruitAll{}, fmt.Sprintf("the lease of group %d is free since epoch %s: recruiting %d members",
-				f.Group.ID, f.Group.Epoch, len(f.Members))
+			why := fsm.ReasonRecruiting.With(f.Group.ID, f.Group.Epoch, len(f.Members))
+			return RecruitAll{why}, f.Describe.Text(why)
 		},
 	).withClass(ClassRecruiting),
 	rule(
@@ -130,9 +138,8 @@ var electionRules = []ClusterRule{
 			return f.Group.Op.BlocksClients() && !f.Suffices && f.RecruitingFor > f.outageLimit()
 		},
 		func(f GroupFacts) (ClusterAction, string) {
-			why := fmt.Sprintf("%s: no primary for %s: %s%s; the group waits on without it",
-				operationText(f.State, f.Group.Op), round(f.RecruitingFor), f.Shortfall, f.refusalText())
-			return DropOperation{f.Group.Op.ID, why}, why
+			why := fsm.ReasonOutage.With(f.nameOperation(), round(f.RecruitingFor), f.Shortfall, f.listRefusals())
+			return f.dropOperation(f.Group.Op, why)
 		},
 	).withClass(ClassElectionDelayed),
 	rule(
@@ -141,7 +148,8 @@ var electionRules = []ClusterRule{
 		func(f GroupFacts) bool { return !f.Suffices },
 		func(f GroupFacts) (ClusterAction, string) {
 			return RecruitAll{}, fmt.Sprintf("%d of %d members recruited after %s: %s%s", len(f.Recruits),
-				len(f.Members), round(f.RecruitingFor), f.Shortfall, f.refusalText()) + f.manualFailoverHint()
+				len(f.Members), round(f.RecruitingFor), f.Describe.Text(f.Shortfall), f.refusalText()) +
+				f.manualFailoverHint()
 		},
 	).withClass(ClassNoQuorum),
 	rule(
@@ -213,12 +221,12 @@ var electionRules = []ClusterRule{
 		"C330", "the requested candidate cannot be elected", "",
 		GroupFacts.awaitsRequestedCandidate,
 		func(f GroupFacts) (ClusterAction, string) {
-			why := fmt.Sprintf("%s does not have everything that %s has%s",
-				f.State.Name(f.opCandidate()), f.State.Name(f.Ranked[0].Node), f.refusalText())
+			why := fsm.ReasonCandidateBehind.With(
+				f.State.Name(f.opCandidate()), f.State.Name(f.Ranked[0].Node), f.listRefusals())
 			if !f.isRecruited(f.opCandidate()) {
-				why = fmt.Sprintf("%s cannot be asked%s", f.State.Name(f.opCandidate()), f.refusalText())
+				why = fsm.ReasonCandidateSilent.With(f.State.Name(f.opCandidate()), f.listRefusals())
 			}
-			return DropOperation{f.Group.Op.ID, why}, why
+			return f.dropOperation(f.Group.Op, why)
 		},
 	).withClass(ClassElectionDelayed),
 	rule(
@@ -249,9 +257,9 @@ var electionRules = []ClusterRule{
 			if f.Group.Op.BlocksClients() {
 				p = f.plannedPair(w.Node)
 			}
-			return GrantLease{w, p}, fmt.Sprintf(
-				"%s stands at %s on timeline %d, %s of %d recruited; %d of %d will confirm", f.State.Name(w.Node),
-				w.LSN, w.Timeline, f.winnerText(w), len(f.Recruits), p.K, len(p.S))
+			why := fsm.ReasonElected.With(f.State.Name(w.Node),
+				w.LSN, w.Timeline, f.explainWinner(w), len(f.Recruits), p.K, len(p.S))
+			return GrantLease{w, p, why}, f.Describe.Text(why)
 		},
 	),
 }

@@ -3,6 +3,7 @@ package decide
 import (
 	"fmt"
 	"maps"
+	"reflect"
 	"strings"
 	"testing"
 	"time"
@@ -14,7 +15,8 @@ import (
 func election(edit ...func(*GroupView)) GroupView {
 	s := world(free)
 	v := GroupView{
-		State: s, Group: s.Groups[0], SinceKeepalive: map[fsm.NodeID]time.Duration{"a": 0, "b": 0, "c": 0}, RecruitingFor: time.Second, QuorumFor: time.Second,
+		Describe: func(d fsm.Describable) string { return DescribeForTest(d) },
+		State:    s, Group: s.Groups[0], SinceKeepalive: map[fsm.NodeID]time.Duration{"a": 0, "b": 0, "c": 0}, RecruitingFor: time.Second, QuorumFor: time.Second,
 		Recruits: []Recruit{rec("a", 200), rec("b", 200), rec("c", 200)}, Refusals: map[fsm.NodeID]string{}, SinceUnhealthy: map[fsm.NodeID]time.Duration{},
 	}
 	for _, f := range edit {
@@ -85,7 +87,7 @@ func probes(dead ...bool) func(*GroupView) {
 	return func(v *GroupView) {
 		v.Probes = map[fsm.NodeID]Probe{}
 		for i, d := range dead {
-			v.Probes[[]fsm.NodeID{"b", "c"}[i]] = Probe{Dead: d, Text: "no answer"}
+			v.Probes[[]fsm.NodeID{"b", "c"}[i]] = Probe{Dead: d, Finding: fsm.Quote("no answer")}
 		}
 	}
 }
@@ -158,8 +160,8 @@ var clusterExamples = []struct {
 	{"it was the Raft leader, and its silence caused the election", "C130", election(held, probes(true, true), func(v *GroupView) { delete(v.SinceKeepalive, "a"); v.LeadingFor, v.HolderSilence = 0, time.Second }), "RevokeLease"},
 	{"it was the Raft leader, and a standby reaches it", "C135", election(held, probes(true, false), func(v *GroupView) { delete(v.SinceKeepalive, "a"); v.LeadingFor, v.HolderSilence = 0, time.Second }), "ProbeHolder"},
 	{"gone before this leader came", "C130", election(held, probes(true, true), func(v *GroupView) { delete(v.SinceKeepalive, "a"); v.LeadingFor = 2 * time.Second }), "RevokeLease"},
-	{"sick", "C136", election(held, sick("a", fsm.FaultWALHangs)), "RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: wal_hangs Early:true Unhealthy:true}"},
-	{"sick, early failover is off", "C136", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.EarlyFailoverOff = true })), "RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: wal_hangs Early:false Unhealthy:true}"},
+	{"sick", "C136", election(held, sick("a", fsm.FaultWALHangs)), "RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: a WAL write does not finish: the disk of pg_wal hangs or is overloaded Early:true Unhealthy:true}"},
+	{"sick, early failover is off", "C136", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.EarlyFailoverOff = true })), "RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: a WAL write does not finish: the disk of pg_wal hangs or is overloaded Early:false Unhealthy:true}"},
 	{"sick, and silent", "C220", election(held, sick("a", fsm.FaultWALHangs), silent(time.Hour), func(v *GroupView) { v.Probing = true }), ""},
 	{"sick, and a failover asked for", "C200", election(held, sick("a", fsm.FaultWALHangs), op("b", false)), "RevokeLease{Epoch:1.1"},
 	{"sick, but planned work begins", "C150", election(held, sick("a", fsm.FaultWALHangs), func(v *GroupView) { v.Due, v.Group.Planned = true, &fsm.Operation{ID: "p", Kind: fsm.Switchover} }), "MoveOperation"},
@@ -206,7 +208,7 @@ var clusterExamples = []struct {
 	{"a restart took the only copy away", "C305", election(work(fsm.Promote, Work{}), alone, silent(time.Hour), asked, recruits(rec("b", 200)), func(v *GroupView) { v.RecruitingFor = 16 * time.Second }), "DropOperation{ID:o"},
 	{"a restart takes long where the only copy is", "C310", election(work(fsm.Promote, Work{}), alone, asked, recruits(rec("b", 200)), func(v *GroupView) { v.RecruitingFor = 16 * time.Second }), "RecruitAll"},
 	{"a switchover of a group that has no majority", "C305", election(work(fsm.Promote, Work{}), asked, recruits(), func(v *GroupView) { v.RecruitingFor, v.SinceKeepalive["b"] = time.Minute, time.Minute }), "DropOperation{ID:o"},
-	{"told to shut down, as another was sick", "C136", election(held, sick("a", fsm.FaultShuttingDown), func(v *GroupView) { v.SinceUnhealthyFailover = time.Minute }), "RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: shutting_down Early:true Unhealthy:false}"},
+	{"told to shut down, as another was sick", "C136", election(held, sick("a", fsm.FaultShuttingDown), func(v *GroupView) { v.SinceUnhealthyFailover = time.Minute }), "RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: it is shutting down, takes no new session, and waits for the present ones to end, as 'pg_ctl stop -m smart' or SIGTERM asks it to Early:true Unhealthy:false}"},
 	{"told to shut down, the others were sick lately", "C136", election(held, sick("a", fsm.FaultShuttingDown), func(v *GroupView) { v.SinceUnhealthy["b"], v.SinceUnhealthy["c"] = time.Minute, time.Minute }), "RevokeLease"},
 	{"told to shut down, the others are sick", "C138", election(held, sick("a", fsm.FaultShuttingDown), sick("b", fsm.FaultIOError), sick("c", fsm.FaultIOError)), ""},
 	{"planned, its time has come", "C150", election(held, func(v *GroupView) { v.Due, v.Group.Planned = true, &fsm.Operation{ID: "p", Kind: fsm.Switchover} }), "MoveOperation{ID:p From: To:check"},
@@ -248,8 +250,8 @@ var clusterExamples = []struct {
 	{"a restart comes back", "C400", election(work(fsm.Promote, Work{}), edit(func(g *fsm.Group) { g.Op.Kind, g.Op.To = fsm.Restart, "a" }), ended(199), recruits(rec("a", 200))), "GrantLease{To:a {1 [b c]}}"},
 	{"promoting", "C190", election(held, work(fsm.Promote, Work{})), ""},
 	{"open again", "C195", election(held, work(fsm.Resume, Work{})), "StartWork{Phase:resume}"},
-	{"resumed", "C198", election(held, work(fsm.Resume, Work{Ready: true, Paused: 142 * time.Millisecond})), "MoveOperation{ID:o From:resume To: Node: Text:switched over group 0: n-a -> n-b, writes paused 142 ms}"},
-	{"resumed, by force", "C198", election(held, work(fsm.Resume, Work{Ready: true, Paused: time.Millisecond, Ended: []string{"pid 7 of app"}})), "MoveOperation{ID:o From:resume To: Node: Text:switched over group 0: n-a -> n-b, writes paused 1 ms; ended blocking transactions: pid 7 of app}"},
+	{"resumed", "C198", election(held, work(fsm.Resume, Work{Ready: true, Paused: 142 * time.Millisecond})), "MoveOperation{ID:o From:resume To: Node: Reason:switched over group 0: n-a -> n-b, writes paused 142 ms}"},
+	{"resumed, by force", "C198", election(held, work(fsm.Resume, Work{Ready: true, Paused: time.Millisecond, Ended: []string{"pid 7 of app"}})), "MoveOperation{ID:o From:resume To: Node: Reason:switched over group 0: n-a -> n-b, writes paused 1 ms; ended blocking transactions: pid 7 of app}"},
 	{"resumed, but not all rows", "C198", election(held, work(fsm.Resume, Work{Refusal: "no answer"})), "MoveOperation{ID:o From:resume To:"},
 	{"free", "C300", election(nobody), "RecruitAll"},
 	{"shut down cleanly", "C327", election(ended(199), recruits(rec("b", 200), rec("c", 200))), "RecruitAll"},
@@ -315,6 +317,9 @@ func TestClusterExamples(t *testing.T) {
 				got = fmt.Sprintf("GrantLease{To:%s %v}", a.To.Node, a.Pair)
 			default:
 				got = strings.TrimPrefix(fmt.Sprintf("%T%+v", a, a), "decide.")
+				if why := reflect.ValueOf(a).FieldByName("Reason"); why.IsValid() {
+					got = strings.Replace(got, fmt.Sprintf("%+v", why), DescribeForTest(why.Interface().(fsm.Reason)), 1)
+				}
 			}
 			if (e.want == "") != (got == "") || !strings.HasPrefix(got, e.want) {
 				t.Errorf("action %s, want %s", got, e.want)

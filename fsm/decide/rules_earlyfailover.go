@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"matriarch/fsm"
@@ -13,9 +12,9 @@ import (
 // Probe is the result of a standby's attempt to reach its primary.
 type Probe struct {
 	// The port does not answer, and the walreceiver has received nothing recently.
-	Dead   bool   `json:"dead"`
-	Closed bool   `json:"closed,omitempty"` // The host refuses the connection.
-	Text   string `json:"text"`
+	Dead    bool       `json:"dead"`
+	Closed  bool       `json:"closed,omitempty"` // The host refuses the connection.
+	Finding fsm.Reason `json:"finding"`
 }
 
 const (
@@ -38,9 +37,8 @@ var earlyRules = []ClusterRule{
 				allProbesFoundDead(f.Probes)
 		},
 		func(f GroupFacts) (ClusterAction, string) {
-			why := fmt.Sprintf("%s has been silent for %s, and %s",
-				f.holderName(), round(f.knownHolderSilence()), probeText(f.Members, f.Probes))
-			return RevokeLease{Epoch: f.Group.Epoch, Reason: why, Early: true}, why
+			why := fsm.ReasonHolderSilent.With(f.holderName(), round(f.knownHolderSilence()), f.listProbes())
+			return RevokeLease{Epoch: f.Group.Epoch, Reason: why, Early: true}, f.Describe.Text(why)
 		},
 	).withClass(ClassHolderDead),
 	rule(
@@ -51,7 +49,7 @@ var earlyRules = []ClusterRule{
 		func(f GroupFacts) (ClusterAction, string) {
 			return ProbeHolder{f.witnesses()}, fmt.Sprintf("%s has been silent for %s; %s",
 				f.holderName(), round(f.knownHolderSilence()),
-				cmp.Or(probeText(f.Members, f.Probes), "asking its standbys"))
+				cmp.Or(f.Describe.Text(f.listProbes()), "asking its standbys"))
 		},
 	).withClass(ClassProbing),
 }
@@ -99,14 +97,14 @@ func allProbesFoundDead(probes map[fsm.NodeID]Probe) bool {
 	return len(probes) > 0
 }
 
-func probeText(members []fsm.Node, probes map[fsm.NodeID]Probe) string {
-	var parts []string
-	for _, n := range members {
-		if p, ok := probes[n.ID]; ok {
-			parts = append(parts, n.Name+": "+p.Text)
+func (f GroupFacts) listProbes() fsm.Reason {
+	var parts []any
+	for _, n := range f.Members {
+		if p, ok := f.Probes[n.ID]; ok {
+			parts = append(parts, fsm.ReasonAbout.With(n.Name, p.Finding))
 		}
 	}
-	return strings.Join(parts, "; ")
+	return fsm.ReasonList.With(parts...)
 }
 
 // earlyFailoverObstacle says why the group could not fail over before the end of the lease and without loss, or "".
@@ -135,7 +133,7 @@ func (f GroupFacts) earlyFailoverObstacle() string {
 	pairs, _ := pairsInForce(g)
 	for _, p := range pairs {
 		if !intersectsEveryQuorum(p, alive) {
-			return "not enough of its standbys are up: " + missingStandbysText(f.State, p, alive)
+			return "not enough of its standbys are up: " + f.Describe.Text(explainMissingStandbys(f.State, p, alive))
 		}
 	}
 	if len(pairs) == 0 {

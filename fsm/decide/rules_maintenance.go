@@ -137,7 +137,7 @@ func (f Facts) maintenanceConf() Conf {
 		return c
 	}
 	c := f.wantPrimaryConf()
-	there := slices.DeleteFunc(slices.Clone(c.Sync.S), func(id fsm.NodeID) bool { return f.removalReason(id) != "" })
+	there := slices.DeleteFunc(slices.Clone(c.Sync.S), func(id fsm.NodeID) bool { return !f.removalReason(id).IsZero() })
 	if !f.Group.IsStrict() {
 		c.Sync = f.pairOf(there)
 		c.Order = SyncOrder(f.State, f.Group, there)

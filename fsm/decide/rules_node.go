@@ -81,7 +81,8 @@ var startingRules = []NodeRule{
 				!f.sentinelSilent()
 		},
 		func(f Facts) (Action, string) {
-			return Release{f.Epoch}, "no process of PostgreSQL is left: " + cmp.Or(f.Sentinel.Exit, "it is not running")
+			return Release{f.Epoch}, "no process of PostgreSQL is left: " +
+				cmp.Or(f.Describe.Text(f.Sentinel.Exit), "it is not running")
 		},
 	),
 	rule(
@@ -340,7 +341,7 @@ var primaryRules = []NodeRule{
 		func(f Facts) bool { _, _, ok := f.nextSyncChange(); return f.Primary && ok },
 		func(f Facts) (Action, string) {
 			p, why, _ := f.nextSyncChange()
-			return ProposeSync{f.Epoch, p, why}, why
+			return ProposeSync{f.Epoch, p, why}, f.Describe.Text(why)
 		},
 	),
 	rule(

@@ -48,7 +48,8 @@ const access = "a:2 b:2 c:2 " // of this world
 // primary is node a at rest, standby is node b at rest.
 func primary(edit ...func(*View)) View {
 	v := View{
-		Self: "a", State: world(), Instance: "h-ia", LeaseLeft: 4 * time.Second, StateIsFresh: true, RolesEnsuredEpoch: ep(1),
+		Describe: func(d fsm.Describable) string { return DescribeForTest(d) },
+		Self:     "a", State: world(), Instance: "h-ia", LeaseLeft: 4 * time.Second, StateIsFresh: true, RolesEnsuredEpoch: ep(1),
 		Sentinel: Sentinel{Connected: true, Postmaster: 7, Primary: true, Epoch: ep(1)},
 		PG: Postgres{Reachable: true, Timeline: 2, LSN: 200, Senders: []Sender{
 			{Node: "b", Streaming: true}, {Node: "c", Streaming: true},
@@ -64,7 +65,8 @@ func primary(edit ...func(*View)) View {
 
 func standby(edit ...func(*View)) View {
 	v := View{
-		Self: "b", State: world(), Instance: "ib",
+		Describe: func(d fsm.Describable) string { return DescribeForTest(d) },
+		Self:     "b", State: world(), Instance: "ib",
 		Sentinel: Sentinel{Connected: true, Postmaster: 8},
 		PG:       Postgres{Reachable: true, InRecovery: true, Timeline: 2, LSN: 190, Streaming: true},
 		Local:    Local{HasData: true, SystemID: "sys", Promise: ep(1), Lineage: map[fsm.Timeline]fsm.Epoch{1: {}, 2: ep(1)}},
@@ -225,7 +227,7 @@ var nodeExamples = []nodeExample{
 	{"a superseded primary", "R116", primary(func(v *View) { v.Superseded, v.StateIsFresh = true, false }), Fence{}},
 	{"a superseded standby", "R116", standby(func(v *View) { v.Superseded = true }), StopPG{}},
 	{"superseded and stopped", "R116", standby(func(v *View) { v.Superseded, v.Sentinel.Postmaster = true, 0 }), nil},
-	{"crashed", "R115", primary(func(v *View) { v.Sentinel = Sentinel{Connected: true, Exit: "signal 9"} }), Release{ep(1)}},
+	{"crashed", "R115", primary(func(v *View) { v.Sentinel = Sentinel{Connected: true, Exit: fsm.Quote("signal 9")} }), Release{ep(1)}},
 	{"crashed with the lease of an earlier sentinel", "R115", primary(func(v *View) { v.Sentinel, v.Instance = Sentinel{Connected: true}, "h-new" }), Release{ep(1)}},
 	{"started with the lease of a sentinel before the boot, or of the host it is a copy of", "R150", primary(func(v *View) { v.Sentinel, v.Instance = Sentinel{Connected: true}, "copy-new" }), StartPG{}},
 	{"and runs", "R900", primary(func(v *View) { v.Sentinel.Primary, v.Instance = false, "copy-new" }), nil},
@@ -325,20 +327,20 @@ var nodeExamples = []nodeExample{
 	}), RecordTimeline{ep(2)}},
 	{
 		"a standby is missing", "R215", primary(func(v *View) { v.PG.Senders[1] = Sender{Node: "c", Missing: 3 * time.Second} }),
-		ProposeSync{Epoch: ep(1), Pair: fsm.NewPair(1, "b"), Reason: "n-c leaves the synchronous set: missing for 3s"},
+		ProposeSync{Epoch: ep(1), Pair: fsm.NewPair(1, "b"), Reason: fsm.ReasonSyncLeave.With("n-c", fsm.ReasonStandbyMissing.With("3s"))},
 	},
 	{
 		"a standby is missing while clients wait", "R215", primary(group(func(g *fsm.Group) { g.Op = &fsm.Operation{Kind: fsm.Switchover, Phase: fsm.Promote, Epoch: ep(1)} }), func(v *View) { v.PG.Senders[1] = Sender{Node: "c", Missing: time.Second} }),
-		ProposeSync{Epoch: ep(1), Pair: fsm.NewPair(1, "b"), Reason: "n-c leaves the synchronous set: missing for 1s"},
+		ProposeSync{Epoch: ep(1), Pair: fsm.NewPair(1, "b"), Reason: fsm.ReasonSyncLeave.With("n-c", fsm.ReasonStandbyMissing.With("1s"))},
 	},
 	{"a standby is missing briefly", "R250", primary(func(v *View) { v.PG.Senders[1] = Sender{Node: "c", Missing: time.Second} }), nil},
 	{
 		"the last standby is missing", "R215", primary(group(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, "c")} }), func(v *View) { v.PG.Senders = []Sender{{Node: "c", Missing: 3 * time.Second}} }),
-		ProposeSync{Epoch: ep(1), Pair: fsm.NewPair(0), Reason: "n-c leaves the synchronous set: missing for 3s"},
+		ProposeSync{Epoch: ep(1), Pair: fsm.NewPair(0), Reason: fsm.ReasonSyncLeave.With("n-c", fsm.ReasonStandbyMissing.With("3s"))},
 	},
 	{
 		"a standby streams", "R215", primary(group(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, "c")} })),
-		ProposeSync{Epoch: ep(1), Pair: fsm.NewPair(1, "b", "c"), Reason: "n-b joins the synchronous set: streams, 0 bytes behind"},
+		ProposeSync{Epoch: ep(1), Pair: fsm.NewPair(1, "b", "c"), Reason: fsm.ReasonSyncJoin.With("n-b", 0)},
 	},
 	{
 		"joint", "R220", primary(group(func(g *fsm.Group) { g.Sync.Pairs = append(g.Sync.Pairs, fsm.NewPair(1, "b")) }), func(v *View) { v.PG.Senders = v.PG.Senders[:1] }),

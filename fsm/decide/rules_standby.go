@@ -158,7 +158,7 @@ var standbyRules = []NodeRule{
 		func(f Facts) bool { return f.CanFollow && f.Conf.NoStream },
 		func(f Facts) (Action, string) {
 			if failure := f.archiveFailure(); failure.Code != "" {
-				return nil, f.Describe.text(failure)
+				return nil, f.Describe.Text(failure)
 			}
 			return nil, fmt.Sprintf("replaying WAL from the archive, epoch %s, timeline %d, at %s",
 				f.Epoch, f.PG.Timeline, f.PG.LSN)

@@ -1,7 +1,6 @@
 package decide
 
 import (
-	"cmp"
 	"fmt"
 	"strings"
 	"time"
@@ -44,8 +43,8 @@ var plannedRules = []ClusterRule{
 		"C145", "too late for planned work", "operators no longer expect it",
 		func(f GroupFacts) bool { return f.Due && f.Group.Planned != nil && f.Overdue > MaxScheduleDelay },
 		func(f GroupFacts) (ClusterAction, string) {
-			why := fmt.Sprintf("its time was %s ago, and no leader was there to begin it", f.Overdue.Round(time.Second))
-			return DropOperation{f.Group.Planned.ID, why}, why
+			why := fsm.ReasonOverdue.With(f.Overdue.Round(time.Second))
+			return f.dropOperation(f.Group.Planned, why)
 		},
 	),
 	rule(
@@ -66,8 +65,8 @@ var plannedRules = []ClusterRule{
 		},
 		func(f GroupFacts) (ClusterAction, string) {
 			op := f.Group.Op
-			why := cmp.Or(f.Work.Refusal, fmt.Sprintf("phase %s took longer than %s", op.Phase, phaseLimit(op)))
-			return DropOperation{f.Group.Op.ID, why}, why
+			why := fsm.Quote(f.Work.Refusal).Or(fsm.ReasonPhaseTimeout.With(op.Phase, phaseLimit(op)))
+			return f.dropOperation(f.Group.Op, why)
 		},
 	),
 	rule(
@@ -79,8 +78,8 @@ var plannedRules = []ClusterRule{
 				!f.Group.Sync.Target().Has(op.To)
 		},
 		func(f GroupFacts) (ClusterAction, string) {
-			why := fmt.Sprintf("%s has left the synchronous set since the check", f.State.Name(f.Group.Op.To))
-			return DropOperation{f.Group.Op.ID, why}, why
+			why := fsm.ReasonCandidateLeft.With(f.State.Name(f.Group.Op.To))
+			return f.dropOperation(f.Group.Op, why)
 		},
 	),
 	rule(
@@ -95,7 +94,7 @@ var plannedRules = []ClusterRule{
 			op := f.Group.Op
 			next := map[fsm.OperationPhase]fsm.OperationPhase{fsm.Check: fsm.Pause, fsm.Pause: fsm.Demote}[op.Phase]
 			return MoveOperation{ID: op.ID, From: op.Phase, To: next, Node: f.Work.Candidate},
-				fmt.Sprintf("%s: %s done after %s", operationText(f.State, op), op.Phase, round(f.Work.Elapsed))
+				fmt.Sprintf("%s: %s done after %s", f.Describe.Text(f.nameOperation()), op.Phase, round(f.Work.Elapsed))
 		},
 	),
 	rule(
@@ -104,9 +103,8 @@ var plannedRules = []ClusterRule{
 			return f.Group.Held() && f.Group.Op.Demoting(f.Group.Epoch) && f.Work.Elapsed > demoteLimitFor(f.Group.Op)
 		},
 		func(f GroupFacts) (ClusterAction, string) {
-			why := fmt.Sprintf("%s was asked to stop for a %s and has not for %s",
-				f.holderName(), f.Group.Op.Kind, round(f.Work.Elapsed))
-			return RevokeLease{Epoch: f.Group.Epoch, Reason: why}, why
+			why := fsm.ReasonHolderNotStopping.With(f.holderName(), f.Group.Op.Kind, round(f.Work.Elapsed))
+			return RevokeLease{Epoch: f.Group.Epoch, Reason: why}, f.Describe.Text(why)
 		},
 	),
 	rule(
@@ -127,8 +125,8 @@ var plannedRules = []ClusterRule{
 		"C198", "planned work done", "",
 		func(f GroupFacts) bool { return f.Group.Op.BlocksClients() && f.Group.Op.Phase == fsm.Resume },
 		func(f GroupFacts) (ClusterAction, string) {
-			text := successText(f.State, f.Group, f.Work)
-			return MoveOperation{ID: f.Group.Op.ID, From: fsm.Resume, Text: text}, text
+			why := f.explainSuccess()
+			return MoveOperation{ID: f.Group.Op.ID, From: fsm.Resume, Reason: why}, f.Describe.Text(why)
 		},
 	),
 }
@@ -176,33 +174,34 @@ func (f GroupFacts) startPhaseWork() (ClusterAction, string) {
 
 func (f GroupFacts) phaseText() string {
 	op := f.Group.Op
-	return fmt.Sprintf("%s: phase %s for %s", operationText(f.State, op), op.Phase, round(f.Work.Elapsed))
+	return fmt.Sprintf("%s: phase %s for %s", f.Describe.Text(f.nameOperation()), op.Phase, round(f.Work.Elapsed))
 }
 
-func operationText(s *fsm.State, op *fsm.Operation) string {
-	if op.Kind == fsm.Restart {
-		return "restart of " + s.Name(op.From)
+func (f GroupFacts) nameOperation() fsm.Reason {
+	from := f.State.Name(f.Group.Op.From)
+	if f.Group.Op.Kind == fsm.Restart {
+		return fsm.ReasonRestart.With(from)
 	}
-	return fmt.Sprintf("switchover %s -> %s", s.Name(op.From), cmp.Or(s.Name(op.To), "the best standby"))
+	return fsm.ReasonSwitchover.With(from, f.nameCandidate())
 }
 
-func successText(s *fsm.State, g fsm.Group, work Work) string {
-	op := g.Op
-	text := fmt.Sprintf("switched over group %d: %s -> %s", g.ID, s.Name(op.From), s.Name(op.To))
-	if op.Kind == fsm.Restart {
-		text = fmt.Sprintf("restarted %s, primary of group %d", s.Name(op.From), g.ID)
+func (f GroupFacts) explainSuccess() fsm.Reason {
+	var pause fsm.Reason
+	if f.Work.Paused > 0 {
+		pause = fsm.ReasonWritesPaused.With(f.Work.Paused.Milliseconds())
 	}
-	if work.Paused > 0 {
-		text += fmt.Sprintf(", writes paused %d ms", work.Paused.Milliseconds())
+	from := f.State.Name(f.Group.Op.From)
+	parts := []any{fsm.ReasonSwitchedOver.With(f.Group.ID, from, f.nameCandidate(), pause)}
+	if f.Group.Op.Kind == fsm.Restart {
+		parts[0] = fsm.ReasonRestarted.With(from, f.Group.ID, pause)
 	}
-	if len(work.Ended) > 0 {
-		text += "; ended blocking transactions: " + strings.Join(work.Ended, ", ")
+	if len(f.Work.Ended) > 0 {
+		parts = append(parts, fsm.ReasonBlockersEnded.With(strings.Join(f.Work.Ended, ", ")))
 	}
-	if work.Refusal != "" {
-		text += "; not all rows of pg_dist_node could be written in the pause, Matriarch writes them later: " +
-			work.Refusal
+	if f.Work.Refusal != "" {
+		parts = append(parts, fsm.ReasonMetadataPending.With(f.Work.Refusal))
 	}
-	return text
+	return fsm.ReasonList.With(parts...)
 }
 
 // plannedPair returns the synchronous set after a switchover or restart. It has the members of the previous set, and

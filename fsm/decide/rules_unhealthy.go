@@ -3,6 +3,7 @@ package decide
 import (
 	"cmp"
 	"fmt"
+	"strings"
 	"time"
 
 	"matriarch/fsm"
@@ -18,11 +19,11 @@ var unhealthyRules = []ClusterRule{
 			return f.holderIsUnhealthy() && !StillWrites(f.holderFault()) && f.unhealthyFailoverObstacle() == ""
 		},
 		func(f GroupFacts) (ClusterAction, string) {
-			why := f.faultText()
+			why := f.explainFault()
 			return RevokeLease{
 				Epoch: f.Group.Epoch, Reason: why, Early: f.earlyFailoverObstacle() == "",
 				Unhealthy: !f.holderIsShuttingDown(),
-			}, why
+			}, f.Describe.Text(why)
 		},
 	).withClass(ClassHolderUnhealthy),
 	rule(
@@ -37,14 +38,14 @@ var unhealthyRules = []ClusterRule{
 			return BeginOperation{fsm.Operation{
 				ID: fmt.Sprintf("sick-%d-%s", f.Group.ID, f.Group.Epoch), Kind: fsm.Switchover, To: to,
 				By: fsm.Author{Kind: fsm.AuthorHealthCheck}, FromUnhealthy: true,
-			}}, f.faultText() + "; switching over to " + f.State.Name(to)
+			}}, f.Describe.Text(f.explainFault()) + "; switching over to " + f.State.Name(to)
 		},
 	),
 	rule(
 		"C138", "holder unhealthy, and stays", "",
 		GroupFacts.holderIsUnhealthy,
 		func(f GroupFacts) (ClusterAction, string) {
-			return nil, f.faultText() + "; it stays primary: " + f.stayText()
+			return nil, f.Describe.Text(f.explainFault()) + "; it stays primary: " + f.stayText()
 		},
 	).withClass(ClassUnhealthyStays),
 }
@@ -60,9 +61,9 @@ func (f GroupFacts) holderIsUnhealthy() bool {
 		f.isAlive(f.Group.Lease.Holder) && f.holderFault() != ""
 }
 
-func (f GroupFacts) faultText() string {
+func (f GroupFacts) explainFault() fsm.Reason {
 	holder := f.State.Nodes[f.Group.Lease.Holder]
-	return holder.Name + " is unhealthy: " + f.Describe.text(holder.Report.Fault())
+	return fsm.ReasonHolderUnhealthy.With(holder.Name, holder.Report.Fault())
 }
 
 // unhealthyFailoverObstacle says why the group keeps a holder that is unhealthy, or "".
@@ -87,8 +88,8 @@ func (f GroupFacts) unhealthyFailoverObstacle() string {
 	pairs, _ := pairsInForce(g)
 	for _, p := range pairs {
 		if well := f.healthyWitnesses(); !intersectsEveryQuorum(p, well) {
-			return "the healthy standbys may lack commits: " + missingStandbysText(f.State, p, well) +
-				f.ineligibleText()
+			return "the healthy standbys may lack commits: " +
+				f.Describe.Text(explainMissingStandbys(f.State, p, well)) + f.ineligibleText()
 		}
 	}
 	return ""
@@ -113,7 +114,8 @@ func (f GroupFacts) stayText() string {
 	case anyGroupPausesClients(f.State):
 		return "a switchover of another group is under way"
 	case f.Group.LastOp != nil && f.Group.LastOp.FromUnhealthy && !f.Group.LastOp.Succeeded():
-		return "the switchover was refused: " + cmp.Or(f.Group.LastOp.Detail, string(f.Group.LastOp.Cause))
+		return "the switchover was refused: " +
+			cmp.Or(f.Describe.Text(f.Group.LastOp.Reason), string(f.Group.LastOp.Cause))
 	}
 	return "a switchover was tried already"
 }
@@ -156,7 +158,10 @@ func (f GroupFacts) ineligibleText() string {
 			parts = append(parts, n.Name+": "+why)
 		}
 	}
-	return parenthesize(parts)
+	if len(parts) == 0 {
+		return ""
+	}
+	return " (" + strings.Join(parts, "; ") + ")"
 }
 
 // triedSwitchover reports whether a switchover was begun for this fault already.

@@ -48,7 +48,7 @@ func TestUnhealthyFailoverNeverFlaps(t *testing.T) {
 				a.Operation.At = w.now
 				if w.bool("refused") {
 					w.at(fsm.OperationPut{Operation: a.Operation})
-					w.at(fsm.OperationDrop{ID: a.Operation.ID, Reason: "refused"})
+					w.at(fsm.OperationDrop{ID: a.Operation.ID, Reason: fsm.Quote("refused")})
 					break
 				}
 				w.taken(t, cool, sick, p)

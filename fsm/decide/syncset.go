@@ -1,7 +1,6 @@
 package decide
 
 import (
-	"fmt"
 	"slices"
 	"time"
 
@@ -32,7 +31,7 @@ func PairFor(g fsm.Group, followers, all []fsm.NodeID) fsm.Pair {
 
 // nextSyncChange returns the pair that the primary should propose next, if any. K and a member never change in the same
 // step.
-func (f Facts) nextSyncChange() (fsm.Pair, string, bool) {
+func (f Facts) nextSyncChange() (fsm.Pair, fsm.Reason, bool) {
 	p, why, ok := f.targetSyncChange()
 	if !ok {
 		return p, why, ok
@@ -41,44 +40,42 @@ func (f Facts) nextSyncChange() (fsm.Pair, string, bool) {
 	isStandby := func(id fsm.NodeID) bool { return id != f.Self && f.State.IsMember(id, f.Group.ID) }
 	via := f.Group.NextPairTowards(p, isStandby)
 	if !via.Equal(p) {
-		why = fmt.Sprintf("by way of %d of %s: %s", via.K, f.nameList(via.S), why)
+		why = fsm.ReasonSyncStep.With(via.K, f.nameList(via.S), why)
 	}
 	return via, why, !via.Equal(t)
 }
 
 // targetSyncChange returns the next change of the synchronous set. First missing members leave, then K follows the
 // settings, and then streaming members join.
-func (f Facts) targetSyncChange() (fsm.Pair, string, bool) {
+func (f Facts) targetSyncChange() (fsm.Pair, fsm.Reason, bool) {
 	target := f.Group.Sync.Target()
 	if f.Group.Mode == fsm.Off {
-		return fsm.Pair{}, fmt.Sprintf("commits wait for no standby any more, not for %d of %s: mode off",
-			target.K, f.nameList(target.S)), target.K > 0
+		return fsm.Pair{}, fsm.ReasonSyncOff.With(target.K, f.nameList(target.S)), target.K > 0
 	}
 	for _, id := range target.S {
-		if why := f.removalReason(id); why != "" && f.mayRemoveStandby(target, id) {
+		if why := f.removalReason(id); !why.IsZero() && f.mayRemoveStandby(target, id) {
 			return f.pairOf(without(target.S, id)),
-				fmt.Sprintf("%s leaves the synchronous set%s", f.State.Name(id), why), true
+				fsm.ReasonSyncLeave.With(f.State.Name(id), why), true
 		}
 	}
 	if target.K == 0 && !f.Group.Attached() {
-		return fsm.Pair{}, "", false // See commitsMayNotWait.
+		return fsm.Pair{}, fsm.Reason{}, false // See commitsMayNotWait.
 	}
 	if p := f.pairOf(target.S); p.K != target.K {
-		return p, fmt.Sprintf("commits wait for %d of %s, not %d: %s",
-			p.K, f.nameList(p.S), target.K, f.Group.Replication()), true
+		return p, fsm.ReasonSyncCount.With(p.K, f.nameList(p.S), target.K, f.Group.Replication()), true
 	}
 	waits := f.Group.IsStrict() && f.countUsableStandbys(target.S) < target.K
 	if !waits && (f.Group.Sync.Joint() || !f.Group.Attached()) {
-		return fsm.Pair{}, "", false
+		return fsm.Pair{}, fsm.Reason{}, false
 	}
 	for _, s := range f.PG.Senders {
 		n, member := f.State.Nodes[s.Node]
-		if member && s.Streaming && !target.Has(s.Node) && f.exclusionReason(n) == "" && s.Lag <= f.maxJoinLag() {
+		if member && s.Streaming && !target.Has(s.Node) && f.exclusionReason(n).IsZero() && s.Lag <= f.maxJoinLag() {
 			return f.pairOf(append([]fsm.NodeID{s.Node}, target.S...)),
-				fmt.Sprintf("%s joins the synchronous set: streams, %d bytes behind", n.Name, s.Lag), true
+				fsm.ReasonSyncJoin.With(n.Name, s.Lag), true
 		}
 	}
-	return fsm.Pair{}, "", false
+	return fsm.Pair{}, fsm.Reason{}, false
 }
 
 // commitsMayNotWait reports whether commits may still return at once, although the newest pair asks for standbys:
@@ -130,8 +127,8 @@ func (f Facts) pairOf(s []fsm.NodeID) fsm.Pair {
 	return fsm.NewPair(k, s...)
 }
 
-// removalReason says why a member should leave the synchronous set, or returns "".
-func (f Facts) removalReason(id fsm.NodeID) string {
+// removalReason says why a member should leave the synchronous set, if it should.
+func (f Facts) removalReason(id fsm.NodeID) fsm.Reason {
 	patience := f.Settings.DegradeAfter
 	if f.Group.Op.BlocksClients() || f.Group.Opened() && !f.Group.Attached() {
 		patience = min(patience, AttachTimeout) // clients wait for it
@@ -140,36 +137,36 @@ func (f Facts) removalReason(id fsm.NodeID) string {
 	i := slices.IndexFunc(f.PG.Senders, func(s Sender) bool { return s.Node == id })
 	switch {
 	case !member:
-		return ": it is not a member"
-	case f.exclusionReason(n) != "":
-		return ": " + f.exclusionReason(n)
+		return fsm.ReasonNotMember.With()
+	case !f.exclusionReason(n).IsZero():
+		return f.exclusionReason(n)
 	case i < 0:
-		return ""
+		return fsm.Reason{}
 	}
 	switch s := f.PG.Senders[i]; {
 	case !s.Streaming && s.Missing >= patience:
-		return fmt.Sprintf(": missing for %s", s.Missing.Round(100*time.Millisecond))
+		return fsm.ReasonStandbyMissing.With(s.Missing.Round(100 * time.Millisecond))
 	case s.Streaming && f.Group.SyncLag > 0 && s.Lag > f.Group.SyncLag:
-		return fmt.Sprintf(": %d bytes behind, more than maximum_lag_on_syncnode %d", s.Lag, f.Group.SyncLag)
+		return fsm.ReasonStandbyLags.With(s.Lag, f.Group.SyncLag)
 	}
-	return ""
+	return fsm.Reason{}
 }
 
-// exclusionReason says why a streaming member should not be synchronous, or returns "". A delayed standby is
+// exclusionReason says why a streaming member should not be synchronous, if there is a reason. A delayed standby is
 // synchronous only if too few others are: if it alone had the last commits, it would have to take over and lose its
 // delay.
-func (f Facts) exclusionReason(n fsm.Node) string {
+func (f Facts) exclusionReason(n fsm.Node) fsm.Reason {
 	switch {
 	case n.Tags.NoSync:
-		return "it confirms no commits any more (nosync)"
+		return fsm.ReasonNoSyncTag.With()
 	case n.Report.Cascades:
-		return "it is to stream from " + n.Tags.ReplicateFrom + " (replicatefrom)"
+		return fsm.ReasonCascades.With(n.Tags.ReplicateFrom)
 	case !f.hasEnoughBetterRankedStandbys(n):
-		return ""
+		return fsm.Reason{}
 	case n.Report.Delay != "":
-		return "it is delayed, and enough other standbys confirm commits"
+		return fsm.ReasonDelayed.With()
 	}
-	return "it is in the primary's zone, and enough standbys in other zones confirm commits"
+	return fsm.ReasonPrimaryZone.With()
 }
 
 // hasEnoughBetterRankedStandbys reports whether the synchronous set has enough streaming members that rank before a
@@ -204,7 +201,7 @@ func (f Facts) mayRemoveStandby(target fsm.Pair, id fsm.NodeID) bool {
 // countUsableStandbys counts the members that stream and have no reason to leave.
 func (f Facts) countUsableStandbys(ids []fsm.NodeID) (n int) {
 	for _, s := range f.PG.Senders {
-		if s.Streaming && slices.Contains(ids, s.Node) && f.removalReason(s.Node) == "" {
+		if s.Streaming && slices.Contains(ids, s.Node) && f.removalReason(s.Node).IsZero() {
 			n++
 		}
 	}

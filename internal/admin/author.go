@@ -12,13 +12,20 @@ func setCommandAuthor(user string, env fsm.Envelope) (fsm.Envelope, error) {
 	if err != nil {
 		return env, err
 	}
-	if drop, ok := cmd.(fsm.OperationDrop); ok {
-		drop.Reason = "cancelled by " + user
-		cmd = drop
+	by := fsm.UserAuthor(user)
+	switch c := cmd.(type) {
+	case fsm.OperationDrop:
+		c.Reason = fsm.ReasonCancelled.With(by)
+		cmd = c
+	case fsm.RestoreMove:
+		if !c.Failed.IsZero() {
+			c.Failed = fsm.ReasonRestoreAborted.With(by)
+		}
+		cmd = c
 	}
 	settable := reflect.New(reflect.TypeOf(cmd)).Elem()
 	settable.Set(reflect.ValueOf(cmd))
-	replaceAuthors(settable, fsm.UserAuthor(user))
+	replaceAuthors(settable, by)
 	return fsm.Wrap(settable.Interface().(fsm.Command))
 }
 

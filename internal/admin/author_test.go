@@ -14,7 +14,8 @@ func TestSetAuthorReplacesForgedNames(t *testing.T) {
 	const forged = "root@db1"
 	for _, r := range []fsm.Command{
 		fsm.OperationPut{Operation: fsm.Operation{By: fsm.UserAuthor(forged)}},
-		fsm.OperationDrop{Reason: "cancelled by " + forged},
+		fsm.OperationDrop{Reason: fsm.ReasonCancelled.With(forged)},
+		fsm.RestoreMove{Failed: fsm.ReasonRestoreAborted.With(forged)},
 		fsm.GroupSet{By: fsm.UserAuthor(forged)},
 		fsm.ParametersPut{By: fsm.UserAuthor(forged)},
 		fsm.UserPut{By: fsm.UserAuthor(forged)},
@@ -57,7 +58,7 @@ func forgeAuthors(t *testing.T, v reflect.Value) (count int) {
 			if f.Name == "By" && f.Type != reflect.TypeFor[fsm.Author]() {
 				t.Errorf("%s.By is no fsm.Author, so a client can forge it", v.Type())
 			}
-			if f.IsExported() {
+			if f.IsExported() && f.Type != reflect.TypeFor[fsm.Reason]() { // A Reason is recursive.
 				count += forgeAuthors(t, value)
 			}
 		}

@@ -66,7 +66,7 @@ func CheckAndSubmit(ctx context.Context, src Node, cmd fsm.Command) (res fsm.Res
 	case fsm.GroupSet:
 		err = checkEnoughStandbys(src.Status(ctx).State, c)
 	case fsm.RestoreMove:
-		if c.Done || c.Failed == "" {
+		if c.Done || c.Failed.IsZero() {
 			err = rpc.Refusef("an operator can only abort a restore")
 		}
 	}
@@ -91,7 +91,7 @@ func replaceWithFailover(ctx context.Context, src Node, put fsm.OperationPut, re
 	if g.Op == nil || g.Held() {
 		return refusal, nil
 	}
-	why := fmt.Sprintf("a failover that %s asked for takes its place", put.Operation.By)
+	why := fsm.ReasonReplaced.With(put.Operation.By)
 	drop := fsm.OperationDrop{Group: g.ID, ID: g.Op.ID, Reason: why}
 	// An operator may not abort an operation, except to replace it with a failover that will be accepted.
 	if res, err := s.Simulate(time.Now(), drop, put); err != nil || !res.OK {

@@ -50,7 +50,7 @@ type Config struct {
 
 	// The remaining fields are optional. None of the functions may block.
 	AfterReload bool // The agent was restarted to read its configuration again.
-	// Describe words the conditions that appear in the reasons of decisions.
+	// Describe words reasons and conditions, for decisions and for the log.
 	Describe decide.Describer
 	// OnDecision is called with every decision whose rule differs from the previous one.
 	OnDecision func(decide.Plan)
@@ -100,7 +100,8 @@ type Agent struct {
 // New returns an agent, which Run starts.
 func New(cfg Config) *Agent {
 	e := &env{
-		self: cfg.Self, log: cfg.Log, clock: cfg.Clock, wakeLoop: poll.NewSignal(), reportChanged: poll.NewSignal(),
+		describe: cfg.Describe, self: cfg.Self, log: cfg.Log, clock: cfg.Clock,
+		wakeLoop: poll.NewSignal(), reportChanged: poll.NewSignal(),
 		control:  &controlPlane{Control: cfg.Control, self: cfg.Self, entryApplied: poll.NewSignal()},
 		sentinel: &sentinelMonitor{Sentinel: cfg.Sentinel},
 		store:    localStore{cfg.Observer, cfg.Recorder},
@@ -108,7 +109,8 @@ func New(cfg Config) *Agent {
 	}
 	stop := &stopper{env: e, pg: cfg.Shutdown, endSenders: cfg.EndSenders, repair: cfg.RepairRoles, hooks: cfg.Hooks}
 	checker := &health.Checker{
-		Probe: cfg.Probe, CheckDisks: cfg.CheckDisks, ServerStatus: stop.statusUnlessStopping, Log: cfg.Log,
+		Describe: cfg.Describe,
+		Probe:    cfg.Probe, CheckDisks: cfg.CheckDisks, ServerStatus: stop.statusUnlessStopping, Log: cfg.Log,
 		IsFrozen: cfg.Sentinel.IsPostmasterFrozen, State: cfg.Control.State,
 		OnChange: func() { e.wakeLoop.Notify(); e.reportChanged.Notify() },
 	}
@@ -195,7 +197,7 @@ func (a *Agent) Stop(ctx context.Context, fastTimeout time.Duration) error {
 	}
 	releaseCtx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	return a.releaser.release(releaseCtx, g.ID, g.Lease.Epoch, "the node is being stopped")
+	return a.releaser.release(releaseCtx, g.ID, g.Lease.Epoch, fsm.ReasonNodeStopping.With())
 }
 
 // StateChanged must be called for every applied Raft entry. It never blocks, and wakes the loop only if the entry can

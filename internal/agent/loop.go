@@ -96,7 +96,7 @@ func (a *Agent) publish(v decide.View, p decide.Plan) {
 	if old != nil {
 		snap.Decisions = old.Decisions
 	}
-	if old == nil || p.Rule != old.Plan.Rule {
+	if old == nil || p.Index != old.Plan.Index {
 		kept := snap.Decisions[max(0, len(snap.Decisions)-maxDecisions+1):]
 		snap.Decisions = append(slices.Clone(kept), Decision{At: snap.At, Rule: p.Rule, Name: p.Name, Reason: p.Reason})
 		a.log.Info("decided", "rule", p.Rule, "name", p.Name, "reason", p.Reason)

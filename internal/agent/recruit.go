@@ -152,7 +152,7 @@ func (r *recruiter) promise(ctx context.Context, t Topology, e fsm.Epoch) (decid
 	if local, err = r.store.Local(); err != nil { // IsOlderCopy is known only after the server was first observed.
 		return rec, err
 	}
-	rec.Timeline, rec.LSN, rec.Extent, rec.ReplayObstacle = end.Timeline, end.LSN, end.Extent, end.ReplayBlocker
+	rec.Timeline, rec.LSN, rec.Extent, rec.ReplayBlocked = end.Timeline, end.LSN, end.Extent, end.ReplayBlocker != ""
 	rec.Lineage = local.LineageOf(end.Timeline)
 	rec.IsOlderCopy, rec.StoppedAsPrimary = local.IsOlderCopy, local.StoppedAsPrimary
 	if last, ok := t.Group.LastGrant(); ok && last.Holder == r.self && last.Timeline == 0 && rec.Lineage == last.Epoch {

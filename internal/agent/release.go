@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -40,11 +39,11 @@ func (r *releaser) ineligibleReason() string {
 
 // release releases the lease, and reports the shutdown checkpoint if PostgreSQL has stopped cleanly. A refusal is not
 // an error: it means that the lease is already free, which this node's state will soon show.
-func (r *releaser) release(ctx context.Context, group fsm.GroupID, e fsm.Epoch, reason string) error {
+func (r *releaser) release(ctx context.Context, group fsm.GroupID, e fsm.Epoch, reason fsm.Reason) error {
 	if err := r.overrides.recordPending(ctx, group, e); err != nil { // The next election must know of an override.
 		return err
 	}
-	cmd := fsm.Release{Group: group, Epoch: e, Reason: cmp.Or(reason, "its PostgreSQL has ended")}
+	cmd := fsm.Release{Group: group, Epoch: e, Reason: reason.Or(fsm.ReasonServerEnded.With())}
 	if err := r.addCleanShutdown(ctx, &cmd); err != nil {
 		r.log.Warn("could not read PostgreSQL's shutdown state: the election continues without it", "error", err)
 	}
@@ -77,7 +76,7 @@ func (r *releaser) decline(ctx context.Context, group fsm.GroupID, e fsm.Epoch, 
 	if !errors.Is(cause, ErrEpochRefused) { // A refused epoch does not keep this node from winning the next one.
 		r.lastRefusal.Store(&refusedPromotion{cause.Error(), time.Now()})
 	}
-	if err := r.release(ctx, group, e, cause.Error()); err != nil {
+	if err := r.release(ctx, group, e, fsm.Quote(cause.Error())); err != nil {
 		return fmt.Errorf("%w; %w", cause, err)
 	}
 	r.log.Error("lease released so that another node can take it", "epoch", e.String(), "error", cause)

@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"errors"
+	"reflect"
 	"sync"
 	"time"
 
@@ -32,7 +33,7 @@ func (m *sentinelMonitor) run(ctx context.Context, control *controlPlane, wakeLo
 		before := m.status()
 		_ = m.refresh(ctx) // The loop sees a failure as silence.
 		after := m.status()
-		if after.Silent = before.Silent; after != before || before.Silent >= decide.SentinelSilence {
+		if after.Silent = before.Silent; !reflect.DeepEqual(after, before) || before.Silent >= decide.SentinelSilence {
 			wakeLoop.Notify()
 		}
 		interval := idlePingInterval

@@ -92,7 +92,7 @@ func (s *starter) start(ctx context.Context, t Topology) error {
 	}
 	status := s.sentinel.status()
 	if status.Postmaster == 0 {
-		return fmt.Errorf("PostgreSQL ended at once (%s): its log has the reason", status.Exit)
+		return fmt.Errorf("PostgreSQL ended at once (%s): its log has the reason", s.describe.Text(status.Exit))
 	}
 	if readErr == nil && wasClean {
 		s.cleanStart.Store(&cleanStart{decide.Shutdown{Timeline: tl, LSN: last}, status.Postmaster})

@@ -83,7 +83,7 @@ func TestStepDown(t *testing.T) {
 				b.t.Errorf("calls %v", b.calls)
 			}
 			b.assertOrder("stop immediate=false", "ended",
-				"submit-release {Group:0 Epoch:1.1 Reason:its PostgreSQL has ended Timeline:2 LSN:0/63}")
+				"submit-release {Group:0 Epoch:1.1 Reason:{Code:server_ended Args:[] Value:} Timeline:2 LSN:0/63}")
 		})
 	})
 	t.Run("on a timeline of another epoch", func(t *testing.T) {
@@ -96,7 +96,7 @@ func TestStepDown(t *testing.T) {
 			b.local.Lineage = map[fsm.Timeline]fsm.Epoch{2: epochN(0)}
 			b.mu.Unlock()
 			time.Sleep(200 * time.Millisecond)
-			b.assertOrder("submit-release {Group:0 Epoch:1.1 Reason:its PostgreSQL has ended Timeline:0 LSN:0/0}")
+			b.assertOrder("submit-release {Group:0 Epoch:1.1 Reason:{Code:server_ended Args:[] Value:} Timeline:0 LSN:0/0}")
 		})
 	})
 	t.Run("held up by a standby that does not confirm the last record", func(t *testing.T) {
@@ -137,7 +137,7 @@ func TestStepDown(t *testing.T) {
 			}
 			time.Sleep(time.Second)
 			b.assertOrder("stop immediate=false", "end senders", "stop immediate=true",
-				"submit-release {Group:0 Epoch:1.1 Reason:its PostgreSQL has ended Timeline:0 LSN:0/0}")
+				"submit-release {Group:0 Epoch:1.1 Reason:{Code:server_ended Args:[] Value:} Timeline:0 LSN:0/0}")
 		})
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"testing"
 
+	"matriarch/fsm"
 	"matriarch/fsm/decide"
 )
 
@@ -22,7 +23,7 @@ func TestPendingOverrideIsRecordedBeforeRelease(t *testing.T) {
 		}, func(b *fixture) {
 			epoch := epochN(7) // The running loop holds another epoch, and leaves this override alone.
 			b.agent.overrides.pending.Store(&epoch)
-			err := b.agent.releaser.release(context.Background(), 0, epoch, "")
+			err := b.agent.releaser.release(context.Background(), 0, epoch, fsm.Reason{})
 			isPending := b.agent.overrides.isPending(epoch)
 			records, releases := b.count("submit-sync_overridden"), b.count("submit-release")
 			if records != tc.records || releases != tc.releases || isPending != (tc.submitErr != nil) {

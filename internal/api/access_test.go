@@ -80,7 +80,7 @@ func (w *writer) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) 
 func (w *writer) carryOut(g fsm.Group) fsm.Group {
 	op := *g.Op
 	g.Op, g.LastOp = nil, &op
-	if op.Ending = fsm.EndingOf(w.fails); op.Succeeded() {
+	if op.Ending = fsm.EndingOf(fsm.Quote(w.fails)); op.Succeeded() {
 		g.Lease.Holder = cmp.Or(w.wins, op.To, viewtest.Coord2)
 		g.Epoch.N++
 		g.Lease.Epoch, g.Sync.Confirmed = g.Epoch, g.Epoch

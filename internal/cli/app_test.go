@@ -511,7 +511,7 @@ func TestPrompts(t *testing.T) {
 	} {
 		f := clitest.NewFake()
 		f.EditGroup(1, func(g *fsm.Group) {
-			g.LastOp = &fsm.Operation{Kind: fsm.Switchover, Ending: fsm.EndingOf(""), PausedMS: 150}
+			g.LastOp = &fsm.Operation{Kind: fsm.Switchover, Ending: fsm.EndingOf(fsm.Reason{}), PausedMS: 150}
 		})
 		fmt.Fprintf(&all, "$ matriarch %s\n%s\n", args, onTerminal(t, f, 80, strings.Fields(args)...))
 		if len(f.Submitted)+len(f.Actions) > 0 {

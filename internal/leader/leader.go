@@ -71,6 +71,8 @@ type Decision struct {
 
 	// Past has the first decision of each rule that held in this term, oldest first.
 	Past []Decision `json:"past,omitempty"`
+
+	Index int `json:"-"` // See decide.Decision.Index.
 }
 
 // New returns a Leader, which is idle until Run is called.
@@ -217,11 +219,11 @@ func (t *term) decideAllGroups(ctx context.Context) (busy bool) {
 			room--
 		}
 		t.stopwatch.setSignsOfLife(id, t.lastSignsOfLife(g))
-		d := Decision{At: time.Now(), Rule: p.Rule, Name: p.Name, Reason: p.Reason, Class: p.Class}
+		d := Decision{At: time.Now(), Rule: p.Rule, Name: p.Name, Reason: p.Reason, Class: p.Class, Index: p.Index}
 		past := before[id].Past
-		if before[id].Rule != p.Rule {
+		if len(past) == 0 || before[id].Index != p.Index {
 			past = appendDecision(past, d)
-			t.stopwatch.onDecision(id, d)
+			t.stopwatch.onDecision(id, d.At, p)
 			t.cfg.Log.Info("decided", "group", int(id), "rule", p.Rule, "name", p.Name, "reason", p.Reason)
 			if t.cfg.OnDecision != nil {
 				t.cfg.OnDecision(id, p)
@@ -365,7 +367,7 @@ func (t *term) execute(ctx context.Context, s *fsm.State, g fsm.Group, p decide.
 	case decide.GrantLease:
 		cmd := fsm.GrantLease{
 			Group: g.ID, Prev: g.Epoch, Holder: a.To.Node, Instance: a.To.Instance, TTL: s.Cluster.Settings.TTL,
-			Pair: a.Pair, LSN: a.To.LSN, Reason: p.Reason, From: a.To.Lineage,
+			Pair: a.Pair, LSN: a.To.LSN, Reason: a.Reason, From: a.To.Lineage,
 		}
 		if a.To.Primary {
 			cmd.Adopt = a.To.Timeline

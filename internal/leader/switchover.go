@@ -182,7 +182,7 @@ func (t *term) onWorkDone(g fsm.Group, phase fsm.OperationPhase, candidate fsm.N
 
 // proposeNextPhase proposes the next phase, together with the durations of the finished phases.
 func (t *term) proposeNextPhase(ctx context.Context, g fsm.Group, a decide.MoveOperation) {
-	m := fsm.OperationMove{Group: g.ID, ID: a.ID, From: a.From, To: a.To, Node: a.Node, Text: a.Text}
+	m := fsm.OperationMove{Group: g.ID, ID: a.ID, From: a.From, To: a.To, Node: a.Node, Reason: a.Reason}
 	if w := t.operations[g.ID]; w != nil && w.op == a.ID {
 		w.finishStep()
 		m.Steps, m.PausedMS = w.steps, w.Paused.Milliseconds()

@@ -200,7 +200,7 @@ func (w *stopwatch) setSignsOfLife(g fsm.GroupID, s signsOfLife) {
 }
 
 // onDecision records what an election waited for. The history has no entries for such decisions.
-func (w *stopwatch) onDecision(g fsm.GroupID, d Decision) {
+func (w *stopwatch) onDecision(g fsm.GroupID, at time.Time, d decide.ClusterPlan) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	change := w.changes[g]
@@ -209,9 +209,10 @@ func (w *stopwatch) onDecision(g fsm.GroupID, d Decision) {
 	}
 	switch d.Class {
 	case decide.ClassRecruiting:
-		change.add(d.At, fsm.Event{Kind: fsm.EventRecruiting, Rule: d.Rule, Detail: d.Reason})
+		action, _ := d.Action.(decide.RecruitAll)
+		change.add(at, fsm.Event{Kind: fsm.EventRecruiting, Rule: d.Rule, Reason: action.Reason})
 	case decide.ClassFailoverOff, decide.ClassNoQuorum, decide.ClassNoCandidate, decide.ClassElectionDelayed:
-		change.add(d.At, fsm.Event{Kind: fsm.EventElectionWaiting, Rule: d.Rule, Detail: d.Name})
+		change.add(at, fsm.Event{Kind: fsm.EventElectionWaiting, Rule: d.Rule})
 	}
 }
 

@@ -63,7 +63,7 @@ func TestStopwatch(t *testing.T) {
 		"host lost": {func(w *timedNode) {
 			w.leadLong()
 			w.apply(1000, revoke)
-			w.onDecision(0, Decision{At: w.now, Rule: "C310", Class: decide.ClassNoQuorum})
+			w.onDecision(0, w.now, decide.ClusterPlan{Rule: "C310", Class: decide.ClassNoQuorum})
 		}, "0 last_keepalive, 1000 revoked C130, 1000 election_waiting C310", 1300},
 		"with the Raft leader": {func(w *timedNode) {
 			w.apply(900, fsm.Tick{}) // its last entry, which the winner commits

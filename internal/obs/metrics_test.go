@@ -78,8 +78,8 @@ func TestBackupSeries(t *testing.T) {
 	}{
 		"nobody keeps any": {want: "0 0 0 0 0"},
 		"none yet":         {tool: fsm.PgBackRest, want: "0 0 0 +Inf 0"},
-		"some":             {tool: fsm.PgBackRest, have: fsm.GroupBackups{Catalog: one, Last: &fsm.BackupResult{Ending: fsm.EndingOf("")}}, want: "0 0 0 3600 0"},
-		"the last failed":  {tool: fsm.PgBackRest, have: fsm.GroupBackups{Catalog: one, Last: &fsm.BackupResult{Ending: fsm.EndingOf("why")}}, log: view.ArchiveBacklog{Files: 3, Since: now.Add(-time.Minute)}, want: "3 60 0 3600 1"},
+		"some":             {tool: fsm.PgBackRest, have: fsm.GroupBackups{Catalog: one, Last: &fsm.BackupResult{Ending: fsm.EndingOf(fsm.Reason{})}}, want: "0 0 0 3600 0"},
+		"the last failed":  {tool: fsm.PgBackRest, have: fsm.GroupBackups{Catalog: one, Last: &fsm.BackupResult{Ending: fsm.EndingOf(fsm.Quote("why"))}}, log: view.ArchiveBacklog{Files: 3, Since: now.Add(-time.Minute)}, want: "3 60 0 3600 1"},
 	} {
 		s := fsm.NewState()
 		s.Cluster.ID, s.Cluster.Settings.Backups.Tool = "c", tc.tool

@@ -7,7 +7,6 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/proxy"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 )
 
 // collectStatus sends the series of a status. Only the Raft leader reports on the cluster, because the state of other
@@ -151,6 +150,6 @@ func collectBackups(e emitter, st view.Status, g fsm.Group) {
 			"backups are off.")
 	e.flag("matriarch_group_backup_failed", g.Backups.Last != nil && g.Backups.Last.Outcome == fsm.Failed,
 		"1 if the group's last backup failed, else 0.")
-	e.flag("matriarch_group_restore_test_failed", wording.RestoreTestFailure(g.Backups) != "",
+	e.flag("matriarch_group_restore_test_failed", view.RestoreTestFailure(g.Backups) != "",
 		"1 if the group's last restore test failed, else 0.")
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"time"
 
@@ -93,7 +94,7 @@ func (r *Runner) runJobs(
 		var j job
 		err := r.watchCluster(ctx, func(st view.Status) (bool, error) {
 			switch j = findJob(st.State.Groups[g.ID].Backups, ids[g.ID]); {
-			case j == job{}:
+			case reflect.ValueOf(j).IsZero():
 				return false, errJobGone
 			case j.ending.Succeeded():
 				return true, nil

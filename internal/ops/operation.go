@@ -118,5 +118,5 @@ func (r *Runner) PlanCancel(g fsm.Group) (*fsm.Operation, fsm.OperationDrop, err
 	if !op.BlocksClients() {
 		return nil, fsm.OperationDrop{}, fmt.Errorf("group %d has nothing planned", g.ID)
 	}
-	return op, fsm.OperationDrop{Group: g.ID, ID: op.ID, Reason: "cancelled by " + r.By.String(), Cancel: true}, nil
+	return op, fsm.OperationDrop{Group: g.ID, ID: op.ID, Reason: fsm.ReasonCancelled.With(r.By), Cancel: true}, nil
 }

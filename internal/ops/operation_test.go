@@ -18,7 +18,7 @@ func TestAwaitOperation(t *testing.T) {
 	running := func(g *fsm.Group, op fsm.Operation) { g.Op = &op }
 	ended := func(outcome fsm.Outcome) func(*fsm.Group, fsm.Operation) {
 		return func(g *fsm.Group, op fsm.Operation) {
-			op.Outcome, op.Detail = outcome, "the reason"
+			op.Outcome, op.Reason = outcome, fsm.Quote("the reason")
 			g.LastOp = &op
 		}
 	}

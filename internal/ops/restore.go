@@ -57,7 +57,7 @@ func (p *RestorePlan) Run(ctx context.Context) (restoredTo time.Time, err error)
 			g := st.State.Groups[part.Group]
 			switch hasEnded := g.LastRestore != nil && g.LastRestore.ID == part.ID; {
 			case hasEnded && !g.LastRestore.Succeeded():
-				return false, errors.New(g.LastRestore.Detail)
+				return false, errors.New(view.Describe(g.LastRestore.Reason))
 			case hasEnded && g.Opened():
 				restoredTo = g.LastRestore.To
 				continue
@@ -86,7 +86,8 @@ func (p *RestorePlan) Run(ctx context.Context) (restoredTo time.Time, err error)
 func (r *Runner) AbortRestore(ctx context.Context, s *fsm.State, groups []fsm.GroupID) (string, error) {
 	for _, id := range groups {
 		if restore := s.Groups[id].Restore; restore != nil {
-			return restore.ID, r.Submit(ctx, fsm.RestoreMove{Group: id, ID: restore.ID, Failed: "given up by " + r.By.String()})
+			abort := fsm.RestoreMove{Group: id, ID: restore.ID, Failed: fsm.ReasonRestoreAborted.With(r.By)}
+			return restore.ID, r.Submit(ctx, abort)
 		}
 	}
 	return "", errors.New("none is under way")

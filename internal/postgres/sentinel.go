@@ -165,7 +165,7 @@ func (s *Sentinel) Ping(ctx context.Context) (decide.Sentinel, error) {
 	d := translateStatus(st, s.cfg.Watchdog.Mode)
 	if x := st.LastExit; x != nil && !x.Fenced {
 		if reason := s.findExitReason(x.At, x.Code > 0); reason != "" {
-			d.Exit += ": " + reason
+			d.Exit = fsm.ReasonAbout.With(d.Exit, reason)
 			d.ExitMessage = reason
 		}
 	}
@@ -227,7 +227,7 @@ func translateStatus(st fence.Status, mode fence.WatchdogMode) decide.Sentinel {
 		d.Postmaster, d.ChildrenRemain = st.SentinelPID, true // The server counts as running while any process is left.
 	}
 	if x := st.LastExit; x != nil {
-		d.Exit = x.Reason
+		d.Exit = fsm.ReasonCode(x.Cause.Code).With(x.Cause.Args[0], x.Cause.Args[1])
 	}
 	d.Watchdog, d.PromotionObstacle = checkWatchdog(st.Watchdog, mode)
 	return d

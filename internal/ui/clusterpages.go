@@ -186,8 +186,8 @@ func (p *screen) backupsOf(g fsm.Group) section {
 		s.fact("Restore test", "under way since %s", p.formatWithAge(b.RunningTest.At))
 	case t == nil:
 		s.fact("Restore test", "never run")
-	case wording.RestoreTestFailure(b) != "":
-		s.Faults = append(s.Faults, "the last restore test failed: "+wording.RestoreTestFailure(b))
+	case view.RestoreTestFailure(b) != "":
+		s.Faults = append(s.Faults, "the last restore test failed: "+view.RestoreTestFailure(b))
 	default:
 		s.fact("Restore test", "passed %s", p.formatWithAge(t.Ended))
 	}

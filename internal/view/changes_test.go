@@ -33,7 +33,7 @@ func TestChanges(t *testing.T) {
 func TestSwitchoverThatFailsHalfway(t *testing.T) {
 	c := uitest.New(t, "healthy", api.Access{})
 	c.Apply(fsm.OperationPut{Operation: fsm.Operation{ID: "a", Kind: fsm.Switchover, To: "coord-2", By: fsm.UserAuthor("anna")}},
-		fsm.OperationMove{ID: "a", From: fsm.Check, To: fsm.Demote}, fsm.Release{Epoch: c.State.Groups[0].Epoch, Reason: "it crashed"})
+		fsm.OperationMove{ID: "a", From: fsm.Check, To: fsm.Demote}, fsm.Release{Epoch: c.State.Groups[0].Epoch, Reason: fsm.Quote("it crashed")})
 	c.Elect("coord-1")
 	all := view.ChangesOf(c.State, 0)
 	if got := all[len(all)-1]; got.Origin() != "unplanned" || got.Cause != "the switchover by anna was given up: coord-1 lost the lease in phase demote: it crashed" {
@@ -43,13 +43,13 @@ func TestSwitchoverThatFailsHalfway(t *testing.T) {
 
 func TestOldestSwitchoverStaysPlanned(t *testing.T) {
 	s := uitest.New(t, "healthy", api.Access{}).State
-	for last, want := range map[fsm.Event]fsm.OperationKind{
-		{Kind: fsm.EventOperationEnded, Operation: fsm.Switchover, Ending: fsm.EndingOf("")}: fsm.Switchover,
-		{Kind: fsm.EventOperationEnded, Operation: fsm.Restart, Ending: fsm.EndingOf("")}:    fsm.Restart,
-		{Kind: fsm.EventOperationBegun, Operation: fsm.Restart, By: fsm.UserAuthor("anna")}:  view.Unplanned,
+	for last, want := range map[*fsm.Event]fsm.OperationKind{
+		{Kind: fsm.EventOperationEnded, Operation: fsm.Switchover, Ending: fsm.EndingOf(fsm.Reason{})}: fsm.Switchover,
+		{Kind: fsm.EventOperationEnded, Operation: fsm.Restart, Ending: fsm.EndingOf(fsm.Reason{})}:    fsm.Restart,
+		{Kind: fsm.EventOperationBegun, Operation: fsm.Restart, By: fsm.UserAuthor("anna")}:            view.Unplanned,
 	} {
 		s.History[0] = nil
-		for _, e := range []fsm.Event{{Kind: fsm.EventReleased}, {Kind: fsm.EventGranted}, {Kind: fsm.EventOpened}, last} {
+		for _, e := range []fsm.Event{{Kind: fsm.EventReleased}, {Kind: fsm.EventGranted}, {Kind: fsm.EventOpened}, *last} {
 			s.History[0] = append(s.History[0], fsm.HistoryEntry{Event: e})
 		}
 		if got := view.ChangesOf(s, 0)[0]; got.Kind != want || (got.Cause != "") != (want == view.Unplanned) {

@@ -147,7 +147,9 @@ func newGroup(st Status, g fsm.Group) Group {
 		}
 	}
 	if st.Raft.Leads && g.Held() {
-		v.NotEarly = decide.EarlyFailoverObstacle(decide.GroupView{State: s, Group: g, SinceKeepalive: st.Heard})
+		v.NotEarly = decide.EarlyFailoverObstacle(decide.GroupView{
+			State: s, Group: g, SinceKeepalive: st.Heard, Describe: Describe,
+		})
 		if v.Early = "yes"; v.NotEarly != "" {
 			v.Early = "no: " + v.NotEarly
 		}

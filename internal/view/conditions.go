@@ -232,14 +232,6 @@ func renderCondition(c fsm.Condition) conditionWording {
 	return conditionWording{row.problem, expand(row.sentence), expand(row.hint)}
 }
 
-// Describe returns the sentence of a condition. It is empty for the zero Condition.
-func Describe(c fsm.Condition) string {
-	if c.Code == "" {
-		return ""
-	}
-	return renderCondition(c).sentence
-}
-
 // describeProblem joins the sentences of the conditions that belong to one kind of problem.
 func describeProblem(conditions fsm.Conditions, problem ProblemCode) string {
 	var sentences []string

@@ -1,8 +1,6 @@
 package view
 
 import (
-	"slices"
-
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 )
@@ -19,8 +17,8 @@ type RuleCheck struct {
 // evaluated. The result is nil unless the status is the Raft leader's.
 func CheckRules(st Status, id fsm.GroupID) (out []RuleCheck) {
 	d := st.Plans[id]
-	holds := slices.IndexFunc(decide.ClusterRules, func(r decide.ClusterRule) bool { return r.ID == d.Rule })
-	if holds < 0 {
+	holds, known := decide.ClusterRuleIndex[d.Rule]
+	if !known {
 		return nil
 	}
 	for i, r := range decide.ClusterRules {
@@ -38,7 +36,7 @@ func CheckRules(st Status, id fsm.GroupID) (out []RuleCheck) {
 
 // earlyFailoverObstacle says why a failover would now wait for the end of the lease, or returns "".
 func earlyFailoverObstacle(st Status, g fsm.Group) string {
-	v := decide.GroupView{State: st.State, Group: g, SinceKeepalive: st.Heard}
+	v := decide.GroupView{State: st.State, Group: g, SinceKeepalive: st.Heard, Describe: Describe}
 	if !g.FailoverAt.IsZero() {
 		v.SinceFailover = max(st.At.Sub(g.FailoverAt), 1)
 	}

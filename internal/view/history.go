@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 	"matriarch/internal/view/wording"
 )
 
@@ -20,11 +21,11 @@ const (
 // placeholders.
 var eventWording = map[fsm.EventKind]struct{ label, text string }{
 	fsm.EventInitialised: {"initialised", "group initialised by {node}"},
-	fsm.EventGranted:     {"granted", "{node} may become primary: {detail}"},
+	fsm.EventGranted:     {"granted", "{node} may become primary: {reason}"},
 	fsm.EventPromoted:    {"promoted", "{node} left timeline {parent} at {lsn} for timeline {timeline}"},
 	fsm.EventOpened:      {"opened", "{node} is primary: {cause}, accepting connections"},
-	fsm.EventRevoked:     {"revoked", "{detail}"},
-	fsm.EventReleased:    {"released", "{node} is no longer primary: {detail}"},
+	fsm.EventRevoked:     {"revoked", "{reason}"},
+	fsm.EventReleased:    {"released", "{node} is no longer primary: {reason}"},
 	fsm.EventExpired:     {"expired", "{node} is no longer primary: its lease expired without a keepalive"},
 	fsm.EventUnhealthy:   {"unhealthy", "{node} is unhealthy: {fault}"},
 	fsm.EventHealthy:     {"healthy", "{node} is healthy again; the fault was: {fault}"},
@@ -34,7 +35,7 @@ var eventWording = map[fsm.EventKind]struct{ label, text string }{
 	},
 	fsm.EventSuperseded: {"superseded", "incarnation {number} has replaced this cluster: no primary is elected here"},
 
-	fsm.EventSyncProposed:   {syncLabel, "{detail}"},
+	fsm.EventSyncProposed:   {syncLabel, "{reason}"},
 	fsm.EventSyncOverridden: {syncLabel, "synchronous_standby_names on {node} was changed outside Matriarch"},
 	fsm.EventReplication:    {"replication", "replication is {after}; it was {before}{, by}"},
 	fsm.EventParameters:     {"parameters", "PostgreSQL's parameters changed (revision {number}): {subject}{, by}"},
@@ -98,8 +99,8 @@ var eventWording = map[fsm.EventKind]struct{ label, text string }{
 	fsm.EventFenced:            {"fenced", "{node} stops: no Raft leader renews its lease"},
 	fsm.EventClientsPaused:     {"paused", "clients wait, and {node} shuts down"},
 	fsm.EventClientsResumed:    {"resumed", "waiting clients continue"},
-	fsm.EventRecruiting:        {"recruiting", "{detail}"},
-	fsm.EventElectionWaiting:   {"waiting", "{detail}"},
+	fsm.EventRecruiting:        {"recruiting", "{reason}"},
+	fsm.EventElectionWaiting:   {"waiting", "{rule}"},
 	fsm.EventStandbysAttached:  {"attached", "the synchronous set confirms commits"},
 }
 
@@ -143,9 +144,9 @@ var failureWording = map[fsm.EventKind]string{
 
 var causeWording = map[fsm.Cause]string{
 	fsm.CauseOtherPrimary:  "{primary} became primary instead",
-	fsm.CauseLeaseReleased: "{primary} lost the lease in phase {phase}: {detail}",
+	fsm.CauseLeaseReleased: "{primary} lost the lease in phase {phase}: {reason}",
 	fsm.CauseLeaseExpired:  "{primary} lost the lease in phase {phase}: its lease expired without a keepalive",
-	fsm.CauseLeaseRevoked:  "the lease was revoked: {detail}",
+	fsm.CauseLeaseRevoked:  "the lease was revoked: {reason}",
 	fsm.CauseHasAllWAL:     "it has all WAL of the last primary",
 	fsm.CauseFirstCommit:   "first synchronous commit done",
 	fsm.CauseLossAccepted:  ", who accepts the loss of data",
@@ -162,9 +163,9 @@ func EndingText(e fsm.Ending) string {
 	case e.Outcome == fsm.Interrupted:
 		return "a change or restart of the primary interrupted it; Matriarch repeats it after a minute"
 	case e.Cause == "":
-		return e.Detail + wording.Hint(e.Hint)
+		return Describe(e.Reason) + wording.Hint(e.Hint)
 	}
-	return strings.NewReplacer("{primary}", e.Primary, "{phase}", string(e.InPhase), "{detail}", e.Detail).
+	return strings.NewReplacer("{primary}", e.Primary, "{phase}", string(e.InPhase), "{reason}", Describe(e.Reason)).
 		Replace(causeWording[e.Cause])
 }
 
@@ -201,6 +202,7 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) st
 		"{timeline}", fmt.Sprint(e.Timeline), "{parent}", fmt.Sprint(e.Parent), "{lsn}", e.LSN.String(),
 		"{before}", e.Before.String(), "{after}", e.After.String(), "{slot}", fmt.Sprint(e.Slot), "{gap}", gap,
 		"{member}", cmp.Or(e.Subject, "an unknown node"), "{fault}", Describe(e.Fault),
+		"{reason}", Describe(e.Reason), "{rule}", ruleName(e.Rule),
 	).Replace(template)
 }
 
@@ -218,4 +220,12 @@ func History(s *fsm.State, g fsm.GroupID, zone *time.Location) (out []HistoryEnt
 		out = append(out, HistoryEntry{h, h.By.String(), eventWording[h.Kind].label, EventText(s, g, h.Event, zone)})
 	}
 	return out
+}
+
+// ruleName returns the name of one of the leader's rules, or its id if this version does not know the rule.
+func ruleName(id string) string {
+	if i, known := decide.ClusterRuleIndex[id]; known {
+		return decide.ClusterRules[i].Name
+	}
+	return id
 }

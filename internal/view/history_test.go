@@ -20,8 +20,8 @@ func TestEveryEventKindHasWording(t *testing.T) {
 	s := fsm.NewState()
 	for _, m := range regexp.MustCompile(`EventKind = "(\w+)"`).FindAllSubmatch(source, -1) {
 		for _, failure := range []string{"", "why"} {
-			e := fsm.Event{Kind: fsm.EventKind(m[1]), Detail: "detail", Ending: fsm.EndingOf(failure)}
-			e.Ending.Detail = "why"
+			e := fsm.Event{Kind: fsm.EventKind(m[1]), Detail: "detail", Ending: fsm.EndingOf(fsm.Quote(failure))}
+			e.Ending.Reason, e.Reason, e.Rule = fsm.Quote("why"), fsm.Quote("why"), "C310"
 			if e.Kind == fsm.EventRequest {
 				e.Audit = fsm.AuditReload
 			}
@@ -57,7 +57,7 @@ func TestEventText(t *testing.T) {
 	s, node, at := viewtest.Healthy().State, viewtest.Work1, time.Date(2026, 3, 2, 2, 0, 0, 0, time.UTC)
 	quorum := fsm.Replication{Mode: fsm.Quorum, SyncCount: 1}
 	ended := func(cause fsm.Cause) fsm.Event {
-		end := fsm.Ending{Outcome: fsm.Failed, Cause: cause, Primary: "db1", InPhase: fsm.Check, Detail: "why"}
+		end := fsm.Ending{Outcome: fsm.Failed, Cause: cause, Primary: "db1", InPhase: fsm.Check, Reason: fsm.Quote("why")}
 		return fsm.Event{Kind: fsm.EventOperationEnded, Ending: end}
 	}
 	for want, e := range map[string]fsm.Event{
@@ -84,11 +84,11 @@ func TestEventText(t *testing.T) {
 			Kind: fsm.EventUserSet, Subject: "ben", Role: fsm.Viewer, Time: at,
 		},
 		"slot x (physical) is permanent":      {Kind: fsm.EventSlotAdded, Slot: &fsm.Slot{Name: "x", Type: fsm.Physical}},
-		"backup done, asked for by ann":       {Kind: fsm.EventBackupEnded, By: fsm.UserAuthor("ann"), Ending: fsm.EndingOf("")},
-		"backup failed: why":                  {Kind: fsm.EventBackupEnded, Ending: fsm.EndingOf("why")},
-		"restored to 2026-03-02 02:00:00 UTC": {Kind: fsm.EventRestoreEnded, Time: at, Ending: fsm.EndingOf("")},
+		"backup done, asked for by ann":       {Kind: fsm.EventBackupEnded, By: fsm.UserAuthor("ann"), Ending: fsm.EndingOf(fsm.Reason{})},
+		"backup failed: why":                  {Kind: fsm.EventBackupEnded, Ending: fsm.EndingOf(fsm.Quote("why"))},
+		"restored to 2026-03-02 02:00:00 UTC": {Kind: fsm.EventRestoreEnded, Time: at, Ending: fsm.EndingOf(fsm.Reason{})},
 		"why: the restore is given up, and the data stays as it is": {
-			Kind: fsm.EventRestoreEnded, Ending: fsm.EndingOf("why"), Cause: fsm.CauseDataUnchanged,
+			Kind: fsm.EventRestoreEnded, Ending: fsm.EndingOf(fsm.Quote("why")), Cause: fsm.CauseDataUnchanged,
 		},
 	} {
 		if got := view.EventText(s, 1, e, nil); got != want {

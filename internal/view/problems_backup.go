@@ -56,10 +56,10 @@ func (f *problemFinder) checkBackups(g fsm.Group) {
 	switch b := g.Backups.Last; {
 	case b == nil || b.Succeeded():
 	case b.ChecksumErrors:
-		p := f.addForGroup("checksum-errors", g.ID, "the last backup failed").withDetail(b.Detail)
+		p := f.addForGroup("checksum-errors", g.ID, "the last backup failed").withDetail(Describe(b.Reason))
 		p.Node, p.Since = f.st.State.Name(b.Node), b.Ended
 	case !b.Interrupted():
-		p := f.addForGroup("backup-failed", g.ID, "the last backup failed").withDetail(b.Detail)
+		p := f.addForGroup("backup-failed", g.ID, "the last backup failed").withDetail(Describe(b.Reason))
 		if p.Since = b.Ended; b.Stored {
 			p.Reaction = "makes the next backup as backup_at says"
 		}
@@ -71,7 +71,7 @@ func (f *problemFinder) checkBackups(g fsm.Group) {
 			missing.Reaction, missing.Step = p.Reaction, p.Step
 		}
 	}
-	if why := wording.RestoreTestFailure(g.Backups); why != "" && g.Backups.LastTest != nil {
+	if why := RestoreTestFailure(g.Backups); why != "" && g.Backups.LastTest != nil {
 		p := f.addForGroup("restore-test-failed", g.ID, "the last restore test failed: %s", why)
 		p.Since = g.Backups.LastTest.Ended
 	}
@@ -119,4 +119,17 @@ func (f *problemFinder) checkRestorePoints() {
 			f.st.RestorePointError)
 		p.Since = since
 	}
+}
+
+// RestoreTestFailure returns why the last restore test failed, in any of the repositories, or an empty string.
+func RestoreTestFailure(b fsm.GroupBackups) string {
+	for _, r := range b.Repositories {
+		if !r.TestFailure.IsZero() && len(b.Repositories) > 1 {
+			return wording.RepositoryName(r.ID) + ": " + Describe(r.TestFailure)
+		}
+	}
+	if b.LastTest != nil {
+		return Describe(b.LastTest.Reason)
+	}
+	return ""
 }

@@ -58,7 +58,7 @@ func changedPrimary(times int, asked bool) edit {
 			if asked {
 				viewtest.Happened(st, 1, age, fsm.Event{Kind: fsm.EventOperationBegun, Operation: fsm.Switchover, By: fsm.UserAuthor("anna")})
 			}
-			viewtest.Happened(st, 1, age, fsm.Event{Kind: fsm.EventReleased, Node: viewtest.Work1, Detail: "released"})
+			viewtest.Happened(st, 1, age, fsm.Event{Kind: fsm.EventReleased, Node: viewtest.Work1, Reason: fsm.Quote("released")})
 			viewtest.Happened(st, 1, age, fsm.Event{Kind: fsm.EventOpened, Node: viewtest.Work2})
 		}
 	}
@@ -180,7 +180,7 @@ var wordings = []struct {
 	{"no-backup", "group 0: the newest backup is 40 h old", 4 * time.Hour, edited(backedUp(40 * time.Hour))},
 	{"no-backup", "group 1 has no backup that can be restored", 0, edited(backedUp(time.Hour), group1(func(g *fsm.Group) { g.Archived.Gap = 1 }))},
 	{"backup-failed", "group 1: the last backup failed: why", time.Minute, edited(backedUp(time.Hour), group1(func(g *fsm.Group) {
-		g.Backups.Last = &fsm.BackupResult{Ending: fsm.EndingOf("why"), Ended: ago(time.Minute)}
+		g.Backups.Last = &fsm.BackupResult{Ending: fsm.EndingOf(fsm.Quote("why")), Ended: ago(time.Minute)}
 	}))},
 	{
 		"repository-unusable", "group 1: repo2 cannot be read: why", 0,
@@ -200,12 +200,12 @@ var wordings = []struct {
 	{
 		"checksum-errors", "group 1: the last backup failed: why", time.Minute,
 		edited(backedUp(time.Hour), group1(func(g *fsm.Group) {
-			g.Backups.Last = &fsm.BackupResult{Ending: fsm.EndingOf("why"), ChecksumErrors: true, Ended: ago(time.Minute)}
+			g.Backups.Last = &fsm.BackupResult{Ending: fsm.EndingOf(fsm.Quote("why")), ChecksumErrors: true, Ended: ago(time.Minute)}
 			g.Backups.Last.Node = viewtest.Work2
 		})),
 	},
 	{"restore-test-failed", "group 1: the last restore test failed: why", time.Minute, edited(backedUp(time.Hour), group1(func(g *fsm.Group) {
-		g.Backups.LastTest = &fsm.RestoreTest{Ending: fsm.EndingOf("why"), Ended: ago(time.Minute)}
+		g.Backups.LastTest = &fsm.RestoreTest{Ending: fsm.EndingOf(fsm.Quote("why")), Ended: ago(time.Minute)}
 	}))},
 	{"no-restore-point", "no restore point for 4 min, so newer commits cannot be restored: timeout", 4 * time.Minute, edited(backedUp(time.Hour), pointFails, lastPoint(4*time.Minute))},
 	{"no-restore-point", "no restore point for 60 min, so the cluster cannot be restored: timeout", time.Hour, edited(backedUp(time.Hour), pointFails)},
@@ -378,7 +378,7 @@ func TestFiveAnswers(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 	st := edited(changedPrimary(1, true))
-	viewtest.Happened(&st, 1, 55*time.Second, fsm.Event{Kind: fsm.EventSyncProposed, Node: viewtest.Work2, Detail: "work1-1 is back"})
+	viewtest.Happened(&st, 1, 55*time.Second, fsm.Event{Kind: fsm.EventSyncProposed, Node: viewtest.Work2, Reason: fsm.Quote("work1-1 is back")})
 	if got := view.NewCluster(st).Summary.Last; got != "60 s ago, group 1: work1-2 took over from work1-1 (switchover by anna)" {
 		t.Error(got)
 	}

@@ -161,7 +161,7 @@ func NewSelf(snap *agent.Snapshot, now time.Time, p Processes) *Self {
 	if v.State != nil && !v.RolesEnsuredEpoch.IsZero() && v.RolesEnsuredEpoch == v.Sentinel.Epoch {
 		s.Databases = v.State.Cluster.Settings.Databases
 	}
-	if n := len(snap.Decisions); n > 0 && snap.Decisions[n-1].Rule == s.Rule {
+	if n := len(snap.Decisions); n > 0 { // The last decision is that of the present rule.
 		s.Since = snap.Decisions[n-1].At
 	}
 	switch {

@@ -16,7 +16,7 @@ func TestLast(t *testing.T) {
 	viewtest.Happened(&asked, 1, 4*time.Second, fsm.Event{Kind: fsm.EventOperationBegun, Operation: fsm.Failover, By: fsm.UserAuthor("anna")})
 	viewtest.Happened(&asked, 1, 3*time.Second, fsm.Event{Kind: fsm.EventOpened, Node: viewtest.Work1})
 	alone := edited(from(viewtest.Degraded), changedPrimary(1, true))
-	viewtest.Happened(&alone, 1, 30*time.Second, fsm.Event{Kind: fsm.EventSyncProposed, Node: viewtest.Work2, Detail: "work1-1 leaves"})
+	viewtest.Happened(&alone, 1, 30*time.Second, fsm.Event{Kind: fsm.EventSyncProposed, Node: viewtest.Work2, Reason: fsm.Quote("work1-1 leaves")})
 	for want, st := range map[string]view.Status{
 		"3 s ago, group 1: work1-1 took over from work1-2 (unplanned, then failover by anna)": asked,
 		"30 s ago, group 1: work1-1 leaves":                                                   alone,
@@ -76,7 +76,7 @@ func TestAdviceFitsTheCause(t *testing.T) {
 
 func TestUnheardPrimaryHasNoAge(t *testing.T) {
 	s := viewtest.State()
-	if p := decide.Cluster(decide.GroupView{State: s, Group: s.Groups[1], LeadingFor: 8 * time.Second}); !strings.Contains(p.Reason, "not heard since this Raft leader took over 8s ago") {
+	if p := decide.Cluster(decide.GroupView{Describe: view.Describe, State: s, Group: s.Groups[1], LeadingFor: 8 * time.Second}); !strings.Contains(p.Reason, "not heard since this Raft leader took over 8s ago") {
 		t.Error(p)
 	}
 }
@@ -86,7 +86,7 @@ func TestRestoreIsNoFailure(t *testing.T) {
 		up := st.State.Groups[1].Held()
 		viewtest.Happened(&st, 1, 4*time.Second, fsm.Event{Kind: fsm.EventRestoreFinal, Node: viewtest.Work2, By: fsm.UserAuthor("anna")})
 		if up {
-			viewtest.Happened(&st, 1, 3*time.Second, fsm.Event{Kind: fsm.EventReleased, Node: viewtest.Work2, Detail: "immediate shutdown"})
+			viewtest.Happened(&st, 1, 3*time.Second, fsm.Event{Kind: fsm.EventReleased, Node: viewtest.Work2, Reason: fsm.Quote("immediate shutdown")})
 		}
 		viewtest.Happened(&st, 1, 2*time.Second, fsm.Event{Kind: fsm.EventOperationBegun, Operation: fsm.Failover, By: fsm.UserAuthor("anna")})
 		viewtest.Happened(&st, 1, time.Second, fsm.Event{Kind: fsm.EventOpened, Node: viewtest.Work2})

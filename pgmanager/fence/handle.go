@@ -291,7 +291,7 @@ func (s *sentinel) requestStop(r *StopRequest) error {
 		killAt = &end
 	}
 	if !s.fenced {
-		s.reason = "Matriarch stopped PostgreSQL (" + string(r.Mode) + " shutdown)"
+		s.setReason("shut_down", "Matriarch stopped PostgreSQL (%s shutdown)", r.Mode)
 	}
 	s.log.Info("stopping PostgreSQL", "postmaster", s.pm.pid, "mode", string(r.Mode), "timeout_ms", r.TimeoutMS)
 	s.stop(sig, killAt)
@@ -302,7 +302,7 @@ func (s *sentinel) requestKill() error {
 	if s.phase != idle {
 		s.log.Info("killing PostgreSQL", "postmaster", s.pm.pid)
 		if !s.fenced {
-			s.reason = "Matriarch killed PostgreSQL"
+			s.setReason("killed", "Matriarch killed PostgreSQL")
 		}
 		s.startKill(s.reason)
 	}

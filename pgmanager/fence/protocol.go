@@ -116,6 +116,13 @@ type Exit struct {
 	At     time.Time `json:"at"`
 	Fenced bool      `json:"fenced"` // the sentinel ended it because its lease did
 	Reason string    `json:"reason"`
+	Cause  Cause     `json:"cause,omitzero"`
+}
+
+// Cause is an Exit's reason in the form that the history stores. Code is an fsm.ReasonCode.
+type Cause struct {
+	Code string    `json:"code"`
+	Args [2]string `json:"args"`
 }
 
 // Response answers the request of the same id. Code is empty when it succeeded.

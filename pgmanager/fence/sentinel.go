@@ -59,6 +59,7 @@ type sentinel struct {
 	phase     phase
 	killAt    *Stamp // while stopping; nil: no limit but the guard's
 	reason    string // why it was stopped or killed
+	cause     Cause  // the same as a code
 	fenced    bool
 	ordered   bool          // the promotion has reached the postmaster
 	roleAt    Stamp         // next look at standby.signal
@@ -211,9 +212,10 @@ func exitOf(ws unix.WaitStatus, reason string) Exit {
 // ended notes the end of the postmaster; what is left of its children is killed.
 func (s *sentinel) ended(e Exit) {
 	if e.Reason == "" {
-		e.Reason = "the postmaster ended by itself"
+		s.setReason("exited", "the postmaster ended by itself")
+		e.Reason = s.reason
 	}
-	e.At, e.Fenced = time.Now().UTC(), s.fenced
+	e.At, e.Fenced, e.Cause = time.Now().UTC(), s.fenced, s.cause
 	s.exit = &e
 	s.startKill(e.Reason)
 }
@@ -280,19 +282,27 @@ func (s *sentinel) fence(now Stamp) {
 	s.fenced = true
 	switch {
 	case !s.guard.bound.Epoch.IsZero():
-		s.reason = fmt.Sprintf("the lease of epoch %s ends in %v", s.guard.bound.Epoch,
+		s.setReason("lease_ends", "the lease of epoch %s ends in %s", s.guard.bound.Epoch,
 			s.guard.bound.Left(now).Round(time.Millisecond))
 		if over := -s.guard.bound.Left(now); over > 0 { // this process was stopped, or the machine slept
-			s.reason = fmt.Sprintf("the lease of epoch %s ended %v ago", s.guard.bound.Epoch,
+			s.setReason("lease_ended", "the lease of epoch %s ended %s ago", s.guard.bound.Epoch,
 				over.Round(time.Millisecond))
 		}
 	case s.guard.grace != nil:
-		s.reason = "no deadline came for the adopted primary"
+		s.setReason("no_deadline", "no deadline came for the adopted primary")
 	default:
-		s.reason = "the server became writable without a promotion by the sentinel"
+		s.setReason("promoted_outside", "the server became writable without a promotion by the sentinel")
 	}
 	s.log.Warn("fencing", "postmaster", s.pm.pid, "reason", s.reason)
 	s.emit(Fenced, s.reason)
+}
+
+// setReason records why the server ends: as a sentence for the sentinel's own log, and as a code for the agent.
+func (s *sentinel) setReason(code, format string, args ...any) {
+	s.reason, s.cause = fmt.Sprintf(format, args...), Cause{Code: code}
+	for i, arg := range args {
+		s.cause.Args[i] = fmt.Sprint(arg)
+	}
 }
 
 // stop tells the postmaster to end. An earlier killAt stays.

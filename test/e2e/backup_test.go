@@ -50,7 +50,7 @@ func waitBackups(c *cluster.Cluster, n int) {
 	c.WaitState(fmt.Sprintf("%d backups", n), func(st view.Status) error {
 		b := st.State.Groups[0].Backups
 		if b.Last != nil && !b.Last.Succeeded() {
-			c.T.Fatalf("a backup failed: %s", b.Last.Detail)
+			c.T.Fatalf("a backup failed: %s", view.Describe(b.Last.Reason))
 		}
 		if len(b.Catalog) < n {
 			return fmt.Errorf("%d are there, the last one %+v, under way %+v", len(b.Catalog), b.Last, b.Run)

@@ -149,7 +149,7 @@ func TestRestoreInterrupted(t *testing.T) {
 
 func allOfOneAge(c *cluster.Cluster, final bool) {
 	c.T.Helper()
-	want, failed := "past", c.GroupState(0).LastRestore.Detail
+	want, failed := "past", view.Describe(c.GroupState(0).LastRestore.Reason)
 	if failed != "" && !final {
 		want = "present"
 	}

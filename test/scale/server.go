@@ -54,9 +54,9 @@ func (w *world) probe(primary fsm.NodeID) decide.Probe {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if s := w.servers[primary]; s != nil && s.up {
-		return decide.Probe{Text: "its port answers"}
+		return decide.Probe{Finding: fsm.ReasonPortAnswers.With()}
 	}
-	return decide.Probe{Dead: true, Text: "its port does not answer"}
+	return decide.Probe{Dead: true, Finding: fsm.ReasonPortTimeout.With(0)}
 }
 
 func (s *server) off() {

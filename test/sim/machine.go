@@ -19,6 +19,7 @@ import (
 	"matriarch/internal/hooks"
 	"matriarch/internal/leader"
 	"matriarch/internal/peer"
+	"matriarch/internal/view"
 	"matriarch/transport"
 	"matriarch/transport/pki"
 )
@@ -172,7 +173,7 @@ func (m *machine) startAgent(first *fsm.Bootstrap) error {
 	for _, o := range w.machines {
 		seeds[o.id] = o.host + ":7400"
 	}
-	p.cond = leader.New(leader.Config{Recruiter: recruiter{p}, Planner: planner{p}, Log: log})
+	p.cond = leader.New(leader.Config{Describe: view.Describe, Recruiter: recruiter{p}, Planner: planner{p}, Log: log})
 	p.node, err = consensus.Open(consensus.Config{
 		ID: m.id, Name: m.name, Advertise: m.host + ":7400", Dir: m.raftDir(), Seeds: seeds,
 		Mux: mux, Dialer: dialer, RPC: rpc,
@@ -208,6 +209,7 @@ func (m *machine) startAgent(first *fsm.Bootstrap) error {
 	}
 	pg := executor{m.server, &p.gate}
 	p.agent = agent.New(agent.Config{
+		Describe: view.Describe,
 		Observer: pg, Recorder: pg, Configurator: pg, Rebuilder: pg, Replayer: pg, Promoter: pg, Slots: pg,
 		Shutdown: pg, EndSenders: pg.EndSenders, RepairRoles: pg.RepairRoles, Probe: pg.Probe, CheckDisks: pg.Disks,
 		Self: m.id, Control: control{p}, Sentinel: port{m, &p.gate}, Peers: control{p},
@@ -396,9 +398,9 @@ func (p *process) probe(ctx context.Context, req probeRequest) (decide.Probe, er
 	}
 	p.gate.pass()
 	if err != nil {
-		return decide.Probe{Dead: true, Closed: c == nil && pctx.Err() == nil, Text: "its port: " + err.Error()}, nil
+		return decide.Probe{Dead: true, Closed: c == nil && pctx.Err() == nil, Finding: fsm.ReasonPortError.With(err)}, nil
 	}
-	return decide.Probe{Text: "its port answers"}, nil
+	return decide.Probe{Finding: fsm.ReasonPortAnswers.With()}, nil
 }
 
 // lines is a slog handler that writes to the trace.

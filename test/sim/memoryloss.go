@@ -6,6 +6,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/view"
 )
 
 // The faults in this file take from the group something that it once knew. Each leaves the last holder of the lease
@@ -158,7 +159,7 @@ func (n *nemesis) endMaintenanceWith(next *machine) {
 			state = withoutFlushPositions(state)
 		}
 	}
-	err := decide.CheckMaintenanceEnd(state, end, summaries)
+	err := decide.CheckMaintenanceEnd(state, end, summaries, view.Describe)
 	if err == nil {
 		w.byID(g.Lease.Holder).server.isAbandoned = true
 	}

@@ -150,7 +150,7 @@ func (s *scene) lateRelease() string {
 	back()
 	for err := errors.New("not sent"); err != nil && s.ctx.Err() == nil; {
 		ctx, cancel := context.WithTimeout(s.ctx, time.Second)
-		_, err = control{s.old.agent}.Submit(ctx, fsm.Release{Group: 0, Epoch: before, Reason: "on its way since the cut"})
+		_, err = control{s.old.agent}.Submit(ctx, fsm.Release{Group: 0, Epoch: before, Reason: fsm.Quote("on its way since the cut")})
 		cancel()
 	}
 	_ = pause(s.ctx, 6*time.Second)

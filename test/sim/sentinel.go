@@ -200,7 +200,7 @@ func (c port) Instance() string {
 
 func (c port) Ping(ctx context.Context) (st decide.Sentinel, err error) {
 	err = c.call(ctx, func(s *sentinel) error {
-		st = decide.Sentinel{Connected: true, Exit: s.exit, InMaintenance: s.free}
+		st = decide.Sentinel{Connected: true, Exit: fsm.Quote(s.exit), InMaintenance: s.free}
 		if p := c.m.server.proc; p != nil && p.parent == s {
 			st.Postmaster, st.ChildrenRemain, st.Primary, st.Epoch = p.pid, p.dead, !p.epoch.IsZero(), p.epoch
 		}

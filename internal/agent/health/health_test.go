@@ -3,6 +3,7 @@ package health
 import (
 	"context"
 	"log/slog"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -137,4 +138,17 @@ func TestHealthyPrimaryIsProbedEveryTwoSeconds(t *testing.T) {
 			f.t.Errorf("%d probes in a minute", n)
 		}
 	})
+}
+
+func TestLogWordsTheFault(t *testing.T) {
+	var log strings.Builder
+	c := &Checker{
+		OnChange: func() {}, Log: slog.New(slog.NewTextHandler(&log, nil)),
+		Describe: func(d fsm.Describable) string { return "the sentence of " + string(d.AsReason().Code) },
+	}
+	c.publish(fsm.Condition{}, fsm.FaultWALHangs.With())
+	c.publish(fsm.FaultWALHangs.With(), fsm.Condition{})
+	if strings.Count(log.String(), "the sentence of wal_hangs") != 2 {
+		t.Error(log.String())
+	}
 }

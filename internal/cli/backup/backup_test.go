@@ -74,7 +74,7 @@ func TestBackupCreate(t *testing.T) {
 					g.Backups.Run, g.Backups.Last = nil, nil
 					if !tc.gone {
 						run := fsm.BackupRun{ID: b.ID, Node: g.Lease.Holder, At: viewtest.Now}
-						g.Backups.Last = &fsm.BackupResult{BackupRun: run, Ended: viewtest.Now.Add(2 * time.Minute), Ending: fsm.EndingOf(tc.failed)}
+						g.Backups.Last = &fsm.BackupResult{BackupRun: run, Ended: viewtest.Now.Add(2 * time.Minute), Ending: fsm.EndingOf(fsm.Quote(tc.failed))}
 					}
 				})
 				return fsm.Result{OK: true}, nil

@@ -68,7 +68,7 @@ func TestFailover(t *testing.T) {
 
 func TestFailoverGivenUp(t *testing.T) {
 	f := failing(func(st *view.Status, op fsm.Operation, _ int) {
-		op.Ending = fsm.EndingOf("work1-1 lacks commits")
+		op.Ending = fsm.EndingOf(fsm.Quote("work1-1 lacks commits"))
 		viewtest.ChangeGroup(st, 1, func(g *fsm.Group) { g.Op, g.LastOp = nil, &op })
 	})
 	got := clitest.Invoke(t, f, "", "failover", "--group", "1", "--candidate", "work1-1", "--yes")

@@ -51,7 +51,11 @@ func (p printer) printStep(step fsm.Step) {
 // printOperation prints an operation that has ended or is scheduled.
 func (p printer) printOperation(g fsm.GroupID, op fsm.Operation) {
 	if op.Due.IsZero() {
-		_ = p.f.Print(op, func(w tty.Stream) { fmt.Fprintln(w, view.EndingText(op.Ending)) })
+		worded := struct {
+			fsm.Operation
+			Detail string `json:"detail,omitempty"`
+		}{op, view.Describe(op.Reason)}
+		_ = p.f.Print(worded, func(w tty.Stream) { fmt.Fprintln(w, view.EndingText(op.Ending)) })
 		return
 	}
 	_ = p.f.Done("%s of group %d planned for %s; 'matriarch list' shows it, "+

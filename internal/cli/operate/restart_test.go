@@ -30,7 +30,7 @@ func TestRestartOrder(t *testing.T) {
 		{"what is older", []string{"--all", "--older-than", "15.18"}, []string{"coord-2"}, nil},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			f := switching(func(op *fsm.Operation) { op.Outcome, op.Detail = fsm.Succeeded, "restarted" })
+			f := switching(func(op *fsm.Operation) { op.Outcome, op.Reason = fsm.Succeeded, fsm.Quote("restarted") })
 			f.EditNode(viewtest.Coord3, func(n *fsm.Node) { n.Report.PendingRestart = true })
 			for _, id := range f.Leader.State.NodeIDs() {
 				f.EditNode(id, func(n *fsm.Node) { n.Report.PGVersion = 150018 })
@@ -50,7 +50,7 @@ func TestRestartOrder(t *testing.T) {
 	for _, args := range [][]string{{"--group", "0"}, {"--group", "0", "--pending"}} {
 		var f *clitest.Fake
 		f = switching(func(op *fsm.Operation) {
-			op.Outcome, op.Detail = fsm.Succeeded, "restarted"
+			op.Outcome, op.Reason = fsm.Succeeded, fsm.Quote("restarted")
 			if len(f.Actions) > 0 {
 				t.Errorf("%v: before the primary %v restarted", args, f.Actions)
 			}
@@ -74,7 +74,7 @@ func TestRestartOrder(t *testing.T) {
 // A standby that streams may not have replayed the lower limits yet, and would start with the former ones.
 func TestStandbysRestartWithTheLowerLimits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := switching(func(op *fsm.Operation) { op.Outcome, op.Detail = fsm.Succeeded, "restarted" })
+		f := switching(func(op *fsm.Operation) { op.Outcome, op.Reason = fsm.Succeeded, fsm.Quote("restarted") })
 		f.EditNode(viewtest.Coord1, func(n *fsm.Node) { n.Report.PendingRestart, n.Report.LowersLimits = true, true })
 		f.EditGroup(0, func(g *fsm.Group) { g.Grants = []fsm.Grant{{Epoch: g.Epoch, Timeline: 9, Fork: 5000}} })
 		f.EditNode(viewtest.Coord2, func(n *fsm.Node) { n.Report.Replay, n.Report.Delay = 100, "1h" })

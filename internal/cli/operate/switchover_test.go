@@ -33,7 +33,7 @@ func switching(end func(op *fsm.Operation)) *clitest.Fake {
 
 func TestSwitchover(t *testing.T) {
 	f := switching(func(op *fsm.Operation) {
-		op.Outcome, op.Detail, op.PausedMS = fsm.Succeeded, "switched over group 1: work1-2 -> work1-1, writes paused 142 ms", 142
+		op.Outcome, op.Reason, op.PausedMS = fsm.Succeeded, fsm.Quote("switched over group 1: work1-2 -> work1-1, writes paused 142 ms"), 142
 		op.Steps = []fsm.Step{{Phase: "check", Took: 41}, {Phase: "pause", Took: 6}, {Phase: "demote", Took: 61}, {Phase: "promote", Took: 60}, {Phase: "resume", Took: 15}}
 	})
 	got := clitest.Invoke(t, f, "yes\n", "switchover", "--group", "1", "--candidate", "work1-1")
@@ -110,7 +110,7 @@ func TestSwitchoverIsNotAskedForTwice(t *testing.T) {
 }
 
 func TestSwitchoverGivenUp(t *testing.T) {
-	f := switching(func(op *fsm.Operation) { op.Ending = fsm.EndingOf("work1-1: its agent is silent") })
+	f := switching(func(op *fsm.Operation) { op.Ending = fsm.EndingOf(fsm.Quote("work1-1: its agent is silent")) })
 	got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--yes")
 	if got.Code != 1 || !strings.Contains(got.Err, "given up: work1-1: its agent is silent") {
 		t.Errorf("%+v", got)

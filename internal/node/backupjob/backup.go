@@ -56,7 +56,7 @@ func (jobs *Runner) runBackup(ctx context.Context, run fsm.BackupRun) {
 		over.Catalog = append([]fsm.Backup{}, job.found.Backups...) // An empty list differs from nil.
 	}
 	if err != nil {
-		over.Failed = strings.ReplaceAll(err.Error(), "\n", "; ")
+		over.Failed = fsm.Quote(strings.ReplaceAll(err.Error(), "\n", "; "))
 		jobs.Env.Log.Error("backup failed", "error", err)
 	} else {
 		jobs.Env.Log.Info("backup done", "full", run.Full, "took", time.Since(began).String())

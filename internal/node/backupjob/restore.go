@@ -59,15 +59,15 @@ func (jobs *Runner) runRestore(ctx context.Context, r *fsm.Restore) {
 		return // The next agent begins again.
 	}
 	if err != nil {
-		over.Failed = err.Error()
+		over.Failed = fsm.Quote(err.Error())
 		if early, ok := errors.AsType[*rebuild.WALEndsEarlyError](err); ok {
 			over.ArchivedTo = early.Last
 		}
 		jobs.Env.Log.Error("restore failed", "error", err)
 	}
 	res, err := jobs.recordResult(ctx, over)
-	if err == nil && !res.OK && over.Failed == "" {
-		over.Failed = wording.Refusal(res)
+	if err == nil && !res.OK && over.Failed.IsZero() {
+		over.Failed = fsm.Quote(wording.Refusal(res))
 		_, err = jobs.recordResult(ctx, over)
 	}
 	if err != nil {

@@ -36,7 +36,8 @@ func (jobs *Runner) runRestoreTest(ctx context.Context, t fsm.RestoreTest) {
 	}
 	over := fsm.RestoreTestOver{Group: jobs.Env.Group(), ID: t.ID}
 	if err != nil {
-		over.Failed, over.Interrupted, over.NoRoom = err.Error(), stopped.Load(), errors.Is(err, datadir.ErrNoRoom)
+		over.Failed = fsm.Quote(err.Error())
+		over.Interrupted, over.NoRoom = stopped.Load(), errors.Is(err, datadir.ErrNoRoom)
 		jobs.Env.Log.Warn("restore test did not pass", "error", err)
 	}
 	if _, err := jobs.recordResult(ctx, over); err != nil {

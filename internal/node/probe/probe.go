@@ -62,35 +62,35 @@ func checkPrimary(
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	alive := make(chan string, 1) // closed without a value if the WAL receiver proves nothing
+	alive := make(chan fsm.Reason, 1) // closed without a value if the WAL receiver proves nothing
 	go func() {
 		if ago, streams := heard(ctx); streams && ago < maxReceiverSilence {
-			alive <- fmt.Sprintf("heard from it %d ms ago", ago.Milliseconds())
+			alive <- fsm.ReasonReceiverActive.With(ago.Milliseconds())
 		}
 		close(alive)
 	}()
 	err := port(ctx)
 	if err == nil {
-		return decide.Probe{Text: "its port answers"}, nil
+		return decide.Probe{Finding: fsm.ReasonPortAnswers.With()}, nil
 	}
-	text := ""
+	var finding fsm.Reason
 	select {
-	case text = <-alive:
+	case finding = <-alive:
 	case <-ctx.Done():
 		select { // The WAL receiver's evidence counts even if the port used up the time.
-		case text = <-alive:
+		case finding = <-alive:
 		default:
 		}
 	}
-	if text != "" {
-		return decide.Probe{Text: text}, nil
+	if !finding.IsZero() {
+		return decide.Probe{Finding: finding}, nil
 	}
 	if late := time.Since(began) - probeTimeout; late > maxStall {
 		return decide.Probe{}, fmt.Errorf("probe the primary: this host stood still for %d ms and cannot tell",
 			late.Milliseconds())
 	}
 	isClosed := errors.Is(err, syscall.ECONNREFUSED)
-	return decide.Probe{Dead: true, Closed: isClosed, Text: "its port: " + describeNetError(err)}, nil
+	return decide.Probe{Dead: true, Closed: isClosed, Finding: explainNetError(err)}, nil
 }
 
 // sendSSLRequest sends an SSLRequest message, which a PostgreSQL backend answers with one byte.
@@ -114,13 +114,13 @@ func sendSSLRequest(ctx context.Context, from, addr string) error {
 	return err
 }
 
-// describeNetError returns the text of an error without the addresses, which the reader knows.
-func describeNetError(err error) string {
+// explainNetError returns the text of an error without the addresses, which the reader knows.
+func explainNetError(err error) fsm.Reason {
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded) {
-		return fmt.Sprintf("no answer within %d ms", probeTimeout.Milliseconds())
+		return fsm.ReasonPortTimeout.With(probeTimeout.Milliseconds())
 	}
 	if op, ok := errors.AsType[*net.OpError](err); ok {
-		return op.Err.Error()
+		err = op.Err
 	}
-	return err.Error()
+	return fsm.ReasonPortError.With(err)
 }

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"matriarch/internal/view"
 )
 
 // TestWitness: a primary is called dead only by who had the time to find out.
@@ -41,7 +43,7 @@ func TestWitness(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				began := time.Now()
 				p, err := checkPrimary(t.Context(), c.port, c.heard)
-				took, says := time.Since(began), p.Text
+				took, says := time.Since(began), view.Describe(p.Finding)
 				time.Sleep(3 * probeTimeout) // Let the slow goroutines finish.
 				if err != nil {
 					says = err.Error()

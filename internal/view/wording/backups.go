@@ -60,16 +60,3 @@ func GapIn(b fsm.GroupBackups, h fsm.WALGap) string {
 	}
 	return Gap(h)
 }
-
-// RestoreTestFailure returns why the last restore test failed, in any of the repositories, or an empty string.
-func RestoreTestFailure(b fsm.GroupBackups) string {
-	for _, r := range b.Repositories {
-		if r.TestFailure != "" && len(b.Repositories) > 1 {
-			return RepositoryName(r.ID) + ": " + r.TestFailure
-		}
-	}
-	if b.LastTest != nil {
-		return b.LastTest.Detail
-	}
-	return ""
-}

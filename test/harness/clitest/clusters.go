@@ -87,7 +87,7 @@ func BackedUp() *Fake {
 	})
 	f.EditGroup(1, func(g *fsm.Group) {
 		g.Backups.Last = &fsm.BackupResult{
-			Ended: viewtest.Now.Add(-time.Hour), Ending: fsm.EndingOf("no space left on device"),
+			Ended: viewtest.Now.Add(-time.Hour), Ending: fsm.EndingOf(fsm.Quote("no space left on device")),
 		}
 		g.Backups.Run = &fsm.BackupRun{
 			ID: "k", Node: viewtest.Work2, By: fsm.Author{Kind: fsm.AuthorMatriarch}, At: viewtest.Now.Add(-time.Minute),

@@ -45,14 +45,14 @@ func losePrimary(c *Cluster) {
 
 func (c *Cluster) confirm(g fsm.GroupID, p fsm.Pair) {
 	e := c.State.Groups[g].Epoch
-	c.Apply(fsm.SyncPropose{Group: g, Epoch: e, Pair: p, Reason: "standbys are missing"}, fsm.SyncConfirm{Group: g, Epoch: e, Pair: p})
+	c.Apply(fsm.SyncPropose{Group: g, Epoch: e, Pair: p, Reason: fsm.Quote("standbys are missing")}, fsm.SyncConfirm{Group: g, Epoch: e, Pair: p})
 }
 
 // Elect makes a member the primary of its group.
 func (c *Cluster) Elect(to fsm.NodeID) {
 	g := c.State.Groups[c.State.Nodes[to].Group]
 	if g.Held() {
-		c.Apply(fsm.Revoke{Group: g.ID, Epoch: g.Epoch, Early: true, Rule: "C130", Class: decide.ClassHolderDead, Reason: "the primary is silent"})
+		c.Apply(fsm.Revoke{Group: g.ID, Epoch: g.Epoch, Early: true, Rule: "C130", Class: decide.ClassHolderDead, Reason: fsm.Quote("the primary is silent")})
 	}
 	e, tl := fsm.Epoch{Inc: 1, N: g.Epoch.N + 1}, fsm.Timeline(g.Epoch.N+2)
 	pair, reports := fsm.Pair{K: 1}, map[fsm.NodeID]fsm.Report{}
@@ -65,7 +65,7 @@ func (c *Cluster) Elect(to fsm.NodeID) {
 		reports[n.ID] = r
 	}
 	c.Apply(
-		fsm.GrantLease{Group: g.ID, Prev: g.Epoch, Holder: to, Instance: "i", TTL: 20 * time.Second, Pair: pair, Reason: "it has every commit"},
+		fsm.GrantLease{Group: g.ID, Prev: g.Epoch, Holder: to, Instance: "i", TTL: 20 * time.Second, Pair: pair, Reason: fsm.Quote("it has every commit")},
 		fsm.Promoted{Group: g.ID, Epoch: e, Timeline: tl, Parent: tl - 1, Fork: fsm.LSN(e.N) * 16 << 20},
 		fsm.SyncConfirm{Group: g.ID, Epoch: e, Pair: pair}, fsm.Tick{Reports: reports},
 	)
@@ -108,8 +108,8 @@ func (c *Cluster) build() {
 	c.Elect("work1-2")
 	c.Apply(fsm.RecordTiming{Group: 1, Epoch: c.State.Groups[1].Epoch, Timing: fsm.Timing{Steps: []fsm.TimedEvent{
 		{Event: fsm.Event{Kind: fsm.EventLastKeepalive, Node: "work1-1"}},
-		{MS: 1020, Event: fsm.Event{Kind: fsm.EventRevoked, Rule: "C130", Class: decide.ClassHolderDead, Detail: "work1-1 has been silent for 1s"}},
-		{MS: 1065, Event: fsm.Event{Kind: fsm.EventGranted, Node: "work1-2", Detail: "it has every commit"}},
+		{MS: 1020, Event: fsm.Event{Kind: fsm.EventRevoked, Rule: "C130", Class: decide.ClassHolderDead, Reason: fsm.Quote("work1-1 has been silent for 1s")}},
+		{MS: 1065, Event: fsm.Event{Kind: fsm.EventGranted, Node: "work1-2", Reason: fsm.Quote("it has every commit")}},
 		{MS: 1610, Event: fsm.Event{Kind: fsm.EventPromoted, Node: "work1-2", Parent: 2, Timeline: 3, LSN: 64 << 20}},
 		{MS: 1840, Event: fsm.Event{Kind: fsm.EventOpened, Node: "work1-2", Cause: fsm.CauseFirstCommit}},
 	}}})

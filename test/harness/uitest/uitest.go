@@ -138,7 +138,7 @@ func (c *Cluster) status(id fsm.NodeID) view.Status {
 		st.Heard[id] = 12 * time.Second
 	}
 	for id, g := range s.Groups {
-		p := decide.Cluster(decide.GroupView{State: s, Group: g, SinceKeepalive: st.Heard, RecruitingFor: 12 * time.Second})
+		p := decide.Cluster(decide.GroupView{Describe: view.Describe, State: s, Group: g, SinceKeepalive: st.Heard, RecruitingFor: 12 * time.Second})
 		d := leader.Decision{At: c.Now, Rule: p.Rule, Name: p.Name, Reason: p.Reason, Class: p.Class}
 		d.Past = []leader.Decision{d}
 		st.Plans[id] = d

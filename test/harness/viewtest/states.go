@@ -54,7 +54,7 @@ func Degraded() view.Status {
 	st := Healthy()
 	st.Heard[Work1] = 12 * time.Second
 	ChangeGroup(&st, 1, func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{{}} })
-	Happened(&st, 1, 10*time.Second, fsm.Event{Kind: fsm.EventSyncProposed, Node: Work2, Detail: "work1-1 leaves the synchronous set"})
+	Happened(&st, 1, 10*time.Second, fsm.Event{Kind: fsm.EventSyncProposed, Node: Work2, Reason: fsm.Quote("work1-1 leaves the synchronous set")})
 	return st
 }
 

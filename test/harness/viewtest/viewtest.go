@@ -61,7 +61,7 @@ func State() *fsm.State {
 	s.Groups[1] = group(1, Work2, Work1)
 	for g := range s.Groups {
 		holder := s.Groups[g].Lease.Holder
-		granted := fsm.Event{Kind: fsm.EventGranted, Node: holder, LSN: 0x2000000, Detail: "best of 2 recruited"}
+		granted := fsm.Event{Kind: fsm.EventGranted, Node: holder, LSN: 0x2000000, Reason: fsm.Quote("best of 2 recruited")}
 		promoted := fsm.Event{Kind: fsm.EventPromoted, Node: holder, Timeline: 2, Parent: 1, LSN: 0x2000000}
 		s.History[g] = []fsm.HistoryEntry{
 			{Index: 10, At: Now.Add(-time.Hour), Epoch: Epoch, Event: granted},

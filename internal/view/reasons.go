@@ -1,0 +1,123 @@
+package view
+
+import (
+	"fmt"
+	"strings"
+
+	"matriarch/fsm"
+)
+
+// reasonFormats has the wording of each reason. The verbs stand for its arguments, in order.
+var reasonFormats = map[fsm.ReasonCode]string{
+	fsm.ReasonRemark: " (%s)",
+	fsm.ReasonAbout:  "%s: %s",
+
+	fsm.ReasonRecruiting:   "the lease of group %s is free since epoch %s: recruiting %s members",
+	fsm.ReasonElected:      "%s stands at %s on timeline %s, %s of %s recruited; %s of %s will confirm",
+	fsm.ReasonBestRecruit:  "best",
+	fsm.ReasonLossAccepted: "named by %s, who accepts the loss of what it lacks%s, one",
+	fsm.ReasonBytesLost:    "%s bytes of what %s had reported",
+	fsm.ReasonSyncSetUnknown: "the synchronous set is unknown since the control plane was rebuilt: every member of " +
+		"the group must answer, or an operator must name the data directory to trust (matriarch failover --group G " +
+		"--candidate N --trust)",
+	fsm.ReasonVisibleWALMissing: "clients may have read all that the primary of epoch %s had when it stopped; the " +
+		"members that answered lack some of that WAL",
+	fsm.ReasonNoSyncStandby:        "only the last primary has every acknowledged commit: no standby was synchronous",
+	fsm.ReasonStandbysMissing:      "any %s of %s standbys could have acknowledged a commit; %s did not answer",
+	fsm.ReasonAwaitingAsyncPrimary: "asynchronous group: giving %s %s to come back",
+	fsm.ReasonNoCandidate:          "no candidate has answered",
+	fsm.ReasonCandidateLags: "asynchronous group: %s is %s bytes behind the last position known of %s, more than " +
+		"maximum_lag %s",
+	fsm.ReasonOldTimeline: "has not reached the newest timeline, which the setting check_timeline asks for: it is " +
+		"on timeline %s",
+	fsm.ReasonNotEligible: "joined without the last primary's knowledge, which may stay up by failsafe",
+	fsm.ReasonOlderCopy: "its data directory was replaced by an older copy, and may lack commits that it " +
+		"confirmed: put the newer one back, if it is there",
+	fsm.ReasonWALDamaged: "its WAL is damaged or missing: it is readable up to %s, but once reached %s",
+	fsm.ReasonWALBehindReport: "its WAL ends at %s on timeline %s, but it once reported %s on timeline %s: it is an " +
+		"older copy of the node, or its WAL is damaged or missing",
+
+	fsm.ReasonFailoverRequested: "%s to %s asked for by %s",
+	fsm.ReasonBestStandby:       "the best standby",
+	fsm.ReasonHolderSilent:      "%s has been silent for %s, and %s",
+	fsm.ReasonHolderUnhealthy:   "%s is unhealthy: %s",
+	fsm.ReasonHolderNotStopping: "%s was asked to stop for a %s and has not for %s",
+	fsm.ReasonPortAnswers:       "its port answers",
+	fsm.ReasonPortTimeout:       "its port: no answer within %s ms",
+	fsm.ReasonPortError:         "its port: %s",
+	fsm.ReasonReceiverActive:    "heard from it %s ms ago",
+	fsm.ReasonNodeStopping:      "the node is being stopped",
+	fsm.ReasonServerEnded:       "its PostgreSQL has ended",
+
+	fsm.ReasonExited:          "the postmaster ended by itself",
+	fsm.ReasonShutDown:        "Matriarch stopped PostgreSQL (%s shutdown)",
+	fsm.ReasonKilled:          "Matriarch killed PostgreSQL",
+	fsm.ReasonLeaseEnds:       "the lease of epoch %s ends in %s",
+	fsm.ReasonLeaseEnded:      "the lease of epoch %s ended %s ago",
+	fsm.ReasonNoDeadline:      "no deadline came for the adopted primary",
+	fsm.ReasonPromotedOutside: "the server became writable without a promotion by the sentinel",
+
+	fsm.ReasonSyncStep:       "by way of %s of %s: %s",
+	fsm.ReasonSyncOff:        "commits wait for no standby any more, not for %s of %s: mode off",
+	fsm.ReasonSyncCount:      "commits wait for %s of %s, not %s: %s",
+	fsm.ReasonSyncJoin:       "%s joins the synchronous set: streams, %s bytes behind",
+	fsm.ReasonSyncLeave:      "%s leaves the synchronous set: %s",
+	fsm.ReasonNotMember:      "it is not a member",
+	fsm.ReasonStandbyMissing: "missing for %s",
+	fsm.ReasonStandbyLags:    "%s bytes behind, more than maximum_lag_on_syncnode %s",
+	fsm.ReasonNoSyncTag:      "it confirms no commits any more (nosync)",
+	fsm.ReasonCascades:       "it is to stream from %s (replicatefrom)",
+	fsm.ReasonDelayed:        "it is delayed, and enough other standbys confirm commits",
+	fsm.ReasonPrimaryZone:    "it is in the primary's zone, and enough standbys in other zones confirm commits",
+
+	fsm.ReasonRestart:       "restart of %s",
+	fsm.ReasonSwitchover:    "switchover %s -> %s",
+	fsm.ReasonRestarted:     "restarted %s, primary of group %s%s",
+	fsm.ReasonSwitchedOver:  "switched over group %s: %s -> %s%s",
+	fsm.ReasonWritesPaused:  ", writes paused %s ms",
+	fsm.ReasonBlockersEnded: "ended blocking transactions: %s",
+	fsm.ReasonMetadataPending: "not all rows of pg_dist_node could be written in the pause, Matriarch writes them " +
+		"later: %s",
+	fsm.ReasonOverdue:          "its time was %s ago, and no leader was there to begin it",
+	fsm.ReasonPhaseTimeout:     "phase %s took longer than %s",
+	fsm.ReasonCandidateLeft:    "%s has left the synchronous set since the check",
+	fsm.ReasonCandidateBehind:  "%s does not have everything that %s has%s",
+	fsm.ReasonCandidateSilent:  "%s cannot be asked%s",
+	fsm.ReasonOutage:           "%s: no primary for %s: %s%s; the group waits on without it",
+	fsm.ReasonCancelled:        "cancelled by %s",
+	fsm.ReasonReplaced:         "a failover that %s asked for takes its place",
+	fsm.ReasonBackupsOff:       "the setting backup is off",
+	fsm.ReasonTesterSilent:     "%s, which was running it, does not answer",
+	fsm.ReasonRestoreAborted:   "given up by %s",
+	fsm.ReasonRestoreOvertaken: "group %s has elected a primary meanwhile; restore again",
+}
+
+// Describe returns the sentence of a reason or a condition. It is empty for a zero value.
+func Describe(value fsm.Describable) string {
+	r := value.AsReason()
+	if r.Code == "" {
+		return r.Value
+	}
+	var texts []string
+	for _, arg := range r.Args {
+		texts = append(texts, Describe(arg))
+	}
+	format, isReason := reasonFormats[r.Code]
+	var fields [4]string
+	copy(fields[:], texts)
+	switch {
+	case r.Code == fsm.ReasonList:
+		return strings.Join(texts, "; ")
+	case r.Code == fsm.ReasonAuthor:
+		return fsm.Author{Kind: fsm.AuthorKind(fields[0]), Name: fields[1], Host: fields[2], Reason: fields[3]}.String()
+	case !isReason:
+		return renderCondition(fsm.Condition{Code: fsm.ConditionCode(r.Code), Args: fields}).sentence
+	}
+	args := make([]any, strings.Count(format, "%s")) // A lying node may send too few or too many arguments.
+	for i := range args {
+		if args[i] = ""; i < len(texts) {
+			args[i] = texts[i]
+		}
+	}
+	return fmt.Sprintf(format, args...)
+}

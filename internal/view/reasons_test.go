@@ -1,0 +1,74 @@
+package view_test
+
+import (
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+
+	"matriarch/fsm"
+	"matriarch/internal/view"
+)
+
+func TestEveryReasonHasWording(t *testing.T) {
+	source, err := os.ReadFile("../../fsm/reason.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	conditions, err := os.ReadFile("../../fsm/condition.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	codes := regexp.MustCompile(`ReasonCode = ("(\w+)")`).FindAllStringSubmatch(string(source), -1)
+	if len(codes) == 0 {
+		t.Fatal("no codes found")
+	}
+	for _, m := range codes {
+		if strings.Contains(string(conditions), m[1]) {
+			t.Errorf("%s is also the code of a condition", m[1])
+		}
+		code := fsm.ReasonCode(m[2])
+		for _, r := range []fsm.Reason{code.With(), code.With(1, 2, 3, 4, 5, 6, 7, 8, 9)} {
+			if text := view.Describe(r); strings.Contains(text, "%") || strings.Contains(text, "does not know") {
+				t.Errorf("%s: %s", code, text)
+			}
+		}
+	}
+}
+
+func TestDescribeNestedReasons(t *testing.T) {
+	probes := fsm.ReasonList.With(
+		fsm.ReasonAbout.With("db2", fsm.ReasonPortTimeout.With(300)), fsm.ReasonAbout.With("db3", "100%s"))
+	stop := fsm.Author{Kind: fsm.AuthorNodeStop, Name: "db1"}
+	fault := fsm.FaultDiskFull.With("/data", 32)
+	for want, r := range map[string]fsm.Reason{
+		"": {},
+		"db1 has been silent for 1s, and db2: its port: no answer within 300 ms; db3: 100%s": fsm.ReasonHolderSilent.With("db1", "1s", probes),
+		"cancelled by the stop of db1":              fsm.ReasonCancelled.With(stop),
+		"db1 is unhealthy: " + view.Describe(fault): fsm.ReasonHolderUnhealthy.With("db1", fault),
+	} {
+		if got := view.Describe(r); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
+// The sentinel cannot import this package, so it has the sentences for its own log.
+func TestSentinelsReasonsMatchItsLog(t *testing.T) {
+	calls := 0
+	for _, name := range []string{"sentinel.go", "handle.go"} {
+		source, err := os.ReadFile("../../pgmanager/fence/" + name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, m := range regexp.MustCompile(`setReason\("(\w+)", "([^"]+)"`).FindAllStringSubmatch(string(source), -1) {
+			calls++
+			if got := view.Describe(fsm.ReasonCode(m[1]).With("%s", "%s")); got != m[2] {
+				t.Errorf("%s: the history says %q, and the sentinel's log %q", m[1], got, m[2])
+			}
+		}
+	}
+	if calls == 0 {
+		t.Error("no reasons found")
+	}
+}
