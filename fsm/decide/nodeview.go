@@ -95,6 +95,12 @@ type Postgres struct {
 	// so earlier and the Raft log does not record that yet.
 	SyncOverridden bool
 
+	// Stuck means that the standby has waited for seconds, although the primary accepts it and has the WAL it needs.
+	Stuck bool
+	// AbandonedTimeline is a timeline that the standby may be waiting for, although the primary's does not descend from
+	// it. It is 0 unless the standby has replayed all of its WAL and a restart would choose the primary's timeline.
+	AbandonedTimeline fsm.Timeline
+
 	Delayed bool // The setting recovery_min_apply_delay is in effect.
 	// End is the end of the WAL, replayed or not. It is set only on a delayed standby without an upstream.
 	End         fsm.LSN

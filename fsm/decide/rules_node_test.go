@@ -413,6 +413,11 @@ var nodeExamples = []nodeExample{
 	{"the archive is no second upstream", "R350", standby(removed, func(v *View) { v.PG.WALRemoved = false }), nil},
 	{"nor one without a primary", "R300", standby(removed, fetching, group(free)), Configure{Conf{Phase: Open}}},
 	{"a backup tool takes the log", "R230", primary(logKept), Configure{Conf{Phase: Open, Sync: fsm.NewPair(1, "b", "c"), Epoch: ep(1), Archive: fsm.PgBackRest}}},
+	{"stuck before an abandoned timeline", "R332", standby(stuckBeforeFork), StopPG{}},
+	{"only lags before an abandoned timeline", "R350", standby(stuckBeforeFork, func(v *View) { v.PG.Stuck = false }), nil},
+	{"stuck for another reason", "R350", standby(stuckBeforeFork, func(v *View) { v.PG.AbandonedTimeline = 0 }), nil},
+	{"stuck with WAL that the primary lacks", "R297", standby(stuckBeforeFork, func(v *View) { v.PG.LSN = 101 }), Configure{Conf{Phase: Open}}},
+	{"stuck without a primary", "R300", standby(stuckBeforeFork, group(free)), Configure{Conf{Phase: Open}}},
 	{"slots of a former primary", "R335", standby(func(v *View) { v.PG.SlotsWrong = true }), ReconcileSlots{}},
 	{"logical slots to copy", "R337", standby(func(v *View) { v.PG.CopySlots = true }), StopPG{}},
 	{"a trial has ended", "R338", standby(func(v *View) { v.RunsExpiredTrial = true }), StopPG{}},
@@ -449,6 +454,13 @@ var nodeExamples = []nodeExample{
 
 // removed: the primary no longer has the log that this standby needs, and there is an archive.
 func removed(v *View) { v.PG.Streaming, v.PG.WALRemoved, v.PG.HasArchive = false, true, true }
+
+// stuckBeforeFork: the primary is on timeline 3, and the standby waits for timeline 2, which also forks from timeline 1.
+func stuckBeforeFork(v *View) {
+	first(v)
+	group(func(g *fsm.Group) { g.Grants[1].Timeline = 3 })(v)
+	v.PG.Streaming, v.PG.Timeline, v.PG.LSN, v.PG.Stuck, v.PG.AbandonedTimeline = false, 1, 100, true, 2
+}
 
 func fetching(v *View) { v.Conf.FetchFromArchive = true }
 

@@ -125,6 +125,18 @@ var standbyRules = []NodeRule{
 		},
 	),
 	rule(
+		"R332", "waits for an abandoned timeline",
+		"a running standby that has seen a timeline's history file follows only descendants of that timeline",
+		func(f Facts) bool {
+			return f.CanFollow && f.Relation == Follows && f.PG.AbandonedTimeline != 0 &&
+				(f.PG.Stuck || f.Conf.NoStream && f.ReplayStalledFor >= stalledAfter)
+		},
+		func(f Facts) (Action, string) {
+			return StopPG{}, fmt.Sprintf("timeline %d was abandoned: restarting to follow timeline %d of %s",
+				f.PG.AbandonedTimeline, f.LastGrant.Timeline, f.holderName())
+		},
+	),
+	rule(
 		"R335", "slots on a standby",
 		"members that cascade from it need one; those of a former primary would keep WAL for ever",
 		func(f Facts) bool {

@@ -58,6 +58,8 @@ var routeExamples = []nodeExample{
 	{"cascades", "R340", standby(cascading), nil},
 	{"leaves its relay with the epoch", "R300", standby(cascading, group(free)), Configure{Conf{Phase: Open}}},
 	{"the relay may have what the primary removed", "R350", standby(cascading, func(v *View) { v.PG.Streaming, v.PG.WALRemoved = false, true }), nil},
+	{"archive only, before an abandoned timeline", "R345", standby(archiveOnly, stuckBeforeFork, func(v *View) { v.PG.Stuck, v.Conf.Histories = false, true }), nil},
+	{"and the archive has more", "R332", standby(archiveOnly, stuckBeforeFork, func(v *View) { v.PG.Stuck, v.Conf.Histories, v.ReplayStalledFor = false, true, stalledAfter }), StopPG{}},
 	{"archive only", "R345", standby(archiveOnly), nil},
 	{"the end of the archive is no reason to clone", "R345", standby(archiveOnly, func(v *View) { v.PG.WALRemoved, v.PG.ArchiveMissesWAL = true, true }), nil},
 	{"nostream streams while commits wait for it", "R330", standby(archiveOnly, confirming(1, "b"), func(v *View) { v.Conf.FetchFromArchive = false }), Configure{Conf{Phase: Open, Epoch: ep(1), Upstream: "a"}}},

@@ -108,7 +108,8 @@ func (ob *Observer) addStandbyFacts(
 			ob.log.Warn("could not find out why replay is paused", "error", err)
 		}
 	}
-	pg.WALRemoved, pg.UpstreamRefusal = ob.stall.diagnose(ctx, t, out.Conf, o)
+	pg.WALRemoved, pg.Stuck, pg.UpstreamRefusal = ob.stall.diagnose(ctx, t, out.Conf, o)
+	pg.AbandonedTimeline = ob.stall.findAbandonedTimeline(t.Group.LastPromotion().Timeline, o)
 	pg.HasArchive, pg.ArchiveMissesWAL = ob.archive.CanFetchWAL(), ob.archive.MissesWAL(o.Position)
 }
 

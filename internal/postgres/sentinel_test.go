@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"matriarch/pgmanager/fence"
+	"matriarch/test/harness/pgtest"
 )
 
 // asSentinel is the environment variable that makes the test binary run as a sentinel on the given socket.
@@ -22,7 +23,7 @@ func TestMain(m *testing.M) {
 		}
 		return
 	}
-	os.Exit(m.Run())
+	pgtest.Main(m)
 }
 
 // The loop keeps pinging while the sentinel is replaced, so both may connect. The agent must not mistake its own second

@@ -16,6 +16,9 @@ const (
 	// sourceQueryInterval is how long a standby waits for WAL before it queries its source, and between two queries.
 	sourceQueryInterval = time.Second
 	sourceQueryTimeout  = 5 * time.Second
+	// stuckAfterAnswers is how often the primary must answer that it can serve a stalled standby, before the cause is
+	// taken to be in the standby.
+	stuckAfterAnswers = 5
 )
 
 // stall describes a standby that receives no WAL at one position.
@@ -25,6 +28,7 @@ type stall struct {
 	nextQuery    time.Time
 	isWALRemoved bool   // The upstream no longer has the WAL that the standby needs next.
 	refusal      string // why the upstream sends nothing, or empty if that is unknown
+	readyAnswers int    // consecutive answers that the upstream has the WAL and accepts the standby
 }
 
 // update records where the standby is stalled, and reports whether a query to the upstream is due.
@@ -41,8 +45,13 @@ func (s *stall) update(upstream fsm.NodeID, lsn fsm.LSN, now time.Time) bool {
 
 // recordAnswer stores the upstream's answer, unless the standby has moved on since the query.
 func (s *stall) recordAnswer(upstream fsm.NodeID, lsn fsm.LSN, isWALRemoved bool, refusal string, now time.Time) {
-	if s.upstream == upstream && s.lsn == lsn {
-		s.isWALRemoved, s.refusal, s.nextQuery = isWALRemoved, refusal, now.Add(sourceQueryInterval)
+	if s.upstream != upstream || s.lsn != lsn {
+		return
+	}
+	s.isWALRemoved, s.refusal, s.nextQuery = isWALRemoved, refusal, now.Add(sourceQueryInterval)
+	s.readyAnswers++
+	if isWALRemoved || refusal != "" {
+		s.readyAnswers = 0
 	}
 }
 
@@ -52,26 +61,47 @@ type stallDetector struct {
 	server
 	mu    sync.Mutex
 	stall stall
+
+	// The postmaster that started at historySeenBy was the first to have the history file of historyTimeline.
+	historyTimeline fsm.Timeline
+	historySeenBy   time.Time
+}
+
+// findAbandonedTimeline returns a timeline that may be the standby's recovery target although the primary's timeline
+// does not descend from it, or 0. It returns 0 for a postmaster that was started with the primary's history file, so
+// the standby is restarted at most once for each timeline of the primary.
+func (d *stallDetector) findAbandonedTimeline(primary fsm.Timeline, o pgmanager.Observation) fsm.Timeline {
+	abandoned := d.pg.WAL.FindAbandonedTimeline(o.Timeline, primary)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if abandoned != 0 && d.historyTimeline != primary {
+		d.historyTimeline, d.historySeenBy = primary, o.PostmasterStart
+	}
+	if !o.Settled || !d.historySeenBy.Equal(o.PostmasterStart) {
+		return 0
+	}
+	return abandoned
 }
 
 // diagnose returns the primary's last answer: whether it has removed the WAL that the standby needs next, and why it
-// refuses to stream.
+// refuses to stream. isStuck means that the primary has repeatedly given neither reason.
 func (d *stallDetector) diagnose(
 	ctx context.Context, t agent.Topology, c decide.Conf, o pgmanager.Observation,
-) (isWALRemoved bool, refusal string) {
+) (isWALRemoved, isStuck bool, refusal string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if c.Upstream == "" || c.NoStream || isStreaming(o) {
-		return false, "" // The answer is kept, because a walreceiver also reports "streaming" just before a refusal.
+		// The answer is kept, because a walreceiver also reports "streaming" just before a refusal.
+		return false, false, ""
 	}
 	primary, ok := t.Member(c.Upstream)
 	if ok && (o.Settled || o.Torn) && d.stall.update(c.Upstream, o.Position, time.Now()) {
 		go d.queryPrimary(context.WithoutCancel(ctx), primary, o)
 	}
 	if d.stall.upstream != c.Upstream || d.stall.lsn != o.Position {
-		return false, ""
+		return false, false, ""
 	}
-	return d.stall.isWALRemoved, d.stall.refusal
+	return d.stall.isWALRemoved, d.stall.readyAnswers >= stuckAfterAnswers, d.stall.refusal
 }
 
 func (d *stallDetector) queryPrimary(ctx context.Context, primary fsm.Node, o pgmanager.Observation) {

@@ -54,6 +54,25 @@ func (d *Dir) RemoveReservations() error {
 	return nil
 }
 
+// FindAbandonedTimeline returns a timeline between a standby's own and its primary's that has a history file here but
+// is no ancestor of the primary's, or 0. A running server that has made such a timeline its recovery target accepts
+// only descendants of it. A starting server chooses the newest history file, so the result is 0 unless that file is the
+// primary's.
+func (d *Dir) FindAbandonedTimeline(own, primary fsm.Timeline) fsm.Timeline {
+	ancestors := func(tl fsm.Timeline) []pgconf.HistoryEntry {
+		h, _ := d.ReadHistory(tl) // An unreadable file is no reason for a restart.
+		return h.Entries
+	}
+	for tl := own + 1; tl < primary; tl++ {
+		kept := ancestors(primary)
+		if len(kept) > 0 && !slices.ContainsFunc(kept, func(e pgconf.HistoryEntry) bool { return e.Timeline == tl }) &&
+			len(ancestors(tl)) > 0 && len(ancestors(primary+1)) == 0 {
+			return tl
+		}
+	}
+	return 0
+}
+
 // BridgeTimelines recreates, on a primary, the segment of each timeline that began and ended within one segment. A
 // walsender reads the end of the previous timeline from that file, but with archive_mode a promotion renames it to
 // .partial. A standby that has missed two promotions would then wait forever. The last timeline's segment begins with

@@ -1,6 +1,7 @@
 package pgwal_test
 
 import (
+	"os"
 	"syscall"
 	"testing"
 
@@ -56,4 +57,28 @@ func TestTwoPromotionsInOneSegment(t *testing.T) {
 	p.Must(err)
 	s.Follow(p, pgtest.Epoch(3))
 	s.Eventually("reaches the newest timeline", func(o pgmanager.Observation) bool { return o.Timeline == 4 })
+}
+
+func TestFindAbandonedTimeline(t *testing.T) {
+	const from2, from3, placeholder = "1\t0/10\tx\n2\t0/20\tx\n", "1\t0/10\tx\n2\t0/20\tx\n3\t0/30\tx\n", "# reserved\n"
+	for _, tc := range []struct {
+		name  string
+		files map[fsm.Timeline]string
+		want  fsm.Timeline
+	}{
+		{"a sibling", map[fsm.Timeline]string{3: from2, 4: from2}, 3},
+		{"an ancestor", map[fsm.Timeline]string{3: from2, 4: from3}, 0},
+		{"a reserved number", map[fsm.Timeline]string{3: placeholder, 4: from2}, 0},
+		{"the primary's history is missing", map[fsm.Timeline]string{3: from2}, 0},
+		{"a restart would choose a newer timeline", map[fsm.Timeline]string{3: from2, 4: from2, 5: from3}, 0},
+		{"a start removes the newer placeholder", map[fsm.Timeline]string{3: from2, 4: from2, 5: placeholder}, 3},
+	} {
+		n := pgtest.NewFakeNode(t)
+		for tl, text := range tc.files {
+			n.Must(os.WriteFile(n.Host.WALPath(pgconf.HistoryName(tl)), []byte(text), 0o600))
+		}
+		if got := n.WAL.FindAbandonedTimeline(2, 4); got != tc.want {
+			t.Errorf("%s: timeline %d, want %d", tc.name, got, tc.want)
+		}
+	}
 }

@@ -6,6 +6,9 @@
 // a history that is not its own, and that fsm.Invariant holds on every node after every entry. At the end all faults are healed and
 // the cluster must converge.
 //
+// The model's standbys get a timeline's history together with its first WAL, so none waits for an abandoned timeline
+// (rule R332). The tests of internal/postgres cover that case with real servers.
+//
 // A World can live without one of the rules that keep writes (rules.go); then something must break.
 //
 // A seed fixes faults and their times. Raft's own timers and the order of goroutines are not under its control, so a failure that
