@@ -112,6 +112,21 @@ const (
 	ReasonRestoreOvertaken ReasonCode = "restore_overtaken" // group
 )
 
+// These codes explain a decision that waits for an operator, and their sentences name the command to run.
+const (
+	ReasonAcceptLossByHand  ReasonCode = "accept_loss_by_hand" // group, node, node
+	ReasonTrustByHand       ReasonCode = "trust_by_hand"       // group, node, node
+	ReasonRecoverByHand     ReasonCode = "recover_by_hand"     // group, node, node
+	ReasonCandidateReadOnly ReasonCode = "candidate_read_only"
+	ReasonEndWithLoss       ReasonCode = "end_with_loss" // node, group, node
+	ReasonOtherHistory      ReasonCode = "other_history"
+	ReasonFailoverOff       ReasonCode = "failover_off"       // group, last holder, group
+	ReasonOtherSystemID     ReasonCode = "other_system_id"    // local system identifier, group, its system identifier
+	ReasonMaintenanceEnding ReasonCode = "maintenance_ending" // group
+	ReasonRewindStopped     ReasonCode = "rewind_stopped"     // unfinished work, node
+	ReasonAwaitingSwap      ReasonCode = "awaiting_swap"      // node
+)
+
 // Describable is a typed value that package view can word.
 type Describable interface{ AsReason() Reason }
 

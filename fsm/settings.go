@@ -350,7 +350,7 @@ func (c SettingsPut) apply(e transition) Result {
 		parsed.Databases = c.Settings.Databases // A nil list equals an empty one.
 	}
 	if !reflect.DeepEqual(parsed, c.Settings) {
-		return refuse("the settings contain a value that 'matriarch config set' would not store")
+		return refuse("the settings contain a value that is not valid for its setting")
 	}
 	if old.Backups.Tool != c.Settings.Backups.Tool || old.Backups.Name != c.Settings.Backups.Name {
 		resetBackupState(e)

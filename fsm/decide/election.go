@@ -1,7 +1,6 @@
 package decide
 
 import (
-	"fmt"
 	"slices"
 	"time"
 
@@ -103,9 +102,9 @@ func (f GroupFacts) manualFailoverHint() string {
 		f.Group.Op != nil {
 		return ""
 	}
-	first, how := "", "--accept-data-loss"
+	hint := fsm.ReasonAcceptLossByHand
 	if f.Group.Sync.Unknown {
-		how = "--trust"
+		hint = fsm.ReasonTrustByHand
 	}
 	all := slices.DeleteFunc(slices.Concat(f.Ranked, f.QuorumRecruits, f.Recruits),
 		func(r Recruit) bool { return !f.Group.MayHold(r.Node) })
@@ -117,7 +116,7 @@ func (f GroupFacts) manualFailoverHint() string {
 		best = all[i]
 	} else {
 		// Data of another history can be trusted only after a recovery.
-		first, how = "'matriarch recover', and then ", "--trust"
+		hint = fsm.ReasonRecoverByHand
 	}
 	for _, r := range all { // A member that has lost WAL may still have more than the others.
 		if r.HasLostWAL(f.State, f.Group) && r.hasGroupHistory(f.Group) && r.Lineage == best.Lineage &&
@@ -126,8 +125,7 @@ func (f GroupFacts) manualFailoverHint() string {
 		}
 	}
 	name := f.State.Name(best.Node)
-	return fmt.Sprintf("; only if the others never come back: %s'matriarch failover --group %d --candidate %s %s' "+
-		"goes on with what %s has", first, f.Group.ID, name, how, name)
+	return f.Describe.Text(hint.With(f.Group.ID, name, name))
 }
 
 // explainWinner says why the recruit was chosen.

@@ -101,8 +101,7 @@ func ChooseSwitchoverCandidate(
 	return chooseEligible(s, g, to, func(n fsm.Node) string {
 		why := TakeoverObstacle(s, g, n, heard, describe)
 		if why == "" && n.Report.IsReadOnlyLocally() {
-			return "it would take no writes, as default_transaction_read_only is on there: " +
-				"'matriarch status' shows the fix"
+			return describe.Text(fsm.ReasonCandidateReadOnly.With())
 		}
 		return why
 	})

@@ -274,6 +274,7 @@ func TestThereIsAWayOut(t *testing.T) {
 	turn.Property(t, func(t *rapid.T) {
 		v := drawElection(t)
 		v.Group.Sync.Unknown = rapid.IntRange(0, 4).Draw(t, "unknown") == 0
+		v.Describe = DescribeForTest
 		p := Cluster(v)
 		if _, ok := p.Action.(GrantLease); ok || len(v.Recruits) == 0 {
 			return

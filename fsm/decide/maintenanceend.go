@@ -59,8 +59,7 @@ func CheckMaintenanceEnd(
 		err = fmt.Errorf("%s may no longer have all its commits: %s", s.Name(next), describe.Text(loss))
 	}
 	if err != nil {
-		return fmt.Errorf("%w. To go on with the data of %s and lose such commits: "+
-			"'matriarch maintenance end --group %d --primary %[2]s --accept-data-loss'", err, s.Name(next), g.ID)
+		return fmt.Errorf("%w. %s", err, describe.Text(fsm.ReasonEndWithLoss.With(s.Name(next), g.ID, s.Name(next))))
 	}
 	return nil
 }

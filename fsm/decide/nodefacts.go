@@ -107,7 +107,7 @@ func (f Facts) rejoinWithoutLogin() (a Action, how string) {
 	case known && relation == Diverged && f.Clonable:
 		return Rewind{f.Group.Lease.Holder, f.Epoch, fork}, "rewinding to"
 	}
-	return nil, "its data has another history ('matriarch reinit' clones it) than that of"
+	return nil, f.Describe.Text(fsm.ReasonOtherHistory.With())
 }
 
 // canFollowWhileStarting reports whether the primary has this server's shutdown checkpoint. The server can then be set

@@ -58,7 +58,7 @@ var beginRules = []ClusterRule{
 	rule(
 		"C050", "under maintenance", "operators work on the servers; the lease stays with its holder",
 		func(f GroupFacts) bool { return f.Group.Maintenance != nil },
-		func(f GroupFacts) (ClusterAction, string) { return nil, maintenanceText(f.Group) },
+		func(f GroupFacts) (ClusterAction, string) { return nil, maintenanceText(f.Group, f.Describe) },
 	).withClass(ClassMaintenance),
 	restoredGroup,
 	rule(
@@ -117,10 +117,7 @@ var electionRules = []ClusterRule{
 		"C230", "automatic_failover off, and the last primary is away", "no automatic change of primary",
 		func(f GroupFacts) bool { return f.isFailoverOff() && !f.isAlive(f.Group.LastHolder) },
 		func(f GroupFacts) (ClusterAction, string) {
-			return nil, fmt.Sprintf(
-				"group %d has no primary, and automatic_failover is off: bring %s back, "+
-					"switch it on (matriarch config set --group %d automatic_failover=true), or fail over by hand",
-				f.Group.ID, f.lastHolderName(), f.Group.ID)
+			return nil, f.Describe.Text(fsm.ReasonFailoverOff.With(f.Group.ID, f.lastHolderName(), f.Group.ID))
 		},
 	).withClass(ClassFailoverOff),
 	rule(

@@ -62,13 +62,7 @@ var maintenanceRules = onlyDuringMaintenance([]NodeRule{
 				f.Local.SystemID != f.Group.SystemID
 		},
 		func(f Facts) (Action, string) {
-			return nil, fmt.Sprintf(
-				"the data directory here is of another database cluster (system identifier %s, "+
-					"that of group %d is %s), as after pg_upgrade or initdb: put the former one back, "+
-					"and the maintenance ends; "+
-					"or make a new cluster of this one with 'matriarch bootstrap --adopt'", f.Local.SystemID,
-				f.Group.ID,
-				f.Group.SystemID)
+			return nil, f.Describe.Text(fsm.ReasonOtherSystemID.With(f.Local.SystemID, f.Group.ID, f.Group.SystemID))
 		},
 	),
 	rule(
@@ -83,7 +77,7 @@ var maintenanceRules = onlyDuringMaintenance([]NodeRule{
 		"R035", "leave PostgreSQL alone", "no deadline, no watchdog: the Raft log keeps the lease",
 		func(f Facts) bool { return !f.Sentinel.InMaintenance },
 		func(f Facts) (Action, string) {
-			return BeginMaintenance{f.Group.Maintenance.Number}, maintenanceText(f.Group)
+			return BeginMaintenance{f.Group.Maintenance.Number}, maintenanceText(f.Group, f.Describe)
 		},
 	),
 	rule(
@@ -101,15 +95,14 @@ var maintenanceRules = onlyDuringMaintenance([]NodeRule{
 	rule(
 		"R050", "under maintenance", "",
 		always,
-		func(f Facts) (Action, string) { return nil, maintenanceText(f.Group) },
+		func(f Facts) (Action, string) { return nil, maintenanceText(f.Group, f.Describe) },
 	),
 })
 
-func maintenanceText(g fsm.Group) string {
+func maintenanceText(g fsm.Group, describe Describer) string {
 	text := fmt.Sprintf("group %d is under maintenance, begun by %s: PostgreSQL is left alone", g.ID, g.Maintenance.By)
 	if g.Maintenance.Ending {
-		text += fmt.Sprintf("; it ends once the primary's node answers. If that is lost, "+
-			"'matriarch maintenance end --group %d --primary NODE' goes on with another", g.ID)
+		text += describe.Text(fsm.ReasonMaintenanceEnding.With(g.ID))
 	}
 	return text
 }

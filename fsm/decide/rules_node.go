@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"matriarch/fsm"
 )
 
 // Node decides what a node does about its PostgreSQL: the first rule that holds.
@@ -189,9 +191,7 @@ var startingRules = []NodeRule{
 			return f.Settings.RewindFailure == RewindStop && !f.Running && f.Local.RewindFailed
 		},
 		func(f Facts) (Action, string) {
-			return nil, fmt.Sprintf(
-				"%s: the setting rewind_failure says stop; its data stays as it is until 'matriarch reinit %s' "+
-					"clones it again", f.Local.Unfinished, f.Node.Name)
+			return nil, f.Describe.Text(fsm.ReasonRewindStopped.With(f.Local.Unfinished, f.Node.Name))
 		},
 	).withClass(ClassNeedsOperator),
 	restoredData,

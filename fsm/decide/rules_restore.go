@@ -1,10 +1,6 @@
 package decide
 
-import (
-	"fmt"
-
-	"matriarch/fsm"
-)
+import "matriarch/fsm"
 
 // restoredData and restoredGroup bring a restored copy into force.
 var (
@@ -30,9 +26,7 @@ var (
 		"C060", "restored data takes its place", "an operator requested the restore",
 		func(f GroupFacts) bool { return f.Group.Restore != nil && f.Group.Restore.Final && !f.Group.Held() },
 		func(f GroupFacts) (ClusterAction, string) {
-			return nil, fmt.Sprintf(
-				"waiting until %s has put the restored copy in the place of its data; "+
-					"'matriarch restore --abort' goes on with the former data", f.State.Name(f.Group.Restore.Node))
+			return nil, f.Describe.Text(fsm.ReasonAwaitingSwap.With(f.State.Name(f.Group.Restore.Node)))
 		},
 	)
 )

@@ -186,10 +186,7 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) st
 	if zone != nil {
 		stamp = Time(e.Time, zone)
 	}
-	gap := ""
-	if e.Gap != nil {
-		gap = wording.Gap(*e.Gap)
-	}
+	gap := wording.Gap(*cmp.Or(e.Gap, new(fsm.WALGap)))
 	// A Replacer does not search the values that it inserts, so a value may contain braces.
 	return strings.NewReplacer(
 		"{node}", node, "{ to node}", when(e.Node != "" && e.Operation != fsm.Restart, " to "+node),

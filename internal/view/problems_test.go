@@ -373,6 +373,7 @@ func TestFiveAnswers(t *testing.T) {
 		Grade: view.Down, Sign: "X", Headline: "Group 1 takes no writes for 12 s", Now: "waits for work1-1 or work1-2, which may have newer commits (C310)",
 		You: "start work1-1 and work1-2", Runbook: "no-primary", Last: "7 s ago, group 1: work1-2 stopped being primary (unplanned)",
 		Help: "matriarch runbook no-primary", Key: "Group 1 takes no writes",
+		Step: view.NextStep{Advice: "start work1-1 and work1-2"},
 	}
 	if got := view.NewCluster(viewtest.NoPrimary()).Summary; got != want {
 		t.Errorf("%+v", got)

@@ -90,6 +90,29 @@ var reasonFormats = map[fsm.ReasonCode]string{
 	fsm.ReasonTesterSilent:     "%s, which was running it, does not answer",
 	fsm.ReasonRestoreAborted:   "given up by %s",
 	fsm.ReasonRestoreOvertaken: "group %s has elected a primary meanwhile; restore again",
+
+	fsm.ReasonAcceptLossByHand: "; only if the others never come back: " +
+		"'matriarch failover --group %s --candidate %s --accept-data-loss' goes on with what %s has",
+	fsm.ReasonTrustByHand: "; only if the others never come back: " +
+		"'matriarch failover --group %s --candidate %s --trust' goes on with what %s has",
+	fsm.ReasonRecoverByHand: "; only if the others never come back: 'matriarch recover', and then " +
+		"'matriarch failover --group %s --candidate %s --trust' goes on with what %s has",
+	fsm.ReasonCandidateReadOnly: "it would take no writes, as default_transaction_read_only is on there: " +
+		"'matriarch status' shows the fix",
+	fsm.ReasonEndWithLoss: "To go on with the data of %s and lose such commits: " +
+		"'matriarch maintenance end --group %s --primary %s --accept-data-loss'",
+	fsm.ReasonOtherHistory: "its data has another history ('matriarch reinit' clones it) than that of",
+	fsm.ReasonFailoverOff: "group %s has no primary, and automatic_failover is off: bring %s back, " +
+		"switch it on (matriarch config set --group %s automatic_failover=true), or fail over by hand",
+	fsm.ReasonOtherSystemID: "the data directory here is of another database cluster (system identifier %s, " +
+		"that of group %s is %s), as after pg_upgrade or initdb: put the former one back, and the maintenance " +
+		"ends; or make a new cluster of this one with 'matriarch bootstrap --adopt'",
+	fsm.ReasonMaintenanceEnding: "; it ends once the primary's node answers. If that is lost, " +
+		"'matriarch maintenance end --group %s --primary NODE' goes on with another",
+	fsm.ReasonRewindStopped: "%s: the setting rewind_failure says stop; its data stays as it is until " +
+		"'matriarch reinit %s' clones it again",
+	fsm.ReasonAwaitingSwap: "waiting until %s has put the restored copy in the place of its data; " +
+		"'matriarch restore --abort' goes on with the former data",
 }
 
 // Describe returns the sentence of a reason or a condition. It is empty for a zero value.
