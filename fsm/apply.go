@@ -15,8 +15,9 @@ type Result struct {
 	OK     bool   `json:"ok"`
 	Reason string `json:"reason,omitempty"`
 	Hint   Hint   `json:"hint,omitzero"`
-	Epoch  Epoch  `json:"epoch"` // Epoch is the new epoch after a GrantLease.
-	Fatal  bool   `json:"-"`     // Fatal means that the command is unknown, and the node must stop.
+	By     Author `json:"by,omitzero"` // By has requested the conflicting work. Reason has {by} in place of the name.
+	Epoch  Epoch  `json:"epoch"`       // Epoch is the new epoch after a GrantLease.
+	Fatal  bool   `json:"-"`           // Fatal means that the command is unknown, and the node must stop.
 
 	// Index is the index of a state that includes the entry. The Raft leader sets it in its answer, so that the proposer
 	// can recognize an older state. It is zero in the replicated state.

@@ -1,5 +1,7 @@
 package fsm
 
+import "reflect"
+
 // AuthorKind says who or what has requested a change, and through which front end.
 type AuthorKind string
 
@@ -26,26 +28,9 @@ type Author struct {
 // UserAuthor returns the author of the changes that a user makes on the command line.
 func UserAuthor(name string) Author { return Author{Kind: AuthorUser, Name: name} }
 
-// String names the author in a sentence.
-func (a Author) String() string {
-	switch a.Kind {
-	case AuthorAccount:
-		if a.Host != "" {
-			return a.Name + "@" + a.Host
-		}
-	case AuthorREST:
-		return "http client " + a.Host
-	case AuthorPage:
-		if a.Reason != "" {
-			a.Host += ": " + a.Reason
-		}
-		return a.Name + " (web page, " + a.Host + ")"
-	case AuthorNodeStop:
-		return "the stop of " + a.Name
-	case AuthorMatriarch:
-		return "matriarch"
-	case AuthorHealthCheck:
-		return "matriarch, as the primary is unhealthy"
-	}
-	return a.Name
+// withAuthor returns the refusal with the author for whom {by} stands in its reason.
+func (r Result) withAuthor(by Author) Result {
+	walkStrings(reflect.ValueOf(&by).Elem(), "", rememberedRule, sanitizeString)
+	r.By = by
+	return r
 }

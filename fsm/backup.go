@@ -134,8 +134,8 @@ func (c BackupBegin) apply(e transition) Result {
 	case e.Cluster.Settings.Backups.Tool == "":
 		return refuse("backups are off: choose a tool").withHint(HintChooseBackupTool, "")
 	case run != nil:
-		return refuse("group %d: a backup that %s asked for is under way since %s",
-			c.Group, run.By, run.At.UTC().Format("15:04 UTC"))
+		return refuse("group %d: a backup that {by} asked for is under way since %s",
+			c.Group, run.At.UTC().Format("15:04 UTC")).withAuthor(run.By)
 	case !g.Opened():
 		return refuse("group %d has no open primary, which makes its backups", c.Group)
 	}

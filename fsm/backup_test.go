@@ -31,7 +31,7 @@ func TestBackupCommands(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			s, _ := play(t, NewState(), tc.first...)
 			_, res := play(t, s, tc.cmd)
-			if res.OK != (tc.refuse == "") || !strings.Contains(fmt.Sprint(res.Reason, " ", res.Hint), tc.refuse) {
+			if res.OK != (tc.refuse == "") || !strings.Contains(fmt.Sprint(reasonWithAuthor(res), " ", res.Hint), tc.refuse) {
 				t.Errorf("%+v, want %q", res, tc.refuse)
 			}
 		})

@@ -77,7 +77,8 @@ func (c MaintenanceSet) apply(e transition) Result {
 	case !g.Opened() || g.Lease.Revoked:
 		return refuse("group %d has no open primary to leave alone", c.Group).withHint(HintDisableFailover, c.Group)
 	case g.Op != nil:
-		return refuse("group %d: a %s asked for by %s is under way: wait for its end", c.Group, g.Op.Kind, g.Op.By)
+		return refuse("group %d: a %s asked for by {by} is under way: wait for its end", c.Group, g.Op.Kind).
+			withAuthor(g.Op.By)
 	}
 	next := Maintenance{Number: e.index, By: c.By, At: e.at, Until: e.at.Add(c.For)}
 	if ending := g.Maintenance; ending != nil { // The members have been left alone without a break.
@@ -119,8 +120,8 @@ func (c MaintenanceOver) apply(e transition) Result {
 // checkNotInMaintenance refuses a command while the group is under maintenance.
 func (g Group) checkNotInMaintenance() Result {
 	if m := g.Maintenance; m != nil {
-		return refuse("group %d is under maintenance, begun by %s: end it first", g.ID, m.By).
-			withHint(HintEndMaintenance, g.ID)
+		return refuse("group %d is under maintenance, begun by {by}: end it first", g.ID).
+			withAuthor(m.By).withHint(HintEndMaintenance, g.ID)
 	}
 	return done
 }

@@ -125,8 +125,8 @@ func (c OperationPut) apply(e transition) Result {
 	case g.Op != nil && g.Op.ID == op.ID || g.Planned != nil && g.Planned.ID == op.ID:
 		return done
 	case g.Restore != nil && op.BlocksClients() && op.Due.IsZero():
-		return refuse("group %d: a restore that %s asked for is under way, and this would end it: wait, or cancel it",
-			c.Group, g.Restore.By).withHint(HintAbortRestore, "")
+		return refuse("group %d: a restore that {by} asked for is under way, and this would end it: wait, or cancel it",
+			c.Group).withAuthor(g.Restore.By).withHint(HintAbortRestore, "")
 	case op.BlocksClients() && !op.Due.IsZero():
 		return scheduleOperation(e, g, op)
 	}
@@ -173,7 +173,7 @@ func beginOperation(e transition, g Group, op Operation) Result {
 	case op.AcceptLoss && (op.Kind != Failover || op.To == ""):
 		return refuse("group %d: the loss of data is accepted only for a failover to a node that is named", g.ID)
 	case g.Op != nil:
-		return refuse("group %d: a %s asked for by %s is under way", g.ID, g.Op.Kind, g.Op.By)
+		return refuse("group %d: a %s asked for by {by} is under way", g.ID, g.Op.Kind).withAuthor(g.Op.By)
 	case g.Held() && g.Lease.Holder == op.To && op.Kind != Restart:
 		return refuse("%s is the primary of group %d already", e.Name(op.To), g.ID)
 	}
@@ -272,7 +272,7 @@ func beginScheduledOperation(e transition, g Group, c OperationMove) Result {
 	g.Planned = nil
 	e.Groups[g.ID] = g
 	if res := beginOperation(e, g, op); !res.OK {
-		ending := Ending{Outcome: Failed, Reason: Quote(res.Reason), Hint: res.Hint}
+		ending := Ending{Outcome: Failed, Reason: ReasonRefused.With(res.Reason, res.By), Hint: res.Hint}
 		recordOperationEnd(e, &g, op, EventOperationRefused, ending)
 		e.Groups[g.ID] = g
 	}

@@ -166,7 +166,7 @@ func TestPlannedOperation(t *testing.T) {
 		t.Errorf("planned %+v, last %+v", g.Planned, g.LastOp)
 	}
 	late, res := play(t, s, Expire{0, ep(1)}, OperationMove{Group: 0, ID: "op", To: Check})
-	if g := late.Groups[0]; !res.OK || g.Op != nil || g.Planned != nil || !strings.Contains(g.LastOp.Reason.Value, "no open primary") {
+	if g := late.Groups[0]; !res.OK || g.Op != nil || g.Planned != nil || !strings.Contains(g.LastOp.Reason.Args[0].Value, "no open primary") {
 		t.Errorf("%+v: op %+v, planned %+v, last %+v", res, g.Op, g.Planned, g.LastOp)
 	}
 }

@@ -133,14 +133,15 @@ func (c ParametersPut) apply(e transition) Result {
 		return refuse("%s is the primary of group %d: only a standby tries parameters", n.Name, n.Group)
 	}
 	if was.Revision > c.Base {
-		who := "an unknown user"
+		who, by := "an unknown user", Author{}
 		for _, change := range t.Changes {
-			if change.Revision == was.Revision {
-				who = change.By.String()
+			if change.Revision == was.Revision && change.By.Kind != "" {
+				who, by = "{by}", change.By
 			}
 		}
 		return refuseConflict("%s made a concurrent change: revision %d changed the same parameters, and yours began "+
-			"with revision %d", who, was.Revision, c.Base).withHint(HintEditAgain, "")
+			"with revision %d", who, was.Revision, c.Base).
+			withAuthor(by).withHint(HintEditAgain, "")
 	}
 	if err := c.Parameters.Validate(); err != nil {
 		return refuse("%s", err)

@@ -75,7 +75,7 @@ func TestParametersRefused(t *testing.T) {
 		{"too much", ParametersPut{Scope: ClusterScope, Base: 1, Parameters: values("a.b", strings.Repeat("x", maxParameters))}, "64 kB"},
 	} {
 		next, res := play(t, s, c.put)
-		if res.OK || !strings.Contains(res.Reason, c.want) || next.Cluster.Parameters.Revision != 1 {
+		if res.OK || !strings.Contains(reasonWithAuthor(res), c.want) || next.Cluster.Parameters.Revision != 1 {
 			t.Errorf("%s: %+v", c.name, res)
 		}
 	}

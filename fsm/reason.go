@@ -20,10 +20,11 @@ type ReasonCode string
 
 // These codes are parts of other reasons.
 const (
-	ReasonList   ReasonCode = "list"   // reasons that are shown one after another
-	ReasonRemark ReasonCode = "remark" // a reason that is appended in parentheses
-	ReasonAbout  ReasonCode = "about"  // subject, reason
-	ReasonAuthor ReasonCode = "author" // the fields of an Author
+	ReasonList    ReasonCode = "list"    // reasons that are shown one after another
+	ReasonRemark  ReasonCode = "remark"  // a reason that is appended in parentheses
+	ReasonAbout   ReasonCode = "about"   // subject, reason
+	ReasonAuthor  ReasonCode = "author"  // the fields of an Author
+	ReasonRefused ReasonCode = "refused" // Result.Reason, Result.By
 )
 
 // These codes explain an election.

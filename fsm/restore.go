@@ -188,7 +188,8 @@ func markRestoreReady(e transition, g Group, f *Fork) Result {
 		case x.Epoch != x.Restore.Epoch:
 			return refuse("group %d has begun another timeline since: restore again", id)
 		case x.Op != nil:
-			return refuse("group %d: a %s asked for by %s is under way", id, x.Op.Kind, x.Op.By)
+			return refuse("group %d: a %s asked for by {by} is under way", id, x.Op.Kind).
+				withAuthor(x.Op.By)
 		case x.Maintenance != nil:
 			return x.checkNotInMaintenance()
 		}

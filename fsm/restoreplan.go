@@ -108,8 +108,8 @@ func (s *State) chooseRestoreNode(g Group, silent []NodeID) (best NodeID) {
 func (s restorePlanner) checkMayRestore(g Group, r Restore, asked time.Time) Result {
 	switch archiving := s.Nodes[r.Node].Report.ArchiveError(); {
 	case g.Restore != nil:
-		return refuse("group %d: a restore that %s asked for is under way", g.ID, g.Restore.By).
-			withHint(HintAbortOtherRestore, "")
+		return refuse("group %d: a restore that {by} asked for is under way", g.ID).
+			withAuthor(g.Restore.By).withHint(HintAbortOtherRestore, "")
 	case g.Maintenance != nil:
 		return g.checkNotInMaintenance()
 	case r.Node == "":

@@ -49,8 +49,8 @@ func (c RestoreTestBegin) apply(e transition) Result {
 	case !ok:
 		return refuse("group %d is not known", c.Group)
 	case run != nil && (c.First || !run.First):
-		return refuse("group %d: a restore test that %s asked for is under way since %s",
-			c.Group, run.By, run.At.UTC().Format("15:04 UTC"))
+		return refuse("group %d: a restore test that {by} asked for is under way since %s",
+			c.Group, run.At.UTC().Format("15:04 UTC")).withAuthor(run.By)
 	case g.Restore != nil:
 		return refuse("group %d is being restored", c.Group)
 	case !g.Opened():

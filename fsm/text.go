@@ -56,8 +56,10 @@ func (r Report) Sanitized() Report {
 }
 
 func sanitizeStrings(v reflect.Value) {
-	walkStrings(v, "", messageRule, func(_, text string, rule textRule) string { return rule.sanitize(text) })
+	walkStrings(v, "", messageRule, sanitizeString)
 }
+
+func sanitizeString(_, text string, rule textRule) string { return rule.sanitize(text) }
 
 // textRule says what a string may contain.
 type textRule struct {

@@ -54,7 +54,9 @@ func RestoreTestsDue(s *fsm.State, now time.Time, silent func(fsm.NodeID) bool) 
 		if run != nil || !g.Opened() || g.Maintenance != nil || g.Restore != nil || g.Backups.Run != nil {
 			continue
 		}
-		begin := fsm.RestoreTestBegin{Group: id, ID: fmt.Sprintf("%d-%d", id, s.Index), By: fsm.Author{Kind: fsm.AuthorMatriarch}}
+		begin := fsm.RestoreTestBegin{
+			Group: id, ID: fmt.Sprintf("%d-%d", id, s.Index), By: fsm.Author{Kind: fsm.AuthorMatriarch},
+		}
 		if !set.SkipFirstTest && g.Op == nil {
 			begin.Repo, begin.First = unprovedRepository(g, now)
 		}

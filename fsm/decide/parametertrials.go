@@ -14,7 +14,9 @@ func EndExpiredTrials(s *fsm.State, now time.Time) (out []fsm.ParametersPut) {
 		}
 		primary, _ := s.Primary(s.Nodes[scope.Node()].Group)
 		if primary.ID == scope.Node() || !now.Before(p.Until) {
-			out = append(out, fsm.ParametersPut{Scope: scope, Base: s.Cluster.Parameters.Revision, By: fsm.Author{Kind: fsm.AuthorMatriarch}})
+			out = append(out, fsm.ParametersPut{
+				Scope: scope, Base: s.Cluster.Parameters.Revision, By: fsm.Author{Kind: fsm.AuthorMatriarch},
+			})
 		}
 	}
 	return out

@@ -100,7 +100,8 @@ var maintenanceRules = onlyDuringMaintenance([]NodeRule{
 })
 
 func maintenanceText(g fsm.Group, describe Describer) string {
-	text := fmt.Sprintf("group %d is under maintenance, begun by %s: PostgreSQL is left alone", g.ID, g.Maintenance.By)
+	text := fmt.Sprintf("group %d is under maintenance, begun by %s: PostgreSQL is left alone", g.ID,
+		describe.Text(g.Maintenance.By))
 	if g.Maintenance.Ending {
 		text += describe.Text(fsm.ReasonMaintenanceEnding.With(g.ID))
 	}

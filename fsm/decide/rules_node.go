@@ -112,7 +112,7 @@ var startingRules = []NodeRule{
 		},
 		func(f Facts) (Action, string) {
 			return StepDown{f.Epoch},
-				fmt.Sprintf("a %s was asked for by %s: stopping cleanly", f.Group.Op.Kind, f.Group.Op.By)
+				fmt.Sprintf("a %s was asked for by %s: stopping cleanly", f.Group.Op.Kind, f.Describe.Text(f.Group.Op.By))
 		},
 	),
 	rule(

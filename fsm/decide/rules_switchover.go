@@ -55,7 +55,7 @@ var plannedRules = []ClusterRule{
 		func(f GroupFacts) (ClusterAction, string) {
 			p := f.Group.Planned
 			return MoveOperation{ID: p.ID, To: fsm.Check},
-				fmt.Sprintf("the time of the %s planned by %s has come", p.Kind, p.By)
+				fmt.Sprintf("the time of the %s planned by %s has come", p.Kind, f.Describe.Text(p.By))
 		},
 	),
 	rule(

@@ -10,6 +10,7 @@ import (
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
 	"matriarch/internal/poll"
+	"matriarch/internal/view/wording"
 )
 
 // applyTimeout is how long propose waits for a committed command to reach this node's copy of the state.
@@ -62,7 +63,7 @@ func (c *controlPlane) submit(ctx context.Context, cmd fsm.Command) error {
 		return fmt.Errorf("propose %s: %w", cmd.Kind(), err)
 	}
 	if !res.OK {
-		return fmt.Errorf("propose %s: refused: %s", cmd.Kind(), res.Reason)
+		return fmt.Errorf("propose %s: refused: %s", cmd.Kind(), wording.Refusal(res))
 	}
 	return nil
 }

@@ -14,6 +14,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/ops"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 )
 
 // ignoredKeys are settings of Patroni that need no counterpart.
@@ -170,7 +171,7 @@ func buildCommands(s *fsm.State, n fsm.Node, doc map[string]any, by fsm.Author) 
 		switch key, isPatroniKey := keys[name]; {
 		case name == "pause" && g.Maintenance != nil && v != true:
 			err = statusErrorf(http.StatusConflict, "group %d is under maintenance, begun by %s: end it with "+
-				"'matriarch maintenance end --group %[1]d'", g.ID, g.Maintenance.By)
+				"'matriarch maintenance end --group %[1]d'", g.ID, wording.Author(g.Maintenance.By))
 		case isPatroniKey:
 			err = key.change(&set, &groupSet, name, cmp.Or(v, defaults[name].value))
 		case slices.Contains(ignoredKeys, name):

@@ -13,6 +13,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/poll"
+	"matriarch/internal/view/wording"
 )
 
 // Leadership gives access to the cluster during one term as Raft leader.
@@ -386,7 +387,7 @@ func (t *term) commit(ctx context.Context, c fsm.Command) {
 	case err != nil:
 		t.cfg.Log.Warn("proposal without an answer", "command", c.Kind(), "error", err)
 	case !res.OK:
-		t.cfg.Log.Warn("proposal refused", "command", c.Kind(), "reason", res.Reason)
+		t.cfg.Log.Warn("proposal refused", "command", c.Kind(), "reason", wording.Refusal(res))
 	default:
 		t.wake.Notify()
 	}

@@ -13,6 +13,7 @@ import (
 	"matriarch/internal/ops"
 	"matriarch/internal/ops/citusops"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 )
 
 // actions lists the actions of the page. Each function fills a plan and changes nothing. No action gives up a commit,
@@ -107,7 +108,7 @@ func (a *plan) cancel(context.Context) error {
 	}
 	a.setTitle("Cancel the "+string(op.Kind)+" of group %d?", "Cancel the "+string(op.Kind),
 		"matriarch "+string(op.Kind)+" --group %d --cancel")
-	a.addEffect("The %s that %s requested is dropped. The primary stays.", op.Kind, op.By)
+	a.addEffect("The %s that %s requested is dropped. The primary stays.", op.Kind, wording.Author(op.By))
 	a.subject, a.cmd = op.ID, drop
 	return nil
 }

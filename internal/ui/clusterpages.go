@@ -179,7 +179,7 @@ func (p *screen) backupsOf(g fsm.Group) section {
 		s.fact("Backup under way", "on %s since %s", p.st.State.Name(b.Run.Node), p.formatWithAge(b.Run.At))
 	}
 	if r := g.Restore; r != nil {
-		s.fact("Restore under way", "requested by %s", r.By)
+		s.fact("Restore under way", "requested by %s", wording.Author(r.By))
 	}
 	switch t := b.LastTest; {
 	case b.RunningTest != nil:
@@ -209,7 +209,7 @@ func (p *screen) settings() {
 	state := p.st.State
 	author := func(key string) string {
 		a, ok := state.Authors[key]
-		return either(ok, a.By.String()+", "+formatTime(a.At), "")
+		return either(ok, wording.Author(a.By)+", "+formatTime(a.At), "")
 	}
 	head := []string{"Setting", "Value", "Default", "Changed by", "Meaning"}
 	all := section{Title: "Cluster", Table: table{Head: head}, Hint: "To change one: `matriarch config set KEY=VALUE`."}
@@ -250,7 +250,7 @@ func parametersSection(state *fsm.State) section {
 				continue
 			}
 			for _, name := range fsm.ChangedParameters(c.Previous, after) {
-				authors[name] = cmp.Or(authors[name], c.By.String()+", "+formatTime(c.At))
+				authors[name] = cmp.Or(authors[name], wording.Author(c.By)+", "+formatTime(c.At))
 			}
 			after = c.Previous
 		}

@@ -11,6 +11,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 )
 
 type groupBody struct {
@@ -104,10 +105,11 @@ func (p *screen) newMemberDetails(m view.Member, primary *view.Self) memberDetai
 func describeOperation(g fsm.Group) string {
 	switch {
 	case g.Op != nil:
-		return fmt.Sprintf("A %s requested by %s is under way%s.", g.Op.Kind, g.Op.By,
+		return fmt.Sprintf("A %s requested by %s is under way%s.", g.Op.Kind, wording.Author(g.Op.By),
 			either(g.Op.Phase == "", "", ", in phase "+g.Op.Phase))
 	case g.Planned != nil:
-		return fmt.Sprintf("%s planned a %s for %s.", g.Planned.By, g.Planned.Kind, formatTime(g.Planned.Due))
+		return fmt.Sprintf("%s planned a %s for %s.", wording.Author(g.Planned.By), g.Planned.Kind,
+			formatTime(g.Planned.Due))
 	case g.LastOp != nil:
 		return fmt.Sprintf("The %s requested at %s %s: %s.", g.LastOp.Kind, formatTime(g.LastOp.At),
 			either(g.LastOp.Succeeded(), "is done", "was given up"), view.EndingText(g.LastOp.Ending))

@@ -15,6 +15,7 @@ import (
 	"matriarch/internal/authz"
 	"matriarch/internal/ops"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 	"matriarch/transport/rpc"
 )
 
@@ -192,7 +193,7 @@ func (s *Server) executeAction(w http.ResponseWriter, r *http.Request) {
 		s.renderMessage(w, p, http.StatusConflict, "Nothing was changed", "Refused: "+err.Error())
 		return
 	}
-	s.cfg.Log.Info("action on the web page", "by", a.runner.By.String(), "command", a.Command)
+	s.cfg.Log.Info("action on the web page", "by", wording.Author(a.runner.By), "command", a.Command)
 	err = a.execute(ctx)
 	s.statuses.invalidate()
 	s.citus.invalidate()

@@ -8,6 +8,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/view/wording"
 )
 
 // These are the kinds of a Change besides the operations that an operator can request.
@@ -88,9 +89,9 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 	for _, h := range s.History[g] {
 		switch {
 		case h.Kind == fsm.EventRestoreFinal:
-			kind, by = Restored, h.By.String()
+			kind, by = Restored, wording.Author(h.By)
 		case h.Kind == fsm.EventOperationBegun:
-			if by = h.By.String(); kind != Restored { // A restore ends with a failover, which promotes the copy.
+			if by = wording.Author(h.By); kind != Restored { // A restore ends with a failover, which promotes the copy.
 				kind = h.Operation
 			}
 		case h.Kind == fsm.EventOperationEnded && h.Ending.Succeeded():

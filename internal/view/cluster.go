@@ -9,6 +9,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/view/wording"
 )
 
 // Cluster is the whole cluster as list and status show it.
@@ -83,7 +84,8 @@ func newOperationView(s *fsm.State, op *fsm.Operation) *OperationView {
 		return nil
 	}
 	return &OperationView{
-		ID: op.ID, Kind: op.Kind, From: s.Name(op.From), To: s.Name(op.To), Phase: op.Phase, By: op.By.String(), At: op.At,
+		ID: op.ID, Kind: op.Kind, From: s.Name(op.From), To: s.Name(op.To), Phase: op.Phase,
+		By: wording.Author(op.By), At: op.At,
 		Due: op.Due, Trust: op.Trust, AcceptLoss: op.AcceptLoss,
 	}
 }

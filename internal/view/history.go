@@ -182,7 +182,7 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) st
 		return ""
 	}
 	node, repo, stamp := s.Name(e.Node), wording.RepositoryName(e.Repo), e.Time.Format(time.RFC3339)
-	by := e.By.String()
+	by := wording.Author(e.By)
 	if zone != nil {
 		stamp = Time(e.Time, zone)
 	}
@@ -214,7 +214,8 @@ type HistoryEntry struct {
 // History returns the history of a group, oldest first.
 func History(s *fsm.State, g fsm.GroupID, zone *time.Location) (out []HistoryEntry) {
 	for _, h := range s.History[g] {
-		out = append(out, HistoryEntry{h, h.By.String(), eventWording[h.Kind].label, EventText(s, g, h.Event, zone)})
+		text := EventText(s, g, h.Event, zone)
+		out = append(out, HistoryEntry{h, wording.Author(h.By), eventWording[h.Kind].label, text})
 	}
 	return out
 }

@@ -9,6 +9,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/view/wording"
 )
 
 func (f *problemFinder) checkGroup(g Group) {
@@ -117,7 +118,7 @@ func describeOperation(g fsm.Group) string {
 	if r := g.LastRestore; r != nil && g.Op.ID == r.OperationID() {
 		kind = Restored
 	}
-	return fmt.Sprintf("runs a %s of group %d for %s", kind, g.ID, g.Op.By)
+	return fmt.Sprintf("runs a %s of group %d for %s", kind, g.ID, wording.Author(g.Op.By))
 }
 
 func (f *problemFinder) checkDurability(g Group, raw fsm.Group) {
@@ -182,7 +183,8 @@ func (f *problemFinder) checkPolicy(g Group, raw fsm.Group) {
 		p.Since = f.st.lastEvent(g.ID, fsm.EventFailoverOff, "").At
 	}
 	if r := g.Restore; r != nil {
-		p := f.addForGroup("restoring", g.ID, "%s is restoring it to %s", r.By, Time(r.To, cmp.Or(f.st.Zone, time.UTC)))
+		p := f.addForGroup("restoring", g.ID, "%s is restoring it to %s", wording.Author(r.By),
+			Time(r.To, cmp.Or(f.st.Zone, time.UTC)))
 		if p.Since = r.At; r.Final {
 			p.Step = NextStep{Advice: "wait: it can no longer be cancelled"}
 		}
@@ -191,11 +193,11 @@ func (f *problemFinder) checkPolicy(g Group, raw fsm.Group) {
 	case m == nil:
 	case f.st.At.After(m.Until):
 		p := f.addAboutGroup(problemMaintenanceOverdue, g.ID, "is under maintenance by %s, which should have ended %s ago",
-			m.By, Span(f.st.At.Sub(m.Until)))
+			wording.Author(m.By), Span(f.st.At.Sub(m.Until)))
 		p.Since = m.Until
 	default:
-		p := f.addAboutGroup(problemMaintenance, g.ID, "is under maintenance by %s, planned for another %s", m.By,
-			Span(m.Until.Sub(f.st.At)))
+		p := f.addAboutGroup(problemMaintenance, g.ID, "is under maintenance by %s, planned for another %s",
+			wording.Author(m.By), Span(m.Until.Sub(f.st.At)))
 		p.Since = m.At
 	}
 	if g.NotEarly != "" && !g.Paused && g.Maintenance == nil && g.Mode != fsm.Off && !raw.Lease.Revoked {

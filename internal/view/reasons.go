@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"matriarch/fsm"
+	"matriarch/internal/view/wording"
 )
 
 // reasonFormats has the wording of each reason. The verbs stand for its arguments, in order.
@@ -132,7 +133,10 @@ func Describe(value fsm.Describable) string {
 	case r.Code == fsm.ReasonList:
 		return strings.Join(texts, "; ")
 	case r.Code == fsm.ReasonAuthor:
-		return fsm.Author{Kind: fsm.AuthorKind(fields[0]), Name: fields[1], Host: fields[2], Reason: fields[3]}.String()
+		by := fsm.Author{Kind: fsm.AuthorKind(fields[0]), Name: fields[1], Host: fields[2], Reason: fields[3]}
+		return wording.Author(by)
+	case r.Code == fsm.ReasonRefused:
+		return strings.Replace(fields[0], "{by}", fields[1], 1)
 	case !isReason:
 		return renderCondition(fsm.Condition{Code: fsm.ConditionCode(r.Code), Args: fields}).sentence
 	}

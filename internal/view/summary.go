@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/view/wording"
 )
 
 // Summary answers the first questions of an operator who was paged. It gives ages rather than times, so that it does
@@ -188,10 +189,11 @@ func failoverOffHeadline(st Status, c Cluster) (text, age string) {
 		return text, ""
 	}
 	if m := st.State.Groups[ids[0]].Maintenance; m != nil {
-		return fmt.Sprintf("Group %d is under maintenance: %s", ids[0], m.By), ", " + Span(st.At.Sub(m.At)) + " ago"
+		return fmt.Sprintf("Group %d is under maintenance: %s", ids[0], wording.Author(m.By)),
+			", " + Span(st.At.Sub(m.At)) + " ago"
 	}
 	if h := st.lastEvent(ids[0], fsm.EventFailoverOff, ""); h.By.Kind != "" {
-		return text + ": " + h.By.String(), ", " + Span(st.At.Sub(h.At)) + " ago"
+		return text + ": " + wording.Author(h.By), ", " + Span(st.At.Sub(h.At)) + " ago"
 	}
 	return text, ""
 }

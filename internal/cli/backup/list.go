@@ -125,7 +125,7 @@ func (b groupBackups) render(w tty.Stream) {
 		w.Linef("WAL archiving fails: %s", b.Archiving)
 	}
 	if b.Run != nil {
-		w.Linef("A backup is under way since %s, asked for by %s.", render.Time(b.Run.At), b.Run.By)
+		w.Linef("A backup is under way since %s, asked for by %s.", render.Time(b.Run.At), wording.Author(b.Run.By))
 	}
 	if b.Last != nil && !b.Last.Succeeded() {
 		w.Linef("The last one failed at %s: %s", render.Time(b.Last.Ended), view.EndingText(b.Last.Ending))

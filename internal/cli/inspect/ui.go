@@ -9,6 +9,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/tty"
+	"matriarch/internal/view/wording"
 )
 
 func uiCommand(f *cmdutil.Factory) *cli.Command {
@@ -29,7 +30,7 @@ func printLoginLink(c *cli.Context, f *cmdutil.Factory) error {
 	if err != nil {
 		return err
 	}
-	link, err := admin.Page.Send(c.Context, f.Client, n, admin.PageRequest{By: cmdutil.Operator().String()})
+	link, err := admin.Page.Send(c.Context, f.Client, n, admin.PageRequest{By: wording.Author(cmdutil.Operator())})
 	if err != nil {
 		return err
 	}

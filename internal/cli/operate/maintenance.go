@@ -13,6 +13,7 @@ import (
 	"matriarch/internal/ops"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 )
 
 func maintenanceCommand(f *cmdutil.Factory) *cli.Command {
@@ -139,7 +140,7 @@ func showMaintenance(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	for _, id := range st.State.GroupIDs() {
 		if g := st.State.Groups[id]; g.Maintenance != nil {
 			m, servers := g.Maintenance, f.Ops.InspectServers(c.Context, st.State, g)
-			views = append(views, maintenanceView{id, m.By.String(), m.At, m.Until, m.Ending, servers})
+			views = append(views, maintenanceView{id, wording.Author(m.By), m.At, m.Until, m.Ending, servers})
 		}
 	}
 	return f.Print(views, func(w tty.Stream) {

@@ -16,6 +16,7 @@ import (
 	"matriarch/internal/peer"
 	"matriarch/internal/poll"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 	"matriarch/transport/rpc"
 )
 
@@ -193,7 +194,7 @@ func (pl Planner) DryRun(ctx context.Context, q admin.SwitchQuestion) (fsm.NodeI
 	case !g.Opened():
 		return "", fmt.Errorf("group %d has no open primary", q.Group)
 	case g.Op != nil:
-		return "", fmt.Errorf("a %s asked for by %s is under way", g.Op.Kind, g.Op.By)
+		return "", fmt.Errorf("a %s asked for by %s is under way", g.Op.Kind, wording.Author(g.Op.By))
 	case g.Maintenance != nil:
 		return "", fmt.Errorf("group %d is under maintenance: end it first (matriarch maintenance end --group %[1]d)",
 			q.Group)

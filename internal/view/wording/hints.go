@@ -41,7 +41,12 @@ var hintTexts = map[fsm.HintCode]string{
 func Hint(h fsm.Hint) string { return strings.ReplaceAll(hintTexts[h.Code], "{}", h.Arg) }
 
 // Refusal says why a command was refused, and what the operator can do.
-func Refusal(res fsm.Result) string { return res.Reason + Hint(res.Hint) }
+func Refusal(res fsm.Result) string {
+	if res.By.Kind != "" {
+		res.Reason = strings.Replace(res.Reason, "{by}", Author(res.By), 1)
+	}
+	return res.Reason + Hint(res.Hint)
+}
 
 // JoinHint returns the command with which an awaited group's first node joins.
 func JoinHint(o fsm.Origin, g fsm.GroupID) string {

@@ -1,0 +1,27 @@
+package wording
+
+import "matriarch/fsm"
+
+// Author names the author of a change. It is empty for the zero value.
+func Author(a fsm.Author) string {
+	switch a.Kind {
+	case fsm.AuthorAccount:
+		if a.Host != "" {
+			return a.Name + "@" + a.Host
+		}
+	case fsm.AuthorREST:
+		return "http client " + a.Host
+	case fsm.AuthorPage:
+		if a.Reason != "" {
+			a.Host += ": " + a.Reason
+		}
+		return a.Name + " (web page, " + a.Host + ")"
+	case fsm.AuthorNodeStop:
+		return "the stop of " + a.Name
+	case fsm.AuthorMatriarch:
+		return "matriarch"
+	case fsm.AuthorHealthCheck:
+		return "matriarch, as the primary is unhealthy"
+	}
+	return a.Name
+}
