@@ -43,7 +43,7 @@ type Ending struct {
 	Primary string         `json:"primary,omitempty"` // Primary is the name of the node that Cause refers to.
 	InPhase OperationPhase `json:"in_phase,omitempty"`
 	Reason  Reason         `json:"reason,omitzero"`
-	// Hint is the remedy if Detail is the reason of a refusal.
+	// Hint is the remedy if Reason quotes a refusal.
 	Hint Hint `json:"hint,omitzero"`
 }
 
