@@ -61,6 +61,11 @@ linters:
             - $gostd
             - matriarch/fsm$
             - matriarch/pgmanager/pgconf$
+          deny: # Package net is allowed, because it formats and splits addresses.
+            - { pkg: os, desc: "pure package: no I/O" }
+            - { pkg: syscall$, desc: "pure package: no system calls" }
+            - { pkg: net/http$, desc: "pure package: no network" }
+            - { pkg: log, desc: "pure package: return data, let the caller log" }
         fsm-adapter:
           list-mode: strict
           files: ["**/fsm/machine.go", "**/fsm/snapshot.go"]

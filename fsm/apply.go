@@ -81,7 +81,8 @@ func Apply(s *State, index uint64, data []byte) (*State, Result) {
 	case err != nil:
 		return s.withIndex(index), refuse("entry %d: decode %s: %v", index, env.Type, err)
 	}
-	next, res := s.execute(cmd, index, env.At)
+	// The name of a decoded time's zone depends on the host, and must not reach a refusal.
+	next, res := s.execute(cmd, index, env.At.UTC())
 	if env.ID != "" {
 		next.rememberResult(env.ID, res)
 	}

@@ -404,3 +404,12 @@ func recorded() Settings {
 	s.TTL = 5 * time.Second
 	return s
 }
+
+func TestApplyUsesUTC(t *testing.T) {
+	data := `{"v":1,"type":"asked","at":"2026-01-02T03:04:05+01:00","body":{"what":"reload"}}`
+	s := openGroup(t)
+	s, res := Apply(s, s.Index+1, []byte(data))
+	if at := s.History[0][len(s.History[0])-1].At; !res.OK || at.Format(time.RFC3339) != "2026-01-02T02:04:05Z" {
+		t.Errorf("recorded at %v: %+v", at, res)
+	}
+}

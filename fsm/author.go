@@ -28,7 +28,7 @@ type Author struct {
 // UserAuthor returns the author of the changes that a user makes on the command line.
 func UserAuthor(name string) Author { return Author{Kind: AuthorUser, Name: name} }
 
-// withAuthor returns the refusal with the author for whom {by} stands in its reason.
+// withAuthor sets the author whose name replaces {by} in the reason of a refusal.
 func (r Result) withAuthor(by Author) Result {
 	walkStrings(reflect.ValueOf(&by).Elem(), "", rememberedRule, sanitizeString)
 	r.By = by

@@ -115,7 +115,7 @@ func (rule textRule) sanitize(text string) string {
 	return strings.ToValidUTF8(text[:head]+gap+text[len(text)-tail:], "")
 }
 
-// countWithinLimits returns how many of the first bytes of a text take at most limit bytes in JSON.
+// countFitting returns how many of the first bytes of a text take at most limit bytes in JSON.
 func countFitting(text iter.Seq2[int, byte], limit int) (count int) {
 	for _, c := range text {
 		switch c {

@@ -87,7 +87,7 @@ func probes(dead ...bool) func(*GroupView) {
 	return func(v *GroupView) {
 		v.Probes = map[fsm.NodeID]Probe{}
 		for i, d := range dead {
-			v.Probes[[]fsm.NodeID{"b", "c"}[i]] = Probe{Dead: d, Finding: fsm.Quote("no answer")}
+			v.Probes[[]fsm.NodeID{"b", "c"}[i]] = Probe{Dead: d, Finding: fsm.ReasonPortError.With("no answer")}
 		}
 	}
 }

@@ -101,7 +101,12 @@ func (f GroupFacts) listProbes() fsm.Reason {
 	var parts []any
 	for _, n := range f.Members {
 		if p, ok := f.Probes[n.ID]; ok {
-			parts = append(parts, fsm.ReasonAbout.With(n.Name, p.Finding))
+			// A finding has at most one plain argument. More, from a lying node, would displace the other evidence.
+			finding := p.Finding.Code.With()
+			if len(p.Finding.Args) > 0 {
+				finding = finding.Code.With(p.Finding.Args[0].Value)
+			}
+			parts = append(parts, fsm.ReasonAbout.With(n.Name, finding))
 		}
 	}
 	return fsm.ReasonList.With(parts...)

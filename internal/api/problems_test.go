@@ -19,7 +19,10 @@ func TestProblemsAreThoseOfTheList(t *testing.T) {
 		}
 		return out
 	}
-	notInJSON := cmp.Options{cmpopts.IgnoreFields(view.Problem{}, "Headline", "Help"), cmpopts.IgnoreFields(view.Summary{}, "Help", "Key")}
+	notInJSON := cmp.Options{ // JSON has Step as one string, which is compared.
+		cmpopts.IgnoreFields(view.Problem{}, "Headline", "Help", "Step"),
+		cmpopts.IgnoreFields(view.Summary{}, "Help", "Key", "Step"),
+	}
 	for name, st := range viewtest.States() {
 		got, want := read(st), view.NewCluster(st)
 		if diff := cmp.Diff(want.Problems, got.Problems, notInJSON) + cmp.Diff(&want.Summary, got.Summary, notInJSON); diff != "" || got.Complete != st.Raft.Leads {

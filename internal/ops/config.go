@@ -90,7 +90,7 @@ func (r *Runner) configureOnce(ctx context.Context, st view.Status, o ConfigOpti
 		if err := r.Submit(ctx, c); err != nil {
 			return res, err
 		}
-		res.Index = max(res.Index, r.submitted)
+		res.Index = max(res.Index, r.minStateIndex)
 	}
 	return res, nil
 }

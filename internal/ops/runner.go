@@ -37,13 +37,13 @@ type Runner struct {
 	Notify   func(message string)
 	Progress func(...progress.Task) // Each call replaces the tasks of the previous call.
 
-	submitted uint64 // the index of a state that includes every command that Submit has proposed
+	minStateIndex uint64 // the index of a state that includes every command that Submit has proposed
 }
 
 // Submit proposes a command, and returns a refusal by the state machine as a RefusedError.
 func (r *Runner) Submit(ctx context.Context, c fsm.Command) error {
 	res, err := r.Client.Submit(ctx, c)
-	r.submitted = max(r.submitted, res.Index)
+	r.minStateIndex = max(r.minStateIndex, res.Index)
 	return AsError(res, err)
 }
 
@@ -55,7 +55,7 @@ const catchUpTimeout = 10 * time.Second
 func readCluster(ctx context.Context, r *Runner) (st view.Status, err error) {
 	err = poll.Within(ctx, catchUpTimeout, func(context.Context) (bool, error) {
 		st, err = r.Client.Cluster(ctx)
-		return err == nil && (r.submitted == 0 || st.State != nil && st.State.Index >= r.submitted), err
+		return err == nil && (r.minStateIndex == 0 || st.State != nil && st.State.Index >= r.minStateIndex), err
 	})
 	if err != nil && st.State != nil {
 		return view.Status{}, fmt.Errorf("%s has not applied the last change yet: %w", st.Name, err)

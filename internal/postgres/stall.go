@@ -62,22 +62,22 @@ type stallDetector struct {
 	mu    sync.Mutex
 	stall stall
 
-	// The postmaster that started at historySeenBy was the first to have the history file of historyTimeline.
+	// postmasterStart identifies the postmaster that was running when the history file of historyTimeline was found.
 	historyTimeline fsm.Timeline
-	historySeenBy   time.Time
+	postmasterStart time.Time
 }
 
 // findAbandonedTimeline returns a timeline that may be the standby's recovery target although the primary's timeline
 // does not descend from it, or 0. It returns 0 for a postmaster that was started with the primary's history file, so
-// the standby is restarted at most once for each timeline of the primary.
+// one agent process restarts the standby at most once for each timeline of the primary.
 func (d *stallDetector) findAbandonedTimeline(primary fsm.Timeline, o pgmanager.Observation) fsm.Timeline {
 	abandoned := d.pg.WAL.FindAbandonedTimeline(o.Timeline, primary)
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if abandoned != 0 && d.historyTimeline != primary {
-		d.historyTimeline, d.historySeenBy = primary, o.PostmasterStart
+		d.historyTimeline, d.postmasterStart = primary, o.PostmasterStart
 	}
-	if !o.Settled || !d.historySeenBy.Equal(o.PostmasterStart) {
+	if !o.Settled || !d.postmasterStart.Equal(o.PostmasterStart) {
 		return 0
 	}
 	return abandoned
@@ -125,4 +125,7 @@ func (d *stallDetector) queryPrimary(ctx context.Context, primary fsm.Node, o pg
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.stall.recordAnswer(primary.ID, o.Position, err == nil && !hasWAL, refusal, time.Now())
+	if err != nil {
+		d.stall.readyAnswers = 0 // A failed query does not show that the primary can serve the standby.
+	}
 }

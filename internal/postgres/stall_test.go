@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"log/slog"
 	"net"
 	"os"
 	"strconv"
@@ -76,6 +77,10 @@ func TestStuck(t *testing.T) {
 	expect(stuckAfterAnswers, true, "", false)
 	expect(stuckAfterAnswers-1, false, "", false)
 	expect(1, false, "", true)
+	d.server = server{log: slog.New(slog.DiscardHandler), linkSecurity: func() (s fsm.LinkSecurity) { return s }}
+	d.queryPrimary(t.Context(), fsm.Node{ID: other, Postgres: "not an address"}, o)
+	expect(0, false, "", false)
+	expect(stuckAfterAnswers, false, "", true)
 	o.Position++
 	expect(1, false, "", false)
 }

@@ -63,10 +63,22 @@ func (d *Dir) FindAbandonedTimeline(own, primary fsm.Timeline) fsm.Timeline {
 		h, _ := d.ReadHistory(tl) // An unreadable file is no reason for a restart.
 		return h.Entries
 	}
-	for tl := own + 1; tl < primary; tl++ {
-		kept := ancestors(primary)
-		if len(kept) > 0 && !slices.ContainsFunc(kept, func(e pgconf.HistoryEntry) bool { return e.Timeline == tl }) &&
-			len(ancestors(tl)) > 0 && len(ancestors(primary+1)) == 0 {
+	if primary <= own+1 {
+		return 0
+	}
+	kept := ancestors(primary)
+	if len(kept) == 0 || len(ancestors(primary+1)) > 0 {
+		return 0
+	}
+	// The primary's timeline is another node's claim, so the files bound this loop and the two numbers do not.
+	files, _ := d.listFiles()
+	for _, file := range files {
+		tl, isHistory := pgconf.ParseHistoryName(file.Name())
+		if !isHistory || tl <= own || tl >= primary {
+			continue
+		}
+		isAncestor := slices.ContainsFunc(kept, func(e pgconf.HistoryEntry) bool { return e.Timeline == tl })
+		if !isAncestor && len(ancestors(tl)) > 0 {
 			return tl
 		}
 	}

@@ -1,6 +1,7 @@
 package pgwal_test
 
 import (
+	"math"
 	"os"
 	"syscall"
 	"testing"
@@ -80,5 +81,17 @@ func TestFindAbandonedTimeline(t *testing.T) {
 		if got := n.WAL.FindAbandonedTimeline(2, 4); got != tc.want {
 			t.Errorf("%s: timeline %d, want %d", tc.name, got, tc.want)
 		}
+	}
+}
+
+// A lying primary may claim any timeline, and provide a history file for it.
+func TestFindAbandonedTimelineIgnoresTheDistance(t *testing.T) {
+	const primary = math.MaxUint32 - 1
+	n := pgtest.NewFakeNode(t)
+	for _, tl := range []fsm.Timeline{primary - 1, primary} {
+		n.Must(os.WriteFile(n.Host.WALPath(pgconf.HistoryName(tl)), []byte("1\t0/10\tx\n"), 0o600))
+	}
+	if got := n.WAL.FindAbandonedTimeline(1, primary); got != primary-1 {
+		t.Errorf("timeline %d, want %d", got, primary-1)
 	}
 }

@@ -121,7 +121,7 @@ func readMoveFlags(c *cli.Context) (opts moveOptions, err error) {
 		return opts, cmdutil.Usagef("interval %v must be 0.05 to 3600 seconds", seconds)
 	}
 	transfer := citus.RebalanceOptions{Strategy: c.String("strategy"), Mode: mode}
-	request := citusops.MoveOptions{Database: c.String("database"), Transfer: transfer, Join: c.Bool("watch")}
+	request := citusops.MoveOptions{Database: c.String("database"), Transfer: transfer, AttachToActive: c.Bool("watch")}
 	return moveOptions{request, c.Bool("watch"), time.Duration(seconds * float64(time.Second))}, nil
 }
 

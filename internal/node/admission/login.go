@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/view/wording"
 	"matriarch/transport"
 	"matriarch/transport/pki"
 	"matriarch/transport/rpc"
@@ -27,7 +28,7 @@ func (gate *Gate) login(ctx context.Context, r transport.LoginRequest) (res tran
 			return res, fmt.Errorf("record the user's key: %w", err)
 		}
 		if !done.OK {
-			return res, rpc.Refusef("%s", done.Reason)
+			return res, rpc.Refusef("%s", wording.Refusal(done))
 		}
 		res = transport.LoginResponse{User: u.Name, Role: string(u.Role), CAs: gate.Env.TLS.CAs()}
 		for _, server := range gate.Env.State().Servers() {

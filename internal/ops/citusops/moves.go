@@ -71,8 +71,8 @@ func callLeader(ctx context.Context, r *ops.Runner, call *admin.CitusCall, req a
 type MoveOptions struct {
 	Database string // empty: all databases
 	Transfer citus.RebalanceOptions
-	// Join makes PlanRebalance return the active jobs, if there are any, instead of planning new moves.
-	Join bool
+	// AttachToActive makes PlanRebalance return the active jobs, if there are any, instead of planning new moves.
+	AttachToActive bool
 }
 
 // MovePlan is a rebalance or a drain that has not begun.
@@ -90,7 +90,7 @@ type MovePlan struct {
 // PlanRebalance asks Citus which moves would spread the shards over the groups.
 func PlanRebalance(ctx context.Context, r *ops.Runner, o MoveOptions) (p MovePlan, err error) {
 	request := admin.CitusRequest{Database: o.Database, Options: o.Transfer}
-	if o.Join {
+	if o.AttachToActive {
 		answers, _ := admin.CitusProgress.Send(ctx, r.Client, rpc.Nearest, request) // The next call reports an error.
 		if jobs := Answers(answers).Jobs(); len(jobs) > 0 {
 			return MovePlan{Active: jobs}, nil

@@ -42,10 +42,7 @@ func Hint(h fsm.Hint) string { return strings.ReplaceAll(hintTexts[h.Code], "{}"
 
 // Refusal says why a command was refused, and what the operator can do.
 func Refusal(res fsm.Result) string {
-	if res.By.Kind != "" {
-		res.Reason = strings.Replace(res.Reason, "{by}", Author(res.By), 1)
-	}
-	return res.Reason + Hint(res.Hint)
+	return strings.Replace(res.Reason, "{by}", Author(res.By), 1) + Hint(res.Hint)
 }
 
 // JoinHint returns the command with which an awaited group's first node joins.
