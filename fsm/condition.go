@@ -29,10 +29,11 @@ const (
 	ParameterOmitted      ConditionCode = "parameter_omitted"        // from cluster, parameter, message
 	LineRefused           ConditionCode = "line_refused"             // file, line, parameter, message
 	LineDisabled          ConditionCode = "line_disabled"            // file, line
-	SettingOverridden     ConditionCode = "setting_overridden"       // location, parameter, value, reason
-	SessionLibraryMissing ConditionCode = "session_library_missing"  // libraries, location
+	SettingOverridden     ConditionCode = "setting_overridden"       // file, line, parameter, value
+	SessionLibraryMissing ConditionCode = "session_library_missing"  // libraries, file, line
+	RoleLibraryMissing    ConditionCode = "role_library_missing"     // libraries, role, database (empty: all)
 	PreloadLibraryMissing ConditionCode = "preload_library_missing"  // libraries
-	SharedBuffersTooLarge ConditionCode = "shared_buffers_too_large" // value, location
+	SharedBuffersTooLarge ConditionCode = "shared_buffers_too_large" // value, file, line
 	SettingsReverted      ConditionCode = "settings_reverted"        // settings, revision, message
 	CollationMismatch     ConditionCode = "collation_mismatch"       // databases, their version, the host's version
 	LogCollectorDisabled  ConditionCode = "log_collector_disabled"   // log file, account, error
@@ -105,11 +106,11 @@ const (
 
 // Conditions of the agent, the sentinel and the archiver.
 const (
-	CannotPromote     ConditionCode = "cannot_promote" // error
+	CannotPromote     ConditionCode = "cannot_promote" // error, by a required watchdog, watchdog not reported
 	StartFails        ConditionCode = "start_fails"    // PostgreSQL was started more than twice and has not answered.
 	WeakFence         ConditionCode = "weak_fence"
-	WatchdogEnabled   ConditionCode = "watchdog_enabled" // mode, state, error
-	WatchdogFailed    ConditionCode = "watchdog_failed"  // mode, state, error
+	WatchdogEnabled   ConditionCode = "watchdog_enabled" // mode, state, error, cannot be stopped
+	WatchdogFailed    ConditionCode = "watchdog_failed"  // mode, state, error, not reported
 	ArchiveFailing    ConditionCode = "archive_failing"  // error
 	AsideLimitReached ConditionCode = "aside_limit_reached"
 )

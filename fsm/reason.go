@@ -20,11 +20,13 @@ type ReasonCode string
 
 // These codes are parts of other reasons.
 const (
-	ReasonList    ReasonCode = "list"    // reasons that are shown one after another
-	ReasonRemark  ReasonCode = "remark"  // a reason that is appended in parentheses
-	ReasonAbout   ReasonCode = "about"   // subject, reason
-	ReasonAuthor  ReasonCode = "author"  // the fields of an Author
-	ReasonRefused ReasonCode = "refused" // Result.Reason, Result.By
+	ReasonList    ReasonCode = "list"     // reasons that are shown one after another
+	ReasonRemark  ReasonCode = "remark"   // a reason that is appended in parentheses
+	ReasonAbout   ReasonCode = "about"    // subject, reason
+	ReasonPair    ReasonCode = "pair"     // two items of an enumeration
+	ReasonAndMore ReasonCode = "and_more" // items, number of omitted items
+	ReasonAuthor  ReasonCode = "author"   // the fields of an Author
+	ReasonRefused ReasonCode = "refused"  // Result.Reason, Result.By
 )
 
 // These codes explain an election.
@@ -92,12 +94,14 @@ const (
 
 // These codes explain the end of an operation, a backup, a restore or a restore test.
 const (
-	ReasonRestart          ReasonCode = "restart"          // node
-	ReasonSwitchover       ReasonCode = "switchover"       // node, candidate
-	ReasonRestarted        ReasonCode = "restarted"        // node, group, pause
-	ReasonSwitchedOver     ReasonCode = "switched_over"    // group, former primary, new primary, pause
-	ReasonWritesPaused     ReasonCode = "writes_paused"    // milliseconds
-	ReasonBlockersEnded    ReasonCode = "blockers_ended"   // transactions
+	ReasonRestart          ReasonCode = "restart"        // node
+	ReasonSwitchover       ReasonCode = "switchover"     // node, candidate
+	ReasonRestarted        ReasonCode = "restarted"      // node, group, pause
+	ReasonSwitchedOver     ReasonCode = "switched_over"  // group, former primary, new primary, pause
+	ReasonWritesPaused     ReasonCode = "writes_paused"  // milliseconds
+	ReasonBlockersEnded    ReasonCode = "blockers_ended" // transactions
+	ReasonShardMove        ReasonCode = "shard_move"
+	ReasonSlotsNotCopied   ReasonCode = "slots_not_copied" // node, condition
 	ReasonMetadataPending  ReasonCode = "metadata_pending" // error
 	ReasonOverdue          ReasonCode = "overdue"          // duration
 	ReasonPhaseTimeout     ReasonCode = "phase_timeout"    // phase, limit
@@ -111,6 +115,10 @@ const (
 	ReasonTesterSilent     ReasonCode = "tester_silent"     // node
 	ReasonRestoreAborted   ReasonCode = "restore_aborted"   // author
 	ReasonRestoreOvertaken ReasonCode = "restore_overtaken" // group
+
+	// The arguments of ReasonSession are database, group, address, shard move, PID, user, application, state, age and
+	// remark.
+	ReasonSession ReasonCode = "session"
 )
 
 // These codes explain a decision that waits for an operator, and their sentences name the command to run.

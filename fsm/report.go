@@ -7,7 +7,7 @@ import (
 )
 
 // NodeState says what a node's PostgreSQL is doing. While no server runs, a node reports the name of the action that
-// its agent is carrying out, so values without a constant occur. Those are only displayed.
+// its agent is carrying out.
 type NodeState string
 
 // The states that code depends on.
@@ -26,6 +26,36 @@ const (
 	// StateReplaying is the state of a healthy delayed standby without a walreceiver. PostgreSQL starts one only after
 	// it has replayed the WAL that it has.
 	StateReplaying NodeState = "replaying"
+)
+
+// These states name the other actions of an agent. They are only displayed.
+const (
+	StateFencing              NodeState = "stopping PostgreSQL at once"
+	StateKilling              NodeState = "killing PostgreSQL"
+	StateStopping             NodeState = "stopping PostgreSQL"
+	StateSteppingDown         NodeState = "stopping for planned work"
+	StateRestarting           NodeState = "restarting"
+	StateRepairingRoles       NodeState = "repairing the roles"
+	StateReleasing            NodeState = "giving the lease back"
+	StatePromising            NodeState = "promising"
+	StateConfiguring          NodeState = "configuring"
+	StateUnblockingReplay     NodeState = "unblocking replay"
+	StateReconcilingSlots     NodeState = "slots"
+	StateRecordingSystemID    NodeState = "announcing"
+	StateTrimmingWAL          NodeState = "setting WAL aside"
+	StateInstallingRestore    NodeState = "putting restored data in place"
+	StateAdopting             NodeState = "adopting"
+	StateRecordingTimeline    NodeState = "recording"
+	StateConfirmingSync       NodeState = "confirming"
+	StateProvisioning         NodeState = "creating roles and databases"
+	StateProposingSync        NodeState = "changing the synchronous set"
+	StateRestoringSync        NodeState = "restoring synchronous_standby_names"
+	StateMakingEligible       NodeState = "making members eligible"
+	StateBeginningMaintenance NodeState = "beginning the maintenance"
+	StateEndingMaintenance    NodeState = "ending the maintenance"
+	StateWatching             NodeState = "watching"
+	StateReplacingSentinel    NodeState = "starting another sentinel"
+	StateIdle                 NodeState = "nothing"
 )
 
 // IsRebuilding reports whether the data directory is being cloned or rewound.

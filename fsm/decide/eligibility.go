@@ -40,7 +40,7 @@ func TakeoverObstacle(s *fsm.State, g fsm.Group, n fsm.Node, heard map[fsm.NodeI
 	case !g.MayHold(n.ID):
 		return "the primary has not made it eligible for failover yet"
 	case n.Report.Conditions.Has(fsm.CannotPromote):
-		return cmp.Or(n.Report.Conditions.Find(fsm.CannotPromote).Args[0], "it cannot be promoted")
+		return cmp.Or(describe.Text(n.Report.Conditions.Find(fsm.CannotPromote)), "it cannot be promoted")
 	case n.Report.IsUnhealthy():
 		return "it is unhealthy: " + describe.Text(n.Report.Fault())
 	case !known:

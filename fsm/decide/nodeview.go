@@ -30,7 +30,7 @@ type View struct {
 	Local               Local
 	Conf                Conf          // Conf has the values that are in effect in PostgreSQL.
 	RolesEnsuredEpoch   fsm.Epoch     // The roles and databases were last verified in this epoch.
-	Job                 string        // Job names the running action, if there is one.
+	Job                 fsm.NodeState // Job names the running action, if there is one.
 	Backoff             time.Duration // Backoff is the time until a failed action may be repeated.
 	LastFailure         string        // LastFailure is only displayed.
 	ReconnectGeneration uint64        // This field and the next are the wanted values for Conf.
@@ -65,7 +65,7 @@ type Sentinel struct {
 	Exit              fsm.Reason    // Exit says how the last postmaster ended.
 	ExitMessage       string        // ExitMessage is the reason that the server's log gave, if any.
 	Watchdog          fsm.Condition // Watchdog is zero if the watchdog is off.
-	PromotionObstacle string        // PromotionObstacle says why the sentinel would refuse a promotion.
+	PromotionObstacle fsm.Condition // PromotionObstacle says why the sentinel would refuse a promotion.
 	InMaintenance     bool          // The sentinel leaves the server alone, whatever the server does.
 }
 

@@ -21,7 +21,7 @@ func Candidates(s *fsm.State, g fsm.Group, recruits []Recruit) []Recruit {
 	var out []Recruit
 	for _, r := range recruits {
 		n, ok := s.Nodes[r.Node]
-		if !ok || r.PromotionObstacle != "" || !g.MayHold(r.Node) || n.Tags.ForbidPromotion() {
+		if !ok || r.PromotionObstacle.Code != "" || !g.MayHold(r.Node) || n.Tags.ForbidPromotion() {
 			continue
 		}
 		if !r.countsForQuorum(s, g) || isOnOldTimeline(s, g, r) {

@@ -16,7 +16,7 @@ type Recruit struct {
 	// Primary is set for an adopted server that is writable already.
 	Primary bool `json:"primary,omitempty"`
 	// PromotionObstacle says why the node must not become primary now. Its promise still counts.
-	PromotionObstacle string            `json:"unfit,omitempty"`
+	PromotionObstacle fsm.Condition     `json:"unfit,omitzero"`
 	Fault             fsm.ConditionCode `json:"sick,omitempty"`  // Healthy members are preferred.
 	IsOlderCopy       bool              `json:"older,omitempty"` // See Local.IsOlderCopy.
 	Extent            fsm.WALExtent     `json:"extent,omitzero"`
@@ -75,10 +75,10 @@ func (f GroupFacts) listRefusals() fsm.Reason {
 			case r.Node != n.ID:
 			case r.HasLostWAL(f.State, f.Group):
 				why = r.describeLoss(f.State, f.Group)
-			case r.PromotionObstacle == "" && isOnOldTimeline(f.State, f.Group, r):
+			case r.PromotionObstacle.Code == "" && isOnOldTimeline(f.State, f.Group, r):
 				why = fsm.ReasonOldTimeline.With(r.Timeline)
 			default:
-				why = fsm.Quote(r.PromotionObstacle)
+				why = r.PromotionObstacle.AsReason()
 				if !f.Group.MayHold(r.Node) {
 					why = fsm.ReasonNotEligible.With()
 				}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -226,7 +227,7 @@ var clusterExamples = []struct {
 	{"check", "C165", election(held, work(fsm.Check, Work{})), "StartWork{Phase:check}"},
 	{"checking", "C165", election(held, work(fsm.Check, Work{Busy: true})), ""},
 	{"checked", "C170", election(held, work(fsm.Check, Work{Ready: true, Candidate: "b"})), "MoveOperation{ID:o From:check To:pause Node:b"},
-	{"refused", "C160", election(held, work(fsm.Check, Work{Ready: true, Refusal: "lag"})), "DropOperation{ID:o Reason:lag}"},
+	{"refused", "C160", election(held, work(fsm.Check, Work{Ready: true, Refusal: fsm.Quote("lag")})), "DropOperation{ID:o Reason:lag}"},
 	{"check takes for ever", "C160", election(held, work(fsm.Check, Work{Busy: true, Elapsed: time.Hour})), "DropOperation"},
 	{"paused", "C170", election(held, work(fsm.Pause, Work{Ready: true})), "MoveOperation{ID:o From:pause To:demote"},
 	{"the candidate fell out during the pause", "C162", election(held, work(fsm.Pause, Work{Ready: true}), edit(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, "c")} })), "DropOperation"},
@@ -251,8 +252,9 @@ var clusterExamples = []struct {
 	{"promoting", "C190", election(held, work(fsm.Promote, Work{})), ""},
 	{"open again", "C195", election(held, work(fsm.Resume, Work{})), "StartWork{Phase:resume}"},
 	{"resumed", "C198", election(held, work(fsm.Resume, Work{Ready: true, Paused: 142 * time.Millisecond})), "MoveOperation{ID:o From:resume To: Node: Reason:switched over group 0: n-a -> n-b, writes paused 142 ms}"},
-	{"resumed, by force", "C198", election(held, work(fsm.Resume, Work{Ready: true, Paused: time.Millisecond, Ended: []string{"pid 7 of app"}})), "MoveOperation{ID:o From:resume To: Node: Reason:switched over group 0: n-a -> n-b, writes paused 1 ms; ended blocking transactions: pid 7 of app}"},
-	{"resumed, but not all rows", "C198", election(held, work(fsm.Resume, Work{Refusal: "no answer"})), "MoveOperation{ID:o From:resume To:"},
+	{"resumed, by force", "C198", election(held, work(fsm.Resume, Work{Ready: true, Paused: time.Millisecond, Ended: []fsm.Reason{fsm.Quote("pid 7 of app")}})), "MoveOperation{ID:o From:resume To: Node: Reason:switched over group 0: n-a -> n-b, writes paused 1 ms; ended blocking transactions: pid 7 of app}"},
+	{"resumed, many sessions ended", "C198", election(held, work(fsm.Resume, Work{Ready: true, Ended: slices.Repeat([]fsm.Reason{fsm.Quote("s")}, 10)})), "MoveOperation{ID:o From:resume To: Node: Reason:switched over group 0: n-a -> n-b; ended blocking transactions: s, s, s, s, s, s, s, s, and 2 more}"},
+	{"resumed, but not all rows", "C198", election(held, work(fsm.Resume, Work{Refusal: fsm.Quote("no answer")})), "MoveOperation{ID:o From:resume To:"},
 	{"free", "C300", election(nobody), "RecruitAll"},
 	{"shut down cleanly", "C327", election(ended(199), recruits(rec("b", 200), rec("c", 200))), "RecruitAll"},
 	{

@@ -32,7 +32,7 @@ var maintenanceRules = onlyDuringMaintenance([]NodeRule{
 	rule(
 		"R010", "action under way, during maintenance", "one action at a time",
 		func(f Facts) bool { return f.Job != "" },
-		func(f Facts) (Action, string) { return nil, f.Job + " is under way" },
+		func(f Facts) (Action, string) { return nil, string(f.Job) + " is under way" },
 	),
 	rule(
 		"R015", "sentinel lost during maintenance",

@@ -139,7 +139,7 @@ var startingRules = []NodeRule{
 	rule(
 		"R120", "action under way", "one action at a time",
 		func(f Facts) bool { return f.Job != "" },
-		func(f Facts) (Action, string) { return nil, f.Job + " is under way" },
+		func(f Facts) (Action, string) { return nil, string(f.Job) + " is under way" },
 	).withInterval(100 * time.Millisecond),
 	rule(
 		"R122", "node removed", "a node taken out permanently stops its PostgreSQL and itself",

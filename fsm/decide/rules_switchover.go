@@ -2,7 +2,6 @@ package decide
 
 import (
 	"fmt"
-	"strings"
 	"time"
 
 	"matriarch/fsm"
@@ -14,10 +13,10 @@ type Work struct {
 	Elapsed   time.Duration // Elapsed counts from when this leader first saw the phase.
 	Busy      bool          // The phase's work is running.
 	Ready     bool          // The phase's work has succeeded.
-	Refusal   string        // Refusal says why the phase's work has failed.
+	Refusal   fsm.Reason    // Refusal says why the phase's work has failed.
 	Candidate fsm.NodeID    // Candidate is the result of the check.
 	Paused    time.Duration // Paused is how long clients have waited.
-	Ended     []string      // Ended lists the transactions that were terminated because they blocked the pause.
+	Ended     []fsm.Reason  // Ended lists the transactions that were terminated because they blocked the pause.
 }
 
 const (
@@ -61,11 +60,11 @@ var plannedRules = []ClusterRule{
 	rule(
 		"C160", "planned work refused", "nothing has changed yet: clients go on with the primary they have",
 		func(f GroupFacts) bool {
-			return f.canRollBack() && (f.Work.Refusal != "" || f.Work.Elapsed > phaseLimit(f.Group.Op))
+			return f.canRollBack() && (!f.Work.Refusal.IsZero() || f.Work.Elapsed > phaseLimit(f.Group.Op))
 		},
 		func(f GroupFacts) (ClusterAction, string) {
 			op := f.Group.Op
-			why := fsm.Quote(f.Work.Refusal).Or(fsm.ReasonPhaseTimeout.With(op.Phase, phaseLimit(op)))
+			why := f.Work.Refusal.Or(fsm.ReasonPhaseTimeout.With(op.Phase, phaseLimit(op)))
 			return f.dropOperation(f.Group.Op, why)
 		},
 	),
@@ -117,7 +116,8 @@ var plannedRules = []ClusterRule{
 	rule(
 		"C195", "resume clients", "update pg_dist_node first, then resume waiting clients",
 		func(f GroupFacts) bool {
-			return f.Group.Op.BlocksClients() && f.Group.Op.Phase == fsm.Resume && !f.Work.Ready && f.Work.Refusal == ""
+			return f.Group.Op.BlocksClients() && f.Group.Op.Phase == fsm.Resume && !f.Work.Ready &&
+				f.Work.Refusal.IsZero()
 		},
 		GroupFacts.startPhaseWork,
 	),
@@ -196,12 +196,27 @@ func (f GroupFacts) explainSuccess() fsm.Reason {
 		parts[0] = fsm.ReasonRestarted.With(from, f.Group.ID, pause)
 	}
 	if len(f.Work.Ended) > 0 {
-		parts = append(parts, fsm.ReasonBlockersEnded.With(strings.Join(f.Work.Ended, ", ")))
+		parts = append(parts, fsm.ReasonBlockersEnded.With(listEnded(f.Work.Ended)))
 	}
-	if f.Work.Refusal != "" {
+	if !f.Work.Refusal.IsZero() {
 		parts = append(parts, fsm.ReasonMetadataPending.With(f.Work.Refusal))
 	}
 	return fsm.ReasonList.With(parts...)
+}
+
+// maxListedEnded is the number of terminated transactions that fit into a stored reason.
+const maxListedEnded = 8
+
+// listEnded names the first terminated transactions, and counts the others.
+func listEnded(ended []fsm.Reason) fsm.Reason {
+	list := ended[0]
+	for i, next := range ended[1:] {
+		if i+1 == maxListedEnded {
+			return fsm.ReasonAndMore.With(list, len(ended)-maxListedEnded)
+		}
+		list = fsm.ReasonPair.With(list, next)
+	}
+	return list
 }
 
 // plannedPair returns the synchronous set after a switchover or restart. It has the members of the previous set, and

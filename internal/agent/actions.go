@@ -8,14 +8,6 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// The names of the jobs that other code has to recognize. They are also the node's state while the job runs.
-const (
-	jobStart  = string(fsm.StateStarting)
-	jobInitDB = string(fsm.StateInitializing)
-	jobClone  = string(fsm.StateCloning)
-	jobRewind = string(fsm.StateRewinding)
-)
-
 // act starts an action as a job, unless the action has to wait or a job of at least the same priority is running.
 func (a *Agent) act(ctx context.Context, v decide.View, action decide.Action) {
 	if action == nil {
@@ -25,7 +17,7 @@ func (a *Agent) act(ctx context.Context, v decide.View, action decide.Action) {
 	if v.Backoff > 0 && j.name == a.jobs.failedJob {
 		return // Safety rules precede the rule that waits for the backoff, so their jobs are delayed here.
 	}
-	if j.name == jobStart && !a.starter.admitAttempt() {
+	if j.name == fsm.StateStarting && !a.starter.admitAttempt() {
 		return
 	}
 	if a.jobs.current != nil {
@@ -48,79 +40,81 @@ func (a *Agent) jobFor(v decide.View, action decide.Action) job {
 		if x.Late {
 			run = a.stopper.fenceAfterDeadline
 		}
-		return job{"stopping PostgreSQL at once", fencing, actionTimeout, run}
+		return job{fsm.StateFencing, fencing, actionTimeout, run}
 	case decide.KillAll:
-		return job{"killing PostgreSQL", killing, actionTimeout, a.stopper.killAll}
+		return job{fsm.StateKilling, killing, actionTimeout, a.stopper.killAll}
 	case decide.StopPG:
-		return job{"stopping PostgreSQL", fencing, slowActionTimeout, a.stopper.stopUnplanned}
+		return job{fsm.StateStopping, fencing, slowActionTimeout, a.stopper.stopUnplanned}
 	case decide.RepairRoles:
-		return job{"repairing the roles", fencing, slowActionTimeout, bind(a.stopper.repairRoles, t, x.Epoch)}
+		return job{fsm.StateRepairingRoles, fencing, slowActionTimeout, bind(a.stopper.repairRoles, t, x.Epoch)}
 	case decide.StepDown:
-		return job{"stopping for planned work", routine, slowActionTimeout, a.stopper.stepDown}
+		return job{fsm.StateSteppingDown, routine, slowActionTimeout, a.stopper.stepDown}
 	case decide.StartPG:
-		return shortJob(jobStart, bind1(a.starter.start, t))
+		return shortJob(fsm.StateStarting, bind1(a.starter.start, t))
 	case decide.Release:
-		return shortJob("giving the lease back", func(ctx context.Context) error {
+		return shortJob(fsm.StateReleasing, func(ctx context.Context) error {
 			return a.releaser.release(ctx, t.Group.ID, x.Epoch, v.Sentinel.Exit)
 		})
 	case decide.DeclineGrant:
-		return shortJob("giving the lease back", bind(a.releaser.declineIfReplayFellShort, t, x))
+		return shortJob(fsm.StateReleasing, bind(a.releaser.declineIfReplayFellShort, t, x))
 	case decide.Configure:
-		return shortJob("configuring", a.configure(t, x.Conf, a.cfg.Configurator.Configure))
+		return shortJob(fsm.StateConfiguring, a.configure(t, x.Conf, a.cfg.Configurator.Configure))
 	case decide.ConfigureStarting:
-		return shortJob("configuring", a.configure(t, x.Conf, a.cfg.Configurator.PrepareStart))
+		return shortJob(fsm.StateConfiguring, a.configure(t, x.Conf, a.cfg.Configurator.PrepareStart))
 	case decide.UnblockReplay:
-		return shortJob("unblocking replay", a.cfg.Replayer.UnblockReplay)
+		return shortJob(fsm.StateUnblockingReplay, a.cfg.Replayer.UnblockReplay)
 	case decide.ReconcileSlots:
-		return shortJob("slots", bind1(a.cfg.Slots.EnsureMemberSlots, t))
+		return shortJob(fsm.StateReconcilingSlots, bind1(a.cfg.Slots.EnsureMemberSlots, t))
 
 	case decide.InitDB:
-		return job{jobInitDB, routine, dataDirTimeout, bind1(a.rebuilder.initDB, t)}
+		return job{fsm.StateInitializing, routine, dataDirTimeout, bind1(a.rebuilder.initDB, t)}
 	case decide.RecordSystemID:
-		return shortJob("announcing", bind1(a.rebuilder.announceSystemID, t))
+		return shortJob(fsm.StateRecordingSystemID, bind1(a.rebuilder.announceSystemID, t))
 	case decide.Clone:
-		return job{jobClone, routine, copyTimeout, bind(a.rebuilder.clone, v, x)}
+		return job{fsm.StateCloning, routine, copyTimeout, bind(a.rebuilder.clone, v, x)}
 	case decide.Rewind:
-		return job{jobRewind, routine, copyTimeout, bind(a.rebuilder.rewind, v, x)}
+		return job{fsm.StateRewinding, routine, copyTimeout, bind(a.rebuilder.rewind, v, x)}
 	case decide.TrimWAL:
-		return job{"setting WAL aside", routine, dataDirTimeout, bind(a.rebuilder.trimWAL, t, x)}
+		return job{fsm.StateTrimmingWAL, routine, dataDirTimeout, bind(a.rebuilder.trimWAL, t, x)}
 	case decide.InstallRestoredCopy:
-		return job{"putting restored data in place", routine, dataDirTimeout, bind(a.rebuilder.installRestore, t, x.ID)}
+		return job{fsm.StateInstallingRestore, routine, dataDirTimeout, bind(a.rebuilder.installRestore, t, x.ID)}
 
 	case decide.Promote:
-		return job{"promoting", routine, slowActionTimeout, bind(a.promoter.promote, t, x)}
+		return job{fsm.StatePromoting, routine, slowActionTimeout, bind(a.promoter.promote, t, x)}
 	case decide.Adopt:
-		return shortJob("adopting", bind(a.promoter.adopt, t, x.Epoch))
+		return shortJob(fsm.StateAdopting, bind(a.promoter.adopt, t, x.Epoch))
 	case decide.RecordTimeline:
-		return shortJob("recording", bind(a.promoter.recordPromotion, t, decide.Promote{Epoch: x.Epoch}))
+		return shortJob(fsm.StateRecordingTimeline, bind(a.promoter.recordPromotion, t, decide.Promote{Epoch: x.Epoch}))
 	case decide.ConfirmSync:
-		return shortJob("confirming", bind(a.promoter.confirmSyncSet, t, x))
+		return shortJob(fsm.StateConfirmingSync, bind(a.promoter.confirmSyncSet, t, x))
 	case decide.EnsureRolesAndDatabases:
-		return job{"creating roles and databases", routine, slowActionTimeout, bind(a.promoter.provision, t, x.Epoch)}
+		return job{fsm.StateProvisioning, routine, slowActionTimeout, bind(a.promoter.provision, t, x.Epoch)}
 	case decide.ProposeSync:
 		var cmd fsm.Command = fsm.SyncPropose{Group: t.Group.ID, Epoch: x.Epoch, Pair: x.Pair, Reason: x.Reason}
-		return shortJob("changing the synchronous set", bind1(a.control.submit, cmd))
+		return shortJob(fsm.StateProposingSync, bind1(a.control.submit, cmd))
 	case decide.RestoreSync:
-		return shortJob("restoring synchronous_standby_names", bind(a.overrides.restoreSetting, t, x))
+		return shortJob(fsm.StateRestoringSync, bind(a.overrides.restoreSetting, t, x))
 	case decide.MakeEligible:
-		return shortJob("making members eligible", bind(a.failsafe.makeEligible, t, x))
+		return shortJob(fsm.StateMakingEligible, bind(a.failsafe.makeEligible, t, x))
 
 	case decide.BeginMaintenance:
-		return shortJob("beginning the maintenance", bind(a.maintenance.begin, t, x.Maintenance))
+		return shortJob(fsm.StateBeginningMaintenance, bind(a.maintenance.begin, t, x.Maintenance))
 	case decide.EndMaintenanceAsHolder:
-		return shortJob("ending the maintenance", bind(a.maintenance.endAsHolder, t, x.Maintenance))
+		return shortJob(fsm.StateEndingMaintenance, bind(a.maintenance.endAsHolder, t, x.Maintenance))
 	case decide.EndMaintenance:
-		return shortJob("ending the maintenance", a.maintenance.endAsStandby)
+		return shortJob(fsm.StateEndingMaintenance, a.maintenance.endAsStandby)
 	case decide.WatchUnmanaged:
-		return shortJob("watching", bind1(a.maintenance.watchUnmanaged, x.Epoch))
+		return shortJob(fsm.StateWatching, bind1(a.maintenance.watchUnmanaged, x.Epoch))
 	case decide.ReplaceSentinel:
-		return shortJob("starting another sentinel", a.maintenance.replaceSentinel)
+		return shortJob(fsm.StateReplacingSentinel, a.maintenance.replaceSentinel)
 	}
-	return shortJob("nothing", func(context.Context) error { return fmt.Errorf("action %T has no executor", action) })
+	return shortJob(fsm.StateIdle, func(context.Context) error {
+		return fmt.Errorf("action %T has no executor", action)
+	})
 }
 
 // shortJob returns a routine job with the default timeout.
-func shortJob(name string, run func(context.Context) error) job {
+func shortJob(name fsm.NodeState, run func(context.Context) error) job {
 	return job{name, routine, actionTimeout, run}
 }
 

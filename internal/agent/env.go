@@ -28,17 +28,6 @@ type env struct {
 	reportChanged poll.Signal // asks for an early keepalive
 }
 
-// localStore reads and writes the node's durable record.
-type localStore struct {
-	LocalReader
-	Recorder
-}
-
-// setTimelineEpoch records that a timeline belongs to an epoch.
-func (s localStore) setTimelineEpoch(tl fsm.Timeline, e fsm.Epoch) error {
-	return s.SetLineage(map[fsm.Timeline]fsm.Epoch{tl: e})
-}
-
 // wrap prefixes an error with the step that failed. It returns nil if err is nil.
 func wrap(step string, err error) error {
 	if err == nil {

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"matriarch/fsm"
 )
 
 const (
@@ -33,7 +35,7 @@ const (
 
 // job is an action that is ready to run.
 type job struct {
-	name     string
+	name     fsm.NodeState // The node reports the name as its state while no server runs.
 	priority priority
 	timeout  time.Duration
 	run      func(context.Context) error
@@ -46,8 +48,8 @@ type jobRunner struct {
 	cancel  context.CancelFunc
 	done    chan error // The loop receives the current job's result here, and passes it to finish.
 
-	failures  int    // consecutive failures
-	failedJob string // the name of the job that failed last
+	failures  int           // consecutive failures
+	failedJob fsm.NodeState // the name of the job that failed last
 	lastError string
 	retryAt   time.Time
 }

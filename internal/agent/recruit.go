@@ -22,7 +22,7 @@ func (a *Agent) Recruit(ctx context.Context, e fsm.Epoch) (decide.Recruit, error
 			result <- err
 			return
 		}
-		a.jobs.start(loopCtx, shortJob("promising", func(jobCtx context.Context) (err error) {
+		a.jobs.start(loopCtx, shortJob(fsm.StatePromising, func(jobCtx context.Context) (err error) {
 			jobCtx, cancel := context.WithCancel(jobCtx)
 			defer cancel()
 			defer context.AfterFunc(ctx, cancel)()
@@ -71,11 +71,12 @@ type recruiter struct {
 // checkMayCancel returns an error if a job must not be canceled for an election.
 func (r *recruiter) checkMayCancel(j *job) error {
 	switch status := r.sentinel.status(); {
-	case j.name == jobStart && status.Postmaster == 0: // Repeated recruitments would keep the server from starting.
+	case j.name == fsm.StateStarting && status.Postmaster == 0:
+		// Repeated recruitments would keep the server from starting.
 		return notRunningError(status)
-	case j.name == jobInitDB, j.name == jobRewind, j.name == jobClone && !r.hasIntactData(),
+	case j.name == fsm.StateInitializing, j.name == fsm.StateRewinding, j.name == fsm.StateCloning && !r.hasIntactData(),
 		j.priority > routine: // Waiting for the end of a safety job would block the safety rules.
-		return errors.New(j.name + " is under way")
+		return fmt.Errorf("%s is under way", j.name)
 	}
 	return nil
 }

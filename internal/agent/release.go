@@ -28,11 +28,11 @@ type refusedPromotion struct {
 	at     time.Time
 }
 
-// ineligibleReason returns why this node must not become primary now, or "" if it may.
-func (r *releaser) ineligibleReason() string {
+// ineligibleReason returns why this node must not become primary now, or the zero Condition if it may.
+func (r *releaser) ineligibleReason() fsm.Condition {
 	reason := r.sentinel.status().PromotionObstacle
-	if last := r.lastRefusal.Load(); reason == "" && last != nil && time.Since(last.at) <= ineligibleFor {
-		return last.reason
+	if last := r.lastRefusal.Load(); reason.Code == "" && last != nil && time.Since(last.at) <= ineligibleFor {
+		return fsm.CannotPromote.With(last.reason)
 	}
 	return reason
 }

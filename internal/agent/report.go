@@ -31,7 +31,7 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 	r.Copied, r.ToCopy = a.cfg.Rebuilder.CopyProgress()
 	switch {
 	case v.Job != "" && v.Sentinel.Postmaster == 0:
-		r.State = fsm.NodeState(v.Job)
+		r.State = v.Job
 	case v.Sentinel.Postmaster == 0 && !v.Local.Unmanaged:
 		r.State = fsm.StateStopped
 	case !v.PG.Reachable:
@@ -59,10 +59,7 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 // conditions returns the conditions of the last observation, and those that the agent finds itself.
 func (a *Agent) conditions(v decide.View) fsm.Conditions {
 	found := slices.Clone(a.observed.Conditions)
-	found.Add(v.Sentinel.Watchdog)
-	if reason := a.releaser.ineligibleReason(); reason != "" {
-		found.Add(fsm.CannotPromote.With(reason))
-	}
+	found.Add(v.Sentinel.Watchdog, a.releaser.ineligibleReason())
 	if a.cfg.Expiring != nil {
 		found.Add(a.cfg.Expiring())
 	}

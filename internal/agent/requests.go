@@ -77,7 +77,7 @@ func (a *Agent) Restart(ctx context.Context) error {
 			return job{}, errors.New("PostgreSQL is not running here")
 		}
 		a.callbacks.isRestartRequested = true
-		return job{"restarting", routine, slowActionTimeout, a.stopper.stopAfterHook}, nil
+		return job{fsm.StateRestarting, routine, slowActionTimeout, a.stopper.stopAfterHook}, nil
 	})
 }
 
@@ -136,7 +136,7 @@ func (a *Agent) newReinitJob(req ReinitRequest) (job, error) {
 		return job{}, errors.New("it does not follow the primary, so its data directory may have writes that no " +
 			"other node has: stop its agent, move or delete the directory yourself, and start the agent")
 	}
-	return job{jobClone, routine, copyTimeout, func(ctx context.Context) error {
+	return job{fsm.StateCloning, routine, copyTimeout, func(ctx context.Context) error {
 		if err := a.rebuilder.confirmAndStop(ctx, g.ID, g.Epoch, status.Postmaster != 0); err != nil {
 			return err
 		}

@@ -40,7 +40,7 @@ func (t *term) recruitAll(ctx context.Context, s *fsm.State, g fsm.Group) {
 			continue
 		}
 		r, answered := e.recruits[n.ID]
-		isFinal := answered && r.PromotionObstacle == "" && !r.HasLostWAL(s, g)
+		isFinal := answered && r.PromotionObstacle.Code == "" && !r.HasLostWAL(s, g)
 		if isFinal || e.inFlight[n.ID] || time.Now().Before(e.retryAt[n.ID]) || n.Postgres == "" {
 			continue
 		}

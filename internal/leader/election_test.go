@@ -48,7 +48,7 @@ func (b *fakeCluster) Recruit(_ context.Context, n fsm.Node, e fsm.Epoch) (decid
 		b.asked++
 		r.LSN = 20
 		if time.Now().Before(b.eligibleAt) {
-			r.PromotionObstacle = "its watchdog is missing"
+			r.PromotionObstacle = fsm.CannotPromote.With("its watchdog is missing")
 		}
 	}
 	return r, nil

@@ -3,13 +3,14 @@ package leader
 import (
 	"cmp"
 	"context"
+	"strconv"
 	"strings"
 	"time"
 
 	"matriarch/citus/metadata"
+	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/view/citusview"
 )
 
 // Planner does the parts of a switchover or restart that involve PostgreSQL. Its methods run outside the loop and end
@@ -78,7 +79,7 @@ func (t *term) trackOperation(g fsm.Group) *operationState {
 		if w.proposedPhase != w.Phase {
 			w.finishStep()
 		}
-		w.Phase, w.phaseBegan, w.Busy, w.Ready, w.Refusal = g.Op.Phase, time.Now(), false, false, ""
+		w.Phase, w.phaseBegan, w.Busy, w.Ready, w.Refusal = g.Op.Phase, time.Now(), false, false, fsm.Reason{}
 	}
 	if w.pause != nil && (isPauseLost(w.pause) || time.Since(w.pausedAt) > maxPause) {
 		t.cfg.Log.Warn("the pause ended before the operation: clients may see errors",
@@ -163,21 +164,37 @@ func (t *term) onWorkDone(g fsm.Group, phase fsm.OperationPhase, candidate fsm.N
 		return
 	}
 	w.Busy, w.Ready = false, err == nil
-	if err != nil {
-		w.Refusal = strings.Join(strings.Fields(err.Error()), " ") // Errors of libraries can have several lines.
+	if typed, ok := err.(fsm.Describable); ok { //nolint:errorlint // Unwrapping would lose the wrapper's text.
+		w.Refusal = typed.AsReason()
+	} else if err != nil {
+		// Errors of libraries can have several lines.
+		w.Refusal = fsm.Quote(strings.Join(strings.Fields(err.Error()), " "))
 	}
 	t.wake.Notify()
 	w.Candidate = cmp.Or(candidate, w.Candidate)
 	if pause != nil {
 		w.pause, w.pausedAt = pause, time.Now()
 		for _, b := range pause.Ended() {
-			w.Ended = append(w.Ended, citusview.DescribeHolder(b.LockHolder))
+			w.Ended = append(w.Ended, sessionReason(b.LockHolder))
 		}
 	}
 	if phase == fsm.Resume && w.pause != nil {
 		w.Paused, w.pause = time.Since(w.pausedAt), nil
 		t.wakeMetadata.Notify()
 	}
+}
+
+// sessionReason identifies a terminated session for the history.
+func sessionReason(h plan.LockHolder) fsm.Reason {
+	var move, command fsm.Reason
+	if h.Move {
+		move = fsm.ReasonShardMove.With()
+	}
+	if h.Command != "" {
+		command = fsm.ReasonRemark.With(h.Command)
+	}
+	return fsm.ReasonSession.With(h.Database, h.Group, h.Node, move, h.Pid, h.User, strconv.Quote(h.App), h.State,
+		h.Age.Round(time.Millisecond), command)
 }
 
 // proposeNextPhase proposes the next phase, together with the durations of the finished phases.

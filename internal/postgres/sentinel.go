@@ -233,21 +233,22 @@ func translateStatus(st fence.Status, mode fence.WatchdogMode) decide.Sentinel {
 	return d
 }
 
-// checkWatchdog returns the watchdog's condition, and a reason if the watchdog forbids a promotion.
-func checkWatchdog(w *fence.WatchdogStatus, mode fence.WatchdogMode) (found fsm.Condition, ineligible string) {
+// checkWatchdog returns the watchdog's condition, and CannotPromote if the watchdog forbids a promotion.
+func checkWatchdog(w *fence.WatchdogStatus, mode fence.WatchdogMode) (found, obstacle fsm.Condition) {
 	if mode == "" || mode == fence.WatchdogOff {
-		return found, ""
+		return found, obstacle
 	}
-	if w == nil {
-		w = &fence.WatchdogStatus{State: fence.WatchdogFailed, Problem: "the sentinel has not reported its watchdog"}
+	isUnreported := w == nil
+	if isUnreported {
+		w = &fence.WatchdogStatus{State: fence.WatchdogFailed}
 	}
 	if w.State != fence.WatchdogFailed {
-		return fsm.WatchdogEnabled.With(mode, w.State, w.Problem), ""
+		return fsm.WatchdogEnabled.With(mode, w.State, w.Problem, w.Stuck), obstacle
 	}
 	if mode == fence.WatchdogRequired {
-		ineligible = "watchdog is required, and failed: " + w.Problem
+		obstacle = fsm.CannotPromote.With(w.Problem, true, isUnreported)
 	}
-	return fsm.WatchdogFailed.With(mode, w.State, w.Problem), ineligible
+	return fsm.WatchdogFailed.With(mode, w.State, w.Problem, isUnreported), obstacle
 }
 
 // Start implements agent.Sentinel.

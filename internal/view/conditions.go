@@ -8,16 +8,19 @@ import (
 	"text/template"
 
 	"matriarch/fsm"
+	"matriarch/pgmanager/pgconf"
 )
 
 // These fragments occur in several sentences and hints.
 const (
 	parameterHint = `{{if $1}}'matriarch config show' shows for which servers it is set, and 'matriarch config edit' ` +
 		`corrects it{{else}}correct it in this node's configuration, and reload the agent{{end}}`
-	readOnlyIsOn     = "default_transaction_read_only is on"
-	psqlCommand      = "matriarch psql --node {node} --"
-	reloadOption     = " -c 'SELECT pg_reload_conf()'"
-	watchdogSentence = "{{$1}}, {{$2}}{{with $3}}: {{.}}{{end}}"
+	readOnlyIsOn    = "default_transaction_read_only is on"
+	psqlCommand     = "matriarch psql --node {node} --"
+	reloadOption    = " -c 'SELECT pg_reload_conf()'"
+	watchdogUnknown = ": the sentinel has not reported its watchdog"
+	libraryMissing  = "clients cannot log in: session_preload_libraries names {{$1}}, which this host does not have"
+	libraryHint     = ": correct it there; PGOPTIONS='-c session_preload_libraries=' lets a superuser in"
 )
 
 // conditionSentences has the sentence for every fsm.ConditionCode, under the code of the ProblemKind that gives the
@@ -32,14 +35,14 @@ var conditionSentences = map[ProblemCode]map[fsm.ConditionCode]string{
 		fsm.LineRefused:      "PostgreSQL refuses {{$1}} line {{or $2 0}}: {{$3}} {{$4}}: correct it",
 		fsm.LineDisabled: "{{$1}} line {{$2}} was turned into a comment, as PostgreSQL refuses it: correct it or " +
 			"remove it",
-		fsm.SettingOverridden: "{{$1}}: {{$2}} = {{$3}} is not in force: {{$4}}",
-		fsm.SessionLibraryMissing: "clients cannot log in: session_preload_libraries names {{$1}}, which this host " +
-			"does not have, by {{$2}}: correct it there; PGOPTIONS='-c session_preload_libraries=' lets a superuser " +
-			"in",
+		fsm.SettingOverridden:     "{{$1}} line {{$2}}: {{$3}} = {{$4}} is not in force: {{whyForbidden $3}}",
+		fsm.SessionLibraryMissing: libraryMissing + ", by {{$2}} line {{$3}}" + libraryHint,
+		fsm.RoleLibraryMissing: libraryMissing + `, by ALTER{{if or $2 (not $3)}} ROLE {{or $2 "ALL"}}{{end}}` +
+			"{{with $3}} DATABASE {{.}}{{end}}" + libraryHint,
 		fsm.PreloadLibraryMissing: "PostgreSQL would not start again: shared_preload_libraries names {{$1}}, which " +
 			"this host does not have: install it, or correct the setting",
-		fsm.SharedBuffersTooLarge: "PostgreSQL would not start again: shared_buffers = {{$1}}, by {{$2}}, is more " +
-			"memory than this host has: correct it there, or by ALTER SYSTEM",
+		fsm.SharedBuffersTooLarge: "PostgreSQL would not start again: shared_buffers = {{$1}}, by {{$2}} line {{$3}}, " +
+			"is more memory than this host has: correct it there, or by ALTER SYSTEM",
 		fsm.SettingsReverted: "PostgreSQL did not start with {{$1}}{{with $2}} of revision {{.}}{{end}}{{with $3}} " +
 			"({{.}}){{end}}, and runs with its previous settings: set another value; after a repair of the host " +
 			"'matriarch restart --node' tries this one again",
@@ -129,12 +132,18 @@ var conditionSentences = map[ProblemCode]map[fsm.ConditionCode]string{
 		fsm.DirectForStrictGroup: "the group is strict and needs it to confirm commits",
 		fsm.DirectForSlotSync:    "PostgreSQL synchronizes logical slots from a primary only",
 	},
-	"cannot-promote":  {fsm.CannotPromote: "{{$1}}"},
-	"weak-fence":      {fsm.WeakFence: "Matriarch did not start its PostgreSQL"},
-	"watchdog-failed": {fsm.WatchdogFailed: watchdogSentence},
+	"cannot-promote": {
+		fsm.CannotPromote: "{{if $2}}watchdog is required, and failed{{with $1}}: {{.}}{{end}}{{else}}{{$1}}{{end}}" +
+			"{{if $3}}" + watchdogUnknown + "{{end}}",
+	},
+	"weak-fence": {fsm.WeakFence: "Matriarch did not start its PostgreSQL"},
+	"watchdog-failed": {
+		fsm.WatchdogFailed: "{{$1}}, {{$2}}{{with $3}}: {{.}}{{end}}{{if $4}}" + watchdogUnknown + "{{end}}",
+	},
 	"archive-failing": {fsm.ArchiveFailing: "{{$1}}"},
 	"": {
-		fsm.WatchdogEnabled:   watchdogSentence,
+		fsm.WatchdogEnabled: "{{$1}}, {{$2}}{{if $3}}: {{$3}}{{else if $4}}: it cannot be stopped (nowayout): the " +
+			"machine is reset when the sentinel ends; load its driver with nowayout=0{{end}}",
 		fsm.StartFails:        "its PostgreSQL does not start",
 		fsm.AsideLimitReached: "it keeps as many data directories aside as it may",
 	},
@@ -202,7 +211,9 @@ type conditionTemplates struct {
 var conditionRows = sync.OnceValue(func() map[fsm.ConditionCode]conditionTemplates {
 	const arguments = "{{$1 := index . 0}}{{$2 := index . 1}}{{$3 := index . 2}}{{$4 := index . 3}}"
 	// escape makes a name safe inside SQL's double quotes inside the shell's single quotes.
-	funcs := template.FuncMap{"escape": strings.NewReplacer(`"`, `""`, `'`, `'\''`).Replace}
+	funcs := template.FuncMap{
+		"escape": strings.NewReplacer(`"`, `""`, `'`, `'\''`).Replace, "whyForbidden": pgconf.WhyForbidden,
+	}
 	parse := func(text string) *template.Template {
 		return template.Must(template.New("").Funcs(funcs).Parse(arguments + text))
 	}

@@ -152,7 +152,7 @@ func NewSelf(snap *agent.Snapshot, now time.Time, p Processes) *Self {
 	s := &Self{
 		Age: max(now.Sub(snap.At), 0), Rule: snap.Plan.Rule, Name: snap.Plan.Name, Reason: snap.Plan.Reason,
 		Since: snap.At, Past: snap.Decisions,
-		Job: fsm.NodeState(v.Job), Failed: v.LastFailure, Instance: v.Instance, Epoch: v.Sentinel.Epoch,
+		Job: v.Job, Failed: v.LastFailure, Instance: v.Instance, Epoch: v.Sentinel.Epoch,
 		Writable: v.Sentinel.Primary, Processes: p,
 		Postmaster: v.Sentinel.Postmaster, Sentinel: "ok", Report: snap.Report, SetAside: snap.Observed.SetAsidePaths,
 		Slots: snap.Observed.Slots,

@@ -49,7 +49,7 @@ func (ad *Adopter) describeChanges(a Adoption) []string {
 	s := settings.FromConfig(cfg, settings.Desired{})
 	s.Major = ad.Host.Tools.Version.Major()
 	managed := s.Managed()
-	_, why := pgconf.Overridden(s.Major)
+	overridden := pgconf.Overridden(s.Major)
 	reportedElsewhere := append([]string{
 		"synchronous_standby_names", "shared_preload_libraries", "primary_conninfo", "primary_slot_name",
 		"cluster_name",
@@ -64,8 +64,8 @@ func (ad *Adopter) describeChanges(a Adoption) []string {
 		}
 		note := fmt.Sprintf("%s = %s becomes %s at the next start", name, pgconf.QuoteSetting(was),
 			pgconf.QuoteSetting(now))
-		if why[name] != "" {
-			note += ": " + why[name]
+		if _, ok := overridden[name]; ok {
+			note += ": " + pgconf.WhyForbidden(name)
 		}
 		out = append(out, note)
 	}

@@ -41,6 +41,7 @@ type WatchdogStatus struct {
 	State     WatchdogState `json:"state"`
 	TimeoutMS int64         `json:"timeout_ms,omitempty"` // the device's, while it is open
 	Problem   string        `json:"problem,omitempty"`
+	Stuck     bool          `json:"stuck,omitempty"` // The driver cannot be stopped (nowayout).
 }
 
 const (
@@ -171,7 +172,7 @@ func (w *watchdog) tend(now, end Stamp) {
 		w.problem = fmt.Sprintf("pat the watchdog: %v", err)
 		return
 	}
-	w.problem, w.last = w.stuckText(), now
+	w.problem, w.last = "", now
 }
 
 // next returns the time until tend has something to do.
@@ -193,20 +194,13 @@ func (w *watchdog) disarm(now Stamp) {
 	}
 	if err := w.dev.disarm(); err != nil {
 		w.stuck = true
-		w.problem = w.stuckText()
+		w.problem = ""
 		w.log.Error("could not stop the watchdog: the sentinel keeps pinging it", "device", w.Device, "error", err)
 		w.last = now.Add(-patEvery)
 		return
 	}
 	w.dev = nil
 	w.log.Info("watchdog stopped", "device", w.Device)
-}
-
-func (w *watchdog) stuckText() string {
-	if !w.stuck {
-		return ""
-	}
-	return "it cannot be stopped (nowayout): the machine is reset when the sentinel ends; load its driver with nowayout=0"
 }
 
 // close is the sentinel's end.
@@ -227,7 +221,7 @@ func (w *watchdog) status(now Stamp) *WatchdogStatus {
 	if w.Mode == "" || w.Mode == WatchdogOff {
 		return nil
 	}
-	st := WatchdogStatus{WatchdogRequest: w.WatchdogRequest, State: WatchdogIdle, Problem: w.problem}
+	st := WatchdogStatus{WatchdogRequest: w.WatchdogRequest, State: WatchdogIdle, Problem: w.problem, Stuck: w.stuck}
 	switch {
 	case w.dev != nil:
 		st.State, st.TimeoutMS = WatchdogArmed, w.timeout.Milliseconds()

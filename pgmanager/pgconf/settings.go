@@ -86,16 +86,19 @@ var forbidden = map[string]struct {
 	"ignore_invalid_pages":       {why: "it hides that a standby lacks data", safe: new("off")},
 }
 
-// Overridden returns the settings that override the user's files, with the reason for each.
-func Overridden(major int) (safe, why map[string]string) {
-	safe, why = map[string]string{}, map[string]string{}
+// WhyForbidden says why a user may not set a parameter. It returns an empty string for any other parameter.
+func WhyForbidden(name string) string { return forbidden[name].why }
+
+// Overridden returns the settings that override the user's files.
+func Overridden(major int) map[string]string {
+	safe := map[string]string{}
 	for name, x := range forbidden {
 		known := (x.before == 0 || major != 0 && major < x.before) && major >= x.from
 		if x.safe != nil && known {
-			safe[name], why[name] = *x.safe, x.why
+			safe[name] = *x.safe
 		}
 	}
-	return safe, why
+	return safe
 }
 
 // fixed are the settings that Matriarch writes and the user may not, apart from those of TLS and Citus.
@@ -279,7 +282,7 @@ func (s Settings) Managed() map[string]string {
 			m[k] = strconv.Itoa(n)
 		}
 	}
-	safe, _ := Overridden(s.Major)
+	safe := Overridden(s.Major)
 	maps.Copy(m, safe)
 	maps.Copy(m, s.fixed())
 	if s.ReadOnly {

@@ -136,7 +136,7 @@ func (a *Auditor) refresh(ctx context.Context, conn *pgx.Conn, standby bool) err
 // filterPending removes the settings that a restart would not change because the command line overrides them. It adds
 // those that only a restart changes.
 func (a *Auditor) filterPending(ctx context.Context, c *pgx.Conn, pending []string) ([]string, error) {
-	safe, _ := pgconf.Overridden(a.Host.Tools.Version.Major())
+	safe := pgconf.Overridden(a.Host.Tools.Version.Major())
 	pending = slices.DeleteFunc(pending,
 		func(name string) bool { _, never := safe[name]; return never || name == identSetting })
 	if !a.Files.usesManagedIdent() {

@@ -61,16 +61,17 @@ func (a *Auditor) checkSettings(ctx context.Context, c *pgx.Conn) fsm.Conditions
 
 // checkOverridden finds dangerous settings in other files, which the managed file overrides.
 func (a *Auditor) checkOverridden(ctx context.Context, c *pgx.Conn) (out fsm.Conditions, err error) {
-	safe, why := pgconf.Overridden(a.Host.Tools.Version.Major())
-	rows, _ := c.Query(ctx, `SELECT sourcefile || ' line ' || sourceline, lower(name), coalesce(setting, '')
+	safe := pgconf.Overridden(a.Host.Tools.Version.Major())
+	rows, _ := c.Query(ctx, `SELECT sourcefile, sourceline, lower(name), coalesce(setting, '')
 		FROM pg_file_settings
 		WHERE lower(name) = ANY($1) AND sourcefile <> $2 ORDER BY seqno`,
 		slices.Collect(maps.Keys(safe)), a.Host.ManagedFile())
-	var place, name, value string
-	_, err = pgx.ForEachRow(rows, []any{&place, &name, &value}, func() error {
+	var file, name, value string
+	var line int
+	_, err = pgx.ForEachRow(rows, []any{&file, &line, &name, &value}, func() error {
 		if !pgconf.SameValue(value, safe[name]) {
 			shown := a.Host.ReportableValue(name, pgconf.QuoteSetting(value))
-			out.Add(fsm.SettingOverridden.With(place, name, shown, why[name]))
+			out.Add(fsm.SettingOverridden.With(file, line, name, shown))
 		}
 		return nil
 	})
@@ -80,20 +81,24 @@ func (a *Auditor) checkOverridden(ctx context.Context, c *pgx.Conn) (out fsm.Con
 // checkSessionLibraries finds missing libraries that keep clients from logging in. PostgreSQL loads them at each login,
 // except at the agent's.
 func (a *Auditor) checkSessionLibraries(ctx context.Context, c *pgx.Conn) (out fsm.Conditions, err error) {
-	rows, _ := c.Query(ctx, `SELECT value, place FROM (
-		(SELECT setting AS value, sourcefile || ' line ' || sourceline AS place FROM pg_file_settings
+	rows, _ := c.Query(ctx, `SELECT * FROM (
+		(SELECT setting, sourcefile, sourceline, '' AS rolname, '' AS datname FROM pg_file_settings
 			WHERE lower(name) = 'session_preload_libraries' ORDER BY seqno DESC LIMIT 1)
-		UNION ALL SELECT split_part(x, '=', 2), concat_ws(' ', 'ALTER',
-				'ROLE ' || coalesce(rolname, CASE setdatabase WHEN 0 THEN 'ALL' END), 'DATABASE ' || datname)
+		UNION ALL SELECT split_part(x, '=', 2), '', 0, coalesce(rolname::text, ''), coalesce(datname::text, '')
 			FROM pg_db_role_setting s LEFT JOIN pg_database d ON d.oid = s.setdatabase
 				LEFT JOIN pg_roles r ON r.oid = s.setrole, unnest(setconfig) x
 			WHERE x LIKE 'session_preload_libraries=%') found
-		WHERE current_setting('dynamic_library_path') = '$libdir' ORDER BY place`)
-	var value, place string
-	_, err = pgx.ForEachRow(rows, []any{&value, &place}, func() error {
+		WHERE current_setting('dynamic_library_path') = '$libdir' ORDER BY rolname, datname, sourceline DESC`)
+	var value, file, role, database string
+	var line int
+	_, err = pgx.ForEachRow(rows, []any{&value, &file, &line, &role, &database}, func() error {
 		if missing := a.Host.Tools.MissingLibraries(value); len(missing) > 0 {
 			shown := a.Host.ReportableValue("session_preload_libraries", strings.Join(missing, ", "))
-			out.Add(fsm.SessionLibraryMissing.With(shown, place))
+			if file != "" {
+				out.Add(fsm.SessionLibraryMissing.With(shown, file, line))
+			} else {
+				out.Add(fsm.RoleLibraryMissing.With(shown, role, database))
+			}
 		}
 		return nil
 	})
@@ -183,17 +188,18 @@ func hostMemory() uint64 {
 
 // checkSharedBuffers returns a condition if shared_buffers exceeds the host's memory, which Linux refuses by default.
 func (a *Auditor) checkSharedBuffers(ctx context.Context, c *pgx.Conn) fsm.Condition {
-	var buffers, place string
+	var buffers, file string
+	var line int
 	var bytes uint64
 	err := c.QueryRow(ctx, `SELECT setting, CASE WHEN setting ~ '^[0-9]+$'
 		THEN setting::int8 * current_setting('block_size')::int8 ELSE pg_size_bytes(setting) END,
-		sourcefile || ' line ' || sourceline
+		sourcefile, sourceline
 		FROM pg_file_settings WHERE lower(name) = 'shared_buffers'
-			ORDER BY seqno DESC LIMIT 1`).Scan(&buffers, &bytes, &place)
+			ORDER BY seqno DESC LIMIT 1`).Scan(&buffers, &bytes, &file, &line)
 	if err != nil || bytes <= hostMemory() {
 		return fsm.Condition{}
 	}
-	return fsm.SharedBuffersTooLarge.With(a.Host.ReportableValue("shared_buffers", buffers), place)
+	return fsm.SharedBuffersTooLarge.With(a.Host.ReportableValue("shared_buffers", buffers), file, line)
 }
 
 // isClusterParameter reports whether a parameter comes from the cluster's settings, and not from this node's file.

@@ -8,7 +8,6 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"matriarch/fsm"
 	"matriarch/internal/ops"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
@@ -71,22 +70,4 @@ func (f *Factory) NameError(err error) error {
 func is[E error](err error) bool {
 	_, ok := errors.AsType[E](err)
 	return ok
-}
-
-// WarnOfUnloggedTables names the unlogged tables that a group is about to lose. The warning is not part of a question,
-// so that it also appears with --yes and --dry-run.
-func (f *Factory) WarnOfUnloggedTables(ctx context.Context, st view.Status, id fsm.GroupID) {
-	if warning := f.Ops.UnloggedWarning(ctx, st, id); warning != "" {
-		f.Ops.Notify("Warning: " + warning)
-	}
-}
-
-// PrintRestart prints the result of a standby's restart.
-func (f *Factory) PrintRestart(res ops.StandbyRestart) {
-	if n := res.Node; res.HeldBack == "" {
-		_ = f.Done("restarted %s, a standby of group %d, in %d ms", n.Name, n.Group, res.Took.Milliseconds())
-	} else {
-		_ = f.Done("%s keeps its higher limits, as %s; once it has caught up, run 'matriarch restart --all --pending'",
-			n.Name, res.HeldBack)
-	}
 }

@@ -2,6 +2,7 @@ package cmdutil
 
 import (
 	"bufio"
+	"context"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -10,8 +11,11 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"matriarch/fsm"
 	"matriarch/internal/cli/render"
+	"matriarch/internal/ops"
 	"matriarch/internal/tty"
+	"matriarch/internal/view"
 )
 
 // IsTable reports whether results are printed as text, and not as JSON or YAML.
@@ -98,5 +102,23 @@ func clearStyle(n *yaml.Node) {
 	}
 	for _, child := range n.Content {
 		clearStyle(child)
+	}
+}
+
+// WarnOfUnloggedTables names the unlogged tables that a group is about to lose. The warning is not part of a question,
+// so that it also appears with --yes and --dry-run.
+func (f *Factory) WarnOfUnloggedTables(ctx context.Context, st view.Status, id fsm.GroupID) {
+	if warning := f.Ops.UnloggedWarning(ctx, st, id); warning != "" {
+		f.Ops.Notify("Warning: " + warning)
+	}
+}
+
+// PrintRestart prints the result of a standby's restart.
+func (f *Factory) PrintRestart(res ops.StandbyRestart) {
+	if n := res.Node; res.HeldBack == "" {
+		_ = f.Done("restarted %s, a standby of group %d, in %d ms", n.Name, n.Group, res.Took.Milliseconds())
+	} else {
+		_ = f.Done("%s keeps its higher limits, as %s; once it has caught up, run 'matriarch restart --all --pending'",
+			n.Name, res.HeldBack)
 	}
 }

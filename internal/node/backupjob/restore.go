@@ -18,7 +18,6 @@ import (
 	"matriarch/internal/node/env"
 	"matriarch/internal/poll"
 	"matriarch/internal/progress"
-	"matriarch/internal/view/wording"
 	"matriarch/pgmanager/rebuild"
 )
 
@@ -67,7 +66,7 @@ func (jobs *Runner) runRestore(ctx context.Context, r *fsm.Restore) {
 	}
 	res, err := jobs.recordResult(ctx, over)
 	if err == nil && !res.OK && over.Failed.IsZero() {
-		over.Failed = fsm.Quote(wording.Refusal(res))
+		over.Failed = fsm.ReasonRefused.With(res.Reason, res.By)
 		_, err = jobs.recordResult(ctx, over)
 	}
 	if err != nil {

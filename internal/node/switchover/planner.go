@@ -54,11 +54,15 @@ func (pl Planner) Check(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 	return to, pl.checkPause(ctx, term, s, g)
 }
 
+// refusal is an error that the history stores as a typed reason.
+type refusal struct{ fsm.Reason }
+
+func (r refusal) Error() string { return view.Describe(r.Reason) }
+
 // checkSlotsCopied refuses a candidate that does not have all logical slots yet.
 func checkSlotsCopied(to fsm.Node) error {
 	if decide.MissesSlotCopies(to) {
-		why := view.Describe(to.Report.Conditions.Find(fsm.SlotCopiesMissing))
-		return fmt.Errorf("%s: %s; it is copied once its consumer has moved on; --force goes without", to.Name, why)
+		return refusal{fsm.ReasonSlotsNotCopied.With(to.Name, to.Report.Conditions.Find(fsm.SlotCopiesMissing))}
 	}
 	return nil
 }

@@ -1,0 +1,14 @@
+package agent
+
+import "matriarch/fsm"
+
+// localStore reads and writes the node's durable record.
+type localStore struct {
+	LocalReader
+	Recorder
+}
+
+// setTimelineEpoch records that a timeline belongs to an epoch.
+func (s localStore) setTimelineEpoch(tl fsm.Timeline, e fsm.Epoch) error {
+	return s.SetLineage(map[fsm.Timeline]fsm.Epoch{tl: e})
+}
