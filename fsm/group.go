@@ -75,6 +75,9 @@ func (g Group) RequiredStandbys() int { return max(g.SyncCount, 1) }
 // IsStrict reports whether commits wait for missing standbys, instead of going on with fewer.
 func (g Group) IsStrict() bool { return g.Strict && g.Mode != Off }
 
+// IsPaused reports whether the group is under maintenance or has automatic failover off. Patroni calls both a pause.
+func (g Group) IsPaused() bool { return g.AutoFailoverOff || g.Maintenance != nil }
+
 // Held reports whether a member has the lease.
 func (g Group) Held() bool { return g.Lease.Holder != "" }
 

@@ -59,7 +59,7 @@ func clusterView(st view.Status) any {
 	n, _ := st.OwnNode()
 	out := cluster{
 		Scope: obs.Scope(c.ClusterID), Incarnation: c.Incarnation, Raft: buildNodeStatus(st).Raft, Members: []member{},
-		Pause: isPaused(g),
+		Pause: g.IsPaused(),
 	}
 	if st.Raft.Leads || st.Raft.Leader == "" { // A follower does not know all problems.
 		out.Problems = c.HealthProblems

@@ -38,7 +38,7 @@ func patroniKeys(s fsm.Settings, g fsm.Group) map[string]patroniKey {
 		"ttl":                     {false, "ttl", s.TTL.Seconds(), inSeconds},
 		"maximum_lag_on_failover": {false, "maximum_lag", s.MaximumLag, nil},
 		"primary_start_timeout":   {false, "restart_wait", s.RestartWait.Seconds(), inSeconds},
-		"pause":                   {true, "paused", isPaused(g), nil},
+		"pause":                   {true, "paused", g.IsPaused(), nil},
 		"failsafe_mode":           {true, "failsafe", g.Failsafe, nil},
 		"synchronous_mode":        {true, "mode", mode, convertMode},
 		"synchronous_mode_strict": {true, "strict", g.Strict, nil},
@@ -124,8 +124,9 @@ func (s *Server) configure(ctx context.Context, r request) (answer, error) {
 		nullMissingKeys(doc, patroniDocument(c.Settings, ownGroup(st), parameters))
 	}
 	res, err := runner.Configure(ctx, st, ops.ConfigOptions{
-		Edit:  func(state *fsm.State) ([]fsm.Command, error) { return buildCommands(state, n, doc, r.by) },
-		Merge: !isPut, // A repeated PUT would undo the concurrent change.
+		Edit:   func(state *fsm.State) ([]fsm.Command, error) { return buildCommands(state, n, doc, r.by) },
+		Merge:  !isPut, // A repeated PUT would undo the concurrent change.
+		NoWait: true,   // Patroni answers once the configuration is stored.
 	})
 	if err != nil {
 		return answer{}, explainConfigError(err)

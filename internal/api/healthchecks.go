@@ -145,7 +145,7 @@ func isAlive(st view.Status) bool {
 	if !st.Self.Writable {
 		ttl *= 2
 	}
-	return isPaused(ownGroup(st)) || st.Self.Age <= ttl
+	return ownGroup(st).IsPaused() || st.Self.Age <= ttl
 }
 
 // checkStandbyReady passes for a streaming standby with little lag. The query's mode selects the replayed position

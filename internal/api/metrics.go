@@ -12,7 +12,7 @@ func patroniMetrics(st view.Status) obs.Patroni {
 	g := ownGroup(st)
 	p := obs.Patroni{
 		Version: patroniVersionNumber, ConsensusSeen: lastSeen(st), State: postgresState(st), Primary: isWritable(st),
-		ClusterUnlocked: isMember && !g.Held(), Paused: isPaused(g), PostgresRunning: isRunning(st),
+		ClusterUnlocked: isMember && !g.Held(), Paused: g.IsPaused(), PostgresRunning: isRunning(st),
 	}
 	if st.Self == nil {
 		return p

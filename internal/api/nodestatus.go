@@ -140,7 +140,7 @@ func buildNodeStatus(st view.Status) node {
 	}
 	if isMember {
 		out.Group, out.Tags, out.SystemID = n.Group, view.TagMap(n.Tags), g.SystemID
-		out.Pause, out.ClusterUnlocked = isPaused(g), !g.Held() && !n.Arbiter()
+		out.Pause, out.ClusterUnlocked = g.IsPaused(), !g.Held() && !n.Arbiter()
 		out.ScheduledRestart = scheduledRestartOf(g, n.ID)
 	}
 	if g.Held() {
@@ -154,9 +154,6 @@ func buildNodeStatus(st view.Status) node {
 	}
 	return out
 }
-
-// isPaused is Patroni's pause: no other primary is chosen automatically.
-func isPaused(g fsm.Group) bool { return g.AutoFailoverOff || g.Maintenance != nil }
 
 // addObservations fills the fields that come from the node's agent, and not from the replicated state.
 func (out *node) addObservations(st view.Status) {

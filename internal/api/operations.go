@@ -47,8 +47,9 @@ type primaryChange struct {
 	Force       bool   `json:"force"` // Ends blocking transactions. Patroni has no such key.
 }
 
-// check returns Patroni's error for a request that Patroni would refuse.
-func (c primaryChange) check(isFailover bool, s *fsm.State, g fsm.Group) error {
+// check returns Patroni's error for a request that Patroni would refuse. planErr is the error of
+// PlanSwitchover, which has a fixed place in the order of Patroni's errors.
+func (c primaryChange) check(isFailover bool, s *fsm.State, g fsm.Group, planErr error) error {
 	to, isKnown := s.NodeByName(c.Candidate)
 	switch {
 	case isFailover && c.Candidate == "":
@@ -57,7 +58,7 @@ func (c primaryChange) check(isFailover bool, s *fsm.State, g fsm.Group) error {
 		return badRequestf("Switchover could be performed only from a specific leader")
 	case isFailover && c.ScheduledAt != "":
 		return badRequestf("Failover can't be scheduled")
-	case isPaused(g) && c.ScheduledAt != "":
+	case errors.Is(planErr, ops.ErrPaused):
 		return badRequestf("Can't schedule switchover in the paused state")
 	case c.Leader == c.Candidate:
 		return badRequestf("Switchover target and source are the same")
@@ -66,7 +67,7 @@ func (c primaryChange) check(isFailover bool, s *fsm.State, g fsm.Group) error {
 	case c.Candidate != "" && (!isKnown || to.Group != g.ID):
 		return statusErrorf(http.StatusPreconditionFailed, "candidate does not exists")
 	}
-	return nil
+	return planErr
 }
 
 // changePrimary answers POST /switchover and POST /failover. A failover that names the primary is a switchover.
@@ -77,14 +78,19 @@ func (s *Server) changePrimary(ctx context.Context, r request) (answer, error) {
 	}
 	c.Candidate = cmp.Or(c.Candidate, c.Member)
 	st, g, err := s.localGroup(ctx)
-	if err == nil {
-		err = c.check(r.pattern == "POST /failover", st.State, g)
-	}
 	if err != nil {
 		return answer{}, err
 	}
 	runner := s.runner(r, false)
 	to, _ := st.State.NodeByName(c.Candidate)
+	at, scheduleErr := parseSchedule(c.ScheduledAt, "switchover")
+	plan, err := runner.PlanSwitchover(g, ops.SwitchoverOptions{
+		Candidate: to.ID, At: at, Force: c.Force, Timeout: switchoverTimeout,
+		RequireUnpaused: c.ScheduledAt != "", AwaitElection: true,
+	})
+	if err := cmp.Or(c.check(r.pattern == "POST /failover", st.State, g, err), scheduleErr); err != nil {
+		return answer{}, err
+	}
 	warning := make(chan string, 1)
 	go func() { // A primary that hangs must not delay its failover.
 		ctx, cancel := context.WithTimeout(ctx, unloggedTimeout)
@@ -94,22 +100,14 @@ func (s *Server) changePrimary(ctx context.Context, r request) (answer, error) {
 		}
 		close(warning)
 	}()
-	var plan *ops.OperationPlan
-	if c.Leader != "" {
-		o := ops.SwitchoverOptions{Candidate: to.ID, Force: c.Force, Timeout: switchoverTimeout}
-		o.At, err = parseSchedule(c.ScheduledAt, "switchover")
-		plan = runner.PlanSwitchover(g, o)
-	} else {
+	if c.Leader == "" {
 		current, _ := runner.Client.Cluster(ctx) // Only a read through the Raft log can fail.
-		o := ops.FailoverOptions{Candidate: to.ID, Timeout: switchoverTimeout}
+		o := ops.FailoverOptions{Candidate: to.ID, Timeout: switchoverTimeout, AwaitElection: true}
 		if plan, err = runner.PlanFailover(ctx, current, g, o); err != nil {
-			err = statusError{http.StatusPreconditionFailed, err}
+			return answer{}, statusError{http.StatusPreconditionFailed, err}
 		}
 	}
-	if err != nil {
-		return answer{}, err
-	}
-	a, err := s.runPrimaryChange(ctx, plan, g)
+	a, err := runPrimaryChange(ctx, plan)
 	if err == nil {
 		a.body = fmt.Sprint(a.body, <-warning)
 	}
@@ -117,29 +115,28 @@ func (s *Server) changePrimary(ctx context.Context, r request) (answer, error) {
 }
 
 // runPrimaryChange words the result as Patroni does, for which any other primary than before is a success.
-func (s *Server) runPrimaryChange(ctx context.Context, plan *ops.OperationPlan, before fsm.Group) (answer, error) {
+func runPrimaryChange(ctx context.Context, plan *ops.OperationPlan) (answer, error) {
 	ctx, cancel := context.WithTimeout(ctx, switchoverTimeout)
 	defer cancel()
 	op, reason := plan.Operation, "no other node became primary"
 	res, err := plan.Run(ctx)
-	if is[*ops.AbortedError](err) {
-		reason = view.EndingText(res.Operation.Ending)
-		res, err = plan.AwaitElection(ctx, res)
+	if res.Abort != nil {
+		reason = view.EndingText(res.Abort.Operation.Ending)
 	}
 	title, primary := strings.ToUpper(string(op.Kind[:1]))+string(op.Kind[1:]), res.Group.Lease.Holder
 	switch {
-	case is[*ops.UnfinishedError](err):
+	case ops.IsError[*ops.UnfinishedError](err):
 		return answer{}, fmt.Errorf("%s status unknown after %.0f seconds; operation may still be in progress",
 			title, switchoverTimeout.Seconds())
 	case err != nil:
 		return answer{}, withRefusalStatus(err, http.StatusPreconditionFailed)
 	case !op.Due.IsZero():
 		return answer{http.StatusAccepted, "Switchover scheduled"}, nil
-	case primary == "" || primary == before.Lease.Holder:
+	case res.Outcome == ops.NoPrimary, res.Outcome == ops.SamePrimary:
 		return answer{}, fmt.Errorf("%s failed: %s", title, reason)
 	}
 	text := fmt.Sprintf("%sed over to %q", strings.TrimSuffix(title, "over"), res.State.Name(primary))
-	if op.To != "" && primary != op.To {
+	if res.Outcome == ops.OtherPrimary {
 		return answer{http.StatusOK, fmt.Sprintf("%s instead of %q", text, res.State.Name(op.To))}, nil
 	}
 	return answer{http.StatusOK, "Successfully " + string(op.Kind[:1]) + text[1:]}, nil
@@ -191,17 +188,17 @@ func (s *Server) restart(ctx context.Context, r request) (answer, error) {
 		return answer{}, err
 	}
 	o, err := parseRestart(r)
-	switch isScheduled := !o.At.IsZero(); {
-	case err != nil:
+	if err != nil {
 		return answer{}, err
-	case isScheduled && isPaused(g):
-		return answer{}, statusErrorf(http.StatusInternalServerError, "Can't schedule restart in the paused state")
-	case isScheduled && g.Planned != nil && g.Planned.Kind == fsm.Restart:
-		return answer{}, statusErrorf(http.StatusConflict, "Another restart is already scheduled")
 	}
+	o.RequireUnpaused, o.RequireUnscheduled = !o.At.IsZero(), !o.At.IsZero()
 	o.Groups, o.Node = []fsm.GroupID{g.ID}, st.Node
 	plan, err := s.runner(r, false).PlanRestart(ctx, st.State, o)
 	switch {
+	case errors.Is(err, ops.ErrPaused):
+		return answer{}, statusErrorf(http.StatusInternalServerError, "Can't schedule restart in the paused state")
+	case errors.Is(err, ops.ErrAlreadyScheduled):
+		return answer{}, statusErrorf(http.StatusConflict, "Another restart is already scheduled")
 	case errors.Is(err, ops.ErrStandbyScheduled):
 		return answer{}, badRequestf("%w", err)
 	case err != nil:
@@ -215,9 +212,9 @@ func (s *Server) restart(ctx context.Context, r request) (answer, error) {
 	switch aborted, isAborted := errors.AsType[*ops.AbortedError](err); {
 	case isAborted:
 		err = errors.New("restart failed: " + view.EndingText(aborted.Operation.Ending))
-	case is[*ops.UnfinishedError](err) && g.Lease.Holder == st.Node:
+	case ops.IsError[*ops.UnfinishedError](err) && g.Lease.Holder == st.Node:
 		err = errors.New("postgres is still starting")
-	case is[*ops.UnfinishedError](err):
+	case ops.IsError[*ops.UnfinishedError](err):
 		err = fmt.Errorf("postgres is still starting: %w", err)
 	case err != nil:
 		err = fmt.Errorf("restart failed: %w", err)

@@ -91,7 +91,7 @@ func (s *Server) guardWrite(do writeHandler) http.HandlerFunc {
 		}
 		var a answer
 		body, err := io.ReadAll(r.Body)
-		if is[*http.MaxBytesError](err) {
+		if ops.IsError[*http.MaxBytesError](err) {
 			err = statusErrorf(http.StatusRequestEntityTooLarge, "a request may have %d bytes", maxBody)
 		}
 		if err == nil {
@@ -119,12 +119,6 @@ func (a answer) write(w http.ResponseWriter) {
 	w.Header().Set("X-Content-Type-Options", "nosniff") // The text may quote the request.
 	w.WriteHeader(a.status)
 	_, _ = io.WriteString(w, text)
-}
-
-// is reports whether err wraps an error of the type E.
-func is[E error](err error) bool {
-	_, ok := errors.AsType[E](err)
-	return ok
 }
 
 // crossOrigin protects a browser that has a credential from requests of other sites.
@@ -201,7 +195,7 @@ func (s *Server) authorizeCall(ctx context.Context, to fsm.Node, m *rpc.Method, 
 // withRefusalStatus gives err the HTTP status if the cluster has refused a command, and otherwise returns it unchanged.
 func withRefusalStatus(err error, status int) error {
 	e, isAnswer := errors.AsType[*transport.Error](err)
-	if is[*ops.RefusedError](err) || isAnswer && e.Code == transport.CodeRefused {
+	if ops.IsError[*ops.RefusedError](err) || isAnswer && e.Code == transport.CodeRefused {
 		return statusError{status, err}
 	}
 	return err

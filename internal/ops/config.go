@@ -25,6 +25,11 @@ type ConfigOptions struct {
 	// CreateRepository creates the backup repository if it is missing. Without it, a new repository must exist.
 	CreateRepository bool
 
+	// NoWait returns once the change is committed. Without it, Configure waits until the primaries have created new
+	// databases and slots, because the operator's next command may need them.
+	NoWait      bool
+	SlotTimeout time.Duration // how long to wait for a new slot
+
 	skipQuestions bool // The caller has asked its own question about access rules.
 }
 
@@ -67,7 +72,7 @@ func (r *Runner) configureOnce(ctx context.Context, st view.Status, o ConfigOpti
 		}
 	}
 	if err := r.Check(ctx, st, commands...); err != nil {
-		if _, isRefusal := errors.AsType[*RefusedError](err); isRefusal {
+		if IsError[*RefusedError](err) {
 			err = &InvalidError{err}
 		}
 		return res, err
@@ -92,7 +97,22 @@ func (r *Runner) configureOnce(ctx context.Context, st view.Status, o ConfigOpti
 		}
 		res.Index = max(res.Index, r.minStateIndex)
 	}
-	return res, nil
+	if o.NoWait {
+		return res, nil
+	}
+	for _, c := range commands {
+		switch c := c.(type) {
+		case fsm.SettingsPut:
+			err = r.awaitDatabases(ctx, st.State, c.Settings.Databases)
+		case fsm.SlotPut:
+			unfinished := fmt.Sprintf("slot %s is permanent in group %d, but not there yet", c.Slot, c.Group)
+			err = r.awaitSlot(ctx, c, o.SlotTimeout, unfinished)
+		}
+		if err != nil {
+			break
+		}
+	}
+	return res, err
 }
 
 // checkRepository requires that every server finds a new backup repository, before the settings name it. With
@@ -145,26 +165,29 @@ func listPrimaries(s *fsm.State) (primaries []fsm.Node) {
 // databasesTimeout is how long a primary may take to create the databases.
 const databasesTimeout = 30 * time.Second
 
-// ChangeSettings applies edit to the cluster's settings, on top of any concurrent change. If the list of databases
-// changes, it waits until the primaries have them, because the operator's next command may need them.
+// ChangeSettings applies edit to the cluster's settings, on top of any concurrent change.
 func (r *Runner) ChangeSettings(
 	ctx context.Context, st view.Status, edit func(*fsm.Settings) error, createRepository bool,
 ) error {
-	var next fsm.Settings
-	res, err := r.Configure(ctx, st, ConfigOptions{
+	_, err := r.Configure(ctx, st, ConfigOptions{
 		Merge: true, CreateRepository: createRepository,
 		Edit: func(s *fsm.State) ([]fsm.Command, error) {
-			next = s.Cluster.Settings
+			next := s.Cluster.Settings
 			err := edit(&next)
 			return []fsm.Command{s.Cluster.ReplaceSettings(next, r.By)}, err
 		},
 	})
-	if err != nil || slices.Equal(next.Databases, res.Base.Cluster.Settings.Databases) {
-		return err
+	return err
+}
+
+// awaitDatabases waits until the primaries have the databases, if the list differs from that in the state before.
+func (r *Runner) awaitDatabases(ctx context.Context, before *fsm.State, databases []string) error {
+	if slices.Equal(databases, before.Cluster.Settings.Databases) {
+		return nil
 	}
-	for _, n := range listPrimaries(res.Base) {
+	for _, n := range listPrimaries(before) {
 		if err := r.awaitNode(ctx, n, databasesTimeout, func(self *view.Self) (bool, error) {
-			return slices.Equal(self.Databases, next.Databases), nil
+			return slices.Equal(self.Databases, databases), nil
 		}); err != nil {
 			return orUnfinished(err,
 				"the databases are set, but %s has not made them yet: see 'matriarch explain %[1]s'", n.Name)
@@ -179,4 +202,13 @@ func (r *Runner) ChangeGroupSettings(ctx context.Context, st view.Status, set fs
 		Edit: func(*fsm.State) ([]fsm.Command, error) { return []fsm.Command{set}, nil },
 	})
 	return err
+}
+
+// PlanAutomaticFailover returns the argument of ChangeGroupSettings that turns a group's automatic failover on or off.
+// It refuses a request that would change nothing.
+func PlanAutomaticFailover(r *Runner, g fsm.Group, on bool) (set fsm.GroupSet, err error) {
+	if g.AutoFailoverOff != on {
+		err = Refusef("automatic failover is %s already", map[bool]string{true: "on", false: "off"}[on])
+	}
+	return fsm.GroupSet{Group: g.ID, Values: fsm.SettingValues{fsm.AutomaticFailover: fmt.Sprint(on)}, By: r.By}, err
 }

@@ -29,7 +29,8 @@ func TestConfigureSubmitsGroupSettingsFirstAndInTheCallersName(t *testing.T) {
 	set := fsm.GroupSet{Group: 1, Values: fsm.SettingValues{"strict": "true"}}
 	r := &Runner{Client: client, By: by}
 	_, err := r.Configure(t.Context(), viewtest.Status(viewtest.Coord1), ConfigOptions{
-		Edit: func(*fsm.State) ([]fsm.Command, error) { return []fsm.Command{slot, set}, nil },
+		NoWait: true,
+		Edit:   func(*fsm.State) ([]fsm.Command, error) { return []fsm.Command{slot, set}, nil },
 	})
 	set.By = by
 	if want := []fsm.Command{set, slot}; err != nil || !reflect.DeepEqual(client.commands, want) {

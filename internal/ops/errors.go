@@ -25,6 +25,21 @@ func Refusef(format string, args ...any) error {
 	return &RefusedError{Reason: fmt.Sprintf(format, args...)}
 }
 
+// OptionError reports options that are out of range or exclude each other, whatever the cluster's state is.
+type OptionError struct{ error }
+
+// BadOptionf returns an OptionError with a formatted text.
+func BadOptionf(format string, args ...any) error { return OptionError{fmt.Errorf(format, args...)} }
+
+// ErrPaused is the error of the option RequireUnpaused.
+var ErrPaused = errors.New("the group is under maintenance, or its automatic failover is off")
+
+// IsError reports whether err wraps an error of the type E.
+func IsError[E error](err error) bool {
+	_, ok := errors.AsType[E](err)
+	return ok
+}
+
 // InvalidError reports that a change of the configuration failed its validation. Nothing was changed.
 type InvalidError struct{ Err error }
 
@@ -56,8 +71,7 @@ func (e NodeErrors) Error() string {
 
 // HasRefusal reports whether one of the nodes answered with a refusal.
 func (e NodeErrors) HasRefusal() bool {
-	_, isRefusal := errors.AsType[*transport.Error](errors.Join(e...))
-	return isRefusal
+	return IsError[*transport.Error](errors.Join(e...))
 }
 
 // AbortedError reports that the cluster accepted an operation and gave it up later.

@@ -17,6 +17,10 @@ type FailoverOptions struct {
 	Trust      bool          // Accepts the candidate's data as authoritative after a recovery.
 	AcceptLoss bool          // Promotes the candidate even if it is missing acknowledged commits.
 	Timeout    time.Duration // how long Run waits
+
+	// AwaitElection has Run wait for an election that takes the place of the aborted operation. Run then reports the
+	// abort in OperationResult.Abort, and not as an error.
+	AwaitElection bool
 }
 
 // PlanFailover prepares a failover of a group. It refuses to stop a healthy primary if no standby can take over.
@@ -24,6 +28,10 @@ func (r *Runner) PlanFailover(
 	ctx context.Context, st view.Status, g fsm.Group, o FailoverOptions,
 ) (p *OperationPlan, err error) {
 	switch {
+	case o.Trust && o.Candidate == "":
+		err = BadOptionf("--trust needs --candidate: name the node whose data to trust")
+	case o.AcceptLoss && (o.Candidate == "" || o.Trust):
+		err = BadOptionf("--accept-data-loss needs --candidate, and excludes --trust")
 	case !g.Held():
 	case o.Candidate == "": // Without a candidate, the primary would win the election again.
 		o.Candidate, err = r.chooseStandby(ctx, g)
@@ -41,6 +49,7 @@ func (r *Runner) PlanFailover(
 	}
 	p = r.planOperation(g, fsm.Failover, o.Timeout)
 	p.Operation.To, p.Operation.Trust, p.Operation.AcceptLoss = o.Candidate, o.Trust, o.AcceptLoss
+	p.awaitsElection = o.AwaitElection
 	return p, nil
 }
 

@@ -100,6 +100,9 @@ type MaintenanceOptions struct {
 	AcceptLoss bool     // At the end: continues although another server may have commits that Primary is missing.
 	// RequireUnchanged refuses the end unless every server runs, in the role that it had before the maintenance.
 	RequireUnchanged bool
+	// Recheck has Run inspect the servers again before the end. A confirmation may take a while, and other operators
+	// may be working on the servers.
+	Recheck bool
 }
 
 // MaintenancePlan is a checked request to begin or end a maintenance.
@@ -109,14 +112,18 @@ type MaintenancePlan struct {
 	Holder  fsm.Node // the primary once the plan has run
 	Servers Servers
 
-	r       *Runner
-	timeout time.Duration
+	r     *Runner
+	state *fsm.State
+	o     MaintenanceOptions
 }
 
 // PlanMaintenanceBegin checks that the agents of a group can hand their servers over to an operator.
 func (r *Runner) PlanMaintenanceBegin(
 	ctx context.Context, s *fsm.State, g fsm.Group, o MaintenanceOptions,
 ) (*MaintenancePlan, error) {
+	if o.For <= 0 {
+		return nil, BadOptionf("--for %s: a time from now, such as 2h", o.For)
+	}
 	servers := r.InspectServers(ctx, s, g)
 	for _, server := range servers {
 		switch {
@@ -129,7 +136,7 @@ func (r *Runner) PlanMaintenanceBegin(
 		}
 	}
 	begin := fsm.MaintenanceSet{Group: g.ID, On: true, For: o.For, By: r.By}
-	return &MaintenancePlan{begin, s.Nodes[g.Lease.Holder], servers, r, o.Timeout}, nil
+	return &MaintenancePlan{begin, s.Nodes[g.Lease.Holder], servers, r, s, o}, nil
 }
 
 // PlanMaintenanceEnd chooses the primary by the members' states, and refuses where an operator has to decide. The
@@ -157,7 +164,7 @@ func (r *Runner) PlanMaintenanceEnd(
 	if next.ID != g.Lease.Holder {
 		end.Primary = next.ID
 	}
-	return &MaintenancePlan{end, next, servers, r, o.Timeout}, nil
+	return &MaintenancePlan{end, next, servers, r, s, o}, nil
 }
 
 func (all Servers) checkUnchanged(g fsm.Group) error {
@@ -200,11 +207,18 @@ func (all Servers) checkNextPrimary(name string, isChosen bool) error {
 // Run submits the plan. At the beginning of a maintenance, it then waits until the primary's agent has stopped managing
 // PostgreSQL. At the end, it waits until the group takes writes, and updates Holder.
 func (p *MaintenancePlan) Run(ctx context.Context) error {
+	if p.o.Recheck && !p.On {
+		current, err := p.r.PlanMaintenanceEnd(ctx, p.state, p.state.Groups[p.Group], p.o)
+		if err != nil {
+			return err
+		}
+		*p = *current
+	}
 	if err := p.r.Submit(ctx, p.MaintenanceSet); err != nil {
 		return err
 	}
 	if p.On {
-		err := p.r.awaitNode(ctx, p.Holder, p.timeout, func(self *view.Self) (bool, error) {
+		err := p.r.awaitNode(ctx, p.Holder, p.o.Timeout, func(self *view.Self) (bool, error) {
 			return self.Report.InMaintenance, nil
 		})
 		return orUnfinished(err, "%s, the primary, still stops PostgreSQL when its lease ends, although the "+
@@ -212,7 +226,7 @@ func (p *MaintenancePlan) Run(ctx context.Context) error {
 			"see 'matriarch explain %[1]s'", p.Holder.Name, p.Group)
 	}
 	state := "its state is not known"
-	err := p.r.awaitCluster(ctx, p.timeout, func(st view.Status) (isWritable bool) {
+	err := p.r.awaitCluster(ctx, p.o.Timeout, func(st view.Status) (isWritable bool) {
 		if n, isOpen := st.State.Primary(p.Group); isOpen { // If all servers were stopped, another may start first.
 			p.Holder = n
 		}

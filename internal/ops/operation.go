@@ -3,6 +3,7 @@ package ops
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -24,9 +25,10 @@ type OperationPlan struct {
 
 	OnStep func(fsm.Step) // Run calls it for each completed phase. It may be nil.
 
-	r       *Runner
-	before  fsm.Group
-	timeout time.Duration
+	r              *Runner
+	before         fsm.Group
+	timeout        time.Duration
+	awaitsElection bool
 }
 
 func (r *Runner) planOperation(g fsm.Group, kind fsm.OperationKind, timeout time.Duration) *OperationPlan {
@@ -45,24 +47,45 @@ func (p *OperationPlan) Run(ctx context.Context) (OperationResult, error) {
 		st, _ := readCluster(ctx, p.r) // Nodes may be unreachable for a moment.
 		return st, nil
 	}
-	return AwaitOperation(ctx, read, p.before, p.Operation, p.OnStep)
+	res, err := AwaitOperation(ctx, read, p.before, p.Operation, p.OnStep)
+	if abort, isAborted := errors.AsType[*AbortedError](err); isAborted && p.awaitsElection {
+		if err = nil; p.before.Epoch.Less(res.Group.Epoch) {
+			read = func() (view.Status, error) { return readCluster(ctx, p.r) }
+			res, err = AwaitOperation(ctx, read, p.before, fsm.Operation{Kind: fsm.Failover}, nil)
+		}
+		res.Abort = abort
+	}
+	switch primary := res.Group.Lease.Holder; {
+	case primary == "":
+	case primary == p.before.Lease.Holder:
+		res.Outcome = SamePrimary
+	case p.Operation.To == "" || primary == p.Operation.To:
+		res.Outcome = RequestedPrimary
+	default:
+		res.Outcome = OtherPrimary
+	}
+	return res, err
 }
 
-// AwaitElection waits for the election that has taken the place of an aborted operation. If there is no such election,
-// it returns aborted, which is the result of Run.
-func (p *OperationPlan) AwaitElection(ctx context.Context, aborted OperationResult) (OperationResult, error) {
-	if !p.before.Epoch.Less(aborted.Group.Epoch) {
-		return aborted, nil
-	}
-	read := func() (view.Status, error) { return readCluster(ctx, p.r) }
-	return AwaitOperation(ctx, read, p.before, fsm.Operation{Kind: fsm.Failover}, nil)
-}
+// Outcome says which node is a group's primary after an operation.
+type Outcome int
+
+// These are the outcomes of an operation.
+const (
+	NoPrimary        Outcome = iota
+	SamePrimary              // The former primary has stayed, or was elected again.
+	RequestedPrimary         // The candidate has taken over, or any standby if the operation names none.
+	OtherPrimary             // A standby other than the candidate has taken over.
+)
 
 // OperationResult describes an operation and its group as they were last seen.
 type OperationResult struct {
 	Operation fsm.Operation
 	Group     fsm.Group
 	State     *fsm.State // nil for a scheduled operation
+
+	Outcome Outcome       // set by OperationPlan.Run
+	Abort   *AbortedError // See FailoverOptions.AwaitElection.
 }
 
 // AwaitOperation waits for the end of op, which was submitted when its group was in the state before. It ignores a

@@ -206,6 +206,8 @@ func (r *Runner) BeginTrial(ctx context.Context, st view.Status, n fsm.Node, o T
 	scope := fsm.TrialScope(n.ID)
 	next, _ := ParameterPatch{Values: o.Values}.apply(st.State.Cluster.Parameters.Scopes[scope])
 	switch {
+	case o.For <= 0:
+		return BadOptionf("--for %s must be positive", o.For)
 	case st.State.Groups[n.Group].Lease.Holder == n.ID:
 		return fmt.Errorf("%s is the primary of group %d: name one of its standbys", n.Name, n.Group)
 	case len(next.Values) == 0:

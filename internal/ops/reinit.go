@@ -26,6 +26,9 @@ type ReinitPlan struct {
 
 // PlanReinit finds the source of a standby's new data.
 func (r *Runner) PlanReinit(s *fsm.State, n fsm.Node, o agent.ReinitRequest) (*ReinitPlan, error) {
+	if o.From != "" && o.FromBackup {
+		return nil, BadOptionf("give --from or --from-backup, not both")
+	}
 	source, err := agent.ResolveCloneSource(s, n.ID, o.From)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", n.Name, err)

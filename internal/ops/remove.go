@@ -19,12 +19,27 @@ import (
 // drainTimeout is how long a standby may take to leave the synchronous set.
 const drainTimeout = 30 * time.Second
 
-// CheckRemoval refuses a removal that would lose data, block commits, or leave Raft without a majority.
-func (r *Runner) CheckRemoval(ctx context.Context, st view.Status, n fsm.Node) error {
-	if err := checkMajority(ctx, r, st, n); err != nil || n.Arbiter() {
-		return err
+// RemovalOptions describes the removal of a node.
+type RemovalOptions struct {
+	Node fsm.Node
+}
+
+// RemovalPlan is a checked request to remove a node.
+type RemovalPlan struct {
+	r    *Runner
+	node fsm.Node
+}
+
+// PlanRemoval refuses a removal that would lose data, block commits, or leave Raft without a majority.
+func (r *Runner) PlanRemoval(ctx context.Context, st view.Status, o RemovalOptions) (*RemovalPlan, error) {
+	err := checkMajority(ctx, r, st, o.Node)
+	if err == nil && !o.Node.Arbiter() {
+		err = r.checkGroupWithout(ctx, st.State, o.Node)
 	}
-	return r.checkGroupWithout(ctx, st.State, n)
+	if err != nil {
+		return nil, err
+	}
+	return &RemovalPlan{r, o.Node}, nil
 }
 
 // checkMajority refuses to remove a voter while the other live voters are no majority, because the set of voters could
@@ -115,9 +130,10 @@ func countStrictStandbys(s *fsm.State, g fsm.Group, except fsm.NodeID) (n int) {
 	return n
 }
 
-// Remove removes a node that CheckRemoval has accepted. It first has the primary take the node out of the synchronous
-// set, by the tag nosync. After an error it restores the tag, also if ctx has ended.
-func (r *Runner) Remove(ctx context.Context, n fsm.Node) (err error) {
+// Run removes the node. It first has the primary take the node out of the synchronous set, by the tag nosync. After an
+// error it restores the tag, also if ctx has ended.
+func (p *RemovalPlan) Run(ctx context.Context) (err error) {
+	r, n := p.r, p.node
 	st, err := readCluster(ctx, r)
 	if err != nil {
 		return err

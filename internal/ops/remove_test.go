@@ -64,7 +64,7 @@ func TestRemovalKeepsMajority(t *testing.T) {
 			st.State.Groups[0] = coordinator
 			tc.change(&st)
 			client := &votersClient{status: st, dead: tc.dead, cutOff: tc.cutOff}
-			err := (&Runner{Client: client}).Remove(t.Context(), st.State.Nodes[removed])
+			err := (&RemovalPlan{&Runner{Client: client}, st.State.Nodes[removed]}).Run(t.Context())
 			if (err == nil) != tc.isAllowed || (len(client.submitted) > 0) != tc.isAllowed {
 				t.Errorf("%s: submitted %v, error %v", name, client.submitted, err)
 			}

@@ -28,6 +28,13 @@ type RestartOptions struct {
 	At      time.Time     // If not zero, the restart is scheduled. Only a primary's restart can be scheduled.
 	Force   bool          // Ends blocking transactions, and continues although another server did not start.
 	Timeout time.Duration // for each server
+	NoWait  bool          // Run does not wait until a standby streams again. It is for the restart of a single standby.
+
+	RequireUnpaused    bool // Refuses a paused group with ErrPaused.
+	RequireUnscheduled bool // Refuses a group that has a scheduled restart with ErrAlreadyScheduled.
+	// RequireHealthy refuses a server that does not answer, and a group without a primary or with a running operation.
+	// Without it, an operator can restart a standby in order to repair such a group.
+	RequireHealthy bool
 
 	OnStep    func(fsm.Step)                   // a completed phase of a primary's restart
 	OnPrimary func(fsm.GroupID, fsm.Operation) // a primary's restart that has ended, or is scheduled
@@ -45,6 +52,9 @@ type StandbyRestart struct {
 // ErrStandbyScheduled is the error of a scheduled restart that includes a standby.
 var ErrStandbyScheduled = errors.New("a restart can be scheduled for the primary only, whose clients wait: " +
 	"restart a standby now")
+
+// ErrAlreadyScheduled is the error of the option RequireUnscheduled.
+var ErrAlreadyScheduled = errors.New("another restart is already scheduled")
 
 // RestartPlan is a checked rolling restart.
 type RestartPlan struct {
@@ -64,6 +74,14 @@ func (r *Runner) PlanRestart(ctx context.Context, s *fsm.State, o RestartOptions
 	p := &RestartPlan{r: r, o: o, groups: s.Groups}
 	var members, primaries []fsm.Node
 	for _, id := range o.Groups {
+		switch g := s.Groups[id]; {
+		case o.RequireUnpaused && g.IsPaused():
+			return nil, ErrPaused
+		case o.RequireUnscheduled && g.Planned != nil && g.Planned.Kind == fsm.Restart:
+			return nil, ErrAlreadyScheduled
+		case o.RequireHealthy && (!g.Opened() || g.Op != nil):
+			return nil, Refusef("the group has no primary, or other work is under way")
+		}
 		members = append(members, s.Members(id)...)
 	}
 	members = r.refreshReports(ctx, members)
@@ -92,25 +110,17 @@ func (r *Runner) PlanRestart(ctx context.Context, s *fsm.State, o RestartOptions
 	}
 	p.Servers = slices.Concat(p.Servers, primaries, p.late)
 	for _, n := range p.Servers {
+		if o.RequireHealthy {
+			if self := r.fetchSelf(ctx, n); self == nil || !self.Postgres.Reachable {
+				return nil, Refusef("%s or its PostgreSQL does not answer", n.Name)
+			}
+		}
 		group := slices.DeleteFunc(slices.Clone(members), func(m fsm.Node) bool { return m.Group != n.Group })
 		if err := p.checkServer(n, group); err != nil {
 			return nil, err
 		}
 	}
 	return p, nil
-}
-
-// CheckRoutineRestart is PlanRestart for one standby, for a caller that does not follow the restart. It also refuses a
-// standby that does not answer, and a group that has no primary or has a running operation.
-func CheckRoutineRestart(ctx context.Context, r *Runner, s *fsm.State, n fsm.Node) error {
-	if g := s.Groups[n.Group]; !g.Opened() || g.Op != nil {
-		return errors.New("the group has no primary, or other work is under way")
-	}
-	if self := r.fetchSelf(ctx, n); self == nil || !self.Postgres.Reachable {
-		return fmt.Errorf("%s or its PostgreSQL does not answer", n.Name)
-	}
-	_, err := r.PlanRestart(ctx, s, RestartOptions{Groups: []fsm.GroupID{n.Group}, Node: n.ID})
-	return err
 }
 
 func (p *RestartPlan) isPrimary(n fsm.Node) bool { return p.groups[n.Group].Lease.Holder == n.ID }
@@ -169,6 +179,8 @@ func (p *RestartPlan) Run(ctx context.Context) (err error) {
 		switch {
 		case p.isPrimary(n):
 			err = p.restartPrimary(ctx, n)
+		case p.o.NoWait:
+			err = p.r.beginStandbyRestart(ctx, n)
 		case i >= len(p.Servers)-len(p.late):
 			err = p.restartWithLowerLimits(ctx, n)
 		default:
@@ -194,7 +206,7 @@ func (p *RestartPlan) restartPrimary(ctx context.Context, n fsm.Node) error {
 	switch {
 	case !p.o.At.IsZero():
 		return nil
-	case res.Group.Lease.Holder != n.ID:
+	case res.Outcome != SamePrimary:
 		return errors.New("another node became primary")
 	}
 	st, err := p.r.fetchStatus(ctx, n)
@@ -259,18 +271,18 @@ func (p *RestartPlan) restartStandby(ctx context.Context, n fsm.Node) error {
 	return err
 }
 
-// BeginStandbyRestart has a standby restart, without the checks of PlanRestart. It does not wait for the restart.
-func (r *Runner) BeginStandbyRestart(ctx context.Context, n fsm.Node) error {
+// beginStandbyRestart has a standby restart, without the checks of PlanRestart. It does not wait for the restart.
+func (r *Runner) beginStandbyRestart(ctx context.Context, n fsm.Node) error {
 	_, err := admin.RestartStandby.Send(ctx, r.Client, n, rpc.None{})
 	return err
 }
 
-// restartStandby is BeginStandbyRestart, and returns when the standby streams again.
+// restartStandby is beginStandbyRestart, and returns when the standby streams again.
 func (r *Runner) restartStandby(ctx context.Context, n fsm.Node, timeout time.Duration) (StandbyRestart, error) {
 	began := time.Now()
 	before, err := r.fetchStatus(ctx, n)
 	if err == nil {
-		err = r.BeginStandbyRestart(ctx, n)
+		err = r.beginStandbyRestart(ctx, n)
 	}
 	if err != nil {
 		return StandbyRestart{}, err

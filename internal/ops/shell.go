@@ -37,7 +37,7 @@ func quoteForShell(s string) string {
 	switch {
 	case plainShellWord.MatchString(s):
 		return s
-	case !strings.ContainsFunc(s, isUnprintable):
+	case !HasUnprintable(s):
 		return pgconf.QuoteForShell(s)
 	}
 	var b strings.Builder
@@ -51,11 +51,14 @@ func quoteForShell(s string) string {
 	return "$'" + b.String() + "'"
 }
 
-func isUnprintable(r rune) bool { return !unicode.IsPrint(r) }
+// HasUnprintable reports whether s has a character that a terminal would not show as text, such as an escape.
+func HasUnprintable(s string) bool {
+	return strings.ContainsFunc(s, func(r rune) bool { return !unicode.IsPrint(r) })
+}
 
 // EscapeUnprintable keeps text from moving the cursor or reordering a line, by which it could hide an item.
 func EscapeUnprintable(s string) string {
-	if strings.ContainsFunc(s, isUnprintable) {
+	if HasUnprintable(s) {
 		return strconv.Quote(s)
 	}
 	return s

@@ -3,6 +3,7 @@ package ops
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -16,8 +17,16 @@ import (
 
 // AddSlot makes a slot permanent in a group, and waits until the primary has created it.
 func (r *Runner) AddSlot(ctx context.Context, g fsm.GroupID, slot fsm.Slot, timeout time.Duration) error {
-	unfinished := fmt.Sprintf("slot %s is permanent in group %d, but not there yet", slot, g)
-	return r.putSlot(ctx, fsm.SlotPut{Group: g, Slot: slot}, timeout, unfinished)
+	st, err := readCluster(ctx, r)
+	if err != nil {
+		return err
+	}
+	edit := func(*fsm.State) ([]fsm.Command, error) { return []fsm.Command{fsm.SlotPut{Group: g, Slot: slot}}, nil }
+	_, err = r.Configure(ctx, st, ConfigOptions{Edit: edit, SlotTimeout: timeout})
+	if invalid, ok := errors.AsType[*InvalidError](err); ok { // A refusal has one form, whichever node finds it.
+		return invalid.Err
+	}
+	return err
 }
 
 // slotReleaseTimeout is how long a primary may take to report that a stopped consumer has released its slot.
@@ -62,15 +71,15 @@ func ResetSlot(ctx context.Context, r *Runner, s *fsm.State, o SlotResetOptions)
 	case err != nil:
 		return fmt.Errorf("%s does not answer: nothing was changed", primary.Name)
 	}
-	unfinished := fmt.Sprintf("slot %s of group %d is not created again yet", slot.Name, g)
-	return r.putSlot(ctx, reset, o.Timeout, unfinished)
-}
-
-// putSlot submits put and waits for the slot. After a timeout, the error has the text unfinished and the cause.
-func (r *Runner) putSlot(ctx context.Context, put fsm.SlotPut, timeout time.Duration, unfinished string) error {
-	if err := r.Submit(ctx, put); err != nil {
+	if err := r.Submit(ctx, reset); err != nil {
 		return err
 	}
+	unfinished := fmt.Sprintf("slot %s of group %d is not created again yet", slot.Name, g)
+	return r.awaitSlot(ctx, reset, o.Timeout, unfinished)
+}
+
+// awaitSlot waits for the slot of a submitted put. After a timeout, the error has the text unfinished and the cause.
+func (r *Runner) awaitSlot(ctx context.Context, put fsm.SlotPut, timeout time.Duration, unfinished string) error {
 	cause := "its group has no primary that could make it"
 	err := r.awaitCluster(ctx, timeout, func(st view.Status) bool {
 		if p, ok := st.State.Primary(put.Group); ok {

@@ -12,6 +12,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/ops"
 	"matriarch/internal/ops/citusops"
+	"matriarch/internal/progress"
 	"matriarch/internal/view"
 	"matriarch/internal/view/wording"
 )
@@ -77,7 +78,10 @@ func (a *plan) switchover(ctx context.Context) error {
 		a.Command += " --at " + o.At.Format(time.RFC3339)
 		a.addEffect("It begins at %s, after the same checks.", formatTime(due))
 	}
-	op := a.runner.PlanSwitchover(a.g, o)
+	op, err := a.runner.PlanSwitchover(a.g, o)
+	if err != nil {
+		return err
+	}
 	if op.Operation.To, err = op.AskCandidate(ctx); err != nil {
 		return err
 	}
@@ -85,7 +89,7 @@ func (a *plan) switchover(ctx context.Context) error {
 	a.options.Set("node", to.Name)
 	a.Fields[0].Value, a.Confirm, a.Command = to.Name, from.Name, a.Command+" --candidate "+to.Name
 	a.addEffect("%s (%s behind) becomes the primary, and %s its standby. No commit is lost.", to.Name,
-		formatSize(max(0, int64(from.Report.Replay)-int64(to.Report.Replay))), from.Name)
+		progress.Size(max(0, int64(from.Report.Replay)-int64(to.Report.Replay))), from.Name)
 	wait := "usually for less than a second"
 	for _, c := range view.ChangesOf(a.state, a.g.ID) {
 		wait = either(c.Kind == fsm.Switchover && c.Timed, "last time for "+c.Gap(), wait)
@@ -113,10 +117,11 @@ func (a *plan) cancel(context.Context) error {
 	return nil
 }
 
-func (a *plan) setAutomaticFailover(value string) {
-	set := fsm.GroupSet{Group: a.g.ID, Values: fsm.SettingValues{fsm.AutomaticFailover: value}, By: a.runner.By}
+func (a *plan) setAutomaticFailover(on bool) error {
+	set, err := ops.PlanAutomaticFailover(a.runner, a.g, on)
 	a.Reason, a.cmd = true, set
 	a.run = func(ctx context.Context) error { return a.runner.ChangeGroupSettings(ctx, a.st, set) }
+	return err
 }
 
 func (a *plan) pause(context.Context) error {
@@ -124,8 +129,7 @@ func (a *plan) pause(context.Context) error {
 		"matriarch config set --group %d automatic_failover=false")
 	a.addEffect("Clients notice nothing now. If the primary fails, the group takes no writes until it is back or a " +
 		"person acts.")
-	a.setAutomaticFailover("false")
-	return either(a.g.AutoFailoverOff, errors.New("automatic failover is off already"), nil)
+	return a.setAutomaticFailover(false)
 }
 
 func (a *plan) resume(context.Context) error {
@@ -133,26 +137,24 @@ func (a *plan) resume(context.Context) error {
 		"matriarch config set --group %d automatic_failover=true")
 	a.addEffect("%s", either(a.g.Held(), "If the primary fails, a standby takes over.",
 		"The group has no primary: an election begins at once."))
-	a.setAutomaticFailover("true")
-	return either(a.g.AutoFailoverOff, nil, errors.New("automatic failover is on already"))
+	return a.setAutomaticFailover(true)
 }
 
 func (a *plan) beginMaintenance(ctx context.Context) error {
 	a.setTitle("Begin maintenance of group %d?", "Begin maintenance", "matriarch maintenance begin --group %d")
 	text := cmp.Or(a.options.Get("for"), "4h")
 	a.Fields = []field{{Name: "for", Label: "Alert if it lasts longer than", Type: "text", Value: text}}
-	d, err := time.ParseDuration(text)
-	if err != nil || d <= 0 {
+	d, _ := time.ParseDuration(text) // A malformed text gives zero, which the plan refuses.
+	begin, err := a.runner.PlanMaintenanceBegin(ctx, a.state, a.g, ops.MaintenanceOptions{
+		For: d, Timeout: actionTimeout,
+	})
+	if ops.IsError[ops.OptionError](err) {
 		return errors.New("give a duration, such as 2h")
 	}
 	primary := a.state.Nodes[a.g.Lease.Holder]
 	a.Command, a.Confirm = a.Command+" --for "+text, primary.Name
 	a.addEffect("Matriarch leaves PostgreSQL alone on all members until you end the maintenance.")
 	a.addEffect("If %s fails meanwhile, no other member takes over.", primary.Name)
-	begin, err := a.runner.PlanMaintenanceBegin(ctx, a.state, a.g, ops.MaintenanceOptions{
-		For:     d,
-		Timeout: actionTimeout,
-	})
 	if err == nil {
 		a.cmd, a.run = begin.MaintenanceSet, begin.Run
 	}
@@ -187,10 +189,13 @@ func (a *plan) restart(ctx context.Context) error {
 			"for up to "+a.state.Cluster.Settings.DegradeAfter.String()))
 	}
 	a.audit = fsm.RecordRequest{Node: n.ID, What: fsm.AuditNodeRestart}
-	a.run = func(ctx context.Context) error { // The page does not wait until the standby streams again.
-		return a.runner.BeginStandbyRestart(ctx, n)
+	restart, err := a.runner.PlanRestart(ctx, a.state, ops.RestartOptions{
+		Groups: []fsm.GroupID{n.Group}, Node: n.ID, RequireHealthy: true, NoWait: true,
+	})
+	if err == nil {
+		a.run = restart.Run
 	}
-	return ops.CheckRoutineRestart(ctx, a.runner, a.state, n)
+	return err
 }
 
 func (a *plan) stopRebalance(ctx context.Context) error {

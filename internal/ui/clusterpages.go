@@ -13,6 +13,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/authz"
+	"matriarch/internal/progress"
 	"matriarch/internal/view"
 	"matriarch/internal/view/citusview"
 	"matriarch/internal/view/wording"
@@ -117,7 +118,7 @@ func (p *screen) shardMoves(a admin.CitusAnswer) section {
 	s.Table.Head = []string{"Shard", "From", "To", "State", "Copied"}
 	for _, m := range a.Progress.Moves[:min(len(a.Progress.Moves), maxHistoryLines)] {
 		s.Table.add(fmt.Sprint(m.Table, " ", m.Shard), m.From.String(), m.To.String(), cmp.Or(m.Detail, m.State),
-			formatSize(m.Copied)+" of "+formatSize(m.Bytes))
+			progress.Size(m.Copied)+" of "+progress.Size(m.Bytes))
 	}
 	return s
 }
@@ -200,7 +201,7 @@ func (p *screen) backupsOf(g fsm.Group) section {
 		if defect := view.DescribeDefect(g, k); defect != "" {
 			kind += ", " + defect
 		}
-		s.Table.add(k.Label, kind, formatTime(k.Ended), formatSize(k.Size), formatSize(k.Stored))
+		s.Table.add(k.Label, kind, formatTime(k.Ended), progress.Size(k.Size), progress.Size(k.Stored))
 	}
 	return s
 }

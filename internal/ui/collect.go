@@ -12,6 +12,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/poll"
+	"matriarch/internal/progress"
 	"matriarch/internal/view"
 	"matriarch/transport/rpc"
 )
@@ -222,5 +223,5 @@ func (l *lagHistory) chart(id fsm.NodeID) *chart {
 		}
 		path, pen = fmt.Appendf(path, "%c%d %dh1", pen, maxSamples-len(past)+i, 28-26*v/max(peak, 1<<20)), 'L'
 	}
-	return &chart{string(path), formatSize(peak)}
+	return &chart{string(path), progress.Size(peak)}
 }

@@ -27,14 +27,6 @@ func capitalize(word string) string {
 	return strings.ToUpper(word[:min(1, len(word))]) + word[min(1, len(word)):]
 }
 
-func formatSize(n int64) string {
-	v, unit := float64(n), 0
-	for ; v >= 1024 && unit < 4; unit++ {
-		v /= 1024
-	}
-	return fmt.Sprintf("%.*f %s", min(unit, 1), v, []string{"B", "kB", "MB", "GB", "TB"}[unit])
-}
-
 var (
 	markup   = regexp.MustCompile("`([^`]+)`" + `|\*\*(.+?)\*\*|\[([^]]+)\]\(([^)#]*)[^)]*\)`)
 	listItem = regexp.MustCompile(`^([-*]|\d+\.) +(.*)`)

@@ -10,6 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/progress"
 	"matriarch/internal/view"
 	"matriarch/internal/view/wording"
 )
@@ -85,11 +86,11 @@ func (p *screen) newMemberDetails(m view.Member, primary *view.Self) memberDetai
 		out.Chart = p.s.lags.chart(m.ID)
 	}
 	if m.ReceiveLag != nil && !m.Silent {
-		out.Flush = formatSize(*m.ReceiveLag)
+		out.Flush = progress.Size(*m.ReceiveLag)
 	}
 	for _, x := range cmp.Or(primary, &view.Self{}).Postgres.Senders {
 		if x.Node == m.ID && x.Streaming {
-			out.Flush = formatSize(x.Lag)
+			out.Flush = progress.Size(x.Lag)
 		}
 	}
 	var tags []string

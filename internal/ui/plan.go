@@ -9,7 +9,6 @@ import (
 	"net/url"
 	"strings"
 	"time"
-	"unicode"
 
 	"matriarch/fsm"
 	"matriarch/internal/authz"
@@ -186,7 +185,7 @@ func (s *Server) executeAction(w http.ResponseWriter, r *http.Request) {
 		err = errors.New("the group has changed since the dry run")
 	case strings.TrimSpace(r.PostFormValue("confirm")) != a.Confirm:
 		err = fmt.Errorf("the name that you typed is not %s", a.Confirm)
-	case a.Reason && reason == "", len([]rune(reason)) > maxReasonLength, strings.ContainsFunc(reason, isUnprintable):
+	case a.Reason && reason == "", len([]rune(reason)) > maxReasonLength, ops.HasUnprintable(reason):
 		err = fmt.Errorf("give a reason of 1 to %d printable characters", maxReasonLength)
 	}
 	if err != nil {
@@ -208,6 +207,3 @@ func (s *Server) executeAction(w http.ResponseWriter, r *http.Request) {
 			fmt.Sprintf("/ui/group/%d", p.Group)), http.StatusSeeOther)
 	}
 }
-
-// isUnprintable keeps escape sequences out of the terminals that show the history.
-func isUnprintable(r rune) bool { return !unicode.IsPrint(r) }

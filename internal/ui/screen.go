@@ -11,6 +11,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/progress"
 	"matriarch/internal/view"
 )
 
@@ -167,7 +168,7 @@ func (p *screen) newMemberRow(m view.Member) memberRow {
 		Name: m.Name, Role: strings.ToLower(m.Role), State: string(m.State), Primary: m.Role == view.RolePrimary,
 	}
 	if lag := lagOf(m); lag >= 0 {
-		s.Lag = formatSize(lag)
+		s.Lag = progress.Size(lag)
 	}
 	if p.isStale() {
 		s.Role = "was " + s.Role

@@ -99,9 +99,6 @@ type createdToken struct {
 
 func createToken(c *cli.Context, f *cmdutil.Factory) error {
 	ttl, uses := c.Duration("ttl"), c.Int("uses")
-	if ttl < time.Minute || ttl > 365*24*time.Hour || uses < 1 || uses > 10000 {
-		return cmdutil.Usagef("ttl %s and uses %d: from 1m to a year, from 1 to 10000", ttl, uses)
-	}
 	st, err := f.NearestStatus(c.Context)
 	if err != nil {
 		return err

@@ -87,9 +87,6 @@ func addUser(c *cli.Context, f *cmdutil.Factory) error {
 		}
 		u.Expires = f.Now().UTC().Truncate(time.Second).Add(d)
 	}
-	if !slices.Contains(fsm.Roles(), u.Role) {
-		return cmdutil.Usagef("--role %q: use viewer, operator or admin", u.Role)
-	}
 	st, err := f.NearestStatus(c.Context)
 	if err != nil {
 		return err
@@ -161,13 +158,11 @@ func listUsers(_ *cli.Context, f *cmdutil.Factory, st view.Status) error {
 }
 
 func setUserRole(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
-	name := c.Args().First()
-	u, known := st.State.Users[name]
-	if !known {
-		return fmt.Errorf("set-role: there is no user %q: 'matriarch user list' shows them", name)
+	put, err := credentials.PlanRoleChange(f.Ops, st.State, c.Args().First(), fsm.Role(c.Args().Get(1)))
+	if err != nil {
+		return fmt.Errorf("set-role: %w", err)
 	}
-	u.Role, u.Token = fsm.Role(c.Args().Get(1)), nil
-	return f.Apply(c.Context, fsm.UserPut{User: u, By: cmdutil.Operator()}, "user %s is %s", u.Name, u.Role)
+	return f.Apply(c.Context, put, "user %s is %s", put.User.Name, put.User.Role)
 }
 
 func removeUser(c *cli.Context, f *cmdutil.Factory) error {

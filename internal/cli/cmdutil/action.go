@@ -2,7 +2,6 @@ package cmdutil
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"strings"
 
@@ -59,15 +58,13 @@ func (f *Factory) RunProcedure(ctx context.Context, run func(view.Status) error)
 func (f *Factory) NameError(err error) error {
 	name := strings.TrimPrefix(f.CommandPath, "matriarch ")
 	switch {
-	case err == nil, is[usageError](err), is[unconfirmedError](err), is[*ops.AbortedError](err):
+	case err == nil, ops.IsError[usageError](err), ops.IsError[unconfirmedError](err),
+		ops.IsError[*ops.AbortedError](err):
 		return err
-	case is[*ops.RefusedError](err):
+	case ops.IsError[ops.OptionError](err):
+		return usageError{err}
+	case ops.IsError[*ops.RefusedError](err):
 		return fmt.Errorf("%s refused: %w", name, err)
 	}
 	return fmt.Errorf("%s: %w", name, err)
-}
-
-func is[E error](err error) bool {
-	_, ok := errors.AsType[E](err)
-	return ok
 }

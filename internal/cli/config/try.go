@@ -37,8 +37,6 @@ func runTry(c *cli.Context, f *cmdutil.Factory) error {
 		return err
 	case c.Bool("end") == (len(set) > 0):
 		return cmdutil.Usagef("write -p NAME=VALUE, or --end")
-	case c.Duration("for") <= 0:
-		return cmdutil.Usagef("--for %s must be positive", c.Duration("for"))
 	}
 	o := changeOptions(c, f)
 	return f.RunProcedure(c.Context, func(st view.Status) error {

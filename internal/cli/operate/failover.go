@@ -31,15 +31,6 @@ func failoverCommand(f *cmdutil.Factory) *cli.Command {
 			cmdutil.DurationFlag("wait", "how long to follow what happens", time.Minute),
 			cmdutil.YesFlag(),
 		},
-		Before: func(c *cli.Context) error {
-			if c.Bool("trust") && c.String("candidate") == "" {
-				return cmdutil.Usagef("--trust needs --candidate: name the node whose data to trust")
-			}
-			if c.Bool("accept-data-loss") && (c.String("candidate") == "" || c.Bool("trust")) {
-				return cmdutil.Usagef("--accept-data-loss needs --candidate, and excludes --trust")
-			}
-			return nil
-		},
 		Action: groupAction(f, failover),
 	}
 }
@@ -68,7 +59,7 @@ func failover(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.Group) e
 	if err != nil {
 		return err
 	}
-	return reportFailover(f, g, res.State, time.Since(began))
+	return reportFailover(f, g, res, time.Since(began))
 }
 
 func failoverQuestion(st view.Status, g fsm.Group, op fsm.Operation) string {
@@ -113,8 +104,8 @@ func lossText(s *fsm.State, g fsm.Group, to fsm.NodeID) string {
 
 func reportedLSN(r fsm.Report) fsm.LSN { return max(r.Receive, r.Replay) }
 
-func reportFailover(f *cmdutil.Factory, before fsm.Group, s *fsm.State, took time.Duration) error {
-	g := s.Groups[before.ID]
+func reportFailover(f *cmdutil.Factory, before fsm.Group, res ops.OperationResult, took time.Duration) error {
+	s, g := res.State, res.Group
 	last, _ := g.LastGrant()
 	v := struct {
 		Group    fsm.GroupID  `json:"group"`
@@ -135,7 +126,7 @@ func reportFailover(f *cmdutil.Factory, before fsm.Group, s *fsm.State, took tim
 		}
 		fmt.Fprintln(w)
 	})
-	if err == nil && before.Held() && g.Lease.Holder == before.Lease.Holder {
+	if err == nil && res.Outcome == ops.SamePrimary {
 		return fmt.Errorf("%s was elected again: see 'matriarch explain --group %d'", v.Primary, g.ID)
 	}
 	return err

@@ -36,12 +36,6 @@ func maintenanceCommand(f *cmdutil.Factory) *cli.Command {
 						"after this `TIME` an alert reports the maintenance as "+
 							"overdue; it ends by 'maintenance end' only", 4*time.Hour),
 				},
-				Before: func(c *cli.Context) error {
-					if d := c.Duration("for"); d <= 0 {
-						return cmdutil.Usagef("--for %s: a time from now, such as 2h", d)
-					}
-					return nil
-				},
 				Action: groupAction(f, beginMaintenance),
 			},
 			{
@@ -91,7 +85,9 @@ func endMaintenance(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.Gr
 	if err != nil {
 		return err
 	}
-	o := ops.MaintenanceOptions{Primary: primary, AcceptLoss: c.Bool("accept-data-loss"), Timeout: c.Duration("wait")}
+	o := ops.MaintenanceOptions{
+		Primary: primary, AcceptLoss: c.Bool("accept-data-loss"), Timeout: c.Duration("wait"), Recheck: !f.AssumeYes,
+	}
 	plan, err := f.Ops.PlanMaintenanceEnd(c.Context, st.State, g, o)
 	if err != nil {
 		return err
@@ -99,11 +95,7 @@ func endMaintenance(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.Gr
 	if plan.Primary != "" {
 		f.WarnOfUnloggedTables(c.Context, st, g.ID)
 	}
-	if err = f.Ops.Confirm(endQuestion(plan)); err == nil && !f.AssumeYes {
-		// The answer may have taken a while, and other operators may be working on the servers.
-		plan, err = f.Ops.PlanMaintenanceEnd(c.Context, st.State, g, o)
-	}
-	if err == nil {
+	if err = f.Ops.Confirm(endQuestion(plan)); err == nil {
 		err = plan.Run(f.CancelOnInterrupt(c.Context))
 	}
 	if err != nil {

@@ -33,12 +33,6 @@ func reinitCommand(f *cmdutil.Factory) *cli.Command {
 			cmdutil.BoolFlag("wait", "show the progress and return when the node streams"),
 			cmdutil.YesFlag(),
 		},
-		Before: func(c *cli.Context) error {
-			if c.IsSet("from") && c.Bool("from-backup") {
-				return cmdutil.Usagef("give --from or --from-backup, not both")
-			}
-			return nil
-		},
 		Action: f.ProcedureAction(reinit),
 	}
 }

@@ -8,6 +8,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/ops"
 	"matriarch/internal/view"
 )
 
@@ -51,11 +52,12 @@ func removeNode(ctx context.Context, f *cmdutil.Factory, name string) error {
 		if err != nil {
 			return err
 		}
-		if err = f.Ops.CheckRemoval(ctx, st, n); err == nil {
+		plan, err := f.Ops.PlanRemoval(ctx, st, ops.RemovalOptions{Node: n})
+		if err == nil {
 			err = f.Confirm(n.Name, removalQuestion(st.State, n))
 		}
 		if err == nil {
-			err = f.Ops.Remove(f.CancelOnInterrupt(ctx), n)
+			err = plan.Run(f.CancelOnInterrupt(ctx))
 		}
 		if err != nil {
 			return err

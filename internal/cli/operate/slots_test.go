@@ -45,10 +45,16 @@ func TestSlotsChange(t *testing.T) {
 	} {
 		t.Run(tc.args, func(t *testing.T) {
 			f := clitest.NewFake()
-			f.EditGroup(0, func(g *fsm.Group) { made := logical; made.Created = true; g.Slots = []fsm.Slot{made} })
-			f.EditGroup(1, func(g *fsm.Group) {
-				g.Slots = []fsm.Slot{{Name: "archive", Type: fsm.Physical, Created: true}}
-			})
+			createSlots := func(fsm.Command) (fsm.Result, error) {
+				f.EditGroup(0, func(g *fsm.Group) { made := logical; made.Created = true; g.Slots = []fsm.Slot{made} })
+				f.EditGroup(1, func(g *fsm.Group) {
+					g.Slots = []fsm.Slot{{Name: "archive", Type: fsm.Physical, Created: true}}
+				})
+				return fsm.Result{OK: true}, nil
+			}
+			if f.OnSubmit = createSlots; !strings.HasPrefix(tc.args, "add") {
+				_, _ = createSlots(nil)
+			}
 			got := clitest.Invoke(t, f, "", append([]string{"slots"}, strings.Fields(tc.args)...)...)
 			if !strings.Contains(got.Out+got.Err, tc.says) || (got.Code == 0) != (tc.want != nil) {
 				t.Errorf("%+v, want %q", got, tc.says)

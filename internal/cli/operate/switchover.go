@@ -45,9 +45,6 @@ func switchoverCommand(f *cmdutil.Factory) *cli.Command {
 	}
 }
 
-// maxWaitMoves limits --wait-moves, because no other group can switch over meanwhile.
-const maxWaitMoves = 24 * time.Hour
-
 func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.Group) error {
 	if c.Bool("cancel") {
 		return cancelOperation(c, f, g)
@@ -59,13 +56,13 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.Group)
 	o := ops.SwitchoverOptions{
 		Candidate: to.ID, Force: c.Bool("force"), WaitMoves: c.Duration("wait-moves"), Timeout: c.Duration("wait"),
 	}
-	if o.WaitMoves < 0 || o.WaitMoves > maxWaitMoves {
-		return cmdutil.Usagef("--wait-moves %s must be 0s to %s", o.WaitMoves, maxWaitMoves)
-	}
 	if o.At, err = parseSchedule(c.String("at"), f.Now()); err != nil {
 		return err
 	}
-	plan := f.Ops.PlanSwitchover(g, o)
+	plan, err := f.Ops.PlanSwitchover(g, o)
+	if err != nil {
+		return err
+	}
 	f.WarnOfUnloggedTables(c.Context, st, g.ID)
 	if c.Bool("dry-run") {
 		to, err := plan.AskCandidate(c.Context)

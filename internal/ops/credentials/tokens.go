@@ -3,6 +3,7 @@ package credentials
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -60,6 +61,9 @@ func issueToken(ctx context.Context, r *ops.Runner, nearest view.Status, o Token
 
 // CreateJoinToken makes and stores a join token that leads to the node whose status is nearest.
 func CreateJoinToken(ctx context.Context, r *ops.Runner, nearest view.Status, o TokenOptions) (IssuedToken, error) {
+	if o.TTL < time.Minute || o.TTL > 365*24*time.Hour || o.Uses < 1 || o.Uses > 10000 {
+		return IssuedToken{}, ops.BadOptionf("ttl %s and uses %d: from 1m to a year, from 1 to 10000", o.TTL, o.Uses)
+	}
 	token, err := issueToken(ctx, r, nearest, o)
 	if err == nil {
 		err = r.Submit(ctx, fsm.TokenPut{Token: token.Record})
@@ -84,6 +88,9 @@ func (AccessEndedError) Error() string { return "the user's access has ended" }
 // AddUser adds a user, or gives a known user a new login token. The token leads to the node whose status is nearest.
 func AddUser(ctx context.Context, r *ops.Runner, nearest view.Status, o UserOptions) (IssuedToken, error) {
 	u := o.User
+	if !slices.Contains(fsm.Roles(), u.Role) {
+		return IssuedToken{}, ops.BadOptionf("--role %q: use viewer, operator or admin", u.Role)
+	}
 	if o.KeepExpiry {
 		st, err := r.Client.Cluster(ctx)
 		if err != nil {
@@ -99,4 +106,14 @@ func AddUser(ctx context.Context, r *ops.Runner, nearest view.Status, o UserOpti
 		err = r.Submit(ctx, fsm.UserPut{User: u, By: r.By})
 	}
 	return token, err
+}
+
+// PlanRoleChange returns the command that gives a known user another role. The user keeps the key and the expiry.
+func PlanRoleChange(r *ops.Runner, s *fsm.State, name string, role fsm.Role) (fsm.UserPut, error) {
+	u, isKnown := s.Users[name]
+	if !isKnown {
+		return fsm.UserPut{}, fmt.Errorf("there is no user %q: 'matriarch user list' shows them", name)
+	}
+	u.Role, u.Token = role, nil
+	return fsm.UserPut{User: u, By: r.By}, nil
 }
