@@ -12,6 +12,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/view/wording"
 )
 
 const (
@@ -160,13 +161,13 @@ func (n *Node) reconcileServers(t *term, s *fsm.State) bool {
 		n.net.voters.Store(nil) // A new voter must never be throttled.
 		n.net.wakeAll.fire()
 		added := t.rf.AddVoter(id, raft.ServerAddress(c.Node), f.Index(), changeTimeout)
-		n.awaitMembershipChange(t, "node becomes a voter", c.Node, c.Reason, added)
+		n.awaitMembershipChange(t, "node becomes a voter", c.Node, wording.Describe(c.Reason), added)
 		return true
 	case c.Op == decide.DemoteVoter && c.Node == n.cfg.ID:
-		return n.transferToBest(t, electors, c.Reason)
+		return n.transferToBest(t, electors, wording.Describe(c.Reason))
 	case c.Op == decide.DemoteVoter:
 		demoted := t.rf.DemoteVoter(id, f.Index(), changeTimeout)
-		n.awaitMembershipChange(t, "node is no longer a voter", c.Node, c.Reason, demoted)
+		n.awaitMembershipChange(t, "node is no longer a voter", c.Node, wording.Describe(c.Reason), demoted)
 		return true
 	}
 	return false

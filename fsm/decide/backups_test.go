@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/view/wording"
 )
 
 func at(text string) time.Time {
@@ -90,7 +91,7 @@ func TestBackupsDue(t *testing.T) {
 				case fsm.BackupBegin:
 					got += map[bool]string{true: "full", false: "changes"}[c.Full]
 				case fsm.BackupOver:
-					got += map[bool]string{true: "interrupted", false: DescribeForTest(c.Failed)}[c.Interrupted]
+					got += map[bool]string{true: "interrupted", false: wording.Describe(c.Failed)}[c.Interrupted]
 				}
 			}
 			if tc.want == "" && got != "" || !strings.HasPrefix(got, tc.want) {
@@ -146,7 +147,7 @@ func TestRestoreTestsDue(t *testing.T) {
 				case fsm.RestoreTestBegin:
 					got += "begin"
 				case fsm.RestoreTestOver:
-					got += DescribeForTest(c.Failed)
+					got += wording.Describe(c.Failed)
 				}
 			}
 			if tc.want == "" && got != "" || !strings.HasPrefix(got, tc.want) {

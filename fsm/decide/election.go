@@ -96,11 +96,11 @@ const (
 )
 
 // manualFailoverHint returns the command that elects a primary from the members that have answered.
-func (f GroupFacts) manualFailoverHint() string {
+func (f GroupFacts) manualFailoverHint() fsm.Reason {
 	starting := slices.ContainsFunc(f.Members, func(n fsm.Node) bool { return f.isAlive(n.ID) && !f.isRecruited(n.ID) })
 	if f.RecruitingFor < failoverHintAfter || starting && f.RecruitingFor < failoverHintAfterIfStarting ||
 		f.Group.Op != nil {
-		return ""
+		return fsm.Reason{}
 	}
 	hint := fsm.ReasonAcceptLossByHand
 	if f.Group.Sync.Unknown {
@@ -109,7 +109,7 @@ func (f GroupFacts) manualFailoverHint() string {
 	all := slices.DeleteFunc(slices.Concat(f.Ranked, f.QuorumRecruits, f.Recruits),
 		func(r Recruit) bool { return !f.Group.MayHold(r.Node) })
 	if len(all) == 0 {
-		return "; start a member that has the group's data"
+		return because("start_a_member")
 	}
 	best := all[0]
 	if i := slices.IndexFunc(all, func(r Recruit) bool { return r.hasGroupHistory(f.Group) }); i >= 0 {
@@ -125,7 +125,7 @@ func (f GroupFacts) manualFailoverHint() string {
 		}
 	}
 	name := f.State.Name(best.Node)
-	return f.Describe.Text(hint.With(f.Group.ID, name, name))
+	return hint.With(f.Group.ID, name, name)
 }
 
 // explainWinner says why the recruit was chosen.

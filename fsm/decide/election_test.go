@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/view/wording"
 )
 
 // unpromoted: n had the last Grant and gave it back without a promotion.
@@ -89,11 +90,11 @@ func TestWhoIsElected(t *testing.T) {
 			g, ok := p.Action.(GrantLease)
 			switch {
 			case ok != (tc.want != "") || g.To.Node != tc.want:
-				t.Fatalf("%s elects %q, want %q: %s", p.Rule, g.To.Node, tc.want, p.Reason)
+				t.Fatalf("%s elects %q, want %q: %s", p.Rule, g.To.Node, tc.want, wording.Describe(p.Reason))
 			case ok && pairString(g.Pair) != tc.pair:
 				t.Errorf("pair %s, want %s", pairString(g.Pair), tc.pair)
-			case !strings.Contains(p.Reason, tc.says):
-				t.Errorf("%q does not say %q", p.Reason, tc.says)
+			case !strings.Contains(wording.Describe(p.Reason), tc.says):
+				t.Errorf("%q does not say %q", wording.Describe(p.Reason), tc.says)
 			}
 		})
 	}

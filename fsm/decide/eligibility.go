@@ -1,10 +1,8 @@
 package decide
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"matriarch/fsm"
@@ -13,56 +11,47 @@ import (
 // MaxPlannedLag is how many bytes a candidate may be behind when clients are paused for it.
 const MaxPlannedLag = 16 << 20
 
-// Describer returns the sentence for a reason or a condition; package view has the sentences. It affects only
-// Decision.Reason. If it is nil, that has codes and arguments.
+// Describer is wording.Describe. The functions that refuse a command use it to quote a reason in their error.
 type Describer func(fsm.Describable) string
 
-// Text returns the sentence for a value.
-func (describe Describer) Text(value fsm.Describable) string {
-	if describe == nil {
-		return fmt.Sprint(value)
-	}
-	return describe(value)
-}
-
-// TakeoverObstacle says why a member cannot be the candidate of a switchover, or returns "".
-func TakeoverObstacle(s *fsm.State, g fsm.Group, n fsm.Node, heard map[fsm.NodeID]time.Duration,
-	describe Describer,
-) string {
+// TakeoverObstacle says why a member cannot be the candidate of a switchover. It is zero if the member can.
+func TakeoverObstacle(s *fsm.State, g fsm.Group, n fsm.Node, heard map[fsm.NodeID]time.Duration) fsm.Reason {
 	ago, known := heard[n.ID]
 	switch {
 	case n.ID == g.Lease.Holder:
-		return "it is the primary already"
+		return because("already_primary")
 	case n.Postgres == "":
-		return "it has no PostgreSQL"
+		return because("no_postgres")
 	case n.Tags.ForbidPromotion():
-		return "it is tagged nofailover"
+		return because("tagged_nofailover")
 	case !g.MayHold(n.ID):
-		return "the primary has not made it eligible for failover yet"
+		return because("not_made_eligible")
 	case n.Report.Conditions.Has(fsm.CannotPromote):
-		return cmp.Or(describe.Text(n.Report.Conditions.Find(fsm.CannotPromote)), "it cannot be promoted")
+		if obstacle := n.Report.Conditions.Find(fsm.CannotPromote); obstacle != fsm.CannotPromote.With() {
+			return obstacle.AsReason()
+		}
+		return because("not_promotable")
 	case n.Report.IsUnhealthy():
-		return "it is unhealthy: " + describe.Text(n.Report.Fault())
+		return because("candidate_unhealthy", n.Report.Fault())
 	case !known:
-		return "its agent is silent"
+		return because("agent_silent")
 	case ago >= AliveWithin:
-		return fmt.Sprintf("its agent has been silent for %s", round(ago))
+		return because("agent_silent_for", round(ago))
 	case n.Report.Delay != "":
-		return fmt.Sprintf("it replays %s late: set its recovery_min_apply_delay to 0 first", n.Report.Delay)
+		return because("candidate_delayed", n.Report.Delay)
 	case n.Tags.NoStream:
-		return "it gets WAL from the archive only: remove its tag nostream first"
+		return because("tagged_nostream")
 	case n.Report.Cascades || n.Report.Via != "":
-		return "it streams from another standby: remove its tag replicatefrom first"
+		return because("tagged_replicatefrom")
 	case !n.Report.StreamsIn(g.Epoch):
-		return fmt.Sprintf("it does not stream from %s (last reported: %s)",
-			s.Name(g.Lease.Holder), cmp.Or(n.Report.State, "nothing"))
+		return because("candidate_not_streaming", s.Name(g.Lease.Holder),
+			fsm.Quote(string(n.Report.State)).Or(because("nothing_reported")))
 	case g.Mode != fsm.Off && !g.Sync.Target().Has(n.ID):
-		return "it is not in the synchronous set, so it may lack commits"
+		return because("not_synchronous")
 	case g.IsStrict() && countSyncCandidates(s, g, n.ID, heard) < g.RequiredStandbys():
-		return fmt.Sprintf("the group is strict, and its commits would wait: %d standbys have to confirm them, "+
-			"%d would be there", g.RequiredStandbys(), countSyncCandidates(s, g, n.ID, heard))
+		return because("strict_would_wait", g.RequiredStandbys(), countSyncCandidates(s, g, n.ID, heard))
 	}
-	return ""
+	return fsm.Reason{}
 }
 
 // MissesSlotCopies reports whether permanent slots would be lost if a standby became primary now.
@@ -90,7 +79,7 @@ func countSyncCandidates(s *fsm.State, g fsm.Group, candidate fsm.NodeID,
 func ChooseCandidate(
 	s *fsm.State, g fsm.Group, to fsm.NodeID, heard map[fsm.NodeID]time.Duration, describe Describer,
 ) (fsm.NodeID, error) {
-	return chooseEligible(s, g, to, func(n fsm.Node) string { return TakeoverObstacle(s, g, n, heard, describe) })
+	return chooseEligible(s, g, to, describe, func(n fsm.Node) fsm.Reason { return TakeoverObstacle(s, g, n, heard) })
 }
 
 // ChooseSwitchoverCandidate is like ChooseCandidate, but also refuses a read-only standby. A failover may have no
@@ -98,33 +87,35 @@ func ChooseCandidate(
 func ChooseSwitchoverCandidate(
 	s *fsm.State, g fsm.Group, to fsm.NodeID, heard map[fsm.NodeID]time.Duration, describe Describer,
 ) (fsm.NodeID, error) {
-	return chooseEligible(s, g, to, func(n fsm.Node) string {
-		why := TakeoverObstacle(s, g, n, heard, describe)
-		if why == "" && n.Report.IsReadOnlyLocally() {
-			return describe.Text(fsm.ReasonCandidateReadOnly.With())
+	return chooseEligible(s, g, to, describe, func(n fsm.Node) fsm.Reason {
+		why := TakeoverObstacle(s, g, n, heard)
+		if why.IsZero() && n.Report.IsReadOnlyLocally() {
+			return fsm.ReasonCandidateReadOnly.With()
 		}
 		return why
 	})
 }
 
-func chooseEligible(s *fsm.State, g fsm.Group, to fsm.NodeID, unfit func(fsm.Node) string) (fsm.NodeID, error) {
+func chooseEligible(
+	s *fsm.State, g fsm.Group, to fsm.NodeID, describe Describer, unfit func(fsm.Node) fsm.Reason,
+) (fsm.NodeID, error) {
 	var fit []fsm.Node
-	var against []string
+	var against []any
 	for _, n := range s.Members(g.ID) {
 		if n.ID == g.Lease.Holder && to != n.ID || to != "" && n.ID != to {
 			continue
 		}
-		if why := unfit(n); why != "" {
-			against = append(against, n.Name+": "+why)
+		if why := unfit(n); !why.IsZero() {
+			against = append(against, fsm.ReasonAbout.With(n.Name, why))
 			continue
 		}
 		fit = append(fit, n)
 	}
 	if len(fit) == 0 {
 		if len(against) == 0 {
-			against = []string{fmt.Sprintf("group %d has no standby", g.ID)}
+			return "", fmt.Errorf("group %d has no standby", g.ID)
 		}
-		return "", errors.New(strings.Join(against, "; "))
+		return "", errors.New(describe(fsm.ReasonList.With(against...)))
 	}
 	return bestCandidate(s, g, fit).ID, nil
 }

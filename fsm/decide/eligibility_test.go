@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/view/wording"
 )
 
 func TestChooseCandidate(t *testing.T) {
@@ -63,7 +64,7 @@ func TestChooseCandidate(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s, g, heard := scene(tc.edit)
-			got, err := ChooseCandidate(s, g, tc.to, heard, nil)
+			got, err := ChooseCandidate(s, g, tc.to, heard, wording.Describe)
 			if got != tc.want || (err != nil) != (tc.why != "") || err != nil && !strings.Contains(err.Error(), tc.why) {
 				t.Errorf("%q, %v; want %q, %q", got, err, tc.want, tc.why)
 			}

@@ -1,7 +1,6 @@
 package decide
 
 import (
-	"fmt"
 	"time"
 
 	"matriarch/fsm"
@@ -112,12 +111,12 @@ type PledgeRequest struct {
 
 // PledgeRule is one row of the table that decides whether a member pledges.
 type PledgeRule struct {
-	ID   string
-	Name string
-	Why  string
-	When func(PledgeView) bool
-	Text func(PledgeView) string
-	Give bool
+	ID     string
+	Name   string
+	Why    string
+	When   func(PledgeView) bool
+	Reason func(PledgeView) fsm.Reason
+	Give   bool
 }
 
 const (
@@ -134,36 +133,36 @@ var PledgeRules = []PledgeRule{
 		func(v PledgeView) bool {
 			return !v.State.IsMember(v.Self, v.Asked.Group) || v.Asked.Holder == v.Self
 		},
-		func(v PledgeView) string {
-			return fmt.Sprintf("it is not another member of group %d", v.Asked.Group)
+		func(v PledgeView) fsm.Reason {
+			return because("pledge_other_group", v.Asked.Group)
 		}, false,
 	},
 	{
 		"W20", "invalid pledge duration", "",
 		func(v PledgeView) bool { return v.Asked.Length <= 0 || v.Asked.Length > MaxPledge },
-		func(v PledgeView) string {
-			return fmt.Sprintf("%s is not a valid pledge duration", v.Asked.Length)
+		func(v PledgeView) fsm.Reason {
+			return because("pledge_invalid", v.Asked.Length)
 		}, false,
 	},
 	{
 		"W30", "a promotion is under way", "",
 		func(v PledgeView) bool { return v.Promoting },
-		func(PledgeView) string { return "it is being promoted" }, false,
+		func(PledgeView) fsm.Reason { return because("pledge_promoting") }, false,
 	},
 	{
 		"W40", "primary itself", "writable, being promoted, or unmanaged",
 		func(v PledgeView) bool {
 			return v.Sentinel.Primary || !v.Sentinel.Epoch.IsZero() || v.Local.Unmanaged
 		},
-		func(v PledgeView) string {
-			return fmt.Sprintf("its own PostgreSQL is writable, or about to be: epoch %s", v.Sentinel.Epoch)
+		func(v PledgeView) fsm.Reason {
+			return because("pledge_writable", v.Sentinel.Epoch)
 		}, false,
 	},
 	{
 		"W50", "a newer epoch", "by its own durable records: it promised to leave this primary, " +
 			"or has followed or been another",
 		func(v PledgeView) bool { return v.Asked.Epoch.Less(v.newestKnownEpoch()) },
-		func(v PledgeView) string { return fmt.Sprintf("it knows epoch %s", v.newestKnownEpoch()) }, false,
+		func(v PledgeView) fsm.Reason { return because("pledge_newer_epoch", v.newestKnownEpoch()) }, false,
 	},
 	{
 		"W60", "the lease is over", "the majority has ended it",
@@ -171,24 +170,24 @@ var PledgeRules = []PledgeRule{
 			g := v.State.Groups[v.Asked.Group]
 			return g.Epoch == v.Asked.Epoch && (g.Lease.Holder != v.Asked.Holder || g.Lease.Revoked)
 		},
-		func(v PledgeView) string { return fmt.Sprintf("epoch %s is over", v.Asked.Epoch) }, false,
+		func(v PledgeView) fsm.Reason { return because("pledge_epoch_over", v.Asked.Epoch) }, false,
 	},
 	{
 		"W70", "a leader is heard", "there is a majority: the primary is cut off from it, and another may take over",
 		func(v PledgeView) bool { return v.Hears >= 0 && v.Hears < leaderHeard },
-		func(v PledgeView) string {
-			return fmt.Sprintf("it heard the Raft leader %s ago", round(v.Hears))
+		func(v PledgeView) fsm.Reason {
+			return because("pledge_leader_heard", round(v.Hears))
 		}, false,
 	},
 	{
 		"W80", "its fence does not answer", "a promotion ordered earlier could be hidden there",
 		func(v PledgeView) bool { return !v.Sentinel.Connected || v.Sentinel.Silent > 0 },
-		func(PledgeView) string { return "its sentinel does not answer" }, false,
+		func(PledgeView) fsm.Reason { return because("pledge_sentinel_silent") }, false,
 	},
 	{
 		"W90", "give the pledge", "", always[PledgeView],
-		func(v PledgeView) string {
-			return fmt.Sprintf("it stays a standby for %s", v.Asked.Length)
+		func(v PledgeView) fsm.Reason {
+			return because("pledge_given", v.Asked.Length)
 		}, true,
 	},
 }
@@ -198,12 +197,12 @@ func (v PledgeView) newestKnownEpoch() fsm.Epoch {
 	return v.Local.newestEpoch(v.Local.Promise, v.State.Groups[v.Asked.Group].Epoch)
 }
 
-// MayPledge decides whether a member pledges, and says why not in words that follow its name.
-func MayPledge(v PledgeView) (PledgeRule, string) {
+// MayPledge decides whether a member pledges, and says why.
+func MayPledge(v PledgeView) (PledgeRule, fsm.Reason) {
 	for _, r := range PledgeRules {
 		if r.When(v) {
-			return r, r.Text(v)
+			return r, r.Reason(v)
 		}
 	}
-	return PledgeRule{ID: "W99", Name: "no rule matched"}, "no rule matched"
+	return PledgeRule{ID: "W99", Name: "no rule matched"}, because("no_rule")
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/view/wording"
 )
 
 // trusting is a group whose failsafe is in force.
@@ -103,7 +104,8 @@ func TestGiveWord(t *testing.T) {
 	} {
 		v := base()
 		tc.edit(&v)
-		r, text := MayPledge(v)
+		r, why := MayPledge(v)
+		text := wording.Describe(why)
 		won[r.ID] = true
 		if r.ID != tc.rule || r.Give != (tc.rule == "W90") || !strings.Contains(text, tc.text) || text == "" {
 			t.Errorf("%s: %s, gives %v: %q; want %s", tc.name, r.ID, r.Give, text, tc.rule)
@@ -120,17 +122,17 @@ func TestGiveWord(t *testing.T) {
 func TestNewcomersAreNotElected(t *testing.T) {
 	listed := edit(func(g *fsm.Group) { g.Eligible = []fsm.NodeID{"a", "b"} })
 	newcomer := func(v *GroupView) { v.Recruits = []Recruit{rec("b", 200), rec("c", 300)} }
-	if p := Cluster(election(listed, newcomer, edit(func(g *fsm.Group) { g.Mode = fsm.Off }))); p.Rule != "C340" && !strings.Contains(p.Reason, "n-b") {
-		t.Errorf("%s: %s", p.Rule, p.Reason)
+	if p := Cluster(election(listed, newcomer, edit(func(g *fsm.Group) { g.Mode = fsm.Off }))); p.Rule != "C340" && !strings.Contains(wording.Describe(p.Reason), "n-b") {
+		t.Errorf("%s: %s", p.Rule, wording.Describe(p.Reason))
 	}
 	trusted := election(listed, func(v *GroupView) { v.Recruits = []Recruit{rec("c", 300)} }, op("c", true))
-	if p := Cluster(trusted); p.Rule != "C340" && p.Rule != "C330" || !strings.Contains(p.Reason, "failsafe") {
-		t.Errorf("trusted by an operator: %s: %s", p.Rule, p.Reason)
+	if p := Cluster(trusted); p.Rule != "C340" && p.Rule != "C330" || !strings.Contains(wording.Describe(p.Reason), "failsafe") {
+		t.Errorf("trusted by an operator: %s: %s", p.Rule, wording.Describe(p.Reason))
 	}
 	s := world()
 	g := s.Groups[0]
 	g.Eligible = []fsm.NodeID{"a", "b"}
-	if why := TakeoverObstacle(s, g, s.Nodes["c"], nil, nil); !strings.Contains(why, "made it eligible") {
+	if why := wording.Describe(TakeoverObstacle(s, g, s.Nodes["c"], nil)); !strings.Contains(why, "made it eligible") {
 		t.Errorf("fit for a switchover: %q", why)
 	}
 }

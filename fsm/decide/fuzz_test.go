@@ -10,6 +10,7 @@ import (
 	"pgregory.net/rapid"
 
 	"matriarch/fsm"
+	"matriarch/internal/view/wording"
 	"matriarch/test/harness/turn"
 )
 
@@ -274,25 +275,24 @@ func TestThereIsAWayOut(t *testing.T) {
 	turn.Property(t, func(t *rapid.T) {
 		v := drawElection(t)
 		v.Group.Sync.Unknown = rapid.IntRange(0, 4).Draw(t, "unknown") == 0
-		v.Describe = DescribeForTest
 		p := Cluster(v)
 		if _, ok := p.Action.(GrantLease); ok || len(v.Recruits) == 0 {
 			return
 		}
-		m := command.FindStringSubmatch(p.Reason)
+		m := command.FindStringSubmatch(wording.Describe(p.Reason))
 		if m == nil {
-			t.Fatalf("%s names no way out: %s", p.Rule, p.Reason)
+			t.Fatalf("%s names no way out: %s", p.Rule, wording.Describe(p.Reason))
 		}
-		if strings.Contains(p.Reason, "'matriarch recover'") {
+		if strings.Contains(wording.Describe(p.Reason), "'matriarch recover'") {
 			v.Group.Sync.Unknown = true
 		} else if trusts := m[2] == "--trust"; trusts != v.Group.Sync.Unknown {
-			t.Fatalf("%s, which is refused", p.Reason)
+			t.Fatalf("%s, which is refused", wording.Describe(p.Reason))
 		}
 		i := slices.IndexFunc(v.State.NodeIDs(), func(id fsm.NodeID) bool { return v.State.Name(id) == m[1] })
 		to := v.State.NodeIDs()[i]
 		v.Group.Op = &fsm.Operation{ID: "o", Kind: fsm.Failover, To: to, AcceptLoss: m[2] == "--accept-data-loss", Trust: m[2] == "--trust"}
 		if grant, ok := Cluster(v).Action.(GrantLease); !ok || grant.To.Node != to {
-			t.Fatalf("%s, and then %+v", p.Reason, Cluster(v))
+			t.Fatalf("%s, and then %+v", wording.Describe(p.Reason), Cluster(v))
 		}
 	})
 }

@@ -37,8 +37,6 @@ type GroupView struct {
 	// SinceUnhealthySwitchover is the age of the last operation if it was such a switchover, and otherwise 0.
 	SinceUnhealthySwitchover time.Duration
 	SinceUnhealthy           map[fsm.NodeID]time.Duration // SinceUnhealthy omits the members that were never unhealthy.
-
-	Describe Describer
 }
 
 // GroupFacts are derived once from a GroupView.
@@ -116,8 +114,8 @@ func (f GroupFacts) failsToStart(id fsm.NodeID) bool {
 }
 
 // dropOperation is the decision to abort an operation.
-func (f GroupFacts) dropOperation(op *fsm.Operation, why fsm.Reason) (ClusterAction, string) {
-	return DropOperation{op.ID, why}, f.Describe.Text(why)
+func (f GroupFacts) dropOperation(op *fsm.Operation, why fsm.Reason) (ClusterAction, fsm.Reason) {
+	return DropOperation{op.ID, why}, why
 }
 
 // nameCandidate returns the name of an operation's candidate, which the operator may have left open.

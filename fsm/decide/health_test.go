@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"matriarch/fsm"
+	"matriarch/internal/view/wording"
 )
 
 // sick lets a node report a sickness; the standbys stream.
@@ -147,8 +148,7 @@ func (w *ward) ago(at time.Time) time.Duration {
 func (w *ward) view(recruits []Recruit) GroupView {
 	g := w.group()
 	v := GroupView{
-		Describe: func(d fsm.Describable) string { return DescribeForTest(d) },
-		State:    w.s, Group: g, SinceKeepalive: map[fsm.NodeID]time.Duration{}, LeadingFor: time.Hour, Recruits: recruits, SinceUnhealthyFailover: w.ago(g.UnhealthyFailoverAt),
+		State: w.s, Group: g, SinceKeepalive: map[fsm.NodeID]time.Duration{}, LeadingFor: time.Hour, Recruits: recruits, SinceUnhealthyFailover: w.ago(g.UnhealthyFailoverAt),
 		SinceUnhealthy: map[fsm.NodeID]time.Duration{}, SinceFailover: time.Hour,
 	}
 	if g.LastOp != nil && g.LastOp.FromUnhealthy {
@@ -234,7 +234,7 @@ func (w *ward) taken(t *rapid.T, cool time.Duration, sick map[fsm.NodeID]fsm.Con
 	if !slices.ContainsFunc(w.ids, func(id fsm.NodeID) bool {
 		return g.Sync.Target().Has(id) && w.streams[id] && sick[id] == "" && !w.ailedIn(id, cool)
 	}) {
-		t.Fatalf("%s without a synchronous standby that is well: %s", p.Rule, p.Reason)
+		t.Fatalf("%s without a synchronous standby that is well: %s", p.Rule, wording.Describe(p.Reason))
 	}
 }
 
@@ -254,7 +254,7 @@ func (w *ward) elect(t *rapid.T, cool time.Duration, sick map[fsm.NodeID]fsm.Con
 	p := Cluster(w.view(rs))
 	grant, ok := p.Action.(GrantLease)
 	if !ok {
-		t.Fatalf("nobody is elected: %s %s", p.Rule, p.Reason)
+		t.Fatalf("nobody is elected: %s %s", p.Rule, wording.Describe(p.Reason))
 	}
 	if to := grant.To.Node; sick[to] != "" || w.ailedIn(to, cool) {
 		t.Fatalf("%s is elected, and is or was sick: %s", to, fmt.Sprint(rs))

@@ -56,10 +56,10 @@ func CheckMaintenanceEnd(
 		}
 	}
 	if loss := e.describeLoss(next); !loss.IsZero() && err == nil {
-		err = fmt.Errorf("%s may no longer have all its commits: %s", s.Name(next), describe.Text(loss))
+		err = fmt.Errorf("%s may no longer have all its commits: %s", s.Name(next), describe(loss))
 	}
 	if err != nil {
-		return fmt.Errorf("%w. %s", err, describe.Text(fsm.ReasonEndWithLoss.With(s.Name(next), g.ID, s.Name(next))))
+		return fmt.Errorf("%w. %s", err, describe(fsm.ReasonEndWithLoss.With(s.Name(next), g.ID, s.Name(next))))
 	}
 	return nil
 }
@@ -114,7 +114,7 @@ func (e maintenanceEnd) checkMember(n fsm.Node) error {
 			"does not have. Start the agent of %[1]s; its PostgreSQL can stay stopped", next, n.Name)
 	}
 	if loss := e.describeLoss(n.ID); !loss.IsZero() && (wasPrimary || !wal.IsStandby) {
-		return fmt.Errorf("%s may have had commits that %s does not have: %s", n.Name, next, e.describe.Text(loss))
+		return fmt.Errorf("%s may have had commits that %s does not have: %s", n.Name, next, e.describe(loss))
 	}
 	if !e.hasCommitsOf(wal) {
 		return fmt.Errorf("%s has commits that %s does not have, up to %s on timeline %d. Name %[1]s with --primary",

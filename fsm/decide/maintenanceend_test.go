@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/view/wording"
 )
 
 func TestCheckMaintenanceEnd(t *testing.T) {
@@ -84,12 +85,12 @@ func TestCheckMaintenanceEnd(t *testing.T) {
 			g.Maintenance = &fsm.Maintenance{}
 			s.Groups[0] = g
 			end := fsm.MaintenanceSet{Primary: tc.primary}
-			err := CheckMaintenanceEnd(s, end, tc.members, DescribeForTest)
+			err := CheckMaintenanceEnd(s, end, tc.members, wording.Describe)
 			if (err != nil) != (tc.refusal != "") || err != nil && !strings.Contains(err.Error(), tc.refusal) {
 				t.Errorf("got %v, want %q", err, tc.refusal)
 			}
 			end.AcceptLoss = true
-			if err := CheckMaintenanceEnd(s, end, tc.members, DescribeForTest); err != nil {
+			if err := CheckMaintenanceEnd(s, end, tc.members, wording.Describe); err != nil {
 				t.Errorf("with the loss accepted: %v", err)
 			}
 		})
@@ -102,7 +103,7 @@ func TestPrimaryBehindItsReportBlocksEndOfMaintenance(t *testing.T) {
 	g.Maintenance, a.Report.Flushed = &fsm.Maintenance{}, fsm.WALPosition{Timeline: 2, Epoch: ep(1), LSN: 300}
 	s.Groups[0], s.Nodes["a"] = g, a
 	wal := WALSummary{SystemID: g.SystemID, Timeline: 2, Lineage: ep(1), End: 200}
-	err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, map[fsm.NodeID]WALSummary{"a": wal}, DescribeForTest)
+	err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, map[fsm.NodeID]WALSummary{"a": wal}, wording.Describe)
 	if err == nil || !strings.Contains(err.Error(), "it once reported") {
 		t.Errorf("got %v", err)
 	}
@@ -113,12 +114,12 @@ func TestMemberThatFellSilentBlocksEndOfMaintenance(t *testing.T) {
 	g, b := s.Groups[0], s.Nodes["b"]
 	g.Maintenance, b.Report = &fsm.Maintenance{}, fsm.Report{InMaintenance: true, Role: "standby", Timeline: 2}
 	s.Groups[0], s.Nodes["b"] = g, b
-	err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, nil, DescribeForTest)
+	err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, nil, wording.Describe)
 	if err == nil || !strings.Contains(err.Error(), "the WAL of n-b is unknown") {
 		t.Errorf("got %v", err)
 	}
 	g.Maintenance.At = b.Report.At.Add(time.Hour)
-	if err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, nil, DescribeForTest); err != nil {
+	if err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, nil, wording.Describe); err != nil {
 		t.Errorf("a member that has been silent since an earlier maintenance: %v", err)
 	}
 }
@@ -129,7 +130,7 @@ func TestPromotedMemberWithoutDataBlocksEndOfMaintenance(t *testing.T) {
 	g.Maintenance = &fsm.Maintenance{PromotedByHand: []fsm.NodeID{"b"}}
 	s.Groups[0] = g
 	primary := WALSummary{SystemID: g.SystemID, Timeline: 2, Lineage: ep(1), End: 200}
-	err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, map[fsm.NodeID]WALSummary{"a": primary, "b": {}}, DescribeForTest)
+	err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, map[fsm.NodeID]WALSummary{"a": primary, "b": {}}, wording.Describe)
 	if err == nil || !strings.Contains(err.Error(), "n-b has been a primary") {
 		t.Errorf("got %v", err)
 	}
@@ -137,7 +138,7 @@ func TestPromotedMemberWithoutDataBlocksEndOfMaintenance(t *testing.T) {
 	clone.IsStandby = true
 	for _, next := range []fsm.NodeID{"a", "b"} {
 		summaries := map[fsm.NodeID]WALSummary{"a": primary, "b": clone}
-		err = CheckMaintenanceEnd(s, fsm.MaintenanceSet{Primary: next}, summaries, DescribeForTest)
+		err = CheckMaintenanceEnd(s, fsm.MaintenanceSet{Primary: next}, summaries, wording.Describe)
 		if err == nil || !strings.Contains(err.Error(), "n-b was promoted by hand and is a standby again") {
 			t.Errorf("after a clone by hand, with %s as primary: got %v", next, err)
 		}

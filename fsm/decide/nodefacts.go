@@ -1,8 +1,6 @@
 package decide
 
 import (
-	"cmp"
-	"fmt"
 	"math"
 	"slices"
 	"time"
@@ -92,7 +90,7 @@ func (f Facts) isLastWriter() bool {
 // rejoinWithoutLogin returns the action for a standby that refuses the agent's logins, so that the end of its WAL is
 // unknown. PostgreSQL itself compares received WAL with the primary's. Only WAL that the node wrote as a primary
 // certainly needs a rewind.
-func (f Facts) rejoinWithoutLogin() (a Action, how string) {
+func (f Facts) rejoinWithoutLogin() (a Action, how fsm.Reason) {
 	newest, on := f.newestKnownEpoch(), fsm.Timeline(0)
 	for tl, made := range f.Local.Lineage {
 		if made == newest {
@@ -103,11 +101,11 @@ func (f Facts) rejoinWithoutLogin() (a Action, how string) {
 	relation, fork := Relate(f.Group, on, math.MaxUint64, newest)
 	switch {
 	case f.hasOnlyPrimaryWAL() || relation != Foreign && made.Holder != f.Self:
-		return Configure{f.wantStandbyConf()}, "following"
+		return Configure{f.wantStandbyConf()}, because("by_following")
 	case known && relation == Diverged && f.Clonable:
-		return Rewind{f.Group.Lease.Holder, f.Epoch, fork}, "rewinding to"
+		return Rewind{f.Group.Lease.Holder, f.Epoch, fork}, because("by_rewinding")
 	}
-	return nil, f.Describe.Text(fsm.ReasonOtherHistory.With())
+	return nil, fsm.ReasonOtherHistory.With()
 }
 
 // canFollowWhileStarting reports whether the primary has this server's shutdown checkpoint. The server can then be set
@@ -187,11 +185,15 @@ func (f Facts) hasUnlistedMember() bool {
 func (f Facts) needsClone() bool { return !f.Local.HasData || f.Local.Unfinished != "" }
 
 // cloneReason says why the node needs a clone.
-func (f Facts) cloneReason() string {
+func (f Facts) cloneReason() fsm.Reason {
 	if f.Local.Reclone {
-		return "a clone was interrupted"
+		return because("clone_interrupted")
 	}
-	return cmp.Or(f.Local.Unfinished, "no data directory")
+	return f.explainMissingData()
+}
+
+func (f Facts) explainMissingData() fsm.Reason {
+	return fsm.Quote(f.Local.Unfinished).Or(because("no_data_directory"))
 }
 
 // cloneSource prefers a streaming standby tagged for it, to spare the primary.
@@ -333,12 +335,12 @@ func (f Facts) epochAlreadyPromoted() bool {
 		(f.LastGrant.Timeline != 0 || f.Local.LineageOf(f.PG.Timeline) == f.Epoch)
 }
 
-// exitMessageText quotes the server's log on why it ended.
-func (f Facts) exitMessageText() string {
+// explainLastExit quotes the server's log on why it ended.
+func (f Facts) explainLastExit() fsm.Reason {
 	if f.Sentinel.ExitMessage == "" {
-		return ""
+		return fsm.Reason{}
 	}
-	return ", it last ended with: " + f.Sentinel.ExitMessage
+	return because("last_exit", f.Sentinel.ExitMessage)
 }
 
 // isReplayingForPromotion reports whether this node holds the lease and still has WAL to replay.
@@ -366,31 +368,31 @@ func (f Facts) followsEndedEpoch() bool {
 	return f.Group.Held() || !f.Group.Op.BlocksClients() || f.Group.Op.To != f.Self
 }
 
-func (f Facts) leaseText() string {
+func (f Facts) explainLease() fsm.Reason {
 	l := f.Group.Lease
 	switch {
 	case l.Holder == "":
-		return fmt.Sprintf("free since epoch %s", f.Group.Epoch)
+		return because("lease_free", f.Group.Epoch)
 	case l.Revoked:
-		return fmt.Sprintf("revoked (epoch %s of %s)", l.Epoch, f.State.Name(l.Holder))
+		return because("lease_revoked", l.Epoch, f.State.Name(l.Holder))
 	case l.Holder == f.Self && l.Instance != f.Instance:
-		return fmt.Sprintf("of an earlier sentinel (epoch %s)", l.Epoch)
+		return because("lease_of_earlier_sentinel", l.Epoch)
 	}
-	return fmt.Sprintf("with %s, epoch %s", f.State.Name(l.Holder), l.Epoch)
+	return because("lease_held", f.State.Name(l.Holder), l.Epoch)
 }
 
-func (f Facts) confText(c Conf) string {
-	up := "follows no server"
+func (f Facts) explainConf(c Conf) fsm.Reason {
+	up := because("no_upstream")
 	if c.Upstream != "" {
-		up = "follows " + f.State.Name(c.Upstream)
+		up = because("upstream", f.State.Name(c.Upstream))
 	}
 	switch {
 	case c.Via != "":
-		up += " through " + f.State.Name(c.Via)
+		up = because("via_relay", up, f.State.Name(c.Via))
 	case c.NoStream:
-		up += " through the archive"
+		up = because("via_archive", up)
 	}
-	return fmt.Sprintf("access %s, %d of %s confirm, %s", c.Phase, c.Sync.K, f.nameList(c.Sync.S), up)
+	return because("configuration", c.Phase, c.Sync.K, f.nameList(c.Sync.S), up)
 }
 
 func (f Facts) memberIDs() []fsm.NodeID { return f.State.MemberIDs(f.Group.ID) }

@@ -43,8 +43,6 @@ type View struct {
 	Silent           []fsm.NodeID  // Silent lists the members whose keepalives do not reach the Raft leader.
 	RelayFailed      bool          // The standby that replicatefrom names has sent no WAL recently.
 	ReplayStalledFor time.Duration // Replay has stood still for so long although the archive has more WAL.
-
-	Describe Describer
 }
 
 // Shutdown locates the shutdown checkpoint of a primary that stopped cleanly. It is zero after any other stop.

@@ -60,8 +60,6 @@ func (f GroupFacts) followers(w Recruit) []fsm.NodeID {
 	return out
 }
 
-func (f GroupFacts) refusalText() string { return f.Describe.Text(f.listRefusals()) }
-
 // listRefusals returns a remark on the members that are not recruited or cannot be elected. It is zero without any.
 func (f GroupFacts) listRefusals() fsm.Reason {
 	var parts []any

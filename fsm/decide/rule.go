@@ -14,7 +14,7 @@ type Rule[F, A any] struct {
 	Name string
 	Why  string
 	When func(F) bool
-	Then func(F) (action A, reason string)
+	Then func(F) (action A, reason fsm.Reason)
 
 	// Class is set if code outside this package treats the rule's decisions specially.
 	Class fsm.RuleClass
@@ -47,16 +47,20 @@ const (
 	ClassElectionDelayed   fsm.RuleClass = "election_delayed" // The election waits for another reason than the above.
 )
 
-func rule[F, A any](id, name, why string, when func(F) bool, then func(F) (A, string)) Rule[F, A] {
+func rule[F, A any](id, name, why string, when func(F) bool, then func(F) (A, fsm.Reason)) Rule[F, A] {
 	return Rule[F, A]{ID: id, Name: name, Why: why, When: when, Then: then}
 }
+
+// because returns a reason that is only logged or displayed, and never stored. Package wording has the sentence of each
+// code. The code must be a literal, so that a test can check that the sentence exists and takes these arguments.
+func because(code fsm.ReasonCode, args ...any) fsm.Reason { return code.With(args...) }
 
 // always is the condition of the last rule of a table.
 func always[F any](F) bool { return true }
 
 // fixed is the decision of a node's rule whose action and reason do not depend on the facts.
-func fixed(action Action, reason string) func(Facts) (Action, string) {
-	return func(Facts) (Action, string) { return action, reason }
+func fixed(action Action, reason fsm.Reason) func(Facts) (Action, fsm.Reason) {
+	return func(Facts) (Action, fsm.Reason) { return action, reason }
 }
 
 func (r Rule[F, A]) withClass(class fsm.RuleClass) Rule[F, A] {
@@ -76,8 +80,8 @@ type Decision[A any] struct {
 	Name     string
 	Class    fsm.RuleClass
 	Interval time.Duration
-	Reason   string // Reason is one sentence for display. It is never inspected.
-	Action   A      // Action is nil if there is nothing to do.
+	Reason   fsm.Reason // Reason is only displayed.
+	Action   A          // Action is nil if there is nothing to do.
 }
 
 type (
@@ -95,7 +99,7 @@ func evaluate[F, A any](rules []Rule[F, A], facts F) Decision[A] {
 			return Decision[A]{r.ID, i, r.Name, r.Class, r.Interval, reason, action}
 		}
 	}
-	return Decision[A]{Index: len(rules), Name: "nothing holds", Reason: "no rule matched"}
+	return Decision[A]{Index: len(rules), Name: "nothing holds", Reason: because("no_rule")}
 }
 
 // eventRules has the rule that causes an event, for the kinds of events that only one rule causes.

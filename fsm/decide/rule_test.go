@@ -8,10 +8,14 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+
+	"matriarch/fsm"
+	"matriarch/internal/view/wording"
 )
 
 // TestOnlyRuleTablesNameRuleIDs keeps code from depending on a rule's id. Such code should use the rule's class.
@@ -141,4 +145,23 @@ func rulesMarkdown() string {
 		fmt.Fprintf(&b, "| %s | %s | %s | %s |\n", r.ID, r.Name, r.Why, r.Then)
 	}
 	return b.String()
+}
+
+// isWorded reports whether a reason and the reasons among its arguments have sentences that show every argument, and
+// need no further one.
+func isWorded(r fsm.Reason) bool {
+	const mark = "<argument>"
+	probe := r.Code.With(slices.Repeat([]any{mark}, len(r.Args)+1)...)
+	text := wording.Describe(probe)
+	switch {
+	case strings.Contains(text, "does not know"):
+		return false
+	case r.Code == "" || r.Code == fsm.ReasonAuthor:
+		return true
+	case r.Code != fsm.ReasonList && strings.Count(text, mark) != len(r.Args):
+		// A condition always has four arguments, and need not show them.
+		text = wording.Condition(fsm.Condition{Code: fsm.ConditionCode(r.Code)}).Sentence
+		return !strings.Contains(text, "does not know")
+	}
+	return !slices.ContainsFunc(r.Args, func(arg fsm.Reason) bool { return !isWorded(arg) })
 }

@@ -1,8 +1,6 @@
 package decide
 
 import (
-	"cmp"
-	"fmt"
 	"slices"
 	"time"
 
@@ -50,15 +48,15 @@ var beginRules = []ClusterRule{
 	rule(
 		"C040", "cluster superseded", "only the incarnation that a recovery made may have primaries",
 		func(f GroupFacts) bool { return f.State.Cluster.Superseded.Incarnation != 0 },
-		func(f GroupFacts) (ClusterAction, string) {
+		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			newer := f.State.Cluster.Superseded.Incarnation
-			return nil, fmt.Sprintf("incarnation %d has replaced this cluster: no primary is elected here", newer)
+			return nil, because("cluster_superseded", newer)
 		},
 	),
 	rule(
 		"C050", "under maintenance", "operators work on the servers; the lease stays with its holder",
 		func(f GroupFacts) bool { return f.Group.Maintenance != nil },
-		func(f GroupFacts) (ClusterAction, string) { return nil, maintenanceText(f.Group, f.Describe) },
+		func(f GroupFacts) (ClusterAction, fsm.Reason) { return nil, explainMaintenance(f.Group) },
 	).withClass(ClassMaintenance),
 	restoredGroup,
 	rule(
@@ -66,17 +64,16 @@ var beginRules = []ClusterRule{
 		func(f GroupFacts) bool {
 			return f.Group.SystemID == "" && f.initialiser() != "" && f.initialiser() != f.Group.ClaimedBy
 		},
-		func(f GroupFacts) (ClusterAction, string) {
-			return ClaimGroup{f.initialiser()},
-				fmt.Sprintf("%s may create the data directory of group %d", f.State.Name(f.initialiser()), f.Group.ID)
+		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+			return ClaimGroup{f.initialiser()}, because("may_initialise", f.State.Name(f.initialiser()), f.Group.ID)
 		},
 	),
 	rule(
 		"C110", "waiting for the first data directory", "",
 		func(f GroupFacts) bool { return f.Group.SystemID == "" },
-		func(f GroupFacts) (ClusterAction, string) {
-			return nil, fmt.Sprintf("group %d is being initialised by %s",
-				f.Group.ID, cmp.Or(f.State.Name(f.Group.ClaimedBy), "no member yet"))
+		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+			return nil, because("initialising", f.Group.ID,
+				fsm.Quote(f.State.Name(f.Group.ClaimedBy)).Or(because("no_initialiser")))
 		},
 	),
 }
@@ -88,44 +85,42 @@ var electionRules = []ClusterRule{
 		func(f GroupFacts) bool {
 			return f.Group.Held() && f.Group.Op != nil && !f.Group.Op.BlocksClients() && !f.Group.Lease.Revoked
 		},
-		func(f GroupFacts) (ClusterAction, string) {
+		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			why := fsm.ReasonFailoverRequested.With(f.Group.Op.Kind, f.nameCandidate(), f.Group.Op.By)
-			return RevokeLease{Epoch: f.Group.Lease.Epoch, Reason: why}, f.Describe.Text(why)
+			return RevokeLease{Epoch: f.Group.Lease.Epoch, Reason: why}, why
 		},
 	).withClass(ClassFailoverRequested),
 	rule(
 		"C210", "revoked, not free yet", "",
 		func(f GroupFacts) bool { return f.Group.Held() && f.Group.Lease.Revoked && !f.Group.Lease.Early },
-		func(f GroupFacts) (ClusterAction, string) {
-			return nil, fmt.Sprintf("epoch %s of %s is revoked: waiting until it is given back or expires",
-				f.Group.Epoch, f.holderName())
+		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+			return nil, because("awaiting_release", f.Group.Epoch, f.holderName())
 		},
 	).withClass(ClassAwaitingLeaseEnd),
 	rule(
 		"C220", "held", "",
 		func(f GroupFacts) bool { return f.Group.Held() && !f.Group.Lease.Early },
-		func(f GroupFacts) (ClusterAction, string) {
+		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			if _, heard := f.SinceKeepalive[f.Group.Lease.Holder]; !heard {
-				return nil, fmt.Sprintf("%s holds epoch %s, not heard since this Raft leader took over %s ago",
-					f.holderName(), f.Group.Epoch, round(f.LeadingFor))
+				return nil, because("holder_not_heard", f.holderName(), f.Group.Epoch, round(f.LeadingFor))
 			}
-			return nil, fmt.Sprintf("%s holds epoch %s, last heard %s ago",
-				f.holderName(), f.Group.Epoch, round(f.SinceKeepalive[f.Group.Lease.Holder]))
+			return nil, because("holder_heard", f.holderName(), f.Group.Epoch,
+				round(f.SinceKeepalive[f.Group.Lease.Holder]))
 		},
 	).withClass(ClassHeld),
 	rule(
 		"C230", "automatic_failover off, and the last primary is away", "no automatic change of primary",
 		func(f GroupFacts) bool { return f.isFailoverOff() && !f.isAlive(f.Group.LastHolder) },
-		func(f GroupFacts) (ClusterAction, string) {
-			return nil, f.Describe.Text(fsm.ReasonFailoverOff.With(f.Group.ID, f.lastHolderName(), f.Group.ID))
+		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+			return nil, fsm.ReasonFailoverOff.With(f.Group.ID, f.lastHolderName(), f.Group.ID)
 		},
 	).withClass(ClassFailoverOff),
 	rule(
 		"C300", "recruit", "members promise to follow no older epoch, and report their WAL positions",
 		func(f GroupFacts) bool { return f.RecruitingFor == 0 },
-		func(f GroupFacts) (ClusterAction, string) {
+		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			why := fsm.ReasonRecruiting.With(f.Group.ID, f.Group.Epoch, len(f.Members))
-			return RecruitAll{why}, f.Describe.Text(why)
+			return RecruitAll{why}, why
 		},
 	).withClass(ClassRecruiting),
 	rule(
@@ -134,7 +129,7 @@ var electionRules = []ClusterRule{
 		func(f GroupFacts) bool {
 			return f.Group.Op.BlocksClients() && !f.Suffices && f.RecruitingFor > f.outageLimit()
 		},
-		func(f GroupFacts) (ClusterAction, string) {
+		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			why := fsm.ReasonOutage.With(f.nameOperation(), round(f.RecruitingFor), f.Shortfall, f.listRefusals())
 			return f.dropOperation(f.Group.Op, why)
 		},
@@ -143,10 +138,9 @@ var electionRules = []ClusterRule{
 		"C310", "too few members to be sure of every acknowledged commit",
 		"an election among these members could lose a commit",
 		func(f GroupFacts) bool { return !f.Suffices },
-		func(f GroupFacts) (ClusterAction, string) {
-			return RecruitAll{}, fmt.Sprintf("%d of %d members recruited after %s: %s%s", len(f.Recruits),
-				len(f.Members), round(f.RecruitingFor), f.Describe.Text(f.Shortfall), f.refusalText()) +
-				f.manualFailoverHint()
+		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+			return RecruitAll{}, because("too_few_recruits", len(f.Recruits), len(f.Members), round(f.RecruitingFor),
+				f.Shortfall, f.listRefusals(), f.manualFailoverHint())
 		},
 	).withClass(ClassNoQuorum),
 	rule(
@@ -155,9 +149,8 @@ var electionRules = []ClusterRule{
 			return len(f.Pending) > 0 && f.QuorumFor < RecruitGrace &&
 				(!f.Group.Op.BlocksClients() || f.winner() == nil)
 		},
-		func(f GroupFacts) (ClusterAction, string) {
-			return nil, fmt.Sprintf("%d recruited suffice; waiting %s for %d more",
-				len(f.Recruits), RecruitGrace, len(f.Pending))
+		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+			return nil, because("awaiting_more_recruits", len(f.Recruits), RecruitGrace, len(f.Pending))
 		},
 	).withClass(ClassElectionDelayed),
 	rule(
@@ -168,10 +161,9 @@ var electionRules = []ClusterRule{
 			return c != nil && f.isLastResort(*c) && c.Node != f.opCandidate() && len(f.Pending) > 0 &&
 				f.QuorumFor < HealthyGrace
 		},
-		func(f GroupFacts) (ClusterAction, string) {
-			return RecruitAll{}, fmt.Sprintf(
-				"%s could be elected, but is or was unhealthy: waiting up to %s for %d more",
-				f.State.Name(f.winner().Node), HealthyGrace, len(f.Pending))
+		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+			return RecruitAll{}, because("awaiting_healthy_recruit", f.State.Name(f.winner().Node), HealthyGrace,
+				len(f.Pending))
 		},
 	).withClass(ClassElectionDelayed),
 	rule(
@@ -181,19 +173,18 @@ var electionRules = []ClusterRule{
 			return f.inFailoverCooldown() && !f.isRecruited(f.Group.LastHolder) &&
 				(!f.lastPrimaryIsUnhealthy() || f.winner() == nil || f.isLastResort(*f.winner()))
 		},
-		func(f GroupFacts) (ClusterAction, string) {
-			return RecruitAll{}, fmt.Sprintf("%s took over %s ago and is up: waiting up to %s for it to come back%s",
-				f.lastHolderName(), round(f.SinceFailover), round(FailoverCooldown-f.SinceFailover),
-				f.refusalText())
+		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+			return RecruitAll{}, because("awaiting_recent_primary", f.lastHolderName(), round(f.SinceFailover),
+				round(FailoverCooldown-f.SinceFailover), f.listRefusals())
 		},
 	).withClass(ClassElectionDelayed),
 	rule(
 		"C326", "the primary crashed, and comes back",
 		"by on_crash: the same host stays primary, unless it crashes again and again",
 		func(f GroupFacts) bool { return f.awaitsCrashedPrimary() && !f.isRecruited(f.Group.LastHolder) },
-		func(f GroupFacts) (ClusterAction, string) {
-			return RecruitAll{}, fmt.Sprintf("on_crash is stay: waiting up to %s for %s%s",
-				CrashRestartWait, f.lastHolderName(), f.refusalText())
+		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+			return RecruitAll{}, because("awaiting_crashed_primary", CrashRestartWait, f.lastHolderName(),
+				f.listRefusals())
 		},
 	).withClass(ClassElectionDelayed),
 	// This rule makes a clean stop and start of the primary a restart instead of a failover. See decision 85.
@@ -201,23 +192,23 @@ var electionRules = []ClusterRule{
 		"C327", "the primary was shut down cleanly, and starts again",
 		"only the last primary has the contents of the unlogged tables",
 		func(f GroupFacts) bool { return f.lastPrimaryIsRestarting() && !f.isRecruited(f.Group.LastHolder) },
-		func(f GroupFacts) (ClusterAction, string) {
-			return RecruitAll{}, fmt.Sprintf("%s was shut down cleanly: waiting up to %s for it to start again%s",
-				f.lastHolderName(), RestartGrace, f.refusalText())
+		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+			return RecruitAll{}, because("awaiting_restarting_primary", f.lastHolderName(), RestartGrace,
+				f.listRefusals())
 		},
 	).withClass(ClassElectionDelayed),
 	rule(
 		"C328", "waiting for the requested candidate", "a server that restarts on request gets time to start",
 		func(f GroupFacts) bool { return f.awaitsRequestedCandidate() && f.RecruitingFor <= f.candidateGrace() },
-		func(f GroupFacts) (ClusterAction, string) {
-			return RecruitAll{}, fmt.Sprintf("waiting up to %s for %s%s",
-				f.candidateGrace(), f.State.Name(f.opCandidate()), f.refusalText())
+		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+			return RecruitAll{}, because("awaiting_candidate", f.candidateGrace(), f.State.Name(f.opCandidate()),
+				f.listRefusals())
 		},
 	).withClass(ClassElectionDelayed),
 	rule(
 		"C330", "the requested candidate cannot be elected", "",
 		GroupFacts.awaitsRequestedCandidate,
-		func(f GroupFacts) (ClusterAction, string) {
+		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			why := fsm.ReasonCandidateBehind.With(
 				f.State.Name(f.opCandidate()), f.State.Name(f.Ranked[0].Node), f.listRefusals())
 			if !f.isRecruited(f.opCandidate()) {
@@ -229,26 +220,22 @@ var electionRules = []ClusterRule{
 	rule(
 		"C335", "automatic_failover off: the last primary comes back, and no other", "no automatic change of primary",
 		func(f GroupFacts) bool { return f.isFailoverOff() && f.winner() == nil },
-		func(f GroupFacts) (ClusterAction, string) {
-			return RecruitAll{}, fmt.Sprintf(
-				"group %d: automatic_failover is off: waiting until %s is back with every acknowledged commit; "+
-					"switch it on, or fail over by hand, and another takes over%s", f.Group.ID,
-				f.lastHolderName(), f.refusalText())
+		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+			return RecruitAll{}, because("awaiting_last_primary", f.Group.ID, f.lastHolderName(), f.listRefusals())
 		},
 	).withClass(ClassElectionDelayed),
 	rule(
 		"C340", "no candidate", "",
 		func(f GroupFacts) bool { return f.winner() == nil },
-		func(f GroupFacts) (ClusterAction, string) {
-			return RecruitAll{}, fmt.Sprintf(
-				"%d members recruited, none may become primary (nofailover, a timeline that is not the recorded one, "+
-					"or behind a node that may not)%s", len(f.Recruits), f.refusalText()) + f.manualFailoverHint()
+		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+			return RecruitAll{}, because("no_electable_recruit", len(f.Recruits), f.listRefusals(),
+				f.manualFailoverHint())
 		},
 	).withClass(ClassNoCandidate),
 	rule(
 		"C400", "grant", "the recruits suffice and the best of them wins",
 		always,
-		func(f GroupFacts) (ClusterAction, string) {
+		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			w := *f.winner()
 			p := PairFor(f.Group, f.followers(w), syncCandidates(f.Members, w.Node))
 			if f.Group.Op.BlocksClients() {
@@ -256,7 +243,7 @@ var electionRules = []ClusterRule{
 			}
 			why := fsm.ReasonElected.With(f.State.Name(w.Node),
 				w.LSN, w.Timeline, f.explainWinner(w), len(f.Recruits), p.K, len(p.S))
-			return GrantLease{w, p, why}, f.Describe.Text(why)
+			return GrantLease{w, p, why}, why
 		},
 	),
 }

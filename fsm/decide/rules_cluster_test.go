@@ -10,14 +10,14 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/view/wording"
 )
 
 // election is a free group with all three recruited and equal.
 func election(edit ...func(*GroupView)) GroupView {
 	s := world(free)
 	v := GroupView{
-		Describe: func(d fsm.Describable) string { return DescribeForTest(d) },
-		State:    s, Group: s.Groups[0], SinceKeepalive: map[fsm.NodeID]time.Duration{"a": 0, "b": 0, "c": 0}, RecruitingFor: time.Second, QuorumFor: time.Second,
+		State: s, Group: s.Groups[0], SinceKeepalive: map[fsm.NodeID]time.Duration{"a": 0, "b": 0, "c": 0}, RecruitingFor: time.Second, QuorumFor: time.Second,
 		Recruits: []Recruit{rec("a", 200), rec("b", 200), rec("c", 200)}, Refusals: map[fsm.NodeID]string{}, SinceUnhealthy: map[fsm.NodeID]time.Duration{},
 	}
 	for _, f := range edit {
@@ -145,7 +145,7 @@ var clusterExamples = []struct {
 	{"silent", "C135", election(held, silent(700*time.Millisecond)), "ProbeHolder{Witnesses:[b c]}"},
 	{"silent, asked already", "C220", election(held, silent(700*time.Millisecond), func(v *GroupView) { v.Probing = true }), ""},
 	{"silent, but its standbys see it", "C135", election(held, silent(2*time.Second), probes(true, false)), "ProbeHolder"},
-	{"gone", "C130", election(held, silent(time.Second), probes(true, true)), "RevokeLease{Epoch:1.1 Reason:n-a has been silent for 1s, and n-b: no answer; n-c: no answer Early:true Unhealthy:false}"},
+	{"gone", "C130", election(held, silent(time.Second), probes(true, true)), "RevokeLease{Epoch:1.1 Reason:n-a has been silent for 1s, and n-b: its port: no answer; n-c: its port: no answer Early:true Unhealthy:false}"},
 	{"its port is closed", "C130", election(held, silent(ProbeAfter), probes(true, true), closedPort), "RevokeLease"},
 	{"its port is only slow", "C135", election(held, silent(ProbeAfter), probes(true, true)), "ProbeHolder"},
 	{"its port is closed, one standby has not said", "C135", election(held, silent(ProbeAfter), probes(true), closedPort), "ProbeHolder"},
@@ -310,7 +310,7 @@ func TestClusterExamples(t *testing.T) {
 			p := Cluster(e.view)
 			won[p.Rule] = true
 			if p.Rule != e.rule {
-				t.Fatalf("%s won (%s), want %s", p.Rule, p.Reason, e.rule)
+				t.Fatalf("%s won (%s), want %s", p.Rule, wording.Describe(p.Reason), e.rule)
 			}
 			got := ""
 			switch a := p.Action.(type) {
@@ -320,14 +320,14 @@ func TestClusterExamples(t *testing.T) {
 			default:
 				got = strings.TrimPrefix(fmt.Sprintf("%T%+v", a, a), "decide.")
 				if why := reflect.ValueOf(a).FieldByName("Reason"); why.IsValid() {
-					got = strings.Replace(got, fmt.Sprintf("%+v", why), DescribeForTest(why.Interface().(fsm.Reason)), 1)
+					got = strings.Replace(got, fmt.Sprintf("%+v", why), wording.Describe(why.Interface().(fsm.Reason)), 1)
 				}
 			}
 			if (e.want == "") != (got == "") || !strings.HasPrefix(got, e.want) {
 				t.Errorf("action %s, want %s", got, e.want)
 			}
-			if p.Reason == "" || strings.Contains(p.Reason, "%!") {
-				t.Errorf("reason %q", p.Reason)
+			if p.Reason.IsZero() || !isWorded(p.Reason) {
+				t.Errorf("reason %q", wording.Describe(p.Reason))
 			}
 		})
 	}

@@ -1,8 +1,6 @@
 package decide
 
 import (
-	"cmp"
-	"fmt"
 	"slices"
 	"time"
 
@@ -33,23 +31,25 @@ var earlyRules = []ClusterRule{
 		"C130", "holder gone, by its silence and by what its standbys see",
 		"evidence of both kinds; then the lease is not renewed, and the standbys decide",
 		func(f GroupFacts) bool {
-			return f.earlyFailoverObstacle() == "" && f.knownHolderSilence() >= f.requiredSilence() &&
+			return f.earlyFailoverObstacle().IsZero() && f.knownHolderSilence() >= f.requiredSilence() &&
 				allProbesFoundDead(f.Probes)
 		},
-		func(f GroupFacts) (ClusterAction, string) {
+		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			why := fsm.ReasonHolderSilent.With(f.holderName(), round(f.knownHolderSilence()), f.listProbes())
-			return RevokeLease{Epoch: f.Group.Epoch, Reason: why, Early: true}, f.Describe.Text(why)
+			return RevokeLease{Epoch: f.Group.Epoch, Reason: why, Early: true}, why
 		},
 	).withClass(ClassHolderDead),
 	rule(
 		"C135", "probe the lease holder", "its standbys probe its port and report when they last heard from it",
 		func(f GroupFacts) bool {
-			return f.earlyFailoverObstacle() == "" && f.knownHolderSilence() >= ProbeAfter && !f.Probing
+			return f.earlyFailoverObstacle().IsZero() && f.knownHolderSilence() >= ProbeAfter && !f.Probing
 		},
-		func(f GroupFacts) (ClusterAction, string) {
-			return ProbeHolder{f.witnesses()}, fmt.Sprintf("%s has been silent for %s; %s",
-				f.holderName(), round(f.knownHolderSilence()),
-				cmp.Or(f.Describe.Text(f.listProbes()), "asking its standbys"))
+		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+			probes := f.listProbes()
+			if len(probes.Args) == 0 {
+				probes = because("asking_standbys")
+			}
+			return ProbeHolder{f.witnesses()}, because("probing", f.holderName(), round(f.knownHolderSilence()), probes)
 		},
 	).withClass(ClassProbing),
 }
@@ -112,40 +112,40 @@ func (f GroupFacts) listProbes() fsm.Reason {
 	return fsm.ReasonList.With(parts...)
 }
 
-// earlyFailoverObstacle says why the group could not fail over before the end of the lease and without loss, or "".
-func (f GroupFacts) earlyFailoverObstacle() string {
+// earlyFailoverObstacle says why the group could not fail over before the end of the lease and without loss, if so.
+func (f GroupFacts) earlyFailoverObstacle() fsm.Reason {
 	g := f.Group
 	switch {
 	case !g.Held():
-		return "it has no primary"
+		return because("no_primary")
 	case g.Lease.Revoked:
-		return "the lease is revoked already"
+		return because("already_revoked")
 	case g.AutoFailoverOff:
-		return "automatic_failover is off"
+		return because("automatic_failover_off")
 	case g.EarlyFailoverOff:
-		return "early_failover is off"
+		return because("early_failover_off")
 	case g.Mode == fsm.Off:
-		return "it replicates asynchronously"
+		return because("asynchronous")
 	case len(f.Members) < 2:
-		return "it has one member"
+		return because("single_member")
 	case g.Sync.Unknown:
-		return "the synchronous set is unknown"
+		return because("sync_unknown")
 	case g.FailedOverEarly && f.changedPrimaryRecently():
-		return fmt.Sprintf("it failed over early %s ago", round(f.SinceFailover))
+		return because("recent_early_failover", round(f.SinceFailover))
 	}
 	alive := slices.DeleteFunc(f.witnesses(),
 		func(id fsm.NodeID) bool { return f.State.Nodes[id].Tags.NoFailover && len(f.witnesses()) == 1 })
 	pairs, _ := pairsInForce(g)
 	for _, p := range pairs {
 		if !intersectsEveryQuorum(p, alive) {
-			return "not enough of its standbys are up: " + f.Describe.Text(explainMissingStandbys(f.State, p, alive))
+			return because("too_few_standbys_up", explainMissingStandbys(f.State, p, alive))
 		}
 	}
 	if len(pairs) == 0 {
-		return "no standby is synchronous"
+		return because("no_standby_confirms")
 	}
-	return ""
+	return fsm.Reason{}
 }
 
-// EarlyFailoverObstacle says why a group could not safely fail over before the end of its lease, or returns "".
-func EarlyFailoverObstacle(v GroupView) string { return groupFacts(v).earlyFailoverObstacle() }
+// EarlyFailoverObstacle says why a group could not safely fail over before the end of its lease, if so.
+func EarlyFailoverObstacle(v GroupView) fsm.Reason { return groupFacts(v).earlyFailoverObstacle() }

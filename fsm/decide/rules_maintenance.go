@@ -1,7 +1,6 @@
 package decide
 
 import (
-	"fmt"
 	"slices"
 
 	"matriarch/fsm"
@@ -32,26 +31,25 @@ var maintenanceRules = onlyDuringMaintenance([]NodeRule{
 	rule(
 		"R010", "action under way, during maintenance", "one action at a time",
 		func(f Facts) bool { return f.Job != "" },
-		func(f Facts) (Action, string) { return nil, string(f.Job) + " is under way" },
+		func(f Facts) (Action, fsm.Reason) { return nil, because("job_running", f.Job) },
 	),
 	rule(
 		"R015", "sentinel lost during maintenance",
 		"a PostgreSQL that the sentinel started has ended with it; one started by hand still runs",
 		func(f Facts) bool { return !f.Sentinel.Connected },
-		fixed(ReplaceSentinel{}, "the sentinel is gone: starting another, and leaving PostgreSQL alone"),
+		fixed(ReplaceSentinel{}, because("replacing_sentinel")),
 	),
 	rule(
 		"R020", "maintenance, the state is older",
 		"after a restart without a majority the Raft log does not say yet that it has begun",
 		func(f Facts) bool { return f.Group.Maintenance == nil },
-		fixed(nil, "PostgreSQL is left alone: when this node last had contact with its group, "+
-			"the group was under maintenance"),
+		fixed(nil, because("last_known_maintenance")),
 	),
 	rule(
 		"R025", "watch a server started by hand", "it is not stopped; health checks and proxies know it again",
 		func(f Facts) bool { return f.Local.Unmanaged && f.Sentinel.InMaintenance },
-		func(f Facts) (Action, string) {
-			return WatchUnmanaged{f.heldEpoch()}, "PostgreSQL was started by hand: watching it"
+		func(f Facts) (Action, fsm.Reason) {
+			return WatchUnmanaged{f.heldEpoch()}, because("watching_manual_start")
 		},
 	),
 	rule(
@@ -61,51 +59,51 @@ var maintenanceRules = onlyDuringMaintenance([]NodeRule{
 			return f.Group.Maintenance.Ending && f.NamedAsHolder && f.Local.SystemID != "" &&
 				f.Local.SystemID != f.Group.SystemID
 		},
-		func(f Facts) (Action, string) {
-			return nil, f.Describe.Text(fsm.ReasonOtherSystemID.With(f.Local.SystemID, f.Group.ID, f.Group.SystemID))
+		func(f Facts) (Action, fsm.Reason) {
+			return nil, fsm.ReasonOtherSystemID.With(f.Local.SystemID, f.Group.ID, f.Group.SystemID)
 		},
 	),
 	rule(
 		"R030", "the maintenance ends", "the primary gets a deadline first: only then may its lease end",
 		func(f Facts) bool { return f.Group.Maintenance.Ending && f.NamedAsHolder },
-		func(f Facts) (Action, string) {
-			return EndMaintenanceAsHolder{f.Group.Maintenance.Number},
-				"the maintenance ends: PostgreSQL gets its deadline back"
+		func(f Facts) (Action, fsm.Reason) {
+			return EndMaintenanceAsHolder{f.Group.Maintenance.Number}, because("restoring_deadline")
 		},
 	),
 	rule(
 		"R035", "leave PostgreSQL alone", "no deadline, no watchdog: the Raft log keeps the lease",
 		func(f Facts) bool { return !f.Sentinel.InMaintenance },
-		func(f Facts) (Action, string) {
-			return BeginMaintenance{f.Group.Maintenance.Number}, maintenanceText(f.Group, f.Describe)
+		func(f Facts) (Action, fsm.Reason) {
+			return BeginMaintenance{f.Group.Maintenance.Number}, explainMaintenance(f.Group)
 		},
 	),
 	rule(
 		"R040", "slots of the members, during maintenance", "a standby that was restarted goes on where it was",
 		func(f Facts) bool { return f.runsGroupPrimary() && f.PG.SlotsWrong },
-		fixed(ReconcileSlots{}, "the members' replication slots need work"),
+		fixed(ReconcileSlots{}, because("reconciling_slots")),
 	),
 	rule(
 		"R045", "commits wait for standbys that are there",
 		"operators may stop standbys, even without a majority; a later election does not rely on any standby to have "+
 			"every commit",
 		func(f Facts) bool { return f.PG.Reachable && !f.Conf.Equal(f.maintenanceConf()) },
-		func(f Facts) (Action, string) { return Configure{f.maintenanceConf()}, f.confText(f.maintenanceConf()) },
+		func(f Facts) (Action, fsm.Reason) {
+			return Configure{f.maintenanceConf()}, f.explainConf(f.maintenanceConf())
+		},
 	),
 	rule(
 		"R050", "under maintenance", "",
 		always,
-		func(f Facts) (Action, string) { return nil, maintenanceText(f.Group, f.Describe) },
+		func(f Facts) (Action, fsm.Reason) { return nil, explainMaintenance(f.Group) },
 	),
 })
 
-func maintenanceText(g fsm.Group, describe Describer) string {
-	text := fmt.Sprintf("group %d is under maintenance, begun by %s: PostgreSQL is left alone", g.ID,
-		describe.Text(g.Maintenance.By))
+func explainMaintenance(g fsm.Group) fsm.Reason {
+	var ending fsm.Reason
 	if g.Maintenance.Ending {
-		text += describe.Text(fsm.ReasonMaintenanceEnding.With(g.ID))
+		ending = fsm.ReasonMaintenanceEnding.With(g.ID)
 	}
-	return text
+	return because("under_maintenance", g.ID, g.Maintenance.By, ending)
 }
 
 // heldEpoch returns the epoch of this node's lease, or zero.

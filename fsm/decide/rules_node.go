@@ -1,8 +1,6 @@
 package decide
 
 import (
-	"cmp"
-	"fmt"
 	"slices"
 	"time"
 
@@ -22,24 +20,21 @@ var startingRules = []NodeRule{
 	rule(
 		"R100", "sentinel silent while primary, lease over", "a frozen sentinel cannot fence: the agent must",
 		func(f Facts) bool { return f.Running && f.sentinelSilent() && f.LeaseLeft <= 0 && f.couldBePrimary() },
-		func(f Facts) (Action, string) {
-			return KillAll{}, fmt.Sprintf(
-				"the sentinel has not answered for %s and the lease is over: killing every process of PostgreSQL",
-				round(f.Sentinel.Silent))
+		func(f Facts) (Action, fsm.Reason) {
+			return KillAll{}, because("killing_after_silence", round(f.Sentinel.Silent))
 		},
 	),
 	rule(
 		"R105", "sentinel lost", "PostgreSQL got SIGQUIT when its parent died; "+
 			"what is left is killed before another sentinel starts",
 		func(f Facts) bool { return !f.Sentinel.Connected },
-		fixed(KillAll{}, "the sentinel is gone: killing what is left of PostgreSQL and starting another sentinel"),
+		fixed(KillAll{}, because("sentinel_gone")),
 	),
 	rule(
 		"R110", "primary without a lease", "a primary must not write once another node could be elected",
 		func(f Facts) bool { return f.Primary && f.LeaseLeft <= 0 },
-		func(f Facts) (Action, string) {
-			return Fence{Late: true},
-				fmt.Sprintf("PostgreSQL is writable under epoch %s, whose lease is over", f.Sentinel.Epoch)
+		func(f Facts) (Action, fsm.Reason) {
+			return Fence{Late: true}, because("writable_without_lease", f.Sentinel.Epoch)
 		},
 	),
 	rule(
@@ -47,9 +42,8 @@ var startingRules = []NodeRule{
 		func(f Facts) bool {
 			return f.Primary && !f.StateIsStale && (!f.HoldsValidLease || f.Sentinel.Epoch != f.Epoch)
 		},
-		func(f Facts) (Action, string) {
-			return Fence{}, fmt.Sprintf("PostgreSQL is writable under epoch %s, but the lease of group %d is %s",
-				f.Sentinel.Epoch, f.Group.ID, f.leaseText())
+		func(f Facts) (Action, fsm.Reason) {
+			return Fence{}, because("writable_in_other_epoch", f.Sentinel.Epoch, f.Group.ID, f.explainLease())
 		},
 	),
 	rule(
@@ -58,21 +52,17 @@ var startingRules = []NodeRule{
 		func(f Facts) bool {
 			return f.Primary && (f.StateIsStale || !f.StateIsFresh) && !f.Removed && !f.Superseded
 		},
-		func(f Facts) (Action, string) {
+		func(f Facts) (Action, fsm.Reason) {
 			if !f.StateIsStale {
-				return nil, fmt.Sprintf(
-					"PostgreSQL is writable under epoch %s; nothing is changed before the leader has answered this "+
-						"agent and the state has caught up", f.Sentinel.Epoch)
+				return nil, because("awaiting_leader_answer", f.Sentinel.Epoch)
 			}
-			return nil, fmt.Sprintf(
-				"PostgreSQL is writable under epoch %s; waiting until the state, which has epoch %s, has caught up",
-				f.Sentinel.Epoch, f.Group.Epoch)
+			return nil, because("awaiting_newer_state", f.Sentinel.Epoch, f.Group.Epoch)
 		},
 	),
 	rule(
 		"R114", "maintenance over", "a server that an operator made writable, without being the group's primary, stops",
 		func(f Facts) bool { return (f.Sentinel.InMaintenance || f.Local.MaintenanceNumber != 0) && f.Job == "" },
-		fixed(EndMaintenance{}, "the maintenance is over: PostgreSQL is managed again"),
+		fixed(EndMaintenance{}, because("maintenance_over")),
 	),
 	rule(
 		"R115", "holder without PostgreSQL",
@@ -82,26 +72,24 @@ var startingRules = []NodeRule{
 			return f.MayRelease && !f.Removed && !f.Running && !f.Local.Unmanaged && f.Sentinel.Connected &&
 				!f.sentinelSilent()
 		},
-		func(f Facts) (Action, string) {
-			return Release{f.Epoch}, "no process of PostgreSQL is left: " +
-				cmp.Or(f.Describe.Text(f.Sentinel.Exit), "it is not running")
+		func(f Facts) (Action, fsm.Reason) {
+			return Release{f.Epoch}, because("no_process_left", f.Sentinel.Exit.Or(because("not_running")))
 		},
 	),
 	rule(
 		"R116", "node superseded",
 		"the cluster that a recovery replaced must not serve its successor's clients",
 		func(f Facts) bool { return f.Superseded && (f.Primary || f.Job == "") },
-		func(f Facts) (Action, string) {
-			const cause = "a newer incarnation has replaced this cluster: "
+		func(f Facts) (Action, fsm.Reason) {
 			switch {
 			case f.Primary:
-				return Fence{}, cause + "stopping the primary"
+				return Fence{}, because("superseded_primary")
 			case f.Running:
-				return StopPG{}, cause + "stopping PostgreSQL"
+				return StopPG{}, because("superseded_running")
 			case f.Local.Unmanaged:
-				return KillAll{}, cause + "killing the PostgreSQL that matriarch did not start"
+				return KillAll{}, because("superseded_unmanaged")
 			}
-			return nil, cause + "PostgreSQL stays stopped until this node has joined again"
+			return nil, because("superseded_stopped")
 		},
 	),
 	rule(
@@ -110,9 +98,8 @@ var startingRules = []NodeRule{
 		func(f Facts) bool {
 			return f.Primary && f.HoldsValidLease && f.Group.Op.Demoting(f.Epoch) && f.Job == ""
 		},
-		func(f Facts) (Action, string) {
-			return StepDown{f.Epoch},
-				fmt.Sprintf("a %s was asked for by %s: stopping cleanly", f.Group.Op.Kind, f.Describe.Text(f.Group.Op.By))
+		func(f Facts) (Action, fsm.Reason) {
+			return StepDown{f.Epoch}, because("stepping_down", f.Group.Op.Kind, f.Group.Op.By)
 		},
 	),
 	rule(
@@ -120,8 +107,8 @@ var startingRules = []NodeRule{
 		func(f Facts) bool {
 			return f.MayRelease && !f.HoldsValidLease && !f.StateIsStale && f.Running && f.Job == ""
 		},
-		func(f Facts) (Action, string) {
-			return Fence{}, fmt.Sprintf("epoch %s is %s: stopping so that it can be given back", f.Epoch, f.leaseText())
+		func(f Facts) (Action, fsm.Reason) {
+			return Fence{}, because("stopping_to_release", f.Epoch, f.explainLease())
 		},
 	),
 	rule(
@@ -131,58 +118,54 @@ var startingRules = []NodeRule{
 			return f.HoldsValidLease && !f.Primary && !f.StateIsStale && f.Running && f.epochAlreadyPromoted() &&
 				f.Job == ""
 		},
-		func(f Facts) (Action, string) {
-			return Fence{}, fmt.Sprintf(
-				"epoch %s has made its timeline already: stopping so that the lease can be given back", f.Epoch)
+		func(f Facts) (Action, fsm.Reason) {
+			return Fence{}, because("grant_used_up", f.Epoch)
 		},
 	),
 	rule(
 		"R120", "action under way", "one action at a time",
 		func(f Facts) bool { return f.Job != "" },
-		func(f Facts) (Action, string) { return nil, string(f.Job) + " is under way" },
+		func(f Facts) (Action, fsm.Reason) { return nil, because("job_running", f.Job) },
 	).withInterval(100 * time.Millisecond),
 	rule(
 		"R122", "node removed", "a node taken out permanently stops its PostgreSQL and itself",
 		func(f Facts) bool { return f.Removed },
-		func(f Facts) (Action, string) {
+		func(f Facts) (Action, fsm.Reason) {
 			if f.Running {
-				return StopPG{}, "this node was removed from the cluster: stopping PostgreSQL"
+				return StopPG{}, because("removed_stopping")
 			}
-			return Exit{}, "this node was removed from the cluster permanently"
+			return Exit{}, because("removed")
 		},
 	),
 	rule(
 		"R124", "not a member yet", "the Raft log has not reached this node",
 		func(f Facts) bool { return !f.Member },
-		fixed(nil, "waiting for the cluster's state"),
+		fixed(nil, because("awaiting_state")),
 	),
 	rule(
 		"R126", "backing off", "a failed action is not repeated at once",
 		func(f Facts) bool { return f.Backoff > 0 && !f.Primary }, // a primary has other duties meanwhile
-		func(f Facts) (Action, string) {
-			return nil, fmt.Sprintf("trying again in %s after: %s", round(f.Backoff), f.LastFailure)
+		func(f Facts) (Action, fsm.Reason) {
+			return nil, because("backing_off", round(f.Backoff), f.LastFailure)
 		},
 	),
 	rule(
 		"R128", "frozen unmanaged server",
 		"a kill freezes the postmaster first; an agent that dies in between leaves it so",
 		func(f Facts) bool { return f.Local.Unmanaged && f.Local.Frozen && f.HasGrant },
-		fixed(KillAll{}, "an unmanaged PostgreSQL is stopped by a signal and cannot answer: killing it"),
+		fixed(KillAll{}, because("killing_frozen")),
 	),
 	rule(
 		"R130", "foreign data directory", "another system identifier is another database",
 		func(f Facts) bool {
 			return f.Group.SystemID != "" && f.Local.SystemID != "" && f.Local.SystemID != f.Group.SystemID
 		},
-		func(f Facts) (Action, string) {
+		func(f Facts) (Action, fsm.Reason) {
 			var a Action
 			if f.Running {
 				a = StopPG{}
 			}
-			return a, fmt.Sprintf(
-				"the data directory belongs to another database cluster: its system identifier is %s, "+
-					"that of group %d is %s; move it away, and this node clones", f.Local.SystemID, f.Group.ID,
-				f.Group.SystemID)
+			return a, because("foreign_data", f.Local.SystemID, f.Group.ID, f.Group.SystemID)
 		},
 	).withClass(ClassNeedsOperator),
 	rule(
@@ -190,8 +173,8 @@ var startingRules = []NodeRule{
 		func(f Facts) bool {
 			return f.Settings.RewindFailure == RewindStop && !f.Running && f.Local.RewindFailed
 		},
-		func(f Facts) (Action, string) {
-			return nil, f.Describe.Text(fsm.ReasonRewindStopped.With(f.Local.Unfinished, f.Node.Name))
+		func(f Facts) (Action, fsm.Reason) {
+			return nil, fsm.ReasonRewindStopped.With(f.Local.Unfinished, f.Node.Name)
 		},
 	).withClass(ClassNeedsOperator),
 	restoredData,
@@ -199,8 +182,8 @@ var startingRules = []NodeRule{
 		"R140", "create the group's first data directory",
 		"the leader let this node, and only this one, initialise the group",
 		func(f Facts) bool { return !f.Local.HasData && f.Group.SystemID == "" && f.Group.ClaimedBy == f.Self },
-		func(f Facts) (Action, string) {
-			return InitDB{}, fmt.Sprintf("group %d has no data yet and this node may create it", f.Group.ID)
+		func(f Facts) (Action, fsm.Reason) {
+			return InitDB{}, because("creating_data", f.Group.ID)
 		},
 	),
 	rule(
@@ -208,9 +191,8 @@ var startingRules = []NodeRule{
 		func(f Facts) bool {
 			return f.Local.HasData && f.Local.Unfinished == "" && f.Group.SystemID == "" && f.Group.ClaimedBy == f.Self
 		},
-		func(f Facts) (Action, string) {
-			return RecordSystemID{}, fmt.Sprintf("recording system identifier %s for group %d",
-				f.Local.SystemID, f.Group.ID)
+		func(f Facts) (Action, fsm.Reason) {
+			return RecordSystemID{}, because("recording_system_id", f.Local.SystemID, f.Group.ID)
 		},
 	),
 	rule(
@@ -221,10 +203,8 @@ var startingRules = []NodeRule{
 			writable := f.Local.Writable || f.PG.Reachable && !f.PG.InRecovery
 			return f.Local.Unmanaged && writable && f.Group.Held() && !f.NamedAsHolder && !f.StateIsStale
 		},
-		func(f Facts) (Action, string) {
-			return KillAll{}, fmt.Sprintf(
-				"a writable PostgreSQL that matriarch did not start runs here, while the lease of group %d is %s: "+
-					"killing it; disable whatever starts it", f.Group.ID, f.leaseText())
+		func(f Facts) (Action, fsm.Reason) {
+			return KillAll{}, because("killing_unmanaged", f.Group.ID, f.explainLease())
 		},
 	),
 	rule(
@@ -232,37 +212,35 @@ var startingRules = []NodeRule{
 		func(f Facts) bool {
 			return f.Clonable && (f.needsClone() || f.Local.Reclone) && (!f.Running || f.Local.Unfinished != "")
 		},
-		func(f Facts) (Action, string) {
+		func(f Facts) (Action, fsm.Reason) {
 			from := f.cloneSource()
-			return Clone{from, f.Epoch}, fmt.Sprintf("%s: cloning from %s", f.cloneReason(), f.State.Name(from))
+			return Clone{from, f.Epoch}, because("cloning", f.cloneReason(), f.State.Name(from))
 		},
 	),
 	rule(
 		"R145", "watch a standby started by hand", "it needs no lease",
 		func(f Facts) bool { return f.Local.Unmanaged && f.PG.Reachable && f.PG.InRecovery },
-		fixed(WatchUnmanaged{}, "a standby runs here that matriarch did not start: watching it"),
+		fixed(WatchUnmanaged{}, because("watching_standby")),
 	),
 	rule(
 		"R146", "waiting for a primary to clone", "",
 		func(f Facts) bool { return f.needsClone() && !f.Running },
-		func(f Facts) (Action, string) {
-			return nil, fmt.Sprintf("no usable data here (%s); waiting for a primary of group %d to clone from",
-				cmp.Or(f.Local.Unfinished, "no data directory"), f.Group.ID)
+		func(f Facts) (Action, fsm.Reason) {
+			return nil, because("awaiting_clone_source", f.explainMissingData(), f.Group.ID)
 		},
 	),
 	rule(
 		"R147", "adopt a running server", "it is watched from outside until its next restart",
 		func(f Facts) bool { return f.Local.Unmanaged && f.HoldsValidLease && f.LeaseLeft > 0 },
-		func(f Facts) (Action, string) {
-			return Adopt{f.Epoch}, fmt.Sprintf("taking over the running server under epoch %s", f.Epoch)
+		func(f Facts) (Action, fsm.Reason) {
+			return Adopt{f.Epoch}, because("adopting", f.Epoch)
 		},
 	),
 	rule(
 		"R148", "waiting to adopt", "",
 		func(f Facts) bool { return f.Local.Unmanaged },
-		func(f Facts) (Action, string) {
-			return nil, "a PostgreSQL that matriarch did not start runs here; waiting for a lease to take it over: " +
-				"group lease is " + f.leaseText()
+		func(f Facts) (Action, fsm.Reason) {
+			return nil, because("awaiting_adoption", f.explainLease())
 		},
 	).withInterval(100 * time.Millisecond),
 	rule(
@@ -271,51 +249,43 @@ var startingRules = []NodeRule{
 		func(f Facts) bool {
 			return f.PG.RefusesLogins && !f.Group.Held() && f.isLastWriter() && !f.Local.IsOlderCopy && !f.StateIsStale
 		},
-		func(f Facts) (Action, string) {
-			return RepairRoles{f.LastGrant.Epoch},
-				"PostgreSQL refuses every login of Matriarch's, and no primary is there to repair that: " +
-					"starting again with the roles repaired"
+		func(f Facts) (Action, fsm.Reason) {
+			return RepairRoles{f.LastGrant.Epoch}, because("repairing_roles")
 		},
 	),
 	rule(
 		"R150", "start PostgreSQL", "always as a standby; it becomes writable by promotion only",
 		func(f Facts) bool { return !f.Running },
-		func(f Facts) (Action, string) {
-			return StartPG{}, "PostgreSQL is not running" + f.exitMessageText() + ": starting it as a standby"
+		func(f Facts) (Action, fsm.Reason) {
+			return StartPG{}, because("starting_standby", f.explainLastExit())
 		},
 	).withInterval(50 * time.Millisecond),
 	rule(
 		"R151", "follow without a login",
 		"the primary's WAL brings the repaired roles; where the primary may lack some of what is here, a rewind does",
 		func(f Facts) bool { return f.PG.RefusesLogins && f.CanFollow },
-		func(f Facts) (Action, string) {
+		func(f Facts) (Action, fsm.Reason) {
 			a, how := f.rejoinWithoutLogin()
-			return a, fmt.Sprintf(
-				"PostgreSQL refuses Matriarch's logins (%s), which the primary has repaired there: %s %s",
-				f.PG.UnreachableReason, how, f.holderName())
+			return a, because("rejoining_without_login", f.PG.UnreachableReason, how, f.holderName())
 		},
 	),
 	rule(
 		"R152", "PostgreSQL does not answer yet",
 		"a former primary that stopped cleanly gets its upstream meanwhile: commits may wait for it",
 		func(f Facts) bool { return !f.PG.Reachable },
-		func(f Facts) (Action, string) {
+		func(f Facts) (Action, fsm.Reason) {
 			if f.canFollowWhileStarting() {
-				return ConfigureStarting{f.wantStandbyConf()},
-					fmt.Sprintf("PostgreSQL is starting after a clean shutdown: following %s, which has all its WAL",
-						f.holderName())
+				return ConfigureStarting{f.wantStandbyConf()}, because("following_while_starting", f.holderName())
 			}
-			return nil, "PostgreSQL does not answer: " + f.PG.UnreachableReason
+			return nil, because("server_unreachable", f.PG.UnreachableReason)
 		},
 	).withInterval(10 * time.Millisecond),
 	rule(
 		"R155", "limits too low for the WAL",
 		"max_connections and others must be at least the primary's, or replay stops; the next start raises them",
 		func(f Facts) bool { return f.PG.InRecovery && f.PG.LimitsTooLow },
-		func(f Facts) (Action, string) {
-			return StopPG{}, fmt.Sprintf(
-				"replay stopped at %s, as the WAL was written with higher limits than those here: "+
-					"starting again with those limits", f.PG.LSN)
+		func(f Facts) (Action, fsm.Reason) {
+			return StopPG{}, because("raising_limits", f.PG.LSN)
 		},
 	),
 }
@@ -324,24 +294,24 @@ var primaryRules = []NodeRule{
 	rule(
 		"R210", "record the new timeline", "no standby follows a timeline before it is recorded",
 		func(f Facts) bool { return f.Primary && f.LastGrant.Timeline == 0 },
-		func(f Facts) (Action, string) {
-			return RecordTimeline{f.Epoch}, fmt.Sprintf("recording the timeline of epoch %s", f.Epoch)
+		func(f Facts) (Action, fsm.Reason) {
+			return RecordTimeline{f.Epoch}, because("recording_timeline", f.Epoch)
 		},
 	),
 	rule(
 		"R212", "restore synchronous_standby_names",
 		"elections must not rely on a synchronous set that was not in force",
 		func(f Facts) bool { return f.Primary && f.PG.SyncOverridden && !f.hasAsyncPair() },
-		func(f Facts) (Action, string) {
-			return RestoreSync{f.Epoch, f.wantPrimaryConf()}, "synchronous_standby_names differs from the recorded set"
+		func(f Facts) (Action, fsm.Reason) {
+			return RestoreSync{f.Epoch, f.wantPrimaryConf()}, because("restoring_sync")
 		},
 	),
 	rule(
 		"R215", "change the synchronous set", "a missing standby leaves, a streaming one enters, one at a time",
 		func(f Facts) bool { _, _, ok := f.nextSyncChange(); return f.Primary && ok },
-		func(f Facts) (Action, string) {
+		func(f Facts) (Action, fsm.Reason) {
 			p, why, _ := f.nextSyncChange()
-			return ProposeSync{f.Epoch, p, why}, f.Describe.Text(why)
+			return ProposeSync{f.Epoch, p, why}, why
 		},
 	),
 	rule(
@@ -352,53 +322,52 @@ var primaryRules = []NodeRule{
 			return f.Primary && f.PG.SlotsWrong && (f.Group.Sync.Joint() || !f.Group.Attached()) &&
 				f.countUsableStandbys(t.S) < t.K
 		},
-		fixed(ReconcileSlots{}, "too few standbys stream to confirm commits, "+
-			"and the members' replication slots need work"),
+		fixed(ReconcileSlots{}, because("slots_block_sync")),
 	),
 	rule(
 		"R220", "confirm the synchronous set",
 		"a change ends only after its barrier; after a failure clients connect after the first synchronous commit",
 		func(f Facts) bool { return f.Primary && (f.Group.Sync.Joint() || !f.Group.Attached()) },
-		func(f Facts) (Action, string) {
+		func(f Facts) (Action, fsm.Reason) {
 			t := f.Group.Sync.Target()
 			return ConfirmSync{f.Epoch, t, f.wantPrimaryConf(), f.commitsMayNotWait()},
-				fmt.Sprintf("waiting until %d of %s have all WAL", t.K, f.nameList(t.S))
+				because("confirming_sync", t.K, f.nameList(t.S))
 		},
 	),
 	rule(
 		"R230", "configure the primary", "",
 		func(f Facts) bool { return f.Primary && !f.Conf.Equal(f.wantPrimaryConf()) },
-		func(f Facts) (Action, string) { return Configure{f.wantPrimaryConf()}, f.confText(f.wantPrimaryConf()) },
+		func(f Facts) (Action, fsm.Reason) {
+			return Configure{f.wantPrimaryConf()}, f.explainConf(f.wantPrimaryConf())
+		},
 	),
 	rule(
 		"R235", "make members eligible for failover",
 		"with failsafe, only members that the primary would ask for a pledge can be elected",
 		func(f Facts) bool { return f.Primary && f.LeaseConfirmed && f.hasUnlistedMember() },
-		func(f Facts) (Action, string) {
-			return MakeEligible{f.Epoch, f.memberIDs()},
-				"failsafe: recording every member that this node knows as eligible for failover"
+		func(f Facts) (Action, fsm.Reason) {
+			return MakeEligible{f.Epoch, f.memberIDs()}, because("making_eligible")
 		},
 	),
 	rule(
 		"R240", "slots of the members", "a member always streams through its own slot",
 		func(f Facts) bool { return f.Primary && f.PG.SlotsWrong },
-		fixed(ReconcileSlots{}, "the members' replication slots need work"),
+		fixed(ReconcileSlots{}, because("reconciling_slots")),
 	),
 	rule(
 		"R245", "roles and databases", "every group has the same roles and databases",
 		func(f Facts) bool { return f.Primary && f.RolesEnsuredEpoch != f.Epoch },
-		func(f Facts) (Action, string) {
-			return EnsureRolesAndDatabases{f.Epoch}, "checking roles and databases"
+		func(f Facts) (Action, fsm.Reason) {
+			return EnsureRolesAndDatabases{f.Epoch}, because("ensuring_roles")
 		},
 	),
 	rule(
 		"R250", "primary", "",
 		func(f Facts) bool { return f.Primary },
-		func(f Facts) (Action, string) {
+		func(f Facts) (Action, fsm.Reason) {
 			t := f.Group.Sync.Target()
-			return nil, fmt.Sprintf(
-				"primary of group %d, epoch %s, timeline %d, lease valid for %s, %d of %s confirm commits", f.Group.ID,
-				f.Epoch, f.PG.Timeline, round(f.LeaseLeft), t.K, f.nameList(t.S))
+			return nil, because("primary_running", f.Group.ID, f.Epoch, f.PG.Timeline, round(f.LeaseLeft), t.K,
+				f.nameList(t.S))
 		},
 	),
 }

@@ -5,13 +5,13 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
 
 	"matriarch/fsm"
+	"matriarch/internal/view/wording"
 )
 
 var update = flag.Bool("update", false, "write docs/rules.md anew")
@@ -48,8 +48,7 @@ const access = "a:2 b:2 c:2 " // of this world
 // primary is node a at rest, standby is node b at rest.
 func primary(edit ...func(*View)) View {
 	v := View{
-		Describe: func(d fsm.Describable) string { return DescribeForTest(d) },
-		Self:     "a", State: world(), Instance: "h-ia", LeaseLeft: 4 * time.Second, StateIsFresh: true, RolesEnsuredEpoch: ep(1),
+		Self: "a", State: world(), Instance: "h-ia", LeaseLeft: 4 * time.Second, StateIsFresh: true, RolesEnsuredEpoch: ep(1),
 		Sentinel: Sentinel{Connected: true, Postmaster: 7, Primary: true, Epoch: ep(1)},
 		PG: Postgres{Reachable: true, Timeline: 2, LSN: 200, Senders: []Sender{
 			{Node: "b", Streaming: true}, {Node: "c", Streaming: true},
@@ -65,8 +64,7 @@ func primary(edit ...func(*View)) View {
 
 func standby(edit ...func(*View)) View {
 	v := View{
-		Describe: func(d fsm.Describable) string { return DescribeForTest(d) },
-		Self:     "b", State: world(), Instance: "ib",
+		Self: "b", State: world(), Instance: "ib",
 		Sentinel: Sentinel{Connected: true, Postmaster: 8},
 		PG:       Postgres{Reachable: true, InRecovery: true, Timeline: 2, LSN: 190, Streaming: true},
 		Local:    Local{HasData: true, SystemID: "sys", Promise: ep(1), Lineage: map[fsm.Timeline]fsm.Epoch{1: {}, 2: ep(1)}},
@@ -487,13 +485,13 @@ func TestNodeExamples(t *testing.T) {
 			p := Node(e.view)
 			won[p.Rule] = true
 			if p.Rule != e.rule {
-				t.Fatalf("%s won (%s), want %s", p.Rule, p.Reason, e.rule)
+				t.Fatalf("%s won (%s), want %s", p.Rule, wording.Describe(p.Reason), e.rule)
 			}
 			if got, want := everywhere.ReplaceAllString(fmt.Sprintf("%T%+v", p.Action, p.Action), "Access: ReconnectGeneration:0 DatabaseCount:0"), fmt.Sprintf("%T%+v", e.want, e.want); got != want {
 				t.Errorf("action %s, want %s", got, want)
 			}
-			if p.Reason == "" || strings.Contains(p.Reason, "%!") {
-				t.Errorf("reason %q", p.Reason)
+			if p.Reason.IsZero() || !isWorded(p.Reason) {
+				t.Errorf("reason %q", wording.Describe(p.Reason))
 			}
 			if cmp.Diff(View{}, e.view) != before {
 				t.Error("the decision wrote to its view")

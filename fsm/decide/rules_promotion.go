@@ -1,8 +1,9 @@
 package decide
 
 import (
-	"fmt"
 	"time"
+
+	"matriarch/fsm"
 )
 
 // promotionRules lead a standby from its grant to its promotion. It was elected for the WAL on its disk, so it first
@@ -12,26 +13,25 @@ var promotionRules = []NodeRule{
 		"R185", "settings of a primary before the end of replay",
 		"with them replay has no delay, and waits for no reader",
 		func(f Facts) bool { return f.isReplayingForPromotion() && !f.Conf.Equal(f.wantPrimaryConf()) },
-		func(f Facts) (Action, string) {
+		func(f Facts) (Action, fsm.Reason) {
 			return Configure{f.wantPrimaryConf()},
-				fmt.Sprintf("epoch %s is granted; replaying without delay, at %s of %s",
-					f.Epoch, f.PG.LSN, f.LastGrant.ElectedLSN)
+				because("replaying_without_delay", f.Epoch, f.PG.LSN, f.LastGrant.ElectedLSN)
 		},
 	),
 	rule(
 		"R187", "replay is blocked before the promotion",
 		"clients wait for a primary: Matriarch ends whatever blocks replay",
 		func(f Facts) bool { return f.isReplayingForPromotion() && f.PG.ReplayObstacle != "" },
-		func(f Facts) (Action, string) {
-			return UnblockReplay{}, fmt.Sprintf("epoch %s is granted; replay stands at %s of %s: %s; ending that",
-				f.Epoch, f.PG.LSN, f.LastGrant.ElectedLSN, f.PG.ReplayObstacle)
+		func(f Facts) (Action, fsm.Reason) {
+			return UnblockReplay{}, because("unblocking_replay", f.Epoch, f.PG.LSN, f.LastGrant.ElectedLSN,
+				f.PG.ReplayObstacle)
 		},
 	).withInterval(20 * time.Millisecond),
 	rule(
 		"R190", "replaying before the promotion", "the end of its WAL must be known before a new timeline begins",
 		func(f Facts) bool { return f.HoldsValidLease && !f.Primary && !f.PG.ReplayComplete },
-		func(f Facts) (Action, string) {
-			return nil, fmt.Sprintf("epoch %s is granted; replaying, at %s", f.Epoch, f.PG.LSN)
+		func(f Facts) (Action, fsm.Reason) {
+			return nil, because("replaying_for_promotion", f.Epoch, f.PG.LSN)
 		},
 	).withInterval(20 * time.Millisecond),
 	rule(
@@ -40,34 +40,31 @@ var promotionRules = []NodeRule{
 		func(f Facts) bool {
 			return f.HoldsValidLease && !f.Primary && f.StateIsFresh && f.replayMissedElectedLSN()
 		},
-		func(f Facts) (Action, string) {
+		func(f Facts) (Action, fsm.Reason) {
 			return DeclineGrant{f.Epoch, f.LastGrant.ElectedLSN, f.LastGrant.From},
-				fmt.Sprintf("epoch %s was granted for the WAL up to %s, but replay ended at %s on timeline %d: "+
-					"giving the lease back", f.Epoch, f.LastGrant.ElectedLSN, f.PG.LSN, f.PG.Timeline)
+				because("declining_grant", f.Epoch, f.LastGrant.ElectedLSN, f.PG.LSN, f.PG.Timeline)
 		},
 	),
 	rule(
 		"R195", "bound by its pledge", "a primary without a majority relies on the pledge, whatever the state says now",
 		func(f Facts) bool { return f.HoldsValidLease && !f.Primary && f.PledgeLeft > 0 },
-		func(f Facts) (Action, string) {
-			return nil, fmt.Sprintf(
-				"epoch %s is granted, but this node pledged to a primary to stay a standby for another %s", f.Epoch,
-				round(f.PledgeLeft))
+		func(f Facts) (Action, fsm.Reason) {
+			return nil, because("bound_by_pledge", f.Epoch, round(f.PledgeLeft))
 		},
 	).withInterval(100 * time.Millisecond),
 	rule(
 		"R200", "promote", "this node holds the lease and its first keepalive was answered",
 		func(f Facts) bool { return f.HoldsValidLease && !f.Primary && f.LeaseLeft > 0 },
-		func(f Facts) (Action, string) {
+		func(f Facts) (Action, fsm.Reason) {
 			return Promote{f.Epoch, f.PG.Timeline, f.wantPrimaryConf(), !f.commitsMayNotWait()},
-				fmt.Sprintf("epoch %s is ours for %s: promoting at %s", f.Epoch, round(f.LeaseLeft), f.PG.LSN)
+				because("promoting", f.Epoch, round(f.LeaseLeft), f.PG.LSN)
 		},
 	),
 	rule(
 		"R205", "waiting for the first answered keepalive", "a new grant is not valid until then",
 		func(f Facts) bool { return f.HoldsValidLease && !f.Primary },
-		func(f Facts) (Action, string) {
-			return nil, fmt.Sprintf("epoch %s is granted, its first keepalive is not answered yet", f.Epoch)
+		func(f Facts) (Action, fsm.Reason) {
+			return nil, because("awaiting_first_keepalive", f.Epoch)
 		},
 	).withInterval(20 * time.Millisecond),
 }

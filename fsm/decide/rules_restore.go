@@ -10,23 +10,22 @@ var (
 			r := f.Group.Restore
 			return r != nil && r.Final && r.Node == f.Self && !f.NamedAsHolder && !f.StateIsStale
 		},
-		func(f Facts) (Action, string) {
+		func(f Facts) (Action, fsm.Reason) {
 			if f.Running {
-				return StopPG{}, "the restored copy is complete: stopping PostgreSQL to switch to it"
+				return StopPG{}, because("stopping_for_swap")
 			}
 			if !f.State.MayInstallCopy(f.Group.ID) {
-				return nil, "the restored copy is complete; waiting until the primaries of all groups have stopped"
+				return nil, because("awaiting_stopped_primaries")
 			}
-			return InstallRestoredCopy{f.Group.Restore.ID},
-				"the restored copy takes the place of the data, which is set aside"
+			return InstallRestoredCopy{f.Group.Restore.ID}, because("installing_copy")
 		},
 	)
 
 	restoredGroup = rule(
 		"C060", "restored data takes its place", "an operator requested the restore",
 		func(f GroupFacts) bool { return f.Group.Restore != nil && f.Group.Restore.Final && !f.Group.Held() },
-		func(f GroupFacts) (ClusterAction, string) {
-			return nil, f.Describe.Text(fsm.ReasonAwaitingSwap.With(f.State.Name(f.Group.Restore.Node)))
+		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+			return nil, fsm.ReasonAwaitingSwap.With(f.State.Name(f.Group.Restore.Node))
 		},
 	)
 )

@@ -1,8 +1,9 @@
 package decide
 
 import (
-	"fmt"
 	"time"
+
+	"matriarch/fsm"
 )
 
 // standbyRules bring a standby to its primary, and say what is in the way.
@@ -11,20 +12,17 @@ var standbyRules = []NodeRule{
 		"R290", "a delayed standby has WAL that the primary lacks",
 		"once that is replayed only a rewind helps, which brings the data up to the present",
 		func(f Facts) bool { return f.Clonable && f.Conf.Upstream == "" && f.unreplayedFork() != 0 },
-		func(f Facts) (Action, string) {
+		func(f Facts) (Action, fsm.Reason) {
 			return TrimWAL{f.Epoch, f.PG.EndTimeline, f.unreplayedFork()},
-				fmt.Sprintf("timeline %d ends at %s here, but %s left it at %s: "+
-					"restarting to set the rest aside before it is replayed", f.PG.EndTimeline, f.PG.End,
-					f.holderName(), f.unreplayedFork())
+				because("trimming_wal", f.PG.EndTimeline, f.PG.End, f.holderName(), f.unreplayedFork())
 		},
 	),
 	rule(
 		"R295", "a relay was promoted by hand",
 		"its cascading standbys have followed it onto a timeline that is not the group's",
 		Facts.followedPromotedRelay,
-		func(f Facts) (Action, string) {
-			return Configure{f.Conf.Detached()},
-				fmt.Sprintf("timeline %d is not of the primary's history: leaving %s", f.PG.Timeline, f.upstreamName())
+		func(f Facts) (Action, fsm.Reason) {
+			return Configure{f.Conf.Detached()}, because("leaving_promoted_relay", f.PG.Timeline, f.upstreamName())
 		},
 	),
 	rule(
@@ -34,10 +32,9 @@ var standbyRules = []NodeRule{
 		func(f Facts) bool {
 			return f.CanFollow && f.Conf.Upstream != "" && !f.PG.Streaming && f.Relation == Diverged
 		},
-		func(f Facts) (Action, string) {
+		func(f Facts) (Action, fsm.Reason) {
 			return Configure{f.Conf.Detached()},
-				fmt.Sprintf("timeline %d stands at %s here, but the primary left it at %s: leaving %s, to be rewound",
-					f.PG.Timeline, f.PG.LSN, f.Fork, f.upstreamName())
+				because("leaving_to_rewind", f.PG.Timeline, f.PG.LSN, f.Fork, f.upstreamName())
 		},
 	),
 	rule(
@@ -45,62 +42,54 @@ var standbyRules = []NodeRule{
 		"its position is compared with the new one's once nothing more arrives, "+
 			"and that server may come back on another timeline",
 		Facts.followsEndedEpoch,
-		func(f Facts) (Action, string) {
+		func(f Facts) (Action, fsm.Reason) {
 			return Configure{f.Conf.Detached()},
-				fmt.Sprintf("epoch %s ended: leaving %s", f.Conf.Epoch, f.State.Name(f.Conf.Upstream))
+				because("leaving_ended_epoch", f.Conf.Epoch, f.State.Name(f.Conf.Upstream))
 		},
 	),
 	rule(
 		"R301", "a delayed standby replays what it has",
 		"PostgreSQL streams only after that; settings, a shorter delay among them, do not wait so long",
 		func(f Facts) bool { return f.CanFollow && f.Conf.Upstream == "" && f.isDelayedAndReplaying() },
-		func(f Facts) (Action, string) {
+		func(f Facts) (Action, fsm.Reason) {
 			if c := f.delayedStandbyConf(); !f.Conf.Equal(c) {
-				return Configure{c}, "applying the settings while replay is delayed"
+				return Configure{c}, because("configuring_delayed")
 			}
-			return nil, fmt.Sprintf(
-				"replaying with recovery_min_apply_delay, at %s of %s; it follows the primary after that", f.PG.LSN,
-				f.PG.End)
+			return nil, because("replaying_delayed", f.PG.LSN, f.PG.End)
 		},
 	),
 	rule(
 		"R302", "waiting for the end of replay", "",
 		func(f Facts) bool { return f.CanFollow && f.Conf.Upstream == "" && !f.PG.ReplayComplete },
-		func(f Facts) (Action, string) {
+		func(f Facts) (Action, fsm.Reason) {
 			if f.PG.ReplayObstacle != "" {
-				return nil, fmt.Sprintf("replay stands at %s: %s; it streams again after that",
-					f.PG.LSN, f.PG.ReplayObstacle)
+				return nil, because("replay_held_up", f.PG.LSN, f.PG.ReplayObstacle)
 			}
-			return nil, fmt.Sprintf("replaying, at %s", f.PG.LSN)
+			return nil, because("replaying", f.PG.LSN)
 		},
 	).withInterval(50 * time.Millisecond),
 	rule(
 		"R310", "foreign timeline", "equal timeline numbers can hide different histories: only a clone is safe",
 		func(f Facts) bool { return f.Clonable && f.Conf.Upstream == "" && f.Relation == Foreign },
-		func(f Facts) (Action, string) {
+		func(f Facts) (Action, fsm.Reason) {
 			from := f.cloneSource()
 			return Clone{from, f.Epoch},
-				fmt.Sprintf("timeline %d here was made by epoch %s, another history than the primary's: "+
-					"cloning from %s, the old directory is set aside", f.PG.Timeline, f.Local.LineageOf(f.PG.Timeline),
-					f.State.Name(from))
+				because("cloning_foreign_timeline", f.PG.Timeline, f.Local.LineageOf(f.PG.Timeline), f.State.Name(from))
 		},
 	),
 	rule(
 		"R312", "diverged", "WAL that only this node has is set aside, then rewound",
 		func(f Facts) bool { return f.Clonable && f.Conf.Upstream == "" && f.Relation == Diverged },
-		func(f Facts) (Action, string) {
+		func(f Facts) (Action, fsm.Reason) {
 			return Rewind{f.Group.Lease.Holder, f.Epoch, f.Fork},
-				fmt.Sprintf("timeline %d stands at %s here, but %s left it at %s and is on timeline %d: rewinding, "+
-					"the later WAL is set aside first", f.PG.Timeline, f.PG.LSN, f.holderName(),
-					f.Fork, f.LastGrant.Timeline)
+				because("rewinding", f.PG.Timeline, f.PG.LSN, f.holderName(), f.Fork, f.LastGrant.Timeline)
 		},
 	),
 	rule(
 		"R314", "diverged, primary not open yet", "",
 		func(f Facts) bool { return f.CanFollow && f.Conf.Upstream == "" && f.Relation != Follows },
-		func(f Facts) (Action, string) {
-			return nil, fmt.Sprintf("%s from %s; waiting until it is open",
-				f.Relation, f.holderName())
+		func(f Facts) (Action, fsm.Reason) {
+			return nil, because("awaiting_open_primary", f.Relation, f.holderName())
 		},
 	).withInterval(100 * time.Millisecond),
 	rule(
@@ -110,18 +99,17 @@ var standbyRules = []NodeRule{
 			return f.Clonable && f.PG.WALRemoved && !f.PG.Streaming && !f.needsArchiveWAL() && f.activeRelay() == "" &&
 				!f.Group.ArchiveOnly(f.Node)
 		},
-		func(f Facts) (Action, string) {
+		func(f Facts) (Action, fsm.Reason) {
 			from := f.cloneSource()
-			return Clone{from, f.Epoch}, fmt.Sprintf("%s has removed the WAL this node needs: cloning from %s",
-				f.holderName(), f.State.Name(from))
+			return Clone{from, f.Epoch}, because("cloning_for_removed_wal", f.holderName(), f.State.Name(from))
 		},
 	),
 	rule(
 		"R330", "follow", "",
 		func(f Facts) bool { return f.CanFollow && !f.Conf.Equal(f.wantStandbyConf()) },
-		func(f Facts) (Action, string) {
-			return Configure{f.wantStandbyConf()}, fmt.Sprintf("following %s, epoch %s: %s",
-				f.holderName(), f.Epoch, f.confText(f.wantStandbyConf()))
+		func(f Facts) (Action, fsm.Reason) {
+			return Configure{f.wantStandbyConf()}, because("following", f.holderName(), f.Epoch,
+				f.explainConf(f.wantStandbyConf()))
 		},
 	),
 	rule(
@@ -131,9 +119,9 @@ var standbyRules = []NodeRule{
 			return f.CanFollow && f.Relation == Follows && f.PG.AbandonedTimeline != 0 &&
 				(f.PG.Stuck || f.Conf.NoStream && f.ReplayStalledFor >= stalledAfter)
 		},
-		func(f Facts) (Action, string) {
-			return StopPG{}, fmt.Sprintf("timeline %d was abandoned: restarting to follow timeline %d of %s",
-				f.PG.AbandonedTimeline, f.LastGrant.Timeline, f.holderName())
+		func(f Facts) (Action, fsm.Reason) {
+			return StopPG{}, because("leaving_abandoned_timeline", f.PG.AbandonedTimeline, f.LastGrant.Timeline,
+				f.holderName())
 		},
 	),
 	rule(
@@ -142,65 +130,60 @@ var standbyRules = []NodeRule{
 		func(f Facts) bool {
 			return f.CanFollow && f.PG.SlotsWrong && (f.PG.Streaming || f.Conf.FetchFromArchive)
 		},
-		fixed(ReconcileSlots{}, "keeping slots only for the members that cascade from this node"),
+		fixed(ReconcileSlots{}, because("keeping_cascade_slots")),
 	),
 	rule(
 		"R337", "copy logical slots", "before PostgreSQL 17 a server reads slots at its start only",
 		func(f Facts) bool { return f.CanFollow && f.PG.Streaming && f.PG.CopySlots },
-		func(f Facts) (Action, string) {
-			return StopPG{}, fmt.Sprintf("restarting to take over logical slots of %s",
-				f.holderName())
+		func(f Facts) (Action, fsm.Reason) {
+			return StopPG{}, because("copying_slots", f.holderName())
 		},
 	),
 	rule(
 		"R338", "the end of a trial", "some settings change by a restart only",
 		func(f Facts) bool { return f.CanFollow && (f.PG.Streaming || f.Conf.NoStream) && f.RunsExpiredTrial },
-		fixed(StopPG{}, "restarting without the settings whose trial has ended"),
+		fixed(StopPG{}, because("ending_trial")),
 	),
 	rule(
 		"R340", "standby", "",
 		func(f Facts) bool { return f.CanFollow && f.PG.Streaming },
-		func(f Facts) (Action, string) {
-			return nil, fmt.Sprintf("streaming from %s, epoch %s, timeline %d, at %s",
-				f.upstreamName(), f.Epoch, f.PG.Timeline, f.PG.LSN)
+		func(f Facts) (Action, fsm.Reason) {
+			return nil, because("streaming", f.upstreamName(), f.Epoch, f.PG.Timeline, f.PG.LSN)
 		},
 	),
 	rule(
 		"R345", "archive-only standby", "by the tag nostream",
 		func(f Facts) bool { return f.CanFollow && f.Conf.NoStream },
-		func(f Facts) (Action, string) {
+		func(f Facts) (Action, fsm.Reason) {
 			if failure := f.archiveFailure(); failure.Code != "" {
-				return nil, f.Describe.Text(failure)
+				return nil, failure.AsReason()
 			}
-			return nil, fmt.Sprintf("replaying WAL from the archive, epoch %s, timeline %d, at %s",
-				f.Epoch, f.PG.Timeline, f.PG.LSN)
+			return nil, because("replaying_archive", f.Epoch, f.PG.Timeline, f.PG.LSN)
 		},
 	),
 	rule(
 		"R350", "standby that does not stream", "",
 		func(f Facts) bool { return f.CanFollow },
-		func(f Facts) (Action, string) {
-			text := fmt.Sprintf("connecting to %s, epoch %s, at %s", f.upstreamName(), f.Epoch, f.PG.LSN)
+		func(f Facts) (Action, fsm.Reason) {
+			why := because("connecting", f.upstreamName(), f.Epoch, f.PG.LSN)
 			if f.PG.UpstreamRefusal != "" {
-				text += ": " + f.PG.UpstreamRefusal
+				why = fsm.ReasonAbout.With(why, f.PG.UpstreamRefusal)
 			}
 			if f.Conf.FetchFromArchive {
-				text += "; getting the WAL it has removed from the archive"
+				why = because("fetching_removed_wal", why)
 			}
-			return nil, text
+			return nil, why
 		},
 	).withInterval(100 * time.Millisecond),
 	rule(
 		"R900", "no primary", "",
 		always,
-		func(f Facts) (Action, string) {
-			text := fmt.Sprintf("standing at timeline %d, %s; group %d has no primary to follow: %s",
-				f.PG.Timeline, f.PG.LSN, f.Group.ID, f.leaseText())
+		func(f Facts) (Action, fsm.Reason) {
+			why := because("no_primary_to_follow", f.PG.Timeline, f.PG.LSN, f.Group.ID, f.explainLease())
 			if f.Local.IsOlderCopy {
-				text += "; the data directory here is an older copy than the one before: put that back, " +
-					"if it is there, as it may have commits that no other member has"
+				why = because("data_is_older_copy", why)
 			}
-			return nil, text
+			return nil, why
 		},
 	),
 }

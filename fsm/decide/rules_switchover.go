@@ -1,7 +1,6 @@
 package decide
 
 import (
-	"fmt"
 	"time"
 
 	"matriarch/fsm"
@@ -41,7 +40,7 @@ var plannedRules = []ClusterRule{
 	rule(
 		"C145", "too late for planned work", "operators no longer expect it",
 		func(f GroupFacts) bool { return f.Due && f.Group.Planned != nil && f.Overdue > MaxScheduleDelay },
-		func(f GroupFacts) (ClusterAction, string) {
+		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			why := fsm.ReasonOverdue.With(f.Overdue.Round(time.Second))
 			return f.dropOperation(f.Group.Planned, why)
 		},
@@ -51,10 +50,9 @@ var plannedRules = []ClusterRule{
 		func(f GroupFacts) bool {
 			return f.Due && f.Group.Planned != nil && f.Group.Op == nil && isNextScheduled(f.State, f.Group)
 		},
-		func(f GroupFacts) (ClusterAction, string) {
+		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			p := f.Group.Planned
-			return MoveOperation{ID: p.ID, To: fsm.Check},
-				fmt.Sprintf("the time of the %s planned by %s has come", p.Kind, f.Describe.Text(p.By))
+			return MoveOperation{ID: p.ID, To: fsm.Check}, because("operation_due", p.Kind, p.By)
 		},
 	),
 	rule(
@@ -62,7 +60,7 @@ var plannedRules = []ClusterRule{
 		func(f GroupFacts) bool {
 			return f.canRollBack() && (!f.Work.Refusal.IsZero() || f.Work.Elapsed > phaseLimit(f.Group.Op))
 		},
-		func(f GroupFacts) (ClusterAction, string) {
+		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			op := f.Group.Op
 			why := f.Work.Refusal.Or(fsm.ReasonPhaseTimeout.With(op.Phase, phaseLimit(op)))
 			return f.dropOperation(f.Group.Op, why)
@@ -76,7 +74,7 @@ var plannedRules = []ClusterRule{
 			return f.canRollBack() && op.Kind == fsm.Switchover && op.Phase == fsm.Pause && f.Group.Mode != fsm.Off &&
 				!f.Group.Sync.Target().Has(op.To)
 		},
-		func(f GroupFacts) (ClusterAction, string) {
+		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			why := fsm.ReasonCandidateLeft.With(f.State.Name(f.Group.Op.To))
 			return f.dropOperation(f.Group.Op, why)
 		},
@@ -89,11 +87,11 @@ var plannedRules = []ClusterRule{
 	rule(
 		"C170", "next phase", "",
 		GroupFacts.canRollBack,
-		func(f GroupFacts) (ClusterAction, string) {
+		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			op := f.Group.Op
 			next := map[fsm.OperationPhase]fsm.OperationPhase{fsm.Check: fsm.Pause, fsm.Pause: fsm.Demote}[op.Phase]
 			return MoveOperation{ID: op.ID, From: op.Phase, To: next, Node: f.Work.Candidate},
-				fmt.Sprintf("%s: %s done after %s", f.Describe.Text(f.nameOperation()), op.Phase, round(f.Work.Elapsed))
+				because("phase_done", f.nameOperation(), op.Phase, round(f.Work.Elapsed))
 		},
 	),
 	rule(
@@ -101,9 +99,9 @@ var plannedRules = []ClusterRule{
 		func(f GroupFacts) bool {
 			return f.Group.Held() && f.Group.Op.Demoting(f.Group.Epoch) && f.Work.Elapsed > demoteLimitFor(f.Group.Op)
 		},
-		func(f GroupFacts) (ClusterAction, string) {
+		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			why := fsm.ReasonHolderNotStopping.With(f.holderName(), f.Group.Op.Kind, round(f.Work.Elapsed))
-			return RevokeLease{Epoch: f.Group.Epoch, Reason: why}, f.Describe.Text(why)
+			return RevokeLease{Epoch: f.Group.Epoch, Reason: why}, why
 		},
 	),
 	rule(
@@ -111,7 +109,7 @@ var plannedRules = []ClusterRule{
 		func(f GroupFacts) bool {
 			return f.Group.Held() && f.Group.Op.BlocksClients() && f.Group.Op.Phase != fsm.Resume
 		},
-		func(f GroupFacts) (ClusterAction, string) { return nil, f.phaseText() },
+		func(f GroupFacts) (ClusterAction, fsm.Reason) { return nil, f.explainPhase() },
 	),
 	rule(
 		"C195", "resume clients", "update pg_dist_node first, then resume waiting clients",
@@ -124,9 +122,9 @@ var plannedRules = []ClusterRule{
 	rule(
 		"C198", "planned work done", "",
 		func(f GroupFacts) bool { return f.Group.Op.BlocksClients() && f.Group.Op.Phase == fsm.Resume },
-		func(f GroupFacts) (ClusterAction, string) {
+		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			why := f.explainSuccess()
-			return MoveOperation{ID: f.Group.Op.ID, From: fsm.Resume, Reason: why}, f.Describe.Text(why)
+			return MoveOperation{ID: f.Group.Op.ID, From: fsm.Resume, Reason: why}, why
 		},
 	),
 }
@@ -165,16 +163,16 @@ func demoteLimitFor(op *fsm.Operation) time.Duration {
 }
 
 // startPhaseWork starts the work of the operation's phase, unless that work is running.
-func (f GroupFacts) startPhaseWork() (ClusterAction, string) {
+func (f GroupFacts) startPhaseWork() (ClusterAction, fsm.Reason) {
 	if f.Work.Busy {
-		return nil, f.phaseText()
+		return nil, f.explainPhase()
 	}
-	return StartWork{f.Group.Op.Phase}, f.phaseText()
+	return StartWork{f.Group.Op.Phase}, f.explainPhase()
 }
 
-func (f GroupFacts) phaseText() string {
+func (f GroupFacts) explainPhase() fsm.Reason {
 	op := f.Group.Op
-	return fmt.Sprintf("%s: phase %s for %s", f.Describe.Text(f.nameOperation()), op.Phase, round(f.Work.Elapsed))
+	return because("phase_running", f.nameOperation(), op.Phase, round(f.Work.Elapsed))
 }
 
 func (f GroupFacts) nameOperation() fsm.Reason {

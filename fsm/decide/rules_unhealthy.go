@@ -1,9 +1,7 @@
 package decide
 
 import (
-	"cmp"
 	"fmt"
-	"strings"
 	"time"
 
 	"matriarch/fsm"
@@ -16,36 +14,36 @@ var unhealthyRules = []ClusterRule{
 		"C136", "holder unhealthy, a healthy standby takes over",
 		"it no longer takes writes: its lease is revoked, it is stopped at once, and the standbys decide",
 		func(f GroupFacts) bool {
-			return f.holderIsUnhealthy() && !StillWrites(f.holderFault()) && f.unhealthyFailoverObstacle() == ""
+			return f.holderIsUnhealthy() && !StillWrites(f.holderFault()) && f.unhealthyFailoverObstacle().IsZero()
 		},
-		func(f GroupFacts) (ClusterAction, string) {
+		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			why := f.explainFault()
 			return RevokeLease{
-				Epoch: f.Group.Epoch, Reason: why, Early: f.earlyFailoverObstacle() == "",
+				Epoch: f.Group.Epoch, Reason: why, Early: f.earlyFailoverObstacle().IsZero(),
 				Unhealthy: !f.holderIsShuttingDown(),
-			}, f.Describe.Text(why)
+			}, why
 		},
 	).withClass(ClassHolderUnhealthy),
 	rule(
 		"C137", "holder unhealthy, but can shut down cleanly",
 		"it still takes writes: a switchover is tried once, as a refusal would repeat",
 		func(f GroupFacts) bool {
-			return f.holderIsUnhealthy() && StillWrites(f.holderFault()) && f.unhealthyFailoverObstacle() == "" &&
+			return f.holderIsUnhealthy() && StillWrites(f.holderFault()) && f.unhealthyFailoverObstacle().IsZero() &&
 				f.Group.Opened() && !f.triedSwitchover() && !anyGroupPausesClients(f.State)
 		},
-		func(f GroupFacts) (ClusterAction, string) {
+		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			to := bestCandidate(f.State, f.Group, f.healthyCandidates()).ID
 			return BeginOperation{fsm.Operation{
 				ID: fmt.Sprintf("sick-%d-%s", f.Group.ID, f.Group.Epoch), Kind: fsm.Switchover, To: to,
 				By: fsm.Author{Kind: fsm.AuthorHealthCheck}, FromUnhealthy: true,
-			}}, f.Describe.Text(f.explainFault()) + "; switching over to " + f.State.Name(to)
+			}}, because("switching_from_unhealthy", f.explainFault(), f.State.Name(to))
 		},
 	),
 	rule(
 		"C138", "holder unhealthy, and stays", "",
 		GroupFacts.holderIsUnhealthy,
-		func(f GroupFacts) (ClusterAction, string) {
-			return nil, f.Describe.Text(f.explainFault()) + "; it stays primary: " + f.stayText()
+		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+			return nil, because("unhealthy_stays", f.explainFault(), f.explainStay())
 		},
 	).withClass(ClassUnhealthyStays),
 }
@@ -66,64 +64,61 @@ func (f GroupFacts) explainFault() fsm.Reason {
 	return fsm.ReasonHolderUnhealthy.With(holder.Name, holder.Report.Fault())
 }
 
-// unhealthyFailoverObstacle says why the group keeps a holder that is unhealthy, or "".
-func (f GroupFacts) unhealthyFailoverObstacle() string {
+// unhealthyFailoverObstacle says why the group keeps a holder that is unhealthy, if it does.
+func (f GroupFacts) unhealthyFailoverObstacle() fsm.Reason {
 	g, cool := f.Group, f.State.Cluster.Settings.UnhealthyCooldown
 	switch {
 	case g.KeepUnhealthy:
-		return "failover_on_unhealthy is off"
+		return because("unhealthy_failover_off")
 	case g.AutoFailoverOff:
-		return "automatic_failover is off"
+		return because("automatic_failover_off")
 	case g.Mode == fsm.Off:
-		return "it replicates asynchronously, so that a standby may lack commits"
+		return because("asynchronous_may_lose")
 	case g.Sync.Unknown:
-		return "the synchronous set is unknown"
+		return because("sync_unknown")
 	case f.SinceUnhealthyFailover > 0 && f.SinceUnhealthyFailover < cool && !f.holderIsShuttingDown():
-		return fmt.Sprintf("the group was taken from an unhealthy primary %s ago, and is left alone for %s",
-			f.SinceUnhealthyFailover.Round(time.Second), cool)
+		return because("unhealthy_cooldown", f.SinceUnhealthyFailover.Round(time.Second), cool)
 	}
 	if len(f.healthyCandidates()) == 0 {
-		return "no standby could take over" + f.ineligibleText()
+		return because("no_healthy_candidate", f.listIneligible())
 	}
 	pairs, _ := pairsInForce(g)
 	for _, p := range pairs {
 		if well := f.healthyWitnesses(); !intersectsEveryQuorum(p, well) {
-			return "the healthy standbys may lack commits: " +
-				f.Describe.Text(explainMissingStandbys(f.State, p, well)) + f.ineligibleText()
+			return because("healthy_may_lack_commits", explainMissingStandbys(f.State, p, well), f.listIneligible())
 		}
 	}
-	return ""
+	return fsm.Reason{}
 }
 
 // healthyWitnesses are healthy members that can prove what was acknowledged, also those that may not become primary.
 func (f GroupFacts) healthyWitnesses() (out []fsm.NodeID) {
 	for _, n := range f.Members {
 		n.Tags.NoFailover, n.Tags.FailoverPriority = false, 0
-		if f.healthyTakeoverObstacle(n) == "" {
+		if f.healthyTakeoverObstacle(n).IsZero() {
 			out = append(out, n.ID)
 		}
 	}
 	return out
 }
 
-// stayText says why an unhealthy holder remains primary.
-func (f GroupFacts) stayText() string {
+// explainStay says why an unhealthy holder remains primary.
+func (f GroupFacts) explainStay() fsm.Reason {
 	switch why := f.unhealthyFailoverObstacle(); {
-	case why != "":
+	case !why.IsZero():
 		return why
 	case anyGroupPausesClients(f.State):
-		return "a switchover of another group is under way"
+		return because("other_switchover")
 	case f.Group.LastOp != nil && f.Group.LastOp.FromUnhealthy && !f.Group.LastOp.Succeeded():
-		return "the switchover was refused: " +
-			cmp.Or(f.Describe.Text(f.Group.LastOp.Reason), string(f.Group.LastOp.Cause))
+		return because("switchover_refused", f.Group.LastOp.Reason.Or(fsm.Quote(string(f.Group.LastOp.Cause))))
 	}
-	return "a switchover was tried already"
+	return because("switchover_tried")
 }
 
 // healthyCandidates returns the standbys that could take over now and were not unhealthy recently.
 func (f GroupFacts) healthyCandidates() (out []fsm.Node) {
 	for _, n := range f.Members {
-		if f.healthyTakeoverObstacle(n) == "" {
+		if f.healthyTakeoverObstacle(n).IsZero() {
 			out = append(out, n)
 		}
 	}
@@ -143,25 +138,25 @@ func (f GroupFacts) wasRecentlyUnhealthy(id fsm.NodeID) bool {
 }
 
 // healthyTakeoverObstacle is like TakeoverObstacle, but also excludes a member that was unhealthy recently.
-func (f GroupFacts) healthyTakeoverObstacle(n fsm.Node) string {
-	why := TakeoverObstacle(f.State, f.Group, n, f.SinceKeepalive, f.Describe)
-	if why == "" && f.wasRecentlyUnhealthy(n.ID) {
-		return fmt.Sprintf("it was unhealthy %s ago", f.SinceUnhealthy[n.ID].Round(time.Second))
+func (f GroupFacts) healthyTakeoverObstacle(n fsm.Node) fsm.Reason {
+	why := TakeoverObstacle(f.State, f.Group, n, f.SinceKeepalive)
+	if why.IsZero() && f.wasRecentlyUnhealthy(n.ID) {
+		return because("recently_unhealthy", f.SinceUnhealthy[n.ID].Round(time.Second))
 	}
 	return why
 }
 
-func (f GroupFacts) ineligibleText() string {
-	var parts []string
+func (f GroupFacts) listIneligible() fsm.Reason {
+	var parts []any
 	for _, n := range f.Members {
-		if why := f.healthyTakeoverObstacle(n); why != "" && n.ID != f.Group.Lease.Holder {
-			parts = append(parts, n.Name+": "+why)
+		if why := f.healthyTakeoverObstacle(n); !why.IsZero() && n.ID != f.Group.Lease.Holder {
+			parts = append(parts, fsm.ReasonAbout.With(n.Name, why))
 		}
 	}
 	if len(parts) == 0 {
-		return ""
+		return fsm.Reason{}
 	}
-	return " (" + strings.Join(parts, "; ") + ")"
+	return fsm.ReasonRemark.With(fsm.ReasonList.With(parts...))
 }
 
 // triedSwitchover reports whether a switchover was begun for this fault already.

@@ -52,7 +52,7 @@ func TestUnhealthyFailoverNeverFlaps(t *testing.T) {
 					break
 				}
 				w.taken(t, cool, sick, p)
-				if why := TakeoverObstacle(w.s, w.group(), w.s.Nodes[a.Operation.To], w.view(nil).SinceKeepalive, nil); why != "" || w.ailedIn(a.Operation.To, cool) {
+				if why := TakeoverObstacle(w.s, w.group(), w.s.Nodes[a.Operation.To], w.view(nil).SinceKeepalive); !why.IsZero() || w.ailedIn(a.Operation.To, cool) {
 					t.Fatalf("switches over to %s: %s", a.Operation.To, why)
 				}
 				w.at(fsm.OperationPut{Operation: a.Operation})

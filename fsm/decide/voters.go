@@ -2,7 +2,6 @@ package decide
 
 import (
 	"cmp"
-	"fmt"
 	"math"
 	"slices"
 	"time"
@@ -44,7 +43,7 @@ const (
 type VoterChange struct {
 	Op     VoterOp
 	Node   fsm.NodeID
-	Reason string
+	Reason fsm.Reason
 }
 
 // NextVoterChange returns the next single change of the Raft configuration. It aims at 1, 3 or 5 voters.
@@ -127,7 +126,7 @@ func (e electorate) grow() VoterChange {
 	})
 	return VoterChange{
 		AddVoter, best.ID,
-		fmt.Sprintf("%d voters wanted, there are %d: %s gets a vote", e.wanted, len(e.voters), best.Name),
+		because("voter_added", e.wanted, len(e.voters), best.Name),
 	}
 }
 
@@ -149,23 +148,23 @@ func (e electorate) replace() VoterChange {
 			best = f
 			change = VoterChange{
 				AddVoter, in.ID,
-				fmt.Sprintf("%s gets a vote in place of %s: %s", in.Name, out.Name, e.replacementReason(in, out)),
+				because("voter_replaced", in.Name, out.Name, e.replacementReason(in, out)),
 			}
 		}
 	}
 	return change
 }
 
-func (e electorate) replacementReason(in, out RaftPeer) string {
+func (e electorate) replacementReason(in, out RaftPeer) fsm.Reason {
 	switch {
 	case out.NeverVoter:
-		return "it is tagged never_voter"
+		return because("tagged_never_voter")
 	case out.SinceContact >= e.deadAfter && !out.Leader:
-		return fmt.Sprintf("it has been silent for %s", out.SinceContact.Truncate(time.Second))
+		return because("voter_silent", out.SinceContact.Truncate(time.Second))
 	case in.arbiter():
-		return "an arbiter votes where there is one"
+		return because("arbiter_preferred")
 	}
-	return "no group or zone shall have a majority of the votes"
+	return because("votes_spread")
 }
 
 // demote removes one surplus voter, unless the others would have no healthy majority.
@@ -186,7 +185,7 @@ func (e electorate) demote() VoterChange {
 	}
 	return VoterChange{
 		DemoteVoter, out.ID,
-		fmt.Sprintf("%d voters wanted, there are %d: %s loses its vote", e.wanted, len(e.voters), out.Name),
+		because("voter_demoted", e.wanted, len(e.voters), out.Name),
 	}
 }
 

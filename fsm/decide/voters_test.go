@@ -10,6 +10,7 @@ import (
 	"pgregory.net/rapid"
 
 	"matriarch/fsm"
+	"matriarch/internal/view/wording"
 	"matriarch/test/harness/turn"
 )
 
@@ -94,7 +95,7 @@ func TestVoters(t *testing.T) {
 			c := NextVoterChange(electors(tt.peers), deadAfter)
 			got := map[VoterOp]string{KeepVoters: "", AddVoter: "+", DemoteVoter: "-"}[c.Op] + string(c.Node)
 			if got != tt.want {
-				t.Errorf("Voters(%s) = %s (%s), want %q", tt.peers, got, c.Reason, tt.want)
+				t.Errorf("Voters(%s) = %s (%s), want %q", tt.peers, got, wording.Describe(c.Reason), tt.want)
 			}
 		})
 	}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/view/wording"
 )
 
 // reportedFlush sets the highest flush position that a member has reported on timeline 2.
@@ -72,8 +73,8 @@ func TestMemberThatLostWALProvesNothing(t *testing.T) {
 			v := election(tc.edits...)
 			v.RecruitingFor = time.Hour
 			p := Cluster(v)
-			if grant, _ := p.Action.(GrantLease); grant.To.Node != tc.winner || !strings.Contains(p.Reason, tc.reason) {
-				t.Errorf("%s elects %q: %s; want %q and %q", p.Rule, grant.To.Node, p.Reason, tc.winner, tc.reason)
+			if grant, _ := p.Action.(GrantLease); grant.To.Node != tc.winner || !strings.Contains(wording.Describe(p.Reason), tc.reason) {
+				t.Errorf("%s elects %q: %s; want %q and %q", p.Rule, grant.To.Node, wording.Describe(p.Reason), tc.winner, tc.reason)
 			}
 		})
 	}

@@ -50,8 +50,6 @@ type Config struct {
 
 	// The remaining fields are optional. None of the functions may block.
 	AfterReload bool // The agent was restarted to read its configuration again.
-	// Describe words reasons and conditions, for decisions and for the log.
-	Describe decide.Describer
 	// OnDecision is called with every decision whose rule differs from the previous one.
 	OnDecision func(decide.Plan)
 	// OnRound is called in every round of the loop, which is at least every two seconds unless the loop hangs.
@@ -100,7 +98,7 @@ type Agent struct {
 // New returns an agent, which Run starts.
 func New(cfg Config) *Agent {
 	e := &env{
-		describe: cfg.Describe, self: cfg.Self, log: cfg.Log, clock: cfg.Clock,
+		self: cfg.Self, log: cfg.Log, clock: cfg.Clock,
 		wakeLoop: poll.NewSignal(), reportChanged: poll.NewSignal(),
 		control:  &controlPlane{Control: cfg.Control, self: cfg.Self, entryApplied: poll.NewSignal()},
 		sentinel: &sentinelMonitor{Sentinel: cfg.Sentinel},
@@ -109,8 +107,7 @@ func New(cfg Config) *Agent {
 	}
 	stop := &stopper{env: e, pg: cfg.Shutdown, endSenders: cfg.EndSenders, repair: cfg.RepairRoles, hooks: cfg.Hooks}
 	checker := &health.Checker{
-		Describe: cfg.Describe,
-		Probe:    cfg.Probe, CheckDisks: cfg.CheckDisks, ServerStatus: stop.statusUnlessStopping, Log: cfg.Log,
+		Probe: cfg.Probe, CheckDisks: cfg.CheckDisks, ServerStatus: stop.statusUnlessStopping, Log: cfg.Log,
 		IsFrozen: cfg.Sentinel.IsPostmasterFrozen, State: cfg.Control.State,
 		OnChange: func() { e.wakeLoop.Notify(); e.reportChanged.Notify() },
 	}

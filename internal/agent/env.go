@@ -7,7 +7,6 @@ import (
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
-	"matriarch/fsm/decide"
 	"matriarch/internal/poll"
 )
 
@@ -16,7 +15,6 @@ type env struct {
 	self     fsm.NodeID
 	log      *slog.Logger
 	clock    lease.Clock
-	describe decide.Describer
 	control  *controlPlane
 	sentinel *sentinelMonitor
 	store    localStore

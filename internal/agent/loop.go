@@ -8,6 +8,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/view/wording"
 )
 
 const (
@@ -97,9 +98,10 @@ func (a *Agent) publish(v decide.View, p decide.Plan) {
 		snap.Decisions = old.Decisions
 	}
 	if old == nil || p.Index != old.Plan.Index {
+		reason := wording.Describe(p.Reason)
 		kept := snap.Decisions[max(0, len(snap.Decisions)-maxDecisions+1):]
-		snap.Decisions = append(slices.Clone(kept), Decision{At: snap.At, Rule: p.Rule, Name: p.Name, Reason: p.Reason})
-		a.log.Info("decided", "rule", p.Rule, "name", p.Name, "reason", p.Reason)
+		snap.Decisions = append(slices.Clone(kept), Decision{At: snap.At, Rule: p.Rule, Name: p.Name, Reason: reason})
+		a.log.Info("decided", "rule", p.Rule, "name", p.Name, "reason", reason)
 		if a.cfg.OnDecision != nil {
 			a.cfg.OnDecision(p)
 		}

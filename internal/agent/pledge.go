@@ -9,6 +9,7 @@ import (
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm/decide"
+	"matriarch/internal/view/wording"
 )
 
 // Pledge answers a primary of this node's group that cannot reach a Raft leader. A nil result is this node's pledge not
@@ -41,7 +42,7 @@ func (a *Agent) checkMayPledge(ctx context.Context, r decide.PledgeRequest) erro
 		Promoting: a.pledge.isPromoting(), Asked: r,
 	})
 	if !rule.Give {
-		return errors.New(reason)
+		return errors.New(wording.Describe(reason))
 	}
 	return nil
 }

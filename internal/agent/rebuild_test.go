@@ -64,7 +64,7 @@ func TestAStandbyIsNotStoppedForACloneThatDoesNotFit(t *testing.T) {
 		if b.count("room") == 0 || b.count("stop") > 0 || b.count("clone") > 0 {
 			t.Errorf("%v", b.calls)
 		}
-		if p := b.agent.Snapshot().Plan; p.Rule != "R126" || p.Reason == "" {
+		if p := b.agent.Snapshot().Plan; p.Rule != "R126" || p.Reason.IsZero() {
 			t.Errorf("explain shows %+v", p)
 		}
 		b.update(func() { delete(b.hooks, "room") })

@@ -8,6 +8,7 @@ import (
 
 	"matriarch/fsm/decide"
 	"matriarch/internal/poll"
+	"matriarch/internal/view/wording"
 )
 
 const (
@@ -92,7 +93,7 @@ func (s *starter) start(ctx context.Context, t Topology) error {
 	}
 	status := s.sentinel.status()
 	if status.Postmaster == 0 {
-		return fmt.Errorf("PostgreSQL ended at once (%s): its log has the reason", s.describe.Text(status.Exit))
+		return fmt.Errorf("PostgreSQL ended at once (%s): its log has the reason", wording.Describe(status.Exit))
 	}
 	if readErr == nil && wasClean {
 		s.cleanStart.Store(&cleanStart{decide.Shutdown{Timeline: tl, LSN: last}, status.Postmaster})

@@ -9,6 +9,7 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/obs"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 )
 
 // The version of Patroni whose interface this package follows. The metrics use the number.
@@ -159,7 +160,7 @@ func buildNodeStatus(st view.Status) node {
 func (out *node) addObservations(st view.Status) {
 	self, r := st.Self, st.Self.Report
 	out.LeaseRemaining, out.Fence, out.Failsafe = self.LeaseLeft.Milliseconds(), view.FenceOf(r), isFailsafeActive(self)
-	out.Sick, out.SickText = string(r.Fault().Code), view.Describe(r.Fault())
+	out.Sick, out.SickText = string(r.Fault().Code), wording.Describe(r.Fault())
 	out.Rule, out.Reason = self.Rule+" "+self.Name, self.Reason
 	out.PendingRestart, out.PendingReason = r.PendingRestart, listPendingChanges(r)
 	out.WatchdogFailed = r.Conditions.Has(fsm.WatchdogFailed)

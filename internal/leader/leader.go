@@ -43,7 +43,6 @@ type Config struct {
 	// WaitOpen returns when the primary accepts clients. If it is nil, the replicated state is trusted for that.
 	WaitOpen func(context.Context, *fsm.State, fsm.GroupID) error
 	Log      *slog.Logger
-	Describe decide.Describer
 	// OnDecision is called for each decision whose rule differs from that of the previous decision.
 	OnDecision func(fsm.GroupID, decide.ClusterPlan)
 }
@@ -74,6 +73,9 @@ type Decision struct {
 	Past []Decision `json:"past,omitempty"`
 
 	Index int `json:"-"` // See decide.Decision.Index.
+
+	// cause is turned into Reason only when the decision is logged or requested.
+	cause fsm.Reason
 }
 
 // New returns a Leader, which is idle until Run is called.
@@ -93,6 +95,16 @@ func (l *Leader) StateChanged(prev, next *fsm.State) {
 
 // Decisions returns the newest decision for each group. It returns nil on a node that does not lead.
 func (l *Leader) Decisions() map[fsm.GroupID]Decision {
+	decisions := l.unwordedDecisions()
+	for id, d := range decisions {
+		d.Reason = wording.Describe(d.cause)
+		decisions[id] = d
+	}
+	return decisions
+}
+
+// unwordedDecisions is like Decisions, but does not fill in the sentences.
+func (l *Leader) unwordedDecisions() map[fsm.GroupID]Decision {
 	if p := l.decisions.Load(); p != nil {
 		return maps.Clone(*p)
 	}
@@ -196,7 +208,7 @@ func (t *term) runInLoop(ctx context.Context, handle func()) bool {
 // decideAllGroups decides once about every group. It reports whether an election, an operation or a probe is under way.
 func (t *term) decideAllGroups(ctx context.Context) (busy bool) {
 	s := t.leadership.State()
-	before, plans := t.Decisions(), make(map[fsm.GroupID]Decision, len(s.Groups))
+	before, plans := t.unwordedDecisions(), make(map[fsm.GroupID]Decision, len(s.Groups))
 	room := t.countFreeProbeSlots()
 	for _, id := range t.groupsBySilence(s) {
 		g := s.Groups[id]
@@ -220,12 +232,13 @@ func (t *term) decideAllGroups(ctx context.Context) (busy bool) {
 			room--
 		}
 		t.stopwatch.setSignsOfLife(id, t.lastSignsOfLife(g))
-		d := Decision{At: time.Now(), Rule: p.Rule, Name: p.Name, Reason: p.Reason, Class: p.Class, Index: p.Index}
+		d := Decision{At: time.Now(), Rule: p.Rule, Name: p.Name, cause: p.Reason, Class: p.Class, Index: p.Index}
 		past := before[id].Past
 		if len(past) == 0 || before[id].Index != p.Index {
+			d.Reason = wording.Describe(p.Reason)
 			past = appendDecision(past, d)
 			t.stopwatch.onDecision(id, d.At, p)
-			t.cfg.Log.Info("decided", "group", int(id), "rule", p.Rule, "name", p.Name, "reason", p.Reason)
+			t.cfg.Log.Info("decided", "group", int(id), "rule", p.Rule, "name", p.Name, "reason", d.Reason)
 			if t.cfg.OnDecision != nil {
 				t.cfg.OnDecision(id, p)
 			}
@@ -306,7 +319,7 @@ func timeSince(at time.Time) time.Duration {
 func (t *term) groupView(s *fsm.State, g fsm.Group, e *election) decide.GroupView {
 	v := decide.GroupView{
 		State: s, Group: g, SinceKeepalive: map[fsm.NodeID]time.Duration{}, LeadingFor: time.Since(t.began),
-		LastReportedLSN: s.Nodes[g.LastHolder].Report.Replay, Describe: t.cfg.Describe,
+		LastReportedLSN: s.Nodes[g.LastHolder].Report.Replay,
 	}
 	for _, n := range s.Members(g.ID) {
 		if ago, ok := t.leadership.Heard(n.ID); ok {

@@ -11,6 +11,7 @@ import (
 	"matriarch/internal/node/env"
 	"matriarch/internal/obs"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 )
 
 // onStateChange notifies the parts of the node after every applied entry. It must not block. Entries are applied while
@@ -61,7 +62,7 @@ func (n *node) lead(ctx context.Context, l consensus.Leadership) {
 
 func (n *node) onNodeDecision(p decide.Plan) {
 	n.metrics.CountDecision(p.Rule)
-	n.systemd.Status(p.Rule + " " + p.Name + ": " + p.Reason)
+	n.systemd.Status(p.Rule + " " + p.Name + ": " + wording.Describe(p.Reason))
 }
 
 func (n *node) onGroupDecision(_ fsm.GroupID, p decide.ClusterPlan) { n.metrics.CountDecision(p.Rule) }

@@ -46,7 +46,6 @@ import (
 	"matriarch/internal/postgres"
 	"matriarch/internal/serverconfig"
 	"matriarch/internal/version"
-	"matriarch/internal/view"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/fence"
 	"matriarch/pgmanager/host"
@@ -173,7 +172,7 @@ func (n *node) wireServices() {
 	planner := switchover.Planner{Env: e, Citus: n.citus}
 	n.leader = leader.New(leader.Config{
 		Recruiter: peers{e.Router}, Citus: n.citus, Planner: planner, WaitOpen: planner.WaitOpen, Log: e.Log,
-		OnDecision: n.onGroupDecision, Describe: view.Describe,
+		OnDecision: n.onGroupDecision,
 	})
 	a := n.admin
 	a.Postgres, a.Sentinel, a.Agent, a.Leader = n.postgres, n.sentinel, n.agent, n.leader
@@ -322,7 +321,6 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 		Observer: pg.Observer, Configurator: pg.Configurator, Replayer: pg.Replayer, Slots: pg.Slots,
 		Recorder: n.pg.State, Shutdown: n.pg.Host, EndSenders: n.pg.Host.Postmaster.EndSenders,
 		RepairRoles: n.pg.Roles.Repair, Probe: n.pg.Monitor.Probe, CheckDisks: n.pg.Data.Disks,
-		Describe:  view.Describe,
 		Rebuilder: shardguard.Rebuilder{Rebuilder: pg.Rebuilder, Guard: n.shards},
 		Promoter: &citusadmin.AddressInvalidator{
 			Promoter: pg.Promoter, Self: e.Self.NodeID, State: e.State, PG: n.pg,

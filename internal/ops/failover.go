@@ -9,6 +9,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 )
 
 // FailoverOptions describes a failover.
@@ -65,7 +66,7 @@ func (r *Runner) chooseStandby(ctx context.Context, g fsm.Group) (to fsm.NodeID,
 	var last view.Status
 	pollErr := r.awaitCluster(ctx, keepaliveTimeout, func(st view.Status) bool {
 		last = st
-		to, err = decide.ChooseCandidate(st.State, st.State.Groups[g.ID], "", st.Heard, view.Describe)
+		to, err = decide.ChooseCandidate(st.State, st.State.Groups[g.ID], "", st.Heard, wording.Describe)
 		return err == nil || !slices.ContainsFunc(st.State.Members(g.ID), func(n fsm.Node) bool {
 			_, heard := st.Heard[n.ID]
 			return !heard

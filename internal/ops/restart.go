@@ -12,6 +12,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/admin"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/transport/rpc"
 )
@@ -137,7 +138,7 @@ func (p *RestartPlan) checkServer(n fsm.Node, members []fsm.Node) error {
 			"restarted; see 'matriarch explain --group %[1]d', or name a standby with --node", g.ID)
 	case n.Report.Conditions.Has(fsm.StartBlockers...):
 		return fmt.Errorf("%s: %s; nothing was restarted", n.Name,
-			view.Describe(n.Report.Conditions.Find(fsm.StartBlockers...)))
+			wording.Describe(n.Report.Conditions.Find(fsm.StartBlockers...)))
 	case p.o.Force:
 		return nil
 	case !p.isPrimary(n) && g.Op.BlocksClients() && g.Op.Phase != fsm.Resume:
@@ -154,7 +155,7 @@ func (p *RestartPlan) checkServer(n fsm.Node, members []fsm.Node) error {
 				g.ID, n.Name, m.Name, startFailure(m.Report))
 		case p.o.Node == "" && c.Has(fsm.SettingsReverted):
 			return fmt.Errorf("%s: %s; nothing was restarted, --force does it anyway", m.Name,
-				view.Describe(c.Find(fsm.SettingsReverted)))
+				wording.Describe(c.Find(fsm.SettingsReverted)))
 		}
 	}
 	return nil
@@ -219,7 +220,7 @@ func (p *RestartPlan) restartPrimary(ctx context.Context, n fsm.Node) error {
 // checkParametersApplied returns an error if a restarted server runs only because it has left out new parameters.
 func checkParametersApplied(n fsm.Node, self *view.Self) error {
 	if c := self.Report.Conditions; c.Has(fsm.SettingsReverted) {
-		return fmt.Errorf("%s runs again, but %s", n.Name, view.Describe(c.Find(fsm.SettingsReverted)))
+		return fmt.Errorf("%s runs again, but %s", n.Name, wording.Describe(c.Find(fsm.SettingsReverted)))
 	}
 	return nil
 }

@@ -12,6 +12,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/progress"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 )
 
 // RestoreOptions describes a point-in-time restore.
@@ -57,7 +58,7 @@ func (p *RestorePlan) Run(ctx context.Context) (restoredTo time.Time, err error)
 			g := st.State.Groups[part.Group]
 			switch hasEnded := g.LastRestore != nil && g.LastRestore.ID == part.ID; {
 			case hasEnded && !g.LastRestore.Succeeded():
-				return false, errors.New(view.Describe(g.LastRestore.Reason))
+				return false, errors.New(wording.Describe(g.LastRestore.Reason))
 			case hasEnded && g.Opened():
 				restoredTo = g.LastRestore.To
 				continue

@@ -95,8 +95,8 @@ func (r *Runner) validateParameters(
 			}
 		}
 		report.addChanges(n.Name, a.changes)
-		text := view.Describe(serverconfig.FindClusterExposure(changed, n))
-		if text != view.Describe(serverconfig.FindClusterExposure(s, n)) {
+		text := wording.Describe(serverconfig.FindClusterExposure(changed, n))
+		if text != wording.Describe(serverconfig.FindClusterExposure(s, n)) {
 			exposure = cmp.Or(exposure, text)
 		}
 	}

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"matriarch/fsm"
-	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 	"matriarch/pgmanager"
 )
 
@@ -42,7 +42,7 @@ func TestCheckLogin(t *testing.T) {
 	} {
 		p := &AccessKeeper{superuser: "boss"}
 		p.problem.Store(tc.problem)
-		if got := view.Describe(p.checkLogin(tc.seen)); (got == "") != (tc.want == "") ||
+		if got := wording.Describe(p.checkLogin(tc.seen)); (got == "") != (tc.want == "") ||
 			!strings.Contains(got, tc.want) {
 			t.Errorf("%s: %q, want %q", tc.name, got, tc.want)
 		}

@@ -155,7 +155,7 @@ func (p *screen) why() {
 		self := cmp.Or(p.selves[n.ID], &view.Self{Reason: "it does not answer"})
 		ready := either(p.isStale(), "unknown", "no: the group has no primary")
 		if g.Held() && !p.isStale() {
-			why := decide.TakeoverObstacle(s, g, n, p.st.Heard, view.Describe)
+			why := wording.Describe(decide.TakeoverObstacle(s, g, n, p.st.Heard))
 			ready = either(why == "", "yes", "no: "+why)
 		}
 		b.Members.add(n.Name, self.Reason, ready, self.Rule)

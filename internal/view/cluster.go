@@ -149,9 +149,9 @@ func newGroup(st Status, g fsm.Group) Group {
 		}
 	}
 	if st.Raft.Leads && g.Held() {
-		v.NotEarly = decide.EarlyFailoverObstacle(decide.GroupView{
-			State: s, Group: g, SinceKeepalive: st.Heard, Describe: Describe,
-		})
+		v.NotEarly = wording.Describe(decide.EarlyFailoverObstacle(decide.GroupView{
+			State: s, Group: g, SinceKeepalive: st.Heard,
+		}))
 		if v.Early = "yes"; v.NotEarly != "" {
 			v.Early = "no: " + v.NotEarly
 		}

@@ -12,6 +12,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 	"matriarch/test/harness/viewtest"
 )
 
@@ -43,7 +44,7 @@ func TestEveryConditionHasARow(t *testing.T) {
 	for _, code := range declaredCodes(t) {
 		for _, c := range []fsm.Condition{code.With("a", "b", "c", "d"), code.With()} {
 			// An unknown code and a template that fails both show the code.
-			text := view.Describe(c)
+			text := wording.Describe(c)
 			if text == c.String() || strings.Contains(text, "does not know") {
 				t.Errorf("%s has no valid sentence in conditionSentences: %q", code, text)
 			}
@@ -68,7 +69,7 @@ func TestUnknownConditionIsAWarning(t *testing.T) {
 
 func TestArgumentsAreNotExpanded(t *testing.T) {
 	const message = "{{$2}} %s"
-	if got := view.Describe(fsm.ActionFailed.With(message, "x")); got != message {
+	if got := wording.Describe(fsm.ActionFailed.With(message, "x")); got != message {
 		t.Errorf("got %q, want %q", got, message)
 	}
 }
@@ -93,8 +94,8 @@ func TestReadOnly(t *testing.T) {
 			t.Errorf("%s: %+v", c.source, got)
 		}
 		st := edited(standby(set))
-		_, switchover := decide.ChooseSwitchoverCandidate(st.State, st.State.Groups[1], viewtest.Work1, st.Heard, nil)
-		_, failover := decide.ChooseCandidate(st.State, st.State.Groups[1], viewtest.Work1, st.Heard, nil)
+		_, switchover := decide.ChooseSwitchoverCandidate(st.State, st.State.Groups[1], viewtest.Work1, st.Heard, wording.Describe)
+		_, failover := decide.ChooseCandidate(st.State, st.State.Groups[1], viewtest.Work1, st.Heard, wording.Describe)
 		if (switchover != nil) != c.refused || failover != nil || !view.NewCluster(st).Healthy {
 			t.Errorf("%s on a standby: switchover %v, failover %v", c.source, switchover, failover)
 		}
@@ -105,9 +106,9 @@ func TestRulesExplainAFault(t *testing.T) {
 	fault := fsm.FaultWALHangs.With()
 	add := func(r *fsm.Report) { r.Conditions.Add(fault) }
 	st := edited(primary(add), standby(add))
-	g, want := st.State.Groups[1], " is unhealthy: "+view.Describe(fault)
-	plan := decide.Cluster(decide.GroupView{State: st.State, Group: g, SinceKeepalive: st.Heard, Describe: view.Describe})
-	for _, text := range []string{plan.Reason, view.DescribeTakeover(st, g)} {
+	g, want := st.State.Groups[1], " is unhealthy: "+wording.Describe(fault)
+	plan := decide.Cluster(decide.GroupView{State: st.State, Group: g, SinceKeepalive: st.Heard})
+	for _, text := range []string{wording.Describe(plan.Reason), view.DescribeTakeover(st, g)} {
 		if !strings.Contains(text, want) || strings.Contains(text, string(fault.Code)) {
 			t.Errorf("got %q, want %q in it", text, want)
 		}
@@ -124,7 +125,7 @@ func TestConditionsAreWordedFromPlainArguments(t *testing.T) {
 		"watchdog is required, and failed: the sentinel has":  fsm.CannotPromote.With("", true, true),
 		"automatic, armed: it cannot be stopped":              fsm.WatchdogEnabled.With("automatic", "armed", "", true),
 	} {
-		if got := view.Describe(c); !strings.Contains(got, want) {
+		if got := wording.Describe(c); !strings.Contains(got, want) {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}

@@ -3,6 +3,7 @@ package view
 import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/view/wording"
 )
 
 // RuleCheck is the result of one of the leader's rules.
@@ -36,11 +37,11 @@ func CheckRules(st Status, id fsm.GroupID) (out []RuleCheck) {
 
 // earlyFailoverObstacle says why a failover would now wait for the end of the lease, or returns "".
 func earlyFailoverObstacle(st Status, g fsm.Group) string {
-	v := decide.GroupView{State: st.State, Group: g, SinceKeepalive: st.Heard, Describe: Describe}
+	v := decide.GroupView{State: st.State, Group: g, SinceKeepalive: st.Heard}
 	if !g.FailoverAt.IsZero() {
 		v.SinceFailover = max(st.At.Sub(g.FailoverAt), 1)
 	}
-	return decide.EarlyFailoverObstacle(v)
+	return wording.Describe(decide.EarlyFailoverObstacle(v))
 }
 
 func explainSkippedRule(st Status, g fsm.Group, class fsm.RuleClass) string {
@@ -73,7 +74,7 @@ func explainSkippedRule(st Status, g fsm.Group, class fsm.RuleClass) string {
 // DescribeTakeover says which node would take over if the primary's host were lost now, and when. It returns "" if the
 // group has no open primary, or if the status is not the Raft leader's.
 func DescribeTakeover(st Status, g fsm.Group) string {
-	switch to, unfit := decide.ChooseCandidate(st.State, g, "", st.Heard, Describe); {
+	switch to, unfit := decide.ChooseCandidate(st.State, g, "", st.Heard, wording.Describe); {
 	case !g.Opened() || !st.Raft.Leads:
 		return ""
 	case g.Maintenance != nil:

@@ -163,9 +163,10 @@ func EndingText(e fsm.Ending) string {
 	case e.Outcome == fsm.Interrupted:
 		return "a change or restart of the primary interrupted it; Matriarch repeats it after a minute"
 	case e.Cause == "":
-		return Describe(e.Reason) + wording.Hint(e.Hint)
+		return wording.Describe(e.Reason) + wording.Hint(e.Hint)
 	}
-	return strings.NewReplacer("{primary}", e.Primary, "{phase}", string(e.InPhase), "{reason}", Describe(e.Reason)).
+	reason := wording.Describe(e.Reason)
+	return strings.NewReplacer("{primary}", e.Primary, "{phase}", string(e.InPhase), "{reason}", reason).
 		Replace(causeWording[e.Cause])
 }
 
@@ -198,8 +199,8 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) st
 		"{subject}", e.Subject, "{detail}", e.Detail, "{role}", string(e.Role), "{number}", fmt.Sprint(e.Number),
 		"{timeline}", fmt.Sprint(e.Timeline), "{parent}", fmt.Sprint(e.Parent), "{lsn}", e.LSN.String(),
 		"{before}", e.Before.String(), "{after}", e.After.String(), "{slot}", fmt.Sprint(e.Slot), "{gap}", gap,
-		"{member}", cmp.Or(e.Subject, "an unknown node"), "{fault}", Describe(e.Fault),
-		"{reason}", Describe(e.Reason), "{rule}", ruleName(e.Rule),
+		"{member}", cmp.Or(e.Subject, "an unknown node"), "{fault}", wording.Describe(e.Fault),
+		"{reason}", wording.Describe(e.Reason), "{rule}", ruleName(e.Rule),
 	).Replace(template)
 }
 

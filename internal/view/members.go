@@ -7,6 +7,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/progress"
+	"matriarch/internal/view/wording"
 )
 
 // Roles of a member, as list shows them.
@@ -87,9 +88,9 @@ func newMember(st Status, n fsm.Node) Member {
 		Tags: TagMap(n.Tags), Zone: n.Zone, Version: n.Version, Suffrage: st.Raft.Suffrage[n.ID], Fence: FenceOf(r),
 		Pending: r.PendingRestart, SetAside: r.SetAside, Delay: r.Delay, Copied: r.Copied, ToCopy: r.ToCopy,
 
-		Fault:           Describe(r.Fault()),
+		Fault:           wording.Describe(r.Fault()),
 		Failure:         DescribeFailure(r),
-		Watchdog:        Describe(r.Conditions.Find(fsm.WatchdogEnabled, fsm.WatchdogFailed)),
+		Watchdog:        wording.Describe(r.Conditions.Find(fsm.WatchdogEnabled, fsm.WatchdogFailed)),
 		Slots:           describeProblem(r.Conditions, "slots"),
 		Login:           describeProblem(r.Conditions, "login"),
 		WhyIneligible:   describeProblem(r.Conditions, "cannot-promote"),

@@ -56,10 +56,10 @@ func (f *problemFinder) checkBackups(g fsm.Group) {
 	switch b := g.Backups.Last; {
 	case b == nil || b.Succeeded():
 	case b.ChecksumErrors:
-		p := f.addForGroup("checksum-errors", g.ID, "the last backup failed").withDetail(Describe(b.Reason))
+		p := f.addForGroup("checksum-errors", g.ID, "the last backup failed").withDetail(wording.Describe(b.Reason))
 		p.Node, p.Since = f.st.State.Name(b.Node), b.Ended
 	case !b.Interrupted():
-		p := f.addForGroup("backup-failed", g.ID, "the last backup failed").withDetail(Describe(b.Reason))
+		p := f.addForGroup("backup-failed", g.ID, "the last backup failed").withDetail(wording.Describe(b.Reason))
 		if p.Since = b.Ended; b.Stored {
 			p.Reaction = "makes the next backup as backup_at says"
 		}
@@ -125,11 +125,11 @@ func (f *problemFinder) checkRestorePoints() {
 func RestoreTestFailure(b fsm.GroupBackups) string {
 	for _, r := range b.Repositories {
 		if !r.TestFailure.IsZero() && len(b.Repositories) > 1 {
-			return wording.RepositoryName(r.ID) + ": " + Describe(r.TestFailure)
+			return wording.RepositoryName(r.ID) + ": " + wording.Describe(r.TestFailure)
 		}
 	}
 	if b.LastTest != nil {
-		return Describe(b.LastTest.Reason)
+		return wording.Describe(b.LastTest.Reason)
 	}
 	return ""
 }

@@ -13,6 +13,7 @@ import (
 	"matriarch/internal/leader"
 	"matriarch/internal/progress"
 	"matriarch/internal/proxy"
+	"matriarch/internal/view/wording"
 )
 
 // Status is what one node knows: its copy of the replicated state, its view of Raft, and its own state.
@@ -150,8 +151,9 @@ func NewSelf(snap *agent.Snapshot, now time.Time, p Processes) *Self {
 	}
 	v := snap.View
 	s := &Self{
-		Age: max(now.Sub(snap.At), 0), Rule: snap.Plan.Rule, Name: snap.Plan.Name, Reason: snap.Plan.Reason,
-		Since: snap.At, Past: snap.Decisions,
+		Age: max(now.Sub(snap.At), 0), Rule: snap.Plan.Rule, Name: snap.Plan.Name,
+		Reason: wording.Describe(snap.Plan.Reason),
+		Since:  snap.At, Past: snap.Decisions,
 		Job: v.Job, Failed: v.LastFailure, Instance: v.Instance, Epoch: v.Sentinel.Epoch,
 		Writable: v.Sentinel.Primary, Processes: p,
 		Postmaster: v.Sentinel.Postmaster, Sentinel: "ok", Report: snap.Report, SetAside: snap.Observed.SetAsidePaths,

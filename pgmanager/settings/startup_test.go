@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"matriarch/fsm"
-	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
@@ -44,23 +44,23 @@ func TestFallbackToPreviousValues(t *testing.T) {
 		t.Errorf("it started with %q", got)
 	}
 	want := fmt.Sprintf("PostgreSQL did not start with max_files_per_process = '900', shared_preload_libraries = '%s' of revision 5 (could not load library", broken)
-	if o := p.Answer(); !strings.HasPrefix(view.Describe(o.Conditions.Find(fsm.SettingsReverted)), want) {
-		t.Errorf("told: %s", view.Describe(o.Conditions.Find(fsm.SettingsReverted)))
+	if o := p.Answer(); !strings.HasPrefix(wording.Describe(o.Conditions.Find(fsm.SettingsReverted)), want) {
+		t.Errorf("told: %s", wording.Describe(o.Conditions.Find(fsm.SettingsReverted)))
 	}
 	anew()
-	if o := p.Answer(); !strings.HasPrefix(view.Describe(o.Conditions.Find(fsm.SettingsReverted)), want) {
-		t.Errorf("told by another agent: %s", view.Describe(o.Conditions.Find(fsm.SettingsReverted)))
+	if o := p.Answer(); !strings.HasPrefix(wording.Describe(o.Conditions.Find(fsm.SettingsReverted)), want) {
+		t.Errorf("told by another agent: %s", wording.Describe(o.Conditions.Find(fsm.SettingsReverted)))
 	}
 
 	set("")
 	p.Eventually("forgets the value", func(o pgmanager.Observation) bool {
 		p.Auditor.AuditNext()
-		return view.Describe(o.Conditions.Find(fsm.SettingsReverted)) == ""
+		return wording.Describe(o.Conditions.Find(fsm.SettingsReverted)) == ""
 	})
 	p.End(syscall.SIGINT)
 	p.Start()
-	if got, o := pgtest.Value[string](p, "SHOW max_files_per_process"), p.Answer(); got != "900" || view.Describe(o.Conditions.Find(fsm.SettingsReverted)) != "" {
-		t.Errorf("max_files_per_process %s, %s", got, view.Describe(o.Conditions.Find(fsm.SettingsReverted)))
+	if got, o := pgtest.Value[string](p, "SHOW max_files_per_process"), p.Answer(); got != "900" || wording.Describe(o.Conditions.Find(fsm.SettingsReverted)) != "" {
+		t.Errorf("max_files_per_process %s, %s", got, wording.Describe(o.Conditions.Find(fsm.SettingsReverted)))
 	}
 }
 

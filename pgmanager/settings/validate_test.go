@@ -19,6 +19,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/pgsql"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
@@ -171,13 +172,13 @@ func TestValidationTriesAStart(t *testing.T) {
 	if got := pgtest.Value[string](p, inForce); got != "on HIGH:MEDIUM:+3DES:!aNULL TLSv1.3" {
 		t.Errorf("it started with %s", got)
 	}
-	if o := p.Answer(); !strings.HasPrefix(view.Describe(o.Conditions.Find(fsm.SettingsReverted)), "PostgreSQL did not start with ssl_ciphers = 'foo' of revision 7 (could not set the cipher list") {
-		t.Errorf("told: %s", view.Describe(o.Conditions.Find(fsm.SettingsReverted)))
+	if o := p.Answer(); !strings.HasPrefix(wording.Describe(o.Conditions.Find(fsm.SettingsReverted)), "PostgreSQL did not start with ssl_ciphers = 'foo' of revision 7 (could not set the cipher list") {
+		t.Errorf("told: %s", wording.Describe(o.Conditions.Find(fsm.SettingsReverted)))
 	}
 	reload(with(map[string]string{"ssl_ciphers": "HIGH"}))
 	p.Eventually("forgets the value, and waits for a restart", func(o pgmanager.Observation) bool {
 		p.Auditor.AuditNext()
-		return view.Describe(o.Conditions.Find(fsm.SettingsReverted)) == "" && slices.Equal(o.PendingRestart, []string{"ssl_ciphers"})
+		return wording.Describe(o.Conditions.Find(fsm.SettingsReverted)) == "" && slices.Equal(o.PendingRestart, []string{"ssl_ciphers"})
 	})
 	p.End(syscall.SIGINT)
 	p.Start()

@@ -9,6 +9,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/settings"
@@ -52,7 +53,7 @@ func TestNextStart(t *testing.T) {
 		t.Helper()
 		p.Eventually("tells of "+lib, func(o pgmanager.Observation) bool {
 			p.Auditor.AuditNext()
-			return strings.Contains(view.Describe(o.Conditions.Find(fsm.StartBlockers...)), lib) && (view.Describe(o.Conditions.Find(fsm.StartBlockers...)) == "") == (lib == "")
+			return strings.Contains(wording.Describe(o.Conditions.Find(fsm.StartBlockers...)), lib) && (wording.Describe(o.Conditions.Find(fsm.StartBlockers...)) == "") == (lib == "")
 		})
 	}
 	says("")

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 	"matriarch/pgmanager/host"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/pgtest"
@@ -50,7 +51,7 @@ func waitBackups(c *cluster.Cluster, n int) {
 	c.WaitState(fmt.Sprintf("%d backups", n), func(st view.Status) error {
 		b := st.State.Groups[0].Backups
 		if b.Last != nil && !b.Last.Succeeded() {
-			c.T.Fatalf("a backup failed: %s", view.Describe(b.Last.Reason))
+			c.T.Fatalf("a backup failed: %s", wording.Describe(b.Last.Reason))
 		}
 		if len(b.Catalog) < n {
 			return fmt.Errorf("%d are there, the last one %+v, under way %+v", len(b.Catalog), b.Last, b.Run)

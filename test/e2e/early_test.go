@@ -8,7 +8,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/turn"
 )
@@ -44,7 +44,7 @@ func TestEarlyFailover(t *testing.T) {
 		tell(t, "failing over from "+old.Name, gap) // that it was early, the history tells
 		revoked := false
 		for _, h := range c.State().History[0] {
-			revoked = revoked || h.Kind == "revoked" && strings.Contains(view.Describe(h.Reason), "silent for") && strings.Contains(view.Describe(h.Reason), "its port")
+			revoked = revoked || h.Kind == "revoked" && strings.Contains(wording.Describe(h.Reason), "silent for") && strings.Contains(wording.Describe(h.Reason), "its port")
 		}
 		if !revoked {
 			t.Errorf("no revocation with evidence in the history: %+v", c.State().History[0])
@@ -93,7 +93,7 @@ func TestEarlyFailover(t *testing.T) {
 		c.WaitHealthy()
 		for _, h := range c.State().History[0] {
 			if h.Kind == "revoked" && h.Epoch == c.GroupState(0).Epoch {
-				t.Error(fmt.Sprint("revoked: ", view.Describe(h.Reason)))
+				t.Error(fmt.Sprint("revoked: ", wording.Describe(h.Reason)))
 			}
 		}
 	})

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"matriarch/internal/config"
-	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/turn"
 )
@@ -95,7 +95,7 @@ func TestHooks(t *testing.T) {
 	}
 	refused := false
 	for _, h := range c.State().History[0] {
-		refused = refused || h.Kind == "released" && strings.Contains(view.Describe(h.Reason), "pre_promote")
+		refused = refused || h.Kind == "released" && strings.Contains(wording.Describe(h.Reason), "pre_promote")
 	}
 	if !refused {
 		t.Errorf("the history does not tell who refused: %+v", c.State().History[0])

@@ -16,6 +16,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/pgtest"
 	"matriarch/test/harness/turn"
@@ -149,7 +150,7 @@ func TestRestoreInterrupted(t *testing.T) {
 
 func allOfOneAge(c *cluster.Cluster, final bool) {
 	c.T.Helper()
-	want, failed := "past", view.Describe(c.GroupState(0).LastRestore.Reason)
+	want, failed := "past", wording.Describe(c.GroupState(0).LastRestore.Reason)
 	if failed != "" && !final {
 		want = "present"
 	}

@@ -12,6 +12,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/turn"
 )
@@ -52,7 +53,7 @@ func waitSick(c *cluster.Cluster, n *cluster.Node, reason string) {
 // taken tells how often the group was taken from an unhealthy primary, by its history.
 func taken(c *cluster.Cluster) (n int) {
 	for _, h := range c.State().History[0] {
-		if h.Kind == "revoked" && strings.Contains(view.Describe(h.Reason), "is unhealthy: ") || h.Kind == fsm.EventOperationBegun && h.By.Kind == fsm.AuthorHealthCheck {
+		if h.Kind == "revoked" && strings.Contains(wording.Describe(h.Reason), "is unhealthy: ") || h.Kind == fsm.EventOperationBegun && h.By.Kind == fsm.AuthorHealthCheck {
 			n++
 		}
 	}

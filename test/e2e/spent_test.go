@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"matriarch/fsm"
-	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 	"matriarch/pgmanager/fence"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/turn"
@@ -47,7 +47,7 @@ func TestSpentEpoch(t *testing.T) {
 	w.WaitAck()
 	told := false
 	for _, h := range c.State().History[0] {
-		told = told || h.Kind == "released" && h.Epoch == spent && strings.Contains(view.Describe(h.Reason), "used up")
+		told = told || h.Kind == "released" && h.Epoch == spent && strings.Contains(wording.Describe(h.Reason), "used up")
 	}
 	if !told {
 		t.Errorf("the history does not tell why %s was given back: %+v", spent, c.State().History[0])

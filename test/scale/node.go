@@ -21,7 +21,6 @@ import (
 	"matriarch/internal/hooks"
 	"matriarch/internal/leader"
 	"matriarch/internal/peer"
-	"matriarch/internal/view"
 	"matriarch/transport"
 	"matriarch/transport/pki"
 )
@@ -113,7 +112,7 @@ func (h *host) add(i int, first *fsm.Bootstrap) (*node, error) {
 	dialer := &transport.Dialer{Network: n.wire, Identity: identity}
 	rpc := transport.NewRPCServer(nil)
 	n.client = transport.NewClient(dialer)
-	n.duties = leader.New(leader.Config{Describe: view.Describe, Recruiter: recruiter{n}, Log: log})
+	n.duties = leader.New(leader.Config{Recruiter: recruiter{n}, Log: log})
 	dir := h.Dir
 	if i >= voters {
 		dir = h.Memory
@@ -144,8 +143,7 @@ func (h *host) add(i int, first *fsm.Bootstrap) (*node, error) {
 	}
 	pg := n.server
 	n.agent = agent.New(agent.Config{
-		Describe: view.Describe,
-		Self:     m.ID, Control: control{n}, Sentinel: sentinel{pg}, Peers: peers{n.client}, Clock: clock, Log: log,
+		Self: m.ID, Control: control{n}, Sentinel: sentinel{pg}, Peers: peers{n.client}, Clock: clock, Log: log,
 		Observer: pg, Recorder: pg, Configurator: pg, Rebuilder: pg, Replayer: pg, Promoter: pg, Slots: pg,
 		Shutdown: pg, EndSenders: pg.EndSenders, RepairRoles: pg.RepairRoles, Probe: pg.Probe, CheckDisks: pg.Disks,
 		Hooks: &hooks.Runner{},

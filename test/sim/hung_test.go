@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 )
 
 // TestHungHolder: a primary whose log cannot be flushed any more loses the lease while its processes are still there. Nothing acknowledged
@@ -45,7 +45,7 @@ func (s *scene) hungHolder() string {
 		return "nobody takes over while the disk hangs: writes wait"
 	}
 	if !slices.ContainsFunc(w.known().History[0], func(h fsm.HistoryEntry) bool {
-		return h.Kind == "revoked" && strings.Contains(view.Describe(h.Reason), "is unhealthy: ")
+		return h.Kind == "revoked" && strings.Contains(wording.Describe(h.Reason), "is unhealthy: ")
 	}) {
 		return fmt.Sprintf("the lease went to %s, but not for sickness", next.name)
 	}

@@ -19,7 +19,6 @@ import (
 	"matriarch/internal/hooks"
 	"matriarch/internal/leader"
 	"matriarch/internal/peer"
-	"matriarch/internal/view"
 	"matriarch/transport"
 	"matriarch/transport/pki"
 )
@@ -173,7 +172,7 @@ func (m *machine) startAgent(first *fsm.Bootstrap) error {
 	for _, o := range w.machines {
 		seeds[o.id] = o.host + ":7400"
 	}
-	p.cond = leader.New(leader.Config{Describe: view.Describe, Recruiter: recruiter{p}, Planner: planner{p}, Log: log})
+	p.cond = leader.New(leader.Config{Recruiter: recruiter{p}, Planner: planner{p}, Log: log})
 	p.node, err = consensus.Open(consensus.Config{
 		ID: m.id, Name: m.name, Advertise: m.host + ":7400", Dir: m.raftDir(), Seeds: seeds,
 		Mux: mux, Dialer: dialer, RPC: rpc,
@@ -209,7 +208,6 @@ func (m *machine) startAgent(first *fsm.Bootstrap) error {
 	}
 	pg := executor{m.server, &p.gate}
 	p.agent = agent.New(agent.Config{
-		Describe: view.Describe,
 		Observer: pg, Recorder: pg, Configurator: pg, Rebuilder: pg, Replayer: pg, Promoter: pg, Slots: pg,
 		Shutdown: pg, EndSenders: pg.EndSenders, RepairRoles: pg.RepairRoles, Probe: pg.Probe, CheckDisks: pg.Disks,
 		Self: m.id, Control: control{p}, Sentinel: port{m, &p.gate}, Peers: control{p},

@@ -6,7 +6,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 )
 
 // The faults in this file take from the group something that it once knew. Each leaves the last holder of the lease
@@ -159,7 +159,7 @@ func (n *nemesis) endMaintenanceWith(next *machine) {
 			state = withoutFlushPositions(state)
 		}
 	}
-	err := decide.CheckMaintenanceEnd(state, end, summaries, view.Describe)
+	err := decide.CheckMaintenanceEnd(state, end, summaries, wording.Describe)
 	if err == nil {
 		w.byID(g.Lease.Holder).server.isAbandoned = true
 	}

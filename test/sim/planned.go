@@ -10,6 +10,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/leader"
+	"matriarch/internal/view/wording"
 )
 
 // planner is the part of planned work that looks at servers and makes clients wait, on the model.
@@ -48,7 +49,7 @@ func (pl planner) Check(ctx context.Context, _ uint64, s *fsm.State, g fsm.Group
 			}
 			young = young || !ok && ago < decide.AliveWithin
 		}
-		to, err := decide.ChooseCandidate(s, g, g.Op.To, heard, nil)
+		to, err := decide.ChooseCandidate(s, g, g.Op.To, heard, wording.Describe)
 		if err == nil || !young || pause(ctx, 50*time.Millisecond) != nil {
 			return to, err
 		}

@@ -56,7 +56,6 @@ type Checker struct {
 	// OnChange is called when the result of Fault has changed.
 	OnChange func()
 	Log      *slog.Logger
-	Describe decide.Describer
 
 	published atomic.Pointer[fsm.Condition]
 
@@ -203,9 +202,9 @@ func (c *Checker) evaluate(began time.Time) {
 func (c *Checker) publish(before, now fsm.Condition) {
 	c.published.Store(&now)
 	if now.Code != "" {
-		c.Log.Error("the server is unhealthy", "reason", c.Describe.Text(now))
+		c.Log.Error("the server is unhealthy", "reason", wording.Describe(now))
 	} else {
-		c.Log.Info("the server is healthy again", "was", c.Describe.Text(before))
+		c.Log.Info("the server is healthy again", "was", wording.Describe(before))
 	}
 	c.OnChange()
 }

@@ -144,11 +144,10 @@ func TestLogWordsTheFault(t *testing.T) {
 	var log strings.Builder
 	c := &Checker{
 		OnChange: func() {}, Log: slog.New(slog.NewTextHandler(&log, nil)),
-		Describe: func(d fsm.Describable) string { return "the sentence of " + string(d.AsReason().Code) },
 	}
 	c.publish(fsm.Condition{}, fsm.FaultWALHangs.With())
 	c.publish(fsm.FaultWALHangs.With(), fsm.Condition{})
-	if strings.Count(log.String(), "the sentence of wal_hangs") != 2 {
+	if strings.Count(log.String(), "a WAL write does not finish") != 2 {
 		t.Error(log.String())
 	}
 }

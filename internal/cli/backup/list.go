@@ -131,7 +131,7 @@ func (b groupBackups) render(w tty.Stream) {
 		w.Linef("The last one failed at %s: %s", render.Time(b.Last.Ended), view.EndingText(b.Last.Ending))
 	}
 	if t := b.Tested; t != nil && !t.Succeeded() {
-		w.Linef("The last restore test failed at %s: %s", render.Time(t.Ended), view.Describe(t.Reason))
+		w.Linef("The last restore test failed at %s: %s", render.Time(t.Ended), wording.Describe(t.Reason))
 	} else if t != nil {
 		w.Linef("The last restore test, at %s, passed in %s.", render.Time(t.Ended),
 			t.Ended.Sub(t.At).Round(time.Second))

@@ -88,7 +88,7 @@ func validateFile(c *cli.Context, f *cmdutil.Factory) error {
 	}
 	f.Note(pgconf.WarnIfLocalClientsExcluded(cfg.PostgreSQL.HBA)...)
 	f.Note(pgconf.WarnOfWeakHBALines(cfg.PostgreSQL.HBA)...)
-	f.Note(view.Describe(serverconfig.FindOwnExposure(c.Context, cfg)))
+	f.Note(wording.Describe(serverconfig.FindOwnExposure(c.Context, cfg)))
 	return f.Done("%s is valid", file)
 }
 

@@ -14,7 +14,7 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
 	"matriarch/internal/serverconfig"
-	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/adopt"
 	pghost "matriarch/pgmanager/host"
@@ -115,7 +115,7 @@ func inspectAdoptedData(
 		err := m.Adopter.Adopt(ctx, a)
 		if err == nil {
 			f.Note(append(a.Notes, pgconf.WarnOfWeakHBALines(a.HBA)...)...)
-			f.Note(view.Describe(serverconfig.FindOwnExposure(ctx, *cfg)))
+			f.Note(wording.Describe(serverconfig.FindOwnExposure(ctx, *cfg)))
 		}
 		return err
 	}

@@ -17,6 +17,7 @@ import (
 	"matriarch/internal/serverconfig"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 	"matriarch/transport"
 )
 
@@ -82,7 +83,7 @@ func doctorRequest(ctx context.Context, f *cmdutil.Factory, opts doctorOptions) 
 	}
 	if !opts.localOnly && q.Configured && q.ConfigErr == "" {
 		addClusterFacts(ctx, f, &q)
-		if exposure := view.Describe(serverconfig.FindOwnExposure(ctx, q.Config)); exposure != "" && q.AgentPID == 0 {
+		if exposure := wording.Describe(serverconfig.FindOwnExposure(ctx, q.Config)); exposure != "" && q.AgentPID == 0 {
 			q.AccessProblems = append(q.AccessProblems, exposure)
 		}
 	}

@@ -16,6 +16,7 @@ import (
 	"matriarch/internal/progress"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 )
 
 func explainCommand(f *cmdutil.Factory) *cli.Command {
@@ -85,7 +86,7 @@ func nodeExplanation(n fsm.Node, own view.Status) (explanation, error) {
 	}
 	return explanation{
 		Subject: n.Name, Answer: describeNode(n, own), Rule: self.Rule, Name: self.Name,
-		Reason: self.Reason, Without: view.Describe(self.Report.Conditions.Find(fsm.SettingsReverted)),
+		Reason: self.Reason, Without: wording.Describe(self.Report.Conditions.Find(fsm.SettingsReverted)),
 		Since: self.Since, Decisions: self.Past,
 	}, nil
 }

@@ -12,6 +12,7 @@ import (
 	"matriarch/internal/progress"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 )
 
 // groupAction returns the action of a procedure that works on the group which --group selects.
@@ -54,7 +55,7 @@ func (p printer) printOperation(g fsm.GroupID, op fsm.Operation) {
 		worded := struct {
 			fsm.Operation
 			Detail string `json:"detail,omitempty"`
-		}{op, view.Describe(op.Reason)}
+		}{op, wording.Describe(op.Reason)}
 		_ = p.f.Print(worded, func(w tty.Stream) { fmt.Fprintln(w, view.EndingText(op.Ending)) })
 		return
 	}

@@ -13,6 +13,7 @@ import (
 	"matriarch/internal/cli/render"
 	"matriarch/internal/ops"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 )
 
 func switchoverCommand(f *cmdutil.Factory) *cli.Command {
@@ -85,7 +86,7 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.Group)
 }
 
 func switchoverQuestion(st view.Status, g fsm.Group, op fsm.Operation) string {
-	to, err := decide.ChooseSwitchoverCandidate(st.State, g, op.To, st.Heard, view.Describe)
+	to, err := decide.ChooseSwitchoverCandidate(st.State, g, op.To, st.Heard, wording.Describe)
 	text := primaryChangeText(st, g, cmp.Or(to, op.To))
 	switch {
 	case !op.Due.IsZero():

@@ -21,6 +21,7 @@ import (
 	"matriarch/internal/postgres"
 	"matriarch/internal/serverconfig"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/settings"
@@ -147,7 +148,7 @@ func (n *DatabaseNode) reinit(ctx context.Context, r agent.ReinitRequest) error 
 	}
 	if last := n.Env.State().Groups[src.Group].Backups.Last; r.OneCopy && last.FoundDamageOn(src.ID) {
 		return fmt.Errorf("--one-copy would delete data that may be the only intact copy: "+
-			"the last backup, of the source %s, failed: %s", src.Name, view.Describe(last.Reason))
+			"the last backup, of the source %s, failed: %s", src.Name, wording.Describe(last.Reason))
 	}
 	if err := n.Postgres.Rebuilder.CheckCloneSpace(ctx, src, r.Options()); err != nil {
 		return err

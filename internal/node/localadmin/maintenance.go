@@ -8,7 +8,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/peer"
-	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 	"matriarch/transport/rpc"
 )
 
@@ -44,7 +44,7 @@ func (n *DatabaseNode) endMaintenance(ctx context.Context, end fsm.MaintenanceSe
 	}
 	others.Wait()
 	ask(s.Nodes[next])
-	if err := decide.CheckMaintenanceEnd(s, end, summaries, view.Describe); err != nil {
+	if err := decide.CheckMaintenanceEnd(s, end, summaries, wording.Describe); err != nil {
 		return fsm.Result{Reason: "nothing was changed: " + err.Error()}, nil //nolint:nilerr // A refusal is a Result.
 	}
 	end.Number = g.Maintenance.Number

@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 )
 
 // TestWitness: a primary is called dead only by who had the time to find out.
@@ -43,7 +43,7 @@ func TestWitness(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				began := time.Now()
 				p, err := checkPrimary(t.Context(), c.port, c.heard)
-				took, says := time.Since(began), view.Describe(p.Finding)
+				took, says := time.Since(began), wording.Describe(p.Finding)
 				time.Sleep(3 * probeTimeout) // Let the slow goroutines finish.
 				if err != nil {
 					says = err.Error()

@@ -15,7 +15,6 @@ import (
 	"matriarch/internal/node/env"
 	"matriarch/internal/peer"
 	"matriarch/internal/poll"
-	"matriarch/internal/view"
 	"matriarch/internal/view/wording"
 	"matriarch/transport/rpc"
 )
@@ -57,7 +56,7 @@ func (pl Planner) Check(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 // refusal is an error that the history stores as a typed reason.
 type refusal struct{ fsm.Reason }
 
-func (r refusal) Error() string { return view.Describe(r.Reason) }
+func (r refusal) Error() string { return wording.Describe(r.Reason) }
 
 // checkSlotsCopied refuses a candidate that does not have all logical slots yet.
 func checkSlotsCopied(to fsm.Node) error {
@@ -81,7 +80,7 @@ func (pl Planner) chooseCandidate(
 	}
 	for end := time.Now().Add(candidateTimeout); ; {
 		heard := pl.Env.LastSeen(s)
-		to, err := choose(s, g, asked, heard, view.Describe)
+		to, err := choose(s, g, asked, heard, wording.Describe)
 		mayImprove := false
 		for _, m := range s.Members(g.ID) {
 			ago, ok := heard[m.ID]

@@ -24,6 +24,7 @@ import (
 	"matriarch/internal/leader"
 	"matriarch/internal/ui"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 	"matriarch/transport/rpc"
 )
 
@@ -138,8 +139,8 @@ func (c *Cluster) status(id fsm.NodeID) view.Status {
 		st.Heard[id] = 12 * time.Second
 	}
 	for id, g := range s.Groups {
-		p := decide.Cluster(decide.GroupView{Describe: view.Describe, State: s, Group: g, SinceKeepalive: st.Heard, RecruitingFor: 12 * time.Second})
-		d := leader.Decision{At: c.Now, Rule: p.Rule, Name: p.Name, Reason: p.Reason, Class: p.Class}
+		p := decide.Cluster(decide.GroupView{State: s, Group: g, SinceKeepalive: st.Heard, RecruitingFor: 12 * time.Second})
+		d := leader.Decision{At: c.Now, Rule: p.Rule, Name: p.Name, Reason: wording.Describe(p.Reason), Class: p.Class}
 		d.Past = []leader.Decision{d}
 		st.Plans[id] = d
 	}
@@ -159,7 +160,7 @@ func (c *Cluster) Send(_ context.Context, to fsm.Node, m *rpc.Method, req, resp 
 		*out = c.status(to.ID)
 	case *fsm.NodeID:
 		q := req.(admin.SwitchQuestion)
-		*out, err = decide.ChooseSwitchoverCandidate(c.State, c.State.Groups[q.Group], q.To, c.status(to.ID).Heard, view.Describe)
+		*out, err = decide.ChooseSwitchoverCandidate(c.State, c.State.Groups[q.Group], q.To, c.status(to.ID).Heard, wording.Describe)
 	case *[]admin.CitusAnswer:
 		c.Calls[m.Name]++
 		*out = citusAnswers()

@@ -1,11 +1,11 @@
-package view
+package wording
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 
 	"matriarch/fsm"
-	"matriarch/internal/view/wording"
 )
 
 // reasonFormats has the wording of each reason. The verbs stand for its arguments, in order.
@@ -131,7 +131,7 @@ func Describe(value fsm.Describable) string {
 	for _, arg := range r.Args {
 		texts = append(texts, Describe(arg))
 	}
-	format, isReason := reasonFormats[r.Code]
+	format := cmp.Or(reasonFormats[r.Code], decisionFormats[r.Code])
 	var fields [4]string
 	copy(fields[:], texts)
 	switch {
@@ -139,11 +139,11 @@ func Describe(value fsm.Describable) string {
 		return strings.Join(texts, "; ")
 	case r.Code == fsm.ReasonAuthor:
 		by := fsm.Author{Kind: fsm.AuthorKind(fields[0]), Name: fields[1], Host: fields[2], Reason: fields[3]}
-		return wording.Author(by)
+		return Author(by)
 	case r.Code == fsm.ReasonRefused:
 		return strings.Replace(fields[0], "{by}", fields[1], 1)
-	case !isReason:
-		return renderCondition(fsm.Condition{Code: fsm.ConditionCode(r.Code), Args: fields}).sentence
+	case format == "":
+		return Condition(fsm.Condition{Code: fsm.ConditionCode(r.Code), Args: fields}).Sentence
 	}
 	args := make([]any, strings.Count(format, "%s")) // A lying node may send too few or too many arguments.
 	for i := range args {

@@ -1,4 +1,4 @@
-package view_test
+package wording_test
 
 import (
 	"os"
@@ -7,15 +7,15 @@ import (
 	"testing"
 
 	"matriarch/fsm"
-	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 )
 
 func TestEveryReasonHasWording(t *testing.T) {
-	source, err := os.ReadFile("../../fsm/reason.go")
+	source, err := os.ReadFile("../../../fsm/reason.go")
 	if err != nil {
 		t.Fatal(err)
 	}
-	conditions, err := os.ReadFile("../../fsm/condition.go")
+	conditions, err := os.ReadFile("../../../fsm/condition.go")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -29,7 +29,7 @@ func TestEveryReasonHasWording(t *testing.T) {
 		}
 		code := fsm.ReasonCode(m[2])
 		for _, r := range []fsm.Reason{code.With(), code.With(1, 2, 3, 4, 5, 6, 7, 8, 9)} {
-			if text := view.Describe(r); strings.Contains(text, "%") || strings.Contains(text, "does not know") {
+			if text := wording.Describe(r); strings.Contains(text, "%") || strings.Contains(text, "does not know") {
 				t.Errorf("%s: %s", code, text)
 			}
 		}
@@ -44,10 +44,10 @@ func TestDescribeNestedReasons(t *testing.T) {
 	for want, r := range map[string]fsm.Reason{
 		"": {},
 		"db1 has been silent for 1s, and db2: its port: no answer within 300 ms; db3: 100%s": fsm.ReasonHolderSilent.With("db1", "1s", probes),
-		"cancelled by the stop of db1":              fsm.ReasonCancelled.With(stop),
-		"db1 is unhealthy: " + view.Describe(fault): fsm.ReasonHolderUnhealthy.With("db1", fault),
+		"cancelled by the stop of db1":                 fsm.ReasonCancelled.With(stop),
+		"db1 is unhealthy: " + wording.Describe(fault): fsm.ReasonHolderUnhealthy.With("db1", fault),
 	} {
-		if got := view.Describe(r); got != want {
+		if got := wording.Describe(r); got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}
@@ -57,13 +57,13 @@ func TestDescribeNestedReasons(t *testing.T) {
 func TestSentinelsReasonsMatchItsLog(t *testing.T) {
 	calls := 0
 	for _, name := range []string{"sentinel.go", "handle.go"} {
-		source, err := os.ReadFile("../../pgmanager/fence/" + name)
+		source, err := os.ReadFile("../../../pgmanager/fence/" + name)
 		if err != nil {
 			t.Fatal(err)
 		}
 		for _, m := range regexp.MustCompile(`setReason\("(\w+)", "([^"]+)"`).FindAllStringSubmatch(string(source), -1) {
 			calls++
-			if got := view.Describe(fsm.ReasonCode(m[1]).With("%s", "%s")); got != m[2] {
+			if got := wording.Describe(fsm.ReasonCode(m[1]).With("%s", "%s")); got != m[2] {
 				t.Errorf("%s: the history says %q, and the sentinel's log %q", m[1], got, m[2])
 			}
 		}

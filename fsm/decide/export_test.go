@@ -1,4 +1,0 @@
-package decide
-
-// DescribeForTest is view.Describe, which only the external test package can import.
-var DescribeForTest Describer
