@@ -89,6 +89,7 @@ linters:
             - go.etcd.io/bbolt
             - golang.org/x/sync
             - golang.org/x/sys
+            - matriarch/internal/view/wording$ # for its log
             - matriarch/fsm
             - matriarch/transport
             - matriarch/consensus
@@ -142,6 +143,10 @@ linters:
             - matriarch/internal/poll$
             - matriarch/internal/pgsql$
             - matriarch/internal/view/citusview$
+        wording:
+          list-mode: strict
+          files: ["**/internal/view/wording/*.go", "!$test"]
+          allow: [$gostd, matriarch/fsm$, matriarch/pgmanager/pgconf$]
         citusview:
           list-mode: strict
           files: ["**/internal/view/citusview/*.go", "!$test"]
@@ -189,8 +194,7 @@ linters:
             - matriarch/internal/ops$
             - matriarch/internal/ops/citusops$
             - matriarch/internal/poll$
-            - matriarch/internal/view$
-            - matriarch/internal/view/citusview$
+            - matriarch/internal/view
         ops:
           list-mode: lax
           files: ["**/internal/ops/*.go", "**/internal/ops/*/*.go", "!$test"]

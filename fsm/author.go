@@ -19,10 +19,10 @@ const (
 // Author says who has requested a change. The zero value means nobody. In a user's command, the node that has
 // authenticated the user replaces every value of this type.
 type Author struct {
-	Kind   AuthorKind `json:"kind"`
-	Name   string     `json:"name,omitempty"`
-	Host   string     `json:"host,omitempty"`
-	Reason string     `json:"reason,omitempty"`
+	Kind    AuthorKind `json:"kind"`
+	Name    string     `json:"name,omitempty"`
+	Host    string     `json:"host,omitempty"`
+	Comment string     `json:"reason,omitempty"`
 }
 
 // UserAuthor returns the author of the changes that a user makes on the command line.

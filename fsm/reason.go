@@ -148,7 +148,7 @@ func (c Condition) AsReason() Reason {
 }
 
 // AsReason implements Describable.
-func (a Author) AsReason() Reason { return ReasonAuthor.With(a.Kind, a.Name, a.Host, a.Reason) }
+func (a Author) AsReason() Reason { return ReasonAuthor.With(a.Kind, a.Name, a.Host, a.Comment) }
 
 // Quote returns a reason that consists of an error's message. An empty message gives the zero Reason.
 func Quote(message string) Reason { return Reason{Value: message} }

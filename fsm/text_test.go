@@ -206,8 +206,8 @@ func TestRememberedRefusalsAreShort(t *testing.T) {
 	long := strings.Repeat("<\x1b", 4000)
 	s, _ = play(t, s, RecordRequest{By: Author{AuthorKind(long), long, long, long}})
 	by := s.History[0][len(s.History[0])-1].By
-	if size := encodedSize(t, by); by.Name == "" || size > 4200 || strings.Contains(by.Reason, "\x1b") {
-		t.Errorf("an author has %d bytes: %.40q", size, by.Reason)
+	if size := encodedSize(t, by); by.Name == "" || size > 4200 || strings.Contains(by.Comment, "\x1b") {
+		t.Errorf("an author has %d bytes: %.40q", size, by.Comment)
 	}
 }
 

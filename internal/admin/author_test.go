@@ -51,7 +51,7 @@ func forgeAuthors(t *testing.T, v reflect.Value) (count int) {
 		v.SetMapIndex(reflect.Zero(v.Type().Key()), value)
 	case reflect.Struct:
 		if by, ok := reflect.TypeAssert[*fsm.Author](v.Addr()); ok {
-			*by = fsm.Author{Kind: "forged", Name: "forged", Host: "forged", Reason: "forged"}
+			*by = fsm.Author{Kind: "forged", Name: "forged", Host: "forged", Comment: "forged"}
 			return 1
 		}
 		for f, value := range v.Fields() {

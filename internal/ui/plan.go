@@ -115,7 +115,7 @@ func (p *screen) buildPlan(ctx context.Context, options url.Values, reason strin
 	}
 	a.runner = &ops.Runner{
 		Client: ops.Local{Node: p.s.cfg.Source, Authorize: authorize}, Now: p.s.now,
-		By: fsm.Author{Kind: fsm.AuthorPage, Name: p.Who.Name, Host: clientHost(p.r), Reason: reason},
+		By: fsm.Author{Kind: fsm.AuthorPage, Name: p.Who.Name, Host: clientHost(p.r), Comment: reason},
 	}
 	if err := actions[p.r.PathValue("action")](a, ctx); err != nil || a.cmd == nil {
 		return a, err

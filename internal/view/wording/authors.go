@@ -12,8 +12,8 @@ func Author(a fsm.Author) string {
 	case fsm.AuthorREST:
 		return "http client " + a.Host
 	case fsm.AuthorPage:
-		if a.Reason != "" {
-			a.Host += ": " + a.Reason
+		if a.Comment != "" {
+			a.Host += ": " + a.Comment
 		}
 		return a.Name + " (web page, " + a.Host + ")"
 	case fsm.AuthorNodeStop:

@@ -14,7 +14,7 @@ func TestAuthor(t *testing.T) {
 		"root@h1":                                {Kind: fsm.AuthorAccount, Name: "root", Host: "h1"},
 		"http client ::1":                        {Kind: fsm.AuthorREST, Host: "::1"},
 		"anna (web page, ::1)":                   {Kind: fsm.AuthorPage, Name: "anna", Host: "::1"},
-		"anna (web page, ::1: why)":              {Kind: fsm.AuthorPage, Name: "anna", Host: "::1", Reason: "why"},
+		"anna (web page, ::1: why)":              {Kind: fsm.AuthorPage, Name: "anna", Host: "::1", Comment: "why"},
 		"the stop of db1":                        {Kind: fsm.AuthorNodeStop, Name: "db1"},
 		"matriarch":                              {Kind: fsm.AuthorMatriarch},
 		"matriarch, as the primary is unhealthy": {Kind: fsm.AuthorHealthCheck},

@@ -138,11 +138,15 @@ func Describe(value fsm.Describable) string {
 	case r.Code == fsm.ReasonList:
 		return strings.Join(texts, "; ")
 	case r.Code == fsm.ReasonAuthor:
-		by := fsm.Author{Kind: fsm.AuthorKind(fields[0]), Name: fields[1], Host: fields[2], Reason: fields[3]}
+		by := fsm.Author{Kind: fsm.AuthorKind(fields[0]), Name: fields[1], Host: fields[2], Comment: fields[3]}
 		return Author(by)
 	case r.Code == fsm.ReasonRefused:
 		return strings.Replace(fields[0], "{by}", fields[1], 1)
 	case format == "":
+		// A condition has only plain arguments. Its sentence may quote one, which would double nested text at each level.
+		for i := range min(len(fields), len(r.Args)) {
+			fields[i] = r.Args[i].Value
+		}
 		return Condition(fsm.Condition{Code: fsm.ConditionCode(r.Code), Args: fields}).Sentence
 	}
 	args := make([]any, strings.Count(format, "%s")) // A lying node may send too few or too many arguments.

@@ -72,3 +72,29 @@ func TestSentinelsReasonsMatchItsLog(t *testing.T) {
 		t.Error("no reasons found")
 	}
 }
+
+// A lying node can store any code at any depth, and every node describes the stored reason.
+func TestDescribeDoesNotAmplifyNestedReasons(t *testing.T) {
+	const depth, maxBytesPerLevel = 16, 1000
+	var source []byte
+	for _, file := range []string{"../../../fsm/reason.go", "../../../fsm/condition.go", "decisions.go"} {
+		content, err := os.ReadFile(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		source = append(source, content...)
+	}
+	for _, code := range regexp.MustCompile(`"(\w+)"`).FindAllSubmatch(source, -1) {
+		for position := range 4 {
+			reason := fsm.Quote(`"`)
+			for range depth {
+				args := []any{"1", "1", "1", "1"}
+				args[position] = reason
+				reason = fsm.ReasonCode(code[1]).With(args...)
+			}
+			if size := len(wording.Describe(reason)); size > depth*maxBytesPerLevel {
+				t.Errorf("%s nested in argument %d: %d bytes", code[1], position+1, size)
+			}
+		}
+	}
+}
