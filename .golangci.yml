@@ -194,6 +194,7 @@ linters:
             - matriarch/internal/ops$
             - matriarch/internal/ops/citusops$
             - matriarch/internal/poll$
+            - matriarch/internal/progress$
             - matriarch/internal/view
         ops:
           list-mode: lax
