@@ -9,7 +9,7 @@ import (
 )
 
 // Condition is a fact that a node reports about itself, usually something that an operator should correct. The code
-// that finds the fact creates the condition, and it reaches the Report unchanged. Package view has its sentence.
+// that finds the fact creates the condition, and it reaches the Report unchanged. Package wording has its sentence.
 //
 // Decisions depend on the code alone. The arguments are for display, and viewers may read them, so they must not
 // contain secrets. They must not change while the fact lasts, because every change is replicated.
@@ -106,8 +106,10 @@ const (
 
 // Conditions of the agent, the sentinel and the archiver.
 const (
-	CannotPromote     ConditionCode = "cannot_promote" // error, by a required watchdog, watchdog not reported
-	StartFails        ConditionCode = "start_fails"    // PostgreSQL was started more than twice and has not answered.
+	// CannotPromote has the arguments: error, whether a required watchdog has failed, whether its state is unknown.
+	CannotPromote ConditionCode = "cannot_promote"
+
+	StartFails        ConditionCode = "start_fails" // PostgreSQL was started more than twice and has not answered.
 	WeakFence         ConditionCode = "weak_fence"
 	WatchdogEnabled   ConditionCode = "watchdog_enabled" // mode, state, error, cannot be stopped
 	WatchdogFailed    ConditionCode = "watchdog_failed"  // mode, state, error, not reported

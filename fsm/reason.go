@@ -6,8 +6,8 @@ import (
 	"slices"
 )
 
-// Reason says why something was decided or has failed. It is either a code with arguments, which package view words,
-// or a plain value. Reasons are only displayed: no decision depends on their content.
+// Reason says why something was decided or has failed. It is either a code with arguments, which package wording turns
+// into a sentence, or a plain value. Reasons are only displayed: no decision depends on their content.
 type Reason struct {
 	Code ReasonCode `json:"code,omitempty"`
 	Args []Reason   `json:"args,omitempty"`
@@ -26,7 +26,7 @@ const (
 	ReasonPair    ReasonCode = "pair"     // two items of an enumeration
 	ReasonAndMore ReasonCode = "and_more" // items, number of omitted items
 	ReasonAuthor  ReasonCode = "author"   // the fields of an Author
-	ReasonRefused ReasonCode = "refused"  // Result.Reason, Result.By
+	ReasonRefused ReasonCode = "refused"  // Result.Reason, Result.By, and optionally the fields of Result.Hint
 )
 
 // These codes explain an election.
@@ -136,7 +136,7 @@ const (
 	ReasonAwaitingSwap      ReasonCode = "awaiting_swap"      // node
 )
 
-// Describable is a typed value that package view can word.
+// Describable is a typed value that package wording can turn into a sentence.
 type Describable interface{ AsReason() Reason }
 
 // AsReason implements Describable.

@@ -55,7 +55,7 @@ const (
 	StateEndingMaintenance    NodeState = "ending the maintenance"
 	StateWatching             NodeState = "watching"
 	StateReplacingSentinel    NodeState = "starting another sentinel"
-	StateIdle                 NodeState = "nothing"
+	StateUnknownAction        NodeState = "nothing"
 )
 
 // IsRebuilding reports whether the data directory is being cloned or rewound.

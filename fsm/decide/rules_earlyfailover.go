@@ -112,7 +112,8 @@ func (f GroupFacts) listProbes() fsm.Reason {
 	return fsm.ReasonList.With(parts...)
 }
 
-// earlyFailoverObstacle says why the group could not fail over before the end of the lease and without loss, if so.
+// earlyFailoverObstacle says why the group could not fail over before the end of the lease and without loss.
+// The reason is zero if the group could.
 func (f GroupFacts) earlyFailoverObstacle() fsm.Reason {
 	g := f.Group
 	switch {

@@ -108,7 +108,7 @@ func (a *Agent) jobFor(v decide.View, action decide.Action) job {
 	case decide.ReplaceSentinel:
 		return shortJob(fsm.StateReplacingSentinel, a.maintenance.replaceSentinel)
 	}
-	return shortJob(fsm.StateIdle, func(context.Context) error {
+	return shortJob(fsm.StateUnknownAction, func(context.Context) error {
 		return fmt.Errorf("action %T has no executor", action)
 	})
 }

@@ -134,7 +134,7 @@ func (r *recruiter) checkMayPromise(ctx context.Context, g fsm.Group, e fsm.Epoc
 func (r *recruiter) promise(ctx context.Context, t Topology, e fsm.Epoch) (decide.Recruit, error) {
 	rec := decide.Recruit{
 		Node: r.self, Instance: r.sentinel.Instance(), Promise: e,
-		PromotionObstacle: r.releaser.ineligibleReason(), Fault: r.health.Fault().Code,
+		PromotionObstacle: r.releaser.promotionObstacle(), Fault: r.health.Fault().Code,
 	}
 	local, err := r.store.Local()
 	if err != nil {

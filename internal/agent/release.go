@@ -28,8 +28,8 @@ type refusedPromotion struct {
 	at     time.Time
 }
 
-// ineligibleReason returns why this node must not become primary now, or the zero Condition if it may.
-func (r *releaser) ineligibleReason() fsm.Condition {
+// promotionObstacle returns why this node must not become primary now, or the zero Condition if it may.
+func (r *releaser) promotionObstacle() fsm.Condition {
 	reason := r.sentinel.status().PromotionObstacle
 	if last := r.lastRefusal.Load(); reason.Code == "" && last != nil && time.Since(last.at) <= ineligibleFor {
 		return fsm.CannotPromote.With(last.reason)

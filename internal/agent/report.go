@@ -59,7 +59,7 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 // conditions returns the conditions of the last observation, and those that the agent finds itself.
 func (a *Agent) conditions(v decide.View) fsm.Conditions {
 	found := slices.Clone(a.observed.Conditions)
-	found.Add(v.Sentinel.Watchdog, a.releaser.ineligibleReason())
+	found.Add(v.Sentinel.Watchdog, a.releaser.promotionObstacle())
 	if a.cfg.Expiring != nil {
 		found.Add(a.cfg.Expiring())
 	}

@@ -48,7 +48,8 @@ type primaryChange struct {
 }
 
 // check returns Patroni's error for a request that Patroni would refuse. planErr is the error of
-// PlanSwitchover, which has a fixed place in the order of Patroni's errors.
+// PlanSwitchover, which has a fixed place in the order of Patroni's errors. A failover uses only that error, and
+// discards the plan.
 func (c primaryChange) check(isFailover bool, s *fsm.State, g fsm.Group, planErr error) error {
 	to, isKnown := s.NodeByName(c.Candidate)
 	switch {
@@ -132,11 +133,11 @@ func runPrimaryChange(ctx context.Context, plan *ops.OperationPlan) (answer, err
 		return answer{}, withRefusalStatus(err, http.StatusPreconditionFailed)
 	case !op.Due.IsZero():
 		return answer{http.StatusAccepted, "Switchover scheduled"}, nil
-	case res.Outcome == ops.NoPrimary, res.Outcome == ops.SamePrimary:
+	case res.Primary == ops.NoPrimary, res.Primary == ops.SamePrimary:
 		return answer{}, fmt.Errorf("%s failed: %s", title, reason)
 	}
 	text := fmt.Sprintf("%sed over to %q", strings.TrimSuffix(title, "over"), res.State.Name(primary))
-	if res.Outcome == ops.OtherPrimary {
+	if res.Primary == ops.OtherPrimary {
 		return answer{http.StatusOK, fmt.Sprintf("%s instead of %q", text, res.State.Name(op.To))}, nil
 	}
 	return answer{http.StatusOK, "Successfully " + string(op.Kind[:1]) + text[1:]}, nil

@@ -74,8 +74,8 @@ type Decision struct {
 
 	Index int `json:"-"` // See decide.Decision.Index.
 
-	// cause is turned into Reason only when the decision is logged or requested.
-	cause fsm.Reason
+	// unwordedReason is turned into Reason only when the decision is logged or requested.
+	unwordedReason fsm.Reason
 }
 
 // New returns a Leader, which is idle until Run is called.
@@ -97,7 +97,7 @@ func (l *Leader) StateChanged(prev, next *fsm.State) {
 func (l *Leader) Decisions() map[fsm.GroupID]Decision {
 	decisions := l.unwordedDecisions()
 	for id, d := range decisions {
-		d.Reason = wording.Describe(d.cause)
+		d.Reason = wording.Describe(d.unwordedReason)
 		decisions[id] = d
 	}
 	return decisions
@@ -232,7 +232,7 @@ func (t *term) decideAllGroups(ctx context.Context) (busy bool) {
 			room--
 		}
 		t.stopwatch.setSignsOfLife(id, t.lastSignsOfLife(g))
-		d := Decision{At: time.Now(), Rule: p.Rule, Name: p.Name, cause: p.Reason, Class: p.Class, Index: p.Index}
+		d := Decision{At: time.Now(), Rule: p.Rule, Name: p.Name, unwordedReason: p.Reason, Class: p.Class, Index: p.Index}
 		past := before[id].Past
 		if len(past) == 0 || before[id].Index != p.Index {
 			d.Reason = wording.Describe(p.Reason)

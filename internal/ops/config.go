@@ -207,7 +207,7 @@ func (r *Runner) ChangeGroupSettings(ctx context.Context, st view.Status, set fs
 // PlanAutomaticFailover returns the argument of ChangeGroupSettings that turns a group's automatic failover on or off.
 // It refuses a request that would change nothing.
 func PlanAutomaticFailover(r *Runner, g fsm.Group, on bool) (set fsm.GroupSet, err error) {
-	if g.AutoFailoverOff != on {
+	if isOn := !g.AutoFailoverOff; isOn == on {
 		err = Refusef("automatic failover is %s already", map[bool]string{true: "on", false: "off"}[on])
 	}
 	return fsm.GroupSet{Group: g.ID, Values: fsm.SettingValues{fsm.AutomaticFailover: fmt.Sprint(on)}, By: r.By}, err

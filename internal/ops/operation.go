@@ -49,7 +49,8 @@ func (p *OperationPlan) Run(ctx context.Context) (OperationResult, error) {
 	}
 	res, err := AwaitOperation(ctx, read, p.before, p.Operation, p.OnStep)
 	if abort, isAborted := errors.AsType[*AbortedError](err); isAborted && p.awaitsElection {
-		if err = nil; p.before.Epoch.Less(res.Group.Epoch) {
+		err = nil
+		if p.before.Epoch.Less(res.Group.Epoch) {
 			read = func() (view.Status, error) { return readCluster(ctx, p.r) }
 			res, err = AwaitOperation(ctx, read, p.before, fsm.Operation{Kind: fsm.Failover}, nil)
 		}
@@ -58,24 +59,24 @@ func (p *OperationPlan) Run(ctx context.Context) (OperationResult, error) {
 	switch primary := res.Group.Lease.Holder; {
 	case primary == "":
 	case primary == p.before.Lease.Holder:
-		res.Outcome = SamePrimary
+		res.Primary = SamePrimary
 	case p.Operation.To == "" || primary == p.Operation.To:
-		res.Outcome = RequestedPrimary
+		res.Primary = RequestedPrimary
 	default:
-		res.Outcome = OtherPrimary
+		res.Primary = OtherPrimary
 	}
 	return res, err
 }
 
-// Outcome says which node is a group's primary after an operation.
-type Outcome int
+// PrimaryAfter says which node is a group's primary after an operation.
+type PrimaryAfter int
 
-// These are the outcomes of an operation.
+// These are the possible primaries after an operation.
 const (
-	NoPrimary        Outcome = iota
-	SamePrimary              // The former primary has stayed, or was elected again.
-	RequestedPrimary         // The candidate has taken over, or any standby if the operation names none.
-	OtherPrimary             // A standby other than the candidate has taken over.
+	NoPrimary        PrimaryAfter = iota
+	SamePrimary                   // The former primary has stayed, or was elected again.
+	RequestedPrimary              // The candidate has taken over, or any standby if the operation names none.
+	OtherPrimary                  // A standby other than the candidate has taken over.
 )
 
 // OperationResult describes an operation and its group as they were last seen.
@@ -84,7 +85,7 @@ type OperationResult struct {
 	Group     fsm.Group
 	State     *fsm.State // nil for a scheduled operation
 
-	Outcome Outcome       // set by OperationPlan.Run
+	Primary PrimaryAfter  // set by OperationPlan.Run
 	Abort   *AbortedError // See FailoverOptions.AwaitElection.
 }
 

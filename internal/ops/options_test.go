@@ -71,6 +71,20 @@ func TestRestartRequirements(t *testing.T) {
 	}
 }
 
+func TestRestartOfNodeWithoutPostgresIsNoSuccess(t *testing.T) {
+	st := viewtest.Status(viewtest.Coord1)
+	n := st.State.Nodes[viewtest.Coord2]
+	n.Postgres = ""
+	st.State.Nodes[n.ID] = n
+	r := &Runner{Client: &votersClient{status: st, dead: n.ID}}
+	_, err := r.PlanRestart(t.Context(), st.State, RestartOptions{
+		Groups: []fsm.GroupID{0}, Node: n.ID, RequireHealthy: true,
+	})
+	if !IsError[*RefusedError](err) {
+		t.Errorf("got %v, want a refusal", err)
+	}
+}
+
 func TestPausedGroup(t *testing.T) {
 	r := &Runner{Now: time.Now}
 	for _, isPaused := range []bool{false, true} {
@@ -92,7 +106,7 @@ func TestOperationOutcome(t *testing.T) {
 		kind           fsm.OperationKind // A switchover is aborted.
 		elected        fsm.NodeID
 		awaitsElection bool
-		want           Outcome
+		want           PrimaryAfter
 	}{
 		"candidate":               {fsm.Failover, viewtest.Coord2, false, RequestedPrimary},
 		"other standby":           {fsm.Failover, viewtest.Coord3, false, OtherPrimary},
@@ -112,8 +126,8 @@ func TestOperationOutcome(t *testing.T) {
 			st.State.Groups[0] = g
 			res, err := p.Run(t.Context())
 			wantsError := tc.kind == fsm.Switchover && !tc.awaitsElection
-			if res.Outcome != tc.want || (err != nil) != wantsError || (res.Abort != nil) != tc.awaitsElection {
-				t.Errorf("%s: outcome %d, abort %v, error %v", name, res.Outcome, res.Abort, err)
+			if res.Primary != tc.want || (err != nil) != wantsError || (res.Abort != nil) != tc.awaitsElection {
+				t.Errorf("%s: outcome %d, abort %v, error %v", name, res.Primary, res.Abort, err)
 			}
 		})
 	}

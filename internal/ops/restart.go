@@ -92,7 +92,10 @@ func (r *Runner) PlanRestart(ctx context.Context, s *fsm.State, o RestartOptions
 			return m.Group == n.Group && p.isPrimary(m) && m.Report.LowersLimits
 		})
 		switch version := pgconf.Version(n.Report.PGVersion); {
-		case o.Node != "" && n.ID != o.Node, n.Postgres == "":
+		case o.Node != "" && n.ID != o.Node:
+		case n.Postgres == "" && o.RequireHealthy:
+			return nil, Refusef("%s or its PostgreSQL does not answer", n.Name)
+		case n.Postgres == "":
 		case o.OnlyPending && !n.Report.PendingRestart && !lowersLimits:
 		case o.OlderThan != 0 && (version == 0 || version >= o.OlderThan):
 		case isPrimary && o.SkipPrimaries, !isPrimary && o.SkipStandbys:
@@ -207,7 +210,7 @@ func (p *RestartPlan) restartPrimary(ctx context.Context, n fsm.Node) error {
 	switch {
 	case !p.o.At.IsZero():
 		return nil
-	case res.Outcome != SamePrimary:
+	case res.Primary != SamePrimary:
 		return errors.New("another node became primary")
 	}
 	st, err := p.r.fetchStatus(ctx, n)

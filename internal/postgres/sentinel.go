@@ -243,7 +243,7 @@ func checkWatchdog(w *fence.WatchdogStatus, mode fence.WatchdogMode) (found, obs
 		w = &fence.WatchdogStatus{State: fence.WatchdogFailed}
 	}
 	if w.State != fence.WatchdogFailed {
-		return fsm.WatchdogEnabled.With(mode, w.State, w.Problem, w.Stuck), obstacle
+		return fsm.WatchdogEnabled.With(mode, w.State, w.Problem, w.Unstoppable), obstacle
 	}
 	if mode == fence.WatchdogRequired {
 		obstacle = fsm.CannotPromote.With(w.Problem, true, isUnreported)

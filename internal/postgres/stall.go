@@ -125,7 +125,7 @@ func (d *stallDetector) queryPrimary(ctx context.Context, primary fsm.Node, o pg
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.stall.recordAnswer(primary.ID, o.Position, err == nil && !hasWAL, refusal, time.Now())
-	if err != nil {
+	if err != nil && d.stall.upstream == primary.ID && d.stall.lsn == o.Position {
 		d.stall.readyAnswers = 0 // A failed query does not show that the primary can serve the standby.
 	}
 }

@@ -155,8 +155,8 @@ func (p *screen) why() {
 		self := cmp.Or(p.selves[n.ID], &view.Self{Reason: "it does not answer"})
 		ready := either(p.isStale(), "unknown", "no: the group has no primary")
 		if g.Held() && !p.isStale() {
-			why := wording.Describe(decide.TakeoverObstacle(s, g, n, p.st.Heard))
-			ready = either(why == "", "yes", "no: "+why)
+			obstacle := decide.TakeoverObstacle(s, g, n, p.st.Heard)
+			ready = either(obstacle.IsZero(), "yes", "no: "+wording.Describe(obstacle))
 		}
 		b.Members.add(n.Name, self.Reason, ready, self.Rule)
 	}

@@ -35,13 +35,14 @@ type WatchdogRequest struct {
 	Device string       `json:"device"` // absolute path
 }
 
-// WatchdogStatus is the watchdog as the sentinel has it; a sentinel that was told nothing, or off, shows none.
+// WatchdogStatus is the state of the sentinel's watchdog. A sentinel reports none if the watchdog is off or has not
+// been configured yet.
 type WatchdogStatus struct {
 	WatchdogRequest
-	State     WatchdogState `json:"state"`
-	TimeoutMS int64         `json:"timeout_ms,omitempty"` // the device's, while it is open
-	Problem   string        `json:"problem,omitempty"`
-	Stuck     bool          `json:"stuck,omitempty"` // The driver cannot be stopped (nowayout).
+	State       WatchdogState `json:"state"`
+	TimeoutMS   int64         `json:"timeout_ms,omitempty"` // the device's, while it is open
+	Problem     string        `json:"problem,omitempty"`
+	Unstoppable bool          `json:"stuck,omitempty"` // The driver cannot be stopped (nowayout).
 }
 
 const (
@@ -221,7 +222,7 @@ func (w *watchdog) status(now Stamp) *WatchdogStatus {
 	if w.Mode == "" || w.Mode == WatchdogOff {
 		return nil
 	}
-	st := WatchdogStatus{WatchdogRequest: w.WatchdogRequest, State: WatchdogIdle, Problem: w.problem, Stuck: w.stuck}
+	st := WatchdogStatus{WatchdogRequest: w.WatchdogRequest, State: WatchdogIdle, Problem: w.problem, Unstoppable: w.stuck}
 	switch {
 	case w.dev != nil:
 		st.State, st.TimeoutMS = WatchdogArmed, w.timeout.Milliseconds()

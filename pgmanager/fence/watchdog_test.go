@@ -163,7 +163,7 @@ func TestNoWayOut(t *testing.T) {
 	w := newDog(WatchdogRequired, f)
 	must(t, w.arm(now, at(5)))
 	w.disarm(now)
-	if w.armed() || !w.status(now).Stuck {
+	if w.armed() || !w.status(now).Unstoppable {
 		t.Errorf("armed %v, %+v", w.armed(), w.status(now))
 	}
 	for range 20 {

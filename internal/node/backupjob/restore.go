@@ -66,7 +66,7 @@ func (jobs *Runner) runRestore(ctx context.Context, r *fsm.Restore) {
 	}
 	res, err := jobs.recordResult(ctx, over)
 	if err == nil && !res.OK && over.Failed.IsZero() {
-		over.Failed = fsm.ReasonRefused.With(res.Reason, res.By)
+		over.Failed = fsm.ReasonRefused.With(res.Reason, res.By, res.Hint.Code, res.Hint.Arg)
 		_, err = jobs.recordResult(ctx, over)
 	}
 	if err != nil {

@@ -141,7 +141,11 @@ func Describe(value fsm.Describable) string {
 		by := fsm.Author{Kind: fsm.AuthorKind(fields[0]), Name: fields[1], Host: fields[2], Comment: fields[3]}
 		return Author(by)
 	case r.Code == fsm.ReasonRefused:
-		return strings.Replace(fields[0], "{by}", fields[1], 1)
+		hint := fsm.Hint{Code: fsm.HintCode(fields[2])}
+		if len(r.Args) > 3 {
+			hint.Arg = r.Args[3].Value // A hint may repeat its argument, so that must not be a nested reason.
+		}
+		return strings.Replace(fields[0], "{by}", fields[1], 1) + Hint(hint)
 	case format == "":
 		// A condition has only plain arguments. Its sentence may quote one, which would double nested text at each level.
 		for i := range min(len(fields), len(r.Args)) {

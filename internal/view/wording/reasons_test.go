@@ -98,3 +98,13 @@ func TestDescribeDoesNotAmplifyNestedReasons(t *testing.T) {
 		}
 	}
 }
+
+func TestStoredRefusalKeepsItsHint(t *testing.T) {
+	res := fsm.Result{
+		Reason: "begun by {by}", By: fsm.UserAuthor("ann"), Hint: fsm.Hint{Code: fsm.HintEndMaintenance, Arg: "2"},
+	}
+	got := wording.Describe(fsm.ReasonRefused.With(res.Reason, res.By, res.Hint.Code, res.Hint.Arg))
+	if want := "begun by ann (matriarch maintenance end --group 2)"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
