@@ -156,7 +156,7 @@ func (d *Dialer) withBlockersInError(ctx context.Context, c *pgx.Conn, f func() 
 	}
 	var list []string
 	for _, b := range UserBlockers(<-seen) {
-		list = append(list, citusview.DescribeTransaction(b.LockHolder)+": "+citusview.Remedy(b.LockHolder))
+		list = append(list, citusview.DescribeTransaction(b.LockHolder)+": "+citusview.DescribeRemedy(b.LockHolder))
 	}
 	if len(list) == 0 {
 		return err

@@ -133,7 +133,7 @@ func (e *Blocked) Error() string {
 	var list []string
 	remedy := "--force does not end prepared transactions"
 	for _, b := range e.Blockers {
-		list = append(list, citusview.DescribeHolder(b.LockHolder)+": "+citusview.Remedy(b.LockHolder))
+		list = append(list, citusview.DescribeHolder(b.LockHolder)+": "+citusview.DescribeRemedy(b.LockHolder))
 		if b.Pid != 0 {
 			remedy = "wait for them, end them, or use --force"
 		}

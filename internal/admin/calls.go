@@ -63,12 +63,12 @@ type PageLink struct {
 }
 
 // WouldSwitch asks the Raft leader which node a switchover would make primary. It changes nothing.
-var WouldSwitch = rpc.Declare(rpc.Call[SwitchQuestion, fsm.NodeID]{
+var WouldSwitch = rpc.Declare(rpc.Call[SwitchoverCheck, fsm.NodeID]{
 	Name: "would_switch", Purpose: "dry run of a switchover", Allowed: rpc.OperatorLevel,
 })
 
-// SwitchQuestion is the request of WouldSwitch.
-type SwitchQuestion struct {
+// SwitchoverCheck is the request of WouldSwitch.
+type SwitchoverCheck struct {
 	Group fsm.GroupID `json:"group"`
 	To    fsm.NodeID  `json:"to"`
 	Force bool        `json:"force,omitempty"` // as in fsm.Operation
@@ -198,16 +198,16 @@ var (
 
 // Only the Raft leader answers these calls, because every change of the metadata carries its term.
 var (
-	CitusRebalance = citusChange("citus_rebalance", "start a rebalance", rpc.OperatorLevel, fsm.AuditCitusRebalance)
-	CitusStop      = citusChange("citus_stop", "stop a rebalance", rpc.OperatorLevel, fsm.AuditCitusStop)
-	CitusDrain     = citusChange("citus_drain", "drain a worker group", rpc.OperatorLevel, fsm.AuditCitusDrain)
-	CitusUndrain   = citusChange("citus_undrain", "let a worker group take shards again", rpc.OperatorLevel,
+	CitusRebalance = declareCitusChange("citus_rebalance", "start a rebalance", rpc.OperatorLevel, fsm.AuditCitusRebalance)
+	CitusStop      = declareCitusChange("citus_stop", "stop a rebalance", rpc.OperatorLevel, fsm.AuditCitusStop)
+	CitusDrain     = declareCitusChange("citus_drain", "drain a worker group", rpc.OperatorLevel, fsm.AuditCitusDrain)
+	CitusUndrain   = declareCitusChange("citus_undrain", "let a worker group take shards again", rpc.OperatorLevel,
 		fsm.AuditCitusUndrain)
-	CitusRemove = citusChange("citus_remove_group", "remove a worker group", rpc.AdminLevel,
+	CitusRemove = declareCitusChange("citus_remove_group", "remove a worker group", rpc.AdminLevel,
 		fsm.AuditCitusRemove)
 )
 
-func citusChange(name, purpose string, allowed rpc.Caller, audit fsm.AuditKind) *CitusCall {
+func declareCitusChange(name, purpose string, allowed rpc.Caller, audit fsm.AuditKind) *CitusCall {
 	return rpc.Declare(CitusCall{
 		Name: name, Timeout: citusWorkTimeout, Purpose: purpose, Allowed: allowed, Audit: audit,
 		NoAnswerHint: "'matriarch citus status' and 'matriarch citus rebalance --watch'",

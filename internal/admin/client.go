@@ -29,14 +29,14 @@ type Client struct {
 	self  identity.Identity
 	peers []identity.Peer // this node first
 	conn  *transport.Client
-	// via is the address of the node that answered last, which relays a user's calls. It holds nil on a node.
-	via atomic.Pointer[string]
+	// relayAddr is the address of the node that answered last, which relays a user's calls. It holds nil on a node.
+	relayAddr atomic.Pointer[string]
 }
 
 // Send implements rpc.Sender. Its errors are written for the command line.
 func (c *Client) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp any) error {
 	if to.ID == rpc.Nearest.ID {
-		r, err := c.askFirst(ctx)
+		r, err := c.queryFirstResponder(ctx)
 		if err != nil {
 			return err
 		}
@@ -74,7 +74,7 @@ func Open(cfg config.Config) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	peers := []identity.Peer{{ID: self.NodeID, Name: self.Name, Addr: cmp.Or(config.Local(cfg.Listen), cfg.Advertise)}}
+	peers := []identity.Peer{{ID: self.NodeID, Name: self.Name, Addr: cmp.Or(config.LocalDialAddress(cfg.Listen), cfg.Advertise)}}
 	for _, a := range cfg.Peers {
 		known = append(known, identity.Peer{Addr: a})
 	}
@@ -100,14 +100,14 @@ func NewUserClient(d *transport.UserDialer, addrs []string) *Client {
 	for _, a := range addrs {
 		c.peers = append(c.peers, identity.Peer{Addr: a})
 	}
-	c.via.Store(&addrs[0])
+	c.relayAddr.Store(&addrs[0])
 	return c
 }
 
 // addr returns the address to dial for a node. The address of this host's own node needs no name resolution.
 func (c *Client) addr(n fsm.Node) string {
 	if c.isUser() {
-		return *c.via.Load()
+		return *c.relayAddr.Load()
 	}
 	if len(c.peers) > 0 && n.ID == c.self.NodeID && c.peers[0].ID == n.ID {
 		return c.peers[0].Addr
@@ -115,7 +115,7 @@ func (c *Client) addr(n fsm.Node) string {
 	return n.Peer
 }
 
-func (c *Client) isUser() bool { return c.via.Load() != nil }
+func (c *Client) isUser() bool { return c.relayAddr.Load() != nil }
 
 // Self returns this host's identity. For a user, only ClusterID is set.
 func (c *Client) Self() identity.Identity { return c.self }
@@ -132,11 +132,11 @@ type reply struct {
 // Status returns the first answer of any node. It asks this host's node first, and adds another node after each
 // hedgeDelay. Arbiters on other hosts are skipped, because commands derive their changes from the answer.
 func (c *Client) Status(ctx context.Context) (view.Status, error) {
-	r, err := c.askFirst(ctx)
+	r, err := c.queryFirstResponder(ctx)
 	return r.st, err
 }
 
-func (c *Client) askFirst(ctx context.Context) (reply, error) {
+func (c *Client) queryFirstResponder(ctx context.Context) (reply, error) {
 	ctx, cancel := context.WithTimeout(ctx, Status.Timeout)
 	defer cancel()
 	replies := make(chan reply, len(c.peers))
@@ -171,7 +171,7 @@ func (c *Client) askFirst(ctx context.Context) (reply, error) {
 					r.st.LogLoss = logLoss
 				}
 				if c.isUser() {
-					c.via.Store(&r.peer.Addr)
+					c.relayAddr.Store(&r.peer.Addr)
 				}
 				return r, nil
 			}
@@ -191,7 +191,7 @@ func checkHasState(p identity.Peer, st view.Status) error {
 		return nil
 	case len(st.LogLoss) > 0:
 		return fmt.Errorf("%s has no copy of the cluster's state yet: %s, and no leader has filled it; "+
-			"see: matriarch runbook lost-majority", p.Addr, st.Abstentions())
+			"see: matriarch runbook lost-majority", p.Addr, st.DescribeLogLoss())
 	}
 	return fmt.Errorf("%s has no copy of the cluster's state yet: it has not heard from a leader", p.Addr)
 }

@@ -278,7 +278,7 @@ func TestClientSaysWhoDidNotAnswer(t *testing.T) {
 }
 
 func TestStatusSurvivesTheWire(t *testing.T) {
-	want := viewtest.Status(viewtest.Coord1).Public()
+	want := viewtest.Status(viewtest.Coord1).WithoutSecrets()
 	b, err := json.Marshal(want)
 	if err != nil {
 		t.Fatal(err)

@@ -38,7 +38,7 @@ func decodeCommand(env fsm.Envelope) (fsm.Command, error) {
 // Serve registers the handlers of the calls that need nothing but a Node.
 func Serve(r *rpc.Router, n Node) {
 	Status.HandleFrom(r, func(ctx context.Context, from transport.Peer, _ rpc.None) (view.Status, error) {
-		st := n.Status(ctx).Public()
+		st := n.Status(ctx).WithoutSecrets()
 		if from.IsArbiter {
 			st = Status.Redact(st)
 		}
@@ -58,7 +58,7 @@ func Serve(r *rpc.Router, n Node) {
 func CheckAndSubmit(ctx context.Context, src Node, cmd fsm.Command) (res fsm.Result, err error) {
 	switch c := cmd.(type) {
 	case fsm.NodePut:
-		cmd, err = keepAllButTags(src.Status(ctx).State, c)
+		cmd, err = restrictToTagChange(src.Status(ctx).State, c)
 	case fsm.SettingsPut:
 		if c.Base == nil {
 			err = rpc.Refusef("the settings name no base revision")
@@ -128,8 +128,8 @@ func checkEnoughStandbys(s *fsm.State, c fsm.GroupSet) error {
 		"add standbys first, or choose a smaller synchronous_node_count")
 }
 
-// keepAllButTags returns a command that changes only the tags of a node, and takes the other fields from the state.
-func keepAllButTags(s *fsm.State, put fsm.NodePut) (fsm.Command, error) {
+// restrictToTagChange returns a command that changes only the tags of a node, and takes the other fields from the state.
+func restrictToTagChange(s *fsm.State, put fsm.NodePut) (fsm.Command, error) {
 	if s != nil {
 		if n, ok := s.Nodes[put.Node.ID]; ok {
 			n.Tags = put.Node.Tags

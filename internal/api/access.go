@@ -48,8 +48,8 @@ func (a Access) hasCertificate(r *http.Request) bool {
 		(a.Revoked == nil || !a.Revoked(r.TLS.VerifiedChains[0][0]))
 }
 
-// admits reports whether a request carries one of the credentials.
-func (c Credentials) admits(r *http.Request) bool {
+// matchesRequest reports whether a request carries one of the credentials.
+func (c Credentials) matchesRequest(r *http.Request) bool {
 	if token, ok := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer "); ok {
 		return c.Token != "" && equalSecrets(token, c.Token)
 	}
@@ -67,8 +67,8 @@ func equalSecrets(a, b string) bool {
 	return subtle.ConstantTimeCompare(x[:], y[:]) == 1
 }
 
-// guessesPerMinute limits the wrong credentials from one address.
-const guessesPerMinute = 20
+// failedLoginsPerMinute limits the wrong credentials from one address.
+const failedLoginsPerMinute = 20
 
 // checkClient refuses a request because of its address, its rate, its protocol or the host that it names.
 func (s *Server) checkClient(next http.Handler) http.Handler {
@@ -78,7 +78,7 @@ func (s *Server) checkClient(next http.Handler) http.Handler {
 		case len(a.Allow) > 0 && !slices.ContainsFunc(a.Allow, func(p netip.Prefix) bool { return p.Contains(from) }):
 			writeError(w, http.StatusForbidden, "forbidden", "requests from this address are not allowed",
 				"api.allow in the node's configuration lists the allowed addresses")
-		case a.Rate > 0 && !s.requests.take(from, s.now()):
+		case a.Rate > 0 && !s.requests.takeToken(from, s.now()):
 			w.Header().Set("Retry-After", "1")
 			writeError(w, http.StatusTooManyRequests, "too_many", "too many requests from this address",
 				"send fewer requests, or raise api.rate_limit")
@@ -111,7 +111,7 @@ func (s *Server) authenticate(w http.ResponseWriter, r *http.Request) bool {
 	case s.cfg.Access.hasCertificate(r):
 		return true
 	case r.Header.Get("Authorization") != "":
-		switch s.Guess(r, func() bool { return c.admits(r) }) {
+		switch s.AttemptLogin(r, func() bool { return c.matchesRequest(r) }) {
 		case http.StatusOK:
 			return true
 		case http.StatusTooManyRequests:

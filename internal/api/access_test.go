@@ -240,11 +240,11 @@ func TestRates(t *testing.T) {
 	}
 	s, _ = strangers(Access{Writes: true})
 	s.now = func() time.Time { return now }
-	for range guessesPerMinute {
+	for range failedLoginsPerMinute {
 		ask(t, s, "192.0.2.1", "POST", "/reload", "", "Authorization", basicWrong)
 	}
 	if got := ask(t, s, "192.0.2.1", "POST", "/reload", "", "Authorization", basicAdmin); got.Code != http.StatusTooManyRequests {
-		t.Errorf("after %d wrong passwords: %d", guessesPerMinute, got.Code)
+		t.Errorf("after %d wrong passwords: %d", failedLoginsPerMinute, got.Code)
 	}
 	if got := ask(t, s, "192.0.2.2", "POST", "/reload", "", "Authorization", basicAdmin); got.Code != http.StatusAccepted {
 		t.Errorf("somebody else meanwhile: %d", got.Code)

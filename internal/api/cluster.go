@@ -42,7 +42,7 @@ type cluster struct {
 	Pause       bool                 `json:"pause,omitempty"`
 	Switchover  *scheduledSwitchover `json:"scheduled_switchover,omitempty"`
 	Incarnation uint64               `json:"incarnation"`
-	Raft        raft                 `json:"raft"`
+	Raft        raftStatus           `json:"raft"`
 	Problems    []string             `json:"troubles,omitempty"` // of all groups; only from the Raft leader
 }
 
@@ -82,7 +82,7 @@ func memberView(st view.Status, m view.Member) member {
 	g := st.State.Groups[m.Group]
 	v := member{
 		Name: m.Name, Role: "replica", State: string(m.State), Host: host, Timeline: m.Timeline, Tags: m.Tags,
-		PendingRestart: m.Pending, PendingReason: listPendingChanges(st.State.Nodes[m.ID].Report),
+		PendingRestart: m.PendingRestart, PendingReason: listPendingChanges(st.State.Nodes[m.ID].Report),
 		ScheduledRestart: scheduledRestartOf(g, m.ID), Group: m.Group, Fence: m.Fence,
 		APIURL: "https://" + m.API + "/patroni", // The field needs a credential, so the client uses HTTPS.
 	}

@@ -35,9 +35,9 @@ func patroniKeys(s fsm.Settings, g fsm.Group) map[string]patroniKey {
 		mode = g.Mode
 	}
 	return map[string]patroniKey{
-		"ttl":                     {false, "ttl", s.TTL.Seconds(), inSeconds},
+		"ttl":                     {false, "ttl", s.TTL.Seconds(), addSecondsUnit},
 		"maximum_lag_on_failover": {false, "maximum_lag", s.MaximumLag, nil},
-		"primary_start_timeout":   {false, "restart_wait", s.RestartWait.Seconds(), inSeconds},
+		"primary_start_timeout":   {false, "restart_wait", s.RestartWait.Seconds(), addSecondsUnit},
 		"pause":                   {true, "paused", g.IsPaused(), nil},
 		"failsafe_mode":           {true, "failsafe", g.Failsafe, nil},
 		"synchronous_mode":        {true, "mode", mode, convertMode},
@@ -47,8 +47,8 @@ func patroniKeys(s fsm.Settings, g fsm.Group) map[string]patroniKey {
 	}
 }
 
-// inSeconds adds the unit to a plain number.
-func inSeconds(v string) string {
+// addSecondsUnit adds the unit to a plain number.
+func addSecondsUnit(v string) string {
 	if strings.Trim(v, "0123456789.") == "" {
 		return v + "s"
 	}
@@ -98,9 +98,9 @@ func matriarchSection(set fsm.Settings) map[string]string {
 	return out
 }
 
-// configure answers PATCH /config and PUT /config. null selects a key's default. A PUT treats a missing key as null,
+// updateConfig answers PATCH /config and PUT /config. null selects a key's default. A PUT treats a missing key as null,
 // except in the section matriarch.
-func (s *Server) configure(ctx context.Context, r request) (answer, error) {
+func (s *Server) updateConfig(ctx context.Context, r request) (answer, error) {
 	isPut := r.pattern == "PUT /config"
 	var doc map[string]any
 	if err := decodeRequiredBody(r.body, &doc); err != nil {
@@ -113,7 +113,7 @@ func (s *Server) configure(ctx context.Context, r request) (answer, error) {
 		return answer{}, err
 	}
 	// Keys that already have the requested value are skipped, so this node's possibly older state is not enough.
-	runner := s.runner(r, true)
+	runner := s.newRunner(r, true)
 	st, err := runner.Client.Cluster(ctx)
 	if err != nil {
 		return answer{}, err
@@ -174,7 +174,7 @@ func buildCommands(s *fsm.State, n fsm.Node, doc map[string]any, by fsm.Author) 
 			err = statusErrorf(http.StatusConflict, "group %d is under maintenance, begun by %s: end it with "+
 				"'matriarch maintenance end --group %[1]d'", g.ID, wording.Author(g.Maintenance.By))
 		case isPatroniKey:
-			err = key.change(&set, &groupSet, name, cmp.Or(v, defaults[name].value))
+			err = key.setValue(&set, &groupSet, name, cmp.Or(v, defaults[name].value))
 		case slices.Contains(ignoredKeys, name):
 		case name == "postgresql":
 			more, err = buildParameterCommands(s, n, v, by)
@@ -200,9 +200,9 @@ func buildCommands(s *fsm.State, n fsm.Node, doc map[string]any, by fsm.Author) 
 	return commands, nil
 }
 
-// change sets one of Patroni's keys, unless it has the value already.
-func (k patroniKey) change(set *fsm.Settings, groupSet *fsm.GroupSet, name string, v any) error {
-	text, err := scalar(name, v)
+// setValue sets one of Patroni's keys, unless it has the value already.
+func (k patroniKey) setValue(set *fsm.Settings, groupSet *fsm.GroupSet, name string, v any) error {
+	text, err := parseScalar(name, v)
 	if err != nil || text == fmt.Sprint(k.value) {
 		return err
 	}
@@ -225,13 +225,13 @@ func (k patroniKey) change(set *fsm.Settings, groupSet *fsm.GroupSet, name strin
 
 // applyMatriarchSection changes the cluster's settings for which Patroni has no key.
 func applyMatriarchSection(set *fsm.Settings, v any) error {
-	section, err := object("matriarch", v)
+	section, err := parseObject("matriarch", v)
 	for _, name := range slices.Sorted(maps.Keys(section)) {
 		v := section[name]
 		if value, isKnown := matriarchSection(fsm.DefaultSettings())[name]; v == nil && isKnown {
 			v = value
 		}
-		text, err := scalar("matriarch."+name, v)
+		text, err := parseScalar("matriarch."+name, v)
 		if err != nil {
 			return err
 		}
@@ -245,8 +245,8 @@ func applyMatriarchSection(set *fsm.Settings, v any) error {
 	return err
 }
 
-// scalar returns a string, a number or a boolean of a document as text.
-func scalar(name string, v any) (string, error) {
+// parseScalar returns a string, a number or a boolean of a document as text.
+func parseScalar(name string, v any) (string, error) {
 	switch v.(type) {
 	case map[string]any, []any, nil:
 		return "", badRequestf("%s: a text, a number, true or false is needed", name)
@@ -254,8 +254,8 @@ func scalar(name string, v any) (string, error) {
 	return fmt.Sprint(v), nil
 }
 
-// object returns a section of a document. null is an empty section.
-func object(name string, v any) (map[string]any, error) {
+// parseObject returns a section of a document. null is an empty section.
+func parseObject(name string, v any) (map[string]any, error) {
 	section, ok := v.(map[string]any)
 	if !ok && v != nil {
 		return nil, badRequestf("%s: an object is needed", name)

@@ -68,7 +68,7 @@ func TestConfigNeedsValidationByLiveNodes(t *testing.T) {
 		{`"9MB"`, time.Minute, http.StatusOK},
 		{"null", 0, http.StatusOK},
 	} {
-		w.st.Heard[viewtest.Coord3], w.commands = c.silence, nil
+		w.st.SinceKeepalive[viewtest.Coord3], w.commands = c.silence, nil
 		body := `{"postgresql":{"parameters":{"work_mem":` + c.value + `}}}`
 		got := ask(t, s, "10.0.0.1", "PATCH", "/config", body, "Authorization", basicAdmin)
 		if got.Code != c.status || (len(w.commands) > 0) != (c.status == http.StatusOK) {

@@ -64,7 +64,7 @@ func buildParameterCommands(s *fsm.State, n fsm.Node, v any, by fsm.Author) ([]f
 	if v == nil {
 		v = map[string]any{"parameters": nil, "pg_hba": nil, "pg_ident": nil}
 	}
-	section, err := object("postgresql", v)
+	section, err := parseObject("postgresql", v)
 	if err != nil {
 		return nil, err
 	}
@@ -99,7 +99,7 @@ func buildParameterCommands(s *fsm.State, n fsm.Node, v any, by fsm.Author) ([]f
 // mergeParameters applies the section parameters to a scope's values. It skips values that are in effect already, for
 // instance through a wider scope.
 func mergeParameters(values, effective map[string]string, v any) error {
-	section, err := object("postgresql.parameters", v)
+	section, err := parseObject("postgresql.parameters", v)
 	if v == nil {
 		clear(values)
 	}
@@ -107,7 +107,7 @@ func mergeParameters(values, effective map[string]string, v any) error {
 		name := strings.ToLower(key)
 		_, isInScope := values[name]
 		current, isSet := effective[name]
-		switch text, err := scalar(key, value); {
+		switch text, err := parseScalar(key, value); {
 		case value == nil && isSet && !isInScope:
 			return badRequestf("%s is set, but not for this group: 'matriarch config show' shows for which "+
 				"servers, 'matriarch config set -p %[1]s=null' resets it", name)
@@ -141,7 +141,7 @@ func parseLines(name string, v any, old, effective []string) (lines []string, _ 
 
 // buildSlotCommands makes slots permanent in the group, and drops the slots that are null.
 func buildSlotCommands(g fsm.Group, v any) (commands []fsm.Command, err error) {
-	section, err := object("slots", v)
+	section, err := parseObject("slots", v)
 	present := slotsView(g)
 	if v == nil {
 		section = map[string]any{}

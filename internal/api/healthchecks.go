@@ -23,13 +23,13 @@ var healthChecks = map[string]healthCheck{
 	"/standby_leader":   withoutQuery(isStandbyLeader),
 	"/replica":          checkStandby,
 	"/read-only":        orPrimary(checkStandby),
-	"/quorum":           standbyThat(isInQuorum),
-	"/read-only-quorum": orPrimary(standbyThat(isInQuorum)),
-	"/synchronous":      standbyThat(hasEveryCommit),
-	"/sync":             standbyThat(hasEveryCommit),
-	"/read-only-sync":   orPrimary(standbyThat(hasEveryCommit)),
-	"/asynchronous":     standbyThat(isAsynchronous),
-	"/async":            standbyThat(isAsynchronous),
+	"/quorum":           checkStandbyAnd(isInQuorum),
+	"/read-only-quorum": orPrimary(checkStandbyAnd(isInQuorum)),
+	"/synchronous":      checkStandbyAnd(hasEveryCommit),
+	"/sync":             checkStandbyAnd(hasEveryCommit),
+	"/read-only-sync":   orPrimary(checkStandbyAnd(hasEveryCommit)),
+	"/asynchronous":     checkStandbyAnd(isAsynchronous),
+	"/async":            checkStandbyAnd(isAsynchronous),
 	"/health":           withoutQuery(isRunning),
 	"/liveness":         withoutQuery(isAlive),
 	"/readiness":        orPrimary(checkStandbyReady),
@@ -51,8 +51,8 @@ func orPrimary(check healthCheck) healthCheck {
 	}
 }
 
-// standbyThat returns checkStandby with a further condition.
-func standbyThat(passes func(view.Status) bool) healthCheck {
+// checkStandbyAnd returns checkStandby with a further condition.
+func checkStandbyAnd(passes func(view.Status) bool) healthCheck {
 	return func(st view.Status, q url.Values) (bool, error) {
 		ok, err := checkStandby(st, q)
 		return ok && passes(st), err

@@ -18,8 +18,8 @@ const (
 	patroniVersionNumber = 40104
 )
 
-// node is the body of /patroni and of every health check.
-type node struct {
+// nodeStatus is the body of /patroni and of every health check.
+type nodeStatus struct {
 	State             string            `json:"state"`
 	PostmasterStarted string            `json:"postmaster_start_time,omitempty"`
 	Role              string            `json:"role"` // primary, replica or arbiter
@@ -46,11 +46,11 @@ type node struct {
 	Epoch          string      `json:"epoch,omitempty"` // of the group's lease
 	LeaseRemaining int64       `json:"lease_remaining_ms"`
 	Fence          string      `json:"fence,omitempty"`
-	Sick           string      `json:"sick,omitempty"`      // the code of the node's fault
-	SickText       string      `json:"sick_text,omitempty"` // the fault in English
+	FaultCode      string      `json:"sick,omitempty"`      // the code of the node's fault
+	FaultText      string      `json:"sick_text,omitempty"` // the fault in English
 	Rule           string      `json:"rule,omitempty"`
 	Reason         string      `json:"reason,omitempty"`
-	Raft           raft        `json:"raft"`
+	Raft           raftStatus  `json:"raft"`
 }
 
 type xlog struct {
@@ -120,20 +120,20 @@ type patroniInfo struct {
 	Name    string `json:"name"`
 }
 
-type raft struct {
+type raftStatus struct {
 	Leader  string `json:"leader"`
 	Term    uint64 `json:"term"`
 	State   string `json:"state"`
 	Applied uint64 `json:"applied"`
 }
 
-func buildNodeStatus(st view.Status) node {
+func buildNodeStatus(st view.Status) nodeStatus {
 	n, isMember := st.OwnNode()
 	g := ownGroup(st)
-	out := node{
+	out := nodeStatus{
 		State: postgresState(st).String(), Role: "replica", LastSeen: lastSeen(st).Unix(),
 		Patroni: patroniInfo{Version: patroniVersion, Name: st.Name},
-		Raft:    raft{string(st.Raft.Leader), st.Raft.Term, st.Raft.State, st.Raft.Applied},
+		Raft:    raftStatus{string(st.Raft.Leader), st.Raft.Term, st.Raft.State, st.Raft.Applied},
 	}
 	if st.State != nil {
 		out.Patroni.Scope = obs.Scope(st.State.Cluster.ID)
@@ -157,10 +157,10 @@ func buildNodeStatus(st view.Status) node {
 }
 
 // addObservations fills the fields that come from the node's agent, and not from the replicated state.
-func (out *node) addObservations(st view.Status) {
+func (out *nodeStatus) addObservations(st view.Status) {
 	self, r := st.Self, st.Self.Report
 	out.LeaseRemaining, out.Fence, out.Failsafe = self.LeaseLeft.Milliseconds(), view.FenceOf(r), isFailsafeActive(self)
-	out.Sick, out.SickText = string(r.Fault().Code), wording.Describe(r.Fault())
+	out.FaultCode, out.FaultText = string(r.Fault().Code), wording.Describe(r.Fault())
 	out.Rule, out.Reason = self.Rule+" "+self.Name, self.Reason
 	out.PendingRestart, out.PendingReason = r.PendingRestart, listPendingChanges(r)
 	out.WatchdogFailed = r.Conditions.Has(fsm.WatchdogFailed)

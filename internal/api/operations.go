@@ -82,7 +82,7 @@ func (s *Server) changePrimary(ctx context.Context, r request) (answer, error) {
 	if err != nil {
 		return answer{}, err
 	}
-	runner := s.runner(r, false)
+	runner := s.newRunner(r, false)
 	to, _ := st.State.NodeByName(c.Candidate)
 	at, scheduleErr := parseSchedule(c.ScheduledAt, "switchover")
 	plan, err := runner.PlanSwitchover(g, ops.SwitchoverOptions{
@@ -173,7 +173,7 @@ func (s *Server) cancelScheduled(kind fsm.OperationKind, success, notFound strin
 		if err != nil {
 			return answer{}, err
 		}
-		runner := s.runner(r, false)
+		runner := s.newRunner(r, false)
 		op, drop, err := runner.PlanCancel(g)
 		if err != nil || op != g.Planned || op.Kind != kind {
 			return answer{}, statusErrorf(http.StatusNotFound, "%s", notFound)
@@ -194,7 +194,7 @@ func (s *Server) restart(ctx context.Context, r request) (answer, error) {
 	}
 	o.RequireUnpaused, o.RequireUnscheduled = !o.At.IsZero(), !o.At.IsZero()
 	o.Groups, o.Node = []fsm.GroupID{g.ID}, st.Node
-	plan, err := s.runner(r, false).PlanRestart(ctx, st.State, o)
+	plan, err := s.newRunner(r, false).PlanRestart(ctx, st.State, o)
 	switch {
 	case errors.Is(err, ops.ErrPaused):
 		return answer{}, statusErrorf(http.StatusInternalServerError, "Can't schedule restart in the paused state")
@@ -265,7 +265,7 @@ func (s *Server) reload(ctx context.Context, r request) (answer, error) {
 	if err := decodeBody(r.body, &struct{}{}); err != nil {
 		return answer{}, err
 	}
-	return answer{http.StatusAccepted, "reload scheduled"}, s.runner(r, false).BeginReload(ctx, rpc.Nearest)
+	return answer{http.StatusAccepted, "reload scheduled"}, s.newRunner(r, false).BeginReload(ctx, rpc.Nearest)
 }
 
 // reinitialize starts a new clone of this node's PostgreSQL. Patroni's clients follow the progress on /patroni.
@@ -286,7 +286,7 @@ func (s *Server) reinitialize(ctx context.Context, r request) (answer, error) {
 	case g.Lease.Holder == st.Node:
 		return answer{}, statusErrorf(http.StatusServiceUnavailable, "I am the leader, can not reinitialize")
 	}
-	plan, err := s.runner(r, false).PlanReinit(st.State, st.State.Nodes[st.Node], agent.ReinitRequest{})
+	plan, err := s.newRunner(r, false).PlanReinit(st.State, st.State.Nodes[st.Node], agent.ReinitRequest{})
 	if err == nil {
 		err = plan.Run(ctx)
 	}

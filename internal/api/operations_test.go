@@ -207,7 +207,7 @@ func TestRequestsHaveTheChecksOfTheCommandLine(t *testing.T) {
 		"failover to a dead node, asked on a Raft follower": {
 			"POST /failover", `{"candidate":"coord-3"}`, func(w *writer) {
 				standby(w)
-				setOther(w, viewtest.Coord1, func(st *view.Status) { st.Heard[viewtest.Coord3] = time.Minute })
+				setOther(w, viewtest.Coord1, func(st *view.Status) { st.SinceKeepalive[viewtest.Coord3] = time.Minute })
 			}, 412, "coord-3 does not answer, and coord-1 is a healthy primary",
 		},
 		"restart under maintenance": {
@@ -284,7 +284,7 @@ func TestNewBackupToolCreatesNoRepository(t *testing.T) {
 	if got.Code != http.StatusOK || w.st.State.Cluster.Settings.Backups.Tool != fsm.PgBackRest {
 		t.Errorf("%d %s", got.Code, got.Body)
 	}
-	client, other := s.runner(request{}, false).Client, w.st.State.Nodes[viewtest.Coord2]
+	client, other := s.newRunner(request{}, false).Client, w.st.State.Nodes[viewtest.Coord2]
 	if _, err := admin.CreateRepository.Send(t.Context(), client, other, fsm.Backups{}); err == nil {
 		t.Error("the API may create a repository")
 	}

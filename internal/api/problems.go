@@ -25,7 +25,7 @@ func problemsView(st view.Status) any {
 		out.Summary = &c.Summary
 	}
 	out.Problems = slices.DeleteFunc(append([]view.Problem{}, c.Problems...), func(p view.Problem) bool {
-		return p.Code == view.ProblemOldPicture
+		return p.Code == view.ProblemStaleState
 	})
 	return out
 }

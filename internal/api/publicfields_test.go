@@ -145,7 +145,7 @@ func TestMonitoringIsToldEnough(t *testing.T) {
 	const far = fsm.LSN(1<<62 + 1)
 	s, _ := strangers(Access{})
 	s.cfg.Source = source{st: with(viewtest.Coord1, func(st *view.Status) { st.Self.Report.Replay = far })}
-	var n node
+	var n nodeStatus
 	if err := json.Unmarshal(ask(t, s, "192.0.2.1", http.MethodGet, "/patroni", "").Body.Bytes(), &n); err != nil {
 		t.Fatal(err)
 	}

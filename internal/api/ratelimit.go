@@ -12,35 +12,35 @@ import (
 // maxAddresses is the number of buckets in a limiter.
 const maxAddresses = 4096
 
-// limiter keeps a token bucket for each IPv4 address and each IPv6 /64 network. It drops only buckets that are full
+// rateLimiter keeps a token bucket for each IPv4 address and each IPv6 /64 network. It drops only buckets that are full
 // again. While it has no room, all further addresses share one bucket.
-type limiter struct {
+type rateLimiter struct {
 	perSecond, burst float64
 
 	mu       sync.Mutex
-	buckets  map[netip.Addr]*bucket
-	overflow bucket
+	buckets  map[netip.Addr]*tokenBucket
+	overflow tokenBucket
 }
 
-// bucket is full if used is 0.
-type bucket struct {
+// tokenBucket is full if used is 0.
+type tokenBucket struct {
 	used float64
 	at   time.Time
 }
 
-func newLimiter(perSecond, burst float64) *limiter {
-	return &limiter{perSecond: perSecond, burst: burst, buckets: map[netip.Addr]*bucket{}}
+func newLimiter(perSecond, burst float64) *rateLimiter {
+	return &rateLimiter{perSecond: perSecond, burst: burst, buckets: map[netip.Addr]*tokenBucket{}}
 }
 
-// take uses up a token of the address, and reports whether there was one.
-func (l *limiter) take(addr netip.Addr, now time.Time) bool {
+// takeToken uses up a token of the address, and reports whether there was one.
+func (l *rateLimiter) takeToken(addr netip.Addr, now time.Time) bool {
 	allowed, _ := l.attempt(addr, now, func() bool { return false })
 	return allowed
 }
 
 // attempt calls try if the address has a token, and uses the token up unless try succeeds. It holds the lock meanwhile,
 // so that parallel attempts cannot rely on the same token.
-func (l *limiter) attempt(addr netip.Addr, now time.Time, try func() bool) (allowed, succeeded bool) {
+func (l *rateLimiter) attempt(addr netip.Addr, now time.Time, try func() bool) (allowed, succeeded bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	b := l.bucketOf(limit.Network(addr), now)
@@ -54,12 +54,12 @@ func (l *limiter) attempt(addr netip.Addr, now time.Time, try func() bool) (allo
 	return true, false
 }
 
-func (l *limiter) bucketOf(network netip.Addr, now time.Time) *bucket {
+func (l *rateLimiter) bucketOf(network netip.Addr, now time.Time) *tokenBucket {
 	if b := l.buckets[network]; b != nil {
 		return b
 	}
 	if len(l.buckets) >= maxAddresses {
-		maps.DeleteFunc(l.buckets, func(_ netip.Addr, b *bucket) bool {
+		maps.DeleteFunc(l.buckets, func(_ netip.Addr, b *tokenBucket) bool {
 			l.refill(b, now)
 			return b.used == 0
 		})
@@ -67,11 +67,11 @@ func (l *limiter) bucketOf(network netip.Addr, now time.Time) *bucket {
 	if len(l.buckets) >= maxAddresses {
 		return &l.overflow
 	}
-	l.buckets[network] = &bucket{}
+	l.buckets[network] = &tokenBucket{}
 	return l.buckets[network]
 }
 
-func (l *limiter) refill(b *bucket, now time.Time) {
+func (l *rateLimiter) refill(b *tokenBucket, now time.Time) {
 	if now.After(b.at) {
 		b.used, b.at = max(0, b.used-now.Sub(b.at).Seconds()*l.perSecond), now
 	}

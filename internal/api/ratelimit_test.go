@@ -23,7 +23,7 @@ import (
 func stopClock(s *Server) { s.now = func() time.Time { return viewtest.Now } }
 
 func TestParallelCredentialsAreLimited(t *testing.T) {
-	const clients = 5 * guessesPerMinute
+	const clients = 5 * failedLoginsPerMinute
 	var reading, wg sync.WaitGroup
 	reading.Add(clients)
 	s, _ := guarded(Access{Writes: true}, func() (Credentials, error) {
@@ -42,21 +42,21 @@ func TestParallelCredentialsAreLimited(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	if compared.Load() != guessesPerMinute {
-		t.Errorf("%d wrong passwords were compared, want %d", compared.Load(), guessesPerMinute)
+	if compared.Load() != failedLoginsPerMinute {
+		t.Errorf("%d wrong passwords were compared, want %d", compared.Load(), failedLoginsPerMinute)
 	}
 }
 
 func TestParallelLoginsAreLimited(t *testing.T) {
-	const clients = 5 * guessesPerMinute
-	for correct, want := range map[bool]int32{false: guessesPerMinute, true: clients} {
+	const clients = 5 * failedLoginsPerMinute
+	for correct, want := range map[bool]int32{false: failedLoginsPerMinute, true: clients} {
 		s, _ := strangers(Access{})
 		stopClock(s)
 		var wg sync.WaitGroup
 		var compared atomic.Int32
 		for range clients {
 			wg.Go(func() {
-				s.Guess(httptest.NewRequestWithContext(t.Context(), "POST", "/ui/login", nil), func() bool {
+				s.AttemptLogin(httptest.NewRequestWithContext(t.Context(), "POST", "/ui/login", nil), func() bool {
 					compared.Add(1)
 					time.Sleep(2 * time.Millisecond) // A comparison reads the password file.
 					return correct
@@ -72,21 +72,21 @@ func TestParallelLoginsAreLimited(t *testing.T) {
 
 func TestFullLimiterForgetsNoAddress(t *testing.T) {
 	l, now, guesser := newLimiter(1.0/60, 1), viewtest.Now, netip.MustParseAddr("192.0.2.1")
-	l.take(guesser, now)
+	l.takeToken(guesser, now)
 	granted := 0
 	for i := range 3 * maxAddresses {
-		if l.take(netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)}), now) {
+		if l.takeToken(netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)}), now) {
 			granted++
 		}
 	}
-	if l.take(guesser, now) {
+	if l.takeToken(guesser, now) {
 		t.Error("other addresses have refilled an empty bucket")
 	}
 	if granted > maxAddresses || len(l.buckets) > maxAddresses {
 		t.Errorf("%d tokens were granted from %d buckets, want at most %d", granted, len(l.buckets), maxAddresses)
 	}
 	for _, addr := range []string{"192.0.2.2", "192.0.2.3"} {
-		if !l.take(netip.MustParseAddr(addr), now.Add(2*time.Minute)) {
+		if !l.takeToken(netip.MustParseAddr(addr), now.Add(2*time.Minute)) {
 			t.Errorf("%s gets no bucket after the others have refilled", addr)
 		}
 	}

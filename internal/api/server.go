@@ -38,8 +38,8 @@ type Server struct {
 	page http.Handler // nil until Mount
 	now  func() time.Time
 
-	requests, guesses *limiter
-	renders           limit.Semaphores
+	requests, failedLogins *rateLimiter
+	renders                limit.Semaphores
 }
 
 // New returns a server, which Serve starts.
@@ -47,7 +47,7 @@ func New(cfg Config) *Server {
 	rate := float64(cfg.Access.Rate)
 	s := &Server{
 		cfg: cfg, now: time.Now,
-		requests: newLimiter(rate, rate*2), guesses: newLimiter(guessesPerMinute/60.0, guessesPerMinute),
+		requests: newLimiter(rate, rate*2), failedLogins: newLimiter(failedLoginsPerMinute/60.0, failedLoginsPerMinute),
 	}
 	s.http = &http.Server{
 		Handler: s.Handler(), DisableGeneralOptionsHandler: true, MaxHeaderBytes: maxHeader, ConnContext: storeConn,

@@ -242,8 +242,8 @@ func TestServeAndClose(t *testing.T) {
 
 func TestMetricsOfTheFormation(t *testing.T) {
 	leader := with(viewtest.Coord1, func(st *view.Status) {
-		st.Heard[viewtest.Coord3] = 12 * time.Second
-		delete(st.Heard, viewtest.Work1)
+		st.SinceKeepalive[viewtest.Coord3] = 12 * time.Second
+		delete(st.SinceKeepalive, viewtest.Work1)
 		st.Metadata.Synced = false
 		group(st, 1, func(g *fsm.Group) { g.AutoFailoverOff, g.Lease.Holder = true, "" })
 	})

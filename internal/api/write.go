@@ -64,8 +64,8 @@ func (s *Server) writeHandlers() map[string]writeHandler {
 		"DELETE /restart":    s.cancelScheduled(fsm.Restart, "scheduled restart deleted", "no restarts are scheduled"),
 		"POST /reload":       s.reload,
 		"POST /reinitialize": s.reinitialize,
-		"PATCH /config":      s.configure,
-		"PUT /config":        s.configure,
+		"PATCH /config":      s.updateConfig,
+		"PUT /config":        s.updateConfig,
 	}
 }
 
@@ -171,8 +171,8 @@ func decodeRequiredBody(body []byte, into any) error {
 	return decodeBody(body, into)
 }
 
-// runner returns the Runner for a request. See ops.Local for linearizable.
-func (s *Server) runner(r request, linearizable bool) *ops.Runner {
+// newRunner returns the Runner for a request. See ops.Local for linearizable.
+func (s *Server) newRunner(r request, linearizable bool) *ops.Runner {
 	client := ops.Local{Node: s.cfg.Source, Authorize: s.authorizeCall, Linearizable: linearizable}
 	return &ops.Runner{Client: client, By: r.by, Now: time.Now}
 }

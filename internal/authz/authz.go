@@ -20,9 +20,9 @@ func CommandRules() []rpc.Rule { return slices.Clone(commandRules) }
 func CheckCall(r rpc.Request, call string, body json.RawMessage) (rpc.Rule, error) {
 	m := rpc.Lookup(call)
 	if m == nil {
-		return check(nil, r, call, body)
+		return findAllowingRule(nil, r, call, body)
 	}
-	rule, err := check(m.Rules, r, call, body)
+	rule, err := findAllowingRule(m.Rules, r, call, body)
 	if err != nil || m.Command == nil {
 		return rule, err
 	}
@@ -34,7 +34,7 @@ func CheckCall(r rpc.Request, call string, body json.RawMessage) (rpc.Rule, erro
 	}
 	// A call for users may carry only the kinds of commands that some user may send, even if the caller is a node.
 	if m.AllowsAdmin() && !isCommandForUsers(command.Kind()) {
-		return rpc.Rule{}, deny(0, 0, fmt.Sprintf("%q as an administrative command", command.Kind()))
+		return rpc.Rule{}, permissionError(0, 0, fmt.Sprintf("%q as an administrative command", command.Kind()))
 	}
 	rule, err = CheckCommand(r, command)
 	if m.SkipAudit {
@@ -45,7 +45,7 @@ func CheckCall(r rpc.Request, call string, body json.RawMessage) (rpc.Rule, erro
 
 // CheckCommand returns the rule that allows the caller to have a command proposed. Every error is a *transport.Error.
 func CheckCommand(r rpc.Request, c fsm.Command) (rpc.Rule, error) {
-	rule, err := check(commandRules, r, c.Kind(), c)
+	rule, err := findAllowingRule(commandRules, r, c.Kind(), c)
 	switch c := c.(type) {
 	case fsm.NodePut:
 		rule.AuditSubject = r.State.Nodes[c.Node.ID].Name
@@ -55,7 +55,7 @@ func CheckCommand(r rpc.Request, c fsm.Command) (rpc.Rule, error) {
 	return rule, err
 }
 
-func check(table []rpc.Rule, r rpc.Request, name string, content any) (rpc.Rule, error) {
+func findAllowingRule(table []rpc.Rule, r rpc.Request, name string, content any) (rpc.Rule, error) {
 	var allowedByAny rpc.Caller
 	for _, rule := range table {
 		if rule.Name == name {
@@ -65,18 +65,18 @@ func check(table []rpc.Rule, r rpc.Request, name string, content any) (rpc.Rule,
 	// Some rules compare the request with values that a viewer cannot see. A caller to whom no rule of this name
 	// applies is refused without that comparison, so that the error cannot confirm a guess.
 	if allowedByAny&r.Caller == 0 {
-		return rpc.Rule{}, deny(r.Caller, allowedByAny, fmt.Sprintf("request %.64q", name))
+		return rpc.Rule{}, permissionError(r.Caller, allowedByAny, fmt.Sprintf("request %.64q", name))
 	}
 	for _, rule := range table {
 		switch {
 		case rule.Name != name || rule.Covers != nil && !rule.Covers(r, content):
 		case rule.Allowed&r.Caller == 0:
-			return rpc.Rule{}, deny(r.Caller, rule.Allowed, rule.Purpose+listPrivileged(r, content))
+			return rpc.Rule{}, permissionError(r.Caller, rule.Allowed, rule.Purpose+listPrivileged(r, content))
 		default:
 			return rule, nil
 		}
 	}
-	return rpc.Rule{}, deny(r.Caller, 0, fmt.Sprintf("this form of %q", name))
+	return rpc.Rule{}, permissionError(r.Caller, 0, fmt.Sprintf("this form of %q", name))
 }
 
 // listPrivileged names the parameters for which a change requires the admin role, as a suffix for an error message.
@@ -89,7 +89,7 @@ func listPrivileged(r rpc.Request, content any) string {
 	return ""
 }
 
-func deny(caller, allowed rpc.Caller, detail string) error {
+func permissionError(caller, allowed rpc.Caller, detail string) error {
 	e := &transport.Error{Code: transport.CodeRefused}
 	switch {
 	case caller == rpc.RemovedNode:

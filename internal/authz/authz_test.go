@@ -115,7 +115,7 @@ func TestRolesForRequests(t *testing.T) {
 		want       fsm.Role
 	}{
 		{"status", admin.Status.Name, struct{}{}, fsm.Viewer},
-		{"dry run of a switchover", admin.WouldSwitch.Name, admin.SwitchQuestion{}, fsm.Operator},
+		{"dry run of a switchover", admin.WouldSwitch.Name, admin.SwitchoverCheck{}, fsm.Operator},
 		{"dry run of a rebalance", admin.CitusPlan.Name, admin.CitusRequest{}, fsm.Operator},
 		{"dry run of a restore", admin.CheckPermission.Name, restore, fsm.Admin},
 		{"switchover", admin.Submit.Name, operation(fsm.Operation{Kind: fsm.Switchover}), fsm.Operator},

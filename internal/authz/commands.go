@@ -83,10 +83,10 @@ var commandRules = []rpc.Rule{
 	allowNodes[fsm.Superseded]("stop this cluster after a recovery elsewhere"),
 
 	// Only the Raft leader itself appends these commands. No caller can propose them.
-	allowNobody[fsm.Bootstrap]("begin the Raft log"),
-	allowNobody[fsm.Recovered]("begin a new incarnation"),
-	allowNobody[fsm.Tick]("renew leases and record reports"),
-	allowNobody[fsm.Expire]("end a lease whose time is over"),
+	denyAll[fsm.Bootstrap]("begin the Raft log"),
+	denyAll[fsm.Recovered]("begin a new incarnation"),
+	denyAll[fsm.Tick]("renew leases and record reports"),
+	denyAll[fsm.Expire]("end a lease whose time is over"),
 }
 
 // allow returns a rule that covers every command of type C.
@@ -98,8 +98,8 @@ func allow[C fsm.Command](allowed rpc.Caller, purpose string) rpc.Rule {
 // allowNodes returns a rule that allows the commands of type C only to database nodes.
 func allowNodes[C fsm.Command](purpose string) rpc.Rule { return allow[C](rpc.DatabaseNode, purpose) }
 
-// allowNobody returns a rule that denies the commands of type C to every caller.
-func allowNobody[C fsm.Command](purpose string) rpc.Rule { return allow[C](0, purpose) }
+// denyAll returns a rule that denies the commands of type C to every caller.
+func denyAll[C fsm.Command](purpose string) rpc.Rule { return allow[C](0, purpose) }
 
 // allowIf returns a rule that covers the commands of type C that meet a condition.
 func allowIf[C fsm.Command](allowed rpc.Caller, purpose string, covers func(rpc.Request, C) bool) rpc.Rule {

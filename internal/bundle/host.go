@@ -124,7 +124,7 @@ func lastLines(text string) string {
 func fetchMetrics(ctx context.Context, listen string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+config.Local(listen)+"/metrics", nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+config.LocalDialAddress(listen)+"/metrics", nil)
 	if err != nil {
 		return "", err
 	}

@@ -349,7 +349,7 @@ func TestAdviceNamesCommandsThatExist(t *testing.T) {
 		texts["trouble "+string(k.Code)] = k.Next.String()
 	}
 	for name, st := range viewtest.States() {
-		texts["state "+name] = view.NewCluster(st).Summary.You
+		texts["state "+name] = view.NewCluster(st).Summary.Next
 	}
 	command := regexp.MustCompile("(?m)(?:^|`|: )(matriarch [^`\n]+)")
 	for where, text := range texts {

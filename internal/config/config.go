@@ -73,10 +73,12 @@ type API struct {
 	PasswordFile string   `yaml:"password_file,omitempty" help:"File with the password of username. Read again when it changes."`
 }
 
-func (a API) credential() bool { return a.ClientCAFile != "" || a.TokenFile != "" || a.Username != "" }
+func (a API) hasCredential() bool {
+	return a.ClientCAFile != "" || a.TokenFile != "" || a.Username != ""
+}
 
 // HTTPS reports whether the port understands HTTPS: where nothing needs it, strangers are shown no certificate.
-func (a API) HTTPS() bool { return a.TLS == "on" || a.credential() }
+func (a API) HTTPS() bool { return a.TLS == "on" || a.hasCredential() }
 
 // PostgreSQL describes the one server of this node.
 type PostgreSQL struct {
@@ -220,12 +222,12 @@ func (c Config) Complete() Config {
 			*value = derived
 		}
 	}
-	if !everyAddress(c.Listen) {
+	if !isWildcardAddress(c.Listen) {
 		fill(&c.Advertise, c.Listen)
 	}
 	fill(&c.API.Advertise, joinHostPort(c.Advertise, c.API.Listen))
 	fill(&c.PostgreSQL.Advertise, joinHostPort(c.Advertise, c.PostgreSQL.Listen))
-	if goodPath(c.StateDir) {
+	if isCleanAbsolutePath(c.StateDir) {
 		fill(&c.RaftDir, filepath.Join(c.StateDir, "raft"))
 		fill(&c.PostgreSQL.DataDir, filepath.Join(c.StateDir, "pgdata"))
 		fill(&c.PostgreSQL.SocketDir, filepath.Join(c.StateDir, "run"))
@@ -235,11 +237,11 @@ func (c Config) Complete() Config {
 	return c
 }
 
-// Local is where programs on this host reach what listens at an address. No name server is needed for that, unless the
+// LocalDialAddress is where programs on this host reach what listens at an address. No name server is needed for that, unless the
 // address is a name.
-func Local(listen string) string {
+func LocalDialAddress(listen string) string {
 	_, port, err := net.SplitHostPort(listen)
-	if err != nil || !everyAddress(listen) {
+	if err != nil || !isWildcardAddress(listen) {
 		return listen
 	}
 	return net.JoinHostPort("127.0.0.1", port)
@@ -253,14 +255,14 @@ func (c Config) SecretsDir() string { return filepath.Join(c.StateDir, "secrets"
 func joinHostPort(hostOf, portOf string) string {
 	host, _, err1 := net.SplitHostPort(hostOf)
 	_, port, err2 := net.SplitHostPort(portOf)
-	if err1 != nil || err2 != nil || !validHost(host) || !validPort(port) {
+	if err1 != nil || err2 != nil || !isValidHost(host) || !isValidPort(port) {
 		return ""
 	}
 	return net.JoinHostPort(host, port)
 }
 
-// everyAddress reports whether a listen address stands for all of the host's addresses, so that others cannot dial it.
-func everyAddress(listen string) bool {
+// isWildcardAddress reports whether a listen address stands for all of the host's addresses, so that others cannot dial it.
+func isWildcardAddress(listen string) bool {
 	host, _, err := net.SplitHostPort(listen)
 	if err != nil {
 		return true

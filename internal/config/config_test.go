@@ -298,11 +298,11 @@ func TestFree(t *testing.T) {
 		if err := os.WriteFile(file, []byte(c.text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if got, err := Free(file); err != nil || got != c.want {
+		if got, err := IsUnconfigured(file); err != nil || got != c.want {
 			t.Errorf("%s: %v, %v", name, got, err)
 		}
 	}
-	if got, err := Free(filepath.Join(dir, "absent.yml")); err != nil || !got {
+	if got, err := IsUnconfigured(filepath.Join(dir, "absent.yml")); err != nil || !got {
 		t.Errorf("absent: %v, %v", got, err)
 	}
 }

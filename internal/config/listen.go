@@ -21,12 +21,12 @@ func ListenError(err error, key, addr string) error {
 	return err
 }
 
-func validPort(port string) bool {
+func isValidPort(port string) bool {
 	n, err := strconv.Atoi(port)
 	return err == nil && n >= 1 && n <= 65535
 }
 
-func validHost(host string) bool {
+func isValidHost(host string) bool {
 	if bare, _, _ := strings.Cut(host, "%"); net.ParseIP(bare) != nil {
 		return true
 	}
@@ -34,9 +34,9 @@ func validHost(host string) bool {
 	return len(host) <= 253 && dnsName.MatchString(host) && !digits.MatchString(host)
 }
 
-// overlap reports whether two valid listen addresses cannot both be listened on.
-func overlap(a, b string) bool {
+// addressesOverlap reports whether two valid listen addresses cannot both be listened on.
+func addressesOverlap(a, b string) bool {
 	hostA, portA, _ := net.SplitHostPort(a)
 	hostB, portB, _ := net.SplitHostPort(b)
-	return portA == portB && (hostA == hostB || everyAddress(a) || everyAddress(b))
+	return portA == portB && (hostA == hostB || isWildcardAddress(a) || isWildcardAddress(b))
 }

@@ -33,9 +33,9 @@ func Load(path string) (Config, error) {
 	}
 	c = c.Complete()
 	var errs []error
-	for _, p := range c.problems() {
+	for _, p := range c.collectErrors() {
 		at := path
-		if line := lines.of(p.path); line > 0 {
+		if line := lines.lineOf(p.path); line > 0 {
 			at = fmt.Sprintf("%s:%d", path, line)
 		}
 		errs = append(errs, fmt.Errorf("%s: %w", at, p))
@@ -43,9 +43,9 @@ func Load(path string) (Config, error) {
 	return c, errors.Join(errs...)
 }
 
-// Free reports whether bootstrap or join may write this file: it is missing, or it has no setting, like the file that
+// IsUnconfigured reports whether bootstrap or join may write this file: it is missing, or it has no setting, like the file that
 // packages install.
-func Free(path string) (bool, error) {
+func IsUnconfigured(path string) (bool, error) {
 	data, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return true, nil
@@ -90,8 +90,8 @@ func parse(data []byte, name string) (Config, lineNumbers, error) {
 		return c, nil, fmt.Errorf("%s: more than one YAML document: keep one and remove the line '---' with what follows it",
 			name)
 	}
-	ck := checker{file: name, lines: lineNumbers{}}
-	ck.mapping(doc.Content[0], reflect.TypeFor[Config](), "")
+	ck := schemaChecker{file: name, lines: lineNumbers{}}
+	ck.checkMapping(doc.Content[0], reflect.TypeFor[Config](), "")
 	if len(ck.errs) > 0 {
 		return c, nil, errors.Join(ck.errs...)
 	}

@@ -23,49 +23,49 @@ func fieldsOf(t reflect.Type, prefix string) []field {
 	for sf := range t.Fields() {
 		name, options, _ := strings.Cut(sf.Tag.Get("yaml"), ",")
 		f := field{
-			path: join(prefix, name), key: name, kind: sf.Type, index: sf.Index[0],
+			path: joinKeyPath(prefix, name), key: name, kind: sf.Type, index: sf.Index[0],
 			help: sf.Tag.Get("help"), derived: sf.Tag.Get("derived"), values: strings.Fields(sf.Tag.Get("values")),
 			inline: options == "inline",
 		}
 		if f.inline {
-			f.path = join(prefix, "<your own>")
+			f.path = joinKeyPath(prefix, "<your own>")
 		}
 		fields = append(fields, f)
 	}
 	return fields
 }
 
-func join(prefix, key string) string {
+func joinKeyPath(prefix, key string) string {
 	if prefix == "" {
 		return key
 	}
 	return prefix + "." + key
 }
 
-// walk calls visit for every key below v that holds a value rather than further keys.
-func walk(v reflect.Value, prefix string, visit func(f field, v reflect.Value)) {
+// walkLeafKeys calls visit for every key below v that holds a value rather than further keys.
+func walkLeafKeys(v reflect.Value, prefix string, visit func(f field, v reflect.Value)) {
 	for _, f := range fieldsOf(v.Type(), prefix) {
 		if f.kind.Kind() == reflect.Struct {
-			walk(v.Field(f.index), f.path, visit)
+			walkLeafKeys(v.Field(f.index), f.path, visit)
 			continue
 		}
 		visit(f, v.Field(f.index))
 	}
 }
 
-// closest returns the candidate that a mistyped key most likely meant, or "" when none is near.
-func closest(key string, candidates []string) string {
+// closestMatch returns the candidate that a mistyped key most likely meant, or "" when none is near.
+func closestMatch(key string, candidates []string) string {
 	best, bestDistance := "", min(3, len(key)/2+1)
 	for _, c := range candidates {
-		if d := distance(strings.ToLower(key), c); d < bestDistance {
+		if d := editDistance(strings.ToLower(key), c); d < bestDistance {
 			best, bestDistance = c, d
 		}
 	}
 	return best
 }
 
-// distance counts the letters to insert, delete, replace or swap with their neighbour to make a out of b.
-func distance(a, b string) int {
+// editDistance counts the letters to insert, delete, replace or swap with their neighbour to make a out of b.
+func editDistance(a, b string) int {
 	before, previous, current := make([]int, len(b)+1), make([]int, len(b)+1), make([]int, len(b)+1)
 	for j := range previous {
 		previous[j] = j

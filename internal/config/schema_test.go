@@ -31,7 +31,7 @@ func Reference() string {
 	var b strings.Builder
 	b.WriteString(referenceHead)
 	b.WriteString("| key | type | default | meaning |\n|---|---|---|---|\n")
-	walk(reflect.ValueOf(Default()), "", func(f field, v reflect.Value) {
+	walkLeafKeys(reflect.ValueOf(Default()), "", func(f field, v reflect.Value) {
 		help := f.help
 		if len(f.values) > 0 {
 			help += " One of " + strings.Join(f.values, ", ") + "."
@@ -149,7 +149,7 @@ func TestSampleIsTheDefault(t *testing.T) {
 
 func TestEveryKeyIsExplained(t *testing.T) {
 	reference := Reference()
-	walk(reflect.ValueOf(Default()), "", func(f field, _ reflect.Value) {
+	walkLeafKeys(reflect.ValueOf(Default()), "", func(f field, _ reflect.Value) {
 		if len(f.help) < 15 || !strings.HasSuffix(f.help, ".") {
 			t.Errorf("%s: the help %q is no sentence", f.path, f.help)
 		}

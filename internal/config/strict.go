@@ -13,8 +13,8 @@ import (
 // lineNumbers tells where in the file a path stands.
 type lineNumbers map[string]int
 
-// of returns the line of the path or of what encloses it, 0 if neither is in the file.
-func (l lineNumbers) of(path string) int {
+// lineOf returns the line of the path or of what encloses it, 0 if neither is in the file.
+func (l lineNumbers) lineOf(path string) int {
 	for path != "" {
 		if line, ok := l[path]; ok {
 			return line
@@ -24,70 +24,70 @@ func (l lineNumbers) of(path string) int {
 	return 0
 }
 
-// checker compares a YAML tree with the struct and collects what does not fit, with file, line and key.
-type checker struct {
+// schemaChecker compares a YAML tree with the struct and collects what does not fit, with file, line and key.
+type schemaChecker struct {
 	file  string
 	lines lineNumbers
 	errs  []error
 }
 
-func (ck *checker) fail(n *yaml.Node, format string, args ...any) {
+func (ck *schemaChecker) addError(n *yaml.Node, format string, args ...any) {
 	ck.errs = append(ck.errs, fmt.Errorf("%s:%d: %s", ck.file, n.Line, fmt.Sprintf(format, args...)))
 }
 
-func (ck *checker) mapping(n *yaml.Node, t reflect.Type, path string) {
-	n = target(n)
+func (ck *schemaChecker) checkMapping(n *yaml.Node, t reflect.Type, path string) {
+	n = resolveAlias(n)
 	if isNull(n) {
 		return
 	}
 	if n.Kind != yaml.MappingNode {
-		ck.fail(n, "%s: expected keys and values, found %s", cmp.Or(path, "the file"), describe(n))
+		ck.addError(n, "%s: expected keys and values, found %s", cmp.Or(path, "the file"), describeNode(n))
 		return
 	}
 	fields := fieldsOf(t, path)
 	seen := map[string]int{}
 	for i := 0; i+1 < len(n.Content); i += 2 {
 		key, value := n.Content[i], n.Content[i+1]
-		at := join(path, key.Value)
+		at := joinKeyPath(path, key.Value)
 		if first, twice := seen[key.Value]; twice {
-			ck.fail(key, "%s: given twice, first in line %d: remove one", at, first)
+			ck.addError(key, "%s: given twice, first in line %d: remove one", at, first)
 			continue
 		}
 		seen[key.Value] = key.Line
 		ck.lines[at] = key.Line
-		f, ok := find(fields, key.Value)
+		f, ok := findField(fields, key.Value)
 		switch {
 		case !ok:
-			ck.fail(key, "unknown key %s%s", at, hint(key.Value, fields))
+			ck.addError(key, "unknown key %s%s", at, unknownKeyHint(key.Value, fields))
 		case f.inline:
-			ck.value(value, f.kind.Elem(), at)
+			ck.checkValue(value, f.kind.Elem(), at)
 		case f.kind.Kind() == reflect.Struct:
-			ck.mapping(value, f.kind, at)
+			ck.checkMapping(value, f.kind, at)
 		default:
-			ck.value(value, f.kind, at)
+			ck.checkValue(value, f.kind, at)
 		}
 	}
 }
 
-func (ck *checker) value(n *yaml.Node, t reflect.Type, path string) {
-	n = target(n)
+func (ck *schemaChecker) checkValue(n *yaml.Node, t reflect.Type, path string) {
+	n = resolveAlias(n)
 	if isNull(n) {
 		return
 	}
 	switch {
 	case !hasType(n, t):
-		ck.fail(n, "%s: expected %s, found %s", path, expected(t), describe(n))
+		ck.addError(n, "%s: expected %s, found %s", path, describeType(t), describeNode(n))
 	case t.Kind() == reflect.Map:
 		for i := 0; i+1 < len(n.Content); i += 2 {
 			at := path + "." + n.Content[i].Value
 			ck.lines[at] = n.Content[i].Line
-			ck.value(n.Content[i+1], t.Elem(), at)
+			ck.checkValue(n.Content[i+1], t.Elem(), at)
 		}
 	case t.Kind() == reflect.Slice:
 		for i, item := range n.Content {
 			at := fmt.Sprintf("%s[%d]", path, i)
 			ck.lines[at] = item.Line
-			ck.value(item, t.Elem(), at)
+			ck.checkValue(item, t.Elem(), at)
 		}
 	}
 }
@@ -105,8 +105,8 @@ func hasType(n *yaml.Node, t reflect.Type) bool {
 	return n.Kind == yaml.ScalarNode && !wrongTag && n.Decode(reflect.New(t).Interface()) == nil
 }
 
-// find returns the field with this key, or else the inline field, which takes every other key.
-func find(fields []field, key string) (inline field, ok bool) {
+// findField returns the field with this key, or else the inline field, which takes every other key.
+func findField(fields []field, key string) (inline field, ok bool) {
 	for _, f := range fields {
 		if f.inline {
 			inline = f
@@ -117,19 +117,19 @@ func find(fields []field, key string) (inline field, ok bool) {
 	return inline, inline.inline
 }
 
-func hint(key string, fields []field) string {
+func unknownKeyHint(key string, fields []field) string {
 	var keys []string
 	for _, f := range fields {
 		keys = append(keys, f.key)
 	}
-	if near := closest(key, keys); near != "" {
+	if near := closestMatch(key, keys); near != "" {
 		return fmt.Sprintf(": did you mean %s?", near)
 	}
 	return ": the keys here are " + strings.Join(keys, ", ")
 }
 
-// target follows a YAML alias to what it stands for.
-func target(n *yaml.Node) *yaml.Node {
+// resolveAlias follows a YAML alias to what it stands for.
+func resolveAlias(n *yaml.Node) *yaml.Node {
 	if n.Kind == yaml.AliasNode {
 		return n.Alias
 	}
@@ -138,7 +138,7 @@ func target(n *yaml.Node) *yaml.Node {
 
 func isNull(n *yaml.Node) bool { return n.Kind == yaml.ScalarNode && n.ShortTag() == "!!null" }
 
-func describe(n *yaml.Node) string {
+func describeNode(n *yaml.Node) string {
 	switch n.Kind {
 	case yaml.MappingNode:
 		return "keys and values"
@@ -151,7 +151,7 @@ func describe(n *yaml.Node) string {
 
 var durationType = reflect.TypeFor[time.Duration]()
 
-func expected(t reflect.Type) string {
+func describeType(t reflect.Type) string {
 	if t == durationType {
 		return "a time with its unit, for instance 500ms or 10s"
 	}

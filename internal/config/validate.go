@@ -35,49 +35,49 @@ var (
 	digits    = regexp.MustCompile(`^[0-9.]+$`)
 )
 
-// problem is one thing wrong with the configuration: the YAML path and, in one sentence, what and the remedy.
-type problem struct {
+// validationError is one thing wrong with the configuration: the YAML path and, in one sentence, what and the remedy.
+type validationError struct {
 	path string
 	text string
 }
 
 // Error starts with the YAML path.
-func (p problem) Error() string { return p.path + ": " + p.text }
+func (p validationError) Error() string { return p.path + ": " + p.text }
 
 // setting is a YAML path and its value.
 type setting struct{ path, value string }
 
-type problems []problem
+type validationErrors []validationError
 
-func (ps *problems) add(path, format string, args ...any) {
-	*ps = append(*ps, problem{path, fmt.Sprintf(format, args...)})
+func (ps *validationErrors) add(path, format string, args ...any) {
+	*ps = append(*ps, validationError{path, fmt.Sprintf(format, args...)})
 }
 
 // Validate checks the completed configuration and joins everything that is wrong, each error with its YAML path and the
 // remedy.
 func (c Config) Validate() error {
 	var errs []error
-	for _, p := range c.Complete().problems() {
+	for _, p := range c.Complete().collectErrors() {
 		errs = append(errs, p)
 	}
 	return errors.Join(errs...)
 }
 
-// problems expects a completed configuration.
-func (c Config) problems() problems {
-	var ps problems
-	ps.node(c.Node)
-	ps.addresses(c)
-	ps.paths(c)
-	ps.postgresql(c.PostgreSQL)
-	ps.proxy(c.Proxy)
-	ps.certificates(c.Certificates)
-	ps.api(c.API)
-	ps.hooks(c)
+// collectErrors expects a completed configuration.
+func (c Config) collectErrors() validationErrors {
+	var ps validationErrors
+	ps.checkNode(c.Node)
+	ps.checkAddresses(c)
+	ps.checkPaths(c)
+	ps.checkPostgreSQL(c.PostgreSQL)
+	ps.checkProxy(c.Proxy)
+	ps.checkCertificates(c.Certificates)
+	ps.checkAPI(c.API)
+	ps.checkHooksAndLimits(c)
 	if c.Node.Arbiter {
-		ps.arbiter(c)
+		ps.checkArbiter(c)
 	}
-	walk(reflect.ValueOf(c), "", func(f field, v reflect.Value) {
+	walkLeafKeys(reflect.ValueOf(c), "", func(f field, v reflect.Value) {
 		if len(f.values) > 0 && !slices.Contains(f.values, v.String()) {
 			ps.add(f.path, "%q must be one of %s", v.String(), strings.Join(f.values, ", "))
 		}
@@ -85,8 +85,8 @@ func (c Config) problems() problems {
 	return ps
 }
 
-// arbiter refuses the settings that need a PostgreSQL server or its certificate.
-func (ps *problems) arbiter(c Config) {
+// checkArbiter refuses the settings that need a PostgreSQL server or its certificate.
+func (ps *validationErrors) checkArbiter(c Config) {
 	if c.Node.Group != 0 {
 		ps.add("node.group", "%d is for a node with a PostgreSQL, which an arbiter does not have: remove it",
 			c.Node.Group)
@@ -100,7 +100,7 @@ func (ps *problems) arbiter(c Config) {
 	}
 }
 
-func (ps *problems) api(a API) {
+func (ps *validationErrors) checkAPI(a API) {
 	for _, p := range []struct {
 		wrong      bool
 		path, text string
@@ -108,7 +108,7 @@ func (ps *problems) api(a API) {
 		{a.UI != "" && a.UI != "on" && a.UI != "off", "ui", "must be on or off"},
 		{a.RateLimit < 0, "rate_limit", "must be 0 (no limit) or greater"},
 		{
-			(a.Writes == "on" || a.Reads == "closed") && !a.credential(), "writes",
+			(a.Writes == "on" || a.Reads == "closed") && !a.hasCredential(), "writes",
 			"and closed reads need a credential: set client_ca_file, token_file, or username and password_file",
 		},
 		{(a.CertFile == "") != (a.KeyFile == ""), "cert_file", "goes with key_file: set both or none"},
@@ -124,7 +124,7 @@ func (ps *problems) api(a API) {
 		}
 	}
 	for i, n := range a.Names {
-		if !validHost(n) {
+		if !isValidHost(n) {
 			ps.add(fmt.Sprintf("api.names[%d]", i), "%q is neither an IP address nor a host name; it has no port", n)
 		}
 	}
@@ -135,15 +135,15 @@ func (ps *problems) api(a API) {
 	}
 }
 
-// shortestCertificate leaves a node time to renew, and the others' clocks to differ.
-const shortestCertificate = 10 * time.Second
+// minCertificateLifetime leaves a node time to renew, and the others' clocks to differ.
+const minCertificateLifetime = 10 * time.Second
 
-func (ps *problems) certificates(c Certificates) {
-	if c.Lifetime < shortestCertificate {
-		ps.add("certificates.lifetime", "%s must be %s or longer; 8760h is a year", c.Lifetime, shortestCertificate)
+func (ps *validationErrors) checkCertificates(c Certificates) {
+	if c.Lifetime < minCertificateLifetime {
+		ps.add("certificates.lifetime", "%s must be %s or longer; 8760h is a year", c.Lifetime, minCertificateLifetime)
 	}
 	for i, n := range c.Names {
-		if !validHost(n) {
+		if !isValidHost(n) {
 			ps.add(fmt.Sprintf("certificates.names[%d]", i), "%q is neither an IP address nor a host name", n)
 		}
 	}
@@ -157,7 +157,7 @@ func (ps *problems) certificates(c Certificates) {
 	}
 }
 
-func (ps *problems) node(n Node) {
+func (ps *validationErrors) checkNode(n Node) {
 	if id, err := uuid.Parse(n.ID); n.ID == "" {
 		ps.add("node.id", "is missing: let 'matriarch bootstrap' or 'matriarch join' write this file, they generate it")
 	} else if err != nil || id.String() != n.ID {
@@ -187,20 +187,20 @@ func (ps *problems) node(n Node) {
 	case n.Tags.NoStream:
 		ps.add("node.tags.replicatefrom", "a node tagged nostream streams from no member: remove one of the two tags")
 	}
-	ps.userTags(n.Tags)
+	ps.checkUserTags(n.Tags)
 }
 
 // maxTagValue is the longest value that the replicated state accepts, in bytes.
 const maxTagValue = 1 << 10
 
-// userTags refuses a tag that looks like a mistyped built-in tag, because it would silently have no effect.
-func (ps *problems) userTags(t Tags) {
+// checkUserTags refuses a tag that looks like a mistyped built-in tag, because it would silently have no effect.
+func (ps *validationErrors) checkUserTags(t Tags) {
 	known := []string{"nofailover", "nosync", "noloadbalance", "clonefrom", "replicatefrom", "nostream", "failover_priority", "sync_priority"}
 	for _, name := range slices.Sorted(maps.Keys(t.User)) {
 		path := "node.tags." + name
 		if !tagName.MatchString(name) {
 			ps.add(path, "a tag's name must be 1 to 63 letters, digits, dots, slashes, hyphens and underscores")
-		} else if near := closest(name, known); near != "" {
+		} else if near := closestMatch(name, known); near != "" {
 			ps.add(path, "did you mean %s? A tag of your own must not look like one of Matriarch's", near)
 		}
 		if value := t.User[name]; len(value) > maxTagValue || strings.ContainsFunc(value, isForbiddenInText) {
@@ -215,7 +215,7 @@ func isForbiddenInText(r rune) bool {
 	return unicode.IsControl(r) || 0x2028 <= r && r <= 0x202e || 0x2066 <= r && r <= 0x2069
 }
 
-func (ps *problems) addresses(c Config) {
+func (ps *validationErrors) checkAddresses(c Config) {
 	listens := []setting{
 		{"listen", c.Listen},
 		{"api.listen", c.API.Listen},
@@ -225,11 +225,11 @@ func (ps *problems) addresses(c Config) {
 		{"proxy.standby.listen", c.Proxy.Standby.Listen},
 	}
 	for i, l := range listens {
-		if off := l.value == "" && strings.HasPrefix(l.path, "proxy."); off || !ps.address(l.path, l.value, true) {
+		if off := l.value == "" && strings.HasPrefix(l.path, "proxy."); off || !ps.checkAddress(l.path, l.value, true) {
 			continue
 		}
 		for _, other := range listens[:i] {
-			if overlap(l.value, other.value) {
+			if addressesOverlap(l.value, other.value) {
 				ps.add(l.path, "%s is taken by %s already: choose another port", l.value, other.path)
 			}
 		}
@@ -238,44 +238,44 @@ func (ps *problems) addresses(c Config) {
 		ps.add("advertise", "is missing, and %q is not an address others can dial: set host:port of this node",
 			c.Listen)
 	} else {
-		ps.address("advertise", c.Advertise, false)
+		ps.checkAddress("advertise", c.Advertise, false)
 	}
 	for _, a := range []setting{
 		{"api.advertise", c.API.Advertise}, {"postgresql.advertise", c.PostgreSQL.Advertise},
 	} {
 		// Empty only when the addresses that it follows from are wrong, which has been said.
 		if a.value != "" {
-			ps.address(a.path, a.value, false)
+			ps.checkAddress(a.path, a.value, false)
 		}
 	}
 	for i, p := range c.Peers {
-		ps.address(fmt.Sprintf("peers[%d]", i), p, false)
+		ps.checkAddress(fmt.Sprintf("peers[%d]", i), p, false)
 	}
 }
 
-// address checks host:port. A listen address may stand for all of the host's addresses, an advertised one may not.
-func (ps *problems) address(path, value string, listen bool) bool {
+// checkAddress checks host:port. A listen address may stand for all of the host's addresses, an advertised one may not.
+func (ps *validationErrors) checkAddress(path, value string, listen bool) bool {
 	before := len(*ps)
 	host, port, err := net.SplitHostPort(value)
 	if err != nil {
 		ps.add(path, "%q must be host:port, for instance 10.0.0.1:7400 or [2001:db8::1]:7400", value)
 		return false
 	}
-	if !validPort(port) {
+	if !isValidPort(port) {
 		ps.add(path, "port %q in %q must be a number from 1 to 65535", port, value)
 	}
 	switch {
-	case !listen && everyAddress(value):
+	case !listen && isWildcardAddress(value):
 		ps.add(path, "%q is not an address others can dial: set the host's own address or name", value)
-	case host != "" && !validHost(host):
+	case host != "" && !isValidHost(host):
 		ps.add(path, "%q in %q is neither an IP address nor a host name", host, value)
 	}
 	return len(*ps) == before
 }
 
-func (ps *problems) paths(c Config) {
+func (ps *validationErrors) checkPaths(c Config) {
 	// Empty only when state_dir, which they follow from, is wrong; that is said once.
-	derived := !goodPath(c.StateDir)
+	derived := !isCleanAbsolutePath(c.StateDir)
 	for _, p := range []struct {
 		path, value string
 		optional    bool
@@ -291,7 +291,7 @@ func (ps *problems) paths(c Config) {
 		if p.value == "" && p.optional {
 			continue
 		}
-		if !goodPath(p.value) {
+		if !isCleanAbsolutePath(p.value) {
 			ps.add(p.path, "%q must be an absolute path in its shortest form, for instance /var/lib/matriarch", p.value)
 		}
 	}
@@ -302,17 +302,17 @@ func (ps *problems) paths(c Config) {
 	if n := len(c.Sentinel.Socket); n > maxSocketPath {
 		ps.add("sentinel.socket", "is %d bytes long, a Unix socket allows %d: set a shorter one", n, maxSocketPath)
 	}
-	ps.nesting(c)
-	ps.disks(c)
+	ps.checkNesting(c)
+	ps.checkExtraDirectories(c)
 }
 
-func goodPath(path string) bool {
+func isCleanAbsolutePath(path string) bool {
 	return filepath.IsAbs(path) && filepath.Clean(path) == path && path != "/" && !strings.ContainsAny(path, "\n\x00")
 }
 
-// nesting keeps the directories apart: a clone renames data_dir as a whole, and removing one thing must never remove
+// checkNesting keeps the directories apart: a clone renames data_dir as a whole, and removing one thing must never remove
 // another.
-func (ps *problems) nesting(c Config) {
+func (ps *validationErrors) checkNesting(c Config) {
 	data, secrets := c.PostgreSQL.DataDir, c.SecretsDir()
 	for _, other := range []setting{
 		{"state_dir", c.StateDir},
@@ -321,7 +321,7 @@ func (ps *problems) nesting(c Config) {
 		{"postgresql.log_file", c.PostgreSQL.LogFile},
 		{"sentinel.socket", c.Sentinel.Socket},
 	} {
-		if inside(other.value, data) {
+		if isInside(other.value, data) {
 			ps.add(other.path, "%s is inside postgresql.data_dir (%s), which a clone replaces: move it out",
 				other.value, data)
 		}
@@ -332,33 +332,33 @@ func (ps *problems) nesting(c Config) {
 		{"postgresql.log_file", c.PostgreSQL.LogFile},
 		{"sentinel.socket", c.Sentinel.Socket},
 	} {
-		if inside(own.value, c.RaftDir) {
+		if isInside(own.value, c.RaftDir) {
 			ps.add(own.path, "%s is inside raft_dir (%s): move it out", own.value, c.RaftDir)
 		}
 	}
 	for _, own := range []setting{{"raft_dir", c.RaftDir}, {"postgresql.data_dir", data}, {"postgresql.socket_dir", c.PostgreSQL.SocketDir}} {
-		if inside(own.value, secrets) {
+		if isInside(own.value, secrets) {
 			ps.add(own.path, "%s is inside %s, the place of the secrets: move it out", own.value, secrets)
 		}
 	}
-	if c.RaftDir != "" && inside(c.StateDir, c.RaftDir) {
+	if c.RaftDir != "" && isInside(c.StateDir, c.RaftDir) {
 		ps.add("raft_dir", "%s must be a directory of its own: state_dir is the same or inside it", c.RaftDir)
 	}
 }
 
-// inside reports whether path is dir or below it.
-func inside(path, dir string) bool {
+// isInside reports whether path is dir or below it.
+func isInside(path, dir string) bool {
 	return path != "" && dir != "" && (path == dir || strings.HasPrefix(path, strings.TrimSuffix(dir, "/")+"/"))
 }
 
 // These bound the proxy's timeouts. No server answers faster than the minimum, and no client waits longer than the
 // maximum.
 const (
-	minProxyTime = 100 * time.Millisecond
-	maxProxyTime = 10 * time.Minute
+	minProxyTimeout = 100 * time.Millisecond
+	maxProxyTimeout = 10 * time.Minute
 )
 
-func (ps *problems) proxy(p Proxy) {
+func (ps *validationErrors) checkProxy(p Proxy) {
 	if p.MaxConnections < 1 || p.MaxConnections > 100_000 {
 		ps.add("proxy.max_connections", "%d must be 1 to 100000; to close a listener, leave its listen empty",
 			p.MaxConnections)
@@ -373,20 +373,20 @@ func (ps *problems) proxy(p Proxy) {
 		path  string
 		value time.Duration
 	}{{"proxy.wait_limit", p.WaitLimit}, {"proxy.connect_timeout", p.ConnectTimeout}} {
-		if d.value < minProxyTime || d.value > maxProxyTime {
-			ps.add(d.path, "%s must be %s to %s", d.value, minProxyTime, maxProxyTime)
+		if d.value < minProxyTimeout || d.value > maxProxyTimeout {
+			ps.add(d.path, "%s must be %s to %s", d.value, minProxyTimeout, maxProxyTimeout)
 		}
 	}
 }
 
-// disks checks the directories for WAL and tablespaces.
-func (ps *problems) disks(c Config) {
+// checkExtraDirectories checks the directories for WAL and tablespaces.
+func (ps *validationErrors) checkExtraDirectories(c Config) {
 	check := func(key, dir string) {
-		if !goodPath(dir) {
+		if !isCleanAbsolutePath(dir) {
 			ps.add(key, "%q must be an absolute path in its shortest form, for instance /srv/disk2/postgresql", dir)
 		}
 		for _, other := range []string{c.PostgreSQL.DataDir, c.RaftDir, c.SecretsDir()} {
-			if inside(dir, other) {
+			if isInside(dir, other) {
 				ps.add(key, "%s is inside %s: choose a directory of its own", dir, other)
 			}
 		}
@@ -395,7 +395,7 @@ func (ps *problems) disks(c Config) {
 		check("postgresql.wal_dir", c.PostgreSQL.WALDir)
 	}
 	for _, from := range slices.Sorted(maps.Keys(c.PostgreSQL.TablespaceMap)) {
-		if !goodPath(from) {
+		if !isCleanAbsolutePath(from) {
 			ps.add("postgresql.tablespace_map",
 				"%q must be a tablespace's location, an absolute path in its shortest form", from)
 		}
@@ -404,12 +404,12 @@ func (ps *problems) disks(c Config) {
 }
 
 const (
-	minHookTime = 100 * time.Millisecond
-	maxHookTime = 45 * time.Second // a promotion is given up after a minute
-	maxHandover = time.Minute      // TimeoutStopSec of the unit allows for no more
+	minHookTimeout     = 100 * time.Millisecond
+	maxHookTimeout     = 45 * time.Second // a promotion is given up after a minute
+	maxHandoverTimeout = time.Minute      // TimeoutStopSec of the unit allows for no more
 )
 
-func (ps *problems) hooks(c Config) {
+func (ps *validationErrors) checkHooksAndLimits(c Config) {
 	p := c.Hooks.Patroni
 	for _, h := range []struct {
 		path    string
@@ -425,26 +425,26 @@ func (ps *problems) hooks(c Config) {
 		{"hooks.patroni.on_reload", p.OnReload},
 		{"hooks.patroni.on_role_change", p.OnRoleChange},
 	} {
-		if len(h.command) > 0 && !goodPath(h.command[0]) {
+		if len(h.command) > 0 && !isCleanAbsolutePath(h.command[0]) {
 			ps.add(h.path, "%q must begin with the absolute path of a program", strings.Join(h.command, " "))
 		}
 	}
-	if d := c.Hooks.Timeout; d < minHookTime || d > maxHookTime {
-		ps.add("hooks.timeout", "%s must be %s to %s", d, minHookTime, maxHookTime)
+	if d := c.Hooks.Timeout; d < minHookTimeout || d > maxHookTimeout {
+		ps.add("hooks.timeout", "%s must be %s to %s", d, minHookTimeout, maxHookTimeout)
 	}
-	if !goodPath(c.Sentinel.WatchdogDevice) {
+	if !isCleanAbsolutePath(c.Sentinel.WatchdogDevice) {
 		ps.add("sentinel.watchdog_device", "%q must be an absolute path, for instance /dev/watchdog",
 			c.Sentinel.WatchdogDevice)
 	}
-	if d := c.Stop.HandoverTimeout; d < 0 || d > maxHandover {
-		ps.add("stop.handover_timeout", "%s must be 0s (off) to %s", d, maxHandover)
+	if d := c.Stop.HandoverTimeout; d < 0 || d > maxHandoverTimeout {
+		ps.add("stop.handover_timeout", "%s must be 0s (off) to %s", d, maxHandoverTimeout)
 	}
 	if c.PostgreSQL.SetAsideLimit < 0 {
 		ps.add("postgresql.set_aside_limit", "%d must be 0 (no limit) or greater", c.PostgreSQL.SetAsideLimit)
 	}
 }
 
-func (ps *problems) postgresql(p PostgreSQL) {
+func (ps *validationErrors) checkPostgreSQL(p PostgreSQL) {
 	if p.User != "" && !osUser.MatchString(p.User) {
 		ps.add("postgresql.user", "%q is not a name of an operating system user", p.User)
 	}

@@ -141,7 +141,7 @@ func TestValidateJoinsEverything(t *testing.T) {
 	c.StateDir = ""
 	c.Log.Level = "loud"
 	err := c.Validate()
-	if _, ok := errors.AsType[problem](err); !ok {
+	if _, ok := errors.AsType[validationError](err); !ok {
 		t.Fatalf("%T holds no problem", err)
 	}
 	for _, path := range []string{"node.id", "node.name", "advertise", "state_dir", "log.level"} {
@@ -157,7 +157,7 @@ func TestClosest(t *testing.T) {
 		"lisen": "listen", "lsiten": "listen", "LISTEN": "listen", "advertize": "advertise", "data-dir": "data_dir", "datadir": "data_dir",
 		"ttl": "", "x": "", "": "", "zone": "", "di": "id",
 	} {
-		if got := closest(key, keys); got != want {
+		if got := closestMatch(key, keys); got != want {
 			t.Errorf("closest(%q) = %q, want %q", key, got, want)
 		}
 	}
@@ -168,8 +168,8 @@ func TestTagValues(t *testing.T) {
 		"rack 7": 0, "one\ntwo": 1, "\x1b[2J": 1, strings.Repeat("x", 1025): 1,
 		"\u2028": 1, "\u202e": 1, "\u2066": 1, "\u2069": 1, "Größe\u202f7": 0,
 	} {
-		var found problems
-		if found.userTags(Tags{User: map[string]string{"location": value}}); len(found) != want {
+		var found validationErrors
+		if found.checkUserTags(Tags{User: map[string]string{"location": value}}); len(found) != want {
 			t.Errorf("%.20q: %v, want %d errors", value, found, want)
 		}
 	}

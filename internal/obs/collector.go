@@ -31,8 +31,8 @@ type emitter struct {
 	labels, values []string
 }
 
-// with returns an emitter whose series have one more label.
-func (e emitter) with(label, value string) emitter {
+// withLabel returns an emitter whose series have one more label.
+func (e emitter) withLabel(label, value string) emitter {
 	e.labels, e.values = append(slices.Clip(e.labels), label), append(slices.Clip(e.values), value)
 	return e
 }
@@ -50,8 +50,8 @@ func (e emitter) counter(name string, value uint64, help string) {
 	e.send(prometheus.CounterValue, name, float64(value), help)
 }
 
-// flag sends a gauge that is 1 or 0.
-func (e emitter) flag(name string, isSet bool, help string) {
+// boolGauge sends a gauge that is 1 or 0.
+func (e emitter) boolGauge(name string, isSet bool, help string) {
 	value := 0.0
 	if isSet {
 		value = 1
@@ -59,8 +59,8 @@ func (e emitter) flag(name string, isSet bool, help string) {
 	e.gauge(name, value, help)
 }
 
-// seconds returns the Unix time, or 0 for the zero time.
-func seconds(t time.Time) float64 {
+// unixSeconds returns the Unix time, or 0 for the zero time.
+func unixSeconds(t time.Time) float64 {
 	if t.IsZero() {
 		return 0
 	}

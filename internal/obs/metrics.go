@@ -97,7 +97,7 @@ func (m *Metrics) RegisterCertificate(name string, expires func() time.Time) {
 		Name:        "matriarch_certificate_expiry_timestamp_seconds",
 		Help:        "Unix time at which a certificate of this node expires; 0: there is none.",
 		ConstLabels: prometheus.Labels{"certificate": name},
-	}, func() float64 { return seconds(expires()) })
+	}, func() float64 { return unixSeconds(expires()) })
 }
 
 // groupLabel returns the value of the label group, which is empty for fsm.NoGroup.

@@ -76,35 +76,35 @@ func (s PostgresState) String() string {
 // collectPatroni sends Patroni's series with Patroni's types, in which WAL positions and the timeline are counters.
 func collectPatroni(e emitter, p Patroni) {
 	e.gauge("patroni_version", float64(p.Version), "Version of Patroni's interface that is followed.")
-	e.flag("patroni_postgres_running", p.PostgresRunning, "1 if PostgreSQL is running, else 0.")
-	e.gauge("patroni_postmaster_start_time", seconds(p.PostmasterStart), "Unix time at which PostgreSQL started.")
-	e.flag("patroni_primary", p.Primary, "1 if this node is the primary and holds the lease, else 0.")
+	e.boolGauge("patroni_postgres_running", p.PostgresRunning, "1 if PostgreSQL is running, else 0.")
+	e.gauge("patroni_postmaster_start_time", unixSeconds(p.PostmasterStart), "Unix time at which PostgreSQL started.")
+	e.boolGauge("patroni_primary", p.Primary, "1 if this node is the primary and holds the lease, else 0.")
 	e.counter("patroni_xlog_location", uint64(p.Location),
 		"Current position of the WAL on the primary, 0 on a standby.")
-	e.flag("patroni_standby_leader", p.StandbyLeader, "1 if this node leads a standby cluster, else 0.")
-	e.flag("patroni_replica", p.Replica, "1 if this node is a standby, else 0.")
-	e.flag("patroni_sync_standby", p.SyncStandby, "1 if this node is a synchronous standby, else 0.")
-	e.flag("patroni_quorum_standby", p.QuorumStandby, "1 if this node is a quorum standby, else 0.")
+	e.boolGauge("patroni_standby_leader", p.StandbyLeader, "1 if this node leads a standby cluster, else 0.")
+	e.boolGauge("patroni_replica", p.Replica, "1 if this node is a standby, else 0.")
+	e.boolGauge("patroni_sync_standby", p.SyncStandby, "1 if this node is a synchronous standby, else 0.")
+	e.boolGauge("patroni_quorum_standby", p.QuorumStandby, "1 if this node is a quorum standby, else 0.")
 	e.counter("patroni_xlog_received_location", uint64(p.ReceivedLocation),
 		"Position up to which a standby has received the WAL, 0 on the primary.")
 	e.counter("patroni_xlog_replayed_location", uint64(p.ReplayedLocation),
 		"Position up to which a standby has replayed the WAL, 0 on the primary.")
-	e.gauge("patroni_xlog_replayed_timestamp", seconds(p.ReplayedTime),
+	e.gauge("patroni_xlog_replayed_timestamp", unixSeconds(p.ReplayedTime),
 		"Unix time of the last replayed commit, 0 if there is none.")
-	e.flag("patroni_xlog_paused", p.ReplayPaused, "1 if replay is paused, else 0.")
-	e.flag("patroni_postgres_streaming", p.Streaming, "1 if PostgreSQL streams from another server, else 0.")
-	e.flag("patroni_postgres_in_archive_recovery", p.InArchiveRecovery,
+	e.boolGauge("patroni_xlog_paused", p.ReplayPaused, "1 if replay is paused, else 0.")
+	e.boolGauge("patroni_postgres_streaming", p.Streaming, "1 if PostgreSQL streams from another server, else 0.")
+	e.boolGauge("patroni_postgres_in_archive_recovery", p.InArchiveRecovery,
 		"1 if PostgreSQL replays from the archive or works off its delay without streaming, else 0.")
 	e.gauge("patroni_postgres_server_version", float64(p.ServerVersion), "Version of PostgreSQL, 0 if it does not run.")
-	e.flag("patroni_cluster_unlocked", p.ClusterUnlocked,
+	e.boolGauge("patroni_cluster_unlocked", p.ClusterUnlocked,
 		"1 if no member holds the lease of this node's group, else 0.")
-	e.flag("patroni_failsafe_mode_is_active", p.FailsafeActive, "1 if failsafe mode is active, else 0.")
+	e.boolGauge("patroni_failsafe_mode_is_active", p.FailsafeActive, "1 if failsafe mode is active, else 0.")
 	e.counter("patroni_postgres_timeline", uint64(p.Timeline),
 		"Timeline of this node's PostgreSQL, 0 if it is unknown.")
-	e.gauge("patroni_dcs_last_seen", seconds(p.ConsensusSeen),
+	e.gauge("patroni_dcs_last_seen", unixSeconds(p.ConsensusSeen),
 		"Unix time of the control plane's last answer to this node.")
-	e.flag("patroni_pending_restart", p.PendingRestart, "1 if a changed setting waits for a restart, else 0.")
-	e.flag("patroni_is_paused", p.Paused, "1 if automatic actions are suspended, else 0.")
+	e.boolGauge("patroni_pending_restart", p.PendingRestart, "1 if a changed setting waits for a restart, else 0.")
+	e.boolGauge("patroni_is_paused", p.Paused, "1 if automatic actions are suspended, else 0.")
 	e.gauge("patroni_postgres_state", float64(p.State),
 		"What PostgreSQL is doing, as a number: 5 is running, 6 starting, 12 stopped, 14 crashed.")
 }

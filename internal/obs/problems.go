@@ -11,8 +11,8 @@ const problemHelp = "1 for each trouble that status lists, 0 for a code without 
 // collectProblems sends a series for each problem. A node other than the Raft leader reports only the lack of a leader.
 func collectProblems(e emitter, problems []view.Problem, isLeader bool) {
 	labelled := func(p view.Problem) emitter {
-		return e.with("code", string(p.Code)).with("grade", string(p.Grade)).
-			with("group", groupLabel(p.Group)).with("member", p.Node)
+		return e.withLabel("code", string(p.Code)).withLabel("grade", string(p.Grade)).
+			withLabel("group", groupLabel(p.Group)).withLabel("member", p.Node)
 	}
 	codes, keys := map[view.ProblemCode]bool{}, map[string]bool{}
 	for _, p := range problems {
@@ -20,16 +20,16 @@ func collectProblems(e emitter, problems []view.Problem, isLeader bool) {
 			continue
 		}
 		codes[p.Code], keys[p.Key()] = true, true
-		labelled(p).flag("matriarch_trouble", true, problemHelp)
+		labelled(p).boolGauge("matriarch_trouble", true, problemHelp)
 		if !p.Since.IsZero() {
-			labelled(p).gauge("matriarch_trouble_since_timestamp_seconds", seconds(p.Since),
+			labelled(p).gauge("matriarch_trouble_since_timestamp_seconds", unixSeconds(p.Since),
 				"Unix time at which the trouble began, where that is known.")
 		}
 	}
 	for _, k := range view.ProblemKinds {
 		if isLeader && !codes[k.Code] {
 			absent := view.Problem{Code: k.Code, Grade: k.Grade, Group: fsm.NoGroup}
-			labelled(absent).flag("matriarch_trouble", false, problemHelp)
+			labelled(absent).boolGauge("matriarch_trouble", false, problemHelp)
 		}
 	}
 }

@@ -13,8 +13,8 @@ import (
 // nodes may be stale.
 func collectStatus(e emitter, st view.Status) {
 	node, _ := st.OwnNode()
-	e.flag("matriarch_arbiter", node.Arbiter(), "1 if this node is an arbiter, without PostgreSQL, else 0.")
-	e.flag("matriarch_raft_leader", st.Raft.Leads, "1 if this node leads the control plane, else 0.")
+	e.boolGauge("matriarch_arbiter", node.Arbiter(), "1 if this node is an arbiter, without PostgreSQL, else 0.")
+	e.boolGauge("matriarch_raft_leader", st.Raft.Leads, "1 if this node leads the control plane, else 0.")
 	e.gauge("matriarch_raft_term", float64(st.Raft.Term), "Raft term this node is in.")
 	e.gauge("matriarch_raft_applied_index", float64(st.Raft.Applied),
 		"Last log entry applied to this node's copy of the state.")
@@ -25,7 +25,7 @@ func collectStatus(e emitter, st view.Status) {
 		"How long the oldest unarchived WAL file has waited, 0 if there is none.")
 	collectSelf(e, *cmp.Or(st.Self, &view.Self{}))
 	for _, l := range st.Proxy {
-		collectProxy(e.with("listener", string(l.Kind)), l)
+		collectProxy(e.withLabel("listener", string(l.Kind)), l)
 	}
 	switch {
 	case st.State == nil || st.State.Cluster.ID == "":
@@ -46,19 +46,19 @@ func collectSelf(e emitter, self view.Self) {
 		"Second half of the epoch of the lease this node holds, 0 if it holds none.")
 	e.gauge("matriarch_lease_remaining_seconds", self.LeaseLeft.Seconds(),
 		"Time left of the lease this node holds, 0 if it holds none.")
-	e.flag("matriarch_failsafe_active", self.Failsafe != nil && self.Failsafe.Active,
+	e.boolGauge("matriarch_failsafe_active", self.Failsafe != nil && self.Failsafe.Active,
 		"1 while the primary here is up without a Raft majority, on the pledges of its group's members.")
 	e.gauge("matriarch_set_aside", float64(len(self.SetAside)), "Former data directories that this node keeps aside.")
-	e.flag("matriarch_fence_weak", self.Report.Conditions.Has(fsm.WeakFence),
+	e.boolGauge("matriarch_fence_weak", self.Report.Conditions.Has(fsm.WeakFence),
 		"1 while an adopted server has not been restarted under the sentinel, else 0.")
 	for _, fault := range fsm.Faults {
-		e.with("reason", string(fault)).flag("matriarch_postgres_sick", self.Report.Conditions.Has(fault),
+		e.withLabel("reason", string(fault)).boolGauge("matriarch_postgres_sick", self.Report.Conditions.Has(fault),
 			"1 for the reason why this node's PostgreSQL or disks are unhealthy, 0 for every other reason.")
 	}
 	for _, s := range self.Slots {
-		slot := e.with("slot", s.Name).with("type", string(s.Type))
-		slot.flag("matriarch_replication_slot_active", s.Active, "1 if a client uses the slot, else 0.")
-		slot.flag("matriarch_replication_slot_lost", s.Lost(), "1 if the WAL that the slot needs is gone, else 0.")
+		slot := e.withLabel("slot", s.Name).withLabel("type", string(s.Type))
+		slot.boolGauge("matriarch_replication_slot_active", s.Active, "1 if a client uses the slot, else 0.")
+		slot.boolGauge("matriarch_replication_slot_lost", s.Lost(), "1 if the WAL that the slot needs is gone, else 0.")
 		slot.gauge("matriarch_replication_slot_retained_bytes", float64(s.Retained), "WAL that is kept for the slot.")
 	}
 }
@@ -70,10 +70,10 @@ func collectProxy(e emitter, l proxy.ListenerStats) {
 	e.counter("matriarch_proxy_cancels_total", l.Cancels, "Cancel requests passed on.")
 	e.counter("matriarch_proxy_deposed_total", l.Deposed, "Sessions ended because their server lost the role.")
 	for direction, n := range map[string]uint64{"to_server": l.ToServer, "to_client": l.ToClient} {
-		e.with("direction", direction).counter("matriarch_proxy_bytes_total", n, "Bytes of attached sessions.")
+		e.withLabel("direction", direction).counter("matriarch_proxy_bytes_total", n, "Bytes of attached sessions.")
 	}
 	for reason, n := range l.Refused {
-		e.with("reason", string(reason)).counter("matriarch_proxy_refused_total", n, "Clients turned away.")
+		e.withLabel("reason", string(reason)).counter("matriarch_proxy_refused_total", n, "Clients turned away.")
 	}
 }
 
@@ -81,20 +81,20 @@ func collectCluster(e emitter, st view.Status) {
 	c := view.NewCluster(st)
 	collectProblems(e, c.Problems, true)
 	e.helpSuffix = " On the leader only."
-	e.flag("matriarch_formation_healthy", c.Healthy, "1 if status says healthy, else 0.")
+	e.boolGauge("matriarch_formation_healthy", c.Healthy, "1 if status says healthy, else 0.")
 	e.gauge("matriarch_raft_voters", float64(len(c.Raft.Voters)), "Voters of the control plane.")
 	e.gauge("matriarch_raft_slowest_tick_seconds", st.Raft.SlowestTick.Seconds(),
 		"Slowest commit of a tick of leases in the last minute.")
-	e.flag("matriarch_citus_metadata_right", st.Metadata == nil || st.Metadata.Synced && st.Metadata.Error == "",
+	e.boolGauge("matriarch_citus_metadata_right", st.Metadata == nil || st.Metadata.Synced && st.Metadata.Error == "",
 		"1 if pg_dist_node is as wanted on every node, else 0.")
 	for _, g := range c.Groups {
-		group := e.with("group", groupLabel(g.ID))
+		group := e.withLabel("group", groupLabel(g.ID))
 		collectGroup(group, g)
 		collectBackups(group, st, st.State.Groups[g.ID])
 	}
 	for _, m := range c.Members {
-		member := e.with("member", m.Name).with("group", groupLabel(m.Group))
-		silent := st.Heard[m.ID].Seconds()
+		member := e.withLabel("member", m.Name).withLabel("group", groupLabel(m.Group))
+		silent := st.SinceKeepalive[m.ID].Seconds()
 		if m.Silent && silent == 0 { // This leader has had no keepalive from the member.
 			silent = math.Inf(1)
 		}
@@ -108,13 +108,13 @@ func collectCluster(e emitter, st view.Status) {
 }
 
 func collectGroup(e emitter, g view.Group) {
-	e.flag("matriarch_group_primary", g.Primary != "", "1 if a node holds the lease of the group, else 0.")
-	e.flag("matriarch_group_open", g.Open, "1 if the group's primary lets clients in, else 0.")
-	e.flag("matriarch_group_degraded", g.Degraded, "1 if commits wait for fewer standbys than they should, else 0.")
-	e.flag("matriarch_group_waiting", g.Waiting,
+	e.boolGauge("matriarch_group_primary", g.Primary != "", "1 if a node holds the lease of the group, else 0.")
+	e.boolGauge("matriarch_group_open", g.Open, "1 if the group's primary lets clients in, else 0.")
+	e.boolGauge("matriarch_group_degraded", g.Degraded, "1 if commits wait for fewer standbys than they should, else 0.")
+	e.boolGauge("matriarch_group_waiting", g.CommitsBlocked,
 		"1 if the group is strict and commits wait for a standby that is not there, else 0.")
-	e.flag("matriarch_group_paused", g.Paused, "1 if the group's primary is not changed automatically, else 0.")
-	e.flag("matriarch_group_early_failover", g.Early != "" && g.NotEarly == "",
+	e.boolGauge("matriarch_group_paused", g.Paused, "1 if the group's primary is not changed automatically, else 0.")
+	e.boolGauge("matriarch_group_early_failover", g.EarlyFailover != "" && g.EarlyFailoverObstacle == "",
 		"1 if the group could fail over before the end of the lease and lose nothing, else 0.")
 	until := 0.0
 	if g.Maintenance != nil {
@@ -137,19 +137,19 @@ func collectBackups(e emitter, st view.Status, g fsm.Group) {
 	for _, gap := range g.Backups.Gaps {
 		missing += gap.Segments
 	}
-	e.gauge("matriarch_group_recoverable_from_timestamp_seconds", seconds(from),
+	e.gauge("matriarch_group_recoverable_from_timestamp_seconds", unixSeconds(from),
 		"From when on the group can be restored to any time; 0: it cannot.")
 	e.gauge("matriarch_group_archive_missing_segments", float64(missing),
 		"WAL segments since the oldest backup that are missing from the archive.")
 	e.gauge("matriarch_group_archive_foreign_timelines", float64(len(g.Backups.Foreign)),
 		"Timelines that other servers have begun in the group's archive.")
-	e.gauge("matriarch_group_archived_until_timestamp_seconds", seconds(g.Archived.To),
+	e.gauge("matriarch_group_archived_until_timestamp_seconds", unixSeconds(g.Archived.To),
 		"Up to when the archive has all of the group's WAL; 0: it has nothing.")
 	e.gauge("matriarch_group_backup_age_seconds", age,
 		"Time since the newest backup of the group that can be restored, infinite if there is none, 0 if "+
 			"backups are off.")
-	e.flag("matriarch_group_backup_failed", g.Backups.Last != nil && g.Backups.Last.Outcome == fsm.Failed,
+	e.boolGauge("matriarch_group_backup_failed", g.Backups.Last != nil && g.Backups.Last.Outcome == fsm.Failed,
 		"1 if the group's last backup failed, else 0.")
-	e.flag("matriarch_group_restore_test_failed", view.RestoreTestFailure(g.Backups) != "",
+	e.boolGauge("matriarch_group_restore_test_failed", view.RestoreTestFailure(g.Backups) != "",
 		"1 if the group's last restore test failed, else 0.")
 }

@@ -102,7 +102,7 @@ func (r *Runner) runJobs(
 				return false, errors.New(view.EndingText(j.ending))
 			}
 			if own, err := r.fetchStatus(ctx, st.State.Nodes[j.node]); err == nil && own.Backup != "" {
-				r.showProgress(groupTask(g.ID, cmp.Or(own.Progress, progress.Stats{What: own.Backup})))
+				r.showProgress(groupTask(g.ID, cmp.Or(own.Progress, progress.Stats{Activity: own.Backup})))
 			}
 			return false, nil
 		})

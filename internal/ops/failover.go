@@ -56,7 +56,7 @@ func (r *Runner) PlanFailover(
 
 // isSilent reports whether the Raft leader has no recent keepalive from a node.
 func isSilent(st view.Status, id fsm.NodeID) bool {
-	ago, heard := st.Heard[id]
+	ago, heard := st.SinceKeepalive[id]
 	return !heard || ago >= decide.AliveWithin
 }
 
@@ -66,9 +66,9 @@ func (r *Runner) chooseStandby(ctx context.Context, g fsm.Group) (to fsm.NodeID,
 	var last view.Status
 	pollErr := r.awaitCluster(ctx, keepaliveTimeout, func(st view.Status) bool {
 		last = st
-		to, err = decide.ChooseCandidate(st.State, st.State.Groups[g.ID], "", st.Heard, wording.Describe)
+		to, err = decide.ChooseCandidate(st.State, st.State.Groups[g.ID], "", st.SinceKeepalive, wording.Describe)
 		return err == nil || !slices.ContainsFunc(st.State.Members(g.ID), func(n fsm.Node) bool {
-			_, heard := st.Heard[n.ID]
+			_, heard := st.SinceKeepalive[n.ID]
 			return !heard
 		})
 	})

@@ -47,7 +47,7 @@ func (l Local) Cluster(ctx context.Context) (st view.Status, err error) {
 	st = l.Node.Status(ctx)
 	if leader, ok := st.State.Nodes[st.Raft.Leader]; ok && !st.Raft.Leads && !leader.Arbiter() {
 		leaderStatus, _ := admin.Status.Send(ctx, l, leader, rpc.None{}) // Without an answer, no node counts as alive.
-		st.Heard = leaderStatus.Heard
+		st.SinceKeepalive = leaderStatus.SinceKeepalive
 	}
 	if l.Linearizable {
 		ctx, cancel := context.WithTimeout(ctx, admin.Snapshot.Timeout)

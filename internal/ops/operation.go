@@ -106,7 +106,7 @@ func AwaitOperation(
 		if !ok {
 			return false, fmt.Errorf("group %d is gone", before.ID)
 		}
-		res.Group, res.State, reason = g, st.State, cmp.Or(st.Plans[g.ID].Reason, reason)
+		res.Group, res.State, reason = g, st.State, cmp.Or(st.LeaderDecisions[g.ID].Reason, reason)
 		hasEnded := g.LastOp != nil && g.LastOp.ID == op.ID
 		isRunning := g.Op != nil && g.Op.ID == op.ID
 		if hasEnded {

@@ -67,14 +67,14 @@ func (p *ReinitPlan) Await(ctx context.Context) (cloned agent.CloneResult, err e
 			}
 			return false, nil
 		}
-		state = cmp.Or(self.Failed, self.Reason)
+		state = cmp.Or(self.LastFailure, self.Reason)
 		if p.before != nil && before.Postmaster == self.Postmaster {
 			return false, nil
 		}
 		task := progress.Task{Name: name, Stats: progress.OfReport(self.Report)}
-		task.What = cmp.Or(task.What, string(self.Report.State))
-		if self.Failed != "" && self.Job == "" {
-			task.Stats = progress.Stats{What: self.Failed}
+		task.Activity = cmp.Or(task.Activity, string(self.Report.State))
+		if self.LastFailure != "" && self.Job == "" {
+			task.Stats = progress.Stats{Activity: self.LastFailure}
 		}
 		p.r.showProgress(task)
 		switch c := self.Cloned; {

@@ -52,7 +52,7 @@ func reloadNode(ctx context.Context, r *Runner, n fsm.Node) error {
 	}
 	err = poll.Within(ctx, reloadTimeout, func(ctx context.Context) (bool, error) {
 		st, err := r.fetchStatus(ctx, n)
-		return err == nil && st.Began.After(before.Began), nil
+		return err == nil && st.AgentStarted.After(before.AgentStarted), nil
 	})
 	return orUnfinished(err, "reload %s: its agent has not restarted: see 'journalctl -u matriarch' there", n.Name)
 }

@@ -41,8 +41,8 @@ func (c *votersClient) Send(_ context.Context, to fsm.Node, _ *rpc.Method, _, re
 func TestRemovalKeepsMajority(t *testing.T) {
 	const removed, other = viewtest.Coord2, viewtest.Coord3
 	unchanged := func(*view.Status) {}
-	newLeader := func(st *view.Status) { clear(st.Heard) }
-	follower := func(st *view.Status) { st.Raft.Leads, st.Heard = false, nil }
+	newLeader := func(st *view.Status) { clear(st.SinceKeepalive) }
+	follower := func(st *view.Status) { st.Raft.Leads, st.SinceKeepalive = false, nil }
 	for name, tc := range map[string]struct {
 		change       func(*view.Status)
 		dead, cutOff fsm.NodeID
@@ -53,7 +53,7 @@ func TestRemovalKeepsMajority(t *testing.T) {
 		"the removed voter is dead":              {newLeader, removed, "", true},
 		"another voter has just died":            {unchanged, other, "", false},
 		"another died before an election":        {newLeader, other, "", false},
-		"another sends no keepalives":            {func(st *view.Status) { delete(st.Heard, other) }, "", "", false},
+		"another sends no keepalives":            {func(st *view.Status) { delete(st.SinceKeepalive, other) }, "", "", false},
 		"another was cut off before an election": {newLeader, "", other, false},
 	} {
 		synctest.Test(t, func(t *testing.T) {

@@ -63,15 +63,15 @@ func (p *RestorePlan) Run(ctx context.Context) (restoredTo time.Time, err error)
 				restoredTo = g.LastRestore.To
 				continue
 			case hasEnded:
-				stats.What = "the restored data is in place; waiting for a primary"
+				stats.Activity = "the restored data is in place; waiting for a primary"
 			case g.Restore == nil || g.Restore.ID != part.ID:
 				return false, errJobGone
 			case g.Restore.Ready:
-				stats.What = "the copy is complete"
+				stats.Activity = "the copy is complete"
 			default:
 				own, err := p.r.fetchStatus(ctx, st.State.Nodes[g.Restore.Node])
-				if stats = cmp.Or(own.Progress, progress.Stats{What: own.Backup}); err != nil {
-					stats.What = st.State.Name(g.Restore.Node) + ", which makes the copy, does not answer"
+				if stats = cmp.Or(own.Progress, progress.Stats{Activity: own.Backup}); err != nil {
+					stats.Activity = st.State.Name(g.Restore.Node) + ", which makes the copy, does not answer"
 				}
 			}
 			unfinished = append(unfinished, groupTask(g.ID, stats))

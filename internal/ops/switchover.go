@@ -40,6 +40,6 @@ func (r *Runner) PlanSwitchover(g fsm.Group, o SwitchoverOptions) (*OperationPla
 
 // AskCandidate returns the node that a switchover would promote now, or the Raft leader's reason for a refusal.
 func (p *OperationPlan) AskCandidate(ctx context.Context) (fsm.NodeID, error) {
-	question := admin.SwitchQuestion{Group: p.Group, To: p.Operation.To, Force: p.Operation.Force}
+	question := admin.SwitchoverCheck{Group: p.Group, To: p.Operation.To, Force: p.Operation.Force}
 	return CallLeader(ctx, p.r.Client, admin.WouldSwitch, question)
 }

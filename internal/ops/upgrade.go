@@ -11,8 +11,8 @@ import (
 // changes nothing if the cluster has the version already.
 func FinishUpgrade(ctx context.Context, r *Runner, s *fsm.State) (version int, isRaised bool, err error) {
 	u := view.NewUpgrade(s)
-	if !u.Open() {
-		return u.Gate, false, nil
+	if !u.IsUnfinished() {
+		return u.ClusterVersion, false, nil
 	}
-	return u.Known, true, r.Submit(ctx, fsm.GateSet{Gate: u.Known})
+	return u.CommonVersion, true, r.Submit(ctx, fsm.GateSet{Gate: u.CommonVersion})
 }

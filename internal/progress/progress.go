@@ -10,11 +10,11 @@ import (
 
 // Stats describe the progress of one piece of work.
 type Stats struct {
-	What  string        `json:"what"`              // cloning, replaying WAL, ...
-	Done  int64         `json:"done,omitempty"`    // bytes
-	Total int64         `json:"total,omitempty"`   // bytes; 0: unknown
-	Rate  int64         `json:"rate,omitempty"`    // bytes per second; 0: unknown or stalled
-	Left  time.Duration `json:"left_ns,omitempty"` // 0: unknown, or the remainder does not shrink
+	Activity string        `json:"what"`              // cloning, replaying WAL, ...
+	Done     int64         `json:"done,omitempty"`    // bytes
+	Total    int64         `json:"total,omitempty"`   // bytes; 0: unknown
+	Rate     int64         `json:"rate,omitempty"`    // bytes per second; 0: unknown or stalled
+	Left     time.Duration `json:"left_ns,omitempty"` // 0: unknown, or the remainder does not shrink
 }
 
 // Percent returns 0 to 100, and 0 while the total is unknown.
@@ -39,7 +39,7 @@ func (f Stats) Line(width int) string {
 	case f.Done > 0:
 		parts = append(parts, Size(f.Done))
 	case f.Left == 0:
-		return f.What
+		return f.Activity
 	}
 	if f.Rate > 0 {
 		parts = append(parts, Size(f.Rate)+"/s")
@@ -49,11 +49,11 @@ func (f Stats) Line(width int) string {
 	}
 	text, full := strings.Join(parts, ", "), f.Percent()/10
 	if f.Total <= 0 {
-		return f.What + ", " + text
+		return f.Activity + ", " + text
 	}
-	line := fmt.Sprintf("%s [%s%s] %s", f.What, strings.Repeat("#", full), strings.Repeat(".", 10-full), text)
+	line := fmt.Sprintf("%s [%s%s] %s", f.Activity, strings.Repeat("#", full), strings.Repeat(".", 10-full), text)
 	if width > 0 && len(line) > width {
-		return f.What + " " + text
+		return f.Activity + " " + text
 	}
 	return line
 }
@@ -83,11 +83,11 @@ func Size(n int64) string {
 	return fmt.Sprintf("%d B", max(n, 0))
 }
 
-// window is how far a Meter looks back. Some tools count only whole files, of up to 1 GB.
-const window = time.Minute
+// rateWindow is how far a Meter looks back. Some tools count only whole files, of up to 1 GB.
+const rateWindow = time.Minute
 
 // Meter estimates the rate and the remaining time. The zero value is ready for use. It is not safe for concurrent use.
-type Meter struct{ past []sample }
+type Meter struct{ samples []sample }
 
 type sample struct {
 	Stats
@@ -98,18 +98,18 @@ type sample struct {
 // Measure returns f with its rate and remaining time. A different activity, or a count that decreases, starts a new
 // measurement.
 func (m *Meter) Measure(now time.Time, f Stats) Stats {
-	if n := len(m.past); n > 0 {
-		if last := m.past[n-1]; last.What != f.What || last.Done > f.Done || (last.Total == 0) != (f.Total == 0) {
-			m.past = nil
+	if n := len(m.samples); n > 0 {
+		if last := m.samples[n-1]; last.Activity != f.Activity || last.Done > f.Done || (last.Total == 0) != (f.Total == 0) {
+			m.samples = nil
 		}
 	}
-	if n := len(m.past); n == 0 || now.Sub(m.past[n-1].at) >= time.Second {
-		m.past = append(m.past, sample{f, now})
+	if n := len(m.samples); n == 0 || now.Sub(m.samples[n-1].at) >= time.Second {
+		m.samples = append(m.samples, sample{f, now})
 	}
-	for len(m.past) > 1 && now.Sub(m.past[1].at) >= window {
-		m.past = m.past[1:]
+	for len(m.samples) > 1 && now.Sub(m.samples[1].at) >= rateWindow {
+		m.samples = m.samples[1:]
 	}
-	first := m.past[0]
+	first := m.samples[0]
 	took := now.Sub(first.at).Seconds()
 	if took < 1 {
 		return f

@@ -21,7 +21,7 @@ func TestMeter(t *testing.T) {
 		var m Meter
 		var got Stats
 		for _, s := range samples {
-			got = m.Measure(time.Unix(s.second, 0), Stats{What: "copy", Done: s.done << 20, Total: s.total << 20})
+			got = m.Measure(time.Unix(s.second, 0), Stats{Activity: "copy", Done: s.done << 20, Total: s.total << 20})
 		}
 		if got.String() != want {
 			t.Errorf("got  %s\nwant %s", got, want)

@@ -46,14 +46,14 @@ func (p *ReportTracker) AddToReport(now time.Time, r fsm.Report, primary, replay
 
 // OfReport returns the progress of the clone, rewind or long replay in a report, or the zero value if there is none.
 func OfReport(r fsm.Report) Stats {
-	f := Stats{What: "cloning", Done: r.Copied, Total: r.ToCopy, Rate: r.Rate, Left: r.TimeLeft}
+	f := Stats{Activity: "cloning", Done: r.Copied, Total: r.ToCopy, Rate: r.Rate, Left: r.TimeLeft}
 	switch {
 	case r.ToReplay > 0:
-		f.What, f.Done, f.Total = "replaying WAL", r.Replayed, r.ToReplay
+		f.Activity, f.Done, f.Total = "replaying WAL", r.Replayed, r.ToReplay
 	case r.ToCopy <= 0:
 		return Stats{}
 	case r.State == fsm.StateRewinding:
-		f.What = string(r.State)
+		f.Activity = string(r.State)
 	}
 	return f
 }

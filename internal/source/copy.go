@@ -162,7 +162,7 @@ func (c *Copier) buildCopy(ctx context.Context, g *group, to time.Time) (made Co
 		c.Say("restoring backup %s of %s", part.Backup, g.name)
 		var meter progress.Meter
 		stop := c.PG.Data.WatchUnpack(ctx, dir, spaces, func(size int64) {
-			c.Show(meter.Measure(time.Now(), progress.Stats{What: "restoring backup", Done: size, Total: part.Size}))
+			c.Show(meter.Measure(time.Now(), progress.Stats{Activity: "restoring backup", Done: size, Total: part.Size}))
 		})
 		err := g.Restore(ctx, part.Backup, backup.Place{Dir: dir, WAL: wal, Spaces: spaces})
 		if stop(); err != nil {
@@ -238,7 +238,7 @@ func (c *Copier) newWALFetcher(g *group, step string) func(ctx context.Context, 
 			return fmt.Errorf("WAL segment %s of %s has %d bytes: the repository is damaged", name, g.name, st.Size())
 		}
 		first = min(first, start)
-		replayed := progress.Stats{What: step, Done: int64(start-first) + st.Size()}
+		replayed := progress.Stats{Activity: step, Done: int64(start-first) + st.Size()}
 		if _, end, known := pgconf.ParseSegmentName(last, uint64(st.Size())); known {
 			replayed.Total = int64(max(end, start)-first) + st.Size()
 		}

@@ -8,10 +8,10 @@ import (
 
 // Column describes one column of a table whose rows are values of T.
 type Column[T any] struct {
-	Header      string
-	From, Below int // the terminal widths at which the column is shown by default; 0 is no limit
-	Right       bool
-	Cell        func(T) string
+	Header               string
+	MinWidth, WidthLimit int // the terminal widths at which the column is shown by default; 0 is no limit
+	Right                bool
+	Cell                 func(T) string
 }
 
 // Name returns the name by which the user selects the column.
@@ -33,7 +33,7 @@ func (cs Columns[T]) Pick(names []string, width int) (out Columns[T]) {
 	if len(names) == 0 {
 		width = cmp.Or(width, 1<<16)
 		return slices.DeleteFunc(slices.Clone(cs), func(c Column[T]) bool {
-			return width < c.From || c.Below > 0 && width >= c.Below
+			return width < c.MinWidth || c.WidthLimit > 0 && width >= c.WidthLimit
 		})
 	}
 	for _, name := range names {

@@ -32,9 +32,9 @@ func (l *Live) Show(tasks ...progress.Task) {
 		if t.Total == 0 { // Without a total, a line is printed whenever the bytes double.
 			step = -bits.Len64(uint64(max(t.Done, 0)))
 		}
-		key := fmt.Sprint(t.Name, t.What, step)
+		key := fmt.Sprint(t.Name, t.Activity, step)
 		if printed[key] = true; s.Cursor || !l.printed[key] {
-			s.To(&b).Item(Plain, t.Name+": ", t.Line(s.Width-displayWidth(t.Name)-2))
+			s.WithWriter(&b).Item(Plain, t.Name+": ", t.Line(s.Width-displayWidth(t.Name)-2))
 		}
 	}
 	l.printed = printed

@@ -181,7 +181,7 @@ func (s *Screen) layout(p Page) []string {
 	width, height := terminalSize(s.out)
 	s.stream.Width, s.stream.Height = width, 0 // nothing scrolls away
 	var h, b strings.Builder
-	foot := p.Draw(s.stream.To(&h), s.stream.To(&b))
+	foot := p.Draw(s.stream.WithWriter(&h), s.stream.WithWriter(&b))
 	all := splitScreenRows(h.String()+b.String(), width)
 	fixed := min(len(splitScreenRows(h.String(), width)), height/2) // the rest of a long head scrolls, too
 	body, room := all[fixed:], height-1-fixed

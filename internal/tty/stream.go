@@ -55,8 +55,8 @@ func (s Stream) Colored(when string) Stream {
 	return s
 }
 
-// To returns a stream with the same properties and another writer, such as a buffer.
-func (s Stream) To(w io.Writer) Stream {
+// WithWriter returns a stream with the same properties and another writer, such as a buffer.
+func (s Stream) WithWriter(w io.Writer) Stream {
 	s.Writer = w
 	return s
 }
@@ -109,12 +109,12 @@ func (s Stream) Linef(format string, args ...any) {
 	}
 }
 
-// Answer prints an answer and then its details. If they push it off the screen, it prints the answer again.
-func (s Stream) Answer(answer, details func(Stream)) {
+// PrintSummaryAndDetails prints an answer and then its details. If they push it off the screen, it prints the answer again.
+func (s Stream) PrintSummaryAndDetails(answer, details func(Stream)) {
 	var b strings.Builder
-	answer(s.To(&b))
+	answer(s.WithWriter(&b))
 	first := b.String()
-	details(s.To(&b))
+	details(s.WithWriter(&b))
 	if s.Height > 0 && strings.Count(b.String(), "\n") >= s.Height {
 		b.WriteString("\n" + first)
 	}

@@ -24,12 +24,12 @@ type Row struct {
 	Style Style
 }
 
-const gap = "  "
+const columnGap = "  "
 
 // Table prints a table without borders, and cuts nothing. On a narrow terminal it wraps the widest cells. If that is
 // not enough, it prints a line for each cell, as psql's expanded display does.
 func (s Stream) Table(t Table) {
-	widths, fits := t.fit(s.Width)
+	widths, fits := t.fitColumns(s.Width)
 	if fits {
 		s.printRow(t, Row{Cells: t.Header}, widths)
 	}
@@ -45,8 +45,8 @@ func (s Stream) Table(t Table) {
 	}
 }
 
-// fit returns the widths of the columns, and false if the table does not fit even with wrapped cells.
-func (t Table) fit(width int) (widths []int, ok bool) {
+// fitColumns returns the widths of the columns, and false if the table does not fit even with wrapped cells.
+func (t Table) fitColumns(width int) (widths []int, ok bool) {
 	widths, least := make([]int, len(t.Header)), make([]int, len(t.Header))
 	for _, r := range append([]Row{{Cells: t.Header}}, t.Rows...) {
 		for i, cell := range r.Cells {
@@ -64,9 +64,9 @@ func (t Table) fit(width int) (widths []int, ok bool) {
 			}
 		}
 	}
-	total := t.Indent - len(gap)
+	total := t.Indent - len(columnGap)
 	for _, w := range widths {
-		total += w + len(gap)
+		total += w + len(columnGap)
 	}
 	for ; width > 0 && total > width; total-- {
 		widest := -1
@@ -102,7 +102,7 @@ func (s Stream) printRow(t Table, r Row, widths []int) {
 			}
 			parts[i] = pad(parts[i], widths[i])
 		}
-		s.println(r.Style, pad(r.Sign, t.Indent)+strings.Join(parts, gap))
+		s.println(r.Style, pad(r.Sign, t.Indent)+strings.Join(parts, columnGap))
 		r.Sign = ""
 	}
 }
@@ -113,7 +113,7 @@ func (s Stream) printExpandedRow(t Table, r Row) {
 		width = max(width, displayWidth(h))
 	}
 	for i, cell := range r.Cells {
-		s.Item(r.Style, pad(r.Sign, t.Indent)+pad(t.Header[i], width)+gap, cell)
+		s.Item(r.Style, pad(r.Sign, t.Indent)+pad(t.Header[i], width)+columnGap, cell)
 		r.Sign = ""
 	}
 	s.println(Plain, "")
@@ -125,7 +125,7 @@ func (s Stream) Grid(title string, t Table, separateBy string) {
 	g, style := table.NewWriter(), table.StyleDefault
 	style.Format.Header, style.Title.Format = text.FormatDefault, text.FormatDefault
 	g.SetStyle(style)
-	g.SetTitle("%s", printable(title))
+	g.SetTitle("%s", replaceControls(title))
 	g.AppendHeader(gridRow(t.Header))
 	key := slices.Index(t.Header, separateBy)
 	for i, r := range t.Rows {
@@ -149,7 +149,7 @@ func (s Stream) Grid(title string, t Table, separateBy string) {
 
 func gridRow(cells []string) (row table.Row) {
 	for _, c := range cells {
-		row = append(row, printable(c))
+		row = append(row, replaceControls(c))
 	}
 	return row
 }

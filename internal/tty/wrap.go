@@ -11,9 +11,9 @@ func displayWidth(s string) int { return text.StringWidthWithoutEscSequences(s) 
 
 func spaces(n int) string { return strings.Repeat(" ", max(n, 0)) }
 
-// printable replaces control characters by spaces, because any client of PostgreSQL can choose text that appears in
+// replaceControls replaces control characters by spaces, because any client of PostgreSQL can choose text that appears in
 // logs and names.
-func printable(s string) string {
+func replaceControls(s string) string {
 	return strings.Map(func(r rune) rune {
 		if r != '\n' && isControl(r) {
 			return ' '
@@ -32,7 +32,7 @@ var (
 // wrap breaks text into lines of at most width columns, or only at newlines if width is 0. A longer word stays whole,
 // so that a path can be copied.
 func wrap(s string, width int) (lines []string) {
-	for paragraph := range strings.SplitSeq(printable(s), "\n") {
+	for paragraph := range strings.SplitSeq(replaceControls(s), "\n") {
 		if width <= 0 || displayWidth(paragraph) <= width {
 			lines = append(lines, paragraph)
 			continue

@@ -19,30 +19,30 @@ import (
 
 // actions lists the actions of the page. Each function fills a plan and changes nothing. No action gives up a commit,
 // ends a transaction by force, or needs more than the operator role.
-var actions = map[string]func(*plan, context.Context) error{
-	"switchover":        (*plan).switchover,
-	"cancel":            (*plan).cancel,
-	"pause":             (*plan).pause,
-	"resume":            (*plan).resume,
-	"maintenance-begin": (*plan).beginMaintenance,
-	"maintenance-end":   (*plan).endMaintenance,
-	"restart":           (*plan).restart,
-	"rebalance-stop":    (*plan).stopRebalance,
+var actions = map[string]func(*actionPlan, context.Context) error{
+	"switchover":        (*actionPlan).switchover,
+	"cancel":            (*actionPlan).cancel,
+	"pause":             (*actionPlan).pause,
+	"resume":            (*actionPlan).resume,
+	"maintenance-begin": (*actionPlan).beginMaintenance,
+	"maintenance-end":   (*actionPlan).endMaintenance,
+	"restart":           (*actionPlan).restart,
+	"rebalance-stop":    (*actionPlan).stopRebalance,
 }
 
 // setTitle names an action. title and command are formats that take the group's number.
-func (a *plan) setTitle(title, button, command string) {
+func (a *actionPlan) setTitle(title, button, command string) {
 	a.Title, a.Button, a.Command = fmt.Sprintf(title, a.g.ID), button, fmt.Sprintf(command, a.g.ID)
 }
 
-func (a *plan) addEffect(format string, args ...any) {
+func (a *actionPlan) addEffect(format string, args ...any) {
 	a.Effects = append(a.Effects, fmt.Sprintf(format, args...))
 }
 
 // chooseStandby adds a field that offers the group's standbys. It returns the chosen standby, or the zero Node if none
 // is chosen.
-func (a *plan) chooseStandby(label string) (chosen fsm.Node, err error) {
-	f := field{Name: "node", Label: label, Value: a.options.Get("node")}
+func (a *actionPlan) chooseStandby(label string) (chosen fsm.Node, err error) {
+	f := formField{Name: "node", Label: label, Value: a.options.Get("node")}
 	for _, n := range a.state.Members(a.g.ID) {
 		if n.ID != a.g.Lease.Holder {
 			f.Choices, chosen = append(f.Choices, n.Name), either(n.Name == f.Value, n, chosen)
@@ -57,14 +57,14 @@ func (a *plan) chooseStandby(label string) (chosen fsm.Node, err error) {
 	return chosen, nil
 }
 
-func (a *plan) switchover(ctx context.Context) error {
+func (a *actionPlan) switchover(ctx context.Context) error {
 	a.setTitle("Switch group %d over?", "Switch over", "matriarch switchover --group %d")
 	to, err := a.chooseStandby("New primary")
 	if err != nil {
 		return err
 	}
 	now, at := a.s.now(), a.options.Get("at")
-	a.Fields = append(a.Fields, field{
+	a.Fields = append(a.Fields, formField{
 		Name: "at", Label: "When (" + now.Local().Format("MST") + "; empty: now)",
 		Type: "datetime-local", Value: at,
 	})
@@ -105,7 +105,7 @@ func (a *plan) switchover(ctx context.Context) error {
 	return nil
 }
 
-func (a *plan) cancel(context.Context) error {
+func (a *actionPlan) cancel(context.Context) error {
 	op, drop, err := a.runner.PlanCancel(a.g)
 	if err != nil {
 		return err
@@ -117,14 +117,14 @@ func (a *plan) cancel(context.Context) error {
 	return nil
 }
 
-func (a *plan) setAutomaticFailover(on bool) error {
+func (a *actionPlan) setAutomaticFailover(on bool) error {
 	set, err := ops.PlanAutomaticFailover(a.runner, a.g, on)
 	a.Reason, a.cmd = true, set
 	a.run = func(ctx context.Context) error { return a.runner.ChangeGroupSettings(ctx, a.st, set) }
 	return err
 }
 
-func (a *plan) pause(context.Context) error {
+func (a *actionPlan) pause(context.Context) error {
 	a.setTitle("Pause automatic failover in group %d?", "Pause failover",
 		"matriarch config set --group %d automatic_failover=false")
 	a.addEffect("Clients notice nothing now. If the primary fails, the group takes no writes until it is back or a " +
@@ -132,7 +132,7 @@ func (a *plan) pause(context.Context) error {
 	return a.setAutomaticFailover(false)
 }
 
-func (a *plan) resume(context.Context) error {
+func (a *actionPlan) resume(context.Context) error {
 	a.setTitle("Resume automatic failover in group %d?", "Resume failover",
 		"matriarch config set --group %d automatic_failover=true")
 	a.addEffect("%s", either(a.g.Held(), "If the primary fails, a standby takes over.",
@@ -140,10 +140,10 @@ func (a *plan) resume(context.Context) error {
 	return a.setAutomaticFailover(true)
 }
 
-func (a *plan) beginMaintenance(ctx context.Context) error {
+func (a *actionPlan) beginMaintenance(ctx context.Context) error {
 	a.setTitle("Begin maintenance of group %d?", "Begin maintenance", "matriarch maintenance begin --group %d")
 	text := cmp.Or(a.options.Get("for"), "4h")
-	a.Fields = []field{{Name: "for", Label: "Alert if it lasts longer than", Type: "text", Value: text}}
+	a.Fields = []formField{{Name: "for", Label: "Alert if it lasts longer than", Type: "text", Value: text}}
 	d, _ := time.ParseDuration(text) // A malformed text gives zero, which the plan refuses.
 	begin, err := a.runner.PlanMaintenanceBegin(ctx, a.state, a.g, ops.MaintenanceOptions{
 		For: d, Timeout: actionTimeout,
@@ -163,7 +163,7 @@ func (a *plan) beginMaintenance(ctx context.Context) error {
 
 // endMaintenance is offered only if every server runs in its former role. Otherwise an operator may have to choose
 // whose data to keep, which only the command line can do.
-func (a *plan) endMaintenance(ctx context.Context) error {
+func (a *actionPlan) endMaintenance(ctx context.Context) error {
 	a.setTitle("End maintenance of group %d?", "End maintenance", "matriarch maintenance end --group %d")
 	a.addEffect("Matriarch manages PostgreSQL again, and %s stays the primary.", a.state.Name(a.g.Lease.Holder))
 	end, err := a.runner.PlanMaintenanceEnd(ctx, a.state, a.g, ops.MaintenanceOptions{RequireUnchanged: true})
@@ -173,7 +173,7 @@ func (a *plan) endMaintenance(ctx context.Context) error {
 	return err
 }
 
-func (a *plan) restart(ctx context.Context) error {
+func (a *actionPlan) restart(ctx context.Context) error {
 	a.setTitle("Restart a standby of group %d?", "Restart", "matriarch restart --group %d --role standby")
 	n, err := a.chooseStandby("Standby")
 	switch {
@@ -198,7 +198,7 @@ func (a *plan) restart(ctx context.Context) error {
 	return err
 }
 
-func (a *plan) stopRebalance(ctx context.Context) error {
+func (a *actionPlan) stopRebalance(ctx context.Context) error {
 	a.Title, a.Button, a.Command = "Stop the rebalance?", "Stop the rebalance", "matriarch citus rebalance --stop"
 	jobs, err := citusops.FetchActiveJobs(ctx, a.runner, citusops.MoveOptions{})
 	for _, database := range slices.Sorted(maps.Keys(jobs)) {

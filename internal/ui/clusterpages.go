@@ -31,18 +31,18 @@ type section struct {
 	Folded      bool
 }
 
-func (s *section) fact(name, format string, args ...any) {
+func (s *section) addFact(name, format string, args ...any) {
 	s.Facts = append(s.Facts, [2]string{name, fmt.Sprintf(format, args...)})
 }
 
 // formatWithAge returns a time and its age, by the clock of the node that answered.
-func (p *screen) formatWithAge(t time.Time) string {
+func (p *pageData) formatWithAge(t time.Time) string {
 	return formatTime(t) + ", " + view.Span(p.st.At.Sub(t)) + " ago"
 }
 
-func (p *screen) citus() {
+func (p *pageData) fillCitus() {
 	var out []section
-	switch err := cmp.Or(p.rows.err, p.moves.err); {
+	switch err := cmp.Or(p.citusMetadata.err, p.citusMoves.err); {
 	case !p.st.State.Cluster.Settings.Citus:
 		out = append(out, section{Title: "Citus is off", Hint: "Matriarch keeps no Citus metadata in this cluster."})
 	case err != nil:
@@ -51,20 +51,20 @@ func (p *screen) citus() {
 			Hint: "The page keeps asking. On a node: `matriarch citus status`.",
 		})
 	}
-	for _, a := range p.rows.value {
+	for _, a := range p.citusMetadata.value {
 		if a.Status != nil {
-			out = append(out, metadataSection(view.NewCitusStatus(*a.Status), p.s.now().Sub(p.rows.at)))
+			out = append(out, metadataSection(view.NewCitusStatus(*a.Status), p.s.now().Sub(p.citusMetadata.at)))
 		}
 	}
-	for _, a := range p.moves.value {
-		out = append(out, p.shardMoves(a))
+	for _, a := range p.citusMoves.value {
+		out = append(out, p.shardMovesSection(a))
 	}
 	p.Title, p.Body = "Citus", out
 }
 
 func metadataSection(d view.CitusStatus, age time.Duration) section {
 	s := section{Title: "Metadata of " + d.Database, Faults: slices.Concat(d.Problems, d.Waits, d.Differences)}
-	s.fact("pg_dist_node", "%s, read %s ago", either(d.InSync(), "in sync on every primary", "not in sync"),
+	s.addFact("pg_dist_node", "%s, read %s ago", either(d.InSync(), "in sync on every primary", "not in sync"),
 		view.Span(age))
 	for _, n := range d.Nodes {
 		if n.Error != "" {
@@ -92,7 +92,7 @@ func metadataSection(d view.CitusStatus, age time.Duration) section {
 	return s
 }
 
-func (p *screen) shardMoves(a admin.CitusAnswer) section {
+func (p *pageData) shardMovesSection(a admin.CitusAnswer) section {
 	s := section{
 		Title: "Shard moves in " + a.Database,
 		Hint:  "No rebalance is running. `matriarch citus rebalance --plan` shows what one would move.",
@@ -102,13 +102,13 @@ func (p *screen) shardMoves(a admin.CitusAnswer) section {
 	}
 	if j := a.Progress.Job; j != nil {
 		done, all := j.Done()
-		s.fact(fmt.Sprintf("Job %d", j.ID), "%s, %d of %d moves done", j.State, done, all)
+		s.addFact(fmt.Sprintf("Job %d", j.ID), "%s, %d of %d moves done", j.State, done, all)
 		if s.Faults = citusview.DescribeEach(j.Errors); j.Active() {
 			s.Done, s.Whole = done, all
 			s.Hint = "A switchover is refused while a shard moves. `matriarch citus rebalance --stop` stops the job."
 			if j.Started != nil && done > 0 {
 				perMove := p.st.At.Sub(*j.Started) / time.Duration(done)
-				s.fact("Time left", "about %s", view.Span(perMove*time.Duration(all-done)))
+				s.addFact("Time left", "about %s", view.Span(perMove*time.Duration(all-done)))
 			}
 			if p.ReadOnly == "" {
 				s.Actions = []link{{Text: "Stop the rebalance…", To: "/ui/group/0/rebalance-stop"}}
@@ -123,7 +123,7 @@ func (p *screen) shardMoves(a admin.CitusAnswer) section {
 	return s
 }
 
-func (p *screen) backups() {
+func (p *pageData) fillBackups() {
 	state := p.st.State
 	set := state.Cluster.Settings.Backups
 	p.Title = "Archive and backups"
@@ -138,20 +138,20 @@ func (p *screen) backups() {
 		Title: "Schedule",
 		Hint:  "To make a backup: `matriarch backup create --group G`. To restore: `matriarch restore --help`.",
 	}
-	all.fact("Tool", "%s", set.Tool)
+	all.addFact("Tool", "%s", set.Tool)
 	when := either(set.At == fsm.Never, "on request only", "daily at "+set.At+" UTC")
-	all.fact("Backups", "%s; a full one every %s; %d full ones are kept", when, view.Span(set.FullEvery), set.Keep)
+	all.addFact("Backups", "%s; a full one every %s; %d full ones are kept", when, view.Span(set.FullEvery), set.Keep)
 	if point, ok := state.PointBefore(p.st.At); ok {
-		all.fact("Last restore point", "%s", p.formatWithAge(point.At))
+		all.addFact("Last restore point", "%s", p.formatWithAge(point.At))
 	}
 	out := []section{all}
 	for _, id := range state.GroupIDs() {
-		out = append(out, p.backupsOf(state.Groups[id]))
+		out = append(out, p.backupsSection(state.Groups[id]))
 	}
 	p.Body = out
 }
 
-func (p *screen) backupsOf(g fsm.Group) section {
+func (p *pageData) backupsSection(g fsm.Group) section {
 	s, b := section{Title: fmt.Sprintf("Group %d", g.ID)}, g.Backups
 	if why := p.st.State.Nodes[g.Lease.Holder].Report.ArchiveError(); why != "" {
 		s.Faults = append(s.Faults, "WAL archiving fails: "+why)
@@ -167,30 +167,30 @@ func (p *screen) backupsOf(g fsm.Group) section {
 	for _, h := range b.Gaps {
 		s.Faults = append(s.Faults, wording.GapIn(b, h))
 	}
-	s.fact("WAL archived", "%s", either(g.Archived.To.IsZero(), "none yet", "up to "+p.formatWithAge(g.Archived.To)))
+	s.addFact("WAL archived", "%s", either(g.Archived.To.IsZero(), "none yet", "up to "+p.formatWithAge(g.Archived.To)))
 	switch from, to := p.st.State.RecoverableRange(g); {
 	case len(g.UsableBackups()) == 0:
 		s.Faults = append(s.Faults, "the group cannot be restored: it has no usable backup")
 	case from.IsZero():
-		s.fact("Can be restored", "not yet: no restore point follows a backup of every group")
+		s.addFact("Can be restored", "not yet: no restore point follows a backup of every group")
 	default:
-		s.fact("Can be restored", "from %s to %s", formatTime(from), formatTime(to))
+		s.addFact("Can be restored", "from %s to %s", formatTime(from), formatTime(to))
 	}
 	if b.Run != nil {
-		s.fact("Backup under way", "on %s since %s", p.st.State.Name(b.Run.Node), p.formatWithAge(b.Run.At))
+		s.addFact("Backup under way", "on %s since %s", p.st.State.Name(b.Run.Node), p.formatWithAge(b.Run.At))
 	}
 	if r := g.Restore; r != nil {
-		s.fact("Restore under way", "requested by %s", wording.Author(r.By))
+		s.addFact("Restore under way", "requested by %s", wording.Author(r.By))
 	}
 	switch t := b.LastTest; {
 	case b.RunningTest != nil:
-		s.fact("Restore test", "under way since %s", p.formatWithAge(b.RunningTest.At))
+		s.addFact("Restore test", "under way since %s", p.formatWithAge(b.RunningTest.At))
 	case t == nil:
-		s.fact("Restore test", "never run")
+		s.addFact("Restore test", "never run")
 	case view.RestoreTestFailure(b) != "":
 		s.Faults = append(s.Faults, "the last restore test failed: "+view.RestoreTestFailure(b))
 	default:
-		s.fact("Restore test", "passed %s", p.formatWithAge(t.Ended))
+		s.addFact("Restore test", "passed %s", p.formatWithAge(t.Ended))
 	}
 	s.Table.Head = []string{"Backup", "Kind", "Finished", "Data", "In the repository"}
 	for _, k := range slices.Backward(b.Catalog) {
@@ -206,7 +206,7 @@ func (p *screen) backupsOf(g fsm.Group) section {
 	return s
 }
 
-func (p *screen) settings() {
+func (p *pageData) fillSettings() {
 	state := p.st.State
 	author := func(key string) string {
 		a, ok := state.Authors[key]

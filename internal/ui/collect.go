@@ -23,9 +23,9 @@ const collectTimeout = 700 * time.Millisecond
 
 var errPending = errors.New("no answer yet")
 
-// collector caches answers by key. It fetches each at most once per interval, however many pages need it, and only on
+// fetchCache caches answers by key. It fetches each at most once per interval, however many pages need it, and only on
 // demand.
-type collector[V any] struct {
+type fetchCache[V any] struct {
 	interval, timeout time.Duration
 
 	mu      sync.Mutex
@@ -46,10 +46,10 @@ type fetchResult[V any] struct {
 }
 
 // get waits for a fresh result until ctx ends, and then returns the previous result if that is recent.
-func (c *collector[V]) get(
+func (c *fetchCache[V]) get(
 	ctx context.Context, now time.Time, key string, ask func(context.Context) (V, error),
 ) fetchResult[V] {
-	c.sweep(now)
+	c.dropExpired(now)
 	c.mu.Lock()
 	if c.fetches == nil {
 		c.fetches = map[string]*fetchState[V]{}
@@ -74,7 +74,7 @@ func (c *collector[V]) get(
 	return q.last
 }
 
-func (c *collector[V]) runFetch(ctx context.Context, q *fetchState[V], ask func(context.Context) (V, error)) {
+func (c *fetchCache[V]) runFetch(ctx context.Context, q *fetchState[V], ask func(context.Context) (V, error)) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	var a fetchResult[V]
@@ -91,8 +91,8 @@ func (c *collector[V]) runFetch(ctx context.Context, q *fetchState[V], ask func(
 	a.value, a.err = ask(ctx)
 }
 
-// sweep drops the results that are too old to show.
-func (c *collector[V]) sweep(now time.Time) {
+// dropExpired drops the results that are too old to show.
+func (c *fetchCache[V]) dropExpired(now time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	maps.DeleteFunc(c.fetches, func(_ string, q *fetchState[V]) bool {
@@ -101,7 +101,7 @@ func (c *collector[V]) sweep(now time.Time) {
 }
 
 // invalidate drops all results, so that the next page shows the effect of an action.
-func (c *collector[V]) invalidate() {
+func (c *fetchCache[V]) invalidate() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	clear(c.fetches)
@@ -114,15 +114,15 @@ func (s *Server) fetchStatus(ctx context.Context, n fsm.Node) (st view.Status, e
 	return st, err
 }
 
-// collect fetches the status of the Raft leader and of the members of the displayed group. If the leader does not
+// fetchRemoteStatuses fetches the status of the Raft leader and of the members of the displayed group. If the leader does not
 // answer, the screen keeps this node's own status.
-func (s *Server) collect(p *screen, citus bool) {
+func (s *Server) fetchRemoteStatuses(p *pageData, citus bool) {
 	ctx, cancel := context.WithTimeout(p.r.Context(), collectTimeout)
 	defer cancel()
 	own, now := p.st, s.now()
 	var wg sync.WaitGroup
 	var mu sync.Mutex
-	p.selves = map[fsm.NodeID]*view.Self{own.Node: own.Self}
+	p.nodeStates = map[fsm.NodeID]*view.Self{own.Node: own.Self}
 	for id, n := range own.State.Nodes {
 		onScreen := p.Who != nil && !n.Arbiter() && n.Group == p.Group
 		if id == own.Node || id != own.Raft.Leader && !onScreen {
@@ -137,14 +137,14 @@ func (s *Server) collect(p *screen, citus bool) {
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			if p.selves[id] = a.value.Self; id == own.Raft.Leader && a.value.Raft.Leads {
+			if p.nodeStates[id] = a.value.Self; id == own.Raft.Leader && a.value.Raft.Leads {
 				p.st, p.age = a.value, max(now.Sub(a.at), 0)
 			}
 		})
 	}
 	if citus && own.State.Cluster.Settings.Citus {
-		wg.Go(func() { p.rows = s.fetchCitus(ctx, own, admin.CitusStatus) })
-		wg.Go(func() { p.moves = s.fetchCitus(ctx, own, admin.CitusProgress) })
+		wg.Go(func() { p.citusMetadata = s.fetchCitus(ctx, own, admin.CitusStatus) })
+		wg.Go(func() { p.citusMoves = s.fetchCitus(ctx, own, admin.CitusProgress) })
 	}
 	wg.Wait()
 }
@@ -179,8 +179,8 @@ type lagHistory struct {
 func (s *Server) Run(ctx context.Context) error {
 	for poll.Sleep(ctx, sampleInterval) {
 		s.lags.sample(view.Members(s.cfg.Source.Status(ctx)))
-		s.statuses.sweep(s.now())
-		s.citus.sweep(s.now())
+		s.statuses.dropExpired(s.now())
+		s.citus.dropExpired(s.now())
 	}
 	return nil
 }

@@ -15,7 +15,7 @@ import (
 
 func TestCollectorSurvives(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := collector[int]{interval: time.Second, timeout: time.Second}
+		c := fetchCache[int]{interval: time.Second, timeout: time.Second}
 		get := func(ask func(context.Context) (int, error)) fetchResult[int] {
 			time.Sleep(time.Second)
 			ctx, cancel := context.WithTimeout(t.Context(), collectTimeout)
@@ -42,7 +42,7 @@ func TestNinthPageIsRefused(t *testing.T) {
 		for range maxRendering {
 			s.renderSlots <- struct{}{}
 		}
-		if s.renderMessage(w, &screen{r: httptest.NewRequest("GET", "/ui", nil)}, 200, "", ""); w.Code != 503 {
+		if s.renderMessage(w, &pageData{r: httptest.NewRequest("GET", "/ui", nil)}, 200, "", ""); w.Code != 503 {
 			t.Errorf("status %d", w.Code)
 		}
 	})
@@ -54,8 +54,8 @@ func TestOneViewerCannotTakeAllTurns(t *testing.T) {
 		defer close(finish)
 		var rendering atomic.Int32
 		render := func(name string) {
-			p := &screen{r: httptest.NewRequest("GET", "/ui", nil), Who: &visitor{Name: name}}
-			s.render(httptest.NewRecorder(), p, 200, "message", func(*screen) {
+			p := &pageData{r: httptest.NewRequest("GET", "/ui", nil), Who: &visitor{Name: name}}
+			s.render(httptest.NewRecorder(), p, 200, "message", func(*pageData) {
 				rendering.Add(1)
 				<-finish
 			})

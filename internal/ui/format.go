@@ -32,9 +32,11 @@ var (
 	listItem = regexp.MustCompile(`^([-*]|\d+\.) +(.*)`)
 )
 
-// inline escapes a line of a runbook or a hint of the page, and renders its code, bold text and links. Only links to
+// renderInline escapes a line of a runbook or a hint of the page, and renders its code, bold text and links. Only links to
 // runbooks become anchors.
-func inline(text string) template.HTML { return template.HTML(renderMarkup(html.EscapeString(text))) }
+func renderInline(text string) template.HTML {
+	return template.HTML(renderMarkup(html.EscapeString(text)))
+}
 
 func renderMarkup(escaped string) string {
 	return markup.ReplaceAllStringFunc(escaped, func(found string) string {
@@ -94,15 +96,15 @@ func parseBlocks(text string) (out []block) {
 	return out
 }
 
-// runbook needs no login if reads are open, because a runbook reveals nothing about this cluster.
-func (s *Server) runbook(w http.ResponseWriter, r *http.Request) {
-	p, name := s.newScreen(r), r.PathValue("name")
+// serveRunbook needs no login if reads are open, because a runbook reveals nothing about this cluster.
+func (s *Server) serveRunbook(w http.ResponseWriter, r *http.Request) {
+	p, name := s.newPageData(r), r.PathValue("name")
 	text, known := runbooks.Text(name)
 	switch {
 	case p.Who == nil && s.cfg.ReadsClosed:
-		s.loginForm(w, r, http.StatusForbidden, "")
+		s.renderLoginForm(w, r, http.StatusForbidden, "")
 	case known:
-		s.render(w, p, http.StatusOK, "runbook", func(p *screen) {
+		s.render(w, p, http.StatusOK, "runbook", func(p *pageData) {
 			p.Title, p.Body = runbooks.Title(name), parseBlocks(text)
 		})
 	case name == "":

@@ -16,14 +16,14 @@ import (
 )
 
 type groupBody struct {
-	Card          card
+	Card          groupCard
 	Lease         string
 	LeftMS, TTLMS int64
 	Sync, IfLost  string
 	Work          string
 	Members       []memberDetails
 	Problems      []view.Problem
-	Changes       []timeline
+	Changes       []changeChart
 	Actions       []link
 }
 
@@ -36,11 +36,11 @@ type memberDetails struct {
 	Chart             *chart
 }
 
-func (p *screen) group() {
+func (p *pageData) fillGroup() {
 	g := p.st.State.Groups[p.Group]
 	b := groupBody{
 		Lease: "No member holds it.", IfLost: view.DescribeTakeover(p.st, g), Work: describeOperation(g),
-		Changes: timelines(view.ChangesOf(p.st.State, p.Group), 5),
+		Changes: buildChangeCharts(view.ChangesOf(p.st.State, p.Group), 5),
 	}
 	for _, v := range p.cluster.Groups {
 		if v.ID == p.Group {
@@ -49,7 +49,7 @@ func (p *screen) group() {
 		}
 	}
 	holder := fmt.Sprintf("%s, epoch %s: ", p.st.State.Name(g.Lease.Holder), g.Epoch)
-	primary := p.selves[g.Lease.Holder]
+	primary := p.nodeStates[g.Lease.Holder]
 	switch {
 	case !g.Held():
 	case g.Lease.Revoked:
@@ -75,7 +75,7 @@ func (p *screen) group() {
 }
 
 // newMemberDetails prefers the lag that the primary reports, because the lag in the state is up to 5 s old.
-func (p *screen) newMemberDetails(m view.Member, primary *view.Self) memberDetails {
+func (p *pageData) newMemberDetails(m view.Member, primary *view.Self) memberDetails {
 	out := memberDetails{
 		memberRow: p.newMemberRow(m), Host: m.Host, Timeline: m.Timeline, Done: m.Progress.Done,
 		Total: m.Progress.Total,
@@ -119,7 +119,7 @@ func describeOperation(g fsm.Group) string {
 }
 
 // offeredActions returns the actions that apply to a group now.
-func (p *screen) offeredActions(g fsm.Group) (out []link) {
+func (p *pageData) offeredActions(g fsm.Group) (out []link) {
 	offer := func(when bool, text, action string) {
 		if when && p.ReadOnly == "" {
 			out = append(out, link{Text: text + "…", To: fmt.Sprintf("/ui/group/%d/%s", g.ID, action)})
@@ -136,7 +136,7 @@ func (p *screen) offeredActions(g fsm.Group) (out []link) {
 	return out
 }
 
-func (p *screen) why() {
+func (p *pageData) fillExplanation() {
 	s := p.st.State
 	g := s.Groups[p.Group]
 	b := struct {
@@ -152,57 +152,57 @@ func (p *screen) why() {
 	b.Members.Head = []string{"Member", "What it does", "Ready for a switchover", "Rule"}
 	b.Past.Head = []string{"Since", "Decision", "Rule"}
 	for _, n := range s.Members(p.Group) {
-		self := cmp.Or(p.selves[n.ID], &view.Self{Reason: "it does not answer"})
+		self := cmp.Or(p.nodeStates[n.ID], &view.Self{Reason: "it does not answer"})
 		ready := either(p.isStale(), "unknown", "no: the group has no primary")
 		if g.Held() && !p.isStale() {
-			obstacle := decide.TakeoverObstacle(s, g, n, p.st.Heard)
+			obstacle := decide.TakeoverObstacle(s, g, n, p.st.SinceKeepalive)
 			ready = either(obstacle.IsZero(), "yes", "no: "+wording.Describe(obstacle))
 		}
 		b.Members.add(n.Name, self.Reason, ready, self.Rule)
 	}
-	for _, d := range slices.Backward(p.st.Plans[p.Group].Past) {
+	for _, d := range slices.Backward(p.st.LeaderDecisions[p.Group].Past) {
 		b.Past.add(formatTime(d.At), d.Reason, d.Rule)
 	}
 	p.Title, p.Body = fmt.Sprintf("Why does group %d not fail over?", p.Group), b
 }
 
-// timeline is a change of primary with a bar for each step, in thousandths of the whole.
-type timeline struct {
+// changeChart is a change of primary with a bar for each step, in thousandths of the whole.
+type changeChart struct {
 	view.Change
 	Open bool
-	Bars []bar
+	Bars []stepBar
 }
 
-type bar struct {
+type stepBar struct {
 	view.Step
 	X, Width int64
 }
 
-// timelines returns at most the given number of changes, newest first.
-func timelines(all []view.Change, most int) (out []timeline) {
+// buildChangeCharts returns at most the given number of changes, newest first.
+func buildChangeCharts(all []view.Change, most int) (out []changeChart) {
 	const thinnest = 6
 	for _, c := range slices.Backward(all) {
-		if c.Kind == view.First || len(out) == most {
+		if c.Kind == view.FirstPrimary || len(out) == most {
 			continue
 		}
-		t := timeline{Change: c, Open: len(out) == 0}
+		t := changeChart{Change: c, Open: len(out) == 0}
 		for _, s := range c.Steps {
 			whole := max(c.GapMS, 1)
-			t.Bars = append(t.Bars, bar{s, min(1000*s.MS/whole, 1000-thinnest), max(1000*s.TookMS/whole, thinnest)})
+			t.Bars = append(t.Bars, stepBar{s, min(1000*s.MS/whole, 1000-thinnest), max(1000*s.TookMS/whole, thinnest)})
 		}
 		out = append(out, t)
 	}
 	return out
 }
 
-func (p *screen) failovers() {
-	p.Title, p.Body = "Changes of primary", timelines(view.Changes(p.st.State), 30)
+func (p *pageData) fillFailovers() {
+	p.Title, p.Body = "Changes of primary", buildChangeCharts(view.Changes(p.st.State), 30)
 }
 
 // maxHistoryLines bounds the history of all groups; one group has fewer.
 const maxHistoryLines = 200
 
-func (p *screen) history() {
+func (p *pageData) fillHistory() {
 	s, group, show := p.st.State, p.r.FormValue("group"), p.r.FormValue("show")
 	filter := func(text, g, sh string) link {
 		return link{text, "/ui/history?" + url.Values{"group": {g}, "show": {sh}}.Encode(), g == group && sh == show}

@@ -21,10 +21,10 @@ import (
 // actionTimeout ends an action or its dry run before the HTTP server's write timeout does.
 const actionTimeout = 8 * time.Second
 
-// plan describes an action. The template of the dry run shows its exported fields.
-type plan struct {
+// actionPlan describes an action. The template of the dry run shows its exported fields.
+type actionPlan struct {
 	Title, Button string
-	Fields        []field // A changed field needs another dry run.
+	Fields        []formField // A changed field needs another dry run.
 	Effects       []string
 	Command       string // the equivalent command line
 	Confirm       string // a name that the visitor has to type
@@ -44,13 +44,13 @@ type plan struct {
 	run     func(context.Context) error // carries the action out; nil: cmd is submitted
 }
 
-type field struct {
+type formField struct {
 	Name, Label, Type, Value string
 	Choices                  []string
 }
 
-// form records a successful dry run. It permits one action, on the state that the visitor saw.
-type form struct {
+// confirmationForm records a successful dry run. It permits one action, on the state that the visitor saw.
+type confirmationForm struct {
 	who, path, command, subject string
 	lease                       fsm.Lease
 	epoch                       fsm.Epoch
@@ -58,7 +58,7 @@ type form struct {
 }
 
 // denyReason says why the visitor may change nothing, or returns "" if the visitor may. Visitors exist only over HTTPS.
-func (p *screen) denyReason(s *fsm.State) string {
+func (p *pageData) denyReason(s *fsm.State) string {
 	switch {
 	case !p.s.cfg.Writes:
 		return "This page only reads: api.writes is off on this node."
@@ -71,7 +71,7 @@ func (p *screen) denyReason(s *fsm.State) string {
 }
 
 // admitAction reports whether an action exists and the visitor may request it. Otherwise it answers the request.
-func (s *Server) admitAction(w http.ResponseWriter, p *screen) bool {
+func (s *Server) admitAction(w http.ResponseWriter, p *pageData) bool {
 	switch why := p.denyReason(p.st.State); {
 	case why != "":
 		s.renderMessage(w, p, http.StatusForbidden, "Not allowed", why)
@@ -90,8 +90,8 @@ func (s *Server) admitAction(w http.ResponseWriter, p *screen) bool {
 
 // buildPlan checks an action and changes nothing. It reads the state through the Raft log, because a node that is cut
 // off may not know of a new primary or of a removed user.
-func (p *screen) buildPlan(ctx context.Context, options url.Values, reason string) (*plan, error) {
-	a := &plan{Title: "Not possible", s: p.s, options: options}
+func (p *pageData) buildPlan(ctx context.Context, options url.Values, reason string) (*actionPlan, error) {
+	a := &actionPlan{Title: "Not possible", s: p.s, options: options}
 	state, err := p.s.cfg.Source.Snapshot(ctx)
 	if err != nil {
 		return a, fmt.Errorf("no Raft leader answers this node: %w", err)
@@ -124,7 +124,7 @@ func (p *screen) buildPlan(ctx context.Context, options url.Values, reason strin
 }
 
 // execute carries the action out. The node records the audit entry in its own name, because no user may submit one.
-func (a *plan) execute(ctx context.Context) error {
+func (a *actionPlan) execute(ctx context.Context) error {
 	if a.run == nil {
 		return a.runner.Submit(ctx, a.cmd)
 	}
@@ -137,8 +137,8 @@ func (a *plan) execute(ctx context.Context) error {
 	return a.run(ctx)
 }
 
-func (s *Server) dryRun(w http.ResponseWriter, r *http.Request) {
-	p := s.newScreen(r)
+func (s *Server) serveDryRun(w http.ResponseWriter, r *http.Request) {
+	p := s.newPageData(r)
 	if !s.admitAction(w, p) {
 		return
 	}
@@ -148,7 +148,7 @@ func (s *Server) dryRun(w http.ResponseWriter, r *http.Request) {
 	if err != nil {
 		a.Refusal = err.Error()
 	} else {
-		a.Form = s.forms.put(s.now(), p.Who.Name, form{
+		a.Form = s.forms.put(s.now(), p.Who.Name, confirmationForm{
 			p.Who.Name, p.Path, a.Command, a.subject, a.g.Lease,
 			a.g.Epoch, a.options,
 		})
@@ -163,7 +163,7 @@ const maxReasonLength = 100
 // executeAction repeats the dry run, and carries the action out if nothing has changed. The action continues if the
 // browser disconnects.
 func (s *Server) executeAction(w http.ResponseWriter, r *http.Request) {
-	p := s.newScreen(r)
+	p := s.newPageData(r)
 	if !s.admitAction(w, p) {
 		return
 	}

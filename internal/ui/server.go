@@ -34,10 +34,10 @@ type Config struct {
 
 // Authenticator checks the credentials of the HTTP port. api.Server implements it.
 type Authenticator interface {
-	Certified(*http.Request) (name string, ok bool)
-	Guess(r *http.Request, right func() bool) (status int)
-	Password(user, password string) bool
-	Seal() [sha256.Size]byte
+	ClientCertificateName(*http.Request) (name string, ok bool)
+	AttemptLogin(r *http.Request, right func() bool) (status int)
+	IsValidPassword(user, password string) bool
+	HashCredentials() [sha256.Size]byte
 }
 
 const (
@@ -55,15 +55,15 @@ var files embed.FS
 
 // templates are parsed on first use, because the sentinel and the command line are the same binary.
 var templates = sync.OnceValue(func() *template.Template {
-	funcs := template.FuncMap{"time": formatTime, "inline": inline, "capitalize": capitalize}
+	funcs := template.FuncMap{"time": formatTime, "inline": renderInline, "capitalize": capitalize}
 	return template.Must(template.New("").Funcs(funcs).ParseFS(files, "templates/*.html"))
 })
 
 // livePages has the function that fills each page that refreshes itself, by the name of the page's template.
-var livePages = map[string]func(*screen){
-	"overview": (*screen).overview, "group": (*screen).group, "why": (*screen).why, "failovers": (*screen).failovers,
-	"citus": (*screen).citus, "backups": (*screen).backups, "settings": (*screen).settings,
-	"history": (*screen).history,
+var livePages = map[string]func(*pageData){
+	"overview": (*pageData).fillOverview, "group": (*pageData).fillGroup, "why": (*pageData).fillExplanation, "failovers": (*pageData).fillFailovers,
+	"citus": (*pageData).fillCitus, "backups": (*pageData).fillBackups, "settings": (*pageData).fillSettings,
+	"history": (*pageData).fillHistory,
 }
 
 // menuPages are the live pages that the main menu offers after a login.
@@ -80,9 +80,9 @@ type Server struct {
 	lastCodeAt atomic.Pointer[time.Time] // when the last login code was issued
 	codes      secretStore[visitor]
 	sessions   secretStore[visitor]
-	forms      secretStore[form]
-	statuses   collector[view.Status]
-	citus      collector[[]admin.CitusAnswer]
+	forms      secretStore[confirmationForm]
+	statuses   fetchCache[view.Status]
+	citus      fetchCache[[]admin.CitusAnswer]
 	lags       lagHistory
 }
 
@@ -95,18 +95,18 @@ func New(cfg Config) *Server {
 	s.statuses.interval, s.statuses.timeout = time.Second, time.Second
 	s.citus.interval, s.citus.timeout = 5*time.Second, 15*time.Second
 	mux := http.NewServeMux() // The HTTP port has already removed a trailing slash from the path.
-	mux.HandleFunc("GET /ui", s.livePage("overview"))
-	mux.HandleFunc("GET /ui/group/{group}", s.livePage("group"))
-	mux.HandleFunc("GET /ui/group/{group}/why", s.livePage("why"))
+	mux.HandleFunc("GET /ui", s.livePageHandler("overview"))
+	mux.HandleFunc("GET /ui/group/{group}", s.livePageHandler("group"))
+	mux.HandleFunc("GET /ui/group/{group}/why", s.livePageHandler("why"))
 	for _, name := range menuPages {
-		mux.HandleFunc("GET /ui/"+name, s.livePage(name))
+		mux.HandleFunc("GET /ui/"+name, s.livePageHandler(name))
 	}
-	mux.HandleFunc("GET /ui/runbook", s.runbook)
-	mux.HandleFunc("GET /ui/runbook/{name}", s.runbook)
-	mux.HandleFunc("GET /ui/group/{group}/{action}", s.dryRun)
+	mux.HandleFunc("GET /ui/runbook", s.serveRunbook)
+	mux.HandleFunc("GET /ui/runbook/{name}", s.serveRunbook)
+	mux.HandleFunc("GET /ui/group/{group}/{action}", s.serveDryRun)
 	mux.HandleFunc("POST /ui/group/{group}/{action}", s.executeAction)
 	mux.HandleFunc("GET /ui/login", func(w http.ResponseWriter, r *http.Request) {
-		s.loginForm(w, r, http.StatusOK, "")
+		s.renderLoginForm(w, r, http.StatusOK, "")
 	})
 	mux.HandleFunc("POST /ui/login", s.login)
 	mux.HandleFunc("POST /ui/logout", s.logout)
@@ -117,7 +117,7 @@ func New(cfg Config) *Server {
 			http.ServeFileFS(w, r, files, "static/"+name)
 		})
 	}
-	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) { s.notFound(w, s.newScreen(r)) })
+	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) { s.notFound(w, s.newPageData(r)) })
 	s.handler = http.NewCrossOriginProtection().Handler(mux)
 	return s
 }
@@ -132,15 +132,15 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	s.handler.ServeHTTP(w, r)
 }
 
-// livePage serves a page that refreshes itself. Without a login, the overview and the page of a group, to which alerts
+// livePageHandler serves a page that refreshes itself. Without a login, the overview and the page of a group, to which alerts
 // link, show the public overview.
-func (s *Server) livePage(name string) http.HandlerFunc {
+func (s *Server) livePageHandler(name string) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		p := s.newScreen(r)
+		p := s.newPageData(r)
 		p.Live = true
 		switch {
 		case p.Who == nil && (s.cfg.ReadsClosed || name != "overview" && name != "group"):
-			s.loginForm(w, r, http.StatusForbidden, "")
+			s.renderLoginForm(w, r, http.StatusForbidden, "")
 			return
 		case p.st.State == nil || p.st.State.Cluster.ID == "":
 			s.renderMessage(w, p, http.StatusOK, "No picture yet", "This node has not heard from a Raft leader "+
@@ -151,18 +151,18 @@ func (s *Server) livePage(name string) http.HandlerFunc {
 			s.notFound(w, p)
 			return
 		}
-		s.collect(p, name == "citus")
+		s.fetchRemoteStatuses(p, name == "citus")
 		if p.Who == nil {
-			s.render(w, p, http.StatusOK, "overview", (*screen).public)
+			s.render(w, p, http.StatusOK, "overview", (*pageData).fillPublicOverview)
 			return
 		}
-		s.render(w, p, http.StatusOK, name, (*screen).summarise, livePages[name])
+		s.render(w, p, http.StatusOK, name, (*pageData).fillSummary, livePages[name])
 	}
 }
 
 // acquireRenderSlot waits for a slot to render a page. A visitor, or an address without a login, competes for only
 // renderSlotsPerClient slots at once, so that one client cannot keep the others waiting.
-func (s *Server) acquireRenderSlot(p *screen) (release func(), ok bool) {
+func (s *Server) acquireRenderSlot(p *pageData) (release func(), ok bool) {
 	ctx, cancel := context.WithTimeout(p.r.Context(), renderSlotTimeout)
 	defer cancel()
 	key := "address " + limit.Source(p.r.RemoteAddr)
@@ -186,7 +186,7 @@ func (s *Server) acquireRenderSlot(p *screen) (release func(), ok bool) {
 }
 
 // render fills a screen and sends it. It releases its slot before it writes, so that a slow client holds none.
-func (s *Server) render(w http.ResponseWriter, p *screen, status int, name string, fill ...func(*screen)) {
+func (s *Server) render(w http.ResponseWriter, p *pageData, status int, name string, fill ...func(*pageData)) {
 	release, ok := s.acquireRenderSlot(p)
 	if !ok {
 		w.Header().Set("Retry-After", "2")
@@ -214,12 +214,12 @@ func (s *Server) render(w http.ResponseWriter, p *screen, status int, name strin
 	_, _ = w.Write(b.Bytes())
 }
 
-func (s *Server) renderMessage(w http.ResponseWriter, p *screen, status int, title, text string) {
+func (s *Server) renderMessage(w http.ResponseWriter, p *pageData, status int, title, text string) {
 	p.Title, p.Body = title, text
 	s.render(w, p, status, "message")
 }
 
-func (s *Server) notFound(w http.ResponseWriter, p *screen) {
+func (s *Server) notFound(w http.ResponseWriter, p *pageData) {
 	p.Live = false
 	s.renderMessage(w, p, http.StatusNotFound, "Not found", "There is no such page, group or runbook.")
 }

@@ -51,7 +51,7 @@ func (v *visit) as(who admin.PageRequest) *visit {
 	return v
 }
 
-// loginForm returns a form with a new code that the node from has asked for.
+// renderLoginForm returns a form with a new code that the node from has asked for.
 func (v *visit) loginForm(from ui.Requester, who admin.PageRequest) url.Values {
 	return url.Values{"code": {v.Page.IssueLoginCode(v.t.Context(), from, who)}}
 }

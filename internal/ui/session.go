@@ -37,7 +37,7 @@ type storedSecret[V any] struct {
 	created, used time.Time
 }
 
-func (v *secretStore[V]) sweep(now time.Time) {
+func (v *secretStore[V]) dropExpired(now time.Time) {
 	maps.DeleteFunc(v.entries, func(_ [sha256.Size]byte, k storedSecret[V]) bool {
 		return now.Sub(k.created) > v.lifetime || now.Sub(k.used) > v.idleTimeout
 	})
@@ -49,7 +49,7 @@ func (v *secretStore[V]) put(now time.Time, owner string, value V) (secret strin
 	if v.entries == nil {
 		v.entries = map[[sha256.Size]byte]storedSecret[V]{}
 	}
-	if v.sweep(now); len(v.entries) >= maxSecrets {
+	if v.dropExpired(now); len(v.entries) >= maxSecrets {
 		v.evict()
 	}
 	secret = rand.Text()
@@ -78,7 +78,7 @@ func (v *secretStore[V]) evict() {
 func (v *secretStore[V]) get(now time.Time, secret string, last bool) (V, bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.sweep(now)
+	v.dropExpired(now)
 	key := sha256.Sum256([]byte(secret))
 	k, ok := v.entries[key]
 	if delete(v.entries, key); ok && !last {
@@ -92,10 +92,10 @@ type visitor struct {
 	Name      string
 	Certified bool // The login is a client certificate, so there is no logout.
 
-	isUser    bool   // The visitor is a user of the replicated state, which has the role.
-	key       string // that user's key at the time of the login
-	requester Requester
-	seal      [sha256.Size]byte // Server.computeSeal when the code was made, or the password was checked
+	isUser          bool   // The visitor is a user of the replicated state, which has the role.
+	key             string // that user's key at the time of the login
+	requester       Requester
+	credentialsHash [sha256.Size]byte // Server.hashCredentialsAndCAs when the code was made, or the password was checked
 }
 
 // Requester is the node that asked for a login code, according to its certificate.
@@ -127,22 +127,22 @@ func (v visitor) role(s *fsm.State, now time.Time) fsm.Role {
 	return role
 }
 
-// computeSeal returns a digest that changes with the port's credentials and with the trusted CAs. Codes and sessions
+// hashCredentialsAndCAs returns a digest that changes with the port's credentials and with the trusted CAs. Codes and sessions
 // end when it changes. The CAs are included because the holder of a CA's key can ask for a code in any node's name.
-func (s *Server) computeSeal() [sha256.Size]byte {
-	credentials := s.cfg.Auth.Seal()
+func (s *Server) hashCredentialsAndCAs() [sha256.Size]byte {
+	credentials := s.cfg.Auth.HashCredentials()
 	return sha256.Sum256(append(credentials[:], s.cfg.TrustedCAs()...))
 }
 
 // isValid reports whether the visitor's code or session still grants a role.
 func (s *Server) isValid(v visitor, state *fsm.State) bool {
-	return v.seal == s.computeSeal() && v.role(state, s.now()) != ""
+	return v.credentialsHash == s.hashCredentialsAndCAs() && v.role(state, s.now()) != ""
 }
 
 // IssueLoginCode returns a code that logs in once, within a minute. The code and its session end when the requesting
 // node is removed, and when the trusted CAs change (decision 94).
 func (s *Server) IssueLoginCode(ctx context.Context, from Requester, r admin.PageRequest) string {
-	v := visitor{Name: r.By, isUser: r.User, requester: from, seal: s.computeSeal()}
+	v := visitor{Name: r.By, isUser: r.User, requester: from, credentialsHash: s.hashCredentialsAndCAs()}
 	if r.User {
 		v.key = s.cfg.Source.Status(ctx).State.Users[r.By].Key
 	}
@@ -163,7 +163,7 @@ func (s *Server) identifyVisitor(r *http.Request, state *fsm.State) *visitor {
 			return &v
 		}
 	}
-	if name, ok := s.cfg.Auth.Certified(r); ok {
+	if name, ok := s.cfg.Auth.ClientCertificateName(r); ok {
 		return &visitor{Name: "certificate " + name, Certified: true}
 	}
 	return nil
@@ -182,8 +182,8 @@ func redirectTarget(r *http.Request) string {
 	return "/ui/"
 }
 
-func (s *Server) loginForm(w http.ResponseWriter, r *http.Request, status int, refusal string) {
-	p := s.newScreen(r)
+func (s *Server) renderLoginForm(w http.ResponseWriter, r *http.Request, status int, refusal string) {
+	p := s.newPageData(r)
 	body := struct {
 		Refusal, Next, Elsewhere string
 		Secure, Passwords        bool
@@ -197,13 +197,13 @@ func (s *Server) loginForm(w http.ResponseWriter, r *http.Request, status int, r
 
 func (s *Server) login(w http.ResponseWriter, r *http.Request) {
 	if r.TLS == nil {
-		s.loginForm(w, r, http.StatusForbidden, "A login needs HTTPS. Replace a password that was sent in clear.")
+		s.renderLoginForm(w, r, http.StatusForbidden, "A login needs HTTPS. Replace a password that was sent in clear.")
 		return
 	}
-	v := visitor{Name: r.PostFormValue("user"), seal: s.computeSeal()}
-	status := s.cfg.Auth.Guess(r, func() (ok bool) {
+	v := visitor{Name: r.PostFormValue("user"), credentialsHash: s.hashCredentialsAndCAs()}
+	status := s.cfg.Auth.AttemptLogin(r, func() (ok bool) {
 		if v.Name != "" {
-			return s.cfg.Auth.Password(v.Name, r.PostFormValue("password"))
+			return s.cfg.Auth.IsValidPassword(v.Name, r.PostFormValue("password"))
 		}
 		v, ok = s.codes.get(s.now(), strings.ToUpper(strings.TrimSpace(r.PostFormValue("code"))), true)
 		if !ok || !s.isValid(v, s.cfg.Source.Status(r.Context()).State) {
@@ -217,11 +217,11 @@ func (s *Server) login(w http.ResponseWriter, r *http.Request) {
 	}
 	switch {
 	case status == http.StatusTooManyRequests:
-		s.loginForm(w, r, status, "Too many logins from this address failed. Wait a minute.")
+		s.renderLoginForm(w, r, status, "Too many logins from this address failed. Wait a minute.")
 	case status != http.StatusOK && v.Name != "":
-		s.loginForm(w, r, status, "The user name or the password is wrong.")
+		s.renderLoginForm(w, r, status, "The user name or the password is wrong.")
 	case status != http.StatusOK:
-		s.loginForm(w, r, status, "The code is used, older than 60 s, or for another node. Get a new one.")
+		s.renderLoginForm(w, r, status, "The code is used, older than 60 s, or for another node. Get a new one.")
 	default:
 		s.endSession(r) // A logout could no longer reach the previous session.
 		s.cfg.Log.Info("login to the web page", "name", v.Name, "client", clientHost(r))

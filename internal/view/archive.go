@@ -15,11 +15,11 @@ type Archive struct {
 	From    time.Time `json:"recoverable_from,omitzero"`
 	To      time.Time `json:"recoverable_to,omitzero"` // To is zero while no time after From is archived.
 
-	Proofs []RestoreProof `json:"restore_proofs,omitempty"` // There is one for each repository.
+	PassedTests []PassedRestoreTest `json:"restore_proofs,omitempty"` // There is one for each repository.
 }
 
-// RestoreProof says when a restore test from a repository last passed.
-type RestoreProof struct {
+// PassedRestoreTest says when a restore test from a repository last passed.
+type PassedRestoreTest struct {
 	Repo int       `json:"repo"`        // Repo is an fsm.Repository.ID.
 	At   time.Time `json:"at,omitzero"` // At is zero if no test has passed.
 }
@@ -32,13 +32,13 @@ func newArchive(s *fsm.State, g fsm.Group) *Archive {
 		return nil
 	}
 	if primary.Replay != 0 {
-		a.Behind = lag(primary.Replay, g.Archived.LSN)
+		a.Behind = lagBehind(primary.Replay, g.Archived.LSN)
 	}
 	if a.From, a.To = s.RecoverableRange(g); a.To.Before(a.From) {
 		a.To = time.Time{}
 	}
 	for _, r := range g.Backups.Repositories {
-		a.Proofs = append(a.Proofs, RestoreProof{r.ID, r.TestPassedAt})
+		a.PassedTests = append(a.PassedTests, PassedRestoreTest{r.ID, r.TestPassedAt})
 	}
 	return &a
 }

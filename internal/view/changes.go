@@ -13,9 +13,9 @@ import (
 
 // These are the kinds of a Change besides the operations that an operator can request.
 const (
-	Unplanned fsm.OperationKind = "unplanned"
-	Restored  fsm.OperationKind = "restore"
-	First     fsm.OperationKind = "start" // The group got its first primary.
+	Unplanned    fsm.OperationKind = "unplanned"
+	Restored     fsm.OperationKind = "restore"
+	FirstPrimary fsm.OperationKind = "start" // The group got its first primary.
 )
 
 // Change is one change of a group's primary.
@@ -142,7 +142,7 @@ func newChange(s *fsm.State, g fsm.GroupID, h fsm.HistoryEntry, kind fsm.Operati
 			c.Cause = EventText(s, g, h.Event, nil)
 		}
 	case h.Epoch.N <= 1:
-		c.Kind = First
+		c.Kind = FirstPrimary
 	default:
 		for _, gr := range s.Groups[g].Grants {
 			if gr.Epoch.Less(h.Epoch) {

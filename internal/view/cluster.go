@@ -33,29 +33,29 @@ type Cluster struct {
 
 // Group is a primary and its standbys, as list and status show them.
 type Group struct {
-	ID        fsm.GroupID `json:"group"`
-	Mode      fsm.Mode    `json:"mode"`
-	Primary   string      `json:"primary"` // the name of the lease's holder; empty: none
-	Open      bool        `json:"open"`    // clients may write
-	Epoch     string      `json:"epoch"`
-	Sync      string      `json:"sync"`            // the pair in force: any 1 of (a, b)
-	Joint     []string    `json:"joint,omitempty"` // all pairs, while a change is under way
-	Strict    bool        `json:"strict,omitempty"`
-	SyncCount int         `json:"synchronous_node_count"`
-	SyncLag   int64       `json:"maximum_lag_on_syncnode,omitempty"` // bytes; 0: no limit
-	Waiting   bool        `json:"waiting,omitempty"`                 // strict, and commits wait for a standby
-	Paused    bool        `json:"paused,omitempty"`
+	ID             fsm.GroupID `json:"group"`
+	Mode           fsm.Mode    `json:"mode"`
+	Primary        string      `json:"primary"` // the name of the lease's holder; empty: none
+	Open           bool        `json:"open"`    // clients may write
+	Epoch          string      `json:"epoch"`
+	Sync           string      `json:"sync"`            // the pair in force: any 1 of (a, b)
+	Joint          []string    `json:"joint,omitempty"` // all pairs, while a change is under way
+	Strict         bool        `json:"strict,omitempty"`
+	SyncCount      int         `json:"synchronous_node_count"`
+	SyncLag        int64       `json:"maximum_lag_on_syncnode,omitempty"` // bytes; 0: no limit
+	CommitsBlocked bool        `json:"waiting,omitempty"`                 // strict, and commits wait for a standby
+	Paused         bool        `json:"paused,omitempty"`
 
 	Archive     *Archive         `json:"archive,omitempty"`     // nil: its WAL is not archived
 	Restore     *fsm.Restore     `json:"restore,omitempty"`     // nil: none is under way
 	Maintenance *fsm.Maintenance `json:"maintenance,omitempty"` // nil: Matriarch manages the servers
-	// Early is "yes", or "no: " and NotEarly. It is empty unless the Raft leader answered.
-	Early string `json:"early_failover,omitempty"`
-	// NotEarly says why a failover would now have to wait for the end of the lease. It is empty if that is not so, or
+	// EarlyFailover is "yes", or "no: " and EarlyFailoverObstacle. It is empty unless the Raft leader answered.
+	EarlyFailover string `json:"early_failover,omitempty"`
+	// EarlyFailoverObstacle says why a failover would now have to wait for the end of the lease. It is empty if that is not so, or
 	// not known.
-	NotEarly string `json:"-"`
-	Failsafe string `json:"failsafe,omitempty"` // on, or why it would not help yet; empty: off
-	Retired  bool   `json:"retired,omitempty"`  // left the Citus metadata
+	EarlyFailoverObstacle string `json:"-"`
+	Failsafe              string `json:"failsafe,omitempty"` // on, or why it would not help yet; empty: off
+	Retired               bool   `json:"retired,omitempty"`  // left the Citus metadata
 	// Degraded means that commits wait for fewer standbys than are configured and exist.
 	Degraded  bool           `json:"degraded,omitempty"`
 	Operation *OperationView `json:"operation,omitempty"`
@@ -129,12 +129,12 @@ func newGroup(st Status, g fsm.Group) Group {
 	s := st.State
 	v := Group{
 		ID: g.ID, Mode: g.Mode, Primary: s.Name(g.Lease.Holder), Open: g.Opened(), Epoch: g.Epoch.String(),
-		Sync: pairText(s, g, g.Sync.Target()), Paused: g.AutoFailoverOff, Retired: g.Retired,
+		Sync: describeSyncSet(s, g, g.Sync.Target()), Paused: g.AutoFailoverOff, Retired: g.Retired,
 		Maintenance: g.Maintenance,
 		Restore:     g.Restore,
 		Degraded: g.Mode != fsm.Off && g.Opened() &&
 			g.Sync.Target().K < min(g.RequiredStandbys(), countDirectStandbys(s, g)),
-		Strict: g.Strict, SyncCount: g.RequiredStandbys(), SyncLag: g.SyncLag, Waiting: commitsWait(st, g),
+		Strict: g.Strict, SyncCount: g.RequiredStandbys(), SyncLag: g.SyncLag, CommitsBlocked: commitsWait(st, g),
 		Archive: newArchive(s, g), Operation: newOperationView(s, g.Op), Planned: newOperationView(s, g.Planned),
 	}
 	switch {
@@ -145,18 +145,18 @@ func newGroup(st Status, g fsm.Group) Group {
 	}
 	if g.Sync.Joint() {
 		for _, p := range g.Sync.Pairs {
-			v.Joint = append(v.Joint, pairText(s, g, p))
+			v.Joint = append(v.Joint, describeSyncSet(s, g, p))
 		}
 	}
 	if st.Raft.Leads && g.Held() {
-		v.NotEarly = wording.Describe(decide.EarlyFailoverObstacle(decide.GroupView{
-			State: s, Group: g, SinceKeepalive: st.Heard,
+		v.EarlyFailoverObstacle = wording.Describe(decide.EarlyFailoverObstacle(decide.GroupView{
+			State: s, Group: g, SinceKeepalive: st.SinceKeepalive,
 		}))
-		if v.Early = "yes"; v.NotEarly != "" {
-			v.Early = "no: " + v.NotEarly
+		if v.EarlyFailover = "yes"; v.EarlyFailoverObstacle != "" {
+			v.EarlyFailover = "no: " + v.EarlyFailoverObstacle
 		}
 	}
-	if p, ok := st.Plans[g.ID]; ok {
+	if p, ok := st.LeaderDecisions[g.ID]; ok {
 		v.Rule, v.Reason = p.Rule+" "+p.Name, p.Reason
 	}
 	return v
@@ -187,7 +187,7 @@ func commitsWait(st Status, g fsm.Group) bool {
 	return n < target.K
 }
 
-func pairText(s *fsm.State, g fsm.Group, p fsm.Pair) string {
+func describeSyncSet(s *fsm.State, g fsm.Group, p fsm.Pair) string {
 	switch order := decide.SyncOrder(s, g, p.S); {
 	case p.K == 0:
 		return "no standby"

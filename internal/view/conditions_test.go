@@ -94,8 +94,8 @@ func TestReadOnly(t *testing.T) {
 			t.Errorf("%s: %+v", c.source, got)
 		}
 		st := edited(standby(set))
-		_, switchover := decide.ChooseSwitchoverCandidate(st.State, st.State.Groups[1], viewtest.Work1, st.Heard, wording.Describe)
-		_, failover := decide.ChooseCandidate(st.State, st.State.Groups[1], viewtest.Work1, st.Heard, wording.Describe)
+		_, switchover := decide.ChooseSwitchoverCandidate(st.State, st.State.Groups[1], viewtest.Work1, st.SinceKeepalive, wording.Describe)
+		_, failover := decide.ChooseCandidate(st.State, st.State.Groups[1], viewtest.Work1, st.SinceKeepalive, wording.Describe)
 		if (switchover != nil) != c.refused || failover != nil || !view.NewCluster(st).Healthy {
 			t.Errorf("%s on a standby: switchover %v, failover %v", c.source, switchover, failover)
 		}
@@ -107,7 +107,7 @@ func TestRulesExplainAFault(t *testing.T) {
 	add := func(r *fsm.Report) { r.Conditions.Add(fault) }
 	st := edited(primary(add), standby(add))
 	g, want := st.State.Groups[1], " is unhealthy: "+wording.Describe(fault)
-	plan := decide.Cluster(decide.GroupView{State: st.State, Group: g, SinceKeepalive: st.Heard})
+	plan := decide.Cluster(decide.GroupView{State: st.State, Group: g, SinceKeepalive: st.SinceKeepalive})
 	for _, text := range []string{wording.Describe(plan.Reason), view.DescribeTakeover(st, g)} {
 		if !strings.Contains(text, want) || strings.Contains(text, string(fault.Code)) {
 			t.Errorf("got %q, want %q in it", text, want)

@@ -17,7 +17,7 @@ type RuleCheck struct {
 // CheckRules lists the leader's rules for a group in order. The first rule that holds decides, and later rules are not
 // evaluated. The result is nil unless the status is the Raft leader's.
 func CheckRules(st Status, id fsm.GroupID) (out []RuleCheck) {
-	d := st.Plans[id]
+	d := st.LeaderDecisions[id]
 	holds, known := decide.ClusterRuleIndex[d.Rule]
 	if !known {
 		return nil
@@ -37,7 +37,7 @@ func CheckRules(st Status, id fsm.GroupID) (out []RuleCheck) {
 
 // earlyFailoverObstacle says why a failover would now wait for the end of the lease, or returns "".
 func earlyFailoverObstacle(st Status, g fsm.Group) string {
-	v := decide.GroupView{State: st.State, Group: g, SinceKeepalive: st.Heard}
+	v := decide.GroupView{State: st.State, Group: g, SinceKeepalive: st.SinceKeepalive}
 	if !g.FailoverAt.IsZero() {
 		v.SinceFailover = max(st.At.Sub(g.FailoverAt), 1)
 	}
@@ -46,7 +46,7 @@ func earlyFailoverObstacle(st Status, g fsm.Group) string {
 
 func explainSkippedRule(st Status, g fsm.Group, class fsm.RuleClass) string {
 	holder := st.State.Nodes[g.Lease.Holder]
-	ago, heard := st.Heard[holder.ID]
+	ago, heard := st.SinceKeepalive[holder.ID]
 	switch {
 	case class == decide.ClassMaintenance:
 		return "the group is not under maintenance"
@@ -74,7 +74,7 @@ func explainSkippedRule(st Status, g fsm.Group, class fsm.RuleClass) string {
 // DescribeTakeover says which node would take over if the primary's host were lost now, and when. It returns "" if the
 // group has no open primary, or if the status is not the Raft leader's.
 func DescribeTakeover(st Status, g fsm.Group) string {
-	switch to, unfit := decide.ChooseCandidate(st.State, g, "", st.Heard, wording.Describe); {
+	switch to, unfit := decide.ChooseCandidate(st.State, g, "", st.SinceKeepalive, wording.Describe); {
 	case !g.Opened() || !st.Raft.Leads:
 		return ""
 	case g.Maintenance != nil:
@@ -83,7 +83,7 @@ func DescribeTakeover(st Status, g fsm.Group) string {
 		return "no node would take over: automatic failover is off"
 	case unfit != nil:
 		return "no standby is ready to take over: " + unfit.Error()
-	case needsPrimary(st, g):
+	case isFailoverImpossible(st, g):
 		return "the group would wait: the standbys that answer may lack acknowledged commits"
 	case earlyFailoverObstacle(st, g) != "":
 		return st.State.Name(to) + " would take over when the lease ends, in about " + Span(g.Lease.TTL)
@@ -92,12 +92,12 @@ func DescribeTakeover(st Status, g fsm.Group) string {
 	}
 }
 
-// needsPrimary reports whether the live members are too few to replace the group's present or last primary.
-func needsPrimary(st Status, g fsm.Group) bool {
+// isFailoverImpossible reports whether the live members are too few to replace the group's present or last primary.
+func isFailoverImpossible(st Status, g fsm.Group) bool {
 	var all, alive []fsm.NodeID
 	for _, n := range st.State.Members(g.ID) {
 		all = append(all, n.ID)
-		if ago, ok := st.Heard[n.ID]; ok && ago < decide.AliveWithin && n.ID != g.LastHolder {
+		if ago, ok := st.SinceKeepalive[n.ID]; ok && ago < decide.AliveWithin && n.ID != g.LastHolder {
 			alive = append(alive, n.ID)
 		}
 	}

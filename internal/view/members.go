@@ -41,7 +41,7 @@ type Member struct {
 	Zone            string         `json:"zone,omitempty"`
 	Version         string         `json:"version,omitempty"`
 	Fence           string         `json:"fence,omitempty"`
-	Pending         bool           `json:"pending_restart,omitempty"`
+	PendingRestart  bool           `json:"pending_restart,omitempty"`
 	PendingSettings string         `json:"pending_settings,omitempty"` // current and pending values before a restart
 	SetAside        int            `json:"set_aside,omitempty"`
 	Delay           string         `json:"delay,omitempty"`    // recovery_min_apply_delay of a standby
@@ -81,12 +81,12 @@ func Members(st Status) []Member {
 
 func newMember(st Status, n fsm.Node) Member {
 	g := st.State.Groups[n.Group]
-	r, isLeaderless := st.reportOf(n), st.isLeaderless()
+	r, isLeaderless := st.reportOf(n), st.hasNoRaftLeader()
 	m := Member{
 		Group: n.Group, Name: n.Name, ID: n.ID, Host: n.Postgres, Peer: n.Peer, API: n.API, Role: roleOf(g, n),
 		State: cmp.Or(r.State, "not heard of yet"), Timeline: r.Timeline,
 		Tags: TagMap(n.Tags), Zone: n.Zone, Version: n.Version, Suffrage: st.Raft.Suffrage[n.ID], Fence: FenceOf(r),
-		Pending: r.PendingRestart, SetAside: r.SetAside, Delay: r.Delay, Copied: r.Copied, ToCopy: r.ToCopy,
+		PendingRestart: r.PendingRestart, SetAside: r.SetAside, Delay: r.Delay, Copied: r.Copied, ToCopy: r.ToCopy,
 
 		Fault:           wording.Describe(r.Fault()),
 		Failure:         DescribeFailure(r),
@@ -119,7 +119,7 @@ func newMember(st Status, n fsm.Node) Member {
 		m.ReplayLSN = r.Replay.String()
 	}
 	if end := st.State.Nodes[g.Lease.Holder].Report.Replay; end != 0 && !isLeaderless && m.Role != RolePrimary {
-		m.ReceiveLag, m.ReplayLag = lag(end, r.Receive), lag(end, r.Replay)
+		m.ReceiveLag, m.ReplayLag = lagBehind(end, r.Receive), lagBehind(end, r.Replay)
 	}
 	return m
 }
@@ -128,7 +128,7 @@ func newMember(st Status, n fsm.Node) Member {
 // empty for all other nodes.
 func (st Status) reportOf(n fsm.Node) fsm.Report {
 	switch {
-	case !st.isLeaderless():
+	case !st.hasNoRaftLeader():
 		return n.Report
 	case n.ID == st.Node && st.Self != nil:
 		return st.Self.Report
@@ -136,8 +136,8 @@ func (st Status) reportOf(n fsm.Node) fsm.Report {
 	return fsm.Report{}
 }
 
-// isLeaderless reports whether the answering node has been without a Raft leader for longer than silentAfter.
-func (st Status) isLeaderless() bool {
+// hasNoRaftLeader reports whether the answering node has been without a Raft leader for longer than silentAfter.
+func (st Status) hasNoRaftLeader() bool {
 	return st.Raft.Leader == "" && (st.Raft.LastContact <= 0 || st.Raft.LastContact > silentAfter)
 }
 
@@ -145,19 +145,19 @@ func (st Status) isLeaderless() bool {
 // has had no keepalive in its term. A follower knows this only for the members of its own group.
 func (st Status) Silence(n fsm.NodeID) (time.Duration, bool) {
 	if !st.Raft.Leads {
-		ago := st.Missed[n]
+		ago := st.SilentMembers[n]
 		return ago, ago > silentAfter
 	}
-	if len(st.Heard) == 0 {
+	if len(st.SinceKeepalive) == 0 {
 		return 0, false
 	}
-	ago, heard := st.Heard[n]
+	ago, heard := st.SinceKeepalive[n]
 	return ago, !heard || ago > silentAfter
 }
 
-// Unfenced reports whether a former primary may still take writes: its node is silent, and by its last report no
+// IsUnfenced reports whether a former primary may still take writes: its node is silent, and by its last report no
 // sentinel would have stopped it.
-func (st Status) Unfenced(n fsm.Node) bool {
+func (st Status) IsUnfenced(n fsm.Node) bool {
 	_, silent := st.Silence(n.ID)
 	isFormerPrimary := n.Report.Role == fsm.RolePrimary && st.State.Groups[n.Group].Lease.Holder != n.ID
 	return silent && isFormerPrimary && FenceOf(n.Report) != ""
@@ -175,7 +175,7 @@ func roleOf(g fsm.Group, n fsm.Node) string {
 	return RoleStandby
 }
 
-func lag(primary, at fsm.LSN) *int64 {
+func lagBehind(primary, at fsm.LSN) *int64 {
 	if at == 0 {
 		return nil
 	}

@@ -64,7 +64,7 @@ func TestWithoutLeader(t *testing.T) {
 // TestFollowerKnowsTheDead: whoever asks a node that does not lead is not told that a dead member runs.
 func TestFollowerKnowsTheDead(t *testing.T) {
 	st := viewtest.Status(viewtest.Coord2)
-	st.Missed = map[fsm.NodeID]time.Duration{viewtest.Coord1: 42 * time.Second}
+	st.SilentMembers = map[fsm.NodeID]time.Duration{viewtest.Coord1: 42 * time.Second}
 	for _, m := range view.Members(st) {
 		if dead := m.ID == viewtest.Coord1; dead != m.Silent || dead && m.State != "silent for 42s" {
 			t.Errorf("%s is %q", m.Name, m.State)

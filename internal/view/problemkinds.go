@@ -8,7 +8,7 @@ type ProblemCode string
 // These are the codes that the program treats specially.
 const (
 	ProblemNoLeader   ProblemCode = "no-leader"
-	ProblemOldPicture ProblemCode = "old-picture"
+	ProblemStaleState ProblemCode = "old-picture"
 	ProblemReadOnly   ProblemCode = "read-only"
 
 	problemPrimaryChanged     ProblemCode = "primary-changed"
@@ -98,7 +98,7 @@ var ProblemKinds = []ProblemKind{
 	},
 
 	{
-		ProblemOldPicture, Risk, "lost-majority", "shows this node's copy of the cluster state",
+		ProblemStaleState, Risk, "lost-majority", "shows this node's copy of the cluster state",
 		NextStep{"on another host", "matriarch status"},
 	},
 	{
@@ -329,14 +329,14 @@ var ProblemKinds = []ProblemKind{
 
 // KindOf returns the kind with the given code, and whether there is one.
 func KindOf(code ProblemCode) (ProblemKind, bool) {
-	if i := rank(code); i >= 0 {
+	if i := problemKindIndex(code); i >= 0 {
 		return ProblemKinds[i], true
 	}
 	return ProblemKind{}, false
 }
 
-// rank returns the index of a code in ProblemKinds, or -1.
-func rank(code ProblemCode) int {
+// problemKindIndex returns the index of a code in ProblemKinds, or -1.
+func problemKindIndex(code ProblemCode) int {
 	return slices.IndexFunc(ProblemKinds, func(k ProblemKind) bool { return k.Code == code })
 }
 

@@ -58,7 +58,7 @@ type problemFinder struct {
 
 // newProblem returns a problem with the defaults of its kind. The code must be in ProblemKinds.
 func newProblem(code ProblemCode) Problem {
-	k := ProblemKinds[rank(code)]
+	k := ProblemKinds[problemKindIndex(code)]
 	help := "matriarch runbook " + k.Runbook
 	return Problem{Code: code, Grade: k.Grade, Reaction: k.Reaction, Step: k.Next, Runbook: k.Runbook, Help: help}
 }
@@ -117,7 +117,7 @@ func findProblems(st Status, c Cluster) []Problem {
 		f.checkGroup(g)
 	}
 	for _, m := range c.Members {
-		if !st.isLeaderless() || m.ID == st.Node {
+		if !st.hasNoRaftLeader() || m.ID == st.Node {
 			f.checkMember(m)
 		}
 	}
@@ -143,7 +143,7 @@ func findProblems(st Status, c Cluster) []Problem {
 		}
 		out = append(out, *p)
 	}
-	slices.SortStableFunc(out, func(a, b Problem) int { return cmp.Compare(rank(a.Code), rank(b.Code)) })
+	slices.SortStableFunc(out, func(a, b Problem) int { return cmp.Compare(problemKindIndex(a.Code), problemKindIndex(b.Code)) })
 	return out
 }
 
@@ -153,8 +153,8 @@ func (f *problemFinder) isDown(g fsm.GroupID) bool {
 	})
 }
 
-// Uncertain reports whether clients may still write although the problem has the grade Down.
-func (p Problem) Uncertain() bool {
+// MayStillAcceptWrites reports whether clients may still write although the problem has the grade Down.
+func (p Problem) MayStillAcceptWrites() bool {
 	return p.Code == problemPrimarySilent || p.Code == problemPrimaryUnhealthy
 }
 
@@ -165,7 +165,7 @@ func (f *problemFinder) checkRaft() {
 	st, r := f.st, f.cluster.Raft
 	switch {
 	case r.Leader == "" && len(st.LogLoss) > 0:
-		p := f.addForCluster(ProblemNoLeader, "%s", st.Abstentions())
+		p := f.addForCluster(ProblemNoLeader, "%s", st.DescribeLogLoss())
 		p.Reaction = "waits until a majority of intact voters has elected a leader, which then fills the log"
 		p.Step = NextStep{
 			Advice: "start the other voters; where raft_dir is not mounted, mount it and restart matriarch",
@@ -187,7 +187,7 @@ func (f *problemFinder) checkRaft() {
 				st.Name)
 		}
 	case !st.Raft.Leads:
-		f.addForCluster(ProblemOldPicture, "the Raft leader %s did not answer, and %s may not know of every trouble",
+		f.addForCluster(ProblemStaleState, "the Raft leader %s did not answer, and %s may not know of every trouble",
 			r.Leader, st.Name)
 	case st.Raft.SlowestTick > slowTick:
 		f.addForCluster(problemSlowRaft, "a Raft commit took %.1f s within the last minute", st.Raft.SlowestTick.Seconds())

@@ -35,12 +35,12 @@ func (f *problemFinder) checkWrites(g Group, raw fsm.Group) bool {
 		p := f.addAboutGroup("no-primary", g.ID, "has no primary")
 		p.Since = lost
 		f.explainElection(p, raw)
-	case g.Waiting && !g.Open:
+	case g.CommitsBlocked && !g.Open:
 		p := f.addAboutGroup("commits-wait", g.ID,
 			"is strict and waiting for a standby: %s opens once %s confirmed its first commit", g.Primary,
 			pluralize(k, "standby has", "standbys have"))
 		p.Since = lost
-	case g.Waiting:
+	case g.CommitsBlocked:
 		f.addAboutGroup("commits-wait", g.ID, "is strict and waiting for a standby: commits on %s need %s", g.Primary,
 			g.Sync)
 	case !g.Open:
@@ -77,7 +77,7 @@ func (f *problemFinder) primaryLostAt(g fsm.Group) time.Time {
 
 // explainElection says what the election of a primary waits for.
 func (f *problemFinder) explainElection(p *Problem, g fsm.Group) {
-	s, plan := f.st.State, f.st.Plans[g.ID]
+	s, plan := f.st.State, f.st.LeaderDecisions[g.ID]
 	missing := f.silentMembers(g.ID, func(id fsm.NodeID) bool {
 		isSync := slices.ContainsFunc(g.Sync.Pairs, func(p fsm.Pair) bool { return p.Has(id) })
 		return isSync || id == g.LastHolder || g.Sync.Unknown
@@ -148,7 +148,7 @@ func (f *problemFinder) degradedHint(g fsm.GroupID) NextStep {
 	var down, stuck, lagging, rebuilding NextStep
 	for _, m := range f.cluster.Members {
 		switch n := f.st.State.Nodes[m.ID]; {
-		case m.Group != g || f.st.isLeaderless():
+		case m.Group != g || f.st.hasNoRaftLeader():
 		case m.Role == RolePrimary && m.Silent:
 			return NextStep{Advice: "start " + m.Name}
 		case m.Role != RoleStandby || m.Delay != "" || n.Tags.NoSync || n.Report.Cascades:
@@ -200,8 +200,8 @@ func (f *problemFinder) checkPolicy(g Group, raw fsm.Group) {
 			wording.Author(m.By), Span(m.Until.Sub(f.st.At)))
 		p.Since = m.At
 	}
-	if g.NotEarly != "" && !g.Paused && g.Maintenance == nil && g.Mode != fsm.Off && !raw.Lease.Revoked {
-		f.addSlowFailover(raw, g.NotEarly)
+	if g.EarlyFailoverObstacle != "" && !g.Paused && g.Maintenance == nil && g.Mode != fsm.Off && !raw.Lease.Revoked {
+		f.addSlowFailover(raw, g.EarlyFailoverObstacle)
 	}
 	if g.Retired {
 		p := f.addAboutGroup("retired", g.ID, "is retired: Citus no longer uses it")

@@ -12,8 +12,8 @@ import (
 
 // These limits match the alerts MatriarchLag (bytes) and MatriarchLeaseShort (a fraction of the TTL).
 const (
-	lagLimit   = 256 << 20
-	leaseShort = 0.45
+	lagLimit            = 256 << 20
+	lateRenewalFraction = 0.45
 )
 
 func (f *problemFinder) addForMember(m Member, code ProblemCode, format string, args ...any) *Problem {
@@ -41,13 +41,13 @@ func (f *problemFinder) addSilentMember(m Member, n fsm.Node, g fsm.Group) {
 	var p *Problem
 	ago, _ := f.st.Silence(m.ID)
 	switch {
-	case f.st.Unfenced(n):
+	case f.st.IsUnfenced(n):
 		p = f.addForMember(m, "unfenced",
 			"%s is silent, and the former primary may still run there and take writes that will be lost", m.Name)
 	case m.Role == RolePrimary && g.Maintenance == nil && !g.Lease.Revoked:
 		p = f.addForMember(m, "primary-silent", "%s is silent, and it is the primary of group %d", m.Name, m.Group)
 		switch {
-		case needsPrimary(f.st, g):
+		case isFailoverImpossible(f.st, g):
 			p.Reaction = "waits for {node}: no running standby is sure to have every commit"
 			p.Step = NextStep{Advice: "start {node}"}
 		case g.AutoFailoverOff:
@@ -68,7 +68,7 @@ func (f *problemFinder) checkPrimary(m Member, n fsm.Node, g fsm.Group) {
 	}
 	mustRenew := g.Maintenance == nil && !g.Lease.Revoked && !f.st.failsafeActive()
 	if self := f.st.Self; mustRenew && m.ID == f.st.Node && self != nil {
-		if left := self.LeaseLeft.Seconds(); left > 0 && left < leaseShort*g.Lease.TTL.Seconds() {
+		if left := self.LeaseLeft.Seconds(); left > 0 && left < lateRenewalFraction*g.Lease.TTL.Seconds() {
 			f.addForMember(m, "lease-late", "%s renews its lease late", m.Name).
 				withDetail(fmt.Sprintf("%.1f of %s are left", left, Span(g.Lease.TTL)))
 		}
@@ -132,7 +132,7 @@ func (f *problemFinder) addUnhealthyMember(m Member, n fsm.Node) {
 	if m.Role != RolePrimary {
 		return
 	}
-	switch plan := f.st.Plans[m.Group]; plan.Class {
+	switch plan := f.st.LeaderDecisions[m.Group]; plan.Class {
 	case decide.ClassUnhealthyStays: // Only the leader's rule knows the reason.
 		p.Text = plan.Reason
 		p.Reaction = "leaves {node} primary (" + plan.Rule + ")"

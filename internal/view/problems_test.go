@@ -29,8 +29,10 @@ func report(id fsm.NodeID, f func(*fsm.Report)) edit {
 func standby(f func(*fsm.Report)) edit { return report(viewtest.Work1, f) }
 func primary(f func(*fsm.Report)) edit { return report(viewtest.Work2, f) }
 func from(f func() view.Status) edit   { return func(st *view.Status) { *st = f() } }
-func silent(id fsm.NodeID) edit        { return func(st *view.Status) { st.Heard[id] = 4 * time.Second } }
-func ago(d time.Duration) time.Time    { return viewtest.Now.Add(-d) }
+func silent(id fsm.NodeID) edit {
+	return func(st *view.Status) { st.SinceKeepalive[id] = 4 * time.Second }
+}
+func ago(d time.Duration) time.Time { return viewtest.Now.Add(-d) }
 
 func backedUp(age time.Duration) edit {
 	return func(st *view.Status) {
@@ -109,7 +111,7 @@ var wordings = []struct {
 	{"no-primary", "group 1 has no primary", 12 * time.Second, viewtest.NoPrimary()},
 	{"no-primary", "group 1 has no primary", 0, edited(group1(func(g *fsm.Group) { g.Lease.Revoked = true }))},
 	{"no-primary", "group 1 has no primary", 7 * time.Second, edited(from(viewtest.NoPrimary), func(st *view.Status) { // a promotion has failed since
-		st.Heard[viewtest.Work2] = time.Second
+		st.SinceKeepalive[viewtest.Work2] = time.Second
 		viewtest.Happened(st, 1, 2*time.Second, fsm.Event{Kind: fsm.EventGranted, Node: viewtest.Work2})
 		viewtest.Happened(st, 1, time.Second, fsm.Event{Kind: fsm.EventReleased, Node: viewtest.Work2})
 	})},
@@ -122,7 +124,7 @@ var wordings = []struct {
 	{"primary-opening", "group 1: clients wait while work1-2 becomes primary", 0, edited(group1(func(g *fsm.Group) { g.Sync.Confirmed = fsm.Epoch{} }))},
 	{"primary-opening", "group 1: commits on work1-2 wait for its first standby", 0, edited(group1(func(g *fsm.Group) { g.Shutdown = &fsm.CleanShutdown{} }))},
 	{"primary-unhealthy", "work1-2 is unhealthy: it refuses sessions: its own log has the reason; it stays primary: why", time.Minute, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.FaultRefuses.With()) }), func(st *view.Status) {
-		st.Plans[1] = leader.Decision{Rule: "C138", Class: decide.ClassUnhealthyStays, Reason: "work1-2 is unhealthy: it refuses sessions: its own log has the reason; it stays primary: why"}
+		st.LeaderDecisions[1] = leader.Decision{Rule: "C138", Class: decide.ClassUnhealthyStays, Reason: "work1-2 is unhealthy: it refuses sessions: its own log has the reason; it stays primary: why"}
 		viewtest.Happened(st, 1, time.Minute, fsm.Event{Kind: fsm.EventUnhealthy, Node: viewtest.Work2})
 		viewtest.Happened(st, 1, time.Second, fsm.Event{Kind: fsm.EventUnhealthy, Node: viewtest.Work1})
 	})},
@@ -137,7 +139,7 @@ var wordings = []struct {
 		viewtest.ChangeGroup(st, 0, func(g *fsm.Group) { g.SyncCount = 2 })
 	})},
 	{"node-silent", "work1-1 is silent", 12 * time.Second, viewtest.Degraded()},
-	{"node-silent", "work1-1 is silent", 0, edited(func(st *view.Status) { delete(st.Heard, viewtest.Work1) })},
+	{"node-silent", "work1-1 is silent", 0, edited(func(st *view.Status) { delete(st.SinceKeepalive, viewtest.Work1) })},
 	{"node-unhealthy", "work1-1 is unhealthy: it refuses sessions: its own log has the reason", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.FaultRefuses.With()) }))},
 	{"not-streaming", "work1-1 does not stream: stopped: no pg_cron", 0, edited(standby(func(r *fsm.Report) {
 		r.State, r.Conditions = "stopped", fsm.Conditions{fsm.ActionFailed.With("no pg_cron")}
@@ -332,7 +334,7 @@ func TestHeadlines(t *testing.T) {
 	states := viewtest.States()
 	states["two down"] = edited(from(viewtest.NoPrimary), silent(viewtest.Coord1))
 	states["a voter alone"] = edited(from(viewtest.NoLeader), func(st *view.Status) { st.Raft.LastContact = time.Minute })
-	states["a new leader"] = edited(from(viewtest.NoPrimary), func(st *view.Status) { delete(st.Heard, viewtest.Work2) })
+	states["a new leader"] = edited(from(viewtest.NoPrimary), func(st *view.Status) { delete(st.SinceKeepalive, viewtest.Work2) })
 	states["a note"] = edited(standby(func(r *fsm.Report) { r.SetAside = 1 }))
 	wrongRow := func(err string) edit {
 		return func(st *view.Status) {
@@ -362,7 +364,7 @@ func TestHeadlines(t *testing.T) {
 	}
 	for name, st := range states {
 		s := view.NewCluster(st).Summary
-		if s.Sign+" "+s.Headline != want[name] || s.Old == st.Raft.Leads || (s.Sign == "") != (s.You == "") {
+		if s.Sign+" "+s.Headline != want[name] || s.Stale == st.Raft.Leads || (s.Sign == "") != (s.Next == "") {
 			t.Errorf("%s: %+v, want %q", name, s, want[name])
 		}
 	}
@@ -370,8 +372,8 @@ func TestHeadlines(t *testing.T) {
 
 func TestFiveAnswers(t *testing.T) {
 	want := view.Summary{
-		Grade: view.Down, Sign: "X", Headline: "Group 1 takes no writes for 12 s", Now: "waits for work1-1 or work1-2, which may have newer commits (C310)",
-		You: "start work1-1 and work1-2", Runbook: "no-primary", Last: "7 s ago, group 1: work1-2 stopped being primary (unplanned)",
+		Grade: view.Down, Sign: "X", Headline: "Group 1 takes no writes for 12 s", Reaction: "waits for work1-1 or work1-2, which may have newer commits (C310)",
+		Next: "start work1-1 and work1-2", Runbook: "no-primary", LastChange: "7 s ago, group 1: work1-2 stopped being primary (unplanned)",
 		Help: "matriarch runbook no-primary", Key: "Group 1 takes no writes",
 		Step: view.NextStep{Advice: "start work1-1 and work1-2"},
 	}
@@ -380,7 +382,7 @@ func TestFiveAnswers(t *testing.T) {
 	}
 	st := edited(changedPrimary(1, true))
 	viewtest.Happened(&st, 1, 55*time.Second, fsm.Event{Kind: fsm.EventSyncProposed, Node: viewtest.Work2, Reason: fsm.Quote("work1-1 is back")})
-	if got := view.NewCluster(st).Summary.Last; got != "60 s ago, group 1: work1-2 took over from work1-1 (switchover by anna)" {
+	if got := view.NewCluster(st).Summary.LastChange; got != "60 s ago, group 1: work1-2 took over from work1-1 (switchover by anna)" {
 		t.Error(got)
 	}
 }

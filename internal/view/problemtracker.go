@@ -12,34 +12,34 @@ const settleTime = 5 * time.Second
 
 // ProblemTracker remembers the start times that the replicated state does not record. The zero value is ready for use.
 type ProblemTracker struct {
-	leader fsm.NodeID
-	steady time.Time // since when statuses have arrived without a gap under this leader
-	last   time.Time
-	began  map[string]time.Time
+	leader       fsm.NodeID
+	steadySince  time.Time // since when statuses have arrived without a gap under this leader
+	lastStatusAt time.Time
+	startTimes   map[string]time.Time
 }
 
 // Observe takes a node's next status and returns the value for Status.ProblemStarts. A problem that may have begun
 // unobserved gets the zero time, because an unknown time is better than a wrong one.
 func (o *ProblemTracker) Observe(st Status) map[string]time.Time {
-	gap := st.At.Sub(o.last) > settleTime
+	gap := st.At.Sub(o.lastStatusAt) > settleTime
 	if gap {
-		o.began = nil
+		o.startTimes = nil
 	}
 	if gap || st.Raft.Leader == "" || st.Raft.Leader != o.leader {
-		o.leader, o.steady = st.Raft.Leader, st.At
+		o.leader, o.steadySince = st.Raft.Leader, st.At
 	}
-	settled := st.At.Sub(o.steady) >= settleTime
+	settled := st.At.Sub(o.steadySince) >= settleTime
 	next := map[string]time.Time{}
 	if !settled { // A problem that this status omits may not have ended.
-		maps.Copy(next, o.began)
+		maps.Copy(next, o.startTimes)
 	}
 	for _, p := range NewCluster(st).Problems {
-		at, known := o.began[p.Key()]
+		at, known := o.startTimes[p.Key()]
 		if !known && settled {
 			at = st.At
 		}
 		next[p.Key()] = at
 	}
-	o.last, o.began = st.At, next
+	o.lastStatusAt, o.startTimes = st.At, next
 	return next
 }

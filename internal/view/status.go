@@ -18,25 +18,25 @@ import (
 
 // Status is what one node knows: its copy of the replicated state, its view of Raft, and its own state.
 type Status struct {
-	Node    fsm.NodeID `json:"node"`
-	Name    string     `json:"name"`
-	Version string     `json:"version"`
-	At      time.Time  `json:"at"`             // the node's clock when it answered
-	Began   time.Time  `json:"began,omitzero"` // when its agent started
-	State   *fsm.State `json:"state"`
-	Raft    Raft       `json:"raft"`
-	Self    *Self      `json:"self,omitempty"` // nil until the first decision
-	// Heard has the time since each node's last keepalive. Only the Raft leader sets it.
-	Heard map[fsm.NodeID]time.Duration `json:"heard_ns,omitempty"`
+	Node         fsm.NodeID `json:"node"`
+	Name         string     `json:"name"`
+	Version      string     `json:"version"`
+	At           time.Time  `json:"at"`             // the node's clock when it answered
+	AgentStarted time.Time  `json:"began,omitzero"` // when its agent started
+	State        *fsm.State `json:"state"`
+	Raft         Raft       `json:"raft"`
+	Self         *Self      `json:"self,omitempty"` // nil until the first decision
+	// SinceKeepalive has the time since each node's last keepalive. Only the Raft leader sets it.
+	SinceKeepalive map[fsm.NodeID]time.Duration `json:"heard_ns,omitempty"`
 	// RestorePointError says why the last scheduled restore point was skipped. Only the Raft leader sets it.
 	RestorePointError string `json:"no_point,omitempty"`
 	// ProblemStarts has the start times of problems, by Problem.Key. Only voters set it.
 	ProblemStarts map[string]time.Time `json:"onsets,omitempty"`
-	// Missed has the silent members of a follower's group, and the time since their last keepalives.
-	Missed   map[fsm.NodeID]time.Duration    `json:"missed_ns,omitempty"`
-	Plans    map[fsm.GroupID]leader.Decision `json:"plans,omitempty"`    // on the leader
-	Metadata *leader.MetadataReport          `json:"metadata,omitempty"` // on the leader
-	Proxy    []proxy.ListenerStats           `json:"proxy,omitempty"`    // the node's listeners for clients
+	// SilentMembers has the silent members of a follower's group, and the time since their last keepalives.
+	SilentMembers   map[fsm.NodeID]time.Duration    `json:"missed_ns,omitempty"`
+	LeaderDecisions map[fsm.GroupID]leader.Decision `json:"plans,omitempty"`    // on the leader
+	Metadata        *leader.MetadataReport          `json:"metadata,omitempty"` // on the leader
+	Proxy           []proxy.ListenerStats           `json:"proxy,omitempty"`    // the node's listeners for clients
 	// Backup is the progress line of the backup or restore that the node is running.
 	Backup   string         `json:"backup,omitempty"`
 	Progress progress.Stats `json:"progress,omitzero"` // the numbers behind Backup
@@ -82,26 +82,26 @@ func (r Raft) voters() (ids []fsm.NodeID) {
 
 // Self is the state of the node's agent and of its PostgreSQL.
 type Self struct {
-	Age        time.Duration      `json:"age_ns"` // of the newest decision
-	Rule       string             `json:"rule"`
-	Name       string             `json:"name"`
-	Reason     string             `json:"reason"`
-	Since      time.Time          `json:"since"`          // when this rule began to hold
-	Past       []agent.Decision   `json:"past,omitempty"` // newest last
-	Job        fsm.NodeState      `json:"job,omitempty"`  // action under way
-	Failed     string             `json:"failed,omitempty"`
-	Instance   string             `json:"instance"`      // of the sentinel
-	LeaseLeft  time.Duration      `json:"lease_left_ns"` // 0: none
-	Epoch      fsm.Epoch          `json:"epoch"`         // that PostgreSQL was promoted under
-	Writable   bool               `json:"writable"`      // according to the sentinel
-	Processes  Processes          `json:"processes"`
-	Postmaster int                `json:"postmaster"` // pid, 0: no process of PostgreSQL
-	Sentinel   string             `json:"sentinel"`   // ok, silent or gone
-	Report     fsm.Report         `json:"report"`
-	SetAside   []string           `json:"set_aside,omitempty"` // the paths of data that was set aside
-	Cloned     *agent.CloneResult `json:"cloned,omitempty"`    // the last clone since the agent started
-	Postgres   Postgres           `json:"postgres"`
-	Failsafe   *agent.Failsafe    `json:"failsafe,omitempty"` // nil: off, and no pledge is in force
+	Age           time.Duration      `json:"age_ns"` // of the newest decision
+	Rule          string             `json:"rule"`
+	Name          string             `json:"name"`
+	Reason        string             `json:"reason"`
+	Since         time.Time          `json:"since"`          // when this rule began to hold
+	PastDecisions []agent.Decision   `json:"past,omitempty"` // newest last
+	Job           fsm.NodeState      `json:"job,omitempty"`  // action under way
+	LastFailure   string             `json:"failed,omitempty"`
+	Instance      string             `json:"instance"`      // of the sentinel
+	LeaseLeft     time.Duration      `json:"lease_left_ns"` // 0: none
+	Epoch         fsm.Epoch          `json:"epoch"`         // that PostgreSQL was promoted under
+	Writable      bool               `json:"writable"`      // according to the sentinel
+	Processes     Processes          `json:"processes"`
+	Postmaster    int                `json:"postmaster"` // pid, 0: no process of PostgreSQL
+	Sentinel      string             `json:"sentinel"`   // ok, silent or gone
+	Report        fsm.Report         `json:"report"`
+	SetAside      []string           `json:"set_aside,omitempty"` // the paths of data that was set aside
+	Cloned        *agent.CloneResult `json:"cloned,omitempty"`    // the last clone since the agent started
+	Postgres      Postgres           `json:"postgres"`
+	Failsafe      *agent.Failsafe    `json:"failsafe,omitempty"` // nil: off, and no pledge is in force
 
 	Slots     []decide.ObservedSlot `json:"slots,omitempty"`     // replication slots of this server
 	Databases []string              `json:"databases,omitempty"` // of the settings, once this primary has them all
@@ -116,12 +116,12 @@ type Processes struct {
 
 // Postgres is the state that the server reports.
 type Postgres struct {
-	Reachable  bool     `json:"reachable"`
-	Why        string   `json:"why,omitempty"` // why the server is not reachable
-	InRecovery bool     `json:"in_recovery"`
-	Streaming  bool     `json:"streaming"`
-	Phase      string   `json:"phase,omitempty"` // which clients it admits: closed, members, open
-	Senders    []Sender `json:"senders,omitempty"`
+	Reachable         bool     `json:"reachable"`
+	UnreachableReason string   `json:"why,omitempty"` // why the server is not reachable
+	InRecovery        bool     `json:"in_recovery"`
+	Streaming         bool     `json:"streaming"`
+	Phase             string   `json:"phase,omitempty"` // which clients it admits: closed, members, open
+	Senders           []Sender `json:"senders,omitempty"`
 
 	Replay agent.Replay `json:"replay,omitzero"` // of a standby
 }
@@ -134,8 +134,8 @@ type Sender struct {
 	Missing   time.Duration `json:"missing_ns"`
 }
 
-// Abstentions names the nodes of LogLoss and their reasons in one sentence, which is empty if there are none.
-func (st Status) Abstentions() string {
+// DescribeLogLoss names the nodes of LogLoss and their reasons in one sentence, which is empty if there are none.
+func (st Status) DescribeLogLoss() string {
 	var parts []string
 	for _, name := range slices.Sorted(maps.Keys(st.LogLoss)) {
 		parts = append(parts, fmt.Sprintf("%s does not vote, because its Raft log is %s", name, st.LogLoss[name]))
@@ -153,8 +153,8 @@ func NewSelf(snap *agent.Snapshot, now time.Time, p Processes) *Self {
 	s := &Self{
 		Age: max(now.Sub(snap.At), 0), Rule: snap.Plan.Rule, Name: snap.Plan.Name,
 		Reason: wording.Describe(snap.Plan.Reason),
-		Since:  snap.At, Past: snap.Decisions,
-		Job: v.Job, Failed: v.LastFailure, Instance: v.Instance, Epoch: v.Sentinel.Epoch,
+		Since:  snap.At, PastDecisions: snap.Decisions,
+		Job: v.Job, LastFailure: v.LastFailure, Instance: v.Instance, Epoch: v.Sentinel.Epoch,
 		Writable: v.Sentinel.Primary, Processes: p,
 		Postmaster: v.Sentinel.Postmaster, Sentinel: "ok", Report: snap.Report, SetAside: snap.Observed.SetAsidePaths,
 		Slots: snap.Observed.Slots,
@@ -173,7 +173,7 @@ func NewSelf(snap *agent.Snapshot, now time.Time, p Processes) *Self {
 		s.Sentinel = fmt.Sprintf("silent for %s", v.Sentinel.Silent.Round(100*time.Millisecond))
 	}
 	s.Postgres = Postgres{
-		Reachable: v.PG.Reachable, Why: v.PG.UnreachableReason, InRecovery: v.PG.InRecovery, Streaming: v.PG.Streaming,
+		Reachable: v.PG.Reachable, UnreachableReason: v.PG.UnreachableReason, InRecovery: v.PG.InRecovery, Streaming: v.PG.Streaming,
 		Phase: string(v.Conf.Phase), Replay: snap.Observed.Replay,
 	}
 	for _, x := range v.PG.Senders {
@@ -215,8 +215,8 @@ func (st Status) Writable() (bool, string) {
 	return true, ""
 }
 
-// Public returns a copy that may be sent to clients. The copy has no hashes of tokens and no remembered requests.
-func (st Status) Public() Status {
+// WithoutSecrets returns a copy that may be sent to clients. The copy has no hashes of tokens and no remembered requests.
+func (st Status) WithoutSecrets() Status {
 	if st.State == nil {
 		return st
 	}

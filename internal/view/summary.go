@@ -15,15 +15,15 @@ import (
 // Summary answers the first questions of an operator who was paged. It gives ages rather than times, so that it does
 // not depend on a time zone.
 type Summary struct {
-	Grade    Grade         `json:"grade,omitempty"` // of the headline; empty: all is well
-	Sign     string        `json:"sign,omitempty"`  // X down, ! risk, = no automatic failover, ? old picture
-	Headline string        `json:"headline"`        // whether clients can write
-	Now      string        `json:"now,omitempty"`   // what Matriarch does; empty: nothing is under way
-	You      string        `json:"you,omitempty"`   // the reader's next step; empty: none
-	Runbook  string        `json:"runbook,omitempty"`
-	Last     string        `json:"last,omitempty"` // what changed last
-	Age      time.Duration `json:"age_ns"`         // the age of the state when the node answered
-	Old      bool          `json:"old,omitempty"`  // The state may be stale.
+	Grade      Grade         `json:"grade,omitempty"` // of the headline; empty: all is well
+	Sign       string        `json:"sign,omitempty"`  // X down, ! risk, = no automatic failover, ? old picture
+	Headline   string        `json:"headline"`        // whether clients can write
+	Reaction   string        `json:"now,omitempty"`   // what Matriarch does; empty: nothing is under way
+	Next       string        `json:"you,omitempty"`   // the reader's next step; empty: none
+	Runbook    string        `json:"runbook,omitempty"`
+	LastChange string        `json:"last,omitempty"` // what changed last
+	Age        time.Duration `json:"age_ns"`         // the age of the state when the node answered
+	Stale      bool          `json:"old,omitempty"`  // The state may be stale.
 
 	Step NextStep `json:"-"` // You in its parts
 	Help string   `json:"-"` // see Problem
@@ -34,8 +34,8 @@ const healthyHeadline = "All groups take writes"
 
 func newSummary(st Status, c Cluster) Summary {
 	s := Summary{
-		Headline: healthyHeadline, Last: lastChange(st, c.Groups), Age: max(st.Raft.LastContact, 0),
-		Old: !st.Raft.Leads,
+		Headline: healthyHeadline, LastChange: lastChange(st, c.Groups), Age: max(st.Raft.LastContact, 0),
+		Stale: !st.Raft.Leads,
 	}
 	var p Problem
 	if len(c.Problems) > 0 {
@@ -48,11 +48,11 @@ func newSummary(st Status, c Cluster) Summary {
 	case st.Superseded != nil:
 		s.Headline = fmt.Sprintf("Superseded: incarnation %d has replaced this cluster", st.Superseded.Incarnation)
 	case st.Raft.Leader == "" && len(st.LogLoss) > 0:
-		s.Headline = "No leader: " + st.Abstentions()
+		s.Headline = "No leader: " + st.DescribeLogLoss()
 	case st.Raft.Leader == "" && st.Raft.Suffrage[st.Node] == "voter":
 		s.Headline = noMajorityHeadline(st)
-	case s.Old:
-		p = newProblem(ProblemOldPicture)
+	case s.Stale:
+		p = newProblem(ProblemStaleState)
 		s.Sign, s.Headline = "?", fmt.Sprintf("Old picture: %s heard the leader %s ago", st.Name, Span(s.Age))
 		if st.Raft.LastContact < 0 {
 			s.Headline = fmt.Sprintf("Old picture: %s has heard no leader since it started", st.Name)
@@ -61,9 +61,9 @@ func newSummary(st Status, c Cluster) Summary {
 		}
 	case p.Grade == Down:
 		s.Headline, s.Key = noWritesHeadline(st, c.Problems, p.Since), noWritesHeadline(st, c.Problems, time.Time{})
-	case c.Misrouted() != "":
+	case c.DescribeMisrouting() != "":
 		p = newProblem("citus-metadata")
-		s.Headline = c.Misrouted()
+		s.Headline = c.DescribeMisrouting()
 	case p.Grade == Risk:
 		s.Headline, s.Key = healthyHeadline+". "+riskHeadline(p), p.Key()
 	case p.Code == problemPaused || p.Code == problemMaintenance || p.Code == problemMaintenanceOverdue:
@@ -77,19 +77,19 @@ func newSummary(st Status, c Cluster) Summary {
 		p = Problem{}
 	}
 	s.Sign, s.Key = cmp.Or(s.Sign, p.Grade.Sign()), cmp.Or(s.Key, s.Headline)
-	s.Grade, s.Now, s.You, s.Runbook, s.Help = p.Grade, p.Reaction, p.Step.String(), p.Runbook, p.Help
+	s.Grade, s.Reaction, s.Next, s.Runbook, s.Help = p.Grade, p.Reaction, p.Step.String(), p.Runbook, p.Help
 	s.Step = p.Step
 	for _, g := range c.Groups {
-		if g.Operation != nil && s.Now == "" {
-			s.Now = describeOperation(st.State.Groups[g.ID])
+		if g.Operation != nil && s.Reaction == "" {
+			s.Reaction = describeOperation(st.State.Groups[g.ID])
 		}
 	}
 	return s
 }
 
-// Misrouted returns a headline if the leader fails to give the coordinator the address of a worker's primary. Otherwise
+// DescribeMisrouting returns a headline if the leader fails to give the coordinator the address of a worker's primary. Otherwise
 // it returns "".
-func (c Cluster) Misrouted() string {
+func (c Cluster) DescribeMisrouting() string {
 	if c.Metadata == nil || c.Metadata.Error == "" { // A round without an error has repaired all rows.
 		return ""
 	}

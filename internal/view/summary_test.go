@@ -22,7 +22,7 @@ func TestLast(t *testing.T) {
 		"3 s ago, group 1: work1-1 took over from work1-2 (unplanned, then failover by anna)": asked,
 		"30 s ago, group 1: work1-1 leaves":                                                   alone,
 	} {
-		if got := view.NewCluster(st).Summary.Last; got != want {
+		if got := view.NewCluster(st).Summary.LastChange; got != want {
 			t.Errorf("%q, want %q", got, want)
 		}
 	}
@@ -64,7 +64,7 @@ func TestAdviceFitsTheCause(t *testing.T) {
 		{viewtest.NoLeader(), "X", "", "each voter that is down"},
 	} {
 		f := view.NewCluster(c.st)
-		if s := f.Summary; s.Sign != c.sign || !strings.Contains(s.Now, c.now) || !strings.Contains(s.You, c.you) {
+		if s := f.Summary; s.Sign != c.sign || !strings.Contains(s.Reaction, c.now) || !strings.Contains(s.Next, c.you) {
 			t.Errorf("%+v, want %s, %q, %q", s, c.sign, c.now, c.you)
 		}
 		for _, x := range f.Problems {

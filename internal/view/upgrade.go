@@ -4,9 +4,9 @@ import "matriarch/fsm"
 
 // Upgrade describes the progress of a rolling upgrade.
 type Upgrade struct {
-	Gate  int           `json:"gate"`  // version of the commands that the cluster works with
-	Known int           `json:"known"` // version that every node's binary knows
-	Nodes []UpgradeNode `json:"nodes"`
+	ClusterVersion int           `json:"gate"`  // version of the commands that the cluster works with
+	CommonVersion  int           `json:"known"` // version that every node's binary knows
+	Nodes          []UpgradeNode `json:"nodes"`
 }
 
 // UpgradeNode is one node's binary.
@@ -18,24 +18,24 @@ type UpgradeNode struct {
 
 // NewUpgrade compares the command versions of the nodes with that of the cluster.
 func NewUpgrade(s *fsm.State) Upgrade {
-	u := Upgrade{Gate: s.Cluster.Gate}
+	u := Upgrade{ClusterVersion: s.Cluster.Gate}
 	for _, id := range s.NodeIDs() {
 		n := s.Nodes[id]
 		u.Nodes = append(u.Nodes, UpgradeNode{Name: n.Name, Version: n.Version, Protocol: n.Protocol})
-		if len(u.Nodes) == 1 || n.Protocol < u.Known {
-			u.Known = n.Protocol
+		if len(u.Nodes) == 1 || n.Protocol < u.CommonVersion {
+			u.CommonVersion = n.Protocol
 		}
 	}
 	return u
 }
 
-// Open reports whether every node knows a newer command version than the cluster uses. The upgrade can then be
+// IsUnfinished reports whether every node knows a newer command version than the cluster uses. The upgrade can then be
 // finished, or still be rolled back.
-func (u Upgrade) Open() bool { return u.Known > u.Gate }
+func (u Upgrade) IsUnfinished() bool { return u.CommonVersion > u.ClusterVersion }
 
 func (f *problemFinder) checkUpgrade() {
-	if u := NewUpgrade(f.st.State); u.Open() {
+	if u := NewUpgrade(f.st.State); u.IsUnfinished() {
 		f.addForCluster("upgrade-open",
-			"the upgrade is not finished: every node knows command version %d, the cluster uses %d", u.Known, u.Gate)
+			"the upgrade is not finished: every node knows command version %d, the cluster uses %d", u.CommonVersion, u.ClusterVersion)
 	}
 }

@@ -120,7 +120,7 @@ func nothingRuns(c *cluster.Cluster, n *cluster.Node) {
 
 // heard: the leader has had a keepalive of the node in the last second.
 func heard(st view.Status, n *cluster.Node) error {
-	if ago, ok := st.Heard[n.ID()]; !ok || ago > time.Second {
+	if ago, ok := st.SinceKeepalive[n.ID()]; !ok || ago > time.Second {
 		return errNotHeard
 	}
 	return nil

@@ -117,10 +117,10 @@ func (a *target) settles(t *testing.T) (works bool) {
 			return err
 		case st.Self == nil:
 			return errNotYet
-		case strings.Contains(st.Self.Failed, "no leader"): // as after every start
-			return errors.New(st.Self.Failed)
-		case st.Self.Failed != "":
-			said = st.Self.Failed
+		case strings.Contains(st.Self.LastFailure, "no leader"): // as after every start
+			return errors.New(st.Self.LastFailure)
+		case st.Self.LastFailure != "":
+			said = st.Self.LastFailure
 			return nil
 		case a.starts()-a.began > 2: // its log, where that is still one, tells why
 			said = "PostgreSQL ends as often as it is started"

@@ -103,8 +103,8 @@ func TestFormerDataDirectory(t *testing.T) {
 	behind.Start()
 	back.Start()
 	c.WaitState("the group waits for the one that has everything", func(st view.Status) error {
-		if err := waitsForMore(st); err != nil || !strings.Contains(st.Plans[0].Reason, "an older copy") {
-			return errors.Join(err, errors.New(st.Plans[0].Reason))
+		if err := waitsForMore(st); err != nil || !strings.Contains(st.LeaderDecisions[0].Reason, "an older copy") {
+			return errors.Join(err, errors.New(st.LeaderDecisions[0].Reason))
 		}
 		return nil
 	})

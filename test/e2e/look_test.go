@@ -42,7 +42,7 @@ func errVersion(have string) error { return fmt.Errorf("its version is %s", have
 // waitsForMore: the leader has asked, and what it got does not suffice.
 func waitsForMore(st view.Status) error {
 	g := st.State.Groups[0]
-	plan := st.Plans[0]
+	plan := st.LeaderDecisions[0]
 	if g.Held() || plan.Rule != "C310" || len(plan.Reason) == 0 {
 		return fmt.Errorf("held %v, rule %s: %s", g.Held(), plan.Rule, plan.Reason)
 	}

@@ -80,7 +80,7 @@ func TestMajority(t *testing.T) {
 			return nil
 		})
 		c.WaitState("nobody is elected on half of the truth", func(st view.Status) error {
-			if plan := st.Plans[0]; st.State.Groups[0].Held() || plan.Rule != "C310" {
+			if plan := st.LeaderDecisions[0]; st.State.Groups[0].Held() || plan.Rule != "C310" {
 				return fmt.Errorf("held %v, rule %s: %s", st.State.Groups[0].Held(), plan.Rule, plan.Reason)
 			}
 			return nil

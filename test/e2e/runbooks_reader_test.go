@@ -150,7 +150,7 @@ func (o *operator) sees(code string) (found view.Problem) {
 	o.c.Eventually("the trouble "+code, func() error {
 		f, err := o.fetchCluster()
 		i := slices.IndexFunc(f.Problems, func(t view.Problem) bool { return string(t.Code) == code })
-		if i < 0 || f.Summary.Old && code != "no-leader" {
+		if i < 0 || f.Summary.Stale && code != "no-leader" {
 			return errors.Join(err, fmt.Errorf("listed are %q and %q", f.HealthProblems, f.Notes))
 		}
 		found = f.Problems[i]
@@ -168,7 +168,7 @@ func (o *operator) fixed(code string) {
 	o.c.T.Helper()
 	o.c.Eventually("the end of the trouble "+code, func() error {
 		f, err := o.fetchCluster()
-		if f.Summary.Old || slices.ContainsFunc(f.Problems, func(t view.Problem) bool { return string(t.Code) == code }) {
+		if f.Summary.Stale || slices.ContainsFunc(f.Problems, func(t view.Problem) bool { return string(t.Code) == code }) {
 			return fmt.Errorf("listed are %q and %q", f.HealthProblems, f.Notes)
 		}
 		return err

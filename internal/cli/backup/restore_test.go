@@ -72,7 +72,7 @@ func TestRestoreGoesOn(t *testing.T) {
 func TestRestoreShowsProgress(t *testing.T) {
 	f := recoverable()
 	maker := f.Nodes[viewtest.Work2]
-	maker.Progress = progress.Stats{What: "replaying WAL", Done: 1 << 30, Total: 4 << 30, Rate: 50 << 20, Left: time.Minute}
+	maker.Progress = progress.Stats{Activity: "replaying WAL", Done: 1 << 30, Total: 4 << 30, Rate: 50 << 20, Left: time.Minute}
 	f.Nodes[viewtest.Work2] = maker
 	f.OnSubmit = func(r fsm.Command) (fsm.Result, error) {
 		f.EditGroup(1, func(g *fsm.Group) { g.Restore = &fsm.Restore{ID: r.(fsm.RestoreBegin).ID, Node: viewtest.Work2} })

@@ -188,7 +188,7 @@ func (ms moveMeters) progressLines(now time.Time, answers []admin.CitusAnswer) (
 			}
 			name := fmt.Sprintf("  %s %d", m.Table, m.Shard)
 			f := ms.measure(now, a.Database+name, m.Copied, m.Bytes)
-			f.What = strings.ToLower(cmp.Or(m.Detail, m.State)) + " to " + m.To.String()
+			f.Activity = strings.ToLower(cmp.Or(m.Detail, m.State)) + " to " + m.To.String()
 			out = append(out, progress.Task{Name: name, Stats: f})
 			copied, total = copied+m.Copied, total+m.Bytes
 		}

@@ -66,12 +66,12 @@ var metadataColumns = tty.Columns[[]string]{
 	{Header: "Group", Right: true, Cell: cellAt(0)},
 	{Header: "Role", Cell: cellAt(1)},
 	{Header: "Wanted", Cell: cellAt(2)},
-	{Header: "Node ID", From: 120, Right: true, Cell: cellAt(3)},
+	{Header: "Node ID", MinWidth: 120, Right: true, Cell: cellAt(3)},
 	{Header: "On coordinator", Cell: cellAt(4)},
 	{Header: "Other copies", Cell: cellAt(5)},
-	{Header: "Synced", From: 120, Cell: cellAt(6)},
-	{Header: "Shards", From: 120, Cell: cellAt(7)},
-	{Header: "Pool", From: 200, Cell: cellAt(8)},
+	{Header: "Synced", MinWidth: 120, Cell: cellAt(6)},
+	{Header: "Shards", MinWidth: 120, Cell: cellAt(7)},
+	{Header: "Pool", MinWidth: 200, Cell: cellAt(8)},
 }
 
 func cellAt(i int) func([]string) string { return func(cells []string) string { return cells[i] } }

@@ -38,7 +38,7 @@ func (f *Factory) Print(result any, table func(w tty.Stream)) error {
 	out := f.Stdout()
 	out.Columns = f.Columns
 	buffer := bufio.NewWriter(out.Writer)
-	table(out.To(buffer))
+	table(out.WithWriter(buffer))
 	return buffer.Flush()
 }
 

@@ -96,7 +96,7 @@ func checkBootstrap(configFile string, opts bootstrapOptions) error {
 	if err := checkNotMember(identity.Dir(opts.cfg.StateDir)); err != nil {
 		return err
 	}
-	if free, err := config.Free(configFile); err != nil {
+	if free, err := config.IsUnconfigured(configFile); err != nil {
 		return err
 	} else if !free {
 		return fmt.Errorf("%s exists: bootstrap writes this file; move it away, or name another with --config",

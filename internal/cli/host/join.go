@@ -199,7 +199,7 @@ func prepareInitialData(
 	if !opts.adopt && !opts.fromBackup {
 		return initialData{}, nil
 	}
-	if isFirstJoin, err := config.Free(f.ConfigFile); err != nil || !isFirstJoin {
+	if isFirstJoin, err := config.IsUnconfigured(f.ConfigFile); err != nil || !isFirstJoin {
 		return initialData{}, err
 	}
 	if opts.fromBackup {
@@ -220,7 +220,7 @@ func describeNode(n config.Node) string {
 func checkPreviousJoin(f *cmdutil.Factory, opts joinOptions, cfg *config.Config) (nodeID string, err error) {
 	dir := identity.Dir(cfg.StateDir)
 	if !dir.Exists() {
-		free, err := config.Free(f.ConfigFile)
+		free, err := config.IsUnconfigured(f.ConfigFile)
 		if err == nil && !free {
 			err = fmt.Errorf("%s exists, but the state directory %s belongs to no cluster: move the file away, "+
 				"or name another with --config", f.ConfigFile, dir)

@@ -62,7 +62,7 @@ func runDoctor(c *cli.Context, f *cmdutil.Factory) error {
 // doctorRequest describes what to examine. A host that is not a node yet is examined with the default configuration.
 func doctorRequest(ctx context.Context, f *cmdutil.Factory, opts doctorOptions) doctor.Request {
 	q := doctor.Request{ConfigFile: f.ConfigFile, Config: config.Default().Complete(), Find: serverconfig.FindBinDir}
-	if free, err := config.Free(q.ConfigFile); err != nil || !free {
+	if free, err := config.IsUnconfigured(q.ConfigFile); err != nil || !free {
 		q.Configured = true
 		cfg, err := f.LoadConfig()
 		if err != nil {

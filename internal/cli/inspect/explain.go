@@ -87,7 +87,7 @@ func nodeExplanation(n fsm.Node, own view.Status) (explanation, error) {
 	return explanation{
 		Subject: n.Name, Answer: describeNode(n, own), Rule: self.Rule, Name: self.Name,
 		Reason: self.Reason, Without: wording.Describe(self.Report.Conditions.Find(fsm.SettingsReverted)),
-		Since: self.Since, Decisions: self.Past,
+		Since: self.Since, Decisions: self.PastDecisions,
 	}, nil
 }
 
@@ -121,7 +121,7 @@ func explainGroup(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 // groupExplanation returns the Raft leader's current rule for a group, with the group's problems and history.
 func groupExplanation(st view.Status, cluster view.Cluster, v view.Group) explanation {
 	g, past := st.State.Groups[v.ID], view.History(st.State, v.ID, st.Zone)
-	plan, ok := st.Plans[g.ID]
+	plan, ok := st.LeaderDecisions[g.ID]
 	if !ok {
 		plan = leader.Decision{
 			Rule: "-", Name: "unknown", Reason: "no Raft leader answered, and only the leader decides about groups",
@@ -135,9 +135,9 @@ func groupExplanation(st view.Status, cluster view.Cluster, v view.Group) explan
 		}),
 	}
 	switch {
-	case cluster.Summary.Old && cluster.Summary.Grade == view.Down:
+	case cluster.Summary.Stale && cluster.Summary.Grade == view.Down:
 		e.Answer = cluster.Summary.Sign + " " + cluster.Summary.Headline
-	case cluster.Summary.Old:
+	case cluster.Summary.Stale:
 		e.Answer = fmt.Sprintf("Whether group %d takes writes is not known: this picture is old.", g.ID)
 	case render.ServesWrites(cluster, v):
 		e.Answer = fmt.Sprintf("Group %d: %s takes writes.", g.ID, v.Primary)
@@ -162,7 +162,7 @@ const maxRecentLines = 5
 var recentColumns = eventColumns.Pick([]string{"time", "event", "epoch", "tl", "lsn", "what"}, 0)
 
 func (e explanation) render(w tty.Stream) {
-	w.Answer(func(w tty.Stream) { w.Linef("%s", e.Answer) }, e.renderReasons)
+	w.PrintSummaryAndDetails(func(w tty.Stream) { w.Linef("%s", e.Answer) }, e.renderReasons)
 }
 
 func (e explanation) renderReasons(w tty.Stream) {

@@ -71,7 +71,7 @@ func historyColumnsFlag() cli.Flag {
 func warnOfOldHistory(w tty.Stream, cluster view.Cluster) {
 	if s := cluster.Summary; cluster.Raft.Leader == "" {
 		w.Item(render.GradeStyle(s.Grade), s.Sign+" ", s.Headline)
-		render.NextStep(w, s.You, s.Help)
+		render.NextStep(w, s.Next, s.Help)
 		w.Linef("This history lacks what happened since %s lost the Raft leader.\n", cluster.AnsweredBy)
 	}
 }
@@ -120,10 +120,10 @@ var eventColumns = tty.Columns[historyLine]{
 	{Header: "Time", Cell: func(l historyLine) string { return render.Time(l.At) }},
 	{Header: "Group", Right: true, Cell: func(l historyLine) string { return fmt.Sprint(l.Group) }},
 	{Header: "Event", Cell: func(l historyLine) string { return l.Kind }},
-	{Header: "Node", From: 200, Cell: func(l historyLine) string { return l.Node }},
-	{Header: "Epoch", From: 120, Cell: func(l historyLine) string { return l.Epoch }},
-	{Header: "TL", From: 120, Right: true, Cell: func(l historyLine) string { return render.TimelineText(l.Timeline) }},
-	{Header: "LSN", From: 200, Right: true, Cell: func(l historyLine) string { return l.LSN }},
+	{Header: "Node", MinWidth: 200, Cell: func(l historyLine) string { return l.Node }},
+	{Header: "Epoch", MinWidth: 120, Cell: func(l historyLine) string { return l.Epoch }},
+	{Header: "TL", MinWidth: 120, Right: true, Cell: func(l historyLine) string { return render.TimelineText(l.Timeline) }},
+	{Header: "LSN", MinWidth: 200, Right: true, Cell: func(l historyLine) string { return l.LSN }},
 	{Header: "What", Cell: func(l historyLine) string { return l.Text }},
 }
 
@@ -135,17 +135,17 @@ var changeColumns = tty.Columns[view.Change]{
 		return strings.TrimPrefix(c.From+" -> "+cmp.Or(c.To, "?"), " -> ")
 	}},
 	{Header: "No writes", Right: true, Cell: gapText},
-	{Header: "By", From: 120, Cell: func(c view.Change) string { return c.By }},
-	{Header: "TL", From: 120, Right: true, Cell: func(c view.Change) string { return render.TimelineText(c.Timeline) }},
-	{Header: "Epoch", From: 120, Cell: func(c view.Change) string { return c.Epoch }},
-	{Header: "Steps", From: 200, Cell: stepsText},
+	{Header: "By", MinWidth: 120, Cell: func(c view.Change) string { return c.By }},
+	{Header: "TL", MinWidth: 120, Right: true, Cell: func(c view.Change) string { return render.TimelineText(c.Timeline) }},
+	{Header: "Epoch", MinWidth: 120, Cell: func(c view.Change) string { return c.Epoch }},
+	{Header: "Steps", MinWidth: 200, Cell: stepsText},
 }
 
 func gapText(c view.Change) string {
 	switch {
 	case !c.Done:
 		return "not over"
-	case c.Kind == view.First:
+	case c.Kind == view.FirstPrimary:
 		return ""
 	}
 	return cmp.Or(c.Gap(), "unknown")

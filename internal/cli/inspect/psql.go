@@ -73,7 +73,7 @@ func buildConninfo(c *cli.Context, f *cmdutil.Factory, database string) (pgconf.
 		return nil, err
 	}
 	id := fsm.GroupID(max(c.Int("group"), 0))
-	servers := slices.DeleteFunc(st.State.Members(id), st.Unfenced)
+	servers := slices.DeleteFunc(st.State.Members(id), st.IsUnfenced)
 	if name := c.String("node"); name != "" {
 		if c.IsSet("group") || c.Bool("standby") {
 			return nil, cmdutil.Usagef("--node excludes --group and --standby")

@@ -25,7 +25,7 @@ func TestDSN(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 	former := f.Leader.State.Nodes[viewtest.Work1]
-	former.Report.Role, former.Report.Conditions, f.Leader.Heard[former.ID] = "primary",
+	former.Report.Role, former.Report.Conditions, f.Leader.SinceKeepalive[former.ID] = "primary",
 		fsm.Conditions{{Code: fsm.WeakFence}}, time.Minute
 	f.Leader.State.Nodes[former.ID] = former
 	if got := clitest.Invoke(t, f, "", "dsn", "--group", "1"); !strings.Contains(got.Out, "host='10.0.0.5' ") {

@@ -76,7 +76,7 @@ func showNodeStatus(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 func showClusterStatus(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	cluster := view.NewCluster(st)
 	err := f.Print(cluster, func(w tty.Stream) {
-		w.Answer(func(w tty.Stream) {
+		w.PrintSummaryAndDetails(func(w tty.Stream) {
 			render.Summary(w, cluster)
 		}, func(w tty.Stream) { renderStatus(w, cluster, st.State) })
 	})
@@ -92,10 +92,10 @@ func groupColumns(cluster view.Cluster) tty.Columns[view.Group] {
 		{Header: "Group", Right: true, Cell: func(g view.Group) string { return fmt.Sprint(g.ID) }},
 		{Header: "State", Cell: func(g view.Group) string { text, _ := render.WritesText(cluster, g); return text }},
 		{Header: "Primary", Cell: func(g view.Group) string { return cmp.Or(g.Primary, "none") }},
-		{Header: "Epoch", From: 120, Cell: func(g view.Group) string { return g.Epoch }},
+		{Header: "Epoch", MinWidth: 120, Cell: func(g view.Group) string { return g.Epoch }},
 		{Header: "Commits wait for", Cell: commitsText},
 		{Header: "Automatic failover", Cell: render.AutomaticText},
-		{Header: "Rule", From: 200, Cell: func(g view.Group) string { return g.Rule }},
+		{Header: "Rule", MinWidth: 200, Cell: func(g view.Group) string { return g.Rule }},
 	}
 }
 
@@ -158,7 +158,7 @@ func renderNode(w tty.Stream, v nodeView, cluster view.Cluster, s *fsm.State) {
 	render.Pairs(w,
 		"rule", fmt.Sprintf("%s %s: %s", self.Rule, self.Name, self.Reason),
 		"since", render.Time(self.Since),
-		"action", string(self.Job), "failed", self.Failed, "set aside", strings.Join(self.SetAside, "\n"),
+		"action", string(self.Job), "failed", self.LastFailure, "set aside", strings.Join(self.SetAside, "\n"),
 		"lease", leaseText(self),
 		"failsafe", failsafeText(self.Failsafe, s),
 		"sentinel", fmt.Sprintf("%s, pid %d, instance %s", self.Sentinel, self.Processes.Sentinel, self.Instance),
@@ -220,7 +220,7 @@ func serverText(self *view.Self) string {
 	case self.Postmaster == 0:
 		return "not running"
 	case !pg.Reachable:
-		return fmt.Sprintf("pid %d, does not answer: %s", self.Postmaster, pg.Why)
+		return fmt.Sprintf("pid %d, does not answer: %s", self.Postmaster, pg.UnreachableReason)
 	}
 	kind := "writable"
 	if pg.InRecovery {

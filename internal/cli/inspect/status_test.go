@@ -29,7 +29,7 @@ func TestSize(t *testing.T) {
 func TestAnswersInAnOutage(t *testing.T) {
 	const start = "on each voter that is down (check coord-1, work1-2): systemctl start matriarch"
 	silent := viewtest.Paused()
-	silent.Heard[viewtest.Work2] = 4 * time.Second
+	silent.SinceKeepalive[viewtest.Work2] = 4 * time.Second
 	for _, c := range []struct {
 		st               view.Status
 		args, first, has string

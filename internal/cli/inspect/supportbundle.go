@@ -102,7 +102,7 @@ func collectFiles(
 	if err != nil {
 		return files, nil, []string{err.Error()}
 	}
-	addClusterFiles(authz.RedactStatus(st.Public()), files)
+	addClusterFiles(authz.RedactStatus(st.WithoutSecrets()), files)
 	// Each node is asked once, even if a forged state lists it many times.
 	nodes := slices.SortedFunc(maps.Values(st.State.Nodes), func(a, b fsm.Node) int { return cmp.Compare(a.ID, b.ID) })
 	nodes = slices.CompactFunc(nodes, func(a, b fsm.Node) bool { return a.ID == b.ID })
@@ -158,7 +158,7 @@ func collectNodeFiles(ctx context.Context, cl cmdutil.Client, n fsm.Node) (files
 	if err != nil {
 		return files, append(errs, err)
 	}
-	st = authz.RedactStatus(st.Public())
+	st = authz.RedactStatus(st.WithoutSecrets())
 	if e, err := nodeExplanation(n, st); err == nil {
 		files["explain.txt"] = renderText(e.render)
 	}

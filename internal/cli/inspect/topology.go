@@ -88,7 +88,7 @@ func groupText(g view.Group) string {
 	if g.Strict {
 		text += ", strict"
 	}
-	if g.Waiting {
+	if g.CommitsBlocked {
 		text += ", waiting for a standby"
 	}
 	if g.Paused {

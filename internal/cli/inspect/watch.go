@@ -150,7 +150,7 @@ func (w *watch) Draw(head, body tty.Stream) string {
 		head.PlainItem("  Seen  ", render.Time(cluster.At)+" by "+cluster.AnsweredBy)
 		head.PlainItem("  Then  ", cluster.Summary.Headline)
 		w.drawError(head)
-		cluster.Summary = view.Summary{Old: true}
+		cluster.Summary = view.Summary{Stale: true}
 	default:
 		render.Summary(head, cluster)
 	}
@@ -242,7 +242,7 @@ type fact struct {
 func updateFacts(before []fact, cluster view.Cluster) []fact {
 	now := listFacts(cluster)
 	for _, x := range before {
-		if cluster.Summary.Old && x.needsLeader && isFactMissing(now, x) {
+		if cluster.Summary.Stale && x.needsLeader && isFactMissing(now, x) {
 			now = append(now, x)
 		}
 	}
@@ -276,8 +276,8 @@ func listFacts(cluster view.Cluster) []fact {
 		}
 		out = append(out, fact{key: m.Name + m.Role + render.StateText(m), onStart: text})
 		out = append(out, fact{key: string(m.ID), onEnd: m.Name + " has left the cluster"})
-		if p := m.Progress; p.What != "" {
-			out = append(out, fact{key: fmt.Sprint(m.ID, p.What, p.Percent()/10), onStart: m.Name + ": " + p.String()})
+		if p := m.Progress; p.Activity != "" {
+			out = append(out, fact{key: fmt.Sprint(m.ID, p.Activity, p.Percent()/10), onStart: m.Name + ": " + p.String()})
 		}
 	}
 	for _, t := range cluster.Problems {

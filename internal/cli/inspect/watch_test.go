@@ -239,7 +239,7 @@ func TestWatchPrintsALineForEachChange(t *testing.T) {
 		t.Error(text)
 	}
 	later := clitest.WithProblems()
-	later.Leader.At, later.Leader.Heard[viewtest.Coord3] = viewtest.Now.Add(time.Hour), time.Hour
+	later.Leader.At, later.Leader.SinceKeepalive[viewtest.Coord3] = viewtest.Now.Add(time.Hour), time.Hour
 	if got := describeFactChanges(listFacts(view.NewCluster(clitest.WithProblems().Leader)),
 		listFacts(view.NewCluster(later.Leader))); len(got) > 0 {
 		t.Errorf("only time has passed: %q", got)

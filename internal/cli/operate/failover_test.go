@@ -119,7 +119,7 @@ func TestFailoverChoosesAsASwitchoverDoes(t *testing.T) {
 	if got.Code != 1 || len(f.Submitted) != 0 || !strings.Contains(got.Err, want) {
 		t.Errorf("%+v, %d requests", got, len(f.Submitted))
 	}
-	f.Leader.Heard[viewtest.Coord1] = time.Minute // nobody streams from a dead primary: whoever has everything will do
+	f.Leader.SinceKeepalive[viewtest.Coord1] = time.Minute // nobody streams from a dead primary: whoever has everything will do
 	if got = clitest.Invoke(t, f, "", "failover", "--group", "0", "--yes", "--wait", "50ms"); len(f.Submitted) != 1 || f.Submitted[0].(fsm.OperationPut).Operation.To != "" {
 		t.Errorf("with a silent primary: %+v, %+v", got, f.Submitted)
 	}
@@ -162,7 +162,7 @@ func TestLossText(t *testing.T) {
 
 func TestFailoverToADeadNode(t *testing.T) {
 	f := clitest.NewFake()
-	f.Leader.Heard[viewtest.Work1] = time.Minute
+	f.Leader.SinceKeepalive[viewtest.Work1] = time.Minute
 	if got := clitest.Invoke(t, f, "", "failover", "--yes", "--group", "1", "--candidate", "work1-1"); got.Code != 1 || len(f.Submitted) != 0 || !strings.Contains(got.Err, "work1-1 does not answer") {
 		t.Errorf("%+v, %d requests", got, len(f.Submitted))
 	}

@@ -79,7 +79,7 @@ func TestRemoveOfADeadNode(t *testing.T) {
 func TestRemoveLeavesAMajority(t *testing.T) {
 	f := clitest.NewFake()
 	f.Leader.Raft.Suffrage = map[fsm.NodeID]string{viewtest.Coord1: "voter", viewtest.Coord2: "voter", viewtest.Work1: "voter"}
-	f.Leader.Heard[viewtest.Work1] = time.Minute
+	f.Leader.SinceKeepalive[viewtest.Work1] = time.Minute
 	if got := clitest.Invoke(t, f, "", "remove", "--yes", "coord-2"); got.Code != 1 || len(f.Submitted) != 0 || !strings.Contains(got.Err, "first bring back work1-1") {
 		t.Errorf("%+v, %d requests", got, len(f.Submitted))
 	}

@@ -86,7 +86,7 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.Group)
 }
 
 func switchoverQuestion(st view.Status, g fsm.Group, op fsm.Operation) string {
-	to, err := decide.ChooseSwitchoverCandidate(st.State, g, op.To, st.Heard, wording.Describe)
+	to, err := decide.ChooseSwitchoverCandidate(st.State, g, op.To, st.SinceKeepalive, wording.Describe)
 	text := primaryChangeText(st, g, cmp.Or(to, op.To))
 	switch {
 	case !op.Due.IsZero():

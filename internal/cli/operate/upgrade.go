@@ -49,12 +49,12 @@ func showUpgrade(_ *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		}
 		slices.SortFunc(rows, func(a, b []string) int { return strings.Compare(a[0], b[0]) })
 		render.Grid(w, versionHeader, rows, "Knows commands")
-		if u.Open() {
+		if u.IsUnfinished() {
 			fmt.Fprintf(w, "The cluster works with command version %d; every node knows %d.\n"+
-				"Each node may still go back to its older binary. To end that: matriarch upgrade finish\n", u.Gate,
-				u.Known)
+				"Each node may still go back to its older binary. To end that: matriarch upgrade finish\n", u.ClusterVersion,
+				u.CommonVersion)
 		} else {
-			fmt.Fprintf(w, "The cluster works with command version %d: nothing to finish.\n", u.Gate)
+			fmt.Fprintf(w, "The cluster works with command version %d: nothing to finish.\n", u.ClusterVersion)
 		}
 	})
 }

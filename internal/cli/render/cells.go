@@ -56,7 +56,7 @@ func StateText(m view.Member) string {
 	if m.Delay != "" {
 		text += ", delayed by " + m.Delay
 	}
-	if m.Pending {
+	if m.PendingRestart {
 		text += ", restart pending"
 	}
 	return text

@@ -14,24 +14,24 @@ import (
 
 // MemberColumns are the columns of the table of members.
 var MemberColumns = tty.Columns[view.Member]{
-	{Header: "Group", Below: 1, Right: true, Cell: GroupNumber}, // A terminal shows the group in headings.
+	{Header: "Group", WidthLimit: 1, Right: true, Cell: GroupNumber}, // A terminal shows the group in headings.
 	{Header: "Member", Cell: func(m view.Member) string { return m.Name }},
-	{Header: "Host", From: 120, Cell: func(m view.Member) string { return m.Host }},
+	{Header: "Host", MinWidth: 120, Cell: func(m view.Member) string { return m.Host }},
 	{Header: "Role", Cell: func(m view.Member) string { return m.Role }},
 	{Header: "State", Cell: StateText},
-	{Header: "Lag", Below: 120, Right: true, Cell: func(m view.Member) string { return lagText(m, GreaterLag(m)) }},
-	{Header: "TL", From: 120, Right: true, Cell: func(m view.Member) string { return TimelineText(m.Timeline) }},
-	{Header: "Receive LSN", From: 200, Right: true, Cell: func(m view.Member) string { return m.ReceiveLSN }},
+	{Header: "Lag", WidthLimit: 120, Right: true, Cell: func(m view.Member) string { return lagText(m, GreaterLag(m)) }},
+	{Header: "TL", MinWidth: 120, Right: true, Cell: func(m view.Member) string { return TimelineText(m.Timeline) }},
+	{Header: "Receive LSN", MinWidth: 200, Right: true, Cell: func(m view.Member) string { return m.ReceiveLSN }},
 	{
-		Header: "Receive lag", From: 120, Right: true, Cell: func(m view.Member) string {
+		Header: "Receive lag", MinWidth: 120, Right: true, Cell: func(m view.Member) string {
 			return lagText(m, m.ReceiveLag)
 		},
 	},
-	{Header: "Replay LSN", From: 200, Right: true, Cell: func(m view.Member) string { return m.ReplayLSN }},
-	{Header: "Replay lag", From: 120, Right: true, Cell: func(m view.Member) string { return lagText(m, m.ReplayLag) }},
-	{Header: "Zone", From: 200, Cell: func(m view.Member) string { return m.Zone }},
-	{Header: "Tags", From: 200, Cell: func(m view.Member) string { return TagText(m.Tags) }},
-	{Header: "Version", From: 200, Cell: func(m view.Member) string { return m.Version }},
+	{Header: "Replay LSN", MinWidth: 200, Right: true, Cell: func(m view.Member) string { return m.ReplayLSN }},
+	{Header: "Replay lag", MinWidth: 120, Right: true, Cell: func(m view.Member) string { return lagText(m, m.ReplayLag) }},
+	{Header: "Zone", MinWidth: 200, Cell: func(m view.Member) string { return m.Zone }},
+	{Header: "Tags", MinWidth: 200, Cell: func(m view.Member) string { return TagText(m.Tags) }},
+	{Header: "Version", MinWidth: 200, Cell: func(m view.Member) string { return m.Version }},
 }
 
 // pipedColumns are patronictl's columns in patronictl's order, on which scripts rely.
@@ -49,7 +49,7 @@ func GreaterLag(m view.Member) *int64 {
 
 // List prints the summary, the members and the problems.
 func List(w tty.Stream, cluster view.Cluster) {
-	w.Answer(func(w tty.Stream) { Summary(w, cluster) }, func(w tty.Stream) { Members(w, cluster) })
+	w.PrintSummaryAndDetails(func(w tty.Stream) { Summary(w, cluster) }, func(w tty.Stream) { Members(w, cluster) })
 }
 
 // Members prints the table of members, the problems and the state of the control plane.
@@ -82,7 +82,7 @@ func Activity(w tty.Stream, cluster view.Cluster) {
 		}
 	}
 	for _, m := range cluster.Members {
-		if !cluster.Summary.Old {
+		if !cluster.Summary.Stale {
 			w.PlainItem(m.Name+": ", m.Progress.Line(w.Width-len(m.Name)-2))
 		}
 	}
@@ -117,9 +117,9 @@ func DescribeProofs(a *view.Archive) (lines []string) {
 	if a == nil {
 		return nil
 	}
-	for _, p := range a.Proofs {
+	for _, p := range a.PassedTests {
 		from := ""
-		if len(a.Proofs) > 1 {
+		if len(a.PassedTests) > 1 {
 			from = " from " + wording.RepositoryName(p.Repo)
 		}
 		if p.At.IsZero() {
@@ -139,7 +139,7 @@ func memberTable(cluster view.Cluster, columns tty.Columns[view.Member], width i
 			if m.Group != id {
 				continue
 			}
-			if cluster.Summary.Old && m.Role == view.RolePrimary {
+			if cluster.Summary.Stale && m.Role == view.RolePrimary {
 				m.Role = wasPrimary
 			}
 			r, grade := columns.Row(m), worstGrade(cluster, func(t view.Problem) bool { return t.Node == m.Name })

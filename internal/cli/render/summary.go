@@ -24,9 +24,9 @@ func Summary(w tty.Stream, cluster view.Cluster) {
 		seen += ", which heard the Raft leader " + view.Span(s.Age) + " before"
 	}
 	w.PlainItem("  Seen  ", seen)
-	w.PlainItem("  Now   ", s.Now)
-	NextStep(w, s.You, s.Help)
-	w.PlainItem("  Last  ", s.Last)
+	w.PlainItem("  Now   ", s.Reaction)
+	NextStep(w, s.Next, s.Help)
+	w.PlainItem("  Last  ", s.LastChange)
 }
 
 // NextStep prints the operator's next step, and the command for help. Either may be empty.
@@ -44,11 +44,11 @@ func Problems(w tty.Stream, cluster view.Cluster, full bool) {
 		if full && !t.Since.IsZero() {
 			w.PlainItem("  Since ", Time(t.Since))
 		}
-		if full && t.Reaction != cluster.Summary.Now {
+		if full && t.Reaction != cluster.Summary.Reaction {
 			w.PlainItem("  Now   ", t.Reaction)
 		}
 		switch {
-		case t.Next == cluster.Summary.You:
+		case t.Next == cluster.Summary.Next:
 		case full:
 			NextStep(w, t.Next, t.Help)
 		default:
@@ -68,19 +68,19 @@ func worstGrade(cluster view.Cluster, match func(view.Problem) bool) view.Grade 
 // ServesWrites reports whether a group is known to take writes.
 func ServesWrites(cluster view.Cluster, g view.Group) bool {
 	worst := worstGrade(cluster, func(t view.Problem) bool { return t.Group == g.ID })
-	return g.Open && !cluster.Summary.Old && worst != view.Down
+	return g.Open && !cluster.Summary.Stale && worst != view.Down
 }
 
 // MayWrite reports whether the group's gravest problem leaves it uncertain if clients can write.
 func MayWrite(cluster view.Cluster, g view.Group) bool {
 	i := slices.IndexFunc(cluster.Problems, func(t view.Problem) bool { return t.Group == g.ID })
-	return i >= 0 && cluster.Problems[i].Uncertain()
+	return i >= 0 && cluster.Problems[i].MayStillAcceptWrites()
 }
 
 // WritesText says whether clients can write to a group.
 func WritesText(cluster view.Cluster, g view.Group) (string, tty.Style) {
 	switch {
-	case cluster.Summary.Old:
+	case cluster.Summary.Stale:
 		return "state unknown", tty.Yellow
 	case ServesWrites(cluster, g):
 		return "takes writes", tty.Plain
@@ -122,7 +122,7 @@ func DescribeOperations(cluster view.Cluster, g view.Group) (out []string) {
 // ControlPlane prints the state of Raft and of the Citus metadata.
 func ControlPlane(w tty.Stream, cluster view.Cluster) {
 	w.PlainItem("Raft: ", raftText(cluster.Raft))
-	if cluster.Metadata != nil && cluster.Metadata.Synced && !cluster.Summary.Old {
+	if cluster.Metadata != nil && cluster.Metadata.Synced && !cluster.Summary.Stale {
 		w.Linef("Citus metadata: in sync, checked %s ago", Age(cluster.At, cluster.Metadata.At))
 	}
 }

@@ -48,5 +48,5 @@ func Pairs(w tty.Stream, kv ...string) {
 
 // Step is a progress line without figures.
 func Step(name, what string) progress.Task {
-	return progress.Task{Name: name, Stats: progress.Stats{What: what}}
+	return progress.Task{Name: name, Stats: progress.Stats{Activity: what}}
 }

@@ -191,13 +191,13 @@ func (jobs *Runner) archiveBackupEnd(ctx context.Context) {
 	}
 }
 
-func (jobs *Runner) reportStep(line string) { jobs.progress.Store(&progress.Stats{What: line}) }
+func (jobs *Runner) reportStep(line string) { jobs.progress.Store(&progress.Stats{Activity: line}) }
 
 // newProgressMeter returns a function that reports the progress of one step in bytes. Its calls must not overlap.
 func (jobs *Runner) newProgressMeter(what string) func(done, total int64) {
 	var m progress.Meter
 	return func(done, total int64) {
-		f := m.Measure(time.Now(), progress.Stats{What: what, Done: done, Total: total})
+		f := m.Measure(time.Now(), progress.Stats{Activity: what, Done: done, Total: total})
 		jobs.progress.Store(&f)
 	}
 }

@@ -43,7 +43,7 @@ var startedAt = time.Now()
 func (n *BaseNode) baseStatus() view.Status {
 	raft := n.Env.Consensus.Status()
 	st := view.Status{
-		Node: n.Env.Self.NodeID, Name: n.Env.Self.Name, Version: version.Number, At: time.Now(), Began: startedAt,
+		Node: n.Env.Self.NodeID, Name: n.Env.Self.Name, Version: version.Number, At: time.Now(), AgentStarted: startedAt,
 		State: n.Env.State(), Superseded: n.Member.Superseded(),
 		Raft: view.Raft{
 			Leader: raft.Leader, Leads: raft.Leading, State: "follower", Term: raft.Term, Applied: raft.Applied,

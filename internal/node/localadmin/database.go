@@ -72,7 +72,7 @@ func (n *DatabaseNode) HandleCalls() {
 // Status implements admin.Node. It does no I/O.
 func (n *DatabaseNode) Status(context.Context) view.Status {
 	st := n.baseStatus()
-	st.Plans = n.Leader.Decisions()
+	st.LeaderDecisions = n.Leader.Decisions()
 	if n.Proxy != nil {
 		st.Proxy = n.Proxy.Stats()
 	}
@@ -86,9 +86,9 @@ func (n *DatabaseNode) Status(context.Context) view.Status {
 	st.Backlog = view.ArchiveBacklog{Files: len(backlog.Names), Since: backlog.Oldest}
 	if st.Raft.Leads {
 		st.Metadata, st.RestorePointError = n.Leader.MetadataReport(), n.Leader.RestorePointError()
-		st.Heard = n.Env.LastSeen(st.State)
+		st.SinceKeepalive = n.Env.LastSeen(st.State)
 	} else {
-		st.Missed = n.Agent.MissingMembers()
+		st.SilentMembers = n.Agent.MissingMembers()
 	}
 	sentinel := n.Sentinel.Status()
 	st.Self = view.NewSelf(n.Agent.Snapshot(), st.At, view.Processes{

@@ -184,7 +184,7 @@ func (pl Planner) WaitOpen(ctx context.Context, s *fsm.State, g fsm.GroupID) err
 const dryRunTimeout = time.Minute
 
 // DryRun returns the node that a switchover would make primary. It changes nothing.
-func (pl Planner) DryRun(ctx context.Context, q admin.SwitchQuestion) (fsm.NodeID, error) {
+func (pl Planner) DryRun(ctx context.Context, q admin.SwitchoverCheck) (fsm.NodeID, error) {
 	l := pl.Env.Leading.Load()
 	if l == nil {
 		return "", env.ErrNotLeader

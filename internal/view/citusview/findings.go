@@ -96,7 +96,7 @@ func Describe(f plan.Finding) string {
 		case "rows":
 			return describeRows(f.Rows)
 		case "holder":
-			return DescribeHolder(f.Holder) + ": " + Remedy(f.Holder)
+			return DescribeHolder(f.Holder) + ": " + DescribeRemedy(f.Holder)
 		case "pools":
 			return strings.ReplaceAll(strings.Join(f.Args, "\n"), "\n", ", nor of ")
 		}

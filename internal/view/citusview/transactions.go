@@ -53,8 +53,8 @@ func DescribeTransaction(h plan.LockHolder) string {
 	return s
 }
 
-// Remedy tells an operator how to end a blocking transaction.
-func Remedy(h plan.LockHolder) string {
+// DescribeRemedy tells an operator how to end a blocking transaction.
+func DescribeRemedy(h plan.LockHolder) string {
 	switch {
 	case h.GID != "":
 		return preparedRemedy(h.GID)

@@ -192,9 +192,9 @@ type conditionTemplates struct {
 	sentence, hint *template.Template
 }
 
-// conditionRows parses the templates on first use. Parsing for each condition would let one node's report slow down
+// parsedConditions parses the templates on first use. Parsing for each condition would let one node's report slow down
 // every status and every scrape.
-var conditionRows = sync.OnceValue(func() map[fsm.ConditionCode]conditionTemplates {
+var parsedConditions = sync.OnceValue(func() map[fsm.ConditionCode]conditionTemplates {
 	const arguments = "{{$1 := index . 0}}{{$2 := index . 1}}{{$3 := index . 2}}{{$4 := index . 3}}"
 	// escape makes a name safe inside SQL's double quotes inside the shell's single quotes.
 	funcs := template.FuncMap{
@@ -214,7 +214,7 @@ var conditionRows = sync.OnceValue(func() map[fsm.ConditionCode]conditionTemplat
 
 // Condition fills a condition's arguments into its sentence and hint. Arguments are never parsed as templates.
 func Condition(c fsm.Condition) ConditionText {
-	row, known := conditionRows()[c.Code]
+	row, known := parsedConditions()[c.Code]
 	if !known { // The report comes from a newer or a lying node.
 		sentence := "it reports the condition " + string(c.Code) + ", which this version does not know"
 		return ConditionText{Problem: "bad-setting", Sentence: sentence}

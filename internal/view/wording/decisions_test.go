@@ -43,7 +43,7 @@ func TestDecisionFormatsMatchTheirUses(t *testing.T) {
 		}
 	}
 	for code, format := range decisionFormats {
-		_, isCondition := conditionRows()[fsm.ConditionCode(code)]
+		_, isCondition := parsedConditions()[fsm.ConditionCode(code)]
 		switch {
 		case !used[code]:
 			t.Errorf("%s is not used", code)

@@ -28,7 +28,7 @@ func WithProblems() *Fake {
 		n.Report.Conditions, n.Report.PendingRestart = fsm.Conditions{{Code: fsm.WeakFence}}, true
 	})
 	f.EditNode(viewtest.Work1, func(n *fsm.Node) { n.Report = fsm.Report{State: "creating replica"} })
-	f.Leader.Heard[viewtest.Coord3] = 12 * time.Second
+	f.Leader.SinceKeepalive[viewtest.Coord3] = 12 * time.Second
 	f.Leader.Metadata.Synced, f.Leader.Metadata.Error = false, "group 1: connection refused"
 	return f
 }

@@ -152,7 +152,7 @@ func (f *Fake) Send(ctx context.Context, n fsm.Node, m *rpc.Method, req, resp an
 		err := fsm.WriteSnapshot(&b, f.Leader.State)
 		return rpctest.Answer(resp, b.Bytes(), errors.Join(err, f.ClusterErr))
 	case admin.WouldSwitch.Name:
-		return rpctest.Answer(resp, req.(admin.SwitchQuestion).To, f.ActionErr)
+		return rpctest.Answer(resp, req.(admin.SwitchoverCheck).To, f.ActionErr)
 	case admin.CheckRepository.Name, admin.CreateRepository.Name, admin.VerifyBackups.Name,
 		admin.CreateRestorePoint.Name:
 		f.mu.Lock()
@@ -175,7 +175,7 @@ func (f *Fake) Send(ctx context.Context, n fsm.Node, m *rpc.Method, req, resp an
 		return rpctest.Answer(resp, answers, err)
 	case admin.Reload.Name:
 		st := f.Nodes[n.ID]
-		st.Began = st.Began.Add(time.Second)
+		st.AgentStarted = st.AgentStarted.Add(time.Second)
 		f.Nodes[n.ID] = st
 		f.Actions = append(f.Actions, n.Name)
 		return f.ActionErr

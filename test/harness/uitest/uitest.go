@@ -131,18 +131,18 @@ func (c *Cluster) status(id fsm.NodeID) view.Status {
 	if !st.Raft.Leads {
 		return st
 	}
-	st.Heard, st.Plans, st.Metadata = map[fsm.NodeID]time.Duration{}, map[fsm.GroupID]leader.Decision{}, &leader.MetadataReport{At: c.Now, Synced: true}
+	st.SinceKeepalive, st.LeaderDecisions, st.Metadata = map[fsm.NodeID]time.Duration{}, map[fsm.GroupID]leader.Decision{}, &leader.MetadataReport{At: c.Now, Synced: true}
 	for id := range s.Nodes {
-		st.Heard[id] = 200 * time.Millisecond
+		st.SinceKeepalive[id] = 200 * time.Millisecond
 	}
 	for _, id := range c.Silent {
-		st.Heard[id] = 12 * time.Second
+		st.SinceKeepalive[id] = 12 * time.Second
 	}
 	for id, g := range s.Groups {
-		p := decide.Cluster(decide.GroupView{State: s, Group: g, SinceKeepalive: st.Heard, RecruitingFor: 12 * time.Second})
+		p := decide.Cluster(decide.GroupView{State: s, Group: g, SinceKeepalive: st.SinceKeepalive, RecruitingFor: 12 * time.Second})
 		d := leader.Decision{At: c.Now, Rule: p.Rule, Name: p.Name, Reason: wording.Describe(p.Reason), Class: p.Class}
 		d.Past = []leader.Decision{d}
-		st.Plans[id] = d
+		st.LeaderDecisions[id] = d
 	}
 	return st
 }
@@ -159,8 +159,8 @@ func (c *Cluster) Send(_ context.Context, to fsm.Node, m *rpc.Method, req, resp 
 	case *view.Status:
 		*out = c.status(to.ID)
 	case *fsm.NodeID:
-		q := req.(admin.SwitchQuestion)
-		*out, err = decide.ChooseSwitchoverCandidate(c.State, c.State.Groups[q.Group], q.To, c.status(to.ID).Heard, wording.Describe)
+		q := req.(admin.SwitchoverCheck)
+		*out, err = decide.ChooseSwitchoverCandidate(c.State, c.State.Groups[q.Group], q.To, c.status(to.ID).SinceKeepalive, wording.Describe)
 	case *[]admin.CitusAnswer:
 		c.Calls[m.Name]++
 		*out = citusAnswers()

@@ -52,7 +52,7 @@ func Healthy() view.Status { return opened(Coord1) }
 // Degraded has lost the only standby of group 1.
 func Degraded() view.Status {
 	st := Healthy()
-	st.Heard[Work1] = 12 * time.Second
+	st.SinceKeepalive[Work1] = 12 * time.Second
 	ChangeGroup(&st, 1, func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{{}} })
 	Happened(&st, 1, 10*time.Second, fsm.Event{Kind: fsm.EventSyncProposed, Node: Work2, Reason: fsm.Quote("work1-1 leaves the synchronous set")})
 	return st
@@ -61,7 +61,7 @@ func Degraded() view.Status {
 // NoPrimary has lost both members of group 1.
 func NoPrimary() view.Status {
 	st := Healthy()
-	st.Heard[Work1] = 12 * time.Second
+	st.SinceKeepalive[Work1] = 12 * time.Second
 	return withoutPrimary(st, leader.Decision{
 		At: Now, Rule: "C310", Class: decide.ClassNoQuorum, Name: "too few members to be sure of every acknowledged commit",
 		Reason: "0 of 2 members recruited after 7s: any 1 of 1 standbys could have acknowledged a commit; work1-1 did not answer",
@@ -69,7 +69,7 @@ func NoPrimary() view.Status {
 }
 
 func withoutPrimary(st view.Status, plan leader.Decision) view.Status {
-	st.Heard[Work2], st.Plans[1] = 12*time.Second, plan
+	st.SinceKeepalive[Work2], st.LeaderDecisions[1] = 12*time.Second, plan
 	ChangeGroup(&st, 1, func(g *fsm.Group) { g.Lease = fsm.Lease{} })
 	Happened(&st, 1, 7*time.Second, fsm.Event{Kind: fsm.EventExpired, Node: Work2})
 	return st
@@ -99,7 +99,7 @@ func Maintenance() view.Status {
 		g.Maintenance = &fsm.Maintenance{By: fsm.UserAuthor("anna"), At: Now.Add(-20 * time.Minute), Until: Now.Add(time.Hour)}
 	})
 	Happened(&st, 1, 20*time.Minute, fsm.Event{Kind: fsm.EventMaintenanceBegun, Node: Work2, By: fsm.UserAuthor("anna")})
-	st.Plans[1] = leader.Decision{At: Now, Rule: "C050", Class: decide.ClassMaintenance, Name: "under maintenance", Reason: "group 1 is under maintenance"}
+	st.LeaderDecisions[1] = leader.Decision{At: Now, Rule: "C050", Class: decide.ClassMaintenance, Name: "under maintenance", Reason: "group 1 is under maintenance"}
 	return st
 }
 

@@ -98,11 +98,11 @@ func Status(id fsm.NodeID) view.Status {
 	}
 	if id == Coord1 {
 		st.Raft.Leads, st.Raft.State, st.Raft.LastContact, st.Raft.SlowestTick = true, "leader", 0, 12*time.Millisecond
-		st.Heard = map[fsm.NodeID]time.Duration{}
+		st.SinceKeepalive = map[fsm.NodeID]time.Duration{}
 		for _, x := range s.NodeIDs() {
-			st.Heard[x] = 200 * time.Millisecond
+			st.SinceKeepalive[x] = 200 * time.Millisecond
 		}
-		st.Plans = map[fsm.GroupID]leader.Decision{
+		st.LeaderDecisions = map[fsm.GroupID]leader.Decision{
 			0: {At: Now, Rule: "C220", Class: decide.ClassHeld, Name: "held", Reason: "coord-1 holds epoch 1.2, last heard 0.2s ago"},
 			1: {At: Now, Rule: "C220", Class: decide.ClassHeld, Name: "held", Reason: "work1-2 holds epoch 1.2, last heard 0.2s ago"},
 		}
@@ -115,9 +115,9 @@ func self(n fsm.Node) *view.Self {
 	s := &view.Self{
 		Age: 100 * time.Millisecond, Rule: "R400", Name: "follows", Reason: "streams from the primary, 0 bytes behind", Since: Now.Add(-time.Hour), Instance: "i-" + string(n.ID),
 		Sentinel: "ok", Report: n.Report, Postmaster: 300,
-		Past:      []agent.Decision{{At: Now.Add(-time.Hour), Rule: "R400", Name: "follows", Reason: "streams from the primary, 0 bytes behind"}},
-		Processes: view.Processes{Agent: 100, Sentinel: 200, PostmasterStarted: Now.Add(-2 * time.Hour)},
-		Postgres:  view.Postgres{Reachable: true, InRecovery: true, Streaming: true, Phase: "open"},
+		PastDecisions: []agent.Decision{{At: Now.Add(-time.Hour), Rule: "R400", Name: "follows", Reason: "streams from the primary, 0 bytes behind"}},
+		Processes:     view.Processes{Agent: 100, Sentinel: 200, PostmasterStarted: Now.Add(-2 * time.Hour)},
+		Postgres:      view.Postgres{Reachable: true, InRecovery: true, Streaming: true, Phase: "open"},
 	}
 	if n.Report.Role == fsm.RolePrimary {
 		s.Rule, s.Name, s.Reason = "R300", "primary", "writable under epoch 1.2, 4.2s of the lease left"

@@ -15,9 +15,9 @@ import (
 	"matriarch/internal/view"
 )
 
-// screen is a page that is being rendered. Templates see only its exported fields. For an unauthenticated client, only
+// pageData is a page that is being rendered. Templates see only its exported fields. For an unauthenticated client, only
 // the method public fills them.
-type screen struct {
+type pageData struct {
 	Page, Title string
 	Path        string
 	Node        string   // the node that serves the page
@@ -33,13 +33,13 @@ type screen struct {
 	ReadOnly    string // why no action is offered
 	Body        any
 
-	s           *Server
-	r           *http.Request
-	st          view.Status // the leader's, or else this node's
-	age         time.Duration
-	cluster     view.Cluster
-	selves      map[fsm.NodeID]*view.Self
-	rows, moves fetchResult[[]admin.CitusAnswer]
+	s                         *Server
+	r                         *http.Request
+	st                        view.Status // the leader's, or else this node's
+	age                       time.Duration
+	cluster                   view.Cluster
+	nodeStates                map[fsm.NodeID]*view.Self
+	citusMetadata, citusMoves fetchResult[[]admin.CitusAnswer]
 }
 
 type link struct {
@@ -55,8 +55,8 @@ type table struct {
 
 func (t *table) add(cells ...string) { t.Rows = append(t.Rows, cells) }
 
-func (s *Server) newScreen(r *http.Request) *screen {
-	p := &screen{Path: r.URL.Path, Group: fsm.NoGroup, DownGroup: fsm.NoGroup, s: s, r: r}
+func (s *Server) newPageData(r *http.Request) *pageData {
+	p := &pageData{Path: r.URL.Path, Group: fsm.NoGroup, DownGroup: fsm.NoGroup, s: s, r: r}
 	p.st = s.cfg.Source.Status(r.Context())
 	if p.Who = s.identifyVisitor(r, p.st.State); p.Who != nil || !s.cfg.ReadsClosed {
 		p.Node = p.st.Name
@@ -65,7 +65,7 @@ func (s *Server) newScreen(r *http.Request) *screen {
 }
 
 // findGroup reports false if the path names a group that does not exist.
-func (p *screen) findGroup() bool {
+func (p *pageData) findGroup() bool {
 	text := p.r.PathValue("group")
 	id, err := strconv.Atoi(text)
 	if _, ok := p.st.State.Groups[fsm.GroupID(id)]; ok && err == nil {
@@ -76,7 +76,7 @@ func (p *screen) findGroup() bool {
 }
 
 // Nav returns the main menu.
-func (p *screen) Nav() []link {
+func (p *pageData) Nav() []link {
 	out := []link{{"Overview", "/ui/", p.Page == "overview"}}
 	for _, name := range menuPages {
 		if p.Who != nil {
@@ -87,7 +87,7 @@ func (p *screen) Nav() []link {
 }
 
 // buildCluster derives the view of the cluster, and its age.
-func (p *screen) buildCluster() {
+func (p *pageData) buildCluster() {
 	p.cluster = view.NewCluster(p.st)
 	p.At, p.Age = formatTime(p.st.At), fmt.Sprintf("%.1f s old", (p.age+max(p.cluster.Summary.Age, 0)).Seconds())
 	switch ago := p.st.Raft.LastContact; {
@@ -98,10 +98,10 @@ func (p *screen) buildCluster() {
 	}
 }
 
-func (p *screen) isStale() bool { return !p.st.Raft.Leads }
+func (p *pageData) isStale() bool { return !p.st.Raft.Leads }
 
-// summarise fills the summary at the top of every live page.
-func (p *screen) summarise() {
+// fillSummary fills the summary at the top of every live page.
+func (p *pageData) fillSummary() {
 	p.buildCluster()
 	f := p.cluster
 	p.Summary, p.ReadOnly = &f.Summary, p.denyReason(p.st.State)
@@ -140,7 +140,7 @@ func (p *screen) summarise() {
 }
 
 // grade returns the grade of a group's most severe problem. It is empty if the group has only notes.
-func (p *screen) grade(g fsm.GroupID) view.Grade {
+func (p *pageData) grade(g fsm.GroupID) view.Grade {
 	for _, t := range p.cluster.Problems {
 		if t.Group == g && t.Grade != view.Note {
 			return t.Grade
@@ -149,8 +149,8 @@ func (p *screen) grade(g fsm.GroupID) view.Grade {
 	return ""
 }
 
-// card summarizes a group. It has nothing that /cluster and /metrics do not show to an unauthenticated client.
-type card struct {
+// groupCard summarizes a group. It has nothing that /cluster and /metrics do not show to an unauthenticated client.
+type groupCard struct {
 	ID                fsm.GroupID
 	Kind, State, Tone string
 	Marks             []string
@@ -163,7 +163,7 @@ type memberRow struct {
 	Primary, HasProblem    bool
 }
 
-func (p *screen) newMemberRow(m view.Member) memberRow {
+func (p *pageData) newMemberRow(m view.Member) memberRow {
 	s := memberRow{
 		Name: m.Name, Role: strings.ToLower(m.Role), State: string(m.State), Primary: m.Role == view.RolePrimary,
 	}
@@ -181,8 +181,8 @@ func (p *screen) newMemberRow(m view.Member) memberRow {
 
 const noWrites = "X no writes"
 
-func (p *screen) newCard(g view.Group) card {
-	c := card{ID: g.ID, State: "takes writes", Tone: "fine"}
+func (p *pageData) newCard(g view.Group) groupCard {
+	c := groupCard{ID: g.ID, State: "takes writes", Tone: "fine"}
 	if p.st.State.Cluster.Settings.Citus {
 		c.Kind = either(g.ID == 0, "coordinator", "worker")
 	}
@@ -190,7 +190,7 @@ func (p *screen) newCard(g view.Group) card {
 	switch grade := p.grade(g.ID); {
 	case p.isStale():
 		c.State, c.Tone = "? unknown", "old"
-	case !g.Open || g.Waiting || slices.ContainsFunc(p.cluster.Problems, isReadOnly):
+	case !g.Open || g.CommitsBlocked || slices.ContainsFunc(p.cluster.Problems, isReadOnly):
 		c.State, c.Tone = noWrites, "down"
 	case grade == view.Down:
 		c.State, c.Tone = "X writes in doubt", "down"
@@ -219,19 +219,19 @@ func (p *screen) newCard(g view.Group) card {
 }
 
 type overview struct {
-	Cards    []card
+	Cards    []groupCard
 	Arbiters []memberRow
 	Problems []view.Problem
-	Last     []timeline
+	Last     []changeChart
 }
 
-// cards returns the cards of all groups, those with problems first.
-func (p *screen) cards() (o overview) {
+// buildOverview returns the cards of all groups, those with problems first.
+func (p *pageData) buildOverview() (o overview) {
 	for _, g := range p.cluster.Groups {
 		o.Cards = append(o.Cards, p.newCard(g))
 	}
 	rank := map[string]int{"down": -2, "risk": -1}
-	slices.SortStableFunc(o.Cards, func(a, b card) int { return cmp.Compare(rank[a.Tone], rank[b.Tone]) })
+	slices.SortStableFunc(o.Cards, func(a, b groupCard) int { return cmp.Compare(rank[a.Tone], rank[b.Tone]) })
 	for _, m := range p.cluster.Members {
 		if m.Role == view.RoleArbiter {
 			o.Arbiters = append(o.Arbiters, p.newMemberRow(m))
@@ -240,17 +240,17 @@ func (p *screen) cards() (o overview) {
 	return o
 }
 
-func (p *screen) overview() {
-	o := p.cards()
-	o.Problems, o.Last = p.cluster.Problems, timelines(view.Changes(p.st.State), 1)
+func (p *pageData) fillOverview() {
+	o := p.buildOverview()
+	o.Problems, o.Last = p.cluster.Problems, buildChangeCharts(view.Changes(p.st.State), 1)
 	p.Title, p.Body = "Overview", o
 }
 
-// public fills the overview for an unauthenticated client. It has its own headline, because the texts of problems name
+// fillPublicOverview fills the overview for an unauthenticated client. It has its own headline, because the texts of problems name
 // users, addresses and files.
-func (p *screen) public() {
+func (p *pageData) fillPublicOverview() {
 	p.buildCluster()
-	o := p.cards()
+	o := p.buildOverview()
 	var down []string
 	for _, c := range o.Cards {
 		if c.Tone == "down" {
@@ -258,16 +258,16 @@ func (p *screen) public() {
 				fmt.Sprintf("Group %d %s no writes", c.ID, either(c.State == noWrites, "takes", "may take")))
 		}
 	}
-	sum := view.Summary{Headline: "All groups take writes", Old: p.isStale()}
+	sum := view.Summary{Headline: "All groups take writes", Stale: p.isStale()}
 	switch {
-	case sum.Old && p.cluster.Summary.Grade == view.Down: // The headline of a lost majority names only this node.
+	case sum.Stale && p.cluster.Summary.Grade == view.Down: // The headline of a lost majority names only this node.
 		sum.Grade, sum.Headline = view.Down, p.cluster.Summary.Headline
-	case sum.Old:
+	case sum.Stale:
 		sum.Sign, sum.Headline = "?", "Old picture: no Raft leader answers this node"
 	case len(down) > 0:
 		sum.Grade, sum.Headline = view.Down, strings.Join(down, ". ")
-	case p.cluster.Misrouted() != "":
-		sum.Grade, sum.Headline = view.Risk, p.cluster.Misrouted()
+	case p.cluster.DescribeMisrouting() != "":
+		sum.Grade, sum.Headline = view.Risk, p.cluster.DescribeMisrouting()
 	case !p.cluster.Healthy:
 		sum.Grade, sum.Headline = view.Risk, "All groups take writes, but the cluster needs attention"
 	}
