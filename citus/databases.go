@@ -74,8 +74,8 @@ func (p *Pool) createDatabase(ctx context.Context, addr plan.Addr, database stri
 			return err
 		}
 	}
-	if _, err = c.Exec(ctx, pgconf.DatabasesTable); err == nil {
-		_, err = c.Exec(ctx, pgconf.DatabaseNoted, database)
+	if _, err = c.Exec(ctx, pgconf.CreateDatabasesTableSQL); err == nil {
+		_, err = c.Exec(ctx, pgconf.RecordDatabaseSQL, database)
 	}
 	return err
 }

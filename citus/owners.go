@@ -107,7 +107,7 @@ func (adm *Admin) findFailedLogins(ctx context.Context, want plan.Wanted, owners
 				return tx.QueryRow(ctx, check, at.Host, at.Port).Scan(&ok)
 			})
 			if err == nil && !ok {
-				problems = append(problems, o.problem(at, adm.Dialer.Security().Certificates()))
+				problems = append(problems, o.problem(at, adm.Dialer.Security().UsesCertificates()))
 			}
 		}
 		return nil

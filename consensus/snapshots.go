@@ -14,7 +14,7 @@ import (
 type snapshots struct{ raft.SnapshotStore }
 
 func openSnapshots(dir string, log hclog.Logger) (s snapshots, err error) {
-	err = account.Own(func() error {
+	err = account.WithOwnRights(func() error {
 		s.SnapshotStore, err = raft.NewFileSnapshotStoreWithLogger(dir, keepSnapshot, log)
 		return err
 	})
@@ -25,7 +25,7 @@ func openSnapshots(dir string, log hclog.Logger) (s snapshots, err error) {
 func (s snapshots) Create(
 	v raft.SnapshotVersion, index, term uint64, c raft.Configuration, at uint64, t raft.Transport,
 ) (out raft.SnapshotSink, err error) {
-	err = account.Own(func() error {
+	err = account.WithOwnRights(func() error {
 		out, err = s.SnapshotStore.Create(v, index, term, c, at, t)
 		return err
 	})
@@ -34,7 +34,7 @@ func (s snapshots) Create(
 
 // List implements raft.SnapshotStore.
 func (s snapshots) List() (out []*raft.SnapshotMeta, err error) {
-	err = account.Own(func() error {
+	err = account.WithOwnRights(func() error {
 		out, err = s.SnapshotStore.List()
 		return err
 	})
@@ -43,7 +43,7 @@ func (s snapshots) List() (out []*raft.SnapshotMeta, err error) {
 
 // Open implements raft.SnapshotStore.
 func (s snapshots) Open(id string) (meta *raft.SnapshotMeta, r io.ReadCloser, err error) {
-	err = account.Own(func() error {
+	err = account.WithOwnRights(func() error {
 		meta, r, err = s.SnapshotStore.Open(id)
 		return err
 	})
@@ -54,7 +54,7 @@ func (s snapshots) Open(id string) (meta *raft.SnapshotMeta, r io.ReadCloser, er
 type sink struct{ raft.SnapshotSink }
 
 // Close implements io.Closer.
-func (s sink) Close() error { return account.Own(s.SnapshotSink.Close) }
+func (s sink) Close() error { return account.WithOwnRights(s.SnapshotSink.Close) }
 
 // Cancel implements raft.SnapshotSink.
-func (s sink) Cancel() error { return account.Own(s.SnapshotSink.Cancel) }
+func (s sink) Cancel() error { return account.WithOwnRights(s.SnapshotSink.Cancel) }

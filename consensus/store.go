@@ -54,7 +54,7 @@ type store struct {
 }
 
 func openStore(dir string) (*store, error) {
-	if err := account.Own(func() error { return os.MkdirAll(dir, 0o700) }); err != nil {
+	if err := account.WithOwnRights(func() error { return os.MkdirAll(dir, 0o700) }); err != nil {
 		return nil, storeError(dir, err)
 	}
 	b, err := openBolt(dir, false)
@@ -67,7 +67,7 @@ func openStore(dir string) (*store, error) {
 func newStore(b *raftboltdb.BoltStore) *store { return &store{BoltStore: b, write: b.StoreLogs} }
 
 func openBolt(dir string, readOnly bool) (b *raftboltdb.BoltStore, err error) {
-	err = account.Own(func() error {
+	err = account.WithOwnRights(func() error {
 		b, err = raftboltdb.New(raftboltdb.Options{
 			Path: filepath.Join(dir, storeFile),
 			BoltOptions: &bbolt.Options{

@@ -29,7 +29,7 @@ func loadWatermark(path string, incarnation uint64) (*watermark, error) {
 		return w, nil
 	}
 	var data []byte
-	err := account.Own(func() (err error) {
+	err := account.WithOwnRights(func() (err error) {
 		data, err = os.ReadFile(path)
 		return err
 	})
@@ -49,7 +49,7 @@ func (n *Node) advanceWatermark(ctx context.Context) error {
 		return nil
 	}
 	var file *os.File
-	err := account.Own(func() (err error) {
+	err := account.WithOwnRights(func() (err error) {
 		file, err = os.OpenFile(w.path, os.O_WRONLY|os.O_CREATE, 0o600)
 		return err
 	})

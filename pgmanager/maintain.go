@@ -60,7 +60,7 @@ func (s *Server) Maintain(ctx context.Context, primary bool) (found fsm.Conditio
 		err = errors.Join(err, s.roles.Ensure(ctx), s.reserveWALSender(ctx))
 	}
 	if !s.host.HasStandbySignal() { // A primary may need such a standby before it can open.
-		err = errors.Join(err, s.wal.BridgeTimelines(ctx))
+		err = errors.Join(err, s.wal.RecreateShortTimelineSegments(ctx))
 	}
 	socket := filepath.Join(s.host.SocketDir, fmt.Sprintf(".s.PGSQL.%d", s.host.Port))
 	if _, serr := s.host.Account.Stat(socket); errors.Is(serr, fs.ErrNotExist) {

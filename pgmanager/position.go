@@ -44,13 +44,13 @@ func (m *Monitor) fillPosition(o *Observation, r observedRow) error {
 	if err != nil {
 		return err
 	}
-	o.Timeline = h.At(o.Position)
+	o.Timeline = h.TimelineAt(o.Position)
 	flushed := o.ReceiveLSN
 	if o.Receiver != nil { // The walreceiver's position and timeline were read together.
 		flushed = o.Receiver.FlushedLSN
 	}
 	if flushed != 0 {
-		o.Flushed = fsm.WALPosition{Timeline: h.At(flushed), LSN: flushed}
+		o.Flushed = fsm.WALPosition{Timeline: h.TimelineAt(flushed), LSN: flushed}
 	}
 	return nil
 }

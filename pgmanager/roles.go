@@ -169,9 +169,9 @@ const (
 func (r *Roles) EnsureDatabase(ctx context.Context, name string) error {
 	return r.sessions.WithConn(ctx, "ensure database "+name, func(c *pgx.Conn) error {
 		var made, there bool
-		err := c.QueryRow(ctx, pgconf.DatabaseMade, name).Scan(&made)
+		err := c.QueryRow(ctx, pgconf.IsDatabaseRecordedSQL, name).Scan(&made)
 		if pgsql.State(err) == pgconf.UndefinedTable {
-			_, err = c.Exec(ctx, pgconf.DatabasesTable)
+			_, err = c.Exec(ctx, pgconf.CreateDatabasesTableSQL)
 		}
 		if err != nil || made {
 			return err
@@ -186,7 +186,7 @@ func (r *Roles) EnsureDatabase(ctx context.Context, name string) error {
 				return err // The other errors mean that another session has just created the database.
 			}
 		}
-		_, err = c.Exec(ctx, pgconf.DatabaseNoted, name)
+		_, err = c.Exec(ctx, pgconf.RecordDatabaseSQL, name)
 		return err
 	})
 }

@@ -48,7 +48,7 @@ func (s *Starter) Prepare(ctx context.Context) (_ StartSpec, err error) {
 	if err := s.prepareStart(ctx); err != nil {
 		return StartSpec{}, err
 	}
-	args, err := s.startup.Arguments(ctx)
+	args, err := s.startup.BuildArguments(ctx)
 	if err == nil {
 		err = s.host.RecordLocation()
 	}

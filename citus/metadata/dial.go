@@ -122,7 +122,7 @@ func (d *Dialer) Inspect(
 
 // Authinfo returns the superuser's entry for pg_dist_authinfo, or "" if certificates suffice.
 func (d *Dialer) Authinfo() string {
-	if !d.Security().PasswordLinks() {
+	if !d.Security().AllowsPasswords() {
 		return ""
 	}
 	return "password='" + strings.NewReplacer(`\`, `\\`, `'`, `\'`).Replace(d.cfg.Password()) + "'"
@@ -166,8 +166,8 @@ func (d *Dialer) Dial(
 // ConnConfig returns the superuser's connection settings. They are those that Citus uses between nodes.
 func (d *Dialer) ConnConfig(addr plan.Addr, database string) (*pgx.ConnConfig, error) {
 	ci, how := pgconf.Conninfo{"sslmode": "prefer"}, d.Security()
-	if how.Certificates() {
-		ci = d.cfg.TLS.Link(d.cfg.TLS.Superuser)
+	if how.UsesCertificates() {
+		ci = d.cfg.TLS.ClientConninfo(d.cfg.TLS.Superuser)
 	}
 	ci["host"], ci["port"] = addr.Host, strconv.Itoa(addr.Port)
 	var cfg *pgx.ConnConfig
@@ -179,10 +179,10 @@ func (d *Dialer) ConnConfig(addr plan.Addr, database string) (*pgx.ConnConfig, e
 		return nil, err
 	}
 	cfg.User, cfg.Password, cfg.Database, cfg.ConnectTimeout = d.cfg.User, "", database, d.Scale(ConnectTimeout)
-	if how.PasswordLinks() {
+	if how.AllowsPasswords() {
 		cfg.Password = d.cfg.Password()
 	}
-	cfg.RequireAuth, cfg.MaxProtocolMessageBodyLen = pgconf.NoCleartext, pgconf.MostMessage
+	cfg.RequireAuth, cfg.MaxProtocolMessageBodyLen = pgconf.NoCleartext, pgconf.MaxMessageSize
 	cfg.DialFunc = (&net.Dialer{Timeout: d.Scale(ConnectTimeout), Control: setTCPUserTimeout}).DialContext
 	cfg.DefaultQueryExecMode = pgx.QueryExecModeExec // ALTER EXTENSION changes tables under cached plans
 	return cfg, nil

@@ -100,7 +100,7 @@ func nodeColumns(r *plan.Row) []any {
 
 // WasDatabaseCreated reports whether a database has ever existed. q must be connected to the database postgres.
 func WasDatabaseCreated(ctx context.Context, q Querier, database string) (made bool, err error) {
-	err = q.QueryRow(ctx, pgconf.DatabaseMade, database).Scan(&made)
+	err = q.QueryRow(ctx, pgconf.IsDatabaseRecordedSQL, database).Scan(&made)
 	if pgsql.State(err) == pgconf.UndefinedTable {
 		return false, nil
 	}

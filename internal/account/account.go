@@ -32,18 +32,18 @@ type Account struct {
 // Nobody returns the account that owns no files.
 func Nobody() Account { return Account{Name: "nobody", UID: nobody, GID: nobody} }
 
-// Named finds an account by its name.
-func Named(name string) (Account, error) { return found(user.Lookup(name)) }
+// LookupName finds an account by its name.
+func LookupName(name string) (Account, error) { return fromUser(user.Lookup(name)) }
 
-// Numbered finds an account by its number.
-func Numbered(uid uint32) (Account, error) {
-	return found(user.LookupId(strconv.FormatUint(uint64(uid), 10)))
+// LookupUID finds an account by its number.
+func LookupUID(uid uint32) (Account, error) {
+	return fromUser(user.LookupId(strconv.FormatUint(uint64(uid), 10)))
 }
 
 // Current is the account of this process.
-func Current() (Account, error) { return found(user.Current()) }
+func Current() (Account, error) { return fromUser(user.Current()) }
 
-func found(u *user.User, err error) (Account, error) {
+func fromUser(u *user.User, err error) (Account, error) {
 	if err != nil {
 		return Account{}, err
 	}
@@ -89,16 +89,16 @@ func (a Account) Do(f func() error) error {
 	case os.Geteuid() != 0: // it has the account's rights and no others
 		return f()
 	case a.UID == 0:
-		return Own(f)
+		return WithOwnRights(f)
 	}
 	done := make(chan error, 1)
 	go func() {
 		err := errors.New("the work on files was cut off")
 		defer func() { done <- err }()
 		runtime.LockOSThread()
-		back, gerr := usual()
+		back, gerr := saveIdentity()
 		if gerr == nil {
-			gerr = identify(a.UID, a.GID, a.Groups)
+			gerr = setFileIdentity(a.UID, a.GID, a.Groups)
 		}
 		if gerr != nil {
 			err = fmt.Errorf("take the rights of uid %d: %w", a.UID, gerr)
@@ -112,10 +112,10 @@ func (a Account) Do(f func() error) error {
 	return <-done
 }
 
-// usual returns how a thread gets the rights back that all threads have.
-func usual() (back func() error, err error) {
+// saveIdentity returns how a thread gets the rights back that all threads have.
+func saveIdentity() (back func() error, err error) {
 	if confined.Load() != nil {
-		return func() error { return identify(nobody, nobody, nil) }, nil
+		return func() error { return setFileIdentity(nobody, nobody, nil) }, nil
 	}
 	groups, err := syscall.Getgroups()
 	return func() error {
@@ -123,12 +123,12 @@ func usual() (back func() error, err error) {
 		for i, g := range groups {
 			ids[i] = uint32(g)
 		}
-		return identify(0, uint32(os.Getegid()), ids)
+		return setFileIdentity(0, uint32(os.Getegid()), ids)
 	}, err
 }
 
-// identify changes whose rights this thread, and no other, has on files.
-func identify(uid, gid uint32, groups []uint32) error {
+// setFileIdentity changes whose rights this thread, and no other, has on files.
+func setFileIdentity(uid, gid uint32, groups []uint32) error {
 	return cmp.Or(setGroups(groups), setID(syscall.SYS_SETFSGID, gid), setID(syscall.SYS_SETFSUID, uid))
 }
 

@@ -144,7 +144,7 @@ func TestDecides(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	byList := Others
+	byList := MultipleAccounts
 	if err := unix.Setxattr(listed, "system.posix_acl_access", mayWrite(stranger.UID), 0); errors.Is(err, unix.ENOTSUP) {
 		byList = 0 // this file system has no access lists
 	} else if err != nil {
@@ -156,11 +156,11 @@ func TestDecides(t *testing.T) {
 		filepath.Join(in, "secret"): stranger.UID, // root's, but the account decides whether
 		out + "/../secret":          stranger.UID, // the kernel goes by the folder that the link names
 		dir + "/./not/../secret":    0, dir + "//secret/": 0,
-		shared: Others, filepath.Join(shared, "x"): Others,
-		sticky: Others, filepath.Join(sticky, "x"): Others, filepath.Join(sticky, "roots"): 0, filepath.Join(sticky, "roots", "x"): 0,
+		shared: MultipleAccounts, filepath.Join(shared, "x"): MultipleAccounts,
+		sticky: MultipleAccounts, filepath.Join(sticky, "x"): MultipleAccounts, filepath.Join(sticky, "roots"): 0, filepath.Join(sticky, "roots", "x"): 0,
 		listed: byList, filepath.Join(listed, "x"): byList,
 	} {
-		if got, err := Decides(path); got != want || err != nil {
+		if got, err := ControllingUID(path); got != want || err != nil {
 			t.Errorf("%s: uid %d, want %d: %v", path, got, want, err)
 		}
 		if err := CheckOnlyRootCanChange(path); (err == nil) != (want == 0) {
@@ -234,7 +234,7 @@ func TestConfine(t *testing.T) {
 // lookAround prints what a confined process can do and should not, or cannot and should.
 func lookAround(dir string) {
 	in := func(name ...string) string { return filepath.Join(append([]string{dir}, name...)...) }
-	walled, err := Confine(Places{
+	walled, err := Confine(AllowedDirs{
 		Own: []string{in("own")}, Entries: []string{in("entries")}, Read: []string{in("read"), in("missing")},
 		Create: []string{in("outside", "listed")},
 	})
@@ -269,12 +269,12 @@ func lookAround(dir string) {
 	check("the account reads root's", false, stranger.Do(read(in("own", "file"))))
 	check("the account gives files away", false, stranger.Do(func() error { return os.Lchown(in("theirs", "file"), 0, 0) }))
 	check("any thread gives files away", false, os.Lchown(in("theirs", "file"), 0, 0))
-	check("root's work gives files away", true, Own(func() error { return os.Lchown(in("own", "file"), 0, 0) }))
-	check("root's work reads its own", true, Own(read(in("own", "file"))))
-	check("root's work writes its own", true, Own(write(in("own", "new"))))
-	check("root's work reads the account's", false, Own(read(in("theirs", "file"))))
-	check("root's work makes a folder among entries", true, Own(func() error { return os.Mkdir(in("entries", "new"), 0o700) }))
-	check("root's work reads what was named", true, Own(read(in("read", "file"))))
+	check("root's work gives files away", true, WithOwnRights(func() error { return os.Lchown(in("own", "file"), 0, 0) }))
+	check("root's work reads its own", true, WithOwnRights(read(in("own", "file"))))
+	check("root's work writes its own", true, WithOwnRights(write(in("own", "new"))))
+	check("root's work reads the account's", false, WithOwnRights(read(in("theirs", "file"))))
+	check("root's work makes a folder among entries", true, WithOwnRights(func() error { return os.Mkdir(in("entries", "new"), 0o700) }))
+	check("root's work reads what was named", true, WithOwnRights(read(in("read", "file"))))
 	create := func(dir string) error {
 		return stranger.WithCreateRights(dir, func() error { return os.Mkdir(dir, 0o700) })
 	}
@@ -282,10 +282,10 @@ func lookAround(dir string) {
 	check("root creates a directory beside a listed one", false, create(in("outside", "unlisted")))
 	check("root creates an unlisted directory among its own", false, create(in("own", "unlisted")))
 	if walled {
-		check("root's work reads outside", false, Own(read(in("outside", "file"))))
-		check("root's work writes outside", false, Own(write(in("outside", "new"))))
-		check("root's work reads among entries", false, Own(read(in("entries", "file"))))
-		check("root's work writes what was named", false, Own(write(in("read", "file"))))
+		check("root's work reads outside", false, WithOwnRights(read(in("outside", "file"))))
+		check("root's work writes outside", false, WithOwnRights(write(in("outside", "new"))))
+		check("root's work reads among entries", false, WithOwnRights(read(in("entries", "file"))))
+		check("root's work writes what was named", false, WithOwnRights(write(in("read", "file"))))
 	}
 	cmd := exec.Command("cat", in("outside", "file"))
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{}}

@@ -14,8 +14,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Places are the directories in which a confined process still needs root's file permissions. Missing ones are skipped.
-type Places struct {
+// AllowedDirs are the directories in which a confined process still needs root's file permissions. Missing ones are skipped.
+type AllowedDirs struct {
 	Own     []string // the process's own folders
 	Entries []string // folders in which it makes, renames and removes folders for PostgreSQL's account, and no more
 	Read    []string // folders with files that the operator named
@@ -26,20 +26,20 @@ type Places struct {
 const nobody = 65534
 
 // confined is set once: the identity that all threads have since, and the rules for those that get root's back.
-var confined atomic.Pointer[wall]
+var confined atomic.Pointer[confinement]
 
 // noRuleset means that Landlock does not restrict a thread, either by choice or because the kernel has no Landlock.
 const noRuleset = -1
 
-type wall struct {
+type confinement struct {
 	rules     int      // the descriptor of a Landlock ruleset, or noRuleset
 	creatable []string // see Places.Create
 }
 
-// keptRights are the capabilities that a confined process keeps: to act as PostgreSQL's account and give it files, to
+// keptCapabilities are the capabilities that a confined process keeps: to act as PostgreSQL's account and give it files, to
 // signal and inspect its processes, to open low ports, and those that a sentinel needs if this process has to start
 // one.
-var keptRights = []uint{
+var keptCapabilities = []uint{
 	unix.CAP_CHOWN, unix.CAP_SETUID, unix.CAP_SETGID, unix.CAP_KILL, unix.CAP_SYS_PTRACE, unix.CAP_NET_BIND_SERVICE,
 	unix.CAP_IPC_LOCK, unix.CAP_SYS_NICE,
 	unix.CAP_SYS_RESOURCE,
@@ -49,11 +49,11 @@ var keptRights = []uint{
 // function, and only within p if the kernel has Landlock (5.13), which walled reports. Children regain root's
 // permissions, except for the dropped capabilities. Confine does nothing in an unprivileged process, and returns
 // syscall.ENOTSUP in one that uses cgo.
-func Confine(p Places) (walled bool, err error) {
+func Confine(p AllowedDirs) (walled bool, err error) {
 	if os.Geteuid() != 0 || confined.Load() != nil {
 		return false, nil
 	}
-	rules, err := p.rules()
+	rules, err := p.createRuleset()
 	if err != nil {
 		return false, fmt.Errorf("give up the rights on files: %w", err)
 	}
@@ -68,13 +68,13 @@ func Confine(p Places) (walled bool, err error) {
 	}
 	// The pointers must be converted within the call's arguments. A uintptr that is stored elsewhere becomes invalid
 	// when the stack moves.
-	head, data := capabilities(keptRights)
+	head, data := capabilities(keptCapabilities)
 	_, _, errno := syscall.AllThreadsSyscall(
 		syscall.SYS_CAPSET, uintptr(unsafe.Pointer(&head)), uintptr(unsafe.Pointer(&data)), 0)
 	if errno != 0 {
 		return false, fmt.Errorf("give up the rights on files: %w", errno)
 	}
-	confined.Store(&wall{rules, p.Create})
+	confined.Store(&confinement{rules, p.Create})
 	return rules != noRuleset, nil
 }
 
@@ -98,9 +98,9 @@ func capabilities(kept []uint) (unix.CapUserHeader, [2]unix.CapUserData) {
 	return unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, data
 }
 
-// Own runs f, which works on this process's own files, with the permissions from before Confine. f must start no
+// WithOwnRights runs f, which works on this process's own files, with the permissions from before Confine. f must start no
 // process and no goroutine.
-func Own(f func() error) error {
+func WithOwnRights(f func() error) error {
 	w := confined.Load()
 	if w == nil {
 		return f()
@@ -120,12 +120,12 @@ func (a Account) WithCreateRights(dir string, create func() error) error {
 	case w == nil:
 		return create()
 	}
-	unrestricted := wall{rules: noRuleset}
+	unrestricted := confinement{rules: noRuleset}
 	return unrestricted.run(create)
 }
 
 // run calls f on a new thread that has root's file identity within the wall's rules.
-func (w *wall) run(f func() error) error {
+func (w *confinement) run(f func() error) error {
 	done := make(chan error, 1)
 	go func() {
 		err := errors.New("the work on files was cut off")
@@ -138,8 +138,8 @@ func (w *wall) run(f func() error) error {
 	return <-done
 }
 
-func (w *wall) enter() error {
-	if err := identify(0, 0, nil); err != nil {
+func (w *confinement) enter() error {
+	if err := setFileIdentity(0, 0, nil); err != nil {
 		return fmt.Errorf("take the rights of root: %w", err)
 	}
 	if w.rules == noRuleset {
@@ -156,19 +156,19 @@ func (w *wall) enter() error {
 
 // What Landlock calls the accesses, by the version that brought them.
 const (
-	reads   = unix.LANDLOCK_ACCESS_FS_READ_FILE | unix.LANDLOCK_ACCESS_FS_READ_DIR
-	entries = unix.LANDLOCK_ACCESS_FS_READ_DIR | unix.LANDLOCK_ACCESS_FS_MAKE_DIR | unix.LANDLOCK_ACCESS_FS_REMOVE_DIR | unix.LANDLOCK_ACCESS_FS_MAKE_SYM |
+	readAccess  = unix.LANDLOCK_ACCESS_FS_READ_FILE | unix.LANDLOCK_ACCESS_FS_READ_DIR
+	entryAccess = unix.LANDLOCK_ACCESS_FS_READ_DIR | unix.LANDLOCK_ACCESS_FS_MAKE_DIR | unix.LANDLOCK_ACCESS_FS_REMOVE_DIR | unix.LANDLOCK_ACCESS_FS_MAKE_SYM |
 		unix.LANDLOCK_ACCESS_FS_REMOVE_FILE // a data directory may be a link
-	first = 1<<13 - 1 // all that the first version knows
+	landlockV1Access = 1<<13 - 1 // all that the first version knows
 )
 
-// rules makes the set; noRuleset where the kernel has none.
-func (p Places) rules() (int, error) {
+// createRuleset makes the set; noRuleset where the kernel has none.
+func (p AllowedDirs) createRuleset() (int, error) {
 	version, _, errno := syscall.Syscall(unix.SYS_LANDLOCK_CREATE_RULESET, 0, 0, unix.LANDLOCK_CREATE_RULESET_VERSION)
 	if errno != 0 {
 		return noRuleset, nil //nolint:nilerr // the answer of a kernel without it
 	}
-	all := uint64(first)
+	all := uint64(landlockV1Access)
 	if version >= 2 {
 		all |= unix.LANDLOCK_ACCESS_FS_REFER
 	}
@@ -184,9 +184,9 @@ func (p Places) rules() (int, error) {
 	for _, group := range []struct {
 		paths  []string
 		access uint64
-	}{{p.Own, all}, {p.Entries, entries}, {p.Read, reads}} {
+	}{{p.Own, all}, {p.Entries, entryAccess}, {p.Read, readAccess}} {
 		for _, path := range group.paths {
-			if err := allow(int(set), path, group.access); err != nil {
+			if err := addLandlockRule(int(set), path, group.access); err != nil {
 				_ = unix.Close(int(set))
 				return -1, err
 			}
@@ -195,7 +195,7 @@ func (p Places) rules() (int, error) {
 	return int(set), nil
 }
 
-func allow(set int, path string, access uint64) error {
+func addLandlockRule(set int, path string, access uint64) error {
 	at, err := unix.Open(filepath.Clean(path), unix.O_PATH|unix.O_CLOEXEC, 0)
 	if errors.Is(err, unix.ENOENT) {
 		return nil

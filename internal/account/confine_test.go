@@ -38,6 +38,6 @@ func confineAtDepth(depth int) error {
 	if depth > 0 {
 		return confineAtDepth(depth - 1)
 	}
-	_, err := Confine(Places{})
+	_, err := Confine(AllowedDirs{})
 	return err
 }

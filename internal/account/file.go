@@ -114,22 +114,22 @@ func (a Account) ReadDir(path string) (entries []fs.DirEntry, err error) {
 	return entries, err
 }
 
-// At runs f, which creates, renames or removes entries of dir. It uses this process's permissions if only root controls
+// WithDirRights runs f, which creates, renames or removes entries of dir. It uses this process's permissions if only root controls
 // dir and its entries, and otherwise the account's. dir must come from the node's configuration.
-func (a Account) At(dir string, f func() error) error {
-	if decides, err := Decides(dir); err == nil && decides == 0 {
-		return Own(f)
+func (a Account) WithDirRights(dir string, f func() error) error {
+	if decides, err := ControllingUID(dir); err == nil && decides == 0 {
+		return WithOwnRights(f)
 	}
 	return a.Do(f)
 }
 
-// Passage creates a directory and its missing parents so that all accounts can traverse them, whatever the umask.
-func Passage(path string) error {
+// MkdirAllTraversable creates a directory and its missing parents so that all accounts can traverse them, whatever the umask.
+func MkdirAllTraversable(path string) error {
 	there := func() bool { st, err := os.Stat(path); return err == nil && st.IsDir() }
 	if there() {
 		return nil
 	}
-	if err := Passage(filepath.Dir(path)); err != nil {
+	if err := MkdirAllTraversable(filepath.Dir(path)); err != nil {
 		return err
 	}
 	if err := os.Mkdir(path, 0o755); err != nil {
@@ -162,28 +162,28 @@ func controllingAccount(path string) (Account, error) {
 	if os.Geteuid() != 0 {
 		return Account{}, nil
 	}
-	uid, err := Decides(path)
+	uid, err := ControllingUID(path)
 	if err != nil || uid == 0 {
 		return Account{}, err
 	}
-	if uid == Others {
+	if uid == MultipleAccounts {
 		return Account{}, CheckOnlyRootCanChange(path)
 	}
-	return Numbered(uid)
+	return LookupUID(uid)
 }
 
-// Others is what Decides answers where several accounts may change what a path leads to.
-const Others = ^uint32(0)
+// MultipleAccounts is what Decides answers where several accounts may change what a path leads to.
+const MultipleAccounts = ^uint32(0)
 
 // CheckOnlyRootCanChange returns an error if an account other than root can change where an absolute path leads, or can
 // write to the file or directory there. It refuses nothing if this process does not run as root.
 func CheckOnlyRootCanChange(path string) error {
-	w, err := follow(path)
+	w, err := resolvePath(path)
 	if err != nil || os.Geteuid() != 0 || w.uid == 0 && !w.writableFile {
 		return err
 	}
 	who := "other accounts"
-	if w.uid != Others && !w.writableFile {
+	if w.uid != MultipleAccounts && !w.writableFile {
 		who = fmt.Sprintf("uid %d", w.uid)
 	}
 	return fmt.Errorf("%s can be changed by %s, who could become root by it: "+
@@ -193,8 +193,8 @@ func CheckOnlyRootCanChange(path string) error {
 // CheckOnlyRootCanChangeOnceCreated is CheckOnlyRootCanChange for a path that root is about to create. It also accepts
 // an unused name in a sticky directory such as /tmp, so the path must be checked again before its content is trusted.
 func CheckOnlyRootCanChangeOnceCreated(path string) error {
-	if w, err := follow(path); err == nil && w.uid == Others {
-		next, _ := cut(w.rest)
+	if w, err := resolvePath(path); err == nil && w.uid == MultipleAccounts {
+		next, _ := cutFirstComponent(w.rest)
 		_, missing := os.Lstat(filepath.Join(w.at, next))
 		if dir, err := os.Stat(w.at); err == nil && dir.Mode()&fs.ModeSticky != 0 && os.IsNotExist(missing) {
 			return nil
@@ -206,29 +206,29 @@ func CheckOnlyRootCanChangeOnceCreated(path string) error {
 // maxLinks is where the kernel gives up, too.
 const maxLinks = 40
 
-// Decides returns the account that can change what an absolute path leads to, or the entries of that directory. That is
+// ControllingUID returns the account that can change what an absolute path leads to, or the entries of that directory. That is
 // the owner of the first component, links included, that root does not own, or 0 if there is none. A missing component
 // belongs to the account that controls its parent.
-func Decides(path string) (uid uint32, err error) {
-	w, err := follow(path)
+func ControllingUID(path string) (uid uint32, err error) {
+	w, err := resolvePath(path)
 	return w.uid, err
 }
 
-// Behind resolves the links of an absolute path. sure is true if root owns every link and directory on the way, whoever
+// ResolveRootOwnedLinks resolves the links of an absolute path. sure is true if root owns every link and directory on the way, whoever
 // owns the target. In an unprivileged process the distinction does not matter.
-func Behind(path string) (real string, sure bool, err error) {
-	w, err := follow(path)
+func ResolveRootOwnedLinks(path string) (real string, sure bool, err error) {
+	w, err := resolvePath(path)
 	if err != nil {
 		return "", false, err
 	}
-	if next, _ := cut(w.rest); next == "" && !w.link {
+	if next, _ := cutFirstComponent(w.rest); next == "" && !w.link {
 		return w.at, true, nil
 	}
 	return path, false, nil
 }
 
-// way is how far a path was followed.
-type way struct {
+// pathWalk is how far a path was followed.
+type pathWalk struct {
 	uid  uint32
 	at   string // without links
 	link bool   // at is a link of another account's, and was not followed
@@ -237,38 +237,38 @@ type way struct {
 	writableFile bool // at is a regular file of root's that other accounts can write to
 }
 
-func follow(path string) (w way, err error) {
-	w, err = walk(path)
+func resolvePath(path string) (w pathWalk, err error) {
+	w, err = walkPath(path)
 	if errors.Is(err, fs.ErrPermission) { // folders of root's that are closed to others
-		err = Own(func() error {
-			w, err = walk(path)
+		err = WithOwnRights(func() error {
+			w, err = walkPath(path)
 			return err
 		})
 	}
 	return w, err
 }
 
-func walk(path string) (way, error) {
+func walkPath(path string) (pathWalk, error) {
 	// at has no link in it, so that its parent is what the kernel takes for "..": a path must not be cleaned before.
 	at, rest, links := "/", path, 0
 	for {
 		var st unix.Stat_t
 		if err := unix.Lstat(at, &st); err != nil {
 			if errors.Is(err, unix.ENOENT) {
-				return way{at: filepath.Join(at, rest)}, nil
+				return pathWalk{at: filepath.Join(at, rest)}, nil
 			}
-			return way{}, &fs.PathError{Op: "look at", Path: at, Err: err}
+			return pathWalk{}, &fs.PathError{Op: "look at", Path: at, Err: err}
 		}
 		switch kind := st.Mode & unix.S_IFMT; {
 		case st.Uid != 0:
-			return way{uid: st.Uid, at: at, link: kind == unix.S_IFLNK, rest: rest}, nil
+			return pathWalk{uid: st.Uid, at: at, link: kind == unix.S_IFLNK, rest: rest}, nil
 		case kind == unix.S_IFLNK:
 			if links++; links > maxLinks {
-				return way{}, &fs.PathError{Op: "look at", Path: path, Err: unix.ELOOP}
+				return pathWalk{}, &fs.PathError{Op: "look at", Path: path, Err: unix.ELOOP}
 			}
 			to, err := os.Readlink(at)
 			if err != nil {
-				return way{}, err
+				return pathWalk{}, err
 			}
 			at, rest = filepath.Dir(at), to+"/"+rest
 			if filepath.IsAbs(to) {
@@ -276,21 +276,21 @@ func walk(path string) (way, error) {
 			}
 			continue
 		case kind != unix.S_IFDIR:
-			return way{at: at, rest: rest, writableFile: kind == unix.S_IFREG && writable(at, &st)}, nil
-		case writable(at, &st) && (st.Mode&unix.S_ISVTX == 0 || !rootHas(at, rest)):
-			return way{uid: Others, at: at, rest: rest}, nil
+			return pathWalk{at: at, rest: rest, writableFile: kind == unix.S_IFREG && isWritableByOthers(at, &st)}, nil
+		case isWritableByOthers(at, &st) && (st.Mode&unix.S_ISVTX == 0 || !rootOwnsNextEntry(at, rest)):
+			return pathWalk{uid: MultipleAccounts, at: at, rest: rest}, nil
 		}
-		next, more := cut(rest)
+		next, more := cutFirstComponent(rest)
 		if next == "" {
-			return way{at: at}, nil
+			return pathWalk{at: at}, nil
 		}
 		at, rest = filepath.Join(at, next), more // of ".." too
 	}
 }
 
-// writable reports whether accounts other than root and its group may write to a file or directory. With an access
+// isWritableByOthers reports whether accounts other than root and its group may write to a file or directory. With an access
 // control list, the group's write bit stands for every account that the list names.
-func writable(path string, st *unix.Stat_t) bool {
+func isWritableByOthers(path string, st *unix.Stat_t) bool {
 	switch {
 	case st.Mode&0o002 != 0:
 		return true
@@ -301,15 +301,15 @@ func writable(path string, st *unix.Stat_t) bool {
 	return st.Gid != 0 || (err == nil && list > 0)
 }
 
-// rootHas reports whether the next entry is root's: in a folder with the sticky bit nobody else can then remove it.
-func rootHas(dir, rest string) bool {
-	next, _ := cut(rest)
+// rootOwnsNextEntry reports whether the next entry is root's: in a folder with the sticky bit nobody else can then remove it.
+func rootOwnsNextEntry(dir, rest string) bool {
+	next, _ := cutFirstComponent(rest)
 	var st unix.Stat_t
 	return next != "" && unix.Lstat(filepath.Join(dir, next), &st) == nil && st.Uid == 0
 }
 
-// cut takes the first name off a path.
-func cut(path string) (first, rest string) {
+// cutFirstComponent takes the first name off a path.
+func cutFirstComponent(path string) (first, rest string) {
 	for first, rest = ".", path; rest != "" && (first == "" || first == "."); {
 		first, rest, _ = strings.Cut(rest, "/")
 	}

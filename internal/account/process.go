@@ -34,8 +34,8 @@ func OfProcess(pid int) (Account, error) {
 	return Account{UID: uid[0], GID: gid[0], Groups: ids["Groups"]}, nil
 }
 
-// Runs reports whether a process is there and runs as the account: the account may write any number into a file.
-func (a Account) Runs(pid int) bool {
+// OwnsProcess reports whether a process is there and runs as the account: the account may write any number into a file.
+func (a Account) OwnsProcess(pid int) bool {
 	st, err := os.Stat(fmt.Sprintf("/proc/%d", pid))
 	if err != nil {
 		return false

@@ -93,7 +93,7 @@ func judge(_ context.Context, n fsm.Node, p fsm.Parameters) (out []settings.Chan
 		return nil, &transport.Error{Message: "it has no PostgreSQL"}
 	}
 	if v, ok := p.Values["no_such"]; ok && n.ID == viewtest.Coord2 {
-		out = append(out, settings.Change{Name: "no_such", Then: v, Refused: "PostgreSQL 15 has no such parameter"})
+		out = append(out, settings.Change{Name: "no_such", New: v, Refused: "PostgreSQL 15 has no such parameter"})
 	}
 	return out, nil
 }

@@ -143,7 +143,7 @@ func (a *Archiver) releaseArchived(ctx context.Context, g fsm.Group) {
 		busy := a.currentFile
 		a.mu.Unlock()
 		err = a.cfg.WAL.MarkArchived(slices.DeleteFunc(u.Names, func(name string) bool {
-			f, err := pgconf.ParseLogFile(name, size)
+			f, err := pgconf.ParseWALFileName(name, size)
 			_, all := g.InHistory(f)
 			return err != nil || name == busy || !all || !g.Archived.Has(f.Timeline, f.End)
 		}))
@@ -257,7 +257,7 @@ func (a *Archiver) requeueEarlierTimelines(ctx context.Context, s *fsm.State, ke
 	}
 	last, _ := g.LastGrant()
 	err = a.cfg.WAL.MarkReady(func(name string) bool {
-		f, err := pgconf.ParseLogFile(name, size)
+		f, err := pgconf.ParseWALFileName(name, size)
 		_, all := g.InHistory(f)
 		return err == nil && f.Kind == fsm.Segment && f.Timeline < last.Timeline &&
 			all && !g.Archived.Has(f.Timeline, f.End)
@@ -337,7 +337,7 @@ func (a *Archiver) recordUpload(ctx context.Context, f fsm.WALFile) {
 	}
 	end := f.End
 	for _, name := range u.Names {
-		w, err := pgconf.ParseLogFile(name, size)
+		w, err := pgconf.ParseWALFileName(name, size)
 		if err != nil || w.Kind != fsm.Segment || name == a.currentFile || w.Timeline > f.Timeline {
 			continue
 		}
@@ -395,7 +395,7 @@ func (a *Archiver) parseFileName(ctx context.Context, name string) (fsm.WALFile,
 	if err != nil {
 		return fsm.WALFile{}, err
 	}
-	return pgconf.ParseLogFile(name, size)
+	return pgconf.ParseWALFileName(name, size)
 }
 
 // segmentSize returns the size of a WAL segment in bytes, which never changes within a group.

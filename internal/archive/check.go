@@ -23,7 +23,7 @@ func Holes(g fsm.Group, repo fsm.Repository, backups []fsm.Backup, segments []st
 	}
 	have := map[fsm.LSN]bool{}
 	for _, name := range segments {
-		f, err := pgconf.ParseLogFile(name, size)
+		f, err := pgconf.ParseWALFileName(name, size)
 		if _, all := g.InHistory(f); err == nil && all && f.Kind == fsm.Segment {
 			have[f.Start] = have[f.Start] || !slices.Contains(repo.Damaged, name)
 		}

@@ -22,7 +22,7 @@ type Commands struct {
 
 // Push implements Store. Most such commands refuse a file that is there already, even the same one.
 func (c Commands) Push(ctx context.Context, name, path string) error {
-	err := c.shell(ctx, "archive_command", pgconf.Command(c.Archive, name, path, ""))
+	err := c.shell(ctx, "archive_command", pgconf.ExpandCommand(c.Archive, name, path, ""))
 	if err == nil || c.Restore == "" || ctx.Err() != nil {
 		return err
 	}
@@ -41,7 +41,7 @@ func (c Commands) Push(ctx context.Context, name, path string) error {
 
 // Get implements Store. Such a command does not distinguish a missing file from an unreachable archive.
 func (c Commands) Get(ctx context.Context, name, path string) error {
-	err := c.shell(ctx, "restore_command", pgconf.Command(c.Restore, name, path, ""))
+	err := c.shell(ctx, "restore_command", pgconf.ExpandCommand(c.Restore, name, path, ""))
 	if _, said := errors.AsType[*exec.ExitError](err); said && ctx.Err() == nil {
 		return fmt.Errorf("%w: %w", backup.ErrMissing, err)
 	}

@@ -32,7 +32,7 @@ func TestViewerSeesOnlyAllowListedValues(t *testing.T) {
 }
 
 func TestOperatorSeesNoValueFromTheNodeFile(t *testing.T) {
-	changes := []settings.Change{{Name: "archive_command", Own: "s3cr3t"}, {Name: "work_mem", Now: "7MB"}}
+	changes := []settings.Change{{Name: "archive_command", NodeValue: "s3cr3t"}, {Name: "work_mem", Current: "7MB"}}
 	got, err := authz.RedactAnswer(rpc.Operator, admin.ValidateParameters.Name, marshal(t, changes))
 	if err != nil || strings.Contains(string(got), "s3cr3t") || !strings.Contains(string(got), "7MB") {
 		t.Errorf("got %s and %v", got, err)

@@ -70,7 +70,7 @@ func hostFragments(cfg config.Config) (secrets []string) {
 
 func readKeysAndPasswords(cfg config.Config) (secrets []string, err error) {
 	dir := identity.Dir(cfg.StateDir)
-	err = account.Own(func() error {
+	err = account.WithOwnRights(func() error {
 		files, err := filepath.Glob(filepath.Join(cfg.SecretsDir(), "*"))
 		for _, file := range append(files, dir.KeyFile(), dir.CAKeyFile()) {
 			content, err := os.ReadFile(file)

@@ -56,7 +56,7 @@ const (
 // Gather collects the facts. It takes a second or two, and less than ten if many probes time out.
 func Gather(ctx context.Context, m Machine, q Request) Facts {
 	f := Facts{Request: q, Now: time.Now(), UID: os.Getuid(), Member: identity.Dir(q.Config.StateDir).Exists()}
-	f.SentinelUp = account.Own(func() error { return m.Dial(ctx, "unix", q.Config.Sentinel.Socket) }) == nil
+	f.SentinelUp = account.WithOwnRights(func() error { return m.Dial(ctx, "unix", q.Config.Sentinel.Socket) }) == nil
 	var wg sync.WaitGroup
 	started := stamps()
 	wg.Go(func() { gatherNetwork(ctx, m, &f) })
@@ -64,7 +64,7 @@ func Gather(ctx context.Context, m Machine, q Request) Facts {
 		f.User, f.UserErr = serverUser(q.Config)
 		gatherPrograms(ctx, m, q, &f)
 	}
-	server, err := account.Named(f.User)
+	server, err := account.LookupName(f.User)
 	if err != nil { // The checks report a missing account.
 		server = account.Nobody()
 	}
@@ -72,7 +72,7 @@ func Gather(ctx context.Context, m Machine, q Request) Facts {
 	f.Ports = gatherPorts(m, q.Config)
 	gatherKernel(m, &f)
 	f.Watchdog = watchdogOf(m, q.Config.Sentinel.WatchdogDevice)
-	_ = account.Own(func() error { // what cannot be looked at says so
+	_ = account.WithOwnRights(func() error { // what cannot be looked at says so
 		f.Rights, f.Certs = gatherFiles(q.Config, f.Member, server)
 		return nil
 	})
@@ -87,8 +87,8 @@ func serverUser(cfg config.Config) (name, problem string) {
 	if name == "" && os.Getuid() == 0 {
 		name = "postgres"
 		// The agent runs PostgreSQL as the account that controls the data directory; see host.AccountFor.
-		if uid, err := account.Decides(cfg.PostgreSQL.DataDir); err == nil && uid != 0 && uid != account.Others {
-			owner, err := account.Numbered(uid)
+		if uid, err := account.ControllingUID(cfg.PostgreSQL.DataDir); err == nil && uid != 0 && uid != account.MultipleAccounts {
+			owner, err := account.LookupUID(uid)
 			if err != nil {
 				return name, err.Error()
 			}
@@ -409,7 +409,7 @@ func timeSyncs(as account.Account, d *Disk) {
 	if _, err := as.Stat(filepath.Join(dir, "PG_VERSION")); err == nil {
 		dir = filepath.Dir(dir)
 	}
-	_ = as.At(dir, func() error { d.timeSyncs(dir); return nil }) // d has its error
+	_ = as.WithDirRights(dir, func() error { d.timeSyncs(dir); return nil }) // d has its error
 }
 
 func (d *Disk) timeSyncs(dir string) {

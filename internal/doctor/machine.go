@@ -40,7 +40,7 @@ func (Local) ReadFile(path string) ([]byte, error) { return os.ReadFile(path) }
 
 // ReadFileAs reads a regular file of at most 64 MB.
 func (Local) ReadFileAs(user, path string) ([]byte, error) {
-	as, err := account.Named(user)
+	as, err := account.LookupName(user)
 	if err != nil {
 		return nil, err
 	}
@@ -55,7 +55,7 @@ func (Local) Output(ctx context.Context, as, program string, args ...string) (st
 	cmd.Dir = "/"
 	cmd.Env = append(os.Environ(), "LC_ALL=C")
 	if as != "" && os.Getuid() == 0 {
-		a, err := account.Named(as)
+		a, err := account.LookupName(as)
 		if err != nil {
 			return "", err
 		}

@@ -13,7 +13,7 @@ import (
 )
 
 func readFile(path string) (b []byte, err error) {
-	err = account.Own(func() error {
+	err = account.WithOwnRights(func() error {
 		b, err = os.ReadFile(path)
 		return err
 	})
@@ -44,7 +44,7 @@ func writeJSON(path string, v any) error {
 
 // writeFile replaces path atomically and durably, mode 0600 whatever was there before.
 func writeFile(path string, data []byte) error {
-	return account.Own(func() error { return durable.WritePrivateFile(path, data) })
+	return account.WithOwnRights(func() error { return durable.WritePrivateFile(path, data) })
 }
 
 // pemFile is the path and the content of a certificate or a key.
@@ -75,8 +75,8 @@ func wrap(action string, err error) error {
 }
 
 func privateDir(dir string) error {
-	return account.Own(func() error {
-		if err := account.Passage(filepath.Dir(dir)); err != nil {
+	return account.WithOwnRights(func() error {
+		if err := account.MkdirAllTraversable(filepath.Dir(dir)); err != nil {
 			return err
 		}
 		if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -89,7 +89,7 @@ func privateDir(dir string) error {
 // remove removes the files in the given order. A missing file is no error.
 func remove(paths ...string) error {
 	for _, path := range paths {
-		if err := account.Own(func() error { return os.Remove(path) }); ignoreMissing(err) != nil {
+		if err := account.WithOwnRights(func() error { return os.Remove(path) }); ignoreMissing(err) != nil {
 			return err
 		}
 	}

@@ -73,7 +73,7 @@ func (d Dir) Load() (Identity, error) {
 
 // Save writes the identity. Keys and secrets must be in place before it.
 func (d Dir) Save(id Identity) error {
-	err := account.Own(func() error { return account.Passage(string(d)) })
+	err := account.WithOwnRights(func() error { return account.MkdirAllTraversable(string(d)) })
 	if err != nil {
 		return fmt.Errorf("save identity: %w", err)
 	}
@@ -115,7 +115,7 @@ func (d Dir) FirstFile() string { return d.path("bootstrap.json") }
 // First reads the first command of a cluster; pending is false once its Raft log has it.
 func (d Dir) First() (first fsm.Bootstrap, pending bool, err error) {
 	var b []byte
-	err = account.Own(func() error {
+	err = account.WithOwnRights(func() error {
 		b, err = os.ReadFile(d.FirstFile())
 		return err
 	})
@@ -133,7 +133,7 @@ func (d Dir) First() (first fsm.Bootstrap, pending bool, err error) {
 
 // DropFirst removes the first command: the Raft log has it.
 func (d Dir) DropFirst() error {
-	return wrap("forget the first command", account.Own(func() error { return os.Remove(d.FirstFile()) }))
+	return wrap("forget the first command", account.WithOwnRights(func() error { return os.Remove(d.FirstFile()) }))
 }
 
 // RebalanceFile is there from a join with --rebalance until shards have begun to move.

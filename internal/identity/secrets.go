@@ -65,7 +65,7 @@ func (d Dir) Secret(name string) (string, error) {
 // Secrets reads all generated secrets by name.
 func (d Dir) Secrets() (map[string]string, error) {
 	var entries []fs.DirEntry
-	err := account.Own(func() (err error) {
+	err := account.WithOwnRights(func() (err error) {
 		entries, err = os.ReadDir(d.secretsDir())
 		return err
 	})
@@ -102,7 +102,7 @@ func (d Dir) StagedSecret(name string) (string, error) {
 // CommitSecrets puts the staged passwords in force. Repeated it does nothing.
 func (d Dir) CommitSecrets(names ...string) error {
 	for _, name := range names {
-		err := account.Own(func() error { return os.Rename(d.SecretFile(name+nextSuffix), d.SecretFile(name)) })
+		err := account.WithOwnRights(func() error { return os.Rename(d.SecretFile(name+nextSuffix), d.SecretFile(name)) })
 		if ignoreMissing(err) != nil {
 			return fmt.Errorf("put secret %s in force: %w", name, err)
 		}

@@ -399,7 +399,7 @@ func (n *node) startCommonParts(ctx context.Context, g *errgroup.Group) {
 // releaseStartupMemory returns the memory that only the start needed to the operating system, after a delay.
 func (n *node) releaseStartupMemory(ctx context.Context) error {
 	if poll.Sleep(ctx, releaseMemoryAfter) {
-		if _, err := fence.DropStartup(); err != nil {
+		if _, err := fence.ReleaseStartupPages(); err != nil {
 			n.Env.Log.Debug("could not release start-up memory", "error", err)
 		}
 		debug.FreeOSMemory()

@@ -44,7 +44,7 @@ type ParameterChange struct {
 // NeedsRestart reports whether one of the changes takes effect only after a restart.
 func (p *ParameterReport) NeedsRestart() bool {
 	return slices.ContainsFunc(p.Changes, func(c ParameterChange) bool {
-		return c.When == settings.AtRestart && c.Own == "" && c.System == ""
+		return c.When == settings.AtRestart && c.NodeValue == "" && c.AlterSystemValue == ""
 	})
 }
 
@@ -142,7 +142,7 @@ func (p *ParameterReport) addChanges(node string, changes []settings.Change) {
 func (p *ParameterReport) collectRefusals() (refusals NodeErrors) {
 	for _, c := range p.Changes {
 		if c.Refused != "" {
-			refusals = append(refusals, fmt.Errorf("%s = %s: %s (%s)", c.Name, c.Then, c.Refused,
+			refusals = append(refusals, fmt.Errorf("%s = %s: %s (%s)", c.Name, c.New, c.Refused,
 				strings.Join(c.Nodes, ", ")))
 		}
 	}

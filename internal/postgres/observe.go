@@ -146,10 +146,10 @@ func (ob *Observer) findDelayedWALEnd(e fsm.Epoch, o pgmanager.Observation) (fsm
 // checkSubscriptions returns a condition if apply workers do not wait for standbys, which is PostgreSQL's default. The
 // publisher then discards rows that a failover may lose.
 func checkSubscriptions(t agent.Topology, o pgmanager.Observation) fsm.Condition {
-	if t.Group.Mode == fsm.Off || len(o.Unconfirmed) == 0 {
+	if t.Group.Mode == fsm.Off || len(o.AsyncSubscriptions) == 0 {
 		return fsm.Condition{}
 	}
-	return fsm.SubscriptionsAsync.With(strings.Join(o.Unconfirmed, ", "))
+	return fsm.SubscriptionsAsync.With(strings.Join(o.AsyncSubscriptions, ", "))
 }
 
 // memberSenders returns a row for every other member of the group.
@@ -193,7 +193,7 @@ func (ob *Observer) SummarizeWAL(ctx context.Context) (decide.WALSummary, error)
 	_, isRunning := ob.pg.Host.Postmaster.Running()
 	isStandby := ob.pg.Host.HasStandbySignal()
 	s := decide.WALSummary{
-		SystemID: wal.SystemID, Timeline: wal.History.At(wal.End), End: wal.End, LastCommit: wal.LastCommit,
+		SystemID: wal.SystemID, Timeline: wal.History.TimelineAt(wal.End), End: wal.End, LastCommit: wal.LastCommit,
 		Extent: wal.Extent, IsOlderCopy: local.IsOlderCopy,
 		IsWritable: isRunning && !isStandby, IsStandby: isStandby,
 	}

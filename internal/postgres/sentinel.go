@@ -85,9 +85,9 @@ func (s *Sentinel) dial(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	st := c.Greeting()
+	st := c.InitialStatus()
 	if s.cfg.Watchdog.Mode != "" {
-		if st, err = c.Watchdog(ctx, s.cfg.Watchdog); err != nil {
+		if st, err = c.SetWatchdog(ctx, s.cfg.Watchdog); err != nil {
 			_ = c.Close()
 			return err
 		}
@@ -221,9 +221,9 @@ func (s *Sentinel) reconnect(ctx context.Context, broken *fence.Client) (fence.S
 func translateStatus(st fence.Status, mode fence.WatchdogMode) decide.Sentinel {
 	d := decide.Sentinel{
 		Connected: true, Postmaster: st.Postmaster, Primary: st.Role == fence.RolePrimary,
-		Epoch: fsm.Epoch(st.Epoch), Adopted: st.Weak, InMaintenance: st.Free,
+		Epoch: fsm.Epoch(st.Epoch), Adopted: st.Adopted, InMaintenance: st.FencingSuspended,
 	}
-	if st.Postmaster == 0 && st.Left > 0 {
+	if st.Postmaster == 0 && st.ProcessCount > 0 {
 		d.Postmaster, d.ChildrenRemain = st.SentinelPID, true // The server counts as running while any process is left.
 	}
 	if x := st.LastExit; x != nil {
@@ -301,7 +301,7 @@ func (s *Sentinel) Promote(ctx context.Context, e fsm.Epoch) error {
 
 // RefuseEpoch implements agent.Sentinel.
 func (s *Sentinel) RefuseEpoch(ctx context.Context, e fsm.Epoch) error {
-	return s.conn().Renounce(ctx, fence.Epoch(e))
+	return s.conn().RetireEpoch(ctx, fence.Epoch(e))
 }
 
 // Adopt implements agent.Sentinel.
@@ -320,7 +320,7 @@ func (s *Sentinel) Adopt(ctx context.Context, e fsm.Epoch) error {
 
 // SuspendFencing implements agent.Sentinel.
 func (s *Sentinel) SuspendFencing(ctx context.Context) error {
-	_, err := s.conn().LetGo(ctx)
+	_, err := s.conn().SuspendFencing(ctx)
 	return err
 }
 
@@ -330,7 +330,7 @@ func (s *Sentinel) ResumeFencing(ctx context.Context, e fsm.Epoch, until lease.S
 	if !e.IsZero() {
 		d = new(s.deadline(e, until))
 	}
-	_, err := s.conn().Hold(ctx, d)
+	_, err := s.conn().ResumeFencing(ctx, d)
 	return err
 }
 

@@ -17,7 +17,7 @@ func WithRunningLocation(ctx context.Context, cfg config.Config) config.Config {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	st, err := fence.Peek(ctx, cfg.Sentinel.Socket)
-	if err != nil || st.Postmaster == 0 || st.Weak { // The location of an adopted server is read from its files.
+	if err != nil || st.Postmaster == 0 || st.Adopted { // The location of an adopted server is read from its files.
 		return cfg
 	}
 	location, err := host.ReadLocation(runDir(cfg))

@@ -72,7 +72,7 @@ func hasManualSSL(parameters map[string]string) bool {
 // ClusterParameters converts the parameters that operators have set for a node into pgmanager's type.
 func ClusterParameters(p fsm.Parameters) settings.ClusterParameters {
 	return settings.ClusterParameters{
-		Parameters: p.Values, HBA: p.HBA, Ident: p.Ident, Tried: p.OnTrial, Revision: p.Revision,
+		Parameters: p.Values, HBA: p.HBA, Ident: p.Ident, OnTrial: p.OnTrial, Revision: p.Revision,
 	}
 }
 

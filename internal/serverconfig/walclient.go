@@ -21,5 +21,5 @@ func WALClientCommand(cfg host.Config) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("find our own program: %w", err)
 	}
-	return pgconf.QuoteWord(exe) + " wal --socket " + pgconf.QuoteWord(WALSocket(cfg)), nil
+	return pgconf.QuoteCommandArg(exe) + " wal --socket " + pgconf.QuoteCommandArg(WALSocket(cfg)), nil
 }

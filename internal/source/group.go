@@ -60,7 +60,7 @@ func (g *group) chooseHistory(ctx context.Context, timeline fsm.Timeline, to Tar
 	historyMissing := g.history.Timeline > 1 && len(g.history.Entries) == 0
 	g.backups = slices.DeleteFunc(all, func(b fsm.Backup) bool {
 		late := !to.Time.IsZero() && b.Ended.After(to.Time)
-		facts := fsm.BackupFacts{Abandoned: g.history.At(b.Stop) != b.Timeline, HistoryMissing: historyMissing}
+		facts := fsm.BackupFacts{Abandoned: g.history.TimelineAt(b.Stop) != b.Timeline, HistoryMissing: historyMissing}
 		return late || facts.Check(b) != fsm.BackupUsable
 	})
 	if historyMissing {
@@ -140,7 +140,7 @@ func (g *group) searchOlderBackup(ctx context.Context, to Target) error {
 	if g.searched > 1 {
 		until = g.backups[len(g.backups)-g.searched+1].Stop
 	}
-	var marks pgconf.Marks
+	var marks pgconf.RestorePointFinder
 	for n := uint64(from.Stop) / g.size; n <= uint64(until)/g.size; n++ {
 		file, err := g.fetch(ctx, g.segment(n))
 		switch {
@@ -151,7 +151,7 @@ func (g *group) searchOlderBackup(ctx context.Context, to Target) error {
 		case err != nil:
 			return err
 		}
-		for _, m := range marks.In(file) {
+		for _, m := range marks.FindIn(file) {
 			at, ours := pointTime(m.Name)
 			if !ours || m.End <= from.Stop || m.End > until {
 				continue

@@ -43,7 +43,7 @@ func (g *group) histories(ctx context.Context, backups []fsm.Backup) (all []pgco
 		}
 	}
 	return slices.DeleteFunc(all, func(h pgconf.History) bool {
-		leadsHere := func(b fsm.Backup) bool { return h.At(b.Stop) == b.Timeline }
+		leadsHere := func(b fsm.Backup) bool { return h.TimelineAt(b.Stop) == b.Timeline }
 		return h.Timeline != first && !slices.ContainsFunc(backups, leadsHere)
 	}), nil
 }
@@ -89,7 +89,7 @@ func (g *group) describe(ctx context.Context, h pgconf.History, branches []pgcon
 			facts = append(facts, "follows a restore that stopped "+e.Reason)
 		}
 	}
-	lacks := func(h pgconf.History) bool { return h.At(newest.Stop) != newest.Timeline }
+	lacks := func(h pgconf.History) bool { return h.TimelineAt(newest.Stop) != newest.Timeline }
 	if !lacks(h) && slices.ContainsFunc(branches, lacks) {
 		facts = append(facts, "has the newest backup, of "+newest.Ended.UTC().Format(toSecond))
 	}
@@ -110,8 +110,8 @@ func (g *group) describeEnd(ctx context.Context, tl fsm.Timeline) string {
 		if err != nil {
 			break
 		}
-		var marks pgconf.Marks
-		for _, m := range slices.Backward(marks.In(file)) {
+		var marks pgconf.RestorePointFinder
+		for _, m := range slices.Backward(marks.FindIn(file)) {
 			if at, ours := pointTime(m.Name); ours {
 				return "last restore point " + at.UTC().Format(toSecond)
 			}

@@ -49,7 +49,7 @@ func (ad *Adopter) describeChanges(a Adoption) []string {
 	s := settings.FromConfig(cfg, settings.Desired{})
 	s.Major = ad.Host.Tools.Version.Major()
 	managed := s.Managed()
-	overridden := pgconf.Overridden(s.Major)
+	overridden := pgconf.SafeOverrides(s.Major)
 	reportedElsewhere := append([]string{
 		"synchronous_standby_names", "shared_preload_libraries", "primary_conninfo", "primary_slot_name",
 		"cluster_name",

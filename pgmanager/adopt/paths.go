@@ -19,7 +19,7 @@ func (ad *Adopter) adoptSocketDir(dir string) (string, error) {
 		return "", fmt.Errorf("%q is not an absolute path", dir)
 	}
 	dir = filepath.Clean(dir)
-	_, sure, err := account.Behind(dir)
+	_, sure, err := account.ResolveRootOwnedLinks(dir)
 	if err == nil && !sure {
 		err = ad.Host.Account.Do(func() (err error) {
 			dir, err = filepath.EvalSymlinks(dir)
@@ -42,7 +42,7 @@ func (ad *Adopter) checkAdoptedFile(path string) error {
 	if _, err := ad.Host.ReadConfFile(path); err != nil {
 		return fmt.Errorf("%s cannot read it: %w", ad.Host.Account.Name, err)
 	}
-	uid, err := account.Decides(path)
+	uid, err := account.ControllingUID(path)
 	if err == nil && uid != 0 && uid != ad.Host.Account.UID && os.Geteuid() == 0 {
 		err = fmt.Errorf("accounts other than root and %s can replace %s: "+
 			"to use the files anyway, name them under certificates in the configuration", ad.Host.Account.Name, path)

@@ -153,7 +153,7 @@ func (d *Dir) isUsedByServer(dir string) (used bool, err error) {
 	seen := map[string]bool{}
 	for _, e := range entries {
 		pid, err := strconv.Atoi(e.Name())
-		if err != nil || !d.Host.Account.Runs(pid) {
+		if err != nil || !d.Host.Account.OwnsProcess(pid) {
 			continue
 		}
 		cwd := filepath.Join("/proc", e.Name(), "cwd")

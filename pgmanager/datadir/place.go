@@ -21,7 +21,7 @@ type Place struct {
 func (d *Dir) Locate() (Place, error) { return locate(d.Host.Account, d.Host.DataDir) }
 
 func locate(as account.Account, dataDir string) (Place, error) {
-	dir, sure, err := account.Behind(dataDir)
+	dir, sure, err := account.ResolveRootOwnedLinks(dataDir)
 	if err == nil && !sure {
 		err = as.Do(func() error {
 			dir, err = resolveLinks(dataDir)
@@ -52,7 +52,7 @@ func (d *Dir) doBeside(p Place, f func() error) error {
 	if !p.RootControlled {
 		return d.Host.Account.Do(f)
 	}
-	return d.Host.Account.At(filepath.Dir(p.Path), f)
+	return d.Host.Account.WithDirRights(filepath.Dir(p.Path), f)
 }
 
 // CheckReplaceable returns an error if no other directory could replace the data directory. It leaves nothing behind.

@@ -10,10 +10,10 @@ import (
 
 // alarm rings at an instant of CLOCK_BOOTTIME, which counts suspend. A nil alarm never rings.
 type alarm struct {
-	fd   int
-	file *os.File // of fd
-	at   time.Duration
-	bell chan struct{}
+	fd     int
+	file   *os.File // of fd
+	expiry time.Duration
+	fired  chan struct{}
 }
 
 func newAlarm() (*alarm, error) {
@@ -21,19 +21,19 @@ func newAlarm() (*alarm, error) {
 	if err != nil {
 		return nil, fmt.Errorf("make an alarm: %w", err)
 	}
-	a := &alarm{fd: fd, file: os.NewFile(uintptr(fd), "alarm"), bell: make(chan struct{}, 1)}
-	go a.listen()
+	a := &alarm{fd: fd, file: os.NewFile(uintptr(fd), "alarm"), fired: make(chan struct{}, 1)}
+	go a.forwardExpiries()
 	return a, nil
 }
 
-func (a *alarm) listen() {
+func (a *alarm) forwardExpiries() {
 	var times [8]byte
 	for {
 		if _, err := a.file.Read(times[:]); err != nil {
 			return // closed
 		}
 		select {
-		case a.bell <- struct{}{}:
+		case a.fired <- struct{}{}:
 		default:
 		}
 	}
@@ -41,22 +41,22 @@ func (a *alarm) listen() {
 
 // set moves the alarm to at, from any other instant. One that has passed rings at once; the same again does not.
 func (a *alarm) set(at time.Duration) error {
-	if at == a.at {
+	if at == a.expiry {
 		return nil
 	}
 	spec := unix.ItimerSpec{Value: unix.NsecToTimespec(max(at, 1).Nanoseconds())} // 0 would turn it off
 	if err := unix.TimerfdSettime(a.fd, unix.TFD_TIMER_ABSTIME, &spec, nil); err != nil {
 		return fmt.Errorf("set the alarm: %w", err)
 	}
-	a.at = at
+	a.expiry = at
 	return nil
 }
 
-func (a *alarm) rings() <-chan struct{} {
+func (a *alarm) expiries() <-chan struct{} {
 	if a == nil {
 		return nil
 	}
-	return a.bell
+	return a.fired
 }
 
 func (a *alarm) close() {
@@ -65,9 +65,9 @@ func (a *alarm) close() {
 	}
 }
 
-// due is when the deadline asks for something next.
-func (s *sentinel) due(now Stamp) (at Stamp, ok bool) {
-	if end, armed := s.hardEnd(now); armed {
+// nextStopTime is when the deadline asks for something next.
+func (s *sentinel) nextStopTime(now Stamp) (at Stamp, ok bool) {
+	if end, armed := s.killDeadline(now); armed {
 		at, ok = end, true
 		if !s.fenced {
 			at = end.Add(-SoftStop)
@@ -83,9 +83,9 @@ func (s *sentinel) due(now Stamp) (at Stamp, ok bool) {
 // repeatedly sleeping for half of the rest keeps the error small.
 func (s *sentinel) nextWakeup(left time.Duration) time.Duration {
 	if s.alarm == nil {
-		return min(left, checkEvery)
+		return min(left, deadlinePoll)
 	}
-	return min(left, max(left/2, checkEvery))
+	return min(left, max(left/2, deadlinePoll))
 }
 
 // setAlarm sets the alarm that fires when the machine resumes from a suspend that outlasted a deadline. Go's timers
@@ -94,7 +94,7 @@ func (s *sentinel) setAlarm(now Stamp) {
 	if s.alarm == nil || s.phase == idle || s.phase == killing {
 		return
 	}
-	at, ok := s.due(now)
+	at, ok := s.nextStopTime(now)
 	if !ok {
 		return
 	}

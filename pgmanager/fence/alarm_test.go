@@ -11,7 +11,7 @@ func TestAlarm(t *testing.T) {
 	defer a.close()
 	rings := func(within time.Duration) bool {
 		select {
-		case <-a.rings():
+		case <-a.expiries():
 			return true
 		case <-time.After(within):
 			return false
@@ -33,7 +33,7 @@ func TestAlarm(t *testing.T) {
 		t.Error("the alarm rang without a reason")
 	}
 	var none *alarm
-	if none.rings() != nil {
+	if none.expiries() != nil {
 		t.Error("no alarm rings")
 	}
 	none.close()
@@ -51,7 +51,7 @@ func TestNextLook(t *testing.T) {
 		want time.Duration
 	}{
 		{"half the way to the soft stop", sentinel{phase: running}, true, 2 * time.Second},
-		{"no alarm", sentinel{phase: running}, false, checkEvery},
+		{"no alarm", sentinel{phase: running}, false, deadlinePoll},
 		{"half the way to the end", sentinel{phase: stopping, fenced: true}, true, 2500 * time.Millisecond},
 		{"an ordered stop comes first", sentinel{phase: stopping, fenced: true, killAt: &soon}, true, 500 * time.Millisecond},
 	}
@@ -61,15 +61,15 @@ func TestNextLook(t *testing.T) {
 		if tt.bell {
 			s.alarm = &alarm{}
 		}
-		if got, ok := s.next(now); !ok || got != tt.want {
+		if got, ok := s.sleepDuration(now); !ok || got != tt.want {
 			t.Errorf("%s: %s, %v, want %s", tt.name, got, ok, tt.want)
 		}
 	}
 	s := &sentinel{phase: running, alarm: &alarm{}}
 	s.guard.bound, s.guard.primary = lease, true
 	for _, left := range []time.Duration{1500 * time.Millisecond, 150 * time.Millisecond, 40 * time.Millisecond, 0} {
-		got, _ := s.next(now.Add(4*time.Second - left))
-		if want := min(left, max(left/2, checkEvery)); got != want {
+		got, _ := s.sleepDuration(now.Add(4*time.Second - left))
+		if want := min(left, max(left/2, deadlinePoll)); got != want {
 			t.Errorf("%s before the soft stop: look in %s, want %s", left, got, want)
 		}
 	}

@@ -16,21 +16,21 @@ import (
 // ErrClosed is returned by every call on a connection that has ended.
 var ErrClosed = errors.New("the connection to the sentinel has ended")
 
-// eventQueue is how many events wait for a slow reader; then the oldest are dropped.
-const eventQueue = 64
+// eventQueueSize is how many events wait for a slow reader; then the oldest are dropped.
+const eventQueueSize = 64
 
 // Client is the agent's connection to the sentinel. Its methods may be called by several goroutines. A refusal is an
 // *Error; every other error means that the outcome is unknown.
 type Client struct {
-	nc      net.Conn
-	version string
-	first   Status
-	events  chan Event
-	done    chan struct{}
+	nc            net.Conn
+	version       string
+	initialStatus Status
+	events        chan Event
+	done          chan struct{}
 
-	writing sync.Mutex
+	writeMu sync.Mutex
 	mu      sync.Mutex
-	id      uint64
+	lastID  uint64
 	pending map[uint64]chan Response // nil once the connection ended
 }
 
@@ -48,7 +48,7 @@ func Dial(ctx context.Context, socket string) (*Client, error) {
 		_ = c.Close()
 		return nil, fmt.Errorf("greet sentinel on %s: %w", socket, err)
 	}
-	c.version, c.first = r.Version, *r.Status
+	c.version, c.initialStatus = r.Version, *r.Status
 	return c, nil
 }
 
@@ -65,15 +65,15 @@ func Peek(ctx context.Context, socket string) (Status, error) {
 func connect(ctx context.Context, socket string) (*Client, error) {
 	var d net.Dialer
 	var nc net.Conn
-	err := account.Own(func() (err error) { // the socket is for its owner only
+	err := account.WithOwnRights(func() (err error) { // the socket is for its owner only
 		nc, err = d.DialContext(ctx, "unix", socket)
 		return err
 	})
 	if err != nil {
 		return nil, fmt.Errorf("reach sentinel: %w", err)
 	}
-	c := &Client{nc: nc, events: make(chan Event, eventQueue), done: make(chan struct{}), pending: map[uint64]chan Response{}}
-	go c.read()
+	c := &Client{nc: nc, events: make(chan Event, eventQueueSize), done: make(chan struct{}), pending: map[uint64]chan Response{}}
+	go c.readLoop()
 	return c, nil
 }
 
@@ -81,10 +81,10 @@ func connect(ctx context.Context, socket string) (*Client, error) {
 func (c *Client) Version() string { return c.version }
 
 // Instance returns the random number that the sentinel drew when it started; leases belong to it.
-func (c *Client) Instance() string { return c.first.Instance }
+func (c *Client) Instance() string { return c.initialStatus.Instance }
 
-// Greeting returns the status at the time of Dial.
-func (c *Client) Greeting() Status { return c.first }
+// InitialStatus returns the status at the time of Dial.
+func (c *Client) InitialStatus() Status { return c.initialStatus }
 
 // Events delivers what the sentinel pushes. The channel ends with event Closed; it keeps the newest 64 for a reader
 // that is late.
@@ -99,77 +99,79 @@ func (c *Client) Close() error {
 
 // Status asks for the present status.
 func (c *Client) Status(ctx context.Context) (Status, error) {
-	return c.status(ctx, Request{Op: OpStatus})
+	return c.callForStatus(ctx, Request{Op: OpStatus})
 }
 
 // Ping returns nil if the loop that fences is alive.
-func (c *Client) Ping(ctx context.Context) error { return c.plain(ctx, Request{Op: OpPing}) }
+func (c *Client) Ping(ctx context.Context) error {
+	return c.callWithoutStatus(ctx, Request{Op: OpPing})
+}
 
 // SetDeadline moves the end of the lease.
 func (c *Client) SetDeadline(ctx context.Context, d Deadline) error {
-	return c.plain(ctx, Request{Op: OpDeadline, Deadline: &d})
+	return c.callWithoutStatus(ctx, Request{Op: OpDeadline, Deadline: &d})
 }
 
 // Start starts PostgreSQL as standby. It returns once the process exists.
 func (c *Client) Start(ctx context.Context, r StartRequest) (Status, error) {
-	return c.status(ctx, Request{Op: OpStart, Start: &r})
+	return c.callForStatus(ctx, Request{Op: OpStart, Start: &r})
 }
 
 // Promote orders the promotion under epoch e and returns at once; event RoleChange tells that the server left recovery.
 // It may be repeated.
 func (c *Client) Promote(ctx context.Context, e Epoch) (Status, error) {
-	return c.status(ctx, Request{Op: OpPromote, Epoch: &e})
+	return c.callForStatus(ctx, Request{Op: OpPromote, Epoch: &e})
 }
 
 // Stop stops PostgreSQL and returns when no process is left. If ctx ends earlier, the stop goes on.
 func (c *Client) Stop(ctx context.Context, r StopRequest) (Status, error) {
-	return c.status(ctx, Request{Op: OpStop, Stop: &r})
+	return c.callForStatus(ctx, Request{Op: OpStop, Stop: &r})
 }
 
 // Kill kills PostgreSQL and returns when no process is left. If ctx ends earlier, the kill goes on.
 func (c *Client) Kill(ctx context.Context) (Status, error) {
-	return c.status(ctx, Request{Op: OpKill})
+	return c.callForStatus(ctx, Request{Op: OpKill})
 }
 
 // Adopt puts a running server under watch.
 func (c *Client) Adopt(ctx context.Context, r AdoptRequest) (Status, error) {
-	return c.status(ctx, Request{Op: OpAdopt, Adopt: &r})
+	return c.callForStatus(ctx, Request{Op: OpAdopt, Adopt: &r})
 }
 
-// Watchdog sets the watchdog for the promotions to come.
-func (c *Client) Watchdog(ctx context.Context, r WatchdogRequest) (Status, error) {
-	return c.status(ctx, Request{Op: OpWatchdog, Watchdog: &r})
+// SetWatchdog sets the watchdog for the promotions to come.
+func (c *Client) SetWatchdog(ctx context.Context, r WatchdogRequest) (Status, error) {
+	return c.callForStatus(ctx, Request{Op: OpWatchdog, Watchdog: &r})
 }
 
-// Renounce makes sure that epoch e is never promoted here, so that its lease may be given back while a standby runs.
-func (c *Client) Renounce(ctx context.Context, e Epoch) error {
-	_, err := c.status(ctx, Request{Op: OpRenounce, Epoch: &e})
+// RetireEpoch makes sure that epoch e is never promoted here, so that its lease may be given back while a standby runs.
+func (c *Client) RetireEpoch(ctx context.Context, e Epoch) error {
+	_, err := c.callForStatus(ctx, Request{Op: OpRetireEpoch, Epoch: &e})
 	return err
 }
 
-// LetGo leaves the server alone, whatever it does, until Hold.
-func (c *Client) LetGo(ctx context.Context) (Status, error) {
-	return c.status(ctx, Request{Op: OpLetGo})
+// SuspendFencing leaves the server alone, whatever it does, until Hold.
+func (c *Client) SuspendFencing(ctx context.Context) (Status, error) {
+	return c.callForStatus(ctx, Request{Op: OpSuspendFencing})
 }
 
-// Hold ends that: a primary goes on under d. nil: one that is writable ends at once.
-func (c *Client) Hold(ctx context.Context, d *Deadline) (Status, error) {
-	return c.status(ctx, Request{Op: OpHold, Deadline: d})
+// ResumeFencing ends that: a primary goes on under d. nil: one that is writable ends at once.
+func (c *Client) ResumeFencing(ctx context.Context, d *Deadline) (Status, error) {
+	return c.callForStatus(ctx, Request{Op: OpResumeFencing, Deadline: d})
 }
 
 // Shutdown ends the sentinel, which refuses while a process of PostgreSQL is left.
 func (c *Client) Shutdown(ctx context.Context) error {
-	return c.plain(ctx, Request{Op: OpShutdown})
+	return c.callWithoutStatus(ctx, Request{Op: OpShutdown})
 }
 
-func (c *Client) plain(ctx context.Context, r Request) error {
+func (c *Client) callWithoutStatus(ctx context.Context, r Request) error {
 	if _, err := c.call(ctx, r); err != nil {
 		return fmt.Errorf("sentinel %s: %w", r.Op, err)
 	}
 	return nil
 }
 
-func (c *Client) status(ctx context.Context, r Request) (Status, error) {
+func (c *Client) callForStatus(ctx context.Context, r Request) (Status, error) {
 	resp, err := c.call(ctx, r)
 	if err == nil && resp.Status == nil {
 		err = errors.New("its answer has no status")
@@ -188,8 +190,8 @@ func (c *Client) call(ctx context.Context, r Request) (Response, error) {
 		c.mu.Unlock()
 		return Response{}, ErrClosed
 	}
-	c.id++
-	r.ID = c.id
+	c.lastID++
+	r.ID = c.lastID
 	c.pending[r.ID] = answer
 	c.mu.Unlock()
 	defer func() {
@@ -229,9 +231,9 @@ func (c *Client) write(r Request) error {
 	if err != nil {
 		return err
 	}
-	c.writing.Lock()
-	defer c.writing.Unlock()
-	err = c.nc.SetWriteDeadline(time.Now().Add(writeWithin))
+	c.writeMu.Lock()
+	defer c.writeMu.Unlock()
+	err = c.nc.SetWriteDeadline(time.Now().Add(writeTimeout))
 	if err == nil {
 		_, err = c.nc.Write(b)
 	}
@@ -242,7 +244,7 @@ func (c *Client) write(r Request) error {
 	return nil
 }
 
-func (c *Client) read() {
+func (c *Client) readLoop() {
 	sc := bufio.NewScanner(c.nc)
 	sc.Buffer(make([]byte, 0, 1024), MaxLine)
 	for sc.Scan() {
@@ -252,7 +254,7 @@ func (c *Client) read() {
 			break
 		}
 		if e.Kind != "" {
-			c.push(e)
+			c.queueEvent(e)
 			continue
 		}
 		c.mu.Lock()
@@ -272,12 +274,12 @@ func (c *Client) read() {
 	if err := sc.Err(); err != nil {
 		reason = err.Error()
 	}
-	c.push(Event{Kind: Closed, Reason: reason})
+	c.queueEvent(Event{Kind: Closed, Reason: reason})
 	close(c.events)
 }
 
-// push drops the oldest event when nobody reads. Only read calls it.
-func (c *Client) push(e Event) {
+// queueEvent drops the oldest event when nobody reads. Only read calls it.
+func (c *Client) queueEvent(e Event) {
 	for {
 		select {
 		case c.events <- e:

@@ -17,10 +17,10 @@ type Stamp struct {
 
 // Clock reads both clocks. A clock that cannot be read is at its end, so that every deadline has passed.
 func Clock() Stamp {
-	return Stamp{Raw: read(unix.CLOCK_MONOTONIC_RAW), Boot: read(unix.CLOCK_BOOTTIME)}
+	return Stamp{Raw: readClock(unix.CLOCK_MONOTONIC_RAW), Boot: readClock(unix.CLOCK_BOOTTIME)}
 }
 
-func read(clock int32) time.Duration {
+func readClock(clock int32) time.Duration {
 	var ts unix.Timespec
 	if err := unix.ClockGettime(clock, &ts); err != nil {
 		return math.MaxInt64

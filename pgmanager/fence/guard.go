@@ -8,17 +8,17 @@ const SoftStop = time.Second
 
 // guard knows what the server's right to write rests on. It is plain data and reads no clock.
 type guard struct {
-	instance string
-	latest   Deadline // newest accepted, whatever epoch
-	bound    Deadline // that of the epoch the running server was promoted under, or adopted with; zero: none
-	promoted Epoch    // highest epoch that a promotion was ordered for
-	primary  bool     // standby.signal is missing; stays until the server is gone
-	grace    *Stamp   // an adopted primary may wait until then for its first deadline
-	free     bool     // people work on the server: nothing ends it
+	instance  string
+	latest    Deadline // newest accepted, whatever epoch
+	bound     Deadline // that of the epoch the running server was promoted under, or adopted with; zero: none
+	promoted  Epoch    // highest epoch that a promotion was ordered for
+	primary   bool     // standby.signal is missing; stays until the server is gone
+	graceEnd  *Stamp   // an adopted primary may wait until then for its first deadline
+	suspended bool     // people work on the server: nothing ends it
 }
 
-// accept takes a deadline in, if it is for this sentinel and not older than what is known.
-func (g *guard) accept(d Deadline, now Stamp) error {
+// acceptDeadline takes a deadline in, if it is for this sentinel and not older than what is known.
+func (g *guard) acceptDeadline(d Deadline, now Stamp) error {
 	switch {
 	case d.Instance != g.instance:
 		return refuse(ErrInstance, "the deadline is for sentinel instance %s, this is %s: ask for a new grant",
@@ -34,15 +34,15 @@ func (g *guard) accept(d Deadline, now Stamp) error {
 	switch {
 	case g.bound.Epoch == d.Epoch:
 		g.bound = d
-	case g.grace != nil && g.grace.Until(now) > 0 && !d.Passed(now) && g.promoted.Less(d.Epoch):
-		g.bound, g.grace, g.promoted = d, nil, d.Epoch
+	case g.graceEnd != nil && g.graceEnd.Until(now) > 0 && !d.Passed(now) && g.promoted.Less(d.Epoch):
+		g.bound, g.graceEnd, g.promoted = d, nil, d.Epoch
 	}
 	return nil
 }
 
-// bind ties the running standby to epoch e, so that the server must end with that lease. again is true if it was
+// bindToEpoch ties the running standby to epoch e, so that the server must end with that lease. again is true if it was
 // already tied to e.
-func (g *guard) bind(e Epoch, now Stamp) (again bool, err error) {
+func (g *guard) bindToEpoch(e Epoch, now Stamp) (again bool, err error) {
 	switch {
 	case e.IsZero():
 		return false, refuse(ErrInvalid, "promote names no epoch")
@@ -63,8 +63,8 @@ func (g *guard) bind(e Epoch, now Stamp) (again bool, err error) {
 	return false, nil
 }
 
-// renounce makes sure that e is never promoted here: the agent that asks for this gives its lease back.
-func (g *guard) renounce(e Epoch) error {
+// retireEpoch makes sure that e is never promoted here: the agent that asks for this gives its lease back.
+func (g *guard) retireEpoch(e Epoch) error {
 	if g.bound.Epoch == e && !e.IsZero() {
 		return refuse(ErrEpoch, "the server runs under epoch %s: stop it first", e)
 	}
@@ -80,7 +80,7 @@ func (g *guard) adopt(primary bool, e *Epoch, grace time.Duration, now Stamp) er
 	g.primary = primary
 	switch {
 	case !primary:
-	case g.free:
+	case g.suspended:
 		if e != nil {
 			g.bound = Deadline{Instance: g.instance, Epoch: *e}
 		}
@@ -88,7 +88,7 @@ func (g *guard) adopt(primary bool, e *Epoch, grace time.Duration, now Stamp) er
 		g.bound, g.promoted = g.latest, g.latest.Epoch
 	case grace > 0:
 		end := now.Add(grace)
-		g.grace = &end
+		g.graceEnd = &end
 	default:
 		g.primary = false
 		return refuse(ErrDeadline, "the server to adopt is a primary and there is neither a deadline nor a grace")
@@ -96,11 +96,11 @@ func (g *guard) adopt(primary bool, e *Epoch, grace time.Duration, now Stamp) er
 	return nil
 }
 
-// letGo takes the deadline off.
-func (g *guard) letGo() { g.free, g.grace = true, nil }
+// suspendFencing takes the deadline off.
+func (g *guard) suspendFencing() { g.suspended, g.graceEnd = true, nil }
 
-// hold ends that. A server that is primary goes on under d; without one it must be gone now.
-func (g *guard) hold(d *Deadline, now Stamp) error {
+// resumeFencing ends that. A server that is primary goes on under d; without one it must be gone now.
+func (g *guard) resumeFencing(d *Deadline, now Stamp) error {
 	if d != nil {
 		switch {
 		case d.Passed(now):
@@ -109,39 +109,39 @@ func (g *guard) hold(d *Deadline, now Stamp) error {
 			return refuse(ErrEpoch, "hold: the server runs under epoch %s, not %s: stop it first", g.bound.Epoch,
 				d.Epoch)
 		}
-		if err := g.accept(*d, now); err != nil {
+		if err := g.acceptDeadline(*d, now); err != nil {
 			return err
 		}
-		if g.free && g.primary {
+		if g.suspended && g.primary {
 			g.bound = g.latest
 			if g.promoted.Less(d.Epoch) {
 				g.promoted = d.Epoch
 			}
 		}
 	}
-	g.free = false
+	g.suspended = false
 	return nil
 }
 
-// release forgets the server, since it is gone. Epochs it used stay used.
-func (g *guard) release() { g.bound, g.primary, g.grace = Deadline{}, false, nil }
+// forgetServer forgets the server, since it is gone. Epochs it used stay used.
+func (g *guard) forgetServer() { g.bound, g.primary, g.graceEnd = Deadline{}, false, nil }
 
-// end returns when the server must be gone; armed is false when it is a plain standby, which has no deadline.
-func (g *guard) end(now Stamp) (end Stamp, armed bool) {
+// stopDeadline returns when the server must be gone; armed is false when it is a plain standby, which has no deadline.
+func (g *guard) stopDeadline(now Stamp) (end Stamp, armed bool) {
 	switch {
-	case g.free:
+	case g.suspended:
 	case !g.bound.Epoch.IsZero():
 		return g.bound.Stamp(), true
-	case g.grace != nil:
-		return g.grace.Add(SoftStop), true // the grace ends where the fence begins
+	case g.graceEnd != nil:
+		return g.graceEnd.Add(SoftStop), true // the grace ends where the fence begins
 	case g.primary:
 		return now, true
 	}
 	return Stamp{}, false
 }
 
-// shown is the deadline for Status: the one that binds the server, else the newest.
-func (g *guard) shown() *Deadline {
+// reportedDeadline is the deadline for Status: the one that binds the server, else the newest.
+func (g *guard) reportedDeadline() *Deadline {
 	d := g.latest
 	if !g.bound.Epoch.IsZero() {
 		d = g.bound

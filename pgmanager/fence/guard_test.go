@@ -67,8 +67,8 @@ func TestAccept(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			g := guard{instance: "me"}
-			must(t, g.accept(known, at(0)))
-			err := g.accept(c.d, at(0))
+			must(t, g.acceptDeadline(known, at(0)))
+			err := g.acceptDeadline(c.d, at(0))
 			if c.code == "" {
 				must(t, err)
 				if g.latest != c.d {
@@ -101,21 +101,21 @@ func TestBind(t *testing.T) {
 		{name: "passed", known: lease(e1, 10), epoch: e1, now: 10, code: ErrDeadline},
 		{name: "in the soft stop", known: lease(e1, 10), epoch: e1, now: 9, code: ErrDeadline},
 		{name: "promoted by another hand", known: lease(e1, 10), epoch: e1, setup: func(g *guard) { g.primary = true }, code: ErrEpoch},
-		{name: "epoch used before", known: lease(e1, 10), epoch: e1, setup: func(g *guard) { _, _ = g.bind(e1, at(0)); g.release() }, code: ErrEpoch},
+		{name: "epoch used before", known: lease(e1, 10), epoch: e1, setup: func(g *guard) { _, _ = g.bindToEpoch(e1, at(0)); g.forgetServer() }, code: ErrEpoch},
 		{
 			name: "runs under another epoch", known: lease(e1, 10), epoch: e2,
-			setup: func(g *guard) { _, _ = g.bind(e1, at(0)); _ = g.accept(lease(e2, 20), at(0)) }, code: ErrEpoch,
+			setup: func(g *guard) { _, _ = g.bindToEpoch(e1, at(0)); _ = g.acceptDeadline(lease(e2, 20), at(0)) }, code: ErrEpoch,
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			g := guard{instance: "me"}
 			if !c.known.Epoch.IsZero() {
-				must(t, g.accept(c.known, at(0)))
+				must(t, g.acceptDeadline(c.known, at(0)))
 			}
 			if c.setup != nil {
 				c.setup(&g)
 			}
-			again, err := g.bind(c.epoch, at(c.now))
+			again, err := g.bindToEpoch(c.epoch, at(c.now))
 			if c.code != "" {
 				wantCode(t, err, c.code)
 				return
@@ -124,7 +124,7 @@ func TestBind(t *testing.T) {
 			if again {
 				t.Error("the first promotion counts as a repetition")
 			}
-			if again, err = g.bind(c.epoch, at(c.now)); err != nil || !again {
+			if again, err = g.bindToEpoch(c.epoch, at(c.now)); err != nil || !again {
 				t.Errorf("repeated: %v, %v", again, err)
 			}
 		})
@@ -132,7 +132,7 @@ func TestBind(t *testing.T) {
 }
 
 func TestEnd(t *testing.T) {
-	bound := func(g *guard) { _ = g.accept(lease(e1, 10), at(0)); _, _ = g.bind(e1, at(0)) }
+	bound := func(g *guard) { _ = g.acceptDeadline(lease(e1, 10), at(0)); _, _ = g.bindToEpoch(e1, at(0)) }
 	for _, c := range []struct {
 		name  string
 		setup func(*guard)
@@ -140,39 +140,43 @@ func TestEnd(t *testing.T) {
 		armed bool
 	}{
 		{"plain standby", func(*guard) {}, Stamp{}, false},
-		{"standby with a lease", func(g *guard) { _ = g.accept(lease(e1, 10), at(0)) }, Stamp{}, false},
+		{"standby with a lease", func(g *guard) { _ = g.acceptDeadline(lease(e1, 10), at(0)) }, Stamp{}, false},
 		{"promotion ordered", bound, at(10), true},
-		{"renewed", func(g *guard) { bound(g); _ = g.accept(lease(e1, 12), at(0)) }, at(12), true},
-		{"later epoch does not extend", func(g *guard) { bound(g); _ = g.accept(lease(e2, 99), at(0)) }, at(10), true},
+		{"renewed", func(g *guard) { bound(g); _ = g.acceptDeadline(lease(e1, 12), at(0)) }, at(12), true},
+		{"later epoch does not extend", func(g *guard) { bound(g); _ = g.acceptDeadline(lease(e2, 99), at(0)) }, at(10), true},
 		{"hand-made primary", func(g *guard) { g.primary = true }, at(5), true},
-		{"hand-made primary with a lease", func(g *guard) { _ = g.accept(lease(e1, 10), at(0)); g.primary = true }, at(5), true},
+		{"hand-made primary with a lease", func(g *guard) { _ = g.acceptDeadline(lease(e1, 10), at(0)); g.primary = true }, at(5), true},
 		{"adopted standby", func(g *guard) { _ = g.adopt(false, nil, 0, at(0)) }, Stamp{}, false},
 		{"adopted primary in its grace", func(g *guard) { _ = g.adopt(true, nil, 6*time.Second, at(0)) }, at(6).Add(SoftStop), true},
 		{"adopted primary with its first deadline", func(g *guard) {
 			_ = g.adopt(true, nil, 6*time.Second, at(0))
-			_ = g.accept(lease(e1, 10), at(5))
+			_ = g.acceptDeadline(lease(e1, 10), at(5))
 		}, at(10), true},
 		{"adopted primary, deadline after the grace", func(g *guard) {
 			_ = g.adopt(true, nil, 6*time.Second, at(0))
-			_ = g.accept(lease(e1, 10), at(6))
+			_ = g.acceptDeadline(lease(e1, 10), at(6))
 		}, at(6).Add(SoftStop), true},
 		{"adopted primary under the known deadline", func(g *guard) {
-			_ = g.accept(lease(e1, 10), at(0))
+			_ = g.acceptDeadline(lease(e1, 10), at(0))
 			_ = g.adopt(true, nil, 0, at(0))
 		}, at(10), true},
-		{"let go", func(g *guard) { bound(g); g.letGo() }, Stamp{}, false},
-		{"let go, adopted", func(g *guard) { g.letGo(); _ = g.adopt(true, &e1, 0, at(0)) }, Stamp{}, false},
-		{"let go and held", func(g *guard) { bound(g); g.letGo(); _ = g.hold(new(lease(e1, 30)), at(20)) }, at(30), true},
-		{"adopted while let go, and held", func(g *guard) { g.letGo(); _ = g.adopt(true, &e1, 0, at(0)); _ = g.hold(new(lease(e1, 30)), at(20)) }, at(30), true},
-		{"held under another epoch", func(g *guard) { bound(g); g.letGo(); _ = g.hold(new(lease(e2, 30)), at(20)) }, Stamp{}, false},
-		{"hand-made primary, held without a deadline", func(g *guard) { g.letGo(); g.primary = true; _ = g.hold(nil, at(0)) }, at(5), true},
-		{"standby, held without a deadline", func(g *guard) { g.letGo(); _ = g.hold(nil, at(0)) }, Stamp{}, false},
-		{"gone", func(g *guard) { bound(g); g.primary = true; g.release() }, Stamp{}, false},
+		{"let go", func(g *guard) { bound(g); g.suspendFencing() }, Stamp{}, false},
+		{"let go, adopted", func(g *guard) { g.suspendFencing(); _ = g.adopt(true, &e1, 0, at(0)) }, Stamp{}, false},
+		{"let go and held", func(g *guard) { bound(g); g.suspendFencing(); _ = g.resumeFencing(new(lease(e1, 30)), at(20)) }, at(30), true},
+		{"adopted while let go, and held", func(g *guard) {
+			g.suspendFencing()
+			_ = g.adopt(true, &e1, 0, at(0))
+			_ = g.resumeFencing(new(lease(e1, 30)), at(20))
+		}, at(30), true},
+		{"held under another epoch", func(g *guard) { bound(g); g.suspendFencing(); _ = g.resumeFencing(new(lease(e2, 30)), at(20)) }, Stamp{}, false},
+		{"hand-made primary, held without a deadline", func(g *guard) { g.suspendFencing(); g.primary = true; _ = g.resumeFencing(nil, at(0)) }, at(5), true},
+		{"standby, held without a deadline", func(g *guard) { g.suspendFencing(); _ = g.resumeFencing(nil, at(0)) }, Stamp{}, false},
+		{"gone", func(g *guard) { bound(g); g.primary = true; g.forgetServer() }, Stamp{}, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			g := guard{instance: "me"}
 			c.setup(&g)
-			if end, armed := g.end(at(5)); end != c.end || armed != c.armed {
+			if end, armed := g.stopDeadline(at(5)); end != c.end || armed != c.armed {
 				t.Errorf("got %v %v, want %v %v", end, armed, c.end, c.armed)
 			}
 		})
@@ -182,7 +186,7 @@ func TestEnd(t *testing.T) {
 func TestAdoptPrimaryNeedsDeadlineOrGrace(t *testing.T) {
 	g := guard{instance: "me"}
 	wantCode(t, g.adopt(true, nil, 0, at(0)), ErrDeadline)
-	if _, armed := g.end(at(0)); armed {
+	if _, armed := g.stopDeadline(at(0)); armed {
 		t.Error("a refused adoption left something to fence")
 	}
 }
@@ -204,7 +208,7 @@ func TestGuardProperties(t *testing.T) {
 				d := NewDeadline(rapid.SampledFrom([]string{"me", "me", "me", "other"}).Draw(t, "instance"), epoch.Draw(t, "epoch"),
 					now.Add(time.Duration(rapid.IntRange(-2, 8).Draw(t, "seconds"))*time.Second))
 				d.Boot += time.Duration(rapid.IntRange(-1, 1).Draw(t, "skew")) * time.Second
-				if g.accept(d, now) == nil {
+				if g.acceptDeadline(d, now) == nil {
 					accepted[d.Epoch] = d
 					if d.Instance != "me" || d.Epoch.Less(before.latest.Epoch) {
 						t.Fatalf("accepted %v after %v", d, before.latest)
@@ -214,7 +218,7 @@ func TestGuardProperties(t *testing.T) {
 				}
 			case "bind":
 				e := epoch.Draw(t, "epoch")
-				again, err := g.bind(e, now)
+				again, err := g.bindToEpoch(e, now)
 				if err == nil && !again {
 					if used[e] || accepted[e] != before.latest || accepted[e].Left(now) <= SoftStop || before.primary {
 						t.Fatalf("promoted under %v at %v: used %v, known %v, primary %v", e, now, used[e], before.latest, before.primary)
@@ -222,27 +226,27 @@ func TestGuardProperties(t *testing.T) {
 					used[e] = true
 				}
 			case "let go":
-				g.letGo()
+				g.suspendFencing()
 			case "hold":
-				if g.free {
+				if g.suspended {
 					d := NewDeadline("me", epoch.Draw(t, "epoch"), now.Add(3*time.Second))
-					if g.hold(&d, now) == nil {
+					if g.resumeFencing(&d, now) == nil {
 						accepted[d.Epoch], used[d.Epoch] = d, used[d.Epoch] || g.primary
 					}
 				}
 			case "role":
 				g.primary = true
 			case "release":
-				g.release()
+				g.forgetServer()
 			case "pass":
 				now = now.Add(time.Duration(rapid.IntRange(0, 3).Draw(t, "seconds")) * time.Second)
 			}
-			end, armed := g.end(now)
+			end, armed := g.stopDeadline(now)
 			bound := g.bound.Epoch
 			switch {
-			case g.free && armed:
+			case g.suspended && armed:
 				t.Fatal("a server that people work on has a deadline")
-			case g.free:
+			case g.suspended:
 			case !bound.IsZero() && (!armed || end != accepted[bound].Stamp()):
 				t.Fatalf("bound to %v until %v, but its last deadline is %v", bound, end, accepted[bound])
 			case bound.IsZero() && g.primary && (!armed || end.Until(now) > 0):

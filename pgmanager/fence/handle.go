@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// handle answers one request of the loop.
-func (s *sentinel) handle(in incoming) {
+// handleRequest answers one request of the loop.
+func (s *sentinel) handleRequest(in incoming) {
 	if in.ended {
 		if s.agent == in.c {
 			s.agent = nil
@@ -28,14 +28,14 @@ func (s *sentinel) handle(in incoming) {
 	}
 	switch r.Op {
 	case OpHello:
-		s.hello(in)
+		s.handleHello(in)
 	case OpPing:
 		in.c.send(Response{ID: r.ID})
 	case OpStatus:
 		st := s.status()
 		s.reply(in, &st, nil)
 	case OpDeadline:
-		s.reply(in, nil, s.deadline(r.Deadline))
+		s.reply(in, nil, s.setDeadline(r.Deadline))
 	case OpStart:
 		s.replyStatus(in, s.start(r.Start))
 	case OpPromote:
@@ -43,18 +43,18 @@ func (s *sentinel) handle(in incoming) {
 	case OpAdopt:
 		s.replyStatus(in, s.adopt(r.Adopt))
 	case OpStop:
-		s.replyGone(in, s.requestStop(r.Stop))
+		s.replyAfterExit(in, s.requestStop(r.Stop))
 	case OpKill:
-		s.replyGone(in, s.requestKill())
+		s.replyAfterExit(in, s.requestKill())
 	case OpWatchdog:
 		s.replyStatus(in, s.setWatchdog(r.Watchdog))
-	case OpRenounce:
-		s.replyStatus(in, s.renounce(r.Epoch))
-	case OpLetGo:
-		s.letGo()
+	case OpRetireEpoch:
+		s.replyStatus(in, s.retireEpoch(r.Epoch))
+	case OpSuspendFencing:
+		s.suspendFencing()
 		s.replyStatus(in, nil)
-	case OpHold:
-		s.replyStatus(in, s.hold(r.Deadline))
+	case OpResumeFencing:
+		s.replyStatus(in, s.resumeFencing(r.Deadline))
 	case OpShutdown:
 		s.reply(in, nil, s.shutdown())
 	default:
@@ -80,8 +80,8 @@ func (s *sentinel) replyStatus(in incoming, err error) {
 	s.reply(in, &st, err)
 }
 
-// replyGone answers when no process is left.
-func (s *sentinel) replyGone(in incoming, err error) {
+// replyAfterExit answers when no process is left.
+func (s *sentinel) replyAfterExit(in incoming, err error) {
 	if err != nil || s.phase == idle {
 		s.replyStatus(in, err)
 		return
@@ -89,11 +89,11 @@ func (s *sentinel) replyGone(in incoming, err error) {
 	s.waiters = append(s.waiters, waiter{c: in.c, id: in.req.ID})
 }
 
-// hello makes the connection the agent's; the one before is closed.
-func (s *sentinel) hello(in incoming) {
+// handleHello makes the connection the agent's; the one before is closed.
+func (s *sentinel) handleHello(in incoming) {
 	if s.agent != nil && s.agent != in.c {
 		s.agent.send(Event{Kind: Superseded, Reason: "another agent connected"})
-		s.agent.shut()
+		s.agent.closeAfterFlush()
 	}
 	s.agent = in.c
 	s.log.Info("agent connected")
@@ -101,7 +101,7 @@ func (s *sentinel) hello(in incoming) {
 	in.c.send(Response{ID: in.req.ID, Version: s.cfg.Version, Status: &st})
 }
 
-func (s *sentinel) emit(k Kind, reason string) {
+func (s *sentinel) sendEvent(k Kind, reason string) {
 	if s.agent == nil {
 		return
 	}
@@ -112,8 +112,8 @@ func (s *sentinel) emit(k Kind, reason string) {
 func (s *sentinel) status() Status {
 	st := Status{
 		Instance: s.guard.instance, SentinelPID: os.Getpid(), Role: RoleNone, Epoch: s.guard.bound.Epoch,
-		Deadline: s.guard.shown(), LastExit: s.last,
-		Watchdog: s.dog.status(Clock()), Free: s.guard.free,
+		Deadline: s.guard.reportedDeadline(), LastExit: s.lastExit,
+		Watchdog: s.watchdog.status(Clock()), FencingSuspended: s.guard.suspended,
 	}
 	if s.pm == nil {
 		return st
@@ -122,16 +122,16 @@ func (s *sentinel) status() Status {
 	if s.guard.primary {
 		st.Role = RolePrimary
 	}
-	st.StartedAt, st.Weak, st.Left = s.pm.started.UTC(), s.pm.adopted(), 1
+	st.StartedAt, st.Adopted, st.ProcessCount = s.pm.started.UTC(), s.pm.adopted(), 1
 	if s.exit == nil {
 		st.Postmaster = s.pm.pid
-		st.Left += children(s.pm.pid)
+		st.ProcessCount += countChildren(s.pm.pid)
 	}
 	return st
 }
 
-// children counts the children of a single-threaded process in one read; 0 where the kernel does not tell.
-func children(pid int) int {
+// countChildren counts the children of a single-threaded process in one read; 0 where the kernel does not tell.
+func countChildren(pid int) int {
 	b, err := os.ReadFile(procPath(pid, filepath.Join("task", strconv.Itoa(pid), "children")))
 	if err != nil {
 		return 0
@@ -139,11 +139,11 @@ func children(pid int) int {
 	return len(strings.Fields(string(b)))
 }
 
-func (s *sentinel) deadline(d *Deadline) error {
+func (s *sentinel) setDeadline(d *Deadline) error {
 	if d == nil {
 		return refuse(ErrInvalid, "deadline: nothing in it")
 	}
-	return s.guard.accept(*d, Clock())
+	return s.guard.acceptDeadline(*d, Clock())
 }
 
 func (s *sentinel) start(r *StartRequest) error {
@@ -157,15 +157,15 @@ func (s *sentinel) start(r *StartRequest) error {
 	if err != nil {
 		return err
 	}
-	s.take(pm)
+	s.beginSupervising(pm)
 	s.log.Info("server started as standby", "postmaster", pm.pid, "dir", pm.dir)
 	return nil
 }
 
-// take begins to watch a server.
-func (s *sentinel) take(pm *postmaster) {
-	s.pm, s.phase, s.childless, s.ordered = pm, running, false, false
-	s.roleAt = Clock().Add(rolePolling)
+// beginSupervising begins to watch a server.
+func (s *sentinel) beginSupervising(pm *postmaster) {
+	s.pm, s.phase, s.childless, s.promotionSignalled = pm, running, false, false
+	s.nextRoleCheck = Clock().Add(rolePoll)
 }
 
 func (s *sentinel) adopt(r *AdoptRequest) error {
@@ -184,12 +184,12 @@ func (s *sentinel) adopt(r *AdoptRequest) error {
 		return err
 	}
 	if err := s.armWatchdog(); err != nil {
-		s.guard.release()
+		s.guard.forgetServer()
 		_ = unix.Close(pm.pidfd)
 		return err
 	}
-	pm.watch()
-	s.take(pm)
+	pm.watchForExit()
+	s.beginSupervising(pm)
 	s.log.Info("server adopted", "postmaster", pm.pid, "dir", pm.dir, "primary", s.guard.primary)
 	return nil
 }
@@ -206,65 +206,65 @@ func (s *sentinel) promote(e *Epoch) error {
 	if !s.guard.primary && !isStandby(s.pm.as, s.pm.dir) {
 		s.guard.primary = true // promoted by another hand since the last look
 	}
-	again, err := s.guard.bind(*e, Clock())
+	again, err := s.guard.bindToEpoch(*e, Clock())
 	if err != nil || s.guard.primary {
 		return err
 	}
 	if err := s.armWatchdog(); err != nil {
 		if !again { // one that is under way comes about all the same
-			s.guard.release()
+			s.guard.forgetServer()
 		}
 		return err
 	}
 	if !again {
 		s.log.Info("promotion ordered", "postmaster", s.pm.pid, "epoch", e.String())
 	}
-	s.ordered, s.roleAt = false, Clock()
+	s.promotionSignalled, s.nextRoleCheck = false, Clock()
 	return nil
 }
 
 // armWatchdog opens the watchdog for a server that has a deadline.
 func (s *sentinel) armWatchdog() error {
 	now := Clock()
-	end, armed := s.guard.end(now)
+	end, armed := s.guard.stopDeadline(now)
 	if !armed {
 		return nil
 	}
-	return s.dog.arm(now, end)
+	return s.watchdog.arm(now, end)
 }
 
 func (s *sentinel) setWatchdog(r *WatchdogRequest) error {
 	if r == nil || !filepath.IsAbs(r.Device) || (r.Mode != WatchdogOff && r.Mode != WatchdogAutomatic && r.Mode != WatchdogRequired) {
 		return refuse(ErrInvalid, "watchdog needs mode off, automatic or required and the absolute path of the device")
 	}
-	if s.dog.dev == nil {
-		s.dog.problem = "" // told anew: tried anew
+	if s.watchdog.dev == nil {
+		s.watchdog.problem = "" // told anew: tried anew
 	}
-	s.dog.WatchdogRequest = *r
+	s.watchdog.WatchdogRequest = *r
 	return nil
 }
 
-func (s *sentinel) renounce(e *Epoch) error {
+func (s *sentinel) retireEpoch(e *Epoch) error {
 	if e == nil {
 		return refuse(ErrInvalid, "renounce: no epoch in it")
 	}
-	return s.guard.renounce(*e)
+	return s.guard.retireEpoch(*e)
 }
 
-func (s *sentinel) letGo() {
-	if !s.guard.free {
+func (s *sentinel) suspendFencing() {
+	if !s.guard.suspended {
 		s.log.Info("the server is left alone from here on")
 	}
-	s.guard.letGo()
-	s.dog.disarm(Clock())
+	s.guard.suspendFencing()
+	s.watchdog.disarm(Clock())
 }
 
-func (s *sentinel) hold(d *Deadline) error {
+func (s *sentinel) resumeFencing(d *Deadline) error {
 	now := Clock()
 	if s.pm != nil && !s.guard.primary && !isStandby(s.pm.as, s.pm.dir) {
 		s.guard.primary = true
 	}
-	if err := s.guard.hold(d, now); err != nil {
+	if err := s.guard.resumeFencing(d, now); err != nil {
 		return err
 	}
 	s.log.Info("the server is held again")
@@ -313,6 +313,6 @@ func (s *sentinel) shutdown() error {
 	if s.phase != idle {
 		return refuse(ErrRunning, "shutdown: postmaster %d still runs: stop it first", s.pm.pid)
 	}
-	s.leave = true
+	s.exiting = true
 	return nil
 }

@@ -24,8 +24,8 @@ func harden(log *slog.Logger) {
 		do   func() error
 	}{
 		{"lock memory", lockMemory},
-		{"real-time priority", realTime},
-		{"protect from the OOM killer", func() error { return oomScore(os.Getpid(), -1000) }},
+		{"real-time priority", setRealTimePriority},
+		{"protect from the OOM killer", func() error { return setOOMScore(os.Getpid(), -1000) }},
 	}
 	for _, s := range steps {
 		if err := s.do(); err != nil {
@@ -41,7 +41,7 @@ func lockMemory() error {
 	if err := unix.Getrlimit(unix.RLIMIT_MEMLOCK, &lim); err != nil {
 		return fmt.Errorf("read the limit of locked memory: %w", err)
 	}
-	if lim.Cur != unix.RLIM_INFINITY && !capable(capIPCLock) {
+	if lim.Cur != unix.RLIM_INFINITY && !hasCapability(capIPCLock) {
 		return fmt.Errorf("lock memory: limited to %d bytes; set LimitMEMLOCK=infinity", lim.Cur)
 	}
 	if err := unix.Mlockall(unix.MCL_CURRENT | unix.MCL_FUTURE | unix.MCL_ONFAULT); err != nil {
@@ -50,15 +50,15 @@ func lockMemory() error {
 	return nil
 }
 
-func capable(c uint) bool {
+func hasCapability(c uint) bool {
 	hdr := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
 	var data [2]unix.CapUserData
 	return unix.Capget(&hdr, &data[0]) == nil && data[c/32].Effective&(1<<(c%32)) != 0
 }
 
-// realTime raises every thread, since a timer may wake any of them. Threads made later inherit it. The calling thread
+// setRealTimePriority raises every thread, since a timer may wake any of them. Threads made later inherit it. The calling thread
 // is the one that forks the postmaster, which must not inherit it.
-func realTime() error {
+func setRealTimePriority() error {
 	self := unix.Gettid()
 	for range 2 { // the second pass finds threads born during the first
 		tasks, err := os.ReadDir("/proc/self/task")
@@ -82,7 +82,7 @@ func realTime() error {
 	return nil
 }
 
-func oomScore(pid, score int) error {
+func setOOMScore(pid, score int) error {
 	if err := os.WriteFile(procPath(pid, "oom_score_adj"), []byte(strconv.Itoa(score)), 0); err != nil {
 		return fmt.Errorf("set the OOM score of %d: %w", pid, err)
 	}

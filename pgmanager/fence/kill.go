@@ -14,15 +14,15 @@ import (
 
 // Backoff between two looks at what a kill has left.
 const (
-	firstNap   = 2 * time.Millisecond
-	longestNap = 50 * time.Millisecond
+	minBackoff = 2 * time.Millisecond
+	maxBackoff = 50 * time.Millisecond
 )
 
 // Processes lists the pids of an account whose working directory is dataDir, which is where PostgreSQL's processes
 // stay. The caller must be allowed to look at them: root, or their own user. It is for an agent whose sentinel does not
 // answer; otherwise the sentinel knows better.
 func Processes(as account.Account, dataDir string) ([]int, error) {
-	ps, err := inDir(as, dataDir)
+	ps, err := listProcessesInDir(as, dataDir)
 	if err != nil {
 		return nil, err
 	}
@@ -36,7 +36,7 @@ func Processes(as account.Account, dataDir string) ([]int, error) {
 // KillAll kills every process of the PostgreSQL that runs as an account in dataDir, whatever its parent is, and returns
 // nil once none is left. When ctx ends first, the error tells how many are.
 func KillAll(ctx context.Context, as account.Account, dataDir string) error {
-	nap := firstNap
+	nap := minBackoff
 	for {
 		left, err := killInDir(as, dataDir)
 		if left == 0 && err == nil {
@@ -47,7 +47,7 @@ func KillAll(ctx context.Context, as account.Account, dataDir string) error {
 			return fmt.Errorf("kill PostgreSQL in %s: %d processes left: %w", dataDir, left,
 				errors.Join(ctx.Err(), err))
 		case <-time.After(nap):
-			nap = min(2*nap, longestNap)
+			nap = min(2*nap, maxBackoff)
 		}
 	}
 }
@@ -55,20 +55,20 @@ func KillAll(ctx context.Context, as account.Account, dataDir string) error {
 // killInDir kills the processes in dir and returns their number. It stops the postmaster first, which could otherwise
 // fork between the scan and the kill, and whose death would signal children that should be killed instead.
 func killInDir(as account.Account, dir string) (found int, err error) {
-	ps, err := inDir(as, dir)
+	ps, err := listProcessesInDir(as, dir)
 	if ps = withoutOtherContainers(ps); err != nil || len(ps) == 0 {
 		return 0, err
 	}
 	var errs []error
-	for _, p := range roots(ps) {
+	for _, p := range findRoots(ps) {
 		errs = append(errs, p.signal(unix.SIGSTOP))
 	}
-	again, err := inDir(as, dir)
+	again, err := listProcessesInDir(as, dir)
 	if err != nil {
 		return len(ps), err
 	}
 	again = withoutOtherContainers(again)
-	heads := roots(again)
+	heads := findRoots(again)
 	for _, p := range again {
 		if _, head := heads[p.pid]; !head {
 			errs = append(errs, p.signal(unix.SIGKILL))
@@ -80,8 +80,8 @@ func killInDir(as account.Account, dir string) (found int, err error) {
 	return len(ps), errors.Join(errs...)
 }
 
-// roots returns those whose parent is not in the list: the postmaster, or orphans of one.
-func roots(ps []proc) map[int]proc {
+// findRoots returns those whose parent is not in the list: the postmaster, or orphans of one.
+func findRoots(ps []proc) map[int]proc {
 	listed := map[int]bool{}
 	for _, p := range ps {
 		listed[p.pid] = true
@@ -95,19 +95,19 @@ func roots(ps []proc) map[int]proc {
 	return out
 }
 
-// lastLines is how long PostgreSQL's logging collector gets to write what it has.
-const lastLines = 500 * time.Millisecond
+// collectorGrace is how long PostgreSQL's logging collector gets to write what it has.
+const collectorGrace = 500 * time.Millisecond
 
-// mayLog reports whether the collector still has time. It ends by itself once no other process has its pipe.
-func (s *sentinel) mayLog(now Stamp) bool {
-	end, armed := s.hardEnd(now)
-	return !s.fenced && now.Until(s.killSince) < lastLines && (!armed || end.Until(now) > SoftStop)
+// maySpareCollector reports whether the collector still has time. It ends by itself once no other process has its pipe.
+func (s *sentinel) maySpareCollector(now Stamp) bool {
+	end, armed := s.killDeadline(now)
+	return !s.fenced && now.Until(s.killSince) < collectorGrace && (!armed || end.Until(now) > SoftStop)
 }
 
 // killOnce returns how many processes may be left; 0 is a proof.
 func (s *sentinel) killOnce(mayLog bool) (int, error) {
 	switch {
-	case s.pm.adopted() && !s.guard.free: // after one that people work on, another postmaster may have come
+	case s.pm.adopted() && !s.guard.suspended: // after one that people work on, another postmaster may have come
 		n, err := killInDir(s.pm.as, s.pm.dir)
 		if err != nil {
 			n = max(n, 1)
@@ -116,9 +116,9 @@ func (s *sentinel) killOnce(mayLog bool) (int, error) {
 	case s.pm.adopted(), s.childless:
 		return 0, nil
 	}
-	ps, err := descendants(os.Getpid())
+	ps, err := listDescendants(os.Getpid())
 	for _, p := range ps {
-		if mayLog && p.collector() {
+		if mayLog && p.isLogCollector() {
 			continue
 		}
 		if kerr := p.signal(unix.SIGKILL); kerr != nil {

@@ -13,7 +13,7 @@ type asyncWriter struct {
 	done  chan struct{}
 }
 
-func newLateWriter(file string) *asyncWriter {
+func newAsyncWriter(file string) *asyncWriter {
 	w := &asyncWriter{lines: make(chan []byte, 256), done: make(chan struct{})}
 	go w.run(file)
 	return w

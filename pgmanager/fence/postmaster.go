@@ -21,8 +21,8 @@ import (
 // ioprioProcess makes ioprio_set mean one process; class 0 is what its niceness says.
 const ioprioProcess = 1
 
-// clockStep is how far a postmaster's own idea of its start may be from the kernel's, after steps of the wall clock.
-const clockStep = 10 * time.Second
+// startTimeTolerance is how far a postmaster's own idea of its start may be from the kernel's, after steps of the wall clock.
+const startTimeTolerance = 10 * time.Second
 
 // postmaster is the server under watch: our own child, or one that was adopted.
 type postmaster struct {
@@ -64,7 +64,7 @@ func isStandby(as account.Account, dir string) bool {
 // ends.
 func spawn(r StartRequest) (*postmaster, error) {
 	as := account.Account{UID: r.UID, GID: r.GID, Groups: r.Groups}
-	if err := checkStart(as, r); err != nil {
+	if err := checkStartRequest(as, r); err != nil {
 		return nil, err
 	}
 	log, err := openLog(as, r.LogFile)
@@ -93,12 +93,12 @@ func spawn(r StartRequest) (*postmaster, error) {
 	}
 	// The sentinel's own protection must not pass to the server. Without the right to protect itself there is nothing
 	// to take back.
-	_ = as.Do(func() error { return oomScore(pid, 0) })
+	_ = as.Do(func() error { return setOOMScore(pid, 0) })
 	_, _, _ = unix.Syscall(unix.SYS_IOPRIO_SET, ioprioProcess, uintptr(pid), 0)
 	return p, nil
 }
 
-func checkStart(as account.Account, r StartRequest) error {
+func checkStartRequest(as account.Account, r StartRequest) error {
 	if len(r.Argv) == 0 || !filepath.IsAbs(r.Argv[0]) || !filepath.IsAbs(r.Dir) || !filepath.IsAbs(r.LogFile) {
 		return refuse(ErrInvalid, "start needs absolute paths of postgres, the data directory and the log file")
 	}
@@ -110,12 +110,12 @@ func checkStart(as account.Account, r StartRequest) error {
 		return refuse(ErrNotStandby,
 			"%s/standby.signal is missing: PostgreSQL is started as a standby only, create it first", r.Dir)
 	}
-	left, err := inDir(as, r.Dir)
+	left, err := listProcessesInDir(as, r.Dir)
 	if err != nil {
 		return refuse(ErrFailed, "%v", err)
 	}
 	for _, p := range left {
-		if p.postgres() {
+		if p.isPostgres() {
 			return refuse(ErrRunning, "process %d of PostgreSQL still runs in %s: stop it first", p.pid, r.Dir)
 		}
 	}
@@ -127,7 +127,7 @@ func checkStart(as account.Account, r StartRequest) error {
 func openLog(as account.Account, path string) (log *os.File, err error) {
 	// a pipe without a reader must not hold us up
 	const flags = os.O_WRONLY | os.O_APPEND | unix.O_NOFOLLOW | unix.O_NONBLOCK
-	err = as.At(filepath.Dir(path), func() error {
+	err = as.WithDirRights(filepath.Dir(path), func() error {
 		log, err = os.OpenFile(path, flags|os.O_CREATE|os.O_EXCL, 0o600)
 		if err == nil {
 			err = log.Chown(int(as.UID), int(as.GID))
@@ -158,7 +158,7 @@ func (p *postmaster) orderPromotion(valid func() bool) (done bool, err error) {
 		return false, nil //nolint:nilerr // not there yet
 	}
 	trigger := filepath.Join(p.dir, "promote")
-	if err := p.create(trigger); err != nil {
+	if err := p.createEmptyFile(trigger); err != nil {
 		return false, fmt.Errorf("order promotion: %w", err)
 	}
 	if !valid() {
@@ -167,9 +167,9 @@ func (p *postmaster) orderPromotion(valid func() bool) (done bool, err error) {
 	return true, p.signal(unix.SIGUSR1)
 }
 
-// create makes an empty file that belongs to the server. One that is there already is left as it is; a link is never
+// createEmptyFile makes an empty file that belongs to the server. One that is there already is left as it is; a link is never
 // followed.
-func (p *postmaster) create(path string) error {
+func (p *postmaster) createEmptyFile(path string) error {
 	return p.as.Do(func() error {
 		f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 		if errors.Is(err, fs.ErrExist) {
@@ -182,7 +182,7 @@ func (p *postmaster) create(path string) error {
 	})
 }
 
-const mostPidFile = 64 << 10 // bytes; the account may make it as large as it likes
+const maxPidFileSize = 64 << 10 // bytes; the account may make it as large as it likes
 
 // pidFile is what postmaster.pid tells.
 type pidFile struct {
@@ -193,7 +193,7 @@ type pidFile struct {
 }
 
 func readPidFile(as account.Account, dir string) (pidFile, error) {
-	b, err := as.ReadFile(filepath.Join(dir, "postmaster.pid"), mostPidFile)
+	b, err := as.ReadFile(filepath.Join(dir, "postmaster.pid"), maxPidFileSize)
 	if err != nil {
 		return pidFile{}, err
 	}
@@ -228,8 +228,8 @@ func adopt(r AdoptRequest) (*postmaster, error) {
 	if err != nil {
 		return nil, refuse(ErrIdentity, "hold process %d (needs Linux 5.3): %v", r.PID, err)
 	}
-	p, err := identify(r)
-	if err == nil && ended(fd, 0) {
+	p, err := verifyPostmaster(r)
+	if err == nil && waitForExit(fd, 0) {
 		err = refuse(ErrIdentity, "process %d has ended", r.PID)
 	}
 	if err != nil {
@@ -240,18 +240,18 @@ func adopt(r AdoptRequest) (*postmaster, error) {
 	return p, nil
 }
 
-// watch closes gone when the adopted process has ended. The pidfd must stay open until then.
-func (p *postmaster) watch() {
+// watchForExit closes gone when the adopted process has ended. The pidfd must stay open until then.
+func (p *postmaster) watchForExit() {
 	p.gone = make(chan struct{})
 	go func() {
-		for !ended(p.pidfd, -1) {
+		for !waitForExit(p.pidfd, -1) {
 		}
 		close(p.gone)
 	}()
 }
 
-// identify verifies that the process is the postmaster of the data directory.
-func identify(r AdoptRequest) (*postmaster, error) {
+// verifyPostmaster verifies that the process is the postmaster of the data directory.
+func verifyPostmaster(r AdoptRequest) (*postmaster, error) {
 	as, err := account.OfProcess(r.PID)
 	if err != nil {
 		return nil, refuse(ErrIdentity, "look at process %d: %v", r.PID, err)
@@ -269,11 +269,11 @@ func identify(r AdoptRequest) (*postmaster, error) {
 		return nil, refuse(ErrIdentity, "look at process %d: %v", r.PID, err)
 	case f.pid != r.PID:
 		return nil, refuse(ErrIdentity, "the postmaster of %s is %d, not %d", r.Dir, f.pid, r.PID)
-	case !seen.postgres():
+	case !seen.isPostgres():
 		return nil, refuse(ErrIdentity, "process %d is %s, not postgres: postmaster.pid is stale", r.PID, seen.comm)
-	case !newDirectory(as, r.Dir).holds(r.PID):
+	case !newDirectory(as, r.Dir).isWorkingDirOf(r.PID):
 		return nil, refuse(ErrIdentity, "process %d does not work in %s: postmaster.pid is stale", r.PID, r.Dir)
-	case math.Abs(float64(seen.startedAt().Sub(f.start))) > float64(clockStep):
+	case math.Abs(float64(seen.startedAt().Sub(f.start))) > float64(startTimeTolerance):
 		return nil,
 			refuse(ErrIdentity, "process %d began at %s, postmaster.pid says %s: it is stale or the clock was set; restart PostgreSQL instead",
 				r.PID, seen.startedAt().UTC().Format(time.RFC3339), f.start.UTC().Format(time.RFC3339))
@@ -281,8 +281,8 @@ func identify(r AdoptRequest) (*postmaster, error) {
 	return &postmaster{proc: seen, dir: r.Dir, as: as, started: f.start}, nil
 }
 
-// ended waits up to timeout milliseconds (-1: for ever) for the process behind the pidfd to end.
-func ended(pidfd, timeout int) bool {
+// waitForExit waits up to timeout milliseconds (-1: for ever) for the process behind the pidfd to end.
+func waitForExit(pidfd, timeout int) bool {
 	n, err := unix.Poll([]unix.PollFd{{Fd: int32(pidfd), Events: unix.POLLIN}}, timeout)
 	return n == 1 || (err != nil && err != unix.EINTR)
 }

@@ -49,7 +49,7 @@ func TestAdoptedPrimary(t *testing.T) {
 	}
 	st, err := r.adopt(pid, time.Minute)
 	must(t, err)
-	if st.Role != RolePrimary || !st.Weak || st.Postmaster != pid || !st.Epoch.IsZero() || st.Left < 2 {
+	if st.Role != RolePrimary || !st.Adopted || st.Postmaster != pid || !st.Epoch.IsZero() || st.ProcessCount < 2 {
 		t.Errorf("adopted: %+v", st)
 	}
 	_, err = r.adopt(pid, time.Minute)
@@ -67,7 +67,7 @@ func TestAdoptedPrimary(t *testing.T) {
 	r.wantNone()
 	late := lateness(dl, e.Status.LastExit)
 	t.Logf("ended %v after the deadline", late)
-	if late < 0 || late > punctual || !e.Status.LastExit.Fenced || e.Status.Left != 0 {
+	if late < 0 || late > punctual || !e.Status.LastExit.Fenced || e.Status.ProcessCount != 0 {
 		t.Errorf("late by %v: %+v", late, e.Status.LastExit)
 	}
 }
@@ -93,7 +93,7 @@ func TestAdoptedStandby(t *testing.T) {
 	pid := r.foreign(true)
 	st, err := r.adopt(pid, 0)
 	must(t, err)
-	if st.Role != RoleStandby || !st.Weak {
+	if st.Role != RoleStandby || !st.Adopted {
 		t.Errorf("adopted: %+v", st)
 	}
 	r.lease(e1, time.Minute)
@@ -105,7 +105,7 @@ func TestAdoptedStandby(t *testing.T) {
 	must(t, unix.Kill(pid, unix.SIGKILL))
 	e := r.event(Exited)
 	r.wantNone()
-	if e.Status.Left != 0 || e.Status.LastExit.Fenced {
+	if e.Status.ProcessCount != 0 || e.Status.LastExit.Fenced {
 		t.Errorf("%+v", e.Status)
 	}
 }
@@ -118,7 +118,7 @@ func TestAdoptedStop(t *testing.T) {
 	must(t, err)
 	st, err := r.c.Stop(t.Context(), StopRequest{Mode: Fast, TimeoutMS: 60_000})
 	must(t, err)
-	if st.Left != 0 || st.LastExit.Code != -1 {
+	if st.ProcessCount != 0 || st.LastExit.Code != -1 {
 		t.Errorf("%+v, %+v", st, st.LastExit)
 	}
 	r.wantNone()
@@ -144,7 +144,7 @@ func TestAdoptChecksIdentity(t *testing.T) {
 		_ = sleep.Process.Kill()
 		_ = sleep.Wait()
 	}()
-	backend, err := descendants(pid)
+	backend, err := listDescendants(pid)
 	must(t, err)
 	f, err := parsePidFile(string(genuine))
 	must(t, err)

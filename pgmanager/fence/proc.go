@@ -31,23 +31,23 @@ type proc struct {
 	start     uint64 // ticks since boot
 }
 
-// postgres reports whether the program is the server's.
-func (p proc) postgres() bool { return p.comm == "postgres" || p.comm == "postmaster" }
+// isPostgres reports whether the program is the server's.
+func (p proc) isPostgres() bool { return p.comm == "postgres" || p.comm == "postmaster" }
 
-// collector reports whether it is the server's logging collector, the only one that ignores every request to end.
-func (p proc) collector() bool {
+// isLogCollector reports whether it is the server's logging collector, the only one that ignores every request to end.
+func (p proc) isLogCollector() bool {
 	const requests = 1<<(unix.SIGINT-1) | 1<<(unix.SIGQUIT-1) | 1<<(unix.SIGTERM-1)
-	return p.postgres() && p.signals("SigIgn")&requests == requests
+	return p.isPostgres() && p.signalMask("SigIgn")&requests == requests
 }
 
-// stuck reports whether it was killed and waits in the kernel, as an archive_command does on a file system that hangs.
+// isStuckAfterKill reports whether it was killed and waits in the kernel, as an archive_command does on a file system that hangs.
 // It never runs again.
-func (p proc) stuck() bool {
-	return p.state == 'D' && (p.signals("SigPnd")|p.signals("ShdPnd"))&(1<<(unix.SIGKILL-1)) != 0
+func (p proc) isStuckAfterKill() bool {
+	return p.state == 'D' && (p.signalMask("SigPnd")|p.signalMask("ShdPnd"))&(1<<(unix.SIGKILL-1)) != 0
 }
 
-// signals reads one of the masks in /proc/PID/status; 0: it cannot be read.
-func (p proc) signals(name string) uint64 {
+// signalMask reads one of the masks in /proc/PID/status; 0: it cannot be read.
+func (p proc) signalMask(name string) uint64 {
 	b, _ := os.ReadFile(procPath(p.pid, "status"))
 	_, text, _ := strings.Cut(string(b), "\n"+name+":")
 	text, _, _ = strings.Cut(strings.TrimSpace(text), "\n")
@@ -107,8 +107,8 @@ func parseStat(b []byte) (proc, error) {
 	return proc{pid: pid, ppid: ppid, comm: string(b[open+1 : end]), state: f[0][0], tty: tty, start: start}, nil
 }
 
-// pids lists all processes that can be seen.
-func pids() ([]int, error) {
+// listPIDs lists all processes that can be seen.
+func listPIDs() ([]int, error) {
 	d, err := os.Open("/proc")
 	if err != nil {
 		return nil, fmt.Errorf("list processes: %w", err)
@@ -127,9 +127,9 @@ func pids() ([]int, error) {
 	return out, nil
 }
 
-// descendants lists the processes below root, parents before their children.
-func descendants(root int) ([]proc, error) {
-	all, err := pids()
+// listDescendants lists the processes below root, parents before their children.
+func listDescendants(root int) ([]proc, error) {
+	all, err := listPIDs()
 	if err != nil {
 		return nil, err
 	}
@@ -146,22 +146,22 @@ func descendants(root int) ([]proc, error) {
 	return out, nil
 }
 
-// inDir lists the processes of an account whose working directory is dir: PostgreSQL's, and the programs that they
+// listProcessesInDir lists the processes of an account whose working directory is dir: PostgreSQL's, and the programs that they
 // started. It omits the caller, operators' shells (which have a terminal and are not postgres), zombies, and stuck
 // programs other than postgres.
-func inDir(as account.Account, dir string) ([]proc, error) {
-	all, err := pids()
+func listProcessesInDir(as account.Account, dir string) ([]proc, error) {
+	all, err := listPIDs()
 	if err != nil {
 		return nil, err
 	}
 	here := newDirectory(as, dir)
 	var out []proc
 	for _, pid := range all {
-		if pid == os.Getpid() || !here.holds(pid) || !as.Runs(pid) {
+		if pid == os.Getpid() || !here.isWorkingDirOf(pid) || !as.OwnsProcess(pid) {
 			continue
 		}
 		p, err := readProc(pid)
-		if err == nil && p.state != 'Z' && (p.postgres() || p.tty == 0 && !p.stuck()) {
+		if err == nil && p.state != 'Z' && (p.isPostgres() || p.tty == 0 && !p.isStuckAfterKill()) {
 			out = append(out, p)
 		}
 	}
@@ -172,11 +172,11 @@ func inDir(as account.Account, dir string) ([]proc, error) {
 // namespace. Their own node must end them.
 func withoutOtherContainers(ps []proc) []proc {
 	return slices.DeleteFunc(ps,
-		func(p proc) bool { return !same(procPath(os.Getpid(), "ns/pid"), procPath(p.pid, "ns/pid")) })
+		func(p proc) bool { return !isSameFile(procPath(os.Getpid(), "ns/pid"), procPath(p.pid, "ns/pid")) })
 }
 
-// same reports whether two paths lead to one and the same thing. In doubt they do not.
-func same(a, b string) bool {
+// isSameFile reports whether two paths lead to one and the same thing. In doubt they do not.
+func isSameFile(a, b string) bool {
 	x, err1 := os.Stat(a)
 	y, err2 := os.Stat(b)
 	return err1 == nil && err2 == nil && os.SameFile(x, y)
@@ -201,7 +201,7 @@ func newDirectory(as account.Account, path string) directory {
 	return d
 }
 
-func (d directory) holds(pid int) bool {
+func (d directory) isWorkingDirOf(pid int) bool {
 	link := procPath(pid, "cwd")
 	name, err := os.Readlink(link)
 	if err != nil {
@@ -213,7 +213,7 @@ func (d directory) holds(pid int) bool {
 	}
 	// A server outlives its directory, and one that was made anew has another inode.
 	left, deleted := strings.CutSuffix(name, " (deleted)")
-	return left == d.path && (deleted || d.info == nil || err != nil) && same("/", procPath(pid, "root"))
+	return left == d.path && (deleted || d.info == nil || err != nil) && isSameFile("/", procPath(pid, "root"))
 }
 
 // signal sends to the very process that was seen, never to a later one of the same pid. A process that is gone is no

@@ -144,7 +144,7 @@ func TestProcessesOfOtherContainers(t *testing.T) {
 	const stay = `cd "$1"; echo ready; exec sleep 600`
 	same := stands(unix.CLONE_NEWNS, `mount --make-rprivate /; mount -t tmpfs none "$1"; `+stay) // the same path, another directory
 	host := stands(unix.CLONE_NEWPID, stay)                                                      // the same directory, of another container
-	left, err := inDir(account.Account{}, data)
+	left, err := listProcessesInDir(account.Account{}, data)
 	must(t, err)
 	if len(left) != 1 || left[0].pid != host {
 		t.Errorf("in the directory: %v, not %d alone", left, host)
@@ -185,7 +185,7 @@ func TestProcessesOutliveTheirDirectory(t *testing.T) {
 }
 
 func TestRoots(t *testing.T) {
-	got := roots([]proc{{pid: 10, ppid: 1}, {pid: 11, ppid: 10}, {pid: 12, ppid: 11}, {pid: 20, ppid: 1}})
+	got := findRoots([]proc{{pid: 10, ppid: 1}, {pid: 11, ppid: 10}, {pid: 12, ppid: 11}, {pid: 20, ppid: 1}})
 	want := map[int]proc{10: {pid: 10, ppid: 1}, 20: {pid: 20, ppid: 1}}
 	if diff := cmp.Diff(want, got, cmp.AllowUnexported(proc{})); diff != "" {
 		t.Error(diff)

@@ -15,20 +15,20 @@ type Op string
 // The requests. Ping and status need no hello, and may come over any connection; the others belong to the agent, which
 // says hello first.
 const (
-	OpHello    Op = "hello"
-	OpPing     Op = "ping"
-	OpStart    Op = "start"
-	OpDeadline Op = "deadline"
-	OpPromote  Op = "promote"
-	OpStop     Op = "stop"
-	OpKill     Op = "kill"
-	OpAdopt    Op = "adopt"
-	OpStatus   Op = "status"
-	OpShutdown Op = "shutdown"
-	OpWatchdog Op = "watchdog"
-	OpRenounce Op = "renounce" // this epoch is never promoted here any more
-	OpLetGo    Op = "let_go"   // people work on the server: it has no deadline, and no watchdog, until hold
-	OpHold     Op = "hold"     // a primary goes on under the deadline in it; without one it ends at once
+	OpHello          Op = "hello"
+	OpPing           Op = "ping"
+	OpStart          Op = "start"
+	OpDeadline       Op = "deadline"
+	OpPromote        Op = "promote"
+	OpStop           Op = "stop"
+	OpKill           Op = "kill"
+	OpAdopt          Op = "adopt"
+	OpStatus         Op = "status"
+	OpShutdown       Op = "shutdown"
+	OpWatchdog       Op = "watchdog"
+	OpRetireEpoch    Op = "renounce" // this epoch is never promoted here any more
+	OpSuspendFencing Op = "let_go"   // people work on the server: it has no deadline, and no watchdog, until hold
+	OpResumeFencing  Op = "hold"     // a primary goes on under the deadline in it; without one it ends at once
 )
 
 // Request is one line from the agent. Fields that an older sentinel does not know are ignored by it, an unknown Op is
@@ -99,13 +99,13 @@ type Status struct {
 	Role        Role      `json:"role"`
 	Epoch       Epoch     `json:"epoch"` // of the ordered promotion or the running primary; zero: none
 	Deadline    *Deadline `json:"deadline,omitempty"`
-	Weak        bool      `json:"weak"` // adopted: no parent here, so the fence is weaker
-	// Left counts processes of that PostgreSQL. It is exact when 0; otherwise it need not include grandchildren of the
+	Adopted     bool      `json:"weak"` // adopted: no parent here, so the fence is weaker
+	// ProcessCount counts processes of that PostgreSQL. It is exact when 0; otherwise it need not include grandchildren of the
 	// postmaster.
-	Left     int             `json:"left"`
-	LastExit *Exit           `json:"last_exit,omitempty"`
-	Watchdog *WatchdogStatus `json:"watchdog,omitempty"`
-	Free     bool            `json:"free,omitempty"` // let_go came, and no hold since
+	ProcessCount     int             `json:"left"`
+	LastExit         *Exit           `json:"last_exit,omitempty"`
+	Watchdog         *WatchdogStatus `json:"watchdog,omitempty"`
+	FencingSuspended bool            `json:"free,omitempty"` // let_go came, and no hold since
 }
 
 // Exit describes how the last server ended. Code 0 does not imply a clean shutdown: PostgreSQL also returns it after an

@@ -65,7 +65,7 @@ var golden = []struct {
 		"full status",
 		Response{ID: 3, Status: &Status{
 			Instance: "ab12", SentinelPID: 7, Postmaster: 42, StartedAt: goldenTime, Role: RolePrimary, Epoch: Epoch{Inc: 1, N: 17},
-			Deadline: &goldenDeadline, Weak: true, Left: 9,
+			Deadline: &goldenDeadline, Adopted: true, ProcessCount: 9,
 			LastExit: &Exit{Code: -1, Signal: 9, At: goldenTime, Fenced: true, Reason: "why"},
 		}},
 		`{"id":3,"status":{"instance":"ab12","sentinel_pid":7,"postmaster":42,"started_at":"2026-11-22T20:30:00Z","role":"primary",` +
@@ -73,12 +73,12 @@ var golden = []struct {
 			`"weak":true,"left":9,"last_exit":{"code":-1,"signal":9,"at":"2026-11-22T20:30:00Z","fenced":true,"reason":"why"}}}`,
 	},
 	{"watchdog", Request{ID: 12, Op: OpWatchdog, Watchdog: &WatchdogRequest{Mode: WatchdogRequired, Device: "/dev/watchdog"}}, `{"id":12,"op":"watchdog","watchdog":{"mode":"required","device":"/dev/watchdog"}}`},
-	{"renounce", Request{ID: 13, Op: OpRenounce, Epoch: &Epoch{Inc: 1, N: 17}}, `{"id":13,"op":"renounce","epoch":{"inc":1,"n":17}}`},
-	{"let go", Request{ID: 15, Op: OpLetGo}, `{"id":15,"op":"let_go"}`},
-	{"hold", Request{ID: 16, Op: OpHold, Deadline: &goldenDeadline}, `{"id":16,"op":"hold","deadline":{"instance":"ab12","epoch":{"inc":1,"n":17},"raw_ns":5000000001,"boot_ns":6000000002}}`},
+	{"renounce", Request{ID: 13, Op: OpRetireEpoch, Epoch: &Epoch{Inc: 1, N: 17}}, `{"id":13,"op":"renounce","epoch":{"inc":1,"n":17}}`},
+	{"let go", Request{ID: 15, Op: OpSuspendFencing}, `{"id":15,"op":"let_go"}`},
+	{"hold", Request{ID: 16, Op: OpResumeFencing, Deadline: &goldenDeadline}, `{"id":16,"op":"hold","deadline":{"instance":"ab12","epoch":{"inc":1,"n":17},"raw_ns":5000000001,"boot_ns":6000000002}}`},
 	{
 		"status while let go",
-		Response{ID: 15, Status: &Status{Instance: "ab12", SentinelPID: 7, Role: RoleNone, Free: true}},
+		Response{ID: 15, Status: &Status{Instance: "ab12", SentinelPID: 7, Role: RoleNone, FencingSuspended: true}},
 		`{"id":15,"status":{"instance":"ab12","sentinel_pid":7,"postmaster":0,"role":"none","epoch":{"inc":0,"n":0},"weak":false,"left":0,"free":true}}`,
 	},
 	{
@@ -98,7 +98,7 @@ var golden = []struct {
 	},
 	{
 		"role",
-		Event{Kind: RoleChange, Status: &Status{Instance: "ab12", SentinelPID: 7, Postmaster: 42, Role: RoleStandby, Left: 1}},
+		Event{Kind: RoleChange, Status: &Status{Instance: "ab12", SentinelPID: 7, Postmaster: 42, Role: RoleStandby, ProcessCount: 1}},
 		`{"event":"role","status":{"instance":"ab12","sentinel_pid":7,"postmaster":42,"role":"standby","epoch":{"inc":0,"n":0},"weak":false,"left":1}}`,
 	},
 	{"fenced", Event{Kind: Fenced, Reason: "why"}, `{"event":"fenced","reason":"why"}`},
@@ -142,7 +142,7 @@ func TestEveryOperationIsGolden(t *testing.T) {
 			seen[r.Op] = true
 		}
 	}
-	for _, op := range []Op{OpHello, OpPing, OpStart, OpDeadline, OpPromote, OpStop, OpKill, OpAdopt, OpStatus, OpShutdown, OpWatchdog, OpRenounce} {
+	for _, op := range []Op{OpHello, OpPing, OpStart, OpDeadline, OpPromote, OpStop, OpKill, OpAdopt, OpStatus, OpShutdown, OpWatchdog, OpRetireEpoch} {
 		if !seen[op] {
 			t.Errorf("no golden bytes for %s", op)
 		}

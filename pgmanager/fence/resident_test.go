@@ -28,7 +28,7 @@ func residentFile(t *testing.T) int {
 
 func TestDropStartupGivesPagesBack(t *testing.T) {
 	before := residentFile(t)
-	n, err := DropStartup()
+	n, err := ReleaseStartupPages()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -14,10 +14,10 @@ import (
 
 // Intervals of the loop. With no server it has no timer at all.
 const (
-	checkEvery   = 100 * time.Millisecond // the deadline when it is near, or when there is no alarm
-	rolePolling  = 250 * time.Millisecond // standby.signal, of a standby
-	promotePoll  = 10 * time.Millisecond  // the same, while a promotion is under way
-	lingerNotice = time.Second            // a kill that takes longer is logged
+	deadlinePoll      = 100 * time.Millisecond // the deadline when it is near, or when there is no alarm
+	rolePoll          = 250 * time.Millisecond // standby.signal, of a standby
+	promotePoll       = 10 * time.Millisecond  // the same, while a promotion is under way
+	slowKillThreshold = time.Second            // a kill that takes longer is logged
 )
 
 // Config is what Run needs.
@@ -51,28 +51,28 @@ type sentinel struct {
 	log *slog.Logger
 	srv *server
 
-	alarm *alarm // nil: the system has none
-	dog   watchdog
+	alarm    *alarm // nil: the system has none
+	watchdog watchdog
 
-	guard     guard
-	pm        *postmaster
-	phase     phase
-	killAt    *Stamp // while stopping; nil: no limit but the guard's
-	reason    string // why it was stopped or killed
-	cause     Cause  // the same as a code
-	fenced    bool
-	ordered   bool          // the promotion has reached the postmaster
-	roleAt    Stamp         // next look at standby.signal
-	exit      *Exit         // of this postmaster, once it ended
-	childless bool          // wait4 found no child
-	nap       time.Duration // until the next pass of the kill
-	killSince Stamp
-	lingers   bool // a long kill was logged
+	guard              guard
+	pm                 *postmaster
+	phase              phase
+	killAt             *Stamp // while stopping; nil: no limit but the guard's
+	reason             string // why it was stopped or killed
+	cause              Cause  // the same as a code
+	fenced             bool
+	promotionSignalled bool          // the promotion has reached the postmaster
+	nextRoleCheck      Stamp         // next look at standby.signal
+	exit               *Exit         // of this postmaster, once it ended
+	childless          bool          // wait4 found no child
+	killBackoff        time.Duration // until the next pass of the kill
+	killSince          Stamp
+	slowKillLogged     bool // a long kill was logged
 
-	last    *Exit
-	agent   *conn
-	waiters []waiter
-	leave   bool
+	lastExit *Exit
+	agent    *conn
+	waiters  []waiter
+	exiting  bool
 }
 
 // Run is the sentinel. It serves the socket until an agent asks for shutdown, or SIGTERM comes or ctx ends, and refuses
@@ -80,7 +80,7 @@ type sentinel struct {
 // could not begin.
 func Run(ctx context.Context, cfg Config) error {
 	runtime.LockOSThread() // for ever: the postmaster's parent-death signal hangs on this thread
-	w := newLateWriter(cfg.LogFile)
+	w := newAsyncWriter(cfg.LogFile)
 	log := slog.New(slog.NewTextHandler(w, nil)).With("component", "sentinel", "pid", os.Getpid())
 	defer func() {
 		close(w.lines)
@@ -102,11 +102,11 @@ func Run(ctx context.Context, cfg Config) error {
 	defer bell.close()
 	s := &sentinel{cfg: cfg, log: log, srv: srv, alarm: bell, childless: true}
 	s.guard.instance = newInstance()
-	s.dog = watchdog{log: log, open: cfg.openWatchdog}
-	if s.dog.open == nil {
-		s.dog.open = openKernelWatchdog
+	s.watchdog = watchdog{log: log, open: cfg.openWatchdog}
+	if s.watchdog.open == nil {
+		s.watchdog.open = openKernelWatchdog
 	}
-	defer s.dog.close()
+	defer s.watchdog.close()
 	log.Info("sentinel started", "instance", s.guard.instance, "socket", cfg.Socket, "version", cfg.Version)
 	s.loop(ctx)
 	log.Info("sentinel ended")
@@ -120,7 +120,7 @@ func (s *sentinel) loop(ctx context.Context) {
 	end := ctx.Done()
 	timer := time.NewTimer(0)
 	defer timer.Stop()
-	for !s.leave {
+	for !s.exiting {
 		select {
 		case sig := <-sigs:
 			if sig == unix.SIGTERM {
@@ -130,16 +130,16 @@ func (s *sentinel) loop(ctx context.Context) {
 			end = nil
 			s.terminate("the caller's request")
 		case r := <-s.srv.requests:
-			s.handle(r)
+			s.handleRequest(r)
 		case <-s.adoptedGone():
-			s.ended(Exit{Code: -1, Reason: s.reason})
-		case <-s.alarm.rings():
+			s.onPostmasterExit(Exit{Code: -1, Reason: s.reason})
+		case <-s.alarm.expiries():
 		case <-timer.C:
 		}
 		s.step(Clock())
 		s.setAlarm(Clock())
 		timer.Stop()
-		if d, ok := s.next(Clock()); ok {
+		if d, ok := s.sleepDuration(Clock()); ok {
 			timer.Reset(max(d, time.Millisecond))
 		}
 	}
@@ -150,7 +150,7 @@ func (s *sentinel) terminate(by string) {
 		s.log.Warn("end refused while PostgreSQL runs", "by", by, "postmaster", s.pm.pid)
 		return
 	}
-	s.leave = true
+	s.exiting = true
 }
 
 // adoptedGone is ready once, when the adopted postmaster has ended.
@@ -171,14 +171,14 @@ func (s *sentinel) step(now Stamp) {
 	if s.phase == killing {
 		s.killPass(now)
 	}
-	s.tendWatchdog(now)
+	s.maintainWatchdog(now)
 }
 
-// tendWatchdog pats while the server may run for longer than the watchdog waits.
-func (s *sentinel) tendWatchdog(now Stamp) {
-	end, armed := s.guard.end(now)
-	if armed || s.dog.stuck {
-		s.dog.tend(now, end)
+// maintainWatchdog pats while the server may run for longer than the watchdog waits.
+func (s *sentinel) maintainWatchdog(now Stamp) {
+	end, armed := s.guard.stopDeadline(now)
+	if armed || s.watchdog.unstoppable {
+		s.watchdog.pingIfDue(now, end)
 	}
 }
 
@@ -197,7 +197,7 @@ func (s *sentinel) reap() {
 			s.childless = false
 			return
 		case s.pm != nil && !s.pm.adopted() && pid == s.pm.pid:
-			s.ended(exitOf(ws, s.reason))
+			s.onPostmasterExit(exitOf(ws, s.reason))
 		}
 	}
 }
@@ -209,8 +209,8 @@ func exitOf(ws unix.WaitStatus, reason string) Exit {
 	return Exit{Code: ws.ExitStatus(), Reason: reason}
 }
 
-// ended notes the end of the postmaster; what is left of its children is killed.
-func (s *sentinel) ended(e Exit) {
+// onPostmasterExit notes the end of the postmaster; what is left of its children is killed.
+func (s *sentinel) onPostmasterExit(e Exit) {
 	if e.Reason == "" {
 		s.setReason("exited", "the postmaster ended by itself")
 		e.Reason = s.reason
@@ -222,37 +222,37 @@ func (s *sentinel) ended(e Exit) {
 
 // watchRole looks for a standby that became writable, however it was promoted. A primary stays one until it is gone.
 func (s *sentinel) watchRole(now Stamp) {
-	if s.guard.primary || s.roleAt.Until(now) > 0 {
+	if s.guard.primary || s.nextRoleCheck.Until(now) > 0 {
 		return
 	}
-	every := rolePolling
+	every := rolePoll
 	if promoting := !s.guard.bound.Epoch.IsZero(); promoting {
 		every = promotePoll
 		s.orderPromotion()
 	}
-	s.roleAt = now.Add(every)
+	s.nextRoleCheck = now.Add(every)
 	if isStandby(s.pm.as, s.pm.dir) {
 		return
 	}
 	s.guard.primary = true
 	s.log.Info("the server is a primary", "postmaster", s.pm.pid, "epoch", s.guard.bound.Epoch.String())
-	s.emit(RoleChange, "")
+	s.sendEvent(RoleChange, "")
 }
 
 func (s *sentinel) orderPromotion() {
-	if s.ordered || s.phase != running {
+	if s.promotionSignalled || s.phase != running {
 		return
 	}
 	done, err := s.pm.orderPromotion(func() bool { return s.guard.bound.Left(Clock()) > SoftStop })
 	if err != nil {
 		s.log.Warn("promotion not ordered yet", "error", err)
 	}
-	s.ordered = done
+	s.promotionSignalled = done
 }
 
 // watchDeadline begins or completes the stop of a server whose right to run ends.
 func (s *sentinel) watchDeadline(now Stamp) {
-	end, armed := s.hardEnd(now)
+	end, armed := s.killDeadline(now)
 	switch {
 	case armed && end.Until(now) <= 0:
 		s.fence(now)
@@ -266,10 +266,10 @@ func (s *sentinel) watchDeadline(now Stamp) {
 	}
 }
 
-// hardEnd is when everything is killed.
-func (s *sentinel) hardEnd(now Stamp) (Stamp, bool) {
-	end, armed := s.guard.end(now)
-	if armed && s.dog.armed() {
+// killDeadline is when everything is killed.
+func (s *sentinel) killDeadline(now Stamp) (Stamp, bool) {
+	end, armed := s.guard.stopDeadline(now)
+	if armed && s.watchdog.armed() {
 		end = end.Add(-killLead)
 	}
 	return end, armed
@@ -288,13 +288,13 @@ func (s *sentinel) fence(now Stamp) {
 			s.setReason("lease_ended", "the lease of epoch %s ended %s ago", s.guard.bound.Epoch,
 				over.Round(time.Millisecond))
 		}
-	case s.guard.grace != nil:
+	case s.guard.graceEnd != nil:
 		s.setReason("no_deadline", "no deadline came for the adopted primary")
 	default:
 		s.setReason("promoted_outside", "the server became writable without a promotion by the sentinel")
 	}
 	s.log.Warn("fencing", "postmaster", s.pm.pid, "reason", s.reason)
-	s.emit(Fenced, s.reason)
+	s.sendEvent(Fenced, s.reason)
 }
 
 // setReason records why the server ends: as a sentence for the sentinel's own log, and as a code for the agent.
@@ -320,7 +320,7 @@ func (s *sentinel) startKill(reason string) {
 	if s.phase == killing {
 		return
 	}
-	s.phase, s.reason, s.nap, s.killSince, s.lingers = killing, reason, firstNap, Clock(), false
+	s.phase, s.reason, s.killBackoff, s.killSince, s.slowKillLogged = killing, reason, minBackoff, Clock(), false
 	if !s.pm.adopted() && s.exit == nil {
 		if err := s.pm.signal(unix.SIGKILL); err != nil {
 			s.log.Error("kill postmaster", "error", err)
@@ -330,33 +330,33 @@ func (s *sentinel) startKill(reason string) {
 
 // killPass kills what is there, and finishes when nothing is.
 func (s *sentinel) killPass(now Stamp) {
-	left, err := s.killOnce(s.mayLog(now))
+	left, err := s.killOnce(s.maySpareCollector(now))
 	if err != nil {
 		s.log.Error("kill", "error", err)
 	}
 	if left == 0 && s.exit != nil {
-		s.finish()
+		s.onAllProcessesGone()
 		return
 	}
-	s.nap = min(2*s.nap, longestNap)
-	if !s.lingers && now.Until(s.killSince) > lingerNotice {
-		s.lingers = true
+	s.killBackoff = min(2*s.killBackoff, maxBackoff)
+	if !s.slowKillLogged && now.Until(s.killSince) > slowKillThreshold {
+		s.slowKillLogged = true
 		s.log.Error("processes do not end after SIGKILL", "left", left)
 	}
 }
 
-// finish reports that nothing is left.
-func (s *sentinel) finish() {
+// onAllProcessesGone reports that nothing is left.
+func (s *sentinel) onAllProcessesGone() {
 	s.log.Info("server ended", "postmaster", s.pm.pid, "code", s.exit.Code, "signal", s.exit.Signal, "fenced",
 		s.exit.Fenced, "reason", s.exit.Reason)
 	if s.pm.adopted() {
 		_ = unix.Close(s.pm.pidfd)
 	}
-	s.last, s.exit, s.pm = s.exit, nil, nil
-	s.phase, s.killAt, s.reason, s.fenced, s.ordered = idle, nil, "", false, false
-	s.guard.release()
-	s.dog.disarm(Clock())
-	s.emit(Exited, s.last.Reason)
+	s.lastExit, s.exit, s.pm = s.exit, nil, nil
+	s.phase, s.killAt, s.reason, s.fenced, s.promotionSignalled = idle, nil, "", false, false
+	s.guard.forgetServer()
+	s.watchdog.disarm(Clock())
+	s.sendEvent(Exited, s.lastExit.Reason)
 	st := s.status()
 	for _, w := range s.waiters {
 		w.c.send(Response{ID: w.id, Status: &st})
@@ -364,25 +364,25 @@ func (s *sentinel) finish() {
 	s.waiters = nil
 }
 
-// next returns the time until something is due.
-func (s *sentinel) next(now Stamp) (time.Duration, bool) {
-	end, _ := s.guard.end(now)
-	pat, tended := s.dog.next(now, end)
+// sleepDuration returns the time until something is due.
+func (s *sentinel) sleepDuration(now Stamp) (time.Duration, bool) {
+	end, _ := s.guard.stopDeadline(now)
+	pat, tended := s.watchdog.nextPing(now, end)
 	switch s.phase {
 	case idle:
 		return pat, tended
 	case killing:
-		return s.nap, true
+		return s.killBackoff, true
 	}
 	d := time.Duration(1<<63 - 1)
 	if tended {
 		d = pat
 	}
-	if at, ok := s.due(now); ok {
+	if at, ok := s.nextStopTime(now); ok {
 		d = min(d, s.nextWakeup(at.Until(now)))
 	}
 	if !s.guard.primary {
-		d = min(d, s.roleAt.Until(now))
+		d = min(d, s.nextRoleCheck.Until(now))
 	}
 	return d, true
 }

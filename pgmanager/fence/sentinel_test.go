@@ -21,7 +21,7 @@ func TestStartStop(t *testing.T) {
 	r.initData()
 	ctx := t.Context()
 	st := r.start()
-	if st.Role != RoleStandby || st.Postmaster == 0 || st.Weak || st.Left < 1 || st.StartedAt.IsZero() {
+	if st.Role != RoleStandby || st.Postmaster == 0 || st.Adopted || st.ProcessCount < 1 || st.StartedAt.IsZero() {
 		t.Errorf("status %+v", st)
 	}
 	if out, err := r.psql("SELECT pg_is_in_recovery()"); err != nil || out != "t" {
@@ -45,12 +45,12 @@ func TestStartStop(t *testing.T) {
 
 	st, err = r.c.Stop(ctx, StopRequest{Mode: Fast, TimeoutMS: 60_000})
 	must(t, err)
-	if st.Left != 0 || st.Postmaster != 0 || st.Role != RoleNone || st.LastExit.Code != 0 || st.LastExit.Fenced {
+	if st.ProcessCount != 0 || st.Postmaster != 0 || st.Role != RoleNone || st.LastExit.Code != 0 || st.LastExit.Fenced {
 		t.Errorf("after the stop: %+v %+v", st, st.LastExit)
 	}
 	r.wantNone()
-	if e := r.event(Exited); e.Status.Left != 0 {
-		t.Errorf("exited with %d left", e.Status.Left)
+	if e := r.event(Exited); e.Status.ProcessCount != 0 {
+		t.Errorf("exited with %d left", e.Status.ProcessCount)
 	}
 	r.start()
 	_, err = r.c.Stop(ctx, StopRequest{Mode: Immediate, TimeoutMS: 60_000})
@@ -79,7 +79,7 @@ func TestStartRefused(t *testing.T) {
 	if _, err := os.Lstat(filepath.Join(r.base, "elsewhere")); err == nil {
 		t.Error("the log was opened through a link")
 	}
-	if st := r.status(); st.Role != RoleNone || st.Left != 0 {
+	if st := r.status(); st.Role != RoleNone || st.ProcessCount != 0 {
 		t.Errorf("after refusals: %+v", st)
 	}
 }
@@ -178,8 +178,8 @@ func TestFenceAtDeadline(t *testing.T) {
 			late := lateness(dl, e.Status.LastExit)
 			r.wantNone()
 			t.Logf("ended %v after the deadline; %+v", late, e.Status.LastExit)
-			if late > punctual || e.Status.Left != 0 || !e.Status.LastExit.Fenced {
-				t.Errorf("late by %v, %d left, %+v", late, e.Status.Left, e.Status.LastExit)
+			if late > punctual || e.Status.ProcessCount != 0 || !e.Status.LastExit.Fenced {
+				t.Errorf("late by %v, %d left, %+v", late, e.Status.ProcessCount, e.Status.LastExit)
 			}
 			if c.freeze && (e.Status.LastExit.Signal != int(unix.SIGKILL) || late < 0) {
 				t.Errorf("a stopped postmaster ended by %+v, %v after the deadline", e.Status.LastExit, late)
@@ -215,7 +215,7 @@ func TestKilledPostmasterLeavesNothing(t *testing.T) {
 	e := r.event(Exited)
 	t.Logf("nothing left %v after kill -9 of the postmaster", time.Since(begin))
 	r.wantNone()
-	if x := e.Status.LastExit; x.Signal != int(unix.SIGKILL) || x.Fenced || e.Status.Left != 0 {
+	if x := e.Status.LastExit; x.Signal != int(unix.SIGKILL) || x.Fenced || e.Status.ProcessCount != 0 {
 		t.Errorf("%+v, %+v", e.Status, x)
 	}
 }
@@ -282,7 +282,7 @@ func TestAgentReconnects(t *testing.T) {
 	instance := r.c.Instance()
 	must(t, r.c.Close())
 	r.c = r.dial()
-	if g := r.c.Greeting(); g.Instance != instance || g.Postmaster != st.Postmaster || g.Role != RolePrimary || g.Epoch != e1 {
+	if g := r.c.InitialStatus(); g.Instance != instance || g.Postmaster != st.Postmaster || g.Role != RolePrimary || g.Epoch != e1 {
 		t.Errorf("greeted with %+v", g)
 	}
 	must(t, r.c.Close())
@@ -293,11 +293,11 @@ func TestAgentReconnects(t *testing.T) {
 	})
 	r.await("the greeting tells", func() bool {
 		r.c = r.dial()
-		g := r.c.Greeting()
+		g := r.c.InitialStatus()
 		if g.LastExit == nil {
 			_ = r.c.Close()
 		}
-		return g.LastExit != nil && g.Left == 0 && g.Instance == instance
+		return g.LastExit != nil && g.ProcessCount == 0 && g.Instance == instance
 	})
 }
 
@@ -326,14 +326,14 @@ func TestLetGo(t *testing.T) {
 	r := newRig(t)
 	r.initData()
 	st, dl := r.promoted(e1, 4*time.Second)
-	_, err := r.c.LetGo(t.Context())
+	_, err := r.c.SuspendFencing(t.Context())
 	must(t, err)
 	r.await("the deadline is over", func() bool { return dl.Passed(Clock()) })
 	if out, err := r.psql("CREATE TABLE t ()"); err != nil {
 		t.Fatalf("after its deadline: %v: %s", err, out)
 	}
 	must(t, unix.Kill(st.Postmaster, unix.SIGINT)) // as pg_ctl stop does
-	if e := r.event(Exited); e.Status.LastExit.Fenced || !e.Status.Free {
+	if e := r.event(Exited); e.Status.LastExit.Fenced || !e.Status.FencingSuspended {
 		t.Errorf("%+v", e.Status)
 	}
 	for range 2 { // an adopted one may be restarted, too
@@ -341,7 +341,7 @@ func TestLetGo(t *testing.T) {
 		pid := r.foreign(false)
 		st, err = r.c.Adopt(t.Context(), AdoptRequest{PID: pid, Dir: r.data, Epoch: &e1})
 		must(t, err)
-		if st.Role != RolePrimary || st.Epoch != e1 || !st.Free {
+		if st.Role != RolePrimary || st.Epoch != e1 || !st.FencingSuspended {
 			t.Errorf("adopted: %+v", st)
 		}
 		must(t, unix.Kill(pid, unix.SIGINT))
@@ -352,9 +352,9 @@ func TestLetGo(t *testing.T) {
 	_, err = r.c.Adopt(t.Context(), AdoptRequest{PID: pid, Dir: r.data, Epoch: &e1})
 	must(t, err)
 	end := NewDeadline(r.status().Instance, e1, Clock().Add(3*time.Second))
-	st, err = r.c.Hold(t.Context(), &end)
+	st, err = r.c.ResumeFencing(t.Context(), &end)
 	must(t, err)
-	if st.Free || st.Postmaster != pid {
+	if st.FencingSuspended || st.Postmaster != pid {
 		t.Errorf("held: %+v", st)
 	}
 	if e := r.event(Exited); !e.Status.LastExit.Fenced || lateness(end, e.Status.LastExit) < 0 && !end.Passed(Clock().Add(SoftStop)) {
@@ -368,13 +368,13 @@ func TestHoldEndsAHandMadePrimary(t *testing.T) {
 	r := newRig(t)
 	r.initData()
 	r.start()
-	_, err := r.c.LetGo(t.Context())
+	_, err := r.c.SuspendFencing(t.Context())
 	must(t, err)
 	if out, err := r.psql("SELECT pg_promote()"); err != nil || out != "t" {
 		t.Fatalf("pg_promote: %s, %v", out, err)
 	}
 	r.event(RoleChange)
-	_, err = r.c.Hold(t.Context(), nil)
+	_, err = r.c.ResumeFencing(t.Context(), nil)
 	must(t, err)
 	if e := r.event(Exited); !e.Status.LastExit.Fenced {
 		t.Errorf("%+v", e.Status.LastExit)
@@ -398,7 +398,7 @@ func TestSentinelKilled(t *testing.T) {
 	// An exiting process leaves its working directory, by which Processes finds it, before it becomes a zombie.
 	r.await("the postmaster has exited", func() bool {
 		p, err := readProc(st.Postmaster)
-		return err != nil || p.state == 'Z' || !p.postgres()
+		return err != nil || p.state == 'Z' || !p.isPostgres()
 	})
 	if b, _ := os.ReadFile(filepath.Join(r.base, "pg.log")); !strings.Contains(string(b), "immediate shutdown") {
 		t.Errorf("no SIGQUIT seen in PostgreSQL's log: %s", b)
@@ -442,7 +442,7 @@ func TestSentinelFrozen(t *testing.T) {
 	}
 	r.killAll()
 	must(t, r.cmd.Process.Signal(unix.SIGCONT))
-	if e := r.event(Exited); e.Status.Left != 0 {
+	if e := r.event(Exited); e.Status.ProcessCount != 0 {
 		t.Errorf("%+v", e.Status)
 	}
 }

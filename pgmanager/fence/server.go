@@ -15,11 +15,11 @@ import (
 )
 
 const (
-	maxConns    = 16
-	helloWithin = 10 * time.Second // a connection without hello is closed after as long a silence
-	writeWithin = time.Second
-	outQueue    = 64
-	maxSockPath = 107 // bytes, the kernel's limit
+	maxConns      = 16
+	helloTimeout  = 10 * time.Second // a connection without hello is closed after as long a silence
+	writeTimeout  = time.Second
+	sendQueueSize = 64
+	maxSockPath   = 107 // bytes, the kernel's limit
 )
 
 // server carries lines between connections and the loop. It knows no state of PostgreSQL.
@@ -128,7 +128,7 @@ func checkPeer(nc *net.UnixConn) error {
 }
 
 func (s *server) open(nc *net.UnixConn) {
-	c := &conn{nc: nc, out: make(chan []byte, outQueue)}
+	c := &conn{nc: nc, out: make(chan []byte, sendQueueSize)}
 	s.mu.Lock()
 	full := len(s.conns) >= maxConns
 	if !full {
@@ -152,7 +152,7 @@ func (s *server) read(c *conn) {
 	for {
 		var until time.Time
 		if !hello {
-			until = time.Now().Add(helloWithin)
+			until = time.Now().Add(helloTimeout)
 		}
 		if c.nc.SetReadDeadline(until) != nil || !sc.Scan() {
 			break
@@ -173,13 +173,13 @@ func (s *server) read(c *conn) {
 	case s.requests <- incoming{c: c, ended: true}:
 	case <-s.done:
 	}
-	c.shut()
+	c.closeAfterFlush()
 }
 
 func (s *server) write(c *conn) {
 	defer s.writers.Done()
 	for b := range c.out {
-		if c.nc.SetWriteDeadline(time.Now().Add(writeWithin)) != nil {
+		if c.nc.SetWriteDeadline(time.Now().Add(writeTimeout)) != nil {
 			break
 		}
 		if _, err := c.nc.Write(b); err != nil {
@@ -187,7 +187,7 @@ func (s *server) write(c *conn) {
 		}
 	}
 	_ = c.nc.Close()
-	c.shut()
+	c.closeAfterFlush()
 	s.mu.Lock()
 	delete(s.conns, c)
 	s.mu.Unlock()
@@ -199,7 +199,7 @@ func (s *server) close() {
 	_ = s.ln.Close() // unlinks the socket
 	s.mu.Lock()
 	for c := range s.conns {
-		c.shut()
+		c.closeAfterFlush()
 	}
 	s.mu.Unlock()
 	s.writers.Wait()
@@ -210,7 +210,7 @@ func (s *server) close() {
 func (c *conn) send(m any) {
 	b, err := encode(m)
 	if err != nil {
-		c.shut()
+		c.closeAfterFlush()
 		return
 	}
 	c.mu.Lock()
@@ -226,8 +226,8 @@ func (c *conn) send(m any) {
 	}
 }
 
-// shut ends the connection after what is queued.
-func (c *conn) shut() {
+// closeAfterFlush ends the connection after what is queued.
+func (c *conn) closeAfterFlush() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if !c.closed {

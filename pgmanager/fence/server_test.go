@@ -58,8 +58,8 @@ func TestPeekSupersedesNobody(t *testing.T) {
 func TestRefusals(t *testing.T) {
 	r := newRig(t)
 	ctx := t.Context()
-	if r.c.Version() != "test" || r.c.Greeting().Instance == "" {
-		t.Errorf("greeted by %q, %+v", r.c.Version(), r.c.Greeting())
+	if r.c.Version() != "test" || r.c.InitialStatus().Instance == "" {
+		t.Errorf("greeted by %q, %+v", r.c.Version(), r.c.InitialStatus())
 	}
 	for _, c := range []struct {
 		name string
@@ -85,7 +85,7 @@ func TestRefusals(t *testing.T) {
 			wantCode(t, err, c.code)
 		})
 	}
-	if st, err := r.c.Stop(ctx, StopRequest{Mode: Fast}); err != nil || st.Left != 0 {
+	if st, err := r.c.Stop(ctx, StopRequest{Mode: Fast}); err != nil || st.ProcessCount != 0 {
 		t.Errorf("stop with nothing to stop: %+v, %v", st, err)
 	}
 }
@@ -209,7 +209,7 @@ func TestSpawn(t *testing.T) {
 	must(t, Spawn(t.Context(), cfg))
 	c, err := Dial(t.Context(), cfg.Socket)
 	must(t, err)
-	pid := c.Greeting().SentinelPID
+	pid := c.InitialStatus().SentinelPID
 	if sid, err := unix.Getsid(pid); err != nil || sid != pid {
 		t.Errorf("session %d of sentinel %d: %v", sid, pid, err)
 	}
@@ -257,7 +257,7 @@ func TestSpawnIsPunctual(t *testing.T) {
 		t.Skip(err)
 	}
 	must(t, err)
-	if got := strings.TrimSpace(string(b)); got != strconv.FormatInt(usualSlack.Nanoseconds(), 10) {
+	if got := strings.TrimSpace(string(b)); got != strconv.FormatInt(defaultTimerSlack.Nanoseconds(), 10) {
 		t.Errorf("the child's slack is %s ns", got)
 	}
 }
@@ -272,7 +272,7 @@ func TestListenRefusesLongPath(t *testing.T) {
 func TestLateWriterNeverWaits(t *testing.T) {
 	fifo := filepath.Join(t.TempDir(), "log")
 	must(t, unix.Mkfifo(fifo, 0o600)) // opening it for writing waits for a reader
-	w := newLateWriter(fifo)
+	w := newAsyncWriter(fifo)
 	begin := time.Now()
 	for range 10_000 {
 		_, _ = w.Write([]byte("line\n"))

@@ -15,8 +15,8 @@ import (
 	"matriarch/internal/account"
 )
 
-// spawnWithin bounds the wait for a new sentinel to answer.
-const spawnWithin = 10 * time.Second
+// spawnTimeout bounds the wait for a new sentinel to answer.
+const spawnTimeout = 10 * time.Second
 
 // SpawnConfig tells how to start a sentinel.
 type SpawnConfig struct {
@@ -30,13 +30,13 @@ type SpawnConfig struct {
 // Spawn starts a sentinel that outlives the caller, unless one answers on the socket already, and returns once it
 // answers. The caller's supervisor must not kill it along with the agent (systemd: KillMode=process).
 func Spawn(ctx context.Context, cfg SpawnConfig) error {
-	ctx, cancel := context.WithTimeout(ctx, spawnWithin)
+	ctx, cancel := context.WithTimeout(ctx, spawnTimeout)
 	defer cancel()
 	if _, err := Peek(ctx, cfg.Socket); err == nil {
 		return nil
 	}
 	var log *os.File
-	err := account.Own(func() (err error) {
+	err := account.WithOwnRights(func() (err error) {
 		log, err = os.OpenFile(cfg.LogFile, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
 		return err
 	})
@@ -55,11 +55,11 @@ func Spawn(ctx context.Context, cfg SpawnConfig) error {
 	}
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }() // so that it leaves no zombie while the agent lives
-	return await(ctx, cfg, ended)
+	return awaitSentinel(ctx, cfg, ended)
 }
 
-// usualSlack is how late the kernel may end a sleep of an ordinary process.
-const usualSlack = 50 * time.Microsecond
+// defaultTimerSlack is how late the kernel may end a sleep of an ordinary process.
+const defaultTimerSlack = 50 * time.Microsecond
 
 // startWithDefaultTimerSlack starts a process with the usual slack of timers, whatever the caller's own is: the
 // sentinel and PostgreSQL inherit it.
@@ -70,13 +70,13 @@ func startWithDefaultTimerSlack(start func() error) error {
 	if err != nil {
 		return start() // late sleeps are better than no sentinel
 	}
-	_ = unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(usualSlack.Nanoseconds()), 0, 0, 0) // as above
+	_ = unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(defaultTimerSlack.Nanoseconds()), 0, 0, 0) // as above
 	defer func() { _ = unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(own), 0, 0, 0) }()
 	return start()
 }
 
-func await(ctx context.Context, cfg SpawnConfig, ended <-chan error) error {
-	for nap := firstNap; ; nap = min(2*nap, longestNap) {
+func awaitSentinel(ctx context.Context, cfg SpawnConfig, ended <-chan error) error {
+	for nap := minBackoff; ; nap = min(2*nap, maxBackoff) {
 		_, err := Peek(ctx, cfg.Socket)
 		if err == nil {
 			return nil

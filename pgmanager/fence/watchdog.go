@@ -48,12 +48,12 @@ type WatchdogStatus struct {
 const (
 	// watchdogTimeout is asked of the device, which may know longer ones only.
 	watchdogTimeout = 2 * time.Second
-	patEvery        = 400 * time.Millisecond
+	pingInterval    = 400 * time.Millisecond
 	// In the last moments in which it may be patted it is patted more often: an orderly fence has the whole of its
 	// timeout then.
-	lastMoments   = 100 * time.Millisecond
-	patEveryAtEnd = 20 * time.Millisecond
-	doubt         = 30 * time.Second // a watchdog that was not to be had counts as failed for so long
+	finalPingWindow     = 100 * time.Millisecond
+	finalPingInterval   = 20 * time.Millisecond
+	failureReportPeriod = 30 * time.Second // a watchdog that was not to be had counts as failed for so long
 	// killLead is how long before the end everything is killed while the watchdog is armed: after an orderly fence
 	// nothing is left when the machine would be reset.
 	killLead = 300 * time.Millisecond
@@ -61,7 +61,7 @@ const (
 
 // device is an open watchdog.
 type device interface {
-	pat() error
+	ping() error
 	// setTimeout asks for d and answers what the device really takes.
 	setTimeout(d time.Duration) (time.Duration, error)
 	// disarm stops it for good and closes it. After an error it counts on and stays open.
@@ -73,39 +73,39 @@ type device interface {
 // openDevice opens a watchdog, which begins to count with that. Tests put another one in its place.
 type openDevice func(path string) (device, error)
 
-// mayPat is the rule: a machine whose watchdog is patted now is reset by now + timeout, which must not be later than
+// mayPing is the rule: a machine whose watchdog is patted now is reset by now + timeout, which must not be later than
 // end.
-func mayPat(now, end Stamp, timeout time.Duration) bool { return end.Until(now) >= timeout }
+func mayPing(now, end Stamp, timeout time.Duration) bool { return end.Until(now) >= timeout }
 
-// patIn returns the time until the next pat of a watchdog patted at last; ok is false when none may come before end any
+// timeUntilPing returns the time until the next pat of a watchdog patted at last; ok is false when none may come before end any
 // more.
-func patIn(now, last, end Stamp, timeout time.Duration) (d time.Duration, ok bool) {
-	if !mayPat(now, end, timeout) {
+func timeUntilPing(now, last, end Stamp, timeout time.Duration) (d time.Duration, ok bool) {
+	if !mayPing(now, end, timeout) {
 		return 0, false
 	}
 	left := end.Until(now) - timeout
-	if left <= lastMoments {
-		return max(0, last.Add(patEveryAtEnd).Until(now)), true
+	if left <= finalPingWindow {
+		return max(0, last.Add(finalPingInterval).Until(now)), true
 	}
-	return max(0, min(last.Add(patEvery).Until(now), left-lastMoments)), true
+	return max(0, min(last.Add(pingInterval).Until(now), left-finalPingWindow)), true
 }
 
 // watchdog is the sentinel's hold on the device.
 type watchdog struct {
 	WatchdogRequest
-	log     *slog.Logger
-	open    openDevice
-	dev     device // nil: closed
-	timeout time.Duration
-	last    Stamp // pat
-	problem string
-	failed  Stamp // when it was not to be had
-	stuck   bool  // it cannot be stopped: patted for ever
+	log         *slog.Logger
+	open        openDevice
+	dev         device // nil: closed
+	timeout     time.Duration
+	lastPing    Stamp // pat
+	problem     string
+	failedAt    Stamp // when it was not to be had
+	unstoppable bool  // it cannot be stopped: patted for ever
 }
 
 // arm opens the device for a server that must end at end. Armed already is no error.
 func (w *watchdog) arm(now, end Stamp) error {
-	if w.Mode == "" || w.Mode == WatchdogOff || (w.dev != nil && !w.stuck) {
+	if w.Mode == "" || w.Mode == WatchdogOff || (w.dev != nil && !w.unstoppable) {
 		return nil
 	}
 	err := w.tryArm(now, end)
@@ -114,7 +114,7 @@ func (w *watchdog) arm(now, end Stamp) error {
 		w.log.Info("watchdog armed", "device", w.Device, "timeout", w.timeout.String())
 		return nil
 	}
-	w.problem, w.failed = err.Error(), now
+	w.problem, w.failedAt = err.Error(), now
 	w.log.Error("watchdog not armed", "device", w.Device, "error", err)
 	if w.Mode == WatchdogRequired {
 		return refuse(ErrWatchdog, "watchdog is required: %v", err)
@@ -137,13 +137,13 @@ func (w *watchdog) tryArm(now, end Stamp) error {
 		err = fmt.Errorf("set the watchdog's timeout: %w", err)
 	case took < time.Second:
 		err = fmt.Errorf("set the watchdog's timeout: it answers %v, at least 1s is needed", took)
-	case !mayPat(now, end, took):
+	case !mayPing(now, end, took):
 		err = fmt.Errorf("the watchdog's shortest timeout is %v, which is too long for a lease that ends in %v: raise the setting ttl",
 			took, end.Until(now).Round(time.Millisecond))
 	default:
-		w.timeout, w.stuck = took, false
-		err = w.dev.pat()
-		w.last = now
+		w.timeout, w.unstoppable = took, false
+		err = w.dev.ping()
+		w.lastPing = now
 	}
 	if err != nil {
 		w.disarm(now)
@@ -152,52 +152,52 @@ func (w *watchdog) tryArm(now, end Stamp) error {
 }
 
 // armed reports whether a missed pat resets the machine because of the server.
-func (w *watchdog) armed() bool { return w.dev != nil && !w.stuck }
+func (w *watchdog) armed() bool { return w.dev != nil && !w.unstoppable }
 
-// tend pats when that is due and allowed. end is when the server must be gone.
-func (w *watchdog) tend(now, end Stamp) {
+// pingIfDue pats when that is due and allowed. end is when the server must be gone.
+func (w *watchdog) pingIfDue(now, end Stamp) {
 	if w.dev == nil {
 		return
 	}
-	if !w.stuck {
-		if d, ok := patIn(now, w.last, end, w.timeout); !ok || d > 0 {
+	if !w.unstoppable {
+		if d, ok := timeUntilPing(now, w.lastPing, end, w.timeout); !ok || d > 0 {
 			return
 		}
-	} else if w.last.Add(patEvery).Until(now) > 0 {
+	} else if w.lastPing.Add(pingInterval).Until(now) > 0 {
 		return
 	}
-	if err := w.dev.pat(); err != nil {
+	if err := w.dev.ping(); err != nil {
 		if w.problem == "" {
 			w.log.Error("could not ping the watchdog", "device", w.Device, "error", err)
 		}
 		w.problem = fmt.Sprintf("pat the watchdog: %v", err)
 		return
 	}
-	w.problem, w.last = "", now
+	w.problem, w.lastPing = "", now
 }
 
-// next returns the time until tend has something to do.
-func (w *watchdog) next(now, end Stamp) (time.Duration, bool) {
+// nextPing returns the time until tend has something to do.
+func (w *watchdog) nextPing(now, end Stamp) (time.Duration, bool) {
 	switch {
 	case w.dev == nil:
 		return 0, false
-	case w.stuck:
-		return w.last.Add(patEvery).Until(now), true
+	case w.unstoppable:
+		return w.lastPing.Add(pingInterval).Until(now), true
 	}
-	return patIn(now, w.last, end, w.timeout)
+	return timeUntilPing(now, w.lastPing, end, w.timeout)
 }
 
 // disarm stops the device once nothing of the server is left. One that its driver does not let stop is patted on, since
 // the machine is well.
 func (w *watchdog) disarm(now Stamp) {
-	if w.dev == nil || w.stuck {
+	if w.dev == nil || w.unstoppable {
 		return
 	}
 	if err := w.dev.disarm(); err != nil {
-		w.stuck = true
+		w.unstoppable = true
 		w.problem = ""
 		w.log.Error("could not stop the watchdog: the sentinel keeps pinging it", "device", w.Device, "error", err)
-		w.last = now.Add(-patEvery)
+		w.lastPing = now.Add(-pingInterval)
 		return
 	}
 	w.dev = nil
@@ -209,7 +209,7 @@ func (w *watchdog) close() {
 	if w.dev == nil {
 		return
 	}
-	if w.stuck || w.dev.disarm() != nil {
+	if w.unstoppable || w.dev.disarm() != nil {
 		w.log.Error("the machine will be reset: its watchdog cannot be stopped", "device", w.Device, "timeout",
 			w.timeout.String())
 		w.dev.abandon()
@@ -222,11 +222,11 @@ func (w *watchdog) status(now Stamp) *WatchdogStatus {
 	if w.Mode == "" || w.Mode == WatchdogOff {
 		return nil
 	}
-	st := WatchdogStatus{WatchdogRequest: w.WatchdogRequest, State: WatchdogIdle, Problem: w.problem, Unstoppable: w.stuck}
+	st := WatchdogStatus{WatchdogRequest: w.WatchdogRequest, State: WatchdogIdle, Problem: w.problem, Unstoppable: w.unstoppable}
 	switch {
 	case w.dev != nil:
 		st.State, st.TimeoutMS = WatchdogArmed, w.timeout.Milliseconds()
-	case st.Problem != "" && w.failed.Add(doubt).Until(now) > 0:
+	case st.Problem != "" && w.failedAt.Add(failureReportPeriod).Until(now) > 0:
 		st.State = WatchdogFailed
 	default:
 		st.Problem = ""
@@ -248,7 +248,7 @@ func openKernelWatchdog(path string) (device, error) {
 	return kernelWatchdog{f}, nil
 }
 
-func (k kernelWatchdog) pat() error {
+func (k kernelWatchdog) ping() error {
 	_, err := k.f.Write([]byte{0})
 	return err
 }

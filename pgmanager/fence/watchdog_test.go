@@ -30,7 +30,7 @@ func (d fileDevice) write(s string) error {
 	_, err := d.f.WriteString(s)
 	return err
 }
-func (d fileDevice) pat() error                                        { return d.write(".") }
+func (d fileDevice) ping() error                                       { return d.write(".") }
 func (d fileDevice) setTimeout(t time.Duration) (time.Duration, error) { return t, d.write("T") }
 func (d fileDevice) disarm() error                                     { return errors.Join(d.write("V"), d.f.Close()) }
 func (d fileDevice) abandon()                                          { _ = d.f.Close() }
@@ -44,7 +44,7 @@ type fake struct {
 	now              *Stamp
 }
 
-func (f *fake) pat() error {
+func (f *fake) ping() error {
 	if f.broken {
 		return unix.EIO
 	}
@@ -134,7 +134,7 @@ func TestWatchdogRule(t *testing.T) {
 		}
 		renewals := rapid.IntRange(0, 20).Draw(t, "renewals")
 		for step := 0; ; step++ {
-			d, ok := w.next(now, end)
+			d, ok := w.nextPing(now, end)
 			if !ok {
 				break
 			}
@@ -145,7 +145,7 @@ func TestWatchdogRule(t *testing.T) {
 			if step < renewals {
 				end = now.Add(takes + time.Duration(rapid.IntRange(500, 5000).Draw(t, "renewed_ms"))*time.Millisecond)
 			}
-			w.tend(now, end)
+			w.pingIfDue(now, end)
 			if reset := f.pats[len(f.pats)-1].Add(takes); end.Until(reset) < 0 {
 				t.Fatalf("patted at %v: reset at %v, after the end %v", now, reset, end)
 			}
@@ -167,7 +167,7 @@ func TestNoWayOut(t *testing.T) {
 		t.Errorf("armed %v, %+v", w.armed(), w.status(now))
 	}
 	for range 20 {
-		d, ok := w.next(now, Stamp{})
+		d, ok := w.nextPing(now, Stamp{})
 		if !ok {
 			t.Fatal("not tended any more")
 		}
@@ -175,7 +175,7 @@ func TestNoWayOut(t *testing.T) {
 		if f.pats[len(f.pats)-1].Add(f.takes).Until(now) <= 0 {
 			t.Fatal("reset although the server ended in order")
 		}
-		w.tend(now, Stamp{})
+		w.pingIfDue(now, Stamp{})
 	}
 	must(t, w.arm(now, now.Add(5*time.Second)))
 	if !w.armed() {
@@ -185,20 +185,20 @@ func TestNoWayOut(t *testing.T) {
 
 func TestRenounce(t *testing.T) {
 	g := guard{instance: "me"}
-	must(t, g.accept(lease(e1, 10), at(0)))
-	must(t, g.renounce(e1))
-	_, err := g.bind(e1, at(0))
+	must(t, g.acceptDeadline(lease(e1, 10), at(0)))
+	must(t, g.retireEpoch(e1))
+	_, err := g.bindToEpoch(e1, at(0))
 	wantCode(t, err, ErrEpoch)
-	must(t, g.accept(lease(e2, 10), at(0)))
-	_, err = g.bind(e2, at(0))
+	must(t, g.acceptDeadline(lease(e2, 10), at(0)))
+	_, err = g.bindToEpoch(e2, at(0))
 	must(t, err)
-	wantCode(t, g.renounce(e2), ErrEpoch)
-	must(t, g.renounce(e1))
+	wantCode(t, g.retireEpoch(e2), ErrEpoch)
+	must(t, g.retireEpoch(e1))
 }
 
 func (r *rig) watchdog(mode WatchdogMode, file string) {
 	r.t.Helper()
-	_, err := r.c.Watchdog(r.t.Context(), WatchdogRequest{Mode: mode, Device: file})
+	_, err := r.c.SetWatchdog(r.t.Context(), WatchdogRequest{Mode: mode, Device: file})
 	must(r.t, err)
 }
 
@@ -239,12 +239,12 @@ func TestWatchdogOfAPrimary(t *testing.T) {
 	if got := r.patted(file); got[:2] != "T." || strings.Contains(got, "V") {
 		t.Fatalf("the device got %q while the server ran", got)
 	}
-	_, err = r.c.LetGo(t.Context())
+	_, err = r.c.SuspendFencing(t.Context())
 	must(t, err)
 	if got := r.patted(file); !strings.HasSuffix(got, "V") {
 		t.Fatalf("the device got %q although people work on the server", got)
 	}
-	_, err = r.c.Hold(t.Context(), &dl)
+	_, err = r.c.ResumeFencing(t.Context(), &dl)
 	must(t, err)
 	if st := r.status().Watchdog; st == nil || st.State != WatchdogArmed {
 		t.Fatalf("status of a primary that is held again: %+v", st)
@@ -276,7 +276,7 @@ func TestWatchdogRefusesARepeatedOrder(t *testing.T) {
 	if e := r.status().Epoch; e != e1 {
 		t.Errorf("bound to %s, and it may become writable", e)
 	}
-	wantCode(t, r.c.Renounce(t.Context(), e1), ErrEpoch)
+	wantCode(t, r.c.RetireEpoch(t.Context(), e1), ErrEpoch)
 	must(t, unix.Kill(st.Postmaster, unix.SIGCONT))
 	r.event(RoleChange)
 }

@@ -166,9 +166,9 @@ func (c Config) PrimaryConninfo(u Upstream) string {
 		"options": pgconf.Options(map[string]string{"wal_sender_timeout": "5s"}), "tcp_user_timeout": "3000",
 	}
 	if c.UsesCertificates(u.Security) {
-		maps.Copy(ci, c.TLSFilePaths().Link(keyPairAt(u.PassFile)))
+		maps.Copy(ci, c.TLSFilePaths().ClientConninfo(keyPairAt(u.PassFile)))
 	}
-	if !c.UsesCertificates(u.Security) || u.Security.PasswordLinks() {
+	if !c.UsesCertificates(u.Security) || u.Security.AllowsPasswords() {
 		ci["passfile"] = u.PassFile
 	}
 	if u.Relay { // the epoch in the slot's name protects this link

@@ -42,7 +42,7 @@ func (c *Credentials) WriteCredential(e fsm.Epoch, how pgconf.Security) (string,
 			return "", err
 		}
 	}
-	if c.Host.UsesCertificates(how) && !how.PasswordLinks() {
+	if c.Host.UsesCertificates(how) && !how.AllowsPasswords() {
 		return path, RemoveRunFile(path)
 	}
 	_, err = c.Host.UpdateRunFile(path,
@@ -69,7 +69,7 @@ func (c *Credentials) DropCredentialsBelow(e fsm.Epoch) (err error) {
 			}
 		}
 	}
-	return account.Own(func() error { return durable.SyncDir(dir) })
+	return account.WithOwnRights(func() error { return durable.SyncDir(dir) })
 }
 
 // parseEpochSuffix is the inverse of fsm.Epoch.Suffix.
@@ -108,11 +108,11 @@ func (c Config) SuperuserLink() pgconf.Conninfo {
 	if !c.TLS {
 		return pgconf.Conninfo{"sslmode": "prefer"}
 	}
-	return c.TLSFilePaths().Link(c.TLSFilePaths().Superuser)
+	return c.TLSFilePaths().ClientConninfo(c.TLSFilePaths().Superuser)
 }
 
 // UsesCertificates reports whether this node authenticates links of the given security by certificate.
-func (c Config) UsesCertificates(s pgconf.Security) bool { return c.TLS && s.Certificates() }
+func (c Config) UsesCertificates(s pgconf.Security) bool { return c.TLS && s.UsesCertificates() }
 
 // InstallTLS writes the certificates, which only PostgreSQL's account can read, and reports whether any has changed.
 // New outgoing connections use them at once, but a running server needs a reload. The credentials of the current epochs

@@ -139,7 +139,7 @@ func (h *Host) Environment() []string {
 	env := []string{"LC_ALL=C", "HOME=" + h.Account.Home, "USER=" + h.Account.Name, "LOGNAME=" + h.Account.Name}
 	for _, kv := range os.Environ() {
 		k, _, _ := strings.Cut(kv, "=")
-		if !pgconf.ClientVariable(k) && !withheldVariable.MatchString(k) {
+		if !pgconf.IsClientVariable(k) && !withheldVariable.MatchString(k) {
 			env = append(env, kv)
 		}
 	}

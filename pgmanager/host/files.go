@@ -89,7 +89,7 @@ func (h *Host) MakeDirWith(by func(func() error) error, path string, mode fs.Fil
 	}
 	parent := filepath.Dir(path)
 	return by(func() error {
-		if err := account.Passage(parent); err != nil {
+		if err := account.MkdirAllTraversable(parent); err != nil {
 			return err
 		}
 		if err := os.Mkdir(path, mode); err != nil { // An existing entry, which may be a link, must not be changed.

@@ -61,7 +61,7 @@ func (s *StateStore) SaveFlushUpdate(u FlushUpdate) error {
 	if err := s.Host.WriteRunFile(s.FlushFilePath(), text, AgentOnly); err != nil {
 		return err
 	}
-	return account.Own(func() (err error) {
+	return account.WithOwnRights(func() (err error) {
 		s.flush.file, err = os.OpenFile(s.FlushFilePath(), os.O_WRONLY, 0)
 		return err
 	})

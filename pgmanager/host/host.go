@@ -54,14 +54,14 @@ func New(cfg Config, log *slog.Logger) (*Host, error) {
 func AccountFor(name, dataDir string) (a account.Account, err error) {
 	switch {
 	case name != "":
-		a, err = account.Named(name)
+		a, err = account.LookupName(name)
 	case os.Geteuid() != 0:
 		a, err = account.Current()
 	default:
-		if uid, failed := account.Decides(dataDir); failed == nil && uid != 0 && uid != account.Others {
-			a, err = account.Numbered(uid)
+		if uid, failed := account.ControllingUID(dataDir); failed == nil && uid != 0 && uid != account.MultipleAccounts {
+			a, err = account.LookupUID(uid)
 		} else {
-			a, err = account.Named("postgres")
+			a, err = account.LookupName("postgres")
 		}
 	}
 	if err != nil {

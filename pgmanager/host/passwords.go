@@ -47,7 +47,7 @@ func (s *Sessions) UsePasswords(super, repl string) {
 
 // WritePassFile writes a password file for one run of a program, if the role needs one. done removes the file.
 func (s *Sessions) WritePassFile(up Upstream, role string) (env []string, done func(), err error) {
-	if s.Host.UsesCertificates(up.Security) && !up.Security.PasswordLinks() && role != pgconf.ManagerRole {
+	if s.Host.UsesCertificates(up.Security) && !up.Security.AllowsPasswords() && role != pgconf.ManagerRole {
 		return nil, func() {}, nil
 	}
 	pw := s.Passwords()

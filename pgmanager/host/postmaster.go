@@ -57,7 +57,7 @@ func (pm *Postmaster) Read() (p pgconf.PidFile, ok bool) {
 
 // servesDataDir reports whether a process belongs to PostgreSQL's account and has dataDir as its working directory.
 func (pm *Postmaster) servesDataDir(pid int, dataDir string) bool {
-	if !pm.host.Account.Runs(pid) {
+	if !pm.host.Account.OwnsProcess(pid) {
 		return false
 	}
 	cwd, err := os.Stat(fmt.Sprintf("/proc/%d/cwd", pid))
@@ -87,7 +87,7 @@ func (pm *Postmaster) releaseStaleLock(path, dataDir string) error {
 		return errutil.Wrap(errutil.IgnoreNotExist(err), "read the lock file of the last start")
 	}
 	p, err := pgconf.ParsePidFile(b)
-	if err == nil && (!pm.host.Account.Runs(p.PID) || pm.servesDataDir(p.PID, cmp.Or(dataDir, p.DataDir))) {
+	if err == nil && (!pm.host.Account.OwnsProcess(p.PID) || pm.servesDataDir(p.PID, cmp.Or(dataDir, p.DataDir))) {
 		return nil // PostgreSQL handles these cases correctly.
 	}
 	_, rest, _ := strings.Cut(string(b), "\n")

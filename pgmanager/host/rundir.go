@@ -42,7 +42,7 @@ func modeFor(h *Host, who FileAccess) (uid, gid uint32, mode fs.FileMode) {
 // WriteRunFile durably writes a file in the run directory.
 func (h *Host) WriteRunFile(path string, content []byte, who FileAccess) error {
 	uid, gid, mode := modeFor(h, who)
-	return account.Own(func() error {
+	return account.WithOwnRights(func() error {
 		return writeAtomically(path, content, mode, func(f *os.File) error { return f.Chown(int(uid), int(gid)) })
 	})
 }
@@ -64,7 +64,7 @@ func ReadRunFile(path string) (b []byte, err error) {
 	if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) { // Own starts a thread, which is slow on a busy host
 		return nil, err
 	}
-	err = account.Own(func() error {
+	err = account.WithOwnRights(func() error {
 		b, err = os.ReadFile(path)
 		return err
 	})
@@ -73,7 +73,7 @@ func ReadRunFile(path string) (b []byte, err error) {
 
 // RemoveRunFile removes a file from the run directory. A missing file is not an error.
 func RemoveRunFile(path string) error {
-	return errutil.IgnoreNotExist(account.Own(func() error { return os.Remove(path) }))
+	return errutil.IgnoreNotExist(account.WithOwnRights(func() error { return os.Remove(path) }))
 }
 
 // ReadRunJSON decodes a file in the run directory. The error wraps fs.ErrNotExist if the file is missing.
@@ -116,8 +116,8 @@ func (h *Host) MakeRunDir(path string) error {
 	if st, err := os.Lstat(path); err == nil && st.IsDir() {
 		return nil
 	}
-	err := account.Own(func() error {
-		if err := account.Passage(filepath.Dir(path)); err != nil {
+	err := account.WithOwnRights(func() error {
+		if err := account.MkdirAllTraversable(filepath.Dir(path)); err != nil {
 			return err
 		}
 		if err := os.Mkdir(path, 0o700); err != nil {

@@ -161,7 +161,7 @@ func (s *Sessions) ConnConfigAs(to Upstream, role, password string, pair pgconf.
 	certificates := s.Host.UsesCertificates(to.Security) && to.Host != s.Host.SocketDir
 	ci := pgconf.Conninfo{"sslmode": "prefer"}
 	if certificates {
-		ci = s.Host.TLSFilePaths().Link(pair)
+		ci = s.Host.TLSFilePaths().ClientConninfo(pair)
 	}
 	ci["host"], ci["port"], ci["dbname"] = to.Host, strconv.Itoa(to.Port), MaintenanceDB
 	var cfg *pgx.ConnConfig
@@ -173,11 +173,11 @@ func (s *Sessions) ConnConfigAs(to Upstream, role, password string, pair pgconf.
 		return nil, fmt.Errorf("connect to PostgreSQL at %s port %d: %w", to.Host, to.Port, err)
 	}
 	cfg.User, cfg.Password = role, ""
-	if !certificates || to.Security.PasswordLinks() {
+	if !certificates || to.Security.AllowsPasswords() {
 		cfg.Password = password
 	}
 	cfg.ConnectTimeout = connectTimeout
-	cfg.RequireAuth, cfg.MaxProtocolMessageBodyLen = pgconf.NoCleartext, pgconf.MostMessage
+	cfg.RequireAuth, cfg.MaxProtocolMessageBodyLen = pgconf.NoCleartext, pgconf.MaxMessageSize
 	dial := cfg.DialFunc
 	cfg.DialFunc = func(ctx context.Context, network, addr string) (c net.Conn, err error) {
 		if network != "unix" {

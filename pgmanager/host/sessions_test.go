@@ -236,9 +236,9 @@ func TestAccountsOfTheHost(t *testing.T) {
 	_, err := p.Server.Maintain(p.Ctx(), true)
 	p.Must(err)
 	p.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
-	root, err := account.Numbered(0)
+	root, err := account.LookupUID(0)
 	p.Must(err)
-	other, err := account.Named("nobody")
+	other, err := account.LookupName("nobody")
 	p.Must(err)
 	for _, tc := range []struct {
 		as   account.Account

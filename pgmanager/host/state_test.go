@@ -53,7 +53,7 @@ func TestRunDirBelongsToRoot(t *testing.T) {
 		t.Errorf("what was believed is gone: %+v, %v: %v", l, m.Settings.LastApplied(), err)
 	}
 	for _, path := range []string{n.Host.RunDir, n.Host.PassDir(), host.TlsDir(n.Host.Config), n.State.Path(), n.Host.ManagedFile(), n.Host.HBAFile()} {
-		if uid, err := account.Decides(path); uid != 0 || err != nil {
+		if uid, err := account.ControllingUID(path); uid != 0 || err != nil {
 			t.Errorf("%s can be changed by uid %d: %v", path, uid, err)
 		}
 	}

@@ -8,8 +8,8 @@ import (
 	"matriarch/fsm"
 )
 
-// ParseLogFile reads the name of a file that PostgreSQL archives. segSize is in bytes.
-func ParseLogFile(name string, segSize uint64) (fsm.WALFile, error) {
+// ParseWALFileName reads the name of a file that PostgreSQL archives. segSize is in bytes.
+func ParseWALFileName(name string, segSize uint64) (fsm.WALFile, error) {
 	if tl, ok := ParseHistoryName(name); ok {
 		return fsm.WALFile{Kind: fsm.TimelineHistory, Timeline: tl}, nil
 	}
@@ -22,7 +22,7 @@ func ParseLogFile(name string, segSize uint64) (fsm.WALFile, error) {
 		f.Kind = fsm.Segment
 	case more == "partial":
 		f.Kind = fsm.Partial
-	case label.MatchString(more):
+	case backupHistorySuffix.MatchString(more):
 		f.Kind = fsm.BackupHistory
 	}
 	if f.Kind == "" {
@@ -31,10 +31,10 @@ func ParseLogFile(name string, segSize uint64) (fsm.WALFile, error) {
 	return f, nil
 }
 
-var label = regexp.MustCompile(`^[0-9A-F]{8}\.backup$`)
+var backupHistorySuffix = regexp.MustCompile(`^[0-9A-F]{8}\.backup$`)
 
-// Command renders an archive_command or restore_command as PostgreSQL does: %f is the file's name, %p its path, %r the
+// ExpandCommand renders an archive_command or restore_command as PostgreSQL does: %f is the file's name, %p its path, %r the
 // name of the file from which recovery would start again, %% a percent sign.
-func Command(template, name, path, restart string) string {
+func ExpandCommand(template, name, path, restart string) string {
 	return strings.NewReplacer("%%", "%", "%f", name, "%p", path, "%r", restart).Replace(template)
 }

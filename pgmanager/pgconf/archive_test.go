@@ -18,7 +18,7 @@ func TestParseLogFile(t *testing.T) {
 		"000000020000000100000003.00000028.backup": {Kind: fsm.BackupHistory, Timeline: 2, Start: 0x1_03000000, End: 0x1_04000000},
 		"0000001A.history":                         {Kind: fsm.TimelineHistory, Timeline: 26},
 	} {
-		got, err := ParseLogFile(name, size)
+		got, err := ParseWALFileName(name, size)
 		if d := cmp.Diff(want, got); err != nil || d != "" {
 			t.Errorf("%s: %v %s", name, err, d)
 		}
@@ -27,7 +27,7 @@ func TestParseLogFile(t *testing.T) {
 		"", ".", "000000020000000100000003.", "000000020000000100000003.gz", "000000020000000100000003.part", "00000002.backup", "0000000200000001000001FF",
 		"../000000020000000100000003", "000000020000000100000003.0000/../x.backup",
 	} {
-		if f, err := ParseLogFile(bad, size); err == nil {
+		if f, err := ParseWALFileName(bad, size); err == nil {
 			t.Errorf("%q: %+v", bad, f)
 		}
 	}
@@ -42,7 +42,7 @@ func TestCommand(t *testing.T) {
 		"50% %x %":         "50% %x %",
 		"%%%f":             "%F",
 	} {
-		if got := Command(template, "F", "pg_wal/F", "R"); got != want {
+		if got := ExpandCommand(template, "F", "pg_wal/F", "R"); got != want {
 			t.Errorf("%s: %s, want %s", template, got, want)
 		}
 	}
@@ -51,7 +51,7 @@ func TestCommand(t *testing.T) {
 // TestQuoteWord: what PostgreSQL and the shell leave of a word is that word.
 func TestQuoteWord(t *testing.T) {
 	for _, word := range []string{"/usr/bin/matriarch", "/it's here/%f 100%%", "a $(b) `c` \\ \"d\"", "x'\\''y"} {
-		command := Command("printf %%s "+QuoteWord(word), "F", "P", "R")
+		command := ExpandCommand("printf %%s "+QuoteCommandArg(word), "F", "P", "R")
 		out, err := exec.CommandContext(t.Context(), "/bin/sh", "-c", command).Output()
 		if err != nil || string(out) != word {
 			t.Errorf("%s: %s, %v", word, out, err)

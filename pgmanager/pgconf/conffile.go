@@ -70,9 +70,9 @@ func EnsureInclude(content []byte, path string) (out []byte, changed bool) {
 // refusedMark begins a line that Disable has turned into a comment.
 const refusedMark = "# refused by PostgreSQL: "
 
-// Disable turns lines, counted from 1, into comments. If the file does not end with a newline, Disable only appends
+// CommentOutLines turns lines, counted from 1, into comments. If the file does not end with a newline, Disable only appends
 // one, because PostgreSQL reports an error in such a last line with a number that is too low.
-func Disable(content []byte, lines []int) []byte {
+func CommentOutLines(content []byte, lines []int) []byte {
 	if len(content) > 0 && content[len(content)-1] != '\n' {
 		return append(bytes.Clone(content), '\n')
 	}
@@ -88,8 +88,8 @@ func Disable(content []byte, lines []int) []byte {
 	return []byte(strings.Join(all, ""))
 }
 
-// Disabled lists the lines that Disable has turned into comments.
-func Disabled(content []byte) (lines []int) {
+// CommentedOutLines lists the lines that Disable has turned into comments.
+func CommentedOutLines(content []byte) (lines []int) {
 	for i, l := range strings.Split(string(content), "\n") {
 		if strings.HasPrefix(l, refusedMark) {
 			lines = append(lines, i+1)
@@ -140,9 +140,9 @@ func SameValue(a, b string) bool {
 	return plain(a) == plain(b)
 }
 
-// ForCopy returns the settings of a configuration file that a separate copy of its server may keep, and names the
+// FilterForRestoredCopy returns the settings of a configuration file that a separate copy of its server may keep, and names the
 // others: commands, libraries and paths can lead back to the original.
-func ForCopy(content []byte) (kept []byte, removed []string) {
+func FilterForRestoredCopy(content []byte) (kept []byte, removed []string) {
 	for _, s := range ParseFile(content) {
 		outward := slices.ContainsFunc([]string{"_command", "file", "_dir", "_directory", "_libraries"},
 			func(end string) bool { return strings.HasSuffix(s.Name, end) })

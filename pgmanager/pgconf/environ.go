@@ -14,6 +14,6 @@ var clientVariables = []string{
 	"PG_COLOR", "PG_COLORS",
 }
 
-// ClientVariable reports whether a variable of the environment would change how PostgreSQL's programs work. Others that
+// IsClientVariable reports whether a variable of the environment would change how PostgreSQL's programs work. Others that
 // begin alike are those of an archive command, for instance PGBACKREST_CONFIG.
-func ClientVariable(name string) bool { return slices.Contains(clientVariables, name) }
+func IsClientVariable(name string) bool { return slices.Contains(clientVariables, name) }

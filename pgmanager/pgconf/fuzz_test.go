@@ -30,7 +30,7 @@ func FuzzHostileWAL(f *testing.F) {
 			_, _ = ScanWAL(backup, target, read)
 		}
 		LastTimestamp(l.from, testSegment, read)
-		new(Marks).In(segment)
+		new(RestorePointFinder).FindIn(segment)
 		var filter TablespaceFilter
 		hidden := slices.Clone(segment)
 		_, _, _ = filter.Hide(l.from, hidden)

@@ -36,19 +36,19 @@ func (p Phase) String() string {
 
 // HBA is what the generated pg_hba file depends on.
 type HBA struct {
-	Phase           Phase
-	Superuser       string
-	ReplicationUser string
-	Mapped          bool     // the server goes by RenderIdent's file
-	Nodes           []string // addresses of the nodes that need the superuser, own included: IP, CIDR or host name
-	Standbys        []string // addresses of the group's nodes, which replicate
-	Security        Security
-	Links           bool     // also members of LinkRole come from the nodes, with the nodes' certificates: Citus' links
-	SlotDatabase    string   // where standbys ask for slots; empty: nowhere
-	Lines           []string // the user's; empty admits every client with a password, but neither of our roles
-	Apart           bool     // no client lines are written, because they are in another file or not known to be valid
-	ClosedByDefault bool     // lines for all are not for our roles, and the default ones want TLS
-	NoTLS           bool     // the server speaks none
+	Phase            Phase
+	Superuser        string
+	ReplicationUser  string
+	UsesManagedIdent bool     // the server goes by RenderIdent's file
+	Nodes            []string // addresses of the nodes that need the superuser, own included: IP, CIDR or host name
+	Standbys         []string // addresses of the group's nodes, which replicate
+	Security         Security
+	CitusLinks       bool     // also members of LinkRole come from the nodes, with the nodes' certificates: Citus' links
+	SlotDatabase     string   // where standbys ask for slots; empty: nowhere
+	Lines            []string // the user's; empty admits every client with a password, but neither of our roles
+	OmitClientRules  bool     // no client lines are written, because they are in another file or not known to be valid
+	ClosedByDefault  bool     // lines for all are not for our roles, and the default ones want TLS
+	NoTLS            bool     // the server speaks none
 }
 
 // ManagerRole is a second superuser, only for nodes. It lets a node connect from any address even if the first
@@ -69,7 +69,7 @@ func (h HBA) defaultLines() []string {
 		out := []string{"local all all scram-sha-256", how + " all all all scram-sha-256"}
 		// With TLS, these roles need a certificate from a node's address. A proxy's clients have none, and connect
 		// without TLS.
-		if h.linked() {
+		if h.admitsLinkRole() {
 			for _, n := range h.Nodes {
 				out = append(out, "hostnossl all +"+LinkRole+" "+hbaAddress(n)+" scram-sha-256")
 			}
@@ -83,8 +83,10 @@ func (h HBA) defaultLines() []string {
 	})
 }
 
-// linked reports whether members of LinkRole come by certificate.
-func (h HBA) linked() bool { return h.Phase >= Open && h.Links && h.Security.Certificates() }
+// admitsLinkRole reports whether members of LinkRole come by certificate.
+func (h HBA) admitsLinkRole() bool {
+	return h.Phase >= Open && h.CitusLinks && h.Security.UsesCertificates()
+}
 
 // rejectRole returns the lines that reject one of Matriarch's roles. The members' lines have already admitted the
 // nodes. A password alone must not give every client that reaches the port all data, for instance through a logical
@@ -107,12 +109,14 @@ func (h HBA) reservedRoleLines() []string {
 
 // admitsMembersFromAnywhere reports whether the superuser's certificate counts from an address that no node advertises,
 // unless one of the user's lines matches first.
-func (h HBA) admitsMembersFromAnywhere() bool { return h.Phase >= Open && h.Security.Certificates() }
+func (h HBA) admitsMembersFromAnywhere() bool {
+	return h.Phase >= Open && h.Security.UsesCertificates()
+}
 
 // DefaultLine is what stands for the default lines among the user's.
 const DefaultLine = fsm.DefaultLine
 
-func withDefault(lines, std []string) (out []string) {
+func expandDefaultLine(lines, std []string) (out []string) {
 	if len(lines) == 0 {
 		return std
 	}
@@ -129,7 +133,7 @@ func withDefault(lines, std []string) (out []string) {
 // renderClientRules returns the lines that follow the members' lines. mayMatchSuperuser reports whether one of the
 // user's lines may apply to the superuser.
 func (h HBA) renderClientRules() (lines []string, mayMatchSuperuser bool) {
-	userLines := withDefault(h.Lines, h.defaultLines())
+	userLines := expandDefaultLine(h.Lines, h.defaultLines())
 	if h.ClosedByDefault {
 		return append(h.reservedRoleLines(), userLines...), len(rulesForRole(h.Lines, h.Superuser)) > 0
 	}
@@ -143,9 +147,9 @@ func RenderHBA(h HBA) []byte {
 	var b strings.Builder
 	line := func(f ...string) { b.WriteString(strings.Join(f, " ") + "\n") }
 	b.WriteString("# Written by Matriarch; changes are overwritten. Phase: " + h.Phase.String() + ".\n")
-	manager, certificates := QuoteIdent(ManagerRole), h.Security.Certificates()
+	manager, certificates := QuoteIdent(ManagerRole), h.Security.UsesCertificates()
 	lines, mayMatchSuperuser := h.renderClientRules()
-	if h.Mapped {
+	if h.UsesManagedIdent {
 		line("local", "all", QuoteIdent(h.Superuser), "peer", "map="+identMap)
 		if h.Phase >= Open { // a copy of a timeline that is not recorded yet could not be told from another's
 			line("local", "replication", QuoteIdent(h.Superuser), "peer", "map="+identMap)
@@ -183,15 +187,15 @@ func RenderHBA(h HBA) []byte {
 		}
 		member("all", QuoteIdent(h.Superuser), !mayMatchSuperuser, h.Nodes)
 	}
-	if h.Apart {
+	if h.OmitClientRules {
 		return []byte(b.String())
 	}
-	if h.linked() {
+	if h.admitsLinkRole() {
 		for _, n := range h.Nodes { // Citus logs in as the session's user, whatever name the node's certificate bears
 			line("hostssl", "all", "+"+LinkRole, hbaAddress(n), "trust", "clientcert=verify-ca")
 		}
 	}
-	for _, l := range append(h.closedReplication(), lines...) {
+	for _, l := range append(h.replicationRejectLines(), lines...) {
 		line(strings.NewReplacer("\n", " ", "\r", " ").Replace(l))
 	}
 	if h.admitsMembersFromAnywhere() && mayMatchSuperuser && !h.ClosedByDefault {
@@ -200,9 +204,9 @@ func RenderHBA(h HBA) []byte {
 	return []byte(b.String())
 }
 
-// closedReplication returns the lines that keep the user's lines from admitting replication clients before the server
+// replicationRejectLines returns the lines that keep the user's lines from admitting replication clients before the server
 // is open. Until then its timeline may be given up, and the number used again.
-func (h HBA) closedReplication() []string {
+func (h HBA) replicationRejectLines() []string {
 	if h.Phase >= Open || len(h.Lines) == 0 {
 		return nil
 	}

@@ -59,7 +59,7 @@ func TestRenderHBA(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			_, got, _ := strings.Cut(string(RenderHBA(HBA{
 				Phase: tc.phase, Superuser: "boss", ReplicationUser: "repl", Nodes: []string{"10.0.0.1", "fd00::1", "10.1.0.0/16", "db1.example"},
-				Standbys: []string{"10.0.0.1"}, Security: tc.security, Links: tc.links, Lines: tc.lines,
+				Standbys: []string{"10.0.0.1"}, Security: tc.security, CitusLinks: tc.links, Lines: tc.lines,
 			})), "\n")
 			if diff := cmp.Diff(tc.want, got); diff != "" {
 				t.Error(diff)
@@ -101,7 +101,7 @@ func TestClosedByDefault(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			_, got, _ := strings.Cut(string(RenderHBA(HBA{
 				Phase: Open, Superuser: "boss", ReplicationUser: "repl", Nodes: []string{"10.0.0.1"}, Standbys: []string{"10.0.0.1"}, Security: Required,
-				Lines: tc.lines, ClosedByDefault: true, NoTLS: tc.noTLS, Links: tc.links,
+				Lines: tc.lines, ClosedByDefault: true, NoTLS: tc.noTLS, CitusLinks: tc.links,
 			})), "\n")
 			if diff := cmp.Diff(tc.want, got); diff != "" {
 				t.Error(diff)

@@ -74,8 +74,8 @@ func (h History) Parent() (HistoryEntry, bool) {
 	return h.Entries[len(h.Entries)-1], true
 }
 
-// Begun lists the timelines that begin before lsn, newest first. Recovery looks for a WAL segment in this order.
-func (h History) Begun(lsn fsm.LSN) []fsm.Timeline {
+// TimelinesBefore lists the timelines that begin before lsn, newest first. Recovery looks for a WAL segment in this order.
+func (h History) TimelinesBefore(lsn fsm.LSN) []fsm.Timeline {
 	var out []fsm.Timeline
 	tl := h.Timeline
 	for _, e := range slices.Backward(h.Entries) {
@@ -87,9 +87,9 @@ func (h History) Begun(lsn fsm.LSN) []fsm.Timeline {
 	return append(out, tl)
 }
 
-// At returns the timeline of WAL that ends exactly at lsn. A server at or before a fork has no WAL of the timeline that
+// TimelineAt returns the timeline of WAL that ends exactly at lsn. A server at or before a fork has no WAL of the timeline that
 // begins there, whatever its walreceiver was told.
-func (h History) At(lsn fsm.LSN) fsm.Timeline {
+func (h History) TimelineAt(lsn fsm.LSN) fsm.Timeline {
 	for _, e := range h.Entries {
 		if lsn <= e.End {
 			return e.Timeline
@@ -101,7 +101,7 @@ func (h History) At(lsn fsm.LSN) fsm.Timeline {
 // SegmentAt returns the name of the segment from which a recovery along the history reads the position start, which is
 // the first byte of a segment. size is that of a segment, in bytes.
 func (h History) SegmentAt(start fsm.LSN, size uint64) string {
-	return SegmentName(h.Begun(start + fsm.LSN(size))[0], start, size)
+	return SegmentName(h.TimelinesBefore(start + fsm.LSN(size))[0], start, size)
 }
 
 // ArchiveEnd returns the position after the last segment of the history among the named files, or 0 if there is none.

@@ -47,7 +47,7 @@ func TestHistory(t *testing.T) {
 		lsn fsm.LSN
 		at  fsm.Timeline
 	}{{1, 1}, {0x3000060, 1}, {0x3000061, 2}, {0x5000100, 2}, {0x5000101, 3}} {
-		if got := h.At(tc.lsn); got != tc.at {
+		if got := h.TimelineAt(tc.lsn); got != tc.at {
 			t.Errorf("at %s: timeline %d, want %d", tc.lsn, got, tc.at)
 		}
 	}
@@ -92,7 +92,7 @@ func FuzzParseHistory(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if got := h.At(1 << 63); len(h.Entries) == 0 && got != h.Timeline {
+		if got := h.TimelineAt(1 << 63); len(h.Entries) == 0 && got != h.Timeline {
 			t.Fatal(got)
 		}
 	})

@@ -14,7 +14,7 @@ func TestRenderIdent(t *testing.T) {
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)
 	}
-	hba := string(RenderHBA(HBA{Superuser: "boss", ReplicationUser: "repl", Mapped: true}))
+	hba := string(RenderHBA(HBA{Superuser: "boss", ReplicationUser: "repl", UsesManagedIdent: true}))
 	if !strings.Contains(hba, "\nlocal all \"boss\" peer map=matriarch\n") {
 		t.Error(hba)
 	}

@@ -7,8 +7,8 @@ func QuoteSetting(v string) string {
 	return "'" + strings.NewReplacer("'", "''", `\`, `\\`, "\n", `\n`, "\r", `\r`).Replace(v) + "'"
 }
 
-// QuoteWord renders a word for the shell that runs archive_command, in which a percent sign has a meaning of its own.
-func QuoteWord(s string) string { return QuoteForShell(strings.ReplaceAll(s, "%", "%%")) }
+// QuoteCommandArg renders a word for the shell that runs archive_command, in which a percent sign has a meaning of its own.
+func QuoteCommandArg(s string) string { return QuoteForShell(strings.ReplaceAll(s, "%", "%%")) }
 
 // QuoteForShell returns s in single quotes, as one word of a POSIX shell.
 func QuoteForShell(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }

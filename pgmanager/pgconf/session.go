@@ -8,13 +8,13 @@ import (
 
 // What our sessions put up with from a server: on a socket of PostgreSQL's account a false one may listen.
 const (
-	NoCleartext = "!password" // the password is proven, not shown; as libpq's require_auth
-	MostMessage = 16 << 20    // bytes
+	NoCleartext    = "!password" // the password is proven, not shown; as libpq's require_auth
+	MaxMessageSize = 16 << 20    // bytes
 )
 
-// session lists what a database's owner, a role, or postgresql.conf could change about a session of ours. Every version
+// sessionDefaults lists what a database's owner, a role, or postgresql.conf could change about a session of ours. Every version
 // from OldestMajor on knows these settings.
-var session = map[string]string{
+var sessionDefaults = map[string]string{
 	// what the names in a statement mean, and whose rights it has
 	"search_path":              "pg_catalog, pg_temp",
 	"role":                     "none",
@@ -57,18 +57,18 @@ var session = map[string]string{
 
 // From PostgreSQL 17 on.
 const (
-	sessionNew  = 17
-	noTimeout   = "transaction_timeout"
-	eventScript = "event_triggers"
+	newSessionSettingsSince   = 17
+	transactionTimeoutSetting = "transaction_timeout"
+	eventTriggersSetting      = "event_triggers"
 )
 
 // Session returns the settings with which a superuser's session of ours begins, at a server of this major version; with
 // 0, those that every version knows. Sent with the start packet, they beat postgresql.conf, ALTER ROLE and ALTER
 // DATABASE. What is in more beats them.
 func Session(major int, more map[string]string) map[string]string {
-	s := maps.Clone(session)
-	if major >= sessionNew {
-		s[noTimeout], s[eventScript] = "0", "off" // triggers on login run as the superuser
+	s := maps.Clone(sessionDefaults)
+	if major >= newSessionSettingsSince {
+		s[transactionTimeoutSetting], s[eventTriggersSetting] = "0", "off" // triggers on login run as the superuser
 	}
 	maps.Copy(s, more)
 	return s

@@ -25,20 +25,20 @@ type Settings struct {
 	HBAFile         string // absolute path of the generated pg_hba file
 	IdentFile       string // and of the generated pg_ident file
 	// the server uses IdentFile or has yet to start; the managed file then names it too, for a start by hand
-	Mapped          bool
-	SyncNames       string            // as SyncNames renders it; empty for none
-	PrimaryConninfo string            // empty for a node without upstream
-	PrimarySlotName string            // empty for none
-	Citus           bool              // load Citus and set what it needs
-	Databases       int               // Citus databases; each needs four more worker processes
-	Links           uint64            // another value makes Citus' sessions give up their connections to other nodes
-	TLS             *TLS              // nil leaves PostgreSQL's ssl to the user
-	Secure          Security          // how Citus reaches other nodes
-	ReadOnly        bool              // transactions begin read-only, but for sessions that say otherwise
-	Archive         string            // archive_command, which passes WAL to the agent; empty if WAL is not archived
-	Fetch           string            // restore_command of a standby that is missing WAL; empty if it only streams
-	NoStream        bool              // the standby gets all WAL by Fetch
-	Parameters      map[string]string // the user's own; Validate tells which are refused
+	UsesManagedIdent bool
+	SyncNames        string            // as SyncNames renders it; empty for none
+	PrimaryConninfo  string            // empty for a node without upstream
+	PrimarySlotName  string            // empty for none
+	Citus            bool              // load Citus and set what it needs
+	Databases        int               // Citus databases; each needs four more worker processes
+	LinkGeneration   uint64            // another value makes Citus' sessions give up their connections to other nodes
+	TLS              *TLS              // nil leaves PostgreSQL's ssl to the user
+	Security         Security          // how Citus reaches other nodes
+	ReadOnly         bool              // transactions begin read-only, but for sessions that say otherwise
+	ArchiveCommand   string            // archive_command, which passes WAL to the agent; empty if WAL is not archived
+	RestoreCommand   string            // restore_command of a standby that is missing WAL; empty if it only streams
+	NoStream         bool              // the standby gets all WAL by Fetch
+	Parameters       map[string]string // the user's own; Validate tells which are refused
 }
 
 const (
@@ -89,8 +89,8 @@ var forbidden = map[string]struct {
 // WhyForbidden says why a user may not set a parameter. It returns an empty string for any other parameter.
 func WhyForbidden(name string) string { return forbidden[name].why }
 
-// Overridden returns the settings that override the user's files.
-func Overridden(major int) map[string]string {
+// SafeOverrides returns the settings that override the user's files.
+func SafeOverrides(major int) map[string]string {
 	safe := map[string]string{}
 	for name, x := range forbidden {
 		known := (x.before == 0 || major != 0 && major < x.before) && major >= x.from
@@ -123,8 +123,8 @@ func (s Settings) fixed() map[string]string {
 		"restart_after_crash":          "off",
 		// Standbys also keep WAL until it is archived, because the next primary may have to archive it.
 		"archive_mode":    "always",
-		"archive_command": cmp.Or(s.Archive, discardWAL),
-		"restore_command": s.Fetch,
+		"archive_command": cmp.Or(s.ArchiveCommand, discardWAL),
+		"restore_command": s.RestoreCommand,
 	}
 	if s.NoStream { // each attempt asks the repository
 		m["wal_retrieve_retry_interval"] = "5s"
@@ -144,8 +144,8 @@ func (s Settings) fixed() map[string]string {
 	return m
 }
 
-// Sets reports whether a setting is Matriarch's own, whatever the user's parameters say.
-func (s Settings) Sets(name string) bool {
+// IsReserved reports whether a setting is Matriarch's own, whatever the user's parameters say.
+func (s Settings) IsReserved(name string) bool {
 	_, ok := s.fixed()[name]
 	return ok || slices.Contains(commandLineOnly, name)
 }
@@ -153,17 +153,17 @@ func (s Settings) Sets(name string) bool {
 // discardWAL is an archive_command that lets PostgreSQL recycle its WAL.
 const discardWAL = "true"
 
-// Handed are the settings that the agent applies in place of PostgreSQL: they say how the agent archives and fetches
+// AgentAppliedSettings are the settings that the agent applies in place of PostgreSQL: they say how the agent archives and fetches
 // WAL.
-var Handed = []string{"archive_mode", "archive_command", "restore_command"}
+var AgentAppliedSettings = []string{"archive_mode", "archive_command", "restore_command"}
 
 // nodeConninfo is how Citus reaches the other nodes; user, host and port are not among the keywords it allows.
 func (s Settings) nodeConninfo() string {
 	how := "sslmode=prefer"
-	if s.Secure.Certificates() && s.TLS != nil {
-		how = s.TLS.Link(s.TLS.Superuser).String()
+	if s.Security.UsesCertificates() && s.TLS != nil {
+		how = s.TLS.ClientConninfo(s.TLS.Superuser).String()
 	}
-	return fmt.Sprintf("%s keepalives_idle=%d", how, keepalivesIdle+s.Links%linksRange)
+	return fmt.Sprintf("%s keepalives_idle=%d", how, keepalivesIdle+s.LinkGeneration%linksRange)
 }
 
 // conflictsWithManaged reports whether a setting must be removed from postgresql.auto.conf.
@@ -228,7 +228,7 @@ func (s Settings) ValidateParameter(name string) error {
 		return errors.New("its value contains a zero byte")
 	case forbidden[name].why != "":
 		return fmt.Errorf("may not be set: %s; remove it", forbidden[name].why)
-	case isFixed && !SameValue(fixed, value) && !slices.Contains(Handed, name):
+	case isFixed && !SameValue(fixed, value) && !slices.Contains(AgentAppliedSettings, name):
 		// An equal value is accepted, because users bring it along from their former tools.
 		return errors.New("Matriarch sets it itself; remove it") //nolint:staticcheck // The text begins with a name.
 	case hasFloor && (err != nil || n < least):
@@ -282,7 +282,7 @@ func (s Settings) Managed() map[string]string {
 			m[k] = strconv.Itoa(n)
 		}
 	}
-	safe := Overridden(s.Major)
+	safe := SafeOverrides(s.Major)
 	maps.Copy(m, safe)
 	maps.Copy(m, s.fixed())
 	if s.ReadOnly {
@@ -305,8 +305,8 @@ func citusFirst(libs string) string {
 	return strings.Join(out, ",")
 }
 
-// Least returns the lowest value that Matriarch accepts for a setting, or 0 if there is no limit.
-func (s Settings) Least(name string) int { return s.minimums()[name] }
+// Minimum returns the lowest value that Matriarch accepts for a setting, or 0 if there is no limit.
+func (s Settings) Minimum(name string) int { return s.minimums()[name] }
 
 // RenderManaged renders the file that postgresql.conf includes, in a stable order.
 func RenderManaged(s Settings) []byte {
@@ -314,7 +314,7 @@ func RenderManaged(s Settings) []byte {
 	b.WriteString("# Written by Matriarch; changes are overwritten. Set parameters in Matriarch's configuration.\n")
 	m := s.Managed()
 	for _, k := range slices.Sorted(maps.Keys(m)) {
-		if slices.Contains(commandLineOnly, k) && (k != "ident_file" || !s.Mapped) {
+		if slices.Contains(commandLineOnly, k) && (k != "ident_file" || !s.UsesManagedIdent) {
 			continue
 		}
 		fmt.Fprintf(&b, "%s = %s\n", k, QuoteSetting(m[k]))

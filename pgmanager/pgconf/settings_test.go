@@ -100,7 +100,7 @@ func TestArchiveSettings(t *testing.T) {
 		{"matriarch wal push %f", "matriarch wal get %f %p", []string{"always", "matriarch wal push %f", "matriarch wal get %f %p"}},
 	} {
 		s := base()
-		s.Parameters, s.Archive, s.Fetch = own, tc.archive, tc.fetch
+		s.Parameters, s.ArchiveCommand, s.RestoreCommand = own, tc.archive, tc.fetch
 		m := s.Managed()
 		if d := cmp.Diff(tc.want, []string{m["archive_mode"], m["archive_command"], m["restore_command"]}); d != "" {
 			t.Error(d)
@@ -203,15 +203,15 @@ func TestDisable(t *testing.T) {
 	if a, b, c := LineOfInclude(file, "/d", "/d/x.conf"), LineOfInclude(file, "/d", "/etc/pg/conf.d"), LineOfInclude(file, "/d", "/x.conf"); a != 4 || b != 5 || c != 0 {
 		t.Errorf("includes in lines %d, %d and %d", a, b, c)
 	}
-	out := Disable(file, []int{0, 2, 3, 4, 6, 99})
+	out := CommentOutLines(file, []int{0, 2, 3, 4, 6, 99})
 	want := "a = 1\n" + refusedMark + "A = 2\n# a = 3\n" + refusedMark + "include 'x.conf'\ninclude_dir '/etc/pg/conf.d'\n\n"
-	if string(out) != want || !slices.Equal(Disabled(out), []int{2, 4}) {
-		t.Errorf("%q, lines %v", out, Disabled(out))
+	if string(out) != want || !slices.Equal(CommentedOutLines(out), []int{2, 4}) {
+		t.Errorf("%q, lines %v", out, CommentedOutLines(out))
 	}
-	if again := Disable(out, []int{2, 4}); string(again) != want {
+	if again := CommentOutLines(out, []int{2, 4}); string(again) != want {
 		t.Errorf("twice: %q", again)
 	}
-	if got := Disable([]byte("a = 1\nwrong"), []int{1}); string(got) != "a = 1\nwrong\n" {
+	if got := CommentOutLines([]byte("a = 1\nwrong"), []int{1}); string(got) != "a = 1\nwrong\n" {
 		t.Errorf("PostgreSQL counts the last line wrongly without its end: %q", got)
 	}
 }
@@ -267,14 +267,14 @@ func FuzzParseFile(f *testing.F) {
 func TestLinks(t *testing.T) {
 	seen := map[string]bool{}
 	for n := range uint64(linksRange) {
-		text := Settings{Citus: true, Links: n}.Managed()["citus.node_conninfo"]
+		text := Settings{Citus: true, LinkGeneration: n}.Managed()["citus.node_conninfo"]
 		ci, err := ParseConninfo(text)
 		if idle, _ := strconv.Atoi(ci["keepalives_idle"]); err != nil || idle < keepalivesIdle || ci["sslmode"] != "prefer" || len(ci) != 2 || seen[text] {
 			t.Fatalf("%d gives %q: %v", n, text, err)
 		}
 		seen[text] = true
 	}
-	if _, ok := (Settings{Links: 1}).Managed()["citus.node_conninfo"]; ok {
+	if _, ok := (Settings{LinkGeneration: 1}).Managed()["citus.node_conninfo"]; ok {
 		t.Error("without Citus nobody knows the setting")
 	}
 }

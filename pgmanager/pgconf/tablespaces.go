@@ -10,8 +10,8 @@ import (
 	"matriarch/fsm"
 )
 
-// NewTablespace is a CREATE TABLESPACE record.
-type NewTablespace struct {
+// CreatedTablespace is a CREATE TABLESPACE record.
+type CreatedTablespace struct {
 	At       fsm.LSN // a position inside the record
 	OID      uint32
 	Location string // empty: inside pg_tblspc
@@ -21,8 +21,8 @@ type NewTablespace struct {
 // and PostgreSQL has no setting that maps it: a second copy on the same host would write into the files of the first.
 // The zero value is ready for use.
 type TablespaceFilter struct {
-	begun  map[fsm.LSN][]byte  // the first bytes of the record that goes on in the segment at that position
-	hidden map[fsm.LSN][8]byte // what Hide wrote where
+	partialRecords map[fsm.LSN][]byte  // the first bytes of the record that goes on in the segment at that position
+	hidden         map[fsm.LSN][8]byte // what Hide wrote where
 }
 
 // As in PostgreSQL's rmgrlist.h, pg_control.h and xlogrecord.h.
@@ -41,18 +41,18 @@ const (
 // Hide turns the CREATE TABLESPACE records of a segment into no-op records, and returns those that end in it. A record
 // that begins in the segment before is found if Hide has seen that segment. changed reports whether the segment is now
 // another.
-func (f *TablespaceFilter) Hide(start fsm.LSN, segment []byte) (found []NewTablespace, changed bool, err error) {
-	if f.begun == nil {
-		f.begun, f.hidden = map[fsm.LSN][]byte{}, map[fsm.LSN][8]byte{}
+func (f *TablespaceFilter) Hide(start fsm.LSN, segment []byte) (found []CreatedTablespace, changed bool, err error) {
+	if f.partialRecords == nil {
+		f.partialRecords, f.hidden = map[fsm.LSN][]byte{}, map[fsm.LSN][8]byte{}
 	}
 	end := start + fsm.LSN(len(segment))
 	w := wal{read: func(at fsm.LSN, b []byte) bool { return at < end && copy(b, segment[at-start:]) == len(b) }}
 	if w.page = w.pageSize(start); w.page == 0 || fsm.LSN(len(segment))%w.page != 0 {
 		return nil, false, fmt.Errorf("read the WAL segment at %s: its header or its size is wrong", start)
 	}
-	record := slices.Clone(f.begun[start]) // as far as it is of interest
+	record := slices.Clone(f.partialRecords[start]) // as far as it is of interest
 	for page := start; page < end; page += w.page {
-		h, ok := w.head(page)
+		h, ok := w.readPageHeader(page)
 		if !ok {
 			return found, changed, nil
 		}
@@ -89,13 +89,13 @@ func (f *TablespaceFilter) Hide(start fsm.LSN, segment []byte) (found []NewTable
 		}
 	}
 	if len(record) < recordHeader || createsTablespace(record) {
-		f.begun[end] = record
+		f.partialRecords[end] = record
 	}
 	return found, changed, nil
 }
 
-// Touches reports whether Hide has changed anything between two positions.
-func (f *TablespaceFilter) Touches(start, end fsm.LSN) bool {
+// HasChangesIn reports whether Hide has changed anything between two positions.
+func (f *TablespaceFilter) HasChangesIn(start, end fsm.LSN) bool {
 	for at := range f.hidden {
 		if start <= at && at < end {
 			return true
@@ -126,7 +126,7 @@ func toggleNoop(kind []byte) {
 	binary.NativeEndian.PutUint32(kind[4:], sum^crc32.Checksum(kind[:4], castagnoli))
 }
 
-func parseTablespace(b []byte) (t NewTablespace, ok bool) {
+func parseTablespace(b []byte) (t CreatedTablespace, ok bool) {
 	sizes := map[byte]int{idTopXid: 5, idOrigin: 3, idLongData: 5, idShortData: 2}
 	for data := false; !data; {
 		if len(b) == 0 || sizes[b[0]] == 0 || len(b) < sizes[b[0]]+4 {
@@ -135,5 +135,5 @@ func parseTablespace(b []byte) (t NewTablespace, ok bool) {
 		data, b = b[0] >= idLongData, b[sizes[b[0]]:]
 	}
 	path, _, ok := bytes.Cut(b[4:], []byte{0})
-	return NewTablespace{OID: binary.NativeEndian.Uint32(b), Location: string(path)}, ok
+	return CreatedTablespace{OID: binary.NativeEndian.Uint32(b), Location: string(path)}, ok
 }

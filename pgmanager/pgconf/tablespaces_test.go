@@ -26,11 +26,11 @@ func TestTablespaceFilter(t *testing.T) {
 				}
 				l := write(rmTablespace, 0)
 				var f TablespaceFilter
-				var all []NewTablespace
+				var all []CreatedTablespace
 				for at := 0; at < len(l.bytes); at += testSegment {
 					start := l.from + fsm.LSN(at)
 					found, changed, err := f.Hide(start, l.bytes[at:at+testSegment])
-					if err != nil || changed != f.Touches(start, start+testSegment) {
+					if err != nil || changed != f.HasChangesIn(start, start+testSegment) {
 						t.Fatalf("%d bytes before %d: changed %t: %v", before, edge, changed, err)
 					}
 					all = append(all, found...)

@@ -11,11 +11,11 @@ const (
 	Required  Security = "on"   // servers accept certificates only
 )
 
-// Certificates reports whether links show and demand certificates.
-func (s Security) Certificates() bool { return s == Both || s == Required }
+// UsesCertificates reports whether links show and demand certificates.
+func (s Security) UsesCertificates() bool { return s == Both || s == Required }
 
-// PasswordLinks reports whether a link may be asked for a password.
-func (s Security) PasswordLinks() bool { return s != Required }
+// AllowsPasswords reports whether a link may be asked for a password.
+func (s Security) AllowsPasswords() bool { return s != Required }
 
 // KeyPair names a certificate and its private key.
 type KeyPair struct{ Cert, Key string }
@@ -29,8 +29,8 @@ type TLS struct {
 	CRLFile     string  // of nodes that were removed; empty: none
 }
 
-// Link is how a client proves itself and checks the server. The host has to be a name or address in the server's
+// ClientConninfo is how a client proves itself and checks the server. The host has to be a name or address in the server's
 // certificate.
-func (t TLS) Link(as KeyPair) Conninfo {
+func (t TLS) ClientConninfo(as KeyPair) Conninfo {
 	return Conninfo{"sslmode": "verify-full", "sslrootcert": t.CAFile, "sslcert": as.Cert, "sslkey": as.Key}
 }

@@ -16,7 +16,7 @@ type ReadWAL func(at fsm.LSN, b []byte) bool
 func WALEnd(replayed fsm.LSN, segSize uint64, read ReadWAL) fsm.LSN {
 	w := wal{segment: fsm.LSN(segSize), read: read}
 	last := replayed - replayed%w.segment
-	for w.used(last + w.segment) {
+	for w.isSegmentUsed(last + w.segment) {
 		last += w.segment
 	}
 	if w.page = w.pageSize(last); w.page == 0 {
@@ -58,9 +58,9 @@ const (
 	flagLong        = 2
 	flagOverwritten = 8 // that rest never came: another record begins here
 
-	recordHeader  = 24
-	maxRecordSize = 1 << 30
-	checked       = 20 // bytes of the header that its checksum covers
+	recordHeader          = 24
+	maxRecordSize         = 1 << 30
+	checksummedHeaderSize = 20 // bytes of the header that its checksum covers
 )
 
 type wal struct {
@@ -70,8 +70,8 @@ type wal struct {
 	prefix  *[]byte // unless nil, record appends the first bytes of its record here, up to the capacity
 }
 
-// used reports whether a segment was written under its present name.
-func (w wal) used(start fsm.LSN) bool {
+// isSegmentUsed reports whether a segment was written under its present name.
+func (w wal) isSegmentUsed(start fsm.LSN) bool {
 	var head [16]byte
 	return w.read(start, head[:]) && SegmentUsed(head[:], start)
 }
@@ -88,20 +88,20 @@ func (w wal) pageSize(start fsm.LSN) fsm.LSN {
 	return fsm.LSN(size)
 }
 
-// pageHead is what matters of a page's header.
-type pageHead struct {
+// pageHeader is what matters of a page's header.
+type pageHeader struct {
 	flags    uint16
 	timeline fsm.Timeline
 	rest     uint32  // bytes of the record that began before
 	size     fsm.LSN // of the header
 }
 
-func (w wal) head(page fsm.LSN) (h pageHead, ok bool) {
+func (w wal) readPageHeader(page fsm.LSN) (h pageHeader, ok bool) {
 	var b [shortHeader]byte
 	if !w.read(page, b[:]) || !SegmentUsed(b[:], page) {
 		return h, false
 	}
-	h = pageHead{flags: binary.NativeEndian.Uint16(b[2:]), rest: binary.NativeEndian.Uint32(b[16:]), size: shortHeader}
+	h = pageHeader{flags: binary.NativeEndian.Uint16(b[2:]), rest: binary.NativeEndian.Uint32(b[16:]), size: shortHeader}
 	h.timeline = fsm.Timeline(binary.NativeEndian.Uint32(b[4:]))
 	if h.flags&flagLong != 0 {
 		h.size = longHeader
@@ -111,7 +111,7 @@ func (w wal) head(page fsm.LSN) (h pageHead, ok bool) {
 
 // firstRecordOnPage finds the first record that begins on a page. at is 0 if none does.
 func (w wal) firstRecordOnPage(page fsm.LSN) (at fsm.LSN, ok bool) {
-	h, ok := w.head(page)
+	h, ok := w.readPageHeader(page)
 	if !ok {
 		return 0, false
 	}
@@ -169,7 +169,7 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 func (w wal) record(at, before fsm.LSN) (start, end fsm.LSN, ok bool) {
 	page := at - at%w.page
 	if at == page {
-		h, ok := w.head(at)
+		h, ok := w.readPageHeader(at)
 		if !ok || h.flags&flagContinues != 0 {
 			return 0, page, false
 		}
@@ -205,7 +205,7 @@ func (w wal) record(at, before fsm.LSN) (start, end fsm.LSN, ok bool) {
 			break
 		}
 		page = at
-		h, ok := w.head(at)
+		h, ok := w.readPageHeader(at)
 		switch {
 		case !ok:
 			return 0, page, false
@@ -216,7 +216,7 @@ func (w wal) record(at, before fsm.LSN) (start, end fsm.LSN, ok bool) {
 		}
 		at += h.size
 	}
-	if crc32.Update(sum, castagnoli, header[:checked]) != binary.NativeEndian.Uint32(header[checked:]) {
+	if crc32.Update(sum, castagnoli, header[:checksummedHeaderSize]) != binary.NativeEndian.Uint32(header[checksummedHeaderSize:]) {
 		return 0, page, false
 	}
 	end = aligned(at)

@@ -68,7 +68,7 @@ func (l *testLog) exactly(data []byte, rmid, info byte) {
 	binary.NativeEndian.PutUint32(b, uint32(recordHeader+len(data)))
 	binary.NativeEndian.PutUint64(b[8:], uint64(l.before))
 	b[16], b[17] = info, rmid
-	binary.NativeEndian.PutUint32(b[checked:], crc32.Update(crc32.Checksum(data, castagnoli), castagnoli, b[:checked]))
+	binary.NativeEndian.PutUint32(b[checksummedHeaderSize:], crc32.Update(crc32.Checksum(data, castagnoli), castagnoli, b[:checksummedHeaderSize]))
 	b = append(b, data...)
 	l.put(b, len(b))
 	l.whole = append(l.whole, l.end())

@@ -38,8 +38,8 @@ func (s WALScanner) FindExtent() fsm.WALExtent {
 func (s WALScanner) FindRecordsBehindGap(history History, from, to fsm.LSN) fsm.LSN {
 	buf := make([]byte, s.page)
 	for page := from - from%s.page; page < to; page += s.page {
-		head, ok := s.head(page)
-		isCurrent := ok && (page < s.end || head.timeline == history.At(page+1))
+		head, ok := s.readPageHeader(page)
+		isCurrent := ok && (page < s.end || head.timeline == history.TimelineAt(page+1))
 		if !isCurrent || !s.read(page, buf) {
 			continue
 		}
@@ -60,7 +60,7 @@ func (s WALScanner) FindRecordsBehindGap(history History, from, to fsm.LSN) fsm.
 // end of the last such record, or else the position where the search stopped after maxBytes or at missing WAL.
 func (s WALScanner) FindLastCommit(maxBytes fsm.LSN) fsm.LSN {
 	searched := s.end
-	for segment := (s.end - 1) / s.segment * s.segment; s.used(segment); segment -= s.segment {
+	for segment := (s.end - 1) / s.segment * s.segment; s.isSegmentUsed(segment); segment -= s.segment {
 		if first, ok := s.firstRecord(segment); ok && first < searched {
 			commit, ok := s.findLastCommitIn(first, searched)
 			if !ok {

@@ -33,7 +33,7 @@ func (d *Dir) FindEnd(p Progress) (_ fsm.Timeline, _ fsm.LSN, err error) {
 	if f.Err != nil {
 		return 0, 0, f.Err
 	}
-	return h.At(end), end, nil
+	return h.TimelineAt(end), end, nil
 }
 
 // CheckpointEnd returns the end of the shutdown checkpoint record that the control data names.

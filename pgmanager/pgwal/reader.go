@@ -93,7 +93,7 @@ func (d *Dir) openReader(known fsm.Timeline, segmentSize uint64) (*timelineReade
 func (d *Dir) openTimeline(timeline fsm.Timeline, segmentSize uint64) (*timelineReader, error) {
 	h, err := d.ReadHistory(timeline)
 	open := func(start fsm.LSN) (*os.File, error) {
-		for _, tl := range h.Begun(start + fsm.LSN(segmentSize)) {
+		for _, tl := range h.TimelinesBefore(start + fsm.LSN(segmentSize)) {
 			file, err := d.Host.Account.Open(d.Host.WALPath(pgconf.SegmentName(tl, start, segmentSize)))
 			if !errors.Is(err, fs.ErrNotExist) {
 				return file, err

@@ -85,11 +85,11 @@ func (d *Dir) FindAbandonedTimeline(own, primary fsm.Timeline) fsm.Timeline {
 	return 0
 }
 
-// BridgeTimelines recreates, on a primary, the segment of each timeline that began and ended within one segment. A
+// RecreateShortTimelineSegments recreates, on a primary, the segment of each timeline that began and ended within one segment. A
 // walsender reads the end of the previous timeline from that file, but with archive_mode a promotion renames it to
 // .partial. A standby that has missed two promotions would then wait forever. The last timeline's segment begins with
 // the same bytes. A hard link would not do, because PostgreSQL recycles both names.
-func (d *Dir) BridgeTimelines(ctx context.Context) error {
+func (d *Dir) RecreateShortTimelineSegments(ctx context.Context) error {
 	var size uint64
 	err := d.Sessions.WithConn(ctx, "read wal_segment_size", func(c *pgx.Conn) error {
 		return c.QueryRow(ctx, "SELECT pg_size_bytes(current_setting('wal_segment_size'))").Scan(&size)
@@ -109,7 +109,7 @@ func (d *Dir) BridgeTimelines(ctx context.Context) error {
 		file := func(tl fsm.Timeline) string {
 			return d.Host.WALPath(pgconf.SegmentName(tl, start, size))
 		}
-		from, to := file(h.At(start+fsm.LSN(size))), file(e.Timeline)
+		from, to := file(h.TimelineAt(start+fsm.LSN(size))), file(e.Timeline)
 		if d.Host.Exists(to) || !d.Host.Exists(from) {
 			continue
 		}

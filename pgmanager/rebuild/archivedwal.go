@@ -54,12 +54,12 @@ func (w *archivedWAL) readHistory(ctx context.Context, timeline fsm.Timeline) er
 // endsAtFork reports whether the history has left the timeline of the last opened segment by the position end. Such a
 // segment stands in for the missing first segment of the next timeline, and is trimmed at the fork.
 func (w *archivedWAL) endsAtFork(end fsm.LSN) bool {
-	return slices.ContainsFunc(w.history.Begun(end+1), func(t fsm.Timeline) bool { return t > w.timeline })
+	return slices.ContainsFunc(w.history.TimelinesBefore(end+1), func(t fsm.Timeline) bool { return t > w.timeline })
 }
 
 // openSegment tries the newest timeline first, and never returns to an older timeline.
 func (w *archivedWAL) openSegment(ctx context.Context, start fsm.LSN) (*os.File, error) {
-	for _, timeline := range w.history.Begun(start + fsm.LSN(w.size)) {
+	for _, timeline := range w.history.TimelinesBefore(start + fsm.LSN(w.size)) {
 		if timeline < w.timeline {
 			break
 		}

@@ -42,8 +42,8 @@ func newBackedUp(t *testing.T, prepare func(*pgtest.Node)) backedUp {
 	}
 	b := backedUp{p, p.Host.DataDir + ".backup"}
 	p.Must(p.Data.CreateSibling(b.backup))
-	wal := pgconf.QuoteWord(filepath.Join(p.Host.DataDir, host.WALDirName))
-	last := pgconf.QuoteWord(b.lastArchivedFile())
+	wal := pgconf.QuoteCommandArg(filepath.Join(p.Host.DataDir, host.WALDirName))
+	last := pgconf.QuoteCommandArg(b.lastArchivedFile())
 	p.Host.WALClient = `fetch() { case $2 in 00000002*) test ! "$2" \> "$(cat ` + last + `)" &&` +
 		` cp ` + wal + `/"$2" "$3" 2>/dev/null;; *) false;; esac; }; fetch`
 	_, err := p.Host.Run(p.Ctx(), host.Command{

@@ -29,7 +29,7 @@ func (r *Restorer) SeparateFromOrigin(dir string) (removed []string, err error) 
 		if errutil.IgnoreNotExist(err) != nil {
 			return nil, err
 		}
-		kept, gone := pgconf.ForCopy(old)
+		kept, gone := pgconf.FilterForRestoredCopy(old)
 		removed = append(removed, gone...)
 		// The file may be a link to the original's.
 		if err := errors.Join(r.Host.RemoveFile(path), r.Host.ReplaceFile(path, kept)); err != nil {

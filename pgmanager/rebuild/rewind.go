@@ -204,7 +204,7 @@ func (r *Rewinder) setWALAside(ctx context.Context, from fsm.LSN) error {
 	}
 	base := r.Host.SetAsideWALDir()
 	var free int64
-	err = account.Own(func() error {
+	err = account.WithOwnRights(func() error {
 		free, err = datadir.FreeBytes(base)
 		return err
 	})
@@ -222,12 +222,12 @@ func (r *Rewinder) setWALAside(ctx context.Context, from fsm.LSN) error {
 	}
 	if err := r.copyWAL(ctx, names, dir); err != nil {
 		// A partial copy is useless, and the WAL is still in place.
-		return errors.Join(fmt.Errorf("set the WAL aside: %w", err), account.Own(func() error {
+		return errors.Join(fmt.Errorf("set the WAL aside: %w", err), account.WithOwnRights(func() error {
 			return os.RemoveAll(dir)
 		}))
 	}
 	r.Host.Log.Info("WAL set aside before the rewind", "path", dir, "from", from)
-	return account.Own(func() error { return errors.Join(durable.SyncDir(dir), durable.SyncDir(base)) })
+	return account.WithOwnRights(func() error { return errors.Join(durable.SyncDir(dir), durable.SyncDir(base)) })
 }
 
 // copyWAL copies the named files of pg_wal into a directory in the run directory.
@@ -240,7 +240,7 @@ func (r *Rewinder) copyWAL(ctx context.Context, names []string, to string) error
 		if err != nil {
 			return err
 		}
-		err = account.Own(func() error {
+		err = account.WithOwnRights(func() error {
 			return host.CreateFile(filepath.Join(to, name), io.LimitReader(src, pgwal.MaxSegmentSize))
 		})
 		if err := errors.Join(err, src.Close()); err != nil {

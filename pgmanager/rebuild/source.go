@@ -85,7 +85,7 @@ func linkEnv(c host.Config, up host.Upstream, as pgconf.KeyPair) []string {
 	if !c.UsesCertificates(up.Security) {
 		return append(env, "PGSSLMODE=prefer")
 	}
-	for key, v := range c.TLSFilePaths().Link(as) {
+	for key, v := range c.TLSFilePaths().ClientConninfo(as) {
 		env = append(env, "PG"+strings.ToUpper(key)+"="+v)
 	}
 	return env

@@ -88,7 +88,7 @@ type unpackedBackup struct {
 	tablespaceDirs map[string]string // by OID
 	size           uint64            // of a WAL segment; 0 if RestoreSpec.Tablespaces is nil
 	filter         pgconf.TablespaceFilter
-	created        []pgconf.NewTablespace
+	created        []pgconf.CreatedTablespace
 	failed         error // why a segment was withheld from the copy
 }
 
@@ -229,7 +229,7 @@ func (u *unpackedBackup) screen(start fsm.LSN, path string) error {
 	return u.staging.Host.ReplaceFile(path, b)
 }
 
-func (u *unpackedBackup) link(t pgconf.NewTablespace) string {
+func (u *unpackedBackup) link(t pgconf.CreatedTablespace) string {
 	return filepath.Join(u.layout.Dir, "pg_tblspc", strconv.FormatUint(uint64(t.OID), 10))
 }
 
@@ -237,7 +237,7 @@ func (u *unpackedBackup) link(t pgconf.NewTablespace) string {
 const catalogVersionAt = 12
 
 // createTablespace does what replaying the record would do, but in a directory that belongs to the copy.
-func (u *unpackedBackup) createTablespace(t pgconf.NewTablespace) error {
+func (u *unpackedBackup) createTablespace(t pgconf.CreatedTablespace) error {
 	s, link := u.staging, u.link(t)
 	control, err := s.Host.ReadSmallFile(filepath.Join(u.layout.Dir, "global", "pg_control"))
 	if err != nil || len(control) < catalogVersionAt+4 {
@@ -261,7 +261,7 @@ func (u *unpackedBackup) createTablespace(t pgconf.NewTablespace) error {
 
 // reveal restores the hidden records of a segment, because standbys and the archive get the segment later.
 func (u *unpackedBackup) reveal(start fsm.LSN, path string) error {
-	if !u.filter.Touches(start, start+fsm.LSN(u.size)) {
+	if !u.filter.HasChangesIn(start, start+fsm.LSN(u.size)) {
 		return nil
 	}
 	b, err := u.staging.Host.Account.ReadFile(path, pgwal.MaxSegmentSize)

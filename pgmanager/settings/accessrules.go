@@ -96,7 +96,7 @@ func (a *AccessRules) write(template *pgconf.HBA, policy failurePolicy) (changed
 	}
 	hba.Lines, a.ruleFiles = lines, files
 	// A line that PostgreSQL has not been asked about may be why the last start failed.
-	hba.Apart = hba.Apart && a.startup.unanswered.Load()
+	hba.OmitClientRules = hba.OmitClientRules && a.startup.startUnconfirmed.Load()
 	content := pgconf.RenderHBA(hba)
 	hbaChanged, hbaErr := a.host.UpdateRunFile(a.host.HBAFile(), content, host.PostgresReadable)
 	a.written = strings.Split(string(content), "\n")

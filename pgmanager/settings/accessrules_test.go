@@ -270,7 +270,7 @@ func TestValidationCountsAllFiles(t *testing.T) {
 	for _, lines := range [][]string{{old, added}, {added, old}} {
 		changes, err := p.Validator.ValidateParameters(p.Ctx(), settings.ClusterParameters{HBA: lines})
 		p.Must(err)
-		if len(changes) != 1 || changes[0].Refused == "" || strings.Contains(changes[0].Then, "SECRET") {
+		if len(changes) != 1 || changes[0].Refused == "" || strings.Contains(changes[0].New, "SECRET") {
 			t.Errorf("%q: %+v", lines, changes)
 		}
 	}

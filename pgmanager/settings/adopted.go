@@ -42,7 +42,7 @@ func (f *Files) WriteMemberRules(w Desired) (changed bool, err error) {
 	}
 	w.Phase = min(w.Phase, pgconf.Members)
 	members := f.memberRules(w)
-	members.Apart = true
+	members.OmitClientRules = true
 	block := pgconf.RenderHBA(members)
 	return f.Host.EditFile(a.HBAFile, func(b []byte) []byte { return WithManagedBlock(b, block) })
 }

@@ -23,11 +23,11 @@ type Applier struct {
 	Startup  *Startup
 	Access   *AccessRules
 
-	isOpen       atomic.Bool               // the last Apply admitted clients
-	passwordless atomic.Bool               // after the last Apply no link uses the superuser's password
-	reloaded     atomic.Bool               // the server has read its files since the last audit
-	signalledAt  atomic.Pointer[time.Time] // when the server was last told to reload
-	syncResets   atomic.Uint64             // counts the resets of synchronous_standby_names
+	isOpen            atomic.Bool               // the last Apply admitted clients
+	passwordless      atomic.Bool               // after the last Apply no link uses the superuser's password
+	reloaded          atomic.Bool               // the server has read its files since the last audit
+	reloadSignalledAt atomic.Pointer[time.Time] // when the server was last told to reload
+	syncResets        atomic.Uint64             // counts the resets of synchronous_standby_names
 }
 
 // ErrUnverified means that the server could not be asked whether it has loaded the new settings.
@@ -49,7 +49,7 @@ func (a *Applier) Apply(w Desired) (changed bool, err error) {
 	s.ReadOnly = s.ReadOnly && record.HBAFile == "" // An adopted server keeps accepting writes.
 	hba := a.Files.memberRules(w)
 	// An invalid line of the user's may have made the last start fail, so the next start omits these lines.
-	hba.Apart = w.Phase == pgconf.Closed && a.Startup.unanswered.Load() && len(a.Files.ConfiguredRules()) > 0
+	hba.OmitClientRules = w.Phase == pgconf.Closed && a.Startup.startUnconfirmed.Load() && len(a.Files.ConfiguredRules()) > 0
 	if w.SlotSync {
 		hba.SlotDatabase = host.MaintenanceDB
 	}
@@ -57,7 +57,7 @@ func (a *Applier) Apply(w Desired) (changed bool, err error) {
 	c2, err2 := a.Host.UpdateRunFile(a.Host.ManagedFile(), pgconf.RenderManaged(s), host.PostgresReadable)
 	c3, err3 := a.Files.applyToAdopted(w)
 	a.isOpen.Store(w.Phase == pgconf.Open)
-	a.passwordless.Store(a.Host.UsesCertificates(w.Security) && !w.Security.PasswordLinks())
+	a.passwordless.Store(a.Host.UsesCertificates(w.Security) && !w.Security.AllowsPasswords())
 	return c1 || c2 || c3, errors.Join(err1, err2, err3)
 }
 
@@ -98,7 +98,7 @@ func (a *Applier) Reload(ctx context.Context) error {
 	}
 	before, loadErr := loadTime(ctx, c, connErr)
 	now := time.Now()
-	a.signalledAt.Store(&now)
+	a.reloadSignalledAt.Store(&now)
 	if err := a.Host.Postmaster.SendSIGHUP(pid); err != nil {
 		return fmt.Errorf("reload: %w", err)
 	}

@@ -96,7 +96,7 @@ func TestAutoConfCannotBeatUs(t *testing.T) {
 		}
 		now, err := os.ReadFile(conf)
 		p.Must(err)
-		if lines := pgconf.Disabled(now); (len(lines) > 0) != (tc.out != "") || !strings.Contains(string(now), tc.out) {
+		if lines := pgconf.CommentedOutLines(now); (len(lines) > 0) != (tc.out != "") || !strings.Contains(string(now), tc.out) {
 			t.Errorf("%+v: lines %v are out of force:\n%s", tc, lines, now)
 		}
 	}

@@ -62,10 +62,10 @@ func (a *Auditor) isDue(hasUpstream bool, now time.Time) bool {
 
 // Findings describes the settings of a running server. Most of it comes from the last audit, and is some seconds old.
 type Findings struct {
-	PendingRestart []string // the settings that take effect only after a restart
-	LowersLimits   bool     // a restart of this primary would lower limits of its standbys too, and raise none
-	Unconfirmed    []string // the subscriptions that acknowledge rows before a standby has them
-	Stale          bool     // the last audit is older than the last reload
+	PendingRestart     []string // the settings that take effect only after a restart
+	LowersLimits       bool     // a restart of this primary would lower limits of its standbys too, and raise none
+	AsyncSubscriptions []string // the subscriptions that acknowledge rows before a standby has them
+	Stale              bool     // the last audit is older than the last reload
 	// SyncResets counts how often an ALTER SYSTEM SET synchronous_standby_names has been undone. Such a value may have
 	// been in force between two observations.
 	SyncResets uint64
@@ -77,7 +77,7 @@ type Findings struct {
 // Audit returns the findings about the server, which it renews when an audit is due. It is called for each observation,
 // with the monitoring session.
 func (a *Auditor) Audit(ctx context.Context, conn *pgx.Conn, inRecovery, hasUpstream bool) (Findings, error) {
-	if a.Startup.unanswered.Swap(false) || a.Startup.lastGood.Load() == nil {
+	if a.Startup.startUnconfirmed.Swap(false) || a.Startup.lastGood.Load() == nil {
 		if err := a.Startup.recordGoodStart(ctx, conn, inRecovery); err != nil {
 			a.Host.Log.Warn("could not record the settings that PostgreSQL started with", "error", err)
 		}
@@ -104,7 +104,7 @@ func (a *Auditor) OnNewSession() { a.hadUpstream, a.detachedAt = false, time.Tim
 // refresh audits the settings. This parses all configuration files several times.
 func (a *Auditor) refresh(ctx context.Context, conn *pgx.Conn, standby bool) error {
 	// Each session reloads by itself, and this one may not have yet.
-	if signalledAt := a.Applier.signalledAt.Load(); signalledAt != nil {
+	if signalledAt := a.Applier.reloadSignalledAt.Load(); signalledAt != nil {
 		if at, err := loadTime(ctx, conn, nil); err == nil && at.Before(*signalledAt) {
 			a.Applier.reloaded.Store(true)
 		}
@@ -126,7 +126,7 @@ func (a *Auditor) refresh(ctx context.Context, conn *pgx.Conn, standby bool) err
 	if err := a.Startup.clearFailedSettings(ctx, conn); err != nil {
 		return err
 	}
-	a.last = Findings{PendingRestart: pending, LowersLimits: lowers, Unconfirmed: unconfirmed}
+	a.last = Findings{PendingRestart: pending, LowersLimits: lowers, AsyncSubscriptions: unconfirmed}
 	a.last.Conditions = a.checkSettings(ctx, conn)
 	a.last.Conditions.Add(a.checkNextStart(ctx, conn))
 	a.last.Conditions.Add(values...)
@@ -136,7 +136,7 @@ func (a *Auditor) refresh(ctx context.Context, conn *pgx.Conn, standby bool) err
 // filterPending removes the settings that a restart would not change because the command line overrides them. It adds
 // those that only a restart changes.
 func (a *Auditor) filterPending(ctx context.Context, c *pgx.Conn, pending []string) ([]string, error) {
-	safe := pgconf.Overridden(a.Host.Tools.Version.Major())
+	safe := pgconf.SafeOverrides(a.Host.Tools.Version.Major())
 	pending = slices.DeleteFunc(pending,
 		func(name string) bool { _, never := safe[name]; return never || name == identSetting })
 	if !a.Files.usesManagedIdent() {

@@ -31,20 +31,20 @@ type Files struct {
 // Desired is the part of the configuration that changes while PostgreSQL runs. The zero value describes a closed server
 // without an upstream and without synchronous standbys.
 type Desired struct {
-	Phase      pgconf.Phase
-	SyncNames  string            // as pgconf.SyncNames renders it
-	Upstream   *host.Upstream    // nil for none
-	Nodes      []string          // the addresses of the nodes that log in as superuser, including this one
-	Standbys   []string          // the addresses of the group's nodes, including this one; nil means Nodes
-	Security   pgconf.Security   // how nodes authenticate
-	Databases  int               // Citus databases
-	Links      uint64            // see pgconf.Settings
-	Parameters map[string]string // settings that override the node's configuration
-	SlotSync   bool              // standbys may synchronize slots (PostgreSQL 17)
-	Cluster    ClusterParameters // the cluster's parameters; ignored if a newer state has been applied
-	Archive    string            // the backup tool that archives the WAL; empty if there is none
-	Fetch      bool              // a standby fetches from the archive the WAL that its upstream has removed
-	NoStream   bool              // a standby fetches all WAL from the archive
+	Phase          pgconf.Phase
+	SyncNames      string            // as pgconf.SyncNames renders it
+	Upstream       *host.Upstream    // nil for none
+	Nodes          []string          // the addresses of the nodes that log in as superuser, including this one
+	Standbys       []string          // the addresses of the group's nodes, including this one; nil means Nodes
+	Security       pgconf.Security   // how nodes authenticate
+	Databases      int               // Citus databases
+	LinkGeneration uint64            // see pgconf.Settings
+	Parameters     map[string]string // settings that override the node's configuration
+	SlotSync       bool              // standbys may synchronize slots (PostgreSQL 17)
+	Cluster        ClusterParameters // the cluster's parameters; ignored if a newer state has been applied
+	Archive        string            // the backup tool that archives the WAL; empty if there is none
+	Fetch          bool              // a standby fetches from the archive the WAL that its upstream has removed
+	NoStream       bool              // a standby fetches all WAL from the archive
 }
 
 // FromConfig returns the settings of the managed file for a node's configuration and a desired state.
@@ -53,7 +53,7 @@ func FromConfig(c host.Config, w Desired) pgconf.Settings {
 		Name: c.Name, Host: c.Address, Port: c.Port, ListenAddresses: c.ListenAddresses, SocketDir: c.SocketDir,
 		DataDir: c.DataDir, LogBase: filepath.Dir(c.ServerLogFile),
 		HBAFile: c.HBAFile(), IdentFile: c.IdentFile(), SyncNames: w.SyncNames, Citus: c.Citus, Databases: w.Databases,
-		Links: w.Links, Secure: w.Security, ReadOnly: w.Phase < pgconf.Open, Parameters: map[string]string{},
+		LinkGeneration: w.LinkGeneration, Security: w.Security, ReadOnly: w.Phase < pgconf.Open, Parameters: map[string]string{},
 	}
 	if c.TLS {
 		s.TLS = c.TLSFilePaths()
@@ -65,10 +65,10 @@ func FromConfig(c host.Config, w Desired) pgconf.Settings {
 	for name, v := range c.Parameters {
 		s.Parameters[strings.ToLower(strings.TrimSpace(name))] = v
 	}
-	maps.Copy(s.Parameters, w.Cluster.Tried)
+	maps.Copy(s.Parameters, w.Cluster.OnTrial)
 	maps.Copy(s.Parameters, w.Parameters)
 	delete(s.Parameters, identSetting) // The generated file includes the lines of the user's file.
-	s.Archive, s.Fetch = archiveAndRestoreCommands(c, s.Parameters, w)
+	s.ArchiveCommand, s.RestoreCommand = archiveAndRestoreCommands(c, s.Parameters, w)
 	s.NoStream = w.NoStream
 	if u := w.Upstream; u != nil {
 		s.PrimaryConninfo, s.PrimarySlotName = c.PrimaryConninfo(*u), u.Slot
@@ -110,7 +110,7 @@ func (f *Files) Effective(w Desired) pgconf.Settings {
 		w.Cluster = *g
 	}
 	s := FromConfig(f.Host.Config, w)
-	s.Major, s.Mapped = f.Host.Tools.Version.Major(), f.usesManagedIdent()
+	s.Major, s.UsesManagedIdent = f.Host.Tools.Version.Major(), f.usesManagedIdent()
 	f.refusedMu.Lock()
 	defer f.refusedMu.Unlock()
 	maps.DeleteFunc(s.Parameters, func(name, _ string) bool {
@@ -158,7 +158,7 @@ func (f *Files) ReadNextStartValues() map[string]string {
 func (f *Files) memberRules(w Desired) pgconf.HBA {
 	h := pgconf.HBA{
 		Phase: w.Phase, Superuser: f.Host.Superuser, ReplicationUser: f.Host.ReplicationUser,
-		Mapped: f.usesManagedIdent(), Nodes: w.Nodes, Standbys: w.Standbys, Links: f.Host.Citus,
+		UsesManagedIdent: f.usesManagedIdent(), Nodes: w.Nodes, Standbys: w.Standbys, CitusLinks: f.Host.Citus,
 		ClosedByDefault: f.ClusterParameters().ClosedByDefault, NoTLS: f.Host.LacksTLS(),
 	}
 	if w.Standbys == nil {

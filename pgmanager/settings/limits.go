@@ -48,7 +48,7 @@ func (f *Files) nextLimits(control pgconf.ControlData, fallback map[string]strin
 		if err != nil {
 			v = l.Default
 		}
-		next[l.Name] = max(v, least.Least(l.Name), l.Required(control))
+		next[l.Name] = max(v, least.Minimum(l.Name), l.Required(control))
 	}
 	// Restored or cloned data may have more replication origins than this node's configuration allows.
 	next[SlotLimit] = max(next[SlotLimit], len(f.Host.ReadOrigins(f.Host.DataDir)))

@@ -16,7 +16,7 @@ type ClusterParameters struct {
 	Parameters map[string]string `json:"parameters,omitempty"` // names in lower case
 	HBA        []string          `json:"hba,omitempty"`        // lines of pg_hba.conf for clients
 	Ident      []string          `json:"ident,omitempty"`      // lines of pg_ident.conf, in addition to the node's
-	Tried      map[string]string `json:"tried,omitempty"`      // the Parameters that override the node's configuration
+	OnTrial    map[string]string `json:"tried,omitempty"`      // the Parameters that override the node's configuration
 	Revision   uint64            `json:"revision,omitempty"`   // the revision of these values
 
 	ClosedByDefault bool `json:"closed_by_default,omitempty"` // see pgconf.HBA
@@ -48,7 +48,7 @@ func (g ClusterParameters) olderThan(o ClusterParameters) bool {
 }
 
 func (g ClusterParameters) equal(o ClusterParameters) bool {
-	return maps.Equal(g.Parameters, o.Parameters) && maps.Equal(g.Tried, o.Tried) && slices.Equal(g.HBA, o.HBA) &&
+	return maps.Equal(g.Parameters, o.Parameters) && maps.Equal(g.OnTrial, o.OnTrial) && slices.Equal(g.HBA, o.HBA) &&
 		slices.Equal(g.Ident, o.Ident) &&
 		g.ClosedByDefault == o.ClosedByDefault
 }

@@ -73,7 +73,7 @@ func (f *Files) commentOutLines(found []refusedConfLine) (done bool) {
 		lines[x.file] = append(lines[x.file], x.line)
 	}
 	for _, file := range slices.Sorted(maps.Keys(lines)) {
-		out := func(old []byte) []byte { return pgconf.Disable(old, lines[file]) }
+		out := func(old []byte) []byte { return pgconf.CommentOutLines(old, lines[file]) }
 		var changed bool
 		var err error
 		if file == f.Host.ManagedFile() {

@@ -27,11 +27,11 @@ type Startup struct {
 	Files     *Files
 	Collector *LogCollector
 
-	unanswered   atomic.Bool                   // a server was started and has not answered yet
-	lastGood     atomic.Pointer[goodStart]     // nil if no successful start is known
-	fallback     atomic.Pointer[fallbackStart] // nil unless the last start used previous values
-	checkedFiles atomic.Pointer[string]        // the fingerprint of the files that CheckFiles last accepted
-	lastPending  atomic.Pointer[[]string]      // the settings that waited for a restart at the last audit
+	startUnconfirmed atomic.Bool                   // a server was started and has not answered yet
+	lastGood         atomic.Pointer[goodStart]     // nil if no successful start is known
+	fallback         atomic.Pointer[fallbackStart] // nil unless the last start used previous values
+	checkedFiles     atomic.Pointer[string]        // the fingerprint of the files that CheckFiles last accepted
+	lastPending      atomic.Pointer[[]string]      // the settings that waited for a restart at the last audit
 }
 
 func goodStartFile(c host.Config) string { return filepath.Join(c.RunDir, "last-good-start.json") }
@@ -82,14 +82,14 @@ func (s *Startup) LoadLastGoodStart() {
 // files. After a failed fallback the files are tried again, because they or the host may have been repaired.
 func (s *Startup) fallbackValues(ctx context.Context) map[string]string {
 	last := s.lastGood.Load()
-	if !s.unanswered.Load() || last == nil || s.fallback.Load() != nil {
+	if !s.startUnconfirmed.Load() || last == nil || s.fallback.Load() != nil {
 		s.fallback.Store(nil)
 		return nil
 	}
 	files, managed := s.Files.ReadNextStartValues(), s.Files.Effective(Desired{})
 	values := map[string]string{}
 	for name := range files {
-		if was, ok := last.Settings[name]; ok && !managed.Sets(name) {
+		if was, ok := last.Settings[name]; ok && !managed.IsReserved(name) {
 			values[name] = was
 		}
 	}
@@ -163,8 +163,8 @@ func changedAtNextStart(ctx context.Context, c *pgx.Conn, names []string) (later
 	return later, err
 }
 
-// Arguments returns the options of the postgres program for the next start, except the data directory.
-func (s *Startup) Arguments(ctx context.Context) ([]string, error) {
+// BuildArguments returns the options of the postgres program for the next start, except the data directory.
+func (s *Startup) BuildArguments(ctx context.Context) ([]string, error) {
 	fallback := s.fallbackValues(ctx)
 	args := append(host.ConfigArgs(s.Host.DataDir, mainConfFile(s.Host.Config)), host.SettingArgs(fallback)...)
 	for _, setting := range pgconf.CommandLine(s.Files.Effective(Desired{})) {
@@ -182,18 +182,18 @@ func (s *Startup) Arguments(ctx context.Context) ([]string, error) {
 }
 
 // MarkStarting records that a server is about to start. Unless it answers or is stopped, its start counts as failed.
-func (s *Startup) MarkStarting() { s.unanswered.Store(true) }
+func (s *Startup) MarkStarting() { s.startUnconfirmed.Store(true) }
 
 // MarkStopped records that the server was stopped on purpose, so that a missing answer does not count as a failed
 // start.
-func (s *Startup) MarkStopped() { s.unanswered.Store(false) }
+func (s *Startup) MarkStopped() { s.startUnconfirmed.Store(false) }
 
 // CheckFiles has PostgreSQL parse its configuration as the next start will, and comments out the lines that would stop
 // it. It does nothing if the files are unchanged and the last start succeeded. Calling it before a planned stop
 // therefore shortens the next start.
 func (s *Startup) CheckFiles(ctx context.Context) {
 	now := s.fingerprintFiles()
-	if last := s.checkedFiles.Load(); last != nil && *last == now && !s.unanswered.Load() {
+	if last := s.checkedFiles.Load(); last != nil && *last == now && !s.startUnconfirmed.Load() {
 		return
 	}
 	args := append([]string{"-D", s.Host.DataDir}, s.Host.ConfigFileArgs()...)

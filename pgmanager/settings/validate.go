@@ -46,21 +46,21 @@ const (
 
 // Change describes the effect of one changed parameter on this server.
 type Change struct {
-	Name    string `json:"name"`
-	Now     string `json:"now"`               // in force
-	Then    string `json:"then"`              // the new value
-	Default bool   `json:"default,omitempty"` // the parameter returns to its default, and Then is empty
-	When    string `json:"when,omitempty"`    // AtOnce, ForNewSessions or AtRestart
-	Refused string `json:"refused,omitempty"` // why it cannot be set here
-	Own     string `json:"own,omitempty"`     // the value in the node's configuration, which takes precedence
-	System  string `json:"system,omitempty"`  // the value from ALTER SYSTEM, which takes precedence
+	Name             string `json:"name"`
+	Current          string `json:"now"`               // in force
+	New              string `json:"then"`              // the new value
+	Default          bool   `json:"default,omitempty"` // the parameter returns to its default, and Then is empty
+	When             string `json:"when,omitempty"`    // AtOnce, ForNewSessions or AtRestart
+	Refused          string `json:"refused,omitempty"` // why it cannot be set here
+	NodeValue        string `json:"own,omitempty"`     // the value in the node's configuration, which takes precedence
+	AlterSystemValue string `json:"system,omitempty"`  // the value from ALTER SYSTEM, which takes precedence
 }
 
 // ValidateParameters reports what the parameters would change on this server. It changes nothing. It returns an error
 // for input that fsm.Parameters.Validate refuses; PostgreSQL itself validates the rest. Calls run one at a time, and
 // fail if too many are waiting.
 func (v *Validator) ValidateParameters(ctx context.Context, next ClusterParameters) ([]Change, error) {
-	input := fsm.Parameters{Values: next.Parameters, OnTrial: next.Tried, HBA: next.HBA, Ident: next.Ident}
+	input := fsm.Parameters{Values: next.Parameters, OnTrial: next.OnTrial, HBA: next.HBA, Ident: next.Ident}
 	if err := input.Validate(); err != nil {
 		return nil, err
 	}
@@ -77,7 +77,7 @@ func (v *Validator) ValidateParameters(ctx context.Context, next ClusterParamete
 		for _, name := range slices.Sorted(maps.Keys(names)) {
 			was, had := now.Parameters[name]
 			is, has := next.Parameters[name]
-			if had == has && was == is && now.Tried[name] == next.Tried[name] {
+			if had == has && was == is && now.OnTrial[name] == next.OnTrial[name] {
 				continue
 			}
 			ch, err := v.validateParameter(ctx, c, name, next)
@@ -93,7 +93,7 @@ func (v *Validator) ValidateParameters(ctx context.Context, next ClusterParamete
 	}
 	rules, err := validateRules(ctx, v.host, now.HBA, next.HBA)
 	if len(v.host.HBA) > 0 && len(rules) == 0 && !slices.Equal(now.HBA, next.HBA) {
-		rules = []Change{{Name: "pg_hba.conf", Then: "other lines", When: AtOnce, Own: "postgresql.hba"}}
+		rules = []Change{{Name: "pg_hba.conf", New: "other lines", When: AtOnce, NodeValue: "postgresql.hba"}}
 	}
 	_, mappings := checkNamedFiles(v.host, "pg_ident.conf", now.Ident, next.Ident, expandMap)
 	return slices.Concat(out, rules, mappings), err
@@ -103,25 +103,25 @@ func (v *Validator) validateParameter(
 	ctx context.Context, c *pgx.Conn, name string, next ClusterParameters,
 ) (Change, error) {
 	value, set := next.Parameters[name]
-	ch := Change{Name: name, Then: value, Default: !set}
-	_, tried := next.Tried[name]
+	ch := Change{Name: name, New: value, Default: !set}
+	_, tried := next.OnTrial[name]
 	for own, ownValue := range v.host.Parameters {
 		if strings.EqualFold(strings.TrimSpace(own), name) && !tried {
-			ch.Own = ownValue
+			ch.NodeValue = ownValue
 		}
 	}
 	var context string
 	const query = `SELECT context, CASE WHEN source IN ('client', 'session') THEN coalesce(
 		(SELECT setting FROM pg_file_settings f WHERE lower(f.name) = $1 ORDER BY seqno DESC LIMIT 1), boot_val)
 		ELSE current_setting(name) END FROM pg_settings WHERE lower(name) = $1`
-	err := c.QueryRow(ctx, query, name).Scan(&context, &ch.Now)
+	err := c.QueryRow(ctx, query, name).Scan(&context, &ch.Current)
 	unknown := errors.Is(err, pgx.ErrNoRows)
 	if err != nil && !unknown {
 		return ch, err
 	}
 	const system = "SELECT coalesce((SELECT setting FROM pg_file_settings WHERE lower(name) = $1 " +
 		"AND sourcefile LIKE '%/" + host.AutoConfName + "' ORDER BY seqno DESC LIMIT 1), '')"
-	if err := c.QueryRow(ctx, system, name).Scan(&ch.System); err != nil {
+	if err := c.QueryRow(ctx, system, name).Scan(&ch.AlterSystemValue); err != nil {
 		return ch, err
 	}
 	switch context {
@@ -132,8 +132,8 @@ func (v *Validator) validateParameter(
 	default:
 		ch.When = AtOnce
 	}
-	if slices.Contains(pgconf.Handed, name) { // PostgreSQL itself shows the agent's command.
-		ch.Now, ch.System, ch.When = v.files.Effective(Desired{}).Parameters[name], "", AtOnce
+	if slices.Contains(pgconf.AgentAppliedSettings, name) { // PostgreSQL itself shows the agent's command.
+		ch.Current, ch.AlterSystemValue, ch.When = v.files.Effective(Desired{}).Parameters[name], "", AtOnce
 	}
 	if !set {
 		return ch, nil
@@ -171,7 +171,7 @@ func (v *Validator) validateParameter(
 // whyForbidden returns the reason why an operator may not give a parameter its value in next, or "".
 func (v *Validator) whyForbidden(name string, next map[string]string) string {
 	value := next[name]
-	if value == "" && !slices.Contains(pgconf.Handed, name) && v.files.Effective(Desired{}).Sets(name) {
+	if value == "" && !slices.Contains(pgconf.AgentAppliedSettings, name) && v.files.Effective(Desired{}).IsReserved(name) {
 		return "Matriarch sets it itself"
 	}
 	switch name {

@@ -38,7 +38,7 @@ func checkNamedFiles(
 			line = fsm.ParseAuthLine(line).WithoutOptions()
 			fallthrough
 		default:
-			refused = append(refused, Change{Name: file, Then: line, Refused: err.Error()})
+			refused = append(refused, Change{Name: file, New: line, Refused: err.Error()})
 		}
 	}
 	return passed, refused
@@ -74,7 +74,7 @@ func findRefusedRules(ctx context.Context, h *host.Host, lines []string) ([]Chan
 	case fsm.ParseAuthLine(lines[0]).ReadsFiles():
 		reason = "PostgreSQL refuses the line; its message is not shown, because it may quote a file"
 	}
-	return []Change{{Name: "pg_hba.conf", Then: lines[0], Refused: reason}}, nil
+	return []Change{{Name: "pg_hba.conf", New: lines[0], Refused: reason}}, nil
 }
 
 // hbaNotLoaded is the last message of a start with an invalid pg_hba.conf.

@@ -58,10 +58,10 @@ func TestClusterParameters(t *testing.T) {
 		{Name: "superuser_reserved_connections", Refused: "50 connections would be reserved"},
 		{Name: "synchronous_standby_names", Refused: "sets it itself"},
 		{Name: "unix_socket_permissions", Refused: "connects through the socket"},
-		{Name: "work_mem", When: settings.AtOnce, Own: "7MB"},
+		{Name: "work_mem", When: settings.AtOnce, NodeValue: "7MB"},
 	}
 	same := cmp.Comparer(func(a, b settings.Change) bool {
-		return a.Name == b.Name && a.Own == b.Own && (a.Refused == b.Refused || b.Refused != "" && strings.Contains(a.Refused, b.Refused) || a.Refused != "" && strings.Contains(b.Refused, a.Refused)) &&
+		return a.Name == b.Name && a.NodeValue == b.NodeValue && (a.Refused == b.Refused || b.Refused != "" && strings.Contains(a.Refused, b.Refused) || a.Refused != "" && strings.Contains(b.Refused, a.Refused)) &&
 			(a.When == b.When || a.Refused != "")
 	})
 	if diff := cmp.Diff(want, changes, same, cmpopts.EquateEmpty()); diff != "" {
@@ -93,15 +93,15 @@ func TestClusterParameters(t *testing.T) {
 		t.Errorf("an agent that starts anew knows %+v", g)
 	}
 	tried := map[string]string{"work_mem": "9MB"}
-	if changes, err := p.Validator.ValidateParameters(p.Ctx(), settings.ClusterParameters{Parameters: tried, Tried: tried}); err != nil || len(changes) == 0 || changes[len(changes)-1].Own != "" {
+	if changes, err := p.Validator.ValidateParameters(p.Ctx(), settings.ClusterParameters{Parameters: tried, OnTrial: tried}); err != nil || len(changes) == 0 || changes[len(changes)-1].NodeValue != "" {
 		t.Errorf("a trial: %+v, %v", changes, err)
 	}
-	reload(settings.ClusterParameters{Parameters: tried, Tried: tried})
+	reload(settings.ClusterParameters{Parameters: tried, OnTrial: tried})
 	if mem := pgtest.Value[string](p, "SELECT current_setting('work_mem')"); mem != "9MB" {
 		t.Errorf("on trial work_mem is %s", mem)
 	}
 	p.SQL("ALTER SYSTEM SET work_mem = '5MB'")
-	if changes, err := p.Validator.ValidateParameters(p.Ctx(), settings.ClusterParameters{Parameters: map[string]string{"work_mem": "8MB"}}); err != nil || len(changes) != 1 || changes[0].System != "5MB" {
+	if changes, err := p.Validator.ValidateParameters(p.Ctx(), settings.ClusterParameters{Parameters: map[string]string{"work_mem": "8MB"}}); err != nil || len(changes) != 1 || changes[0].AlterSystemValue != "5MB" {
 		t.Errorf("beside ALTER SYSTEM: %+v, %v", changes, err)
 	}
 	p.SQL("ALTER SYSTEM RESET work_mem")
@@ -207,7 +207,7 @@ func TestAccessRulesAreValidated(t *testing.T) {
 		if ch.Name != "pg_hba.conf" || ch.Refused == "" {
 			t.Errorf("%+v", ch)
 		}
-		refused = append(refused, ch.Then)
+		refused = append(refused, ch.New)
 	}
 	if diff := cmp.Diff(bad, refused); diff != "" {
 		t.Error(diff)

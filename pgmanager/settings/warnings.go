@@ -42,7 +42,7 @@ func (a *Auditor) checkSettings(ctx context.Context, c *pgx.Conn) fsm.Conditions
 	}
 	for _, file := range []string{a.Host.ConfigFile, a.Host.DataPath(host.AutoConfName)} {
 		if b, err := a.Host.ReadConfFile(file); err == nil {
-			for _, n := range pgconf.Disabled(b) {
+			for _, n := range pgconf.CommentedOutLines(b) {
 				out.Add(fsm.LineDisabled.With(file, n))
 			}
 		}
@@ -61,7 +61,7 @@ func (a *Auditor) checkSettings(ctx context.Context, c *pgx.Conn) fsm.Conditions
 
 // checkOverridden finds dangerous settings in other files, which the managed file overrides.
 func (a *Auditor) checkOverridden(ctx context.Context, c *pgx.Conn) (out fsm.Conditions, err error) {
-	safe := pgconf.Overridden(a.Host.Tools.Version.Major())
+	safe := pgconf.SafeOverrides(a.Host.Tools.Version.Major())
 	rows, _ := c.Query(ctx, `SELECT sourcefile, sourceline, lower(name), coalesce(setting, '')
 		FROM pg_file_settings
 		WHERE lower(name) = ANY($1) AND sourcefile <> $2 ORDER BY seqno`,

@@ -30,14 +30,14 @@ func TestWarnings(t *testing.T) {
 	}
 	for deadline := time.Now().Add(pgtest.Timeout); ; <-time.After(100 * time.Millisecond) {
 		o := p.Answer()
-		loose := slices.Contains(o.Unconfirmed, "loose in database postgres")
+		loose := slices.Contains(o.AsyncSubscriptions, "loose in database postgres")
 		order := p.Host.Tools.Version.Major() < 15 || slices.ContainsFunc(view.SettingWarnings(o.Conditions), func(d string) bool { return strings.Contains(d, "sorted") && strings.Contains(d, "of another host") })
 		shut := slices.Contains(view.SettingWarnings(o.Conditions), "clients find no server that takes writes: default_transaction_read_only is on by ALTER DATABASE template1")
 		if loose && order && shut {
 			break
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("subscriptions %q, doubts %q", o.Unconfirmed, view.SettingWarnings(o.Conditions))
+			t.Fatalf("subscriptions %q, doubts %q", o.AsyncSubscriptions, view.SettingWarnings(o.Conditions))
 		}
 	}
 	if got := pgtest.Value[string](p, "SHOW wal_sender_timeout"); got != "1min" {

@@ -39,7 +39,7 @@ func archivedInState(c *cluster.Cluster) (name string, f fsm.WALFile) {
 	c.T.Helper()
 	c.WaitPrimary(0).Exec("postgres", "SELECT pg_logical_emit_message(false, 'x', 'x')")
 	name = archived(c)
-	f, err := pgconf.ParseLogFile(name, 16<<20)
+	f, err := pgconf.ParseWALFileName(name, 16<<20)
 	if err != nil {
 		c.T.Fatal(err)
 	}

@@ -59,7 +59,7 @@ func (f folder) whole(from, to fsm.LSN) error {
 			return err
 		}
 		for _, e := range entries {
-			file, err := pgconf.ParseLogFile(e.Name(), size)
+			file, err := pgconf.ParseWALFileName(e.Name(), size)
 			if _, all := g.InHistory(file); err == nil && file.Kind == fsm.Segment && file.Start == at && all {
 				found = true
 			}

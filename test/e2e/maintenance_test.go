@@ -35,7 +35,7 @@ func TestMaintenance(t *testing.T) {
 		}
 		c.Eventually("the lease would be over", func() error {
 			st, err := p.SentinelStatus()
-			if err == nil && (!st.Free || !st.Deadline.Passed(fence.Clock())) {
+			if err == nil && (!st.FencingSuspended || !st.Deadline.Passed(fence.Clock())) {
 				err = errors.New("not yet")
 			}
 			return err
@@ -98,7 +98,7 @@ func TestMaintenance(t *testing.T) {
 		p.Exec(cluster.Database, "CREATE TABLE by_hand (name text)")
 		mustRun(t, p, "maintenance", "begin", "--yes")
 		c.Eventually("the standby is left alone", func() error {
-			if st, err := s.SentinelStatus(); err != nil || !st.Free {
+			if st, err := s.SentinelStatus(); err != nil || !st.FencingSuspended {
 				return errors.New("not yet")
 			}
 			return nil

@@ -35,7 +35,7 @@ func TestSpentEpoch(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := s.Renounce(t.Context(), fence.Epoch(spent)); err != nil {
+		if err := s.RetireEpoch(t.Context(), fence.Epoch(spent)); err != nil {
 			t.Fatal(err)
 		}
 		_ = s.Close()

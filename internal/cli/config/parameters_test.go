@@ -46,7 +46,7 @@ func tuned(t *testing.T, set ...fsm.ParametersPut) *clitest.Fake {
 	f.OnValidate = func(n fsm.Node, p fsm.Parameters) ([]settings.Change, error) {
 		var out []settings.Change
 		for name, v := range p.Values {
-			c := settings.Change{Name: name, Now: "4MB", Then: v, When: settings.AtOnce}
+			c := settings.Change{Name: name, Current: "4MB", New: v, When: settings.AtOnce}
 			if name == "max_connections" {
 				c.When = settings.AtRestart
 			}
@@ -54,10 +54,10 @@ func tuned(t *testing.T, set ...fsm.ParametersPut) *clitest.Fake {
 				c.Refused = "PostgreSQL 15 has no such parameter"
 			}
 			if n.ID == viewtest.Coord2 && name == "geqo" {
-				c.Own = "on"
+				c.NodeValue = "on"
 			}
 			if n.ID == viewtest.Coord2 && name == "work_mem" && v == "64MB" {
-				c.System = "5MB"
+				c.AlterSystemValue = "5MB"
 			}
 			out = append(out, c)
 		}
@@ -137,10 +137,10 @@ func TestHiddenParameters(t *testing.T) {
 	f.OnValidate = func(n fsm.Node, p fsm.Parameters) ([]settings.Change, error) {
 		out, err := judge(n, p)
 		if p.Values["work_mem"] == "21XB" {
-			out = []settings.Change{{Name: "work_mem", Then: "21XB", Refused: "invalid value"}}
+			out = []settings.Change{{Name: "work_mem", New: "21XB", Refused: "invalid value"}}
 		}
 		if slices.Contains(p.HBA, "host all all 10.0.0.0 md5") {
-			out = []settings.Change{{Name: "pg_hba.conf", Then: "host all all 10.0.0.0 md5", Refused: "invalid IP mask"}}
+			out = []settings.Change{{Name: "pg_hba.conf", New: "host all all 10.0.0.0 md5", Refused: "invalid IP mask"}}
 		}
 		return out, err
 	}

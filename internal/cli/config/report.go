@@ -64,20 +64,20 @@ func renderChanges(w tty.Stream, changes []ops.ParameterChange) {
 		if i > 0 && c.Name == changes[i-1].Name {
 			columns = 5
 		}
-		next, when := cmp.Or(c.Then, "''"), c.When
+		next, when := cmp.Or(c.New, "''"), c.When
 		if c.Default {
 			next = "the default"
 		}
 		switch {
-		case c.System != "" && c.System != c.Then:
-			when = "not here: ALTER SYSTEM has set " + clip(c.System)
-		case c.Own == "" || c.System != "":
-		case c.Own == c.Then:
+		case c.AlterSystemValue != "" && c.AlterSystemValue != c.New:
+			when = "not here: ALTER SYSTEM has set " + clip(c.AlterSystemValue)
+		case c.NodeValue == "" || c.AlterSystemValue != "":
+		case c.NodeValue == c.New:
 			when = "as the node's own file has it"
 		default:
-			when = "not here: the node's own file says " + clip(c.Own)
+			when = "not here: the node's own file says " + clip(c.NodeValue)
 		}
-		rows = append(rows, []string{c.Name, clip(c.Now), clip(next), when, strings.Join(c.Nodes, ", ")})
+		rows = append(rows, []string{c.Name, clip(c.Current), clip(next), when, strings.Join(c.Nodes, ", ")})
 	}
 	if len(rows) > 0 {
 		render.Grid(w, header[:columns], rows)

@@ -160,7 +160,7 @@ func newCopier(f *cmdutil.Factory, cfg config.Config, from fsm.Source) (*source.
 		return nil, fmt.Errorf("data directory %s is not empty: move it away, or name another with --data-dir",
 			pgcfg.DataDir)
 	}
-	if err := account.Passage(cfg.StateDir); err != nil {
+	if err := account.MkdirAllTraversable(cfg.StateDir); err != nil {
 		return nil, fmt.Errorf("make the state directory: %w", err)
 	}
 	pgcfg.Superuser = pgconf.ManagerRole

@@ -275,7 +275,7 @@ func openPendingJoin(dir identity.Dir) (pending pendingJoin, err error) {
 	if b, err = json.Marshal(pending); err != nil {
 		return pending, fmt.Errorf("encode the join: %w", err)
 	}
-	if err := account.Passage(string(dir)); err != nil {
+	if err := account.MkdirAllTraversable(string(dir)); err != nil {
 		return pending, fmt.Errorf("make the state directory: %w", err)
 	}
 	if err := renameio.WriteFile(pendingJoinFile(dir), b, 0o600); err != nil {

@@ -146,7 +146,7 @@ func (m *Manager) requestCertificate(ctx context.Context, csr []byte) (cert, cas
 
 // CheckNoSecrets returns an error if an arbiter's state directory holds the key of the CA.
 func CheckNoSecrets(dir identity.Dir) error {
-	err := account.Own(func() error {
+	err := account.WithOwnRights(func() error {
 		_, err := os.Stat(dir.CAKeyFile())
 		return err
 	})

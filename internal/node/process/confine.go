@@ -31,12 +31,12 @@ func Confine(cfg config.Config, file string, log *slog.Logger) error {
 
 // rootPlaces returns the places in which the running agent may use root's rights on files. A path that another account
 // can change gets no rule: root does not work there, and a symbolic link would move the rule to any directory.
-func rootPlaces(cfg config.Config, configFile string) account.Places {
+func rootPlaces(cfg config.Config, configFile string) account.AllowedDirs {
 	if abs, err := filepath.Abs(configFile); err == nil {
 		configFile = abs
 	}
 	pg, logBase := cfg.PostgreSQL, filepath.Dir(cfg.PostgreSQL.LogFile)
-	p := account.Places{
+	p := account.AllowedDirs{
 		Own:    []string{cfg.StateDir, cfg.RaftDir},
 		Create: []string{pg.SocketDir, logBase, pgconf.DefaultLogDirectory(logBase)},
 	}
@@ -52,7 +52,7 @@ func rootPlaces(cfg config.Config, configFile string) account.Places {
 		if file == "" {
 			continue
 		}
-		if uid, err := account.Decides(file); err == nil && uid == 0 {
+		if uid, err := account.ControllingUID(file); err == nil && uid == 0 {
 			p.Read = append(p.Read, filepath.Dir(file), filepath.Dir(resolveTrusted(file)))
 		} else if account.CheckOnlyRootCanChange(filepath.Dir(file)) == nil {
 			// A file that root owns may replace the present file later.
@@ -64,7 +64,7 @@ func rootPlaces(cfg config.Config, configFile string) account.Places {
 
 // resolveTrusted resolves the symbolic links of a path if root alone controls them, and otherwise returns the path.
 func resolveTrusted(path string) string {
-	if real, sure, err := account.Behind(path); err == nil && sure {
+	if real, sure, err := account.ResolveRootOwnedLinks(path); err == nil && sure {
 		return real
 	}
 	return path

@@ -13,7 +13,7 @@ import (
 // CheckReloadable returns an error if the file cannot replace the current configuration while PostgreSQL runs.
 func CheckReloadable(now config.Config, file string) error {
 	var next config.Config
-	err := account.Own(func() (err error) {
+	err := account.WithOwnRights(func() (err error) {
 		next, err = identity.LoadConfig(file)
 		return err
 	})

@@ -457,7 +457,7 @@ func (f *Cluster) SwitchOver(g fsm.GroupID, to *Server) (pause.Timings, time.Dur
 // dead ones to the stopped server, and COPY and writes to reference tables fail on them once it is primary at that address again.
 func (f *Cluster) Forget(i int) {
 	f.T.Helper()
-	links := pgconf.Settings{Citus: true, Links: uint64(i)}.Managed()["citus.node_conninfo"]
+	links := pgconf.Settings{Citus: true, LinkGeneration: uint64(i)}.Managed()["citus.node_conninfo"]
 	for _, s := range f.Servers {
 		s.Exec("postgres", fmt.Sprintf("ALTER SYSTEM SET citus.node_conninfo = '%s'", links),
 			"SELECT pg_reload_conf()")
