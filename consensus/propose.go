@@ -40,7 +40,7 @@ const (
 // not allowed.
 func (n *Node) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	data, err := n.encodeProposal(c, rand.Text())
-	if newer, ok := errors.AsType[*fsm.GateError](err); ok {
+	if newer, ok := errors.AsType[*fsm.ProtocolError](err); ok {
 		return newer.Refusal(), nil
 	}
 	if err != nil {
@@ -99,8 +99,8 @@ func (n *Node) proposeOnce(ctx context.Context, data []byte) (fsm.Result, error)
 // encodeProposal encodes a command in a version that the cluster's gate allows. The gate never falls, so a stale state
 // is safe.
 func (n *Node) encodeProposal(c fsm.Command, id string) ([]byte, error) {
-	gate := n.State().Cluster.Gate
-	c, err := fsm.AdaptToGate(c, gate)
+	gate := n.State().Cluster.ActiveProtocol
+	c, err := fsm.AdaptToProtocol(c, gate)
 	if err != nil {
 		return nil, err
 	}
@@ -123,12 +123,12 @@ func checkProposal(data []byte, gate int) error {
 		return &transport.Error{
 			Code: transport.CodeRefused, Message: env.Type + " is proposed by the leader itself, never for others",
 		}
-	case fsm.GateSet{}.Kind():
+	case fsm.ProtocolSet{}.Kind():
 		return nil
 	}
 	if gate > 0 && env.V > gate {
 		return &transport.Error{
-			Code: transport.CodeRefused, Message: (&fsm.GateError{Kind: env.Type, Required: env.V, Gate: gate}).Error(),
+			Code: transport.CodeRefused, Message: (&fsm.ProtocolError{Kind: env.Type, Required: env.V, Active: gate}).Error(),
 		}
 	}
 	return nil
@@ -197,7 +197,7 @@ func askLeader[Req, Resp any](ctx context.Context, n *Node, call *rpc.Call[Req, 
 	id, send := n.leader(), n.cfg.Client.Call
 	if id == "" || id == n.cfg.ID {
 		nodes := n.State().Nodes
-		peers := slices.DeleteFunc(n.book.peers(), func(id fsm.NodeID) bool { return nodes[id].Arbiter() })
+		peers := slices.DeleteFunc(n.book.peers(), func(id fsm.NodeID) bool { return nodes[id].IsArbiter() })
 		if len(peers) == 0 || id != "" {
 			return resp, errNotLeading // This node is alone, or was elected and has not yet passed the Barrier.
 		}

@@ -42,7 +42,7 @@ func (n *Node) register() {
 	Propose.HandleFrom(router, func(
 		ctx context.Context, from transport.Peer, req ProposeRequest,
 	) (fsm.Result, error) {
-		if err := checkProposal(req.Data, n.State().Cluster.Gate); err != nil {
+		if err := checkProposal(req.Data, n.State().Cluster.ActiveProtocol); err != nil {
 			return fsm.Result{}, err
 		}
 		t, err := n.leading()

@@ -151,7 +151,7 @@ func (t *term) run(ctx context.Context) {
 // before it accepts writes.
 func (t *term) isFirstKeepalive(b beat) bool {
 	g, ok := t.n.State().Groups[b.Group]
-	if !ok || g.Opened() || b.Epoch.IsZero() || g.Lease.Epoch != b.Epoch || g.Lease.Holder != b.Node ||
+	if !ok || g.IsOpen() || b.Epoch.IsZero() || g.Lease.Epoch != b.Epoch || g.Lease.Holder != b.Node ||
 		t.firstKeepalives[b.Group] == b.Epoch {
 		return false
 	}
@@ -213,7 +213,7 @@ func (t *term) tick(ctx context.Context, wg *sync.WaitGroup, changed ...fsm.Grou
 	t.lessor.Applied(t.n.cfg.Clock(), s)
 	reports := map[fsm.NodeID]fsm.Report{}
 	for _, b := range batch {
-		b.Report = fsm.WithoutNewerFields(b.Report, s.Cluster.Gate)
+		b.Report = fsm.WithoutNewerFields(b.Report, s.Cluster.ActiveProtocol)
 		if g, ok := s.Groups[b.Group]; ok && g.Lease.Holder == b.Node {
 			t.lessor.Enter(b.received, g, b.Epoch, b.Instance)
 		}

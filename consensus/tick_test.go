@@ -224,7 +224,7 @@ func TestExpireAfterTTL(t *testing.T) {
 			}
 			time.Sleep(500 * time.Millisecond)
 		}
-		h.eventually(time.Minute, "the lease is free", func() bool { return !all[0].State().Groups[1].Held() })
+		h.eventually(time.Minute, "the lease is free", func() bool { return !all[0].State().Groups[1].HasHolder() })
 		if took := time.Since(last); took < 5*time.Second || took > 5200*time.Millisecond {
 			t.Errorf("expired after %s", took)
 		}
@@ -262,7 +262,7 @@ func TestExpireDuringTransfer(t *testing.T) {
 			t.Errorf("the transfer to a node that cannot be reached ended with %v, and the end of the lease was proposed %d times meanwhile", err, n)
 		}
 		h.fake.Heal(l.addr, others[1].addr)
-		h.eventually(time.Minute, "the lease is free", func() bool { return !h.leader().State().Groups[1].Held() })
+		h.eventually(time.Minute, "the lease is free", func() bool { return !h.leader().State().Groups[1].HasHolder() })
 	})
 }
 
@@ -276,7 +276,7 @@ func TestNewLeaderGivesFullTTL(t *testing.T) {
 		h.kill(h.leader())
 		l := h.leader()
 		ready := l.term.Load().ready
-		h.eventually(time.Minute, "the lease is free", func() bool { return !l.State().Groups[1].Held() })
+		h.eventually(time.Minute, "the lease is free", func() bool { return !l.State().Groups[1].HasHolder() })
 		if took := time.Since(ready); took < 5*time.Second || took > 5200*time.Millisecond {
 			t.Errorf("expired %s after the new leader was ready", took)
 		}
@@ -297,7 +297,7 @@ func TestTTLOfTheGrant(t *testing.T) {
 		if a, err := all[1].beat(1, "i", e); err != nil || a.Lease.TTL != 8*time.Second {
 			t.Errorf("%+v, %v", a, err)
 		}
-		h.eventually(time.Minute, "the lease is free", func() bool { return !all[0].State().Groups[1].Held() })
+		h.eventually(time.Minute, "the lease is free", func() bool { return !all[0].State().Groups[1].HasHolder() })
 		if took := time.Since(sent); took < 8*time.Second {
 			t.Errorf("expired after %s", took)
 		}
@@ -314,10 +314,10 @@ func TestLeaseClock(t *testing.T) {
 			p.skew.Add(-int64(100 * time.Millisecond))
 			time.Sleep(100 * time.Millisecond)
 		}
-		if !p.State().Groups[0].Held() {
+		if !p.State().Groups[0].HasHolder() {
 			t.Error("expired though the lease clock stood still")
 		}
-		h.eventually(6*time.Second, "expired by the lease clock", func() bool { return !p.State().Groups[0].Held() })
+		h.eventually(6*time.Second, "expired by the lease clock", func() bool { return !p.State().Groups[0].HasHolder() })
 	})
 }
 
@@ -341,7 +341,7 @@ func TestIdleTicks(t *testing.T) {
 			t.Errorf("%d entries in 30 s, want about 60", n)
 		}
 		for _, g := range l.State().Groups {
-			if !g.Held() {
+			if !g.HasHolder() {
 				t.Errorf("group %d lost its lease", g.ID)
 			}
 		}
@@ -433,7 +433,7 @@ func TestHungLogWriteChangesLeader(t *testing.T) {
 		h.submit(rest[0], fsm.TokenPut{Token: fsm.Token{ID: "new", Uses: 1}})
 		close(release)
 		h.eventually(10*time.Second, "the old leader follows", func() bool { _, ok := l.State().Tokens["new"]; return ok && l.term.Load() == nil })
-		if !l.State().Groups[g].Held() {
+		if !l.State().Groups[g].HasHolder() {
 			t.Error("a healthy holder lost its lease")
 		}
 	})
@@ -544,7 +544,7 @@ func conduct(rng func(int) int) func(context.Context, Leadership) {
 			}
 			s := l.State()
 			for _, g := range s.Groups {
-				if g.Held() || g.SystemID == "" {
+				if g.HasHolder() || g.SystemID == "" {
 					continue
 				}
 				m := s.Members(g.ID)

@@ -62,7 +62,7 @@ func (n *Node) setElectionTimeouts(rf *raft.Raft, votes bool) {
 		heartbeat, election = noElectionTimeout, noElectionTimeout
 	case !votes:
 		heartbeat, election = idleMisses*t.Heartbeat, max(idleMisses*t.Heartbeat, t.Election)
-	case n.State().Nodes[n.cfg.ID].Arbiter():
+	case n.State().Nodes[n.cfg.ID].IsArbiter():
 		heartbeat, election = arbiterMisses*t.Heartbeat, max(arbiterMisses*t.Heartbeat, t.Election)
 	}
 	if c.HeartbeatTimeout == heartbeat {
@@ -85,7 +85,7 @@ func (n *Node) manageMembership(ctx context.Context, t *term) {
 			leases, changed = now, time.Now()
 		}
 		switch {
-		case s.Nodes[n.cfg.ID].Arbiter():
+		case s.Nodes[n.cfg.ID].IsArbiter():
 			n.transferFromArbiter(t, s)
 		case !n.reconcileServers(t, s) && time.Since(changed) >= leaseSettle:
 			n.transferFromLeaseHolder(t, s)
@@ -226,7 +226,7 @@ func (n *Node) transferFromLeaseHolder(t *term, s *fsm.State) {
 func (t *term) isSafeToTransfer(s *fsm.State) bool {
 	for _, g := range s.Groups {
 		ago, _ := Leadership{Term: t.number, t: t}.Heard(g.Lease.Holder)
-		if g.Op.BlocksClients() || g.Held() && g.Maintenance == nil && ago > decide.EarlyAfter {
+		if g.Op.BlocksClients() || g.HasHolder() && g.Maintenance == nil && ago > decide.RevokeAfter {
 			return false
 		}
 	}
@@ -250,7 +250,7 @@ func (n *Node) TransferLeader(to fsm.NodeID) (fsm.NodeID, error) {
 		return to != "" && e.ID != to || to == "" && holdsLease(s, e.ID)
 	}))
 	switch {
-	case !ok && s.Nodes[to].Arbiter():
+	case !ok && s.Nodes[to].IsArbiter():
 		return "", fmt.Errorf("transfer leadership: %s is an arbiter, which only votes: name another voter, or none",
 			s.Name(to))
 	case !ok && to != "":

@@ -144,7 +144,7 @@ func TestLeaderAvoidsLeases(t *testing.T) {
 		if h.leader() != now {
 			t.Error("leadership moved again without a reason")
 		}
-		if !now.State().Groups[g].Held() {
+		if !now.State().Groups[g].HasHolder() {
 			t.Error("the lease was lost on the way")
 		}
 	})
@@ -259,7 +259,7 @@ func TestRecover(t *testing.T) {
 		if s.Cluster.Incarnation != 2 || !s.Groups[1].Sync.Unknown || s.Tokens["kept"].Uses != 3 || h.voters(l) != 1 {
 			t.Errorf("recovered: incarnation %d, sync %+v, %d voters", s.Cluster.Incarnation, s.Groups[1].Sync, h.voters(l))
 		}
-		h.eventually(time.Minute, "the old lease ends", func() bool { return !l.State().Groups[1].Held() })
+		h.eventually(time.Minute, "the old lease ends", func() bool { return !l.State().Groups[1].HasHolder() })
 		if took := time.Since(ready); took < 5*time.Second {
 			t.Errorf("the old lease ended after %s", took)
 		}

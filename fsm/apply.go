@@ -84,7 +84,7 @@ func Apply(s *State, index uint64, data []byte) (*State, Result) {
 	// The name of a decoded time's zone depends on the host, and must not reach a refusal.
 	next, res := s.execute(cmd, index, env.At.UTC())
 	if env.ID != "" {
-		next.rememberResult(env.ID, res)
+		next.storeResult(env.ID, res)
 	}
 	return next, res
 }
@@ -138,8 +138,8 @@ func appendBounded[T any](list []T, limit int, item T) []T {
 	return append(slices.Clone(list[max(0, len(list)-limit+1):]), item)
 }
 
-// rememberResult stores the answer for a proposer that repeats its request. That proposer gets a shortened reason.
-func (s *State) rememberResult(id string, res Result) {
-	res.Reason = rememberedRule.sanitize(res.Reason)
+// storeResult stores the answer for a proposer that repeats its request. That proposer gets a shortened reason.
+func (s *State) storeResult(id string, res Result) {
+	res.Reason = storedResultRule.sanitize(res.Reason)
 	s.Requests = appendBounded(s.Requests, maxRequests, Request{ID: id, Result: res})
 }

@@ -36,7 +36,7 @@ func play(t testing.TB, s *State, cmds ...Command) (*State, Result) {
 		if !reflect.DeepEqual([]any{groups, nodes, tokens}, []any{s.Groups, s.Nodes, s.Tokens}) {
 			t.Fatalf("%s wrote to the state before it", c.Kind())
 		}
-		if err := Invariant(s, next); err != nil {
+		if err := CheckInvariants(s, next); err != nil {
 			t.Fatalf("after %s %+v: %v", c.Kind(), c, err)
 		}
 		s, res = next, r
@@ -51,12 +51,12 @@ var (
 	members = []Command{boot, Join{node("b", 0), "t"}, Join{node("c", 0), "t"}, Join{node("w", 1), "t"}}
 	initial = append(slices.Clip(members), Claim{0, "a"}, Initialised{0, "a", "sys", 1})
 	granted = append(slices.Clip(initial), grantTo("a", 0))
-	opened  = append(slices.Clip(granted), Promoted{0, ep(1), 2, 1, 100, false}, SyncConfirm{Group: 0, Epoch: ep(1), Pair: Pair{}})
+	opened  = append(slices.Clip(granted), Promoted{0, ep(1), 2, 1, 100, false}, SyncConfirm{Group: 0, Epoch: ep(1), SyncSet: SyncSet{}})
 	quorate = append(slices.Clip(opened),
-		SyncPropose{Group: 0, Epoch: ep(1), Pair: NewPair(1, "b")}, SyncConfirm{Group: 0, Epoch: ep(1), Pair: NewPair(1, "b")},
-		SyncPropose{Group: 0, Epoch: ep(1), Pair: NewPair(1, "b", "c")}, SyncConfirm{Group: 0, Epoch: ep(1), Pair: NewPair(1, "b", "c")})
+		SyncPropose{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(1, "b")}, SyncConfirm{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(1, "b")},
+		SyncPropose{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(1, "b", "c")}, SyncConfirm{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(1, "b", "c")})
 	opened1 = append(slices.Clip(members), TokenPut{Token{ID: "t2", Uses: 1}}, Claim{1, "w"}, Initialised{1, "w", "sys1", 1},
-		GrantLease{Group: 1, Holder: "w", Instance: "i-w", TTL: 5 * time.Second, Pair: NewPair(0)}, Promoted{1, ep(1), 2, 1, 100, false}, SyncConfirm{Group: 1, Epoch: ep(1), Pair: Pair{}})
+		GrantLease{Group: 1, Holder: "w", Instance: "i-w", TTL: 5 * time.Second, SyncSet: NewSyncSet(0)}, Promoted{1, ep(1), 2, 1, 100, false}, SyncConfirm{Group: 1, Epoch: ep(1), SyncSet: SyncSet{}})
 	freed = append(slices.Clip(quorate), Expire{0, ep(1)})
 )
 
@@ -67,15 +67,15 @@ var (
 )
 
 func grantTo(id NodeID, prev uint64, s ...NodeID) GrantLease {
-	p := NewPair(0)
+	p := NewSyncSet(0)
 	if len(s) > 0 {
-		p = NewPair(1, s...)
+		p = NewSyncSet(1, s...)
 	}
 	e := Epoch{}
 	if prev > 0 {
 		e = ep(prev)
 	}
-	return GrantLease{Group: 0, Prev: e, Holder: id, Instance: "i-" + string(id), TTL: 5 * time.Second, Pair: p}
+	return GrantLease{Group: 0, Prev: e, Holder: id, Instance: "i-" + string(id), TTL: 5 * time.Second, SyncSet: p}
 }
 
 func seq(base []Command, more ...Command) []Command { return append(slices.Clip(base), more...) }
@@ -151,10 +151,10 @@ func TestApplyRefusals(t *testing.T) {
 		{"grant with the holder in its set", initial, grantTo("a", 0, "a", "b"), "cannot be in the synchronous set"},
 		{"grant with a stranger in the set", initial, grantTo("a", 0, "x"), "cannot be in the synchronous set"},
 		{"grant with another group's node in the set", initial, grantTo("a", 0, "w"), "cannot be in the synchronous set"},
-		{"grant that nobody confirms", initial, GrantLease{Group: 0, Holder: "a", Instance: "i", TTL: time.Second, Pair: Pair{0, []NodeID{"b"}}}, "not a set that can confirm"},
-		{"grant with too many to confirm", initial, GrantLease{Group: 0, Holder: "a", Instance: "i", TTL: time.Second, Pair: Pair{2, []NodeID{"b"}}}, "not a set that can confirm"},
-		{"grant counting one twice", initial, GrantLease{Group: 0, Holder: "a", Instance: "i", TTL: time.Second, Pair: Pair{2, []NodeID{"b", "b"}}}, "not a set that can confirm"},
-		{"grant with a negative count", initial, GrantLease{Group: 0, Holder: "a", Instance: "i", TTL: time.Second, Pair: Pair{-1, nil}}, "not a set that can confirm"},
+		{"grant that nobody confirms", initial, GrantLease{Group: 0, Holder: "a", Instance: "i", TTL: time.Second, SyncSet: SyncSet{0, []NodeID{"b"}}}, "not a set that can confirm"},
+		{"grant with too many to confirm", initial, GrantLease{Group: 0, Holder: "a", Instance: "i", TTL: time.Second, SyncSet: SyncSet{2, []NodeID{"b"}}}, "not a set that can confirm"},
+		{"grant counting one twice", initial, GrantLease{Group: 0, Holder: "a", Instance: "i", TTL: time.Second, SyncSet: SyncSet{2, []NodeID{"b", "b"}}}, "not a set that can confirm"},
+		{"grant with a negative count", initial, GrantLease{Group: 0, Holder: "a", Instance: "i", TTL: time.Second, SyncSet: SyncSet{-1, nil}}, "not a set that can confirm"},
 		{"synchronous grant of an asynchronous group", append(slices.Clip(initial), GroupSet{Group: 0, Values: SettingValues{"mode": "off"}}), grantTo("a", 0, "b"), "asynchronously"},
 		{"release of a free lease", freed, Release{Group: 0, Epoch: ep(1)}, "does not hold the lease"},
 		{"release of another epoch", granted, Release{Group: 0, Epoch: ep(2)}, "does not hold the lease"},
@@ -166,23 +166,23 @@ func TestApplyRefusals(t *testing.T) {
 		{"promotion in an unknown group", granted, Promoted{9, ep(1), 2, 1, 1, false}, "not the newest grant"},
 		{"second timeline of one epoch", opened, Promoted{0, ep(1), 3, 2, 1, false}, "made timeline 2, not 3"},
 		{"promotion without timeline", granted, Promoted{0, ep(1), 0, 1, 1, false}, "no timeline given"},
-		{"sync change by another epoch", opened, SyncPropose{Group: 0, Epoch: ep(2), Pair: NewPair(1, "b")}, "does not hold the lease"},
-		{"sync change without a lease", freed, SyncPropose{Group: 0, Epoch: ep(1), Pair: NewPair(1, "b")}, "does not hold the lease"},
-		{"sync change under a revoked lease", append(slices.Clip(opened), Revoke{Group: 0, Epoch: ep(1)}), SyncPropose{Group: 0, Epoch: ep(1), Pair: NewPair(1, "b")}, "is revoked"},
-		{"sync change to the holder", opened, SyncPropose{Group: 0, Epoch: ep(1), Pair: NewPair(1, "a")}, "cannot be in the synchronous set"},
-		{"confirm another pair", append(slices.Clip(opened), SyncPropose{Group: 0, Epoch: ep(1), Pair: NewPair(1, "b")}), SyncConfirm{Group: 0, Epoch: ep(1), Pair: Pair{}}, "is not the proposed one"},
-		{"confirm before the promotion is recorded", granted, SyncConfirm{Group: 0, Epoch: ep(1), Pair: Pair{}}, "has not recorded its promotion"},
-		{"confirm under a revoked lease", append(slices.Clip(opened), Revoke{Group: 0, Epoch: ep(1)}), SyncConfirm{Group: 0, Epoch: ep(1), Pair: Pair{}}, "is revoked"},
-		{"confirm by another epoch", opened, SyncConfirm{Group: 0, Epoch: ep(2), Pair: Pair{}}, "does not hold the lease"},
+		{"sync change by another epoch", opened, SyncPropose{Group: 0, Epoch: ep(2), SyncSet: NewSyncSet(1, "b")}, "does not hold the lease"},
+		{"sync change without a lease", freed, SyncPropose{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(1, "b")}, "does not hold the lease"},
+		{"sync change under a revoked lease", append(slices.Clip(opened), Revoke{Group: 0, Epoch: ep(1)}), SyncPropose{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(1, "b")}, "is revoked"},
+		{"sync change to the holder", opened, SyncPropose{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(1, "a")}, "cannot be in the synchronous set"},
+		{"confirm another pair", append(slices.Clip(opened), SyncPropose{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(1, "b")}), SyncConfirm{Group: 0, Epoch: ep(1), SyncSet: SyncSet{}}, "is not the proposed one"},
+		{"confirm before the promotion is recorded", granted, SyncConfirm{Group: 0, Epoch: ep(1), SyncSet: SyncSet{}}, "has not recorded its promotion"},
+		{"confirm under a revoked lease", append(slices.Clip(opened), Revoke{Group: 0, Epoch: ep(1)}), SyncConfirm{Group: 0, Epoch: ep(1), SyncSet: SyncSet{}}, "is revoked"},
+		{"confirm by another epoch", opened, SyncConfirm{Group: 0, Epoch: ep(2), SyncSet: SyncSet{}}, "does not hold the lease"},
 		{"policy of an unknown group", members, GroupSet{Group: 9, Values: SettingValues{"mode": "off"}}, "not known"},
 		{"unknown mode", members, GroupSet{Group: 0, Values: SettingValues{"mode": "some"}}, "must be quorum, on or off"},
 		{"no standby to confirm", members, GroupSet{Group: 0, Values: SettingValues{"synchronous_node_count": "0"}}, "1 to 64"},
 		{"more than anybody has", members, GroupSet{Group: 0, Values: SettingValues{"synchronous_node_count": "65"}}, "1 to 64"},
 		{"negative lag", members, GroupSet{Group: 0, Values: SettingValues{"maximum_lag_on_syncnode": "-1"}}, "is not a size"},
-		{"more than there are", opened, SyncPropose{Group: 0, Epoch: ep(1), Pair: NewPair(2, "b")}, "not a set that can confirm"},
-		{"strict and fewer", append(slices.Clip(opened), GroupSet{Group: 0, Values: SettingValues{"strict": "true", "synchronous_node_count": "2"}}), SyncPropose{Group: 0, Epoch: ep(1), Pair: NewPair(1, "b")}, "is strict: 2 standbys confirm"},
-		{"strict and a holder with fewer", append(slices.Clip(freed), GroupSet{Group: 0, Values: SettingValues{"strict": "true", "synchronous_node_count": "2"}}), GrantLease{Group: 0, Prev: ep(1), Holder: "b", Instance: "i", TTL: time.Second, Pair: NewPair(1, "a")}, "is strict"},
-		{"confirm what nobody can", append(slices.Clip(opened), GroupSet{Group: 0, Values: SettingValues{"strict": "true", "synchronous_node_count": "2"}}, SyncPropose{Group: 0, Epoch: ep(1), Pair: NewPair(2, "b")}), SyncConfirm{Group: 0, Epoch: ep(1), Pair: NewPair(2, "b")}, "nothing can be confirmed by 2 of 1"},
+		{"more than there are", opened, SyncPropose{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(2, "b")}, "not a set that can confirm"},
+		{"strict and fewer", append(slices.Clip(opened), GroupSet{Group: 0, Values: SettingValues{"strict": "true", "synchronous_node_count": "2"}}), SyncPropose{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(1, "b")}, "is strict: 2 standbys confirm"},
+		{"strict and a holder with fewer", append(slices.Clip(freed), GroupSet{Group: 0, Values: SettingValues{"strict": "true", "synchronous_node_count": "2"}}), GrantLease{Group: 0, Prev: ep(1), Holder: "b", Instance: "i", TTL: time.Second, SyncSet: NewSyncSet(1, "a")}, "is strict"},
+		{"confirm what nobody can", append(slices.Clip(opened), GroupSet{Group: 0, Values: SettingValues{"strict": "true", "synchronous_node_count": "2"}}, SyncPropose{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(2, "b")}), SyncConfirm{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(2, "b")}, "nothing can be confirmed by 2 of 1"},
 		{"loss without a name", opened, OperationPut{Group: 0, Operation: Operation{ID: "op", Kind: Failover, AcceptLoss: true}}, "a node that is named"},
 		{"loss in a switchover", opened, OperationPut{Group: 0, Operation: Operation{ID: "op", Kind: Switchover, To: "b", AcceptLoss: true}}, "a node that is named"},
 		{"operation on an unknown group", members, OperationPut{Group: 9}, "not known"},
@@ -221,7 +221,9 @@ func TestApplyEffects(t *testing.T) {
 		get  func(*State) any
 		want any
 	}{
-		{"bootstrap makes node, group and token", []Command{boot}, func(s *State) any { return []any{s.NodeIDs(), s.GroupIDs(), s.Tokens["t"].Uses, s.Cluster.Gate} }, []any{[]NodeID{"a"}, []GroupID{0}, 3, 1}},
+		{"bootstrap makes node, group and token", []Command{boot}, func(s *State) any {
+			return []any{s.NodeIDs(), s.GroupIDs(), s.Tokens["t"].Uses, s.Cluster.ActiveProtocol}
+		}, []any{[]NodeID{"a"}, []GroupID{0}, 3, 1}},
 		{"a join costs a use", members, func(s *State) any { return s.Tokens["t"].Uses }, 0},
 		{"a repeated join costs none", seq(members[:2], Join{node("b", 0), "t"}), func(s *State) any { return s.Tokens["t"].Uses }, 2},
 		{"a known node may join by a used-up token", seq(members, Join{node("b", 0), "t"}), func(s *State) any { return s.Tokens["t"].Uses }, 0},
@@ -236,33 +238,33 @@ func TestApplyEffects(t *testing.T) {
 		{"a claim falls with its node", seq(members, Claim{0, "c"}, NodeRemove{"c"}), func(s *State) any { return g0(s).ClaimedBy }, NodeID("")},
 		{"a group goes with its last node", seq(members, NodeRemove{"w"}), func(s *State) any { return s.GroupIDs() }, []GroupID{0}},
 		{"tokens", seq(members, TokenPut{Token{ID: "u"}}, TokenDrop{"t"}), func(s *State) any { return s.Tokens }, map[string]Token{"u": {ID: "u"}}},
-		{"a gate begins with the first node's version", members, func(s *State) any { return s.Cluster.Gate }, 1},
+		{"a gate begins with the first node's version", members, func(s *State) any { return s.Cluster.ActiveProtocol }, 1},
 		{
-			"initialised", initial, func(s *State) any { return []any{g0(s).SystemID, g0(s).LastHolder, g0(s).Sync.Pairs, g0(s).Grants} },
-			[]any{"sys", NodeID("a"), []Pair{{}}, []Grant{{Holder: "a", Timeline: 1}}},
+			"initialised", initial, func(s *State) any { return []any{g0(s).SystemID, g0(s).LastHolder, g0(s).Sync.Sets, g0(s).Grants} },
+			[]any{"sys", NodeID("a"), []SyncSet{{}}, []Grant{{Holder: "a", Timeline: 1}}},
 		},
 		{"initialised again", seq(initial, Initialised{0, "b", "sys", 9}), func(s *State) any { return g0(s).LastHolder }, NodeID("a")},
 		{
-			"grant", granted, func(s *State) any { return []any{g0(s).Epoch, g0(s).Lease, g0(s).Opened()} },
+			"grant", granted, func(s *State) any { return []any{g0(s).Epoch, g0(s).Lease, g0(s).IsOpen()} },
 			[]any{ep(1), Lease{Holder: "a", Instance: "i-a", Epoch: ep(1), TTL: 5 * time.Second}, false},
 		},
-		{"opened by the first confirmation", opened, func(s *State) any { return []any{g0(s).Opened(), g0(s).Sync.Joint()} }, []any{true, false}},
+		{"opened by the first confirmation", opened, func(s *State) any { return []any{g0(s).IsOpen(), g0(s).Sync.IsJoint()} }, []any{true, false}},
 		{
-			"a change of sync is joint until confirmed", seq(opened, SyncPropose{Group: 0, Epoch: ep(1), Pair: NewPair(1, "b")}), func(s *State) any { return []any{g0(s).Sync.Pairs, g0(s).Opened()} },
-			[]any{[]Pair{{}, NewPair(1, "b")}, true},
+			"a change of sync is joint until confirmed", seq(opened, SyncPropose{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(1, "b")}), func(s *State) any { return []any{g0(s).Sync.Sets, g0(s).IsOpen()} },
+			[]any{[]SyncSet{{}, NewSyncSet(1, "b")}, true},
 		},
-		{"the same pair again is no change", seq(quorate, SyncPropose{Group: 0, Epoch: ep(1), Pair: Pair{1, []NodeID{"c", "b"}}}), func(s *State) any { return g0(s).Sync.Pairs }, []Pair{NewPair(1, "b", "c")}},
+		{"the same pair again is no change", seq(quorate, SyncPropose{Group: 0, Epoch: ep(1), SyncSet: SyncSet{1, []NodeID{"c", "b"}}}), func(s *State) any { return g0(s).Sync.Sets }, []SyncSet{NewSyncSet(1, "b", "c")}},
 		{
-			"a Grant keeps the pair in force", seq(freed, grantTo("b", 1, "c")), func(s *State) any { return []any{g0(s).Sync.Pairs, g0(s).LastHolder, g0(s).Opened()} },
-			[]any{[]Pair{NewPair(1, "b", "c"), NewPair(1, "c")}, NodeID("b"), false},
-		},
-		{
-			"two Grants in a row keep all pairs", seq(freed, grantTo("b", 1, "c"), Expire{0, ep(2)}, grantTo("c", 2)), func(s *State) any { return g0(s).Sync.Pairs },
-			[]Pair{NewPair(1, "b", "c"), NewPair(1, "c"), {}},
+			"a Grant keeps the pair in force", seq(freed, grantTo("b", 1, "c")), func(s *State) any { return []any{g0(s).Sync.Sets, g0(s).LastHolder, g0(s).IsOpen()} },
+			[]any{[]SyncSet{NewSyncSet(1, "b", "c"), NewSyncSet(1, "c")}, NodeID("b"), false},
 		},
 		{
-			"confirmation ends the joint phase", seq(freed, grantTo("b", 1, "c"), Promoted{0, ep(2), 3, 2, 200, false}, SyncConfirm{Group: 0, Epoch: ep(2), Pair: NewPair(1, "c")}), func(s *State) any { return []any{g0(s).Sync.Pairs, g0(s).Opened()} },
-			[]any{[]Pair{NewPair(1, "c")}, true},
+			"two Grants in a row keep all pairs", seq(freed, grantTo("b", 1, "c"), Expire{0, ep(2)}, grantTo("c", 2)), func(s *State) any { return g0(s).Sync.Sets },
+			[]SyncSet{NewSyncSet(1, "b", "c"), NewSyncSet(1, "c"), {}},
+		},
+		{
+			"confirmation ends the joint phase", seq(freed, grantTo("b", 1, "c"), Promoted{0, ep(2), 3, 2, 200, false}, SyncConfirm{Group: 0, Epoch: ep(2), SyncSet: NewSyncSet(1, "c")}), func(s *State) any { return []any{g0(s).Sync.Sets, g0(s).IsOpen()} },
+			[]any{[]SyncSet{NewSyncSet(1, "c")}, true},
 		},
 		{
 			"an adopted server brings its timeline", seq(initial, func() Command { c := grantTo("a", 0); c.Adopt = 4; return c }()), func(s *State) any { g, _ := g0(s).LastGrant(); return g },
@@ -275,22 +277,22 @@ func TestApplyEffects(t *testing.T) {
 		{"members are taken in, none leaves", seq(trusted, EligibleSet{0, ep(1), []NodeID{"b", "a"}}, EligibleSet{0, ep(1), []NodeID{"c", "a"}}), func(s *State) any { return g0(s).Eligible }, []NodeID{"a", "b", "c"}},
 		{"but by removal", seq(trusted, EligibleSet{0, ep(1), []NodeID{"a", "b", "c"}}, NodeRemove{"b"}), func(s *State) any { return g0(s).Eligible }, []NodeID{"a", "c"}},
 		{
-			"a promotion without failsafe ends the list", seq(untaken, GroupSet{Group: 0, Values: SettingValues{"failsafe": "false"}}, grantTo("b", 1), Promoted{0, ep(2), 3, 2, 200, false}, SyncConfirm{Group: 0, Epoch: ep(2), Pair: Pair{}}),
+			"a promotion without failsafe ends the list", seq(untaken, GroupSet{Group: 0, Values: SettingValues{"failsafe": "false"}}, grantTo("b", 1), Promoted{0, ep(2), 3, 2, 200, false}, SyncConfirm{Group: 0, Epoch: ep(2), SyncSet: SyncSet{}}),
 			func(s *State) any { return g0(s).Eligible == nil }, true,
 		},
 		{
-			"with failsafe it goes on", seq(untaken, grantTo("b", 1), Promoted{0, ep(2), 3, 2, 200, false}, SyncConfirm{Group: 0, Epoch: ep(2), Pair: Pair{}}),
+			"with failsafe it goes on", seq(untaken, grantTo("b", 1), Promoted{0, ep(2), 3, 2, 200, false}, SyncConfirm{Group: 0, Epoch: ep(2), SyncSet: SyncSet{}}),
 			func(s *State) any { return g0(s).Eligible },
 			[]NodeID{"a", "b"},
 		},
 		{"recorded twice", seq(opened, Promoted{0, ep(1), 2, 1, 100, false}), func(s *State) any { return len(g0(s).Grants) }, 2},
-		{"revoked", seq(opened, Revoke{Group: 0, Epoch: ep(1)}, Revoke{Group: 0, Epoch: ep(1)}), func(s *State) any { return []any{g0(s).Held(), g0(s).Lease.Revoked, len(s.History[0])} }, []any{true, true, 5}},
+		{"revoked", seq(opened, Revoke{Group: 0, Epoch: ep(1)}, Revoke{Group: 0, Epoch: ep(1)}), func(s *State) any { return []any{g0(s).HasHolder(), g0(s).Lease.Revoked, len(s.History[0])} }, []any{true, true, 5}},
 		{"released", seq(opened, Release{Group: 0, Epoch: ep(1)}), func(s *State) any { return []any{g0(s).Lease, g0(s).Epoch, g0(s).LastHolder} }, []any{Lease{}, ep(1), NodeID("a")}},
 		{"recovered", seq(quorate, opTo("b", false), Recovered{2}), func(s *State) any { return []any{g0(s).Sync.Unknown, g0(s).Op, s.Cluster.Incarnation} }, []any{true, (*Operation)(nil), uint64(2)}},
 		{"the epoch after recovery is above all before", seq(freed, Recovered{2}, grantTo("b", 1)), func(s *State) any { return []any{g0(s).Epoch, g0(s).Sync.Unknown} }, []any{Epoch{2, 2}, true}},
 		{
-			"the first confirmation makes sync known", seq(freed, Recovered{2}, grantTo("b", 1), Promoted{0, Epoch{2, 2}, 3, 2, 1, false}, SyncConfirm{Group: 0, Epoch: Epoch{2, 2}, Pair: Pair{}}), func(s *State) any { return g0(s).Sync },
-			Sync{Pairs: []Pair{{}}, Confirmed: Epoch{2, 2}, ProposalIndex: 16},
+			"the first confirmation makes sync known", seq(freed, Recovered{2}, grantTo("b", 1), Promoted{0, Epoch{2, 2}, 3, 2, 1, false}, SyncConfirm{Group: 0, Epoch: Epoch{2, 2}, SyncSet: SyncSet{}}), func(s *State) any { return g0(s).Sync },
+			SyncState{Sets: []SyncSet{{}}, Confirmed: Epoch{2, 2}, ProposalIndex: 16},
 		},
 		{"replication is noted", seq(members, GroupSet{Group: 0, Values: SettingValues{"mode": "on", "strict": "true", "synchronous_node_count": "2", "maximum_lag_on_syncnode": "9"}}), func(s *State) any { return s.History[0][len(s.History[0])-1].Event }, Event{Kind: EventReplication, Before: Replication{Quorum, 1, false, 0}, After: Replication{On, 2, true, 9}}},
 		{"and only when it changes", seq(members, GroupSet{Group: 0, Values: SettingValues{"mode": "quorum", "synchronous_node_count": "1"}}), func(s *State) any { return len(s.History[0]) }, 0},
@@ -340,7 +342,7 @@ func TestRequestsAreRememberedOnce(t *testing.T) {
 		t.Fatalf("a refusal was not remembered: %+v then %+v", r3, r4)
 	}
 	for i := range maxRequests {
-		d, _ := Encode(GateSet{1}, fmt.Sprintf("x%d", i), epochZero)
+		d, _ := Encode(ProtocolSet{1}, fmt.Sprintf("x%d", i), epochZero)
 		s3, _ = Apply(s3, s3.Index+1, d)
 	}
 	if len(s3.Requests) != maxRequests || s3.Requests[0].ID != "x0" {

@@ -58,7 +58,7 @@ func (c RecordRequest) apply(e transition) Result {
 		return done
 	}
 	id := all[0]
-	if n, ok := e.Nodes[c.Node]; ok && !n.Arbiter() {
+	if n, ok := e.Nodes[c.Node]; ok && !n.IsArbiter() {
 		id = n.Group
 	}
 	event := Event{Kind: EventRequest, Node: c.Node, Audit: c.What, Subject: c.Subject, By: c.By}

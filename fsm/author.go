@@ -30,7 +30,7 @@ func UserAuthor(name string) Author { return Author{Kind: AuthorUser, Name: name
 
 // withAuthor sets the author whose name replaces {by} in the reason of a refusal.
 func (r Result) withAuthor(by Author) Result {
-	walkStrings(reflect.ValueOf(&by).Elem(), "", rememberedRule, sanitizeString)
+	walkStrings(reflect.ValueOf(&by).Elem(), "", storedResultRule, sanitizeString)
 	r.By = by
 	return r
 }

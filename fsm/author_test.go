@@ -10,7 +10,7 @@ func reasonWithAuthor(res Result) string { return strings.Replace(res.Reason, "{
 
 func TestRefusalBoundsItsAuthor(t *testing.T) {
 	res := refuse("begun by {by}").withAuthor(UserAuthor(strings.Repeat("a", maxName)))
-	if n := len(res.By.Name); n == 0 || n > maxRememberedReason {
+	if n := len(res.By.Name); n == 0 || n > maxStoredRefusal {
 		t.Errorf("the name has %d bytes", n)
 	}
 }

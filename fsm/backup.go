@@ -70,16 +70,16 @@ func (r *BackupResult) FoundDamageOn(id NodeID) bool {
 
 // Backup is a base backup in a repository.
 type Backup struct {
-	Label    string    `json:"label"`
-	Full     bool      `json:"full,omitempty"` // A full backup depends on no other backup.
-	Began    time.Time `json:"began"`
-	Ended    time.Time `json:"ended"` // Ended is the earliest target of a restore from this backup.
-	Start    LSN       `json:"start"`
-	Stop     LSN       `json:"stop"`
-	Timeline Timeline  `json:"timeline"`
-	Size     int64     `json:"size,omitempty"`   // Size is the size of the data in bytes.
-	Stored   int64     `json:"stored,omitempty"` // Stored is the size in the repository in bytes.
-	Failed   string    `json:"failed,omitempty"` // Failed is the error that the tool reports for the backup.
+	Label      string    `json:"label"`
+	Full       bool      `json:"full,omitempty"` // A full backup depends on no other backup.
+	Began      time.Time `json:"began"`
+	Ended      time.Time `json:"ended"` // Ended is the earliest target of a restore from this backup.
+	Start      LSN       `json:"start"`
+	Stop       LSN       `json:"stop"`
+	Timeline   Timeline  `json:"timeline"`
+	Size       int64     `json:"size,omitempty"`   // Size is the size of the data in bytes.
+	StoredSize int64     `json:"stored,omitempty"` // Stored is the size in the repository in bytes.
+	Failed     string    `json:"failed,omitempty"` // Failed is the error that the tool reports for the backup.
 
 	Repo int `json:"repo,omitempty"` // Repo is the Repository.ID of the repository that stores the backup.
 }
@@ -99,7 +99,7 @@ func (s *State) RecoverableRange(g Group) (from, to time.Time) {
 	if from, to = g.RecoverableRange(); !s.NeedsCommonRestorePoint() || g.Retired || from.IsZero() {
 		return from, to
 	}
-	from = s.firstPoint(func(g Group) time.Time { ended, _ := g.RecoverableRange(); return ended })
+	from = s.firstUsablePoint(func(g Group) time.Time { ended, _ := g.RecoverableRange(); return ended })
 	if from.IsZero() || to.Before(from) {
 		to = from
 	}
@@ -136,7 +136,7 @@ func (c BackupBegin) apply(e transition) Result {
 	case run != nil:
 		return refuse("group %d: a backup that {by} asked for is under way since %s",
 			c.Group, run.At.UTC().Format("15:04 UTC")).withAuthor(run.By)
-	case !g.Opened():
+	case !g.IsOpen():
 		return refuse("group %d has no open primary, which makes its backups", c.Group)
 	}
 	g.Backups.Run = &BackupRun{ID: c.ID, Node: g.Lease.Holder, Epoch: g.Epoch, Full: c.Full, By: c.By, At: e.at}

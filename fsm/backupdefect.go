@@ -140,7 +140,7 @@ func (g Group) rankForRestore(b Backup) int {
 	case BackupDamaged: // The files may have been repaired.
 		return 1
 	case BackupUnreachable, BackupHistoryMissing:
-		if !g.Opened() { // Only a primary checks the repository, so a repair would have gone unnoticed.
+		if !g.IsOpen() { // Only a primary checks the repository, so a repair would have gone unnoticed.
 			return 1
 		}
 	}

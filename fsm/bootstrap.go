@@ -30,7 +30,7 @@ func (c Bootstrap) apply(e transition) Result {
 		return refuse("cluster %s is bootstrapped already", e.Cluster.ID)
 	}
 	e.Cluster = Cluster{
-		ID: c.ClusterID, Incarnation: c.Incarnation, Gate: c.Node.Protocol, Settings: c.Settings, Origin: c.Origin,
+		ID: c.ClusterID, Incarnation: c.Incarnation, ActiveProtocol: c.Node.Protocol, Settings: c.Settings, Origin: c.Origin,
 	}
 	if c.Token != nil {
 		if res := (TokenPut{*c.Token}).apply(e); !res.OK {
@@ -87,7 +87,7 @@ func (c Initialised) apply(e transition) Result {
 	}
 	g.SystemID, g.LastHolder = c.SystemID, c.Node
 	stopAwaitingGroup(e, c.Group)
-	g.Sync.Pairs = []Pair{{}}
+	g.Sync.Sets = []SyncSet{{}}
 	// The first timeline counts as created by the zero epoch.
 	g.Grants = []Grant{{Holder: c.Node, Timeline: c.Timeline}}
 	return e.store(g, Event{Kind: EventInitialised, Node: c.Node, Timeline: c.Timeline})
@@ -122,8 +122,8 @@ func (s Source) NameOf(g GroupID) string {
 	return strings.ReplaceAll(s.Name, "%g", strconv.Itoa(int(g)))
 }
 
-// Awaits reports whether the first node of a group has to bring its data.
-func (o Origin) Awaits(g GroupID) bool { return slices.Contains(o.Awaited, g) }
+// AwaitsGroup reports whether the first node of a group has to bring its data.
+func (o Origin) AwaitsGroup(g GroupID) bool { return slices.Contains(o.Awaited, g) }
 
 // CheckBackupName returns an error if a copy of another cluster would use the original's name in the repository. The
 // copy has the original's system identifiers, so the tool would accept its WAL and expire the original's backups.
@@ -149,7 +149,7 @@ func stopAwaitingGroup(e transition, g GroupID) {
 // checkAwaitedGroup limits an awaited group to one node until that node has announced its data. A second node could be
 // chosen to run initdb.
 func checkAwaitedGroup(e transition, n Node) Result {
-	if !e.Cluster.Origin.Awaits(n.Group) {
+	if !e.Cluster.Origin.AwaitsGroup(n.Group) {
 		return done
 	}
 	for _, first := range e.Members(n.Group) {

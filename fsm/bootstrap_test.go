@@ -10,7 +10,7 @@ func TestAwaitedGroup(t *testing.T) {
 		t.Fatal("a second node entered before the first had announced its data")
 	}
 	after, res := play(t, s, Claim{3, "b"}, Initialised{3, "b", "sys", 1}, second)
-	if o := after.Cluster.Origin; !res.OK || o.Awaits(3) || !o.Awaits(7) || !s.Cluster.Origin.Awaits(3) {
+	if o := after.Cluster.Origin; !res.OK || o.AwaitsGroup(3) || !o.AwaitsGroup(7) || !s.Cluster.Origin.AwaitsGroup(3) {
 		t.Errorf("%+v; awaited before %v, after %v", res, s.Cluster.Origin.Awaited, o.Awaited)
 	}
 }

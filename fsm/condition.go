@@ -202,7 +202,7 @@ func (cs Conditions) truncate() Conditions {
 	}
 	const overhead = 100 // bytes for the code and the JSON syntax
 	for i, c := range firsts {
-		firsts[i] = c.shortened(maxConditionBytes/len(firsts) - overhead)
+		firsts[i] = c.truncateArgs(maxConditionBytes/len(firsts) - overhead)
 	}
 	ranked := append(firsts, repeats...)
 	return slices.Clip(ranked[:ranked.countWithinLimits()])
@@ -220,8 +220,8 @@ func (cs Conditions) countWithinLimits() int {
 	return len(cs)
 }
 
-// shortened returns the condition with arguments of at most maxBytes in total.
-func (c Condition) shortened(maxBytes int) Condition {
+// truncateArgs returns the condition with arguments of at most maxBytes in total.
+func (c Condition) truncateArgs(maxBytes int) Condition {
 	for i, arg := range c.Args {
 		c.Args[i] = textRule{maxBytes: maxBytes / len(c.Args)}.sanitize(arg)
 	}

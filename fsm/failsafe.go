@@ -22,13 +22,13 @@ func (c EligibleSet) apply(e transition) Result {
 	if res := checkLeaseHolder(g, c.Epoch); !res.OK {
 		return res
 	}
-	if !g.Opened() {
+	if !g.IsOpen() {
 		return refuse("group %d: epoch %s has not made its first synchronous commit yet", c.Group, c.Epoch)
 	}
 	if !g.Failsafe && g.Eligible == nil {
 		return refuse("group %d: failsafe is off", c.Group)
 	}
-	nodes := NewPair(0, append(slices.Clone(c.Nodes), g.Eligible...)...).S
+	nodes := NewSyncSet(0, append(slices.Clone(c.Nodes), g.Eligible...)...).S
 	if !slices.Contains(nodes, g.Lease.Holder) {
 		return refuse("group %d: the primary itself must be among those that may take over", c.Group)
 	}
@@ -41,5 +41,7 @@ func (c EligibleSet) apply(e transition) Result {
 	return e.store(g)
 }
 
-// MayHold reports whether failsafe mode allows a member to be granted the lease.
-func (g Group) MayHold(n NodeID) bool { return g.Eligible == nil || slices.Contains(g.Eligible, n) }
+// MayHoldLease reports whether failsafe mode allows a member to be granted the lease.
+func (g Group) MayHoldLease(n NodeID) bool {
+	return g.Eligible == nil || slices.Contains(g.Eligible, n)
+}

@@ -45,19 +45,19 @@ type Group struct {
 	// ClaimedBy is the node that may create the first data directory.
 	ClaimedBy NodeID `json:"claimed_by"`
 	// SystemID is empty until the group is initialised.
-	SystemID   string  `json:"system_id"`
-	Lease      Lease   `json:"lease"`
-	Epoch      Epoch   `json:"epoch"`       // Epoch is that of the last Grant.
-	LastHolder NodeID  `json:"last_holder"` // LastHolder had the last Grant, or initialised the group.
-	Sync       Sync    `json:"sync"`
-	Grants     []Grant `json:"grants"` // oldest first
+	SystemID   string    `json:"system_id"`
+	Lease      Lease     `json:"lease"`
+	Epoch      Epoch     `json:"epoch"`       // Epoch is that of the last Grant.
+	LastHolder NodeID    `json:"last_holder"` // LastHolder had the last Grant, or initialised the group.
+	Sync       SyncState `json:"sync"`
+	Grants     []Grant   `json:"grants"` // oldest first
 	// Shutdown is where the last primary shut down cleanly. It is cleared when a later primary's synchronous set is
 	// confirmed.
-	Shutdown *CleanShutdown `json:"ended,omitempty"`
-	Op       *Operation     `json:"op,omitempty"`
-	Planned  *Operation     `json:"planned,omitempty"` // Planned is scheduled for a later time.
-	LastOp   *Operation     `json:"last_op,omitempty"` // LastOp is the operation that ended last.
-	Slots    []Slot         `json:"slots,omitempty"`   // Slots are the permanent replication slots.
+	Shutdown  *CleanShutdown `json:"ended,omitempty"`
+	Op        *Operation     `json:"op,omitempty"`
+	Scheduled *Operation     `json:"planned,omitempty"` // Planned is scheduled for a later time.
+	LastOp    *Operation     `json:"last_op,omitempty"` // LastOp is the operation that ended last.
+	Slots     []Slot         `json:"slots,omitempty"`   // Slots are the permanent replication slots.
 
 	Maintenance *Maintenance `json:"maintenance,omitempty"` // Maintenance is nil while Matriarch manages the servers.
 	Archived    Archived     `json:"archived,omitzero"`
@@ -78,27 +78,27 @@ func (g Group) IsStrict() bool { return g.Strict && g.Mode != Off }
 // IsPaused reports whether the group is under maintenance or has automatic failover off. Patroni calls both a pause.
 func (g Group) IsPaused() bool { return g.AutoFailoverOff || g.Maintenance != nil }
 
-// Held reports whether a member has the lease.
-func (g Group) Held() bool { return g.Lease.Holder != "" }
+// HasHolder reports whether a member has the lease.
+func (g Group) HasHolder() bool { return g.Lease.Holder != "" }
 
-// Opened reports whether clients may connect to the primary of the current epoch.
-func (g Group) Opened() bool { return g.Held() && g.Sync.Confirmed == g.Epoch }
+// IsOpen reports whether clients may connect to the primary of the current epoch.
+func (g Group) IsOpen() bool { return g.HasHolder() && g.Sync.Confirmed == g.Epoch }
 
-// Attached reports whether the group is open and the new primary's synchronous set is confirmed. Until then commits
+// IsSyncEstablished reports whether the group is open and the new primary's synchronous set is confirmed. Until then commits
 // wait for the first standby.
-func (g Group) Attached() bool { return g.Opened() && g.Shutdown == nil }
+func (g Group) IsSyncEstablished() bool { return g.IsOpen() && g.Shutdown == nil }
 
-// ArchiveOnly reports whether a standby gets its WAL only from the archive. A standby that is tagged nostream keeps
+// IsArchiveOnly reports whether a standby gets its WAL only from the archive. A standby that is tagged nostream keeps
 // streaming while commits may wait for it.
-func (g Group) ArchiveOnly(n Node) bool {
+func (g Group) IsArchiveOnly(n Node) bool {
 	return n.Tags.NoStream && g.Lease.Holder != n.ID && !g.Sync.Has(n.ID)
 }
 
 // GroupIDs lists the groups in order.
 func (s *State) GroupIDs() []GroupID { return slices.Sorted(maps.Keys(s.Groups)) }
 
-// AsOpened returns the state as it will be once the group is open to clients in its current epoch.
-func (s *State) AsOpened(id GroupID) *State {
+// WithGroupOpen returns the state as it will be once the group is open to clients in its current epoch.
+func (s *State) WithGroupOpen(id GroupID) *State {
 	next, g := *s, s.Groups[id]
 	g.Sync.Confirmed = g.Epoch
 	next.Groups = cloneWith(s.Groups, id, g)
@@ -117,5 +117,5 @@ func (s *State) PromotedPrimary(g GroupID) (Node, bool) {
 func (s *State) Primary(g GroupID) (Node, bool) {
 	gr := s.Groups[g]
 	n, ok := s.Nodes[gr.Lease.Holder]
-	return n, ok && gr.Opened() && !s.heldInEarlierIncarnation(gr)
+	return n, ok && gr.IsOpen() && !s.heldInEarlierIncarnation(gr)
 }

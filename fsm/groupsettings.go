@@ -23,7 +23,7 @@ type GroupSet struct {
 // Kind implements Command.
 func (GroupSet) Kind() string { return "group_set" }
 
-func (c GroupSet) since() int { return GroupSettings(&Group{}).needs(c.Values) }
+func (c GroupSet) since() int { return GroupSettings(&Group{}).requiredProtocol(c.Values) }
 
 // Assign validates an assignment of the form KEY=VALUE and adds it to the command. It also accepts the key "paused",
 // which is Patroni's word for the opposite of automatic_failover.

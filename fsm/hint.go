@@ -40,6 +40,6 @@ const (
 
 // withHint adds a remedy to a refusal. The argument may come from the command, so it is sanitized.
 func (r Result) withHint(code HintCode, arg any) Result {
-	r.Hint = Hint{code, rememberedRule.sanitize(fmt.Sprint(arg))}
+	r.Hint = Hint{code, storedResultRule.sanitize(fmt.Sprint(arg))}
 	return r
 }

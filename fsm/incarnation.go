@@ -55,7 +55,7 @@ func (c Superseded) apply(e transition) Result {
 		return refuse("%v", err)
 	}
 	// The proposer may not know yet that the node has been removed.
-	if n, isMember := e.Nodes[c.ID]; !isMember || n.Arbiter() {
+	if n, isMember := e.Nodes[c.ID]; !isMember || n.IsArbiter() {
 		return refuse("%s claims a newer incarnation, but is not a database node of this cluster", c.Node)
 	}
 	if c.Incarnation <= e.Cluster.Superseded.Incarnation {
@@ -87,8 +87,8 @@ func (c Superseded) Validate(current uint64) error {
 
 // withLeaseRevoked ends a group's lease, and the maintenance and operations that depend on the lease.
 func withLeaseRevoked(g Group) Group {
-	g.Lease.Revoked = g.Held()
-	g.Maintenance, g.Op, g.Planned = nil, nil, nil
+	g.Lease.Revoked = g.HasHolder()
+	g.Maintenance, g.Op, g.Scheduled = nil, nil, nil
 	return g
 }
 

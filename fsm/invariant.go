@@ -2,11 +2,11 @@ package fsm
 
 import "fmt"
 
-// Invariant checks what must hold in every state, and between a state and its successor.
-func Invariant(prev, next *State) error {
+// CheckInvariants checks what must hold in every state, and between a state and its successor.
+func CheckInvariants(prev, next *State) error {
 	pausing := 0
 	for id, g := range next.Groups {
-		if err := groupInvariant(next, g); err != nil {
+		if err := checkGroupInvariants(next, g); err != nil {
 			return fmt.Errorf("group %d: %w", id, err)
 		}
 		if g.Op.BlocksClients() {
@@ -19,10 +19,10 @@ func Invariant(prev, next *State) error {
 		switch {
 		case g.Epoch.Less(p.Epoch):
 			return fmt.Errorf("group %d: epoch fell from %s to %s", id, p.Epoch, g.Epoch)
-		case p.Held() && g.Held() && p.Lease.Epoch != g.Lease.Epoch && !p.Lease.Early:
+		case p.HasHolder() && g.HasHolder() && p.Lease.Epoch != g.Lease.Epoch && !p.Lease.Early:
 			return fmt.Errorf("group %d: lease went from epoch %s to %s without being free",
 				id, p.Lease.Epoch, g.Lease.Epoch)
-		case p.Held() && g.Held() && p.Lease.Epoch == g.Lease.Epoch &&
+		case p.HasHolder() && g.HasHolder() && p.Lease.Epoch == g.Lease.Epoch &&
 			(p.Lease.Holder != g.Lease.Holder || p.Lease.Instance != g.Lease.Instance && p.Maintenance == nil):
 			return fmt.Errorf("group %d: epoch %s changed hands", id, g.Lease.Epoch)
 		case p.Maintenance != nil && g.Maintenance != nil && p.Lease != g.Lease:
@@ -37,8 +37,8 @@ func Invariant(prev, next *State) error {
 	return nil
 }
 
-func groupInvariant(s *State, g Group) error {
-	if g.Held() {
+func checkGroupInvariants(s *State, g Group) error {
+	if g.HasHolder() {
 		if n, ok := s.Nodes[g.Lease.Holder]; !ok || n.Group != g.ID {
 			return fmt.Errorf("holder %s is not a member", g.Lease.Holder)
 		}
@@ -55,7 +55,7 @@ func groupInvariant(s *State, g Group) error {
 	if g.Op.BlocksClients() && g.Op.Epoch != g.Epoch {
 		return fmt.Errorf("a %s of epoch %s is left in epoch %s", g.Op.Kind, g.Op.Epoch, g.Epoch)
 	}
-	if g.Eligible != nil && !g.MayHold(g.LastHolder) {
+	if g.Eligible != nil && !g.MayHoldLease(g.LastHolder) {
 		return fmt.Errorf("%s was granted the lease, but is not eligible", g.LastHolder)
 	}
 	for i, gr := range g.Grants {
@@ -63,7 +63,7 @@ func groupInvariant(s *State, g Group) error {
 			return fmt.Errorf("grants out of order at epoch %s", gr.Epoch)
 		}
 	}
-	if g.SystemID != "" && len(g.Sync.Pairs) == 0 {
+	if g.SystemID != "" && len(g.Sync.Sets) == 0 {
 		return fmt.Errorf("initialised without a synchronous pair")
 	}
 	return nil

@@ -17,9 +17,9 @@ import (
 // ids are of the nodes that may be there: w is of group 1, z an arbiter.
 var ids = []NodeID{"a", "b", "c", "d", "w", "z"}
 
-func drawPair(t *rapid.T) Pair {
+func drawPair(t *rapid.T) SyncSet {
 	s := rapid.SliceOfN(rapid.SampledFrom(ids), 0, 3).Draw(t, "s")
-	return Pair{K: rapid.IntRange(-1, 3).Draw(t, "k"), S: s}
+	return SyncSet{K: rapid.IntRange(-1, 3).Draw(t, "k"), S: s}
 }
 
 // drawCommand prefers commands that the state could accept.
@@ -51,7 +51,7 @@ func drawCommand(t *rapid.T, s *State) Command {
 	case 6:
 		return Tick{map[NodeID]Report{n: {State: "running", Receive: LSN(tl), Archived: Archived{Timeline: tl / 2, LSN: LSN(tl), Gap: LSN(tl / 3)}}}}
 	case 7, 8, 9:
-		return GrantLease{Group: gid, Prev: e, Holder: n, Instance: "i", TTL: time.Second, Pair: p, Adopt: tl / 8}
+		return GrantLease{Group: gid, Prev: e, Holder: n, Instance: "i", TTL: time.Second, SyncSet: p, Adopt: tl / 8}
 	case 10:
 		r := Release{Group: gid, Epoch: e}
 		if last, _ := g.LastGrant(); rapid.Bool().Draw(t, "in good order") {
@@ -65,9 +65,9 @@ func drawCommand(t *rapid.T, s *State) Command {
 	case 13:
 		return Promoted{gid, e, tl, tl / 2, LSN(tl), false}
 	case 14:
-		return SyncPropose{Group: gid, Epoch: e, Pair: p}
+		return SyncPropose{Group: gid, Epoch: e, SyncSet: p}
 	case 15, 16:
-		return SyncConfirm{Group: gid, Epoch: e, Pair: p}
+		return SyncConfirm{Group: gid, Epoch: e, SyncSet: p}
 	case 17:
 		return GroupSet{Group: gid, Values: SettingValues{"mode": rapid.SampledFrom([]string{"quorum", "on", "off", ""}).Draw(t, "mode")}}
 	case 18:
@@ -123,14 +123,14 @@ func TestRandomCommandsKeepTheInvariant(t *testing.T) {
 			if dump(t, s) != before {
 				t.Fatalf("entry wrote to the state before it: %s", data)
 			}
-			if err := Invariant(s, next); err != nil {
+			if err := CheckInvariants(s, next); err != nil {
 				t.Fatalf("%v after %s (%+v)", err, data, res)
 			}
 			for id, g := range next.Groups {
 				if seen[id] == nil {
 					seen[id] = map[Epoch]NodeID{}
 				}
-				if who, ok := seen[id][g.Lease.Epoch]; g.Held() && ok && who != g.Lease.Holder {
+				if who, ok := seen[id][g.Lease.Epoch]; g.HasHolder() && ok && who != g.Lease.Holder {
 					t.Fatalf("epoch %s belonged to %s and to %s", g.Lease.Epoch, who, g.Lease.Holder)
 				}
 				seen[id][g.Lease.Epoch] = g.Lease.Holder
@@ -196,7 +196,7 @@ func FuzzApply(f *testing.F) {
 			if res.Fatal {
 				continue
 			}
-			if err := Invariant(s, next); err != nil {
+			if err := CheckInvariants(s, next); err != nil {
 				t.Fatal(err)
 			}
 			again, res2 := Apply(s, s.Index+1, data)

@@ -36,7 +36,7 @@ type GrantLease struct {
 	Holder   NodeID        `json:"holder"`
 	Instance string        `json:"instance"`
 	TTL      time.Duration `json:"ttl"`
-	Pair     Pair          `json:"pair"`
+	SyncSet  SyncSet       `json:"pair"`
 	LSN      LSN           `json:"lsn"` // LSN is the end of the winner's WAL.
 	Reason   Reason        `json:"reason,omitzero"`
 	Adopt    Timeline      `json:"adopt,omitempty"` // Adopt is the winner's timeline if it is writable already.
@@ -56,9 +56,9 @@ func (c GrantLease) apply(e transition) Result {
 		return refuse("grant group %d: node %s is not a member", c.Group, c.Holder)
 	case g.SystemID == "":
 		return refuse("grant group %d: it is not initialised", c.Group)
-	case g.Held() && !g.Lease.Early:
+	case g.HasHolder() && !g.Lease.Early:
 		return refuse("grant group %d: %s holds epoch %s", c.Group, e.Name(g.Lease.Holder), g.Lease.Epoch)
-	case !g.MayHold(c.Holder):
+	case !g.MayHoldLease(c.Holder):
 		return refuse("grant group %d: %s joined without the last primary's knowledge, which may stay up by "+
 			"failsafe: only %s may take over", c.Group, e.Name(c.Holder), e.JoinNames(g.Eligible))
 	case g.Epoch != c.Prev:
@@ -66,8 +66,8 @@ func (c GrantLease) apply(e transition) Result {
 	case c.Instance == "" || c.TTL <= 0:
 		return refuse("grant group %d: instance or ttl missing", c.Group)
 	}
-	c.Pair = NewPair(c.Pair.K, c.Pair.S...)
-	if res := checkPair(e, g, c.Pair, c.Holder, g.RequiredStandbys()); !res.OK {
+	c.SyncSet = NewSyncSet(c.SyncSet.K, c.SyncSet.S...)
+	if res := checkSyncSet(e, g, c.SyncSet, c.Holder, g.RequiredStandbys()); !res.OK {
 		return res
 	}
 	if g.Op == nil && g.LastHolder != "" && (c.Holder != g.LastHolder || g.Lease.Early) {
@@ -79,9 +79,9 @@ func (c GrantLease) apply(e transition) Result {
 	// The pairs in force stay until the new one is confirmed. Otherwise a second failover could elect a node that
 	// satisfies neither.
 	if g.Shutdown != nil && g.Shutdown.Epoch == c.Prev {
-		g.Sync.Pairs = nil // Group.Shutdown has these pairs.
+		g.Sync.Sets = nil // Group.Shutdown has these pairs.
 	}
-	g.Sync.Pairs, g.Sync.ProposalIndex = addPair(g.Sync.Pairs, c.Pair), e.index
+	g.Sync.Sets, g.Sync.ProposalIndex = appendSyncSet(g.Sync.Sets, c.SyncSet), e.index
 	gr := Grant{Epoch: g.Epoch, Holder: c.Holder, From: c.From, ElectedLSN: c.LSN}
 	previous, _ := g.LastGrant() // A grant that ended without a promotion passes AcceptedLoss on to the next grant.
 	gr.AcceptedLoss = g.Op != nil && g.Op.AcceptLoss || previous.AcceptedLoss && previous.Timeline == 0
@@ -96,7 +96,7 @@ func (c GrantLease) apply(e transition) Result {
 		markUnsafeSlots(e, &g) // The server may have been promoted by hand, and no Promoted command follows.
 	}
 	switch {
-	case g.Op.promotes(c.Holder):
+	case g.Op.isPromoting(c.Holder):
 		op := *g.Op
 		op.Epoch, g.Op = g.Epoch, &op
 	case g.Op.BlocksClients():
@@ -126,9 +126,9 @@ func (c Release) apply(e transition) Result {
 	last, _ := g.LastGrant()
 	var end *CleanShutdown
 	if c.LSN != 0 && last.Epoch == c.Epoch && last.Timeline == c.Timeline && !g.Sync.Unknown {
-		end = &CleanShutdown{Epoch: c.Epoch, Timeline: c.Timeline, LSN: c.LSN, Pairs: slices.Clone(g.Sync.Pairs)}
+		end = &CleanShutdown{Epoch: c.Epoch, Timeline: c.Timeline, LSN: c.LSN, SyncSets: slices.Clone(g.Sync.Sets)}
 		if g.Shutdown != nil {
-			end.Pairs, end.VisibleSince = append(slices.Clone(g.Shutdown.Pairs), end.Pairs...), g.Shutdown.VisibleSince
+			end.SyncSets, end.VisibleSince = append(slices.Clone(g.Shutdown.SyncSets), end.SyncSets...), g.Shutdown.VisibleSince
 		}
 	}
 	return endLease(e, c.Group, c.Epoch, EventReleased, c.Reason, end)
@@ -160,7 +160,7 @@ func endLease(e transition, id GroupID, epoch Epoch, kind EventKind, why Reason,
 	}
 	e.record(g, Event{Kind: kind, Node: holder, Reason: why})
 	switch {
-	case end != nil && g.Op.Demoting(epoch):
+	case end != nil && g.Op.IsDemoting(epoch):
 		op := *g.Op
 		op.Phase, g.Op = Promote, &op
 	case g.Op.BlocksClients():
@@ -218,7 +218,7 @@ func (c Revoke) apply(e transition) Result {
 // checkMayEndLease refuses a command unless its epoch holds the lease and the group is not under maintenance.
 func checkMayEndLease(e transition, id GroupID, epoch Epoch) Result {
 	g := e.Groups[id]
-	if !g.Held() || g.Lease.Epoch != epoch {
+	if !g.HasHolder() || g.Lease.Epoch != epoch {
 		return refuse("group %d: epoch %s does not hold the lease", id, epoch)
 	}
 	return g.checkNotInMaintenance()
@@ -227,7 +227,7 @@ func checkMayEndLease(e transition, id GroupID, epoch Epoch) Result {
 // checkLeaseHolder refuses a command unless its epoch holds the lease and the lease is not revoked.
 func checkLeaseHolder(g Group, epoch Epoch) Result {
 	switch {
-	case !g.Held() || g.Lease.Epoch != epoch:
+	case !g.HasHolder() || g.Lease.Epoch != epoch:
 		return refuse("group %d: epoch %s does not hold the lease", g.ID, epoch)
 	case g.Lease.Revoked:
 		return refuse("group %d: epoch %s is revoked", g.ID, epoch)
@@ -238,10 +238,10 @@ func checkLeaseHolder(g Group, epoch Epoch) Result {
 // CleanShutdown is the position at which a primary shut down cleanly: its last WAL record begins at LSN. A member with
 // that record has every commit that was acknowledged up to that epoch, whatever the pairs in force were.
 type CleanShutdown struct {
-	Epoch    Epoch    `json:"epoch"`
-	Timeline Timeline `json:"timeline"`
-	LSN      LSN      `json:"lsn"`
-	Pairs    []Pair   `json:"pairs"` // Pairs were in force then. They apply to candidates without the record.
+	Epoch    Epoch     `json:"epoch"`
+	Timeline Timeline  `json:"timeline"`
+	LSN      LSN       `json:"lsn"`
+	SyncSets []SyncSet `json:"pairs"` // Pairs were in force then. They apply to candidates without the record.
 	// VisibleSince is not zero if clients may have read all of this WAL, including commits that were never
 	// acknowledged. No election may then lose any of it. If VisibleSince is newer than Epoch, it is the first epoch in
 	// which clients could read that WAL.
@@ -252,10 +252,10 @@ type CleanShutdown struct {
 // which was created in the epoch made.
 func (e *CleanShutdown) IsContainedIn(tl Timeline, made Epoch, lsn LSN) bool {
 	// A timeline from the epoch VisibleSince or later began with all of that WAL.
-	return e != nil && e.Epoch.Less(e.VisibleSince) && !made.Less(e.VisibleSince) || e.endsExactlyAt(tl, made, lsn)
+	return e != nil && e.Epoch.Less(e.VisibleSince) && !made.Less(e.VisibleSince) || e.isContainedOnSameTimeline(tl, made, lsn)
 }
 
-// endsExactlyAt is like IsContainedIn, but requires that the member is still on the timeline of the shutdown.
-func (e *CleanShutdown) endsExactlyAt(tl Timeline, made Epoch, lsn LSN) bool {
+// isContainedOnSameTimeline is like IsContainedIn, but requires that the member is still on the timeline of the shutdown.
+func (e *CleanShutdown) isContainedOnSameTimeline(tl Timeline, made Epoch, lsn LSN) bool {
 	return e != nil && tl == e.Timeline && made == e.Epoch && lsn > e.LSN
 }

@@ -18,11 +18,11 @@ type Applied struct {
 
 // Machine adapts the pure state machine to raft.FSM. Raft calls it from one goroutine; readers take State from any.
 type Machine struct {
-	apply   func(*State, uint64, []byte) (*State, Result)
-	state   atomic.Pointer[State]
-	publish func(prev, next *State)
-	fatal   func(error)
-	broken  error
+	apply    func(*State, uint64, []byte) (*State, Result)
+	state    atomic.Pointer[State]
+	publish  func(prev, next *State)
+	fatal    func(error)
+	fatalErr error
 }
 
 // NewMachine returns a machine with an empty state. apply is Apply, or a function with the same results. publish is
@@ -42,13 +42,13 @@ func (m *Machine) State() *State { return m.state.Load() }
 // Apply implements raft.FSM.
 func (m *Machine) Apply(l *raft.Log) any {
 	prev := m.State()
-	if m.broken != nil {
-		return Applied{Result{Reason: m.broken.Error(), Fatal: true}, prev}
+	if m.fatalErr != nil {
+		return Applied{Result{Reason: m.fatalErr.Error(), Fatal: true}, prev}
 	}
 	next, res := m.apply(prev, l.Index, l.Data)
 	if res.Fatal {
-		m.broken = errors.New(res.Reason)
-		m.fatal(m.broken)
+		m.fatalErr = errors.New(res.Reason)
+		m.fatal(m.fatalErr)
 		return Applied{res, prev}
 	}
 	m.state.Store(next)
@@ -58,8 +58,8 @@ func (m *Machine) Apply(l *raft.Log) any {
 
 // Snapshot implements raft.FSM. The state is immutable, so taking it costs nothing.
 func (m *Machine) Snapshot() (raft.FSMSnapshot, error) {
-	if m.broken != nil {
-		return nil, fmt.Errorf("snapshot: %w", m.broken)
+	if m.fatalErr != nil {
+		return nil, fmt.Errorf("snapshot: %w", m.fatalErr)
 	}
 	return snapshot{m.State()}, nil
 }

@@ -74,7 +74,7 @@ func (c MaintenanceSet) apply(e transition) Result {
 		longer := *m
 		longer.Until, g.Maintenance = e.at.Add(c.For), &longer
 		return e.store(g)
-	case !g.Opened() || g.Lease.Revoked:
+	case !g.IsOpen() || g.Lease.Revoked:
 		return refuse("group %d has no open primary to leave alone", c.Group).withHint(HintDisableFailover, c.Group)
 	case g.Op != nil:
 		return refuse("group %d: a %s asked for by {by} is under way: wait for its end", c.Group, g.Op.Kind).
@@ -111,7 +111,7 @@ func (c MaintenanceOver) apply(e transition) Result {
 	g.Maintenance = nil
 	// A server that was restarted or reconfigured by hand may have acknowledged commits without a standby.
 	distrustStandbys(e, &g)
-	if g.Held() && c.Instance != "" {
+	if g.HasHolder() && c.Instance != "" {
 		g.Lease.Instance = c.Instance
 	}
 	return e.store(g, Event{Kind: EventMaintenanceEnded, Node: g.LastHolder})

@@ -46,11 +46,11 @@ func TestMaintenanceEnds(t *testing.T) {
 	}
 	over, res := play(t, s, MaintenanceOver{Group: 0, Number: number, Instance: lease.Instance})
 	g := over.Groups[0]
-	if !res.OK || g.Maintenance != nil || g.Lease != lease || !g.Opened() {
+	if !res.OK || g.Maintenance != nil || g.Lease != lease || !g.IsOpen() {
 		t.Fatalf("%+v, %+v", res, g)
 	}
-	if !g.Sync.Pairs[0].Equal(Pair{}) || !g.Sync.Target().Equal(NewPair(1, "b", "c")) {
-		t.Errorf("pairs in force: %+v", g.Sync.Pairs)
+	if !g.Sync.Sets[0].Equal(SyncSet{}) || !g.Sync.Target().Equal(NewSyncSet(1, "b", "c")) {
+		t.Errorf("pairs in force: %+v", g.Sync.Sets)
 	}
 	booted, _ := play(t, s, MaintenanceOver{Group: 0, Number: number, Instance: "new"})
 	if l := booted.Groups[0].Lease; l.Instance != "new" || l.Epoch != lease.Epoch {
@@ -72,7 +72,7 @@ func TestMaintenanceGetsLonger(t *testing.T) {
 func TestMaintenanceEndsWithAnotherPrimary(t *testing.T) {
 	s, res := play(t, NewState(), seq(maintained, MaintenanceSet{Group: 0, Primary: "b", By: UserAuthor("anna")})...)
 	g := s.Groups[0]
-	if !res.OK || g.Held() || g.Maintenance != nil || g.Op == nil || g.Op.To != "b" || !g.Op.Trust {
+	if !res.OK || g.HasHolder() || g.Maintenance != nil || g.Op == nil || g.Op.To != "b" || !g.Op.Trust {
 		t.Fatalf("%+v, %+v", res, g)
 	}
 	if _, res = play(t, s, grantTo("b", 1, "c")); !res.OK {

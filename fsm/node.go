@@ -32,8 +32,8 @@ type Node struct {
 	Proxy       Proxy             `json:"proxy,omitzero"`
 }
 
-// Arbiter reports whether the node only votes in Raft. An arbiter has no PostgreSQL and none of the cluster's secrets.
-func (n Node) Arbiter() bool { return n.Group == NoGroup }
+// IsArbiter reports whether the node only votes in Raft. An arbiter has no PostgreSQL and none of the cluster's secrets.
+func (n Node) IsArbiter() bool { return n.Group == NoGroup }
 
 // Tags limit the roles that a node may take, and rank it among the candidates.
 type Tags struct {
@@ -55,21 +55,21 @@ func (t Tags) ForbidPromotion() bool { return t.NoFailover || t.FailoverPriority
 
 // Proxy describes a node's proxy for clients. The zero value means that the node has none.
 type Proxy struct {
-	Sources            []string `json:"sources,omitempty"`     // CIDR networks that servers see it connect from
-	LeadsToCoordinator bool     `json:"coordinator,omitempty"` // to servers of group 0
-	LeadsToWorkers     bool     `json:"workers,omitempty"`     // to servers of the other groups
+	Sources             []string `json:"sources,omitempty"`     // CIDR networks that servers see it connect from
+	RoutesToCoordinator bool     `json:"coordinator,omitempty"` // to servers of group 0
+	RoutesToWorkers     bool     `json:"workers,omitempty"`     // to servers of the other groups
 }
 
-// LeadsTo reports whether clients of the proxy reach servers of a group.
-func (p Proxy) LeadsTo(g GroupID) bool {
-	return g == 0 && p.LeadsToCoordinator || g > 0 && p.LeadsToWorkers
+// RoutesTo reports whether clients of the proxy reach servers of a group.
+func (p Proxy) RoutesTo(g GroupID) bool {
+	return g == 0 && p.RoutesToCoordinator || g > 0 && p.RoutesToWorkers
 }
 
 // ProxiesTo returns the nodes whose proxy leads to servers of a group, ordered by id.
 func (s *State) ProxiesTo(g GroupID) []Node {
 	var nodes []Node
 	for _, id := range s.NodeIDs() {
-		if n := s.Nodes[id]; n.Proxy.LeadsTo(g) {
+		if n := s.Nodes[id]; n.Proxy.RoutesTo(g) {
 			nodes = append(nodes, n)
 		}
 	}
@@ -140,11 +140,11 @@ func putNode(e transition, n Node) Result {
 	if data, err := json.Marshal(n); err != nil || len(data) > maxNode {
 		return refuse("node %s has too many tags or parameters: its record may have %d kB", n.Name, maxNode>>10)
 	}
-	if n.Protocol < e.Cluster.Gate {
+	if n.Protocol < e.Cluster.ActiveProtocol {
 		return refuse("node %s runs matriarch %s, which knows version %d of the commands; this cluster works with "+
-			"version %d: install what the other nodes run", n.Name, n.Version, n.Protocol, e.Cluster.Gate)
+			"version %d: install what the other nodes run", n.Name, n.Version, n.Protocol, e.Cluster.ActiveProtocol)
 	}
-	if n.Group < 0 && !n.Arbiter() {
+	if n.Group < 0 && !n.IsArbiter() {
 		return refuse("group %d: groups are numbered from 0 (the coordinator)", n.Group)
 	}
 	for _, id := range e.NodeIDs() {
@@ -168,7 +168,7 @@ func putNode(e transition, n Node) Result {
 		n.Joined = e.index
 	}
 	e.Nodes, e.nodeIndex = cloneWith(e.Nodes, n.ID, n), &nodeIndex{}
-	if _, ok := e.Groups[n.Group]; !ok && !n.Arbiter() {
+	if _, ok := e.Groups[n.Group]; !ok && !n.IsArbiter() {
 		e.Groups[n.Group] = e.Cluster.Settings.NewGroup(n.Group)
 	}
 	return done
@@ -198,10 +198,10 @@ func (c NodeRemove) apply(e transition) Result {
 		return refuse("node %s is the only node of the coordinator's group, whose data would be lost", n.Name)
 	case g.Lease.Holder == c.Node:
 		return refuse("node %s holds the lease of group %d: fail over to another node first", n.Name, n.Group)
-	case slices.ContainsFunc(g.pairs(), func(p Pair) bool { return p.Has(c.Node) }):
+	case slices.ContainsFunc(g.allSyncSets(), func(p SyncSet) bool { return p.Has(c.Node) }):
 		return refuse("node %s is in the synchronous set of group %d: stop it and wait until the primary has removed "+
 			"it from the set", n.Name, n.Group)
-	case g.LastHolder == c.Node && !g.Held() && g.SystemID != "":
+	case g.LastHolder == c.Node && !g.HasHolder() && g.SystemID != "":
 		return refuse("node %s was the last primary of group %d and no member has taken over: its data may be the "+
 			"only copy", n.Name, n.Group)
 	}
@@ -209,7 +209,7 @@ func (c NodeRemove) apply(e transition) Result {
 	e.Cluster.Parameters.Scopes = cloneWithout(e.Cluster.Parameters.Scopes, NodeScope(c.Node))
 	delete(e.Cluster.Parameters.Scopes, TrialScope(c.Node))
 	e.Removed = cloneWith(e.Removed, c.Node, n.Name)
-	if n.Arbiter() {
+	if n.IsArbiter() {
 		return done
 	}
 	if g.ClaimedBy == c.Node && g.SystemID == "" {

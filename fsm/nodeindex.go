@@ -30,7 +30,7 @@ func (s *State) IsMember(id NodeID, g GroupID) bool {
 func (s *State) Servers() []Node {
 	var out []Node
 	for _, id := range s.nodeIndex.build(s).all {
-		if n := s.Nodes[id]; !n.Arbiter() {
+		if n := s.Nodes[id]; !n.IsArbiter() {
 			out = append(out, n)
 		}
 	}
@@ -63,7 +63,7 @@ func (r *nodeIndex) build(s *State) *nodeIndex {
 		for _, id := range r.all {
 			n := s.Nodes[id]
 			r.members[n.Group] = append(r.members[n.Group], id)
-			if !n.Arbiter() {
+			if !n.IsArbiter() {
 				addresses.WriteString(n.Postgres + " ")
 			}
 		}

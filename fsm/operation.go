@@ -45,8 +45,8 @@ type Operation struct {
 
 // Step is a completed phase. Took is 0 if the Raft leader changed during the phase.
 type Step struct {
-	Phase OperationPhase `json:"phase"`
-	Took  int64          `json:"ms"`
+	Phase      OperationPhase `json:"phase"`
+	DurationMS int64          `json:"ms"`
 }
 
 // OperationKind says what an operation does.
@@ -76,8 +76,8 @@ func (o *Operation) BlocksClients() bool {
 	return o != nil && (o.Kind == Switchover || o.Kind == Restart)
 }
 
-// Demoting reports whether the holder of an epoch has been asked to stop cleanly.
-func (o *Operation) Demoting(e Epoch) bool {
+// IsDemoting reports whether the holder of an epoch has been asked to stop cleanly.
+func (o *Operation) IsDemoting(e Epoch) bool {
 	return o.BlocksClients() && o.Phase == Demote && o.Epoch == e
 }
 
@@ -86,8 +86,8 @@ func (o *Operation) IsIrreversible() bool {
 	return o.BlocksClients() && slices.Contains([]OperationPhase{Demote, Promote, Resume}, o.Phase)
 }
 
-// promotes reports whether the operation waits for this holder to open.
-func (o *Operation) promotes(holder NodeID) bool {
+// isPromoting reports whether the operation waits for this holder to open.
+func (o *Operation) isPromoting(holder NodeID) bool {
 	return o.BlocksClients() && o.Phase == Promote && o.To == holder
 }
 
@@ -122,7 +122,7 @@ func (c OperationPut) apply(e transition) Result {
 		return refuse("group %d is not known", c.Group)
 	case !slices.Contains([]OperationKind{Failover, Switchover, Restart}, op.Kind):
 		return refuse("operation %q: use failover, switchover or restart", op.Kind)
-	case g.Op != nil && g.Op.ID == op.ID || g.Planned != nil && g.Planned.ID == op.ID:
+	case g.Op != nil && g.Op.ID == op.ID || g.Scheduled != nil && g.Scheduled.ID == op.ID:
 		return done
 	case g.Restore != nil && op.BlocksClients() && op.Due.IsZero():
 		return refuse("group %d: a restore that {by} asked for is under way, and this would end it: wait, or cancel it",
@@ -135,15 +135,15 @@ func (c OperationPut) apply(e transition) Result {
 
 // scheduleOperation stores an operation until it is due.
 func scheduleOperation(e transition, g Group, op Operation) Result {
-	if g.Planned != nil {
+	if g.Scheduled != nil {
 		return refuse("group %d: a %s is planned for %s already: cancel it first",
-			g.ID, g.Planned.Kind, g.Planned.Due.Format(time.RFC3339))
+			g.ID, g.Scheduled.Kind, g.Scheduled.Due.Format(time.RFC3339))
 	}
 	if res := checkCandidate(e, g, op); !res.OK {
 		return res
 	}
 	op.Phase, op.Steps, op.Ending = "", nil, Ending{}
-	g.Planned = &op
+	g.Scheduled = &op
 	return e.store(g, Event{Kind: EventOperationPlanned, Operation: op.Kind, Node: op.To, By: op.By, Time: op.Due})
 }
 
@@ -174,7 +174,7 @@ func beginOperation(e transition, g Group, op Operation) Result {
 		return refuse("group %d: the loss of data is accepted only for a failover to a node that is named", g.ID)
 	case g.Op != nil:
 		return refuse("group %d: a %s asked for by {by} is under way", g.ID, g.Op.Kind).withAuthor(g.Op.By)
-	case g.Held() && g.Lease.Holder == op.To && op.Kind != Restart:
+	case g.HasHolder() && g.Lease.Holder == op.To && op.Kind != Restart:
 		return refuse("%s is the primary of group %d already", e.Name(op.To), g.ID)
 	}
 	if op.BlocksClients() {
@@ -200,7 +200,7 @@ func checkMayPauseClients(e transition, g Group, op Operation) Result {
 	switch {
 	case g.AutoFailoverOff && !op.OverridesFailoverOff:
 		return refuse("group %d: automatic_failover is off", g.ID).withHint(HintEnableFailover, g.ID)
-	case !g.Opened():
+	case !g.IsOpen():
 		return refuse("group %d has no open primary to take over from", g.ID).withHint(HintFailOver, g.ID)
 	case g.Lease.Revoked:
 		return refuse("group %d: the lease of %s is revoked, a failover is under way", g.ID, e.Name(g.Lease.Holder))
@@ -265,11 +265,11 @@ func (c OperationMove) apply(e transition) Result {
 
 // beginScheduledOperation begins the operation that is due, and drops it if it cannot begin.
 func beginScheduledOperation(e transition, g Group, c OperationMove) Result {
-	if g.Planned == nil || g.Planned.ID != c.ID {
+	if g.Scheduled == nil || g.Scheduled.ID != c.ID {
 		return refuse("group %d has no such operation planned", c.Group)
 	}
-	op := *g.Planned
-	g.Planned = nil
+	op := *g.Scheduled
+	g.Scheduled = nil
 	e.Groups[g.ID] = g
 	if res := beginOperation(e, g, op); !res.OK {
 		ending := Ending{Outcome: Failed, Reason: ReasonRefused.With(res.Reason, res.By), Hint: res.Hint}
@@ -296,9 +296,9 @@ func (c OperationDrop) apply(e transition) Result {
 		end.Outcome = Cancelled
 	}
 	switch {
-	case g.Planned != nil && g.Planned.ID == c.ID:
-		recordOperationEnd(e, &g, *g.Planned, EventOperationUnplanned, end)
-		g.Planned = nil
+	case g.Scheduled != nil && g.Scheduled.ID == c.ID:
+		recordOperationEnd(e, &g, *g.Scheduled, EventOperationUnplanned, end)
+		g.Scheduled = nil
 	case g.Op == nil || g.Op.ID != c.ID:
 		return refuse("group %d has no such operation", c.Group)
 	case c.Cancel && g.Op.IsIrreversible():

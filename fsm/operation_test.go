@@ -39,7 +39,7 @@ func TestSwitchoverThroughItsPhases(t *testing.T) {
 		{releasedAt(1, 2), Promote},
 		{grantTo("b", 1, "a", "c"), Promote},
 		{Promoted{0, ep(2), 3, 2, 600, false}, Promote},
-		{SyncConfirm{Group: 0, Epoch: ep(2), Pair: NewPair(1, "a", "c")}, Resume},
+		{SyncConfirm{Group: 0, Epoch: ep(2), SyncSet: NewSyncSet(1, "a", "c")}, Resume},
 	} {
 		var res Result
 		if s, res = play(t, s, st.cmd); !res.OK {
@@ -136,7 +136,7 @@ func TestOperationRefusals(t *testing.T) {
 func TestOnePauseInTheFormation(t *testing.T) {
 	s, _ := play(t, NewState(), append(slices.Clip(quorate),
 		Claim{1, "w"}, Initialised{1, "w", "sys1", 1},
-		GrantLease{Group: 1, Holder: "w", Instance: "i", TTL: time.Second}, Promoted{1, ep(1), 2, 1, 100, false}, SyncConfirm{Group: 1, Epoch: ep(1), Pair: Pair{}},
+		GrantLease{Group: 1, Holder: "w", Instance: "i", TTL: time.Second}, Promoted{1, ep(1), 2, 1, 100, false}, SyncConfirm{Group: 1, Epoch: ep(1), SyncSet: SyncSet{}},
 		ask(Switchover, "b"))...)
 	put := ask(Restart, "")
 	put.Group, put.Operation.ID = 1, "second"
@@ -154,20 +154,20 @@ func TestOnePauseInTheFormation(t *testing.T) {
 func TestPlannedOperation(t *testing.T) {
 	planned := append(slices.Clip(quorate), later(ask(Switchover, "b")))
 	s, _ := play(t, NewState(), planned...)
-	if g := s.Groups[0]; g.Op != nil || g.Planned == nil {
-		t.Fatalf("op %+v, planned %+v", g.Op, g.Planned)
+	if g := s.Groups[0]; g.Op != nil || g.Scheduled == nil {
+		t.Fatalf("op %+v, planned %+v", g.Op, g.Scheduled)
 	}
 	begun, _ := play(t, s, OperationMove{Group: 0, ID: "op", To: Check})
-	if g := begun.Groups[0]; g.Planned != nil || g.Op == nil || g.Op.Phase != Check || g.Op.From != "a" {
-		t.Errorf("op %+v, planned %+v", g.Op, g.Planned)
+	if g := begun.Groups[0]; g.Scheduled != nil || g.Op == nil || g.Op.Phase != Check || g.Op.From != "a" {
+		t.Errorf("op %+v, planned %+v", g.Op, g.Scheduled)
 	}
 	dropped, _ := play(t, s, OperationDrop{Group: 0, ID: "op", Reason: Quote("thought better of it"), Cancel: true})
-	if g := dropped.Groups[0]; g.Planned != nil || g.LastOp == nil || g.LastOp.Succeeded() {
-		t.Errorf("planned %+v, last %+v", g.Planned, g.LastOp)
+	if g := dropped.Groups[0]; g.Scheduled != nil || g.LastOp == nil || g.LastOp.Succeeded() {
+		t.Errorf("planned %+v, last %+v", g.Scheduled, g.LastOp)
 	}
 	late, res := play(t, s, Expire{0, ep(1)}, OperationMove{Group: 0, ID: "op", To: Check})
-	if g := late.Groups[0]; !res.OK || g.Op != nil || g.Planned != nil || !strings.Contains(g.LastOp.Reason.Args[0].Value, "no open primary") {
-		t.Errorf("%+v: op %+v, planned %+v, last %+v", res, g.Op, g.Planned, g.LastOp)
+	if g := late.Groups[0]; !res.OK || g.Op != nil || g.Scheduled != nil || !strings.Contains(g.LastOp.Reason.Args[0].Value, "no open primary") {
+		t.Errorf("%+v: op %+v, planned %+v, last %+v", res, g.Op, g.Scheduled, g.LastOp)
 	}
 }
 
@@ -184,13 +184,13 @@ func TestClientsEnterWithEverything(t *testing.T) {
 		return s
 	}
 	for name, s := range map[string]*State{"without the last record": stands(500, true), "commits may not wait yet": stands(600, false)} {
-		if g := s.Groups[0]; g.Opened() || g.Op.Phase != Promote || !g.Shutdown.VisibleSince.IsZero() {
+		if g := s.Groups[0]; g.IsOpen() || g.Op.Phase != Promote || !g.Shutdown.VisibleSince.IsZero() {
 			t.Errorf("%s: it is open", name)
 		}
 	}
 	s := stands(600, true)
 	g := s.Groups[0]
-	if !g.Opened() || g.Attached() || g.Op.Phase != Resume || g.Shutdown.VisibleSince != ep(2) {
+	if !g.IsOpen() || g.IsSyncEstablished() || g.Op.Phase != Resume || g.Shutdown.VisibleSince != ep(2) {
 		t.Fatalf("%+v, %+v", g, g.Shutdown)
 	}
 	for name, tc := range map[string]struct {
@@ -203,7 +203,7 @@ func TestClientsEnterWithEverything(t *testing.T) {
 			t.Errorf("%s: %v", name, got)
 		}
 	}
-	if after, _ := play(t, s, SyncConfirm{Group: 0, Epoch: ep(2), Pair: NewPair(1, "a", "c")}); !after.Groups[0].Attached() {
+	if after, _ := play(t, s, SyncConfirm{Group: 0, Epoch: ep(2), SyncSet: NewSyncSet(1, "a", "c")}); !after.Groups[0].IsSyncEstablished() {
 		t.Error("the end is in force although standbys have confirmed")
 	}
 	after, _ := play(t, s, Release{Group: 0, Epoch: ep(2), Timeline: 3, LSN: 700})
@@ -212,7 +212,7 @@ func TestClientsEnterWithEverything(t *testing.T) {
 	}
 	g3 := grantTo("c", 2, "a", "b")
 	g3.LSN, g3.From = 650, ep(2)
-	if third, res := play(t, s, Expire{0, ep(2)}, g3, Promoted{0, ep(3), 4, 3, 650, true}); !res.OK || third.Groups[0].Opened() {
+	if third, res := play(t, s, Expire{0, ep(2)}, g3, Promoted{0, ep(3), 4, 3, 650, true}); !res.OK || third.Groups[0].IsOpen() {
 		t.Errorf("%+v: clients read what only the third may have", res)
 	}
 }
@@ -229,7 +229,7 @@ func TestRestartStays(t *testing.T) {
 func TestEndKeepsEarlierPairs(t *testing.T) {
 	s, res := play(t, NewState(), append(slices.Clip(quorate), releasedAt(1, 2), grantTo("b", 1, "a"), Promoted{0, ep(2), 3, 2, 600, false}, releasedAt(2, 3))...)
 	end := s.Groups[0].Shutdown
-	if !res.OK || end == nil || end.Epoch != ep(2) || len(end.Pairs) != 2 || !end.Pairs[0].Equal(NewPair(1, "b", "c")) || !end.Pairs[1].Equal(NewPair(1, "a")) {
+	if !res.OK || end == nil || end.Epoch != ep(2) || len(end.SyncSets) != 2 || !end.SyncSets[0].Equal(NewSyncSet(1, "b", "c")) || !end.SyncSets[1].Equal(NewSyncSet(1, "a")) {
 		t.Errorf("%+v %+v", res, end)
 	}
 }

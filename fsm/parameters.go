@@ -206,7 +206,7 @@ func (s *State) describeInvalidScope(scope Scope) string {
 		}
 		return fmt.Sprintf("group %s is not known", name)
 	case kind == "node" || kind == "trial":
-		if n, ok := s.Nodes[NodeID(name)]; ok && n.Arbiter() {
+		if n, ok := s.Nodes[NodeID(name)]; ok && n.IsArbiter() {
 			return fmt.Sprintf("%s is an arbiter: it has no PostgreSQL", n.Name)
 		} else if ok {
 			return ""
@@ -223,7 +223,7 @@ func (s *State) scopeCovers(scope Scope, g GroupID) bool {
 
 // scopesOf returns the scopes that apply to a node, widest first.
 func scopesOf(n Node) []Scope {
-	if n.Arbiter() {
+	if n.IsArbiter() {
 		return nil
 	}
 	out := []Scope{ClusterScope}

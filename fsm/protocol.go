@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-func init() { register(sanitizeText, GateSet{}) }
+func init() { register(sanitizeText, ProtocolSet{}) }
 
 // Protocol is the highest command version this binary understands.
 const Protocol = 1
@@ -29,7 +29,7 @@ type versioned interface{ since() int }
 type ignorable interface{ ignorable() }
 
 // since makes an older binary stop at the entry that raises the gate.
-func (c GateSet) since() int { return c.Gate }
+func (c ProtocolSet) since() int { return c.Version }
 
 // since makes a cluster begin with the protocol version of its first node.
 func (c Bootstrap) since() int { return c.Node.Protocol }
@@ -43,25 +43,25 @@ func RequiredProtocol(c Command) int {
 	return max(need, versionOfFields(reflect.ValueOf(c)))
 }
 
-// GateError is the error for a command that is newer than the gate.
-type GateError struct {
-	Kind           string
-	Required, Gate int
+// ProtocolError is the error for a command that is newer than the gate.
+type ProtocolError struct {
+	Kind             string
+	Required, Active int
 }
 
 // Error implements error.
-func (n *GateError) Error() string {
+func (n *ProtocolError) Error() string {
 	return fmt.Sprintf("this needs command version %d (%s), and the cluster still works with version %d, "+
-		"so that older binaries can take part: upgrade every node", n.Required, n.Kind, n.Gate)
+		"so that older binaries can take part: upgrade every node", n.Required, n.Kind, n.Active)
 }
 
 // Refusal returns the error as the answer to the command.
-func (n *GateError) Refusal() Result { return refuse("%v", n).withHint(HintFinishUpgrade, "") }
+func (n *ProtocolError) Refusal() Result { return refuse("%v", n).withHint(HintFinishUpgrade, "") }
 
-// AdaptToGate returns the command in a form that may enter the log of a cluster with the given gate. A node's
+// AdaptToProtocol returns the command in a form that may enter the log of a cluster with the given gate. A node's
 // description of itself loses its newer fields. Any other command that is newer than the gate is refused with
-// *GateError. The gate is 0 before the cluster is bootstrapped.
-func AdaptToGate(c Command, gate int) (Command, error) {
+// *ProtocolError. The gate is 0 before the cluster is bootstrapped.
+func AdaptToProtocol(c Command, gate int) (Command, error) {
 	if gate == 0 || RequiredProtocol(c) <= gate {
 		return c, nil
 	}
@@ -70,11 +70,11 @@ func AdaptToGate(c Command, gate int) (Command, error) {
 		c = WithoutNewerFields(newer, gate)
 	case NodePut:
 		c = WithoutNewerFields(newer, gate)
-	case GateSet:
-		return c, nil // GateSet.apply checks the versions of the nodes.
+	case ProtocolSet:
+		return c, nil // ProtocolSet.apply checks the versions of the nodes.
 	}
 	if need := RequiredProtocol(c); need > gate {
-		return nil, &GateError{c.Kind(), need, gate}
+		return nil, &ProtocolError{c.Kind(), need, gate}
 	}
 	return c, nil
 }
@@ -130,21 +130,21 @@ func sinceTag(f reflect.StructField) int {
 	return max(version, 1)
 }
 
-// GateSet finishes a rolling upgrade by raising Cluster.Gate. It is refused while a node's binary is older. An older
+// ProtocolSet finishes a rolling upgrade by raising Cluster.Gate. It is refused while a node's binary is older. An older
 // binary that is started afterwards stops at this entry.
-type GateSet struct {
-	Gate int `json:"gate"`
+type ProtocolSet struct {
+	Version int `json:"gate"`
 }
 
 // Kind implements Command.
-func (GateSet) Kind() string { return "gate_set" }
+func (ProtocolSet) Kind() string { return "gate_set" }
 
-func (c GateSet) apply(e transition) Result {
-	if old := e.OutdatedNodes(c.Gate); len(old) > 0 {
+func (c ProtocolSet) apply(e transition) Result {
+	if old := e.OutdatedNodes(c.Version); len(old) > 0 {
 		return refuse("version %d of the commands is not known to every node: upgrade matriarch on %s first",
-			c.Gate, strings.Join(old, ", "))
+			c.Version, strings.Join(old, ", "))
 	}
-	e.Cluster.Gate = max(e.Cluster.Gate, c.Gate)
+	e.Cluster.ActiveProtocol = max(e.Cluster.ActiveProtocol, c.Version)
 	return done
 }
 

@@ -49,7 +49,7 @@ func TestNeeds(t *testing.T) {
 		"in a map":    {sample{Many: map[string]inner{"a": {}, "b": {New: "x"}}}, 3},
 		"in a slice":  {sample{C: []byte{1}, List: []inner{{}, {Old: 1}}}, 2},
 		"behind":      {sample{P: &inner{New: "x"}}, 3},
-		"gate":        {GateSet{7}, 7},
+		"gate":        {ProtocolSet{7}, 7},
 		"bootstrap":   {Bootstrap{Node: Node{Protocol: 2}}, 2},
 		"command":     {futureCommand{}, Protocol + 1},
 	} {
@@ -72,16 +72,16 @@ func TestKnown(t *testing.T) {
 
 // Nothing newer than the gate ever comes out of Fit, and a refusal says what to do.
 func TestFit(t *testing.T) {
-	if _, err := AdaptToGate(sample{B: new(true)}, 1); err == nil || !strings.Contains(err.Error(), "upgrade every node") {
+	if _, err := AdaptToProtocol(sample{B: new(true)}, 1); err == nil || !strings.Contains(err.Error(), "upgrade every node") {
 		t.Errorf("error %v", err)
 	}
-	if c, err := AdaptToGate(sample{B: new(true)}, 2); err != nil || RequiredProtocol(c) != 2 {
+	if c, err := AdaptToProtocol(sample{B: new(true)}, 2); err != nil || RequiredProtocol(c) != 2 {
 		t.Errorf("%v, %v", c, err)
 	}
 	for _, c := range everyCommand() {
 		for gate := 1; gate <= Protocol; gate++ {
-			got, err := AdaptToGate(c, gate)
-			if _, raises := c.(GateSet); err == nil && !raises && RequiredProtocol(got) > gate {
+			got, err := AdaptToProtocol(c, gate)
+			if _, raises := c.(ProtocolSet); err == nil && !raises && RequiredProtocol(got) > gate {
 				t.Errorf("gate %d lets %+v through", gate, got)
 			}
 		}
@@ -121,7 +121,7 @@ func TestNewFieldsAreOmitted(t *testing.T) {
 // A snapshot says who may read it: whoever knows the cluster's version.
 func TestSnapshotNeedsTheGate(t *testing.T) {
 	s := NewState()
-	s.Cluster.Gate = Protocol + 1
+	s.Cluster.ActiveProtocol = Protocol + 1
 	var b bytes.Buffer
 	if err := WriteSnapshot(&b, s); err != nil {
 		t.Fatal(err)
@@ -145,7 +145,7 @@ func TestRollingUpgrade(t *testing.T) {
 			t.Errorf("%+v before the gate was raised: %+v, error %v", c, res, err)
 		}
 	}
-	if _, res := applyAsNewBinary(s, GateSet{next}); res.OK || !strings.Contains(res.Reason, "upgrade matriarch on n-b") {
+	if _, res := applyAsNewBinary(s, ProtocolSet{next}); res.OK || !strings.Contains(res.Reason, "upgrade matriarch on n-b") {
 		t.Errorf("the gate was raised beyond the version of a node: %+v", res)
 	}
 
@@ -154,10 +154,10 @@ func TestRollingUpgrade(t *testing.T) {
 	if !res.OK {
 		t.Fatal(res.Reason)
 	}
-	if _, err := AdaptToGate(GateSet{next}, s.Cluster.Gate); err != nil {
+	if _, err := AdaptToProtocol(ProtocolSet{next}, s.Cluster.ActiveProtocol); err != nil {
 		t.Fatal(err)
 	}
-	for _, c := range append(additions, GateSet{next}) {
+	for _, c := range append(additions, ProtocolSet{next}) {
 		if after, res := play(t, s, c); !res.Fatal || after != s {
 			t.Errorf("the old binary did not stop at %+v: %+v", c, res)
 		}
@@ -166,12 +166,12 @@ func TestRollingUpgrade(t *testing.T) {
 		t.Errorf("the old binary did not skip an ignorable command: %+v", res)
 	}
 
-	s, _ = applyAsNewBinary(s, GateSet{next})
-	if s, _ = applyAsNewBinary(s, GateSet{Protocol}); s.Cluster.Gate != next {
-		t.Fatalf("the gate is %d, want %d", s.Cluster.Gate, next)
+	s, _ = applyAsNewBinary(s, ProtocolSet{next})
+	if s, _ = applyAsNewBinary(s, ProtocolSet{Protocol}); s.Cluster.ActiveProtocol != next {
+		t.Fatalf("the gate is %d, want %d", s.Cluster.ActiveProtocol, next)
 	}
 	for _, c := range additions {
-		if got, err := AdaptToGate(c, s.Cluster.Gate); err != nil || !reflect.DeepEqual(got, c) {
+		if got, err := AdaptToProtocol(c, s.Cluster.ActiveProtocol); err != nil || !reflect.DeepEqual(got, c) {
 			t.Errorf("%+v after the gate was raised: %+v, %v", c, got, err)
 		}
 	}

@@ -143,8 +143,8 @@ func (r Report) IsReadOnlyLocally() bool {
 // ArchiveError returns the error that keeps a primary from archiving WAL. It is empty if archiving works.
 func (r Report) ArchiveError() string { return r.Conditions.Find(ArchiveFailing).Args[0] }
 
-// Follows reports whether a standby follows its primary in the way that it is configured to.
-func (r Report) Follows() bool {
+// IsFollowing reports whether a standby follows its primary in the way that it is configured to.
+func (r Report) IsFollowing() bool {
 	return r.State == StateStreaming || r.State == StateArchiveRecovery || r.State == StateReplaying
 }
 

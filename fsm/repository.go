@@ -52,7 +52,7 @@ type Inventory struct {
 	Repositories []Repository // The repositories are ordered by ID.
 	Backups      []Backup     // The backups are ordered by their end.
 	Gaps         []WALGap
-	Made         []string // Made has the labels of the backups that were made just before the check.
+	Created      []string // Made has the labels of the backups that were made just before the check.
 	Expired      []string // Expired has the labels of the backups that retention removed just before the check.
 }
 
@@ -67,8 +67,8 @@ func (inv Inventory) WithoutBackups(labels []string) Inventory {
 // the backups and the gaps that were known in it, because "cannot be read" does not mean "is empty".
 func (g Group) WithInventory(inv Inventory, now time.Time) Group {
 	known := g.Backups
-	if !known.HasInventory() && len(inv.Made) > 0 { // The WAL since older backups may not have been archived.
-		if i := slices.IndexFunc(inv.Backups, func(b Backup) bool { return b.Label == inv.Made[0] }); i >= 0 {
+	if !known.HasInventory() && len(inv.Created) > 0 { // The WAL since older backups may not have been archived.
+		if i := slices.IndexFunc(inv.Backups, func(b Backup) bool { return b.Label == inv.Created[0] }); i >= 0 {
 			g.Archived.Gap = max(g.Archived.Gap, inv.Backups[i].Start)
 		}
 	}

@@ -26,9 +26,9 @@ type Restore struct {
 	Final bool   `json:"final,omitempty"` // The copy is about to replace the data directory.
 
 	// The copy has every commit from before Since, so its backup must be older.
-	Since  time.Time `json:"since,omitzero"`
-	Latest bool      `json:"latest,omitempty"` // The copy replays the whole archive.
-	Down   bool      `json:"down,omitempty"`   // The group has no open primary, so the archive does not grow.
+	Since       time.Time `json:"since,omitzero"`
+	Latest      bool      `json:"latest,omitempty"` // The copy replays the whole archive.
+	GroupIsDown bool      `json:"down,omitempty"`   // The group has no open primary, so the archive does not grow.
 }
 
 // OperationID returns the id of the failover that promotes the restored copy.
@@ -93,7 +93,7 @@ func (c RestoreMove) apply(e transition) Result {
 	}
 	switch r := g.Restore; {
 	case !c.Failed.IsZero():
-		if r.Down { // No primary reports this time, and the operator needs it as the next target.
+		if r.GroupIsDown { // No primary reports this time, and the operator needs it as the next target.
 			g.Archived.To = advanceArchivedTime(e, g.Archived.To, c.ArchivedTo)
 			e.Groups[c.Group] = g
 		}
@@ -126,7 +126,7 @@ func (c RestoreMove) apply(e transition) Result {
 	return markRestoreReady(e, g, c.Fork)
 }
 
-const toSecond = "2006-01-02 15:04:05 MST"
+const timeLayout = "2006-01-02 15:04:05 MST"
 
 // groupsInRestore lists the groups that take part in a restore.
 func (s *State) groupsInRestore(id string) (out []GroupID) {
@@ -142,7 +142,7 @@ func (s *State) groupsInRestore(id string) (out []GroupID) {
 // have given up its lease, so that no client can still write to the old data.
 func (s *State) MayInstallCopy(g GroupID) bool {
 	r := s.Groups[g].Restore
-	isHeld := func(id GroupID) bool { return s.Groups[id].Held() }
+	isHeld := func(id GroupID) bool { return s.Groups[id].HasHolder() }
 	return r != nil && r.Final && !slices.ContainsFunc(s.groupsInRestore(r.ID), isHeld)
 }
 
@@ -198,7 +198,7 @@ func markRestoreReady(e transition, g Group, f *Fork) Result {
 		x := e.Groups[id]
 		final := *x.Restore
 		final.Final, x.Restore = true, &final
-		x.Lease.Revoked = x.Held() // The holder then stops and releases the lease.
+		x.Lease.Revoked = x.HasHolder() // The holder then stops and releases the lease.
 		e.store(x, Event{Kind: EventRestoreFinal, Node: final.Node, By: final.By})
 	}
 	return done

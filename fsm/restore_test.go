@@ -8,8 +8,8 @@ import (
 )
 
 // together are two open groups, a and b in group 0 and w in group 1, of a Citus cluster with backups and a restore point.
-var together = seq(opened1, Claim{0, "a"}, Initialised{0, "a", "sys0", 1}, GrantLease{Group: 0, Holder: "a", Instance: "i", TTL: 5 * time.Second, Pair: NewPair(0)},
-	Promoted{0, ep(1), 2, 1, 100, false}, SyncConfirm{Group: 0, Epoch: ep(1), Pair: Pair{}},
+var together = seq(opened1, Claim{0, "a"}, Initialised{0, "a", "sys0", 1}, GrantLease{Group: 0, Holder: "a", Instance: "i", TTL: 5 * time.Second, SyncSet: NewSyncSet(0)},
+	Promoted{0, ep(1), 2, 1, 100, false}, SyncConfirm{Group: 0, Epoch: ep(1), SyncSet: SyncSet{}},
 	SettingsPut{Settings: with(recorded(), func(s *Settings) { s.Backups.Tool, s.Citus = PgBackRest, true })},
 	BackupBegin{Group: 0, ID: "b"}, yesterdays(0), BackupBegin{Group: 1, ID: "b"}, yesterdays(1),
 	RestorePointCreated{At: epochZero, Epochs: map[GroupID]Epoch{0: ep(1), 1: ep(1)}})
@@ -42,15 +42,15 @@ func TestRestore(t *testing.T) {
 		{"under maintenance", seq(alone, MaintenanceSet{Group: 0, On: true, For: time.Hour}), begin, "under maintenance"},
 		{"ready", seq(alone, begin), ready, ""},
 		{"another one is ready", seq(alone, begin), RestoreMove{Group: 0, ID: "q"}, "not under way"},
-		{"ready after a failover", seq(alone, begin, stop, GrantLease{Group: 0, Prev: ep(1), Holder: "a", Instance: "i", TTL: 5 * time.Second, Pair: NewPair(0)}), ready, "another timeline since"},
+		{"ready after a failover", seq(alone, begin, stop, GrantLease{Group: 0, Prev: ep(1), Holder: "a", Instance: "i", TTL: 5 * time.Second, SyncSet: NewSyncSet(0)}), ready, "another timeline since"},
 		{"in place while the primary runs", seq(alone, begin, ready), done, "has not stopped yet"},
 		{"in place before it is final", seq(alone, begin, stop), done, "has not stopped yet"},
 		{"in place", seq(alone, begin, ready, stop), done, ""},
 		{"given up", seq(alone, begin), RestoreMove{Group: 0, ID: "r", Failed: Quote("why")}, ""},
 		{"given up at the last moment", seq(alone, begin, ready, stop), RestoreMove{Group: 0, ID: "r", Failed: Quote("why")}, ""},
-		{"the same time once more", seq(alone, begin, ready, stop, done, GrantLease{Group: 0, Prev: ep(1), Holder: "a", Instance: "i", TTL: 5 * time.Second, Pair: NewPair(0)}, Promoted{0, ep(2), 4, 3, 90, false}, SyncConfirm{Group: 0, Epoch: ep(2), Pair: Pair{}}), begin, ""},
+		{"the same time once more", seq(alone, begin, ready, stop, done, GrantLease{Group: 0, Prev: ep(1), Holder: "a", Instance: "i", TTL: 5 * time.Second, SyncSet: NewSyncSet(0)}, Promoted{0, ep(2), 4, 3, 90, false}, SyncConfirm{Group: 0, Epoch: ep(2), SyncSet: SyncSet{}}), begin, ""},
 
-		{"a time that was taken back, after another one was given up", seq(alone, early, ready, stop, done, GrantLease{Group: 0, Prev: ep(1), Holder: "a", Instance: "i", TTL: 5 * time.Second, Pair: NewPair(0)}, Promoted{0, ep(2), 4, 3, 90, false}, SyncConfirm{Group: 0, Epoch: ep(2), Pair: Pair{}}, early, RestoreMove{Group: 0, ID: "r", Failed: Quote("why")}), with(begin, func(c *RestoreBegin) { c.To = epochZero.Add(-time.Hour) }), "has taken"},
+		{"a time that was taken back, after another one was given up", seq(alone, early, ready, stop, done, GrantLease{Group: 0, Prev: ep(1), Holder: "a", Instance: "i", TTL: 5 * time.Second, SyncSet: NewSyncSet(0)}, Promoted{0, ep(2), 4, 3, 90, false}, SyncConfirm{Group: 0, Epoch: ep(2), SyncSet: SyncSet{}}, early, RestoreMove{Group: 0, ID: "r", Failed: Quote("why")}), with(begin, func(c *RestoreBegin) { c.To = epochZero.Add(-time.Hour) }), "has taken"},
 		{"the archive does not answer", seq(alone, Tick{map[NodeID]Report{"a": {Conditions: Conditions{ArchiveFailing.With("no disk")}}}}), begin, "no disk"},
 		{"a switchover meanwhile", seq(alone, begin), ask(Switchover, ""), "{abort_"},
 

@@ -25,7 +25,7 @@ type restorePlanner struct {
 	zone *time.Location
 }
 
-func (s restorePlanner) formatTime(t time.Time) string { return t.In(s.zone).Format(toSecond) }
+func (s restorePlanner) formatTime(t time.Time) string { return t.In(s.zone).Format(timeLayout) }
 
 func (s restorePlanner) planRestore(c RestoreBegin, now time.Time) ([]RestorePart, Result) {
 	groups := []GroupID{c.Group}
@@ -50,7 +50,7 @@ func (s restorePlanner) planRestore(c RestoreBegin, now time.Time) ([]RestorePar
 	var plan []RestorePart
 	for _, id := range groups {
 		g := s.Groups[id]
-		r.Epoch, r.Node, r.Down = g.Epoch, s.chooseRestoreNode(g, c.Silent), !g.Opened()
+		r.Epoch, r.Node, r.GroupIsDown = g.Epoch, s.chooseRestoreNode(g, c.Silent), !g.IsOpen()
 		if res := s.checkMayRestore(g, r, c.To); !res.OK {
 			return nil, res
 		}
@@ -69,7 +69,7 @@ func (s restorePlanner) resolveRestoreTarget(c RestoreBegin, groups []GroupID, n
 	if c.Name == Latest {
 		to = now.UTC()
 		for _, id := range groups {
-			if g := s.Groups[id]; !g.Opened() && g.archiveCoversUntil().Before(to) {
+			if g := s.Groups[id]; !g.IsOpen() && g.archiveCoversUntil().Before(to) {
 				to = g.archiveCoversUntil().UTC()
 			}
 		}
@@ -93,7 +93,7 @@ func (s restorePlanner) resolveRestoreTarget(c RestoreBegin, groups []GroupID, n
 
 // chooseRestoreNode returns the node that builds the copy and becomes primary with it. It is empty if no node can.
 func (s *State) chooseRestoreNode(g Group, silent []NodeID) (best NodeID) {
-	if g.Held() {
+	if g.HasHolder() {
 		return g.Lease.Holder
 	}
 	for _, n := range s.Members(g.ID) {
@@ -118,10 +118,10 @@ func (s restorePlanner) checkMayRestore(g Group, r Restore, asked time.Time) Res
 		return s.checkNotUndone(g, asked)
 	case !s.checkNotUndone(g, r.To).OK && !r.Latest:
 		return s.checkNotUndone(g, r.To)
-	case r.Down && r.To.After(g.archiveCoversUntil()):
+	case r.GroupIsDown && r.To.After(g.archiveCoversUntil()):
 		return refuse("group %d has no open primary, and its archive ends at %s: choose an earlier target, or "+
 			"--to latest", g.ID, s.formatTime(g.Archived.To))
-	case !r.Down && archiving != "" && g.NeedsUnarchivedWAL(r):
+	case !r.GroupIsDown && archiving != "" && g.NeedsUnarchivedWAL(r):
 		return refuse("the archive does not take the WAL of group %d, which the restore needs: %s", g.ID, archiving)
 	}
 	for _, n := range s.Members(g.ID) { // Every member will set its data directory aside.
@@ -146,9 +146,9 @@ func (g Group) NeedsUnarchivedWAL(r Restore) bool {
 	return r.Latest || r.To.After(g.archiveCoversUntil())
 }
 
-// firstBackup returns the end of the oldest backup that a restore can start from, even if a gap in the archive follows
+// firstBackupEnd returns the end of the oldest backup that a restore can start from, even if a gap in the archive follows
 // it.
-func (g Group) firstBackup() time.Time {
+func (g Group) firstBackupEnd() time.Time {
 	for _, kept := range g.Backups.Catalog {
 		if _, usable := g.BackupFor([]Backup{kept}, kept.Ended); usable {
 			return kept.Ended
@@ -160,7 +160,7 @@ func (g Group) firstBackup() time.Time {
 // chooseRestoreBackup returns the backup from which a restore starts.
 func (s restorePlanner) chooseRestoreBackup(g Group, r Restore) (Backup, Result) {
 	b, ok := g.BackupFor(g.Backups.Catalog, r.Since)
-	switch first := g.firstBackup(); {
+	switch first := g.firstBackupEnd(); {
 	case ok:
 		return b, done
 	case first.IsZero():
@@ -176,7 +176,7 @@ func (s restorePlanner) chooseRestoreBackup(g Group, r Restore) (Backup, Result)
 
 // refuseEarlyTarget refuses a target, and adds how far back the groups can be restored together.
 func (s restorePlanner) refuseEarlyTarget(format string, args ...any) Result {
-	if first := s.firstPoint(Group.firstBackup); !first.IsZero() {
+	if first := s.firstUsablePoint(Group.firstBackupEnd); !first.IsZero() {
 		return refuse(format+": the first usable restore point is at %s", append(args, s.formatTime(first))...)
 	}
 	return refuse(format+": no restore point follows a backup of every group yet", args...).

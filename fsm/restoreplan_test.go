@@ -27,14 +27,14 @@ func TestRestoreTargets(t *testing.T) {
 		{"an unknown name", alone, RestoreBegin{Name: "release"}, Restore{}, "no restore point"},
 		{"a name from before the backup", seq(alone, named("old", ago(48*time.Hour))), RestoreBegin{Name: "old"}, Restore{}, "before the first backup"},
 		{"latest", alone, RestoreBegin{Name: Latest}, Restore{Node: "a", To: epochZero, Latest: true}, ""},
-		{"latest without a primary", seq(alone, down...), RestoreBegin{Name: Latest}, Restore{Node: "a", To: ago(time.Minute), Latest: true, Down: true}, ""},
-		{"the primary's host is lost", seq(alone, down...), RestoreBegin{To: ago(time.Hour), Silent: []NodeID{"a"}}, Restore{Node: "b", To: ago(time.Hour), Down: true}, ""},
-		{"the next primary was lost before its promotion", seq(seq(alone, down...), GrantLease{Prev: ep(1), Holder: "a", Instance: "i", TTL: 5 * time.Second, Pair: NewPair(0)}, Expire{0, ep(2)}), RestoreBegin{To: ago(time.Hour)}, Restore{Node: "a", To: ago(time.Hour), Down: true}, ""},
+		{"latest without a primary", seq(alone, down...), RestoreBegin{Name: Latest}, Restore{Node: "a", To: ago(time.Minute), Latest: true, GroupIsDown: true}, ""},
+		{"the primary's host is lost", seq(alone, down...), RestoreBegin{To: ago(time.Hour), Silent: []NodeID{"a"}}, Restore{Node: "b", To: ago(time.Hour), GroupIsDown: true}, ""},
+		{"the next primary was lost before its promotion", seq(seq(alone, down...), GrantLease{Prev: ep(1), Holder: "a", Instance: "i", TTL: 5 * time.Second, SyncSet: NewSyncSet(0)}, Expire{0, ep(2)}), RestoreBegin{To: ago(time.Hour)}, Restore{Node: "a", To: ago(time.Hour), GroupIsDown: true}, ""},
 		{"all hosts are lost", seq(alone, down...), RestoreBegin{Name: Latest, Silent: []NodeID{"a", "b", "c"}}, Restore{}, "no running node"},
 		{"beyond the archive", seq(alone, down...), RestoreBegin{To: epochZero}, Restore{}, "--to latest"},
 		{"latest of all groups", seq(together, release), RestoreBegin{All: true, Name: Latest}, Restore{Node: "a", To: epochZero, Point: ScheduledPointName(epochZero)}, ""},
 		{"a time means the last point before it", seq(together, release), RestoreBegin{All: true, To: ago(time.Second)}, Restore{Node: "a", To: ago(time.Hour), Point: inWAL}, ""},
-		{"latest of all groups is in every archive", seq(seq(together, release), down...), RestoreBegin{All: true, Name: Latest}, Restore{Node: "a", To: ago(time.Hour), Point: inWAL, Down: true}, ""},
+		{"latest of all groups is in every archive", seq(seq(together, release), down...), RestoreBegin{All: true, Name: Latest}, Restore{Node: "a", To: ago(time.Hour), Point: inWAL, GroupIsDown: true}, ""},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s, _ := play(t, NewState(), tc.first...)
@@ -43,7 +43,7 @@ func TestRestoreTargets(t *testing.T) {
 				t.Fatalf("%+v, want %q", res, tc.refuse)
 			}
 			if r := s.Groups[0].Restore; res.OK {
-				if diff := cmp.Diff(tc.want, Restore{Node: r.Node, To: r.To, Point: r.Point, Latest: r.Latest, Down: r.Down}); diff != "" {
+				if diff := cmp.Diff(tc.want, Restore{Node: r.Node, To: r.To, Point: r.Point, Latest: r.Latest, GroupIsDown: r.GroupIsDown}); diff != "" {
 					t.Error(diff)
 				}
 			}

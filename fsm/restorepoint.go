@@ -57,7 +57,7 @@ func (s *State) CheckPointName(name string) error {
 			"'_', '.' and '-'; latest and matriarch are reserved", name)
 	}
 	if p, ok := s.PointNamed(name); ok {
-		return fmt.Errorf("restore point %s exists since %s: choose another name", name, p.At.UTC().Format(toSecond))
+		return fmt.Errorf("restore point %s exists since %s: choose another name", name, p.At.UTC().Format(timeLayout))
 	}
 	return nil
 }
@@ -84,9 +84,9 @@ func (s *State) PointBefore(to time.Time) (last RestorePoint, ok bool) {
 	return last, !last.At.IsZero()
 }
 
-// firstPoint returns the time of the first restore point that every group can reach from a backup, or zero. ended
+// firstUsablePoint returns the time of the first restore point that every group can reach from a backup, or zero. ended
 // returns when a group's first backup ended.
-func (s *State) firstPoint(ended func(Group) time.Time) (first time.Time) {
+func (s *State) firstUsablePoint(ended func(Group) time.Time) (first time.Time) {
 	var from time.Time
 	for _, id := range s.ActiveGroups() {
 		switch at := ended(s.Groups[id]); {
@@ -156,7 +156,7 @@ func (RestorePointCreated) Kind() string { return "point_made" }
 
 func (c RestorePointCreated) apply(e transition) Result {
 	for _, id := range e.ActiveGroups() {
-		if g := e.Groups[id]; c.Epochs[id] != g.Epoch || !g.Held() || g.Lease.Revoked {
+		if g := e.Groups[id]; c.Epochs[id] != g.Epoch || !g.HasHolder() || g.Lease.Revoked {
 			return refuse("group %d has lost its primary, or begun another timeline, meanwhile", id)
 		}
 	}

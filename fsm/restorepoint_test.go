@@ -43,7 +43,7 @@ func TestFirstUsablePoint(t *testing.T) {
 		t.Errorf("%s: %v", first, res)
 	}
 	for _, early := range []time.Duration{time.Second, time.Hour} {
-		if _, res := s.PlanRestore(RestoreBegin{All: true, To: first.Add(-early)}, epochZero); res.OK || !strings.HasSuffix(res.Reason, first.Format(toSecond)) {
+		if _, res := s.PlanRestore(RestoreBegin{All: true, To: first.Add(-early)}, epochZero); res.OK || !strings.HasSuffix(res.Reason, first.Format(timeLayout)) {
 			t.Errorf("%s earlier: %v", early, res)
 		}
 	}

@@ -53,7 +53,7 @@ func (c RestoreTestBegin) apply(e transition) Result {
 			c.Group, run.At.UTC().Format("15:04 UTC")).withAuthor(run.By)
 	case g.Restore != nil:
 		return refuse("group %d is being restored", c.Group)
-	case !g.Opened():
+	case !g.IsOpen():
 		return refuse("group %d has no open primary: a restore test can wait until it has", c.Group)
 	case c.First && g.Backups.Run != nil:
 		return refuse("group %d: a backup is under way", c.Group)

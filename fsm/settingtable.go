@@ -64,8 +64,8 @@ func (t SettingTable) setDefaults() {
 	}
 }
 
-// needs returns the protocol version that knows all the keys in values.
-func (t SettingTable) needs(values SettingValues) (version int) {
+// requiredProtocol returns the protocol version that knows all the keys in values.
+func (t SettingTable) requiredProtocol(values SettingValues) (version int) {
 	for _, s := range t {
 		if _, isSet := values[s.Key]; isSet {
 			version = max(version, s.since)

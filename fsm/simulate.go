@@ -9,8 +9,8 @@ import (
 // refusal, or else a success.
 func (s *State) Simulate(at time.Time, commands ...Command) (Result, error) {
 	for _, c := range commands {
-		c, err := AdaptToGate(c, s.Cluster.Gate)
-		if newer, ok := errors.AsType[*GateError](err); ok {
+		c, err := AdaptToProtocol(c, s.Cluster.ActiveProtocol)
+		if newer, ok := errors.AsType[*ProtocolError](err); ok {
 			return newer.Refusal(), nil
 		}
 		if err != nil {

@@ -74,7 +74,7 @@ func (c SlotPut) apply(e transition) Result {
 		}
 		slots[i] = c.Slot
 	default:
-		if slots = forgetOldestDropped(slots); len(slots) >= MaxSlots {
+		if slots = makeRoomForSlot(slots); len(slots) >= MaxSlots {
 			return refuse("group %d has %d permanent slots already: drop one first", c.Group, MaxSlots)
 		}
 		slots = append(slots, c.Slot)
@@ -173,8 +173,8 @@ func (g Group) HasLogicalSlots() bool {
 	return slices.ContainsFunc(g.Slots, func(s Slot) bool { return s.Type == Logical && !s.Dropped })
 }
 
-// forgetOldestDropped removes the oldest dropped slot from the list, to make room for another.
-func forgetOldestDropped(slots []Slot) []Slot {
+// makeRoomForSlot removes the oldest dropped slot from the list, to make room for another.
+func makeRoomForSlot(slots []Slot) []Slot {
 	if i := slices.IndexFunc(slots, func(s Slot) bool { return s.Dropped }); i >= 0 && len(slots) >= MaxSlots {
 		return slices.Delete(slots, i, i+1)
 	}
@@ -273,7 +273,7 @@ func keepsDecodedWAL(e transition, g Group) bool {
 	previous := earlier.LastPromotion()
 	continuesPrevious := promotion.Parent == previous.Timeline
 	switch {
-	case continuesPrevious && g.Shutdown.endsExactlyAt(promotion.Parent, previous.Epoch, promotion.Fork):
+	case continuesPrevious && g.Shutdown.isContainedOnSameTimeline(promotion.Parent, previous.Epoch, promotion.Fork):
 		return true // The new primary has replayed the shutdown checkpoint of the previous primary.
 	case promotion.AcceptedLoss || g.Sync.Unknown:
 		return false

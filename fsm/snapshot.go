@@ -17,7 +17,7 @@ type snapshotFile struct {
 
 // WriteSnapshot writes the whole state.
 func WriteSnapshot(w io.Writer, s *State) error {
-	if err := json.NewEncoder(w).Encode(snapshotFile{snapshotFormat, s.Cluster.Gate, s}); err != nil {
+	if err := json.NewEncoder(w).Encode(snapshotFile{snapshotFormat, s.Cluster.ActiveProtocol, s}); err != nil {
 		return fmt.Errorf("write snapshot: %w", err)
 	}
 	return nil

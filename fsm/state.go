@@ -26,11 +26,11 @@ type State struct {
 type Cluster struct {
 	ID string `json:"id"`
 	// Incarnation is raised by 'matriarch recover'. It is part of every epoch and of the TLS handshake.
-	Incarnation uint64            `json:"incarnation"`
-	Gate        int               `json:"gate"` // Gate is the protocol version that the log may use.
-	Settings    Settings          `json:"settings"`
-	Parameters  ClusterParameters `json:"parameters,omitzero"` // Parameters has the PostgreSQL parameters.
-	Origin      Origin            `json:"origin,omitzero"`
+	Incarnation    uint64            `json:"incarnation"`
+	ActiveProtocol int               `json:"gate"` // Gate is the protocol version that the log may use.
+	Settings       Settings          `json:"settings"`
+	Parameters     ClusterParameters `json:"parameters,omitzero"` // Parameters has the PostgreSQL parameters.
+	Origin         Origin            `json:"origin,omitzero"`
 
 	Superseded Superseded `json:"superseded,omitzero"` // Superseded is zero unless a newer incarnation exists.
 

@@ -35,7 +35,7 @@ func TestMoved(t *testing.T) {
 		{"token", TokenPut{Token{ID: "t2", Uses: 1}}, true},
 		{"token's end", TokenPut{Token{ID: "t", Expires: epochZero.Add(time.Hour)}}, true},
 		{"settings", SettingsPut{Settings: func() Settings { c := s.Cluster.Settings; c.Databases = []string{"x"}; return c }()}, true},
-		{"refused gate", GateSet{Gate: Protocol + 1}, false},
+		{"refused gate", ProtocolSet{Version: Protocol + 1}, false},
 		{"version", NodePut{Node: func() Node { n := s.Nodes["b"]; n.Protocol++; return n }()}, true},
 		{"tags", NodePut{Node: func() Node { n := s.Nodes["b"]; n.Tags.User = map[string]string{"a": "b"}; return n }()}, true},
 		{"removed", NodeRemove{Node: "w"}, true},

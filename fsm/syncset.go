@@ -4,31 +4,31 @@ import "slices"
 
 func init() { register(sanitizeText, SyncPropose{}, SyncConfirm{}, SyncOverridden{}) }
 
-// Pair is a synchronous set: a commit is acknowledged when K of the standbys in S have flushed it. If K exceeds the
+// SyncSet is a synchronous set: a commit is acknowledged when K of the standbys in S have flushed it. If K exceeds the
 // size of S, no commit is acknowledged.
-type Pair struct {
+type SyncSet struct {
 	K int      `json:"k"`
 	S []NodeID `json:"s"`
 }
 
-// NewPair returns a pair with a sorted copy of the set, without duplicates.
-func NewPair(k int, s ...NodeID) Pair {
+// NewSyncSet returns a pair with a sorted copy of the set, without duplicates.
+func NewSyncSet(k int, s ...NodeID) SyncSet {
 	s = slices.Clone(s)
 	slices.Sort(s)
-	return Pair{K: k, S: slices.Compact(s)}
+	return SyncSet{K: k, S: slices.Compact(s)}
 }
 
-// Equal reports whether two pairs from NewPair are the same.
-func (p Pair) Equal(o Pair) bool { return p.K == o.K && slices.Equal(p.S, o.S) }
+// Equal reports whether two pairs from NewSyncSet are the same.
+func (p SyncSet) Equal(o SyncSet) bool { return p.K == o.K && slices.Equal(p.S, o.S) }
 
 // Has reports whether the node is in the set.
-func (p Pair) Has(n NodeID) bool { return slices.Contains(p.S, n) }
+func (p SyncSet) Has(n NodeID) bool { return slices.Contains(p.S, n) }
 
-// Sync records which members must have an acknowledged commit. During a change there are several pairs, and an election
+// SyncState records which members must have an acknowledged commit. During a change there are several pairs, and an election
 // must satisfy all of them.
-type Sync struct {
-	Pairs     []Pair `json:"pairs"`     // The last pair is the Target.
-	Confirmed Epoch  `json:"confirmed"` // Confirmed is the newest epoch that was opened to clients.
+type SyncState struct {
+	Sets      []SyncSet `json:"pairs"`     // The last pair is the Target.
+	Confirmed Epoch     `json:"confirmed"` // Confirmed is the newest epoch that was opened to clients.
 	// Unknown means that the pairs prove nothing, as after 'matriarch recover'.
 	Unknown bool `json:"unknown,omitempty"`
 	// ProposalIndex is the index of the entry that proposed the last pair.
@@ -38,37 +38,37 @@ type Sync struct {
 }
 
 // Target returns the pair that PostgreSQL is configured with, or is about to be.
-func (s Sync) Target() Pair {
-	if len(s.Pairs) == 0 {
-		return Pair{}
+func (s SyncState) Target() SyncSet {
+	if len(s.Sets) == 0 {
+		return SyncSet{}
 	}
-	return s.Pairs[len(s.Pairs)-1]
+	return s.Sets[len(s.Sets)-1]
 }
 
-// Joint reports whether a change is under way.
-func (s Sync) Joint() bool { return len(s.Pairs) > 1 }
+// IsJoint reports whether a change is under way.
+func (s SyncState) IsJoint() bool { return len(s.Sets) > 1 }
 
 // Has reports whether commits may wait for a member: it is in one of the pairs in force.
-func (s Sync) Has(n NodeID) bool {
-	return slices.ContainsFunc(s.Pairs, func(p Pair) bool { return p.Has(n) })
+func (s SyncState) Has(n NodeID) bool {
+	return slices.ContainsFunc(s.Sets, func(p SyncSet) bool { return p.Has(n) })
 }
 
-// pairs returns every pair that an election may have to satisfy.
-func (g Group) pairs() []Pair {
+// allSyncSets returns every pair that an election may have to satisfy.
+func (g Group) allSyncSets() []SyncSet {
 	if g.Shutdown == nil {
-		return g.Sync.Pairs
+		return g.Sync.Sets
 	}
-	return append(slices.Clone(g.Shutdown.Pairs), g.Sync.Pairs...)
+	return append(slices.Clone(g.Shutdown.SyncSets), g.Sync.Sets...)
 }
 
-func addPair(pairs []Pair, p Pair) []Pair {
+func appendSyncSet(pairs []SyncSet, p SyncSet) []SyncSet {
 	out := slices.DeleteFunc(slices.Clone(pairs), p.Equal)
 	return append(out, p)
 }
 
-// checkPair validates a pair from NewPair, which has removed duplicates. least is the lowest K that a strict group
+// checkSyncSet validates a pair from NewSyncSet, which has removed duplicates. least is the lowest K that a strict group
 // accepts.
-func checkPair(e transition, g Group, p Pair, holder NodeID, least int) Result {
+func checkSyncSet(e transition, g Group, p SyncSet, holder NodeID, least int) Result {
 	waits := g.IsStrict() && p.K >= least
 	if p.K < 0 || (p.K > len(p.S) && !waits) || (p.K == 0 && len(p.S) > 0) {
 		return refuse("group %d: %d of %d synchronous standbys is not a set that can confirm", g.ID, p.K, len(p.S))
@@ -89,10 +89,10 @@ func checkPair(e transition, g Group, p Pair, holder NodeID, least int) Result {
 
 // SyncPropose begins the change to another synchronous set. The earlier pairs stay in force until SyncConfirm.
 type SyncPropose struct {
-	Group  GroupID `json:"group"`
-	Epoch  Epoch   `json:"epoch"`
-	Pair   Pair    `json:"pair"`
-	Reason Reason  `json:"reason,omitzero"`
+	Group   GroupID `json:"group"`
+	Epoch   Epoch   `json:"epoch"`
+	SyncSet SyncSet `json:"pair"`
+	Reason  Reason  `json:"reason,omitzero"`
 }
 
 // Kind implements Command.
@@ -103,37 +103,37 @@ func (c SyncPropose) apply(e transition) Result {
 	if res := checkLeaseHolder(g, c.Epoch); !res.OK {
 		return res
 	}
-	c.Pair = NewPair(c.Pair.K, c.Pair.S...)
+	c.SyncSet = NewSyncSet(c.SyncSet.K, c.SyncSet.S...)
 	least := g.RequiredStandbys() // A pair that covers those in force may have the lowest K among them.
-	for _, p := range g.Sync.Pairs {
+	for _, p := range g.Sync.Sets {
 		if p.K > 0 {
 			least = min(least, p.K)
 		}
 	}
-	if res := checkPair(e, g, c.Pair, g.Lease.Holder, least); !res.OK {
+	if res := checkSyncSet(e, g, c.SyncSet, g.Lease.Holder, least); !res.OK {
 		return res
 	}
-	if g.Sync.Target().Equal(c.Pair) {
+	if g.Sync.Target().Equal(c.SyncSet) {
 		return done
 	}
 	isStandby := func(id NodeID) bool { return e.IsMember(id, g.ID) && id != g.Lease.Holder }
-	if p := g.NextPairTowards(c.Pair, isStandby); !p.Equal(c.Pair) {
+	if p := g.NextSyncSetTowards(c.SyncSet, isStandby); !p.Equal(c.SyncSet) {
 		return refuse("group %d: the way to %d of %d leads through %d of %d, which covers what may be acknowledged "+
-			"meanwhile", c.Group, c.Pair.K, len(c.Pair.S), p.K, len(p.S))
+			"meanwhile", c.Group, c.SyncSet.K, len(c.SyncSet.S), p.K, len(p.S))
 	}
-	g.Sync.Pairs, g.Sync.ProposalIndex = addPair(g.Sync.Pairs, c.Pair), e.index
+	g.Sync.Sets, g.Sync.ProposalIndex = appendSyncSet(g.Sync.Sets, c.SyncSet), e.index
 	return e.store(g, Event{Kind: EventSyncProposed, Node: g.Lease.Holder, Reason: c.Reason})
 }
 
-// NextPairTowards returns the pair to propose on the way to next. That is next itself, or a pair that covers every
+// NextSyncSetTowards returns the pair to propose on the way to next. That is next itself, or a pair that covers every
 // commit that may be acknowledged during the change.
 //
 // Each walsender reads a new synchronous_standby_names at its own time. It releases commits with the k that it has
 // read, and counts every standby whose walsender has found itself in a list (SyncRepGetSyncRecPtr). During the change
 // from 1 of (a) to 2 of (a, b), a commit may therefore be acknowledged by b alone. Elections must allow for that, so
 // some pair in force must have the lowest k and all members of the pairs.
-func (g Group) NextPairTowards(next Pair, member func(NodeID) bool) Pair {
-	all := append(slices.Clone(g.Sync.Pairs), next)
+func (g Group) NextSyncSetTowards(next SyncSet, member func(NodeID) bool) SyncSet {
+	all := append(slices.Clone(g.Sync.Sets), next)
 	k, ids := next.K, []NodeID{}
 	for _, p := range all {
 		if p.K == 0 { // Only the last primary satisfies this pair, so it covers all others.
@@ -146,7 +146,7 @@ func (g Group) NextPairTowards(next Pair, member func(NodeID) bool) Pair {
 			}
 		}
 	}
-	cover := NewPair(k, ids...)
+	cover := NewSyncSet(k, ids...)
 	if slices.ContainsFunc(all, cover.isCoveredBy) {
 		return next
 	}
@@ -154,16 +154,16 @@ func (g Group) NextPairTowards(next Pair, member func(NodeID) bool) Pair {
 }
 
 // isCoveredBy reports whether an election that satisfies q also satisfies p.
-func (p Pair) isCoveredBy(q Pair) bool {
+func (p SyncSet) isCoveredBy(q SyncSet) bool {
 	return q.K <= p.K && !slices.ContainsFunc(p.S, func(id NodeID) bool { return !q.Has(id) })
 }
 
 // SyncConfirm completes the change, once the proposed set has flushed all WAL from before it. The first SyncConfirm of
 // an epoch opens the group to clients.
 type SyncConfirm struct {
-	Group GroupID `json:"group"`
-	Epoch Epoch   `json:"epoch"`
-	Pair  Pair    `json:"pair"`
+	Group   GroupID `json:"group"`
+	Epoch   Epoch   `json:"epoch"`
+	SyncSet SyncSet `json:"pair"`
 	// ProposalIndex is the Sync.ProposalIndex of the confirmed proposal, because the same pair may have been proposed
 	// again since. 0 skips that check.
 	ProposalIndex uint64 `json:"asked,omitempty"`
@@ -178,17 +178,17 @@ func (c SyncConfirm) apply(e transition) Result {
 		return res
 	}
 	switch {
-	case !g.Sync.Target().Equal(NewPair(c.Pair.K, c.Pair.S...)):
+	case !g.Sync.Target().Equal(NewSyncSet(c.SyncSet.K, c.SyncSet.S...)):
 		return refuse("group %d: the synchronous set to confirm is not the proposed one", c.Group)
 	case c.ProposalIndex != 0 && c.ProposalIndex != g.Sync.ProposalIndex:
 		return refuse("group %d: the synchronous set to confirm was proposed again meanwhile", c.Group)
-	case c.Pair.K > len(c.Pair.S):
-		return refuse("group %d: nothing can be confirmed by %d of %d standbys", c.Group, c.Pair.K, len(c.Pair.S))
+	case c.SyncSet.K > len(c.SyncSet.S):
+		return refuse("group %d: nothing can be confirmed by %d of %d standbys", c.Group, c.SyncSet.K, len(c.SyncSet.S))
 	case !g.IsPromotedIn(c.Epoch):
 		return refuse("group %d: epoch %s has not recorded its promotion", c.Group, c.Epoch)
 	}
-	opened := g.Opened()
-	g.Sync = Sync{Pairs: []Pair{g.Sync.Target()}, Confirmed: c.Epoch, ProposalIndex: g.Sync.ProposalIndex}
+	opened := g.IsOpen()
+	g.Sync = SyncState{Sets: []SyncSet{g.Sync.Target()}, Confirmed: c.Epoch, ProposalIndex: g.Sync.ProposalIndex}
 	g.Shutdown = nil
 	if !opened {
 		openToClients(e, &g, CauseFirstCommit)
@@ -226,9 +226,9 @@ func (c SyncOverridden) apply(e transition) Result {
 // distrustStandbys puts the empty pair in force, which only the primary satisfies. Until a barrier that begins after
 // this entry has passed, no standby counts as having every commit.
 func distrustStandbys(e transition, g *Group) {
-	if g.Sync.Target().Equal(Pair{}) {
+	if g.Sync.Target().Equal(SyncSet{}) {
 		return
 	}
-	g.Sync.Pairs = slices.Insert(slices.DeleteFunc(slices.Clone(g.Sync.Pairs), Pair{}.Equal), 0, Pair{})
+	g.Sync.Sets = slices.Insert(slices.DeleteFunc(slices.Clone(g.Sync.Sets), SyncSet{}.Equal), 0, SyncSet{})
 	g.Sync.ProposalIndex = e.index
 }

@@ -13,31 +13,31 @@ import (
 // TestThrough: whatever a walsender with one list and another's k may acknowledge on the way is covered by a pair in force.
 func TestThrough(t *testing.T) {
 	all := func(NodeID) bool { return true }
-	pair := func(t *rapid.T, name string) Pair {
+	pair := func(t *rapid.T, name string) SyncSet {
 		ids := rapid.SliceOfNDistinct(rapid.SampledFrom([]NodeID{"a", "b", "c", "d"}), 1, 4, rapid.ID[NodeID]).Draw(t, name)
-		return NewPair(rapid.IntRange(1, 4).Draw(t, name+" k"), ids...)
+		return NewSyncSet(rapid.IntRange(1, 4).Draw(t, name+" k"), ids...)
 	}
 	turn.Property(t, func(t *rapid.T) {
-		g := Group{Sync: Sync{Pairs: []Pair{pair(t, "first")}}}
+		g := Group{Sync: SyncState{Sets: []SyncSet{pair(t, "first")}}}
 		for range rapid.IntRange(1, 6).Draw(t, "changes") {
 			next := pair(t, "next")
 			for steps := 0; !g.Sync.Target().Equal(next); steps++ {
 				if steps > 2 {
-					t.Fatalf("no end on the way to %+v: %+v", next, g.Sync.Pairs)
+					t.Fatalf("no end on the way to %+v: %+v", next, g.Sync.Sets)
 				}
-				g.Sync.Pairs = addPair(g.Sync.Pairs, g.NextPairTowards(next, all))
+				g.Sync.Sets = appendSyncSet(g.Sync.Sets, g.NextSyncSetTowards(next, all))
 			}
-			for _, k := range g.Sync.Pairs { // one walsender's k, everybody's lists
-				mixed := Pair{K: k.K}
-				for _, p := range g.Sync.Pairs {
-					mixed = NewPair(mixed.K, append(mixed.S, p.S...)...)
+			for _, k := range g.Sync.Sets { // one walsender's k, everybody's lists
+				mixed := SyncSet{K: k.K}
+				for _, p := range g.Sync.Sets {
+					mixed = NewSyncSet(mixed.K, append(mixed.S, p.S...)...)
 				}
 				covered := false
-				for _, p := range g.Sync.Pairs {
+				for _, p := range g.Sync.Sets {
 					covered = covered || mixed.isCoveredBy(p)
 				}
 				if !covered {
-					t.Fatalf("%+v may be acknowledged by, and no pair in force covers it: %+v", mixed, g.Sync.Pairs)
+					t.Fatalf("%+v may be acknowledged by, and no pair in force covers it: %+v", mixed, g.Sync.Sets)
 				}
 			}
 		}
@@ -46,17 +46,17 @@ func TestThrough(t *testing.T) {
 
 // TestChangesLeadThroughACover: Apply refuses the short way.
 func TestChangesLeadThroughACover(t *testing.T) {
-	s, _ := play(t, NewState(), append(slices.Clip(opened), SyncPropose{Group: 0, Epoch: ep(1), Pair: NewPair(1, "b")}, SyncConfirm{Group: 0, Epoch: ep(1), Pair: NewPair(1, "b")})...)
-	if _, res := play(t, s, SyncPropose{Group: 0, Epoch: ep(1), Pair: NewPair(2, "b", "c")}); res.OK || !strings.Contains(res.Reason, "leads through 1 of 2") {
+	s, _ := play(t, NewState(), append(slices.Clip(opened), SyncPropose{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(1, "b")}, SyncConfirm{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(1, "b")})...)
+	if _, res := play(t, s, SyncPropose{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(2, "b", "c")}); res.OK || !strings.Contains(res.Reason, "leads through 1 of 2") {
 		t.Errorf("%+v", res)
 	}
 }
 
 // TestLateConfirmation: a confirmation that comes after its pair was left and asked for again proves nothing of the second time.
 func TestLateConfirmation(t *testing.T) {
-	propose := func(s ...NodeID) Command { return SyncPropose{Group: 0, Epoch: ep(1), Pair: NewPair(1, s...)} }
+	propose := func(s ...NodeID) Command { return SyncPropose{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(1, s...)} }
 	s, _ := play(t, openGroup(t), propose("b"))
-	late := SyncConfirm{Group: 0, Epoch: ep(1), Pair: NewPair(1, "b"), ProposalIndex: s.Groups[0].Sync.ProposalIndex}
+	late := SyncConfirm{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(1, "b"), ProposalIndex: s.Groups[0].Sync.ProposalIndex}
 	s, _ = play(t, s, propose("b", "c"), propose("b"))
 	if _, res := play(t, s, late); res.OK || !strings.Contains(res.Reason, "proposed again") {
 		t.Errorf("%+v", res)
@@ -68,23 +68,23 @@ func TestLateConfirmation(t *testing.T) {
 }
 
 func TestOverrideVoidsPairsUntilNewBarrier(t *testing.T) {
-	pair := NewPair(1, "b")
+	pair := NewSyncSet(1, "b")
 	s, _ := play(t, NewState(), opened...)
-	s, _ = play(t, s, SyncPropose{Group: 0, Epoch: ep(1), Pair: pair}, SyncConfirm{Group: 0, Epoch: ep(1), Pair: pair})
+	s, _ = play(t, s, SyncPropose{Group: 0, Epoch: ep(1), SyncSet: pair}, SyncConfirm{Group: 0, Epoch: ep(1), SyncSet: pair})
 	earlier := s.Groups[0].Sync.ProposalIndex
 	if _, res := play(t, s, SyncOverridden{Group: 0, Epoch: ep(2)}); res.OK {
 		t.Error("an override was accepted for another epoch")
 	}
 	s, _ = play(t, s, SyncOverridden{Group: 0, Epoch: ep(1)})
 	sync := s.Groups[0].Sync
-	if !sync.Overridden || !slices.EqualFunc(sync.Pairs, []Pair{{}, pair}, Pair.Equal) {
+	if !sync.Overridden || !slices.EqualFunc(sync.Sets, []SyncSet{{}, pair}, SyncSet.Equal) {
 		t.Fatalf("after the override: %+v", sync)
 	}
-	if _, res := play(t, s, SyncConfirm{Group: 0, Epoch: ep(1), Pair: pair, ProposalIndex: earlier}); res.OK {
+	if _, res := play(t, s, SyncConfirm{Group: 0, Epoch: ep(1), SyncSet: pair, ProposalIndex: earlier}); res.OK {
 		t.Error("a barrier from before the override was accepted")
 	}
-	s, _ = play(t, s, SyncConfirm{Group: 0, Epoch: ep(1), Pair: pair, ProposalIndex: sync.ProposalIndex})
-	if sync = s.Groups[0].Sync; sync.Overridden || sync.Joint() {
+	s, _ = play(t, s, SyncConfirm{Group: 0, Epoch: ep(1), SyncSet: pair, ProposalIndex: sync.ProposalIndex})
+	if sync = s.Groups[0].Sync; sync.Overridden || sync.IsJoint() {
 		t.Errorf("after a new barrier: %+v", sync)
 	}
 }

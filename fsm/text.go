@@ -14,14 +14,14 @@ import (
 
 // These limits are in bytes. Sanitized text is measured as JSON encodes it, which takes up to six bytes for one.
 const (
-	maxName             = 1 << 10         // The limit applies to each string of a command that is checked.
-	maxMessage          = 4 << 10         // The limit applies to each string of a command that is sanitized.
-	maxConditionBytes   = 48 << 10        // The limit applies to all conditions of a report in JSON.
-	maxNode             = 64 << 10        // The limit applies to a Node in JSON.
-	maxReason           = maxMessage + 64 // The limit applies to a Reason in JSON, and has room for one message.
-	minReasonString     = 32              // The strings of a Reason are never cut shorter, so that codes stay intact.
-	maxRequestID        = 128
-	maxRememberedReason = 512 // The limit applies to a refusal in State.Requests.
+	maxName           = 1 << 10         // The limit applies to each string of a command that is checked.
+	maxMessage        = 4 << 10         // The limit applies to each string of a command that is sanitized.
+	maxConditionBytes = 48 << 10        // The limit applies to all conditions of a report in JSON.
+	maxNode           = 64 << 10        // The limit applies to a Node in JSON.
+	maxReason         = maxMessage + 64 // The limit applies to a Reason in JSON, and has room for one message.
+	minReasonString   = 32              // The strings of a Reason are never cut shorter, so that codes stay intact.
+	maxRequestID      = 128
+	maxStoredRefusal  = 512 // The limit applies to a refusal in State.Requests.
 )
 
 // maxConditions is the number of conditions that a report may have.
@@ -68,10 +68,10 @@ type textRule struct {
 }
 
 var (
-	nameRule       = textRule{maxBytes: maxName}
-	messageRule    = textRule{maxBytes: maxMessage}
-	rememberedRule = textRule{maxBytes: maxRememberedReason}
-	parameterRule  = textRule{maxBytes: maxParameters, controls: "\t"}
+	nameRule         = textRule{maxBytes: maxName}
+	messageRule      = textRule{maxBytes: maxMessage}
+	storedResultRule = textRule{maxBytes: maxStoredRefusal}
+	parameterRule    = textRule{maxBytes: maxParameters, controls: "\t"}
 )
 
 // forbids reports whether r can end a line, control a terminal or reorder text. The ranges are written out, because all

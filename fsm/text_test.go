@@ -255,7 +255,7 @@ func TestForgedKeysCanBeRemoved(t *testing.T) {
 		s.Tokens[key], s.Users = Token{ID: key}, map[string]User{key: {Name: key}}
 		s.Nodes[NodeID(key)] = Node{ID: NodeID(key), Group: NoGroup}
 		g := s.Groups[0]
-		g.Slots, g.Planned = []Slot{{Name: key, Type: Physical}}, &Operation{ID: key, Kind: Switchover}
+		g.Slots, g.Scheduled = []Slot{{Name: key, Type: Physical}}, &Operation{ID: key, Kind: Switchover}
 		s.Groups[0] = g
 		for _, c := range []Command{
 			TokenDrop{key}, UserDrop{Name: key}, NodeRemove{NodeID(key)}, SlotDrop{Name: key}, OperationDrop{ID: key},

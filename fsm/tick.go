@@ -42,10 +42,10 @@ func (c Tick) apply(e transition) Result {
 // recordHealthChange adds a history entry when a node becomes unhealthy or healthy again.
 func recordHealthChange(e transition, n Node, r Report) {
 	switch was := n.Report.Fault(); {
-	case r.Fault().Code == was.Code || n.Arbiter(): // An arbiter has no group, and so no history.
+	case r.Fault().Code == was.Code || n.IsArbiter(): // An arbiter has no group, and so no history.
 	case r.IsUnhealthy():
-		e.record(e.Groups[n.Group], Event{Kind: EventUnhealthy, Node: n.ID, Fault: r.Fault().shortened(maxMessage)})
+		e.record(e.Groups[n.Group], Event{Kind: EventUnhealthy, Node: n.ID, Fault: r.Fault().truncateArgs(maxMessage)})
 	default:
-		e.record(e.Groups[n.Group], Event{Kind: EventHealthy, Node: n.ID, Fault: was.shortened(maxMessage)})
+		e.record(e.Groups[n.Group], Event{Kind: EventHealthy, Node: n.ID, Fault: was.truncateArgs(maxMessage)})
 	}
 }

@@ -129,7 +129,7 @@ func (c Promoted) apply(e transition) Result {
 	g.Grants[len(g.Grants)-1] = last
 	e.record(g, Event{Kind: EventPromoted, Node: last.Holder, Timeline: c.Timeline, Parent: c.Parent, LSN: c.Fork})
 	markUnsafeSlots(e, &g)
-	if c.Armed && checkLeaseHolder(g, c.Epoch).OK && g.Shutdown.endsExactlyAt(c.Parent, last.From, last.ElectedLSN) {
+	if c.Armed && checkLeaseHolder(g, c.Epoch).OK && g.Shutdown.isContainedOnSameTimeline(c.Parent, last.From, last.ElectedLSN) {
 		end := *g.Shutdown
 		if !end.Epoch.Less(end.VisibleSince) {
 			end.VisibleSince = c.Epoch
@@ -146,7 +146,7 @@ func openToClients(e transition, g *Group, cause Cause) {
 	if !g.Failsafe { // Every pledge to a former primary has ended before the promotion.
 		g.Eligible = nil
 	}
-	if g.Op.promotes(g.Lease.Holder) {
+	if g.Op.isPromoting(g.Lease.Holder) {
 		op := *g.Op
 		op.Phase, g.Op = Resume, &op
 	}

@@ -31,7 +31,7 @@ func standbysByAddr(s *fsm.State) map[Addr]Member {
 // checkForeignRow returns the problem that a row of the coordinator poses, or false if Matriarch manages the row.
 func checkForeignRow(want Wanted, r Row) (Finding, bool) {
 	_, managed := want.Primaries[r.Group]
-	managed = managed || want.IsRetired(r.Group) || want.Origin.Awaits(r.Group)
+	managed = managed || want.IsRetired(r.Group) || want.Origin.AwaitsGroup(r.Group)
 	member, isMember := want.Standbys[r.Addr]
 	code := ForeignSecondary
 	switch {

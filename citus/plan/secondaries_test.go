@@ -43,7 +43,7 @@ func TestWantStandbys(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			s := &fsm.State{
 				Cluster: fsm.Cluster{Settings: fsm.DefaultSettings()}, Nodes: map[fsm.NodeID]fsm.Node{"p": primary},
-				Groups: map[fsm.GroupID]fsm.Group{1: {ID: 1, SystemID: "s", Lease: fsm.Lease{Holder: "p"}, Epoch: e, Sync: fsm.Sync{Confirmed: e}}},
+				Groups: map[fsm.GroupID]fsm.Group{1: {ID: 1, SystemID: "s", Lease: fsm.Lease{Holder: "p"}, Epoch: e, Sync: fsm.SyncState{Confirmed: e}}},
 			}
 			for _, n := range tt.nodes {
 				s.Nodes[n.ID] = n

@@ -13,9 +13,9 @@ func TestWant(t *testing.T) {
 	s := &fsm.State{
 		Nodes: map[fsm.NodeID]fsm.Node{"a": {Name: "a", Postgres: "10.0.0.1:5432"}, "b": {Name: "b", Postgres: "10.0.0.2:5433"}},
 		Groups: map[fsm.GroupID]fsm.Group{
-			0: {SystemID: "s0", Lease: fsm.Lease{Holder: "a"}, Epoch: e2, Sync: fsm.Sync{Confirmed: e2}, Grants: []fsm.Grant{{Epoch: e2, Timeline: 3}}},
-			1: {SystemID: "s1", Lease: fsm.Lease{Holder: "b"}, Epoch: e2, Sync: fsm.Sync{Confirmed: e2}, Grants: []fsm.Grant{{Epoch: e1, Timeline: 2}}},
-			2: {SystemID: "s2", Lease: fsm.Lease{Holder: "b"}, Epoch: e2, Sync: fsm.Sync{Confirmed: e1}},
+			0: {SystemID: "s0", Lease: fsm.Lease{Holder: "a"}, Epoch: e2, Sync: fsm.SyncState{Confirmed: e2}, Grants: []fsm.Grant{{Epoch: e2, Timeline: 3}}},
+			1: {SystemID: "s1", Lease: fsm.Lease{Holder: "b"}, Epoch: e2, Sync: fsm.SyncState{Confirmed: e2}, Grants: []fsm.Grant{{Epoch: e1, Timeline: 2}}},
+			2: {SystemID: "s2", Lease: fsm.Lease{Holder: "b"}, Epoch: e2, Sync: fsm.SyncState{Confirmed: e1}},
 			3: {},
 		},
 	}
@@ -49,7 +49,7 @@ func TestWant(t *testing.T) {
 func TestWantOfAPromotedCoordinator(t *testing.T) {
 	e1, e2 := fsm.Epoch{Inc: 1, N: 1}, fsm.Epoch{Inc: 1, N: 2}
 	group := func(id fsm.GroupID, holder fsm.NodeID, tl fsm.Timeline) fsm.Group {
-		return fsm.Group{ID: id, SystemID: "s", Lease: fsm.Lease{Holder: holder, Epoch: e2}, Epoch: e2, Sync: fsm.Sync{Confirmed: e1}, Grants: []fsm.Grant{{Epoch: e2, Holder: holder, Timeline: tl}}}
+		return fsm.Group{ID: id, SystemID: "s", Lease: fsm.Lease{Holder: holder, Epoch: e2}, Epoch: e2, Sync: fsm.SyncState{Confirmed: e1}, Grants: []fsm.Grant{{Epoch: e2, Holder: holder, Timeline: tl}}}
 	}
 	s := &fsm.State{
 		Nodes:  map[fsm.NodeID]fsm.Node{"a": {Postgres: "10.0.0.1:5432"}, "b": {Postgres: "10.0.0.2:5432"}},

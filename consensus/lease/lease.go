@@ -127,7 +127,7 @@ func (l *Lessor) Applied(now Stamp, s *fsm.State) {
 	for id, g := range s.Groups {
 		d, known := l.deadlines[id]
 		switch {
-		case !g.Held() || g.Maintenance != nil: // A full ttl begins when maintenance ends.
+		case !g.HasHolder() || g.Maintenance != nil: // A full ttl begins when maintenance ends.
 			delete(l.deadlines, id)
 		case !known || d.epoch != g.Lease.Epoch:
 			l.deadlines[id] = deadline{epoch: g.Lease.Epoch, at: now.Add(g.Lease.TTL)}

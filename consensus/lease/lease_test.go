@@ -405,7 +405,7 @@ func (m *model) lead() {
 	for _, e := range m.lessor.Expired(now) {
 		m.propose(e)
 	}
-	if !g.Held() && m.chance(0.05) {
+	if !g.HasHolder() && m.chance(0.05) {
 		w := m.rng.IntN(modelNodes)
 		if m.chance(0.1) {
 			m.ttl = time.Duration(1500+m.rng.IntN(2000)) * time.Millisecond
@@ -430,13 +430,13 @@ func (m *model) commit() {
 		g := m.state.Groups[0]
 		switch c := e.cmd.(type) {
 		case fsm.GrantLease:
-			if !g.Held() && g.Epoch == c.Prev {
+			if !g.HasHolder() && g.Epoch == c.Prev {
 				g.Epoch.N++
 				g.Lease = fsm.Lease{Holder: c.Holder, Instance: c.Instance, Epoch: g.Epoch, TTL: c.TTL}
 				m.grants++
 			}
 		case fsm.Expire:
-			if g.Held() && g.Epoch == c.Epoch {
+			if g.HasHolder() && g.Epoch == c.Epoch {
 				g.Lease = fsm.Lease{}
 			}
 		case []keepalive:

@@ -4,11 +4,11 @@ import "matriarch/fsm"
 
 // ArchiveView holds the inputs for the answer to PostgreSQL's archive_command.
 type ArchiveView struct {
-	State    *fsm.State
-	Self     fsm.NodeID
-	File     fsm.WALFile
-	Enabled  bool // The WAL is archived at all.
-	Compares bool // The tool can compare a file with the archived file of the same name.
+	State      *fsm.State
+	Self       fsm.NodeID
+	File       fsm.WALFile
+	Enabled    bool // The WAL is archived at all.
+	CanCompare bool // The tool can compare a file with the archived file of the same name.
 }
 
 // Verdict says what happens to a WAL file.
@@ -53,14 +53,14 @@ var ArchiveRules = []ArchiveRule{
 		func(v ArchiveView) bool {
 			last, _ := v.group().LastGrant()
 			return v.isRecordedPrimary() ||
-				v.File.Timeline < last.Timeline && v.group().Opened() && !v.isInCurrentHistory()
+				v.File.Timeline < last.Timeline && v.group().IsOpen() && !v.isInCurrentHistory()
 		}, Discard,
 	},
 	{
 		"A50", "a standby whose archive cannot be compared",
 		"most archive commands refuse a file that is there, so it must not come twice: " +
 			"after a failover the archive may lack WAL",
-		func(v ArchiveView) bool { return !v.Compares }, Discard,
+		func(v ArchiveView) bool { return !v.CanCompare }, Discard,
 	},
 	{
 		"A60", "waiting for the archive",
@@ -69,8 +69,8 @@ var ArchiveRules = []ArchiveRule{
 	},
 }
 
-// Archive returns the verdict on a WAL file, and the id of the rule that decided.
-func Archive(v ArchiveView) (verdict Verdict, rule string) {
+// ArchiveVerdict returns the verdict on a WAL file, and the id of the rule that decided.
+func ArchiveVerdict(v ArchiveView) (verdict Verdict, rule string) {
 	for _, r := range ArchiveRules {
 		if r.When(v) {
 			return r.Then, r.ID
@@ -95,7 +95,7 @@ func MayFetchFromArchive(s *fsm.State, self fsm.NodeID, promised fsm.Epoch, f fs
 	g := s.Groups[s.Nodes[self].Group]
 	last, _ := g.LastGrant()
 	_, all := g.InHistory(f)
-	return all && g.Held() && g.Lease.Holder != self && last.Epoch == g.Lease.Epoch && !g.Lease.Epoch.Less(promised)
+	return all && g.HasHolder() && g.Lease.Holder != self && last.Epoch == g.Lease.Epoch && !g.Lease.Epoch.Less(promised)
 }
 
 // IsTimelineUnrecorded reports whether an archive-only standby asks for a timeline before its agent has recorded which

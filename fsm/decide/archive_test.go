@@ -13,14 +13,14 @@ func segment(tl fsm.Timeline, start fsm.LSN) fsm.WALFile {
 
 // forgets is the question of a node of world() about a file of the log, which an archive that can be compared keeps.
 func forgets(self fsm.NodeID, f fsm.WALFile, edit ...func(*fsm.Group)) ArchiveView {
-	return ArchiveView{State: world(edit...), Self: self, File: f, Enabled: true, Compares: true}
+	return ArchiveView{State: world(edit...), Self: self, File: f, Enabled: true, CanCompare: true}
 }
 
 func archived(tl fsm.Timeline, at fsm.LSN) func(*fsm.Group) {
 	return func(g *fsm.Group) { g.Archived = fsm.Archived{Timeline: tl, LSN: at} }
 }
 
-func blind(v ArchiveView) ArchiveView { v.Compares = false; return v }
+func blind(v ArchiveView) ArchiveView { v.CanCompare = false; return v }
 
 // b is primary on timeline 3, which left 2 at 180 (openB).
 var archiveExamples = []struct {
@@ -49,7 +49,7 @@ var archiveExamples = []struct {
 func TestArchive(t *testing.T) {
 	won := map[string]bool{}
 	for _, e := range archiveExamples {
-		got, rule := Archive(e.view)
+		got, rule := ArchiveVerdict(e.view)
 		won[rule] = true
 		if got != e.want || rule != e.rule {
 			t.Errorf("%s: %s by %s, want %s by %s", e.name, got, rule, e.want, e.rule)

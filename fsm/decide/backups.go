@@ -28,9 +28,9 @@ func BackupsDue(s *fsm.State, now time.Time) (out []fsm.Command) {
 			out = append(out, fsm.BackupOver{Group: id, ID: run.ID, Interrupted: true})
 		case run != nil && b.Tool == "":
 			out = append(out, fsm.BackupOver{Group: id, ID: run.ID, Failed: fsm.ReasonBackupsOff.With()})
-		case run != nil || b.Tool == "" || !g.Opened() || g.Op != nil || g.Maintenance != nil || g.Restore != nil:
+		case run != nil || b.Tool == "" || !g.IsOpen() || g.Op != nil || g.Maintenance != nil || g.Restore != nil:
 		case isBackupDue(b, g, now):
-			full := NeedsFull(b, g, now) || g.Backups.Last.Interrupted() && g.Backups.Last.Full
+			full := NeedsFullBackup(b, g, now) || g.Backups.Last.Interrupted() && g.Backups.Last.Full
 			out = append(out, fsm.BackupBegin{
 				Group: id, ID: fmt.Sprintf("%d-%d", id, s.Index), Full: full,
 				By: fsm.Author{Kind: fsm.AuthorMatriarch},
@@ -51,14 +51,14 @@ func RestoreTestsDue(s *fsm.State, now time.Time, silent func(fsm.NodeID) bool) 
 			why := fsm.ReasonTesterSilent.With(s.Name(run.Node))
 			out = append(out, fsm.RestoreTestOver{Group: id, ID: run.ID, Failed: why, Interrupted: true})
 		}
-		if run != nil || !g.Opened() || g.Maintenance != nil || g.Restore != nil || g.Backups.Run != nil {
+		if run != nil || !g.IsOpen() || g.Maintenance != nil || g.Restore != nil || g.Backups.Run != nil {
 			continue
 		}
 		begin := fsm.RestoreTestBegin{
 			Group: id, ID: fmt.Sprintf("%d-%d", id, s.Index), By: fsm.Author{Kind: fsm.AuthorMatriarch},
 		}
 		if !set.SkipFirstTest && g.Op == nil {
-			begin.Repo, begin.First = unprovedRepository(g, now)
+			begin.Repo, begin.First = findUntestedRepository(g, now)
 		}
 		scheduled := set.TestEvery != 0 && (last == nil || now.Sub(last.At) >= set.TestEvery ||
 			!last.Succeeded() && now.Sub(last.Ended) >= almostOneDay)
@@ -69,8 +69,8 @@ func RestoreTestsDue(s *fsm.State, now time.Time, silent func(fsm.NodeID) bool) 
 	return out
 }
 
-// unprovedRepository returns a repository whose first restore test is due.
-func unprovedRepository(g fsm.Group, now time.Time) (id int, ok bool) {
+// findUntestedRepository returns a repository whose first restore test is due.
+func findUntestedRepository(g fsm.Group, now time.Time) (id int, ok bool) {
 	for _, r := range g.Backups.Repositories {
 		if _, hasBackup := g.BackupToTest(r.ID); hasBackup && r.TestPassedAt.IsZero() && !now.Before(r.NextTest) {
 			return r.ID, true
@@ -123,8 +123,8 @@ func isBackupDue(b fsm.Backups, g fsm.Group, now time.Time) bool {
 	return began.Before(slot)
 }
 
-// NeedsFull reports whether the next backup has to be a full one, because any of the repositories needs one.
-func NeedsFull(b fsm.Backups, g fsm.Group, now time.Time) bool {
+// NeedsFullBackup reports whether the next backup has to be a full one, because any of the repositories needs one.
+func NeedsFullBackup(b fsm.Backups, g fsm.Group, now time.Time) bool {
 	if len(g.Backups.Repositories) == 0 {
 		return needsFullIn(b, g, 0, now)
 	}
@@ -134,14 +134,14 @@ func NeedsFull(b fsm.Backups, g fsm.Group, now time.Time) bool {
 }
 
 func needsFullIn(b fsm.Backups, g fsm.Group, repo int, now time.Time) bool {
-	return !CanExtend(g, repo) || !slices.ContainsFunc(g.UsableBackupsIn(repo), func(k fsm.Backup) bool {
+	return !CanAddIncremental(g, repo) || !slices.ContainsFunc(g.UsableBackupsIn(repo), func(k fsm.Backup) bool {
 		return k.Full && now.Sub(k.Began) < b.FullEvery-(24*time.Hour-almostOneDay)
 	})
 }
 
-// CanExtend reports whether a repository may get an incremental backup. Tools base it on their newest backup, so that
+// CanAddIncremental reports whether a repository may get an incremental backup. Tools base it on their newest backup, so that
 // backup has to be usable.
-func CanExtend(g fsm.Group, repo int) bool {
+func CanAddIncremental(g fsm.Group, repo int) bool {
 	all := fsm.BackupsIn(g.Backups.Catalog, repo)
 	return len(all) > 0 && g.CheckBackup(all[len(all)-1]) == fsm.BackupUsable
 }

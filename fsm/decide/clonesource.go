@@ -13,15 +13,15 @@ const (
 	SourceMember = "member"
 )
 
-// cheapWAL is how much WAL, in per cent of the data, a backup may need and still be the cheaper source.
-const cheapWAL = 30
+// maxWALPercent is how much WAL, in per cent of the data, a backup may need and still be the cheaper source.
+const maxWALPercent = 30
 
 // SourceView is what the source of a clone depends on.
 type SourceView struct {
-	State  *fsm.State
-	Group  fsm.GroupID
-	Asked  string // by an operator, in place of the setting
-	Failed string // the label of a backup that has failed this node before
+	State        *fsm.State
+	Group        fsm.GroupID
+	Requested    string // by an operator, in place of the setting
+	FailedBackup string // the label of a backup that has failed this node before
 }
 
 // SourceRule is one row of the table.
@@ -35,7 +35,7 @@ type SourceRule struct {
 var SourceRules = []SourceRule{
 	{
 		"B10", "a member was asked for", "by replica_sources or reinit --from",
-		func(v SourceView, _ fsm.Backup) bool { return v.wanted() == SourceMember }, SourceMember,
+		func(v SourceView, _ fsm.Backup) bool { return v.requestedSource() == SourceMember }, SourceMember,
 	},
 	{
 		"B20", "the group has no usable backup",
@@ -51,16 +51,16 @@ var SourceRules = []SourceRule{
 	},
 	{
 		"B40", "the newest backup has failed on this node", "it is tried again only when an operator asks",
-		func(v SourceView, b fsm.Backup) bool { return v.Asked == "" && v.Failed == b.Label }, SourceMember,
+		func(v SourceView, b fsm.Backup) bool { return v.Requested == "" && v.FailedBackup == b.Label }, SourceMember,
 	},
 	{
 		"B50", "a backup was asked for", "by replica_sources or reinit --from-backup",
-		func(v SourceView, _ fsm.Backup) bool { return v.wanted() == SourceBackup }, SourceBackup,
+		func(v SourceView, _ fsm.Backup) bool { return v.requestedSource() == SourceBackup }, SourceBackup,
 	},
 	{
 		"B60", "the WAL since the backup is less than 30% of the data", "a restore spares the members",
 		func(v SourceView, b fsm.Backup) bool {
-			return int64(max(v.State.Groups[v.Group].Archived.LSN, b.Stop)-b.Start) < b.Size/100*cheapWAL
+			return int64(max(v.State.Groups[v.Group].Archived.LSN, b.Stop)-b.Start) < b.Size/100*maxWALPercent
 		}, SourceBackup,
 	},
 	{
@@ -69,8 +69,8 @@ var SourceRules = []SourceRule{
 	},
 }
 
-// Source says where a clone comes from. b is the newest usable backup.
-func Source(v SourceView) (rule SourceRule, b fsm.Backup) {
+// ChooseCloneSource says where a clone comes from. b is the newest usable backup.
+func ChooseCloneSource(v SourceView) (rule SourceRule, b fsm.Backup) {
 	g := v.State.Groups[v.Group]
 	b, _ = g.BackupFor(g.UsableBackups(), time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC))
 	for _, rule = range SourceRules {
@@ -81,4 +81,6 @@ func Source(v SourceView) (rule SourceRule, b fsm.Backup) {
 	return rule, b
 }
 
-func (v SourceView) wanted() string { return cmp.Or(v.Asked, v.State.Cluster.Settings.ReplicaSources) }
+func (v SourceView) requestedSource() string {
+	return cmp.Or(v.Requested, v.State.Cluster.Settings.ReplicaSources)
+}

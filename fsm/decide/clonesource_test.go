@@ -36,7 +36,7 @@ func TestSource(t *testing.T) {
 			primary.Report.Conditions.Add(fsm.ArchiveFailing.With(tc.problem))
 		}
 		s.Nodes["b"], s.Cluster.Settings.ReplicaSources = primary, tc.setting
-		r, b := Source(SourceView{State: s, Group: primary.Group, Asked: tc.asked, Failed: tc.failed})
+		r, b := ChooseCloneSource(SourceView{State: s, Group: primary.Group, Requested: tc.asked, FailedBackup: tc.failed})
 		if r.Then == SourceMember {
 			b.Label = ""
 		}
@@ -60,8 +60,8 @@ func TestFindingsCount(t *testing.T) {
 		found.Catalog = kept
 		s := fsm.NewState()
 		s.Groups[0] = fsm.Group{Grants: []fsm.Grant{{Timeline: 1}}, Backups: found}
-		_, b := Source(SourceView{State: s})
-		if full := NeedsFull(fsm.DefaultSettings().Backups, s.Groups[0], b.Began); b.Label != want || full != (want != "changes") {
+		_, b := ChooseCloneSource(SourceView{State: s})
+		if full := NeedsFullBackup(fsm.DefaultSettings().Backups, s.Groups[0], b.Began); b.Label != want || full != (want != "changes") {
 			t.Errorf("%+v: clones from %q; the next backup is full: %t", found, b.Label, full)
 		}
 	}

@@ -54,7 +54,7 @@ func (f GroupFacts) winner() *Recruit {
 			}
 		}
 	}
-	for _, r := range f.preferred() {
+	for _, r := range f.candidatesByClass() {
 		if (to == "" || r.Node == to) && f.hasAllCommits(r) {
 			return &r
 		}
@@ -72,9 +72,9 @@ func (f GroupFacts) namedPrimaryHasLostWAL() bool {
 	return r != nil && f.Group.Op.WALCompared && r.HasLostWAL(f.State, f.Group)
 }
 
-// failedGrantee returns the node whose grant has ended without a recorded promotion, if the newest grant did.
-func failedGrantee(g fsm.Group) fsm.NodeID {
-	if last, _ := g.LastGrant(); last.Timeline == 0 && !g.Held() {
+// unpromotedHolder returns the node whose grant has ended without a recorded promotion, if the newest grant did.
+func unpromotedHolder(g fsm.Group) fsm.NodeID {
+	if last, _ := g.LastGrant(); last.Timeline == 0 && !g.HasHolder() {
 		return last.Holder
 	}
 	return ""
@@ -107,7 +107,7 @@ func (f GroupFacts) manualFailoverHint() fsm.Reason {
 		hint = fsm.ReasonTrustByHand
 	}
 	all := slices.DeleteFunc(slices.Concat(f.Ranked, f.QuorumRecruits, f.Recruits),
-		func(r Recruit) bool { return !f.Group.MayHold(r.Node) })
+		func(r Recruit) bool { return !f.Group.MayHoldLease(r.Node) })
 	if len(all) == 0 {
 		return because("start_a_member")
 	}
@@ -131,7 +131,7 @@ func (f GroupFacts) manualFailoverHint() fsm.Reason {
 // explainWinner says why the recruit was chosen.
 func (f GroupFacts) explainWinner(w Recruit) fsm.Reason {
 	op := f.Group.Op
-	switch hasQuorum, _ := f.witnessesHaveAllCommits(); {
+	switch hasQuorum, _ := f.recruitsHaveAllCommits(); {
 	case op == nil || op.To != w.Node || !op.AcceptLoss || hasQuorum && f.hasAllCommits(w):
 		return fsm.ReasonBestRecruit.With()
 	case f.LastReportedLSN > w.LSN:
@@ -141,17 +141,17 @@ func (f GroupFacts) explainWinner(w Recruit) fsm.Reason {
 	return fsm.ReasonLossAccepted.With(op.By, "")
 }
 
-// witnessesHaveAllCommits reports whether the recruits that prove something have every acknowledged commit, and if not,
+// recruitsHaveAllCommits reports whether the recruits that prove something have every acknowledged commit, and if not,
 // why.
-func (f GroupFacts) witnessesHaveAllCommits() (bool, fsm.Reason) {
+func (f GroupFacts) recruitsHaveAllCommits() (bool, fsm.Reason) {
 	hasLastRecord := slices.ContainsFunc(f.QuorumRecruits,
 		func(r Recruit) bool { return hasShutdownRecord(f.Group, r) })
-	return f.checkSufficient(nodesOf(f.QuorumRecruits), hasLastRecord)
+	return f.checkQuorum(nodesOf(f.QuorumRecruits), hasLastRecord)
 }
 
 func (f GroupFacts) recruitOf(id fsm.NodeID) *Recruit {
 	for _, r := range f.Recruits {
-		if r.Node == id && f.Group.MayHold(id) {
+		if r.Node == id && f.Group.MayHoldLease(id) {
 			return &r
 		}
 	}
@@ -171,7 +171,7 @@ func syncCandidates(members []fsm.Node, winner fsm.NodeID) (out []fsm.NodeID) {
 // lastPrimaryCanReturn reports whether the last holder was promoted and can start again, and no operation is running.
 func (f GroupFacts) lastPrimaryCanReturn() bool {
 	last := f.Group.LastHolder
-	return f.Group.Op == nil && failedGrantee(f.Group) == "" && f.isAlive(last) && !f.failsToStart(last)
+	return f.Group.Op == nil && unpromotedHolder(f.Group) == "" && f.isAlive(last) && !f.failsToStart(last)
 }
 
 // inFailoverCooldown reports whether the group has just failed over, and its last holder can come back.
@@ -190,7 +190,7 @@ func (f GroupFacts) awaitsCrashedPrimary() bool {
 // holder whose lease expired during a reboot could not release it, and reports the clean shutdown as a recruit instead.
 func (f GroupFacts) lastPrimaryIsRestarting() bool {
 	g, last := f.Group, f.Group.LastHolder
-	if g.Op != nil || failedGrantee(g) != "" || f.lastPrimaryIsUnhealthy() {
+	if g.Op != nil || unpromotedHolder(g) != "" || f.lastPrimaryIsUnhealthy() {
 		return false
 	}
 	if r := f.recruitOf(last); r != nil && r.StoppedAsPrimary {
@@ -232,6 +232,6 @@ func (f GroupFacts) hasAllCommits(c Recruit) bool {
 			behind = append(behind, r.Node)
 		}
 	}
-	ok, _ := f.checkSufficient(behind, hasShutdownRecord(f.Group, c))
+	ok, _ := f.checkQuorum(behind, hasShutdownRecord(f.Group, c))
 	return ok || f.Group.Mode == fsm.Off
 }

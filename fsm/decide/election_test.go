@@ -10,11 +10,11 @@ import (
 )
 
 // unpromoted: n had the last Grant and gave it back without a promotion.
-func unpromoted(n fsm.NodeID, pair fsm.Pair) func(*GroupView) {
+func unpromoted(n fsm.NodeID, pair fsm.SyncSet) func(*GroupView) {
 	return edit(func(g *fsm.Group) {
 		g.Epoch, g.LastHolder = ep(2), n
 		g.Grants = append(g.Grants, fsm.Grant{Epoch: ep(2), Holder: n})
-		g.Sync.Pairs = append(g.Sync.Pairs, pair)
+		g.Sync.Sets = append(g.Sync.Sets, pair)
 	})
 }
 
@@ -37,12 +37,12 @@ func accepts(to fsm.NodeID) func(*GroupView) {
 
 func TestWhoIsElected(t *testing.T) {
 	late := func(v *GroupView) { v.RecruitingFor = AliveWithin }
-	lost := edit(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{fsm.NewPair(2, "b", "c")} }) // a alone, or any one of them
+	lost := edit(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(2, "b", "c")} }) // a alone, or any one of them
 	changed := func(v *GroupView) { v.SinceFailover = time.Second }
 	newest := func(v *GroupView) { v.State.Cluster.Settings.CheckTimeline = true }
 	behind := Recruit{Node: "b", Timeline: 1, LSN: 90} // never followed the last primary
 	async := func(v *GroupView) {
-		v.Group.Mode, v.Group.Sync.Pairs, v.RecruitingFor = fsm.Off, []fsm.Pair{{}}, time.Hour
+		v.Group.Mode, v.Group.Sync.Sets, v.RecruitingFor = fsm.Off, []fsm.SyncSet{{}}, time.Hour
 	}
 	delayed := func(v *GroupView) {
 		n := v.State.Nodes["b"]
@@ -65,11 +65,11 @@ func TestWhoIsElected(t *testing.T) {
 		{"no preference", election(recruits(rec("b", 200), rec("c", 200)), zones("")), "b", "1 [c]", ""},
 		{"position before zone", election(recruits(rec("b", 201), rec("c", 200)), zones(ZoneSame)), "b", "1 [c]", ""},
 		{"priority before zone", election(recruits(rec("b", 200), rec("c", 200)), zones(ZoneSame), tag("b", func(t *fsm.Tags) { t.FailoverPriority = 2 })), "b", "1 [c]", ""},
-		{"a failed promotion tries the next", election(recruits(rec("b", 200), rec("c", 200)), unpromoted("b", fsm.NewPair(1, "c"))), "c", "1 [b]", ""},
-		{"also right after a change", election(recruits(rec("b", 200), rec("c", 200)), unpromoted("b", fsm.NewPair(1, "c")), changed), "c", "1 [b]", ""},
-		{"and whoever stands further, if the next is sure to have all", election(recruits(rec("a", 200), rec("b", 201), rec("c", 200)), lost, unpromoted("b", fsm.NewPair(2, "a", "c"))), "a", "1 [c]", ""},
-		{"but never who may lack a commit", election(recruits(rec("b", 201), rec("c", 200)), unpromoted("b", fsm.NewPair(1, "c"))), "b", "1 [c]", ""},
-		{"nor who may not", election(recruits(rec("b", 200), rec("c", 200)), unpromoted("b", fsm.NewPair(1, "c")), tag("c", func(t *fsm.Tags) { t.NoFailover = true })), "b", "1 [c]", ""},
+		{"a failed promotion tries the next", election(recruits(rec("b", 200), rec("c", 200)), unpromoted("b", fsm.NewSyncSet(1, "c"))), "c", "1 [b]", ""},
+		{"also right after a change", election(recruits(rec("b", 200), rec("c", 200)), unpromoted("b", fsm.NewSyncSet(1, "c")), changed), "c", "1 [b]", ""},
+		{"and whoever stands further, if the next is sure to have all", election(recruits(rec("a", 200), rec("b", 201), rec("c", 200)), lost, unpromoted("b", fsm.NewSyncSet(2, "a", "c"))), "a", "1 [c]", ""},
+		{"but never who may lack a commit", election(recruits(rec("b", 201), rec("c", 200)), unpromoted("b", fsm.NewSyncSet(1, "c"))), "b", "1 [c]", ""},
+		{"nor who may not", election(recruits(rec("b", 200), rec("c", 200)), unpromoted("b", fsm.NewSyncSet(1, "c")), tag("c", func(t *fsm.Tags) { t.NoFailover = true })), "b", "1 [c]", ""},
 		{"loss not accepted", election(recruits(rec("c", 100)), late, op("c", false)), "", "", ""},
 		{"loss accepted", election(recruits(rec("c", 100)), late, accepts("c")), "c", "0 []", "accepts the loss"},
 		{"not before others had time to answer", election(recruits(rec("c", 100)), accepts("c")), "", "", ""},
@@ -91,8 +91,8 @@ func TestWhoIsElected(t *testing.T) {
 			switch {
 			case ok != (tc.want != "") || g.To.Node != tc.want:
 				t.Fatalf("%s elects %q, want %q: %s", p.Rule, g.To.Node, tc.want, wording.Describe(p.Reason))
-			case ok && pairString(g.Pair) != tc.pair:
-				t.Errorf("pair %s, want %s", pairString(g.Pair), tc.pair)
+			case ok && pairString(g.SyncSet) != tc.pair:
+				t.Errorf("pair %s, want %s", pairString(g.SyncSet), tc.pair)
 			case !strings.Contains(wording.Describe(p.Reason), tc.says):
 				t.Errorf("%q does not say %q", wording.Describe(p.Reason), tc.says)
 			}

@@ -24,7 +24,7 @@ func TakeoverObstacle(s *fsm.State, g fsm.Group, n fsm.Node, heard map[fsm.NodeI
 		return because("no_postgres")
 	case n.Tags.ForbidPromotion():
 		return because("tagged_nofailover")
-	case !g.MayHold(n.ID):
+	case !g.MayHoldLease(n.ID):
 		return because("not_made_eligible")
 	case n.Report.Conditions.Has(fsm.CannotPromote):
 		if obstacle := n.Report.Conditions.Find(fsm.CannotPromote); obstacle != fsm.CannotPromote.With() {

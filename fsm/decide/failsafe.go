@@ -10,8 +10,8 @@ import (
 // primary for the length of a lease. The primary may then run that much longer. docs/adr/0027-failsafe.md has the
 // proof.
 
-// HoldView is what a primary's decision to ask for pledges may depend on.
-type HoldView struct {
+// FailsafeView is what a primary's decision to ask for pledges may depend on.
+type FailsafeView struct {
 	Self      fsm.NodeID
 	State     *fsm.State
 	Instance  string
@@ -22,49 +22,49 @@ type HoldView struct {
 	Confirmed bool
 }
 
-// HoldRule is one row of the table that decides whether a primary asks.
-type HoldRule struct {
-	ID   string
-	Name string
-	Why  string
-	When func(HoldView, fsm.Group) bool
-	Ask  bool
+// FailsafeRule is one row of the table that decides whether a primary asks.
+type FailsafeRule struct {
+	ID              string
+	Name            string
+	Why             string
+	When            func(FailsafeView, fsm.Group) bool
+	RequestsPledges bool
 }
 
-// HoldRules are searched in order; the last always holds.
-var HoldRules = []HoldRule{
-	{"F10", "failsafe is off", "", func(_ HoldView, g fsm.Group) bool { return !g.Failsafe }, false},
+// FailsafeRules are searched in order; the last always holds.
+var FailsafeRules = []FailsafeRule{
+	{"F10", "failsafe is off", "", func(_ FailsafeView, g fsm.Group) bool { return !g.Failsafe }, false},
 	{
 		"F15", "under maintenance", "the lease does not end",
-		func(_ HoldView, g fsm.Group) bool { return g.Maintenance != nil }, false,
+		func(_ FailsafeView, g fsm.Group) bool { return g.Maintenance != nil }, false,
 	},
 	{
 		"F20", "not an open primary", "only a primary with a valid lease can extend its deadline",
-		HoldView.isNotOpenPrimary, false,
+		FailsafeView.isNotOpenPrimary, false,
 	},
 	{
 		"F30", "its fence does not answer", "a server that cannot be fenced gets no extension",
-		func(v HoldView, _ fsm.Group) bool {
+		func(v FailsafeView, _ fsm.Group) bool {
 			return !v.Sentinel.Connected || v.Sentinel.Silent >= SentinelSilence
 		}, false,
 	},
 	{
 		"F40", "lease not confirmed since the start",
 		"the state may be older than what an earlier agent knew: there may be members that it lacks",
-		func(v HoldView, _ fsm.Group) bool { return !v.Confirmed }, false,
+		func(v FailsafeView, _ fsm.Group) bool { return !v.Confirmed }, false,
 	},
 	{
 		"F50", "newcomers could be elected",
 		"until the list of eligible members is in force, a member unknown to this node could get the lease",
-		func(v HoldView, g fsm.Group) bool { return g.Eligible == nil || !g.MayHold(v.Self) }, false,
+		func(v FailsafeView, g fsm.Group) bool { return g.Eligible == nil || !g.MayHoldLease(v.Self) }, false,
 	},
 	{
 		"F60", "the lease is long enough", "a change of the Raft leader takes a second or two",
-		func(v HoldView, g fsm.Group) bool { return v.LeaseLeft > pledgeThreshold(g.Lease.TTL) }, false,
+		func(v FailsafeView, g fsm.Group) bool { return v.LeaseLeft > pledgeThreshold(g.Lease.TTL) }, false,
 	},
 	{
 		"F90", "ask every member for a pledge", "a member does not become primary while its pledge lasts",
-		func(HoldView, fsm.Group) bool { return true }, true,
+		func(FailsafeView, fsm.Group) bool { return true }, true,
 	},
 }
 
@@ -72,33 +72,33 @@ var HoldRules = []HoldRule{
 // PostgreSQL is shut down, one second before the lease ends.
 func pledgeThreshold(ttl time.Duration) time.Duration { return ttl * 6 / 10 }
 
-func (v HoldView) isNotOpenPrimary(g fsm.Group) bool {
+func (v FailsafeView) isNotOpenPrimary(g fsm.Group) bool {
 	l := g.Lease
-	return l.Holder != v.Self || l.Instance != v.Instance || l.Revoked || !g.Opened() || v.Sentinel.Postmaster == 0 ||
+	return l.Holder != v.Self || l.Instance != v.Instance || l.Revoked || !g.IsOpen() || v.Sentinel.Postmaster == 0 ||
 		!v.Sentinel.Primary ||
 		v.Sentinel.Epoch != l.Epoch || v.LeaseLeft <= 0
 }
 
-// Hold decides whether a primary asks the members for their pledges.
-func Hold(v HoldView) HoldRule {
+// ShouldRequestPledges decides whether a primary asks the members for their pledges.
+func ShouldRequestPledges(v FailsafeView) FailsafeRule {
 	g := v.State.Groups[v.State.Nodes[v.Self].Group]
-	for _, r := range HoldRules {
+	for _, r := range FailsafeRules {
 		if r.When(v, g) {
 			return r
 		}
 	}
-	return HoldRule{ID: "F99", Name: "no rule matched"}
+	return FailsafeRule{ID: "F99", Name: "no rule matched"}
 }
 
 // PledgeView is what a member's answer may depend on.
 type PledgeView struct {
-	Self      fsm.NodeID
-	State     *fsm.State
-	Hears     time.Duration // since it last heard a Raft leader; negative: it knows of none
-	Local     Local
-	Sentinel  Sentinel // asked after the member had bound itself
-	Promoting bool     // a promotion is under way
-	Asked     PledgeRequest
+	Self               fsm.NodeID
+	State              *fsm.State
+	SinceLeaderContact time.Duration // since it last heard a Raft leader; negative: it knows of none
+	Local              Local
+	Sentinel           Sentinel // asked after the member had bound itself
+	Promoting          bool     // a promotion is under way
+	Request            PledgeRequest
 }
 
 // PledgeRequest asks for a pledge.
@@ -111,19 +111,19 @@ type PledgeRequest struct {
 
 // PledgeRule is one row of the table that decides whether a member pledges.
 type PledgeRule struct {
-	ID     string
-	Name   string
-	Why    string
-	When   func(PledgeView) bool
-	Reason func(PledgeView) fsm.Reason
-	Give   bool
+	ID          string
+	Name        string
+	Why         string
+	When        func(PledgeView) bool
+	Reason      func(PledgeView) fsm.Reason
+	GivesPledge bool
 }
 
 const (
 	// MaxPledge bounds the length of a pledge: leases are shorter.
 	MaxPledge = 10 * time.Minute
-	// leaderHeard is how recently a member must have heard a leader to send the primary there.
-	leaderHeard = time.Second
+	// recentLeaderContact is how recently a member must have heard a leader to send the primary there.
+	recentLeaderContact = time.Second
 )
 
 // PledgeRules are searched in order; the last always holds.
@@ -131,17 +131,17 @@ var PledgeRules = []PledgeRule{
 	{
 		"W10", "not its group", "",
 		func(v PledgeView) bool {
-			return !v.State.IsMember(v.Self, v.Asked.Group) || v.Asked.Holder == v.Self
+			return !v.State.IsMember(v.Self, v.Request.Group) || v.Request.Holder == v.Self
 		},
 		func(v PledgeView) fsm.Reason {
-			return because("pledge_other_group", v.Asked.Group)
+			return because("pledge_other_group", v.Request.Group)
 		}, false,
 	},
 	{
 		"W20", "invalid pledge duration", "",
-		func(v PledgeView) bool { return v.Asked.Length <= 0 || v.Asked.Length > MaxPledge },
+		func(v PledgeView) bool { return v.Request.Length <= 0 || v.Request.Length > MaxPledge },
 		func(v PledgeView) fsm.Reason {
-			return because("pledge_invalid", v.Asked.Length)
+			return because("pledge_invalid", v.Request.Length)
 		}, false,
 	},
 	{
@@ -161,22 +161,24 @@ var PledgeRules = []PledgeRule{
 	{
 		"W50", "a newer epoch", "by its own durable records: it promised to leave this primary, " +
 			"or has followed or been another",
-		func(v PledgeView) bool { return v.Asked.Epoch.Less(v.newestKnownEpoch()) },
+		func(v PledgeView) bool { return v.Request.Epoch.Less(v.newestKnownEpoch()) },
 		func(v PledgeView) fsm.Reason { return because("pledge_newer_epoch", v.newestKnownEpoch()) }, false,
 	},
 	{
 		"W60", "the lease is over", "the majority has ended it",
 		func(v PledgeView) bool {
-			g := v.State.Groups[v.Asked.Group]
-			return g.Epoch == v.Asked.Epoch && (g.Lease.Holder != v.Asked.Holder || g.Lease.Revoked)
+			g := v.State.Groups[v.Request.Group]
+			return g.Epoch == v.Request.Epoch && (g.Lease.Holder != v.Request.Holder || g.Lease.Revoked)
 		},
-		func(v PledgeView) fsm.Reason { return because("pledge_epoch_over", v.Asked.Epoch) }, false,
+		func(v PledgeView) fsm.Reason { return because("pledge_epoch_over", v.Request.Epoch) }, false,
 	},
 	{
 		"W70", "a leader is heard", "there is a majority: the primary is cut off from it, and another may take over",
-		func(v PledgeView) bool { return v.Hears >= 0 && v.Hears < leaderHeard },
+		func(v PledgeView) bool {
+			return v.SinceLeaderContact >= 0 && v.SinceLeaderContact < recentLeaderContact
+		},
 		func(v PledgeView) fsm.Reason {
-			return because("pledge_leader_heard", round(v.Hears))
+			return because("pledge_leader_heard", round(v.SinceLeaderContact))
 		}, false,
 	},
 	{
@@ -187,14 +189,14 @@ var PledgeRules = []PledgeRule{
 	{
 		"W90", "give the pledge", "", always[PledgeView],
 		func(v PledgeView) fsm.Reason {
-			return because("pledge_given", v.Asked.Length)
+			return because("pledge_given", v.Request.Length)
 		}, true,
 	},
 }
 
 // newestKnownEpoch is the newest epoch that the member has been part of.
 func (v PledgeView) newestKnownEpoch() fsm.Epoch {
-	return v.Local.newestEpoch(v.Local.Promise, v.State.Groups[v.Asked.Group].Epoch)
+	return v.Local.newestEpoch(v.Local.Promise, v.State.Groups[v.Request.Group].Epoch)
 }
 
 // MayPledge decides whether a member pledges, and says why.

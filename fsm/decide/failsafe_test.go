@@ -13,8 +13,8 @@ import (
 func trusting(g *fsm.Group) { g.Failsafe, g.Eligible = true, []fsm.NodeID{"a", "b", "c"} }
 
 func TestHold(t *testing.T) {
-	view := func(edit ...func(*HoldView, *fsm.Group)) HoldView {
-		v := HoldView{
+	view := func(edit ...func(*FailsafeView, *fsm.Group)) FailsafeView {
+		v := FailsafeView{
 			Self: "a", Instance: "h-ia", LeaseLeft: 2 * time.Second, Confirmed: true,
 			Sentinel: Sentinel{Connected: true, Postmaster: 7, Primary: true, Epoch: ep(1)},
 		}
@@ -29,33 +29,33 @@ func TestHold(t *testing.T) {
 	for _, tc := range []struct {
 		name string
 		rule string
-		edit func(*HoldView, *fsm.Group)
+		edit func(*FailsafeView, *fsm.Group)
 	}{
-		{"no node answers", "F90", func(*HoldView, *fsm.Group) {}},
-		{"just in time", "F90", func(v *HoldView, _ *fsm.Group) { v.LeaseLeft = 3 * time.Second }},
-		{"off", "F10", func(_ *HoldView, g *fsm.Group) { g.Failsafe = false }},
-		{"under maintenance", "F15", func(_ *HoldView, g *fsm.Group) { g.Maintenance = &fsm.Maintenance{} }},
-		{"another holds the lease", "F20", func(_ *HoldView, g *fsm.Group) { g.Lease.Holder = "b" }},
-		{"another sentinel of ours holds it", "F20", func(_ *HoldView, g *fsm.Group) { g.Lease.Instance = "old" }},
-		{"revoked", "F20", func(_ *HoldView, g *fsm.Group) { g.Lease.Revoked = true }},
-		{"not open yet", "F20", func(_ *HoldView, g *fsm.Group) { g.Sync.Confirmed = fsm.Epoch{} }},
-		{"PostgreSQL is a standby", "F20", func(v *HoldView, _ *fsm.Group) { v.Sentinel.Primary = false }},
-		{"no PostgreSQL", "F20", func(v *HoldView, _ *fsm.Group) { v.Sentinel.Postmaster = 0 }},
-		{"promoted under another epoch", "F20", func(v *HoldView, _ *fsm.Group) { v.Sentinel.Epoch = ep(9) }},
-		{"too late", "F20", func(v *HoldView, _ *fsm.Group) { v.LeaseLeft = 0 }},
-		{"sentinel silent", "F30", func(v *HoldView, _ *fsm.Group) { v.Sentinel.Silent = SentinelSilence }},
-		{"sentinel gone", "F30", func(v *HoldView, _ *fsm.Group) { v.Sentinel.Connected = false }},
-		{"agent started since the last answer", "F40", func(v *HoldView, _ *fsm.Group) { v.Confirmed = false }},
-		{"the list is not in force", "F50", func(_ *HoldView, g *fsm.Group) { g.Eligible = nil }},
-		{"answered a moment ago", "F60", func(v *HoldView, _ *fsm.Group) { v.LeaseLeft = 4 * time.Second }},
+		{"no node answers", "F90", func(*FailsafeView, *fsm.Group) {}},
+		{"just in time", "F90", func(v *FailsafeView, _ *fsm.Group) { v.LeaseLeft = 3 * time.Second }},
+		{"off", "F10", func(_ *FailsafeView, g *fsm.Group) { g.Failsafe = false }},
+		{"under maintenance", "F15", func(_ *FailsafeView, g *fsm.Group) { g.Maintenance = &fsm.Maintenance{} }},
+		{"another holds the lease", "F20", func(_ *FailsafeView, g *fsm.Group) { g.Lease.Holder = "b" }},
+		{"another sentinel of ours holds it", "F20", func(_ *FailsafeView, g *fsm.Group) { g.Lease.Instance = "old" }},
+		{"revoked", "F20", func(_ *FailsafeView, g *fsm.Group) { g.Lease.Revoked = true }},
+		{"not open yet", "F20", func(_ *FailsafeView, g *fsm.Group) { g.Sync.Confirmed = fsm.Epoch{} }},
+		{"PostgreSQL is a standby", "F20", func(v *FailsafeView, _ *fsm.Group) { v.Sentinel.Primary = false }},
+		{"no PostgreSQL", "F20", func(v *FailsafeView, _ *fsm.Group) { v.Sentinel.Postmaster = 0 }},
+		{"promoted under another epoch", "F20", func(v *FailsafeView, _ *fsm.Group) { v.Sentinel.Epoch = ep(9) }},
+		{"too late", "F20", func(v *FailsafeView, _ *fsm.Group) { v.LeaseLeft = 0 }},
+		{"sentinel silent", "F30", func(v *FailsafeView, _ *fsm.Group) { v.Sentinel.Silent = SentinelSilence }},
+		{"sentinel gone", "F30", func(v *FailsafeView, _ *fsm.Group) { v.Sentinel.Connected = false }},
+		{"agent started since the last answer", "F40", func(v *FailsafeView, _ *fsm.Group) { v.Confirmed = false }},
+		{"the list is not in force", "F50", func(_ *FailsafeView, g *fsm.Group) { g.Eligible = nil }},
+		{"answered a moment ago", "F60", func(v *FailsafeView, _ *fsm.Group) { v.LeaseLeft = 4 * time.Second }},
 	} {
-		r := Hold(view(tc.edit))
+		r := ShouldRequestPledges(view(tc.edit))
 		won[r.ID] = true
-		if r.ID != tc.rule || r.Ask != (tc.rule == "F90") {
-			t.Errorf("%s: %s %s, asks %v; want %s", tc.name, r.ID, r.Name, r.Ask, tc.rule)
+		if r.ID != tc.rule || r.RequestsPledges != (tc.rule == "F90") {
+			t.Errorf("%s: %s %s, asks %v; want %s", tc.name, r.ID, r.Name, r.RequestsPledges, tc.rule)
 		}
 	}
-	for _, r := range HoldRules {
+	for _, r := range FailsafeRules {
 		if !won[r.ID] {
 			t.Errorf("no example is won by %s (%s)", r.ID, r.Name)
 		}
@@ -65,9 +65,9 @@ func TestHold(t *testing.T) {
 func TestGiveWord(t *testing.T) {
 	base := func() PledgeView {
 		return PledgeView{
-			Self: "b", State: world(trusting), Hears: -1, Sentinel: Sentinel{Connected: true, Postmaster: 8},
-			Local: Local{Promise: ep(1), Lineage: map[fsm.Timeline]fsm.Epoch{2: ep(1)}},
-			Asked: PledgeRequest{Group: 0, Holder: "a", Epoch: ep(1), Length: 5 * time.Second},
+			Self: "b", State: world(trusting), SinceLeaderContact: -1, Sentinel: Sentinel{Connected: true, Postmaster: 8},
+			Local:   Local{Promise: ep(1), Lineage: map[fsm.Timeline]fsm.Epoch{2: ep(1)}},
+			Request: PledgeRequest{Group: 0, Holder: "a", Epoch: ep(1), Length: 5 * time.Second},
 		}
 	}
 	group := func(v *PledgeView, f func(*fsm.Group)) {
@@ -82,13 +82,13 @@ func TestGiveWord(t *testing.T) {
 	}{
 		{"a standby at rest", "W90", "5s", func(*PledgeView) {}},
 		{"without data", "W90", "", func(v *PledgeView) { v.Local, v.Sentinel.Postmaster = Local{}, 0 }},
-		{"its copy of the state is old", "W90", "", func(v *PledgeView) { v.Asked.Epoch = ep(7) }},
-		{"a leader was heard long ago", "W90", "", func(v *PledgeView) { v.Hears = time.Minute }},
-		{"another group", "W10", "group 3", func(v *PledgeView) { v.Asked.Group = 3 }},
+		{"its copy of the state is old", "W90", "", func(v *PledgeView) { v.Request.Epoch = ep(7) }},
+		{"a leader was heard long ago", "W90", "", func(v *PledgeView) { v.SinceLeaderContact = time.Minute }},
+		{"another group", "W10", "group 3", func(v *PledgeView) { v.Request.Group = 3 }},
 		{"not a member", "W10", "group 0", func(v *PledgeView) { v.Self = "x" }},
-		{"asked by itself", "W10", "", func(v *PledgeView) { v.Asked.Holder = "b" }},
-		{"no length", "W20", "0s", func(v *PledgeView) { v.Asked.Length = 0 }},
-		{"for ever", "W20", "", func(v *PledgeView) { v.Asked.Length = time.Hour }},
+		{"asked by itself", "W10", "", func(v *PledgeView) { v.Request.Holder = "b" }},
+		{"no length", "W20", "0s", func(v *PledgeView) { v.Request.Length = 0 }},
+		{"for ever", "W20", "", func(v *PledgeView) { v.Request.Length = time.Hour }},
 		{"promoting", "W30", "being promoted", func(v *PledgeView) { v.Promoting = true }},
 		{"primary", "W40", "writable", func(v *PledgeView) { v.Sentinel.Primary, v.Sentinel.Epoch = true, ep(1) }},
 		{"a promotion ordered", "W40", "1.2", func(v *PledgeView) { v.Sentinel.Epoch = ep(2) }},
@@ -98,8 +98,8 @@ func TestGiveWord(t *testing.T) {
 		{"the state has a newer epoch", "W50", "1.2", func(v *PledgeView) { group(v, func(g *fsm.Group) { g.Epoch = ep(2) }) }},
 		{"expired", "W60", "over", func(v *PledgeView) { group(v, free) }},
 		{"revoked", "W60", "over", func(v *PledgeView) { group(v, func(g *fsm.Group) { g.Lease.Revoked = true }) }},
-		{"a leader is heard", "W70", "300ms", func(v *PledgeView) { v.Hears = 300 * time.Millisecond }},
-		{"it leads", "W70", "", func(v *PledgeView) { v.Hears = 0 }},
+		{"a leader is heard", "W70", "300ms", func(v *PledgeView) { v.SinceLeaderContact = 300 * time.Millisecond }},
+		{"it leads", "W70", "", func(v *PledgeView) { v.SinceLeaderContact = 0 }},
 		{"its sentinel is silent", "W80", "sentinel", func(v *PledgeView) { v.Sentinel.Connected = false }},
 	} {
 		v := base()
@@ -107,8 +107,8 @@ func TestGiveWord(t *testing.T) {
 		r, why := MayPledge(v)
 		text := wording.Describe(why)
 		won[r.ID] = true
-		if r.ID != tc.rule || r.Give != (tc.rule == "W90") || !strings.Contains(text, tc.text) || text == "" {
-			t.Errorf("%s: %s, gives %v: %q; want %s", tc.name, r.ID, r.Give, text, tc.rule)
+		if r.ID != tc.rule || r.GivesPledge != (tc.rule == "W90") || !strings.Contains(text, tc.text) || text == "" {
+			t.Errorf("%s: %s, gives %v: %q; want %s", tc.name, r.ID, r.GivesPledge, text, tc.rule)
 		}
 	}
 	for _, r := range PledgeRules {

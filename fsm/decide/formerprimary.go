@@ -12,7 +12,7 @@ func ReplacedPrimaries(s *fsm.State, self fsm.NodeID) (out []fsm.Node) {
 		if n.Report.Role != fsm.RolePrimary || n.Group == s.Nodes[self].Group {
 			continue
 		}
-		if g := s.Groups[n.Group]; g.Held() && g.Lease.Holder != n.ID && !g.Op.BlocksClients() {
+		if g := s.Groups[n.Group]; g.HasHolder() && g.Lease.Holder != n.ID && !g.Op.BlocksClients() {
 			out = append(out, n)
 		}
 	}

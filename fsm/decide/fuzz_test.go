@@ -42,10 +42,10 @@ func meet(a, b []fsm.NodeID) bool {
 // that any pair in force could acknowledge is on some member of every sufficient set, and no set is refused that would do.
 func TestSufficientSetsMeetEveryAcknowledgement(t *testing.T) {
 	const holder = "h"
-	check := func(n int, pairs []fsm.Pair) {
-		g := fsm.Group{LastHolder: holder, Sync: fsm.Sync{Pairs: pairs}}
+	check := func(n int, pairs []fsm.SyncSet) {
+		g := fsm.Group{LastHolder: holder, Sync: fsm.SyncState{Sets: pairs}}
 		for _, r := range subsets(n) {
-			got, why := Sufficient(new(fsm.State), g, nil, r, false)
+			got, why := CheckElectionQuorum(new(fsm.State), g, nil, r, false)
 			want := true
 			for _, p := range pairs {
 				for _, acked := range subsets(n) {
@@ -63,20 +63,20 @@ func TestSufficientSetsMeetEveryAcknowledgement(t *testing.T) {
 			if got != want || got == (!why.IsZero()) {
 				t.Fatalf("pairs %v, recruited %v: sufficient %v (%q), want %v", pairs, r, got, why, want)
 			}
-			if ok, _ := Sufficient(new(fsm.State), g, nil, append(r, holder), false); !ok {
+			if ok, _ := CheckElectionQuorum(new(fsm.State), g, nil, append(r, holder), false); !ok {
 				t.Fatalf("pairs %v: the last holder does not suffice", pairs)
 			}
 		}
 	}
-	var small []fsm.Pair
+	var small []fsm.SyncSet
 	for n := range 7 {
 		for _, s := range subsets(n) {
 			for k := range len(s) + 1 {
 				if k == 0 && len(s) > 0 {
 					continue
 				}
-				p := fsm.NewPair(k, s...)
-				check(n, []fsm.Pair{p})
+				p := fsm.NewSyncSet(k, s...)
+				check(n, []fsm.SyncSet{p})
 				if n == 4 {
 					small = append(small, p)
 				}
@@ -85,17 +85,17 @@ func TestSufficientSetsMeetEveryAcknowledgement(t *testing.T) {
 	}
 	for _, a := range small {
 		for _, b := range small {
-			check(4, []fsm.Pair{a, b})
+			check(4, []fsm.SyncSet{a, b})
 		}
 	}
-	if ok, _ := Sufficient(new(fsm.State), fsm.Group{}, nil, nil, false); ok {
+	if ok, _ := CheckElectionQuorum(new(fsm.State), fsm.Group{}, nil, nil, false); ok {
 		t.Error("a group without any pair has a sufficient set")
 	}
-	unknown := fsm.Group{LastHolder: holder, Sync: fsm.Sync{Unknown: true, Pairs: []fsm.Pair{{}}}}
-	if ok, _ := Sufficient(new(fsm.State), unknown, []fsm.NodeID{"a", holder}, []fsm.NodeID{holder}, false); ok {
+	unknown := fsm.Group{LastHolder: holder, Sync: fsm.SyncState{Unknown: true, Sets: []fsm.SyncSet{{}}}}
+	if ok, _ := CheckElectionQuorum(new(fsm.State), unknown, []fsm.NodeID{"a", holder}, []fsm.NodeID{holder}, false); ok {
 		t.Error("with an unknown set the last holder alone suffices")
 	}
-	if ok, _ := Sufficient(new(fsm.State), unknown, []fsm.NodeID{"a", holder}, []fsm.NodeID{holder, "a"}, false); !ok {
+	if ok, _ := CheckElectionQuorum(new(fsm.State), unknown, []fsm.NodeID{"a", holder}, []fsm.NodeID{holder, "a"}, false); !ok {
 		t.Error("with an unknown set all members do not suffice")
 	}
 }
@@ -103,17 +103,17 @@ func TestSufficientSetsMeetEveryAcknowledgement(t *testing.T) {
 // TestTheLastWriterHasEverything: b got the lease after a and never promoted.
 func TestTheLastWriterHasEverything(t *testing.T) {
 	g := fsm.Group{
-		LastHolder: "b", Sync: fsm.Sync{Pairs: []fsm.Pair{fsm.NewPair(1, "b", "c"), fsm.NewPair(1, "c")}},
+		LastHolder: "b", Sync: fsm.SyncState{Sets: []fsm.SyncSet{fsm.NewSyncSet(1, "b", "c"), fsm.NewSyncSet(1, "c")}},
 		Grants: []fsm.Grant{{Epoch: ep(1), Holder: "a", Timeline: 2}, {Epoch: ep(2), Holder: "b"}},
 	}
-	if ok, _ := Sufficient(new(fsm.State), g, nil, []fsm.NodeID{"a"}, false); !ok {
+	if ok, _ := CheckElectionQuorum(new(fsm.State), g, nil, []fsm.NodeID{"a"}, false); !ok {
 		t.Error("the last writer does not suffice")
 	}
 	alone, newer := g, g
-	alone.Sync.Pairs = append(slices.Clone(g.Sync.Pairs), fsm.Pair{})
+	alone.Sync.Sets = append(slices.Clone(g.Sync.Sets), fsm.SyncSet{})
 	newer.Grants = []fsm.Grant{g.Grants[0], {Epoch: ep(2), Holder: "b", Timeline: 3}}
 	for name, g := range map[string]fsm.Group{"commits of b might have waited for nobody": alone, "b did promote": newer} {
-		if ok, _ := Sufficient(new(fsm.State), g, nil, []fsm.NodeID{"a"}, false); ok {
+		if ok, _ := CheckElectionQuorum(new(fsm.State), g, nil, []fsm.NodeID{"a"}, false); ok {
 			t.Errorf("%s, and a suffices", name)
 		}
 	}
@@ -207,7 +207,7 @@ func TestNodeIsSafe(t *testing.T) {
 				if a.Conf.Upstream != "" && (f.Primary || a.Conf.Epoch.Less(v.Local.Promise) || a.Conf.Upstream == self) {
 					t.Fatalf("%s follows against its promise or while primary: %+v", p.Rule, v)
 				}
-				if a.Conf.Phase == Open && f.Primary && !s.Groups[0].Opened() {
+				if a.Conf.Phase == Open && f.Primary && !s.Groups[0].IsOpen() {
 					t.Fatalf("%s opens too early", p.Rule)
 				}
 				if a.Conf.FetchFromArchive && a.Conf.Upstream == "" {
@@ -243,14 +243,14 @@ func drawElection(t *rapid.T) GroupView {
 	s := world(free)
 	g := s.Groups[0]
 	g.LastHolder = rapid.SampledFrom(s.NodeIDs()).Draw(t, "last")
-	g.Sync.Pairs = nil
+	g.Sync.Sets = nil
 	for range rapid.IntRange(1, 3).Draw(t, "pairs") {
 		m := rapid.SampledFrom(subsets(3)).Draw(t, "S")
-		p := fsm.Pair{}
+		p := fsm.SyncSet{}
 		if len(m) > 0 {
-			p = fsm.NewPair(rapid.IntRange(1, len(m)).Draw(t, "k"), m...)
+			p = fsm.NewSyncSet(rapid.IntRange(1, len(m)).Draw(t, "k"), m...)
 		}
-		g.Sync.Pairs = append(g.Sync.Pairs, p)
+		g.Sync.Sets = append(g.Sync.Sets, p)
 	}
 	v := GroupView{State: s, Group: g, SinceKeepalive: map[fsm.NodeID]time.Duration{}, RecruitingFor: time.Minute, QuorumFor: time.Minute, Refusals: map[fsm.NodeID]string{}}
 	for _, id := range s.NodeIDs() {
@@ -322,10 +322,10 @@ func TestGrantIsSafe(t *testing.T) {
 		if grant.To.IsOlderCopy {
 			t.Fatalf("%s wins with an older copy of its data", grant.To.Node)
 		}
-		if ok, why := Sufficient(new(fsm.State), g, all, proven, hasShutdownRecord(g, grant.To)); !ok {
-			t.Fatalf("%s wins at %v, but what it has proves nothing: %s; recruits %+v, pairs %v, last %s", grant.To.Node, grant.To.LSN, why, v.Recruits, g.Sync.Pairs, g.LastHolder)
+		if ok, why := CheckElectionQuorum(new(fsm.State), g, all, proven, hasShutdownRecord(g, grant.To)); !ok {
+			t.Fatalf("%s wins at %v, but what it has proves nothing: %s; recruits %+v, pairs %v, last %s", grant.To.Node, grant.To.LSN, why, v.Recruits, g.Sync.Sets, g.LastHolder)
 		}
-		for _, id := range grant.Pair.S {
+		for _, id := range grant.SyncSet.S {
 			if id == grant.To.Node || !meet([]fsm.NodeID{id}, behind) {
 				t.Fatalf("%s cannot follow %s at once", id, grant.To.Node)
 			}

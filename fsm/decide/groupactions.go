@@ -21,9 +21,9 @@ type (
 	RecruitAll struct{ Reason fsm.Reason }
 	// GrantLease gives the lease away.
 	GrantLease struct {
-		To     Recruit
-		Pair   fsm.Pair
-		Reason fsm.Reason
+		To      Recruit
+		SyncSet fsm.SyncSet
+		Reason  fsm.Reason
 	}
 	// DropOperation aborts an operation.
 	DropOperation struct {

@@ -44,7 +44,7 @@ type GroupFacts struct {
 	GroupView
 	Members        []fsm.Node
 	QuorumRecruits []Recruit // QuorumRecruits are the recruits whose WAL is evidence of acknowledged commits.
-	Suffices       bool
+	HasQuorum      bool
 	Shortfall      fsm.Reason
 	Ranked         []Recruit
 	Pending        []fsm.NodeID // Pending lists the live members that have neither answered nor refused.
@@ -57,16 +57,16 @@ func groupFacts(v GroupView) GroupFacts {
 			f.QuorumRecruits = append(f.QuorumRecruits, r)
 		}
 	}
-	f.Suffices, f.Shortfall = f.witnessesHaveAllCommits()
-	if v.Group.Mode == fsm.Off && !f.Suffices && !v.Group.Sync.Unknown && v.Group.Sync.Target().K == 0 {
-		f.Suffices, f.Shortfall = f.asyncSufficient()
+	f.HasQuorum, f.Shortfall = f.recruitsHaveAllCommits()
+	if v.Group.Mode == fsm.Off && !f.HasQuorum && !v.Group.Sync.Unknown && v.Group.Sync.Target().K == 0 {
+		f.HasQuorum, f.Shortfall = f.checkAsyncElection()
 	}
 	op := v.Group.Op
 	isTrusted := op != nil && op.Trust && f.isRecruited(op.To) && !f.namedPrimaryHasLostWAL()
 	if isTrusted || f.acceptsLoss() && v.RecruitingFor >= AliveWithin {
-		f.Suffices, f.Shortfall = true, fsm.Reason{}
+		f.HasQuorum, f.Shortfall = true, fsm.Reason{}
 	}
-	f.Ranked = Candidates(v.State, v.Group, v.Recruits)
+	f.Ranked = RankCandidates(v.State, v.Group, v.Recruits)
 	for _, n := range f.Members {
 		if f.isAlive(n.ID) && !f.isRecruited(n.ID) && v.Refusals[n.ID] == "" {
 			f.Pending = append(f.Pending, n.ID)
@@ -82,15 +82,15 @@ func nodesOf(rs []Recruit) (ids []fsm.NodeID) {
 	return ids
 }
 
-// asyncSufficient lets an asynchronous group elect a standby that is at most maximum_lag behind the last reported
+// checkAsyncElection lets an asynchronous group elect a standby that is at most maximum_lag behind the last reported
 // position. The former primary first gets time to come back.
-func (f GroupFacts) asyncSufficient() (bool, fsm.Reason) {
+func (f GroupFacts) checkAsyncElection() (bool, fsm.Reason) {
 	settings := f.State.Cluster.Settings
 	if f.isAlive(f.Group.LastHolder) && f.RecruitingFor < settings.RestartWait {
 		return false, fsm.ReasonAwaitingAsyncPrimary.With(f.lastHolderName(),
 			(settings.RestartWait - f.RecruitingFor).Round(time.Second))
 	}
-	ranked := Candidates(f.State, f.Group, f.Recruits)
+	ranked := RankCandidates(f.State, f.Group, f.Recruits)
 	if len(ranked) == 0 {
 		return false, fsm.ReasonNoCandidate.With()
 	}
@@ -102,7 +102,7 @@ func (f GroupFacts) asyncSufficient() (bool, fsm.Reason) {
 }
 
 // HasQuorum reports whether the recruits of a view suffice for an election.
-func HasQuorum(v GroupView) bool { return groupFacts(v).Suffices }
+func HasQuorum(v GroupView) bool { return groupFacts(v).HasQuorum }
 
 func (f GroupFacts) holderName() string { return f.State.Name(f.Group.Lease.Holder) }
 

@@ -19,8 +19,8 @@ type HealthSigns struct {
 	Disks          []fsm.Disk      // Disks are the file systems of the data directory and the WAL.
 }
 
-// StillWrites reports whether a server with this fault still takes writes, so that a switchover can replace it.
-func StillWrites(fault fsm.ConditionCode) bool { return fault == fsm.FaultDiskFull }
+// StillAcceptsWrites reports whether a server with this fault still takes writes, so that a switchover can replace it.
+func StillAcceptsWrites(fault fsm.ConditionCode) bool { return fault == fsm.FaultDiskFull }
 
 const (
 	// DiskLow is the free space below which a disk counts as full. It is two WAL segments, because PostgreSQL panics

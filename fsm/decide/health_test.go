@@ -174,7 +174,7 @@ func (w *ward) at(c fsm.Command) {
 		w.t.Fatal(err)
 	}
 	next, res := fsm.Apply(w.s, w.s.Index+1, b)
-	if err := fsm.Invariant(w.s, next); err != nil || !res.OK {
+	if err := fsm.CheckInvariants(w.s, next); err != nil || !res.OK {
 		w.t.Fatalf("%v, %s after %s", err, res.Reason, b)
 	}
 	w.s = next
@@ -212,9 +212,9 @@ func (w *ward) settle() {
 			}
 			break
 		}
-		if p := fsm.NewPair(min(1, len(next)), next...); !p.Equal(target) {
-			w.at(fsm.SyncPropose{Epoch: w.group().Epoch, Pair: p})
-			w.at(fsm.SyncConfirm{Epoch: w.group().Epoch, Pair: p})
+		if p := fsm.NewSyncSet(min(1, len(next)), next...); !p.Equal(target) {
+			w.at(fsm.SyncPropose{Epoch: w.group().Epoch, SyncSet: p})
+			w.at(fsm.SyncConfirm{Epoch: w.group().Epoch, SyncSet: p})
 		}
 	}
 }
@@ -263,8 +263,8 @@ func (w *ward) elect(t *rapid.T, cool time.Duration, sick map[fsm.NodeID]fsm.Con
 }
 
 func (w *ward) grantTo(to fsm.NodeID) {
-	w.grant(to, fsm.Pair{})
-	w.at(fsm.SyncConfirm{Epoch: w.group().Epoch, Pair: w.group().Sync.Target()})
+	w.grant(to, fsm.SyncSet{})
+	w.at(fsm.SyncConfirm{Epoch: w.group().Epoch, SyncSet: w.group().Sync.Target()})
 }
 
 func takesNoWrites(id fsm.NodeID) func(*GroupView) {

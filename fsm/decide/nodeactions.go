@@ -75,9 +75,9 @@ type (
 	RecordTimeline struct{ Epoch fsm.Epoch }
 	// ConfirmSync passes the barrier for Pair and makes the first synchronous commit.
 	ConfirmSync struct {
-		Epoch fsm.Epoch
-		Pair  fsm.Pair
-		Conf  Conf
+		Epoch   fsm.Epoch
+		SyncSet fsm.SyncSet
+		Conf    Conf
 		// Arm means that commits have not waited for standbys so far, so the agent first verifies that they do.
 		Arm bool
 	}
@@ -108,9 +108,9 @@ type (
 	ReplaceSentinel struct{}
 	// ProposeSync asks for another synchronous pair.
 	ProposeSync struct {
-		Epoch  fsm.Epoch
-		Pair   fsm.Pair
-		Reason fsm.Reason
+		Epoch   fsm.Epoch
+		SyncSet fsm.SyncSet
+		Reason  fsm.Reason
 	}
 )
 

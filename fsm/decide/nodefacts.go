@@ -53,13 +53,13 @@ func nodeFacts(v View) Facts {
 	f.Epoch = l.Epoch
 	f.LastGrant, f.HasGrant = f.Group.LastGrant()
 	f.StateIsStale = f.Group.Epoch.Less(f.newestKnownEpoch())
-	f.CanFollow = f.Member && !f.StateIsStale && f.Group.Held() && !f.NamedAsHolder &&
+	f.CanFollow = f.Member && !f.StateIsStale && f.Group.HasHolder() && !f.NamedAsHolder &&
 		f.Group.IsPromotedIn(l.Epoch) && !l.Epoch.Less(v.Local.Promise)
 	// The primary of a strict group may need this node in order to open. It has every acknowledged commit even before
 	// it opens.
-	f.Clonable = f.CanFollow && (f.Group.Opened() || f.Group.IsStrict())
+	f.Clonable = f.CanFollow && (f.Group.IsOpen() || f.Group.IsStrict())
 	if f.CanFollow {
-		f.Relation, f.Fork = Relate(f.Group, f.PG.Timeline, f.PG.LSN, v.Local.LineageOf(f.PG.Timeline))
+		f.Relation, f.Fork = CompareHistory(f.Group, f.PG.Timeline, f.PG.LSN, v.Local.LineageOf(f.PG.Timeline))
 	}
 	return f
 }
@@ -98,7 +98,7 @@ func (f Facts) rejoinWithoutLogin() (a Action, how fsm.Reason) {
 		}
 	}
 	made, known := f.Group.GrantOf(on)
-	relation, fork := Relate(f.Group, on, math.MaxUint64, newest)
+	relation, fork := CompareHistory(f.Group, on, math.MaxUint64, newest)
 	switch {
 	case f.hasOnlyPrimaryWAL() || relation != Foreign && made.Holder != f.Self:
 		return Configure{f.wantStandbyConf()}, because("by_following")
@@ -112,10 +112,10 @@ func (f Facts) rejoinWithoutLogin() (a Action, how fsm.Reason) {
 // to follow before it accepts connections.
 func (f Facts) canFollowWhileStarting() bool {
 	end := f.Shutdown
-	if !f.CanFollow || end.LSN == 0 || f.Group.ArchiveOnly(f.Node) {
+	if !f.CanFollow || end.LSN == 0 || f.Group.IsArchiveOnly(f.Node) {
 		return false
 	}
-	relation, _ := Relate(f.Group, end.Timeline, end.LSN+1, f.Local.LineageOf(end.Timeline))
+	relation, _ := CompareHistory(f.Group, end.Timeline, end.LSN+1, f.Local.LineageOf(end.Timeline))
 	return relation == Follows
 }
 
@@ -130,9 +130,9 @@ const (
 	Foreign Relation = "foreign"
 )
 
-// Relate compares a position with the history of the group's newest grant. lineage is the epoch that made the node's
+// CompareHistory compares a position with the history of the group's newest grant. lineage is the epoch that made the node's
 // timeline, by the node's own record. The returned LSN is where the primary's history left that timeline.
-func Relate(g fsm.Group, tl fsm.Timeline, lsn fsm.LSN, lineage fsm.Epoch) (Relation, fsm.LSN) {
+func CompareHistory(g fsm.Group, tl fsm.Timeline, lsn fsm.LSN, lineage fsm.Epoch) (Relation, fsm.LSN) {
 	for _, gr := range g.Grants {
 		if gr.ContinuesTimeline && gr.Timeline == tl && gr.From == lineage && lsn <= gr.ElectedLSN {
 			lineage = gr.Epoch
@@ -152,15 +152,15 @@ func Relate(g fsm.Group, tl fsm.Timeline, lsn fsm.LSN, lineage fsm.Epoch) (Relat
 		return Follows, theirs[i-1].Fork
 	case i > 0:
 		return Diverged, theirs[i-1].Fork
-	case rewindable(g.Ancestry(made), theirs):
+	case isRewindable(g.Ancestry(made), theirs):
 		return Diverged, 0
 	}
 	return Foreign, 0
 }
 
-// rewindable reports whether two histories have a common ancestor and use no timeline number for different timelines.
+// isRewindable reports whether two histories have a common ancestor and use no timeline number for different timelines.
 // PostgreSQL and pg_rewind would take two such timelines for one.
-func rewindable(ours, theirs []fsm.Grant) bool {
+func isRewindable(ours, theirs []fsm.Grant) bool {
 	for _, o := range ours {
 		if slices.Contains(theirs, o) {
 			return true
@@ -174,11 +174,11 @@ func rewindable(ours, theirs []fsm.Grant) bool {
 
 // hasUnlistedMember reports whether a member is missing from the list of eligible members that failsafe requires.
 func (f Facts) hasUnlistedMember() bool {
-	if !f.Group.Opened() || !f.Group.Failsafe && f.Group.Eligible == nil {
+	if !f.Group.IsOpen() || !f.Group.Failsafe && f.Group.Eligible == nil {
 		return false
 	}
 	return f.Group.Eligible == nil ||
-		slices.ContainsFunc(f.memberIDs(), func(id fsm.NodeID) bool { return !f.Group.MayHold(id) })
+		slices.ContainsFunc(f.memberIDs(), func(id fsm.NodeID) bool { return !f.Group.MayHoldLease(id) })
 }
 
 // needsClone reports whether there is no data here to start.
@@ -223,7 +223,7 @@ func (f Facts) wantPrimaryConf() Conf {
 		Epoch: f.Epoch,
 	})
 	switch {
-	case f.Group.Opened():
+	case f.Group.IsOpen():
 		c.Phase = Open
 	case f.Group.IsPromotedIn(f.Epoch):
 		c.Phase = Members
@@ -238,7 +238,7 @@ func (f Facts) wantStandbyConf() Conf {
 		Phase: f.Conf.Phase, Epoch: f.Epoch, Upstream: f.Group.Lease.Holder,
 		FetchFromArchive: f.needsArchiveWAL(),
 	})
-	if f.Group.ArchiveOnly(f.Node) {
+	if f.Group.IsArchiveOnly(f.Node) {
 		c.NoStream, c.FetchFromArchive, c.Histories = true, true, f.skipsTimeline()
 	} else {
 		c.Via = f.activeRelay()
@@ -354,7 +354,7 @@ func (f Facts) replayMissedElectedLSN() bool {
 		(f.PG.LSN < f.LastGrant.ElectedLSN || f.Local.LineageOf(f.PG.Timeline) != f.LastGrant.From)
 }
 
-func (f Facts) sentinelSilent() bool { return f.Sentinel.Silent >= SentinelSilence }
+func (f Facts) isSentinelSilent() bool { return f.Sentinel.Silent >= SentinelSilence }
 
 // couldBePrimary allows for a silent sentinel, whose last known role may be out of date.
 func (f Facts) couldBePrimary() bool { return f.Primary || f.NamedAsHolder }
@@ -365,7 +365,7 @@ func (f Facts) followsEndedEpoch() bool {
 	if !f.Member || f.StateIsStale || f.NamedAsHolder || f.Conf.Upstream == "" || f.Conf.Epoch == f.Epoch {
 		return false
 	}
-	return f.Group.Held() || !f.Group.Op.BlocksClients() || f.Group.Op.To != f.Self
+	return f.Group.HasHolder() || !f.Group.Op.BlocksClients() || f.Group.Op.To != f.Self
 }
 
 func (f Facts) explainLease() fsm.Reason {

@@ -36,7 +36,7 @@ func TestWantedRevision(t *testing.T) {
 
 // TestDetached: a standby that leaves its primary changes nothing else. Every other change has Citus' sessions connect anew.
 func TestDetached(t *testing.T) {
-	c := Conf{Phase: Open, Sync: fsm.NewPair(1, "b"), Order: []fsm.NodeID{"b"}, Epoch: fsm.Epoch{N: 3}, Upstream: "b", Access: "x", ReconnectGeneration: 7, DatabaseCount: 2, Logical: true, Security: "on", Revision: 9}
+	c := Conf{Phase: Open, Sync: fsm.NewSyncSet(1, "b"), Order: []fsm.NodeID{"b"}, Epoch: fsm.Epoch{N: 3}, Upstream: "b", Access: "x", ReconnectGeneration: 7, DatabaseCount: 2, Logical: true, Security: "on", Revision: 9}
 	want := Conf{Phase: Open, Access: "x", ReconnectGeneration: 7, DatabaseCount: 2, Logical: true, Security: "on", Revision: 9}
 	if got := c.Detached(); !got.Equal(want) {
 		t.Errorf("%+v", got)
@@ -69,7 +69,7 @@ func TestStandbyFollowsPrimaryThatWasAdoptedAgain(t *testing.T) {
 		"another timeline 2":        {[]fsm.Grant{promoted, adopted(2, true)}, 200, ep(0), Foreign},
 		"a server of unknown past":  {[]fsm.Grant{promoted, adopted(2, false)}, 200, ep(1), Foreign},
 	} {
-		if got, _ := Relate(fsm.Group{Grants: tc.grants}, 2, tc.lsn, tc.lineage); got != tc.want {
+		if got, _ := CompareHistory(fsm.Group{Grants: tc.grants}, 2, tc.lsn, tc.lineage); got != tc.want {
 			t.Errorf("%s: %s, want %s", name, got, tc.want)
 		}
 	}
@@ -82,7 +82,7 @@ func TestReconnectGeneration(t *testing.T) {
 	}
 	links := func(confirmed uint64, op *fsm.Operation) uint64 {
 		s := world(func(g *fsm.Group) { g.Sync.Confirmed, g.Op = ep(confirmed), op })
-		s.Groups[1] = fsm.Group{Sync: fsm.Sync{Confirmed: ep(12)}}
+		s.Groups[1] = fsm.Group{Sync: fsm.SyncState{Confirmed: ep(12)}}
 		return ReconnectGeneration(s)
 	}
 	type moment struct {
@@ -202,7 +202,7 @@ func TestRelate(t *testing.T) {
 		{"no grant", fsm.Group{}, 1, 1, fsm.Epoch{}, Foreign, 0},
 		{"adopted", adopted, 9, 5, ep(1), Follows, 5},
 	} {
-		rel, fork := Relate(tc.g, tc.tl, tc.lsn, tc.e)
+		rel, fork := CompareHistory(tc.g, tc.tl, tc.lsn, tc.e)
 		if rel != tc.rel || fork != tc.fork {
 			t.Errorf("%s: %s %v, want %s %v", tc.name, rel, fork, tc.rel, tc.fork)
 		}

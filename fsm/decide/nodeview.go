@@ -165,7 +165,7 @@ const (
 // Conf is the part of PostgreSQL's configuration that changes with roles.
 type Conf struct {
 	Phase Phase
-	Sync  fsm.Pair
+	Sync  fsm.SyncSet
 	// Order ranks Sync.S, of which the first K connected standbys confirm commits. If it is nil, any K do.
 	Order               []fsm.NodeID
 	Epoch               fsm.Epoch  // Epoch is the epoch of the standby names in Sync, or of the upstream.
@@ -198,7 +198,7 @@ func (c Conf) Equal(o Conf) bool {
 // Detached returns the configuration of a standby that stops following. The other fields stay, because any other change
 // makes Citus sessions reconnect.
 func (c Conf) Detached() Conf {
-	c.Upstream, c.Epoch, c.Sync, c.Order, c.FetchFromArchive = "", fsm.Epoch{}, fsm.Pair{}, nil, false
+	c.Upstream, c.Epoch, c.Sync, c.Order, c.FetchFromArchive = "", fsm.Epoch{}, fsm.SyncSet{}, nil, false
 	c.Via, c.NoStream, c.Histories = "", false, false
 	return c
 }

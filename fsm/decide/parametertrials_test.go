@@ -20,12 +20,12 @@ func TestEndExpiredTrials(t *testing.T) {
 		t.Errorf("at its end: %+v", got)
 	}
 	e := fsm.Epoch{N: 1}
-	s.Groups[0] = fsm.Group{Lease: fsm.Lease{Holder: "b", Epoch: e}, Epoch: e, Sync: fsm.Sync{Confirmed: e}}
+	s.Groups[0] = fsm.Group{Lease: fsm.Lease{Holder: "b", Epoch: e}, Epoch: e, Sync: fsm.SyncState{Confirmed: e}}
 	if got := EndExpiredTrials(s, end.Add(-time.Hour)); len(got) != 1 {
 		t.Errorf("a primary: %+v", got)
 	}
 	f := GroupFacts{GroupView: GroupView{State: s}, Ranked: []Recruit{{Node: "b", LSN: 2}, {Node: "a", LSN: 1}}}
-	if got := f.preferred(); got[0].Node != "a" {
+	if got := f.candidatesByClass(); got[0].Node != "a" {
 		t.Errorf("the election prefers %+v", got)
 	}
 	s.Nodes["b"] = fsm.Node{ID: "b", Name: "b", Report: fsm.Report{Receive: 2}}

@@ -9,7 +9,7 @@ import (
 // intersectsEveryQuorum reports whether every set that can acknowledge a commit under p has a member in r, which means
 // that r has at least |S| - K + 1 members of S. Only the holder satisfies a pair that needs no standby. A pair that
 // needs more standbys than it has acknowledges nothing.
-func intersectsEveryQuorum(p fsm.Pair, r []fsm.NodeID) bool {
+func intersectsEveryQuorum(p fsm.SyncSet, r []fsm.NodeID) bool {
 	if p.K == 0 {
 		return false
 	}
@@ -22,11 +22,11 @@ func intersectsEveryQuorum(p fsm.Pair, r []fsm.NodeID) bool {
 	return have >= len(p.S)-p.K+1
 }
 
-// Sufficient reports whether the recruited nodes r together certainly have every acknowledged commit, and otherwise
+// CheckElectionQuorum reports whether the recruited nodes r together certainly have every acknowledged commit, and otherwise
 // says who is missing. They do if they include the last holder or the last writer with intact data, or if they
 // intersect the quorums of every pair in force. atEnd means that r has the shutdown checkpoint of a holder, which
 // satisfies the pairs that were in force at that shutdown. s only supplies the names of the nodes.
-func Sufficient(s *fsm.State, g fsm.Group, members, r []fsm.NodeID, atEnd bool) (bool, fsm.Reason) {
+func CheckElectionQuorum(s *fsm.State, g fsm.Group, members, r []fsm.NodeID, atEnd bool) (bool, fsm.Reason) {
 	if g.Sync.Unknown {
 		for _, m := range members {
 			if !slices.Contains(r, m) {
@@ -41,7 +41,7 @@ func Sufficient(s *fsm.State, g fsm.Group, members, r []fsm.NodeID, atEnd bool) 
 	if e := g.Shutdown; !atEnd && e != nil && !e.VisibleSince.IsZero() {
 		return false, fsm.ReasonVisibleWALMissing.With(e.Epoch)
 	}
-	pairs, since := pairsInForce(g)
+	pairs, since := activeSyncSets(g)
 	if atEnd {
 		pairs = since
 	}
@@ -56,22 +56,22 @@ func Sufficient(s *fsm.State, g fsm.Group, members, r []fsm.NodeID, atEnd bool) 
 // lastWriter returns the node of the last recorded promotion. Later holders had no standby, so they acknowledged no
 // commit if they required one. If a pair in force requires none, lastWriter returns no node.
 func lastWriter(g fsm.Group) fsm.NodeID {
-	if slices.ContainsFunc(g.Sync.Pairs, func(p fsm.Pair) bool { return p.K == 0 }) {
+	if slices.ContainsFunc(g.Sync.Sets, func(p fsm.SyncSet) bool { return p.K == 0 }) {
 		return ""
 	}
 	return g.LastPromotion().Holder
 }
 
-// pairsInForce returns the pairs that an election has to satisfy, and those of them that followed a holder's clean
+// activeSyncSets returns the pairs that an election has to satisfy, and those of them that followed a holder's clean
 // shutdown.
-func pairsInForce(g fsm.Group) (all, since []fsm.Pair) {
+func activeSyncSets(g fsm.Group) (all, since []fsm.SyncSet) {
 	switch {
 	case g.Shutdown == nil:
-		return g.Sync.Pairs, g.Sync.Pairs
+		return g.Sync.Sets, g.Sync.Sets
 	case g.Shutdown.Epoch == g.Epoch: // No lease was granted since.
-		return g.Shutdown.Pairs, nil
+		return g.Shutdown.SyncSets, nil
 	}
-	return slices.Concat(g.Shutdown.Pairs, g.Sync.Pairs), g.Sync.Pairs
+	return slices.Concat(g.Shutdown.SyncSets, g.Sync.Sets), g.Sync.Sets
 }
 
 // hasShutdownRecord reports whether a recruit has everything that the holder which stopped cleanly had.
@@ -79,7 +79,7 @@ func hasShutdownRecord(g fsm.Group, r Recruit) bool {
 	return g.Shutdown.IsContainedIn(r.Timeline, r.Lineage, r.LSN)
 }
 
-func explainMissingStandbys(s *fsm.State, p fsm.Pair, r []fsm.NodeID) fsm.Reason {
+func explainMissingStandbys(s *fsm.State, p fsm.SyncSet, r []fsm.NodeID) fsm.Reason {
 	if p.K == 0 {
 		return fsm.ReasonNoSyncStandby.With()
 	}

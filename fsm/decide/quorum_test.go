@@ -24,8 +24,8 @@ type lab struct {
 	lag     map[fsm.NodeID]int64
 	acked   []int
 	next    int
-	conf    Conf       // as PostgreSQL is set
-	acting  []fsm.Pair // some backend or walsender may still go by each of these
+	conf    Conf          // as PostgreSQL is set
+	acting  []fsm.SyncSet // some backend or walsender may still go by each of these
 }
 
 func newLab(t *rapid.T) *lab {
@@ -33,16 +33,16 @@ func newLab(t *rapid.T) *lab {
 		t: t, s: fsm.NewState(), logs: map[fsm.NodeID][]int{}, lineage: map[fsm.NodeID]fsm.Epoch{}, streams: map[fsm.NodeID]bool{},
 		missing: map[fsm.NodeID]time.Duration{}, lag: map[fsm.NodeID]int64{},
 	}
-	l.s.Cluster = fsm.Cluster{ID: "x", Incarnation: 1, Gate: fsm.Protocol, Settings: fsm.DefaultSettings()}
+	l.s.Cluster = fsm.Cluster{ID: "x", Incarnation: 1, ActiveProtocol: fsm.Protocol, Settings: fsm.DefaultSettings()}
 	for i := range rapid.IntRange(1, 6).Draw(t, "nodes") {
 		id := fsm.NodeID(rune('a' + i))
 		l.ids = append(l.ids, id)
 		l.s.Nodes[id] = fsm.Node{ID: id, Name: "n-" + string(id), Peer: string(id) + ":1", Postgres: string(id) + ":2", Joined: uint64(i + 1), Tags: fsm.Tags{SyncPriority: i % 3}}
 	}
 	l.s.Groups[0] = fsm.Group{
-		Mode: fsm.Quorum, ClaimedBy: "a", SystemID: "sys", LastHolder: "a", Sync: fsm.Sync{Pairs: []fsm.Pair{{}}}, Grants: []fsm.Grant{{Holder: "a", Timeline: 1}},
+		Mode: fsm.Quorum, ClaimedBy: "a", SystemID: "sys", LastHolder: "a", Sync: fsm.SyncState{Sets: []fsm.SyncSet{{}}}, Grants: []fsm.Grant{{Holder: "a", Timeline: 1}},
 	}
-	l.grant("a", fsm.Pair{})
+	l.grant("a", fsm.SyncSet{})
 	return l
 }
 
@@ -56,7 +56,7 @@ func (l *lab) apply(c fsm.Command) fsm.Result {
 		l.t.Fatal(err)
 	}
 	next, res := fsm.Apply(l.s, l.s.Index+1, b)
-	if err := fsm.Invariant(l.s, next); err != nil {
+	if err := fsm.CheckInvariants(l.s, next); err != nil {
 		l.t.Fatalf("%v after %s", err, b)
 	}
 	l.s = next
@@ -64,9 +64,9 @@ func (l *lab) apply(c fsm.Command) fsm.Result {
 }
 
 // grant gives the free lease away and promotes at once.
-func (l *lab) grant(to fsm.NodeID, p fsm.Pair) {
+func (l *lab) grant(to fsm.NodeID, p fsm.SyncSet) {
 	g := l.group()
-	if res := l.apply(fsm.GrantLease{Prev: g.Epoch, Holder: to, Instance: "i", TTL: time.Second, Pair: p}); !res.OK {
+	if res := l.apply(fsm.GrantLease{Prev: g.Epoch, Holder: to, Instance: "i", TTL: time.Second, SyncSet: p}); !res.OK {
 		l.t.Fatal(res.Reason)
 	}
 	l.conf, l.acting = Conf{}, nil
@@ -86,7 +86,7 @@ func (l *lab) configure(c Conf) {
 
 // pass is the barrier: all walsenders go by the newest setting. Backends that wait for nobody hear of it from the checkpointer only.
 func (l *lab) pass(a ConfirmSync) {
-	l.acting = slices.DeleteFunc(l.acting, func(p fsm.Pair) bool { return !p.Equal(a.Conf.Sync) && (p.K > 0 || a.Arm) })
+	l.acting = slices.DeleteFunc(l.acting, func(p fsm.SyncSet) bool { return !p.Equal(a.Conf.Sync) && (p.K > 0 || a.Arm) })
 }
 
 // copyTo lets a standby catch up with the primary; what it had besides is taken back.
@@ -108,7 +108,7 @@ func (l *lab) commit() {
 	}
 	// A walsender reads the settings when it comes to it. It releases commits by its own k, and counts whoever votes by his own list.
 	votes := func(id fsm.NodeID) bool {
-		return slices.ContainsFunc(l.acting, func(p fsm.Pair) bool { return p.Has(id) })
+		return slices.ContainsFunc(l.acting, func(p fsm.SyncSet) bool { return p.Has(id) })
 	}
 	for _, p := range l.acting {
 		n, own := 0, p.K == 0
@@ -120,11 +120,11 @@ func (l *lab) commit() {
 				n++
 			}
 		}
-		if n >= p.K && own && l.group().Opened() {
+		if n >= p.K && own && l.group().IsOpen() {
 			l.acked = append(l.acked, l.logs[h]...)
 			slices.Sort(l.acked)
 			l.acked = slices.Compact(l.acked)
-			if g := l.group(); g.IsStrict() && p.Equal(g.Sync.Target()) && n < g.RequiredStandbys() && !g.Sync.Joint() && p.K >= g.RequiredStandbys() {
+			if g := l.group(); g.IsStrict() && p.Equal(g.Sync.Target()) && n < g.RequiredStandbys() && !g.Sync.IsJoint() && p.K >= g.RequiredStandbys() {
 				l.t.Fatalf("strict group acknowledged with %d", n)
 			}
 			return
@@ -150,8 +150,8 @@ func (l *lab) view() View {
 func (l *lab) step() {
 	switch a := Node(l.view()).Action.(type) {
 	case ProposeSync:
-		if res := l.apply(fsm.SyncPropose{Epoch: a.Epoch, Pair: a.Pair, Reason: a.Reason}); !res.OK {
-			l.t.Fatalf("refused: %s; %+v in %+v", res.Reason, a.Pair, l.group())
+		if res := l.apply(fsm.SyncPropose{Epoch: a.Epoch, SyncSet: a.SyncSet, Reason: a.Reason}); !res.OK {
+			l.t.Fatalf("refused: %s; %+v in %+v", res.Reason, a.SyncSet, l.group())
 		}
 	case Configure:
 		l.configure(a.Conf)
@@ -161,13 +161,13 @@ func (l *lab) step() {
 			return
 		}
 		n := 0
-		for _, id := range a.Pair.S {
+		for _, id := range a.SyncSet.S {
 			if l.streams[id] {
 				l.copyTo(id)
 				n++
 			}
 		}
-		if n < a.Pair.K {
+		if n < a.SyncSet.K {
 			return
 		}
 		l.pass(a)
@@ -177,7 +177,7 @@ func (l *lab) step() {
 		if l.bool("another change in between") {
 			l.policy()
 		}
-		l.apply(fsm.SyncConfirm{Epoch: a.Epoch, Pair: a.Pair})
+		l.apply(fsm.SyncConfirm{Epoch: a.Epoch, SyncSet: a.SyncSet})
 	}
 }
 
@@ -229,7 +229,7 @@ func (l *lab) best(r []fsm.NodeID) fsm.NodeID {
 // check: whatever set could elect now has every acknowledged commit.
 func (l *lab) check() {
 	for _, r := range subsets(len(l.ids)) {
-		if ok, _ := Sufficient(new(fsm.State), l.group(), l.ids, r, false); !ok || len(r) == 0 {
+		if ok, _ := CheckElectionQuorum(new(fsm.State), l.group(), l.ids, r, false); !ok || len(r) == 0 {
 			continue
 		}
 		w := l.best(r)
@@ -249,7 +249,7 @@ func (l *lab) failover() {
 			r = append(r, id)
 		}
 	}
-	if ok, _ := Sufficient(new(fsm.State), l.group(), l.ids, r, false); !ok || len(r) == 0 {
+	if ok, _ := CheckElectionQuorum(new(fsm.State), l.group(), l.ids, r, false); !ok || len(r) == 0 {
 		return
 	}
 	w := l.best(r)
@@ -264,7 +264,7 @@ func (l *lab) failover() {
 		}
 	}
 	l.apply(fsm.Expire{Epoch: l.group().Epoch})
-	l.grant(w, PairFor(l.group(), followers, all))
+	l.grant(w, InitialSyncSet(l.group(), followers, all))
 }
 
 // TestModesKeepEveryAcknowledgedCommit: over all modes, strict or not, any k, standbys that come and go, settings that change in
@@ -318,7 +318,7 @@ func TestModesSettle(t *testing.T) {
 			l.settle()
 		}
 		p := l.group().Sync.Target()
-		stale := slices.ContainsFunc(l.acting, func(a fsm.Pair) bool { return !a.Equal(p) })
+		stale := slices.ContainsFunc(l.acting, func(a fsm.SyncSet) bool { return !a.Equal(p) })
 		switch {
 		case g.Mode == fsm.Off:
 			want = 0
@@ -328,7 +328,7 @@ func TestModesSettle(t *testing.T) {
 			}
 			return
 		}
-		if len(p.S) != want || p.K != min(g.RequiredStandbys(), want) || l.group().Sync.Joint() || !l.group().Opened() || stale {
+		if len(p.S) != want || p.K != min(g.RequiredStandbys(), want) || l.group().Sync.IsJoint() || !l.group().IsOpen() || stale {
 			t.Fatalf("settled at %+v with %d standbys, k %d, mode %s, strict %v; acting %+v, rule %+v", l.group().Sync, want, g.RequiredStandbys(), g.Mode, g.Strict, l.acting, Node(l.view()))
 		}
 	})
@@ -340,17 +340,17 @@ func (l *lab) settle() {
 	case ConfirmSync:
 		l.configure(a.Conf)
 		n := 0
-		for _, id := range a.Pair.S {
+		for _, id := range a.SyncSet.S {
 			if l.streams[id] {
 				n++
 			}
 		}
-		if n >= a.Pair.K {
+		if n >= a.SyncSet.K {
 			l.pass(a)
-			l.apply(fsm.SyncConfirm{Epoch: a.Epoch, Pair: a.Pair})
+			l.apply(fsm.SyncConfirm{Epoch: a.Epoch, SyncSet: a.SyncSet})
 		}
 	case ProposeSync:
-		if res := l.apply(fsm.SyncPropose{Epoch: a.Epoch, Pair: a.Pair}); !res.OK {
+		if res := l.apply(fsm.SyncPropose{Epoch: a.Epoch, SyncSet: a.SyncSet}); !res.OK {
 			l.t.Fatal(res.Reason)
 		}
 	case Configure:

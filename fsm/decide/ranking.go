@@ -9,7 +9,7 @@ import (
 
 // Every order in which one member is preferred to another stands in this file.
 
-// Candidates returns the recruits that may become primary. Best first:
+// RankCandidates returns the recruits that may become primary. Best first:
 //
 //  1. the newest timeline, by the epoch that made it: the numbers of dead branches may be higher;
 //  2. the greatest position, as all others can follow it without a rewind;
@@ -17,11 +17,11 @@ import (
 //  4. the operator's preference, see compareFailoverPreference;
 //  5. a member of the synchronous set;
 //  6. the name.
-func Candidates(s *fsm.State, g fsm.Group, recruits []Recruit) []Recruit {
+func RankCandidates(s *fsm.State, g fsm.Group, recruits []Recruit) []Recruit {
 	var out []Recruit
 	for _, r := range recruits {
 		n, ok := s.Nodes[r.Node]
-		if !ok || r.PromotionObstacle.Code != "" || !g.MayHold(r.Node) || n.Tags.ForbidPromotion() {
+		if !ok || r.PromotionObstacle.Code != "" || !g.MayHoldLease(r.Node) || n.Tags.ForbidPromotion() {
 			continue
 		}
 		if !r.countsForQuorum(s, g) || isOnOldTimeline(s, g, r) {
@@ -35,7 +35,7 @@ func Candidates(s *fsm.State, g fsm.Group, recruits []Recruit) []Recruit {
 		return cmp.Or(
 			compareEpoch(b.Lineage, a.Lineage),
 			cmp.Compare(b.LSN, a.LSN),
-			compareBool(a.Node != failedGrantee(g), b.Node != failedGrantee(g)),
+			compareBool(a.Node != unpromotedHolder(g), b.Node != unpromotedHolder(g)),
 			compareBool(!na.Report.IsReadOnlyLocally(), !nb.Report.IsReadOnlyLocally()),
 			compareBool(na.Report.Delay == "", nb.Report.Delay == ""),
 			compareFailoverPreference(s, g, na, nb),
@@ -46,7 +46,7 @@ func Candidates(s *fsm.State, g fsm.Group, recruits []Recruit) []Recruit {
 	return out
 }
 
-// preferred puts the candidates of an election into classes, best first, and keeps their order within each:
+// candidatesByClass puts the candidates of an election into classes, best first, and keeps their order within each:
 //
 //  1. healthy members;
 //  2. members that have settings on trial;
@@ -56,13 +56,13 @@ func Candidates(s *fsm.State, g fsm.Group, recruits []Recruit) []Recruit {
 //  6. the member that has just failed to promote.
 //
 // An asynchronous group has one class: there the position decides how much is lost.
-func (f GroupFacts) preferred() []Recruit {
+func (f GroupFacts) candidatesByClass() []Recruit {
 	if f.Group.Mode == fsm.Off {
 		return f.Ranked
 	}
 	class := func(r Recruit) int {
 		switch n := f.State.Nodes[r.Node]; {
-		case r.Node == failedGrantee(f.Group):
+		case r.Node == unpromotedHolder(f.Group):
 			return 6
 		case f.isLastResort(r):
 			return 5

@@ -39,7 +39,7 @@ func TestCandidatesOrder(t *testing.T) {
 				continue
 			}
 			got := ""
-			for _, r := range Candidates(s, g, in) {
+			for _, r := range RankCandidates(s, g, in) {
 				got += string(r.Node)
 			}
 			if got != tc.want {

@@ -77,7 +77,7 @@ func (f GroupFacts) listRefusals() fsm.Reason {
 				why = fsm.ReasonOldTimeline.With(r.Timeline)
 			default:
 				why = r.PromotionObstacle.AsReason()
-				if !f.Group.MayHold(r.Node) {
+				if !f.Group.MayHoldLease(r.Node) {
 					why = fsm.ReasonNotEligible.With()
 				}
 			}

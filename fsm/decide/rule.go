@@ -109,9 +109,9 @@ var eventRules = map[fsm.EventKind]string{
 	fsm.EventClientsResumed: "C198", fsm.EventGranted: "C400",
 }
 
-// RuleBehind returns, for display, the id of the rule that caused a step of a change of primary. It is empty if no
+// RuleForEvent returns, for display, the id of the rule that caused a step of a change of primary. It is empty if no
 // rule did, as for a lease that expires.
-func RuleBehind(e fsm.Event) string {
+func RuleForEvent(e fsm.Event) string {
 	if e.Cause == fsm.CauseHasAllWAL { // The primary opened when it recorded its promotion.
 		e.Kind = fsm.EventPromoted
 	}

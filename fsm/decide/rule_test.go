@@ -60,7 +60,7 @@ func TestTablesAreWellFormed(t *testing.T) {
 	if !NodeRules[len(NodeRules)-1].When(Facts{}) {
 		t.Error("the last node rule does not always hold")
 	}
-	for _, r := range HoldRules {
+	for _, r := range FailsafeRules {
 		if r.ID <= last && last[0] == 'F' || r.Name == "" {
 			t.Errorf("rule %s after %s", r.ID, last)
 		}
@@ -128,7 +128,7 @@ func rulesMarkdown() string {
 		fmt.Fprintf(&b, "| %s | %s | %s |\n", r.ID, r.Name, r.Why)
 	}
 	b.WriteString("\n## A primary without a majority, with failsafe\n\n| id | rule | why |\n|---|---|---|\n")
-	for _, r := range HoldRules {
+	for _, r := range FailsafeRules {
 		fmt.Fprintf(&b, "| %s | %s | %s |\n", r.ID, r.Name, r.Why)
 	}
 	b.WriteString("\n## A member that is asked for its pledge\n\n| id | rule | why |\n|---|---|---|\n")

@@ -58,14 +58,14 @@ var beginRules = []ClusterRule{
 		func(f GroupFacts) bool { return f.Group.Maintenance != nil },
 		func(f GroupFacts) (ClusterAction, fsm.Reason) { return nil, explainMaintenance(f.Group) },
 	).withClass(ClassMaintenance),
-	restoredGroup,
+	awaitCopyRule,
 	rule(
 		"C100", "let a node initialise the group", "one node, and only one, creates the first data directory",
 		func(f GroupFacts) bool {
-			return f.Group.SystemID == "" && f.initialiser() != "" && f.initialiser() != f.Group.ClaimedBy
+			return f.Group.SystemID == "" && f.chooseInitialiser() != "" && f.chooseInitialiser() != f.Group.ClaimedBy
 		},
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
-			return ClaimGroup{f.initialiser()}, because("may_initialise", f.State.Name(f.initialiser()), f.Group.ID)
+			return ClaimGroup{f.chooseInitialiser()}, because("may_initialise", f.State.Name(f.chooseInitialiser()), f.Group.ID)
 		},
 	),
 	rule(
@@ -83,7 +83,7 @@ var electionRules = []ClusterRule{
 		"C200", "revoke for a requested failover",
 		"renewals end; the holder stops and gives the lease back, or it expires",
 		func(f GroupFacts) bool {
-			return f.Group.Held() && f.Group.Op != nil && !f.Group.Op.BlocksClients() && !f.Group.Lease.Revoked
+			return f.Group.HasHolder() && f.Group.Op != nil && !f.Group.Op.BlocksClients() && !f.Group.Lease.Revoked
 		},
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			why := fsm.ReasonFailoverRequested.With(f.Group.Op.Kind, f.nameCandidate(), f.Group.Op.By)
@@ -92,14 +92,14 @@ var electionRules = []ClusterRule{
 	).withClass(ClassFailoverRequested),
 	rule(
 		"C210", "revoked, not free yet", "",
-		func(f GroupFacts) bool { return f.Group.Held() && f.Group.Lease.Revoked && !f.Group.Lease.Early },
+		func(f GroupFacts) bool { return f.Group.HasHolder() && f.Group.Lease.Revoked && !f.Group.Lease.Early },
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			return nil, because("awaiting_release", f.Group.Epoch, f.holderName())
 		},
 	).withClass(ClassAwaitingLeaseEnd),
 	rule(
 		"C220", "held", "",
-		func(f GroupFacts) bool { return f.Group.Held() && !f.Group.Lease.Early },
+		func(f GroupFacts) bool { return f.Group.HasHolder() && !f.Group.Lease.Early },
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			if _, heard := f.SinceKeepalive[f.Group.Lease.Holder]; !heard {
 				return nil, because("holder_not_heard", f.holderName(), f.Group.Epoch, round(f.LeadingFor))
@@ -127,7 +127,7 @@ var electionRules = []ClusterRule{
 		"C305", "planned work that became an outage",
 		"it would keep every other group from planned work, for as long as this one waits",
 		func(f GroupFacts) bool {
-			return f.Group.Op.BlocksClients() && !f.Suffices && f.RecruitingFor > f.outageLimit()
+			return f.Group.Op.BlocksClients() && !f.HasQuorum && f.RecruitingFor > f.outageLimit()
 		},
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			why := fsm.ReasonOutage.With(f.nameOperation(), round(f.RecruitingFor), f.Shortfall, f.listRefusals())
@@ -137,7 +137,7 @@ var electionRules = []ClusterRule{
 	rule(
 		"C310", "too few members to be sure of every acknowledged commit",
 		"an election among these members could lose a commit",
-		func(f GroupFacts) bool { return !f.Suffices },
+		func(f GroupFacts) bool { return !f.HasQuorum },
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			return RecruitAll{}, because("too_few_recruits", len(f.Recruits), len(f.Members), round(f.RecruitingFor),
 				f.Shortfall, f.listRefusals(), f.manualFailoverHint())
@@ -237,9 +237,9 @@ var electionRules = []ClusterRule{
 		always,
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			w := *f.winner()
-			p := PairFor(f.Group, f.followers(w), syncCandidates(f.Members, w.Node))
+			p := InitialSyncSet(f.Group, f.followers(w), syncCandidates(f.Members, w.Node))
 			if f.Group.Op.BlocksClients() {
-				p = f.plannedPair(w.Node)
+				p = f.syncSetAfterSwitchover(w.Node)
 			}
 			why := fsm.ReasonElected.With(f.State.Name(w.Node),
 				w.LSN, w.Timeline, f.explainWinner(w), len(f.Recruits), p.K, len(p.S))
@@ -248,9 +248,9 @@ var electionRules = []ClusterRule{
 	),
 }
 
-// initialiser returns the node that should create the group's data: the node that has the claim, unless it is silent,
+// chooseInitialiser returns the node that should create the group's data: the node that has the claim, unless it is silent,
 // and otherwise the oldest live member.
-func (f GroupFacts) initialiser() fsm.NodeID {
+func (f GroupFacts) chooseInitialiser() fsm.NodeID {
 	silent, heard := f.SinceKeepalive[f.Group.ClaimedBy]
 	if !heard {
 		silent = f.LeadingFor

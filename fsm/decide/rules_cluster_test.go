@@ -74,8 +74,8 @@ func work(phase fsm.OperationPhase, w Work) func(*GroupView) {
 // ended: the holder stopped cleanly, its last record beginning there.
 func ended(at fsm.LSN) func(*GroupView) {
 	return edit(func(g *fsm.Group) {
-		g.Shutdown = &fsm.CleanShutdown{Epoch: ep(1), Timeline: 2, LSN: at, Pairs: []fsm.Pair{fsm.NewPair(1, "b", "c")}}
-		g.Sync.Pairs = g.Shutdown.Pairs
+		g.Shutdown = &fsm.CleanShutdown{Epoch: ep(1), Timeline: 2, LSN: at, SyncSets: []fsm.SyncSet{fsm.NewSyncSet(1, "b", "c")}}
+		g.Sync.Sets = g.Shutdown.SyncSets
 	})
 }
 
@@ -105,10 +105,10 @@ func asked(v *GroupView) { v.RecruitingFor, v.QuorumFor = time.Minute, time.Minu
 
 // afterEnd: after the clean end another was granted the lease, and failed; a may have confirmed commits for it.
 func afterEnd(g *fsm.Group) {
-	g.Shutdown = &fsm.CleanShutdown{Epoch: ep(1), Timeline: 2, LSN: 199, Pairs: []fsm.Pair{fsm.NewPair(2, "b", "c")}}
+	g.Shutdown = &fsm.CleanShutdown{Epoch: ep(1), Timeline: 2, LSN: 199, SyncSets: []fsm.SyncSet{fsm.NewSyncSet(2, "b", "c")}}
 	g.Epoch, g.LastHolder = ep(2), "c"
 	g.Grants = append(g.Grants, fsm.Grant{Epoch: ep(2), Holder: "c"})
-	g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, "a")}
+	g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, "a")}
 }
 
 func changed(ago time.Duration) func(*GroupView) { return func(v *GroupView) { v.SinceFailover = ago } }
@@ -123,7 +123,7 @@ func pausedGroup(v *GroupView) { v.Group.AutoFailoverOff, v.Group.LastHolder = t
 // alone: a restarts on request, and has the only copy of what was acknowledged last.
 func alone(v *GroupView) {
 	v.Group.Op.Kind, v.Group.Op.To, v.Group.LastHolder = fsm.Restart, "a", "a"
-	v.Group.Sync.Pairs = []fsm.Pair{{}}
+	v.Group.Sync.Sets = []fsm.SyncSet{{}}
 }
 
 var clusterExamples = []struct {
@@ -154,8 +154,8 @@ var clusterExamples = []struct {
 	{"gone, one standby is away", "C220", election(held, silent(3*time.Second), probes(true), func(v *GroupView) { v.SinceKeepalive["c"] = time.Minute }), ""},
 	{"gone, but early failover is off", "C220", election(held, silent(3*time.Second), probes(true, true), edit(func(g *fsm.Group) { g.EarlyFailoverOff = true })), ""},
 	{"gone, but the group is paused", "C220", election(held, silent(3*time.Second), probes(true, true), edit(func(g *fsm.Group) { g.AutoFailoverOff = true })), ""},
-	{"gone, but commits did not wait", "C220", election(held, silent(3*time.Second), probes(true, true), edit(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{{}} })), ""},
-	{"gone, but a pair in force needs nobody", "C220", election(held, silent(3*time.Second), probes(true, true), edit(func(g *fsm.Group) { g.Sync.Pairs = append(g.Sync.Pairs, fsm.Pair{}) })), ""},
+	{"gone, but commits did not wait", "C220", election(held, silent(3*time.Second), probes(true, true), edit(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{{}} })), ""},
+	{"gone, but a pair in force needs nobody", "C220", election(held, silent(3*time.Second), probes(true, true), edit(func(g *fsm.Group) { g.Sync.Sets = append(g.Sync.Sets, fsm.SyncSet{}) })), ""},
 	{"gone, but the group has just failed over early", "C220", election(held, silent(3*time.Second), probes(true, true), func(v *GroupView) { v.SinceFailover, v.Group.FailedOverEarly = 5*time.Second, true }), ""},
 	{"gone, the group has just changed otherwise", "C130", election(held, silent(3*time.Second), probes(true, true), changed(5*time.Second)), "RevokeLease"},
 	{"it was the Raft leader, and its silence caused the election", "C130", election(held, probes(true, true), func(v *GroupView) { delete(v.SinceKeepalive, "a"); v.LeadingFor, v.HolderSilence = 0, time.Second }), "RevokeLease"},
@@ -165,7 +165,7 @@ var clusterExamples = []struct {
 	{"sick, early failover is off", "C136", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.EarlyFailoverOff = true })), "RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: a WAL write does not finish: the disk of pg_wal hangs or is overloaded Early:false Unhealthy:true}"},
 	{"sick, and silent", "C220", election(held, sick("a", fsm.FaultWALHangs), silent(time.Hour), func(v *GroupView) { v.Probing = true }), ""},
 	{"sick, and a failover asked for", "C200", election(held, sick("a", fsm.FaultWALHangs), op("b", false)), "RevokeLease{Epoch:1.1"},
-	{"sick, but planned work begins", "C150", election(held, sick("a", fsm.FaultWALHangs), func(v *GroupView) { v.Due, v.Group.Planned = true, &fsm.Operation{ID: "p", Kind: fsm.Switchover} }), "MoveOperation"},
+	{"sick, but planned work begins", "C150", election(held, sick("a", fsm.FaultWALHangs), func(v *GroupView) { v.Due, v.Group.Scheduled = true, &fsm.Operation{ID: "p", Kind: fsm.Switchover} }), "MoveOperation"},
 	{"sick, but switched off", "C138", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.KeepUnhealthy = true })), ""},
 	{"sick, but paused", "C138", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.AutoFailoverOff = true })), ""},
 	{"sick, but asynchronous", "C138", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.Mode = fsm.Off })), ""},
@@ -174,12 +174,12 @@ var clusterExamples = []struct {
 	{"sick, as another was long ago", "C136", election(held, sick("a", fsm.FaultWALHangs), func(v *GroupView) { v.SinceUnhealthyFailover = 11 * time.Minute }), "RevokeLease"},
 	{"sick, a standby is sick, too", "C138", election(held, sick("a", fsm.FaultWALHangs), sick("b", fsm.FaultDiskFull)), ""},
 	{"sick, a standby was so lately and may alone have commits", "C138", election(held, sick("a", fsm.FaultWALHangs), func(v *GroupView) { v.SinceUnhealthy["b"] = time.Minute }), ""},
-	{"sick, a standby was so lately and confirms nothing", "C136", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, "c")} }), func(v *GroupView) { v.SinceUnhealthy["b"] = time.Minute }), "RevokeLease"},
+	{"sick, a standby was so lately and confirms nothing", "C136", election(held, sick("a", fsm.FaultWALHangs), edit(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, "c")} }), func(v *GroupView) { v.SinceUnhealthy["b"] = time.Minute }), "RevokeLease"},
 	{"sick, a standby is no candidate, but proves", "C136", election(held, sick("a", fsm.FaultWALHangs), tag("b", noFailover)), "RevokeLease"},
 	{"sick, all standbys are no candidates", "C138", election(held, sick("a", fsm.FaultWALHangs), tag("b", noFailover), tag("c", noFailover)), ""},
 	{"sick, a standby does not stream", "C138", election(held, sick("a", fsm.FaultWALHangs), func(v *GroupView) { n := v.State.Nodes["b"]; n.Report.State = "starting"; v.State.Nodes["b"] = n }), ""},
 	{"sick, but writes", "C137", election(held, sick("a", fsm.FaultDiskFull)), "BeginOperation{Operation:{ID:sick-0-1.1 Kind:switchover From: To:b"},
-	{"sick, but writes, the first choice was sick lately", "C137", election(held, sick("a", fsm.FaultDiskFull), edit(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{fsm.NewPair(2, "b", "c")} }), func(v *GroupView) { v.SinceUnhealthy["b"] = time.Minute }), "BeginOperation{Operation:{ID:sick-0-1.1 Kind:switchover From: To:c"},
+	{"sick, but writes, the first choice was sick lately", "C137", election(held, sick("a", fsm.FaultDiskFull), edit(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(2, "b", "c")} }), func(v *GroupView) { v.SinceUnhealthy["b"] = time.Minute }), "BeginOperation{Operation:{ID:sick-0-1.1 Kind:switchover From: To:c"},
 	{"sick, but writes, tried already", "C138", election(held, sick("a", fsm.FaultDiskFull), func(v *GroupView) { v.SinceUnhealthySwitchover = time.Minute }), ""},
 	{"sick, but writes, another group pauses", "C138", election(held, sick("a", fsm.FaultDiskFull), func(v *GroupView) {
 		v.State.Groups[1] = fsm.Group{ID: 1, Op: &fsm.Operation{Kind: fsm.Switchover}}
@@ -212,25 +212,25 @@ var clusterExamples = []struct {
 	{"told to shut down, as another was sick", "C136", election(held, sick("a", fsm.FaultShuttingDown), func(v *GroupView) { v.SinceUnhealthyFailover = time.Minute }), "RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: it is shutting down, takes no new session, and waits for the present ones to end, as 'pg_ctl stop -m smart' or SIGTERM asks it to Early:true Unhealthy:false}"},
 	{"told to shut down, the others were sick lately", "C136", election(held, sick("a", fsm.FaultShuttingDown), func(v *GroupView) { v.SinceUnhealthy["b"], v.SinceUnhealthy["c"] = time.Minute, time.Minute }), "RevokeLease"},
 	{"told to shut down, the others are sick", "C138", election(held, sick("a", fsm.FaultShuttingDown), sick("b", fsm.FaultIOError), sick("c", fsm.FaultIOError)), ""},
-	{"planned, its time has come", "C150", election(held, func(v *GroupView) { v.Due, v.Group.Planned = true, &fsm.Operation{ID: "p", Kind: fsm.Switchover} }), "MoveOperation{ID:p From: To:check"},
+	{"planned, its time has come", "C150", election(held, func(v *GroupView) { v.Due, v.Group.Scheduled = true, &fsm.Operation{ID: "p", Kind: fsm.Switchover} }), "MoveOperation{ID:p From: To:check"},
 	{"planned, its time is long past", "C145", election(held, func(v *GroupView) {
-		v.Due, v.Overdue, v.Group.Planned = true, time.Hour, &fsm.Operation{ID: "p", Kind: fsm.Switchover}
+		v.Due, v.Overdue, v.Group.Scheduled = true, time.Hour, &fsm.Operation{ID: "p", Kind: fsm.Switchover}
 	}), "DropOperation{ID:p Reason:its time was 1h0m0s ago"},
 	{"planned, another group's turn comes first", "C220", election(held, func(v *GroupView) {
-		v.Due, v.Group.Planned = true, &fsm.Operation{ID: "p", Kind: fsm.Restart, Due: time.Unix(9, 0)}
+		v.Due, v.Group.Scheduled = true, &fsm.Operation{ID: "p", Kind: fsm.Restart, Due: time.Unix(9, 0)}
 		s := *v.State
 		s.Groups = maps.Clone(s.Groups)
-		s.Groups[7] = fsm.Group{ID: 7, Planned: &fsm.Operation{ID: "q", Kind: fsm.Restart, Due: time.Unix(8, 0)}}
+		s.Groups[7] = fsm.Group{ID: 7, Scheduled: &fsm.Operation{ID: "q", Kind: fsm.Restart, Due: time.Unix(8, 0)}}
 		v.State = &s
 	}), ""},
-	{"planned, its time has not come", "C220", election(held, edit(func(g *fsm.Group) { g.Planned = &fsm.Operation{ID: "p", Kind: fsm.Switchover} })), ""},
+	{"planned, its time has not come", "C220", election(held, edit(func(g *fsm.Group) { g.Scheduled = &fsm.Operation{ID: "p", Kind: fsm.Switchover} })), ""},
 	{"check", "C165", election(held, work(fsm.Check, Work{})), "StartWork{Phase:check}"},
 	{"checking", "C165", election(held, work(fsm.Check, Work{Busy: true})), ""},
 	{"checked", "C170", election(held, work(fsm.Check, Work{Ready: true, Candidate: "b"})), "MoveOperation{ID:o From:check To:pause Node:b"},
 	{"refused", "C160", election(held, work(fsm.Check, Work{Ready: true, Refusal: fsm.Quote("lag")})), "DropOperation{ID:o Reason:lag}"},
 	{"check takes for ever", "C160", election(held, work(fsm.Check, Work{Busy: true, Elapsed: time.Hour})), "DropOperation"},
 	{"paused", "C170", election(held, work(fsm.Pause, Work{Ready: true})), "MoveOperation{ID:o From:pause To:demote"},
-	{"the candidate fell out during the pause", "C162", election(held, work(fsm.Pause, Work{Ready: true}), edit(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, "c")} })), "DropOperation"},
+	{"the candidate fell out during the pause", "C162", election(held, work(fsm.Pause, Work{Ready: true}), edit(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, "c")} })), "DropOperation"},
 	{"stopping", "C190", election(held, work(fsm.Demote, Work{Elapsed: time.Second})), ""},
 	{"does not stop", "C180", election(held, work(fsm.Demote, Work{Elapsed: time.Minute})), "RevokeLease{Epoch:1.1"},
 	{"stopped in good order", "C300", election(work(fsm.Promote, Work{}), nobody), "RecruitAll"},
@@ -252,8 +252,8 @@ var clusterExamples = []struct {
 	{"promoting", "C190", election(held, work(fsm.Promote, Work{})), ""},
 	{"open again", "C195", election(held, work(fsm.Resume, Work{})), "StartWork{Phase:resume}"},
 	{"resumed", "C198", election(held, work(fsm.Resume, Work{Ready: true, Paused: 142 * time.Millisecond})), "MoveOperation{ID:o From:resume To: Node: Reason:switched over group 0: n-a -> n-b, writes paused 142 ms}"},
-	{"resumed, by force", "C198", election(held, work(fsm.Resume, Work{Ready: true, Paused: time.Millisecond, Ended: []fsm.Reason{fsm.Quote("pid 7 of app")}})), "MoveOperation{ID:o From:resume To: Node: Reason:switched over group 0: n-a -> n-b, writes paused 1 ms; ended blocking transactions: pid 7 of app}"},
-	{"resumed, many sessions ended", "C198", election(held, work(fsm.Resume, Work{Ready: true, Ended: slices.Repeat([]fsm.Reason{fsm.Quote("s")}, 10)})), "MoveOperation{ID:o From:resume To: Node: Reason:switched over group 0: n-a -> n-b; ended blocking transactions: s, s, s, s, s, s, s, s, and 2 more}"},
+	{"resumed, by force", "C198", election(held, work(fsm.Resume, Work{Ready: true, Paused: time.Millisecond, Terminated: []fsm.Reason{fsm.Quote("pid 7 of app")}})), "MoveOperation{ID:o From:resume To: Node: Reason:switched over group 0: n-a -> n-b, writes paused 1 ms; ended blocking transactions: pid 7 of app}"},
+	{"resumed, many sessions ended", "C198", election(held, work(fsm.Resume, Work{Ready: true, Terminated: slices.Repeat([]fsm.Reason{fsm.Quote("s")}, 10)})), "MoveOperation{ID:o From:resume To: Node: Reason:switched over group 0: n-a -> n-b; ended blocking transactions: s, s, s, s, s, s, s, s, and 2 more}"},
 	{"resumed, but not all rows", "C198", election(held, work(fsm.Resume, Work{Refusal: fsm.Quote("no answer")})), "MoveOperation{ID:o From:resume To:"},
 	{"free", "C300", election(nobody), "RecruitAll"},
 	{"shut down cleanly", "C327", election(ended(199), recruits(rec("b", 200), rec("c", 200))), "RecruitAll"},
@@ -291,7 +291,7 @@ var clusterExamples = []struct {
 	{"nobody", "C310", election(recruits()), "RecruitAll"},
 	{"a foreign timeline proves nothing", "C310", election(recruits(rec("b", 200), Recruit{Node: "a", Timeline: 2, Lineage: ep(0), LSN: 900})), "RecruitAll"},
 	{"more may come", "C320", election(recruits(rec("b", 200), rec("c", 200)), func(v *GroupView) { v.QuorumFor = 50 * time.Millisecond }), ""},
-	{"the wanted one is behind", "C330", election(op("c", false), recruits(rec("a", 300), rec("b", 300), rec("c", 100)), func(v *GroupView) { v.RecruitingFor = time.Minute }, edit(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, "b", "c")} })), "DropOperation"},
+	{"the wanted one is behind", "C330", election(op("c", false), recruits(rec("a", 300), rec("b", 300), rec("c", 100)), func(v *GroupView) { v.RecruitingFor = time.Minute }, edit(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, "b", "c")} })), "DropOperation"},
 	{"all tagged", "C340", election(tag("a", noFailover), tag("b", noFailover), tag("c", noFailover)), "RecruitAll"},
 	{"only a node that may not be primary has everything", "C340", election(tag("a", noFailover), recruits(rec("a", 300), rec("b", 200))), "RecruitAll"},
 	{"the best", "C400", election(recruits(rec("a", 200), rec("b", 300), rec("c", 250))), "GrantLease{To:b"},
@@ -316,7 +316,7 @@ func TestClusterExamples(t *testing.T) {
 			switch a := p.Action.(type) {
 			case nil:
 			case GrantLease:
-				got = fmt.Sprintf("GrantLease{To:%s %v}", a.To.Node, a.Pair)
+				got = fmt.Sprintf("GrantLease{To:%s %v}", a.To.Node, a.SyncSet)
 			default:
 				got = strings.TrimPrefix(fmt.Sprintf("%T%+v", a, a), "decide.")
 				if why := reflect.ValueOf(a).FieldByName("Reason"); why.IsValid() {

@@ -18,10 +18,10 @@ type Probe struct {
 const (
 	// ProbeAfter is how long a holder's keepalives must be missing before its standbys are asked whether it lives.
 	ProbeAfter = 600 * time.Millisecond
-	// EarlyAfter is how long they must be missing before its lease is revoked on evidence.
-	EarlyAfter = time.Second
-	// ProbeFresh is how long an answer counts.
-	ProbeFresh = time.Second
+	// RevokeAfter is how long they must be missing before its lease is revoked on evidence.
+	RevokeAfter = time.Second
+	// ProbeMaxAge is how long an answer counts.
+	ProbeMaxAge = time.Second
 )
 
 // earlyRules revoke the lease of a dead holder without waiting for its end. Recruited standbys no longer confirm that
@@ -49,7 +49,7 @@ var earlyRules = []ClusterRule{
 			if len(probes.Args) == 0 {
 				probes = because("asking_standbys")
 			}
-			return ProbeHolder{f.witnesses()}, because("probing", f.holderName(), round(f.knownHolderSilence()), probes)
+			return ProbeHolder{f.liveStandbys()}, because("probing", f.holderName(), round(f.knownHolderSilence()), probes)
 		},
 	).withClass(ClassProbing),
 }
@@ -67,17 +67,17 @@ func (f GroupFacts) knownHolderSilence() time.Duration {
 func (f GroupFacts) requiredSilence() time.Duration {
 	for _, p := range f.Probes {
 		if !p.Closed {
-			return EarlyAfter
+			return RevokeAfter
 		}
 	}
-	if f.Group.StayOnCrash || f.Group.Op.BlocksClients() || len(f.Probes) < len(f.witnesses()) {
-		return EarlyAfter
+	if f.Group.StayOnCrash || f.Group.Op.BlocksClients() || len(f.Probes) < len(f.liveStandbys()) {
+		return RevokeAfter
 	}
 	return ProbeAfter
 }
 
-// witnesses returns the live members other than the holder.
-func (f GroupFacts) witnesses() []fsm.NodeID {
+// liveStandbys returns the live members other than the holder.
+func (f GroupFacts) liveStandbys() []fsm.NodeID {
 	var out []fsm.NodeID
 	for _, n := range f.Members {
 		if f.isAlive(n.ID) && n.ID != f.Group.Lease.Holder && n.Postgres != "" {
@@ -117,7 +117,7 @@ func (f GroupFacts) listProbes() fsm.Reason {
 func (f GroupFacts) earlyFailoverObstacle() fsm.Reason {
 	g := f.Group
 	switch {
-	case !g.Held():
+	case !g.HasHolder():
 		return because("no_primary")
 	case g.Lease.Revoked:
 		return because("already_revoked")
@@ -134,9 +134,9 @@ func (f GroupFacts) earlyFailoverObstacle() fsm.Reason {
 	case g.FailedOverEarly && f.changedPrimaryRecently():
 		return because("recent_early_failover", round(f.SinceFailover))
 	}
-	alive := slices.DeleteFunc(f.witnesses(),
-		func(id fsm.NodeID) bool { return f.State.Nodes[id].Tags.NoFailover && len(f.witnesses()) == 1 })
-	pairs, _ := pairsInForce(g)
+	alive := slices.DeleteFunc(f.liveStandbys(),
+		func(id fsm.NodeID) bool { return f.State.Nodes[id].Tags.NoFailover && len(f.liveStandbys()) == 1 })
+	pairs, _ := activeSyncSets(g)
 	for _, p := range pairs {
 		if !intersectsEveryQuorum(p, alive) {
 			return because("too_few_standbys_up", explainMissingStandbys(f.State, p, alive))

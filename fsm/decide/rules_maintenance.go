@@ -12,16 +12,16 @@ func (f Facts) underMaintenance() bool {
 	return f.Group.Maintenance != nil || f.Local.MaintenanceNumber > f.State.Index
 }
 
-// leavesServerAlone reports whether the maintenance applies to this server. It does not apply to a server that is
+// isInMaintenanceMode reports whether the maintenance applies to this server. It does not apply to a server that is
 // writable without the group's lease, which would have been stopped before the maintenance began.
-func (f Facts) leavesServerAlone() bool {
+func (f Facts) isInMaintenanceMode() bool {
 	return f.underMaintenance() && !f.Removed && !f.Superseded &&
 		(f.Sentinel.InMaintenance || !f.Primary || f.HoldsValidLease && f.Sentinel.Epoch == f.Epoch)
 }
 
 func onlyDuringMaintenance(rules []NodeRule) []NodeRule {
 	for i, r := range rules {
-		rules[i].When = func(f Facts) bool { return f.leavesServerAlone() && r.When(f) }
+		rules[i].When = func(f Facts) bool { return f.isInMaintenanceMode() && r.When(f) }
 	}
 	return rules
 }
@@ -131,7 +131,7 @@ func (f Facts) maintenanceConf() Conf {
 	c := f.wantPrimaryConf()
 	there := slices.DeleteFunc(slices.Clone(c.Sync.S), func(id fsm.NodeID) bool { return !f.removalReason(id).IsZero() })
 	if !f.Group.IsStrict() {
-		c.Sync = f.pairOf(there)
+		c.Sync = f.syncSetOf(there)
 		c.Order = SyncOrder(f.State, f.Group, there)
 	}
 	return c

@@ -19,7 +19,7 @@ var NodeRules = slices.Concat(maintenanceRules, startingRules, promotionRules, p
 var startingRules = []NodeRule{
 	rule(
 		"R100", "sentinel silent while primary, lease over", "a frozen sentinel cannot fence: the agent must",
-		func(f Facts) bool { return f.Running && f.sentinelSilent() && f.LeaseLeft <= 0 && f.couldBePrimary() },
+		func(f Facts) bool { return f.Running && f.isSentinelSilent() && f.LeaseLeft <= 0 && f.couldBePrimary() },
 		func(f Facts) (Action, fsm.Reason) {
 			return KillAll{}, because("killing_after_silence", round(f.Sentinel.Silent))
 		},
@@ -70,7 +70,7 @@ var startingRules = []NodeRule{
 			"a lease from before a boot must expire, because this host may be a copy",
 		func(f Facts) bool {
 			return f.MayRelease && !f.Removed && !f.Running && !f.Local.Unmanaged && f.Sentinel.Connected &&
-				!f.sentinelSilent()
+				!f.isSentinelSilent()
 		},
 		func(f Facts) (Action, fsm.Reason) {
 			return Release{f.Epoch}, because("no_process_left", f.Sentinel.Exit.Or(because("not_running")))
@@ -96,7 +96,7 @@ var startingRules = []NodeRule{
 		"R117", "stop for a switchover or restart",
 		"clients wait meanwhile; the standbys get everything up to the last record",
 		func(f Facts) bool {
-			return f.Primary && f.HoldsValidLease && f.Group.Op.Demoting(f.Epoch) && f.Job == ""
+			return f.Primary && f.HoldsValidLease && f.Group.Op.IsDemoting(f.Epoch) && f.Job == ""
 		},
 		func(f Facts) (Action, fsm.Reason) {
 			return StepDown{f.Epoch}, because("stepping_down", f.Group.Op.Kind, f.Group.Op.By)
@@ -177,7 +177,7 @@ var startingRules = []NodeRule{
 			return nil, fsm.ReasonRewindStopped.With(f.Local.Unfinished, f.Node.Name)
 		},
 	).withClass(ClassNeedsOperator),
-	restoredData,
+	installCopyRule,
 	rule(
 		"R140", "create the group's first data directory",
 		"the leader let this node, and only this one, initialise the group",
@@ -201,7 +201,7 @@ var startingRules = []NodeRule{
 		func(f Facts) bool {
 			// A server that refuses the agent may still serve clients.
 			writable := f.Local.Writable || f.PG.Reachable && !f.PG.InRecovery
-			return f.Local.Unmanaged && writable && f.Group.Held() && !f.NamedAsHolder && !f.StateIsStale
+			return f.Local.Unmanaged && writable && f.Group.HasHolder() && !f.NamedAsHolder && !f.StateIsStale
 		},
 		func(f Facts) (Action, fsm.Reason) {
 			return KillAll{}, because("killing_unmanaged", f.Group.ID, f.explainLease())
@@ -247,7 +247,7 @@ var startingRules = []NodeRule{
 		"R149", "Matriarch cannot log in",
 		"only a primary can repair the roles; the last primary does so while stopped, if no standby has more WAL",
 		func(f Facts) bool {
-			return f.PG.RefusesLogins && !f.Group.Held() && f.isLastWriter() && !f.Local.IsOlderCopy && !f.StateIsStale
+			return f.PG.RefusesLogins && !f.Group.HasHolder() && f.isLastWriter() && !f.Local.IsOlderCopy && !f.StateIsStale
 		},
 		func(f Facts) (Action, fsm.Reason) {
 			return RepairRoles{f.LastGrant.Epoch}, because("repairing_roles")
@@ -301,7 +301,7 @@ var primaryRules = []NodeRule{
 	rule(
 		"R212", "restore synchronous_standby_names",
 		"elections must not rely on a synchronous set that was not in force",
-		func(f Facts) bool { return f.Primary && f.PG.SyncOverridden && !f.hasAsyncPair() },
+		func(f Facts) bool { return f.Primary && f.PG.SyncOverridden && !f.hasAsyncSet() },
 		func(f Facts) (Action, fsm.Reason) {
 			return RestoreSync{f.Epoch, f.wantPrimaryConf()}, because("restoring_sync")
 		},
@@ -319,7 +319,7 @@ var primaryRules = []NodeRule{
 		"without its slot a new member streams nothing, and a strict group would wait for ever",
 		func(f Facts) bool {
 			t := f.Group.Sync.Target()
-			return f.Primary && f.PG.SlotsWrong && (f.Group.Sync.Joint() || !f.Group.Attached()) &&
+			return f.Primary && f.PG.SlotsWrong && (f.Group.Sync.IsJoint() || !f.Group.IsSyncEstablished()) &&
 				f.countUsableStandbys(t.S) < t.K
 		},
 		fixed(ReconcileSlots{}, because("slots_block_sync")),
@@ -327,7 +327,7 @@ var primaryRules = []NodeRule{
 	rule(
 		"R220", "confirm the synchronous set",
 		"a change ends only after its barrier; after a failure clients connect after the first synchronous commit",
-		func(f Facts) bool { return f.Primary && (f.Group.Sync.Joint() || !f.Group.Attached()) },
+		func(f Facts) bool { return f.Primary && (f.Group.Sync.IsJoint() || !f.Group.IsSyncEstablished()) },
 		func(f Facts) (Action, fsm.Reason) {
 			t := f.Group.Sync.Target()
 			return ConfirmSync{f.Epoch, t, f.wantPrimaryConf(), f.commitsMayNotWait()},

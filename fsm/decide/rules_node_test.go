@@ -30,7 +30,7 @@ func world(edit ...func(*fsm.Group)) *fsm.State {
 	g := fsm.Group{
 		Mode: fsm.Quorum, ClaimedBy: "a", SystemID: "sys", LastHolder: "a", Epoch: ep(1),
 		Lease: fsm.Lease{Holder: "a", Instance: "h-ia", Epoch: ep(1), TTL: 5 * time.Second},
-		Sync:  fsm.Sync{Pairs: []fsm.Pair{fsm.NewPair(1, "b", "c")}, Confirmed: ep(1)},
+		Sync:  fsm.SyncState{Sets: []fsm.SyncSet{fsm.NewSyncSet(1, "b", "c")}, Confirmed: ep(1)},
 		Grants: []fsm.Grant{
 			{Holder: "a", Timeline: 1},
 			{Epoch: ep(1), Holder: "a", Timeline: 2, Parent: 1, Fork: 100},
@@ -54,7 +54,7 @@ func primary(edit ...func(*View)) View {
 			{Node: "b", Streaming: true}, {Node: "c", Streaming: true},
 		}},
 		Local: Local{HasData: true, SystemID: "sys", Promise: ep(1), Lineage: map[fsm.Timeline]fsm.Epoch{1: {}, 2: ep(1)}},
-		Conf:  Conf{Phase: Open, Sync: fsm.NewPair(1, "b", "c"), Epoch: ep(1), Access: access, DatabaseCount: 1},
+		Conf:  Conf{Phase: Open, Sync: fsm.NewSyncSet(1, "b", "c"), Epoch: ep(1), Access: access, DatabaseCount: 1},
 	}
 	for _, f := range edit {
 		f(&v)
@@ -90,7 +90,7 @@ func free(g *fsm.Group) { g.Lease = fsm.Lease{} }
 func fresh(g *fsm.Group) { // b holds a Grant it has not promoted under
 	g.Epoch, g.LastHolder = ep(2), "b"
 	g.Lease = fsm.Lease{Holder: "b", Instance: "ib", Epoch: ep(2), TTL: 5 * time.Second}
-	g.Sync.Pairs = append(g.Sync.Pairs, fsm.NewPair(1, "c"))
+	g.Sync.Sets = append(g.Sync.Sets, fsm.NewSyncSet(1, "c"))
 	g.Grants = append(g.Grants, fsm.Grant{Epoch: ep(2), Holder: "b"})
 }
 
@@ -115,7 +115,7 @@ func promotedB(g *fsm.Group) { // b is primary on timeline 3, which left 2 at 18
 
 func openB(g *fsm.Group) {
 	promotedB(g)
-	g.Sync = fsm.Sync{Pairs: []fsm.Pair{fsm.NewPair(1, "c")}, Confirmed: ep(2)}
+	g.Sync = fsm.SyncState{Sets: []fsm.SyncSet{fsm.NewSyncSet(1, "c")}, Confirmed: ep(2)}
 }
 
 func detached(v *View) {
@@ -145,7 +145,7 @@ func lockedOut(v *View) {
 // elsewhere lets another group have a primary of its own.
 func elsewhere(v *View) {
 	s := *v.State
-	s.Groups = map[fsm.GroupID]fsm.Group{0: s.Groups[0], 1: {ID: 1, Sync: fsm.Sync{Confirmed: ep(2)}}}
+	s.Groups = map[fsm.GroupID]fsm.Group{0: s.Groups[0], 1: {ID: 1, Sync: fsm.SyncState{Confirmed: ep(2)}}}
 	v.State = &s
 	v.ReconnectGeneration = ReconnectGeneration(&s)
 }
@@ -185,7 +185,7 @@ var nodeExamples = []nodeExample{
 	{"maintenance, and a standby was started by hand: it follows again", "R045", standby(kept, detached), Configure{Conf{Phase: Closed, Epoch: ep(1), Upstream: "a", AsyncIfPromoted: true}}},
 	{"maintenance, and a former primary was started by hand: a rewind has to wait", "R050", standby(kept, detached, func(v *View) { v.PG.Timeline, v.Conf.AsyncIfPromoted = 7, true }), nil},
 	{"maintenance, and a standby could not commit if it were", "R045", standby(kept), Configure{Conf{Phase: Open, Epoch: ep(1), Upstream: "a", AsyncIfPromoted: true}}},
-	{"maintenance, and a standby was stopped by hand", "R045", primary(kept, func(v *View) { v.PG.Senders[0] = Sender{Node: "b", Missing: time.Hour} }), Configure{Conf{Phase: Open, Sync: fsm.NewPair(1, "c"), Epoch: ep(1)}}},
+	{"maintenance, and a standby was stopped by hand", "R045", primary(kept, func(v *View) { v.PG.Senders[0] = Sender{Node: "b", Missing: time.Hour} }), Configure{Conf{Phase: Open, Sync: fsm.NewSyncSet(1, "c"), Epoch: ep(1)}}},
 	{"maintenance, and all of a strict group's were", "R050", primary(kept, group(func(g *fsm.Group) { g.Strict = true }), func(v *View) {
 		v.PG.Senders = []Sender{{Node: "b", Missing: time.Hour}, {Node: "c", Missing: time.Hour}}
 	}), nil},
@@ -213,7 +213,7 @@ var nodeExamples = []nodeExample{
 	{"another sentinel's lease", "R112", primary(func(v *View) { v.Instance = "new" }), Fence{}},
 	{"a restarted agent knows nothing yet", "R113", primary(func(v *View) { v.State = fsm.NewState() }), nil},
 	{"a restarted agent has not been answered yet: its state may have another pair, or a switchover of the past", "R113", primary(func(v *View) { v.StateIsFresh = false }, group(func(g *fsm.Group) {
-		g.Op, g.Sync.Pairs = &fsm.Operation{Kind: fsm.Switchover, Phase: fsm.Demote, Epoch: ep(1)}, []fsm.Pair{{}}
+		g.Op, g.Sync.Sets = &fsm.Operation{Kind: fsm.Switchover, Phase: fsm.Demote, Epoch: ep(1)}, []fsm.SyncSet{{}}
 	})), nil},
 	{"a restarted agent knows an old state", "R113", primary(func(v *View) { v.Sentinel.Epoch = ep(5) }), nil},
 	{"the last primary of a retired group goes", "R122", primary(func(v *View) {
@@ -240,9 +240,9 @@ var nodeExamples = []nodeExample{
 	{"restarted under the lease it was primary under", "R119", primary(func(v *View) { v.Sentinel.Primary, v.PG.InRecovery = false, true }, detached), Fence{}},
 	{"restarted before the promotion was recorded", "R119", standby(group(fresh), detached, func(v *View) { v.PG.Timeline, v.Local.Lineage[0] = 3, ep(2) }), Fence{}},
 	{"granted, still replaying", "R190", standby(group(fresh), detached, func(v *View) { v.LeaseLeft, v.PG.ReplayComplete = time.Second, false }), nil},
-	{"granted, and its replay has a delay", "R185", standby(group(fresh), detached, func(v *View) { v.StateIsFresh, v.PG.ReplayComplete, v.PG.ReplayObstacle = true, false, "late" }), Configure{Conf{Phase: Closed, Sync: fsm.NewPair(1, "c"), Epoch: ep(2)}}},
+	{"granted, and its replay has a delay", "R185", standby(group(fresh), detached, func(v *View) { v.StateIsFresh, v.PG.ReplayComplete, v.PG.ReplayObstacle = true, false, "late" }), Configure{Conf{Phase: Closed, Sync: fsm.NewSyncSet(1, "c"), Epoch: ep(2)}}},
 	{"granted, and readers hold up its replay", "R187", standby(group(fresh), detached, func(v *View) {
-		v.StateIsFresh, v.PG.ReplayComplete, v.PG.ReplayObstacle, v.Conf = true, false, "readers", Conf{Phase: Closed, Sync: fsm.NewPair(1, "c"), Epoch: ep(2), Access: access, DatabaseCount: 1}
+		v.StateIsFresh, v.PG.ReplayComplete, v.PG.ReplayObstacle, v.Conf = true, false, "readers", Conf{Phase: Closed, Sync: fsm.NewSyncSet(1, "c"), Epoch: ep(2), Access: access, DatabaseCount: 1}
 	}), UnblockReplay{}},
 	{"elected for more than it could replay", "R192", standby(group(fresh), group(stood(191)), detached, func(v *View) { v.StateIsFresh = true }), DeclineGrant{ep(2), 191, ep(1)}},
 	{"replay went to another branch", "R192", standby(group(fresh), group(stood(190)), detached, func(v *View) { v.StateIsFresh, v.PG.Timeline, v.PG.LSN, v.Local.Lineage[3] = true, 3, 300, ep(0) }), DeclineGrant{ep(2), 190, ep(1)}},
@@ -291,7 +291,7 @@ var nodeExamples = []nodeExample{
 	{"starting", "R152", standby(func(v *View) { v.PG = Postgres{UnreachableReason: "refused"} }), nil},
 	{
 		"granted and answered", "R200", standby(group(fresh), detached, func(v *View) { v.LeaseLeft = time.Second }),
-		Promote{Epoch: ep(2), From: 2, Conf: Conf{Phase: Closed, Sync: fsm.NewPair(1, "c"), Epoch: ep(2)}, Armed: true},
+		Promote{Epoch: ep(2), From: 2, Conf: Conf{Phase: Closed, Sync: fsm.NewSyncSet(1, "c"), Epoch: ep(2)}, Armed: true},
 	},
 	{"locked out, the last primary", "R149", primary(group(free), lockedOut), RepairRoles{ep(1)}},
 	{"starting, the primary has its shutdown record", "R152", standby(detached, first, startsFrom(99)), ConfigureStarting{Conf{Phase: Closed, Epoch: ep(1), Upstream: "a"}}},
@@ -325,72 +325,72 @@ var nodeExamples = []nodeExample{
 	}), RecordTimeline{ep(2)}},
 	{
 		"a standby is missing", "R215", primary(func(v *View) { v.PG.Senders[1] = Sender{Node: "c", Missing: 3 * time.Second} }),
-		ProposeSync{Epoch: ep(1), Pair: fsm.NewPair(1, "b"), Reason: fsm.ReasonSyncLeave.With("n-c", fsm.ReasonStandbyMissing.With("3s"))},
+		ProposeSync{Epoch: ep(1), SyncSet: fsm.NewSyncSet(1, "b"), Reason: fsm.ReasonSyncLeave.With("n-c", fsm.ReasonStandbyMissing.With("3s"))},
 	},
 	{
 		"a standby is missing while clients wait", "R215", primary(group(func(g *fsm.Group) { g.Op = &fsm.Operation{Kind: fsm.Switchover, Phase: fsm.Promote, Epoch: ep(1)} }), func(v *View) { v.PG.Senders[1] = Sender{Node: "c", Missing: time.Second} }),
-		ProposeSync{Epoch: ep(1), Pair: fsm.NewPair(1, "b"), Reason: fsm.ReasonSyncLeave.With("n-c", fsm.ReasonStandbyMissing.With("1s"))},
+		ProposeSync{Epoch: ep(1), SyncSet: fsm.NewSyncSet(1, "b"), Reason: fsm.ReasonSyncLeave.With("n-c", fsm.ReasonStandbyMissing.With("1s"))},
 	},
 	{"a standby is missing briefly", "R250", primary(func(v *View) { v.PG.Senders[1] = Sender{Node: "c", Missing: time.Second} }), nil},
 	{
-		"the last standby is missing", "R215", primary(group(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, "c")} }), func(v *View) { v.PG.Senders = []Sender{{Node: "c", Missing: 3 * time.Second}} }),
-		ProposeSync{Epoch: ep(1), Pair: fsm.NewPair(0), Reason: fsm.ReasonSyncLeave.With("n-c", fsm.ReasonStandbyMissing.With("3s"))},
+		"the last standby is missing", "R215", primary(group(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, "c")} }), func(v *View) { v.PG.Senders = []Sender{{Node: "c", Missing: 3 * time.Second}} }),
+		ProposeSync{Epoch: ep(1), SyncSet: fsm.NewSyncSet(0), Reason: fsm.ReasonSyncLeave.With("n-c", fsm.ReasonStandbyMissing.With("3s"))},
 	},
 	{
-		"a standby streams", "R215", primary(group(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, "c")} })),
-		ProposeSync{Epoch: ep(1), Pair: fsm.NewPair(1, "b", "c"), Reason: fsm.ReasonSyncJoin.With("n-b", 0)},
+		"a standby streams", "R215", primary(group(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, "c")} })),
+		ProposeSync{Epoch: ep(1), SyncSet: fsm.NewSyncSet(1, "b", "c"), Reason: fsm.ReasonSyncJoin.With("n-b", 0)},
 	},
 	{
-		"joint", "R220", primary(group(func(g *fsm.Group) { g.Sync.Pairs = append(g.Sync.Pairs, fsm.NewPair(1, "b")) }), func(v *View) { v.PG.Senders = v.PG.Senders[:1] }),
-		ConfirmSync{ep(1), fsm.NewPair(1, "b"), Conf{Phase: Open, Sync: fsm.NewPair(1, "b"), Epoch: ep(1)}, false},
+		"joint", "R220", primary(group(func(g *fsm.Group) { g.Sync.Sets = append(g.Sync.Sets, fsm.NewSyncSet(1, "b")) }), func(v *View) { v.PG.Senders = v.PG.Senders[:1] }),
+		ConfirmSync{ep(1), fsm.NewSyncSet(1, "b"), Conf{Phase: Open, Sync: fsm.NewSyncSet(1, "b"), Epoch: ep(1)}, false},
 	},
 	{
 		"synchronous_standby_names was overridden", "R212", primary(func(v *View) { v.PG.SyncOverridden = true }),
-		RestoreSync{ep(1), Conf{Phase: Open, Sync: fsm.NewPair(1, "b", "c"), Epoch: ep(1)}},
+		RestoreSync{ep(1), Conf{Phase: Open, Sync: fsm.NewSyncSet(1, "b", "c"), Epoch: ep(1)}},
 	},
 	{
 		"the override is recorded before the first barrier", "R220",
 		primary(func(v *View) { v.PG.SyncOverridden = true }, group(func(g *fsm.Group) {
-			g.Sync = fsm.Sync{Pairs: []fsm.Pair{{}, fsm.NewPair(1, "b")}, Overridden: true}
+			g.Sync = fsm.SyncState{Sets: []fsm.SyncSet{{}, fsm.NewSyncSet(1, "b")}, Overridden: true}
 		})),
-		ConfirmSync{ep(1), fsm.NewPair(1, "b"), Conf{Phase: Members, Sync: fsm.NewPair(1, "b"), Epoch: ep(1)}, true},
+		ConfirmSync{ep(1), fsm.NewSyncSet(1, "b"), Conf{Phase: Members, Sync: fsm.NewSyncSet(1, "b"), Epoch: ep(1)}, true},
 	},
 	{
-		"a primary that was alone has a standby again", "R220", primary(group(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{{}, fsm.NewPair(1, "b")} })),
-		ConfirmSync{ep(1), fsm.NewPair(1, "b"), Conf{Phase: Open, Sync: fsm.NewPair(1, "b"), Epoch: ep(1)}, true},
+		"a primary that was alone has a standby again", "R220", primary(group(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{{}, fsm.NewSyncSet(1, "b")} })),
+		ConfirmSync{ep(1), fsm.NewSyncSet(1, "b"), Conf{Phase: Open, Sync: fsm.NewSyncSet(1, "b"), Epoch: ep(1)}, true},
 	},
 	{
 		"the pair of a time before the Grant needed no standby", "R220", primary(group(func(g *fsm.Group) {
-			g.Sync = fsm.Sync{Pairs: []fsm.Pair{{}, fsm.NewPair(1, "b")}}
+			g.Sync = fsm.SyncState{Sets: []fsm.SyncSet{{}, fsm.NewSyncSet(1, "b")}}
 		})),
-		ConfirmSync{ep(1), fsm.NewPair(1, "b"), Conf{Phase: Members, Sync: fsm.NewPair(1, "b"), Epoch: ep(1)}, false},
+		ConfirmSync{ep(1), fsm.NewSyncSet(1, "b"), Conf{Phase: Members, Sync: fsm.NewSyncSet(1, "b"), Epoch: ep(1)}, false},
 	},
 	{
 		"the same, but it had been granted the lease before and had not promoted", "R220", primary(group(func(g *fsm.Group) {
-			g.Sync = fsm.Sync{Pairs: []fsm.Pair{{}, fsm.NewPair(1, "b")}}
+			g.Sync = fsm.SyncState{Sets: []fsm.SyncSet{{}, fsm.NewSyncSet(1, "b")}}
 			g.Grants = []fsm.Grant{g.Grants[0], {Holder: "a"}, g.Grants[1]}
 		})),
-		ConfirmSync{ep(1), fsm.NewPair(1, "b"), Conf{Phase: Members, Sync: fsm.NewPair(1, "b"), Epoch: ep(1)}, true},
+		ConfirmSync{ep(1), fsm.NewSyncSet(1, "b"), Conf{Phase: Members, Sync: fsm.NewSyncSet(1, "b"), Epoch: ep(1)}, true},
 	},
 	{
 		"adopted", "R220", primary(group(func(g *fsm.Group) {
 			g.Sync.Confirmed, g.Grants = fsm.Epoch{}, []fsm.Grant{g.Grants[0], {Epoch: ep(1), Holder: "a", Timeline: 2, Parent: 2}}
 		})),
-		ConfirmSync{ep(1), fsm.NewPair(1, "b", "c"), Conf{Phase: Members, Sync: fsm.NewPair(1, "b", "c"), Epoch: ep(1)}, true},
+		ConfirmSync{ep(1), fsm.NewSyncSet(1, "b", "c"), Conf{Phase: Members, Sync: fsm.NewSyncSet(1, "b", "c"), Epoch: ep(1)}, true},
 	},
 	{
 		"not open yet", "R220", primary(group(func(g *fsm.Group) { g.Sync.Confirmed = fsm.Epoch{} })),
-		ConfirmSync{ep(1), fsm.NewPair(1, "b", "c"), Conf{Phase: Members, Sync: fsm.NewPair(1, "b", "c"), Epoch: ep(1)}, false},
+		ConfirmSync{ep(1), fsm.NewSyncSet(1, "b", "c"), Conf{Phase: Members, Sync: fsm.NewSyncSet(1, "b", "c"), Epoch: ep(1)}, false},
 	},
-	{"set otherwise", "R230", primary(func(v *View) { v.Conf.Phase = Members }), Configure{Conf{Phase: Open, Sync: fsm.NewPair(1, "b", "c"), Epoch: ep(1)}}},
+	{"set otherwise", "R230", primary(func(v *View) { v.Conf.Phase = Members }), Configure{Conf{Phase: Open, Sync: fsm.NewSyncSet(1, "b", "c"), Epoch: ep(1)}}},
 	{
 		"a strict group's first standby comes before clients do", "R218", primary(func(v *View) { v.PG.SlotsWrong, v.PG.Senders = true, nil }, group(func(g *fsm.Group) {
-			g.Strict, g.Sync.Confirmed, g.Sync.Pairs = true, fsm.Epoch{}, []fsm.Pair{fsm.NewPair(1)}
+			g.Strict, g.Sync.Confirmed, g.Sync.Sets = true, fsm.Epoch{}, []fsm.SyncSet{fsm.NewSyncSet(1)}
 		})), ReconcileSlots{},
 	},
 	{
 		"slots can wait while enough confirm", "R220", primary(func(v *View) { v.PG.SlotsWrong = true }, group(func(g *fsm.Group) { g.Sync.Confirmed = fsm.Epoch{} })),
-		ConfirmSync{ep(1), fsm.NewPair(1, "b", "c"), Conf{Phase: Members, Sync: fsm.NewPair(1, "b", "c"), Epoch: ep(1)}, false},
+		ConfirmSync{ep(1), fsm.NewSyncSet(1, "b", "c"), Conf{Phase: Members, Sync: fsm.NewSyncSet(1, "b", "c"), Epoch: ep(1)}, false},
 	},
 	{"slots", "R240", primary(func(v *View) { v.PG.SlotsWrong = true }), ReconcileSlots{}},
 	{"roles", "R245", primary(func(v *View) { v.RolesEnsuredEpoch = fsm.Epoch{} }), EnsureRolesAndDatabases{ep(1)}},
@@ -410,7 +410,7 @@ var nodeExamples = []nodeExample{
 	{"streams again, and needs no archive", "R330", standby(fetching), Configure{Conf{Phase: Open, Epoch: ep(1), Upstream: "a"}}},
 	{"the archive is no second upstream", "R350", standby(removed, func(v *View) { v.PG.WALRemoved = false }), nil},
 	{"nor one without a primary", "R300", standby(removed, fetching, group(free)), Configure{Conf{Phase: Open}}},
-	{"a backup tool takes the log", "R230", primary(logKept), Configure{Conf{Phase: Open, Sync: fsm.NewPair(1, "b", "c"), Epoch: ep(1), Archive: fsm.PgBackRest}}},
+	{"a backup tool takes the log", "R230", primary(logKept), Configure{Conf{Phase: Open, Sync: fsm.NewSyncSet(1, "b", "c"), Epoch: ep(1), Archive: fsm.PgBackRest}}},
 	{"stuck before an abandoned timeline", "R332", standby(stuckBeforeFork), StopPG{}},
 	{"only lags before an abandoned timeline", "R350", standby(stuckBeforeFork, func(v *View) { v.PG.Stuck = false }), nil},
 	{"stuck for another reason", "R350", standby(stuckBeforeFork, func(v *View) { v.PG.AbandonedTimeline = 0 }), nil},
@@ -421,18 +421,18 @@ var nodeExamples = []nodeExample{
 	{"a trial has ended", "R338", standby(func(v *View) { v.RunsExpiredTrial = true }), StopPG{}},
 	{"logical slots to copy, but nobody to copy from", "R900", standby(group(free), detached, func(v *View) { v.PG.CopySlots = true }), nil},
 	{"a logical slot was asked for", "R330", standby(group(func(g *fsm.Group) { g.Slots = []fsm.Slot{{Name: "cdc", Type: fsm.Logical}} })), Configure{Conf{Phase: Open, Epoch: ep(1), Upstream: "a", Logical: true}}},
-	{"another primary elsewhere", "R230", primary(elsewhere), Configure{Conf{Phase: Open, Sync: fsm.NewPair(1, "b", "c"), Epoch: ep(1)}}},
+	{"another primary elsewhere", "R230", primary(elsewhere), Configure{Conf{Phase: Open, Sync: fsm.NewSyncSet(1, "b", "c"), Epoch: ep(1)}}},
 	{"another primary elsewhere, to a standby", "R330", standby(elsewhere), Configure{Conf{Phase: Open, Epoch: ep(1), Upstream: "a"}}},
 	{"links by certificate", "R230", primary(func(v *View) {
 		s := *v.State
 		s.Cluster.Settings.PostgresTLS = fsm.LinksBoth
 		v.State = &s
-	}), Configure{Conf{Phase: Open, Sync: fsm.NewPair(1, "b", "c"), Epoch: ep(1), Security: "both"}}},
+	}), Configure{Conf{Phase: Open, Sync: fsm.NewSyncSet(1, "b", "c"), Epoch: ep(1), Security: "both"}}},
 	{"another database", "R230", primary(func(v *View) {
 		s := *v.State
 		s.Cluster.Settings.Databases = []string{"app", "web"}
 		v.State = &s
-	}), Configure{Conf{Phase: Open, Sync: fsm.NewPair(1, "b", "c"), Epoch: ep(1)}}},
+	}), Configure{Conf{Phase: Open, Sync: fsm.NewSyncSet(1, "b", "c"), Epoch: ep(1)}}},
 	{"follow", "R330", primary(func(v *View) { v.Sentinel.Primary, v.PG.LSN = false, 180 }, group(promotedB), detached), Configure{Conf{Phase: Closed, Epoch: ep(2), Upstream: "b"}}},
 	{"opens once it streams", "R330", standby(func(v *View) { v.Conf.Phase = Closed }), Configure{Conf{Phase: Open, Epoch: ep(1), Upstream: "a"}}},
 	{"streams", "R340", standby(), nil},

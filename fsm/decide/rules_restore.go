@@ -2,9 +2,9 @@ package decide
 
 import "matriarch/fsm"
 
-// restoredData and restoredGroup bring a restored copy into force.
+// installCopyRule and awaitCopyRule bring a restored copy into force.
 var (
-	restoredData = rule(
+	installCopyRule = rule(
 		"R138", "restored data takes its place", "an operator requested the restore; the former data is set aside",
 		func(f Facts) bool {
 			r := f.Group.Restore
@@ -21,9 +21,11 @@ var (
 		},
 	)
 
-	restoredGroup = rule(
+	awaitCopyRule = rule(
 		"C060", "restored data takes its place", "an operator requested the restore",
-		func(f GroupFacts) bool { return f.Group.Restore != nil && f.Group.Restore.Final && !f.Group.Held() },
+		func(f GroupFacts) bool {
+			return f.Group.Restore != nil && f.Group.Restore.Final && !f.Group.HasHolder()
+		},
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			return nil, fsm.ReasonAwaitingSwap.With(f.State.Name(f.Group.Restore.Node))
 		},

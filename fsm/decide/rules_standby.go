@@ -97,7 +97,7 @@ var standbyRules = []NodeRule{
 		"this node's WAL is a prefix of the primary's, so a clone loses nothing; the archive is asked first",
 		func(f Facts) bool {
 			return f.Clonable && f.PG.WALRemoved && !f.PG.Streaming && !f.needsArchiveWAL() && f.activeRelay() == "" &&
-				!f.Group.ArchiveOnly(f.Node)
+				!f.Group.IsArchiveOnly(f.Node)
 		},
 		func(f Facts) (Action, fsm.Reason) {
 			from := f.cloneSource()

@@ -8,14 +8,14 @@ import (
 
 // Work is the leader's progress in the present phase of a switchover or restart.
 type Work struct {
-	Phase     fsm.OperationPhase
-	Elapsed   time.Duration // Elapsed counts from when this leader first saw the phase.
-	Busy      bool          // The phase's work is running.
-	Ready     bool          // The phase's work has succeeded.
-	Refusal   fsm.Reason    // Refusal says why the phase's work has failed.
-	Candidate fsm.NodeID    // Candidate is the result of the check.
-	Paused    time.Duration // Paused is how long clients have waited.
-	Ended     []fsm.Reason  // Ended lists the transactions that were terminated because they blocked the pause.
+	Phase      fsm.OperationPhase
+	Elapsed    time.Duration // Elapsed counts from when this leader first saw the phase.
+	Busy       bool          // The phase's work is running.
+	Ready      bool          // The phase's work has succeeded.
+	Refusal    fsm.Reason    // Refusal says why the phase's work has failed.
+	Candidate  fsm.NodeID    // Candidate is the result of the check.
+	Paused     time.Duration // Paused is how long clients have waited.
+	Terminated []fsm.Reason  // Ended lists the transactions that were terminated because they blocked the pause.
 }
 
 const (
@@ -28,8 +28,8 @@ const (
 	RestartCheckpointLimit = 24 * time.Second
 	// MaxScheduleDelay is how long after its time planned work may still begin.
 	MaxScheduleDelay = 10 * time.Minute
-	// PlannedRecruit is how long a planned election asks its candidate only.
-	PlannedRecruit = time.Second
+	// CandidateOnlyPeriod is how long a planned election asks its candidate only.
+	CandidateOnlyPeriod = time.Second
 	// RestartGrace is how long a restarting primary whose agent is alive may take before another member takes over. A
 	// server with much memory starts slowly.
 	RestartGrace = 15 * time.Second
@@ -39,19 +39,19 @@ const (
 var plannedRules = []ClusterRule{
 	rule(
 		"C145", "too late for planned work", "operators no longer expect it",
-		func(f GroupFacts) bool { return f.Due && f.Group.Planned != nil && f.Overdue > MaxScheduleDelay },
+		func(f GroupFacts) bool { return f.Due && f.Group.Scheduled != nil && f.Overdue > MaxScheduleDelay },
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			why := fsm.ReasonOverdue.With(f.Overdue.Round(time.Second))
-			return f.dropOperation(f.Group.Planned, why)
+			return f.dropOperation(f.Group.Scheduled, why)
 		},
 	),
 	rule(
 		"C150", "begin planned work", "one group after the other: only one at a time may make clients wait",
 		func(f GroupFacts) bool {
-			return f.Due && f.Group.Planned != nil && f.Group.Op == nil && isNextScheduled(f.State, f.Group)
+			return f.Due && f.Group.Scheduled != nil && f.Group.Op == nil && isNextScheduled(f.State, f.Group)
 		},
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
-			p := f.Group.Planned
+			p := f.Group.Scheduled
 			return MoveOperation{ID: p.ID, To: fsm.Check}, because("operation_due", p.Kind, p.By)
 		},
 	),
@@ -97,7 +97,7 @@ var plannedRules = []ClusterRule{
 	rule(
 		"C180", "the holder does not stop", "it is too late to roll back: the group fails over",
 		func(f GroupFacts) bool {
-			return f.Group.Held() && f.Group.Op.Demoting(f.Group.Epoch) && f.Work.Elapsed > demoteLimitFor(f.Group.Op)
+			return f.Group.HasHolder() && f.Group.Op.IsDemoting(f.Group.Epoch) && f.Work.Elapsed > demoteLimitFor(f.Group.Op)
 		},
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			why := fsm.ReasonHolderNotStopping.With(f.holderName(), f.Group.Op.Kind, round(f.Work.Elapsed))
@@ -107,7 +107,7 @@ var plannedRules = []ClusterRule{
 	rule(
 		"C190", "change of primary under way", "",
 		func(f GroupFacts) bool {
-			return f.Group.Held() && f.Group.Op.BlocksClients() && f.Group.Op.Phase != fsm.Resume
+			return f.Group.HasHolder() && f.Group.Op.BlocksClients() && f.Group.Op.Phase != fsm.Resume
 		},
 		func(f GroupFacts) (ClusterAction, fsm.Reason) { return nil, f.explainPhase() },
 	),
@@ -133,7 +133,7 @@ var plannedRules = []ClusterRule{
 // lower group number wins a tie.
 func isNextScheduled(s *fsm.State, g fsm.Group) bool {
 	for id, o := range s.Groups {
-		p, mine := o.Planned, g.Planned
+		p, mine := o.Scheduled, g.Scheduled
 		if id != g.ID && p != nil && (p.Due.Before(mine.Due) || p.Due.Equal(mine.Due) && id < g.ID) {
 			return false
 		}
@@ -193,8 +193,8 @@ func (f GroupFacts) explainSuccess() fsm.Reason {
 	if f.Group.Op.Kind == fsm.Restart {
 		parts[0] = fsm.ReasonRestarted.With(from, f.Group.ID, pause)
 	}
-	if len(f.Work.Ended) > 0 {
-		parts = append(parts, fsm.ReasonBlockersEnded.With(listEnded(f.Work.Ended)))
+	if len(f.Work.Terminated) > 0 {
+		parts = append(parts, fsm.ReasonBlockersEnded.With(listTerminated(f.Work.Terminated)))
 	}
 	if !f.Work.Refusal.IsZero() {
 		parts = append(parts, fsm.ReasonMetadataPending.With(f.Work.Refusal))
@@ -202,31 +202,31 @@ func (f GroupFacts) explainSuccess() fsm.Reason {
 	return fsm.ReasonList.With(parts...)
 }
 
-// maxListedEnded is the number of terminated transactions that fit into a stored reason.
-const maxListedEnded = 8
+// maxListedTransactions is the number of terminated transactions that fit into a stored reason.
+const maxListedTransactions = 8
 
-// listEnded names the first terminated transactions, and counts the others.
-func listEnded(ended []fsm.Reason) fsm.Reason {
+// listTerminated names the first terminated transactions, and counts the others.
+func listTerminated(ended []fsm.Reason) fsm.Reason {
 	list := ended[0]
 	for i, next := range ended[1:] {
-		if i+1 == maxListedEnded {
-			return fsm.ReasonAndMore.With(list, len(ended)-maxListedEnded)
+		if i+1 == maxListedTransactions {
+			return fsm.ReasonAndMore.With(list, len(ended)-maxListedTransactions)
 		}
 		list = fsm.ReasonPair.With(list, next)
 	}
 	return list
 }
 
-// plannedPair returns the synchronous set after a switchover or restart. It has the members of the previous set, and
+// syncSetAfterSwitchover returns the synchronous set after a switchover or restart. It has the members of the previous set, and
 // the former holder, which stopped cleanly at the winner's position and is starting again.
-func (f GroupFacts) plannedPair(winner fsm.NodeID) fsm.Pair {
+func (f GroupFacts) syncSetAfterSwitchover(winner fsm.NodeID) fsm.SyncSet {
 	var out []fsm.NodeID
 	for _, n := range f.Members {
-		was := n.ID == f.Group.Op.From || (f.Group.Shutdown != nil && len(f.Group.Shutdown.Pairs) > 0 &&
-			f.Group.Shutdown.Pairs[len(f.Group.Shutdown.Pairs)-1].Has(n.ID))
+		was := n.ID == f.Group.Op.From || (f.Group.Shutdown != nil && len(f.Group.Shutdown.SyncSets) > 0 &&
+			f.Group.Shutdown.SyncSets[len(f.Group.Shutdown.SyncSets)-1].Has(n.ID))
 		if was && n.ID != winner && !n.Tags.NoSync {
 			out = append(out, n.ID)
 		}
 	}
-	return PairFor(f.Group, out, syncCandidates(f.Members, winner))
+	return InitialSyncSet(f.Group, out, syncCandidates(f.Members, winner))
 }

@@ -14,7 +14,7 @@ var unhealthyRules = []ClusterRule{
 		"C136", "holder unhealthy, a healthy standby takes over",
 		"it no longer takes writes: its lease is revoked, it is stopped at once, and the standbys decide",
 		func(f GroupFacts) bool {
-			return f.holderIsUnhealthy() && !StillWrites(f.holderFault()) && f.unhealthyFailoverObstacle().IsZero()
+			return f.holderIsUnhealthy() && !StillAcceptsWrites(f.holderFault()) && f.unhealthyFailoverObstacle().IsZero()
 		},
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			why := f.explainFault()
@@ -28,8 +28,8 @@ var unhealthyRules = []ClusterRule{
 		"C137", "holder unhealthy, but can shut down cleanly",
 		"it still takes writes: a switchover is tried once, as a refusal would repeat",
 		func(f GroupFacts) bool {
-			return f.holderIsUnhealthy() && StillWrites(f.holderFault()) && f.unhealthyFailoverObstacle().IsZero() &&
-				f.Group.Opened() && !f.triedSwitchover() && !anyGroupPausesClients(f.State)
+			return f.holderIsUnhealthy() && StillAcceptsWrites(f.holderFault()) && f.unhealthyFailoverObstacle().IsZero() &&
+				f.Group.IsOpen() && !f.triedSwitchover() && !anyGroupPausesClients(f.State)
 		},
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			to := bestCandidate(f.State, f.Group, f.healthyCandidates()).ID
@@ -55,7 +55,7 @@ func (f GroupFacts) holderFault() fsm.ConditionCode {
 
 // holderIsUnhealthy reports whether a live holder reports a fault while no operation is running or due.
 func (f GroupFacts) holderIsUnhealthy() bool {
-	return f.Group.Held() && !f.Group.Lease.Revoked && f.Group.Op == nil && (!f.Due || f.Group.Planned == nil) &&
+	return f.Group.HasHolder() && !f.Group.Lease.Revoked && f.Group.Op == nil && (!f.Due || f.Group.Scheduled == nil) &&
 		f.isAlive(f.Group.Lease.Holder) && f.holderFault() != ""
 }
 
@@ -82,17 +82,17 @@ func (f GroupFacts) unhealthyFailoverObstacle() fsm.Reason {
 	if len(f.healthyCandidates()) == 0 {
 		return because("no_healthy_candidate", f.listIneligible())
 	}
-	pairs, _ := pairsInForce(g)
+	pairs, _ := activeSyncSets(g)
 	for _, p := range pairs {
-		if well := f.healthyWitnesses(); !intersectsEveryQuorum(p, well) {
+		if well := f.healthyStandbys(); !intersectsEveryQuorum(p, well) {
 			return because("healthy_may_lack_commits", explainMissingStandbys(f.State, p, well), f.listIneligible())
 		}
 	}
 	return fsm.Reason{}
 }
 
-// healthyWitnesses are healthy members that can prove what was acknowledged, also those that may not become primary.
-func (f GroupFacts) healthyWitnesses() (out []fsm.NodeID) {
+// healthyStandbys are healthy members that can prove what was acknowledged, also those that may not become primary.
+func (f GroupFacts) healthyStandbys() (out []fsm.NodeID) {
 	for _, n := range f.Members {
 		n.Tags.NoFailover, n.Tags.FailoverPriority = false, 0
 		if f.healthyTakeoverObstacle(n).IsZero() {
@@ -127,7 +127,7 @@ func (f GroupFacts) healthyCandidates() (out []fsm.Node) {
 
 // holderIsShuttingDown reports whether the holder was told to shut down. It will not recover, but its host is healthy.
 func (f GroupFacts) holderIsShuttingDown() bool {
-	return f.Group.Held() && f.holderFault() == fsm.FaultShuttingDown
+	return f.Group.HasHolder() && f.holderFault() == fsm.FaultShuttingDown
 }
 
 // wasRecentlyUnhealthy reports whether a member had a fault within the cool-down. That is ignored if the holder is

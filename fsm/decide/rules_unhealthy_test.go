@@ -33,8 +33,8 @@ func TestUnhealthyFailoverNeverFlaps(t *testing.T) {
 			}
 			w.settle()
 			w.report(sick)
-			if !w.group().Opened() {
-				w.at(fsm.SyncConfirm{Epoch: w.group().Epoch, Pair: w.group().Sync.Target()})
+			if !w.group().IsOpen() {
+				w.at(fsm.SyncConfirm{Epoch: w.group().Epoch, SyncSet: w.group().Sync.Target()})
 			}
 			p := Cluster(w.view(nil))
 			switch a := p.Action.(type) {

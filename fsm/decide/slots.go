@@ -24,8 +24,8 @@ type ObservedSlot struct {
 	Retained    int64        `json:"retained"` // Retained is the retained WAL in bytes.
 }
 
-// Lost reports whether WAL that the slot needs has been removed.
-func (s ObservedSlot) Lost() bool { return s.WALStatus == "lost" }
+// IsLost reports whether WAL that the slot needs has been removed.
+func (s ObservedSlot) IsLost() bool { return s.WALStatus == "lost" }
 
 // SlotView holds everything that the plan for a server's permanent slots depends on.
 type SlotView struct {
@@ -38,8 +38,8 @@ type SlotView struct {
 	Replayed  fsm.LSN        // Replayed is a standby's replay position.
 	OldestWAL fsm.LSN        // OldestWAL is the start of a standby's contiguous WAL.
 	Feedback  bool           // The primary keeps catalog rows for this standby.
-	// Bounds has the catalog_xmin of each slot of the primary when Feedback was first seen.
-	Bounds        map[string]uint32
+	// CatalogXmins has the catalog_xmin of each slot of the primary when Feedback was first seen.
+	CatalogXmins  map[string]uint32
 	Ready         []string // Ready lists the copies that are known to be usable.
 	LostOnPrimary []string // LostOnPrimary lists the logical slots that the primary has lost.
 }
@@ -120,11 +120,11 @@ var slotRules = []slotRule{
 		"",
 	},
 	{
-		"S230", func(c slotCase) bool { return c.Primary && c.Local.Lost() && c.isLogical() && c.Slot.Created },
+		"S230", func(c slotCase) bool { return c.Primary && c.Local.IsLost() && c.isLogical() && c.Slot.Created },
 		SlotReport, "", fsm.SlotLost,
 	},
 	{
-		"S240", func(c slotCase) bool { return c.Primary && c.Local.Lost() && !c.Local.Active }, SlotDrop,
+		"S240", func(c slotCase) bool { return c.Primary && c.Local.IsLost() && !c.Local.Active }, SlotDrop,
 		"the WAL that it needs is gone: it is made again", "",
 	},
 	{
@@ -139,7 +139,9 @@ var slotRules = []slotRule{
 	{"S290", func(c slotCase) bool { return c.Primary }, "", "", ""},
 
 	{
-		"S300", func(c slotCase) bool { return c.OnPrimary == nil || c.OnPrimary.Lost() || !c.OnPrimary.matches(c.Slot) },
+		"S300", func(c slotCase) bool {
+			return c.OnPrimary == nil || c.OnPrimary.IsLost() || !c.OnPrimary.matches(c.Slot)
+		},
 		"", "", "",
 	},
 	{
@@ -150,7 +152,7 @@ var slotRules = []slotRule{
 	},
 	{"S320", slotCase.isSyncedByPostgres, "", "", ""},
 	{
-		"S330", func(c slotCase) bool { return c.Local != nil && c.Local.Lost() && !c.Local.Active }, SlotDrop,
+		"S330", func(c slotCase) bool { return c.Local != nil && c.Local.IsLost() && !c.Local.Active }, SlotDrop,
 		"the WAL that it needs is gone here: another copy follows", "",
 	},
 	{
@@ -167,7 +169,7 @@ var slotRules = []slotRule{
 	{"S350", func(c slotCase) bool { return c.Local == nil }, SlotCopy, "the primary has it", ""},
 	{"S360", slotCase.copyBecameUsable, SlotReady, "its catalog rows are kept", ""},
 	{
-		"S370", func(c slotCase) bool { return !c.Local.Active && c.target() > c.Local.position() }, SlotAdvance,
+		"S370", func(c slotCase) bool { return !c.Local.Active && c.advanceTarget() > c.Local.position() }, SlotAdvance,
 		"the primary's slot has advanced", "",
 	},
 }
@@ -183,7 +185,7 @@ func PlanSlots(v SlotView) []SlotStep {
 			}
 			if r.Do != "" {
 				out = append(out, SlotStep{
-					Do: r.Do, Rule: r.ID, Slot: w, To: c.target(), Reason: r.Why,
+					Do: r.Do, Rule: r.ID, Slot: w, To: c.advanceTarget(), Reason: r.Why,
 					Condition: r.Condition,
 				})
 			}
@@ -251,7 +253,7 @@ func (s ObservedSlot) matches(w fsm.Slot) bool {
 
 // isBeingCreated reports whether PostgreSQL is still creating the slot. The slot vanishes if that is interrupted.
 func (s ObservedSlot) isBeingCreated() bool {
-	return s.Type == fsm.Logical && s.Confirmed == 0 && !s.Lost()
+	return s.Type == fsm.Logical && s.Confirmed == 0 && !s.IsLost()
 }
 
 // position returns how far the slot's consumer has got.
@@ -262,8 +264,8 @@ func (s ObservedSlot) position() fsm.LSN {
 	return s.Restart
 }
 
-// target returns how far a standby's slot may advance: neither beyond the primary's slot nor beyond replay.
-func (c slotCase) target() fsm.LSN {
+// advanceTarget returns how far a standby's slot may advance: neither beyond the primary's slot nor beyond replay.
+func (c slotCase) advanceTarget() fsm.LSN {
 	if c.Primary || c.OnPrimary == nil {
 		return 0
 	}
@@ -273,7 +275,7 @@ func (c slotCase) target() fsm.LSN {
 // copyBecameUsable reports whether a copy that is not marked ready would now work after a promotion. The primary must
 // keep the catalog rows that this standby needs, and its own slot must have kept them until then.
 func (c slotCase) copyBecameUsable() bool {
-	bound, known := c.Bounds[c.Slot.Name]
+	bound, known := c.CatalogXmins[c.Slot.Name]
 	return c.isLogical() && c.Feedback && known && !slices.Contains(c.Ready, c.Slot.Name) &&
 		int32(c.Local.CatalogXmin-bound) >= 0 //nolint:gosec // Transaction ids wrap around.
 }
@@ -301,10 +303,10 @@ func LastServedGrant(g fsm.Group, lineage map[fsm.Timeline]fsm.Epoch) fsm.Grant 
 	return fsm.Grant{}
 }
 
-// GoneSlots lists the logical slots that were created once and that the primary of a standby no longer has.
-func GoneSlots(v SlotView) (names []string) {
+// SlotsLostOnPrimary lists the logical slots that were created once and that the primary of a standby no longer has.
+func SlotsLostOnPrimary(v SlotView) (names []string) {
 	for _, w := range v.Wanted {
-		if s := slotNamed(v.OnPrimary, w.Name); w.Type == fsm.Logical && w.Created && (s == nil || s.Lost()) {
+		if s := slotNamed(v.OnPrimary, w.Name); w.Type == fsm.Logical && w.Created && (s == nil || s.IsLost()) {
 			names = append(names, w.Name)
 		}
 	}
@@ -317,7 +319,7 @@ func CheckSlotCopies(v SlotView) fsm.Condition {
 	var out []string
 	for _, w := range v.Wanted {
 		s := slotNamed(v.Local, w.Name)
-		whole := s != nil && !s.Temporary && !s.Lost() &&
+		whole := s != nil && !s.Temporary && !s.IsLost() &&
 			(s.Synced || v.Version < fsm.FailoverSlotsVersion && slices.Contains(v.Ready, w.Name))
 		if w.Type == fsm.Logical && w.Created && !w.Dropped && !whole && !slices.Contains(v.LostOnPrimary, w.Name) {
 			out = append(out, w.Name)
@@ -343,7 +345,7 @@ func CheckPrimarySlots(v SlotView, memberPrefix string) (found fsm.Conditions) {
 			found.Add(fsm.SlotUnreserved.With(s.Name))
 		case strings.HasPrefix(s.Name, memberPrefix):
 		case slices.ContainsFunc(v.Wanted, func(w fsm.Slot) bool { return w.Name == s.Name }):
-		case s.Lost():
+		case s.IsLost():
 			found.Add(fsm.UnmanagedSlotLost.With(s.Name))
 		case !s.Active && !s.Synced:
 			found.Add(fsm.UnmanagedSlotIdle.With(s.Name))

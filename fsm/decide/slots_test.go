@@ -72,11 +72,11 @@ func TestPlanSlots(t *testing.T) {
 		{"standby 15, logical", SlotView{Version: pg15, Wanted: wants(cdc), OnPrimary: seenSlots(slot(cdc, 5))}, "S350 copy cdc"},
 		{"standby 15, logical behind", SlotView{Version: pg15, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 5)), OnPrimary: seenSlots(slot(cdc, 9)), Replayed: 20}, "S370 advance cdc to 0/9"},
 		{"standby 15, logical lost", SlotView{Version: pg15, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 5, lost)), OnPrimary: seenSlots(slot(cdc, 9))}, "S330 drop cdc"},
-		{"standby 15, rows not kept yet", SlotView{Version: pg15, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 9)), OnPrimary: seenSlots(slot(cdc, 9)), Replayed: 20, Bounds: map[string]uint32{"cdc": 10}}, ""},
-		{"standby 15, rows may be gone", SlotView{Version: pg15, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 9)), OnPrimary: seenSlots(slot(cdc, 9)), Replayed: 20, Bounds: map[string]uint32{"cdc": 11}, Feedback: true}, ""},
-		{"standby 15, whole", SlotView{Version: pg15, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 9)), OnPrimary: seenSlots(slot(cdc, 9)), Replayed: 20, Bounds: map[string]uint32{"cdc": 10}, Feedback: true}, "S360 ready cdc to 0/9"},
-		{"standby 15, whole, around the end of the numbers", SlotView{Version: pg15, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 9)), OnPrimary: seenSlots(slot(cdc, 9)), Replayed: 20, Bounds: map[string]uint32{"cdc": 1<<32 - 5}, Feedback: true}, "S360 ready cdc to 0/9"},
-		{"standby 15, known to be whole", SlotView{Version: pg15, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 9)), OnPrimary: seenSlots(slot(cdc, 9)), Replayed: 20, Bounds: map[string]uint32{"cdc": 10}, Feedback: true, Ready: []string{"cdc"}}, ""},
+		{"standby 15, rows not kept yet", SlotView{Version: pg15, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 9)), OnPrimary: seenSlots(slot(cdc, 9)), Replayed: 20, CatalogXmins: map[string]uint32{"cdc": 10}}, ""},
+		{"standby 15, rows may be gone", SlotView{Version: pg15, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 9)), OnPrimary: seenSlots(slot(cdc, 9)), Replayed: 20, CatalogXmins: map[string]uint32{"cdc": 11}, Feedback: true}, ""},
+		{"standby 15, whole", SlotView{Version: pg15, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 9)), OnPrimary: seenSlots(slot(cdc, 9)), Replayed: 20, CatalogXmins: map[string]uint32{"cdc": 10}, Feedback: true}, "S360 ready cdc to 0/9"},
+		{"standby 15, whole, around the end of the numbers", SlotView{Version: pg15, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 9)), OnPrimary: seenSlots(slot(cdc, 9)), Replayed: 20, CatalogXmins: map[string]uint32{"cdc": 1<<32 - 5}, Feedback: true}, "S360 ready cdc to 0/9"},
+		{"standby 15, known to be whole", SlotView{Version: pg15, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 9)), OnPrimary: seenSlots(slot(cdc, 9)), Replayed: 20, CatalogXmins: map[string]uint32{"cdc": 10}, Feedback: true, Ready: []string{"cdc"}}, ""},
 		{"standby 17, copied", SlotView{Version: pg17, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 5, synced)), OnPrimary: seenSlots(slot(cdc, 9, failover)), Replayed: 20}, ""},
 		{"standby 17, its own from before", SlotView{Version: pg17, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 5, failover)), OnPrimary: seenSlots(slot(cdc, 9, failover)), Replayed: 20}, "S310 drop cdc to 0/9"},
 		{"standby 17, its own is the only one", SlotView{Version: pg17, Wanted: wants(cdc), Local: seenSlots(slot(cdc, 5, failover))}, ""},
@@ -251,11 +251,11 @@ func TestPlanSlotsAfterFailover(t *testing.T) {
 
 func TestStandbyExpectsNoCopyOfALostSlot(t *testing.T) {
 	v := SlotView{Version: 150004, Wanted: wants(made(cdc))}
-	if v.LostOnPrimary = GoneSlots(v); CheckSlotCopies(v).Code != "" {
+	if v.LostOnPrimary = SlotsLostOnPrimary(v); CheckSlotCopies(v).Code != "" {
 		t.Error(CheckSlotCopies(v))
 	}
 	v.OnPrimary = seenSlots(slot(cdc, 5))
-	if v.LostOnPrimary = GoneSlots(v); CheckSlotCopies(v).Code == "" {
+	if v.LostOnPrimary = SlotsLostOnPrimary(v); CheckSlotCopies(v).Code == "" {
 		t.Error("the missing copy is not reported")
 	}
 }

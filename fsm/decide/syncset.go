@@ -14,31 +14,31 @@ const (
 	maxSyncLag = 16 << 20
 )
 
-// PairFor chooses the synchronous pair of a new holder: K of the members that can follow it at once. A strict group
+// InitialSyncSet chooses the synchronous pair of a new holder: K of the members that can follow it at once. A strict group
 // with too few of them names all members that might connect, and its commits wait until K have.
-func PairFor(g fsm.Group, followers, all []fsm.NodeID) fsm.Pair {
+func InitialSyncSet(g fsm.Group, followers, all []fsm.NodeID) fsm.SyncSet {
 	switch k := g.RequiredStandbys(); {
 	case g.Mode == fsm.Off:
-		return fsm.Pair{}
+		return fsm.SyncSet{}
 	case g.IsStrict() && len(followers) < k:
-		return fsm.NewPair(k, all...)
+		return fsm.NewSyncSet(k, all...)
 	case len(followers) == 0:
-		return fsm.Pair{}
+		return fsm.SyncSet{}
 	default:
-		return fsm.NewPair(min(k, len(followers)), followers...)
+		return fsm.NewSyncSet(min(k, len(followers)), followers...)
 	}
 }
 
 // nextSyncChange returns the pair that the primary should propose next, if any. K and a member never change in the same
 // step.
-func (f Facts) nextSyncChange() (fsm.Pair, fsm.Reason, bool) {
+func (f Facts) nextSyncChange() (fsm.SyncSet, fsm.Reason, bool) {
 	p, why, ok := f.targetSyncChange()
 	if !ok {
 		return p, why, ok
 	}
 	t := f.Group.Sync.Target()
 	isStandby := func(id fsm.NodeID) bool { return id != f.Self && f.State.IsMember(id, f.Group.ID) }
-	via := f.Group.NextPairTowards(p, isStandby)
+	via := f.Group.NextSyncSetTowards(p, isStandby)
 	if !via.Equal(p) {
 		why = fsm.ReasonSyncStep.With(via.K, f.nameList(via.S), why)
 	}
@@ -47,35 +47,35 @@ func (f Facts) nextSyncChange() (fsm.Pair, fsm.Reason, bool) {
 
 // targetSyncChange returns the next change of the synchronous set. First missing members leave, then K follows the
 // settings, and then streaming members join.
-func (f Facts) targetSyncChange() (fsm.Pair, fsm.Reason, bool) {
+func (f Facts) targetSyncChange() (fsm.SyncSet, fsm.Reason, bool) {
 	target := f.Group.Sync.Target()
 	if f.Group.Mode == fsm.Off {
-		return fsm.Pair{}, fsm.ReasonSyncOff.With(target.K, f.nameList(target.S)), target.K > 0
+		return fsm.SyncSet{}, fsm.ReasonSyncOff.With(target.K, f.nameList(target.S)), target.K > 0
 	}
 	for _, id := range target.S {
 		if why := f.removalReason(id); !why.IsZero() && f.mayRemoveStandby(target, id) {
-			return f.pairOf(without(target.S, id)),
+			return f.syncSetOf(without(target.S, id)),
 				fsm.ReasonSyncLeave.With(f.State.Name(id), why), true
 		}
 	}
-	if target.K == 0 && !f.Group.Attached() {
-		return fsm.Pair{}, fsm.Reason{}, false // See commitsMayNotWait.
+	if target.K == 0 && !f.Group.IsSyncEstablished() {
+		return fsm.SyncSet{}, fsm.Reason{}, false // See commitsMayNotWait.
 	}
-	if p := f.pairOf(target.S); p.K != target.K {
+	if p := f.syncSetOf(target.S); p.K != target.K {
 		return p, fsm.ReasonSyncCount.With(p.K, f.nameList(p.S), target.K, f.Group.Replication()), true
 	}
 	waits := f.Group.IsStrict() && f.countUsableStandbys(target.S) < target.K
-	if !waits && (f.Group.Sync.Joint() || !f.Group.Attached()) {
-		return fsm.Pair{}, fsm.Reason{}, false
+	if !waits && (f.Group.Sync.IsJoint() || !f.Group.IsSyncEstablished()) {
+		return fsm.SyncSet{}, fsm.Reason{}, false
 	}
 	for _, s := range f.PG.Senders {
 		n, member := f.State.Nodes[s.Node]
 		if member && s.Streaming && !target.Has(s.Node) && f.exclusionReason(n).IsZero() && s.Lag <= f.maxJoinLag() {
-			return f.pairOf(append([]fsm.NodeID{s.Node}, target.S...)),
+			return f.syncSetOf(append([]fsm.NodeID{s.Node}, target.S...)),
 				fsm.ReasonSyncJoin.With(n.Name, s.Lag), true
 		}
 	}
-	return fsm.Pair{}, fsm.Reason{}, false
+	return fsm.SyncSet{}, fsm.Reason{}, false
 }
 
 // commitsMayNotWait reports whether commits may still return at once, although the newest pair asks for standbys:
@@ -92,16 +92,16 @@ func (f Facts) commitsMayNotWait() bool {
 		return false
 	case g.Sync.Overridden:
 		return true
-	case g.Attached():
-		return f.hasAsyncPair()
+	case g.IsSyncEstablished():
+		return f.hasAsyncSet()
 	}
 	return f.LastGrant.Timeline != 0 && f.LastGrant.Parent == f.LastGrant.Timeline ||
-		f.hasAsyncPair() && f.hadEarlierGrant()
+		f.hasAsyncSet() && f.hadEarlierGrant()
 }
 
-// hasAsyncPair reports whether a pair in force needs no standby.
-func (f Facts) hasAsyncPair() bool {
-	return slices.ContainsFunc(f.Group.Sync.Pairs, func(p fsm.Pair) bool { return p.K == 0 })
+// hasAsyncSet reports whether a pair in force needs no standby.
+func (f Facts) hasAsyncSet() bool {
+	return slices.ContainsFunc(f.Group.Sync.Sets, func(p fsm.SyncSet) bool { return p.K == 0 })
 }
 
 // hadEarlierGrant reports whether this node had another grant since the group's last promotion.
@@ -118,19 +118,19 @@ func (f Facts) hadEarlierGrant() bool {
 	return false
 }
 
-// pairOf returns the pair for a set of standbys, with K as the settings require.
-func (f Facts) pairOf(s []fsm.NodeID) fsm.Pair {
+// syncSetOf returns the pair for a set of standbys, with K as the settings require.
+func (f Facts) syncSetOf(s []fsm.NodeID) fsm.SyncSet {
 	k := f.Group.RequiredStandbys()
 	if !f.Group.IsStrict() {
 		k = min(k, len(s))
 	}
-	return fsm.NewPair(k, s...)
+	return fsm.NewSyncSet(k, s...)
 }
 
 // removalReason says why a member should leave the synchronous set, if it should.
 func (f Facts) removalReason(id fsm.NodeID) fsm.Reason {
 	patience := f.Settings.DegradeAfter
-	if f.Group.Op.BlocksClients() || f.Group.Opened() && !f.Group.Attached() {
+	if f.Group.Op.BlocksClients() || f.Group.IsOpen() && !f.Group.IsSyncEstablished() {
 		patience = min(patience, AttachTimeout) // clients wait for it
 	}
 	n, member := f.State.Nodes[id]
@@ -194,7 +194,7 @@ func (f Facts) syncRank(n fsm.Node) (rank int) {
 }
 
 // mayRemoveStandby keeps a strict group from removing a member before enough others stream.
-func (f Facts) mayRemoveStandby(target fsm.Pair, id fsm.NodeID) bool {
+func (f Facts) mayRemoveStandby(target fsm.SyncSet, id fsm.NodeID) bool {
 	return !f.Group.IsStrict() || f.countUsableStandbys(without(target.S, id)) >= f.Group.RequiredStandbys()
 }
 

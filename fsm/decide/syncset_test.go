@@ -12,17 +12,17 @@ func TestPairFor(t *testing.T) {
 	for _, tc := range []struct {
 		g         fsm.Group
 		followers []fsm.NodeID
-		want      fsm.Pair
+		want      fsm.SyncSet
 	}{
-		{fsm.Group{Mode: fsm.Off, SyncCount: 2, Strict: true}, bc, fsm.Pair{}},
-		{fsm.Group{Mode: fsm.Quorum}, nil, fsm.Pair{}},
-		{fsm.Group{Mode: fsm.Quorum}, bc, fsm.NewPair(1, bc...)},
-		{fsm.Group{Mode: fsm.On, SyncCount: 3}, bc, fsm.NewPair(2, bc...)},
-		{fsm.Group{Mode: fsm.On, SyncCount: 2, Strict: true}, bc, fsm.NewPair(2, bc...)},
-		{fsm.Group{Mode: fsm.Quorum, SyncCount: 3, Strict: true}, bc, fsm.NewPair(3, abcd...)},
-		{fsm.Group{Mode: fsm.Quorum, Strict: true}, nil, fsm.NewPair(1, abcd...)},
+		{fsm.Group{Mode: fsm.Off, SyncCount: 2, Strict: true}, bc, fsm.SyncSet{}},
+		{fsm.Group{Mode: fsm.Quorum}, nil, fsm.SyncSet{}},
+		{fsm.Group{Mode: fsm.Quorum}, bc, fsm.NewSyncSet(1, bc...)},
+		{fsm.Group{Mode: fsm.On, SyncCount: 3}, bc, fsm.NewSyncSet(2, bc...)},
+		{fsm.Group{Mode: fsm.On, SyncCount: 2, Strict: true}, bc, fsm.NewSyncSet(2, bc...)},
+		{fsm.Group{Mode: fsm.Quorum, SyncCount: 3, Strict: true}, bc, fsm.NewSyncSet(3, abcd...)},
+		{fsm.Group{Mode: fsm.Quorum, Strict: true}, nil, fsm.NewSyncSet(1, abcd...)},
 	} {
-		if got := PairFor(tc.g, tc.followers, abcd); !got.Equal(tc.want) {
+		if got := InitialSyncSet(tc.g, tc.followers, abcd); !got.Equal(tc.want) {
 			t.Errorf("%s with %v: %+v, want %+v", tc.g.Replication(), tc.followers, got, tc.want)
 		}
 	}
@@ -51,17 +51,17 @@ func TestSyncChangeFor(t *testing.T) {
 		{"lagging member leaves", both(group(func(g *fsm.Group) { g.SyncLag = 100 }), lags("c", 101)), "1 [b]"},
 		{"at the limit it stays", both(group(func(g *fsm.Group) { g.SyncLag = 100 }), lags("c", 100)), ""},
 		{"strict and enough others", both(group(func(g *fsm.Group) { g.SyncLag, g.Strict = 100, true }), lags("c", 101)), "1 [b]"},
-		{"strict and too few others", both(group(func(g *fsm.Group) { g.SyncLag, g.Strict, g.SyncCount = 100, true, 2; g.Sync.Pairs[0].K = 2 }), lags("c", 101)), ""},
+		{"strict and too few others", both(group(func(g *fsm.Group) { g.SyncLag, g.Strict, g.SyncCount = 100, true, 2; g.Sync.Sets[0].K = 2 }), lags("c", 101)), ""},
 		{"k rises", group(func(g *fsm.Group) { g.SyncCount = 2 }), "2 [b c]"},
 		{"k rises as far as it can", group(func(g *fsm.Group) { g.SyncCount = 3 }), "2 [b c]"},
 		{"strict k rises beyond", group(func(g *fsm.Group) { g.SyncCount, g.Strict = 3, true }), "3 [b c]"},
-		{"back only well below the limit", both(group(func(g *fsm.Group) { g.SyncLag, g.Sync.Pairs = 100, []fsm.Pair{fsm.NewPair(1, "b")} }), lags("c", 51)), ""},
-		{"back", both(group(func(g *fsm.Group) { g.SyncLag, g.Sync.Pairs = 100, []fsm.Pair{fsm.NewPair(1, "b")} }), lags("c", 50)), "1 [b c]"},
-		{"a member joins, then k rises", group(func(g *fsm.Group) { g.SyncCount, g.Sync.Pairs = 2, []fsm.Pair{fsm.NewPair(1, "b")} }), "1 [b c]"},
-		{"k falls, then the member leaves", both(group(func(g *fsm.Group) { g.SyncCount, g.SyncLag = 2, 100; g.Sync.Pairs[0].K = 2 }), lags("c", 101)), "1 [b c]"},
+		{"back only well below the limit", both(group(func(g *fsm.Group) { g.SyncLag, g.Sync.Sets = 100, []fsm.SyncSet{fsm.NewSyncSet(1, "b")} }), lags("c", 51)), ""},
+		{"back", both(group(func(g *fsm.Group) { g.SyncLag, g.Sync.Sets = 100, []fsm.SyncSet{fsm.NewSyncSet(1, "b")} }), lags("c", 50)), "1 [b c]"},
+		{"a member joins, then k rises", group(func(g *fsm.Group) { g.SyncCount, g.Sync.Sets = 2, []fsm.SyncSet{fsm.NewSyncSet(1, "b")} }), "1 [b c]"},
+		{"k falls, then the member leaves", both(group(func(g *fsm.Group) { g.SyncCount, g.SyncLag = 2, 100; g.Sync.Sets[0].K = 2 }), lags("c", 101)), "1 [b c]"},
 		{"now it leaves", both(group(func(g *fsm.Group) {
 			g.SyncCount, g.SyncLag = 2, 100
-			g.Sync.Pairs = []fsm.Pair{fsm.NewPair(2, "b", "c"), fsm.NewPair(1, "b", "c")}
+			g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(2, "b", "c"), fsm.NewSyncSet(1, "b", "c")}
 		}), lags("c", 101)), "1 [b]"},
 		{"off lets everybody go", group(func(g *fsm.Group) { g.Mode = fsm.Off }), "0 []"},
 	} {
@@ -96,4 +96,4 @@ func lags(id fsm.NodeID, n int64) func(*View) {
 	}
 }
 
-func pairString(p fsm.Pair) string { return fmt.Sprintf("%d %v", p.K, p.S) }
+func pairString(p fsm.SyncSet) string { return fmt.Sprintf("%d %v", p.K, p.S) }

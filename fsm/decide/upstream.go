@@ -26,7 +26,7 @@ func RouteOf(v View) Route {
 	if !f.CanFollow || !f.PG.InRecovery {
 		return Route{}
 	}
-	relay, fallback := f.relay()
+	relay, fallback := f.chooseRelay()
 	r := Route{Cascades: relay != "", Fallback: fallback}
 	switch {
 	case f.PG.Streaming:
@@ -42,9 +42,9 @@ func RouteOf(v View) Route {
 	return r
 }
 
-// relay returns the standby that the tag replicatefrom names, if this node can stream from it. Otherwise fallback says
+// chooseRelay returns the standby that the tag replicatefrom names, if this node can stream from it. Otherwise fallback says
 // why not. Both are empty if there is no tag, or if it names the primary.
-func (f Facts) relay() (id fsm.NodeID, fallback fsm.Condition) {
+func (f Facts) chooseRelay() (id fsm.NodeID, fallback fsm.Condition) {
 	name := f.Node.Tags.ReplicateFrom
 	if name == "" {
 		return "", fsm.Condition{}
@@ -55,11 +55,11 @@ func (f Facts) relay() (id fsm.NodeID, fallback fsm.Condition) {
 		return "", fsm.RelayUnknown.With(f.Group.ID)
 	case n.ID == f.Group.Lease.Holder:
 		return "", fsm.Condition{}
-	case f.inCycle():
+	case f.isInRelayCycle():
 		return "", fsm.RelayCycle.With()
 	case slices.Contains(f.Silent, n.ID):
 		return "", fsm.RelaySilent.With(name)
-	case !f.streams(n) || !n.Report.Open:
+	case !f.isStreaming(n) || !n.Report.Open:
 		return "", fsm.RelayNotStreaming.With(name)
 	case f.RelayFailed:
 		return "", fsm.RelayFailed.With(name)
@@ -81,7 +81,7 @@ func (f Facts) activeRelay() fsm.NodeID {
 	if f.Group.Sync.Has(f.Self) {
 		return ""
 	}
-	id, _ := f.relay()
+	id, _ := f.chooseRelay()
 	return id
 }
 
@@ -94,8 +94,8 @@ func (f Facts) memberNamed(name string) (fsm.Node, bool) {
 	return fsm.Node{}, false
 }
 
-// inCycle reports whether the tags lead back to this node without passing the primary.
-func (f Facts) inCycle() bool {
+// isInRelayCycle reports whether the tags lead back to this node without passing the primary.
+func (f Facts) isInRelayCycle() bool {
 	n := f.Node
 	for range f.memberIDs() {
 		next, known := f.memberNamed(n.Tags.ReplicateFrom)
@@ -109,14 +109,14 @@ func (f Facts) inCycle() bool {
 	return false
 }
 
-func (f Facts) streams(n fsm.Node) bool {
+func (f Facts) isStreaming(n fsm.Node) bool {
 	return n.Report.StreamsIn(f.Epoch) && !slices.Contains(f.Silent, n.ID)
 }
 
 // countOtherSyncStandbys counts the other members of the synchronous set that stream and may stay in it.
 func (f Facts) countOtherSyncStandbys() (count int) {
 	for _, id := range f.Group.Sync.Target().S {
-		if n := f.State.Nodes[id]; id != f.Self && f.streams(n) && !n.Tags.NoSync && !n.Report.Cascades {
+		if n := f.State.Nodes[id]; id != f.Self && f.isStreaming(n) && !n.Tags.NoSync && !n.Report.Cascades {
 			count++
 		}
 	}
@@ -161,20 +161,20 @@ func (f Facts) isDelayedAndReplaying() bool {
 // having streamed if the primary has all of its WAL.
 func (f Facts) delayedStandbyConf() Conf {
 	c := Conf{Phase: cmp.Or(f.Conf.Phase, Closed)}
-	if relation, _ := f.relateEnd(); relation == Follows {
+	if relation, _ := f.compareWALEnd(); relation == Follows {
 		c.Phase = Open
 	}
 	return f.withClusterSettings(c)
 }
 
-func (f Facts) relateEnd() (Relation, fsm.LSN) {
-	return Relate(f.Group, f.PG.EndTimeline, f.PG.End, f.Local.LineageOf(f.PG.EndTimeline))
+func (f Facts) compareWALEnd() (Relation, fsm.LSN) {
+	return CompareHistory(f.Group, f.PG.EndTimeline, f.PG.End, f.Local.LineageOf(f.PG.EndTimeline))
 }
 
 // unreplayedFork returns where a delayed standby's WAL leaves the primary's history. It returns 0 if the WAL does not,
 // or if replay has passed that point.
 func (f Facts) unreplayedFork() fsm.LSN {
-	relation, fork := f.relateEnd()
+	relation, fork := f.compareWALEnd()
 	if relation != Diverged || f.PG.LSN > fork {
 		return 0
 	}

@@ -20,7 +20,7 @@ func replicates(id fsm.NodeID, from string) func(*View) {
 }
 
 func confirming(k int, ids ...fsm.NodeID) func(*View) {
-	return group(func(g *fsm.Group) { g.SyncCount, g.Sync.Pairs = k, []fsm.Pair{fsm.NewPair(k, ids...)} })
+	return group(func(g *fsm.Group) { g.SyncCount, g.Sync.Sets = k, []fsm.SyncSet{fsm.NewSyncSet(k, ids...)} })
 }
 
 // cascading: b streams from c, which confirms commits.

@@ -25,9 +25,9 @@ type RaftPeer struct {
 // aliveWithin is how recently a peer must have answered to count as healthy.
 const aliveWithin = 2 * time.Second
 
-func (p RaftPeer) healthy() bool { return p.Leader || p.SinceContact <= aliveWithin }
+func (p RaftPeer) isHealthy() bool { return p.Leader || p.SinceContact <= aliveWithin }
 
-func (p RaftPeer) arbiter() bool { return p.Group == fsm.NoGroup }
+func (p RaftPeer) isArbiter() bool { return p.Group == fsm.NoGroup }
 
 // VoterOp is what happens to one node's vote.
 type VoterOp int
@@ -55,31 +55,31 @@ type VoterChange struct {
 // A replacement is added first, and a voter is demoted only if the others have a healthy majority. Voters are changed
 // for no other reason.
 func NextVoterChange(peers []RaftPeer, deadAfter time.Duration) VoterChange {
-	e := newElectorate(peers, deadAfter)
+	e := newVoterPlanner(peers, deadAfter)
 	switch {
 	case len(e.voters) > e.wanted:
-		return e.demote()
+		return e.demoteVoter()
 	case len(e.voters) < e.wanted:
-		return e.grow()
+		return e.addVoter()
 	}
-	return e.replace()
+	return e.replaceVoter()
 }
 
-type electorate struct {
+type voterPlanner struct {
 	deadAfter  time.Duration
 	voters     []RaftPeer
 	candidates []RaftPeer
 	wanted     int
 	groups     int // groups and zones count the distinct values among the eligible nodes.
 	zones      int
-	arbiter    bool // An arbiter is a voter or a candidate.
+	hasArbiter bool // An arbiter is a voter or a candidate.
 }
 
-func newElectorate(peers []RaftPeer, deadAfter time.Duration) electorate {
+func newVoterPlanner(peers []RaftPeer, deadAfter time.Duration) voterPlanner {
 	if deadAfter <= 0 {
 		deadAfter = math.MaxInt64
 	}
-	e := electorate{deadAfter: deadAfter}
+	e := voterPlanner{deadAfter: deadAfter}
 	groups, zones := map[fsm.GroupID]bool{}, map[string]bool{}
 	peers = slices.Clone(peers)
 	slices.SortFunc(peers, func(a, b RaftPeer) int { return cmp.Compare(a.ID, b.ID) })
@@ -92,12 +92,12 @@ func newElectorate(peers []RaftPeer, deadAfter time.Duration) electorate {
 		switch {
 		case p.Voter:
 			e.voters = append(e.voters, p)
-		case !p.NeverVoter && p.CaughtUp && p.healthy():
+		case !p.NeverVoter && p.CaughtUp && p.isHealthy():
 			e.candidates = append(e.candidates, p)
 		}
 	}
 	e.groups, e.zones = len(groups), len(zones)
-	e.arbiter = slices.ContainsFunc(slices.Concat(e.voters, e.candidates), RaftPeer.arbiter)
+	e.hasArbiter = slices.ContainsFunc(slices.Concat(e.voters, e.candidates), RaftPeer.isArbiter)
 	switch n := maxVoters(eligible); {
 	case n >= 5:
 		e.wanted = 5
@@ -111,18 +111,18 @@ func newElectorate(peers []RaftPeer, deadAfter time.Duration) electorate {
 
 // maxVoters returns how many of the peers can vote together while the arbiters stay in the minority.
 func maxVoters(peers []RaftPeer) int {
-	servers := len(slices.DeleteFunc(slices.Clone(peers), RaftPeer.arbiter))
+	servers := len(slices.DeleteFunc(slices.Clone(peers), RaftPeer.isArbiter))
 	return min(len(peers), max(2*servers-1, 0))
 }
 
-// grow adds a voter only on the way to an odd number, because two voters tolerate no more failures than one.
-func (e electorate) grow() VoterChange {
+// addVoter adds a voter only on the way to an odd number, because two voters tolerate no more failures than one.
+func (e voterPlanner) addVoter() VoterChange {
 	within := min(e.wanted, maxVoters(slices.Concat(e.voters, e.candidates)))
-	if within -= 1 - within%2; len(e.voters) >= within || !e.mayAdd() {
+	if within -= 1 - within%2; len(e.voters) >= within || !e.mayAddVoter() {
 		return VoterChange{}
 	}
 	best := slices.MinFunc(e.candidates, func(a, b RaftPeer) int {
-		return compareFlaws(e.flaws(withPeer(e.voters, a)), e.flaws(withPeer(e.voters, b)))
+		return compareFlaws(e.rateVoters(withPeer(e.voters, a)), e.rateVoters(withPeer(e.voters, b)))
 	})
 	return VoterChange{
 		AddVoter, best.ID,
@@ -130,18 +130,18 @@ func (e electorate) grow() VoterChange {
 	}
 }
 
-// replace adds the candidate that best corrects a serious flaw by replacing a voter. The next change demotes that
+// replaceVoter adds the candidate that best corrects a serious flaw by replacing a voter. The next change demotes that
 // voter.
-func (e electorate) replace() VoterChange {
-	if !e.mayAdd() {
+func (e voterPlanner) replaceVoter() VoterChange {
+	if !e.mayAddVoter() {
 		return VoterChange{}
 	}
-	now := e.flaws(e.voters)
+	now := e.rateVoters(e.voters)
 	var change VoterChange
 	var best flaws
 	for _, in := range e.candidates {
 		for _, out := range e.voters {
-			f := e.flaws(withPeer(withoutPeer(e.voters, out), in))
+			f := e.rateVoters(withPeer(withoutPeer(e.voters, out), in))
 			if f.compareSerious(now) >= 0 || (change.Op != KeepVoters && compareFlaws(f, best) >= 0) {
 				continue
 			}
@@ -155,28 +155,28 @@ func (e electorate) replace() VoterChange {
 	return change
 }
 
-func (e electorate) replacementReason(in, out RaftPeer) fsm.Reason {
+func (e voterPlanner) replacementReason(in, out RaftPeer) fsm.Reason {
 	switch {
 	case out.NeverVoter:
 		return because("tagged_never_voter")
 	case out.SinceContact >= e.deadAfter && !out.Leader:
 		return because("voter_silent", out.SinceContact.Truncate(time.Second))
-	case in.arbiter():
+	case in.isArbiter():
 		return because("arbiter_preferred")
 	}
 	return because("votes_spread")
 }
 
-// demote removes one surplus voter, unless the others would have no healthy majority.
-func (e electorate) demote() VoterChange {
+// demoteVoter removes one surplus voter, unless the others would have no healthy majority.
+func (e voterPlanner) demoteVoter() VoterChange {
 	var rest []RaftPeer
 	var out RaftPeer
 	for _, p := range e.voters {
 		r := withoutPeer(e.voters, p)
-		if !healthyMajority(r) {
+		if !hasHealthyMajority(r) {
 			continue
 		}
-		if rest == nil || cmp.Or(compareFlaws(e.flaws(r), e.flaws(rest)), compareForDemotion(p, out)) < 0 {
+		if rest == nil || cmp.Or(compareFlaws(e.rateVoters(r), e.rateVoters(rest)), compareForDemotion(p, out)) < 0 {
 			rest, out = r, p
 		}
 	}
@@ -194,15 +194,15 @@ func compareForDemotion(a, b RaftPeer) int {
 	return cmp.Or(compareBool(!a.Leader, !b.Leader), cmp.Compare(b.SinceContact, a.SinceContact))
 }
 
-// mayAdd reports whether a configuration with one more candidate could be committed. All candidates are healthy.
-func (e electorate) mayAdd() bool {
-	return len(e.candidates) > 0 && healthyMajority(withPeer(e.voters, e.candidates[0]))
+// mayAddVoter reports whether a configuration with one more candidate could be committed. All candidates are healthy.
+func (e voterPlanner) mayAddVoter() bool {
+	return len(e.candidates) > 0 && hasHealthyMajority(withPeer(e.voters, e.candidates[0]))
 }
 
-func healthyMajority(voters []RaftPeer) bool {
+func hasHealthyMajority(voters []RaftPeer) bool {
 	healthy := 0
 	for _, p := range voters {
-		if p.healthy() {
+		if p.isHealthy() {
 			healthy++
 		}
 	}
@@ -221,10 +221,10 @@ type flaws struct {
 	groupSquares int
 }
 
-func (e electorate) flaws(voters []RaftPeer) flaws {
+func (e voterPlanner) rateVoters(voters []RaftPeer) flaws {
 	var f flaws
 	groups, zones := map[fsm.GroupID]int{}, map[string]int{}
-	if e.arbiter && !slices.ContainsFunc(voters, RaftPeer.arbiter) {
+	if e.hasArbiter && !slices.ContainsFunc(voters, RaftPeer.isArbiter) {
 		f.noArbiter = 1
 	}
 	for _, p := range voters {
@@ -270,7 +270,7 @@ func withoutPeer(voters []RaftPeer, p RaftPeer) []RaftPeer {
 
 // KeepsMajorityWithout reports whether the other voters have a healthy majority without the given node.
 func KeepsMajorityWithout(peers []RaftPeer, id fsm.NodeID) bool {
-	return healthyMajority(slices.DeleteFunc(slices.Clone(peers),
+	return hasHealthyMajority(slices.DeleteFunc(slices.Clone(peers),
 		func(p RaftPeer) bool { return !p.Voter || p.ID == id }))
 }
 
@@ -278,7 +278,7 @@ func KeepsMajorityWithout(peers []RaftPeer, id fsm.NodeID) bool {
 // excludes arbiters and nodes tagged never_voter.
 func ChooseNextLeader(peers []RaftPeer) (RaftPeer, bool) {
 	fit := slices.DeleteFunc(slices.Clone(peers), func(p RaftPeer) bool {
-		return !p.Voter || p.Leader || p.NeverVoter || p.arbiter() || !p.CaughtUp || !p.healthy()
+		return !p.Voter || p.Leader || p.NeverVoter || p.isArbiter() || !p.CaughtUp || !p.isHealthy()
 	})
 	if len(fit) == 0 {
 		return RaftPeer{}, false

@@ -128,7 +128,7 @@ func TestVotersConverge(t *testing.T) {
 			if p.Voter == (c.Op == AddVoter) {
 				t.Fatalf("change without effect: %+v", c)
 			}
-			if c.Op == AddVoter && (p.NeverVoter || !p.CaughtUp || !p.healthy()) {
+			if c.Op == AddVoter && (p.NeverVoter || !p.CaughtUp || !p.isHealthy()) {
 				t.Fatalf("vote for an unfit node: %+v", *p)
 			}
 			p.Voter = c.Op == AddVoter
@@ -138,7 +138,7 @@ func TestVotersConverge(t *testing.T) {
 					voters = append(voters, p)
 				}
 			}
-			if !healthyMajority(voters) {
+			if !hasHealthyMajority(voters) {
 				t.Fatalf("%+v leaves voters without a healthy majority", c)
 			}
 		}
@@ -219,7 +219,7 @@ func TestArbitersVote(t *testing.T) {
 					peers[i].Voter = c.Op == AddVoter
 				}
 				if peers[i].Voter {
-					votes[peers[i].arbiter()]++
+					votes[peers[i].isArbiter()]++
 				}
 			}
 			if votes[true] > votes[false] {

@@ -29,11 +29,11 @@ func (r Recruit) describeLoss(s *fsm.State, g fsm.Group) fsm.Reason {
 // HasLostWAL reports whether a member may be missing commits that it once confirmed.
 func (r Recruit) HasLostWAL(s *fsm.State, g fsm.Group) bool { return !r.describeLoss(s, g).IsZero() }
 
-// checkSufficient is Sufficient for the given witnesses of this election.
+// checkQuorum is Sufficient for the given witnesses of this election.
 //
 // A winner may discover the damage to its WAL only during replay, and then releases the lease without a promotion.
 // That holder accepted no writes, so the previous holder counts as the last primary.
-func (f GroupFacts) checkSufficient(witnesses []fsm.NodeID, atEnd bool) (bool, fsm.Reason) {
+func (f GroupFacts) checkQuorum(witnesses []fsm.NodeID, atEnd bool) (bool, fsm.Reason) {
 	g := f.Group
 	for i := len(g.Grants) - 1; i > 0 && g.Grants[i].Timeline == 0; i-- {
 		isDamagedHolder := func(r Recruit) bool { return r.Node == g.Grants[i].Holder && r.HasLostWAL(f.State, g) }
@@ -42,5 +42,5 @@ func (f GroupFacts) checkSufficient(witnesses []fsm.NodeID, atEnd bool) (bool, f
 		}
 		g.LastHolder = g.Grants[i-1].Holder
 	}
-	return Sufficient(f.State, g, f.State.MemberIDs(g.ID), witnesses, atEnd)
+	return CheckElectionQuorum(f.State, g, f.State.MemberIDs(g.ID), witnesses, atEnd)
 }

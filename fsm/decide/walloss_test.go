@@ -26,7 +26,7 @@ func TestMemberThatLostWALProvesNothing(t *testing.T) {
 	type edits = []func(*GroupView)
 	damaged, partial := withExtent(rec("b", 200), 0, 300), withExtent(rec("b", 200), 256, 256)
 	a, b, c := rec("a", 300), rec("b", 200), rec("c", 150)
-	releasedAlone := unpromoted("b", fsm.Pair{})
+	releasedAlone := unpromoted("b", fsm.SyncSet{})
 	forked := edit(func(g *fsm.Group) {
 		g.Epoch = ep(2)
 		g.Grants = append(g.Grants, fsm.Grant{Epoch: ep(2), Holder: "a", Timeline: 3, Parent: 2, Fork: 200})

@@ -27,7 +27,7 @@ func editNode(id fsm.NodeID, edit func(*fsm.Node)) func(*View) {
 }
 
 func withPair(k int, members ...fsm.NodeID) func(*View) {
-	return group(func(g *fsm.Group) { g.SyncCount, g.Sync.Pairs = k, []fsm.Pair{fsm.NewPair(k, members...)} })
+	return group(func(g *fsm.Group) { g.SyncCount, g.Sync.Sets = k, []fsm.SyncSet{fsm.NewSyncSet(k, members...)} })
 }
 
 func TestSynchronousZonePreference(t *testing.T) {

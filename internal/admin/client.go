@@ -229,7 +229,7 @@ func (c *Client) Cluster(ctx context.Context) (view.Status, error) {
 		return st, err
 	}
 	leader, known := st.State.Nodes[st.Raft.Leader]
-	if !known || leader.Arbiter() {
+	if !known || leader.IsArbiter() {
 		return st, nil
 	}
 	lctx, cancel := context.WithTimeout(ctx, leaderTimeout)

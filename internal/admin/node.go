@@ -88,7 +88,7 @@ func replaceWithFailover(ctx context.Context, src Node, put fsm.OperationPut, re
 		return refusal, nil //nolint:nilerr // the refusal says more
 	}
 	g := s.Groups[put.Group]
-	if g.Op == nil || g.Held() {
+	if g.Op == nil || g.HasHolder() {
 		return refusal, nil
 	}
 	why := fsm.ReasonReplaced.With(put.Operation.By)

@@ -90,7 +90,7 @@ func (a *Agent) jobFor(v decide.View, action decide.Action) job {
 	case decide.EnsureRolesAndDatabases:
 		return job{fsm.StateProvisioning, routine, slowActionTimeout, bind(a.promoter.provision, t, x.Epoch)}
 	case decide.ProposeSync:
-		var cmd fsm.Command = fsm.SyncPropose{Group: t.Group.ID, Epoch: x.Epoch, Pair: x.Pair, Reason: x.Reason}
+		var cmd fsm.Command = fsm.SyncPropose{Group: t.Group.ID, Epoch: x.Epoch, SyncSet: x.SyncSet, Reason: x.Reason}
 		return shortJob(fsm.StateProposingSync, bind1(a.control.submit, cmd))
 	case decide.RestoreSync:
 		return shortJob(fsm.StateRestoringSync, bind(a.overrides.restoreSetting, t, x))

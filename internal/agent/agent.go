@@ -189,7 +189,7 @@ func (a *Agent) Stop(ctx context.Context, fastTimeout time.Duration) error {
 	g := a.control.group(s)
 	a.notifyHooks(s, serverState{}, g.Epoch)
 	defer a.cfg.Hooks.Drain(ctx) // The release must not wait for the hooks.
-	if !g.Held() || g.Lease.Holder != a.self {
+	if !g.HasHolder() || g.Lease.Holder != a.self {
 		return nil
 	}
 	releaseCtx, cancel := context.WithTimeout(ctx, 5*time.Second)

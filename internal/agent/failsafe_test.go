@@ -528,13 +528,13 @@ func (m *protocol) requestPledges(i int, n *member) {
 	s := m.log[n.applied]
 	g := s.Groups[0]
 	asked := m.read(n)
-	rule := decide.Hold(decide.HoldView{
+	rule := decide.ShouldRequestPledges(decide.FailsafeView{
 		Self: n.id, State: s, Instance: "i-" + string(n.id),
 		LeaseLeft: n.lease.timeLeft("i-"+string(n.id), g.Lease.Epoch, asked),
 		Sentinel:  decide.Sentinel{Connected: true, Postmaster: 1, Primary: m.mayWrite(n), Epoch: n.bound},
 		Confirmed: m.askUnconfirmed || n.lease.isConfirmed("i-"+string(n.id), g.Lease.Epoch, s.Index),
 	})
-	if !rule.Ask || n.asking != nil && m.now < n.asking.timeout {
+	if !rule.RequestsPledges || n.asking != nil && m.now < n.asking.timeout {
 		return
 	}
 	q := &pledgeRound{
@@ -587,13 +587,13 @@ func (m *protocol) complete(n *member, q *pledgeRound) {
 // answerPledge models Agent.Pledge.
 func (m *protocol) answerPledge(o *member, r decide.PledgeRequest) bool {
 	v := decide.PledgeView{
-		Self: o.id, State: m.log[o.applied], Hears: -1, Local: o.disk,
-		Sentinel: decide.Sentinel{Connected: true, Primary: m.mayWrite(o), Epoch: o.bound}, Asked: r,
+		Self: o.id, State: m.log[o.applied], SinceLeaderContact: -1, Local: o.disk,
+		Sentinel: decide.Sentinel{Connected: true, Primary: m.mayWrite(o), Epoch: o.bound}, Request: r,
 	}
 	if _, member := v.State.Nodes[o.id]; !member {
 		v.State = m.state() // A member's state always includes the member.
 	}
-	if rule, _ := decide.MayPledge(v); !rule.Give {
+	if rule, _ := decide.MayPledge(v); !rule.GivesPledge {
 		return false
 	}
 	return o.pledge.give(m.read(o), r.Length, o) == nil
@@ -617,7 +617,7 @@ func (m *protocol) act(n *member) {
 	case n.bound != e:
 	case last.Timeline == 0:
 		m.propose(n, fsm.Promoted{Epoch: e, Timeline: fsm.Timeline(e.N + 1), Parent: 1})
-	case !g.Opened():
+	case !g.IsOpen():
 		m.propose(n, fsm.SyncConfirm{Epoch: e})
 	case g.Failsafe || g.Eligible != nil:
 		nodes := membersOf(s, 0)
@@ -668,7 +668,7 @@ func (m *protocol) lead() {
 		m.apply(x)
 	}
 	g := m.state().Groups[0]
-	if g.Held() || !m.chance(0.3) {
+	if g.HasHolder() || !m.chance(0.3) {
 		return
 	}
 	n := m.nodes[m.any()]

@@ -65,7 +65,7 @@ func startState() *fsm.State {
 	s.Groups[0] = fsm.Group{
 		Mode: fsm.Quorum, SystemID: "sys", LastHolder: "a", Epoch: epochN(1),
 		Lease: fsm.Lease{Holder: "a", Instance: "i", Epoch: epochN(1), TTL: 5 * time.Second},
-		Sync:  fsm.Sync{Pairs: []fsm.Pair{{}}, Confirmed: epochN(1)},
+		Sync:  fsm.SyncState{Sets: []fsm.SyncSet{{}}, Confirmed: epochN(1)},
 		Grants: []fsm.Grant{
 			{Holder: "a", Timeline: 1}, {Epoch: epochN(1), Holder: "a", Timeline: 2, Parent: 1, Fork: 50},
 		},

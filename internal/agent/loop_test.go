@@ -57,7 +57,7 @@ func TestStaleStateDoesNotStopPrimary(t *testing.T) {
 func TestRestartedAgentWaitsForTheState(t *testing.T) {
 	withAgent(t, "a", func(b *fixture) {
 		asPrimary(b)
-		b.obs.Conf.Sync, b.obs.PG.SlotsWrong, b.obs.PG.Senders = fsm.NewPair(1, "b"), true, []decide.Sender{
+		b.obs.Conf.Sync, b.obs.PG.SlotsWrong, b.obs.PG.Senders = fsm.NewSyncSet(1, "b"), true, []decide.Sender{
 			{Node: "b", Streaming: true},
 		}
 		b.state.Index = 0 // The leader's answers have index 1.
@@ -76,7 +76,7 @@ func TestRestartedAgentWaitsForTheState(t *testing.T) {
 			}
 		}
 		b.mu.Unlock()
-		b.update(func() { b.updateGroup(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, "b")} }) })
+		b.update(func() { b.updateGroup(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, "b")} }) })
 		time.Sleep(time.Second)
 		b.assertOrder("slots")
 		b.mu.Lock()

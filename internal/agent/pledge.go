@@ -38,10 +38,10 @@ func (a *Agent) checkMayPledge(ctx context.Context, r decide.PledgeRequest) erro
 		status = decide.Sentinel{}
 	}
 	rule, reason := decide.MayPledge(decide.PledgeView{
-		Self: a.self, State: a.control.State(), Hears: a.control.SinceLeaderContact(), Local: local, Sentinel: status,
-		Promoting: a.pledge.isPromoting(), Asked: r,
+		Self: a.self, State: a.control.State(), SinceLeaderContact: a.control.SinceLeaderContact(), Local: local, Sentinel: status,
+		Promoting: a.pledge.isPromoting(), Request: r,
 	})
-	if !rule.Give {
+	if !rule.GivesPledge {
 		return errors.New(wording.Describe(reason))
 	}
 	return nil

@@ -19,7 +19,7 @@ func TestPledge(t *testing.T) {
 				g.Epoch, g.LastHolder = epochN(2), "b"
 				g.Lease = fsm.Lease{Holder: "b", Instance: "i", Epoch: epochN(2), TTL: 5 * time.Second}
 				g.Grants = append(g.Grants, fsm.Grant{Epoch: epochN(2), Holder: "b"})
-				g.Sync.Pairs = append(g.Sync.Pairs, fsm.Pair{K: 0})
+				g.Sync.Sets = append(g.Sync.Sets, fsm.SyncSet{K: 0})
 			})
 			b.obs.PG.Streaming, b.obs.PG.ReplayComplete, b.obs.Conf.Upstream = false, true, ""
 		})

@@ -151,8 +151,8 @@ func (p *promoter) confirmSyncSet(ctx context.Context, t Topology, x decide.Conf
 		}
 		return err
 	}
-	done := fsm.SyncConfirm{Group: t.Group.ID, Epoch: x.Epoch, Pair: x.Pair, ProposalIndex: t.Group.Sync.ProposalIndex}
-	if err := p.control.submit(ctx, done); err != nil || t.Group.Opened() {
+	done := fsm.SyncConfirm{Group: t.Group.ID, Epoch: x.Epoch, SyncSet: x.SyncSet, ProposalIndex: t.Group.Sync.ProposalIndex}
+	if err := p.control.submit(ctx, done); err != nil || t.Group.IsOpen() {
 		return err
 	}
 	return p.admitConnections(ctx, t, x.Conf)
@@ -166,7 +166,7 @@ func (p *promoter) awaitSyncStandbys(ctx context.Context, t Topology, x decide.C
 	if err == nil {
 		err = p.pg.PassSyncBarrier(ctx, t, x.Conf)
 	}
-	if err != nil || t.Group.Opened() {
+	if err != nil || t.Group.IsOpen() {
 		return wrap("pass the barrier", err)
 	}
 	return wrap("first synchronous commit", p.pg.MakeFirstCommit(ctx, x.Epoch))

@@ -56,7 +56,7 @@ func TestConfirmWaitsUntilCommitsAreSynchronous(t *testing.T) {
 	withAgent(t, "a", func(b *fixture) {
 		asPrimary(b)
 		b.obs.PG.Senders = []decide.Sender{{Node: "b", Streaming: true}}
-		b.updateGroup(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{{}, fsm.NewPair(1, "b")} })
+		b.updateGroup(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{{}, fsm.NewSyncSet(1, "b")} })
 		b.hooks["arm"] = func(ctx context.Context) error { // a long checkpoint
 			if time.Since(b.began) > 5*time.Second {
 				return nil

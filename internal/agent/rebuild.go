@@ -73,7 +73,7 @@ func (r *rebuilder) confirmInitClaim(ctx context.Context, t Topology) error {
 func (r *rebuilder) confirmPrimary(ctx context.Context, group fsm.GroupID, e fsm.Epoch) error {
 	return r.control.confirmDecision(ctx, group, func(s *fsm.State, g fsm.Group) bool {
 		_, isPromoted := s.PromotedPrimary(g.ID)
-		return g.Epoch == e && (g.Opened() || isPromoted && g.IsStrict())
+		return g.Epoch == e && (g.IsOpen() || isPromoted && g.IsStrict())
 	})
 }
 

@@ -18,7 +18,7 @@ func TestCloneBeforeStrictGroupOpens(t *testing.T) {
 		withAgent(t, "b", func(b *fixture) {
 			b.sentinel, b.local, b.obs = decide.Sentinel{}, decide.Local{}, Observation{}
 			b.updateGroup(func(g *fsm.Group) {
-				g.Strict, g.Sync = strict, fsm.Sync{Pairs: []fsm.Pair{fsm.NewPair(1, "b")}}
+				g.Strict, g.Sync = strict, fsm.SyncState{Sets: []fsm.SyncSet{fsm.NewSyncSet(1, "b")}}
 			})
 			b.hooks["clone"] = hang
 		}, func(b *fixture) {
@@ -38,7 +38,7 @@ func TestRewindBeforeStrictGroupOpens(t *testing.T) {
 			b.updateGroup(func(g *fsm.Group) {
 				g.Strict, g.Epoch, g.Lease.Epoch, g.Lease.Instance = strict, epochN(2), epochN(2), "ia"
 				g.Grants = append(g.Grants, fsm.Grant{Epoch: epochN(2), Holder: "a", Timeline: 3, Parent: 2, Fork: 90})
-				g.Sync.Pairs = append(g.Sync.Pairs, fsm.NewPair(1, "b"))
+				g.Sync.Sets = append(g.Sync.Sets, fsm.NewSyncSet(1, "b"))
 			})
 			b.local.Promise = epochN(2)
 			b.obs.PG.ReplayComplete, b.obs.PG.Streaming, b.obs.Conf = true, false, decide.Conf{Phase: decide.Closed}

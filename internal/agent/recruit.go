@@ -122,7 +122,7 @@ func (r *recruiter) checkMayPromise(ctx context.Context, g fsm.Group, e fsm.Epoc
 		return fmt.Errorf("it has promised epoch %s already", local.Promise)
 	case status.Primary:
 		return fmt.Errorf("it is still primary under epoch %s", status.Epoch)
-	case g.Held() && !g.Epoch.Less(e):
+	case g.HasHolder() && !g.Epoch.Less(e):
 		return fmt.Errorf("epoch %s is granted already", g.Epoch)
 	case status.Postmaster == 0 && !local.Unmanaged:
 		return notRunningError(status)

@@ -45,7 +45,7 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 	default:
 		r.State, r.Role = fsm.StateRunning, fsm.RoleStandby
 	}
-	if g.Held() && g.Lease.Holder == v.Self && !g.Opened() && v.Sentinel.Primary {
+	if g.HasHolder() && g.Lease.Holder == v.Self && !g.IsOpen() && v.Sentinel.Primary {
 		r.State = fsm.StatePromoting
 	}
 	r = a.health.AddToReport(addRouteToReport(r, v, a.failure(v)))

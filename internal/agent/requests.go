@@ -153,7 +153,7 @@ func ResolveCloneSource(s *fsm.State, target, from fsm.NodeID) (fsm.Node, error)
 	switch {
 	case g.Lease.Holder == target:
 		return source, errors.New("it is the primary of its group: switch over first")
-	case !g.Opened():
+	case !g.IsOpen():
 		return source, fmt.Errorf("group %d has no open primary: its data may be the last copy", group)
 	case !ok || source.Group != group:
 		return source, errors.New("the source is not a member of its group")

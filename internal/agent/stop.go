@@ -150,7 +150,7 @@ func (s *stopper) terminateSlowSenders(ctx context.Context) {
 func (s *stopper) repairRoles(ctx context.Context, t Topology, lastEpoch fsm.Epoch) error {
 	if err := s.control.confirmDecision(ctx, t.Group.ID, func(_ *fsm.State, g fsm.Group) bool {
 		last, _ := g.LastGrant()
-		return !g.Held() && last.Epoch == lastEpoch
+		return !g.HasHolder() && last.Epoch == lastEpoch
 	}); err != nil {
 		return err
 	}

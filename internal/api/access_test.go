@@ -89,7 +89,7 @@ func (w *writer) carryOut(g fsm.Group) fsm.Group {
 }
 
 func judge(_ context.Context, n fsm.Node, p fsm.Parameters) (out []settings.Change, err error) {
-	if n.Arbiter() {
+	if n.IsArbiter() {
 		return nil, &transport.Error{Message: "it has no PostgreSQL"}
 	}
 	if v, ok := p.Values["no_such"]; ok && n.ID == viewtest.Coord2 {

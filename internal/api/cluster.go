@@ -65,12 +65,12 @@ func clusterView(st view.Status) any {
 		out.Problems = c.HealthProblems
 	}
 	for _, m := range c.Members {
-		if m.Group == n.Group || m.Role == view.RoleArbiter || n.Arbiter() {
+		if m.Group == n.Group || m.Role == view.RoleArbiter || n.IsArbiter() {
 			out.Members = append(out.Members, memberView(st, m))
 		}
 	}
 	slices.SortFunc(out.Members, func(a, b member) int { return cmp.Compare(a.Name, b.Name) })
-	if p := g.Planned; p != nil && p.Kind == fsm.Switchover {
+	if p := g.Scheduled; p != nil && p.Kind == fsm.Switchover {
 		from, to := st.State.Name(g.Lease.Holder), st.State.Name(p.To)
 		out.Switchover = &scheduledSwitchover{p.Due.UTC().Format(isoTime), from, to}
 	}

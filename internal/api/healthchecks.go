@@ -133,7 +133,7 @@ func isAsynchronous(st view.Status) bool { return !isInQuorum(st) }
 func hasEveryCommit(st view.Status) bool {
 	sync := ownGroup(st).Sync
 	target := sync.Target()
-	return !sync.Joint() && !sync.Unknown && target.Has(st.Node) && target.K == len(target.S)
+	return !sync.IsJoint() && !sync.Unknown && target.Has(st.Node) && target.K == len(target.S)
 }
 
 // isAlive reports whether the agent's loop has run recently.

@@ -99,7 +99,7 @@ func TestQueries(t *testing.T) {
 
 func TestQuorumOfTwoIsNotSynchronous(t *testing.T) {
 	st := with(viewtest.Coord2, func(st *view.Status) {
-		group(st, 0, func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, viewtest.Coord2, viewtest.Coord3)} })
+		group(st, 0, func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, viewtest.Coord2, viewtest.Coord3)} })
 	})
 	for path, want := range map[string]int{"/quorum": 200, "/synchronous": 503} {
 		if w := get(t, st, http.MethodGet, path); w.Code != want {

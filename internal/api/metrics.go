@@ -12,7 +12,7 @@ func patroniMetrics(st view.Status) obs.Patroni {
 	g := ownGroup(st)
 	p := obs.Patroni{
 		Version: patroniVersionNumber, ConsensusSeen: lastSeen(st), State: postgresState(st), Primary: isWritable(st),
-		ClusterUnlocked: isMember && !g.Held(), Paused: g.IsPaused(), PostgresRunning: isRunning(st),
+		ClusterUnlocked: isMember && !g.HasHolder(), Paused: g.IsPaused(), PostgresRunning: isRunning(st),
 	}
 	if st.Self == nil {
 		return p
@@ -28,7 +28,7 @@ func patroniMetrics(st view.Status) obs.Patroni {
 		p.Location = r.Replay
 		return p
 	}
-	p.Replica, p.Streaming, p.InArchiveRecovery = true, pg.Streaming, !pg.Streaming && r.Follows()
+	p.Replica, p.Streaming, p.InArchiveRecovery = true, pg.Streaming, !pg.Streaming && r.IsFollowing()
 	p.ReceivedLocation, p.ReplayedLocation = r.Receive, r.Replay
 	p.ReplayPaused, p.ReplayedTime = pg.Replay.Paused, pg.Replay.At
 	p.QuorumStandby, p.SyncStandby = isInQuorum(st), hasEveryCommit(st)
@@ -41,7 +41,7 @@ func (s *Server) serveMetrics(w http.ResponseWriter, r *http.Request) {
 	}
 	st := s.cfg.Source.Status(r.Context())
 	m := s.cfg.Metrics
-	if n, _ := st.OwnNode(); !n.Arbiter() { // An arbiter has no PostgreSQL.
+	if n, _ := st.OwnNode(); !n.IsArbiter() { // An arbiter has no PostgreSQL.
 		m.SetPatroni(patroniMetrics(st))
 	}
 	m.SetStatus(st)

@@ -97,10 +97,10 @@ type scheduledRestart struct {
 
 // scheduledRestartOf returns a node's scheduled restart, or nil. Only a primary can have one.
 func scheduledRestartOf(g fsm.Group, id fsm.NodeID) *scheduledRestart {
-	if g.Planned == nil || g.Planned.Kind != fsm.Restart || g.Lease.Holder != id {
+	if g.Scheduled == nil || g.Scheduled.Kind != fsm.Restart || g.Lease.Holder != id {
 		return nil
 	}
-	return &scheduledRestart{g.Planned.Due.UTC().Format(isoTime)}
+	return &scheduledRestart{g.Scheduled.Due.UTC().Format(isoTime)}
 }
 
 // isoTime is the format of a scheduled time in Patroni's answers.
@@ -141,16 +141,16 @@ func buildNodeStatus(st view.Status) nodeStatus {
 	}
 	if isMember {
 		out.Group, out.Tags, out.SystemID = n.Group, view.TagMap(n.Tags), g.SystemID
-		out.Pause, out.ClusterUnlocked = g.IsPaused(), !g.Held() && !n.Arbiter()
+		out.Pause, out.ClusterUnlocked = g.IsPaused(), !g.HasHolder() && !n.IsArbiter()
 		out.ScheduledRestart = scheduledRestartOf(g, n.ID)
 	}
-	if g.Held() {
+	if g.HasHolder() {
 		out.Epoch = g.Epoch.String()
 	}
 	if st.Self != nil {
 		out.addObservations(st)
 	}
-	if n.Arbiter() {
+	if n.IsArbiter() {
 		out.State, out.Role = string(st.Self.Report.State), "arbiter"
 	}
 	return out

@@ -32,7 +32,7 @@ func (s *Server) localGroup(ctx context.Context) (_ view.Status, _ fsm.Group, er
 	switch {
 	case !ok:
 		err = fmt.Errorf("%s has no copy of the cluster's state yet: ask another node", st.Name)
-	case n.Arbiter():
+	case n.IsArbiter():
 		err = fmt.Errorf("%s is an arbiter and belongs to no group: ask another node", st.Name)
 	}
 	return st, ownGroup(st), err
@@ -175,7 +175,7 @@ func (s *Server) cancelScheduled(kind fsm.OperationKind, success, notFound strin
 		}
 		runner := s.newRunner(r, false)
 		op, drop, err := runner.PlanCancel(g)
-		if err != nil || op != g.Planned || op.Kind != kind {
+		if err != nil || op != g.Scheduled || op.Kind != kind {
 			return answer{}, statusErrorf(http.StatusNotFound, "%s", notFound)
 		}
 		return answer{http.StatusOK, success}, withRefusalStatus(runner.Submit(ctx, drop), http.StatusConflict)
@@ -281,7 +281,7 @@ func (s *Server) reinitialize(ctx context.Context, r request) (answer, error) {
 	switch {
 	case err != nil:
 		return answer{}, err
-	case !g.Held():
+	case !g.HasHolder():
 		return answer{}, statusErrorf(http.StatusServiceUnavailable, "Cluster has no leader, can not reinitialize")
 	case g.Lease.Holder == st.Node:
 		return answer{}, statusErrorf(http.StatusServiceUnavailable, "I am the leader, can not reinitialize")

@@ -33,7 +33,7 @@ func on(id fsm.NodeID, change func(*view.Status)) func(*writer) {
 func planned(kind fsm.OperationKind) func(*writer) {
 	return func(w *writer) {
 		group(&w.st, 0, func(g *fsm.Group) {
-			g.Planned = &fsm.Operation{ID: "p", Kind: kind, To: viewtest.Coord2, Due: viewtest.Now}
+			g.Scheduled = &fsm.Operation{ID: "p", Kind: kind, To: viewtest.Coord2, Due: viewtest.Now}
 		})
 	}
 }

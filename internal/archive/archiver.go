@@ -204,7 +204,7 @@ func (a *Archiver) push(ctx context.Context, r request) answer {
 
 func (a *Archiver) decideFile(s *fsm.State, f fsm.WALFile) (keeper Store, verdict decide.Verdict, rule string, err error) {
 	keeper, gives, err := a.cfg.Store(s)
-	verdict, rule = decide.Archive(decide.ArchiveView{State: s, Self: a.cfg.Self, File: f, Enabled: keeper != nil, Compares: gives})
+	verdict, rule = decide.ArchiveVerdict(decide.ArchiveView{State: s, Self: a.cfg.Self, File: f, Enabled: keeper != nil, CanCompare: gives})
 	return keeper, verdict, rule, err
 }
 

@@ -126,7 +126,7 @@ func newRig(t *testing.T, self fsm.NodeID) *rig {
 		s.Nodes[id] = fsm.Node{ID: id, Name: string(id)}
 	}
 	s.Groups[0] = fsm.Group{
-		Epoch: ep(1), Lease: fsm.Lease{Holder: "a", Epoch: ep(1)}, Sync: fsm.Sync{Confirmed: ep(1)},
+		Epoch: ep(1), Lease: fsm.Lease{Holder: "a", Epoch: ep(1)}, Sync: fsm.SyncState{Confirmed: ep(1)},
 		Grants: []fsm.Grant{{Holder: "a", Timeline: 1}, {Epoch: ep(1), Holder: "a", Timeline: 2, Parent: 1, Fork: 3*size + 100}},
 	}
 	r.state.Store(s)

@@ -29,7 +29,7 @@ type Inspector struct {
 // repository is a finding, so it is part of the result. g.Archived must have been read before the call. made has the
 // labels of the backups that were just made.
 func (in Inspector) Inspect(ctx context.Context, g fsm.Group, made []string) fsm.Inventory {
-	inv := fsm.Inventory{Made: made}
+	inv := fsm.Inventory{Created: made}
 	segments := map[int][]string{}
 	for _, r := range in.listRepositories(ctx, g) {
 		repo := fsm.Repository{ID: r.ID, Damaged: g.Backups.Repository(r.ID).Damaged}

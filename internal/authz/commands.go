@@ -47,11 +47,11 @@ var commandRules = []rpc.Rule{
 	allow[fsm.TokenDrop](rpc.AdminLevel, "revoke a join token").AuditedAs(fsm.AuditTokenDrop),
 	allow[fsm.UserPut](rpc.AdminLevel, "add or change a user"),
 	allow[fsm.UserDrop](rpc.AdminLevel, "remove a user"),
-	allow[fsm.GateSet](rpc.AdminLevel, "finish an upgrade").AuditedAs(fsm.AuditUpgradeFinish),
+	allow[fsm.ProtocolSet](rpc.AdminLevel, "finish an upgrade").AuditedAs(fsm.AuditUpgradeFinish),
 	allowIf(rpc.AdminLevel|rpc.Arbiters, "update an arbiter's entry (an arbiter: only its own)",
 		func(r rpc.Request, c fsm.NodePut) bool {
 			_, isNameAnID := r.State.Nodes[fsm.NodeID(c.Node.Name)] // Commands would mistake the name for that node.
-			return c.Node.ID == r.From && !isNameAnID && c.Node.Arbiter() && c.Node.Postgres == ""
+			return c.Node.ID == r.From && !isNameAnID && c.Node.IsArbiter() && c.Node.Postgres == ""
 		}).AuditedAs(fsm.AuditNodeTags),
 	allow[fsm.NodePut](rpc.AdminLevel, "update any other entry").AuditedAs(fsm.AuditNodeTags),
 	allowIf(rpc.AdminLevel|rpc.Arbiters, "remove a node (an arbiter: only itself)",

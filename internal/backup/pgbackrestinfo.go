@@ -150,7 +150,7 @@ func (i info) backups() (all []Backup, err error) {
 			Label: b.Label, Full: b.Type == "full", Began: time.Unix(b.Timestamp.Start, 0).UTC(),
 			Ended: time.Unix(b.Timestamp.Stop, 0).UTC(),
 			Start: start, Stop: stop, Timeline: fsm.Timeline(timeline), Size: b.Info.Size,
-			Stored: b.Info.Repository.Delta, Failed: failed,
+			StoredSize: b.Info.Repository.Delta, Failed: failed,
 			Repo: b.Database.Repo,
 		})
 	}

@@ -129,7 +129,7 @@ func (s script) List(ctx context.Context) ([]Backup, error) {
 		}
 		all = append(all, Backup{
 			Label: l.Label, Full: l.Full, Began: l.Began, Ended: l.Ended, Start: start, Stop: stop,
-			Timeline: l.Timeline, Size: l.Size, Stored: l.Stored, Failed: l.Failed,
+			Timeline: l.Timeline, Size: l.Size, StoredSize: l.Stored, Failed: l.Failed,
 		})
 	}
 	slices.SortStableFunc(all, func(a, b Backup) int { return a.Ended.Compare(b.Ended) })

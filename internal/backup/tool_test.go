@@ -286,7 +286,7 @@ func backups(s *site) {
 	}
 	for _, b := range all {
 		if b.Began.Before(before) || b.Ended.Before(b.Began) || time.Since(b.Ended) > enough || b.Start == 0 || b.Stop < b.Start || b.Timeline != 1 || b.Size < 10<<20 ||
-			b.Stored == 0 || b.Stored > b.Size || b.Failed != "" {
+			b.StoredSize == 0 || b.StoredSize > b.Size || b.Failed != "" {
 			s.t.Errorf("%+v", b)
 		}
 	}
@@ -508,7 +508,7 @@ func TestListOfAScript(t *testing.T) {
 	const good = `{"label":"a","full":true,"began":"2026-12-21T01:58:29Z","ended":"2026-12-21T02:58:41+01:00","start":"1/2000028","stop":"1/2000138","timeline":3,"size":9,"stored":4}`
 	want := []Backup{{
 		Label: "a", Full: true, Began: time.Date(2026, 12, 21, 1, 58, 29, 0, time.UTC), Ended: time.Date(2026, 12, 21, 1, 58, 41, 0, time.UTC),
-		Start: 0x1_02000028, Stop: 0x1_02000138, Timeline: 3, Size: 9, Stored: 4,
+		Start: 0x1_02000028, Stop: 0x1_02000138, Timeline: 3, Size: 9, StoredSize: 4,
 	}}
 	for out, want := range map[string][]Backup{"": nil, "\n" + good + "\n": want} {
 		got, err := (script{run: answer(out)}).List(t.Context())

@@ -31,7 +31,7 @@ func (t *term) recruitAll(ctx context.Context, s *fsm.State, g fsm.Group) {
 		t.elections[g.ID] = e
 	}
 	var only fsm.NodeID
-	if g.Op.BlocksClients() && time.Since(e.began) < decide.PlannedRecruit {
+	if g.Op.BlocksClients() && time.Since(e.began) < decide.CandidateOnlyPeriod {
 		only = g.Op.To
 	}
 	next := fsm.Epoch{Inc: max(s.Cluster.Incarnation, g.Epoch.Inc), N: g.Epoch.N + 1}
@@ -68,7 +68,7 @@ func (t *term) onRecruitAnswer(g fsm.Group, n fsm.Node, recruit decide.Recruit, 
 		}
 		e.refusals[n.ID] = err.Error()
 		delay := recruitRetryDelay
-		if time.Since(e.began) < decide.PlannedRecruit {
+		if time.Since(e.began) < decide.CandidateOnlyPeriod {
 			delay = busyDecideInterval
 		}
 		e.retryAt[n.ID] = time.Now().Add(delay)

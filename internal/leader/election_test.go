@@ -63,7 +63,7 @@ func TestIneligibleCandidateIsAskedAgain(t *testing.T) {
 			s.Nodes[id] = fsm.Node{ID: id, Name: string(id), Postgres: string(id) + ":1", Tags: fsm.Tags{NoFailover: id == "b"}}
 		}
 		s.Groups[0] = fsm.Group{
-			Mode: fsm.Quorum, SystemID: "sys", LastHolder: "a", Sync: fsm.Sync{Pairs: []fsm.Pair{{}}}, Grants: []fsm.Grant{{Holder: "a", Timeline: 1}},
+			Mode: fsm.Quorum, SystemID: "sys", LastHolder: "a", Sync: fsm.SyncState{Sets: []fsm.SyncSet{{}}}, Grants: []fsm.Grant{{Holder: "a", Timeline: 1}},
 		}
 		b := &fakeCluster{state: s, eligibleAt: time.Now().Add(10 * time.Second)}
 		ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)

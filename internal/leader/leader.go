@@ -216,12 +216,12 @@ func (t *term) decideAllGroups(ctx context.Context) (busy bool) {
 			plans[id] = before[id]
 			continue
 		}
-		if e := t.elections[id]; e != nil && (g.Held() && !g.Lease.Early || e.previousEpoch != g.Epoch) {
+		if e := t.elections[id]; e != nil && (g.HasHolder() && !g.Lease.Early || e.previousEpoch != g.Epoch) {
 			delete(t.elections, id)
 		}
 		v := t.groupView(s, g, t.elections[id])
 		v.Work = t.trackOperation(g).progress()
-		if pl := g.Planned; pl != nil && !time.Now().Before(pl.Due) {
+		if pl := g.Scheduled; pl != nil && !time.Now().Before(pl.Due) {
 			v.Due, v.Overdue = true, time.Since(pl.Due)
 		}
 		v.Probes, v.Probing = t.freshProbes(g)
@@ -270,7 +270,7 @@ func (t *term) decideAllGroups(ctx context.Context) (busy bool) {
 // keepalives.
 func (t *term) isIdle(g fsm.Group, last Decision) bool {
 	if last.Class != decide.ClassHeld || time.Since(last.At) >= idleDecideInterval ||
-		!g.Attached() || g.Lease.Revoked || g.Op != nil {
+		!g.IsSyncEstablished() || g.Lease.Revoked || g.Op != nil {
 		return false
 	}
 	ago, heard := t.leadership.Heard(g.Lease.Holder)
@@ -381,7 +381,7 @@ func (t *term) execute(ctx context.Context, s *fsm.State, g fsm.Group, p decide.
 	case decide.GrantLease:
 		cmd := fsm.GrantLease{
 			Group: g.ID, Prev: g.Epoch, Holder: a.To.Node, Instance: a.To.Instance, TTL: s.Cluster.Settings.TTL,
-			Pair: a.Pair, LSN: a.To.LSN, Reason: a.Reason, From: a.To.Lineage,
+			SyncSet: a.SyncSet, LSN: a.To.LSN, Reason: a.Reason, From: a.To.Lineage,
 		}
 		if a.To.Primary {
 			cmd.Adopt = a.To.Timeline

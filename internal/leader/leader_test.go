@@ -18,7 +18,7 @@ func (s silentFor) Heard(fsm.NodeID) (time.Duration, bool) { return s.ago, true 
 
 func TestIdleGroups(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		open := fsm.Group{Epoch: epoch(1), Lease: fsm.Lease{Holder: "a", Epoch: epoch(1)}, Sync: fsm.Sync{Confirmed: epoch(1)}}
+		open := fsm.Group{Epoch: epoch(1), Lease: fsm.Lease{Holder: "a", Epoch: epoch(1)}, Sync: fsm.SyncState{Confirmed: epoch(1)}}
 		released, revoked, planned := open, open, open
 		released.Lease.Holder, revoked.Lease.Revoked, planned.Op = "", true, &fsm.Operation{}
 		for _, c := range []struct {
@@ -28,7 +28,7 @@ func TestIdleGroups(t *testing.T) {
 			want           bool
 		}{
 			{"a keepalive is a little late", open, decide.ProbeAfter, 0, true},
-			{"silent", open, decide.EarlyAfter, 0, false},
+			{"silent", open, decide.RevokeAfter, 0, false},
 			{"its turn", open, 0, time.Second, false},
 			{"released", released, 0, 0, false},
 			{"revoked", revoked, 0, 0, false},

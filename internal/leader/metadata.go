@@ -223,7 +223,7 @@ func (l *Leader) prewriteNewPrimary(ctx context.Context, lead Leadership) {
 		return
 	}
 	l.prewrittenEpoch = g.Epoch
-	wants, err := plan.WantAll(s.AsOpened(g.ID))
+	wants, err := plan.WantAll(s.WithGroupOpen(g.ID))
 	if err != nil {
 		return // The next round reports the error.
 	}
@@ -245,14 +245,14 @@ func (l *Leader) prewriteNewPrimary(ctx context.Context, lead Leadership) {
 		now := lead.State()
 		switch at := now.Groups[g.ID]; {
 		case open == nil:
-		case at.Epoch == g.Epoch && at.Opened():
+		case at.Epoch == g.Epoch && at.IsOpen():
 			if l.cfg.WaitOpen != nil {
 				_ = l.cfg.WaitOpen(ctx, now, g.ID) // The rows are correct even if the wait fails.
 			}
 			close(open)
 			open = nil
 		// The promotion has failed, or another primary has changed too.
-		case at.Epoch != g.Epoch, !at.Held(), !slices.Equal(primaryFingerprint(now, before), before):
+		case at.Epoch != g.Epoch, !at.HasHolder(), !slices.Equal(primaryFingerprint(now, before), before):
 			cancel()
 		}
 	}
@@ -263,7 +263,7 @@ func (l *Leader) prewriteNewPrimary(ctx context.Context, lead Leadership) {
 func openingGroup(s *fsm.State) (found fsm.Group, ok bool) {
 	for _, id := range s.GroupIDs() {
 		g := s.Groups[id]
-		if !g.Held() || g.Opened() || g.Retired || id == 0 {
+		if !g.HasHolder() || g.IsOpen() || g.Retired || id == 0 {
 			continue
 		}
 		if ok || g.Op.BlocksClients() {

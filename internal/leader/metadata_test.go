@@ -16,7 +16,7 @@ func TestWhenRowsMove(t *testing.T) {
 		for _, id := range []fsm.NodeID{"a", "b"} {
 			s.Nodes[id] = fsm.Node{ID: id, Group: 1, Postgres: string(id) + ":5432"}
 		}
-		g := fsm.Group{ID: 1, Epoch: epoch(1), Lease: fsm.Lease{Holder: "a", Epoch: epoch(1)}, Sync: fsm.Sync{Confirmed: epoch(1)}}
+		g := fsm.Group{ID: 1, Epoch: epoch(1), Lease: fsm.Lease{Holder: "a", Epoch: epoch(1)}, Sync: fsm.SyncState{Confirmed: epoch(1)}}
 		edit(&g)
 		s.Groups[1] = g
 		return s

@@ -112,7 +112,7 @@ func (t *term) freshProbes(g fsm.Group) (map[fsm.NodeID]decide.Probe, bool) {
 	}
 	out := map[fsm.NodeID]decide.Probe{}
 	for id, f := range pr.answers {
-		if time.Since(f.at) < decide.ProbeFresh {
+		if time.Since(f.at) < decide.ProbeMaxAge {
 			out[id] = f.Probe
 		}
 	}

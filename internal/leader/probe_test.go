@@ -41,7 +41,7 @@ func TestLongestSilenceIsProbedFirst(t *testing.T) {
 			}
 			s.Groups[g] = fsm.Group{
 				ID: g, Mode: fsm.Quorum, SystemID: "sys", Epoch: epoch(1), Lease: fsm.Lease{Holder: primary, Epoch: epoch(1)},
-				Sync: fsm.Sync{Confirmed: epoch(1), Pairs: []fsm.Pair{fsm.NewPair(1, primary+"b")}},
+				Sync: fsm.SyncState{Confirmed: epoch(1), Sets: []fsm.SyncSet{fsm.NewSyncSet(1, primary+"b")}},
 			}
 		}
 		l := &lateLeader{fakeCluster{state: s}, make(chan fsm.GroupID, groups)}

@@ -106,7 +106,7 @@ func stableEpochs(s *fsm.State) (map[fsm.GroupID]fsm.Epoch, error) {
 	epochs := map[fsm.GroupID]fsm.Epoch{}
 	for _, id := range s.ActiveGroups() {
 		g := s.Groups[id]
-		if !g.Opened() || g.Lease.Revoked || g.Op.BlocksClients() {
+		if !g.IsOpen() || g.Lease.Revoked || g.Op.BlocksClients() {
 			return nil, fmt.Errorf("group %d has no primary, or is about to have another", id)
 		}
 		epochs[id] = g.Epoch

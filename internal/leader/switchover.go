@@ -56,7 +56,7 @@ type operationState struct {
 
 // finishStep adds the current phase and its duration to the steps.
 func (w *operationState) finishStep() {
-	w.steps = append(w.steps, fsm.Step{Phase: w.Phase, Took: time.Since(w.phaseBegan).Milliseconds()})
+	w.steps = append(w.steps, fsm.Step{Phase: w.Phase, DurationMS: time.Since(w.phaseBegan).Milliseconds()})
 }
 
 // trackOperation returns the state of the group's switchover or restart, or nil. It resets the state when the phase
@@ -175,7 +175,7 @@ func (t *term) onWorkDone(g fsm.Group, phase fsm.OperationPhase, candidate fsm.N
 	if pause != nil {
 		w.pause, w.pausedAt = pause, time.Now()
 		for _, b := range pause.Ended() {
-			w.Ended = append(w.Ended, sessionReason(b.LockHolder))
+			w.Terminated = append(w.Terminated, sessionReason(b.LockHolder))
 		}
 	}
 	if phase == fsm.Resume && w.pause != nil {

@@ -58,7 +58,7 @@ func (change *primaryChange) add(at time.Time, event fsm.Event) {
 
 // acknowledgesCommits reports whether a group acknowledges commits, as far as the state knows.
 func acknowledgesCommits(g fsm.Group) bool {
-	return g.Opened() && !g.Lease.Revoked && !g.Op.IsIrreversible() && (g.Attached() || g.Sync.Target().K == 0)
+	return g.IsOpen() && !g.Lease.Revoked && !g.Op.IsIrreversible() && (g.IsSyncEstablished() || g.Sync.Target().K == 0)
 }
 
 // onApplied records the steps that one log entry has caused.
@@ -112,9 +112,9 @@ func (w *stopwatch) addSteps(now time.Time, change *primaryChange, prev, next *f
 		change.add(now, h.Event)
 	}
 	switch {
-	case was.Opened() && was.Op.IsIrreversible() && g.Op == nil && g.LastOp != nil && g.LastOp.Succeeded():
+	case was.IsOpen() && was.Op.IsIrreversible() && g.Op == nil && g.LastOp != nil && g.LastOp.Succeeded():
 		change.add(now, fsm.Event{Kind: fsm.EventClientsResumed})
-	case was.Opened() && !was.Attached() && g.Attached():
+	case was.IsOpen() && !was.IsSyncEstablished() && g.IsSyncEstablished():
 		change.add(now, fsm.Event{Kind: fsm.EventStandbysAttached})
 	}
 	if acknowledgesCommits(g) {

@@ -129,7 +129,7 @@ func TestStopwatch(t *testing.T) {
 				got = append(got, "at least")
 			}
 			for _, m := range kept.Steps {
-				got = append(got, strings.TrimSpace(fmt.Sprint(m.MS, " ", m.Kind, " ", decide.RuleBehind(m.Event))))
+				got = append(got, strings.TrimSpace(fmt.Sprint(m.MS, " ", m.Kind, " ", decide.RuleForEvent(m.Event))))
 			}
 			if want := fmt.Sprintf("%s, %d granted C400, %d promoted R210, %d opened R220", x.want, x.gap-200, x.gap-100, x.gap); strings.Join(got, ", ") != want {
 				t.Errorf("got  %s\nwant %s", strings.Join(got, ", "), want)

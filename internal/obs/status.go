@@ -13,7 +13,7 @@ import (
 // nodes may be stale.
 func collectStatus(e emitter, st view.Status) {
 	node, _ := st.OwnNode()
-	e.boolGauge("matriarch_arbiter", node.Arbiter(), "1 if this node is an arbiter, without PostgreSQL, else 0.")
+	e.boolGauge("matriarch_arbiter", node.IsArbiter(), "1 if this node is an arbiter, without PostgreSQL, else 0.")
 	e.boolGauge("matriarch_raft_leader", st.Raft.Leads, "1 if this node leads the control plane, else 0.")
 	e.gauge("matriarch_raft_term", float64(st.Raft.Term), "Raft term this node is in.")
 	e.gauge("matriarch_raft_applied_index", float64(st.Raft.Applied),
@@ -58,7 +58,7 @@ func collectSelf(e emitter, self view.Self) {
 	for _, s := range self.Slots {
 		slot := e.withLabel("slot", s.Name).withLabel("type", string(s.Type))
 		slot.boolGauge("matriarch_replication_slot_active", s.Active, "1 if a client uses the slot, else 0.")
-		slot.boolGauge("matriarch_replication_slot_lost", s.Lost(), "1 if the WAL that the slot needs is gone, else 0.")
+		slot.boolGauge("matriarch_replication_slot_lost", s.IsLost(), "1 if the WAL that the slot needs is gone, else 0.")
 		slot.gauge("matriarch_replication_slot_retained_bytes", float64(s.Retained), "WAL that is kept for the slot.")
 	}
 }

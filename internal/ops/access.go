@@ -67,7 +67,7 @@ func listNodes(s *fsm.State) (items []AccessItem) {
 	for _, id := range s.NodeIDs() {
 		n := s.Nodes[id]
 		value := fmt.Sprintf("group %d, peer %s, PostgreSQL %s, HTTP %s", n.Group, n.Peer, n.Postgres, n.API)
-		if n.Arbiter() {
+		if n.IsArbiter() {
 			value = fmt.Sprintf("arbiter, peer %s, HTTP %s", n.Peer, n.API)
 		}
 		items = append(items, AccessItem{AccessNode, n.Name, value, CommandOn(n.Name, "remove")})
@@ -178,7 +178,7 @@ func listGroupItems(g fsm.Group) (items []AccessItem) {
 			add(AccessSlot, slot.Name, value, "slots", "drop", slot.Name)
 		}
 	}
-	if op := g.Planned; op != nil {
+	if op := g.Scheduled; op != nil {
 		add(AccessOperation, string(op.Kind), "scheduled for "+view.Time(op.Due, nil), "switchover", "--cancel")
 	}
 	if r := g.Restore; r != nil {

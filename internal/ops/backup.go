@@ -38,7 +38,7 @@ type job struct {
 // CreateBackups has the primary of each group make a backup, and waits for all of them.
 func (r *Runner) CreateBackups(ctx context.Context, o BackupOptions) error {
 	return r.runJobs(ctx, o, "backup", func(g fsm.Group, id string) fsm.Command {
-		full := o.Full || decide.NeedsFull(o.Settings, g, r.Now())
+		full := o.Full || decide.NeedsFullBackup(o.Settings, g, r.Now())
 		return fsm.BackupBegin{Group: g.ID, ID: id, Full: full, By: r.By}
 	})
 }

@@ -33,7 +33,7 @@ func (r *Runner) PlanFailover(
 		err = BadOptionf("--trust needs --candidate: name the node whose data to trust")
 	case o.AcceptLoss && (o.Candidate == "" || o.Trust):
 		err = BadOptionf("--accept-data-loss needs --candidate, and excludes --trust")
-	case !g.Held():
+	case !g.HasHolder():
 	case o.Candidate == "": // Without a candidate, the primary would win the election again.
 		o.Candidate, err = r.chooseStandby(ctx, g)
 	default:

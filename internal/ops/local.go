@@ -45,7 +45,7 @@ func (l Local) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp a
 // Only the record of keepalives comes from the Raft leader.
 func (l Local) Cluster(ctx context.Context) (st view.Status, err error) {
 	st = l.Node.Status(ctx)
-	if leader, ok := st.State.Nodes[st.Raft.Leader]; ok && !st.Raft.Leads && !leader.Arbiter() {
+	if leader, ok := st.State.Nodes[st.Raft.Leader]; ok && !st.Raft.Leads && !leader.IsArbiter() {
 		leaderStatus, _ := admin.Status.Send(ctx, l, leader, rpc.None{}) // Without an answer, no node counts as alive.
 		st.SinceKeepalive = leaderStatus.SinceKeepalive
 	}

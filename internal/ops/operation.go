@@ -120,7 +120,7 @@ func AwaitOperation(
 		switch {
 		case isRunning: // A newer epoch may stem from an election that preceded the operation.
 		case op.Kind == fsm.Failover && before.Epoch.Less(g.Epoch): // A successful failover leaves only a new epoch.
-			return g.Opened(), nil
+			return g.IsOpen(), nil
 		case hasEnded && !res.Operation.Succeeded():
 			return false, &AbortedError{g.ID, res.Operation}
 		}
@@ -138,7 +138,7 @@ func AwaitOperation(
 // PlanCancel returns the group's scheduled switchover or restart, or else the running one, and the command that
 // cancels it.
 func (r *Runner) PlanCancel(g fsm.Group) (*fsm.Operation, fsm.OperationDrop, error) {
-	op := cmp.Or(g.Planned, g.Op)
+	op := cmp.Or(g.Scheduled, g.Op)
 	if !op.BlocksClients() {
 		return nil, fsm.OperationDrop{}, fmt.Errorf("group %d has nothing planned", g.ID)
 	}

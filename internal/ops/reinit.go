@@ -34,7 +34,7 @@ func (r *Runner) PlanReinit(s *fsm.State, n fsm.Node, o agent.ReinitRequest) (*R
 		return nil, fmt.Errorf("%s: %w", n.Name, err)
 	}
 	p := &ReinitPlan{Source: source.Name, r: r, node: n, request: o}
-	rule, backup := decide.Source(decide.SourceView{State: s, Group: n.Group, Asked: o.Options().Source})
+	rule, backup := decide.ChooseCloneSource(decide.SourceView{State: s, Group: n.Group, Requested: o.Options().Source})
 	if rule.Then == decide.SourceBackup {
 		p.Source = "backup " + backup.Label
 	} else if o.FromBackup {
@@ -78,7 +78,7 @@ func (p *ReinitPlan) Await(ctx context.Context) (cloned agent.CloneResult, err e
 		}
 		p.r.showProgress(task)
 		switch c := self.Cloned; {
-		case !self.Report.Follows():
+		case !self.Report.IsFollowing():
 			return false, nil
 		case c != nil && (before.Cloned == nil || !c.At.Equal(before.Cloned.At)):
 			cloned = *c

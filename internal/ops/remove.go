@@ -33,7 +33,7 @@ type RemovalPlan struct {
 // PlanRemoval refuses a removal that would lose data, block commits, or leave Raft without a majority.
 func (r *Runner) PlanRemoval(ctx context.Context, st view.Status, o RemovalOptions) (*RemovalPlan, error) {
 	err := checkMajority(ctx, r, st, o.Node)
-	if err == nil && !o.Node.Arbiter() {
+	if err == nil && !o.Node.IsArbiter() {
 		err = r.checkGroupWithout(ctx, st.State, o.Node)
 	}
 	if err != nil {
@@ -139,7 +139,7 @@ func (p *RemovalPlan) Run(ctx context.Context) (err error) {
 		return err
 	}
 	// Without a primary the set cannot change. The state machine then refuses the removal, and gives the reason.
-	if g := st.State.Groups[n.Group]; g.Sync.Has(n.ID) && g.Held() {
+	if g := st.State.Groups[n.Group]; g.Sync.Has(n.ID) && g.HasHolder() {
 		if !n.Tags.NoSync {
 			tagged := n
 			tagged.Tags.NoSync = true

@@ -60,7 +60,7 @@ func TestRemovalKeepsMajority(t *testing.T) {
 			st := viewtest.Status(viewtest.Coord1)
 			st.Raft.Suffrage = map[fsm.NodeID]string{viewtest.Coord1: "voter", removed: "voter", other: "voter"}
 			coordinator := st.State.Groups[0]
-			coordinator.Sync.Pairs = nil
+			coordinator.Sync.Sets = nil
 			st.State.Groups[0] = coordinator
 			tc.change(&st)
 			client := &votersClient{status: st, dead: tc.dead, cutOff: tc.cutOff}

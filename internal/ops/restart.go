@@ -78,9 +78,9 @@ func (r *Runner) PlanRestart(ctx context.Context, s *fsm.State, o RestartOptions
 		switch g := s.Groups[id]; {
 		case o.RequireUnpaused && g.IsPaused():
 			return nil, ErrPaused
-		case o.RequireUnscheduled && g.Planned != nil && g.Planned.Kind == fsm.Restart:
+		case o.RequireUnscheduled && g.Scheduled != nil && g.Scheduled.Kind == fsm.Restart:
 			return nil, ErrAlreadyScheduled
-		case o.RequireHealthy && (!g.Opened() || g.Op != nil):
+		case o.RequireHealthy && (!g.IsOpen() || g.Op != nil):
 			return nil, Refusef("the group has no primary, or other work is under way")
 		}
 		members = append(members, s.Members(id)...)
@@ -136,7 +136,7 @@ func (p *RestartPlan) checkServer(n fsm.Node, members []fsm.Node) error {
 	case g.Maintenance != nil:
 		return fmt.Errorf("group %d is under maintenance, and Matriarch leaves its servers alone: nothing was "+
 			"restarted; restart %s by hand, or first 'matriarch maintenance end --group %[1]d'", g.ID, n.Name)
-	case !p.isPrimary(n) && p.o.Node == "" && !g.Opened():
+	case !p.isPrimary(n) && p.o.Node == "" && !g.IsOpen():
 		return fmt.Errorf("group %d has no primary that its standbys could follow afterwards: nothing was "+
 			"restarted; see 'matriarch explain --group %[1]d', or name a standby with --node", g.ID)
 	case n.Report.Conditions.Has(fsm.StartBlockers...):
@@ -240,7 +240,7 @@ func (p *RestartPlan) restartWithLowerLimits(ctx context.Context, n fsm.Node) er
 	err = p.r.awaitNode(ctx, n, p.o.Timeout, func(self *view.Self) (bool, error) {
 		switch r := self.Report; {
 		case r.Replay >= restart.Fork:
-			return r.Follows(), nil
+			return r.IsFollowing(), nil
 		case self.Postgres.Replay.Paused:
 			heldBack = "its replay is paused"
 		case r.Delay != "":
@@ -299,7 +299,7 @@ func (r *Runner) restartStandby(ctx context.Context, n fsm.Node, timeout time.Du
 		case self.Report.Conditions.Has(fsm.StartFails):
 			return false, fmt.Errorf("%s does not start any more: %s; correct its settings, and have its agent read "+
 				"them (systemctl reload matriarch)", n.Name, startFailure(self.Report))
-		case self.Report.Follows():
+		case self.Report.IsFollowing():
 			return true, checkParametersApplied(n, self)
 		default:
 			state = "it does not stream yet: " + self.Reason

@@ -59,7 +59,7 @@ func (p *RestorePlan) Run(ctx context.Context) (restoredTo time.Time, err error)
 			switch hasEnded := g.LastRestore != nil && g.LastRestore.ID == part.ID; {
 			case hasEnded && !g.LastRestore.Succeeded():
 				return false, errors.New(wording.Describe(g.LastRestore.Reason))
-			case hasEnded && g.Opened():
+			case hasEnded && g.IsOpen():
 				restoredTo = g.LastRestore.To
 				continue
 			case hasEnded:

@@ -14,5 +14,5 @@ func FinishUpgrade(ctx context.Context, r *Runner, s *fsm.State) (version int, i
 	if !u.IsUnfinished() {
 		return u.ClusterVersion, false, nil
 	}
-	return u.CommonVersion, true, r.Submit(ctx, fsm.GateSet{Gate: u.CommonVersion})
+	return u.CommonVersion, true, r.Submit(ctx, fsm.ProtocolSet{Version: u.CommonVersion})
 }

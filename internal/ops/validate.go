@@ -153,7 +153,7 @@ func (p *ParameterReport) collectRefusals() (refusals NodeErrors) {
 func listScopeNodes(s *fsm.State, scope fsm.Scope) (nodes []fsm.Node) {
 	changed := s.WithParameters(scope, fsm.Parameters{})
 	for _, id := range s.NodeIDs() {
-		if changed.RevisionOf(id) > s.Cluster.Parameters.Revision && !s.Nodes[id].Arbiter() {
+		if changed.RevisionOf(id) > s.Cluster.Parameters.Revision && !s.Nodes[id].IsArbiter() {
 			nodes = append(nodes, s.Nodes[id])
 		}
 	}

@@ -99,7 +99,7 @@ func (p *Promoter) PassSyncBarrier(ctx context.Context, t agent.Topology, c deci
 // in force, or the old setting of an adopted server, which sync_state reveals. Base backups, pg_receivewal and
 // subscribers release no commits, and must be ignored because they may never reply.
 func mayReleaseCommits(g fsm.Group, s pgmanager.Sender) bool {
-	return s.SyncState != "async" || slices.ContainsFunc(g.Sync.Pairs, func(p fsm.Pair) bool {
+	return s.SyncState != "async" || slices.ContainsFunc(g.Sync.Sets, func(p fsm.SyncSet) bool {
 		return slices.ContainsFunc(p.S, func(id fsm.NodeID) bool {
 			return strings.EqualFold(s.AppName, pgconf.AppName(id, g.Epoch))
 		})

@@ -31,7 +31,7 @@ func TestHaveSendersReloaded(t *testing.T) {
 // The barrier waits only for members of a pair in force, and for standbys that PostgreSQL itself counts as synchronous.
 func TestMayReleaseCommits(t *testing.T) {
 	g := testTopology().Group
-	g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, other), fsm.NewPair(1, third)}
+	g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, other), fsm.NewSyncSet(1, third)}
 	async := func(s pgmanager.Sender) pgmanager.Sender { s.SyncState = "async"; return s }
 	catching := async(sender(other, epoch(2)))
 	catching.State, catching.SlotName = "catchup", ""

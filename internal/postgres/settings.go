@@ -156,7 +156,7 @@ func standbyNames(ids []fsm.NodeID, e fsm.Epoch) []string {
 
 // matchesPairInForce reports whether a value of synchronous_standby_names is one of the group's pairs in force.
 func matchesPairInForce(value string, g fsm.Group) bool {
-	return slices.ContainsFunc(g.Sync.Pairs, func(p fsm.Pair) bool {
+	return slices.ContainsFunc(g.Sync.Sets, func(p fsm.SyncSet) bool {
 		return pgconf.SyncNamesMatch(value, p.K, standbyNames(p.S, g.Epoch))
 	})
 }

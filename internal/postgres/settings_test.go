@@ -44,14 +44,14 @@ func TestSyncNames(t *testing.T) {
 		"standby": {decide.Conf{Epoch: e, Upstream: "a"}, `ANY 1 ("m_nobody")`},
 		"alone":   {decide.Conf{Epoch: e}, ""},
 		"any": {
-			decide.Conf{Epoch: e, Sync: fsm.NewPair(2, "b", "c")}, `ANY 2 ("m_b_e1_2", "m_c_e1_2")`,
+			decide.Conf{Epoch: e, Sync: fsm.NewSyncSet(2, "b", "c")}, `ANY 2 ("m_b_e1_2", "m_c_e1_2")`,
 		},
 		"by priority": {
-			decide.Conf{Epoch: e, Sync: fsm.NewPair(1, "b", "c"), Order: []fsm.NodeID{"c", "b"}},
+			decide.Conf{Epoch: e, Sync: fsm.NewSyncSet(1, "b", "c"), Order: []fsm.NodeID{"c", "b"}},
 			`FIRST 1 ("m_c_e1_2", "m_b_e1_2")`,
 		},
-		"more than there are":   {decide.Conf{Epoch: e, Sync: fsm.NewPair(2, "b")}, `ANY 2 ("m_b_e1_2")`},
-		"one, and nobody there": {decide.Conf{Epoch: e, Sync: fsm.NewPair(1)}, `ANY 1 ("m_nobody")`},
+		"more than there are":   {decide.Conf{Epoch: e, Sync: fsm.NewSyncSet(2, "b")}, `ANY 2 ("m_b_e1_2")`},
+		"one, and nobody there": {decide.Conf{Epoch: e, Sync: fsm.NewSyncSet(1)}, `ANY 1 ("m_nobody")`},
 	} {
 		if got := syncNames(tc.conf); got != tc.want {
 			t.Errorf("%s: %s, want %s", name, got, tc.want)
@@ -60,7 +60,7 @@ func TestSyncNames(t *testing.T) {
 }
 
 func TestLogicalSlotParameters(t *testing.T) {
-	pair := fsm.NewPair(1, other, third)
+	pair := fsm.NewSyncSet(1, other, third)
 	for _, tc := range []struct {
 		name  string
 		conf  decide.Conf

@@ -123,7 +123,7 @@ func (m *SlotManager) addPrimarySlots(
 		return err
 	}
 	v.OnPrimary, v.Feedback = translateSlots(source.Slots), source.Feedback
-	v.LostOnPrimary = decide.GoneSlots(*v)
+	v.LostOnPrimary = decide.SlotsLostOnPrimary(*v)
 	if relay := m.conf.AppliedConf().Via; relay != "" {
 		if v.Feedback, err = m.isFeedbackRelayed(ctx, t, relay); err != nil {
 			return err
@@ -149,7 +149,7 @@ func (m *SlotManager) addPrimarySlots(
 			m.bounds[s.Name] = s.CatalogXmin
 		}
 	}
-	v.Bounds = maps.Clone(m.bounds)
+	v.CatalogXmins = maps.Clone(m.bounds)
 	return nil
 }
 

@@ -25,10 +25,10 @@ func DescribeProxy(ctx context.Context, cfg config.Config) fsm.Proxy {
 	cfg = cfg.Complete()
 	standby, groups := cfg.Proxy.Standby.Listen != "", cfg.Proxy.Standby.Groups
 	p := fsm.Proxy{
-		LeadsToCoordinator: cfg.Proxy.Coordinator.Listen != "" || standby && groups != "workers",
-		LeadsToWorkers:     cfg.Proxy.Worker.Listen != "" || standby && groups != "coordinator",
+		RoutesToCoordinator: cfg.Proxy.Coordinator.Listen != "" || standby && groups != "workers",
+		RoutesToWorkers:     cfg.Proxy.Worker.Listen != "" || standby && groups != "coordinator",
 	}
-	if !p.LeadsToCoordinator && !p.LeadsToWorkers {
+	if !p.RoutesToCoordinator && !p.RoutesToWorkers {
 		return p
 	}
 	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
@@ -80,7 +80,7 @@ func addInterfaceAddresses(
 // without a credential. Only a running node knows the cluster's lines and the other nodes' proxies.
 func FindOwnExposure(ctx context.Context, cfg config.Config) fsm.Condition {
 	self := fsm.Node{Name: cfg.Node.Name, Proxy: DescribeProxy(ctx, cfg)}
-	if !self.Proxy.LeadsTo(fsm.GroupID(cfg.Node.Group)) {
+	if !self.Proxy.RoutesTo(fsm.GroupID(cfg.Node.Group)) {
 		return fsm.Condition{}
 	}
 	return pgconf.FindExposure(pgconf.ParseRules(cfg.PostgreSQL.HBA), self.ID, []fsm.Node{self})

@@ -135,7 +135,7 @@ func (a *actionPlan) pause(context.Context) error {
 func (a *actionPlan) resume(context.Context) error {
 	a.setTitle("Resume automatic failover in group %d?", "Resume failover",
 		"matriarch config set --group %d automatic_failover=true")
-	a.addEffect("%s", either(a.g.Held(), "If the primary fails, a standby takes over.",
+	a.addEffect("%s", either(a.g.HasHolder(), "If the primary fails, a standby takes over.",
 		"The group has no primary: an election begins at once."))
 	return a.setAutomaticFailover(true)
 }

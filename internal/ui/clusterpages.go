@@ -201,7 +201,7 @@ func (p *pageData) backupsSection(g fsm.Group) section {
 		if defect := view.DescribeDefect(g, k); defect != "" {
 			kind += ", " + defect
 		}
-		s.Table.add(k.Label, kind, formatTime(k.Ended), progress.Size(k.Size), progress.Size(k.Stored))
+		s.Table.add(k.Label, kind, formatTime(k.Ended), progress.Size(k.Size), progress.Size(k.StoredSize))
 	}
 	return s
 }

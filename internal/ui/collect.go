@@ -124,7 +124,7 @@ func (s *Server) fetchRemoteStatuses(p *pageData, citus bool) {
 	var mu sync.Mutex
 	p.nodeStates = map[fsm.NodeID]*view.Self{own.Node: own.Self}
 	for id, n := range own.State.Nodes {
-		onScreen := p.Who != nil && !n.Arbiter() && n.Group == p.Group
+		onScreen := p.Who != nil && !n.IsArbiter() && n.Group == p.Group
 		if id == own.Node || id != own.Raft.Leader && !onScreen {
 			continue
 		}
@@ -156,7 +156,7 @@ func (s *Server) fetchCitus(
 ) fetchResult[[]admin.CitusAnswer] {
 	return s.citus.get(ctx, s.now(), call.Name, func(ctx context.Context) ([]admin.CitusAnswer, error) {
 		reader, ok := own.State.Nodes[own.Raft.Leader]
-		if !ok || reader.Arbiter() {
+		if !ok || reader.IsArbiter() {
 			reader = rpc.Nearest
 		}
 		return call.Send(ctx, s.cfg.Source, reader, admin.CitusRequest{})

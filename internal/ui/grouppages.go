@@ -51,7 +51,7 @@ func (p *pageData) fillGroup() {
 	holder := fmt.Sprintf("%s, epoch %s: ", p.st.State.Name(g.Lease.Holder), g.Epoch)
 	primary := p.nodeStates[g.Lease.Holder]
 	switch {
-	case !g.Held():
+	case !g.HasHolder():
 	case g.Lease.Revoked:
 		b.Lease = holder + "revoked."
 	case g.Maintenance != nil:
@@ -108,9 +108,9 @@ func describeOperation(g fsm.Group) string {
 	case g.Op != nil:
 		return fmt.Sprintf("A %s requested by %s is under way%s.", g.Op.Kind, wording.Author(g.Op.By),
 			either(g.Op.Phase == "", "", ", in phase "+g.Op.Phase))
-	case g.Planned != nil:
-		return fmt.Sprintf("%s planned a %s for %s.", wording.Author(g.Planned.By), g.Planned.Kind,
-			formatTime(g.Planned.Due))
+	case g.Scheduled != nil:
+		return fmt.Sprintf("%s planned a %s for %s.", wording.Author(g.Scheduled.By), g.Scheduled.Kind,
+			formatTime(g.Scheduled.Due))
 	case g.LastOp != nil:
 		return fmt.Sprintf("The %s requested at %s %s: %s.", g.LastOp.Kind, formatTime(g.LastOp.At),
 			either(g.LastOp.Succeeded(), "is done", "was given up"), view.EndingText(g.LastOp.Ending))
@@ -125,9 +125,9 @@ func (p *pageData) offeredActions(g fsm.Group) (out []link) {
 			out = append(out, link{Text: text + "…", To: fmt.Sprintf("/ui/group/%d/%s", g.ID, action)})
 		}
 	}
-	calm := g.Opened() && g.Op == nil && g.Maintenance == nil
+	calm := g.IsOpen() && g.Op == nil && g.Maintenance == nil
 	offer(calm, "Switch over", "switchover")
-	offer(g.Planned != nil || g.Op.BlocksClients() && !g.Op.IsIrreversible(), "Cancel the operation", "cancel")
+	offer(g.Scheduled != nil || g.Op.BlocksClients() && !g.Op.IsIrreversible(), "Cancel the operation", "cancel")
 	offer(!g.AutoFailoverOff, "Pause failover", "pause")
 	offer(g.AutoFailoverOff, "Resume failover", "resume")
 	offer(calm, "Begin maintenance", "maintenance-begin")
@@ -154,7 +154,7 @@ func (p *pageData) fillExplanation() {
 	for _, n := range s.Members(p.Group) {
 		self := cmp.Or(p.nodeStates[n.ID], &view.Self{Reason: "it does not answer"})
 		ready := either(p.isStale(), "unknown", "no: the group has no primary")
-		if g.Held() && !p.isStale() {
+		if g.HasHolder() && !p.isStale() {
 			obstacle := decide.TakeoverObstacle(s, g, n, p.st.SinceKeepalive)
 			ready = either(obstacle.IsZero(), "yes", "no: "+wording.Describe(obstacle))
 		}

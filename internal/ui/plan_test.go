@@ -41,8 +41,8 @@ func TestActions(t *testing.T) {
 		{"resume", "config set --group 1 automatic_failover=true", "", "done", func(g fsm.Group) bool { return !g.AutoFailoverOff }},
 		{"restart?node=work1-3", "restart --node work1-3", "work1-3", "", func(fsm.Group) bool { return v.Calls[admin.RestartStandby.Name+" work1-3"] == 1 }},
 		{"rebalance-stop", "citus rebalance --stop", "", "", func(fsm.Group) bool { return v.Calls[admin.CitusStop.Name] == 1 }},
-		{"switchover?node=work1-3&at=2030-03-02T03:00", "switchover --group 1 --at 2030-03-02T02:00:00Z --candidate work1-3", "work1-2", "", func(g fsm.Group) bool { return g.Planned.To == "work1-3" }},
-		{"cancel", "switchover --group 1 --cancel", "", "", func(g fsm.Group) bool { return g.Planned == nil }},
+		{"switchover?node=work1-3&at=2030-03-02T03:00", "switchover --group 1 --at 2030-03-02T02:00:00Z --candidate work1-3", "work1-2", "", func(g fsm.Group) bool { return g.Scheduled.To == "work1-3" }},
+		{"cancel", "switchover --group 1 --cancel", "", "", func(g fsm.Group) bool { return g.Scheduled == nil }},
 		{"switchover?force=true", "switchover --group 1 --candidate work1-1", "work1-2", "", func(g fsm.Group) bool { return g.Op.To == "work1-1" && !g.Op.Force }},
 		{"cancel", "switchover --group 1 --cancel", "", "", func(g fsm.Group) bool { return g.Op == nil }},
 		{"maintenance-begin?for=2h", "maintenance begin --group 1 --for 2h", "work1-2", "", func(g fsm.Group) bool { return g.Maintenance.Until.Sub(v.Now) == 2*time.Hour }},
@@ -189,8 +189,8 @@ func TestCancelEndsWhatItShowed(t *testing.T) {
 	stale := v.dry(cancel, "switchover", "", "")
 	v.want(v.post(cancel, v.dry(cancel+"?id=running", "switchover", "", "")), 303, "")
 	v.want(v.post(cancel, stale), 409, "has changed since the dry run")
-	if g := v.State.Groups[1]; g.Planned != nil || g.Op == nil {
-		t.Errorf("planned: %v, under way: %v", g.Planned, g.Op)
+	if g := v.State.Groups[1]; g.Scheduled != nil || g.Op == nil {
+		t.Errorf("planned: %v, under way: %v", g.Scheduled, g.Op)
 	}
 }
 

@@ -154,7 +154,7 @@ func newChange(s *fsm.State, g fsm.GroupID, h fsm.HistoryEntry, kind fsm.Operati
 }
 
 func newStep(s *fsm.State, g fsm.GroupID, e fsm.Event) Step {
-	return Step{Kind: eventWording[e.Kind].label, Rule: decide.RuleBehind(e), Text: EventText(s, g, e, nil)}
+	return Step{Kind: eventWording[e.Kind].label, Rule: decide.RuleForEvent(e), Text: EventText(s, g, e, nil)}
 }
 
 // applyTiming replaces the steps from the history, whose times come from several clocks, by the measured steps.

@@ -128,14 +128,14 @@ func NewCluster(st Status) Cluster {
 func newGroup(st Status, g fsm.Group) Group {
 	s := st.State
 	v := Group{
-		ID: g.ID, Mode: g.Mode, Primary: s.Name(g.Lease.Holder), Open: g.Opened(), Epoch: g.Epoch.String(),
+		ID: g.ID, Mode: g.Mode, Primary: s.Name(g.Lease.Holder), Open: g.IsOpen(), Epoch: g.Epoch.String(),
 		Sync: describeSyncSet(s, g, g.Sync.Target()), Paused: g.AutoFailoverOff, Retired: g.Retired,
 		Maintenance: g.Maintenance,
 		Restore:     g.Restore,
-		Degraded: g.Mode != fsm.Off && g.Opened() &&
+		Degraded: g.Mode != fsm.Off && g.IsOpen() &&
 			g.Sync.Target().K < min(g.RequiredStandbys(), countDirectStandbys(s, g)),
 		Strict: g.Strict, SyncCount: g.RequiredStandbys(), SyncLag: g.SyncLag, CommitsBlocked: commitsWait(st, g),
-		Archive: newArchive(s, g), Operation: newOperationView(s, g.Op), Planned: newOperationView(s, g.Planned),
+		Archive: newArchive(s, g), Operation: newOperationView(s, g.Op), Planned: newOperationView(s, g.Scheduled),
 	}
 	switch {
 	case g.Failsafe && g.Eligible == nil:
@@ -143,12 +143,12 @@ func newGroup(st Status, g fsm.Group) Group {
 	case g.Failsafe:
 		v.Failsafe = "on"
 	}
-	if g.Sync.Joint() {
-		for _, p := range g.Sync.Pairs {
+	if g.Sync.IsJoint() {
+		for _, p := range g.Sync.Sets {
 			v.Joint = append(v.Joint, describeSyncSet(s, g, p))
 		}
 	}
-	if st.Raft.Leads && g.Held() {
+	if st.Raft.Leads && g.HasHolder() {
 		v.EarlyFailoverObstacle = wording.Describe(decide.EarlyFailoverObstacle(decide.GroupView{
 			State: s, Group: g, SinceKeepalive: st.SinceKeepalive,
 		}))
@@ -174,7 +174,7 @@ func countDirectStandbys(s *fsm.State, g fsm.Group) (n int) {
 
 // commitsWait reports whether a strict group has fewer live, streaming standbys than a commit needs.
 func commitsWait(st Status, g fsm.Group) bool {
-	if !g.IsStrict() || !g.Held() {
+	if !g.IsStrict() || !g.HasHolder() {
 		return false
 	}
 	target, n := g.Sync.Target(), 0
@@ -187,7 +187,7 @@ func commitsWait(st Status, g fsm.Group) bool {
 	return n < target.K
 }
 
-func describeSyncSet(s *fsm.State, g fsm.Group, p fsm.Pair) string {
+func describeSyncSet(s *fsm.State, g fsm.Group, p fsm.SyncSet) string {
 	switch order := decide.SyncOrder(s, g, p.S); {
 	case p.K == 0:
 		return "no standby"

@@ -50,14 +50,14 @@ func explainSkippedRule(st Status, g fsm.Group, class fsm.RuleClass) string {
 	switch {
 	case class == decide.ClassMaintenance:
 		return "the group is not under maintenance"
-	case class == decide.ClassHolderDead && heard && ago < decide.EarlyAfter:
+	case class == decide.ClassHolderDead && heard && ago < decide.RevokeAfter:
 		return holder.Name + " sends its keepalives"
 	case class == decide.ClassHolderDead:
 		if obstacle := earlyFailoverObstacle(st, g); obstacle != "" {
 			return "the group cannot fail over early: " + obstacle
 		}
 		return holder.Name + " is silent, but the standbys have not found its PostgreSQL gone"
-	case class == decide.ClassHolderUnhealthy && g.Held() && !holder.Report.IsUnhealthy():
+	case class == decide.ClassHolderUnhealthy && g.HasHolder() && !holder.Report.IsUnhealthy():
 		return holder.Name + " reported no fault of PostgreSQL or its disks"
 	case class == decide.ClassFailoverRequested && g.Op == nil:
 		return "no failover was requested"
@@ -75,7 +75,7 @@ func explainSkippedRule(st Status, g fsm.Group, class fsm.RuleClass) string {
 // group has no open primary, or if the status is not the Raft leader's.
 func DescribeTakeover(st Status, g fsm.Group) string {
 	switch to, unfit := decide.ChooseCandidate(st.State, g, "", st.SinceKeepalive, wording.Describe); {
-	case !g.Opened() || !st.Raft.Leads:
+	case !g.IsOpen() || !st.Raft.Leads:
 		return ""
 	case g.Maintenance != nil:
 		return "no node would take over: the group is under maintenance"
@@ -101,6 +101,6 @@ func isFailoverImpossible(st Status, g fsm.Group) bool {
 			alive = append(alive, n.ID)
 		}
 	}
-	enough, _ := decide.Sufficient(st.State, g, all, alive, false)
+	enough, _ := decide.CheckElectionQuorum(st.State, g, all, alive, false)
 	return st.Raft.Leads && (len(alive) == 0 || g.Mode != fsm.Off && !enough)
 }

@@ -165,7 +165,7 @@ func (st Status) IsUnfenced(n fsm.Node) bool {
 
 func roleOf(g fsm.Group, n fsm.Node) string {
 	switch {
-	case n.Arbiter():
+	case n.IsArbiter():
 		return RoleArbiter
 	case g.Lease.Holder == n.ID:
 		return RolePrimary

@@ -192,7 +192,7 @@ func (f *problemFinder) checkRaft() {
 	case st.Raft.SlowestTick > slowTick:
 		f.addForCluster(problemSlowRaft, "a Raft commit took %.1f s within the last minute", st.Raft.SlowestTick.Seconds())
 	}
-	if st.State.Nodes[st.Raft.Leader].Arbiter() {
+	if st.State.Nodes[st.Raft.Leader].IsArbiter() {
 		f.add("arbiter-leads", fsm.NoGroup, r.Leader, "the arbiter %s is the Raft leader and cannot elect primaries",
 			r.Leader)
 	}

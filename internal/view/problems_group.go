@@ -46,7 +46,7 @@ func (f *problemFinder) checkWrites(g Group, raw fsm.Group) bool {
 	case !g.Open:
 		p := f.addForGroup(problemPrimaryOpening, g.ID, "clients wait while %s becomes primary", g.Primary)
 		p.Node, p.Since = g.Primary, lost
-	case !raw.Sync.Unknown && !raw.Attached() && k > 0:
+	case !raw.Sync.Unknown && !raw.IsSyncEstablished() && k > 0:
 		f.addForGroup(problemPrimaryOpening, g.ID, "commits on %s wait for its first standby", g.Primary).Node = g.Primary
 	default:
 		return true
@@ -79,7 +79,7 @@ func (f *problemFinder) primaryLostAt(g fsm.Group) time.Time {
 func (f *problemFinder) explainElection(p *Problem, g fsm.Group) {
 	s, plan := f.st.State, f.st.LeaderDecisions[g.ID]
 	missing := f.silentMembers(g.ID, func(id fsm.NodeID) bool {
-		isSync := slices.ContainsFunc(g.Sync.Pairs, func(p fsm.Pair) bool { return p.Has(id) })
+		isSync := slices.ContainsFunc(g.Sync.Sets, func(p fsm.SyncSet) bool { return p.Has(id) })
 		return isSync || id == g.LastHolder || g.Sync.Unknown
 	})
 	switch {

@@ -119,7 +119,7 @@ func (f *problemFinder) checkStandby(m Member, n fsm.Node, g fsm.Group) {
 // hasNoUpstream reports whether the standbys of a group have no primary to stream from, as far as this node knows.
 func (f *problemFinder) hasNoUpstream(g fsm.Group) bool {
 	_, silent := f.st.Silence(g.Lease.Holder)
-	return f.st.Raft.Leader == "" || !g.Held() || g.Lease.Revoked || silent && g.Maintenance == nil
+	return f.st.Raft.Leader == "" || !g.HasHolder() || g.Lease.Revoked || silent && g.Maintenance == nil
 }
 
 func (f *problemFinder) addUnhealthyMember(m Member, n fsm.Node) {

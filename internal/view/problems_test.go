@@ -119,7 +119,7 @@ var wordings = []struct {
 	{"primary-stopped", "PostgreSQL is stopped on work1-2, the primary of group 1", 0, edited(from(viewtest.Maintenance), primary(func(r *fsm.Report) { r.State = "stopped" }))},
 	{"commits-wait", "group 1 is strict and waiting for a standby: commits on work1-2 need any 1 of (work1-1)", 0, edited(silent(viewtest.Work1), group1(func(g *fsm.Group) { g.Strict = true }))},
 	{"commits-wait", "group 1 is strict and waiting for a standby: work1-2 opens once 2 standbys have confirmed its first commit", 0, edited(group1(func(g *fsm.Group) {
-		g.Strict, g.SyncCount, g.Sync.Pairs[0].K, g.Sync.Confirmed = true, 2, 2, fsm.Epoch{}
+		g.Strict, g.SyncCount, g.Sync.Sets[0].K, g.Sync.Confirmed = true, 2, 2, fsm.Epoch{}
 	}))},
 	{"primary-opening", "group 1: clients wait while work1-2 becomes primary", 0, edited(group1(func(g *fsm.Group) { g.Sync.Confirmed = fsm.Epoch{} }))},
 	{"primary-opening", "group 1: commits on work1-2 wait for its first standby", 0, edited(group1(func(g *fsm.Group) { g.Shutdown = &fsm.CleanShutdown{} }))},
@@ -168,8 +168,8 @@ var wordings = []struct {
 			"so its standbys may be missing commits",
 		0, edited(group1(func(g *fsm.Group) { g.Sync.Overridden = true })),
 	},
-	{"sync-changing", "group 1: the synchronous set is changing from no standby to the first 1 of (work1-1)", 0, edited(group1(func(g *fsm.Group) { g.Mode, g.Sync.Pairs = fsm.On, append([]fsm.Pair{{}}, g.Sync.Pairs...) }))},
-	{"not-synchronous", "work1-1 streams but is not synchronous yet", 0, edited(group1(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{{}} }))},
+	{"sync-changing", "group 1: the synchronous set is changing from no standby to the first 1 of (work1-1)", 0, edited(group1(func(g *fsm.Group) { g.Mode, g.Sync.Sets = fsm.On, append([]fsm.SyncSet{{}}, g.Sync.Sets...) }))},
+	{"not-synchronous", "work1-1 streams but is not synchronous yet", 0, edited(group1(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{{}} }))},
 	{"slow-raft", "a Raft commit took 2.0 s within the last minute", 0, edited(func(st *view.Status) { st.Raft.SlowestTick = 2 * time.Second })},
 	{"primary-flaps", "group 1 lost its primary 5 times in the last hour", 5 * time.Minute, edited(changedPrimary(5, false))},
 	{"maintenance-overdue", "group 1 is under maintenance by anna, which should have ended 5 min ago", 5 * time.Minute, edited(from(viewtest.Maintenance), group1(func(g *fsm.Group) { g.Maintenance.Until = ago(5 * time.Minute) }))},
@@ -249,7 +249,7 @@ var wordings = []struct {
 			delete(st.State.Nodes, id)
 		}
 	})},
-	{"upgrade-open", "the upgrade is not finished: every node knows command version 1, the cluster uses 0", 0, edited(func(st *view.Status) { st.State.Cluster.Gate = 0 })},
+	{"upgrade-open", "the upgrade is not finished: every node knows command version 1, the cluster uses 0", 0, edited(func(st *view.Status) { st.State.Cluster.ActiveProtocol = 0 })},
 }
 
 func problemOf(st view.Status, code string) view.Problem {

@@ -209,7 +209,7 @@ func (st Status) Writable() (bool, string) {
 		return false, "the lease is revoked"
 	case !self.Writable || !self.Postgres.Reachable || self.Postgres.InRecovery:
 		return false, "PostgreSQL is not writable yet"
-	case self.Epoch != g.Epoch || !g.Opened():
+	case self.Epoch != g.Epoch || !g.IsOpen():
 		return false, fmt.Sprintf("epoch %s has not made its first synchronous commit yet", g.Epoch)
 	}
 	return true, ""

@@ -39,13 +39,13 @@ func TestProblemsAgree(t *testing.T) {
 	if got := problemOf(edited(running), "not-streaming"); !strings.Contains(got.Text, "receives no WAL") {
 		t.Error(got)
 	}
-	if got := problemOf(edited(group1(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{{}} })), "degraded"); !strings.Contains(got.Next, "work1-1 is connected") {
+	if got := problemOf(edited(group1(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{{}} })), "degraded"); !strings.Contains(got.Next, "work1-1 is connected") {
 		t.Error(got)
 	}
 }
 
 func TestAdviceFitsTheCause(t *testing.T) {
-	alone := group1(func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{{}} })
+	alone := group1(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{{}} })
 	interrupted := group1(func(g *fsm.Group) {
 		g.Backups = fsm.GroupBackups{Last: &fsm.BackupResult{Ending: fsm.Ending{Outcome: fsm.Interrupted}}}
 	})
@@ -84,7 +84,7 @@ func TestUnheardPrimaryHasNoAge(t *testing.T) {
 
 func TestRestoreIsNoFailure(t *testing.T) {
 	for want, st := range map[string]view.Status{"restore by anna": viewtest.Healthy(), "unplanned, then restore by anna": viewtest.NoPrimary()} {
-		up := st.State.Groups[1].Held()
+		up := st.State.Groups[1].HasHolder()
 		viewtest.Happened(&st, 1, 4*time.Second, fsm.Event{Kind: fsm.EventRestoreFinal, Node: viewtest.Work2, By: fsm.UserAuthor("anna")})
 		if up {
 			viewtest.Happened(&st, 1, 3*time.Second, fsm.Event{Kind: fsm.EventReleased, Node: viewtest.Work2, Reason: fsm.Quote("immediate shutdown")})

@@ -18,7 +18,7 @@ type UpgradeNode struct {
 
 // NewUpgrade compares the command versions of the nodes with that of the cluster.
 func NewUpgrade(s *fsm.State) Upgrade {
-	u := Upgrade{ClusterVersion: s.Cluster.Gate}
+	u := Upgrade{ClusterVersion: s.Cluster.ActiveProtocol}
 	for _, id := range s.NodeIDs() {
 		n := s.Nodes[id]
 		u.Nodes = append(u.Nodes, UpgradeNode{Name: n.Name, Version: n.Version, Protocol: n.Protocol})

@@ -114,7 +114,7 @@ func TestLegacyRunningSentinelKilled(t *testing.T) {
 	postmaster, epoch := l.PID(cluster.Postmaster), c.GroupState(0).Epoch
 	l.Kill9(cluster.Sentinel)
 	c.WaitState("another epoch is open", func(st view.Status) error {
-		if g := st.State.Groups[0]; !g.Opened() || g.Epoch == epoch {
+		if g := st.State.Groups[0]; !g.IsOpen() || g.Epoch == epoch {
 			return fmt.Errorf("epoch %s", g.Epoch)
 		}
 		return nil

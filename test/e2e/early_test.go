@@ -17,7 +17,7 @@ import (
 func TestEarlyFailover(t *testing.T) {
 	turn.Take(t, 1, modes...)
 	// Longer than what counts as missing; the rest of the 3 s is for an agent to start in on a busy machine.
-	const missed = decide.EarlyAfter + 300*time.Millisecond
+	const missed = decide.RevokeAfter + 300*time.Millisecond
 	c, nodes := three(t)
 	w := c.Write(0)
 	// kept: nobody took the lease from an agent that was away for less than it.

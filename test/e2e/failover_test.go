@@ -150,8 +150,8 @@ func TestFailover(t *testing.T) {
 func waitNext(c *cluster.Cluster, after fsm.Epoch) *cluster.Node {
 	c.T.Helper()
 	c.WaitState("a primary under a later epoch", func(st view.Status) error {
-		if g := st.State.Groups[0]; !after.Less(g.Epoch) || !g.Opened() {
-			return fmt.Errorf("epoch %s, opened %t", g.Epoch, g.Opened())
+		if g := st.State.Groups[0]; !after.Less(g.Epoch) || !g.IsOpen() {
+			return fmt.Errorf("epoch %s, opened %t", g.Epoch, g.IsOpen())
 		}
 		return nil
 	})

@@ -46,7 +46,7 @@ func TestGroups(t *testing.T) {
 		s := others(group0, p)[0]
 		at := s.PowerOff()
 		c.WaitState("the group is degraded, by a committed entry", func(st view.Status) error {
-			if g := st.State.Groups[0]; g.Sync.Target().K != 0 || g.Sync.Joint() {
+			if g := st.State.Groups[0]; g.Sync.Target().K != 0 || g.Sync.IsJoint() {
 				return errors.New("commits still wait for a standby")
 			}
 			return nil
@@ -82,7 +82,7 @@ func TestGroups(t *testing.T) {
 		b1.PowerOff()
 		b1.Start()
 		c.WaitState("its node is primary again, under a lease of its own", func(st view.Status) error {
-			if g := st.State.Groups[1]; !before.Less(g.Epoch) || !g.Opened() {
+			if g := st.State.Groups[1]; !before.Less(g.Epoch) || !g.IsOpen() {
 				return fmt.Errorf("epoch %s", g.Epoch)
 			}
 			return nil
@@ -97,7 +97,7 @@ func TestGroups(t *testing.T) {
 		if log, err := os.ReadFile(b1.Dir + "/postgresql.log"); err != nil || !strings.Contains(string(log[len(log)-200:]), "database system is shut down") {
 			t.Errorf("PostgreSQL was not shut down in good order (%v)", err)
 		}
-		if g := c.GroupState(1); g.Held() {
+		if g := c.GroupState(1); g.HasHolder() {
 			t.Error("the lease was not given back")
 		}
 		b1.Start()
@@ -147,7 +147,7 @@ func remove(t *testing.T, c *cluster.Cluster, group0 []*cluster.Node, from *clus
 	}
 	allGone(c, s)
 	c.WaitState("the group goes on alone", func(st view.Status) error {
-		if g := st.State.Groups[fsm.GroupID(0)]; !g.Opened() || g.Sync.Target().K != 0 {
+		if g := st.State.Groups[fsm.GroupID(0)]; !g.IsOpen() || g.Sync.Target().K != 0 {
 			return errors.New("it does not")
 		}
 		return nil

@@ -229,7 +229,7 @@ func TestHabits(t *testing.T) {
 		p := c.WaitPrimary(0)
 		p.Signal(cluster.Postmaster, syscall.SIGINT)
 		c.WaitState("another epoch", func(st view.Status) error {
-			if g := st.State.Groups[0]; !g.Opened() || g.Lease.Holder != p.ID() {
+			if g := st.State.Groups[0]; !g.IsOpen() || g.Lease.Holder != p.ID() {
 				return fmt.Errorf("the lease: %+v", g.Lease)
 			}
 			return nil

@@ -43,8 +43,8 @@ func errVersion(have string) error { return fmt.Errorf("its version is %s", have
 func waitsForMore(st view.Status) error {
 	g := st.State.Groups[0]
 	plan := st.LeaderDecisions[0]
-	if g.Held() || plan.Rule != "C310" || len(plan.Reason) == 0 {
-		return fmt.Errorf("held %v, rule %s: %s", g.Held(), plan.Rule, plan.Reason)
+	if g.HasHolder() || plan.Rule != "C310" || len(plan.Reason) == 0 {
+		return fmt.Errorf("held %v, rule %s: %s", g.HasHolder(), plan.Rule, plan.Reason)
 	}
 	return nil
 }

@@ -150,8 +150,8 @@ func switchOver(c *cluster.Cluster, via *cluster.Node, args ...string) (r cluste
 func noneLeftOver(c *cluster.Cluster, g fsm.GroupID) {
 	c.T.Helper()
 	c.WaitState("no operation is left over", func(st view.Status) error {
-		if g := st.State.Groups[g]; g.Op != nil || g.Planned != nil {
-			return fmt.Errorf("left over: %+v, planned %+v", g.Op, g.Planned)
+		if g := st.State.Groups[g]; g.Op != nil || g.Scheduled != nil {
+			return fmt.Errorf("left over: %+v, planned %+v", g.Op, g.Scheduled)
 		}
 		return nil
 	})

@@ -172,7 +172,7 @@ func TestStay(t *testing.T) {
 func waitEpoch(c *cluster.Cluster, after fsm.Epoch) {
 	c.T.Helper()
 	c.Eventually("another epoch is open", func() error {
-		if g := c.GroupState(0); !after.Less(g.Epoch) || !g.Opened() {
+		if g := c.GroupState(0); !after.Less(g.Epoch) || !g.IsOpen() {
 			return errors.New("not yet")
 		}
 		return nil

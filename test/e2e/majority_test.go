@@ -80,8 +80,8 @@ func TestMajority(t *testing.T) {
 			return nil
 		})
 		c.WaitState("nobody is elected on half of the truth", func(st view.Status) error {
-			if plan := st.LeaderDecisions[0]; st.State.Groups[0].Held() || plan.Rule != "C310" {
-				return fmt.Errorf("held %v, rule %s: %s", st.State.Groups[0].Held(), plan.Rule, plan.Reason)
+			if plan := st.LeaderDecisions[0]; st.State.Groups[0].HasHolder() || plan.Rule != "C310" {
+				return fmt.Errorf("held %v, rule %s: %s", st.State.Groups[0].HasHolder(), plan.Rule, plan.Reason)
 			}
 			return nil
 		})

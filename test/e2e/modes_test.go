@@ -104,8 +104,8 @@ func TestModes(t *testing.T) {
 		if late := ackedBeyond(pair, tried); late > 0 {
 			t.Errorf("%d writes were acknowledged by %s alone", late, next.Name)
 		}
-		if g := c.GroupState(0); g.Opened() || g.Lease.Holder != next.ID() {
-			t.Errorf("holder %s, opened %t", g.Lease.Holder, g.Opened())
+		if g := c.GroupState(0); g.IsOpen() || g.Lease.Holder != next.ID() {
+			t.Errorf("holder %s, opened %t", g.Lease.Holder, g.IsOpen())
 		}
 		identity := inode(t, old.DataDir())
 		old.Start()
@@ -155,8 +155,8 @@ func waitNames(t *testing.T, c *cluster.Cluster, p *cluster.Node, mode fsm.Mode)
 			}
 			ok = slicesEqual(pgconf.SyncNames)
 		}
-		if err != nil || g.Mode != mode || g.Sync.Joint() || !ok {
-			return fmt.Errorf("mode %s, pairs %v: %q (%w)", g.Mode, g.Sync.Pairs, got, err)
+		if err != nil || g.Mode != mode || g.Sync.IsJoint() || !ok {
+			return fmt.Errorf("mode %s, pairs %v: %q (%w)", g.Mode, g.Sync.Sets, got, err)
 		}
 		return nil
 	})

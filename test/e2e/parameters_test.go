@@ -278,7 +278,7 @@ func TestLoweredLimits(t *testing.T) {
 			now := p.PID(cluster.Postmaster)
 			return now != 0 && now != postmaster
 		}},
-		{"it is not open yet", func(*cluster.Node, int) bool { return !c.GroupState(0).Opened() }},
+		{"it is not open yet", func(*cluster.Node, int) bool { return !c.GroupState(0).IsOpen() }},
 	} {
 		c.Run("lost when "+lost.when, func(t *testing.T) {
 			p := c.WaitPrimary(0)

@@ -92,7 +92,7 @@ func TestReplacedCluster(t *testing.T) {
 		c.Eventually("the old leases have ended", func() error {
 			st, err := lost[0].Status()
 			for _, id := range []int{0, 1, 2} {
-				if err == nil && st.State.Groups[fsm.GroupID(id)].Held() {
+				if err == nil && st.State.Groups[fsm.GroupID(id)].HasHolder() {
 					err = fmt.Errorf("group %d has a holder", id)
 				}
 			}

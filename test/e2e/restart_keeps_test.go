@@ -100,7 +100,7 @@ func TestRestartByHandKeepsStandbys(t *testing.T) {
 	primary.Stop()
 	byHand(t, primary, "restart")
 	c.WaitState("the lease has ended", func(st view.Status) error {
-		if st.State.Groups[0].Held() {
+		if st.State.Groups[0].HasHolder() {
 			return errors.New("it is held")
 		}
 		return nil

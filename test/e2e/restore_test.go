@@ -213,7 +213,7 @@ func loseAllData(c *cluster.Cluster) {
 		n.Start()
 	}
 	c.WaitState("the lease is over", func(st view.Status) error {
-		if st.State.Groups[0].Held() {
+		if st.State.Groups[0].HasHolder() {
 			return errors.New("not yet")
 		}
 		return nil

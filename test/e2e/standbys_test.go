@@ -109,7 +109,7 @@ func TestKindsOfStandbys(t *testing.T) {
 	shows("n5 has set aside 1 copy")
 	shows("replaying, delayed by 1h")
 	c.WaitState("the former primary confirms commits", func(st view.Status) error {
-		if sync := st.State.Groups[0].Sync; !sync.Target().Has(p.ID()) || sync.Joint() {
+		if sync := st.State.Groups[0].Sync; !sync.Target().Has(p.ID()) || sync.IsJoint() {
 			return fmt.Errorf("%+v", sync)
 		}
 		return nil

@@ -152,8 +152,8 @@ func TestSwitchover(t *testing.T) {
 		leader.Start()
 		c.Eventually("it has been carried out", func() error {
 			g := c.GroupState(0)
-			if g.LastOp == nil || g.Planned != nil || g.Op != nil || !epoch.Less(g.Epoch) {
-				return fmt.Errorf("planned %+v, operation %+v, last %+v", g.Planned, g.Op, g.LastOp)
+			if g.LastOp == nil || g.Scheduled != nil || g.Op != nil || !epoch.Less(g.Epoch) {
+				return fmt.Errorf("planned %+v, operation %+v, last %+v", g.Scheduled, g.Op, g.LastOp)
 			}
 			return nil
 		})

@@ -52,7 +52,7 @@ func TestOverriddenSynchronousStandbyNames(t *testing.T) {
 			defer resume()
 			onSocket(t, primary, "ALTER SYSTEM SET synchronous_standby_names = '"+value+"'", "SELECT pg_reload_conf()")
 			c.WaitState("the override is recorded", func(st view.Status) error {
-				if sync := st.State.Groups[0].Sync; !sync.Overridden || sync.Pairs[0].K != 0 {
+				if sync := st.State.Groups[0].Sync; !sync.Overridden || sync.Sets[0].K != 0 {
 					return fmt.Errorf("the synchronous set is %+v", sync)
 				}
 				return nil
@@ -65,7 +65,7 @@ func TestOverriddenSynchronousStandbyNames(t *testing.T) {
 		})
 	}
 	c.WaitHealthy()
-	if sync := c.GroupState(0).Sync; sync.Overridden || sync.Joint() {
+	if sync := c.GroupState(0).Sync; sync.Overridden || sync.IsJoint() {
 		t.Errorf("after the barrier the synchronous set is %+v", sync)
 	}
 }

@@ -214,7 +214,7 @@ func (n *node) changed(prev, next *fsm.State) {
 	n.h.mu.Lock()
 	defer n.h.mu.Unlock()
 	for id, g := range next.Groups {
-		if g.Held() && n.h.grants[id].epoch.Less(g.Lease.Epoch) {
+		if g.HasHolder() && n.h.grants[id].epoch.Less(g.Lease.Epoch) {
 			n.h.grants[id] = grant{g.Lease.Epoch, time.Now()}
 		}
 	}
@@ -250,7 +250,7 @@ func (h *host) allGroups(ok func(*fsm.State, fsm.GroupID) bool) error {
 // whole reports whether a group has an open primary and, if it has two nodes, a standby that confirms.
 func whole(s *fsm.State, id fsm.GroupID) bool {
 	g := s.Groups[id]
-	return g.Opened() && (len(s.Members(id)) == 1 || g.Sync.Target().K > 0 && !g.Sync.Joint())
+	return g.IsOpen() && (len(s.Members(id)) == 1 || g.Sync.Target().K > 0 && !g.Sync.IsJoint())
 }
 
 type peers struct{ client *transport.Client }

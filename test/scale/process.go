@@ -180,7 +180,7 @@ func (h *host) do(r request) (any, error) {
 		<-time.After(2 * time.Second) // keepalives find their rhythm again
 		return nil, nil
 	case "open":
-		return nil, h.allGroups(func(s *fsm.State, g fsm.GroupID) bool { return s.Groups[g].Opened() })
+		return nil, h.allGroups(func(s *fsm.State, g fsm.GroupID) bool { return s.Groups[g].IsOpen() })
 	case "renewed":
 		return h.renewed(), nil
 	case "begin":
@@ -261,7 +261,7 @@ func (h *host) usage() usage {
 func (h *host) holders() (out []holding) {
 	s := h.first.consensus.State()
 	for _, id := range s.GroupIDs() {
-		if g := s.Groups[id]; g.Opened() && int(id) > h.group(lender) && g.Sync.Target().K > 0 {
+		if g := s.Groups[id]; g.IsOpen() && int(id) > h.group(lender) && g.Sync.Target().K > 0 {
 			out = append(out, holding{id, g.Lease.Holder, g.Epoch})
 		}
 	}

@@ -105,7 +105,7 @@ func (n *nemesis) one() {
 	}
 	if w.chance(0.04) {
 		// An empty value would lose commits if the host failed before the agent noticed, so this one blocks them.
-		m.overrideSync(fsm.NewPair(1, "unknown"))
+		m.overrideSync(fsm.NewSyncSet(1, "unknown"))
 	}
 	if w.chance(0.06) {
 		n.pending.Go(func() { n.maintain(m.group) })

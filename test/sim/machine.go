@@ -276,7 +276,7 @@ func (p *process) changed(prev, next *fsm.State) {
 	p.standAt(next)
 	w := p.m.w
 	w.mu.Lock()
-	if err := fsm.Invariant(prev, next); err != nil && prev.Index > 0 && next.Index-prev.Index < 5 {
+	if err := fsm.CheckInvariants(prev, next); err != nil && prev.Index > 0 && next.Index-prev.Index < 5 {
 		w.violate("%s: entry %d: %v", p.m.name, next.Index, err)
 	}
 	if next.Index%compareEvery == 0 {

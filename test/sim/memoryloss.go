@@ -38,7 +38,7 @@ func (n *nemesis) loseMemory(id fsm.GroupID) {
 func (m *machine) mayLoseWAL(g fsm.Group) bool {
 	p := m.server.proc
 	isStreaming := p != nil && !p.dead && p.epoch.IsZero() && p.receiver != nil && p.receiver.streaming
-	isOrdinary := g.Opened() && g.Maintenance == nil && !g.Sync.Unknown && g.LastHolder != m.id
+	isOrdinary := g.IsOpen() && g.Maintenance == nil && !g.Sync.Unknown && g.LastHolder != m.id
 	return isStreaming && isOrdinary && m.hung == nil && !m.frozen && m.tags.ReplicateFrom == ""
 }
 

@@ -19,7 +19,7 @@ func (s *scene) voteWithoutLog() string {
 	s.down(absent, 25*time.Second)
 	s.lag(s.old, victim, time.Minute)
 	s.killPostgres(victim)
-	if !s.pairs(15*time.Second, func(p []fsm.Pair) bool { return len(p) == 1 && p[0].K == 0 }) {
+	if !s.pairs(15*time.Second, func(p []fsm.SyncSet) bool { return len(p) == 1 && p[0].K == 0 }) {
 		return "the synchronous set does not become empty"
 	}
 	_ = pause(s.ctx, 2*time.Second)

@@ -72,8 +72,8 @@ func (p *process) leaderState(s *fsm.State) *fsm.State {
 	}
 	if w.lacks(ruleByHand) {
 		return changed(s, func(g fsm.Group) fsm.Group {
-			if g.Sync.Joint() {
-				g.Sync.Pairs = slices.DeleteFunc(slices.Clone(g.Sync.Pairs), fsm.Pair{}.Equal)
+			if g.Sync.IsJoint() {
+				g.Sync.Sets = slices.DeleteFunc(slices.Clone(g.Sync.Sets), fsm.SyncSet{}.Equal)
 			}
 			return g
 		})
@@ -82,8 +82,8 @@ func (p *process) leaderState(s *fsm.State) *fsm.State {
 		return s
 	}
 	return changed(s, func(g fsm.Group) fsm.Group {
-		if byGrant := g.Sync.Confirmed != g.Epoch; g.Sync.Joint() && byGrant == w.lacks(ruleGrantJoint) {
-			g.Sync.Pairs = []fsm.Pair{g.Sync.Target()}
+		if byGrant := g.Sync.Confirmed != g.Epoch; g.Sync.IsJoint() && byGrant == w.lacks(ruleGrantJoint) {
+			g.Sync.Sets = []fsm.SyncSet{g.Sync.Target()}
 		}
 		return g
 	})

@@ -377,16 +377,16 @@ func (s *scene) alone(first time.Duration) (back *machine, why string) {
 	_, standbys := s.cast(0)
 	s.down(standbys[0], first)
 	s.down(standbys[1], 80*time.Second)
-	if !s.pairs(15*time.Second, func(p []fsm.Pair) bool { return len(p) == 1 && p[0].K == 0 }) {
+	if !s.pairs(15*time.Second, func(p []fsm.SyncSet) bool { return len(p) == 1 && p[0].K == 0 }) {
 		return nil, "the group does not degrade"
 	}
 	return standbys[0], ""
 }
 
 // pairs waits for the pairs in force of the first group.
-func (s *scene) pairs(within time.Duration, ok func([]fsm.Pair) bool) bool {
+func (s *scene) pairs(within time.Duration, ok func([]fsm.SyncSet) bool) bool {
 	for end := time.Now().Add(within); time.Now().Before(end) && pause(s.ctx, time.Millisecond) == nil; {
-		if ok(s.w.newest().Sync.Pairs) {
+		if ok(s.w.newest().Sync.Sets) {
 			return true
 		}
 	}
@@ -399,13 +399,13 @@ func (s *scene) backInTime() string {
 	if why != "" {
 		return why
 	}
-	if !s.pairs(40*time.Second, func(p []fsm.Pair) bool { return len(p) == 2 }) {
+	if !s.pairs(40*time.Second, func(p []fsm.SyncSet) bool { return len(p) == 2 }) {
 		return "the standby does not come back"
 	}
 	s.old.agent.kill()
 	s.restart(s.old)
 	s.lag(s.old, back, 150*time.Millisecond)
-	s.pairs(4*time.Second, func(p []fsm.Pair) bool { return len(p) == 1 })
+	s.pairs(4*time.Second, func(p []fsm.SyncSet) bool { return len(p) == 1 })
 	_ = pause(s.ctx, 100*time.Millisecond)
 	s.down(s.old, 30*time.Second)
 	_ = pause(s.ctx, 12*time.Second)
@@ -420,7 +420,7 @@ func (s *scene) yesterday() string {
 		return why
 	}
 	alone := s.w.known().Index
-	if !s.pairs(40*time.Second, func(p []fsm.Pair) bool { return len(p) == 1 && p[0].Has(back.id) }) {
+	if !s.pairs(40*time.Second, func(p []fsm.SyncSet) bool { return len(p) == 1 && p[0].Has(back.id) }) {
 		return "the standby does not come back"
 	}
 	s.lag(s.old, back, 5*time.Second) // it does not stream again meanwhile
@@ -491,7 +491,7 @@ func (s *scene) released() bool {
 
 // givenBack: after the maintenance the primary's agent stops.
 func (s *scene) givenBack() string {
-	if !s.maintained() || !s.released() || !s.pairs(10*time.Second, func(p []fsm.Pair) bool { return len(p) == 1 }) {
+	if !s.maintained() || !s.released() || !s.pairs(10*time.Second, func(p []fsm.SyncSet) bool { return len(p) == 1 }) {
 		return "no maintenance"
 	}
 	wake := s.asleep(s.old)

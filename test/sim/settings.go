@@ -250,7 +250,7 @@ func (h executor) PassSyncBarrier(ctx context.Context, r agent.Topology, c decid
 	}
 	before := map[*sender]int{}
 	for s := range p.senders {
-		if s.votes() || slices.ContainsFunc(r.Group.Sync.Pairs, func(p fsm.Pair) bool { return p.Has(s.node) }) {
+		if s.votes() || slices.ContainsFunc(r.Group.Sync.Sets, func(p fsm.SyncSet) bool { return p.Has(s.node) }) {
 			before[s] = s.replies
 		}
 	}

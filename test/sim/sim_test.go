@@ -237,11 +237,11 @@ func (w *World) unwell(groups int) string {
 			}
 		}
 		st := newest.Groups[id]
-		if !st.Attached() || st.Sync.Joint() {
+		if !st.IsSyncEstablished() || st.Sync.IsJoint() {
 			return fmt.Sprintf("group %d is not open: %+v", g, st.Lease)
 		}
-		if st.Op != nil || st.Planned != nil {
-			return fmt.Sprintf("group %d has planned work left: %+v %+v", g, st.Op, st.Planned)
+		if st.Op != nil || st.Scheduled != nil {
+			return fmt.Sprintf("group %d has planned work left: %+v %+v", g, st.Op, st.Scheduled)
 		}
 		for _, m := range w.machines {
 			p := m.server.proc

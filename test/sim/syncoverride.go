@@ -3,7 +3,7 @@ package sim
 import "matriarch/fsm"
 
 // overrideSync changes the synchronous_standby_names of a primary behind its agent's back, as ALTER SYSTEM does.
-func (m *machine) overrideSync(pair fsm.Pair) {
+func (m *machine) overrideSync(pair fsm.SyncSet) {
 	m.w.mu.Lock()
 	defer m.w.mu.Unlock()
 	p := m.server.proc

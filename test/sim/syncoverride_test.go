@@ -13,7 +13,7 @@ func (s *scene) overriddenThenLost() string {
 	for _, m := range standbys {
 		s.lag(s.old, m, 8*time.Second)
 	}
-	s.old.overrideSync(fsm.Pair{})
+	s.old.overrideSync(fsm.SyncSet{})
 	_ = pause(s.ctx, time.Second)
 	s.down(s.old, 30*time.Second)
 	_ = pause(s.ctx, 12*time.Second)

@@ -53,7 +53,7 @@ func (s *scene) wayOut() string {
 	}
 	before, asked, reason := s.acked(), "", ""
 	for end := time.Now().Add(long - 30*time.Second); time.Now().Before(end) && pause(s.ctx, time.Second) == nil; {
-		if g := w.newest(); g.Opened() && s.acked() > before+5 {
+		if g := w.newest(); g.IsOpen() && s.acked() > before+5 {
 			w.note("it goes on, asked for: %q", asked)
 			return ""
 		}

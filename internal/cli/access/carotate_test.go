@@ -425,7 +425,7 @@ func TestCARotationDryRun(t *testing.T) {
 	k.EditNode(arbiterID, func(n *fsm.Node) { n.Name = "-x;id" })
 	k.EditGroup(1, func(g *fsm.Group) {
 		g.Slots = []fsm.Slot{{Name: "feed", Type: fsm.Logical, Database: "app", Plugin: "evil"}}
-		g.Planned = &fsm.Operation{Kind: fsm.Switchover, Due: viewtest.Now}
+		g.Scheduled = &fsm.Operation{Kind: fsm.Switchover, Due: viewtest.Now}
 		g.Restore, g.Maintenance = &fsm.Restore{To: viewtest.Now}, &fsm.Maintenance{At: viewtest.Now}
 	})
 	k.onKeys = func(_ fsm.Node, r admin.KeysRequest) { t.Errorf("the dry run sent %s", r.Do) }

@@ -153,7 +153,7 @@ func (b groupBackups) renderTable(w tty.Stream) {
 			kind = wording.RepositoryName(k.Repo) + ", " + kind
 		}
 		rows = append(rows, []string{
-			k.Label, kind, render.Time(k.Ended), progress.Size(k.Size), progress.Size(k.Stored),
+			k.Label, kind, render.Time(k.Ended), progress.Size(k.Size), progress.Size(k.StoredSize),
 		})
 	}
 	render.Grid(w, backupHeader, rows, "Data", "Stored")

@@ -101,7 +101,7 @@ func FindNode(s *fsm.State, name string) (fsm.Node, error) {
 // FindServer is FindNode for a node that has to run PostgreSQL.
 func FindServer(s *fsm.State, name string) (fsm.Node, error) {
 	n, err := FindNode(s, name)
-	if err == nil && n.Arbiter() {
+	if err == nil && n.IsArbiter() {
 		err = fmt.Errorf("%s is an arbiter, which has no PostgreSQL", n.Name)
 	}
 	return n, err

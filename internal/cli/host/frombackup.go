@@ -131,7 +131,7 @@ func copyWorker(
 	case data.origin.Source == nil:
 		return data, errors.New("join --from-backup: this cluster was not made by " +
 			"'matriarch bootstrap --from-backup': check the address and the token")
-	case !data.origin.Awaits(g):
+	case !data.origin.AwaitsGroup(g):
 		return data, fmt.Errorf("join --from-backup: the cluster waits for the groups %v, not for group %d: "+
 			"name one with --group; standbys join without --from-backup", data.origin.Awaited, g)
 	}

@@ -82,7 +82,7 @@ type snapshotNode struct {
 func newSnapshotView(file string, snap snapshotFile, s *fsm.State) snapshotView {
 	v := snapshotView{
 		File: file, Made: snap.Made, Version: snap.Version, ClusterID: snap.ClusterID, Incarnation: snap.Incarnation,
-		Index: snap.Index, Gate: s.Cluster.Gate, Groups: summarizeGroups(s),
+		Index: snap.Index, Gate: s.Cluster.ActiveProtocol, Groups: summarizeGroups(s),
 	}
 	for _, id := range s.NodeIDs() {
 		n := s.Nodes[id]

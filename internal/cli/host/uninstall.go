@@ -115,7 +115,7 @@ func whyWritesMayBeMissing(s *fsm.State, self fsm.NodeID) string {
 		return "it was removed from the cluster"
 	}
 	g := s.Groups[n.Group]
-	alone := func(p fsm.Pair) bool { return p.K == 0 }
+	alone := func(p fsm.SyncSet) bool { return p.K == 0 }
 	switch {
 	case g.LastHolder == "":
 		return "its group has had no primary yet"
@@ -125,7 +125,7 @@ func whyWritesMayBeMissing(s *fsm.State, self fsm.NodeID) string {
 		return ""
 	case g.Maintenance != nil:
 		return "its group is under maintenance, in which another server may have been promoted by hand"
-	case g.Mode == fsm.Off, g.Sync.Unknown, !slices.ContainsFunc(g.Sync.Pairs, alone):
+	case g.Mode == fsm.Off, g.Sync.Unknown, !slices.ContainsFunc(g.Sync.Sets, alone):
 		return "it was the primary when it last had contact with the cluster, " +
 			"and another member may have taken over since. If none has, this is the right host"
 	}

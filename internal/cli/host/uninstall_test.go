@@ -10,7 +10,7 @@ import (
 
 // In a state that may be out of date, coord-1 was the primary of three members.
 func TestMayLack(t *testing.T) {
-	alone := func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{fsm.NewPair(0)} }
+	alone := func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(0)} }
 	for _, tc := range []struct {
 		name string
 		self fsm.NodeID
@@ -25,7 +25,7 @@ func TestMayLack(t *testing.T) {
 		{"the primary, and no standby was left", viewtest.Coord1, alone, ""},
 		{
 			"the primary, which was about to need a standby", viewtest.Coord1, func(g *fsm.Group) {
-				g.Sync.Pairs = append([]fsm.Pair{fsm.NewPair(0)}, g.Sync.Pairs...)
+				g.Sync.Sets = append([]fsm.SyncSet{fsm.NewSyncSet(0)}, g.Sync.Sets...)
 			}, "",
 		},
 		{

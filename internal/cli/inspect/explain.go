@@ -53,7 +53,7 @@ type explanation struct {
 	Decisions []agent.Decision    `json:"decisions,omitempty"` // oldest first
 	History   []view.HistoryEntry `json:"history,omitempty"`   // of a group, oldest first
 	Lease     *fsm.Lease          `json:"lease,omitempty"`
-	Sync      *fsm.Sync           `json:"sync,omitempty"`
+	Sync      *fsm.SyncState      `json:"sync,omitempty"`
 	Findings  []view.Problem      `json:"findings,omitempty"` // of a group
 }
 
@@ -96,7 +96,7 @@ const maxExplainedEvents = 15
 func describeNode(n fsm.Node, own view.Status) string {
 	r := own.Self.Report
 	switch open, why := own.Writable(); {
-	case n.Arbiter():
+	case n.IsArbiter():
 		return n.Name + " is an arbiter: it only votes."
 	case open:
 		return fmt.Sprintf("%s is the primary of group %d.", n.Name, n.Group)

@@ -114,7 +114,7 @@ func targetSessionAttrs(c *cli.Context, s *fsm.State, id fsm.GroupID) string {
 		return "any"
 	case c.Bool("standby"):
 		return "prefer-standby"
-	case c.Command.Name == "psql" && g.Opened() && s.Nodes[g.Lease.Holder].Report.IsReadOnly():
+	case c.Command.Name == "psql" && g.IsOpen() && s.Nodes[g.Lease.Holder].Report.IsReadOnly():
 		return "primary"
 	}
 	return "read-write"

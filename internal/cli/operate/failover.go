@@ -64,7 +64,7 @@ func failover(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.Group) e
 
 func failoverQuestion(st view.Status, g fsm.Group, op fsm.Operation) string {
 	text := "Clients can write again as soon as the new primary has replayed its WAL."
-	if g.Held() {
+	if g.HasHolder() {
 		text = fmt.Sprintf("Open transactions end with an error. Clients wait about 2 s, or up to %s more if %s does "+
 			"not answer.", view.Span(g.Lease.TTL), st.State.Name(g.Lease.Holder))
 	}
@@ -115,7 +115,7 @@ func reportFailover(f *cmdutil.Factory, before fsm.Group, res ops.OperationResul
 		Timeline fsm.Timeline `json:"timeline"`
 		TookMS   int64        `json:"took_ms"`
 	}{g.ID, "", s.Name(g.Lease.Holder), g.Epoch.String(), last.Timeline, took.Milliseconds()}
-	if before.Held() {
+	if before.HasHolder() {
 		v.From = s.Name(before.Lease.Holder)
 	}
 	err := f.Print(v, func(w tty.Stream) {

@@ -106,7 +106,7 @@ func TestFailoverElectsTheSameAgain(t *testing.T) {
 // TestFailoverChoosesAsASwitchoverDoes: an unhealthy standby is no candidate, and without any the reasons are told.
 func TestFailoverChoosesAsASwitchoverDoes(t *testing.T) {
 	f := clitest.NewFake()
-	f.EditGroup(0, func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, viewtest.Coord2, viewtest.Coord3)} })
+	f.EditGroup(0, func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, viewtest.Coord2, viewtest.Coord3)} })
 	f.EditNode(viewtest.Coord2, func(n *fsm.Node) { n.Report.Conditions.Add(fsm.FaultDiskFull.With("/data", 32)) })
 	runner := &ops.Runner{Client: f, Now: time.Now}
 	plan, err := runner.PlanFailover(t.Context(), f.Leader, f.Leader.State.Groups[0], ops.FailoverOptions{})

@@ -45,7 +45,7 @@ type printer struct{ f *cmdutil.Factory }
 
 func (p printer) printStep(step fsm.Step) {
 	if p.f.IsTable() {
-		fmt.Fprintf(p.f.Out, "  %-8s %6d ms\n", step.Phase, step.Took)
+		fmt.Fprintf(p.f.Out, "  %-8s %6d ms\n", step.Phase, step.DurationMS)
 	}
 }
 

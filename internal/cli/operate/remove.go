@@ -62,7 +62,7 @@ func removeNode(ctx context.Context, f *cmdutil.Factory, name string) error {
 		if err != nil {
 			return err
 		}
-		if n.Arbiter() {
+		if n.IsArbiter() {
 			return f.Done("%s is removed", n.Name)
 		}
 		return f.Done("%s is removed; its data directory is untouched", n.Name)
@@ -71,7 +71,7 @@ func removeNode(ctx context.Context, f *cmdutil.Factory, name string) error {
 
 func removalQuestion(s *fsm.State, n fsm.Node) string {
 	kind, effect := fmt.Sprintf("group %d", n.Group), ""
-	if n.Arbiter() {
+	if n.IsArbiter() {
 		kind = "an arbiter"
 		if left := s.Servers(); len(left) == 2 {
 			effect = fmt.Sprintf(" Then one of %s and %s has the only vote: when that host is lost, the other "+

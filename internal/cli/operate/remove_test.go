@@ -19,7 +19,7 @@ func TestRemoveAsksAndDrains(t *testing.T) {
 	// The primary lets go of coord-2 once it is tagged.
 	f.OnSubmit = func(r fsm.Command) (fsm.Result, error) {
 		if clitest.Is[fsm.NodePut](r) && r.(fsm.NodePut).Node.Tags.NoSync {
-			f.EditGroup(0, func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{{}} })
+			f.EditGroup(0, func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{{}} })
 		}
 		return fsm.Result{OK: true}, nil
 	}
@@ -55,7 +55,7 @@ func TestRemoveRefusedPutsTheTagBack(t *testing.T) {
 		if clitest.Is[fsm.NodeRemove](r) {
 			return fsm.Result{Reason: "not today"}, nil
 		}
-		f.EditGroup(0, func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{{}} })
+		f.EditGroup(0, func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{{}} })
 		return fsm.Result{OK: true}, nil
 	}
 	got := clitest.Invoke(t, f, "", "leave", "--yes")
@@ -89,7 +89,7 @@ func TestRemoveLeavesAMajority(t *testing.T) {
 func TestRemoveTheLastNode(t *testing.T) {
 	f := clitest.NewFake()
 	delete(f.Leader.State.Nodes, viewtest.Work1)
-	f.EditGroup(1, func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{{}} })
+	f.EditGroup(1, func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{{}} })
 	if got := clitest.Invoke(t, f, "", "remove", "work1-2", "--yes"); got.Code != 1 || len(f.Submitted) != 0 || !strings.Contains(got.Err, "matriarch citus remove-group 1") {
 		t.Errorf("%+v", got)
 	}
@@ -122,7 +122,7 @@ func TestRemoveKeepsUnreadSlots(t *testing.T) {
 	} {
 		f := clitest.FakeWithSlot(tt.slot, tt.seen)
 		delete(f.Leader.State.Nodes, viewtest.Work1)
-		f.EditGroup(1, func(g *fsm.Group) { g.Retired, g.Sync.Pairs = true, []fsm.Pair{{}} })
+		f.EditGroup(1, func(g *fsm.Group) { g.Retired, g.Sync.Sets = true, []fsm.SyncSet{{}} })
 		if tt.silent {
 			delete(f.Nodes, f.Leader.State.Groups[1].Lease.Holder)
 		}

@@ -34,7 +34,7 @@ func switching(end func(op *fsm.Operation)) *clitest.Fake {
 func TestSwitchover(t *testing.T) {
 	f := switching(func(op *fsm.Operation) {
 		op.Outcome, op.Reason, op.PausedMS = fsm.Succeeded, fsm.Quote("switched over group 1: work1-2 -> work1-1, writes paused 142 ms"), 142
-		op.Steps = []fsm.Step{{Phase: "check", Took: 41}, {Phase: "pause", Took: 6}, {Phase: "demote", Took: 61}, {Phase: "promote", Took: 60}, {Phase: "resume", Took: 15}}
+		op.Steps = []fsm.Step{{Phase: "check", DurationMS: 41}, {Phase: "pause", DurationMS: 6}, {Phase: "demote", DurationMS: 61}, {Phase: "promote", DurationMS: 60}, {Phase: "resume", DurationMS: 15}}
 	})
 	got := clitest.Invoke(t, f, "yes\n", "switchover", "--group", "1", "--candidate", "work1-1")
 	if got.Code != 0 {
@@ -126,7 +126,7 @@ func TestSwitchoverPlanned(t *testing.T) {
 	if want := viewtest.Now.Add(23*time.Hour + 30*time.Minute); !op.Due.Equal(want) {
 		t.Errorf("due %s, want %s", op.Due, want)
 	}
-	f.EditGroup(1, func(g *fsm.Group) { g.Planned = &op })
+	f.EditGroup(1, func(g *fsm.Group) { g.Scheduled = &op })
 	list := clitest.Invoke(t, f, "", "list", "--group", "1")
 	if !strings.Contains(list.Out, "Group 1: switchover to the best candidate planned for 2026-03-02 12:30:00 CET") {
 		t.Errorf("list does not show it:\n%s", list.Out)

@@ -23,7 +23,7 @@ func TestUpgradeFinish(t *testing.T) {
 		t.Errorf("list says nothing of it: %s", got.Out)
 	}
 	if got := clitest.Invoke(t, f, "", "upgrade", "finish"); got.Code != 0 || len(f.Submitted) != 1 ||
-		f.Submitted[0].(fsm.GateSet).Gate != fsm.Protocol+1 {
+		f.Submitted[0].(fsm.ProtocolSet).Version != fsm.Protocol+1 {
 		t.Errorf("exit %d %s%s, asked %+v", got.Code, got.Out, got.Err, f.Submitted)
 	}
 	f.EditNode(viewtest.Work1, func(n *fsm.Node) { n.Protocol = fsm.Protocol })

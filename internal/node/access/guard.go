@@ -30,7 +30,7 @@ func (g *Guard) classifyCaller(p transport.Peer) rpc.Caller {
 	switch {
 	case isRemoved:
 		return rpc.RemovedNode
-	case !p.IsArbiter && !state.Nodes[id].Arbiter():
+	case !p.IsArbiter && !state.Nodes[id].IsArbiter():
 		return rpc.DatabaseNode
 	case id == g.Env.Self.NodeID:
 		return rpc.LocalArbiter

@@ -56,7 +56,7 @@ func (g *Guard) NewUserServer() *transport.RPCServer {
 // citusReader returns the node that reads the status of Citus for viewers: the Raft leader unless it is an arbiter, and
 // otherwise this node. A viewer who could choose the node could make every node connect to the same primary.
 func (g *Guard) citusReader() fsm.NodeID {
-	if leader, ok := g.Env.State().Nodes[g.Env.Consensus.Status().Leader]; ok && !leader.Arbiter() {
+	if leader, ok := g.Env.State().Nodes[g.Env.Consensus.Status().Leader]; ok && !leader.IsArbiter() {
 		return leader.ID
 	}
 	return g.Env.Self.NodeID

@@ -142,7 +142,7 @@ func checkJoin(s *fsm.State, raft consensus.Status, r transport.JoinRequest, now
 // notLeaderError sends a joining host to the Raft leader. An arbiter that leads counts as no leader, because it admits
 // no host and is about to transfer its leadership.
 func notLeaderError(s *fsm.State, raft consensus.Status) error {
-	if raft.LeaderAddr == "" || s.Nodes[raft.Leader].Arbiter() {
+	if raft.LeaderAddr == "" || s.Nodes[raft.Leader].IsArbiter() {
 		return &transport.Error{
 			Code: transport.CodeNotLeader, Message: "the cluster has no Raft leader just now",
 			Hint: "try again in a few seconds; `matriarch list` on a node shows the leader",
@@ -180,7 +180,7 @@ func checkData(s *fsm.State, r transport.JoinRequest) error {
 	g := fsm.GroupID(r.Group)
 	id := s.Groups[g].SystemID
 	switch {
-	case s.Cluster.Origin.Awaits(g):
+	case s.Cluster.Origin.AwaitsGroup(g):
 		return checkAwaited(s, r)
 	case (r.Census != nil || r.Point != "") && id != "":
 		return rpc.Refusef("group %d has its data already: further hosts join with an empty data directory and "+

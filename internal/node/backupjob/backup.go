@@ -107,7 +107,7 @@ func (j *backupJob) createBackup(ctx context.Context, repo int) error {
 	g := j.runner.Env.GroupState()
 	g.Backups.Catalog = before
 	copied := j.runner.newProgressMeter("backing up")
-	err = tool.Create(ctx, j.run.Full || !decide.CanExtend(g, repo), func(line string) {
+	err = tool.Create(ctx, j.run.Full || !decide.CanAddIncremental(g, repo), func(line string) {
 		if done, total, ok := rebuild.ParseProgress(line); ok {
 			copied(done, total)
 		} else {

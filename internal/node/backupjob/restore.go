@@ -88,7 +88,7 @@ func (jobs *Runner) assignedRestore() *fsm.Restore {
 func (jobs *Runner) isRestoreCurrent(r *fsm.Restore) bool {
 	now, s := jobs.assignedRestore(), jobs.Env.State()
 	return now != nil && now.ID == r.ID && s.Groups[jobs.Env.Group()].Epoch == r.Epoch &&
-		(r.Down || jobs.Env.IsPrimary(s))
+		(r.GroupIsDown || jobs.Env.IsPrimary(s))
 }
 
 func (jobs *Runner) buildRestoredCopy(ctx context.Context, r fsm.Restore) error {
@@ -96,7 +96,7 @@ func (jobs *Runner) buildRestoredCopy(ctx context.Context, r fsm.Restore) error 
 		return fmt.Errorf("group %d has another primary, or timeline, than when the restore began: restore again",
 			jobs.Env.Group())
 	}
-	if !r.Down && jobs.Env.GroupState().NeedsUnarchivedWAL(r) {
+	if !r.GroupIsDown && jobs.Env.GroupState().NeedsUnarchivedWAL(r) {
 		if err := jobs.waitUntilArchived(ctx); err != nil {
 			return err
 		}
@@ -232,7 +232,7 @@ func (jobs *Runner) restoreFromBackup(
 	} else if !found {
 		return fmt.Errorf("no backup ended before %s", before.UTC().Format(time.DateTime))
 	}
-	if g.Restore != nil && g.Restore.Down { // The lost primary may have archived more than it has reported.
+	if g.Restore != nil && g.Restore.GroupIsDown { // The lost primary may have archived more than it has reported.
 		if p.ArchivedSegments, err = t.Segments(ctx); err != nil {
 			return err
 		}

@@ -55,7 +55,7 @@ func (e *Env) GroupState() fsm.Group { return e.State().Groups[e.Group()] }
 // IsPrimary reports whether this node is the open primary of its group in s.
 func (e *Env) IsPrimary(s *fsm.State) bool {
 	g := s.Groups[e.Group()]
-	return g.Opened() && g.Lease.Holder == e.Self.NodeID
+	return g.IsOpen() && g.Lease.Holder == e.Self.NodeID
 }
 
 // LastSeen returns how long ago each node sent a keepalive. It returns nil unless this node is the Raft leader.

@@ -25,7 +25,7 @@ func (m *Member) OnNewerIncarnation(peer transport.Peer, incarnation uint64) {
 // certificate is not enough: removed nodes and arbiters have one too.
 func maySupersede(s *fsm.State, id fsm.NodeID) (fsm.Node, bool) {
 	member, ok := s.Nodes[id]
-	return member, ok && !member.Arbiter()
+	return member, ok && !member.IsArbiter()
 }
 
 // Supersede takes this node out of service, if the incarnation is newer than its own. It does not block.

@@ -85,7 +85,7 @@ func (m *Member) AnnounceStart(ctx context.Context) error {
 // describeSelf returns what the replicated state should record about this node.
 func (m *Member) describeSelf(ctx context.Context) fsm.Node {
 	self := identity.Member(m.Env.Config, m.Env.Self.NodeID)
-	if self.Arbiter() {
+	if self.IsArbiter() {
 		return self
 	}
 	self.Proxy = serverconfig.DescribeProxy(ctx, m.Env.Config)
@@ -104,7 +104,7 @@ func (m *Member) announceSelf(ctx context.Context, s *fsm.State) bool {
 	if !ok {
 		return true
 	}
-	want := fsm.WithoutNewerFields(m.describeSelf(ctx), s.Cluster.Gate)
+	want := fsm.WithoutNewerFields(m.describeSelf(ctx), s.Cluster.ActiveProtocol)
 	want.Joined, want.Report = have.Joined, have.Report
 	want.Tags.NoSync = want.Tags.NoSync || m.leaving.Load()
 	if isSameNode(have, want) {

@@ -107,7 +107,7 @@ func (ts *targets) Stopping(ctx context.Context, t proxy.Target) bool {
 		ts.catchUp(ctx)
 	}
 	g := ts.state().Groups[group]
-	return g.Op.Demoting(t.Epoch) || !g.Held() || g.Epoch != t.Epoch
+	return g.Op.IsDemoting(t.Epoch) || !g.HasHolder() || g.Epoch != t.Epoch
 }
 
 // catchUp waits until this node has every entry that was committed before the call, if the leader answers in time.
@@ -187,7 +187,7 @@ func (ts *targets) computeTargets(
 			}
 			lists[kind] = append(lists[kind], proxy.Target{
 				Node: n.ID, Name: n.Name, Addr: n.Postgres, Epoch: g.Epoch,
-				Draining: stale && (!ts.isCaughtUp || !ts.isUpheld(id)) || isOpening || g.Op.Demoting(g.Epoch),
+				Draining: stale && (!ts.isCaughtUp || !ts.isUpheld(id)) || isOpening || g.Op.IsDemoting(g.Epoch),
 			})
 		}
 		if ts.standby.Groups == "all" || (id == 0) == (ts.standby.Groups == "coordinator") {

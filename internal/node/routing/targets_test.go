@@ -35,7 +35,7 @@ func castState(changes ...func(*fsm.State)) *fsm.State {
 	}
 	for g, holder := range []fsm.NodeID{"c1", "w1"} {
 		id := fsm.GroupID(g)
-		s.Groups[id] = fsm.Group{ID: id, Epoch: second, Lease: fsm.Lease{Holder: holder, Epoch: second}, Sync: fsm.Sync{Confirmed: second}}
+		s.Groups[id] = fsm.Group{ID: id, Epoch: second, Lease: fsm.Lease{Holder: holder, Epoch: second}, Sync: fsm.SyncState{Confirmed: second}}
 	}
 	for _, change := range changes {
 		change(s)

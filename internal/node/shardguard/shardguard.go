@@ -67,7 +67,7 @@ func (n *Guard) CheckLocalData(ctx context.Context) error {
 func (n *Guard) checkMemberMayBeDiscarded(ctx context.Context, s *fsm.State, member fsm.Node) error {
 	holders, err := n.queryShardHolders(ctx, s, member.Group)
 	if err != nil {
-		if g := s.Groups[member.Group]; g.Opened() || !g.IsStrict() {
+		if g := s.Groups[member.Group]; g.IsOpen() || !g.IsStrict() {
 			return fmt.Errorf("could not check whether this server has the only copy of shards: %w", err)
 		}
 		n.Log.Warn("could not check where shards are placed", "group", member.Group, "error", err)
@@ -98,7 +98,7 @@ func nodesAtRisk(s *fsm.State, cmd fsm.Command) []fsm.Node {
 			return s.Members(c.Group)
 		}
 	case fsm.NodeRemove:
-		if n, ok := s.Nodes[c.Node]; ok && !n.Arbiter() {
+		if n, ok := s.Nodes[c.Node]; ok && !n.IsArbiter() {
 			return []fsm.Node{n}
 		}
 	}
@@ -117,7 +117,7 @@ func hostResolver(ctx context.Context) func(host string) []string {
 
 // CheckGroupNumberFree refuses the first node of a new group if Citus keeps shards under the group's number.
 func (n *Guard) CheckGroupNumberFree(ctx context.Context, s *fsm.State, g fsm.GroupID) error {
-	if _, exists := s.Groups[g]; exists || g == fsm.NoGroup || s.Cluster.Origin.Awaits(g) {
+	if _, exists := s.Groups[g]; exists || g == fsm.NoGroup || s.Cluster.Origin.AwaitsGroup(g) {
 		return nil
 	}
 	if err := citus.CheckGroupNumberFree(g, n.shardHoldersOrWarn(ctx, s, g)); err != nil {

@@ -137,10 +137,10 @@ func (h *Handover) drain(ctx context.Context) error {
 // isRequiredForCommits reports whether the group's primary cannot commit without this standby.
 func (h *Handover) isRequiredForCommits() bool {
 	g := h.Env.GroupState()
-	if !g.Opened() || g.Lease.Holder == h.Env.Self.NodeID || g.IsStrict() {
+	if !g.IsOpen() || g.Lease.Holder == h.Env.Self.NodeID || g.IsStrict() {
 		return false // A strict group keeps the standby until another one replaces it.
 	}
-	for _, p := range g.Sync.Pairs {
+	for _, p := range g.Sync.Sets {
 		if p.Has(h.Env.Self.NodeID) && p.K >= len(p.S) {
 			return true
 		}

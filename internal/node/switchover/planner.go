@@ -194,7 +194,7 @@ func (pl Planner) DryRun(ctx context.Context, q admin.SwitchoverCheck) (fsm.Node
 	switch {
 	case !ok:
 		return "", fmt.Errorf("group %d is not known", q.Group)
-	case !g.Opened():
+	case !g.IsOpen():
 		return "", fmt.Errorf("group %d has no open primary", q.Group)
 	case g.Op != nil:
 		return "", fmt.Errorf("a %s asked for by %s is under way", g.Op.Kind, wording.Author(g.Op.By))

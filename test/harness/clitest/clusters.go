@@ -18,11 +18,11 @@ func WithProblems() *Fake {
 		g.Op = &fsm.Operation{
 			ID: "op", Kind: "failover", To: viewtest.Coord2, By: fsm.Author{Kind: fsm.AuthorAccount, Name: "root", Host: "h1"}, At: viewtest.Now.Add(-3 * time.Second),
 		}
-		g.Sync.Pairs = []fsm.Pair{fsm.NewPair(1, viewtest.Coord2), fsm.NewPair(1, viewtest.Coord2, viewtest.Coord3)}
+		g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, viewtest.Coord2), fsm.NewSyncSet(1, viewtest.Coord2, viewtest.Coord3)}
 	})
 	f.EditGroup(1, func(g *fsm.Group) {
 		g.AutoFailoverOff = true
-		g.Sync.Pairs = []fsm.Pair{{}}
+		g.Sync.Sets = []fsm.SyncSet{{}}
 	})
 	f.EditNode(viewtest.Work2, func(n *fsm.Node) {
 		n.Report.Conditions, n.Report.PendingRestart = fsm.Conditions{{Code: fsm.WeakFence}}, true
@@ -76,11 +76,11 @@ func BackedUp() *Fake {
 		g.Backups.Catalog = []fsm.Backup{
 			{
 				Label: "20260228-020000F", Full: true, Began: at, Ended: at.Add(10 * time.Minute), Size: 3 << 30,
-				Stored: 900 << 20,
+				StoredSize: 900 << 20,
 			},
 			{
 				Label: "20260228-020000F_20260301-020000I", Began: at.AddDate(0, 0, 1),
-				Ended: at.AddDate(0, 0, 1).Add(time.Minute), Size: 3 << 30, Stored: 1234567,
+				Ended: at.AddDate(0, 0, 1).Add(time.Minute), Size: 3 << 30, StoredSize: 1234567,
 			},
 			{Label: "20260301-030000F", Full: true, Began: at, Ended: at.Add(25 * time.Hour), Failed: "a page is torn"},
 		}

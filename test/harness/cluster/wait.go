@@ -68,7 +68,7 @@ func (c *Cluster) WaitPrimary(g int, other ...*Node) (p *Node) {
 		gr := st.State.Groups[fsm.GroupID(g)]
 		p = c.byID(gr.Lease.Holder)
 		switch {
-		case p == nil || !gr.Opened():
+		case p == nil || !gr.IsOpen():
 			return fmt.Errorf("no open primary\n%s", describe(st))
 		case slices.Contains(other, p) || !p.Running():
 			return fmt.Errorf("the primary is %s", p.Name)
@@ -135,7 +135,7 @@ func (c *Cluster) unhealthy(st view.Status, g fsm.Group) (bad []string) {
 	add := func(format string, args ...any) {
 		bad = append(bad, fmt.Sprintf("group %d: ", g.ID)+fmt.Sprintf(format, args...))
 	}
-	if !g.Attached() || g.Sync.Joint() || g.Sync.Unknown {
+	if !g.IsSyncEstablished() || g.Sync.IsJoint() || g.Sync.Unknown {
 		add("no open primary with a settled synchronous set")
 		return bad
 	}

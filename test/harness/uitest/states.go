@@ -22,7 +22,7 @@ var States = map[string]func(*Cluster){
 	"healthy": func(*Cluster) {},
 	"degraded": func(c *Cluster) {
 		c.Silent = []fsm.NodeID{"work1-1", "work1-3"}
-		c.confirm(1, fsm.Pair{})
+		c.confirm(1, fsm.SyncSet{})
 	},
 	"no-primary": losePrimary,
 	"paused": func(c *Cluster) {
@@ -43,19 +43,19 @@ func losePrimary(c *Cluster) {
 	c.Now = c.Now.Add(12 * time.Second)
 }
 
-func (c *Cluster) confirm(g fsm.GroupID, p fsm.Pair) {
+func (c *Cluster) confirm(g fsm.GroupID, p fsm.SyncSet) {
 	e := c.State.Groups[g].Epoch
-	c.Apply(fsm.SyncPropose{Group: g, Epoch: e, Pair: p, Reason: fsm.Quote("standbys are missing")}, fsm.SyncConfirm{Group: g, Epoch: e, Pair: p})
+	c.Apply(fsm.SyncPropose{Group: g, Epoch: e, SyncSet: p, Reason: fsm.Quote("standbys are missing")}, fsm.SyncConfirm{Group: g, Epoch: e, SyncSet: p})
 }
 
 // Elect makes a member the primary of its group.
 func (c *Cluster) Elect(to fsm.NodeID) {
 	g := c.State.Groups[c.State.Nodes[to].Group]
-	if g.Held() {
+	if g.HasHolder() {
 		c.Apply(fsm.Revoke{Group: g.ID, Epoch: g.Epoch, Early: true, Rule: "C130", Class: decide.ClassHolderDead, Reason: fsm.Quote("the primary is silent")})
 	}
 	e, tl := fsm.Epoch{Inc: 1, N: g.Epoch.N + 1}, fsm.Timeline(g.Epoch.N+2)
-	pair, reports := fsm.Pair{K: 1}, map[fsm.NodeID]fsm.Report{}
+	pair, reports := fsm.SyncSet{K: 1}, map[fsm.NodeID]fsm.Report{}
 	for _, n := range c.State.Members(g.ID) {
 		r := fsm.Report{State: fsm.StateRunning, Role: fsm.RolePrimary, Rule: "R250", Epoch: e, Timeline: tl, Replay: 64 << 20, Open: true, Archived: fsm.Archived{Timeline: tl, LSN: 64 << 20, To: c.Now}}
 		if n.ID != to {
@@ -65,9 +65,9 @@ func (c *Cluster) Elect(to fsm.NodeID) {
 		reports[n.ID] = r
 	}
 	c.Apply(
-		fsm.GrantLease{Group: g.ID, Prev: g.Epoch, Holder: to, Instance: "i", TTL: 20 * time.Second, Pair: pair, Reason: fsm.Quote("it has every commit")},
+		fsm.GrantLease{Group: g.ID, Prev: g.Epoch, Holder: to, Instance: "i", TTL: 20 * time.Second, SyncSet: pair, Reason: fsm.Quote("it has every commit")},
 		fsm.Promoted{Group: g.ID, Epoch: e, Timeline: tl, Parent: tl - 1, Fork: fsm.LSN(e.N) * 16 << 20},
-		fsm.SyncConfirm{Group: g.ID, Epoch: e, Pair: pair}, fsm.Tick{Reports: reports},
+		fsm.SyncConfirm{Group: g.ID, Epoch: e, SyncSet: pair}, fsm.Tick{Reports: reports},
 	)
 }
 
@@ -90,7 +90,7 @@ func (c *Cluster) build() {
 		c.Apply(fsm.Claim{Group: id, Node: first}, fsm.Initialised{Group: id, Node: first, SystemID: prefix, Timeline: 1})
 		c.Elect(first)
 		c.Apply(fsm.BackupBegin{Group: id, ID: prefix, Full: true, By: fsm.UserAuthor("anna")}, fsm.BackupOver{Group: id, ID: prefix, Catalog: []fsm.Backup{
-			{Label: "20300301-010000F", Full: true, Began: c.Now, Ended: c.Now, Start: 20 << 20, Stop: 21 << 20, Timeline: 2, Size: 40 << 30, Stored: 9 << 30},
+			{Label: "20300301-010000F", Full: true, Began: c.Now, Ended: c.Now, Start: 20 << 20, Stop: 21 << 20, Timeline: 2, Size: 40 << 30, StoredSize: 9 << 30},
 		}})
 	}
 	set.DegradeAfter = 3 * time.Second

@@ -53,7 +53,7 @@ func Healthy() view.Status { return opened(Coord1) }
 func Degraded() view.Status {
 	st := Healthy()
 	st.SinceKeepalive[Work1] = 12 * time.Second
-	ChangeGroup(&st, 1, func(g *fsm.Group) { g.Sync.Pairs = []fsm.Pair{{}} })
+	ChangeGroup(&st, 1, func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{{}} })
 	Happened(&st, 1, 10*time.Second, fsm.Event{Kind: fsm.EventSyncProposed, Node: Work2, Reason: fsm.Quote("work1-1 leaves the synchronous set")})
 	return st
 }

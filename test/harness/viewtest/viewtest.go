@@ -30,7 +30,7 @@ const (
 func State() *fsm.State {
 	s := fsm.NewState()
 	s.Index = 42
-	s.Cluster = fsm.Cluster{ID: "0aaaaaaa-0000-4000-8000-000000000001", Incarnation: 1, Gate: 1, Settings: fsm.DefaultSettings()}
+	s.Cluster = fsm.Cluster{ID: "0aaaaaaa-0000-4000-8000-000000000001", Incarnation: 1, ActiveProtocol: 1, Settings: fsm.DefaultSettings()}
 	s.Cluster.Settings.TTL = 5 * time.Second
 	for i, n := range []struct {
 		id    fsm.NodeID
@@ -76,7 +76,7 @@ func group(id fsm.GroupID, holder, standby fsm.NodeID) fsm.Group {
 	return fsm.Group{
 		ID: id, Mode: fsm.Quorum, ClaimedBy: holder, SystemID: "7300000000000000001", Epoch: Epoch, LastHolder: holder,
 		Lease: fsm.Lease{Holder: holder, Instance: "i-" + string(holder), Epoch: Epoch, TTL: 5 * time.Second},
-		Sync:  fsm.Sync{Pairs: []fsm.Pair{fsm.NewPair(1, standby)}, Confirmed: Epoch},
+		Sync:  fsm.SyncState{Sets: []fsm.SyncSet{fsm.NewSyncSet(1, standby)}, Confirmed: Epoch},
 		Grants: []fsm.Grant{
 			{Holder: holder, Timeline: 1},
 			{Epoch: Epoch, Holder: holder, Timeline: 2, Parent: 1, Fork: 0x2000000},
