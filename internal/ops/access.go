@@ -31,13 +31,15 @@ const (
 	AccessOperation  AccessKind = "operation"
 )
 
-// AccessItem is an entry of the replicated state that grants access or runs code. It names no author, because a node
+// AccessItem is an entry of the replicated state that grants access or runs code, such as a user, a token or a
+// pg_hba.conf line. Operators review these entries after a secret has leaked. An item names no author, because a node
 // can forge authors. An attacker may have chosen Name and Value.
 type AccessItem struct {
 	Kind  AccessKind `json:"kind"`
 	Name  string     `json:"name"`
 	Value string     `json:"value"`
-	// Removal is a shell command that removes the item, with all arguments quoted, or else a shell comment.
+	// Removal is a shell command that removes the item, with all arguments quoted. If the item cannot be removed,
+	// Removal is a shell comment.
 	Removal string `json:"remove_with"`
 }
 
@@ -98,8 +100,8 @@ func listCredentials(s *fsm.State) (items []AccessItem) {
 	return items
 }
 
-// listParameters returns the parameters of p that only an admin may set, and all its access rules. A rule's name
-// contains its position, because the first matching rule applies.
+// listParameters returns an AccessItem for each parameter in p that only an admin may set, and for each pg_hba.conf and
+// pg_ident.conf line in p. The name of a line's item contains the line number, because the first matching line applies.
 func listParameters(s *fsm.State, scope fsm.Scope, p fsm.Parameters) (items []AccessItem) {
 	add := func(kind AccessKind, name, value string, configArgs ...string) {
 		if scope.IsTrial() {
@@ -126,7 +128,7 @@ func listParameters(s *fsm.State, scope fsm.Scope, p fsm.Parameters) (items []Ac
 	return items
 }
 
-// scopeArguments returns the flags that select a scope.
+// scopeArguments returns the flags with which "matriarch config" selects a scope of parameters, such as --group 1.
 func scopeArguments(s *fsm.State, scope fsm.Scope) []string {
 	kind, name, _ := strings.Cut(string(scope), "/")
 	switch {
@@ -140,7 +142,8 @@ func scopeArguments(s *fsm.State, scope fsm.Scope) []string {
 	return []string{"--node", s.Name(fsm.NodeID(name))}
 }
 
-// listSettings returns the settings that name a program, redirect connections or weaken authentication.
+// listSettings returns an AccessItem for each cluster setting that names a program, redirects connections or weakens
+// authentication.
 func listSettings(set fsm.Settings) (items []AccessItem) {
 	add := func(key, value, safeValue string) {
 		items = append(items, AccessItem{AccessSetting, key, value, commandLine("config", "set", key+"="+safeValue)})
@@ -164,8 +167,9 @@ func listSettings(set fsm.Settings) (items []AccessItem) {
 	return items
 }
 
-// listGroupItems returns a group's logical slots, which load a plugin, and its pending operations. Maintenance is
-// included because the servers of such a group are not restarted.
+// listGroupItems returns an AccessItem for each logical slot of a group, because such a slot loads a plugin, and for
+// each pending operation. A maintenance counts as an operation, because the servers of a group under maintenance are
+// not restarted.
 func listGroupItems(g fsm.Group) (items []AccessItem) {
 	group := strconv.Itoa(int(g.ID))
 	add := func(kind AccessKind, name, value string, args ...string) {
@@ -190,7 +194,7 @@ func listGroupItems(g fsm.Group) (items []AccessItem) {
 	return items
 }
 
-// FormatItems returns one indented line for each item, with the prefix. Each line begins with a newline.
+// FormatItems formats each item as an indented line that has the given prefix. A newline precedes each line.
 func FormatItems(prefix string, items []AccessItem) (text string) {
 	for _, item := range items {
 		text += fmt.Sprintf("\n  %s%s", prefix, item)
@@ -198,7 +202,8 @@ func FormatItems(prefix string, items []AccessItem) (text string) {
 	return text
 }
 
-// UserAddCommand returns the command that adds a user again, with the same role and about the same expiry.
+// UserAddCommand returns the shell command that adds the removed user u again, with the same role and about the same
+// expiry.
 func UserAddCommand(u fsm.User, now time.Time) string {
 	args := []string{"user", "add", "--role", string(u.Role)}
 	if !u.Expires.IsZero() {

@@ -28,14 +28,14 @@ type BackupOptions struct {
 	OnDone   func(g fsm.GroupID, title string, took time.Duration)
 }
 
-// job is the state of a backup or a restore test.
+// job is the state of a backup or a restore test, as the replicated state records it.
 type job struct {
 	node   fsm.NodeID // the node that runs it; empty once it has ended
 	ending fsm.Ending
 	took   time.Duration
 }
 
-// CreateBackups has the primary of each group make a backup, and waits for all of them.
+// CreateBackups makes the primary of each group take a base backup, and waits until all backups have ended.
 func (r *Runner) CreateBackups(ctx context.Context, o BackupOptions) error {
 	return r.runJobs(ctx, o, "backup", func(g fsm.Group, id string) fsm.Command {
 		full := o.Full || decide.NeedsFullBackup(o.Settings, g, r.Now())
@@ -58,7 +58,8 @@ func findJob(b fsm.GroupBackups, id string) job {
 	return job{}
 }
 
-// TestRestores runs a restore test from each repository in turn, and waits for all of them.
+// TestRestores verifies that the groups' backups can be restored. It runs one restore test for each backup repository,
+// one repository after the other, and waits for the results.
 func (r *Runner) TestRestores(ctx context.Context, o BackupOptions) (err error) {
 	for i := 0; len(o.Groups) > 0 && ctx.Err() == nil; i++ {
 		title, repos := "restore test", map[fsm.GroupID]int{}
@@ -76,10 +77,12 @@ func (r *Runner) TestRestores(ctx context.Context, o BackupOptions) (err error) 
 	return err
 }
 
-// errJobGone is the error of a backup or a restore that has neither a result nor a running job.
+// errJobGone is returned while waiting for a backup or a restore, if the replicated state shows it neither as running
+// nor as ended.
 var errJobGone = errors.New("it is no longer running: 'matriarch history --all' may show why")
 
-// runJobs begins a job in every group, and then waits for each.
+// runJobs begins a backup or a restore test in every group of o, and waits until all have ended. The function begin
+// returns the Raft command that starts one job. The argument title names the kind of job in messages.
 func (r *Runner) runJobs(
 	ctx context.Context, o BackupOptions, title string, begin func(g fsm.Group, id string) fsm.Command,
 ) (failures error) {
@@ -123,7 +126,8 @@ func groupTask(g fsm.GroupID, stats progress.Stats) progress.Task {
 	return progress.Task{Name: fmt.Sprintf("group %d", g), Stats: stats}
 }
 
-// VerifyBackups has the group's primary read the whole repository, and returns the problems that it finds.
+// VerifyBackups makes the group's primary read the whole backup repository, and returns the problems that the primary
+// finds.
 func (r *Runner) VerifyBackups(ctx context.Context, s *fsm.State, id fsm.GroupID) ([]string, error) {
 	primary, ok := s.Primary(id)
 	if !ok {

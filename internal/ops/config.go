@@ -17,30 +17,33 @@ import (
 type ConfigOptions struct {
 	// Edit returns the commands that make the change in the given state.
 	Edit func(*fsm.State) ([]fsm.Command, error)
-	// Merge calls Edit again after a concurrent change. Without it, such a change causes a refusal.
+	// Merge makes Configure call Edit again with the new state after a concurrent change. Without Merge, a concurrent
+	// change causes a refusal.
 	Merge bool
 
 	DryRun bool
 	Force  bool // Continues without servers that cannot validate parameters.
-	// CreateRepository creates the backup repository if it is missing. Without it, a new repository must exist.
+	// CreateRepository creates the backup repository if it is missing. Without the option, a newly configured
+	// repository must exist already.
 	CreateRepository bool
 
-	// NoWait returns once the change is committed. Without it, Configure waits until the primaries have created new
-	// databases and slots, because the operator's next command may need them.
+	// NoWait makes Configure return as soon as the change is committed. Otherwise Configure waits until the primaries
+	// have created new databases and slots, because the operator's next command may need them.
 	NoWait      bool
 	SlotTimeout time.Duration // how long to wait for a new slot
 
-	skipQuestions bool // The caller has asked its own question about access rules.
+	skipQuestions bool // Omits the confirmation of pg_hba.conf changes, because the caller has already asked for one.
 }
 
-// ConfigResult describes a change of the configuration.
+// ConfigResult is the result of a change of settings, parameters or slots.
 type ConfigResult struct {
 	Base       *fsm.State       // the state that Edit was last called with
-	Index      uint64           // the index of a state that has the change
+	Index      uint64           // a Raft index at which the state includes the change
 	Parameters *ParameterReport // nil if no parameter changes
 }
 
-// Configure validates all commands of a change, and only then submits the first. st must be recent.
+// Configure changes settings, PostgreSQL parameters or replication slots. It validates all commands that o.Edit returns
+// before it submits the first command. The status st must be recent.
 func (r *Runner) Configure(ctx context.Context, st view.Status, o ConfigOptions) (ConfigResult, error) {
 	for retries := 0; ; retries++ {
 		res, err := r.configureOnce(ctx, st, o)
@@ -54,8 +57,8 @@ func (r *Runner) Configure(ctx context.Context, st view.Status, o ConfigOptions)
 	}
 }
 
-// maxConflictRetries limits how often a change starts again after a concurrent change. Each conflict means that another
-// change succeeded, so this many concurrent changes all complete.
+// maxConflictRetries limits how often a configuration change is retried after it conflicts with a concurrent change.
+// Each conflict means that another change has succeeded, so up to this number of concurrent changes all complete.
 const maxConflictRetries = 50
 
 func (r *Runner) configureOnce(ctx context.Context, st view.Status, o ConfigOptions) (ConfigResult, error) {
@@ -65,7 +68,8 @@ func (r *Runner) configureOnce(ctx context.Context, st view.Status, o ConfigOpti
 		return res, err
 	}
 	for i, c := range commands {
-		// A group's settings come first, because Check cannot foresee the node's refusal for too few standbys.
+		// A group's settings are submitted first. The receiving node may refuse them for too few standbys, which the
+		// dry run below cannot foresee, and nothing else must have changed by then.
 		if set, ok := c.(fsm.GroupSet); ok {
 			set.By = r.By
 			commands = slices.Concat([]fsm.Command{set}, commands[:i], commands[i+1:])
@@ -115,8 +119,9 @@ func (r *Runner) configureOnce(ctx context.Context, st view.Status, o ConfigOpti
 	return res, err
 }
 
-// checkRepository requires that every server finds a new backup repository, before the settings name it. With
-// CreateRepository, the primaries first create what is missing, also in the present repository.
+// checkRepository verifies that every server can access a newly configured backup repository, before the new settings
+// are committed. If o.CreateRepository is set, the primaries first create a missing repository. They do so even if the
+// settings still name the same repository.
 func (r *Runner) checkRepository(ctx context.Context, s *fsm.State, next fsm.Backups, o ConfigOptions) (err error) {
 	create := o.CreateRepository && !o.DryRun
 	isNew := next.Tool != s.Cluster.Settings.Backups.Tool || next.Name != s.Cluster.Settings.Backups.Name
@@ -165,7 +170,8 @@ func listPrimaries(s *fsm.State) (primaries []fsm.Node) {
 // databasesTimeout is how long a primary may take to create the databases.
 const databasesTimeout = 30 * time.Second
 
-// ChangeSettings applies edit to the cluster's settings, on top of any concurrent change.
+// ChangeSettings applies the function edit to the cluster's settings, and commits the result. After a concurrent change
+// it applies edit again to the new settings. If createRepository is true, a missing backup repository is created.
 func (r *Runner) ChangeSettings(
 	ctx context.Context, st view.Status, edit func(*fsm.Settings) error, createRepository bool,
 ) error {
@@ -180,12 +186,13 @@ func (r *Runner) ChangeSettings(
 	return err
 }
 
-// awaitDatabases waits until the primaries have the databases, if the list differs from that in the state before.
-func (r *Runner) awaitDatabases(ctx context.Context, before *fsm.State, databases []string) error {
-	if slices.Equal(databases, before.Cluster.Settings.Databases) {
+// awaitDatabases waits until every primary has created the listed databases. It returns at once if the earlier state,
+// oldState, already had the same list.
+func (r *Runner) awaitDatabases(ctx context.Context, oldState *fsm.State, databases []string) error {
+	if slices.Equal(databases, oldState.Cluster.Settings.Databases) {
 		return nil
 	}
-	for _, n := range listPrimaries(before) {
+	for _, n := range listPrimaries(oldState) {
 		if err := r.awaitNode(ctx, n, databasesTimeout, func(self *view.Self) (bool, error) {
 			return slices.Equal(self.Databases, databases), nil
 		}); err != nil {
@@ -196,7 +203,7 @@ func (r *Runner) awaitDatabases(ctx context.Context, before *fsm.State, database
 	return nil
 }
 
-// ChangeGroupSettings is Configure for a change of nothing but one group's settings.
+// ChangeGroupSettings validates and commits a change of one group's settings.
 func (r *Runner) ChangeGroupSettings(ctx context.Context, st view.Status, set fsm.GroupSet) error {
 	_, err := r.Configure(ctx, st, ConfigOptions{
 		Edit: func(*fsm.State) ([]fsm.Command, error) { return []fsm.Command{set}, nil },
@@ -204,8 +211,8 @@ func (r *Runner) ChangeGroupSettings(ctx context.Context, st view.Status, set fs
 	return err
 }
 
-// PlanAutomaticFailover returns the argument of ChangeGroupSettings that turns a group's automatic failover on or off.
-// It refuses a request that would change nothing.
+// PlanAutomaticFailover returns the command that turns a group's automatic failover on or off. The caller passes the
+// command to ChangeGroupSettings. A request that would change nothing is refused.
 func PlanAutomaticFailover(r *Runner, g fsm.Group, on bool) (set fsm.GroupSet, err error) {
 	if isOn := !g.AutoFailoverOff; isOn == on {
 		err = Refusef("automatic failover is %s already", map[bool]string{true: "on", false: "off"}[on])

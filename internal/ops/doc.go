@@ -1,15 +1,16 @@
-// Package ops implements each procedure that an operator can ask for: switchover, failover, restart, reinit,
-// reload, maintenance, removal of a node, transfer of Raft leadership, the end of an upgrade, changes of settings,
-// parameters and slots, backup and restore. Package credentials has the procedures for tokens, users and rotations. The
-// command line, the REST API and the web page parse a request, call a procedure, and print the result (decision 99).
+// Package ops implements each procedure that an operator can request: switchover, failover, restart, reinit, reload,
+// maintenance, removal of a node, transfer of Raft leadership, the end of an upgrade, changes of settings, parameters
+// and slots, backup and restore. Package credentials has the procedures for tokens, users and rotations. The three
+// front ends (the command line, the REST API and the web page) parse a request, call a procedure, and print the result
+// (decision 99).
 //
-// Most procedures have two parts. A Plan method checks the request and changes nothing. The front end shows the plan
-// and asks for confirmation, and then calls the plan's Run method. A procedure that learns only on its way what needs
-// confirmation calls Runner.Confirm.
+// Most procedures have two parts. A Plan method validates the request and changes nothing. The front end shows the
+// plan, asks for confirmation, and then calls the plan's Run method. A procedure that discovers only while it runs what
+// needs confirmation calls Runner.Confirm.
 //
-// An error does not name the procedure, because each front end has its own name for it. Front ends choose exit codes
-// and HTTP statuses by the error types of this package.
+// An error does not name the procedure, because each front end has its own name for the procedure. Front ends choose
+// exit codes and HTTP statuses by the error types of this package.
 //
-// The package has no rights of its own. It reaches the cluster only through a Client, and the Client decides what
+// The package has no permissions of its own. It reaches the cluster only through a Client, and the Client decides what
 // the caller may do.
 package ops

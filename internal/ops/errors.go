@@ -25,13 +25,15 @@ func Refusef(format string, args ...any) error {
 	return &RefusedError{Reason: fmt.Sprintf(format, args...)}
 }
 
-// OptionError reports options that are out of range or exclude each other, whatever the cluster's state is.
+// OptionError reports options that are out of range or contradict each other. The error does not depend on the
+// cluster's state.
 type OptionError struct{ error }
 
 // BadOptionf returns an OptionError with a formatted text.
 func BadOptionf(format string, args ...any) error { return OptionError{fmt.Errorf(format, args...)} }
 
-// ErrPaused is the error of the option RequireUnpaused.
+// ErrPaused is returned if the option RequireUnpaused is set and the group is under maintenance or has automatic
+// failover off.
 var ErrPaused = errors.New("the group is under maintenance, or its automatic failover is off")
 
 // IsError reports whether err wraps an error of the type E.
@@ -47,14 +49,16 @@ func (e *InvalidError) Error() string { return "nothing was changed: " + e.Err.E
 
 func (e *InvalidError) Unwrap() error { return e.Err }
 
-// UnfinishedError reports that the wait for some work ended before the work did. The work continues.
+// UnfinishedError reports that a procedure has stopped waiting, after a timeout or a cancellation. The requested work
+// continues in the cluster.
 type UnfinishedError struct {
 	Detail string // what was last seen, and how to follow the work
 }
 
 func (e *UnfinishedError) Error() string { return e.Detail }
 
-// orUnfinished replaces the error of a timeout or a cancellation by an UnfinishedError, and keeps any other result.
+// orUnfinished returns an UnfinishedError with the formatted text if err is a context's timeout or cancellation.
+// Otherwise it returns err unchanged.
 func orUnfinished(err error, format string, args ...any) error {
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
 		return &UnfinishedError{fmt.Sprintf(format, args...)}
@@ -74,7 +78,7 @@ func (e NodeErrors) HasRefusal() bool {
 	return IsError[*transport.Error](errors.Join(e...))
 }
 
-// AbortedError reports that the cluster accepted an operation and gave it up later.
+// AbortedError reports that the cluster accepted a switchover, failover or restart, and aborted it later.
 type AbortedError struct {
 	Group     fsm.GroupID
 	Operation fsm.Operation
@@ -91,7 +95,8 @@ func (e *AbortedError) Error() string {
 	return fmt.Sprintf("%s of group %d was given up: %s", op.Kind, e.Group, reason)
 }
 
-// AsError returns the error of a submission, which is a RefusedError if the state machine has refused the command.
+// AsError combines the two results of submitting a Raft command into one error. It returns a RefusedError if the state
+// machine has refused the command, and otherwise err.
 func AsError(res fsm.Result, err error) error {
 	if err == nil && !res.OK {
 		return &RefusedError{wording.Refusal(res), res.Conflict}

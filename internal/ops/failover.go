@@ -19,8 +19,8 @@ type FailoverOptions struct {
 	AcceptLoss bool          // Promotes the candidate even if it is missing acknowledged commits.
 	Timeout    time.Duration // how long Run waits
 
-	// AwaitElection has Run wait for an election that takes the place of the aborted operation. Run then reports the
-	// abort in OperationResult.Abort, and not as an error.
+	// AwaitElection makes OperationPlan.Run wait for a new primary if an election replaces the aborted failover. The
+	// abort is then reported in OperationResult.Abort, and not as an error.
 	AwaitElection bool
 }
 
@@ -60,8 +60,9 @@ func isSilent(st view.Status, id fsm.NodeID) bool {
 	return !heard || ago >= decide.AliveWithin
 }
 
-// chooseStandby returns the standby that a switchover would choose. If the primary's agent is silent, no standby may
-// be streaming any more. The result is then empty, which leaves the choice to the election.
+// chooseStandby returns the standby to which a manual failover should go, by the same ranking as a switchover. If the
+// primary's agent does not answer, it is possible that no standby is streaming. chooseStandby then returns an empty ID
+// without an error, and the election chooses the new primary.
 func (r *Runner) chooseStandby(ctx context.Context, g fsm.Group) (to fsm.NodeID, err error) {
 	var last view.Status
 	pollErr := r.awaitCluster(ctx, keepaliveTimeout, func(st view.Status) bool {

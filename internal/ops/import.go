@@ -13,19 +13,21 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// ImportResult says which keys an operator may remove from the nodes' files after an import, and which must stay.
+// ImportResult is the result of importing PostgreSQL parameters from the nodes' configuration files into the replicated
+// state. It lists the keys that an operator may now remove from the files, and the keys that must stay.
 type ImportResult struct {
 	Remove []FileKeys `json:"remove"`
 	Keep   []FileKeys `json:"keep"`
 }
 
-// FileKeys lists keys that the files of several nodes have.
+// FileKeys lists configuration keys, and the nodes whose configuration files contain all of these keys.
 type FileKeys struct {
 	Nodes []string `json:"nodes"`
 	Keys  []string `json:"keys"`
 }
 
-// ImportParameters sets each parameter from the nodes' files for the widest scope whose nodes all agree on it.
+// ImportParameters copies PostgreSQL parameters from the nodes' configuration files into the replicated state. Each
+// parameter goes to the widest scope (the cluster, all workers or one group) in which all nodes have the same value.
 func (r *Runner) ImportParameters(ctx context.Context, st view.Status, o ParameterOptions) (ImportResult, error) {
 	s, res := st.State, ImportResult{Remove: []FileKeys{}, Keep: []FileKeys{}}
 	files := map[fsm.NodeID]fsm.Parameters{}
@@ -71,8 +73,9 @@ func (r *Runner) ImportParameters(ctx context.Context, st view.Status, o Paramet
 	return res, r.putEach(ctx, st, edits, o)
 }
 
-// extractCommon removes from files what all files in the scope have in common. It returns those parameters, and the
-// names of the files' nodes.
+// extractCommon returns the parameters that all nodes of the scope have in common, and the names of these nodes. The
+// argument files holds the parameters of each node's configuration file. The common parameters are deleted from that
+// map.
 func extractCommon(
 	s *fsm.State, scope fsm.Scope, files map[fsm.NodeID]fsm.Parameters,
 ) (common fsm.Parameters, names []string) {
@@ -107,7 +110,8 @@ func extractCommon(
 	return common, names
 }
 
-// listFileKeys returns the keys under which a node's file has the parameters.
+// listFileKeys returns the keys that set the parameters p in a node's configuration file, such as
+// "postgresql.parameters.work_mem".
 func listFileKeys(p fsm.Parameters) (keys []string) {
 	for _, name := range slices.Sorted(maps.Keys(p.Values)) {
 		keys = append(keys, "postgresql.parameters."+name)

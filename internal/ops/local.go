@@ -18,13 +18,15 @@ var localTimeouts = map[string]time.Duration{
 	admin.ValidateParameters.Name: 5 * time.Second,
 }
 
-// Local is the Client of a front end that runs inside a node. The node itself has the rights of an admin.
+// Local is the Client for the REST API and the web page, which run inside a node's process. The node itself has the
+// permissions of an admin, so Local checks the caller's permissions with Authorize.
 type Local struct {
 	Node admin.Node
-	// Authorize returns an error unless the front end's caller may make the call. It receives each command before its
-	// submission, as the request of admin.CheckPermission.
+	// Authorize returns an error unless the HTTP caller may make the RPC. Before a Raft command is submitted, Authorize
+	// receives it as the request of the RPC admin.CheckPermission.
 	Authorize func(ctx context.Context, to fsm.Node, m *rpc.Method, req any) error
-	// Linearizable makes Cluster read the state through the Raft log. Otherwise the node's copy may be a moment old.
+	// Linearizable makes Cluster read the state through the Raft log. Otherwise Cluster returns the node's local state,
+	// which may be slightly stale.
 	Linearizable bool
 }
 
@@ -41,8 +43,9 @@ func (l Local) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp a
 	return l.Node.Send(ctx, to, m, req, resp)
 }
 
-// Cluster returns the node's own status, so that a client finds a reported change in its next request to this node.
-// Only the record of keepalives comes from the Raft leader.
+// Cluster returns the cluster's status as the local node knows it. A client to which this node has reported a change
+// therefore sees the change in its next request. Only the times of the nodes' last keepalives come from the Raft
+// leader.
 func (l Local) Cluster(ctx context.Context) (st view.Status, err error) {
 	st = l.Node.Status(ctx)
 	if leader, ok := st.State.Nodes[st.Raft.Leader]; ok && !st.Raft.Leads && !leader.IsArbiter() {
@@ -70,7 +73,8 @@ func (l Local) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 // localApplyTimeout is how long an HTTP answer waits until its node has applied the requested change.
 const localApplyTimeout = 2 * time.Second
 
-// AwaitApplied returns the node's status once its state has reached the index. After a timeout the state is older.
+// AwaitApplied waits until the node's replicated state has reached the given Raft index, and returns the node's status.
+// If the wait times out, the returned status has an older state.
 func AwaitApplied(ctx context.Context, node admin.Node, index uint64) (st view.Status) {
 	_ = poll.Within(ctx, localApplyTimeout, func(ctx context.Context) (bool, error) {
 		st = node.Status(ctx)

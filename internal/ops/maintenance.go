@@ -13,10 +13,11 @@ import (
 	"matriarch/internal/view"
 )
 
-// ServerState is the state of a member's PostgreSQL, which an operator may have changed during a maintenance.
+// ServerState is the observed state of a member's PostgreSQL. During a maintenance Matriarch does not manage
+// PostgreSQL, so an operator may have changed the state by hand.
 type ServerState string
 
-// The states of a server.
+// These are the states in which a member's PostgreSQL can be found.
 const (
 	ServerWritable    ServerState = "writable"
 	ServerStandby     ServerState = "standby"
@@ -40,7 +41,7 @@ func (s Server) isAgentSilent() bool {
 	return s.State == ServerUnreachable || s.State == ServerUnmanaged
 }
 
-// Servers describes the members of a group.
+// Servers describes the PostgreSQL servers of all members of a group.
 type Servers []Server
 
 // String returns one indented line for each server.
@@ -90,22 +91,26 @@ func isPortOpen(ctx context.Context, addr string) bool {
 	return err == nil
 }
 
-// MaintenanceOptions describes the beginning or the end of a maintenance.
+// MaintenanceOptions describes the beginning or the end of a maintenance, during which Matriarch does not manage a
+// group's PostgreSQL servers.
 type MaintenanceOptions struct {
 	Timeout time.Duration // how long Run waits for the group's nodes
 
-	For time.Duration // At the beginning: the maintenance counts as overdue after this time.
+	For time.Duration // For applies to the beginning. After this time, the maintenance is reported as overdue.
 
-	Primary    fsm.Node // At the end: the node whose data to keep. The zero value keeps the primary.
-	AcceptLoss bool     // At the end: continues although another server may have commits that Primary is missing.
-	// RequireUnchanged refuses the end unless every server runs, in the role that it had before the maintenance.
+	// Primary applies to the end, and is the node whose data is kept. The zero value keeps the current primary.
+	Primary fsm.Node
+	// AcceptLoss ends the maintenance even if another server may have commits that Primary is missing.
+	AcceptLoss bool
+	// RequireUnchanged refuses to end the maintenance unless every server is running in the role that it had before the
+	// maintenance.
 	RequireUnchanged bool
-	// Recheck has Run inspect the servers again before the end. A confirmation may take a while, and other operators
-	// may be working on the servers.
+	// Recheck makes Run inspect the servers again before it ends the maintenance. The confirmation may have taken a
+	// while, and other operators may be working on the servers.
 	Recheck bool
 }
 
-// MaintenancePlan is a checked request to begin or end a maintenance.
+// MaintenancePlan is a validated request to begin or end the maintenance of a group. It has not been submitted yet.
 type MaintenancePlan struct {
 	fsm.MaintenanceSet
 
@@ -117,7 +122,8 @@ type MaintenancePlan struct {
 	o     MaintenanceOptions
 }
 
-// PlanMaintenanceBegin checks that the agents of a group can hand their servers over to an operator.
+// PlanMaintenanceBegin prepares a maintenance, during which Matriarch does not manage the group's PostgreSQL servers.
+// It refuses if the primary's agent does not answer, or if a member is being cloned or rewound.
 func (r *Runner) PlanMaintenanceBegin(
 	ctx context.Context, s *fsm.State, g fsm.Group, o MaintenanceOptions,
 ) (*MaintenancePlan, error) {
@@ -139,8 +145,9 @@ func (r *Runner) PlanMaintenanceBegin(
 	return &MaintenancePlan{begin, s.Nodes[g.Lease.Holder], servers, r, s, o}, nil
 }
 
-// PlanMaintenanceEnd chooses the primary by the members' states, and refuses where an operator has to decide. The
-// node that receives the command also compares the members' commits, see decide.CheckMaintenanceEnd.
+// PlanMaintenanceEnd prepares the end of a group's maintenance. It inspects the servers, and chooses the node that will
+// be the primary. It refuses if an operator has to decide, for example because a standby was promoted by hand. Lost
+// commits are checked later, by the node that receives the command (see decide.CheckMaintenanceEnd).
 func (r *Runner) PlanMaintenanceEnd(
 	ctx context.Context, s *fsm.State, g fsm.Group, o MaintenanceOptions,
 ) (*MaintenancePlan, error) {
@@ -181,8 +188,8 @@ func (all Servers) checkUnchanged(g fsm.Group) error {
 	return nil
 }
 
-// checkNextPrimary returns an error if the named server must not be the primary after a maintenance. isChosen is true
-// if an operator has named it.
+// checkNextPrimary returns an error if the server with the given name must not be the primary after a maintenance. The
+// argument isChosen is true if an operator has selected that server explicitly.
 func (all Servers) checkNextPrimary(name string, isChosen bool) error {
 	if !slices.ContainsFunc(all, func(s Server) bool { return s.Node == name && !s.isAgentSilent() }) {
 		return fmt.Errorf("the agent of %s, the primary, does not answer. Start it; if the host is lost, "+
@@ -204,8 +211,9 @@ func (all Servers) checkNextPrimary(name string, isChosen bool) error {
 	return nil
 }
 
-// Run submits the plan. At the beginning of a maintenance, it then waits until the primary's agent has stopped managing
-// PostgreSQL. At the end, it waits until the group takes writes, and updates Holder.
+// Run submits the command that begins or ends the maintenance. After a beginning, Run waits until the primary's agent
+// has stopped managing PostgreSQL. After an end, it waits until the group accepts writes, and sets p.Holder to the
+// primary.
 func (p *MaintenancePlan) Run(ctx context.Context) error {
 	if p.o.Recheck && !p.On {
 		current, err := p.r.PlanMaintenanceEnd(ctx, p.state, p.state.Groups[p.Group], p.o)
@@ -227,7 +235,8 @@ func (p *MaintenancePlan) Run(ctx context.Context) error {
 	}
 	state := "its state is not known"
 	err := p.r.awaitCluster(ctx, p.o.Timeout, func(st view.Status) (isWritable bool) {
-		if n, isOpen := st.State.Primary(p.Group); isOpen { // If all servers were stopped, another may start first.
+		// If all servers were stopped, a different server may start first and become the primary.
+		if n, isOpen := st.State.Primary(p.Group); isOpen {
 			p.Holder = n
 		}
 		own, err := p.r.fetchStatus(ctx, p.Holder)

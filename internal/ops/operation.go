@@ -14,12 +14,13 @@ import (
 	"matriarch/internal/view"
 )
 
-// NewOperation returns an operation with a new ID.
+// NewOperation returns the record of a switchover, failover or restart, with a new random ID.
 func NewOperation(kind fsm.OperationKind, by fsm.Author, now time.Time) fsm.Operation {
 	return fsm.Operation{ID: uuid.NewString(), Kind: kind, By: by, At: now.UTC().Truncate(time.Millisecond)}
 }
 
-// OperationPlan is a checked request for a switchover, a failover or the restart of a primary.
+// OperationPlan is a validated request for a switchover, a failover or the restart of a primary. It has not been
+// submitted yet.
 type OperationPlan struct {
 	fsm.OperationPut
 
@@ -68,7 +69,7 @@ func (p *OperationPlan) Run(ctx context.Context) (OperationResult, error) {
 	return res, err
 }
 
-// PrimaryAfter says which node is a group's primary after an operation.
+// PrimaryAfter classifies the primary that a group has after a switchover, failover or restart.
 type PrimaryAfter int
 
 // These are the possible primaries after an operation.
@@ -79,20 +80,22 @@ const (
 	OtherPrimary                  // A standby other than the candidate has taken over.
 )
 
-// OperationResult describes an operation and its group as they were last seen.
+// OperationResult holds the last observed state of a switchover, failover or restart, and of its group.
 type OperationResult struct {
 	Operation fsm.Operation
 	Group     fsm.Group
 	State     *fsm.State // nil for a scheduled operation
 
 	Primary PrimaryAfter  // set by OperationPlan.Run
-	Abort   *AbortedError // See FailoverOptions.AwaitElection.
+	Abort   *AbortedError // set instead of an error if the option AwaitElection applies
 }
 
-// AwaitOperation waits for the end of op, which was submitted when its group was in the state before. It ignores a
-// status without a state, and stops at an error of read. onStep may be nil.
+// AwaitOperation polls the cluster's status with the function read until the switchover, failover or restart op has
+// ended. The argument before is the group as it was when op was submitted. The callback onStep receives each completed
+// phase, and may be nil. A status without a state is ignored, and an error from read ends the wait.
 //
-// It returns an AbortedError if the operation was given up, and an UnfinishedError if ctx ends first.
+// AwaitOperation returns an AbortedError if the cluster has aborted the operation, and an UnfinishedError if ctx ends
+// first.
 func AwaitOperation(
 	ctx context.Context, read func() (view.Status, error), before fsm.Group, op fsm.Operation, onStep func(fsm.Step),
 ) (OperationResult, error) {
@@ -119,7 +122,8 @@ func AwaitOperation(
 		}
 		switch {
 		case isRunning: // A newer epoch may stem from an election that preceded the operation.
-		case op.Kind == fsm.Failover && before.Epoch.Less(g.Epoch): // A successful failover leaves only a new epoch.
+		// A successful failover leaves no record except the new epoch.
+		case op.Kind == fsm.Failover && before.Epoch.Less(g.Epoch):
 			return g.IsOpen(), nil
 		case hasEnded && !res.Operation.Succeeded():
 			return false, &AbortedError{g.ID, res.Operation}
@@ -135,8 +139,8 @@ func AwaitOperation(
 		cmp.Or(res.Operation.Phase, fsm.Check), op.Kind, before.ID)
 }
 
-// PlanCancel returns the group's scheduled switchover or restart, or else the running one, and the command that
-// cancels it.
+// PlanCancel returns the group's scheduled switchover or restart, and the command that cancels it. If none is
+// scheduled, PlanCancel does the same for the running switchover or restart.
 func (r *Runner) PlanCancel(g fsm.Group) (*fsm.Operation, fsm.OperationDrop, error) {
 	op := cmp.Or(g.Scheduled, g.Op)
 	if !op.BlocksClients() {

@@ -16,20 +16,22 @@ import (
 // applyTimeout is how long a change of parameters may take to reach every running server.
 const applyTimeout = 10 * time.Second
 
-// ParameterOptions is common to all changes of PostgreSQL's parameters.
+// ParameterOptions holds the options that all changes of PostgreSQL parameters have.
 type ParameterOptions struct {
 	DryRun   bool
 	Force    bool                   // Continues without servers that cannot validate the change.
 	OnChange func(*ParameterReport) // It is called once for each scope.
 }
 
-// ParameterPatch is a change of one scope's parameters and access rules.
+// ParameterPatch is a change of the PostgreSQL parameters, pg_hba.conf lines and pg_ident.conf lines of one scope, such
+// as the cluster or a group.
 type ParameterPatch struct {
 	Values     map[string]*string // A nil value removes the parameter.
 	HBA, Ident []string           // A list that is not nil replaces the present lines.
 	AddHBA     []string           // These lines are put before all others.
 	DropHBA    []string
-	// Replace removes everything that the patch does not name. A concurrent change then causes a refusal.
+	// Replace removes all parameters and lines that the patch does not name. The patch is then refused after a
+	// concurrent change, instead of being merged.
 	Replace bool
 }
 
@@ -70,7 +72,9 @@ func (patch ParameterPatch) apply(old fsm.Parameters) (fsm.Parameters, error) {
 	return next, nil
 }
 
-// ChangeParameters has every server of the scope validate a patch, commits it, and waits until they have applied it.
+// ChangeParameters applies a patch to the PostgreSQL parameters of a scope, such as the cluster or a group. Every
+// affected server first validates the new values. ChangeParameters then commits them, and waits until the servers have
+// applied them.
 func (r *Runner) ChangeParameters(
 	ctx context.Context, st view.Status, scope fsm.Scope, patch ParameterPatch, o ParameterOptions,
 ) error {
@@ -78,13 +82,13 @@ func (r *Runner) ChangeParameters(
 	return r.putParameters(ctx, st, edit, o)
 }
 
-// parameterEdit computes the next parameters of a scope from the present ones.
+// parameterEdit describes how to compute the new PostgreSQL parameters of a scope from its current parameters.
 type parameterEdit struct {
 	scope  fsm.Scope
 	apply  func(fsm.Parameters) (fsm.Parameters, error)
-	merge  bool   // see ConfigOptions.Merge
-	ask    bool   // Asks for confirmation of dangerous access rules.
-	undoes uint64 // the first revision that a rollback takes back
+	merge  bool   // Applies the edit again after a concurrent change, instead of failing.
+	ask    bool   // Asks for confirmation of dangerous pg_hba.conf changes.
+	undoes uint64 // for a rollback, the first revision that is reverted
 }
 
 func replaceWith(scope fsm.Scope, next fsm.Parameters) parameterEdit {
@@ -117,12 +121,12 @@ func (r *Runner) putParameters(ctx context.Context, st view.Status, e parameterE
 	return err
 }
 
-// awaitParameters waits until every running server has applied the scope's revision after base. It records that
-// revision and the servers that are still behind in the report.
-func (r *Runner) awaitParameters(ctx context.Context, scope fsm.Scope, base uint64, report *ParameterReport) error {
+// awaitParameters waits until every running server of the scope has applied the revision of the parameters that follows
+// baseRevision. It stores the new revision in report, with the names of the servers that have not applied it in time.
+func (r *Runner) awaitParameters(ctx context.Context, scope fsm.Scope, baseRevision uint64, report *ParameterReport) error {
 	err := r.awaitCluster(ctx, applyTimeout, func(st view.Status) bool {
 		revision := st.State.Cluster.Parameters.Scopes[scope].Revision
-		if revision <= base {
+		if revision <= baseRevision {
 			return false
 		}
 		report.Revision, report.Waiting = revision, nil
@@ -140,7 +144,8 @@ func (r *Runner) awaitParameters(ctx context.Context, scope fsm.Scope, base uint
 		"see 'matriarch config history'")
 }
 
-// putEach makes several edits, each on top of the previous one.
+// applyEdits commits several edits of parameters one after the other. Each edit starts from the state that the previous
+// edit has left.
 func (r *Runner) putEach(ctx context.Context, st view.Status, edits []parameterEdit, o ParameterOptions) (err error) {
 	for _, e := range edits {
 		if err = r.putParameters(ctx, st, e, o); err == nil {
@@ -153,10 +158,11 @@ func (r *Runner) putEach(ctx context.Context, st view.Status, edits []parameterE
 	return nil
 }
 
-// RollbackPlan is a return to the parameters of a former revision.
+// RollbackPlan is a rollback of the PostgreSQL parameters to an earlier revision. It has not been committed yet.
 type RollbackPlan struct {
-	// Restored lists the access rules and the admin-only parameters that come back. The history may contain values
-	// that an attacker has planted and an operator has removed.
+	// Restored lists the pg_hba.conf lines, pg_ident.conf lines and admin-only parameters that the rollback brings
+	// back. They need review, because an earlier revision may contain values that an attacker planted and an operator
+	// has since removed.
 	Restored []AccessItem
 
 	r     *Runner
@@ -164,7 +170,8 @@ type RollbackPlan struct {
 	edits []parameterEdit
 }
 
-// PlanRollback returns nil if the revision has the present parameters. A trial that has ended does not begin again.
+// PlanRollback prepares a rollback of the PostgreSQL parameters to the given revision. It returns nil if the rollback
+// would change nothing. The temporary parameters of a trial that has ended are not restored.
 func (r *Runner) PlanRollback(st view.Status, revision uint64) *RollbackPlan {
 	p, t := &RollbackPlan{r: r, st: st}, st.State.Cluster.Parameters
 	scopes, _ := t.At(revision)
@@ -188,7 +195,7 @@ func (p *RollbackPlan) Run(ctx context.Context, o ParameterOptions) error {
 	return p.r.putEach(ctx, p.st, p.edits, o)
 }
 
-// TrialOptions describes a trial of parameters on one standby.
+// TrialOptions describes a trial, which sets PostgreSQL parameters on one standby for a limited time.
 type TrialOptions struct {
 	Values    map[string]*string // A nil value removes the parameter from a running trial.
 	For       time.Duration
@@ -197,11 +204,11 @@ type TrialOptions struct {
 	OnRestart func(StandbyRestart)
 }
 
-// ErrEmptyTrial is the error of a trial without a value.
+// ErrEmptyTrial is returned if a trial of PostgreSQL parameters would set no parameter.
 var ErrEmptyTrial = errors.New("no value is left to try")
 
-// BeginTrial sets parameters on a standby for a while, and restarts it if they need that. If the restart fails, the
-// trial ends at once.
+// BeginTrial sets PostgreSQL parameters on the standby n for a limited time, and restarts the standby if a parameter
+// requires it. If the restart fails, the parameters are removed at once.
 func (r *Runner) BeginTrial(ctx context.Context, st view.Status, n fsm.Node, o TrialOptions) error {
 	scope := fsm.TrialScope(n.ID)
 	next, _ := ParameterPatch{Values: o.Values}.apply(st.State.Cluster.Parameters.Scopes[scope])
@@ -244,7 +251,7 @@ func (r *Runner) BeginTrial(ctx context.Context, st view.Status, n fsm.Node, o T
 	return fmt.Errorf("%w\nthe trial has ended", restartErr)
 }
 
-// EndTrial ends a node's trial before its time.
+// EndTrial removes the temporary PostgreSQL parameters that are being tried out on the node n, before they expire.
 func (r *Runner) EndTrial(ctx context.Context, st view.Status, n fsm.Node, o ParameterOptions) error {
 	return r.putParameters(ctx, st, replaceWith(fsm.TrialScope(n.ID), fsm.Parameters{}), o)
 }

@@ -14,7 +14,7 @@ import (
 	"matriarch/internal/view"
 )
 
-// ReinitPlan is a checked request to clone a standby again.
+// ReinitPlan is a validated request to replace a standby's data with a new clone.
 type ReinitPlan struct {
 	Source string // the name of the node or the backup that the data will come from
 
@@ -24,7 +24,8 @@ type ReinitPlan struct {
 	before  *view.Self
 }
 
-// PlanReinit finds the source of a standby's new data.
+// PlanReinit validates a request to clone the standby n again, and determines the node or backup that the data will
+// come from.
 func (r *Runner) PlanReinit(s *fsm.State, n fsm.Node, o agent.ReinitRequest) (*ReinitPlan, error) {
 	if o.From != "" && o.FromBackup {
 		return nil, BadOptionf("give --from or --from-backup, not both")
@@ -55,7 +56,8 @@ func (p *ReinitPlan) Run(ctx context.Context) error {
 	return err
 }
 
-// Await reports the progress of the clone that Run started, until a new postmaster streams on the node.
+// Await waits for the clone that Run has started, and reports its progress. It returns when PostgreSQL has restarted on
+// the node and streams again.
 func (p *ReinitPlan) Await(ctx context.Context) (cloned agent.CloneResult, err error) {
 	var state string
 	name, before := p.node.Name, cmp.Or(p.before, &view.Self{})

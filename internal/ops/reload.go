@@ -16,14 +16,15 @@ import (
 // reloadTimeout is how long an agent may take to restart.
 const reloadTimeout = 30 * time.Second
 
-// BeginReload has a node check its configuration file and then restart its agent. It does not wait for the restart.
+// BeginReload asks a node to validate its configuration file and then to restart its agent. It does not wait for the
+// restart.
 func (r *Runner) BeginReload(ctx context.Context, n fsm.Node) error {
 	_, err := admin.Reload.Send(ctx, r.Client, n, rpc.None{})
 	return err
 }
 
-// Reload reloads nodes one after the other, or all nodes of s if none is given. It continues after an error, and
-// returns the sorted names of the reloaded nodes.
+// Reload makes the given nodes read their configuration files again, one node after the other. An empty list means all
+// nodes of s. Reload continues after an error, and returns the sorted names of the reloaded nodes.
 func Reload(ctx context.Context, r *Runner, s *fsm.State, nodes []fsm.Node) (reloaded []string, errs error) {
 	if len(nodes) == 0 {
 		for _, id := range s.NodeIDs() {
@@ -41,7 +42,8 @@ func Reload(ctx context.Context, r *Runner, s *fsm.State, nodes []fsm.Node) (rel
 	return reloaded, errs
 }
 
-// reloadNode is BeginReload, and returns when the node answers with its new configuration.
+// reloadNode asks a node to restart its agent with the current configuration file, and waits until the restarted agent
+// answers.
 func reloadNode(ctx context.Context, r *Runner, n fsm.Node) error {
 	before, err := r.fetchStatus(ctx, n)
 	if err != nil {

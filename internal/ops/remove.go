@@ -16,7 +16,7 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// drainTimeout is how long a standby may take to leave the synchronous set.
+// drainTimeout is how long the removal of a standby waits for the standby to leave the synchronous standby set.
 const drainTimeout = 30 * time.Second
 
 // RemovalOptions describes the removal of a node.
@@ -24,13 +24,14 @@ type RemovalOptions struct {
 	Node fsm.Node
 }
 
-// RemovalPlan is a checked request to remove a node.
+// RemovalPlan is the removal of a node from the cluster. It has been validated but has not begun.
 type RemovalPlan struct {
 	r    *Runner
 	node fsm.Node
 }
 
-// PlanRemoval refuses a removal that would lose data, block commits, or leave Raft without a majority.
+// PlanRemoval validates the removal of a node from the cluster. It refuses a removal that would lose data, block
+// commits, or leave Raft without a majority.
 func (r *Runner) PlanRemoval(ctx context.Context, st view.Status, o RemovalOptions) (*RemovalPlan, error) {
 	err := checkMajority(ctx, r, st, o.Node)
 	if err == nil && !o.Node.IsArbiter() {
@@ -42,8 +43,8 @@ func (r *Runner) PlanRemoval(ctx context.Context, st view.Status, o RemovalOptio
 	return &RemovalPlan{r, o.Node}, nil
 }
 
-// checkMajority refuses to remove a voter while the other live voters are no majority, because the set of voters could
-// not be changed any more.
+// checkMajority refuses to remove the Raft voter n if the other live voters are not a majority. Raft could then no
+// longer change its set of voters.
 func checkMajority(ctx context.Context, r *Runner, st view.Status, n fsm.Node) error {
 	return r.checkWithNewLeader(ctx, st, func(st view.Status) error {
 		if st.Raft.Suffrage[n.ID] != "voter" {
@@ -80,8 +81,8 @@ func checkMajority(ctx context.Context, r *Runner, st view.Status, n fsm.Node) e
 	})
 }
 
-// hasRaftLeader asks a voter whether it is in contact with a Raft leader. The leader itself notices a dead node only
-// after some seconds, and knows nothing about it just after an election.
+// hasRaftLeader asks a voter whether it is in contact with a Raft leader. The voter is asked directly, because the
+// leader notices a dead node only after some seconds, and has no such information just after an election.
 func hasRaftLeader(ctx context.Context, r *Runner, voter fsm.Node) bool {
 	if voter.Peer == "" {
 		return false
@@ -90,7 +91,8 @@ func hasRaftLeader(ctx context.Context, r *Runner, voter fsm.Node) bool {
 	return err == nil && st.Raft.Leader != ""
 }
 
-// checkGroupWithout refuses to remove a database node that its group needs.
+// checkGroupWithout returns an error if the group of the database node n cannot do without n. For example, n may be the
+// primary, have the only copy of the data, or be needed as a synchronous standby.
 func (r *Runner) checkGroupWithout(ctx context.Context, s *fsm.State, n fsm.Node) error {
 	g := s.Groups[n.Group]
 	switch isLast := len(s.Members(g.ID)) == 1; {
@@ -119,26 +121,28 @@ func (r *Runner) checkGroupWithout(ctx context.Context, s *fsm.State, n fsm.Node
 	return nil
 }
 
-// countStrictStandbys counts the standbys of a group that can be synchronous, except the given node. A cascading
-// standby counts, because it streams from the primary when a strict group needs it.
-func countStrictStandbys(s *fsm.State, g fsm.Group, except fsm.NodeID) (n int) {
+// countSyncCandidates counts the standbys of a group that can be synchronous, without the node excludedID. A cascading
+// standby counts, because it streams from the primary when a group in strict synchronous mode needs it.
+func countStrictStandbys(s *fsm.State, g fsm.Group, excludedID fsm.NodeID) (n int) {
 	for _, m := range s.Members(g.ID) {
-		if m.ID != g.Lease.Holder && m.ID != except && !m.Tags.NoSync && m.Postgres != "" {
+		if m.ID != g.Lease.Holder && m.ID != excludedID && !m.Tags.NoSync && m.Postgres != "" {
 			n++
 		}
 	}
 	return n
 }
 
-// Run removes the node. It first has the primary take the node out of the synchronous set, by the tag nosync. After an
-// error it restores the tag, also if ctx has ended.
+// Run removes the node from the cluster. If the node is a synchronous standby, Run first gives it the tag nosync, and
+// waits until the primary has taken it out of the synchronous standby set. After an error Run removes the tag again,
+// even if ctx has ended.
 func (p *RemovalPlan) Run(ctx context.Context) (err error) {
 	r, n := p.r, p.node
 	st, err := readCluster(ctx, r)
 	if err != nil {
 		return err
 	}
-	// Without a primary the set cannot change. The state machine then refuses the removal, and gives the reason.
+	// Without a primary, the synchronous standby set cannot change. The state machine then refuses the removal, and
+	// gives the reason.
 	if g := st.State.Groups[n.Group]; g.Sync.Has(n.ID) && g.HasHolder() {
 		if !n.Tags.NoSync {
 			tagged := n

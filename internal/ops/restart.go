@@ -23,22 +23,27 @@ type RestartOptions struct {
 	Node          fsm.NodeID // If not empty, only this member of Groups restarts.
 	SkipPrimaries bool
 	SkipStandbys  bool
-	OnlyPending   bool           // Selects only servers on which a parameter waits for a restart.
-	OlderThan     pgconf.Version // If not zero, selects only servers that run an older version.
+	OnlyPending   bool           // OnlyPending selects only servers that have a parameter change which needs a restart.
+	OlderThan     pgconf.Version // OlderThan, if not zero, selects only servers that run an older PostgreSQL version.
 
-	At      time.Time     // If not zero, the restart is scheduled. Only a primary's restart can be scheduled.
-	Force   bool          // Ends blocking transactions, and continues although another server did not start.
+	At time.Time // If not zero, the restart is scheduled. Only a primary's restart can be scheduled.
+	// Force terminates blocking transactions, and restarts a server even if another server has failed to start.
+	Force   bool
 	Timeout time.Duration // for each server
-	NoWait  bool          // Run does not wait until a standby streams again. It is for the restart of a single standby.
+	// NoWait makes Run return without waiting until the standby streams again. It is meant for the restart of a single
+	// standby.
+	NoWait bool
 
-	RequireUnpaused    bool // Refuses a paused group with ErrPaused.
-	RequireUnscheduled bool // Refuses a group that has a scheduled restart with ErrAlreadyScheduled.
-	// RequireHealthy refuses a server that does not answer, and a group without a primary or with a running operation.
-	// Without it, an operator can restart a standby in order to repair such a group.
+	// RequireUnpaused refuses the restart with ErrPaused if a group is under maintenance or has automatic failover off.
+	RequireUnpaused bool
+	// RequireUnscheduled refuses the restart with ErrAlreadyScheduled if a group has a scheduled restart.
+	RequireUnscheduled bool
+	// RequireHealthy refuses the restart if a server does not answer, or if a group has no primary or has a running
+	// operation. Without the option, an operator can restart a standby in order to repair such a group.
 	RequireHealthy bool
 
-	OnStep    func(fsm.Step)                   // a completed phase of a primary's restart
-	OnPrimary func(fsm.GroupID, fsm.Operation) // a primary's restart that has ended, or is scheduled
+	OnStep    func(fsm.Step)                   // called for each completed phase of a primary's restart
+	OnPrimary func(fsm.GroupID, fsm.Operation) // called when a primary's restart has ended or is scheduled
 	OnStandby func(StandbyRestart)
 }
 
@@ -46,31 +51,35 @@ type RestartOptions struct {
 type StandbyRestart struct {
 	Node fsm.Node
 	Took time.Duration // zero if HeldBack is set
-	// HeldBack says why the standby has not replayed its primary's lower limits, and so keeps its higher limits.
+	// HeldBack is set if the primary has lowered limits such as max_connections and the standby has not replayed that
+	// change. It gives the reason. The standby keeps its higher limits meanwhile.
 	HeldBack string
 }
 
-// ErrStandbyScheduled is the error of a scheduled restart that includes a standby.
+// ErrStandbyScheduled is returned for a scheduled restart that includes a standby. Only the restart of a primary can be
+// scheduled.
 var ErrStandbyScheduled = errors.New("a restart can be scheduled for the primary only, whose clients wait: " +
 	"restart a standby now")
 
-// ErrAlreadyScheduled is the error of the option RequireUnscheduled.
+// ErrAlreadyScheduled is returned if RestartOptions.RequireUnscheduled is set and a group already has a scheduled
+// restart.
 var ErrAlreadyScheduled = errors.New("another restart is already scheduled")
 
-// RestartPlan is a checked rolling restart.
+// RestartPlan is a rolling restart of PostgreSQL servers that has been validated but has not begun.
 type RestartPlan struct {
-	// Servers is the order of the restart: standbys first, and then primaries. If a primary lowers limits such as
-	// max_connections, its standbys come last, because they need the limits with which its WAL was written.
+	// Servers lists the servers in the order of the restart: standbys first, and then primaries. If a primary lowers
+	// limits such as max_connections, its standbys come last. A standby's limits must be at least as high as the limits
+	// with which the primary wrote the WAL.
 	Servers []fsm.Node
 
 	r      *Runner
 	o      RestartOptions
 	groups map[fsm.GroupID]fsm.Group
-	late   []fsm.Node // the standbys that come last
+	late   []fsm.Node // the standbys that restart after their primary
 }
 
-// PlanRestart selects the servers. It refuses a restart that would stop halfway, or after which a server would not
-// start. The plan has no servers if none meets the conditions.
+// PlanRestart selects and orders the servers for a rolling restart. It refuses a restart that would stop halfway, or
+// after which a server would not start. The plan has no servers if no server matches the options.
 func (r *Runner) PlanRestart(ctx context.Context, s *fsm.State, o RestartOptions) (*RestartPlan, error) {
 	p := &RestartPlan{r: r, o: o, groups: s.Groups}
 	var members, primaries []fsm.Node
@@ -129,7 +138,8 @@ func (r *Runner) PlanRestart(ctx context.Context, s *fsm.State, o RestartOptions
 
 func (p *RestartPlan) isPrimary(n fsm.Node) bool { return p.groups[n.Group].Lease.Holder == n.ID }
 
-// checkServer returns an error if n must not restart. members are the members of its group, including n.
+// checkServer returns an error if the server n must not be restarted now. The argument members lists all nodes of n's
+// group, including n.
 func (p *RestartPlan) checkServer(n fsm.Node, members []fsm.Node) error {
 	g := p.groups[n.Group]
 	switch {
@@ -152,7 +162,8 @@ func (p *RestartPlan) checkServer(n fsm.Node, members []fsm.Node) error {
 	})
 	for _, m := range members {
 		switch c := m.Report.Conditions; {
-		case p.isPrimary(n) && m.ID != n.ID && c.Has(fsm.StartFails) && !hasStreamingStandby: // n may not start either.
+		// The primary may fail to start for the same reason as this standby.
+		case p.isPrimary(n) && m.ID != n.ID && c.Has(fsm.StartFails) && !hasStreamingStandby:
 			return fmt.Errorf("no other server of group %d streams from %s, and %s does not start (%s): "+
 				"nothing was restarted; correct its settings first, or use --force",
 				g.ID, n.Name, m.Name, startFailure(m.Report))
@@ -168,7 +179,7 @@ func startFailure(r fsm.Report) string {
 	return cmp.Or(view.DescribeFailure(r), "its log has the reason")
 }
 
-// Order returns the names of the servers in the order of the restart.
+// ServerNames returns the names of the servers in the order of the restart.
 func (p *RestartPlan) Order() (names []string) {
 	for _, n := range p.Servers {
 		names = append(names, n.Name)
@@ -220,7 +231,8 @@ func (p *RestartPlan) restartPrimary(ctx context.Context, n fsm.Node) error {
 	return checkParametersApplied(n, st.Self)
 }
 
-// checkParametersApplied returns an error if a restarted server runs only because it has left out new parameters.
+// checkParametersApplied returns an error if a restarted server could not start with its new parameters, and runs with
+// the previous parameters instead.
 func checkParametersApplied(n fsm.Node, self *view.Self) error {
 	if c := self.Report.Conditions; c.Has(fsm.SettingsReverted) {
 		return fmt.Errorf("%s runs again, but %s", n.Name, wording.Describe(c.Find(fsm.SettingsReverted)))
@@ -228,8 +240,9 @@ func checkParametersApplied(n fsm.Node, self *view.Self) error {
 	return nil
 }
 
-// restartWithLowerLimits restarts a standby when it has replayed its primary's restart, whose WAL has the lower limits.
-// Before that, the standby would start with the former limits.
+// restartWithLowerLimits restarts a standby after its primary has restarted with lower limits such as max_connections.
+// It first waits until the standby has replayed the WAL that records the lower limits. A standby that restarted earlier
+// would start with the former limits.
 func (p *RestartPlan) restartWithLowerLimits(ctx context.Context, n fsm.Node) error {
 	st, err := readCluster(ctx, p.r)
 	if err != nil {
@@ -275,13 +288,14 @@ func (p *RestartPlan) restartStandby(ctx context.Context, n fsm.Node) error {
 	return err
 }
 
-// beginStandbyRestart has a standby restart, without the checks of PlanRestart. It does not wait for the restart.
+// beginStandbyRestart asks a standby's agent to restart PostgreSQL. It does not check whether the restart is safe, and
+// does not wait for the restart.
 func (r *Runner) beginStandbyRestart(ctx context.Context, n fsm.Node) error {
 	_, err := admin.RestartStandby.Send(ctx, r.Client, n, rpc.None{})
 	return err
 }
 
-// restartStandby is beginStandbyRestart, and returns when the standby streams again.
+// restartStandby asks a standby's agent to restart PostgreSQL, and waits until the standby streams again.
 func (r *Runner) restartStandby(ctx context.Context, n fsm.Node, timeout time.Duration) (StandbyRestart, error) {
 	began := time.Now()
 	before, err := r.fetchStatus(ctx, n)

@@ -23,9 +23,9 @@ type RestoreOptions struct {
 	Time  time.Time // the target if Point is empty
 }
 
-// RestorePlan is a checked restore.
+// RestorePlan is a point-in-time restore that has been validated but has not begun.
 type RestorePlan struct {
-	Parts []fsm.RestorePart // one for each group
+	Parts []fsm.RestorePart // the backup and the node that each group uses
 
 	r     *Runner
 	begin fsm.RestoreBegin
@@ -46,7 +46,8 @@ func (r *Runner) PlanRestore(ctx context.Context, st view.Status, o RestoreOptio
 	return &RestorePlan{parts, r, begin}, AsError(res, nil)
 }
 
-// Run begins the restore, waits until all its groups take writes again, and returns the time that they went back to.
+// Run begins the restore, and waits until all restored groups accept writes again. It returns the point in time to
+// which the data was restored.
 func (p *RestorePlan) Run(ctx context.Context) (restoredTo time.Time, err error) {
 	if err := p.r.Submit(ctx, p.begin); err != nil {
 		return restoredTo, err

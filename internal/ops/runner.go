@@ -17,27 +17,31 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// Client is a caller's connection to the cluster, with that caller's rights. admin.Client and Local implement it.
+// Client is a connection to the cluster that has the permissions of one user or node. admin.Client and Local implement
+// it.
 type Client interface {
 	rpc.Sender
 
-	// Cluster returns the cluster's status, with the Raft leader's record of keepalives if the leader answers.
+	// Cluster returns the cluster's status. If the Raft leader answers, the status includes how long ago the leader
+	// received each node's last keepalive.
 	Cluster(ctx context.Context) (view.Status, error)
-	// Submit proposes a command. A refusal by the state machine is a Result, not an error.
+	// Submit proposes a command to Raft. A refusal by the state machine is returned as a Result, not as an error.
 	Submit(ctx context.Context, c fsm.Command) (fsm.Result, error)
 }
 
-// Runner carries out procedures for one caller. Its callbacks may be nil.
+// Runner carries out operator procedures, such as a switchover or a restart, on behalf of one user. Its callbacks may
+// be nil.
 type Runner struct {
 	Client Client
 	By     fsm.Author
 	Now    func() time.Time
 
-	Confirm  func(question string) error // An error stops the procedure. Without the callback, the answer is yes.
+	// Confirm asks the operator a question. An error stops the procedure. If Confirm is nil, the answer is yes.
+	Confirm  func(question string) error
 	Notify   func(message string)
 	Progress func(...progress.Task) // Each call replaces the tasks of the previous call.
 
-	minStateIndex uint64 // the index of a state that includes every command that Submit has proposed
+	minStateIndex uint64 // the lowest state index that includes every command submitted so far
 }
 
 // Submit proposes a command, and returns a refusal by the state machine as a RefusedError.
@@ -50,8 +54,9 @@ func (r *Runner) Submit(ctx context.Context, c fsm.Command) error {
 // catchUpTimeout is how long a node may take to apply a committed command.
 const catchUpTimeout = 10 * time.Second
 
-// readCluster returns a status that includes every command that r has submitted. A follower may answer with an older
-// state, in which a procedure would mistake earlier events for its result.
+// readCluster returns a cluster status that reflects every command that r has submitted, and retries until it gets such
+// a status. A Raft follower may answer with an older state, in which a procedure would misread earlier events as its
+// own result.
 func readCluster(ctx context.Context, r *Runner) (st view.Status, err error) {
 	err = poll.Within(ctx, catchUpTimeout, func(context.Context) (bool, error) {
 		st, err = r.Client.Cluster(ctx)
@@ -63,8 +68,8 @@ func readCluster(ctx context.Context, r *Runner) (st view.Status, err error) {
 	return st, err
 }
 
-// Check returns an error unless the caller may submit the commands, and the state in st accepts them. It changes
-// nothing.
+// CheckCommands does a dry run of the commands. It returns an error if the caller has no permission to submit a
+// command, or if the state machine would refuse a command in the state of st.
 func (r *Runner) Check(ctx context.Context, st view.Status, commands ...fsm.Command) error {
 	for _, c := range commands {
 		if err := admin.CheckMaySubmit(ctx, r.Client, c); err != nil {
@@ -104,7 +109,8 @@ func (r *Runner) awaitCluster(ctx context.Context, timeout time.Duration, isDone
 	})
 }
 
-// watchCluster is awaitCluster for long work. It reads once a second, and has no timeout.
+// watchCluster reads the cluster's status once a second until isDone returns true or an error, or until ctx ends. It
+// ignores failed reads, and clears the progress display when it returns.
 func (r *Runner) watchCluster(ctx context.Context, isDone func(view.Status) (bool, error)) error {
 	defer r.showProgress()
 	return poll.Until(ctx, time.Second, func() (bool, error) {
@@ -132,7 +138,8 @@ func (r *Runner) fetchStatus(ctx context.Context, n fsm.Node) (view.Status, erro
 	return admin.Status.Send(ctx, r.Client, n, rpc.None{})
 }
 
-// fetchSelf returns a database node's description of itself, or nil if the node does not answer.
+// fetchSelf returns what a database node reports about its own agent and PostgreSQL, or nil if the node does not
+// answer.
 func (r *Runner) fetchSelf(ctx context.Context, n fsm.Node) *view.Self {
 	if st, err := r.fetchStatus(ctx, n); err == nil {
 		return st.Self
@@ -140,19 +147,19 @@ func (r *Runner) fetchSelf(ctx context.Context, n fsm.Node) *view.Self {
 	return nil
 }
 
-// askEach calls ask for all nodes concurrently, and returns the results in the order of the nodes.
-func askEach[T any](nodes []fsm.Node, ask func(fsm.Node) T) []T {
+// queryNodes calls query for all nodes concurrently, and returns the results in the order of the nodes.
+func askEach[T any](nodes []fsm.Node, query func(fsm.Node) T) []T {
 	results := make([]T, len(nodes))
 	var all sync.WaitGroup
 	for i, n := range nodes {
-		all.Go(func() { results[i] = ask(n) })
+		all.Go(func() { results[i] = query(n) })
 	}
 	all.Wait()
 	return results
 }
 
-// refreshReports returns the nodes with their own reports, which are newer than those in the replicated state. A node
-// that does not answer keeps its report.
+// refreshReports returns copies of the nodes in which Report is fetched from the node itself, because the report in the
+// replicated state may be older. A node that does not answer keeps its old report.
 func (r *Runner) refreshReports(ctx context.Context, nodes []fsm.Node) []fsm.Node {
 	return askEach(nodes, func(n fsm.Node) fsm.Node {
 		if self := r.fetchSelf(ctx, n); self != nil {
@@ -171,8 +178,8 @@ const (
 
 var errNoLeader = errors.New("there is no Raft leader just now: see 'matriarch list'")
 
-// CallLeader makes a call to the Raft leader. It repeats the call only if the node answers that it is no longer the
-// leader, because then the node has done nothing.
+// CallLeader sends an RPC to the Raft leader, and waits for an election if there is no leader. It repeats the RPC only
+// if the receiver answers that it is no longer the leader, because the receiver has then done nothing.
 func CallLeader[Req, Resp any](
 	ctx context.Context, c Client, call *rpc.Call[Req, Resp], req Req,
 ) (answer Resp, err error) {
@@ -199,8 +206,9 @@ func CallLeader[Req, Resp any](
 	return answer, err
 }
 
-// checkWithNewLeader returns the result of check for st. It repeats a failed check for a while with newer statuses,
-// because a new Raft leader may have no keepalive from a healthy node yet.
+// checkWithRetries calls check with st. While check fails, it is called again with newer statuses for a few seconds,
+// and its last result is returned. A check can fail spuriously after an election, because the new Raft leader may not
+// have received a keepalive from every healthy node yet.
 func (r *Runner) checkWithNewLeader(ctx context.Context, st view.Status, check func(view.Status) error) error {
 	err := check(st)
 	if err != nil {
@@ -212,7 +220,7 @@ func (r *Runner) checkWithNewLeader(ctx context.Context, st view.Status, check f
 	return err
 }
 
-// Subtract returns the items that others does not contain.
-func Subtract[T comparable](items, others []T) []T {
-	return slices.DeleteFunc(slices.Clone(items), func(item T) bool { return slices.Contains(others, item) })
+// Subtract returns a copy of items without the elements that occur in excluded.
+func Subtract[T comparable](items, excluded []T) []T {
+	return slices.DeleteFunc(slices.Clone(items), func(item T) bool { return slices.Contains(excluded, item) })
 }

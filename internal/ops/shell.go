@@ -10,7 +10,8 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// CommandOn returns a matriarch command whose last argument is operand, also if operand looks like a flag.
+// FormatCommand returns a shell-quoted matriarch command line that consists of args followed by operand. If operand
+// begins with a dash, "--" precedes it, so that it is not parsed as a flag.
 func CommandOn(operand string, args ...string) string {
 	if strings.HasPrefix(operand, "-") {
 		args = append(args, "--")
@@ -32,7 +33,8 @@ func JoinForShell(args []string) string {
 
 var plainShellWord = regexp.MustCompile(`^[A-Za-z0-9_./:-][A-Za-z0-9_./:=-]*$`)
 
-// quoteForShell returns s as one word. A word with control characters uses the $'...' form of POSIX.1-2024 and bash.
+// quoteForShell quotes s as a single shell word. If s has control characters, it uses the $'...' form of POSIX.1-2024
+// and bash.
 func quoteForShell(s string) string {
 	switch {
 	case plainShellWord.MatchString(s):
@@ -56,7 +58,8 @@ func HasUnprintable(s string) bool {
 	return strings.ContainsFunc(s, func(r rune) bool { return !unicode.IsPrint(r) })
 }
 
-// EscapeUnprintable keeps text from moving the cursor or reordering a line, by which it could hide an item.
+// EscapeUnprintable returns s in Go's quoted form if s has an unprintable character, and otherwise unchanged. Such
+// characters could move the terminal's cursor or reorder a line, and so hide output from the operator.
 func EscapeUnprintable(s string) string {
 	if HasUnprintable(s) {
 		return strconv.Quote(s)

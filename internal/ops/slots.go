@@ -15,7 +15,8 @@ import (
 	"matriarch/internal/view"
 )
 
-// AddSlot makes a slot permanent in a group, and waits until the primary has created it.
+// AddSlot adds a permanent replication slot, which survives failovers, to a group. It waits until the primary has
+// created the slot.
 func (r *Runner) AddSlot(ctx context.Context, g fsm.GroupID, slot fsm.Slot, timeout time.Duration) error {
 	st, err := readCluster(ctx, r)
 	if err != nil {
@@ -23,7 +24,8 @@ func (r *Runner) AddSlot(ctx context.Context, g fsm.GroupID, slot fsm.Slot, time
 	}
 	edit := func(*fsm.State) ([]fsm.Command, error) { return []fsm.Command{fsm.SlotPut{Group: g, Slot: slot}}, nil }
 	_, err = r.Configure(ctx, st, ConfigOptions{Edit: edit, SlotTimeout: timeout})
-	if invalid, ok := errors.AsType[*InvalidError](err); ok { // A refusal has one form, whichever node finds it.
+	// Unwrap the error, so that a refusal reads the same whether the local check or the cluster has found it.
+	if invalid, ok := errors.AsType[*InvalidError](err); ok {
 		return invalid.Err
 	}
 	return err
@@ -32,16 +34,18 @@ func (r *Runner) AddSlot(ctx context.Context, g fsm.GroupID, slot fsm.Slot, time
 // slotReleaseTimeout is how long a primary may take to report that a stopped consumer has released its slot.
 const slotReleaseTimeout = 3 * time.Second
 
-// SlotResetOptions describes the reset of a permanent slot.
+// SlotResetOptions describes the reset of a permanent replication slot that is lost or unsafe. A slot is unsafe if its
+// consumer may have skipped changes after a failover.
 type SlotResetOptions struct {
 	Group   fsm.GroupID
 	Slot    fsm.Slot
-	Keep    bool          // Only clears the report that the slot is unsafe.
+	Keep    bool          // Keep retains the slot, and only clears its unsafe mark.
 	Timeout time.Duration // how long to wait for the replacement of an unsafe slot
 }
 
-// ResetSlot has a lost slot created again. It drops an unsafe slot first, and waits until the primary has created it
-// again. That fails unless the primary reports that no consumer uses the slot.
+// ResetSlot makes the group's primary create a lost or unsafe permanent replication slot again. An unsafe slot, whose
+// consumer may have skipped changes, still exists. ResetSlot therefore has it dropped first, and waits for the new
+// slot. The reset of an unsafe slot fails unless the primary reports that no consumer is using the slot.
 func ResetSlot(ctx context.Context, r *Runner, s *fsm.State, o SlotResetOptions) error {
 	g, slot := o.Group, o.Slot
 	reset := fsm.SlotPut{Group: g, Slot: slot, Reset: true}
@@ -78,8 +82,9 @@ func ResetSlot(ctx context.Context, r *Runner, s *fsm.State, o SlotResetOptions)
 	return r.awaitSlot(ctx, reset, o.Timeout, unfinished)
 }
 
-// awaitSlot waits for the slot of a submitted put. After a timeout, the error has the text unfinished and the cause.
-func (r *Runner) awaitSlot(ctx context.Context, put fsm.SlotPut, timeout time.Duration, unfinished string) error {
+// awaitSlot waits until the primary has created the replication slot of a submitted SlotPut command. After a timeout it
+// returns an UnfinishedError that consists of timeoutText and the reason why the slot is missing.
+func (r *Runner) awaitSlot(ctx context.Context, put fsm.SlotPut, timeout time.Duration, timeoutText string) error {
 	cause := "its group has no primary that could make it"
 	err := r.awaitCluster(ctx, timeout, func(st view.Status) bool {
 		if p, ok := st.State.Primary(put.Group); ok {
@@ -89,10 +94,11 @@ func (r *Runner) awaitSlot(ctx context.Context, put fsm.SlotPut, timeout time.Du
 			return s.Name == put.Slot.Name && s.Created && !s.IsUnsafe()
 		})
 	})
-	return orUnfinished(err, "%s: %s", unfinished, cause)
+	return orUnfinished(err, "%s: %s", timeoutText, cause)
 }
 
-// UnreadSlot is a permanent slot whose consumer has not confirmed all WAL of its group.
+// UnreadSlot is a permanent replication slot whose consumer has not confirmed all WAL that the slot's group has
+// written.
 type UnreadSlot struct {
 	Name  string
 	Group fsm.GroupID
@@ -106,8 +112,8 @@ func (s UnreadSlot) String() string {
 	return fmt.Sprintf("slot %s of group %d has unread changes (%s of WAL)", s.Name, s.Group, progress.Size(s.Bytes))
 }
 
-// FetchUnreadSlots compares a group's permanent slots with the slots that its primary reports. Without an answer, every
-// permanent slot counts as unread.
+// FetchUnreadSlots returns the group's permanent replication slots that have changes which their consumers have not
+// confirmed. It queries the primary. If the primary does not answer, every permanent slot counts as unread.
 func (r *Runner) FetchUnreadSlots(ctx context.Context, s *fsm.State, id fsm.GroupID) (unread []UnreadSlot) {
 	g := s.Groups[id]
 	var reported []decide.ObservedSlot
@@ -134,7 +140,8 @@ func (r *Runner) FetchUnreadSlots(ctx context.Context, s *fsm.State, id fsm.Grou
 	return unread
 }
 
-// checkSlotsRead refuses to remove the last node of a group if that would discard unread changes of a slot.
+// checkSlotsRead refuses the removal of a group's last node while a permanent replication slot of the group has changes
+// that its consumer has not read. The removal would discard these changes.
 func (r *Runner) checkSlotsRead(ctx context.Context, s *fsm.State, last fsm.Node) error {
 	var details, commands []string
 	for _, slot := range r.FetchUnreadSlots(ctx, s, last.Group) {

@@ -10,17 +10,24 @@ import (
 
 // SwitchoverOptions describes a switchover.
 type SwitchoverOptions struct {
-	Candidate fsm.NodeID    // If empty, the best standby takes over.
-	At        time.Time     // If zero, the switchover begins at once.
-	Force     bool          // Ends blocking transactions, and gives up permanent slots that are not copied yet.
+	Candidate fsm.NodeID // If empty, the best standby takes over.
+	At        time.Time  // If zero, the switchover begins at once.
+	// Force terminates blocking transactions, and abandons permanent slots that are not yet synchronized to the
+	// candidate.
+	Force     bool
 	WaitMoves time.Duration // how long the switchover waits for shard moves
-	Timeout   time.Duration // how long Run waits, in addition to WaitMoves
+	Timeout   time.Duration // how long OperationPlan.Run waits, in addition to WaitMoves
 
-	RequireUnpaused bool // Refuses a paused group with ErrPaused.
-	AwaitElection   bool // See FailoverOptions.
+	// RequireUnpaused makes the request fail with ErrPaused if the group is under maintenance or has automatic failover
+	// off.
+	RequireUnpaused bool
+	// AwaitElection makes OperationPlan.Run wait for a new primary if an election replaces the aborted switchover. The
+	// abort is then reported in OperationResult.Abort, and not as an error.
+	AwaitElection bool
 }
 
-// maxWaitMoves limits WaitMoves, because no other group can switch over meanwhile.
+// maxWaitMoves is the longest time that a switchover may wait for Citus shard moves. The wait is limited because no
+// other group can switch over meanwhile.
 const maxWaitMoves = 24 * time.Hour
 
 // PlanSwitchover prepares a switchover of a group. The Raft leader checks the candidate when the switchover begins.
@@ -38,7 +45,8 @@ func (r *Runner) PlanSwitchover(g fsm.Group, o SwitchoverOptions) (*OperationPla
 	return p, nil
 }
 
-// AskCandidate returns the node that a switchover would promote now, or the Raft leader's reason for a refusal.
+// FetchCandidate asks the Raft leader which node the planned switchover would promote now. If the leader would refuse
+// the switchover, the error gives the reason.
 func (p *OperationPlan) AskCandidate(ctx context.Context) (fsm.NodeID, error) {
 	question := admin.SwitchoverCheck{Group: p.Group, To: p.Operation.To, Force: p.Operation.Force}
 	return CallLeader(ctx, p.r.Client, admin.WouldSwitch, question)

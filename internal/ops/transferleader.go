@@ -8,15 +8,15 @@ import (
 	"matriarch/internal/view"
 )
 
-// TransferLeader has the Raft leader hand its leadership to a node, and returns the new leader. If to is empty, the
-// leader chooses a voter. If to is the leader already, nothing changes.
-func TransferLeader(ctx context.Context, c Client, st view.Status, to fsm.NodeID) (fsm.NodeID, error) {
+// TransferLeader asks the Raft leader to transfer its leadership to the target node, and returns the new leader. If
+// target is empty, the leader chooses a voter. If target is the leader already, nothing changes.
+func TransferLeader(ctx context.Context, c Client, st view.Status, target fsm.NodeID) (fsm.NodeID, error) {
 	leader, ok := st.State.Nodes[st.Raft.Leader]
 	switch {
 	case !ok:
 		return "", errNoLeader
-	case to == leader.ID:
-		return to, nil
+	case target == leader.ID:
+		return target, nil
 	}
-	return admin.TransferLeader.Send(ctx, c, leader, to)
+	return admin.TransferLeader.Send(ctx, c, leader, target)
 }

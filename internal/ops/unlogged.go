@@ -13,11 +13,13 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// unloggedTimeout is short, because an operator who asks for a failover must not wait long for a dead member.
+// unloggedTimeout limits the query for a group's unlogged tables. It is short, because an operator who requests a
+// failover must not wait long for a dead member.
 const unloggedTimeout = 3 * time.Second
 
-// UnloggedWarning returns a warning that names the unlogged tables which a group empties when another server becomes
-// its primary, or "" if the group has none. If no member answers, the warning says that the tables are not known.
+// UnloggedWarning returns a warning that names a group's unlogged tables, which are emptied when another server becomes
+// the primary. It returns "" if the group has no such table. If no member answers, the warning says that the tables
+// could not be listed.
 func (r *Runner) UnloggedWarning(ctx context.Context, st view.Status, id fsm.GroupID) string {
 	ctx, cancel := context.WithTimeout(ctx, unloggedTimeout)
 	defer cancel()
@@ -27,7 +29,8 @@ func (r *Runner) UnloggedWarning(ctx context.Context, st view.Status, id fsm.Gro
 			continue
 		}
 		answer, position := make(chan []string, 1), len(answers)
-		if n.ID == st.State.Groups[id].Lease.Holder { // A standby may not have replayed the newest table yet.
+		// The primary's answer is read first, because a standby may not have replayed the newest table yet.
+		if n.ID == st.State.Groups[id].Lease.Holder {
 			position = 0
 		}
 		answers = slices.Insert(answers, position, answer)

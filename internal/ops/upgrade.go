@@ -7,8 +7,9 @@ import (
 	"matriarch/internal/view"
 )
 
-// FinishUpgrade raises the cluster's command version to the newest that all nodes know, and returns that version. It
-// changes nothing if the cluster has the version already.
+// FinishUpgrade ends a rolling upgrade of Matriarch. It raises the version of the Raft commands that the cluster uses
+// to the newest version that all nodes support, and returns that version. If the cluster uses the version already,
+// nothing changes and isRaised is false.
 func FinishUpgrade(ctx context.Context, r *Runner, s *fsm.State) (version int, isRaised bool, err error) {
 	u := view.NewUpgrade(s)
 	if !u.IsUnfinished() {

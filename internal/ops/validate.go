@@ -19,23 +19,26 @@ import (
 	"matriarch/pgmanager/settings"
 )
 
-// ParameterReport describes the effect of a change of one scope's parameters.
+// ParameterReport describes the effect of changing the PostgreSQL parameters of one scope, such as the cluster, a group
+// or a node.
 type ParameterReport struct {
-	Scope      string            `json:"scope"`
-	Revision   uint64            `json:"revision,omitempty"` // zero unless the change is committed
-	Trial      string            `json:"trial,omitempty"`    // the node whose trial changes
-	Until      time.Time         `json:"until,omitzero"`     // the end of the trial; zero if it has ended
-	Changes    []ParameterChange `json:"changes"`
-	Lines      []string          `json:"lines,omitempty"`   // the access rules that are added and removed
-	Warnings   []string          `json:"weak,omitempty"`    // about new lines of pg_hba.conf
-	Overridden []string          `json:"above,omitempty"`   // changed parameters that a narrower scope sets too
-	Silent     []string          `json:"silent,omitempty"`  // the nodes that could not validate the change
-	Waiting    []string          `json:"waiting,omitempty"` // the nodes that have not applied the change yet
+	Scope    string            `json:"scope"`
+	Revision uint64            `json:"revision,omitempty"` // zero unless the change is committed
+	Trial    string            `json:"trial,omitempty"`    // the node on which parameters are tried out, if any
+	Until    time.Time         `json:"until,omitzero"`     // when that trial ends; zero if it has ended
+	Changes  []ParameterChange `json:"changes"`
+	// lines added to or removed from pg_hba.conf and pg_ident.conf
+	Lines      []string `json:"lines,omitempty"`
+	Warnings   []string `json:"weak,omitempty"`    // about new lines of pg_hba.conf
+	Overridden []string `json:"above,omitempty"`   // changed parameters that a narrower scope sets too
+	Silent     []string `json:"silent,omitempty"`  // the nodes that could not validate the change
+	Waiting    []string `json:"waiting,omitempty"` // the nodes that have not applied the change yet
 
 	IsEmpty bool `json:"-"` // The scope has the requested parameters already.
 }
 
-// ParameterChange is the change of one parameter, with the nodes on which it has the same effect.
+// ParameterChange is the change of one PostgreSQL parameter. Nodes names the nodes on which the change has the
+// described effect.
 type ParameterChange struct {
 	settings.Change
 	Nodes []string `json:"nodes"`
@@ -48,11 +51,12 @@ func (p *ParameterReport) NeedsRestart() bool {
 	})
 }
 
-// validateParameters checks a change locally and on every server of its scope, and asks for confirmation if it may lock
-// clients out or admit them without a credential.
+// validateParameters checks a change of parameters locally, and then on every server that the change applies to. It
+// asks for confirmation if the change may lock clients out or admit them without a credential.
 //
-// A live server that cannot validate new values blocks the change. A node that is known to be down does not, and later
-// leaves out what it cannot apply. No server blocks a rollback or a removal, which may be needed to start it again.
+// A live server that cannot validate new values blocks the change. A node that is known to be down does not block it,
+// and later skips the values that it cannot apply. An unanswered validation never blocks a rollback or a removal of
+// values, because that change may be needed to start the server again.
 func (r *Runner) validateParameters(
 	ctx context.Context, st view.Status, put fsm.ParametersPut, o ConfigOptions,
 ) (*ParameterReport, error) {
@@ -125,7 +129,8 @@ func (r *Runner) validateParameters(
 	return report, nil
 }
 
-// addChanges merges a node's answer into the report, which stays sorted by parameter and by node.
+// addChanges merges the parameter changes that one node has reported into p. The report stays sorted by parameter and
+// by node.
 func (p *ParameterReport) addChanges(node string, changes []settings.Change) {
 	for _, change := range changes {
 		i := slices.IndexFunc(p.Changes, func(c ParameterChange) bool { return c.Change == change })
@@ -149,7 +154,7 @@ func (p *ParameterReport) collectRefusals() (refusals NodeErrors) {
 	return refusals
 }
 
-// listScopeNodes returns the nodes to which the parameters of a scope apply.
+// listScopeNodes returns the database nodes that receive the parameters of a scope.
 func listScopeNodes(s *fsm.State, scope fsm.Scope) (nodes []fsm.Node) {
 	changed := s.WithParameters(scope, fsm.Parameters{})
 	for _, id := range s.NodeIDs() {
@@ -160,7 +165,8 @@ func listScopeNodes(s *fsm.State, scope fsm.Scope) (nodes []fsm.Node) {
 	return nodes
 }
 
-// findOverrides names the changed parameters that a narrower scope sets too.
+// findOverrides describes each parameter that differs between old and next and is also set in a narrower scope. The
+// narrower scope's value takes precedence.
 func findOverrides(s *fsm.State, scope fsm.Scope, old, next fsm.Parameters) (overrides []string) {
 	widestFirst := []string{string(fsm.ClusterScope), string(fsm.WorkersScope), "group", "node", "trial"}
 	rank := func(scope fsm.Scope) int {
@@ -179,9 +185,9 @@ func findOverrides(s *fsm.State, scope fsm.Scope, old, next fsm.Parameters) (ove
 	return overrides
 }
 
-// exposeOverridden adds to a server's parameters p the new values and lines that a narrower scope overrides there, and
-// returns the names of these values. They need validation too, because the override may be removed and other servers
-// may join.
+// addOverriddenValues prepares the validation of new values that a narrower scope overrides on one server. It adds
+// these values and the new pg_hba.conf lines from next to the server's parameters p, and returns the names of the added
+// values. Overridden values need validation too, because the override may be removed and other servers may join.
 func exposeOverridden(p *fsm.Parameters, old, next fsm.Parameters) map[string]bool {
 	overridden := map[string]bool{}
 	for name, v := range next.Values {
@@ -193,12 +199,14 @@ func exposeOverridden(p *fsm.Parameters, old, next fsm.Parameters) map[string]bo
 	return overridden
 }
 
-// hasDefaultRules reports whether lines of pg_hba.conf include the default rules, as an empty list does.
+// hasDefaultRules reports whether the configured pg_hba.conf lines include Matriarch's default rules. An empty list
+// stands for the default rules.
 func hasDefaultRules(hba []string) bool {
 	return len(hba) == 0 || slices.Contains(hba, fsm.DefaultLine)
 }
 
-// addedLines returns the lines of next that old does not have, except the placeholder for the default rules.
+// addedLines returns the lines that are in next but not in old. It omits the placeholder line that stands for the
+// default rules.
 func addedLines(old, next []string) []string {
 	return Subtract(Subtract(next, old), []string{fsm.DefaultLine})
 }

@@ -19,7 +19,7 @@ import (
 // RemoveOptions are the options of PlanRemoveGroup.
 type RemoveOptions struct {
 	Group      fsm.GroupID
-	DropCopies bool // DropCopies gives up the group's replicas of shards that other groups have too.
+	DropCopies bool // DropCopies discards the group's placements of shards that other groups have too.
 }
 
 // RemovePlan is the removal of a worker group from the Citus metadata.
@@ -35,7 +35,8 @@ func PlanRemoveGroup(ctx context.Context, r *ops.Runner, s *fsm.State, o RemoveO
 	return RemovePlan{r.FetchUnreadSlots(ctx, s, o.Group), r, o}
 }
 
-// Run removes the group. The Raft leader refuses while the group has the only copy of a shard.
+// Run removes the worker group from the Citus metadata. The Raft leader refuses while the group has the only placement
+// of a shard.
 func (p RemovePlan) Run(ctx context.Context) error {
 	request := admin.CitusRequest{Group: p.o.Group, DropCopies: p.o.DropCopies}
 	_, err := callLeader(ctx, p.r, admin.CitusRemove, request)
@@ -48,15 +49,17 @@ type ReturnOptions struct {
 	Timeout time.Duration // Timeout bounds the wait for the group's registration.
 }
 
-// ReturnPlan is the return of a retired group to the Citus metadata.
+// ReturnPlan is a validated request to register a retired worker group again. A group is retired once it has been
+// removed from the Citus metadata.
 type ReturnPlan struct {
-	MissingSlots []string // warnings
+	MissingSlots []string // warnings about permanent replication slots that the group is missing
 
 	r *ops.Runner
 	o ReturnOptions
 }
 
-// PlanReturnGroup checks that the group exists and is retired.
+// PlanReturnGroup prepares to add a removed worker group to the Citus metadata again. It refuses unless the group
+// exists and is marked as retired.
 func PlanReturnGroup(r *ops.Runner, st view.Status, o ReturnOptions) (ReturnPlan, error) {
 	var refusal string
 	switch g, ok := st.State.Groups[o.Group]; {
@@ -71,7 +74,7 @@ func PlanReturnGroup(r *ops.Runner, st view.Status, o ReturnOptions) (ReturnPlan
 	return ReturnPlan{}, &ops.RefusedError{Reason: refusal}
 }
 
-// Run takes the group back, and waits until it is in the Citus metadata of every database.
+// Run clears the group's retired mark, and waits until the group is in the Citus metadata of every database.
 func (p ReturnPlan) Run(ctx context.Context) error {
 	r, id := p.r, p.o.Group
 	if err := r.Submit(ctx, fsm.GroupSet{Group: id, Retired: new(false), By: r.By}); err != nil {
@@ -88,7 +91,8 @@ func (p ReturnPlan) Run(ctx context.Context) error {
 	return nil
 }
 
-// isRegistered reports whether the coordinator has the group's row in every database.
+// isRegistered reports whether, in every database, the coordinator has an active pg_dist_node row for the primary of
+// group g.
 func isRegistered(answers []admin.CitusAnswer, g fsm.GroupID) bool {
 	isPrimary := func(r citus.NodeRow) bool { return r.Group == g && r.Role == plan.RolePrimary && r.Active }
 	for _, a := range answers {

@@ -20,18 +20,19 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// Answers holds the result of a call in each database.
+// Answers holds the results of one Citus request, with one entry for each database.
 type Answers []admin.CitusAnswer
 
-// Jobs maps the name of a database to the id of its background job.
+// Jobs maps the name of a database to the ID of the Citus background job that moves its shards.
 type Jobs map[string]int64
 
-// DatabaseErrors holds the failures of a call or a job in several databases.
+// DatabaseErrors holds the error messages of a Citus request or background job, one for each database in which it
+// failed.
 type DatabaseErrors []string
 
 func (e DatabaseErrors) Error() string { return strings.Join(e, "; ") }
 
-// err returns DatabaseErrors if the call has failed in any database.
+// err returns the failures in the answers as DatabaseErrors, or nil if the request succeeded in every database.
 func (answers Answers) err() error {
 	var failures DatabaseErrors
 	for _, a := range answers {
@@ -45,7 +46,7 @@ func (answers Answers) err() error {
 	return failures
 }
 
-// Jobs returns the jobs that the call has started, or has found active.
+// Jobs returns the Citus background jobs that the request has started or has found active.
 func (answers Answers) Jobs() Jobs {
 	jobs := Jobs{}
 	for _, a := range answers {
@@ -58,7 +59,8 @@ func (answers Answers) Jobs() Jobs {
 	return jobs
 }
 
-// callLeader makes a call to the Raft leader. With DatabaseErrors it also returns the answers.
+// callLeader sends a Citus request to the Raft leader. If the request fails in some databases, callLeader returns
+// DatabaseErrors together with all answers.
 func callLeader(ctx context.Context, r *ops.Runner, call *admin.CitusCall, req admin.CitusRequest) (Answers, error) {
 	answers, err := ops.CallLeader(ctx, r.Client, call, req)
 	if err != nil {
@@ -75,12 +77,16 @@ type MoveOptions struct {
 	AttachToActive bool
 }
 
-// MovePlan is a rebalance or a drain that has not begun.
+// MovePlan describes Citus shard moves that have not begun: a rebalance, or the drain of a worker group.
 type MovePlan struct {
-	Active       Jobs             // If there are active jobs to join, the rest of the plan is empty.
-	Moves        Answers          // only for a rebalance
-	UnreadSlots  []ops.UnreadSlot // Unread changes do not move with a shard.
-	MissingSlots []string         // warnings about the groups that may receive shards
+	// Active lists jobs that are running already. If there are any, the rest of the plan is empty.
+	Active Jobs
+	Moves  Answers // only for a rebalance
+	// UnreadSlots lists the drained group's replication slots that have unread changes. Such changes do not move with a
+	// shard.
+	UnreadSlots []ops.UnreadSlot
+	// MissingSlots has warnings about permanent replication slots that are missing in groups which may receive shards.
+	MissingSlots []string
 
 	r       *ops.Runner
 	call    *admin.CitusCall
@@ -116,35 +122,36 @@ func PlanDrain(ctx context.Context, r *ops.Runner, s *fsm.State, id fsm.GroupID,
 	}
 }
 
-// listMissingSlots warns of the permanent slots that are missing in the worker groups other than drained.
-func listMissingSlots(s *fsm.State, drained fsm.GroupID) (warnings []string) {
+// listMissingSlots returns a warning for each permanent replication slot that a worker group is missing. It skips
+// retired groups and the group drainedID, because they receive no shards.
+func listMissingSlots(s *fsm.State, drainedID fsm.GroupID) (warnings []string) {
 	for _, id := range s.GroupIDs() {
-		if id != 0 && id != drained && !s.Groups[id].Retired {
+		if id != 0 && id != drainedID && !s.Groups[id].Retired {
 			warnings = append(warnings, view.MissingSlotWarnings(s, id)...)
 		}
 	}
 	return warnings
 }
 
-// Run starts a background job in each database in which a shard has to move. With DatabaseErrors it also returns the
-// answers, because jobs may have begun in other databases.
+// Run starts a Citus background job in each database in which a shard has to move. If that fails in some databases, Run
+// returns DatabaseErrors together with the answers, because jobs may have begun in the other databases.
 func (p MovePlan) Run(ctx context.Context) (Answers, error) {
 	return callLeader(ctx, p.r, p.call, p.request)
 }
 
-// Undrain lets a group take shards again.
+// Undrain allows Citus to place shards on a drained worker group again.
 func Undrain(ctx context.Context, r *ops.Runner, id fsm.GroupID, o MoveOptions) error {
 	_, err := callLeader(ctx, r, admin.CitusUndrain, admin.CitusRequest{Database: o.Database, Group: id})
 	return err
 }
 
-// FetchActiveJobs returns the jobs that StopRebalance would cancel.
+// FetchActiveJobs returns the Citus background jobs that are moving shards now.
 func FetchActiveJobs(ctx context.Context, r *ops.Runner, o MoveOptions) (Jobs, error) {
 	answers, err := callLeader(ctx, r, admin.CitusProgress, admin.CitusRequest{Database: o.Database})
 	return answers.Jobs(), err
 }
 
-// StopRebalance cancels the active jobs. Shards that were moved stay where they are.
+// StopRebalance cancels the Citus background jobs that are moving shards. Shards that were moved stay where they are.
 func StopRebalance(ctx context.Context, r *ops.Runner, o MoveOptions) error {
 	_, err := callLeader(ctx, r, admin.CitusStop, admin.CitusRequest{Database: o.Database})
 	return err
@@ -154,13 +161,13 @@ func StopRebalance(ctx context.Context, r *ops.Runner, o MoveOptions) error {
 type WatchOptions struct {
 	Database string // empty: all databases
 	Interval time.Duration
-	// OnProgress receives each reading. The answers are valid only without an error.
+	// OnProgress receives the result of each poll. The answers are valid only if the error is nil.
 	OnProgress func(Answers, error)
 }
 
-// WatchJobs reads the progress of the jobs until all have ended, and returns the last reading. It keeps asking while
-// the coordinator fails over. The error is DatabaseErrors if a job has not finished its work, and an
-// ops.UnfinishedError without a reading if ctx ends first.
+// WatchJobs polls the progress of Citus background jobs until all have ended, and returns the last answers. It keeps
+// polling during a failover of the coordinator. It returns DatabaseErrors if a job has failed or was cancelled. If ctx
+// ends first, it returns an ops.UnfinishedError and no answers.
 func WatchJobs(ctx context.Context, r *ops.Runner, jobs Jobs, o WatchOptions) (Answers, error) {
 	for {
 		all, err := admin.CitusProgress.Send(ctx, r.Client, rpc.Nearest, admin.CitusRequest{Database: o.Database})

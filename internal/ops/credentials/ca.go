@@ -18,21 +18,22 @@ import (
 	"matriarch/transport/pki"
 )
 
-// CARotationOptions describes a rotation of the CA.
+// CARotationOptions describes the replacement of the cluster's CA.
 type CARotationOptions struct {
 	Force     bool   // Continues without the nodes that do not answer, which then have to join again.
 	KeepUsers bool   // Removes no user. Otherwise only the caller remains.
 	CallerKey string // the hash of the calling user's key; empty on a node
 
-	// Reconnect replaces the Runner's client. It is called after each step, because the certificates of the caller's
-	// host have changed with those of its node.
+	// Reconnect replaces the Runner's client with a new connection. It is called after each step of the rotation,
+	// because a step changes the certificates that a caller on a node's host uses.
 	Reconnect    func() error
 	OnRemoveUser func(fsm.User)
 }
 
-// CARotation is a rotation of the CA in which all nodes can take part. Decision 94 gives the reasons for its steps.
+// CARotation is a prepared replacement of the cluster's CA. All nodes have answered, unless the option Force is set.
+// Decision 94 gives the reasons for the steps of the rotation.
 type CARotation struct {
-	State   *fsm.State     // The operator reviews ListAccess of this state before Run.
+	State   *fsm.State     // State is the state whose users, tokens and access rules the operator reviews before Run.
 	Missing ops.NodeErrors // the nodes that do not answer; nil without Force
 
 	r       *ops.Runner
@@ -44,10 +45,11 @@ type CARotation struct {
 type caKeyPair struct {
 	fingerprint string
 	cert, key   []byte
-	variants    map[fsm.NodeID]caKeyPair // the nodes that have another certificate for the same key
+	variants    map[fsm.NodeID]caKeyPair // by node: a different certificate that the node has for the same key
 }
 
-// forNode returns the CA with the certificate that the node has, or is to get.
+// forNode returns the CA as the given node must receive it. If that node already has a different certificate for the
+// CA's key, the result has that certificate.
 func (ca caKeyPair) forNode(id fsm.NodeID) caKeyPair {
 	if variant, ok := ca.variants[id]; ok {
 		return variant
@@ -55,7 +57,7 @@ func (ca caKeyPair) forNode(id fsm.NodeID) caKeyPair {
 	return ca
 }
 
-// buildRequest returns the request for one step of the rotation to the CA.
+// buildRequest returns the request that makes a node perform one step of a rotation, with ca as the new CA.
 func (ca caKeyPair) buildRequest(step string) admin.KeysRequest {
 	if step == admin.KeysTrust {
 		return admin.KeysRequest{Do: step, Cert: ca.cert, Key: ca.key}
@@ -63,7 +65,8 @@ func (ca caKeyPair) buildRequest(step string) admin.KeysRequest {
 	return admin.KeysRequest{Do: step, CA: ca.fingerprint}
 }
 
-// PlanCARotation asks all nodes which CAs they trust.
+// PlanCARotation prepares the replacement of the cluster's CA, and queries every node for the CAs that it trusts. It
+// refuses if a node does not answer, unless o.Force is set.
 func PlanCARotation(ctx context.Context, r *ops.Runner, o CARotationOptions) (*CARotation, error) {
 	s, err := ReadNewestState(ctx, r.Client)
 	if err != nil {
@@ -82,7 +85,8 @@ func PlanCARotation(ctx context.Context, r *ops.Runner, o CARotationOptions) (*C
 	return &CARotation{s, missing, r, o, answers}, nil
 }
 
-// askArbiter returns an arbiter's certificates. It quotes an error, because the arbiter may have chosen the text.
+// fetchArbiterCertificates returns an arbiter's certificates. If renew is true, the arbiter first renews them. The text
+// of an error is quoted, because a compromised arbiter may have chosen it.
 func askArbiter(ctx context.Context, r *ops.Runner, n fsm.Node, renew bool) (certificates.Report, error) {
 	report, err := admin.Certificates.Send(ctx, r.Client, n, admin.CertificatesRequest{Renew: renew})
 	if err != nil {
@@ -91,8 +95,8 @@ func askArbiter(ctx context.Context, r *ops.Runner, n fsm.Node, renew bool) (cer
 	return report, err
 }
 
-// Run revokes the credentials, finishes an unfinished rotation, and replaces the CA by one that it generates. It
-// returns the new CA's fingerprint.
+// Run replaces the cluster's CA with a newly generated CA, and returns the new fingerprint. It first revokes all
+// tokens, removes the users that are not kept, and completes any unfinished earlier rotation.
 func (c *CARotation) Run(ctx context.Context) (string, error) {
 	unfinished, holder, err := c.FindUnfinished()
 	if err != nil {
@@ -135,14 +139,15 @@ func (c *CARotation) Run(ctx context.Context) (string, error) {
 	return ca.fingerprint, nil
 }
 
-// KeepsUser reports whether a user outlives the rotation. The caller is identified by the key, because an attacker may
-// have given the caller's name to another user.
+// KeepsUser reports whether the user u still exists after the CA rotation. The calling user is recognized by key and
+// not by name, because an attacker may have given the caller's name to another user.
 func (c *CARotation) KeepsUser(u fsm.User) bool {
 	return c.o.KeepUsers || c.o.CallerKey != "" && u.Key == c.o.CallerKey
 }
 
-// revokeCredentials revokes the join tokens and login tokens in s, and removes the users that are not kept. It ignores
-// refusals, which a concurrent removal causes: checkAccessUnchanged finds what is left.
+// revokeCredentials revokes the join tokens and login tokens in s, and removes the users that the rotation does not
+// keep. It ignores refusals by the state machine, because a concurrent removal causes them. A later check detects any
+// credential that remains.
 func (c *CARotation) revokeCredentials(ctx context.Context, s *fsm.State) error {
 	var commands []fsm.Command
 	for _, id := range slices.Sorted(maps.Keys(s.Tokens)) {
@@ -166,7 +171,8 @@ func (c *CARotation) revokeCredentials(ctx context.Context, s *fsm.State) error 
 	return nil
 }
 
-// checkAccessUnchanged returns an error that lists how the items in s differ from those that the operator reviewed.
+// checkAccessUnchanged compares the nodes, users, tokens and other entries of s that grant access with the list that
+// the operator has reviewed. If they differ, it returns an error that lists the differences.
 func checkAccessUnchanged(s *fsm.State, reviewed []ops.AccessItem) error {
 	now := ops.ListAccess(s)
 	changes := ops.FormatItems("- ", ops.Subtract(reviewed, now)) + ops.FormatItems("+ ", ops.Subtract(now, reviewed))
@@ -178,9 +184,11 @@ func checkAccessUnchanged(s *fsm.State, reviewed []ops.AccessItem) error {
 		"Then run the command again", changes)
 }
 
-// FindUnfinished returns the fingerprint of the CA that an unfinished rotation leads to, and a database node that has
-// the CA's key. The fingerprint is empty if there is no such rotation. Nodes may sign with different CAs: they have
-// answered the same caller, so they can all be given a new CA.
+// FindUnfinished looks for an earlier CA rotation that was not completed. It returns the fingerprint of that rotation's
+// new CA, and a database node that has the CA's key. The fingerprint is empty if there is no such rotation.
+//
+// It is no error that nodes sign with different CAs. They have all answered the same caller, so they can all be given a
+// new CA.
 func (c *CARotation) FindUnfinished() (string, fsm.Node, error) {
 	staged := map[string]fsm.Node{}
 	for _, n := range c.State.Servers() {
@@ -201,15 +209,17 @@ func (c *CARotation) FindUnfinished() (string, fsm.Node, error) {
 	return "", fsm.Node{}, nil
 }
 
-// finishEarlierRotation completes the rotation to the CA with the given fingerprint, whose key the node holder has.
+// finishEarlierRotation completes an unfinished rotation to the CA with the given fingerprint. It fetches the CA's
+// private key from keyNode.
 func (c *CARotation) finishEarlierRotation(
-	ctx context.Context, s *fsm.State, fingerprint string, holder fsm.Node,
+	ctx context.Context, s *fsm.State, fingerprint string, keyNode fsm.Node,
 ) error {
-	ca, err := c.fetchCA(ctx, holder, fingerprint)
+	ca, err := c.fetchCA(ctx, keyNode, fingerprint)
 	if err != nil {
 		return err
 	}
-	// An attacker can give each node another certificate for the same key. Each node then continues with its own.
+	// An attacker can give each node a different certificate for the same CA key. Each node then completes the rotation
+	// with the certificate that it has.
 	ca.variants = map[fsm.NodeID]caKeyPair{}
 	for id, a := range c.answers {
 		for _, held := range []string{a.Report.Signing, a.Report.Next} {
@@ -224,7 +234,8 @@ func (c *CARotation) finishEarlierRotation(
 				ca.variants[id] = other
 			}
 		}
-		// A node that has staged yet another CA would refuse every step, and --abandon is no longer possible.
+		// A node that has staged an unrelated CA would refuse every step, and --abandon is no longer possible at this
+		// point. The node must therefore discard that CA.
 		if next := a.Report.Next; next != "" && next != ca.forNode(id).fingerprint {
 			forget := admin.KeysRequest{Do: admin.KeysForget, CA: next}
 			if _, err := admin.Keys.Send(ctx, c.r.Client, s.Nodes[id], forget); err != nil {
@@ -252,7 +263,8 @@ func generateCA(clusterID string) (caKeyPair, error) {
 	return caKeyPair{fingerprint: ca.Fingerprint(), cert: ca.CertPEM(), key: key}, err
 }
 
-// rotateTo takes all nodes through the three steps. Progress messages call the CA by label.
+// rotateTo replaces the CA on all nodes in three steps: trust the new CA, sign with it, and drop the old CA. The
+// argument label is the name of the new CA in progress messages.
 func (c *CARotation) rotateTo(ctx context.Context, ca caKeyPair, label string) error {
 	for _, step := range []struct{ result, do string }{
 		{"trusts " + label + " too", admin.KeysTrust},
@@ -270,10 +282,13 @@ func (c *CARotation) rotateTo(ctx context.Context, ca caKeyPair, label string) e
 	return nil
 }
 
-// takeStep sends one step to every database node. A node that does not answer stops the rotation unless Force is set.
-// A node that refuses always stops it, because the next step would lock out a running node. Each arbiter then renews
-// its certificate, and so adopts the CAs of the others. Only checkRotated evaluates an arbiter's answer.
-func (c *CARotation) takeStep(ctx context.Context, ca caKeyPair, step, result string) error {
+// runStep makes every database node perform one step of a CA rotation, and reports each success with the text
+// successText. A node that does not answer stops the rotation unless the option Force is set. A node that refuses
+// always stops the rotation, because the next step would lock out a running node.
+//
+// Each arbiter then renews its certificate, and thereby adopts the CAs of the database nodes. An arbiter's failure is
+// only reported here; checkRotated evaluates the arbiters at the end.
+func (c *CARotation) takeStep(ctx context.Context, ca caKeyPair, step, successText string) error {
 	s, err := ReadNewestState(ctx, c.r.Client) // A node may have joined since the last step.
 	if err != nil {
 		return err
@@ -283,7 +298,7 @@ func (c *CARotation) takeStep(ctx context.Context, ca caKeyPair, step, result st
 		if _, err := admin.Keys.Send(ctx, c.r.Client, n, ca.forNode(n.ID).buildRequest(step)); err != nil {
 			failed = append(failed, err)
 		} else {
-			c.r.Notifyf("%s %s", ops.EscapeUnprintable(n.Name), result)
+			c.r.Notifyf("%s %s", ops.EscapeUnprintable(n.Name), successText)
 		}
 	}
 	if failed != nil && (!c.o.Force || failed.HasRefusal()) {
@@ -314,7 +329,8 @@ func (c *CARotation) checkRotated(ctx context.Context, s *fsm.State, fingerprint
 		}
 	}
 	for _, n := range s.Members(fsm.NoGroup) {
-		// Only a renewal proves that an arbiter has dropped the old CA: its report names just the CA that signs.
+		// Only a successful renewal proves that an arbiter has dropped the old CA, because an arbiter's report names
+		// only the signing CA.
 		if report, err := askArbiter(ctx, c.r, n, true); err == nil && !isRotated(report) || err != nil && !c.o.Force {
 			errs = append(errs, fmt.Errorf("arbiter %s has not adopted the new CA: remove it with '%s', "+
 				"or join it again if you trust it", ops.EscapeUnprintable(n.Name), ops.CommandOn(n.Name, "remove")))
@@ -323,7 +339,8 @@ func (c *CARotation) checkRotated(ctx context.Context, s *fsm.State, fingerprint
 	return errors.Join(errs...)
 }
 
-// Abandon takes back the first step of an unfinished rotation, and reports whether there was one.
+// Abandon cancels an unfinished CA rotation, so that the nodes no longer trust its new CA. It reports whether there was
+// such a rotation. It refuses once a node has signed with the new CA.
 func (c *CARotation) Abandon(ctx context.Context) (bool, error) {
 	staged := map[string]bool{}
 	for _, a := range c.answers {

@@ -9,8 +9,8 @@ import (
 	"matriarch/internal/ops"
 )
 
-// FetchCertificates returns the certificates of each node that answers. The second result is nil if all answered. With
-// req.Renew, each node first renews its certificates.
+// FetchCertificates returns the certificates of each node that answers. The result unanswered lists the failed calls,
+// and is nil if all nodes answered. If req.Renew is set, each node first renews its certificates.
 func FetchCertificates(
 	ctx context.Context, c ops.Client, s *fsm.State, req admin.CertificatesRequest,
 ) (reports map[fsm.NodeID]certificates.Report, unanswered ops.NodeErrors) {

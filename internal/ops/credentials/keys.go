@@ -13,8 +13,9 @@ import (
 // keysAnswers holds the answers of the database nodes to one admin.KeysRequest.
 type keysAnswers = map[fsm.NodeID]admin.KeysAnswer
 
-// ReadNewestState returns the replicated state with every committed entry, from a database node's own copy. It requires
-// the admin role and a Raft leader. The leader's status is no substitute, because an arbiter may be the leader.
+// ReadNewestState returns the replicated state, including every committed entry, as a database node has it. The call
+// requires the admin role and a Raft leader. The leader's status cannot be used instead, because the leader may be an
+// arbiter, which is not trusted.
 func ReadNewestState(ctx context.Context, s rpc.Sender) (*fsm.State, error) {
 	snapshot, err := admin.Snapshot.Send(ctx, s, rpc.Nearest, rpc.None{})
 	if err != nil {
@@ -23,7 +24,8 @@ func ReadNewestState(ctx context.Context, s rpc.Sender) (*fsm.State, error) {
 	return fsm.ReadSnapshot(bytes.NewReader(snapshot))
 }
 
-// askKeys sends a request to every node of s except the arbiters. The second result is nil if all answered.
+// sendKeysRequest sends req to every database node of s, and returns the answers. The second result lists the failed
+// calls, and is nil if all nodes answered.
 func askKeys(ctx context.Context, c ops.Client, s *fsm.State, req admin.KeysRequest) (keysAnswers, ops.NodeErrors) {
 	answers, failed := keysAnswers{}, ops.NodeErrors(nil)
 	for _, n := range s.Servers() {

@@ -12,8 +12,9 @@ import (
 	"matriarch/internal/ops"
 )
 
-// RotatePasswords replaces the generated passwords. It asks no arbiter, and always ends with passwords that it has
-// generated itself (decision 94).
+// RotatePasswords replaces the generated passwords of PostgreSQL's superuser and replication user in all groups.
+// Arbiters take no part. An unfinished earlier rotation is completed first, and its passwords are then replaced too,
+// because an attacker may have chosen them (decision 94).
 func RotatePasswords(ctx context.Context, r *ops.Runner) error {
 	s, err := ReadNewestState(ctx, r.Client)
 	if err != nil {
@@ -55,8 +56,9 @@ func RotatePasswords(ctx context.Context, r *ops.Runner) error {
 	return nil
 }
 
-// installPasswords stages the passwords on all database nodes, sets them on the primaries, puts them in force, and
-// verifies that no other passwords have taken their place meanwhile.
+// installPasswords replaces PostgreSQL's passwords in four steps. All database nodes store the new passwords beside the
+// old ones. The primaries set them on the roles. All nodes switch to them. Finally, installPasswords verifies that no
+// concurrent rotation has replaced them.
 func installPasswords(ctx context.Context, c ops.Client, passwords map[string]string) error {
 	var s *fsm.State
 	var answers keysAnswers

@@ -14,15 +14,15 @@ import (
 	"matriarch/transport/pki"
 )
 
-// IssuedToken is a new join token or login token.
+// IssuedToken is a new token with which a node joins the cluster or a user logs in.
 type IssuedToken struct {
 	Text   string    // contains the secret, and is shown to the operator once
-	Addr   string    // the node that the token leads to
+	Addr   string    // the address of the node to which the token is presented
 	Record fsm.Token // what the cluster stores, with only a hash of the secret
 }
 
-// CommandLine returns the join or login command for another host. It quotes an IPv6 address, because shells take its
-// brackets for a pattern.
+// CommandLine returns the shell command with which another host redeems the token. The argument command is "join" or
+// "login". An IPv6 address is quoted, because shells treat its brackets as a glob pattern.
 func (t IssuedToken) CommandLine(command string) string {
 	if strings.HasPrefix(t.Addr, "[") {
 		t.Addr = "'" + t.Addr + "'"
@@ -36,7 +36,8 @@ type TokenOptions struct {
 	Uses int
 }
 
-// NewToken makes a token for the cluster whose CA has the given fingerprint. It does not store the token.
+// NewToken generates a token for the cluster whose CA has the given fingerprint. The token's holder will contact the
+// node at addr. NewToken does not store the token in the cluster.
 func NewToken(clusterID, fingerprint, addr string, now time.Time, o TokenOptions) (IssuedToken, error) {
 	now = now.UTC().Truncate(time.Second)
 	expires := now.Add(o.TTL)
@@ -46,9 +47,10 @@ func NewToken(clusterID, fingerprint, addr string, now time.Time, o TokenOptions
 	return IssuedToken{text, addr, record}, err
 }
 
-// issueToken makes a token that leads to the node whose status is nearest.
-func issueToken(ctx context.Context, r *ops.Runner, nearest view.Status, o TokenOptions) (IssuedToken, error) {
-	n, _ := nearest.OwnNode()
+// issueToken generates a token without storing it. The token's holder will contact the node that reported the status
+// st.
+func issueToken(ctx context.Context, r *ops.Runner, st view.Status, o TokenOptions) (IssuedToken, error) {
+	n, _ := st.OwnNode()
 	keys, err := admin.Keys.Send(ctx, r.Client, n, admin.KeysRequest{Do: admin.KeysShow})
 	if err != nil {
 		return IssuedToken{}, fmt.Errorf("learn the cluster's CA: %w", err)
@@ -56,15 +58,16 @@ func issueToken(ctx context.Context, r *ops.Runner, nearest view.Status, o Token
 	if keys.Report.Next != "" || keys.Report.Old != "" {
 		r.Notifyf("The cluster's CA is being replaced ('matriarch ca rotate'): the end of that revokes this token.")
 	}
-	return NewToken(nearest.State.Cluster.ID, keys.Report.Signing, n.Peer, r.Now(), o)
+	return NewToken(st.State.Cluster.ID, keys.Report.Signing, n.Peer, r.Now(), o)
 }
 
-// CreateJoinToken makes and stores a join token that leads to the node whose status is nearest.
-func CreateJoinToken(ctx context.Context, r *ops.Runner, nearest view.Status, o TokenOptions) (IssuedToken, error) {
+// CreateJoinToken generates a join token, and stores its hash in the cluster. The joining node will contact the node
+// that reported the status st.
+func CreateJoinToken(ctx context.Context, r *ops.Runner, st view.Status, o TokenOptions) (IssuedToken, error) {
 	if o.TTL < time.Minute || o.TTL > 365*24*time.Hour || o.Uses < 1 || o.Uses > 10000 {
 		return IssuedToken{}, ops.BadOptionf("ttl %s and uses %d: from 1m to a year, from 1 to 10000", o.TTL, o.Uses)
 	}
-	token, err := issueToken(ctx, r, nearest, o)
+	token, err := issueToken(ctx, r, st, o)
 	if err == nil {
 		err = r.Submit(ctx, fsm.TokenPut{Token: token.Record})
 	}
@@ -77,16 +80,18 @@ const loginTokenTTL = time.Hour
 // UserOptions describes the user that AddUser adds.
 type UserOptions struct {
 	User       fsm.User // Only Name, Role and Expires are set.
-	KeepExpiry bool     // Replaces User.Expires by the expiry of a known user.
+	KeepExpiry bool     // KeepExpiry keeps the stored expiry of an existing user, and ignores User.Expires.
 }
 
-// AccessEndedError reports that KeepExpiry would keep an expiry that has passed.
+// AccessEndedError reports that a user's access expired at the time At. AddUser returns it if UserOptions.KeepExpiry
+// would keep that expiry.
 type AccessEndedError struct{ At time.Time }
 
 func (AccessEndedError) Error() string { return "the user's access has ended" }
 
-// AddUser adds a user, or gives a known user a new login token. The token leads to the node whose status is nearest.
-func AddUser(ctx context.Context, r *ops.Runner, nearest view.Status, o UserOptions) (IssuedToken, error) {
+// AddUser adds a user, or issues a new login token for an existing user. The login will contact the node that reported
+// nodeStatus.
+func AddUser(ctx context.Context, r *ops.Runner, nodeStatus view.Status, o UserOptions) (IssuedToken, error) {
 	u := o.User
 	if !slices.Contains(fsm.Roles(), u.Role) {
 		return IssuedToken{}, ops.BadOptionf("--role %q: use viewer, operator or admin", u.Role)
@@ -100,7 +105,7 @@ func AddUser(ctx context.Context, r *ops.Runner, nearest view.Status, o UserOpti
 			return IssuedToken{}, AccessEndedError{u.Expires}
 		}
 	}
-	token, err := issueToken(ctx, r, nearest, TokenOptions{loginTokenTTL, 1})
+	token, err := issueToken(ctx, r, nodeStatus, TokenOptions{loginTokenTTL, 1})
 	if err == nil {
 		u.Token = &token.Record
 		err = r.Submit(ctx, fsm.UserPut{User: u, By: r.By})
@@ -108,7 +113,7 @@ func AddUser(ctx context.Context, r *ops.Runner, nearest view.Status, o UserOpti
 	return token, err
 }
 
-// PlanRoleChange returns the command that gives a known user another role. The user keeps the key and the expiry.
+// PlanRoleChange returns the command that gives an existing user another role. The user's key and expiry do not change.
 func PlanRoleChange(r *ops.Runner, s *fsm.State, name string, role fsm.Role) (fsm.UserPut, error) {
 	u, isKnown := s.Users[name]
 	if !isKnown {
