@@ -37,13 +37,15 @@ var (
 	colorModes    = []string{"auto", "always", "never"}
 )
 
-// irreversible names the commands whose effect no other command undoes. They are never suggested for a typing error.
+// irreversibleCommands names the commands that cannot be undone. They are never suggested as the correction of a
+// mistyped command.
 var irreversible = slices.Concat(
 	access.Irreversible, backup.Irreversible, citus.Irreversible, host.Irreversible, operate.Irreversible,
 	[]string{"down"},
 )
 
-// replacements holds a hint for commands of other tools, such as patronictl, that have another name here.
+// replacementHints maps commands of other tools, such as patronictl, to a hint that names the equivalent matriarch
+// command.
 var replacements = map[string]string{
 	"pause": "'matriarch maintenance begin' leaves PostgreSQL alone, " +
 		"'matriarch config set --group N automatic_failover=false' only keeps the primary where it is",
@@ -60,7 +62,7 @@ var replacements = map[string]string{
 	"show-config": "'matriarch config show' shows the cluster's settings",
 }
 
-// The library has one help printer for the whole process.
+// init installs the help printer, because urfave/cli has a single printer for the whole process.
 func init() {
 	cli.HelpPrinter = func(w io.Writer, template string, data any) {
 		var b strings.Builder
@@ -135,7 +137,8 @@ func newApp(f *cmdutil.Factory) *cli.App {
 	return app
 }
 
-// inCategory joins families of commands, and lists each command under the heading of the help, unless it has its own.
+// inCategory concatenates lists of commands, and puts each command under the given heading of the help. A command that
+// already has a category keeps it.
 func inCategory(heading string, families ...[]*cli.Command) []*cli.Command {
 	commands := slices.Concat(families...)
 	for _, command := range commands {
@@ -154,14 +157,14 @@ func checkGlobalFlags(c *cli.Context) error {
 	return nil
 }
 
-// prepareCommand gives a command and its subcommands their common behaviour. Before the action runs, the factory is
-// bound to the command, and required flags and the number of arguments are checked.
+// prepareCommand installs the common hooks on a command and its subcommands. Before the command's action runs, the
+// hooks store the common flags in f, and check the required flags and the number of arguments.
 func prepareCommand(f *cmdutil.Factory, app *cli.App, command *cli.Command) {
 	command.OnUsageError, command.HideHelpCommand = app.OnUsageError, true
 	var required []string
 	for _, flag := range command.Flags {
 		if s, ok := flag.(*cli.StringFlag); ok && s.Required {
-			s.Required = false // The library's own check would print the whole help.
+			s.Required = false // urfave/cli's own check would print the whole help.
 			required = append(required, s.Name)
 		}
 	}
@@ -197,8 +200,9 @@ func prepareCommand(f *cmdutil.Factory, app *cli.App, command *cli.Command) {
 // fixedArguments matches an ArgsUsage that is a list of names, such as "NAME ROLE" or "[NODE]".
 var fixedArguments = regexp.MustCompile(`^(\[?[A-Z]+\]?( |$))*$`)
 
-// checkArguments compares the number of arguments with the names in usage. A name in brackets is optional. A command
-// whose usage is more complex, such as "[NODE ...]", checks its arguments itself.
+// checkArguments returns a usage error if the number of arguments does not match the placeholders in usage. A
+// placeholder in brackets is optional. A command whose usage is more complex, such as "[NODE ...]", checks its
+// arguments itself.
 func checkArguments(usage string, args cli.Args) error {
 	names := strings.Fields(usage)
 	switch n := args.Len(); {
@@ -219,7 +223,8 @@ func withDashes(name string) string {
 	return "--" + name
 }
 
-// requireSubcommand is the action of a command that only groups others.
+// requireSubcommand is the action of a command that only has subcommands. It returns a usage error for the missing or
+// unknown subcommand.
 func requireSubcommand(c *cli.Context) error {
 	if c.Args().First() != "" {
 		return unknownCommandError(c)
@@ -231,7 +236,8 @@ func requireSubcommand(c *cli.Context) error {
 	return cmdutil.Usagef("say which: %s", strings.Join(names, ", "))
 }
 
-// unknownCommandError reports that the first argument names no subcommand, with a suggestion if there is a safe one.
+// unknownCommandError returns the usage error for an unknown command or subcommand. The error suggests a similar
+// command, unless that command is irreversible.
 func unknownCommandError(c *cli.Context) error {
 	name, known := c.Args().First(), c.Command.Subcommands
 	if hint, ok := replacements[strings.TrimPrefix(c.Command.HelpName+" "+name, "matriarch ")]; ok {

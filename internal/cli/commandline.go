@@ -14,13 +14,14 @@ type commandLine struct {
 	openFlag  string // a flag at the end of the line whose value is missing
 }
 
-// level is one command of a command line.
+// commandLevel is the program, a command or a subcommand within a command line, together with its flags.
 type level struct {
 	command *cli.Command
 	flags   []string // the given flags that this command defines, with their values
 }
 
-// parseCommandLine assigns each flag to the command that defines it, wherever the flag stands in words.
+// parseCommandLine splits the words of a command line into commands, flags and arguments. It assigns each flag to the
+// command that defines the flag, regardless of the flag's position.
 func parseCommandLine(app *cli.App, words []string) commandLine {
 	root := &cli.Command{Name: words[0], Flags: app.Flags, Subcommands: app.Commands}
 	line := commandLine{levels: []level{{command: root}}}
@@ -52,11 +53,12 @@ func parseCommandLine(app *cli.App, words []string) commandLine {
 	return line
 }
 
-// command returns the innermost command.
+// command returns the last subcommand that the line names, or the program itself if the line names no command.
 func (l commandLine) command() *cli.Command { return l.levels[len(l.levels)-1].command }
 
-// findFlag returns the innermost level that defines a flag, and the definition. For an unknown flag it returns the
-// innermost level, where the library reports the error.
+// findFlag looks up the flag in word, such as "--group=1", beginning with the last subcommand. It returns the command
+// that defines the flag, and the definition. For an unknown flag it returns the last subcommand and nil, so that
+// urfave/cli reports the error for that subcommand.
 func (l commandLine) findFlag(word string) (*level, cli.DocGenerationFlag) {
 	name, _, _ := strings.Cut(strings.TrimLeft(word, "-"), "=")
 	for i := range slices.Backward(l.levels) {
@@ -69,7 +71,8 @@ func (l commandLine) findFlag(word string) (*level, cli.DocGenerationFlag) {
 	return &l.levels[len(l.levels)-1], nil
 }
 
-// words returns the line in the order that the library requires: each command with its flags, then the arguments.
+// words returns the command line in the order that urfave/cli requires: each command followed by its flags, and then
+// the positional arguments.
 func (l commandLine) words() (words []string) {
 	for _, level := range l.levels {
 		words = append(append(words, level.command.Name), level.flags...)

@@ -13,10 +13,11 @@ import (
 	"matriarch/internal/identity"
 )
 
-// completionFlag is the library's request for completions. The scripts put it after the word that is being typed.
+// completionFlag is the flag that makes urfave/cli print completions instead of running the command. The shell scripts
+// put it after the word that is being typed.
 const completionFlag = "--generate-bash-completion"
 
-// completeFiles is the answer that makes a script complete the names of files.
+// completeFiles is the special completion candidate that instructs the shell script to complete file names.
 const completeFiles = ":files"
 
 //go:embed shells
@@ -38,8 +39,11 @@ func completionCommand(f *cmdutil.Factory) *cli.Command {
 	}
 }
 
-// prepareCompletion makes app print the candidates for the word that follows the typed words, and returns the arguments
-// to run app with. They contain only commands and global flags: after "--" the library would run the command instead.
+// prepareCompletion configures app to print the completion candidates for the word that is being typed. The argument
+// typed holds the preceding words, and prefix the beginning of that word.
+//
+// The result is the argument list with which app must be run. It contains only commands and global flags, because after
+// a "--" urfave/cli would run the command instead of completing it.
 func prepareCompletion(f *cmdutil.Factory, app *cli.App, typed []string, prefix string) []string {
 	// Bash splits --flag=value into three words.
 	line := parseCommandLine(app, slices.DeleteFunc(slices.Clone(typed), func(word string) bool { return word == "=" }))
@@ -60,7 +64,8 @@ func prepareCompletion(f *cmdutil.Factory, app *cli.App, typed []string, prefix 
 	return append(args, completionFlag)
 }
 
-// listCandidates returns the words that may follow line. A tab separates a candidate from its description.
+// listCandidates returns the completion candidates for the word that follows line. A tab separates a candidate from its
+// description.
 func listCandidates(f *cmdutil.Factory, line commandLine, prefix string) (candidates []string) {
 	command := line.command()
 	switch {
@@ -87,8 +92,9 @@ func listCandidates(f *cmdutil.Factory, line commandLine, prefix string) (candid
 	return candidates
 }
 
-// listValues returns the values for a placeholder of the help text. It reads nodes and groups from the state directory.
-// It asks no node and ignores errors, because a shell must neither hang nor print a message.
+// listValues returns the completion candidates for a placeholder of the help text, such as NODE or FILE. It reads the
+// names of nodes and groups from the state directory. It contacts no node and ignores errors, because completion must
+// neither hang nor print a message.
 func listValues(f *cmdutil.Factory, placeholder string) (values []string) {
 	switch placeholder {
 	case "FILE", "DIR", "SOCKET":

@@ -107,7 +107,8 @@ func demoNodeCommands(f *cmdutil.Factory) []*cli.Command {
 	}
 }
 
-// withDemo returns an action that works on the demo in --dir. Ctrl-C cancels c.Context, so the demo can clean up.
+// withDemo returns a CLI action that calls action with the demo cluster in the directory --dir. Ctrl-C cancels
+// c.Context instead of ending the process, so that the demo can clean up.
 func withDemo(f *cmdutil.Factory, action func(*cli.Context, *demo.Demo) error) cli.ActionFunc {
 	return func(c *cli.Context) error {
 		exe, err := os.Executable()

@@ -16,7 +16,8 @@ on any of its hosts.
 
 The exit status is 0 on success, 1 after a refusal or failure, and 2 for a wrong command line.`
 
-// manpageCommand serves the build of the packages only.
+// manpageCommand returns the hidden command that prints the man page. Only the build of the distribution packages uses
+// it.
 func manpageCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "manpage", Usage: "print the man page", Hidden: true,
@@ -33,7 +34,8 @@ func manpageCommand(f *cmdutil.Factory) *cli.Command {
 	}
 }
 
-// addUsageText copies each command's synopsis and description into UsageText, because ToMan prints no Description.
+// addUsageText copies each command's synopsis and description into its UsageText field, because urfave/cli omits
+// Description from the man page.
 func addUsageText(commands []*cli.Command, parent string) {
 	for _, command := range commands {
 		path := parent + " " + command.Name
@@ -44,5 +46,6 @@ func addUsageText(commands []*cli.Command, parent string) {
 	}
 }
 
-// manTextWidth is the width of UsageText, which man indents and does not wrap.
+// manTextWidth is the width, in columns, to which a command's description is wrapped for the man page. man indents that
+// text and does not wrap it.
 const manTextWidth = 68

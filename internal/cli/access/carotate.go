@@ -98,7 +98,8 @@ func runCARotate(c *cli.Context, f *cmdutil.Factory) error {
 	return f.NameError(err)
 }
 
-// rotateCA shows what grants access and what the rotation is going to do, asks for confirmation, and runs it.
+// rotateCA lists everything that grants access to the cluster, and describes the CA rotation. After the operator's
+// confirmation, it runs the rotation.
 func rotateCA(ctx context.Context, f *cmdutil.Factory, r *ops.Runner, rotation *credentials.CARotation) error {
 	if rotation.Missing != nil {
 		r.Notify(fmt.Sprintf("These nodes keep the old CA and are locked out: %v. After a theft the attacker can "+
@@ -139,8 +140,8 @@ func abandonRotation(ctx context.Context, f *cmdutil.Factory, rotation *credenti
 	return f.Done("no CA rotation is under way")
 }
 
-// printAccess writes each item and its removal. It neither wraps nor shortens lines: the end of a value matters as much
-// as its beginning, and commands are meant to be copied.
+// printAccess writes each item that grants access, followed by the command that removes the item. It neither wraps nor
+// shortens lines, because the operator must review the whole value and be able to copy the command.
 func printAccess(w io.Writer, items []ops.AccessItem) {
 	fmt.Fprintln(w, "These items grant access or run code. The command below each item removes it.")
 	for _, item := range items {

@@ -39,7 +39,8 @@ func certificatesCommand(f *cmdutil.Factory) *cli.Command {
 
 var certificateHeader = []string{"Node", "Certificate", "CA", "Valid until", "Renewed at", "Names"}
 
-// showCertificates implements show and renew. It fails if a node does not answer, or refuses the operator's files.
+// showCertificates implements "certificates show" and "certificates renew". It fails if a node does not answer, or if a
+// node has rejected the certificate files that the operator supplied.
 func showCertificates(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	request := admin.CertificatesRequest{Renew: f.Command == "renew"}
 	answers, unanswered := credentials.FetchCertificates(c.Context, f.Client, st.State, request)

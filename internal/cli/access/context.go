@@ -67,8 +67,9 @@ func login(c *cli.Context, f *cmdutil.Factory) error {
 	return f.Done("%s may work on cluster %s from here, as %s: %s", saved.User, saved.ClusterID, res.Role, text)
 }
 
-// useIfNoneInUse makes a new context the current one, unless another is in use: commands must not go to a different
-// cluster without the user's choice. It returns a sentence that says which context is in use.
+// useIfNoneInUse makes a new login context the current context, unless another context is current already. Commands
+// must not go to a different cluster without the user's choice. The result is a sentence that says which context is
+// current.
 func useIfNoneInUse(name string) (text string, err error) {
 	current := cmdutil.CurrentContext()
 	if _, err := cmdutil.ReadContext(current); err == nil && current != name {

@@ -65,7 +65,7 @@ func userCommand(f *cmdutil.Factory) *cli.Command {
 	}
 }
 
-// noExpiry is the value of --for that gives access without an end.
+// noExpiry is the value of --for that gives a user access without a time limit.
 const noExpiry = "never"
 
 // addedUser is the result of 'user add'. Token contains the secret, which is shown only once.
@@ -77,7 +77,8 @@ type addedUser struct {
 	Expires time.Time `json:"expires"`
 }
 
-// addUser adds a user, or gives a known user a new login token. Without --for, a known user's expiry stays.
+// addUser adds a user, or issues a new login token for an existing user. Without --for, an existing user's expiry does
+// not change.
 func addUser(c *cli.Context, f *cmdutil.Factory) error {
 	u, lifetime := fsm.User{Name: c.Args().First(), Role: fsm.Role(c.String("role"))}, c.String("for")
 	if lifetime != "" && lifetime != noExpiry {
@@ -167,7 +168,7 @@ func setUserRole(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 
 func removeUser(c *cli.Context, f *cmdutil.Factory) error {
 	name := c.Args().First()
-	if err := f.Connect(); err != nil { // The question names the context.
+	if err := f.Connect(); err != nil { // Connect first, so that the prompt can name the login context.
 		return err
 	}
 	if err := f.Confirm("yes", fmt.Sprintf("User %s loses the access at once.", name)); err != nil {

@@ -1,4 +1,4 @@
-// Package backup has the commands that make and check base backups, and restore the cluster to an earlier time.
+// Package backup has the commands that create and verify base backups, and restore the cluster to an earlier time.
 package backup
 
 import (
@@ -7,10 +7,11 @@ import (
 	"matriarch/internal/cli/cmdutil"
 )
 
-// Irreversible names the commands and subcommands of this family whose effect no other command undoes.
+// IrreversibleCommands names this package's commands and subcommands that cannot be undone. They are never suggested as
+// the correction of a mistyped command.
 var Irreversible = []string{"restore"}
 
-// Commands returns the commands of this family.
+// Commands returns the top-level commands "backup" and "restore".
 func Commands(f *cmdutil.Factory) []*cli.Command {
 	return []*cli.Command{backupCommand(f), restoreCommand(f)}
 }

@@ -35,8 +35,10 @@ type groupBackups struct {
 
 	Repositories []fsm.Repository `json:"repositories,omitempty"`
 
-	group      fsm.Group
-	needsPoint bool // The group has a usable backup, but can be restored only together with the other groups.
+	group fsm.Group
+	// needsPoint is true if the group has a usable backup, but can be restored only to a restore point that all Citus
+	// groups share.
+	needsPoint bool
 }
 
 // listedBackup is a backup with the reason why it is not usable, if there is one.
@@ -116,7 +118,8 @@ func (b groupBackups) render(w tty.Stream) {
 	}
 	for _, r := range b.Returns {
 		if !b.From.IsZero() && r.From.After(b.From) {
-			resumed := r.From.Add(time.Second - 1).Truncate(time.Second) // Both printed times can be restored.
+			// Round up to a whole second, so that the printed time is a valid recovery target.
+			resumed := r.From.Add(time.Second - 1).Truncate(time.Second)
 			w.Linef("Not to a time between %s and %s: a restore discarded that period.",
 				render.Time(r.To), render.Time(resumed))
 		}
@@ -159,12 +162,13 @@ func (b groupBackups) renderTable(w tty.Stream) {
 	render.Grid(w, backupHeader, rows, "Data", "Stored")
 }
 
-// renderPoints shows the restore points that are not older than the oldest backup.
-func renderPoints(w tty.Stream, st view.Status, from time.Time) {
+// renderPoints prints the scheduled and the named restore points. It omits points before earliest, the first time that
+// the backups can restore.
+func renderPoints(w tty.Stream, st view.Status, earliest time.Time) {
 	s := st.State
 	if s.NeedsCommonRestorePoint() {
 		fmt.Fprintln(w, "The groups go back together, and only to a restore point:")
-		runs := s.PointsAfter(from)
+		runs := s.PointsAfter(earliest)
 		const shown = 5
 		if len(runs) == 0 {
 			fmt.Fprintln(w, "  none by the schedule yet (restore_point_every)")
@@ -180,7 +184,7 @@ func renderPoints(w tty.Stream, st view.Status, from time.Time) {
 		w.Linef("The last scheduled restore point was skipped: %s", st.RestorePointError)
 	}
 	for _, p := range s.NamedPoints {
-		if !p.From.Before(from) {
+		if !p.From.Before(earliest) {
 			w.Linef("Restore point %s: %s", p.Name, render.Time(p.At))
 		}
 	}

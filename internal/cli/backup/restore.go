@@ -95,7 +95,8 @@ func abortRestore(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	return f.Done("%s", view.EndingText(fsm.Ending{Cause: st.State.EffectOfAbort(id)}))
 }
 
-// restoreText describes a planned restore, with times in the zone of now.
+// describeRestore describes a planned point-in-time restore for the confirmation prompt. Times are shown in the
+// location of the argument now.
 func restoreText(s *fsm.State, plan []fsm.RestorePart, now time.Time) string {
 	r, what := plan[0], fmt.Sprintf("Group %d goes", plan[0].Group)
 	if len(plan) > 1 {

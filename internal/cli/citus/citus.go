@@ -86,7 +86,7 @@ func databaseFlag() cli.Flag {
 	}
 }
 
-// moveFlags returns the flags that readMoveFlags reads.
+// moveFlags returns the flags that "citus rebalance" and "citus drain" share.
 func moveFlags() []cli.Flag {
 	return []cli.Flag{
 		databaseFlag(),
@@ -125,7 +125,8 @@ func readMoveFlags(c *cli.Context) (opts moveOptions, err error) {
 	return moveOptions{request, c.Bool("watch"), time.Duration(seconds * float64(time.Second))}, nil
 }
 
-// withGroupArgument returns an action that parses the argument GROUP first.
+// withGroupArgument returns a CLI action that parses the first positional argument as a group number, and passes it to
+// run.
 func withGroupArgument(f *cmdutil.Factory, run func(*cli.Context, *cmdutil.Factory, fsm.GroupID) error) cli.ActionFunc {
 	return func(c *cli.Context) error {
 		group, err := strconv.Atoi(c.Args().First())
@@ -136,7 +137,7 @@ func withGroupArgument(f *cmdutil.Factory, run func(*cli.Context, *cmdutil.Facto
 	}
 }
 
-// nameError puts the command's name before the error of a procedure.
+// prefixError prefixes an error from package citusops with the command's name.
 func nameError(f *cmdutil.Factory, err error) error {
 	switch err.(type) { //nolint:errorlint // The procedures return these errors unwrapped.
 	case citusops.DatabaseErrors, *ops.UnfinishedError:

@@ -22,7 +22,8 @@ import (
 	"matriarch/internal/view/citusview"
 )
 
-// rebalance spreads the shards over the groups, prints the moves that this would take, or stops the moves.
+// rebalance implements "citus rebalance", which spreads the shards over the groups. With --plan it only prints the
+// moves, and with --stop it cancels running moves.
 func rebalance(c *cli.Context, f *cmdutil.Factory) error {
 	opts, err := readMoveFlags(c)
 	if err != nil {
@@ -78,8 +79,8 @@ func drainGroup(c *cli.Context, f *cmdutil.Factory, group fsm.GroupID) error {
 	return startMoves(c.Context, f, plan, opts, fmt.Sprintf("group %d has no shards", group))
 }
 
-// startMoves runs a plan and prints its jobs, and watches them if the user asked for that. It prints idleReason for a
-// database in which nothing has to move.
+// startMoves starts the planned shard moves, and prints the ID of each background job. With --watch it then follows
+// their progress. For a database in which no shard has to move, it prints idleReason.
 func startMoves(
 	ctx context.Context, f *cmdutil.Factory, plan citusops.MovePlan, opts moveOptions, idleReason string,
 ) error {
@@ -113,7 +114,7 @@ func startMoves(
 	return watchMoves(ctx, f, opts, jobs)
 }
 
-// watchMoves shows the jobs' progress until all have ended.
+// watchMoves shows the progress of the Citus background jobs that move shards, until all have ended.
 func watchMoves(ctx context.Context, f *cmdutil.Factory, opts moveOptions, jobs citusops.Jobs) error {
 	show, meters := tty.NewLive(io.Discard), moveMeters{}
 	if f.IsTable() {
@@ -159,7 +160,8 @@ func renderPlan(w tty.Stream, answers []admin.CitusAnswer) {
 	}
 }
 
-// moveMeters measures the rate of each job and shard by its name, because Citus reports only sizes.
+// moveMeters holds a rate meter for each Citus job and each moving shard, by name. The CLI computes the rates itself,
+// because Citus reports only sizes.
 type moveMeters map[string]progress.Meter
 
 func (ms moveMeters) measure(now time.Time, name string, done, total int64) progress.Stats {
@@ -192,8 +194,8 @@ func (ms moveMeters) progressLines(now time.Time, answers []admin.CitusAnswer) (
 			out = append(out, progress.Task{Name: name, Stats: f})
 			copied, total = copied+m.Copied, total+m.Bytes
 		}
-		// Citus does not report the sizes of moves that have not begun, so all moves count alike. One move may copy
-		// many colocated shards.
+		// Citus does not report the sizes of moves that have not begun, so the estimate gives all moves the same
+		// weight. One move may copy many colocated shards.
 		const unit = 1 << 20
 		if total > 0 {
 			part += min(float64(copied)/float64(total), 1) * float64(max(j.Tasks[citus.TaskRunning], 1))

@@ -7,7 +7,8 @@ import (
 	"matriarch/internal/ops"
 )
 
-// warnOfUnreadSlots names the unread slots of a group that loses its shards.
+// warnOfUnreadSlots prints a warning for each replication slot that has unread changes, in a group that is being
+// drained or removed.
 func warnOfUnreadSlots(f *cmdutil.Factory, slots []ops.UnreadSlot) {
 	for _, slot := range slots {
 		f.Warn(fmt.Sprintf("%s: they stay in group %d, so let the consumer read them there "+

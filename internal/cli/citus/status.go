@@ -20,7 +20,8 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// showStatus compares the metadata of all nodes. With --check, it fails if the metadata differs anywhere.
+// showStatus compares the Citus metadata of all nodes with the wanted metadata, and prints the result. With --check, it
+// fails if the metadata differs anywhere.
 func showStatus(c *cli.Context, f *cmdutil.Factory) error {
 	if err := f.Connect(); err != nil {
 		return err
@@ -61,7 +62,8 @@ func showStatus(c *cli.Context, f *cmdutil.Factory) error {
 	return cmp.Or(err, cmdutil.FailIf(!inSync && c.Bool("check")))
 }
 
-// metadataColumns are in the order of the result of metadataCells.
+// metadataColumns defines the columns of the pg_dist_node table of "citus status". Their order must match the cells
+// that metadataCells returns.
 var metadataColumns = tty.Columns[[]string]{
 	{Header: "Group", Right: true, Cell: cellAt(0)},
 	{Header: "Role", Cell: cellAt(1)},
@@ -76,7 +78,8 @@ var metadataColumns = tty.Columns[[]string]{
 
 func cellAt(i int) func([]string) string { return func(cells []string) string { return cells[i] } }
 
-// renderDatabase prints a line for each row of pg_dist_node that is wanted or that exists.
+// renderDatabase prints one database's pg_dist_node as a table. The table has a line for each row that should exist,
+// and for each row that exists on the coordinator.
 func renderDatabase(w tty.Stream, d view.CitusStatus) {
 	var onCoordinator []citus.NodeRow
 	for _, n := range d.Nodes {
@@ -132,7 +135,8 @@ func renderDifferences(w tty.Stream, d view.CitusStatus) {
 	}
 }
 
-// findRow returns the row that corresponds to want. It finds a primary by its group, and a standby by its address.
+// findRow returns the existing pg_dist_node row that corresponds to the wanted row. A primary's row is matched by its
+// group, and a standby's row also by its address.
 func findRow(rows []citus.NodeRow, want citus.WantedRow) (citus.NodeRow, bool) {
 	for _, r := range rows {
 		if r.Group == want.Group && r.Role == want.Role && (want.Role == plan.RolePrimary || r.Addr == want.Addr) {
@@ -166,7 +170,8 @@ func metadataCells(d view.CitusStatus, want citus.WantedRow, have citus.NodeRow,
 		render.YesNo(have.TakesShards), have.Pool)
 }
 
-// describeOtherCopies compares a row of the coordinator with the same row on every worker that has metadata.
+// compareWithWorkers compares a pg_dist_node row of the coordinator with the same row on every worker that has
+// metadata, and describes the differences.
 func describeOtherCopies(d view.CitusStatus, row citus.NodeRow) string {
 	same := 0
 	var others []string

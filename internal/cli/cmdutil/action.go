@@ -17,7 +17,8 @@ func (f *Factory) Action(run func(*cli.Context, *Factory) error) cli.ActionFunc 
 	return func(c *cli.Context) error { return run(c, f) }
 }
 
-// ClusterCommand is the body of a command that starts from the result of LeaderStatus.
+// ClusterCommand is the body of a CLI command that needs the cluster's status. The status comes from the Raft leader,
+// if there is one.
 type ClusterCommand func(*cli.Context, *Factory, view.Status) error
 
 // ClusterAction returns an action that connects, reads the cluster's status and calls run.
@@ -31,12 +32,14 @@ func (f *Factory) ClusterAction(run ClusterCommand) cli.ActionFunc {
 	}
 }
 
-// ProcedureAction is ClusterAction for a command that runs a procedure of ops. It applies NameError to the result.
+// ProcedureAction returns an action for a command that runs a procedure of package ops. The action connects, reads the
+// cluster's status and calls run. It prefixes an error from run with the command's name.
 func (f *Factory) ProcedureAction(run ClusterCommand) cli.ActionFunc {
 	return f.ClusterAction(func(c *cli.Context, f *Factory, st view.Status) error { return f.NameError(run(c, f, st)) })
 }
 
-// NewRunner returns an ops.Runner that asks and reports on standard error. Most commands use f.Ops instead.
+// NewRunner returns an ops.Runner that uses the client cl, and prints its prompts and progress to standard error. Most
+// commands use f.Ops instead.
 func (f *Factory) NewRunner(cl Client) *ops.Runner {
 	return &ops.Runner{
 		Client: cl, By: Operator(), Now: f.Now, Progress: tty.NewLive(f.Err).Show,
@@ -45,7 +48,8 @@ func (f *Factory) NewRunner(cl Client) *ops.Runner {
 	}
 }
 
-// RunProcedure is ProcedureAction for a command that has work to do before it connects.
+// RunProcedure connects, reads the cluster's status and calls run. It prefixes an error from run with the command's
+// name. It is for commands that have work to do before they connect.
 func (f *Factory) RunProcedure(ctx context.Context, run func(view.Status) error) error {
 	st, err := f.LeaderStatus(ctx)
 	if err != nil {
@@ -54,7 +58,8 @@ func (f *Factory) RunProcedure(ctx context.Context, run func(view.Status) error)
 	return f.NameError(run(st))
 }
 
-// NameError puts the command's name before an error of a procedure, unless the error needs none.
+// PrefixError prefixes an error from package ops with the command's name, and converts an ops.OptionError into a usage
+// error. It does not change nil, a usage error, a declined confirmation or an ops.AbortedError.
 func (f *Factory) NameError(err error) error {
 	name := strings.TrimPrefix(f.CommandPath, "matriarch ")
 	switch {

@@ -33,8 +33,9 @@ type Target struct {
 	User *UserContext
 }
 
-// Target returns the context that --context names. Without the flag it returns this host, if the host is a node whose
-// files this account may read, and otherwise the context in use.
+// Target determines the cluster and the credentials for the command. It uses the saved login context that --context
+// names. Without that flag it uses this host's node, if there is one and this account may read its files. Otherwise it
+// uses the current login context.
 func (f *Factory) Target() (Target, error) {
 	name := f.ContextName
 	if name == "" {
@@ -56,8 +57,9 @@ func (f *Factory) Target() (Target, error) {
 	return Target{User: user}, err
 }
 
-// Open returns a new client for the target, which the caller closes. Unlike the client of Connect, it does not cancel
-// the command when a node denies the user access, so it suits commands that go on without such a node.
+// Open returns a new client for the target, which the caller must close. If a node denies the user access, this client
+// only returns the error, whereas f.Client cancels the whole command. Open therefore suits commands that continue
+// without such a node.
 func (f *Factory) Open(target Target) (cl Client, err error) {
 	if target.User == nil {
 		cl, err = f.OpenAsNode(target.Node)
@@ -68,7 +70,8 @@ func (f *Factory) Open(target Target) (cl Client, err error) {
 	return slowSubmitNotifier{cl, f}, err
 }
 
-// Connect sets f.Client and f.Ops, unless they are set already. Execute closes the client.
+// Connect opens the connection to the cluster, and sets f.Client and f.Ops. It does nothing if f is connected already.
+// Execute closes the connection when the command ends.
 func (f *Factory) Connect() error {
 	if f.Client != nil {
 		return nil
@@ -85,7 +88,8 @@ func (f *Factory) Connect() error {
 	return err
 }
 
-// LeaderStatus connects, and returns the Raft leader's status, or any node's if there is no leader.
+// LeaderStatus connects to the cluster, and returns the Raft leader's status, or any node's status if there is no
+// leader.
 func (f *Factory) LeaderStatus(ctx context.Context) (view.Status, error) {
 	if err := f.Connect(); err != nil {
 		return view.Status{}, err
@@ -93,7 +97,7 @@ func (f *Factory) LeaderStatus(ctx context.Context) (view.Status, error) {
 	return f.Client.Cluster(ctx)
 }
 
-// NearestStatus connects, and returns the status of the first node that answers.
+// NearestStatus connects to the cluster, and returns the status of the first node that answers.
 func (f *Factory) NearestStatus(ctx context.Context) (view.Status, error) {
 	if err := f.Connect(); err != nil {
 		return view.Status{}, err
@@ -101,7 +105,8 @@ func (f *Factory) NearestStatus(ctx context.Context) (view.Status, error) {
 	return f.Client.Status(ctx)
 }
 
-// localTimes gives the local time zone to each status whose views are printed as text.
+// localZoneClient is a Client that sets the local time zone in each cluster status, so that text output shows local
+// times. It does not change a status for JSON or YAML output.
 type localTimes struct {
 	Client
 
@@ -123,7 +128,8 @@ func (l localTimes) setZone(st view.Status, err error) (view.Status, error) {
 	return st, err
 }
 
-// accessWatcher cancels a waiting command when the user's access is revoked.
+// accessWatcher is a Client that cancels the command's context when a status request fails because the user's access
+// was revoked.
 type accessWatcher struct {
 	Client
 
@@ -155,10 +161,12 @@ func (w accessWatcher) checkAccess(err error) error {
 	return err
 }
 
-// SlowSubmitAfter is how long a submission waits for an answer before it prints a notice.
+// SlowSubmitAfter is how long the CLI waits for the result of a Raft command before it prints that no leader has
+// answered yet.
 const SlowSubmitAfter = 2 * time.Second
 
-// slowSubmitNotifier tells the user why a submission takes long.
+// slowSubmitNotifier is a Client that prints a notice if no Raft leader has answered a submitted command after a few
+// seconds.
 type slowSubmitNotifier struct {
 	Client
 
@@ -181,7 +189,8 @@ func (w slowSubmitNotifier) Submit(ctx context.Context, cmd fsm.Command) (res fs
 	return res, err
 }
 
-// Submit connects and proposes a change. A refusal by the state machine is an error that wraps *ops.RefusedError.
+// Submit connects to the cluster and proposes a Raft command. A refusal by the state machine is an error that wraps
+// *ops.RefusedError.
 func (f *Factory) Submit(ctx context.Context, cmd fsm.Command) error {
 	if err := f.Connect(); err != nil {
 		return err
@@ -189,7 +198,8 @@ func (f *Factory) Submit(ctx context.Context, cmd fsm.Command) error {
 	return f.NameError(f.Ops.Submit(ctx, cmd))
 }
 
-// Apply is Submit, followed by Done if the change was committed.
+// Apply connects to the cluster and proposes a Raft command. If the command succeeds, Apply prints the formatted
+// sentence as the result.
 func (f *Factory) Apply(ctx context.Context, cmd fsm.Command, format string, args ...any) error {
 	if err := f.Submit(ctx, cmd); err != nil {
 		return err

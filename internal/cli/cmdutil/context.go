@@ -16,7 +16,8 @@ import (
 	"matriarch/transport"
 )
 
-// UserContext is what 'matriarch login' saves: a cluster, and this account's key to it. Its file has mode 0600.
+// UserContext is a saved login to a remote cluster, similar to a kubectl context. It holds the cluster's addresses and
+// CAs, and the user's private key. "matriarch login" writes it to a file with mode 0600.
 type UserContext struct {
 	Name      string   `json:"-"` // the file's name without .json
 	ClusterID string   `json:"cluster_id"`
@@ -26,10 +27,11 @@ type UserContext struct {
 	Key       string   `json:"key"`   // PEM
 }
 
-// ValidContextName matches the names that a context may have. They are safe as file names.
+// ValidContextName matches the names that a saved login context may have. Such names are safe as file names.
 var ValidContextName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$`)
 
-// ContextPath returns the path of a file in this account's directory of contexts.
+// ContextPath returns the path of a file in the directory in which this account's login contexts are saved, usually
+// ~/.config/matriarch.
 func ContextPath(file string) (string, error) {
 	dir, err := os.UserConfigDir()
 	if err != nil {
@@ -38,7 +40,8 @@ func ContextPath(file string) (string, error) {
 	return filepath.Join(dir, "matriarch", file), nil
 }
 
-// CurrentContext returns the name of the context that applies without --context, or "" if there is none.
+// CurrentContext returns the name of the saved login context that commands use without --context, or "" if there is
+// none.
 func CurrentContext() string {
 	file, err := ContextPath("in-use")
 	if err != nil {
@@ -48,7 +51,7 @@ func CurrentContext() string {
 	return strings.TrimSpace(string(b))
 }
 
-// SetCurrentContext saves the name that CurrentContext returns.
+// SetCurrentContext selects the saved login context that commands use without --context. An empty name selects none.
 func SetCurrentContext(name string) error {
 	file, err := ContextPath("in-use")
 	if err == nil {
@@ -64,7 +67,8 @@ func unknownContextError(name string) error {
 	return fmt.Errorf("there is no context %q: 'matriarch context list' shows them, 'matriarch login' makes one", name)
 }
 
-// ReadContext loads a context. It refuses a file that other accounts can read.
+// ReadContext loads the saved login context with the given name. It refuses a file that other accounts can read,
+// because the file contains a private key.
 func ReadContext(name string) (*UserContext, error) {
 	file, err := ContextPath(name + ".json")
 	if err != nil {
@@ -91,7 +95,8 @@ func ReadContext(name string) (*UserContext, error) {
 	return u, nil
 }
 
-// RemoveContext deletes a context with its key. If the context was in use, none is in use afterwards.
+// RemoveContext deletes a saved login context, including its private key. If it was the current context, there is no
+// current context afterwards.
 func RemoveContext(name string) error {
 	file, err := ContextPath(name + ".json")
 	if _, statErr := os.Lstat(file); errors.Is(statErr, fs.ErrNotExist) || !ValidContextName.MatchString(name) {
@@ -109,8 +114,8 @@ func RemoveContext(name string) error {
 	return nil
 }
 
-// CreateFile creates a temporary file for Commit. A login calls it first, so that the token is not used up for a key
-// that cannot be saved.
+// CreateFile creates the temporary file to which Commit later writes the login context. A login creates the file before
+// it redeems its single-use token, so that the token is not wasted if the key cannot be saved.
 func (u *UserContext) CreateFile() (pending *renameio.PendingFile, err error) {
 	file, err := ContextPath(u.Name + ".json")
 	if err == nil {
@@ -125,7 +130,7 @@ func (u *UserContext) CreateFile() (pending *renameio.PendingFile, err error) {
 	return pending, nil
 }
 
-// Commit writes the context to the temporary file, which then replaces the context's file.
+// Commit writes the login context to the temporary file, and atomically renames that file to the context's file.
 func (u *UserContext) Commit(pending *renameio.PendingFile) error {
 	enc := json.NewEncoder(pending)
 	enc.SetIndent("", "  ")
@@ -135,8 +140,8 @@ func (u *UserContext) Commit(pending *renameio.PendingFile) error {
 	return nil
 }
 
-// SaveCAs saves the context with the CAs that the cluster trusts now. It ignores errors, because the next connection
-// learns the CAs again.
+// SaveCAs saves the login context with the CA certificates that the cluster trusts now. It ignores errors, because the
+// next connection receives the certificates again.
 func (u UserContext) SaveCAs(cas []byte) {
 	u.CAs = string(cas)
 	if pending, err := u.CreateFile(); err == nil {

@@ -26,10 +26,12 @@ import (
 	"matriarch/transport"
 )
 
-// Factory provides everything that a command needs from outside. It serves one command line.
+// Factory provides the dependencies of a command: the standard streams, the global flags, the clock and the connection
+// to the cluster. One Factory serves one invocation of the program.
 type Factory struct {
 	In io.Reader
-	// Out takes results, and Err everything else. Both escape control characters, which a node may have chosen.
+	// Out receives results, and Err everything else. Both escape control characters, because printed text may come from
+	// a compromised node.
 	Out, Err io.Writer
 
 	// Tests replace these dependencies.
@@ -39,8 +41,8 @@ type Factory struct {
 	GatherFacts func(context.Context, doctor.Request) doctor.Facts
 
 	// Bind sets these fields from the command line.
-	Command     string // the last word of the command, as "create"
-	CommandPath string // the whole command, as "matriarch token create"
+	Command     string // the last word of the command, such as "create"
+	CommandPath string // the whole command, such as "matriarch token create"
 	ConfigFile  string
 	ContextName string
 	Color       string
@@ -53,7 +55,7 @@ type Factory struct {
 
 	format       string
 	hasConfig    bool   // The user named the configuration file.
-	usedContext  string // the context through which the cluster was opened; empty on a node
+	usedContext  string // the login context that the client uses; empty on a node
 	stopSignals  context.CancelFunc
 	onAccessLost context.CancelCauseFunc
 }
@@ -67,15 +69,16 @@ func NewFactory(in io.Reader, out, errOut io.Writer) *Factory {
 	}
 }
 
-// Bind reads the name of the running command, and the flags that all commands treat alike.
+// Bind stores the name of the running command and the values of the common flags, such as --config and --output, in f.
 func (f *Factory) Bind(c *cli.Context) {
 	f.Command, f.CommandPath = c.Command.Name, c.Command.HelpName
 	f.ConfigFile, f.hasConfig, f.ContextName = c.String("config"), c.IsSet("config"), c.String("context")
 	f.format, f.Color, f.Columns, f.AssumeYes = c.String("output"), c.String("color"), parseColumns(c), c.Bool("yes")
 }
 
-// Execute runs a command, closes its client, prints its error and returns the exit code. It cancels the command's
-// context when the user's access is revoked, because a command that polls ignores other errors.
+// Execute runs a command, closes its client, prints its error and returns the exit code. If the cluster revokes the
+// user's access meanwhile, the command's context is cancelled. Otherwise a polling command would never stop, because it
+// ignores failed requests.
 func (f *Factory) Execute(ctx context.Context, command func(context.Context) error) int {
 	ctx, f.onAccessLost = context.WithCancelCause(ctx)
 	defer f.onAccessLost(nil)
@@ -103,13 +106,14 @@ func (f *Factory) Execute(ctx context.Context, command func(context.Context) err
 	return 1
 }
 
-// ExitCode is the error of a command that has already printed why it failed.
+// ExitCode is an error that makes the program exit with the given code and print nothing. A command returns it after it
+// has printed the reason itself.
 type ExitCode int
 
 // ErrReported ends a command with exit code 1 and no further message.
 const ErrReported ExitCode = 1
 
-// FailIf returns ErrReported if failed is true.
+// FailIf returns ErrReported, which exits with code 1 and no message, if failed is true. Otherwise it returns nil.
 func FailIf(failed bool) error {
 	if failed {
 		return ErrReported
@@ -128,7 +132,8 @@ func Usagef(format string, args ...any) error { return usageError{fmt.Errorf(for
 // LoadConfig reads the node's configuration file.
 func (f *Factory) LoadConfig() (config.Config, error) { return identity.LoadConfig(f.ConfigFile) }
 
-// RefuseArbiter returns an error on an arbiter, for a command that needs the CA's key or the passwords.
+// RefuseArbiter returns an error if cfg is the configuration of an arbiter. Commands that need the CA's key or the
+// passwords call it, because an arbiter has neither.
 func (f *Factory) RefuseArbiter(cfg config.Config) error {
 	if !cfg.Node.Arbiter {
 		return nil
@@ -137,9 +142,10 @@ func (f *Factory) RefuseArbiter(cfg config.Config) error {
 		"run it on a host with a database", f.CommandPath)
 }
 
-// Confirm asks a question and returns an error unless the operator types word. Without a terminal it requires --yes.
-func (f *Factory) Confirm(word, question string) error {
-	if err := f.ask(word, question); err != nil {
+// Confirm prints a question, and returns an error unless the operator types expectedAnswer. With --yes it asks nothing
+// and succeeds. Without --yes it fails if standard input is not a terminal.
+func (f *Factory) Confirm(expectedAnswer, question string) error {
+	if err := f.ask(expectedAnswer, question); err != nil {
 		return unconfirmedError{fmt.Errorf("%s: %w", f.Command, err)}
 	}
 	return nil
@@ -147,7 +153,7 @@ func (f *Factory) Confirm(word, question string) error {
 
 type unconfirmedError struct{ error }
 
-func (f *Factory) ask(word, question string) error {
+func (f *Factory) ask(expectedAnswer, question string) error {
 	if f.AssumeYes {
 		return nil
 	}
@@ -158,18 +164,19 @@ func (f *Factory) ask(word, question string) error {
 		question = "Context " + f.usedContext + ": " + question
 	}
 	tty.Of(f.Err).Linef("%s", question)
-	fmt.Fprintf(f.Err, "Type %q to go on: ", word)
+	fmt.Fprintf(f.Err, "Type %q to go on: ", expectedAnswer)
 	line, err := bufio.NewReader(f.In).ReadString('\n')
 	if err != nil && err != io.EOF {
 		return fmt.Errorf("read the confirmation: %w", err)
 	}
-	if strings.TrimSpace(line) != word {
+	if strings.TrimSpace(line) != expectedAnswer {
 		return errors.New("not confirmed, nothing was changed")
 	}
 	return nil
 }
 
-// Operator returns the caller's account, which the cluster's history records as the author of a change.
+// Operator returns the operating system account and the host name of the caller. The cluster's history records them as
+// the author of a change.
 func Operator() fsm.Author {
 	name := "an unknown user"
 	if u, err := user.Current(); err == nil {
@@ -179,8 +186,8 @@ func Operator() fsm.Author {
 	return fsm.Author{Kind: fsm.AuthorAccount, Name: name, Host: host}
 }
 
-// CancelOnInterrupt returns a context that Ctrl-C and SIGTERM cancel. From then on they do not end the process, so the
-// command can say what continues without it.
+// CancelOnInterrupt returns a context that Ctrl-C and SIGTERM cancel. After the call, these signals no longer end the
+// process. The command can therefore report which work continues in the cluster before it exits.
 func (f *Factory) CancelOnInterrupt(ctx context.Context) context.Context {
 	ctx, f.stopSignals = signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
 	return ctx

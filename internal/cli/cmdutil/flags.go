@@ -13,7 +13,8 @@ import (
 	"matriarch/internal/view"
 )
 
-// RefuseContext is the Before hook of a command that works on its own host, and so cannot obey --context.
+// RefuseContext returns a usage error if --context is given. It is the Before hook of the commands that work on the
+// local host, and so cannot be directed at a remote cluster.
 func RefuseContext(c *cli.Context) error {
 	if c.IsSet("context") {
 		return Usagef("%s is about the host that it runs on, not about a context", c.Command.Name)
@@ -21,25 +22,26 @@ func RefuseContext(c *cli.Context) error {
 	return nil
 }
 
-// BoolFlag returns a flag without a value.
+// BoolFlag returns a boolean flag, which takes no value.
 func BoolFlag(name, usage string) cli.Flag { return &cli.BoolFlag{Name: name, Usage: usage} }
 
-// StringFlag returns a flag whose default is empty. A word of usage in back quotes names the value in the help.
+// StringFlag returns a string flag whose default is empty. A backquoted word in usage becomes the placeholder for the
+// value in the help.
 func StringFlag(name, usage string) cli.Flag { return &cli.StringFlag{Name: name, Usage: usage} }
 
-// DurationFlag returns a flag whose default is value.
-func DurationFlag(name, usage string, value time.Duration) cli.Flag {
-	return &cli.DurationFlag{Name: name, Usage: usage, Value: value}
+// DurationFlag returns a duration flag with the given default.
+func DurationFlag(name, usage string, defaultValue time.Duration) cli.Flag {
+	return &cli.DurationFlag{Name: name, Usage: usage, Value: defaultValue}
 }
 
-// YesFlag returns --yes, which Factory.Confirm obeys.
+// YesFlag returns the flag --yes, which skips the confirmation prompts.
 func YesFlag() cli.Flag {
 	return &cli.BoolFlag{
 		Name: "yes", Aliases: []string{"y"}, Usage: "answer the question with yes; nothing else changes",
 	}
 }
 
-// GroupFlag returns --group, which Group reads.
+// GroupFlag returns the flag --group, which selects a group by its number.
 func GroupFlag(usage string) cli.Flag {
 	return &cli.IntFlag{Name: "group", Aliases: []string{"g"}, Usage: usage + " `G`", Value: -1, DefaultText: "none"}
 }
@@ -52,7 +54,8 @@ func Group(c *cli.Context) *fsm.GroupID {
 	return new(fsm.GroupID(c.Int("group")))
 }
 
-// ViewGroup returns the view of the cluster, reduced to one group and its members unless group is nil.
+// ViewGroup converts a status into the form that commands display. If group is not nil, the result contains only that
+// group and its members. An unknown group is an error.
 func ViewGroup(st view.Status, group *fsm.GroupID) (view.Cluster, error) {
 	cluster := view.NewCluster(st)
 	if group == nil {
@@ -61,7 +64,8 @@ func ViewGroup(st view.Status, group *fsm.GroupID) (view.Cluster, error) {
 	return KeepGroup(cluster, *group)
 }
 
-// KeepGroup returns the view without all other groups and their members. It reuses the view's slices.
+// KeepGroup returns cluster without any group other than id, and without the members of the other groups. It modifies
+// the slices of its argument. An unknown group is an error.
 func KeepGroup(cluster view.Cluster, id fsm.GroupID) (view.Cluster, error) {
 	if !slices.ContainsFunc(cluster.Groups, func(g view.Group) bool { return g.ID == id }) {
 		return cluster, fmt.Errorf("there is no group %d: %s", id, view.GroupNames(cluster))
@@ -98,7 +102,8 @@ func FindNode(s *fsm.State, name string) (fsm.Node, error) {
 	return fsm.Node{}, fmt.Errorf("there is no node %q: nodes are %s", name, strings.Join(names, ", "))
 }
 
-// FindServer is FindNode for a node that has to run PostgreSQL.
+// FindServer returns the database node with the given name or ID. It returns an error for an unknown node, and for an
+// arbiter.
 func FindServer(s *fsm.State, name string) (fsm.Node, error) {
 	n, err := FindNode(s, name)
 	if err == nil && n.IsArbiter() {
@@ -107,7 +112,8 @@ func FindServer(s *fsm.State, name string) (fsm.Node, error) {
 	return n, err
 }
 
-// FindOptionalServer is FindServer for the value of an optional flag. It returns the zero Node for an empty name.
+// FindOptionalServer returns the database node with the given name or ID, or the zero Node if name is empty. It returns
+// an error for an unknown node, and for an arbiter.
 func FindOptionalServer(s *fsm.State, name string) (fsm.Node, error) {
 	if name == "" {
 		return fsm.Node{}, nil
@@ -131,7 +137,7 @@ func ColumnsFlag(names []string) *cli.StringFlag {
 	}
 }
 
-// GridFlag returns --columns for a table that render.Grid prints.
+// GridFlag returns the flag --columns for a table with the given header.
 func GridFlag(header []string) cli.Flag { return ColumnsFlag(render.GridColumns(header).Names()) }
 
 func parseColumns(c *cli.Context) []string {

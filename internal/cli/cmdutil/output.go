@@ -18,14 +18,15 @@ import (
 	"matriarch/internal/view"
 )
 
-// IsTable reports whether results are printed as text, and not as JSON or YAML.
+// IsTable reports whether --output selects human-readable text ("table"), and not JSON or YAML.
 func (f *Factory) IsTable() bool { return f.format == "table" }
 
-// Stdout returns standard output with the terminal's width, and with colour as --color says.
+// Stdout returns standard output as a stream that knows the terminal's width and obeys --color.
 func (f *Factory) Stdout() tty.Stream { return tty.Of(f.Out).Colored(f.Color) }
 
-// Print writes a command's result in the format that --output selects. The function table writes it as text.
-func (f *Factory) Print(result any, table func(w tty.Stream)) error {
+// Print writes a command's result in the format that --output selects. It encodes result for JSON and YAML, and calls
+// renderText for the text format.
+func (f *Factory) Print(result any, renderText func(w tty.Stream)) error {
 	switch f.format {
 	case "json":
 		enc := json.NewEncoder(f.Out)
@@ -38,16 +39,18 @@ func (f *Factory) Print(result any, table func(w tty.Stream)) error {
 	out := f.Stdout()
 	out.Columns = f.Columns
 	buffer := bufio.NewWriter(out.Writer)
-	table(out.WithWriter(buffer))
+	renderText(out.WithWriter(buffer))
 	return buffer.Flush()
 }
 
-// PrintGrid is Print for a result whose text is a table that render.Grid prints.
-func (f *Factory) PrintGrid(result any, header []string, rows [][]string, right ...string) error {
-	return f.Print(result, func(w tty.Stream) { render.Grid(w, header, rows, right...) })
+// PrintGrid writes a command's result in the format that --output selects. It encodes result for JSON and YAML, and
+// prints header and rows as a table for the text format. The columns named in rightAligned are aligned right.
+func (f *Factory) PrintGrid(result any, header []string, rows [][]string, rightAligned ...string) error {
+	return f.Print(result, func(w tty.Stream) { render.Grid(w, header, rows, rightAligned...) })
 }
 
-// Done prints a sentence as the command's result.
+// Done prints a formatted sentence as the command's result. In JSON and YAML, the sentence is the value of the key
+// "done".
 func (f *Factory) Done(format string, args ...any) error {
 	text := fmt.Sprintf(format, args...)
 	return f.Print(map[string]string{"done": text}, func(w tty.Stream) { w.Linef("%s", text) })
@@ -62,7 +65,8 @@ func (f *Factory) Note(notes ...string) {
 	}
 }
 
-// Warn writes each warning beside a command's text output, or to standard error if the output is JSON or YAML.
+// Warn writes each warning to standard output. If the output format is JSON or YAML, it writes to standard error
+// instead.
 func (f *Factory) Warn(warnings ...string) {
 	w := f.Out
 	if !f.IsTable() {
@@ -73,7 +77,7 @@ func (f *Factory) Warn(warnings ...string) {
 	}
 }
 
-// writeYAML converts v to JSON first, so that both formats have the same keys.
+// writeYAML writes v as YAML. It converts v to JSON first, so that both formats have the same keys.
 func writeYAML(w io.Writer, v any) error {
 	b, err := json.Marshal(v)
 	if err != nil {
@@ -92,10 +96,11 @@ func writeYAML(w io.Writer, v any) error {
 	return enc.Close()
 }
 
-// yaml11Booleans stay quoted, because readers of YAML 1.1, such as Ansible, take them for true and false.
+// yaml11Booleans lists the strings that must stay quoted in YAML output, because YAML 1.1 parsers, such as Ansible's,
+// read them as booleans.
 var yaml11Booleans = []string{"yes", "no", "on", "off", "y", "n"}
 
-// clearStyle removes JSON's braces and quotes from a YAML document.
+// clearStyle switches a YAML document that was parsed from JSON to block style, without braces and unneeded quotes.
 func clearStyle(n *yaml.Node) {
 	if !slices.Contains(yaml11Booleans, strings.ToLower(n.Value)) {
 		n.Style = 0
@@ -105,8 +110,8 @@ func clearStyle(n *yaml.Node) {
 	}
 }
 
-// WarnOfUnloggedTables names the unlogged tables that a group is about to lose. The warning is not part of a question,
-// so that it also appears with --yes and --dry-run.
+// WarnOfUnloggedTables prints the names of a group's unlogged tables, which a change of primary or a restore empties.
+// The warning is separate from the confirmation prompt, so that it also appears with --yes and --dry-run.
 func (f *Factory) WarnOfUnloggedTables(ctx context.Context, st view.Status, id fsm.GroupID) {
 	if warning := f.Ops.UnloggedWarning(ctx, st, id); warning != "" {
 		f.Ops.Notify("Warning: " + warning)

@@ -8,8 +8,8 @@ import (
 	"matriarch/internal/cli/render"
 )
 
-// ParsePastTime parses the value of --to. A time without a zone is in the zone of now. A later time than now is an
-// error.
+// ParsePastTime parses a recovery target time, the value of --to. A time without a zone is interpreted in the location
+// of the argument now. A time in the future is an error.
 func ParsePastTime(text string, now time.Time) (time.Time, error) {
 	if text == "" {
 		return now, Usagef("--to is missing: give a time, the name of a restore point, or latest")

@@ -11,10 +11,10 @@ import (
 	"matriarch/transport/pki"
 )
 
-// maxTokenSize is more than any token has, in bytes.
+// maxTokenSize limits how many bytes are read from a token file. Every valid token is smaller.
 const maxTokenSize = 16 << 10
 
-// TokenFlags returns --token and --token-file, which ReadToken reads.
+// TokenFlags returns the flags --token and --token-file, which supply a join token or a login token.
 func TokenFlags(usage string) []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{Name: "token", Usage: usage, EnvVars: []string{"MATRIARCH_TOKEN"}},

@@ -7,7 +7,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 )
 
-// Commands returns the commands of this family.
+// Commands returns the top-level command "config".
 func Commands(f *cmdutil.Factory) []*cli.Command {
 	return []*cli.Command{configCommand(f)}
 }

@@ -76,7 +76,8 @@ func settingsHelp(table fsm.SettingTable) string {
 
 func validateFile(c *cli.Context, f *cmdutil.Factory) error {
 	file, load := f.ConfigFile, identity.LoadConfig
-	if c.Args().Present() { // A draft may lie anywhere, because validation runs nothing that the file names.
+	// A named file may be in any directory, because validation runs no program that the file names.
+	if c.Args().Present() {
 		file, load = c.Args().First(), config.Load
 	}
 	cfg, err := load(file)

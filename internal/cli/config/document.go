@@ -22,7 +22,7 @@ import (
 	"matriarch/internal/view/wording"
 )
 
-// document is the YAML form of parameters that config edit and config apply read.
+// document is the YAML file of PostgreSQL parameters that "config edit" and "config apply" read.
 type document struct {
 	Parameters map[string]*string `yaml:"parameters"`
 	HBA        []string           `yaml:"hba,omitempty"`
@@ -95,8 +95,9 @@ func editParameters(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	return os.Remove(file)
 }
 
-// runEditor opens a text in the operator's editor, and returns the result and its file, which the caller removes.
-func runEditor(ctx context.Context, f *cmdutil.Factory, text []byte) (now []byte, file string, err error) {
+// runEditor writes text to a temporary file, and opens the file in the operator's editor. It returns the edited text
+// and the file's path. The caller removes the file.
+func runEditor(ctx context.Context, f *cmdutil.Factory, text []byte) (edited []byte, file string, err error) {
 	temp, err := os.CreateTemp("", "matriarch-parameters-*.yml")
 	if err == nil {
 		_, err = temp.Write(text)
@@ -109,13 +110,13 @@ func runEditor(ctx context.Context, f *cmdutil.Factory, text []byte) (now []byte
 	cmd := exec.CommandContext(ctx, "/bin/sh", "-c", with+` "$1"`, "sh", temp.Name())
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = f.In, tty.Of(f.Out).Writer, tty.Of(f.Err).Writer
 	if err := cmd.Run(); err != nil {
-		if now, _ := os.ReadFile(temp.Name()); bytes.Equal(now, text) {
+		if edited, _ := os.ReadFile(temp.Name()); bytes.Equal(edited, text) {
 			_ = os.Remove(temp.Name())
 		}
 		return nil, temp.Name(), fmt.Errorf("%s: %w: set EDITOR to another", with, err)
 	}
-	now, err = os.ReadFile(temp.Name())
-	return now, temp.Name(), err
+	edited, err = os.ReadFile(temp.Name())
+	return edited, temp.Name(), err
 }
 
 func applyFile(c *cli.Context, f *cmdutil.Factory) (err error) {

@@ -33,7 +33,7 @@ func showHistory(_ *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	return f.PrintGrid(t.Changes, revisionHeader, rows, "Revision")
 }
 
-// diffRevisions returns one line for each difference between two revisions.
+// diffRevisions returns one line for each difference between two revisions of the PostgreSQL parameters.
 func diffRevisions(t fsm.ClusterParameters, from, to uint64) (out []string) {
 	a, _ := t.At(from)
 	b, _ := t.At(to)
@@ -78,14 +78,14 @@ func formatValue(p fsm.Parameters, name string) string {
 	return "not set"
 }
 
-// parseRevision reads the argument with the index arg. Without the argument, it goes back by before from the newest
-// revision.
-func parseRevision(c *cli.Context, t fsm.ClusterParameters, arg int, before uint64) (uint64, error) {
+// parseRevision returns the revision number that the command's positional argument at argIndex names. If that argument
+// is missing, the result is the newest revision minus stepsBack.
+func parseRevision(c *cli.Context, t fsm.ClusterParameters, argIndex int, stepsBack uint64) (uint64, error) {
 	if t.Revision == 0 {
 		return 0, fmt.Errorf("PostgreSQL's parameters were never changed: 'matriarch config set -p NAME=VALUE' does")
 	}
-	n := t.Revision - min(before, t.Revision)
-	if text := c.Args().Get(arg); text != "" {
+	n := t.Revision - min(stepsBack, t.Revision)
+	if text := c.Args().Get(argIndex); text != "" {
 		v, err := strconv.ParseUint(text, 10, 64)
 		if err != nil {
 			return 0, cmdutil.Usagef("%q is not a revision", text)

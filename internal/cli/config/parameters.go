@@ -119,7 +119,8 @@ func parseScope(c *cli.Context, s *fsm.State) (fsm.Scope, error) {
 	return "", cmdutil.Usagef("choose one of --group, --workers and --node")
 }
 
-// parseAssignments reads each -p; a nil value removes the parameter.
+// parseAssignments parses the values of all -p NAME=VALUE flags. NAME=null gives a nil value, which removes the
+// parameter.
 func parseAssignments(c *cli.Context) (map[string]*string, error) {
 	set := map[string]*string{}
 	for _, a := range repeatedValues(c, "p") {
@@ -136,14 +137,16 @@ func parseAssignments(c *cli.Context) (map[string]*string, error) {
 	return set, nil
 }
 
-// changeOptions returns the options that all commands which change parameters share.
+// readParameterOptions returns the options that all commands which change PostgreSQL parameters share: --dry-run,
+// --force, and a callback that prints the result.
 func changeOptions(c *cli.Context, f *cmdutil.Factory) ops.ParameterOptions {
 	o := ops.ParameterOptions{DryRun: c.Bool("dry-run"), Force: c.Bool("force")}
 	o.OnChange = func(p *ops.ParameterReport) { _ = printReport(f, p, o.DryRun) }
 	return o
 }
 
-// patchScope changes the parameters of the scope that the flags select.
+// patchScope applies a patch to the PostgreSQL parameters of the servers that --group, --workers or --node selects, or
+// else of the whole cluster.
 func patchScope(c *cli.Context, f *cmdutil.Factory, patch ops.ParameterPatch) error {
 	return f.RunProcedure(c.Context, func(st view.Status) error {
 		scope, err := parseScope(c, st.State)

@@ -56,7 +56,8 @@ func printReport(f *cmdutil.Factory, p *ops.ParameterReport, isDryRun bool) erro
 	})
 }
 
-// renderChanges writes a table of changes, which are sorted by name. It names the nodes only if they differ.
+// renderChanges prints a table of parameter changes, which must be sorted by name. The table has a column of node names
+// only if a parameter's change differs between nodes.
 func renderChanges(w tty.Stream, changes []ops.ParameterChange) {
 	header, columns := []string{"Parameter", "Now", "Then", "Takes effect", "On"}, 4
 	var rows [][]string
@@ -84,7 +85,8 @@ func renderChanges(w tty.Stream, changes []ops.ParameterChange) {
 	}
 }
 
-// renderParameters lists the parameters and access rules that are set, the widest scope first.
+// renderParameters prints the PostgreSQL parameters, pg_hba.conf lines and pg_ident.conf lines that are set in the
+// replicated state, grouped by the servers that they apply to.
 func renderParameters(w tty.Stream, s *fsm.State) {
 	var rows [][]string
 	scopes := s.Cluster.Parameters.Scopes
@@ -106,7 +108,7 @@ func renderParameters(w tty.Stream, s *fsm.State) {
 	}
 }
 
-// clip shortens a value for a table.
+// truncateValue shortens a parameter's value to 32 characters, so that it fits a table cell.
 func clip(s string) string {
 	const most = 32
 	if r := []rune(s); len(r) > most {

@@ -21,7 +21,8 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// adoptedSuperuser is the role that is created in an adopted server, so that no existing role is changed.
+// adoptedSuperuser names the superuser role that Matriarch creates when it takes over an existing server. A separate
+// role is used so that no existing role is changed.
 const adoptedSuperuser = "matriarch"
 
 // initialData is the data with which the first node of a group starts: an adopted data directory, or a restored backup
@@ -30,10 +31,12 @@ type initialData struct {
 	census    citus.Topology
 	origin    fsm.Origin
 	databases []string
-	install   func(*pgmanager.Instance) error // prepares the data to be run; the instance has the cluster's passwords
+	// install prepares the data directory to run in the cluster. Its argument has the cluster's passwords.
+	install func(*pgmanager.Instance) error
 }
 
-// installFor prepares the data to be run in the cluster whose passwords are secrets.
+// installFor prepares an adopted or restored data directory to run in the cluster. The argument secrets holds the
+// cluster's generated passwords. installFor does nothing if there is no such data.
 func (data initialData) installFor(f *cmdutil.Factory, cfg config.Config, secrets map[string]string) error {
 	if data.install == nil {
 		return nil
@@ -50,8 +53,9 @@ func (data initialData) installFor(f *cmdutil.Factory, cfg config.Config, secret
 	return data.install(m)
 }
 
-// addToBootstrap adds the origin and the databases of the coordinator's data to the cluster's first command. The data's
-// databases replace the default ones unless keepDatabases is set.
+// addToBootstrap copies the origin and the database names of an adopted or restored coordinator into the Raft command
+// that creates the cluster. These databases replace the command's list. If keepDatabases is true, they are added to the
+// list instead.
 func (data initialData) addToBootstrap(first *fsm.Bootstrap, keepDatabases bool) {
 	first.Origin = data.origin
 	set := &first.Settings
@@ -65,13 +69,16 @@ func (data initialData) addToBootstrap(first *fsm.Bootstrap, keepDatabases bool)
 	}
 }
 
-// openInstance opens PostgreSQL before the node runs, and therefore without certificates.
+// openInstance returns a manager for the local PostgreSQL, for use during bootstrap or join. TLS is turned off, because
+// the node has no server certificates before it first runs.
 func openInstance(f *cmdutil.Factory, cfg pghost.Config) (*pgmanager.Instance, error) {
 	cfg.TLS = false
 	return pgmanager.New(cfg, slog.New(slog.NewTextHandler(f.Err, nil)))
 }
 
-// inspectAdoptedData inspects a data directory whose server runs or is stopped, and copies its settings into cfg.
+// inspectAdoptedData inspects the existing PostgreSQL server that --adopt takes over, and copies the server's settings
+// into cfg. The server may be running or stopped. The argument wantGroup is the value of --group, or nil. isWorker is
+// true for join, and false for bootstrap.
 func inspectAdoptedData(
 	ctx context.Context, f *cmdutil.Factory, cfg *config.Config, wantGroup *fsm.GroupID, isWorker bool,
 ) (data initialData, err error) {
@@ -133,11 +140,12 @@ func readCitusMetadata(ctx context.Context, m *pgmanager.Instance, a adopt.Adopt
 	return all, err
 }
 
-// adoptGroup sets the node's group to the group in the Citus metadata. It refuses data that does not fit the command,
-// or the group that the user asked for.
-func adoptGroup(cfg *config.Config, census citus.Topology, want *fsm.GroupID, isWorker bool) error {
-	g, err := census.Group()
-	hasNoWorkers := len(census.Workers()) == 0
+// adoptGroup sets cfg.Node.Group to the group that the Citus metadata of an adopted server names. It refuses a
+// coordinator if isWorker is true, and a worker if isWorker is false. It also refuses a group other than wantGroup,
+// unless wantGroup is nil.
+func adoptGroup(cfg *config.Config, topology citus.Topology, wantGroup *fsm.GroupID, isWorker bool) error {
+	g, err := topology.Group()
+	hasNoWorkers := len(topology.Workers()) == 0
 	switch {
 	case err != nil:
 		return err
@@ -151,8 +159,8 @@ func adoptGroup(cfg *config.Config, census citus.Topology, want *fsm.GroupID, is
 	case g != 0 && !isWorker:
 		return fmt.Errorf("it is a worker, group %d: run 'matriarch bootstrap --adopt' on its coordinator, "+
 			"then 'matriarch join --adopt' here", g)
-	case want != nil && *want != g:
-		return fmt.Errorf("it holds group %d, not group %d: check --data-dir, or leave --group out", g, *want)
+	case wantGroup != nil && *wantGroup != g:
+		return fmt.Errorf("it holds group %d, not group %d: check --data-dir, or leave --group out", g, *wantGroup)
 	}
 	cfg.Node.Group = int(g)
 	return nil

@@ -171,7 +171,8 @@ func checkDataForBootstrap(osUser, dataDir string, adopt bool) error {
 	return nil
 }
 
-// firstNode holds the contents of the state directory of a new cluster's first node.
+// firstNode holds everything that bootstrap generates for the first node of a new cluster: its identity, certificates
+// and passwords, the first Raft command, and a join token.
 type firstNode struct {
 	id       identity.Identity
 	material identity.Material
@@ -205,7 +206,8 @@ func newFirstNode(f *cmdutil.Factory, cfg config.Config, opts bootstrapOptions) 
 	return m, nil
 }
 
-// issueNodeMaterial makes a key and a certificate for a node, and returns them with the CA and its key.
+// issueNodeMaterial generates a key for the node n, and signs a certificate for it. The result also contains the CA's
+// certificate and key.
 func issueNodeMaterial(ca *pki.CA, n fsm.Node, now time.Time) (m identity.Material, err error) {
 	key, csr, err := pki.NewKeyAndCSR()
 	if err != nil {
@@ -222,7 +224,8 @@ func issueNodeMaterial(ca *pki.CA, n fsm.Node, now time.Time) (m identity.Materi
 	return identity.Material{Cert: cert, Key: key, CA: ca.CertPEM(), CAKey: caKey}, nil
 }
 
-// write fills the state directory. It writes identity.json last, because that file makes the host a member.
+// write saves the first node's files in the state directory. It writes identity.json last, because that file makes the
+// host a member.
 func (m firstNode) write(dir identity.Dir) error {
 	if err := dir.SaveMaterial(m.material); err != nil {
 		return err
@@ -240,7 +243,7 @@ func (m firstNode) write(dir identity.Dir) error {
 	return dir.Save(m.id)
 }
 
-// remove deletes the files of write, so that a failed bootstrap can be repeated.
+// remove deletes the first node's files from the state directory, so that a failed bootstrap can be repeated.
 func (m firstNode) remove(dir identity.Dir) error {
 	return errors.Join(
 		os.Remove(dir.File()), os.Remove(dir.FirstFile()),

@@ -7,10 +7,11 @@ import (
 	"matriarch/internal/cli/cmdutil"
 )
 
-// Irreversible names the commands and subcommands of this family whose effect no other command undoes.
+// IrreversibleCommands names this package's commands and subcommands that cannot be undone. They are never suggested as
+// the correction of a mistyped command.
 var Irreversible = []string{"recover", "restore", "uninstall"}
 
-// Commands returns the commands of this family.
+// Commands returns the top-level commands that create, run, recover and remove the node on this host.
 func Commands(f *cmdutil.Factory) []*cli.Command {
 	return []*cli.Command{
 		bootstrapCommand(f),

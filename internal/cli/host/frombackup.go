@@ -48,7 +48,8 @@ func fromBackupFlags() []cli.Flag {
 	}
 }
 
-// fromBackupOptions select the backups from which a new cluster is copied, and the recovery target.
+// fromBackupOptions holds the options of "bootstrap --from-backup": the backups of the original cluster, and the
+// recovery target.
 type fromBackupOptions struct {
 	from      fsm.Source
 	to        source.Target
@@ -89,7 +90,8 @@ func readFromBackupFlags(c *cli.Context) (opts *fromBackupOptions, err error) {
 	return opts, err
 }
 
-// copyCoordinator restores the data of a new cluster's first node from another cluster's backups.
+// restoreCoordinator restores the coordinator of another cluster from its backups, as the data of a new cluster's first
+// node.
 func copyCoordinator(
 	ctx context.Context, f *cmdutil.Factory, cfg *config.Config, opts fromBackupOptions,
 ) (data initialData, err error) {
@@ -115,8 +117,8 @@ func copyCoordinator(
 	}, nil
 }
 
-// copyWorker restores the data of a worker group's first node, up to the restore point at which the coordinator was
-// copied.
+// restoreWorker restores a worker group of another cluster from its backups, as the data of that group's first node in
+// the new cluster. Recovery stops at the same restore point as the coordinator's recovery did.
 func copyWorker(
 	ctx context.Context, f *cmdutil.Factory, cfg config.Config, addr string, token pki.Token,
 ) (data initialData, err error) {
@@ -176,10 +178,10 @@ func newCopier(f *cmdutil.Factory, cfg config.Config, from fsm.Source) (*source.
 		live = tty.NewLive(f.Err) // The last progress line stays on the screen.
 		tty.Of(f.Err).Linef(format, args...)
 	}
-	show := func(figures progress.Stats) {
+	show := func(stats progress.Stats) {
 		mu.Lock()
 		defer mu.Unlock()
-		live.Show(progress.Task{Name: "copy", Stats: figures})
+		live.Show(progress.Task{Name: "copy", Stats: stats})
 	}
 	return &source.Copier{PG: m, Socket: serverconfig.WALSocket(pgcfg), From: from, Say: say, Show: show}, err
 }

@@ -20,8 +20,8 @@ import (
 	pghost "matriarch/pgmanager/host"
 )
 
-// hostFlags returns the flags that bootstrap and join share. Those that are plain settings write into cfg, whose values
-// are their defaults; readHostFlags reads the others.
+// hostFlags returns the flags that the commands bootstrap and join share. Most flags store their value directly in a
+// field of cfg, and use that field's current value as their default. readHostFlags parses the remaining flags.
 func hostFlags(cfg *config.Config) []cli.Flag {
 	setting := func(value *string, name, usage, defaultText string) cli.Flag {
 		return &cli.StringFlag{Name: name, Usage: usage, Value: *value, Destination: value, DefaultText: defaultText}
@@ -65,12 +65,13 @@ const systemSocketDir = "/run/postgresql"
 
 // hostOptions are the options that bootstrap and join share.
 type hostOptions struct {
-	cfg   config.Config // is validated when it is saved
+	cfg   config.Config // not validated until it is saved
 	group *fsm.GroupID  // nil unless --group was given
 	adopt bool
 }
 
-// readHostFlags completes the configuration that hostFlags has written into.
+// readHostFlags returns the options that bootstrap and join share. The argument cfg already holds the values of the
+// simple flags. readHostFlags adds the tags, the tablespace map, absolute paths and the advertised address.
 func readHostFlags(c *cli.Context, f *cmdutil.Factory, cfg config.Config) (hostOptions, error) {
 	err := identity.CheckNewConfigFile(f.ConfigFile)
 	if err == nil {
@@ -152,7 +153,8 @@ func applyTags(t *config.Tags, tags []string) error {
 	return nil
 }
 
-// chooseAdvertise sets the address under which other nodes reach a node that listens on all interfaces.
+// chooseAdvertise sets cfg.Advertise to this host's first global unicast address, if the node listens on all interfaces
+// and has no advertised address. The other nodes connect to that address.
 func chooseAdvertise(cfg *config.Config) error {
 	host, port, err := net.SplitHostPort(cfg.Listen)
 	if err != nil {
@@ -174,8 +176,9 @@ func chooseAdvertise(cfg *config.Config) error {
 	return errors.New("this host has no address that others could reach: give one with --advertise HOST:PORT")
 }
 
-// checkHost returns all problems that would stop the node later, and changes nothing. With adopt, PostgreSQL's port may
-// be in use.
+// checkHost verifies that a node with the configuration cfg could run on this host, and returns PostgreSQL's programs.
+// The error lists all problems, such as ports that are in use. If adopt is true, PostgreSQL's port may be in use.
+// Nothing is changed.
 func checkHost(cfg config.Config, adopt bool) (pghost.Tools, error) {
 	full := cfg.Complete()
 	full.Node.ID = "00000000-0000-4000-8000-000000000000" // The real id is generated later.
@@ -185,7 +188,7 @@ func checkHost(cfg config.Config, adopt bool) (pghost.Tools, error) {
 	for kind, addr := range full.Proxy.Listeners() {
 		ports = append(ports, [2]string{"--proxy-" + kind, addr})
 	}
-	// An adopted data directory works as it is, even on a mount point; its owner gets a note.
+	// An adopted data directory works even on a mount point, so the operator only gets a note about that.
 	if !cfg.Node.Arbiter && !adopt {
 		errs = append(errs, datadir.CheckNotMountPoint(full.PostgreSQL.User, full.PostgreSQL.DataDir))
 		ports = append(ports, [2]string{"--pg-listen", full.PostgreSQL.Listen})

@@ -66,7 +66,8 @@ func joinCommand(f *cmdutil.Factory) *cli.Command {
 	}
 }
 
-// serverOnlyFlags are the flags that an arbiter cannot use.
+// serverOnlyFlags names the flags of "matriarch join" that apply only to a node with PostgreSQL. They are refused
+// together with --arbiter.
 var serverOnlyFlags = []string{
 	"adopt", "from-backup",
 	"rebalance", "group", "pg-listen", "proxy-coordinator", "proxy-worker", "proxy-standby", "pg-bin", "data-dir",
@@ -153,8 +154,8 @@ func join(ctx context.Context, f *cmdutil.Factory, opts joinOptions) error {
 	})
 }
 
-// requestMembership asks the cluster to admit the node and saves the answer. It changes existing data only after the
-// cluster has accepted the node.
+// requestMembership asks the cluster to admit this node, and saves the certificate and secrets from the response. It
+// changes an existing data directory only after the cluster has accepted the node.
 func requestMembership(
 	ctx context.Context, f *cmdutil.Factory, opts joinOptions, cfg *config.Config, pending pendingJoin, pgMajor int,
 ) (res transport.JoinResponse, err error) {
@@ -191,8 +192,9 @@ func requestMembership(
 	return res, nil
 }
 
-// prepareInitialData inspects or restores the data of a group's first node. If the configuration file exists, an
-// earlier join has already installed the data.
+// prepareInitialData inspects the data directory for --adopt, or restores a backup for --from-backup. It does nothing
+// without these flags. It also does nothing if the configuration file exists, because an earlier join has then
+// installed the data.
 func prepareInitialData(
 	ctx context.Context, f *cmdutil.Factory, opts joinOptions, cfg *config.Config,
 ) (initialData, error) {
@@ -215,8 +217,9 @@ func describeNode(n config.Node) string {
 	return fmt.Sprintf("%s of group %d", n.Name, n.Group)
 }
 
-// checkPreviousJoin returns the node's id if the host has already joined this cluster, and then loads its configuration
-// into cfg. A repeated join only renews the certificate. The state of another cluster is never overwritten.
+// checkPreviousJoin detects a repeated join, which only renews the certificate. If the host has already joined this
+// cluster, the function returns the node's ID and loads the existing configuration into cfg. If the host belongs to
+// another cluster, it returns an error, so that the state of that cluster is never overwritten.
 func checkPreviousJoin(f *cmdutil.Factory, opts joinOptions, cfg *config.Config) (nodeID string, err error) {
 	dir := identity.Dir(cfg.StateDir)
 	if !dir.Exists() {
@@ -235,7 +238,7 @@ func checkPreviousJoin(f *cmdutil.Factory, opts joinOptions, cfg *config.Config)
 		return "", fmt.Errorf("this host is node %s of cluster %s; the token is for cluster %s: nothing was changed",
 			id.Name, id.ClusterID, opts.token.ClusterID)
 	}
-	if old, err := f.LoadConfig(); err == nil { // Changes that were made by hand since the first join stay.
+	if old, err := f.LoadConfig(); err == nil { // Manual edits of the configuration since the first join are kept.
 		if opts.hasName && cfg.Node.Name != old.Node.Name || cfg.Node.Arbiter && !old.Node.Arbiter ||
 			opts.group != nil && (cfg.Node.Group != old.Node.Group || old.Node.Arbiter) {
 			return "", fmt.Errorf("this host is node %s already and cannot become %s: nothing was changed; "+
@@ -247,8 +250,8 @@ func checkPreviousJoin(f *cmdutil.Factory, opts joinOptions, cfg *config.Config)
 	return string(id.NodeID), nil
 }
 
-// pendingJoin is the identity with which a join is attempted. Every attempt uses the same one, because a failed attempt
-// may already have registered the node's name.
+// pendingJoin is the node ID and the key with which this host tries to join. They are saved in a file, so that every
+// attempt uses the same values. A failed attempt may already have registered the node's name under that ID.
 type pendingJoin struct {
 	NodeID string `json:"node_id"`
 	Key    []byte `json:"key"`
@@ -298,8 +301,9 @@ func newJoinRequest(cfg config.Config, pending pendingJoin, pgMajor int) (_ tran
 	}, err
 }
 
-// setOldRaftLogAside renames the Raft log of an older incarnation. That log names the former voters, so two nodes that
-// kept it could elect each other and overwrite the recovered state.
+// setOldRaftLogAside renames the Raft directory if it dates from before a recovery of the control plane, that is, from
+// another incarnation. The old log names the former voters, so two nodes that kept it could elect each other and
+// overwrite the recovered state.
 func setOldRaftLogAside(dir identity.Dir, raftDir string, incarnation uint64) error {
 	if !dir.Exists() {
 		return nil
@@ -315,8 +319,8 @@ func setOldRaftLogAside(dir identity.Dir, raftDir string, incarnation uint64) er
 	return nil
 }
 
-// applyJoinResponse copies the cluster's access settings into cfg, and fills the state directory. It
-// writes identity.json last, because that file makes the host a member.
+// applyJoinResponse copies the cluster's access settings into cfg, and writes the certificates, secrets and peers to
+// the state directory. It writes identity.json last, because that file makes the host a member.
 func applyJoinResponse(dir identity.Dir, cfg *config.Config, pending pendingJoin, res transport.JoinResponse) error {
 	if cfg.Node.Arbiter && (len(res.CAKeyPEM) > 0 || len(res.Secrets) > 0) {
 		return errors.New("the cluster answered with its secrets, which an arbiter must not have: " +

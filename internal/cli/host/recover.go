@@ -65,7 +65,8 @@ func recoverNode(c *cli.Context, f *cmdutil.Factory) error {
 	if err := confirmName(f, id.Name, c.String("confirm")); err != nil {
 		return err
 	}
-	// The incarnation is raised first, so that no node of the old one is admitted even if the recovery is interrupted.
+	// The cluster's incarnation number is raised first, so that no node of the previous incarnation is admitted even if
+	// the recovery is interrupted.
 	id.Incarnation = newest + 1
 	if err := dir.Save(id); err != nil {
 		return err
@@ -78,14 +79,16 @@ func recoverNode(c *cli.Context, f *cmdutil.Factory) error {
 	return nil
 }
 
-// newestIncarnation returns the highest incarnation that this node knows of, so that no number is used twice. It warns
-// if that incarnation is another node's recovery.
+// findNewestIncarnation returns the highest incarnation number of the cluster that this node knows of. Each recovery of
+// the control plane must take a higher number, so that no number is used twice. The function prints a warning if
+// another node has already recovered the cluster.
 func newestIncarnation(f *cmdutil.Factory, dir identity.Dir, id identity.Identity, s *fsm.State) (uint64, error) {
 	by, err := dir.Superseded()
 	if err != nil {
 		return 0, err
 	}
-	// A snapshot from the leader has not passed the checks of this node's state machine.
+	// The value is validated because it may come from the leader's Raft snapshot, which this node's state machine has
+	// not checked.
 	if logged := s.Cluster.Superseded; logged.Incarnation > by.Incarnation && logged.Validate(id.Incarnation) == nil {
 		by = logged
 	}
@@ -97,13 +100,14 @@ func newestIncarnation(f *cmdutil.Factory, dir identity.Dir, id identity.Identit
 	return max(id.Incarnation, by.Incarnation), nil
 }
 
-// stepsAfterRecovery is a format that takes the path of the configuration file.
+// stepsAfterRecovery lists what the operator must do after a recovery of the control plane. It is a format string that
+// takes the path of the configuration file.
 const stepsAfterRecovery = `1. start it: matriarch run --config %s
 2. make a token: matriarch token create
 3. on every other host: stop matriarch, run the join line it prints with the host's own flags, start matriarch
 `
 
-// loadServerConfig reads the node's configuration, and refuses an arbiter's.
+// loadServerConfig reads the configuration file of a database node. It returns an error if this host is an arbiter.
 func loadServerConfig(f *cmdutil.Factory) (config.Config, error) {
 	cfg, err := f.LoadConfig()
 	if err != nil {
@@ -112,7 +116,8 @@ func loadServerConfig(f *cmdutil.Factory) (config.Config, error) {
 	return cfg, f.RefuseArbiter(cfg)
 }
 
-// groupSummary is a group as a stopped node or a snapshot knows it.
+// groupSummary describes a group's last primary and its members, as recorded in a stopped node's Raft state or in a
+// snapshot file.
 type groupSummary struct {
 	ID      fsm.GroupID `json:"group"`
 	Primary string      `json:"primary"`
@@ -138,7 +143,8 @@ func printGroups(w io.Writer, groups []groupSummary) {
 	}
 }
 
-// confirmName has the operator type the node's name, unless typed holds it from the command line.
+// confirmName returns an error unless the operator confirms a recovery by typing the node's name. If the argument typed
+// is not empty, it is the answer from --confirm, and there is no prompt.
 func confirmName(f *cmdutil.Factory, name, typed string) error {
 	if typed == "" {
 		fmt.Fprintf(f.Out, "\nEntries that only lost nodes had are gone; "+

@@ -20,7 +20,7 @@ func sentinelCommand() *cli.Command {
 		},
 		Before: cmdutil.RefuseContext,
 		Action: func(c *cli.Context) error {
-			_, _ = fence.ReleaseStartupPages() // This has to precede the locking of the process's memory.
+			_, _ = fence.ReleaseStartupPages() // This must happen before the sentinel locks its memory.
 			return fence.Run(c.Context, fence.Config{Socket: c.String("socket"), Version: version.Number})
 		},
 	}

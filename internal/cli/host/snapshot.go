@@ -174,7 +174,8 @@ func restoreSnapshot(c *cli.Context, f *cmdutil.Factory) error {
 			return err
 		}
 	}
-	// The incarnation is raised first, so that no node of the old one is admitted even if the restore is interrupted.
+	// The cluster's incarnation number is raised first, so that no node of the previous incarnation is admitted even if
+	// the restore is interrupted.
 	id.Incarnation = max(newest, snap.Incarnation) + 1
 	if err := dir.Save(id); err != nil {
 		return err
@@ -196,11 +197,11 @@ func restoreSnapshot(c *cli.Context, f *cmdutil.Factory) error {
 	return nil
 }
 
-// restoredIdentity returns this host's identity in the snapshot. If the state directory has no identity, known is false
-// and the node is found by its configured name.
+// findRestoredIdentity determines which node of the snapshot this host is. If the state directory has no identity, the
+// node is found by the name in the configuration file, and isSaved is false.
 func restoredIdentity(
 	cfg config.Config, snap snapshotFile, s *fsm.State,
-) (id identity.Identity, known bool, err error) {
+) (id identity.Identity, isSaved bool, err error) {
 	dir := identity.Dir(cfg.StateDir)
 	if !dir.Exists() {
 		n, ok := s.NodeByName(cfg.Node.Name)
@@ -228,8 +229,8 @@ func restoredIdentity(
 	return id, true, nil
 }
 
-// initStateDir writes certificates and passwords into an empty state directory. The caller saves the identity
-// afterwards.
+// initStateDir fills an empty state directory with a new certificate for the node n, and with the snapshot's CA and
+// passwords. The caller saves the node's identity afterwards.
 func (snap snapshotFile) initStateDir(dir identity.Dir, n fsm.Node, now time.Time) error {
 	ca, err := pki.LoadCA([]byte(snap.CA), []byte(snap.CAKey))
 	if err != nil {

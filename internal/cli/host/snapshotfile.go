@@ -21,8 +21,8 @@ import (
 
 const snapshotFormat = 1
 
-// snapshotFile is the file that 'snapshot save' writes. It holds the whole control plane, so its owner can act as a
-// node.
+// snapshotFile is the JSON file that "matriarch snapshot save" writes. It holds the replicated state, the CA's key and
+// the passwords, so anyone who has the file can act as a node.
 type snapshotFile struct {
 	Format      int               `json:"format"`
 	Made        time.Time         `json:"made"`
@@ -30,11 +30,11 @@ type snapshotFile struct {
 	ClusterID   string            `json:"cluster_id"`
 	Incarnation uint64            `json:"incarnation"`
 	Index       uint64            `json:"index"`
-	State       json.RawMessage   `json:"state"` // see fsm.ReadSnapshot
+	State       json.RawMessage   `json:"state"` // the replicated state, as a Raft snapshot
 	CA          string            `json:"ca"`
 	CAKey       string            `json:"ca_key"`
 	Secrets     map[string]string `json:"secrets"`
-	Sum         string            `json:"sha256"` // of all other fields
+	Sum         string            `json:"sha256"` // the checksum of all other fields
 }
 
 func (snap snapshotFile) checksum() (string, error) {
@@ -53,7 +53,8 @@ type clusterSecrets struct {
 	passwords map[string]string
 }
 
-// readClusterSecrets reads this node's state directory. For a user's context it asks the first node that answers.
+// readClusterSecrets returns the CA with its key, and the generated passwords. On a node it reads them from the state
+// directory. For a remote user it fetches them from the first node that answers.
 func readClusterSecrets(ctx context.Context, cl cmdutil.Client, target cmdutil.Target) (v clusterSecrets, err error) {
 	if target.User == nil {
 		dir := identity.Dir(target.Node.StateDir)
@@ -95,7 +96,7 @@ func newSnapshotFile(state []byte, v clusterSecrets, now time.Time) (snapshotFil
 	return snap, s, err
 }
 
-// write creates a file that only its owner can read. It refuses to replace a file.
+// write saves the snapshot in a new file that only its owner can read. It refuses to replace an existing file.
 func (snap snapshotFile) write(path string) error {
 	if _, err := os.Lstat(path); err == nil {
 		return fmt.Errorf("write %s: it exists: name another file", path)

@@ -14,8 +14,8 @@ import (
 	"matriarch/internal/cli/cmdutil"
 )
 
-// stopCommand is the unit's ExecStop. systemd runs it for both a stop and a restart, but only a stop may end
-// PostgreSQL.
+// stopCommand returns the hidden command that the systemd unit runs as ExecStop. systemd runs it for both a stop and a
+// restart of the unit, but only a stop may shut PostgreSQL down.
 func stopCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "stop",
@@ -54,8 +54,9 @@ func stopNode(c *cli.Context) error {
 
 const systemctlTimeout = 2 * time.Second
 
-// isUnitRestarting reports whether systemd starts the unit again after this stop. It returns false if that is not
-// known: a clean stop loses nothing, but an agent that exits permanently without one causes a failover.
+// isUnitRestarting reports whether systemd will start the unit again after the current stop. It returns false if that
+// is not known, so that the node shuts down cleanly. An unneeded clean shutdown loses nothing, but an agent that exits
+// permanently without a clean shutdown causes a failover.
 func isUnitRestarting(ctx context.Context, unit string) bool {
 	if unit == "" {
 		return false
@@ -66,7 +67,8 @@ func isUnitRestarting(ctx context.Context, unit string) bool {
 	return err == nil && hasRestartJob(string(out), unit)
 }
 
-// hasRestartJob parses the output of 'systemctl list-jobs', whose columns are number, unit, type and state.
+// hasRestartJob reports whether the output of "systemctl list-jobs" has a restart job for the unit. The output's
+// columns are number, unit, type and state.
 func hasRestartJob(jobs, unit string) bool {
 	for line := range strings.Lines(jobs) {
 		if f := strings.Fields(line); len(f) >= 3 && f[1] == unit {

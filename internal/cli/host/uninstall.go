@@ -106,11 +106,12 @@ func checkHasAllWrites(ctx context.Context, cfg config.Config) error {
 	return nil
 }
 
-// whyWritesMayBeMissing returns the reason why a stopped node may be missing acknowledged writes, or "" if it has them
-// all. The state may be older than the group's last failover. So the node is safe only if no other member could have
-// been promoted, which is the case once commits waited for no standby.
-func whyWritesMayBeMissing(s *fsm.State, self fsm.NodeID) string {
-	n, known := s.Nodes[self]
+// whyWritesMayBeMissing returns the reason why the stopped node nodeID may be missing acknowledged writes, or "" if the
+// node has all of them. The state s may be older than the group's last failover. The node is therefore safe only if no
+// other member could have been promoted. That is the case if the node is the only member, or if its commits were
+// allowed to proceed without a synchronous standby.
+func whyWritesMayBeMissing(s *fsm.State, nodeID fsm.NodeID) string {
+	n, known := s.Nodes[nodeID]
 	if !known {
 		return "it was removed from the cluster"
 	}
@@ -119,7 +120,7 @@ func whyWritesMayBeMissing(s *fsm.State, self fsm.NodeID) string {
 	switch {
 	case g.LastHolder == "":
 		return "its group has had no primary yet"
-	case g.LastHolder != self:
+	case g.LastHolder != nodeID:
 		return fmt.Sprintf("%s was the last primary: run this there", s.Name(g.LastHolder))
 	case len(s.Members(g.ID)) == 1:
 		return ""

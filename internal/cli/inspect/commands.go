@@ -7,7 +7,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 )
 
-// Commands returns the commands of this family.
+// Commands returns the top-level commands that only read the state of the cluster or of this host.
 func Commands(f *cmdutil.Factory) []*cli.Command {
 	return []*cli.Command{
 		doctorCommand(f),

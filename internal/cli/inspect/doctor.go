@@ -59,7 +59,8 @@ func runDoctor(c *cli.Context, f *cmdutil.Factory) error {
 	return cmp.Or(err, cmdutil.FailIf(result.Worst == doctor.Fail))
 }
 
-// doctorRequest describes what to examine. A host that is not a node yet is examined with the default configuration.
+// buildDoctorRequest collects the inputs for the checks of "matriarch doctor". A host that is not a node yet is checked
+// with the default configuration.
 func doctorRequest(ctx context.Context, f *cmdutil.Factory, opts doctorOptions) doctor.Request {
 	q := doctor.Request{ConfigFile: f.ConfigFile, Config: config.Default().Complete(), Find: serverconfig.FindBinDir}
 	if free, err := config.IsUnconfigured(q.ConfigFile); err != nil || !free {
@@ -90,7 +91,8 @@ func doctorRequest(ctx context.Context, f *cmdutil.Factory, opts doctorOptions) 
 	return q
 }
 
-// addClusterFacts adds what this node and the other nodes report. It skips nodes that do not answer.
+// addClusterFacts queries this node and the other nodes, and adds their addresses, clock offsets and warnings to the
+// doctor's request q. It skips nodes that do not answer.
 func addClusterFacts(ctx context.Context, f *cmdutil.Factory, q *doctor.Request) {
 	cl, err := f.OpenAsNode(q.Config)
 	if err != nil {
@@ -142,7 +144,8 @@ func addClusterFacts(ctx context.Context, f *cmdutil.Factory, q *doctor.Request)
 	}
 }
 
-// addNodeWarnings adds what a node reports about its settings and its access rules.
+// addNodeWarnings adds one node's warnings about its PostgreSQL parameters and its pg_hba.conf rules to the doctor's
+// request q.
 func addNodeWarnings(q *doctor.Request, name string, st view.Status) {
 	if st.Self == nil {
 		return
@@ -155,7 +158,8 @@ func addNodeWarnings(q *doctor.Request, name string, st view.Status) {
 	}
 }
 
-// listSavedPeers returns the nodes from the state directory, or none if it cannot be read.
+// listSavedPeers returns the cluster's nodes as this node last saved them in its state directory. It returns none if
+// the list cannot be read.
 func listSavedPeers(stateDir string) (nodes []fsm.Node) {
 	peers, _ := identity.Dir(stateDir).Peers()
 	for _, p := range peers {

@@ -48,13 +48,13 @@ type explanation struct {
 	Rule      string              `json:"rule"`
 	Name      string              `json:"name"`
 	Reason    string              `json:"reason"`
-	Without   string              `json:"without,omitempty"` // settings that its PostgreSQL did not start with
+	Without   string              `json:"without,omitempty"` // parameters that PostgreSQL could not start with
 	Since     time.Time           `json:"since,omitzero"`
 	Decisions []agent.Decision    `json:"decisions,omitempty"` // oldest first
 	History   []view.HistoryEntry `json:"history,omitempty"`   // of a group, oldest first
 	Lease     *fsm.Lease          `json:"lease,omitempty"`
 	Sync      *fsm.SyncState      `json:"sync,omitempty"`
-	Findings  []view.Problem      `json:"findings,omitempty"` // of a group
+	Findings  []view.Problem      `json:"findings,omitempty"` // the group's problems
 }
 
 // explainNode explains the named node, or this host's node if none is named.
@@ -78,14 +78,15 @@ func explainNode(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	return f.Print(e, e.render)
 }
 
-// nodeExplanation returns the current rule and the recent decisions from a node's own status.
-func nodeExplanation(n fsm.Node, own view.Status) (explanation, error) {
-	self := own.Self
+// buildNodeExplanation explains what the agent of node n does. It takes the matching rule of the agent's rule table and
+// the recent decisions from the status that the node has reported.
+func nodeExplanation(n fsm.Node, nodeStatus view.Status) (explanation, error) {
+	self := nodeStatus.Self
 	if self == nil {
 		return explanation{}, fmt.Errorf("explain %s: it has decided nothing yet", n.Name)
 	}
 	return explanation{
-		Subject: n.Name, Answer: describeNode(n, own), Rule: self.Rule, Name: self.Name,
+		Subject: n.Name, Answer: describeNode(n, nodeStatus), Rule: self.Rule, Name: self.Name,
 		Reason: self.Reason, Without: wording.Describe(self.Report.Conditions.Find(fsm.SettingsReverted)),
 		Since: self.Since, Decisions: self.PastDecisions,
 	}, nil
@@ -118,7 +119,8 @@ func explainGroup(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	return f.Print(e, e.render)
 }
 
-// groupExplanation returns the Raft leader's current rule for a group, with the group's problems and history.
+// buildGroupExplanation explains what the Raft leader does about a group. The result has the matching rule of the
+// leader's rule table, the group's problems and its recent history.
 func groupExplanation(st view.Status, cluster view.Cluster, v view.Group) explanation {
 	g, past := st.State.Groups[v.ID], view.History(st.State, v.ID, st.Zone)
 	plan, ok := st.LeaderDecisions[g.ID]
@@ -155,10 +157,11 @@ func groupExplanation(st view.Status, cluster view.Cluster, v view.Group) explan
 	return e
 }
 
-// maxRecentLines is how many earlier events a terminal shows.
+// maxRecentLines is how many past events "explain" and "history" list as context, below their main output.
 const maxRecentLines = 5
 
-// recentColumns are the columns of the earlier events. A node's decisions have no epoch, timeline or LSN.
+// recentColumns are the columns of the table of past events that "matriarch explain" prints. For a node's decisions,
+// the epoch, timeline and LSN are empty.
 var recentColumns = eventColumns.Pick([]string{"time", "event", "epoch", "tl", "lsn", "what"}, 0)
 
 func (e explanation) render(w tty.Stream) {

@@ -53,7 +53,8 @@ func showHistory(c *cli.Context, f *cmdutil.Factory) error {
 	})
 }
 
-// historyColumnsFlag returns --columns, whose valid names depend on --all.
+// historyColumnsFlag returns the flag --columns of "matriarch history". The valid column names depend on whether --all
+// is given.
 func historyColumnsFlag() cli.Flag {
 	changes, events := cmdutil.ColumnsFlag(changeColumns.Names()), cmdutil.ColumnsFlag(eventColumns.Names())
 	return &cli.StringFlag{
@@ -76,7 +77,7 @@ func warnOfOldHistory(w tty.Stream, cluster view.Cluster) {
 	}
 }
 
-// historyLine is one event of a group.
+// historyLine is a row of "matriarch history --all": one event of a group.
 type historyLine struct {
 	Group    fsm.GroupID  `json:"group"`
 	At       time.Time    `json:"at"`

@@ -41,8 +41,9 @@ func listCommand(f *cmdutil.Factory) *cli.Command {
 	}
 }
 
-// printView prints the Raft leader's view of the group that --group names, or of all groups.
-func printView(c *cli.Context, f *cmdutil.Factory, table func(tty.Stream, view.Cluster)) error {
+// printView reads the cluster's status from the Raft leader, restricts it to --group if that flag is given, and prints
+// it. The function renderTable produces the text format.
+func printView(c *cli.Context, f *cmdutil.Factory, renderTable func(tty.Stream, view.Cluster)) error {
 	st, err := f.LeaderStatus(c.Context)
 	if err != nil {
 		return err
@@ -51,5 +52,5 @@ func printView(c *cli.Context, f *cmdutil.Factory, table func(tty.Stream, view.C
 	if err != nil {
 		return err
 	}
-	return f.Print(cluster, func(w tty.Stream) { table(w, cluster) })
+	return f.Print(cluster, func(w tty.Stream) { renderTable(w, cluster) })
 }

@@ -65,8 +65,8 @@ func printDSN(c *cli.Context, f *cmdutil.Factory) error {
 	return f.Print(conninfo, func(w tty.Stream) { fmt.Fprintln(w, conninfo) })
 }
 
-// buildConninfo returns a connection string with a group's servers, the primary first. It leaves out a former primary
-// that is not fenced, because that server may still take writes.
+// buildConninfo returns a libpq connection string that lists a group's servers, the primary first. It omits a former
+// primary that is not fenced, because that server may still accept writes.
 func buildConninfo(c *cli.Context, f *cmdutil.Factory, database string) (pgconf.Conninfo, error) {
 	st, err := f.LeaderStatus(c.Context)
 	if err != nil {
@@ -106,8 +106,9 @@ func buildConninfo(c *cli.Context, f *cmdutil.Factory, database string) (pgconf.
 	return conninfo, nil
 }
 
-// targetSessionAttrs returns the value of target_session_attrs. It lets psql reach a primary that is read-only by
-// mistake, because the setting has to be corrected there.
+// targetSessionAttrs returns the value of libpq's target_session_attrs for the command's flags. If the primary is
+// configured to be read-only, psql gets "primary" instead of "read-write". Otherwise the operator could not connect to
+// correct that setting.
 func targetSessionAttrs(c *cli.Context, s *fsm.State, id fsm.GroupID) string {
 	switch g := s.Groups[id]; {
 	case c.String("node") != "":
@@ -163,8 +164,8 @@ func execPsql(c *cli.Context, f *cmdutil.Factory) error {
 	return syscall.Exec(path, argv, env) //nolint:gosec // the user's arguments
 }
 
-// findPsql prefers the psql in binDir to the one in PATH. Root runs no psql that another account, such as PostgreSQL's,
-// can replace.
+// findPsql returns the path of psql, from binDir if possible and otherwise from PATH. When the process runs as root,
+// findPsql skips a psql that another account, such as PostgreSQL's, can replace.
 func findPsql(binDir string) (string, error) {
 	var refusal error
 	for _, name := range []string{filepath.Join(binDir, "psql"), "psql"} {

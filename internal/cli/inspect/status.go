@@ -45,7 +45,8 @@ func statusCommand(f *cmdutil.Factory) *cli.Command {
 	}
 }
 
-// nodeView is the result of 'status NODE': the Raft leader's view of the node, and the node's own if it answers.
+// nodeView is the result of "matriarch status NODE". It has the Raft leader's information about the node, and the
+// node's own report if the node answers.
 type nodeView struct {
 	Member  view.Member           `json:"member"`
 	Version string                `json:"version,omitempty"`
@@ -190,8 +191,9 @@ func leaseText(self *view.Self) string {
 	return fmt.Sprintf("epoch %s, %s left", self.Epoch, self.LeaseLeft.Round(10*time.Millisecond))
 }
 
-// failsafeText describes a node's failsafe state. Only the node knows it, because failsafe is active while the
-// replicated state cannot change.
+// failsafeText describes a node's failsafe mode, in which a primary stays up without a Raft majority because the other
+// members promise not to take over. The information comes from the node itself, because the replicated state cannot
+// change while that mode is active.
 func failsafeText(failsafe *agent.Failsafe, s *fsm.State) string {
 	if failsafe == nil {
 		return ""

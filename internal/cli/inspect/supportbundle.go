@@ -40,7 +40,8 @@ func supportBundleCommand(f *cmdutil.Factory) *cli.Command {
 	}
 }
 
-// writeSupportBundle creates the archive, under a generated name if none is given.
+// writeSupportBundle writes the state, logs and settings of the cluster to a tar.gz file. It generates a file name if
+// the command line has none.
 func writeSupportBundle(c *cli.Context, f *cmdutil.Factory) error {
 	target, err := f.Target()
 	if err != nil {
@@ -82,7 +83,8 @@ func writeSupportBundle(c *cli.Context, f *cmdutil.Factory) error {
 	})
 }
 
-// collectFiles returns all texts by name, the cluster's state unless no node answered, and what could not be collected.
+// collectFiles gathers the contents of a support bundle. It returns the text of each file by name, the replicated state
+// (nil if no node answered), and a message for each item that could not be collected.
 func collectFiles(
 	ctx context.Context, f *cmdutil.Factory, target cmdutil.Target, localOnly bool,
 ) (files map[string]string, state *fsm.State, missing []string) {
@@ -141,7 +143,8 @@ func addClusterFiles(st view.Status, files map[string]string) {
 	}
 }
 
-// collectNodeFiles fetches a node's status and, unless the node is this host, its files.
+// collectNodeFiles fetches one node's part of a support bundle: its status, and its logs and settings. For the local
+// node it fetches only the status, because the caller reads the local files directly.
 func collectNodeFiles(ctx context.Context, cl cmdutil.Client, n fsm.Node) (files map[string]string, errs []error) {
 	files = map[string]string{}
 	if n.ID != cl.Self().NodeID {

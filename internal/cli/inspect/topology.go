@@ -25,7 +25,8 @@ func topologyCommand(f *cmdutil.Factory) *cli.Command {
 	}
 }
 
-// treeLines returns the prefix of a tree's item, and the prefix of the lines below the item.
+// treeLines returns the ASCII art for one item of a tree: the prefix of the item's line, and the prefix of its
+// children's lines.
 func treeLines(isLast bool) (branch, trunk string) {
 	if isLast {
 		return "`-- ", "    "
@@ -62,8 +63,9 @@ func renderStandbys(w tty.Stream, indent string, all []view.Member, upstream str
 	}
 }
 
-// shownUpstream returns the standby under which m is shown, or "" for the primary. The nodes report at different times,
-// so a chain of upstreams may not reach the primary; m is then shown under the primary.
+// chooseParent returns the name of the standby under which the replication tree shows m, or "" for the primary. The
+// nodes report at different times, so the chain of m's upstream servers may not reach the primary. In that case m is
+// shown under the primary.
 func shownUpstream(all []view.Member, m view.Member) string {
 	next := m.Upstream
 	for range all {

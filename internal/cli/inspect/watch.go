@@ -18,7 +18,7 @@ import (
 	"matriarch/internal/view"
 )
 
-// watch is the state of 'list --watch', which never changes the cluster.
+// watch holds the display state of "matriarch list --watch". That command only reads, and never changes the cluster.
 type watch struct {
 	now      func() time.Time
 	interval time.Duration
@@ -26,14 +26,14 @@ type watch struct {
 
 	status     view.Status // the last answer; its State is nil before the first
 	answeredAt time.Time
-	err        error       // of the last request
+	err        error       // the error of the last request, if it failed
 	group      fsm.GroupID // fsm.NoGroup shows all groups.
 	page       string      // the key that opened the current page; empty for the list
 	frozen     bool
 }
 
-// answerGracePeriod is how late an answer may be before the display is marked as old. A request to a hung node takes
-// longer than this to fail.
+// answerGracePeriod is how long a status request may be overdue before the display is marked as stale. The display does
+// not wait for the request's error, because a request to a hung node takes longer than this to fail.
 const answerGracePeriod = 3 * time.Second
 
 const watchKeys = `0-9      only this group
@@ -191,8 +191,8 @@ func (w *watch) drawPage(body tty.Stream, cluster view.Cluster) {
 	}
 }
 
-// printChanges is the watch for a pipe: it prints the list once, and then a line for each change. In JSON and YAML it
-// prints every answer.
+// printChanges implements "list --watch" when the output is not a terminal. It prints the member list once, and then a
+// line for each change. If the format is JSON or YAML, it prints the whole list after every poll.
 func (w *watch) printChanges(ctx context.Context, f *cmdutil.Factory, group *fsm.GroupID) error {
 	var before []fact
 	err := poll.Until(ctx, w.interval, func() (bool, error) {
@@ -232,16 +232,18 @@ func (w *watch) printChanges(ctx context.Context, f *cmdutil.Factory, group *fsm
 	return err
 }
 
-// fact is one statement about the cluster, with the lines to print when it becomes true and when it stops being true.
+// fact is one statement about the cluster that "list --watch" tracks, such as a member's role or a problem. The line
+// onStart is printed when the statement becomes true, and onEnd when it stops being true.
 type fact struct {
 	key, onStart, onEnd string
-	needsLeader         bool // A view without a Raft leader cannot show that the fact has ended.
+	needsLeader         bool // A status without a Raft leader cannot show that the fact has ended.
 }
 
-// updateFacts returns the current facts. Without a Raft leader it keeps the earlier problems, which may still exist.
-func updateFacts(before []fact, cluster view.Cluster) []fact {
+// updateFacts returns the statements about the cluster that are true now. If the status is stale because there is no
+// Raft leader, the problems from the previous list are kept, because they may still exist.
+func updateFacts(previous []fact, cluster view.Cluster) []fact {
 	now := listFacts(cluster)
-	for _, x := range before {
+	for _, x := range previous {
 		if cluster.Summary.Stale && x.needsLeader && isFactMissing(now, x) {
 			now = append(now, x)
 		}
@@ -253,7 +255,8 @@ func isFactMissing(in []fact, x fact) bool {
 	return !slices.ContainsFunc(in, func(y fact) bool { return y.key == x.key })
 }
 
-// listFacts returns the facts of a cluster. Their keys have no ages, which change although nothing has happened.
+// listFacts returns the statements about the cluster that "list --watch" tracks. No key contains an age, because an age
+// changes although nothing has happened.
 func listFacts(cluster view.Cluster) []fact {
 	s := cluster.Summary
 	leader := "Raft leader: " + cmp.Or(cluster.Raft.Leader, "none")
@@ -272,7 +275,7 @@ func listFacts(cluster view.Cluster) []fact {
 	for _, m := range cluster.Members {
 		text := m.Name + ": " + m.Role + ", " + render.StateText(m)
 		if m.Silent && cluster.Raft.Leader != "" {
-			m.State = "" // It says how long the silence has lasted.
+			m.State = "" // The state contains how long the node has been unreachable, which changes constantly.
 		}
 		out = append(out, fact{key: m.Name + m.Role + render.StateText(m), onStart: text})
 		out = append(out, fact{key: string(m.ID), onEnd: m.Name + " has left the cluster"})

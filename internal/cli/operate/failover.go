@@ -77,10 +77,11 @@ func failoverQuestion(st view.Status, g fsm.Group, op fsm.Operation) string {
 	return primaryChangeText(st, g, op.To) + "\n" + text
 }
 
-// lossText estimates the WAL that a candidate is missing. The reports may be some seconds old, so the loss may differ.
-func lossText(s *fsm.State, g fsm.Group, to fsm.NodeID) string {
+// describeDataLoss estimates how much WAL is lost if the candidate is promoted. The estimate uses the nodes' last
+// reports, which may be some seconds old, so the real loss may differ.
+func lossText(s *fsm.State, g fsm.Group, candidateID fsm.NodeID) string {
 	var most fsm.Node
-	c := s.Nodes[to]
+	c := s.Nodes[candidateID]
 	for _, n := range s.Members(g.ID) {
 		a, b := n.Report, most.Report
 		if a.Timeline > b.Timeline || a.Timeline == b.Timeline && reportedLSN(a) > reportedLSN(b) {

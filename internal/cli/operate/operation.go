@@ -15,7 +15,8 @@ import (
 	"matriarch/internal/view/wording"
 )
 
-// groupAction returns the action of a procedure that works on the group which --group selects.
+// groupAction wraps run as a CLI action. The action connects, reads the cluster's status, and calls run with the group
+// that --group selects.
 func groupAction(
 	f *cmdutil.Factory, run func(*cli.Context, *cmdutil.Factory, view.Status, fsm.Group) error,
 ) cli.ActionFunc {
@@ -28,7 +29,8 @@ func groupAction(
 	})
 }
 
-// cancelOperation implements --cancel of switchover and restart.
+// cancelOperation cancels the group's scheduled or running switchover or restart. It implements the flag --cancel of
+// both commands.
 func cancelOperation(c *cli.Context, f *cmdutil.Factory, g fsm.Group) error {
 	op, drop, err := f.Ops.PlanCancel(g)
 	if err == nil {
@@ -64,19 +66,19 @@ func (p printer) printOperation(g fsm.GroupID, op fsm.Operation) {
 }
 
 // primaryChangeText names the old and the new primary, with the new primary's lag.
-func primaryChangeText(st view.Status, g fsm.Group, to fsm.NodeID) string {
+func primaryChangeText(st view.Status, g fsm.Group, candidateID fsm.NodeID) string {
 	text := fmt.Sprintf("Group %d: %s -> %s", g.ID,
-		nameOr(st.State, g.Lease.Holder, "no primary"), nameOr(st.State, to, "the best standby"))
+		nameOr(st.State, g.Lease.Holder, "no primary"), nameOr(st.State, candidateID, "the best standby"))
 	for _, m := range view.Members(st) {
-		if lag := render.GreaterLag(m); m.ID == to && lag != nil {
+		if lag := render.GreaterLag(m); m.ID == candidateID && lag != nil {
 			return text + " (" + progress.Size(*lag) + " behind)."
 		}
 	}
 	return text + "."
 }
 
-// pauseText says what clients notice of a switchover or of a primary's restart. It estimates the pause from the group's
-// last operation of the same kind.
+// describeClientPause explains to the operator how a switchover or a primary's restart affects clients. It estimates
+// how long clients wait from the group's last operation of the same kind.
 func pauseText(s *fsm.State, g fsm.Group, kind fsm.OperationKind, force bool) string {
 	text := "Clients usually wait less than 1 s"
 	if kind == fsm.Restart {
@@ -106,14 +108,15 @@ func pauseText(s *fsm.State, g fsm.Group, kind fsm.OperationKind, force bool) st
 	return text
 }
 
-func nameOr(s *fsm.State, id fsm.NodeID, or string) string {
+func nameOr(s *fsm.State, id fsm.NodeID, fallback string) string {
 	if id == "" {
-		return or
+		return fallback
 	}
 	return s.Name(id)
 }
 
-// parseSchedule reads --at, which is a timestamp or the next occurrence of a time of day.
+// parseSchedule parses the value of --at, and returns it in UTC. The value is a future timestamp, or a time of day that
+// stands for its next occurrence. An empty value gives the zero time.
 func parseSchedule(at string, now time.Time) (time.Time, error) {
 	if at == "" {
 		return time.Time{}, nil

@@ -89,7 +89,8 @@ func dropSlot(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		"slot %s of group %d is dropped once no client uses it", s.Name, id)
 }
 
-// findSlot returns the permanent slot that the argument names. Without --group, only one group may have such a slot.
+// findSlot returns the permanent replication slot that the command's first argument names, and the slot's group.
+// Without --group, it is an error if several groups have a slot of that name.
 func findSlot(c *cli.Context, s *fsm.State) (g fsm.GroupID, slot fsm.Slot, err error) {
 	name, group, found := c.Args().First(), cmdutil.Group(c), 0
 	for _, id := range s.GroupIDs() {
@@ -110,12 +111,12 @@ func findSlot(c *cli.Context, s *fsm.State) (g fsm.GroupID, slot fsm.Slot, err e
 	return g, slot, nil
 }
 
-// slotRow is one slot of one server.
+// slotRow is a row of "matriarch slots list": one replication slot on one server.
 type slotRow struct {
 	Group fsm.GroupID `json:"group"`
 	Node  string      `json:"node"`
 	Role  string      `json:"role"`
-	// member, permanent, citus, other, or missing for a permanent slot that does not exist
+	// Kind is "member", "permanent", "citus" or "other". It is "missing" for a permanent slot that does not exist.
 	Kind string `json:"kind"`
 	decide.ObservedSlot
 

@@ -25,7 +25,7 @@ func raftText(r view.RaftView) string {
 	return out
 }
 
-// OperationText describes a running or planned operation at the time now.
+// OperationText describes a running or scheduled switchover, failover or restart. Its age is measured up to now.
 func OperationText(op view.OperationView, now time.Time) string {
 	what := fmt.Sprintf("%s to %s", op.Kind, cmp.Or(op.To, "the best candidate"))
 	if op.Kind == fsm.Restart {

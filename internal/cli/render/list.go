@@ -12,7 +12,8 @@ import (
 	"matriarch/internal/view/wording"
 )
 
-// MemberColumns are the columns of the table of members.
+// MemberColumns defines the columns of the member table that "matriarch list" prints. From and Below select the columns
+// by the terminal's width.
 var MemberColumns = tty.Columns[view.Member]{
 	{Header: "Group", WidthLimit: 1, Right: true, Cell: GroupNumber}, // A terminal shows the group in headings.
 	{Header: "Member", Cell: func(m view.Member) string { return m.Name }},
@@ -34,7 +35,8 @@ var MemberColumns = tty.Columns[view.Member]{
 	{Header: "Version", MinWidth: 200, Cell: func(m view.Member) string { return m.Version }},
 }
 
-// pipedColumns are patronictl's columns in patronictl's order, on which scripts rely.
+// pipedColumns are the columns of the member table when the output is not a terminal. They are patronictl's columns in
+// patronictl's order, because scripts rely on that.
 var pipedColumns = []string{
 	"group", "member", "host", "role", "state", "tl", "receive_lsn", "receive_lag", "replay_lsn", "replay_lag", "tags",
 }
@@ -74,7 +76,8 @@ func renderMemberGrid(w tty.Stream, cluster view.Cluster) {
 	Activity(w, cluster)
 }
 
-// Activity prints the operations of all groups, and the progress of all members.
+// Activity prints the state of each group's WAL archive, each group's running and scheduled operations, and the
+// progress of work on each member, such as a clone.
 func Activity(w tty.Stream, cluster view.Cluster) {
 	for _, g := range cluster.Groups {
 		for _, text := range append(describeArchive(cluster, g), DescribeOperations(cluster, g)...) {
@@ -112,7 +115,8 @@ func describeArchive(cluster view.Cluster, g view.Group) (lines []string) {
 	return append(lines, DescribeProofs(a)...)
 }
 
-// DescribeProofs says for each repository when a restore was last proved by a restore test.
+// DescribeRestoreTests returns a line for each backup repository that says when a restore test from that repository
+// last succeeded.
 func DescribeProofs(a *view.Archive) (lines []string) {
 	if a == nil {
 		return nil
@@ -169,5 +173,5 @@ func memberTable(cluster view.Cluster, columns tty.Columns[view.Member], width i
 	return t
 }
 
-// wasPrimary replaces the role of a primary if the view is out of date.
+// wasPrimary is shown as the role of a primary when the displayed cluster state is stale.
 const wasPrimary = "was Primary"

@@ -10,7 +10,7 @@ import (
 	"matriarch/internal/tty"
 )
 
-// Proxy prints the counters and the servers of each of a node's listeners.
+// Proxy prints the connection counters and the backend servers of each listener of a node's client proxy.
 func Proxy(w tty.Stream, listeners []proxy.ListenerStats) {
 	for _, l := range listeners {
 		w.Linef("  proxy %s at %s: %s", l.Kind, l.Addr, strings.Join(proxyCounts(l), ", "))
@@ -24,7 +24,8 @@ func Proxy(w tty.Stream, listeners []proxy.ListenerStats) {
 	}
 }
 
-// proxyCounts formats a listener's counters, and omits the rare ones that are zero.
+// formatProxyCounters formats the connection counters of a proxy listener. It omits the counters of rare events while
+// they are zero.
 func proxyCounts(l proxy.ListenerStats) []string {
 	out := []string{fmt.Sprintf("%d sessions, %d waiting, %d accepted", l.Active, l.Waiting, l.Accepted)}
 	for _, reason := range slices.Sorted(maps.Keys(l.Refused)) {

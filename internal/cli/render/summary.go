@@ -9,13 +9,13 @@ import (
 	"matriarch/internal/view"
 )
 
-// GradeStyle returns the colour for a problem's grade. Notes have none.
+// GradeStyle returns the colour for the severity of a problem. The lowest severity, view.Note, has no colour.
 func GradeStyle(g view.Grade) tty.Style {
 	return map[view.Grade]tty.Style{view.Down: tty.Red, view.Risk: tty.Yellow}[g]
 }
 
-// Summary prints the first lines of status and list: whether clients can write, how current that is, what Matriarch is
-// doing, what the operator should do, and the last change.
+// Summary prints the first lines of the commands "status" and "list". The lines say whether clients can write, how old
+// the information is, what Matriarch is doing, what the operator should do, and what changed last.
 func Summary(w tty.Stream, cluster view.Cluster) {
 	s := cluster.Summary
 	w.Item(GradeStyle(s.Grade), strings.TrimLeft(s.Sign+" ", " "), s.Headline)
@@ -35,21 +35,22 @@ func NextStep(w tty.Stream, next, help string) {
 	w.PlainItem("  Help  ", help)
 }
 
-// Problems prints each problem with the operator's next step, unless the summary has that step. With full, it adds the
-// start time, Matriarch's action and the runbook to each problem that is more than a note.
-func Problems(w tty.Stream, cluster view.Cluster, full bool) {
+// Problems prints each problem of the cluster with the operator's next step, unless the summary already has that step.
+// If verbose is true, each problem that is more than a note also gets its start time, Matriarch's reaction and its
+// runbook.
+func Problems(w tty.Stream, cluster view.Cluster, verbose bool) {
 	for _, t := range cluster.Problems {
 		w.Item(GradeStyle(t.Grade), t.Grade.Sign()+" ", t.Text)
-		full := full && t.Grade != view.Note
-		if full && !t.Since.IsZero() {
+		verbose := verbose && t.Grade != view.Note
+		if verbose && !t.Since.IsZero() {
 			w.PlainItem("  Since ", Time(t.Since))
 		}
-		if full && t.Reaction != cluster.Summary.Reaction {
+		if verbose && t.Reaction != cluster.Summary.Reaction {
 			w.PlainItem("  Now   ", t.Reaction)
 		}
 		switch {
 		case t.Next == cluster.Summary.Next:
-		case full:
+		case verbose:
 			NextStep(w, t.Next, t.Help)
 		default:
 			w.PlainItem("  -> ", t.Next)
@@ -57,7 +58,8 @@ func Problems(w tty.Stream, cluster view.Cluster, full bool) {
 	}
 }
 
-// worstGrade returns the grade of the gravest matching problem, or "" if only notes match.
+// worstGrade returns the severity of the most severe problem that match accepts. It returns "" if no problem matches,
+// or if the matching problems are only notes.
 func worstGrade(cluster view.Cluster, match func(view.Problem) bool) view.Grade {
 	if i := slices.IndexFunc(cluster.Problems, match); i >= 0 && cluster.Problems[i].Grade != view.Note {
 		return cluster.Problems[i].Grade
@@ -71,13 +73,14 @@ func ServesWrites(cluster view.Cluster, g view.Group) bool {
 	return g.Open && !cluster.Summary.Stale && worst != view.Down
 }
 
-// MayWrite reports whether the group's gravest problem leaves it uncertain if clients can write.
+// AreWritesUncertain reports whether it is unknown if clients can write to the group, according to the group's most
+// severe problem.
 func MayWrite(cluster view.Cluster, g view.Group) bool {
 	i := slices.IndexFunc(cluster.Problems, func(t view.Problem) bool { return t.Group == g.ID })
 	return i >= 0 && cluster.Problems[i].MayStillAcceptWrites()
 }
 
-// WritesText says whether clients can write to a group.
+// WritesText returns a short text that says whether clients can write to a group, and the colour for that text.
 func WritesText(cluster view.Cluster, g view.Group) (string, tty.Style) {
 	switch {
 	case cluster.Summary.Stale:
@@ -90,7 +93,8 @@ func WritesText(cluster view.Cluster, g view.Group) (string, tty.Style) {
 	return "NO WRITES", tty.Red
 }
 
-// AutomaticText says whether a group's automatic failover is on.
+// AutoFailoverText returns "on" if a group's automatic failover is enabled, and otherwise a text that begins with
+// "OFF".
 func AutomaticText(g view.Group) string {
 	switch {
 	case g.Maintenance != nil:
@@ -109,7 +113,8 @@ func GroupKind(g view.Group) string {
 	return "worker"
 }
 
-// DescribeOperations lists a group's operations, running or planned.
+// DescribeOperations returns a line for the group's running switchover, failover or restart, and a line for its
+// scheduled one.
 func DescribeOperations(cluster view.Cluster, g view.Group) (out []string) {
 	for _, op := range []*view.OperationView{g.Operation, g.Planned} {
 		if op != nil {

@@ -8,15 +8,16 @@ import (
 	"matriarch/internal/tty"
 )
 
-// Grid prints a GridTable, with borders if they fit. A line separates rows that differ in the column Group.
-func Grid(w tty.Stream, header []string, rows [][]string, right ...string) {
-	w.Grid("", GridTable(w, header, rows, right...), "Group")
+// Grid prints rows of strings as a table, with borders if they fit the terminal. A rule separates rows that differ in
+// the column "Group". The columns named in rightAligned are aligned right.
+func Grid(w tty.Stream, header []string, rows [][]string, rightAligned ...string) {
+	w.Grid("", GridTable(w, header, rows, rightAligned...), "Group")
 }
 
-// GridTable returns a table in which the columns named in right are aligned right. --columns applies if the table has
-// all columns that the flag names.
-func GridTable(w tty.Stream, header []string, rows [][]string, right ...string) tty.Table {
-	all := GridColumns(header, right...)
+// GridTable builds a table from rows of strings. The columns named in rightAligned are aligned right. The user's
+// --columns selection applies only if the table has all columns that the flag names.
+func GridTable(w tty.Stream, header []string, rows [][]string, rightAligned ...string) tty.Table {
+	all := GridColumns(header, rightAligned...)
 	if shown := all.For(w); len(shown) >= len(w.Columns) {
 		return shown.Table(rows...)
 	}
@@ -24,16 +25,17 @@ func GridTable(w tty.Stream, header []string, rows [][]string, right ...string) 
 }
 
 // GridColumns returns the columns of a table whose rows are slices of strings.
-func GridColumns(header []string, right ...string) (all tty.Columns[[]string]) {
+func GridColumns(header []string, rightAligned ...string) (all tty.Columns[[]string]) {
 	for i, h := range header {
 		all = append(all, tty.Column[[]string]{
-			Header: h, Right: slices.Contains(right, h), Cell: func(row []string) string { return row[i] },
+			Header: h, Right: slices.Contains(rightAligned, h), Cell: func(row []string) string { return row[i] },
 		})
 	}
 	return all
 }
 
-// Pairs prints "key: value" lines with the values in one column; empty values are left out.
+// Pairs prints alternating keys and values as "key: value" lines, with the values aligned in one column. It omits a key
+// whose value is empty.
 func Pairs(w tty.Stream, kv ...string) {
 	width := 0
 	for i := 0; i < len(kv); i += 2 {
@@ -46,7 +48,7 @@ func Pairs(w tty.Stream, kv ...string) {
 	}
 }
 
-// Step is a progress line without figures.
+// Step returns a progress line that has only a name and a description, and no byte counts.
 func Step(name, what string) progress.Task {
 	return progress.Task{Name: name, Stats: progress.Stats{Activity: what}}
 }
