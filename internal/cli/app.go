@@ -39,14 +39,15 @@ var (
 
 // irreversibleCommands names the commands that cannot be undone. They are never suggested as the correction of a
 // mistyped command.
-var irreversible = slices.Concat(
-	access.Irreversible, backup.Irreversible, citus.Irreversible, host.Irreversible, operate.Irreversible,
+var irreversibleCommands = slices.Concat(
+	access.IrreversibleCommands, backup.IrreversibleCommands, citus.IrreversibleCommands,
+	host.IrreversibleCommands, operate.IrreversibleCommands,
 	[]string{"down"},
 )
 
 // replacementHints maps commands of other tools, such as patronictl, to a hint that names the equivalent matriarch
 // command.
-var replacements = map[string]string{
+var replacementHints = map[string]string{
 	"pause": "'matriarch maintenance begin' leaves PostgreSQL alone, " +
 		"'matriarch config set --group N automatic_failover=false' only keeps the primary where it is",
 	"resume": "'matriarch maintenance end', or 'matriarch config set --group N automatic_failover=true'",
@@ -79,8 +80,8 @@ func Run(ctx context.Context, f *cmdutil.Factory, args []string) int {
 			return app.RunContext(ctx, prepareCompletion(f, app, args[:n-2], args[n-2]))
 		}
 		line := parseCommandLine(app, args)
-		if line.openFlag != "" {
-			return cmdutil.Usagef("flag %s needs a value", line.openFlag)
+		if line.flagWithoutValue != "" {
+			return cmdutil.Usagef("flag %s needs a value", line.flagWithoutValue)
 		}
 		return app.RunContext(ctx, line.words())
 	})
@@ -240,11 +241,12 @@ func requireSubcommand(c *cli.Context) error {
 // command, unless that command is irreversible.
 func unknownCommandError(c *cli.Context) error {
 	name, known := c.Args().First(), c.Command.Subcommands
-	if hint, ok := replacements[strings.TrimPrefix(c.Command.HelpName+" "+name, "matriarch ")]; ok {
+	if hint, ok := replacementHints[strings.TrimPrefix(c.Command.HelpName+" "+name, "matriarch ")]; ok {
 		return cmdutil.Usagef("unknown command %q (%s)", name, hint)
 	}
 	for _, other := range known {
-		if !other.Hidden && !slices.Contains(irreversible, other.Name) && strings.HasPrefix(other.Name, name[:1]) &&
+		if !other.Hidden && !slices.Contains(irreversibleCommands, other.Name) &&
+			strings.HasPrefix(other.Name, name[:1]) &&
 			strings.Contains(cli.SuggestCommand(known, name), strconv.Quote(other.Name)) {
 			return cmdutil.Usagef("unknown command %q (did you mean %s?)", name, other.Name)
 		}

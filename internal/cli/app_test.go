@@ -201,10 +201,10 @@ func TestNothingLastingIsSuggested(t *testing.T) {
 			asks := slices.ContainsFunc(c.Flags, func(f cli.Flag) bool {
 				return f.Names()[0] == "yes" || f.Names()[0] == "confirm"
 			})
-			if asks && !slices.Contains(irreversible, c.Name) && !slices.Contains(reversible, c.Name) {
+			if asks && !slices.Contains(irreversibleCommands, c.Name) && !slices.Contains(reversible, c.Name) {
 				t.Errorf("%s asks before it acts: is it irreversible?", c.Name)
 			}
-			if slices.Contains(irreversible, c.Name) {
+			if slices.Contains(irreversibleCommands, c.Name) {
 				for i := 1; i < len(c.Name); i++ {
 					typo := c.Name[:i] + c.Name[i+1:]
 					if got := clitest.Invoke(t, clitest.NewFake(), "",
@@ -222,7 +222,7 @@ func TestNothingLastingIsSuggested(t *testing.T) {
 		"recreate", "edit-config",
 	} {
 		got := clitest.Invoke(t, clitest.NewFake(), "", other)
-		for _, name := range irreversible {
+		for _, name := range irreversibleCommands {
 			if strings.Contains(got.Err, "did you mean "+name) {
 				t.Errorf("%s: %s", other, got.Err)
 			}
@@ -320,7 +320,7 @@ func checkCommand(line string) error {
 			}) {
 				return fmt.Errorf("there is no flag %s", word)
 			}
-			line := commandLine{levels: []level{{command: &cli.Command{Flags: flags}}}}
+			line := commandLine{levels: []commandLevel{{command: &cli.Command{Flags: flags}}}}
 			if _, flag := line.findFlag(word); flag.TakesValue() && !setting {
 				if words = words[1:]; len(words) == 0 {
 					return fmt.Errorf("%s needs a value", word)

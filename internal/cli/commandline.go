@@ -9,13 +9,13 @@ import (
 
 // commandLine is a command line, split into its commands, their flags and the arguments.
 type commandLine struct {
-	levels    []level // the program, then the command and its subcommands
-	arguments []string
-	openFlag  string // a flag at the end of the line whose value is missing
+	levels           []commandLevel // the program, then the command and its subcommands
+	arguments        []string
+	flagWithoutValue string // a flag at the end of the line whose value is missing
 }
 
 // commandLevel is the program, a command or a subcommand within a command line, together with its flags.
-type level struct {
+type commandLevel struct {
 	command *cli.Command
 	flags   []string // the given flags that this command defines, with their values
 }
@@ -24,7 +24,7 @@ type level struct {
 // command that defines the flag, regardless of the flag's position.
 func parseCommandLine(app *cli.App, words []string) commandLine {
 	root := &cli.Command{Name: words[0], Flags: app.Flags, Subcommands: app.Commands}
-	line := commandLine{levels: []level{{command: root}}}
+	line := commandLine{levels: []commandLevel{{command: root}}}
 	var flags [][]string
 	for i := 1; i < len(words); i++ {
 		word := words[i]
@@ -36,12 +36,12 @@ func parseCommandLine(app *cli.App, words []string) commandLine {
 			case flag == nil || !flag.TakesValue() || strings.Contains(word, "="):
 				flags = append(flags, words[i:i+1])
 			case i+1 == len(words):
-				line.openFlag = word
+				line.flagWithoutValue = word
 			default:
 				flags, i = append(flags, words[i:i+2]), i+1
 			}
 		case sub != nil && len(line.arguments) == 0:
-			line.levels = append(line.levels, level{command: sub})
+			line.levels = append(line.levels, commandLevel{command: sub})
 		default:
 			line.arguments = append(line.arguments, word)
 		}
@@ -59,7 +59,7 @@ func (l commandLine) command() *cli.Command { return l.levels[len(l.levels)-1].c
 // findFlag looks up the flag in word, such as "--group=1", beginning with the last subcommand. It returns the command
 // that defines the flag, and the definition. For an unknown flag it returns the last subcommand and nil, so that
 // urfave/cli reports the error for that subcommand.
-func (l commandLine) findFlag(word string) (*level, cli.DocGenerationFlag) {
+func (l commandLine) findFlag(word string) (*commandLevel, cli.DocGenerationFlag) {
 	name, _, _ := strings.Cut(strings.TrimLeft(word, "-"), "=")
 	for i := range slices.Backward(l.levels) {
 		for _, flag := range l.levels[i].command.Flags {

@@ -26,8 +26,8 @@ func TestArrange(t *testing.T) {
 		"m status list":                        "m status list", // a node may be called like a verb
 	} {
 		line := parseCommandLine(app, strings.Fields(in))
-		if got := strings.Join(line.words(), " "); got != want || line.openFlag != "" {
-			t.Errorf("%s became %s, not %s (open flag %q)", in, got, want, line.openFlag)
+		if got := strings.Join(line.words(), " "); got != want || line.flagWithoutValue != "" {
+			t.Errorf("%s became %s, not %s (open flag %q)", in, got, want, line.flagWithoutValue)
 		}
 	}
 }

@@ -69,8 +69,8 @@ func prepareCompletion(f *cmdutil.Factory, app *cli.App, typed []string, prefix 
 func listCandidates(f *cmdutil.Factory, line commandLine, prefix string) (candidates []string) {
 	command := line.command()
 	switch {
-	case line.openFlag != "":
-		_, flag := line.findFlag(line.openFlag)
+	case line.flagWithoutValue != "":
+		_, flag := line.findFlag(line.flagWithoutValue)
 		_, usage, _ := strings.Cut(flag.GetUsage(), "`")
 		placeholder, _, _ := strings.Cut(usage, "`")
 		return listValues(f, placeholder)

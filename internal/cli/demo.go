@@ -176,8 +176,8 @@ func renderDemo(w tty.Stream, nodes []demo.NodeStatus) {
 	var rows [][]string
 	for _, n := range nodes {
 		rows = append(rows, []string{
-			strconv.Itoa(n.Group), n.Name, n.Postgres, "http://" + n.API, pidText(n.Pids.Agent),
-			pidText(n.Pids.Sentinel), pidText(n.Pids.Postmaster), n.Role, n.State, n.Dir,
+			strconv.Itoa(n.Group), n.Name, n.Postgres, "http://" + n.API, formatPID(n.Pids.Agent),
+			formatPID(n.Pids.Sentinel), formatPID(n.Pids.Postmaster), n.Role, n.State, n.Dir,
 		})
 	}
 	render.Grid(w, demoHeader, rows, "Group", "Agent", "Sentinel", "Postmaster")
@@ -185,7 +185,7 @@ func renderDemo(w tty.Stream, nodes []demo.NodeStatus) {
 		"6434 to any worker's, 6435 to the coordinator's standbys.")
 }
 
-func pidText(pid int) string {
+func formatPID(pid int) string {
 	if pid == 0 {
 		return "-"
 	}

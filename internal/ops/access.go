@@ -72,14 +72,14 @@ func listNodes(s *fsm.State) (items []AccessItem) {
 		if n.IsArbiter() {
 			value = fmt.Sprintf("arbiter, peer %s, HTTP %s", n.Peer, n.API)
 		}
-		items = append(items, AccessItem{AccessNode, n.Name, value, CommandOn(n.Name, "remove")})
+		items = append(items, AccessItem{AccessNode, n.Name, value, FormatCommand(n.Name, "remove")})
 	}
 	return items
 }
 
 func listCredentials(s *fsm.State) (items []AccessItem) {
 	for _, name := range slices.Sorted(maps.Keys(s.Users)) {
-		u, removal := s.Users[name], CommandOn(name, "user", "remove")
+		u, removal := s.Users[name], FormatCommand(name, "user", "remove")
 		value := fmt.Sprintf("%s, no key", u.Role)
 		if u.Key != "" {
 			value = fmt.Sprintf("%s, key %s", u.Role, u.Key)
@@ -95,7 +95,7 @@ func listCredentials(s *fsm.State) (items []AccessItem) {
 	}
 	for _, id := range slices.Sorted(maps.Keys(s.Tokens)) {
 		value := fmt.Sprintf("%d uses left, until %s", s.Tokens[id].Uses, view.Time(s.Tokens[id].Expires, nil))
-		items = append(items, AccessItem{AccessJoinToken, id, value, CommandOn(id, "token", "revoke")})
+		items = append(items, AccessItem{AccessJoinToken, id, value, FormatCommand(id, "token", "revoke")})
 	}
 	return items
 }
@@ -210,5 +210,5 @@ func UserAddCommand(u fsm.User, now time.Time) string {
 		const day = 24 * time.Hour
 		args = append(args, "--for", fmt.Sprintf("%dd", max(1, u.Expires.Sub(now).Round(day)/day)))
 	}
-	return CommandOn(u.Name, args...)
+	return FormatCommand(u.Name, args...)
 }

@@ -105,7 +105,7 @@ func (r *Runner) runJobs(
 				return false, errors.New(view.EndingText(j.ending))
 			}
 			if own, err := r.fetchStatus(ctx, st.State.Nodes[j.node]); err == nil && own.Backup != "" {
-				r.showProgress(groupTask(g.ID, cmp.Or(own.Progress, progress.Stats{Activity: own.Backup})))
+				r.showProgress(newGroupTask(g.ID, cmp.Or(own.Progress, progress.Stats{Activity: own.Backup})))
 			}
 			return false, nil
 		})
@@ -122,7 +122,7 @@ func (r *Runner) runJobs(
 	return failures
 }
 
-func groupTask(g fsm.GroupID, stats progress.Stats) progress.Task {
+func newGroupTask(g fsm.GroupID, stats progress.Stats) progress.Task {
 	return progress.Task{Name: fmt.Sprintf("group %d", g), Stats: stats}
 }
 

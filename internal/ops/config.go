@@ -75,7 +75,7 @@ func (r *Runner) configureOnce(ctx context.Context, st view.Status, o ConfigOpti
 			commands = slices.Concat([]fsm.Command{set}, commands[:i], commands[i+1:])
 		}
 	}
-	if err := r.Check(ctx, st, commands...); err != nil {
+	if err := r.CheckCommands(ctx, st, commands...); err != nil {
 		if IsError[*RefusedError](err) {
 			err = &InvalidError{err}
 		}
@@ -129,7 +129,7 @@ func (r *Runner) checkRepository(ctx context.Context, s *fsm.State, next fsm.Bac
 		return nil
 	}
 	check := func(nodes []fsm.Node) error {
-		return cmp.Or(askEach(nodes, func(n fsm.Node) error {
+		return cmp.Or(queryNodes(nodes, func(n fsm.Node) error {
 			_, err := admin.CheckRepository.Send(ctx, r.Client, n, admin.RepositoryCheck{Backups: next, By: r.By})
 			return err
 		})...)
@@ -143,7 +143,7 @@ func (r *Runner) checkRepository(ctx context.Context, s *fsm.State, next fsm.Bac
 		}
 	}
 	if create {
-		err = cmp.Or(askEach(listPrimaries(s), func(n fsm.Node) error {
+		err = cmp.Or(queryNodes(listPrimaries(s), func(n fsm.Node) error {
 			_, err := admin.CreateRepository.Send(ctx, r.Client, n, next)
 			return err
 		})...)

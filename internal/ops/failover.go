@@ -37,7 +37,7 @@ func (r *Runner) PlanFailover(
 	case o.Candidate == "": // Without a candidate, the primary would win the election again.
 		o.Candidate, err = r.chooseStandby(ctx, g)
 	default:
-		err = r.checkWithNewLeader(ctx, st, func(st view.Status) error {
+		err = r.checkWithRetries(ctx, st, func(st view.Status) error {
 			if !isSilent(st, g.Lease.Holder) && isSilent(st, o.Candidate) {
 				return fmt.Errorf("%s does not answer, and %s is a healthy primary: nothing was changed",
 					st.State.Name(o.Candidate), st.State.Name(g.Lease.Holder))
@@ -56,8 +56,8 @@ func (r *Runner) PlanFailover(
 
 // isSilent reports whether the Raft leader has no recent keepalive from a node.
 func isSilent(st view.Status, id fsm.NodeID) bool {
-	ago, heard := st.SinceKeepalive[id]
-	return !heard || ago >= decide.AliveWithin
+	ago, hasKeepalive := st.SinceKeepalive[id]
+	return !hasKeepalive || ago >= decide.AliveWithin
 }
 
 // chooseStandby returns the standby to which a manual failover should go, by the same ranking as a switchover. If the
@@ -69,8 +69,8 @@ func (r *Runner) chooseStandby(ctx context.Context, g fsm.Group) (to fsm.NodeID,
 		last = st
 		to, err = decide.ChooseCandidate(st.State, st.State.Groups[g.ID], "", st.SinceKeepalive, wording.Describe)
 		return err == nil || !slices.ContainsFunc(st.State.Members(g.ID), func(n fsm.Node) bool {
-			_, heard := st.SinceKeepalive[n.ID]
-			return !heard
+			_, hasKeepalive := st.SinceKeepalive[n.ID]
+			return !hasKeepalive
 		})
 	})
 	switch {

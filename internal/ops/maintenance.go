@@ -62,7 +62,7 @@ func (all Servers) String() string {
 
 // InspectServers asks every member of a group for the state of its PostgreSQL.
 func (r *Runner) InspectServers(ctx context.Context, s *fsm.State, g fsm.Group) Servers {
-	return askEach(s.Members(g.ID), func(n fsm.Node) Server {
+	return queryNodes(s.Members(g.ID), func(n fsm.Node) Server {
 		server := Server{Node: n.Name, Primary: n.ID == g.Lease.Holder, State: ServerUnreachable}
 		st, err := r.fetchStatus(ctx, n)
 		if err != nil && isPortOpen(ctx, n.Postgres) { // The server may take writes that no agent reports.

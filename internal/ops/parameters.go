@@ -78,26 +78,26 @@ func (patch ParameterPatch) apply(old fsm.Parameters) (fsm.Parameters, error) {
 func (r *Runner) ChangeParameters(
 	ctx context.Context, st view.Status, scope fsm.Scope, patch ParameterPatch, o ParameterOptions,
 ) error {
-	edit := parameterEdit{scope: scope, apply: patch.apply, merge: !patch.Replace, ask: true}
+	edit := parameterEdit{scope: scope, apply: patch.apply, merge: !patch.Replace, needsConfirmation: true}
 	return r.putParameters(ctx, st, edit, o)
 }
 
 // parameterEdit describes how to compute the new PostgreSQL parameters of a scope from its current parameters.
 type parameterEdit struct {
-	scope  fsm.Scope
-	apply  func(fsm.Parameters) (fsm.Parameters, error)
-	merge  bool   // Applies the edit again after a concurrent change, instead of failing.
-	ask    bool   // Asks for confirmation of dangerous pg_hba.conf changes.
-	undoes uint64 // for a rollback, the first revision that is reverted
+	scope             fsm.Scope
+	apply             func(fsm.Parameters) (fsm.Parameters, error)
+	merge             bool   // Applies the edit again after a concurrent change, instead of failing.
+	needsConfirmation bool   // Asks for confirmation of dangerous pg_hba.conf changes.
+	undoes            uint64 // for a rollback, the first revision that is reverted
 }
 
-func replaceWith(scope fsm.Scope, next fsm.Parameters) parameterEdit {
+func newReplacingEdit(scope fsm.Scope, next fsm.Parameters) parameterEdit {
 	return parameterEdit{scope: scope, apply: func(fsm.Parameters) (fsm.Parameters, error) { return next, nil }}
 }
 
 func (r *Runner) putParameters(ctx context.Context, st view.Status, e parameterEdit, o ParameterOptions) error {
 	res, err := r.Configure(ctx, st, ConfigOptions{
-		Merge: e.merge, DryRun: o.DryRun, Force: o.Force, skipQuestions: !e.ask,
+		Merge: e.merge, DryRun: o.DryRun, Force: o.Force, skipQuestions: !e.needsConfirmation,
 		Edit: func(s *fsm.State) ([]fsm.Command, error) {
 			t := s.Cluster.Parameters
 			next, err := e.apply(t.Scopes[e.scope])
@@ -123,7 +123,9 @@ func (r *Runner) putParameters(ctx context.Context, st view.Status, e parameterE
 
 // awaitParameters waits until every running server of the scope has applied the revision of the parameters that follows
 // baseRevision. It stores the new revision in report, with the names of the servers that have not applied it in time.
-func (r *Runner) awaitParameters(ctx context.Context, scope fsm.Scope, baseRevision uint64, report *ParameterReport) error {
+func (r *Runner) awaitParameters(
+	ctx context.Context, scope fsm.Scope, baseRevision uint64, report *ParameterReport,
+) error {
 	err := r.awaitCluster(ctx, applyTimeout, func(st view.Status) bool {
 		revision := st.State.Cluster.Parameters.Scopes[scope].Revision
 		if revision <= baseRevision {
@@ -131,7 +133,7 @@ func (r *Runner) awaitParameters(ctx context.Context, scope fsm.Scope, baseRevis
 		}
 		report.Revision, report.Waiting = revision, nil
 		for _, n := range r.refreshReports(ctx, listScopeNodes(st.State, scope)) {
-			if n.Report.Parameters < revision && !slices.Contains(report.Silent, n.Name) {
+			if n.Report.Parameters < revision && !slices.Contains(report.Unvalidated, n.Name) {
 				report.Waiting = append(report.Waiting, n.Name)
 			}
 		}
@@ -146,7 +148,9 @@ func (r *Runner) awaitParameters(ctx context.Context, scope fsm.Scope, baseRevis
 
 // applyEdits commits several edits of parameters one after the other. Each edit starts from the state that the previous
 // edit has left.
-func (r *Runner) putEach(ctx context.Context, st view.Status, edits []parameterEdit, o ParameterOptions) (err error) {
+func (r *Runner) applyEdits(
+	ctx context.Context, st view.Status, edits []parameterEdit, o ParameterOptions,
+) (err error) {
 	for _, e := range edits {
 		if err = r.putParameters(ctx, st, e, o); err == nil {
 			st, err = readCluster(ctx, r)
@@ -177,7 +181,7 @@ func (r *Runner) PlanRollback(st view.Status, revision uint64) *RollbackPlan {
 	scopes, _ := t.At(revision)
 	for _, scope := range slices.Sorted(maps.Keys(scopes)) {
 		if former := scopes[scope]; !former.Equal(t.Scopes[scope]) && former.Until.IsZero() {
-			e := replaceWith(scope, former)
+			e := newReplacingEdit(scope, former)
 			e.undoes = revision + 1
 			p.edits = append(p.edits, e)
 			present := listParameters(st.State, scope, t.Scopes[scope])
@@ -192,7 +196,7 @@ func (r *Runner) PlanRollback(st view.Status, revision uint64) *RollbackPlan {
 
 // Run commits the former parameters as new revisions, one for each scope.
 func (p *RollbackPlan) Run(ctx context.Context, o ParameterOptions) error {
-	return p.r.putEach(ctx, p.st, p.edits, o)
+	return p.r.applyEdits(ctx, p.st, p.edits, o)
 }
 
 // TrialOptions describes a trial, which sets PostgreSQL parameters on one standby for a limited time.
@@ -223,16 +227,16 @@ func (r *Runner) BeginTrial(ctx context.Context, st view.Status, n fsm.Node, o T
 	next.Until = st.At.Add(o.For).UTC().Truncate(time.Second) // The leader's clock ends the trial.
 	var report *ParameterReport
 	dryRun := ParameterOptions{DryRun: true, OnChange: func(p *ParameterReport) { report = p }}
-	err := r.putParameters(ctx, st, replaceWith(scope, next), dryRun)
+	err := r.putParameters(ctx, st, newReplacingEdit(scope, next), dryRun)
 	switch {
 	case err != nil:
-	case len(report.Silent) > 0:
+	case len(report.Unvalidated) > 0:
 		err = fmt.Errorf("%s does not answer: nothing was changed", n.Name)
 	case report.NeedsRestart():
 		err = r.Confirmf("PostgreSQL restarts on %s now, and when the trial is over.", n.Name)
 	}
 	if err == nil {
-		err = r.putParameters(ctx, st, replaceWith(scope, next), ParameterOptions{OnChange: o.OnChange})
+		err = r.putParameters(ctx, st, newReplacingEdit(scope, next), ParameterOptions{OnChange: o.OnChange})
 	}
 	if err != nil || !report.NeedsRestart() {
 		return err
@@ -253,5 +257,5 @@ func (r *Runner) BeginTrial(ctx context.Context, st view.Status, n fsm.Node, o T
 
 // EndTrial removes the temporary PostgreSQL parameters that are being tried out on the node n, before they expire.
 func (r *Runner) EndTrial(ctx context.Context, st view.Status, n fsm.Node, o ParameterOptions) error {
-	return r.putParameters(ctx, st, replaceWith(fsm.TrialScope(n.ID), fsm.Parameters{}), o)
+	return r.putParameters(ctx, st, newReplacingEdit(fsm.TrialScope(n.ID), fsm.Parameters{}), o)
 }

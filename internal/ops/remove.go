@@ -46,7 +46,7 @@ func (r *Runner) PlanRemoval(ctx context.Context, st view.Status, o RemovalOptio
 // checkMajority refuses to remove the Raft voter n if the other live voters are not a majority. Raft could then no
 // longer change its set of voters.
 func checkMajority(ctx context.Context, r *Runner, st view.Status, n fsm.Node) error {
-	return r.checkWithNewLeader(ctx, st, func(st view.Status) error {
+	return r.checkWithRetries(ctx, st, func(st view.Status) error {
 		if st.Raft.Suffrage[n.ID] != "voter" {
 			return nil
 		}
@@ -58,7 +58,7 @@ func checkMajority(ctx context.Context, r *Runner, st view.Status, n fsm.Node) e
 				nodes = append(nodes, voter)
 			}
 		}
-		voters := askEach(nodes, func(voter fsm.Node) decide.RaftPeer {
+		voters := queryNodes(nodes, func(voter fsm.Node) decide.RaftPeer {
 			peer := decide.RaftPeer{ID: voter.ID, Voter: true}
 			if _, isSilent := st.Silence(voter.ID); isSilent || voter.ID != n.ID && !hasRaftLeader(ctx, r, voter) {
 				peer.SinceContact = math.MaxInt64
@@ -109,11 +109,11 @@ func (r *Runner) checkGroupWithout(ctx context.Context, s *fsm.State, n fsm.Node
 	case g.Lease.Holder == n.ID:
 		return Refusef("%s is the primary of group %d: first 'matriarch switchover --group %[2]d'", n.Name, g.ID)
 	}
-	switch left := countStrictStandbys(s, g, n.ID); {
+	switch left := countSyncCandidates(s, g, n.ID); {
 	case g.Maintenance != nil && g.Sync.Has(n.ID):
 		return Refusef("commits of group %d may wait for %s, which cannot be changed under maintenance: "+
 			"first 'matriarch maintenance end --group %[1]d'", g.ID, n.Name)
-	case g.IsStrict() && left < g.RequiredStandbys() && left < countStrictStandbys(s, g, ""):
+	case g.IsStrict() && left < g.RequiredStandbys() && left < countSyncCandidates(s, g, ""):
 		return Refusef("group %d is strict and its commits need %d standbys: %s would leave %d, and they would wait "+
 			"for ever; first add a standby, or 'matriarch config set --group %[1]d strict=false', "+
 			"or a lower synchronous_node_count", g.ID, g.RequiredStandbys(), n.Name, left)
@@ -123,7 +123,7 @@ func (r *Runner) checkGroupWithout(ctx context.Context, s *fsm.State, n fsm.Node
 
 // countSyncCandidates counts the standbys of a group that can be synchronous, without the node excludedID. A cascading
 // standby counts, because it streams from the primary when a group in strict synchronous mode needs it.
-func countStrictStandbys(s *fsm.State, g fsm.Group, excludedID fsm.NodeID) (n int) {
+func countSyncCandidates(s *fsm.State, g fsm.Group, excludedID fsm.NodeID) (n int) {
 	for _, m := range s.Members(g.ID) {
 		if m.ID != g.Lease.Holder && m.ID != excludedID && !m.Tags.NoSync && m.Postgres != "" {
 			n++

@@ -49,8 +49,8 @@ type RestartOptions struct {
 
 // StandbyRestart is the result of a rolling restart for one standby.
 type StandbyRestart struct {
-	Node fsm.Node
-	Took time.Duration // zero if HeldBack is set
+	Node     fsm.Node
+	Duration time.Duration // zero if HeldBack is set
 	// HeldBack is set if the primary has lowered limits such as max_connections and the standby has not replayed that
 	// change. It gives the reason. The standby keeps its higher limits meanwhile.
 	HeldBack string
@@ -72,10 +72,10 @@ type RestartPlan struct {
 	// with which the primary wrote the WAL.
 	Servers []fsm.Node
 
-	r      *Runner
-	o      RestartOptions
-	groups map[fsm.GroupID]fsm.Group
-	late   []fsm.Node // the standbys that restart after their primary
+	r            *Runner
+	o            RestartOptions
+	groups       map[fsm.GroupID]fsm.Group
+	lateStandbys []fsm.Node // the standbys that restart after their primary
 }
 
 // PlanRestart selects and orders the servers for a rolling restart. It refuses a restart that would stop halfway, or
@@ -113,7 +113,7 @@ func (r *Runner) PlanRestart(ctx context.Context, s *fsm.State, o RestartOptions
 		case !o.At.IsZero():
 			return nil, ErrStandbyScheduled
 		case lowersLimits:
-			p.late = append(p.late, n)
+			p.lateStandbys = append(p.lateStandbys, n)
 		default:
 			p.Servers = append(p.Servers, n)
 		}
@@ -121,7 +121,7 @@ func (r *Runner) PlanRestart(ctx context.Context, s *fsm.State, o RestartOptions
 	if len(p.Servers)+len(primaries) == 0 {
 		return p, nil
 	}
-	p.Servers = slices.Concat(p.Servers, primaries, p.late)
+	p.Servers = slices.Concat(p.Servers, primaries, p.lateStandbys)
 	for _, n := range p.Servers {
 		if o.RequireHealthy {
 			if self := r.fetchSelf(ctx, n); self == nil || !self.Postgres.Reachable {
@@ -166,7 +166,7 @@ func (p *RestartPlan) checkServer(n fsm.Node, members []fsm.Node) error {
 		case p.isPrimary(n) && m.ID != n.ID && c.Has(fsm.StartFails) && !hasStreamingStandby:
 			return fmt.Errorf("no other server of group %d streams from %s, and %s does not start (%s): "+
 				"nothing was restarted; correct its settings first, or use --force",
-				g.ID, n.Name, m.Name, startFailure(m.Report))
+				g.ID, n.Name, m.Name, describeStartFailure(m.Report))
 		case p.o.Node == "" && c.Has(fsm.SettingsReverted):
 			return fmt.Errorf("%s: %s; nothing was restarted, --force does it anyway", m.Name,
 				wording.Describe(c.Find(fsm.SettingsReverted)))
@@ -175,12 +175,12 @@ func (p *RestartPlan) checkServer(n fsm.Node, members []fsm.Node) error {
 	return nil
 }
 
-func startFailure(r fsm.Report) string {
+func describeStartFailure(r fsm.Report) string {
 	return cmp.Or(view.DescribeFailure(r), "its log has the reason")
 }
 
 // ServerNames returns the names of the servers in the order of the restart.
-func (p *RestartPlan) Order() (names []string) {
+func (p *RestartPlan) ServerNames() (names []string) {
 	for _, n := range p.Servers {
 		names = append(names, n.Name)
 	}
@@ -196,7 +196,7 @@ func (p *RestartPlan) Run(ctx context.Context) (err error) {
 			err = p.restartPrimary(ctx, n)
 		case p.o.NoWait:
 			err = p.r.beginStandbyRestart(ctx, n)
-		case i >= len(p.Servers)-len(p.late):
+		case i >= len(p.Servers)-len(p.lateStandbys):
 			err = p.restartWithLowerLimits(ctx, n)
 		default:
 			err = p.restartStandby(ctx, n)
@@ -281,7 +281,7 @@ func (p *RestartPlan) restartStandby(ctx context.Context, n fsm.Node) error {
 	switch {
 	case err != nil && len(p.Servers) > 1:
 		err = fmt.Errorf("%w; the restart stopped at this server; the order was: %s",
-			err, strings.Join(p.Order(), ", "))
+			err, strings.Join(p.ServerNames(), ", "))
 	case err == nil && p.o.OnStandby != nil:
 		p.o.OnStandby(res)
 	}
@@ -312,7 +312,7 @@ func (r *Runner) restartStandby(ctx context.Context, n fsm.Node, timeout time.Du
 			state = "it has not stopped"
 		case self.Report.Conditions.Has(fsm.StartFails):
 			return false, fmt.Errorf("%s does not start any more: %s; correct its settings, and have its agent read "+
-				"them (systemctl reload matriarch)", n.Name, startFailure(self.Report))
+				"them (systemctl reload matriarch)", n.Name, describeStartFailure(self.Report))
 		case self.Report.IsFollowing():
 			return true, checkParametersApplied(n, self)
 		default:
@@ -320,6 +320,6 @@ func (r *Runner) restartStandby(ctx context.Context, n fsm.Node, timeout time.Du
 		}
 		return false, nil
 	})
-	return StandbyRestart{Node: n, Took: time.Since(began)},
+	return StandbyRestart{Node: n, Duration: time.Since(began)},
 		orUnfinished(err, "%s: %s: see 'matriarch explain %[1]s'", n.Name, state)
 }

@@ -75,7 +75,7 @@ func (p *RestorePlan) Run(ctx context.Context) (restoredTo time.Time, err error)
 					stats.Activity = st.State.Name(g.Restore.Node) + ", which makes the copy, does not answer"
 				}
 			}
-			unfinished = append(unfinished, groupTask(g.ID, stats))
+			unfinished = append(unfinished, newGroupTask(g.ID, stats))
 		}
 		p.r.showProgress(unfinished...)
 		return len(unfinished) == 0, nil

@@ -70,7 +70,7 @@ func readCluster(ctx context.Context, r *Runner) (st view.Status, err error) {
 
 // CheckCommands does a dry run of the commands. It returns an error if the caller has no permission to submit a
 // command, or if the state machine would refuse a command in the state of st.
-func (r *Runner) Check(ctx context.Context, st view.Status, commands ...fsm.Command) error {
+func (r *Runner) CheckCommands(ctx context.Context, st view.Status, commands ...fsm.Command) error {
 	for _, c := range commands {
 		if err := admin.CheckMaySubmit(ctx, r.Client, c); err != nil {
 			return err
@@ -148,7 +148,7 @@ func (r *Runner) fetchSelf(ctx context.Context, n fsm.Node) *view.Self {
 }
 
 // queryNodes calls query for all nodes concurrently, and returns the results in the order of the nodes.
-func askEach[T any](nodes []fsm.Node, query func(fsm.Node) T) []T {
+func queryNodes[T any](nodes []fsm.Node, query func(fsm.Node) T) []T {
 	results := make([]T, len(nodes))
 	var all sync.WaitGroup
 	for i, n := range nodes {
@@ -161,7 +161,7 @@ func askEach[T any](nodes []fsm.Node, query func(fsm.Node) T) []T {
 // refreshReports returns copies of the nodes in which Report is fetched from the node itself, because the report in the
 // replicated state may be older. A node that does not answer keeps its old report.
 func (r *Runner) refreshReports(ctx context.Context, nodes []fsm.Node) []fsm.Node {
-	return askEach(nodes, func(n fsm.Node) fsm.Node {
+	return queryNodes(nodes, func(n fsm.Node) fsm.Node {
 		if self := r.fetchSelf(ctx, n); self != nil {
 			n.Report = self.Report
 		}
@@ -209,7 +209,7 @@ func CallLeader[Req, Resp any](
 // checkWithRetries calls check with st. While check fails, it is called again with newer statuses for a few seconds,
 // and its last result is returned. A check can fail spuriously after an election, because the new Raft leader may not
 // have received a keepalive from every healthy node yet.
-func (r *Runner) checkWithNewLeader(ctx context.Context, st view.Status, check func(view.Status) error) error {
+func (r *Runner) checkWithRetries(ctx context.Context, st view.Status, check func(view.Status) error) error {
 	err := check(st)
 	if err != nil {
 		_ = r.awaitCluster(ctx, keepaliveTimeout, func(st view.Status) bool {

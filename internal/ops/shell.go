@@ -12,7 +12,7 @@ import (
 
 // FormatCommand returns a shell-quoted matriarch command line that consists of args followed by operand. If operand
 // begins with a dash, "--" precedes it, so that it is not parsed as a flag.
-func CommandOn(operand string, args ...string) string {
+func FormatCommand(operand string, args ...string) string {
 	if strings.HasPrefix(operand, "-") {
 		args = append(args, "--")
 	}

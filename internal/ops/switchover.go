@@ -47,7 +47,7 @@ func (r *Runner) PlanSwitchover(g fsm.Group, o SwitchoverOptions) (*OperationPla
 
 // FetchCandidate asks the Raft leader which node the planned switchover would promote now. If the leader would refuse
 // the switchover, the error gives the reason.
-func (p *OperationPlan) AskCandidate(ctx context.Context) (fsm.NodeID, error) {
+func (p *OperationPlan) FetchCandidate(ctx context.Context) (fsm.NodeID, error) {
 	question := admin.SwitchoverCheck{Group: p.Group, To: p.Operation.To, Force: p.Operation.Force}
 	return CallLeader(ctx, p.r.Client, admin.WouldSwitch, question)
 }

@@ -22,17 +22,17 @@ import (
 // ParameterReport describes the effect of changing the PostgreSQL parameters of one scope, such as the cluster, a group
 // or a node.
 type ParameterReport struct {
-	Scope    string            `json:"scope"`
-	Revision uint64            `json:"revision,omitempty"` // zero unless the change is committed
-	Trial    string            `json:"trial,omitempty"`    // the node on which parameters are tried out, if any
-	Until    time.Time         `json:"until,omitzero"`     // when that trial ends; zero if it has ended
-	Changes  []ParameterChange `json:"changes"`
-	// lines added to or removed from pg_hba.conf and pg_ident.conf
-	Lines      []string `json:"lines,omitempty"`
-	Warnings   []string `json:"weak,omitempty"`    // about new lines of pg_hba.conf
-	Overridden []string `json:"above,omitempty"`   // changed parameters that a narrower scope sets too
-	Silent     []string `json:"silent,omitempty"`  // the nodes that could not validate the change
-	Waiting    []string `json:"waiting,omitempty"` // the nodes that have not applied the change yet
+	Scope     string            `json:"scope"`
+	Revision  uint64            `json:"revision,omitempty"` // zero unless the change is committed
+	TrialNode string            `json:"trial,omitempty"`    // the node on which parameters are tried out, if any
+	TrialEnd  time.Time         `json:"until,omitzero"`     // when that trial ends; zero if it has ended
+	Changes   []ParameterChange `json:"changes"`
+	// AccessRuleChanges describes the lines that are added to or removed from pg_hba.conf and pg_ident.conf.
+	AccessRuleChanges []string `json:"lines,omitempty"`
+	Warnings          []string `json:"weak,omitempty"`    // about new lines of pg_hba.conf
+	Overridden        []string `json:"above,omitempty"`   // changed parameters that a narrower scope sets too
+	Unvalidated       []string `json:"silent,omitempty"`  // the nodes that could not validate the change
+	Waiting           []string `json:"waiting,omitempty"` // the nodes that have not applied the change yet
 
 	IsEmpty bool `json:"-"` // The scope has the requested parameters already.
 }
@@ -69,13 +69,13 @@ func (r *Runner) validateParameters(
 		return nil, &InvalidError{err}
 	}
 	report := &ParameterReport{
-		Scope: wording.ScopeName(s, put.Scope), Until: next.Until, Changes: []ParameterChange{},
-		Lines: DiffAccessRules(old, next), Overridden: findOverrides(s, put.Scope, old, next),
+		Scope: wording.ScopeName(s, put.Scope), TrialEnd: next.Until, Changes: []ParameterChange{},
+		AccessRuleChanges: DiffAccessRules(old, next), Overridden: findOverrides(s, put.Scope, old, next),
 		Warnings: pgconf.WarnOfWeakHBALines(newHBA),
 	}
 	changed, nodes := s.WithParameters(put.Scope, next), listScopeNodes(s, put.Scope)
 	if put.Scope.IsTrial() {
-		report.Trial = nodes[0].Name
+		report.TrialNode = nodes[0].Name
 	}
 	type answer struct {
 		changes []settings.Change
@@ -83,9 +83,9 @@ func (r *Runner) validateParameters(
 	}
 	var unvalidated NodeErrors
 	var exposure string
-	for i, a := range askEach(nodes, func(n fsm.Node) answer {
+	for i, a := range queryNodes(nodes, func(n fsm.Node) answer {
 		p := changed.ParametersOf(n.ID, changed.RevisionOf(n.ID))
-		overridden := exposeOverridden(&p, old, next)
+		overridden := addOverriddenValues(&p, old, next)
 		changes, err := admin.ValidateParameters.Send(ctx, r.Client, n, p)
 		return answer{slices.DeleteFunc(changes, func(c settings.Change) bool {
 			return c.Refused == "" && overridden[c.Name]
@@ -93,7 +93,7 @@ func (r *Runner) validateParameters(
 	}) {
 		n := nodes[i]
 		if a.err != nil {
-			report.Silent = append(report.Silent, n.Name)
+			report.Unvalidated = append(report.Unvalidated, n.Name)
 			if _, isDown := st.Silence(n.ID); !isDown && put.Undoes == 0 && next.AddsTo(old) {
 				unvalidated = append(unvalidated, a.err)
 			}
@@ -188,7 +188,7 @@ func findOverrides(s *fsm.State, scope fsm.Scope, old, next fsm.Parameters) (ove
 // addOverriddenValues prepares the validation of new values that a narrower scope overrides on one server. It adds
 // these values and the new pg_hba.conf lines from next to the server's parameters p, and returns the names of the added
 // values. Overridden values need validation too, because the override may be removed and other servers may join.
-func exposeOverridden(p *fsm.Parameters, old, next fsm.Parameters) map[string]bool {
+func addOverriddenValues(p *fsm.Parameters, old, next fsm.Parameters) map[string]bool {
 	overridden := map[string]bool{}
 	for name, v := range next.Values {
 		if old.Values[name] != v && p.Values[name] != v {

@@ -82,7 +82,7 @@ func (a *actionPlan) switchover(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if op.Operation.To, err = op.AskCandidate(ctx); err != nil {
+	if op.Operation.To, err = op.FetchCandidate(ctx); err != nil {
 		return err
 	}
 	from, to := a.state.Nodes[a.g.Lease.Holder], a.state.Nodes[op.Operation.To]

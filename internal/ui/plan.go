@@ -120,7 +120,7 @@ func (p *pageData) buildPlan(ctx context.Context, options url.Values, reason str
 	if err := actions[p.r.PathValue("action")](a, ctx); err != nil || a.cmd == nil {
 		return a, err
 	}
-	return a, a.runner.Check(ctx, a.st, a.cmd)
+	return a, a.runner.CheckCommands(ctx, a.st, a.cmd)
 }
 
 // execute carries the action out. The node records the audit entry in its own name, because no user may submit one.

@@ -82,7 +82,7 @@ func runCARotate(c *cli.Context, f *cmdutil.Factory) error {
 	if c.Bool("dry-run") {
 		s, err := credentials.ReadNewestState(c.Context, r.Client)
 		if err != nil {
-			return f.NameError(err)
+			return f.PrefixError(err)
 		}
 		items := ops.ListAccess(s)
 		return f.Print(items, func(w tty.Stream) { printAccess(w, items) })
@@ -95,7 +95,7 @@ func runCARotate(c *cli.Context, f *cmdutil.Factory) error {
 	default:
 		err = rotateCA(c.Context, f, r, rotation)
 	}
-	return f.NameError(err)
+	return f.PrefixError(err)
 }
 
 // rotateCA lists everything that grants access to the cluster, and describes the CA rotation. After the operator's

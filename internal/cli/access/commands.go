@@ -9,7 +9,7 @@ import (
 
 // IrreversibleCommands names this package's commands and subcommands that cannot be undone. They are never suggested as
 // the correction of a mistyped command.
-var Irreversible = []string{"remove", "revoke", "rotate"}
+var IrreversibleCommands = []string{"remove", "revoke", "rotate"}
 
 // Commands returns the top-level commands that manage join tokens, users, login contexts, certificates and passwords.
 func Commands(f *cmdutil.Factory) []*cli.Command {

@@ -28,7 +28,7 @@ func rotatePasswords(c *cli.Context, f *cmdutil.Factory) error {
 		return err
 	}
 	if err := credentials.RotatePasswords(c.Context, f.Ops); err != nil {
-		return f.NameError(err)
+		return f.PrefixError(err)
 	}
 	return f.Done("new passwords are in force")
 }

@@ -56,7 +56,7 @@ type tokenView struct {
 	ID      string    `json:"id"`
 	Expires time.Time `json:"expires"`
 	Uses    int       `json:"uses_left"`
-	Made    time.Time `json:"made"`
+	Created time.Time `json:"made"`
 	State   string    `json:"state"` // good, expired, used up
 }
 
@@ -72,13 +72,15 @@ func listTokens(c *cli.Context, f *cmdutil.Factory) error {
 	for _, id := range slices.Sorted(maps.Keys(st.State.Tokens)) {
 		t := newTokenView(st.State.Tokens[id], f.Now())
 		out = append(out, t)
-		rows = append(rows, []string{t.ID, t.State, strconv.Itoa(t.Uses), render.Time(t.Expires), render.Time(t.Made)})
+		rows = append(rows, []string{
+			t.ID, t.State, strconv.Itoa(t.Uses), render.Time(t.Expires), render.Time(t.Created),
+		})
 	}
 	return f.PrintGrid(out, tokenHeader, rows, "Uses left")
 }
 
 func newTokenView(t fsm.Token, now time.Time) tokenView {
-	v := tokenView{ID: t.ID, Expires: t.Expires, Uses: t.Uses, Made: t.Created, State: "good"}
+	v := tokenView{ID: t.ID, Expires: t.Expires, Uses: t.Uses, Created: t.Created, State: "good"}
 	switch {
 	case t.Uses <= 0:
 		v.State = "used up"
@@ -105,7 +107,7 @@ func createToken(c *cli.Context, f *cmdutil.Factory) error {
 	}
 	token, err := credentials.CreateJoinToken(c.Context, f.Ops, st, credentials.TokenOptions{TTL: ttl, Uses: uses})
 	if err != nil {
-		return f.NameError(err)
+		return f.PrefixError(err)
 	}
 	made := createdToken{token.Record.ID, token.Text, token.CommandLine("join"), token.Record.Expires, uses}
 	return f.Print(made, func(w tty.Stream) {

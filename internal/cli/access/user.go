@@ -98,7 +98,7 @@ func addUser(c *cli.Context, f *cmdutil.Factory) error {
 		return cmdutil.Usagef("the access of %s ended at %s: say with --for how long the new one lasts, "+
 			"as 90d or %s", u.Name, render.Time(ended.At), noExpiry)
 	} else if err != nil {
-		return f.NameError(err)
+		return f.PrefixError(err)
 	}
 	made := addedUser{u.Name, u.Role, token.Text, token.CommandLine("login"), token.Record.Expires}
 	return f.Print(made, func(w tty.Stream) {

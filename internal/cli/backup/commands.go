@@ -9,7 +9,7 @@ import (
 
 // IrreversibleCommands names this package's commands and subcommands that cannot be undone. They are never suggested as
 // the correction of a mistyped command.
-var Irreversible = []string{"restore"}
+var IrreversibleCommands = []string{"restore"}
 
 // Commands returns the top-level commands "backup" and "restore".
 func Commands(f *cmdutil.Factory) []*cli.Command {

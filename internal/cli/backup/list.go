@@ -20,18 +20,18 @@ import (
 
 // groupBackups is the result of backup list for one group.
 type groupBackups struct {
-	Group     fsm.GroupID           `json:"group"`
-	From      time.Time             `json:"recoverable_from,omitzero"`
-	To        time.Time             `json:"recoverable_to,omitzero"`
-	Backups   []listedBackup        `json:"backups"`
-	Run       *fsm.BackupRun        `json:"under_way,omitempty"`
-	Last      *fsm.BackupResult     `json:"last,omitempty"`
-	Tested    *fsm.RestoreTest      `json:"restore_test,omitempty"`
-	Returns   []fsm.PastRestore     `json:"taken_back,omitempty"`
-	Points    []fsm.RestorePointRun `json:"restore_points,omitempty"`
-	Named     []fsm.RestorePoint    `json:"named_restore_points,omitempty"`
-	Holes     []fsm.WALGap          `json:"missing_wal,omitempty"`
-	Archiving string                `json:"archive_error,omitempty"`
+	Group           fsm.GroupID           `json:"group"`
+	From            time.Time             `json:"recoverable_from,omitzero"`
+	To              time.Time             `json:"recoverable_to,omitzero"`
+	Backups         []listedBackup        `json:"backups"`
+	Run             *fsm.BackupRun        `json:"under_way,omitempty"`
+	Last            *fsm.BackupResult     `json:"last,omitempty"`
+	LastTest        *fsm.RestoreTest      `json:"restore_test,omitempty"`
+	PastRestores    []fsm.PastRestore     `json:"taken_back,omitempty"`
+	ScheduledPoints []fsm.RestorePointRun `json:"restore_points,omitempty"`
+	NamedPoints     []fsm.RestorePoint    `json:"named_restore_points,omitempty"`
+	Gaps            []fsm.WALGap          `json:"missing_wal,omitempty"`
+	ArchiveError    string                `json:"archive_error,omitempty"`
 
 	Repositories []fsm.Repository `json:"repositories,omitempty"`
 
@@ -59,9 +59,10 @@ func listBackups(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	out := []groupBackups{}
 	for _, g := range groups {
 		b := groupBackups{
-			Group: g.ID, Run: g.Backups.Run, Last: g.Backups.Last, Tested: g.Backups.LastTest, Returns: g.PastRestores,
-			Archiving: st.State.Nodes[g.Lease.Holder].Report.ArchiveError(), Repositories: g.Backups.Repositories,
-			Points: st.State.ScheduledPoints, Named: st.State.NamedPoints, Holes: g.Backups.Gaps, group: g,
+			Group: g.ID, Run: g.Backups.Run, Last: g.Backups.Last, LastTest: g.Backups.LastTest,
+			PastRestores: g.PastRestores, Gaps: g.Backups.Gaps,
+			ArchiveError: st.State.Nodes[g.Lease.Holder].Report.ArchiveError(), Repositories: g.Backups.Repositories,
+			ScheduledPoints: st.State.ScheduledPoints, NamedPoints: st.State.NamedPoints, group: g,
 		}
 		for _, k := range g.Backups.Catalog {
 			b.Backups = append(b.Backups, listedBackup{k, g.CheckBackup(k)})
@@ -95,7 +96,7 @@ func (b groupBackups) render(w tty.Stream) {
 	case b.needsPoint:
 		w.Linef("Group %d can be restored to the restore points from %s to %s.", b.Group,
 			render.Time(b.From), render.Time(b.To))
-	case b.From.IsZero() && len(b.Holes) > 0:
+	case b.From.IsZero() && len(b.Gaps) > 0:
 		fmt.Fprintf(w, "Group %d cannot be restored to the present: it has no backup from after the missing WAL.\n",
 			b.Group)
 	case b.From.IsZero() && len(b.Backups) > 0:
@@ -113,10 +114,10 @@ func (b groupBackups) render(w tty.Stream) {
 			w.Linef("Problem: %s", wording.RepositoryProblem(r))
 		}
 	}
-	for _, h := range b.Holes {
+	for _, h := range b.Gaps {
 		fmt.Fprintf(w, "%s: an older backup can be restored only up to there.\n", wording.GapIn(b.group.Backups, h))
 	}
-	for _, r := range b.Returns {
+	for _, r := range b.PastRestores {
 		if !b.From.IsZero() && r.From.After(b.From) {
 			// Round up to a whole second, so that the printed time is a valid recovery target.
 			resumed := r.From.Add(time.Second - 1).Truncate(time.Second)
@@ -124,8 +125,8 @@ func (b groupBackups) render(w tty.Stream) {
 				render.Time(r.To), render.Time(resumed))
 		}
 	}
-	if b.Archiving != "" {
-		w.Linef("WAL archiving fails: %s", b.Archiving)
+	if b.ArchiveError != "" {
+		w.Linef("WAL archiving fails: %s", b.ArchiveError)
 	}
 	if b.Run != nil {
 		w.Linef("A backup is under way since %s, asked for by %s.", render.Time(b.Run.At), wording.Author(b.Run.By))
@@ -133,7 +134,7 @@ func (b groupBackups) render(w tty.Stream) {
 	if b.Last != nil && !b.Last.Succeeded() {
 		w.Linef("The last one failed at %s: %s", render.Time(b.Last.Ended), view.EndingText(b.Last.Ending))
 	}
-	if t := b.Tested; t != nil && !t.Succeeded() {
+	if t := b.LastTest; t != nil && !t.Succeeded() {
 		w.Linef("The last restore test failed at %s: %s", render.Time(t.Ended), wording.Describe(t.Reason))
 	} else if t != nil {
 		w.Linef("The last restore test, at %s, passed in %s.", render.Time(t.Ended),

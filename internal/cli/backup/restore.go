@@ -68,7 +68,7 @@ func restore(c *cli.Context, f *cmdutil.Factory, st view.Status) (err error) {
 	for _, part := range plan.Parts {
 		f.WarnOfUnloggedTables(c.Context, st, part.Group)
 	}
-	text := restoreText(st.State, plan.Parts, f.Now())
+	text := describeRestore(st.State, plan.Parts, f.Now())
 	if c.Bool("dry-run") {
 		return f.Done("%s\nNothing was changed.", text)
 	}
@@ -97,7 +97,7 @@ func abortRestore(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 
 // describeRestore describes a planned point-in-time restore for the confirmation prompt. Times are shown in the
 // location of the argument now.
-func restoreText(s *fsm.State, plan []fsm.RestorePart, now time.Time) string {
+func describeRestore(s *fsm.State, plan []fsm.RestorePart, now time.Time) string {
 	r, what := plan[0], fmt.Sprintf("Group %d goes", plan[0].Group)
 	if len(plan) > 1 {
 		what = fmt.Sprintf("All %d groups go", len(plan))

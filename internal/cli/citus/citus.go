@@ -138,12 +138,12 @@ func withGroupArgument(f *cmdutil.Factory, run func(*cli.Context, *cmdutil.Facto
 }
 
 // prefixError prefixes an error from package citusops with the command's name.
-func nameError(f *cmdutil.Factory, err error) error {
+func prefixError(f *cmdutil.Factory, err error) error {
 	switch err.(type) { //nolint:errorlint // The procedures return these errors unwrapped.
 	case citusops.DatabaseErrors, *ops.UnfinishedError:
 		return fmt.Errorf("%s: %w", f.Command, err)
 	}
-	return f.NameError(err)
+	return f.PrefixError(err)
 }
 
 func removeGroup(c *cli.Context, f *cmdutil.Factory, g fsm.GroupID) error {
@@ -163,7 +163,7 @@ func removeGroup(c *cli.Context, f *cmdutil.Factory, g fsm.GroupID) error {
 		return err
 	}
 	if err := plan.Run(c.Context); err != nil {
-		return nameError(f, err)
+		return prefixError(f, err)
 	}
 	return f.Done("group %d is out of the metadata; take its nodes out with 'matriarch remove NODE', "+
 		"or the group back with 'matriarch citus add-group %d'", g, g)
@@ -181,7 +181,7 @@ func addGroup(c *cli.Context, f *cmdutil.Factory, id fsm.GroupID) error {
 	}
 	f.Warn(plan.MissingSlots...)
 	if err := plan.Run(c.Context); err != nil {
-		return nameError(f, err)
+		return prefixError(f, err)
 	}
 	return f.Done("group %d is registered again; 'matriarch citus rebalance' gives it shards", id)
 }

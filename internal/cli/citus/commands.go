@@ -9,7 +9,7 @@ import (
 
 // IrreversibleCommands names this package's commands and subcommands that cannot be undone. They are never suggested as
 // the correction of a mistyped command.
-var Irreversible = []string{"remove-group"}
+var IrreversibleCommands = []string{"remove-group"}
 
 // Commands returns the top-level command "citus".
 func Commands(f *cmdutil.Factory) []*cli.Command {

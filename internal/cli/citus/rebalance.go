@@ -37,7 +37,7 @@ func rebalance(c *cli.Context, f *cmdutil.Factory) error {
 	}
 	if c.Bool("stop") {
 		if err := citusops.StopRebalance(c.Context, f.Ops, opts.MoveOptions); err != nil {
-			return nameError(f, err)
+			return prefixError(f, err)
 		}
 		return f.Done("the running job is cancelled; shards that were moved stay where they are")
 	}
@@ -69,7 +69,7 @@ func drainGroup(c *cli.Context, f *cmdutil.Factory, group fsm.GroupID) error {
 	}
 	if c.Bool("undo") {
 		if err := citusops.Undrain(c.Context, f.Ops, group, opts.MoveOptions); err != nil {
-			return nameError(f, err)
+			return prefixError(f, err)
 		}
 		return f.Done("group %d takes shards again; nothing moves before the next 'matriarch citus rebalance'", group)
 	}
@@ -86,7 +86,7 @@ func startMoves(
 ) error {
 	answers, err := plan.Run(ctx)
 	if err != nil && answers == nil {
-		return nameError(f, err)
+		return prefixError(f, err)
 	}
 	jobs := answers.Jobs()
 	watch := opts.watch && len(jobs) > 0
@@ -109,7 +109,7 @@ func startMoves(
 		}
 	}
 	if err != nil || !watch {
-		return nameError(f, err)
+		return prefixError(f, err)
 	}
 	return watchMoves(ctx, f, opts, jobs)
 }
@@ -124,7 +124,7 @@ func watchMoves(ctx context.Context, f *cmdutil.Factory, opts moveOptions, jobs 
 		Database: opts.Database, Interval: opts.interval,
 		OnProgress: func(answers citusops.Answers, err error) {
 			if _, inDatabases := errors.AsType[citusops.DatabaseErrors](err); inDatabases {
-				err = nameError(f, err)
+				err = prefixError(f, err)
 			}
 			if err != nil {
 				show.Show(render.Step("progress unknown, asking again", err.Error()))
@@ -136,7 +136,7 @@ func watchMoves(ctx context.Context, f *cmdutil.Factory, opts moveOptions, jobs 
 	if answers != nil && !f.IsTable() {
 		err = cmp.Or(f.Print(answers, nil), err)
 	}
-	return nameError(f, err)
+	return prefixError(f, err)
 }
 
 var moveHeader = []string{"Table", "Shard", "Size", "From", "To"}

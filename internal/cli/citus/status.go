@@ -166,13 +166,13 @@ func metadataCells(d view.CitusStatus, want citus.WantedRow, have citus.NodeRow,
 	if have.HasMetadata {
 		synced = render.YesNo(have.Synced)
 	}
-	return append(out[:3], strconv.Itoa(have.NodeID), at, describeOtherCopies(d, have), synced,
+	return append(out[:3], strconv.Itoa(have.NodeID), at, compareWithWorkers(d, have), synced,
 		render.YesNo(have.TakesShards), have.Pool)
 }
 
 // compareWithWorkers compares a pg_dist_node row of the coordinator with the same row on every worker that has
 // metadata, and describes the differences.
-func describeOtherCopies(d view.CitusStatus, row citus.NodeRow) string {
+func compareWithWorkers(d view.CitusStatus, row citus.NodeRow) string {
 	same := 0
 	var others []string
 	for _, n := range d.Nodes {

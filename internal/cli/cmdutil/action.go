@@ -35,7 +35,9 @@ func (f *Factory) ClusterAction(run ClusterCommand) cli.ActionFunc {
 // ProcedureAction returns an action for a command that runs a procedure of package ops. The action connects, reads the
 // cluster's status and calls run. It prefixes an error from run with the command's name.
 func (f *Factory) ProcedureAction(run ClusterCommand) cli.ActionFunc {
-	return f.ClusterAction(func(c *cli.Context, f *Factory, st view.Status) error { return f.NameError(run(c, f, st)) })
+	return f.ClusterAction(func(c *cli.Context, f *Factory, st view.Status) error {
+		return f.PrefixError(run(c, f, st))
+	})
 }
 
 // NewRunner returns an ops.Runner that uses the client cl, and prints its prompts and progress to standard error. Most
@@ -55,12 +57,12 @@ func (f *Factory) RunProcedure(ctx context.Context, run func(view.Status) error)
 	if err != nil {
 		return err
 	}
-	return f.NameError(run(st))
+	return f.PrefixError(run(st))
 }
 
 // PrefixError prefixes an error from package ops with the command's name, and converts an ops.OptionError into a usage
 // error. It does not change nil, a usage error, a declined confirmation or an ops.AbortedError.
-func (f *Factory) NameError(err error) error {
+func (f *Factory) PrefixError(err error) error {
 	name := strings.TrimPrefix(f.CommandPath, "matriarch ")
 	switch {
 	case err == nil, ops.IsError[usageError](err), ops.IsError[unconfirmedError](err),

@@ -82,7 +82,7 @@ func (f *Factory) Connect() error {
 	}
 	cl, err := f.Open(target)
 	if err == nil {
-		f.Client = accessWatcher{localTimes{cl, f}, f.onAccessLost}
+		f.Client = accessWatcher{localZoneClient{cl, f}, f.onAccessLost}
 		f.Ops = f.NewRunner(f.Client)
 	}
 	return err
@@ -107,21 +107,21 @@ func (f *Factory) NearestStatus(ctx context.Context) (view.Status, error) {
 
 // localZoneClient is a Client that sets the local time zone in each cluster status, so that text output shows local
 // times. It does not change a status for JSON or YAML output.
-type localTimes struct {
+type localZoneClient struct {
 	Client
 
 	f *Factory
 }
 
-func (l localTimes) Cluster(ctx context.Context) (view.Status, error) {
+func (l localZoneClient) Cluster(ctx context.Context) (view.Status, error) {
 	return l.setZone(l.Client.Cluster(ctx))
 }
 
-func (l localTimes) Status(ctx context.Context) (view.Status, error) {
+func (l localZoneClient) Status(ctx context.Context) (view.Status, error) {
 	return l.setZone(l.Client.Status(ctx))
 }
 
-func (l localTimes) setZone(st view.Status, err error) (view.Status, error) {
+func (l localZoneClient) setZone(st view.Status, err error) (view.Status, error) {
 	if l.f.IsTable() {
 		st.Zone = l.f.Now().Location()
 	}
@@ -195,7 +195,7 @@ func (f *Factory) Submit(ctx context.Context, cmd fsm.Command) error {
 	if err := f.Connect(); err != nil {
 		return err
 	}
-	return f.NameError(f.Ops.Submit(ctx, cmd))
+	return f.PrefixError(f.Ops.Submit(ctx, cmd))
 }
 
 // Apply connects to the cluster and proposes a Raft command. If the command succeeds, Apply prints the formatted

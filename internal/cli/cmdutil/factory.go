@@ -145,7 +145,7 @@ func (f *Factory) RefuseArbiter(cfg config.Config) error {
 // Confirm prints a question, and returns an error unless the operator types expectedAnswer. With --yes it asks nothing
 // and succeeds. Without --yes it fails if standard input is not a terminal.
 func (f *Factory) Confirm(expectedAnswer, question string) error {
-	if err := f.ask(expectedAnswer, question); err != nil {
+	if err := f.promptOperator(expectedAnswer, question); err != nil {
 		return unconfirmedError{fmt.Errorf("%s: %w", f.Command, err)}
 	}
 	return nil
@@ -153,7 +153,7 @@ func (f *Factory) Confirm(expectedAnswer, question string) error {
 
 type unconfirmedError struct{ error }
 
-func (f *Factory) ask(expectedAnswer, question string) error {
+func (f *Factory) promptOperator(expectedAnswer, question string) error {
 	if f.AssumeYes {
 		return nil
 	}

@@ -121,7 +121,7 @@ func (f *Factory) WarnOfUnloggedTables(ctx context.Context, st view.Status, id f
 // PrintRestart prints the result of a standby's restart.
 func (f *Factory) PrintRestart(res ops.StandbyRestart) {
 	if n := res.Node; res.HeldBack == "" {
-		_ = f.Done("restarted %s, a standby of group %d, in %d ms", n.Name, n.Group, res.Took.Milliseconds())
+		_ = f.Done("restarted %s, a standby of group %d, in %d ms", n.Name, n.Group, res.Duration.Milliseconds())
 	} else {
 		_ = f.Done("%s keeps its higher limits, as %s; once it has caught up, run 'matriarch restart --all --pending'",
 			n.Name, res.HeldBack)

@@ -22,20 +22,22 @@ import (
 	"matriarch/internal/view/wording"
 )
 
-// document is the YAML file of PostgreSQL parameters that "config edit" and "config apply" read.
-type document struct {
+// parameterDocument is the YAML file of PostgreSQL parameters that "config edit" and "config apply" read.
+type parameterDocument struct {
 	Parameters map[string]*string `yaml:"parameters"`
 	HBA        []string           `yaml:"hba,omitempty"`
 	Ident      []string           `yaml:"ident,omitempty"`
 }
 
-func (d document) isEmpty() bool { return d.Parameters == nil && d.HBA == nil && d.Ident == nil }
+func (d parameterDocument) isEmpty() bool {
+	return d.Parameters == nil && d.HBA == nil && d.Ident == nil
+}
 
-func (d document) patch(replace bool) ops.ParameterPatch {
+func (d parameterDocument) patch(replace bool) ops.ParameterPatch {
 	return ops.ParameterPatch{Values: d.Parameters, HBA: d.HBA, Ident: d.Ident, Replace: replace}
 }
 
-func readDocument(b []byte) (d document, err error) {
+func readDocument(b []byte) (d parameterDocument, err error) {
 	dec := yaml.NewDecoder(bytes.NewReader(b))
 	dec.KnownFields(true)
 	if err := dec.Decode(&d); err != nil && !errors.Is(err, io.EOF) {
@@ -61,7 +63,7 @@ const documentHead = `# PostgreSQL's parameters for %s. An empty file changes no
 
 // formatDocument returns the text that config edit opens.
 func formatDocument(scope string, p fsm.Parameters) []byte {
-	d := document{Parameters: map[string]*string{}, HBA: p.HBA, Ident: p.Ident}
+	d := parameterDocument{Parameters: map[string]*string{}, HBA: p.HBA, Ident: p.Ident}
 	for name, v := range p.Values {
 		d.Parameters[name] = &v
 	}
@@ -87,7 +89,7 @@ func editParameters(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if err == nil && d.isEmpty() {
 		err = f.Done("the file is empty: nothing was changed")
 	} else if err == nil {
-		err = f.Ops.ChangeParameters(c.Context, st, scope, d.patch(true), changeOptions(c, f))
+		err = f.Ops.ChangeParameters(c.Context, st, scope, d.patch(true), readParameterOptions(c, f))
 	}
 	if err != nil {
 		return fmt.Errorf("%w; your text is in %s", err, file)
@@ -128,14 +130,14 @@ func applyFile(c *cli.Context, f *cmdutil.Factory) (err error) {
 		text, err = os.ReadFile(file)
 	}
 	if err != nil {
-		return f.NameError(err)
+		return f.PrefixError(err)
 	}
 	d, err := readDocument(text)
 	if err == nil && d.isEmpty() {
 		err = fmt.Errorf("%s is empty: nothing was changed; 'parameters: {}' takes all away with --replace", file)
 	}
 	if err != nil {
-		return f.NameError(err)
+		return f.PrefixError(err)
 	}
 	return patchScope(c, f, d.patch(c.Bool("replace")))
 }

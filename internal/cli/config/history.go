@@ -44,7 +44,7 @@ func diffRevisions(t fsm.ClusterParameters, from, to uint64) (out []string) {
 		maps.Copy(names, is.Values)
 		for _, name := range slices.Sorted(maps.Keys(names)) {
 			if a, b := formatValue(was, name), formatValue(is, name); a != b {
-				out = append(out, fmt.Sprintf("%s: %s -> %s", name, clip(a), clip(b)))
+				out = append(out, fmt.Sprintf("%s: %s -> %s", name, truncateValue(a), truncateValue(b)))
 			}
 		}
 		out = append(out, ops.DiffAccessRules(was, is)...)
@@ -118,5 +118,5 @@ func rollBack(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if err != nil {
 		return err
 	}
-	return plan.Run(c.Context, changeOptions(c, f))
+	return plan.Run(c.Context, readParameterOptions(c, f))
 }

@@ -24,7 +24,7 @@ func importCommand(f *cmdutil.Factory) *cli.Command {
 }
 
 func importParameters(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
-	res, err := f.Ops.ImportParameters(c.Context, st, changeOptions(c, f))
+	res, err := f.Ops.ImportParameters(c.Context, st, readParameterOptions(c, f))
 	if err != nil {
 		return err
 	}

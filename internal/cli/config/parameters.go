@@ -139,7 +139,7 @@ func parseAssignments(c *cli.Context) (map[string]*string, error) {
 
 // readParameterOptions returns the options that all commands which change PostgreSQL parameters share: --dry-run,
 // --force, and a callback that prints the result.
-func changeOptions(c *cli.Context, f *cmdutil.Factory) ops.ParameterOptions {
+func readParameterOptions(c *cli.Context, f *cmdutil.Factory) ops.ParameterOptions {
 	o := ops.ParameterOptions{DryRun: c.Bool("dry-run"), Force: c.Bool("force")}
 	o.OnChange = func(p *ops.ParameterReport) { _ = printReport(f, p, o.DryRun) }
 	return o
@@ -153,7 +153,7 @@ func patchScope(c *cli.Context, f *cmdutil.Factory, patch ops.ParameterPatch) er
 		if err != nil {
 			return err
 		}
-		return f.Ops.ChangeParameters(c.Context, st, scope, patch, changeOptions(c, f))
+		return f.Ops.ChangeParameters(c.Context, st, scope, patch, readParameterOptions(c, f))
 	})
 }
 

@@ -22,7 +22,7 @@ func printReport(f *cmdutil.Factory, p *ops.ParameterReport, isDryRun bool) erro
 	}
 	return f.Print(p, func(w tty.Stream) {
 		renderChanges(w, p.Changes)
-		for _, line := range p.Lines {
+		for _, line := range p.AccessRuleChanges {
 			fmt.Fprintln(w, line)
 		}
 		for _, warning := range p.Warnings {
@@ -31,7 +31,7 @@ func printReport(f *cmdutil.Factory, p *ops.ParameterReport, isDryRun bool) erro
 		for _, name := range p.Overridden {
 			fmt.Fprintln(w, "overridden by a more specific setting:", name)
 		}
-		endsTrial := p.Trial != "" && p.Until.IsZero()
+		endsTrial := p.TrialNode != "" && p.TrialEnd.IsZero()
 		switch {
 		case isDryRun:
 		case endsTrial:
@@ -39,7 +39,7 @@ func printReport(f *cmdutil.Factory, p *ops.ParameterReport, isDryRun bool) erro
 		default:
 			fmt.Fprintf(w, "set for %s, revision %d\n", p.Scope, p.Revision)
 		}
-		if behind := slices.Concat(p.Waiting, p.Silent); len(behind) > 0 {
+		if behind := slices.Concat(p.Waiting, p.Unvalidated); len(behind) > 0 {
 			fmt.Fprintf(w, "not in force yet on %s: they read it as soon as they can\n", strings.Join(behind, ", "))
 		}
 		switch {
@@ -47,9 +47,9 @@ func printReport(f *cmdutil.Factory, p *ops.ParameterReport, isDryRun bool) erro
 			fmt.Fprintln(w, "nothing was changed")
 		case endsTrial && p.NeedsRestart():
 			fmt.Fprintln(w, "PostgreSQL restarts there to restore the former values")
-		case p.Trial != "" && !endsTrial:
-			fmt.Fprintf(w, "it ends at %s, or with 'matriarch config try --end --node %s'\n", render.Time(p.Until),
-				p.Trial)
+		case p.TrialNode != "" && !endsTrial:
+			fmt.Fprintf(w, "it ends at %s, or with 'matriarch config try --end --node %s'\n", render.Time(p.TrialEnd),
+				p.TrialNode)
 		case p.NeedsRestart():
 			fmt.Fprintln(w, "parameters that need a restart wait for 'matriarch restart --all --pending'")
 		}
@@ -71,14 +71,16 @@ func renderChanges(w tty.Stream, changes []ops.ParameterChange) {
 		}
 		switch {
 		case c.AlterSystemValue != "" && c.AlterSystemValue != c.New:
-			when = "not here: ALTER SYSTEM has set " + clip(c.AlterSystemValue)
+			when = "not here: ALTER SYSTEM has set " + truncateValue(c.AlterSystemValue)
 		case c.NodeValue == "" || c.AlterSystemValue != "":
 		case c.NodeValue == c.New:
 			when = "as the node's own file has it"
 		default:
-			when = "not here: the node's own file says " + clip(c.NodeValue)
+			when = "not here: the node's own file says " + truncateValue(c.NodeValue)
 		}
-		rows = append(rows, []string{c.Name, clip(c.Current), clip(next), when, strings.Join(c.Nodes, ", ")})
+		rows = append(rows, []string{
+			c.Name, truncateValue(c.Current), truncateValue(next), when, strings.Join(c.Nodes, ", "),
+		})
 	}
 	if len(rows) > 0 {
 		render.Grid(w, header[:columns], rows)
@@ -109,7 +111,7 @@ func renderParameters(w tty.Stream, s *fsm.State) {
 }
 
 // truncateValue shortens a parameter's value to 32 characters, so that it fits a table cell.
-func clip(s string) string {
+func truncateValue(s string) string {
 	const most = 32
 	if r := []rune(s); len(r) > most {
 		return string(r[:most-1]) + "…"

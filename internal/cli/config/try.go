@@ -38,7 +38,7 @@ func runTry(c *cli.Context, f *cmdutil.Factory) error {
 	case c.Bool("end") == (len(set) > 0):
 		return cmdutil.Usagef("write -p NAME=VALUE, or --end")
 	}
-	o := changeOptions(c, f)
+	o := readParameterOptions(c, f)
 	return f.RunProcedure(c.Context, func(st view.Status) error {
 		n, err := cmdutil.FindServer(st.State, c.String("node"))
 		if err != nil {

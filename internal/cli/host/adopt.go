@@ -28,7 +28,7 @@ const adoptedSuperuser = "matriarch"
 // initialData is the data with which the first node of a group starts: an adopted data directory, or a restored backup
 // of another cluster. The zero value means that there is none.
 type initialData struct {
-	census    citus.Topology
+	topology  citus.Topology
 	origin    fsm.Origin
 	databases []string
 	// install prepares the data directory to run in the cluster. Its argument has the cluster's passwords.
@@ -97,10 +97,10 @@ func inspectAdoptedData(
 		return data, err
 	}
 	if cfg.Citus.Enabled {
-		data.census, err = readCitusMetadata(ctx, m, a)
+		data.topology, err = readCitusMetadata(ctx, m, a)
 	}
 	if err == nil {
-		err = adoptGroup(cfg, data.census, wantGroup, isWorker)
+		err = adoptGroup(cfg, data.topology, wantGroup, isWorker)
 	}
 	if err != nil {
 		return data, fmt.Errorf("adopt %s: %w", pgcfg.DataDir, err)
@@ -113,7 +113,7 @@ func inspectAdoptedData(
 	if err := cfg.Validate(); err != nil {
 		return data, fmt.Errorf("the adopted server's settings make no valid configuration: %w", err)
 	}
-	data.origin.Awaited, data.databases = data.census.Workers(), data.census.Databases()
+	data.origin.Awaited, data.databases = data.topology.Workers(), data.topology.Databases()
 	if !isWorker && len(data.origin.Awaited) > 0 {
 		a.Notes = append(a.Notes, "set citus.recover_2pc_interval = -1 on the workers before you start matriarch: "+
 			"Citus' own recovery can undo half of a transaction while an adopted server starts")

@@ -125,7 +125,7 @@ func bootstrap(ctx context.Context, f *cmdutil.Factory, opts bootstrapOptions) e
 	}
 	var data initialData
 	if opts.fromBackup != nil {
-		data, err = copyCoordinator(ctx, f, &cfg, *opts.fromBackup)
+		data, err = restoreCoordinator(ctx, f, &cfg, *opts.fromBackup)
 	} else if opts.adopt {
 		data, err = inspectAdoptedData(ctx, f, &cfg, opts.group, false)
 	}

@@ -9,7 +9,7 @@ import (
 
 // IrreversibleCommands names this package's commands and subcommands that cannot be undone. They are never suggested as
 // the correction of a mistyped command.
-var Irreversible = []string{"recover", "restore", "uninstall"}
+var IrreversibleCommands = []string{"recover", "restore", "uninstall"}
 
 // Commands returns the top-level commands that create, run, recover and remove the node on this host.
 func Commands(f *cmdutil.Factory) []*cli.Command {

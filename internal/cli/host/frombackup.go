@@ -92,7 +92,7 @@ func readFromBackupFlags(c *cli.Context) (opts *fromBackupOptions, err error) {
 
 // restoreCoordinator restores the coordinator of another cluster from its backups, as the data of a new cluster's first
 // node.
-func copyCoordinator(
+func restoreCoordinator(
 	ctx context.Context, f *cmdutil.Factory, cfg *config.Config, opts fromBackupOptions,
 ) (data initialData, err error) {
 	copier, err := newCopier(f, *cfg, opts.from)
@@ -119,7 +119,7 @@ func copyCoordinator(
 
 // restoreWorker restores a worker group of another cluster from its backups, as the data of that group's first node in
 // the new cluster. Recovery stops at the same restore point as the coordinator's recovery did.
-func copyWorker(
+func restoreWorker(
 	ctx context.Context, f *cmdutil.Factory, cfg config.Config, addr string, token pki.Token,
 ) (data initialData, err error) {
 	b, err := transport.Origin(ctx, transport.TCP{Source: transport.SourceOf(cfg.Listen)}, addr, token)

@@ -167,8 +167,8 @@ func requestMembership(
 	if from := data.origin.Source; from != nil {
 		req.Point = from.Point
 	}
-	if err == nil && data.census != nil {
-		req.Census, err = json.Marshal(data.census.RestrictTo(fsm.GroupID(req.Group)))
+	if err == nil && data.topology != nil {
+		req.Census, err = json.Marshal(data.topology.RestrictTo(fsm.GroupID(req.Group)))
 	}
 	if err != nil {
 		return res, err
@@ -205,7 +205,7 @@ func prepareInitialData(
 		return initialData{}, err
 	}
 	if opts.fromBackup {
-		return copyWorker(ctx, f, *cfg, opts.addr, opts.token)
+		return restoreWorker(ctx, f, *cfg, opts.addr, opts.token)
 	}
 	return inspectAdoptedData(ctx, f, cfg, opts.group, true)
 }

@@ -58,7 +58,7 @@ func recoverNode(c *cli.Context, f *cmdutil.Factory) error {
 	fmt.Fprintf(f.Out, "cluster %s as %s knows it: term %d, index %d, incarnation %d\n",
 		s.Cluster.ID, id.Name, term, index, s.Cluster.Incarnation)
 	printGroups(f.Out, summarizeGroups(s))
-	newest, err := newestIncarnation(f, dir, id, s)
+	newest, err := findNewestIncarnation(f, dir, id, s)
 	if err != nil || c.Bool("dry-run") {
 		return err
 	}
@@ -82,7 +82,7 @@ func recoverNode(c *cli.Context, f *cmdutil.Factory) error {
 // findNewestIncarnation returns the highest incarnation number of the cluster that this node knows of. Each recovery of
 // the control plane must take a higher number, so that no number is used twice. The function prints a warning if
 // another node has already recovered the cluster.
-func newestIncarnation(f *cmdutil.Factory, dir identity.Dir, id identity.Identity, s *fsm.State) (uint64, error) {
+func findNewestIncarnation(f *cmdutil.Factory, dir identity.Dir, id identity.Identity, s *fsm.State) (uint64, error) {
 	by, err := dir.Superseded()
 	if err != nil {
 		return 0, err

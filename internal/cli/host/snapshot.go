@@ -61,15 +61,15 @@ func snapshotCommand(f *cmdutil.Factory) *cli.Command {
 
 // snapshotView describes a snapshot file without its secrets.
 type snapshotView struct {
-	File        string         `json:"file"`
-	Made        time.Time      `json:"made"`
-	Version     string         `json:"version"`
-	ClusterID   string         `json:"cluster_id"`
-	Incarnation uint64         `json:"incarnation"`
-	Index       uint64         `json:"index"`
-	Gate        int            `json:"gate"`
-	Nodes       []snapshotNode `json:"nodes"`
-	Groups      []groupSummary `json:"groups"`
+	File           string         `json:"file"`
+	Created        time.Time      `json:"made"`
+	Version        string         `json:"version"`
+	ClusterID      string         `json:"cluster_id"`
+	Incarnation    uint64         `json:"incarnation"`
+	Index          uint64         `json:"index"`
+	CommandVersion int            `json:"gate"`
+	Nodes          []snapshotNode `json:"nodes"`
+	Groups         []groupSummary `json:"groups"`
 }
 
 type snapshotNode struct {
@@ -81,8 +81,8 @@ type snapshotNode struct {
 
 func newSnapshotView(file string, snap snapshotFile, s *fsm.State) snapshotView {
 	v := snapshotView{
-		File: file, Made: snap.Made, Version: snap.Version, ClusterID: snap.ClusterID, Incarnation: snap.Incarnation,
-		Index: snap.Index, Gate: s.Cluster.ActiveProtocol, Groups: summarizeGroups(s),
+		File: file, Created: snap.Created, Version: snap.Version, ClusterID: snap.ClusterID,
+		Incarnation: snap.Incarnation, Index: snap.Index, CommandVersion: s.Cluster.ActiveProtocol, Groups: summarizeGroups(s),
 	}
 	for _, id := range s.NodeIDs() {
 		n := s.Nodes[id]
@@ -93,7 +93,7 @@ func newSnapshotView(file string, snap snapshotFile, s *fsm.State) snapshotView 
 
 func (v snapshotView) render(w tty.Stream) {
 	fmt.Fprintf(w, "%s, made %s by matriarch %s\ncluster %s: incarnation %d, index %d, %d nodes\n", v.File,
-		render.Time(v.Made), v.Version, v.ClusterID, v.Incarnation, v.Index, len(v.Nodes))
+		render.Time(v.Created), v.Version, v.ClusterID, v.Incarnation, v.Index, len(v.Nodes))
 	printGroups(w, v.Groups)
 }
 
@@ -153,7 +153,7 @@ func restoreSnapshot(c *cli.Context, f *cmdutil.Factory) error {
 	if err != nil {
 		return err
 	}
-	id, known, err := restoredIdentity(cfg, snap, s)
+	id, known, err := findRestoredIdentity(cfg, snap, s)
 	if err != nil {
 		return err
 	}
@@ -162,7 +162,7 @@ func restoreSnapshot(c *cli.Context, f *cmdutil.Factory) error {
 	}
 	newSnapshotView(file, snap, s).render(f.Stdout())
 	dir := identity.Dir(cfg.StateDir)
-	newest, err := newestIncarnation(f, dir, id, s)
+	newest, err := findNewestIncarnation(f, dir, id, s)
 	if err != nil {
 		return err
 	}
@@ -193,13 +193,13 @@ func restoreSnapshot(c *cli.Context, f *cmdutil.Factory) error {
 		return err
 	}
 	fmt.Fprintf(f.Out, "control plane rebuilt as of %s: %s is the only voter, incarnation %d\n%s"+stepsAfterRecovery,
-		render.Time(snap.Made), id.Name, id.Incarnation, asideText, f.ConfigFile)
+		render.Time(snap.Created), id.Name, id.Incarnation, asideText, f.ConfigFile)
 	return nil
 }
 
 // findRestoredIdentity determines which node of the snapshot this host is. If the state directory has no identity, the
 // node is found by the name in the configuration file, and isSaved is false.
-func restoredIdentity(
+func findRestoredIdentity(
 	cfg config.Config, snap snapshotFile, s *fsm.State,
 ) (id identity.Identity, isSaved bool, err error) {
 	dir := identity.Dir(cfg.StateDir)

@@ -25,7 +25,7 @@ const snapshotFormat = 1
 // the passwords, so anyone who has the file can act as a node.
 type snapshotFile struct {
 	Format      int               `json:"format"`
-	Made        time.Time         `json:"made"`
+	Created     time.Time         `json:"made"`
 	Version     string            `json:"version"` // of the binary that wrote it
 	ClusterID   string            `json:"cluster_id"`
 	Incarnation uint64            `json:"incarnation"`
@@ -88,8 +88,8 @@ func newSnapshotFile(state []byte, v clusterSecrets, now time.Time) (snapshotFil
 		return snapshotFile{}, nil, err
 	}
 	snap := snapshotFile{
-		Format: snapshotFormat, Made: now.UTC().Truncate(time.Second), Version: version.Number, ClusterID: s.Cluster.ID,
-		Incarnation: s.Cluster.Incarnation, Index: s.Index,
+		Format: snapshotFormat, Created: now.UTC().Truncate(time.Second), Version: version.Number,
+		ClusterID: s.Cluster.ID, Incarnation: s.Cluster.Incarnation, Index: s.Index,
 		State: bytes.TrimSpace(state), CA: string(v.ca), CAKey: string(v.caKey), Secrets: v.passwords,
 	}
 	snap.Sum, err = snap.checksum()

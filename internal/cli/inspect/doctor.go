@@ -50,7 +50,7 @@ func runDoctor(c *cli.Context, f *cmdutil.Factory) error {
 		peers: c.StringSlice("peer"), binDir: c.String("pg-bin"), dataDir: c.String("data-dir"),
 		stateDir: c.String("state-dir"),
 	}
-	findings := doctor.Examine(f.GatherFacts(c.Context, doctorRequest(c.Context, f, opts)))
+	findings := doctor.Examine(f.GatherFacts(c.Context, buildDoctorRequest(c.Context, f, opts)))
 	result := struct {
 		Worst    doctor.Level     `json:"worst"`
 		Findings []doctor.Finding `json:"findings"`
@@ -61,7 +61,7 @@ func runDoctor(c *cli.Context, f *cmdutil.Factory) error {
 
 // buildDoctorRequest collects the inputs for the checks of "matriarch doctor". A host that is not a node yet is checked
 // with the default configuration.
-func doctorRequest(ctx context.Context, f *cmdutil.Factory, opts doctorOptions) doctor.Request {
+func buildDoctorRequest(ctx context.Context, f *cmdutil.Factory, opts doctorOptions) doctor.Request {
 	q := doctor.Request{ConfigFile: f.ConfigFile, Config: config.Default().Complete(), Find: serverconfig.FindBinDir}
 	if free, err := config.IsUnconfigured(q.ConfigFile); err != nil || !free {
 		q.Configured = true
@@ -84,7 +84,8 @@ func doctorRequest(ctx context.Context, f *cmdutil.Factory, opts doctorOptions) 
 	}
 	if !opts.localOnly && q.Configured && q.ConfigErr == "" {
 		addClusterFacts(ctx, f, &q)
-		if exposure := wording.Describe(serverconfig.FindOwnExposure(ctx, q.Config)); exposure != "" && q.AgentPID == 0 {
+		exposure := wording.Describe(serverconfig.FindOwnExposure(ctx, q.Config))
+		if exposure != "" && q.AgentPID == 0 {
 			q.AccessProblems = append(q.AccessProblems, exposure)
 		}
 	}

@@ -42,19 +42,19 @@ func explainCommand(f *cmdutil.Factory) *cli.Command {
 
 // explanation is the result of the explain command, for a node or a group.
 type explanation struct {
-	Subject   string              `json:"subject"`
-	Answer    string              `json:"answer"`
-	IfLost    string              `json:"if_lost,omitempty"` // what would follow if the group's primary failed now
-	Rule      string              `json:"rule"`
-	Name      string              `json:"name"`
-	Reason    string              `json:"reason"`
-	Without   string              `json:"without,omitempty"` // parameters that PostgreSQL could not start with
-	Since     time.Time           `json:"since,omitzero"`
-	Decisions []agent.Decision    `json:"decisions,omitempty"` // oldest first
-	History   []view.HistoryEntry `json:"history,omitempty"`   // of a group, oldest first
-	Lease     *fsm.Lease          `json:"lease,omitempty"`
-	Sync      *fsm.SyncState      `json:"sync,omitempty"`
-	Findings  []view.Problem      `json:"findings,omitempty"` // the group's problems
+	Subject          string              `json:"subject"`
+	Answer           string              `json:"answer"`
+	FailoverForecast string              `json:"if_lost,omitempty"` // what happens if the primary fails now
+	Rule             string              `json:"rule"`
+	Name             string              `json:"name"`
+	Reason           string              `json:"reason"`
+	RevertedSettings string              `json:"without,omitempty"` // parameters that PostgreSQL could not start with
+	Since            time.Time           `json:"since,omitzero"`
+	Decisions        []agent.Decision    `json:"decisions,omitempty"` // oldest first
+	History          []view.HistoryEntry `json:"history,omitempty"`   // of a group, oldest first
+	Lease            *fsm.Lease          `json:"lease,omitempty"`
+	Sync             *fsm.SyncState      `json:"sync,omitempty"`
+	Problems         []view.Problem      `json:"findings,omitempty"` // the group's problems
 }
 
 // explainNode explains the named node, or this host's node if none is named.
@@ -71,7 +71,7 @@ func explainNode(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if err != nil {
 		return fmt.Errorf("explain %s: %w", n.Name, err)
 	}
-	e, err := nodeExplanation(n, own)
+	e, err := buildNodeExplanation(n, own)
 	if err != nil {
 		return err
 	}
@@ -80,14 +80,14 @@ func explainNode(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 
 // buildNodeExplanation explains what the agent of node n does. It takes the matching rule of the agent's rule table and
 // the recent decisions from the status that the node has reported.
-func nodeExplanation(n fsm.Node, nodeStatus view.Status) (explanation, error) {
+func buildNodeExplanation(n fsm.Node, nodeStatus view.Status) (explanation, error) {
 	self := nodeStatus.Self
 	if self == nil {
 		return explanation{}, fmt.Errorf("explain %s: it has decided nothing yet", n.Name)
 	}
 	return explanation{
 		Subject: n.Name, Answer: describeNode(n, nodeStatus), Rule: self.Rule, Name: self.Name,
-		Reason: self.Reason, Without: wording.Describe(self.Report.Conditions.Find(fsm.SettingsReverted)),
+		Reason: self.Reason, RevertedSettings: wording.Describe(self.Report.Conditions.Find(fsm.SettingsReverted)),
 		Since: self.Since, Decisions: self.PastDecisions,
 	}, nil
 }
@@ -115,13 +115,13 @@ func explainGroup(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if err != nil {
 		return err
 	}
-	e := groupExplanation(st, cluster, cluster.Groups[0])
+	e := buildGroupExplanation(st, cluster, cluster.Groups[0])
 	return f.Print(e, e.render)
 }
 
 // buildGroupExplanation explains what the Raft leader does about a group. The result has the matching rule of the
 // leader's rule table, the group's problems and its recent history.
-func groupExplanation(st view.Status, cluster view.Cluster, v view.Group) explanation {
+func buildGroupExplanation(st view.Status, cluster view.Cluster, v view.Group) explanation {
 	g, past := st.State.Groups[v.ID], view.History(st.State, v.ID, st.Zone)
 	plan, ok := st.LeaderDecisions[g.ID]
 	if !ok {
@@ -132,7 +132,7 @@ func groupExplanation(st view.Status, cluster view.Cluster, v view.Group) explan
 	e := explanation{
 		Subject: fmt.Sprintf("group %d", g.ID), Rule: plan.Rule, Name: plan.Name, Reason: plan.Reason,
 		History: past[max(0, len(past)-maxExplainedEvents):], Lease: &g.Lease, Sync: &g.Sync,
-		Findings: slices.DeleteFunc(slices.Clone(cluster.Problems), func(t view.Problem) bool {
+		Problems: slices.DeleteFunc(slices.Clone(cluster.Problems), func(t view.Problem) bool {
 			return t.Group != g.ID && t.Code != view.ProblemNoLeader || t.Grade == view.Note
 		}),
 	}
@@ -144,9 +144,9 @@ func groupExplanation(st view.Status, cluster view.Cluster, v view.Group) explan
 	case render.ServesWrites(cluster, v):
 		e.Answer = fmt.Sprintf("Group %d: %s takes writes.", g.ID, v.Primary)
 		if st.Raft.Leads {
-			e.IfLost = view.DescribeTakeover(st, g)
+			e.FailoverForecast = view.DescribeTakeover(st, g)
 		}
-	case render.MayWrite(cluster, v):
+	case render.AreWritesUncertain(cluster, v):
 		e.Answer = fmt.Sprintf("Group %d may take no writes.", g.ID)
 	default:
 		e.Answer = fmt.Sprintf("Group %d takes no writes.", g.ID)
@@ -169,9 +169,9 @@ func (e explanation) render(w tty.Stream) {
 }
 
 func (e explanation) renderReasons(w tty.Stream) {
-	w.PlainItem("If the primary failed now: ", e.IfLost)
-	render.Problems(w, view.Cluster{Problems: e.Findings}, true)
-	w.Item(tty.Yellow, "! ", e.Without)
+	w.PlainItem("If the primary failed now: ", e.FailoverForecast)
+	render.Problems(w, view.Cluster{Problems: e.Problems}, true)
+	w.Item(tty.Yellow, "! ", e.RevertedSettings)
 	w.PlainItem("Rule ", fmt.Sprintf("%s %s: %s", e.Rule, e.Name, e.Reason))
 	if !e.Since.IsZero() {
 		w.Linef("     since %s", render.Time(e.Since))

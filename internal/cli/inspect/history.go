@@ -123,7 +123,9 @@ var eventColumns = tty.Columns[historyLine]{
 	{Header: "Event", Cell: func(l historyLine) string { return l.Kind }},
 	{Header: "Node", MinWidth: 200, Cell: func(l historyLine) string { return l.Node }},
 	{Header: "Epoch", MinWidth: 120, Cell: func(l historyLine) string { return l.Epoch }},
-	{Header: "TL", MinWidth: 120, Right: true, Cell: func(l historyLine) string { return render.TimelineText(l.Timeline) }},
+	{Header: "TL", MinWidth: 120, Right: true, Cell: func(l historyLine) string {
+		return render.TimelineText(l.Timeline)
+	}},
 	{Header: "LSN", MinWidth: 200, Right: true, Cell: func(l historyLine) string { return l.LSN }},
 	{Header: "What", Cell: func(l historyLine) string { return l.Text }},
 }
@@ -137,7 +139,9 @@ var changeColumns = tty.Columns[view.Change]{
 	}},
 	{Header: "No writes", Right: true, Cell: gapText},
 	{Header: "By", MinWidth: 120, Cell: func(c view.Change) string { return c.By }},
-	{Header: "TL", MinWidth: 120, Right: true, Cell: func(c view.Change) string { return render.TimelineText(c.Timeline) }},
+	{Header: "TL", MinWidth: 120, Right: true, Cell: func(c view.Change) string {
+		return render.TimelineText(c.Timeline)
+	}},
 	{Header: "Epoch", MinWidth: 120, Cell: func(c view.Change) string { return c.Epoch }},
 	{Header: "Steps", MinWidth: 200, Cell: stepsText},
 }

@@ -95,7 +95,7 @@ func groupColumns(cluster view.Cluster) tty.Columns[view.Group] {
 		{Header: "Primary", Cell: func(g view.Group) string { return cmp.Or(g.Primary, "none") }},
 		{Header: "Epoch", MinWidth: 120, Cell: func(g view.Group) string { return g.Epoch }},
 		{Header: "Commits wait for", Cell: commitsText},
-		{Header: "Automatic failover", Cell: render.AutomaticText},
+		{Header: "Automatic failover", Cell: render.AutoFailoverText},
 		{Header: "Rule", MinWidth: 200, Cell: func(g view.Group) string { return g.Rule }},
 	}
 }
@@ -114,7 +114,7 @@ func renderStatus(w tty.Stream, cluster view.Cluster, s *fsm.State) {
 	render.Activity(w, cluster)
 	fmt.Fprintln(w)
 	for _, g := range cluster.Groups {
-		for _, line := range render.DescribeProofs(g.Archive) {
+		for _, line := range render.DescribeRestoreTests(g.Archive) {
 			w.PlainItem(fmt.Sprintf("Backups of group %d: ", g.ID), line)
 		}
 	}

@@ -90,7 +90,7 @@ func collectFiles(
 ) (files map[string]string, state *fsm.State, missing []string) {
 	files = map[string]string{}
 	if target.User == nil {
-		request := doctorRequest(ctx, f, doctorOptions{localOnly: localOnly})
+		request := buildDoctorRequest(ctx, f, doctorOptions{localOnly: localOnly})
 		for name, text := range bundle.Host(ctx, request, f.GatherFacts) {
 			files["nodes/"+target.Node.Node.Name+"/"+name] = text
 		}
@@ -139,7 +139,8 @@ func addClusterFiles(st view.Status, files map[string]string) {
 	files["formation/history.json"] = indentedJSON(listEvents(st, cluster.Groups))
 	files["formation/list.txt"] = renderText(func(w tty.Stream) { render.List(w, cluster) })
 	for _, g := range cluster.Groups {
-		files[fmt.Sprintf("formation/explain-group-%d.txt", g.ID)] = renderText(groupExplanation(st, cluster, g).render)
+		name := fmt.Sprintf("formation/explain-group-%d.txt", g.ID)
+		files[name] = renderText(buildGroupExplanation(st, cluster, g).render)
 	}
 }
 
@@ -162,7 +163,7 @@ func collectNodeFiles(ctx context.Context, cl cmdutil.Client, n fsm.Node) (files
 		return files, append(errs, err)
 	}
 	st = authz.RedactStatus(st.WithoutSecrets())
-	if e, err := nodeExplanation(n, st); err == nil {
+	if e, err := buildNodeExplanation(n, st); err == nil {
 		files["explain.txt"] = renderText(e.render)
 	}
 	st.State = nil // The state is in the cluster's files.

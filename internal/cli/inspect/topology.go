@@ -55,7 +55,7 @@ func renderTopology(w tty.Stream, cluster view.Cluster) {
 
 // renderStandbys prints the tree of standbys that stream from upstream. An empty upstream means the primary.
 func renderStandbys(w tty.Stream, indent string, all []view.Member, upstream string) {
-	below := slices.DeleteFunc(slices.Clone(all), func(m view.Member) bool { return shownUpstream(all, m) != upstream })
+	below := slices.DeleteFunc(slices.Clone(all), func(m view.Member) bool { return chooseParent(all, m) != upstream })
 	for i, m := range below {
 		branch, trunk := treeLines(i == len(below)-1)
 		fmt.Fprintf(w, "%s%s%s\n", indent, branch, memberText(m))
@@ -66,7 +66,7 @@ func renderStandbys(w tty.Stream, indent string, all []view.Member, upstream str
 // chooseParent returns the name of the standby under which the replication tree shows m, or "" for the primary. The
 // nodes report at different times, so the chain of m's upstream servers may not reach the primary. In that case m is
 // shown under the primary.
-func shownUpstream(all []view.Member, m view.Member) string {
+func chooseParent(all []view.Member, m view.Member) string {
 	next := m.Upstream
 	for range all {
 		i := slices.IndexFunc(all, func(x view.Member) bool { return x.Name == next })

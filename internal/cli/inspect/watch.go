@@ -29,7 +29,7 @@ type watch struct {
 	err        error       // the error of the last request, if it failed
 	group      fsm.GroupID // fsm.NoGroup shows all groups.
 	page       string      // the key that opened the current page; empty for the list
-	frozen     bool
+	isFrozen   bool
 }
 
 // answerGracePeriod is how long a status request may be overdue before the display is marked as stale. The display does
@@ -93,7 +93,7 @@ func repeatUntilDone(ctx context.Context, every time.Duration, do func()) {
 }
 
 func (w *watch) onAnswer(st view.Status, err error) {
-	if w.frozen {
+	if w.isFrozen {
 		return
 	}
 	if w.err = err; err == nil {
@@ -105,7 +105,7 @@ func (w *watch) onAnswer(st view.Status, err error) {
 func (w *watch) Key(key string) bool {
 	switch key {
 	case " ":
-		w.frozen = !w.frozen && w.status.State != nil
+		w.isFrozen = !w.isFrozen && w.status.State != nil
 		return false
 	case w.page, "\x1b":
 		w.page = ""
@@ -138,7 +138,7 @@ func (w *watch) Draw(head, body tty.Stream) string {
 	}
 	cluster := view.NewCluster(w.status)
 	switch age := w.now().Sub(w.answeredAt); {
-	case w.frozen:
+	case w.isFrozen:
 		head.Item(tty.Yellow, "? ", "Frozen: this picture is "+view.Span(age)+" old")
 		render.Summary(head, cluster)
 	case w.err != nil || age > w.interval+answerGracePeriod:
@@ -183,7 +183,7 @@ func (w *watch) drawPage(body tty.Stream, cluster view.Cluster) {
 	case "\r":
 		for _, g := range cluster.Groups {
 			fmt.Fprintln(body)
-			groupExplanation(w.status, cluster, g).render(body)
+			buildGroupExplanation(w.status, cluster, g).render(body)
 		}
 	default:
 		body.Columns = w.columns
@@ -280,7 +280,8 @@ func listFacts(cluster view.Cluster) []fact {
 		out = append(out, fact{key: m.Name + m.Role + render.StateText(m), onStart: text})
 		out = append(out, fact{key: string(m.ID), onEnd: m.Name + " has left the cluster"})
 		if p := m.Progress; p.Activity != "" {
-			out = append(out, fact{key: fmt.Sprint(m.ID, p.Activity, p.Percent()/10), onStart: m.Name + ": " + p.String()})
+			key := fmt.Sprint(m.ID, p.Activity, p.Percent()/10)
+			out = append(out, fact{key: key, onStart: m.Name + ": " + p.String()})
 		}
 	}
 	for _, t := range cluster.Problems {

@@ -9,7 +9,7 @@ import (
 
 // IrreversibleCommands names this package's commands and subcommands that cannot be undone. They are never suggested as
 // the correction of a mistyped command.
-var Irreversible = []string{"remove", "leave", "reinit", "failover", "begin", "end", "drop", "reset", "finish"}
+var IrreversibleCommands = []string{"remove", "leave", "reinit", "failover", "begin", "end", "drop", "reset", "finish"}
 
 // Commands returns the top-level commands that change the roles, members and replication slots of a running cluster.
 func Commands(f *cmdutil.Factory) []*cli.Command {

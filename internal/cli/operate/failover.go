@@ -72,14 +72,14 @@ func failoverQuestion(st view.Status, g fsm.Group, op fsm.Operation) string {
 		text += fmt.Sprintf(" Commits that %s does not have are given up.", st.State.Name(op.To))
 	}
 	if op.AcceptLoss {
-		text += " " + lossText(st.State, g, op.To)
+		text += " " + describeDataLoss(st.State, g, op.To)
 	}
-	return primaryChangeText(st, g, op.To) + "\n" + text
+	return describePrimaryChange(st, g, op.To) + "\n" + text
 }
 
 // describeDataLoss estimates how much WAL is lost if the candidate is promoted. The estimate uses the nodes' last
 // reports, which may be some seconds old, so the real loss may differ.
-func lossText(s *fsm.State, g fsm.Group, candidateID fsm.NodeID) string {
+func describeDataLoss(s *fsm.State, g fsm.Group, candidateID fsm.NodeID) string {
 	var most fsm.Node
 	c := s.Nodes[candidateID]
 	for _, n := range s.Members(g.ID) {

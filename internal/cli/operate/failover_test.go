@@ -154,7 +154,7 @@ func TestLossText(t *testing.T) {
 	} {
 		s := fsm.NewState()
 		s.Nodes["b"], s.Nodes["c"] = fsm.Node{ID: "b", Name: "b", Report: tc.other}, fsm.Node{ID: "c", Name: "c", Report: tc.candidate}
-		if got := lossText(s, fsm.Group{}, "c"); !strings.Contains(got, tc.want) {
+		if got := describeDataLoss(s, fsm.Group{}, "c"); !strings.Contains(got, tc.want) {
 			t.Errorf("%s: %s", name, got)
 		}
 	}

@@ -42,17 +42,17 @@ func cancelOperation(c *cli.Context, f *cmdutil.Factory, g fsm.Group) error {
 	return f.Done("the %s of group %d is cancelled", op.Kind, g.ID)
 }
 
-// printer prints the progress of a switchover or of a primary's restart.
-type printer struct{ f *cmdutil.Factory }
+// operationPrinter prints the progress of a switchover or of a primary's restart.
+type operationPrinter struct{ f *cmdutil.Factory }
 
-func (p printer) printStep(step fsm.Step) {
+func (p operationPrinter) printStep(step fsm.Step) {
 	if p.f.IsTable() {
 		fmt.Fprintf(p.f.Out, "  %-8s %6d ms\n", step.Phase, step.DurationMS)
 	}
 }
 
 // printOperation prints an operation that has ended or is scheduled.
-func (p printer) printOperation(g fsm.GroupID, op fsm.Operation) {
+func (p operationPrinter) printOperation(g fsm.GroupID, op fsm.Operation) {
 	if op.Due.IsZero() {
 		worded := struct {
 			fsm.Operation
@@ -65,8 +65,8 @@ func (p printer) printOperation(g fsm.GroupID, op fsm.Operation) {
 		"'matriarch %[1]s --group %[2]d --cancel' drops it", op.Kind, g, render.Time(op.Due))
 }
 
-// primaryChangeText names the old and the new primary, with the new primary's lag.
-func primaryChangeText(st view.Status, g fsm.Group, candidateID fsm.NodeID) string {
+// describePrimaryChange names the old and the new primary, with the new primary's lag.
+func describePrimaryChange(st view.Status, g fsm.Group, candidateID fsm.NodeID) string {
 	text := fmt.Sprintf("Group %d: %s -> %s", g.ID,
 		nameOr(st.State, g.Lease.Holder, "no primary"), nameOr(st.State, candidateID, "the best standby"))
 	for _, m := range view.Members(st) {
@@ -79,7 +79,7 @@ func primaryChangeText(st view.Status, g fsm.Group, candidateID fsm.NodeID) stri
 
 // describeClientPause explains to the operator how a switchover or a primary's restart affects clients. It estimates
 // how long clients wait from the group's last operation of the same kind.
-func pauseText(s *fsm.State, g fsm.Group, kind fsm.OperationKind, force bool) string {
+func describeClientPause(s *fsm.State, g fsm.Group, kind fsm.OperationKind, force bool) string {
 	text := "Clients usually wait less than 1 s"
 	if kind == fsm.Restart {
 		text = "Clients wait while a primary restarts, usually about 1 s"

@@ -79,10 +79,10 @@ func restart(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	}
 	for _, n := range plan.Servers {
 		if g := st.State.Groups[n.Group]; g.Lease.Holder == n.ID {
-			effect = pauseText(st.State, g, fsm.Restart, o.Force)
+			effect = describeClientPause(st.State, g, fsm.Restart, o.Force)
 		}
 	}
-	order := strings.Join(plan.Order(), ", then ")
+	order := strings.Join(plan.ServerNames(), ", then ")
 	if err := f.Ops.Confirm(fmt.Sprintf("PostgreSQL restarts on %s%s.\n%s", order, when, effect)); err != nil {
 		return err
 	}
@@ -95,7 +95,7 @@ func parseRestart(c *cli.Context, f *cmdutil.Factory, st view.Status) (ops.Resta
 	o := ops.RestartOptions{
 		Groups: st.State.GroupIDs(), Node: n.ID, SkipPrimaries: role == "standby", SkipStandbys: role == "primary",
 		OnlyPending: c.Bool("pending"), Force: c.Bool("force"), Timeout: c.Duration("wait"),
-		OnStep: printer{f}.printStep, OnPrimary: printer{f}.printOperation, OnStandby: f.PrintRestart,
+		OnStep: operationPrinter{f}.printStep, OnPrimary: operationPrinter{f}.printOperation, OnStandby: f.PrintRestart,
 	}
 	switch {
 	case err != nil:

@@ -75,7 +75,7 @@ func addSlot(c *cli.Context, f *cmdutil.Factory) error {
 		return err
 	}
 	if err := f.Ops.AddSlot(c.Context, g, s, c.Duration("wait")); err != nil {
-		return f.NameError(err)
+		return f.PrefixError(err)
 	}
 	return f.Done("slot %s is permanent in group %d", s, g)
 }
@@ -226,7 +226,7 @@ func resetSlot(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	o := ops.SlotResetOptions{Group: id, Slot: s, Keep: c.Bool("keep"), Timeout: c.Duration("wait")}
 	switch err := ops.ResetSlot(c.Context, f.Ops, st.State, o); {
 	case err != nil:
-		return f.NameError(err)
+		return f.PrefixError(err)
 	case o.Keep:
 		return f.Done("slot %s of group %d is kept, and is no longer reported as unsafe", s.Name, id)
 	case !s.IsUnsafe():

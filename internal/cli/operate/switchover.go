@@ -66,28 +66,28 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.Group)
 	}
 	f.WarnOfUnloggedTables(c.Context, st, g.ID)
 	if c.Bool("dry-run") {
-		to, err := plan.AskCandidate(c.Context)
+		to, err := plan.FetchCandidate(c.Context)
 		if err != nil {
 			return fmt.Errorf("it would be refused: %w", err)
 		}
 		return f.Done("group %d would switch over from %s to %s; nothing was changed\n%s", g.ID,
 			nameOr(st.State, g.Lease.Holder, "no primary"), st.State.Name(to),
-			pauseText(st.State, g, fsm.Switchover, o.Force))
+			describeClientPause(st.State, g, fsm.Switchover, o.Force))
 	}
 	if err := f.Ops.Confirm(switchoverQuestion(st, g, plan.Operation)); err != nil {
 		return err
 	}
-	plan.OnStep = printer{f}.printStep
+	plan.OnStep = operationPrinter{f}.printStep
 	res, err := plan.Run(f.CancelOnInterrupt(c.Context))
 	if err == nil {
-		printer{f}.printOperation(g.ID, res.Operation)
+		operationPrinter{f}.printOperation(g.ID, res.Operation)
 	}
 	return err
 }
 
 func switchoverQuestion(st view.Status, g fsm.Group, op fsm.Operation) string {
 	to, err := decide.ChooseSwitchoverCandidate(st.State, g, op.To, st.SinceKeepalive, wording.Describe)
-	text := primaryChangeText(st, g, cmp.Or(to, op.To))
+	text := describePrimaryChange(st, g, cmp.Or(to, op.To))
 	switch {
 	case !op.Due.IsZero():
 		text += " It begins at " + render.Time(op.Due) + "."
@@ -97,7 +97,7 @@ func switchoverQuestion(st view.Status, g fsm.Group, op fsm.Operation) string {
 	if op.To == "" && len(st.State.Members(g.ID)) > 2 {
 		text += " Without --candidate, the standby that is best by then takes over."
 	}
-	text += "\n" + pauseText(st.State, g, op.Kind, op.Force)
+	text += "\n" + describeClientPause(st.State, g, op.Kind, op.Force)
 	if op.Force {
 		text += " It also gives up permanent slots that are not copied yet."
 	}

@@ -30,7 +30,7 @@ func transferLeader(c *cli.Context, f *cmdutil.Factory, st view.Status) (err err
 	newLeader, err := ops.TransferLeader(c.Context, f.Client, st, to.ID)
 	switch {
 	case err != nil:
-		return f.NameError(err)
+		return f.PrefixError(err)
 	case to.ID == st.Raft.Leader:
 		return f.Done("%s leads already", to.Name)
 	}

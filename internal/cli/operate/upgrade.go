@@ -51,8 +51,8 @@ func showUpgrade(_ *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		render.Grid(w, versionHeader, rows, "Knows commands")
 		if u.IsUnfinished() {
 			fmt.Fprintf(w, "The cluster works with command version %d; every node knows %d.\n"+
-				"Each node may still go back to its older binary. To end that: matriarch upgrade finish\n", u.ClusterVersion,
-				u.CommonVersion)
+				"Each node may still go back to its older binary. To end that: matriarch upgrade finish\n",
+				u.ClusterVersion, u.CommonVersion)
 		} else {
 			fmt.Fprintf(w, "The cluster works with command version %d: nothing to finish.\n", u.ClusterVersion)
 		}

@@ -12,15 +12,17 @@ import (
 	"matriarch/internal/view/wording"
 )
 
-// MemberColumns defines the columns of the member table that "matriarch list" prints. From and Below select the columns
-// by the terminal's width.
+// MemberColumns defines the columns of the member table that "matriarch list" prints. Some columns appear only at
+// certain terminal widths.
 var MemberColumns = tty.Columns[view.Member]{
 	{Header: "Group", WidthLimit: 1, Right: true, Cell: GroupNumber}, // A terminal shows the group in headings.
 	{Header: "Member", Cell: func(m view.Member) string { return m.Name }},
 	{Header: "Host", MinWidth: 120, Cell: func(m view.Member) string { return m.Host }},
 	{Header: "Role", Cell: func(m view.Member) string { return m.Role }},
 	{Header: "State", Cell: StateText},
-	{Header: "Lag", WidthLimit: 120, Right: true, Cell: func(m view.Member) string { return lagText(m, GreaterLag(m)) }},
+	{Header: "Lag", WidthLimit: 120, Right: true, Cell: func(m view.Member) string {
+		return lagText(m, GreaterLag(m))
+	}},
 	{Header: "TL", MinWidth: 120, Right: true, Cell: func(m view.Member) string { return TimelineText(m.Timeline) }},
 	{Header: "Receive LSN", MinWidth: 200, Right: true, Cell: func(m view.Member) string { return m.ReceiveLSN }},
 	{
@@ -29,7 +31,9 @@ var MemberColumns = tty.Columns[view.Member]{
 		},
 	},
 	{Header: "Replay LSN", MinWidth: 200, Right: true, Cell: func(m view.Member) string { return m.ReplayLSN }},
-	{Header: "Replay lag", MinWidth: 120, Right: true, Cell: func(m view.Member) string { return lagText(m, m.ReplayLag) }},
+	{Header: "Replay lag", MinWidth: 120, Right: true, Cell: func(m view.Member) string {
+		return lagText(m, m.ReplayLag)
+	}},
 	{Header: "Zone", MinWidth: 200, Cell: func(m view.Member) string { return m.Zone }},
 	{Header: "Tags", MinWidth: 200, Cell: func(m view.Member) string { return TagText(m.Tags) }},
 	{Header: "Version", MinWidth: 200, Cell: func(m view.Member) string { return m.Version }},
@@ -112,12 +116,12 @@ func describeArchive(cluster view.Cluster, g view.Group) (lines []string) {
 	} else if a.Backups {
 		lines = append(lines, "not recoverable to the present; 'matriarch backup list' says why")
 	}
-	return append(lines, DescribeProofs(a)...)
+	return append(lines, DescribeRestoreTests(a)...)
 }
 
 // DescribeRestoreTests returns a line for each backup repository that says when a restore test from that repository
 // last succeeded.
-func DescribeProofs(a *view.Archive) (lines []string) {
+func DescribeRestoreTests(a *view.Archive) (lines []string) {
 	if a == nil {
 		return nil
 	}
@@ -158,7 +162,7 @@ func memberTable(cluster view.Cluster, columns tty.Columns[view.Member], width i
 	}
 	for _, g := range cluster.Groups {
 		writes, style := WritesText(cluster, g)
-		lines := append([]string{writes + ", automatic failover " + AutomaticText(g)},
+		lines := append([]string{writes + ", automatic failover " + AutoFailoverText(g)},
 			DescribeOperations(cluster, g)...)
 		t.Rows = append(t.Rows, tty.Row{
 			Sign: fmt.Sprintf("Group %d (%s): ", g.ID, GroupKind(g)), Text: strings.Join(lines, "\n"), Style: style,

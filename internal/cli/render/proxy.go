@@ -13,7 +13,7 @@ import (
 // Proxy prints the connection counters and the backend servers of each listener of a node's client proxy.
 func Proxy(w tty.Stream, listeners []proxy.ListenerStats) {
 	for _, l := range listeners {
-		w.Linef("  proxy %s at %s: %s", l.Kind, l.Addr, strings.Join(proxyCounts(l), ", "))
+		w.Linef("  proxy %s at %s: %s", l.Kind, l.Addr, strings.Join(formatProxyCounters(l), ", "))
 		for _, s := range l.Servers {
 			draining := ""
 			if s.Draining {
@@ -26,7 +26,7 @@ func Proxy(w tty.Stream, listeners []proxy.ListenerStats) {
 
 // formatProxyCounters formats the connection counters of a proxy listener. It omits the counters of rare events while
 // they are zero.
-func proxyCounts(l proxy.ListenerStats) []string {
+func formatProxyCounters(l proxy.ListenerStats) []string {
 	out := []string{fmt.Sprintf("%d sessions, %d waiting, %d accepted", l.Active, l.Waiting, l.Accepted)}
 	for _, reason := range slices.Sorted(maps.Keys(l.Refused)) {
 		out = append(out, fmt.Sprintf("%d refused (%s)", l.Refused[reason], reason))

@@ -75,7 +75,7 @@ func ServesWrites(cluster view.Cluster, g view.Group) bool {
 
 // AreWritesUncertain reports whether it is unknown if clients can write to the group, according to the group's most
 // severe problem.
-func MayWrite(cluster view.Cluster, g view.Group) bool {
+func AreWritesUncertain(cluster view.Cluster, g view.Group) bool {
 	i := slices.IndexFunc(cluster.Problems, func(t view.Problem) bool { return t.Group == g.ID })
 	return i >= 0 && cluster.Problems[i].MayStillAcceptWrites()
 }
@@ -87,7 +87,7 @@ func WritesText(cluster view.Cluster, g view.Group) (string, tty.Style) {
 		return "state unknown", tty.Yellow
 	case ServesWrites(cluster, g):
 		return "takes writes", tty.Plain
-	case MayWrite(cluster, g):
+	case AreWritesUncertain(cluster, g):
 		return "WRITES IN DOUBT", tty.Red
 	}
 	return "NO WRITES", tty.Red
@@ -95,7 +95,7 @@ func WritesText(cluster view.Cluster, g view.Group) (string, tty.Style) {
 
 // AutoFailoverText returns "on" if a group's automatic failover is enabled, and otherwise a text that begins with
 // "OFF".
-func AutomaticText(g view.Group) string {
+func AutoFailoverText(g view.Group) string {
 	switch {
 	case g.Maintenance != nil:
 		return "OFF (maintenance)"

@@ -72,9 +72,9 @@ func PlanCARotation(ctx context.Context, r *ops.Runner, o CARotationOptions) (*C
 	if err != nil {
 		return nil, err
 	}
-	answers, missing := askKeys(ctx, r.Client, s, admin.KeysRequest{Do: admin.KeysShow})
+	answers, missing := sendKeysRequest(ctx, r.Client, s, admin.KeysRequest{Do: admin.KeysShow})
 	for _, n := range s.Members(fsm.NoGroup) {
-		if _, err := askArbiter(ctx, r, n, false); err != nil {
+		if _, err := fetchArbiterCertificates(ctx, r, n, false); err != nil {
 			missing = append(missing, err)
 		}
 	}
@@ -87,7 +87,7 @@ func PlanCARotation(ctx context.Context, r *ops.Runner, o CARotationOptions) (*C
 
 // fetchArbiterCertificates returns an arbiter's certificates. If renew is true, the arbiter first renews them. The text
 // of an error is quoted, because a compromised arbiter may have chosen it.
-func askArbiter(ctx context.Context, r *ops.Runner, n fsm.Node, renew bool) (certificates.Report, error) {
+func fetchArbiterCertificates(ctx context.Context, r *ops.Runner, n fsm.Node, renew bool) (certificates.Report, error) {
 	report, err := admin.Certificates.Send(ctx, r.Client, n, admin.CertificatesRequest{Renew: renew})
 	if err != nil {
 		err = fmt.Errorf("the call to arbiter %s failed: %q", ops.EscapeUnprintable(n.Name), err.Error())
@@ -271,7 +271,7 @@ func (c *CARotation) rotateTo(ctx context.Context, ca caKeyPair, label string) e
 		{"shows certificates of " + label, admin.KeysSign},
 		{"trusts " + label + " only", admin.KeysDrop},
 	} {
-		if err := c.takeStep(ctx, ca, step.do, step.result); err != nil {
+		if err := c.runStep(ctx, ca, step.do, step.result); err != nil {
 			return fmt.Errorf("stopped before the next step, nothing is broken: %w: run it again when all nodes "+
 				"answer, or with --force, after which the missing nodes must join again", err)
 		}
@@ -288,7 +288,7 @@ func (c *CARotation) rotateTo(ctx context.Context, ca caKeyPair, label string) e
 //
 // Each arbiter then renews its certificate, and thereby adopts the CAs of the database nodes. An arbiter's failure is
 // only reported here; checkRotated evaluates the arbiters at the end.
-func (c *CARotation) takeStep(ctx context.Context, ca caKeyPair, step, successText string) error {
+func (c *CARotation) runStep(ctx context.Context, ca caKeyPair, step, successText string) error {
 	s, err := ReadNewestState(ctx, c.r.Client) // A node may have joined since the last step.
 	if err != nil {
 		return err
@@ -305,7 +305,7 @@ func (c *CARotation) takeStep(ctx context.Context, ca caKeyPair, step, successTe
 		return failed
 	}
 	for _, n := range s.Members(fsm.NoGroup) {
-		if _, err := askArbiter(ctx, c.r, n, true); err != nil {
+		if _, err := fetchArbiterCertificates(ctx, c.r, n, true); err != nil {
 			c.r.Notifyf("%v", err)
 		}
 	}
@@ -319,7 +319,7 @@ func (c *CARotation) checkRotated(ctx context.Context, s *fsm.State, fingerprint
 		return report.Signing == fingerprint && report.Next == "" && report.Old == "" && report.Signed()
 	}
 	var errs []error
-	answers, failed := askKeys(ctx, c.r.Client, s, admin.KeysRequest{Do: admin.KeysShow})
+	answers, failed := sendKeysRequest(ctx, c.r.Client, s, admin.KeysRequest{Do: admin.KeysShow})
 	if failed != nil && !c.o.Force {
 		errs = append(errs, fmt.Errorf("not all nodes answered: %w: run it again", failed))
 	}
@@ -331,9 +331,10 @@ func (c *CARotation) checkRotated(ctx context.Context, s *fsm.State, fingerprint
 	for _, n := range s.Members(fsm.NoGroup) {
 		// Only a successful renewal proves that an arbiter has dropped the old CA, because an arbiter's report names
 		// only the signing CA.
-		if report, err := askArbiter(ctx, c.r, n, true); err == nil && !isRotated(report) || err != nil && !c.o.Force {
+		report, err := fetchArbiterCertificates(ctx, c.r, n, true)
+		if err == nil && !isRotated(report) || err != nil && !c.o.Force {
 			errs = append(errs, fmt.Errorf("arbiter %s has not adopted the new CA: remove it with '%s', "+
-				"or join it again if you trust it", ops.EscapeUnprintable(n.Name), ops.CommandOn(n.Name, "remove")))
+				"or join it again if you trust it", ops.EscapeUnprintable(n.Name), ops.FormatCommand(n.Name, "remove")))
 		}
 	}
 	return errors.Join(errs...)
@@ -363,7 +364,7 @@ func (c *CARotation) Abandon(ctx context.Context) (bool, error) {
 	}
 	for fingerprint := range staged {
 		result := "does not trust the CA " + ShortFingerprint(fingerprint)
-		if err := c.takeStep(ctx, caKeyPair{fingerprint: fingerprint}, admin.KeysForget, result); err != nil {
+		if err := c.runStep(ctx, caKeyPair{fingerprint: fingerprint}, admin.KeysForget, result); err != nil {
 			return false, fmt.Errorf("stopped, nothing is broken: %w: run it again", err)
 		}
 	}

@@ -26,7 +26,9 @@ func ReadNewestState(ctx context.Context, s rpc.Sender) (*fsm.State, error) {
 
 // sendKeysRequest sends req to every database node of s, and returns the answers. The second result lists the failed
 // calls, and is nil if all nodes answered.
-func askKeys(ctx context.Context, c ops.Client, s *fsm.State, req admin.KeysRequest) (keysAnswers, ops.NodeErrors) {
+func sendKeysRequest(
+	ctx context.Context, c ops.Client, s *fsm.State, req admin.KeysRequest,
+) (keysAnswers, ops.NodeErrors) {
 	answers, failed := keysAnswers{}, ops.NodeErrors(nil)
 	for _, n := range s.Servers() {
 		if a, err := admin.Keys.Send(ctx, c, n, req); err != nil {

@@ -20,7 +20,7 @@ func RotatePasswords(ctx context.Context, r *ops.Runner) error {
 	if err != nil {
 		return err
 	}
-	answers, missing := askKeys(ctx, r.Client, s, admin.KeysRequest{Do: admin.KeysShow})
+	answers, missing := sendKeysRequest(ctx, r.Client, s, admin.KeysRequest{Do: admin.KeysShow})
 	if missing != nil {
 		return ops.Refusef("every database node has to take part: %v", missing)
 	}
@@ -67,7 +67,7 @@ func installPasswords(ctx context.Context, c ops.Client, passwords map[string]st
 			return err
 		}
 		var failed ops.NodeErrors
-		if answers, failed = askKeys(ctx, c, s, req); failed != nil {
+		if answers, failed = sendKeysRequest(ctx, c, s, req); failed != nil {
 			return failed
 		}
 		return nil
