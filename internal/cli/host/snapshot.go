@@ -82,7 +82,8 @@ type snapshotNode struct {
 func newSnapshotView(file string, snap snapshotFile, s *fsm.State) snapshotView {
 	v := snapshotView{
 		File: file, Created: snap.Created, Version: snap.Version, ClusterID: snap.ClusterID,
-		Incarnation: snap.Incarnation, Index: snap.Index, CommandVersion: s.Cluster.ActiveProtocol, Groups: summarizeGroups(s),
+		Incarnation: snap.Incarnation, Index: snap.Index, CommandVersion: s.Cluster.ActiveProtocol,
+		Groups: summarizeGroups(s),
 	}
 	for _, id := range s.NodeIDs() {
 		n := s.Nodes[id]
