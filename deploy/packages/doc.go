@@ -1,6 +1,7 @@
-// Package packages holds what the .deb and .rpm are made of, and the test that installs and removes them. `make packages` builds them,
-// `make packages-test` tests them.
+// Package packages contains the sources of the .deb and .rpm packages, and a test that installs and removes the
+// packages. `make packages` builds them, and `make packages-test` tests them.
 //
-// Invariants: installing, upgrading and removing starts and stops nothing; removing leaves configuration, state and data; matriarch.yml never
-// changes between versions, so that no upgrade asks about it.
+// Installing, upgrading or removing a package never starts or stops a service. Removing a package keeps the
+// configuration, the state directory and the data directory. The packaged matriarch.yml is the same in every version,
+// so that the package manager never prompts about the file during an upgrade.
 package packages

@@ -1,8 +1,5 @@
-// Package runbooks makes the runbooks part of the binary, so that they are at hand on a host without a network.
-//
-// Called by: the runbook command and the page.
-//
-// It must never ask a cluster.
+// Package runbooks embeds the runbooks in the executable, so that they are available on a host without network access.
+// The runbook command and the web page display them. The package must never contact a cluster.
 package runbooks
 
 import (
@@ -14,7 +11,7 @@ import (
 //go:embed *.md
 var files embed.FS
 
-// Names lists the runbooks in alphabetical order.
+// Names returns the names of all runbooks in alphabetical order. A runbook's name is its file name without ".md".
 func Names() []string {
 	entries, _ := files.ReadDir(".") // the root of an embedded file system always exists
 	names := make([]string, 0, len(entries))
@@ -24,14 +21,15 @@ func Names() []string {
 	return names
 }
 
-// Text returns a runbook as Markdown, and whether there is one of that name. Runbooks use headings, paragraphs, flat lists, fenced
-// blocks, `code`, **bold** and links; a link to NAME.md leads to another runbook.
+// Text returns the Markdown source of the named runbook, and reports whether the runbook exists. Runbooks use only
+// headings, paragraphs, flat lists, fenced blocks, `code`, **bold** and links. A link to NAME.md refers to another
+// runbook.
 func Text(name string) (string, bool) {
 	b, err := files.ReadFile(name + ".md")
 	return string(b), err == nil
 }
 
-// Title is the heading of a runbook.
+// Title returns the first heading of the named runbook, or "" if the runbook does not exist.
 func Title(name string) string {
 	text, _ := Text(name)
 	first, _, _ := strings.Cut(text, "\n")
@@ -40,7 +38,8 @@ func Title(name string) string {
 
 var link = regexp.MustCompile(`\[([^\]]+)\]\([^)]+\)`)
 
-// Plain turns a runbook's Markdown into text for a terminal. It keeps the lines, which are written to fit 80 columns.
+// PlainText converts a runbook's Markdown to text for a terminal. It does not wrap lines, because runbooks are written
+// to fit 80 columns.
 func Plain(text string) string {
 	var b strings.Builder
 	marks, code := strings.NewReplacer("**", "", "`", "'"), false

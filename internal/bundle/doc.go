@@ -1,8 +1,10 @@
-// Package bundle collects what remote support needs in one archive. An operator can fetch a bundle, so it must hold
-// nothing that gives a higher role or access to the database.
+// Package bundle creates support bundles: archives of logs, settings and status for remote diagnosis. A user with the
+// operator role can fetch a bundle, so a bundle must contain nothing that grants a higher role or access to the
+// database.
 //
-// Structured data shows only the parameter values that a viewer may see (package authz). Entries of PostgreSQL's log
-// end where they begin to quote a value. Finally, every file passes through a Redactor.
+// Secrets are removed in three ways. Structured data contains only the parameter values that the viewer role may see
+// (package authz). Each entry of PostgreSQL's log is truncated where it begins to quote a value. Finally, every file
+// passes through a Redactor.
 //
-// The package never changes anything, and never calls another host.
+// The package never changes the host, and never calls another host.
 package bundle

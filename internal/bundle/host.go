@@ -30,7 +30,7 @@ import (
 )
 
 const (
-	maxLogTail   = 512 << 10 // bytes of each log
+	maxLogTail   = 512 << 10 // how many bytes from the end of each log a bundle contains
 	fetchTimeout = 10 * time.Second
 )
 
@@ -50,12 +50,14 @@ func (h *hostFiles) add(name, text string, err error) {
 	}
 }
 
-// Host gathers the texts about this host by file name; examine is doctor.Here. Secrets may still be in them.
-func Host(ctx context.Context, q doctor.Request, examine func(context.Context, doctor.Request) doctor.Facts) map[string]string {
+// CollectHostFiles returns this host's files for a support bundle, as a map from file name to content. The argument
+// gatherFacts probes the host for the doctor's report; only tests replace doctor.GatherLocal. The files may still
+// contain secrets, so the caller must pass them through a Redactor.
+func Host(ctx context.Context, q doctor.Request, gatherFacts func(context.Context, doctor.Request) doctor.Facts) map[string]string {
 	h := &hostFiles{files: map[string]string{}}
 	cfg, m := q.Config, doctor.Local{}
 	var found bytes.Buffer
-	facts := examine(ctx, q)
+	facts := gatherFacts(ctx, q)
 	doctor.Print(&found, doctor.Examine(facts))
 	h.add("doctor.txt", found.String(), nil)
 	text, err := yaml.Marshal(redactConfig(cfg))
@@ -91,8 +93,8 @@ func Host(ctx context.Context, q doctor.Request, examine func(context.Context, d
 	return h.files
 }
 
-// addLogs adds the ends of the log files. PostgreSQL's account chooses where its log files lie, so they are read with
-// the rights of that account.
+// addLogs adds the ends of the sentinel's and PostgreSQL's log files. It reads PostgreSQL's logs with the permissions
+// of PostgreSQL's account, because that account can choose their paths.
 func (h *hostFiles) addLogs(cfg config.Config) {
 	text, err := account.Account{}.Tail(filepath.Join(cfg.StateDir, "sentinel.log"), 0, maxLogTail)
 	h.add("logs/sentinel.log", lastLines(string(text)), err)
@@ -112,7 +114,8 @@ func (h *hostFiles) addLogs(cfg config.Config) {
 	}
 }
 
-// lastLines returns the complete lines within the last maxLogTail bytes. A partial line could begin within a secret.
+// lastLines returns the complete lines within the last maxLogTail bytes of text. It drops a partial first line, which
+// could begin in the middle of a secret.
 func lastLines(text string) string {
 	if len(text) >= maxLogTail {
 		_, text, _ = strings.Cut(text[len(text)-maxLogTail:], "\n")
@@ -120,11 +123,11 @@ func lastLines(text string) string {
 	return text
 }
 
-// fetchMetrics asks this node's own port, as Prometheus does.
-func fetchMetrics(ctx context.Context, listen string) (string, error) {
+// fetchMetrics returns the Prometheus metrics from this node's own REST API, which listens on the address apiAddr.
+func fetchMetrics(ctx context.Context, apiAddr string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+config.LocalDialAddress(listen)+"/metrics", nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+config.LocalDialAddress(apiAddr)+"/metrics", nil)
 	if err != nil {
 		return "", err
 	}
@@ -140,8 +143,8 @@ func fetchMetrics(ctx context.Context, listen string) (string, error) {
 	return string(b), err
 }
 
-// tables are the queries whose results a bundle holds. The options of pg_hba.conf lines may hold secrets, and so may
-// the errors, which quote them.
+// diagnosticQueries are the SQL queries whose results a bundle contains, by file name. The query of pg_hba_file_rules
+// omits the columns options and error, because options may contain secrets and errors quote them.
 var tables = map[string]string{
 	"settings": `SELECT name, setting, vartype, unit, source, sourcefile, pending_restart FROM pg_settings
 		WHERE source <> 'default' OR pending_restart ORDER BY name`,
@@ -154,7 +157,8 @@ var tables = map[string]string{
 	"databases": `SELECT datname, pg_database_size(oid) AS bytes, age(datfrozenxid) FROM pg_database WHERE datallowconn`,
 }
 
-// serverTables asks PostgreSQL, if it runs here.
+// runDiagnosticQueries runs the bundle's SQL queries on the local PostgreSQL server, and returns each result as
+// tab-separated text by the query's name. If some queries fail, it returns the other results together with the errors.
 func serverTables(ctx context.Context, cfg config.Config) (map[string]string, error) {
 	pg, err := serverconfig.Load(cfg, identity.Dir(cfg.StateDir))
 	if err != nil {
@@ -184,18 +188,22 @@ func serverTables(ctx context.Context, cfg config.Config) (map[string]string, er
 	return out, errors.Join(errs...)
 }
 
-// shownStrings are the string parameters that a bundle shows in addition to the parameters that a viewer may see.
+// visibleStringParameters are the string parameters whose values a bundle shows, in addition to the parameters that the
+// viewer role may see.
 var shownStrings = []string{
 	"cluster_name", "config_file", "data_directory", "hba_file", "log_directory", "primary_slot_name",
 }
 
-// isSettingShown reports whether settings.tsv has the value of a parameter. vartype is the column of pg_settings.
+// isSettingShown reports whether a bundle may show the value of a PostgreSQL parameter. The argument vartype is the
+// parameter's type from pg_settings. Only string parameters can contain secrets.
 func isSettingShown(name, vartype string) bool {
 	return vartype != "string" || slices.Contains(shownStrings, name) || authz.IsParameterVisible(name)
 }
 
-// tsv returns the result of a query as tab-separated text of about maxLogTail bytes at most. A column named setting is
-// the value of the parameter that the first column names, with the parameter's type in the next column.
+// queryAsTSV runs a query and returns its result as tab-separated text. It stops adding rows after maxLogTail bytes.
+//
+// In a column named "setting", it hides values that may be secret. Such a query must return the parameter's name in the
+// first column, and the parameter's type directly after the setting.
 func tsv(ctx context.Context, conn *pgx.Conn, query string) (string, error) {
 	rows, err := conn.Query(ctx, query, pgx.QueryExecModeSimpleProtocol)
 	if err != nil {

@@ -5,13 +5,15 @@ import (
 	"regexp"
 )
 
-// maxNodeFiles is how many files one node may add to a bundle. The limit of an RPC answer bounds their total size.
+// maxNodeFiles is how many files one node may add to a bundle. The size limit of an RPC response bounds their total
+// size.
 const maxNodeFiles = 64
 
-// fileName matches a relative path of up to four short, plain names, none of which begins with a dot.
+// validFileName matches a relative path of up to four short components, none of which begins with a dot.
 var fileName = regexp.MustCompile(`^\w[\w.-]{0,63}(/\w[\w.-]{0,63}){0,3}$`)
 
-// CheckNodeFiles returns an error unless the files that another node has sent can be stored in that node's directory.
+// CheckNodeFiles validates the files that another node has sent for a support bundle. It returns an error if there are
+// too many files, or if a name is not a plain relative path that stays within that node's directory in the archive.
 func CheckNodeFiles(files map[string]string) error {
 	if len(files) > maxNodeFiles {
 		return fmt.Errorf("it sent %d files, and at most %d are allowed", len(files), maxNodeFiles)

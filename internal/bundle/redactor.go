@@ -8,15 +8,18 @@ import (
 	"matriarch/internal/redact"
 )
 
-// Redactor removes secrets from the files of a bundle. Credentials are removed from every file. Fragments of hidden
-// values are removed only from free text: the other files are built from allow-lists, and a fragment such as 100000
-// would damage them.
+// Redactor removes secrets from the files of a support bundle. It removes keys and passwords from every file.
+//
+// From logs and other free text, it also removes fragments (substrings) of confidential settings, such as the words of
+// archive_command. The other files are built from allow-lists, and removing a fragment such as 100000 would corrupt
+// them.
 type Redactor struct {
 	structured, freeText *redact.Redactor
 }
 
-// NewRedactor returns a Redactor for a host's secrets and the hidden values in the cluster's state, which may be nil.
-// A fragment that is the name of a node, a database or one of Matriarch's roles is not removed.
+// NewRedactor returns a Redactor for a host's secrets and for the confidential parameter values in the cluster state.
+// The argument state may be nil. The names of nodes, databases and Matriarch's PostgreSQL roles are kept, even if they
+// occur in a confidential value.
 func NewRedactor(host Secrets, state *fsm.State) Redactor {
 	fragments, names := slices.Clone(host.fragments), slices.Clone(host.names)
 	if state != nil {
@@ -33,7 +36,8 @@ func NewRedactor(host Secrets, state *fsm.State) Redactor {
 	}
 }
 
-// Clean returns the content of the file with the given slash-separated name, without secrets.
+// Clean returns the content of a bundle's file without secrets. The file's slash-separated name determines whether the
+// content is treated as free text.
 func (r Redactor) Clean(name, content string) string {
 	dir, base := path.Split(name)
 	if path.Base(dir) == "logs" || slices.Contains([]string{"doctor.txt", "errors.txt", "missing.txt"}, base) {

@@ -19,18 +19,20 @@ import (
 	"matriarch/pgmanager/settings"
 )
 
-// maxSecretFile is the largest key or credential that is read, in bytes.
+// maxSecretFile is the size limit, in bytes, for reading the REST API's token file or password file.
 const maxSecretFile = 4 << 20
 
-// Secrets are the strings that must not leave a node. The zero value is for a host that is no node.
+// Secrets contains the strings that must be removed from a node's support bundle. Use the zero value on a host that is
+// not a cluster member.
 type Secrets struct {
 	credentials []string // keys, passwords and API credentials
-	fragments   []string // parts of hidden values, which may well be harmless
-	names       []string // names that the node itself uses, and that are therefore no secrets
+	fragments   []string // substrings of confidential settings; many of them are harmless
+	names       []string // the names of the node and its PostgreSQL roles, which are not secret
 }
 
-// HostSecrets returns a node's keys, passwords and API credentials, and the hidden values in its own file and in
-// PostgreSQL's files. It fails if it cannot read the keys and passwords.
+// HostSecrets collects the strings that must be removed from a node's support bundle. These are its keys, passwords and
+// API credentials, and the confidential values in matriarch.yml and PostgreSQL's configuration files. It fails if it
+// cannot read the keys and passwords.
 func HostSecrets(cfg config.Config) (Secrets, error) {
 	credentials, err := readKeysAndPasswords(cfg)
 	if err != nil {
@@ -39,7 +41,8 @@ func HostSecrets(cfg config.Config) (Secrets, error) {
 	}
 	for _, file := range []string{cfg.API.TokenFile, cfg.API.PasswordFile} {
 		if file != "" {
-			// The agent reads the file in the same way, so the content of an unreadable file is not in its log.
+			// The error can be ignored. The agent reads the file in the same way, so it cannot have logged the content
+			// of an unreadable file.
 			content, _ := account.ReadConfigured(file, maxSecretFile)
 			credentials = append(credentials, string(content))
 		}
@@ -48,7 +51,8 @@ func HostSecrets(cfg config.Config) (Secrets, error) {
 	return Secrets{credentials: credentials, fragments: hostFragments(cfg), names: names}, nil
 }
 
-// hostFragments returns the fragments of the arguments of hooks, and of the hidden values in a node's files.
+// hostFragments returns the substrings to redact for a node's local configuration. They come from the arguments of
+// hooks, confidential parameter values and the options of pg_hba.conf rules.
 func hostFragments(cfg config.Config) (secrets []string) {
 	for _, command := range hookCommands(&cfg.Hooks) {
 		for _, argument := range (*command)[min(1, len(*command)):] {
@@ -57,7 +61,7 @@ func hostFragments(cfg config.Config) (secrets []string) {
 	}
 	own := fsm.Parameters{Values: cfg.PostgreSQL.Parameters, HBA: cfg.PostgreSQL.HBA}
 	secrets = append(secrets, parameterSecrets(own)...)
-	// Without PostgreSQL's account or address the bundle has nothing from the server either.
+	// An error means that PostgreSQL's account or address is unknown. The bundle then has no data from the server.
 	if pg, err := serverconfig.WithPasswords(cfg, "", ""); err == nil && !cfg.Node.Arbiter {
 		settings, hba := settings.ReadUserSettings(pg)
 		secrets = append(secrets, parameterSecrets(fsm.Parameters{HBA: hba})...)
@@ -84,7 +88,8 @@ func readKeysAndPasswords(cfg config.Config) (secrets []string, err error) {
 	return secrets, err
 }
 
-// stateFragments returns the fragments of the hidden values of the cluster's present and past parameters.
+// stateFragments returns the substrings to redact for the confidential PostgreSQL parameters in the cluster state. It
+// includes earlier values from the change history.
 func stateFragments(s *fsm.State) (secrets []string) {
 	for _, p := range s.Cluster.Parameters.Scopes {
 		secrets = append(secrets, parameterSecrets(p)...)
@@ -98,7 +103,8 @@ func stateFragments(s *fsm.State) (secrets []string) {
 // hbaOptionValue matches the value of an option in pg_hba.conf, which may be a list of quoted strings.
 var hbaOptionValue = regexp.MustCompile(`=((?:"[^"]*"|[^\s"])+)`)
 
-// parameterSecrets returns the fragments of all that authz.RedactParameters hides.
+// parameterFragments returns the substrings to redact for the confidential parameter values and the pg_hba.conf options
+// in p. These are the values that authz.RedactParameters hides in structured data.
 func parameterSecrets(p fsm.Parameters) (secrets []string) {
 	for name, value := range p.Values {
 		secrets = append(secrets, valueSecrets(name, value)...)
@@ -114,11 +120,12 @@ func parameterSecrets(p fsm.Parameters) (secrets []string) {
 	return secrets
 }
 
-// nameList matches a keyword, a number or a path, and lists of those.
+// keywordList matches a keyword, a number or a path, or a comma-separated list of such values.
 var nameList = regexp.MustCompile(`^[\w./$*-]+(, *[\w./$*-]+)*$`)
 
-// valueSecrets returns the fragments of a hidden parameter value. PostgreSQL's own parameters, whose names have no dot,
-// hold secrets only within commands and connection strings. Their keywords and paths may stay in free text.
+// valueFragments returns the substrings to redact for one parameter's value, or nil if the value is not confidential.
+// PostgreSQL's built-in parameters, whose names have no dot, contain secrets only in commands and connection strings. A
+// built-in parameter that is a plain keyword or path therefore needs no redaction.
 func valueSecrets(name, value string) []string {
 	isKeywordOrPath := !strings.Contains(name, ".") && nameList.MatchString(value)
 	if authz.IsParameterVisible(name) || isKeywordOrPath || value == authz.Hidden {
@@ -136,8 +143,8 @@ func hookCommands(h *config.Hooks) []*[]string {
 	}
 }
 
-// redactConfig returns a node's configuration without hidden parameter values, options of pg_hba.conf lines, and
-// arguments of hooks. Its other keys name secrets only by their files.
+// redactConfig returns a copy of a node's configuration that hides confidential parameter values, the options of
+// pg_hba.conf rules, and the arguments of hooks. The other settings contain only the paths of secrets.
 func redactConfig(cfg config.Config) config.Config {
 	p := authz.RedactParameters(fsm.Parameters{Values: cfg.PostgreSQL.Parameters, HBA: cfg.PostgreSQL.HBA})
 	cfg.PostgreSQL.Parameters, cfg.PostgreSQL.HBA = p.Values, p.HBA

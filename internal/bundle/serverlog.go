@@ -9,8 +9,8 @@ import (
 )
 
 var (
-	// quotedInput matches the start of a dollar-quoted string, and the messages in which PostgreSQL goes on to quote a
-	// command or a line of a file.
+	// quotedInput matches the start of a dollar-quoted string, and the phrases after which a PostgreSQL message quotes
+	// a shell command or a line of a file.
 	quotedInput = regexp.MustCompile(`\$[\pL\d_]*\$|command was: |échoué était|command ["\\]| line \d+: `)
 	// apostrophe matches an English possessive or contraction, and a French elision.
 	apostrophe = regexp.MustCompile(`(?i)\pL's |n't |\b(?:[cdjlmnst]|\pL*qu)'[aeiouyhàâéèêîô]`)
@@ -20,9 +20,12 @@ var (
 	csvEntryStart = regexp.MustCompile(`^\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{3} `)
 )
 
-// redactServerLog cuts each entry of PostgreSQL's log off where it begins to quote a value, because SQL has too many
-// ways to hold a password, and earlier values of parameters are no longer known. format is stderr, csvlog or jsonlog.
-// If isTail is set, the text may begin within an entry, and that entry is dropped.
+// redactServerLog truncates each entry of PostgreSQL's log where the entry begins to quote a value. Searching for known
+// secrets would not be enough: SQL can contain a password in many forms, and earlier parameter values are no longer
+// known.
+//
+// The format is stderr, csvlog or jsonlog. If isTail is true, text may begin in the middle of an entry, so the first
+// entry is dropped.
 func redactServerLog(text, format string, isTail bool) string {
 	var out strings.Builder
 	for i, entry := range splitEntries(text, format, isTail) {
@@ -33,7 +36,8 @@ func redactServerLog(text, format string, isTail bool) string {
 		if at := quotedInput.FindStringIndex(entry); at != nil {
 			end = at[1]
 		}
-		// SQL needs no space before a constant, as in N'abc'. So one quote that is no apostrophe makes all suspect.
+		// A string constant can directly follow a letter, as in N'abc', and then looks like an apostrophe. So if any
+		// quote in the entry is not an apostrophe, truncate at the very first quote.
 		if strings.Contains(apostrophe.ReplaceAllString(entry, ""), "'") {
 			end = min(end, strings.IndexByte(entry, '\''))
 		}
@@ -49,8 +53,8 @@ func redactServerLog(text, format string, isTail bool) string {
 	return out.String()
 }
 
-// splitEntries splits a log into its entries, each with its final newline. An entry of stderr continues on lines that
-// begin with a tab, and an entry of csvlog continues until its quotes are balanced.
+// splitEntries splits a PostgreSQL log into its entries, each with its final newline. In the stderr format, an entry
+// continues on lines that begin with a tab. In csvlog, an entry continues until its quotes are balanced.
 func splitEntries(text, format string, isTail bool) (entries []string) {
 	start, end, quotes := 0, 0, 0
 	for line := range strings.Lines(text) {

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// Writer writes the archive, a tar.gz with all files below one folder.
+// Writer writes a support bundle as a tar.gz archive, with all files below one top-level directory.
 type Writer struct {
 	gz     *gzip.Writer
 	tar    *tar.Writer
@@ -19,13 +19,15 @@ type Writer struct {
 	now    time.Time
 }
 
-// NewWriter begins an archive on w.
-func NewWriter(w io.Writer, folder string, redactor Redactor, now time.Time) *Writer {
+// NewWriter returns a Writer that writes an archive to w. The files are stored below the directory dir, with the
+// modification time now.
+func NewWriter(w io.Writer, dir string, redactor Redactor, now time.Time) *Writer {
 	gz := gzip.NewWriter(w)
-	return &Writer{gz: gz, tar: tar.NewWriter(gz), folder: folder, redact: redactor, now: now}
+	return &Writer{gz: gz, tar: tar.NewWriter(gz), folder: dir, redact: redactor, now: now}
 }
 
-// Add adds a file, without the secrets in it. The name is cleaned: it never leaves the folder.
+// Add removes the secrets from content and adds it to the archive as a file. The name is normalized, so that ".."
+// cannot escape the top-level directory.
 func (w *Writer) Add(name, content string) error {
 	content = w.redact.Clean(name, content)
 	h := &tar.Header{Name: path.Join(w.folder, path.Clean("/"+name)), Mode: 0o600, Size: int64(len(content)), ModTime: w.now, Format: tar.FormatPAX}
@@ -39,7 +41,7 @@ func (w *Writer) Add(name, content string) error {
 	return nil
 }
 
-// Close ends the archive; it does not close what it was written to.
+// Close finishes the archive. It does not close the underlying io.Writer.
 func (w *Writer) Close() error {
 	if err := errors.Join(w.tar.Close(), w.gz.Close()); err != nil {
 		return fmt.Errorf("end the archive: %w", err)

@@ -21,11 +21,11 @@ type NodeStatus struct {
 	Name     string `json:"name"`
 	Group    int    `json:"group"`
 	Address  string `json:"address"`
-	Port     int    `json:"port"` // of PostgreSQL
+	Port     int    `json:"port"` // PostgreSQL's port
 	Postgres string `json:"postgres"`
 	Peer     string `json:"peer"`
 	API      string `json:"api"`
-	Proxy    Proxy  `json:"proxy"` // where clients reach the cluster through this node
+	Proxy    Proxy  `json:"proxy"` // the addresses of this node's proxy
 	Dir      string `json:"dir"`
 	StateDir string `json:"state_dir"`
 	DataDir  string `json:"data_dir"`
@@ -36,14 +36,15 @@ type NodeStatus struct {
 	State    string `json:"state,omitempty"`
 }
 
-// Proxy are a node's addresses for clients, by the server they lead to.
+// ProxyAddrs contains the addresses on which a node's proxy forwards clients to each kind of server.
 type Proxy struct {
 	Coordinator string `json:"coordinator"`
 	Worker      string `json:"worker"`
 	Standby     string `json:"standby"`
 }
 
-// Status describes all nodes. Roles and states are missing when no node answers.
+// Status returns the addresses, files and processes of all nodes. The fields Role and State are empty if no node
+// responds.
 func (d *Demo) Status(ctx context.Context) ([]NodeStatus, error) {
 	if !d.Exists() {
 		return nil, fmt.Errorf("there is no demo in %s: start one with 'matriarch demo up'", d.cfg.Dir)
@@ -53,7 +54,7 @@ func (d *Demo) Status(ctx context.Context) ([]NodeStatus, error) {
 		return nil, err
 	}
 	members := map[string]view.Member{}
-	_, cluster, _ := d.fetchCluster(ctx) // It is empty after an error.
+	_, cluster, _ := d.fetchCluster(ctx) // After an error, the cluster has no members.
 	for _, m := range cluster.Members {
 		members[m.Name] = m
 	}
@@ -72,7 +73,8 @@ func (d *Demo) Status(ctx context.Context) ([]NodeStatus, error) {
 // ErrExists means that the directory already contains a demo.
 var ErrExists = errors.New("there is a demo already")
 
-// Up starts all nodes and waits until the cluster is healthy. With keep, nodes made before are started again.
+// Up creates and starts all nodes, waits until the cluster is healthy, and returns the elapsed time. If the directory
+// already contains a demo, Up restarts its nodes if keep is true, and otherwise returns ErrExists.
 func (d *Demo) Up(ctx context.Context, keep bool) (time.Duration, error) {
 	began := time.Now()
 	nodes := d.Nodes()
@@ -116,7 +118,7 @@ func (d *Demo) Up(ctx context.Context, keep bool) (time.Duration, error) {
 	return d.waitHealthy(ctx, began)
 }
 
-// Start starts a node's agent unless it runs.
+// Start starts the agent of the named node, unless the agent is already running.
 func (d *Demo) Start(name string) error {
 	n, err := d.Node(name)
 	if err != nil {
@@ -131,14 +133,14 @@ func (d *Demo) Start(name string) error {
 	return d.startAgent(n)
 }
 
-// stopWait is how long a node may take to stop cleanly. downWait applies when all nodes stop together, because the last
-// nodes find no leader to which they could release their leases.
+// stopTimeout is how long one node may take to stop cleanly. The shorter downTimeout applies when all nodes stop
+// together. The last nodes then wait in vain for a Raft leader to record the release of their leases.
 const (
 	stopWait = 60 * time.Second
 	downWait = 15 * time.Second
 )
 
-// Stop ends a node cleanly: PostgreSQL, then everything else.
+// Stop shuts down the named node cleanly, and waits until PostgreSQL and all its other processes have exited.
 func (d *Demo) Stop(ctx context.Context, name string) error {
 	n, err := d.Node(name)
 	if err != nil {
@@ -175,30 +177,32 @@ func (d *Demo) stop(ctx context.Context, n Node, wait time.Duration) error {
 	return nil
 }
 
-// Kill sends SIGKILL to all processes of a node or, if only is set, to its agent, sentinel or postmaster.
-func (d *Demo) Kill(name, only string) error {
+// Kill sends SIGKILL to processes of the named node. The argument processName selects "agent", "sentinel" or
+// "postmaster". If it is empty, Kill kills all of the node's processes.
+func (d *Demo) Kill(name, processName string) error {
 	n, err := d.Node(name)
 	if err != nil {
 		return err
 	}
-	if only == "" {
+	if processName == "" {
 		return n.killAll()
 	}
 	ids, err := n.currentPids()
 	if err != nil {
 		return err
 	}
-	pid, known := map[string]int{"agent": ids.Agent, "sentinel": ids.Sentinel, "postmaster": ids.Postmaster}[only]
+	pid, known := map[string]int{"agent": ids.Agent, "sentinel": ids.Sentinel, "postmaster": ids.Postmaster}[processName]
 	if !known {
-		return fmt.Errorf("kill %s: --only %q must be agent, sentinel or postmaster", name, only)
+		return fmt.Errorf("kill %s: --only %q must be agent, sentinel or postmaster", name, processName)
 	}
 	if pid == 0 {
-		return fmt.Errorf("kill %s: its %s does not run", name, only)
+		return fmt.Errorf("kill %s: its %s does not run", name, processName)
 	}
 	return process.Signal(pid, syscall.SIGKILL)
 }
 
-// Down ends all nodes. Without keep it kills them and removes the directory; with keep it stops them cleanly first.
+// Down ends all nodes. If keep is true, it stops them cleanly and keeps their files. Otherwise it kills them and
+// removes the demo's directory.
 func (d *Demo) Down(ctx context.Context, keep bool) error {
 	if !d.Exists() {
 		return fmt.Errorf("there is no demo in %s", d.cfg.Dir)

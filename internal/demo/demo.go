@@ -19,7 +19,7 @@ import (
 	"matriarch/internal/view"
 )
 
-// Ports of every node; the addresses differ.
+// All nodes use the same ports, each node on its own loopback address.
 const (
 	peerPort                                    = 7400
 	pgPort                                      = 6432
@@ -32,20 +32,20 @@ const (
 // Config configures a Demo.
 type Config struct {
 	Dir   string // contains all files of the demo; created by Up
-	Exe   string // this very binary
-	PGBin string // of PostgreSQL's programs; empty: the distribution's
+	Exe   string // path of the matriarch executable
+	PGBin string // directory of PostgreSQL's programs; empty means the distribution's
 	Out   io.Writer
-	Extra int                           // standbys in worker group 1 beyond its one
-	List  func(io.Writer, view.Cluster) // prints the table
+	Extra int                           // additional standbys in worker group 1, which has one by default
+	List  func(io.Writer, view.Cluster) // prints the cluster's nodes as a table
 }
 
-// Demo is a cluster on this machine.
+// Demo controls a demonstration cluster whose nodes all run on this machine.
 type Demo struct{ cfg Config }
 
 // New returns a Demo without starting it.
 func New(cfg Config) *Demo { return &Demo{cfg} }
 
-// Node is one node of the demo.
+// Node is one node of the demo cluster, with its own loopback address and directory.
 type Node struct {
 	Name  string
 	Group int
@@ -92,7 +92,7 @@ func (n Node) dataDir() string    { return filepath.Join(n.dir, "pgdata") }
 func (n Node) socket() string     { return filepath.Join(n.stateDir(), "sentinel.sock") }
 func (n Node) isConfigured() bool { _, err := os.Stat(n.configFile()); return err == nil }
 
-// flags are what an operator would give to bootstrap or join on this host.
+// setupFlags returns the command-line flags of `matriarch bootstrap` or `matriarch join` for the node n.
 func (d *Demo) flags(n Node) []string {
 	f := []string{
 		"--config", n.configFile(), "--output", "json", "--name", n.Name, "--group", fmt.Sprint(n.Group),
@@ -107,7 +107,7 @@ func (d *Demo) flags(n Node) []string {
 	return f
 }
 
-// command runs a matriarch command and returns its standard output.
+// runCommand runs the matriarch executable with the given arguments, and returns its standard output.
 func (d *Demo) command(ctx context.Context, args ...string) ([]byte, error) {
 	cmd := exec.CommandContext(ctx, d.cfg.Exe, args...)
 	var stderr strings.Builder
@@ -119,13 +119,14 @@ func (d *Demo) command(ctx context.Context, args ...string) ([]byte, error) {
 	return out, nil
 }
 
-// Exists reports whether the directory holds a demo.
+// Exists reports whether the configured directory contains a demo's marker file.
 func (d *Demo) Exists() bool {
 	_, err := os.Stat(filepath.Join(d.cfg.Dir, markerFile))
 	return err == nil
 }
 
-// prepare makes the directory, or refuses one that is not the demo's.
+// createDirs creates the directories of the demo and its nodes, and the marker file. It refuses a non-empty directory
+// without the marker file, because Down would later delete the directory.
 func (d *Demo) prepare() error {
 	entries, err := os.ReadDir(d.cfg.Dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -135,7 +136,7 @@ func (d *Demo) prepare() error {
 		return fmt.Errorf("demo directory %s is not empty and not of a demo: name another with --dir", d.cfg.Dir)
 	}
 	for _, n := range d.Nodes() {
-		if err := os.MkdirAll(n.dir, 0o755); err != nil { //nolint:gosec // PostgreSQL's own user passes through it
+		if err := os.MkdirAll(n.dir, 0o755); err != nil { //nolint:gosec // PostgreSQL's user must traverse it
 			return fmt.Errorf("demo directory: %w", err)
 		}
 	}
@@ -162,7 +163,7 @@ func (d *Demo) startAgent(n Node) error {
 	return nil
 }
 
-// bootstrap makes the first node and returns the token for the others.
+// bootstrap runs `matriarch bootstrap` for the first node, and returns the join token for the other nodes.
 func (d *Demo) bootstrap(ctx context.Context, n Node) (string, error) {
 	out, err := d.command(ctx, append([]string{"bootstrap", "--database", database}, d.flags(n)...)...)
 	if err != nil {
@@ -177,14 +178,14 @@ func (d *Demo) bootstrap(ctx context.Context, n Node) (string, error) {
 	return made.Token, nil
 }
 
-func (d *Demo) join(ctx context.Context, n Node, at, token string) error {
+func (d *Demo) join(ctx context.Context, n Node, peerAddr, token string) error {
 	return retry(ctx, func(ctx context.Context) error {
-		_, err := d.command(ctx, append([]string{"join", at, "--token", token}, d.flags(n)...)...)
+		_, err := d.command(ctx, append([]string{"join", peerAddr, "--token", token}, d.flags(n)...)...)
 		return err
 	})
 }
 
-// client connects to the cluster with the certificate of the first configured node.
+// openClient connects to the cluster with the certificate of the first configured node.
 func (d *Demo) client() (*admin.Client, error) {
 	for _, n := range d.Nodes() {
 		if !n.isConfigured() {
@@ -216,7 +217,8 @@ func (d *Demo) fetchCluster(ctx context.Context) (view.Status, view.Cluster, err
 	return st, view.NewCluster(st), nil
 }
 
-// primary is the node that holds the lease of a group.
+// findPrimary returns the node that is the primary of a group. It retries for up to 30 seconds while the group has no
+// primary.
 func (d *Demo) primary(ctx context.Context, group int) (n Node, err error) {
 	err = retry(ctx, func(ctx context.Context) error {
 		_, f, err := d.fetchCluster(ctx)

@@ -7,7 +7,8 @@ import (
 	"strings"
 )
 
-// keepLogs saves the nodes' logs of a demo that has failed, before its directory goes.
+// saveLogs copies the nodes' logs to a directory beside the demo's. A failed demo calls it before removing its own
+// directory.
 func (d *Demo) keepLogs() {
 	to := strings.TrimRight(d.cfg.Dir, "/") + "-logs"
 	var errs []error

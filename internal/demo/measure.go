@@ -11,22 +11,24 @@ import (
 	"matriarch/internal/poll"
 )
 
-// Measurements contains the medians of several runs.
+// Measurements contains the results of several benchmark runs. Times and resource usage are medians. A write gap is the
+// longest time without an acknowledged write after a failure.
 type Measurements struct {
-	Runs              int     `json:"runs"`
-	UpMS              int64   `json:"up_ms"`                    // from empty directories to healthy and registered
-	WorkerPostmaster  int64   `json:"gap_worker_postmaster_ms"` // write gap after killing a worker's postmaster
-	WorkerNode        int64   `json:"gap_worker_node_ms"`       // after everything of that node was killed
-	CoordinatorNode   int64   `json:"gap_coordinator_node_ms"`
-	RSSKB             int64   `json:"rss_kb"`               // agent and sentinel of one node, the greatest of the seven
-	IdleCPU           float64 `json:"idle_cpu_percent"`     // agents and sentinels of all seven, in percent of one core
-	IdleCPUWithServer float64 `json:"idle_cpu_all_percent"` // with PostgreSQL
+	Runs             int   `json:"runs"`
+	UpMS             int64 `json:"up_ms"`                    // time to create a healthy cluster
+	WorkerPostmaster int64 `json:"gap_worker_postmaster_ms"` // after killing a worker's postmaster
+	WorkerNode       int64 `json:"gap_worker_node_ms"`       // after killing a whole worker node
+	CoordinatorNode  int64 `json:"gap_coordinator_node_ms"`
+	// resident memory of agent and sentinel, on the largest node
+	RSSKB             int64   `json:"rss_kb"`
+	IdleCPU           float64 `json:"idle_cpu_percent"`     // all agents and sentinels, in percent of one core
+	IdleCPUWithServer float64 `json:"idle_cpu_all_percent"` // all processes, including PostgreSQL
 	Lost              int     `json:"lost"`                 // of all runs together
 	Acknowledged      int     `json:"acknowledged"`         // of all runs together
 	Each              []Run   `json:"each"`
 }
 
-// Run contains the measurements of one run.
+// Run contains the measurements of one benchmark run: startup time, write gaps after failures, and idle resource usage.
 type Run struct {
 	Up               time.Duration  `json:"up_ns"`
 	WorkerPostmaster time.Duration  `json:"gap_worker_postmaster_ns"`
@@ -38,10 +40,12 @@ type Run struct {
 	Tally            workload.Tally `json:"tally"`
 }
 
-// idleFor is how long the idle cluster is watched.
+// idleSampleTime is the period over which the CPU usage of the idle cluster is measured.
 const idleFor = 10 * time.Second
 
-// Measure runs the outages several times, each in a new cluster.
+// Measure runs the failover benchmark the given number of times, each time in a new cluster. A run kills a worker's
+// postmaster, a worker node and a coordinator node while a client writes. Measure returns ErrLost if an acknowledged
+// write is missing.
 func (d *Demo) Measure(ctx context.Context, runs int) (Measurements, error) {
 	if d.Exists() {
 		return Measurements{}, fmt.Errorf("%w in %s: end it with 'matriarch demo down'", ErrExists, d.cfg.Dir)
@@ -113,9 +117,9 @@ func (d *Demo) measureOnce(ctx context.Context) (r Run, err error) {
 	return r, err
 }
 
-// measureIdle watches memory and CPU of a cluster that has nothing to do.
+// measureIdle measures the memory and CPU usage of the cluster without load, and stores the results in r.
 func (d *Demo) measureIdle(ctx context.Context, r *Run) error {
-	if !poll.Sleep(ctx, 3*time.Second) { // the start has its own cost
+	if !poll.Sleep(ctx, 3*time.Second) { // Let the load of the startup subside.
 		return ctx.Err()
 	}
 	agents, all, _, err := d.usage()
@@ -137,8 +141,8 @@ func (d *Demo) measureIdle(ctx context.Context, r *Run) error {
 
 func percent(cpu, took time.Duration) float64 { return 100 * cpu.Seconds() / took.Seconds() }
 
-// usage returns the CPU time of all agents and sentinels, the CPU time of all processes, and the largest resident size
-// of one node's agent and sentinel in kB.
+// readUsage returns the CPU time of all agents and sentinels, and the CPU time of all the nodes' processes. The result
+// rss is the resident memory in kB of agent and sentinel together, on the node where it is largest.
 func (d *Demo) usage() (agents, all time.Duration, rss int64, err error) {
 	ps, err := listProcesses()
 	if err != nil {
@@ -159,11 +163,11 @@ func (d *Demo) usage() (agents, all time.Duration, rss int64, err error) {
 	return agents, all, rss, nil
 }
 
-// median returns the median, or the lower of the two middle values.
-func median[T cmp.Ordered](runs []Run, of func(Run) T) (middle T) {
+// median returns the median of one metric over the runs. For an even number of runs, it returns the lower middle value.
+func median[T cmp.Ordered](runs []Run, metric func(Run) T) (middle T) {
 	var values []T
 	for _, r := range runs {
-		values = append(values, of(r))
+		values = append(values, metric(r))
 	}
 	slices.Sort(values)
 	if len(values) == 0 {

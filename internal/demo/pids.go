@@ -7,14 +7,15 @@ import (
 	"matriarch/internal/demo/process"
 )
 
-// Pids are a node's processes; 0 means that there is none.
+// Pids contains the process IDs of one node. An ID is 0 if that process is not running.
 type Pids struct {
 	Agent      int `json:"agent"`
 	Sentinel   int `json:"sentinel"`
 	Postmaster int `json:"postmaster"`
 }
 
-// pids finds a node's processes by their command lines and, of PostgreSQL, the working directory.
+// findPids finds the node's processes in a list of all processes. It recognizes the agent and the sentinel by their
+// command lines, and the postmaster by its working directory.
 func (n Node) pids(all []process.Process) Pids {
 	var out Pids
 	var postgres []process.Process
@@ -24,7 +25,7 @@ func (n Node) pids(all []process.Process) Pids {
 			out.Agent = p.PID
 		case len(p.Args) > 3 && p.Args[1] == "sentinel" && slices.Contains(p.Args, n.socket()):
 			out.Sentinel = p.PID
-		// An archive_command has the same working directory.
+		// Check the program's name too, because an archive_command also runs in the data directory.
 		case p.Cwd == n.dataDir() && len(p.Args) > 0 && filepath.Base(p.Args[0]) == "postgres":
 			postgres = append(postgres, p)
 		}
@@ -37,8 +38,8 @@ func (n Node) pids(all []process.Process) Pids {
 	return out
 }
 
-// filterProcesses returns the node's processes: its agent and sentinel, the processes that work in its data directory,
-// and all of their descendants.
+// filterProcesses returns the node's processes: its agent and sentinel, the processes whose working directory is its
+// data directory, and all of their descendants.
 func (n Node) filterProcesses(all []process.Process) []process.Process {
 	ids := n.pids(all)
 	in := map[int]bool{}
@@ -66,7 +67,7 @@ func listProcesses() ([]process.Process, error) {
 	return process.List(func(process.Process) bool { return true })
 }
 
-// currentPids finds the node's processes among those that are running now.
+// currentPids returns the IDs of the node's running agent, sentinel and postmaster.
 func (n Node) currentPids() (Pids, error) {
 	all, err := listProcesses()
 	return n.pids(all), err

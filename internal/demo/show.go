@@ -11,12 +11,12 @@ import (
 	"matriarch/internal/poll"
 )
 
-// ErrLost says that acknowledged writes are missing.
+// ErrLost means that rows whose inserts were acknowledged are missing from the table.
 var ErrLost = errors.New("acknowledged writes were lost")
 
 const (
 	outageWait      = 40 * time.Second
-	steadyWriteTime = time.Second // of writes before and after an outage
+	steadyWriteTime = time.Second // how long writes must succeed before and after an outage
 )
 
 // Show runs the whole demo: it starts the cluster, causes two outages while a client writes, counts the rows, and
@@ -57,7 +57,8 @@ func (d *Demo) Show(ctx context.Context, keep bool) (err error) {
 	return nil
 }
 
-// outages kills two primaries while a client writes, and reports the write gaps and lost rows.
+// runOutages kills two primaries in turn while a client writes. It prints how long writes were unavailable and how many
+// rows were lost.
 func (d *Demo) outages(ctx context.Context) error {
 	w, err := d.beginWriting(ctx)
 	if err != nil {
@@ -106,7 +107,7 @@ func (d *Demo) outages(ctx context.Context) error {
 	return nil
 }
 
-// beginWriting makes the table and starts the writer.
+// beginWriting creates the distributed table, starts a client that inserts into it, and waits until inserts succeed.
 func (d *Demo) beginWriting(ctx context.Context) (*workload.Writer, error) {
 	dsn, err := d.dsn()
 	if err != nil {
@@ -130,11 +131,11 @@ func (d *Demo) beginWriting(ctx context.Context) (*workload.Writer, error) {
 	return w, nil
 }
 
-// outage kills a node or one of its processes, as Kill does. It waits until writes are steady and the cluster has
-// recovered, and returns the longest write gap.
-func (d *Demo) outage(ctx context.Context, w *workload.Writer, n Node, only string) (time.Duration, error) {
+// causeOutage kills the named process of the node n, or all its processes if processName is empty. It waits until
+// writes succeed again and the cluster has recovered. It returns the longest time without an acknowledged write.
+func (d *Demo) outage(ctx context.Context, w *workload.Writer, n Node, processName string) (time.Duration, error) {
 	from := time.Now()
-	if err := d.Kill(n.Name, only); err != nil {
+	if err := d.Kill(n.Name, processName); err != nil {
 		return 0, err
 	}
 	// Acknowledgements that were sent before the kill may still arrive.
@@ -148,8 +149,8 @@ func (d *Demo) outage(ctx context.Context, w *workload.Writer, n Node, only stri
 	return gap, d.waitRecovered(ctx)
 }
 
-// waitRecovered waits until every group accepts writes and the metadata is in sync. If all nodes are reachable, every
-// group must also have a synchronous standby.
+// waitRecovered waits until every group accepts writes and the Citus metadata is in sync. If all nodes are reachable,
+// every group must also have a synchronous standby.
 func (d *Demo) waitRecovered(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, healthyWait)
 	defer cancel()
@@ -157,7 +158,7 @@ func (d *Demo) waitRecovered(ctx context.Context) error {
 	err := poll.Until(ctx, pollInterval, func() (bool, error) {
 		_, f, err := d.fetchCluster(ctx)
 		if err != nil {
-			return false, nil //nolint:nilerr // asked again
+			return false, nil //nolint:nilerr // the next poll retries
 		}
 		silent := 0
 		for _, m := range f.Members {

@@ -21,7 +21,8 @@ const (
 	pollInterval = 200 * time.Millisecond
 )
 
-// progress shows one line: rewritten on a terminal, elsewhere printed when it has changed.
+// progress prints a status line. On a terminal it rewrites the line in place. On other outputs it prints a new line
+// whenever the text changes.
 type progress struct {
 	w     io.Writer
 	tty   bool
@@ -55,19 +56,20 @@ func (p *progress) end() {
 	}
 }
 
-// retry calls ask until it succeeds, for up to answerWait. A leader or a primary may be changing.
-func retry(ctx context.Context, ask func(context.Context) error) error {
+// retry calls attempt until it succeeds, for up to retryTimeout. Requests can fail briefly while the Raft leader or a
+// primary changes.
+func retry(ctx context.Context, attempt func(context.Context) error) error {
 	wait, cancel := context.WithTimeout(ctx, answerWait)
 	defer cancel()
 	var last error
-	err := poll.Until(wait, pollInterval, func() (bool, error) { last = ask(wait); return last == nil, nil })
+	err := poll.Until(wait, pollInterval, func() (bool, error) { last = attempt(wait); return last == nil, nil })
 	if err != nil {
 		return errors.Join(ctx.Err(), fmt.Errorf("asked for %s: %w", answerWait, last))
 	}
 	return nil
 }
 
-// waitFirstLeader waits until the first node leads, so that others can join.
+// waitFirstLeader waits until the first node is the Raft leader, so that the other nodes can join.
 func (d *Demo) waitFirstLeader(ctx context.Context, began time.Time) error {
 	p := newProgress(d.cfg.Out, began)
 	defer p.end()
@@ -104,9 +106,10 @@ func lastLine(file string) string {
 	return lines[len(lines)-1]
 }
 
-// waitHealthy waits until every node runs, every group has its primary and standbys, and Citus knows them.
-func (d *Demo) waitHealthy(ctx context.Context, began time.Time) (time.Duration, error) {
-	p := newProgress(d.cfg.Out, began)
+// waitHealthy waits until every node runs, every group has its primary and standbys, and the Citus metadata lists them.
+// It returns the time that has elapsed since start.
+func (d *Demo) waitHealthy(ctx context.Context, start time.Time) (time.Duration, error) {
+	p := newProgress(d.cfg.Out, start)
 	defer p.end()
 	ctx, cancel := context.WithTimeout(ctx, healthyWait)
 	defer cancel()
@@ -134,10 +137,11 @@ func (d *Demo) waitHealthy(ctx context.Context, began time.Time) (time.Duration,
 		return 0, fmt.Errorf("the cluster is not healthy after %s: %s; logs are in %s/*/matriarch.log",
 			healthyWait, last, d.cfg.Dir)
 	}
-	return time.Since(began), err
+	return time.Since(start), err
 }
 
-// summary is the progress in one line.
+// formatProgress returns one line that counts the responding nodes, the groups that accept writes, and the synchronous
+// standbys.
 func summary(f view.Cluster, nodes int, healthy bool) string {
 	open, streaming, silent := 0, 0, 0
 	for _, g := range f.Groups {

@@ -19,7 +19,7 @@ import (
 const (
 	writeEvery   = 10 * time.Millisecond
 	writeTimeout = 2 * time.Second
-	slots        = 64 // values of the distribution column, spread over both worker groups
+	slots        = 64 // number of distribution column values, which spread over both worker groups
 )
 
 // dsn returns a connection string that reaches the coordinator's current primary.
@@ -30,22 +30,23 @@ func (d *Demo) dsn() (string, error) {
 			hosts = append(hosts, n.postgres())
 		}
 	}
-	how, err := d.Superuser()
+	params, err := d.Superuser()
 	if err != nil {
 		return "", err
 	}
-	how.Set("target_session_attrs", "read-write")
-	how.Set("connect_timeout", "1")
-	how.Set("application_name", "matriarch demo")
+	params.Set("target_session_attrs", "read-write")
+	params.Set("connect_timeout", "1")
+	params.Set("application_name", "matriarch demo")
 	u := url.URL{
 		Scheme: "postgres", User: url.User("postgres"), Host: strings.Join(hosts, ","),
-		Path: "/" + database, RawQuery: how.Encode(),
+		Path: "/" + database, RawQuery: params.Encode(),
 	}
 	return u.String(), nil
 }
 
-// Superuser returns the connection parameters with which the superuser logs in. They use a node's certificate, because
-// the superuser's password is not accepted over the network. The Citus stand-in supports no other role.
+// SuperuserParams returns the libpq TLS parameters with which the superuser connects. The superuser authenticates with
+// a client certificate from a node's state directory, because its password is not accepted over the network. The demo
+// needs the superuser because the imitation of Citus for tests supports no other role.
 func (d *Demo) Superuser() (url.Values, error) {
 	for _, n := range d.Nodes() {
 		dir := filepath.Join(n.stateDir(), "pg", "tls")
@@ -59,8 +60,9 @@ func (d *Demo) Superuser() (url.Values, error) {
 	return nil, errors.New("the superuser's certificate is in no node's state directory")
 }
 
-// startWriter inserts rows through the coordinator's primary. It moves to the next slot only after an acknowledgement,
-// so that inserts into one worker group cannot hide an outage of another.
+// startWriter starts a client that inserts rows through the coordinator's primary. The client repeats a value of the
+// distribution column until an insert is acknowledged. Otherwise inserts into one worker group could hide an outage of
+// the other.
 func startWriter(ctx context.Context, dsn string) *workload.Writer {
 	slot := 0
 	insert := func(ctx context.Context, c *pgx.Conn, n int64) error {
@@ -74,7 +76,7 @@ func startWriter(ctx context.Context, dsn string) *workload.Writer {
 	return workload.StartWriter(ctx, &workload.Ledger{}, opts)
 }
 
-// waitWriting waits until steadyWriteTime's worth of new inserts have been acknowledged.
+// waitWriting waits until as many new inserts have been acknowledged as the writer attempts in steadyWriteTime.
 func waitWriting(ctx context.Context, w *workload.Writer) error {
 	ctx, cancel := context.WithTimeout(ctx, outageWait)
 	defer cancel()
@@ -89,7 +91,7 @@ func connect(ctx context.Context, dsn string) (conn *pgx.Conn, err error) {
 	return conn, err
 }
 
-// count reads all rows back through the coordinator.
+// tallyRows reads all rows through the coordinator, and compares them with the inserts that w has recorded.
 func (d *Demo) count(ctx context.Context, w *workload.Writer) (workload.Tally, error) {
 	dsn, err := d.dsn()
 	if err != nil {

@@ -73,14 +73,13 @@ func citus(f Facts, r *report) {
 		r.warn("install the Citus project's package before there is data",
 			"Citus %s is the stand-in for tests, not the real extension", c.Version)
 	}
-	if first, _, _ := strings.Cut(p1(f.PostgreSQL.Preload), ","); f.PostgreSQL.Data != "" && f.PostgreSQL.Preload != "" && strings.Trim(first, `" `) != "citus" {
+	first, _, _ := strings.Cut(strings.TrimSpace(f.PostgreSQL.Preload), ",")
+	if f.PostgreSQL.Data != "" && f.PostgreSQL.Preload != "" && strings.Trim(first, `" `) != "citus" {
 		r.fail("take shared_preload_libraries out of postgresql.auto.conf (ALTER SYSTEM RESET): Matriarch puts citus first",
 			"shared_preload_libraries is %q: citus must be first", f.PostgreSQL.Preload)
 	}
 	r.okIfEmpty("Citus %s, %s", c.Version, c.Library)
 }
-
-func p1(s string) string { return strings.TrimSpace(s) }
 
 func units(f Facts, r *report) {
 	if len(f.Units) == 0 {
@@ -153,14 +152,14 @@ func clocksource(f Facts, r *report) {
 
 func ports(f Facts, r *report) {
 	for _, p := range f.Ports {
-		ours := f.AgentPID != 0 || (p.Key == "postgresql.listen" && f.SentinelUp)
+		nodeOwnsPort := f.AgentPID != 0 || (p.Key == "postgresql.listen" && f.SentinelUp)
 		switch {
 		case p.Err != "":
 			r.fail("change "+p.Key+" in the configuration", "%s %s cannot be listened on: %s", p.Key, p.Addr, p.Err)
-		case p.InUse && !ours:
+		case p.InUse && !nodeOwnsPort:
 			r.fail("'ss -ltnp' shows the process: stop it, or change "+p.Key, "%s %s is in use by another program",
 				p.Key, p.Addr)
-		case !p.InUse && ours && p.Key != "postgresql.listen":
+		case !p.InUse && nodeOwnsPort && p.Key != "postgresql.listen":
 			r.warn("restart the node: it was configured after it started",
 				"%s %s: the node runs, and nothing listens there", p.Key, p.Addr)
 		}
@@ -168,10 +167,11 @@ func ports(f Facts, r *report) {
 	r.okIfEmpty("%d ports free or this node's own", len(f.Ports))
 }
 
-// sites looks at where the votes are: with two servers the third vote decides which losses the other survives.
+// checkSites warns if the loss of one host or zone would cost the Raft majority or leave a group without a primary.
+// With two database servers, the location of the third voter determines which failures the cluster survives.
 func sites(f Facts, r *report) {
 	var servers, arbiters []Place
-	zones, zoned := map[string]string{}, true // by zone one server there
+	zones, zoned := map[string]string{}, true // zones maps each zone to one of its database servers
 	for _, p := range f.Places {
 		zoned = zoned && p.Zone != ""
 		if p.Arbiter {
@@ -246,10 +246,10 @@ func names(f Facts, r *report) {
 	r.okIfEmpty("%d names resolve quickly", len(f.Names))
 }
 
-// joinAgain is how a node enters anew without a loss.
+// joinAgain is the remedy that explains how a node joins the cluster again without losing its data or identity.
 const joinAgain = "'matriarch token create --uses 1' on another node, here the join line that it prints, then restart the agent: data, configuration and identity stay"
 
-// renewals say what is to be done about a certificate that ends.
+// renewalRemedies explains, for each purpose of a certificate, how to replace an expiring certificate.
 var renewals = map[CertUse]string{
 	CertNode:     "start the agent, which renews it; if it is running, run 'matriarch certificates renew', and see its log for why the renewal failed",
 	CertCA:       "matriarch ca rotate --keep-users",
@@ -257,7 +257,8 @@ var renewals = map[CertUse]string{
 	CertBrought:  "replace the files that the configuration names; they are read within ten seconds, and 'matriarch certificates show' says what is wrong with them",
 }
 
-// renewalMargin is how long before its end a certificate should have been renewed: a quarter of a short life.
+// renewalMargin returns how long before its expiry a certificate should have been renewed. The margin is a quarter of
+// the certificate's lifetime, and at most 30 days.
 func (c Cert) renewalMargin() time.Duration {
 	const longest = 30 * 24 * time.Hour
 	if c.Life == 0 {
@@ -419,7 +420,7 @@ func limits(f Facts, r *report) {
 	for _, name := range slices.Sorted(maps.Keys(want)) {
 		w := want[name]
 		l, ok := f.Limits[name]
-		// Root may lock as much as it wants, and have as many processes.
+		// The limits on locked memory and on processes do not apply to root.
 		if !ok || l.Soft == -1 || l.Soft >= w.least || (f.UID == 0 && name != "Max open files") {
 			continue
 		}

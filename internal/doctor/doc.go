@@ -1,10 +1,10 @@
-// Package doctor examines a host before or after it becomes a node, and reports problems with their remedies.
+// Package doctor implements `matriarch doctor`. It examines a host before or after the host becomes a node, and reports
+// problems with their remedies.
 //
-// Gather collects the facts, and Examine derives the findings. Examine is a pure table of checks, so each check can be
-// tested with invented facts.
+// Gather collects facts about the host. Examine runs a list of checks on the facts and returns their results, called
+// findings. The checks are pure functions, so each check can be tested with invented facts. Every finding other than
+// "ok" has a remedy.
 //
-// Nothing on the host is changed, except for a temporary file in each directory whose fsync is timed. Every probe has a
-// timeout. Every finding that is not ok has a remedy.
-//
-// The package must never repair, start or stop anything, nor show a secret.
+// The package changes nothing on the host, except that it times fsync on a temporary file. Every probe has a timeout.
+// The package must never repair, start or stop anything, or show a secret.
 package doctor

@@ -5,34 +5,34 @@ import (
 	"io"
 )
 
-// Level is the severity of a finding.
+// Level is the severity of the result of a check.
 type Level string
 
-// The levels.
+// The severity levels, from best to worst.
 const (
 	OK   Level = "ok"
-	Warn Level = "warn" // it works, or may work, but not as well or not for ever
-	Fail Level = "fail" // the node would not work, or not be safe
+	Warn Level = "warn" // the node works or may work, but less well or not indefinitely
+	Fail Level = "fail" // the node would not work, or would not be safe
 )
 
-// Finding is one line of the answer.
+// Finding is one result of a check: its severity, a message, and a remedy if something is wrong.
 type Finding struct {
 	Check string `json:"check"`
 	Level Level  `json:"level"`
 	Says  string `json:"says"`
-	Do    string `json:"do,omitempty"` // what to do about it; never empty unless ok
+	Do    string `json:"do,omitempty"` // empty only if Level is OK
 }
 
-// Check is one row of the table.
+// Check is one named test of a host, such as "disk-space" or "clock".
 type Check struct {
 	Name  string
 	About string
 	look  func(Facts, *report)
 
-	server bool // not for an arbiter
+	server bool // the check is skipped on an arbiter, which runs no PostgreSQL
 }
 
-// Checks is the table, in the order of the answer.
+// Checks returns all checks, in the order in which their results are printed.
 func Checks() []Check {
 	return []Check{
 		{"configuration", "the file can be read and is valid", configuration, false},
@@ -56,8 +56,8 @@ func Checks() []Check {
 	}
 }
 
-// Examine runs every check, and each yields at least one finding. If the configuration cannot be read, that is the only
-// finding.
+// Examine runs the checks on the facts about a host, and returns at least one result for each check that applies. If
+// the configuration file could not be read, Examine returns only that failure.
 func Examine(f Facts) []Finding {
 	var out []Finding
 	for _, c := range Checks() {
@@ -74,10 +74,10 @@ func Examine(f Facts) []Finding {
 	return out
 }
 
-// Worst is the greatest level among the findings.
-func Worst(of []Finding) Level {
+// WorstLevel returns the most severe level among the results of checks, or OK if there are no results.
+func Worst(findings []Finding) Level {
 	worst := OK
-	for _, f := range of {
+	for _, f := range findings {
 		if f.Level == Fail || (f.Level == Warn && worst == OK) {
 			worst = f.Level
 		}
@@ -85,35 +85,35 @@ func Worst(of []Finding) Level {
 	return worst
 }
 
-// report collects a check's findings.
+// report collects the results of one check.
 type report struct {
 	check string
 	found []Finding
 }
 
 func (r *report) ok(format string, args ...any)       { r.add(OK, "", format, args...) }
-func (r *report) warn(do, format string, args ...any) { r.add(Warn, do, format, args...) }
-func (r *report) fail(do, format string, args ...any) { r.add(Fail, do, format, args...) }
+func (r *report) warn(remedy, format string, args ...any) { r.add(Warn, remedy, format, args...) }
+func (r *report) fail(remedy, format string, args ...any) { r.add(Fail, remedy, format, args...) }
 
-func (r *report) add(l Level, do, format string, args ...any) {
-	r.found = append(r.found, Finding{Check: r.check, Level: l, Says: fmt.Sprintf(format, args...), Do: do})
+func (r *report) add(l Level, remedy, format string, args ...any) {
+	r.found = append(r.found, Finding{Check: r.check, Level: l, Says: fmt.Sprintf(format, args...), Do: remedy})
 }
 
-// okIfEmpty adds an ok finding unless the check has found something.
+// okIfEmpty adds a result of level OK, unless the check has already added a result.
 func (r *report) okIfEmpty(format string, args ...any) {
 	if len(r.found) == 0 {
 		r.ok(format, args...)
 	}
 }
 
-// Print writes the findings as text, followed by a summary line.
-func Print(w io.Writer, found []Finding) {
+// Print writes the results of checks as aligned text, followed by the number of results of each level.
+func Print(w io.Writer, findings []Finding) {
 	width := 0
-	for _, f := range found {
+	for _, f := range findings {
 		width = max(width, len(f.Check))
 	}
 	count := map[Level]int{}
-	for _, f := range found {
+	for _, f := range findings {
 		count[f.Level]++
 		fmt.Fprintf(w, "%-4s  %-*s  %s\n", f.Level, width, f.Check, f.Says)
 		if f.Do != "" {

@@ -2,111 +2,114 @@ package doctor
 
 import "time"
 
-// Facts are the observations of a host. Each Err field is the error of a failed probe.
+// Facts contains everything that was observed about a host, as input for the checks. Each Err field, here and in the
+// nested types, is the error text of a failed probe, and is empty after success.
 type Facts struct {
 	Request
 
 	Now         time.Time
-	Member      bool // the state directory belongs to a cluster
+	Member      bool // the state directory contains the identity of a cluster member
 	SentinelUp  bool
 	UID         int
-	User        string // that PostgreSQL runs as
+	User        string // the operating system user that PostgreSQL runs as
 	UserErr     string
 	PostgreSQL  PostgreSQL
 	Citus       Citus
 	Clock       Clock
 	Disks       []Disk
 	Ports       []Port
-	Kernel      map[string]string // by path under /proc/sys or /sys; absent: could not be read
+	Kernel      map[string]string // kernel settings by name, such as vm/swappiness; absent if unreadable
 	MemoryBytes uint64
-	Limits      map[string]Limit // by the name in /proc/PID/limits
+	Limits      map[string]Limit // resource limits, by their name in /proc/PID/limits
 	Names       []Name
 	Watchdog    Watchdog
 	Rights      []FilePermissions
 	Certs       []Cert
-	// what systemd says of a unit: enabled, disabled, masked, not-found; empty map: no systemd
+	// Units maps systemd units to their state, such as enabled, disabled, masked or not-found. It is empty without
+	// systemd.
 	Units map[string]string
 }
 
-// PostgreSQL is the server's programs and data directory.
+// PostgreSQL describes the installed PostgreSQL programs and the data directory.
 type PostgreSQL struct {
 	Dir      string
 	Err      string
-	Versions map[string]string // of each program: "15.18"
-	Data     string            // major version of the data directory; empty: none yet
+	Versions map[string]string // version by program name, such as "15.18"
+	Data     string            // major version of the data directory; empty if there is none yet
 	Preload  string            // shared_preload_libraries in effect for the data directory
 }
 
-// Citus is the extension's files for that server.
+// Citus describes the files of the Citus extension in the PostgreSQL installation.
 type Citus struct {
-	Library string // path of citus.so; empty: not found
+	Library string // path of citus.so; empty if not found
 	Control string // path of citus.control
-	Version string // default_version
-	StandIn bool   // the one for tests
+	Version string // default_version in citus.control
+	StandIn bool   // the extension is the imitation of Citus that Matriarch's tests use
 }
 
-// Clock is how the host keeps time.
+// Clock describes the kernel's clocksource and the synchronization of the host's clock.
 type Clock struct {
 	Source    string
 	Available []string
 	Synced    bool
 	SyncErr   string
-	MaxError  time.Duration // by the kernel's estimate
-	Jump      time.Duration // of the wall clock against the steady one, while the doctor looked
-	Drift     float64       // of the steady clock against the raw one, in parts per million
+	MaxError  time.Duration // the kernel's estimate of the maximum clock error
+	Jump      time.Duration // how far CLOCK_REALTIME moved against CLOCK_MONOTONIC during the check
+	Drift     float64       // rate of CLOCK_MONOTONIC against CLOCK_MONOTONIC_RAW, in parts per million
 }
 
-// PeerClock is another node's wall clock.
+// PeerClock is the measured offset between another node's wall clock and the local wall clock.
 type PeerClock struct {
 	Name   string
-	Offset time.Duration // theirs minus ours
-	Within time.Duration // uncertainty: half of the time that the answer took
+	Offset time.Duration // the other node's time minus the local time
+	Within time.Duration // about half of the measurement's round-trip time
 }
 
-// Disk is one directory and what it is on.
+// Disk describes the file system that holds one of the node's directories: its free space and its fsync latency.
 type Disk struct {
-	Key                 string // setting that names it
-	Path                string // the nearest directory that exists
+	Key                 string // the setting that names the directory, such as raft_dir
+	Path                string // the directory, or its nearest existing ancestor
 	Device              uint64
 	FS                  string
-	Free, Total, Inodes uint64 // bytes, bytes, free inodes
+	Free, Total, Inodes uint64 // free bytes, total bytes and free inodes
 	ReadOnly            bool
 	Syncs               int
-	Median, Worst       time.Duration // of one fdatasync after 8 kB
+	Median, Worst       time.Duration // duration of an 8 kB write followed by fdatasync
 	Err                 string
 }
 
-// Port is an address to listen on.
+// Port is the result of trying to listen on a configured address. Key is the setting that names the address.
 type Port struct {
 	Key, Addr string
 	InUse     bool
-	Err       string // another reason why it cannot be listened on
+	Err       string // any error other than "address already in use"
 }
 
-// Reach is an address of another node that this host needs.
+// Endpoint is a TCP address of another node that this host must be able to reach, with the result of connecting to it.
+// Service names the port in messages, such as "PostgreSQL".
 type Reach struct {
 	Node, What, Addr string
 	Took             time.Duration
 	Err              string
 }
 
-// ZoneWarning says that the loss of a zone would leave a group without a primary, and what helps.
+// ZoneWarning warns that the loss of one zone would leave a group without a primary. Hint is the remedy.
 type ZoneWarning struct{ Text, Hint string }
 
-// Place is where a node of the cluster stands.
+// NodeLocation is the zone and the host of one node of the cluster.
 type Place struct {
 	Name    string
-	Zone    string // empty: not set
-	Host    string // by which the others reach it
+	Zone    string // empty if node.zone is not set
+	Host    string // the host part of the address at which other nodes reach this node
 	Arbiter bool
 }
 
-// Limit is one of a process' resource limits; -1 is unlimited.
+// ResourceLimit is one resource limit (rlimit) of a process. The value -1 means unlimited.
 type Limit struct {
 	Soft, Hard int64
 }
 
-// Name is a look-up of a host's name.
+// NameLookup is the result of resolving one host name.
 type Name struct {
 	Name string
 	Own  bool
@@ -114,39 +117,39 @@ type Name struct {
 	Err  string
 }
 
-// Watchdog is the kernel's.
+// Watchdog describes the kernel's watchdog device, as reported in /sys/class/watchdog.
 type Watchdog struct {
 	Exists   bool
 	Identity string
 	NoWayOut bool
 }
 
-// FilePermissions describes a file that only certain users may read.
+// FilePermissions contains the actual and the required owner and mode of a file or directory that must be private.
 type FilePermissions struct {
 	Path  string
 	Mode  uint32 // permission bits
-	Limit uint32 // bits that may be set
+	Limit uint32 // the permission bits that may be set
 	UID   int
 	Want  int // the required owner, or -1 for any
 	Err   string
 }
 
-// CertUse says whose a certificate is, and so who renews it.
+// CertUse is the purpose of a certificate. It determines how the certificate is renewed.
 type CertUse string
 
-// The uses.
+// The purposes of certificates.
 const (
-	CertNode     CertUse = "node"       // on the peer port
+	CertNode     CertUse = "node"       // the node's certificate for connections between nodes
 	CertCA       CertUse = "ca"         // the cluster's CA
-	CertPostgres CertUse = "postgresql" // of PostgreSQL, issued by the agent
-	CertBrought  CertUse = "brought"    // the operator's own
+	CertPostgres CertUse = "postgresql" // a certificate for PostgreSQL that the agent issued
+	CertBrought  CertUse = "brought"    // a certificate that the operator supplied
 )
 
-// Cert is a certificate of this node.
+// Cert describes the validity period and the purpose of one certificate file of this node.
 type Cert struct {
 	File     string
 	NotAfter time.Time
-	Life     time.Duration // as a whole
+	Life     time.Duration // from NotBefore to NotAfter
 	Use      CertUse
 	Err      string
 }

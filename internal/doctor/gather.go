@@ -28,23 +28,25 @@ import (
 	"matriarch/internal/poll"
 )
 
-// Request is what the caller knows already.
+// Request is the input of Gather: the node's configuration, and the information that the caller has already collected
+// from the cluster.
 type Request struct {
-	Config     config.Config // complete
+	Config     config.Config // with all defaults filled in
 	ConfigFile string
 	ConfigErr  string
 	Configured bool
-	AgentPID   int         // 0: none answered
-	Places     []Place     // of the cluster's nodes
-	Reach      []Reach     // addresses to try; Took and Err are filled in
-	PeerClocks []PeerClock // as the nodes that answered have them
-	Strangers  []string    // nodes that show certificates of another CA
-	Doubts     []string    // the nodes' warnings about their settings and hosts, each with the node's name
+	AgentPID   int         // 0 if the local agent did not respond
+	Places     []Place     // the zone and host of each node of the cluster
+	Reach      []Reach     // addresses to connect to; Gather fills in Took and Err
+	PeerClocks []PeerClock // clock offsets of the nodes that responded
+	Strangers  []string    // names of the nodes whose certificates come from another CA
+	Doubts     []string    // warnings about the nodes' settings and hosts, each with its node's name
 
-	AccessProblems []string // access rules that do not load, or that a proxy exposes
+	AccessProblems []string // problems with pg_hba.conf rules that fail to load or that a proxy exposes
 
 	ZoneWarnings []ZoneWarning
-	// Find looks for PostgreSQL's programs; it is host.FindTools, which this package does not import.
+	// FindBinDir returns the directory of PostgreSQL's programs. The argument binDir is the configured directory, and
+	// may be empty. The caller supplies the function so that this package need not import pgmanager.
 	Find func(binDir string) (dir string, err error)
 }
 
@@ -53,7 +55,8 @@ const (
 	lookupLimit = 3 * time.Second
 )
 
-// Gather collects the facts. It takes a second or two, and less than ten if many probes time out.
+// Gather probes the host and returns the facts that the checks need. It usually takes a second or two, and less than
+// ten seconds if many probes time out.
 func Gather(ctx context.Context, m Machine, q Request) Facts {
 	f := Facts{Request: q, Now: time.Now(), UID: os.Getuid(), Member: identity.Dir(q.Config.StateDir).Exists()}
 	f.SentinelUp = account.WithOwnRights(func() error { return m.Dial(ctx, "unix", q.Config.Sentinel.Socket) }) == nil
@@ -72,7 +75,7 @@ func Gather(ctx context.Context, m Machine, q Request) Facts {
 	f.Ports = gatherPorts(m, q.Config)
 	gatherKernel(m, &f)
 	f.Watchdog = watchdogOf(m, q.Config.Sentinel.WatchdogDevice)
-	_ = account.WithOwnRights(func() error { // what cannot be looked at says so
+	_ = account.WithOwnRights(func() error { // Each result records its own error.
 		f.Rights, f.Certs = gatherFiles(q.Config, f.Member, server)
 		return nil
 	})
@@ -82,6 +85,8 @@ func Gather(ctx context.Context, m Machine, q Request) Facts {
 	return f
 }
 
+// findServerUser returns the operating system user that PostgreSQL would run as, and the error text if the lookup of
+// that user fails.
 func serverUser(cfg config.Config) (name, problem string) {
 	name = cfg.PostgreSQL.User
 	if name == "" && os.Getuid() == 0 {
@@ -126,7 +131,7 @@ func gatherPrograms(ctx context.Context, m Machine, q Request, f *Facts) {
 	f.Citus = citusFiles(ctx, m, f.User, dir, f.PostgreSQL.Versions["postgres"])
 }
 
-// versionIn is 15.18 of "postgres (PostgreSQL) 15.18 (Debian 15.18-0+deb12u1)".
+// parseVersion extracts "15.18" from output such as "postgres (PostgreSQL) 15.18 (Debian 15.18-0+deb12u1)".
 func versionIn(out string) string {
 	_, rest, ok := strings.Cut(out, "(PostgreSQL) ")
 	if !ok {
@@ -136,7 +141,8 @@ func versionIn(out string) string {
 	return v
 }
 
-// citusFiles asks pg_config where things are, or looks where the distributions put them.
+// findCitusFiles looks for citus.so and citus.control in the directories that pg_config reports. If pg_config fails, it
+// searches the directories that Linux distributions use.
 func citusFiles(ctx context.Context, m Machine, user, bin, version string) Citus {
 	major, _, _ := strings.Cut(version, ".")
 	lib, err1 := m.Output(ctx, user, filepath.Join(bin, "pg_config"), "--pkglibdir")
@@ -173,7 +179,7 @@ func citusFiles(ctx context.Context, m Machine, user, bin, version string) Citus
 	return c
 }
 
-// gatherPorts tries every address that the node would listen on.
+// gatherPorts tries to listen on every address that the node is configured to listen on.
 func gatherPorts(m Machine, cfg config.Config) []Port {
 	out := []Port{{Key: "listen", Addr: cfg.Listen}, {Key: "api.listen", Addr: cfg.API.Listen}}
 	if !cfg.Node.Arbiter {
@@ -255,6 +261,8 @@ func errorText(err error) string {
 	return err.Error()
 }
 
+// gatherUnits returns the result of `systemctl is-enabled` for Matriarch and for other services that may start
+// PostgreSQL. It returns nil if the host has no systemd.
 func unitStates(ctx context.Context, m Machine) map[string]string {
 	out := map[string]string{}
 	for _, u := range []string{"matriarch", "postgresql", "patroni", "pgautofailover", "repmgrd"} {
@@ -270,14 +278,15 @@ func unitStates(ctx context.Context, m Machine) map[string]string {
 	return out
 }
 
-// gatherFiles examines the files whose owner and mode matter, and the certificates.
-func gatherFiles(cfg config.Config, member bool, server account.Account) ([]FilePermissions, []Cert) {
-	if !member {
+// gatherFiles returns the owners and modes of the node's secrets and data directory, and the node's certificates. It
+// returns nothing for a host that is not a cluster member.
+func gatherFiles(cfg config.Config, isMember bool, server account.Account) ([]FilePermissions, []Cert) {
+	if !isMember {
 		return nil, nil
 	}
 	dir := identity.Dir(cfg.StateDir)
 	var out []FilePermissions
-	look := func(stat func(string) (os.FileInfo, error), path string, limit uint32, want int) {
+	addFile := func(stat func(string) (os.FileInfo, error), path string, limit uint32, want int) {
 		st, err := stat(path)
 		r := FilePermissions{Path: path, Limit: limit, Want: want, Err: errorText(err)}
 		if err == nil {
@@ -288,19 +297,20 @@ func gatherFiles(cfg config.Config, member bool, server account.Account) ([]File
 		}
 		out = append(out, r)
 	}
-	look(os.Stat, cfg.SecretsDir(), 0o700, -1)
-	look(os.Stat, dir.KeyFile(), 0o600, -1)
+	addFile(os.Stat, cfg.SecretsDir(), 0o700, -1)
+	addFile(os.Stat, dir.KeyFile(), 0o600, -1)
 	secrets, _ := filepath.Glob(filepath.Join(cfg.SecretsDir(), "*"))
 	for _, s := range secrets {
-		look(os.Stat, s, 0o600, -1)
+		addFile(os.Stat, s, 0o600, -1)
 	}
 	if _, err := server.Stat(cfg.PostgreSQL.DataDir); err == nil {
-		look(server.Stat, cfg.PostgreSQL.DataDir, 0o750, uidOf(server.Name))
+		addFile(server.Stat, cfg.PostgreSQL.DataDir, 0o750, uidOf(server.Name))
 	}
 	return out, certificatesOf(cfg)
 }
 
-// certificatesOf lists what a node shows or trusts. PostgreSQL's own are there only if they are Matriarch's.
+// listCertificates reads the certificates that the node presents or trusts. It includes PostgreSQL's certificates only
+// if Matriarch manages them.
 func certificatesOf(cfg config.Config) []Cert {
 	dir := identity.Dir(cfg.StateDir)
 	out := []Cert{certificate(CertNode, dir.CertFile()), certificate(CertCA, dir.CAFile())}
@@ -325,6 +335,7 @@ func certificatesOf(cfg config.Config) []Cert {
 	return out
 }
 
+// lookupUID returns the ID of the named user, or -1 if the lookup fails.
 func uidOf(name string) int {
 	u, err := user.Lookup(name)
 	if err != nil {
@@ -339,12 +350,13 @@ func uidOf(name string) int {
 
 const (
 	syncs     = 50
-	syncLimit = 4 * time.Second // for one directory
+	syncLimit = 4 * time.Second // time limit for the fsync samples of one directory
 	watchFor  = 500 * time.Millisecond
 )
 
-// gatherDisks examines each directory, and times fsync once for each device. It uses root's permissions only on paths
-// that root alone controls, and otherwise those of the server's account.
+// gatherDisks examines the file systems of the state, Raft and data directories, and times fsync once for each device.
+// It accesses a path as root only if no other user can change the path. Otherwise it acts as PostgreSQL's account,
+// which the argument server names.
 func gatherDisks(cfg config.Config, server account.Account) []Disk {
 	timed := map[uint64]Disk{}
 	var out []Disk
@@ -382,7 +394,7 @@ func gatherDisks(cfg config.Config, server account.Account) []Disk {
 	return out
 }
 
-// nearest is the directory itself, or the first above it that exists.
+// nearestExistingDir returns dir if it exists, and otherwise its nearest existing ancestor.
 func nearest(dir string) string {
 	for dir != "/" && dir != "." && dir != "" {
 		if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
@@ -402,14 +414,14 @@ func fsName(magic int64) string {
 	return cmp.Or(names[magic], fmt.Sprintf("file system %x", magic))
 }
 
-// timeSyncs times synced writes to a temporary file. For a data directory it uses the parent, so that PostgreSQL never
-// sees the file.
+// timeSyncs measures the fsync latency of the directory d.Path with a temporary file, and stores the result in d. For a
+// data directory it uses the parent directory, so that PostgreSQL never sees the file.
 func timeSyncs(as account.Account, d *Disk) {
 	dir := d.Path
 	if _, err := as.Stat(filepath.Join(dir, "PG_VERSION")); err == nil {
 		dir = filepath.Dir(dir)
 	}
-	_ = as.WithDirRights(dir, func() error { d.timeSyncs(dir); return nil }) // d has its error
+	_ = as.WithDirRights(dir, func() error { d.timeSyncs(dir); return nil }) // An error is recorded in d.Err.
 }
 
 func (d *Disk) timeSyncs(dir string) {
@@ -467,7 +479,7 @@ func gatherKernel(m Machine, f *Facts) {
 	f.Limits = parseLimits(readValue(m, "/proc/"+pid+"/limits"))
 }
 
-// parseLimits reads /proc/PID/limits: name in 26 columns, soft, hard, units.
+// parseLimits parses /proc/PID/limits. Each line has a name of 26 columns, the soft limit, the hard limit and the unit.
 func parseLimits(text string) map[string]Limit {
 	out := map[string]Limit{}
 	for line := range strings.Lines(text) {
@@ -500,7 +512,7 @@ func readValue(m Machine, path string) string {
 	return strings.TrimSpace(string(b))
 }
 
-// watchdogOf describes the watchdog device without opening it, which would arm it.
+// gatherWatchdog describes the watchdog device without opening it, because opening the device would arm the watchdog.
 func watchdogOf(m Machine, device string) Watchdog {
 	_, err := os.Stat(device)
 	name := filepath.Base(device)
@@ -513,7 +525,7 @@ func watchdogOf(m Machine, device string) Watchdog {
 	}
 }
 
-// stamp is three clocks at one moment.
+// clockSample contains CLOCK_REALTIME, CLOCK_MONOTONIC and CLOCK_MONOTONIC_RAW, read at the same moment.
 type stamp struct{ wall, steady, raw time.Duration }
 
 func stamps() stamp {
@@ -525,8 +537,9 @@ func stamps() stamp {
 	return stamp{read(unix.CLOCK_REALTIME), read(unix.CLOCK_MONOTONIC), read(unix.CLOCK_MONOTONIC_RAW)}
 }
 
-// gatherClock watches the clocks for at least half a second after from.
-func gatherClock(ctx context.Context, m Machine, from stamp, c *Clock) {
+// gatherClock fills c with the clocksource, the synchronization state, and the jump and drift of the clocks since the
+// sample start. It waits until that sample is at least half a second old.
+func gatherClock(ctx context.Context, m Machine, start stamp, c *Clock) {
 	sys := "/sys/devices/system/clocksource/clocksource0/"
 	c.Source = readValue(m, sys+"current_clocksource")
 	c.Available = strings.Fields(readValue(m, sys+"available_clocksource"))
@@ -534,10 +547,12 @@ func gatherClock(ctx context.Context, m Machine, from stamp, c *Clock) {
 	state, err := unix.Adjtimex(&tx)
 	c.SyncErr = errorText(err)
 	c.Synced, c.MaxError = state != unix.TIME_ERROR && tx.Status&unix.STA_UNSYNC == 0, time.Duration(tx.Maxerror)*time.Microsecond
-	poll.Sleep(ctx, watchFor-(stamps().steady-from.steady))
-	c.Jump, c.Drift = compare(from, stamps())
+	poll.Sleep(ctx, watchFor-(stamps().steady-start.steady))
+	c.Jump, c.Drift = compare(start, stamps())
 }
 
+// compareClocks returns how far the wall clock jumped between two samples, and how much the monotonic clock drifted
+// against the raw hardware clock, in parts per million.
 func compare(a, b stamp) (jump time.Duration, ppm float64) {
 	steady, raw := b.steady-a.steady, b.raw-a.raw
 	if raw <= 0 {
@@ -567,7 +582,7 @@ func certificate(use CertUse, file string) Cert {
 	return c
 }
 
-// Here gathers the facts of this host.
+// GatherLocal probes the host on which this process runs, and returns the facts that the checks need.
 func Here(ctx context.Context, q Request) Facts {
 	return Gather(ctx, Local{}, q)
 }

@@ -12,33 +12,34 @@ import (
 	"matriarch/internal/limit"
 )
 
-// Machine is how the host is looked at, as far as tests put another in its place.
+// Machine provides the operating system calls with which Gather probes a host. Tests replace it with a fake.
 type Machine interface {
-	// ReadFile reads a file of /proc or /sys.
+	// ReadFile reads a file in /proc or /sys.
 	ReadFile(path string) ([]byte, error)
-	// ReadFileAs reads a file with the rights of a user.
+	// ReadFileAs reads a file with the permissions of the named user.
 	ReadFileAs(user, path string) ([]byte, error)
-	// Output runs a program, as that user if one is given and we may, and returns its standard output.
-	Output(ctx context.Context, as, program string, args ...string) (string, error)
-	// Lookup finds the addresses of a name.
+	// Output runs a program and returns its standard output. If user is not empty and this process runs as root, the
+	// program runs as that user.
+	Output(ctx context.Context, user, program string, args ...string) (string, error)
+	// Lookup resolves a host name to its IP addresses.
 	Lookup(ctx context.Context, name string) ([]string, error)
-	// Dial opens and closes a connection.
+	// Dial tests whether addr accepts connections, by opening a connection and closing it.
 	Dial(ctx context.Context, network, addr string) error
-	// Listen opens and closes a port.
+	// Listen tests whether a TCP address is free, by listening on it and closing the listener.
 	Listen(addr string) error
 }
 
-// Local is this host.
+// Local implements Machine for the host on which this process runs.
 type Local struct{}
 
 const commandLimit = 5 * time.Second
 
 const maxFileSize = 64 << 20 // bytes
 
-// ReadFile reads a file of the kernel.
+// ReadFile reads a file in /proc or /sys.
 func (Local) ReadFile(path string) ([]byte, error) { return os.ReadFile(path) }
 
-// ReadFileAs reads a regular file of at most 64 MB.
+// ReadFileAs reads a regular file of at most 64 MB with the permissions of the named user.
 func (Local) ReadFileAs(user, path string) ([]byte, error) {
 	as, err := account.LookupName(user)
 	if err != nil {
@@ -47,15 +48,16 @@ func (Local) ReadFileAs(user, path string) ([]byte, error) {
 	return as.ReadFile(path, maxFileSize)
 }
 
-// Output waits five seconds at most.
-func (Local) Output(ctx context.Context, as, program string, args ...string) (string, error) {
+// Output runs a program for at most five seconds, and returns its trimmed standard output. If user is not empty and
+// this process runs as root, the program runs as that user.
+func (Local) Output(ctx context.Context, user, program string, args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, commandLimit)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, program, args...)
 	cmd.Dir = "/"
 	cmd.Env = append(os.Environ(), "LC_ALL=C")
-	if as != "" && os.Getuid() == 0 {
-		a, err := account.LookupName(as)
+	if user != "" && os.Getuid() == 0 {
+		a, err := account.LookupName(user)
 		if err != nil {
 			return "", err
 		}
@@ -66,12 +68,12 @@ func (Local) Output(ctx context.Context, as, program string, args ...string) (st
 	return strings.TrimSpace(string(out)), err
 }
 
-// Lookup asks as every program on the host would.
+// Lookup resolves a host name with the system's default resolver.
 func (Local) Lookup(ctx context.Context, name string) ([]string, error) {
 	return net.DefaultResolver.LookupHost(ctx, name)
 }
 
-// Dial connects.
+// Dial tests whether addr accepts connections, by opening a connection and closing it.
 func (Local) Dial(ctx context.Context, network, addr string) error {
 	c, err := new(net.Dialer).DialContext(ctx, network, addr)
 	if err != nil {
@@ -80,9 +82,9 @@ func (Local) Dial(ctx context.Context, network, addr string) error {
 	return c.Close()
 }
 
-// Listen listens for a moment.
+// Listen tests whether a TCP address is free, by listening on it and closing the listener.
 func (Local) Listen(addr string) error {
-	l, err := net.Listen("tcp", addr) //nolint:noctx // a look whether the port is free
+	l, err := net.Listen("tcp", addr) //nolint:noctx // only tests whether the port is free
 	if err != nil {
 		return err
 	}

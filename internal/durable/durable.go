@@ -1,4 +1,4 @@
-// Package durable makes changes to files and directories survive a power cut.
+// Package durable makes changes to files and directories survive a power failure.
 package durable
 
 import (
@@ -10,7 +10,8 @@ import (
 	"github.com/google/renameio/v2"
 )
 
-// SyncDir syncs a directory, and with it the files that were created, renamed or removed there.
+// SyncDir calls fsync on a directory, so that the creation, renaming and removal of its entries survive a power
+// failure.
 func SyncDir(path string) error {
 	d, err := os.Open(path)
 	if err != nil {

@@ -12,12 +12,13 @@ import (
 	"matriarch/internal/config"
 )
 
-// executor runs one command. *host.Host implements it.
+// executor runs one hook command with additional environment variables. *host.Host implements it.
 type executor interface {
 	RunHook(ctx context.Context, name string, argv, env []string) error
 }
 
-// Runner implements agent.Hooks with the commands in the node's configuration. The zero Runner runs no commands.
+// Runner runs the hook commands from the node's configuration, and implements agent.Hooks. The zero Runner runs no
+// commands.
 type Runner struct {
 	cfg     config.Hooks
 	scope   string
@@ -27,17 +28,17 @@ type Runner struct {
 	drained chan struct{} // closed after the last callback has run
 }
 
-// queuedHook is a callback that waits to be run.
+// queuedHook is a notification command, such as on_role_change, that waits to be run in the background.
 type queuedHook struct {
 	name      string
 	argv, env []string
 }
 
-// maxQueued is how many callbacks may wait for earlier ones. Further callbacks are skipped.
+// maxQueued is how many callbacks may wait in the queue. Further callbacks are skipped with a warning.
 const maxQueued = 32
 
-// New returns a Runner, which runs callbacks one at a time until Drain. Patroni-style callbacks receive scope as the
-// cluster's name.
+// New returns a Runner, and starts a goroutine that runs queued callbacks one at a time until Drain is called.
+// Patroni-style callbacks receive the argument scope as the cluster's name.
 func New(ctx context.Context, cfg config.Hooks, scope string, run executor, log *slog.Logger) *Runner {
 	h := &Runner{
 		cfg: cfg, scope: scope, exec: run, log: log, queue: make(chan queuedHook, maxQueued),
@@ -47,7 +48,9 @@ func New(ctx context.Context, cfg config.Hooks, scope string, run executor, log 
 	return h
 }
 
-// PrePromote implements agent.Hooks. It fences the former primary, and then runs the operator's own check.
+// PrePromote runs the hooks that precede a promotion: fence_command if the former primary needs fencing, and then
+// pre_promote. An error means that this node must not be promoted. A failure of fence_command is only logged if
+// fence_failure is "ignore".
 func (h *Runner) PrePromote(ctx context.Context, t agent.Topology, e fsm.Epoch) error {
 	env := baseEnv(t, e)
 	if old := formerPrimaryEnv(t); old != nil && len(h.cfg.FenceCommand) > 0 {
@@ -62,7 +65,7 @@ func (h *Runner) PrePromote(ctx context.Context, t agent.Topology, e fsm.Epoch) 
 	return h.runHook(ctx, "pre_promote", h.cfg.PrePromote, env)
 }
 
-// runHook runs a command within the hooks' timeout. It does nothing if no command is configured.
+// runHook runs a command, and cancels it after the configured hook timeout. It does nothing if argv is empty.
 func (h *Runner) runHook(ctx context.Context, name string, argv, env []string) error {
 	if len(argv) == 0 {
 		return nil
@@ -72,7 +75,7 @@ func (h *Runner) runHook(ctx context.Context, name string, argv, env []string) e
 	return h.exec.RunHook(ctx, name, argv, env)
 }
 
-// BeforeStop implements agent.Hooks.
+// BeforeStop runs the before_stop hook before a clean shutdown of PostgreSQL. A failure is only logged.
 func (h *Runner) BeforeStop(ctx context.Context, t agent.Topology, role fsm.ServerRole) {
 	env := append(baseEnv(t, t.Group.Epoch), "MATRIARCH_ROLE="+string(role))
 	if err := h.runHook(ctx, "before_stop", h.cfg.BeforeStop, env); err != nil {
@@ -80,24 +83,25 @@ func (h *Runner) BeforeStop(ctx context.Context, t agent.Topology, role fsm.Serv
 	}
 }
 
-// Notify implements agent.Hooks.
-func (h *Runner) Notify(t agent.Topology, action string, role fsm.ServerRole, e fsm.Epoch) {
+// Notify queues the callbacks that are configured for an event, such as agent.OnRoleChange. It never blocks. A
+// Patroni-style callback receives the event, the role and the cluster's name as arguments.
+func (h *Runner) Notify(t agent.Topology, event string, role fsm.ServerRole, e fsm.Epoch) {
 	env := append(baseEnv(t, e), "MATRIARCH_ROLE="+string(role))
-	if action == agent.OnRoleChange {
-		h.enqueue(queuedHook{action, h.cfg.OnRoleChange, env})
+	if event == agent.OnRoleChange {
+		h.enqueue(queuedHook{event, h.cfg.OnRoleChange, env})
 	}
 	p := h.cfg.Patroni
 	argv := map[string][]string{
 		agent.OnStart: p.OnStart, agent.OnStop: p.OnStop, agent.OnRestart: p.OnRestart, agent.OnReload: p.OnReload,
 		agent.OnRoleChange: p.OnRoleChange,
-	}[action]
+	}[event]
 	if len(argv) > 0 {
 		if role == fsm.RoleStandby {
 			role = "replica"
 		}
-		argv = slices.Concat(argv, []string{action, string(role), h.scope})
+		argv = slices.Concat(argv, []string{event, string(role), h.scope})
 	}
-	h.enqueue(queuedHook{"patroni." + action, argv, env})
+	h.enqueue(queuedHook{"patroni." + event, argv, env})
 }
 
 func (h *Runner) enqueue(n queuedHook) {
@@ -120,7 +124,7 @@ func (h *Runner) runQueue(ctx context.Context) {
 	}
 }
 
-// Drain implements agent.Hooks.
+// Drain waits until the queued callbacks have run, or until ctx ends. Notify must not be called afterwards.
 func (h *Runner) Drain(ctx context.Context) {
 	if h.queue == nil {
 		return
@@ -150,7 +154,7 @@ func baseEnv(t agent.Topology, e fsm.Epoch) []string {
 func formerPrimaryEnv(t agent.Topology) []string {
 	for i, g := range slices.Backward(t.Group.Grants) {
 		if g.Epoch == t.Group.Epoch || g.Timeline == 0 && i > 0 {
-			continue // The holder is being promoted now, or was never promoted.
+			continue // Skip a lease grant whose holder is being promoted now or was never promoted.
 		}
 		if g.Holder == t.Self || t.Group.Shutdown != nil {
 			break

@@ -10,11 +10,11 @@ import (
 	"sync/atomic"
 )
 
-// ErrReadBudget is the error of a read from a BudgetConn whose budget is used up.
+// ErrReadBudget is returned by BudgetConn.Read after the permitted number of bytes has been read.
 var ErrReadBudget = errors.New("client has sent too many bytes")
 
-// BudgetConn is a connection from which only a set number of bytes can be read. It belongs below crypto/tls, which
-// buffers a handshake message of up to 256 kB before it checks anything.
+// BudgetConn is a connection from which only a set number of bytes can be read. Wrap the TCP connection in it before
+// passing the connection to crypto/tls, which buffers a handshake message of up to 256 kB before validating it.
 type BudgetConn struct {
 	net.Conn
 
@@ -24,7 +24,7 @@ type BudgetConn struct {
 // SetBudget sets how many more bytes can be read. The budget of a new BudgetConn is 0.
 func (c *BudgetConn) SetBudget(bytes int64) { c.remaining.Store(bytes) }
 
-// Read implements net.Conn.
+// Read reads no more bytes than the remaining budget. It returns ErrReadBudget if the budget is used up.
 func (c *BudgetConn) Read(p []byte) (int, error) {
 	remaining := c.remaining.Load()
 	if remaining <= 0 {
@@ -35,7 +35,8 @@ func (c *BudgetConn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Output passes at most MaxMB megabytes of a program's output to To.
+// OutputWriter is an io.Writer for the output of a child process. It forwards up to MaxMB megabytes to To, and calls
+// Stop if the process writes more.
 type Output struct {
 	To    io.Writer
 	Name  string // Name is the stream's name in the error, such as "standard error".
@@ -45,7 +46,7 @@ type Output struct {
 	written int64
 }
 
-// Write implements io.Writer.
+// Write forwards p. If the total output exceeds MaxMB, Write instead stops the process and returns an error.
 func (o *Output) Write(p []byte) (int, error) {
 	o.written += int64(len(p))
 	if err := o.Err(); err != nil {
@@ -55,7 +56,7 @@ func (o *Output) Write(p []byte) (int, error) {
 	return o.To.Write(p)
 }
 
-// Err returns an error if the program has written too much.
+// Err returns an error if the process has written more than MaxMB megabytes.
 func (o *Output) Err() error {
 	if o.written <= o.MaxMB<<20 {
 		return nil

@@ -8,8 +8,8 @@ import (
 	"sync"
 )
 
-// Source returns the key under which the client at a "host:port" address is counted. An IPv6 client is counted by its
-// /64 network, because one host usually controls all of it.
+// ClientKey returns the key under which the client at a "host:port" address is counted for per-client limits. The key
+// is an IPv4 address or an IPv6 /64 network, because one host usually controls a whole /64.
 func Source(hostPort string) string {
 	host, _, err := net.SplitHostPort(hostPort)
 	if err != nil {
@@ -22,7 +22,8 @@ func Source(hostPort string) string {
 	return Network(addr).String()
 }
 
-// Network returns an IPv4 address unchanged, and the first address of the /64 network of an IPv6 address.
+// ClientNetwork returns the address that identifies a client for per-client limits. An IPv4 address is returned
+// unchanged. An IPv6 address is reduced to the first address of its /64 network.
 func Network(addr netip.Addr) netip.Addr {
 	if addr = addr.Unmap(); addr.Is6() {
 		prefix, _ := addr.Prefix(64)
@@ -31,8 +32,9 @@ func Network(addr netip.Addr) netip.Addr {
 	return addr
 }
 
-// Conns is a bounded set of connections, each counted under a key such as its Source. The zero value is an empty set.
-// It is safe for concurrent use. Closing a connection must neither block nor call the set.
+// Conns is a bounded set of connections. Each connection is counted under a key, such as the client's address. The zero
+// value is an empty set, and it is safe for concurrent use. The set closes connections while it holds its lock, so
+// their Close methods must neither block nor call the set.
 type Conns struct {
 	mu     sync.Mutex
 	open   []member // The oldest connection is first.
@@ -45,9 +47,10 @@ type member struct {
 	count *int // All members with the same key share the count.
 }
 
-// Add adds a connection. If its key already has perKey connections, Add closes the oldest of them. If the set already
-// has total connections, Add closes the oldest connection of the key that has most. So a client that floods a port
-// displaces its own connections first.
+// Add adds a connection, and closes another if necessary. The argument perKey limits the connections with one key: at
+// that limit, Add closes the key's oldest connection. The argument total limits the whole set: at that limit, Add
+// closes the oldest connection of the key with the most connections. A client that floods a port therefore displaces
+// its own connections first.
 func (s *Conns) Add(key string, conn io.Closer, perKey, total int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -60,8 +63,9 @@ func (s *Conns) Add(key string, conn io.Closer, perKey, total int) {
 	s.insert(key, conn)
 }
 
-// TryAdd adds a connection unless the set has total connections. In a full set, the connection replaces the oldest
-// connection of the key that has most, provided that this makes the shares more even.
+// TryAdd adds a connection if possible, and reports whether it did. The argument total limits the size of the set. If
+// the set is full, TryAdd closes the oldest connection of the key with the most connections, but only if that key has
+// at least two more connections than the given key.
 func (s *Conns) TryAdd(key string, conn io.Closer, total int) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -6,13 +6,14 @@ import (
 	"time"
 )
 
-// LogRate allows one log line a minute for each key, and for at most 1024 keys.
+// LogRate limits repeated log messages to one per minute for each key. It tracks at most 1024 keys, and suppresses
+// messages with further keys until a tracked key is a minute old. The zero value is ready for use.
 type LogRate struct {
 	mu   sync.Mutex
 	last map[string]time.Time
 }
 
-// Allow reports whether a line with this key may be logged now, and counts it if so.
+// Allow reports whether a message with this key may be logged now. If so, the key is suppressed for the next minute.
 func (q *LogRate) Allow(key string) bool {
 	const every, most = time.Minute, 1024
 	q.mu.Lock()

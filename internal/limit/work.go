@@ -13,7 +13,7 @@ type Semaphores struct {
 
 type semaphore struct {
 	held  chan struct{}
-	users int // Holders and waiters are counted.
+	users int // number of callers that hold the semaphore or wait for it
 }
 
 // Acquire waits until fewer than size callers hold the key's semaphore, or until ctx ends. Callers proceed in the order
@@ -57,16 +57,18 @@ type Coalescer[V any] struct {
 	running Semaphores
 
 	mu   sync.Mutex
-	next map[string]*batch[V] // The query of these batches has not begun.
+	next map[string]*batch[V] // for each key, the batch whose query has not begun
 }
 
+// batch holds the result that a group of waiting callers shares.
 type batch[V any] struct {
 	done  bool
 	value V
 }
 
-// Do returns the result of a query for the key that began after Do was called. Other callers may depend on the query,
-// so its context does not end with ctx: the query must have a timeout of its own. The error is that of ctx.
+// Do returns the result of a query for the key that began after Do was called. Other callers may share the result, so
+// the query's context is not cancelled with ctx, and the query must have its own timeout. Do fails only if ctx ends
+// while it waits for another caller's query.
 func (c *Coalescer[V]) Do(ctx context.Context, key string, query func(context.Context) V) (value V, err error) {
 	c.mu.Lock()
 	if c.next == nil {

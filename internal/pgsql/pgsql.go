@@ -10,8 +10,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// Close closes a connection, which may be nil, without waiting long for the server. It takes no context, because a
-// connection is also closed after its work was cancelled.
+// Close closes a connection, which may be nil, and waits at most 200 ms for the server. It takes no context, because a
+// connection must also be closed after the caller's context was cancelled.
 func Close(c *pgx.Conn) {
 	if c == nil {
 		return

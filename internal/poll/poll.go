@@ -6,10 +6,11 @@ import (
 	"time"
 )
 
-// Interval is the interval for a condition for which an operator is waiting.
+// Interval is the default polling interval. It is short enough for a condition that a user is waiting for.
 const Interval = 100 * time.Millisecond
 
-// Until calls isDone at once and then at the given interval, until it returns true or an error, or until ctx ends.
+// Until calls isDone at once and then at the given interval, until isDone returns true or an error. It returns the
+// error of isDone, or ctx.Err() if ctx ends first.
 func Until(ctx context.Context, interval time.Duration, isDone func() (bool, error)) error {
 	t := time.NewTicker(interval)
 	defer t.Stop()
@@ -25,14 +26,15 @@ func Until(ctx context.Context, interval time.Duration, isDone func() (bool, err
 	}
 }
 
-// Within is Until with the default interval and a timeout. isDone receives the context that the timeout ends.
+// Within calls isDone every 100 ms until isDone returns true or an error. After the timeout, Within returns
+// context.DeadlineExceeded. The context that isDone receives also ends at the timeout.
 func Within(ctx context.Context, timeout time.Duration, isDone func(context.Context) (bool, error)) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	return Until(ctx, Interval, func() (bool, error) { return isDone(ctx) })
 }
 
-// Sleep waits for a while, and reports false when ctx ended before.
+// Sleep waits for the duration d and returns true. It returns false as soon as ctx ends.
 func Sleep(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()

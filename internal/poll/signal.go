@@ -1,12 +1,13 @@
 package poll
 
-// Signal wakes one goroutine. Notifications that arrive while the goroutine is busy are merged into one.
+// Signal is a channel that wakes the one goroutine that receives from it. Notifications that arrive while the goroutine
+// is busy are merged into one.
 type Signal chan struct{}
 
 // NewSignal returns a Signal without a pending notification.
 func NewSignal() Signal { return make(Signal, 1) }
 
-// Notify wakes the goroutine, and never blocks.
+// Notify wakes the goroutine that receives from s. It never blocks.
 func (s Signal) Notify() {
 	select {
 	case s <- struct{}{}:

@@ -9,34 +9,35 @@ import (
 )
 
 const (
-	// A server that refuses is asked again after this, doubled up to the second; a change of the source comes first.
+	// After all servers have refused a client, the proxy tries again after firstRetryDelay. The delay doubles up to
+	// maxRetryDelay. A change of the targets ends the delay early.
 	firstRetry, maxRetry = 50 * time.Millisecond, 500 * time.Millisecond
 
-	// hbaGracePeriod is how long a newly listed server may still reject clients by pg_hba.conf. Its agent opens that
-	// file only after it has seen the new state.
+	// hbaGracePeriod is how long the proxy retries when a newly listed server rejects a client by pg_hba.conf. The
+	// server's agent admits clients in that file only after it has seen the new cluster state.
 	hbaGracePeriod = 2 * time.Second
 )
 
 var (
-	errWaited   = errors.New("cannot connect now")       // WaitLimit is over
-	errClient   = errors.New("client side")              // the client went away, or sent nonsense
-	errIsCancel = errors.New("this is a cancel request") // after encryption was declined
+	errWaited   = errors.New("cannot connect now")       // no server accepted the client within WaitLimit
+	errClient   = errors.New("client side")              // the client disconnected or sent invalid data
+	errIsCancel = errors.New("this is a cancel request") // the client sent it after encryption was declined
 	errStopping = errors.New("it is stopping")
 	errGone     = fmt.Errorf("%w: it closed its connection while it waited", errClient)
 )
 
-// attach finds a server that takes the client's session. The first bytes have then been exchanged, and nothing is
-// buffered here.
+// attach finds a server that accepts the client's session, waiting for up to WaitLimit. On success, the startup packets
+// have been forwarded and the proxy holds no buffered bytes, so the kernel can copy the rest of the session.
 func (v *visit) attach() (*seat, *net.TCPConn, error) {
-	limit := time.Now().Add(v.l.WaitLimit)
-	over := time.NewTimer(v.l.WaitLimit)
-	defer over.Stop()
+	waitDeadline := time.Now().Add(v.l.WaitLimit)
+	waitTimer := time.NewTimer(v.l.WaitLimit)
+	defer waitTimer.Stop()
 	tried, pause, waiting := map[pair]bool{}, firstRetry, false
 	var last error
 	for {
 		s, changed := v.l.roster.take(v.ctx, tried)
 		if s != nil {
-			server, err := v.try(s, limit)
+			server, err := v.try(s, waitDeadline)
 			if err == nil {
 				return s, server, nil
 			}
@@ -45,8 +46,8 @@ func (v *visit) attach() (*seat, *net.TCPConn, error) {
 				return nil, nil, err
 			}
 			tried[s.pair()] = true
-			if last == nil || time.Now().Before(limit) {
-				// else the limit itself cut this try short, and an earlier answer says more
+			if last == nil || time.Now().Before(waitDeadline) {
+				// An attempt that ends after the deadline was probably cut short, so an earlier error is more useful.
 				last = fmt.Errorf("%s at %s: %w", s.Name, s.Addr, err)
 			}
 			continue
@@ -61,13 +62,13 @@ func (v *visit) attach() (*seat, *net.TCPConn, error) {
 			retry = time.After(pause)
 			pause = min(2*pause, maxRetry)
 		}
-		switch waited, err := v.wait(changed, retry, over.C); {
+		switch timedOut, err := v.wait(changed, retry, waitTimer.C); {
 		case err != nil:
 			return nil, nil, err
-		case waited && last != nil:
+		case timedOut && last != nil:
 			return nil, nil, fmt.Errorf("%w: waited %s for %s; last answer: %w", errWaited, v.l.WaitLimit,
 				v.l.Kind.wanted(), last)
-		case waited:
+		case timedOut:
 			return nil, nil, fmt.Errorf("%w: waited %s for %s, there is none", errWaited, v.l.WaitLimit,
 				v.l.Kind.wanted())
 		}
@@ -75,15 +76,16 @@ func (v *visit) attach() (*seat, *net.TCPConn, error) {
 	}
 }
 
-// wait returns when another attempt is worthwhile, or reports that the time is over. A client that disconnects frees
-// its slot at once.
-func (v *visit) wait(changed <-chan struct{}, retry, over <-chan time.Time) (bool, error) {
+// waitForRetry blocks until the targets change or one of the two timers fires. It returns true if the timer for the
+// whole wait has expired. It returns an error at once if the client disconnects, so that the client stops counting
+// against MaxConns.
+func (v *visit) wait(changed <-chan struct{}, retry, expired <-chan time.Time) (bool, error) {
 	gone, stop := watchHangup(v.ctx, v.client)
 	defer stop()
 	select {
 	case <-changed:
 	case <-retry:
-	case <-over:
+	case <-expired:
 		return true, nil
 	case <-gone:
 		return false, errGone
@@ -93,41 +95,47 @@ func (v *visit) wait(changed <-chan struct{}, retry, over <-chan time.Time) (boo
 	return false, nil
 }
 
-// try connects to one server and relays the start of the session, until the session is committed to that server. After
-// an error other than errClient, v.packet is the packet to send to the next server.
-func (v *visit) try(s *seat, limit time.Time) (*net.TCPConn, error) {
-	ctx, cancel := context.WithDeadline(s.ctx, v.soon(limit))
+// tryServer connects to the assigned server and forwards the startup packets, until the session can no longer move to
+// another server. After an error other than errClient, v.packet is the packet to send to the next server.
+func (v *visit) try(s *seat, waitDeadline time.Time) (*net.TCPConn, error) {
+	ctx, cancel := context.WithDeadline(s.ctx, v.soon(waitDeadline))
 	defer cancel()
-	if v.l.source.Stopping(ctx, s.Target) { // its refusal would come inside TLS, and reach the client
+	// A stopping server would refuse the session inside TLS, where the proxy cannot see the error and retry.
+	if v.l.source.Stopping(ctx, s.Target) {
 		return nil, errStopping
 	}
 	server, err := v.l.connect(ctx, s.Addr)
 	if err != nil {
 		return nil, err
 	}
-	// Closed, not only interrupted: the client may be taking its time over its next packet.
+	// Close the connection if the server loses its role. A deadline would not release the server while the proxy is
+	// waiting for the client's next packet.
 	defer context.AfterFunc(s.ctx, func() { _ = server.Close() })()
-	if err := v.greet(s, server, limit); err != nil {
+	if err := v.greet(s, server, waitDeadline); err != nil {
 		_ = server.Close()
 		return nil, err
 	}
 	return server, nil
 }
 
-// soon is when the server must have answered.
-func (v *visit) soon(limit time.Time) time.Time {
-	if t := time.Now().Add(v.l.ConnectTimeout); t.Before(limit) {
+// attemptDeadline returns the time by which a server must respond: ConnectTimeout from now, but no later than
+// waitDeadline.
+func (v *visit) soon(waitDeadline time.Time) time.Time {
+	if t := time.Now().Add(v.l.ConnectTimeout); t.Before(waitDeadline) {
 		return t
 	}
-	return limit
+	return waitDeadline
 }
 
-func (v *visit) greet(s *seat, server *net.TCPConn, limit time.Time) error {
+// forwardStartup relays startup packets and responses until the server accepts encryption or responds to the
+// StartupMessage. If the server refuses the session only temporarily, forwardStartup returns the refusal as an error
+// and does not pass it to the client.
+func (v *visit) greet(s *seat, server *net.TCPConn, waitDeadline time.Time) error {
 	for {
 		if v.packet.opening == wantCancel {
 			return errIsCancel
 		}
-		until(s.ctx, server, v.soon(limit))
+		until(s.ctx, server, v.soon(waitDeadline))
 		if _, err := server.Write(v.packet.raw); err != nil {
 			return fmt.Errorf("send the startup packet: %w", err)
 		}
@@ -166,7 +174,7 @@ func (v *visit) send(b []byte) error {
 	return nil
 }
 
-// connect opens a connection to a server.
+// connect opens a TCP connection to a PostgreSQL server, and sets its keepalive options.
 func (l *listener) connect(ctx context.Context, addr string) (*net.TCPConn, error) {
 	c, err := l.dialer(ctx, "tcp", addr)
 	if err != nil {

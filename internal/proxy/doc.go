@@ -1,39 +1,40 @@
-// Package proxy lets clients reach a PostgreSQL of the right role through any node: one listener for the coordinator's
-// primary, one for any worker's primary, one for standbys.
+// Package proxy lets clients reach a PostgreSQL server of the right role through any node. It has one listener for the
+// coordinator's primary, one for the primary of any worker group, and one for standbys.
 //
-// internal/node makes a Proxy with New and runs it beside the agent. Roles come from the Source alone, which
-// internal/node implements over the replicated state; the proxy never asks a server what it is. How far a node that is
-// cut off from the Raft leader may trust its old state is the Source's decision: it lists no server, or the last that
-// it knew.
+// Package internal/node runs a Proxy beside the agent, and implements Source over the replicated state. Roles come only
+// from the Source: the proxy never queries a server for its role. The Source also decides how long a node that is cut
+// off from the Raft leader trusts its old state, by listing either no server or the last servers that it knew.
 //
-// A session passes through three steps. The proxy reads the client's startup packets, up to the first encrypted byte or
-// the server's first answer. It finds a server that takes them, waiting for one if need be (WaitLimit). From then on
-// the kernel copies between the two sockets (splice) and the proxy sees nothing. So a client meets a switchover as one
-// slow connection attempt:
-//   - no server is listed, or none answers: the client waits;
-//   - a server answers 57P03 (starting, stopping), or 28000 in the first moments of its role (its pg_hba.conf is about
-//     to open): the client waits too. A server that agrees to encryption is committed to, since its later answers
-//     cannot be read;
-//   - after WaitLimit the client gets 57P03 with a sentence that says what was waited for.
+// A session has three phases. First, the proxy reads the client's startup packets, up to the first encrypted byte or
+// the server's first response. Second, it finds a server that accepts the packets, waiting for up to WaitLimit. Third,
+// the kernel copies between the two sockets with splice(2), and the proxy sees no more data. A client therefore
+// experiences a switchover as one slow connection attempt:
+//   - If no server is listed, or no server responds, the client waits.
+//   - If a server responds with SQLSTATE 57P03 (starting or stopping), the client waits too. The same applies to 28000
+//     just after the server was listed, because its pg_hba.conf is about to admit clients. Once a server has agreed to
+//     encryption, the session stays with that server, because the proxy cannot read its later responses.
+//   - After WaitLimit, the client gets SQLSTATE 57P03 with a message that names the role that the proxy waited for.
 //
-// A cancel request names a session by process and secret only, and the proxy does not know who has it: it goes to every
-// listed server, of which one acts. An *encrypted* cancel request (libpq 17, pgx) cannot be told from a session and
-// reaches one server, so behind a listener with several servers it may reach the wrong one, which ignores it. On the
-// coordinator's listener it always works.
+// A cancel request identifies a session only by process ID and secret key, so the proxy does not know which server has
+// the session. It sends the request to every listed server. An encrypted cancel request (libpq 17, pgx) looks like a
+// new session and reaches only one server. If the listener has several servers, that may be the wrong server, which
+// ignores the request. On the coordinator's listener, cancel requests always work.
 //
-// PostgreSQL sees the proxy's address as the client's, in pg_hba.conf and pg_stat_activity: rules by client address do
-// not hold behind it. It does not read the PROXY protocol, so none is sent. What can be accepted is version 2 from a
-// load balancer in front, so that limits and the log know the client; whoever reaches that listener can claim any
-// address, and nothing but these depends on it.
+// PostgreSQL sees the proxy's address as the client's, in pg_hba.conf and in pg_stat_activity. Rules by client address
+// therefore do not work behind the proxy. PostgreSQL does not understand the PROXY protocol, so the proxy sends no
+// PROXY header. It can accept a version 2 header from a load balancer. Any client of such a listener can claim any
+// address, so the address is used only for the per-client connection limit and for logging.
 //
 // Invariants:
-//   - a session belongs to a (node, epoch) pair and ends at once, on both sides and without a reset, when its
-//     listener's kind no longer lists that pair. Draining targets keep their sessions and get no new ones;
-//   - no client is served by a server that was not listed for the listener's kind when it was attached;
-//   - accepting never waits for a client or a server; every connection, waiting ones included, counts against MaxConns;
-//   - when Run returns, every connection is closed and no goroutine is left. A restart of the agent therefore ends
+//   - A session belongs to one node and one epoch. When the Source no longer lists that node with that epoch for the
+//     listener's kind, the session ends at once, on both sides and without a TCP reset. Draining targets keep their
+//     sessions and get no new sessions.
+//   - A client is attached only to a server that is listed for the listener's kind at that moment.
+//   - The accept loop never waits for a client or a server. Every connection counts against MaxConns, even while it
+//     waits for a server.
+//   - When Run returns, every connection is closed and no goroutine is left. A restart of the agent therefore ends
 //     proxied sessions.
 //
-// It must never decide which node is primary, send a byte of its own to a server, nor keep or log what a startup packet
-// says.
+// The proxy must never decide which node is the primary, send bytes of its own to a server, or store or log the content
+// of a startup packet.
 package proxy

@@ -8,18 +8,18 @@ import (
 	"net/netip"
 )
 
-// signature begins every PROXY header of version 2.
+// headerSignature is the fixed prefix of every PROXY protocol version 2 header.
 const signature = "\r\n\r\n\x00\r\nQUIT\n"
 
 const (
 	fixedHeader = len(signature) + 4
-	maxHeader   = 4096 // of what follows the fixed part: addresses take 36 bytes, a certificate's name some hundred
+	maxHeader   = 4096 // limits the variable part; addresses need 36 bytes, a certificate's name a few hundred
 )
 
 var errHeader = errors.New("malformed PROXY header")
 
-// readHeader reads a PROXY header of version 2 and nothing after it. The address is invalid if the header has none, as
-// for a load balancer's health check (LOCAL) or a family other than IP.
+// readHeader reads exactly one PROXY protocol version 2 header, and returns the client's address. It returns the zero
+// address for a load balancer's health check (the LOCAL command) and for an address family other than IP.
 func readHeader(r io.Reader) (netip.AddrPort, error) {
 	var none netip.AddrPort
 	head := make([]byte, fixedHeader)

@@ -16,11 +16,12 @@ import (
 )
 
 const (
-	// politely is how many connections beyond MaxConns or MaxPerClient may send a cancel request or learn why they are
-	// refused. Further connections are closed at once.
+	// maxExcessConns is how many connections beyond MaxConns or MaxPerClient the proxy still reads from. Such a
+	// connection can deliver a cancel request or receive an error message. Further connections are closed at once.
 	politely = 64
 
-	// maxCancelsPerServer bounds the connections that forward cancel requests. Each request goes to every server.
+	// maxCancelsPerServer limits the concurrent connections that forward cancel requests to one server. The limit is
+	// needed because each cancel request goes to every server.
 	maxCancelsPerServer = 32
 
 	keepIdle, keepInterval, keepCount = 30 * time.Second, 10 * time.Second, 3
@@ -28,7 +29,7 @@ const (
 	acceptPause, maxAcceptPause = 5 * time.Millisecond, time.Second
 )
 
-// listener is one port at work.
+// listener is one open port of the proxy, with its servers, connection limits and counters.
 type listener struct {
 	Listener
 
@@ -39,11 +40,12 @@ type listener struct {
 	log         *slog.Logger
 	roster      *roster
 	clients     *clients
-	cancels     limit.Semaphores // The key is the server's address.
+	cancels     limit.Semaphores // limits concurrent cancel requests, by server address
 	count       counters
 }
 
-// run accepts until ctx ends, and returns when all its connections are closed. Only a closed port is an error.
+// run accepts clients until ctx ends, and returns when all their connections are closed. It returns an error only if
+// the port was closed earlier; it retries after other errors.
 func (l *listener) run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -58,7 +60,7 @@ func (l *listener) run(ctx context.Context) error {
 			return nil
 		case errors.Is(err, net.ErrClosed):
 			return fmt.Errorf("accept on %s: %w", l.tcp.Addr(), err)
-		case err != nil: // out of file descriptors, most likely: connections that end give some back
+		case err != nil: // Probably there is no free file descriptor. Connections that end will free some.
 			pause = min(max(2*pause, acceptPause), maxAcceptPause)
 			l.log.Warn("cannot accept connections for the moment", "error", err, "retry_in", pause)
 			select {
@@ -83,13 +85,13 @@ func (l *listener) run(ctx context.Context) error {
 	}
 }
 
-// serve sees one client through, from its first byte to its last.
-func (l *listener) serve(ctx context.Context, conn *net.TCPConn, crowded bool) {
+// serve handles one client connection and then closes it. overLimit means that the connection exceeds MaxConns.
+func (l *listener) serve(ctx context.Context, conn *net.TCPConn, overLimit bool) {
 	v := &visit{l: l, ctx: ctx, client: conn, from: conn.RemoteAddr().(*net.TCPAddr).AddrPort()}
 	err := l.prepare(conn)
 	if err == nil {
 		stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(past) })
-		err = v.run(crowded)
+		err = v.run(overLimit)
 		stop()
 	}
 	if err != nil {
@@ -98,7 +100,7 @@ func (l *listener) serve(ctx context.Context, conn *net.TCPConn, crowded bool) {
 	closeGracefully(conn)
 }
 
-// prepare makes the kernel notice a peer that is gone.
+// setTCPOptions enables TCP keepalives and the configured TCP_USER_TIMEOUT, so that the kernel detects a dead peer.
 func (l *listener) prepare(conn *net.TCPConn) error {
 	err := conn.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: keepIdle, Interval: keepInterval, Count: keepCount})
 	if err == nil && l.userTimeout > 0 {
@@ -110,19 +112,20 @@ func (l *listener) prepare(conn *net.TCPConn) error {
 	return nil
 }
 
-// visit is one client's connection.
+// clientConn is the state of one client connection to the proxy.
 type visit struct {
 	l      *listener
 	ctx    context.Context
 	client *net.TCPConn
-	from   netip.AddrPort // the client's, or what the PROXY header says
-	packet packet         // the last one read, unanswered
+	from   netip.AddrPort // the client's address, taken from the PROXY header if there is one
+	packet packet         // the latest startup packet from the client, which has no response yet
 }
 
-// past is a deadline that ends whatever is under way.
+// expiredDeadline is a time in the past. Setting it as a connection's deadline interrupts blocked reads and writes.
 var past = time.Unix(1, 0)
 
-// until sets a deadline that does not outlive ctx: whoever ends ctx sets it to the past.
+// setDeadline sets the deadline of c to t, or to the past if ctx has ended. Cancelling ctx interrupts I/O by setting an
+// expired deadline, and a plain SetDeadline could overwrite that deadline.
 func until(ctx context.Context, c *net.TCPConn, t time.Time) {
 	_ = c.SetDeadline(t)
 	if ctx.Err() != nil {
@@ -130,7 +133,9 @@ func until(ctx context.Context, c *net.TCPConn, t time.Time) {
 	}
 }
 
-func (v *visit) run(crowded bool) error {
+// run reads the client's startup packet, enforces the connection limits, attaches the client to a server and relays the
+// session until it ends. overLimit means that the connection exceeds MaxConns.
+func (v *visit) run(overLimit bool) error {
 	until(v.ctx, v.client, time.Now().Add(v.l.StartupTimeout))
 	if v.l.ProxyProtocol {
 		from, err := readHeader(v.client)
@@ -143,7 +148,7 @@ func (v *visit) run(crowded bool) error {
 	}
 	excess := v.l.clients.enter(v.from.Addr())
 	defer v.l.clients.leave(v.from.Addr())
-	if excess > politely { // Otherwise the silent connections of one client could fill the listener.
+	if excess > politely { // Otherwise one client's idle connections could use up MaxConns.
 		v.l.count.refuse(RefusedClientLimit)
 		return v.client.Close()
 	}
@@ -153,7 +158,7 @@ func (v *visit) run(crowded bool) error {
 	switch {
 	case v.packet.opening == wantCancel:
 		return v.cancel()
-	case crowded:
+	case overLimit:
 		return v.refuse(RefusedLimit, stateTooMany,
 			fmt.Sprintf("too many connections: the proxy takes %d here", v.l.MaxConns),
 			"Raise the listener's limit of connections, or use a connection pool.")
@@ -185,15 +190,16 @@ func (v *visit) run(crowded bool) error {
 	return err
 }
 
-// next reads the client's next startup packet.
+// readNextPacket reads the client's next startup packet into v.packet, within StartupTimeout.
 func (v *visit) next() (err error) {
 	until(v.ctx, v.client, time.Now().Add(v.l.StartupTimeout))
 	v.packet, err = readPacket(v.client)
 	return err
 }
 
-// countStartupFailure counts why a client never requested a session. Two cases are not refusals: a health check that
-// only opens and closes the port, and a client that insists on encryption and closes between two packets.
+// countStartupFailure counts a timeout or a malformed packet during startup as a refusal, and returns err unchanged. A
+// clean disconnect is not counted: health checks only open and close the port, and a client that requires encryption
+// disconnects when encryption is declined.
 func (v *visit) countStartupFailure(err error) error {
 	switch {
 	case v.ctx.Err() != nil || errors.Is(err, io.EOF):
@@ -205,19 +211,19 @@ func (v *visit) countStartupFailure(err error) error {
 	return err
 }
 
-// refuse sends the client an error in PostgreSQL's protocol. It declines encryption, which only the servers can do, so
-// a client that insists on encryption disconnects without reading the reason.
-func (v *visit) refuse(why Reason, state, message, hint string) error {
-	for range 3 { // PostgreSQL takes one request for TLS and one for GSSAPI
+// refuse counts a refusal and sends the client an ErrorResponse. It declines requests for encryption, because the proxy
+// does not terminate TLS. A client that requires encryption therefore disconnects without seeing the error.
+func (v *visit) refuse(reason Reason, sqlState, message, hint string) error {
+	for range 3 { // A client may request TLS once and GSSAPI once before its StartupMessage.
 		switch v.packet.opening {
 		case wantCancel:
 			return v.cancel()
 		case wantSession:
-			v.l.count.refuse(why)
-			_, err := v.client.Write(errorResponse(state, message, hint))
+			v.l.count.refuse(reason)
+			_, err := v.client.Write(errorResponse(sqlState, message, hint))
 			return err
 		case wantTLS:
-			v.l.count.refuse(why)
+			v.l.count.refuse(reason)
 			return nil
 		case wantEncryption:
 			until(v.ctx, v.client, time.Now().Add(v.l.StartupTimeout))
@@ -225,17 +231,17 @@ func (v *visit) refuse(why Reason, state, message, hint string) error {
 				return err
 			}
 			if err := v.next(); err != nil {
-				v.l.count.refuse(why)
+				v.l.count.refuse(reason)
 				return err
 			}
 		}
 	}
-	v.l.count.refuse(why)
+	v.l.count.refuse(reason)
 	return nil
 }
 
-// cancel forwards a cancel request to every server of the listener. It returns when they have processed it, because the
-// client waits for that.
+// forwardCancel forwards a cancel request to every server of the listener. It waits until the servers have processed
+// the request, because the client takes the closing of its connection as confirmation.
 func (v *visit) cancel() error {
 	v.l.count.cancels.Add(1)
 	ctx, cancel := context.WithTimeout(v.ctx, v.l.ConnectTimeout)
@@ -255,7 +261,7 @@ func (v *visit) cancel() error {
 			}
 			defer context.AfterFunc(ctx, func() { _ = server.SetDeadline(past) })()
 			if _, err = server.Write(v.packet.raw); err == nil {
-				_, _ = io.CopyN(io.Discard, server, 1) // PostgreSQL closes without a word
+				_, _ = io.CopyN(io.Discard, server, 1) // Wait until PostgreSQL closes the connection.
 			}
 			_ = server.Close()
 		})
@@ -264,7 +270,7 @@ func (v *visit) cancel() error {
 	return nil
 }
 
-// clients counts the connections of each address.
+// clientCounter counts the open connections from each client IP address, to enforce MaxPerClient.
 type clients struct {
 	max int
 	mu  sync.Mutex
@@ -273,8 +279,8 @@ type clients struct {
 
 func newClients(limit int) *clients { return &clients{max: limit, n: map[netip.Addr]int{}} }
 
-// enter counts a connection, and returns by how many connections the address exceeds its limit. The caller must call
-// leave in any case.
+// add counts a new connection from the address a, and returns by how many connections the address now exceeds its
+// limit. The caller must call remove later, even if the limit is exceeded.
 func (c *clients) enter(a netip.Addr) (excess int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -12,17 +12,17 @@ import (
 	"matriarch/fsm"
 )
 
-// Kind says which servers a listener leads to.
+// Kind is the role of the PostgreSQL servers to which a listener forwards clients.
 type Kind string
 
-// The kinds. Their texts are label values: they never change.
+// The kinds of listeners. The values appear in metric labels, so they must not change.
 const (
-	Coordinator Kind = "coordinator" // the primary of group 0
+	Coordinator Kind = "coordinator" // the primary of group 0, the Citus coordinator
 	Worker      Kind = "worker"      // the primary of any worker group
-	Standby     Kind = "standby"     // a standby that may be read from
+	Standby     Kind = "standby"     // any standby that may serve read-only queries
 )
 
-// wanted is the kind in a sentence.
+// describe returns the kind as a noun phrase for error messages, such as "a worker's primary".
 func (k Kind) wanted() string {
 	switch k {
 	case Coordinator:
@@ -35,63 +35,66 @@ func (k Kind) wanted() string {
 	return string(k)
 }
 
-// Target is a server that sessions may go to.
+// Target is a PostgreSQL server to which the proxy may forward sessions.
 type Target struct {
 	Node fsm.NodeID
-	Name string // of the node, for people
+	Name string // the node's name, for logs and status output
 	Addr string // host:port of PostgreSQL
-	// a session ends when its node is listed under another epoch; for standbys leave it zero, so that readers outlive a
-	// failover
+	// Epoch is the epoch of a primary's lease. The target's sessions end when its node is listed with another epoch.
+	// Epoch is zero for a standby, so that read-only sessions survive a failover.
 	Epoch fsm.Epoch
-	// keeps the sessions it has and gets no new ones: about to stop, lagging, or tagged noloadbalance
+	// Draining means that the server keeps its sessions but gets no new sessions. A server drains when it is about to
+	// stop, lags too far behind, or has the tag noloadbalance.
 	Draining bool
 }
 
-// Source tells which node has which role.
+// Source supplies the proxy with the PostgreSQL servers that currently have each role.
 type Source interface {
-	// Targets lists the servers of a kind at this moment: those that clients may enter, and those that drain.
+	// Targets lists the servers that currently have the role k, including draining servers.
 	Targets(k Kind) []Target
-	// Changed returns a channel that is closed when Targets may answer differently from now on.
+	// Changed returns a channel that is closed the next time that the result of Targets may have changed.
 	Changed() <-chan struct{}
-	// Stopping reports whether a listed server was told to stop since. It is asked before each connection, and may wait
-	// briefly.
+	// Stopping reports whether the server t has been ordered to stop since Targets listed it. The proxy calls Stopping
+	// before each attempt to attach a session. The call may block briefly.
 	Stopping(ctx context.Context, t Target) bool
 }
 
-// Listener is one port. Zero values mean the default.
+// Listener configures one listening port of the proxy. An optional field that is zero takes its default.
 type Listener struct {
 	Kind           Kind
 	Addr           string        // host:port to listen on
-	Setting        string        // name of the setting that Addr comes from, for errors; default proxy.KIND
-	MaxConns       int           // connections at the same time, waiting ones included; default 1000
-	MaxPerClient   int           // of these, from one client address; default no limit
-	WaitLimit      time.Duration // longest wait for a server; default 10 s
-	ConnectTimeout time.Duration // for one attempt to connect, and for the server's first answer; default 3 s
-	StartupTimeout time.Duration // for a client to send the next startup packet; default 10 s
-	ProxyProtocol  bool          // every connection begins with a PROXY header of version 2
+	Setting        string        // the setting that supplied Addr, for error messages; default proxy.KIND
+	MaxConns       int           // limit on concurrent connections, including waiting clients; default 1000
+	MaxPerClient   int           // limit on concurrent connections from one IP address; default no limit
+	WaitLimit      time.Duration // how long a client waits for an available server; default 10 s
+	ConnectTimeout time.Duration // limit on one connection attempt and on the server's response; default 3 s
+	StartupTimeout time.Duration // how long a client may take to send each startup packet; default 10 s
+	ProxyProtocol  bool          // every connection must begin with a PROXY protocol version 2 header
 }
 
-// Config is what a proxy is made of.
+// Config contains the listeners, dependencies and TCP options of a Proxy.
 type Config struct {
 	Listeners []Listener
 	Source    Source
 	Log       *slog.Logger
-	// must give TCP connections; default net.Dialer's
+	// Dial connects to a server, and must return a *net.TCPConn. The default is net.Dialer.DialContext.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
-	// UserTimeout is how long sent data may stay unacknowledged before a connection is given up, on both sides. Zero
-	// leaves it to the system (about 15 minutes). The kernel applies it to a peer that lives but does not read, too: a
-	// COPY that waits for a lock, or a client that pages through a result, is cut after this time. So it must exceed
-	// the longest such wait.
+	// UserTimeout sets TCP_USER_TIMEOUT on client and server connections: how long sent data may stay unacknowledged
+	// before the kernel drops the connection. Zero selects the system's default of about 15 minutes.
+	//
+	// The kernel also applies the timeout to a live peer that does not read, such as a COPY that waits for a lock or a
+	// client that pages through a result. UserTimeout must therefore exceed the longest such pause.
 	UserTimeout time.Duration
 }
 
-// Proxy is a set of open ports.
+// Proxy is a TCP proxy that forwards PostgreSQL clients to a server of the role that each listening port is configured
+// for.
 type Proxy struct {
 	cfg       Config
 	listeners []*listener
 }
 
-// New checks the configuration and opens the ports; Run serves them.
+// New validates the configuration and opens the listening ports. Clients are not served until Run is called.
 func New(cfg Config) (*Proxy, error) {
 	if cfg.Dial == nil {
 		cfg.Dial = new(net.Dialer).DialContext
@@ -126,6 +129,7 @@ func (c Listener) withDefaults() Listener {
 	return c
 }
 
+// openListener validates the configuration of one listener and opens its port.
 func open(c Listener, cfg Config) (*listener, error) {
 	switch {
 	case c.Kind != Coordinator && c.Kind != Worker && c.Kind != Standby:
@@ -151,7 +155,8 @@ func (p *Proxy) close() {
 	}
 }
 
-// Run serves until ctx ends, or a port fails for good. When it returns, all connections are closed.
+// Run serves clients until ctx ends or a listening port fails permanently. When Run returns, all connections are
+// closed.
 func (p *Proxy) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -171,11 +176,11 @@ func (p *Proxy) Run(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// follow brings each change of the source to the listeners.
+// watchSource updates the targets of all listeners whenever the Source reports a change, until ctx ends.
 func (p *Proxy) follow(ctx context.Context) {
 	for {
 		changed := p.cfg.Source.Changed()
-		p.refresh() // after Changed, so that no change falls between the two
+		p.refresh() // Read the targets after calling Changed, so that no change is missed.
 		select {
 		case <-changed:
 		case <-ctx.Done():
@@ -184,6 +189,8 @@ func (p *Proxy) follow(ctx context.Context) {
 	}
 }
 
+// refreshTargets reads each listener's servers from the Source, and ends the sessions of servers that are no longer
+// listed.
 func (p *Proxy) refresh() {
 	for _, l := range p.listeners {
 		for t, n := range l.roster.update(p.cfg.Source.Targets(l.Kind)) {

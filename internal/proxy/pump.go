@@ -14,11 +14,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// lingerTime is how long a side that is said goodbye to has to close its own end before its connection is dropped.
+// lingerTime is how long the proxy waits, after shutting down its sending side, for the peer to close the connection.
 const lingerTime = time.Second
 
-// pump copies both ways until the session is over. A client that has finished sending still gets its answers; a server
-// that closes, a broken side or the end of ctx ends both directions at once. The connections stay open.
+// relaySession copies data between client and server until the session ends. A client that has shut down its sending
+// side still receives the server's responses. Both directions end at once if the server closes its side, a connection
+// fails or ctx ends. The caller closes the connections.
 func pump(ctx context.Context, client, server *net.TCPConn, n *counters) error {
 	_ = client.SetDeadline(time.Time{})
 	_ = server.SetDeadline(time.Time{})
@@ -35,7 +36,7 @@ func pump(ctx context.Context, client, server *net.TCPConn, n *counters) error {
 		if cause == nil {
 			cause = err
 		}
-		if ctx.Err() != nil { // then whatever broke did so for this reason
+		if ctx.Err() != nil { // After ctx has ended, an I/O error is only a consequence of that.
 			cause = context.Cause(ctx)
 		}
 		done = nil
@@ -61,9 +62,9 @@ func pump(ctx context.Context, client, server *net.TCPConn, n *counters) error {
 	return nil
 }
 
-// relay copies from src to dst, inside the kernel, until src has no more to send. It waits for bytes before it copies
-// them, and so holds a pipe (two file descriptors, and memory that counts against a limit per user) only while bytes
-// move, not for each idle session.
+// relay copies from src to dst with splice(2) until src reaches EOF, and adds the number of bytes to n. It starts a
+// splice only when data is available, so an idle session holds no pipe. A pipe costs two file descriptors, and memory
+// that counts against a per-user limit.
 func relay(dst, src *net.TCPConn, n *atomic.Uint64) error {
 	raw, err := src.SyscallConn()
 	if err != nil {
@@ -82,12 +83,13 @@ func relay(dst, src *net.TCPConn, n *atomic.Uint64) error {
 	}
 }
 
-// sysConn is the part of syscall.RawConn that waits.
+// rawReader is the Read method of syscall.RawConn, which waits until a socket is readable.
 type sysConn interface {
 	Read(f func(fd uintptr) (done bool)) error
 }
 
-// readable waits until bytes can be read and returns how many, at least; none means that the peer has finished.
+// waitReadable blocks until a socket has data, and returns a lower bound of the number of readable bytes. It consumes
+// no data. A result of 0 without an error means EOF.
 func readable(raw sysConn) (int, error) {
 	var n int
 	var failed error
@@ -106,8 +108,8 @@ func readable(raw sysConn) (int, error) {
 	return max(n, 0), err
 }
 
-// watchHangup closes gone when the client closes its connection. It reads nothing. After stop, which must be called,
-// reading is possible again.
+// watchHangup returns a channel, gone, that is closed when the client disconnects. It consumes no data. The caller must
+// call stop before it reads from the client again.
 func watchHangup(ctx context.Context, client *net.TCPConn) (gone <-chan struct{}, stop func()) {
 	hung, quit := make(chan struct{}), make(chan struct{})
 	until(ctx, client, time.Time{})
@@ -129,8 +131,9 @@ func watchHangup(ctx context.Context, client *net.TCPConn) (gone <-chan struct{}
 	}
 }
 
-// closeGracefully closes connections without losing sent data. It ends its own direction and discards incoming bytes,
-// because closing with unread bytes makes the kernel send a reset that would overtake the data.
+// closeGracefully closes connections without losing sent data. It shuts down the sending side, and then discards
+// incoming bytes for up to lingerTime. Closing a socket with unread bytes would make the kernel send a TCP reset, and
+// the peer could lose data that it has not read yet.
 func closeGracefully(conns ...*net.TCPConn) {
 	var wg sync.WaitGroup
 	for _, c := range conns {

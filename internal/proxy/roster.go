@@ -10,10 +10,10 @@ import (
 	"matriarch/fsm"
 )
 
-// errDeposed is why a session's context ends when its server loses the role.
+// errRoleLost is the cause with which a session's context is cancelled when its server loses the listener's role.
 var errDeposed = errors.New("the server is no longer listed for this role")
 
-// pair is what a session belongs to.
+// targetKey identifies a server by node and lease epoch. The same node in a new epoch is a different target.
 type pair struct {
 	node  fsm.NodeID
 	epoch fsm.Epoch
@@ -21,17 +21,18 @@ type pair struct {
 
 func (t Target) pair() pair { return pair{t.Node, t.Epoch} }
 
-// roster holds the targets of one listener and the sessions attached to them.
+// balancer distributes the sessions of one listener over its servers, and tracks which sessions each server has.
 type roster struct {
 	mu      sync.Mutex
 	targets []Target
-	since   map[pair]time.Time // when it was first listed
+	since   map[pair]time.Time // when the Source first listed each target
 	seats   map[pair]map[*seat]struct{}
-	changed chan struct{} // closed at the next change
-	turn    int           // where the search begins, so that equals take turns
+	changed chan struct{} // closed and replaced when the targets change
+	turn    int           // where the next search begins, so that equally loaded targets alternate
 }
 
-// seat is one session's attachment to a target, from before it connects. Its context ends with errDeposed.
+// assignment records that one client session uses a target. It exists from before the proxy connects to the target. Its
+// context is cancelled with errRoleLost when the target is no longer listed.
 type seat struct {
 	Target
 
@@ -45,7 +46,8 @@ func newRoster() *roster {
 	return &roster{since: map[pair]time.Time{}, seats: map[pair]map[*seat]struct{}{}, changed: make(chan struct{})}
 }
 
-// update replaces the targets and ends the seats of those that are gone; it returns how many each of them had.
+// setTargets replaces the list of targets, and cancels the sessions of targets that are no longer listed. It returns
+// the number of cancelled sessions for each such target.
 func (r *roster) update(targets []Target) map[Target]int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -80,8 +82,8 @@ func (r *roster) update(targets []Target) map[Target]int {
 	return ended
 }
 
-// take gives a seat at the open target with the fewest sessions, those in avoid excepted. Without one it returns the
-// channel that is closed at the next change.
+// assign assigns a session to the target with the fewest sessions. It skips draining targets and the targets in the
+// argument avoid. If no target remains, assign returns nil and a channel that is closed when the targets change.
 func (r *roster) take(ctx context.Context, avoid map[pair]bool) (*seat, <-chan struct{}) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -110,7 +112,7 @@ func (r *roster) take(ctx context.Context, avoid map[pair]bool) (*seat, <-chan s
 	return s, nil
 }
 
-// release gives the seat back.
+// release removes the session from its target's count, and cancels the assignment's context.
 func (s *seat) release() {
 	s.roster.mu.Lock()
 	defer s.roster.mu.Unlock()
@@ -118,14 +120,14 @@ func (s *seat) release() {
 	s.cancel(nil)
 }
 
-// list returns the targets, draining ones included.
+// listTargets returns a copy of the targets, including draining targets.
 func (r *roster) list() []Target {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return slices.Clone(r.targets)
 }
 
-// servers is the list for people.
+// serverStats returns the name, address and session count of each target, for status output.
 func (r *roster) servers() []ServerStats {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -7,14 +7,14 @@ import (
 	"io"
 )
 
-// opening says what a client's startup packet asks for.
+// packetKind is the type of request in a client's startup packet.
 type opening int
 
 const (
-	wantSession    opening = iota // a session in clear text
-	wantEncryption                // SSLRequest or GSSENCRequest: answered with one byte
-	wantCancel                    // a cancel request
-	wantTLS                       // TLS without asking first (sslnegotiation=direct)
+	wantSession    opening = iota // an unencrypted StartupMessage
+	wantEncryption                // an SSLRequest or GSSENCRequest, to which the server responds with one byte
+	wantCancel                    // a CancelRequest
+	wantTLS                       // a TLS handshake without an SSLRequest (sslnegotiation=direct)
 )
 
 // packet is one startup packet, or the first bytes of a TLS handshake, as received.
@@ -28,16 +28,16 @@ const (
 	codeSSL    = 80877103
 	codeGSS    = 80877104
 
-	packetHeader = 8     // length and code, both big endian
-	maxPacket    = 10000 // PostgreSQL's own limit
+	packetHeader = 8     // bytes of the length and the request code, both big-endian
+	maxPacket    = 10000 // PostgreSQL's MAX_STARTUP_PACKET_LENGTH
 	minCancel    = 16
-	maxCancel    = 12 + 256 // a secret has up to 256 bytes since protocol 3.2
-	tlsHandshake = 0x16     // first byte of a ClientHello; as a packet's first byte it would mean 350 MB
+	maxCancel    = 12 + 256 // the secret key has up to 256 bytes since protocol 3.2
+	tlsHandshake = 0x16     // first byte of a ClientHello; no valid packet length begins with it
 )
 
 var errMalformed = errors.New("not a PostgreSQL startup packet")
 
-// readPacket reads exactly one startup packet and nothing behind it.
+// readPacket reads exactly one startup packet, or the first bytes of a TLS handshake, and no further bytes.
 func readPacket(r io.Reader) (packet, error) {
 	head := make([]byte, packetHeader)
 	if _, err := io.ReadFull(r, head); err != nil {
@@ -65,20 +65,20 @@ func readPacket(r io.Reader) (packet, error) {
 	return p, nil
 }
 
-// SQLSTATEs that are sent or understood.
+// The SQLSTATE codes that the proxy sends to clients or recognizes in a server's response.
 const (
 	stateNotNow   = "57P03" // cannot_connect_now
 	stateTooMany  = "53300" // too_many_connections
 	stateNotLetIn = "28000" // invalid_authorization_specification: no entry in pg_hba.conf
 )
 
-// errorResponse is the message with which PostgreSQL refuses a session.
-func errorResponse(state, message, hint string) []byte {
+// errorResponse encodes a FATAL ErrorResponse message, such as PostgreSQL sends when it refuses a session.
+func errorResponse(sqlState, message, hint string) []byte {
 	var body []byte
 	for _, f := range []struct {
 		key  byte
 		text string
-	}{{'S', "FATAL"}, {'V', "FATAL"}, {'C', state}, {'M', message}, {'H', hint}} {
+	}{{'S', "FATAL"}, {'V', "FATAL"}, {'C', sqlState}, {'M', message}, {'H', hint}} {
 		if f.text != "" {
 			body = append(append(append(body, f.key), f.text...), 0)
 		}
@@ -89,17 +89,18 @@ func errorResponse(state, message, hint string) []byte {
 }
 
 const (
-	answerHeader = 5 // type and length
+	answerHeader = 5 // bytes of a message's type and length
 	maxRefusal   = 16 << 10
 )
 
-// answer is a server's first message, as far as it was read: the whole of a refusal, the header of anything else.
+// serverResponse is a server's first message in a session. It contains the whole message for an ErrorResponse, and only
+// the message header otherwise.
 type answer struct {
 	raw            []byte
-	state, message string // of a refusal
+	state, message string // SQLSTATE and message text of an ErrorResponse
 }
 
-// readAnswer reads a server's first message after a startup packet in clear text.
+// readResponse reads the server's first message after an unencrypted StartupMessage.
 func readAnswer(r io.Reader) (answer, error) {
 	head := make([]byte, answerHeader)
 	if _, err := io.ReadFull(r, head); err != nil {
@@ -117,7 +118,7 @@ func readAnswer(r io.Reader) (answer, error) {
 	return a, nil
 }
 
-// fields finds SQLSTATE and message in the body of an ErrorResponse.
+// parseErrorFields returns the SQLSTATE and the message text from the body of an ErrorResponse.
 func fields(body []byte) (state, message string) {
 	for len(body) > 1 && body[0] != 0 {
 		end := 1

@@ -6,42 +6,43 @@ import (
 	"sync/atomic"
 )
 
-// Reason is why a client was turned away.
+// Reason is the reason why the proxy refused a client.
 type Reason string
 
-// The reasons. Their texts are label values: they never change.
+// The reasons for a refusal. The values appear in metric labels, so they must not change.
 const (
-	RefusedLimit       Reason = "limit"        // MaxConns
-	RefusedClientLimit Reason = "client_limit" // MaxPerClient
-	RefusedNoServer    Reason = "no_server"    // WaitLimit passed
-	RefusedTimeout     Reason = "timeout"      // StartupTimeout passed
-	RefusedMalformed   Reason = "malformed"    // no startup packet, or no PROXY header
+	RefusedLimit       Reason = "limit"        // the listener had MaxConns connections
+	RefusedClientLimit Reason = "client_limit" // the client's address had MaxPerClient connections
+	RefusedNoServer    Reason = "no_server"    // no server accepted the client within WaitLimit
+	RefusedTimeout     Reason = "timeout"      // the client sent no startup packet within StartupTimeout
+	RefusedMalformed   Reason = "malformed"    // the startup packet or the PROXY header was invalid
 )
 
-// ListenerStats is what one listener has done. Counters rise from New on.
+// ListenerStats contains the connection statistics of one proxy port. The counters are totals since the Proxy was
+// created.
 type ListenerStats struct {
 	Kind     Kind              `json:"kind"`
-	Addr     string            `json:"addr"`              // where it listens
-	Accepted uint64            `json:"accepted"`          // connections
+	Addr     string            `json:"addr"`              // the listening address
+	Accepted uint64            `json:"accepted"`          // connections accepted
 	Active   int               `json:"active"`            // sessions attached to a server now
 	Waiting  int               `json:"waiting"`           // clients that wait for a server now
-	Refused  map[Reason]uint64 `json:"refused,omitempty"` // only reasons that occurred
-	Cancels  uint64            `json:"cancels"`           // cancel requests passed on
+	Refused  map[Reason]uint64 `json:"refused,omitempty"` // refused clients; unused reasons are absent
+	Cancels  uint64            `json:"cancels"`           // cancel requests forwarded
 	Deposed  uint64            `json:"deposed"`           // sessions ended because their server lost the role
-	ToServer uint64            `json:"bytes_to_server"`   // of attached sessions, the first packets excepted
-	ToClient uint64            `json:"bytes_to_client"`   // the same, the other way
-	Servers  []ServerStats     `json:"servers,omitempty"` // that are listed now
+	ToServer uint64            `json:"bytes_to_server"`   // bytes relayed to servers, without startup packets
+	ToClient uint64            `json:"bytes_to_client"`   // bytes relayed to clients, without startup responses
+	Servers  []ServerStats     `json:"servers,omitempty"` // the servers that currently have the listener's role
 }
 
-// ServerStats is one server behind a listener.
+// ServerStats describes one PostgreSQL server to which a listener forwards sessions.
 type ServerStats struct {
 	Name     string `json:"name"`
 	Addr     string `json:"addr"`
-	Sessions int    `json:"sessions"`           // of this listener, those about to be attached included
-	Draining bool   `json:"draining,omitempty"` // gets no new ones
+	Sessions int    `json:"sessions"`           // sessions from this listener, including those still connecting
+	Draining bool   `json:"draining,omitempty"` // the server gets no new sessions
 }
 
-// counters is the same at work.
+// counters holds the live statistics of one listener. It is safe for concurrent use.
 type counters struct {
 	open, active, waiting                          atomic.Int64
 	accepted, cancels, deposed, toServer, toClient atomic.Uint64

@@ -9,10 +9,11 @@ import (
 	"strings"
 )
 
-// Removed stands where a secret was.
+// Removed is the text that replaces a secret.
 const Removed = "[removed]"
 
-// minSecretLength is the length from which a given secret is looked for: a shorter one would take ordinary words out.
+// minSecretLength is the length in bytes of the shortest secret that is removed by value. Removing shorter strings
+// would also remove ordinary words.
 const minSecretLength = 6
 
 const secretKeyName = `(?:passwd|password|passphrase|secret|credential|access_?key|api_?key|private_?key|authorization)`
@@ -23,16 +24,19 @@ const (
 )
 
 var (
-	// keyRegion matches the text that may hold the lines of a private key, each perhaps behind the prefix of a log.
+	// keyRegion matches from the BEGIN line of a PEM private key to its END line, or to the end of the text. Each line
+	// in between may have a log prefix.
 	keyRegion = regexp.MustCompile(`(?s)` + keyBegin + `.*?(?:` + keyEnd + `|$)`)
-	// keyBlock matches a private key up to its last line of base64, so that a forged first line erases no other text.
+	// keyBlock matches a PEM private key only as far as its base64 lines go. A forged BEGIN line therefore cannot erase
+	// the text that follows.
 	keyBlock = regexp.MustCompile(keyBegin + `(?m:\r?\n[ \t]*[\w+/=.-]+\r?$|\\n[\w+/=]+)*` +
 		`(?:(?:\s|\\n)*` + keyEnd + `)?`)
-	// keyLine matches a line of base64 that is longer than any word or name of a WAL segment.
+	// keyLine matches a run of base64 characters that is longer than any word or WAL segment name.
 	keyLine = regexp.MustCompile(`[A-Za-z0-9+/]{40,}=*`)
 )
 
-// rule replaces what looks like a secret; what stands before it stays.
+// rule is a regular expression that recognizes one form of secret, with its replacement. The replacement keeps the text
+// before the secret, such as the name of a key.
 type rule struct {
 	find *regexp.Regexp
 	with string
@@ -48,17 +52,17 @@ func rules() []rule {
 		mk(`(://[^\s:/@]*):[^\s@]+@`, "${1}:"+Removed+"@"),
 		// SQL in a log: ALTER ROLE x PASSWORD 'y'.
 		mk(`(?i)\b(password)(\s+)(?:E?'(?:[^'\\\n]|\n\t|\\.|'')*'?|\$\$.*?\$\$)`, "${1}${2}'"+Removed+"'"),
-		// A key that tells, and a value in quotes: JSON, YAML, postgresql.conf, key='value'.
+		// A key whose name suggests a secret, with a quoted value, as in JSON, YAML and postgresql.conf.
 		mk(`(?i)([\w.-]*`+secretKeyName+`[\w.-]*\\?["']?\s*[:=]\s*)\\?"(?:[^"\\\n]|\\.)*\\?"`, `${1}"`+Removed+`"`),
 		mk(`(?i)([\w.-]*`+secretKeyName+`[\w.-]*\\?["']?\s*[:=]\s*)'(?:[^'\\\n]|\\.|'')*'`, "${1}'"+Removed+"'"),
-		// The same at the beginning of a line, without quotes: the rest of the line.
+		// Such a key at the beginning of a line, with an unquoted value: remove the rest of the line.
 		mk(`(?im)^(\s*[\w.-]*`+secretKeyName+`[\w.-]*\s*[:=]\s*)[^\s"'\[][^\n]*`, "${1}"+Removed),
-		// Elsewhere without quotes: up to the next blank. Connection strings and environments.
+		// An unquoted value elsewhere, as in connection strings and environments: remove up to the next delimiter.
 		mk(`(?i)([\w.-]*(?:`+secretKeyName+`[\w.-]*|_key|token)=)[^\s"'&\[][^\s"'&,;]*`, "${1}"+Removed),
 	}
 }
 
-// Redactor removes secrets from text.
+// Redactor removes secrets from text. It finds known secrets by their value, and others by their form.
 type Redactor struct {
 	substrings *strings.Replacer
 	words      map[string]bool // the secrets that are removed only as whole words
@@ -66,12 +70,14 @@ type Redactor struct {
 }
 
 var (
-	// plainWord matches a secret that is likely to occur within other words and numbers.
+	// plainWord matches a secret that has only lower-case letters or only digits. Such a secret is likely to occur
+	// inside other words and numbers, so it is removed only as a whole word.
 	plainWord = regexp.MustCompile(`^([a-z]+|\d+)$`)
 	anyWord   = regexp.MustCompile(`[a-z]+|\d+`)
 )
 
-// New returns a Redactor that also removes the given secrets, if they have at least six bytes.
+// New returns a Redactor that removes the given secrets, and anything that looks like a key, token or password. Given
+// secrets shorter than six bytes are ignored.
 func New(secrets []string) *Redactor {
 	r := &Redactor{words: map[string]bool{}, rules: rules()}
 	var substrings, pairs []string
@@ -93,7 +99,7 @@ func New(secrets []string) *Redactor {
 	return r
 }
 
-// Clean returns text without secrets.
+// Clean returns text with each secret replaced by "[removed]".
 func (r *Redactor) Clean(text string) string {
 	text = r.substrings.Replace(text)
 	if len(r.words) > 0 {

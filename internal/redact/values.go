@@ -7,15 +7,15 @@ import (
 )
 
 var (
-	// placeholder matches what PostgreSQL replaces in a command, such as %p.
+	// placeholder matches the placeholders that PostgreSQL expands in a shell command, such as %p in archive_command.
 	placeholder = regexp.MustCompile(`%[fpr%]`)
-	// escapable matches the characters that JSON, CSV, SQL or a shell may write differently.
+	// escapable matches the characters that JSON, CSV, SQL or a shell may escape.
 	escapable = regexp.MustCompile(`["'\\<>&\x00-\x1f]+`)
-	// separator matches what divides a command, a URL or a connection string into words.
+	// separator matches the characters that divide a command, a URL or a connection string into words.
 	separator = regexp.MustCompile(`[\s=:@,;|()?]+`)
-	// ordinaryWord matches option names, program names and numbers. Removing those everywhere would ruin a log.
+	// ordinaryWord matches option names, program names and numbers. Redacting such words would make a log unreadable.
 	ordinaryWord = regexp.MustCompile(`^([a-z_./-]*|[\d.]*)$`)
-	// absolutePath matches a path, which the reader of an error message needs.
+	// absolutePath matches an absolute path. Paths are not redacted, because error messages are useless without them.
 	absolutePath = regexp.MustCompile(`^/[\w.-]+/[\w./-]*$`)
 	// optionValue matches the value in "-p value", "--name value", "--name=value" and "VARIABLE=value".
 	optionValue = regexp.MustCompile(`(?:^|\s)(?:(?:-\w|--?[\w-]+)(?:=|\s+)|[A-Z][A-Z\d_]*=)([^\s-]\S*)`)
@@ -23,15 +23,17 @@ var (
 	attachedValue = regexp.MustCompile(`(?:^|\s)-[A-Za-z](\S+)`)
 )
 
-// commonWords occur in every cluster's logs, and are no secrets even as the value of an option.
+// commonWords occur in every cluster's logs. They are never treated as secrets, even as the value of an option.
 var commonWords = []string{
 	"postgres", "postgresql", "matriarch", "primary", "standby", "replica", "coordinator", "worker", "localhost",
 }
 
-// Fragments returns the literal strings by which a secret value can show in text, for New. The value is that of a
-// parameter, or an argument of a command. Text may have it with its placeholders expanded and its quotes escaped, and
-// a program may repeat a single argument. A lower-case word or a number within a command counts only as the value of an
-// option or of an environment variable.
+// Fragments returns the substrings of a confidential value that should be removed from logs; pass them to New. The
+// value is a parameter's value or an argument of a command.
+//
+// Searching for the whole value is not enough. A log may show the value with its placeholders expanded and its quotes
+// escaped, and a program may print a single argument. A lower-case word or a number inside a command is returned only
+// if it is the value of an option or an environment variable.
 func Fragments(value string) []string {
 	fragments := []string{value}
 	for _, segment := range placeholder.Split(value, -1) {

@@ -1,5 +1,6 @@
-// Package version holds the number of this build.
+// Package version holds the version number of this build.
 package version
 
-// Number is set by the linker (-X matriarch/internal/version.Number=1.2.3); a build without it is a development version.
+// Number is Matriarch's version, or "dev" in a development build. A release sets it with the linker flag -X
+// matriarch/internal/version.Number=1.2.3.
 var Number = "dev"

@@ -1,8 +1,6 @@
-// Command sbom prints the bill of materials of a built program in CycloneDX 1.5: sbom -version V FILE.
+// Command sbom prints the software bill of materials of a Go executable in the CycloneDX 1.5 format. Its usage is `sbom
+// -version V FILE`, and deploy/release/release.sh calls it.
 //
-// deploy/release/release.sh calls it. What is listed is what the linker took, as the program itself says it: no file of the module is asked.
-//
-// Invariants: the same program gives the same bytes (no time, no random serial number).
-//
-// It must never need the network.
+// The list of modules comes from the build information in the executable, not from go.mod. The output is reproducible:
+// it contains no timestamp and no random serial number. The command must never need the network.
 package main

@@ -38,7 +38,7 @@ func run(args []string, out io.Writer) error {
 	return enc.Encode(b)
 }
 
-// bill is a CycloneDX document, as far as it is used here.
+// document is a CycloneDX bill of materials, with only the fields that this command writes.
 type bill struct {
 	Format       string       `json:"bomFormat"`
 	Spec         string       `json:"specVersion"`
@@ -77,6 +77,7 @@ type dependency struct {
 	DependsOn []string `json:"dependsOn"`
 }
 
+// buildDocument returns the bill of materials of the Go executable at the path file.
 func billOf(file, version string) (bill, error) {
 	info, err := buildinfo.ReadFile(file)
 	if err != nil {
@@ -115,6 +116,7 @@ func billOf(file, version string) (bill, error) {
 	return b, nil
 }
 
+// hashFile returns the SHA-256 hash of a file in hexadecimal.
 func sumOf(file string) (string, error) {
 	f, err := os.Open(file)
 	if err != nil {

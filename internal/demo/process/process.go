@@ -18,14 +18,14 @@ type Process struct {
 	PID, Parent int
 	Args        []string // never empty
 	Cwd         string
-	RSS         int64 // kB
+	RSS         int64 // resident memory in kB
 	CPU         time.Duration
 }
 
 // String returns the process id and the command line.
 func (p Process) String() string { return fmt.Sprintf("%d %s", p.PID, strings.Join(p.Args, " ")) }
 
-// List returns the processes that match, except zombies and the calling process.
+// List returns the processes for which match returns true, except zombies and the calling process.
 func List(match func(Process) bool) ([]Process, error) {
 	procs, err := procfs.AllProcs()
 	if err != nil {
@@ -57,10 +57,12 @@ func List(match func(Process) bool) ([]Process, error) {
 // killTimeout is how long processes may take to exit after SIGKILL.
 const killTimeout = 10 * time.Second
 
-// KillAll simulates a power failure: it stops and then kills the processes that which returns, until none is left.
-func KillAll(which func() ([]Process, error)) error {
+// KillAll kills the processes that list returns, and repeats until list returns none. To simulate a power failure, it
+// sends SIGSTOP to all processes before SIGKILL, so that no process can react to the death of another. It fails if
+// processes remain after ten seconds.
+func KillAll(list func() ([]Process, error)) error {
 	for deadline := time.Now().Add(killTimeout); ; time.Sleep(2 * time.Millisecond) { //nolint:forbidigo // polls /proc
-		left, err := which()
+		left, err := list()
 		if err != nil || len(left) == 0 {
 			return err
 		}

@@ -7,17 +7,17 @@ import (
 	"time"
 )
 
-// Ack is one acknowledged number.
+// Ack records that a server acknowledged the insert of the number N.
 type Ack struct {
 	N    int64
 	At   time.Time
 	Host string // IP address of the server
 }
 
-// Failure is one attempt that was not acknowledged.
+// Failure records an attempt to insert a number that no server acknowledged.
 type Failure struct {
 	At   time.Time
-	Sent bool // false: no server was reached
+	Sent bool // false if the client could not connect to any server
 	Err  error
 }
 
@@ -26,13 +26,13 @@ type Ledger struct {
 	mu       sync.Mutex
 	tried    int64
 	acks     []Ack
-	unknown  []int64 // sent, and not acknowledged
+	unknown  []int64 // numbers that were sent but not acknowledged
 	failures []Failure
 	writers  int       // running writers
 	ended    time.Time // when the last writer stopped
 }
 
-// LedgerOf returns the ledger of writers that stopped after the given acknowledgements.
+// LedgerOf returns a Ledger that contains the given acknowledgements, as if its writers had stopped at the last one.
 func LedgerOf(acks ...Ack) *Ledger {
 	n := &Ledger{acks: acks}
 	if len(acks) > 0 {
@@ -53,7 +53,7 @@ func (l *Ledger) removeWriter() {
 	l.writers, l.ended = l.writers-1, time.Now()
 }
 
-// next returns the number for a new attempt.
+// nextNumber returns the number that a new attempt inserts.
 func (l *Ledger) next() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -109,7 +109,7 @@ func (l *Ledger) Failures(since time.Time) []Failure {
 	return slices.Clone(l.failures[i:])
 }
 
-// LastError returns the error of the latest failed attempt, or nil.
+// LastError returns the error of the latest failed attempt, or nil if no attempt has failed.
 func (l *Ledger) LastError() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -119,33 +119,33 @@ func (l *Ledger) LastError() error {
 	return l.failures[len(l.failures)-1].Err
 }
 
-// Gap is a period without an acknowledgement.
+// Gap is a period in which no write was acknowledged.
 type Gap struct {
 	From time.Time
 	Took time.Duration
 	Host string // the server whose acknowledgement ended the gap; empty if the gap continues
 }
 
-// Gaps returns the gaps that are longer than least and end after since. A gap that continues is measured until now, or
-// until the last writer stopped.
-func (l *Ledger) Gaps(since time.Time, least time.Duration) []Gap {
+// Gaps returns the periods without an acknowledged write that are longer than threshold and end after the time since.
+// An unfinished period is measured until now, or until the last writer stopped.
+func (l *Ledger) Gaps(since time.Time, threshold time.Duration) []Gap {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := time.Now()
 	if l.writers == 0 {
 		now = l.ended
 	}
-	return gaps(l.acks, since, now, least)
+	return gaps(l.acks, since, now, threshold)
 }
 
-func gaps(acks []Ack, since, now time.Time, least time.Duration) (out []Gap) {
+func gaps(acks []Ack, since, now time.Time, threshold time.Duration) (out []Gap) {
 	i, _ := slices.BinarySearchFunc(acks, since, func(a Ack, t time.Time) int { return a.At.Compare(t) })
 	last := since
 	if i > 0 {
 		last = acks[i-1].At
 	}
 	for _, a := range append(slices.Clone(acks[i:]), Ack{At: now}) {
-		if took := a.At.Sub(last); took > least {
+		if took := a.At.Sub(last); took > threshold {
 			out = append(out, Gap{last, took, a.Host})
 		}
 		last = a.At
@@ -153,7 +153,7 @@ func gaps(acks []Ack, since, now time.Time, least time.Duration) (out []Gap) {
 	return out
 }
 
-// LongestGap returns the longest gap since the given time.
+// LongestGap returns the longest period without an acknowledged write that ends after the given time.
 func (l *Ledger) LongestGap(since time.Time) (longest Gap) {
 	for _, g := range l.Gaps(since, 0) {
 		if g.Took > longest.Took {
@@ -163,20 +163,21 @@ func (l *Ledger) LongestGap(since time.Time) (longest Gap) {
 	return longest
 }
 
-// Tally compares the acknowledged numbers with the numbers in the table.
+// Tally is the result of comparing the acknowledged inserts with the rows that the table contains.
 type Tally struct {
 	Acknowledged   int `json:"acknowledged"`
-	Present        int `json:"present"` // of those acknowledged
+	Present        int `json:"present"` // acknowledged numbers that are in the table
 	Lost           int `json:"lost"`
-	Unknown        int `json:"unknown"` // attempts without an answer, which may or may not be present
+	Unknown        int `json:"unknown"` // unacknowledged inserts, which may or may not have committed
 	UnknownPresent int `json:"unknown_present"`
-	Unexpected     int `json:"strange"` // present, though never sent
+	Unexpected     int `json:"strange"` // numbers in the table that no writer sent
 
 	LostNumbers       []int64 `json:"-"`
 	UnexpectedNumbers []int64 `json:"-"`
 }
 
-// Tally compares the ledger with the numbers that are present. Call it after all writers have stopped.
+// Tally compares the recorded inserts with the argument present, which lists the numbers that the table contains. Call
+// it after all writers have stopped.
 func (l *Ledger) Tally(present []int64) Tally {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -13,14 +13,15 @@ import (
 	"matriarch/internal/pgsql"
 )
 
-// Session is a connection that is opened on demand, and closed after an error that makes it unusable.
+// Session is a PostgreSQL connection that is opened on demand, and closed after an error that makes it unusable.
 type Session struct {
 	DSN     string
 	Timeout time.Duration // for one operation, including the connection attempt
 	conn    *pgx.Conn
 }
 
-// Do runs one operation, which is not cancelled when ctx ends. sent is false if no server was reached.
+// Do connects if necessary, and runs op within the session's timeout. The end of ctx does not cancel op. The result
+// sent is false if the connection attempt failed, so that op did not run.
 func (s *Session) Do(ctx context.Context, op func(context.Context, *pgx.Conn) error) (sent bool, err error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), s.Timeout)
 	defer cancel()
@@ -35,7 +36,8 @@ func (s *Session) Do(ctx context.Context, op func(context.Context, *pgx.Conn) er
 	return true, err
 }
 
-// survives reports whether the session is still usable after err. A session on a read-only server is not.
+// isUsableAfter reports whether the session can still be used for writes after err. A session on a read-only server
+// cannot.
 func (s *Session) survives(err error) bool {
 	pg, ok := errors.AsType[*pgconn.PgError](err)
 	return ok && pg.Severity == "ERROR" && pg.Code != "25006" && !s.conn.IsClosed() && s.conn.PgConn().TxStatus() == 'I'
@@ -47,13 +49,13 @@ func (s *Session) Close() {
 	s.conn = nil
 }
 
-// Closed reports whether the next operation has to connect first.
+// Closed reports whether the session has no open connection, so that the next operation has to connect first.
 func (s *Session) Closed() bool { return s.conn == nil || s.conn.IsClosed() }
 
 var errNoCancel = errors.New("no cancel request")
 
-// connect opens a connection that never sends a cancel request. Cancelling the wait for a synchronous standby would
-// make a commit visible that may still be lost.
+// connect opens a connection that never sends a cancel request. If a commit's wait for a synchronous standby were
+// cancelled, the commit would become visible although a failover could still lose it.
 func connect(ctx context.Context, dsn string) (*pgx.Conn, error) {
 	cfg, err := pgx.ParseConfig(dsn)
 	if err != nil {

@@ -15,28 +15,29 @@ import (
 // Options configures a Writer.
 type Options struct {
 	DSN            string
-	Interval       time.Duration // between two numbers
-	Timeout        time.Duration // of one attempt
-	ReconnectDelay time.Duration // after a failed connection attempt; 0 means Interval
+	Interval       time.Duration // pause between two inserts
+	Timeout        time.Duration // limit on one insert, including the connection attempt
+	ReconnectDelay time.Duration // pause after a failed connection attempt; at least Interval applies
 	Insert         func(ctx context.Context, c *pgx.Conn, n int64) error
 }
 
-// Writer is a client that writes consecutive numbers, and continues after errors.
+// Writer is a PostgreSQL client that inserts consecutive numbers and records each outcome. It continues after errors.
 type Writer struct {
 	*Ledger
 	end  context.CancelFunc
 	done chan struct{}
 }
 
-// StartWriter starts a Writer. Several writers may share one ledger.
-func StartWriter(ctx context.Context, numbers *Ledger, how Options) *Writer {
+// StartWriter starts a goroutine that inserts numbers until ctx ends or Stop is called, and records the outcomes in
+// ledger. Several writers may share one ledger.
+func StartWriter(ctx context.Context, ledger *Ledger, opts Options) *Writer {
 	ctx, cancel := context.WithCancel(ctx)
-	w := &Writer{numbers, cancel, make(chan struct{})}
-	numbers.addWriter()
+	w := &Writer{ledger, cancel, make(chan struct{})}
+	ledger.addWriter()
 	go func() {
 		defer close(w.done)
-		defer numbers.removeWriter()
-		w.run(ctx, how)
+		defer ledger.removeWriter()
+		w.run(ctx, opts)
 	}()
 	return w
 }
@@ -47,24 +48,25 @@ func (w *Writer) Stop() {
 	<-w.done
 }
 
-func (w *Writer) run(ctx context.Context, how Options) {
-	s := Session{DSN: how.DSN, Timeout: how.Timeout}
+func (w *Writer) run(ctx context.Context, opts Options) {
+	s := Session{DSN: opts.DSN, Timeout: opts.Timeout}
 	defer s.Close()
-	for wait := how.Interval; poll.Sleep(ctx, wait); {
+	for wait := opts.Interval; poll.Sleep(ctx, wait); {
 		n, host := w.next(), ""
 		sent, err := s.Do(ctx, func(ctx context.Context, c *pgx.Conn) error {
 			host, _, _ = net.SplitHostPort(c.PgConn().Conn().RemoteAddr().String())
-			return how.Insert(ctx, c, n)
+			return opts.Insert(ctx, c, n)
 		})
 		w.record(n, host, sent, err)
-		wait = how.Interval
+		wait = opts.Interval
 		if !sent {
-			wait = max(how.ReconnectDelay, how.Interval)
+			wait = max(opts.ReconnectDelay, opts.Interval)
 		}
 	}
 }
 
-// WaitAck waits until count numbers are acknowledged whose attempts began after the call.
+// WaitAck waits until the given number of new inserts have been acknowledged. Inserts that began before the call are
+// not counted.
 func (w *Writer) WaitAck(ctx context.Context, count int) error {
 	after := w.Tried()
 	err := poll.Until(ctx, 5*time.Millisecond, func() (bool, error) { return w.countAcksAfter(after) >= count, nil })
