@@ -187,7 +187,7 @@ func (m *Mux) startHandshake(raw net.Conn) {
 		raw.Close()
 		return
 	}
-	source := limit.Source(raw.RemoteAddr().String())
+	source := limit.ClientKey(raw.RemoteAddr().String())
 	if host := remoteHost(raw); m.nodeHosts[host] {
 		source = "node " + host
 	}
@@ -264,7 +264,7 @@ func (m *Mux) admit(c *conn, k Kind) error {
 	switch {
 	case m.closed:
 		return errClosing
-	case k == KindJoin && !m.joins.TryAdd(limit.Source(c.RemoteAddr().String()), c.raw, maxJoins):
+	case k == KindJoin && !m.joins.TryAdd(limit.ClientKey(c.RemoteAddr().String()), c.raw, maxJoins):
 		return errTooManyJoins
 	}
 	if c.peer.NodeID != "" {
@@ -304,7 +304,7 @@ func (m *Mux) logHandshakeFailure(c net.Conn, k Kind, err error) {
 		m.cfg.Log.Debug("handshake abandoned", "remote", from, "error", err)
 		return
 	}
-	m.warn(limit.Source(from)+knownReason(err), "handshake refused", err, "remote", remoteHost(c), "kind", k)
+	m.warn(limit.ClientKey(from)+knownReason(err), "handshake refused", err, "remote", remoteHost(c), "kind", k)
 }
 
 func knownReason(err error) string {

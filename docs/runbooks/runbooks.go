@@ -40,7 +40,7 @@ var link = regexp.MustCompile(`\[([^\]]+)\]\([^)]+\)`)
 
 // PlainText converts a runbook's Markdown to text for a terminal. It does not wrap lines, because runbooks are written
 // to fit 80 columns.
-func Plain(text string) string {
+func PlainText(text string) string {
 	var b strings.Builder
 	marks, code := strings.NewReplacer("**", "", "`", "'"), false
 	for line := range strings.Lines(text) {

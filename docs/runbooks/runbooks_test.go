@@ -11,7 +11,7 @@ func TestReadableInATerminal(t *testing.T) {
 	unreadable := regexp.MustCompile("(?m)^.{81,}$|^.*([^ -~\n]|`|\\*\\*|\\]\\().*$|^\\|.*$")
 	for _, name := range Names() {
 		text, _ := Text(name)
-		for _, line := range unreadable.FindAllString(Plain(text), -1) {
+		for _, line := range unreadable.FindAllString(PlainText(text), -1) {
 			t.Errorf("%s: wider than 80 columns, not ASCII, or still Markdown: %s", name, line)
 		}
 	}

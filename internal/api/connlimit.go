@@ -30,7 +30,7 @@ func (l *limitListener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	l.open.Add(limit.Source(conn.RemoteAddr().String()), conn, maxConnsPerSource, maxConns)
+	l.open.Add(limit.ClientKey(conn.RemoteAddr().String()), conn, maxConnsPerSource, maxConns)
 	return &limitedConn{conn, l}, nil
 }
 

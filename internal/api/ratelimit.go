@@ -43,7 +43,7 @@ func (l *rateLimiter) takeToken(addr netip.Addr, now time.Time) bool {
 func (l *rateLimiter) attempt(addr netip.Addr, now time.Time, try func() bool) (allowed, succeeded bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	b := l.bucketOf(limit.Network(addr), now)
+	b := l.bucketOf(limit.ClientNetwork(addr), now)
 	if l.refill(b, now); b.used+1 > l.burst {
 		return false, false
 	}

@@ -14,7 +14,7 @@ const rendersPerSource = 2
 // so that a client that reads slowly delays no other request from its address.
 func (s *Server) limitRenders(next http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		release, err := s.renders.Acquire(r.Context(), limit.Source(r.RemoteAddr), rendersPerSource)
+		release, err := s.renders.Acquire(r.Context(), limit.ClientKey(r.RemoteAddr), rendersPerSource)
 		if err != nil {
 			writeError(w, http.StatusServiceUnavailable, "cancelled", "the request was cancelled while it waited", "")
 			return

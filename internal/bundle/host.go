@@ -53,7 +53,7 @@ func (h *hostFiles) add(name, text string, err error) {
 // CollectHostFiles returns this host's files for a support bundle, as a map from file name to content. The argument
 // gatherFacts probes the host for the doctor's report; only tests replace doctor.GatherLocal. The files may still
 // contain secrets, so the caller must pass them through a Redactor.
-func Host(ctx context.Context, q doctor.Request, gatherFacts func(context.Context, doctor.Request) doctor.Facts) map[string]string {
+func CollectHostFiles(ctx context.Context, q doctor.Request, gatherFacts func(context.Context, doctor.Request) doctor.Facts) map[string]string {
 	h := &hostFiles{files: map[string]string{}}
 	cfg, m := q.Config, doctor.Local{}
 	var found bytes.Buffer
@@ -82,7 +82,7 @@ func Host(ctx context.Context, q doctor.Request, gatherFacts func(context.Contex
 			cfg.PostgreSQL.DataDir)
 		h.add("postgresql/pg_controldata.txt", out, err)
 	}
-	tables, err := serverTables(ctx, cfg)
+	tables, err := runDiagnosticQueries(ctx, cfg)
 	h.add("postgresql", "", err)
 	for name, text := range tables {
 		h.add("postgresql/"+name+".tsv", text, nil)
@@ -145,7 +145,7 @@ func fetchMetrics(ctx context.Context, apiAddr string) (string, error) {
 
 // diagnosticQueries are the SQL queries whose results a bundle contains, by file name. The query of pg_hba_file_rules
 // omits the columns options and error, because options may contain secrets and errors quote them.
-var tables = map[string]string{
+var diagnosticQueries = map[string]string{
 	"settings": `SELECT name, setting, vartype, unit, source, sourcefile, pending_restart FROM pg_settings
 		WHERE source <> 'default' OR pending_restart ORDER BY name`,
 	"hba": `SELECT line_number, type, database, user_name, address, netmask, auth_method, error IS NOT NULL AS invalid
@@ -159,7 +159,7 @@ var tables = map[string]string{
 
 // runDiagnosticQueries runs the bundle's SQL queries on the local PostgreSQL server, and returns each result as
 // tab-separated text by the query's name. If some queries fail, it returns the other results together with the errors.
-func serverTables(ctx context.Context, cfg config.Config) (map[string]string, error) {
+func runDiagnosticQueries(ctx context.Context, cfg config.Config) (map[string]string, error) {
 	pg, err := serverconfig.Load(cfg, identity.Dir(cfg.StateDir))
 	if err != nil {
 		return nil, err
@@ -177,8 +177,8 @@ func serverTables(ctx context.Context, cfg config.Config) (map[string]string, er
 	defer conn.Close(ctx)
 	out := map[string]string{}
 	var errs []error
-	for _, name := range slices.Sorted(maps.Keys(tables)) {
-		text, err := tsv(ctx, conn, tables[name])
+	for _, name := range slices.Sorted(maps.Keys(diagnosticQueries)) {
+		text, err := queryAsTSV(ctx, conn, diagnosticQueries[name])
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", name, err))
 			continue
@@ -190,21 +190,21 @@ func serverTables(ctx context.Context, cfg config.Config) (map[string]string, er
 
 // visibleStringParameters are the string parameters whose values a bundle shows, in addition to the parameters that the
 // viewer role may see.
-var shownStrings = []string{
+var visibleStringParameters = []string{
 	"cluster_name", "config_file", "data_directory", "hba_file", "log_directory", "primary_slot_name",
 }
 
 // isSettingShown reports whether a bundle may show the value of a PostgreSQL parameter. The argument vartype is the
 // parameter's type from pg_settings. Only string parameters can contain secrets.
 func isSettingShown(name, vartype string) bool {
-	return vartype != "string" || slices.Contains(shownStrings, name) || authz.IsParameterVisible(name)
+	return vartype != "string" || slices.Contains(visibleStringParameters, name) || authz.IsParameterVisible(name)
 }
 
 // queryAsTSV runs a query and returns its result as tab-separated text. It stops adding rows after maxLogTail bytes.
 //
 // In a column named "setting", it hides values that may be secret. Such a query must return the parameter's name in the
 // first column, and the parameter's type directly after the setting.
-func tsv(ctx context.Context, conn *pgx.Conn, query string) (string, error) {
+func queryAsTSV(ctx context.Context, conn *pgx.Conn, query string) (string, error) {
 	rows, err := conn.Query(ctx, query, pgx.QueryExecModeSimpleProtocol)
 	if err != nil {
 		return "", err

@@ -10,7 +10,7 @@ import (
 const maxNodeFiles = 64
 
 // validFileName matches a relative path of up to four short components, none of which begins with a dot.
-var fileName = regexp.MustCompile(`^\w[\w.-]{0,63}(/\w[\w.-]{0,63}){0,3}$`)
+var validFileName = regexp.MustCompile(`^\w[\w.-]{0,63}(/\w[\w.-]{0,63}){0,3}$`)
 
 // CheckNodeFiles validates the files that another node has sent for a support bundle. It returns an error if there are
 // too many files, or if a name is not a plain relative path that stays within that node's directory in the archive.
@@ -19,7 +19,7 @@ func CheckNodeFiles(files map[string]string) error {
 		return fmt.Errorf("it sent %d files, and at most %d are allowed", len(files), maxNodeFiles)
 	}
 	for name := range files {
-		if !fileName.MatchString(name) {
+		if !validFileName.MatchString(name) {
 			return fmt.Errorf("it sent a file with the invalid name %.80q", name)
 		}
 	}

@@ -60,13 +60,13 @@ func hostFragments(cfg config.Config) (secrets []string) {
 		}
 	}
 	own := fsm.Parameters{Values: cfg.PostgreSQL.Parameters, HBA: cfg.PostgreSQL.HBA}
-	secrets = append(secrets, parameterSecrets(own)...)
+	secrets = append(secrets, parameterFragments(own)...)
 	// An error means that PostgreSQL's account or address is unknown. The bundle then has no data from the server.
 	if pg, err := serverconfig.WithPasswords(cfg, "", ""); err == nil && !cfg.Node.Arbiter {
 		settings, hba := settings.ReadUserSettings(pg)
-		secrets = append(secrets, parameterSecrets(fsm.Parameters{HBA: hba})...)
+		secrets = append(secrets, parameterFragments(fsm.Parameters{HBA: hba})...)
 		for _, s := range settings {
-			secrets = append(secrets, valueSecrets(s.Name, s.Value)...)
+			secrets = append(secrets, valueFragments(s.Name, s.Value)...)
 		}
 	}
 	return secrets
@@ -92,10 +92,10 @@ func readKeysAndPasswords(cfg config.Config) (secrets []string, err error) {
 // includes earlier values from the change history.
 func stateFragments(s *fsm.State) (secrets []string) {
 	for _, p := range s.Cluster.Parameters.Scopes {
-		secrets = append(secrets, parameterSecrets(p)...)
+		secrets = append(secrets, parameterFragments(p)...)
 	}
 	for _, change := range s.Cluster.Parameters.Changes {
-		secrets = append(secrets, parameterSecrets(change.Previous)...)
+		secrets = append(secrets, parameterFragments(change.Previous)...)
 	}
 	return secrets
 }
@@ -105,9 +105,9 @@ var hbaOptionValue = regexp.MustCompile(`=((?:"[^"]*"|[^\s"])+)`)
 
 // parameterFragments returns the substrings to redact for the confidential parameter values and the pg_hba.conf options
 // in p. These are the values that authz.RedactParameters hides in structured data.
-func parameterSecrets(p fsm.Parameters) (secrets []string) {
+func parameterFragments(p fsm.Parameters) (secrets []string) {
 	for name, value := range p.Values {
-		secrets = append(secrets, valueSecrets(name, value)...)
+		secrets = append(secrets, valueFragments(name, value)...)
 	}
 	for _, line := range p.HBA {
 		for _, option := range hbaOptionValue.FindAllStringSubmatch(line, -1) {
@@ -121,13 +121,13 @@ func parameterSecrets(p fsm.Parameters) (secrets []string) {
 }
 
 // keywordList matches a keyword, a number or a path, or a comma-separated list of such values.
-var nameList = regexp.MustCompile(`^[\w./$*-]+(, *[\w./$*-]+)*$`)
+var keywordList = regexp.MustCompile(`^[\w./$*-]+(, *[\w./$*-]+)*$`)
 
 // valueFragments returns the substrings to redact for one parameter's value, or nil if the value is not confidential.
 // PostgreSQL's built-in parameters, whose names have no dot, contain secrets only in commands and connection strings. A
 // built-in parameter that is a plain keyword or path therefore needs no redaction.
-func valueSecrets(name, value string) []string {
-	isKeywordOrPath := !strings.Contains(name, ".") && nameList.MatchString(value)
+func valueFragments(name, value string) []string {
+	isKeywordOrPath := !strings.Contains(name, ".") && keywordList.MatchString(value)
 	if authz.IsParameterVisible(name) || isKeywordOrPath || value == authz.Hidden {
 		return nil
 	}

@@ -12,25 +12,25 @@ import (
 
 // Writer writes a support bundle as a tar.gz archive, with all files below one top-level directory.
 type Writer struct {
-	gz     *gzip.Writer
-	tar    *tar.Writer
-	folder string
-	redact Redactor
-	now    time.Time
+	gz       *gzip.Writer
+	tar      *tar.Writer
+	dir      string
+	redactor Redactor
+	now      time.Time
 }
 
 // NewWriter returns a Writer that writes an archive to w. The files are stored below the directory dir, with the
 // modification time now.
 func NewWriter(w io.Writer, dir string, redactor Redactor, now time.Time) *Writer {
 	gz := gzip.NewWriter(w)
-	return &Writer{gz: gz, tar: tar.NewWriter(gz), folder: dir, redact: redactor, now: now}
+	return &Writer{gz: gz, tar: tar.NewWriter(gz), dir: dir, redactor: redactor, now: now}
 }
 
 // Add removes the secrets from content and adds it to the archive as a file. The name is normalized, so that ".."
 // cannot escape the top-level directory.
 func (w *Writer) Add(name, content string) error {
-	content = w.redact.Clean(name, content)
-	h := &tar.Header{Name: path.Join(w.folder, path.Clean("/"+name)), Mode: 0o600, Size: int64(len(content)), ModTime: w.now, Format: tar.FormatPAX}
+	content = w.redactor.Clean(name, content)
+	h := &tar.Header{Name: path.Join(w.dir, path.Clean("/"+name)), Mode: 0o600, Size: int64(len(content)), ModTime: w.now, Format: tar.FormatPAX}
 	err := w.tar.WriteHeader(h)
 	if err == nil {
 		_, err = io.WriteString(w.tar, content)

@@ -123,7 +123,7 @@ func withDemo(f *cmdutil.Factory, action func(*cli.Context, *demo.Demo) error) c
 		c.Context = f.CancelOnInterrupt(c.Context)
 		return action(c, demo.New(demo.Config{
 			Dir: dir, Exe: exe, PGBin: c.String("pg-bin"), Out: tty.Of(out).Writer,
-			List: func(w io.Writer, cluster view.Cluster) { render.List(tty.Of(w).Colored(f.Color), cluster) },
+			PrintCluster: func(w io.Writer, cluster view.Cluster) { render.List(tty.Of(w).Colored(f.Color), cluster) },
 		}))
 	}
 }
@@ -203,9 +203,9 @@ func measureDemo(ctx context.Context, f *cmdutil.Factory, d *demo.Demo, runs int
 	return f.Print(m, func(w tty.Stream) {
 		fmt.Fprintf(w, "Medians of %d runs:\n", m.Runs)
 		render.Pairs(w,
-			"write gap, worker postmaster killed", fmt.Sprintf("%d ms", m.WorkerPostmaster),
-			"write gap, worker node killed", fmt.Sprintf("%d ms", m.WorkerNode),
-			"write gap, coordinator node killed", fmt.Sprintf("%d ms", m.CoordinatorNode),
+			"write gap, worker postmaster killed", fmt.Sprintf("%d ms", m.WorkerPostmasterGapMS),
+			"write gap, worker node killed", fmt.Sprintf("%d ms", m.WorkerNodeGapMS),
+			"write gap, coordinator node killed", fmt.Sprintf("%d ms", m.CoordinatorNodeGapMS),
 			"up until healthy and registered", fmt.Sprintf("%.1f s", float64(m.UpMS)/1000),
 			"memory of agent and sentinel",
 			fmt.Sprintf("%.1f MB, the greatest of the seven nodes", float64(m.RSSKB)/1024),

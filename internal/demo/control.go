@@ -18,26 +18,26 @@ import (
 
 // NodeStatus describes a node's addresses, files and processes, for scripts.
 type NodeStatus struct {
-	Name     string `json:"name"`
-	Group    int    `json:"group"`
-	Address  string `json:"address"`
-	Port     int    `json:"port"` // PostgreSQL's port
-	Postgres string `json:"postgres"`
-	Peer     string `json:"peer"`
-	API      string `json:"api"`
-	Proxy    Proxy  `json:"proxy"` // the addresses of this node's proxy
-	Dir      string `json:"dir"`
-	StateDir string `json:"state_dir"`
-	DataDir  string `json:"data_dir"`
-	Config   string `json:"config"`
-	Log      string `json:"log"`
-	Pids     Pids   `json:"pids"`
-	Role     string `json:"role,omitempty"`
-	State    string `json:"state,omitempty"`
+	Name     string     `json:"name"`
+	Group    int        `json:"group"`
+	Address  string     `json:"address"`
+	Port     int        `json:"port"` // PostgreSQL's port
+	Postgres string     `json:"postgres"`
+	Peer     string     `json:"peer"`
+	API      string     `json:"api"`
+	Proxy    ProxyAddrs `json:"proxy"` // the addresses of this node's proxy
+	Dir      string     `json:"dir"`
+	StateDir string     `json:"state_dir"`
+	DataDir  string     `json:"data_dir"`
+	Config   string     `json:"config"`
+	Log      string     `json:"log"`
+	Pids     Pids       `json:"pids"`
+	Role     string     `json:"role,omitempty"`
+	State    string     `json:"state,omitempty"`
 }
 
 // ProxyAddrs contains the addresses on which a node's proxy forwards clients to each kind of server.
-type Proxy struct {
+type ProxyAddrs struct {
 	Coordinator string `json:"coordinator"`
 	Worker      string `json:"worker"`
 	Standby     string `json:"standby"`
@@ -61,10 +61,10 @@ func (d *Demo) Status(ctx context.Context) ([]NodeStatus, error) {
 	var out []NodeStatus
 	for _, n := range d.Nodes() {
 		out = append(out, NodeStatus{
-			Name: n.Name, Group: n.Group, Address: n.IP, Port: pgPort, Postgres: n.postgres(), Peer: n.peer(),
-			API: n.api(), Proxy: Proxy{n.at(proxyCoordinator), n.at(proxyWorker), n.at(proxyStandby)},
+			Name: n.Name, Group: n.Group, Address: n.IP, Port: pgPort, Postgres: n.postgresAddr(), Peer: n.peerAddr(),
+			API: n.apiAddr(), Proxy: ProxyAddrs{n.addr(proxyCoordinator), n.addr(proxyWorker), n.addr(proxyStandby)},
 			Dir: n.dir, StateDir: n.stateDir(), DataDir: n.dataDir(), Config: n.configFile(), Log: n.logFile(),
-			Pids: n.pids(all), Role: members[n.Name].Role, State: string(members[n.Name].State),
+			Pids: n.findPids(all), Role: members[n.Name].Role, State: string(members[n.Name].State),
 		})
 	}
 	return out, nil
@@ -82,7 +82,7 @@ func (d *Demo) Up(ctx context.Context, keep bool) (time.Duration, error) {
 		return 0, fmt.Errorf("%w in %s: end it with 'matriarch demo down', or start it again with --keep",
 			ErrExists, d.cfg.Dir)
 	}
-	if err := d.prepare(); err != nil {
+	if err := d.createDirs(); err != nil {
 		return 0, err
 	}
 	if nodes[0].isConfigured() {
@@ -106,7 +106,7 @@ func (d *Demo) Up(ctx context.Context, keep bool) (time.Duration, error) {
 	joins, jctx := errgroup.WithContext(ctx)
 	for _, n := range nodes[1:] {
 		joins.Go(func() error {
-			if err := d.join(jctx, n, nodes[0].peer(), token); err != nil {
+			if err := d.join(jctx, n, nodes[0].peerAddr(), token); err != nil {
 				return err
 			}
 			return d.startAgent(n)
@@ -136,8 +136,8 @@ func (d *Demo) Start(name string) error {
 // stopTimeout is how long one node may take to stop cleanly. The shorter downTimeout applies when all nodes stop
 // together. The last nodes then wait in vain for a Raft leader to record the release of their leases.
 const (
-	stopWait = 60 * time.Second
-	downWait = 15 * time.Second
+	stopTimeout = 60 * time.Second
+	downTimeout = 15 * time.Second
 )
 
 // Stop shuts down the named node cleanly, and waits until PostgreSQL and all its other processes have exited.
@@ -146,7 +146,7 @@ func (d *Demo) Stop(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	return d.stop(ctx, n, stopWait)
+	return d.stop(ctx, n, stopTimeout)
 }
 
 func (d *Demo) stop(ctx context.Context, n Node, wait time.Duration) error {
@@ -154,7 +154,7 @@ func (d *Demo) stop(ctx context.Context, n Node, wait time.Duration) error {
 	if err != nil {
 		return err
 	}
-	ids := n.pids(all)
+	ids := n.findPids(all)
 	if ids.Agent == 0 {
 		if len(n.filterProcesses(all)) == 0 {
 			return nil
@@ -230,7 +230,7 @@ func (d *Demo) Down(ctx context.Context, keep bool) error {
 // stopOrKill stops a node cleanly. If PostgreSQL has stopped and the agent is still waiting for other nodes, it kills
 // the remaining processes.
 func (d *Demo) stopOrKill(ctx context.Context, n Node) error {
-	err := d.stop(ctx, n, downWait)
+	err := d.stop(ctx, n, downTimeout)
 	if err == nil {
 		return nil
 	}

@@ -31,12 +31,12 @@ const (
 
 // Config configures a Demo.
 type Config struct {
-	Dir   string // contains all files of the demo; created by Up
-	Exe   string // path of the matriarch executable
-	PGBin string // directory of PostgreSQL's programs; empty means the distribution's
-	Out   io.Writer
-	Extra int                           // additional standbys in worker group 1, which has one by default
-	List  func(io.Writer, view.Cluster) // prints the cluster's nodes as a table
+	Dir           string // contains all files of the demo; created by Up
+	Exe           string // path of the matriarch executable
+	PGBin         string // directory of PostgreSQL's programs; empty means the distribution's
+	Out           io.Writer
+	ExtraStandbys int                           // additional standbys in worker group 1, which has one by default
+	PrintCluster  func(io.Writer, view.Cluster) // prints the cluster's nodes as a table
 }
 
 // Demo controls a demonstration cluster whose nodes all run on this machine.
@@ -59,7 +59,7 @@ func (d *Demo) Nodes() []Node {
 	for group, g := range []struct {
 		name  string
 		count int
-	}{{"coord", 3}, {"work1", 2 + d.cfg.Extra}, {"work2", 2}} {
+	}{{"coord", 3}, {"work1", 2 + d.cfg.ExtraStandbys}, {"work2", 2}} {
 		for i := 1; i <= g.count; i++ {
 			name := fmt.Sprintf("%s-%d", g.name, i)
 			ip := fmt.Sprintf("127.0.77.%d", (group+1)*10+i)
@@ -81,24 +81,24 @@ func (d *Demo) Node(name string) (Node, error) {
 	return Node{}, fmt.Errorf("there is no node %q in the demo: nodes are %s", name, strings.Join(names, ", "))
 }
 
-func (n Node) at(port int) string { return fmt.Sprintf("%s:%d", n.IP, port) }
-func (n Node) peer() string       { return n.at(peerPort) }
-func (n Node) postgres() string   { return n.at(pgPort) }
-func (n Node) api() string        { return n.at(apiPort) }
-func (n Node) configFile() string { return filepath.Join(n.dir, "matriarch.yml") }
-func (n Node) logFile() string    { return filepath.Join(n.dir, "matriarch.log") }
-func (n Node) stateDir() string   { return filepath.Join(n.dir, "state") }
-func (n Node) dataDir() string    { return filepath.Join(n.dir, "pgdata") }
-func (n Node) socket() string     { return filepath.Join(n.stateDir(), "sentinel.sock") }
-func (n Node) isConfigured() bool { _, err := os.Stat(n.configFile()); return err == nil }
+func (n Node) addr(port int) string   { return fmt.Sprintf("%s:%d", n.IP, port) }
+func (n Node) peerAddr() string       { return n.addr(peerPort) }
+func (n Node) postgresAddr() string   { return n.addr(pgPort) }
+func (n Node) apiAddr() string        { return n.addr(apiPort) }
+func (n Node) configFile() string     { return filepath.Join(n.dir, "matriarch.yml") }
+func (n Node) logFile() string        { return filepath.Join(n.dir, "matriarch.log") }
+func (n Node) stateDir() string       { return filepath.Join(n.dir, "state") }
+func (n Node) dataDir() string        { return filepath.Join(n.dir, "pgdata") }
+func (n Node) sentinelSocket() string { return filepath.Join(n.stateDir(), "sentinel.sock") }
+func (n Node) isConfigured() bool     { _, err := os.Stat(n.configFile()); return err == nil }
 
 // setupFlags returns the command-line flags of `matriarch bootstrap` or `matriarch join` for the node n.
-func (d *Demo) flags(n Node) []string {
+func (d *Demo) setupFlags(n Node) []string {
 	f := []string{
 		"--config", n.configFile(), "--output", "json", "--name", n.Name, "--group", fmt.Sprint(n.Group),
-		"--listen", n.peer(), "--api", n.api(), "--pg-listen", n.postgres(),
-		"--proxy-coordinator", n.at(proxyCoordinator), "--proxy-worker", n.at(proxyWorker),
-		"--proxy-standby", n.at(proxyStandby),
+		"--listen", n.peerAddr(), "--api", n.apiAddr(), "--pg-listen", n.postgresAddr(),
+		"--proxy-coordinator", n.addr(proxyCoordinator), "--proxy-worker", n.addr(proxyWorker),
+		"--proxy-standby", n.addr(proxyStandby),
 		"--state-dir", n.stateDir(), "--data-dir", n.dataDir(), "--zone", "zone" + n.Name[len(n.Name)-1:],
 	}
 	if d.cfg.PGBin != "" {
@@ -108,7 +108,7 @@ func (d *Demo) flags(n Node) []string {
 }
 
 // runCommand runs the matriarch executable with the given arguments, and returns its standard output.
-func (d *Demo) command(ctx context.Context, args ...string) ([]byte, error) {
+func (d *Demo) runCommand(ctx context.Context, args ...string) ([]byte, error) {
 	cmd := exec.CommandContext(ctx, d.cfg.Exe, args...)
 	var stderr strings.Builder
 	cmd.Stderr = &stderr
@@ -127,7 +127,7 @@ func (d *Demo) Exists() bool {
 
 // createDirs creates the directories of the demo and its nodes, and the marker file. It refuses a non-empty directory
 // without the marker file, because Down would later delete the directory.
-func (d *Demo) prepare() error {
+func (d *Demo) createDirs() error {
 	entries, err := os.ReadDir(d.cfg.Dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("demo directory: %w", err)
@@ -165,7 +165,7 @@ func (d *Demo) startAgent(n Node) error {
 
 // bootstrap runs `matriarch bootstrap` for the first node, and returns the join token for the other nodes.
 func (d *Demo) bootstrap(ctx context.Context, n Node) (string, error) {
-	out, err := d.command(ctx, append([]string{"bootstrap", "--database", database}, d.flags(n)...)...)
+	out, err := d.runCommand(ctx, append([]string{"bootstrap", "--database", database}, d.setupFlags(n)...)...)
 	if err != nil {
 		return "", err
 	}
@@ -180,13 +180,13 @@ func (d *Demo) bootstrap(ctx context.Context, n Node) (string, error) {
 
 func (d *Demo) join(ctx context.Context, n Node, peerAddr, token string) error {
 	return retry(ctx, func(ctx context.Context) error {
-		_, err := d.command(ctx, append([]string{"join", peerAddr, "--token", token}, d.flags(n)...)...)
+		_, err := d.runCommand(ctx, append([]string{"join", peerAddr, "--token", token}, d.setupFlags(n)...)...)
 		return err
 	})
 }
 
 // openClient connects to the cluster with the certificate of the first configured node.
-func (d *Demo) client() (*admin.Client, error) {
+func (d *Demo) openClient() (*admin.Client, error) {
 	for _, n := range d.Nodes() {
 		if !n.isConfigured() {
 			continue
@@ -196,7 +196,7 @@ func (d *Demo) client() (*admin.Client, error) {
 			return nil, err
 		}
 		for _, other := range d.Nodes() {
-			cfg.Peers = append(cfg.Peers, other.peer())
+			cfg.Peers = append(cfg.Peers, other.peerAddr())
 		}
 		return admin.Open(cfg)
 	}
@@ -205,7 +205,7 @@ func (d *Demo) client() (*admin.Client, error) {
 
 // fetchCluster returns the cluster's current status.
 func (d *Demo) fetchCluster(ctx context.Context) (view.Status, view.Cluster, error) {
-	c, err := d.client()
+	c, err := d.openClient()
 	if err != nil {
 		return view.Status{}, view.Cluster{}, err
 	}
@@ -219,7 +219,7 @@ func (d *Demo) fetchCluster(ctx context.Context) (view.Status, view.Cluster, err
 
 // findPrimary returns the node that is the primary of a group. It retries for up to 30 seconds while the group has no
 // primary.
-func (d *Demo) primary(ctx context.Context, group int) (n Node, err error) {
+func (d *Demo) findPrimary(ctx context.Context, group int) (n Node, err error) {
 	err = retry(ctx, func(ctx context.Context) error {
 		_, f, err := d.fetchCluster(ctx)
 		if err != nil {

@@ -19,7 +19,7 @@ import (
 )
 
 func quiet(dir string) *Demo {
-	return New(Config{Dir: dir, Exe: "/bin/false", Out: io.Discard, List: func(io.Writer, view.Cluster) {}})
+	return New(Config{Dir: dir, Exe: "/bin/false", Out: io.Discard, PrintCluster: func(io.Writer, view.Cluster) {}})
 }
 
 func TestNodes(t *testing.T) {
@@ -44,7 +44,7 @@ func sample(n Node) []process.Process {
 		{PID: 100, Parent: 1, Args: []string{"/bin/matriarch", "run", "--config", n.configFile()}, Cwd: "/"},
 		{PID: 101, Parent: 1, Args: []string{"/bin/matriarch", "run", "--config", n.configFile() + ".other"}, Cwd: "/"},
 		{PID: 110, Parent: 100, Args: []string{"pg_basebackup"}, Cwd: "/"},
-		{PID: 200, Parent: 1, Args: []string{"/bin/matriarch", "sentinel", "--socket", n.socket()}, Cwd: "/"},
+		{PID: 200, Parent: 1, Args: []string{"/bin/matriarch", "sentinel", "--socket", n.sentinelSocket()}, Cwd: "/"},
 		{PID: 300, Parent: 200, Args: []string{"postgres", "-D", n.dataDir()}, Cwd: n.dataDir()},
 		{PID: 301, Parent: 300, Args: []string{"postgres: checkpointer"}, Cwd: n.dataDir()},
 		{PID: 302, Parent: 300, Args: []string{"postgres: app"}, Cwd: n.dataDir()},
@@ -57,7 +57,7 @@ func sample(n Node) []process.Process {
 func TestPidsAndEverything(t *testing.T) {
 	n := quiet("/d").Nodes()[0]
 	all := sample(n)
-	if diff := cmp.Diff(Pids{Agent: 100, Sentinel: 200, Postmaster: 300}, n.pids(all)); diff != "" {
+	if diff := cmp.Diff(Pids{Agent: 100, Sentinel: 200, Postmaster: 300}, n.findPids(all)); diff != "" {
 		t.Error(diff)
 	}
 	pids := func(ps []process.Process) (out []int) {
@@ -69,7 +69,7 @@ func TestPidsAndEverything(t *testing.T) {
 	if diff := cmp.Diff([]int{100, 110, 200, 300, 301, 302, 303}, pids(n.filterProcesses(all))); diff != "" {
 		t.Error(diff)
 	}
-	if other := quiet("/d").Nodes()[1]; len(other.filterProcesses(all)) != 0 || other.pids(all) != (Pids{}) {
+	if other := quiet("/d").Nodes()[1]; len(other.filterProcesses(all)) != 0 || other.findPids(all) != (Pids{}) {
 		t.Error("another node claims these processes")
 	}
 	// Orphans of a dead sentinel still count.
@@ -120,18 +120,18 @@ func TestKillAll(t *testing.T) {
 }
 
 func TestMedian(t *testing.T) {
-	runs := []Run{{Up: 3}, {Up: 1}, {Up: 2}}
-	if got := median(runs, func(r Run) time.Duration { return r.Up }); got != 2 {
+	runs := []Run{{StartupTime: 3}, {StartupTime: 1}, {StartupTime: 2}}
+	if got := median(runs, func(r Run) time.Duration { return r.StartupTime }); got != 2 {
 		t.Error(got)
 	}
-	if got := median(nil, func(r Run) time.Duration { return r.Up }); got != 0 {
+	if got := median(nil, func(r Run) time.Duration { return r.StartupTime }); got != 0 {
 		t.Error(got)
 	}
 }
 
 func TestSummary(t *testing.T) {
 	f := view.NewCluster(viewtest.Status(viewtest.Coord1))
-	if got := summary(f, 7, false); got != "5 of 7 nodes, 2 of 3 groups open, 2 of 4 standbys confirm commits" {
+	if got := formatProgress(f, 7, false); got != "5 of 7 nodes, 2 of 3 groups open, 2 of 4 standbys confirm commits" {
 		t.Error(got)
 	}
 }

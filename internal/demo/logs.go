@@ -9,7 +9,7 @@ import (
 
 // saveLogs copies the nodes' logs to a directory beside the demo's. A failed demo calls it before removing its own
 // directory.
-func (d *Demo) keepLogs() {
+func (d *Demo) saveLogs() {
 	to := strings.TrimRight(d.cfg.Dir, "/") + "-logs"
 	var errs []error
 	saved := 0

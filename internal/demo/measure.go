@@ -14,34 +14,34 @@ import (
 // Measurements contains the results of several benchmark runs. Times and resource usage are medians. A write gap is the
 // longest time without an acknowledged write after a failure.
 type Measurements struct {
-	Runs             int   `json:"runs"`
-	UpMS             int64 `json:"up_ms"`                    // time to create a healthy cluster
-	WorkerPostmaster int64 `json:"gap_worker_postmaster_ms"` // after killing a worker's postmaster
-	WorkerNode       int64 `json:"gap_worker_node_ms"`       // after killing a whole worker node
-	CoordinatorNode  int64 `json:"gap_coordinator_node_ms"`
+	Runs                  int   `json:"runs"`
+	UpMS                  int64 `json:"up_ms"`                    // time to create a healthy cluster
+	WorkerPostmasterGapMS int64 `json:"gap_worker_postmaster_ms"` // after killing a worker's postmaster
+	WorkerNodeGapMS       int64 `json:"gap_worker_node_ms"`       // after killing a whole worker node
+	CoordinatorNodeGapMS  int64 `json:"gap_coordinator_node_ms"`
 	// resident memory of agent and sentinel, on the largest node
 	RSSKB             int64   `json:"rss_kb"`
 	IdleCPU           float64 `json:"idle_cpu_percent"`     // all agents and sentinels, in percent of one core
 	IdleCPUWithServer float64 `json:"idle_cpu_all_percent"` // all processes, including PostgreSQL
 	Lost              int     `json:"lost"`                 // of all runs together
 	Acknowledged      int     `json:"acknowledged"`         // of all runs together
-	Each              []Run   `json:"each"`
+	RunResults        []Run   `json:"each"`
 }
 
 // Run contains the measurements of one benchmark run: startup time, write gaps after failures, and idle resource usage.
 type Run struct {
-	Up               time.Duration  `json:"up_ns"`
-	WorkerPostmaster time.Duration  `json:"gap_worker_postmaster_ns"`
-	WorkerNode       time.Duration  `json:"gap_worker_node_ns"`
-	CoordinatorNode  time.Duration  `json:"gap_coordinator_node_ns"`
-	RSSKB            int64          `json:"rss_kb"`
-	CPU              float64        `json:"idle_cpu_percent"`
-	CPUAll           float64        `json:"idle_cpu_all_percent"`
-	Tally            workload.Tally `json:"tally"`
+	StartupTime         time.Duration  `json:"up_ns"`
+	WorkerPostmasterGap time.Duration  `json:"gap_worker_postmaster_ns"`
+	WorkerNodeGap       time.Duration  `json:"gap_worker_node_ns"`
+	CoordinatorNodeGap  time.Duration  `json:"gap_coordinator_node_ns"`
+	RSSKB               int64          `json:"rss_kb"`
+	CPU                 float64        `json:"idle_cpu_percent"`
+	CPUAll              float64        `json:"idle_cpu_all_percent"`
+	Tally               workload.Tally `json:"tally"`
 }
 
 // idleSampleTime is the period over which the CPU usage of the idle cluster is measured.
-const idleFor = 10 * time.Second
+const idleSampleTime = 10 * time.Second
 
 // Measure runs the failover benchmark the given number of times, each time in a new cluster. A run kills a worker's
 // postmaster, a worker node and a coordinator node while a client writes. Measure returns ErrLost if an acknowledged
@@ -56,20 +56,20 @@ func (d *Demo) Measure(ctx context.Context, runs int) (Measurements, error) {
 		if err != nil {
 			return f, fmt.Errorf("run %d of %d: %w", i+1, runs, err)
 		}
-		d.printf("run %d of %d: up %.1f s, gaps %d / %d / %d ms, lost %d of %d", i+1, runs, r.Up.Seconds(),
-			r.WorkerPostmaster.Milliseconds(), r.WorkerNode.Milliseconds(),
-			r.CoordinatorNode.Milliseconds(), r.Tally.Lost, r.Tally.Acknowledged)
-		f.Each = append(f.Each, r)
+		d.printf("run %d of %d: up %.1f s, gaps %d / %d / %d ms, lost %d of %d", i+1, runs, r.StartupTime.Seconds(),
+			r.WorkerPostmasterGap.Milliseconds(), r.WorkerNodeGap.Milliseconds(),
+			r.CoordinatorNodeGap.Milliseconds(), r.Tally.Lost, r.Tally.Acknowledged)
+		f.RunResults = append(f.RunResults, r)
 		f.Lost += r.Tally.Lost
 		f.Acknowledged += r.Tally.Acknowledged
 	}
-	f.UpMS = median(f.Each, func(r Run) time.Duration { return r.Up }).Milliseconds()
-	f.WorkerPostmaster = median(f.Each, func(r Run) time.Duration { return r.WorkerPostmaster }).Milliseconds()
-	f.WorkerNode = median(f.Each, func(r Run) time.Duration { return r.WorkerNode }).Milliseconds()
-	f.CoordinatorNode = median(f.Each, func(r Run) time.Duration { return r.CoordinatorNode }).Milliseconds()
-	f.RSSKB = median(f.Each, func(r Run) int64 { return r.RSSKB })
-	f.IdleCPU = median(f.Each, func(r Run) float64 { return r.CPU })
-	f.IdleCPUWithServer = median(f.Each, func(r Run) float64 { return r.CPUAll })
+	f.UpMS = median(f.RunResults, func(r Run) time.Duration { return r.StartupTime }).Milliseconds()
+	f.WorkerPostmasterGapMS = median(f.RunResults, func(r Run) time.Duration { return r.WorkerPostmasterGap }).Milliseconds()
+	f.WorkerNodeGapMS = median(f.RunResults, func(r Run) time.Duration { return r.WorkerNodeGap }).Milliseconds()
+	f.CoordinatorNodeGapMS = median(f.RunResults, func(r Run) time.Duration { return r.CoordinatorNodeGap }).Milliseconds()
+	f.RSSKB = median(f.RunResults, func(r Run) int64 { return r.RSSKB })
+	f.IdleCPU = median(f.RunResults, func(r Run) float64 { return r.CPU })
+	f.IdleCPUWithServer = median(f.RunResults, func(r Run) float64 { return r.CPUAll })
 	if f.Lost > 0 {
 		return f, fmt.Errorf("%w: %d", ErrLost, f.Lost)
 	}
@@ -79,13 +79,13 @@ func (d *Demo) Measure(ctx context.Context, runs int) (Measurements, error) {
 func (d *Demo) measureOnce(ctx context.Context) (r Run, err error) {
 	defer func() {
 		if err != nil {
-			d.keepLogs()
+			d.saveLogs()
 		}
 		if derr := d.Down(context.WithoutCancel(ctx), false); err == nil {
 			err = derr
 		}
 	}()
-	if r.Up, err = d.Up(ctx, false); err != nil {
+	if r.StartupTime, err = d.Up(ctx, false); err != nil {
 		return r, err
 	}
 	if err = d.measureIdle(ctx, &r); err != nil {
@@ -100,12 +100,12 @@ func (d *Demo) measureOnce(ctx context.Context) (r Run, err error) {
 		group int
 		only  string
 		gap   *time.Duration
-	}{{1, "postmaster", &r.WorkerPostmaster}, {1, "", &r.WorkerNode}, {0, "", &r.CoordinatorNode}} {
-		n, err := d.primary(ctx, failure.group)
+	}{{1, "postmaster", &r.WorkerPostmasterGap}, {1, "", &r.WorkerNodeGap}, {0, "", &r.CoordinatorNodeGap}} {
+		n, err := d.findPrimary(ctx, failure.group)
 		if err != nil {
 			return r, err
 		}
-		if *failure.gap, err = d.outage(ctx, w, n, failure.only); err != nil {
+		if *failure.gap, err = d.causeOutage(ctx, w, n, failure.only); err != nil {
 			return r, fmt.Errorf("%s %s: %w", n.Name, failure.only, err)
 		}
 		if err := d.restart(ctx, n); err != nil {
@@ -113,7 +113,7 @@ func (d *Demo) measureOnce(ctx context.Context) (r Run, err error) {
 		}
 	}
 	w.Stop()
-	r.Tally, err = d.count(ctx, w)
+	r.Tally, err = d.tallyRows(ctx, w)
 	return r, err
 }
 
@@ -122,15 +122,15 @@ func (d *Demo) measureIdle(ctx context.Context, r *Run) error {
 	if !poll.Sleep(ctx, 3*time.Second) { // Let the load of the startup subside.
 		return ctx.Err()
 	}
-	agents, all, _, err := d.usage()
+	agents, all, _, err := d.readUsage()
 	if err != nil {
 		return err
 	}
 	from := time.Now()
-	if !poll.Sleep(ctx, idleFor) {
+	if !poll.Sleep(ctx, idleSampleTime) {
 		return ctx.Err()
 	}
-	agents2, all2, rss, err := d.usage()
+	agents2, all2, rss, err := d.readUsage()
 	if err != nil {
 		return err
 	}
@@ -143,13 +143,13 @@ func percent(cpu, took time.Duration) float64 { return 100 * cpu.Seconds() / too
 
 // readUsage returns the CPU time of all agents and sentinels, and the CPU time of all the nodes' processes. The result
 // rss is the resident memory in kB of agent and sentinel together, on the node where it is largest.
-func (d *Demo) usage() (agents, all time.Duration, rss int64, err error) {
+func (d *Demo) readUsage() (agents, all time.Duration, rss int64, err error) {
 	ps, err := listProcesses()
 	if err != nil {
 		return 0, 0, 0, err
 	}
 	for _, n := range d.Nodes() {
-		ids := n.pids(ps)
+		ids := n.findPids(ps)
 		var own int64
 		for _, p := range n.filterProcesses(ps) {
 			all += p.CPU

@@ -16,14 +16,14 @@ type Pids struct {
 
 // findPids finds the node's processes in a list of all processes. It recognizes the agent and the sentinel by their
 // command lines, and the postmaster by its working directory.
-func (n Node) pids(all []process.Process) Pids {
+func (n Node) findPids(all []process.Process) Pids {
 	var out Pids
 	var postgres []process.Process
 	for _, p := range all {
 		switch {
 		case len(p.Args) > 3 && p.Args[1] == "run" && slices.Contains(p.Args, n.configFile()):
 			out.Agent = p.PID
-		case len(p.Args) > 3 && p.Args[1] == "sentinel" && slices.Contains(p.Args, n.socket()):
+		case len(p.Args) > 3 && p.Args[1] == "sentinel" && slices.Contains(p.Args, n.sentinelSocket()):
 			out.Sentinel = p.PID
 		// Check the program's name too, because an archive_command also runs in the data directory.
 		case p.Cwd == n.dataDir() && len(p.Args) > 0 && filepath.Base(p.Args[0]) == "postgres":
@@ -41,7 +41,7 @@ func (n Node) pids(all []process.Process) Pids {
 // filterProcesses returns the node's processes: its agent and sentinel, the processes whose working directory is its
 // data directory, and all of their descendants.
 func (n Node) filterProcesses(all []process.Process) []process.Process {
-	ids := n.pids(all)
+	ids := n.findPids(all)
 	in := map[int]bool{}
 	for _, p := range all {
 		if p.PID == ids.Agent || p.PID == ids.Sentinel || p.Cwd == n.dataDir() {
@@ -70,7 +70,7 @@ func listProcesses() ([]process.Process, error) {
 // currentPids returns the IDs of the node's running agent, sentinel and postmaster.
 func (n Node) currentPids() (Pids, error) {
 	all, err := listProcesses()
-	return n.pids(all), err
+	return n.findPids(all), err
 }
 
 // currentProcesses lists all of the node's processes that are running now.

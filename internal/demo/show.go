@@ -15,7 +15,7 @@ import (
 var ErrLost = errors.New("acknowledged writes were lost")
 
 const (
-	outageWait      = 40 * time.Second
+	outageTimeout   = 40 * time.Second
 	steadyWriteTime = time.Second // how long writes must succeed before and after an outage
 )
 
@@ -32,7 +32,7 @@ func (d *Demo) Show(ctx context.Context, keep bool) (err error) {
 			return
 		}
 		if err != nil {
-			d.keepLogs()
+			d.saveLogs()
 		}
 		err = errors.Join(err, d.Down(context.WithoutCancel(ctx), false))
 	}()
@@ -41,13 +41,13 @@ func (d *Demo) Show(ctx context.Context, keep bool) (err error) {
 		return err
 	}
 	d.printf("All nodes are healthy and registered after %.1f s.", took.Seconds())
-	if err := d.list(ctx); err != nil {
+	if err := d.printCluster(ctx); err != nil {
 		return err
 	}
-	if err := d.outages(ctx); err != nil {
+	if err := d.runOutages(ctx); err != nil {
 		return err
 	}
-	if err := d.list(ctx); err != nil {
+	if err := d.printCluster(ctx); err != nil {
 		return err
 	}
 	if keep {
@@ -59,28 +59,28 @@ func (d *Demo) Show(ctx context.Context, keep bool) (err error) {
 
 // runOutages kills two primaries in turn while a client writes. It prints how long writes were unavailable and how many
 // rows were lost.
-func (d *Demo) outages(ctx context.Context) error {
+func (d *Demo) runOutages(ctx context.Context) error {
 	w, err := d.beginWriting(ctx)
 	if err != nil {
 		return err
 	}
 	defer w.Stop()
-	worker, err := d.primary(ctx, 1)
+	worker, err := d.findPrimary(ctx, 1)
 	if err != nil {
 		return err
 	}
 	d.printf("Killing the postmaster of %s, primary of worker group 1.", worker.Name)
-	gap1, err := d.outage(ctx, w, worker, "postmaster")
+	gap1, err := d.causeOutage(ctx, w, worker, "postmaster")
 	if err != nil {
 		return err
 	}
 	d.printf("Writes were unavailable for %d ms.", gap1.Milliseconds())
-	coordinator, err := d.primary(ctx, 0)
+	coordinator, err := d.findPrimary(ctx, 0)
 	if err != nil {
 		return err
 	}
 	d.printf("Killing everything on %s, primary of the coordinator group, in one go.", coordinator.Name)
-	gap2, err := d.outage(ctx, w, coordinator, "")
+	gap2, err := d.causeOutage(ctx, w, coordinator, "")
 	if err != nil {
 		return err
 	}
@@ -89,7 +89,7 @@ func (d *Demo) outages(ctx context.Context) error {
 		return err
 	}
 	w.Stop()
-	t, err := d.count(ctx, w)
+	t, err := d.tallyRows(ctx, w)
 	if err != nil {
 		return err
 	}
@@ -122,7 +122,7 @@ func (d *Demo) beginWriting(ctx context.Context) (*workload.Writer, error) {
 	} else {
 		d.printf("Citus is %s.", citus)
 	}
-	d.printf("A distributed table is there; a client inserts a row every %s through the coordinator.", writeEvery)
+	d.printf("A distributed table is there; a client inserts a row every %s through the coordinator.", writeInterval)
 	w := startWriter(ctx, dsn)
 	if err := waitWriting(ctx, w); err != nil {
 		w.Stop()
@@ -133,7 +133,7 @@ func (d *Demo) beginWriting(ctx context.Context) (*workload.Writer, error) {
 
 // causeOutage kills the named process of the node n, or all its processes if processName is empty. It waits until
 // writes succeed again and the cluster has recovered. It returns the longest time without an acknowledged write.
-func (d *Demo) outage(ctx context.Context, w *workload.Writer, n Node, processName string) (time.Duration, error) {
+func (d *Demo) causeOutage(ctx context.Context, w *workload.Writer, n Node, processName string) (time.Duration, error) {
 	from := time.Now()
 	if err := d.Kill(n.Name, processName); err != nil {
 		return 0, err
@@ -152,7 +152,7 @@ func (d *Demo) outage(ctx context.Context, w *workload.Writer, n Node, processNa
 // waitRecovered waits until every group accepts writes and the Citus metadata is in sync. If all nodes are reachable,
 // every group must also have a synchronous standby.
 func (d *Demo) waitRecovered(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, healthyWait)
+	ctx, cancel := context.WithTimeout(ctx, healthyTimeout)
 	defer cancel()
 	var last string
 	err := poll.Until(ctx, pollInterval, func() (bool, error) {
@@ -175,16 +175,16 @@ func (d *Demo) waitRecovered(ctx context.Context) error {
 		return f.Metadata != nil && f.Metadata.Synced, nil
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Errorf("the cluster has not recovered after %s: %s", healthyWait, last)
+		return fmt.Errorf("the cluster has not recovered after %s: %s", healthyTimeout, last)
 	}
 	return err
 }
 
-func (d *Demo) list(ctx context.Context) error {
+func (d *Demo) printCluster(ctx context.Context) error {
 	return retry(ctx, func(ctx context.Context) error {
 		_, f, err := d.fetchCluster(ctx)
 		if err == nil {
-			d.cfg.List(d.cfg.Out, f)
+			d.cfg.PrintCluster(d.cfg.Out, f)
 		}
 		return err
 	})

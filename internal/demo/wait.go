@@ -16,9 +16,9 @@ import (
 )
 
 const (
-	answerWait   = 30 * time.Second
-	healthyWait  = 90 * time.Second
-	pollInterval = 200 * time.Millisecond
+	retryTimeout   = 30 * time.Second
+	healthyTimeout = 90 * time.Second
+	pollInterval   = 200 * time.Millisecond
 )
 
 // progress prints a status line. On a terminal it rewrites the line in place. On other outputs it prints a new line
@@ -59,12 +59,12 @@ func (p *progress) end() {
 // retry calls attempt until it succeeds, for up to retryTimeout. Requests can fail briefly while the Raft leader or a
 // primary changes.
 func retry(ctx context.Context, attempt func(context.Context) error) error {
-	wait, cancel := context.WithTimeout(ctx, answerWait)
+	wait, cancel := context.WithTimeout(ctx, retryTimeout)
 	defer cancel()
 	var last error
 	err := poll.Until(wait, pollInterval, func() (bool, error) { last = attempt(wait); return last == nil, nil })
 	if err != nil {
-		return errors.Join(ctx.Err(), fmt.Errorf("asked for %s: %w", answerWait, last))
+		return errors.Join(ctx.Err(), fmt.Errorf("asked for %s: %w", retryTimeout, last))
 	}
 	return nil
 }
@@ -74,7 +74,7 @@ func (d *Demo) waitFirstLeader(ctx context.Context, began time.Time) error {
 	p := newProgress(d.cfg.Out, began)
 	defer p.end()
 	p.show("first node starts")
-	ctx, cancel := context.WithTimeout(ctx, answerWait)
+	ctx, cancel := context.WithTimeout(ctx, retryTimeout)
 	defer cancel()
 	var last error
 	err := poll.Until(ctx, pollInterval/4, func() (bool, error) {
@@ -84,7 +84,7 @@ func (d *Demo) waitFirstLeader(ctx context.Context, began time.Time) error {
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
 		return fmt.Errorf("the first node does not answer after %s: %w: see %s",
-			answerWait, last, d.Nodes()[0].logFile())
+			retryTimeout, last, d.Nodes()[0].logFile())
 	}
 	return err
 }
@@ -111,9 +111,9 @@ func lastLine(file string) string {
 func (d *Demo) waitHealthy(ctx context.Context, start time.Time) (time.Duration, error) {
 	p := newProgress(d.cfg.Out, start)
 	defer p.end()
-	ctx, cancel := context.WithTimeout(ctx, healthyWait)
+	ctx, cancel := context.WithTimeout(ctx, healthyTimeout)
 	defer cancel()
-	c, err := d.client()
+	c, err := d.openClient()
 	if err != nil {
 		return 0, err
 	}
@@ -130,19 +130,19 @@ func (d *Demo) waitHealthy(ctx context.Context, start time.Time) (time.Duration,
 			last = strings.Join(f.HealthProblems, "; ")
 		}
 		healthy := f.Healthy && len(f.Members) == len(d.Nodes()) && len(f.Groups) == 3
-		p.show(summary(f, len(d.Nodes()), healthy))
+		p.show(formatProgress(f, len(d.Nodes()), healthy))
 		return healthy, nil
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
 		return 0, fmt.Errorf("the cluster is not healthy after %s: %s; logs are in %s/*/matriarch.log",
-			healthyWait, last, d.cfg.Dir)
+			healthyTimeout, last, d.cfg.Dir)
 	}
 	return time.Since(start), err
 }
 
 // formatProgress returns one line that counts the responding nodes, the groups that accept writes, and the synchronous
 // standbys.
-func summary(f view.Cluster, nodes int, healthy bool) string {
+func formatProgress(f view.Cluster, nodes int, healthy bool) string {
 	open, streaming, silent := 0, 0, 0
 	for _, g := range f.Groups {
 		if g.Open {

@@ -17,9 +17,9 @@ import (
 )
 
 const (
-	writeEvery   = 10 * time.Millisecond
-	writeTimeout = 2 * time.Second
-	slots        = 64 // number of distribution column values, which spread over both worker groups
+	writeInterval = 10 * time.Millisecond
+	writeTimeout  = 2 * time.Second
+	slots         = 64 // number of distribution column values, which spread over both worker groups
 )
 
 // dsn returns a connection string that reaches the coordinator's current primary.
@@ -27,10 +27,10 @@ func (d *Demo) dsn() (string, error) {
 	var hosts []string
 	for _, n := range d.Nodes() {
 		if n.Group == 0 {
-			hosts = append(hosts, n.postgres())
+			hosts = append(hosts, n.postgresAddr())
 		}
 	}
-	params, err := d.Superuser()
+	params, err := d.SuperuserParams()
 	if err != nil {
 		return "", err
 	}
@@ -47,7 +47,7 @@ func (d *Demo) dsn() (string, error) {
 // SuperuserParams returns the libpq TLS parameters with which the superuser connects. The superuser authenticates with
 // a client certificate from a node's state directory, because its password is not accepted over the network. The demo
 // needs the superuser because the imitation of Citus for tests supports no other role.
-func (d *Demo) Superuser() (url.Values, error) {
+func (d *Demo) SuperuserParams() (url.Values, error) {
 	for _, n := range d.Nodes() {
 		dir := filepath.Join(n.stateDir(), "pg", "tls")
 		if _, err := os.Stat(filepath.Join(dir, "superuser.key")); err == nil {
@@ -72,16 +72,16 @@ func startWriter(ctx context.Context, dsn string) *workload.Writer {
 		}
 		return err
 	}
-	opts := workload.Options{DSN: dsn, Interval: writeEvery, Timeout: writeTimeout, Insert: insert}
+	opts := workload.Options{DSN: dsn, Interval: writeInterval, Timeout: writeTimeout, Insert: insert}
 	return workload.StartWriter(ctx, &workload.Ledger{}, opts)
 }
 
 // waitWriting waits until as many new inserts have been acknowledged as the writer attempts in steadyWriteTime.
 func waitWriting(ctx context.Context, w *workload.Writer) error {
-	ctx, cancel := context.WithTimeout(ctx, outageWait)
+	ctx, cancel := context.WithTimeout(ctx, outageTimeout)
 	defer cancel()
-	if err := w.WaitAck(ctx, int(steadyWriteTime/writeEvery)); err != nil {
-		return fmt.Errorf("writes have not come back within %s: %w", outageWait, err)
+	if err := w.WaitAck(ctx, int(steadyWriteTime/writeInterval)); err != nil {
+		return fmt.Errorf("writes have not come back within %s: %w", outageTimeout, err)
 	}
 	return nil
 }
@@ -92,7 +92,7 @@ func connect(ctx context.Context, dsn string) (conn *pgx.Conn, err error) {
 }
 
 // tallyRows reads all rows through the coordinator, and compares them with the inserts that w has recorded.
-func (d *Demo) count(ctx context.Context, w *workload.Writer) (workload.Tally, error) {
+func (d *Demo) tallyRows(ctx context.Context, w *workload.Writer) (workload.Tally, error) {
 	dsn, err := d.dsn()
 	if err != nil {
 		return workload.Tally{}, err

@@ -9,14 +9,14 @@ import (
 	"time"
 )
 
-func configuration(f Facts, r *report) {
+func checkConfiguration(f Facts, r *report) {
 	switch {
 	case f.ConfigErr != "":
 		r.fail("correct the file, or run this as root if only root may read it; nothing else was examined", "%s",
 			f.ConfigErr)
 	case !f.Configured:
 		r.ok("%s is not written yet: the defaults are examined", f.ConfigFile)
-	case !f.Member:
+	case !f.IsMember:
 		r.fail("'matriarch join' or 'matriarch bootstrap' makes this host a node and writes the file; move this one away first",
 			"%s is there, but %s belongs to no cluster", f.ConfigFile, f.Config.StateDir)
 	case f.Config.Node.Arbiter:
@@ -26,7 +26,7 @@ func configuration(f Facts, r *report) {
 	}
 }
 
-func postgresql(f Facts, r *report) {
+func checkPostgreSQL(f Facts, r *report) {
 	p := f.PostgreSQL
 	if p.Err != "" {
 		r.fail("install PostgreSQL 14 to 18 with its server programs, or name their directory in postgresql.bin_dir",
@@ -40,20 +40,20 @@ func postgresql(f Facts, r *report) {
 				"%s is of version %q, postgres of %q", name, v, server)
 		}
 	}
-	if major, _, _ := strings.Cut(server, "."); p.Data != "" && p.Data != major {
-		r.fail("name the directory of version "+p.Data+" in postgresql.bin_dir",
-			"the data directory is of PostgreSQL %s, the programs are of %s", p.Data, server)
+	if major, _, _ := strings.Cut(server, "."); p.DataVersion != "" && p.DataVersion != major {
+		r.fail("name the directory of version "+p.DataVersion+" in postgresql.bin_dir",
+			"the data directory is of PostgreSQL %s, the programs are of %s", p.DataVersion, server)
 	}
 	for _, problem := range f.AccessProblems {
 		r.warn("correct the line: matriarch runbook access-rules", "%s", problem)
 	}
-	for _, d := range f.Doubts {
+	for _, d := range f.SettingWarnings {
 		r.warn("correct the setting where it was made: matriarch runbook settings", "%s", d)
 	}
 	r.okIfEmpty("PostgreSQL %s in %s, all programs of that version", server, p.Dir)
 }
 
-func citus(f Facts, r *report) {
+func checkCitus(f Facts, r *report) {
 	c := f.Citus
 	if !f.Config.Citus.Enabled {
 		r.ok("citus.enabled is false")
@@ -69,26 +69,26 @@ func citus(f Facts, r *report) {
 		r.fail(install, "citus.so is not among the libraries of the server in %s", f.PostgreSQL.Dir)
 	case c.Control == "":
 		r.fail(install, "%s is there, citus.control is not", c.Library)
-	case c.StandIn:
+	case c.IsStandIn:
 		r.warn("install the Citus project's package before there is data",
 			"Citus %s is the stand-in for tests, not the real extension", c.Version)
 	}
 	first, _, _ := strings.Cut(strings.TrimSpace(f.PostgreSQL.Preload), ",")
-	if f.PostgreSQL.Data != "" && f.PostgreSQL.Preload != "" && strings.Trim(first, `" `) != "citus" {
+	if f.PostgreSQL.DataVersion != "" && f.PostgreSQL.Preload != "" && strings.Trim(first, `" `) != "citus" {
 		r.fail("take shared_preload_libraries out of postgresql.auto.conf (ALTER SYSTEM RESET): Matriarch puts citus first",
 			"shared_preload_libraries is %q: citus must be first", f.PostgreSQL.Preload)
 	}
 	r.okIfEmpty("Citus %s, %s", c.Version, c.Library)
 }
 
-func units(f Facts, r *report) {
+func checkUnits(f Facts, r *report) {
 	if len(f.Units) == 0 {
 		r.ok("no systemd here: see that nothing else starts PostgreSQL")
 		return
 	}
 	for _, u := range slices.Sorted(maps.Keys(f.Units)) {
 		switch state := f.Units[u]; {
-		case u == "matriarch" && f.Member && state != "enabled":
+		case u == "matriarch" && f.IsMember && state != "enabled":
 			r.warn("systemctl enable matriarch", "the unit matriarch is %s: after a reboot the node stays down", state)
 		case u != "matriarch" && state == "enabled" && !f.Config.Node.Arbiter:
 			r.warn("systemctl disable "+u,
@@ -98,7 +98,7 @@ func units(f Facts, r *report) {
 	r.okIfEmpty("nothing else starts PostgreSQL")
 }
 
-func clock(f Facts, r *report) {
+func checkClock(f Facts, r *report) {
 	c := f.Clock
 	switch {
 	case c.SyncErr != "":
@@ -117,7 +117,7 @@ func clock(f Facts, r *report) {
 			"the steady clock runs %.0f ppm off the raw one: leases count on less than 500", c.Drift)
 	}
 	for _, p := range f.PeerClocks {
-		switch off := p.Offset.Abs() - p.Within; {
+		switch off := p.Offset.Abs() - p.Uncertainty; {
 		case off > 30*time.Second:
 			r.fail("synchronise both clocks", "the clock of %s is %s from this one: a host so far off may not join",
 				p.Name, p.Offset.Round(time.Second))
@@ -129,7 +129,7 @@ func clock(f Facts, r *report) {
 	r.okIfEmpty("synchronised, no jump, %d other nodes near", len(f.PeerClocks))
 }
 
-func clocksource(f Facts, r *report) {
+func checkClocksource(f Facts, r *report) {
 	good := []string{"tsc", "kvm-clock", "arch_sys_counter", "hyperv_clocksource_tsc_page", "xen"}
 	c := f.Clock
 	switch {
@@ -150,7 +150,7 @@ func clocksource(f Facts, r *report) {
 	}
 }
 
-func ports(f Facts, r *report) {
+func checkPorts(f Facts, r *report) {
 	for _, p := range f.Ports {
 		nodeOwnsPort := f.AgentPID != 0 || (p.Key == "postgresql.listen" && f.SentinelUp)
 		switch {
@@ -169,10 +169,10 @@ func ports(f Facts, r *report) {
 
 // checkSites warns if the loss of one host or zone would cost the Raft majority or leave a group without a primary.
 // With two database servers, the location of the third voter determines which failures the cluster survives.
-func sites(f Facts, r *report) {
-	var servers, arbiters []Place
+func checkSites(f Facts, r *report) {
+	var servers, arbiters []NodeLocation
 	zones, zoned := map[string]string{}, true // zones maps each zone to one of its database servers
-	for _, p := range f.Places {
+	for _, p := range f.Locations {
 		zoned = zoned && p.Zone != ""
 		if p.Arbiter {
 			arbiters = append(arbiters, p)
@@ -187,7 +187,7 @@ func sites(f Facts, r *report) {
 	}
 	for _, a := range arbiters {
 		there := zones[a.Zone]
-		if i := slices.IndexFunc(servers, func(s Place) bool { return s.Host == a.Host }); i >= 0 {
+		if i := slices.IndexFunc(servers, func(s NodeLocation) bool { return s.Host == a.Host }); i >= 0 {
 			r.warn("give the arbiter a host of its own, at a third site",
 				"the arbiter %s shares its host with %s: they are lost together", a.Name, servers[i].Name)
 		} else if zoned && len(zones) > 1 && there != "" {
@@ -200,8 +200,8 @@ func sites(f Facts, r *report) {
 		r.warn(w.Hint, "%s", w.Text)
 	}
 	switch {
-	case len(r.found) > 0:
-	case len(f.Places) == 0:
+	case len(r.findings) > 0:
+	case len(f.Locations) == 0:
 		r.ok("no other node is known")
 	case len(arbiters) > 0 && !zoned:
 		r.warn("set node.zone on every node, and place the arbiter at a third site",
@@ -212,27 +212,27 @@ func sites(f Facts, r *report) {
 	r.okIfEmpty("hosts with a database: %d, arbiters: %d", len(servers), len(arbiters))
 }
 
-func reach(f Facts, r *report) {
-	for _, x := range f.Reach {
+func checkReachability(f Facts, r *report) {
+	for _, x := range f.Endpoints {
 		switch {
 		case x.Err != "":
 			r.fail("start the node there, and let this port through every firewall between",
-				"%s of %s, %s, cannot be reached: %s", x.What, x.Node, x.Addr, x.Err)
+				"%s of %s, %s, cannot be reached: %s", x.Service, x.Node, x.Addr, x.Err)
 		case x.Took > 100*time.Millisecond:
 			r.warn("look at the network between: every commit waits for a standby's answer, every lease for the leader's",
-				"%s of %s, %s, took %s to answer", x.What, x.Node, x.Addr, x.Took.Round(time.Millisecond))
+				"%s of %s, %s, took %s to answer", x.Service, x.Node, x.Addr, x.Took.Round(time.Millisecond))
 		}
 	}
-	if len(f.Reach) == 0 {
+	if len(f.Endpoints) == 0 {
 		r.ok("no other node is known; --peer HOST:PORT names one")
 	}
-	r.okIfEmpty("%d ports of other nodes answer", len(f.Reach))
+	r.okIfEmpty("%d ports of other nodes answer", len(f.Endpoints))
 }
 
-func names(f Facts, r *report) {
-	for _, n := range f.Names {
+func checkNameResolution(f Facts, r *report) {
+	for _, n := range f.Lookups {
 		switch {
-		case n.Err != "" && n.Own:
+		case n.Err != "" && n.IsLocal:
 			r.warn("put it into /etc/hosts", "this host's own name %s is not found: %s", n.Name, n.Err)
 		case n.Err != "":
 			r.fail("put it into /etc/hosts, or use addresses", "%s is not found: %s", n.Name, n.Err)
@@ -243,49 +243,49 @@ func names(f Facts, r *report) {
 			r.warn("put it into /etc/hosts", "%s took %s to resolve", n.Name, n.Took.Round(time.Millisecond))
 		}
 	}
-	r.okIfEmpty("%d names resolve quickly", len(f.Names))
+	r.okIfEmpty("%d names resolve quickly", len(f.Lookups))
 }
 
 // joinAgain is the remedy that explains how a node joins the cluster again without losing its data or identity.
 const joinAgain = "'matriarch token create --uses 1' on another node, here the join line that it prints, then restart the agent: data, configuration and identity stay"
 
 // renewalRemedies explains, for each purpose of a certificate, how to replace an expiring certificate.
-var renewals = map[CertUse]string{
+var renewalRemedies = map[CertUse]string{
 	CertNode:     "start the agent, which renews it; if it is running, run 'matriarch certificates renew', and see its log for why the renewal failed",
 	CertCA:       "matriarch ca rotate --keep-users",
 	CertPostgres: "start the agent, which renews it; if it is running, run 'matriarch certificates renew', and see its log for why the renewal failed",
-	CertBrought:  "replace the files that the configuration names; they are read within ten seconds, and 'matriarch certificates show' says what is wrong with them",
+	CertExternal: "replace the files that the configuration names; they are read within ten seconds, and 'matriarch certificates show' says what is wrong with them",
 }
 
 // renewalMargin returns how long before its expiry a certificate should have been renewed. The margin is a quarter of
 // the certificate's lifetime, and at most 30 days.
 func (c Cert) renewalMargin() time.Duration {
 	const longest = 30 * 24 * time.Hour
-	if c.Life == 0 {
+	if c.Lifetime == 0 {
 		return longest
 	}
-	return min(longest, c.Life/4)
+	return min(longest, c.Lifetime/4)
 }
 
-func certificates(f Facts, r *report) {
-	for _, name := range f.Strangers {
+func checkCertificates(f Facts, r *report) {
+	for _, name := range f.OtherCANodes {
 		r.fail("the CA was replaced while this node was away: join it again: "+joinAgain,
 			"%s shows a certificate of another CA than this node's", name)
 	}
 	for _, c := range f.Certs {
 		left := c.NotAfter.Sub(f.Now)
 		switch {
-		case c.Err != "" && c.Use == CertBrought:
-			r.fail(renewals[c.Use], "%s: %s", c.File, c.Err)
+		case c.Err != "" && c.Use == CertExternal:
+			r.fail(renewalRemedies[c.Use], "%s: %s", c.File, c.Err)
 		case c.Err != "":
 			r.fail("put it back from a backup, or join again: "+joinAgain, "%s: %s", c.File, c.Err)
 		case left <= 0 && c.Use == CertNode && f.Config.Node.Arbiter:
 			r.fail("no node lets it in to renew it: join again: "+joinAgain, "%s has expired on %s", c.File,
 				c.NotAfter.Format(time.DateOnly))
 		case left <= 0:
-			r.fail(renewals[c.Use], "%s has expired on %s", c.File, c.NotAfter.Format(time.DateOnly))
+			r.fail(renewalRemedies[c.Use], "%s has expired on %s", c.File, c.NotAfter.Format(time.DateOnly))
 		case left < c.renewalMargin():
-			r.warn(renewals[c.Use], "%s expires on %s", c.File, c.NotAfter.Format(time.DateOnly))
+			r.warn(renewalRemedies[c.Use], "%s expires on %s", c.File, c.NotAfter.Format(time.DateOnly))
 		}
 	}
 	if len(f.Certs) == 0 {
@@ -299,7 +299,7 @@ const (
 	gib = 1 << 30
 )
 
-func diskSpace(f Facts, r *report) {
+func checkDiskSpace(f Facts, r *report) {
 	for _, d := range f.Disks {
 		where := fmt.Sprintf("%s (%s, %s)", d.Key, d.Path, d.FS)
 		switch {
@@ -324,13 +324,13 @@ func diskSpace(f Facts, r *report) {
 	r.okIfEmpty("room on all of %d directories", len(f.Disks))
 }
 
-func diskFsync(f Facts, r *report) {
+func checkFsyncLatency(f Facts, r *report) {
 	var parts []string
 	for _, d := range f.Disks {
 		if d.Err != "" || d.ReadOnly || d.Syncs == 0 {
 			continue
 		}
-		took := fmt.Sprintf("%s: median %s, worst %s of %d", d.Key, round(d.Median), round(d.Worst), d.Syncs)
+		took := fmt.Sprintf("%s: median %s, worst %s of %d", d.Key, roundLatency(d.Median), roundLatency(d.Worst), d.Syncs)
 		switch {
 		case d.Worst > 3*time.Second:
 			r.fail("find what else writes there; give raft_dir a disk of its own",
@@ -342,20 +342,20 @@ func diskFsync(f Facts, r *report) {
 			parts = append(parts, took)
 		}
 	}
-	if len(parts) == 0 && len(r.found) == 0 {
+	if len(parts) == 0 && len(r.findings) == 0 {
 		r.warn("see disk-space", "no directory could be written, so nothing was timed")
 	}
 	r.okIfEmpty("%s", strings.Join(parts, "; "))
 }
 
-func round(d time.Duration) time.Duration {
+func roundLatency(d time.Duration) time.Duration {
 	if d < time.Millisecond {
 		return d.Round(time.Microsecond)
 	}
 	return d.Round(10 * time.Microsecond)
 }
 
-func diskShared(f Facts, r *report) {
+func checkSharedDisk(f Facts, r *report) {
 	by := map[string]Disk{}
 	for _, d := range f.Disks {
 		by[d.Key] = d
@@ -369,7 +369,7 @@ func diskShared(f Facts, r *report) {
 	r.ok("raft_dir has another disk than the data directory")
 }
 
-func kernel(f Facts, r *report) {
+func checkKernelSettings(f Facts, r *report) {
 	get := func(path string) (int64, bool) {
 		n, err := strconv.ParseInt(strings.TrimSpace(f.Kernel[path]), 10, 64)
 		return n, err == nil
@@ -400,7 +400,7 @@ func kernel(f Facts, r *report) {
 	r.okIfEmpty("memory settings suit a database")
 }
 
-func limits(f Facts, r *report) {
+func checkResourceLimits(f Facts, r *report) {
 	whose := "of this shell (the unit sets its own)"
 	if f.AgentPID != 0 {
 		whose = "of the running node"
@@ -433,7 +433,7 @@ func limits(f Facts, r *report) {
 	r.okIfEmpty("%d limits %s suffice", len(want), whose)
 }
 
-func watchdog(f Facts, r *report) {
+func checkWatchdog(f Facts, r *report) {
 	w, mode := f.Watchdog, f.Config.Sentinel.Watchdog
 	need := r.warn
 	if mode == "required" {
@@ -456,7 +456,7 @@ func watchdog(f Facts, r *report) {
 	}
 }
 
-func rights(f Facts, r *report) {
+func checkPermissions(f Facts, r *report) {
 	if f.UserErr != "" {
 		r.fail("install PostgreSQL's package, which makes the user, or name another in postgresql.user",
 			"PostgreSQL's user %s: %s", f.User, f.UserErr)
@@ -465,15 +465,15 @@ func rights(f Facts, r *report) {
 		r.warn("run the node as root: it still starts PostgreSQL as its own user",
 			"not root: no real-time priority, no locked memory, no protection from the OOM killer; and what root owns was not examined")
 	}
-	for _, x := range f.Rights {
+	for _, x := range f.Permissions {
 		switch {
 		case x.Err != "":
 			r.fail("run as the user that runs the node, or repeat the join", "%s: %s", x.Path, x.Err)
-		case x.Mode&^x.Limit != 0:
-			r.fail(fmt.Sprintf("chmod %04o %s; if others had access to this host, take it as leaked", x.Mode&x.Limit, x.Path),
+		case x.Mode&^x.AllowedMode != 0:
+			r.fail(fmt.Sprintf("chmod %04o %s; if others had access to this host, take it as leaked", x.Mode&x.AllowedMode, x.Path),
 				"%s has mode %04o: others may read it", x.Path, x.Mode)
-		case x.Want >= 0 && x.UID != x.Want:
-			r.fail(fmt.Sprintf("chown %d %s", x.Want, x.Path), "%s belongs to user %d, not %d", x.Path, x.UID, x.Want)
+		case x.RequiredUID >= 0 && x.UID != x.RequiredUID:
+			r.fail(fmt.Sprintf("chown %d %s", x.RequiredUID, x.Path), "%s belongs to user %d, not %d", x.Path, x.UID, x.RequiredUID)
 		}
 	}
 	if f.Config.Node.Arbiter {

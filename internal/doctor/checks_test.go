@@ -28,20 +28,20 @@ func healthy() Facts {
 		Request: Request{
 			Config: cfg, ConfigFile: "/etc/matriarch/matriarch.yml", Configured: true, AgentPID: 7,
 			PeerClocks: []PeerClock{{"n2", 20 * time.Millisecond, time.Millisecond}},
-			Reach:      []Reach{{Node: "n2", What: "the peer port", Addr: "10.0.0.2:7400", Took: time.Millisecond}},
+			Endpoints:  []Endpoint{{Node: "n2", Service: "the peer port", Addr: "10.0.0.2:7400", Took: time.Millisecond}},
 		},
-		Now: now, Member: true, SentinelUp: true, User: "postgres",
-		PostgreSQL:  PostgreSQL{Dir: "/usr/lib/postgresql/15/bin", Versions: map[string]string{"postgres": "15.18", "pg_rewind": "15.18"}, Data: "15", Preload: "citus,pg_stat_statements"},
+		Now: now, IsMember: true, SentinelUp: true, User: "postgres",
+		PostgreSQL:  PostgreSQL{Dir: "/usr/lib/postgresql/15/bin", Versions: map[string]string{"postgres": "15.18", "pg_rewind": "15.18"}, DataVersion: "15", Preload: "citus,pg_stat_statements"},
 		Citus:       Citus{Library: "/usr/lib/postgresql/15/lib/citus.so", Control: "/c", Version: "13.2-1"},
 		Clock:       Clock{Source: "tsc", Available: []string{"tsc", "hpet"}, Synced: true, Drift: 3},
 		Disks:       []Disk{disk("state_dir", "/var/lib/matriarch", 1), disk("raft_dir", "/raft", 2), disk("postgresql.data_dir", "/data", 3)},
 		Ports:       []Port{{Key: "listen", Addr: ":7400", InUse: true}, {Key: "postgresql.listen", Addr: ":5432", InUse: true}},
 		Kernel:      map[string]string{"vm/overcommit_memory": "2", "vm/swappiness": "1", "vm/zone_reclaim_mode": "0", "vm/nr_hugepages": "9000", "transparent_hugepage": "always [madvise] never"},
 		MemoryBytes: 64 * gib,
-		Limits:      map[string]Limit{"Max open files": {65536, 65536}, "Max locked memory": {-1, -1}, "Max processes": {-1, -1}},
-		Names:       []Name{{Name: "n1", Own: true, Took: time.Millisecond}},
+		Limits:      map[string]ResourceLimit{"Max open files": {65536, 65536}, "Max locked memory": {-1, -1}, "Max processes": {-1, -1}},
+		Lookups:     []NameLookup{{Name: "n1", IsLocal: true, Took: time.Millisecond}},
 		Watchdog:    Watchdog{Exists: true, Identity: "Software Watchdog"},
-		Rights:      []FilePermissions{{Path: "/s/superuser", Mode: 0o600, Limit: 0o600, Want: -1}, {Path: "/data", Mode: 0o700, Limit: 0o750, UID: 26, Want: 26}},
+		Permissions: []FilePermissions{{Path: "/s/superuser", Mode: 0o600, AllowedMode: 0o600, RequiredUID: -1}, {Path: "/data", Mode: 0o700, AllowedMode: 0o750, UID: 26, RequiredUID: 26}},
 		Certs:       []Cert{{File: "node.crt", NotAfter: now.AddDate(1, 0, 0), Use: CertNode}},
 		Units:       map[string]string{"matriarch": "enabled", "postgresql": "disabled"},
 	}
@@ -67,8 +67,8 @@ func TestHealthyHostIsOK(t *testing.T) {
 }
 
 // places are those of the servers a and b and of the arbiter c.
-func places(zones ...string) []Place {
-	return []Place{{"a", zones[0], "a", false}, {"b", zones[1], "b", false}, {"c", zones[2], "c", true}}
+func places(zones ...string) []NodeLocation {
+	return []NodeLocation{{"a", zones[0], "a", false}, {"b", zones[1], "b", false}, {"c", zones[2], "c", true}}
 }
 
 // faults are what each check must see.
@@ -79,24 +79,24 @@ var faults = []struct {
 	spoil func(*Facts)
 }{
 	{"configuration", Fail, "line 3: unknown key", func(f *Facts) { f.ConfigErr = "line 3: unknown key" }},
-	{"configuration", Fail, "belongs to no cluster", func(f *Facts) { f.Member = false }},
+	{"configuration", Fail, "belongs to no cluster", func(f *Facts) { f.IsMember = false }},
 	{"configuration", Fail, "permission denied", func(f *Facts) { f.ConfigErr = "permission denied" }},
-	{"configuration", OK, "not written yet", func(f *Facts) { f.Configured, f.Member = false, false }},
-	{"sites", Warn, "have one vote between them", func(f *Facts) { f.Places = []Place{{Name: "a"}, {Name: "b"}} }},
+	{"configuration", OK, "not written yet", func(f *Facts) { f.Configured, f.IsMember = false, false }},
+	{"sites", Warn, "have one vote between them", func(f *Facts) { f.Locations = []NodeLocation{{Name: "a"}, {Name: "b"}} }},
 	{"sites", Warn, "loss of zone a", func(f *Facts) { f.ZoneWarnings = []ZoneWarning{{"loss of zone a", "spread"}} }},
-	{"sites", Warn, "shares its host with b", func(f *Facts) { f.Places = places("x", "y", "z"); f.Places[2].Host = "b" }},
-	{"sites", Warn, "is in zone x, as a is: the loss of x", func(f *Facts) { f.Places = places("x", "y", "x") }},
-	{"sites", Warn, "not every node has a zone", func(f *Facts) { f.Places = places("x", "y", "") }},
-	{"sites", OK, "database: 2, arbiters: 1", func(f *Facts) { f.Places = places("x", "y", "z") }},
-	{"sites", OK, "database: 2, arbiters: 1", func(f *Facts) { f.Places = places("x", "x", "x") }},
-	{"sites", OK, "less than 100 ms", func(f *Facts) { f.Places, f.Config.Node.Arbiter = places("x", "y", "z"), true }},
+	{"sites", Warn, "shares its host with b", func(f *Facts) { f.Locations = places("x", "y", "z"); f.Locations[2].Host = "b" }},
+	{"sites", Warn, "is in zone x, as a is: the loss of x", func(f *Facts) { f.Locations = places("x", "y", "x") }},
+	{"sites", Warn, "not every node has a zone", func(f *Facts) { f.Locations = places("x", "y", "") }},
+	{"sites", OK, "database: 2, arbiters: 1", func(f *Facts) { f.Locations = places("x", "y", "z") }},
+	{"sites", OK, "database: 2, arbiters: 1", func(f *Facts) { f.Locations = places("x", "x", "x") }},
+	{"sites", OK, "less than 100 ms", func(f *Facts) { f.Locations, f.Config.Node.Arbiter = places("x", "y", "z"), true }},
 	{"certificates", Fail, "node.crt has expired", func(f *Facts) { f.Certs[0].NotAfter, f.Config.Node.Arbiter = now, true }},
 	{"postgresql", Fail, "no PostgreSQL", func(f *Facts) { f.PostgreSQL.Err = "no PostgreSQL" }},
 	{"postgresql", Fail, `pg_rewind is of version "14.2"`, func(f *Facts) { f.PostgreSQL.Versions["pg_rewind"] = "14.2" }},
-	{"postgresql", Fail, "data directory is of PostgreSQL 14", func(f *Facts) { f.PostgreSQL.Data = "14" }},
+	{"postgresql", Fail, "data directory is of PostgreSQL 14", func(f *Facts) { f.PostgreSQL.DataVersion = "14" }},
 	{"citus", Fail, "citus.so is not among", func(f *Facts) { f.Citus = Citus{} }},
 	{"citus", Fail, "citus.control is not", func(f *Facts) { f.Citus.Control = "" }},
-	{"citus", Warn, "stand-in", func(f *Facts) { f.Citus.StandIn = true }},
+	{"citus", Warn, "stand-in", func(f *Facts) { f.Citus.IsStandIn = true }},
 	{"citus", Fail, "citus must be first", func(f *Facts) { f.PostgreSQL.Preload = "pg_stat_statements, citus" }},
 	{"citus", OK, "enabled is false", func(f *Facts) { f.Citus, f.Config.Citus.Enabled = Citus{}, false }},
 	{"units", Warn, "postgresql is enabled", func(f *Facts) { f.Units["postgresql"] = "enabled" }},
@@ -124,35 +124,35 @@ var faults = []struct {
 	{"ports", Fail, "in use by another", func(f *Facts) { f.AgentPID = 0 }},
 	{"ports", Warn, "nothing listens", func(f *Facts) { f.Ports[0].InUse = false }},
 	{"ports", Fail, "cannot be listened on", func(f *Facts) { f.Ports[0].Err = "no such address" }},
-	{"reach", Fail, "refused", func(f *Facts) { f.Reach[0].Err = "connection refused" }},
-	{"reach", Warn, "took 300ms", func(f *Facts) { f.Reach[0].Took = 300 * time.Millisecond }},
-	{"reach", OK, "no other node", func(f *Facts) { f.Reach = nil }},
+	{"reach", Fail, "refused", func(f *Facts) { f.Endpoints[0].Err = "connection refused" }},
+	{"reach", Warn, "took 300ms", func(f *Facts) { f.Endpoints[0].Took = 300 * time.Millisecond }},
+	{"reach", OK, "no other node", func(f *Facts) { f.Endpoints = nil }},
 	{"kernel", Warn, "overcommit_memory is 0", func(f *Facts) { f.Kernel["vm/overcommit_memory"] = "0" }},
 	{"kernel", Warn, "swappiness is 60", func(f *Facts) { f.Kernel["vm/swappiness"] = "60" }},
 	{"kernel", Warn, "zone_reclaim", func(f *Facts) { f.Kernel["vm/zone_reclaim_mode"] = "1" }},
 	{"kernel", Warn, "transparent", func(f *Facts) { f.Kernel["transparent_hugepage"] = "[always] madvise never" }},
 	{"kernel", Warn, "no huge pages", func(f *Facts) { f.Kernel["vm/nr_hugepages"] = "0" }},
 	{"kernel", Warn, "could not be read", func(f *Facts) { f.Kernel = nil }},
-	{"limits", Warn, "Max open files of the running node", func(f *Facts) { f.Limits["Max open files"] = Limit{1024, 524288} }},
-	{"limits", OK, "of this shell", func(f *Facts) { f.AgentPID, f.Limits["Max open files"] = 0, Limit{1024, 524288} }},
-	{"limits", Warn, "Max locked memory", func(f *Facts) { f.UID, f.Limits["Max locked memory"] = 26, Limit{65536, 65536} }},
-	{"names", Warn, "own name", func(f *Facts) { f.Names[0].Err = "no such host" }},
-	{"names", Fail, "n9 is not found", func(f *Facts) { f.Names = append(f.Names, Name{Name: "n9", Err: "no such host"}) }},
-	{"names", Warn, "took 200ms", func(f *Facts) { f.Names[0].Took = 200 * time.Millisecond }},
-	{"names", Fail, "took 2s", func(f *Facts) { f.Names[0].Took = 2 * time.Second }},
+	{"limits", Warn, "Max open files of the running node", func(f *Facts) { f.Limits["Max open files"] = ResourceLimit{1024, 524288} }},
+	{"limits", OK, "of this shell", func(f *Facts) { f.AgentPID, f.Limits["Max open files"] = 0, ResourceLimit{1024, 524288} }},
+	{"limits", Warn, "Max locked memory", func(f *Facts) { f.UID, f.Limits["Max locked memory"] = 26, ResourceLimit{65536, 65536} }},
+	{"names", Warn, "own name", func(f *Facts) { f.Lookups[0].Err = "no such host" }},
+	{"names", Fail, "n9 is not found", func(f *Facts) { f.Lookups = append(f.Lookups, NameLookup{Name: "n9", Err: "no such host"}) }},
+	{"names", Warn, "took 200ms", func(f *Facts) { f.Lookups[0].Took = 200 * time.Millisecond }},
+	{"names", Fail, "took 2s", func(f *Facts) { f.Lookups[0].Took = 2 * time.Second }},
 	{"watchdog", OK, "could be used", func(*Facts) {}},
 	{"watchdog", Warn, "there is no /dev/watchdog", func(f *Facts) { f.Config.Sentinel.Watchdog, f.Watchdog = "automatic", Watchdog{} }},
 	{"watchdog", Fail, "there is no /dev/watchdog", func(f *Facts) { f.Config.Sentinel.Watchdog, f.Watchdog = "required", Watchdog{} }},
 	{"watchdog", Fail, "nowayout", func(f *Facts) { f.Config.Sentinel.Watchdog, f.Watchdog.NoWayOut = "required", true }},
-	{"rights", Fail, "others may read it", func(f *Facts) { f.Rights[0].Mode = 0o644 }},
-	{"rights", Fail, "belongs to user 0, not 26", func(f *Facts) { f.Rights[1].UID = 0 }},
-	{"rights", Fail, "no such file", func(f *Facts) { f.Rights[0].Err = "no such file" }},
+	{"rights", Fail, "others may read it", func(f *Facts) { f.Permissions[0].Mode = 0o644 }},
+	{"rights", Fail, "belongs to user 0, not 26", func(f *Facts) { f.Permissions[1].UID = 0 }},
+	{"rights", Fail, "no such file", func(f *Facts) { f.Permissions[0].Err = "no such file" }},
 	{"rights", Fail, "user postgres", func(f *Facts) { f.UserErr = "unknown user" }},
 	{"rights", Warn, "not root", func(f *Facts) { f.UID = 26 }},
 	{"certificates", Fail, "has expired", func(f *Facts) { f.Certs[0].NotAfter = now.Add(-time.Hour) }},
-	{"certificates", Fail, "another CA", func(f *Facts) { f.Strangers = []string{"n2"} }},
-	{"certificates", Warn, "expires on 2026-01-02", func(f *Facts) { f.Certs[0].NotAfter, f.Certs[0].Life = now.Add(5*time.Hour), 24*time.Hour }},
-	{"certificates", OK, "none expires soon", func(f *Facts) { f.Certs[0].NotAfter, f.Certs[0].Life = now.Add(7*time.Hour), 24*time.Hour }},
+	{"certificates", Fail, "another CA", func(f *Facts) { f.OtherCANodes = []string{"n2"} }},
+	{"certificates", Warn, "expires on 2026-01-02", func(f *Facts) { f.Certs[0].NotAfter, f.Certs[0].Lifetime = now.Add(5*time.Hour), 24*time.Hour }},
+	{"certificates", OK, "none expires soon", func(f *Facts) { f.Certs[0].NotAfter, f.Certs[0].Lifetime = now.Add(7*time.Hour), 24*time.Hour }},
 	{"certificates", Warn, "expires on 2026-01-09", func(f *Facts) { f.Certs[0].NotAfter = now.AddDate(0, 0, 7) }},
 	{"certificates", Fail, "no certificate", func(f *Facts) { f.Certs[0].Err = "holds no certificate" }},
 	{"certificates", OK, "none yet", func(f *Facts) { f.Certs = nil }},
@@ -165,7 +165,7 @@ func TestEachFaultIsSeen(t *testing.T) {
 			c.spoil(&f)
 			found := Examine(f)
 			if !slices.ContainsFunc(found, func(x Finding) bool {
-				return x.Check == c.check && x.Level == c.level && strings.Contains(x.Says, c.says)
+				return x.Check == c.check && x.Level == c.level && strings.Contains(x.Message, c.says)
 			}) {
 				t.Errorf("not seen in %+v", found)
 			}
@@ -173,12 +173,12 @@ func TestEachFaultIsSeen(t *testing.T) {
 				t.Errorf("the defaults were examined: %+v", found)
 			}
 			for _, x := range found {
-				if (x.Level == OK) != (x.Do == "") {
+				if (x.Level == OK) != (x.Remedy == "") {
 					t.Errorf("a finding that is not ok says what to do: %+v", x)
 				}
 			}
-			if c.level == Fail && Worst(found) != Fail {
-				t.Errorf("worst is %s", Worst(found))
+			if c.level == Fail && WorstLevel(found) != Fail {
+				t.Errorf("worst is %s", WorstLevel(found))
 			}
 		})
 	}
@@ -187,11 +187,11 @@ func TestEachFaultIsSeen(t *testing.T) {
 // TestEveryCheckCanSayNo: a check without a fault here is not tested.
 func TestEveryCheckCanSayNo(t *testing.T) {
 	for _, c := range Checks() {
-		if c.About == "" {
+		if c.Description == "" {
 			t.Errorf("%s: about nothing", c.Name)
 		}
 		for _, x := range Examine(Facts{}) {
-			if x.Check == "" || x.Says == "" {
+			if x.Check == "" || x.Message == "" {
 				t.Errorf("%+v", x)
 			}
 		}
@@ -253,10 +253,10 @@ func (f fake) Listen(addr string) error {
 
 // TestRemediesOfCertificates: each kind names the verb that helps.
 func TestRemediesOfCertificates(t *testing.T) {
-	for use, verb := range map[CertUse]string{CertNode: "certificates renew", CertPostgres: "certificates renew", CertCA: "ca rotate", CertBrought: "replace the files"} {
+	for use, verb := range map[CertUse]string{CertNode: "certificates renew", CertPostgres: "certificates renew", CertCA: "ca rotate", CertExternal: "replace the files"} {
 		f := healthy()
 		f.Certs = []Cert{{File: "x.crt", Use: use, NotAfter: now.Add(-time.Hour)}}
-		if !slices.ContainsFunc(Examine(f), func(x Finding) bool { return x.Check == "certificates" && strings.Contains(x.Do, verb) }) {
+		if !slices.ContainsFunc(Examine(f), func(x Finding) bool { return x.Check == "certificates" && strings.Contains(x.Remedy, verb) }) {
 			t.Errorf("%s: nothing says %q", use, verb)
 		}
 	}

@@ -17,42 +17,42 @@ const (
 
 // Finding is one result of a check: its severity, a message, and a remedy if something is wrong.
 type Finding struct {
-	Check string `json:"check"`
-	Level Level  `json:"level"`
-	Says  string `json:"says"`
-	Do    string `json:"do,omitempty"` // empty only if Level is OK
+	Check   string `json:"check"`
+	Level   Level  `json:"level"`
+	Message string `json:"says"`
+	Remedy  string `json:"do,omitempty"` // empty only if Level is OK
 }
 
 // Check is one named test of a host, such as "disk-space" or "clock".
 type Check struct {
-	Name  string
-	About string
-	look  func(Facts, *report)
+	Name        string
+	Description string
+	run         func(Facts, *report)
 
-	server bool // the check is skipped on an arbiter, which runs no PostgreSQL
+	needsPostgres bool // the check is skipped on an arbiter, which runs no PostgreSQL
 }
 
 // Checks returns all checks, in the order in which their results are printed.
 func Checks() []Check {
 	return []Check{
-		{"configuration", "the file can be read and is valid", configuration, false},
-		{"postgresql", "version, programs that belong together, data directory of the same version", postgresql, true},
-		{"citus", "library and control file for that server, loaded first", citus, true},
-		{"units", "no other service starts PostgreSQL", units, false},
-		{"clock", "synchronised, steady, near the other nodes' clocks", clock, false},
-		{"clocksource", "cheap and steady", clocksource, false},
-		{"disk-space", "room and inodes", diskSpace, false},
-		{"disk-fsync", "how long a write takes to be on disk", diskFsync, false},
-		{"disk-shared", "the replicated log has a disk of its own", diskShared, true},
-		{"ports", "free, or in use by this node", ports, false},
-		{"sites", "a majority survives the loss of one site", sites, false},
-		{"reach", "the other nodes' ports can be reached", reach, false},
-		{"kernel", "memory settings that suit a database", kernel, true},
-		{"limits", "open files and locked memory", limits, true},
-		{"names", "host names resolve quickly", names, false},
-		{"watchdog", "the device fits the setting", watchdog, true},
-		{"rights", "process owners and file permissions", rights, false},
-		{"certificates", "not expired or about to expire", certificates, false},
+		{"configuration", "the file can be read and is valid", checkConfiguration, false},
+		{"postgresql", "version, programs that belong together, data directory of the same version", checkPostgreSQL, true},
+		{"citus", "library and control file for that server, loaded first", checkCitus, true},
+		{"units", "no other service starts PostgreSQL", checkUnits, false},
+		{"clock", "synchronised, steady, near the other nodes' clocks", checkClock, false},
+		{"clocksource", "cheap and steady", checkClocksource, false},
+		{"disk-space", "room and inodes", checkDiskSpace, false},
+		{"disk-fsync", "how long a write takes to be on disk", checkFsyncLatency, false},
+		{"disk-shared", "the replicated log has a disk of its own", checkSharedDisk, true},
+		{"ports", "free, or in use by this node", checkPorts, false},
+		{"sites", "a majority survives the loss of one site", checkSites, false},
+		{"reach", "the other nodes' ports can be reached", checkReachability, false},
+		{"kernel", "memory settings that suit a database", checkKernelSettings, true},
+		{"limits", "open files and locked memory", checkResourceLimits, true},
+		{"names", "host names resolve quickly", checkNameResolution, false},
+		{"watchdog", "the device fits the setting", checkWatchdog, true},
+		{"rights", "process owners and file permissions", checkPermissions, false},
+		{"certificates", "not expired or about to expire", checkCertificates, false},
 	}
 }
 
@@ -61,12 +61,12 @@ func Checks() []Check {
 func Examine(f Facts) []Finding {
 	var out []Finding
 	for _, c := range Checks() {
-		if c.server && f.Config.Node.Arbiter {
+		if c.needsPostgres && f.Config.Node.Arbiter {
 			continue
 		}
 		r := report{check: c.Name}
-		c.look(f, &r)
-		out = append(out, r.found...)
+		c.run(f, &r)
+		out = append(out, r.findings...)
 		if f.ConfigErr != "" {
 			break
 		}
@@ -75,7 +75,7 @@ func Examine(f Facts) []Finding {
 }
 
 // WorstLevel returns the most severe level among the results of checks, or OK if there are no results.
-func Worst(findings []Finding) Level {
+func WorstLevel(findings []Finding) Level {
 	worst := OK
 	for _, f := range findings {
 		if f.Level == Fail || (f.Level == Warn && worst == OK) {
@@ -87,21 +87,21 @@ func Worst(findings []Finding) Level {
 
 // report collects the results of one check.
 type report struct {
-	check string
-	found []Finding
+	check    string
+	findings []Finding
 }
 
-func (r *report) ok(format string, args ...any)       { r.add(OK, "", format, args...) }
+func (r *report) ok(format string, args ...any)           { r.add(OK, "", format, args...) }
 func (r *report) warn(remedy, format string, args ...any) { r.add(Warn, remedy, format, args...) }
 func (r *report) fail(remedy, format string, args ...any) { r.add(Fail, remedy, format, args...) }
 
 func (r *report) add(l Level, remedy, format string, args ...any) {
-	r.found = append(r.found, Finding{Check: r.check, Level: l, Says: fmt.Sprintf(format, args...), Do: remedy})
+	r.findings = append(r.findings, Finding{Check: r.check, Level: l, Message: fmt.Sprintf(format, args...), Remedy: remedy})
 }
 
 // okIfEmpty adds a result of level OK, unless the check has already added a result.
 func (r *report) okIfEmpty(format string, args ...any) {
-	if len(r.found) == 0 {
+	if len(r.findings) == 0 {
 		r.ok(format, args...)
 	}
 }
@@ -115,9 +115,9 @@ func Print(w io.Writer, findings []Finding) {
 	count := map[Level]int{}
 	for _, f := range findings {
 		count[f.Level]++
-		fmt.Fprintf(w, "%-4s  %-*s  %s\n", f.Level, width, f.Check, f.Says)
-		if f.Do != "" {
-			fmt.Fprintf(w, "      %-*s  -> %s\n", width, "", f.Do)
+		fmt.Fprintf(w, "%-4s  %-*s  %s\n", f.Level, width, f.Check, f.Message)
+		if f.Remedy != "" {
+			fmt.Fprintf(w, "      %-*s  -> %s\n", width, "", f.Remedy)
 		}
 	}
 	fmt.Fprintf(w, "%d ok, %d warn, %d fail\n", count[OK], count[Warn], count[Fail])

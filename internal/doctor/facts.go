@@ -8,7 +8,7 @@ type Facts struct {
 	Request
 
 	Now         time.Time
-	Member      bool // the state directory contains the identity of a cluster member
+	IsMember    bool // the state directory contains the identity of a cluster member
 	SentinelUp  bool
 	UID         int
 	User        string // the operating system user that PostgreSQL runs as
@@ -20,10 +20,10 @@ type Facts struct {
 	Ports       []Port
 	Kernel      map[string]string // kernel settings by name, such as vm/swappiness; absent if unreadable
 	MemoryBytes uint64
-	Limits      map[string]Limit // resource limits, by their name in /proc/PID/limits
-	Names       []Name
+	Limits      map[string]ResourceLimit // resource limits, by their name in /proc/PID/limits
+	Lookups     []NameLookup
 	Watchdog    Watchdog
-	Rights      []FilePermissions
+	Permissions []FilePermissions
 	Certs       []Cert
 	// Units maps systemd units to their state, such as enabled, disabled, masked or not-found. It is empty without
 	// systemd.
@@ -32,19 +32,19 @@ type Facts struct {
 
 // PostgreSQL describes the installed PostgreSQL programs and the data directory.
 type PostgreSQL struct {
-	Dir      string
-	Err      string
-	Versions map[string]string // version by program name, such as "15.18"
-	Data     string            // major version of the data directory; empty if there is none yet
-	Preload  string            // shared_preload_libraries in effect for the data directory
+	Dir         string
+	Err         string
+	Versions    map[string]string // version by program name, such as "15.18"
+	DataVersion string            // major version of the data directory; empty if there is none yet
+	Preload     string            // shared_preload_libraries in effect for the data directory
 }
 
 // Citus describes the files of the Citus extension in the PostgreSQL installation.
 type Citus struct {
-	Library string // path of citus.so; empty if not found
-	Control string // path of citus.control
-	Version string // default_version in citus.control
-	StandIn bool   // the extension is the imitation of Citus that Matriarch's tests use
+	Library   string // path of citus.so; empty if not found
+	Control   string // path of citus.control
+	Version   string // default_version in citus.control
+	IsStandIn bool   // the extension is the imitation of Citus that Matriarch's tests use
 }
 
 // Clock describes the kernel's clocksource and the synchronization of the host's clock.
@@ -60,9 +60,9 @@ type Clock struct {
 
 // PeerClock is the measured offset between another node's wall clock and the local wall clock.
 type PeerClock struct {
-	Name   string
-	Offset time.Duration // the other node's time minus the local time
-	Within time.Duration // about half of the measurement's round-trip time
+	Name        string
+	Offset      time.Duration // the other node's time minus the local time
+	Uncertainty time.Duration // about half of the measurement's round-trip time
 }
 
 // Disk describes the file system that holds one of the node's directories: its free space and its fsync latency.
@@ -87,17 +87,17 @@ type Port struct {
 
 // Endpoint is a TCP address of another node that this host must be able to reach, with the result of connecting to it.
 // Service names the port in messages, such as "PostgreSQL".
-type Reach struct {
-	Node, What, Addr string
-	Took             time.Duration
-	Err              string
+type Endpoint struct {
+	Node, Service, Addr string
+	Took                time.Duration
+	Err                 string
 }
 
 // ZoneWarning warns that the loss of one zone would leave a group without a primary. Hint is the remedy.
 type ZoneWarning struct{ Text, Hint string }
 
 // NodeLocation is the zone and the host of one node of the cluster.
-type Place struct {
+type NodeLocation struct {
 	Name    string
 	Zone    string // empty if node.zone is not set
 	Host    string // the host part of the address at which other nodes reach this node
@@ -105,16 +105,16 @@ type Place struct {
 }
 
 // ResourceLimit is one resource limit (rlimit) of a process. The value -1 means unlimited.
-type Limit struct {
+type ResourceLimit struct {
 	Soft, Hard int64
 }
 
 // NameLookup is the result of resolving one host name.
-type Name struct {
-	Name string
-	Own  bool
-	Took time.Duration
-	Err  string
+type NameLookup struct {
+	Name    string
+	IsLocal bool
+	Took    time.Duration
+	Err     string
 }
 
 // Watchdog describes the kernel's watchdog device, as reported in /sys/class/watchdog.
@@ -126,12 +126,12 @@ type Watchdog struct {
 
 // FilePermissions contains the actual and the required owner and mode of a file or directory that must be private.
 type FilePermissions struct {
-	Path  string
-	Mode  uint32 // permission bits
-	Limit uint32 // the permission bits that may be set
-	UID   int
-	Want  int // the required owner, or -1 for any
-	Err   string
+	Path        string
+	Mode        uint32 // permission bits
+	AllowedMode uint32 // the permission bits that may be set
+	UID         int
+	RequiredUID int // the required owner, or -1 for any
+	Err         string
 }
 
 // CertUse is the purpose of a certificate. It determines how the certificate is renewed.
@@ -142,14 +142,14 @@ const (
 	CertNode     CertUse = "node"       // the node's certificate for connections between nodes
 	CertCA       CertUse = "ca"         // the cluster's CA
 	CertPostgres CertUse = "postgresql" // a certificate for PostgreSQL that the agent issued
-	CertBrought  CertUse = "brought"    // a certificate that the operator supplied
+	CertExternal CertUse = "brought"    // a certificate that the operator supplied
 )
 
 // Cert describes the validity period and the purpose of one certificate file of this node.
 type Cert struct {
 	File     string
 	NotAfter time.Time
-	Life     time.Duration // from NotBefore to NotAfter
+	Lifetime time.Duration // from NotBefore to NotAfter
 	Use      CertUse
 	Err      string
 }

@@ -31,40 +31,40 @@ import (
 // Request is the input of Gather: the node's configuration, and the information that the caller has already collected
 // from the cluster.
 type Request struct {
-	Config     config.Config // with all defaults filled in
-	ConfigFile string
-	ConfigErr  string
-	Configured bool
-	AgentPID   int         // 0 if the local agent did not respond
-	Places     []Place     // the zone and host of each node of the cluster
-	Reach      []Reach     // addresses to connect to; Gather fills in Took and Err
-	PeerClocks []PeerClock // clock offsets of the nodes that responded
-	Strangers  []string    // names of the nodes whose certificates come from another CA
-	Doubts     []string    // warnings about the nodes' settings and hosts, each with its node's name
+	Config          config.Config // with all defaults filled in
+	ConfigFile      string
+	ConfigErr       string
+	Configured      bool
+	AgentPID        int            // 0 if the local agent did not respond
+	Locations       []NodeLocation // the zone and host of each node of the cluster
+	Endpoints       []Endpoint     // addresses to connect to; Gather fills in Took and Err
+	PeerClocks      []PeerClock    // clock offsets of the nodes that responded
+	OtherCANodes    []string       // names of the nodes whose certificates come from another CA
+	SettingWarnings []string       // warnings about the nodes' settings and hosts, each with its node's name
 
 	AccessProblems []string // problems with pg_hba.conf rules that fail to load or that a proxy exposes
 
 	ZoneWarnings []ZoneWarning
 	// FindBinDir returns the directory of PostgreSQL's programs. The argument binDir is the configured directory, and
 	// may be empty. The caller supplies the function so that this package need not import pgmanager.
-	Find func(binDir string) (dir string, err error)
+	FindBinDir func(binDir string) (dir string, err error)
 }
 
 const (
-	dialLimit   = 2 * time.Second
-	lookupLimit = 3 * time.Second
+	dialTimeout   = 2 * time.Second
+	lookupTimeout = 3 * time.Second
 )
 
 // Gather probes the host and returns the facts that the checks need. It usually takes a second or two, and less than
 // ten seconds if many probes time out.
 func Gather(ctx context.Context, m Machine, q Request) Facts {
-	f := Facts{Request: q, Now: time.Now(), UID: os.Getuid(), Member: identity.Dir(q.Config.StateDir).Exists()}
+	f := Facts{Request: q, Now: time.Now(), UID: os.Getuid(), IsMember: identity.Dir(q.Config.StateDir).Exists()}
 	f.SentinelUp = account.WithOwnRights(func() error { return m.Dial(ctx, "unix", q.Config.Sentinel.Socket) }) == nil
 	var wg sync.WaitGroup
-	started := stamps()
+	started := readClocks()
 	wg.Go(func() { gatherNetwork(ctx, m, &f) })
 	if !q.Config.Node.Arbiter {
-		f.User, f.UserErr = serverUser(q.Config)
+		f.User, f.UserErr = findServerUser(q.Config)
 		gatherPrograms(ctx, m, q, &f)
 	}
 	server, err := account.LookupName(f.User)
@@ -74,12 +74,12 @@ func Gather(ctx context.Context, m Machine, q Request) Facts {
 	f.Disks = gatherDisks(q.Config, server)
 	f.Ports = gatherPorts(m, q.Config)
 	gatherKernel(m, &f)
-	f.Watchdog = watchdogOf(m, q.Config.Sentinel.WatchdogDevice)
+	f.Watchdog = gatherWatchdog(m, q.Config.Sentinel.WatchdogDevice)
 	_ = account.WithOwnRights(func() error { // Each result records its own error.
-		f.Rights, f.Certs = gatherFiles(q.Config, f.Member, server)
+		f.Permissions, f.Certs = gatherFiles(q.Config, f.IsMember, server)
 		return nil
 	})
-	f.Units = unitStates(ctx, m)
+	f.Units = gatherUnits(ctx, m)
 	wg.Wait()
 	gatherClock(ctx, m, started, &f.Clock)
 	return f
@@ -87,7 +87,7 @@ func Gather(ctx context.Context, m Machine, q Request) Facts {
 
 // findServerUser returns the operating system user that PostgreSQL would run as, and the error text if the lookup of
 // that user fails.
-func serverUser(cfg config.Config) (name, problem string) {
+func findServerUser(cfg config.Config) (name, problem string) {
 	name = cfg.PostgreSQL.User
 	if name == "" && os.Getuid() == 0 {
 		name = "postgres"
@@ -113,7 +113,7 @@ func serverUser(cfg config.Config) (name, problem string) {
 
 // gatherPrograms examines PostgreSQL's programs and the Citus extension.
 func gatherPrograms(ctx context.Context, m Machine, q Request, f *Facts) {
-	dir, err := q.Find(q.Config.PostgreSQL.BinDir)
+	dir, err := q.FindBinDir(q.Config.PostgreSQL.BinDir)
 	if err != nil {
 		f.PostgreSQL.Err = err.Error()
 		return
@@ -121,18 +121,18 @@ func gatherPrograms(ctx context.Context, m Machine, q Request, f *Facts) {
 	f.PostgreSQL.Dir, f.PostgreSQL.Versions = dir, map[string]string{}
 	for _, name := range []string{"postgres", "initdb", "pg_basebackup", "pg_rewind", "pg_controldata"} {
 		out, err := m.Output(ctx, f.User, filepath.Join(dir, name), "--version")
-		f.PostgreSQL.Versions[name] = cmp.Or(errorText(err), versionIn(out))
+		f.PostgreSQL.Versions[name] = cmp.Or(errorText(err), parseVersion(out))
 	}
 	if b, err := m.ReadFileAs(f.User, filepath.Join(q.Config.PostgreSQL.DataDir, "PG_VERSION")); err == nil {
-		f.PostgreSQL.Data = strings.TrimSpace(string(b))
+		f.PostgreSQL.DataVersion = strings.TrimSpace(string(b))
 		f.PostgreSQL.Preload, _ = m.Output(ctx, f.User, filepath.Join(dir, "postgres"), "-D",
 			q.Config.PostgreSQL.DataDir, "-C", "shared_preload_libraries")
 	}
-	f.Citus = citusFiles(ctx, m, f.User, dir, f.PostgreSQL.Versions["postgres"])
+	f.Citus = findCitusFiles(ctx, m, f.User, dir, f.PostgreSQL.Versions["postgres"])
 }
 
 // parseVersion extracts "15.18" from output such as "postgres (PostgreSQL) 15.18 (Debian 15.18-0+deb12u1)".
-func versionIn(out string) string {
+func parseVersion(out string) string {
 	_, rest, ok := strings.Cut(out, "(PostgreSQL) ")
 	if !ok {
 		return out
@@ -143,7 +143,7 @@ func versionIn(out string) string {
 
 // findCitusFiles looks for citus.so and citus.control in the directories that pg_config reports. If pg_config fails, it
 // searches the directories that Linux distributions use.
-func citusFiles(ctx context.Context, m Machine, user, bin, version string) Citus {
+func findCitusFiles(ctx context.Context, m Machine, user, bin, version string) Citus {
 	major, _, _ := strings.Cut(version, ".")
 	lib, err1 := m.Output(ctx, user, filepath.Join(bin, "pg_config"), "--pkglibdir")
 	share, err2 := m.Output(ctx, user, filepath.Join(bin, "pg_config"), "--sharedir")
@@ -169,7 +169,7 @@ func citusFiles(ctx context.Context, m Machine, user, bin, version string) Citus
 		}
 		c.Control = p
 		lower := strings.ToLower(string(b))
-		c.StandIn = strings.Contains(lower, "stand-in") || strings.Contains(lower, "standin")
+		c.IsStandIn = strings.Contains(lower, "stand-in") || strings.Contains(lower, "standin")
 		for line := range strings.Lines(string(b)) {
 			if k, v, ok := strings.Cut(line, "="); ok && strings.TrimSpace(k) == "default_version" {
 				c.Version = strings.Trim(strings.TrimSpace(v), "'")
@@ -217,36 +217,36 @@ func gatherNetwork(ctx context.Context, m Machine, f *Facts) {
 		add(h, true)
 	}
 	add(f.Config.Advertise, true)
-	for _, x := range f.Reach {
+	for _, x := range f.Endpoints {
 		add(x.Addr, false)
 	}
 	for _, p := range f.Config.Peers {
 		add(p, false)
 	}
 	var wg sync.WaitGroup
-	f.Names = make([]Name, len(hosts))
+	f.Lookups = make([]NameLookup, len(hosts))
 	for i, host := range slices.Sorted(maps.Keys(hosts)) {
-		n := &f.Names[i]
-		n.Name, n.Own = host, hosts[host]
+		n := &f.Lookups[i]
+		n.Name, n.IsLocal = host, hosts[host]
 		wg.Go(func() {
-			n.Took, n.Err = measure(ctx, lookupLimit, func(ctx context.Context) error {
+			n.Took, n.Err = timeProbe(ctx, lookupTimeout, func(ctx context.Context) error {
 				_, err := m.Lookup(ctx, host)
 				return err
 			})
 		})
 	}
-	for i := range f.Reach {
-		r := &f.Reach[i]
+	for i := range f.Endpoints {
+		r := &f.Endpoints[i]
 		wg.Go(func() {
-			r.Took, r.Err = measure(ctx, dialLimit,
+			r.Took, r.Err = timeProbe(ctx, dialTimeout,
 				func(ctx context.Context) error { return m.Dial(ctx, "tcp", r.Addr) })
 		})
 	}
 	wg.Wait()
 }
 
-// measure runs a probe with a timeout, and returns its duration and the text of its error.
-func measure(ctx context.Context, timeout time.Duration, probe func(context.Context) error) (time.Duration, string) {
+// timeProbe runs a probe with a timeout, and returns its duration and the text of its error.
+func timeProbe(ctx context.Context, timeout time.Duration, probe func(context.Context) error) (time.Duration, string) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	began := time.Now()
@@ -263,7 +263,7 @@ func errorText(err error) string {
 
 // gatherUnits returns the result of `systemctl is-enabled` for Matriarch and for other services that may start
 // PostgreSQL. It returns nil if the host has no systemd.
-func unitStates(ctx context.Context, m Machine) map[string]string {
+func gatherUnits(ctx context.Context, m Machine) map[string]string {
 	out := map[string]string{}
 	for _, u := range []string{"matriarch", "postgresql", "patroni", "pgautofailover", "repmgrd"} {
 		state, err := m.Output(ctx, "", "systemctl", "is-enabled", u)
@@ -288,7 +288,7 @@ func gatherFiles(cfg config.Config, isMember bool, server account.Account) ([]Fi
 	var out []FilePermissions
 	addFile := func(stat func(string) (os.FileInfo, error), path string, limit uint32, want int) {
 		st, err := stat(path)
-		r := FilePermissions{Path: path, Limit: limit, Want: want, Err: errorText(err)}
+		r := FilePermissions{Path: path, AllowedMode: limit, RequiredUID: want, Err: errorText(err)}
 		if err == nil {
 			r.Mode = uint32(st.Mode().Perm())
 			if sys, ok := st.Sys().(*syscall.Stat_t); ok {
@@ -304,19 +304,19 @@ func gatherFiles(cfg config.Config, isMember bool, server account.Account) ([]Fi
 		addFile(os.Stat, s, 0o600, -1)
 	}
 	if _, err := server.Stat(cfg.PostgreSQL.DataDir); err == nil {
-		addFile(server.Stat, cfg.PostgreSQL.DataDir, 0o750, uidOf(server.Name))
+		addFile(server.Stat, cfg.PostgreSQL.DataDir, 0o750, lookupUID(server.Name))
 	}
-	return out, certificatesOf(cfg)
+	return out, listCertificates(cfg)
 }
 
 // listCertificates reads the certificates that the node presents or trusts. It includes PostgreSQL's certificates only
 // if Matriarch manages them.
-func certificatesOf(cfg config.Config) []Cert {
+func listCertificates(cfg config.Config) []Cert {
 	dir := identity.Dir(cfg.StateDir)
-	out := []Cert{certificate(CertNode, dir.CertFile()), certificate(CertCA, dir.CAFile())}
+	out := []Cert{readCertificate(CertNode, dir.CertFile()), readCertificate(CertCA, dir.CAFile())}
 	server := CertPostgres
 	if cfg.Certificates.CertFile != "" {
-		server = CertBrought
+		server = CertExternal
 	}
 	for _, c := range []struct {
 		name string
@@ -324,19 +324,19 @@ func certificatesOf(cfg config.Config) []Cert {
 	}{{"server", server}, {"superuser", CertPostgres}, {"replication", CertPostgres}} {
 		file := filepath.Join(cfg.StateDir, "pg", "tls", c.name+".crt")
 		if _, err := os.Stat(file); err == nil {
-			out = append(out, certificate(c.use, file))
+			out = append(out, readCertificate(c.use, file))
 		}
 	}
 	for _, file := range []string{cfg.Certificates.CertFile, cfg.Certificates.CAFile, cfg.API.CertFile} {
 		if file != "" {
-			out = append(out, certificate(CertBrought, file))
+			out = append(out, readCertificate(CertExternal, file))
 		}
 	}
 	return out
 }
 
 // lookupUID returns the ID of the named user, or -1 if the lookup fails.
-func uidOf(name string) int {
+func lookupUID(name string) int {
 	u, err := user.Lookup(name)
 	if err != nil {
 		return -1
@@ -349,9 +349,9 @@ func uidOf(name string) int {
 }
 
 const (
-	syncs     = 50
-	syncLimit = 4 * time.Second // time limit for the fsync samples of one directory
-	watchFor  = 500 * time.Millisecond
+	syncSamples     = 50
+	syncTimeLimit   = 4 * time.Second // time limit for the fsync samples of one directory
+	clockSampleTime = 500 * time.Millisecond
 )
 
 // gatherDisks examines the file systems of the state, Raft and data directories, and times fsync once for each device.
@@ -372,7 +372,7 @@ func gatherDisks(cfg config.Config, server account.Account) []Disk {
 			as = account.Account{}
 		}
 		err := as.Do(func() error {
-			d.Path = nearest(d.Path)
+			d.Path = nearestExistingDir(d.Path)
 			return errors.Join(unix.Stat(d.Path, &st), unix.Statfs(d.Path, &sf))
 		})
 		if err != nil {
@@ -395,7 +395,7 @@ func gatherDisks(cfg config.Config, server account.Account) []Disk {
 }
 
 // nearestExistingDir returns dir if it exists, and otherwise its nearest existing ancestor.
-func nearest(dir string) string {
+func nearestExistingDir(dir string) string {
 	for dir != "/" && dir != "." && dir != "" {
 		if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
 			return dir
@@ -433,8 +433,8 @@ func (d *Disk) timeSyncs(dir string) {
 	defer func() { _ = errors.Join(file.Close(), os.Remove(file.Name())) }()
 	page := make([]byte, 8192)
 	var took []time.Duration
-	end := time.Now().Add(syncLimit)
-	for i := range syncs {
+	end := time.Now().Add(syncTimeLimit)
+	for i := range syncSamples {
 		began := time.Now()
 		if _, err := file.WriteAt(page, int64(i%4)*int64(len(page))); err != nil {
 			d.Err = err.Error()
@@ -480,8 +480,8 @@ func gatherKernel(m Machine, f *Facts) {
 }
 
 // parseLimits parses /proc/PID/limits. Each line has a name of 26 columns, the soft limit, the hard limit and the unit.
-func parseLimits(text string) map[string]Limit {
-	out := map[string]Limit{}
+func parseLimits(text string) map[string]ResourceLimit {
+	out := map[string]ResourceLimit{}
 	for line := range strings.Lines(text) {
 		if len(line) < 27 {
 			continue
@@ -490,16 +490,16 @@ func parseLimits(text string) map[string]Limit {
 		if len(words) < 2 {
 			continue
 		}
-		soft, err1 := limitOf(words[0])
-		hard, err2 := limitOf(words[1])
+		soft, err1 := parseLimit(words[0])
+		hard, err2 := parseLimit(words[1])
 		if errors.Join(err1, err2) == nil {
-			out[strings.TrimSpace(line[:26])] = Limit{soft, hard}
+			out[strings.TrimSpace(line[:26])] = ResourceLimit{soft, hard}
 		}
 	}
 	return out
 }
 
-func limitOf(word string) (int64, error) {
+func parseLimit(word string) (int64, error) {
 	if word == "unlimited" {
 		return -1, nil
 	}
@@ -513,7 +513,7 @@ func readValue(m Machine, path string) string {
 }
 
 // gatherWatchdog describes the watchdog device without opening it, because opening the device would arm the watchdog.
-func watchdogOf(m Machine, device string) Watchdog {
+func gatherWatchdog(m Machine, device string) Watchdog {
 	_, err := os.Stat(device)
 	name := filepath.Base(device)
 	if name == "watchdog" {
@@ -526,20 +526,20 @@ func watchdogOf(m Machine, device string) Watchdog {
 }
 
 // clockSample contains CLOCK_REALTIME, CLOCK_MONOTONIC and CLOCK_MONOTONIC_RAW, read at the same moment.
-type stamp struct{ wall, steady, raw time.Duration }
+type clockSample struct{ wall, monotonic, raw time.Duration }
 
-func stamps() stamp {
+func readClocks() clockSample {
 	read := func(clock int32) time.Duration {
 		var ts unix.Timespec
 		_ = unix.ClockGettime(clock, &ts) // These clocks always exist.
 		return time.Duration(ts.Nano())
 	}
-	return stamp{read(unix.CLOCK_REALTIME), read(unix.CLOCK_MONOTONIC), read(unix.CLOCK_MONOTONIC_RAW)}
+	return clockSample{read(unix.CLOCK_REALTIME), read(unix.CLOCK_MONOTONIC), read(unix.CLOCK_MONOTONIC_RAW)}
 }
 
 // gatherClock fills c with the clocksource, the synchronization state, and the jump and drift of the clocks since the
 // sample start. It waits until that sample is at least half a second old.
-func gatherClock(ctx context.Context, m Machine, start stamp, c *Clock) {
+func gatherClock(ctx context.Context, m Machine, start clockSample, c *Clock) {
 	sys := "/sys/devices/system/clocksource/clocksource0/"
 	c.Source = readValue(m, sys+"current_clocksource")
 	c.Available = strings.Fields(readValue(m, sys+"available_clocksource"))
@@ -547,21 +547,21 @@ func gatherClock(ctx context.Context, m Machine, start stamp, c *Clock) {
 	state, err := unix.Adjtimex(&tx)
 	c.SyncErr = errorText(err)
 	c.Synced, c.MaxError = state != unix.TIME_ERROR && tx.Status&unix.STA_UNSYNC == 0, time.Duration(tx.Maxerror)*time.Microsecond
-	poll.Sleep(ctx, watchFor-(stamps().steady-start.steady))
-	c.Jump, c.Drift = compare(start, stamps())
+	poll.Sleep(ctx, clockSampleTime-(readClocks().monotonic-start.monotonic))
+	c.Jump, c.Drift = compareClocks(start, readClocks())
 }
 
 // compareClocks returns how far the wall clock jumped between two samples, and how much the monotonic clock drifted
 // against the raw hardware clock, in parts per million.
-func compare(a, b stamp) (jump time.Duration, ppm float64) {
-	steady, raw := b.steady-a.steady, b.raw-a.raw
+func compareClocks(a, b clockSample) (jump time.Duration, ppm float64) {
+	steady, raw := b.monotonic-a.monotonic, b.raw-a.raw
 	if raw <= 0 {
 		return 0, 0
 	}
 	return (b.wall - a.wall) - steady, float64(steady-raw) / float64(raw) * 1e6
 }
 
-func certificate(use CertUse, file string) Cert {
+func readCertificate(use CertUse, file string) Cert {
 	c := Cert{File: file, Use: use}
 	data, err := account.ReadConfigured(file, maxFileSize)
 	if err != nil {
@@ -578,11 +578,11 @@ func certificate(use CertUse, file string) Cert {
 		c.Err = err.Error()
 		return c
 	}
-	c.NotAfter, c.Life = x.NotAfter, x.NotAfter.Sub(x.NotBefore)
+	c.NotAfter, c.Lifetime = x.NotAfter, x.NotAfter.Sub(x.NotBefore)
 	return c
 }
 
 // GatherLocal probes the host on which this process runs, and returns the facts that the checks need.
-func Here(ctx context.Context, q Request) Facts {
+func GatherLocal(ctx context.Context, q Request) Facts {
 	return Gather(ctx, Local{}, q)
 }

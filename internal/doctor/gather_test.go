@@ -46,33 +46,33 @@ func TestGather(t *testing.T) {
 		hosts: map[string][]string{"n1.example": {"10.0.0.1"}}, used: []string{"10.0.0.1:7400"}, open: []string{"10.0.0.2:7400", cfg.Sentinel.Socket},
 	}
 	f := Gather(t.Context(), m, Request{
-		Config: cfg, AgentPID: 9, Reach: []Reach{{Node: "n2", Addr: "10.0.0.2:7400"}, {Node: "n3", Addr: "10.0.0.3:7400"}},
-		Find: func(string) (string, error) { return "/bin", nil },
+		Config: cfg, AgentPID: 9, Endpoints: []Endpoint{{Node: "n2", Addr: "10.0.0.2:7400"}, {Node: "n3", Addr: "10.0.0.3:7400"}},
+		FindBinDir: func(string) (string, error) { return "/bin", nil },
 	})
-	if f.PostgreSQL.Versions["postgres"] != "15.18" || f.PostgreSQL.Data != "15" || f.PostgreSQL.Preload != "citus" || f.PostgreSQL.Versions["pg_rewind"] != "exit status 1" {
+	if f.PostgreSQL.Versions["postgres"] != "15.18" || f.PostgreSQL.DataVersion != "15" || f.PostgreSQL.Preload != "citus" || f.PostgreSQL.Versions["pg_rewind"] != "exit status 1" {
 		t.Errorf("PostgreSQL: %+v", f.PostgreSQL)
 	}
 	if diff := cmp.Diff(Citus{Library: "/lib/citus.so", Control: "/share/extension/citus.control", Version: "13.2-1"}, f.Citus); diff != "" {
 		t.Error(diff)
 	}
-	if !f.Member || !f.SentinelUp || !f.Ports[0].InUse || f.Ports[1].InUse {
-		t.Errorf("member %v, sentinel %v, ports %+v", f.Member, f.SentinelUp, f.Ports)
+	if !f.IsMember || !f.SentinelUp || !f.Ports[0].InUse || f.Ports[1].InUse {
+		t.Errorf("member %v, sentinel %v, ports %+v", f.IsMember, f.SentinelUp, f.Ports)
 	}
-	if f.Reach[0].Err != "" || f.Reach[1].Err == "" {
-		t.Errorf("reach %+v", f.Reach)
+	if f.Endpoints[0].Err != "" || f.Endpoints[1].Err == "" {
+		t.Errorf("reach %+v", f.Endpoints)
 	}
-	if f.Kernel["vm/swappiness"] != "60" || f.MemoryBytes != 1<<30 || f.Limits["Max open files"] != (Limit{1024, 524288}) || f.Limits["Max locked memory"] != (Limit{-1, -1}) {
+	if f.Kernel["vm/swappiness"] != "60" || f.MemoryBytes != 1<<30 || f.Limits["Max open files"] != (ResourceLimit{1024, 524288}) || f.Limits["Max locked memory"] != (ResourceLimit{-1, -1}) {
 		t.Errorf("kernel %v, memory %d, limits %v", f.Kernel, f.MemoryBytes, f.Limits)
 	}
 	if f.Units["matriarch"] != "enabled" || f.Units["postgresql"] != "not-found" || f.Clock.Source != "tsc" {
 		t.Errorf("units %v, clock %+v", f.Units, f.Clock)
 	}
-	seen := map[string]Name{}
-	for _, n := range f.Names {
+	seen := map[string]NameLookup{}
+	for _, n := range f.Lookups {
 		seen[n.Name] = n
 	}
-	if !seen["n1.example"].Own || seen["n1.example"].Err != "" || seen["n2.example"].Err == "" {
-		t.Errorf("names %+v", f.Names)
+	if !seen["n1.example"].IsLocal || seen["n1.example"].Err != "" || seen["n2.example"].Err == "" {
+		t.Errorf("names %+v", f.Lookups)
 	}
 	for _, d := range f.Disks {
 		if d.Err != "" || d.Syncs == 0 || d.Total == 0 || d.FS == "" {
@@ -86,18 +86,18 @@ func TestGather(t *testing.T) {
 		t.Errorf("certificates %+v", f.Certs)
 	}
 	if !slices.ContainsFunc(Examine(f), func(x Finding) bool {
-		return x.Check == "rights" && strings.Contains(x.Says, "superuser has mode 0640")
+		return x.Check == "rights" && strings.Contains(x.Message, "superuser has mode 0640")
 	}) {
-		t.Errorf("rights %+v", f.Rights)
+		t.Errorf("rights %+v", f.Permissions)
 	}
 }
 
 func TestCompareClocks(t *testing.T) {
-	jump, ppm := compare(stamp{wall: 100, steady: 10, raw: 10}, stamp{wall: time.Hour + 100, steady: time.Second + 10, raw: time.Second + 10})
+	jump, ppm := compareClocks(clockSample{wall: 100, monotonic: 10, raw: 10}, clockSample{wall: time.Hour + 100, monotonic: time.Second + 10, raw: time.Second + 10})
 	if jump != time.Hour-time.Second || ppm != 0 {
 		t.Errorf("%s, %f", jump, ppm)
 	}
-	if _, ppm := compare(stamp{}, stamp{steady: time.Second + time.Millisecond, raw: time.Second}); ppm < 999 || ppm > 1001 {
+	if _, ppm := compareClocks(clockSample{}, clockSample{monotonic: time.Second + time.Millisecond, raw: time.Second}); ppm < 999 || ppm > 1001 {
 		t.Errorf("%f ppm", ppm)
 	}
 }

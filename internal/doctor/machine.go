@@ -32,7 +32,7 @@ type Machine interface {
 // Local implements Machine for the host on which this process runs.
 type Local struct{}
 
-const commandLimit = 5 * time.Second
+const commandTimeout = 5 * time.Second
 
 const maxFileSize = 64 << 20 // bytes
 
@@ -51,7 +51,7 @@ func (Local) ReadFileAs(user, path string) ([]byte, error) {
 // Output runs a program for at most five seconds, and returns its trimmed standard output. If user is not empty and
 // this process runs as root, the program runs as that user.
 func (Local) Output(ctx context.Context, user, program string, args ...string) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, commandLimit)
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, program, args...)
 	cmd.Dir = "/"

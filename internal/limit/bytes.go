@@ -37,7 +37,7 @@ func (c *BudgetConn) Read(p []byte) (int, error) {
 
 // OutputWriter is an io.Writer for the output of a child process. It forwards up to MaxMB megabytes to To, and calls
 // Stop if the process writes more.
-type Output struct {
+type OutputWriter struct {
 	To    io.Writer
 	Name  string // Name is the stream's name in the error, such as "standard error".
 	MaxMB int64
@@ -47,7 +47,7 @@ type Output struct {
 }
 
 // Write forwards p. If the total output exceeds MaxMB, Write instead stops the process and returns an error.
-func (o *Output) Write(p []byte) (int, error) {
+func (o *OutputWriter) Write(p []byte) (int, error) {
 	o.written += int64(len(p))
 	if err := o.Err(); err != nil {
 		o.Stop()
@@ -57,7 +57,7 @@ func (o *Output) Write(p []byte) (int, error) {
 }
 
 // Err returns an error if the process has written more than MaxMB megabytes.
-func (o *Output) Err() error {
+func (o *OutputWriter) Err() error {
 	if o.written <= o.MaxMB<<20 {
 		return nil
 	}
@@ -68,7 +68,7 @@ func (o *Output) Err() error {
 // error.
 func CommandOutput(cmd *exec.Cmd, maxMB int64) ([]byte, error) {
 	var out bytes.Buffer
-	stdout := &Output{To: &out, Name: "standard output", MaxMB: maxMB, Stop: func() { _ = cmd.Process.Kill() }}
+	stdout := &OutputWriter{To: &out, Name: "standard output", MaxMB: maxMB, Stop: func() { _ = cmd.Process.Kill() }}
 	cmd.Stdout = stdout
 	err := cmd.Run()
 	if stdout.Err() != nil {

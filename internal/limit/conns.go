@@ -10,7 +10,7 @@ import (
 
 // ClientKey returns the key under which the client at a "host:port" address is counted for per-client limits. The key
 // is an IPv4 address or an IPv6 /64 network, because one host usually controls a whole /64.
-func Source(hostPort string) string {
+func ClientKey(hostPort string) string {
 	host, _, err := net.SplitHostPort(hostPort)
 	if err != nil {
 		return hostPort
@@ -19,12 +19,12 @@ func Source(hostPort string) string {
 	if err != nil {
 		return host
 	}
-	return Network(addr).String()
+	return ClientNetwork(addr).String()
 }
 
 // ClientNetwork returns the address that identifies a client for per-client limits. An IPv4 address is returned
 // unchanged. An IPv6 address is reduced to the first address of its /64 network.
-func Network(addr netip.Addr) netip.Addr {
+func ClientNetwork(addr netip.Addr) netip.Addr {
 	if addr = addr.Unmap(); addr.Is6() {
 		prefix, _ := addr.Prefix(64)
 		return prefix.Addr()

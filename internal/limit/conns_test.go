@@ -14,7 +14,7 @@ func TestSource(t *testing.T) {
 		"[fe80::1%eth0]:80":         "fe80::",
 		"host:80":                   "host",
 	} {
-		if got := Source(address); got != want {
+		if got := ClientKey(address); got != want {
 			t.Errorf("Source(%q) = %q, want %q", address, got, want)
 		}
 	}

@@ -68,7 +68,7 @@ func collectProxy(e emitter, l proxy.ListenerStats) {
 	e.gauge("matriarch_proxy_waiting", float64(l.Waiting), "Clients that wait for a server.")
 	e.counter("matriarch_proxy_accepted_total", l.Accepted, "Connections that clients opened.")
 	e.counter("matriarch_proxy_cancels_total", l.Cancels, "Cancel requests passed on.")
-	e.counter("matriarch_proxy_deposed_total", l.Deposed, "Sessions ended because their server lost the role.")
+	e.counter("matriarch_proxy_deposed_total", l.RoleLost, "Sessions ended because their server lost the role.")
 	for direction, n := range map[string]uint64{"to_server": l.ToServer, "to_client": l.ToClient} {
 		e.withLabel("direction", direction).counter("matriarch_proxy_bytes_total", n, "Bytes of attached sessions.")
 	}

@@ -14,7 +14,7 @@ func TestProxySeries(t *testing.T) {
 		t.Errorf("a node without a proxy says %q", got)
 	}
 	m.SetStatus(view.Status{Proxy: []proxy.ListenerStats{
-		{Kind: "coordinator", Active: 3, Waiting: 2, Accepted: 17, Cancels: 4, Deposed: 5, ToServer: 600, ToClient: 700, Refused: map[proxy.Reason]uint64{"no_server": 8}},
+		{Kind: "coordinator", Active: 3, Waiting: 2, Accepted: 17, Cancels: 4, RoleLost: 5, ToServer: 600, ToClient: 700, Refused: map[proxy.Reason]uint64{"no_server": 8}},
 		{Kind: "standby", Active: 1},
 	}})
 	for series, want := range map[string]string{

@@ -11,7 +11,7 @@ import (
 const (
 	// After all servers have refused a client, the proxy tries again after firstRetryDelay. The delay doubles up to
 	// maxRetryDelay. A change of the targets ends the delay early.
-	firstRetry, maxRetry = 50 * time.Millisecond, 500 * time.Millisecond
+	firstRetryDelay, maxRetryDelay = 50 * time.Millisecond, 500 * time.Millisecond
 
 	// hbaGracePeriod is how long the proxy retries when a newly listed server rejects a client by pg_hba.conf. The
 	// server's agent admits clients in that file only after it has seen the new cluster state.
@@ -19,25 +19,25 @@ const (
 )
 
 var (
-	errWaited   = errors.New("cannot connect now")       // no server accepted the client within WaitLimit
-	errClient   = errors.New("client side")              // the client disconnected or sent invalid data
-	errIsCancel = errors.New("this is a cancel request") // the client sent it after encryption was declined
-	errStopping = errors.New("it is stopping")
-	errGone     = fmt.Errorf("%w: it closed its connection while it waited", errClient)
+	errNoServer   = errors.New("cannot connect now")       // no server accepted the client within WaitLimit
+	errClient     = errors.New("client side")              // the client disconnected or sent invalid data
+	errIsCancel   = errors.New("this is a cancel request") // the client sent it after encryption was declined
+	errStopping   = errors.New("it is stopping")
+	errClientGone = fmt.Errorf("%w: it closed its connection while it waited", errClient)
 )
 
 // attach finds a server that accepts the client's session, waiting for up to WaitLimit. On success, the startup packets
 // have been forwarded and the proxy holds no buffered bytes, so the kernel can copy the rest of the session.
-func (v *visit) attach() (*seat, *net.TCPConn, error) {
+func (v *clientConn) attach() (*assignment, *net.TCPConn, error) {
 	waitDeadline := time.Now().Add(v.l.WaitLimit)
 	waitTimer := time.NewTimer(v.l.WaitLimit)
 	defer waitTimer.Stop()
-	tried, pause, waiting := map[pair]bool{}, firstRetry, false
+	tried, pause, waiting := map[targetKey]bool{}, firstRetryDelay, false
 	var last error
 	for {
-		s, changed := v.l.roster.take(v.ctx, tried)
+		s, changed := v.l.balancer.assign(v.ctx, tried)
 		if s != nil {
-			server, err := v.try(s, waitDeadline)
+			server, err := v.tryServer(s, waitDeadline)
 			if err == nil {
 				return s, server, nil
 			}
@@ -45,7 +45,7 @@ func (v *visit) attach() (*seat, *net.TCPConn, error) {
 			if v.ctx.Err() != nil || errors.Is(err, errClient) || errors.Is(err, errIsCancel) {
 				return nil, nil, err
 			}
-			tried[s.pair()] = true
+			tried[s.key()] = true
 			if last == nil || time.Now().Before(waitDeadline) {
 				// An attempt that ends after the deadline was probably cut short, so an earlier error is more useful.
 				last = fmt.Errorf("%s at %s: %w", s.Name, s.Addr, err)
@@ -60,17 +60,17 @@ func (v *visit) attach() (*seat, *net.TCPConn, error) {
 		var retry <-chan time.Time
 		if len(tried) > 0 {
 			retry = time.After(pause)
-			pause = min(2*pause, maxRetry)
+			pause = min(2*pause, maxRetryDelay)
 		}
-		switch timedOut, err := v.wait(changed, retry, waitTimer.C); {
+		switch timedOut, err := v.waitForRetry(changed, retry, waitTimer.C); {
 		case err != nil:
 			return nil, nil, err
 		case timedOut && last != nil:
-			return nil, nil, fmt.Errorf("%w: waited %s for %s; last answer: %w", errWaited, v.l.WaitLimit,
-				v.l.Kind.wanted(), last)
+			return nil, nil, fmt.Errorf("%w: waited %s for %s; last answer: %w", errNoServer, v.l.WaitLimit,
+				v.l.Kind.describe(), last)
 		case timedOut:
-			return nil, nil, fmt.Errorf("%w: waited %s for %s, there is none", errWaited, v.l.WaitLimit,
-				v.l.Kind.wanted())
+			return nil, nil, fmt.Errorf("%w: waited %s for %s, there is none", errNoServer, v.l.WaitLimit,
+				v.l.Kind.describe())
 		}
 		clear(tried)
 	}
@@ -79,7 +79,7 @@ func (v *visit) attach() (*seat, *net.TCPConn, error) {
 // waitForRetry blocks until the targets change or one of the two timers fires. It returns true if the timer for the
 // whole wait has expired. It returns an error at once if the client disconnects, so that the client stops counting
 // against MaxConns.
-func (v *visit) wait(changed <-chan struct{}, retry, expired <-chan time.Time) (bool, error) {
+func (v *clientConn) waitForRetry(changed <-chan struct{}, retry, expired <-chan time.Time) (bool, error) {
 	gone, stop := watchHangup(v.ctx, v.client)
 	defer stop()
 	select {
@@ -88,7 +88,7 @@ func (v *visit) wait(changed <-chan struct{}, retry, expired <-chan time.Time) (
 	case <-expired:
 		return true, nil
 	case <-gone:
-		return false, errGone
+		return false, errClientGone
 	case <-v.ctx.Done():
 		return false, v.ctx.Err()
 	}
@@ -97,8 +97,8 @@ func (v *visit) wait(changed <-chan struct{}, retry, expired <-chan time.Time) (
 
 // tryServer connects to the assigned server and forwards the startup packets, until the session can no longer move to
 // another server. After an error other than errClient, v.packet is the packet to send to the next server.
-func (v *visit) try(s *seat, waitDeadline time.Time) (*net.TCPConn, error) {
-	ctx, cancel := context.WithDeadline(s.ctx, v.soon(waitDeadline))
+func (v *clientConn) tryServer(s *assignment, waitDeadline time.Time) (*net.TCPConn, error) {
+	ctx, cancel := context.WithDeadline(s.ctx, v.attemptDeadline(waitDeadline))
 	defer cancel()
 	// A stopping server would refuse the session inside TLS, where the proxy cannot see the error and retry.
 	if v.l.source.Stopping(ctx, s.Target) {
@@ -111,7 +111,7 @@ func (v *visit) try(s *seat, waitDeadline time.Time) (*net.TCPConn, error) {
 	// Close the connection if the server loses its role. A deadline would not release the server while the proxy is
 	// waiting for the client's next packet.
 	defer context.AfterFunc(s.ctx, func() { _ = server.Close() })()
-	if err := v.greet(s, server, waitDeadline); err != nil {
+	if err := v.forwardStartup(s, server, waitDeadline); err != nil {
 		_ = server.Close()
 		return nil, err
 	}
@@ -120,7 +120,7 @@ func (v *visit) try(s *seat, waitDeadline time.Time) (*net.TCPConn, error) {
 
 // attemptDeadline returns the time by which a server must respond: ConnectTimeout from now, but no later than
 // waitDeadline.
-func (v *visit) soon(waitDeadline time.Time) time.Time {
+func (v *clientConn) attemptDeadline(waitDeadline time.Time) time.Time {
 	if t := time.Now().Add(v.l.ConnectTimeout); t.Before(waitDeadline) {
 		return t
 	}
@@ -130,44 +130,44 @@ func (v *visit) soon(waitDeadline time.Time) time.Time {
 // forwardStartup relays startup packets and responses until the server accepts encryption or responds to the
 // StartupMessage. If the server refuses the session only temporarily, forwardStartup returns the refusal as an error
 // and does not pass it to the client.
-func (v *visit) greet(s *seat, server *net.TCPConn, waitDeadline time.Time) error {
+func (v *clientConn) forwardStartup(s *assignment, server *net.TCPConn, waitDeadline time.Time) error {
 	for {
-		if v.packet.opening == wantCancel {
+		if v.packet.packetKind == wantCancel {
 			return errIsCancel
 		}
-		until(s.ctx, server, v.soon(waitDeadline))
+		setDeadline(s.ctx, server, v.attemptDeadline(waitDeadline))
 		if _, err := server.Write(v.packet.raw); err != nil {
 			return fmt.Errorf("send the startup packet: %w", err)
 		}
-		switch v.packet.opening {
+		switch v.packet.packetKind {
 		case wantTLS:
 			return nil
 		case wantSession:
-			a, err := readAnswer(server)
+			a, err := readResponse(server)
 			if err != nil {
 				return err
 			}
-			if a.state == stateNotNow || a.state == stateNotLetIn && time.Since(s.since) < hbaGracePeriod {
+			if a.state == stateCannotConnectNow || a.state == stateInvalidAuthorization && time.Since(s.listedAt) < hbaGracePeriod {
 				return errors.New(a.message)
 			}
-			return v.send(a.raw)
+			return v.sendToClient(a.raw)
 		case wantEncryption:
 			answer := make([]byte, 1)
 			if _, err := server.Read(answer); err != nil {
 				return fmt.Errorf("ask for encryption: %w", err)
 			}
-			if err := v.send(answer); err != nil || answer[0] != 'N' {
+			if err := v.sendToClient(answer); err != nil || answer[0] != 'N' {
 				return err
 			}
-			if err := v.next(); err != nil {
+			if err := v.readNextPacket(); err != nil {
 				return fmt.Errorf("%w: %w", errClient, err)
 			}
 		}
 	}
 }
 
-func (v *visit) send(b []byte) error {
-	until(v.ctx, v.client, time.Now().Add(v.l.StartupTimeout))
+func (v *clientConn) sendToClient(b []byte) error {
+	setDeadline(v.ctx, v.client, time.Now().Add(v.l.StartupTimeout))
 	if _, err := v.client.Write(b); err != nil {
 		return fmt.Errorf("%w: %w", errClient, err)
 	}
@@ -185,7 +185,7 @@ func (l *listener) connect(ctx context.Context, addr string) (*net.TCPConn, erro
 		_ = c.Close()
 		return nil, fmt.Errorf("connect to %s: not a TCP connection but a %T", addr, c)
 	}
-	if err := l.prepare(server); err != nil {
+	if err := l.setTCPOptions(server); err != nil {
 		_ = server.Close()
 		return nil, err
 	}

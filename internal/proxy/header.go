@@ -9,11 +9,11 @@ import (
 )
 
 // headerSignature is the fixed prefix of every PROXY protocol version 2 header.
-const signature = "\r\n\r\n\x00\r\nQUIT\n"
+const headerSignature = "\r\n\r\n\x00\r\nQUIT\n"
 
 const (
-	fixedHeader = len(signature) + 4
-	maxHeader   = 4096 // limits the variable part; addresses need 36 bytes, a certificate's name a few hundred
+	fixedHeaderLen = len(headerSignature) + 4
+	maxHeaderLen   = 4096 // limits the variable part; addresses need 36 bytes, a certificate's name a few hundred
 )
 
 var errHeader = errors.New("malformed PROXY header")
@@ -22,19 +22,19 @@ var errHeader = errors.New("malformed PROXY header")
 // address for a load balancer's health check (the LOCAL command) and for an address family other than IP.
 func readHeader(r io.Reader) (netip.AddrPort, error) {
 	var none netip.AddrPort
-	head := make([]byte, fixedHeader)
+	head := make([]byte, fixedHeaderLen)
 	if _, err := io.ReadFull(r, head); err != nil {
 		return none, fmt.Errorf("read the PROXY header: %w", err)
 	}
-	if string(head[:len(signature)]) != signature {
+	if string(head[:len(headerSignature)]) != headerSignature {
 		return none, fmt.Errorf("%w: it does not begin with the signature of version 2", errHeader)
 	}
 	command, family, n := head[12], head[13], int(binary.BigEndian.Uint16(head[14:]))
 	if command != 0x20 && command != 0x21 {
 		return none, fmt.Errorf("%w: version and command %#02x", errHeader, command)
 	}
-	if n > maxHeader {
-		return none, fmt.Errorf("%w: %d bytes, at most %d are taken", errHeader, n, maxHeader)
+	if n > maxHeaderLen {
+		return none, fmt.Errorf("%w: %d bytes, at most %d are taken", errHeader, n, maxHeaderLen)
 	}
 	body := make([]byte, n)
 	if _, err := io.ReadFull(r, body); err != nil {

@@ -10,7 +10,7 @@ import (
 )
 
 func header(command, family byte, body []byte) []byte {
-	out := append([]byte(signature), command, family)
+	out := append([]byte(headerSignature), command, family)
 	return append(binary.BigEndian.AppendUint16(out, uint16(len(body))), body...)
 }
 
@@ -44,7 +44,7 @@ func TestReadHeader(t *testing.T) {
 		"version 1":                    {in: []byte("PROXY TCP4 198.51.100.7 10.0.0.1 12345 5432\r\n"), err: errHeader},
 		"version 3":                    {in: header(0x31, 0x11, tcp4("198.51.100.7")), err: errHeader},
 		"unknown command":              {in: header(0x22, 0x11, tcp4("198.51.100.7")), err: errHeader},
-		"too long":                     {in: header(0x21, 0x11, make([]byte, maxHeader+1)), err: errHeader},
+		"too long":                     {in: header(0x21, 0x11, make([]byte, maxHeaderLen+1)), err: errHeader},
 		"cut in the middle":            {in: header(0x21, 0x11, tcp4("198.51.100.7"))[:20], err: io.ErrUnexpectedEOF},
 		"nothing":                      {err: io.EOF},
 	} {
@@ -78,7 +78,7 @@ func FuzzReadHeader(f *testing.F) {
 		if err != nil && addr.IsValid() {
 			t.Error("an address of a header that was refused")
 		}
-		if used := len(in) - r.Len(); used > fixedHeader+maxHeader {
+		if used := len(in) - r.Len(); used > fixedHeaderLen+maxHeaderLen {
 			t.Errorf("read %d bytes", used)
 		}
 	})

@@ -44,7 +44,7 @@ func (s *source) set(k Kind, targets ...Target) {
 		return
 	}
 	for _, l := range p.listeners {
-		for begin := time.Now(); l.Kind == k && !slices.Equal(l.roster.list(), targets) && time.Since(begin) < patience; {
+		for begin := time.Now(); l.Kind == k && !slices.Equal(l.balancer.listTargets(), targets) && time.Since(begin) < patience; {
 			time.Sleep(time.Millisecond)
 		}
 	}
@@ -138,7 +138,7 @@ func (b *backend) serve(c net.Conn) {
 		if err != nil {
 			return
 		}
-		switch p.opening {
+		switch p.packetKind {
 		case wantEncryption:
 			c.Write([]byte{'N'})
 			continue
@@ -275,14 +275,14 @@ func (c client) session() string {
 
 func (c client) outcome() string {
 	c.t.Helper()
-	a, err := readAnswer(c)
+	a, err := readResponse(c)
 	if err != nil {
 		c.t.Fatalf("no answer: %v", err)
 	}
 	if a.state != "" {
 		return a.state
 	}
-	c.read(len(authOK) - answerHeader)
+	c.read(len(authOK) - responseHeaderLen)
 	var name strings.Builder
 	for b := c.read(1); b[0] != '\n'; b = c.read(1) {
 		name.Write(b)

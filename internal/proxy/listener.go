@@ -18,13 +18,13 @@ import (
 const (
 	// maxExcessConns is how many connections beyond MaxConns or MaxPerClient the proxy still reads from. Such a
 	// connection can deliver a cancel request or receive an error message. Further connections are closed at once.
-	politely = 64
+	maxExcessConns = 64
 
 	// maxCancelsPerServer limits the concurrent connections that forward cancel requests to one server. The limit is
 	// needed because each cancel request goes to every server.
 	maxCancelsPerServer = 32
 
-	keepIdle, keepInterval, keepCount = 30 * time.Second, 10 * time.Second, 3
+	keepAliveIdle, keepAliveInterval, keepAliveCount = 30 * time.Second, 10 * time.Second, 3
 
 	acceptPause, maxAcceptPause = 5 * time.Millisecond, time.Second
 )
@@ -38,8 +38,8 @@ type listener struct {
 	dialer      func(ctx context.Context, network, addr string) (net.Conn, error)
 	userTimeout time.Duration
 	log         *slog.Logger
-	roster      *roster
-	clients     *clients
+	balancer    *balancer
+	clients     *clientCounter
 	cancels     limit.Semaphores // limits concurrent cancel requests, by server address
 	count       counters
 }
@@ -72,9 +72,9 @@ func (l *listener) run(ctx context.Context) error {
 		pause = 0
 		l.count.accepted.Add(1)
 		open := int(l.count.open.Add(1))
-		if open > l.MaxConns+politely {
+		if open > l.MaxConns+maxExcessConns {
 			l.count.open.Add(-1)
-			l.count.refuse(RefusedLimit)
+			l.count.addRefusal(RefusedLimit)
 			_ = conn.Close()
 			continue
 		}
@@ -87,22 +87,22 @@ func (l *listener) run(ctx context.Context) error {
 
 // serve handles one client connection and then closes it. overLimit means that the connection exceeds MaxConns.
 func (l *listener) serve(ctx context.Context, conn *net.TCPConn, overLimit bool) {
-	v := &visit{l: l, ctx: ctx, client: conn, from: conn.RemoteAddr().(*net.TCPAddr).AddrPort()}
-	err := l.prepare(conn)
+	v := &clientConn{l: l, ctx: ctx, client: conn, clientAddr: conn.RemoteAddr().(*net.TCPAddr).AddrPort()}
+	err := l.setTCPOptions(conn)
 	if err == nil {
-		stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(past) })
+		stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(expiredDeadline) })
 		err = v.run(overLimit)
 		stop()
 	}
 	if err != nil {
-		l.log.Debug("connection ended", "client", v.from.String(), "error", err)
+		l.log.Debug("connection ended", "client", v.clientAddr.String(), "error", err)
 	}
 	closeGracefully(conn)
 }
 
 // setTCPOptions enables TCP keepalives and the configured TCP_USER_TIMEOUT, so that the kernel detects a dead peer.
-func (l *listener) prepare(conn *net.TCPConn) error {
-	err := conn.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: keepIdle, Interval: keepInterval, Count: keepCount})
+func (l *listener) setTCPOptions(conn *net.TCPConn) error {
+	err := conn.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: keepAliveIdle, Interval: keepAliveInterval, Count: keepAliveCount})
 	if err == nil && l.userTimeout > 0 {
 		err = setUserTimeout(conn, l.userTimeout)
 	}
@@ -113,67 +113,67 @@ func (l *listener) prepare(conn *net.TCPConn) error {
 }
 
 // clientConn is the state of one client connection to the proxy.
-type visit struct {
-	l      *listener
-	ctx    context.Context
-	client *net.TCPConn
-	from   netip.AddrPort // the client's address, taken from the PROXY header if there is one
-	packet packet         // the latest startup packet from the client, which has no response yet
+type clientConn struct {
+	l          *listener
+	ctx        context.Context
+	client     *net.TCPConn
+	clientAddr netip.AddrPort // the client's address, taken from the PROXY header if there is one
+	packet     packet         // the latest startup packet from the client, which has no response yet
 }
 
 // expiredDeadline is a time in the past. Setting it as a connection's deadline interrupts blocked reads and writes.
-var past = time.Unix(1, 0)
+var expiredDeadline = time.Unix(1, 0)
 
 // setDeadline sets the deadline of c to t, or to the past if ctx has ended. Cancelling ctx interrupts I/O by setting an
 // expired deadline, and a plain SetDeadline could overwrite that deadline.
-func until(ctx context.Context, c *net.TCPConn, t time.Time) {
+func setDeadline(ctx context.Context, c *net.TCPConn, t time.Time) {
 	_ = c.SetDeadline(t)
 	if ctx.Err() != nil {
-		_ = c.SetDeadline(past)
+		_ = c.SetDeadline(expiredDeadline)
 	}
 }
 
 // run reads the client's startup packet, enforces the connection limits, attaches the client to a server and relays the
 // session until it ends. overLimit means that the connection exceeds MaxConns.
-func (v *visit) run(overLimit bool) error {
-	until(v.ctx, v.client, time.Now().Add(v.l.StartupTimeout))
+func (v *clientConn) run(overLimit bool) error {
+	setDeadline(v.ctx, v.client, time.Now().Add(v.l.StartupTimeout))
 	if v.l.ProxyProtocol {
 		from, err := readHeader(v.client)
 		if err != nil {
 			return v.countStartupFailure(err)
 		}
 		if from.IsValid() {
-			v.from = from
+			v.clientAddr = from
 		}
 	}
-	excess := v.l.clients.enter(v.from.Addr())
-	defer v.l.clients.leave(v.from.Addr())
-	if excess > politely { // Otherwise one client's idle connections could use up MaxConns.
-		v.l.count.refuse(RefusedClientLimit)
+	excess := v.l.clients.add(v.clientAddr.Addr())
+	defer v.l.clients.remove(v.clientAddr.Addr())
+	if excess > maxExcessConns { // Otherwise one client's idle connections could use up MaxConns.
+		v.l.count.addRefusal(RefusedClientLimit)
 		return v.client.Close()
 	}
-	if err := v.next(); err != nil {
+	if err := v.readNextPacket(); err != nil {
 		return v.countStartupFailure(err)
 	}
 	switch {
-	case v.packet.opening == wantCancel:
-		return v.cancel()
+	case v.packet.packetKind == wantCancel:
+		return v.forwardCancel()
 	case overLimit:
-		return v.refuse(RefusedLimit, stateTooMany,
+		return v.refuse(RefusedLimit, stateTooManyConnections,
 			fmt.Sprintf("too many connections: the proxy takes %d here", v.l.MaxConns),
 			"Raise the listener's limit of connections, or use a connection pool.")
 	case excess > 0:
-		return v.refuse(RefusedClientLimit, stateTooMany,
-			fmt.Sprintf("too many connections from %s: the proxy takes %d from one address", v.from.Addr(), v.l.MaxPerClient),
+		return v.refuse(RefusedClientLimit, stateTooManyConnections,
+			fmt.Sprintf("too many connections from %s: the proxy takes %d from one address", v.clientAddr.Addr(), v.l.MaxPerClient),
 			"Raise the listener's limit for one client, or use a connection pool.")
 	}
 	s, server, err := v.attach()
 	switch {
 	case errors.Is(err, errIsCancel):
-		return v.cancel()
-	case errors.Is(err, errWaited):
+		return v.forwardCancel()
+	case errors.Is(err, errNoServer):
 		return errors.Join(err,
-			v.refuse(RefusedNoServer, stateNotNow, err.Error(), "Try again; the cluster's state says why there is none."))
+			v.refuse(RefusedNoServer, stateCannotConnectNow, err.Error(), "Try again; the cluster's state says why there is none."))
 	case errors.Is(err, errClient):
 		return v.countStartupFailure(err)
 	case err != nil:
@@ -182,17 +182,17 @@ func (v *visit) run(overLimit bool) error {
 	defer s.release()
 	v.l.count.active.Add(1)
 	defer v.l.count.active.Add(-1)
-	err = pump(s.ctx, v.client, server, &v.l.count)
-	if errors.Is(err, errDeposed) {
-		v.l.count.deposed.Add(1)
+	err = relaySession(s.ctx, v.client, server, &v.l.count)
+	if errors.Is(err, errRoleLost) {
+		v.l.count.roleLost.Add(1)
 	}
 	closeGracefully(v.client, server)
 	return err
 }
 
 // readNextPacket reads the client's next startup packet into v.packet, within StartupTimeout.
-func (v *visit) next() (err error) {
-	until(v.ctx, v.client, time.Now().Add(v.l.StartupTimeout))
+func (v *clientConn) readNextPacket() (err error) {
+	setDeadline(v.ctx, v.client, time.Now().Add(v.l.StartupTimeout))
 	v.packet, err = readPacket(v.client)
 	return err
 }
@@ -200,54 +200,54 @@ func (v *visit) next() (err error) {
 // countStartupFailure counts a timeout or a malformed packet during startup as a refusal, and returns err unchanged. A
 // clean disconnect is not counted: health checks only open and close the port, and a client that requires encryption
 // disconnects when encryption is declined.
-func (v *visit) countStartupFailure(err error) error {
+func (v *clientConn) countStartupFailure(err error) error {
 	switch {
 	case v.ctx.Err() != nil || errors.Is(err, io.EOF):
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		v.l.count.refuse(RefusedTimeout)
+		v.l.count.addRefusal(RefusedTimeout)
 	case errors.Is(err, errMalformed) || errors.Is(err, errHeader) || errors.Is(err, io.ErrUnexpectedEOF):
-		v.l.count.refuse(RefusedMalformed)
+		v.l.count.addRefusal(RefusedMalformed)
 	}
 	return err
 }
 
 // refuse counts a refusal and sends the client an ErrorResponse. It declines requests for encryption, because the proxy
 // does not terminate TLS. A client that requires encryption therefore disconnects without seeing the error.
-func (v *visit) refuse(reason Reason, sqlState, message, hint string) error {
+func (v *clientConn) refuse(reason Reason, sqlState, message, hint string) error {
 	for range 3 { // A client may request TLS once and GSSAPI once before its StartupMessage.
-		switch v.packet.opening {
+		switch v.packet.packetKind {
 		case wantCancel:
-			return v.cancel()
+			return v.forwardCancel()
 		case wantSession:
-			v.l.count.refuse(reason)
+			v.l.count.addRefusal(reason)
 			_, err := v.client.Write(errorResponse(sqlState, message, hint))
 			return err
 		case wantTLS:
-			v.l.count.refuse(reason)
+			v.l.count.addRefusal(reason)
 			return nil
 		case wantEncryption:
-			until(v.ctx, v.client, time.Now().Add(v.l.StartupTimeout))
+			setDeadline(v.ctx, v.client, time.Now().Add(v.l.StartupTimeout))
 			if _, err := v.client.Write([]byte{'N'}); err != nil {
 				return err
 			}
-			if err := v.next(); err != nil {
-				v.l.count.refuse(reason)
+			if err := v.readNextPacket(); err != nil {
+				v.l.count.addRefusal(reason)
 				return err
 			}
 		}
 	}
-	v.l.count.refuse(reason)
+	v.l.count.addRefusal(reason)
 	return nil
 }
 
 // forwardCancel forwards a cancel request to every server of the listener. It waits until the servers have processed
 // the request, because the client takes the closing of its connection as confirmation.
-func (v *visit) cancel() error {
+func (v *clientConn) forwardCancel() error {
 	v.l.count.cancels.Add(1)
 	ctx, cancel := context.WithTimeout(v.ctx, v.l.ConnectTimeout)
 	defer cancel()
 	var wg sync.WaitGroup
-	for _, t := range v.l.roster.list() {
+	for _, t := range v.l.balancer.listTargets() {
 		wg.Go(func() {
 			var server *net.TCPConn
 			release, err := v.l.cancels.Acquire(ctx, t.Addr, maxCancelsPerServer)
@@ -259,7 +259,7 @@ func (v *visit) cancel() error {
 				v.l.log.Debug("cancel request not delivered", "node", t.Name, "error", err)
 				return
 			}
-			defer context.AfterFunc(ctx, func() { _ = server.SetDeadline(past) })()
+			defer context.AfterFunc(ctx, func() { _ = server.SetDeadline(expiredDeadline) })()
 			if _, err = server.Write(v.packet.raw); err == nil {
 				_, _ = io.CopyN(io.Discard, server, 1) // Wait until PostgreSQL closes the connection.
 			}
@@ -271,17 +271,19 @@ func (v *visit) cancel() error {
 }
 
 // clientCounter counts the open connections from each client IP address, to enforce MaxPerClient.
-type clients struct {
+type clientCounter struct {
 	max int
 	mu  sync.Mutex
 	n   map[netip.Addr]int
 }
 
-func newClients(limit int) *clients { return &clients{max: limit, n: map[netip.Addr]int{}} }
+func newClientCounter(limit int) *clientCounter {
+	return &clientCounter{max: limit, n: map[netip.Addr]int{}}
+}
 
 // add counts a new connection from the address a, and returns by how many connections the address now exceeds its
 // limit. The caller must call remove later, even if the limit is exceeded.
-func (c *clients) enter(a netip.Addr) (excess int) {
+func (c *clientCounter) add(a netip.Addr) (excess int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.n[a]++
@@ -291,7 +293,7 @@ func (c *clients) enter(a netip.Addr) (excess int) {
 	return max(0, c.n[a]-c.max)
 }
 
-func (c *clients) leave(a netip.Addr) {
+func (c *clientCounter) remove(a netip.Addr) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.n[a]--; c.n[a] == 0 {

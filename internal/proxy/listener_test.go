@@ -15,7 +15,7 @@ import (
 func TestSilentClientCannotExceedItsLimit(t *testing.T) {
 	src, a := newSource(), newBackend(t, "a")
 	src.set(Coordinator, a.target(1))
-	const perClient, maxConns = 2, 2 * politely
+	const perClient, maxConns = 2, 2 * maxExcessConns
 	p := start(t, src, Listener{
 		Kind: Coordinator, MaxConns: maxConns, MaxPerClient: perClient, ProxyProtocol: true, StartupTimeout: time.Hour,
 	})
@@ -24,7 +24,7 @@ func TestSilentClientCannotExceedItsLimit(t *testing.T) {
 	}
 	eventually(t, "the surplus connections are closed", func() bool {
 		count := &p.listeners[0].count
-		return count.accepted.Load() == maxConns && count.open.Load() == perClient+politely
+		return count.accepted.Load() == maxConns && count.open.Load() == perClient+maxExcessConns
 	})
 	if got := dial(t, p, 0).send(header(0x21, 0x11, tcp4("198.51.100.2"))).session(); got != "a" {
 		t.Errorf("another address got %s", got)
@@ -49,11 +49,11 @@ func TestCancelRequestsAreBoundedPerServer(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer p.close()
-		p.refresh()
+		defer p.closeListeners()
+		p.refreshTargets()
 		var wg sync.WaitGroup
 		for range 100 {
-			wg.Go(func() { _ = (&visit{l: p.listeners[0], ctx: t.Context()}).cancel() })
+			wg.Go(func() { _ = (&clientConn{l: p.listeners[0], ctx: t.Context()}).forwardCancel() })
 		}
 		synctest.Wait()
 		if dialing.Load() != 2*32 {

@@ -23,7 +23,7 @@ const (
 )
 
 // describe returns the kind as a noun phrase for error messages, such as "a worker's primary".
-func (k Kind) wanted() string {
+func (k Kind) describe() string {
 	switch k {
 	case Coordinator:
 		return "the coordinator's primary"
@@ -101,9 +101,9 @@ func New(cfg Config) (*Proxy, error) {
 	}
 	p := &Proxy{cfg: cfg}
 	for _, c := range cfg.Listeners {
-		l, err := open(c.withDefaults(), cfg)
+		l, err := openListener(c.withDefaults(), cfg)
 		if err != nil {
-			p.close()
+			p.closeListeners()
 			return nil, err
 		}
 		p.listeners = append(p.listeners, l)
@@ -130,7 +130,7 @@ func (c Listener) withDefaults() Listener {
 }
 
 // openListener validates the configuration of one listener and opens its port.
-func open(c Listener, cfg Config) (*listener, error) {
+func openListener(c Listener, cfg Config) (*listener, error) {
 	switch {
 	case c.Kind != Coordinator && c.Kind != Worker && c.Kind != Standby:
 		return nil, fmt.Errorf("open a proxy port: unknown kind %q; use %s, %s or %s", c.Kind, Coordinator, Worker,
@@ -145,11 +145,11 @@ func open(c Listener, cfg Config) (*listener, error) {
 	}
 	return &listener{
 		Listener: c, tcp: l.(*net.TCPListener), source: cfg.Source, dialer: cfg.Dial, userTimeout: cfg.UserTimeout,
-		log: cfg.Log.With("listener", string(c.Kind)), roster: newRoster(), clients: newClients(c.MaxPerClient),
+		log: cfg.Log.With("listener", string(c.Kind)), balancer: newBalancer(), clients: newClientCounter(c.MaxPerClient),
 	}, nil
 }
 
-func (p *Proxy) close() {
+func (p *Proxy) closeListeners() {
 	for _, l := range p.listeners {
 		_ = l.tcp.Close()
 	}
@@ -160,7 +160,7 @@ func (p *Proxy) close() {
 func (p *Proxy) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	p.refresh()
+	p.refreshTargets()
 	var wg sync.WaitGroup
 	errs := make([]error, len(p.listeners))
 	for i, l := range p.listeners {
@@ -169,18 +169,18 @@ func (p *Proxy) Run(ctx context.Context) error {
 			errs[i] = l.run(ctx)
 		})
 	}
-	wg.Go(func() { p.follow(ctx) })
+	wg.Go(func() { p.watchSource(ctx) })
 	<-ctx.Done()
-	p.close()
+	p.closeListeners()
 	wg.Wait()
 	return errors.Join(errs...)
 }
 
 // watchSource updates the targets of all listeners whenever the Source reports a change, until ctx ends.
-func (p *Proxy) follow(ctx context.Context) {
+func (p *Proxy) watchSource(ctx context.Context) {
 	for {
 		changed := p.cfg.Source.Changed()
-		p.refresh() // Read the targets after calling Changed, so that no change is missed.
+		p.refreshTargets() // Read the targets after calling Changed, so that no change is missed.
 		select {
 		case <-changed:
 		case <-ctx.Done():
@@ -191,9 +191,9 @@ func (p *Proxy) follow(ctx context.Context) {
 
 // refreshTargets reads each listener's servers from the Source, and ends the sessions of servers that are no longer
 // listed.
-func (p *Proxy) refresh() {
+func (p *Proxy) refreshTargets() {
 	for _, l := range p.listeners {
-		for t, n := range l.roster.update(p.cfg.Source.Targets(l.Kind)) {
+		for t, n := range l.balancer.setTargets(p.cfg.Source.Targets(l.Kind)) {
 			l.log.Info("ended sessions of a server that lost its role", "node", t.Name, "epoch", t.Epoch.String(),
 				"sessions", n)
 		}

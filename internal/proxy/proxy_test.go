@@ -57,7 +57,7 @@ func TestFollowsTheRole(t *testing.T) {
 		t.Fatalf("after the change: got %s", got)
 	}
 	s := p.Stats()
-	if s[0].Deposed != 1 || s[1].Deposed != 0 || s[0].Accepted != 2 || !slices.Equal(s[0].Servers, []ServerStats{{Name: "b", Addr: b.target(2).Addr, Sessions: 1}}) {
+	if s[0].RoleLost != 1 || s[1].RoleLost != 0 || s[0].Accepted != 2 || !slices.Equal(s[0].Servers, []ServerStats{{Name: "b", Addr: b.target(2).Addr, Sessions: 1}}) {
 		t.Errorf("stats: %+v", s)
 	}
 }
@@ -158,7 +158,7 @@ func TestDeposedDuringTheStartup(t *testing.T) {
 	if got := slow.outcome(); got != "a" {
 		t.Fatalf("got %s", got)
 	}
-	if n := p.Stats()[0].Deposed; n != 0 {
+	if n := p.Stats()[0].RoleLost; n != 0 {
 		t.Errorf("%d sessions counted as ended: the client noticed nothing", n)
 	}
 }
@@ -172,7 +172,7 @@ func TestDrainingKeepsItsSessions(t *testing.T) {
 	draining := a.target(0)
 	draining.Draining = true
 	src.set(Standby, draining, b.target(0))
-	eventually(t, "the change arrived", func() bool { return len(p.listeners[0].roster.list()) == 2 })
+	eventually(t, "the change arrived", func() bool { return len(p.listeners[0].balancer.listTargets()) == 2 })
 	for range 3 {
 		if got := dial(t, p, 0).session(); got != "b" {
 			t.Fatalf("a draining server got a session")
@@ -249,7 +249,7 @@ func TestWaitLimit(t *testing.T) {
 					t.Fatalf("got %q", got)
 				}
 			}
-			a, err := readAnswer(c.send(startupPacket()))
+			a, err := readResponse(c.send(startupPacket()))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -286,9 +286,9 @@ func TestServersThatAreNotReady(t *testing.T) {
 			if tc.settled {
 				since = time.Now().Add(-hbaGracePeriod)
 			}
-			p.listeners[0].roster.mu.Lock()
-			p.listeners[0].roster.since[a.target(1).pair()] = since
-			p.listeners[0].roster.mu.Unlock()
+			p.listeners[0].balancer.mu.Lock()
+			p.listeners[0].balancer.listedAt[a.target(1).key()] = since
+			p.listeners[0].balancer.mu.Unlock()
 			src.set(Worker, a.target(1))
 			if got := dial(t, p, 0).session(); got != tc.want {
 				t.Errorf("got %s, want %s", got, tc.want)
@@ -416,7 +416,7 @@ func TestLimits(t *testing.T) {
 
 func TestFarTooManyConnections(t *testing.T) {
 	p := start(t, newSource(), Listener{Kind: Coordinator, MaxConns: 1})
-	for range 1 + politely {
+	for range 1 + maxExcessConns {
 		dial(t, p, 0)
 	}
 	dial(t, p, 0).ended() // without a word, and without one of its own
@@ -758,10 +758,10 @@ func TestPostgres(t *testing.T) {
 	}
 	t.Run("cancel among several", func(t *testing.T) {
 		src.set(Worker, pg.target(1))
-		eventually(t, "it is listed", func() bool { return len(p.listeners[1].roster.list()) == 1 })
+		eventually(t, "it is listed", func() bool { return len(p.listeners[1].balancer.listTargets()) == 1 })
 		c := connect(t, p, 1, "disable")
 		src.set(Worker, other.target(1), pg.target(1))
-		eventually(t, "both are listed", func() bool { return len(p.listeners[1].roster.list()) == 2 })
+		eventually(t, "both are listed", func() bool { return len(p.listeners[1].balancer.listTargets()) == 2 })
 		cancelled(t, c)
 	})
 	t.Run("psql", func(t *testing.T) { psql(t, pg, p) })
@@ -826,7 +826,7 @@ func restart(t *testing.T, pg *postgres, p *Proxy, src *source) {
 	draining := pg.target(1)
 	draining.Draining = true
 	src.set(Coordinator, draining)
-	eventually(t, "it drains", func() bool { return p.listeners[0].roster.list()[0].Draining })
+	eventually(t, "it drains", func() bool { return p.listeners[0].balancer.listTargets()[0].Draining })
 	pg.run("pg_ctl", "-D", pg.data, "-m", "fast", "-w", "stop")
 	_, err := c.Exec(t.Context(), "select 1")
 	var pe *pgconn.PgError

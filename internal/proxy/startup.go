@@ -8,18 +8,18 @@ import (
 )
 
 // packetKind is the type of request in a client's startup packet.
-type opening int
+type packetKind int
 
 const (
-	wantSession    opening = iota // an unencrypted StartupMessage
-	wantEncryption                // an SSLRequest or GSSENCRequest, to which the server responds with one byte
-	wantCancel                    // a CancelRequest
-	wantTLS                       // a TLS handshake without an SSLRequest (sslnegotiation=direct)
+	wantSession    packetKind = iota // an unencrypted StartupMessage
+	wantEncryption                   // an SSLRequest or GSSENCRequest, to which the server responds with one byte
+	wantCancel                       // a CancelRequest
+	wantTLS                          // a TLS handshake without an SSLRequest (sslnegotiation=direct)
 )
 
 // packet is one startup packet, or the first bytes of a TLS handshake, as received.
 type packet struct {
-	opening
+	packetKind
 	raw []byte
 }
 
@@ -28,18 +28,18 @@ const (
 	codeSSL    = 80877103
 	codeGSS    = 80877104
 
-	packetHeader = 8     // bytes of the length and the request code, both big-endian
-	maxPacket    = 10000 // PostgreSQL's MAX_STARTUP_PACKET_LENGTH
-	minCancel    = 16
-	maxCancel    = 12 + 256 // the secret key has up to 256 bytes since protocol 3.2
-	tlsHandshake = 0x16     // first byte of a ClientHello; no valid packet length begins with it
+	packetHeaderLen = 8     // bytes of the length and the request code, both big-endian
+	maxPacketLen    = 10000 // PostgreSQL's MAX_STARTUP_PACKET_LENGTH
+	minCancelLen    = 16
+	maxCancelLen    = 12 + 256 // the secret key has up to 256 bytes since protocol 3.2
+	tlsHandshake    = 0x16     // first byte of a ClientHello; no valid packet length begins with it
 )
 
 var errMalformed = errors.New("not a PostgreSQL startup packet")
 
 // readPacket reads exactly one startup packet, or the first bytes of a TLS handshake, and no further bytes.
 func readPacket(r io.Reader) (packet, error) {
-	head := make([]byte, packetHeader)
+	head := make([]byte, packetHeaderLen)
 	if _, err := io.ReadFull(r, head); err != nil {
 		return packet{}, fmt.Errorf("read the startup packet: %w", err)
 	}
@@ -48,18 +48,18 @@ func readPacket(r io.Reader) (packet, error) {
 	}
 	n, code := binary.BigEndian.Uint32(head), binary.BigEndian.Uint32(head[4:])
 	p := packet{raw: head}
-	least, most := uint32(packetHeader), uint32(maxPacket)
+	least, most := uint32(packetHeaderLen), uint32(maxPacketLen)
 	switch code {
 	case codeSSL, codeGSS:
-		p.opening, most = wantEncryption, packetHeader
+		p.packetKind, most = wantEncryption, packetHeaderLen
 	case codeCancel:
-		p.opening, least, most = wantCancel, minCancel, maxCancel
+		p.packetKind, least, most = wantCancel, minCancelLen, maxCancelLen
 	}
 	if n < least || n > most {
 		return packet{}, fmt.Errorf("%w: code %d with a length of %d bytes", errMalformed, code, n)
 	}
-	p.raw = append(p.raw, make([]byte, n-packetHeader)...)
-	if _, err := io.ReadFull(r, p.raw[packetHeader:]); err != nil {
+	p.raw = append(p.raw, make([]byte, n-packetHeaderLen)...)
+	if _, err := io.ReadFull(r, p.raw[packetHeaderLen:]); err != nil {
 		return packet{}, fmt.Errorf("read the startup packet: %w", err)
 	}
 	return p, nil
@@ -67,9 +67,9 @@ func readPacket(r io.Reader) (packet, error) {
 
 // The SQLSTATE codes that the proxy sends to clients or recognizes in a server's response.
 const (
-	stateNotNow   = "57P03" // cannot_connect_now
-	stateTooMany  = "53300" // too_many_connections
-	stateNotLetIn = "28000" // invalid_authorization_specification: no entry in pg_hba.conf
+	stateCannotConnectNow     = "57P03" // cannot_connect_now
+	stateTooManyConnections   = "53300" // too_many_connections
+	stateInvalidAuthorization = "28000" // invalid_authorization_specification: no entry in pg_hba.conf
 )
 
 // errorResponse encodes a FATAL ErrorResponse message, such as PostgreSQL sends when it refuses a session.
@@ -89,37 +89,37 @@ func errorResponse(sqlState, message, hint string) []byte {
 }
 
 const (
-	answerHeader = 5 // bytes of a message's type and length
-	maxRefusal   = 16 << 10
+	responseHeaderLen   = 5 // bytes of a message's type and length
+	maxErrorResponseLen = 16 << 10
 )
 
 // serverResponse is a server's first message in a session. It contains the whole message for an ErrorResponse, and only
 // the message header otherwise.
-type answer struct {
+type serverResponse struct {
 	raw            []byte
 	state, message string // SQLSTATE and message text of an ErrorResponse
 }
 
 // readResponse reads the server's first message after an unencrypted StartupMessage.
-func readAnswer(r io.Reader) (answer, error) {
-	head := make([]byte, answerHeader)
+func readResponse(r io.Reader) (serverResponse, error) {
+	head := make([]byte, responseHeaderLen)
 	if _, err := io.ReadFull(r, head); err != nil {
-		return answer{}, fmt.Errorf("read the server's answer: %w", err)
+		return serverResponse{}, fmt.Errorf("read the server's answer: %w", err)
 	}
 	n := binary.BigEndian.Uint32(head[1:])
-	if head[0] != 'E' || n < 4 || n > maxRefusal {
-		return answer{raw: head}, nil
+	if head[0] != 'E' || n < 4 || n > maxErrorResponseLen {
+		return serverResponse{raw: head}, nil
 	}
-	a := answer{raw: append(head, make([]byte, n-4)...)}
-	if _, err := io.ReadFull(r, a.raw[answerHeader:]); err != nil {
-		return answer{}, fmt.Errorf("read the server's answer: %w", err)
+	a := serverResponse{raw: append(head, make([]byte, n-4)...)}
+	if _, err := io.ReadFull(r, a.raw[responseHeaderLen:]); err != nil {
+		return serverResponse{}, fmt.Errorf("read the server's answer: %w", err)
 	}
-	a.state, a.message = fields(a.raw[answerHeader:])
+	a.state, a.message = parseErrorFields(a.raw[responseHeaderLen:])
 	return a, nil
 }
 
 // parseErrorFields returns the SQLSTATE and the message text from the body of an ErrorResponse.
-func fields(body []byte) (state, message string) {
+func parseErrorFields(body []byte) (state, message string) {
 	for len(body) > 1 && body[0] != 0 {
 		end := 1
 		for end < len(body) && body[end] != 0 {

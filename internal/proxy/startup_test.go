@@ -18,7 +18,7 @@ func TestReadPacket(t *testing.T) {
 	}
 	for name, tc := range map[string]struct {
 		in   []byte
-		want opening
+		want packetKind
 		read int
 		err  error
 	}{
@@ -45,8 +45,8 @@ func TestReadPacket(t *testing.T) {
 			if !errors.Is(err, tc.err) {
 				t.Fatalf("got %v, want %v", err, tc.err)
 			}
-			if err == nil && (p.opening != tc.want || !bytes.Equal(p.raw, in[:tc.read])) {
-				t.Errorf("got %d with %d bytes, want %d with %d", p.opening, len(p.raw), tc.want, tc.read)
+			if err == nil && (p.packetKind != tc.want || !bytes.Equal(p.raw, in[:tc.read])) {
+				t.Errorf("got %d with %d bytes, want %d with %d", p.packetKind, len(p.raw), tc.want, tc.read)
 			}
 		})
 	}
@@ -54,11 +54,11 @@ func TestReadPacket(t *testing.T) {
 
 func TestErrorResponseReadsBack(t *testing.T) {
 	b := errorResponse("57P03", "waited 10s", "try again")
-	a, err := readAnswer(io.MultiReader(bytes.NewReader(b), strings.NewReader("rest")))
+	a, err := readResponse(io.MultiReader(bytes.NewReader(b), strings.NewReader("rest")))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if diff := cmp.Diff(answer{b, "57P03", "waited 10s"}, a, cmp.AllowUnexported(answer{})); diff != "" {
+	if diff := cmp.Diff(serverResponse{b, "57P03", "waited 10s"}, a, cmp.AllowUnexported(serverResponse{})); diff != "" {
 		t.Error(diff)
 	}
 }
@@ -70,7 +70,7 @@ func FuzzReadPacket(f *testing.F) {
 	f.Fuzz(func(t *testing.T, in []byte) {
 		r := bytes.NewReader(in)
 		p, err := readPacket(r)
-		if used := len(in) - r.Len(); err == nil && !bytes.Equal(p.raw, in[:used]) || used > maxPacket {
+		if used := len(in) - r.Len(); err == nil && !bytes.Equal(p.raw, in[:used]) || used > maxPacketLen {
 			t.Errorf("read %d bytes, kept %d", used, len(p.raw))
 		}
 	})
@@ -81,7 +81,7 @@ func FuzzReadAnswer(f *testing.F) {
 	f.Add(authOK)
 	f.Fuzz(func(t *testing.T, in []byte) {
 		r := bytes.NewReader(in)
-		a, err := readAnswer(r)
+		a, err := readResponse(r)
 		if used := len(in) - r.Len(); err == nil && !bytes.Equal(a.raw, in[:used]) {
 			t.Errorf("read %d bytes, kept %d: the client would miss some", used, len(a.raw))
 		}

@@ -28,7 +28,7 @@ type ListenerStats struct {
 	Waiting  int               `json:"waiting"`           // clients that wait for a server now
 	Refused  map[Reason]uint64 `json:"refused,omitempty"` // refused clients; unused reasons are absent
 	Cancels  uint64            `json:"cancels"`           // cancel requests forwarded
-	Deposed  uint64            `json:"deposed"`           // sessions ended because their server lost the role
+	RoleLost uint64            `json:"deposed"`           // sessions ended because their server lost the role
 	ToServer uint64            `json:"bytes_to_server"`   // bytes relayed to servers, without startup packets
 	ToClient uint64            `json:"bytes_to_client"`   // bytes relayed to clients, without startup responses
 	Servers  []ServerStats     `json:"servers,omitempty"` // the servers that currently have the listener's role
@@ -44,14 +44,14 @@ type ServerStats struct {
 
 // counters holds the live statistics of one listener. It is safe for concurrent use.
 type counters struct {
-	open, active, waiting                          atomic.Int64
-	accepted, cancels, deposed, toServer, toClient atomic.Uint64
+	open, active, waiting                           atomic.Int64
+	accepted, cancels, roleLost, toServer, toClient atomic.Uint64
 
 	mu      sync.Mutex
 	refused map[Reason]uint64
 }
 
-func (c *counters) refuse(r Reason) {
+func (c *counters) addRefusal(r Reason) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.refused == nil {
@@ -71,9 +71,9 @@ func (p *Proxy) Stats() []ListenerStats {
 		out = append(out, ListenerStats{
 			Kind: l.Kind, Addr: l.tcp.Addr().String(), Accepted: c.accepted.Load(), Active: int(c.active.Load()),
 			Waiting: int(c.waiting.Load()),
-			Refused: refused, Cancels: c.cancels.Load(), Deposed: c.deposed.Load(), ToServer: c.toServer.Load(),
+			Refused: refused, Cancels: c.cancels.Load(), RoleLost: c.roleLost.Load(), ToServer: c.toServer.Load(),
 			ToClient: c.toClient.Load(),
-			Servers:  l.roster.servers(),
+			Servers:  l.balancer.serverStats(),
 		})
 	}
 	return out

@@ -38,11 +38,11 @@ var (
 // rule is a regular expression that recognizes one form of secret, with its replacement. The replacement keeps the text
 // before the secret, such as the name of a key.
 type rule struct {
-	find *regexp.Regexp
-	with string
+	pattern     *regexp.Regexp
+	replacement string
 }
 
-func rules() []rule {
+func compileRules() []rule {
 	mk := func(find, with string) rule { return rule{regexp.MustCompile(find), with} }
 	return []rule{
 		mk(`\bmt1\.[A-Za-z0-9_=.+/-]+`, Removed),
@@ -79,7 +79,7 @@ var (
 // New returns a Redactor that removes the given secrets, and anything that looks like a key, token or password. Given
 // secrets shorter than six bytes are ignored.
 func New(secrets []string) *Redactor {
-	r := &Redactor{words: map[string]bool{}, rules: rules()}
+	r := &Redactor{words: map[string]bool{}, rules: compileRules()}
 	var substrings, pairs []string
 	for _, s := range secrets {
 		switch s = strings.TrimSpace(s); {
@@ -114,7 +114,7 @@ func (r *Redactor) Clean(text string) string {
 		return keyLine.ReplaceAllString(keyBlock.ReplaceAllString(region, Removed), Removed)
 	})
 	for _, x := range r.rules {
-		text = x.find.ReplaceAllString(text, x.with)
+		text = x.pattern.ReplaceAllString(text, x.replacement)
 	}
 	return text
 }

@@ -165,7 +165,7 @@ func (s *Server) livePageHandler(name string) http.HandlerFunc {
 func (s *Server) acquireRenderSlot(p *pageData) (release func(), ok bool) {
 	ctx, cancel := context.WithTimeout(p.r.Context(), renderSlotTimeout)
 	defer cancel()
-	key := "address " + limit.Source(p.r.RemoteAddr)
+	key := "address " + limit.ClientKey(p.r.RemoteAddr)
 	if p.Who != nil {
 		key = "visitor " + p.Who.Name
 	}

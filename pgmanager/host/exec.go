@@ -88,8 +88,8 @@ func (h *Host) Execute(
 	}
 	var out chunks
 	limits := cmp.Or(t.output, toolOutput)
-	boundedOut := &limit.Output{To: &out, Name: "standard output", MaxMB: limits.stdoutMB, Stop: stop}
-	boundedErr := &limit.Output{To: stderr, Name: "standard error", MaxMB: limits.stderrMB, Stop: stop}
+	boundedOut := &limit.OutputWriter{To: &out, Name: "standard output", MaxMB: limits.stdoutMB, Stop: stop}
+	boundedErr := &limit.OutputWriter{To: stderr, Name: "standard error", MaxMB: limits.stderrMB, Stop: stop}
 	cmd.Stdout, cmd.Stderr = boundedOut, boundedErr
 	if t.Stdin != "" {
 		cmd.Stdin = strings.NewReader(t.Stdin)
@@ -298,7 +298,7 @@ func (h *Host) RunHook(ctx context.Context, name string, argv, env []string) err
 			h.Log.Warn("further output of the hook is not logged", "hook", name, "lines", maxHookLogLines)
 		}
 	}}
-	bounded := &limit.Output{To: out, Name: "standard output and standard error", MaxMB: maxHookOutputMB, Stop: stop}
+	bounded := &limit.OutputWriter{To: out, Name: "standard output and standard error", MaxMB: maxHookOutputMB, Stop: stop}
 	cmd.Stdout, cmd.Stderr = bounded, bounded
 	runtime.LockOSThread() // the death signal is sent when the forking thread ends
 	defer runtime.UnlockOSThread()

@@ -27,7 +27,7 @@ type matriarch struct {
 
 func newMatriarch(o options) *matriarch {
 	dir := filepath.Join(o.dir, "matriarch")
-	return &matriarch{exe: o.exe, dir: dir, pgBin: o.pgBin, Demo: demo.New(demo.Config{Dir: dir, Exe: o.exe, PGBin: o.pgBin, Extra: o.members - 2, Out: io.Discard})}
+	return &matriarch{exe: o.exe, dir: dir, pgBin: o.pgBin, Demo: demo.New(demo.Config{Dir: dir, Exe: o.exe, PGBin: o.pgBin, ExtraStandbys: o.members - 2, Out: io.Discard})}
 }
 
 // command runs a verb as an operator would, through a node that no scenario touches.
@@ -76,7 +76,7 @@ func (m *matriarch) hosts(group int) []string {
 }
 
 func (m *matriarch) dsn(hosts []string) (string, error) {
-	how, err := m.Superuser()
+	how, err := m.SuperuserParams()
 	if err != nil {
 		return "", err
 	}

@@ -29,7 +29,7 @@ func run(args []string, out io.Writer) error {
 	if flags.NArg() != 1 {
 		return errors.New("want one FILE")
 	}
-	b, err := billOf(flags.Arg(0), *version)
+	b, err := buildDocument(flags.Arg(0), *version)
 	if err != nil {
 		return err
 	}
@@ -39,7 +39,7 @@ func run(args []string, out io.Writer) error {
 }
 
 // document is a CycloneDX bill of materials, with only the fields that this command writes.
-type bill struct {
+type document struct {
 	Format       string       `json:"bomFormat"`
 	Spec         string       `json:"specVersion"`
 	Version      int          `json:"version"`
@@ -78,14 +78,14 @@ type dependency struct {
 }
 
 // buildDocument returns the bill of materials of the Go executable at the path file.
-func billOf(file, version string) (bill, error) {
+func buildDocument(file, version string) (document, error) {
 	info, err := buildinfo.ReadFile(file)
 	if err != nil {
-		return bill{}, fmt.Errorf("read what %s was built from: %w", file, err)
+		return document{}, fmt.Errorf("read what %s was built from: %w", file, err)
 	}
-	sum, err := sumOf(file)
+	sum, err := hashFile(file)
 	if err != nil {
-		return bill{}, err
+		return document{}, err
 	}
 	program := component{Type: "application", Ref: "matriarch", Name: "matriarch", Version: version, Hashes: []hash{{"SHA-256", sum}}}
 	for _, s := range info.Settings {
@@ -96,7 +96,7 @@ func billOf(file, version string) (bill, error) {
 	std := component{Type: "library", Name: "std", Version: strings.TrimPrefix(info.GoVersion, "go")}
 	std.PURL = "pkg:golang/std@" + std.Version
 	std.Ref = std.PURL
-	b := bill{Format: "CycloneDX", Spec: "1.5", Version: 1, Metadata: metadata{program}, Components: []component{std}}
+	b := document{Format: "CycloneDX", Spec: "1.5", Version: 1, Metadata: metadata{program}, Components: []component{std}}
 	for _, m := range info.Deps {
 		if m.Replace != nil {
 			m = m.Replace
@@ -117,7 +117,7 @@ func billOf(file, version string) (bill, error) {
 }
 
 // hashFile returns the SHA-256 hash of a file in hexadecimal.
-func sumOf(file string) (string, error) {
+func hashFile(file string) (string, error) {
 	f, err := os.Open(file)
 	if err != nil {
 		return "", err

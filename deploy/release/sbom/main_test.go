@@ -21,7 +21,7 @@ func TestBillOfThisTest(t *testing.T) {
 	if err := run([]string{"-version", "1.2.3", exe}, &b); err != nil || !bytes.Equal(a.Bytes(), b.Bytes()) {
 		t.Errorf("not the same twice: %v", err)
 	}
-	var got bill
+	var got document
 	if err := json.Unmarshal(a.Bytes(), &got); err != nil {
 		t.Fatal(err)
 	}

@@ -65,7 +65,7 @@ func NewFactory(in io.Reader, out, errOut io.Writer) *Factory {
 	return &Factory{
 		In: in, Out: tty.Escaping(out), Err: tty.Escaping(errOut), Now: time.Now, CommandPath: "matriarch",
 		OpenAsNode: func(cfg config.Config) (Client, error) { return admin.Open(cfg) },
-		OpenAsUser: openAsUser, GatherFacts: doctor.Here,
+		OpenAsUser: openAsUser, GatherFacts: doctor.GatherLocal,
 	}
 }
 

@@ -54,7 +54,7 @@ func runDoctor(c *cli.Context, f *cmdutil.Factory) error {
 	result := struct {
 		Worst    doctor.Level     `json:"worst"`
 		Findings []doctor.Finding `json:"findings"`
-	}{doctor.Worst(findings), findings}
+	}{doctor.WorstLevel(findings), findings}
 	err := f.Print(result, func(w tty.Stream) { doctor.Print(w, findings) })
 	return cmp.Or(err, cmdutil.FailIf(result.Worst == doctor.Fail))
 }
@@ -62,7 +62,7 @@ func runDoctor(c *cli.Context, f *cmdutil.Factory) error {
 // buildDoctorRequest collects the inputs for the checks of "matriarch doctor". A host that is not a node yet is checked
 // with the default configuration.
 func buildDoctorRequest(ctx context.Context, f *cmdutil.Factory, opts doctorOptions) doctor.Request {
-	q := doctor.Request{ConfigFile: f.ConfigFile, Config: config.Default().Complete(), Find: serverconfig.FindBinDir}
+	q := doctor.Request{ConfigFile: f.ConfigFile, Config: config.Default().Complete(), FindBinDir: serverconfig.FindBinDir}
 	if free, err := config.IsUnconfigured(q.ConfigFile); err != nil || !free {
 		q.Configured = true
 		cfg, err := f.LoadConfig()
@@ -80,7 +80,7 @@ func buildDoctorRequest(ctx context.Context, f *cmdutil.Factory, opts doctorOpti
 	q.Config.PostgreSQL.BinDir = cmp.Or(opts.binDir, q.Config.PostgreSQL.BinDir)
 	q.Config.PostgreSQL.DataDir = cmp.Or(opts.dataDir, q.Config.PostgreSQL.DataDir)
 	for _, addr := range opts.peers {
-		q.Reach = append(q.Reach, doctor.Reach{Node: addr, What: "the port given", Addr: addr})
+		q.Endpoints = append(q.Endpoints, doctor.Endpoint{Node: addr, Service: "the port given", Addr: addr})
 	}
 	if !opts.localOnly && q.Configured && q.ConfigErr == "" {
 		addClusterFacts(ctx, f, &q)
@@ -112,7 +112,7 @@ func addClusterFacts(ctx context.Context, f *cmdutil.Factory, q *doctor.Request)
 			n := st.State.Nodes[id]
 			nodes = append(nodes, n)
 			host, _, _ := net.SplitHostPort(n.Peer)
-			q.Places = append(q.Places, doctor.Place{Name: n.Name, Zone: n.Zone, Host: host, Arbiter: n.IsArbiter()})
+			q.Locations = append(q.Locations, doctor.NodeLocation{Name: n.Name, Zone: n.Zone, Host: host, Arbiter: n.IsArbiter()})
 		}
 		for _, w := range view.ZoneWarnings(st) {
 			q.ZoneWarnings = append(q.ZoneWarnings, doctor.ZoneWarning{Text: w.Text, Hint: w.Hint.String()})
@@ -125,14 +125,14 @@ func addClusterFacts(ctx context.Context, f *cmdutil.Factory, q *doctor.Request)
 		if n.ID == self.NodeID {
 			continue
 		}
-		q.Reach = append(q.Reach, doctor.Reach{Node: n.Name, What: "the peer port", Addr: n.Peer})
+		q.Endpoints = append(q.Endpoints, doctor.Endpoint{Node: n.Name, Service: "the peer port", Addr: n.Peer})
 		if n.Postgres != "" && !q.Config.Node.Arbiter {
-			q.Reach = append(q.Reach, doctor.Reach{Node: n.Name, What: "PostgreSQL", Addr: n.Postgres})
+			q.Endpoints = append(q.Endpoints, doctor.Endpoint{Node: n.Name, Service: "PostgreSQL", Addr: n.Postgres})
 		}
 		asked := f.Now()
 		other, err := cl.StatusOf(ctx, n)
 		if errors.Is(err, transport.ErrOtherCA) {
-			q.Strangers = append(q.Strangers, n.Name)
+			q.OtherCANodes = append(q.OtherCANodes, n.Name)
 		}
 		if err != nil {
 			continue
@@ -140,7 +140,7 @@ func addClusterFacts(ctx context.Context, f *cmdutil.Factory, q *doctor.Request)
 		addNodeWarnings(q, n.Name, other)
 		took := f.Now().Sub(asked)
 		q.PeerClocks = append(q.PeerClocks, doctor.PeerClock{
-			Name: n.Name, Offset: other.At.Sub(asked.Add(took / 2)), Within: took/2 + time.Millisecond,
+			Name: n.Name, Offset: other.At.Sub(asked.Add(took / 2)), Uncertainty: took/2 + time.Millisecond,
 		})
 	}
 }
@@ -152,7 +152,7 @@ func addNodeWarnings(q *doctor.Request, name string, st view.Status) {
 		return
 	}
 	for _, text := range view.SettingWarnings(st.Self.Report.Conditions) {
-		q.Doubts = append(q.Doubts, name+": "+text)
+		q.SettingWarnings = append(q.SettingWarnings, name+": "+text)
 	}
 	for _, text := range view.AccessProblems(st.Self.Report.Conditions) {
 		q.AccessProblems = append(q.AccessProblems, name+": "+text)

@@ -32,8 +32,8 @@ func TestDoctor(t *testing.T) {
 		t.Errorf("exit code %d, stderr %q", got.Code, got.Err)
 	}
 	clitest.Golden(t, "doctor", got.Out)
-	if asked.Config.PostgreSQL.BinDir != "/opt/bin" || asked.Reach[0].Addr != "10.9.9.9:7400" ||
-		len(asked.Reach) != 1+2*4 || len(asked.PeerClocks) != 4 || asked.AgentPID == 0 || !asked.Configured {
+	if asked.Config.PostgreSQL.BinDir != "/opt/bin" || asked.Endpoints[0].Addr != "10.9.9.9:7400" ||
+		len(asked.Endpoints) != 1+2*4 || len(asked.PeerClocks) != 4 || asked.AgentPID == 0 || !asked.Configured {
 		t.Errorf("asked %+v", asked)
 	}
 	facts.PostgreSQL.Err = ""

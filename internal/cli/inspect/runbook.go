@@ -52,5 +52,5 @@ func showRunbook(c *cli.Context, f *cmdutil.Factory) error {
 		return cmdutil.Usagef("runbook: there is no runbook %q: 'matriarch runbook' lists them", name)
 	}
 	result := runbook{name, runbooks.Title(name), text}
-	return f.Print(result, func(w tty.Stream) { fmt.Fprint(w, runbooks.Plain(text)) })
+	return f.Print(result, func(w tty.Stream) { fmt.Fprint(w, runbooks.PlainText(text)) })
 }

@@ -91,7 +91,7 @@ func collectFiles(
 	files = map[string]string{}
 	if target.User == nil {
 		request := buildDoctorRequest(ctx, f, doctorOptions{localOnly: localOnly})
-		for name, text := range bundle.Host(ctx, request, f.GatherFacts) {
+		for name, text := range bundle.CollectHostFiles(ctx, request, f.GatherFacts) {
 			files["nodes/"+target.Node.Node.Name+"/"+name] = text
 		}
 	}

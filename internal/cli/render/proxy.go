@@ -34,8 +34,8 @@ func formatProxyCounters(l proxy.ListenerStats) []string {
 	if l.Cancels > 0 {
 		out = append(out, fmt.Sprintf("%d cancel requests", l.Cancels))
 	}
-	if l.Deposed > 0 {
-		out = append(out, fmt.Sprintf("%d ended with their server's role", l.Deposed))
+	if l.RoleLost > 0 {
+		out = append(out, fmt.Sprintf("%d ended with their server's role", l.RoleLost))
 	}
 	return out
 }

@@ -14,7 +14,7 @@ func TestRenderProxy(t *testing.T) {
 	var b bytes.Buffer
 	Proxy(tty.Of(&b), []proxy.ListenerStats{
 		{
-			Kind: proxy.Coordinator, Addr: "10.0.0.1:6433", Active: 3, Waiting: 1, Accepted: 20, Deposed: 2, Cancels: 5,
+			Kind: proxy.Coordinator, Addr: "10.0.0.1:6433", Active: 3, Waiting: 1, Accepted: 20, RoleLost: 2, Cancels: 5,
 			Refused: map[proxy.Reason]uint64{"no_server": 4, "limit": 1},
 			Servers: []proxy.ServerStats{{Name: "c1", Addr: "10.0.0.1:5432", Sessions: 3}},
 		},

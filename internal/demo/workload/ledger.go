@@ -54,7 +54,7 @@ func (l *Ledger) removeWriter() {
 }
 
 // nextNumber returns the number that a new attempt inserts.
-func (l *Ledger) next() int64 {
+func (l *Ledger) nextNumber() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.tried++
@@ -135,10 +135,10 @@ func (l *Ledger) Gaps(since time.Time, threshold time.Duration) []Gap {
 	if l.writers == 0 {
 		now = l.ended
 	}
-	return gaps(l.acks, since, now, threshold)
+	return findGaps(l.acks, since, now, threshold)
 }
 
-func gaps(acks []Ack, since, now time.Time, threshold time.Duration) (out []Gap) {
+func findGaps(acks []Ack, since, now time.Time, threshold time.Duration) (out []Gap) {
 	i, _ := slices.BinarySearchFunc(acks, since, func(a Ack, t time.Time) int { return a.At.Compare(t) })
 	last := since
 	if i > 0 {

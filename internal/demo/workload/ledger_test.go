@@ -35,7 +35,7 @@ func TestLongestGap(t *testing.T) {
 			acks = append(acks, Ack{At: at})
 		}
 		longest := time.Duration(0)
-		for _, g := range gaps(acks, at(c.from)[0], at(c.now)[0], 0) {
+		for _, g := range findGaps(acks, at(c.from)[0], at(c.now)[0], 0) {
 			longest = max(longest, g.Took)
 		}
 		if longest != time.Duration(c.want)*time.Millisecond {

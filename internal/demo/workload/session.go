@@ -30,7 +30,7 @@ func (s *Session) Do(ctx context.Context, op func(context.Context, *pgx.Conn) er
 			return false, err
 		}
 	}
-	if err = op(ctx, s.conn); err != nil && !s.survives(err) {
+	if err = op(ctx, s.conn); err != nil && !s.isUsableAfter(err) {
 		s.Close()
 	}
 	return true, err
@@ -38,7 +38,7 @@ func (s *Session) Do(ctx context.Context, op func(context.Context, *pgx.Conn) er
 
 // isUsableAfter reports whether the session can still be used for writes after err. A session on a read-only server
 // cannot.
-func (s *Session) survives(err error) bool {
+func (s *Session) isUsableAfter(err error) bool {
 	pg, ok := errors.AsType[*pgconn.PgError](err)
 	return ok && pg.Severity == "ERROR" && pg.Code != "25006" && !s.conn.IsClosed() && s.conn.PgConn().TxStatus() == 'I'
 }

@@ -24,8 +24,8 @@ type Options struct {
 // Writer is a PostgreSQL client that inserts consecutive numbers and records each outcome. It continues after errors.
 type Writer struct {
 	*Ledger
-	end  context.CancelFunc
-	done chan struct{}
+	cancel context.CancelFunc
+	done   chan struct{}
 }
 
 // StartWriter starts a goroutine that inserts numbers until ctx ends or Stop is called, and records the outcomes in
@@ -44,7 +44,7 @@ func StartWriter(ctx context.Context, ledger *Ledger, opts Options) *Writer {
 
 // Stop stops the writer after its current attempt.
 func (w *Writer) Stop() {
-	w.end()
+	w.cancel()
 	<-w.done
 }
 
@@ -52,7 +52,7 @@ func (w *Writer) run(ctx context.Context, opts Options) {
 	s := Session{DSN: opts.DSN, Timeout: opts.Timeout}
 	defer s.Close()
 	for wait := opts.Interval; poll.Sleep(ctx, wait); {
-		n, host := w.next(), ""
+		n, host := w.nextNumber(), ""
 		sent, err := s.Do(ctx, func(ctx context.Context, c *pgx.Conn) error {
 			host, _, _ = net.SplitHostPort(c.PgConn().Conn().RemoteAddr().String())
 			return opts.Insert(ctx, c, n)

@@ -84,8 +84,8 @@ func (n *BaseNode) collectSupportFiles(ctx context.Context) (map[string]string, 
 	if err != nil {
 		return nil, err
 	}
-	q := doctor.Request{Config: n.Env.Config, Configured: true, AgentPID: os.Getpid(), Find: serverconfig.FindBinDir}
-	files := bundle.Host(ctx, q, doctor.Here)
+	q := doctor.Request{Config: n.Env.Config, Configured: true, AgentPID: os.Getpid(), FindBinDir: serverconfig.FindBinDir}
+	files := bundle.CollectHostFiles(ctx, q, doctor.GatherLocal)
 	redactor := bundle.NewRedactor(secrets, n.Env.State())
 	for name, text := range files {
 		files[name] = redactor.Clean(name, text)

@@ -20,7 +20,7 @@ const lingerTime = time.Second
 // relaySession copies data between client and server until the session ends. A client that has shut down its sending
 // side still receives the server's responses. Both directions end at once if the server closes its side, a connection
 // fails or ctx ends. The caller closes the connections.
-func pump(ctx context.Context, client, server *net.TCPConn, n *counters) error {
+func relaySession(ctx context.Context, client, server *net.TCPConn, n *counters) error {
 	_ = client.SetDeadline(time.Time{})
 	_ = server.SetDeadline(time.Time{})
 	type end struct {
@@ -40,8 +40,8 @@ func pump(ctx context.Context, client, server *net.TCPConn, n *counters) error {
 			cause = context.Cause(ctx)
 		}
 		done = nil
-		_ = client.SetDeadline(past)
-		_ = server.SetDeadline(past)
+		_ = client.SetDeadline(expiredDeadline)
+		_ = server.SetDeadline(expiredDeadline)
 	}
 	for left := 2; left > 0; {
 		select {
@@ -71,7 +71,7 @@ func relay(dst, src *net.TCPConn, n *atomic.Uint64) error {
 		return err
 	}
 	for {
-		ready, err := readable(raw)
+		ready, err := waitReadable(raw)
 		if err != nil || ready == 0 {
 			return err
 		}
@@ -84,13 +84,13 @@ func relay(dst, src *net.TCPConn, n *atomic.Uint64) error {
 }
 
 // rawReader is the Read method of syscall.RawConn, which waits until a socket is readable.
-type sysConn interface {
+type rawReader interface {
 	Read(f func(fd uintptr) (done bool)) error
 }
 
 // waitReadable blocks until a socket has data, and returns a lower bound of the number of readable bytes. It consumes
 // no data. A result of 0 without an error means EOF.
-func readable(raw sysConn) (int, error) {
+func waitReadable(raw rawReader) (int, error) {
 	var n int
 	var failed error
 	var peek [1]byte
@@ -112,22 +112,22 @@ func readable(raw sysConn) (int, error) {
 // call stop before it reads from the client again.
 func watchHangup(ctx context.Context, client *net.TCPConn) (gone <-chan struct{}, stop func()) {
 	hung, quit := make(chan struct{}), make(chan struct{})
-	until(ctx, client, time.Time{})
+	setDeadline(ctx, client, time.Time{})
 	go func() {
 		defer close(quit)
 		raw, err := client.SyscallConn()
 		if err != nil {
 			return
 		}
-		n, err := readable(raw)
+		n, err := waitReadable(raw)
 		if n == 0 && !errors.Is(err, os.ErrDeadlineExceeded) {
 			close(hung)
 		}
 	}()
 	return hung, func() {
-		_ = client.SetDeadline(past)
+		_ = client.SetDeadline(expiredDeadline)
 		<-quit
-		until(ctx, client, time.Time{})
+		setDeadline(ctx, client, time.Time{})
 	}
 }
 

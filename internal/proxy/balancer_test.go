@@ -17,12 +17,12 @@ import (
 // Whatever the order of changes, a seat lives exactly as long as its pair is listed, and is only given at an open target with the fewest seats.
 func TestRosterProperty(t *testing.T) {
 	turn.Property(t, func(t *rapid.T) {
-		r := newRoster()
+		r := newBalancer()
 		var listed []Target
-		held := map[*seat]bool{}
-		load := func(p pair) (n int) {
+		held := map[*assignment]bool{}
+		load := func(p targetKey) (n int) {
 			for s := range held {
-				if s.pair() == p {
+				if s.key() == p {
 					n++
 				}
 			}
@@ -41,12 +41,12 @@ func TestRosterProperty(t *testing.T) {
 				r.mu.Lock()
 				changed := r.changed
 				r.mu.Unlock()
-				before := fmt.Sprint(r.list())
-				r.update(listed)
+				before := fmt.Sprint(r.listTargets())
+				r.setTargets(listed)
 				select {
 				case <-changed:
 				default:
-					if before != fmt.Sprint(r.list()) {
+					if before != fmt.Sprint(r.listTargets()) {
 						t.Fatal("nobody was told of the change")
 					}
 				}
@@ -57,7 +57,7 @@ func TestRosterProperty(t *testing.T) {
 				}
 			},
 			"take": func(t *rapid.T) {
-				s, changed := r.take(t.Context(), nil)
+				s, changed := r.assign(t.Context(), nil)
 				if s == nil {
 					for _, l := range listed {
 						if !l.Draining {
@@ -70,7 +70,7 @@ func TestRosterProperty(t *testing.T) {
 					return
 				}
 				for _, l := range listed {
-					if !l.Draining && load(l.pair()) < load(s.pair()) {
+					if !l.Draining && load(l.key()) < load(s.key()) {
 						t.Fatalf("%+v has fewer sessions than %+v", l, s.Target)
 					}
 				}
@@ -87,14 +87,14 @@ func TestRosterProperty(t *testing.T) {
 				for s := range held {
 					found := false
 					for _, l := range listed {
-						found = found || l.pair() == s.pair()
+						found = found || l.key() == s.key()
 					}
 					if !found {
 						t.Fatalf("a session lives on %+v, which is not listed", s.Target)
 					}
 				}
 				n := 0
-				for _, seats := range r.seats {
+				for _, seats := range r.assignments {
 					n += len(seats)
 				}
 				if n != len(held) {
@@ -108,12 +108,12 @@ func TestRosterProperty(t *testing.T) {
 // The same with real connections: every (node, epoch) has a server of its own, so a connection shows which pair it belongs to.
 func TestNoConnectionStaysOnAnUnlistedServer(t *testing.T) {
 	src := newSource()
-	servers := map[pair]*backend{}
+	servers := map[targetKey]*backend{}
 	for node := range 2 {
 		for epoch := range uint64(3) {
 			name := "n" + strconv.Itoa(node)
 			b := newBackend(t, name)
-			servers[b.target(epoch).pair()] = b
+			servers[b.target(epoch).key()] = b
 		}
 	}
 	p := start(t, src, Listener{Kind: Worker, MaxConns: 100_000, WaitLimit: time.Minute, StartupTimeout: time.Hour})
@@ -140,14 +140,14 @@ func TestNoConnectionStaysOnAnUnlistedServer(t *testing.T) {
 			for node := range 2 {
 				if rapid.Bool().Draw(t, "listed") {
 					epoch := rapid.Uint64Range(0, 2).Draw(t, "epoch")
-					b := servers[pair{fsm.NodeID("n" + strconv.Itoa(node)), fsm.Epoch{Inc: 1, N: epoch}}]
+					b := servers[targetKey{fsm.NodeID("n" + strconv.Itoa(node)), fsm.Epoch{Inc: 1, N: epoch}}]
 					listed = append(listed, b.target(epoch))
 				}
 			}
 			src.set(Worker, listed...)
-			ok := map[pair]bool{}
+			ok := map[targetKey]bool{}
 			for _, l := range listed {
-				ok[l.pair()] = true
+				ok[l.key()] = true
 			}
 			eventually(t, fmt.Sprintf("only %v have connections", ok), func() bool {
 				for pr, b := range servers {
@@ -162,8 +162,8 @@ func TestNoConnectionStaysOnAnUnlistedServer(t *testing.T) {
 		for pr, b := range servers {
 			src.set(Worker, b.target(pr.epoch.N))
 			eventually(t, "it alone is listed", func() bool { // a session with one that was listed before would be cut
-				l := p.listeners[0].roster.list()
-				return len(l) == 1 && l[0].pair() == pr
+				l := p.listeners[0].balancer.listTargets()
+				return len(l) == 1 && l[0].key() == pr
 			})
 			break
 		}
