@@ -9,7 +9,7 @@ import (
 // These limits on open connections keep clients of the HTTP port from using up the agent's file descriptors.
 const (
 	maxConns          = 1000
-	maxConnsPerSource = 100 // See limit.Source.
+	maxConnsPerSource = 100 // See limit.ClientKey.
 )
 
 // limitListener is a listener that bounds its open connections; see limit.Conns.Add.

@@ -7,7 +7,8 @@ import (
 	"matriarch/internal/limit"
 )
 
-// rendersPerSource is how many answers about the whole cluster are built at once for one address; see limit.Source.
+// rendersPerSource is how many responses about the whole cluster are built at once for one client address; see
+// limit.ClientKey.
 const rendersPerSource = 2
 
 // limitRenders bounds the concurrent work of a handler whose cost grows with the cluster. The handler writes to memory,

@@ -6,5 +6,6 @@
 // (package authz). Each entry of PostgreSQL's log is truncated where it begins to quote a value. Finally, every file
 // passes through a Redactor.
 //
-// The package never changes the host, and never calls another host.
+// The package itself never changes the host, and never fetches data from another host. The doctor's probes, whose
+// report a bundle contains, write a temporary file and may test connections to other nodes.
 package bundle

@@ -53,7 +53,9 @@ func (h *hostFiles) add(name, text string, err error) {
 // CollectHostFiles returns this host's files for a support bundle, as a map from file name to content. The argument
 // gatherFacts probes the host for the doctor's report; only tests replace doctor.GatherLocal. The files may still
 // contain secrets, so the caller must pass them through a Redactor.
-func CollectHostFiles(ctx context.Context, q doctor.Request, gatherFacts func(context.Context, doctor.Request) doctor.Facts) map[string]string {
+func CollectHostFiles(
+	ctx context.Context, q doctor.Request, gatherFacts func(context.Context, doctor.Request) doctor.Facts,
+) map[string]string {
 	h := &hostFiles{files: map[string]string{}}
 	cfg, m := q.Config, doctor.Local{}
 	var found bytes.Buffer
@@ -70,7 +72,10 @@ func CollectHostFiles(ctx context.Context, q doctor.Request, gatherFacts func(co
 	journal, err := m.Output(ctx, "", "journalctl", "--unit", "matriarch", "--lines", "3000", "--no-pager",
 		"--output", "short-iso-precise", "--quiet", "_TRANSPORT=stdout", "_TRANSPORT=journal")
 	h.add("logs/journal.txt", lastLines(journal), err)
-	for _, f := range []string{"/proc/meminfo", "/proc/pressure/cpu", "/proc/pressure/io", "/proc/pressure/memory", "/proc/mounts", "/proc/loadavg", "/proc/version"} {
+	for _, f := range []string{
+		"/proc/meminfo", "/proc/pressure/cpu", "/proc/pressure/io", "/proc/pressure/memory",
+		"/proc/mounts", "/proc/loadavg", "/proc/version",
+	} {
 		b, err := m.ReadFile(f)
 		h.add("host"+f, string(b), err)
 	}
@@ -127,7 +132,8 @@ func lastLines(text string) string {
 func fetchMetrics(ctx context.Context, apiAddr string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+config.LocalDialAddress(apiAddr)+"/metrics", nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet,
+		"http://"+config.LocalDialAddress(apiAddr)+"/metrics", nil)
 	if err != nil {
 		return "", err
 	}
@@ -150,11 +156,15 @@ var diagnosticQueries = map[string]string{
 		WHERE source <> 'default' OR pending_restart ORDER BY name`,
 	"hba": `SELECT line_number, type, database, user_name, address, netmask, auth_method, error IS NOT NULL AS invalid
 		FROM pg_hba_file_rules ORDER BY 1`,
-	"replication": `SELECT pid, application_name, client_addr, state, sync_state, sent_lsn, write_lsn, flush_lsn, replay_lsn, reply_time FROM pg_stat_replication`,
-	"slots":       `SELECT slot_name, slot_type, active, restart_lsn, wal_status, safe_wal_size FROM pg_replication_slots`,
-	"activity": `SELECT backend_type, state, wait_event_type, wait_event, count(*), max(now() - xact_start) AS oldest FROM pg_stat_activity
+	"replication": `SELECT pid, application_name, client_addr, state, sync_state, ` +
+		`sent_lsn, write_lsn, flush_lsn, replay_lsn, reply_time FROM pg_stat_replication`,
+	"slots": `SELECT slot_name, slot_type, active, restart_lsn, ` +
+		`wal_status, safe_wal_size FROM pg_replication_slots`,
+	"activity": `SELECT backend_type, state, wait_event_type, wait_event, count(*), ` +
+		`max(now() - xact_start) AS oldest FROM pg_stat_activity
 		GROUP BY 1, 2, 3, 4 ORDER BY 5 DESC`,
-	"databases": `SELECT datname, pg_database_size(oid) AS bytes, age(datfrozenxid) FROM pg_database WHERE datallowconn`,
+	"databases": `SELECT datname, pg_database_size(oid) AS bytes, age(datfrozenxid) ` +
+		`FROM pg_database WHERE datallowconn`,
 }
 
 // runDiagnosticQueries runs the bundle's SQL queries on the local PostgreSQL server, and returns each result as

@@ -30,7 +30,10 @@ func NewWriter(w io.Writer, dir string, redactor Redactor, now time.Time) *Write
 // cannot escape the top-level directory.
 func (w *Writer) Add(name, content string) error {
 	content = w.redactor.Clean(name, content)
-	h := &tar.Header{Name: path.Join(w.dir, path.Clean("/"+name)), Mode: 0o600, Size: int64(len(content)), ModTime: w.now, Format: tar.FormatPAX}
+	h := &tar.Header{
+		Name: path.Join(w.dir, path.Clean("/"+name)), Mode: 0o600, Size: int64(len(content)),
+		ModTime: w.now, Format: tar.FormatPAX,
+	}
 	err := w.tar.WriteHeader(h)
 	if err == nil {
 		_, err = io.WriteString(w.tar, content)

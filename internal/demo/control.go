@@ -191,7 +191,9 @@ func (d *Demo) Kill(name, processName string) error {
 	if err != nil {
 		return err
 	}
-	pid, known := map[string]int{"agent": ids.Agent, "sentinel": ids.Sentinel, "postmaster": ids.Postmaster}[processName]
+	pid, known := map[string]int{
+		"agent": ids.Agent, "sentinel": ids.Sentinel, "postmaster": ids.Postmaster,
+	}[processName]
 	if !known {
 		return fmt.Errorf("kill %s: --only %q must be agent, sentinel or postmaster", name, processName)
 	}

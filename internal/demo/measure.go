@@ -64,9 +64,11 @@ func (d *Demo) Measure(ctx context.Context, runs int) (Measurements, error) {
 		f.Acknowledged += r.Tally.Acknowledged
 	}
 	f.UpMS = median(f.RunResults, func(r Run) time.Duration { return r.StartupTime }).Milliseconds()
-	f.WorkerPostmasterGapMS = median(f.RunResults, func(r Run) time.Duration { return r.WorkerPostmasterGap }).Milliseconds()
+	f.WorkerPostmasterGapMS = median(f.RunResults,
+		func(r Run) time.Duration { return r.WorkerPostmasterGap }).Milliseconds()
 	f.WorkerNodeGapMS = median(f.RunResults, func(r Run) time.Duration { return r.WorkerNodeGap }).Milliseconds()
-	f.CoordinatorNodeGapMS = median(f.RunResults, func(r Run) time.Duration { return r.CoordinatorNodeGap }).Milliseconds()
+	f.CoordinatorNodeGapMS = median(f.RunResults,
+		func(r Run) time.Duration { return r.CoordinatorNodeGap }).Milliseconds()
 	f.RSSKB = median(f.RunResults, func(r Run) int64 { return r.RSSKB })
 	f.IdleCPU = median(f.RunResults, func(r Run) float64 { return r.CPU })
 	f.IdleCPUWithServer = median(f.RunResults, func(r Run) float64 { return r.CPUAll })

@@ -17,7 +17,8 @@ func checkConfiguration(f Facts, r *report) {
 	case !f.Configured:
 		r.ok("%s is not written yet: the defaults are examined", f.ConfigFile)
 	case !f.IsMember:
-		r.fail("'matriarch join' or 'matriarch bootstrap' makes this host a node and writes the file; move this one away first",
+		r.fail("'matriarch join' or 'matriarch bootstrap' makes this host a node and writes the file; "+
+			"move this one away first",
 			"%s is there, but %s belongs to no cluster", f.ConfigFile, f.Config.StateDir)
 	case f.Config.Node.Arbiter:
 		r.ok("%s is valid: node %s, an arbiter", f.ConfigFile, f.Config.Node.Name)
@@ -75,7 +76,8 @@ func checkCitus(f Facts, r *report) {
 	}
 	first, _, _ := strings.Cut(strings.TrimSpace(f.PostgreSQL.Preload), ",")
 	if f.PostgreSQL.DataVersion != "" && f.PostgreSQL.Preload != "" && strings.Trim(first, `" `) != "citus" {
-		r.fail("take shared_preload_libraries out of postgresql.auto.conf (ALTER SYSTEM RESET): Matriarch puts citus first",
+		r.fail("take shared_preload_libraries out of postgresql.auto.conf (ALTER SYSTEM RESET): "+
+			"Matriarch puts citus first",
 			"shared_preload_libraries is %q: citus must be first", f.PostgreSQL.Preload)
 	}
 	r.okIfEmpty("Citus %s, %s", c.Version, c.Library)
@@ -142,7 +144,8 @@ func checkClocksource(f Facts, r *report) {
 		better := "look for a CPU or hypervisor setting that gives a stable TSC (dmesg | grep -i clocksource)"
 		for _, s := range c.Available {
 			if slices.Contains(good, s) {
-				better = "echo " + s + " > /sys/devices/system/clocksource/clocksource0/current_clocksource, and find out why the kernel gave it up (dmesg | grep -i clocksource)"
+				better = "echo " + s + " > /sys/devices/system/clocksource/clocksource0/current_clocksource, " +
+					"and find out why the kernel gave it up (dmesg | grep -i clocksource)"
 				break
 			}
 		}
@@ -207,7 +210,8 @@ func checkSites(f Facts, r *report) {
 		r.warn("set node.zone on every node, and place the arbiter at a third site",
 			"cannot tell whether a majority survives the loss of one site: not every node has a zone")
 	case f.Config.Node.Arbiter:
-		r.ok("while a server is lost, every lease waits for this host: its fsync has to take less than 1 s, the network path to the servers less than 100 ms, at any time of the day")
+		r.ok("while a server is lost, every lease waits for this host: its fsync has to take less than 1 s, " +
+			"the network path to the servers less than 100 ms, at any time of the day")
 	}
 	r.okIfEmpty("hosts with a database: %d, arbiters: %d", len(servers), len(arbiters))
 }
@@ -219,7 +223,8 @@ func checkReachability(f Facts, r *report) {
 			r.fail("start the node there, and let this port through every firewall between",
 				"%s of %s, %s, cannot be reached: %s", x.Service, x.Node, x.Addr, x.Err)
 		case x.Took > 100*time.Millisecond:
-			r.warn("look at the network between: every commit waits for a standby's answer, every lease for the leader's",
+			r.warn("look at the network between: every commit waits for a standby's answer, "+
+				"every lease for the leader's",
 				"%s of %s, %s, took %s to answer", x.Service, x.Node, x.Addr, x.Took.Round(time.Millisecond))
 		}
 	}
@@ -247,14 +252,18 @@ func checkNameResolution(f Facts, r *report) {
 }
 
 // joinAgain is the remedy that explains how a node joins the cluster again without losing its data or identity.
-const joinAgain = "'matriarch token create --uses 1' on another node, here the join line that it prints, then restart the agent: data, configuration and identity stay"
+const joinAgain = "'matriarch token create --uses 1' on another node, here the join line that it prints, " +
+	"then restart the agent: data, configuration and identity stay"
 
 // renewalRemedies explains, for each purpose of a certificate, how to replace an expiring certificate.
 var renewalRemedies = map[CertUse]string{
-	CertNode:     "start the agent, which renews it; if it is running, run 'matriarch certificates renew', and see its log for why the renewal failed",
-	CertCA:       "matriarch ca rotate --keep-users",
-	CertPostgres: "start the agent, which renews it; if it is running, run 'matriarch certificates renew', and see its log for why the renewal failed",
-	CertExternal: "replace the files that the configuration names; they are read within ten seconds, and 'matriarch certificates show' says what is wrong with them",
+	CertNode: "start the agent, which renews it; if it is running, run 'matriarch certificates renew', " +
+		"and see its log for why the renewal failed",
+	CertCA: "matriarch ca rotate --keep-users",
+	CertPostgres: "start the agent, which renews it; if it is running, run 'matriarch certificates renew', " +
+		"and see its log for why the renewal failed",
+	CertExternal: "replace the files that the configuration names; they are read within ten seconds, " +
+		"and 'matriarch certificates show' says what is wrong with them",
 }
 
 // renewalMargin returns how long before its expiry a certificate should have been renewed. The margin is a quarter of
@@ -330,7 +339,8 @@ func checkFsyncLatency(f Facts, r *report) {
 		if d.Err != "" || d.ReadOnly || d.Syncs == 0 {
 			continue
 		}
-		took := fmt.Sprintf("%s: median %s, worst %s of %d", d.Key, roundLatency(d.Median), roundLatency(d.Worst), d.Syncs)
+		took := fmt.Sprintf("%s: median %s, worst %s of %d",
+			d.Key, roundLatency(d.Median), roundLatency(d.Worst), d.Syncs)
 		switch {
 		case d.Worst > 3*time.Second:
 			r.fail("find what else writes there; give raft_dir a disk of its own",
@@ -376,7 +386,8 @@ func checkKernelSettings(f Facts, r *report) {
 	}
 	if n, ok := get("vm/overcommit_memory"); ok && n != 2 {
 		r.warn("sysctl vm.overcommit_memory=2 (with vm.overcommit_ratio to suit)",
-			"vm.overcommit_memory is %d: short of memory, the kernel kills a backend, and PostgreSQL restarts all sessions",
+			"vm.overcommit_memory is %d: short of memory, the kernel kills a backend, "+
+				"and PostgreSQL restarts all sessions",
 			n)
 	}
 	if n, ok := get("vm/swappiness"); ok && n > 10 {
@@ -441,7 +452,8 @@ func checkWatchdog(f Facts, r *report) {
 	}
 	switch {
 	case mode == "off" && w.Exists:
-		r.ok("off: nothing stops a primary whose agent and sentinel both hang; %s is there and could be used (sentinel.watchdog)",
+		r.ok("off: nothing stops a primary whose agent and sentinel both hang; "+
+			"%s is there and could be used (sentinel.watchdog)",
 			f.Config.Sentinel.WatchdogDevice)
 	case mode == "off":
 		r.ok("off: nothing stops a primary whose agent and sentinel both hang")
@@ -463,17 +475,20 @@ func checkPermissions(f Facts, r *report) {
 	}
 	if f.UID != 0 {
 		r.warn("run the node as root: it still starts PostgreSQL as its own user",
-			"not root: no real-time priority, no locked memory, no protection from the OOM killer; and what root owns was not examined")
+			"not root: no real-time priority, no locked memory, no protection from the OOM killer; "+
+				"and what root owns was not examined")
 	}
 	for _, x := range f.Permissions {
 		switch {
 		case x.Err != "":
 			r.fail("run as the user that runs the node, or repeat the join", "%s: %s", x.Path, x.Err)
 		case x.Mode&^x.AllowedMode != 0:
-			r.fail(fmt.Sprintf("chmod %04o %s; if others had access to this host, take it as leaked", x.Mode&x.AllowedMode, x.Path),
+			r.fail(fmt.Sprintf("chmod %04o %s; if others had access to this host, take it as leaked",
+				x.Mode&x.AllowedMode, x.Path),
 				"%s has mode %04o: others may read it", x.Path, x.Mode)
 		case x.RequiredUID >= 0 && x.UID != x.RequiredUID:
-			r.fail(fmt.Sprintf("chown %d %s", x.RequiredUID, x.Path), "%s belongs to user %d, not %d", x.Path, x.UID, x.RequiredUID)
+			r.fail(fmt.Sprintf("chown %d %s", x.RequiredUID, x.Path),
+				"%s belongs to user %d, not %d", x.Path, x.UID, x.RequiredUID)
 		}
 	}
 	if f.Config.Node.Arbiter {

@@ -36,7 +36,10 @@ type Check struct {
 func Checks() []Check {
 	return []Check{
 		{"configuration", "the file can be read and is valid", checkConfiguration, false},
-		{"postgresql", "version, programs that belong together, data directory of the same version", checkPostgreSQL, true},
+		{
+			"postgresql", "version, programs that belong together, data directory of the same version",
+			checkPostgreSQL, true,
+		},
 		{"citus", "library and control file for that server, loaded first", checkCitus, true},
 		{"units", "no other service starts PostgreSQL", checkUnits, false},
 		{"clock", "synchronised, steady, near the other nodes' clocks", checkClock, false},
@@ -96,7 +99,8 @@ func (r *report) warn(remedy, format string, args ...any) { r.add(Warn, remedy, 
 func (r *report) fail(remedy, format string, args ...any) { r.add(Fail, remedy, format, args...) }
 
 func (r *report) add(l Level, remedy, format string, args ...any) {
-	r.findings = append(r.findings, Finding{Check: r.check, Level: l, Message: fmt.Sprintf(format, args...), Remedy: remedy})
+	r.findings = append(r.findings,
+		Finding{Check: r.check, Level: l, Message: fmt.Sprintf(format, args...), Remedy: remedy})
 }
 
 // okIfEmpty adds a result of level OK, unless the check has already added a result.

@@ -92,7 +92,8 @@ func findServerUser(cfg config.Config) (name, problem string) {
 	if name == "" && os.Getuid() == 0 {
 		name = "postgres"
 		// The agent runs PostgreSQL as the account that controls the data directory; see host.AccountFor.
-		if uid, err := account.ControllingUID(cfg.PostgreSQL.DataDir); err == nil && uid != 0 && uid != account.MultipleAccounts {
+		uid, err := account.ControllingUID(cfg.PostgreSQL.DataDir)
+		if err == nil && uid != 0 && uid != account.MultipleAccounts {
 			owner, err := account.LookupUID(uid)
 			if err != nil {
 				return name, err.Error()
@@ -151,7 +152,10 @@ func findCitusFiles(ctx context.Context, m Machine, user, bin, version string) C
 	if errors.Join(err1, err2) != nil {
 		root := filepath.Dir(bin)
 		libs = []string{filepath.Join(root, "lib"), filepath.Join(root, "lib", "postgresql")}
-		shares = []string{filepath.Join("/usr/share/postgresql", major), filepath.Join(root, "share"), filepath.Join(root, "share", "postgresql")}
+		shares = []string{
+			filepath.Join("/usr/share/postgresql", major), filepath.Join(root, "share"),
+			filepath.Join(root, "share", "postgresql"),
+		}
 	}
 	var c Citus
 	for _, d := range libs {
@@ -360,7 +364,11 @@ const (
 func gatherDisks(cfg config.Config, server account.Account) []Disk {
 	timed := map[uint64]Disk{}
 	var out []Disk
-	all := []Disk{{Key: "state_dir", Path: cfg.StateDir}, {Key: "raft_dir", Path: cfg.RaftDir}, {Key: "postgresql.data_dir", Path: cfg.PostgreSQL.DataDir}}
+	all := []Disk{
+		{Key: "state_dir", Path: cfg.StateDir},
+		{Key: "raft_dir", Path: cfg.RaftDir},
+		{Key: "postgresql.data_dir", Path: cfg.PostgreSQL.DataDir},
+	}
 	if cfg.Node.Arbiter {
 		all = all[:2]
 	}
@@ -546,7 +554,8 @@ func gatherClock(ctx context.Context, m Machine, start clockSample, c *Clock) {
 	var tx unix.Timex
 	state, err := unix.Adjtimex(&tx)
 	c.SyncErr = errorText(err)
-	c.Synced, c.MaxError = state != unix.TIME_ERROR && tx.Status&unix.STA_UNSYNC == 0, time.Duration(tx.Maxerror)*time.Microsecond
+	c.Synced = state != unix.TIME_ERROR && tx.Status&unix.STA_UNSYNC == 0
+	c.MaxError = time.Duration(tx.Maxerror) * time.Microsecond
 	poll.Sleep(ctx, clockSampleTime-(readClocks().monotonic-start.monotonic))
 	c.Jump, c.Drift = compareClocks(start, readClocks())
 }

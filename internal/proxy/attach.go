@@ -147,7 +147,8 @@ func (v *clientConn) forwardStartup(s *assignment, server *net.TCPConn, waitDead
 			if err != nil {
 				return err
 			}
-			if a.state == stateCannotConnectNow || a.state == stateInvalidAuthorization && time.Since(s.listedAt) < hbaGracePeriod {
+			if a.state == stateCannotConnectNow ||
+				a.state == stateInvalidAuthorization && time.Since(s.listedAt) < hbaGracePeriod {
 				return errors.New(a.message)
 			}
 			return v.sendToClient(a.raw)

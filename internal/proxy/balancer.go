@@ -43,7 +43,10 @@ type assignment struct {
 }
 
 func newBalancer() *balancer {
-	return &balancer{listedAt: map[targetKey]time.Time{}, assignments: map[targetKey]map[*assignment]struct{}{}, changed: make(chan struct{})}
+	return &balancer{
+		listedAt: map[targetKey]time.Time{}, assignments: map[targetKey]map[*assignment]struct{}{},
+		changed: make(chan struct{}),
+	}
 }
 
 // setTargets replaces the list of targets, and cancels the sessions of targets that are no longer listed. It returns

@@ -102,7 +102,9 @@ func (l *listener) serve(ctx context.Context, conn *net.TCPConn, overLimit bool)
 
 // setTCPOptions enables TCP keepalives and the configured TCP_USER_TIMEOUT, so that the kernel detects a dead peer.
 func (l *listener) setTCPOptions(conn *net.TCPConn) error {
-	err := conn.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: keepAliveIdle, Interval: keepAliveInterval, Count: keepAliveCount})
+	err := conn.SetKeepAliveConfig(net.KeepAliveConfig{
+		Enable: true, Idle: keepAliveIdle, Interval: keepAliveInterval, Count: keepAliveCount,
+	})
 	if err == nil && l.userTimeout > 0 {
 		err = setUserTimeout(conn, l.userTimeout)
 	}
@@ -164,7 +166,8 @@ func (v *clientConn) run(overLimit bool) error {
 			"Raise the listener's limit of connections, or use a connection pool.")
 	case excess > 0:
 		return v.refuse(RefusedClientLimit, stateTooManyConnections,
-			fmt.Sprintf("too many connections from %s: the proxy takes %d from one address", v.clientAddr.Addr(), v.l.MaxPerClient),
+			fmt.Sprintf("too many connections from %s: the proxy takes %d from one address",
+				v.clientAddr.Addr(), v.l.MaxPerClient),
 			"Raise the listener's limit for one client, or use a connection pool.")
 	}
 	s, server, err := v.attach()
@@ -173,7 +176,8 @@ func (v *clientConn) run(overLimit bool) error {
 		return v.forwardCancel()
 	case errors.Is(err, errNoServer):
 		return errors.Join(err,
-			v.refuse(RefusedNoServer, stateCannotConnectNow, err.Error(), "Try again; the cluster's state says why there is none."))
+			v.refuse(RefusedNoServer, stateCannotConnectNow, err.Error(),
+				"Try again; the cluster's state says why there is none."))
 	case errors.Is(err, errClient):
 		return v.countStartupFailure(err)
 	case err != nil:

@@ -135,7 +135,8 @@ func openListener(c Listener, cfg Config) (*listener, error) {
 	case c.Kind != Coordinator && c.Kind != Worker && c.Kind != Standby:
 		return nil, fmt.Errorf("open a proxy port: unknown kind %q; use %s, %s or %s", c.Kind, Coordinator, Worker,
 			Standby)
-	case c.MaxConns < 0 || c.MaxPerClient < 0 || c.WaitLimit < 0 || c.ConnectTimeout < 0 || c.StartupTimeout < 0 || cfg.UserTimeout < 0:
+	case c.MaxConns < 0 || c.MaxPerClient < 0 || c.WaitLimit < 0 || c.ConnectTimeout < 0 || c.StartupTimeout < 0 ||
+		cfg.UserTimeout < 0:
 		return nil, fmt.Errorf("open the %s proxy port: a limit of %s is negative", c.Kind, c.Setting)
 	}
 	l, err := net.Listen("tcp", c.Addr)
@@ -145,7 +146,8 @@ func openListener(c Listener, cfg Config) (*listener, error) {
 	}
 	return &listener{
 		Listener: c, tcp: l.(*net.TCPListener), source: cfg.Source, dialer: cfg.Dial, userTimeout: cfg.UserTimeout,
-		log: cfg.Log.With("listener", string(c.Kind)), balancer: newBalancer(), clients: newClientCounter(c.MaxPerClient),
+		log: cfg.Log.With("listener", string(c.Kind)), balancer: newBalancer(),
+		clients: newClientCounter(c.MaxPerClient),
 	}, nil
 }
 

@@ -87,16 +87,21 @@ func buildDocument(file, version string) (document, error) {
 	if err != nil {
 		return document{}, err
 	}
-	program := component{Type: "application", Ref: "matriarch", Name: "matriarch", Version: version, Hashes: []hash{{"SHA-256", sum}}}
+	program := component{
+		Type: "application", Ref: "matriarch", Name: "matriarch", Version: version, Hashes: []hash{{"SHA-256", sum}},
+	}
 	for _, s := range info.Settings {
 		if s.Key == "GOARCH" || s.Key == "GOOS" || s.Key == "-tags" {
-			program.Properties = append(program.Properties, property{"go:build:" + strings.TrimPrefix(s.Key, "-"), s.Value})
+			program.Properties = append(program.Properties,
+				property{"go:build:" + strings.TrimPrefix(s.Key, "-"), s.Value})
 		}
 	}
 	std := component{Type: "library", Name: "std", Version: strings.TrimPrefix(info.GoVersion, "go")}
 	std.PURL = "pkg:golang/std@" + std.Version
 	std.Ref = std.PURL
-	b := document{Format: "CycloneDX", Spec: "1.5", Version: 1, Metadata: metadata{program}, Components: []component{std}}
+	b := document{
+		Format: "CycloneDX", Spec: "1.5", Version: 1, Metadata: metadata{program}, Components: []component{std},
+	}
 	for _, m := range info.Deps {
 		if m.Replace != nil {
 			m = m.Replace
