@@ -1,12 +1,12 @@
-// Package pgmanager works on one running PostgreSQL server. It observes the server, prepares its start, runs the SQL
+// Package pgmanager manages one running PostgreSQL server. It observes the server, prepares its start, runs the SQL
 // steps of a promotion, and maintains roles and replication slots. New wires these parts, and those of the packages
 // below, into an Instance.
 //
 // The packages below are listed so that each imports only earlier ones:
 //   - pgconf: PostgreSQL's formats, without I/O;
-//   - host: the configuration, the OS account, programs, the run directory, the local record and SQL sessions;
+//   - host: the configuration, the OS account, programs, the run directory, the local state and SQL sessions;
 //   - pgwal: the files in pg_wal;
-//   - datadir: where data directories lie, and how one replaces another;
+//   - datadir: the locations of data directories, and how one replaces another;
 //   - unlogged: the contents of unlogged relations across a restart;
 //   - settings: configuration files and access rules;
 //   - rebuild: initdb, clones, rewinds and restored copies;
@@ -20,7 +20,8 @@
 //   - State that must survive a clone or a rewind lives in the run directory, and is written by rename and fsync.
 //   - A data directory that may hold the only copy of a write is set aside, not deleted. A rewind first copies the WAL
 //     that it discards.
-//   - A promise only rises, and no credential is written for an epoch below it.
+//   - The promised epoch (the lowest epoch whose primary the node may still follow) never decreases. No replication
+//     credential is written for a lower epoch.
 //   - A setting counts as changed only when the running server shows the effective value.
 //   - Passwords travel only through files with mode 0600, never through arguments, logs or SQL text.
 package pgmanager

@@ -14,8 +14,9 @@ import (
 	"matriarch/pgmanager/unlogged"
 )
 
-// Instance holds the parts that manage one PostgreSQL server. It only wires them: code that needs few parts takes
-// those. All parts may be used from several goroutines, but only one of InitDB, Clone and Rewind may run at a time.
+// Instance holds the components that manage one PostgreSQL server. It only wires them together, so code that needs only
+// a few components should depend on those directly. All components are safe for concurrent use, but only one of InitDB,
+// Clone and Rewind may run at a time.
 type Instance struct {
 	Host         *host.Host
 	State        *host.StateStore
@@ -45,8 +46,8 @@ type Instance struct {
 	Slots        *Slots
 }
 
-// Assemble wires the parts for a host. Unlike New, it reads nothing from disk. The parts hold the locks and the
-// state of the server, so a process must have only one Instance for each server.
+// Assemble creates the components of an Instance and wires them together, without loading their saved state from disk.
+// The components hold the server's locks and in-memory state, so a process must have only one Instance for each server.
 func Assemble(h *host.Host) *Instance {
 	pg := &Instance{Host: h}
 	pg.State = &host.StateStore{Host: h}
@@ -102,7 +103,8 @@ func Assemble(h *host.Host) *Instance {
 	return pg
 }
 
-// New returns the parts that manage the configured server, with the state that they have saved. It changes nothing.
+// New validates the configuration, creates the Instance that manages the configured server, and loads its saved state
+// from disk. New writes nothing.
 func New(cfg host.Config, log *slog.Logger) (*Instance, error) {
 	if err := errors.Join(cfg.Validate(), settings.FromConfig(cfg, settings.Desired{}).Validate()); err != nil {
 		return nil, fmt.Errorf("postgresql configuration: %w", err)
@@ -119,7 +121,8 @@ func New(cfg host.Config, log *slog.Logger) (*Instance, error) {
 	return pg, nil
 }
 
-// Close ends the kept sessions and waits for background writes. It does not wait long for a server or disk that hangs.
+// Close closes the long-lived SQL sessions and waits for background writes of the local state. Each wait has a short
+// timeout, because the server or the disk may hang.
 func (pg *Instance) Close() {
 	pg.Sessions.Close()
 	pg.loss.awaitWrites()

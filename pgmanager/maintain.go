@@ -14,8 +14,9 @@ import (
 	"matriarch/pgmanager/settings"
 )
 
-// endNewestSenderSQL terminates the newest third-party walsender if all walsenders are in use and a member has none. It
-// spares base backups, because only a program that streams WAL can reconnect and continue.
+// endNewestSenderSQL terminates the newest third-party walsender if max_wal_senders is reached and the replication slot
+// of a cluster member is inactive. It spares base backups, because only a program that streams WAL can reconnect and
+// continue.
 const endNewestSenderSQL = `SELECT application_name, pg_terminate_backend(pid) FROM (
 		SELECT pid, application_name FROM pg_stat_replication r
 		WHERE state <> 'backup' AND NOT starts_with(application_name, 'matriarch')
@@ -26,7 +27,8 @@ const endNewestSenderSQL = `SELECT application_name, pg_terminate_backend(pid) F
 			>= current_setting('max_wal_senders')::int
 		AND EXISTS (SELECT FROM pg_replication_slots WHERE starts_with(slot_name, $1) AND NOT active)`
 
-// reserveWALSender frees a walsender for a member that does not stream.
+// reserveWALSender terminates one third-party walsender if max_wal_senders is reached and a cluster member is not
+// streaming, so that the member can connect.
 func (s *Server) reserveWALSender(ctx context.Context) error {
 	return s.sessions.WithConn(ctx, "keep a walsender for the members", func(c *pgx.Conn) error {
 		var ended string
@@ -43,9 +45,10 @@ func (s *Server) reserveWALSender(ctx context.Context) error {
 	})
 }
 
-// Maintain undoes changes by users that would take the running server out of Matriarch's control: overridden settings
-// and, on a primary, altered roles. It returns a condition that only an operator can repair, if there is one.
-func (s *Server) Maintain(ctx context.Context, primary bool) (found fsm.Condition, err error) {
+// Maintain reverts changes by users that would take the running server out of Matriarch's control: overridden settings
+// and, on a primary, altered roles. If the server's Unix socket has been deleted, which only an operator can repair,
+// Maintain returns a condition that reports the problem.
+func (s *Server) Maintain(ctx context.Context, isPrimary bool) (condition fsm.Condition, err error) {
 	changed := false
 	err = errors.Join(settings.RestoreInclude(s.host),
 		s.sessions.WithConn(ctx, "check the settings", func(c *pgx.Conn) error {
@@ -56,15 +59,16 @@ func (s *Server) Maintain(ctx context.Context, primary bool) (found fsm.Conditio
 	if changed {
 		err = errors.Join(err, s.host.Postmaster.SignalReload())
 	}
-	if primary {
+	if isPrimary {
 		err = errors.Join(err, s.roles.Ensure(ctx), s.reserveWALSender(ctx))
 	}
-	if !s.host.HasStandbySignal() { // A primary may need such a standby before it can open.
+	// A standby that missed two promotions needs these segments, and the primary may need that standby to open.
+	if !s.host.HasStandbySignal() {
 		err = errors.Join(err, s.wal.RecreateShortTimelineSegments(ctx))
 	}
 	socket := filepath.Join(s.host.SocketDir, fmt.Sprintf(".s.PGSQL.%d", s.host.Port))
 	if _, serr := s.host.Account.Stat(socket); errors.Is(serr, fs.ErrNotExist) {
-		found = fsm.SocketRemoved.With(socket)
+		condition = fsm.SocketRemoved.With(socket)
 	}
-	return found, err
+	return condition, err
 }

@@ -17,7 +17,7 @@ import (
 	"matriarch/pgmanager/settings"
 )
 
-// Monitor observes the running server.
+// Monitor queries the running PostgreSQL server for its replication state and its health.
 type Monitor struct {
 	host     *host.Host
 	sessions *host.Sessions
@@ -29,13 +29,13 @@ type Monitor struct {
 	recovery recoveryWatch
 }
 
-// Observation is the result of one query of the server. If the server does not answer, only the first five fields are
-// set.
+// Observation is a snapshot of the local server's state, read with one SQL query. If the server does not answer, only
+// Running, PID, Reachable, Reason and Refused are set.
 type Observation struct {
 	Running   bool   // a postmaster runs on the data directory
-	PID       int    // its process
-	Reachable bool   // it answered
-	Reason    string // why it did not
+	PID       int    // the postmaster's process ID
+	Reachable bool   // the server answered the query
+	Reason    string // why the server did not answer
 	Refused   bool   // the server refuses every login of Matriarch
 
 	InRecovery   bool
@@ -48,11 +48,12 @@ type Observation struct {
 	ReplayPaused bool
 	Replayed     time.Time // standby: the time of the last replayed commit, or zero
 	ReplayWaits  string    // standby: what blocks replay now, for display; may be empty
-	Torn         bool      // standby: the WAL ends within a record that the primary may never have had
+	Torn         bool      // standby: the WAL ends in the middle of a record that the primary may never have had
 	ReplayDelay  string    // standby: recovery_min_apply_delay as SHOW prints it; empty if not set
-	Receiver     *Receiver // nil when none streams
+	Receiver     *Receiver // nil if no walreceiver is running
 
-	// Flushed is how far the WAL is durable, without the epoch. It is zero on a standby that has not streamed yet.
+	// Flushed is the position up to which the WAL is on disk. Its epoch is not set. Flushed is zero on a standby that
+	// has not streamed yet.
 	Flushed fsm.WALPosition
 
 	Conninfo  string // effective primary_conninfo
@@ -72,21 +73,21 @@ type Observation struct {
 	segmentSize uint64       // bytes
 }
 
-// Receiver is the walreceiver of a standby.
+// Receiver describes the walreceiver of a standby, as pg_stat_wal_receiver shows it.
 type Receiver struct {
 	PID        int           `json:"pid"`
 	Status     string        `json:"status"`
 	Timeline   fsm.Timeline  `json:"timeline"`
 	FlushedLSN fsm.LSN       `json:"flushed"`
 	LatestLSN  fsm.LSN       `json:"latest"` // the upstream's end of WAL in its last message, or 0
-	StartLSN   fsm.LSN       `json:"start"`  // the position that it requested
-	LastMsgAge time.Duration `json:"age_ns"` // since the upstream last sent anything
+	StartLSN   fsm.LSN       `json:"start"`  // the position from which the walreceiver asked to stream
+	LastMsgAge time.Duration `json:"age_ns"` // the time since the upstream's last message
 	SenderHost string        `json:"host"`
 	SenderPort int           `json:"port"`
 	SlotName   string        `json:"slot"`
 }
 
-// Sender is one walsender.
+// Sender describes one walsender, as pg_stat_replication shows it.
 type Sender struct {
 	PID          int       `json:"pid"`
 	AppName      string    `json:"app"`
@@ -97,16 +98,16 @@ type Sender struct {
 	WriteLSN     fsm.LSN   `json:"write"`
 	FlushLSN     fsm.LSN   `json:"flush"`
 	ReplayLSN    fsm.LSN   `json:"replay"`
-	ReplyTime    time.Time `json:"reply"` // the standby's clock: compare for change only
+	ReplyTime    time.Time `json:"reply"` // by the standby's clock, so only changes are meaningful
 	BackendStart time.Time `json:"start"`
 	SlotName     string    `json:"slot"`
 }
 
-// Slot is one replication slot.
+// Slot describes one replication slot, as pg_replication_slots shows it.
 type Slot struct {
 	Name         string  `json:"name"`
 	Type         string  `json:"type"`
-	Database     string  `json:"database"` // of a logical one
+	Database     string  `json:"database"` // set only for a logical slot
 	Plugin       string  `json:"plugin"`
 	Active       bool    `json:"active"`
 	ActivePID    int     `json:"pid"`
@@ -120,17 +121,19 @@ type Slot struct {
 	WALStatus    string  `json:"wal"`      // also "lost" if the slot was invalidated for another reason
 }
 
-// observeSQL has no parameter, so PostgreSQL plans it once per session. Planning costs more than running it.
+// observeSQL is the query that reads an Observation. It has no parameters, so PostgreSQL plans it only once per
+// session. Planning the query costs more than running it.
 //
 //go:embed observe.sql
 var observeSQL string
 
-// queryTimeout ends a query that no caller waits for any more. It is long, because a new session costs a busy server
-// more than the answer.
+// queryTimeout limits a monitoring query that keeps running after its caller has given up. The timeout is long because
+// cancelling the query closes the session, and a new session costs a busy server more than finishing the query.
 const queryTimeout = 10 * time.Second
 
-// Observe queries the server once in the monitoring session. A server that is down, starting, refusing logins or too
-// slow yields an Observation, not an error. A slow query keeps the session, and the next query follows it there.
+// Observe queries the server's state once, in the long-lived monitoring session. If the server is down, starting,
+// refusing logins or too slow, the Observation gives the reason. A slow query continues in the background, and the next
+// call waits for that query instead of opening another session.
 func (m *Monitor) Observe(ctx context.Context) Observation {
 	ctx, cancel := context.WithTimeout(ctx, host.ObserveTimeout)
 	defer cancel()
@@ -149,7 +152,7 @@ func (m *Monitor) Observe(ctx context.Context) Observation {
 		o.Reason = describeFailure(ctx.Err())
 		return o
 	}
-	// Each refused session costs the server a process, and delays its start.
+	// Do not connect to a starting server: each refused connection forks a process, which delays the start.
 	if session.Conn == nil && p.Status == "starting" {
 		session.Unlock()
 		m.followRecovery(ctx, p.PID)
@@ -185,7 +188,7 @@ func (m *Monitor) Observe(ctx context.Context) Observation {
 	return o
 }
 
-// describeFailure says briefly why the server did not answer.
+// describeFailure returns a short explanation of why the server did not answer.
 func describeFailure(err error) string {
 	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
 		return fmt.Sprintf("%s (%s)", pg.Message, pg.Code)
@@ -198,7 +201,7 @@ func describeFailure(err error) string {
 
 // observedRow holds the columns of observe.sql that need further processing.
 type observedRow struct {
-	startup       string // what the startup process waits for: type and name
+	startup       string // the startup process's wait event type and wait event, separated by a space
 	delay         *string
 	replayed      *time.Time
 	checkpoint    fsm.Timeline
@@ -244,15 +247,15 @@ func (m *Monitor) query(ctx context.Context) (Observation, error) {
 	return o, m.loss.trackCheckpoint(o, r.checkpointLSN)
 }
 
-// WALProgress returns the part of the observation that is needed to read the WAL of a standby.
+// WALProgress returns the timeline, segment size and positions that package pgwal needs to read a standby's WAL files.
 func (o Observation) WALProgress() pgwal.Progress {
 	return pgwal.Progress{
 		Newest: o.newest, SegmentSize: o.segmentSize, ReceiveLSN: o.ReceiveLSN, ReplayLSN: o.ReplayLSN,
 	}
 }
 
-// hasAllWAL reports whether the server has all WAL of its group: it is the primary, or has received all that the
-// primary had to send.
+// hasAllWAL reports whether the server has all WAL of its group. That is true of a primary, and of a streaming standby
+// that has flushed WAL up to the end position in its upstream's last message.
 func (o Observation) hasAllWAL() bool {
 	r := o.Receiver
 	return !o.InRecovery || r != nil && r.Status == "streaming" && r.LatestLSN > 0 && r.FlushedLSN >= r.LatestLSN &&

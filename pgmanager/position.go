@@ -6,7 +6,7 @@ import (
 	"matriarch/fsm"
 )
 
-// fillPosition sets where the WAL ends, and on which timeline.
+// fillPosition sets the fields of o that describe the end of the local WAL, its timeline, and the state of replay.
 func (m *Monitor) fillPosition(o *Observation, r observedRow) error {
 	if !o.InRecovery {
 		o.Position, o.Settled = o.CurrentLSN, true
@@ -36,7 +36,7 @@ func (m *Monitor) fillPosition(o *Observation, r observedRow) error {
 	if o.Receiver != nil {
 		newest = max(newest, o.Receiver.Timeline)
 	} else {
-		// The control file learns of a timeline late, and there is no walreceiver to ask.
+		// pg_control records a new timeline late, and no walreceiver reports one, so look at the files in pg_wal.
 		newest = max(newest, m.wal.NewestTimeline(o.Position, r.segmentSize))
 	}
 	o.newest, o.segmentSize = newest, r.segmentSize

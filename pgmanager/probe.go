@@ -12,9 +12,10 @@ import (
 	"matriarch/pgmanager/datadir"
 )
 
-// Probe opens a new session on the Unix socket, as a client would. On a primary it also commits a WAL record without
-// waiting for standbys. Only ctx limits its duration. connected is called once the session is open.
-func (m *Monitor) Probe(ctx context.Context, primary bool, connected func()) fsm.HealthCheck {
+// Probe runs a health check: it opens a new session on the Unix socket, as a client would, and runs a statement. On a
+// primary the statement commits a WAL record without waiting for standbys. Probe calls onConnected once the session is
+// open. Only ctx limits its duration.
+func (m *Monitor) Probe(ctx context.Context, isPrimary bool, onConnected func()) fsm.HealthCheck {
 	c, err := m.sessions.Connect(ctx, func(cfg *pgx.ConnConfig) {
 		cfg.ConnectTimeout = 0
 		cfg.RuntimeParams["application_name"] = "matriarch probe"
@@ -22,9 +23,9 @@ func (m *Monitor) Probe(ctx context.Context, primary bool, connected func()) fsm
 	if err != nil {
 		return trialOf(err, false)
 	}
-	connected()
+	onConnected()
 	statement := "SELECT 1"
-	if primary {
+	if isPrimary {
 		statement = "SELECT pg_logical_emit_message(true, 'matriarch', 'probe')"
 	}
 	_, err = c.Exec(ctx, statement)
@@ -34,7 +35,7 @@ func (m *Monitor) Probe(ctx context.Context, primary bool, connected func()) fsm
 	return trialOf(err, true)
 }
 
-// trialOf extracts from an error what a diagnosis needs.
+// newHealthCheck converts a probe's error, which may be nil, into a result with the message, SQLSTATE and errno.
 func trialOf(err error, connected bool) fsm.HealthCheck {
 	if err == nil {
 		return fsm.HealthCheck{Connected: connected}

@@ -12,28 +12,28 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// recoveryWatch follows the replay of a server that accepts no connections yet.
+// recoveryWatch tracks the progress of WAL replay on a server that does not accept connections yet.
 type recoveryWatch struct {
 	starting atomic.Pointer[time.Time] // when Observe last found the server starting; nil once it answers
 	position atomic.Pointer[[2]fsm.LSN]
 
-	busy sync.Mutex // guards the rest
+	busy sync.Mutex // guards the fields below
 	pid  int
-	size uint64 // of a segment; 0 until it has been read
+	size uint64 // the WAL segment size in bytes; 0 until it has been read
 	next time.Time
 }
 
 const (
 	recoveryEvery = time.Second
-	recoveryStale = 5 * time.Second // a stopped server is not observed
+	recoveryStale = 5 * time.Second // an older position is not reported, because the server may have stopped
 )
 
-// RecoveryProgress returns the position of a replay that SQL cannot report: that of a starting server, or of a clone
-// from a backup. at is the start of the segment being replayed, or 0. end is the end of the WAL in pg_wal, if it is
-// known. Both are for display only. The call does not block.
-func (m *Monitor) RecoveryProgress() (at, end fsm.LSN) {
-	if at, ok := m.staging.ClonePosition(); ok {
-		return at, 0
+// RecoveryProgress returns the progress of WAL replay when SQL cannot report it: while the server is starting, or while
+// a clone from a backup is recovering. replayLSN is the start of the segment being replayed, or 0. endLSN is the end of
+// the WAL in pg_wal, or 0 if it is unknown. Both are for display only. The call does not block.
+func (m *Monitor) RecoveryProgress() (replayLSN, endLSN fsm.LSN) {
+	if replayLSN, ok := m.staging.ClonePosition(); ok {
+		return replayLSN, 0
 	}
 	if seen, p := m.recovery.starting.Load(), m.recovery.position.Load(); seen != nil && p != nil &&
 		time.Since(*seen) < recoveryStale {
@@ -42,16 +42,16 @@ func (m *Monitor) RecoveryProgress() (at, end fsm.LSN) {
 	return 0, 0
 }
 
-// followRecovery reads the position in the background, because the disk of pg_wal may hang. A quick start ends before
-// the first reading.
-func (m *Monitor) followRecovery(ctx context.Context, postmaster int) {
+// followRecovery updates the replay position of a starting server, at most once per second. It reads in the background,
+// because the disk that holds pg_wal may hang. The first reading is delayed, so a quick start needs none.
+func (m *Monitor) followRecovery(ctx context.Context, postmasterPID int) {
 	w, now := &m.recovery, time.Now()
 	w.starting.Store(&now)
 	if !w.busy.TryLock() {
 		return
 	}
-	if w.pid != postmaster {
-		w.pid, w.size, w.next = postmaster, 0, now.Add(recoveryEvery)
+	if w.pid != postmasterPID {
+		w.pid, w.size, w.next = postmasterPID, 0, now.Add(recoveryEvery)
 		w.position.Store(nil)
 	}
 	if now.Before(w.next) {
@@ -67,10 +67,12 @@ func (m *Monitor) followRecovery(ctx context.Context, postmaster int) {
 	}()
 }
 
-// recovering matches the segment in the title of the startup process, which has it even with update_process_title off.
+// recoveryTitlePattern matches the WAL segment name in the title of the startup process. PostgreSQL shows the name even
+// with update_process_title off.
 var recovering = regexp.MustCompile(`(?:recovering|waiting for) ([0-9A-F]{24})`)
 
-// readRecovery reads the position from the title of the startup process. It keeps the last one if the title has none.
+// readRecovery reads the replay position from the title of the startup process, and the end of the WAL from pg_wal. If
+// the title names no segment, the previous positions are kept.
 func (m *Monitor) readRecovery(ctx context.Context) {
 	pids, _ := m.host.Postmaster.FindChildren("startup")
 	if len(pids) == 0 {

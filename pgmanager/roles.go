@@ -23,16 +23,19 @@ type Roles struct {
 	applier  *settings.Applier
 }
 
-// Ensure gives Matriarch's roles their attributes and passwords, creates the role of Citus links, and keeps the
-// maintenance database open. If no link needs the superuser's password, the user may change it. PostgreSQL sees only
-// SCRAM verifiers, and no statement contains one. Passwords must be ASCII.
+// Ensure creates or repairs Matriarch's roles with their attributes and passwords, and makes sure that the maintenance
+// database accepts connections. With Citus it also creates the role for connections between nodes. A user may change
+// the superuser's password if no connection between nodes needs that password.
+//
+// Passwords must be ASCII. PostgreSQL receives only their SCRAM verifiers, and never as part of a statement.
 func (r *Roles) Ensure(ctx context.Context) error {
 	pw := r.sessions.Passwords()
 	return r.ensureRoles(ctx, pw, r.applier.IsPasswordless() || pw.IsStaged, pw.IsStaged)
 }
 
-// Repair lets Matriarch's superusers log in again to a stopped server that has refused all of them. No other server
-// gets the WAL that this writes, so it is only for the last primary.
+// Repair restores the LOGIN and SUPERUSER attributes of Matriarch's superuser roles in single-user mode, after the
+// server has refused all of these roles. The server must be stopped. Repair writes WAL that no standby receives, so it
+// may be used only on the group's most recent primary.
 func (r *Roles) Repair(ctx context.Context) (err error) {
 	defer errutil.WrapResult(&err, "repair the roles")
 	if pid, ok := r.host.Postmaster.Running(); ok {
@@ -54,9 +57,10 @@ func (r *Roles) Repair(ctx context.Context) (err error) {
 	return r.files.RunSingleUserToEnd(ctx, sql.String())
 }
 
-// SetPasswords gives the roles on a primary new passwords. Logins use them only after Sessions.UsePasswords.
-func (r *Roles) SetPasswords(ctx context.Context, super, repl string) error {
-	return r.ensureRoles(ctx, host.Passwords{Superuser: super, Replication: repl}, false, false)
+// SetPasswords changes the passwords of Matriarch's roles on a primary. Matriarch's own logins switch to the new
+// passwords only after Sessions.UsePasswords.
+func (r *Roles) SetPasswords(ctx context.Context, superuserPassword, replicationPassword string) error {
+	return r.ensureRoles(ctx, host.Passwords{Superuser: superuserPassword, Replication: replicationPassword}, false, false)
 }
 
 func (r *Roles) ensureRoles(ctx context.Context, pw host.Passwords, keepSuper, keepOthers bool) error {
@@ -101,7 +105,8 @@ func (r *Roles) ensureMaintenanceDB(ctx context.Context, c *pgx.Conn) error {
 	return nil
 }
 
-// ensureLinkRole creates a role without login and privileges on this server only. Every group creates its own.
+// ensureLinkRole creates pgconf.LinkRole, a role without login or privileges, if it is missing. Citus does not
+// propagate the statement, so every group creates the role itself.
 func ensureLinkRole(ctx context.Context, c *pgx.Conn) error {
 	found, err := c.Exec(ctx, "SELECT FROM pg_roles WHERE rolname = $1", pgconf.LinkRole)
 	if err == nil && found.RowsAffected() == 0 {
@@ -110,14 +115,14 @@ func ensureLinkRole(ctx context.Context, c *pgx.Conn) error {
 	return err
 }
 
-// role is a role that Matriarch needs.
+// role describes a PostgreSQL role that Matriarch needs.
 type role struct {
 	name, attributes, password string
-	keep                       bool // keep the present password
+	keep                       bool // do not change the password of an existing role
 }
 
-// ensureRole creates or repairs a role, and returns what was wrong with it.
-func ensureRole(ctx context.Context, c *pgx.Conn, r role) (was string, err error) {
+// ensureRole creates or repairs a role. It returns a description of what was wrong with the role, or "" if nothing was.
+func ensureRole(ctx context.Context, c *pgx.Conn, r role) (defects string, err error) {
 	var stored string
 	err = c.QueryRow(ctx, `SELECT coalesce(rolpassword, ''), concat_ws(', ',
 			CASE WHEN NOT rolcanlogin THEN 'NOLOGIN' END,
@@ -126,28 +131,28 @@ func ensureRole(ctx context.Context, c *pgx.Conn, r role) (was string, err error
 			CASE WHEN NOT rolsuper AND rolconnlimit >= 0 THEN 'CONNECTION LIMIT ' || rolconnlimit END,
 			CASE WHEN NOT $3 AND rolvaliduntil < 'infinity' THEN 'VALID UNTIL ' || rolvaliduntil END)
 		FROM pg_authid WHERE rolname = $1`,
-		r.name, strings.HasPrefix(r.attributes, "SUPERUSER"), r.keep).Scan(&stored, &was)
-	verb := "ALTER"
+		r.name, strings.HasPrefix(r.attributes, "SUPERUSER"), r.keep).Scan(&stored, &defects)
+	command := "ALTER"
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):
-		verb, was = "CREATE", "missing"
+		command, defects = "CREATE", "missing"
 	case err != nil:
 		return "", err
 	case !r.keep && !host.VerifierMatches(stored, r.password):
-		was = strings.TrimPrefix(was+", another password", ", ")
-	case was == "":
+		defects = strings.TrimPrefix(defects+", another password", ", ")
+	case defects == "":
 		return "", nil
 	}
-	alter := fmt.Sprintf("%s ROLE %s %s", verb, pgconf.QuoteIdent(r.name), r.attributes)
-	if r.keep && verb == "ALTER" {
+	alter := fmt.Sprintf("%s ROLE %s %s", command, pgconf.QuoteIdent(r.name), r.attributes)
+	if r.keep && command == "ALTER" {
 		_, err := c.Exec(ctx, alter)
-		return was, err
+		return defects, err
 	}
 	verifier, err := host.NewVerifier(r.password)
 	if err != nil {
 		return "", err
 	}
-	return was, pgx.BeginFunc(ctx, c, func(tx pgx.Tx) error {
+	return defects, pgx.BeginFunc(ctx, c, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, host.VerifierTableSQL); err != nil {
 			return err
 		}
@@ -165,7 +170,8 @@ const (
 	uniqueViolation   = "23505"
 )
 
-// EnsureDatabase creates a database unless it exists or once existed. A database that a user has dropped stays dropped.
+// EnsureDatabase creates a database if it is missing, and records the name in a table. A recorded database is never
+// created again, so a database that a user has dropped stays dropped.
 func (r *Roles) EnsureDatabase(ctx context.Context, name string) error {
 	return r.sessions.WithConn(ctx, "ensure database "+name, func(c *pgx.Conn) error {
 		var made, there bool
@@ -183,7 +189,7 @@ func (r *Roles) EnsureDatabase(ctx context.Context, name string) error {
 		if !there {
 			_, err = c.Exec(ctx, "CREATE DATABASE "+pgconf.QuoteIdent(name))
 			if code := pgsql.State(err); err != nil && code != duplicateDatabase && code != uniqueViolation {
-				return err // The other errors mean that another session has just created the database.
+				return err // The two ignored codes mean that another session has just created the database.
 			}
 		}
 		_, err = c.Exec(ctx, pgconf.RecordDatabaseSQL, name)

@@ -18,7 +18,7 @@ import (
 	"matriarch/pgmanager/unlogged"
 )
 
-// Server runs the steps of promotions and of routine maintenance on the running server.
+// Server runs the SQL statements that a promotion and routine maintenance need on the running PostgreSQL server.
 type Server struct {
 	host     *host.Host
 	state    *host.StateStore
@@ -33,16 +33,17 @@ type Server struct {
 // ErrNotConfirmed means that a commit is on the local disk, but was not confirmed by the synchronous standbys.
 var ErrNotConfirmed = errors.New("not confirmed by synchronous standbys")
 
-// AwaitPromotion waits, for at most limit, until PostgreSQL removes standby.signal, which is one of the last steps of a
-// promotion. Queries would slow the promotion down.
-func (s *Server) AwaitPromotion(ctx context.Context, limit time.Duration) {
-	ctx, cancel := context.WithTimeout(ctx, limit)
+// AwaitPromotion waits until PostgreSQL removes standby.signal, which is one of the last steps of a promotion, or until
+// the timeout. It polls the file because SQL queries would slow the promotion down.
+func (s *Server) AwaitPromotion(ctx context.Context, timeout time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	_ = poll.Until(ctx, pollInterval, func() (bool, error) { return !s.host.HasStandbySignal(), nil })
 }
 
-// PromotionPoint returns the timeline that the last promotion created, its parent, and the position of the fork. The
-// parent is 0 if the server was never promoted.
+// PromotionPoint returns the timeline that the last promotion created, the parent timeline, and the LSN at which the
+// two diverge. The parent is 0 if the server was never promoted. It returns an error unless o shows a reachable
+// primary.
 func (s *Server) PromotionPoint(o Observation) (tl, parent fsm.Timeline, fork fsm.LSN, err error) {
 	defer errutil.WrapResult(&err, "read the promotion point")
 	switch {
@@ -62,22 +63,24 @@ func (s *Server) PromotionPoint(o Observation) (tl, parent fsm.Timeline, fork fs
 	return o.Timeline, p.Timeline, p.End, nil
 }
 
-// FirstCommit commits a WAL record for the epoch synchronously, and returns a position at or after the commit. It first
-// records the current timeline as that of the epoch, because an adopted server keeps its timeline. It waits for the
-// synchronous standbys until ctx ends. An interrupted wait is an error, which wraps ErrNotConfirmed if the commit
-// itself was done.
-func (s *Server) FirstCommit(ctx context.Context, e fsm.Epoch) (lsn fsm.LSN, err error) {
-	defer errutil.WrapResult(&err, "first commit of epoch %s", e)
-	c, giveBack, err := s.sessions.Borrow(ctx)
+// FirstCommit makes a new primary's first synchronous commit in its epoch, and returns an LSN at or after the commit.
+// Before the commit it records that the current timeline belongs to the epoch, because an adopted server gets no new
+// timeline by promotion.
+//
+// FirstCommit waits for the synchronous standbys until ctx ends. If the wait is interrupted after the local commit, the
+// error wraps ErrNotConfirmed.
+func (s *Server) FirstCommit(ctx context.Context, epoch fsm.Epoch) (lsn fsm.LSN, err error) {
+	defer errutil.WrapResult(&err, "first commit of epoch %s", epoch)
+	c, release, err := s.sessions.Borrow(ctx)
 	if err != nil {
 		return 0, err
 	}
-	defer func() { giveBack(err) }()
+	defer func() { release(err) }()
 	var timeline fsm.Timeline
 	if err := c.QueryRow(ctx, "SELECT "+host.CurrentTimelineSQL).Scan(&timeline); err != nil {
 		return 0, err
 	}
-	if err := s.state.SetLineage(map[fsm.Timeline]fsm.Epoch{timeline: e}); err != nil {
+	if err := s.state.SetLineage(map[fsm.Timeline]fsm.Epoch{timeline: epoch}); err != nil {
 		return 0, err
 	}
 	tx, err := c.Begin(ctx)
@@ -86,7 +89,7 @@ func (s *Server) FirstCommit(ctx context.Context, e fsm.Epoch) (lsn fsm.LSN, err
 	}
 	const mark = `SELECT pg_logical_emit_message(true, 'matriarch', $1::text),
 		set_config('synchronous_commit', 'on', true), set_config('application_name', 'matriarch first commit', true)`
-	if _, err := tx.Exec(ctx, mark, e.String()); err != nil {
+	if _, err := tx.Exec(ctx, mark, epoch.String()); err != nil {
 		return 0, errors.Join(err, tx.Rollback(ctx))
 	}
 	delete(c.PgConn().CustomData(), host.WarnedKey) // A session may begin with a warning, such as one about collations.
@@ -104,8 +107,8 @@ func (s *Server) FirstCommit(ctx context.Context, e fsm.Epoch) (lsn fsm.LSN, err
 
 const currentLSNSQL = "SELECT (pg_current_wal_lsn() - '0/0')::int8"
 
-// StartFreshSegment switches to a new WAL segment unless the present one is nearly empty. A standby that reconnects
-// requests its whole current segment.
+// StartFreshSegment switches a primary to a new WAL segment unless the current segment is nearly empty. A standby that
+// reconnects streams its current segment again from the beginning, so an empty segment makes reconnecting faster.
 func (s *Server) StartFreshSegment(ctx context.Context) error {
 	return s.sessions.Exec(ctx, "begin a WAL segment", `SELECT CASE WHEN pg_is_in_recovery() THEN NULL
 		WHEN (pg_current_wal_lsn() - '0/0') % (SELECT setting::int8 FROM pg_settings WHERE name = 'wal_segment_size')
@@ -117,10 +120,10 @@ func (s *Server) Checkpoint(ctx context.Context) error {
 	return s.sessions.Exec(ctx, "checkpoint", "CHECKPOINT")
 }
 
-// ArmSynchronousCommit returns once every commit waits for the synchronous standbys that are configured at the time of
-// the call. The checkpointer tells the backends that there are such standbys, and reloads its settings before a
-// requested checkpoint. The session must be new: that proves that the postmaster has signalled the reload to all its
-// children.
+// ArmSynchronousCommit blocks until a reloaded synchronous_standby_names applies to every commit. Backends wait for
+// standbys only after the checkpointer has seen the setting. The method therefore runs CHECKPOINT, before which the
+// checkpointer reloads its configuration. It uses a new session, because accepting a connection proves that the
+// postmaster has already forwarded SIGHUP to all its children.
 func (s *Server) ArmSynchronousCommit(ctx context.Context) error {
 	c, err := s.sessions.Connect(ctx)
 	if err == nil {
@@ -130,11 +133,11 @@ func (s *Server) ArmSynchronousCommit(ctx context.Context) error {
 	return errutil.Wrap(err, "make commits wait for standbys")
 }
 
-// pollInterval is how often a step of a promotion is checked. Clients wait meanwhile.
+// pollInterval is how often the completion of a promotion step is checked. It is short because clients are waiting.
 const pollInterval = 2 * time.Millisecond
 
-// MarkWAL commits a small WAL record on a primary without waiting for standbys, and returns a position at or after it.
-// Standbys acknowledge the record at once, which a barrier needs.
+// MarkWAL commits a small WAL record on a primary without waiting for standbys, and returns an LSN at or after the
+// record. Standbys acknowledge new WAL at once, so a caller can promptly see which standbys have reached that LSN.
 func (s *Server) MarkWAL(ctx context.Context) (lsn fsm.LSN, err error) {
 	err = s.sessions.WithConn(ctx, "mark the WAL", func(c *pgx.Conn) error {
 		if err := writeMark(ctx, c); err != nil {
@@ -153,8 +156,9 @@ func writeMark(ctx context.Context, c *pgx.Conn) error {
 	return err
 }
 
-// endBlockingSQL terminates the sessions that block replay. pg_blocking_pids does not know the startup process. In a
-// snapshot conflict only the oldest snapshots are certain to block replay, so only their sessions are terminated.
+// endBlockingSQL terminates the sessions that block WAL replay. It reads pg_locks, because pg_blocking_pids does not
+// work for the startup process. In a snapshot conflict only the oldest snapshots are certain to block replay, so only
+// their sessions are terminated.
 const endBlockingSQL = `WITH replay AS (
 		SELECT pid, coalesce(wait_event_type, '') AS kind, coalesce(wait_event, '') AS event FROM pg_stat_activity
 			WHERE backend_type = 'startup'),
@@ -171,9 +175,10 @@ const endBlockingSQL = `WITH replay AS (
 		WHERE (r.event LIKE 'RecoveryConflict%' OR r.kind LIKE 'Buffer%') AND d.age = (SELECT max(age) FROM readers))
 	SELECT count(pg_terminate_backend(pid)) FROM blocking WHERE pid <> pg_backend_pid()`
 
-// UnblockReplay resumes a paused replay, and terminates the sessions that block it now. Other sessions may block it
+// UnblockReplay resumes paused WAL replay, resets replay delays that were set with ALTER SYSTEM, and terminates the
+// sessions that currently block replay. It returns the number of terminated sessions. Other sessions may block replay
 // later.
-func (s *Server) UnblockReplay(ctx context.Context) (ended int, err error) {
+func (s *Server) UnblockReplay(ctx context.Context) (terminated int, err error) {
 	err = s.sessions.WithConn(ctx, "unblock replay", func(c *pgx.Conn) error {
 		const resume = "SELECT pg_wal_replay_resume() WHERE pg_is_in_recovery() AND pg_is_wal_replay_paused()"
 		if _, err := c.Exec(ctx, resume); err != nil {
@@ -182,13 +187,13 @@ func (s *Server) UnblockReplay(ctx context.Context) (ended int, err error) {
 		if err := s.resetReplayDelay(ctx, c); err != nil {
 			return err
 		}
-		return c.QueryRow(ctx, endBlockingSQL).Scan(&ended)
+		return c.QueryRow(ctx, endBlockingSQL).Scan(&terminated)
 	})
-	return ended, err
+	return terminated, err
 }
 
-// resetReplayDelay undoes ALTER SYSTEM for the replay delays, which would override the settings of an election's
-// winner.
+// resetReplayDelay removes recovery_min_apply_delay and the max_standby_*_delay parameters from postgresql.auto.conf.
+// They would override Matriarch's values on the standby that won an election, and delay its promotion.
 func (s *Server) resetReplayDelay(ctx context.Context, c *pgx.Conn) error {
 	rows, _ := c.Query(ctx, `SELECT name FROM pg_settings WHERE sourcefile LIKE '%/postgresql.auto.conf'
 		AND name IN ('recovery_min_apply_delay', 'max_standby_streaming_delay', 'max_standby_archive_delay')`)
@@ -204,21 +209,22 @@ func (s *Server) resetReplayDelay(ctx context.Context, c *pgx.Conn) error {
 	return err
 }
 
-// SwitchWAL commits a transaction and switches to a new WAL segment. Once the old segment is archived, its last commit
-// proves that the archive can be restored to the time of the call.
-func (s *Server) SwitchWAL(ctx context.Context) (tl fsm.Timeline, end fsm.LSN, err error) {
+// SwitchWAL commits a transaction, switches to a new WAL segment, and returns the timeline and end of the old segment.
+// Once the old segment is archived, that commit proves that a point-in-time restore can reach the time of the call.
+func (s *Server) SwitchWAL(ctx context.Context) (tl fsm.Timeline, endLSN fsm.LSN, err error) {
 	err = s.sessions.WithConn(ctx, "switch to a new WAL segment", func(c *pgx.Conn) error {
 		if _, err := c.Exec(ctx, "SELECT pg_logical_emit_message(true, 'matriarch', 'restore')"); err != nil {
 			return err
 		}
 		// The first 32 bits of a segment's name are its timeline.
 		return c.QueryRow(ctx, `SELECT ('x' || pg_walfile_name(at))::bit(32)::int8, (at - '0/0')::int8
-			FROM pg_switch_wal() at`).Scan(&tl, &end)
+			FROM pg_switch_wal() at`).Scan(&tl, &endLSN)
 	})
-	return tl, end, err
+	return tl, endLSN, err
 }
 
-// ReinstateUnlogged gives the unlogged relations their contents back before a promotion, if these are still valid.
+// ReinstateUnlogged puts the saved contents of unlogged relations back before a promotion, if the contents are still
+// valid. They were saved before the server was started as a standby, because recovery empties unlogged relations.
 func (s *Server) ReinstateUnlogged(ctx context.Context) error {
 	return s.unlogged.Reinstate(ctx, func() (bool, fsm.LSN, error) {
 		o := s.monitor.Observe(ctx)

@@ -25,14 +25,15 @@ type Slots struct {
 	sessions *host.Sessions
 }
 
-// EnsureMembers creates the wanted physical slots, which retain WAL from now on, and drops Matriarch's other slots
-// unless they are active. A slot that has lost its WAL is created again, and its standby is disconnected, because such
-// a slot retains nothing. Slots without Matriarch's prefix are never touched.
-func (s *Slots) EnsureMembers(ctx context.Context, want []string) (created []string, err error) {
-	if want == nil { // NULL would match no slot.
-		want = []string{}
+// EnsureMembers creates the physical replication slots of the group's members, and returns the names of the new slots.
+// A new slot reserves WAL immediately. Inactive slots with Matriarch's prefix that are not in wantedNames are dropped.
+// A slot whose wal_status is "lost" retains no WAL, so its standby is disconnected and the slot is created again. Slots
+// without Matriarch's prefix are never changed.
+func (s *Slots) EnsureMembers(ctx context.Context, wantedNames []string) (created []string, err error) {
+	if wantedNames == nil { // NULL would match no slot.
+		wantedNames = []string{}
 	}
-	for _, n := range want {
+	for _, n := range wantedNames {
 		if !strings.HasPrefix(n, pgconf.SlotPrefix) || len(n) > pgconf.MaxName {
 			return nil, fmt.Errorf("ensure slots: %q is not a Matriarch slot name", n)
 		}
@@ -46,22 +47,22 @@ func (s *Slots) EnsureMembers(ctx context.Context, want []string) (created []str
 		}
 		_, err = c.Exec(ctx, `SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
 			WHERE slot_type = 'physical' AND starts_with(slot_name, $1) AND NOT active AND NOT temporary
-			AND (slot_name <> ALL($2) OR wal_status = 'lost')`, pgconf.SlotPrefix, want)
+			AND (slot_name <> ALL($2) OR wal_status = 'lost')`, pgconf.SlotPrefix, wantedNames)
 		if err != nil {
 			return err
 		}
 		rows, _ := c.Query(ctx, `SELECT (pg_create_physical_replication_slot(n, true)).slot_name::text
 			FROM unnest($1::text[]) n
-			WHERE NOT EXISTS (SELECT FROM pg_replication_slots s WHERE s.slot_name = n) ORDER BY n`, want)
+			WHERE NOT EXISTS (SELECT FROM pg_replication_slots s WHERE s.slot_name = n) ORDER BY n`, wantedNames)
 		created, err = pgx.CollectRows(rows, pgx.RowTo[string])
 		return err
 	})
 	return created, err
 }
 
-// DropRelaySlots terminates the streams of cascading standbys that follow an epoch other than keep, and drops their
-// slots so that they cannot reconnect. Without such slots it does not query the server.
-func (s *Slots) DropRelaySlots(ctx context.Context, keep fsm.Epoch) error {
+// DropRelaySlots disconnects the cascading standbys whose slots belong to an epoch other than keptEpoch, and drops the
+// slots so that these standbys cannot reconnect. If pg_replslot has no such slot, the server is not queried.
+func (s *Slots) DropRelaySlots(ctx context.Context, keptEpoch fsm.Epoch) error {
 	const what = "drop the slots of cascading standbys"
 	entries, err := s.host.Account.ReadDir(s.host.DataPath("pg_replslot"))
 	if errutil.IgnoreNotExist(err) != nil {
@@ -70,7 +71,7 @@ func (s *Slots) DropRelaySlots(ctx context.Context, keep fsm.Epoch) error {
 	var names []string
 	for _, e := range entries {
 		if strings.HasPrefix(e.Name(), pgconf.RelayPrefix) &&
-			!strings.HasPrefix(e.Name(), pgconf.RelaySlotName("", keep)) {
+			!strings.HasPrefix(e.Name(), pgconf.RelaySlotName("", keptEpoch)) {
 			names = append(names, e.Name())
 		}
 	}
@@ -91,7 +92,8 @@ func (s *Slots) DropRelaySlots(ctx context.Context, keep fsm.Epoch) error {
 	})
 }
 
-// Create creates a slot that retains WAL from now on. A logical slot is a failover slot if PostgreSQL supports that.
+// Create creates a replication slot that reserves WAL immediately. From PostgreSQL 17 on, a logical slot is created as
+// a failover slot.
 func (s *Slots) Create(ctx context.Context, slot fsm.Slot) error {
 	what := "create slot " + slot.Name
 	if slot.Type == fsm.Physical {
@@ -107,7 +109,7 @@ func (s *Slots) Create(ctx context.Context, slot fsm.Slot) error {
 	})
 }
 
-// failoverSlotsSince is the first major version whose standbys copy logical slots.
+// failoverSlotsSince is the first major version of PostgreSQL whose standbys synchronize logical slots themselves.
 const failoverSlotsSince = 17
 
 // Drop drops a slot unless it is active. A missing slot is not an error.
@@ -117,71 +119,73 @@ func (s *Slots) Drop(ctx context.Context, name string) error {
 		name)
 }
 
-// Advance moves a slot on a standby forward. It also resets the xmin of a physical slot that is left from this server's
-// time as a primary. Through hot_standby_feedback that xmin would hold back VACUUM on the present primary.
-func (s *Slots) Advance(ctx context.Context, slot fsm.Slot, to fsm.LSN) error {
+// Advance moves a replication slot on a standby forward to targetLSN. It also clears an xmin that a physical slot has
+// kept from the time when this server was the primary. Through hot_standby_feedback, that xmin would hold back VACUUM
+// on the current primary.
+func (s *Slots) Advance(ctx context.Context, slot fsm.Slot, targetLSN fsm.LSN) error {
 	what := "advance slot " + slot.Name
 	move := func(c *pgx.Conn) error {
-		_, err := c.Exec(ctx, "SELECT pg_replication_slot_advance($1, $2::pg_lsn)", slot.Name, to.String())
+		_, err := c.Exec(ctx, "SELECT pg_replication_slot_advance($1, $2::pg_lsn)", slot.Name, targetLSN.String())
 		return err
 	}
 	if slot.Type == fsm.Physical {
 		return s.sessions.WithConn(ctx, what, func(c *pgx.Conn) error {
-			return errors.Join(move(c), resetXmin(ctx, c, slot.Name, to))
+			return errors.Join(move(c), resetXmin(ctx, c, slot.Name, targetLSN))
 		})
 	}
 	return s.sessions.InDatabase(ctx, what, slot.Database, move)
 }
 
-// resetXmin recreates a slot without an xmin. A new slot retains WAL only from the last checkpoint on, so the old slot
-// stays while its consumer is before that checkpoint.
-func resetXmin(ctx context.Context, c *pgx.Conn, name string, to fsm.LSN) error {
-	var keeps bool
+// resetXmin clears the xmin of an inactive physical slot by creating the slot again at consumerLSN. A new slot retains
+// WAL only from the last checkpoint on, so resetXmin does nothing while consumerLSN is before that checkpoint.
+func resetXmin(ctx context.Context, c *pgx.Conn, name string, consumerLSN fsm.LSN) error {
+	var hasXmin bool
 	err := c.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_replication_slots
 		WHERE slot_name = $1 AND NOT active AND (xmin IS NOT NULL OR catalog_xmin IS NOT NULL))`,
-		name).Scan(&keeps)
-	if err != nil || !keeps {
+		name).Scan(&hasXmin)
+	if err != nil || !hasXmin {
 		return err
 	}
-	const meanwhile = pgconf.SlotPrefix + "meanwhile"
-	var early bool
+	const tempSlot = pgconf.SlotPrefix + "meanwhile"
+	var retainsEnough bool
 	if err := c.QueryRow(ctx, "SELECT lsn <= $2::pg_lsn FROM pg_create_physical_replication_slot($1, true, true)",
-		meanwhile, to.String()).Scan(&early); err != nil {
+		tempSlot, consumerLSN.String()).Scan(&retainsEnough); err != nil {
 		return err
 	}
-	if early {
-		_, err = c.Exec(ctx, "SELECT pg_replication_slot_advance($1, $2::pg_lsn)", meanwhile, to.String())
+	if retainsEnough {
+		_, err = c.Exec(ctx, "SELECT pg_replication_slot_advance($1, $2::pg_lsn)", tempSlot, consumerLSN.String())
 		if err == nil {
 			_, err = c.Exec(ctx, "SELECT pg_drop_replication_slot($1)", name)
 		}
 		if err == nil {
-			_, err = c.Exec(ctx, "SELECT pg_copy_physical_replication_slot($1, $2, false)", meanwhile, name)
+			_, err = c.Exec(ctx, "SELECT pg_copy_physical_replication_slot($1, $2, false)", tempSlot, name)
 		}
 	}
-	_, gone := c.Exec(ctx, "SELECT pg_drop_replication_slot($1)", meanwhile)
-	return errors.Join(err, gone)
+	_, dropErr := c.Exec(ctx, "SELECT pg_drop_replication_slot($1)", tempSlot)
+	return errors.Join(err, dropErr)
 }
 
-// CopyLogical copies logical slots from the primary into the data directory of this stopped standby, each with the
-// snapshot at which decoding begins. It skips slots that exist here. Both servers must have the same major version.
-func (s *Slots) CopyLogical(ctx context.Context, up host.Upstream, names []string) error {
+// CopyLogical copies logical slots from the primary into the data directory of the local standby, which must be
+// stopped. Each slot comes with the snapshot at which its decoding begins. Slots that already exist locally are
+// skipped. Both servers must have the same major version.
+func (s *Slots) CopyLogical(ctx context.Context, primary host.Upstream, names []string) error {
 	if err := s.host.Postmaster.RequireStopped(); err != nil {
 		return fmt.Errorf("copy slots: %w", err)
 	}
-	c, err := s.sessions.ConnectTo(ctx, up)
+	c, err := s.sessions.ConnectTo(ctx, primary)
 	if err != nil {
 		return fmt.Errorf("copy slots: %w", err)
 	}
 	defer pgsql.Close(c)
 	// The state files are only as recent as the last checkpoint.
 	if _, err := c.Exec(ctx, "CHECKPOINT"); err != nil {
-		return fmt.Errorf("copy slots: checkpoint %s: %w", up.Address(), err)
+		return fmt.Errorf("copy slots: checkpoint %s: %w", primary.Address(), err)
 	}
 	for _, name := range names {
 		if err := s.copySlot(ctx, c, name); err != nil {
-			return fmt.Errorf("copy slot %s from %s: %w", name, up.Address(), err)
+			return fmt.Errorf("copy slot %s from %s: %w", name, primary.Address(), err)
 		}
-		s.host.Log.Info("logical slot copied", "slot", name, "from", up.Address())
+		s.host.Log.Info("logical slot copied", "slot", name, "from", primary.Address())
 	}
 	return nil
 }
@@ -209,7 +213,7 @@ func (s *Slots) copySlot(ctx context.Context, c *pgx.Conn, name string) error {
 			return err
 		}
 	}
-	tmp := dir + ".tmp" // which a starting server removes
+	tmp := dir + ".tmp" // PostgreSQL removes a leftover *.tmp slot directory when it starts.
 	if err := s.host.RemoveAll(tmp); err != nil {
 		return err
 	}
@@ -237,7 +241,7 @@ const (
 	slotRestartAt = 96
 )
 
-// slotRestart reads from a slot's state file where its decoding begins.
+// parseSlotRestartLSN returns the restart_lsn in the contents of a slot's state file, after checking the slot's name.
 func slotRestart(state []byte, name string) (fsm.LSN, error) {
 	if len(state) < slotRestartAt+8 {
 		return 0, fmt.Errorf("its state has %d bytes only", len(state))

@@ -15,7 +15,7 @@ import (
 	"matriarch/pgmanager/unlogged"
 )
 
-// Starter prepares the data directory and the command for a start of the postmaster.
+// Starter prepares the data directory and the command line with which the sentinel starts the postmaster.
 type Starter struct {
 	host     *host.Host
 	state    *host.StateStore
@@ -40,9 +40,10 @@ type StartSpec struct {
 	LogFile string
 }
 
-// Prepare prepares the data directory for a start as a standby, and returns the command. It refuses a directory of
-// another owner or version, and returns host.ErrUnfinished for one under construction. If the managed files are
-// missing, it writes a closed configuration without an upstream.
+// Prepare makes the data directory ready to start as a standby, and returns the postmaster's command line. It returns
+// an error if the directory has the wrong owner or version, and host.ErrUnfinished if a clone or rewind is incomplete.
+// If Matriarch's generated configuration files are missing, Prepare writes files that admit no clients and name no
+// upstream.
 func (s *Starter) Prepare(ctx context.Context) (_ StartSpec, err error) {
 	defer errutil.WrapResult(&err, "prepare the start")
 	if err := s.prepareStart(ctx); err != nil {

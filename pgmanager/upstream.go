@@ -12,44 +12,46 @@ import (
 	"matriarch/pgmanager/internal/errutil"
 )
 
-// keepsWALSQL looks for a segment by its number, because PostgreSQL removes segments regardless of their timeline. The
-// segment of the current position need not exist before WAL is written to it.
+// keepsWALSQL tests whether pg_wal still has the segment that contains an LSN. It compares only segment numbers,
+// because PostgreSQL removes segments regardless of their timeline. The segment of the current position need not exist
+// before WAL is written to it.
 const keepsWALSQL = `SELECT $1::pg_lsn >= pg_current_wal_lsn() OR EXISTS
 	(SELECT FROM pg_ls_waldir() WHERE substr(name, 9) = substr(pg_walfile_name($1::pg_lsn + 1), 9))`
 
-// KeepsWAL asks the primary up whether it still has its WAL from a position on. It fails if up is a standby.
-func KeepsWAL(ctx context.Context, s *host.Sessions, up host.Upstream, from fsm.LSN) (kept bool, err error) {
-	c, err := s.ConnectTo(ctx, up)
+// KeepsWAL reports whether a remote primary still has its WAL from startLSN on. It fails if the server is a standby.
+func KeepsWAL(ctx context.Context, s *host.Sessions, primary host.Upstream, startLSN fsm.LSN) (kept bool, err error) {
+	c, err := s.ConnectTo(ctx, primary)
 	if err != nil {
 		return false, err
 	}
 	defer pgsql.Close(c)
-	err = c.QueryRow(ctx, keepsWALSQL, from.String()).Scan(&kept)
-	return kept, errutil.Wrap(err, "ask %s for its WAL from %s on", up.Address(), from)
+	err = c.QueryRow(ctx, keepsWALSQL, startLSN.String()).Scan(&kept)
+	return kept, errutil.Wrap(err, "ask %s for its WAL from %s on", primary.Address(), startLSN)
 }
 
-// EndSegment makes the primary up switch to a new WAL segment unless it has reached the position at. A standby whose
-// WAL ends within a record that the primary never had waits there until the primary's WAL passes that position.
-func EndSegment(ctx context.Context, s *host.Sessions, up host.Upstream, at fsm.LSN) error {
-	c, err := s.ConnectTo(ctx, up)
+// SwitchRemoteWAL runs pg_switch_wal on a remote primary unless the primary's WAL has already reached lsn. This
+// unblocks a standby whose WAL ends in the middle of a record that the primary never had. Such a standby waits until
+// the primary's WAL passes the standby's position.
+func EndSegment(ctx context.Context, s *host.Sessions, primary host.Upstream, lsn fsm.LSN) error {
+	c, err := s.ConnectTo(ctx, primary)
 	if err != nil {
 		return err
 	}
 	defer pgsql.Close(c)
-	_, err = c.Exec(ctx, "SELECT pg_switch_wal() WHERE pg_current_wal_lsn() < $1::pg_lsn", at.String())
+	_, err = c.Exec(ctx, "SELECT pg_switch_wal() WHERE pg_current_wal_lsn() < $1::pg_lsn", lsn.String())
 	if err == nil {
 		err = writeMark(ctx, c) // The new segment begins only with the next record.
 	}
-	return errutil.Wrap(err, "have %s begin another segment of its WAL", up.Address())
+	return errutil.Wrap(err, "have %s begin another segment of its WAL", primary.Address())
 }
 
 // replicationProbeName is the application_name of the connections of ProbeReplication.
 const replicationProbeName = "matriarch try"
 
-// ProbeReplication opens a replication connection to up, as this standby would. It returns the reason for a refusal, or
-// "" if up accepts the connection.
-func ProbeReplication(ctx context.Context, s *host.Sessions, up host.Upstream) string {
-	cfg, err := s.ConnConfigAs(up, s.Host.ReplicationUser, s.Passwords().Replication, s.Host.TLSFilePaths().Replication)
+// ProbeReplication opens a replication connection to the upstream server, as the local standby would. It returns the
+// error message if the connection fails, or "" if the upstream accepts it.
+func ProbeReplication(ctx context.Context, s *host.Sessions, upstream host.Upstream) string {
+	cfg, err := s.ConnConfigAs(upstream, s.Host.ReplicationUser, s.Passwords().Replication, s.Host.TLSFilePaths().Replication)
 	if err != nil {
 		return err.Error()
 	}
@@ -65,8 +67,8 @@ func ProbeReplication(ctx context.Context, s *host.Sessions, up host.Upstream) s
 	return ""
 }
 
-// HasLibrary reports whether a server has a shared library in a directory of its dynamic_library_path. The name has
-// neither directory nor suffix. The library is not loaded.
+// HasLibrary reports whether a shared library is installed in a directory of a server's dynamic_library_path. The
+// argument name is the library's file name without ".so". The library is not loaded.
 func HasLibrary(ctx context.Context, s *host.Sessions, server host.Upstream, name string) (found bool, err error) {
 	c, err := s.ConnectTo(ctx, server)
 	if err != nil {
@@ -82,17 +84,20 @@ func HasLibrary(ctx context.Context, s *host.Sessions, server host.Upstream, nam
 	return found, errutil.Wrap(err, "look for library %s on %s", name, server.Address())
 }
 
-// SlotSource is what a standby must know of its primary's slots.
+// UpstreamSlots describes the replication slots of a primary, which a standby needs to maintain its copies of the
+// slots.
 type SlotSource struct {
 	Slots []Slot
-	// Feedback means that the primary retains catalog rows for the standby whose slot was named.
+	// HasCatalogXmin means that the standby's own physical slot on the primary has a catalog_xmin. The primary then
+	// retains the catalog rows that the standby's logical slots need.
 	Feedback bool
 }
 
-// QuerySlots returns the slots of another server, and whether it retains catalog rows for the physical slot member.
-func QuerySlots(ctx context.Context, s *host.Sessions, up host.Upstream, member string) (SlotSource, error) {
+// QuerySlots returns the replication slots of a remote server, and whether the physical slot named memberSlot has a
+// catalog_xmin.
+func QuerySlots(ctx context.Context, s *host.Sessions, upstream host.Upstream, memberSlot string) (SlotSource, error) {
 	var out SlotSource
-	c, err := s.ConnectTo(ctx, up)
+	c, err := s.ConnectTo(ctx, upstream)
 	if err != nil {
 		return out, err
 	}
@@ -105,6 +110,6 @@ func QuerySlots(ctx context.Context, s *host.Sessions, up host.Upstream, member 
 			'confirmed', coalesce((l.confirmed_flush_lsn - '0/0'::pg_lsn)::int8, 0),
 			'catalog_xmin', coalesce(l.catalog_xmin::text::int8, 0))),
 		coalesce(bool_or(l.slot_name = $1 AND l.catalog_xmin IS NOT NULL), false)
-		FROM pg_replication_slots l`, member).Scan(&out.Slots, &out.Feedback)
-	return out, errutil.Wrap(err, "ask %s for its slots", up.Address())
+		FROM pg_replication_slots l`, memberSlot).Scan(&out.Slots, &out.Feedback)
+	return out, errutil.Wrap(err, "ask %s for its slots", upstream.Address())
 }

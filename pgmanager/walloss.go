@@ -13,7 +13,8 @@ import (
 	"matriarch/pgmanager/pgwal"
 )
 
-// lossDetector records how far the data directory has come, and notices when an older copy has taken its place.
+// lossDetector records the latest checkpoint and flush position of the data directory in the local state. It uses these
+// records to detect lost WAL, for example after the directory was replaced by an older copy of itself.
 type lossDetector struct {
 	host  *host.Host
 	state *host.StateStore
@@ -23,9 +24,10 @@ type lossDetector struct {
 	flushedAt       time.Time     // when recordFlushed last began to write
 }
 
-// trackCheckpoint records the latest checkpoint, and thereby detects when an older data directory has replaced the one
-// that ran here: a restored copy, or a former data_dir. Only a clone or a rewind legitimately moves the checkpoint
-// back. An older directory may be missing commits that this node has confirmed, until it has caught up with a primary.
+// trackCheckpoint records the latest checkpoint. If the checkpoint has moved backwards, it marks the data directory as
+// an older copy, such as a restored file system snapshot or a former data_dir. Only a clone or a rewind legitimately
+// moves the checkpoint back. An older copy may be missing commits that this node has acknowledged. The mark is cleared
+// when the server has caught up with a primary, or when the original directory is put back.
 func (d *lossDetector) trackCheckpoint(o Observation, checkpoint fsm.LSN) error {
 	l, err := d.state.Read()
 	if err != nil {
@@ -51,10 +53,10 @@ func (d *lossDetector) trackCheckpoint(o Observation, checkpoint fsm.LSN) error 
 	}
 	select {
 	case d.checkpointWrite <- struct{}{}:
-		go func() { // A slow disk must not make a healthy server seem silent.
+		go func() { // A slow disk must not make a healthy server seem unresponsive.
 			defer func() { <-d.checkpointWrite }()
 			err := d.state.Update(func(now *host.LocalState) error {
-				// Otherwise the directory has been replaced meanwhile.
+				// Skip the update if the directory has been replaced in the meantime.
 				if now.Checkpoint == l.Checkpoint && now.IsOlderCopy == l.IsOlderCopy {
 					now.Checkpoint, now.IsOlderCopy, now.OlderCopyID = checkpoint, false, ""
 					now.Directory = d.directoryIdentity()
@@ -85,7 +87,7 @@ func (d *lossDetector) detectHotCopy(ctx context.Context, l host.LocalState) err
 			return err
 		}
 		if isHotCopy = !c.Clean(); !isHotCopy && c.Checkpoint < l.Checkpoint {
-			return nil // trackCheckpoint will mark this directory, and the record still has to recognize the original.
+			return nil // trackCheckpoint will mark this directory. Keep the identity of the original directory.
 		}
 	}
 	return d.state.Update(func(l *host.LocalState) error {
@@ -101,8 +103,9 @@ func (d *lossDetector) detectHotCopy(ctx context.Context, l host.LocalState) err
 	})
 }
 
-// directoryIdentity distinguishes a data directory from its copies, wherever they are moved. PG_VERSION is written
-// once, and the file of a copy has another birth time. The result is empty if the birth time is unknown.
+// directoryIdentity returns the birth time of the PG_VERSION file, or "" if it is unknown. The time distinguishes a
+// data directory from its copies, wherever they are moved: PG_VERSION is written once, and a copied file has a new
+// birth time.
 func (d *lossDetector) directoryIdentity() (id string) {
 	_ = d.host.Account.Do(func() error { // After an error the identity stays unknown.
 		var st unix.Statx_t
@@ -115,11 +118,12 @@ func (d *lossDetector) directoryIdentity() (id string) {
 	return id
 }
 
-// flushRecordInterval is the shortest time between two writes of the FlushRecord.
+// flushRecordInterval is the minimum time between two writes of the WAL flush position to the local state.
 const flushRecordInterval = 900 * time.Millisecond
 
-// detectShortenedPrimary marks the data directory as older if a primary has less WAL than it once flushed on the same
-// timeline. The mark must be durable, because the server is about to write other records at the same positions.
+// detectShortenedPrimary marks the data directory as an older copy if a primary has less WAL than it once flushed on
+// the same timeline. The mark is written synchronously, because the server is about to write different records at the
+// same positions, which would hide the loss.
 func (d *lossDetector) detectShortenedPrimary(o Observation) error {
 	l, err := d.state.Read()
 	if err != nil || o.InRecovery || o.Flushed.LSN == 0 {
@@ -136,8 +140,8 @@ func (d *lossDetector) detectShortenedPrimary(o Observation) error {
 	})
 }
 
-// recordFlushed advances the FlushRecord. It writes in the background, because a slow disk must not make a healthy
-// server seem silent. A record that is out of date is still a valid lower bound.
+// recordFlushed saves the observed WAL flush position in the local state. It writes in the background, because a slow
+// disk must not make a healthy server seem unresponsive. An outdated position is still a valid lower bound.
 func (d *lossDetector) recordFlushed(o Observation) {
 	l, err := d.state.Read()
 	if err != nil || o.Flushed.LSN == 0 {
@@ -169,7 +173,8 @@ func (d *lossDetector) recordFlushed(o Observation) {
 	}()
 }
 
-// awaitWrites waits for the background writes and closes their file. It does not wait long for a disk that hangs.
+// awaitWrites waits for the background writes of the local state, and closes flushed.json. Each wait has a timeout,
+// because the disk may hang.
 func (d *lossDetector) awaitWrites() {
 	for _, write := range []chan struct{}{d.checkpointWrite, d.flushWrite} {
 		select {
@@ -183,8 +188,9 @@ func (d *lossDetector) awaitWrites() {
 	}
 }
 
-// isProvedCompleteBy reports whether o proves that the data directory has all WAL of its group. An elected primary has
-// that by definition. A primary that was started by hand was not elected, and may have been started from any data.
+// isProvedCompleteBy reports whether the observation proves that the data directory has all WAL of its group. A standby
+// that has caught up has all WAL, and so has an elected primary. A primary that was started by hand proves nothing,
+// because it was not elected and may have been started from any data.
 func isProvedCompleteBy(l host.LocalState, o Observation) bool {
 	return o.hasAllWAL() && (o.InRecovery || l.MaintenanceIndex == 0 && !l.WasShortenedOn(o.Flushed.Timeline))
 }

@@ -18,7 +18,8 @@ import (
 	"matriarch/pgmanager/pgwal"
 )
 
-// Store keeps WAL files outside the cluster. Its errors are those of backup.Tool.
+// Store is a WAL archive outside the cluster. Get returns backup.ErrMissing if the archive does not have the file. Push
+// returns backup.ErrDiffers if the archive has a file of the same name with different content.
 type Store interface {
 	Push(ctx context.Context, name, path string) error
 	Get(ctx context.Context, name, path string) error
@@ -37,7 +38,8 @@ type WALDir interface {
 	TrimSegment(path string, keep fsm.LSN) error
 }
 
-// Staging is the copy that is being built beside the data directory; *rebuild.Staging implements it.
+// Staging gives access to the backup that a restore or a clone is recovering next to the data directory.
+// *rebuild.Staging implements it.
 type Staging interface {
 	SegmentSize(ctx context.Context) (uint64, error)
 	ResolveInCopy(path string) (string, error)
@@ -47,15 +49,15 @@ type Staging interface {
 // Config holds the dependencies of an Archiver.
 type Config struct {
 	Self    fsm.NodeID
-	Socket  string // the path of the Unix socket that the client calls
+	Socket  string // the Unix socket on which PostgreSQL's commands reach the agent
 	State   func() *fsm.State
 	WAL     WALDir
 	Staging Staging
 	Local   func() (host.LocalState, error)
-	// Current returns once State has caught up with the Raft log after the agent's start.
+	// AwaitCurrentState blocks until State has caught up with the Raft log after the agent's start.
 	Current func(context.Context) error
-	// Store returns the configured archive, or nil if archiving is off. gives is true if it supports Get.
-	Store func(*fsm.State) (keeper Store, gives bool, err error)
+	// Store returns the configured archive, or nil if archiving is off. canFetch reports whether it supports Get.
+	Store func(*fsm.State) (store Store, canFetch bool, err error)
 	Log   *slog.Logger
 }
 
@@ -66,22 +68,22 @@ type Archiver struct {
 	mu          sync.Mutex
 	changed     chan struct{} // closed when the replicated state changes
 	currentFile string        // the file of the latest archive_command, which PostgreSQL marks itself
-	requeued    requeueKey    // for which requeueEarlierTimelines has run
+	requeued    requeueKey    // the epoch and repository for which requeueEarlierTimelines has run
 	uploadStart time.Time     // when the running upload began; zero if none runs
 	listenError string        // why the socket cannot be opened; empty if it is open
 	failure     string        // why the latest upload failed; empty if it succeeded
 	archived    fsm.Archived  // how far this primary has archived
 	behind      pgwal.Unarchived
 	missing     missingSegment
-	missed      missingSegment // the segment that a restored copy did not find
-	fetched     fsm.LSN        // see Fetched
-	size        uint64         // of a segment, in bytes; 0: not known yet
+	missed      missingSegment // the archived segment that a restore did not find
+	fetched     fsm.LSN        // the start of the newest segment that a restore has fetched
+	size        uint64         // the WAL segment size in bytes; 0 until it is known
 }
 
 // New returns an Archiver, which serves requests once Run is called.
 func New(cfg Config) *Archiver { return &Archiver{cfg: cfg, changed: make(chan struct{})} }
 
-// Changed signals that the replicated state has changed. It never blocks.
+// NotifyStateChanged wakes the requests that wait for a change of the replicated state. It never blocks.
 func (a *Archiver) Changed() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -95,10 +97,11 @@ func (a *Archiver) nextChange() <-chan struct{} {
 	return a.changed
 }
 
-// checkInterval is the interval for measuring the backlog, and for retries.
+// checkInterval is the interval for measuring the unarchived WAL, for checking the socket, and between retries.
 const checkInterval = 5 * time.Second
 
-// maintainBacklog releases the WAL that the primary has archived, and measures the WAL that still waits.
+// maintainBacklog runs until ctx ends. It marks local WAL files as archived once the group's primary has archived them,
+// so that PostgreSQL can recycle them. It also periodically measures the WAL that still waits for archiving.
 func (a *Archiver) maintainBacklog(ctx context.Context) {
 	t := time.NewTicker(checkInterval)
 	defer t.Stop()
@@ -130,8 +133,8 @@ func (a *Archiver) measureBacklog() {
 	a.locked(func() { a.behind = u })
 }
 
-// releaseArchived marks the files that the primary has archived as done. It skips the file of the running
-// archive_command, which PostgreSQL marks itself.
+// releaseArchived marks the local WAL files that the primary has archived as .done in archive_status. It skips the file
+// of the running archive_command, which PostgreSQL marks itself.
 func (a *Archiver) releaseArchived(ctx context.Context, g fsm.Group) {
 	size, err := a.segmentSize(ctx)
 	var u pgwal.Unarchived
@@ -153,7 +156,8 @@ func (a *Archiver) releaseArchived(ctx context.Context, g fsm.Group) {
 	}
 }
 
-// push serves archive_command. After a success PostgreSQL may recycle the file.
+// push handles a request from archive_command. Depending on the replicated state, it uploads the file, reports success
+// without an upload, or waits for the state to change. After a success PostgreSQL may recycle the file.
 func (a *Archiver) push(ctx context.Context, r request) answer {
 	f, err := a.parseFileName(ctx, r.Name)
 	if err != nil {
@@ -168,7 +172,7 @@ func (a *Archiver) push(ctx context.Context, r request) answer {
 	for {
 		changed := a.nextChange()
 		s := a.cfg.State()
-		keeper, verdict, rule, err := a.decideFile(s, f)
+		store, verdict, rule, err := a.decideFile(s, f)
 		if err != nil {
 			return a.failUpload(ctx, r.Name, err)
 		}
@@ -176,7 +180,7 @@ func (a *Archiver) push(ctx context.Context, r request) answer {
 		case decide.Discard:
 			a.cfg.Log.Debug("WAL file released", "file", r.Name, "rule", rule)
 			a.locked(func() {
-				if a.failure = ""; keeper == nil { // The status must not show an archive that is turned off.
+				if a.failure = ""; store == nil { // The status must not show an archive that is turned off.
 					a.archived = fsm.Archived{Gap: a.archived.Gap}
 				}
 			})
@@ -186,10 +190,10 @@ func (a *Archiver) push(ctx context.Context, r request) answer {
 				_, now, _, err := a.decideFile(a.cfg.State(), f)
 				return err == nil && now == decide.Upload
 			})
-			out := a.upload(wanted, s, keeper, r.Name, f)
-			other := wanted.Err() != nil && ctx.Err() == nil
+			out := a.upload(wanted, s, store, r.Name, f)
+			verdictChanged := wanted.Err() != nil && ctx.Err() == nil
 			cancel()
-			if out.Code != 0 && other { // For instance, a backup tool that hung was turned off.
+			if out.Code != 0 && verdictChanged { // For instance, a backup tool that hung was turned off.
 				continue
 			}
 			return out
@@ -202,18 +206,19 @@ func (a *Archiver) push(ctx context.Context, r request) answer {
 	}
 }
 
-func (a *Archiver) decideFile(s *fsm.State, f fsm.WALFile) (keeper Store, verdict decide.Verdict, rule string, err error) {
-	keeper, gives, err := a.cfg.Store(s)
-	verdict, rule = decide.ArchiveVerdict(decide.ArchiveView{State: s, Self: a.cfg.Self, File: f, Enabled: keeper != nil, CanCompare: gives})
-	return keeper, verdict, rule, err
+func (a *Archiver) decideFile(s *fsm.State, f fsm.WALFile) (store Store, verdict decide.Verdict, rule string, err error) {
+	store, canFetch, err := a.cfg.Store(s)
+	verdict, rule = decide.ArchiveVerdict(decide.ArchiveView{State: s, Self: a.cfg.Self, File: f, Enabled: store != nil, CanCompare: canFetch})
+	return store, verdict, rule, err
 }
 
-// contextWhile returns a context that ends once ok returns false. ok is called after each change of the state.
-func (a *Archiver) contextWhile(ctx context.Context, ok func() bool) (context.Context, context.CancelFunc) {
+// contextWhile returns a context that is cancelled once isWanted returns false. isWanted is called at the start and
+// after each change of the replicated state.
+func (a *Archiver) contextWhile(ctx context.Context, isWanted func() bool) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	go func() {
 		defer cancel()
-		for changed := a.nextChange(); ctx.Err() == nil && ok(); changed = a.nextChange() {
+		for changed := a.nextChange(); ctx.Err() == nil && isWanted(); changed = a.nextChange() {
 			select {
 			case <-ctx.Done():
 			case <-changed:
@@ -223,13 +228,13 @@ func (a *Archiver) contextWhile(ctx context.Context, ok func() bool) (context.Co
 	return ctx, cancel
 }
 
-func (a *Archiver) upload(ctx context.Context, s *fsm.State, keeper Store, name string, f fsm.WALFile) answer {
+func (a *Archiver) upload(ctx context.Context, s *fsm.State, store Store, name string, f fsm.WALFile) answer {
 	a.locked(func() { a.uploadStart = time.Now() })
-	if err := a.requeueEarlierTimelines(ctx, s, keeper); err != nil {
+	if err := a.requeueEarlierTimelines(ctx, s, store); err != nil {
 		return a.failUpload(ctx, name, err)
 	}
 	path, _ := a.cfg.WAL.FilePath(name)
-	err := keeper.Push(ctx, name, path)
+	err := store.Push(ctx, name, path)
 	if errors.Is(err, backup.ErrDiffers) {
 		err = a.handleConflict(s, name, f, err)
 	}
@@ -240,10 +245,10 @@ func (a *Archiver) upload(ctx context.Context, s *fsm.State, keeper Store, name 
 	return answer{}
 }
 
-// requeueEarlierTimelines makes PostgreSQL archive the segments of earlier timelines that it has not marked as ready.
-// Until then it is unknown how far the archive is complete. It also uploads the history files of the timelines from
-// before archiving began, because a restore asks for them.
-func (a *Archiver) requeueEarlierTimelines(ctx context.Context, s *fsm.State, keeper Store) error {
+// requeueEarlierTimelines marks the unarchived segments of earlier timelines as .ready, so that PostgreSQL archives
+// them. Until they are marked, the archiver cannot know up to which LSN the archive is complete. The method also
+// uploads the history files of earlier timelines, which may predate archiving, because a restore requests them.
+func (a *Archiver) requeueEarlierTimelines(ctx context.Context, s *fsm.State, store Store) error {
 	g := s.Groups[s.Nodes[a.cfg.Self].Group]
 	a.mu.Lock()
 	done := a.requeued == requeueKeyOf(s, g)
@@ -265,14 +270,14 @@ func (a *Archiver) requeueEarlierTimelines(ctx context.Context, s *fsm.State, ke
 	if err != nil {
 		return err
 	}
-	if _, gives, _ := a.cfg.Store(s); gives { // Such a store accepts the same file twice.
+	if _, canFetch, _ := a.cfg.Store(s); canFetch { // Such a store accepts the same file twice.
 		for _, tl := range ownTimelines(g) {
 			name := pgconf.HistoryName(tl)
 			path, written := a.cfg.WAL.FilePath(name)
 			if written.IsZero() {
 				continue
 			}
-			if err := keeper.Push(ctx, name, path); err != nil && !errors.Is(err, backup.ErrDiffers) {
+			if err := store.Push(ctx, name, path); err != nil && !errors.Is(err, backup.ErrDiffers) {
 				return err
 			}
 		}
@@ -281,8 +286,9 @@ func (a *Archiver) requeueEarlierTimelines(ctx context.Context, s *fsm.State, ke
 	return nil
 }
 
-// handleConflict handles a file that the archive has with other content, which stays there. On the current timeline
-// that is an error, and a restart helps because it begins a new timeline.
+// handleConflict handles an upload that failed because the archive has a different file of the same name. The archived
+// file is never replaced. A conflict on the current timeline is returned as an error, which a restart resolves by
+// beginning a new timeline. A conflict on an earlier timeline is only logged, and recorded as a gap if needed.
 func (a *Archiver) handleConflict(s *fsm.State, name string, f fsm.WALFile, err error) error {
 	g := s.Groups[s.Nodes[a.cfg.Self].Group]
 	last, _ := g.LastGrant()
@@ -301,31 +307,32 @@ func (a *Archiver) handleConflict(s *fsm.State, name string, f fsm.WALFile, err 
 	return nil
 }
 
-// failUpload records a failed upload, and logs the first of a series. A client that has disconnected is no failure,
-// because its server is stopping.
+// failUpload records a failed upload, logs it if it is the first failure in a row, and returns the response for the
+// client. A client that has disconnected does not count as a failure, because its server is stopping.
 func (a *Archiver) failUpload(ctx context.Context, name string, err error) answer {
 	if ctx.Err() != nil {
 		return answer{Code: exitAbort}
 	}
 	a.mu.Lock()
-	news := a.failure == ""
+	isFirstFailure := a.failure == ""
 	a.failure = err.Error()
 	a.mu.Unlock()
-	if news {
+	if isFirstFailure {
 		a.cfg.Log.Error("WAL archiving failed: the WAL stays on this node", "file", name, "error", err)
 	}
 	return answer{exitFailure, fmt.Sprintf("%s: %v", name, err)}
 }
 
-// recordUpload advances the archived position. PostgreSQL archives older files first, except for some that it finds
-// later, so the position stops before the oldest waiting segment.
+// recordUpload advances the archived position after a successful upload. PostgreSQL usually archives segments in order,
+// but may find an older one later. The position therefore never passes the oldest segment that still waits.
 func (a *Archiver) recordUpload(ctx context.Context, f fsm.WALFile) {
 	var last time.Time
 	if f.Kind == fsm.Segment {
 		last = a.cfg.WAL.LastTimestamp(f)
 	}
 	if last.After(time.Now().Add(a.cfg.State().Cluster.Settings.MaximumClockSkew)) {
-		last = time.Time{} // Reports repeat the time, so the state would accept it once the clock has caught up.
+		// Drop a future timestamp. Status reports repeat it, so the replicated state would accept it later.
+		last = time.Time{}
 	}
 	u, err := a.cfg.WAL.Unarchived()
 	size, serr := a.segmentSize(ctx)
@@ -361,11 +368,11 @@ var errToolHangs = errors.New(
 	"the backup tool has been working on one file for more than a minute: does the repository answer?")
 
 // Report returns how far this primary has archived its WAL, and a condition if archiving fails.
-func (a *Archiver) Report() (at fsm.Archived, failing fsm.Condition) {
+func (a *Archiver) Report() (archived fsm.Archived, failing fsm.Condition) {
 	off := false
 	if s := a.cfg.State(); s.Cluster.Settings.Backups.Tool == "" { // Setting up a tool may touch the disk.
-		keeper, _, err := a.cfg.Store(s)
-		off = keeper == nil && err == nil
+		store, _, err := a.cfg.Store(s)
+		off = store == nil && err == nil
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -383,7 +390,7 @@ func (a *Archiver) Report() (at fsm.Archived, failing fsm.Condition) {
 	return a.archived, failing
 }
 
-// Behind returns the WAL on this node that waits for the archive.
+// Backlog returns the latest measurement of the WAL files on this node that wait to be archived.
 func (a *Archiver) Behind() pgwal.Unarchived {
 	a.mu.Lock()
 	defer a.mu.Unlock()

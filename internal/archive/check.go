@@ -14,44 +14,47 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// Holes finds the WAL that a group has archived since the oldest of the backups in one repository, and that is damaged
-// or not among that repository's segments. A segment of another history fills no gap. size is that of a segment.
-func Holes(g fsm.Group, repo fsm.Repository, backups []fsm.Backup, segments []string, size uint64) (holes []fsm.WALGap) {
+// FindGaps returns the ranges of WAL that are missing or damaged in one repository. It checks the group's WAL from the
+// oldest backup that is not permanently unusable up to the group's archived position. The argument segments names the
+// repository's WAL segments. A segment from outside the group's timeline history does not fill a gap.
+func Holes(g fsm.Group, repo fsm.Repository, backups []fsm.Backup, segments []string, segmentSize uint64) (gaps []fsm.WALGap) {
 	i := slices.IndexFunc(backups, func(b fsm.Backup) bool { return !g.CheckBackup(b).IsPermanent() })
 	if i < 0 {
 		return nil
 	}
 	have := map[fsm.LSN]bool{}
 	for _, name := range segments {
-		f, err := pgconf.ParseWALFileName(name, size)
+		f, err := pgconf.ParseWALFileName(name, segmentSize)
 		if _, all := g.InHistory(f); err == nil && all && f.Kind == fsm.Segment {
 			have[f.Start] = have[f.Start] || !slices.Contains(repo.Damaged, name)
 		}
 	}
-	step := fsm.LSN(size)
+	step := fsm.LSN(segmentSize)
 	for at := backups[i].Start / step * step; at+step <= g.Archived.LSN; at += step {
 		intact, listed := have[at]
 		if intact {
 			continue
 		}
 		tl := g.TimelineOf(at + step)
-		if !g.Archived.Has(tl, at+step) { // the new primary has yet to archive it
+		if !g.Archived.Has(tl, at+step) { // The new primary has not archived this segment yet.
 			break
 		}
-		name := pgconf.SegmentName(tl, at, size)
-		if len(holes) == 0 || holes[len(holes)-1].End != at {
-			holes = append(holes, fsm.WALGap{First: name, Repo: repo.ID})
+		name := pgconf.SegmentName(tl, at, segmentSize)
+		if len(gaps) == 0 || gaps[len(gaps)-1].End != at {
+			gaps = append(gaps, fsm.WALGap{First: name, Repo: repo.ID})
 		}
-		h := &holes[len(holes)-1]
+		h := &gaps[len(gaps)-1]
 		h.Last, h.End, h.Segments, h.Damaged = name, at+step, h.Segments+1, h.Damaged || listed
 	}
-	return holes
+	return gaps
 }
 
-// maxDamaged is how many damaged segments the state lists. The newest decide what is recoverable.
+// maxDamaged limits the damaged segments that the replicated state lists. The newest are kept, because they determine
+// which times can be restored.
 const maxDamaged = 100
 
-// Damaged returns the WAL segments and the backups that a tool's problems name.
+// ParseDamagedNames returns the WAL segment names and the backup labels that occur in problems, the messages of a
+// backup tool's verification.
 func Damaged(problems []string, backups []fsm.Backup) (names []string) {
 	text := strings.Join(problems, "\n")
 	names = backup.SegmentsIn(text)
@@ -64,29 +67,29 @@ func Damaged(problems []string, backups []fsm.Backup) (names []string) {
 	return names
 }
 
-// maxForeign ends the search in an archive that answers every name with a file.
+// maxForeignTimelines limits the search for other servers' timelines, in case an archive returns a file for every name.
 const maxForeign = 64
 
-// Foreign finds the timelines that other servers have begun in a group's archive: the known ones that still exist, and
-// those that follow the group's highest number, as PostgreSQL assigns them. get fetches a file, with the errors of
-// Store.
-func Foreign(ctx context.Context, g fsm.Group, get func(ctx context.Context, name string) error) (found []fsm.Timeline, err error) {
-	var most fsm.Timeline
+// FindForeignTimelines returns the timelines that other servers have created in a group's archive. It looks for the
+// history files of the foreign timelines that are already known. It also tries the numbers after the group's highest
+// timeline, because PostgreSQL assigns numbers consecutively. fetch must return backup.ErrMissing for a missing file.
+func Foreign(ctx context.Context, g fsm.Group, fetch func(ctx context.Context, name string) error) (found []fsm.Timeline, err error) {
+	var highest fsm.Timeline
 	for _, gr := range g.Grants {
-		most = max(most, gr.Timeline)
+		highest = max(highest, gr.Timeline)
 	}
-	ask := slices.Clone(g.Backups.Foreign)
+	candidates := slices.Clone(g.Backups.Foreign)
 	next := func(tl fsm.Timeline) {
-		if tl >= most && !slices.Contains(ask, tl+1) {
-			ask = append(ask, tl+1)
+		if tl >= highest && !slices.Contains(candidates, tl+1) {
+			candidates = append(candidates, tl+1)
 		}
 	}
-	next(most)
-	for i := 0; i < len(ask) && len(found) < maxForeign; i++ {
-		switch err := get(ctx, pgconf.HistoryName(ask[i])); {
+	next(highest)
+	for i := 0; i < len(candidates) && len(found) < maxForeign; i++ {
+		switch err := fetch(ctx, pgconf.HistoryName(candidates[i])); {
 		case err == nil:
-			found = append(found, ask[i])
-			next(ask[i])
+			found = append(found, candidates[i])
+			next(candidates[i])
 		case !errors.Is(err, backup.ErrMissing):
 			return nil, fmt.Errorf("look for timelines of other servers: %w", err)
 		}
@@ -95,7 +98,8 @@ func Foreign(ctx context.Context, g fsm.Group, get func(ctx context.Context, nam
 	return found, nil
 }
 
-// Problems returns what the state knows to be wrong with a group's repositories, as sentences for backup verify.
+// DescribeProblems returns a sentence for each problem that the replicated state records about a group's backup
+// repositories. The command "matriarch backup verify" prints these sentences.
 func Problems(g fsm.Group) (problems []string) {
 	add := func(format string, args ...any) { problems = append(problems, fmt.Sprintf(format, args...)) }
 	for _, h := range g.Backups.Gaps {

@@ -16,21 +16,21 @@ import (
 	"matriarch/internal/poll"
 )
 
-// These are the operations of a request.
+// These are the operations that PostgreSQL's archive_command and restore_command request from the agent.
 const (
 	push = "push"
 	get  = "get"
-	past = "past" // for a restored copy, which recovers by itself
+	past = "past" // fetches WAL for a point-in-time restore
 
-	clone = "clone" // the same for a clone from a backup
+	clone = "clone" // fetches WAL for a clone from a backup
 )
 
-// request is the line of JSON that the client sends to the agent.
+// request is the line of JSON that PostgreSQL's archive_command or restore_command sends to the agent.
 type request struct {
 	Do      string `json:"do"`
-	Name    string `json:"name"`              // of the file
-	Path    string `json:"path,omitempty"`    // where to put it, seen from the data directory
-	Restart string `json:"restart,omitempty"` // the file from which recovery would start again
+	Name    string `json:"name"`              // the name of the WAL file
+	Path    string `json:"path,omitempty"`    // the destination, absolute or relative to the data directory
+	Restart string `json:"restart,omitempty"` // %r: the file that holds the last restartpoint
 }
 
 type answer struct {
@@ -38,8 +38,9 @@ type answer struct {
 	Text string `json:"text,omitempty"`
 }
 
-// PostgreSQL distinguishes these exit codes. 1 to 125 means a failure that it retries, or a missing file. After a
-// higher code its archiver exits and is restarted within 10 seconds, and a stopping server does not wait for it.
+// These are the exit codes of the archive_command and the restore_command. For PostgreSQL, 1 to 125 means a failure to
+// retry, or a missing file. After a higher code PostgreSQL's archiver process exits and is restarted within 10 seconds,
+// and a server that is stopping does not wait for that process.
 const (
 	exitFailure = 1
 	exitAbort   = 130
@@ -48,8 +49,9 @@ const (
 // dialTimeout is how long the client waits for an agent that may be starting.
 const dialTimeout = time.Second
 
-// Ask sends one request of PostgreSQL to the agent at socket, and returns the exit code and a message. The working
-// directory must be the data directory. Ask gives up once the server begins to stop.
+// CallAgent implements PostgreSQL's archive_command and restore_command. It sends the request in args to the agent's
+// Unix socket, and returns the exit code and a message for PostgreSQL. The working directory must be the data
+// directory. The call is aborted once the server begins to shut down.
 func Ask(ctx context.Context, socket string, args []string) (code int, text string) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -113,8 +115,8 @@ func ask(ctx context.Context, socket string, r request) answer {
 // pidFile is the file in which a server records that it is stopping.
 const pidFile = "postmaster.pid"
 
-// waitForShutdown returns nil once the server in the working directory begins to stop. It returns an error under
-// pg_rewind, which calls from a directory without a server.
+// waitForShutdown watches postmaster.pid in the working directory, and returns nil once the server begins to shut down.
+// It returns an error if the file cannot be watched, as when pg_rewind runs the restore_command without a server.
 func waitForShutdown(ctx context.Context) error {
 	fd, err := unix.InotifyInit1(unix.IN_CLOEXEC | unix.IN_NONBLOCK)
 	if err != nil {

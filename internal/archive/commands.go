@@ -12,54 +12,57 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// Commands are an operator's own archive_command and restore_command, run as PostgreSQL would run them.
+// Commands is a Store that runs an operator's own archive_command and restore_command, as PostgreSQL would run them.
 type Commands struct {
 	Archive string
-	Restore string // empty: what is in the archive cannot be read
+	Restore string // empty if files cannot be fetched from the archive
 	DataDir string
 	Runner  backup.Runner
 }
 
-// Push implements Store. Most such commands refuse a file that is there already, even the same one.
+// Push runs the archive_command. Most such commands fail if the file is already archived, even with the same content.
+// After a failure, Push therefore fetches the archived file and compares it. It returns nil if the content is equal,
+// and backup.ErrDiffers if it is not.
 func (c Commands) Push(ctx context.Context, name, path string) error {
 	err := c.shell(ctx, "archive_command", pgconf.ExpandCommand(c.Archive, name, path, ""))
 	if err == nil || c.Restore == "" || ctx.Err() != nil {
 		return err
 	}
-	there := path + ".archived"
+	fetchedPath := path + ".archived"
 	//nolint:errcheck // The next copy replaces one that is left.
-	defer c.shell(context.WithoutCancel(ctx), "remove the copy", "rm -f "+pgconf.QuoteForShell(there))
-	if gerr := c.Get(ctx, name, there); gerr != nil {
+	defer c.shell(context.WithoutCancel(ctx), "remove the copy", "rm -f "+pgconf.QuoteForShell(fetchedPath))
+	if gerr := c.Get(ctx, name, fetchedPath); gerr != nil {
 		return err
 	}
-	compare := "cmp " + pgconf.QuoteForShell(path) + " " + pgconf.QuoteForShell(there)
+	compare := "cmp " + pgconf.QuoteForShell(path) + " " + pgconf.QuoteForShell(fetchedPath)
 	if cerr := c.shell(ctx, "compare with the archive", compare); cerr != nil {
 		return fmt.Errorf("%w: %w", backup.ErrDiffers, cerr)
 	}
 	return nil
 }
 
-// Get implements Store. Such a command does not distinguish a missing file from an unreachable archive.
+// Get runs the restore_command. Any nonzero exit code yields backup.ErrMissing, because such a command does not
+// distinguish a missing file from an unreachable archive.
 func (c Commands) Get(ctx context.Context, name, path string) error {
 	err := c.shell(ctx, "restore_command", pgconf.ExpandCommand(c.Restore, name, path, ""))
-	if _, said := errors.AsType[*exec.ExitError](err); said && ctx.Err() == nil {
+	if _, exited := errors.AsType[*exec.ExitError](err); exited && ctx.Err() == nil {
 		return fmt.Errorf("%w: %w", backup.ErrMissing, err)
 	}
 	return err
 }
 
-func (c Commands) shell(ctx context.Context, what, command string) error {
-	var said string
+func (c Commands) shell(ctx context.Context, action, command string) error {
+	var lastLine string
 	argv := []string{"/bin/sh", "-c", "cd " + pgconf.QuoteForShell(c.DataDir) + " && " + command}
 	_, err := c.Runner.RunProgram(ctx, argv, nil, func(line string) {
 		if line = strings.TrimSpace(line); line != "" {
-			said = ": " + line
+			lastLine = ": " + line
 		}
 	})
 	if err != nil {
 		// Every user can read this error in the status, and a program may repeat a password from its command line.
 		secrets := append(redact.Fragments(c.Archive), redact.Fragments(c.Restore)...)
-		return fmt.Errorf("%s: %w%s", what, err, redact.New(secrets).Clean(said))
+		return fmt.Errorf("%s: %w%s", action, err, redact.New(secrets).Clean(lastLine))
 	}
 	return nil
 }

@@ -1,10 +1,10 @@
 // Package archive connects PostgreSQL with the WAL archive.
 //
-// PostgreSQL's archive_command and restore_command are a thin client (client.go, the command wal) that calls the agent
-// on the same host (server.go). The agent decides by the rules of fsm/decide (archiver.go, fetch.go) and runs the
-// operator's backup tool as its own child, so a tool that hangs delays neither a shutdown nor a lease. Standbys keep
-// their WAL until the primary has archived it, so that no failover leaves a gap.
+// PostgreSQL's archive_command and restore_command run "matriarch wal", a thin client (client.go) that calls the agent
+// on the same host (server.go). The agent applies the rules of package fsm/decide (archiver.go, fetch.go) and runs the
+// operator's backup tool as its own child process. A tool that hangs therefore delays neither PostgreSQL's shutdown nor
+// the handover of a lease. Standbys keep their WAL until the primary has archived it, so that no failover leaves a gap.
 //
-// The package must never release WAL that may be missing from the archive, nor give a standby WAL that its primary does
-// not have.
+// The package must never let PostgreSQL recycle WAL that may be missing from the archive. It must never give a standby
+// WAL that the standby's primary does not have.
 package archive

@@ -15,28 +15,28 @@ import (
 type missingSegment struct {
 	start, end fsm.LSN
 	name       string
-	again      bool // It was requested a second time.
+	again      bool // the segment was requested a second time
 }
 
-// get serves the restore_command of a standby.
+// get handles a request from the restore_command of a standby.
 func (a *Archiver) get(ctx context.Context, r request) answer {
 	f, err := a.parseFileName(ctx, r.Name)
 	to, perr := a.cfg.WAL.ResolvePath(r.Path)
 	if err := errors.Join(err, perr); err != nil {
 		return answer{exitFailure, err.Error()}
 	}
-	keeper, gives, err := a.cfg.Store(a.cfg.State())
+	store, canFetch, err := a.cfg.Store(a.cfg.State())
 	local, lerr := a.cfg.Local()
 	if err := errors.Join(err, lerr); err != nil {
 		return answer{exitFailure, err.Error()}
 	}
-	serves := func() bool { return decide.MayFetchFromArchive(a.cfg.State(), a.cfg.Self, local.Promise, f) }
-	if keeper == nil || !gives || !serves() || decide.IsTimelineUnrecorded(a.cfg.State(), a.cfg.Self, local.Lineage, f) {
+	mayFetch := func() bool { return decide.MayFetchFromArchive(a.cfg.State(), a.cfg.Self, local.Promise, f) }
+	if store == nil || !canFetch || !mayFetch() || decide.IsTimelineUnrecorded(a.cfg.State(), a.cfg.Self, local.Lineage, f) {
 		return answer{exitFailure, r.Name + " is not for this server"}
 	}
-	ctx, cancel := a.contextWhile(ctx, serves) // a promotion does not wait for an archive that hangs
+	ctx, cancel := a.contextWhile(ctx, mayFetch) // A promotion must not wait for an archive that hangs.
 	defer cancel()
-	err = keeper.Get(ctx, r.Name, to)
+	err = store.Get(ctx, r.Name, to)
 	switch {
 	case ctx.Err() != nil:
 		return answer{exitFailure, r.Name + " is not for this server any more"}
@@ -52,11 +52,12 @@ func (a *Archiver) get(ctx context.Context, r request) answer {
 	return answer{exitFailure, err.Error()}
 }
 
-// A restore and a clone try a failing archive this many times. A clone gives up sooner, because it can copy from a
-// member instead.
+// These are the numbers of attempts to fetch a file from a failing archive. A clone gives up sooner than a restore,
+// because it can copy from another member instead.
 const restoreTries, cloneTries = 24, 3
 
-// getForRestore serves the restore_command of a restored copy, which follows the group's own history.
+// getForRestore handles a request from the restore_command of a backup that is being recovered, for a point-in-time
+// restore or a clone. It serves only WAL from the group's own timeline history.
 func (a *Archiver) getForRestore(ctx context.Context, r request) answer {
 	f, err := a.parseFileName(ctx, r.Name)
 	to, perr := a.cfg.Staging.ResolveInCopy(r.Path)
@@ -64,36 +65,37 @@ func (a *Archiver) getForRestore(ctx context.Context, r request) answer {
 		return answer{exitFailure, err.Error()}
 	}
 	s := a.cfg.State()
-	keeper, gives, err := a.cfg.Store(s)
+	store, canFetch, err := a.cfg.Store(s)
 	g := s.Groups[s.Nodes[a.cfg.Self].Group].UpToLastPromotion()
 	last, _ := g.LastGrant()
 	begins, all := g.InHistory(f)
-	newer := f.Kind == fsm.TimelineHistory && f.Timeline > last.Timeline // The copy must see these to choose an unused timeline.
+	// The recovering server must see the history files of newer timelines to choose an unused timeline number.
+	newer := f.Kind == fsm.TimelineHistory && f.Timeline > last.Timeline
 	// The next timeline's first segment may be lost with its server. Up to the fork, the parent's segment has the same
 	// content.
-	cut := r.Do == past && f.Kind == fsm.Segment && begins && !all && !g.Archived.Has(g.TimelineOf(f.End), f.End)
-	if err != nil || keeper == nil || !gives || !all && !newer && !cut {
+	needsTrim := r.Do == past && f.Kind == fsm.Segment && begins && !all && !g.Archived.Has(g.TimelineOf(f.End), f.End)
+	if err != nil || store == nil || !canFetch || !all && !newer && !needsTrim {
 		return answer{exitFailure, r.Name + " is not part of the group's history"}
 	}
-	if tool, ok := keeper.(backup.Tool); ok && r.Do == past {
+	if tool, ok := store.(backup.Tool); ok && r.Do == past {
 		if test := g.Backups.RunningTest; test != nil && test.Node == a.cfg.Self {
-			keeper = tool.Select(test.Repo) // A test proves one repository, so the WAL must come from there.
+			store = tool.Select(test.Repo) // A restore test checks one repository, so the WAL must come from there.
 		}
 	}
-	err = a.fetchWithRetries(ctx, keeper, r, to)
+	err = a.fetchWithRetries(ctx, store, r, to)
 	if errors.Is(err, backup.ErrMissing) {
 		if all && f.Kind == fsm.Segment && g.Archived.Has(f.Timeline, f.End) {
 			a.locked(func() { a.missed = missingSegment{end: f.End, name: r.Name} })
 		}
 		return answer{exitFailure, err.Error()}
 	}
-	if err == nil && cut {
+	if err == nil && needsTrim {
 		err = a.cfg.WAL.TrimSegment(to, g.ForkPoint(f.Timeline)-f.Start)
 	}
 	if err == nil && f.Kind == fsm.Segment {
 		err = a.cfg.Staging.ScreenWAL(f.Start, to)
 	}
-	if err != nil { // PostgreSQL would take a mere failure for the end of the WAL
+	if err != nil { // Abort, because PostgreSQL would treat an ordinary failure as the end of the WAL.
 		return answer{exitAbort, err.Error()}
 	}
 	a.locked(func() {
@@ -105,16 +107,18 @@ func (a *Archiver) getForRestore(ctx context.Context, r request) answer {
 	return answer{}
 }
 
-// fetchLimit is for one file. Without it a restore test would hang with the repository, and raise no alert.
+// fetchTimeout limits the time for fetching one file, including retries. Without it, a hung repository would block a
+// restore test forever, and no alert would be raised.
 const fetchLimit = 10 * time.Minute
 
-// fetchWithRetries fetches a file despite a short outage of the repository. A damaged file fails every time.
-func (a *Archiver) fetchWithRetries(ctx context.Context, keeper Store, r request, to string) error {
+// fetchWithRetries fetches a file from the archive, and retries after errors to survive a short outage of the
+// repository. A damaged file fails every attempt. A missing file is not retried.
+func (a *Archiver) fetchWithRetries(ctx context.Context, store Store, r request, path string) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, fetchLimit,
 		errors.New("no answer for "+fetchLimit.String()+": check the repository"))
 	defer cancel()
 	for try := 1; ; try++ {
-		err := keeper.Get(ctx, r.Name, to)
+		err := store.Get(ctx, r.Name, path)
 		if err == nil || errors.Is(err, backup.ErrMissing) || ctx.Err() != nil || try == restoreTries || r.Do == clone && try == cloneTries {
 			return err
 		}
@@ -123,20 +127,22 @@ func (a *Archiver) fetchWithRetries(ctx context.Context, keeper Store, r request
 	}
 }
 
-// Missed returns and clears the name of an archived segment that a restored copy did not find, or "".
+// TakeMissedSegment returns the name of a segment that is recorded as archived but that a restore did not find, or ""
+// if there is none. It clears the name.
 func (a *Archiver) Missed() (name string) {
 	a.locked(func() { name, a.missed = a.missed.name, missingSegment{} })
 	return name
 }
 
-// Fetched returns and clears the start of the newest segment that a restored copy has received, or 0.
-func (a *Archiver) Fetched() (at fsm.LSN) {
-	a.locked(func() { at, a.fetched = a.fetched, 0 })
-	return at
+// TakeFetchedLSN returns the start of the newest WAL segment that a restore has fetched since the last call, or 0.
+func (a *Archiver) Fetched() (segmentStart fsm.LSN) {
+	a.locked(func() { segmentStart, a.fetched = a.fetched, 0 })
+	return segmentStart
 }
 
-// recordMissing notes a segment that the archive does not have. PostgreSQL tries each timeline, newest first, and then
-// starts again, so the second request for a name shows that no timeline has the segment.
+// recordMissing records that a standby requested a segment that the archive does not have. PostgreSQL tries each
+// timeline, newest first, and then starts over. A second request for the same name therefore shows that no timeline has
+// the segment.
 func (a *Archiver) recordMissing(name string, f fsm.WALFile) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -151,13 +157,14 @@ func (a *Archiver) recordMissing(name string, f fsm.WALFile) {
 
 // CanFetchWAL reports whether this server can read WAL from the archive.
 func (a *Archiver) CanFetchWAL() bool {
-	keeper, gives, err := a.cfg.Store(a.cfg.State())
-	return err == nil && keeper != nil && gives
+	store, canFetch, err := a.cfg.Store(a.cfg.State())
+	return err == nil && store != nil && canFetch
 }
 
-// MissesWAL reports whether this standby has requested the WAL at a position, and the archive does not have it.
-func (a *Archiver) MissesWAL(at fsm.LSN) bool {
+// IsMissingWAL reports whether this standby has tried to fetch the segment that contains lsn, and the archive does not
+// have the segment on any timeline.
+func (a *Archiver) MissesWAL(lsn fsm.LSN) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.missing.again && a.missing.start <= at && at < a.missing.end
+	return a.missing.again && a.missing.start <= lsn && lsn < a.missing.end
 }

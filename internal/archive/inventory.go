@@ -11,25 +11,26 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// maxHoles is how many gaps of each repository the state lists. The newest decide what is recoverable.
+// maxGaps limits the WAL gaps that the replicated state lists for each repository. The newest are kept, because they
+// determine which times can be restored.
 const maxHoles = 10
 
-// Inspector finds out what the repositories of a group contain. It runs on the group's primary.
+// Inspector lists the backups and the WAL in a group's backup repositories. It runs on the group's primary.
 type Inspector struct {
 	Tool        backup.Tool
 	SegmentSize uint64 // in bytes
 	// LocalFile returns the path of a file in pg_wal, and whether the file exists.
 	LocalFile func(name string) (path string, exists bool)
-	// Fetch reads a small file from a store, with the errors of Store.Get. It reports whether the content equals that
-	// of the file in pg_wal; it reports true if pg_wal has no such file.
+	// Fetch reads a small file from a store, and returns backup.ErrMissing if the store does not have it. The result
+	// reports whether the content equals the file of the same name in pg_wal, and is true if pg_wal has no such file.
 	Fetch func(ctx context.Context, from Store, name string) (matches bool, err error)
 }
 
-// Inspect lists every repository, and pushes the timeline history that a repository is missing. An error of a
-// repository is a finding, so it is part of the result. g.Archived must have been read before the call. made has the
-// labels of the backups that were just made.
-func (in Inspector) Inspect(ctx context.Context, g fsm.Group, made []string) fsm.Inventory {
-	inv := fsm.Inventory{Created: made}
+// Inspect returns the backups and the WAL gaps of every repository, and uploads the timeline history files that a
+// repository is missing. A repository's error is recorded in the result. The argument newLabels lists the backups that
+// were just created. g must have been read before the call, so that the listing includes all WAL up to g.Archived.
+func (in Inspector) Inspect(ctx context.Context, g fsm.Group, newLabels []string) fsm.Inventory {
+	inv := fsm.Inventory{Created: newLabels}
 	segments := map[int][]string{}
 	for _, r := range in.listRepositories(ctx, g) {
 		repo := fsm.Repository{ID: r.ID, Damaged: g.Backups.Repository(r.ID).Damaged}
@@ -49,15 +50,16 @@ func (in Inspector) Inspect(ctx context.Context, g fsm.Group, made []string) fsm
 		}
 		inv.Repositories, inv.Backups = append(inv.Repositories, repo), append(inv.Backups, backups...)
 	}
-	g = g.WithInventory(inv, g.Archived.To) // The first backup decides from where on WAL is expected.
+	g = g.WithInventory(inv, g.Archived.To) // The first backup determines the LSN from which WAL is expected.
 	for _, repo := range inv.Repositories {
-		holes := Holes(g, repo, fsm.BackupsIn(inv.Backups, repo.ID), segments[repo.ID], in.SegmentSize)
-		inv.Gaps = append(inv.Gaps, holes[max(0, len(holes)-maxHoles):]...)
+		gaps := Holes(g, repo, fsm.BackupsIn(inv.Backups, repo.ID), segments[repo.ID], in.SegmentSize)
+		inv.Gaps = append(inv.Gaps, gaps[max(0, len(gaps)-maxHoles):]...)
 	}
 	return inv
 }
 
-// listRepositories returns at least one repository. If the tool fails, each known repository gets the tool's error.
+// listRepositories returns the backup tool's repositories. If the tool fails, it returns the previously known
+// repositories, or one placeholder, each with the tool's error.
 func (in Inspector) listRepositories(ctx context.Context, g fsm.Group) []backup.Repository {
 	repos, err := in.Tool.Repositories(ctx)
 	if err == nil {
@@ -70,9 +72,9 @@ func (in Inspector) listRepositories(ctx context.Context, g fsm.Group) []backup.
 	return repos
 }
 
-// ensureHistory pushes the history files that one repository is missing. It returns the newest archived timeline if
-// the repository still has no intact history file for it: recovery cannot begin without that file. It skips the
-// timelines before the oldest backup, whose history files retention removes.
+// ensureHistory uploads the timeline history files that one repository is missing. If the repository still has no
+// intact history file for the newest archived timeline, it returns that timeline, because recovery cannot begin without
+// the file. It skips timelines before the oldest backup, because retention removes their history files.
 func (in Inspector) ensureHistory(
 	ctx context.Context, tool backup.Tool, g fsm.Group, backups []fsm.Backup,
 ) (missing fsm.Timeline, err error) {
@@ -102,8 +104,9 @@ func (in Inspector) ensureHistory(
 	return missing, nil
 }
 
-// ownTimelines returns, in order, the timelines of the group's history and those that its restores began. PostgreSQL's
-// search for the latest timeline stops at a missing number, so the archive needs the history files of both kinds.
+// ownTimelines returns, in ascending order, the timelines in the group's history and the timelines that its past
+// restores created. The archive needs the history files of both, because PostgreSQL's search for the latest timeline
+// stops at the first missing number.
 func ownTimelines(g fsm.Group) []fsm.Timeline {
 	timelines := g.UpToLastPromotion().Lineage()
 	for _, r := range g.PastRestores {
@@ -114,7 +117,8 @@ func ownTimelines(g fsm.Group) []fsm.Timeline {
 	return slices.Sorted(maps.Keys(timelines))
 }
 
-// requeueKey identifies the epoch and the place for which the archiver has pushed the files of earlier timelines.
+// requeueKey identifies an epoch and a backup repository. The WAL files of earlier timelines are queued for archiving
+// once for each key.
 type requeueKey struct {
 	epoch      fsm.Epoch
 	tool, name string

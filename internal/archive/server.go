@@ -14,13 +14,14 @@ import (
 	"matriarch/internal/poll"
 )
 
-// Run serves PostgreSQL's requests until ctx ends.
+// Run serves PostgreSQL's archive_command and restore_command on the Unix socket until ctx ends. It recreates the
+// socket if the socket is removed.
 func (a *Archiver) Run(ctx context.Context) error {
-	var tends sync.WaitGroup
-	defer tends.Wait()
+	var background sync.WaitGroup
+	defer background.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	tends.Go(func() { a.maintainBacklog(ctx) })
+	background.Go(func() { a.maintainBacklog(ctx) })
 	for ctx.Err() == nil {
 		l, err := a.cfg.WAL.Listen(a.cfg.Socket)
 		if err == nil {
@@ -40,10 +41,10 @@ func (a *Archiver) Run(ctx context.Context) error {
 // recordListenError records why the socket cannot be opened, and logs the first error of a series.
 func (a *Archiver) recordListenError(err error) {
 	a.mu.Lock()
-	news := a.listenError == ""
+	isFirstError := a.listenError == ""
 	a.listenError = err.Error()
 	a.mu.Unlock()
-	if news {
+	if isFirstError {
 		a.cfg.Log.Error("could not open the WAL archiving socket", "error", err)
 	}
 }
@@ -90,7 +91,7 @@ func (a *Archiver) handleConn(ctx context.Context, c net.Conn) {
 	defer c.Close()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	// The buffer also takes the newline after the request, which the read below would mistake for the end.
+	// The buffer also consumes the newline after the request, which the read below would treat as a disconnect.
 	in := bufio.NewReader(io.LimitReader(c, maxRequest))
 	var r request
 	if err := json.NewDecoder(in).Decode(&r); err != nil {
@@ -112,25 +113,25 @@ func (a *Archiver) handleConn(ctx context.Context, c net.Conn) {
 	_ = json.NewEncoder(c).Encode(out) // If the client is gone, PostgreSQL retries.
 }
 
-// ServeRestore serves the restore_command of a restored copy on a host where no agent runs yet, until l is closed. It
-// archives nothing. An error other than backup.ErrMissing aborts the recovery, because PostgreSQL must not take it for
-// the end of the WAL.
-func ServeRestore(ctx context.Context, l net.Listener, get func(ctx context.Context, name, path string) error) {
+// ServeRestore serves the restore_command of a recovering backup on a host where no agent runs yet, until l is closed.
+// It calls fetch for each requested file, and archives nothing. An error other than backup.ErrMissing aborts the
+// recovery, because PostgreSQL would otherwise treat the failure as the end of the WAL.
+func ServeRestore(ctx context.Context, l net.Listener, fetch func(ctx context.Context, name, path string) error) {
 	for {
 		c, err := l.Accept()
 		if err != nil {
-			_ = l.Close() // so that the copy does not wait
+			_ = l.Close() // The recovering server must not wait for a response.
 			return
 		}
 		var r request
 		if json.NewDecoder(io.LimitReader(c, maxRequest)).Decode(&r) == nil && r.Do == past {
 			var out answer
-			if err := get(ctx, r.Name, r.Path); errors.Is(err, backup.ErrMissing) {
+			if err := fetch(ctx, r.Name, r.Path); errors.Is(err, backup.ErrMissing) {
 				out = answer{Code: exitFailure}
 			} else if err != nil {
 				out = answer{exitAbort, err.Error()}
 			}
-			_ = json.NewEncoder(c).Encode(out) // without an answer the client ends the recovery
+			_ = json.NewEncoder(c).Encode(out) // Without a response, the client aborts the recovery.
 		}
 		_ = c.Close()
 	}

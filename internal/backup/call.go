@@ -13,7 +13,8 @@ import (
 	"matriarch/internal/redact"
 )
 
-// lastLines is how many lines of a failed program's standard error its error shows.
+// errorTailLines is the number of lines at the end of a failed program's standard error that the returned error
+// includes.
 const lastLines = 12
 
 // infoLine matches the lines of standard error that report no problem.
@@ -21,16 +22,17 @@ var infoLine = regexp.MustCompile(`^(INFO|DETAIL): `)
 
 var redactor = sync.OnceValue(func() *redact.Redactor { return redact.New(nil) })
 
-// call runs a program once. code is its exit code, 0 if it has none; the error ends with its last lines.
+// runProgram runs a program once, and returns its standard output and its exit code. The code is 0 if the program could
+// not be started. An error includes the last lines of standard error, with secrets redacted.
 func call(ctx context.Context, run Runner, argv, env []string, progress func(line string)) (out []byte, code int, err error) {
-	var said []string
+	var errorLines []string
 	out, err = run.RunProgram(ctx, argv, env, func(line string) {
 		if line = strings.TrimSpace(line); line == "" {
 			return
 		}
 		if !infoLine.MatchString(line) {
-			said = append(said, line)
-			said = said[max(0, len(said)-lastLines):]
+			errorLines = append(errorLines, line)
+			errorLines = errorLines[max(0, len(errorLines)-lastLines):]
 		}
 		if progress != nil {
 			progress(line)
@@ -38,7 +40,7 @@ func call(ctx context.Context, run Runner, argv, env []string, progress func(lin
 	})
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
 		// Viewers can read the error in the status and the history.
-		return out, exit.ExitCode(), fmt.Errorf("%w: %s", err, redactor().Clean(strings.Join(said, "; ")))
+		return out, exit.ExitCode(), fmt.Errorf("%w: %s", err, redactor().Clean(strings.Join(errorLines, "; ")))
 	}
 	return out, 0, err
 }
@@ -49,8 +51,9 @@ func read(ctx context.Context, run Runner, path string) ([]byte, error) {
 	return out, err
 }
 
-// finishRestore removes the signal files from a restored backup, because the caller decides how to start it. It fails
-// without backup_label: PostgreSQL would take the files for a consistent snapshot, which they are not.
+// finishRestore removes recovery.signal and standby.signal from a restored backup, because the caller decides how to
+// start the server. It fails if backup_label is missing, because PostgreSQL would then wrongly treat the files as a
+// consistent snapshot.
 func finishRestore(ctx context.Context, run Runner, dir string) error {
 	if _, err := read(ctx, run, filepath.Join(dir, "backup_label")); err != nil {
 		return fmt.Errorf("it left no whole backup: %w", err)
@@ -60,9 +63,9 @@ func finishRestore(ctx context.Context, run Runner, dir string) error {
 	return err
 }
 
-func wrap(doing string, err error) error {
+func wrap(action string, err error) error {
 	if err != nil {
-		return fmt.Errorf("%s: %w", doing, err)
+		return fmt.Errorf("%s: %w", action, err)
 	}
 	return nil
 }

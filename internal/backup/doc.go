@@ -1,17 +1,17 @@
-// Package backup keeps the WAL and the base backups of a PostgreSQL server in a repository outside the cluster, by a
-// tool of the operator's choice.
+// Package backup stores the WAL and the base backups of a PostgreSQL server in a repository outside the cluster, using
+// a tool that the operator chooses.
 //
-// The agent calls it: for each file that PostgreSQL archives or asks for, for a backup that is due, and for a restore.
-// There are two tools: pgBackRest, and a program of the operator's that speaks the protocol of script.go (deploy/backup
-// has three). Both pass the same tests.
+// The agent calls this package for each file that PostgreSQL archives or requests, for scheduled backups, and for
+// restores. There are two kinds of tool: pgBackRest, and an operator's program that implements the protocol in
+// script.go (deploy/backup has three such programs). Both kinds pass the same tests.
 //
 // Invariants:
-//   - what is in the repository under a name stays: a file with other content is refused;
-//   - ErrMissing means that the repository was asked and does not have the file. Whatever else goes wrong is a fault,
-//     which says nothing about it;
-//   - a restore writes to empty folders only;
-//   - a call ends with its context.
+//   - A stored file is never overwritten. Pushing different content under the same name fails.
+//   - ErrMissing means that the repository was reached and does not have the file. Any other error says nothing about
+//     whether the file exists.
+//   - A restore writes only to empty directories.
+//   - Every call returns when its context ends.
 //
-// It must never decide which timeline is archived, when a backup is due, which one is restored or which one expires,
-// nor touch the data directory of a server.
+// The package never decides which timeline is archived, when a backup is due, or which backup is restored or expires.
+// It never modifies the data directory of a server.
 package backup

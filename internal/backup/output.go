@@ -11,18 +11,20 @@ import (
 	"unicode"
 )
 
-// A tool repeats what it finds in the repository, which other hosts can write. The checks in this file apply to every
-// tool, before its output becomes an argument, a path or a part of the replicated state.
+// A backup tool's output is untrusted, because it comes from the repository, which other hosts can write. The checks in
+// this file apply to every tool, before its output is used as an argument or a path, or enters the replicated state.
 
 const (
 	maxListedBackups = 20000
 	maxMessage       = 1000 // characters of a message about a backup or a repository
 )
 
-// validLabel matches a label that is neither an option nor a path, and means nothing to a shell.
+// validLabel matches a safe backup label: one that cannot be taken for an option or a path, and has no shell
+// metacharacters.
 var validLabel = regexp.MustCompile(`^[A-Za-z0-9][\w.:+@=-]{0,127}$`)
 
-// checkBackups returns an error for an invalid label or too many backups, and shortens their messages.
+// checkBackups returns an error if a label is invalid or if there are too many backups. It also truncates each backup's
+// failure message.
 func checkBackups(backups []Backup) error {
 	if len(backups) > maxListedBackups {
 		return fmt.Errorf("the repository has %d backups, and at most %d are supported", len(backups), maxListedBackups)
@@ -37,18 +39,19 @@ func checkBackups(backups []Backup) error {
 	return nil
 }
 
-// shortenMessage returns the start of a tool's message as one line.
+// shortenMessage truncates a backup tool's message and joins its lines into one.
 func shortenMessage(message string) string {
 	return strings.Join(strings.Fields(fmt.Sprintf("%.*s", maxMessage, message)), " ")
 }
 
-// Segments leaves out every name that is not that of a WAL segment.
+// Segments returns the tool's list of archived WAL segments, without the entries that are not valid segment names.
 func (s checkedTool) Segments(ctx context.Context) ([]string, error) {
 	names, err := s.Tool.Segments(ctx)
 	return slices.DeleteFunc(names, func(name string) bool { return !segment.MatchString(name) }), err
 }
 
-// Tablespaces returns an error unless each tablespace has an OID and an absolute path without control characters.
+// Tablespaces returns the tablespaces of a backup as the tool lists them. It returns an error unless each tablespace
+// has a numeric OID and an absolute path without control characters.
 func (s checkedTool) Tablespaces(ctx context.Context, label string) (map[string]string, error) {
 	spaces, err := s.Tool.Tablespaces(ctx, label)
 	for oid, dir := range spaces {

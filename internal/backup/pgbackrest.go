@@ -16,8 +16,9 @@ import (
 	"strings"
 )
 
-// pgBackRest runs the program pgbackrest. The operator's configuration file says where the repository is. The options
-// that describe the server, or that Tool's guarantees depend on, are on the command line, which overrides that file.
+// pgBackRest is the Tool that runs the program pgbackrest. The operator's pgBackRest configuration file defines the
+// repositories. Options that describe the server, or that the guarantees of Tool depend on, are passed on the command
+// line, which overrides that file.
 type pgBackRest struct {
 	Server
 	run  Runner
@@ -42,7 +43,7 @@ const (
 	codeFileMissing = 55 // stanza-create: one of the info files is lost
 )
 
-// hints has advice for the exit codes for which pgBackRest gives none.
+// exitCodeHints maps pgBackRest's exit codes to advice for the operator, where pgBackRest's own message gives none.
 var hints = map[int]string{
 	37: "take the servers (pg1-path, pg2-path ...) out of pgBackRest's configuration: Matriarch names the server itself",
 	56: "take the servers (pg2-host ...) out of pgBackRest's configuration: Matriarch names the server itself",
@@ -69,8 +70,8 @@ func (p pgBackRest) Push(ctx context.Context, name, path string) error {
 	if filepath.Base(path) != name {
 		return fmt.Errorf("archive %s: pgBackRest stores a file under the name that it has: %s", name, path)
 	}
-	if !segment.MatchString(name) { // pgBackRest would overwrite other files.
-		if there, err := p.isStoredEverywhere(ctx, name, path); there || err != nil {
+	if !segment.MatchString(name) { // pgBackRest overwrites files other than segments, so compare them first.
+		if isStored, err := p.isStoredEverywhere(ctx, name, path); isStored || err != nil {
 			return wrap("archive "+name, err)
 		}
 	}
@@ -83,11 +84,12 @@ func (p pgBackRest) Push(ctx context.Context, name, path string) error {
 	return wrap("archive "+name, err)
 }
 
-// segment matches the names of the files whose content pgBackRest compares itself.
+// segmentPattern matches the names of complete and partial WAL segments. For these files, pgBackRest's archive-push
+// compares the content with the archived file itself.
 var segment = regexp.MustCompile(`^[0-9A-F]{24}(\.partial)?$`)
 
-// isStoredEverywhere reports whether every repository has a file with the content of the one at path. The error is
-// ErrDiffers if any repository has the file with other content.
+// isStoredEverywhere reports whether every repository already has the named file, with the same content as the local
+// file at path. It returns ErrDiffers if any repository has the file with different content.
 func (p pgBackRest) isStoredEverywhere(ctx context.Context, name, path string) (everywhere bool, err error) {
 	i, err := p.info(ctx)
 	if err != nil {
@@ -123,7 +125,7 @@ func (p pgBackRest) Get(ctx context.Context, name, path string) error {
 func (p pgBackRest) Create(ctx context.Context, full bool, progress func(line string)) error {
 	args := []string{
 		"--type=incr", "--start-fast", "--archive-check", "--no-backup-standby", "--reset-pg1-database",
-		"--no-archive-mode-check", // servers run with archive_mode=always, and yet only the primary pushes
+		"--no-archive-mode-check", // Servers run with archive_mode=always, but only the primary pushes WAL.
 		"--pg1-socket-path=" + p.SocketDir, "--pg1-port=" + strconv.Itoa(p.Port), "--pg1-user=" + p.User,
 		"--no-expire-auto",
 	}
@@ -151,42 +153,43 @@ func (p pgBackRest) List(ctx context.Context) ([]Backup, error) {
 	return all, err
 }
 
-func (p pgBackRest) Restore(ctx context.Context, label string, to Place) error {
+func (p pgBackRest) Restore(ctx context.Context, label string, dirs Place) error {
 	args := []string{
-		"--set=" + label, "--pg1-path=" + to.Dir, "--reset-pg1-host", "--no-delta", "--no-link-all",
+		"--set=" + label, "--pg1-path=" + dirs.Dir, "--reset-pg1-host", "--no-delta", "--no-link-all",
 		"--archive-mode=preserve",
 		// Otherwise newer versions insist on the newest timeline, which may be another server's.
 		"--type=default", "--target-timeline=current", "--reset-recovery-option",
 		"--reset-db-include", "--reset-db-exclude", "--reset-tablespace-map-all",
 	}
-	for oid, dir := range to.Spaces {
+	for oid, dir := range dirs.Spaces {
 		args = append(args, "--tablespace-map="+oid+"="+dir)
 	}
-	if len(to.Spaces) == 0 {
+	if len(dirs.Spaces) == 0 {
 		args = append(args, "--reset-tablespace-map")
 	}
-	if to.WAL == "" {
+	if dirs.WAL == "" {
 		args = append(args, "--reset-link-map")
 	} else {
-		args = append(args, "--link-map=pg_wal="+to.WAL)
+		args = append(args, "--link-map=pg_wal="+dirs.WAL)
 	}
 	if _, _, err := p.call(ctx, nil, append(args, "restore")...); err != nil {
 		return wrap("restore "+label, err)
 	}
 	const added = `/^(# Recovery settings generated|restore_command =|recovery_target_timeline =)/d`
-	if _, _, err := call(ctx, p.run, []string{"sed", "-i", "-E", added, filepath.Join(to.Dir, "postgresql.auto.conf")}, nil, nil); err != nil {
+	if _, _, err := call(ctx, p.run, []string{"sed", "-i", "-E", added, filepath.Join(dirs.Dir, "postgresql.auto.conf")}, nil, nil); err != nil {
 		return wrap("restore "+label, err)
 	}
 	// pgBackRest writes recovery.signal for every type but "preserve", which leaves postgresql.auto.conf out.
-	return wrap("restore "+label, finishRestore(ctx, p.run, to.Dir))
+	return wrap("restore "+label, finishRestore(ctx, p.run, dirs.Dir))
 }
 
-// withServerOptions prepends the options that name the server.
+// withServerOptions prepends the pgBackRest options that select the local data directory to args.
 func (p pgBackRest) withServerOptions(args ...string) []string {
 	return append([]string{"--pg1-path=" + p.DataDir, "--reset-pg1-host"}, args...)
 }
 
-// call runs pgBackRest once. code is its exit code, 0 if it has none.
+// call runs pgbackrest once with args, and returns its standard output and its exit code. The code is 0 if the program
+// could not be started.
 func (p pgBackRest) call(ctx context.Context, progress func(string), args ...string) (out []byte, code int, err error) {
 	if p.repo != 0 {
 		args = append([]string{"--repo=" + strconv.Itoa(p.repo)}, args...)
@@ -208,17 +211,19 @@ func (p pgBackRest) call(ctx context.Context, progress func(string), args ...str
 	return out, code, err
 }
 
-// fileDone matches a file's size, and how much of the backup is done with it.
+// fileDonePattern matches the end of pgBackRest's log line for one copied file: the file's size, and the percentage of
+// the backup that is complete.
 var fileDone = regexp.MustCompile(`([\d.]+)([KMGT]?)B, ([\d.]+)%\)`)
 
-// asBaseBackup turns pgBackRest's lines about single files into pg_basebackup's progress lines. pgBackRest does not
-// report the total, so it is estimated from sizes and percentages. Both are rounded, so an estimate is kept while it is
-// within 2%.
+// convertProgressLines returns a callback that converts pgBackRest's per-file log lines into the format of
+// pg_basebackup's progress lines, and passes them to progress. pgBackRest does not report the total size, so the total
+// is estimated from file sizes and percentages. Both are rounded, so the estimate changes only if it is off by more
+// than 2%.
 func asBaseBackup(progress func(string)) func(string) {
 	var sum, total float64 // kB
 	return func(line string) {
 		if !strings.HasPrefix(line, "DETAIL: ") {
-			line, _, _ = strings.Cut(strings.TrimPrefix(line, "INFO: "), ": --") // its first line repeats all options
+			line, _, _ = strings.Cut(strings.TrimPrefix(line, "INFO: "), ": --") // The first line repeats all options.
 			progress(line)
 			return
 		}
@@ -226,7 +231,7 @@ func asBaseBackup(progress func(string)) func(string) {
 		if m == nil {
 			return
 		}
-		size, _ := strconv.ParseFloat(m[1], 64) // what is no number counts as 0
+		size, _ := strconv.ParseFloat(m[1], 64) // An invalid number counts as 0.
 		percent, _ := strconv.ParseFloat(m[3], 64)
 		sum += size * map[string]float64{"": 1.0 / 1024, "K": 1, "M": 1 << 10, "G": 1 << 20, "T": 1 << 30}[m[2]]
 		if estimate := 100 * sum / percent; percent >= 0.5 && math.Abs(estimate-total) > 0.02*estimate {
@@ -236,11 +241,11 @@ func asBaseBackup(progress func(string)) func(string) {
 	}
 }
 
-// keepAll is the largest value of pgBackRest's retention options.
+// keepAll is the largest value that pgBackRest's retention options accept. It effectively turns retention off.
 const keepAll = 9999999
 
-// Expire removes the backups one by one. It overrides every retention option of pgBackRest's configuration, because
-// pgBackRest would count backups that cannot be restored.
+// Expire removes the given backups one by one. It overrides the retention options in pgBackRest's configuration,
+// because pgBackRest would count unusable backups among those that it keeps.
 func (p pgBackRest) Expire(ctx context.Context, labels []string, oldestKept string) error {
 	i, err := p.info(ctx)
 	if err != nil {
@@ -266,7 +271,8 @@ func (p pgBackRest) Expire(ctx context.Context, labels []string, oldestKept stri
 		full = slices.DeleteFunc(full, func(l string) bool { return l == label })
 		_, _, err := p.call(ctx, nil, "--set="+label, "--reset-"+option+"diff",
 			"--"+option+"full-type=count", fmt.Sprintf("--%sfull=%d", option, keepAll),
-			"--"+option+"archive-type=full", fmt.Sprintf("--%sarchive=%d", option, len(full)), // WAL of all that remain
+			// Keep the WAL of all remaining full backups.
+			"--"+option+"archive-type=full", fmt.Sprintf("--%sarchive=%d", option, len(full)),
 			"expire")
 		if err != nil {
 			return wrap("expire backup "+label, err)
@@ -285,7 +291,7 @@ var (
 
 var walFile = regexp.MustCompile(`\b([0-9A-F]{24})(\.partial|\.[0-9A-F]{8}\.backup)?\b`)
 
-// SegmentsIn returns the WAL segments that a message names, in order.
+// SegmentsIn returns the WAL segment names that occur in text, sorted and without duplicates.
 func SegmentsIn(text string) (names []string) {
 	for _, m := range walFile.FindAllStringSubmatch(text, -1) {
 		if m[2] == "" {
@@ -296,10 +302,11 @@ func SegmentsIn(text string) (names []string) {
 	return slices.Compact(names)
 }
 
-// maxNamedFiles is how many damaged files Verify names.
+// maxNamedFiles limits the damaged files that Verify lists by name.
 const maxNamedFiles = 20
 
-// Verify parses the report, because pgBackRest exits with 0 whatever it finds.
+// Verify runs "pgbackrest verify" and returns a sentence for each problem. It parses the report, because pgBackRest
+// exits with 0 even if it finds damage.
 func (p pgBackRest) Verify(ctx context.Context) ([]string, error) {
 	const doing = "verify the repository"
 	var files []string
@@ -317,7 +324,7 @@ func (p pgBackRest) Verify(ctx context.Context) ([]string, error) {
 			problems = append(problems, "backup "+m[1]+" is "+m[2])
 		}
 	}
-	if len(files) > maxNamedFiles { // the newest segments decide what is recoverable
+	if len(files) > maxNamedFiles { // Keep the newest segments, which determine what can be restored.
 		slices.SortStableFunc(files,
 			func(a, b string) int { return strings.Compare(walFile.FindString(b), walFile.FindString(a)) })
 		files = append(files[:maxNamedFiles],

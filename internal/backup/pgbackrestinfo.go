@@ -14,7 +14,7 @@ import (
 	"matriarch/fsm"
 )
 
-// info is what pgBackRest knows of one server.
+// stanzaInfo is the JSON output of "pgbackrest info" for one stanza.
 type info struct {
 	Name string
 	Repo []struct {
@@ -24,7 +24,7 @@ type info struct {
 			Message string
 		}
 	}
-	DB []struct { // of each repository one more after each pg_upgrade
+	DB []struct { // one entry for each repository, and another after each pg_upgrade
 		database
 		Version  string
 		SystemID uint64 `json:"system-id"`
@@ -51,7 +51,7 @@ type database struct {
 // These status codes of a repository mean that pgBackRest has read the stanza; see its src/command/info/info.c.
 const statusOK, statusNoBackup = 0, 2
 
-// readInfo runs pgbackrest info. It succeeds even if no repository has the stanza.
+// runInfo runs "pgbackrest info" and parses its output. It succeeds even if no repository has the stanza.
 func (p pgBackRest) readInfo(ctx context.Context, options ...string) (i info, err error) {
 	out, _, err := p.call(ctx, nil, append(options, "--output=json", "info")...)
 	if err != nil {
@@ -65,7 +65,7 @@ func (p pgBackRest) readInfo(ctx context.Context, options ...string) (i info, er
 	return all[0], nil
 }
 
-// info is readInfo, but fails unless at least one repository has the stanza.
+// readStanzaInfo runs "pgbackrest info" and parses its output. It fails unless at least one repository has the stanza.
 func (p pgBackRest) info(ctx context.Context) (info, error) {
 	i, err := p.readInfo(ctx)
 	if err == nil && len(i.readable()) == 0 {
@@ -100,7 +100,7 @@ func (i info) readable() (ids []int) {
 	return ids
 }
 
-// archive returns the path of the server's WAL in one repository, or an empty string.
+// archivePath returns the path of the stanza's current WAL archive within one repository, or "" if there is none.
 func (i info) archive(repo int) (path string) {
 	for _, db := range i.DB {
 		if db.Repo == repo {
@@ -110,8 +110,8 @@ func (i info) archive(repo int) (path string) {
 	return path
 }
 
-// filesWithBadPages names the first files in which a backup found wrong checksums. It returns an empty string if
-// pgBackRest does not report them.
+// filesWithBadPages lists up to five files in which a backup found page checksum errors. It returns "" if pgBackRest
+// does not report the files.
 func (p pgBackRest) filesWithBadPages(ctx context.Context, b Backup) string {
 	const maxFiles = 5
 	p.repo = b.Repo
@@ -126,7 +126,8 @@ func (p pgBackRest) filesWithBadPages(ctx context.Context, b Backup) string {
 	return strings.Join(files, ", ")
 }
 
-// backups are those of the server as it is, oldest first: none from before a pg_upgrade.
+// backups returns the stanza's backups in all readable repositories, oldest first. It omits backups from before the
+// last pg_upgrade.
 func (i info) backups() (all []Backup, err error) {
 	newest, readable := map[int]int{}, i.readable()
 	for _, db := range i.DB {

@@ -16,7 +16,7 @@ import (
 	"matriarch/fsm"
 )
 
-// script runs a program of the operator's, with a verb and its arguments:
+// script is the Tool that runs an operator's own backup program. The program gets one of these commands as arguments:
 //
 //	prepare              make the repository ready
 //	push NAME PATH       store the file at PATH as NAME
@@ -24,24 +24,26 @@ import (
 //	create full|incremental
 //	                     make a backup of the running server, and wait for its WAL
 //	expire LABEL         remove a backup, those that depend on it, and the WAL that no remaining backup needs
-//	list                 print the backups, see listed
-//	segments             print the names of all WAL segments in the repository, a line each
-//	verify               read the repository, and print what is damaged, a sentence a line
-//	tablespaces LABEL    print OID=DIRECTORY for each tablespace of a backup, a line each
-//	restore LABEL DIR    write a backup to the folder DIR, which is missing or empty
+//	list                 print the backups, one JSON object per line (see listedBackup)
+//	segments             print the names of all WAL segments in the repository, one per line
+//	verify               read the repository, and print one line for each problem
+//	tablespaces LABEL    print OID=DIRECTORY for each tablespace of a backup, one per line
+//	restore LABEL DIR    write a backup to the directory DIR, which is missing or empty
 //
-// It ends with 0 when that is done, with exitMissing and exitDiffers, and with any other code for a fault. What it says
-// on stderr is the error's text, and for create its progress. The server is in its environment, see env.
+// The program exits with 0 on success, with one of the exit codes below for the case that the code describes, and with
+// any other code after a failure. Its standard error becomes the error message, and for create also the progress
+// report. MATRIARCH_* environment variables describe the server.
 type script struct {
 	Server
 	run  Runner
 	path string
 }
 
-// These exit codes are unlikely to come from a shell, or from its last command, by accident.
+// These are the exit codes with which a backup script reports specific outcomes. A shell, or its last command, is
+// unlikely to return them by accident.
 const (
 	exitMissing = 44 // get: the repository does not have the file
-	exitDiffers = 45 // push: it has another file of that name
+	exitDiffers = 45 // push: the repository has a different file of that name
 
 	exitChecksums = 46 // create: pages of the server have wrong checksums
 )
@@ -80,7 +82,7 @@ func (s script) Get(ctx context.Context, name, path string) error {
 	if code == exitMissing {
 		err = ErrMissing
 	}
-	if err == nil { // a shell script that overlooks a fault ends with 0
+	if err == nil { // Check the file, because a shell script that ignores an error exits with 0.
 		_, _, err = call(ctx, s.run, []string{"test", "-s", path}, nil, nil)
 	}
 	return wrap("fetch "+name, err)
@@ -98,18 +100,19 @@ func (s script) Create(ctx context.Context, full bool, progress func(line string
 	return wrap("make a backup", err)
 }
 
-// listed is a line of list, in JSON. Times are as in RFC 3339, positions as PostgreSQL prints them.
+// listedBackup is one line of JSON in the output of a backup script's list command. Times are in RFC 3339 format, and
+// LSNs are in PostgreSQL's format.
 type listed struct {
-	Label    string       `json:"label"` // as restore takes it
-	Full     bool         `json:"full"`  // it needs no other backup
+	Label    string       `json:"label"` // the argument for the restore command
+	Full     bool         `json:"full"`  // the backup depends on no other backup
 	Began    time.Time    `json:"began"`
 	Ended    time.Time    `json:"ended"`
-	Start    string       `json:"start"` // first and last WAL that is needed to open it
+	Start    string       `json:"start"` // Start to Stop is the WAL that makes the backup consistent
 	Stop     string       `json:"stop"`
 	Timeline fsm.Timeline `json:"timeline"`
 	Size     int64        `json:"size"`   // bytes of the data
-	Stored   int64        `json:"stored"` // bytes that it takes in the repository
-	Failed   string       `json:"failed"` // what is wrong with it; may be left out
+	Stored   int64        `json:"stored"` // bytes that the backup takes in the repository
+	Failed   string       `json:"failed"` // why the backup is unusable; optional
 }
 
 func (s script) List(ctx context.Context) ([]Backup, error) {
@@ -155,21 +158,22 @@ func lines(out []byte) (all []string) {
 	return all
 }
 
-// Restore passes the directory for pg_wal in MATRIARCH_WAL_DIR, and lines of OID=DIRECTORY in MATRIARCH_TABLESPACES.
-func (s script) Restore(ctx context.Context, label string, to Place) error {
+// Restore runs the script's restore command. It passes the directory for pg_wal in MATRIARCH_WAL_DIR, and lines of
+// OID=DIRECTORY in MATRIARCH_TABLESPACES.
+func (s script) Restore(ctx context.Context, label string, dirs Place) error {
 	var spaces []string
-	for _, oid := range slices.Sorted(maps.Keys(to.Spaces)) {
-		spaces = append(spaces, oid+"="+to.Spaces[oid])
+	for _, oid := range slices.Sorted(maps.Keys(dirs.Spaces)) {
+		spaces = append(spaces, oid+"="+dirs.Spaces[oid])
 	}
-	env := []string{"MATRIARCH_WAL_DIR=" + to.WAL, "MATRIARCH_TABLESPACES=" + strings.Join(spaces, "\n")}
-	_, _, err := s.call(ctx, env, nil, "restore", label, to.Dir)
+	env := []string{"MATRIARCH_WAL_DIR=" + dirs.WAL, "MATRIARCH_TABLESPACES=" + strings.Join(spaces, "\n")}
+	_, _, err := s.call(ctx, env, nil, "restore", label, dirs.Dir)
 	if err == nil {
-		err = finishRestore(ctx, s.run, to.Dir)
+		err = finishRestore(ctx, s.run, dirs.Dir)
 	}
 	return wrap("restore "+label, err)
 }
 
-// env names the server. PostgreSQL's own programs come first in PATH.
+// env returns the environment variables that describe the PostgreSQL server to the script.
 func (s script) env() []string {
 	return []string{
 		"MATRIARCH_NAME=" + s.Name, "MATRIARCH_DATA_DIR=" + s.DataDir, "MATRIARCH_SOCKET_DIR=" + s.SocketDir,
@@ -178,7 +182,8 @@ func (s script) env() []string {
 	}
 }
 
-// call runs the script once. code is its exit code, 0 if it has none.
+// call runs the script once with args, and returns its standard output and its exit code. The code is 0 if the script
+// could not be started.
 func (s script) call(ctx context.Context, env []string, progress func(string), args ...string) (out []byte, code int, err error) {
 	out, code, err = call(ctx, s.run, append([]string{s.path}, args...), append(s.env(), env...), progress)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) {

@@ -14,51 +14,51 @@ import (
 var (
 	// ErrMissing means that the repository does not have the file.
 	ErrMissing = errors.New("the repository does not have this file")
-	// ErrDiffers means that the repository has a file of that name with other content, which stays.
+	// ErrDiffers means that the repository has a file of the same name with different content. That file is kept.
 	ErrDiffers = errors.New("the repository has another file of this name")
 	// ErrChecksums means that the tool stored no backup, because pages of the server have wrong checksums.
 	ErrChecksums = errors.New("pages have wrong checksums")
 )
 
-// Server is one group's PostgreSQL as a tool sees it.
+// Server describes the PostgreSQL server that a backup tool backs up.
 type Server struct {
-	Name      string // of the group in the repository: pgBackRest's stanza
+	Name      string // the group's name in the repository, which is pgBackRest's stanza
 	DataDir   string
 	SocketDir string
 	Port      int
-	User      string // database role, let in on the socket by peer
+	User      string // the database role, which logs in on the Unix socket by peer authentication
 }
 
 // Backup is one base backup in the repository.
 type Backup = fsm.Backup
 
-// Repository is one of the places in which a tool keeps a group.
+// Repository is one of the storage locations in which a backup tool keeps a group's backups and WAL.
 type Repository struct {
-	ID  int   // ID is as in fsm.Repository.
-	Err error // Err is why the group cannot be found or read there.
+	ID  int   // ID is pgBackRest's repository number, or 0 for a script.
+	Err error // Err is set if the group's data cannot be found or read in the repository.
 }
 
-// Place is where a backup is restored. Each directory must be missing or empty.
+// RestoreDirs lists the directories into which a backup is restored. Each directory must be missing or empty.
 type Place struct {
 	Dir    string
-	WAL    string            // of pg_wal; empty: inside Dir
-	Spaces map[string]string // by tablespace OID; other tablespaces return to their original directories
+	WAL    string            // the directory for pg_wal; if empty, pg_wal is inside Dir
+	Spaces map[string]string // by OID; unlisted tablespaces go to their original directories
 }
 
-// Tool keeps the WAL and the backups of one group. Its methods may be called from several goroutines; the caller makes
-// sure that only one node of a group runs Create. Paths are absolute.
+// Tool is a backup program that stores the WAL and the base backups of one group. Its methods are safe for concurrent
+// use. The caller ensures that only one node of a group runs Create. All paths are absolute.
 type Tool interface {
-	// Repositories returns the configured repositories, ordered by ID. An error means that not even these are known.
+	// Repositories returns the configured repositories, ordered by ID. An error means that the list itself is unknown.
 	Repositories(ctx context.Context) ([]Repository, error)
 	// Select returns a tool that uses only the repository with this ID. Prepare and Push always use all repositories.
 	// Without a selection Get, List, Segments, Tablespaces and Restore use every repository that can be read, and
 	// Create, Expire and Verify use the first.
 	Select(repo int) Tool
-	// Prepare creates the group in each repository that does not have it. A missing mount looks like such a
-	// repository, so Prepare must never be a reaction to an error.
+	// Prepare initializes the group's storage in each repository where it is missing. Callers must never call Prepare
+	// in reaction to an error, because an unmounted file system looks like an uninitialized repository.
 	Prepare(ctx context.Context) error
-	// Push stores one file of pg_wal under its name. With the same content it may be repeated; with another one the
-	// error is ErrDiffers.
+	// Push archives one file of pg_wal under its name. Pushing the same content again succeeds. Pushing different
+	// content under the same name returns ErrDiffers.
 	Push(ctx context.Context, name, path string) error
 	// Get fetches a WAL file. The content at path is valid only if the error is nil.
 	Get(ctx context.Context, name, path string) error
@@ -72,22 +72,22 @@ type Tool interface {
 	List(ctx context.Context) ([]Backup, error)
 	// Segments names the WAL segments in the repository, of all timelines.
 	Segments(ctx context.Context) ([]string, error)
-	// Verify reads the whole repository, and says in sentences what is damaged. It need not notice missing WAL.
+	// Verify reads the whole repository, and returns a sentence for each damaged item. It need not detect missing WAL.
 	Verify(ctx context.Context) (problems []string, err error)
 	// Tablespaces returns the original directory of each tablespace of a backup by OID. The map is never nil.
 	Tablespaces(ctx context.Context, label string) (map[string]string, error)
-	// Restore writes a backup and its backup_label, and neither settings for a recovery nor a signal file.
-	Restore(ctx context.Context, label string, to Place) error
+	// Restore extracts a backup, including its backup_label. It writes no recovery settings and no signal file.
+	Restore(ctx context.Context, label string, dirs Place) error
 }
 
-// Runner runs a program as PostgreSQL's account, never longer than ctx allows, and returns its stdout. PostgreSQL's own
-// programs come first in its PATH. onLine gets each line of its stderr. An error wraps *exec.ExitError, or
-// exec.ErrNotFound or fs.ErrNotExist where the program is not installed.
+// Runner runs a program as PostgreSQL's OS account until it exits or ctx ends, and returns its standard output.
+// PostgreSQL's programs come first in PATH. onLine is called with each line of standard error. An error wraps
+// *exec.ExitError, or exec.ErrNotFound or fs.ErrNotExist if the program is not installed.
 type Runner interface {
 	RunProgram(ctx context.Context, argv, env []string, onLine func(line string)) ([]byte, error)
 }
 
-// New returns the tool of that kind: pgbackrest, or the path of a program of the operator's.
+// New returns the backup tool that kind names: "pgbackrest", or the absolute path of an operator's own program.
 func New(kind string, s Server, run Runner) (Tool, error) {
 	switch {
 	case kind == fsm.PgBackRest:
@@ -99,8 +99,8 @@ func New(kind string, s Server, run Runner) (Tool, error) {
 		kind)
 }
 
-// checkedTool wraps every tool. It validates the tool's output, and serializes pushes of the same file: pgBackRest
-// would write both to the same place, and leave half a file if one of them is killed.
+// checkedTool wraps every backup tool to validate its output and to serialize pushes of the same file. pgBackRest would
+// write two concurrent pushes to the same path, and leave a partial file if one of them were killed.
 type checkedTool struct {
 	Tool
 	pushing *sync.Map // The key is a file's name, and the value a channel that is closed when its push ends.
@@ -126,8 +126,9 @@ func (s checkedTool) Push(ctx context.Context, name, path string) error {
 	return s.Tool.Push(ctx, name, path)
 }
 
-// List rounds the end of each backup up to the next second. Tools drop the fraction of the second, so a transaction may
-// have committed between the time that they report and the real end, and recovery cannot stop before the real end.
+// List returns the validated backups, with each end time rounded up to the next second. Tools truncate that time to
+// seconds, so the real end may be later. Recovery cannot stop before the real end, so a target within that second must
+// not select the backup.
 func (s checkedTool) List(ctx context.Context) ([]Backup, error) {
 	backups, err := s.Tool.List(ctx)
 	if err := checkBackups(backups); err != nil {
@@ -139,17 +140,18 @@ func (s checkedTool) List(ctx context.Context) ([]Backup, error) {
 	return backups, err
 }
 
-// Reader is the part of a Tool that changes nothing in the repository.
+// Reader is the read-only subset of Tool: its methods change nothing in the repository.
 type Reader interface {
 	Get(ctx context.Context, name, path string) error
 	List(ctx context.Context) ([]Backup, error)
 	Segments(ctx context.Context) ([]string, error)
 	Tablespaces(ctx context.Context, label string) (map[string]string, error)
-	Restore(ctx context.Context, label string, to Place) error
+	Restore(ctx context.Context, label string, dirs Place) error
 }
 
-// NewReader opens a group of another cluster. Unless systemID is 0, Get needs a control file with that identifier in
-// s.DataDir: pgBackRest finds the archive by it.
+// NewReader returns read-only access to the backups of a group in another cluster. For pgBackRest it also returns the
+// group's system identifier, and otherwise 0. pgBackRest locates the archive by that identifier, so s.DataDir must
+// contain a pg_control file with the identifier before Get is called.
 func NewReader(ctx context.Context, kind string, s Server, run Runner) (r Reader, systemID uint64, err error) {
 	if r, err = New(kind, s, run); err != nil || kind != fsm.PgBackRest {
 		return r, 0, err

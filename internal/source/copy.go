@@ -22,33 +22,35 @@ import (
 	"matriarch/pgmanager/rebuild"
 )
 
-// Copier makes one group's copy beside an empty data directory. InstallSeparateCopy puts it in place.
+// Copier restores one group of another cluster from that cluster's backups, next to an empty data directory.
+// Restorer.InstallOtherClusterCopy then makes the result the data directory.
 type Copier struct {
-	PG     *pgmanager.Instance // with pgconf.ManagerRole as its superuser, which every cluster has
-	Socket string              // that its WALClient calls
+	PG     *pgmanager.Instance // must use pgconf.ManagerRole as its superuser, which every cluster has
+	Socket string              // the Unix socket that PG's restore_command connects to
 	From   fsm.Source
 	Say    func(format string, args ...any)
-	Show   func(progress.Stats) // between calls of Say
+	Show   func(progress.Stats) // reports the progress of the step that Printf announced last
 
 	scratch string
 	control []byte
 }
 
-// Coordinator copies group 0, and completes From with what the workers need. Only the restored data shows which workers
-// existed, and only their archives show where all groups can stop. So the restore is repeated until both agree.
-func (c *Copier) Coordinator(ctx context.Context, to Target, timelines map[fsm.GroupID]fsm.Timeline) (made Copy, err error) {
+// CopyCoordinator restores group 0, the Citus coordinator, and records in c.From the restore point and the backups that
+// the workers must use. Only the restored metadata shows which workers existed, and only the workers' archives show
+// which restore point all groups share. The restore is therefore repeated if a newly found worker changes that point.
+func (c *Copier) Coordinator(ctx context.Context, target Target, timelines map[fsm.GroupID]fsm.Timeline) (result Copy, err error) {
 	var remove func() error
 	if c.scratch, c.control, remove, err = c.PG.Initializer.CreateScratchCluster(ctx); err != nil {
-		return made, err
+		return result, err
 	}
 	defer func() { err = errors.Join(err, remove()) }()
 	groups := map[fsm.GroupID]*group{}
 	for next := []fsm.GroupID{0}; len(next) > 0; {
-		var failed []error // of all groups at once: each try restores the coordinator
+		var failed []error // Collect all groups' errors, because each attempt restores the coordinator.
 		for _, id := range next {
 			g, err := c.open(ctx, id)
 			if err == nil {
-				err = g.chooseHistory(ctx, timelines[id], to)
+				err = g.chooseHistory(ctx, timelines[id], target)
 			}
 			if err != nil {
 				failed = append(failed, fmt.Errorf("read %s: %w", c.From.NameOf(id), err))
@@ -60,27 +62,28 @@ func (c *Copier) Coordinator(ctx context.Context, to Target, timelines map[fsm.G
 			groups[id] = g
 		}
 		if len(failed) > 0 {
-			return made, errors.Join(failed...)
+			return result, errors.Join(failed...)
 		}
 		before := c.From.Point
-		if err := c.plan(ctx, groups, to); err != nil {
-			return made, err
+		if err := c.plan(ctx, groups, target); err != nil {
+			return result, err
 		}
 		if before == "" || before != c.From.Point {
-			if made, err = c.buildCopy(ctx, groups[0], to.Time); err != nil {
-				return made, err
+			if result, err = c.buildCopy(ctx, groups[0], target.Time); err != nil {
+				return result, err
 			}
 		}
-		next = slices.DeleteFunc(made.Census.Workers(), func(id fsm.GroupID) bool { return groups[id] != nil })
+		next = slices.DeleteFunc(result.Census.Workers(), func(id fsm.GroupID) bool { return groups[id] != nil })
 	}
-	return made, err
+	return result, err
 }
 
-// plan chooses the restore point, where one is needed, and each group's backup.
-func (c *Copier) plan(ctx context.Context, groups map[fsm.GroupID]*group, to Target) (err error) {
-	if to.Name != "" || len(groups) > 1 {
+// planRestore chooses each group's backup, and stores the choice in c.From. If the target is a named restore point or
+// there are several groups, it first chooses a restore point that all groups have.
+func (c *Copier) plan(ctx context.Context, groups map[fsm.GroupID]*group, target Target) (err error) {
+	if target.Name != "" || len(groups) > 1 {
 		c.Say("looking for the restore point in the WAL of groups %v", slices.Sorted(maps.Keys(groups)))
-		if c.From.Point, err = commonPoint(ctx, slices.Collect(maps.Values(groups)), to); err != nil {
+		if c.From.Point, err = commonPoint(ctx, slices.Collect(maps.Values(groups)), target); err != nil {
 			return err
 		}
 	}
@@ -95,14 +98,15 @@ func (c *Copier) plan(ctx context.Context, groups map[fsm.GroupID]*group, to Tar
 	return nil
 }
 
-// Worker copies a group as the coordinator's copy has planned it. A finished copy of an earlier try counts.
-func (c *Copier) Worker(ctx context.Context, id fsm.GroupID) (made Copy, err error) {
+// CopyWorker restores a Citus worker group, with the backup and the restore point that c.From specifies. It does
+// nothing if an earlier attempt has already finished this restore.
+func (c *Copier) Worker(ctx context.Context, id fsm.GroupID) (result Copy, err error) {
 	if c.PG.Restorer.HasCopy(c.copyID(id)) {
-		return made, nil
+		return result, nil
 	}
 	var remove func() error
 	if c.scratch, c.control, remove, err = c.PG.Initializer.CreateScratchCluster(ctx); err != nil {
-		return made, err
+		return result, err
 	}
 	defer func() { err = errors.Join(err, remove()) }()
 	g, err := c.open(ctx, id)
@@ -110,7 +114,7 @@ func (c *Copier) Worker(ctx context.Context, id fsm.GroupID) (made Copy, err err
 		g.history, err = g.historyOf(ctx, c.From.Parts[id].Timeline)
 	}
 	if err != nil {
-		return made, err
+		return result, err
 	}
 	return c.buildCopy(ctx, g, time.Time{})
 }
@@ -119,7 +123,8 @@ func (c *Copier) copyID(id fsm.GroupID) string { return c.From.NameOf(id) + " " 
 
 const maxSegmentSize = 1 << 30
 
-// open opens a group in the repository. The tool's data directory contains only a control file.
+// openGroup opens the backups and the WAL archive of one group. The backup tool gets a dummy data directory that
+// contains only a pg_control file with the group's system identifier.
 func (c *Copier) open(ctx context.Context, id fsm.GroupID) (*group, error) {
 	dir, as := filepath.Join(c.scratch, fmt.Sprint("group-", id)), c.PG.Host.Account
 	r, systemID, err := backup.NewReader(ctx, c.From.Tool, backup.Server{Name: c.From.NameOf(id), DataDir: dir}, c.PG.Host)
@@ -142,19 +147,19 @@ func (c *Copier) open(ctx context.Context, id fsm.GroupID) (*group, error) {
 	return &group{Reader: r, id: id, name: c.From.NameOf(id), fetch: fetch, points: map[string]fsm.Backup{}}, err
 }
 
-func (c *Copier) buildCopy(ctx context.Context, g *group, to time.Time) (made Copy, err error) {
+func (c *Copier) buildCopy(ctx context.Context, g *group, targetTime time.Time) (result Copy, err error) {
 	part := c.From.Parts[g.id]
-	p := rebuild.RestoreSpec{ID: c.copyID(g.id), Separate: true, To: to, Point: c.From.Point, Timeline: part.Timeline, Size: part.Size, FixDatabase: made.detach}
+	p := rebuild.RestoreSpec{ID: c.copyID(g.id), Separate: true, To: targetTime, Point: c.From.Point, Timeline: part.Timeline, Size: part.Size, FixDatabase: result.detach}
 	if p.Tablespaces, err = g.Tablespaces(ctx, part.Backup); err != nil {
-		return made, err
+		return result, err
 	}
-	made.group = g.id
+	result.group = g.id
 	target := "the end of the archive"
 	if p.Point != "" {
 		p.To, _ = pointTime(p.Point)
 		target = fmt.Sprintf("restore point %q", p.Point)
-	} else if !to.IsZero() {
-		target = to.Local().Format("2006-01-02 15:04:05 MST")
+	} else if !targetTime.IsZero() {
+		target = targetTime.Local().Format("2006-01-02 15:04:05 MST")
 	} else {
 		p.ArchiveEnd = g.historyEnd()
 	}
@@ -169,7 +174,7 @@ func (c *Copier) buildCopy(ctx context.Context, g *group, to time.Time) (made Co
 			return err
 		}
 		removed, err := c.PG.Restorer.SeparateFromOrigin(dir)
-		made.note("settings removed from the copy", removed)
+		result.note("settings removed from the copy", removed)
 		c.Say("reading WAL along timeline %d up to %s", part.Timeline, target)
 		return err
 	}
@@ -181,7 +186,7 @@ func (c *Copier) buildCopy(ctx context.Context, g *group, to time.Time) (made Co
 	scanWAL, replayWAL := c.newWALFetcher(g, "reading WAL"), c.newWALFetcher(g, "replaying WAL")
 	l, err := c.PG.WAL.Listen(c.Socket)
 	if err != nil {
-		return made, err
+		return result, err
 	}
 	var serving sync.WaitGroup
 	defer serving.Wait()
@@ -194,12 +199,12 @@ func (c *Copier) buildCopy(ctx context.Context, g *group, to time.Time) (made Co
 			return scanWAL(ctx, name, path)
 		})
 	})
-	err = c.PG.Restorer.BuildCopy(ctx, p) // p.Unpack records its results in made.
-	return made, g.explainShortWAL(err, p, target)
+	err = c.PG.Restorer.BuildCopy(ctx, p) // The callbacks in p fill in result.
+	return result, g.explainShortWAL(err, p, target)
 }
 
-// explainShortWAL replaces a *rebuild.WALEndsEarlyError by an error that names the missing segment or the latest
-// target.
+// explainShortWAL replaces a *rebuild.WALEndsEarlyError with an error that names the missing segment, or the latest
+// time that can be restored. It returns other errors unchanged.
 func (g *group) explainShortWAL(err error, p rebuild.RestoreSpec, target string) error {
 	short, ok := errors.AsType[*rebuild.WALEndsEarlyError](err)
 	if !ok || short.At == 0 || short.InvalidAfter != 0 {
@@ -212,8 +217,9 @@ func (g *group) explainShortWAL(err error, p rebuild.RestoreSpec, target string)
 		target, short.Last.Format(time.RFC3339Nano))
 }
 
-// newWALFetcher returns the function that gives the copy its WAL, screened so that replay writes into no tablespace of
-// the original. step labels the progress.
+// newWALFetcher returns the function that fetches archived WAL for the recovering backup. The function redirects CREATE
+// TABLESPACE records, so that replay never writes to the original cluster's tablespaces. The argument step is the label
+// for progress reports.
 func (c *Copier) newWALFetcher(g *group, step string) func(ctx context.Context, name, path string) error {
 	var meter progress.Meter
 	first, last := ^fsm.LSN(0), g.lastSegment()
@@ -242,8 +248,8 @@ func (c *Copier) newWALFetcher(g *group, step string) func(ctx context.Context, 
 		if _, end, known := pgconf.ParseSegmentName(last, uint64(st.Size())); known {
 			replayed.Total = int64(max(end, start)-first) + st.Size()
 		}
-		// Where a timeline's first segment is missing PostgreSQL takes its parent's, and would replay it beyond the
-		// fork.
+		// If a timeline's first segment is missing, PostgreSQL reads the parent timeline's segment instead, and would
+		// replay it beyond the switch point.
 		switch keep := onHistory(g.history, tl, start, fsm.LSN(st.Size())); {
 		case keep == 0:
 			return backup.ErrMissing

@@ -13,11 +13,11 @@ import (
 	"matriarch/pgmanager/host"
 )
 
-// Copy is what a finished copy holds.
+// CopyResult describes a finished restore of another cluster's backup.
 type Copy struct {
-	Superuser string         // that Matriarch worked as in the original
-	Databases []string       // that Matriarch managed there
-	Census    citus.Topology // nil: no database has Citus
+	Superuser string         // the superuser role that Matriarch used in the original cluster
+	Databases []string       // the databases that Matriarch managed in the original cluster
+	Census    citus.Topology // nil if no database has Citus
 	Notes     []string       // what was changed, for the operator
 
 	group fsm.GroupID
@@ -32,11 +32,11 @@ func (x *Copy) note(what string, names []string) {
 const (
 	superuserSQL = `SELECT rolname FROM pg_roles WHERE oid = 10 OR rolsuper AND shobj_description(oid, 'pg_authid') = $1 ORDER BY oid DESC LIMIT 1`
 
-	// The catalog is shared, so this reaches closed databases, too. With its connection even DROP SUBSCRIPTION could
-	// drop slots of the original.
+	// pg_subscription is a shared catalog, so this also covers databases that allow no connections. The connection
+	// string is replaced too, because even DROP SUBSCRIPTION could use it to drop slots of the original cluster.
 	subscriptionsSQL = `UPDATE pg_subscription SET subenabled = false, subslotname = NULL, subconninfo = 'host=' || $1 WHERE subconninfo <> 'host=' || $1 RETURNING subname::text`
 
-	// The former host stays readable. An empty hostaddr beats that of a service file.
+	// The former host name gets a prefix, so it stays readable. An empty hostaddr overrides that of a service file.
 	serversSQL = `UPDATE pg_foreign_server SET srvoptions = ARRAY(SELECT o FROM unnest(srvoptions) o WHERE o !~ '^host(addr)?=')
 			|| ('host=' || $1 || coalesce((SELECT replace(min(split_part(o, '=', 2)), ',', ',' || $1) FROM unnest(srvoptions) o WHERE o ~ '^host(addr)?=.'), ''))
 			|| ARRAY(SELECT 'hostaddr=' FROM unnest(srvoptions) o WHERE o ~ '^service=')
@@ -45,7 +45,8 @@ const (
 	othersSQL = `SELECT srvname::text FROM pg_foreign_server WHERE NOT EXISTS (SELECT FROM unnest(srvoptions) o WHERE starts_with(o, 'host=' || $1))`
 )
 
-// detach cuts one database off from all that the original was connected to.
+// detach disconnects one restored database from the servers that the original was connected to: Citus nodes, the
+// publishers of subscriptions, and foreign servers.
 func (x *Copy) detach(ctx context.Context, c *pgx.Conn) error {
 	db := c.Config().Database
 	if err := c.QueryRow(ctx, superuserSQL, adopt.RoleMark).Scan(&x.Superuser); err != nil {
@@ -86,7 +87,7 @@ func (x *Copy) detach(ctx context.Context, c *pgx.Conn) error {
 	return x.describe(ctx, c)
 }
 
-// describe reads what concerns the whole server.
+// readServerFacts reads the time of the last replayed transaction, and the databases that Matriarch managed.
 func (x *Copy) describe(ctx context.Context, c *pgx.Conn) error {
 	var listed bool
 	var last []string

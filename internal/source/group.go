@@ -15,30 +15,31 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// Target is where a copy ends. The zero value is the end of the archive.
+// Target is the recovery target of a restore: a time or a named restore point. The zero value is the end of the
+// archive.
 type Target struct {
 	Time time.Time
-	Name string // of an operator's restore point
+	Name string // the name of a restore point that an operator created
 }
 
-// group is what the repository has of one group.
+// groupArchive gives access to the backups and the archived WAL of one group of the original cluster.
 type group struct {
 	backup.Reader
 	id       fsm.GroupID
 	name     string
 	fetch    func(ctx context.Context, file string) ([]byte, error)
 	history  pgconf.History
-	backups  []fsm.Backup    // on that history, oldest first
+	backups  []fsm.Backup    // the usable backups in the chosen history, oldest first
 	size     uint64          // of a segment, in bytes
 	segments map[string]bool // in the archive, of all timelines
 
-	searched int                   // backups, from the newest, whose WAL was searched
-	points   map[string]fsm.Backup // restore points found, each with the backup that leads to it
+	searched int                   // the number of backups, newest first, whose WAL was searched
+	points   map[string]fsm.Backup // maps each restore point found to the backup that precedes it
 }
 
-// chooseHistory selects the history of a timeline, or the only history if timeline is 0, and its backups that ended
-// before the target.
-func (g *group) chooseHistory(ctx context.Context, timeline fsm.Timeline, to Target) error {
+// chooseHistory selects the timeline history to recover along, and the usable backups in that history that ended before
+// the target. If timeline is 0, the archive must not contain diverging histories.
+func (g *group) chooseHistory(ctx context.Context, timeline fsm.Timeline, target Target) error {
 	all, err := g.List(ctx)
 	if err != nil {
 		return err
@@ -59,7 +60,7 @@ func (g *group) chooseHistory(ctx context.Context, timeline fsm.Timeline, to Tar
 	}
 	historyMissing := g.history.Timeline > 1 && len(g.history.Entries) == 0
 	g.backups = slices.DeleteFunc(all, func(b fsm.Backup) bool {
-		late := !to.Time.IsZero() && b.Ended.After(to.Time)
+		late := !target.Time.IsZero() && b.Ended.After(target.Time)
 		facts := fsm.BackupFacts{Abandoned: g.history.TimelineAt(b.Stop) != b.Timeline, HistoryMissing: historyMissing}
 		return late || facts.Check(b) != fsm.BackupUsable
 	})
@@ -80,7 +81,8 @@ func (g *group) chooseHistory(ctx context.Context, timeline fsm.Timeline, to Tar
 
 func (g *group) newest() fsm.Backup { return g.backups[len(g.backups)-1] }
 
-// listSegments lists the archived segments and finds their size, on which their names depend.
+// listSegments lists the archived WAL segments. It also fetches one to learn the segment size, which is needed to
+// convert between segment names and LSNs.
 func (g *group) listSegments(ctx context.Context) error {
 	names, err := g.Segments(ctx)
 	if err != nil {
@@ -90,7 +92,7 @@ func (g *group) listSegments(ctx context.Context) error {
 	for _, name := range names {
 		g.segments[name] = true
 	}
-	const tries = 8 // a damaged segment need not matter for the target
+	const tries = 8 // Try several segments, because a damaged one may be irrelevant for the target.
 	for _, name := range names[max(0, len(names)-tries):] {
 		var file []byte
 		if file, err = g.fetch(ctx, name); err == nil && pgconf.ValidSegmentSize(uint64(len(file))) {
@@ -101,12 +103,12 @@ func (g *group) listSegments(ctx context.Context) error {
 	return cmp.Or(err, errors.New("the archive has no WAL segment: check the repository"))
 }
 
-// segment names the nth segment of the history.
+// segmentName returns the file name of WAL segment number n in the chosen timeline history.
 func (g *group) segment(n uint64) string {
 	return g.history.SegmentAt(fsm.LSN(n*g.size), g.size)
 }
 
-// lastSegment names the end of the archive on the way to the chosen timeline.
+// lastSegment returns the name of the newest archived WAL segment on the chosen timeline or on a lower one.
 func (g *group) lastSegment() (last string) {
 	beyond := fmt.Sprintf("%08X", uint64(g.history.Timeline)+1)
 	for name := range g.segments {
@@ -120,7 +122,8 @@ func (g *group) lastSegment() (last string) {
 // historyEnd returns the position after the last archived segment of the chosen history.
 func (g *group) historyEnd() fsm.LSN { return g.history.ArchiveEnd(maps.Keys(g.segments), g.size) }
 
-// checkNoGapFrom returns an error if the history has a gap at its nth segment or later.
+// checkNoGapFrom returns an error if a WAL segment is missing between segment number n and the end of the archive, in
+// the chosen timeline history.
 func (g *group) checkNoGapFrom(n uint64) error {
 	for g.segments[g.segment(n)] {
 		n++
@@ -132,9 +135,9 @@ func (g *group) checkNoGapFrom(n uint64) error {
 	return nil
 }
 
-// searchOlderBackup reads the WAL that follows the next older backup, and collects the restore points that fit the
-// target.
-func (g *group) searchOlderBackup(ctx context.Context, to Target) error {
+// searchOlderBackup takes the newest backup that has not been searched yet, and scans the WAL from its end to the end
+// of the following backup. It adds the restore points that match the target to g.points.
+func (g *group) searchOlderBackup(ctx context.Context, target Target) error {
 	g.searched++
 	from, until := g.backups[len(g.backups)-g.searched], ^fsm.LSN(0)
 	if g.searched > 1 {
@@ -144,7 +147,7 @@ func (g *group) searchOlderBackup(ctx context.Context, to Target) error {
 	for n := uint64(from.Stop) / g.size; n <= uint64(until)/g.size; n++ {
 		file, err := g.fetch(ctx, g.segment(n))
 		switch {
-		case errors.Is(err, backup.ErrMissing) && to.Name != "": // A gap cannot make a name refer to another point.
+		case errors.Is(err, backup.ErrMissing) && target.Name != "": // A gap cannot make a name refer to another point.
 			return nil
 		case errors.Is(err, backup.ErrMissing):
 			return g.checkNoGapFrom(n)
@@ -152,14 +155,14 @@ func (g *group) searchOlderBackup(ctx context.Context, to Target) error {
 			return err
 		}
 		for _, m := range marks.FindIn(file) {
-			at, ours := pointTime(m.Name)
-			if !ours || m.End <= from.Stop || m.End > until {
+			at, isManaged := pointTime(m.Name)
+			if !isManaged || m.End <= from.Stop || m.End > until {
 				continue
 			}
-			if to.admits(m.Name, at) {
+			if target.admits(m.Name, at) {
 				g.points[m.Name] = from
 			}
-			if m.Name == fsm.ScheduledPointName(at) && !to.Time.IsZero() && !at.Before(to.Time) {
+			if m.Name == fsm.ScheduledPointName(at) && !target.Time.IsZero() && !at.Before(target.Time) {
 				return nil
 			}
 		}
@@ -174,8 +177,9 @@ func (t Target) admits(point string, at time.Time) bool {
 	return t.Time.IsZero() || !at.After(t.Time)
 }
 
-// pointTime returns the time after which one of Matriarch's restore points has no commit. See fsm.RestorePoint.WALName.
-func pointTime(name string) (at time.Time, ours bool) {
+// parsePointTime returns an upper bound for the commit times before a restore point, from the timestamp in the point's
+// name (see fsm.RestorePoint.WALName). isManaged is false if Matriarch did not create the restore point.
+func pointTime(name string) (at time.Time, isManaged bool) {
 	_, stamp, _ := strings.Cut(name, " ")
 	at, err := time.Parse(time.RFC3339, stamp)
 	if name != fsm.ScheduledPointName(at) {
@@ -184,9 +188,9 @@ func pointTime(name string) (at time.Time, ours bool) {
 	return at, err == nil
 }
 
-// commonPoint returns the newest restore point for the target that every group's archive has. Archives end at different
-// times, and a failover can lose a point in one of them.
-func commonPoint(ctx context.Context, groups []*group, to Target) (string, error) {
+// findCommonPoint returns the newest restore point that matches the target and is in the archive of every group. The
+// groups can differ, because their archives end at different times and a failover can lose a restore point.
+func commonPoint(ctx context.Context, groups []*group, target Target) (string, error) {
 	for depth := 1; ; depth++ {
 		more := false
 		for _, g := range groups {
@@ -194,7 +198,7 @@ func commonPoint(ctx context.Context, groups []*group, to Target) (string, error
 			if g.searched >= min(depth, len(g.backups)) {
 				continue
 			}
-			if err := g.searchOlderBackup(ctx, to); err != nil {
+			if err := g.searchOlderBackup(ctx, target); err != nil {
 				return "", fmt.Errorf("look for restore points: %w", err)
 			}
 		}
@@ -216,8 +220,8 @@ func commonPoint(ctx context.Context, groups []*group, to Target) (string, error
 func newestShared(groups []*group) (best string) {
 	var newest time.Time
 	for name := range groups[0].points {
-		lacks := func(g *group) bool { _, ok := g.points[name]; return !ok }
-		if at, _ := pointTime(name); at.After(newest) && !slices.ContainsFunc(groups, lacks) {
+		isMissingPoint := func(g *group) bool { _, ok := g.points[name]; return !ok }
+		if at, _ := pointTime(name); at.After(newest) && !slices.ContainsFunc(groups, isMissingPoint) {
 			best, newest = name, at
 		}
 	}

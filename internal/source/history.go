@@ -13,11 +13,12 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// lookAhead is how many timeline numbers in a row have to be unused for the archive to end there. Promotions skip
-// numbers.
+// timelineLookAhead is the number of consecutive unused timeline numbers after which the search for newer timelines
+// stops. One unused number is not enough, because promotions can skip numbers.
 const lookAhead = 16
 
-// historyOf reads a timeline's history. The result has no entries for timeline 1, and for an unused number.
+// readHistory reads a timeline's history file from the archive. The result has no entries if the file does not exist,
+// as for timeline 1 or an unused number.
 func (g *group) historyOf(ctx context.Context, tl fsm.Timeline) (pgconf.History, error) {
 	file, err := g.fetch(ctx, pgconf.HistoryName(tl))
 	if err != nil && !errors.Is(err, backup.ErrMissing) {
@@ -26,8 +27,9 @@ func (g *group) historyOf(ctx context.Context, tl fsm.Timeline) (pgconf.History,
 	return pgconf.ParseHistory(tl, file)
 }
 
-// histories returns the histories that may be the cluster's own, oldest first. The cluster made the backups, and never
-// returns to a lower timeline.
+// listHistories returns the timeline histories that the original cluster may have followed, oldest first. The search
+// starts at the highest timeline that has a backup, because the cluster itself created the backups and never returns to
+// a lower timeline.
 func (g *group) histories(ctx context.Context, backups []fsm.Backup) (all []pgconf.History, err error) {
 	first := fsm.Timeline(1)
 	for _, b := range backups {
@@ -48,8 +50,9 @@ func (g *group) histories(ctx context.Context, backups []fsm.Backup) (all []pgco
 	}), nil
 }
 
-// onlyHistory returns the history that contains all others. A restore of the cluster and a copy that archives there
-// leave the same kind of branch, so only the operator can choose between branches.
+// findSoleHistory returns the timeline history that contains all other histories in the archive. If the histories
+// diverge, it returns an error that lists the choices. Only the operator can choose, because a restore of the original
+// cluster looks the same as a separate server that archives to the same repository.
 func (g *group) onlyHistory(ctx context.Context, backups []fsm.Backup) (only pgconf.History, err error) {
 	all, err := g.histories(ctx, backups)
 	if err != nil {
@@ -78,7 +81,8 @@ func (g *group) onlyHistory(ctx context.Context, backups []fsm.Backup) (only pgc
 		" or "), only.Timeline)
 }
 
-// describe returns the flag that selects a branch, with the facts that distinguish it from the others.
+// describeBranch returns the --timeline flag that selects the history h, followed by facts that help the operator to
+// distinguish h from the other branches.
 func (g *group) describe(ctx context.Context, h pgconf.History, branches []pgconf.History, newest fsm.Backup) string {
 	facts := []string{g.describeEnd(ctx, h.Timeline)}
 	for _, e := range h.Entries {
@@ -89,8 +93,8 @@ func (g *group) describe(ctx context.Context, h pgconf.History, branches []pgcon
 			facts = append(facts, "follows a restore that stopped "+e.Reason)
 		}
 	}
-	lacks := func(h pgconf.History) bool { return h.TimelineAt(newest.Stop) != newest.Timeline }
-	if !lacks(h) && slices.ContainsFunc(branches, lacks) {
+	missesNewest := func(h pgconf.History) bool { return h.TimelineAt(newest.Stop) != newest.Timeline }
+	if !missesNewest(h) && slices.ContainsFunc(branches, missesNewest) {
 		facts = append(facts, "has the newest backup, of "+newest.Ended.UTC().Format(toSecond))
 	}
 	return fmt.Sprintf("--timeline %d=%d (%s)", g.id, h.Timeline, strings.Join(facts, ", "))
@@ -98,7 +102,8 @@ func (g *group) describe(ctx context.Context, h pgconf.History, branches []pgcon
 
 const toSecond = time.DateTime + " UTC"
 
-// describeEnd says how far a timeline's WAL goes, as a time if one of its last segments has a restore point.
+// describeEnd describes where a timeline's archived WAL ends: by the time of a restore point if one of the last three
+// segments has one, and otherwise by LSN.
 func (g *group) describeEnd(ctx context.Context, tl fsm.Timeline) string {
 	end, size := g.end(tl), fsm.LSN(g.size)
 	if end == 0 {
@@ -112,7 +117,7 @@ func (g *group) describeEnd(ctx context.Context, tl fsm.Timeline) string {
 		}
 		var marks pgconf.RestorePointFinder
 		for _, m := range slices.Backward(marks.FindIn(file)) {
-			if at, ours := pointTime(m.Name); ours {
+			if at, isManaged := pointTime(m.Name); isManaged {
 				return "last restore point " + at.UTC().Format(toSecond)
 			}
 		}
@@ -123,7 +128,7 @@ func (g *group) describeEnd(ctx context.Context, tl fsm.Timeline) string {
 // warnIfSuperseded returns a warning if the archive has a newer history than the chosen one, or else "".
 func (g *group) warnIfSuperseded(ctx context.Context) string {
 	all, err := g.histories(ctx, g.backups)
-	if err != nil { // naming a timeline is also the way around a damaged history file
+	if err != nil { // Only warn, because naming a timeline is also how to bypass a damaged history file.
 		return fmt.Sprintf("could not look for newer timelines of group %d: %v", g.id, err)
 	}
 	if newest := all[len(all)-1].Timeline; newest > g.history.Timeline {
@@ -133,7 +138,7 @@ func (g *group) warnIfSuperseded(ctx context.Context) string {
 	return ""
 }
 
-// end is the position after the last archived segment of a timeline; 0: it has none.
+// timelineEnd returns the LSN after the last archived segment of a timeline, or 0 if the timeline has no segment.
 func (g *group) end(timeline fsm.Timeline) (end fsm.LSN) {
 	for name := range g.segments {
 		if tl, start, ok := pgconf.ParseSegmentName(name, g.size); ok && tl == timeline {
@@ -143,7 +148,8 @@ func (g *group) end(timeline fsm.Timeline) (end fsm.LSN) {
 	return end
 }
 
-// onHistory is how many bytes at the beginning of a segment belong to a history.
+// bytesInHistory returns how many bytes at the beginning of a WAL segment belong to the timeline history h. The segment
+// is on timeline tl, begins at start, and has the given size.
 func onHistory(h pgconf.History, tl fsm.Timeline, start, size fsm.LSN) fsm.LSN {
 	if tl == h.Timeline {
 		return size

@@ -18,10 +18,10 @@ import (
 	"matriarch/pgmanager/settings"
 )
 
-// Adopt prepares the data directory for Matriarch. It creates the superuser and the replication role, and lets
-// Matriarch log in to a running server. It refuses existing roles with the same names that Matriarch did not create,
-// and changes nothing else in the database. After an error the server admits the same clients as before. The call can
-// be repeated.
+// Adopt prepares an existing PostgreSQL server to be managed by Matriarch. It creates the superuser and the replication
+// role, and adds pg_hba.conf lines for them if the server is running. It changes nothing else in the database. It fails
+// if a role with one of these names exists and was not created by Matriarch. After an error the server admits the same
+// clients as before. The call can be repeated.
 func (ad *Adopter) Adopt(ctx context.Context, a Adoption) error {
 	adopt := ad.adoptStopped
 	if a.Running {
@@ -53,12 +53,13 @@ func (ad *Adopter) adoptStopped(ctx context.Context, a Adoption) error {
 	return ad.saveRecord(a)
 }
 
-// RoleMark is the comment that distinguishes Matriarch's roles from the user's.
+// RoleComment is the COMMENT ON ROLE text that marks the roles which Matriarch created in an adopted server.
 const RoleMark = "made by Matriarch"
 
-// roleSQL returns a transaction that creates both roles. Each statement is one line, as single-user mode requires. load
-// returns the statements that fill the table of verifiers.
-func (ad *Adopter) roleSQL(load func(rows [][2]string) string) (string, error) {
+// buildRoleSQL returns a transaction that creates the superuser and the replication role. Each statement is one line,
+// as single-user mode requires. loadVerifiers returns the SQL that inserts (role, SCRAM verifier) rows into the
+// temporary table pg_temp.verifiers.
+func (ad *Adopter) roleSQL(loadVerifiers func(rows [][2]string) string) (string, error) {
 	var b strings.Builder
 	var verifiers [][2]string
 	b.WriteString("DO $matriarch$ BEGIN ")
@@ -80,10 +81,10 @@ func (ad *Adopter) roleSQL(load func(rows [][2]string) string) (string, error) {
 		fmt.Fprintf(&b, "ALTER ROLE %s %s VALID UNTIL 'infinity'; ", ident, r.attributes)
 	}
 	b.WriteString(host.StoreVerifiersSQL + "; END $matriarch$;\n")
-	return "BEGIN;\n" + host.VerifierTableSQL + ";\n" + load(verifiers) + b.String() + "COMMIT;\n", nil
+	return "BEGIN;\n" + host.VerifierTableSQL + ";\n" + loadVerifiers(verifiers) + b.String() + "COMMIT;\n", nil
 }
 
-// adoptRunning creates the roles and lets the superuser log in, without disturbing the server.
+// adoptRunning creates Matriarch's roles on a running server and lets the superuser log in, without a restart.
 func (ad *Adopter) adoptRunning(ctx context.Context, a Adoption) error {
 	sql, err := ad.roleSQL(func(rows [][2]string) string {
 		var lines strings.Builder
@@ -95,7 +96,7 @@ func (ad *Adopter) adoptRunning(ctx context.Context, a Adoption) error {
 	if err != nil {
 		return err
 	}
-	if !a.timelineIsCurrent { // The group learns the timeline from the control file.
+	if !a.timelineIsCurrent { // Matriarch reads the timeline from pg_control, which a checkpoint updates.
 		sql += "CHECKPOINT;\n"
 	}
 	if _, err := ad.Psql(ctx, a, ad.Host.SessionSettings("psql"), sql); err != nil {
@@ -150,7 +151,8 @@ func (ad *Adopter) undoAdoption() error {
 		host.RemoveRunFile(host.AdoptionRecordFile(ad.Host.Config)))
 }
 
-// copyIdentFile copies a pg_ident.conf that lies elsewhere into the data directory, from where clones get it.
+// copyIdentFile copies the server's pg_ident.conf into the data directory if the file is stored elsewhere, so that base
+// backups carry it to the standbys.
 func (ad *Adopter) copyIdentFile(a Adoption) error {
 	to := ad.Host.DataPath("pg_ident.conf")
 	if a.IdentFile == "" || a.IdentFile == to || ad.Host.Exists(to) {

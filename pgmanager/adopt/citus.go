@@ -13,8 +13,9 @@ import (
 	"matriarch/pgmanager/settings"
 )
 
-// QueryCitus runs a query that returns one JSON value in every database with Citus. It returns a JSON object that maps
-// the databases to the values. A stopped server runs in single-user mode, where it reaches no other server.
+// QueryCitus runs a query in every database that has the Citus extension. The query must return one JSON value. The
+// result is a JSON object that maps each database name to that value. A stopped server is queried in single-user mode,
+// in which it contacts no other server.
 func (ad *Adopter) QueryCitus(ctx context.Context, a Adoption, query string) (json.RawMessage, error) {
 	var databases []string
 	if strings.Contains(a.configured["shared_preload_libraries"], "citus") {
@@ -42,7 +43,8 @@ func (ad *Adopter) QueryCitus(ctx context.Context, a Adoption, query string) (js
 
 var hexAnswer = regexp.MustCompile(`answer:([0-9a-f]+)`)
 
-// queryValue returns the one value of a query. The value is sent in hex, because single-user mode formats its output.
+// queryValue runs a query that returns a single value. The value is transferred in hex, so that it can be extracted
+// from the formatted output of single-user mode.
 func (ad *Adopter) queryValue(ctx context.Context, a Adoption, database, query string) (value []byte, err error) {
 	sql := "SELECT 'answer:' || encode(convert_to((" + strings.ReplaceAll(query, "\n", " ") +
 		")::text, 'UTF8'), 'hex');\n"
@@ -64,8 +66,8 @@ func (ad *Adopter) queryValue(ctx context.Context, a Adoption, database, query s
 
 var linkCredential = regexp.MustCompile(`\b(password|passfile|sslcert|sslkey)\s*=`)
 
-// CheckCitusLinks returns an error if Citus could not log in to the other nodes once Matriarch sets
-// citus.node_conninfo.
+// CheckCitusNodeConninfo returns an error if the server's citus.node_conninfo contains credentials. Matriarch replaces
+// that setting, after which Citus could not log in to the other nodes.
 func (a Adoption) CheckCitusLinks() error {
 	if found := linkCredential.FindStringSubmatch(a.configured["citus.node_conninfo"]); found != nil {
 		return fmt.Errorf("citus.node_conninfo has %s, and Matriarch replaces this setting: "+

@@ -18,7 +18,8 @@ import (
 	"matriarch/pgmanager/settings"
 )
 
-// Adopter takes over a server that Matriarch did not create, and releases a server again.
+// Adopter brings an existing PostgreSQL server under Matriarch's management. It can also release a managed server, so
+// that the server runs without Matriarch.
 type Adopter struct {
 	Host     *host.Host
 	State    *host.StateStore
@@ -27,35 +28,36 @@ type Adopter struct {
 	Files    *settings.Files
 }
 
-// Adoption describes an existing data directory that can be adopted.
+// Adoption describes an existing PostgreSQL server that Matriarch can take over. Adopter.Inspect returns it.
 type Adoption struct {
 	Running    bool
 	SystemID   string
 	Timeline   fsm.Timeline
-	ConfigFile string            // its postgresql.conf
-	HBAFile    string            // its pg_hba.conf
-	IdentFile  string            // its pg_ident.conf
-	SocketDir  string            // the first of its socket directories; empty if the server cannot use it
-	Port       int               // that it listens on or is configured for
-	HBA        []string          // its lines for clients, without comments; never empty
-	Parameters map[string]string // the owner's settings that all nodes get
-	Notes      []string          // what the owner must know, one sentence each
-	TLS        TLSFiles          // its certificate, when it has one in use
+	ConfigFile string            // the path of postgresql.conf
+	HBAFile    string            // the path of pg_hba.conf
+	IdentFile  string            // the path of pg_ident.conf
+	SocketDir  string            // the first entry of unix_socket_directories; empty if it is unusable
+	Port       int               // the port that the server listens on or is configured for
+	HBA        []string          // the pg_hba.conf lines for clients, without comments; never empty
+	Parameters map[string]string // the server's existing settings that all nodes will get
+	Notes      []string          // notices for the operator, one sentence each
+	TLS        TLSFiles          // the server's certificate, if it uses one
 
 	timelineIsCurrent bool              // the control file has the current timeline
-	configured        map[string]string // the settings from its files and its command line
+	configured        map[string]string // the settings from the configuration files and the command line
 }
 
-// TLSFiles names the files of the server's own certificate.
+// TLSFiles holds the paths of the certificate, key and CA file that a server used before it was adopted.
 type TLSFiles struct{ CertFile, KeyFile, CAFile string }
 
-// findTLSFiles takes the files from the server's settings. Relative paths begin at the data directory. Files that the
-// server's account cannot read are not in use, and the agent must not read them on its behalf.
-func (ad *Adopter) findTLSFiles(s map[string]string) (t TLSFiles, notes []string) {
-	if s["ssl"] != "on" {
+// findTLSFiles returns the certificate files that the server's settings name, with relative paths resolved against the
+// data directory. If PostgreSQL's OS account cannot read a file, the result is empty and a note gives the reason: the
+// server is not using that file, and the agent must not read it on the account's behalf.
+func (ad *Adopter) findTLSFiles(values map[string]string) (t TLSFiles, notes []string) {
+	if values["ssl"] != "on" {
 		return t, nil
 	}
-	t = TLSFiles{s["ssl_cert_file"], s["ssl_key_file"], s["ssl_ca_file"]}
+	t = TLSFiles{values["ssl_cert_file"], values["ssl_key_file"], values["ssl_ca_file"]}
 	for _, file := range []*string{&t.CertFile, &t.KeyFile, &t.CAFile} {
 		if *file == "" {
 			continue
@@ -68,8 +70,8 @@ func (ad *Adopter) findTLSFiles(s map[string]string) (t TLSFiles, notes []string
 	return t, nil
 }
 
-// Inspect examines the data directory and the server that may run on it. It changes nothing. An error says why the
-// directory cannot be adopted, and what to do.
+// Inspect examines an existing data directory, and its server if that is running, in preparation for Adopt. It changes
+// nothing. An error explains why the directory cannot be adopted, and how to fix that.
 func (ad *Adopter) Inspect(ctx context.Context) (_ Adoption, err error) {
 	defer errutil.WrapResult(&err, "adopt %s", ad.Host.DataDir)
 	if err := ad.Host.CheckDataDir(); err != nil {
@@ -103,7 +105,8 @@ func (ad *Adopter) Inspect(ctx context.Context) (_ Adoption, err error) {
 	return a, nil
 }
 
-// checkAdoptable refuses a standby, another group's cluster and an unfinished clone or rewind.
+// checkAdoptable returns an error if the data directory is a standby, has a different system identifier than the group,
+// or is an unfinished clone or rewind.
 func (ad *Adopter) checkAdoptable(c pgconf.ControlData, running bool) error {
 	standby := ad.Host.HasStandbySignal() || ad.Host.Exists(ad.Host.DataPath("recovery.signal"))
 	if !running {
@@ -126,14 +129,15 @@ func (ad *Adopter) checkAdoptable(c pgconf.ControlData, running bool) error {
 
 var errStandby = errors.New("it is a standby: adopt its primary; this host then joins and clones it")
 
-// inspectedSettings lists the settings that an adoption depends on, besides those of adjustableSettings.
+// inspectedSettings lists the PostgreSQL settings that Inspect reads to find the server's files and to check whether
+// standbys can connect. Inspect also reads the settings that adjustableSettings returns.
 var inspectedSettings = []string{
 	"config_file", "hba_file", "ident_file", "port", "unix_socket_directories", "listen_addresses", "wal_level",
 	"max_wal_senders", "max_replication_slots", "shared_preload_libraries", "synchronous_standby_names",
 	"ssl", "ssl_cert_file", "ssl_key_file", "ssl_ca_file",
 }
 
-// adjustableSettings returns the managed settings whose value the user may choose.
+// adjustableSettings returns the names of the settings for which Matriarch sets a default that the user may override.
 func (ad *Adopter) adjustableSettings() []string {
 	base := pgconf.Settings{Citus: ad.Host.Citus}
 	var out []string
@@ -147,7 +151,7 @@ func (ad *Adopter) adjustableSettings() []string {
 	return out
 }
 
-// inspectStopped reads the configuration as the server would at its next start.
+// inspectStopped reads the settings that a stopped server would have at its next start, and fills in the Adoption.
 func (ad *Adopter) inspectStopped(ctx context.Context, a *Adoption) (map[string]string, error) {
 	if a.ConfigFile = ad.findConfigFile(); a.ConfigFile == "" {
 		return nil, fmt.Errorf("its postgresql.conf was not found: start it once, or link its configuration to %s",
@@ -172,7 +176,8 @@ func (ad *Adopter) inspectStopped(ctx context.Context, a *Adoption) (map[string]
 	return s, nil
 }
 
-// settingsOf returns the values that the named settings would have after a start with the given file.
+// readSettings runs "postgres -C" to read the values that the named settings would have after a start with the given
+// configuration file.
 func (ad *Adopter) settingsOf(ctx context.Context, file string, names []string) (map[string]string, error) {
 	s := map[string]string{}
 	for _, name := range names {
@@ -186,7 +191,8 @@ func (ad *Adopter) settingsOf(ctx context.Context, file string, names []string) 
 	return s, nil
 }
 
-// findConfigFile looks for postgresql.conf at the configured path, and then in the options of the last start.
+// findConfigFile looks for postgresql.conf at the configured path, and then in postmaster.opts. It returns "" if the
+// file is not found.
 func (ad *Adopter) findConfigFile() string {
 	if ad.Host.Exists(ad.Host.ConfigFile) {
 		return ad.Host.ConfigFile
@@ -218,7 +224,7 @@ const inspectSQL = `SELECT json_build_object('in_recovery', pg_is_in_recovery(),
 		WHERE source IN ('configuration file', 'command line')));
 `
 
-// inspectRunning queries the running server over its socket, as the OS user that owns it.
+// inspectRunning queries the settings of a running server over its Unix socket, logged in as PostgreSQL's OS user.
 func (ad *Adopter) inspectRunning(ctx context.Context, a *Adoption) (map[string]string, error) {
 	if err := ad.findSocket(a); err != nil {
 		return nil, err
@@ -234,7 +240,7 @@ func (ad *Adopter) inspectRunning(ctx context.Context, a *Adoption) (map[string]
 		Settings   map[string]string `json:"settings"`
 		Own        map[string]string `json:"own"`
 	}
-	// The usual settings need a superuser.
+	// Check for a superuser first, because only a superuser may set Matriarch's usual session settings.
 	super, err := ad.Psql(ctx, *a, map[string]string{"role": "none", "local_preload_libraries": ""},
 		"SHOW is_superuser;\n")
 	if err != nil {
@@ -295,7 +301,8 @@ func (ad *Adopter) loginError(a *Adoption, err error) error {
 		err, role, host.MaintenanceDB, role)
 }
 
-// Psql runs statements in one session of the OS user, up to the first error. The output has no column names.
+// Psql runs SQL with psql on the running server that is being adopted, logged in as PostgreSQL's OS user. It stops at
+// the first error, and returns the output without column names.
 func (ad *Adopter) Psql(ctx context.Context, a Adoption, settings map[string]string, sql string) (string, error) {
 	return ad.psqlIn(ctx, a, host.MaintenanceDB, settings, sql)
 }

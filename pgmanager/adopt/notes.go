@@ -11,24 +11,26 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// Each standby needs a walsender, a second one while it is cloned, and a slot.
+// A running server needs at least these values of max_wal_senders and max_replication_slots. Each standby needs one
+// slot and one walsender, and a second walsender while it is cloned.
 const (
 	enoughSenders = 4
 	enoughSlots   = 4
 )
 
-// describeAdoption returns a sentence for each change that the adoption makes, and for what needs a restart.
-func (ad *Adopter) describeAdoption(a Adoption, s map[string]string) []string {
+// describeAdoption returns notices for the operator: one sentence for each change that the adoption makes, and one if
+// the server needs a restart.
+func (ad *Adopter) describeAdoption(a Adoption, values map[string]string) []string {
 	var out []string
 	add := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
 	if a.Running {
-		if reasons := ad.findRestartReasons(s); len(reasons) > 0 {
+		if reasons := ad.findRestartReasons(values); len(reasons) > 0 {
 			add("before standbys can stream, the running server needs a restart: %s; once it is adopted, stop it: "+
 				"matriarch starts it again", strings.Join(reasons, "; "))
 		}
 		add("fencing is weak until the server's next start, which matriarch makes")
 	}
-	if names := s["synchronous_standby_names"]; names != "" {
+	if names := values["synchronous_standby_names"]; names != "" {
 		add("synchronous_standby_names = %s is replaced by the group's own", pgconf.QuoteSetting(names))
 	}
 	if p, err := ad.Data.Locate(); err == nil {
@@ -46,31 +48,33 @@ func (ad *Adopter) describeAdoption(a Adoption, s map[string]string) []string {
 	return out
 }
 
-// findRestartReasons names the settings of a running server that keep standbys from streaming and need a restart.
-func (ad *Adopter) findRestartReasons(s map[string]string) []string {
+// findRestartReasons describes the settings of a running server that prevent standbys from streaming, and that only a
+// restart can change.
+func (ad *Adopter) findRestartReasons(values map[string]string) []string {
 	var out []string
 	few := func(name string, least int) {
-		if n, err := strconv.Atoi(s[name]); err != nil || n < least {
-			out = append(out, fmt.Sprintf("%s is %s", name, s[name]))
+		if n, err := strconv.Atoi(values[name]); err != nil || n < least {
+			out = append(out, fmt.Sprintf("%s is %s", name, values[name]))
 		}
 	}
-	if l := s["wal_level"]; l != "replica" && l != "logical" {
+	if l := values["wal_level"]; l != "replica" && l != "logical" {
 		out = append(out, "wal_level is "+l)
 	}
 	few("max_wal_senders", enoughSenders)
 	few("max_replication_slots", enoughSlots)
-	if !listensOn(s["listen_addresses"], ad.Host.Address) {
-		out = append(out, fmt.Sprintf("listen_addresses is %s, without %s", pgconf.QuoteSetting(s["listen_addresses"]),
+	if !listensOn(values["listen_addresses"], ad.Host.Address) {
+		out = append(out, fmt.Sprintf("listen_addresses is %s, without %s", pgconf.QuoteSetting(values["listen_addresses"]),
 			ad.Host.Address))
 	}
-	if ad.Host.Citus && !slices.ContainsFunc(strings.Split(s["shared_preload_libraries"], ","),
+	if ad.Host.Citus && !slices.ContainsFunc(strings.Split(values["shared_preload_libraries"], ","),
 		func(l string) bool { return strings.Trim(l, `" `) == "citus" }) {
 		out = append(out, "shared_preload_libraries lacks citus")
 	}
 	return out
 }
 
-// listensOn compares the addresses as text, so another name for the same address does not match.
+// listensOn reports whether a value of listen_addresses covers host. It compares text, so another name for the same
+// address does not match.
 func listensOn(addresses, host string) bool {
 	for a := range strings.SplitSeq(addresses, ",") {
 		ipv6 := strings.Contains(host, ":")

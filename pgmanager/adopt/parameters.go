@@ -13,8 +13,8 @@ import (
 	"matriarch/pgmanager/settings"
 )
 
-// hostSpecific lists the settings that other nodes do not get. They name files on this host, or are adopted in another
-// way.
+// hostSpecificSettings lists the settings of an adopted server that are not copied to other nodes. They name files on
+// this host, or are adopted separately, as the certificate is.
 var hostSpecific = []string{
 	"config_file", "data_directory", "hba_file", "ident_file", "external_pid_file", "stats_temp_directory",
 	"krb_server_keyfile", "ssl", "ssl_cert_file", "ssl_key_file", "ssl_ca_file", "ssl_crl_file", "ssl_crl_dir",
@@ -42,7 +42,8 @@ func (ad *Adopter) readConfiguredSettings(
 	return own, err
 }
 
-// describeChanges returns a sentence for each of the owner's settings that the next start overrides.
+// describeChanges returns a sentence for each existing setting of the server that Matriarch overrides at the next
+// start.
 func (ad *Adopter) describeChanges(a Adoption) []string {
 	cfg := ad.Host.Config
 	cfg.SocketDir = cmp.Or(a.SocketDir, cfg.SocketDir)
@@ -76,24 +77,26 @@ func (ad *Adopter) describeChanges(a Adoption) []string {
 	return out
 }
 
-// keptParameters returns the settings that the managed file would otherwise override, and those that other nodes would
-// be missing.
-func (ad *Adopter) keptParameters(s, own map[string]string) map[string]string {
-	const room = 16 // databases, so that a value is not refused once a database is added
+// selectKeptParameters returns the adopted server's settings that go into postgresql.parameters of Matriarch's
+// configuration. Without that, Matriarch's defaults would override some settings, and new nodes would be missing the
+// others.
+func (ad *Adopter) keptParameters(values, configured map[string]string) map[string]string {
+	// Validate for this many databases, so that a value stays valid when databases are added.
+	const assumedDatabases = 16
 	managed := pgconf.Settings{Citus: ad.Host.Citus}.Managed()
 	out := map[string]string{}
 	for _, name := range slices.Sorted(slices.Values(ad.adjustableSettings())) {
-		v := s[name]
+		v := values[name]
 		if v == "" || v == "0" || v == managed[name] {
 			continue
 		}
 		out[name] = v
-		if (pgconf.Settings{Parameters: out, Citus: ad.Host.Citus, Databases: room}).Validate() != nil {
+		if (pgconf.Settings{Parameters: out, Citus: ad.Host.Citus, Databases: assumedDatabases}).Validate() != nil {
 			delete(out, name)
 		}
 	}
-	for name, v := range own {
-		one := pgconf.Settings{Parameters: map[string]string{name: v}, Citus: ad.Host.Citus, Databases: room}
+	for name, v := range configured {
+		one := pgconf.Settings{Parameters: map[string]string{name: v}, Citus: ad.Host.Citus, Databases: assumedDatabases}
 		if _, kept := out[name]; kept || slices.Contains(hostSpecific, name) || strings.ContainsAny(v, "\r\n") ||
 			one.Validate() != nil {
 			continue

@@ -8,12 +8,13 @@ import (
 	"matriarch/internal/account"
 )
 
-// An adoption copies paths from the server's configuration, which its superuser controls, into the node's file, which
-// root trusts. The functions in this file let a path through only if it gives PostgreSQL's account no new rights.
+// An adoption copies paths from PostgreSQL's configuration into the node's configuration file. The database superuser
+// controls the former, but root trusts the latter. The functions in this file therefore accept a path only if it gives
+// PostgreSQL's OS account no new privileges.
 
-// adoptSocketDir returns the value of postgresql.socket_dir for a server with its socket in dir. Root recreates that
-// directory after a reboot and gives it to PostgreSQL's account, so the account must be able to write there already.
-// Symbolic links that an account other than root can change are resolved.
+// adoptSocketDir returns the value of postgresql.socket_dir for a server whose socket is in dir. It returns an error
+// unless PostgreSQL's OS account can already write to dir, because root recreates the directory after a reboot and
+// makes that account its owner. Symbolic links are resolved if an account other than root could change them.
 func (ad *Adopter) adoptSocketDir(dir string) (string, error) {
 	if !filepath.IsAbs(dir) {
 		return "", fmt.Errorf("%q is not an absolute path", dir)
@@ -35,9 +36,10 @@ func (ad *Adopter) adoptSocketDir(dir string) (string, error) {
 	return dir, nil
 }
 
-// checkAdoptedFile returns an error unless the node's file may name a certificate or key of the adopted server. The
-// agent reads such a file as the account that controls its path, and hands the content to PostgreSQL. Below the
-// directory of a third account, PostgreSQL's account might later point a link at a private file of that account.
+// checkAdoptedFile returns an error if it is unsafe to put the path of an adopted server's certificate or key into the
+// node's configuration file. PostgreSQL's OS account must be able to read the file, and no third account may control
+// the path. The agent reads such a file as the account that controls the path, and passes the content to PostgreSQL.
+// PostgreSQL's account could otherwise use a symbolic link to obtain a private file of the third account.
 func (ad *Adopter) checkAdoptedFile(path string) error {
 	if _, err := ad.Host.ReadConfFile(path); err != nil {
 		return fmt.Errorf("%s cannot read it: %w", ad.Host.Account.Name, err)

@@ -12,21 +12,22 @@ import (
 	"matriarch/pgmanager/settings"
 )
 
-// Standalone describes how a released server runs without Matriarch.
+// Standalone describes how to run a server after Matriarch has released it from its management.
 type Standalone struct {
 	Standby    bool     `json:"standby"` // it starts as a standby, and must be promoted to accept writes
 	User       string   `json:"user"`    // the OS account that it runs as
-	Start      []string `json:"start"`   // command
+	Start      []string `json:"start"`   // the command line that starts it
 	ConfigFile string   `json:"config_file"`
 	HBAFile    string   `json:"hba_file"`
 }
 
-// standaloneHBA is the name of the access rules in the data directory. A pg_hba.conf there belongs to the user.
+// standaloneHBA is the name of the pg_hba.conf file that Release writes into the data directory. The name differs so
+// that the user's own pg_hba.conf is not overwritten.
 const standaloneHBA = "pg_hba.plain.conf"
 
-// Release makes a stopped server run without Matriarch. The server keeps its settings, access rules and certificate. It
-// no longer waits for standbys, and loses the slots of the members, which would retain WAL forever. The call can be
-// repeated.
+// Release reconfigures a stopped server to run without Matriarch. The server keeps its settings, access rules and
+// certificate, but no longer waits for synchronous standbys. On a primary, Release drops the replication slots of the
+// group's members, which would retain WAL forever. The call can be repeated.
 func (ad *Adopter) Release(ctx context.Context) (_ Standalone, err error) {
 	defer errutil.WrapResult(&err, "let %s run without matriarch", ad.Host.DataDir)
 	p := Standalone{
@@ -88,7 +89,8 @@ func (ad *Adopter) Release(ctx context.Context) (_ Standalone, err error) {
 	return p, ad.Host.WriteAdoptionRecord(a)
 }
 
-// standaloneArchiveSettings gives PostgreSQL the operator's archive and restore commands, which the agent used to run.
+// standaloneArchiveSettings returns the settings that make PostgreSQL run the operator's archive_command and
+// restore_command directly. On a managed server the agent runs these commands.
 func (ad *Adopter) standaloneArchiveSettings() (out []pgconf.Setting) {
 	push, get := ad.Files.UserArchiveCommands()
 	if push != "" {
@@ -101,7 +103,7 @@ func (ad *Adopter) standaloneArchiveSettings() (out []pgconf.Setting) {
 	return out
 }
 
-// standaloneRules returns the access rules without those for members.
+// standaloneRules returns the pg_hba.conf content for a released server, without the lines for other cluster members.
 func (ad *Adopter) standaloneRules() []byte {
 	rules := pgconf.RenderHBA(pgconf.HBA{
 		Phase: pgconf.Open, Superuser: ad.Host.Superuser, ReplicationUser: ad.Host.ReplicationUser,
@@ -115,7 +117,8 @@ func (ad *Adopter) standaloneRules() []byte {
 	return rules
 }
 
-// copyCertificate copies the server's certificate into the data directory, because clients may require TLS.
+// copyCertificate copies the server's certificate and key into the data directory, because clients may require TLS. It
+// returns the settings that refer to the copies.
 func (ad *Adopter) copyCertificate() ([]pgconf.Setting, error) {
 	if !ad.Host.TLS {
 		return nil, nil

@@ -8,7 +8,8 @@ import (
 	"matriarch/pgmanager/host"
 )
 
-// Dir is the data directory of the server, together with the directories that lie beside it.
+// Dir manages the server's data directory and its sibling directories: new clones and restores under construction, and
+// old data directories that were set aside.
 type Dir struct {
 	Host  *host.Host
 	State *host.StateStore
@@ -17,7 +18,7 @@ type Dir struct {
 }
 
 // DataSystemID returns the system identifier of the cluster in a data directory, or "" if the directory is empty or
-// missing. Any other content is an error. osUser is passed to host.AccountFor.
+// missing. Any other content is an error. osUser names PostgreSQL's OS account, or is empty for the default.
 func DataSystemID(osUser, dataDir string) (string, error) {
 	as, err := host.AccountFor(osUser, dataDir)
 	if err != nil {

@@ -11,8 +11,8 @@ import (
 	"matriarch/internal/durable"
 )
 
-// Disks returns the state of the file systems of the data directory and of pg_wal. It skips a missing directory, and
-// may hang if a disk hangs.
+// Disks returns the free space and the health of the file systems that hold the data directory and pg_wal. It skips a
+// missing directory, and may block if a disk hangs.
 func (d *Dir) Disks() (out []fsm.Disk) {
 	_ = d.Host.Account.Do(func() error { // The function never fails.
 		var before unix.Fsid
@@ -47,7 +47,7 @@ func (d *Dir) Disks() (out []fsm.Disk) {
 	return out
 }
 
-// ErrnoName returns the name of the system error that err wraps, or "".
+// ErrnoName returns the name of the errno that err wraps, such as "ENOSPC", or "" if there is none.
 func ErrnoName(err error) string {
 	if no, ok := errors.AsType[syscall.Errno](err); ok {
 		return unix.ErrnoName(no)

@@ -7,11 +7,11 @@ import (
 	"matriarch/pgmanager/internal/errutil"
 )
 
-// CancelExclusiveBackup renames backup_label after a crash, as PostgreSQL 14 does when it is stopped during an
-// exclusive backup. With that file the server would wait forever for the end of the backup.
+// CancelExclusiveBackup renames the backup_label that a crash during an exclusive backup has left, as PostgreSQL 14
+// does when it is stopped during such a backup. With that file the server would wait forever for the end of the backup.
 //
-// A restored backup needs its label. So the label is renamed only if a server crashed here and the file is as that
-// server wrote it. Tools that restore files set their modification times.
+// A restored backup needs its label. The label is therefore renamed only if a server crashed in this directory and the
+// file's ctime equals its mtime. The two differ in a restored file, because restore tools set the modification time.
 func (d *Dir) CancelExclusiveBackup() (err error) {
 	defer errutil.WrapResult(&err, "cancel an exclusive backup")
 	if method, _ := d.Host.ReadBackupLabel(d.Host.DataDir, "BACKUP METHOD"); method != "pg_start_backup" ||
@@ -37,8 +37,8 @@ func (d *Dir) CancelExclusiveBackup() (err error) {
 	return nil
 }
 
-// crashedHere reports whether postmaster.pid comes from a server that ran on these very files. The files of a copy are
-// newer than the start of the server.
+// hasCrashedInPlace reports whether postmaster.pid was left by a server that ran in this very directory, rather than
+// copied with it. In a copied directory, the ctime of PG_VERSION is later than the start time in postmaster.pid.
 func (d *Dir) crashedHere() bool {
 	pid, perr := d.Host.Postmaster.ReadPidFile(d.Host.DataDir)
 	info, err := d.Host.Account.Stat(d.Host.DataPath("PG_VERSION"))

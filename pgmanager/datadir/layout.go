@@ -18,7 +18,7 @@ import (
 	"matriarch/pgmanager/host"
 )
 
-// Footprint is the disk space that a copy of a server takes.
+// Footprint is the disk space that a clone or a restored backup of a server needs.
 type Footprint struct {
 	Size        int64 // in bytes, without the WAL and the tablespaces
 	Tablespaces []Tablespace
@@ -31,17 +31,17 @@ type Tablespace struct {
 	Size int64 // bytes
 }
 
-// Layout says where a new copy is built. It follows the data directory, so that each part stays on the disk that the
-// operator has chosen.
+// Layout lists the directories in which a clone or a restore is built. It mirrors the existing data directory, so that
+// the data, the WAL and each tablespace stay on the disks that the operator has chosen.
 type Layout struct {
 	Place       Place
 	Dir         string // the new data directory, beside the old one
-	Stamp       string // is part of the names of its directories
-	WAL         string // the directory for its pg_wal; empty if pg_wal is not a link
+	Stamp       string // the timestamp in the names of the new WAL and tablespace directories
+	WAL         string // the target of the new pg_wal link; empty if pg_wal is not a link
 	Tablespaces []tablespaceMove
 	Needs       []SpaceNeed
 
-	Places        map[string]string // the old locations of pg_wal and, by OID, of the tablespaces
+	Places        map[string]string // the existing locations, by "pg_wal" or tablespace OID
 	TablespaceMap map[string]string // see Config.TablespaceMap
 	DeletesOld    bool              // the old data directory is deleted before the copy is built
 }
@@ -49,16 +49,17 @@ type Layout struct {
 // CloneSuffix is appended to the name of the data directory while a clone is built.
 const CloneSuffix = ".clone"
 
-// tablespaceMove maps the location of a tablespace on the source to its directory here.
+// tablespaceMove maps the location of a tablespace on the source server to its new local directory.
 type tablespaceMove struct{ from, To string }
 
-// SpaceNeed is the number of bytes that one part needs on the file system of a directory.
+// SpaceNeed is the number of bytes that the data, the WAL or a tablespace needs on the file system that holds Dir.
 type SpaceNeed struct {
 	Dir  string
 	Size int64
 }
 
-// PlanLayout lays out a copy of src. A tablespace that is new to this node gets the location that it has on the source.
+// PlanLayout chooses the directories for a new data directory with the size and tablespaces of src. A tablespace that
+// this node does not have yet gets the location that it has on the source server.
 func (d *Dir) PlanLayout(src Footprint) (Layout, error) {
 	p, err := d.Locate()
 	if err != nil {
@@ -96,13 +97,13 @@ func (d *Dir) PlanLayout(src Footprint) (Layout, error) {
 	return l, nil
 }
 
-// TablespaceDir returns the new directory of a tablespace that the source has at location.
+// TablespaceDir returns the new local directory for a tablespace, given its OID and its location on the source server.
 func (l Layout) TablespaceDir(oid, location string) string {
 	dir := cmp.Or(l.Places[oid], ConfiguredLocation(location))
 	return ManagedDirFor(cmp.Or(l.TablespaceMap[dir], dir), oid, l.Stamp)
 }
 
-// Dirs returns all directories of the copy, beginning with its data directory.
+// Dirs returns the layout's new directories: first the data directory, then those for the WAL and the tablespaces.
 func (l Layout) Dirs() []string {
 	out := []string{l.Dir}
 	if l.WAL != "" {
@@ -140,13 +141,13 @@ func (d *Dir) checkLayout(l Layout) error {
 	return nil
 }
 
-// DiskUsage is the space that a copy needs on one file system.
+// DiskUsage compares the space that a clone or a restore needs on one file system with the free space there.
 type DiskUsage struct {
 	dir        string // a directory on the file system
 	Free, Need int64  // bytes
 }
 
-// sumPerDisk adds up the needs on each file system.
+// sumPerDisk adds up the needed bytes for each file system, and looks up its free space.
 func (d *Dir) sumPerDisk(needs []SpaceNeed) ([]DiskUsage, error) {
 	var out []DiskUsage
 	index := map[uint64]int{}
@@ -190,23 +191,23 @@ func statDisk(dir string) (dev uint64, free int64, err error) {
 	}
 }
 
-// OneCopy says whether a clone deletes the data directory before it begins.
+// DeletePolicy says whether a clone deletes the existing data directory before it begins to copy.
 type OneCopy int
 
-// These are the values of OneCopy.
+// These are the values of DeletePolicy.
 const (
 	KeepOld       OneCopy = iota
-	DeleteIfShort         // delete the old data if both copies do not fit
+	DeleteIfShort         // delete the old data only if the clone does not fit next to it
 	DeleteFirst
 )
 
-// PlanClone lays out a clone, and decides whether the old data is deleted first.
-func (d *Dir) PlanClone(ctx context.Context, src Footprint, one OneCopy) (Layout, error) {
+// PlanClone chooses the directories for a clone, and decides by the policy whether the old data is deleted first.
+func (d *Dir) PlanClone(ctx context.Context, src Footprint, policy OneCopy) (Layout, error) {
 	l, err := d.PlanLayout(src)
-	if err != nil || one == KeepOld || !d.Host.HasData() {
+	if err != nil || policy == KeepOld || !d.Host.HasData() {
 		return l, err
 	}
-	if _, short := d.CheckFits(l); one == DeleteIfShort && !errors.Is(short, ErrNoRoom) {
+	if _, fitErr := d.CheckFits(l); policy == DeleteIfShort && !errors.Is(fitErr, ErrNoRoom) {
 		return l, nil
 	}
 	old, err := d.ListParts(l.Place.Path)
@@ -217,7 +218,8 @@ func (d *Dir) PlanClone(ctx context.Context, src Footprint, one OneCopy) (Layout
 	return l, err
 }
 
-// SizeOf estimates the size of the files in some directories. It skips other copies, and whatever it cannot read.
+// SizeOf estimates the total size in bytes of the files below dirs. It skips unreadable entries, and the subdirectories
+// that Matriarch has created for the WAL and tablespaces of other data directories.
 func (d *Dir) SizeOf(ctx context.Context, dirs ...string) (size int64) {
 	for _, dir := range dirs {
 		entries, _ := d.Host.Account.ReadDir(dir)
@@ -238,8 +240,8 @@ func (d *Dir) SizeOf(ctx context.Context, dirs ...string) (size int64) {
 	return size
 }
 
-// PlanRestore lays out a restored copy of size bytes, and returns ErrNoRoom if it does not fit. Tablespaces count with
-// their present size.
+// PlanRestore chooses the directories for restoring a backup of the given size in bytes, and returns ErrNoRoom if the
+// backup does not fit. It assumes that each tablespace in the backup is as large as it is now.
 func (d *Dir) PlanRestore(ctx context.Context, size int64) (Layout, error) {
 	old, err := d.ListParts(d.Host.DataDir)
 	if err != nil {
@@ -267,10 +269,10 @@ func (d *Dir) PlanRestore(ctx context.Context, size int64) (Layout, error) {
 	return l, err
 }
 
-// RestoreSuffix is appended to the name of the data directory for a restored copy.
+// RestoreSuffix is appended to the path of the data directory to name the directory in which a restore is built.
 const RestoreSuffix = ".restore"
 
-// RestoreDir returns the path of the restored copy, which need not exist.
+// RestoreDir returns the path of the directory in which a point-in-time restore is built. It need not exist.
 func (d *Dir) RestoreDir() (string, error) {
 	p, err := d.Locate()
 	return p.Path + RestoreSuffix, err
@@ -282,15 +284,15 @@ func FreeBytes(dir string) (int64, error) {
 	return free, err
 }
 
-// backupSlack is the room for the WAL and the data that are written during a base backup.
+// backupHeadroom is the extra disk space, in bytes, for the WAL and the data that are written during a base backup.
 const backupSlack = 64 << 20
 
-// WatchUnpack reports the size of the directories into which a backup is restored, until stop has returned. Measuring
-// the directories works with every backup tool.
+// WatchUnpack periodically calls report with the total size in bytes of the directories into which a backup is being
+// restored. It does so until the caller calls stop. Measuring the directories shows progress with any backup tool.
 func (d *Dir) WatchUnpack(
-	ctx context.Context, dir string, spaces map[string]string, report func(size int64),
+	ctx context.Context, dir string, tablespaceDirs map[string]string, report func(size int64),
 ) (stop func()) {
-	dirs := slices.AppendSeq([]string{dir}, maps.Values(spaces))
+	dirs := slices.AppendSeq([]string{dir}, maps.Values(tablespaceDirs))
 	return PollUntilStopped(ctx, func(ctx context.Context) {
 		if size := d.SizeOf(ctx, dirs...); ctx.Err() == nil {
 			report(size)
@@ -298,7 +300,8 @@ func (d *Dir) WatchUnpack(
 	})
 }
 
-// PollUntilStopped calls check every second until stop has returned. It calls less often if check is slow.
+// PollUntilStopped calls check in a goroutine about once per second, and less often if check is slow. The returned
+// function stops the goroutine and waits for it.
 func PollUntilStopped(ctx context.Context, check func(context.Context)) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup

@@ -16,8 +16,8 @@ import (
 // ErrMountPoint means that the data directory or its pg_wal is a mount point, which a rename cannot replace.
 var ErrMountPoint = errors.New("a mount point is where a clone has to put a directory")
 
-// CheckNotMountPoint returns ErrMountPoint if a data directory or its pg_wal is a mount point. osUser is passed to
-// host.AccountFor.
+// CheckNotMountPoint returns ErrMountPoint if a data directory or its pg_wal is a mount point, which a clone could not
+// replace. osUser names PostgreSQL's OS account, or is empty for the default.
 func CheckNotMountPoint(osUser, dataDir string) error {
 	as, err := host.AccountFor(osUser, dataDir)
 	if err != nil {
@@ -69,10 +69,10 @@ func isMountPoint(dir string) (bool, error) {
 	return up.Dev_major != st.Dev_major || up.Dev_minor != st.Dev_minor, nil
 }
 
-// CheckNotOnlyLostAndFound returns an error if the data directory holds only lost+found. It is then the top of an empty
-// file system, which initdb refuses too.
-func CheckNotOnlyLostAndFound(as account.Account, dataDir string) error {
-	if entries, err := as.ReadDir(dataDir); err == nil && len(entries) == 1 && entries[0].Name() == "lost+found" {
+// CheckNotOnlyLostAndFound returns an error if the data directory holds only lost+found. Such a directory is the root
+// of an empty file system, which initdb refuses too.
+func CheckNotOnlyLostAndFound(osAccount account.Account, dataDir string) error {
+	if entries, err := osAccount.ReadDir(dataDir); err == nil && len(entries) == 1 && entries[0].Name() == "lost+found" {
 		return fmt.Errorf("data directory %s holds only lost+found, so it is a mount point: use a subdirectory, "+
 			"as in --data-dir %s", dataDir, filepath.Join(dataDir, "data"))
 	}

@@ -12,8 +12,8 @@ import (
 	"matriarch/pgmanager/internal/errutil"
 )
 
-// Replace puts a finished copy in the place of the data directory. Once the swap is recorded it cannot be undone, and
-// ResumeSwap completes it after a crash.
+// Replace sets the data directory aside and renames a finished clone or restore to take its place. It first records the
+// swap durably. From then on the swap cannot be undone, and ResumeSwap completes it after a crash.
 func (d *Dir) Replace(s host.Swap) error {
 	st, err := d.Host.Account.Stat(s.From)
 	if err != nil {
@@ -30,12 +30,13 @@ func (d *Dir) Replace(s host.Swap) error {
 	return d.swap(s)
 }
 
-// errSwapLost means that the finished copy was removed before it was in place.
+// errSwapLost means that a finished clone or restore was deleted before it could replace the data directory.
 var errSwapLost = errors.New("the finished clone is gone")
 
-// ResumeSwap completes a swap that a crash has interrupted, and reports whether there was one. It needs no other
-// server. The remains of an incomplete clone are removed in the background.
-func (d *Dir) ResumeSwap() (done bool, err error) {
+// ResumeSwap completes a replacement of the data directory that a crash has interrupted, and reports whether there was
+// one. It contacts no other server. If no clone or rewind is unfinished, it removes leftover directories in the
+// background.
+func (d *Dir) ResumeSwap() (resumed bool, err error) {
 	l, err := d.State.Read()
 	if err != nil {
 		return false, err
@@ -64,7 +65,8 @@ func (d *Dir) ResumeSwap() (done bool, err error) {
 	return true, nil
 }
 
-// swap checks the state of the directories before each step, so that it can be repeated after a crash.
+// swap sets the old data directory aside and renames the new directory into its place. It compares inodes to find out
+// which steps are already done, so it can be repeated after a crash.
 func (d *Dir) swap(s host.Swap) error {
 	p, err := d.Locate()
 	if err != nil {
@@ -107,7 +109,8 @@ func (d *Dir) inodeOf(p Place, path string) (n uint64, err error) {
 	return n, err
 }
 
-// moveAside renames the data directory, after moving its parts into managed directories. It removes an empty one.
+// moveAside renames the data directory to <name>.set-aside-<timestamp>, after moving its external WAL and tablespace
+// files into subdirectories of their own. An empty data directory is removed instead.
 func (d *Dir) moveAside(p Place, s host.Swap) error {
 	empty, err := host.IsEmptyDir(d.Host.Account, p.Path)
 	if err != nil {
@@ -128,8 +131,8 @@ func (d *Dir) moveAside(p Place, s host.Swap) error {
 	return nil
 }
 
-// CreateSibling creates an empty directory beside the data directory. It removes what an interrupted run has left
-// there.
+// CreateSibling creates an empty directory next to the data directory. It first removes any directory that an
+// interrupted run has left at path.
 func (d *Dir) CreateSibling(path string) error {
 	p, err := d.Locate()
 	if err != nil {
@@ -141,8 +144,8 @@ func (d *Dir) CreateSibling(path string) error {
 	return d.Host.MakeDirWith(func(f func() error) error { return d.doBeside(p, f) }, path, 0o700)
 }
 
-// MoveIn puts a finished directory in the place of a data directory that is empty or missing.
-func (d *Dir) MoveIn(tmp string) error {
+// MoveIntoPlace renames finishedDir to become the data directory, which must be empty or missing.
+func (d *Dir) MoveIn(finishedDir string) error {
 	p, err := d.Locate()
 	if err != nil {
 		return err
@@ -151,17 +154,17 @@ func (d *Dir) MoveIn(tmp string) error {
 		if err := os.Remove(p.Path); errutil.IgnoreNotExist(err) != nil {
 			return err
 		}
-		return host.RenameDurably(tmp, p.Path)
+		return host.RenameDurably(finishedDir, p.Path)
 	})
 }
 
-// RemoveScrap removes the directories of an incomplete copy. Unless all is set, it does nothing while a clone or rewind
-// is unfinished.
-func (d *Dir) RemoveScrap(all bool) error {
+// RemoveIncompleteDirs removes the directories that an incomplete clone or restore has left. Unless force is set, it
+// does nothing while the local state records an unfinished clone or rewind.
+func (d *Dir) RemoveScrap(force bool) error {
 	d.sweepMu.Lock()
 	defer d.sweepMu.Unlock()
 	l, err := d.State.Read()
-	if err != nil || len(l.Scrap) == 0 || (l.Unfinished != nil && !all) {
+	if err != nil || len(l.Scrap) == 0 || (l.Unfinished != nil && !force) {
 		return err
 	}
 	p, err := d.Locate()
@@ -184,14 +187,16 @@ func (d *Dir) RemoveScrap(all bool) error {
 	})
 }
 
-// removeScrapInBackground is RemoveScrap for a goroutine. Removing may take long, and must not delay a start.
+// cleanUpInBackground removes the directories of an abandoned clone, and logs any error. Callers run it in a goroutine,
+// because the removal may take long and must not delay the start of the server.
 func (d *Dir) removeScrapInBackground() {
 	if err := d.RemoveScrap(false); err != nil {
 		d.Host.Log.Warn("could not remove the files of an interrupted clone: the next clone removes them", "error", err)
 	}
 }
 
-// AbandonClone gives up an unfinished clone that has not touched the data directory, which can then be used as before.
+// AbandonClone abandons an unfinished clone if the clone has not modified the data directory. The existing data can
+// then be used as before.
 func (d *Dir) AbandonClone() error {
 	l, err := d.State.Read()
 	if err != nil || l.Unfinished == nil || !l.Unfinished.OldDataIntact {
@@ -208,11 +213,14 @@ func (d *Dir) AbandonClone() error {
 	return err
 }
 
-// BeginClone records the directories of a new clone, and whether the data directory is still intact. If an interrupted
-// clone from the same primary found the directory to be a prefix, that is still true.
-func (d *Dir) BeginClone(up host.Upstream, requestedSource string, prefix bool, l Layout) (host.SetAsideNote, error) {
+// BeginClone durably records that a clone has begun, which directories it creates, and whether the old data directory
+// is still intact. It returns the note that will describe the old directory.
+//
+// isPrefix means that the old directory holds no WAL that the primary is missing. After an interrupted clone or rewind,
+// isPrefix is ignored: it is then true only if an earlier clone from the primary of the same epoch recorded it.
+func (d *Dir) BeginClone(up host.Upstream, requestedSource string, isPrefix bool, l Layout) (host.SetAsideNote, error) {
 	now := time.Now().UTC()
-	n := host.SetAsideNote{At: now, For: up.Address(), Prefix: prefix}
+	n := host.SetAsideNote{At: now, For: up.Address(), Prefix: isPrefix}
 	err := d.State.Update(func(rec *host.LocalState) error {
 		u := rec.Unfinished
 		if u != nil {
@@ -232,7 +240,8 @@ func (d *Dir) BeginClone(up host.Upstream, requestedSource string, prefix bool, 
 	return n, err
 }
 
-// FinishDelete deletes the data directory if the record says so. It can be repeated after a crash.
+// FinishDelete deletes the data directory if the local state records that a clone has begun to delete it to make room.
+// It can be repeated after a crash.
 func (d *Dir) FinishDelete() error {
 	rec, err := d.State.Read()
 	if err != nil || rec.Unfinished == nil || rec.Unfinished.Delete == "" {

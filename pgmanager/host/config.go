@@ -17,38 +17,40 @@ type Config struct {
 	BinDir              string            // empty means the distribution's usual directories
 	DataDir             string            // PGDATA
 	ConfigFile          string            // postgresql.conf; empty means inside DataDir
-	RunDir              string            // for files that outlive PGDATA; only root may be able to change it
+	RunDir              string            // holds files that outlive PGDATA; must be writable only by root
 	SocketDir           string            // the directory of the Unix socket
 	Address             string            // the address at which other nodes reach the server
 	Port                int               // TCP port
 	ListenAddresses     string            // as in listen_addresses; empty means Address
-	User                string            // the OS user; see AccountFor for the default
+	User                string            // the OS user; empty selects a default, see AccountFor
 	Superuser           string            // the role that Matriarch and Citus log in as
-	ReplicationUser     string            // role of the standbys
+	ReplicationUser     string            // the role that standbys log in as
 	SuperuserPassword   string            //nolint:gosec // a field, not a secret
 	ReplicationPassword string            //nolint:gosec // a field, not a secret
 	Name                string            // cluster_name
 	Parameters          map[string]string // the user's settings
 	HBA                 []string          // the user's pg_hba.conf lines; empty admits clients with a password
 	Citus               bool
-	TLS                 bool           // InstallTLS provides the certificates; otherwise the user configures ssl
-	ForeignCA           bool           // a second CA is trusted, for which there is no revocation list
-	ServerLogFile       string         // PostgreSQL's stderr
-	SetAsideLimit       int            // data directories kept aside; 0 means no limit
-	SystemID            string         // expected system identifier; empty means not known yet
-	Conditions          fsm.Conditions // of the node's own configuration; Observe reports them with those of the server
-	// WALClient is the shell command by which PostgreSQL passes WAL requests to the agent. If it is empty, PostgreSQL
-	// runs the operator's archive_command and restore_command itself.
+	TLS                 bool   // InstallTLS provides the certificates; otherwise the user configures ssl
+	ForeignCA           bool   // a second CA is trusted, which has no revocation list
+	ServerLogFile       string // PostgreSQL's stderr
+	SetAsideLimit       int    // how many replaced data directories are kept; 0 means no limit
+	SystemID            string // expected system identifier; empty means not known yet
+	// Conditions lists the problems in the node's own configuration. Observe reports them with those of the server.
+	Conditions fsm.Conditions
+	// WALClient is the shell command that forwards PostgreSQL's archive_command and restore_command to the agent. If
+	// WALClient is empty, PostgreSQL runs the operator's commands directly.
 	WALClient string
 
 	WALDir        string            // the location of pg_wal in new data directories; empty keeps the old one
 	TablespaceMap map[string]string // maps a tablespace's location to its location in new data directories
 
-	// IsValueVisible reports whether an Observation may quote a parameter's value. If it is nil, none is quoted.
+	// IsValueVisible reports whether status reports may show the value of a parameter. If the function is nil, all
+	// values are hidden.
 	IsValueVisible func(parameter string) bool
 }
 
-// Validate returns all errors in the paths, the address and the roles.
+// Validate checks the paths, the address, the port and the roles, and returns all validation errors joined.
 func (c Config) Validate() error {
 	var errs []error
 	for _, p := range []struct{ key, path string }{
@@ -98,7 +100,7 @@ const AutoConfName = "postgresql.auto.conf"
 // maxSocketPath is the longest path of a Unix socket on Linux.
 const maxSocketPath = 107
 
-// ManagedFile returns the path of the settings that Matriarch generates.
+// ManagedFile returns the path of managed.conf, the configuration file that Matriarch generates for PostgreSQL.
 func (c Config) ManagedFile() string { return filepath.Join(c.RunDir, "managed.conf") }
 
 // HBAFile returns the path of the generated pg_hba.conf.
@@ -107,20 +109,21 @@ func (c Config) HBAFile() string { return filepath.Join(c.RunDir, "hba.conf") }
 // IdentFile returns the path of the generated pg_ident.conf.
 func (c Config) IdentFile() string { return filepath.Join(c.RunDir, "ident.conf") }
 
-// PassDir returns the directory of the password files and of the credentials of each epoch.
+// PassDir returns the directory of the password files and of the replication credentials, which exist for each epoch.
 func (c Config) PassDir() string { return filepath.Join(c.RunDir, "pass") }
 
-// SetAsideWALDir returns the directory in which WAL is kept before a rewind discards it.
+// SetAsideWALDir returns the directory to which WAL is copied before a rewind discards it.
 func (c Config) SetAsideWALDir() string { return filepath.Join(c.RunDir, "set-aside") }
 
-// LacksTLS reports whether the server runs without TLS, because neither Matriarch nor the user enables it.
+// RunsWithoutTLS reports whether TLS is off, because neither Matriarch nor the user's ssl parameter enables it.
 func (c Config) LacksTLS() bool { return !c.TLS && !pgconf.SameValue(c.Parameters["ssl"], "on") }
 
-// ConfigFileArgs returns ConfigArgs for the server's own data directory and postgresql.conf.
+// ConfigFileArgs returns the command-line options that point postgres to the server's postgresql.conf. It returns nil
+// if that file is in the data directory.
 func (c Config) ConfigFileArgs() []string { return ConfigArgs(c.DataDir, c.ConfigFile) }
 
-// ConfigArgs returns the options that name a postgresql.conf outside of the data directory. They also name the data
-// directory, because such a file may name another one.
+// ConfigArgs returns the command-line options that make postgres use configFile, or nil if configFile is the
+// postgresql.conf in dataDir. The options also set data_directory, because the file may name a different directory.
 func ConfigArgs(dataDir, configFile string) []string {
 	if configFile == filepath.Join(dataDir, "postgresql.conf") {
 		return nil
@@ -128,7 +131,7 @@ func ConfigArgs(dataDir, configFile string) []string {
 	return []string{"-c", "config_file=" + configFile, "-c", "data_directory=" + dataDir}
 }
 
-// SettingArgs turns settings into options of the postgres program.
+// SettingArgs converts settings into "-c name=value" options for the postgres program, sorted by name.
 func SettingArgs(settings map[string]string) (args []string) {
 	for _, name := range slices.Sorted(maps.Keys(settings)) {
 		args = append(args, "-c", name+"="+settings[name])
@@ -136,14 +139,14 @@ func SettingArgs(settings map[string]string) (args []string) {
 	return args
 }
 
-// Upstream is the server that a standby follows or is built from.
+// Upstream describes the remote PostgreSQL server that a standby replicates from, or is cloned or rewound from.
 type Upstream struct {
 	Host     string
 	Port     int
 	AppName  string    // application_name, see pgconf.AppName
 	Slot     string    // physical slot on the upstream; empty for none
 	Database string    // the database for slot synchronization (PostgreSQL 17); may be empty
-	PassFile string    // credential of the epoch, see WriteCredential
+	PassFile string    // the replication credential for the primary's epoch, see WriteCredential
 	Epoch    fsm.Epoch // epoch of the primary; used by Clone and Rewind only
 	// Lineage maps each timeline in the upstream's history to the epoch that created it. Only Clone and Rewind use it.
 	Lineage  map[fsm.Timeline]fsm.Epoch
@@ -155,14 +158,15 @@ type Upstream struct {
 // Address returns host:port.
 func (u Upstream) Address() string { return net.JoinHostPort(u.Host, fmt.Sprint(u.Port)) }
 
-// PrimaryConninfo returns the connection string of a walreceiver. Unless the upstream is a relay, it must be a primary:
-// a standby on another branch may have a timeline with the same number, and the protocol would not notice (decision 5).
+// PrimaryConninfo returns the primary_conninfo for streaming from u. Unless u is a cascading standby (u.Relay), the
+// connection insists on a primary. A standby with a diverged history may have a timeline with the same number, and the
+// replication protocol would not notice (ADR 5).
 func (c Config) PrimaryConninfo(u Upstream) string {
 	ci := pgconf.Conninfo{
 		"host": u.Host, "port": fmt.Sprint(u.Port), "user": c.ReplicationUser, "application_name": u.AppName,
 		"sslmode": "prefer", "connect_timeout": "3", "target_session_attrs": "primary",
-		// Only this link gets a short timeout: subscribers and backups keep those of the server. The walreceiver sends
-		// a message every second, so TCP notices a dead peer.
+		// Only this connection gets a short timeout. Subscribers and backups keep the server's wal_sender_timeout. The
+		// walreceiver sends a message every second, so TCP notices a dead peer.
 		"options": pgconf.Options(map[string]string{"wal_sender_timeout": "5s"}), "tcp_user_timeout": "3000",
 	}
 	if c.UsesCertificates(u.Security) {
@@ -171,7 +175,7 @@ func (c Config) PrimaryConninfo(u Upstream) string {
 	if !c.UsesCertificates(u.Security) || u.Security.AllowsPasswords() {
 		ci["passfile"] = u.PassFile
 	}
-	if u.Relay { // the epoch in the slot's name protects this link
+	if u.Relay { // The slot's name contains the epoch, which excludes standbys of other epochs.
 		ci["target_session_attrs"] = "standby"
 	}
 	if u.Database != "" {

@@ -14,35 +14,37 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// Credentials writes the TLS files and the replication credential of each epoch.
+// Credentials writes PostgreSQL's TLS files and the credentials with which the local standby logs in to its upstream.
+// Each epoch has its own credential files, so that deleting them stops the standby from following that epoch's primary.
 type Credentials struct {
 	Host     *Host
 	State    *StateStore
 	Sessions *Sessions
 }
 
-// WriteCredential writes the replication credential of an epoch, as a password, a certificate or both. It returns the
-// path for Upstream.PassFile, or ErrPromised if the epoch is below the promise.
-func (c *Credentials) WriteCredential(e fsm.Epoch, how pgconf.Security) (string, error) {
-	c.State.writeMu.Lock() // A concurrent promise must see this file.
+// WriteCredential writes the password file, the certificate or both, with which the local standby logs in to the
+// primary of an epoch. It returns the path for Upstream.PassFile. It returns ErrPromised if the node has promised to
+// follow only higher epochs.
+func (c *Credentials) WriteCredential(epoch fsm.Epoch, security pgconf.Security) (string, error) {
+	c.State.writeMu.Lock() // A concurrent promise of a higher epoch must find this file and delete it.
 	defer c.State.writeMu.Unlock()
 	l, err := c.State.Read()
 	if err != nil {
 		return "", err
 	}
-	if e.Less(l.Promise) {
-		return "", fmt.Errorf("write the credential of epoch %s: %w: %s", e, ErrPromised, l.Promise)
+	if epoch.Less(l.Promise) {
+		return "", fmt.Errorf("write the credential of epoch %s: %w: %s", epoch, ErrPromised, l.Promise)
 	}
 	if err := c.Host.MakeRunDirs(); err != nil {
 		return "", err
 	}
-	path := filepath.Join(c.Host.PassDir(), e.Suffix())
-	if c.Host.UsesCertificates(how) {
+	path := filepath.Join(c.Host.PassDir(), epoch.Suffix())
+	if c.Host.UsesCertificates(security) {
 		if err := c.copyReplicationPair(path); err != nil {
 			return "", err
 		}
 	}
-	if c.Host.UsesCertificates(how) && !how.AllowsPasswords() {
+	if c.Host.UsesCertificates(security) && !security.AllowsPasswords() {
 		return path, RemoveRunFile(path)
 	}
 	_, err = c.Host.UpdateRunFile(path,
@@ -50,10 +52,10 @@ func (c *Credentials) WriteCredential(e fsm.Epoch, how pgconf.Security) (string,
 	return path, err
 }
 
-// DropCredentialsBelow durably removes the credentials of all epochs below e. No walreceiver that starts later can log
-// in for those epochs, even after a restart.
-func (c *Credentials) DropCredentialsBelow(e fsm.Epoch) (err error) {
-	defer errutil.WrapResult(&err, "drop credentials below epoch %s", e)
+// DropCredentialsBelow durably removes the replication credentials of all epochs below the given epoch. A walreceiver
+// that starts later cannot log in to the primaries of those epochs, even after a restart.
+func (c *Credentials) DropCredentialsBelow(epoch fsm.Epoch) (err error) {
+	defer errutil.WrapResult(&err, "drop credentials below epoch %s", epoch)
 	c.State.writeMu.Lock()
 	defer c.State.writeMu.Unlock()
 	dir := c.Host.PassDir()
@@ -63,7 +65,7 @@ func (c *Credentials) DropCredentialsBelow(e fsm.Epoch) (err error) {
 	}
 	for _, f := range entries {
 		name := strings.TrimSuffix(strings.TrimSuffix(f.Name(), keySuffix), certSuffix)
-		if of, ok := parseEpochSuffix(name); ok && of.Less(e) {
+		if fileEpoch, ok := parseEpochSuffix(name); ok && fileEpoch.Less(epoch) {
 			if err := RemoveRunFile(filepath.Join(dir, f.Name())); err != nil {
 				return err
 			}
@@ -72,7 +74,7 @@ func (c *Credentials) DropCredentialsBelow(e fsm.Epoch) (err error) {
 	return account.WithOwnRights(func() error { return durable.SyncDir(dir) })
 }
 
-// parseEpochSuffix is the inverse of fsm.Epoch.Suffix.
+// parseEpochSuffix parses a file name of the form e<incarnation>_<number>, as fsm.Epoch.Suffix writes it.
 func parseEpochSuffix(name string) (e fsm.Epoch, ok bool) {
 	n, _ := fmt.Sscanf(name, "e%d_%d", &e.Inc, &e.N)
 	return e, n == 2 && name == e.Suffix()
@@ -82,15 +84,15 @@ func parseEpochSuffix(name string) (e fsm.Epoch, ok bool) {
 type TLSFiles struct {
 	CA, CRL                         []byte
 	ServerCert, ServerKey           []byte
-	SuperuserCert, SuperuserKey     []byte // names Config.Superuser
-	ReplicationCert, ReplicationKey []byte // names Config.ReplicationUser
+	SuperuserCert, SuperuserKey     []byte // issued to Config.Superuser
+	ReplicationCert, ReplicationKey []byte // issued to Config.ReplicationUser
 }
 
 const certSuffix, keySuffix = ".crt", ".key"
 
 func (c Config) tlsDir() string { return filepath.Join(c.RunDir, "tls") }
 
-// TLSFilePaths returns the paths of the files that InstallTLS writes. They exist only with Config.TLS.
+// TLSFilePaths returns the paths of the installed certificates and keys. The files exist only if Config.TLS is set.
 func (c Config) TLSFilePaths() *pgconf.TLS {
 	dir := c.tlsDir() + "/"
 	t := &pgconf.TLS{
@@ -103,7 +105,7 @@ func (c Config) TLSFilePaths() *pgconf.TLS {
 	return t
 }
 
-// SuperuserLink returns the TLS options of the superuser's connections between nodes.
+// SuperuserTLSOptions returns the libpq TLS options for the superuser's connections to other nodes.
 func (c Config) SuperuserLink() pgconf.Conninfo {
 	if !c.TLS {
 		return pgconf.Conninfo{"sslmode": "prefer"}
@@ -111,15 +113,15 @@ func (c Config) SuperuserLink() pgconf.Conninfo {
 	return c.TLSFilePaths().ClientConninfo(c.TLSFilePaths().Superuser)
 }
 
-// UsesCertificates reports whether this node authenticates links of the given security by certificate.
+// UsesCertificates reports whether this node logs in to other nodes with a client certificate in security mode s.
 func (c Config) UsesCertificates(s pgconf.Security) bool { return c.TLS && s.UsesCertificates() }
 
-// InstallTLS writes the certificates, which only PostgreSQL's account can read, and reports whether any has changed.
-// New outgoing connections use them at once, but a running server needs a reload. The credentials of the current epochs
-// get the new certificate too.
+// InstallTLS writes the certificates and keys, readable only by PostgreSQL's OS account, and reports whether any file
+// has changed. New outgoing connections use the files at once, but a running server needs a reload. The existing
+// replication credentials of each epoch are updated with the new certificate.
 func (c *Credentials) InstallTLS(f TLSFiles) (changed bool, err error) {
 	defer errutil.WrapResult(&err, "install certificates")
-	c.State.writeMu.Lock() // This must not restore a credential that a concurrent promise deletes.
+	c.State.writeMu.Lock() // The lock prevents rewriting a credential that DropCredentialsBelow is deleting.
 	defer c.State.writeMu.Unlock()
 	if err := c.Host.MakeRunDirs(); err != nil {
 		return false, err
@@ -134,7 +136,7 @@ func (c *Credentials) InstallTLS(f TLSFiles) (changed bool, err error) {
 	return changed, c.refreshCredentials()
 }
 
-// refreshCredentials gives the new certificate to the epochs that have one.
+// refreshCredentials copies the installed replication certificate over every epoch's existing copy of it.
 func (c *Credentials) refreshCredentials() error {
 	entries, err := os.ReadDir(c.Host.PassDir())
 	for _, e := range entries {
@@ -156,14 +158,14 @@ func (c *Credentials) ReadTLS() (f TLSFiles, err error) {
 	return f, nil
 }
 
-// tlsFile is the path of one field of TLSFiles.
+// tlsFile pairs a field of TLSFiles with the path of its file.
 type tlsFile struct {
 	path string
 	pem  *[]byte
 }
 
-// at lists the files in the order in which they are written: the CA first, and a key before its certificate. A
-// concurrent reader finds a mismatch and retries.
+// withPaths pairs each field with its path, in the order in which the files are written: the CA first, and each key
+// before its certificate. A concurrent reader may find a key and a certificate that do not match, and then retries.
 func (f *TLSFiles) at(t *pgconf.TLS) []tlsFile {
 	return slices.DeleteFunc([]tlsFile{
 		{t.CAFile, &f.CA},
@@ -177,13 +179,12 @@ func (f *TLSFiles) at(t *pgconf.TLS) []tlsFile {
 	}, func(x tlsFile) bool { return x.path == "" })
 }
 
-// keyPairAt returns the paths of a certificate and its key, given their path without a suffix. Those of an epoch lie
-// beside its password file.
+// keyPairAt returns the paths base+".crt" and base+".key". For an epoch's credential, base is the password file.
 func keyPairAt(base string) pgconf.KeyPair {
 	return pgconf.KeyPair{Cert: base + certSuffix, Key: base + keySuffix}
 }
 
-// copyReplicationPair copies the replication certificate and its key beside the password file of an epoch.
+// copyReplicationKeyPair copies the replication certificate and its key next to the password file of an epoch.
 func (c *Credentials) copyReplicationPair(passFile string) error {
 	from, to := c.Host.TLSFilePaths().Replication, keyPairAt(passFile)
 	for _, f := range []struct{ from, to string }{{from.Key, to.Key}, {from.Cert, to.Cert}} {

@@ -23,13 +23,14 @@ func (h *Host) HasData() bool {
 	return h.Exists(h.DataDir+"/PG_VERSION") && h.Exists(h.DataDir+"/global/pg_control")
 }
 
-// CheckData is CheckDataDir, except that it accepts an empty or missing data directory.
+// CheckDataDirIfPresent returns an error if PostgreSQL would refuse the owner, the mode or the version of the data
+// directory. An empty or missing directory is accepted.
 func (h *Host) CheckData() error {
 	empty, err := IsEmptyDir(h.Account, h.DataDir)
 	if empty {
 		return nil
 	}
-	return cmp.Or(h.CheckDataDir(), err) // The first error explains a directory that the account cannot read.
+	return cmp.Or(h.CheckDataDir(), err) // The first error explains why the account cannot read the directory.
 }
 
 // CheckDataDir returns an error if PostgreSQL would refuse the owner, the mode or the version of the data directory.
@@ -71,9 +72,9 @@ func (h *Host) WriteStandbySignal(dir string) error {
 	return h.ReplaceFile(path, nil)
 }
 
-// MajorOf returns the major version of the data directory dir, or 0 if it cannot be read.
+// ReadMajorVersion returns the major version in the PG_VERSION file of data directory dir, or 0 if it is unreadable.
 func (h *Host) MajorOf(dir string) int {
-	b, _ := h.ReadSmallFile(filepath.Join(dir, "PG_VERSION")) // No content is no valid version.
+	b, _ := h.ReadSmallFile(filepath.Join(dir, "PG_VERSION")) // An unreadable file fails to parse below.
 	v, err := pgconf.ParseVersion(string(b))
 	if err != nil {
 		return 0
@@ -85,9 +86,9 @@ func (h *Host) MajorOf(dir string) int {
 func (h *Host) ReadSystemID() (string, error) { return SystemIDOf(h.Account, h.DataDir) }
 
 // SystemIDOf reads the system identifier from the control file of the data directory dir.
-func SystemIDOf(as account.Account, dir string) (_ string, err error) {
+func SystemIDOf(osAccount account.Account, dir string) (_ string, err error) {
 	defer errutil.WrapResult(&err, "read the system identifier")
-	b, err := as.ReadFile(filepath.Join(dir, "global", "pg_control"), MaxSmallFileSize)
+	b, err := osAccount.ReadFile(filepath.Join(dir, "global", "pg_control"), MaxSmallFileSize)
 	if err != nil {
 		return "", err
 	}
@@ -112,8 +113,8 @@ func (h *Host) ControlData(ctx context.Context) (pgconf.ControlData, error) {
 	return c, err
 }
 
-// controlCache is the control data of a stopped server. The modification time of a running server's file is too coarse
-// to show every change.
+// controlCache caches the output of pg_controldata for a stopped server, with the file information of pg_control.
+// Nothing is cached for a running server, because the modification time is too coarse to show every change.
 type controlCache struct {
 	file fs.FileInfo
 	data pgconf.ControlData
@@ -160,8 +161,8 @@ func (h *Host) ReadBackupLabel(dir, key string) (_ string, err error) {
 	return "", fmt.Errorf("it does not name %s", key)
 }
 
-// ReadOrigins returns the replication origins in the last checkpoint of a data directory. If the file cannot be read,
-// PostgreSQL reports that when it starts.
+// ReadReplicationOrigins returns the IDs of the replication origins in the last checkpoint of data directory dir. An
+// unreadable file yields no origins, and PostgreSQL reports that error when it starts.
 func (h *Host) ReadOrigins(dir string) []uint16 {
 	file, _ := h.ReadConfFile(filepath.Join(dir, "pg_logical", "replorigin_checkpoint"))
 	return pgconf.ParseOriginCheckpoint(file)

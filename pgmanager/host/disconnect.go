@@ -13,23 +13,23 @@ import (
 	"matriarch/pgmanager/internal/errutil"
 )
 
-// Disconnect shuts down the TCP connections from PostgreSQL's processes to these addresses, and returns their number.
-// No signal interrupts a process that waits in libpq's PQcancel, but a lost connection does. Disconnect needs Linux 5.6
-// and the right to trace the processes.
-func (pm *Postmaster) Disconnect(from []netip.AddrPort) (n int, err error) {
+// Disconnect shuts down the TCP connections from PostgreSQL's processes to remoteAddrs, and returns how many it closed.
+// This frees a backend that is blocked in libpq's PQcancel, which no signal interrupts. Disconnect needs Linux 5.6 and
+// permission to ptrace the processes.
+func (pm *Postmaster) Disconnect(remoteAddrs []netip.AddrPort) (n int, err error) {
 	postmaster, ok := pm.Running()
 	if !ok {
 		return 0, nil
 	}
 	err = pm.host.Account.Do(func() (err error) {
-		n, err = disconnect(postmaster, from)
+		n, err = disconnect(postmaster, remoteAddrs)
 		return err
 	})
-	return n, errutil.Wrap(err, "close PostgreSQL's connections to %v", from)
+	return n, errutil.Wrap(err, "close PostgreSQL's connections to %v", remoteAddrs)
 }
 
-func disconnect(parent int, from []netip.AddrPort) (n int, err error) {
-	sockets, err := socketsTo(from)
+func disconnect(parent int, remoteAddrs []netip.AddrPort) (n int, err error) {
+	sockets, err := socketsTo(remoteAddrs)
 	if err != nil || len(sockets) == 0 {
 		return 0, err
 	}
@@ -38,7 +38,7 @@ func disconnect(parent int, from []netip.AddrPort) (n int, err error) {
 		if !isLivingChild(p.PID, parent) {
 			continue
 		}
-		fds, _ := p.FileDescriptors() // it may have ended
+		fds, _ := p.FileDescriptors() // The process may have exited.
 		for _, fd := range fds {
 			if name := openFile(p.PID, int(fd)); sockets[name] {
 				switch failed := shutSocket(p.PID, int(fd), name); {
@@ -54,7 +54,8 @@ func disconnect(parent int, from []netip.AddrPort) (n int, err error) {
 	return n, err
 }
 
-// socketsTo finds the sockets that are connected or connecting to these addresses, by their names in /proc/PID/fd.
+// findSocketsTo returns the TCP sockets that are connected or connecting to addrs. Each key is a socket's link target
+// in /proc/PID/fd.
 func socketsTo(addrs []netip.AddrPort) (map[string]bool, error) {
 	proc, err := procfs.NewDefaultFS()
 	if err != nil {

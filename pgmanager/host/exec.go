@@ -25,13 +25,14 @@ import (
 // CancelGrace is how long a cancelled tool may take to clean up after SIGINT.
 const CancelGrace = 10 * time.Second
 
-// outputLimits are the megabytes that a program may write before it is stopped. Standard output is kept in memory. Of
-// standard error, only the last lines are kept.
+// outputLimits holds how many megabytes of output a program may write before it is stopped. All standard output is kept
+// in memory, but only the last lines of standard error.
 type outputLimits struct{ stdoutMB, stderrMB int64 }
 
 var (
 	toolOutput = outputLimits{stdoutMB: 16, stderrMB: 256}
-	// programOutput has room for pgBackRest's list of 3 million WAL segments, and for its log of 20 million files.
+	// programOutput applies to third-party programs. It is large enough for pgBackRest's list of 3 million WAL
+	// segments, and for its log of 20 million files.
 	programOutput = outputLimits{stdoutMB: 256, stderrMB: 4096}
 )
 
@@ -45,34 +46,39 @@ type Command struct {
 	OnLine       func(string)   // is called for every line of standard error
 	output       outputLimits   // The zero value means toolOutput.
 
-	QuotesValues bool // the error may quote values of parameters, because it is only shown to the user who gave them
+	// QuotesValues lets the returned error include parameter values. Set it only if the error is shown solely to the
+	// user who supplied the values.
+	QuotesValues bool
 }
 
-// Run runs one of PostgreSQL's programs and returns its standard output.
-func (h *Host) Run(ctx context.Context, t Command) ([]byte, error) {
-	tail := &TailWriter{onLine: t.OnLine}
-	out, err := h.Execute(ctx, h.Tools.Path(t.Name), t, CancelGrace, tail)
+// Run runs one of PostgreSQL's programs as PostgreSQL's OS account and returns its standard output. An error includes
+// the last lines of standard error.
+func (h *Host) Run(ctx context.Context, command Command) ([]byte, error) {
+	tail := &TailWriter{onLine: command.OnLine}
+	out, err := h.Execute(ctx, h.Tools.Path(command.Name), command, CancelGrace, tail)
 	switch {
 	case ctx.Err() != nil:
-		return nil, fmt.Errorf("%s: %w", t.Name, context.Cause(ctx))
+		return nil, fmt.Errorf("%s: %w", command.Name, context.Cause(ctx))
 	case err != nil:
-		if !t.QuotesValues {
+		if !command.QuotesValues {
 			for i, line := range tail.lines {
 				tail.lines[i] = omitParameterValue(line)
 			}
 		}
-		return nil, fmt.Errorf("%s: %w: %s", t.Name, err, tail)
+		return nil, fmt.Errorf("%s: %w: %s", command.Name, err, tail)
 	}
 	return out, nil
 }
 
-// RunTool is Run for a program that needs only arguments.
+// RunTool runs the named PostgreSQL program with arguments, as PostgreSQL's OS account, and returns its standard
+// output.
 func (h *Host) RunTool(ctx context.Context, name string, args ...string) ([]byte, error) {
 	return h.Run(ctx, Command{Name: name, Args: args})
 }
 
-// Execute runs a program as PostgreSQL's account. The program dies with the agent, so that it never works on a data
-// directory that a restarted agent uses. A cancelled program gets the grace period to clean up.
+// Execute runs the program at path as PostgreSQL's OS account and returns its standard output. The program is killed if
+// the agent dies, so that it never modifies a data directory that a restarted agent uses. When ctx ends, the program is
+// signalled, and is killed after the grace period.
 func (h *Host) Execute(
 	ctx context.Context, path string, t Command, grace time.Duration, stderr io.Writer,
 ) ([]byte, error) {
@@ -108,7 +114,8 @@ func (h *Host) Execute(
 	return bytes.Join(out, nil), err
 }
 
-// newProcess returns a command that runs as PostgreSQL's account, and dies with the thread that starts it.
+// newProcess returns a command that runs as PostgreSQL's OS account, and is killed when the thread that starts it
+// exits.
 func (h *Host) newProcess(ctx context.Context, path string, args, env []string, grace time.Duration) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, path, args...)
 	cmd.Dir, cmd.Env, cmd.WaitDelay, cmd.SysProcAttr = "/", env, grace, h.Account.ProcessAttributes()
@@ -116,7 +123,8 @@ func (h *Host) newProcess(ctx context.Context, path string, args, env []string, 
 	return cmd
 }
 
-// chunks collects output. Unlike a bytes.Buffer, it does not double its memory as it grows.
+// chunks is an io.Writer that collects output in separate slices. Unlike a bytes.Buffer, it does not double its memory
+// as it grows.
 type chunks [][]byte
 
 func (c *chunks) Write(p []byte) (int, error) {
@@ -129,12 +137,13 @@ func (c *chunks) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// withheldVariable matches the environment variables, besides those of libpq, that PostgreSQL does not inherit.
+// withheldVariable matches the agent's environment variables that PostgreSQL must not inherit. The variables of libpq
+// are filtered separately.
 var withheldVariable = regexp.MustCompile(
 	`^(MATRIARCH|LISTEN_|LC_)|^(HOME|USER|LOGNAME|LANG|NOTIFY_SOCKET|WATCHDOG_USEC|WATCHDOG_PID|INVOCATION_ID)$`)
 
-// Environment returns the agent's environment without the variables that would change PostgreSQL's behaviour, or make
-// it report to systemd.
+// Environment returns the environment for PostgreSQL's programs. It is the agent's environment without the variables
+// that would change PostgreSQL's behaviour or make PostgreSQL notify systemd.
 func (h *Host) Environment() []string {
 	env := []string{"LC_ALL=C", "HOME=" + h.Account.Home, "USER=" + h.Account.Name, "LOGNAME=" + h.Account.Name}
 	for _, kv := range os.Environ() {
@@ -146,10 +155,10 @@ func (h *Host) Environment() []string {
 	return env
 }
 
-// tailLines is how much of a failed tool's stderr the error shows.
+// tailLines is the number of lines at the end of a failed program's standard error that the returned error includes.
 const tailLines = 12
 
-// maxLineBytes is how much of a line a TailWriter keeps. The rest of the line is discarded.
+// maxLineBytes is the maximum length of a line in a TailWriter. Longer lines are truncated.
 const maxLineBytes = 4 << 10
 
 // TailWriter keeps the last lines of its input, and passes each line to a callback. A carriage return also ends a line,
@@ -194,19 +203,21 @@ func (w *TailWriter) String() string {
 }
 
 const (
-	// programGrace is how long a cancelled program may clean up, and how long the output of an ended one is awaited.
+	// programGrace is how long a cancelled third-party program may clean up. It is also how long the program's output
+	// pipes may stay open after it has exited.
 	programGrace = 2 * time.Second
-	// maxPrograms limits the programs that run at once. If a file system hangs, each call leaves one behind.
+	// maxPrograms limits the third-party programs that run at once. If a file system hangs, every call of RunProgram
+	// leaves an unkillable process behind.
 	maxPrograms = 64
 )
 
-// RunProgram runs a third-party program, such as an archive tool, as PostgreSQL's account and in the environment of an
+// RunProgram runs a third-party program, such as a backup tool, as PostgreSQL's OS account and in the environment of an
 // archive_command. It returns the standard output, and passes each line of standard error to onLine. PostgreSQL's
 // programs come first in PATH. An error wraps *exec.ExitError, or exec.ErrNotFound or fs.ErrNotExist if the program is
 // not installed.
 //
-// RunProgram returns soon after ctx ends. A program that waits for a dead file system cannot be killed. It is left
-// behind, and ends when the file system answers.
+// RunProgram returns soon after ctx ends. A process that is blocked on a hung file system cannot be killed, so it is
+// abandoned and exits when the file system responds.
 func (h *Host) RunProgram(ctx context.Context, argv, env []string, onLine func(line string)) ([]byte, error) {
 	name := filepath.Base(argv[0])
 	if h.runningPrograms.Add(1) > maxPrograms {
@@ -270,7 +281,7 @@ func isFile(path string) bool {
 	return err == nil && st.Mode().IsRegular()
 }
 
-// hookGrace is how long the output of a killed hook is waited for.
+// hookGrace is how long RunHook waits for the output pipes of a killed hook to close.
 const hookGrace = time.Second
 
 const (
@@ -278,9 +289,9 @@ const (
 	maxHookLogLines = 1000 // Further lines of one run are not logged.
 )
 
-// RunHook runs an operator's command as PostgreSQL's account, in its own session. The environment has only PATH, HOME,
-// USER, LANG and env. The output is logged line by line, and an error quotes the last lines. When ctx ends, the command
-// and its children are killed.
+// RunHook runs an operator's hook command as PostgreSQL's OS account, in a new process session. The environment has
+// only PATH, HOME, USER, LANG and the entries of env. The output is logged line by line, and an error quotes the last
+// lines. When ctx ends, the command and its children are killed.
 func (h *Host) RunHook(ctx context.Context, name string, argv, env []string) error {
 	running, stop := context.WithCancel(ctx)
 	defer stop()

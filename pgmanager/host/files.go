@@ -18,7 +18,8 @@ import (
 	"matriarch/pgmanager/internal/errutil"
 )
 
-// These limits, in bytes, apply when reading files that PostgreSQL's account can make as large as it likes.
+// These size limits, in bytes, protect the agent when it reads files that PostgreSQL's OS account can make arbitrarily
+// large.
 const (
 	MaxConfSize      = 16 << 20
 	MaxSmallFileSize = 64 << 10 // postmaster.pid, backup_label and the like
@@ -40,16 +41,16 @@ func (h *Host) ReplaceFile(path string, content []byte) error {
 	return h.Account.Do(func() error { return writeAtomically(path, content, 0o600, nil) })
 }
 
-// writeAtomically durably replaces a file. If owner is not nil, it is called before the content is written.
-func writeAtomically(path string, content []byte, mode fs.FileMode, owner func(*os.File) error) error {
+// writeAtomically durably replaces a file. If setOwner is not nil, it is called before the content is written.
+func writeAtomically(path string, content []byte, mode fs.FileMode, setOwner func(*os.File) error) error {
 	f, err := renameio.NewPendingFile(path, renameio.WithTempDir(filepath.Dir(path)),
 		renameio.WithStaticPermissions(mode))
 	if err != nil {
 		return fmt.Errorf("write %s: %w", path, err)
 	}
 	defer f.Cleanup() //nolint:errcheck // after success there is nothing to clean
-	if owner != nil {
-		err = owner(f.File)
+	if setOwner != nil {
+		err = setOwner(f.File)
 	}
 	if err == nil {
 		_, err = f.Write(content)
@@ -68,15 +69,17 @@ func (h *Host) MakeDir(path string, mode fs.FileMode) error {
 	return h.MakeDirWith(h.Account.Do, path, mode)
 }
 
-// MakeConfiguredDir creates a directory that the node's file names, and gives it to PostgreSQL's account. It may use
-// root's rights, so the path must not depend on a parameter or on a file of that account.
+// MakeConfiguredDir creates a directory that is named in the node's configuration file, and makes PostgreSQL's OS
+// account its owner. It may use root's privileges, so path must not come from a PostgreSQL parameter or from a file
+// that the account can write.
 func (h *Host) MakeConfiguredDir(path string, mode fs.FileMode) error {
 	return h.MakeDirWith(func(create func() error) error { return h.Account.WithCreateRights(path, create) }, path,
 		mode)
 }
 
-// MakeDirWith is MakeDir with the rights under which the function by runs its argument.
-func (h *Host) MakeDirWith(by func(func() error) error, path string, mode fs.FileMode) (err error) {
+// MakeDirWith creates a missing directory and its parents, and makes PostgreSQL's OS account the directory's owner. The
+// system calls run inside runWithRights, which chooses the privileges for them.
+func (h *Host) MakeDirWith(runWithRights func(func() error) error, path string, mode fs.FileMode) (err error) {
 	defer errutil.WrapResult(&err, "create directory %s", path)
 	st, err := h.Account.Stat(path)
 	switch {
@@ -88,7 +91,7 @@ func (h *Host) MakeDirWith(by func(func() error) error, path string, mode fs.Fil
 		return err
 	}
 	parent := filepath.Dir(path)
-	return by(func() error {
+	return runWithRights(func() error {
 		if err := account.MkdirAllTraversable(parent); err != nil {
 			return err
 		}
@@ -107,23 +110,23 @@ func (h *Host) MakeDirWith(by func(func() error) error, path string, mode fs.Fil
 	})
 }
 
-// Exists reports whether PostgreSQL's account finds a file at path.
+// Exists reports whether a file exists at path and is visible to PostgreSQL's OS account.
 func (h *Host) Exists(path string) bool {
 	_, err := h.Account.Stat(path)
 	return err == nil
 }
 
 // IsEmptyDir reports whether a directory is empty or missing.
-func IsEmptyDir(as account.Account, dir string) (bool, error) {
-	entries, err := as.ReadDir(dir)
+func IsEmptyDir(osAccount account.Account, dir string) (bool, error) {
+	entries, err := osAccount.ReadDir(dir)
 	if errutil.IgnoreNotExist(err) != nil {
 		return false, fmt.Errorf("look into the data directory: %w", err)
 	}
 	return len(entries) == 0, nil
 }
 
-// EditFile rewrites one of the user's files, following symbolic links. It uses the rights of PostgreSQL's account,
-// because that account can change where the path leads.
+// EditFile atomically replaces the content of a user's file with the result of change, following symbolic links. It
+// uses the permissions of PostgreSQL's OS account, because that account could redirect the path to any other file.
 func (h *Host) EditFile(path string, change func([]byte) []byte) (changed bool, err error) {
 	old, err := h.ReadConfFile(path)
 	if err != nil {
@@ -183,12 +186,12 @@ func RenameDurably(from, to string) error {
 }
 
 // CreateFile writes and syncs a file that must not exist yet.
-func CreateFile(path string, from io.Reader) error {
+func CreateFile(path string, content io.Reader) error {
 	to, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
 	}
-	_, err = io.Copy(to, from)
+	_, err = io.Copy(to, content)
 	if err == nil {
 		err = to.Sync()
 	}
@@ -198,7 +201,7 @@ func CreateFile(path string, from io.Reader) error {
 // Inode returns the inode number of a file.
 func Inode(st fs.FileInfo) uint64 { return st.Sys().(*syscall.Stat_t).Ino }
 
-// Timestamp formats a time in UTC for the name of a directory. Milliseconds keep consecutive names distinct.
+// Timestamp formats a time in UTC for use in a directory name. It includes milliseconds to keep the names distinct.
 func Timestamp(t time.Time) string { return t.UTC().Format("20060102T150405.000Z") }
 
 // ResolvePath returns path if it is absolute, and otherwise joins it to dir.

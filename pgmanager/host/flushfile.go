@@ -11,16 +11,17 @@ import (
 	"matriarch/internal/account"
 )
 
-// flushFile holds the FlushRecord as it has advanced since local.json was written. The record changes every second,
-// and syncing it so often slows down a switchover. Updates of this file are therefore not synced. A power cut may take
-// it back to an earlier record, which is still a valid lower bound.
+// flushFile is flushed.json, which holds a newer WAL flush position than the main state file, local.json. The position
+// changes every second, and an fsync that often would slow down a switchover, so updates of flushed.json are not
+// synced. After a power failure the file may hold an earlier position, which is still a valid lower bound.
 type flushFile struct {
 	load   sync.Once
 	latest atomic.Pointer[FlushUpdate]
 	file   *os.File // nil before the first write
 }
 
-// FlushUpdate replaces Local.Flushed while local.json has the given revision. Every change of local.json thus voids it.
+// FlushUpdate is the content of flushed.json. Its Record overrides the WAL flush position in the main state file,
+// local.json, but only while both files have the same Revision. Every write of local.json therefore invalidates it.
 type FlushUpdate struct {
 	Revision string      `json:"revision"`
 	Record   FlushRecord `json:"record"`
@@ -29,10 +30,11 @@ type FlushUpdate struct {
 // flushFileSize is the fixed size of the file in bytes. It is one disk sector, so a write in place is never torn.
 const flushFileSize = 512
 
-// FlushFilePath returns the path of flushed.json.
+// FlushFilePath returns the path of flushed.json, which holds the latest recorded WAL flush position.
 func (s *StateStore) FlushFilePath() string { return filepath.Join(s.Host.RunDir, "flushed.json") }
 
-// applyFlushUpdate sets l.Flushed to the newest record. A missing or unreadable file leaves it unchanged.
+// applyFlushUpdate overrides l.Flushed with the position in flushed.json, if the file is readable and matches
+// l.Revision.
 func (s *StateStore) applyFlushUpdate(l *LocalState) {
 	s.flush.load.Do(func() {
 		var saved FlushUpdate
@@ -45,7 +47,8 @@ func (s *StateStore) applyFlushUpdate(l *LocalState) {
 	}
 }
 
-// SaveFlushUpdate writes u to the file. Calls must not overlap.
+// SaveFlushUpdate writes a new WAL flush position to flushed.json. Only the first write is synced. Calls must not
+// overlap.
 func (s *StateStore) SaveFlushUpdate(u FlushUpdate) error {
 	text, err := json.Marshal(u)
 	if err != nil {
@@ -57,7 +60,7 @@ func (s *StateStore) SaveFlushUpdate(u FlushUpdate) error {
 		_, err = f.WriteAt(text, 0)
 		return err
 	}
-	// A new file cannot be a link to another one.
+	// Create a new file, because an existing one could be a link to another file.
 	if err := s.Host.WriteRunFile(s.FlushFilePath(), text, AgentOnly); err != nil {
 		return err
 	}
@@ -67,7 +70,7 @@ func (s *StateStore) SaveFlushUpdate(u FlushUpdate) error {
 	})
 }
 
-// CloseFlushFile releases the file. It must not run at the same time as SaveFlushUpdate.
+// CloseFlushFile closes flushed.json. It must not run at the same time as SaveFlushUpdate.
 func (s *StateStore) CloseFlushFile() {
 	if s.flush.file != nil {
 		_ = s.flush.file.Close() // A lost write only leaves an earlier record.

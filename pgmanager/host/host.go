@@ -11,8 +11,8 @@ import (
 	"matriarch/internal/account"
 )
 
-// Host is the machine as one PostgreSQL server sees it: the configuration, the programs, the OS account and the
-// postmaster process.
+// Host describes the environment of the local PostgreSQL server: its configuration, programs, OS account and postmaster
+// process. Its methods run programs and access files with that account's permissions.
 type Host struct {
 	Config
 	Tools      Tools
@@ -24,8 +24,9 @@ type Host struct {
 	cachedControl   atomic.Pointer[controlCache]
 }
 
-// New finds the OS account and PostgreSQL's programs for a valid configuration. It changes nothing. As root, it refuses
-// a run directory of another account, which could forge the files there.
+// New returns the Host for a validated configuration, after looking up the OS account and PostgreSQL's programs. It
+// writes nothing. When running as root, New returns an error if another account owns the run directory, because that
+// account could forge the files there.
 func New(cfg Config, log *slog.Logger) (*Host, error) {
 	as, err := AccountFor(cfg.User, cfg.DataDir)
 	if err != nil {
@@ -49,8 +50,8 @@ func New(cfg Config, log *slog.Logger) (*Host, error) {
 	return h, nil
 }
 
-// AccountFor finds the OS account that PostgreSQL runs as. Without a name it is the current account. Root uses the
-// account that controls the data directory, or else postgres.
+// AccountFor returns the OS account that PostgreSQL runs as. If name is empty, an unprivileged process uses its own
+// account. Root then uses the account that controls the path of dataDir, or else the account "postgres".
 func AccountFor(name, dataDir string) (a account.Account, err error) {
 	switch {
 	case name != "":

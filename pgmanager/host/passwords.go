@@ -14,50 +14,54 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// Passwords holds the passwords in force. The alternate is a second superuser password that a server may still, or
-// already, expect.
+// Passwords holds the current passwords of the superuser and the replication role. Around a password rotation, a server
+// may expect the previous or the next superuser password instead, which the field alternate holds.
 type Passwords struct {
 	Superuser, Replication, alternate string
 	IsStaged                          bool // a rotation is under way, so the roles may already have the next passwords
 }
 
-// Passwords returns the passwords in force.
+// Passwords returns the current passwords of the superuser and the replication role.
 func (s *Sessions) Passwords() Passwords { return *s.passwords.Load() }
 
-// StagePasswords makes logins also try a superuser password that is not yet in force everywhere.
-func (s *Sessions) StagePasswords(super string) {
+// StagePasswords begins a password rotation. From now on, a login that fails with the current superuser password is
+// retried with the new one, which some servers may already expect.
+func (s *Sessions) StagePasswords(superuserPassword string) {
 	now := s.Passwords()
-	now.alternate, now.IsStaged = super, true
+	now.alternate, now.IsStaged = superuserPassword, true
 	s.passwords.Store(&now)
 }
 
-// SuperuserPassword returns the superuser's password in force.
+// SuperuserPassword returns the superuser's current password.
 func (s *Sessions) SuperuserPassword() string { return s.passwords.Load().Superuser }
 
-// UsePasswords puts passwords in force. Logins still try the previous one, because a standby may not have replayed the
-// change.
-func (s *Sessions) UsePasswords(super, repl string) {
+// UsePasswords completes a password rotation: logins use the given passwords from now on. They still fall back to the
+// previous superuser password, because a standby may not have replayed the change.
+func (s *Sessions) UsePasswords(superuserPassword, replicationPassword string) {
 	now := s.Passwords()
-	if now.Superuser != super {
+	if now.Superuser != superuserPassword {
 		now.alternate = now.Superuser
 	}
-	now.Superuser, now.Replication, now.IsStaged = super, repl, false
+	now.Superuser, now.Replication, now.IsStaged = superuserPassword, replicationPassword, false
 	s.passwords.Store(&now)
 }
 
-// WritePassFile writes a password file for one run of a program, if the role needs one. done removes the file.
-func (s *Sessions) WritePassFile(up Upstream, role string) (env []string, done func(), err error) {
-	if s.Host.UsesCertificates(up.Security) && !up.Security.AllowsPasswords() && role != pgconf.ManagerRole {
+// WritePassFile writes a temporary password file for a program that logs in to upstream as role. It returns the
+// PGPASSFILE environment entry and a function that removes the file. If the role logs in by certificate alone, no file
+// is written.
+func (s *Sessions) WritePassFile(upstream Upstream, role string) (env []string, remove func(), err error) {
+	if s.Host.UsesCertificates(upstream.Security) && !upstream.Security.AllowsPasswords() && role != pgconf.ManagerRole {
 		return nil, func() {}, nil
 	}
 	pw := s.Passwords()
-	path, done, err := s.Host.WriteSecretFile(pgconf.PassfileLine(s.Host.ReplicationUser, pw.Replication) +
+	path, remove, err := s.Host.WriteSecretFile(pgconf.PassfileLine(s.Host.ReplicationUser, pw.Replication) +
 		pgconf.PassfileLine(s.Host.Superuser, pw.Superuser) + pgconf.PassfileLine(pgconf.ManagerRole, pw.Superuser))
-	return []string{"PGPASSFILE=" + path}, done, err
+	return []string{"PGPASSFILE=" + path}, remove, err
 }
 
-// A verifier is sent as COPY data. As part of a statement or as a parameter, it would be visible in the server log, in
-// pg_stat_activity and in extensions. The table lasts for one transaction, and fires no event triggers.
+// These statements store SCRAM verifiers in pg_authid by way of a temporary table that is filled with COPY. In a
+// statement's text or parameters, a verifier would be visible in the server log, in pg_stat_activity and to extensions.
+// The table lasts for one transaction, and creating it fires no event triggers.
 const (
 	VerifierTableSQL = "SET LOCAL session_replication_role = replica; SET LOCAL log_error_verbosity = terse; " +
 		"CREATE TEMP TABLE verifiers (role name, verifier text) ON COMMIT DROP"
@@ -94,7 +98,7 @@ func mac(key []byte, text string) []byte {
 	return h.Sum(nil)
 }
 
-// VerifierMatches reports whether a stored verifier belongs to a password.
+// VerifierMatches reports whether a stored SCRAM-SHA-256 verifier was derived from password.
 func VerifierMatches(stored, password string) bool {
 	rest, ok := strings.CutPrefix(stored, "SCRAM-SHA-256$")
 	head, _, ok2 := strings.Cut(rest, "$")

@@ -28,18 +28,20 @@ type Postmaster struct {
 	lastPID atomic.Int64 // the process that last ran on the data directory, or 0
 }
 
-// NewPostmaster returns the Postmaster of a host that New did not create.
+// NewPostmaster returns a Postmaster for h. Only code that builds a Host without calling New needs it.
 func NewPostmaster(h *Host) *Postmaster { return &Postmaster{host: h} }
 
-// Running returns the postmaster of the data directory. The process must belong to PostgreSQL's account and
-// have the data directory as its working directory, so a stale postmaster.pid whose PID was reused does not count.
+// Running returns the PID of the postmaster that runs on the data directory, and whether there is one. The process must
+// belong to PostgreSQL's OS account and have the data directory as its working directory, so a stale postmaster.pid
+// whose PID was reused does not count.
 func (pm *Postmaster) Running() (pid int, ok bool) {
 	p, ok := pm.Read()
 	return p.PID, ok
 }
 
-// Read is Running with the contents of postmaster.pid. A server whose file was removed or
-// overwritten runs for up to a minute longer. Only the remembered PID is returned for such a server.
+// Read returns the contents of postmaster.pid, and whether a postmaster is running on the data directory. A server
+// keeps running for up to a minute after that file was removed or overwritten. For such a server the result holds only
+// the PID that an earlier call has seen.
 func (pm *Postmaster) Read() (p pgconf.PidFile, ok bool) {
 	p, err := pm.ReadPidFile(pm.host.DataDir)
 	if err == nil && pm.servesDataDir(p.PID, pm.host.DataDir) {
@@ -61,7 +63,7 @@ func (pm *Postmaster) servesDataDir(pid int, dataDir string) bool {
 		return false
 	}
 	cwd, err := os.Stat(fmt.Sprintf("/proc/%d/cwd", pid))
-	if err != nil { // If the process is alive and cannot be inspected, yes is the safe answer.
+	if err != nil { // If a live process cannot be inspected, it is safer to assume that it is the server.
 		return errors.Is(err, fs.ErrPermission)
 	}
 	dir, err := pm.host.Account.Stat(dataDir)
@@ -71,16 +73,18 @@ func (pm *Postmaster) servesDataDir(pid int, dataDir string) bool {
 // noProcess is a PID that Linux never assigns.
 const noProcess = 1 << 22
 
-// ReleaseStaleLocks lets a server start that ended without removing its lock files. PostgreSQL refuses to start while
-// any process of its account has the PID in such a file, or if the file is empty. Both happen after a power cut. Only
-// the PID is replaced, because PostgreSQL needs the rest to find shared memory that is still in use.
+// ReleaseStaleLocks repairs postmaster.pid and the socket's lock file after a crash, so that the server can start.
+// PostgreSQL refuses to start if a lock file is empty, or if any process of its account has the PID in the file. Both
+// can happen after a power failure. Only the PID is replaced, because PostgreSQL needs the other lines to find shared
+// memory that is still in use.
 func (pm *Postmaster) ReleaseStaleLocks() error {
 	socket := filepath.Join(pm.host.SocketDir, fmt.Sprintf(".s.PGSQL.%d.lock", pm.host.Port))
 	return errors.Join(pm.releaseStaleLock(pm.host.DataPath("postmaster.pid"), pm.host.DataDir),
 		pm.releaseStaleLock(socket, ""))
 }
 
-// releaseStaleLock releases one lock file. If dataDir is empty, the file names the data directory of its holder.
+// releaseStaleLock replaces the PID in one lock file with an impossible PID, if the file is unparsable or an unrelated
+// process has reused the PID. If dataDir is empty, the data directory is taken from the lock file.
 func (pm *Postmaster) releaseStaleLock(path, dataDir string) error {
 	b, err := pm.host.ReadSmallFile(path)
 	if err != nil {
@@ -96,7 +100,7 @@ func (pm *Postmaster) releaseStaleLock(path, dataDir string) error {
 	return errutil.Wrap(err, "free the lock of the last start")
 }
 
-// SendSIGHUP sends SIGHUP to the postmaster.
+// SendSIGHUP sends SIGHUP to the postmaster. It returns os.ErrProcessDone if pid is no longer the postmaster.
 func (pm *Postmaster) SendSIGHUP(pid int) error {
 	p, err := os.FindProcess(pid) // The handle stays with the process if the PID is reused.
 	if err != nil {
@@ -109,20 +113,20 @@ func (pm *Postmaster) SendSIGHUP(pid int) error {
 	return p.Signal(syscall.SIGHUP)
 }
 
-// endPoll is how often a terminated process is checked.
+// terminatePollInterval is how often terminateChildren checks whether the signalled processes have exited.
 const endPoll = 2 * time.Millisecond
 
-// EndReceiver terminates the walreceiver and waits until it is gone. If the credentials were dropped and the upstream
-// was cleared before, no walreceiver that could confirm a write comes back.
+// TerminateWALReceiver terminates the walreceiver and waits until it has exited. PostgreSQL starts a new one that could
+// acknowledge commits, unless the caller has first cleared primary_conninfo and dropped the replication credentials.
 func (pm *Postmaster) EndReceiver(ctx context.Context) error {
 	return pm.endChildren(ctx, "walreceiver")
 }
 
-// EndSenders terminates all walsenders without using SQL. A fast shutdown would wait for them.
+// TerminateWALSenders terminates all walsenders with signals, without using SQL. A fast shutdown would wait for them.
 func (pm *Postmaster) EndSenders(ctx context.Context) error { return pm.endChildren(ctx, "walsender") }
 
-// endChildren terminates the postmaster's children of one kind until none is left. It repeats the signal, because after
-// the first one a walsender with a full socket waits to send its error message.
+// terminateChildren sends SIGTERM to the postmaster's children of one kind, such as "walsender", until none is left. It
+// repeats the signal, because a walsender with a full socket buffer blocks while sending its error message.
 func (pm *Postmaster) endChildren(ctx context.Context, kind string) (err error) {
 	defer errutil.WrapResult(&err, "end the %s", kind)
 	tick := time.NewTicker(endPoll)
@@ -145,7 +149,7 @@ func (pm *Postmaster) endChildren(ctx context.Context, kind string) (err error) 
 	}
 }
 
-// terminate sends SIGTERM if the PID still belongs to a process of that kind.
+// terminate sends SIGTERM if the PID still belongs to a PostgreSQL process of the given kind, such as "walsender".
 func terminate(pid int, kind string) error {
 	p, err := os.FindProcess(pid)
 	if err != nil {
@@ -161,8 +165,9 @@ func terminate(pid int, kind string) error {
 	return nil
 }
 
-// FindChildren returns the living children of the postmaster whose title names a kind of process. It reads /proc,
-// because SQL is unavailable during recovery, during a shutdown, and when all connections are in use.
+// FindChildren returns the PIDs of the postmaster's live children of one kind, such as "startup" or "walsender". It
+// reads the process titles in /proc, because SQL is unavailable during recovery, during a shutdown, and when all
+// connections are in use.
 func (pm *Postmaster) FindChildren(kind string) ([]int, error) {
 	parent, ok := pm.Running()
 	if !ok {
@@ -182,14 +187,14 @@ func (pm *Postmaster) FindChildren(kind string) ([]int, error) {
 	return out, nil
 }
 
-// isLivingChild reports whether pid is a child of parent and no zombie.
+// isLivingChild reports whether pid is a child of parent and is not a zombie.
 func isLivingChild(pid, parent int) bool {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	f := strings.Fields(string(b[bytes.LastIndexByte(b, ')')+1:])) // The process name may contain any character.
 	return err == nil && len(f) > 1 && f[0] != "Z" && f[0] != "X" && f[1] == strconv.Itoa(parent)
 }
 
-// isKind looks at the process title, which is "postgres: <cluster_name>: <kind> ...".
+// isProcessOfKind reports whether the title of a process has the form "postgres: <cluster_name>: <kind> ...".
 func isKind(pid int, kind string) bool { return titleIs(ReadProcessTitle(pid), kind) }
 
 // ReadProcessTitle returns the command line of a process, or "" if the process has ended.
@@ -198,7 +203,8 @@ func ReadProcessTitle(pid int) string {
 	return strings.TrimRight(strings.ReplaceAll(string(b), "\x00", " "), " ")
 }
 
-// titleIs accepts any cluster name, since an adopted server runs under its old one until its restart.
+// titleHasKind reports whether a PostgreSQL process title names the given kind of process. It accepts any cluster_name,
+// because an adopted server keeps its old name until it is restarted.
 func titleIs(title, kind string) bool {
 	rest, ok := strings.CutPrefix(title, "postgres: ")
 	return ok && (strings.HasPrefix(rest+" ", kind+" ") || strings.Contains(rest+" ", ": "+kind+" "))
@@ -212,8 +218,8 @@ func (pm *Postmaster) RequireStopped() error {
 	return nil
 }
 
-// SignalReload signals a server, which may still be starting, to reload its configuration. It does not wait. Without a
-// server it does nothing.
+// SignalReload sends SIGHUP to the postmaster, which may still be starting, so that it reloads its configuration. It
+// does not wait for the reload, and does nothing if no server is running.
 func (pm *Postmaster) SignalReload() error {
 	if pid, ok := pm.Running(); ok {
 		return pm.SendSIGHUP(pid)

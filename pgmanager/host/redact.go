@@ -5,8 +5,9 @@ import (
 	"strings"
 )
 
-// Viewers can read a node's reports and the errors of its actions. So these quote only the values that
-// Config.IsValueVisible allows. PostgreSQL's own log has the others (decision 93).
+// Users with the viewer role can read a node's status reports and the errors of its actions. Reports and errors
+// therefore include only the parameter values that Config.IsValueVisible allows. Other values appear only in
+// PostgreSQL's own log (ADR 93).
 
 const (
 	hiddenValue = "(hidden)" // stands in for a value in a report
@@ -25,8 +26,8 @@ func omitParameterValue(message string) string {
 	return quotedValue.ReplaceAllString(message, `$1"`+omitted+`"`)
 }
 
-// OmitQuoted removes what a message of PostgreSQL quotes, except names of parameters. A start that fails quotes the
-// libraries, files and other strings that parameters gave it.
+// OmitQuoted replaces the quoted strings in a PostgreSQL error message with "...", but keeps quoted parameter names.
+// The messages of a failed start quote parameter values, such as library and file names, which may be secret.
 func OmitQuoted(message string) string {
 	start := beforeValue.FindString(message)
 	first, last := len(start), strings.LastIndexByte(message, '"')
@@ -44,7 +45,7 @@ func OmitQuoted(message string) string {
 	return start + `"` + omitted + `"` + rest
 }
 
-// ReportableValue returns a parameter's value if viewers may see it. Otherwise it returns a placeholder.
+// ReportableValue returns value if status reports may show the parameter's value, and "(hidden)" otherwise.
 func (c Config) ReportableValue(parameter, value string) string {
 	if c.IsValueVisible != nil && c.IsValueVisible(parameter) {
 		return value

@@ -20,48 +20,50 @@ import (
 // FileAccess says who may read a file in the run directory. Only the agent writes there, so the files can be trusted.
 type FileAccess int
 
-// These constants are the kinds of access.
+// These are the values of FileAccess.
 const (
-	AgentOnly        FileAccess = iota // only the agent
-	PostgresReadable                   // PostgreSQL too, for its settings
+	AgentOnly        FileAccess = iota // only the agent can read the file
+	PostgresReadable                   // PostgreSQL can read the file too, as it must for configuration files
 	PostgresOwned                      // PostgreSQL owns the file, as it requires for keys; the content is not trusted
 )
 
-func modeFor(h *Host, who FileAccess) (uid, gid uint32, mode fs.FileMode) {
+func modeFor(h *Host, access FileAccess) (uid, gid uint32, mode fs.FileMode) {
 	switch {
 	case os.Geteuid() != 0:
 		return uint32(os.Geteuid()), uint32(os.Getegid()), 0o600
-	case who == PostgresOwned:
+	case access == PostgresOwned:
 		return h.Account.UID, h.Account.GID, 0o600
-	case who == PostgresReadable:
+	case access == PostgresReadable:
 		return 0, h.Account.GID, 0o640
 	}
 	return 0, 0, 0o600
 }
 
 // WriteRunFile durably writes a file in the run directory.
-func (h *Host) WriteRunFile(path string, content []byte, who FileAccess) error {
-	uid, gid, mode := modeFor(h, who)
+func (h *Host) WriteRunFile(path string, content []byte, access FileAccess) error {
+	uid, gid, mode := modeFor(h, access)
 	return account.WithOwnRights(func() error {
 		return writeAtomically(path, content, mode, func(f *os.File) error { return f.Chown(int(uid), int(gid)) })
 	})
 }
 
-// UpdateRunFile is WriteRunFile for content that rarely changes. It reports whether it has written the file.
-func (h *Host) UpdateRunFile(path string, content []byte, who FileAccess) (changed bool, err error) {
-	uid, _, mode := modeFor(h, who)
+// UpdateRunFile durably writes a file in the run directory, unless the file already has the same content, owner and
+// mode. It reports whether it has written the file.
+func (h *Host) UpdateRunFile(path string, content []byte, access FileAccess) (changed bool, err error) {
+	uid, _, mode := modeFor(h, access)
 	if st, err := os.Lstat(path); err == nil && st.Mode() == mode && account.Owner(st) == uid {
 		old, err := h.ReadConfFile(path)
 		if err == nil && bytes.Equal(old, content) {
 			return false, nil
 		}
 	}
-	return true, h.WriteRunFile(path, content, who)
+	return true, h.WriteRunFile(path, content, access)
 }
 
-// ReadRunFile reads a file in RunDir.
+// ReadRunFile reads a file in the run directory with the agent's own permissions.
 func ReadRunFile(path string) (b []byte, err error) {
-	if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) { // Own starts a thread, which is slow on a busy host
+	// Check first, because account.Own starts a thread, which is slow on a busy host.
+	if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
 	err = account.WithOwnRights(func() error {
@@ -85,16 +87,17 @@ func ReadRunJSON(path string, into any) error {
 	return json.Unmarshal(b, into)
 }
 
-// UpdateRunJSON is UpdateRunFile for the JSON form of a value.
-func (h *Host) UpdateRunJSON(path string, value any, who FileAccess) error {
+// UpdateRunJSON writes value as JSON to a file in the run directory, unless the file is already up to date.
+func (h *Host) UpdateRunJSON(path string, value any, access FileAccess) error {
 	b, err := json.Marshal(value)
 	if err == nil {
-		_, err = h.UpdateRunFile(path, b, who)
+		_, err = h.UpdateRunFile(path, b, access)
 	}
 	return err
 }
 
-// writeRecord durably writes a record that only the agent can read. It creates the run directory if necessary.
+// writeRecord durably writes record as JSON to a file that only the agent can read. It creates the run directory if
+// necessary.
 func (h *Host) writeRecord(path string, record any) error {
 	b, err := json.MarshalIndent(record, "", "  ")
 	if err := errors.Join(err, h.MakeRunDir(h.RunDir)); err != nil {
@@ -103,7 +106,7 @@ func (h *Host) writeRecord(path string, record any) error {
 	return h.WriteRunFile(path, append(b, '\n'), AgentOnly)
 }
 
-// MakeRunDirs creates the directories of the managed files, the socket and the server log.
+// MakeRunDirs creates the run directory with its subdirectories, and the directories of the socket and the server log.
 func (h *Host) MakeRunDirs() error {
 	return errors.Join(
 		h.MakeRunDir(h.RunDir), h.MakeRunDir(h.PassDir()), h.MakeRunDir(h.tlsDir()),
@@ -143,8 +146,9 @@ func giveDirToRoot(path string) error {
 	return errors.Join(d.Chmod(0o755), d.Close())
 }
 
-// WriteSecretFile writes a file that only PostgreSQL's account can read.
-func (h *Host) WriteSecretFile(text string) (path string, done func(), err error) {
+// WriteSecretFile writes text to a temporary file that only PostgreSQL's OS account can read. It returns the path and a
+// function that removes the file.
+func (h *Host) WriteSecretFile(text string) (path string, remove func(), err error) {
 	if err := h.MakeRunDirs(); err != nil {
 		return "", nil, err
 	}
@@ -155,29 +159,31 @@ func (h *Host) WriteSecretFile(text string) (path string, done func(), err error
 	return path, func() { _ = RemoveRunFile(path) }, nil
 }
 
-// AdoptionRecord is what must be remembered about an adopted server.
+// AdoptionRecord stores where an adopted server keeps its configuration files. An adopted server is an existing
+// PostgreSQL server that Matriarch has taken over.
 type AdoptionRecord struct {
 	ConfigFile string `json:"config_file,omitempty"` // postgresql.conf, when it is not in the data directory
 	HBAFile    string `json:"hba_file,omitempty"`    // the pg_hba.conf that the server reads until its next start
 }
 
-// AdoptionRecordFile returns the path of the AdoptionRecord.
+// AdoptionRecordFile returns the path of adopted.json, which stores where an adopted server's configuration files are.
 func AdoptionRecordFile(c Config) string { return filepath.Join(c.RunDir, "adopted.json") }
 
-// ReadAdoptionRecord returns the saved record, or an empty one if there is none.
+// ReadAdoptionRecord reads the saved paths of an adopted server's configuration files. Without adopted.json the result
+// is empty.
 func ReadAdoptionRecord(c Config) (a AdoptionRecord, err error) {
 	err = errutil.IgnoreNotExist(ReadRunJSON(AdoptionRecordFile(c), &a))
 	return a, errutil.Wrap(err, "read the record of the adopted server %s", AdoptionRecordFile(c))
 }
 
-// WriteAdoptionRecord durably saves the record.
+// WriteAdoptionRecord durably saves the paths of an adopted server's configuration files in adopted.json.
 func (h *Host) WriteAdoptionRecord(a AdoptionRecord) error {
 	return h.writeRecord(AdoptionRecordFile(h.Config), a)
 }
 
-// Location holds the directories and the address with which a server was started. A restarted agent takes them from a
-// record that only root can write. The postmaster's command line has the same values, but PostgreSQL's account can
-// overwrite it, and would then choose directories for root to create.
+// Location holds the directories and the address with which the server was started. A restarted agent reads these
+// values from a file that only root can write. It does not trust the postmaster's command line: PostgreSQL's OS account
+// can overwrite that line, and could thereby make root create arbitrary directories.
 type Location struct {
 	DataDir         string `json:"data_dir"`
 	SocketDir       string `json:"socket_dir"`
@@ -187,14 +193,14 @@ type Location struct {
 
 func locationFile(runDir string) string { return filepath.Join(runDir, "location.json") }
 
-// RecordLocation stores the location of the server that is about to start.
+// RecordLocation saves the directories and the address of the server that is about to start in the run directory.
 func (h *Host) RecordLocation() error {
 	at := Location{h.DataDir, h.SocketDir, h.ListenAddresses, h.Port}
 	return h.UpdateRunJSON(locationFile(h.RunDir), at, PostgresReadable)
 }
 
-// ReadLocation returns the location that RecordLocation has stored in a run directory. The error wraps fs.ErrNotExist
-// if no server has been started.
+// ReadLocation returns the directories and the address with which the server was last started. The error wraps
+// fs.ErrNotExist if no server has been started.
 func ReadLocation(runDir string) (at Location, err error) {
 	err = ReadRunJSON(locationFile(runDir), &at)
 	return at, errutil.Wrap(err, "read the location of the running server")

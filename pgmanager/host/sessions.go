@@ -23,18 +23,18 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// Sessions opens superuser sessions on the local server and on other servers, and holds the passwords in force.
+// Sessions opens superuser sessions on the local server and on other servers, and holds the current passwords.
 type Sessions struct {
 	Host *Host
 
-	// Monitoring is the session in which the server is observed.
+	// Monitoring is the long-lived session in which the server's state is queried.
 	Monitoring MonitoringSession
 
 	passwords atomic.Pointer[Passwords]
 	spare     chan spareSession // holds at most one idle session
 }
 
-// NewSessions returns the Sessions of a server. A server must have only one.
+// NewSessions returns the Sessions for the server of h. There must be only one Sessions value for each server.
 func NewSessions(h *Host) *Sessions {
 	s := &Sessions{Host: h, spare: make(chan spareSession, 1)}
 	s.Monitoring.token = make(chan struct{}, 1)
@@ -48,8 +48,9 @@ const MaintenanceDB = "postgres"
 
 const connectTimeout = 3 * time.Second
 
-// Connect opens a session as superuser through the Unix socket, with a configuration that the edits adjust. If the
-// socket was removed or replaced, it connects over TCP. The caller closes the session.
+// Connect opens a superuser session on the local server through the Unix socket. Each function in edits may adjust the
+// connection's configuration. If the socket was removed or replaced, Connect falls back to TCP. The caller closes the
+// session.
 func (s *Sessions) Connect(ctx context.Context, edits ...func(*pgx.ConnConfig)) (*pgx.Conn, error) {
 	c, err := s.ConnectTo(ctx, Upstream{Host: s.Host.SocketDir, Port: s.Host.Port}, edits...)
 	if !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fs.ErrPermission) && !errors.Is(err, syscall.ECONNREFUSED) {
@@ -64,10 +65,12 @@ func (s *Sessions) Connect(ctx context.Context, edits ...func(*pgx.ConnConfig)) 
 	return c, nil
 }
 
-// ConnectTo is Connect for another server. Its commits do not wait for standbys: the next primary repeats whatever
-// Matriarch writes, and a wait would block Matriarch exactly when it is needed.
-func (s *Sessions) ConnectTo(ctx context.Context, to Upstream, edits ...func(*pgx.ConnConfig)) (*pgx.Conn, error) {
-	cfg, err := s.connConfig(to)
+// ConnectTo opens a superuser session on the given server. The caller closes the session.
+//
+// Commits in the session do not wait for synchronous standbys, because such a wait would block Matriarch exactly when
+// standbys have failed. If a failover loses these commits, Matriarch repeats them on the next primary.
+func (s *Sessions) ConnectTo(ctx context.Context, server Upstream, edits ...func(*pgx.ConnConfig)) (*pgx.Conn, error) {
+	cfg, err := s.connConfig(server)
 	if err != nil {
 		return nil, err
 	}
@@ -75,15 +78,16 @@ func (s *Sessions) ConnectTo(ctx context.Context, to Upstream, edits ...func(*pg
 		edit(cfg)
 	}
 	c, err := s.login(ctx, cfg)
-	return c, errutil.Wrap(err, "connect to PostgreSQL at %s port %d", to.Host, to.Port)
+	return c, errutil.Wrap(err, "connect to PostgreSQL at %s port %d", server.Host, server.Port)
 }
 
-// ConnectToDatabase is Connect for a database of the caller's choice.
+// ConnectToDatabase opens a superuser session in the given database of the local server. The caller closes the session.
 func (s *Sessions) ConnectToDatabase(ctx context.Context, database string) (*pgx.Conn, error) {
 	return s.Connect(ctx, func(cfg *pgx.ConnConfig) { cfg.Database = database })
 }
 
-// loopbackAddress returns an address at which only this host's server can answer.
+// loopbackAddress returns a TCP address of the local server: the first entry of listen_addresses, or the loopback
+// address if that entry is a wildcard. No other host can answer at this address.
 func (c Config) loopbackAddress() string {
 	first, _, _ := strings.Cut(c.ListenAddresses, ",")
 	switch first = strings.TrimSpace(first); first {
@@ -95,38 +99,39 @@ func (c Config) loopbackAddress() string {
 	return first
 }
 
-// fallbackDB is used if MaintenanceDB was dropped, renamed or closed.
+// fallbackDB is the database that sessions use if "postgres" was dropped, was renamed or does not allow connections.
 const fallbackDB = "template1"
 
 // ReplicationParam is the startup parameter that makes a session a walsender.
 const ReplicationParam = "replication"
 
-// login tries each role, password and database until one is accepted. A user can break any of them by altering a role
-// or a database, which the primary repairs later. During a password change, a standby may know either password. If
-// superusers have used up all connections, including the reserved ones, login connects as a walsender.
+// login connects with cfg, and falls back to other roles, passwords and databases until the server accepts the login.
+// Fallbacks are needed because a user can alter Matriarch's roles or database until the primary repairs them, and
+// because a standby may have either password during a rotation. If all connections are in use, including the reserved
+// ones, login connects as a walsender.
 func (s *Sessions) login(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
 	pw, usualMode := s.passwords.Load(), cfg.DefaultQueryExecMode
-	type way struct{ role, password string }
-	ways := []way{{cfg.User, cfg.Password}}
+	type attempt struct{ role, password string }
+	attempts := []attempt{{cfg.User, cfg.Password}}
 	if pw.alternate != "" && cfg.Password != "" {
-		ways = append(ways, way{cfg.User, pw.alternate})
+		attempts = append(attempts, attempt{cfg.User, pw.alternate})
 	}
-	ways = append(ways, way{pgconf.ManagerRole, pw.Superuser})
+	attempts = append(attempts, attempt{pgconf.ManagerRole, pw.Superuser})
 	if pw.alternate != "" {
-		ways = append(ways, way{pgconf.ManagerRole, pw.alternate})
+		attempts = append(attempts, attempt{pgconf.ManagerRole, pw.alternate})
 	}
 	var refused error
-	for len(ways) > 0 {
-		cfg.User, cfg.Password = ways[0].role, ways[0].password
+	for len(attempts) > 0 {
+		cfg.User, cfg.Password = attempts[0].role, attempts[0].password
 		c, err := pgx.ConnectConfig(ctx, cfg)
 		switch code := pgsql.State(err); {
 		case cfg.Database == MaintenanceDB && (code == noDatabase || code == closedDatabase):
 			cfg.Database = fallbackDB
 		case code == allInUse && cfg.RuntimeParams[ReplicationParam] == "":
-			// Walsenders support no other protocol.
+			// Walsenders support only the simple query protocol.
 			cfg.RuntimeParams[ReplicationParam], cfg.DefaultQueryExecMode = "database", pgx.QueryExecModeSimpleProtocol
 		case IsLoginRefused(err):
-			refused, ways = cmp.Or(refused, err), ways[1:]
+			refused, attempts = cmp.Or(refused, err), attempts[1:]
 			delete(cfg.RuntimeParams, ReplicationParam)
 			cfg.DefaultQueryExecMode = usualMode
 		default:
@@ -156,24 +161,25 @@ func (s *Sessions) connConfig(to Upstream) (*pgx.ConnConfig, error) {
 	return s.ConnConfigAs(to, s.Host.Superuser, s.passwords.Load().Superuser, s.Host.TLSFilePaths().Superuser)
 }
 
-// ConnConfigAs returns the configuration of a session for a role, which logs in by password, certificate or both.
-func (s *Sessions) ConnConfigAs(to Upstream, role, password string, pair pgconf.KeyPair) (*pgx.ConnConfig, error) {
-	certificates := s.Host.UsesCertificates(to.Security) && to.Host != s.Host.SocketDir
+// ConnConfigAs returns the connection configuration for logging in to a server as role. Depending on server.Security,
+// the login uses the password, the client certificate in keyPair, or both.
+func (s *Sessions) ConnConfigAs(server Upstream, role, password string, keyPair pgconf.KeyPair) (*pgx.ConnConfig, error) {
+	certificates := s.Host.UsesCertificates(server.Security) && server.Host != s.Host.SocketDir
 	ci := pgconf.Conninfo{"sslmode": "prefer"}
 	if certificates {
-		ci = s.Host.TLSFilePaths().ClientConninfo(pair)
+		ci = s.Host.TLSFilePaths().ClientConninfo(keyPair)
 	}
-	ci["host"], ci["port"], ci["dbname"] = to.Host, strconv.Itoa(to.Port), MaintenanceDB
+	ci["host"], ci["port"], ci["dbname"] = server.Host, strconv.Itoa(server.Port), MaintenanceDB
 	var cfg *pgx.ConnConfig
 	err := s.Host.Account.Do(func() (err error) { // ParseConfig reads the certificates.
 		cfg, err = pgx.ParseConfig(ci.String())
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("connect to PostgreSQL at %s port %d: %w", to.Host, to.Port, err)
+		return nil, fmt.Errorf("connect to PostgreSQL at %s port %d: %w", server.Host, server.Port, err)
 	}
 	cfg.User, cfg.Password = role, ""
-	if !certificates || to.Security.AllowsPasswords() {
+	if !certificates || server.Security.AllowsPasswords() {
 		cfg.Password = password
 	}
 	cfg.ConnectTimeout = connectTimeout
@@ -198,35 +204,37 @@ func (s *Sessions) ConnConfigAs(to Upstream, role, password string, pair pgconf.
 	return cfg, nil
 }
 
-// WarnedKey is set in the custom data of a session that has received a warning.
+// WarnedKey is the key in a connection's CustomData map that is set once PostgreSQL has sent the connection a WARNING.
 const WarnedKey = "warned"
 
-// WithConn runs f in a session that nothing else uses meanwhile. An error is prefixed with what.
-func (s *Sessions) WithConn(ctx context.Context, what string, f func(*pgx.Conn) error) error {
-	c, giveBack, err := s.Borrow(ctx)
+// WithConn runs f with exclusive use of a superuser session on the local server. An error is prefixed with action.
+func (s *Sessions) WithConn(ctx context.Context, action string, f func(*pgx.Conn) error) error {
+	c, release, err := s.Borrow(ctx)
 	if err == nil {
 		err = f(c)
-		giveBack(err)
+		release(err)
 	}
-	return errutil.Wrap(err, "%s", what)
+	return errutil.Wrap(err, "%s", action)
 }
 
-// Exec is WithConn for one statement whose result is not needed.
-func (s *Sessions) Exec(ctx context.Context, what, sql string, args ...any) error {
-	return s.WithConn(ctx, what, func(c *pgx.Conn) error {
+// Exec runs one SQL statement as superuser on the local server and discards its result. An error is prefixed with
+// action.
+func (s *Sessions) Exec(ctx context.Context, action, sql string, args ...any) error {
+	return s.WithConn(ctx, action, func(c *pgx.Conn) error {
 		_, err := c.Exec(ctx, sql, args...)
 		return err
 	})
 }
 
-// spareSession is an idle session that is kept for the next caller. During a change of primary, clients wait for every
-// session that has to be opened.
+// spareSession is an idle session that is cached for the next caller. Opening a session takes time, which would prolong
+// the outage during a failover or switchover.
 type spareSession struct {
 	Conn *pgx.Conn
 	pid  int // the postmaster that the session belongs to
 }
 
-// Borrow returns the spare session or a new one. The caller must pass its last error to the returned function.
+// Borrow returns a superuser session on the local server, reusing the cached idle session if there is one. The caller
+// must release the session by calling the returned function with its last error, or with nil.
 func (s *Sessions) Borrow(ctx context.Context) (*pgx.Conn, func(error), error) {
 	pid, _ := s.Host.Postmaster.Running()
 	select {
@@ -249,7 +257,8 @@ func (s *Sessions) Borrow(ctx context.Context) (*pgx.Conn, func(error), error) {
 	return c, func(err error) { s.giveBack(spareSession{c, pid}, err) }, nil
 }
 
-// borrowMonitoring lends the monitoring session, which may be older than the change that made the server refuse logins.
+// borrowMonitoring returns the open monitoring session and a function that releases it, or nil. It is the last resort
+// when the server refuses logins, because a session that was opened earlier still works.
 func (s *Sessions) borrowMonitoring(ctx context.Context) (*pgx.Conn, func(error)) {
 	ctx, cancel := context.WithTimeout(ctx, ObserveTimeout)
 	defer cancel()
@@ -263,7 +272,8 @@ func (s *Sessions) borrowMonitoring(ctx context.Context) (*pgx.Conn, func(error)
 	return s.Monitoring.Conn, func(error) { s.Monitoring.Unlock() }
 }
 
-// giveBack keeps a session as the spare if it is idle and still has its privileges. Otherwise it closes the session.
+// releaseSession caches a session for reuse if it is idle and still has its privileges. Otherwise it closes the
+// session.
 func (s *Sessions) giveBack(idle spareSession, err error) {
 	if s.IsUsualLogin(idle.Conn) && !idle.Conn.IsClosed() && idle.Conn.PgConn().TxStatus() == 'I' &&
 		pgsql.State(err) != noPrivilege {
@@ -276,28 +286,30 @@ func (s *Sessions) giveBack(idle spareSession, err error) {
 	pgsql.Close(idle.Conn)
 }
 
-// IsUsualLogin reports whether a session needed none of the fallbacks of login. Other sessions are not kept: one in
-// template1 blocks CREATE DATABASE, and one that is a walsender takes the place of a standby.
+// IsUsualLogin reports whether c is an ordinary session of the configured superuser in the maintenance database, rather
+// than a fallback. Fallback sessions are not kept open: a session in template1 blocks CREATE DATABASE, and a walsender
+// session uses up one of the max_wal_senders that standbys need.
 func (s *Sessions) IsUsualLogin(c *pgx.Conn) bool {
 	cfg := c.Config()
 	return cfg.User == s.Host.Superuser && cfg.Database == MaintenanceDB && cfg.RuntimeParams[ReplicationParam] == ""
 }
 
-// KeepOnCancel configures a session to survive a statement that times out, because the server may accept no other
-// session. The session still ends if the server does not answer the cancel request.
+// KeepOnCancel configures a connection to send a cancel request when a statement's context ends, instead of closing.
+// This matters because the server may not accept a new session. The connection still closes if the server does not
+// react to the cancel request.
 func KeepOnCancel(cfg *pgx.ConnConfig) {
 	cfg.BuildContextWatcherHandler = func(c *pgconn.PgConn) ctxwatch.Handler {
 		return &pgconn.CancelRequestContextWatcherHandler{Conn: c, DeadlineDelay: 200 * time.Millisecond}
 	}
 }
 
-// Close ends the monitoring session and the spare session.
+// Close closes the monitoring session and the cached idle session.
 func (s *Sessions) Close() {
 	select {
 	case s.Monitoring.token <- struct{}{}:
 		s.Monitoring.Drop()
 		s.Monitoring.Unlock()
-	case <-time.After(ObserveTimeout): // A query to a server that hangs ends its session by itself.
+	case <-time.After(ObserveTimeout): // A query that hangs closes the session itself when it times out.
 	}
 	s.dropSpare()
 }
@@ -310,7 +322,7 @@ func (s *Sessions) dropSpare() {
 	}
 }
 
-// ObserveTimeout is how long a caller waits for the monitoring session and for its answer.
+// ObserveTimeout is how long a caller waits for the monitoring session's lock and for the result of its query.
 const ObserveTimeout = 2 * time.Second
 
 // MonitoringSession is the session that is kept open to observe the server. It is lent to other callers when the
@@ -331,7 +343,7 @@ func (s *MonitoringSession) Lock(ctx context.Context) bool {
 	}
 }
 
-// TryLock is Lock without waiting.
+// TryLock takes exclusive use of the session if it is free, and reports whether it succeeded. It does not wait.
 func (s *MonitoringSession) TryLock() bool {
 	select {
 	case s.token <- struct{}{}:
@@ -341,7 +353,7 @@ func (s *MonitoringSession) TryLock() bool {
 	}
 }
 
-// Unlock ends the exclusive use.
+// Unlock releases the session for other users.
 func (s *MonitoringSession) Unlock() { <-s.token }
 
 // Drop closes the connection. The caller holds the lock.
@@ -350,21 +362,22 @@ func (s *MonitoringSession) Drop() {
 	s.Conn = nil
 }
 
-// InDatabase runs f in a new session in the given database. An error is prefixed with what.
-func (s *Sessions) InDatabase(ctx context.Context, what, database string, f func(*pgx.Conn) error) error {
+// InDatabase runs f in a new superuser session in the given local database. An error is prefixed with action.
+func (s *Sessions) InDatabase(ctx context.Context, action, database string, f func(*pgx.Conn) error) error {
 	c, err := s.ConnectToDatabase(ctx, database)
 	if err == nil {
 		defer pgsql.Close(c)
 		err = f(c)
 	}
-	return errutil.Wrap(err, "%s", what)
+	return errutil.Wrap(err, "%s", action)
 }
 
 // SessionSettings returns the settings of Matriarch's sessions, which override those of the server and of its roles.
 func (h *Host) SessionSettings(app string) map[string]string {
 	return pgconf.Session(h.Tools.Version.Major(), map[string]string{
 		"application_name": app, "synchronous_commit": "local",
-		"citus.enable_ddl_propagation": "off", // Citus may be in MaintenanceDB, and every group makes its own roles
+		// Citus may be installed in MaintenanceDB, and every group must create its own roles.
+		"citus.enable_ddl_propagation": "off",
 	})
 }
 

@@ -16,7 +16,8 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// StateStore keeps the node's durable record about its data directory in local.json and flushed.json.
+// StateStore reads and writes the node's durable local state: facts about the data directory that must survive a
+// restart, a clone or a rewind. The state is stored in local.json and flushed.json in the run directory.
 type StateStore struct {
 	Host *Host
 
@@ -29,88 +30,97 @@ type StateStore struct {
 	flush flushFile
 }
 
-// ErrPromised means that this node has promised a newer epoch than the requested one.
+// ErrPromised means that the requested epoch is too old: this node has durably promised to follow only the primaries of
+// a higher epoch.
 var ErrPromised = errors.New("a newer epoch is promised")
 
 // ErrUnfinished means that a clone or rewind did not finish, so the data directory may be neither started nor trusted.
 var ErrUnfinished = errors.New("an unfinished clone or rewind")
 
-// Unfinished marks a clone or rewind that has begun.
+// Unfinished is the durable record of a clone or rewind that has begun and is not yet complete.
 type Unfinished struct {
 	Kind  string    `json:"kind"` // clone or rewind
 	Since time.Time `json:"since"`
-	// OldDataIntact means that the clone has not touched the data directory. Starting the server abandons the clone.
+	// OldDataIntact means that the clone has not modified the data directory. Starting the server abandons the clone.
 	OldDataIntact bool `json:"old_data_intact,omitempty"`
 	// Swap is set once the clone is complete and is being moved into place.
 	Swap *Swap `json:"swap,omitempty"`
 	// Epoch is the epoch of the primary that is cloned.
 	Epoch fsm.Epoch `json:"epoch,omitzero"`
-	// Prefix means that the old data directory has no WAL that its group is missing.
+	// IsPrefix means that the old data directory's WAL is a prefix of its group's WAL, so it holds no unique commits.
 	Prefix bool `json:"prefix,omitempty"`
 	// RequestedSource is the source that an operator has chosen for the clone.
 	RequestedSource string `json:"requested_source,omitempty"`
-	// Delete is the timestamp under which the old data directory is being deleted.
+	// DeletionStamp is set while the old data directory is being deleted to make room. It is the timestamp in the name
+	// that the directory gets before its removal.
 	Delete string `json:"delete,omitempty"`
-	// Places holds the locations of the WAL and the tablespaces of the deleted directory.
+	// ExternalLocations maps "pg_wal" and each tablespace OID to its location in the deleted data directory.
 	Places map[string]string `json:"places,omitempty"`
 	// Error is the error of a failed rewind. It is empty if the rewind was interrupted.
 	Error string `json:"error,omitempty"`
 }
 
-// LocalState is the node's durable record about its data directory, kept outside of it.
+// LocalState holds the node's durable facts about its data directory. It is stored outside the data directory, so that
+// it survives a clone or a rewind.
 type LocalState struct {
-	Promise    fsm.Epoch                  `json:"promise"`           // no lower epoch is followed any more
+	Promise    fsm.Epoch                  `json:"promise"`           // the lowest epoch that the node may still follow
 	Lineage    map[fsm.Timeline]fsm.Epoch `json:"lineage,omitempty"` // the epoch that created each timeline
 	Unfinished *Unfinished                `json:"unfinished,omitempty"`
 	SystemID   string                     `json:"system_id,omitempty"`
-	// Pledge is how long the node has pledged to a primary to stay a standby. The pledge may still be in force.
+	// Pledge is the duration for which the node has guaranteed a primary in failsafe mode that it will stay a standby.
+	// The guarantee may still be binding when the agent restarts.
 	Pledge time.Duration `json:"pledge_ns,omitempty"`
 	// MaintenanceIndex is the Raft index at which the server's maintenance began, or 0 if the server is managed.
 	MaintenanceIndex uint64      `json:"maintenance_index,omitempty"`
 	ReadySlots       *ReadySlots `json:"ready_slots,omitempty"`
-	Scrap            []string    `json:"scrap,omitempty"` // the directories of an incomplete copy
-	// the latest checkpoint of the data directory
+	// IncompleteDirs lists the directories of a clone or restore that is not complete. They are removed if it fails.
+	Scrap []string `json:"scrap,omitempty"`
+	// Checkpoint is the latest checkpoint that was observed in the data directory.
 	Checkpoint fsm.LSN `json:"checkpoint,omitempty"`
-	// an older copy has replaced the data directory
+	// IsOlderCopy means that an older copy has replaced the data directory, so acknowledged commits may be missing.
 	IsOlderCopy bool   `json:"is_older_copy,omitempty"`
-	OlderCopyID string `json:"older_copy_id,omitempty"` // identifies that copy
-	// the restore whose finished copy lies beside the data directory
+	OlderCopyID string `json:"older_copy_id,omitempty"` // the identity of the older copy, like DirectoryID
+	// RestoredCopy is the ID of the point-in-time restore whose finished result is next to the data directory.
 	RestoredCopy string `json:"restored_copy,omitempty"`
-	// the last restore whose copy was installed
+	// InstalledRestore is the ID of the last point-in-time restore whose result replaced the data directory.
 	InstalledRestore string `json:"installed_restore,omitempty"`
 
-	Directory string      `json:"directory,omitempty"` // identifies the data directory that ran here, see detectHotCopy
+	// DirectoryID is the birth time of PG_VERSION, which distinguishes the data directory from its copies.
+	Directory string      `json:"directory,omitempty"`
 	Flushed   FlushRecord `json:"flushed,omitzero"`
-	Revision  string      `json:"revision,omitempty"` // a random text that is new after every change, see FlushUpdate
-	// ShortenedEpoch is the epoch of the timeline on which a primary was started with less WAL than it had flushed.
-	// IsOlderCopy then stays set on a primary until it is elected again, or until an operator ends a maintenance.
+	Revision  string      `json:"revision,omitempty"` // changes randomly with every write, see FlushUpdate
+	// ShortenedEpoch is set when a primary was started with less WAL than it had flushed before. It is the epoch that
+	// created the affected timeline. IsOlderCopy then stays set on the primary until the node is elected again, or
+	// until an operator ends maintenance mode.
 	ShortenedEpoch fsm.Epoch `json:"shortened_epoch,omitzero"`
 
 	// RestoredLastCommitTime is the time of the last transaction in the restored copy.
 	RestoredLastCommitTime time.Time `json:"restored_last_time,omitzero"`
 }
 
-// IsBroken reports whether the data directory can be neither started nor trusted.
+// IsBroken reports whether an unfinished clone or rewind has left the data directory unsafe to start or to trust.
 func (l LocalState) IsBroken() bool { return l.Unfinished != nil && !l.Unfinished.OldDataIntact }
 
-// ReadySlots names the copies of logical slots that a promotion may keep, if the node last followed this epoch.
+// ReadySlots lists the standby's copies of logical replication slots that are safe to keep if the standby is promoted.
+// The list is valid only if Epoch is the epoch that the node followed last.
 type ReadySlots struct {
 	Epoch fsm.Epoch `json:"epoch"`
 	Names []string  `json:"names"`
 }
 
-// NamesFor returns the names that are valid if e is the epoch that the node follows or last followed.
-func (r *ReadySlots) NamesFor(e fsm.Epoch) []string {
-	if r == nil || r.Epoch != e {
+// NamesFor returns the slot names if they were recorded for followedEpoch, the epoch that the node followed last.
+// Otherwise, or if r is nil, it returns nil.
+func (r *ReadySlots) NamesFor(followedEpoch fsm.Epoch) []string {
+	if r == nil || r.Epoch != followedEpoch {
 		return nil
 	}
 	return r.Names
 }
 
-// Path returns the path of local.json.
+// Path returns the path of local.json, the file that stores the LocalState.
 func (s *StateStore) Path() string { return filepath.Join(s.Host.RunDir, "local.json") }
 
-// Read returns the record, or an empty one if there is none. It does not wait for an update that is being written.
+// Read returns the saved local state, or an empty state if none is saved. It does not wait for a concurrent update.
 func (s *StateStore) Read() (LocalState, error) {
 	l := LocalState{Lineage: map[fsm.Timeline]fsm.Epoch{}}
 	b, err := s.readText()
@@ -131,7 +141,8 @@ func (s *StateStore) Read() (LocalState, error) {
 	return l, nil
 }
 
-// readText returns the content of local.json. It is cached, because every round of the agent reads it.
+// readText returns the content of local.json. The content is cached, because every iteration of the agent's loop reads
+// it.
 func (s *StateStore) readText() ([]byte, error) {
 	s.readMu.Lock()
 	defer s.readMu.Unlock()
@@ -150,7 +161,7 @@ func (s *StateStore) readText() ([]byte, error) {
 	return b, err
 }
 
-// Update lets f change the record, and saves the result durably unless f fails.
+// Update calls f to modify the local state, and durably saves the result unless f returns an error.
 func (s *StateStore) Update(f func(*LocalState) error) error {
 	s.writeMu.Lock()
 	defer s.writeMu.Unlock()
@@ -165,36 +176,38 @@ func (s *StateStore) Update(f func(*LocalState) error) error {
 	return s.Host.writeRecord(s.Path(), l)
 }
 
-// Promise durably rules out every epoch below e. It is idempotent, and returns ErrPromised if e is below the promise.
-func (s *StateStore) Promise(e fsm.Epoch) error {
+// Promise durably records that this node will never again follow the primary of an epoch below the given one. It is
+// idempotent, and returns ErrPromised if a higher epoch has been promised before.
+func (s *StateStore) Promise(epoch fsm.Epoch) error {
 	return s.Update(func(l *LocalState) error {
-		if e.Less(l.Promise) {
-			return fmt.Errorf("promise epoch %s: %w: %s", e, ErrPromised, l.Promise)
+		if epoch.Less(l.Promise) {
+			return fmt.Errorf("promise epoch %s: %w: %s", epoch, ErrPromised, l.Promise)
 		}
-		l.Promise = e
+		l.Promise = epoch
 		return nil
 	})
 }
 
-// SetLineage records which epochs created the given timelines. It must be called before their WAL is written or
-// followed.
-func (s *StateStore) SetLineage(made map[fsm.Timeline]fsm.Epoch) error {
+// SetLineage durably records which epoch created each of the given timelines. It must be called before the server
+// writes or streams WAL on these timelines.
+func (s *StateStore) SetLineage(epochs map[fsm.Timeline]fsm.Epoch) error {
 	l, err := s.Read()
 	if err != nil {
 		return err
 	}
 	known := maps.Clone(l.Lineage)
-	maps.Copy(known, made)
+	maps.Copy(known, epochs)
 	if maps.Equal(known, l.Lineage) {
 		return nil
 	}
 	return s.Update(func(l *LocalState) error {
-		maps.Copy(l.Lineage, made)
+		maps.Copy(l.Lineage, epochs)
 		return nil
 	})
 }
 
-// SetPledge records how long this node has pledged not to become primary. 0 means that no pledge is in force.
+// SetPledge durably records for how long this node has guaranteed a primary in failsafe mode that it will not become
+// primary itself. A length of 0 means that no such guarantee is binding.
 func (s *StateStore) SetPledge(length time.Duration) error {
 	return s.Update(func(l *LocalState) error {
 		l.Pledge = length
@@ -202,19 +215,20 @@ func (s *StateStore) SetPledge(length time.Duration) error {
 	})
 }
 
-// SetMaintenanceIndex records the maintenance during which the server is left alone. 0 means that the server is
-// managed.
-func (s *StateStore) SetMaintenanceIndex(maintenance uint64) error {
+// SetMaintenanceIndex durably records the Raft index at which maintenance mode began. In maintenance mode the server is
+// unmanaged. An index of 0 means that the server is managed.
+func (s *StateStore) SetMaintenanceIndex(raftIndex uint64) error {
 	return s.Update(func(l *LocalState) error {
-		if l.MaintenanceIndex != 0 && maintenance == 0 {
+		if l.MaintenanceIndex != 0 && raftIndex == 0 {
 			l.ShortenedEpoch = fsm.Epoch{}
 		}
-		l.MaintenanceIndex = maintenance
+		l.MaintenanceIndex = raftIndex
 		return nil
 	})
 }
 
-// MarkUnfinished marks the data directory as under construction.
+// MarkUnfinished durably records that a clone or rewind has begun, so that the server is not started on incomplete
+// data. The argument kind is "clone" or "rewind".
 func (s *StateStore) MarkUnfinished(kind string) error {
 	return s.Update(func(l *LocalState) error {
 		l.Unfinished = &Unfinished{Kind: kind, Since: time.Now().UTC()}
@@ -222,7 +236,8 @@ func (s *StateStore) MarkUnfinished(kind string) error {
 	})
 }
 
-// MarkFinished records the new contents of the data directory, and removes the mark of MarkUnfinished.
+// MarkFinished durably records that the data directory is complete after initdb, a clone, a rewind or a restore. It
+// stores the new system identifier and the epoch of each timeline, and clears the facts about the previous contents.
 func (s *StateStore) MarkFinished(systemID string, lineage map[fsm.Timeline]fsm.Epoch) error {
 	return s.Update(func(l *LocalState) error {
 		if u := l.Unfinished; u != nil && u.Swap != nil && u.Swap.Restore != "" {
@@ -236,7 +251,7 @@ func (s *StateStore) MarkFinished(systemID string, lineage map[fsm.Timeline]fsm.
 	})
 }
 
-// SetReadySlots records which copies of logical slots a promotion may keep.
+// SetReadySlots durably records which of this standby's copies of logical slots are safe to keep after a promotion.
 func (s *StateStore) SetReadySlots(r ReadySlots) error {
 	return s.Update(func(l *LocalState) error {
 		l.ReadySlots = &r
@@ -244,37 +259,42 @@ func (s *StateStore) SetReadySlots(r ReadySlots) error {
 	})
 }
 
-// Swap describes a finished copy that is being moved into the place of the data directory.
+// Swap is the durable record of a finished clone or restore that is being renamed to become the data directory. It
+// holds all that is needed to complete the renames after a crash.
 type Swap struct {
 	From     string                     `json:"from"`  // the new directory
 	Inode    uint64                     `json:"inode"` // of the new directory; a rename keeps it
-	Stamp    string                     `json:"stamp"` // names the place of the old directory
-	Note     SetAsideNote               `json:"note"`  // for the old one
+	Stamp    string                     `json:"stamp"` // the timestamp in the old directory's new name
+	Note     SetAsideNote               `json:"note"`  // is written into the old directory
 	SystemID string                     `json:"system_id"`
 	Lineage  map[fsm.Timeline]fsm.Epoch `json:"lineage,omitempty"`
-	Restore  string                     `json:"restore,omitempty"` // the restore that built the copy; empty for a clone
+	Restore  string                     `json:"restore,omitempty"` // the ID of the restore; empty for a clone
 }
 
-// SetAsideNote is stored in a data directory that was set aside, and describes it.
+// SetAsideNote describes an old data directory that a clone or restore has replaced, and that was renamed instead of
+// deleted. The note is stored as a JSON file in that directory.
 type SetAsideNote struct {
-	At      time.Time                  `json:"at"`
-	For     string                     `json:"replaced_by_clone_of"` // host:port
-	Prefix  bool                       `json:"prefix"`               // all its WAL came from the primary of that time
-	Lineage map[fsm.Timeline]fsm.Epoch `json:"lineage,omitempty"`    // the epoch that created each timeline
+	At  time.Time `json:"at"`
+	For string    `json:"replaced_by_clone_of"` // host:port of the clone's source
+	// IsPrefix means that all WAL in the directory came from the primary of that time, so it holds no unique commits.
+	Prefix  bool                       `json:"prefix"`
+	Lineage map[fsm.Timeline]fsm.Epoch `json:"lineage,omitempty"` // the epoch that created each timeline
 }
 
-// FlushRecord is the node's own evidence of how much WAL its data directory must hold. A clone, a rewind, a restore and
-// TrimWAL clear it.
+// FlushRecord records how far the server has flushed its WAL, so that a later loss of WAL can be detected. A clone, a
+// rewind, a restore and Rewinder.TrimWAL clear the record.
 type FlushRecord struct {
 	// Timeline and LSN are the highest flush position that was observed.
 	Timeline fsm.Timeline `json:"timeline,omitempty"`
 	LSN      fsm.LSN      `json:"lsn,omitempty"`
-	// Boot is the kernel's boot id when the server last had all WAL of its group. Until the next boot no write can have
-	// been lost in a power cut, so a gap in the WAL is damage. It is empty until the server has caught up once.
+	// BootID is the kernel's boot ID at the time when the server last had all WAL of its group. While the boot ID is
+	// unchanged, no power failure can have lost a write, so a gap in the WAL means corruption. BootID is empty until
+	// the server has caught up once.
 	Boot string `json:"boot,omitempty"`
 }
 
-// LimitTo returns the recorded position, or the fork if the history left the recorded timeline before that position.
+// LimitTo returns how much of the recorded WAL belongs to the timeline history h. The result is the recorded LSN, or
+// the LSN at which h branched off the recorded timeline, whichever is lower.
 func (r FlushRecord) LimitTo(h pgconf.History) fsm.LSN {
 	for _, e := range h.Entries {
 		if e.Timeline >= r.Timeline {
@@ -284,8 +304,8 @@ func (r FlushRecord) LimitTo(h pgconf.History) fsm.LSN {
 	return r.LSN
 }
 
-// WasShortenedOn reports whether a primary ran on the timeline with less WAL than it had flushed before. Two data
-// directories may then each hold commits that the other does not have, so neither is complete.
+// WasShortenedOn reports whether this node was started as a primary on the timeline with less WAL than it had flushed
+// before. The primary and a standby may then each hold commits that the other is missing, so neither is complete.
 func (l LocalState) WasShortenedOn(timeline fsm.Timeline) bool {
 	return !l.ShortenedEpoch.IsZero() && l.ShortenedEpoch == l.Lineage[timeline]
 }

@@ -20,7 +20,8 @@ import (
 // ErrNoPostgres means that no usable PostgreSQL is installed.
 var ErrNoPostgres = errors.New("no PostgreSQL found")
 
-// Tools locates PostgreSQL's programs. All come from one directory, because clients must have the server's version.
+// Tools locates PostgreSQL's programs. All come from one directory, because client programs such as pg_rewind must have
+// the server's version.
 type Tools struct {
 	Dir     string
 	Version pgconf.Version
@@ -29,13 +30,13 @@ type Tools struct {
 // Path returns the full path of one program.
 func (t Tools) Path(name string) string { return filepath.Join(t.Dir, name) }
 
-// RequiredPrograms lists the programs that a directory must have to be usable.
+// RequiredPrograms lists the PostgreSQL programs that a bin directory must contain for Matriarch to use it.
 var RequiredPrograms = []string{"postgres", "initdb", "pg_basebackup", "pg_rewind", "pg_controldata"}
 
 var searchPatterns = []string{"/usr/lib/postgresql/*/bin", "/usr/pgsql-*/bin"}
 
-// MissingLibraries returns the libraries in a value of shared_preload_libraries that are not installed. It returns none
-// if the library directory is unknown.
+// MissingLibraries parses a value of shared_preload_libraries and returns the libraries that are not installed. It
+// returns nil if the library directory is unknown.
 func (t Tools) MissingLibraries(libraries string) (missing []string) {
 	dir := t.LibraryDir()
 	if dir == "" {
@@ -62,8 +63,8 @@ func (t Tools) LibraryDir() string {
 	return ""
 }
 
-// FindTools returns the programs in binDir. If binDir is empty, it returns the newest version in the distribution's
-// usual directories and in PATH. The error says what to install.
+// FindTools returns PostgreSQL's programs in binDir. If binDir is empty, it returns the newest version in the
+// distribution's usual directories and in PATH. The error names the package to install.
 func FindTools(binDir string) (Tools, error) {
 	as, err := AccountFor("", binDir)
 	if err != nil { // The account may not exist yet, and printing a version needs no rights.
@@ -73,16 +74,16 @@ func FindTools(binDir string) (Tools, error) {
 }
 
 // findToolsFor finds the programs of one major version, or the newest if major is 0.
-func findToolsFor(as account.Account, binDir string, major int) (Tools, error) {
+func findToolsFor(osAccount account.Account, binDir string, major int) (Tools, error) {
 	if binDir != "" {
-		t, err := inspectTools(as, binDir)
+		t, err := inspectTools(osAccount, binDir)
 		if err == nil && major != 0 && t.Version.Major() != major {
 			err = fmt.Errorf("the data directory is of PostgreSQL %d, the programs in %s are %s: "+
 				"name the directory of version %d with --pg-bin", major, binDir, t.Version, major)
 		}
 		return t, err
 	}
-	return searchTools(as, searchPatterns, os.Getenv("PATH"), major)
+	return searchTools(osAccount, searchPatterns, os.Getenv("PATH"), major)
 }
 
 func searchTools(as account.Account, places []string, path string, major int) (Tools, error) {
@@ -122,11 +123,11 @@ func searchTools(as account.Account, places []string, path string, major int) (T
 	return Tools{}, errors.Join(append([]error{err}, reasons...)...)
 }
 
-// inspectTools checks that a directory holds all required programs in a supported version. It runs postgres as the
-// given account, which may have put the program there.
-func inspectTools(as account.Account, dir string) (Tools, error) {
+// inspectTools checks that a directory holds all required programs in a supported version. It runs "postgres --version"
+// as osAccount and not as root, because that account may control the program.
+func inspectTools(osAccount account.Account, dir string) (Tools, error) {
 	missing := slices.DeleteFunc(slices.Clone(RequiredPrograms), func(n string) bool {
-		st, err := as.Stat(filepath.Join(dir, n))
+		st, err := osAccount.Stat(filepath.Join(dir, n))
 		return err == nil && st.Mode().IsRegular() && st.Mode()&0o111 != 0
 	})
 	if len(missing) > 0 {
@@ -138,7 +139,7 @@ func inspectTools(as account.Account, dir string) (Tools, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, filepath.Join(dir, "postgres"), "--version")
-	cmd.Dir, cmd.Env, cmd.SysProcAttr = "/", as.Environment(), as.ProcessAttributes()
+	cmd.Dir, cmd.Env, cmd.SysProcAttr = "/", osAccount.Environment(), osAccount.ProcessAttributes()
 	out, err := limit.CommandOutput(cmd, 1)
 	if err != nil {
 		return Tools{}, fmt.Errorf("ask %s for its version: %w", filepath.Join(dir, "postgres"), err)

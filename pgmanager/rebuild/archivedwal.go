@@ -17,10 +17,11 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// archivedWAL fetches WAL as the recovering server will: by its restore_command, and otherwise from its pg_wal.
+// archivedWAL reads the WAL of an unpacked backup from the same places as PostgreSQL's recovery will: first through the
+// restore_command, and then from the backup's pg_wal.
 type archivedWAL struct {
 	host   *host.Host
-	dir    string // the data directory of the copy
+	dir    string // the data directory of the unpacked backup
 	source walSource
 	size   uint64 // of a segment, in bytes
 
@@ -51,13 +52,15 @@ func (w *archivedWAL) readHistory(ctx context.Context, timeline fsm.Timeline) er
 	return err
 }
 
-// endsAtFork reports whether the history has left the timeline of the last opened segment by the position end. Such a
-// segment stands in for the missing first segment of the next timeline, and is trimmed at the fork.
-func (w *archivedWAL) endsAtFork(end fsm.LSN) bool {
-	return slices.ContainsFunc(w.history.TimelinesBefore(end+1), func(t fsm.Timeline) bool { return t > w.timeline })
+// endsAtFork reports whether the target history switches to a newer timeline than that of the last opened segment at or
+// before endLSN. Such a segment substitutes for the missing first segment of the next timeline, and was truncated at
+// the switch point.
+func (w *archivedWAL) endsAtFork(endLSN fsm.LSN) bool {
+	return slices.ContainsFunc(w.history.TimelinesBefore(endLSN+1), func(t fsm.Timeline) bool { return t > w.timeline })
 }
 
-// openSegment tries the newest timeline first, and never returns to an older timeline.
+// openSegment opens the WAL segment that begins at start. Like PostgreSQL, it tries the newest timeline first, and
+// never returns to a timeline older than that of the previous segment.
 func (w *archivedWAL) openSegment(ctx context.Context, start fsm.LSN) (*os.File, error) {
 	for _, timeline := range w.history.TimelinesBefore(start + fsm.LSN(w.size)) {
 		if timeline < w.timeline {
@@ -72,8 +75,8 @@ func (w *archivedWAL) openSegment(ctx context.Context, start fsm.LSN) (*os.File,
 	return nil, fs.ErrNotExist
 }
 
-// openFile returns fs.ErrNotExist if neither the archive nor the backup has the file. A fetched file is unlinked at
-// once, so that the scan needs disk space for one segment only.
+// openFile opens a WAL file from the archive or from the backup's pg_wal, and returns fs.ErrNotExist if neither has it.
+// A fetched file is unlinked at once, so that scanning the WAL needs disk space for only one segment.
 func (w *archivedWAL) openFile(ctx context.Context, name string) (*os.File, error) {
 	const exitMissing = 1
 	h, path := w.host, filepath.Join(w.dir, host.WALDirName, "matriarch-scan.tmp")

@@ -30,37 +30,39 @@ type Cloner struct {
 	Staging  *Staging
 }
 
-// CloneMethod says how a clone is built. The zero value is pg_basebackup at full speed, beside the old data.
+// CloneMethod says how a clone is built. The zero value runs pg_basebackup at full speed and keeps the old data.
 type CloneMethod struct {
 	Backup          *CloneBackup // the backup to restore instead of running pg_basebackup
 	MaxRate         int64        // the rate of pg_basebackup in bytes per second; 0 means no limit
 	OneCopy         datadir.OneCopy
-	Primary         *host.Upstream // the group's primary, with this node's slot; nil if it is the source
-	RequestedSource string         // the operator's choice of source, which a restarted agent keeps
+	Primary         *host.Upstream // the primary, with this node's slot; nil if the source is the primary
+	RequestedSource string         // the operator's choice of source, which is saved for a restarted agent
 }
 
-// Clone replaces the data directory with a base backup of up. The backup is built beside the data directory, and pg_wal
-// and tablespaces that lie elsewhere get new directories in their old locations. Until the backup is complete the old
-// directory is untouched, and starting the server abandons the clone. The old directory is then renamed to
-// <DataDir>.set-aside-<UTC time>. up.Method selects other ways to clone. progress may be nil, and counts bytes.
+// Clone replaces the data directory with a base backup of the source server, or with a stored backup if source.Method
+// names one. The new directory is built next to the data directory. An external pg_wal and the tablespaces get new
+// subdirectories in their old locations. progress may be nil, and counts bytes.
 //
-// prefix means that all WAL of the old directory came from the present primary. Only such directories are ever deleted,
-// oldest first, when more than Config.SetAsideLimit are kept. The errors ErrAsideFull, ErrNoRoom and ErrMountPoint of
-// package datadir are returned before anything is changed.
-func (c *Cloner) Clone(ctx context.Context, up Source, prefix bool, progress ProgressFunc) error {
-	c.Staging.mu.Lock() // A restore in progress ends soon, because no server runs here.
+// Unless source.Method asks to delete it first, the old directory stays unchanged until the backup is complete, and
+// starting the server abandons the clone. The old directory is then renamed to <DataDir>.set-aside-<UTC time>.
+//
+// isPrefix means that all WAL of the old directory came from the current primary. Only such directories are ever
+// deleted, oldest first, when more than Config.SetAsideLimit are kept. The errors ErrSetAsideLimit, ErrNoRoom and
+// ErrMountPoint of package datadir are returned before anything is changed.
+func (c *Cloner) Clone(ctx context.Context, source Source, isPrefix bool, progress ProgressFunc) error {
+	c.Staging.mu.Lock() // A running restore releases the lock soon, because the local server is stopped.
 	defer c.Staging.mu.Unlock()
-	err := c.clone(ctx, up, prefix, progress)
+	err := c.clone(ctx, source, isPrefix, progress)
 	if err == nil {
 		return nil
 	}
-	if ctx.Err() == nil { // The existing data is worth more than another attempt.
+	if ctx.Err() == nil { // Make the existing data usable again rather than wait for another attempt.
 		err = errors.Join(err, c.Data.AbandonClone())
 	}
 	if errors.Is(err, ErrFromBackup) {
 		return err
 	}
-	return fmt.Errorf("clone from %s: %w", up.Address(), err)
+	return fmt.Errorf("clone from %s: %w", source.Address(), err)
 }
 
 func (c *Cloner) clone(ctx context.Context, up Source, prefix bool, progress ProgressFunc) error {
@@ -84,7 +86,7 @@ func (c *Cloner) clone(ctx context.Context, up Source, prefix bool, progress Pro
 	if err != nil {
 		return err
 	}
-	if l.DeletesOld { // Also before a clone from a backup, which turns to this source if the backup fails.
+	if l.DeletesOld { // A clone from a backup checks too, because it falls back to this source.
 		if err := c.checkSourceReadable(ctx, up, src); err != nil {
 			return err
 		}
@@ -158,44 +160,45 @@ func (c *Cloner) baseBackup(
 	return err
 }
 
-// baseBackupCommand returns a run of pg_basebackup against the source. done removes its password file. A cancelled run
-// is killed at once, because an election may be waiting for its end.
-func (c *Cloner) baseBackupCommand(up Source, args ...string) (cmd host.Command, done func(), err error) {
-	pass, done, err := c.Sessions.WritePassFile(up.Upstream, c.Host.ReplicationUser)
+// baseBackupCommand returns the command that runs pg_basebackup against the source, and a function that removes its
+// password file. A cancelled run is killed at once, because an election may be waiting for the clone to stop.
+func (c *Cloner) baseBackupCommand(up Source, args ...string) (cmd host.Command, cleanup func(), err error) {
+	pass, cleanup, err := c.Sessions.WritePassFile(up.Upstream, c.Host.ReplicationUser)
 	args = append(args, "-c", "fast", "-w", "-h", up.Host, "-p", strconv.Itoa(up.Port), "-U", c.Host.ReplicationUser)
 	if rate := up.Method.MaxRate; rate > 0 {
 		args = append(args, fmt.Sprintf("--max-rate=%dk", rate>>10))
 	}
 	env := append(linkEnv(c.Host.Config, up.Upstream, c.Host.TLSFilePaths().Replication), pass...)
-	return host.Command{Name: "pg_basebackup", Args: args, Env: env, CancelSignal: syscall.SIGKILL}, done, err
+	return host.Command{Name: "pg_basebackup", Args: args, Env: env, CancelSignal: syscall.SIGKILL}, cleanup, err
 }
 
-// CheckSpace asks the source for its size, and returns an error if a clone could not be built now. It changes nothing.
-func (c *Cloner) CheckSpace(ctx context.Context, up Source) error {
-	src, err := InspectSource(ctx, c.Sessions, up.Upstream)
+// CheckSpace queries the size of the source server, and returns an error if a clone of it could not be built now, for
+// example because the disk is too small. It changes nothing locally.
+func (c *Cloner) CheckSpace(ctx context.Context, source Source) error {
+	src, err := InspectSource(ctx, c.Sessions, source.Upstream)
 	var l datadir.Layout
 	if err == nil {
-		l, err = c.Data.PlanClone(ctx, src.Footprint, up.Method.OneCopy)
+		l, err = c.Data.PlanClone(ctx, src.Footprint, source.Method.OneCopy)
 	}
 	if err == nil {
 		_, err = c.Data.CheckFits(l)
 	}
-	return errutil.Wrap(err, "clone from %s", up.Address())
+	return errutil.Wrap(err, "clone from %s", source.Address())
 }
 
-// copyUnarchivedWAL gives the finished clone in dir the WAL that its source has not archived yet. pg_basebackup marks
-// the WAL that it copies as archived, and copies none from before its start. If the source were lost, no node would
-// archive that WAL.
-func (c *Cloner) copyUnarchivedWAL(ctx context.Context, up host.Upstream, dir string) error {
-	conn, err := c.Sessions.ConnectTo(ctx, up)
+// copyUnarchivedWAL copies the WAL files that the source has not archived yet into the finished clone in dir, and marks
+// them as ready for archiving. pg_basebackup copies no WAL from before its start, and marks the copied WAL as archived.
+// Without this step, no node would archive that WAL if the source were lost.
+func (c *Cloner) copyUnarchivedWAL(ctx context.Context, source host.Upstream, dir string) error {
+	conn, err := c.Sessions.ConnectTo(ctx, source)
 	if err != nil {
 		return err
 	}
 	defer pgsql.Close(conn)
 	rows, _ := conn.Query(ctx, `SELECT left(name, -length($1)) FROM pg_ls_archive_statusdir()
 		WHERE right(name, length($1)) = $1 ORDER BY 1`, pgwal.ReadySuffix)
-	waits, err := pgx.CollectRows(rows, pgx.RowTo[string])
-	if err != nil || len(waits) == 0 {
+	unarchived, err := pgx.CollectRows(rows, pgx.RowTo[string])
+	if err != nil || len(unarchived) == 0 {
 		return err
 	}
 	first, err := c.Host.ReadBackupLabel(dir, "START WAL LOCATION") // 0/2000028 (file 000000010000000000000002)
@@ -203,7 +206,7 @@ func (c *Cloner) copyUnarchivedWAL(ctx context.Context, up host.Upstream, dir st
 		return err
 	}
 	_, first, _ = strings.Cut(strings.TrimSuffix(first, ")"), "(file ")
-	for _, name := range waits {
+	for _, name := range unarchived {
 		path := filepath.Join(dir, host.WALDirName, name)
 		if !c.Host.Exists(path) {
 			if len(name) == len(first) && name[8:] >= first[8:] { // The clone will stream this segment.

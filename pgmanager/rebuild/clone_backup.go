@@ -24,7 +24,7 @@ import (
 // ErrFromBackup means that a clone failed because of the backup or the archive. A clone from a member may still work.
 var ErrFromBackup = errors.New("restore the backup")
 
-// CloneBackup is a backup from which a standby is made.
+// CloneBackup describes a stored backup from which a standby is built, instead of running pg_basebackup.
 type CloneBackup struct {
 	Spec RestoreSpec // only Timeline, Size, Tablespaces and Unpack are used
 	// Archived returns how far the group's WAL is archived. An error means that archiving will not advance.
@@ -32,8 +32,9 @@ type CloneBackup struct {
 	StallTimeout time.Duration // the clone fails after so long without progress
 }
 
-// fromBackup fills l from a backup, and replays the archive up to a checkpoint that the primary writes now. The copy
-// then has every commit that this node has ever confirmed, and no WAL that is missing from the archive.
+// fillFromBackup restores a backup into the layout's directories. It then has the primary write a checkpoint, and
+// replays archived WAL up to that checkpoint. The new directory therefore has every commit that this node has ever
+// acknowledged, and no WAL that is missing from the archive.
 func (c *Cloner) fromBackup(
 	ctx context.Context, primary host.Upstream, b CloneBackup, l datadir.Layout, progress ProgressFunc,
 ) error {
@@ -65,7 +66,8 @@ func (c *Cloner) fromBackup(
 	return errutil.Wrap(c.copyConfiguration(ctx, primary, l.Dir), "copy the primary's configuration files")
 }
 
-// writeRestorePoint has the primary write a checkpoint and then the restore point of p, and switch to a new segment.
+// writeRestorePoint makes the primary write a checkpoint, create the restore point p.RestorePoint, and switch to a new
+// WAL segment. It returns the LSNs of the checkpoint and of the restore point.
 func (c *Cloner) writeRestorePoint(
 	ctx context.Context, primary host.Upstream, p RestoreSpec,
 ) (checkpoint, end fsm.LSN, err error) {
@@ -90,7 +92,8 @@ func (c *Cloner) writeRestorePoint(
 	return checkpoint, end, err
 }
 
-// replayClone runs PostgreSQL in the copy until it stops at the restore point, still in recovery.
+// replayClone runs PostgreSQL on the unpacked backup until recovery reaches the restore point. The server shuts down
+// there without being promoted.
 func (c *Cloner) replayClone(ctx context.Context, u *unpackedBackup, p RestoreSpec, checkpoint fsm.LSN) error {
 	dir := u.layout.Dir
 	plan, err := u.planRecovery(ctx, p, walForClone)
@@ -118,8 +121,8 @@ func (c *Cloner) replayClone(ctx context.Context, u *unpackedBackup, p RestoreSp
 
 // copyConfiguration copies the *.conf files of a server into dir. The WAL does not record changes to these files, not
 // even those by ALTER SYSTEM.
-func (c *Cloner) copyConfiguration(ctx context.Context, from host.Upstream, dir string) error {
-	conn, err := c.Sessions.ConnectTo(ctx, from)
+func (c *Cloner) copyConfiguration(ctx context.Context, server host.Upstream, dir string) error {
+	conn, err := c.Sessions.ConnectTo(ctx, server)
 	if err != nil {
 		return err
 	}
@@ -142,8 +145,8 @@ func (c *Cloner) copyConfiguration(ctx context.Context, from host.Upstream, dir 
 	return err
 }
 
-// watchBackup reports the progress of a clone from a backup, and returns an error if it stalls. It also advances this
-// node's slot, so that archived WAL does not fill the primary's disk.
+// watchBackup reports the progress of a clone from a backup, and returns an error if the clone stalls. It also advances
+// this node's slot on the primary, so that the slot does not fill the primary's disk with WAL that is already archived.
 func (c *Cloner) watchBackup(
 	ctx context.Context, primary host.Upstream, b CloneBackup, u *unpackedBackup, progress ProgressFunc,
 ) error {

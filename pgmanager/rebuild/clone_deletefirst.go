@@ -13,11 +13,11 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// secondCopyWait is how long the other standbys may take to flush the primary's present WAL.
+// otherStandbyTimeout is how long a clone that deletes the old data first waits for another standby to catch up.
 const secondCopyWait = time.Minute
 
-// awaitSecondCopy waits until another standby has the primary's present WAL, or until none is connected. This node may
-// be the only one that has confirmed a commit.
+// awaitOtherStandby waits until another standby has flushed the primary's current WAL, or until no other standby is
+// connected. It runs before the local data is deleted, because this node may be the only standby that has a commit.
 func (c *Cloner) awaitSecondCopy(ctx context.Context, primary host.Upstream) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, secondCopyWait,
 		errors.New("all of them lag behind: try again when one has caught up"))
@@ -40,8 +40,9 @@ func (c *Cloner) awaitSecondCopy(ctx context.Context, primary host.Upstream) err
 	})
 }
 
-// deleteOld deletes the data directory to make room for the clone. It updates the record first, so that a half-deleted
-// directory is never started, and so that the locations of its parts are remembered.
+// deleteOldDataDir deletes the data directory to make room for the clone. It first records the deletion in the local
+// state, so that a half-deleted directory is never started, and so that the locations of pg_wal and the tablespaces are
+// remembered.
 func (c *Cloner) deleteOld(ctx context.Context, primary host.Upstream, l datadir.Layout, note host.SetAsideNote) error {
 	if !note.Prefix {
 		return fmt.Errorf("delete %s: it may have writes that the primary lacks: look at it, "+
@@ -52,7 +53,7 @@ func (c *Cloner) deleteOld(ctx context.Context, primary host.Upstream, l datadir
 	}
 	err := c.State.Update(func(rec *host.LocalState) error {
 		rec.Unfinished.OldDataIntact, rec.Unfinished.Delete, rec.Unfinished.Places = false, l.Stamp, l.Places
-		return ctx.Err() // An election cancels the clone, and needs the data.
+		return ctx.Err() // An election cancels the clone because it needs the old data, so do not delete.
 	})
 	if err != nil {
 		return err
@@ -60,8 +61,8 @@ func (c *Cloner) deleteOld(ctx context.Context, primary host.Upstream, l datadir
 	return c.Data.FinishDelete()
 }
 
-// checkSourceReadable takes a base backup of the source and discards it. It fails where a clone would fail: on a page
-// with a wrong checksum, or on a file that the source cannot read.
+// checkSourceReadable takes a base backup of the source and discards it, as a trial before the local data is deleted.
+// It fails where the clone would fail: on a page with a wrong checksum, or on a file that the source cannot read.
 func (c *Cloner) checkSourceReadable(ctx context.Context, up Source, src SourceInfo) error {
 	// With -X none, the source would wait until its WAL is archived, possibly forever.
 	cmd, done, err := c.baseBackupCommand(up, "-X", "fetch", "--no-manifest")
@@ -89,7 +90,7 @@ func (c *Cloner) checkSourceReadable(ctx context.Context, up Source, src SourceI
 	return nil
 }
 
-// checkOutput collects what pg_basebackup reports. The program has one exit code for all failures.
+// checkOutput classifies the error messages of a trial pg_basebackup, whose exit code is the same for all failures.
 type checkOutput struct {
 	last                       string
 	walRemoved, checksumErrors bool
@@ -102,6 +103,6 @@ func (o *checkOutput) addLine(line string) {
 	o.checksumErrors = o.checksumErrors || strings.Contains(line, "checksum verification fail")
 }
 
-// failedOnlyOnRecycledWAL reports whether the source has read all data files without an error, and has meanwhile
-// recycled the WAL of the backup. That is no sign of damage, and a clone streams its WAL.
+// failedOnlyOnRecycledWAL reports whether pg_basebackup failed only because the source recycled the backup's WAL in the
+// meantime. That is not a sign of corruption, and it cannot happen to the real clone, which streams its WAL.
 func (o *checkOutput) failedOnlyOnRecycledWAL() bool { return o.walRemoved && !o.checksumErrors }

@@ -1,6 +1,7 @@
 // Package rebuild creates and replaces the data directory: by initdb (Initializer), by a clone of a server or a backup
 // (Cloner), by pg_rewind (Rewinder), or by a point-in-time restore (Restorer).
 //
-// New copies are built beside the data directory, and take its place only when they are complete. Work that changes the
-// data directory is marked in the local record first, so that an unfinished directory is never started.
+// A new data directory is built next to the existing one, and replaces it only when complete. Any operation that
+// modifies the existing directory is recorded in the local state first, so that an unfinished directory is never
+// started.
 package rebuild

@@ -17,13 +17,15 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// maxHeldSegments bounds the number of open segments. They take 16 GB at the default segment size.
+// maxHeldSegments limits the WAL segments that are kept open during a rewind. They take 16 GB at the default size.
 const maxHeldSegments = 1024
 
-// heldWAL holds the segments before a fork open, because pg_rewind removes those that its source has recycled. Older
-// minor versions remove all of them. Newer ones keep only those from the record of the last common checkpoint on, but
-// replay starts earlier, at its redo point. An open file keeps its disk space, so restoring it needs no more space than
-// there was.
+// heldWAL is a list of open WAL segments from before the point of divergence, which are kept so that they can be
+// written back after pg_rewind.
+//
+// pg_rewind deletes the segments that its source has recycled. Older minor versions delete all of them. Newer versions
+// keep the segments from the last common checkpoint's record on, but replay starts earlier, at that checkpoint's redo
+// point. An open file keeps its disk space, so writing it back needs no more space than was in use before.
 type heldWAL []*os.File
 
 func (h heldWAL) close() {
@@ -32,8 +34,8 @@ func (h heldWAL) close() {
 	}
 }
 
-// holdWAL opens the segments that end at or before fork, newest first.
-func (r *Rewinder) holdWAL(ctx context.Context, fork fsm.LSN) (held heldWAL, err error) {
+// holdWAL opens the WAL segments that end at or before forkLSN, newest first, so that their content survives pg_rewind.
+func (r *Rewinder) holdWAL(ctx context.Context, forkLSN fsm.LSN) (held heldWAL, err error) {
 	c, err := r.Host.ControlData(ctx)
 	if err != nil {
 		return nil, err
@@ -46,7 +48,7 @@ func (r *Rewinder) holdWAL(ctx context.Context, fork fsm.LSN) (held heldWAL, err
 	for _, e := range slices.Backward(entries) {
 		path := filepath.Join(wal, e.Name())
 		_, start, segment := pgconf.ParseSegmentName(e.Name(), c.SegmentSize)
-		if !segment || uint64(start)+c.SegmentSize > uint64(fork) || !r.WAL.IsSegmentUsed(path, start) ||
+		if !segment || uint64(start)+c.SegmentSize > uint64(forkLSN) || !r.WAL.IsSegmentUsed(path, start) ||
 			len(held) == maxHeldSegments {
 			continue
 		}
@@ -60,7 +62,8 @@ func (r *Rewinder) holdWAL(ctx context.Context, fork fsm.LSN) (held heldWAL, err
 	return held, nil
 }
 
-// restoreHeldWAL writes back the held segments that pg_rewind has removed and that replay needs.
+// restoreHeldWAL recreates, from the open files in held, the WAL segments that pg_rewind has deleted and that replay
+// needs.
 func (r *Rewinder) restoreHeldWAL(ctx context.Context, held heldWAL) error {
 	start, err := r.Host.ReadBackupLabel(r.Host.DataDir, "START WAL LOCATION")
 	if err != nil {

@@ -23,9 +23,9 @@ type Initializer struct {
 	Data     *datadir.Dir
 }
 
-// InitDB creates a database cluster and returns its system identifier. It works beside the data directory and renames
-// the result, so an interrupted run leaves nothing that looks finished. It does nothing if it has created the cluster
-// before.
+// InitDB runs initdb and returns the new cluster's system identifier. It builds the cluster next to the data directory
+// and then renames it, so an interrupted run leaves nothing that looks finished. If an earlier call has already created
+// the cluster, InitDB only returns its identifier.
 func (i *Initializer) InitDB(ctx context.Context) (systemID string, err error) {
 	if id, done, err := i.checkExisting(); done || err != nil {
 		return id, err
@@ -52,7 +52,7 @@ func (i *Initializer) InitDB(ctx context.Context) (systemID string, err error) {
 	if err != nil {
 		return "", err
 	}
-	// The record comes first. A crash then leaves a record without data, which the next run overwrites.
+	// Save the local state first. A crash then leaves a state without data, which the next run overwrites.
 	if err := i.State.MarkFinished(id, nil); err != nil {
 		return "", err
 	}
@@ -63,7 +63,8 @@ func (i *Initializer) InitDB(ctx context.Context) (systemID string, err error) {
 	return id, nil
 }
 
-// checkExisting reports whether the data directory is one that InitDB or Clone has finished. Other data is an error.
+// checkExisting reports whether the data directory already holds a cluster that InitDB or Clone has completed, and
+// returns its system identifier. Any other content is an error.
 func (i *Initializer) checkExisting() (id string, done bool, err error) {
 	empty, err := host.IsEmptyDir(i.Host.Account, i.Host.DataDir)
 	if err != nil || empty {
@@ -108,8 +109,9 @@ func (i *Initializer) initdb(ctx context.Context, dir string) error {
 	return run("C")
 }
 
-// CreateCluster creates a database cluster in the empty directory dir, and replaces the limits in its control file with
-// the node's. PostgreSQL is always started as a standby, and a standby cannot start with lower limits.
+// CreateCluster runs initdb in the empty directory dir. It then starts the cluster once in single-user mode, so that
+// pg_control records this node's values of max_connections and similar limits. PostgreSQL is always started as a
+// standby, and a standby cannot start with lower limits than those in pg_control.
 func (i *Initializer) CreateCluster(ctx context.Context, dir string) error {
 	if err := i.initdb(ctx, dir); err != nil {
 		return err
@@ -125,8 +127,8 @@ func (i *Initializer) CreateCluster(ctx context.Context, dir string) error {
 	return errutil.Wrap(err, "set the first limits")
 }
 
-// CreateScratchCluster creates a temporary cluster beside the data directory, and returns its path and its control
-// file.
+// CreateScratchCluster runs initdb in a temporary directory next to the data directory. It returns that directory, the
+// contents of its pg_control, and a function that removes the directory.
 func (i *Initializer) CreateScratchCluster(
 	ctx context.Context,
 ) (dir string, control []byte, remove func() error, err error) {

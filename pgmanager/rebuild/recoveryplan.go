@@ -23,7 +23,7 @@ import (
 	"matriarch/pgmanager/settings"
 )
 
-// Every server that recovers a base backup gets its target and its settings from this file. See decision 88.
+// This file computes the recovery target and the settings for every server that recovers a base backup. See ADR 88.
 
 // recoveryPlan says where the recovery of an unpacked backup ends and which settings the recovery needs.
 type recoveryPlan struct {
@@ -32,7 +32,7 @@ type recoveryPlan struct {
 	settings map[string]string
 }
 
-// walSource is the request by which the copy asks the agent for archived WAL.
+// walSource is the operation name with which the restore_command of a recovering backup requests WAL from the agent.
 type walSource string
 
 const (
@@ -47,7 +47,7 @@ type WALEndsEarlyError struct {
 
 	// InvalidAfter is the end of the last valid record, if an invalid record follows it. Otherwise it is 0.
 	InvalidAfter fsm.LSN
-	// MissingSegment names the segment at At, if the archive is known to continue there.
+	// MissingSegment names the segment that begins at EndLSN, if the archive is known to have later WAL.
 	MissingSegment string
 }
 
@@ -65,8 +65,8 @@ func (e *WALEndsEarlyError) Error() string {
 	return text + ": repair the archive, or choose a target up to " + e.Last.Format(time.RFC3339Nano)
 }
 
-// planRecovery reads the WAL from the start of the unpacked backup to the target. It returns a *WALEndsEarlyError if
-// the WAL ends too early.
+// planRecovery scans the WAL from the start of the unpacked backup to the recovery target, and returns the exact stop
+// position and the settings that replay needs. It returns a *WALEndsEarlyError if the WAL ends before the target.
 func (u *unpackedBackup) planRecovery(
 	ctx context.Context, p RestoreSpec, source walSource,
 ) (plan recoveryPlan, err error) {
@@ -100,28 +100,28 @@ func (u *unpackedBackup) planRecovery(
 	return plan, err
 }
 
-// checkReachesTarget returns an error unless the scanned WAL leads to the target. readTo is the end of the last segment
-// that was read, and nextIsMissing means that the scan ended for want of the next one. PostgreSQL itself takes both a
-// missing segment and an invalid record for the end of the WAL.
-func (w *archivedWAL) checkReachesTarget(p RestoreSpec, scan pgconf.WALScan, readTo fsm.LSN, nextIsMissing bool) error {
+// checkReachesTarget returns an error unless the scanned WAL reaches the recovery target. PostgreSQL cannot check this,
+// because it treats both a missing segment and an invalid record as the end of the WAL. readEnd is the end of the last
+// segment that was read. nextIsMissing means that the scan stopped because the next segment was not found.
+func (w *archivedWAL) checkReachesTarget(p RestoreSpec, scan pgconf.WALScan, readEnd fsm.LSN, nextIsMissing bool) error {
 	if scan.ReachedTarget {
 		if !scan.Consistent {
 			return errors.New("the target lies before the end of the backup: choose a later target")
 		}
 		return nil
 	}
-	early := &WALEndsEarlyError{At: readTo}
+	early := &WALEndsEarlyError{At: readEnd}
 	if scan.Consistent {
 		early.Last = scan.LastTime
 	}
-	// A time after the last record is covered only if the caller knows where the archive ends.
+	// A target time after the last record is accepted only if the caller knows where the archive ends.
 	acceptsEnd := p.Point == "" && (p.To.IsZero() || p.ArchiveEnd != 0)
 	switch {
 	case !nextIsMissing && !w.endsAtFork(scan.ValidEnd): // Only complete segments are archived.
-		early.InvalidAfter = cmp.Or(scan.ValidEnd, readTo-fsm.LSN(w.size))
-	case nextIsMissing && readTo != 0 && readTo < p.ArchiveEnd:
-		early.MissingSegment = w.history.SegmentAt(readTo, w.size)
-	case acceptsEnd && scan.Consistent && readTo >= p.ArchiveEnd:
+		early.InvalidAfter = cmp.Or(scan.ValidEnd, readEnd-fsm.LSN(w.size))
+	case nextIsMissing && readEnd != 0 && readEnd < p.ArchiveEnd:
+		early.MissingSegment = w.history.SegmentAt(readEnd, w.size)
+	case acceptsEnd && scan.Consistent && readEnd >= p.ArchiveEnd:
 		return nil
 	}
 	return early
@@ -153,8 +153,8 @@ func (s *Staging) recoverySettings(dir string, scan pgconf.WALScan) (map[string]
 	return settings, nil
 }
 
-// dataSettings returns the settings that a server needs to run on a data directory without any configuration file.
-// origins is the number of replication origins.
+// dataSettings returns the settings that a server needs to run on a data directory without any configuration file, such
+// as max_connections from pg_control. The argument origins is the number of replication origins.
 func (s *Staging) dataSettings(dir string, control pgconf.ControlData, origins int) map[string]string {
 	values := formatSettings(control)
 	slots, _ := s.Host.Account.ReadDir(filepath.Join(dir, "pg_replslot")) // Most backup tools leave the slots out.
@@ -171,7 +171,8 @@ func (s *Staging) dataSettings(dir string, control pgconf.ControlData, origins i
 	return values
 }
 
-// formatSettings returns the settings other than limits for which PostgreSQL's default does not suit the data.
+// controlFileSettings returns the settings that pg_control requires to differ from PostgreSQL's defaults: the WAL size
+// settings for large segments, and track_commit_timestamp. Limits such as max_connections are not included.
 func formatSettings(control pgconf.ControlData) map[string]string {
 	const defaultMinWAL, defaultMaxWAL = 80, 1024 // MB
 	settings := map[string]string{}
@@ -186,10 +187,12 @@ func formatSettings(control pgconf.ControlData) map[string]string {
 	return settings
 }
 
-// findResourceManagerLibraries returns the paths of the libraries that call RegisterCustomRmgr. The WAL does not say
-// which library owns a resource manager, and other libraries must not be loaded: their workers might reach production.
-// Libraries that the backup or this node preloads are preferred. After the loss of a cluster neither may be known, and
-// all installed libraries are considered.
+// findResourceManagerLibraries returns the paths of the libraries that call RegisterCustomRmgr. Recovery preloads all
+// of these, because the WAL does not say which library owns a custom resource manager. No other library may be loaded,
+// because its background workers might connect to production systems.
+//
+// The search begins with the libraries that the backup or this node preloads. If none of them matches, as may happen
+// after the loss of a whole cluster, all installed libraries are searched.
 func (s *Staging) findResourceManagerLibraries(dir string) []string {
 	const setting, longestLibrary = "shared_preload_libraries", 1 << 30
 	names, libDir := s.Files.ReadNextStartValues()[setting], s.Host.Tools.LibraryDir()
@@ -226,8 +229,8 @@ func (s *Staging) findResourceManagerLibraries(dir string) []string {
 	})
 }
 
-// recoveryArgs returns the command line of a server that recovers the copy in dir. The server has no network address,
-// and reaches no other server. action is its recovery_target_action.
+// recoveryArgs returns the postgres arguments for recovering the unpacked backup in dir. The server listens on no
+// network address, and connects to no other server. The argument action is the recovery_target_action.
 func (s *Staging) recoveryArgs(dir string, p RestoreSpec, plan recoveryPlan, source walSource, action string) []string {
 	settings := map[string]string{
 		"config_file": os.DevNull, "hba_file": filepath.Join(dir, recoveryHBA), "ident_file": os.DevNull,
@@ -251,9 +254,9 @@ func (s *Staging) recoveryArgs(dir string, p RestoreSpec, plan recoveryPlan, sou
 
 const recoveryHBA = "matriarch-restore.hba"
 
-// prepareRecovery makes the next start in dir an archive recovery, with one authentication method for the socket. It
-// also empties postgresql.auto.conf, which PostgreSQL reads whatever config_file says. The returned function undoes the
-// changes once the server has stopped.
+// prepareRecovery sets up the data directory dir for archive recovery, with authMethod for all connections on the Unix
+// socket. It also removes postgresql.auto.conf, which PostgreSQL reads regardless of config_file. The caller runs undo
+// after the server has stopped.
 func (s *Staging) prepareRecovery(dir, authMethod string) (undo func() error, err error) {
 	hba, signal := filepath.Join(dir, recoveryHBA), filepath.Join(dir, "recovery.signal")
 	auto := filepath.Join(dir, host.AutoConfName)

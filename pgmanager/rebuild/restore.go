@@ -20,7 +20,8 @@ import (
 	"matriarch/pgmanager/settings"
 )
 
-// Restorer builds a restored copy beside the data directory, and puts the copy in its place.
+// Restorer performs point-in-time restores. It recovers a backup in a directory next to the data directory, and later
+// replaces the data directory with this restored copy.
 type Restorer struct {
 	Host     *host.Host
 	State    *host.StateStore
@@ -29,24 +30,25 @@ type Restorer struct {
 	Staging  *Staging
 }
 
-// RestoreSpec describes a restored copy: its backup and its recovery target.
+// RestoreSpec describes a point-in-time restore: the backup to unpack and the recovery target.
 type RestoreSpec struct {
-	ID         string       // of the restore
+	ID         string       // identifies the restore
 	To         time.Time    // the target time; zero means the end of the archive
 	Point      string       // the target restore point; empty if the target is a time
 	ArchiveEnd fsm.LSN      // the position that the archived WAL must reach; 0 if unknown
 	Timeline   fsm.Timeline // the timeline to recover along
-	Size       int64        // of the data in the backup, in bytes
-	Separate   bool         // the backup is another cluster's, whose tablespace directories this host may reach
-	// ArchivedSegments, unless nil, names the segments in the archive. The WAL must also reach the last of them that
-	// belongs to the history.
+	Size       int64        // the size of the backup's data in bytes
+	// IsFromOtherCluster means that the backup is another cluster's, whose tablespace directories may be in use here.
+	Separate bool
+	// ArchivedSegments, unless nil, names all segments in the archive. The scanned WAL must then reach the last
+	// archived segment in the history of Timeline.
 	ArchivedSegments []string
 	// FixDatabase, unless nil, runs as superuser in every database of the promoted copy. No library is preloaded, and
 	// no trigger fires.
 	FixDatabase func(context.Context, *pgx.Conn) error
-	// Unpack writes the backup into dir, its WAL into wal unless that is empty, and each tablespace into the directory
-	// that spaces gives for its OID.
-	Unpack func(ctx context.Context, dir, wal string, spaces map[string]string) error
+	// Unpack extracts the backup into dir. It puts pg_wal into walDir unless that is empty, and each tablespace into
+	// the directory that tablespaceDirs has for its OID.
+	Unpack func(ctx context.Context, dir, walDir string, tablespaceDirs map[string]string) error
 	// BeforeReplay, unless nil, is called between the scan of the WAL and its replay. Both fetch the same segments.
 	BeforeReplay func()
 	// Tablespaces maps the OID of each tablespace in the backup to its original location. If it is nil, all tablespaces
@@ -54,14 +56,14 @@ type RestoreSpec struct {
 	Tablespaces map[string]string
 }
 
-// HasCopy reports whether the copy of a restore is finished.
-func (r *Restorer) HasCopy(restore string) bool {
+// HasCopy reports whether the given point-in-time restore has been built and is ready to replace the data directory.
+func (r *Restorer) HasCopy(restoreID string) bool {
 	l, err := r.State.Read()
-	return err == nil && l.RestoredCopy == restore
+	return err == nil && l.RestoredCopy == restoreID
 }
 
-// BuildCopy builds a restored copy beside the data directory, whose server keeps running. The copy recovers without a
-// network address, and ends on a new timeline.
+// BuildCopy unpacks a backup next to the data directory and recovers it to the target, while the local server keeps
+// running. The recovering server listens on no network address. It is promoted to a new timeline and then stopped.
 func (r *Restorer) BuildCopy(ctx context.Context, p RestoreSpec) (err error) {
 	r.Staging.mu.Lock()
 	defer r.Staging.mu.Unlock()
@@ -109,17 +111,18 @@ func (r *Restorer) BuildCopy(ctx context.Context, p RestoreSpec) (err error) {
 	})
 }
 
-// CheckRoomForCopy returns ErrNoRoom unless a restored copy of size bytes fits beside the data directory.
+// CheckRoomForCopy returns datadir.ErrNoRoom unless a backup of the given size in bytes can be restored next to the
+// data directory.
 func (r *Restorer) CheckRoomForCopy(ctx context.Context, size int64) error {
 	_, err := r.Data.PlanRestore(ctx, size)
 	return err
 }
 
-// copyPollInterval is how often a recovering copy is checked.
+// copyPollInterval is how often a restore checks whether its recovering server has been promoted.
 const copyPollInterval = 200 * time.Millisecond
 
-// recoverCopy replays the WAL up to the target. PostgreSQL promotes the copy there, so that no later start replays
-// further, and is then stopped.
+// recoverCopy runs PostgreSQL on the unpacked backup to replay the WAL up to the target. The server is promoted at the
+// target, so that no later start replays further, and is then stopped.
 func (r *Restorer) recoverCopy(ctx context.Context, dir string, p RestoreSpec, plan recoveryPlan) error {
 	undo, err := r.Staging.prepareRecovery(dir, "trust") // Only PostgreSQL's account can open the socket.
 	if err != nil {
@@ -161,8 +164,8 @@ func (r *Restorer) recoverCopy(ctx context.Context, dir string, p RestoreSpec, p
 	return errors.Join(err, undo())
 }
 
-// noteStopTime adds the time of the last transaction to the reason in the copy's timeline history file. PostgreSQL
-// writes only the LSN, which does not help an operator who has to choose between timelines.
+// recordStopTime appends the time of the last replayed transaction to the new timeline's history file. PostgreSQL
+// writes only the LSN there, which does not help an operator who has to choose between timelines.
 func (r *Restorer) noteStopTime(dir string, timeline fsm.Timeline, scan pgconf.WALScan) error {
 	path := filepath.Join(dir, host.WALDirName, pgconf.HistoryName(timeline))
 	history, err := r.Host.ReadConfFile(path)
@@ -173,7 +176,8 @@ func (r *Restorer) noteStopTime(dir string, timeline fsm.Timeline, scan pgconf.W
 	return r.Host.ReplaceFile(path, []byte(strings.TrimRight(string(history), "\n")+note))
 }
 
-// awaitPromotion returns once the copy has been promoted.
+// awaitPromotion waits until the server that recovers dir has been promoted. It returns an error if the server exits
+// first, which the channel ended reports.
 func (r *Restorer) awaitPromotion(ctx context.Context, dir string, ended chan error) error {
 	tick := time.NewTicker(copyPollInterval)
 	defer tick.Stop()
@@ -190,7 +194,7 @@ func (r *Restorer) awaitPromotion(ctx context.Context, dir string, ended chan er
 	}
 }
 
-// VerifyChecksums verifies the data checksums of the finished copy, if it has any.
+// VerifyChecksums runs pg_checksums on the finished restored copy, if the copy has data checksums enabled.
 func (r *Restorer) VerifyChecksums(ctx context.Context) error {
 	dir, now, _, err := r.inspectCopy(ctx)
 	if err == nil && now.Checksums {
@@ -199,7 +203,8 @@ func (r *Restorer) VerifyChecksums(ctx context.Context) error {
 	return errutil.Wrap(err, "check a restored copy")
 }
 
-// ReadFork returns where the timeline of the finished copy began.
+// ReadFork returns the new timeline of the finished restored copy, the point at which it branched off its parent
+// timeline, and the time of the last restored commit.
 func (r *Restorer) ReadFork(ctx context.Context) (*fsm.Fork, error) {
 	_, _, fork, err := r.inspectCopy(ctx)
 	if err != nil {
@@ -229,8 +234,9 @@ func (r *Restorer) inspectCopy(ctx context.Context) (dir string, now pgconf.Cont
 	return dir, now, fsm.Fork{Timeline: now.Timeline, Parent: from.Timeline, At: from.End}, err
 }
 
-// InstallCopy sets the data directory aside and puts the finished copy of a restore in its place. It is idempotent.
-func (r *Restorer) InstallCopy(restore string) error {
+// InstallCopy sets the data directory aside and replaces it with the finished result of the given point-in-time
+// restore. The server must be stopped. The call is idempotent.
+func (r *Restorer) InstallCopy(restoreID string) error {
 	if err := r.Host.Postmaster.RequireStopped(); err != nil {
 		return fmt.Errorf("put restored data in place: %w", err)
 	}
@@ -241,9 +247,9 @@ func (r *Restorer) InstallCopy(restore string) error {
 	switch {
 	case err != nil:
 		return err
-	case l.InstalledRestore == restore:
+	case l.InstalledRestore == restoreID:
 		return nil
-	case l.RestoredCopy != restore:
+	case l.RestoredCopy != restoreID:
 		return errors.New("put restored data in place: the copy is not here any more: " +
 			"'matriarch restore --abort' goes on with the former data")
 	}
@@ -258,7 +264,7 @@ func (r *Restorer) InstallCopy(restore string) error {
 	}
 	now := time.Now()
 	note := host.SetAsideNote{At: now.UTC(), For: "the past", Lineage: l.Lineage}
-	err = r.Data.Replace(host.Swap{From: from, Stamp: host.Timestamp(now), Note: note, SystemID: id, Restore: restore})
+	err = r.Data.Replace(host.Swap{From: from, Stamp: host.Timestamp(now), Note: note, SystemID: id, Restore: restoreID})
 	if err != nil {
 		return fmt.Errorf("put restored data in place: %w", err)
 	}
@@ -266,9 +272,10 @@ func (r *Restorer) InstallCopy(restore string) error {
 	return nil
 }
 
-// DropCopy removes the copy of an abandoned restore. It does nothing during a clone.
+// DropCopy removes the directories of an abandoned point-in-time restore. It does nothing while a clone or a restore is
+// being built.
 func (r *Restorer) DropCopy() error {
-	if !r.Staging.mu.TryLock() { // LocalState.Scrap belongs to the clone until it ends.
+	if !r.Staging.mu.TryLock() { // The running clone or restore owns LocalState.IncompleteDirs until it ends.
 		return nil
 	}
 	defer r.Staging.mu.Unlock()
@@ -307,11 +314,12 @@ func (r *Restorer) dropCopy() error {
 	return r.Data.RemoveScrap(true)
 }
 
-// copyPort names the socket of a restored copy, which listens on no network address.
+// copyPort is the port of the server that recovers a restored copy. It only determines the name of the Unix socket,
+// because that server listens on no network address.
 const copyPort = 1
 
-// visitDatabases opens every database of the running restored copy that allows connections, and calls f there unless f
-// is nil.
+// visitDatabases connects to each database of the running restored copy that allows connections. It calls f with each
+// connection, unless f is nil.
 func (r *Restorer) visitDatabases(ctx context.Context, f func(context.Context, *pgx.Conn) error) error {
 	var databases []string
 	err := r.inCopy(ctx, host.MaintenanceDB, func(ctx context.Context, c *pgx.Conn) error {
@@ -349,10 +357,10 @@ const halfDroppedSQL = `
 	SELECT 'tablespace', spcname::text, xmax::text::int8 FROM pg_tablespace
 	WHERE oid >= 16384 AND NOT EXISTS (SELECT FROM pg_ls_dir('pg_tblspc/' || oid, true, false))`
 
-// checkDroppedObjects returns an error if the target of the running copy lies within a DROP DATABASE or a DROP
-// TABLESPACE. These commands cannot be rolled back, so the copy would have the object without its files. An object
-// whose DROP had failed earlier, or is running at the end of the archive, was unusable in the original server as well:
-// it causes a warning only.
+// checkDroppedObjects returns an error if the recovery target falls within a DROP DATABASE or a DROP TABLESPACE. These
+// commands cannot be rolled back, so the restored copy would have the object without its files. The function only warns
+// if the DROP had failed earlier, or was still running at the end of the archive, because the object was then unusable
+// on the original server too.
 func (r *Restorer) checkDroppedObjects(ctx context.Context, p RestoreSpec, scan pgconf.WALScan) error {
 	return r.inCopy(ctx, host.MaintenanceDB, func(ctx context.Context, c *pgx.Conn) error {
 		var kind, name string

@@ -16,8 +16,8 @@ import (
 	"matriarch/pgmanager/settings"
 )
 
-// SeparateFromOrigin prepares an unpacked backup of another cluster before any server runs on it. It removes the
-// settings that refer to that cluster, and returns their names.
+// RemoveOriginSettings edits the configuration files in an unpacked backup of another cluster, before any server runs
+// on it. It removes the settings that refer to the original cluster, and returns their names.
 func (r *Restorer) SeparateFromOrigin(dir string) (removed []string, err error) {
 	if major := r.Host.MajorOf(dir); major != r.Host.Tools.Version.Major() {
 		return nil, fmt.Errorf("the backup is of PostgreSQL %d, the programs in %s are %s: "+
@@ -39,8 +39,8 @@ func (r *Restorer) SeparateFromOrigin(dir string) (removed []string, err error) 
 	return slices.Compact(slices.Sorted(slices.Values(removed))), nil
 }
 
-// InstallSeparateCopy gives Matriarch's roles in the finished copy of another cluster the passwords of this cluster,
-// and puts the copy in the place of an empty data directory.
+// InstallOtherClusterCopy completes the restore of another cluster's backup. It sets this cluster's passwords for
+// Matriarch's roles in the restored copy, and renames the copy to become the data directory, which must be empty.
 func (r *Restorer) InstallSeparateCopy(ctx context.Context) error {
 	dir, err := r.Data.RestoreDir()
 	if err != nil {
@@ -77,9 +77,10 @@ func (r *Restorer) InstallSeparateCopy(ctx context.Context) error {
 	return r.Data.MoveIn(dir)
 }
 
-// runSingleInCopy runs SQL in the finished copy with the settings that its data needs. It also puts those that the
-// later server needs at the top of postgresql.conf, where any other value overrides them: the original may have had
-// them in its control plane, or in a file outside of the data directory.
+// runSingleInCopy runs SQL in single-user mode in the restored copy, with the settings that its data requires. It then
+// prepends the permanently required settings to postgresql.conf, where any later line overrides them. The backup may be
+// missing these settings, because the original cluster may have kept them in its replicated state or in a file outside
+// the data directory.
 func (r *Restorer) runSingleInCopy(ctx context.Context, dir, sql string) error {
 	control, err := r.Host.ControlDataOf(ctx, dir)
 	if err != nil {

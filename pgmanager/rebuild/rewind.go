@@ -24,7 +24,7 @@ import (
 	"matriarch/pgmanager/settings"
 )
 
-// Rewinder discards the WAL that a stopped server has beyond the history of its primary.
+// Rewinder repairs a stopped server whose WAL has diverged from the primary's, with pg_rewind or by truncating the WAL.
 type Rewinder struct {
 	Host     *host.Host
 	State    *host.StateStore
@@ -36,22 +36,24 @@ type Rewinder struct {
 	catchingUp atomic.Bool // a rewound server may be started to finish its rewind
 }
 
-// Rewind discards what the stopped server wrote after from, where its history diverged from that of the primary up, and
-// makes it a standby of up. It first copies the discarded WAL to the run directory, and returns datadir.ErrNoRoom
-// without any change if that does not fit.
+// Rewind runs pg_rewind to discard all that the stopped server wrote after forkLSN, where its history diverged from the
+// primary's. The server becomes a standby of that primary. Rewind first copies the discarded WAL to the run directory,
+// and returns datadir.ErrNoRoom without changing anything if the WAL does not fit.
 //
-// Files that up changes during the rewind become consistent only with the WAL up to the end of the rewind, which may be
-// missing here. So catchUp must start the server as a standby of up, and return once it answers. catchUp may be nil if
-// up accepts no writes. After a failure the data directory stays marked as unfinished, and must be cloned. progress may
-// be nil, and counts bytes.
+// If the primary changes files during the rewind, the local server is consistent only after it has replayed the
+// primary's WAL up to the end of the rewind. The function catchUp must therefore start the server as a standby and
+// return once it accepts connections. catchUp may be nil if the primary accepts no writes.
+//
+// After a failure the data directory stays marked as unfinished, and must be cloned. progress may be nil, and counts
+// bytes.
 func (r *Rewinder) Rewind(
-	ctx context.Context, up host.Upstream, from fsm.LSN, catchUp func(context.Context) error, progress ProgressFunc,
+	ctx context.Context, primary host.Upstream, forkLSN fsm.LSN, catchUp func(context.Context) error, progress ProgressFunc,
 ) error {
-	err := r.rewind(ctx, up, from, catchUp, progress)
+	err := r.rewind(ctx, primary, forkLSN, catchUp, progress)
 	if err == nil {
 		return nil
 	}
-	err = fmt.Errorf("rewind to %s: %w", up.Address(), err)
+	err = fmt.Errorf("rewind to %s: %w", primary.Address(), err)
 	return errors.Join(err, r.State.Update(func(l *host.LocalState) error {
 		if l.Unfinished != nil && l.Unfinished.Kind == "rewind" {
 			l.Unfinished.Error = err.Error()
@@ -150,7 +152,7 @@ func (r *Rewinder) pgRewind(
 	return r.restoreHeldWAL(ctx, held)
 }
 
-// restoreArgs returns the options that make pg_rewind fetch removed WAL by the restore_command, if there is one.
+// restoreArgs returns the options that make pg_rewind fetch missing WAL with the restore_command, if one is configured.
 func (r *Rewinder) restoreArgs(ctx context.Context) ([]string, error) {
 	if r.Host.WALClient != "" {
 		if _, err := r.Applier.Apply(settings.Desired{Fetch: true}); err != nil {
@@ -173,7 +175,8 @@ func (r *Rewinder) restoreArgs(ctx context.Context) ([]string, error) {
 }
 
 // recoverSingleUser completes crash recovery in single-user mode, because pg_rewind needs a clean shutdown. pg_rewind
-// would do this itself, but fails if standby.signal exists. The checkpoint must not remove WAL that pg_rewind reads.
+// would do this itself, but fails if standby.signal exists. wal_keep_size is set to its maximum, so that the final
+// checkpoint does not remove WAL that pg_rewind reads.
 func (r *Rewinder) recoverSingleUser(ctx context.Context) error {
 	c, err := r.Host.ControlData(ctx)
 	if err != nil || c.Clean() {
@@ -192,13 +195,14 @@ func (r *Rewinder) recoverSingleUser(ctx context.Context) error {
 	return errutil.Wrap(err, "recover before the rewind")
 }
 
-// controlSlack must stay free after WAL is set aside. The same disk holds the promises, and often the Raft log.
+// runDirReserve is the number of bytes that must stay free after WAL is copied to the run directory. The same disk
+// holds the node's local state, and often the Raft log.
 const controlSlack = 64 << 20
 
-// setWALAside copies the WAL from a position on, and all history files, to the run directory. It returns
-// datadir.ErrNoRoom without copying if they do not fit.
-func (r *Rewinder) setWALAside(ctx context.Context, from fsm.LSN) error {
-	names, size, err := r.WAL.ListFrom(ctx, from)
+// setWALAside copies the WAL from startLSN on, and all history files, to the run directory. It returns
+// datadir.ErrNoRoom without copying anything if the files do not fit.
+func (r *Rewinder) setWALAside(ctx context.Context, startLSN fsm.LSN) error {
+	names, size, err := r.WAL.ListFrom(ctx, startLSN)
 	if err != nil {
 		return fmt.Errorf("set the WAL aside: %w", err)
 	}
@@ -226,7 +230,7 @@ func (r *Rewinder) setWALAside(ctx context.Context, from fsm.LSN) error {
 			return os.RemoveAll(dir)
 		}))
 	}
-	r.Host.Log.Info("WAL set aside before the rewind", "path", dir, "from", from)
+	r.Host.Log.Info("WAL set aside before the rewind", "path", dir, "from", startLSN)
 	return account.WithOwnRights(func() error { return errors.Join(durable.SyncDir(dir), durable.SyncDir(base)) })
 }
 
@@ -250,14 +254,15 @@ func (r *Rewinder) copyWAL(ctx context.Context, names []string, to string) error
 	return nil
 }
 
-// IsCatchingUp reports whether the server may be started although its rewind is unfinished, in order to finish it.
+// IsCatchingUp reports whether a rewind is in its last step, in which the server replays the primary's WAL. The server
+// may be started then, although the rewind is still marked as unfinished.
 func (r *Rewinder) IsCatchingUp() bool { return r.catchingUp.Load() }
 
-// TrimWAL makes the WAL of a stopped standby end at fork, where its primary left timeline tl. The rest is set aside
-// first, as before a rewind. If the data files depend on that WAL, nothing changes and a rewind is needed. The call can
-// be repeated after a crash.
-func (r *Rewinder) TrimWAL(ctx context.Context, tl fsm.Timeline, fork fsm.LSN) (err error) {
-	defer errutil.WrapResult(&err, "set aside the WAL after %s", fork)
+// TrimWAL truncates the WAL of a stopped standby at forkLSN, where the primary's history left the given timeline. The
+// discarded WAL is first copied to the run directory. If the data files already depend on that WAL, TrimWAL changes
+// nothing, and a rewind is needed. The call can be repeated after a crash.
+func (r *Rewinder) TrimWAL(ctx context.Context, timeline fsm.Timeline, forkLSN fsm.LSN) (err error) {
+	defer errutil.WrapResult(&err, "set aside the WAL after %s", forkLSN)
 	if err := r.Host.Postmaster.RequireStopped(); err != nil {
 		return err
 	}
@@ -266,23 +271,23 @@ func (r *Rewinder) TrimWAL(ctx context.Context, tl fsm.Timeline, fork fsm.LSN) (
 		return err
 	}
 	// MinRecoveryEnd is 0 on a former primary.
-	if c.MinRecoveryEnd == 0 || c.MinRecoveryEnd > fork || c.Checkpoint >= fork {
+	if c.MinRecoveryEnd == 0 || c.MinRecoveryEnd > forkLSN || c.Checkpoint >= forkLSN {
 		return nil
 	}
-	if err := r.setWALAside(ctx, fork); err != nil {
+	if err := r.setWALAside(ctx, forkLSN); err != nil {
 		return err
 	}
 	err = r.State.Update(func(l *host.LocalState) error { l.Flushed = host.FlushRecord{}; return nil })
 	if err != nil {
 		return err
 	}
-	names, _, err := r.WAL.ListFrom(ctx, fork)
+	names, _, err := r.WAL.ListFrom(ctx, forkLSN)
 	if err != nil {
 		return err
 	}
 	for _, name := range slices.Backward(names) { // Newest first, so that a crash leaves no gap.
-		if of, start, ok := pgconf.ParseSegmentName(name, c.SegmentSize); ok && of == tl {
-			if err := r.WAL.TrimSegment(r.Host.WALPath(name), fork-min(start, fork)); err != nil {
+		if segmentTimeline, start, ok := pgconf.ParseSegmentName(name, c.SegmentSize); ok && segmentTimeline == timeline {
+			if err := r.WAL.TrimSegment(r.Host.WALPath(name), forkLSN-min(start, forkLSN)); err != nil {
 				return err
 			}
 		}

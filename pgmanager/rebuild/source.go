@@ -20,7 +20,7 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// Source is the server that a clone copies, and the way to copy it.
+// Source describes the server that a clone copies, and the method of copying it.
 type Source struct {
 	host.Upstream
 	Method CloneMethod
@@ -28,7 +28,7 @@ type Source struct {
 
 func (s Source) primary() host.Upstream { return *cmp.Or(s.Method.Primary, &s.Upstream) }
 
-// SourceInfo is what a clone or rewind must know about the other server.
+// SourceInfo holds the identity, timeline and size of the server from which a clone or rewind copies.
 type SourceInfo struct {
 	systemID   string
 	inRecovery bool
@@ -40,12 +40,12 @@ type SourceInfo struct {
 	datadir.Footprint
 }
 
-// InspectSource queries the other server, and refuses one that belongs to another cluster. It requests a checkpoint
-// from a primary that was just promoted, because pg_rewind takes the timeline from the control file and would otherwise
-// find nothing to do.
-func InspectSource(ctx context.Context, s *host.Sessions, up host.Upstream) (SourceInfo, error) {
+// InspectSource queries the source server of a clone or rewind. It returns ErrOtherSystem if the server has an
+// unexpected system identifier. On a primary that was just promoted it also runs CHECKPOINT, because pg_rewind reads
+// the timeline from pg_control and would otherwise find nothing to do.
+func InspectSource(ctx context.Context, s *host.Sessions, source host.Upstream) (SourceInfo, error) {
 	var info SourceInfo
-	c, err := s.ConnectTo(ctx, up)
+	c, err := s.ConnectTo(ctx, source)
 	if err != nil {
 		return info, err
 	}
@@ -56,12 +56,12 @@ func InspectSource(ctx context.Context, s *host.Sessions, up host.Upstream) (Sou
 		EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1 AND slot_type = 'physical' AND NOT active
 			AND wal_status IS DISTINCT FROM 'lost'),
 		pg_tablespace_size('pg_default') + pg_tablespace_size('pg_global')
-		FROM pg_control_system() s, pg_control_checkpoint() c`, up.Slot).
+		FROM pg_control_system() s, pg_control_checkpoint() c`, source.Slot).
 		Scan(&info.systemID, &info.inRecovery, &info.checkpoint, &info.Timeline, &info.slotFree, &info.Size)
 	if err != nil {
 		return info, fmt.Errorf("ask the source: %w", err)
 	}
-	if want := cmp.Or(up.SystemID, s.Host.SystemID); want != "" && want != info.systemID {
+	if want := cmp.Or(source.SystemID, s.Host.SystemID); want != "" && want != info.systemID {
 		return info, fmt.Errorf("%w: %s there, %s expected here; check the address", ErrOtherSystem, info.systemID,
 			want)
 	}
@@ -76,16 +76,17 @@ func InspectSource(ctx context.Context, s *host.Sessions, up host.Upstream) (Sou
 	return info, errutil.Wrap(err, "checkpoint the source")
 }
 
-// ErrOtherSystem means that the other server belongs to another cluster.
+// ErrOtherSystem means that the source of a clone or rewind has a different system identifier than expected.
 var ErrOtherSystem = errors.New("another system identifier")
 
-// linkEnv returns the environment with which a program authenticates itself and the source, as the walreceiver does.
-func linkEnv(c host.Config, up host.Upstream, as pgconf.KeyPair) []string {
+// connectionEnv returns the libpq environment variables for pg_basebackup and pg_rewind. The programs then use the same
+// TLS options as the walreceiver, with keyPair as the client certificate.
+func linkEnv(c host.Config, up host.Upstream, keyPair pgconf.KeyPair) []string {
 	env := []string{"PGCONNECT_TIMEOUT=5"}
 	if !c.UsesCertificates(up.Security) {
 		return append(env, "PGSSLMODE=prefer")
 	}
-	for key, v := range c.TLSFilePaths().ClientConninfo(as) {
+	for key, v := range c.TLSFilePaths().ClientConninfo(keyPair) {
 		env = append(env, "PG"+strings.ToUpper(key)+"="+v)
 	}
 	return env
@@ -94,7 +95,8 @@ func linkEnv(c host.Config, up host.Upstream, as pgconf.KeyPair) []string {
 // ProgressFunc is called with the bytes that a clone or rewind has copied, and with their expected total.
 type ProgressFunc func(done, total int64)
 
-// progressLines returns a function that passes the numbers in a program's progress lines to progress, which may be nil.
+// newProgressParser returns a callback that parses the output lines of pg_basebackup or pg_rewind, and passes the byte
+// counts to progress. progress may be nil.
 func progressLines(progress ProgressFunc) func(string) {
 	return func(line string) {
 		if d, t, ok := ParseProgress(line); ok && progress != nil {
@@ -116,10 +118,10 @@ func ParseProgress(line string) (done, total int64, ok bool) {
 	return done << 10, total << 10, err1 == nil && err2 == nil
 }
 
-// poll calls ask until it returns true or an error.
-func poll(ctx context.Context, ask func() (bool, error)) error {
+// poll calls check every 100 ms until it returns true or an error, or until ctx ends.
+func poll(ctx context.Context, check func() (bool, error)) error {
 	for {
-		if yes, err := ask(); yes || err != nil {
+		if done, err := check(); done || err != nil {
 			return err
 		}
 		select {

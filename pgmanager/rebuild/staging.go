@@ -24,7 +24,8 @@ import (
 	"matriarch/pgmanager/settings"
 )
 
-// Staging is the one copy that may be under construction beside the data directory: a clone or a restored copy.
+// Staging tracks the clone or restored backup that is being built next to the data directory. Only one may be under
+// construction at a time.
 type Staging struct {
 	Host  *host.Host
 	State *host.StateStore
@@ -33,11 +34,11 @@ type Staging struct {
 	Files *settings.Files
 
 	mu        sync.Mutex                     // held while a copy is built
-	replaying atomic.Pointer[unpackedBackup] // the copy that is asking for archived WAL, or nil
+	replaying atomic.Pointer[unpackedBackup] // the backup that is fetching archived WAL, or nil
 }
 
-// ResolveInCopy returns the absolute form of a path in the copy of a restore or of a clone from a backup. The path must
-// lie in the copy.
+// ResolveInCopy resolves path against the directory of the backup that is being recovered, for a restore or a clone. It
+// returns an error if the path is outside that directory.
 func (s *Staging) ResolveInCopy(path string) (string, error) {
 	if u := s.replaying.Load(); u != nil {
 		return pgwal.ResolveWithin(u.layout.Dir, path)
@@ -52,7 +53,7 @@ func (s *Staging) ResolveInCopy(path string) (string, error) {
 // SegmentSize returns the size of a WAL segment in bytes.
 func (s *Staging) SegmentSize(ctx context.Context) (uint64, error) {
 	c, err := s.Host.ControlData(ctx)
-	// The data directory may be lost, and be being restored.
+	// If the data directory is lost, read pg_control of the backup that is being restored.
 	if copyDir, perr := s.ResolveInCopy("."); err != nil && perr == nil && s.Host.Exists(copyDir) {
 		c, err = s.Host.ControlDataOf(ctx, copyDir)
 	}
@@ -66,22 +67,23 @@ func (s *Staging) CloneReplays() bool {
 	return ok
 }
 
-// ClonePosition returns the start of the segment that a clone from a backup is replaying, if there is such a clone.
-func (s *Staging) ClonePosition() (at fsm.LSN, ok bool) {
+// ClonePosition returns the start of the WAL segment that a clone from a backup is replaying. ok is false if no such
+// clone is replaying WAL.
+func (s *Staging) ClonePosition() (segmentStart fsm.LSN, ok bool) {
 	if u := s.replaying.Load(); u != nil && strings.HasSuffix(u.layout.Dir, datadir.CloneSuffix) {
 		return fsm.LSN(u.fetched.Load()), true
 	}
 	return 0, false
 }
 
-// unpackedBackup is a backup beside the data directory that replays archived WAL. Each of its tablespaces has its own
-// directory, even one that was created or dropped after the backup.
+// unpackedBackup is a backup that has been extracted next to the data directory in order to replay archived WAL. Each
+// of its tablespaces gets a new directory, including tablespaces that the WAL creates or drops.
 type unpackedBackup struct {
 	staging  *Staging
 	layout   datadir.Layout
-	separate bool          // see RestoreSpec.Separate
+	separate bool          // see RestoreSpec.IsFromOtherCluster
 	segments atomic.Int64  // the number of segments fetched
-	fetched  atomic.Uint64 // the start of the last one
+	fetched  atomic.Uint64 // the start LSN of the last fetched segment
 	scanning atomic.Bool   // the segments are fetched for planRecovery, not for PostgreSQL
 
 	mu             sync.Mutex
@@ -96,7 +98,8 @@ func (s *Staging) newUnpackedBackup(l datadir.Layout) *unpackedBackup {
 	return &unpackedBackup{staging: s, layout: l, tablespaceDirs: map[string]string{}}
 }
 
-// unpack writes the backup, and checks that none of its links leads to the files of another copy.
+// unpack extracts the backup. It then checks that the links for pg_wal and the tablespaces point to the new
+// directories, and not to the files of another server.
 func (u *unpackedBackup) unpack(ctx context.Context, p RestoreSpec) error {
 	s, l := u.staging, u.layout
 	u.separate = p.Separate
@@ -133,7 +136,7 @@ func (u *unpackedBackup) unpack(ctx context.Context, p RestoreSpec) error {
 	return errors.Join(s.Host.RemoveFile(filepath.Join(l.Dir, "tablespace_map")), u.eachSegment(u.screen))
 }
 
-// makeTablespaceDir creates the directory for a tablespace that the group has, or had, at location.
+// makeTablespaceDir creates the new local directory for a tablespace, given its OID and its original location.
 func (u *unpackedBackup) makeTablespaceDir(oid, location string) error {
 	s, dir := u.staging, u.layout.TablespaceDir(oid, location)
 	if place := datadir.ConfiguredLocation(location); u.separate && u.layout.TablespaceMap[place] == "" &&
@@ -158,7 +161,7 @@ func (u *unpackedBackup) makeTablespaceDir(oid, location string) error {
 	return nil
 }
 
-// isLocationUsed reports whether another data directory has a tablespace at a location.
+// isLocationUsed reports whether a directory already holds tablespace files of another data directory.
 func (u *unpackedBackup) isLocationUsed(location string) bool {
 	entries, _ := u.staging.Host.Account.ReadDir(location) // A missing directory is unused.
 	return slices.ContainsFunc(entries, func(e fs.DirEntry) bool {
@@ -167,7 +170,9 @@ func (u *unpackedBackup) isLocationUsed(location string) bool {
 	})
 }
 
-// replay lets the copy fetch WAL while run starts PostgreSQL in it, stops it, and returns the end of recovery.
+// replay calls run, and allows the backup to fetch archived WAL meanwhile. The function run must start PostgreSQL on
+// the backup, stop it, and return the LSN at which recovery ended. Afterwards replay restores the hidden CREATE
+// TABLESPACE records and removes unused tablespace directories.
 func (u *unpackedBackup) replay(run func() (end fsm.LSN, err error)) error {
 	u.staging.replaying.Store(u)
 	end, err := run()
@@ -183,24 +188,26 @@ func (u *unpackedBackup) replay(run func() (end fsm.LSN, err error)) error {
 	return errors.Join(u.eachSegment(u.reveal), u.dropUnused(end))
 }
 
-// ScreenWAL must be called for each segment, which was fetched to path, before the copy replays it. It creates the
-// tablespaces of the segment in PostgreSQL's stead. After an error the copy must not continue.
-func (s *Staging) ScreenWAL(start fsm.LSN, path string) error {
+// RedirectTablespaces must be called for each WAL segment that was fetched to path, before a recovering backup replays
+// it. It hides the segment's CREATE TABLESPACE records, and creates these tablespaces in new directories instead.
+// Otherwise replay would write to the original locations, which another server may use. After an error, recovery must
+// be aborted.
+func (s *Staging) ScreenWAL(segmentStart fsm.LSN, path string) error {
 	u := s.replaying.Load()
 	if u == nil {
 		return errors.New("no restore is under way on this node")
 	}
 	u.segments.Add(1)
 	if u.scanning.Load() {
-		u.fetched.CompareAndSwap(0, uint64(start)) // The replay will begin with the first segment.
+		u.fetched.CompareAndSwap(0, uint64(segmentStart)) // The replay will begin with the first segment.
 		return nil
 	}
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if u.failed == nil {
-		u.failed = u.screen(start, path)
+		u.failed = u.screen(segmentStart, path)
 	}
-	u.fetched.Store(uint64(start))
+	u.fetched.Store(uint64(segmentStart))
 	return u.failed
 }
 
@@ -236,7 +243,8 @@ func (u *unpackedBackup) link(t pgconf.CreatedTablespace) string {
 // catalogVersionAt is the offset of the catalog version in pg_control, which is the same in every version.
 const catalogVersionAt = 12
 
-// createTablespace does what replaying the record would do, but in a directory that belongs to the copy.
+// createTablespace creates a tablespace as replaying its CREATE TABLESPACE record would, but in a new directory that
+// belongs to the unpacked backup.
 func (u *unpackedBackup) createTablespace(t pgconf.CreatedTablespace) error {
 	s, link := u.staging, u.link(t)
 	control, err := s.Host.ReadSmallFile(filepath.Join(u.layout.Dir, "global", "pg_control"))
@@ -259,7 +267,8 @@ func (u *unpackedBackup) createTablespace(t pgconf.CreatedTablespace) error {
 	})
 }
 
-// reveal restores the hidden records of a segment, because standbys and the archive get the segment later.
+// unhideRecords restores the CREATE TABLESPACE records that were hidden in a segment during replay, because standbys
+// and the archive receive the segment later.
 func (u *unpackedBackup) reveal(start fsm.LSN, path string) error {
 	if !u.filter.HasChangesIn(start, start+fsm.LSN(u.size)) {
 		return nil
@@ -290,17 +299,17 @@ func (u *unpackedBackup) eachSegment(f func(start fsm.LSN, path string) error) e
 	return nil
 }
 
-// dropUnused removes the tablespaces whose records recovery did not reach, and the directories of those that it
-// dropped.
-func (u *unpackedBackup) dropUnused(end fsm.LSN) error {
+// removeUnusedTablespaces removes the tablespaces that were created in advance for records at or after recoveryEnd. It
+// also removes the directories of the tablespaces that replay has dropped.
+func (u *unpackedBackup) dropUnused(recoveryEnd fsm.LSN) error {
 	return u.staging.Host.Account.Do(func() (err error) {
 		for _, t := range u.created {
-			if t.At >= end {
+			if t.At >= recoveryEnd {
 				err = errors.Join(err, os.RemoveAll(u.link(t)))
 			}
 		}
 		for oid, dir := range u.tablespaceDirs {
-			if _, gone := os.Lstat(filepath.Join(u.layout.Dir, "pg_tblspc", oid)); errors.Is(gone, fs.ErrNotExist) {
+			if _, statErr := os.Lstat(filepath.Join(u.layout.Dir, "pg_tblspc", oid)); errors.Is(statErr, fs.ErrNotExist) {
 				err = errors.Join(err, os.RemoveAll(dir))
 			}
 		}

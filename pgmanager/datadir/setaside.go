@@ -13,23 +13,24 @@ import (
 	"matriarch/pgmanager/host"
 )
 
-// ErrNoRoom means that a copy, or the WAL that a rewind sets aside, would not fit on the disk.
+// ErrNoRoom means that there is not enough disk space for a clone, a restore, or the WAL that is saved before a rewind.
 var ErrNoRoom = errors.New("not enough room")
 
-// ErrAsideFull means that the limit of set-aside data directories is reached, and that each may hold the only copy of a
-// write.
+// ErrSetAsideLimit means that a clone cannot keep another old data directory, because postgresql.set_aside_limit is
+// reached. The directories that are already kept cannot be deleted, because they may hold the only copy of a commit.
 var ErrAsideFull = errors.New("too many data directories are kept aside")
 
-// Aside is a data directory that a clone replaced.
+// SetAsideDir is an old data directory that was renamed, not deleted, when a clone or a restore replaced it.
 type Aside struct {
 	Path string
 	Note host.SetAsideNote
 }
 
-// noteFile holds the note in a set-aside directory. PostgreSQL ignores it.
+// noteFile is the name of the JSON file that describes a set-aside data directory. PostgreSQL ignores the file.
 const noteFile = "matriarch-set-aside.json"
 
-// ListSetAside lists the set-aside data directories, oldest first. A directory without a note is never a prefix.
+// ListSetAside lists the old data directories that were renamed when a clone or a restore replaced them, oldest first.
+// A directory without a readable note gets an empty note, so it is assumed to hold unique commits.
 func (d *Dir) ListSetAside() ([]Aside, error) {
 	paths, err := d.asideDirs()
 	if err != nil {
@@ -72,8 +73,8 @@ func (d *Dir) asideDirs() (out []string, err error) {
 // asideMark separates the name of a data directory from the time at which it was set aside.
 const asideMark = ".set-aside-"
 
-// AsidePaths lists the set-aside data directories and the WAL that was saved before rewinds. It skips what it cannot
-// read.
+// ListSetAsidePaths returns the paths of the old data directories that clones and restores have replaced, and of the
+// WAL that was saved before rewinds. It skips directories that it cannot read.
 func (d *Dir) AsidePaths() []string {
 	out, _ := d.asideDirs()
 	logs, _ := os.ReadDir(d.Host.SetAsideWALDir())
@@ -83,7 +84,8 @@ func (d *Dir) AsidePaths() []string {
 	return out
 }
 
-// AsideFull reports whether a clone that replaces data would be refused with ErrAsideFull.
+// IsSetAsideLimitReached reports whether the number of old data directories that may hold unique commits has reached
+// postgresql.set_aside_limit. A clone that would replace existing data is then refused.
 func (d *Dir) AsideFull() bool {
 	all, err := d.ListSetAside()
 	kept := 0
@@ -95,9 +97,10 @@ func (d *Dir) AsideFull() bool {
 	return err == nil && d.Host.SetAsideLimit > 0 && kept >= d.Host.SetAsideLimit
 }
 
-// CheckFits returns ErrNoRoom, ErrAsideFull or ErrMountPoint if a clone could not be built now. Otherwise it returns
-// the set-aside directories that must be deleted first. It changes nothing.
-func (d *Dir) CheckFits(l Layout) (spare []string, err error) {
+// CheckFits checks whether a clone with the given layout can be built now, and changes nothing. It returns ErrNoRoom,
+// ErrSetAsideLimit or ErrMountPoint if not. Otherwise it returns the old data directories that must be deleted first to
+// stay within postgresql.set_aside_limit.
+func (d *Dir) CheckFits(l Layout) (deletable []string, err error) {
 	if err := d.checkLayout(l); err != nil {
 		return nil, err
 	}
@@ -111,11 +114,11 @@ func (d *Dir) CheckFits(l Layout) (spare []string, err error) {
 	}
 	if over := len(all) + 1 - d.Host.SetAsideLimit; d.Host.SetAsideLimit > 0 && over > 0 && !empty && !l.DeletesOld {
 		for _, a := range all {
-			if a.Note.Prefix && len(spare) < over {
-				spare = append(spare, a.Path)
+			if a.Note.Prefix && len(deletable) < over {
+				deletable = append(deletable, a.Path)
 			}
 		}
-		if len(spare) < over {
+		if len(deletable) < over {
 			return nil, fmt.Errorf("%w: %d beside %s, %d allowed, and they may hold writes that the group does not "+
 				"have: look at them, then delete or move them, or raise postgresql.set_aside_limit",
 				ErrAsideFull, len(all), d.Host.DataDir, d.Host.SetAsideLimit)
@@ -130,35 +133,36 @@ func (d *Dir) CheckFits(l Layout) (spare []string, err error) {
 			return nil, fmt.Errorf("%w on the disk of %s: even without the old data a clone needs %d MB more than is "+
 				"free: make room", ErrNoRoom, usage.dir, (usage.Need-usage.Free)>>20+1)
 		}
-		if usage.Free < usage.Need && len(spare) == 0 {
+		if usage.Free < usage.Need && len(deletable) == 0 {
 			return nil, fmt.Errorf("%w on the disk of %s: a clone needs %d MB there, %d MB are free, "+
 				"and the old data stays until it is complete: make room, or see 'matriarch reinit --one-copy'",
 				ErrNoRoom, usage.dir, usage.Need>>20, usage.Free>>20)
 		}
 	}
-	return spare, nil
+	return deletable, nil
 }
 
-// MakeRoom plans a clone, and deletes the set-aside directories that CheckFits names.
-func (d *Dir) MakeRoom(ctx context.Context, src Footprint, one OneCopy) (Layout, error) {
-	l, err := d.PlanClone(ctx, src, one)
+// MakeRoom returns the layout for a clone, after checking that the clone fits. If the limit of set-aside data
+// directories is reached, it first deletes the oldest directories that hold no unique commits.
+func (d *Dir) MakeRoom(ctx context.Context, src Footprint, policy OneCopy) (Layout, error) {
+	l, err := d.PlanClone(ctx, src, policy)
 	if err != nil {
 		return l, err
 	}
-	spare, err := d.CheckFits(l)
-	if err != nil || len(spare) == 0 {
+	deletable, err := d.CheckFits(l)
+	if err != nil || len(deletable) == 0 {
 		return l, err
 	}
-	for _, path := range spare {
+	for _, path := range deletable {
 		d.Host.Log.Info("deleting a data directory set aside: the group has all of its writes", "path", path)
 		if err := d.Discard(l.Place, path); err != nil {
 			return l, fmt.Errorf("delete what was set aside: %w", err)
 		}
 	}
-	return d.MakeRoom(ctx, src, one)
+	return d.MakeRoom(ctx, src, policy)
 }
 
-// writeNote leaves the note in the data directory that is about to be set aside.
+// writeNote writes the descriptive JSON file into the data directory that is about to be set aside.
 func (d *Dir) writeNote(n host.SetAsideNote) error {
 	b, err := json.MarshalIndent(n, "", "  ")
 	if err != nil {

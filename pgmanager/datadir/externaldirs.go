@@ -18,23 +18,26 @@ import (
 	"matriarch/pgmanager/internal/errutil"
 )
 
-// Part is a part of a data directory that lies elsewhere: pg_wal or a tablespace.
+// ExternalDir is a directory outside the data directory that a symbolic link in it points to: pg_wal or a tablespace.
 type Part struct {
-	Link string // in the data directory
+	Link string // the path of the link in the data directory
 	Dir  string // the target of the link
 }
 
-// managedPrefix begins the name of the directory that Matriarch creates for a part, inside the location that the
-// operator has configured. Each copy has its own, so the data directory shares no part with one that was set aside.
+// managedPrefix begins the name of each directory that Matriarch creates for pg_wal or a tablespace, inside the
+// location that the operator has configured. Every clone or restore gets new directories, so the data directory never
+// shares files with an old one that was set aside.
 const managedPrefix = "matriarch-"
 
-// managedPattern matches the names that ManagedDirFor returns. An operator's directories may have the same prefix.
+// managedPattern matches the full name of a WAL or tablespace directory that Matriarch has created. The prefix alone is
+// not enough, because an operator's directories may have the same prefix.
 var managedPattern = regexp.MustCompile(`^` + managedPrefix + `(wal|\d+)-\d{8}T\d{6}\.\d{3}Z(-old)?$`)
 
-// IsManagedDir reports whether Matriarch has created dir for a part.
+// IsManagedDir reports whether dir has the name of a WAL or tablespace directory that Matriarch has created.
 func IsManagedDir(dir string) bool { return managedPattern.MatchString(filepath.Base(dir)) }
 
-// ConfiguredLocation returns the location that the operator has configured for the part in dir.
+// ConfiguredLocation returns the location that the operator has configured for the WAL or tablespace directory dir.
+// That is the parent of a directory that Matriarch has created, and otherwise dir itself.
 func ConfiguredLocation(dir string) string {
 	if IsManagedDir(dir) {
 		return filepath.Dir(dir)
@@ -42,12 +45,13 @@ func ConfiguredLocation(dir string) string {
 	return dir
 }
 
-// ManagedDirFor returns the path of a new directory for a part, which is "wal" or the OID of a tablespace.
-func ManagedDirFor(chosen, part, stamp string) string {
-	return filepath.Join(chosen, managedPrefix+part+"-"+stamp)
+// ManagedDirFor returns the path location/matriarch-<name>-<timestamp> for a new WAL or tablespace directory. The
+// argument name is "wal" or the OID of the tablespace.
+func ManagedDirFor(location, name, timestamp string) string {
+	return filepath.Join(location, managedPrefix+name+"-"+timestamp)
 }
 
-// ListParts lists the parts of the data directory dir that lie elsewhere.
+// ListExternalDirs lists the symbolic links for pg_wal and the tablespaces in data directory dir, with their targets.
 func (d *Dir) ListParts(dir string) (out []Part, err error) {
 	err = d.Host.Account.Do(func() error {
 		links := []string{filepath.Join(dir, host.WALDirName)}
@@ -63,7 +67,7 @@ func (d *Dir) ListParts(dir string) (out []Part, err error) {
 		for _, link := range links {
 			to, err := os.Readlink(link)
 			switch {
-			case errors.Is(err, unix.EINVAL), errors.Is(err, fs.ErrNotExist): // The part is not a link.
+			case errors.Is(err, unix.EINVAL), errors.Is(err, fs.ErrNotExist): // The entry is missing or is not a link.
 				continue
 			case err != nil:
 				return err
@@ -78,9 +82,9 @@ func (d *Dir) ListParts(dir string) (out []Part, err error) {
 	return out, nil
 }
 
-// isolateParts moves the parts of a stopped data directory from their configured locations into managed directories. A
-// tablespace that is later created in the same location then finds no old files. The call can be repeated after a
-// crash. A part stays in place if another server uses it, or if it cannot be moved.
+// isolateExternalDirs moves the external WAL and tablespace files of a stopped data directory into new subdirectories
+// of their locations. A tablespace that is later created in the same location then finds no old files. Files stay in
+// place if another server uses their directory, or if they cannot be moved. The call can be repeated after a crash.
 func (d *Dir) isolateParts(dir, stamp string) {
 	all, err := d.ListParts(dir)
 	if err != nil {
@@ -108,13 +112,15 @@ func (d *Dir) isolateParts(dir, stamp string) {
 	}
 }
 
-// isWALEntry distinguishes PostgreSQL's entries in pg_wal from other entries at the top of a file system.
+// isWALEntry reports whether an entry of the WAL directory belongs to PostgreSQL. The directory may be the root of a
+// file system, with other entries such as lost+found.
 func isWALEntry(e fs.DirEntry) bool {
 	return e.Type().IsRegular() || e.Name() == "archive_status" || e.Name() == "summaries"
 }
 
-// movePart moves the selected entries of a part and redirects its link. The steps that may fail come first.
-func movePart(p Part, to string, belongs func(fs.DirEntry) bool) error {
+// moveExternalDir moves the selected entries of a WAL or tablespace directory into a new directory, and then points the
+// symbolic link there. It creates the directory and the new link before moving anything, because these steps may fail.
+func movePart(p Part, to string, shouldMove func(fs.DirEntry) bool) error {
 	entries, err := os.ReadDir(p.Dir)
 	if err != nil {
 		return err
@@ -130,7 +136,7 @@ func movePart(p Part, to string, belongs func(fs.DirEntry) bool) error {
 		return err
 	}
 	for _, e := range entries {
-		if !belongs(e) {
+		if !shouldMove(e) {
 			continue
 		}
 		if err := os.Rename(filepath.Join(p.Dir, e.Name()), filepath.Join(to, e.Name())); err != nil {
@@ -143,8 +149,8 @@ func movePart(p Part, to string, belongs func(fs.DirEntry) bool) error {
 	return host.RenameDurably(next, p.Link)
 }
 
-// isUsedByServer reports whether a running PostgreSQL server on this host has a part in dir. Nodes that share a host
-// may have been given the same location for a tablespace by mistake.
+// isUsedByServer reports whether a running PostgreSQL server on this host uses dir for its WAL or for a tablespace.
+// Nodes that share a host may accidentally have been given the same tablespace location.
 func (d *Dir) isUsedByServer(dir string) (used bool, err error) {
 	entries, err := os.ReadDir("/proc")
 	if err != nil {
@@ -159,7 +165,7 @@ func (d *Dir) isUsedByServer(dir string) (used bool, err error) {
 		cwd := filepath.Join("/proc", e.Name(), "cwd")
 		to, err := os.Readlink(cwd)
 		if err != nil || seen[to] {
-			continue // The process has ended, or is not a server: a server could be inspected.
+			continue // The process has exited, was already checked, or is not a server.
 		}
 		seen[to] = true
 		parts, err := d.ListParts(cwd)
@@ -170,25 +176,25 @@ func (d *Dir) isUsedByServer(dir string) (used bool, err error) {
 	return false, nil
 }
 
-// AnyPartIn reports whether one of the parts is the directory dir.
-func (d *Dir) AnyPartIn(parts []Part, dir string) (yes bool) {
-	_ = d.Host.Account.Do(func() error { // A missing directory has no parts.
+// ContainsDir reports whether one of the links in externalDirs points to the directory dir, by comparing inodes.
+func (d *Dir) AnyPartIn(externalDirs []Part, dir string) (found bool) {
+	_ = d.Host.Account.Do(func() error { // No link points to a missing directory.
 		at, err := os.Stat(dir)
 		if err != nil {
 			return err
 		}
-		for _, p := range parts {
+		for _, p := range externalDirs {
 			if st, err := os.Stat(p.Dir); err == nil && os.SameFile(st, at) {
-				yes = true
+				found = true
 			}
 		}
 		return nil
 	})
-	return yes
+	return found
 }
 
-// CheckPartsNotShared returns an error if the location of a part also holds parts of other copies, which pg_rewind
-// would delete.
+// CheckExternalDirsNotShared returns an error if the server's external WAL directory or a tablespace directory contains
+// a subdirectory that belongs to another data directory. pg_rewind would delete that subdirectory.
 func (d *Dir) CheckPartsNotShared() error {
 	all, err := d.ListParts(d.Host.DataDir)
 	if err != nil {

@@ -11,10 +11,11 @@ import (
 	"matriarch/pgmanager/host"
 )
 
-// Place is the real location of the data directory. New copies and old ones lie beside it, on the same file system.
+// RealLocation is the path of the data directory with all symbolic links resolved. New and old data directories are its
+// siblings, so they are on the same file system and can be swapped by renaming.
 type Place struct {
 	Path           string // has no symbolic links, unlike Config.DataDir
-	RootControlled bool   // only root can change the path; otherwise work there uses PostgreSQL's account
+	RootControlled bool   // only root can redirect the path; if false, PostgreSQL's account accesses it
 }
 
 // Locate resolves the symbolic links in the path of the data directory.
@@ -47,7 +48,8 @@ func resolveLinks(path string) (string, error) {
 	return filepath.Join(dir, filepath.Base(path)), err
 }
 
-// doBeside runs f with the rights that creating, renaming or removing directories beside the data directory needs.
+// withParentDirRights runs f with the permissions that are needed to create, rename or remove siblings of the data
+// directory.
 func (d *Dir) doBeside(p Place, f func() error) error {
 	if !p.RootControlled {
 		return d.Host.Account.Do(f)
@@ -55,7 +57,8 @@ func (d *Dir) doBeside(p Place, f func() error) error {
 	return d.Host.Account.WithDirRights(filepath.Dir(p.Path), f)
 }
 
-// CheckReplaceable returns an error if no other directory could replace the data directory. It leaves nothing behind.
+// CheckReplaceable returns an error if a new directory could not replace the data directory by renaming: the data
+// directory or its pg_wal is a mount point, or the parent directory is not writable. The check leaves no files behind.
 func (d *Dir) CheckReplaceable(p Place) error {
 	if err := d.Host.Account.Do(func() error { return CheckNoMounts(p.Path) }); err != nil {
 		return err
@@ -81,9 +84,10 @@ func probeWritable(dir string) error {
 	return os.Remove(made)
 }
 
-// Discard removes a data directory that was set aside, and the managed directories of its parts.
-func (d *Dir) Discard(p Place, aside string) error {
-	old, err := d.ListParts(aside)
+// Discard deletes an old data directory that was set aside. It also deletes the WAL and tablespace directories that
+// Matriarch created for it, unless the current data directory uses them.
+func (d *Dir) Discard(p Place, setAsidePath string) error {
+	old, err := d.ListParts(setAsidePath)
 	if err != nil {
 		return err
 	}
@@ -99,11 +103,11 @@ func (d *Dir) Discard(p Place, aside string) error {
 			return err
 		}
 	}
-	return d.RemoveBeside(p, aside)
+	return d.RemoveBeside(p, setAsidePath)
 }
 
-// RemoveBeside removes a directory beside the data directory. It removes the contents with the rights of PostgreSQL's
-// account.
+// RemoveSibling removes a directory that is next to the data directory. The contents are removed with the permissions
+// of PostgreSQL's OS account.
 func (d *Dir) RemoveBeside(p Place, path string) error {
 	left := d.Host.RemoveAll(path)
 	err := d.doBeside(p, func() error { return os.Remove(path) })
