@@ -15,7 +15,7 @@ func (a *Agent) act(ctx context.Context, v decide.View, action decide.Action) {
 	}
 	j := a.jobFor(v, action)
 	if v.Backoff > 0 && j.name == a.jobs.failedJob {
-		return // Safety rules precede the rule that waits for the backoff, so their jobs are delayed here.
+		return // Safety rules match before the rule that waits out the backoff, so their jobs are delayed here.
 	}
 	if j.name == fsm.StateStarting && !a.starter.admitAttempt() {
 		return
@@ -123,13 +123,13 @@ func bind[A, B any](f func(context.Context, A, B) error, a A, b B) func(context.
 	return func(ctx context.Context) error { return f(ctx, a, b) }
 }
 
-// bind1 is bind for a function with one argument besides the context.
+// bind1 fixes the one argument that f has besides the context.
 func bind1[A any](f func(context.Context, A) error, a A) func(context.Context) error {
 	return func(ctx context.Context) error { return f(ctx, a) }
 }
 
-// configure returns a function that applies c. If c follows an epoch, the function first records the epoch's lineage,
-// before any of its WAL can arrive.
+// newConfigureStep returns a function that calls apply with the configuration c. If c makes the standby follow a
+// primary, the function first stores the epoch of each of that primary's timelines, before any of their WAL can arrive.
 func (a *Agent) configure(
 	t Topology, c decide.Conf, apply func(context.Context, Topology, decide.Conf) error,
 ) func(context.Context) error {

@@ -39,35 +39,39 @@ type Config struct {
 	Promoter     Promoter
 	Slots        SlotManager
 	Shutdown     ShutdownReader
-	// EndSenders terminates every walsender, because a fast shutdown waits for them.
+	// TerminateWALSenders terminates every walsender, because a fast shutdown waits for the walsenders.
 	EndSenders func(context.Context) error
-	// RepairRoles lets Matriarch's superusers log in to the stopped server again. No other server has the WAL that
-	// the repair writes.
+	// RepairRoles restores the login of Matriarch's superuser roles. The server must be stopped. The repair writes WAL
+	// that no other server has.
 	RepairRoles func(context.Context) error
-	// Probe and CheckDisks are described in health.Checker.
+	// Probe opens a test session, and on a primary also writes WAL. CheckDisks examines the file systems of the data
+	// directory and of pg_wal. The health checker calls both.
 	Probe      func(ctx context.Context, isPrimary bool, onConnect func()) fsm.HealthCheck
 	CheckDisks func() []fsm.Disk
 
 	// The remaining fields are optional. None of the functions may block.
 	AfterReload bool // The agent was restarted to read its configuration again.
-	// OnDecision is called with every decision whose rule differs from the previous one.
+	// OnDecision is called when a decision comes from a different rule than the previous decision.
 	OnDecision func(decide.Plan)
-	// OnRound is called in every round of the loop, which is at least every two seconds unless the loop hangs.
+	// OnRound is called in every iteration of the agent's main loop. That is at least every two seconds, unless the
+	// loop hangs.
 	OnRound func()
-	// Expiring returns a condition if certificates expire soon.
+	// CheckCertificateExpiry returns a condition if certificates expire soon, and otherwise the zero Condition.
 	Expiring func() fsm.Condition
-	// IsSuperseded reports whether a newer incarnation has replaced this node's cluster.
+	// IsSuperseded reports whether the cluster was recovered without this node, so that the node's Raft state is
+	// obsolete.
 	IsSuperseded func() bool
 	// RecoveryProgress returns the replay position and the end of the local WAL while PostgreSQL accepts no
 	// connections. A position is 0 if it is unknown.
 	RecoveryProgress func() (replayed, end fsm.LSN)
 }
 
-// Agent runs one node.
+// Agent manages the PostgreSQL server of one node. Its main loop observes the server, chooses an action and runs the
+// action.
 type Agent struct {
 	*env
 	cfg      Config
-	requests chan func(context.Context) // work that other goroutines hand to the loop
+	requests chan func(context.Context) // functions that other goroutines ask the main loop to run
 
 	// These parts have a goroutine of their own.
 	renewer  *leaseRenewer
@@ -84,7 +88,7 @@ type Agent struct {
 	overrides   *syncOverrideTracker
 	maintenance *maintenanceSwitch
 
-	// Only the loop uses the remaining fields.
+	// Only the main loop uses the remaining fields.
 	jobs      jobRunner
 	observed  Observation // the latest observation
 	senders   senderTracker
@@ -95,7 +99,7 @@ type Agent struct {
 	callbacks callbackTracker
 }
 
-// New returns an agent, which Run starts.
+// New returns an agent that is idle until Run is called.
 func New(cfg Config) *Agent {
 	e := &env{
 		self: cfg.Self, log: cfg.Log, clock: cfg.Clock,
@@ -131,8 +135,8 @@ func New(cfg Config) *Agent {
 	}
 }
 
-// Run drives the node until ctx ends or the node is removed. PostgreSQL keeps running afterwards, because the sentinel
-// is its parent.
+// Run manages the node until ctx ends or the node is removed from the cluster. PostgreSQL keeps running afterwards,
+// because its parent process is the sentinel.
 func (a *Agent) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
@@ -157,7 +161,8 @@ func (a *Agent) Run(ctx context.Context) error {
 }
 
 // awaitSentinel waits for the sentinel's first answer, because until then the agent cannot know whether PostgreSQL is
-// running. A sentinel counts as lost if it is still silent when its remembered lease ends.
+// running. The wait also ends if the sentinel has exited, or if no lease from an earlier agent process is valid any
+// more.
 func (a *Agent) awaitSentinel(ctx context.Context) {
 	e, _, _ := a.sentinel.RememberedDeadline()
 	for ctx.Err() == nil {
@@ -197,8 +202,8 @@ func (a *Agent) Stop(ctx context.Context, fastTimeout time.Duration) error {
 	return a.releaser.release(releaseCtx, g.ID, g.Lease.Epoch, fsm.ReasonNodeStopping.With())
 }
 
-// StateChanged must be called for every applied Raft entry. It never blocks, and wakes the loop only if the entry can
-// change a decision.
+// StateChanged must be called for every applied Raft entry. It never blocks. It wakes the agent's main loop only if the
+// entry can change a decision.
 func (a *Agent) StateChanged(prev, next *fsm.State) {
 	a.control.entryApplied.Notify()
 	if fsm.StateChanged(prev, next) {

@@ -23,13 +23,14 @@ type Arbiter struct {
 	lastRound atomic.Pointer[time.Time]
 }
 
-// ArbiterReport is the report of every arbiter.
+// ArbiterReport is the constant status that an arbiter, a node without PostgreSQL, sends with its keepalives.
 var ArbiterReport = fsm.Report{State: fsm.StateRunning}
 
-// MarkRemoved notifies the arbiter that its node was removed permanently. The leader may be unable to report that.
+// MarkRemoved notifies the arbiter that its node was removed permanently. The Raft leader's answers to keepalives may
+// be unable to report the removal.
 func (a *Arbiter) MarkRemoved() { a.isRemoved.Store(true) }
 
-// SinceLastRound returns how long ago the last round began, or 0 before the first round.
+// SinceLastRound returns how long ago Run began to send the latest keepalive, or 0 before the first keepalive.
 func (a *Arbiter) SinceLastRound(now time.Time) time.Duration {
 	if at := a.lastRound.Load(); at != nil {
 		return max(now.Sub(*at), 0)

@@ -5,7 +5,7 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// The callbacks, which have the same names as in Patroni.
+// These are the names of the operator's callback scripts. They are the same as in Patroni.
 const (
 	OnStart      = "on_start"
 	OnStop       = "on_stop"
@@ -14,7 +14,7 @@ const (
 	OnRoleChange = "on_role_change"
 )
 
-// serverState is what the callbacks depend on in one round of the loop.
+// serverState holds the facts about PostgreSQL whose changes trigger the operator's callback scripts.
 type serverState struct {
 	postmaster   int            // the PID, or 0 if no server is running
 	role         fsm.ServerRole // empty while the role is not final
@@ -22,21 +22,22 @@ type serverState struct {
 	revision     uint64         // the revision of the parameters in effect plus one, or 0 if it is unknown
 }
 
-// callback is a callback that is due, with the role that it refers to.
+// callback names a callback script that must run, and the server role to pass to the script.
 type callback struct {
 	name string
 	role fsm.ServerRole
 }
 
-// callbackTracker derives the callbacks from successive states of the server.
+// callbackTracker compares successive states of PostgreSQL to find out which callback scripts must run.
 type callbackTracker struct {
-	afterReload        bool        // see Config.AfterReload
+	afterReload        bool        // The agent was restarted to read its configuration again.
 	isRestartRequested bool        // Agent.Restart was called, and the server has no role again yet.
 	isInitialized      bool        // The server has been seen stopped, or with a role.
 	last               serverState // the state that the last callbacks reported
 }
 
-// advance returns the callbacks that are due, in order. A server that was running before the agent causes none.
+// update records the server's current state, and returns the callbacks that must run, in order. A server that was
+// already running when the agent started triggers no on_start.
 func (c *callbackTracker) advance(now serverState) (due []callback) {
 	last := &c.last
 	if last.postmaster != 0 && now.postmaster != last.postmaster { // Another postmaster may be running already.
@@ -70,7 +71,7 @@ func (c *callbackTracker) advance(now serverState) (due []callback) {
 	return due
 }
 
-// runCallbacks queues the callbacks for the changes that this round of the loop has seen.
+// runCallbacks queues the operator's callback scripts for the changes since the main loop's previous iteration.
 func (a *Agent) runCallbacks(v decide.View, r fsm.Report) {
 	self, ok := v.State.Nodes[v.Self]
 	if !ok { // An agent that has just started has no state yet.
@@ -96,7 +97,8 @@ func (a *Agent) notifyHooks(s *fsm.State, now serverState, e fsm.Epoch) {
 	}
 }
 
-// callbackRevision returns the value of serverState.revision.
+// callbackRevision returns the revision of the PostgreSQL parameters in effect plus one, or 0 if the revision is
+// unknown.
 func callbackRevision(v decide.View) uint64 {
 	switch {
 	case v.Conf.Phase == "":

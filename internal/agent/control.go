@@ -13,7 +13,7 @@ import (
 	"matriarch/internal/view/wording"
 )
 
-// applyTimeout is how long propose waits for a committed command to reach this node's copy of the state.
+// applyTimeout limits the wait for a committed Raft command to be applied on this node.
 const applyTimeout = 300 * time.Millisecond
 
 // controlPlane is this node's access to the replicated state.
@@ -28,7 +28,7 @@ type controlPlane struct {
 // group returns this node's group.
 func (c *controlPlane) group(s *fsm.State) fsm.Group { return s.Groups[s.Nodes[c.self].Group] }
 
-// topology extracts from s what this node's PostgreSQL depends on.
+// topology returns the part of the replicated state that determines the configuration of this node's PostgreSQL.
 func (c *controlPlane) topology(s *fsm.State) Topology {
 	group, settings := s.Nodes[c.self].Group, s.Cluster.Settings
 	members := s.Members(group)
@@ -41,8 +41,9 @@ func (c *controlPlane) topology(s *fsm.State) Topology {
 	}
 }
 
-// confirmDecision reads the latest state, and returns errRetry unless isValid accepts that state and the group in it.
-// Every step that cannot be undone calls it first, because the step was decided on a copy that may be stale.
+// confirmDecision reads the latest committed state, and returns errRetry unless isValid accepts that state and the
+// group. Every irreversible step calls confirmDecision first, because the step was chosen from this node's copy of the
+// state, which may be stale.
 func (c *controlPlane) confirmDecision(
 	ctx context.Context, group fsm.GroupID, isValid func(*fsm.State, fsm.Group) bool,
 ) error {
@@ -56,7 +57,7 @@ func (c *controlPlane) confirmDecision(
 	return nil
 }
 
-// submit proposes a command, and treats a refusal as an error.
+// submit proposes a Raft command. It returns an error if the proposal fails or the state machine refuses the command.
 func (c *controlPlane) submit(ctx context.Context, cmd fsm.Command) error {
 	res, err := c.propose(ctx, cmd)
 	if err != nil {
@@ -68,8 +69,8 @@ func (c *controlPlane) submit(ctx context.Context, cmd fsm.Command) error {
 	return nil
 }
 
-// propose submits a command and waits briefly until this node has applied it. With the older state, the loop would
-// decide on the same action again.
+// propose submits a Raft command, and waits briefly until this node has applied the command. Without the wait, the
+// agent would see the old state and choose the same action again.
 func (c *controlPlane) propose(ctx context.Context, cmd fsm.Command) (fsm.Result, error) {
 	res, err := c.Submit(ctx, cmd)
 	if err != nil {
@@ -100,15 +101,16 @@ type Topology struct {
 	Members    []fsm.Node   // the members of Group
 	Absent     []fsm.NodeID // the members that have been unreachable for so long that their slots are dropped
 	Proxies    []fsm.Node   // the nodes whose proxy leads to Group
-	Addresses  string       // fsm.State.Addresses; agents and Citus nodes may connect from these
+	Addresses  string       // the space-separated addresses from which agents and Citus nodes may connect
 	Databases  []string
 	Security   fsm.LinkSecurity // how connections between servers authenticate
 	Parameters fsm.Parameters   // what operators have set for this node's server
 	Backups    fsm.Backups
 
-	ClosedByDefault bool // see fsm.Settings
+	ClosedByDefault bool // Without a rule from the operator, pg_hba.conf admits no application.
 
-	Incarnation, Index uint64 // identify the replicated state that supplied these fields
+	// Incarnation and Index identify the version of the replicated state that these fields come from.
+	Incarnation, Index uint64
 }
 
 // Member returns the member of the group with the given ID.
@@ -121,7 +123,7 @@ func (t Topology) Member(id fsm.NodeID) (fsm.Node, bool) {
 	return fsm.Node{}, false
 }
 
-// Downstream lists the standbys that name this node in replicatefrom and are not absent.
+// Downstream lists the cascading standbys whose replicatefrom tag names this node. It omits the members in t.Absent.
 func (t Topology) Downstream() (ids []fsm.NodeID) {
 	self, _ := t.Member(t.Self)
 	for _, n := range t.Members {

@@ -20,7 +20,7 @@ type env struct {
 	store    localStore
 	lease    leaseTracker
 	pledge   *pledgeGuard
-	snapshot atomic.Pointer[Snapshot] // written by the loop only
+	snapshot atomic.Pointer[Snapshot] // written by the main loop only
 
 	wakeLoop      poll.Signal
 	reportChanged poll.Signal // asks for an early keepalive

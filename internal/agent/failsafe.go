@@ -14,15 +14,18 @@ import (
 	"matriarch/internal/poll"
 )
 
-// pledgeTimeout limits one round of requests for pledges.
+// pledgeTimeout limits how long a primary in failsafe mode waits for the other members to promise that they will not
+// become primary.
 const pledgeTimeout = time.Second
 
-// Failsafe describes a node's part in failsafe mode, in which a primary stays up without a Raft leader as long as every
-// member of its group pledges not to become primary.
+// Failsafe describes a node's part in failsafe mode. In that mode a primary stays up without a Raft leader, as long as
+// every other member of its group keeps giving a pledge. A pledge is a promise not to become primary for a limited
+// time.
 type Failsafe struct {
 	// On is the group's setting, as far as this node knows.
 	On bool `json:"on"`
-	// Active is true while pledges, and not the leader, keep this node's primary up. Since is when that began.
+	// Active is true while the members' pledges, rather than the Raft leader, extend this node's lease. Since is the
+	// time at which Active became true.
 	Active bool      `json:"active"`
 	Since  time.Time `json:"since,omitzero"`
 	// Rule and Name identify the rule that decided whether to ask for pledges.
@@ -34,14 +37,15 @@ type Failsafe struct {
 	PledgeLeft time.Duration `json:"word_left_ns"`
 }
 
-// Failsafe returns this node's part in failsafe mode.
+// Failsafe returns the status of failsafe mode on this node. In that mode a primary stays up without a Raft leader.
 func (a *Agent) Failsafe() Failsafe {
 	f := a.failsafe.status()
 	f.PledgeLeft = max(a.pledge.timeLeft(a.clock()), 0)
 	return f
 }
 
-// failsafeKeeper is the primary's side of failsafe mode. It extends the lease with the members' pledges.
+// failsafeKeeper keeps a primary up while there is no Raft leader (failsafe mode). It extends the lease as long as all
+// other members of the group promise not to become primary.
 type failsafeKeeper struct {
 	*env
 	peers     Peers
@@ -55,7 +59,8 @@ func (k *failsafeKeeper) status() Failsafe {
 	return Failsafe{}
 }
 
-// run asks for pledges while the leader does not answer keepalives. It also clears this node's own expired pledge.
+// run keeps trying to extend the lease while the Raft leader does not answer keepalives, until ctx ends. It also
+// deletes this node's own stored promise not to become primary, once that promise has expired.
 func (k *failsafeKeeper) run(ctx context.Context) {
 	for {
 		k.pledge.syncWithStore(k.clock, k.store)
@@ -66,7 +71,8 @@ func (k *failsafeKeeper) run(ctx context.Context) {
 	}
 }
 
-// extendLease extends the lease if the rules call for pledges and every member gives one.
+// extendLease extends the lease without a Raft leader. It does so only if the failsafe rules apply and every other
+// member of the group promises not to become primary.
 func (k *failsafeKeeper) extendLease(ctx context.Context) {
 	s := k.control.State()
 	g := k.control.group(s)
@@ -90,8 +96,8 @@ func (k *failsafeKeeper) extendLease(ctx context.Context) {
 	k.publish(s, f)
 }
 
-// requestPledges asks all other members in parallel. It returns the IDs of all members, and the reason of each member
-// that did not pledge.
+// requestPledges asks all other members in parallel to promise that they will not become primary. It returns the IDs of
+// all members, and a reason for each member that refused or did not answer.
 func (k *failsafeKeeper) requestPledges(
 	ctx context.Context, members []fsm.Node, r decide.PledgeRequest,
 ) (ids []fsm.NodeID, refusals map[fsm.NodeID]string) {
@@ -143,7 +149,8 @@ func (k *failsafeKeeper) publish(s *fsm.State, f Failsafe) {
 	k.published.Store(&f)
 }
 
-// makeEligible lets the given members become primary. From then on, the lease is extended only if all of them pledge.
+// makeEligible records in the Raft log which members may become primary in a group with failsafe mode. From then on,
+// the lease is extended without a Raft leader only if each of those members promises not to become primary.
 func (k *failsafeKeeper) makeEligible(ctx context.Context, t Topology, x decide.MakeEligible) error {
 	if !k.lease.requirePledges(k.sentinel.Instance(), x.Epoch, x.Nodes) {
 		return errRetry

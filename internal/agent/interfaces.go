@@ -10,7 +10,7 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// Control is the control plane, as a node uses it.
+// Control gives the agent access to the Raft cluster and its replicated state.
 type Control interface {
 	// State returns this node's copy of the replicated state, which may be stale.
 	State() *fsm.State
@@ -27,48 +27,50 @@ type Control interface {
 
 // Peers reaches the other members of the node's group.
 type Peers interface {
-	// RequestPledge asks a member to pledge that it will not become primary. It returns an error if the member
-	// refuses or does not answer.
+	// RequestPledge asks a member to promise that it will not become primary for a limited time. It returns an error if
+	// the member refuses or does not answer.
 	RequestPledge(ctx context.Context, member fsm.Node, r decide.PledgeRequest) error
 }
 
 // LocalReader reads what is known about the node without a connection to PostgreSQL.
 type LocalReader interface {
-	// Local returns the node's durable record and the state of its data directory.
+	// Local returns the facts that the node has stored on its own disk, and the state of its data directory.
 	Local() (decide.Local, error)
 }
 
-// Observer gathers the facts about PostgreSQL that the rules need.
+// Observer gathers the facts about PostgreSQL on which the agent bases its decisions.
 type Observer interface {
 	LocalReader
 	// Observe queries the running server.
 	Observe(ctx context.Context, t Topology) Observation
 }
 
-// Recorder writes the node's durable record, which LocalReader reads.
+// Recorder writes the facts that a node keeps on its own disk, outside the Raft log.
 type Recorder interface {
 	// SetLineage records the epoch that created each of the timelines. Timeline 0 stands for all unlisted timelines.
 	SetLineage(epochs map[fsm.Timeline]fsm.Epoch) error
-	// SetPledge records for how long the node has pledged not to become primary. 0 clears the pledge.
+	// SetPledge records for how long the node has promised not to become primary. A length of 0 clears the promise.
 	SetPledge(length time.Duration) error
-	// SetMaintenanceIndex records the maintenance during which the server is not managed. 0 clears the record.
+	// SetMaintenanceIndex records the Raft index that began the current maintenance, during which the server is
+	// unmanaged. An index of 0 clears the record.
 	SetMaintenanceIndex(maintenance uint64) error
 }
 
 // Configurator changes PostgreSQL's configuration.
 type Configurator interface {
-	// Configure writes and reloads the configuration, and verifies the effective values. If the server leaves its
-	// upstream, Configure also ends the walreceiver.
+	// Configure writes and reloads the configuration, and verifies the effective values. If the new configuration has
+	// no upstream server to stream from, Configure also terminates the walreceiver.
 	Configure(ctx context.Context, t Topology, c decide.Conf) error
 	// AppliedConf returns the last configuration that Configure has seen in effect.
 	AppliedConf() decide.Conf
-	// PrepareStart writes the configuration for a start as a standby. If c has an upstream, the server is already
-	// starting, and is signaled.
+	// PrepareStart writes the configuration for a start as a standby. If c names an upstream server, PostgreSQL is
+	// already starting, and PrepareStart signals it to reload.
 	PrepareStart(ctx context.Context, t Topology, c decide.Conf) error
-	// PromiseEpoch makes the promise durable, and makes the server unable to follow any older epoch.
+	// PromiseEpoch durably records that this node follows no primary of an epoch below e. It also disconnects the
+	// standby from such a primary, and deletes the credentials for reconnecting.
 	PromiseEpoch(ctx context.Context, t Topology, e fsm.Epoch) error
-	// ActivateSyncCommit returns once every commit waits for the synchronous standbys that are configured now. The
-	// work continues when ctx ends, and the next call waits for the same work.
+	// ActivateSyncCommit returns once every commit waits for the configured synchronous standbys, which takes a
+	// checkpoint. The checkpoint continues if ctx ends, and the next call waits for the same checkpoint.
 	ActivateSyncCommit(ctx context.Context) error
 }
 
@@ -77,15 +79,18 @@ type Rebuilder interface {
 	InitDB(ctx context.Context) error
 	// IdentifySystem returns the system identifier and the timeline of the data directory.
 	IdentifySystem(ctx context.Context) (string, fsm.Timeline, error)
-	// Clone replaces the data directory with a copy of the source or, if the rules prefer that, of a backup.
+	// Clone replaces the data directory with a base backup of the source member, or with a backup from the repository
+	// if the settings prefer that.
 	Clone(ctx context.Context, from RebuildSource, opts CloneOptions) error
 	// CheckCloneSpace returns an error if a clone of the member would not fit. It changes nothing.
 	CheckCloneSpace(ctx context.Context, from fsm.Node, opts CloneOptions) error
 	// Rewind discards the changes after fork, where the source's timeline branched off.
 	Rewind(ctx context.Context, from RebuildSource, fork fsm.LSN) error
-	// CopyProgress returns the bytes done and the total of the running clone or rewind, or zeros if none is running.
+	// CopyProgress returns the copied and the total bytes of the running clone or rewind. It returns zeros if neither
+	// is running.
 	CopyProgress() (copied, total int64)
-	// TrimWAL sets aside a timeline's WAL from fork onward, unless the stopped standby has replayed a part of it.
+	// TrimWAL moves the WAL of timeline tl from the position fork onward out of pg_wal. The standby must be stopped,
+	// and must not have replayed any of that WAL.
 	TrimWAL(ctx context.Context, tl fsm.Timeline, fork fsm.LSN) error
 	// InstallRestoredCopy replaces the stopped server's data directory with the result of a restore. It is idempotent.
 	InstallRestoredCopy(ctx context.Context, restoreID string) error
@@ -104,15 +109,17 @@ type Replayer interface {
 
 // Promoter performs the steps before and after the sentinel's promotion of the server.
 type Promoter interface {
-	// PreparePromotion drops incomplete copies of logical slots on a standby that has replayed all its WAL, and gives
-	// a cleanly stopped primary its unlogged tables back. It is idempotent.
+	// PreparePromotion drops the logical slots that were not completely synchronized to this standby, which must have
+	// replayed all its WAL. If the server last stopped cleanly as a primary, PreparePromotion also restores the
+	// contents of its unlogged tables. It is idempotent.
 	PreparePromotion(ctx context.Context, t Topology) error
-	// AwaitPromotion waits until the server is out of recovery, and returns the new timeline and its origin.
+	// AwaitPromotion waits until the server is out of recovery. It returns the new timeline, its parent timeline and
+	// the position of the fork.
 	AwaitPromotion(ctx context.Context) (tl, parent fsm.Timeline, fork fsm.LSN, err error)
-	// PassSyncBarrier returns once no walsender releases commits by an older synchronous_standby_names, and the
+	// PassSyncBarrier waits until every walsender uses the new synchronous_standby_names. It then waits until the
 	// required number of synchronous standbys have flushed the primary's current WAL.
 	PassSyncBarrier(ctx context.Context, t Topology, c decide.Conf) error
-	// MakeFirstCommit makes the first synchronous commit of an epoch.
+	// MakeFirstCommit commits the first transaction of an epoch, and waits for the synchronous standbys to confirm it.
 	MakeFirstCommit(ctx context.Context, e fsm.Epoch) error
 	// EnsureRolesAndDatabases creates the roles and databases that the group must have.
 	EnsureRolesAndDatabases(ctx context.Context, t Topology) error
@@ -120,30 +127,32 @@ type Promoter interface {
 
 // SlotManager maintains replication slots.
 type SlotManager interface {
-	// EnsureMemberSlots gives the lease holder a slot for each member. Any other standby keeps slots only for
-	// Topology.Downstream.
+	// EnsureMemberSlots ensures that the lease holder has a physical slot for each other member. On a standby without
+	// the lease, it keeps slots only for the cascading standbys below that standby.
 	EnsureMemberSlots(ctx context.Context, t Topology) error
-	// ReconcileSlots maintains the group's permanent slots on the primary or on one of its standbys. It returns the
-	// commands that record its results.
+	// ReconcileSlots creates, advances and drops the group's permanent slots, on the primary or on a standby. It
+	// returns the Raft commands that record the results.
 	ReconcileSlots(ctx context.Context, t Topology, primary fsm.Node) ([]fsm.Command, error)
 }
 
-// ShutdownReader reports how far a server's shutdown has come.
+// ShutdownReader reports the progress of a PostgreSQL shutdown.
 type ShutdownReader interface {
-	// ReadShutdownState returns the timeline and the position of a primary's shutdown checkpoint. ok is false unless
-	// the shutdown was clean. A primary that only waits for standbys to confirm that record counts as shut down.
+	// ReadShutdownState returns the timeline and the position of a primary's shutdown checkpoint. The result ok is
+	// false unless the shutdown was clean. A primary that only waits for standbys to confirm the checkpoint record
+	// counts as shut down.
 	ReadShutdownState(ctx context.Context) (tl fsm.Timeline, last fsm.LSN, ok bool, err error)
 	// WritesShutdownCheckpoint reports whether a stopping primary has ended all sessions and is writing dirty pages.
 	WritesShutdownCheckpoint(ctx context.Context) bool
 }
 
-// Errors of Sentinel's methods.
+// The methods of Sentinel return these errors.
 var (
 	// ErrSentinelGone means that the sentinel's process has exited, as opposed to being slow.
 	ErrSentinelGone = errors.New("the sentinel is gone")
 	// ErrIneligible means that this host must not run a primary, because a required watchdog is missing.
 	ErrIneligible = errors.New("this host must not have a primary")
-	// ErrEpochRefused means that the sentinel will never promote under the epoch, at an earlier agent's request.
+	// ErrEpochRefused means that an earlier agent process asked the sentinel never to promote the server under this
+	// epoch.
 	ErrEpochRefused = errors.New("this epoch is used up")
 )
 
@@ -157,7 +166,8 @@ type Sentinel interface {
 	Events() <-chan struct{}
 	// IsPostmasterFrozen reports whether the postmaster is stopped by a signal. It never blocks.
 	IsPostmasterFrozen() bool
-	// RememberedDeadline returns the deadline that an earlier agent gave to this instance.
+	// RememberedDeadline returns the epoch and the lease deadline that the sentinel last received, possibly from an
+	// earlier agent process. The boolean is false if the sentinel has no deadline.
 	RememberedDeadline() (fsm.Epoch, lease.Stamp, bool)
 	// SetDeadline sets the time at which a primary of the epoch is fenced.
 	SetDeadline(ctx context.Context, e fsm.Epoch, until lease.Stamp) error
@@ -167,22 +177,23 @@ type Sentinel interface {
 	Stop(ctx context.Context, immediate bool) error
 	// Promote makes PostgreSQL writable. It may return ErrIneligible or ErrEpochRefused.
 	Promote(ctx context.Context, e fsm.Epoch) error
-	// RefuseEpoch ensures that this instance never promotes under the epoch.
+	// RefuseEpoch ensures that this sentinel process never promotes the server under the epoch e.
 	RefuseEpoch(ctx context.Context, e fsm.Epoch) error
-	// Adopt supervises a server that the sentinel did not start. While fencing is suspended, a primary needs no
-	// deadline, and is reported under e.
+	// Adopt makes the sentinel supervise a server that it did not start. While fencing is suspended, an adopted primary
+	// needs no lease deadline, and the sentinel reports e as its epoch.
 	Adopt(ctx context.Context, e fsm.Epoch) error
-	// SuspendFencing leaves the server alone, whatever it does, until ResumeFencing.
+	// SuspendFencing keeps the sentinel from stopping the server for any reason, until ResumeFencing is called.
 	SuspendFencing(ctx context.Context) error
-	// ResumeFencing lets a primary continue under the deadline. If e is zero, a writable server is stopped at once.
+	// ResumeFencing makes the sentinel enforce the lease again: a primary of epoch e may run up to the given deadline.
+	// If e is zero, a writable server is stopped at once.
 	ResumeFencing(ctx context.Context, e fsm.Epoch, until lease.Stamp) error
-	// Replace starts a sentinel in place of one that has exited. It does not touch the server.
+	// Replace starts a new sentinel in place of one that has exited. PostgreSQL is not affected.
 	Replace(ctx context.Context) error
 	// KillAndReplace kills every process of PostgreSQL without the sentinel's help, and starts another sentinel.
 	KillAndReplace(ctx context.Context) error
 }
 
-// Hooks runs the operator's commands.
+// Hooks runs the scripts that the operator has configured for events such as a promotion.
 type Hooks interface {
 	// PrePromote runs before a promotion. If it returns an error, the lease is released.
 	PrePromote(ctx context.Context, t Topology, e fsm.Epoch) error
@@ -190,6 +201,6 @@ type Hooks interface {
 	BeforeStop(ctx context.Context, t Topology, role fsm.ServerRole)
 	// Notify queues a callback such as OnStart. It never blocks.
 	Notify(t Topology, callback string, role fsm.ServerRole, e fsm.Epoch)
-	// Drain waits for the queued callbacks. Notify must not be called afterwards.
+	// Drain waits until the queued callbacks have run. Notify must not be called afterwards.
 	Drain(ctx context.Context)
 }

@@ -10,18 +10,19 @@ import (
 )
 
 const (
-	// The timeouts of jobs. A clone or a rewind has no practical timeout, and reports its progress instead.
+	// These are the timeouts of jobs. A clone or a rewind has no practical timeout, and reports its progress instead.
 	actionTimeout     = 10 * time.Second
 	slowActionTimeout = time.Minute
 	dataDirTimeout    = 5 * time.Minute
 	copyTimeout       = 30 * 24 * time.Hour
 
-	// The longest delays before a failed job is retried.
+	// These are the longest delays before a failed job is retried. The second applies to jobs that stop or kill
+	// PostgreSQL.
 	maxBackoff       = 10 * time.Second
 	maxSafetyBackoff = 100 * time.Millisecond
 )
 
-// errRetry ends a job without counting as a failure. The loop decides again at once.
+// errRetry ends a job without counting as a failure. The agent then observes and decides again at once.
 var errRetry = errors.New("not yet")
 
 // priority orders jobs. A job cancels a running job of lower priority.
@@ -35,18 +36,19 @@ const (
 
 // job is an action that is ready to run.
 type job struct {
-	name     fsm.NodeState // The node reports the name as its state while no server runs.
+	name     fsm.NodeState // While PostgreSQL is down, the node reports this name as its state.
 	priority priority
 	timeout  time.Duration
 	run      func(context.Context) error
 }
 
-// jobRunner runs one job at a time, and computes the backoff after failures. Only the loop calls its methods.
+// jobRunner runs one job at a time, and computes the backoff after failures. Only the agent's main loop calls its
+// methods.
 type jobRunner struct {
 	*env
 	current *job // nil if no job is running
 	cancel  context.CancelFunc
-	done    chan error // The loop receives the current job's result here, and passes it to finish.
+	done    chan error // The main loop receives the current job's result here, and passes it to finish.
 
 	failures  int           // consecutive failures
 	failedJob fsm.NodeState // the name of the job that failed last

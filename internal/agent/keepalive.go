@@ -14,16 +14,16 @@ import (
 // finalRenewalTimeout limits how long a stopping agent tries to renew its lease.
 const finalRenewalTimeout = time.Second
 
-// leaseRenewer sends keepalives, which renew the lease and carry the node's report.
+// leaseRenewer sends keepalives to the Raft leader. A keepalive renews the lease and carries the node's status report.
 type leaseRenewer struct {
 	*env
 	health       *health.Checker
-	stateChanged poll.Signal // A newly granted lease may be waiting for its first keepalive.
-	opened       poll.Signal // PostgreSQL has begun to admit clients, and some clients are waiting for that report.
+	stateChanged poll.Signal // signals a state change, which may have granted a lease to this node
+	opened       poll.Signal // signals that PostgreSQL now admits clients, which some clients are waiting to learn
 	isRemoved    atomic.Bool // The node was removed from the cluster.
 }
 
-// run sends keepalives at the times that the leader asks for, and earlier if there is something to report.
+// run sends keepalives at the times that the Raft leader asks for, and earlier if the node's status has changed.
 func (r *leaseRenewer) run(ctx context.Context) {
 	next := time.Now()
 	for {
@@ -49,7 +49,7 @@ func (r *leaseRenewer) run(ctx context.Context) {
 	}
 }
 
-// renewBeforeExit renews the lease once more, so that the next agent has a full TTL in which to start.
+// renewBeforeExit renews the lease once more, so that the next agent process has a full TTL in which to start.
 func (r *leaseRenewer) renewBeforeExit(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, finalRenewalTimeout)
 	defer cancel()
@@ -78,7 +78,7 @@ func (r *leaseRenewer) sendKeepalive(ctx context.Context) (wait time.Duration, a
 	instance := r.sentinel.Instance()
 	k := lease.Keepalive{Node: r.self, Instance: instance, Group: n.Group, Report: n.Report}
 	if snap := r.snapshot.Load(); snap != nil {
-		k.Report = r.health.AddToReport(snap.Report) // The snapshot is stale if the loop hangs on a disk.
+		k.Report = r.health.AddToReport(snap.Report) // The snapshot's health is stale if the main loop hangs on a disk.
 	}
 	// A lease that no sentinel could enforce must expire, so it is not renewed while the sentinel is silent.
 	l, status := s.Groups[n.Group].Lease, r.sentinel.status()

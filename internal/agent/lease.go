@@ -10,21 +10,24 @@ import (
 	"matriarch/fsm"
 )
 
-// leaseTracker makes a lease.Holder safe for concurrent use: keepalives and pledges extend the lease, and the loop
-// reads it. A lease counts only for the sentinel instance that it was granted to.
+// leaseTracker holds the deadline of this node's lease, and is safe for concurrent use. Answered keepalives and
+// failsafe mode extend the deadline, and the agent's main loop reads it. A lease is valid only for the sentinel process
+// that it was granted to.
 type leaseTracker struct {
 	mu       sync.Mutex
 	holder   *lease.Holder
 	instance string
 	// confirmedEpoch is the epoch for which the leader has answered a keepalive of this process.
 	confirmedEpoch fsm.Epoch
-	// confirmedIndex is the Raft index of the first such answer. A state that is as new has all earlier members.
+	// confirmedIndex is the Raft index in the first such answer. A state with at least this index lists every member
+	// that joined earlier.
 	confirmedIndex uint64
-	// mustPledge lists the members that this process has made eligible. An extension needs the pledges of all of them.
+	// requiredPledgers lists the members that this process has allowed to become primary. To extend the lease without a
+	// Raft leader, each of these members must promise not to become primary.
 	mustPledge []fsm.NodeID
 }
 
-// restore takes over the deadline that an earlier agent gave to the sentinel.
+// restore initializes the tracker with the lease deadline that an earlier agent process gave to the sentinel.
 func (l *leaseTracker) restore(instance string, e fsm.Epoch, until lease.Stamp) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -65,8 +68,8 @@ func (l *leaseTracker) timeLeft(instance string, e fsm.Epoch, now lease.Stamp) t
 	return l.holder.Left(e, now)
 }
 
-// isConfirmed reports whether the leader has answered a keepalive of this process for the epoch, and a state with the
-// given index is at least as new as that answer.
+// isConfirmed reports whether the Raft leader has answered a keepalive of this process for epoch e, and the given Raft
+// index is at least the index in the first such answer.
 func (l *leaseTracker) isConfirmed(instance string, e fsm.Epoch, index uint64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -77,21 +80,24 @@ func (l *leaseTracker) isAnsweredLocked(instance string, e fsm.Epoch) bool {
 	return l.holder != nil && l.instance == instance && l.confirmedEpoch == e && !e.IsZero()
 }
 
-// isRenewedByLeader reports whether the lease is confirmed and no pledge extends it.
+// isRenewedByLeader reports whether the current deadline comes from a keepalive that the Raft leader answered, rather
+// than from failsafe mode. The given Raft index must be at least the index in the epoch's first answer.
 func (l *leaseTracker) isRenewedByLeader(instance string, e fsm.Epoch, index uint64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.isAnsweredLocked(instance, e) && index >= l.confirmedIndex && l.holder.Leased(e)
 }
 
-// isExtendedByPledges reports whether the lease is valid because of pledges.
+// isExtendedByPledges reports whether the lease is valid only because the other members promised not to become primary
+// (failsafe mode).
 func (l *leaseTracker) isExtendedByPledges(instance string, e fsm.Epoch, now lease.Stamp) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.isAnsweredLocked(instance, e) && !l.holder.Leased(e) && l.holder.Left(e, now) > 0
 }
 
-// extend extends the lease if every eligible member has pledged. It returns the new deadline.
+// extend extends the lease without a Raft leader, and returns the new deadline. The argument pledged lists the members
+// that promised not to become primary. extend returns false unless the list has every member that may become primary.
 func (l *leaseTracker) extend(
 	asked, now lease.Stamp, instance string, e fsm.Epoch, length time.Duration, pledged []fsm.NodeID,
 ) (lease.Stamp, bool) {
@@ -105,8 +111,8 @@ func (l *leaseTracker) extend(
 	return until, true
 }
 
-// requirePledges records the members that are about to become eligible. It returns false while pledges extend the
-// lease, because those pledges may come from fewer members.
+// requirePledges records the members that must promise not to become primary before the lease is extended without a
+// Raft leader. It returns false while such an extension is in force, because that extension may rest on fewer members.
 func (l *leaseTracker) requirePledges(instance string, e fsm.Epoch, members []fsm.NodeID) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -117,7 +123,8 @@ func (l *leaseTracker) requirePledges(instance string, e fsm.Epoch, members []fs
 	return true
 }
 
-// onLeaseExtended gives the new deadline to the sentinel, and wakes the loop if its last round saw no valid lease.
+// onLeaseExtended gives the new deadline to the sentinel. It wakes the agent's main loop if the latest decision saw no
+// valid lease.
 func (e *env) onLeaseExtended(ctx context.Context, epoch fsm.Epoch, until lease.Stamp) {
 	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
 	defer cancel()

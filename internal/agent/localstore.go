@@ -2,7 +2,7 @@ package agent
 
 import "matriarch/fsm"
 
-// localStore reads and writes the node's durable record.
+// localStore reads and writes the facts that a node keeps on its own disk, outside the Raft log.
 type localStore struct {
 	LocalReader
 	Recorder

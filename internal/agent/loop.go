@@ -12,19 +12,20 @@ import (
 )
 
 const (
-	// idleInterval is the time between two rounds of the loop when nothing happens.
+	// idleInterval is the time between two iterations of the agent's main loop when no event arrives.
 	idleInterval = time.Second
-	// primaryIdleInterval is shorter, so that a primary soon notices the loss of a standby.
+	// primaryIdleInterval replaces idleInterval on a primary, which must soon notice the loss of a standby.
 	primaryIdleInterval = 500 * time.Millisecond
-	// observeTimeout keeps a PostgreSQL that hangs from delaying the safety rules.
+	// observeTimeout limits the status query on the lease holder, so that a hung PostgreSQL cannot delay fencing.
 	observeTimeout = 500 * time.Millisecond
-	// standbyObserveTimeout applies if no lease depends on the server. A healthy server answers late on a busy host.
+	// standbyObserveTimeout limits the status query on a node without the lease. It is longer, because a healthy server
+	// answers late on a busy host.
 	standbyObserveTimeout = 2 * time.Second
-	// maxDecisions is the length of Snapshot.Decisions.
+	// maxDecisions is the number of past decisions that a Snapshot keeps.
 	maxDecisions = 50
 )
 
-// Snapshot is the loop's latest decision, with the facts that it was based on.
+// Snapshot is the agent's latest decision, with the facts that the decision was based on.
 type Snapshot struct {
 	At        time.Time
 	View      decide.View
@@ -34,7 +35,7 @@ type Snapshot struct {
 	Decisions []Decision // oldest first
 }
 
-// Decision records that another rule began to apply.
+// Decision is an entry in the agent's decision history. An entry is added whenever a different rule starts to match.
 type Decision struct {
 	At     time.Time `json:"at"`
 	Rule   string    `json:"rule"`
@@ -71,7 +72,7 @@ func (a *Agent) loop(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// nextRoundIn returns how long the loop may wait if no event arrives.
+// nextRoundIn returns how long the agent's main loop may sleep if no event arrives.
 func nextRoundIn(v decide.View, plan decide.Plan) time.Duration {
 	wait := idleInterval
 	if v.Sentinel.Primary {
@@ -90,7 +91,8 @@ func nextRoundIn(v decide.View, plan decide.Plan) time.Duration {
 	return wait
 }
 
-// publish stores the decision as the new Snapshot, logs a change of rule, and notifies the hooks and the keepalives.
+// publish stores a decision as the new Snapshot, and logs the decision if its rule has changed. It also queues the
+// operator's callbacks, and requests an early keepalive if the node's status has changed.
 func (a *Agent) publish(v decide.View, p decide.Plan) {
 	snap := &Snapshot{At: time.Now(), View: v, Plan: p, Report: a.report(v, p), Observed: a.observed}
 	old := a.snapshot.Load()

@@ -15,8 +15,8 @@ type maintenanceSwitch struct {
 	pg Configurator
 }
 
-// confirmInProgress returns the latest state of the group, or errRetry unless the numbered maintenance is in progress.
-// A stale copy of the state may show a maintenance that has ended.
+// confirmInProgress reads the group from the latest committed state. It returns errRetry unless the maintenance with
+// the given number is still in progress. This node's own copy of the state may show a maintenance that has ended.
 func (m *maintenanceSwitch) confirmInProgress(ctx context.Context, t Topology, number uint64) (g fsm.Group, err error) {
 	err = m.control.confirmDecision(ctx, t.Group.ID, func(_ *fsm.State, latest fsm.Group) bool {
 		g = latest
@@ -48,9 +48,12 @@ func (m *maintenanceSwitch) begin(ctx context.Context, t Topology, number uint64
 	return m.sentinel.finishCommand(ctx, "leave PostgreSQL alone", m.sentinel.SuspendFencing(ctx))
 }
 
-// endAsHolder ends the maintenance on the lease holder. The lease cannot expire until a full TTL after the maintenance,
-// so a state that still shows the maintenance, and was read after the clock, is as good as an answered keepalive. The
-// server therefore has its deadline before the end of the maintenance is proposed.
+// endAsHolder ends the maintenance on the lease holder. It gives the sentinel a lease deadline first, and then proposes
+// the end of the maintenance.
+//
+// The deadline needs no keepalive, because the lease cannot expire until a full TTL after the maintenance ends.
+// endAsHolder reads the clock and then confirms that the maintenance is still in progress, so the lease is valid for a
+// TTL from that clock reading.
 func (m *maintenanceSwitch) endAsHolder(ctx context.Context, t Topology, number uint64) error {
 	asked := m.clock()
 	g, err := m.confirmInProgress(ctx, t, number)
@@ -84,7 +87,8 @@ func (m *maintenanceSwitch) endAsStandby(ctx context.Context) error {
 	return m.store.SetMaintenanceIndex(0)
 }
 
-// watchUnmanaged lets the sentinel report on a server that the operator has started. The server is not fenced.
+// watchUnmanaged makes the sentinel monitor a server that the operator has started during maintenance. The sentinel
+// does not fence that server.
 func (m *maintenanceSwitch) watchUnmanaged(ctx context.Context, e fsm.Epoch) error {
 	return m.sentinel.finishCommand(ctx, "watch the PostgreSQL that was started by hand", m.sentinel.Adopt(ctx, e))
 }

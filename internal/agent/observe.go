@@ -12,7 +12,7 @@ import (
 
 // Observation is the result of one query of PostgreSQL's state.
 type Observation struct {
-	PG         decide.Postgres // Senders do not have Missing filled in yet.
+	PG         decide.Postgres // The field Missing of each walsender is not set yet.
 	Conf       decide.Conf     // the effective configuration
 	Version    int
 	Conditions fsm.Conditions
@@ -26,13 +26,13 @@ type Observation struct {
 
 	PendingRestart []string // the parameters whose change takes effect only after a restart
 	IsPendingStale bool     // PendingRestart was computed before the last reload.
-	LowersLimits   bool     // see fsm.Report.LowersLimits
+	LowersLimits   bool     // A pending change lowers a limit such as max_connections.
 	SyncResets     uint64   // how often an ALTER SYSTEM SET synchronous_standby_names was undone; 0 if unknown
 
 	SetAsidePaths []string // the old data directories and WAL that were kept instead of being deleted
 }
 
-// Replay describes how current a standby's data is.
+// Replay describes the progress of WAL replay on a standby.
 type Replay struct {
 	Paused bool      `json:"paused,omitempty"` // by pg_wal_replay_pause
 	At     time.Time `json:"at,omitzero"`      // the commit time of the last replayed transaction
@@ -52,8 +52,8 @@ type senderTracker struct {
 	lastStreamed map[fsm.NodeID]time.Time
 }
 
-// update returns the observed walsenders with Missing filled in, and adds a row for every synchronous standby that has
-// none. It returns nil unless the server is a primary.
+// update returns the observed walsenders, each with the time since its standby last streamed. It adds an entry for
+// every synchronous standby without a walsender. It returns nil unless the server is a primary.
 func (t *senderTracker) update(v decide.View, g fsm.Group) []decide.Sender {
 	isUnmanagedPrimary := v.Local.Unmanaged && v.PG.Reachable && !v.PG.InRecovery
 	if !v.Sentinel.Primary && !isUnmanagedPrimary {
@@ -79,7 +79,7 @@ func (t *senderTracker) update(v decide.View, g fsm.Group) []decide.Sender {
 	return senders
 }
 
-// observe gathers all inputs of one decision.
+// observe gathers all facts that the agent needs to choose its next action.
 func (a *Agent) observe(ctx context.Context) decide.View {
 	s := a.control.State()
 	g := a.control.group(s)

@@ -12,8 +12,8 @@ import (
 	"matriarch/internal/view/wording"
 )
 
-// Pledge answers a primary of this node's group that cannot reach a Raft leader. A nil result is this node's pledge not
-// to become primary for the requested time, and is returned only after the pledge is durable.
+// Pledge handles the request of a primary that cannot reach a Raft leader (failsafe mode). A nil result is this node's
+// promise not to become primary for the requested time. The promise is on disk before Pledge returns.
 func (a *Agent) Pledge(ctx context.Context, r decide.PledgeRequest) error {
 	received := a.clock()
 	if err := a.checkMayPledge(ctx, r); err != nil {
@@ -47,7 +47,8 @@ func (a *Agent) checkMayPledge(ctx context.Context, r decide.PledgeRequest) erro
 	return nil
 }
 
-// pledgeGuard makes this node's pledge and its promotions mutually exclusive.
+// pledgeGuard tracks this node's pledge, which is a promise to a primary in failsafe mode that this node will not
+// become primary for a time. No promotion begins while a pledge is in force, and no pledge is given during a promotion.
 type pledgeGuard struct {
 	// storeLock is held while the store is accessed, and guards stored. It is acquired before mu. It is a channel so
 	// that waiting for it counts as blocked under testing/synctest.
@@ -56,26 +57,27 @@ type pledgeGuard struct {
 
 	mu         sync.Mutex
 	pledge     lease.Pledge
-	isLoaded   bool // pledge includes what an earlier process has stored.
+	isLoaded   bool // The pledge that an earlier process stored has been loaded.
 	promotions int  // the number of promotions in progress
 }
 
 func newPledgeGuard() *pledgeGuard { return &pledgeGuard{storeLock: make(chan struct{}, 1)} }
 
-// pledgeStore keeps a pledge across restarts of the agent.
+// pledgeStore keeps the node's promise not to become primary across restarts of the agent.
 type pledgeStore interface {
 	LocalReader
 	SetPledge(length time.Duration) error
 }
 
-// syncWithStore loads the pledge of an earlier process as if it were given now, and clears a pledge that has expired.
+// syncWithStore loads the promise not to become primary that an earlier agent process stored, and counts its full
+// length from now. It also deletes a stored promise that has expired.
 func (g *pledgeGuard) syncWithStore(clock lease.Clock, store pledgeStore) {
 	g.storeLock <- struct{}{}
 	defer func() { <-g.storeLock }()
 	if !g.isLoaded { // This read needs no mu, because the only writer also holds storeLock.
 		local, err := store.Local()
 		if err != nil {
-			return // The node counts as pledged until the store can be read. The loop logs the error.
+			return // The node counts as pledged until the store can be read. The main loop logs the error.
 		}
 		g.stored = local.Pledge
 		g.load(clock(), local.Pledge)
@@ -94,7 +96,8 @@ func (g *pledgeGuard) load(now lease.Stamp, length time.Duration) {
 	}
 }
 
-// give puts a pledge in force and stores its length. A later process counts that length from its own start.
+// give records, in memory and on disk, a promise not to become primary for the given length of time. After a restart,
+// the agent counts the full length again.
 func (g *pledgeGuard) give(received lease.Stamp, length time.Duration, store pledgeStore) error {
 	g.storeLock <- struct{}{}
 	defer func() { <-g.storeLock }()
@@ -123,7 +126,8 @@ func (g *pledgeGuard) giveInMemory(received lease.Stamp, length time.Duration) e
 	return nil
 }
 
-// beginPromotion returns errRetry while a pledge is in force. Otherwise no pledge is given until endPromotion.
+// beginPromotion returns errRetry while this node's promise not to become primary is in force. Otherwise it blocks new
+// promises until endPromotion is called.
 func (g *pledgeGuard) beginPromotion(now lease.Stamp) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -146,7 +150,7 @@ func (g *pledgeGuard) isPromoting() bool {
 	return g.promotions > 0
 }
 
-// timeLeft returns for how long the pledge is still in force.
+// timeLeft returns for how long this node's promise not to become primary is still in force.
 func (g *pledgeGuard) timeLeft(now lease.Stamp) time.Duration {
 	g.mu.Lock()
 	defer g.mu.Unlock()

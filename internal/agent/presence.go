@@ -13,7 +13,7 @@ import (
 // keepalives.
 type presenceTracker struct {
 	mu         sync.Mutex
-	since      time.Time // when tracking began; no member counts as missing before
+	since      time.Time // when tracking began; a member's absence counts from this time at the earliest
 	lastAnswer time.Time
 	seen       map[fsm.NodeID]time.Time // It is cleared whenever since changes.
 }
@@ -36,8 +36,9 @@ func (p *presenceTracker) update(present []fsm.NodeID) {
 	}
 }
 
-// missing returns for how long each missing member has not been seen. One answer without a member is not enough,
-// because a new leader has not yet had a keepalive from every node.
+// missing returns the members that the Raft leader has not seen recently, each with the time since it was last seen.
+// Absence from a single keepalive answer does not count, because a new leader has not yet had a keepalive from every
+// node.
 func (p *presenceTracker) missing(members []fsm.Node) map[fsm.NodeID]time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -53,7 +54,7 @@ func (p *presenceTracker) missing(members []fsm.Node) map[fsm.NodeID]time.Durati
 	return missing
 }
 
-// absent lists the members that no leader has seen for slotTTL.
+// absent lists the members that no Raft leader has seen for at least slotTTL. Their replication slots are dropped.
 func (p *presenceTracker) absent(members []fsm.Node, slotTTL time.Duration) (ids []fsm.NodeID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -68,7 +69,8 @@ func (p *presenceTracker) absent(members []fsm.Node, slotTTL time.Duration) (ids
 	return ids
 }
 
-// MissingMembers returns the members of this node's group that the Raft leader does not see, and for how long.
+// MissingMembers returns the members of this node's group that the Raft leader has not seen recently, each with the
+// time since it was last seen.
 func (a *Agent) MissingMembers() map[fsm.NodeID]time.Duration {
 	s := a.control.State()
 	return a.control.presence.missing(s.Members(s.Nodes[a.self].Group))

@@ -14,7 +14,8 @@ import (
 )
 
 const (
-	// confirmTimeout limits the wait for the synchronous standbys. The loop then decides again, and may replace them.
+	// confirmTimeout limits the wait for the synchronous standbys. The agent then decides again, and may choose other
+	// standbys.
 	confirmTimeout   = time.Second
 	openPollInterval = 2 * time.Millisecond
 )
@@ -36,7 +37,7 @@ type provisioning struct {
 	databases []string
 }
 
-// promote makes PostgreSQL writable. The sentinel checks the deadline once more, independently.
+// promote makes PostgreSQL writable. The sentinel independently checks the lease deadline once more.
 func (p *promoter) promote(ctx context.Context, t Topology, x decide.Promote) error {
 	if err := p.configurator.Configure(ctx, t, x.Conf); err != nil {
 		return fmt.Errorf("configure before promotion: %w", err)
@@ -78,8 +79,8 @@ func (p *promoter) promote(ctx context.Context, t Topology, x decide.Promote) er
 	return nil
 }
 
-// claimNewTimelines records, before the promotion, that every timeline above the current one belongs to the epoch. It
-// overwrites older claims on those timelines, which never led to a promotion.
+// claimNewTimelines stores on disk, before a promotion, that every timeline above the current one belongs to epoch e.
+// It overwrites such entries of earlier epochs, which never led to a promotion.
 func (p *promoter) claimNewTimelines(e fsm.Epoch, current fsm.Timeline) error {
 	local, err := p.store.Local()
 	if err != nil {
@@ -97,8 +98,8 @@ func (p *promoter) claimNewTimelines(e fsm.Epoch, current fsm.Timeline) error {
 	return p.store.SetLineage(epochs)
 }
 
-// recordPromotion creates the members' slots while PostgreSQL ends recovery, and then records the new timeline in the
-// replicated state. Standbys may follow only after that.
+// recordPromotion creates the members' replication slots while PostgreSQL ends recovery. It then records the new
+// timeline in the replicated state. Standbys may follow the new primary only after the timeline is recorded.
 func (p *promoter) recordPromotion(ctx context.Context, t Topology, x decide.Promote) error {
 	if err := p.slots.EnsureMemberSlots(ctx, t); err != nil {
 		return fmt.Errorf("make the members' slots: %w", err)
@@ -114,7 +115,8 @@ func (p *promoter) recordPromotion(ctx context.Context, t Topology, x decide.Pro
 	return p.control.submit(ctx, done)
 }
 
-// adopt puts a running primary that the sentinel did not start under the lease. No new timeline is created.
+// adopt takes over a running primary that the sentinel did not start, and subjects it to the lease deadline. No new
+// timeline is created.
 func (p *promoter) adopt(ctx context.Context, t Topology, e fsm.Epoch) error {
 	until, isHeld := p.lease.deadline(e)
 	if err := p.pledge.beginPromotion(p.clock()); err != nil {
@@ -128,7 +130,8 @@ func (p *promoter) adopt(ctx context.Context, t Topology, e fsm.Epoch) error {
 	if err := p.store.setTimelineEpoch(last.Timeline, e); err != nil {
 		return fmt.Errorf("record the timeline that goes on: %w", err)
 	}
-	// The deadline comes first. Without it the sentinel would report a primary of another epoch, which is fenced.
+	// The deadline comes first. Without it, the sentinel would report a primary of another epoch, and the agent would
+	// fence that primary.
 	if err := p.sentinel.SetDeadline(ctx, e, until); err != nil {
 		return fmt.Errorf("hand over the deadline: %w", err)
 	}
@@ -138,7 +141,9 @@ func (p *promoter) adopt(ctx context.Context, t Topology, e fsm.Epoch) error {
 	return p.configurator.Configure(ctx, t, decide.Conf{Phase: decide.Members, Epoch: e})
 }
 
-// confirmSyncSet passes the barrier, makes the epoch's first synchronous commit, and ends the joint phase.
+// confirmSyncSet completes a change of the synchronous standbys. It applies the new synchronous_standby_names, waits
+// until the new standbys confirm WAL, and records in the Raft log that the old set no longer counts. A new primary also
+// makes its first synchronous commit, and then admits connections.
 func (p *promoter) confirmSyncSet(ctx context.Context, t Topology, x decide.ConfirmSync) error {
 	if err := p.configurator.Configure(ctx, t, x.Conf); err != nil {
 		return fmt.Errorf("set the synchronous standbys: %w", err)
@@ -172,8 +177,9 @@ func (p *promoter) awaitSyncStandbys(ctx context.Context, t Topology, x decide.C
 	return wrap("first synchronous commit", p.pg.MakeFirstCommit(ctx, x.Epoch))
 }
 
-// admitConnections applies the access phase that the current state allows, without waiting for the loop's next round.
-// It keeps the sessions that Citus has just opened.
+// admitConnections opens pg_hba.conf as far as the replicated state allows: to cluster members only, or to all clients.
+// It does not wait for the next iteration of the agent's main loop. The sessions that Citus has just opened stay
+// connected.
 func (p *promoter) admitConnections(ctx context.Context, t Topology, current decide.Conf) error {
 	c := decide.PrimaryConf(p.control.State(), p.self, current)
 	if c.Phase == decide.Closed || c.Epoch != current.Epoch {
@@ -182,7 +188,8 @@ func (p *promoter) admitConnections(ctx context.Context, t Topology, current dec
 	return wrap("let in "+string(c.Phase), p.configurator.Configure(ctx, t, c))
 }
 
-// provision ensures the group's roles and databases. It runs once per epoch, and when the list of databases changes.
+// provision creates the roles and databases that the group must have. It runs once per epoch, and again when the list
+// of databases changes.
 func (p *promoter) provision(ctx context.Context, t Topology, e fsm.Epoch) error {
 	if err := p.pg.EnsureRolesAndDatabases(ctx, t); err != nil {
 		return fmt.Errorf("make roles and databases: %w", err)
@@ -191,7 +198,8 @@ func (p *promoter) provision(ctx context.Context, t Topology, e fsm.Epoch) error
 	return nil
 }
 
-// provisionedEpoch returns the epoch in which provision last succeeded for these databases, or the zero epoch.
+// provisionedEpoch returns the epoch in which the roles and exactly these databases were last ensured, or the zero
+// epoch.
 func (p *promoter) provisionedEpoch(databases []string) fsm.Epoch {
 	if last := p.provisioned.Load(); last != nil && slices.Equal(last.databases, databases) {
 		return last.epoch

@@ -14,12 +14,12 @@ import (
 type RebuildSource struct {
 	Node    fsm.Node
 	Epoch   fsm.Epoch                  // the epoch of the group's primary
-	Lineage map[fsm.Timeline]fsm.Epoch // the lineage of that primary; see decide.Local
+	Lineage map[fsm.Timeline]fsm.Epoch // the epoch that created each timeline in the history of that primary
 }
 
 // CloneOptions control how a clone replaces the data directory.
 type CloneOptions struct {
-	IsPrefix bool   // The primary has all WAL of the old directory, so the directory need not be kept.
+	IsPrefix bool   // The primary has all WAL of the old data directory, so that directory need not be kept.
 	OneCopy  bool   // The old directory is deleted before the copy begins.
 	Source   string // If not empty, Source overrides the setting replica_sources.
 }
@@ -45,7 +45,7 @@ func (r *rebuilder) initDB(ctx context.Context, t Topology) error {
 	return r.pg.InitDB(ctx)
 }
 
-// announceSystemID records the system identifier and the first timeline of a new group.
+// announceSystemID records a new group's system identifier and first timeline in the replicated state.
 func (r *rebuilder) announceSystemID(ctx context.Context, t Topology) error {
 	if err := r.confirmInitClaim(ctx, t); err != nil {
 		return err
@@ -60,16 +60,18 @@ func (r *rebuilder) announceSystemID(ctx context.Context, t Topology) error {
 	return r.control.submit(ctx, fsm.Initialised{Group: t.Group.ID, Node: r.self, SystemID: id, Timeline: tl})
 }
 
-// confirmInitClaim checks that the group still has no data, and that this node is to create it. A starting node
-// replays old Raft entries, in which the group had no data yet.
+// confirmInitClaim checks in the latest committed state that the group still has no data, and that this node was chosen
+// to run initdb. The local state is not enough: a starting node replays old Raft entries, in which the group had no
+// data yet.
 func (r *rebuilder) confirmInitClaim(ctx context.Context, t Topology) error {
 	return r.control.confirmDecision(ctx, t.Group.ID, func(_ *fsm.State, g fsm.Group) bool {
 		return g.SystemID == "" && g.ClaimedBy == r.self
 	})
 }
 
-// confirmPrimary checks that the primary of the epoch is still the group's primary. That primary must be open, unless
-// its group is strict and may need this standby in order to open.
+// confirmPrimary checks in the latest committed state that the group's primary is still the primary of epoch e, and
+// accepts clients. With strict synchronous replication a completed promotion is enough, because the primary may need
+// this standby before it can accept clients.
 func (r *rebuilder) confirmPrimary(ctx context.Context, group fsm.GroupID, e fsm.Epoch) error {
 	return r.control.confirmDecision(ctx, group, func(s *fsm.State, g fsm.Group) bool {
 		_, isPromoted := s.PromotedPrimary(g.ID)
@@ -77,7 +79,8 @@ func (r *rebuilder) confirmPrimary(ctx context.Context, group fsm.GroupID, e fsm
 	})
 }
 
-// confirmAndStop calls confirmPrimary, and then stops the server if it is running.
+// confirmAndStop checks that the group's primary is still the primary of epoch e, and then stops the local server if it
+// is running.
 func (r *rebuilder) confirmAndStop(ctx context.Context, group fsm.GroupID, e fsm.Epoch, isRunning bool) error {
 	if err := r.confirmPrimary(ctx, group, e); err != nil || !isRunning {
 		return err
@@ -90,7 +93,8 @@ func (r *rebuilder) clone(ctx context.Context, v decide.View, x decide.Clone) er
 	if err := r.confirmPrimary(ctx, g.ID, x.Epoch); err != nil {
 		return err
 	}
-	// A standby that follows the primary and finds its next WAL removed has no WAL of its own.
+	// If a standby follows the primary, and the primary has removed the next WAL that it needs, then the standby is
+	// only behind. It has no WAL that the primary never had.
 	opts := CloneOptions{IsPrefix: v.PG.WALRemoved && v.Conf.Upstream != ""}
 	if v.Sentinel.Postmaster != 0 {
 		// A running standby still serves readers, so it is not stopped for a clone that would not fit.

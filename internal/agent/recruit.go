@@ -11,8 +11,8 @@ import (
 	"matriarch/internal/agent/health"
 )
 
-// Recruit answers the leader's call for an election. The node promises to follow no epoch below e, and reports where
-// its WAL ends.
+// Recruit handles the Raft leader's request to take part in the election of a primary. The node promises to follow no
+// primary of an epoch below e, and reports where its WAL ends.
 func (a *Agent) Recruit(ctx context.Context, e fsm.Epoch) (decide.Recruit, error) {
 	var recruit decide.Recruit // The job writes it before it sends the result.
 	result := make(chan error, 1)
@@ -44,8 +44,8 @@ func (a *Agent) Recruit(ctx context.Context, e fsm.Epoch) (decide.Recruit, error
 	}
 }
 
-// makeRoomForPromise cancels the current job, and checks that the node can promise the epoch. It returns the topology
-// that the check was based on. It runs in the loop.
+// preparePromise cancels the running job, and checks that this node can take part in the election for epoch e. It
+// returns the topology that the check was based on. Only the agent's main loop may call it.
 func (a *Agent) makeRoomForPromise(ctx context.Context, e fsm.Epoch) (Topology, error) {
 	if j := a.jobs.current; j != nil {
 		if err := a.recruiter.checkMayCancel(j); err != nil {
@@ -58,7 +58,8 @@ func (a *Agent) makeRoomForPromise(ctx context.Context, e fsm.Epoch) (Topology, 
 	return a.control.topology(s), err
 }
 
-// recruiter makes this node's promise in an election.
+// recruiter is this node's side of the election of a primary. It detaches the standby from the old primary, and reports
+// where the standby's WAL ends.
 type recruiter struct {
 	*env
 	observer     Observer
@@ -72,17 +73,17 @@ type recruiter struct {
 func (r *recruiter) checkMayCancel(j *job) error {
 	switch status := r.sentinel.status(); {
 	case j.name == fsm.StateStarting && status.Postmaster == 0:
-		// Repeated recruitments would keep the server from starting.
+		// Repeated election requests would otherwise keep the server from starting.
 		return notRunningError(status)
 	case j.name == fsm.StateInitializing, j.name == fsm.StateRewinding, j.name == fsm.StateCloning && !r.hasIntactData(),
-		j.priority > routine: // Waiting for the end of a safety job would block the safety rules.
+		j.priority > routine: // Waiting for a fencing job would block the safety rules.
 		return fmt.Errorf("%s is under way", j.name)
 	}
 	return nil
 }
 
-// hasIntactData reports whether the data directory is complete. A clone that has not touched it yet is canceled for an
-// election, because the directory may be the only copy left.
+// hasIntactData reports whether the data directory is complete. An election cancels a clone that has not changed the
+// directory yet, because the directory may be the only copy of the data.
 func (r *recruiter) hasIntactData() bool {
 	local, err := r.store.Local()
 	return err == nil && local.HasData && local.Unfinished == ""
@@ -95,7 +96,7 @@ func notRunningError(status decide.Sentinel) error {
 	return errors.New("PostgreSQL is not running yet")
 }
 
-// checkMayPromise returns an error if this node cannot promise the epoch now.
+// checkMayPromise returns an error if this node cannot take part in the election for epoch e now.
 func (r *recruiter) checkMayPromise(ctx context.Context, g fsm.Group, e fsm.Epoch) error {
 	local, err := r.store.Local()
 	if err != nil {
@@ -130,7 +131,8 @@ func (r *recruiter) checkMayPromise(ctx context.Context, g fsm.Group, e fsm.Epoc
 	return nil
 }
 
-// promise detaches the standby from all epochs below e, and returns the answer for the leader.
+// promise durably detaches the standby from the primaries of all epochs below e. It returns the node's answer in the
+// election, which includes the end of its WAL.
 func (r *recruiter) promise(ctx context.Context, t Topology, e fsm.Epoch) (decide.Recruit, error) {
 	rec := decide.Recruit{
 		Node: r.self, Instance: r.sentinel.Instance(), Promise: e,
@@ -162,7 +164,8 @@ func (r *recruiter) promise(ctx context.Context, t Topology, e fsm.Epoch) (decid
 	return r.recordInterruptedAdoption(t, rec)
 }
 
-// describeUnmanagedPrimary completes the answer for a running primary that waits to be adopted.
+// describeUnmanagedPrimary fills in the election answer for a running primary that Matriarch did not start and has yet
+// to adopt.
 func (r *recruiter) describeUnmanagedPrimary(
 	ctx context.Context, t Topology, rec decide.Recruit,
 ) (decide.Recruit, error) {
@@ -182,22 +185,24 @@ func (r *recruiter) describeUnmanagedPrimary(
 	return r.recordInterruptedAdoption(t, rec)
 }
 
-// recordInterruptedPromotion records a promotion after which this node failed before it could record the timeline. The
-// data on that timeline is valid, and may be the only copy.
+// recordInterruptedPromotion records the timeline of an earlier promotion, after which this node failed before it could
+// record that timeline. The data on the timeline is valid, and may be the only copy.
 func (r *recruiter) recordInterruptedPromotion(ctx context.Context, t Topology, tl fsm.Timeline, e fsm.Epoch) error {
 	parent, fork, err := r.replayer.FindTimelineFork(ctx, tl)
 	if err != nil {
 		return fmt.Errorf("find where timeline %d began: %w", tl, err)
 	}
-	// So far only the claim for unlisted timelines covers this one, and the next promotion replaces that claim.
+	// So far this timeline has its epoch only through the default entry for unlisted timelines, which the next
+	// promotion overwrites.
 	if err := r.store.setTimelineEpoch(tl, e); err != nil {
 		return fmt.Errorf("record the timeline found: %w", err)
 	}
 	return r.control.submit(ctx, fsm.Promoted{Group: t.Group.ID, Epoch: e, Timeline: tl, Parent: parent, Fork: fork})
 }
 
-// recordInterruptedAdoption updates the lineage if this node failed between the grant of an adoption and its record.
-// Such a grant creates no timeline, so the holder's data directory has all WAL of the epoch.
+// recordInterruptedAdoption assigns the current timeline to the latest epoch, if this node got the lease to adopt a
+// running primary but failed before it stored that assignment. An adoption creates no timeline, so this node's data
+// directory has all WAL of the epoch.
 func (r *recruiter) recordInterruptedAdoption(t Topology, rec decide.Recruit) (decide.Recruit, error) {
 	last, ok := t.Group.LastGrant()
 	wasAdopted := ok && last.Holder == r.self && last.Timeline == rec.Timeline && last.Parent == last.Timeline

@@ -11,7 +11,7 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// ineligibleFor is how long a node whose promotion was refused leaves the lease to other nodes.
+// ineligibleDuration is how long a node reports that it cannot become primary after its promotion was refused.
 const ineligibleFor = 30 * time.Second
 
 // releaser releases the lease, and remembers why a promotion was refused.
@@ -37,10 +37,11 @@ func (r *releaser) promotionObstacle() fsm.Condition {
 	return reason
 }
 
-// release releases the lease, and reports the shutdown checkpoint if PostgreSQL has stopped cleanly. A refusal is not
-// an error: it means that the lease is already free, which this node's state will soon show.
+// release releases the lease, and reports the position of the shutdown checkpoint if PostgreSQL has stopped cleanly. It
+// returns nil if the state machine refuses the command, because a refusal means that the lease is already free.
 func (r *releaser) release(ctx context.Context, group fsm.GroupID, e fsm.Epoch, reason fsm.Reason) error {
-	if err := r.overrides.recordPending(ctx, group, e); err != nil { // The next election must know of an override.
+	// The next election must know that synchronous_standby_names was overridden.
+	if err := r.overrides.recordPending(ctx, group, e); err != nil {
 		return err
 	}
 	cmd := fsm.Release{Group: group, Epoch: e, Reason: reason.Or(fsm.ReasonServerEnded.With())}
@@ -51,7 +52,8 @@ func (r *releaser) release(ctx context.Context, group fsm.GroupID, e fsm.Epoch, 
 	return wrap("give the lease back", err)
 }
 
-// addCleanShutdown adds the position of the shutdown checkpoint to cmd, if it is on a timeline that the epoch created.
+// addCleanShutdown adds the position of the shutdown checkpoint to cmd, if the checkpoint is on a timeline of the epoch
+// that cmd releases.
 func (r *releaser) addCleanShutdown(ctx context.Context, cmd *fsm.Release) error {
 	local, err := r.store.Local()
 	if err != nil || !local.HasData || local.Unfinished != "" || local.Unmanaged {
@@ -64,8 +66,9 @@ func (r *releaser) addCleanShutdown(ctx context.Context, cmd *fsm.Release) error
 	return err
 }
 
-// decline releases a lease under which the server was not promoted, so that another node can try. The sentinel refuses
-// the epoch first, so that a later agent with a stale copy of the state cannot promote under it.
+// decline releases a lease under which the server was not promoted, so that another node can try. It first makes the
+// sentinel refuse the epoch. Without that, a later agent process with a stale copy of the state could still promote the
+// server.
 func (r *releaser) decline(ctx context.Context, group fsm.GroupID, e fsm.Epoch, cause error) error {
 	if ctx.Err() != nil {
 		return cause
@@ -83,8 +86,8 @@ func (r *releaser) decline(ctx context.Context, group fsm.GroupID, e fsm.Epoch, 
 	return errRetry
 }
 
-// declineIfReplayFellShort declines the lease if replay has not reached the position that won the election. It checks
-// the position again, because the observation may have been made just before the last record was replayed.
+// declineIfReplayIncomplete releases the lease if replay has ended before the WAL position with which this node won the
+// election. It reads the position again, because the last observation may predate the replay of the last record.
 func (r *releaser) declineIfReplayFellShort(ctx context.Context, t Topology, x decide.DeclineGrant) error {
 	end, err := r.replayer.FindWALEnd(ctx)
 	if err != nil {

@@ -8,13 +8,15 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// slowStartAfter is when a start is reported as slow. PostgreSQL waits forever if a copied data directory misses WAL.
+// slowStartAfter is the time after which a start of PostgreSQL is reported as slow. PostgreSQL waits forever if WAL is
+// missing from a copied data directory.
 const slowStartAfter = time.Minute
 
-// report returns what this node reports about itself to the rest of the cluster.
+// report builds the status report that this node sends with its keepalives.
 func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 	g, o := a.control.group(v.State), a.observed
-	isPromoting := v.Sentinel.Primary && v.PG.InRecovery // The observation still shows the standby, which was open.
+	// The observation predates the promotion, and shows a standby that accepts clients.
+	isPromoting := v.Sentinel.Primary && v.PG.InRecovery
 	r := fsm.Report{
 		Timeline: v.PG.Timeline, Receive: o.ReceiveLSN, Replay: v.PG.LSN, Flushed: o.Flushed, Archived: o.Archived,
 		PGVersion: o.Version, Rule: p.Rule, RuleClass: p.Class, Conditions: a.conditions(v),
@@ -25,7 +27,8 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 	if r.Flushed.LSN != 0 {
 		r.Flushed.Epoch = v.Local.LineageOf(r.Flushed.Timeline)
 	}
-	if o.IsPendingStale && r.Parameters > 0 { // A client that waits for a revision also needs its pending restarts.
+	// A client that waits for a revision also needs to know which parameters await a restart.
+	if o.IsPendingStale && r.Parameters > 0 {
 		r.Parameters--
 	}
 	r.Copied, r.ToCopy = a.cfg.Rebuilder.CopyProgress()
@@ -56,7 +59,8 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 	return a.progress.AddToReport(time.Now(), r, v.State.Nodes[g.Lease.Holder].Report.Replay, replayed, end)
 }
 
-// conditions returns the conditions of the last observation, and those that the agent finds itself.
+// conditions returns the warnings for the node's status report: those from the last observation of PostgreSQL, and
+// those about the watchdog, promotion, certificates, failed starts and fencing.
 func (a *Agent) conditions(v decide.View) fsm.Conditions {
 	found := slices.Clone(a.observed.Conditions)
 	found.Add(v.Sentinel.Watchdog, a.releaser.promotionObstacle())
@@ -72,7 +76,7 @@ func (a *Agent) conditions(v decide.View) fsm.Conditions {
 	return found
 }
 
-// failure returns the condition that keeps a standby from streaming, or the action that keeps failing on a primary. It
+// failure returns a condition that says why a standby does not stream, or which action keeps failing on a primary. It
 // returns the zero Condition if nothing fails.
 func (a *Agent) failure(v decide.View) fsm.Condition {
 	isFailing, started := !v.PG.Streaming, a.starter.lastAttempt

@@ -20,7 +20,8 @@ var (
 	errInMaintenance = errors.New("its group is under maintenance: do it by hand, or end the maintenance first")
 )
 
-// runInLoop hands f to the loop's goroutine, which calls it with the loop's context. It does not wait for f to return.
+// runInLoop passes f to the goroutine of the agent's main loop, which calls f with its own context. runInLoop does not
+// wait for f to return.
 func (a *Agent) runInLoop(ctx context.Context, name string, f func(context.Context)) error {
 	select {
 	case a.requests <- f:
@@ -30,8 +31,8 @@ func (a *Agent) runInLoop(ctx context.Context, name string, f func(context.Conte
 	}
 }
 
-// requestJob calls newJob in the loop and starts the job. While newJob returns errBusy, requestJob retries for a short
-// time, because most jobs end quickly.
+// requestJob makes the agent's main loop call newJob and start the returned job. While newJob returns errBusy,
+// requestJob retries for a short time, because most jobs end quickly.
 func (a *Agent) requestJob(ctx context.Context, name string, newJob func() (job, error)) error {
 	retryCtx, cancel := context.WithTimeout(ctx, actionTimeout)
 	defer cancel()
@@ -64,8 +65,8 @@ func (a *Agent) checkAcceptsRequests() error {
 	return nil
 }
 
-// Restart begins a clean shutdown of a standby, after which the rules start it again. A primary is restarted by an
-// operation instead, during which its clients wait.
+// Restart begins a clean shutdown of a standby, which the agent then starts again. It returns an error on a primary:
+// the Raft leader restarts a primary, so that its clients can be paused.
 func (a *Agent) Restart(ctx context.Context) error {
 	return a.requestJob(ctx, "restart", func() (job, error) {
 		switch status, err := a.sentinel.status(), a.checkAcceptsRequests(); {
@@ -100,9 +101,9 @@ func (r ReinitRequest) Options() CloneOptions {
 	return opts
 }
 
-// Reinit begins to clone this standby again, and does not wait for the result. The rules resume the clone after a
-// restart of the agent. If the clone fails, or an election needs the old data before the new copy is complete, the
-// server starts again on the old data.
+// Reinit begins to clone this standby again, and does not wait for the result. A restarted agent resumes the clone. If
+// the clone fails, or an election needs the old data before the clone is complete, the server starts again on the old
+// data.
 func (a *Agent) Reinit(ctx context.Context, req ReinitRequest) error {
 	return a.requestJob(ctx, "reinit", func() (job, error) { return a.newReinitJob(req) })
 }
@@ -127,8 +128,8 @@ func (a *Agent) newReinitJob(req ReinitRequest) (job, error) {
 	case local.Unmanaged:
 		return job{}, errors.New("a PostgreSQL runs here that matriarch did not start: stop it first")
 	}
-	// A standby has no WAL of its own if it streams on the epoch's timeline, or if it follows the epoch's primary and
-	// finds its next WAL removed.
+	// The standby's WAL is a prefix of the primary's WAL in two cases: the standby streams on the current epoch's
+	// timeline, or it follows the current primary and that primary has removed the next WAL that it needs.
 	g, pg, conf, opts := a.control.group(s), a.observed.PG, a.observed.Conf, req.Options()
 	opts.IsPrefix = conf.Epoch == g.Epoch &&
 		(pg.Streaming && local.LineageOf(pg.Timeline) == g.Epoch || pg.WALRemoved && conf.Upstream != "")
@@ -144,7 +145,8 @@ func (a *Agent) newReinitJob(req ReinitRequest) (job, error) {
 	}}, nil
 }
 
-// ResolveCloneSource returns the member from which the target may be cloned. If from is empty, that is the primary.
+// ResolveCloneSource returns the member sourceID, or the group's primary if sourceID is empty. It returns an error if
+// the node targetID may not be cloned from that member now.
 func ResolveCloneSource(s *fsm.State, target, from fsm.NodeID) (fsm.Node, error) {
 	group := s.Nodes[target].Group
 	g := s.Groups[group]

@@ -11,27 +11,32 @@ import (
 )
 
 const (
-	// relayTimeout is how long a cascading standby waits for WAL from its relay before it falls back to the primary.
+	// relayTimeout is how long a cascading standby waits for WAL from its upstream standby (its relay) before it falls
+	// back to the primary.
 	relayTimeout = 5 * time.Second
-	// relayStableAfter is needed because a walreceiver also reports "streaming" for a moment before it is refused.
+	// relayStableAfter is how long a cascading standby must stream before its upstream counts as working. A walreceiver
+	// also reports "streaming" for a moment before the upstream refuses it.
 	relayStableAfter = time.Second
-	// relayRetryDelay is the time until a failed relay is tried again. It doubles up to maxRelayDoublings times.
+	// relayRetryDelay is the time until a cascading standby tries a failed upstream again. The delay doubles with each
+	// failure, up to maxRelayDoublings times.
 	relayRetryDelay   = 15 * time.Second
 	maxRelayDoublings = 5
 )
 
-// routeTracker measures the times that decide from where a standby gets its WAL.
+// routeTracker measures for how long a standby has received no WAL from its upstream standby or from the archive. The
+// agent uses these times to fall back to streaming from the primary.
 type routeTracker struct {
-	brokenSince    time.Time // since when the relay has sent nothing
+	brokenSince    time.Time // since when the upstream standby has sent nothing
 	streamingSince time.Time
 	retryAt        time.Time
 	failures       int
 
 	replayed     fsm.LSN
-	stalledSince time.Time // since when replay has been at replayed although the archive has more
+	stalledSince time.Time // since when replay has not advanced although the archive has more WAL
 }
 
-// hasRelayFailed updates the tracker, and reports whether the standby should avoid its relay for now.
+// hasRelayFailed updates the tracker, and reports whether a cascading standby should avoid its upstream standby for
+// now.
 func (t *routeTracker) hasRelayFailed(v decide.View, now time.Time) bool {
 	switch {
 	// PostgreSQL does not connect while replay is blocked.
@@ -63,7 +68,8 @@ func (t *routeTracker) stalledFor(replayed, archived fsm.LSN, now time.Time) tim
 	return now.Sub(t.stalledSince)
 }
 
-// addRouteFacts adds to v what the choice of a standby's source of WAL depends on.
+// addRouteFacts returns v with the facts that determine whether a standby gets its WAL from the primary, from another
+// standby or from the archive.
 func (a *Agent) addRouteFacts(v decide.View) decide.View {
 	n, now := v.State.Nodes[v.Self], time.Now()
 	if n.Tags.ReplicateFrom != "" {
@@ -75,8 +81,8 @@ func (a *Agent) addRouteFacts(v decide.View) decide.View {
 	return v
 }
 
-// addRouteToReport adds to a standby's report how the standby gets its WAL. The agent's own failure is reported in
-// place of the route's.
+// addRouteToReport adds the argument failure to a status report and, for a standby, also the source of its WAL. If
+// failure is zero, a failure of that source is reported instead.
 func addRouteToReport(r fsm.Report, v decide.View, failure fsm.Condition) fsm.Report {
 	if r.Role != fsm.RoleStandby {
 		r.Conditions.Add(failure)

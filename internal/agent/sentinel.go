@@ -12,7 +12,8 @@ import (
 )
 
 const (
-	// primaryPingInterval applies while the node has a lease or a primary, which a frozen sentinel could not fence.
+	// primaryPingInterval is the time between pings of the sentinel while the node holds the lease or runs a primary.
+	// It is short because a frozen sentinel cannot fence the primary.
 	primaryPingInterval = 400 * time.Millisecond
 	idlePingInterval    = time.Second
 	pingTimeout         = 2 * time.Second
@@ -26,12 +27,12 @@ type sentinelMonitor struct {
 	silentSince time.Time // when the oldest unanswered ping was sent; zero if every ping was answered
 }
 
-// run pings the sentinel often enough to notice its silence, and at once after each of its events. It wakes the loop
-// when the status has changed or a silence may have ended.
+// run pings the sentinel periodically, and at once after each event from the sentinel. It wakes the agent's main loop
+// when the status has changed, and after each ping of a sentinel that had stopped answering.
 func (m *sentinelMonitor) run(ctx context.Context, control *controlPlane, wakeLoop poll.Signal) {
 	for ctx.Err() == nil {
 		before := m.status()
-		_ = m.refresh(ctx) // The loop sees a failure as silence.
+		_ = m.refresh(ctx) // The main loop sees a failure as silence.
 		after := m.status()
 		if after.Silent = before.Silent; !reflect.DeepEqual(after, before) || before.Silent >= decide.SentinelSilence {
 			wakeLoop.Notify()
@@ -71,8 +72,8 @@ func (m *sentinelMonitor) refresh(ctx context.Context) error {
 	return err
 }
 
-// finishCommand takes the result of a command to the sentinel. It wraps an error with step. After a success it
-// refreshes the status, so that the next decision sees the command's effect.
+// finishCommand handles err, the result of a command to the sentinel. An error is returned with step as its prefix.
+// After a success, finishCommand pings the sentinel, so that the next decision sees the command's effect.
 func (m *sentinelMonitor) finishCommand(ctx context.Context, step string, err error) error {
 	if err == nil {
 		_ = m.refresh(ctx) // If this ping fails, run catches up.

@@ -11,12 +11,12 @@ import (
 	"matriarch/internal/poll"
 )
 
-// slotInterval is the time between two reconciliations of the permanent slots. After a failover, a consumer may
-// receive again what it has confirmed within this time.
+// slotInterval is the time between two reconciliations of the permanent replication slots. After a failover, a slot's
+// consumer may again receive the changes that it confirmed within the last interval.
 const slotInterval = 2 * time.Second
 
-// slotKeeper maintains the group's permanent slots, and the idle slots of cascading standbys. No decision waits for it,
-// and it sends no query if there are no such slots.
+// slotKeeper maintains the group's permanent replication slots, and advances the unused slots of cascading standbys. It
+// runs in the background, so it delays no decision. It sends no query if there are no such slots.
 type slotKeeper struct {
 	*env
 	pg SlotManager
@@ -35,7 +35,8 @@ func (k slotKeeper) run(ctx context.Context) {
 	}
 }
 
-// reconcile does nothing unless the server is idle and has its role in the group's current epoch.
+// reconcile updates the replication slots once. It does nothing while a job is running, or unless the server is the
+// primary or a standby of the group's current epoch.
 func (k slotKeeper) reconcile(ctx context.Context) error {
 	snap, s := k.snapshot.Load(), k.control.State()
 	if snap == nil || snap.View.Job != "" || !snap.View.PG.Reachable {

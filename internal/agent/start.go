@@ -14,10 +14,12 @@ import (
 const (
 	// firstReadTimeout is how long the agent's first start of PostgreSQL waits for the latest state.
 	firstReadTimeout = 2 * time.Second
-	// startupGrace is the time within which most failed starts end.
+	// startupGrace is how long the agent waits after starting PostgreSQL before it checks that the postmaster still
+	// runs. Most failed starts end within this time.
 	startupGrace = 50 * time.Millisecond
-	// minStartDelay separates two starts. The backoff of jobs is not enough, because a recruitment cancels the job
-	// before it can notice the failure. The delay doubles up to maxStartDoublings times until the server answers.
+	// minStartDelay is the least time between two starts of PostgreSQL. It doubles up to maxStartDoublings times until
+	// the server answers. The backoff of failed jobs is not enough, because an election can cancel the job before the
+	// job notices the failure.
 	minStartDelay     = 250 * time.Millisecond
 	maxStartDoublings = 4
 )
@@ -28,7 +30,7 @@ type starter struct {
 	pg       Configurator
 	shutdown ShutdownReader
 
-	// Only the loop uses these two fields.
+	// Only the main loop uses these two fields.
 	lastAttempt time.Time
 	attempts    int // the number of starts since the server last answered
 
@@ -36,7 +38,7 @@ type starter struct {
 	cleanStart   atomic.Pointer[cleanStart] // nil once the server has answered or was configured
 }
 
-// cleanStart describes a postmaster that started on the data of a primary that had shut down cleanly.
+// cleanStart links a running postmaster to the clean shutdown of the primary that last used its data directory.
 type cleanStart struct {
 	shutdown   decide.Shutdown
 	postmaster int
@@ -57,7 +59,8 @@ func (s *starter) onServerReachable() {
 	s.cleanStart.Store(nil)
 }
 
-// shutdownBefore returns the clean shutdown that preceded the start of a postmaster, or the zero value.
+// shutdownBefore returns the position of the clean shutdown that preceded the start of the postmaster with the given
+// PID, or the zero value.
 func (s *starter) shutdownBefore(postmaster int) decide.Shutdown {
 	if c := s.cleanStart.Load(); c != nil && c.postmaster == postmaster {
 		return c.shutdown

@@ -10,28 +10,29 @@ import (
 	"matriarch/internal/poll"
 )
 
-// Clients wait while a primary stops for planned work, so whatever delays the shutdown is ended after these times.
+// These timeouts limit each stage of a primary's planned shutdown, because clients are waiting.
 const (
 	beforeStopHookTimeout = 5 * time.Second
 	shutdownPollInterval  = 250 * time.Millisecond
 	// senderGrace is how long walsenders may wait for their standbys to confirm the shutdown checkpoint.
 	senderGrace = time.Second
-	// senderTimeout applies while that checkpoint is not written, because a walsender may be what prevents it.
+	// senderTimeout is when walsenders are terminated even though the shutdown checkpoint is not written yet. A
+	// walsender may be what blocks the checkpoint.
 	senderTimeout = 3 * time.Second
 	// fastShutdownTimeout is the time after which the shutdown becomes immediate.
 	fastShutdownTimeout = 5 * time.Second
 )
 
-// lateFenceTimeout is how long the sentinel gets to stop a server that it should already have fenced. It is well below
-// the half second that must pass between a lease's deadline and the next grant.
+// lateFenceTimeout is how long the sentinel gets to stop a primary whose lease deadline has passed. It is well below
+// the half second between a lease's deadline and the earliest grant of the next lease.
 const lateFenceTimeout = 100 * time.Millisecond
 
 // stopper stops PostgreSQL.
 type stopper struct {
 	*env
 	pg              ShutdownReader
-	endSenders      func(context.Context) error // see Config.EndSenders
-	repair          func(context.Context) error // see Config.RepairRoles
+	endSenders      func(context.Context) error // terminates every walsender
+	repair          func(context.Context) error // restores the login of Matriarch's superusers
 	hooks           Hooks
 	stopsInProgress atomic.Int32
 }
@@ -43,8 +44,8 @@ func (s *stopper) stop(ctx context.Context, immediate bool) error {
 	return s.sentinel.finishCommand(ctx, "stop PostgreSQL", s.sentinel.Stop(ctx, immediate))
 }
 
-// statusUnlessStopping returns the sentinel's status, but without a postmaster that is being stopped. A server that
-// refuses sessions because it is shutting down is not unhealthy.
+// statusUnlessStopping returns the sentinel's status for the health check. While the agent stops PostgreSQL, the status
+// shows no postmaster, because a server that refuses sessions during its shutdown is not unhealthy.
 func (s *stopper) statusUnlessStopping() decide.Sentinel {
 	status := s.sentinel.status()
 	if s.stopsInProgress.Load() > 0 && !status.ChildrenRemain {
@@ -114,8 +115,8 @@ func (s *stopper) stepDown(ctx context.Context) error {
 	return s.stopImmediately(ctx)
 }
 
-// awaitRestartCheckpoint lets a primary that restarts finish its shutdown checkpoint, because an immediate shutdown
-// would empty the unlogged tables. It reports whether PostgreSQL has stopped.
+// awaitRestartCheckpoint gives a primary more time for its shutdown checkpoint during a planned restart. An immediate
+// shutdown would empty the unlogged tables. It reports whether PostgreSQL has stopped.
 func (s *stopper) awaitRestartCheckpoint(ctx context.Context) bool {
 	op := s.control.group(s.control.State()).Op
 	if op == nil || op.Kind != fsm.Restart || !s.pg.WritesShutdownCheckpoint(ctx) {
@@ -128,7 +129,8 @@ func (s *stopper) awaitRestartCheckpoint(ctx context.Context) bool {
 }
 
 // terminateSlowSenders terminates the walsenders that delay a shutdown. It first waits for the shutdown checkpoint,
-// which takes long on a busy host: if the standbys miss that record, the former primary has to be rewound.
+// which is slow on a busy host. If the standbys missed the checkpoint record, the former primary would have to be
+// rewound.
 func (s *stopper) terminateSlowSenders(ctx context.Context) {
 	deadline := time.Now().Add(senderTimeout)
 	for time.Now().Before(deadline) && poll.Sleep(ctx, shutdownPollInterval) {
@@ -145,8 +147,9 @@ func (s *stopper) terminateSlowSenders(ctx context.Context) {
 	}
 }
 
-// repairRoles stops the group's last primary and repairs its roles. It first confirms that no other node has become
-// primary since, because that node's WAL must prevail.
+// repairRoles stops the group's last primary, and restores the login of Matriarch's superuser roles there. It first
+// confirms that no other node has become primary since lastEpoch, because the WAL of a newer primary must take
+// precedence.
 func (s *stopper) repairRoles(ctx context.Context, t Topology, lastEpoch fsm.Epoch) error {
 	if err := s.control.confirmDecision(ctx, t.Group.ID, func(_ *fsm.State, g fsm.Group) bool {
 		last, _ := g.LastGrant()

@@ -14,17 +14,18 @@ import (
 // recordOverrideTimeout limits how long the repair of synchronous_standby_names waits for the Raft log.
 const recordOverrideTimeout = 250 * time.Millisecond
 
-// syncOverrideTracker remembers that a user has overridden synchronous_standby_names, until the Raft log records it.
+// syncOverrideTracker remembers that a user has overridden synchronous_standby_names, until the override is recorded in
+// the Raft log.
 type syncOverrideTracker struct {
 	*env
 	pg         Configurator
 	pending    atomic.Pointer[fsm.Epoch] // the epoch of the unrecorded override, or nil
-	seenResets uint64                    // the highest Observation.SyncResets; only the loop uses it
+	seenResets uint64                    // the highest Observation.SyncResets; only the main loop uses it
 }
 
-// restoreSetting records that synchronous_standby_names was overridden, and restores the setting. The record comes
-// first, because restoring removes the evidence. The setting is restored even if no Raft leader answers; the override
-// then stays pending.
+// restoreSetting records in the Raft log that synchronous_standby_names was overridden, and then restores the setting.
+// The record comes first, because restoring removes the evidence. If no Raft leader answers, the setting is still
+// restored, and the override is recorded later.
 func (o *syncOverrideTracker) restoreSetting(ctx context.Context, t Topology, x decide.RestoreSync) error {
 	recordCtx, cancel := context.WithTimeout(ctx, recordOverrideTimeout)
 	defer cancel()
@@ -33,8 +34,9 @@ func (o *syncOverrideTracker) restoreSetting(ctx context.Context, t Topology, x 
 	return errors.Join(recordErr, wrap("restore synchronous_standby_names", o.pg.Configure(ctx, t, x.Conf)))
 }
 
-// noticeResets treats an ALTER SYSTEM that was undone between two observations as an override. Routine checks and
-// reloads undo such settings too, and commits may have returned without a standby in the meantime.
+// noticeResets marks synchronous_standby_names as overridden if the counter resets has grown. The counter says how
+// often an ALTER SYSTEM of that setting was undone. Routine checks and reloads can undo it between two observations,
+// and commits may have returned without a standby until then.
 func (o *syncOverrideTracker) noticeResets(resets uint64, status decide.Sentinel) {
 	if resets <= o.seenResets {
 		return
@@ -45,8 +47,9 @@ func (o *syncOverrideTracker) noticeResets(resets uint64, status decide.Sentinel
 	}
 }
 
-// recordPending proposes the pending override of the given epoch, if there is one. The override stays pending only if
-// another attempt can succeed: a refusal means that a newer grant exists.
+// recordPending writes to the Raft log that synchronous_standby_names was overridden in epoch e, if such an override is
+// still unrecorded. A failed proposal can be retried. A refused proposal is final, because a refusal means that a newer
+// lease was granted.
 func (o *syncOverrideTracker) recordPending(ctx context.Context, group fsm.GroupID, e fsm.Epoch) error {
 	if !o.isPending(e) {
 		return nil
@@ -58,7 +61,7 @@ func (o *syncOverrideTracker) recordPending(ctx context.Context, group fsm.Group
 	return nil
 }
 
-// isPending reports whether an override under the given epoch has still to be recorded.
+// isPending reports whether an override of synchronous_standby_names in epoch e has yet to be recorded in the Raft log.
 func (o *syncOverrideTracker) isPending(e fsm.Epoch) bool {
 	pending := o.pending.Load()
 	return pending != nil && *pending == e

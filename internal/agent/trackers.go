@@ -12,13 +12,16 @@ import (
 
 // The types in this file decide when a change in the replicated state reaches this node's PostgreSQL.
 
-// linksTracker delays a new value of ReconnectGeneration until ShouldReconnect allows it.
+// reconnectTracker delays the reconnection of a standby to its upstream after a change of certificates or of
+// authentication. Each such change gives a new generation number, which PostgreSQL gets only once the cluster is ready
+// for it.
 type linksTracker struct {
 	applied, latest uint64
 	latestSince     time.Time
 }
 
-// update returns the value that PostgreSQL should use now.
+// update returns the generation number that PostgreSQL's configuration should have now. A new number makes the standby
+// reconnect.
 func (l *linksTracker) update(s *fsm.State) uint64 {
 	isFirst := l.latestSince.IsZero()
 	if latest := decide.ReconnectGeneration(s); isFirst || latest != l.latest {
@@ -30,9 +33,10 @@ func (l *linksTracker) update(s *fsm.State) uint64 {
 	return l.applied
 }
 
-// revisionTracker delays a new revision of the operators' parameters until WantedRevision allows it.
+// revisionTracker chooses which revision of the cluster-wide PostgreSQL parameters this node applies. A node may have
+// to wait before it applies a new revision.
 type revisionTracker struct {
-	target      atomic.Uint64 // Any goroutine may read target. Only the loop uses the other fields.
+	target      atomic.Uint64 // Any goroutine may read target. Only the main loop uses the other fields.
 	latest      uint64
 	latestSince time.Time
 }
@@ -47,10 +51,12 @@ func (r *revisionTracker) update(s *fsm.State, self fsm.NodeID) uint64 {
 	return target
 }
 
-// trialTracker lists the parameters that PostgreSQL runs with on trial, until they are no longer in effect.
+// trialTracker lists the PostgreSQL parameters that an operator has set on this node for a limited time (a trial). A
+// name stays listed after the trial, until its trial value is no longer in effect.
 type trialTracker []string
 
-// needsRestart reports whether a trial has ended, but one of its parameters stays in effect until a restart.
+// needsRestart reports whether a time-limited parameter change has expired, but PostgreSQL keeps one of its values
+// until a restart.
 func (t *trialTracker) needsRestart(v decide.View, o Observation) bool {
 	switch {
 	case v.State.HasTrial(v.Self):

@@ -8,7 +8,7 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// election gathers the answers of one group's members for one epoch.
+// election holds the state of one election of a group's primary: the WAL position or the refusal of each member.
 type election struct {
 	previousEpoch   fsm.Epoch // previousEpoch is the group's epoch when the election began.
 	began           time.Time
@@ -19,8 +19,9 @@ type election struct {
 	retryAt         map[fsm.NodeID]time.Time
 }
 
-// recruitAll asks every member that has not answered for the next epoch, again after a refusal. It also asks members
-// that were ineligible or had lost WAL, because an operator may have repaired them.
+// recruitAll asks the group's members to detach from the old primary and to report their WAL positions for the next
+// epoch. It repeats the request after a refusal. It also asks members again that were ineligible or had lost WAL,
+// because an operator may have repaired them.
 func (t *term) recruitAll(ctx context.Context, s *fsm.State, g fsm.Group) {
 	e := t.elections[g.ID]
 	if e == nil {
@@ -54,8 +55,8 @@ func (t *term) recruitAll(ctx context.Context, s *fsm.State, g fsm.Group) {
 	}
 }
 
-// onRecruitAnswer records a member's answer, unless the election has ended. g is the group as it was when the member
-// was asked.
+// onRecruitAnswer records a member's answer in the election of a primary, unless the election has ended. The argument g
+// is the group as it was when the member was asked.
 func (t *term) onRecruitAnswer(g fsm.Group, n fsm.Node, recruit decide.Recruit, err error) {
 	e := t.elections[g.ID]
 	if e == nil || e.previousEpoch != g.Epoch {

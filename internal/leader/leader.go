@@ -22,15 +22,15 @@ type Leadership interface {
 	State() *fsm.State
 	// Submit commits a command in this term. It fails if the term has ended.
 	Submit(ctx context.Context, c fsm.Command) (fsm.Result, error)
-	// Heard returns the time since a node's last keepalive, counted from this leader's barrier at the earliest. The
-	// boolean is false if the node has sent none in this term.
+	// SinceKeepalive returns the time since a node's last keepalive. The boolean is false if the node has sent none in
+	// this term; the time then counts from the Raft barrier that began the term.
 	Heard(n fsm.NodeID) (time.Duration, bool)
 }
 
-// Recruiter makes the calls to members that an election needs.
+// Recruiter makes the RPCs to a group's members that a failover needs.
 type Recruiter interface {
 	Recruit(ctx context.Context, n fsm.Node, e fsm.Epoch) (decide.Recruit, error)
-	// Probe asks a standby whether it can reach its primary. It returns quickly in any case.
+	// Probe asks the standby n whether it can reach its primary. It returns quickly even if the primary hangs.
 	Probe(ctx context.Context, n, primary fsm.Node) (decide.Probe, error)
 }
 
@@ -40,10 +40,11 @@ type Config struct {
 	Citus     *citus.Pool // Citus is nil in a cluster without Citus.
 	// Without a Planner, switchovers and restarts check nothing and pause no clients.
 	Planner Planner
-	// WaitOpen returns when the primary accepts clients. If it is nil, the replicated state is trusted for that.
+	// WaitOpen waits until a group's primary accepts clients. If WaitOpen is nil, the leader relies on the replicated
+	// state alone.
 	WaitOpen func(context.Context, *fsm.State, fsm.GroupID) error
 	Log      *slog.Logger
-	// OnDecision is called for each decision whose rule differs from that of the previous decision.
+	// OnDecision is called when a group's decision comes from a different rule than its previous decision.
 	OnDecision func(fsm.GroupID, decide.ClusterPlan)
 }
 
@@ -56,12 +57,14 @@ type Leader struct {
 	metadataReport    atomic.Pointer[MetadataReport]
 	restorePointError atomic.Pointer[string]
 	stopwatch         stopwatch
-	// unlistedDatabases were removed from the setting databases. Only maintainMetadata uses this field and the next.
+	// unlistedDatabases are the databases that were removed from the cluster setting "databases". Only the goroutine of
+	// maintainMetadata uses this field and the next.
 	unlistedDatabases []string
-	prewrittenEpoch   fsm.Epoch // prewrittenEpoch is the epoch that prewriteNewPrimary handled last.
+	// prewrittenEpoch is the epoch of the last new primary whose address was written to pg_dist_node in advance.
+	prewrittenEpoch fsm.Epoch
 }
 
-// Decision is the newest decision about a group.
+// Decision describes which of the Raft leader's rules matched a group most recently, and why.
 type Decision struct {
 	At     time.Time     `json:"at"`
 	Rule   string        `json:"rule"`
@@ -69,12 +72,12 @@ type Decision struct {
 	Reason string        `json:"reason"`
 	Class  fsm.RuleClass `json:"class,omitempty"`
 
-	// Past has the first decision of each rule that held in this term, oldest first.
+	// Past has an entry for each time in this term that a different rule began to match, oldest first.
 	Past []Decision `json:"past,omitempty"`
 
-	Index int `json:"-"` // See decide.Decision.Index.
+	Index int `json:"-"` // the position of the rule in the rule table
 
-	// unwordedReason is turned into Reason only when the decision is logged or requested.
+	// rawReason is formatted into Reason only when the decision is logged or requested.
 	unwordedReason fsm.Reason
 }
 
@@ -83,8 +86,8 @@ func New(cfg Config) *Leader {
 	return &Leader{cfg: cfg, wake: poll.NewSignal(), wakeMetadata: poll.NewSignal()}
 }
 
-// StateChanged must be called for every applied log entry. It never blocks. It wakes the loop only if the entry changed
-// something that rules depend on.
+// StateChanged must be called for every applied Raft entry. It never blocks. It wakes the leader's decision loop only
+// if the entry can change a decision.
 func (l *Leader) StateChanged(prev, next *fsm.State) {
 	l.stopwatch.onApplied(time.Now(), prev, next)
 	if fsm.StateChanged(prev, next) {
@@ -103,7 +106,7 @@ func (l *Leader) Decisions() map[fsm.GroupID]Decision {
 	return decisions
 }
 
-// unwordedDecisions is like Decisions, but does not fill in the sentences.
+// rawDecisions returns a copy of the newest decision for each group, without formatting the reasons as text.
 func (l *Leader) unwordedDecisions() map[fsm.GroupID]Decision {
 	if p := l.decisions.Load(); p != nil {
 		return maps.Clone(*p)
@@ -119,18 +122,20 @@ const (
 	decideInterval = 100 * time.Millisecond
 	// idleDecideInterval applies to the idle groups of a large cluster.
 	idleDecideInterval = time.Second
-	// idleMaxSilence exceeds ProbeAfter. Otherwise a busy leader would probe hundreds of primaries and become even
-	// busier.
+	// idleMaxSilence is how old the last keepalive of a primary may be for its group to count as idle. It exceeds
+	// decide.ProbeAfter. Otherwise a busy leader would probe hundreds of primaries and become even busier.
 	idleMaxSilence     = decide.ProbeAfter + 200*time.Millisecond
 	busyDecideInterval = 25 * time.Millisecond
 	recruitRetryDelay  = 100 * time.Millisecond
-	// ineligibleRetryDelay applies to a member that has promised, but may not become primary at present.
+	// ineligibleRetryDelay is the time until an election asks a member again that has answered, but may not become
+	// primary at present.
 	ineligibleRetryDelay = time.Second
 	recruitTimeout       = 3 * time.Second
 	commitTimeout        = 5 * time.Second
 )
 
-// Run serves one term. It returns when ctx has ended and all of its goroutines have finished.
+// Run performs the leader's duties for one Raft term. It returns when ctx has ended and all of its goroutines have
+// finished.
 func (l *Leader) Run(ctx context.Context, lead Leadership) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -149,14 +154,14 @@ func (l *Leader) Run(ctx context.Context, lead Leadership) {
 	l.decisions.Store(nil)
 }
 
-// term holds the state of the decision loop, which only the loop's goroutine uses.
+// term holds the state of the leader's decision loop during one Raft term. Only the goroutine of that loop uses it.
 type term struct {
 	*Leader
 	leadership Leadership
 	elections  map[fsm.GroupID]*election
 	operations map[fsm.GroupID]*operationState
 	probes     map[fsm.GroupID]*holderProbes
-	results    chan func() // see runInLoop
+	results    chan func() // handlers for the results of background calls
 	began      time.Time
 	wg         sync.WaitGroup
 }
@@ -170,7 +175,7 @@ func (t *term) run(ctx context.Context) {
 			wait = busyDecideInterval
 		}
 		t.handleNextEvent(ctx, time.After(wait))
-		// Deciding about all groups is expensive here, so events that arrive together are handled together.
+		// A pass over all groups is expensive in a large cluster, so events that arrive together are handled together.
 		if t.leadership.State().IsLarge() {
 			end := time.After(busyDecideInterval)
 			for more := true; more; {
@@ -194,8 +199,8 @@ func (t *term) handleNextEvent(ctx context.Context, end <-chan time.Time) bool {
 	return true
 }
 
-// runInLoop lets the loop's goroutine handle the result of a call that ran outside it. It returns false if ctx ends
-// first.
+// runInLoop passes handle to the goroutine of the leader's decision loop. Background calls deliver their results this
+// way. It returns false if ctx ends first.
 func (t *term) runInLoop(ctx context.Context, handle func()) bool {
 	select {
 	case t.results <- handle:
@@ -205,7 +210,8 @@ func (t *term) runInLoop(ctx context.Context, handle func()) bool {
 	}
 }
 
-// decideAllGroups decides once about every group. It reports whether an election, an operation or a probe is under way.
+// decideAllGroups chooses and executes one action for every group. It reports whether an election, a switchover, a
+// restart or a probe of a primary is in progress.
 func (t *term) decideAllGroups(ctx context.Context) (busy bool) {
 	s := t.leadership.State()
 	before, plans := t.unwordedDecisions(), make(map[fsm.GroupID]Decision, len(s.Groups))
@@ -266,8 +272,8 @@ func (t *term) decideAllGroups(ctx context.Context) (busy bool) {
 	return busy
 }
 
-// isIdle reports whether a group can be skipped: it recently had nothing to do, and its primary is open and sends
-// keepalives.
+// isIdle reports whether the leader can skip a group in this pass. That is the case if the group recently needed no
+// action, and its primary accepts clients and sends keepalives.
 func (t *term) isIdle(g fsm.Group, last Decision) bool {
 	if last.Class != decide.ClassHeld || time.Since(last.At) >= idleDecideInterval ||
 		!g.IsSyncEstablished() || g.Lease.Revoked || g.Op != nil {
@@ -279,8 +285,8 @@ func (t *term) isIdle(g fsm.Group, last Decision) bool {
 
 const maxPastDecisions = 50
 
-// appendDecision returns a copy of past with d appended. Probes of a silent primary alternate with ClassHeld four times
-// a second, so that pair is recorded only once a minute.
+// appendDecision returns a copy of the history past with d appended. While a primary sends no keepalives, the decisions
+// to probe it and to do nothing alternate four times a second. These two decisions are recorded only once a minute.
 func appendDecision(past []Decision, d Decision) []Decision {
 	n := len(past)
 	if n >= 2 && past[n-2].Class == decide.ClassProbing && past[n-1].Class == decide.ClassHeld &&
@@ -290,11 +296,12 @@ func appendDecision(past []Decision, d Decision) []Decision {
 	return append(slices.Clone(past[max(0, n-maxPastDecisions+1):]), d)
 }
 
-// restoreTestMaxSilence is how long the node of a restore test may be silent.
+// restoreTestMaxSilence is how long a node that runs a restore test may go without sending a keepalive.
 const restoreTestMaxSilence = time.Minute
 
-// fillElapsedTimes sets the ages of earlier failovers and faults. They may precede this term, so it uses the wall
-// clock. A clock that was set back delays a change of primary, and never causes one.
+// fillElapsedTimes stores in v how long ago the group's last failovers happened, and for how long each member has been
+// unhealthy. It uses the wall clock, because these events may precede this Raft term. A clock that was set back can
+// delay a change of primary, but never causes one.
 func fillElapsedTimes(s *fsm.State, g fsm.Group, v *decide.GroupView) {
 	v.SinceFailover, v.SinceUnhealthyFailover = timeSince(g.FailoverAt), timeSince(g.UnhealthyFailoverAt)
 	v.SinceUnhealthy = map[fsm.NodeID]time.Duration{}
@@ -390,8 +397,8 @@ func (t *term) execute(ctx context.Context, s *fsm.State, g fsm.Group, p decide.
 	}
 }
 
-// commit proposes a command and waits for the result, so that the next decision sees its effect. If the result is
-// unknown, the next decision finds out from the state.
+// commit proposes a Raft command and waits for the result, so that the next decision sees the command's effect. A
+// failure is only logged: the next decision learns the outcome from the replicated state.
 func (t *term) commit(ctx context.Context, c fsm.Command) {
 	cctx, cancel := context.WithTimeout(ctx, commitTimeout)
 	defer cancel()

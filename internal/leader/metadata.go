@@ -26,25 +26,27 @@ type MetadataReport struct {
 	// Waits lists what has to happen before the remaining differences can be repaired.
 	Waits []plan.Finding `json:"waits,omitempty"`
 	Rows  []citus.Report `json:"rows,omitempty"`
-	// Left lists the databases that are no longer in the settings, and so no longer maintained.
+	// UnlistedDatabases lists the databases that were removed from the settings. Their metadata is no longer
+	// maintained.
 	Left []string `json:"left,omitempty"`
 
-	// Prepared lists the prepared transactions of all databases that have held locks for long.
+	// Prepared lists the prepared transactions, in all databases, that have held locks for a long time.
 	Prepared []plan.Prepared `json:"prepared,omitempty"`
 }
 
 const (
-	// metadataInterval ensures that manual changes are reverted within two seconds.
+	// metadataInterval is the time between two checks of the Citus metadata. Manual changes are reverted within two
+	// seconds.
 	metadataInterval   = 1500 * time.Millisecond
 	metadataRetryDelay = 250 * time.Millisecond
-	// For metadataRetryWindow after a change of primary, a failed round is repeated quickly.
+	// metadataRetryWindow is for how long after a change of primary a failed check of the metadata is repeated quickly.
 	metadataRetryWindow = 30 * time.Second
 	metadataTimeout     = 20 * time.Second
 	everyGroup          = fsm.GroupID(-1) // everyGroup matches no group, so TakeOver skips none.
 )
 
-// maintainMetadata reconciles the Citus metadata at once when a group has a new open primary, and otherwise every
-// metadataInterval.
+// maintainMetadata reconciles the Citus metadata until ctx ends. It does so at once when a group's new primary begins
+// to accept clients, and otherwise every metadataInterval.
 func (l *Leader) maintainMetadata(ctx context.Context, lead Leadership) {
 	var seen []string
 	next, tookOver := time.Now(), false
@@ -77,7 +79,7 @@ func (l *Leader) maintainMetadata(ctx context.Context, lead Leadership) {
 			next = time.Now()
 			continue
 		}
-		if errors.Is(err, citus.ErrPaused) { // An operation is using the metadata, which is not worth a report.
+		if errors.Is(err, citus.ErrPaused) { // A switchover or restart is using the metadata, which is not an error.
 			next = time.Now().Add(metadataRetryDelay)
 			continue
 		}
@@ -91,11 +93,12 @@ func (l *Leader) maintainMetadata(ctx context.Context, lead Leadership) {
 	}
 }
 
-// errPrimaryChanging means that a round was cancelled because a group is about to get a new primary.
+// errPrimaryChanging means that a check of the Citus metadata was canceled because a group is about to get a new
+// primary.
 var errPrimaryChanging = errors.New("a group gets another primary")
 
-// reconcileUntilPrimaryChanges runs one round. It cancels the round when a group is about to get a new primary, because
-// the round may be waiting for the old primary.
+// reconcileUntilPrimaryChanges checks and repairs the Citus metadata once. It returns errPrimaryChanging as soon as a
+// group is about to get a new primary, because the check may be waiting for the old primary.
 func (l *Leader) reconcileUntilPrimaryChanges(ctx context.Context, lead Leadership) (rep MetadataReport, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -119,8 +122,9 @@ func (l *Leader) reconcileUntilPrimaryChanges(ctx context.Context, lead Leadersh
 	}
 }
 
-// endEarlierSessions terminates the sessions of earlier Raft leaders, whose pause would block the first round. It skips
-// servers that do not answer; a timeout ends the sessions there.
+// endEarlierSessions terminates the PostgreSQL sessions of earlier Raft leaders. Those sessions may still hold the
+// locks that pause clients, which would block the first check of the metadata. Servers that do not answer are skipped;
+// a timeout ends the sessions there.
 func (l *Leader) endEarlierSessions(ctx context.Context, term uint64, s *fsm.State) {
 	ws, err := plan.WantAll(s)
 	if err == nil {
@@ -131,8 +135,9 @@ func (l *Leader) endEarlierSessions(ctx context.Context, term uint64, s *fsm.Sta
 	}
 }
 
-// reconcileMetadata checks and repairs the metadata of every database. It reads the state again for each database,
-// because a round can take seconds. It returns only citus.ErrPaused; other errors are in the report.
+// reconcileMetadata checks and repairs the Citus metadata of every database. It reads the replicated state again for
+// each database, because the checks can take seconds. The only error that it returns is citus.ErrPaused; other errors
+// are in the report.
 func (l *Leader) reconcileMetadata(ctx context.Context, lead Leadership) (MetadataReport, error) {
 	out := MetadataReport{At: time.Now(), Synced: true}
 	databases := lead.State().Cluster.Settings.Databases
@@ -187,8 +192,9 @@ func (l *Leader) publishMetadataReport(rep MetadataReport) {
 	l.metadataReport.Store(&rep)
 }
 
-// primaryFingerprint describes the databases, and each group's open primary and epoch. When it changes, pg_dist_node
-// must change. A group without a primary keeps its element of before, because there is nothing to write yet.
+// primaryFingerprint returns a value that changes whenever pg_dist_node must change. It lists the databases, and the
+// address and epoch of each group's primary. A group whose primary does not accept clients keeps its element from the
+// argument previous, because there is no new address to write yet.
 func primaryFingerprint(s *fsm.State, before []string) []string {
 	out := []string{strings.Join(s.Cluster.Settings.Databases, ",")}
 	for i, id := range s.GroupIDs() {
@@ -210,12 +216,13 @@ func primaryFingerprint(s *fsm.State, before []string) []string {
 	return out
 }
 
-// prewriteTimeout bounds how long clients wait for the shards of a group whose new primary is about to open. A
-// switchover uses a Pause instead.
+// prewriteTimeout limits how long clients are blocked while pg_dist_node is updated in advance for a group's new
+// primary. A switchover pauses the clients by other means.
 const prewriteTimeout = 3 * time.Second
 
-// prewriteNewPrimary updates pg_dist_node on all other primaries, so that the rows point to a group's new primary the
-// moment it opens. If that fails, the next round repairs the rows.
+// prewriteNewPrimary writes the address of a group's new primary to pg_dist_node on all other primaries in advance. The
+// rows then take effect the moment the new primary accepts clients. After a failure, the next periodic check repairs
+// the rows.
 func (l *Leader) prewriteNewPrimary(ctx context.Context, lead Leadership) {
 	s := lead.State()
 	g, ok := openingGroup(s)
@@ -258,8 +265,8 @@ func (l *Leader) prewriteNewPrimary(ctx context.Context, lead Leadership) {
 	}
 }
 
-// openingGroup returns the worker group whose new primary is not open yet. It returns false if there are several, or if
-// a switchover or restart pauses the clients.
+// openingGroup returns the worker group that has a new lease holder which does not accept clients yet. It returns false
+// unless there is exactly one such group, or if that group is in a switchover or restart.
 func openingGroup(s *fsm.State) (found fsm.Group, ok bool) {
 	for _, id := range s.GroupIDs() {
 		g := s.Groups[id]

@@ -13,11 +13,12 @@ import (
 const (
 	probeTimeout  = 800 * time.Millisecond
 	probeInterval = 250 * time.Millisecond
-	// maxProbedGroups limits concurrent probes. To a busy leader all primaries seem silent, and probes make it busier.
+	// maxProbedGroups limits how many groups' primaries are probed at once. An overloaded leader processes all
+	// keepalives late, and probing every primary would add to its load.
 	maxProbedGroups = 64
 )
 
-// holderProbes collects the standbys' probes of a group's lease holder.
+// holderProbes collects the answers of a group's standbys to the question whether they can reach the lease holder.
 type holderProbes struct {
 	epoch       fsm.Epoch
 	startedAt   time.Time
@@ -35,7 +36,7 @@ type timedProbe struct {
 	at time.Time
 }
 
-// countFreeProbeSlots returns how many more groups may be probed now.
+// remainingProbeCapacity returns for how many more groups a probe of the primary may start now.
 func (t *term) countFreeProbeSlots() int {
 	room := maxProbedGroups
 	for _, p := range t.probes {
@@ -46,7 +47,8 @@ func (t *term) countFreeProbeSlots() int {
 	return room
 }
 
-// groupsBySilence lists the groups. If not all can be probed at once, the longest silence comes first.
+// groupsBySilence returns the IDs of all groups. If there are too many to probe at once, the groups whose primaries
+// have gone longest without a keepalive come first.
 func (t *term) groupsBySilence(s *fsm.State) []fsm.GroupID {
 	ids := slices.Clone(s.GroupIDs())
 	if len(ids) <= maxProbedGroups {
@@ -62,7 +64,7 @@ func (t *term) groupsBySilence(s *fsm.State) []fsm.GroupID {
 	return ids
 }
 
-// probeHolder asks the witnesses concurrently whether they can reach the lease holder.
+// probeHolder asks the standbys listed in witnesses, in parallel, whether they can reach the lease holder.
 func (t *term) probeHolder(ctx context.Context, s *fsm.State, g fsm.Group, witnesses []fsm.NodeID) {
 	pr := t.probes[g.ID]
 	if pr == nil || pr.epoch != g.Epoch {
@@ -82,7 +84,8 @@ func (t *term) probeHolder(ctx context.Context, s *fsm.State, g fsm.Group, witne
 	}
 }
 
-// record stores the result of one probe. Once the group has another epoch, nothing reads p any more.
+// record stores one standby's answer to whether it can reach the lease holder. A late answer is harmless, because p is
+// discarded when the group's epoch changes.
 func (p *holderProbes) record(witness fsm.NodeID, probe decide.Probe, err error) {
 	p.inFlight--
 	if err == nil {
@@ -103,7 +106,8 @@ func (t *term) lastSignsOfLife(g fsm.Group) (s signsOfLife) {
 	return s
 }
 
-// freshProbes returns the recent probes of the present lease holder, and whether it is too early for new probes.
+// freshProbes returns the standbys' recent answers to whether they can reach the current lease holder. The boolean is
+// true if it is too early to ask again.
 func (t *term) freshProbes(g fsm.Group) (map[fsm.NodeID]decide.Probe, bool) {
 	pr := t.probes[g.ID]
 	if pr == nil || pr.epoch != g.Epoch {

@@ -52,7 +52,8 @@ func (l *Leader) RestorePointError() string {
 	return ""
 }
 
-// WriteRestorePoint writes a restore point in all groups before p.At, and records it. It returns the point as recorded.
+// WriteRestorePoint creates a PostgreSQL restore point in all groups, no later than p.At, and records it in the
+// replicated state. It returns the restore point as recorded.
 func WriteRestorePoint(
 	ctx context.Context, lead Leadership, pool *citus.Pool, p fsm.RestorePoint,
 ) (fsm.RestorePoint, error) {
@@ -63,7 +64,7 @@ func WriteRestorePoint(
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	go func() { // A failover needs the pool, so it cancels the restore point.
+	go func() { // A failover needs the pool's connections, so it cancels the restore point.
 		defer cancel()
 		for poll.Sleep(ctx, busyDecideInterval) {
 			if now, err := stableEpochs(lead.State()); err != nil || !maps.Equal(now, epochs) {

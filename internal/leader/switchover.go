@@ -13,38 +13,41 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// Planner does the parts of a switchover or restart that involve PostgreSQL. Its methods run outside the loop and end
-// with ctx.
+// Planner does the parts of a switchover or restart that involve PostgreSQL. The leader calls its methods in background
+// goroutines, and they must return when ctx ends.
 type Planner interface {
-	// Check verifies that the operation can run, and makes both servers write a checkpoint. It returns the requested
-	// candidate, or else the best one. An error is a refusal, worded for the operator.
+	// Check verifies that the switchover or restart can run, and makes the old and the new primary write a checkpoint.
+	// It returns the requested candidate, or else the best candidate. An error refuses the operation, and its text is
+	// shown to the operator.
 	Check(ctx context.Context, term uint64, s *fsm.State, g fsm.Group) (fsm.NodeID, error)
 	// Pause makes the cluster's clients wait. It returns nil if there is nothing to pause.
 	Pause(ctx context.Context, term uint64, s *fsm.State, g fsm.Group) (Pause, error)
 }
 
-// Pause keeps the cluster's clients waiting.
+// Pause is a handle for the locks that keep a Citus cluster's clients waiting during a switchover or restart.
 type Pause interface {
 	// Resume updates pg_dist_node to match s. It lets the clients continue even if that fails.
 	Resume(ctx context.Context, s *fsm.State) error
 	// Cancel lets the clients continue and leaves pg_dist_node unchanged. It may be called at any time, and repeatedly.
 	Cancel()
-	// Lost is closed if the clients continue before Resume or Cancel was called.
+	// Lost returns a channel that is closed if the clients continue before Resume or Cancel was called.
 	Lost() <-chan struct{}
 	// Ended lists the transactions that were terminated because they blocked the pause.
 	Ended() []metadata.Blocker
 }
 
 const (
-	phaseTimeout  = 3 * time.Minute // The rules give up before phaseTimeout.
+	phaseTimeout  = 3 * time.Minute // The leader's rules abort a phase before phaseTimeout.
 	resumeTimeout = 5 * time.Second
-	// maxPause ends the pause of an operation that takes too long. An error is better for clients than an endless wait.
+	// maxPause limits how long a switchover or restart keeps clients waiting. An error is better for clients than an
+	// endless wait.
 	maxPause = 20 * time.Second
 )
 
 // operationState is what the leader knows about a running switchover or restart.
 type operationState struct {
-	// Work is what the rules see. Elapsed is not set here, and Paused only once the pause has ended.
+	// Work is the progress that the leader's rules see. Work.Elapsed is not set here, and Work.Paused is set only after
+	// the clients have continued.
 	decide.Work
 	op            string
 	phaseBegan    time.Time          // when this leader first saw the phase
@@ -54,13 +57,13 @@ type operationState struct {
 	pausedAt      time.Time
 }
 
-// finishStep adds the current phase and its duration to the steps.
+// finishStep appends the current phase and its duration to w.steps.
 func (w *operationState) finishStep() {
 	w.steps = append(w.steps, fsm.Step{Phase: w.Phase, DurationMS: time.Since(w.phaseBegan).Milliseconds()})
 }
 
-// trackOperation returns the state of the group's switchover or restart, or nil. It resets the state when the phase
-// changes, and cancels a pause whose operation has ended.
+// trackOperation returns the state of the group's switchover or restart, or nil if none is running. It resets the state
+// when the phase changes. It lets paused clients continue if the operation has ended or takes too long.
 func (t *term) trackOperation(g fsm.Group) *operationState {
 	w := t.operations[g.ID]
 	if w != nil && (!g.Op.BlocksClients() || g.Op.ID != w.op) {
@@ -98,7 +101,7 @@ func isPauseLost(p Pause) bool {
 	}
 }
 
-// cancelPause ends the pause, if there is one.
+// cancelPause lets the clients continue, if the operation has paused them.
 func (t *term) cancelPause(w *operationState) {
 	if w.pause == nil {
 		return
@@ -120,7 +123,7 @@ func (w *operationState) progress() decide.Work {
 	return v
 }
 
-// startPhase starts the work of a phase outside the loop.
+// startPhase starts the work for one phase of a switchover or restart in a background goroutine.
 func (t *term) startPhase(ctx context.Context, s *fsm.State, g fsm.Group, phase fsm.OperationPhase) {
 	w := t.operations[g.ID]
 	if w == nil || w.Busy {
@@ -154,7 +157,8 @@ func (t *term) startPhase(ctx context.Context, s *fsm.State, g fsm.Group, phase 
 	})
 }
 
-// onWorkDone records the result of a phase. g is the group as it was when the work began.
+// onWorkDone records the result of one phase of a switchover or restart. The argument g is the group as it was when the
+// phase began.
 func (t *term) onWorkDone(g fsm.Group, phase fsm.OperationPhase, candidate fsm.NodeID, pause Pause, err error) {
 	w := t.operations[g.ID]
 	if w == nil || w.op != g.Op.ID || w.Phase != phase {
@@ -184,7 +188,7 @@ func (t *term) onWorkDone(g fsm.Group, phase fsm.OperationPhase, candidate fsm.N
 	}
 }
 
-// sessionReason identifies a terminated session for the history.
+// sessionReason describes, for the group's history, a session that was terminated because it held a lock.
 func sessionReason(h plan.LockHolder) fsm.Reason {
 	var move, command fsm.Reason
 	if h.Move {
@@ -197,7 +201,8 @@ func sessionReason(h plan.LockHolder) fsm.Reason {
 		h.Age.Round(time.Millisecond), command)
 }
 
-// proposeNextPhase proposes the next phase, together with the durations of the finished phases.
+// proposeNextPhase proposes the Raft command that moves a switchover or restart to its next phase. The command carries
+// the durations of the finished phases.
 func (t *term) proposeNextPhase(ctx context.Context, g fsm.Group, a decide.MoveOperation) {
 	m := fsm.OperationMove{Group: g.ID, ID: a.ID, From: a.From, To: a.To, Node: a.Node, Reason: a.Reason}
 	if w := t.operations[g.ID]; w != nil && w.op == a.ID {
@@ -208,7 +213,8 @@ func (t *term) proposeNextPhase(ctx context.Context, g fsm.Group, a decide.MoveO
 	t.commit(ctx, m)
 }
 
-// cancelAllPauses lets the clients continue when the term ends. The next leader repeats the current phase.
+// cancelAllPauses lets all paused clients continue when this node's Raft term ends. The next leader repeats the current
+// phase of each switchover or restart.
 func (t *term) cancelAllPauses() {
 	for _, w := range t.operations {
 		t.cancelPause(w)

@@ -10,21 +10,25 @@ import (
 )
 
 const (
-	// maxSteps bounds the steps of one change. Further steps displace those in the middle.
+	// maxSteps limits the events that are recorded for one change of primary. Beyond the limit, an event in the middle
+	// is dropped.
 	maxSteps = 24
-	// After a pause of maxEntryGap between log entries, the next entries may be old.
+	// maxEntryGap is the longest normal time between two Raft entries. After a longer gap, this node may be replaying
+	// old entries.
 	maxEntryGap = 3 * time.Second
-	// After catchUpTime without such a pause, entries are taken to arrive as they are made.
+	// catchUpTime is how long after a gap between Raft entries this node is assumed to apply entries as they are
+	// committed.
 	catchUpTime = time.Second
 	fenceMargin = 1500 * time.Millisecond // A sentinel stops its primary fenceMargin before the lease ends.
 )
 
-// stopwatch times changes of primary. It runs on every node, because any voter may lead by the time a change ends. It
-// reads only that node's monotonic clock, because wall clocks differ between hosts. See ADR 74.
+// stopwatch measures how long each change of primary takes. It runs on every node, because any voter may be the Raft
+// leader by the time the change ends. It reads only the local monotonic clock, because wall clocks differ between
+// hosts. See ADR 74.
 type stopwatch struct {
 	mu           sync.Mutex
-	applied      []time.Time // applied has the times of the last log entries, oldest first.
-	steadySince  time.Time   // steadySince is the end of the last pause of maxEntryGap.
+	applied      []time.Time // applied holds when the last Raft entries were applied, oldest first.
+	steadySince  time.Time   // steadySince is the end of the last gap longer than maxEntryGap.
 	leadingSince time.Time   // leadingSince is zero on a follower.
 	// previousLeaderContact is the time of the previous leader's last entry, or zero if that is unknown.
 	previousLeaderContact time.Time
@@ -37,7 +41,7 @@ type stopwatch struct {
 // signsOfLife holds the times of a primary's last keepalive and of its last successful probe.
 type signsOfLife struct{ keepalive, probe time.Time }
 
-// primaryChange collects the steps of one change of primary.
+// primaryChange collects the timed events of one failover, switchover or restart of a primary.
 type primaryChange struct {
 	steps       []step
 	atLeast     bool
@@ -56,12 +60,12 @@ func (change *primaryChange) add(at time.Time, event fsm.Event) {
 	change.steps = append(change.steps, step{at, event})
 }
 
-// acknowledgesCommits reports whether a group acknowledges commits, as far as the state knows.
+// acknowledgesCommits reports whether clients can commit on the group's primary, according to the replicated state.
 func acknowledgesCommits(g fsm.Group) bool {
 	return g.IsOpen() && !g.Lease.Revoked && !g.Op.IsIrreversible() && (g.IsSyncEstablished() || g.Sync.Target().K == 0)
 }
 
-// onApplied records the steps that one log entry has caused.
+// onApplied records the time of each step in a change of primary that one Raft entry has caused.
 func (w *stopwatch) onApplied(now time.Time, prev, next *fsm.State) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -96,7 +100,7 @@ func (w *stopwatch) onApplied(now time.Time, prev, next *fsm.State) {
 	}
 }
 
-// addSteps records the effects of one log entry on one group.
+// addSteps appends to change the events that one Raft entry has caused in the group id.
 func (w *stopwatch) addSteps(now time.Time, change *primaryChange, prev, next *fsm.State, id fsm.GroupID) {
 	was, g := prev.Groups[id], next.Groups[id]
 	if g.Op.IsIrreversible() && !was.Op.IsIrreversible() {
@@ -122,7 +126,8 @@ func (w *stopwatch) addSteps(now time.Time, change *primaryChange, prev, next *f
 	}
 }
 
-// addFirstSteps estimates when writes stopped, given the event that ended the lease.
+// addFirstSteps estimates when the old primary stopped accepting writes, and adds the events from that time to change.
+// The argument h is the event that ended the lease.
 func (w *stopwatch) addFirstSteps(now time.Time, change *primaryChange, was fsm.Group, h fsm.Event) {
 	s, leads := w.signsOfLife[was.ID], !w.leadingSince.IsZero()
 	silent := h.Kind == fsm.EventExpired || h.Class == decide.ClassHolderDead
@@ -154,14 +159,15 @@ func (w *stopwatch) addFirstSteps(now time.Time, change *primaryChange, was fsm.
 	if len(change.steps) > 0 {
 		first = change.steps[0].at
 	}
-	// The primary may have stopped unrecorded: while there was no majority, or by hand during maintenance.
+	// The primary may have stopped without a record: while Raft had no majority, or by hand during maintenance.
 	if first.Before(w.steadySince.Add(catchUpTime)) || first.Before(w.lastMaintenance[was.ID].Add(was.Lease.TTL)) {
 		change.atLeast = true
 	}
 }
 
-// onTermBegin notes that this node leads. It takes the longest recent pause between entries for the Raft election. That
-// need not be the last pause, because the winner first applies the entries that its predecessor left.
+// onTermBegin records that this node has become the Raft leader. It assumes that the Raft election took place in the
+// longest recent gap between entries. The last gap may be a different one, because a new leader first applies the
+// entries that its predecessor left.
 func (w *stopwatch) onTermBegin(now time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -192,14 +198,15 @@ func (w *stopwatch) onTermEnd() {
 	w.leadingSince, w.signsOfLife = time.Time{}, nil
 }
 
-// setSignsOfLife must be called between onTermBegin and onTermEnd.
+// setSignsOfLife records when a group's primary was last known to be alive. It must be called between onTermBegin and
+// onTermEnd.
 func (w *stopwatch) setSignsOfLife(g fsm.GroupID, s signsOfLife) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.signsOfLife[g] = s
 }
 
-// onDecision records what an election waited for. The history has no entries for such decisions.
+// onDecision records why the election of a primary is waiting. The group's history has no entries for such waits.
 func (w *stopwatch) onDecision(g fsm.GroupID, at time.Time, d decide.ClusterPlan) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -216,8 +223,8 @@ func (w *stopwatch) onDecision(g fsm.GroupID, at time.Time, d decide.ClusterPlan
 	}
 }
 
-// takeTiming removes a finished change and returns its timing. It returns false if there is none, or if the history has
-// the timing already.
+// takeTiming removes the group's finished change of primary, and returns the Raft command that records its timing. It
+// returns false if no change has finished, or if the group's history already has the timing.
 func (w *stopwatch) takeTiming(s *fsm.State, g fsm.GroupID) (fsm.RecordTiming, bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

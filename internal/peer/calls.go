@@ -1,5 +1,5 @@
-// Package peer declares the calls that nodes make on each other, except those of the control plane, which package
-// consensus declares. No user may make these calls.
+// Package peer declares the RPCs between nodes, which no user may call. The RPCs of Raft and of the replicated state
+// are in package consensus instead.
 package peer
 
 import (
@@ -10,7 +10,8 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// Identify asks a node which process it is.
+// Identify asks a node for the ID of its running process. A node uses it to detect that a copy of its own host is
+// running.
 var Identify = rpc.Declare(rpc.Call[rpc.None, Identity]{
 	Name: "identify", Timeout: 2 * time.Second, ToArbiter: true,
 	Purpose: "detect a copy of the caller's host", Allowed: rpc.Members,
@@ -20,11 +21,12 @@ var Identify = rpc.Declare(rpc.Call[rpc.None, Identity]{
 type Identity struct {
 	// Process distinguishes processes that have the same node certificate.
 	Process string `json:"process"`
-	// CallerAddress is the peer address of the caller in the state of the node that answers. It may be empty.
+	// CallerAddress is the caller's peer address according to the answering node's replicated state. It may be empty.
 	CallerAddress string `json:"caller_address"`
 }
 
-// IssueCertificate has a node that holds the CA's key sign an arbiter's certificate request, which is in PEM.
+// IssueCertificate asks a node that holds the CA's key to sign an arbiter's certificate request. The request is
+// PEM-encoded.
 var IssueCertificate = rpc.Declare(rpc.Call[[]byte, IssuedCertificate]{
 	Name: "issue_certificate", Timeout: 5 * time.Second,
 	Purpose: "renew the caller's own certificate", Allowed: rpc.Arbiters,
@@ -42,7 +44,8 @@ var WasRemoved = rpc.Declare(rpc.Call[rpc.None, bool]{
 	Purpose: "ask whether the caller was removed", Allowed: rpc.Members | rpc.RemovedNode,
 })
 
-// Recruit has a member stop streaming and report its WAL position for the election in an epoch.
+// Recruit asks a member to stop streaming from the old primary and to report its WAL position. The Raft leader calls it
+// to elect the primary of the given epoch.
 var Recruit = rpc.Declare(rpc.Call[fsm.Epoch, decide.Recruit]{
 	Name: "recruit", Purpose: "stop streaming for an election", Allowed: rpc.DatabaseNode,
 })
@@ -52,17 +55,18 @@ var Probe = rpc.Declare(rpc.Call[fsm.NodeID, decide.Probe]{
 	Name: "probe", Purpose: "ask whether the primary can be reached", Allowed: rpc.DatabaseNode,
 })
 
-// Pledge asks a member to support the calling primary while there is no Raft leader.
+// Pledge asks a member to promise that it will not become primary for a limited time. A primary calls it in order to
+// stay up while there is no Raft leader (failsafe mode).
 var Pledge = rpc.Declare(rpc.Call[decide.PledgeRequest, rpc.None]{
 	Name: "pledge", Purpose: "pledge support to a primary in failsafe mode", Allowed: rpc.DatabaseNode,
 })
 
-// Checkpoint has a member run a checkpoint, or a restartpoint on a standby.
+// Checkpoint asks a member to run a checkpoint, or a restartpoint on a standby.
 var Checkpoint = rpc.Declare(rpc.Call[rpc.None, Position]{
 	Name: "checkpoint", Purpose: "run a checkpoint before a switchover", Allowed: rpc.DatabaseNode,
 })
 
-// Position is the answer to Checkpoint.
+// Position is a server's WAL position and replication state. It is the answer to the Checkpoint RPC.
 type Position struct {
 	LSN       fsm.LSN `json:"lsn"`
 	Standby   bool    `json:"standby"`
@@ -70,7 +74,8 @@ type Position struct {
 	Replay    string  `json:"replay,omitempty"` // why a standby has not replayed all WAL that it has received
 }
 
-// WaitReplay waits until a standby has replayed the WAL up to a position. The answer is empty, or says why it has not.
+// WaitReplay waits until a standby has replayed the WAL up to the given position. The answer is empty on success, and
+// otherwise says why replay is behind.
 var WaitReplay = rpc.Declare(rpc.Call[fsm.LSN, string]{
 	Name: "wait_replay", Purpose: "wait until a WAL position is replayed", Allowed: rpc.DatabaseNode,
 })

@@ -14,12 +14,14 @@ import (
 )
 
 const (
-	// accessCheckInterval is short because a user may alter a role at any time.
+	// accessCheckInterval is the time between two checks of the agent's access to PostgreSQL. It is short because a
+	// user may alter a role at any time.
 	accessCheckInterval = 15 * time.Second
 	accessCheckTimeout  = 10 * time.Second
 )
 
-// AccessKeeper checks and repairs the agent's access to PostgreSQL. No decision waits for it.
+// AccessKeeper periodically checks that the agent can log in to PostgreSQL, and repairs its access. It runs in the
+// background, so it delays no decision.
 type AccessKeeper struct {
 	server
 	conf      *Configurator
@@ -34,7 +36,8 @@ func (k *AccessKeeper) Run(ctx context.Context) error {
 		problem, err := k.checkAndRepair(ctx)
 		k.problem.Store(&problem)
 		reason := problem.String()
-		if err != nil { // An error is only logged, because a restart causes one too. The next login shows if it lasts.
+		// An error is only logged, because a restart also causes one. The next login shows whether it persists.
+		if err != nil {
 			reason = err.Error()
 		}
 		if reason != lastLogged && reason != "" && ctx.Err() == nil {
@@ -58,7 +61,8 @@ func (k *AccessKeeper) checkAndRepair(ctx context.Context) (problem fsm.Conditio
 	return problem, errors.Join(err, k.pg.Access.Maintain(ctx))
 }
 
-// checkLogin returns the condition that hinders logins to PostgreSQL, or the zero Condition.
+// checkLogin returns a condition if PostgreSQL refuses the agent's login or the last access check found a problem.
+// Otherwise it returns the zero Condition.
 func (k *AccessKeeper) checkLogin(o pgmanager.Observation) fsm.Condition {
 	if o.Refused {
 		return fsm.LoginRefused.With(o.Reason, k.superuser)

@@ -11,10 +11,12 @@ import (
 	"matriarch/pgmanager"
 )
 
-// activationTimeout is longer than a checkpoint takes on the busiest server.
+// activationTimeout limits the checkpoint that activates synchronous commit. It is longer than a checkpoint takes on
+// the busiest server.
 const activationTimeout = time.Hour
 
-// Configurator implements agent.Configurator.
+// Configurator writes, reloads and verifies the configuration of the local PostgreSQL server. It implements
+// agent.Configurator.
 type Configurator struct {
 	server
 	slots *SlotManager
@@ -22,17 +24,19 @@ type Configurator struct {
 	// mu also guards activation, because a change of the configuration can invalidate it.
 	mu         sync.Mutex
 	written    decide.Conf     // the configuration that was written last
-	isInEffect bool            // The server was seen to use written.
+	isInEffect bool            // The server was seen to use the configuration in the field written.
 	activation *syncActivation // nil if commits may have stopped waiting since the last activation
 }
 
-// syncActivation is a checkpoint, running or finished, after which commits wait for synchronous standbys.
+// syncActivation tracks a checkpoint that is run to activate synchronous commit. Backends wait for standbys only after
+// the checkpointer has seen a nonempty synchronous_standby_names.
 type syncActivation struct {
 	done chan struct{}
 	err  error // valid once done is closed
 }
 
-// PrepareStart implements agent.Configurator.
+// PrepareStart writes the configuration for a start as a standby. If c names an upstream server, PostgreSQL is already
+// starting, and is signaled to reload.
 func (cf *Configurator) PrepareStart(ctx context.Context, t agent.Topology, c decide.Conf) error {
 	isStarting := c.Upstream != ""
 	if !isStarting {
@@ -60,7 +64,8 @@ func (cf *Configurator) PrepareStart(ctx context.Context, t agent.Topology, c de
 	return err
 }
 
-// Configure implements agent.Configurator.
+// Configure writes and reloads the configuration. If the standby must stop streaming, Configure also terminates the
+// walreceiver.
 func (cf *Configurator) Configure(ctx context.Context, t agent.Topology, c decide.Conf) error {
 	settings, err := cf.prepareSettings(t, c)
 	if err != nil {
@@ -92,8 +97,9 @@ func (cf *Configurator) Configure(ctx context.Context, t agent.Topology, c decid
 	return nil
 }
 
-// stopRelayingOtherEpochs keeps standbys that follow another epoch from receiving the WAL of e through this server. A
-// server that refuses the agent's login is exempt, because it must follow its primary in order to be repaired.
+// stopRelayingOtherEpochs drops the slots of cascading standbys that follow an epoch other than e, so that they cannot
+// receive the WAL of e through this server. A failure is ignored if the server refuses the agent's login, because only
+// the WAL from the primary can repair that login.
 func (cf *Configurator) stopRelayingOtherEpochs(ctx context.Context, e fsm.Epoch) error {
 	if e.IsZero() || e == cf.AppliedConf().Epoch {
 		return nil
@@ -104,7 +110,7 @@ func (cf *Configurator) stopRelayingOtherEpochs(ctx context.Context, e fsm.Epoch
 	return nil
 }
 
-// AppliedConf implements agent.Configurator.
+// AppliedConf returns the last written configuration if the server was seen to use it, and otherwise the zero Conf.
 func (cf *Configurator) AppliedConf() decide.Conf {
 	cf.mu.Lock()
 	defer cf.mu.Unlock()
@@ -120,8 +126,9 @@ func (cf *Configurator) setWritten(c decide.Conf, isInEffect bool) {
 	cf.written, cf.isInEffect = c, isInEffect
 }
 
-// effectiveConf returns the server's configuration in the group's terms. That is the configuration written last if the
-// observed values agree with it, and otherwise as much as the observed values reveal.
+// effectiveConf returns the configuration that the server runs with. If the observed primary_conninfo and
+// synchronous_standby_names match the last written configuration, it returns that configuration. Otherwise it returns
+// only the upstream and the epoch that primary_conninfo reveals.
 func (cf *Configurator) effectiveConf(t agent.Topology, o pgmanager.Observation) decide.Conf {
 	cf.mu.Lock()
 	written := cf.written
@@ -147,8 +154,9 @@ func (cf *Configurator) effectiveConf(t agent.Topology, o pgmanager.Observation)
 	return observed
 }
 
-// PromiseEpoch implements agent.Configurator. The order matters: it stores the promise, removes the older credentials,
-// clears primary_conninfo, and then ends the walreceiver.
+// PromiseEpoch ensures that the standby never again follows a primary of an epoch below e. The order matters: it stores
+// e on disk, deletes the replication credentials of older epochs, clears primary_conninfo, and then terminates the
+// walreceiver.
 func (cf *Configurator) PromiseEpoch(ctx context.Context, t agent.Topology, e fsm.Epoch) error {
 	if err := cf.pg.State.Promise(e); err != nil {
 		return err
@@ -176,8 +184,8 @@ func (cf *Configurator) PromiseEpoch(ctx context.Context, t agent.Topology, e fs
 	return nil
 }
 
-// ActivateSyncCommit implements agent.Configurator. On a busy server the checkpoint outlasts the caller's timeout, so
-// all calls share one checkpoint.
+// ActivateSyncCommit runs a checkpoint, after which every commit waits for the configured synchronous standbys. On a
+// busy server the checkpoint outlasts the caller's timeout, so all calls share one checkpoint.
 func (cf *Configurator) ActivateSyncCommit(ctx context.Context) error {
 	cf.mu.Lock()
 	a := cf.activation

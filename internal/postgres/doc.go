@@ -1,6 +1,6 @@
 // Package postgres implements the interfaces of internal/agent for a real server, with one type per interface.
-// pgmanager does the work on PostgreSQL, and the sentinel is the parent of its process.
+// pgmanager does the work on PostgreSQL, and the sentinel is the parent process of the postmaster.
 //
-// The package translates between the group's terms (nodes, epochs, pairs) and PostgreSQL's (addresses, application
-// names, settings). The decisions are made by fsm/decide.
+// The package translates node IDs, epochs and sets of synchronous standbys into PostgreSQL's addresses, application
+// names and settings, and back. Package fsm/decide makes the decisions.
 package postgres

@@ -12,7 +12,8 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// EnsureMemberSlots implements agent.SlotManager.
+// EnsureMemberSlots creates and drops physical slots, so that the primary has one for each member that streams. A
+// standby without the lease keeps slots only for the cascading standbys below it.
 func (m *SlotManager) EnsureMemberSlots(ctx context.Context, t agent.Topology) error {
 	names := memberSlots(t)
 	if t.Group.Lease.Holder != t.Self && m.pg.Monitor.Observe(ctx).InRecovery {
@@ -32,7 +33,8 @@ func memberSlots(t agent.Topology) (names []string) {
 	return names
 }
 
-// relaySlots returns the names of the slots that a standby keeps for the members that name it in replicatefrom.
+// relaySlots returns the names of the slots that this standby keeps for cascading standbys, whose replicatefrom tag
+// names this node.
 func relaySlots(t agent.Topology) (names []string) {
 	for _, id := range t.Downstream() {
 		names = append(names, pgconf.RelaySlotName(id, t.Group.Epoch))
@@ -40,8 +42,8 @@ func relaySlots(t agent.Topology) (names []string) {
 	return names
 }
 
-// memberSlotsDiffer reports whether a wanted slot is missing or invalidated, or an unwanted member slot can be dropped.
-// An unwanted slot is left alone while it is active.
+// memberSlotsDiffer reports whether the physical slots for the group's members need a change. That is the case if a
+// wanted slot is missing or invalidated, or if an unwanted slot exists and is inactive.
 func memberSlotsDiffer(wanted []string, o pgmanager.Observation) bool {
 	isUsable := map[string]bool{}
 	for _, s := range o.Slots {
@@ -56,8 +58,9 @@ func memberSlotsDiffer(wanted []string, o pgmanager.Observation) bool {
 	return slices.ContainsFunc(wanted, func(name string) bool { return !isUsable[name] })
 }
 
-// advanceIdleSlots advances the unused slots of cascading standbys. Such a standby has a slot on the primary and a slot
-// on its relay, so that it can switch between them at any time, but uses only one of them.
+// advanceIdleSlots advances the unused slots of cascading standbys. A cascading standby has one slot on the primary and
+// one on its upstream standby, so that it can switch at any time. It uses only one of the two, and the other would
+// retain WAL.
 func (m *SlotManager) advanceIdleSlots(ctx context.Context, t agent.Topology, o pgmanager.Observation) (err error) {
 	for _, n := range t.Members {
 		if n.Tags.ReplicateFrom == "" || !n.Report.StreamsIn(t.Group.Epoch) {

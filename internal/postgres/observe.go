@@ -13,7 +13,8 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// Observer implements agent.Observer.
+// Observer gathers the facts about the local PostgreSQL server on which the agent bases its decisions. It implements
+// agent.Observer.
 type Observer struct {
 	server
 	archive Archive
@@ -24,7 +25,8 @@ type Observer struct {
 	walEnd  atomic.Pointer[cachedWALEnd]
 }
 
-// Local implements agent.Observer.
+// Local returns the facts that the node has stored on its own disk, and the state of its data directory. It does not
+// connect to PostgreSQL.
 func (ob *Observer) Local() (decide.Local, error) {
 	l, err := ob.pg.State.Read()
 	if err != nil {
@@ -54,7 +56,7 @@ func (ob *Observer) Local() (decide.Local, error) {
 	return local, nil
 }
 
-// Observe implements agent.Observer.
+// Observe queries the running server for its role, WAL positions, walsenders, slots and effective configuration.
 func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observation {
 	o := ob.pg.Monitor.Observe(ctx)
 	setAside := ob.pg.Data.AsidePaths()
@@ -102,7 +104,7 @@ func (ob *Observer) addStandbyFacts(
 	}
 	pg.CopySlots = ob.slots.needsRestart(t)
 	out.Conditions.Add(ob.slots.checkCopies(t, o))
-	if o.ReplayPaused { // PostgreSQL pauses replay by itself if a limit is lower than on the primary.
+	if o.ReplayPaused { // PostgreSQL pauses replay if a limit such as max_connections is lower than on the primary.
 		var err error
 		if pg.LimitsTooLow, err = ob.pg.Settings.LimitsTooLow(ctx); err != nil {
 			ob.log.Warn("could not find out why replay is paused", "error", err)
@@ -119,7 +121,8 @@ func isStreaming(o pgmanager.Observation) bool {
 	return o.Receiver != nil && o.Receiver.Status == "streaming" && !o.Torn
 }
 
-// cachedWALEnd is the end of the WAL of a standby without an upstream. It is valid until a restart or another stream.
+// cachedWALEnd caches where the WAL of a standby without an upstream ends. It is valid until the server restarts or
+// streams again, or the epoch changes.
 type cachedWALEnd struct {
 	started  time.Time
 	received fsm.LSN
@@ -128,7 +131,8 @@ type cachedWALEnd struct {
 	lsn      fsm.LSN
 }
 
-// findDelayedWALEnd returns where the WAL of a delayed standby without an upstream ends, or zeros if that is unknown.
+// findDelayedWALEnd returns where the WAL on disk ends, for a standby that has recovery_min_apply_delay set and no
+// upstream. It returns zeros if the end is unknown.
 func (ob *Observer) findDelayedWALEnd(e fsm.Epoch, o pgmanager.Observation) (fsm.Timeline, fsm.LSN) {
 	c := ob.walEnd.Load()
 	if c != nil && c.started.Equal(o.PostmasterStart) && c.received == o.ReceiveLSN && c.epoch == e {
@@ -143,8 +147,8 @@ func (ob *Observer) findDelayedWALEnd(e fsm.Epoch, o pgmanager.Observation) (fsm
 	return tl, lsn
 }
 
-// checkSubscriptions returns a condition if apply workers do not wait for standbys, which is PostgreSQL's default. The
-// publisher then discards rows that a failover may lose.
+// checkSubscriptions returns a condition if the apply workers of logical subscriptions commit without waiting for
+// standbys, which is PostgreSQL's default. The publisher then discards changes that a failover may lose.
 func checkSubscriptions(t agent.Topology, o pgmanager.Observation) fsm.Condition {
 	if t.Group.Mode == fsm.Off || len(o.AsyncSubscriptions) == 0 {
 		return fsm.Condition{}
@@ -152,7 +156,7 @@ func checkSubscriptions(t agent.Topology, o pgmanager.Observation) fsm.Condition
 	return fsm.SubscriptionsAsync.With(strings.Join(o.AsyncSubscriptions, ", "))
 }
 
-// memberSenders returns a row for every other member of the group.
+// memberSenders returns, for every other member of the group, whether it streams from this primary and how far it lags.
 func memberSenders(t agent.Topology, o pgmanager.Observation) []decide.Sender {
 	var senders []decide.Sender
 	for _, n := range t.Members {
@@ -168,8 +172,8 @@ func memberSenders(t agent.Topology, o pgmanager.Observation) []decide.Sender {
 	return senders
 }
 
-// findSender returns the walsender that streams to a member under the member's application name for the epoch, and
-// through the member's own slot. Only one walsender can use a slot, so no member counts twice.
+// findSender returns the walsender that streams to the member id. The walsender must have the member's application name
+// for epoch e, and use the member's slot. Only one walsender can use a slot, so no member counts twice.
 func findSender(id fsm.NodeID, e fsm.Epoch, o pgmanager.Observation) (pgmanager.Sender, bool) {
 	app, slot := pgconf.AppName(id, e), pgconf.SlotName(id)
 	for _, s := range o.Senders {
@@ -180,7 +184,8 @@ func findSender(id fsm.NodeID, e fsm.Epoch, o pgmanager.Observation) (pgmanager.
 	return pgmanager.Sender{}, false
 }
 
-// SummarizeWAL describes this node's WAL for decide.CheckMaintenanceEnd. The server may be running or stopped.
+// SummarizeWAL describes this node's timeline history and the end of its WAL. The members' summaries are compared
+// before a maintenance ends. The server may be running or stopped.
 func (ob *Observer) SummarizeWAL(ctx context.Context) (decide.WALSummary, error) {
 	local, err := ob.Local()
 	if err != nil || !local.HasData || local.Unfinished != "" {

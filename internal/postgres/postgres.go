@@ -18,7 +18,7 @@ import (
 // pollInterval is the time between two observations while a method waits for the server.
 const pollInterval = 10 * time.Millisecond
 
-// Config holds the dependencies of the adapters.
+// Config holds the dependencies of the types that implement the agent's interfaces.
 type Config struct {
 	Self     fsm.NodeID
 	Instance *pgmanager.Instance
@@ -39,7 +39,8 @@ type Archive interface {
 	Report() (at fsm.Archived, failing fsm.Condition)
 	// CanFetchWAL reports whether standbys can fetch WAL from the archive.
 	CanFetchWAL() bool
-	// MissesWAL reports whether a standby has asked the archive for the WAL at a position without success.
+	// MissesWAL reports whether this standby has tried and failed to fetch the WAL at the given position from the
+	// archive.
 	MissesWAL(at fsm.LSN) bool
 }
 
@@ -54,7 +55,7 @@ type Adapters struct {
 	Access       *AccessKeeper
 }
 
-// New returns the adapters for a server.
+// New returns the implementations of the agent's interfaces for one PostgreSQL server.
 func New(cfg Config) Adapters {
 	s := server{cfg.Instance, cfg.Sentinel, cfg.LinkSecurity, cfg.Log}
 	slots := &SlotManager{server: s, creating: map[string]bool{}}
@@ -73,7 +74,7 @@ func New(cfg Config) Adapters {
 	}
 }
 
-// server is the local PostgreSQL, which every adapter works on.
+// server bundles the handles to the local PostgreSQL and its sentinel, which the types of this package share.
 type server struct {
 	pg           *pgmanager.Instance
 	sentinel     *Sentinel
@@ -90,7 +91,7 @@ func (s server) observeReachable(ctx context.Context) (pgmanager.Observation, er
 	return o, nil
 }
 
-// remote returns how to connect to another member's server.
+// remote returns the connection parameters for another member's PostgreSQL server.
 func (s server) remote(n fsm.Node) (host.Upstream, error) {
 	name, port, err := splitAddress(n.Postgres)
 	return host.Upstream{Host: name, Port: port, Security: pgconf.Security(s.linkSecurity())}, err

@@ -8,8 +8,9 @@ import (
 	"syscall"
 )
 
-// killSentinel kills a sentinel that does not answer. If it were only frozen, it could wake up later and act on its old
-// state. The PID may have been reused, so the process must be a sentinel on the given socket.
+// killSentinel kills a sentinel that does not answer. A sentinel that is only frozen could otherwise wake up later and
+// act on stale state. The PID may have been reused, so the process is killed only if its command line shows a sentinel
+// with the given socket.
 func killSentinel(pid int, socket string) {
 	args := strings.Split(readProcFile(pid, "cmdline"), "\x00")
 	if slices.Contains(args, "sentinel") && slices.Contains(args, socket) {
@@ -17,8 +18,8 @@ func killSentinel(pid int, socket string) {
 	}
 }
 
-// reapSentinel waits for the exit of a sentinel that this process started before it executed itself again. The sentinel
-// would otherwise remain a zombie.
+// reapSentinel waits for the sentinel's process to exit, so that it does not remain a zombie. This is needed if the
+// agent started the sentinel and later replaced itself with execve.
 func reapSentinel(pid int) {
 	if p, err := os.FindProcess(pid); err == nil {
 		_, _ = p.Wait() // Wait fails at once if the sentinel is the child of another process.

@@ -16,13 +16,14 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// Promoter implements agent.Promoter.
+// Promoter performs the steps before and after the sentinel promotes the local server. It implements agent.Promoter.
 type Promoter struct {
 	server
 	slots *SlotManager
 }
 
-// PreparePromotion implements agent.Promoter.
+// PreparePromotion drops the logical slots that were not completely synchronized to this standby. If the server last
+// stopped cleanly as a primary, it also restores the contents of the unlogged tables.
 func (p *Promoter) PreparePromotion(ctx context.Context, t agent.Topology) error {
 	if err := p.slots.dropIncompleteCopies(ctx, t); err != nil {
 		return fmt.Errorf("drop incomplete copies of slots: %w", err)
@@ -30,7 +31,8 @@ func (p *Promoter) PreparePromotion(ctx context.Context, t agent.Topology) error
 	return p.pg.Server.ReinstateUnlogged(ctx)
 }
 
-// AwaitPromotion implements agent.Promoter.
+// AwaitPromotion waits until the server is out of recovery. It returns the new timeline, its parent timeline and the
+// position of the fork.
 func (p *Promoter) AwaitPromotion(ctx context.Context) (tl, parent fsm.Timeline, fork fsm.LSN, err error) {
 	for {
 		p.pg.Server.AwaitPromotion(ctx, 100*time.Millisecond)
@@ -50,9 +52,11 @@ func (p *Promoter) AwaitPromotion(ctx context.Context) (tl, parent fsm.Timeline,
 	}
 }
 
-// PassSyncBarrier implements agent.Promoter, in two steps. First, every walsender that may release commits must use the
-// new synchronous_standby_names: it has exited, is new, or has had two replies since the reload. Second, enough
-// synchronous standbys must have flushed a position that was read after the first step.
+// PassSyncBarrier waits until a change of synchronous_standby_names is fully in effect, in two steps.
+//
+// First, every walsender that can release waiting commits must use the new value. A walsender qualifies if it has
+// exited, has started since the reload, or has processed two standby replies since the reload. Second, enough
+// synchronous standbys must have flushed a WAL position that was read after the first step.
 func (p *Promoter) PassSyncBarrier(ctx context.Context, t agent.Topology, c decide.Conf) error {
 	if c.Sync.K == 0 {
 		return nil
@@ -95,9 +99,10 @@ func (p *Promoter) PassSyncBarrier(ctx context.Context, t agent.Topology, c deci
 	}
 }
 
-// mayReleaseCommits reports whether a walsender's standby is in a list that the walsender may still use. That is a pair
-// in force, or the old setting of an adopted server, which sync_state reveals. Base backups, pg_receivewal and
-// subscribers release no commits, and must be ignored because they may never reply.
+// mayReleaseCommits reports whether a walsender may release waiting commits under an old or a new
+// synchronous_standby_names. It may if its standby is in one of the group's synchronous standby sets, or if its
+// sync_state is not "async", as on a server that was just adopted. Base backups, pg_receivewal and subscribers release
+// no commits, and must be ignored because they may never reply.
 func mayReleaseCommits(g fsm.Group, s pgmanager.Sender) bool {
 	return s.SyncState != "async" || slices.ContainsFunc(g.Sync.Sets, func(p fsm.SyncSet) bool {
 		return slices.ContainsFunc(p.S, func(id fsm.NodeID) bool {
@@ -106,8 +111,9 @@ func mayReleaseCommits(g fsm.Group, s pgmanager.Sender) bool {
 	})
 }
 
-// haveSendersReloaded updates lastReply and replies. It reports whether every walsender in lastReply that still exists
-// has had two replies.
+// haveSendersReloaded reports whether every tracked walsender has exited or has received two replies from its standby,
+// which proves that it has reloaded the configuration. The maps hold each tracked PID's last reply time and reply
+// count, and the function updates both.
 func haveSendersReloaded(senders []pgmanager.Sender, lastReply map[int]time.Time, replies map[int]int) bool {
 	ok := true
 	for _, s := range senders {
@@ -134,13 +140,13 @@ func countFlushed(standbys []fsm.NodeID, e fsm.Epoch, o pgmanager.Observation, t
 	return n
 }
 
-// MakeFirstCommit implements agent.Promoter.
+// MakeFirstCommit commits the first transaction of epoch e, and waits for the synchronous standbys to confirm it.
 func (p *Promoter) MakeFirstCommit(ctx context.Context, e fsm.Epoch) error {
 	_, err := p.pg.Server.FirstCommit(ctx, e)
 	return err
 }
 
-// EnsureRolesAndDatabases implements agent.Promoter.
+// EnsureRolesAndDatabases creates Matriarch's roles and the databases in t, unless they exist.
 func (p *Promoter) EnsureRolesAndDatabases(ctx context.Context, t agent.Topology) error {
 	if err := p.pg.Roles.Ensure(ctx); err != nil {
 		return err

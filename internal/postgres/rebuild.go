@@ -24,7 +24,8 @@ const repositoryTimeout = 10 * time.Minute
 
 var errServerExited = errors.New("PostgreSQL ended: see its log")
 
-// Rebuilder implements agent.Rebuilder. Only one clone or rewind runs at a time.
+// Rebuilder creates, replaces and rewinds the local data directory. It implements agent.Rebuilder. Only one clone or
+// rewind may run at a time.
 type Rebuilder struct {
 	server
 	conf       *Configurator
@@ -37,29 +38,32 @@ type Rebuilder struct {
 	lastClone    atomic.Pointer[agent.CloneResult]
 }
 
-// InitDB implements agent.Rebuilder.
+// InitDB creates a new data directory with initdb.
 func (r *Rebuilder) InitDB(ctx context.Context) error {
 	_, err := r.pg.Initializer.InitDB(ctx)
 	return err
 }
 
-// IdentifySystem implements agent.Rebuilder.
+// IdentifySystem returns the system identifier and the timeline from the data directory's control file.
 func (r *Rebuilder) IdentifySystem(ctx context.Context) (string, fsm.Timeline, error) {
 	control, err := r.pg.Host.ControlData(ctx)
 	return control.SystemID, control.LastTimeline(), err
 }
 
-// InstallRestoredCopy implements agent.Rebuilder.
+// InstallRestoredCopy replaces the stopped server's data directory with the directory that the given restore has built.
+// It is idempotent.
 func (r *Rebuilder) InstallRestoredCopy(_ context.Context, restoreID string) error {
 	return r.pg.Restorer.InstallCopy(restoreID)
 }
 
-// TrimWAL implements agent.Rebuilder.
+// TrimWAL moves the WAL of timeline tl from the position fork onward out of pg_wal. The standby must be stopped, and
+// must not have replayed any of that WAL.
 func (r *Rebuilder) TrimWAL(ctx context.Context, tl fsm.Timeline, fork fsm.LSN) error {
 	return r.pg.Rewinder.TrimWAL(ctx, tl, fork)
 }
 
-// CopyProgress implements agent.Rebuilder.
+// CopyProgress returns the copied and the total bytes of the running clone or rewind. It returns zeros if neither is
+// running.
 func (r *Rebuilder) CopyProgress() (copied, total int64) {
 	if p := r.progress.Load(); p != nil {
 		return p[0], p[1]
@@ -72,7 +76,8 @@ func (r *Rebuilder) setProgress(copied, total int64) { r.progress.Store(&[2]int6
 // LastClone returns the last clone that this agent has finished, or nil.
 func (r *Rebuilder) LastClone() *agent.CloneResult { return r.lastClone.Load() }
 
-// Clone implements agent.Rebuilder. If a clone from a backup fails, it falls back to the member.
+// Clone replaces the data directory with a base backup of the source member, or with a backup from the repository if
+// the settings prefer that. If the repository's backup fails, Clone falls back to the member.
 func (r *Rebuilder) Clone(ctx context.Context, from agent.RebuildSource, opts agent.CloneOptions) error {
 	source, err := r.cloneSource(from, opts)
 	if err != nil {
@@ -134,7 +139,7 @@ func (r *Rebuilder) cloneFromBackup(ctx context.Context, source rebuild.Source, 
 	return r.pg.Cloner.Clone(ctx, source, isPrefix, r.setProgress)
 }
 
-// CheckCloneSpace implements agent.Rebuilder.
+// CheckCloneSpace returns an error if a clone of the given member would not fit on the disk. It changes nothing.
 func (r *Rebuilder) CheckCloneSpace(ctx context.Context, from fsm.Node, opts agent.CloneOptions) error {
 	source, err := r.cloneSource(agent.RebuildSource{Node: from}, opts)
 	if err != nil {
@@ -143,7 +148,7 @@ func (r *Rebuilder) CheckCloneSpace(ctx context.Context, from fsm.Node, opts age
 	return r.pg.Cloner.CheckSpace(ctx, source)
 }
 
-// cloneSource translates the source and the options of a clone into pgmanager's terms.
+// cloneSource converts the source member and the options of a clone into the argument that pgmanager's cloner takes.
 func (r *Rebuilder) cloneSource(from agent.RebuildSource, opts agent.CloneOptions) (rebuild.Source, error) {
 	s := r.state()
 	member, memberErr := r.remote(from.Node)
@@ -162,7 +167,8 @@ func (r *Rebuilder) cloneSource(from agent.RebuildSource, opts agent.CloneOption
 	return rebuild.Source{Upstream: member, Method: method}, errors.Join(memberErr, primaryErr)
 }
 
-// Rewind implements agent.Rebuilder.
+// Rewind discards the local changes after the position fork, where the source's timeline branched off. It then starts
+// the server, and waits until the server is consistent.
 func (r *Rebuilder) Rewind(ctx context.Context, from agent.RebuildSource, fork fsm.LSN) error {
 	up, err := r.remote(from.Node)
 	if err != nil {
@@ -178,7 +184,7 @@ func (r *Rebuilder) Rewind(ctx context.Context, from agent.RebuildSource, fork f
 }
 
 // catchUpAfterRewind starts a rewound server and waits until it is consistent. The server streams under an application
-// name that confirms no commits. After a failure the server is stopped, because its data is unusable.
+// name that is never in synchronous_standby_names. After a failure the server is stopped, because its data is unusable.
 func (r *Rebuilder) catchUpAfterRewind(ctx context.Context, from fsm.NodeID, up host.Upstream) (err error) {
 	up.AppName = "matriarch_rewound"
 	if up.PassFile, err = r.pg.Credentials.WriteCredential(up.Epoch, up.Security); err != nil {
@@ -195,7 +201,7 @@ func (r *Rebuilder) catchUpAfterRewind(ctx context.Context, from fsm.NodeID, up 
 	if err := start(); err != nil {
 		return err
 	}
-	// As with any start, the second attempt omits the settings and access rules that may have caused the failure.
+	// As with any start, the second attempt omits the settings and pg_hba.conf rules that may have caused the failure.
 	if err = r.awaitConsistency(ctx, up); errors.Is(err, errServerExited) && start() == nil {
 		err = r.awaitConsistency(ctx, up)
 	}
@@ -207,7 +213,8 @@ func (r *Rebuilder) catchUpAfterRewind(ctx context.Context, from fsm.NodeID, up 
 	return errors.Join(err, r.sentinel.Stop(stopCtx, true))
 }
 
-// awaitConsistency waits until a rewound server accepts connections, for which it needs the WAL of its source.
+// awaitConsistency waits until a rewound server accepts connections. It returns an error if the server exits, or if the
+// source has removed WAL that the server needs.
 func (r *Rebuilder) awaitConsistency(ctx context.Context, from host.Upstream) error {
 	query := time.NewTicker(sourceQueryInterval)
 	defer query.Stop()

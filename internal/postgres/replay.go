@@ -12,14 +12,16 @@ import (
 	"matriarch/pgmanager"
 )
 
-// replayStableAfter is longer than wal_retrieve_retry_interval, so the startup process has tried every source of WAL.
+// replayStableAfter is how long the replay position must stand still before it counts as final. It is longer than
+// wal_retrieve_retry_interval, so the startup process has tried every source of WAL by then.
 const replayStableAfter = 150 * time.Millisecond
 
-// Replayer implements agent.Replayer.
+// Replayer inspects the WAL of the local standby, and unblocks its replay. It implements agent.Replayer.
 type Replayer struct{ server }
 
-// FindWALEnd implements agent.Replayer. It does not wait for replay, because the WAL on disk will be replayed. The
-// exception is WAL that the startup process has already rejected: then the replay position counts.
+// FindWALEnd waits until the walreceiver has exited, and returns the end of the WAL on the standby's disk. It does not
+// wait for replay, because that WAL will be replayed. If the startup process has already rejected some of the WAL,
+// FindWALEnd returns the replay position instead.
 func (r *Replayer) FindWALEnd(ctx context.Context) (agent.WALEnd, error) {
 	var replayed fsm.LSN
 	var replayedSince time.Time
@@ -50,13 +52,14 @@ func (r *Replayer) FindWALEnd(ctx context.Context) (agent.WALEnd, error) {
 	}
 }
 
-// addExtent completes the description of the end of the WAL with the evidence of damage.
+// addExtent sets end.Extent, which holds any evidence that the WAL once reached beyond its last readable record.
 func (r *Replayer) addExtent(o pgmanager.Observation, end agent.WALEnd) (_ agent.WALEnd, err error) {
 	end.Extent, err = r.pg.WAL.FindExtent(o.WALProgress(), end.LSN)
 	return end, err
 }
 
-// FindTimelineFork implements agent.Replayer.
+// FindTimelineFork reads the history file of timeline tl. It returns the parent timeline and the position at which tl
+// branched off.
 func (r *Replayer) FindTimelineFork(_ context.Context, tl fsm.Timeline) (fsm.Timeline, fsm.LSN, error) {
 	history, err := r.pg.WAL.ReadHistory(tl)
 	if err != nil {
@@ -69,7 +72,7 @@ func (r *Replayer) FindTimelineFork(_ context.Context, tl fsm.Timeline) (fsm.Tim
 	return parent.Timeline, parent.End, nil
 }
 
-// UnblockReplay implements agent.Replayer.
+// UnblockReplay resumes a paused replay, and terminates the sessions that conflict with recovery.
 func (r *Replayer) UnblockReplay(ctx context.Context) error {
 	terminated, err := r.pg.Server.UnblockReplay(ctx)
 	if terminated > 0 {

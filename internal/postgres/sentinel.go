@@ -26,7 +26,8 @@ type SentinelConfig struct {
 	Watchdog fence.WatchdogRequest
 }
 
-// Sentinel is the agent's connection to the parent of PostgreSQL.
+// Sentinel is the agent's connection to the sentinel, which is the parent process of PostgreSQL. It implements
+// agent.Sentinel.
 type Sentinel struct {
 	cfg             SentinelConfig
 	pg              *pgmanager.Instance
@@ -44,15 +45,15 @@ type Sentinel struct {
 	lastExit *exitReason
 }
 
-// exitReason is what the server's log says about one exit of the postmaster.
+// exitReason caches the message in PostgreSQL's log file that explains one exit of the postmaster.
 type exitReason struct {
 	exitedAt time.Time
 	done     chan struct{} // closed when text is known
 	text     string
 }
 
-// exitReasonTimeout limits how long Ping waits for the exit reason. The disk of the server's log may hang, and the
-// lease must not wait for it.
+// exitReasonTimeout limits how long Ping waits to read the cause of an exit from PostgreSQL's log file. The disk of
+// that file may hang, which must not delay the renewal of the lease.
 const exitReasonTimeout = 100 * time.Millisecond
 
 // OpenSentinel connects to the running sentinel, or starts one.
@@ -77,7 +78,8 @@ func OpenSentinel(ctx context.Context, cfg SentinelConfig, pg *pgmanager.Instanc
 	return s, nil
 }
 
-// Superseded is closed when another agent has taken the sentinel over. This agent must then exit.
+// Superseded returns a channel that is closed when another agent process has taken over the sentinel. This agent must
+// then exit.
 func (s *Sentinel) Superseded() <-chan struct{} { return s.superseded }
 
 func (s *Sentinel) dial(ctx context.Context) error {
@@ -117,13 +119,13 @@ func (s *Sentinel) conn() *fence.Client {
 	return s.client
 }
 
-// Close leaves the sentinel and PostgreSQL running.
+// Close closes the connection. The sentinel and PostgreSQL keep running.
 func (s *Sentinel) Close() error { return s.conn().Close() }
 
 // Shutdown makes the sentinel exit. PostgreSQL must have stopped.
 func (s *Sentinel) Shutdown(ctx context.Context) error { return s.conn().Shutdown(ctx) }
 
-// Instance implements agent.Sentinel.
+// Instance returns the ID of the sentinel's process. A lease is granted to one such ID.
 func (s *Sentinel) Instance() string { return s.Status().Instance }
 
 // Status returns the sentinel's last answer.
@@ -133,13 +135,14 @@ func (s *Sentinel) Status() fence.Status {
 	return s.last
 }
 
-// IsPostmasterFrozen implements agent.Sentinel.
+// IsPostmasterFrozen reports whether the postmaster is stopped by a signal such as SIGSTOP. It never blocks.
 func (s *Sentinel) IsPostmasterFrozen() bool { return isFrozen(s.Status().Postmaster) }
 
-// Events implements agent.Sentinel.
+// Events returns a channel that receives a value when the sentinel's status has changed.
 func (s *Sentinel) Events() <-chan struct{} { return s.events }
 
-// RememberedDeadline implements agent.Sentinel.
+// RememberedDeadline returns the epoch and the lease deadline in the sentinel's last answer. An earlier agent process
+// may have set them. The boolean is false if the sentinel has no deadline.
 func (s *Sentinel) RememberedDeadline() (fsm.Epoch, lease.Stamp, bool) {
 	st := s.Status()
 	d := st.Deadline
@@ -149,7 +152,7 @@ func (s *Sentinel) RememberedDeadline() (fsm.Epoch, lease.Stamp, bool) {
 	return fsm.Epoch(d.Epoch), lease.Stamp{Raw: d.Raw, Boot: d.Boot}, true
 }
 
-// Ping implements agent.Sentinel. It reconnects if the connection has broken.
+// Ping queries the sentinel's status. It reconnects if the connection has broken.
 func (s *Sentinel) Ping(ctx context.Context) (decide.Sentinel, error) {
 	c := s.conn()
 	st, err := c.Status(ctx)
@@ -172,7 +175,8 @@ func (s *Sentinel) Ping(ctx context.Context) (decide.Sentinel, error) {
 	return d, nil
 }
 
-// findExitReason reads the server's log once for each exit. It returns "" until the reason is known.
+// findExitReason returns the message in PostgreSQL's log file that explains the postmaster's exit at exitedAt. It reads
+// the file once for each exit, in the background, and returns "" until the read has finished.
 func (s *Sentinel) findExitReason(ended time.Time, refused bool) string {
 	s.mu.Lock()
 	w := s.lastExit
@@ -233,7 +237,8 @@ func translateStatus(st fence.Status, mode fence.WatchdogMode) decide.Sentinel {
 	return d
 }
 
-// checkWatchdog returns the watchdog's condition, and CannotPromote if the watchdog forbids a promotion.
+// checkWatchdog converts the watchdog's status into a condition for the node's report. The result obstacle is set if a
+// watchdog is required but has failed, which forbids a promotion.
 func checkWatchdog(w *fence.WatchdogStatus, mode fence.WatchdogMode) (found, obstacle fsm.Condition) {
 	if mode == "" || mode == fence.WatchdogOff {
 		return found, obstacle
@@ -251,7 +256,7 @@ func checkWatchdog(w *fence.WatchdogStatus, mode fence.WatchdogMode) (found, obs
 	return fsm.WatchdogFailed.With(mode, w.State, w.Problem, isUnreported), obstacle
 }
 
-// Start implements agent.Sentinel.
+// Start makes the sentinel start PostgreSQL as a standby.
 func (s *Sentinel) Start(ctx context.Context) error {
 	c, err := s.pg.Starter.Prepare(ctx)
 	if err != nil {
@@ -268,7 +273,7 @@ const (
 	immediateStopTimeout = time.Second
 )
 
-// Stop implements agent.Sentinel.
+// Stop makes the sentinel perform a fast or an immediate shutdown. It returns when no process of PostgreSQL is left.
 func (s *Sentinel) Stop(ctx context.Context, immediate bool) error {
 	r := fence.StopRequest{Mode: fence.Fast, TimeoutMS: fastStopTimeout.Milliseconds()}
 	if immediate {
@@ -284,14 +289,15 @@ func (s *Sentinel) Stop(ctx context.Context, immediate bool) error {
 	return err
 }
 
-// Promote implements agent.Sentinel.
+// Promote makes the sentinel promote the standby under epoch e. It returns agent.ErrIneligible if a required watchdog
+// is missing, and agent.ErrEpochRefused if the sentinel will never promote under e.
 func (s *Sentinel) Promote(ctx context.Context, e fsm.Epoch) error {
 	_, err := s.conn().Promote(ctx, fence.Epoch(e))
 	if errors.Is(err, fence.ErrWatchdog) {
 		return fmt.Errorf("%w: %w", agent.ErrIneligible, err)
 	}
 	if errors.Is(err, fence.ErrEpoch) {
-		// A server that already runs under an epoch gets the same error. The rules stop that server first.
+		// A server that already runs under an epoch gets the same error. The agent stops that server first.
 		if st, serr := s.conn().Status(ctx); serr == nil && st.Role == fence.RoleStandby && st.Epoch.IsZero() {
 			return fmt.Errorf("%w: %w", agent.ErrEpochRefused, err)
 		}
@@ -299,12 +305,13 @@ func (s *Sentinel) Promote(ctx context.Context, e fsm.Epoch) error {
 	return err
 }
 
-// RefuseEpoch implements agent.Sentinel.
+// RefuseEpoch ensures that this sentinel process never promotes the server under epoch e.
 func (s *Sentinel) RefuseEpoch(ctx context.Context, e fsm.Epoch) error {
 	return s.conn().RetireEpoch(ctx, fence.Epoch(e))
 }
 
-// Adopt implements agent.Sentinel.
+// Adopt makes the sentinel supervise a running server that it did not start. Unless e is zero, a primary runs under
+// epoch e.
 func (s *Sentinel) Adopt(ctx context.Context, e fsm.Epoch) error {
 	pid, ok := s.pg.Host.Postmaster.Running()
 	if !ok {
@@ -318,13 +325,14 @@ func (s *Sentinel) Adopt(ctx context.Context, e fsm.Epoch) error {
 	return err
 }
 
-// SuspendFencing implements agent.Sentinel.
+// SuspendFencing keeps the sentinel from stopping the server for any reason, until ResumeFencing is called.
 func (s *Sentinel) SuspendFencing(ctx context.Context) error {
 	_, err := s.conn().SuspendFencing(ctx)
 	return err
 }
 
-// ResumeFencing implements agent.Sentinel.
+// ResumeFencing makes the sentinel enforce the lease again: a primary of epoch e may run up to the given deadline. If e
+// is zero, a writable server is stopped at once.
 func (s *Sentinel) ResumeFencing(ctx context.Context, e fsm.Epoch, until lease.Stamp) error {
 	var d *fence.Deadline
 	if !e.IsZero() {
@@ -334,7 +342,8 @@ func (s *Sentinel) ResumeFencing(ctx context.Context, e fsm.Epoch, until lease.S
 	return err
 }
 
-// SetDeadline implements agent.Sentinel.
+// SetDeadline sets the time at which the sentinel fences a primary of epoch e. It does nothing if the sentinel already
+// has a later deadline.
 func (s *Sentinel) SetDeadline(ctx context.Context, e fsm.Epoch, until lease.Stamp) error {
 	err := s.conn().SetDeadline(ctx, s.deadline(e, until))
 	if errors.Is(err, fence.ErrStale) { // The sentinel already has this deadline or a later one.
@@ -347,7 +356,7 @@ func (s *Sentinel) deadline(e fsm.Epoch, until lease.Stamp) fence.Deadline {
 	return fence.Deadline{Instance: s.Instance(), Epoch: fence.Epoch(e), Raw: until.Raw, Boot: until.Boot}
 }
 
-// KillAndReplace implements agent.Sentinel.
+// KillAndReplace kills the sentinel and every process of PostgreSQL, and then starts a new sentinel.
 func (s *Sentinel) KillAndReplace(ctx context.Context) error {
 	if st := s.Status(); st.SentinelPID != 0 {
 		killSentinel(st.SentinelPID, s.cfg.Spawn.Socket)
@@ -358,7 +367,7 @@ func (s *Sentinel) KillAndReplace(ctx context.Context) error {
 	return s.Replace(ctx)
 }
 
-// Replace implements agent.Sentinel.
+// Replace starts a new sentinel in place of one that has exited, and connects to it. PostgreSQL is not affected.
 func (s *Sentinel) Replace(ctx context.Context) error {
 	s.dialing.Lock()
 	defer s.dialing.Unlock()

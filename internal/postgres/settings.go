@@ -18,10 +18,11 @@ import (
 	"matriarch/pgmanager/settings"
 )
 
-// placeholderStandby is an application name that no standby has.
+// placeholderStandby is an application name that no standby has. In synchronous_standby_names it makes every commit
+// wait.
 const placeholderStandby = "m_nobody"
 
-// undelayedReplay has the parameters with which neither an apply delay nor a conflicting query delays replay.
+// undelayedReplay holds the parameters that keep an apply delay and conflicting queries from delaying replay.
 var undelayedReplay = map[string]string{
 	"recovery_min_apply_delay": "0", "max_standby_streaming_delay": "0", "max_standby_archive_delay": "0",
 }
@@ -60,14 +61,15 @@ func (cf *Configurator) prepareSettings(t agent.Topology, c decide.Conf) (settin
 		}
 		return s, nil
 	}
-	err := cf.pg.Unlogged.DiscardContents() // The upstream's WAL makes the contents stale.
+	err := cf.pg.Unlogged.DiscardContents() // The upstream's WAL makes the preserved unlogged tables stale.
 	if s.NoStream = c.NoStream; err == nil && streamSource(c) != "" {
 		s.Upstream, err = cf.prepareUpstream(t, c, s.SlotSync)
 	}
 	return s, err
 }
 
-// prepareUpstream writes the walreceiver's credential, and returns how the walreceiver connects.
+// prepareUpstream writes the walreceiver's password file, and returns the parameters for primary_conninfo and
+// primary_slot_name.
 func (cf *Configurator) prepareUpstream(t agent.Topology, c decide.Conf, syncsSlots bool) (*host.Upstream, error) {
 	n, ok := t.Member(streamSource(c))
 	if !ok {
@@ -121,13 +123,13 @@ func confFromConninfo(t agent.Topology, conninfo string) decide.Conf {
 		}
 		return c
 	}
-	// The upstream is not a member. No rule wants it, so the standby will be detached.
+	// The upstream is not a member of the group, so the agent will detach the standby from it.
 	return decide.Conf{Upstream: fsm.NodeID(net.JoinHostPort(values["host"], values["port"]))}
 }
 
-// syncNames returns the value of synchronous_standby_names. Backends wait for standbys only after the checkpointer has
-// seen a nonempty value, which a long checkpoint delays. A standby therefore has a placeholder, so that commits wait
-// from the moment of its promotion.
+// syncNames returns the value of synchronous_standby_names for c. A standby gets a placeholder name, so that commits
+// wait from the moment of its promotion. Setting the value only then would be too late: backends wait only after the
+// checkpointer has seen a nonempty value, and a long checkpoint delays that.
 func syncNames(c decide.Conf) string {
 	if c.AsyncIfPromoted {
 		return ""
@@ -154,7 +156,8 @@ func standbyNames(ids []fsm.NodeID, e fsm.Epoch) []string {
 	return names
 }
 
-// matchesPairInForce reports whether a value of synchronous_standby_names is one of the group's pairs in force.
+// matchesSyncSet reports whether a value of synchronous_standby_names matches a set of synchronous standbys that the
+// replicated state has for the group. During a change, the old and the new set both match.
 func matchesPairInForce(value string, g fsm.Group) bool {
 	return slices.ContainsFunc(g.Sync.Sets, func(p fsm.SyncSet) bool {
 		return pgconf.SyncNamesMatch(value, p.K, standbyNames(p.S, g.Epoch))
@@ -181,8 +184,9 @@ func hbaHosts(addresses []string) []string {
 	return hosts
 }
 
-// logicalSlotParameters returns the parameters that bring logical slots to the standbys. With failover slots, a logical
-// consumer then sees a commit only after every standby that could win an election has it.
+// logicalSlotParameters returns the PostgreSQL parameters that synchronize logical slots to the standbys. On versions
+// with failover slots, the primary also gets synchronized_standby_slots. A logical consumer then sees a commit only
+// after every standby that could become primary has the commit.
 func logicalSlotParameters(c decide.Conf, major int) map[string]string {
 	if !c.Logical || c.NoStream || c.Phase == decide.Closed && c.Upstream == "" {
 		return nil

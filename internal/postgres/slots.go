@@ -17,14 +17,15 @@ import (
 )
 
 const (
-	// slotRestartStagger separates the restarts of a group's standbys that are all missing a slot.
+	// slotRestartStagger is the time between the restarts of two standbys of a group that both must restart to copy a
+	// logical slot.
 	slotRestartStagger = 5 * time.Second
 	// slotCopyRetryDelay is the least time between two restarts of one standby to copy slots.
 	slotCopyRetryDelay = time.Minute
 	reconcileTimeout   = 10 * time.Second
 )
 
-// SlotManager implements agent.SlotManager.
+// SlotManager maintains the replication slots of the local server. It implements agent.SlotManager.
 type SlotManager struct {
 	server
 	conf *Configurator
@@ -40,7 +41,8 @@ type SlotManager struct {
 	lostOnPrimary []string        // see decide.SlotView
 }
 
-// ReconcileSlots implements agent.SlotManager.
+// ReconcileSlots creates, advances and drops the group's permanent slots, on the primary or on a standby. It returns
+// the Raft commands that record the results.
 func (m *SlotManager) ReconcileSlots(
 	agentCtx context.Context, t agent.Topology, primary fsm.Node,
 ) (commands []fsm.Command, err error) {
@@ -83,7 +85,8 @@ func newSlotView(t agent.Topology, o pgmanager.Observation) decide.SlotView {
 	}
 }
 
-// reportedView adds to newSlotView what the last call of ReconcileSlots has found. It is for reports only.
+// reportedView returns the observed slots together with the databases and lost slots that ReconcileSlots found last.
+// Those may be stale, so the result serves only status reports.
 func (m *SlotManager) reportedView(t agent.Topology, o pgmanager.Observation) decide.SlotView {
 	v := newSlotView(t, o)
 	m.mu.Lock()
@@ -92,7 +95,8 @@ func (m *SlotManager) reportedView(t agent.Topology, o pgmanager.Observation) de
 	return v
 }
 
-// checkCopies returns a condition if the promotion of this standby would lose permanent slots.
+// checkCopies returns a condition if this standby has no usable copy of a permanent slot, so that its promotion would
+// lose the slot.
 func (m *SlotManager) checkCopies(t agent.Topology, o pgmanager.Observation) fsm.Condition {
 	if len(t.Group.Slots) == 0 {
 		return fsm.Condition{}
@@ -106,7 +110,7 @@ func (m *SlotManager) checkCopies(t agent.Topology, o pgmanager.Observation) fsm
 	return decide.CheckSlotCopies(v)
 }
 
-// addPrimarySlots completes a standby's view with the state of the slots on its primary.
+// addPrimarySlots queries the replication slots on the primary, and adds them to the standby's view v.
 func (m *SlotManager) addPrimarySlots(
 	ctx context.Context, t agent.Topology, v *decide.SlotView, primary fsm.Node,
 ) error {
@@ -153,8 +157,8 @@ func (m *SlotManager) addPrimarySlots(
 	return nil
 }
 
-// isFeedbackRelayed reports whether this cascading standby's hot_standby_feedback reaches the primary. Every server on
-// the way must keep catalog rows for the server below it.
+// isFeedbackRelayed reports whether this cascading standby's hot_standby_feedback reaches the primary. Every server in
+// the chain must retain catalog rows for the standby that streams from it.
 func (m *SlotManager) isFeedbackRelayed(ctx context.Context, t agent.Topology, relay fsm.NodeID) (bool, error) {
 	below := t.Self
 	for range t.Members {
@@ -176,8 +180,9 @@ func (m *SlotManager) isFeedbackRelayed(ctx context.Context, t agent.Topology, r
 	return false, nil
 }
 
-// executeSteps plans and carries out the steps for v, and returns the commands that record them. A failure on one slot
-// does not prevent the steps for the other slots. The creation of a logical slot outlives ctx, and ends with agentCtx.
+// executeSteps computes and runs the slot operations that v calls for, and returns the Raft commands that record them.
+// A failure on one slot does not stop the work on other slots. The creation of a logical slot outlives ctx, and ends
+// with agentCtx.
 func (m *SlotManager) executeSteps(
 	ctx, agentCtx context.Context, g fsm.Group, v decide.SlotView,
 ) (commands []fsm.Command, _ error) {
@@ -254,7 +259,8 @@ func (m *SlotManager) setMissing(names []string) {
 	}
 }
 
-// needsRestart reports whether this standby should restart now to copy missing slots. A group's standbys take turns.
+// needsRestart reports whether this standby should restart now to copy missing logical slots from the primary. The
+// standbys of a group restart one after another.
 func (m *SlotManager) needsRestart(t agent.Topology) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -296,8 +302,9 @@ func (m *SlotManager) copyMissingSlots(ctx context.Context, t agent.Topology) {
 	}
 }
 
-// dropIncompleteCopies drops the copies of logical slots that a standby must not keep when it is promoted. A node that
-// was the last primary has the original slots, and keeps them.
+// dropIncompleteCopies runs before a promotion, and drops the logical slots that were not completely synchronized from
+// the primary. Their consumers would silently miss changes. A node that was the last primary has the original slots,
+// and keeps them.
 func (m *SlotManager) dropIncompleteCopies(ctx context.Context, t agent.Topology) error {
 	if !t.Group.HasLogicalSlots() {
 		return nil
@@ -335,7 +342,7 @@ func (m *SlotManager) HasLibrary(ctx context.Context, n fsm.Node, name string) (
 	return pgmanager.HasLibrary(ctx, m.pg.Sessions, up, name)
 }
 
-// translateSlots converts a server's slots into the form that the rules use.
+// translateSlots converts slots from pgmanager's type to the type of package decide.
 func translateSlots(slots []pgmanager.Slot) []decide.ObservedSlot {
 	out := make([]decide.ObservedSlot, 0, len(slots))
 	for _, s := range slots {

@@ -13,15 +13,17 @@ import (
 )
 
 const (
-	// sourceQueryInterval is how long a standby waits for WAL before it queries its source, and between two queries.
+	// sourceQueryInterval is how long a standby waits for WAL before it asks its upstream server for the cause. It is
+	// also the time between two such queries.
 	sourceQueryInterval = time.Second
 	sourceQueryTimeout  = 5 * time.Second
-	// stuckAfterAnswers is how often the primary must answer that it can serve a stalled standby, before the cause is
-	// taken to be in the standby.
+	// stuckAfterAnswers is how many times in a row the primary must answer that it can stream to a stalled standby.
+	// After that, the cause of the stall is assumed to be in the standby.
 	stuckAfterAnswers = 5
 )
 
-// stall describes a standby that receives no WAL at one position.
+// stall records the WAL position at which a standby stopped receiving WAL, and what its upstream server has answered
+// about the cause.
 type stall struct {
 	upstream     fsm.NodeID
 	lsn          fsm.LSN // the end of the standby's WAL
@@ -43,7 +45,8 @@ func (s *stall) update(upstream fsm.NodeID, lsn fsm.LSN, now time.Time) bool {
 	return true
 }
 
-// recordAnswer stores the upstream's answer, unless the standby has moved on since the query.
+// recordAnswer stores the upstream's answer about a stall, unless the standby's upstream or WAL position has changed
+// since the query.
 func (s *stall) recordAnswer(upstream fsm.NodeID, lsn fsm.LSN, isWALRemoved bool, refusal string, now time.Time) {
 	if s.upstream != upstream || s.lsn != lsn {
 		return
@@ -62,14 +65,16 @@ type stallDetector struct {
 	mu    sync.Mutex
 	stall stall
 
-	// postmasterStart identifies the postmaster that was running when the history file of historyTimeline was found.
+	// postmasterStart is the start time of the postmaster that was running when the history file of historyTimeline was
+	// first seen.
 	historyTimeline fsm.Timeline
 	postmasterStart time.Time
 }
 
-// findAbandonedTimeline returns a timeline that may be the standby's recovery target although the primary's timeline
-// does not descend from it, or 0. It returns 0 for a postmaster that was started with the primary's history file, so
-// one agent process restarts the standby at most once for each timeline of the primary.
+// findAbandonedTimeline returns a timeline that the standby may be trying to follow, although the primary's timeline
+// does not descend from it. It returns 0 if there is no such timeline. It also returns 0 if the postmaster started
+// after the primary's history file arrived, so one agent process restarts the standby at most once for each timeline of
+// the primary.
 func (d *stallDetector) findAbandonedTimeline(primary fsm.Timeline, o pgmanager.Observation) fsm.Timeline {
 	abandoned := d.pg.WAL.FindAbandonedTimeline(o.Timeline, primary)
 	d.mu.Lock()
@@ -83,8 +88,9 @@ func (d *stallDetector) findAbandonedTimeline(primary fsm.Timeline, o pgmanager.
 	return abandoned
 }
 
-// diagnose returns the primary's last answer: whether it has removed the WAL that the standby needs next, and why it
-// refuses to stream. isStuck means that the primary has repeatedly given neither reason.
+// diagnose returns the last known reason why a standby receives no WAL, and starts another query to the primary if one
+// is due. isWALRemoved means that the primary no longer has the WAL that the standby needs. refusal says why the
+// primary refuses to stream. isStuck means that the primary has repeatedly shown neither problem.
 func (d *stallDetector) diagnose(
 	ctx context.Context, t agent.Topology, c decide.Conf, o pgmanager.Observation,
 ) (isWALRemoved, isStuck bool, refusal string) {

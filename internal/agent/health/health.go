@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// A standby is probed less often than a primary. A new session costs ten milliseconds of processor time, and a
-	// standby's health does not matter until the next election.
+	// A standby is probed less often than a primary. A new session costs ten milliseconds of CPU time, and a standby's
+	// health does not matter until the next election.
 	primaryProbeInterval = 2 * time.Second
 	standbyProbeInterval = 5 * time.Second
 	// recheckInterval applies while the latest results contradict the reported health.
@@ -26,7 +26,7 @@ const (
 	maxProbes = 2
 )
 
-// probe is one call of Checker.Probe.
+// probe is one attempt to open a test session with PostgreSQL.
 type probe struct {
 	began       time.Time
 	cancel      context.CancelFunc
@@ -46,14 +46,14 @@ type Checker struct {
 	// Probe opens a new session, and calls onConnect once it is open. On a primary it then writes WAL and flushes it
 	// locally.
 	Probe func(ctx context.Context, isPrimary bool, onConnect func()) fsm.HealthCheck
-	// CheckDisks examines the file systems of the data directory and of pg_wal. It hangs if they hang.
+	// CheckDisks examines the file systems of the data directory and of pg_wal. It blocks if a file system hangs.
 	CheckDisks func() []fsm.Disk
 	// ServerStatus returns the status of the server that is to be probed.
 	ServerStatus func() decide.Sentinel
 	// IsFrozen reports whether the postmaster is stopped by a signal.
 	IsFrozen func() bool
 	State    func() *fsm.State
-	// OnChange is called when the result of Fault has changed.
+	// OnChange is called when the server becomes unhealthy or healthy, or the cause changes.
 	OnChange func()
 	Log      *slog.Logger
 
@@ -105,8 +105,8 @@ func (c *Checker) unhealthyAfter() time.Duration {
 	return cmp.Or(c.State().Cluster.Settings.UnhealthyAfter, fsm.DefaultSettings().UnhealthyAfter)
 }
 
-// startDueChecks starts a check of the disks and a probe, if they are due. While the first probe hangs, a second one
-// starts after half of unhealthyAfter.
+// startDueChecks starts a disk check and a test session, if they are due. If the first session hangs, a second session
+// starts after half of the setting unhealthy_after.
 func (c *Checker) startDueChecks(ctx context.Context) {
 	status := c.ServerStatus()
 	if target := (probeTarget{status.Postmaster, status.Primary, status.ChildrenRemain}); target != c.target {
@@ -172,8 +172,8 @@ func (c *Checker) onProbeEnded(p *probe) {
 	c.evaluate(p.began)
 }
 
-// evaluate updates the health from all results. began is the start time of the check that has just ended, or the
-// current time if none has.
+// evaluate recomputes the server's health from the latest probes and disk checks. The argument began is the start time
+// of the check that has just ended, or the current time if no check has ended.
 func (c *Checker) evaluate(began time.Time) {
 	now, limit := time.Now(), c.unhealthyAfter()
 	signs := decide.HealthSigns{
@@ -217,7 +217,7 @@ func (c *Checker) Fault() fsm.Condition {
 	return fsm.Condition{}
 }
 
-// AddToReport returns a copy of r with the current fault in place of any earlier one.
+// AddToReport returns a copy of r whose health condition is replaced by the checker's current result.
 func (c *Checker) AddToReport(r fsm.Report) fsm.Report {
 	stale := r.Fault()
 	r.Conditions = slices.DeleteFunc(slices.Clone(r.Conditions), func(x fsm.Condition) bool { return x == stale })
