@@ -107,7 +107,9 @@ type Topology struct {
 	Parameters fsm.Parameters   // what operators have set for this node's server
 	Backups    fsm.Backups
 
-	ClosedByDefault bool // Without a rule from the operator, pg_hba.conf admits no application.
+	// ClosedByDefault makes the default pg_hba.conf rules require TLS, and excludes Matriarch's roles from rules for
+	// all users.
+	ClosedByDefault bool
 
 	// Incarnation and Index identify the version of the replicated state that these fields come from.
 	Incarnation, Index uint64

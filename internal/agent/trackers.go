@@ -12,16 +12,16 @@ import (
 
 // The types in this file decide when a change in the replicated state reaches this node's PostgreSQL.
 
-// reconnectTracker delays the reconnection of a standby to its upstream after a change of certificates or of
-// authentication. Each such change gives a new generation number, which PostgreSQL gets only once the cluster is ready
-// for it.
+// reconnectTracker decides when this server's Citus sessions drop their connections to other groups after a change of
+// primary. A new generation number triggers the reconnection. The tracker delays the new number, because reconnecting
+// is too expensive right after the change.
 type linksTracker struct {
 	applied, latest uint64
 	latestSince     time.Time
 }
 
-// update returns the generation number that PostgreSQL's configuration should have now. A new number makes the standby
-// reconnect.
+// update returns the generation number that PostgreSQL's configuration should have now. A new number makes Citus
+// sessions reconnect to the other groups.
 func (l *linksTracker) update(s *fsm.State) uint64 {
 	isFirst := l.latestSince.IsZero()
 	if latest := decide.ReconnectGeneration(s); isFirst || latest != l.latest {
@@ -33,8 +33,8 @@ func (l *linksTracker) update(s *fsm.State) uint64 {
 	return l.applied
 }
 
-// revisionTracker chooses which revision of the cluster-wide PostgreSQL parameters this node applies. A node may have
-// to wait before it applies a new revision.
+// revisionTracker chooses which revision of the cluster-wide PostgreSQL parameters this node applies. A primary waits
+// for a standby to apply a new revision first, so that a bad value shows where no client writes.
 type revisionTracker struct {
 	target      atomic.Uint64 // Any goroutine may read target. Only the main loop uses the other fields.
 	latest      uint64

@@ -22,7 +22,7 @@ type Leadership interface {
 	State() *fsm.State
 	// Submit commits a command in this term. It fails if the term has ended.
 	Submit(ctx context.Context, c fsm.Command) (fsm.Result, error)
-	// SinceKeepalive returns the time since a node's last keepalive. The boolean is false if the node has sent none in
+	// Heard returns the time since a node's last keepalive. The boolean is false if the node has sent none in
 	// this term; the time then counts from the Raft barrier that began the term.
 	Heard(n fsm.NodeID) (time.Duration, bool)
 }

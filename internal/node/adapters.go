@@ -15,10 +15,11 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// control implements agent.Control.
+// control adapts the local Raft node to the interface agent.Control.
 type control struct{ *consensus.Node }
 
-// SinceLeaderContact implements agent.Control.
+// SinceLeaderContact returns the time since the last contact with a Raft leader. It is 0 on the leader, and negative if
+// there has been no contact.
 func (c control) SinceLeaderContact() time.Duration { return c.Status().LastContact }
 
 func clock() lease.Stamp {
@@ -26,10 +27,12 @@ func clock() lease.Stamp {
 	return lease.Stamp{Raw: s.Raw, Boot: s.Boot}
 }
 
-// peers implements agent.Peers and leader.Recruiter.
+// peers sends the RPCs that the agent and the Raft leader make to other nodes. It implements agent.Peers and
+// leader.Recruiter.
 type peers struct{ rpc.Sender }
 
-// RequestPledge implements agent.Peers.
+// RequestPledge asks a member to promise that it will not become primary for a limited time. It returns an error if the
+// member refuses or does not answer.
 func (p peers) RequestPledge(ctx context.Context, to fsm.Node, r decide.PledgeRequest) error {
 	_, err := peer.Pledge.Send(ctx, p, to, r)
 	if e, ok := errors.AsType[*transport.Error](err); ok {
@@ -38,7 +41,8 @@ func (p peers) RequestPledge(ctx context.Context, to fsm.Node, r decide.PledgeRe
 	return err
 }
 
-// answerPledge handles peer.Pledge. A primary may ask only for a pledge to itself.
+// answerPledge handles a primary's request that this node promise not to become primary (failsafe mode). The caller
+// must be the primary that the request names.
 func (n *node) answerPledge(ctx context.Context, from transport.Peer, r decide.PledgeRequest) (_ rpc.None, err error) {
 	if string(r.Holder) != from.NodeID {
 		err = rpc.Refusef("node %s asked for a pledge to node %s", from.NodeID, r.Holder)
@@ -48,12 +52,13 @@ func (n *node) answerPledge(ctx context.Context, from transport.Peer, r decide.P
 	return rpc.None{}, err
 }
 
-// Recruit implements leader.Recruiter.
+// Recruit asks a member to detach from the old primary and to report its WAL position, for the election of the primary
+// of epoch e.
 func (p peers) Recruit(ctx context.Context, to fsm.Node, e fsm.Epoch) (decide.Recruit, error) {
 	return peer.Recruit.Send(ctx, p, to, e)
 }
 
-// Probe implements leader.Recruiter.
+// Probe asks a standby whether it can reach the given primary.
 func (p peers) Probe(ctx context.Context, to, primary fsm.Node) (decide.Probe, error) {
 	return peer.Probe.Send(ctx, p, to, primary.ID)
 }

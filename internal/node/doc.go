@@ -1,6 +1,6 @@
-// Package node wires the daemon of one host, and runs it until a signal arrives. Only the command run uses it.
+// Package node assembles the daemon of one host, and runs it until a signal arrives. Only 'matriarch run' uses it.
 //
-// The package creates the parts in the order of their dependencies, connects them, and closes them in reverse. The
-// work itself is done by the packages below this directory, by the agent and by the leader's loop. Nothing here decides
-// about a primary: fsm/decide does.
+// The package creates the daemon's components in the order of their dependencies, connects them, and closes them in
+// reverse order. The subpackages, internal/agent and internal/leader do the actual work. All decisions about primaries
+// are made in fsm/decide.
 package node

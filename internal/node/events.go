@@ -14,8 +14,8 @@ import (
 	"matriarch/internal/view/wording"
 )
 
-// onStateChange notifies the parts of the node after every applied entry. It must not block. Entries are applied while
-// the node is still being wired, so a part may be nil.
+// onStateChange notifies the node's components after every applied Raft entry. It must not block. Entries are already
+// applied while the components are being created, so a component may be nil.
 func (n *node) onStateChange(prev, next *fsm.State) {
 	n.member.Supersede(next.Cluster.Superseded)
 	if n.agent != nil {
@@ -48,7 +48,7 @@ func (n *node) onStateChange(prev, next *fsm.State) {
 	n.emitEvents(prev, next)
 }
 
-// lead runs while this node is the Raft leader.
+// lead performs the Raft leader's duties. It is called when this node becomes the leader, and ctx ends with the term.
 func (n *node) lead(ctx context.Context, l consensus.Leadership) {
 	n.metrics.CountElection()
 	if n.arbiter != nil {
@@ -67,7 +67,7 @@ func (n *node) onNodeDecision(p decide.Plan) {
 
 func (n *node) onGroupDecision(_ fsm.GroupID, p decide.ClusterPlan) { n.metrics.CountDecision(p.Rule) }
 
-// historyEvents maps the kinds of a group's history to typed events.
+// historyEvents maps the kind of an entry in a group's history to the kind of event that the node logs and counts.
 var historyEvents = map[fsm.EventKind]obs.Kind{
 	fsm.EventGranted: obs.Granted, fsm.EventPromoted: obs.Promoted, fsm.EventOpened: obs.FailoverDone,
 	fsm.EventReleased: obs.Released, fsm.EventExpired: obs.Expired,
@@ -80,7 +80,7 @@ var historyEvents = map[fsm.EventKind]obs.Kind{
 // maxEventAge is the age above which a history entry is not emitted as an event.
 const maxEventAge = 30 * time.Second
 
-// emitEvents emits an event for each new entry of the groups' histories.
+// emitEvents logs and counts an event for each entry that was added to a group's history between prev and next.
 func (n *node) emitEvents(prev, next *fsm.State) {
 	for _, id := range next.GroupIDs() {
 		for _, h := range next.History[id] {

@@ -54,7 +54,8 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// node holds the parts of a running daemon. They are created in the order of their dependencies, and closed in reverse.
+// node holds the components of a running daemon. They are created in the order of their dependencies, and closed in
+// reverse order.
 type node struct {
 	Env         *env.Env
 	systemd     process.Notifier
@@ -83,8 +84,9 @@ type node struct {
 	proxy        *routing.Proxy // also nil without a proxy
 }
 
-// wire creates a node. pendingRestart lists the changes in its file that take effect only after a restart. wire changes
-// nothing outside the node's own directories, and starts nothing but the sentinel.
+// newNode creates all components of the daemon. The argument pendingRestart lists the changes in the configuration file
+// that take effect only after a restart. newNode changes nothing outside the node's own directories, and starts no
+// process but the sentinel.
 func wire(
 	ctx context.Context, cfg config.Config, file string, pendingRestart []error, log *slog.Logger,
 ) (n *node, err error) {
@@ -166,7 +168,8 @@ func (n *node) wireDatabaseNode(ctx context.Context, base localadmin.BaseNode, p
 	return nil
 }
 
-// wireServices creates the leader's loop, and registers the handlers that need a running agent.
+// wireServices creates the component that performs the Raft leader's duties, and registers the RPC handlers that need
+// the agent.
 func (n *node) wireServices() {
 	e := n.Env
 	planner := switchover.Planner{Env: e, Citus: n.citus}
@@ -193,7 +196,8 @@ func (n *node) wireServices() {
 	peer.SummarizeWAL.Handle(e.Router, rpc.NoRequest(n.postgres.Observer.SummarizeWAL))
 }
 
-// wireArbiter creates the parts of a node that only votes. It has no PostgreSQL, no proxy and none of the secrets.
+// wireArbiter creates the components of a node that only votes in Raft. Such a node has no PostgreSQL, no proxy and
+// none of the cluster's secrets.
 func (n *node) wireArbiter(base localadmin.BaseNode) error {
 	e := n.Env
 	if err := credentials.CheckNoSecrets(e.Dir); err != nil {
@@ -215,7 +219,8 @@ func (n *node) wireArbiter(base localadmin.BaseNode) error {
 	return nil
 }
 
-// exportExpiry adds a metric for the expiry of each of the given certificates.
+// registerExpiryMetrics adds a metric for the expiry time of each certificate. The argument uses names the certificates
+// by their purpose.
 func (n *node) exportExpiry(uses []string) {
 	for _, use := range uses {
 		n.metrics.RegisterCertificate(use, func() time.Time { return n.credentials.Keeper.Expires(use) })
@@ -234,7 +239,7 @@ func (n *node) openManager(cfg host.Config) (err error) {
 	if staged != "" { // A change of the passwords was interrupted.
 		n.pg.Sessions.StagePasswords(staged)
 	}
-	if _, err := n.pg.Data.ResumeSwap(); err != nil { // The agent's rules start another clone.
+	if _, err := n.pg.Data.ResumeSwap(); err != nil { // The agent will start another clone.
 		n.Env.Log.Error("an interrupted clone", "error", err)
 	}
 	return n.pg.Host.CheckData()
@@ -274,7 +279,7 @@ func (n *node) openPeerPort() (err error) {
 	return err
 }
 
-// bootstrapIfPending writes the first entry of the Raft log, if the command bootstrap has prepared one.
+// bootstrapIfPending writes the first entry of the Raft log, if 'matriarch bootstrap' has prepared one.
 func (n *node) bootstrapIfPending() error {
 	first, pending, err := n.Env.Dir.First()
 	if err != nil || !pending {
@@ -333,7 +338,7 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 	return nil
 }
 
-// run serves until ctx ends, a part fails, or the node is removed.
+// run runs the daemon's components until ctx ends, a component fails, or the node is removed from the cluster.
 func (n *node) run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	n.startCommonParts(ctx, g)
@@ -379,7 +384,7 @@ func (n *node) watchSentinelTakeover(ctx context.Context) error {
 	}
 }
 
-// startLoops runs each loop in a goroutine of g.
+// startLoops runs each of the given functions in its own goroutine of g.
 func startLoops(ctx context.Context, g *errgroup.Group, loops ...func(context.Context) error) {
 	for _, loop := range loops {
 		g.Go(func() error { return loop(ctx) })
@@ -396,7 +401,7 @@ func (n *node) startCommonParts(ctx context.Context, g *errgroup.Group) {
 		n.member.RetireWhenSuperseded, n.releaseStartupMemory, n.credentials.Keeper.Run)
 }
 
-// releaseStartupMemory returns the memory that only the start needed to the operating system, after a delay.
+// releaseStartupMemory waits until startup is over, and then returns unused memory to the operating system.
 func (n *node) releaseStartupMemory(ctx context.Context) error {
 	if poll.Sleep(ctx, releaseMemoryAfter) {
 		if _, err := fence.ReleaseStartupPages(); err != nil {
@@ -434,7 +439,7 @@ func (n *node) closeServers() {
 	}
 }
 
-// close releases what wire has opened. PostgreSQL and the sentinel keep running.
+// close closes the node's ports, connections and Raft store. PostgreSQL and the sentinel keep running.
 func (n *node) close() error {
 	var errs []error
 	if n.http != nil {

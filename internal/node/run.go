@@ -21,14 +21,16 @@ import (
 	"matriarch/internal/version"
 )
 
-// These timeouts apply to a stop, after the handover. The unit's TimeoutStopSec is longer than all of them together.
+// These timeouts apply when the node stops PostgreSQL, after any switchover. TimeoutStopSec in the systemd unit is
+// longer than all of them together.
 const (
 	stopTimeout          = 90 * time.Second
 	cleanShutdownTimeout = 75 * time.Second // After this time, PostgreSQL gets an immediate shutdown.
 )
 
-// Run runs the node until a signal arrives. Only SIGINT also stops PostgreSQL. On SIGHUP the program executes itself
-// again in the same process and reads its file again, provided that process.CheckReloadable accepts the file.
+// Run runs the node until a signal arrives. SIGTERM leaves PostgreSQL running, and SIGINT stops it too. On SIGHUP the
+// program replaces itself with execve in order to read its configuration file again, unless the file is invalid or a
+// change needs a full restart.
 func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) error {
 	// The live heap is small and an idle node allocates little, so frequent collections are cheap.
 	debug.SetGCPercent(40)
@@ -85,7 +87,8 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 	return errors.Join(err, n.close())
 }
 
-// reloadedVariable is set in the environment of a program that has executed itself again.
+// reloadedVariable is the environment variable that marks a process which has replaced itself with execve to reload its
+// configuration.
 const reloadedVariable = "MATRIARCH_BEGUN_ANEW"
 
 // reexec executes this program again. The process id stays the same for systemd, and the sentinel keeps its lease.
@@ -94,8 +97,9 @@ func reexec() error {
 	return fmt.Errorf("begin again: %w", err)
 }
 
-// handleSignals cancels ctx with the first signal as the cause. After SIGINT it first runs the handover, until that
-// finishes, times out, or another signal arrives. It ignores a SIGHUP if the configuration file is invalid.
+// handleSignals waits for a signal, and cancels ctx with that signal as the cause. After SIGINT it first hands this
+// node's role over to other members, until the handover finishes, times out or is interrupted by another signal. It
+// ignores a SIGHUP if the configuration file cannot be reloaded.
 func (n *node) handleSignals(ctx context.Context, end context.CancelCauseFunc, signals <-chan os.Signal, file string) {
 	var first os.Signal
 	for first == nil {
@@ -134,8 +138,9 @@ type signalError struct{ os.Signal }
 
 func (s signalError) Error() string { return fmt.Sprintf("signal %s", s.Signal) }
 
-// stopDuplicate stops PostgreSQL and the sentinel of a copy, so that the copy confirms no commit in the name of the
-// original. It releases no lease, because a lease in this node's name belongs to the original.
+// stopDuplicate stops PostgreSQL and the sentinel on a host that is a copy of a running node. The copy could otherwise
+// confirm commits in the name of the original node. No lease is released, because a lease in this node's name belongs
+// to the original.
 func (n *node) stopDuplicate(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
 	defer cancel()

@@ -31,14 +31,14 @@ type SlotManager struct {
 	conf *Configurator
 
 	mu            sync.Mutex
-	boundsEpoch   fsm.Epoch         // the epoch of the primary that bounds refers to
-	bounds        map[string]uint32 // see decide.SlotView
+	boundsEpoch   fsm.Epoch         // the epoch in which bounds was collected
+	bounds        map[string]uint32 // each primary slot's catalog_xmin when this standby's feedback was first seen
 	missing       []string          // the logical slots to copy at the next start
 	missingSince  time.Time
 	lastCopy      time.Time
 	creating      map[string]bool // the logical slots whose creation waits for open transactions
 	databases     []string        // the databases last seen on this primary, or nil if they are unknown
-	lostOnPrimary []string        // see decide.SlotView
+	lostOnPrimary []string        // the logical slots that the primary has lost
 }
 
 // ReconcileSlots creates, advances and drops the group's permanent slots, on the primary or on a standby. It returns

@@ -1,3 +1,3 @@
-// Package access applies the permission table of package authz to a node's peer port. It also relays the calls of
-// users to the nodes that they are for, within the limits of their roles.
+// Package access enforces the permission table of package authz on a node's peer port. It also relays each user's RPC
+// to the addressed node, within the connection and request limits of the user's role.
 package access

@@ -10,7 +10,7 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// Guard checks the connections and calls that reach a node's peer port.
+// Guard authorizes the connections and RPCs that reach a node's peer port.
 type Guard struct{ Env *env.Env }
 
 // AuthorizeCall checks a node's call against the permission table. The RPC server calls it before every handler.
@@ -22,8 +22,8 @@ func (g *Guard) AuthorizeCall(from transport.Peer, call string, body []byte) err
 	return err
 }
 
-// classifyCaller returns the kind of a calling node. Its certificate identifies an arbiter even if this node's copy of
-// the state does not have it yet.
+// classifyCaller reports whether the caller is a database node, an arbiter or a removed node. An arbiter is also
+// recognized by its certificate, because this node's copy of the state may not list it yet.
 func (g *Guard) classifyCaller(p transport.Peer) rpc.Caller {
 	state, id := g.Env.State(), fsm.NodeID(p.NodeID)
 	_, isRemoved := state.Removed[id]
@@ -38,8 +38,8 @@ func (g *Guard) classifyCaller(p transport.Peer) rpc.Caller {
 	return rpc.Arbiter
 }
 
-// AuthorizeConnection refuses unknown user keys, and keeps removed nodes out of Raft and gossip. A removed node may
-// still connect for calls, because it learns of its removal through one.
+// AuthorizeConnection returns an error for a user with an unknown key, and keeps removed nodes out of Raft and gossip.
+// A removed node may still connect for RPCs, because an RPC is how it learns of its removal.
 func (g *Guard) AuthorizeConnection(k transport.Kind, p transport.Peer) error {
 	switch {
 	case k == transport.KindUser && g.Env.Config.Node.Arbiter:

@@ -13,20 +13,23 @@ import (
 
 var (
 	viewerQuota = transport.Quota{Conns: 32, RequestBytes: 16 << 10}
-	// operatorQuota also applies to admins. Some of their commands call all nodes of a large cluster at once.
+	// operatorQuota limits the connections and the request size of a user with the role operator or admin. It is large
+	// because some commands call all nodes of a large cluster at once.
 	operatorQuota = transport.Quota{Conns: 2048, RequestBytes: transport.MaxRequest}
 )
 
-// callsPerViewer is how many calls of one viewer a node carries out at once. Further calls wait.
+// callsPerViewer is how many RPCs of one user with the role viewer a node handles at once. Further RPCs wait.
 const callsPerViewer = 2
 
-// isViewerOrUnknown reports whether this node's copy of the state gives a key no role above viewer.
+// isViewerOrUnknown reports whether a user key is unknown or belongs to a viewer, according to this node's copy of the
+// state.
 func (g *Guard) isViewerOrUnknown(key string) bool {
 	u, _ := g.Env.State().UserOf(key)
 	return !u.Role.Covers(fsm.Operator)
 }
 
-// NewUserServer returns the server for users' calls, with the limits of their roles.
+// NewUserServer returns the server that authorizes and relays users' RPCs. It limits each user's connections, request
+// size and concurrency according to the user's role.
 func (g *Guard) NewUserServer() *transport.RPCServer {
 	var calls limit.Semaphores
 	server := transport.NewRelayServer(g.Env.Log, func(
@@ -53,8 +56,9 @@ func (g *Guard) NewUserServer() *transport.RPCServer {
 	return server
 }
 
-// citusReader returns the node that reads the status of Citus for viewers: the Raft leader unless it is an arbiter, and
-// otherwise this node. A viewer who could choose the node could make every node connect to the same primary.
+// citusReader returns the node that queries the Citus status on behalf of viewers. That is the Raft leader, or this
+// node if the leader is unknown or an arbiter. If viewers could choose the node, they could make every node connect to
+// the same primary.
 func (g *Guard) citusReader() fsm.NodeID {
 	if leader, ok := g.Env.State().Nodes[g.Env.Consensus.Status().Leader]; ok && !leader.IsArbiter() {
 		return leader.ID

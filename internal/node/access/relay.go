@@ -15,8 +15,8 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// stateReadTimeout is how long a user's change may wait for a Raft leader. Without a leader, no node knows whether the
-// user still has access. Clients wait for 5 seconds.
+// stateReadTimeout is how long a user's RPC that changes something may wait for a Raft leader. Without a leader, no
+// node knows whether the user still has access. The client's own timeout is 5 seconds.
 const stateReadTimeout = 3 * time.Second
 
 // findUser returns the user who has the key, or an error if there is none or the access has expired.
@@ -37,8 +37,8 @@ func noAccess(format string, args ...any) error {
 	return &transport.Error{Code: transport.CodeNoAccess, Message: fmt.Sprintf(format, args...)}
 }
 
-// relay checks a user's call against the permission table, and then makes it in this node's name on the node that it
-// is addressed to.
+// relay checks a user's RPC against the permission table. It then sends the RPC to the addressed node under this node's
+// identity, and removes from the answer what the user may not see.
 func (g *Guard) relay(
 	ctx context.Context, from transport.Peer, to, call string, body json.RawMessage,
 ) (json.RawMessage, error) {
@@ -80,10 +80,11 @@ func (g *Guard) relay(
 	return authz.RedactAnswer(rpc.CallerWithRole(u.Role), call, answer)
 }
 
-// authorizeUser returns the user who has the key, and the rule that allows the call. A call that viewers may make is
-// checked against this node's copy of the state. Any other call needs the newest state, because a node that is cut off
-// may not know that the user was removed or demoted. Reading the newest state costs a Raft entry, so a viewer's
-// forbidden call is refused without it.
+// authorizeUser returns the user who has the key, and the permission rule that allows the call.
+//
+// A call that viewers may make is checked against this node's copy of the state. Any other call needs the latest
+// committed state, because a partitioned node may not know that the user was removed or demoted. Reading that state
+// costs a Raft entry, so a viewer's forbidden call is refused without the read.
 func (g *Guard) authorizeUser(
 	ctx context.Context, key string, to fsm.NodeID, call string, body json.RawMessage,
 ) (u fsm.User, rule rpc.Rule, err error) {

@@ -23,7 +23,8 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// Gate answers the hosts and users who show a token. On an arbiter only Env is set.
+// Admitter handles the requests of hosts that join the cluster and of users who log in. Both present a token. On an
+// arbiter only Env is set.
 type Gate struct {
 	Env         *env.Env
 	Credentials *credentials.Manager
@@ -33,7 +34,8 @@ type Gate struct {
 	admitted admittedRequests
 }
 
-// NewServer returns the server for the connections of kind transport.KindJoin.
+// NewServer returns the server for join and login requests. On an arbiter, the server only redirects clients to the
+// Raft leader.
 func (gate *Gate) NewServer() *transport.JoinServer {
 	if gate.Env.Config.Node.Arbiter {
 		return transport.NewJoinServer(gate.Env.Log, gate.redirectToLeader)
@@ -44,8 +46,8 @@ func (gate *Gate) NewServer() *transport.JoinServer {
 	return server
 }
 
-// TokenHashes returns the hashes with which a joining client's proof is compared. Expired and used-up tokens are
-// included, so that their holders get a precise error.
+// TokenHashes returns the hashes of all join and login tokens. A connecting client must prove that it knows one of
+// these tokens. Expired and used-up tokens are included, so that a client with such a token gets a precise error.
 func TokenHashes(e *env.Env) []string {
 	if !e.Opened.Load() {
 		return nil
@@ -90,15 +92,15 @@ func (gate *Gate) admit(ctx context.Context, r transport.JoinRequest) (none tran
 	return gate.buildJoinResponse(r)
 }
 
-// admittedRequests remembers the requests that this node has admitted. A host that lost the answer may repeat its
-// request although the token is used up. No other request may use such a token, because a leaked token would otherwise
-// yield the identity of an existing node for ever.
+// admittedRequests remembers the join requests that this node has accepted. A host that lost the answer may repeat the
+// same request, although its token is used up. No other request may use that token. Otherwise a leaked token could be
+// used forever to obtain the identity of an existing node.
 type admittedRequests struct {
 	mu        sync.Mutex
 	csrHashes map[string][sha256.Size]byte // the hash of the certificate request, by node id
 }
 
-// maxAdmittedRequests bounds the memory of admittedRequests.
+// maxAdmittedRequests limits how many accepted join requests a node remembers.
 const maxAdmittedRequests = 1000
 
 func (a *admittedRequests) add(r transport.JoinRequest) {
@@ -110,8 +112,8 @@ func (a *admittedRequests) add(r transport.JoinRequest) {
 	a.csrHashes[r.NodeID] = sha256.Sum256(r.CSR)
 }
 
-// contains reports whether the same certificate request was admitted before. Only the holder of its key can use the
-// certificate.
+// contains reports whether a join request with the same certificate signing request was accepted before. Answering it
+// again is safe, because only the owner of the private key can use the certificate.
 func (a *admittedRequests) contains(r transport.JoinRequest) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -119,8 +121,11 @@ func (a *admittedRequests) contains(r transport.JoinRequest) bool {
 	return ok && was == sha256.Sum256(r.CSR)
 }
 
-// checkJoin checks the token's secret first, even if another node leads: the caller may be an unauthenticated client
-// that overheard the proof. isRepeated is true if the same request was admitted before.
+// checkJoin returns an error if the token, this node's Raft role or the joining host rules out the join. isRepeated is
+// true if the same request was accepted before.
+//
+// The token's secret is checked first, even if another node is the leader. The caller may be an unauthenticated client
+// that overheard another client's proof of the token.
 func checkJoin(s *fsm.State, raft consensus.Status, r transport.JoinRequest, now time.Time, isRepeated bool) error {
 	t, known := s.Tokens[r.TokenID]
 	switch {
@@ -139,8 +144,8 @@ func checkJoin(s *fsm.State, raft consensus.Status, r transport.JoinRequest, now
 	return checkHost(s, r, now)
 }
 
-// notLeaderError sends a joining host to the Raft leader. An arbiter that leads counts as no leader, because it admits
-// no host and is about to transfer its leadership.
+// notLeaderError returns the error that redirects a joining host to the Raft leader. If the leader is an arbiter, the
+// error says that there is no leader, because an arbiter admits no host and soon transfers its leadership.
 func notLeaderError(s *fsm.State, raft consensus.Status) error {
 	if raft.LeaderAddr == "" || s.Nodes[raft.Leader].IsArbiter() {
 		return &transport.Error{
@@ -173,8 +178,8 @@ func checkHost(s *fsm.State, r transport.JoinRequest, now time.Time) error {
 	return checkData(s, r)
 }
 
-// checkData refuses a data directory that does not belong to the group. A known node may repeat its join with the data
-// directory that it has created itself.
+// checkData returns an error if the joining host has a data directory that does not belong to its group. A known node
+// may repeat its join with the data directory that it has created itself.
 func checkData(s *fsm.State, r transport.JoinRequest) error {
 	_, known := s.Nodes[fsm.NodeID(r.NodeID)]
 	g := fsm.GroupID(r.Group)
@@ -260,7 +265,8 @@ func (gate *Gate) buildJoinResponse(r transport.JoinRequest) (transport.JoinResp
 	return out, nil
 }
 
-// redirectToLeader is an arbiter's answer to a client that has a token. The client sends no secret to an arbiter.
+// redirectToLeader is an arbiter's answer to every join request: an error with the Raft leader's address. A client
+// never sends its token's secret to an arbiter.
 func (gate *Gate) redirectToLeader(context.Context, transport.JoinRequest) (transport.JoinResponse, error) {
 	return transport.JoinResponse{}, notLeaderError(gate.Env.State(), gate.Env.Consensus.Status())
 }

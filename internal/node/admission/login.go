@@ -12,8 +12,8 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// login registers a user's key in exchange for a token. It checks the secret first, because the caller may be an
-// unauthenticated client that overheard the proof.
+// login registers a user's key in exchange for a login token. It checks the token's secret first, because the caller
+// may be an unauthenticated client that overheard another client's proof of the token.
 func (gate *Gate) login(ctx context.Context, r transport.LoginRequest) (res transport.LoginResponse, err error) {
 	for _, u := range gate.Env.State().Users {
 		if u.Token == nil || u.Token.ID != r.TokenID || !pki.SecretMatches(r.Secret, u.Token.Hash) {

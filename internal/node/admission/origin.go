@@ -16,7 +16,8 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// describeOrigin tells a host that is about to restore a group from which backups the cluster was created.
+// describeOrigin returns the backups from which this cluster was created. A joining host needs them in order to restore
+// its group's data. The request must carry a valid join token.
 func (gate *Gate) describeOrigin(r transport.JoinRequest) (any, error) {
 	s := gate.Env.State()
 	if t, known := s.Tokens[r.TokenID]; !known || !pki.SecretMatches(r.Secret, t.Hash) || time.Now().After(t.Expires) {
@@ -26,7 +27,8 @@ func (gate *Gate) describeOrigin(r transport.JoinRequest) (any, error) {
 	return s.Cluster.Origin, nil
 }
 
-// checkAwaited refuses a first node of an awaited group that does not bring the group's data.
+// checkAwaited checks a host that joins a group whose existing data has yet to be adopted or restored. It returns an
+// error if the host would be the group's first node but does not bring that data.
 func checkAwaited(s *fsm.State, r transport.JoinRequest) error {
 	g, o := fsm.GroupID(r.Group), s.Cluster.Origin
 	_, known := s.Nodes[fsm.NodeID(r.NodeID)]
@@ -39,7 +41,8 @@ func checkAwaited(s *fsm.State, r transport.JoinRequest) error {
 	return rpc.Refusef("group %d has data that is not in this cluster yet: first run %s", g, wording.JoinHint(o, g))
 }
 
-// checkAdopted compares the metadata of a worker that is to be adopted with the coordinator's current metadata.
+// checkAdopted checks a host that joins with the data directory of an existing Citus worker. It returns an error if the
+// worker's metadata does not match the coordinator's, or if the coordinator uses another running server for that group.
 func (gate *Gate) checkAdopted(ctx context.Context, s *fsm.State, r transport.JoinRequest) error {
 	if r.Census == nil {
 		return nil
@@ -79,8 +82,9 @@ func (gate *Gate) checkAdopted(ctx context.Context, s *fsm.State, r transport.Jo
 	return nil
 }
 
-// isServedElsewhere reports whether a server other than the joining host answers at the worker's address. Adopting a
-// copy of that server would lose its newer writes.
+// isServedElsewhere reports whether a server other than the joining host answers at the worker's address in
+// pg_dist_node. The joining host would then have only a copy of that server, and adopting the copy would lose newer
+// writes.
 func isServedElsewhere(ctx context.Context, row, joining plan.Addr) bool {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()

@@ -23,8 +23,8 @@ const (
 	archiveCheckTimeout  = 10 * time.Minute
 )
 
-// WatchArchive checks the archive periodically, after a promotion and after each backup, while this node is the
-// primary. It runs until ctx ends.
+// WatchArchive checks the WAL archive for gaps and for timelines of other servers, while this node is the primary. It
+// checks periodically, after a promotion and after each backup, until ctx ends.
 func (jobs *Runner) WatchArchive(ctx context.Context) error {
 	var checked, listed time.Time
 	var epoch fsm.Epoch
@@ -58,8 +58,9 @@ func (jobs *Runner) WatchArchive(ctx context.Context) error {
 	})
 }
 
-// readArchiveState returns the newest state and this node's group, with the archiver's own position. It must be called
-// before a repository is listed: all WAL that the group calls archived has to be in the listing.
+// readArchiveState returns the latest committed state and this node's group. The group's archived WAL position is
+// updated from the local archiver. Call it before listing a repository, so that the listing must contain all WAL up to
+// that position.
 func (jobs *Runner) readArchiveState(ctx context.Context) (*fsm.State, fsm.Group, error) {
 	s, err := jobs.Env.Consensus.Read(ctx)
 	if err != nil {
@@ -72,9 +73,11 @@ func (jobs *Runner) readArchiveState(ctx context.Context) (*fsm.State, fsm.Group
 	return s, g, nil
 }
 
-// checkArchive looks for foreign timelines, and records the findings that are new. It also lists the repositories if
-// list is set or if there is any sign of a fault. damaged holds the findings of a verification by repository. The other
-// repositories keep their former findings.
+// checkArchive looks for timelines that other servers have written to the WAL archive, and records new results in the
+// replicated state. It also lists the repositories if mustList is set or there is any sign of a fault.
+//
+// The argument damaged maps a repository's ID to what a verification found damaged there. Repositories without an entry
+// keep their earlier result.
 func (jobs *Runner) checkArchive(ctx context.Context, list bool, damaged map[int][]string) error {
 	jobs.tools.checking.Lock()
 	defer jobs.tools.checking.Unlock()
@@ -122,7 +125,8 @@ func (jobs *Runner) checkArchive(ctx context.Context, list bool, damaged map[int
 	return err
 }
 
-// withDamage returns the group with the findings of a verification, which are given by repository ID.
+// withDamage returns a copy of g that records the results of a verification. The argument damaged maps a repository's
+// ID to the names of its damaged parts.
 func withDamage(g fsm.Group, damaged map[int][]string) fsm.Group {
 	repos := slices.Clone(g.Backups.Repositories)
 	for id, names := range damaged {
@@ -151,7 +155,8 @@ func (c *toolCache) findForeignTimelines(ctx context.Context, s *fsm.State, g fs
 	})
 }
 
-// fetchHistory implements archive.Inspector.Fetch. The caller holds c.checking, which guards the scratch file.
+// fetchHistory fetches a timeline history file from the archive into a scratch file. It returns matches as false if the
+// local file of that name differs. The caller must hold c.checking, which guards the scratch file.
 func (c *toolCache) fetchHistory(ctx context.Context, from archive.Store, name string) (matches bool, err error) {
 	const scratch = "matriarch-probe.tmp" // PostgreSQL must never find a foreign history file under its real name.
 	path, _ := c.pg.WAL.FilePath(scratch)
@@ -170,8 +175,8 @@ func (c *toolCache) fetchHistory(ctx context.Context, from archive.Store, name s
 	return matches, cmp.Or(removed, err)
 }
 
-// inspect lists the group's repositories. The caller holds c.checking. A repository that fails or hangs is a finding;
-// the error is for faults of this node.
+// inspect lists the backups and the WAL in the group's repositories. The caller must hold c.checking. A repository that
+// fails or hangs is reported in the inventory. An error means a fault of this node.
 func (c *toolCache) inspect(ctx context.Context, s *fsm.State, g fsm.Group, made []string) (fsm.Inventory, error) {
 	t, err := c.Tool(s)
 	if err != nil || t == nil {
@@ -191,7 +196,8 @@ func (c *toolCache) inspect(ctx context.Context, s *fsm.State, g fsm.Group, made
 	return inspector.Inspect(limited, g, made), context.Cause(ctx)
 }
 
-// verifyBackups has the tool read each repository, records the findings, and returns all problems as sentences.
+// verifyBackups makes the backup tool verify each repository. It records the results in the replicated state, and
+// returns all problems as sentences.
 func (jobs *Runner) verifyBackups(ctx context.Context) (problems []string, err error) {
 	s, t, err := jobs.openTool(fsm.Backups{})
 	if err != nil {
@@ -225,7 +231,7 @@ func (jobs *Runner) verifyBackups(ctx context.Context) (problems []string, err e
 	if now := jobs.Env.State().Cluster.Settings.Backups; was.Tool != now.Tool || was.Name != now.Name {
 		return nil, errors.New("verify the repository: the cluster has changed to another one meanwhile: try again")
 	}
-	// The tool may have read for hours, so its findings are returned even if they cannot be recorded.
+	// The tool may have read for hours, so its results are returned even if they cannot be recorded.
 	if err := jobs.checkArchive(ctx, true, damaged); err != nil {
 		problems = append(problems, err.Error())
 	}

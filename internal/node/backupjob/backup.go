@@ -15,7 +15,8 @@ import (
 	"matriarch/pgmanager/rebuild"
 )
 
-// backupJob is one run of a backup on the primary: a backup into each repository, a check, and retention.
+// backupJob is one backup run on the primary. It creates a backup in each repository, checks the repositories, and
+// expires old backups.
 type backupJob struct {
 	runner *Runner
 	run    fsm.BackupRun
@@ -36,7 +37,7 @@ func (jobs *Runner) runBackup(ctx context.Context, run fsm.BackupRun) {
 	if err == nil {
 		jobs.archiveBackupEnd(ctx)
 	}
-	// The lock is held until the result is recorded, so that the result cannot replace the findings of a later check.
+	// The lock is held until the result is recorded, so that this result cannot overwrite that of a later check.
 	jobs.tools.checking.Lock()
 	defer jobs.tools.checking.Unlock()
 	if wanted() {
@@ -66,8 +67,8 @@ func (jobs *Runner) runBackup(ctx context.Context, run fsm.BackupRun) {
 	}
 }
 
-// createBackups makes a backup into each repository. It makes none unless all repositories are readable, because no WAL
-// is archived while one is missing.
+// createBackups creates a backup in each repository. It creates none unless all repositories are readable, because no
+// WAL is archived while a repository is missing.
 func (j *backupJob) createBackups(ctx context.Context) (err error) {
 	s := j.runner.Env.State()
 	if j.tool, err = j.runner.tools.requireTool(s); err != nil {
@@ -97,7 +98,7 @@ func (j *backupJob) createBackups(ctx context.Context) (err error) {
 	return errors.Join(failures...)
 }
 
-// createBackup makes a backup into one repository, and confirms that the repository lists it.
+// createBackup creates a backup in one repository, and confirms that the repository lists the new backup.
 func (j *backupJob) createBackup(ctx context.Context, repo int) error {
 	tool := j.tool.Select(repo)
 	before, err := tool.List(ctx)
@@ -189,7 +190,8 @@ func (j *backupJob) checkAndExpire(ctx context.Context) error {
 	return errors.Join(append(failures, err)...)
 }
 
-// mayExpire reads the state again, because a restore or a restore test may have begun during the listing.
+// mayExpire reports whether old backups may be deleted from a repository now. It reads the latest committed state,
+// because a restore or a restore test may have begun while the repository was listed.
 func (j *backupJob) mayExpire(ctx context.Context, repo int) (bool, error) {
 	s, err := j.runner.Env.Consensus.Read(ctx)
 	if err != nil {
@@ -198,7 +200,8 @@ func (j *backupJob) mayExpire(ctx context.Context, repo int) (bool, error) {
 	return !decide.IsExpirySuspended(s.Groups[j.runner.Env.Group()], repo), nil
 }
 
-// inspect checks the repositories, and returns the group as it will be once the findings are recorded.
+// inspect lists the repositories. It returns the latest state, and the group as it will be once the listing is
+// recorded.
 func (j *backupJob) inspect(ctx context.Context) (*fsm.State, fsm.Group, error) {
 	s, g, err := j.runner.readArchiveState(ctx)
 	if err != nil {
@@ -212,14 +215,15 @@ func (j *backupJob) inspect(ctx context.Context) (*fsm.State, fsm.Group, error) 
 	return s, g.WithInventory(found, time.Now()), nil
 }
 
-// withoutBackups returns the backups of all whose labels are not among those of others.
+// withoutBackups returns a copy of backups without the elements whose label also occurs in excluded.
 func withoutBackups(all, others []fsm.Backup) []fsm.Backup {
 	return slices.DeleteFunc(slices.Clone(all), func(b fsm.Backup) bool {
 		return slices.ContainsFunc(others, func(o fsm.Backup) bool { return o.Label == b.Label })
 	})
 }
 
-// requireRepositories returns the tool's repositories, or an error unless each of them has the group.
+// requireRepositories returns the backup tool's repositories. It returns an error unless each repository is readable
+// and has been set up for this group.
 func requireRepositories(ctx context.Context, t backup.Tool) ([]backup.Repository, error) {
 	repos, err := t.Repositories(ctx)
 	for _, r := range repos {
@@ -230,9 +234,9 @@ func requireRepositories(ctx context.Context, t backup.Tool) ([]backup.Repositor
 	return repos, err
 }
 
-// mayCreateStanza reports whether the first backup of this node's group may create the group's stanza. It may if this
-// host sees another group's stanza, which rules out a missing mount. While no group has a backup, only the first
-// attempt after the choice of the tool may.
+// mayCreateStanza reports whether the first backup of this node's group may create the group's stanza (its directory)
+// in the repository. That is allowed if this host can read another group's stanza, which rules out a missing mount.
+// While no group has a backup, only the first attempt after the backup tool was configured may create the stanza.
 func (jobs *Runner) mayCreateStanza(ctx context.Context, s *fsm.State) bool {
 	own := s.Groups[jobs.Env.Group()].Backups
 	if own.HasInventory() {

@@ -8,9 +8,9 @@ import (
 	"matriarch/pgmanager/rebuild"
 )
 
-// trackRestoreProgress makes a restore report its progress: first the size of the directories that the tool fills, then
-// the amount of WAL fetched. The position of the recovery target is not known in advance, so the total is the end of
-// the archive. Call stop when the restore has ended.
+// trackRestoreProgress changes p so that the restore reports its progress: first the bytes unpacked from the backup,
+// then the bytes of WAL fetched. The position of the recovery target is not known in advance, so the WAL total is
+// measured up to archiveEnd. Call stop when the restore has ended.
 func (jobs *Runner) trackRestoreProgress(
 	p *rebuild.RestoreSpec, from fsm.Backup, end fsm.LSN, stepPrefix string,
 ) (stop func()) {

@@ -21,9 +21,9 @@ import (
 	"matriarch/pgmanager/rebuild"
 )
 
-// RunRestores runs the restores and restore tests that the state assigns to this node, until ctx ends.
+// RunRestores runs the restores and restore tests that the replicated state assigns to this node, until ctx ends.
 func (jobs *Runner) RunRestores(ctx context.Context) error {
-	// With a state that is older than a running restore, the loop would remove that restore's copy.
+	// A stale state may not show a running restore yet, and the code below would then delete the restored directory.
 	if err := jobs.Env.CatchUp(ctx); err != nil {
 		return err
 	}
@@ -42,7 +42,8 @@ func (jobs *Runner) RunRestores(ctx context.Context) error {
 	})
 }
 
-// runRestore builds the restored copy unless it exists already, and records the result.
+// runRestore restores a backup into a new data directory, unless that directory exists already. It records the result
+// in the replicated state.
 func (jobs *Runner) runRestore(ctx context.Context, r *fsm.Restore) {
 	over := fsm.RestoreMove{Group: jobs.Env.Group(), ID: r.ID}
 	var err error
@@ -74,7 +75,7 @@ func (jobs *Runner) runRestore(ctx context.Context, r *fsm.Restore) {
 	}
 }
 
-// assignedRestore returns the restore for which this node has to build a copy, or nil.
+// assignedRestore returns the restore for which this node has yet to build a new data directory, or nil.
 func (jobs *Runner) assignedRestore() *fsm.Restore {
 	r := jobs.Env.GroupState().Restore
 	if r == nil || r.Node != jobs.Env.Self.NodeID || r.Ready {
@@ -83,8 +84,8 @@ func (jobs *Runner) assignedRestore() *fsm.Restore {
 	return r
 }
 
-// isRestoreCurrent reports whether a restore can still succeed. It cannot after a change of the primary, because the
-// former primary may have to be cloned.
+// isRestoreCurrent reports whether a restore is still assigned to this node and can still succeed. A change of primary
+// ends the restore, because the former primary may have to be cloned.
 func (jobs *Runner) isRestoreCurrent(r *fsm.Restore) bool {
 	now, s := jobs.assignedRestore(), jobs.Env.State()
 	return now != nil && now.ID == r.ID && s.Groups[jobs.Env.Group()].Epoch == r.Epoch &&
@@ -112,7 +113,8 @@ func (jobs *Runner) buildRestoredCopy(ctx context.Context, r fsm.Restore) error 
 	return jobs.restoreFromBackup(ctx, p, r.Since, "")
 }
 
-// adaptCitusMetadata changes the metadata in a database of the restored copy to match the cluster after the restore.
+// adaptCitusMetadata updates the Citus metadata in one database of a restored data directory, so that it points to the
+// primaries that the groups will have after the restore.
 func adaptCitusMetadata(ctx context.Context, c *pgx.Conn, s *fsm.State) error {
 	if !slices.Contains(s.Cluster.Settings.Databases, c.Config().Database) {
 		return nil
@@ -134,7 +136,8 @@ func adaptCitusMetadata(ctx context.Context, c *pgx.Conn, s *fsm.State) error {
 	return citus.Readdress(ctx, c, primaries)
 }
 
-// createRestorePoint writes a restore point that an operator has named.
+// createRestorePoint creates a PostgreSQL restore point with the name that an operator chose. It returns
+// env.ErrNotLeader unless this node is the Raft leader.
 func (jobs *Runner) createRestorePoint(ctx context.Context, name string) (fsm.RestorePoint, error) {
 	if _, _, err := jobs.openTool(fsm.Backups{}); err != nil {
 		return fsm.RestorePoint{}, err
@@ -177,9 +180,9 @@ func (jobs *Runner) waitUntilArchived(ctx context.Context) error {
 	return nil
 }
 
-// archiveBackupEnd archives a commit that is later than the listed end of the backup that has just finished. Without
-// that commit the archive would not cover the first time to which the backup can be restored. The backup is valid even
-// if this fails: the next archived segment has the same effect.
+// archiveBackupEnd archives a commit whose timestamp is later than the end time of the backup that has just finished.
+// Without such a commit, recovery could not reach the earliest target time of that backup. A failure is only logged,
+// because the next archived segment has the same effect.
 func (jobs *Runner) archiveBackupEnd(ctx context.Context) {
 	const timeout = 30 * time.Second
 	ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -202,8 +205,8 @@ func (jobs *Runner) newProgressMeter(what string) func(done, total int64) {
 	}
 }
 
-// restoreFromBackup builds a copy from the newest backup that ended before the given time, following the group's own
-// timelines. A restore test ignores the time, because the state names its backup.
+// restoreFromBackup builds a new data directory from the newest backup that ended before the given time, following the
+// group's own timelines. A restore test ignores the time, because the replicated state names the backup to test.
 func (jobs *Runner) restoreFromBackup(
 	ctx context.Context, p rebuild.RestoreSpec, before time.Time, stepPrefix string,
 ) error {
@@ -257,7 +260,7 @@ func (jobs *Runner) restoreFromBackup(
 	return nil
 }
 
-// OpenBackup returns the specification with which a clone restores a backup.
+// OpenBackup returns the specification for unpacking backup b into a new standby's data directory.
 func (jobs *Runner) OpenBackup(ctx context.Context, b fsm.Backup) (p rebuild.RestoreSpec, err error) {
 	s := jobs.Env.State()
 	t, err := jobs.tools.requireTool(s)
@@ -280,7 +283,7 @@ func setSource(ctx context.Context, p *rebuild.RestoreSpec, t backup.Tool, b fsm
 
 var errJobObsolete = errors.New("it was given up, or the group has another primary since")
 
-// runWhile runs f, and cancels its context as soon as wanted returns false.
+// runWhile runs f, and cancels the context of f as soon as the function isWanted returns false.
 func (jobs *Runner) runWhile(ctx context.Context, wanted func() bool, f func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

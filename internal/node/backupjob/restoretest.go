@@ -20,7 +20,7 @@ func (jobs *Runner) assignedRestoreTest() *fsm.RestoreTest {
 	return t
 }
 
-// runRestoreTest runs a restore test, and records the result. The caller removes the copy.
+// runRestoreTest runs a restore test, and records the result. The caller deletes the restored directory.
 func (jobs *Runner) runRestoreTest(ctx context.Context, t fsm.RestoreTest) {
 	isCurrent := func() bool { now := jobs.assignedRestoreTest(); return now != nil && now.ID == t.ID }
 	var stopped atomic.Bool
@@ -45,8 +45,8 @@ func (jobs *Runner) runRestoreTest(ctx context.Context, t fsm.RestoreTest) {
 	}
 }
 
-// firstTestReserve is the free space, in bytes, that an unrequested restore test leaves for WAL, besides half the size
-// of the data. The copy shares its disk with a running server.
+// firstTestReserve is the free space, in bytes, that the automatic first restore test leaves for WAL, in addition to
+// half the size of the data. The restored directory shares its disk with a running server.
 const firstTestReserve = 1 << 30
 
 func (jobs *Runner) restoreAndVerify(ctx context.Context, t fsm.RestoreTest) error {

@@ -20,7 +20,7 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// Runner runs the backups, restores and restore tests that the state assigns to this node.
+// Runner runs the backups, restores and restore tests that the replicated state assigns to this node.
 type Runner struct {
 	Env      *env.Env
 	Archiver *archive.Archiver
@@ -31,7 +31,7 @@ type Runner struct {
 	progress atomic.Pointer[progress.Stats]
 }
 
-// New returns the Runner and the archiver for a server, and registers the handlers of the calls about backups.
+// New returns the Runner for a server, including its WAL archiver, and registers the handlers of the backup RPCs.
 func New(e *env.Env, pg *pgmanager.Instance, pool *citus.Pool) *Runner {
 	jobs := &Runner{Env: e, pg: pg, citus: pool, tools: &toolCache{pg: pg, self: e.Self.NodeID}}
 	jobs.Archiver = archive.New(archive.Config{
@@ -42,7 +42,7 @@ func New(e *env.Env, pg *pgmanager.Instance, pool *citus.Pool) *Runner {
 	return jobs
 }
 
-// Progress returns how far the running backup or restore is, or nil if none runs.
+// Progress returns the progress of the running backup or restore, or nil if none is running.
 func (jobs *Runner) Progress() *progress.Stats { return jobs.progress.Load() }
 
 func (jobs *Runner) handleCalls(r *rpc.Router) {
@@ -61,8 +61,9 @@ func (jobs *Runner) handleCalls(r *rpc.Router) {
 	admin.CreateRestorePoint.Handle(r, jobs.createRestorePoint)
 }
 
-// auditCheck records the check of a tool that the caller has named, so that the history shows the run of that program
-// even if the change is refused. The state machine merges the records of all nodes into one entry.
+// auditCheck records in the history that a caller is testing backup settings of its own choice. The test runs the
+// program that those settings name, which must be on record even if the settings are then refused. The state machine
+// merges the records from all nodes into one entry.
 func auditCheck(
 	ctx context.Context, submit func(context.Context, fsm.Command) (fsm.Result, error), c admin.RepositoryCheck,
 ) error {
@@ -74,14 +75,14 @@ func auditCheck(
 	return nil
 }
 
-// openTool returns the backup tool for the given settings, and a copy of the state that has these settings. The zero
-// value stands for the current settings.
+// openTool returns the backup tool for the given settings, and a copy of the state that has these settings. Zero
+// settings stand for the cluster's current settings.
 func (jobs *Runner) openTool(settings fsm.Backups) (*fsm.State, backup.Tool, error) {
 	state := *jobs.Env.State()
 	if settings != (fsm.Backups{}) {
 		state.Cluster.Settings.Backups = settings
 	}
-	// Not even a check may touch the repository from which this cluster was copied.
+	// Not even a check may access the repository from which this cluster was restored.
 	if err := state.Cluster.Origin.CheckBackupName(settings); err != nil {
 		return nil, nil, err
 	}
@@ -92,8 +93,9 @@ func (jobs *Runner) openTool(settings fsm.Backups) (*fsm.State, backup.Tool, err
 	return &state, tool, err
 }
 
-// prepareRepositories creates the group in the repositories that do not have it. If the settings are in force already,
-// it records the new repositories at once, so that their first backup begins.
+// prepareRepositories sets up each backup repository for this node's group, unless it is set up already. If the cluster
+// already uses the given settings, the repositories are recorded in the replicated state at once, so that their first
+// backup begins.
 func (jobs *Runner) prepareRepositories(ctx context.Context, settings fsm.Backups) error {
 	s, t, err := jobs.openTool(settings)
 	if err != nil {
@@ -117,7 +119,7 @@ func (jobs *Runner) prepareRepositories(ctx context.Context, settings fsm.Backup
 
 const pollInterval = time.Second
 
-// RunBackups runs the backups that the state assigns to this node, until ctx ends.
+// RunBackups runs the backups that the replicated state assigns to this node, until ctx ends.
 func (jobs *Runner) RunBackups(ctx context.Context) error {
 	return poll.Until(ctx, pollInterval, func() (bool, error) {
 		if run := jobs.assignedBackup(); run != nil {
@@ -127,7 +129,7 @@ func (jobs *Runner) RunBackups(ctx context.Context) error {
 	})
 }
 
-// assignedBackup returns the backup that this node has to make, or nil.
+// assignedBackup returns the backup that this node has to create, or nil.
 func (jobs *Runner) assignedBackup() *fsm.BackupRun {
 	s := jobs.Env.State()
 	g := s.Groups[jobs.Env.Group()]
@@ -138,8 +140,8 @@ func (jobs *Runner) assignedBackup() *fsm.BackupRun {
 	return nil
 }
 
-// recordResult records the end of a job, and waits until this node's copy of the state has the entry. With an older
-// state the node would begin the job again.
+// recordResult submits the Raft command that ends a backup or restore job, and waits until this node has applied the
+// command. Without the wait, the node would see the old state and begin the job again.
 func (jobs *Runner) recordResult(ctx context.Context, over fsm.Command) (fsm.Result, error) {
 	res, err := jobs.Env.Consensus.Submit(ctx, over)
 	if err == nil {

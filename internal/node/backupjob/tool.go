@@ -15,7 +15,7 @@ type toolCache struct {
 	pg   *pgmanager.Instance
 	self fsm.NodeID
 
-	checking sync.Mutex // serializes checks of the archive, so that older findings cannot replace newer ones
+	checking sync.Mutex // serializes checks of the archive, so that older results cannot replace newer ones
 
 	mu       sync.Mutex
 	settings fsm.Backups // the settings for which tool was created
@@ -31,7 +31,7 @@ func (c *toolCache) Tool(s *fsm.State) (backup.Tool, error) {
 	}
 	group := s.Nodes[c.self].Group
 	server := c.describeServer(s.RepositoryName(group))
-	// The tools read pg_control, which the data directory may have lost.
+	// The tools read pg_control. The data directory may have lost it, so they use the directory being restored.
 	if r := s.Groups[group].Restore; r != nil && r.GroupIsDown && r.Node == c.self || c.pg.Staging.CloneReplays() {
 		var err error
 		if server.DataDir, err = c.pg.Staging.ResolveInCopy("."); err != nil {
@@ -51,7 +51,7 @@ func (c *toolCache) Tool(s *fsm.State) (backup.Tool, error) {
 	return t, nil
 }
 
-// requireTool is Tool for a job that began while backups were on. It returns an error instead of nil.
+// requireTool returns the cluster's backup tool, or an error if backups have been switched off since the job began.
 func (c *toolCache) requireTool(s *fsm.State) (backup.Tool, error) {
 	t, err := c.Tool(s)
 	if err == nil && t == nil {
@@ -60,14 +60,15 @@ func (c *toolCache) requireTool(s *fsm.State) (backup.Tool, error) {
 	return t, err
 }
 
-// describeServer returns this node's server under a name in the repository.
+// describeServer returns what the backup tool needs to know about this node's server. The argument name is the server's
+// name in the repository.
 func (c *toolCache) describeServer(name string) backup.Server {
 	h := c.pg.Host
 	return backup.Server{Name: name, DataDir: h.DataDir, SocketDir: h.SocketDir, Port: h.Port, User: h.Superuser}
 }
 
-// Store returns where WAL is archived: with the cluster's backup tool, or else with the operator's own archive_command.
-// The boolean is true if WAL can also be fetched from there.
+// Store returns the WAL archive, which is accessed through the cluster's backup tool or else through the operator's own
+// archive_command. It returns nil if there is neither. The boolean is true if WAL can also be fetched from the archive.
 func (c *toolCache) Store(s *fsm.State) (archive.Store, bool, error) {
 	if s.Cluster.Settings.Backups.Tool != "" {
 		t, err := c.Tool(s)

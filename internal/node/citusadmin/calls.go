@@ -43,7 +43,7 @@ func NewPool(e *env.Env, pg *pgmanager.Instance) *citus.Pool {
 	})
 }
 
-// HandleCalls registers the handlers of all calls of type admin.CitusCall.
+// HandleCalls registers the handlers of the operators' Citus RPCs, such as status, rebalance and drain.
 func (adm *Admin) HandleCalls() {
 	for _, call := range []*admin.CitusCall{
 		admin.CitusStatus, admin.CitusProgress, admin.CitusPlan,
@@ -55,7 +55,8 @@ func (adm *Admin) HandleCalls() {
 	}
 }
 
-// answer carries out a call. Any node reads the metadata, but only the Raft leader changes it.
+// handleCall executes one of the operators' Citus RPCs. Any node may read the Citus metadata, but only the Raft leader
+// changes it.
 func (adm *Admin) answer(
 	ctx context.Context, call *admin.CitusCall, r admin.CitusRequest,
 ) ([]admin.CitusAnswer, error) {
@@ -107,7 +108,8 @@ func (adm *Admin) answer(
 // adminShutdown is the SQLSTATE of a terminated session.
 const adminShutdown = "57P01"
 
-// explainLeaderChange replaces the error of a session that the leader of a newer term has terminated.
+// explainLeaderChange replaces PostgreSQL's error for a terminated session with a message that the Raft leader has
+// changed. A new leader terminates the sessions of earlier leaders. Other errors are returned unchanged.
 func explainLeaderChange(err error) error {
 	if pgsql.State(err) == adminShutdown {
 		return rpc.RefuseWithHint("the Raft leader changed meanwhile, and the new one ended what this one had begun",
@@ -116,7 +118,7 @@ func explainLeaderChange(err error) error {
 	return err
 }
 
-// selectDatabases returns the wanted metadata of one database, or of all if database is empty.
+// selectDatabases returns the desired Citus metadata for the named database, or for all databases if the name is empty.
 func selectDatabases(s *fsm.State, database string) ([]plan.Wanted, error) {
 	ws, err := plan.WantAll(s)
 	if err != nil || database == "" {
@@ -144,8 +146,8 @@ func inEachDatabase(ws []plan.Wanted, do func(plan.Wanted, *admin.CitusAnswer) e
 	return out
 }
 
-// removeGroup removes a group from the metadata of every database. It marks the group as retired first, because the
-// leader would otherwise register it again while its rows are deleted.
+// removeGroup removes a group from the Citus metadata of every database. It first marks the group as retired in the
+// replicated state. Otherwise the leader would add the group's pg_dist_node rows again while they are being deleted.
 func (adm *Admin) removeGroup(ctx context.Context, l *env.Leadership, g fsm.GroupID, dropCopies bool) error {
 	ws, err := plan.WantAll(adm.Env.State())
 	if err == nil {

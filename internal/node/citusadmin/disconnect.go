@@ -26,7 +26,7 @@ func NewDisconnector(e *env.Env, pg *pgmanager.Instance) *Disconnector {
 	return &Disconnector{e, pg, make(chan struct{}, 1)}
 }
 
-// OnPrimaryChange wakes Run. It does not block.
+// OnPrimaryChange notifies the Disconnector that a group's primary may have changed. It does not block.
 func (dc *Disconnector) OnPrimaryChange() {
 	select {
 	case dc.wake <- struct{}{}:
@@ -39,8 +39,8 @@ const (
 	disconnectPeriod   = 10 * time.Second // Sessions reconnect to a former primary until pg_dist_node has changed.
 )
 
-// Run frees the sessions that wait for the former primary of another group, until ctx ends. Such sessions hold locks,
-// and a frozen or lost host never closes their connections.
+// Run closes the local server's connections to the former primaries of other groups, until ctx ends. A session that
+// waits on such a connection holds locks, and a frozen or lost host would never close the connection.
 func (dc *Disconnector) Run(ctx context.Context) error {
 	if dc.Env.CatchUp(ctx) != nil {
 		return nil //nolint:nilerr // The node is stopping.

@@ -1,3 +1,3 @@
-// Package citusadmin does a node's work on Citus apart from the leader's reconciliation of the metadata: it answers
-// the operators' calls, rebalances after a join, and cuts links to servers that are no longer primaries.
+// Package citusadmin does a node's work on Citus, except for the leader's reconciliation of the metadata. It answers
+// the operators' RPCs, starts a rebalance after a join, and closes connections to former primaries.
 package citusadmin

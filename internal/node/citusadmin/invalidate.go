@@ -13,8 +13,9 @@ import (
 	"matriarch/pgmanager"
 )
 
-// AddressInvalidator invalidates the addresses in pg_dist_node before a group's first primary after a recovery opens.
-// The leader could only do that after clients have entered.
+// AddressInvalidator wraps an agent.Promoter. After a recovery of the cluster, it invalidates the old addresses in
+// pg_dist_node before a group's first primary accepts clients. The Raft leader could do that only after clients have
+// connected.
 type AddressInvalidator struct {
 	agent.Promoter
 	Self  fsm.NodeID
@@ -24,8 +25,8 @@ type AddressInvalidator struct {
 	invalidated sync.Map // by database, the epoch in which its addresses were invalidated
 }
 
-// AwaitPromotion implements agent.Promoter. The leader must not see the old rows either, because it would copy them to
-// the workers.
+// AwaitPromotion waits for the end of the promotion, and then invalidates the addresses in pg_dist_node if the cluster
+// was just recovered. This happens so early because the Raft leader would otherwise copy the old rows to the workers.
 func (p *AddressInvalidator) AwaitPromotion(ctx context.Context) (tl, parent fsm.Timeline, fork fsm.LSN, err error) {
 	if tl, parent, fork, err = p.Promoter.AwaitPromotion(ctx); err == nil {
 		err = p.invalidateAddresses(ctx)
@@ -33,7 +34,8 @@ func (p *AddressInvalidator) AwaitPromotion(ctx context.Context) (tl, parent fsm
 	return tl, parent, fork, err
 }
 
-// MakeFirstCommit implements agent.Promoter. An adopted server opens without a promotion.
+// MakeFirstCommit invalidates the addresses in pg_dist_node if the cluster was just recovered, and then makes the
+// epoch's first commit. This covers an adopted primary, which accepts clients without a promotion.
 func (p *AddressInvalidator) MakeFirstCommit(ctx context.Context, e fsm.Epoch) error {
 	if err := p.invalidateAddresses(ctx); err != nil {
 		return err
@@ -57,7 +59,8 @@ func (p *AddressInvalidator) invalidateAddresses(ctx context.Context) error {
 			continue
 		}
 		if err == nil {
-			// Workers that await their adoption belong to no incarnation, and the leader has no address for them.
+			// Workers that have yet to be adopted keep their addresses. They were never part of the old cluster, and
+			// the leader has no other address for them.
 			err = errors.Join(citus.InvalidateAddresses(ctx, conn, s.Cluster.Origin.Awaited), conn.Close(ctx))
 		}
 		if err != nil {

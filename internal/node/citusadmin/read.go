@@ -10,11 +10,12 @@ import (
 	"matriarch/internal/admin"
 )
 
-// readTimeout bounds one reading of the status or the progress in one database.
+// readTimeout limits one query of the Citus status or the rebalance progress in one database.
 const readTimeout = 15 * time.Second
 
-// readShared answers admin.CitusStatus or admin.CitusProgress. Viewers may ask for both, and both open superuser
-// connections. So concurrent callers share one reading of each kind per database.
+// readShared calls read for each database, to get the Citus status or the rebalance progress. Concurrent callers with
+// the same kind share one call per database, because even viewers may make these requests, and each call opens
+// superuser connections.
 func (adm *Admin) readShared(
 	ctx context.Context, ws []plan.Wanted, kind string, read func(context.Context, plan.Wanted) admin.CitusAnswer,
 ) ([]admin.CitusAnswer, error) {

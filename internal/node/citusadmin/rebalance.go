@@ -21,8 +21,8 @@ const (
 	registrationTimeout    = 30 * time.Minute // A group that is not registered by then needs an operator.
 )
 
-// RebalanceAfterJoin starts a rebalance once this node's group is registered with Citus, if the command join asked for
-// one.
+// RebalanceAfterJoin starts a shard rebalance once this node's group is registered with Citus. It does nothing unless
+// the operator requested the rebalance with 'matriarch join'.
 func (adm *Admin) RebalanceAfterJoin(ctx context.Context) error {
 	file := adm.Env.Dir.RebalanceFile()
 	st, err := os.Stat(file)
@@ -50,8 +50,8 @@ func (adm *Admin) RebalanceAfterJoin(ctx context.Context) error {
 	return nil
 }
 
-// requestRebalance has the Raft leader start a rebalance, if the group's primary is registered and synced in every
-// database.
+// requestRebalance asks the Raft leader to start a shard rebalance, and returns the IDs of the Citus jobs. It returns
+// an error until this group's primary is in pg_dist_node, with synced metadata, in every database.
 func (adm *Admin) requestRebalance(ctx context.Context) (jobs []int64, err error) {
 	s := adm.Env.State()
 	ws, err := plan.WantAll(s)

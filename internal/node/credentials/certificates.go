@@ -25,7 +25,8 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// Manager keeps a node's certificates and passwords, and answers the calls about them.
+// Manager maintains a node's certificates and PostgreSQL passwords, and handles the RPCs that show, renew or rotate
+// them.
 type Manager struct {
 	Env    *env.Env
 	Keeper *certificates.Keeper
@@ -34,7 +35,8 @@ type Manager struct {
 	onPasswordChange func()
 }
 
-// NewForArbiter returns the Manager of an arbiter, which has its certificate signed by a database node.
+// NewForArbiter returns the Manager of an arbiter. An arbiter has no CA key, so it asks a database node to sign its
+// certificate.
 func NewForArbiter(e *env.Env) *Manager {
 	m := &Manager{Env: e}
 	m.Keeper = certificates.New(certificates.Config{
@@ -67,10 +69,12 @@ func New(e *env.Env, pg *pgmanager.Instance, onPasswordChange func()) *Manager {
 	return m
 }
 
-// expiresSoon is the limit of the alert MatriarchCertificateExpires.
+// expiryWarningPeriod is how long before its expiry a certificate is reported. The alert MatriarchCertificateExpires
+// uses the same threshold.
 const expiresSoon = 14 * 24 * time.Hour
 
-// ExpiringSoon names the node's certificates that expire soon.
+// CheckExpiry returns a condition that lists the node's certificates which expire within 14 days, or the zero Condition
+// if there are none.
 func (m *Manager) ExpiringSoon() fsm.Condition {
 	var soon []string
 	for _, use := range certificates.Uses(true) {
@@ -96,7 +100,8 @@ func ServerNames(cfg config.Config) []string {
 	return slices.Compact(names)
 }
 
-// removedNodes lists the nodes whose certificates are revoked. known is false while the node has no state.
+// removedNodes returns the IDs of the removed nodes, whose certificates are revoked. The result known is false until
+// this node has loaded the replicated state.
 func (m *Manager) removedNodes() (uuids []string, known bool) {
 	s := m.Env.State()
 	for _, id := range slices.Sorted(maps.Keys(s.Removed)) {
@@ -114,7 +119,7 @@ func (m *Manager) issueCertificate(_ context.Context, from transport.Peer, csr [
 	return m.SignForArbiter(csr, from.NodeID, caller.Name)
 }
 
-// SignForArbiter signs the certificate request, in PEM, of the arbiter with the given id and name.
+// SignForArbiter signs the PEM-encoded certificate request of the arbiter with the given ID and name.
 func (m *Manager) SignForArbiter(csr []byte, id, name string) (out peer.IssuedCertificate, err error) {
 	err = m.Keeper.Hold(func() error {
 		ca, err := m.Env.Dir.CA()
@@ -131,7 +136,8 @@ func (m *Manager) SignForArbiter(csr []byte, id, name string) (out peer.IssuedCe
 	return out, err
 }
 
-// requestCertificate implements certificates.Issue. It asks one database node after the other.
+// requestCertificate asks the database nodes, one after another, to sign this arbiter's certificate request. It returns
+// the certificate and the trusted CAs.
 func (m *Manager) requestCertificate(ctx context.Context, csr []byte) (cert, cas []byte, err error) {
 	errs := []error{errors.New("no node with the CA's key answers")}
 	for _, to := range m.Env.State().Servers() {

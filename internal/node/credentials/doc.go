@@ -1,3 +1,3 @@
-// Package credentials manages a node's certificates and PostgreSQL passwords while the node runs, and carries out its
-// steps of a rotation.
+// Package credentials manages a node's certificates and PostgreSQL passwords while the node runs. It also performs this
+// node's steps in a rotation of the CA or of the passwords.
 package credentials

@@ -11,7 +11,7 @@ import (
 	"matriarch/internal/identity"
 )
 
-// describeCertificates answers admin.Certificates.
+// describeCertificates returns a report on this node's certificates. It renews them first if the request asks for that.
 func (m *Manager) describeCertificates(ctx context.Context, r admin.CertificatesRequest) (certificates.Report, error) {
 	if r.Renew {
 		err := m.Keeper.Renew(ctx)
@@ -23,7 +23,8 @@ func (m *Manager) describeCertificates(ctx context.Context, r admin.Certificates
 	return m.Keeper.Show()
 }
 
-// runRotationStep answers admin.Keys.
+// runRotationStep performs the requested step of a CA or password rotation on this node, and returns the state of its
+// certificates and passwords.
 func (m *Manager) runRotationStep(ctx context.Context, r admin.KeysRequest) (a admin.KeysAnswer, err error) {
 	switch r.Do {
 	case admin.KeysShow:
@@ -69,8 +70,8 @@ func (m *Manager) runRotationStep(ctx context.Context, r admin.KeysRequest) (a a
 // later rotation fail.
 var validPassword = regexp.MustCompile(`^[!-~]{1,256}$`)
 
-// stagePasswords is the first step of a rotation. From now on, this node tries both the current and the staged
-// passwords.
+// stagePasswords stores the new passwords next to the current ones, which is the first step of a password rotation.
+// From then on, this node tries both when it logs in.
 func (m *Manager) stagePasswords(secrets map[string]string) error {
 	super, repl := secrets[identity.Superuser], secrets[identity.Replication]
 	if !validPassword.MatchString(super) || !validPassword.MatchString(repl) || len(secrets) != 2 {
@@ -83,8 +84,8 @@ func (m *Manager) stagePasswords(secrets map[string]string) error {
 	return nil
 }
 
-// setPasswords is the second step: it gives the staged passwords to the roles on this primary. The standbys replay the
-// change.
+// setPasswords assigns the staged passwords to the roles on this primary, which is the second step of a password
+// rotation. The standbys replay the change.
 func (m *Manager) setPasswords(ctx context.Context) error {
 	super, repl, err := m.stagedPasswords()
 	if err != nil {
@@ -93,7 +94,8 @@ func (m *Manager) setPasswords(ctx context.Context) error {
 	return m.pg.Roles.SetPasswords(ctx, super, repl)
 }
 
-// commitPasswords is the last step, after every primary has set the passwords. It is idempotent.
+// commitPasswords makes the staged passwords the current ones. It is the last step of a password rotation, after every
+// primary has set them. It is idempotent.
 func (m *Manager) commitPasswords() error {
 	super, repl, err := m.stagedPasswords()
 	if err != nil {
@@ -103,7 +105,7 @@ func (m *Manager) commitPasswords() error {
 		return err
 	}
 	m.pg.Sessions.UsePasswords(super, repl)
-	m.onPasswordChange() // The password is the key of the digests in Node.Settings.
+	m.onPasswordChange() // The digests of the settings that this node announces are keyed with the password.
 	return nil
 }
 

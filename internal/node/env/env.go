@@ -32,9 +32,10 @@ type Env struct {
 	Router    *rpc.Router
 	Consensus *consensus.Node
 
-	// Opened is true once Consensus is set. The peer port accepts connections before that.
+	// IsRaftOpen is true once Consensus is set. The peer port accepts connections before that.
 	Opened atomic.Bool
-	// Leading is nil unless this node is the Raft leader. It is always nil on an arbiter.
+	// Leading holds the current term while this node is the Raft leader, and is nil otherwise. It is always nil on an
+	// arbiter.
 	Leading atomic.Pointer[Leadership]
 
 	caughtUp atomic.Bool
@@ -49,10 +50,10 @@ func (e *Env) State() *fsm.State { return e.Consensus.State() }
 // Group returns the id of this node's group.
 func (e *Env) Group() fsm.GroupID { return fsm.GroupID(e.Config.Node.Group) }
 
-// GroupState returns this node's group from its copy of the state.
+// GroupState returns this node's group from the local copy of the replicated state.
 func (e *Env) GroupState() fsm.Group { return e.State().Groups[e.Group()] }
 
-// IsPrimary reports whether this node is the open primary of its group in s.
+// IsPrimary reports whether, according to s, this node is its group's primary and accepts clients.
 func (e *Env) IsPrimary(s *fsm.State) bool {
 	g := s.Groups[e.Group()]
 	return g.IsOpen() && g.Lease.Holder == e.Self.NodeID
@@ -86,7 +87,8 @@ func (e *Env) CatchUp(ctx context.Context) error {
 	})
 }
 
-// KnownPeers returns the peer addresses that this node saved last.
+// KnownPeers returns the nodes' peer addresses as this node last saved them to disk. They are available before Raft has
+// started.
 func (e *Env) KnownPeers() map[fsm.NodeID]string {
 	out := map[fsm.NodeID]string{}
 	peers, err := e.Dir.Peers()

@@ -15,7 +15,7 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// mountPage adds the web page to the port.
+// mountPage adds the web UI to the node's HTTP server.
 func (p *Port) mountPage(s admin.Node) {
 	a := p.Env.Config.API
 	p.page = ui.New(ui.Config{
@@ -26,8 +26,9 @@ func (p *Port) mountPage(s admin.Node) {
 	p.api.Mount(p.page)
 }
 
-// tlsWhileInvited returns the TLS configuration of a port that needs HTTPS only for logins to the page. Unauthenticated
-// clients see a certificate only for 12 hours after 'matriarch ui'.
+// loginOnlyTLSConfig returns the TLS configuration for an HTTP port that needs HTTPS only for logins to the web UI.
+// Handshakes succeed only for 12 hours after 'matriarch ui', so unauthenticated clients see no certificate at other
+// times.
 func (p *Port) tlsWhileInvited() *tls.Config {
 	getConfig := func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		if !p.page.MayHaveLogins() {
@@ -38,7 +39,7 @@ func (p *Port) tlsWhileInvited() *tls.Config {
 	return &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: getConfig}
 }
 
-// invite answers admin.Page.
+// issueLoginLink returns the URL and a login code with which the caller can log in to this node's web UI.
 func (p *Port) invite(ctx context.Context, from transport.Peer, r admin.PageRequest) (link admin.PageLink, err error) {
 	if p.page == nil {
 		return link, rpc.Refusef("api.ui is off on this node: name another node, or set it to on")

@@ -25,7 +25,7 @@ import (
 	"matriarch/transport/pki"
 )
 
-// Port is the HTTP port of a node.
+// Port is a node's HTTP listener, which serves the REST API and the web UI.
 type Port struct {
 	Env *env.Env
 
@@ -35,7 +35,8 @@ type Port struct {
 	page     *ui.Server // nil if api.ui is off
 }
 
-// Open opens the port, which Start then serves. own is the certificate for HTTPS if the configuration names none.
+// Open starts to listen on the HTTP port; Start then serves it. HTTPS uses nodeCert unless the configuration names
+// another certificate.
 func Open(e *env.Env, s admin.Node, metrics *obs.Metrics, own pgconf.KeyPair) (_ *Port, err error) {
 	p := &Port{Env: e}
 	p.listener, err = net.Listen("tcp", e.Config.API.Listen) //nolint:noctx // Listening does not block.
@@ -63,7 +64,7 @@ func Open(e *env.Env, s admin.Node, metrics *obs.Metrics, own pgconf.KeyPair) (_
 	return p, nil
 }
 
-// HandleCalls registers the handler of admin.Page.
+// HandleCalls registers the handler of the RPC that issues login links for the web UI.
 func (p *Port) HandleCalls() { admin.Page.HandleFrom(p.Env.Router, p.invite) }
 
 // Start serves the port in goroutines of g until Close is called and ctx has ended.
@@ -119,7 +120,7 @@ func apiNames(cfg config.Config) []string {
 	return names
 }
 
-// minTokenLength keeps a token from being guessed.
+// minTokenLength is the least number of characters in the API token. A shorter token could be guessed.
 const minTokenLength = 20
 
 func apiCredentials(a config.API) (c api.Credentials, err error) {
@@ -141,7 +142,7 @@ func apiCredentials(a config.API) (c api.Credentials, err error) {
 	return c, nil
 }
 
-// maxSecretBytes bounds the files with keys, certificates and tokens.
+// maxSecretBytes limits the size of a file with a key, a certificate or a token.
 const maxSecretBytes = 4 << 20
 
 func readSecret(path string) (string, error) {
@@ -156,9 +157,9 @@ func readSecret(path string) (string, error) {
 	return s, nil
 }
 
-// isRevoked reports whether a client certificate belongs to a removed node or to PostgreSQL, whose account is not an
-// operator. If api.client_ca_file is the cluster's own CA, nothing else keeps these certificates from being
-// credentials.
+// isRevoked reports whether a client certificate must not grant access to the API. That applies to the certificates of
+// removed nodes, and to PostgreSQL's certificates, because PostgreSQL's account is not an operator. Without this check,
+// both would be accepted if api.client_ca_file is the cluster's own CA.
 func (p *Port) isRevoked(c *x509.Certificate) bool {
 	if pki.IsPostgresCertificate(c) {
 		return true

@@ -17,7 +17,8 @@ import (
 	"matriarch/transport/pki"
 )
 
-// newTLSConfig returns a configuration that reloads its files when they change. own is this node's server certificate.
+// newTLSConfig returns a TLS configuration that reloads its certificate files when they change. It uses nodeCert unless
+// the API settings name another certificate.
 func newTLSConfig(a config.API, own pgconf.KeyPair, log *slog.Logger) *tls.Config {
 	if a.CertFile != "" {
 		own = pgconf.KeyPair{Cert: a.CertFile, Key: a.KeyFile}
@@ -26,9 +27,9 @@ func newTLSConfig(a config.API, own pgconf.KeyPair, log *slog.Logger) *tls.Confi
 	return &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: f.current}
 }
 
-// tlsFiles holds the certificate files of the port, and checks them in each handshake. Invalid files are logged, and
-// the previous ones stay in use. If there are no previous ones, an expired certificate is used anyway, so that clients
-// can see the cause.
+// tlsFiles holds the certificate files of the HTTP port, and checks them for changes in each handshake. If the new
+// files are invalid, the error is logged and the previous certificate stays in use. Without a previous certificate, an
+// expired one is used anyway, so that clients can see the cause.
 type tlsFiles struct {
 	pair pgconf.KeyPair
 	ca   string
@@ -67,7 +68,8 @@ func (f *tlsFiles) current(*tls.ClientHelloInfo) (*tls.Config, error) {
 	return f.inUse, nil
 }
 
-// load reads the files. expired is not nil if the certificate is outside its validity period.
+// load reads the certificate, key and CA files. The result expired is not nil if the certificate is outside its
+// validity period.
 func (f *tlsFiles) load() (cfg *tls.Config, expired, err error) {
 	cert, err1 := account.ReadConfigured(f.pair.Cert, maxSecretBytes)
 	key, err2 := account.ReadConfigured(f.pair.Key, maxSecretBytes)

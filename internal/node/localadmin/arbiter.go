@@ -11,7 +11,7 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// Arbiter implements admin.Node on an arbiter.
+// Arbiter answers operators' requests on a node without PostgreSQL. It implements admin.Node.
 type Arbiter struct {
 	BaseNode
 	Agent *agent.Arbiter
@@ -20,7 +20,7 @@ type Arbiter struct {
 // HandleCalls registers the handlers of the operators' calls.
 func (n *Arbiter) HandleCalls() { n.handleCommonCalls(n) }
 
-// Status implements admin.Node.
+// Status returns the arbiter's own status and its copy of the replicated state.
 func (n *Arbiter) Status(context.Context) view.Status {
 	st := n.baseStatus()
 	st.Self = &view.Self{
@@ -31,8 +31,8 @@ func (n *Arbiter) Status(context.Context) view.Status {
 	return st
 }
 
-// Submit implements admin.Node. The Raft leader checks what an arbiter proposes, but the arbiter itself may be that
-// leader, and the HTTP port calls this method directly.
+// Submit checks that an arbiter may propose the command, and then proposes it. The Raft leader normally makes that
+// check. It is repeated here because the arbiter itself may be the leader, and the HTTP API calls this method directly.
 func (n *Arbiter) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	self := n.Env.Self.NodeID
 	r := rpc.Request{Caller: rpc.LocalArbiter, From: self, To: self, State: n.Env.State()}

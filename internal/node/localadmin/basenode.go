@@ -20,7 +20,7 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// BaseNode is the part of admin.Node that database nodes and arbiters share.
+// BaseNode answers the operators' requests that database nodes and arbiters handle in the same way.
 type BaseNode struct {
 	Env        *env.Env
 	Member     *membership.Member
@@ -61,12 +61,12 @@ func (n *BaseNode) baseStatus() view.Status {
 	return st
 }
 
-// Send implements admin.Node.
+// Send makes an RPC to the given node, and decodes the answer into resp.
 func (n *BaseNode) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp any) error {
 	return n.Env.Router.Send(ctx, to, m, req, resp)
 }
 
-// Snapshot implements admin.Node.
+// Snapshot returns the latest committed state, which it confirms with the Raft leader.
 func (n *BaseNode) Snapshot(ctx context.Context) (*fsm.State, error) {
 	return n.Env.Consensus.Read(ctx)
 }
@@ -78,7 +78,8 @@ func (n *BaseNode) reload(context.Context, rpc.None) error {
 	return syscall.Kill(os.Getpid(), syscall.SIGHUP)
 }
 
-// collectSupportFiles answers admin.Support. It removes all secrets before the files leave this host.
+// collectSupportFiles returns this host's diagnostic files for a support bundle, by name. It redacts all secrets before
+// the files leave the host.
 func (n *BaseNode) collectSupportFiles(ctx context.Context) (map[string]string, error) {
 	secrets, err := bundle.HostSecrets(n.Env.Config)
 	if err != nil {

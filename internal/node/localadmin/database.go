@@ -29,7 +29,8 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// DatabaseNode implements admin.Node on a node with a PostgreSQL. All fields must be set before the node serves.
+// DatabaseNode answers operators' requests on a node that runs PostgreSQL. It implements admin.Node. All fields must be
+// set before the first request.
 type DatabaseNode struct {
 	BaseNode
 	PG       *pgmanager.Instance
@@ -45,7 +46,7 @@ type DatabaseNode struct {
 	problemStarts atomic.Pointer[map[string]time.Time] // when each problem began
 }
 
-// HandleCalls registers the handlers of the operators' calls, except those that a part of the node registers itself.
+// HandleCalls registers the handlers of the operators' RPCs. Components such as backups and Citus register their own.
 func (n *DatabaseNode) HandleCalls() {
 	r := n.Env.Router
 	n.handleCommonCalls(n)
@@ -69,7 +70,7 @@ func (n *DatabaseNode) HandleCalls() {
 	})
 }
 
-// Status implements admin.Node. It does no I/O.
+// Status returns the status of this node and its copy of the replicated state. It does no I/O.
 func (n *DatabaseNode) Status(context.Context) view.Status {
 	st := n.baseStatus()
 	st.LeaderDecisions = n.Leader.Decisions()
@@ -104,7 +105,7 @@ func (n *DatabaseNode) Status(context.Context) view.Status {
 	return st
 }
 
-// Submit implements admin.Node.
+// Submit checks an operator's command against the running servers, and then proposes it to the Raft leader.
 func (n *DatabaseNode) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	for _, check := range []func(context.Context, fsm.Command) error{
 		n.Citus.CheckPoolPort, n.checkSlotPlugin, n.Shards.CheckCommand,
@@ -137,7 +138,8 @@ func (n *DatabaseNode) validateParameters(ctx context.Context, p fsm.Parameters)
 	return n.PG.Validator.ValidateParameters(ctx, serverconfig.ClusterParameters(p))
 }
 
-// reinit answers admin.Reinit. The slow checks run here, so that they do not block the agent's loop.
+// reinit handles an operator's request to clone this standby again. The slow checks run here, so that they do not block
+// the agent's main loop.
 func (n *DatabaseNode) reinit(ctx context.Context, r agent.ReinitRequest) error {
 	src, err := agent.ResolveCloneSource(n.Env.State(), n.Env.Self.NodeID, r.From)
 	if err != nil {

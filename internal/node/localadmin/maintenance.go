@@ -12,8 +12,9 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// endMaintenance asks the members for their WAL, and proposes the end of a maintenance unless that might discard
-// commits. Every such request without AcceptLoss comes through here, whichever client sent it.
+// endMaintenance asks the group's members where their WAL ends, and proposes the end of the maintenance unless that
+// might discard commits. Every request to end a maintenance without AcceptLoss passes this check, whichever client sent
+// it.
 func (n *DatabaseNode) endMaintenance(ctx context.Context, end fsm.MaintenanceSet) (fsm.Result, error) {
 	s, err := n.Env.Consensus.Read(ctx)
 	if err != nil {

@@ -8,8 +8,8 @@ import (
 	"matriarch/internal/view"
 )
 
-// TrackProblems records when each problem begins, even if no client asks for the status, until ctx ends. Every voter
-// does so, because it may become the Raft leader.
+// TrackProblems records when each problem in the node's status first appears, until ctx ends. It does so even if no
+// client asks for the status. Every Raft voter tracks the problems, because any voter may become the leader.
 func (n *DatabaseNode) TrackProblems(ctx context.Context) error {
 	var onsets view.ProblemTracker
 	for poll.Sleep(ctx, time.Second) {

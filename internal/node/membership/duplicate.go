@@ -13,7 +13,8 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// ErrDuplicate ends a node whose identity is in use at another address.
+// ErrDuplicate means that another running process has this node's identity, for example because this host is a cloned
+// VM. The node must exit.
 var ErrDuplicate = errors.New("this host is a copy of a running node")
 
 // processID distinguishes this process from other processes that have the same node certificate.
@@ -23,13 +24,15 @@ func (m *Member) identify(_ context.Context, from transport.Peer, _ rpc.None) (p
 	return peer.Identity{Process: processID, CallerAddress: m.Env.State().Nodes[fsm.NodeID(from.NodeID)].Peer}, nil
 }
 
-// askIdentity bypasses the router, which would answer a call for this node's id itself.
+// askIdentity asks the node at addr for its process ID. It bypasses the RPC router, which would answer locally if id is
+// this node's own ID.
 func (m *Member) askIdentity(ctx context.Context, id fsm.NodeID, addr string) (peer.Identity, error) {
 	return peer.Identify.Send(ctx, rpc.Client{Client: m.Env.Client}, fsm.Node{ID: id, Peer: addr}, rpc.None{})
 }
 
-// CheckNotDuplicate returns ErrDuplicate if another process answers as this node at addr, which is the address that the
-// cluster has for this node. If no process answers there, the node has moved.
+// CheckNotDuplicate returns ErrDuplicate if another process with this node's identity answers at addr. The argument
+// addr is the address that the cluster has recorded for this node. If no process answers there, the node has only
+// moved.
 func (m *Member) CheckNotDuplicate(ctx context.Context, addr string) error {
 	if addr == "" || addr == m.Env.Config.Listen { // The advertised address proves nothing: a copy has the same one.
 		return nil
@@ -43,9 +46,10 @@ func (m *Member) CheckNotDuplicate(ctx context.Context, addr string) error {
 	return nil
 }
 
-// WatchForDuplicate returns ErrDuplicate if the cluster knows this node under another address at which it is alive.
-// The check at the start misses that if the other process was unreachable then, or has moved. The Raft leader
-// replicates to only one of the two processes, so the process that hears no leader asks the other nodes.
+// WatchForDuplicate periodically checks whether another process with this node's identity runs at the address that the
+// cluster has recorded, and returns ErrDuplicate if so. The check at startup misses a process that was unreachable
+// then, or has moved since. The Raft leader replicates to only one of the two processes, so a process without leader
+// contact asks the other nodes for the recorded address.
 func (m *Member) WatchForDuplicate(ctx context.Context) error {
 	for poll.Sleep(ctx, askInterval) {
 		addr := m.Env.State().Nodes[m.Env.Self.NodeID].Peer

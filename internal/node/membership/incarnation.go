@@ -8,10 +8,12 @@ import (
 	"matriarch/transport"
 )
 
-// Superseded returns nil unless a newer incarnation has replaced this node's cluster.
+// Superseded describes the recovered cluster that has replaced this node's cluster. It returns nil if there is none.
 func (m *Member) Superseded() *fsm.Superseded { return m.superseded.Load() }
 
-// OnNewerIncarnation is called when a handshake has shown a node of a newer incarnation. It must not block.
+// OnNewerIncarnation handles a TLS handshake with a peer that has a higher incarnation number, which means that the
+// cluster was recovered without this node. If the peer is a known database node, this node goes out of service. The
+// method does not block.
 func (m *Member) OnNewerIncarnation(peer transport.Peer, incarnation uint64) {
 	if !m.Env.Opened.Load() {
 		return // Both sides keep dialing, so another handshake follows.
@@ -21,14 +23,16 @@ func (m *Member) OnNewerIncarnation(peer transport.Peer, incarnation uint64) {
 	}
 }
 
-// maySupersede reports whether a node's claim of a newer incarnation is believed. The claim stops every primary, so a
-// certificate is not enough: removed nodes and arbiters have one too.
+// maySupersede reports whether to trust the node id when it claims that the cluster was recovered. Only current
+// database nodes are trusted. The claim stops every primary, so a valid certificate is not enough: removed nodes and
+// arbiters have one too.
 func maySupersede(s *fsm.State, id fsm.NodeID) (fsm.Node, bool) {
 	member, ok := s.Nodes[id]
 	return member, ok && !member.IsArbiter()
 }
 
-// Supersede takes this node out of service, if the incarnation is newer than its own. It does not block.
+// Supersede takes this node out of service, because a recovered cluster has replaced its cluster. It does nothing
+// unless the recovered cluster has a higher incarnation number than this node. It does not block.
 func (m *Member) Supersede(by fsm.Superseded) {
 	if by.Incarnation <= m.Env.Self.Incarnation {
 		return
@@ -40,15 +44,17 @@ func (m *Member) Supersede(by fsm.Superseded) {
 	}
 }
 
-// LoadSuperseded reads from disk whether the node is superseded. The agent must know that before its first decision.
+// LoadSuperseded reads from disk whether a recovered cluster has replaced this node's cluster. The agent must know that
+// before its first decision.
 func (m *Member) LoadSuperseded() error {
 	by, err := m.Env.Dir.Superseded()
 	m.Supersede(by)
 	return err
 }
 
-// RetireWhenSuperseded waits until the node is superseded. It then records that on disk and in the Raft log, from which
-// the nodes that cannot reach the newer incarnation learn of it. The agent stops PostgreSQL by itself.
+// RetireWhenSuperseded waits until a recovered cluster has replaced this node's cluster. It then records the
+// replacement on disk and in the old cluster's Raft log, which informs the nodes that cannot reach the recovered
+// cluster. The agent stops PostgreSQL by itself.
 func (m *Member) RetireWhenSuperseded(ctx context.Context) error {
 	e := m.Env
 	select {

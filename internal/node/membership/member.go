@@ -21,8 +21,8 @@ import (
 type Member struct {
 	Env *env.Env
 
-	changed chan struct{} // signals KeepPeers
-	leaving atomic.Bool   // The node is about to stop, so that no commit should wait for it.
+	changed chan struct{} // wakes MaintainRecords
+	leaving atomic.Bool   // The node is about to stop, so no commit should wait for it.
 
 	superseded    atomic.Pointer[fsm.Superseded]
 	supersededSet chan struct{} // closed when superseded is set
@@ -39,13 +39,15 @@ func (m *Member) HandleCalls() {
 	peer.Identify.HandleFrom(m.Env.Router, m.identify)
 }
 
-// AnnounceLeaving tags this node as nosync until its next start.
+// AnnounceLeaving gives this node the tag nosync until its next start, so that the primary removes it from the
+// synchronous standbys.
 func (m *Member) AnnounceLeaving() {
 	m.leaving.Store(true)
 	m.Refresh()
 }
 
-// Refresh wakes KeepPeers. It does not block.
+// Refresh requests that the peers' addresses be saved and this node's configuration be announced again. It does not
+// block.
 func (m *Member) Refresh() {
 	select {
 	case m.changed <- struct{}{}:
@@ -53,8 +55,8 @@ func (m *Member) Refresh() {
 	}
 }
 
-// KeepPeers saves the addresses of the peers and announces this node's configuration after each Refresh, until ctx
-// ends.
+// MaintainRecords saves the peers' addresses to disk and updates this node's entry in the replicated state. It does so
+// after each call of Refresh, until ctx ends.
 func (m *Member) KeepPeers(ctx context.Context) error {
 	for {
 		select {
@@ -72,8 +74,9 @@ func (m *Member) KeepPeers(ctx context.Context) error {
 	}
 }
 
-// AnnounceStart announces this node's configuration as soon as the newest state can be read. An older state is not
-// enough, because the node's previous run may have changed its entry while it stopped.
+// AnnounceStart updates this node's entry in the replicated state from its configuration, as soon as the latest
+// committed state can be read. A stale state is not enough for the comparison, because the node's previous process may
+// have changed the entry while it stopped.
 func (m *Member) AnnounceStart(ctx context.Context) error {
 	for isDone := false; !isDone; {
 		s, err := m.Env.Consensus.Read(ctx)
@@ -97,8 +100,8 @@ func (m *Member) describeSelf(ctx context.Context) fsm.Node {
 	return self
 }
 
-// announceSelf proposes this node's entry if the state differs from the configuration. It returns false if no answer
-// came in time.
+// announceSelf proposes a new entry for this node if its entry in s differs from its configuration. It returns false if
+// no Raft leader answered in time.
 func (m *Member) announceSelf(ctx context.Context, s *fsm.State) bool {
 	have, ok := s.Nodes[m.Env.Self.NodeID]
 	if !ok {
@@ -111,7 +114,7 @@ func (m *Member) announceSelf(ctx context.Context, s *fsm.State) bool {
 		return true
 	}
 	if m.CheckNotDuplicate(ctx, have.Peer) != nil {
-		return true // The address stays with the original, and WatchForDuplicate ends this process.
+		return true // The original node keeps its address, and WatchForDuplicate ends this process.
 	}
 	pctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()

@@ -11,7 +11,8 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// answerWasRemoved handles peer.WasRemoved. A removal is permanent, so any copy of the state that has it is right.
+// answerWasRemoved reports whether the calling node was removed from the cluster. A removal is permanent, so even a
+// stale state that shows the removal is right.
 func (m *Member) answerWasRemoved(_ context.Context, from transport.Peer, _ rpc.None) (bool, error) {
 	_, isRemoved := m.Env.State().Removed[fsm.NodeID(from.NodeID)]
 	return isRemoved, nil
@@ -22,8 +23,9 @@ const (
 	maxLeaderSilence = 10 * time.Second // A leader may still have contacted a node shortly after its removal.
 )
 
-// WatchForRemoval asks the known peers whether this node was removed, while the node has no contact with a Raft leader.
-// A node that was removed while it was down has a copy of the state that does not show the removal.
+// WatchForRemoval asks the known peers whether this node was removed, and calls onRemoved if so. It asks only while the
+// node has no contact with a Raft leader. A node that was removed while it was down cannot learn of the removal from
+// its own copy of the state.
 func (m *Member) WatchForRemoval(ctx context.Context, onRemoved func()) error {
 	for poll.Sleep(ctx, askInterval) {
 		heard := m.Env.Consensus.Status().LastContact

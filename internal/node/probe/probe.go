@@ -1,4 +1,4 @@
-// Package probe checks for the Raft leader whether a primary is reachable from this node.
+// Package probe checks, on behalf of the Raft leader, whether a primary is reachable from this node.
 package probe
 
 import (
@@ -19,20 +19,20 @@ import (
 	"matriarch/transport"
 )
 
-// Prober answers peer.Probe.
+// Prober answers the Raft leader's question whether this standby can reach its primary.
 type Prober struct {
 	State  func() *fsm.State
-	Listen string // the node's peer address, from whose IP address the probe connects
+	Listen string // the node's peer address; probes use its IP address as their source
 	PG     *pgmanager.Instance
 }
 
 const (
 	probeTimeout = 500 * time.Millisecond
-	// maxReceiverSilence is how recent the WAL receiver's last message must be to prove that the primary is alive. An
-	// idle primary sends messages less often, and then its port decides.
+	// maxReceiverSilence is how recent the walreceiver's last message must be to prove that the primary is alive. An
+	// idle primary sends messages less often, so then only the connection attempt counts.
 	maxReceiverSilence = 500 * time.Millisecond
-	// maxStall is by how much this host may overrun the timeout. A host that stalled longer cannot tell whether the
-	// primary was slow.
+	// maxStall is by how much a probe may exceed its timeout and still report the primary as dead. A longer delay means
+	// that this host itself stalled, and cannot tell whether the primary was slow.
 	maxStall = 100 * time.Millisecond
 )
 
@@ -46,7 +46,7 @@ func (pr *Prober) Probe(ctx context.Context, primary fsm.NodeID) (decide.Probe, 
 	port := func(ctx context.Context) error { return sendSSLRequest(ctx, pr.Listen, p.Postgres) }
 	return checkPrimary(ctx, port, func(ctx context.Context) (ago time.Duration, streams bool) {
 		rec := pr.PG.Monitor.Observe(ctx).Receiver
-		// A relay sends messages even if the primary is dead.
+		// An upstream standby sends messages even if the primary is dead.
 		if rec == nil || strings.HasPrefix(rec.SlotName, pgconf.RelayPrefix) {
 			return 0, false
 		}
@@ -54,8 +54,9 @@ func (pr *Prober) Probe(ctx context.Context, primary fsm.NodeID) (decide.Probe, 
 	})
 }
 
-// checkPrimary asks the port and the WAL receiver concurrently, so that a slow local server cannot use up the port's
-// time.
+// checkPrimary combines two tests of whether a primary is alive: tryPort connects to the primary, and receiverSilence
+// returns the age of the local walreceiver's last message. The tests run concurrently, so that a slow local server
+// cannot use up the time for the connection.
 func checkPrimary(
 	ctx context.Context, port func(context.Context) error, heard func(context.Context) (time.Duration, bool),
 ) (decide.Probe, error) {
@@ -114,7 +115,8 @@ func sendSSLRequest(ctx context.Context, from, addr string) error {
 	return err
 }
 
-// explainNetError returns the text of an error without the addresses, which the reader knows.
+// explainNetError describes why the connection to a primary failed. It omits the network addresses, which the operator
+// already knows.
 func explainNetError(err error) fsm.Reason {
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded) {
 		return fsm.ReasonPortTimeout.With(probeTimeout.Milliseconds())

@@ -13,8 +13,8 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// Confine drops the rights of root that the running node does not need. If that is impossible, the node runs anyway,
-// because the confinement is a second line of defense.
+// Confine drops the root privileges that the running node does not need. If that is impossible, the node runs anyway,
+// because the confinement is only a second line of defense.
 func Confine(cfg config.Config, file string, log *slog.Logger) error {
 	if err := os.MkdirAll(cfg.RaftDir, 0o700); err != nil { // Landlock rules need existing directories.
 		return fmt.Errorf("make raft_dir: %w", err)
@@ -29,8 +29,9 @@ func Confine(cfg config.Config, file string, log *slog.Logger) error {
 	return nil
 }
 
-// rootPlaces returns the places in which the running agent may use root's rights on files. A path that another account
-// can change gets no rule: root does not work there, and a symbolic link would move the rule to any directory.
+// rootPlaces returns the directories in which the agent keeps root's file access after it is confined. It omits a path
+// that another account can change. The agent does not work there as root, and a symbolic link could redirect the access
+// to any directory.
 func rootPlaces(cfg config.Config, configFile string) account.AllowedDirs {
 	if abs, err := filepath.Abs(configFile); err == nil {
 		configFile = abs

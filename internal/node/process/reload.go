@@ -24,9 +24,9 @@ func CheckReloadable(now config.Config, file string) error {
 		pgconf.ValidateHBALines("postgresql.hba", next.PostgreSQL.HBA), identity.CheckDirectories(next))
 }
 
-// PendingRestart lists the configuration changes that take effect only after a restart of the whole node. PostgreSQL
-// and its sentinel were started with these keys, and both keep running during a reload. Another data directory would be
-// an older copy of the data, and no server would listen on another port.
+// PendingRestart returns an error for each configuration change that takes effect only after a restart of the whole
+// node. PostgreSQL and its sentinel were started with these settings, and both keep running during a reload. After such
+// a reload, the agent would use a stale data directory, or a port on which no server listens.
 func PendingRestart(now, next config.Config) (errs []error) {
 	compare := func(key string, was, is any) {
 		if was != is {

@@ -10,12 +10,12 @@ import (
 )
 
 // timerSlack is how long the kernel may delay this process's timers in order to group their wakeups. Whenever an idle
-// process wakes up, the Go runtime's monitor sleeps dozens of times for 20 microseconds. With the default slack, those
-// sleeps cost as much as the work itself.
+// process wakes up, the Go runtime's sysmon thread sleeps dozens of times for 20 microseconds. With the default slack,
+// those sleeps cost as much CPU time as the work itself.
 const timerSlack = time.Millisecond
 
-// SetTimerSlack sets the timer slack of every thread. Later threads inherit it. If the process may not set it, the
-// unit's TimerSlackNSec= has the same effect.
+// SetTimerSlack sets the Linux timer slack of every thread to one millisecond. Later threads inherit the value. If the
+// process is not permitted to set it, TimerSlackNSec= in the systemd unit has the same effect.
 func SetTimerSlack() error {
 	nanoseconds := fmt.Append(nil, timerSlack.Nanoseconds())
 	for range 2 { // The second pass finds the threads that were created during the first.

@@ -15,7 +15,7 @@ type Notifier struct {
 	lastSent *atomic.Int64 // the time of the last watchdog notification, in Unix nanoseconds
 }
 
-// NewNotifier returns a Notifier with the watchdog interval of the unit.
+// NewNotifier returns a Notifier that uses the watchdog interval of the systemd unit.
 func NewNotifier(log *slog.Logger) Notifier {
 	within, err := daemon.SdWatchdogEnabled(false)
 	if err != nil {
@@ -33,8 +33,8 @@ func (n Notifier) Status(text string) { n.notify("STATUS=" + text) }
 // Stopping reports that the node stops, which starts the unit's TimeoutStopSec.
 func (n Notifier) Stopping(what string) { n.notify(daemon.SdNotifyStopping + "\nSTATUS=" + what) }
 
-// Alive resets systemd's watchdog. The agent's loop calls it in every round. If the loop hangs, systemd restarts the
-// agent, while PostgreSQL and its sentinel keep running.
+// ResetWatchdog resets systemd's watchdog timer. The agent calls it in every iteration of its main loop. If that loop
+// hangs, systemd restarts the agent, while PostgreSQL and its sentinel keep running.
 func (n Notifier) Alive() {
 	if n.interval == 0 {
 		return

@@ -13,20 +13,21 @@ import (
 	"matriarch/internal/proxy"
 )
 
-// Proxy is a node's proxy with the source of its targets.
+// Proxy is a node's TCP proxy for PostgreSQL clients, together with the lists of servers that it routes to.
 type Proxy struct {
 	*proxy.Proxy
 	targets *targets
 }
 
-// Open opens the ports for clients, which Start then serves. It returns nil if the configuration has none. failsafe
-// returns the agent's state in failsafe mode.
+// Open starts to listen on the proxy's ports; Start then serves them. It returns nil if no port is configured. The
+// function failsafeStatus returns the status of failsafe mode on this node.
 func Open(e *env.Env, failsafe func() agent.Failsafe) (*Proxy, error) {
 	listeners := proxyListeners(e.Config.Proxy)
 	if len(listeners) == 0 {
 		return nil, nil
 	}
-	// This node knows that failsafe mode keeps a primary up if it is that primary, or has pledged to it.
+	// This node knows that failsafe mode keeps a primary up if it is that primary, or has promised that primary not to
+	// take over.
 	upheld := func(g fsm.GroupID) bool {
 		if e.State().Nodes[e.Self.NodeID].Group != g {
 			return false
@@ -45,7 +46,7 @@ func (p *Proxy) Start(ctx context.Context, g *errgroup.Group) {
 	g.Go(func() error { return p.Run(ctx) })
 }
 
-// OnStateChange has the proxy recompute its targets. It does not block.
+// OnStateChange makes the proxy recompute the servers that it routes to. It does not block.
 func (p *Proxy) OnStateChange() { p.targets.onStateChange() }
 
 func proxyListeners(p config.Proxy) []proxy.Listener {

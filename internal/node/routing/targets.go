@@ -15,28 +15,29 @@ import (
 )
 
 const (
-	// openGrace is how long the proxy waits for a new primary to report that it is open. Until then the primary's
-	// transactions are read-only.
+	// openGrace is how long the proxy holds back clients until a new primary reports that it accepts them. Before that
+	// report, the primary's transactions are read-only.
 	openGrace = 5 * time.Second
 
-	// stateReadTimeout is how long a new connection waits for the newest state during a planned operation.
+	// stateReadTimeout is how long a new client connection waits for the latest committed state during a switchover or
+	// restart.
 	stateReadTimeout = 500 * time.Millisecond
 
 	// staleCheckInterval is how often a node without a Raft leader checks whether it has one again.
 	staleCheckInterval = 500 * time.Millisecond
 
-	// maxReportSkew is how much older than the primary's report a standby's report can be, because positions are
-	// reported rarely. Within this time, a difference of the positions proves no lag.
+	// maxReportSkew is how much older a standby's status report can be than its primary's, because WAL positions are
+	// reported rarely. If the reports are at most this far apart, a difference in their positions does not prove lag.
 	maxReportSkew = 15 * time.Second
 )
 
-// targets implements proxy.Source with the replicated state.
+// targets computes from the replicated state which servers the proxy routes to. It implements proxy.Source.
 //
-// A node that has had no contact with a Raft leader for a TTL may have missed a change of a primary. That is safe,
-// because a replaced primary has stopped itself by then. The proxy therefore keeps existing sessions, and new sessions
+// A node that has had no contact with a Raft leader for a lease TTL may have missed a change of primary. That is safe,
+// because a replaced primary has been fenced by then. The proxy therefore keeps existing sessions, and new sessions
 // wait until the node has a leader again. Standbys keep accepting readers, which were never promised current data. In
-// failsafe mode, the primary's own node and the members that have pledged know that the primary is up, and keep routing
-// clients to it.
+// failsafe mode, the primary's own node and the members that have promised not to take over know that the primary is
+// up, and keep routing clients to it.
 type targets struct {
 	state    func() *fsm.State
 	read     func(context.Context) (*fsm.State, error) // reads the newest state from the Raft leader
@@ -54,11 +55,11 @@ type targets struct {
 
 	// Only run uses the following fields.
 	isCaughtUp bool                 // The node has applied all entries from before its start.
-	openSince  map[tenure]time.Time // when each current primary was first seen as open in the state
+	openSince  map[tenure]time.Time // when the state first showed each primary as accepting clients
 	lagging    map[fsm.NodeID]bool
 }
 
-// tenure identifies one node's time as a primary.
+// tenure identifies a primary by its node and its epoch.
 type tenure struct {
 	node  fsm.NodeID
 	epoch fsm.Epoch
@@ -74,7 +75,7 @@ func newTargets(
 	}
 }
 
-// onStateChange wakes run. It does not block.
+// onStateChange triggers a recomputation of the target servers. It does not block.
 func (ts *targets) onStateChange() {
 	select {
 	case ts.wake <- struct{}{}:
@@ -82,22 +83,23 @@ func (ts *targets) onStateChange() {
 	}
 }
 
-// Targets implements proxy.Source.
+// Targets returns the servers to which a listener of kind k routes its clients.
 func (ts *targets) Targets(k proxy.Kind) []proxy.Target {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
 	return ts.lists[k]
 }
 
-// Changed implements proxy.Source.
+// Changed returns a channel that is closed at the next change of the target servers.
 func (ts *targets) Changed() <-chan struct{} {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
 	return ts.changed
 }
 
-// Stopping implements proxy.Source. A primary may stop for a planned operation before this node has applied the entry,
-// and its clients reconnect at once. During such an operation, Stopping therefore reads the newest state first.
+// Stopping reports whether the primary t is being stopped or has lost its lease. During a switchover or restart it
+// reads the latest committed state first. The primary may stop before this node has applied the Raft entry that says
+// so, and its clients reconnect at once.
 func (ts *targets) Stopping(ctx context.Context, t proxy.Target) bool {
 	if t.Epoch.IsZero() { // The target serves readers.
 		return false
@@ -198,8 +200,8 @@ func (ts *targets) computeTargets(
 	return lists, next
 }
 
-// readerTargets lists a group's servers for readers. Every running server keeps its existing sessions, even a standby
-// that has been promoted.
+// readerTargets lists a group's running servers for the read-only listener. Only standbys that stream and do not lag
+// get new sessions. Every other running server keeps its existing sessions, even a standby that has been promoted.
 func (ts *targets) readerTargets(s *fsm.State, g fsm.Group) []proxy.Target {
 	var out []proxy.Target
 	primary := s.Nodes[g.Lease.Holder].Report
@@ -215,8 +217,9 @@ func (ts *targets) readerTargets(s *fsm.State, g fsm.Group) []proxy.Target {
 	return out
 }
 
-// isLagging compares the reports of a primary and a standby, which were made at different times. If they prove nothing,
-// it returns the previous result.
+// isLagging reports whether a standby is more than maxLagBytes behind its primary. A limit of 0 disables the check. If
+// the standby's report is slightly older than the primary's, a difference proves no lag, and isLagging returns
+// wasLagging.
 func isLagging(primary, standby fsm.Report, limit int, before bool) bool {
 	early := primary.At.Sub(standby.At)
 	switch {

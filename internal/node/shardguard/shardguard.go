@@ -1,4 +1,4 @@
-// Package shardguard refuses every step that would discard a server with shards that Citus still needs (decision 90).
+// Package shardguard refuses every step that would discard a server with shards that Citus still needs. See ADR 90.
 package shardguard
 
 import (
@@ -21,7 +21,7 @@ const (
 	resolveTimeout     = 2 * time.Second
 )
 
-// Guard checks that a server holds no shards of another group.
+// Guard prevents the loss of a server on which Citus keeps the shards of another group.
 type Guard struct {
 	Self     fsm.NodeID
 	State    func() *fsm.State
@@ -30,13 +30,14 @@ type Guard struct {
 	Postgres agent.LocalReader
 }
 
-// Rebuilder calls Guard.CheckLocalData before every rewind and clone.
+// Rebuilder wraps an agent.Rebuilder. It refuses to rewind or replace a data directory that has the shards of another
+// group.
 type Rebuilder struct {
 	agent.Rebuilder
 	Guard *Guard
 }
 
-// Rewind implements agent.Rebuilder.
+// Rewind rewinds the data directory, unless Citus keeps the shards of another group in it.
 func (g Rebuilder) Rewind(ctx context.Context, from agent.RebuildSource, fork fsm.LSN) error {
 	if err := g.Guard.CheckLocalData(ctx); err != nil {
 		return err
@@ -44,7 +45,7 @@ func (g Rebuilder) Rewind(ctx context.Context, from agent.RebuildSource, fork fs
 	return g.Rebuilder.Rewind(ctx, from, fork)
 }
 
-// Clone implements agent.Rebuilder.
+// Clone replaces the data directory, unless Citus keeps the shards of another group in it.
 func (g Rebuilder) Clone(ctx context.Context, from agent.RebuildSource, opts agent.CloneOptions) error {
 	if err := g.Guard.CheckLocalData(ctx); err != nil {
 		return err
@@ -52,8 +53,8 @@ func (g Rebuilder) Clone(ctx context.Context, from agent.RebuildSource, opts age
 	return g.Rebuilder.Clone(ctx, from, opts)
 }
 
-// CheckLocalData returns an error if this node's data directory has the shards of another group, or if
-// no primary answers. The agent then tries again.
+// CheckLocalData returns an error if Citus keeps the shards of another group in this node's data directory. It also
+// returns an error if no primary can be queried for the shard placements. The agent then tries again.
 func (n *Guard) CheckLocalData(ctx context.Context) error {
 	if local, err := n.Postgres.Local(); err == nil && !local.HasData {
 		return nil
@@ -62,8 +63,9 @@ func (n *Guard) CheckLocalData(ctx context.Context) error {
 	return n.checkMemberMayBeDiscarded(ctx, s, s.Nodes[n.Self])
 }
 
-// checkMemberMayBeDiscarded returns an error if the member has the shards of another group, or if no primary answers.
-// The only exception is a strict group that is not open yet, because its primary may be waiting for this very member.
+// checkMemberMayBeDiscarded returns an error if the member has the shards of another group, or if no primary can be
+// queried for the shard placements. A failed query is tolerated in a group with strict synchronous replication that
+// does not accept clients yet, because its primary may be waiting for this very member.
 func (n *Guard) checkMemberMayBeDiscarded(ctx context.Context, s *fsm.State, member fsm.Node) error {
 	holders, err := n.queryShardHolders(ctx, s, member.Group)
 	if err != nil {
@@ -89,8 +91,8 @@ func (n *Guard) CheckCommand(ctx context.Context, cmd fsm.Command) error {
 	return nil
 }
 
-// nodesAtRisk lists the nodes whose data a command may give up. After a maintenance that is any member of the group:
-// whichever member becomes the primary, the others are rewound to it.
+// nodesAtRisk lists the nodes whose data a command may discard. The end of a maintenance puts every member of the group
+// at risk, because all members but the new primary may be rewound.
 func nodesAtRisk(s *fsm.State, cmd fsm.Command) []fsm.Node {
 	switch c := cmd.(type) {
 	case fsm.MaintenanceSet:
@@ -115,7 +117,8 @@ func hostResolver(ctx context.Context) func(host string) []string {
 	}
 }
 
-// CheckGroupNumberFree refuses the first node of a new group if Citus keeps shards under the group's number.
+// CheckGroupNumberFree returns an error if g is a new group, but Citus already has shard placements with that group
+// number.
 func (n *Guard) CheckGroupNumberFree(ctx context.Context, s *fsm.State, g fsm.GroupID) error {
 	if _, exists := s.Groups[g]; exists || g == fsm.NoGroup || s.Cluster.Origin.AwaitsGroup(g) {
 		return nil
@@ -126,8 +129,9 @@ func (n *Guard) CheckGroupNumberFree(ctx context.Context, s *fsm.State, g fsm.Gr
 	return nil
 }
 
-// shardHoldersOrWarn returns nil if no primary answers, so that a cluster whose servers are all stopped can leave
-// maintenance. A rewind or clone needs a running primary, and checks again.
+// shardHoldersOrWarn returns the servers on which Citus has placed shards. If no primary answers, it logs a warning and
+// returns nil, so that a cluster whose servers are all stopped can leave maintenance. That is safe, because a rewind or
+// clone needs a running primary and checks again.
 func (n *Guard) shardHoldersOrWarn(ctx context.Context, s *fsm.State, g fsm.GroupID) []citus.ShardHolder {
 	holders, err := n.queryShardHolders(ctx, s, g)
 	if err != nil {
@@ -136,7 +140,8 @@ func (n *Guard) shardHoldersOrWarn(ctx context.Context, s *fsm.State, g fsm.Grou
 	return holders
 }
 
-// queryShardHolders returns an error if the cluster uses Citus and no primary answers, or there is none to ask.
+// queryShardHolders asks a primary on which servers Citus has placed shards. It returns nil in a cluster without Citus,
+// and an error if no primary answers.
 func (n *Guard) queryShardHolders(ctx context.Context, s *fsm.State, g fsm.GroupID) ([]citus.ShardHolder, error) {
 	if n.Citus == nil || !s.Cluster.Settings.Citus {
 		return nil, nil
@@ -144,8 +149,9 @@ func (n *Guard) queryShardHolders(ctx context.Context, s *fsm.State, g fsm.Group
 	return n.Citus.Admin.ShardHolders(ctx, metadataServers(s, g), s.Cluster.Settings.Databases)
 }
 
-// metadataServers lists the primaries to ask about group g: the coordinator's, the group's own, and then others.
-// A promoted server admits the cluster's nodes before it opens to clients, so it can be asked during a cold start.
+// metadataServers lists the primaries whose Citus metadata can be queried about group g: first the coordinator, then
+// the primary of g, then others. It includes promoted servers that do not accept clients yet. They already admit the
+// cluster's nodes, so they can be queried during a cold start.
 func metadataServers(s *fsm.State, g fsm.GroupID) []plan.Addr {
 	var servers []plan.Addr
 	for _, id := range append([]fsm.GroupID{0, g}, s.GroupIDs()...) {

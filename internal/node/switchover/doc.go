@@ -1,3 +1,4 @@
-// Package switchover prepares planned changes of a primary. The Planner checks the candidate and pauses the clients
-// for the leader's loop. The Handover requests a switchover when the primary's own node is stopped.
+// Package switchover prepares planned changes of primary. On the Raft leader, the Planner checks the candidate and
+// pauses the clients. On a node that is being stopped, the Handover requests a switchover or leaves the synchronous
+// standbys.
 package switchover

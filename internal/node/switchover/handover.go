@@ -15,25 +15,26 @@ import (
 	"matriarch/pgmanager"
 )
 
-// Handover prepares the stop of this node, so that its clients are interrupted as little as possible.
+// Handover moves this node's duties to other members before the node stops, so that clients are interrupted as little
+// as possible.
 type Handover struct {
 	Env *env.Env
 	PG  *pgmanager.Instance // nil on an arbiter
-	// AnnounceLeaving has the primary remove this node from its synchronous standbys.
+	// AnnounceLeaving asks the primary to remove this node from its synchronous standbys.
 	AnnounceLeaving func()
 }
 
 const (
-	// drainTimeout is how long a stopping standby waits until its primary has removed it from the synchronous standbys.
-	// The primary does so anyway once the standby is missing.
+	// drainTimeout is how long a stopping standby waits for its primary to remove it from the synchronous standbys. If
+	// the wait times out, the primary removes the standby after it has disconnected.
 	drainTimeout = 3 * time.Second
-	// requestTimeout bounds one request of a stopping node. Without a Raft majority, waiting longer is useless.
+	// requestTimeout limits one request of a stopping node. Without a Raft majority, waiting longer is useless.
 	requestTimeout = 3 * time.Second
 )
 
-// Run prepares the stop until ctx ends. A primary switches its group over, and a standby leaves the synchronous
-// standbys, so that no commit waits for it. A step that fails is logged and skipped, because the stop loses no data
-// either way.
+// Run prepares this node for its stop, and returns early if ctx ends. A primary requests a switchover. A standby leaves
+// the synchronous standbys, so that no commit waits for it. A step that fails is logged and skipped, because the stop
+// loses no data either way.
 func (h *Handover) Run(ctx context.Context) {
 	e := h.Env
 	if s := e.State(); e.IsPrimary(s) && len(s.Members(e.Group())) > 1 {
@@ -53,7 +54,7 @@ func (h *Handover) Run(ctx context.Context) {
 	}
 }
 
-// warnOfUnloggedTables logs the tables that a handover empties.
+// warnOfUnloggedTables logs the unlogged tables, which will be empty after a switchover.
 func (h *Handover) warnOfUnloggedTables(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -65,8 +66,8 @@ func (h *Handover) warnOfUnloggedTables(ctx context.Context) {
 	}
 }
 
-// switchOver requests a switchover, and waits until this node is no longer the primary. Only one operation may pause
-// the cluster at a time, so nodes that stop together take turns.
+// switchOver requests a switchover, and waits until this node is no longer the primary. Only one switchover or restart
+// may pause the cluster's clients at a time, so nodes that stop together wait for each other.
 func (h *Handover) switchOver(ctx context.Context) error {
 	e := h.Env
 	checkLeader := h.newLeaderCheck()
@@ -111,7 +112,7 @@ func (h *Handover) newLeaderCheck() func() error {
 	}
 }
 
-// isPausing reports whether an operation is pausing the cluster.
+// isPausing reports whether any group is in a switchover or restart that pauses clients.
 func isPausing(s *fsm.State) bool {
 	for _, g := range s.Groups {
 		if g.Op.BlocksClients() {

@@ -17,7 +17,8 @@ import (
 // participant prepares this node's PostgreSQL for a switchover in which it is the primary or the candidate.
 type participant struct{ pg *pgmanager.Instance }
 
-// HandleCalls registers the handlers of the calls that a Planner makes on the members of a group.
+// HandleCalls registers the handlers of the RPCs with which the Raft leader prepares the old and the new primary for a
+// switchover.
 func HandleCalls(r *rpc.Router, pg *pgmanager.Instance) {
 	peer.Checkpoint.Handle(r, rpc.NoRequest(participant{pg}.checkpoint))
 	peer.WaitReplay.Handle(r, participant{pg}.awaitPosition)
@@ -44,11 +45,12 @@ func (p participant) checkpoint(ctx context.Context) (at peer.Position, err erro
 	return peer.Position{LSN: o.CurrentLSN}, nil
 }
 
-// receiveTimeout is how long a candidate may take to receive decide.MaxPlannedLag bytes of WAL.
+// receiveTimeout is how long a switchover candidate may take to receive the WAL by which it lags, which is at most
+// decide.MaxPlannedLag bytes.
 const receiveTimeout = 5 * time.Second
 
-// awaitPosition waits until this standby has received and replayed the WAL up to a position. If it does not, why gives
-// the reason.
+// awaitPosition waits until this standby has received and replayed the WAL up to targetLSN. If the standby does not get
+// there in time, the first result says why.
 func (p participant) awaitPosition(ctx context.Context, to fsm.LSN) (why string, err error) {
 	var o pgmanager.Observation
 	wait, cancel := context.WithTimeout(ctx, receiveTimeout)
@@ -69,11 +71,12 @@ func (p participant) awaitPosition(ctx context.Context, to fsm.LSN) (why string,
 	return why, err
 }
 
-// replayTimeout is how long a candidate may take to replay the WAL that it has received. Clients would wait for that
-// replay.
+// replayTimeout is how long a switchover candidate may take to replay the WAL that it has received. During the
+// switchover, clients would have to wait for that replay.
 const replayTimeout = 2 * time.Second
 
-// awaitReplay waits until this standby has replayed the WAL up to a position. If it does not, why gives the reason.
+// awaitReplay waits until this standby has replayed the WAL up to targetLSN. If the standby does not get there in time,
+// the first result says why.
 func (p participant) awaitReplay(ctx context.Context, to fsm.LSN) (why string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, replayTimeout)
 	defer cancel()

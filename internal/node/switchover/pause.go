@@ -16,14 +16,14 @@ import (
 	"matriarch/internal/view/citusview"
 )
 
-// metadataSyncTimeout is how long a check waits for the maintenance daemon of Citus, which syncs the workers' metadata
-// some seconds after each change of a primary.
+// metadataSyncTimeout is how long the check before a switchover waits for the Citus maintenance daemon. That daemon
+// syncs the workers' metadata some seconds after each change of primary.
 const metadataSyncTimeout = 30 * time.Second
 
 func (pl Planner) usesCitus(s *fsm.State) bool { return pl.Citus != nil && s.Cluster.Settings.Citus }
 
-// checkPause returns an error if the clients of the cluster cannot be paused for a change in group g. Without Citus it
-// does nothing.
+// checkPause returns an error if the cluster's clients cannot be paused for a switchover or restart in group g. Without
+// Citus it does nothing.
 func (pl Planner) checkPause(ctx context.Context, term uint64, s *fsm.State, g fsm.Group) error {
 	if !pl.usesCitus(s) {
 		return nil
@@ -53,7 +53,8 @@ func (pl Planner) checkPause(ctx context.Context, term uint64, s *fsm.State, g f
 	return errors.New(strings.Join(texts, "; "))
 }
 
-// checkBlockers returns an error that names the sessions which would block a pause for a change in group g.
+// checkBlockers returns an error that names the sessions whose locks would keep a switchover in group g from pausing
+// the clients.
 func (pl Planner) checkBlockers(ctx context.Context, s *fsm.State, g fsm.Group) error {
 	mode := pause.Mode(s.Cluster.Settings.CitusPause)
 	if !pl.usesCitus(s) || mode == pause.ModeOff {
@@ -66,7 +67,8 @@ func (pl Planner) checkBlockers(ctx context.Context, s *fsm.State, g fsm.Group) 
 	return pause.CheckBlockers(ctx, pl.Citus, ws, g.ID, mode)
 }
 
-// Pause implements leader.Planner. It makes clients wait for a lock on pg_dist_node.
+// Pause makes the cluster's clients wait by taking a lock on pg_dist_node. It returns nil without Citus, or if the
+// setting citus_pause is off.
 func (pl Planner) Pause(ctx context.Context, term uint64, s *fsm.State, g fsm.Group) (leader.Pause, error) {
 	mode := pause.Mode(s.Cluster.Settings.CitusPause)
 	if !pl.usesCitus(s) || mode == pause.ModeOff {
@@ -104,14 +106,16 @@ func (pl Planner) Pause(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 	return clientPause{h, pl, g.ID}, nil
 }
 
-// clientPause implements leader.Pause.
+// clientPause holds the locks that keep Citus clients waiting during a switchover or restart. It implements
+// leader.Pause.
 type clientPause struct {
 	*pause.Pause
 	planner Planner
 	group   fsm.GroupID
 }
 
-// Resume implements leader.Pause.
+// Resume waits until the new primary accepts clients, updates pg_dist_node to match s, and lets the paused clients
+// continue.
 func (h clientPause) Resume(ctx context.Context, s *fsm.State) error {
 	ws, err := plan.WantAll(s)
 	if err != nil {
@@ -133,8 +137,8 @@ var errAbortedDuringMoves = errors.New("it was given up while shards moved")
 // movesInterval is how often awaitMoves checks for shard moves. Each check opens a session.
 const movesInterval = 500 * time.Millisecond
 
-// awaitMoves waits until no shard moves in any database. It fails if the operation's WaitMoves has passed, or if the
-// operation has ended.
+// awaitMoves waits until no Citus shard move is running in any database. It returns an error if the time g.Op.WaitMoves
+// passes first, or if the switchover or restart has ended.
 func (pl Planner) awaitMoves(ctx context.Context, g fsm.Group) error {
 	ctx, cancel := context.WithTimeout(ctx, g.Op.WaitMoves)
 	defer cancel()

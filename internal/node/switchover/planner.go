@@ -19,13 +19,15 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// Planner implements leader.Planner. It runs on the Raft leader.
+// Planner does the parts of a switchover or restart that involve PostgreSQL: it checks the candidate and pauses the
+// clients. It runs on the Raft leader, and implements leader.Planner.
 type Planner struct {
 	Env   *env.Env
 	Citus *citus.Pool // nil without Citus
 }
 
-// Check implements leader.Planner.
+// Check verifies that the group's switchover or restart can run, and makes the old and the new primary write a
+// checkpoint. It returns the node that will be the primary. An error refuses the operation.
 func (pl Planner) Check(ctx context.Context, term uint64, s *fsm.State, g fsm.Group) (fsm.NodeID, error) {
 	if g.Op.WaitMoves > 0 && pl.Citus != nil {
 		if err := pl.awaitMoves(ctx, g); err != nil {
@@ -53,7 +55,8 @@ func (pl Planner) Check(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 	return to, pl.checkPause(ctx, term, s, g)
 }
 
-// refusal is an error that the history stores as a typed reason.
+// refusal is an error that rejects a switchover. The group's history stores its reason as a code with arguments, rather
+// than as text.
 type refusal struct{ fsm.Reason }
 
 func (r refusal) Error() string { return wording.Describe(r.Reason) }
@@ -66,11 +69,12 @@ func checkSlotsCopied(to fsm.Node) error {
 	return nil
 }
 
-// candidateTimeout is how long a check waits for members that were not seen recently, or have not yet reported that
-// they follow a new primary.
+// candidateTimeout is how long the choice of a switchover candidate waits for members that have sent no recent
+// keepalive, or have not yet reported that they follow the current primary.
 const candidateTimeout = 3 * time.Second
 
-// chooseCandidate returns the node that will become the primary. If asked is not empty, only that node is considered.
+// chooseCandidate returns the node that will become the primary. If requestedID is not empty, only that node is
+// considered.
 func (pl Planner) chooseCandidate(
 	ctx context.Context, s *fsm.State, g fsm.Group, asked fsm.NodeID,
 ) (fsm.NodeID, error) {
@@ -98,8 +102,8 @@ func (pl Planner) chooseCandidate(
 	}
 }
 
-// checkpointBoth runs a checkpoint on the primary and on the candidate, so that the shutdown and the promotion have
-// little left to write. It then compares their WAL positions.
+// checkpointBoth runs a checkpoint on the primary and on the switchover candidate, so that the shutdown and the
+// promotion have little left to write. It returns an error if the candidate does not stream or is too far behind.
 func (pl Planner) checkpointBoth(ctx context.Context, s *fsm.State, holder, to fsm.NodeID) error {
 	var from, cand peer.Position
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -136,8 +140,8 @@ func (pl Planner) checkpointBoth(ctx context.Context, s *fsm.State, holder, to f
 	return nil
 }
 
-// checkReplays refuses a candidate that does not reach a WAL position of its primary. A hung WAL receiver still appears
-// to be streaming.
+// checkReplays returns an error unless the switchover candidate n soon replays the WAL up to targetLSN. The candidate's
+// status alone is not enough, because a hung walreceiver still appears to be streaming.
 func (pl Planner) checkReplays(ctx context.Context, n fsm.Node, to fsm.LSN) error {
 	switch why, err := peer.WaitReplay.Send(ctx, pl.Env.Router, n, to); {
 	case err != nil:
@@ -148,8 +152,8 @@ func (pl Planner) checkReplays(ctx context.Context, n fsm.Node, to fsm.LSN) erro
 	return nil
 }
 
-// maxSilence is how long a node may send no keepalive while it prepares a planned change. A checkpoint may take
-// minutes, but the agent keeps sending keepalives.
+// maxSilence is how long a node may go without a keepalive while it runs the checkpoint before a switchover. The
+// checkpoint may take minutes, but a live agent keeps sending keepalives.
 const maxSilence = 5 * decide.AliveWithin
 
 var errSilent = errors.New("has sent nothing")
@@ -170,7 +174,8 @@ func (pl Planner) cancelOnSilence(
 	})
 }
 
-// WaitOpen waits until the group's primary accepts clients. The state shows the primary as open slightly earlier.
+// WaitOpen waits until the group's primary accepts clients. It asks the primary's node, because the replicated state
+// shows that slightly too early.
 func (pl Planner) WaitOpen(ctx context.Context, s *fsm.State, g fsm.GroupID) error {
 	p, ok := s.Primary(g)
 	if !ok {
