@@ -38,16 +38,16 @@ type callbackTracker struct {
 
 // update records the server's current state, and returns the callbacks that must run, in order. A server that was
 // already running when the agent started triggers no on_start.
-func (c *callbackTracker) advance(now serverState) (due []callback) {
+func (c *callbackTracker) advance(current serverState) (due []callback) {
 	last := &c.last
-	if last.postmaster != 0 && now.postmaster != last.postmaster { // Another postmaster may be running already.
-		last.postmaster, last.isRestarting = 0, now.isRestarting
-		if !now.isRestarting {
+	if last.postmaster != 0 && current.postmaster != last.postmaster { // Another postmaster may be running already.
+		last.postmaster, last.isRestarting = 0, current.isRestarting
+		if !current.isRestarting {
 			due = append(due, callback{OnStop, last.role})
 		}
 	}
-	if now.postmaster == 0 || now.role == "" {
-		c.isInitialized = c.isInitialized || now.postmaster == 0
+	if current.postmaster == 0 || current.role == "" {
+		c.isInitialized = c.isInitialized || current.postmaster == 0
 		return due
 	}
 	name := ""
@@ -55,19 +55,19 @@ func (c *callbackTracker) advance(now serverState) (due []callback) {
 	case !c.isInitialized && c.afterReload:
 		name = OnReload
 	case !c.isInitialized:
-	case last.role != "" && last.role != now.role:
+	case last.role != "" && last.role != current.role:
 		name = OnRoleChange
 	case last.postmaster == 0 && last.isRestarting:
 		name = OnRestart
 	case last.postmaster == 0:
 		name = OnStart
-	case now.revision > last.revision && last.revision != 0:
+	case current.revision > last.revision && last.revision != 0:
 		name = OnReload
 	}
 	if name != "" {
-		due = append(due, callback{name, now.role})
+		due = append(due, callback{name, current.role})
 	}
-	c.isInitialized, *last = true, serverState{now.postmaster, now.role, false, max(last.revision, now.revision)}
+	c.isInitialized, *last = true, serverState{current.postmaster, current.role, false, max(last.revision, current.revision)}
 	return due
 }
 

@@ -36,14 +36,14 @@ func (l *leaseTracker) restore(instance string, e fsm.Epoch, until lease.Stamp) 
 }
 
 // renew processes the answer to a keepalive. It returns the deadline, and whether the deadline has moved.
-func (l *leaseTracker) renew(sent lease.Stamp, instance string, answer lease.KeepaliveAnswer) (lease.Stamp, bool) {
+func (l *leaseTracker) renew(sentAt lease.Stamp, instance string, answer lease.KeepaliveAnswer) (lease.Stamp, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	granted := answer.Lease
 	if l.instance != instance {
 		l.holder, l.instance, l.confirmedEpoch = lease.NewHolder(instance), instance, fsm.Epoch{}
 	}
-	moved := l.holder.Answered(sent, granted.Instance, granted.Epoch, granted.TTL)
+	moved := l.holder.Answered(sentAt, granted.Instance, granted.Epoch, granted.TTL)
 	e, until, _ := l.holder.Until()
 	if granted.Instance == instance && e == granted.Epoch && l.confirmedEpoch != e {
 		l.confirmedEpoch, l.confirmedIndex, l.mustPledge = e, answer.Index, nil
@@ -99,12 +99,12 @@ func (l *leaseTracker) isExtendedByPledges(instance string, e fsm.Epoch, now lea
 // extend extends the lease without a Raft leader, and returns the new deadline. The argument pledged lists the members
 // that promised not to become primary. extend returns false unless the list has every member that may become primary.
 func (l *leaseTracker) extend(
-	asked, now lease.Stamp, instance string, e fsm.Epoch, length time.Duration, pledged []fsm.NodeID,
+	askedAt, now lease.Stamp, instance string, e fsm.Epoch, length time.Duration, pledged []fsm.NodeID,
 ) (lease.Stamp, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	missing := slices.ContainsFunc(l.mustPledge, func(id fsm.NodeID) bool { return !slices.Contains(pledged, id) })
-	if !l.isAnsweredLocked(instance, e) || missing || !l.holder.Extend(asked, now, e, length) {
+	if !l.isAnsweredLocked(instance, e) || missing || !l.holder.Extend(askedAt, now, e, length) {
 		return lease.Stamp{}, false
 	}
 	_, until, _ := l.holder.Until()

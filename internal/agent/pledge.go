@@ -98,10 +98,10 @@ func (g *pledgeGuard) load(now lease.Stamp, length time.Duration) {
 
 // give records, in memory and on disk, a promise not to become primary for the given length of time. After a restart,
 // the agent counts the full length again.
-func (g *pledgeGuard) give(received lease.Stamp, length time.Duration, store pledgeStore) error {
+func (g *pledgeGuard) give(receivedAt lease.Stamp, length time.Duration, store pledgeStore) error {
 	g.storeLock <- struct{}{}
 	defer func() { <-g.storeLock }()
-	if err := g.giveInMemory(received, length); err != nil {
+	if err := g.giveInMemory(receivedAt, length); err != nil {
 		return err
 	}
 	if g.stored < length {

@@ -147,21 +147,21 @@ func (a *Agent) newReinitJob(req ReinitRequest) (job, error) {
 
 // ResolveCloneSource returns the member sourceID, or the group's primary if sourceID is empty. It returns an error if
 // the node targetID may not be cloned from that member now.
-func ResolveCloneSource(s *fsm.State, target, from fsm.NodeID) (fsm.Node, error) {
-	group := s.Nodes[target].Group
+func ResolveCloneSource(s *fsm.State, targetID, sourceID fsm.NodeID) (fsm.Node, error) {
+	group := s.Nodes[targetID].Group
 	g := s.Groups[group]
-	from = cmp.Or(from, g.Lease.Holder)
-	source, ok := s.Nodes[from]
+	sourceID = cmp.Or(sourceID, g.Lease.Holder)
+	source, ok := s.Nodes[sourceID]
 	switch {
-	case g.Lease.Holder == target:
+	case g.Lease.Holder == targetID:
 		return source, errors.New("it is the primary of its group: switch over first")
 	case !g.IsOpen():
 		return source, fmt.Errorf("group %d has no open primary: its data may be the last copy", group)
 	case !ok || source.Group != group:
 		return source, errors.New("the source is not a member of its group")
-	case from == target:
+	case sourceID == targetID:
 		return source, errors.New("a node cannot be cloned from itself")
-	case from != g.Lease.Holder && !source.Report.StreamsIn(g.Epoch):
+	case sourceID != g.Lease.Holder && !source.Report.StreamsIn(g.Epoch):
 		return source, fmt.Errorf("%s does not stream from the primary: take another source", source.Name)
 	}
 	return source, nil

@@ -186,11 +186,11 @@ func (t *term) run(ctx context.Context) {
 }
 
 // handleNextEvent waits for one event and handles it. It returns false if ctx or the timer ended first.
-func (t *term) handleNextEvent(ctx context.Context, end <-chan time.Time) bool {
+func (t *term) handleNextEvent(ctx context.Context, timeout <-chan time.Time) bool {
 	select {
 	case <-ctx.Done():
 		return false
-	case <-end:
+	case <-timeout:
 		return false
 	case <-t.wake:
 	case handle := <-t.results:
@@ -279,8 +279,8 @@ func (t *term) isIdle(g fsm.Group, last Decision) bool {
 		!g.IsSyncEstablished() || g.Lease.Revoked || g.Op != nil {
 		return false
 	}
-	ago, heard := t.leadership.Heard(g.Lease.Holder)
-	return heard && ago < idleMaxSilence
+	ago, isSeen := t.leadership.Heard(g.Lease.Holder)
+	return isSeen && ago < idleMaxSilence
 }
 
 const maxPastDecisions = 50

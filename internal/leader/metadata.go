@@ -195,7 +195,7 @@ func (l *Leader) publishMetadataReport(rep MetadataReport) {
 // primaryFingerprint returns a value that changes whenever pg_dist_node must change. It lists the databases, and the
 // address and epoch of each group's primary. A group whose primary does not accept clients keeps its element from the
 // argument previous, because there is no new address to write yet.
-func primaryFingerprint(s *fsm.State, before []string) []string {
+func primaryFingerprint(s *fsm.State, previous []string) []string {
 	out := []string{strings.Join(s.Cluster.Settings.Databases, ",")}
 	for i, id := range s.GroupIDs() {
 		text := fmt.Sprint(id, " ")
@@ -208,8 +208,8 @@ func primaryFingerprint(s *fsm.State, before []string) []string {
 			text += n.Postgres + " " + s.Groups[id].Epoch.String()
 		case promoted && id == 0:
 			text += "promoted " + p.Postgres
-		case i+1 < len(before) && strings.HasPrefix(before[i+1], text):
-			text = before[i+1]
+		case i+1 < len(previous) && strings.HasPrefix(previous[i+1], text):
+			text = previous[i+1]
 		}
 		out = append(out, text)
 	}

@@ -100,7 +100,7 @@ func reexec() error {
 // handleSignals waits for a signal, and cancels ctx with that signal as the cause. After SIGINT it first hands this
 // node's role over to other members, until the handover finishes, times out or is interrupted by another signal. It
 // ignores a SIGHUP if the configuration file cannot be reloaded.
-func (n *node) handleSignals(ctx context.Context, end context.CancelCauseFunc, signals <-chan os.Signal, file string) {
+func (n *node) handleSignals(ctx context.Context, cancelNode context.CancelCauseFunc, signals <-chan os.Signal, file string) {
 	var first os.Signal
 	for first == nil {
 		select {
@@ -130,7 +130,7 @@ func (n *node) handleSignals(ctx context.Context, end context.CancelCauseFunc, s
 		handover.Run(hctx)
 		cancel()
 	}
-	end(signalError{first})
+	cancelNode(signalError{first})
 }
 
 // signalError is the cause with which a signal cancels the node's context.

@@ -75,12 +75,12 @@ type stallDetector struct {
 // does not descend from it. It returns 0 if there is no such timeline. It also returns 0 if the postmaster started
 // after the primary's history file arrived, so one agent process restarts the standby at most once for each timeline of
 // the primary.
-func (d *stallDetector) findAbandonedTimeline(primary fsm.Timeline, o pgmanager.Observation) fsm.Timeline {
-	abandoned := d.pg.WAL.FindAbandonedTimeline(o.Timeline, primary)
+func (d *stallDetector) findAbandonedTimeline(primaryTimeline fsm.Timeline, o pgmanager.Observation) fsm.Timeline {
+	abandoned := d.pg.WAL.FindAbandonedTimeline(o.Timeline, primaryTimeline)
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if abandoned != 0 && d.historyTimeline != primary {
-		d.historyTimeline, d.postmasterStart = primary, o.PostmasterStart
+	if abandoned != 0 && d.historyTimeline != primaryTimeline {
+		d.historyTimeline, d.postmasterStart = primaryTimeline, o.PostmasterStart
 	}
 	if !o.Settled || !d.postmasterStart.Equal(o.PostmasterStart) {
 		return 0

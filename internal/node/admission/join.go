@@ -36,13 +36,13 @@ type Gate struct {
 
 // NewServer returns the server for join and login requests. On an arbiter, the server only redirects clients to the
 // Raft leader.
-func (gate *Gate) NewServer() *transport.JoinServer {
-	if gate.Env.Config.Node.Arbiter {
-		return transport.NewJoinServer(gate.Env.Log, gate.redirectToLeader)
+func (adm *Gate) NewServer() *transport.JoinServer {
+	if adm.Env.Config.Node.Arbiter {
+		return transport.NewJoinServer(adm.Env.Log, adm.redirectToLeader)
 	}
-	server := transport.NewJoinServer(gate.Env.Log, gate.admit)
-	server.HandleOrigins(gate.describeOrigin)
-	server.HandleLogins(gate.login)
+	server := transport.NewJoinServer(adm.Env.Log, adm.admit)
+	server.HandleOrigins(adm.describeOrigin)
+	server.HandleLogins(adm.login)
 	return server
 }
 
@@ -65,15 +65,15 @@ func TokenHashes(e *env.Env) []string {
 }
 
 // admit checks a host's request to join, records the new node, and returns its credentials.
-func (gate *Gate) admit(ctx context.Context, r transport.JoinRequest) (none transport.JoinResponse, _ error) {
-	isAdmitted := gate.admitted.contains(r)
-	if err := checkJoin(gate.Env.State(), gate.Env.Consensus.Status(), r, time.Now(), isAdmitted); err != nil {
+func (adm *Gate) admit(ctx context.Context, r transport.JoinRequest) (none transport.JoinResponse, _ error) {
+	isAdmitted := adm.admitted.contains(r)
+	if err := checkJoin(adm.Env.State(), adm.Env.Consensus.Status(), r, time.Now(), isAdmitted); err != nil {
 		return none, err
 	}
-	if err := gate.checkAdopted(ctx, gate.Env.State(), r); err != nil {
+	if err := adm.checkAdopted(ctx, adm.Env.State(), r); err != nil {
 		return none, err
 	}
-	if err := gate.Shards.CheckGroupNumberFree(ctx, gate.Env.State(), fsm.GroupID(r.Group)); err != nil {
+	if err := adm.Shards.CheckGroupNumberFree(ctx, adm.Env.State(), fsm.GroupID(r.Group)); err != nil {
 		return none, err
 	}
 	node := fsm.Node{
@@ -81,15 +81,15 @@ func (gate *Gate) admit(ctx context.Context, r transport.JoinRequest) (none tran
 		Peer: r.Addresses.Peer, Postgres: r.Addresses.PG, API: r.Addresses.API,
 		Zone: r.Zone, Tags: identity.TagsFromWire(r.Tags), Version: r.Version, Protocol: r.Commands,
 	}
-	res, err := gate.Env.Consensus.Submit(ctx, fsm.Join{Node: node, Token: r.TokenID})
+	res, err := adm.Env.Consensus.Submit(ctx, fsm.Join{Node: node, Token: r.TokenID})
 	if err != nil {
 		return none, fmt.Errorf("record the new node: %w", err)
 	}
 	if !res.OK {
 		return none, rpc.Refusef("%s", wording.Refusal(res))
 	}
-	gate.admitted.add(r)
-	return gate.buildJoinResponse(r)
+	adm.admitted.add(r)
+	return adm.buildJoinResponse(r)
 }
 
 // admittedRequests remembers the join requests that this node has accepted. A host that lost the answer may repeat the
@@ -216,17 +216,17 @@ func majorVersion(v string) string {
 }
 
 // buildJoinResponse signs the new node's certificate, and adds the cluster's secrets unless the node is an arbiter.
-func (gate *Gate) buildJoinResponse(r transport.JoinRequest) (transport.JoinResponse, error) {
-	s := gate.Env.State()
+func (adm *Gate) buildJoinResponse(r transport.JoinRequest) (transport.JoinResponse, error) {
+	s := adm.Env.State()
 	out := transport.JoinResponse{
-		ClusterID: gate.Env.Self.ClusterID, Incarnation: s.Cluster.Incarnation, ServerTime: time.Now(),
+		ClusterID: adm.Env.Self.ClusterID, Incarnation: s.Cluster.Incarnation, ServerTime: time.Now(),
 	}
 	for _, p := range env.PeersOf(s) {
 		out.Peers = append(out.Peers, transport.PeerAddr{NodeID: string(p.ID), Name: p.Name, Addr: p.Addr})
 	}
 	g := fsm.GroupID(r.Group)
 	if g == fsm.NoGroup {
-		c, err := gate.Credentials.SignForArbiter(r.CSR, r.NodeID, r.Name)
+		c, err := adm.Credentials.SignForArbiter(r.CSR, r.NodeID, r.Name)
 		out.CertPEM, out.CAPEM = c.Cert, c.CAs
 		return out, err
 	}
@@ -235,9 +235,9 @@ func (gate *Gate) buildJoinResponse(r transport.JoinRequest) (transport.JoinResp
 	}
 	var ca *pki.CA
 	var rot identity.Rotation
-	err := gate.Credentials.Keeper.Hold(func() (err error) {
-		if ca, err = gate.Env.Dir.CA(); err == nil {
-			rot, err = gate.Env.Dir.Rotation()
+	err := adm.Credentials.Keeper.Hold(func() (err error) {
+		if ca, err = adm.Env.Dir.CA(); err == nil {
+			rot, err = adm.Env.Dir.Rotation()
 		}
 		return err
 	})
@@ -251,10 +251,10 @@ func (gate *Gate) buildJoinResponse(r transport.JoinRequest) (transport.JoinResp
 	if out.CAKeyPEM, err = ca.KeyPEM(); err != nil {
 		return out, err
 	}
-	if out.Secrets, err = gate.Env.Dir.Secrets(); err != nil {
+	if out.Secrets, err = adm.Env.Dir.Secrets(); err != nil {
 		return out, err
 	}
-	if out.Settings, err = identity.EncodeJoinSettings(gate.Env.Config); err != nil {
+	if out.Settings, err = identity.EncodeJoinSettings(adm.Env.Config); err != nil {
 		return out, err
 	}
 	if rot.NextCert != nil || rot.OldCert != nil {
@@ -267,6 +267,6 @@ func (gate *Gate) buildJoinResponse(r transport.JoinRequest) (transport.JoinResp
 
 // redirectToLeader is an arbiter's answer to every join request: an error with the Raft leader's address. A client
 // never sends its token's secret to an arbiter.
-func (gate *Gate) redirectToLeader(context.Context, transport.JoinRequest) (transport.JoinResponse, error) {
-	return transport.JoinResponse{}, notLeaderError(gate.Env.State(), gate.Env.Consensus.Status())
+func (adm *Gate) redirectToLeader(context.Context, transport.JoinRequest) (transport.JoinResponse, error) {
+	return transport.JoinResponse{}, notLeaderError(adm.Env.State(), adm.Env.Consensus.Status())
 }

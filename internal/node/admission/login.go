@@ -14,8 +14,8 @@ import (
 
 // login registers a user's key in exchange for a login token. It checks the token's secret first, because the caller
 // may be an unauthenticated client that overheard another client's proof of the token.
-func (gate *Gate) login(ctx context.Context, r transport.LoginRequest) (res transport.LoginResponse, err error) {
-	for _, u := range gate.Env.State().Users {
+func (adm *Gate) login(ctx context.Context, r transport.LoginRequest) (res transport.LoginResponse, err error) {
+	for _, u := range adm.Env.State().Users {
 		if u.Token == nil || u.Token.ID != r.TokenID || !pki.SecretMatches(r.Secret, u.Token.Hash) {
 			continue
 		}
@@ -23,15 +23,15 @@ func (gate *Gate) login(ctx context.Context, r transport.LoginRequest) (res tran
 			return res, rpc.Refusef("the token expired at %s: make another with 'matriarch user add' on a node",
 				u.Token.Expires.Format(time.RFC3339))
 		}
-		done, err := gate.Env.Consensus.Submit(ctx, fsm.UserLogin{Token: r.TokenID, Key: r.Key})
+		done, err := adm.Env.Consensus.Submit(ctx, fsm.UserLogin{Token: r.TokenID, Key: r.Key})
 		if err != nil {
 			return res, fmt.Errorf("record the user's key: %w", err)
 		}
 		if !done.OK {
 			return res, rpc.Refusef("%s", wording.Refusal(done))
 		}
-		res = transport.LoginResponse{User: u.Name, Role: string(u.Role), CAs: gate.Env.TLS.CAs()}
-		for _, server := range gate.Env.State().Servers() {
+		res = transport.LoginResponse{User: u.Name, Role: string(u.Role), CAs: adm.Env.TLS.CAs()}
+		for _, server := range adm.Env.State().Servers() {
 			res.Nodes = append(res.Nodes, server.Peer)
 		}
 		return res, nil

@@ -18,8 +18,8 @@ import (
 
 // describeOrigin returns the backups from which this cluster was created. A joining host needs them in order to restore
 // its group's data. The request must carry a valid join token.
-func (gate *Gate) describeOrigin(r transport.JoinRequest) (any, error) {
-	s := gate.Env.State()
+func (adm *Gate) describeOrigin(r transport.JoinRequest) (any, error) {
+	s := adm.Env.State()
 	if t, known := s.Tokens[r.TokenID]; !known || !pki.SecretMatches(r.Secret, t.Hash) || time.Now().After(t.Expires) {
 		return nil, rpc.Refusef("the join token is not known to this cluster, or has expired: " +
 			"make one with `matriarch token create` on a node")
@@ -43,7 +43,7 @@ func checkAwaited(s *fsm.State, r transport.JoinRequest) error {
 
 // checkAdopted checks a host that joins with the data directory of an existing Citus worker. It returns an error if the
 // worker's metadata does not match the coordinator's, or if the coordinator uses another running server for that group.
-func (gate *Gate) checkAdopted(ctx context.Context, s *fsm.State, r transport.JoinRequest) error {
+func (adm *Gate) checkAdopted(ctx context.Context, s *fsm.State, r transport.JoinRequest) error {
 	if r.Census == nil {
 		return nil
 	}
@@ -55,10 +55,10 @@ func (gate *Gate) checkAdopted(ctx context.Context, s *fsm.State, r transport.Jo
 	if err != nil {
 		return err
 	}
-	if gate.Citus == nil {
+	if adm.Citus == nil {
 		return rpc.Refusef("this cluster runs without Citus, so it adopts no worker")
 	}
-	coordinator, err := gate.Citus.Admin.Topology(ctx, wants)
+	coordinator, err := adm.Citus.Admin.Topology(ctx, wants)
 	if err != nil {
 		return rpc.Refusef("compare %s with the coordinator: %v; "+
 			"try again when 'matriarch list' shows a primary of group 0", r.Name, err)
@@ -85,16 +85,16 @@ func (gate *Gate) checkAdopted(ctx context.Context, s *fsm.State, r transport.Jo
 // isServedElsewhere reports whether a server other than the joining host answers at the worker's address in
 // pg_dist_node. The joining host would then have only a copy of that server, and adopting the copy would lose newer
 // writes.
-func isServedElsewhere(ctx context.Context, row, joining plan.Addr) bool {
+func isServedElsewhere(ctx context.Context, workerAddr, joiningAddr plan.Addr) bool {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	there, _ := net.DefaultResolver.LookupHost(ctx, row.Host) // A name that does not resolve has no server.
-	here, _ := net.DefaultResolver.LookupHost(ctx, joining.Host)
+	there, _ := net.DefaultResolver.LookupHost(ctx, workerAddr.Host) // A name that does not resolve has no server.
+	here, _ := net.DefaultResolver.LookupHost(ctx, joiningAddr.Host)
 	isSameHost := slices.ContainsFunc(there, func(ip string) bool { return slices.Contains(here, ip) })
-	if isSameHost && row.Port == joining.Port {
+	if isSameHost && workerAddr.Port == joiningAddr.Port {
 		return false
 	}
-	c, err := new(net.Dialer).DialContext(ctx, "tcp", row.String())
+	c, err := new(net.Dialer).DialContext(ctx, "tcp", workerAddr.String())
 	if err == nil {
 		_ = c.Close()
 	}

@@ -78,7 +78,7 @@ func (jobs *Runner) readArchiveState(ctx context.Context) (*fsm.State, fsm.Group
 //
 // The argument damaged maps a repository's ID to what a verification found damaged there. Repositories without an entry
 // keep their earlier result.
-func (jobs *Runner) checkArchive(ctx context.Context, list bool, damaged map[int][]string) error {
+func (jobs *Runner) checkArchive(ctx context.Context, mustList bool, damaged map[int][]string) error {
 	jobs.tools.checking.Lock()
 	defer jobs.tools.checking.Unlock()
 	s, known, err := jobs.readArchiveState(ctx)
@@ -100,7 +100,7 @@ func (jobs *Runner) checkArchive(ctx context.Context, list bool, damaged map[int
 		_, failing := jobs.Archiver.Report()
 		hasProblem := func(r fsm.Repository) bool { return !r.IsUsable() }
 		suspect := foreignErr != nil || failing.Code != "" || slices.ContainsFunc(g.Backups.Repositories, hasProblem)
-		if g.Backups.HasInventory() && (list || suspect) {
+		if g.Backups.HasInventory() && (mustList || suspect) {
 			inv, err = jobs.tools.inspect(ctx, s, g, nil)
 		}
 		return err
@@ -177,7 +177,7 @@ func (c *toolCache) fetchHistory(ctx context.Context, from archive.Store, name s
 
 // inspect lists the backups and the WAL in the group's repositories. The caller must hold c.checking. A repository that
 // fails or hangs is reported in the inventory. An error means a fault of this node.
-func (c *toolCache) inspect(ctx context.Context, s *fsm.State, g fsm.Group, made []string) (fsm.Inventory, error) {
+func (c *toolCache) inspect(ctx context.Context, s *fsm.State, g fsm.Group, newLabels []string) (fsm.Inventory, error) {
 	t, err := c.Tool(s)
 	if err != nil || t == nil {
 		return fsm.Inventory{}, err
@@ -193,7 +193,7 @@ func (c *toolCache) inspect(ctx context.Context, s *fsm.State, g fsm.Group, made
 	}
 	limited, cancel := context.WithTimeout(ctx, archiveCheckTimeout)
 	defer cancel()
-	return inspector.Inspect(limited, g, made), context.Cause(ctx)
+	return inspector.Inspect(limited, g, newLabels), context.Cause(ctx)
 }
 
 // verifyBackups makes the backup tool verify each repository. It records the results in the replicated state, and

@@ -216,9 +216,9 @@ func (j *backupJob) inspect(ctx context.Context) (*fsm.State, fsm.Group, error) 
 }
 
 // withoutBackups returns a copy of backups without the elements whose label also occurs in excluded.
-func withoutBackups(all, others []fsm.Backup) []fsm.Backup {
-	return slices.DeleteFunc(slices.Clone(all), func(b fsm.Backup) bool {
-		return slices.ContainsFunc(others, func(o fsm.Backup) bool { return o.Label == b.Label })
+func withoutBackups(backups, excluded []fsm.Backup) []fsm.Backup {
+	return slices.DeleteFunc(slices.Clone(backups), func(b fsm.Backup) bool {
+		return slices.ContainsFunc(excluded, func(o fsm.Backup) bool { return o.Label == b.Label })
 	})
 }
 

@@ -12,22 +12,22 @@ import (
 // then the bytes of WAL fetched. The position of the recovery target is not known in advance, so the WAL total is
 // measured up to archiveEnd. Call stop when the restore has ended.
 func (jobs *Runner) trackRestoreProgress(
-	p *rebuild.RestoreSpec, from fsm.Backup, end fsm.LSN, stepPrefix string,
+	p *rebuild.RestoreSpec, source fsm.Backup, archiveEnd fsm.LSN, stepPrefix string,
 ) (stop func()) {
 	unpack, stopWAL := p.Unpack, func() {}
 	var measureWAL func(step string)
 	p.Unpack = func(ctx context.Context, dir, wal string, spaces map[string]string) error {
 		restored := jobs.newProgressMeter(stepPrefix + "restoring backup")
-		stopUnpack := jobs.pg.Data.WatchUnpack(ctx, dir, spaces, func(size int64) { restored(size, from.Size) })
+		stopUnpack := jobs.pg.Data.WatchUnpack(ctx, dir, spaces, func(size int64) { restored(size, source.Size) })
 		err := unpack(ctx, dir, wal, spaces)
 		stopUnpack()
 		measureWAL = func(step string) {
 			stopWAL()
 			jobs.Archiver.Fetched()
-			at, fetched := from.Start, jobs.newProgressMeter(stepPrefix+step)
+			at, fetched := source.Start, jobs.newProgressMeter(stepPrefix+step)
 			stopWAL = datadir.PollUntilStopped(ctx, func(context.Context) {
 				at = max(at, jobs.Archiver.Fetched())
-				fetched(int64(at-from.Start), int64(max(end, at)-from.Start))
+				fetched(int64(at-source.Start), int64(max(archiveEnd, at)-source.Start))
 			})
 		}
 		measureWAL("reading WAL")

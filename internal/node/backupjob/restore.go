@@ -284,11 +284,11 @@ func setSource(ctx context.Context, p *rebuild.RestoreSpec, t backup.Tool, b fsm
 var errJobObsolete = errors.New("it was given up, or the group has another primary since")
 
 // runWhile runs f, and cancels the context of f as soon as the function isWanted returns false.
-func (jobs *Runner) runWhile(ctx context.Context, wanted func() bool, f func(context.Context) error) error {
+func (jobs *Runner) runWhile(ctx context.Context, isWanted func() bool, f func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	go func() {
-		if poll.Until(ctx, pollInterval, func() (bool, error) { return !wanted(), nil }) == nil {
+		if poll.Until(ctx, pollInterval, func() (bool, error) { return !isWanted(), nil }) == nil {
 			cancel(errJobObsolete)
 		}
 	}()

@@ -142,8 +142,8 @@ func (jobs *Runner) assignedBackup() *fsm.BackupRun {
 
 // recordResult submits the Raft command that ends a backup or restore job, and waits until this node has applied the
 // command. Without the wait, the node would see the old state and begin the job again.
-func (jobs *Runner) recordResult(ctx context.Context, over fsm.Command) (fsm.Result, error) {
-	res, err := jobs.Env.Consensus.Submit(ctx, over)
+func (jobs *Runner) recordResult(ctx context.Context, cmd fsm.Command) (fsm.Result, error) {
+	res, err := jobs.Env.Consensus.Submit(ctx, cmd)
 	if err == nil {
 		_, err = jobs.Env.Consensus.Read(ctx)
 	}

@@ -37,7 +37,7 @@ type Port struct {
 
 // Open starts to listen on the HTTP port; Start then serves it. HTTPS uses nodeCert unless the configuration names
 // another certificate.
-func Open(e *env.Env, s admin.Node, metrics *obs.Metrics, own pgconf.KeyPair) (_ *Port, err error) {
+func Open(e *env.Env, s admin.Node, metrics *obs.Metrics, nodeCert pgconf.KeyPair) (_ *Port, err error) {
 	p := &Port{Env: e}
 	p.listener, err = net.Listen("tcp", e.Config.API.Listen) //nolint:noctx // Listening does not block.
 	if err != nil {
@@ -49,7 +49,7 @@ func Open(e *env.Env, s admin.Node, metrics *obs.Metrics, own pgconf.KeyPair) (_
 	}
 	access.Revoked = p.isRevoked
 	cfg := api.Config{Source: s, Metrics: metrics, Log: e.Log, Access: access}
-	p.https = newTLSConfig(e.Config.API, own, e.Log)
+	p.https = newTLSConfig(e.Config.API, nodeCert, e.Log)
 	page := e.Config.API.UI != "off"
 	switch {
 	case e.Config.API.HTTPS():

@@ -19,11 +19,11 @@ import (
 
 // newTLSConfig returns a TLS configuration that reloads its certificate files when they change. It uses nodeCert unless
 // the API settings name another certificate.
-func newTLSConfig(a config.API, own pgconf.KeyPair, log *slog.Logger) *tls.Config {
+func newTLSConfig(a config.API, nodeCert pgconf.KeyPair, log *slog.Logger) *tls.Config {
 	if a.CertFile != "" {
-		own = pgconf.KeyPair{Cert: a.CertFile, Key: a.KeyFile}
+		nodeCert = pgconf.KeyPair{Cert: a.CertFile, Key: a.KeyFile}
 	}
-	f := &tlsFiles{pair: own, ca: a.ClientCAFile, log: log}
+	f := &tlsFiles{pair: nodeCert, ca: a.ClientCAFile, log: log}
 	return &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: f.current}
 }
 

@@ -28,8 +28,8 @@ const (
 // its own copy of the state.
 func (m *Member) WatchForRemoval(ctx context.Context, onRemoved func()) error {
 	for poll.Sleep(ctx, askInterval) {
-		heard := m.Env.Consensus.Status().LastContact
-		if _, member := m.Env.State().Nodes[m.Env.Self.NodeID]; member && heard >= 0 && heard < maxLeaderSilence {
+		silence := m.Env.Consensus.Status().LastContact
+		if _, member := m.Env.State().Nodes[m.Env.Self.NodeID]; member && silence >= 0 && silence < maxLeaderSilence {
 			continue
 		}
 		for id, addr := range m.Env.KnownPeers() {

@@ -58,19 +58,19 @@ func (pr *Prober) Probe(ctx context.Context, primary fsm.NodeID) (decide.Probe, 
 // returns the age of the local walreceiver's last message. The tests run concurrently, so that a slow local server
 // cannot use up the time for the connection.
 func checkPrimary(
-	ctx context.Context, port func(context.Context) error, heard func(context.Context) (time.Duration, bool),
+	ctx context.Context, tryPort func(context.Context) error, receiverSilence func(context.Context) (time.Duration, bool),
 ) (decide.Probe, error) {
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	alive := make(chan fsm.Reason, 1) // closed without a value if the WAL receiver proves nothing
 	go func() {
-		if ago, streams := heard(ctx); streams && ago < maxReceiverSilence {
+		if ago, streams := receiverSilence(ctx); streams && ago < maxReceiverSilence {
 			alive <- fsm.ReasonReceiverActive.With(ago.Milliseconds())
 		}
 		close(alive)
 	}()
-	err := port(ctx)
+	err := tryPort(ctx)
 	if err == nil {
 		return decide.Probe{Finding: fsm.ReasonPortAnswers.With()}, nil
 	}

@@ -11,7 +11,7 @@ import (
 )
 
 // CheckReloadable returns an error if the file cannot replace the current configuration while PostgreSQL runs.
-func CheckReloadable(now config.Config, file string) error {
+func CheckReloadable(current config.Config, file string) error {
 	var next config.Config
 	err := account.WithOwnRights(func() (err error) {
 		next, err = identity.LoadConfig(file)
@@ -20,26 +20,26 @@ func CheckReloadable(now config.Config, file string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(errors.Join(PendingRestart(now.Complete(), next.Complete())...),
+	return errors.Join(errors.Join(PendingRestart(current.Complete(), next.Complete())...),
 		pgconf.ValidateHBALines("postgresql.hba", next.PostgreSQL.HBA), identity.CheckDirectories(next))
 }
 
 // PendingRestart returns an error for each configuration change that takes effect only after a restart of the whole
 // node. PostgreSQL and its sentinel were started with these settings, and both keep running during a reload. After such
 // a reload, the agent would use a stale data directory, or a port on which no server listens.
-func PendingRestart(now, next config.Config) (errs []error) {
+func PendingRestart(current, next config.Config) (errs []error) {
 	compare := func(key string, was, is any) {
 		if was != is {
 			errs = append(errs, fmt.Errorf("%s is %v, and %v in the file: "+
 				"it changes with a stop and start of the whole node (systemctl stop matriarch)", key, was, is))
 		}
 	}
-	compare("node.arbiter", now.Node.Arbiter, next.Node.Arbiter)
-	compare("state_dir", now.StateDir, next.StateDir)
-	compare("raft_dir", now.RaftDir, next.RaftDir)
-	compare("sentinel.socket", now.Sentinel.Socket, next.Sentinel.Socket)
-	compare("postgresql.data_dir", now.PostgreSQL.DataDir, next.PostgreSQL.DataDir)
-	compare("postgresql.listen", now.PostgreSQL.Listen, next.PostgreSQL.Listen)
-	compare("postgresql.socket_dir", now.PostgreSQL.SocketDir, next.PostgreSQL.SocketDir)
+	compare("node.arbiter", current.Node.Arbiter, next.Node.Arbiter)
+	compare("state_dir", current.StateDir, next.StateDir)
+	compare("raft_dir", current.RaftDir, next.RaftDir)
+	compare("sentinel.socket", current.Sentinel.Socket, next.Sentinel.Socket)
+	compare("postgresql.data_dir", current.PostgreSQL.DataDir, next.PostgreSQL.DataDir)
+	compare("postgresql.listen", current.PostgreSQL.Listen, next.PostgreSQL.Listen)
+	compare("postgresql.socket_dir", current.PostgreSQL.SocketDir, next.PostgreSQL.SocketDir)
 	return errs
 }

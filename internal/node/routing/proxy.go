@@ -21,7 +21,7 @@ type Proxy struct {
 
 // Open starts to listen on the proxy's ports; Start then serves them. It returns nil if no port is configured. The
 // function failsafeStatus returns the status of failsafe mode on this node.
-func Open(e *env.Env, failsafe func() agent.Failsafe) (*Proxy, error) {
+func Open(e *env.Env, failsafeStatus func() agent.Failsafe) (*Proxy, error) {
 	listeners := proxyListeners(e.Config.Proxy)
 	if len(listeners) == 0 {
 		return nil, nil
@@ -32,7 +32,7 @@ func Open(e *env.Env, failsafe func() agent.Failsafe) (*Proxy, error) {
 		if e.State().Nodes[e.Self.NodeID].Group != g {
 			return false
 		}
-		f := failsafe()
+		f := failsafeStatus()
 		return f.Active || f.PledgeLeft > 0
 	}
 	r := newTargets(e.State, e.Consensus.Read, e.Consensus.Status, upheld, e.Config.Proxy.Standby)

@@ -220,13 +220,13 @@ func (ts *targets) readerTargets(s *fsm.State, g fsm.Group) []proxy.Target {
 // isLagging reports whether a standby is more than maxLagBytes behind its primary. A limit of 0 disables the check. If
 // the standby's report is slightly older than the primary's, a difference proves no lag, and isLagging returns
 // wasLagging.
-func isLagging(primary, standby fsm.Report, limit int, before bool) bool {
+func isLagging(primary, standby fsm.Report, maxLagBytes int, wasLagging bool) bool {
 	early := primary.At.Sub(standby.At)
 	switch {
-	case limit == 0 || int64(primary.Replay)-int64(standby.Replay) <= int64(limit):
+	case maxLagBytes == 0 || int64(primary.Replay)-int64(standby.Replay) <= int64(maxLagBytes):
 		return false
 	case early > 0 && early <= maxReportSkew:
-		return before
+		return wasLagging
 	}
 	return true
 }

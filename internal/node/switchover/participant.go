@@ -51,16 +51,16 @@ const receiveTimeout = 5 * time.Second
 
 // awaitPosition waits until this standby has received and replayed the WAL up to targetLSN. If the standby does not get
 // there in time, the first result says why.
-func (p participant) awaitPosition(ctx context.Context, to fsm.LSN) (why string, err error) {
+func (p participant) awaitPosition(ctx context.Context, targetLSN fsm.LSN) (why string, err error) {
 	var o pgmanager.Observation
 	wait, cancel := context.WithTimeout(ctx, receiveTimeout)
 	defer cancel()
 	if poll.Until(wait, poll.Interval, func() (bool, error) {
 		o = p.pg.Monitor.Observe(wait)
-		return o.Position >= to || o.ReplayPaused, nil
+		return o.Position >= targetLSN || o.ReplayPaused, nil
 	}) != nil {
 		return fmt.Sprintf("has not received its primary's WAL up to %s within %s: "+
-			"check its walreceiver, its disk and the network", to, receiveTimeout), ctx.Err()
+			"check its walreceiver, its disk and the network", targetLSN, receiveTimeout), ctx.Err()
 	}
 	if why = o.ReplayWaits; !o.ReplayPaused {
 		why, err = p.awaitReplay(ctx, o.Position)
@@ -77,7 +77,7 @@ const replayTimeout = 2 * time.Second
 
 // awaitReplay waits until this standby has replayed the WAL up to targetLSN. If the standby does not get there in time,
 // the first result says why.
-func (p participant) awaitReplay(ctx context.Context, to fsm.LSN) (why string, err error) {
+func (p participant) awaitReplay(ctx context.Context, targetLSN fsm.LSN) (why string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, replayTimeout)
 	defer cancel()
 	err = poll.Until(ctx, poll.Interval, func() (bool, error) {
@@ -85,8 +85,8 @@ func (p participant) awaitReplay(ctx context.Context, to fsm.LSN) (why string, e
 		if !o.Reachable {
 			return false, nil
 		}
-		why = cmp.Or(o.ReplayWaits, fmt.Sprintf("replay is at %s of %s; wait until it has caught up", o.ReplayLSN, to))
-		return o.ReplayLSN >= to, nil
+		why = cmp.Or(o.ReplayWaits, fmt.Sprintf("replay is at %s of %s; wait until it has caught up", o.ReplayLSN, targetLSN))
+		return o.ReplayLSN >= targetLSN, nil
 	})
 	switch {
 	case err == nil:

@@ -62,9 +62,9 @@ type refusal struct{ fsm.Reason }
 func (r refusal) Error() string { return wording.Describe(r.Reason) }
 
 // checkSlotsCopied refuses a candidate that does not have all logical slots yet.
-func checkSlotsCopied(to fsm.Node) error {
-	if decide.MissesSlotCopies(to) {
-		return refusal{fsm.ReasonSlotsNotCopied.With(to.Name, to.Report.Conditions.Find(fsm.SlotCopiesMissing))}
+func checkSlotsCopied(candidate fsm.Node) error {
+	if decide.MissesSlotCopies(candidate) {
+		return refusal{fsm.ReasonSlotsNotCopied.With(candidate.Name, candidate.Report.Conditions.Find(fsm.SlotCopiesMissing))}
 	}
 	return nil
 }
@@ -76,18 +76,18 @@ const candidateTimeout = 3 * time.Second
 // chooseCandidate returns the node that will become the primary. If requestedID is not empty, only that node is
 // considered.
 func (pl Planner) chooseCandidate(
-	ctx context.Context, s *fsm.State, g fsm.Group, asked fsm.NodeID,
+	ctx context.Context, s *fsm.State, g fsm.Group, requestedID fsm.NodeID,
 ) (fsm.NodeID, error) {
 	choose := decide.ChooseSwitchoverCandidate
 	if g.Op != nil && g.Op.FromUnhealthy { // The leader's rule has chosen the candidate with the same function.
 		choose = decide.ChooseCandidate
 	}
 	for end := time.Now().Add(candidateTimeout); ; {
-		heard := pl.Env.LastSeen(s)
-		to, err := choose(s, g, asked, heard, wording.Describe)
+		lastSeen := pl.Env.LastSeen(s)
+		to, err := choose(s, g, requestedID, lastSeen, wording.Describe)
 		mayImprove := false
 		for _, m := range s.Members(g.ID) {
-			ago, ok := heard[m.ID]
+			ago, ok := lastSeen[m.ID]
 			quiet := !ok || ago >= decide.AliveWithin && ago < candidateTimeout+decide.AliveWithin
 			mayImprove = mayImprove || quiet || g.Sync.Target().Has(m.ID) && m.Report.Epoch != g.Epoch
 		}
@@ -142,8 +142,8 @@ func (pl Planner) checkpointBoth(ctx context.Context, s *fsm.State, holder, to f
 
 // checkReplays returns an error unless the switchover candidate n soon replays the WAL up to targetLSN. The candidate's
 // status alone is not enough, because a hung walreceiver still appears to be streaming.
-func (pl Planner) checkReplays(ctx context.Context, n fsm.Node, to fsm.LSN) error {
-	switch why, err := peer.WaitReplay.Send(ctx, pl.Env.Router, n, to); {
+func (pl Planner) checkReplays(ctx context.Context, n fsm.Node, targetLSN fsm.LSN) error {
+	switch why, err := peer.WaitReplay.Send(ctx, pl.Env.Router, n, targetLSN); {
 	case err != nil:
 		return fmt.Errorf("%s does not answer: %w", n.Name, err)
 	case why != "":
@@ -163,9 +163,9 @@ func (pl Planner) cancelOnSilence(
 	ctx context.Context, cancel context.CancelCauseFunc, s *fsm.State, nodes ...fsm.NodeID,
 ) {
 	_ = poll.Until(ctx, 5*poll.Interval, func() (bool, error) {
-		heard := pl.Env.LastSeen(s)
+		lastSeen := pl.Env.LastSeen(s)
 		for _, id := range nodes {
-			if ago, known := heard[id]; known && ago > maxSilence {
+			if ago, known := lastSeen[id]; known && ago > maxSilence {
 				cancel(fmt.Errorf("%s %w for %s", s.Name(id), errSilent, maxSilence))
 				return true, nil
 			}
@@ -216,7 +216,7 @@ func (pl Planner) DryRun(ctx context.Context, q admin.SwitchoverCheck) (fsm.Node
 	}
 	ctx, cancel := context.WithTimeout(ctx, dryRunTimeout)
 	defer cancel()
-	if last, heard := l.LastKeepalive(g.Lease.Holder); heard {
+	if last, isSeen := l.LastKeepalive(g.Lease.Holder); isSeen {
 		wait, cancel := context.WithTimeout(ctx, 2*receiveTimeout) // A frozen node never answers.
 		defer cancel()
 		if err := pl.checkReplays(wait, s.Nodes[to], last.Report.Replay); err != nil {
