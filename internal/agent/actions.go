@@ -40,82 +40,82 @@ func (a *Agent) jobFor(v decide.View, action decide.Action) job {
 		if x.Late {
 			run = a.stopper.fenceAfterDeadline
 		}
-		return job{fsm.StateFencing, fencing, actionTimeout, run}
+		return job{fsm.StateFencing, priorityFence, actionTimeout, run}
 	case decide.KillAll:
-		return job{fsm.StateKilling, killing, actionTimeout, a.stopper.killAll}
+		return job{fsm.StateKilling, priorityKill, actionTimeout, a.stopper.killAll}
 	case decide.StopPG:
-		return job{fsm.StateStopping, fencing, slowActionTimeout, a.stopper.stopUnplanned}
+		return job{fsm.StateStopping, priorityFence, slowActionTimeout, a.stopper.stopUnplanned}
 	case decide.RepairRoles:
-		return job{fsm.StateRepairingRoles, fencing, slowActionTimeout, bind(a.stopper.repairRoles, t, x.Epoch)}
+		return job{fsm.StateRepairingRoles, priorityFence, slowActionTimeout, bind(a.stopper.repairRoles, t, x.Epoch)}
 	case decide.StepDown:
-		return job{fsm.StateSteppingDown, routine, slowActionTimeout, a.stopper.stepDown}
+		return job{fsm.StateSteppingDown, priorityRoutine, slowActionTimeout, a.stopper.stepDown}
 	case decide.StartPG:
-		return shortJob(fsm.StateStarting, bind1(a.starter.start, t))
+		return newShortJob(fsm.StateStarting, bind1(a.starter.start, t))
 	case decide.Release:
-		return shortJob(fsm.StateReleasing, func(ctx context.Context) error {
+		return newShortJob(fsm.StateReleasing, func(ctx context.Context) error {
 			return a.releaser.release(ctx, t.Group.ID, x.Epoch, v.Sentinel.Exit)
 		})
 	case decide.DeclineGrant:
-		return shortJob(fsm.StateReleasing, bind(a.releaser.declineIfReplayFellShort, t, x))
+		return newShortJob(fsm.StateReleasing, bind(a.releaser.declineIfReplayIncomplete, t, x))
 	case decide.Configure:
-		return shortJob(fsm.StateConfiguring, a.configure(t, x.Conf, a.cfg.Configurator.Configure))
+		return newShortJob(fsm.StateConfiguring, a.newConfigureStep(t, x.Conf, a.cfg.Configurator.Configure))
 	case decide.ConfigureStarting:
-		return shortJob(fsm.StateConfiguring, a.configure(t, x.Conf, a.cfg.Configurator.PrepareStart))
+		return newShortJob(fsm.StateConfiguring, a.newConfigureStep(t, x.Conf, a.cfg.Configurator.PrepareStart))
 	case decide.UnblockReplay:
-		return shortJob(fsm.StateUnblockingReplay, a.cfg.Replayer.UnblockReplay)
+		return newShortJob(fsm.StateUnblockingReplay, a.cfg.Replayer.UnblockReplay)
 	case decide.ReconcileSlots:
-		return shortJob(fsm.StateReconcilingSlots, bind1(a.cfg.Slots.EnsureMemberSlots, t))
+		return newShortJob(fsm.StateReconcilingSlots, bind1(a.cfg.Slots.EnsureMemberSlots, t))
 
 	case decide.InitDB:
-		return job{fsm.StateInitializing, routine, dataDirTimeout, bind1(a.rebuilder.initDB, t)}
+		return job{fsm.StateInitializing, priorityRoutine, dataDirTimeout, bind1(a.rebuilder.initDB, t)}
 	case decide.RecordSystemID:
-		return shortJob(fsm.StateRecordingSystemID, bind1(a.rebuilder.announceSystemID, t))
+		return newShortJob(fsm.StateRecordingSystemID, bind1(a.rebuilder.announceSystemID, t))
 	case decide.Clone:
-		return job{fsm.StateCloning, routine, copyTimeout, bind(a.rebuilder.clone, v, x)}
+		return job{fsm.StateCloning, priorityRoutine, copyTimeout, bind(a.rebuilder.clone, v, x)}
 	case decide.Rewind:
-		return job{fsm.StateRewinding, routine, copyTimeout, bind(a.rebuilder.rewind, v, x)}
+		return job{fsm.StateRewinding, priorityRoutine, copyTimeout, bind(a.rebuilder.rewind, v, x)}
 	case decide.TrimWAL:
-		return job{fsm.StateTrimmingWAL, routine, dataDirTimeout, bind(a.rebuilder.trimWAL, t, x)}
+		return job{fsm.StateTrimmingWAL, priorityRoutine, dataDirTimeout, bind(a.rebuilder.trimWAL, t, x)}
 	case decide.InstallRestoredCopy:
-		return job{fsm.StateInstallingRestore, routine, dataDirTimeout, bind(a.rebuilder.installRestore, t, x.ID)}
+		return job{fsm.StateInstallingRestore, priorityRoutine, dataDirTimeout, bind(a.rebuilder.installRestore, t, x.ID)}
 
 	case decide.Promote:
-		return job{fsm.StatePromoting, routine, slowActionTimeout, bind(a.promoter.promote, t, x)}
+		return job{fsm.StatePromoting, priorityRoutine, slowActionTimeout, bind(a.promoter.promote, t, x)}
 	case decide.Adopt:
-		return shortJob(fsm.StateAdopting, bind(a.promoter.adopt, t, x.Epoch))
+		return newShortJob(fsm.StateAdopting, bind(a.promoter.adopt, t, x.Epoch))
 	case decide.RecordTimeline:
-		return shortJob(fsm.StateRecordingTimeline, bind(a.promoter.recordPromotion, t, decide.Promote{Epoch: x.Epoch}))
+		return newShortJob(fsm.StateRecordingTimeline, bind(a.promoter.recordPromotion, t, decide.Promote{Epoch: x.Epoch}))
 	case decide.ConfirmSync:
-		return shortJob(fsm.StateConfirmingSync, bind(a.promoter.confirmSyncSet, t, x))
+		return newShortJob(fsm.StateConfirmingSync, bind(a.promoter.confirmSyncSet, t, x))
 	case decide.EnsureRolesAndDatabases:
-		return job{fsm.StateProvisioning, routine, slowActionTimeout, bind(a.promoter.provision, t, x.Epoch)}
+		return job{fsm.StateProvisioning, priorityRoutine, slowActionTimeout, bind(a.promoter.provision, t, x.Epoch)}
 	case decide.ProposeSync:
 		var cmd fsm.Command = fsm.SyncPropose{Group: t.Group.ID, Epoch: x.Epoch, SyncSet: x.SyncSet, Reason: x.Reason}
-		return shortJob(fsm.StateProposingSync, bind1(a.control.submit, cmd))
+		return newShortJob(fsm.StateProposingSync, bind1(a.control.submit, cmd))
 	case decide.RestoreSync:
-		return shortJob(fsm.StateRestoringSync, bind(a.overrides.restoreSetting, t, x))
+		return newShortJob(fsm.StateRestoringSync, bind(a.overrides.restoreSetting, t, x))
 	case decide.MakeEligible:
-		return shortJob(fsm.StateMakingEligible, bind(a.failsafe.makeEligible, t, x))
+		return newShortJob(fsm.StateMakingEligible, bind(a.failsafe.makeEligible, t, x))
 
 	case decide.BeginMaintenance:
-		return shortJob(fsm.StateBeginningMaintenance, bind(a.maintenance.begin, t, x.Maintenance))
+		return newShortJob(fsm.StateBeginningMaintenance, bind(a.maintenance.begin, t, x.Maintenance))
 	case decide.EndMaintenanceAsHolder:
-		return shortJob(fsm.StateEndingMaintenance, bind(a.maintenance.endAsHolder, t, x.Maintenance))
+		return newShortJob(fsm.StateEndingMaintenance, bind(a.maintenance.endAsHolder, t, x.Maintenance))
 	case decide.EndMaintenance:
-		return shortJob(fsm.StateEndingMaintenance, a.maintenance.endAsStandby)
+		return newShortJob(fsm.StateEndingMaintenance, a.maintenance.endAsStandby)
 	case decide.WatchUnmanaged:
-		return shortJob(fsm.StateWatching, bind1(a.maintenance.watchUnmanaged, x.Epoch))
+		return newShortJob(fsm.StateWatching, bind1(a.maintenance.watchUnmanaged, x.Epoch))
 	case decide.ReplaceSentinel:
-		return shortJob(fsm.StateReplacingSentinel, a.maintenance.replaceSentinel)
+		return newShortJob(fsm.StateReplacingSentinel, a.maintenance.replaceSentinel)
 	}
-	return shortJob(fsm.StateUnknownAction, func(context.Context) error {
+	return newShortJob(fsm.StateUnknownAction, func(context.Context) error {
 		return fmt.Errorf("action %T has no executor", action)
 	})
 }
 
-// shortJob returns a routine job with the default timeout.
-func shortJob(name fsm.NodeState, run func(context.Context) error) job {
-	return job{name, routine, actionTimeout, run}
+// newShortJob returns a routine job with the default timeout.
+func newShortJob(name fsm.NodeState, run func(context.Context) error) job {
+	return job{name, priorityRoutine, actionTimeout, run}
 }
 
 // bind fixes all arguments of f except for the context.
@@ -130,7 +130,7 @@ func bind1[A any](f func(context.Context, A) error, a A) func(context.Context) e
 
 // newConfigureStep returns a function that calls apply with the configuration c. If c makes the standby follow a
 // primary, the function first stores the epoch of each of that primary's timelines, before any of their WAL can arrive.
-func (a *Agent) configure(
+func (a *Agent) newConfigureStep(
 	t Topology, c decide.Conf, apply func(context.Context, Topology, decide.Conf) error,
 ) func(context.Context) error {
 	return func(ctx context.Context) error {

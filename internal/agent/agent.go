@@ -40,7 +40,7 @@ type Config struct {
 	Slots        SlotManager
 	Shutdown     ShutdownReader
 	// TerminateWALSenders terminates every walsender, because a fast shutdown waits for the walsenders.
-	EndSenders func(context.Context) error
+	TerminateWALSenders func(context.Context) error
 	// RepairRoles restores the login of Matriarch's superuser roles. The server must be stopped. The repair writes WAL
 	// that no other server has.
 	RepairRoles func(context.Context) error
@@ -57,7 +57,7 @@ type Config struct {
 	// loop hangs.
 	OnRound func()
 	// CheckCertificateExpiry returns a condition if certificates expire soon, and otherwise the zero Condition.
-	Expiring func() fsm.Condition
+	CheckCertificateExpiry func() fsm.Condition
 	// IsSuperseded reports whether the cluster was recovered without this node, so that the node's Raft state is
 	// obsolete.
 	IsSuperseded func() bool
@@ -92,7 +92,7 @@ type Agent struct {
 	jobs      jobRunner
 	observed  Observation // the latest observation
 	senders   senderTracker
-	links     linksTracker
+	reconnect reconnectTracker
 	trial     trialTracker
 	route     routeTracker
 	progress  progress.ReportTracker
@@ -109,7 +109,7 @@ func New(cfg Config) *Agent {
 		store:    localStore{cfg.Observer, cfg.Recorder},
 		pledge:   newPledgeGuard(),
 	}
-	stop := &stopper{env: e, pg: cfg.Shutdown, endSenders: cfg.EndSenders, repair: cfg.RepairRoles, hooks: cfg.Hooks}
+	stop := &stopper{env: e, pg: cfg.Shutdown, terminateWALSenders: cfg.TerminateWALSenders, repair: cfg.RepairRoles, hooks: cfg.Hooks}
 	checker := &health.Checker{
 		Probe: cfg.Probe, CheckDisks: cfg.CheckDisks, ServerStatus: stop.statusUnlessStopping, Log: cfg.Log,
 		IsFrozen: cfg.Sentinel.IsPostmasterFrozen, State: cfg.Control.State,

@@ -38,7 +38,7 @@ type callbackTracker struct {
 
 // update records the server's current state, and returns the callbacks that must run, in order. A server that was
 // already running when the agent started triggers no on_start.
-func (c *callbackTracker) advance(current serverState) (due []callback) {
+func (c *callbackTracker) update(current serverState) (due []callback) {
 	last := &c.last
 	if last.postmaster != 0 && current.postmaster != last.postmaster { // Another postmaster may be running already.
 		last.postmaster, last.isRestarting = 0, current.isRestarting
@@ -92,7 +92,7 @@ func (a *Agent) runCallbacks(v decide.View, r fsm.Report) {
 }
 
 func (a *Agent) notifyHooks(s *fsm.State, now serverState, e fsm.Epoch) {
-	for _, c := range a.callbacks.advance(now) {
+	for _, c := range a.callbacks.update(now) {
 		a.cfg.Hooks.Notify(a.control.topology(s), c.name, c.role, e)
 	}
 }

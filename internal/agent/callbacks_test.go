@@ -89,7 +89,7 @@ func TestCallbackTracker(t *testing.T) {
 	} {
 		c, got := callbackTracker{afterReload: tt.reloaded}, []string{}
 		for _, g := range tt.looks {
-			for _, due := range c.advance(g) {
+			for _, due := range c.update(g) {
 				got = append(got, fmt.Sprintf("%s %s", due.name, due.role))
 			}
 		}

@@ -26,8 +26,8 @@ type env struct {
 	reportChanged poll.Signal // asks for an early keepalive
 }
 
-// wrap prefixes an error with the step that failed. It returns nil if err is nil.
-func wrap(step string, err error) error {
+// wrapError prefixes an error with the step that failed. It returns nil if err is nil.
+func wrapError(step string, err error) error {
 	if err == nil {
 		return nil
 	}

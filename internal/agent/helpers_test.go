@@ -107,7 +107,7 @@ func withAgent(t *testing.T, self fsm.NodeID, prepare func(*fixture), body func(
 		pg := fakePostgres{b}
 		b.agent = New(Config{
 			Observer: pg, Recorder: pg, Configurator: pg, Rebuilder: pg, Replayer: pg, Promoter: pg, Slots: pg,
-			Shutdown: pg, EndSenders: pg.EndSenders, RepairRoles: pg.RepairRoles, Probe: pg.Probe, CheckDisks: pg.Disks,
+			Shutdown: pg, TerminateWALSenders: pg.EndSenders, RepairRoles: pg.RepairRoles, Probe: pg.Probe, CheckDisks: pg.Disks,
 			Self: self, Control: fakeControl{b}, Peers: fakePeers{b}, Sentinel: &fakeSentinel{b, make(chan struct{})},
 			Clock: func() lease.Stamp { return lease.Stamp{Raw: time.Since(b.began), Boot: time.Since(b.began)} },
 			Log:   slog.New(slog.DiscardHandler), Hooks: noHooks{},
@@ -259,7 +259,7 @@ func (p fakePostgres) IdentifySystem(ctx context.Context) (string, fsm.Timeline,
 }
 
 func (p fakePostgres) Clone(ctx context.Context, from RebuildSource, how CloneOptions) error {
-	return p.call(ctx, "clone %s %s prefix=%v", from.Node.ID, from.Epoch, how.IsPrefix)
+	return p.call(ctx, "clone %s %s prefix=%v", from.Node.ID, from.Epoch, how.IsOldDataRedundant)
 }
 
 func (p fakePostgres) CheckCloneSpace(ctx context.Context, n fsm.Node, _ CloneOptions) error {

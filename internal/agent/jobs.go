@@ -29,9 +29,9 @@ var errRetry = errors.New("not yet")
 type priority int
 
 const (
-	routine priority = iota
-	fencing          // stops PostgreSQL through the sentinel
-	killing          // kills PostgreSQL without the sentinel
+	priorityRoutine priority = iota
+	priorityFence            // stops PostgreSQL through the sentinel
+	priorityKill             // kills PostgreSQL without the sentinel
 )
 
 // job is an action that is ready to run.
@@ -88,7 +88,7 @@ func (r *jobRunner) finish(err error) {
 		r.failures++
 		r.lastError, r.failedJob = fmt.Sprintf("%s: %v", j.name, err), j.name
 		limit := maxBackoff
-		if j.priority > routine {
+		if j.priority > priorityRoutine {
 			limit = maxSafetyBackoff
 		}
 		r.retryAt = time.Now().Add(min(100*time.Millisecond<<min(r.failures, 10), limit))

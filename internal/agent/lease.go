@@ -24,7 +24,7 @@ type leaseTracker struct {
 	confirmedIndex uint64
 	// requiredPledgers lists the members that this process has allowed to become primary. To extend the lease without a
 	// Raft leader, each of these members must promise not to become primary.
-	mustPledge []fsm.NodeID
+	requiredPledgers []fsm.NodeID
 }
 
 // restore initializes the tracker with the lease deadline that an earlier agent process gave to the sentinel.
@@ -46,7 +46,7 @@ func (l *leaseTracker) renew(sentAt lease.Stamp, instance string, answer lease.K
 	moved := l.holder.Answered(sentAt, granted.Instance, granted.Epoch, granted.TTL)
 	e, until, _ := l.holder.Until()
 	if granted.Instance == instance && e == granted.Epoch && l.confirmedEpoch != e {
-		l.confirmedEpoch, l.confirmedIndex, l.mustPledge = e, answer.Index, nil
+		l.confirmedEpoch, l.confirmedIndex, l.requiredPledgers = e, answer.Index, nil
 	}
 	return until, moved
 }
@@ -103,7 +103,7 @@ func (l *leaseTracker) extend(
 ) (lease.Stamp, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	missing := slices.ContainsFunc(l.mustPledge, func(id fsm.NodeID) bool { return !slices.Contains(pledged, id) })
+	missing := slices.ContainsFunc(l.requiredPledgers, func(id fsm.NodeID) bool { return !slices.Contains(pledged, id) })
 	if !l.isAnsweredLocked(instance, e) || missing || !l.holder.Extend(askedAt, now, e, length) {
 		return lease.Stamp{}, false
 	}
@@ -119,7 +119,7 @@ func (l *leaseTracker) requirePledges(instance string, e fsm.Epoch, members []fs
 	if !l.isAnsweredLocked(instance, e) || !l.holder.Leased(e) {
 		return false
 	}
-	l.mustPledge = members
+	l.requiredPledgers = members
 	return true
 }
 

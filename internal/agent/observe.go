@@ -86,7 +86,7 @@ func (a *Agent) observe(ctx context.Context) decide.View {
 	v := decide.View{
 		Self: a.self, State: s, Instance: a.sentinel.Instance(), Sentinel: a.sentinel.status(),
 		LastFailure: a.jobs.lastError, Removed: a.renewer.isRemoved.Load(),
-		ReconnectGeneration: a.links.update(s), Revision: a.control.revision.update(s, a.self),
+		ReconnectGeneration: a.reconnect.update(s), Revision: a.control.revision.update(s, a.self),
 		Superseded: a.cfg.IsSuperseded != nil && a.cfg.IsSuperseded(), Backoff: max(time.Until(a.jobs.retryAt), 0),
 	}
 	var err error

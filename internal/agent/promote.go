@@ -172,9 +172,9 @@ func (p *promoter) awaitSyncStandbys(ctx context.Context, t Topology, x decide.C
 		err = p.pg.PassSyncBarrier(ctx, t, x.Conf)
 	}
 	if err != nil || t.Group.IsOpen() {
-		return wrap("pass the barrier", err)
+		return wrapError("pass the barrier", err)
 	}
-	return wrap("first synchronous commit", p.pg.MakeFirstCommit(ctx, x.Epoch))
+	return wrapError("first synchronous commit", p.pg.MakeFirstCommit(ctx, x.Epoch))
 }
 
 // admitConnections opens pg_hba.conf as far as the replicated state allows: to cluster members only, or to all clients.
@@ -185,7 +185,7 @@ func (p *promoter) admitConnections(ctx context.Context, t Topology, current dec
 	if c.Phase == decide.Closed || c.Epoch != current.Epoch {
 		return nil
 	}
-	return wrap("let in "+string(c.Phase), p.configurator.Configure(ctx, t, c))
+	return wrapError("let in "+string(c.Phase), p.configurator.Configure(ctx, t, c))
 }
 
 // provision creates the roles and databases that the group must have. It runs once per epoch, and again when the list
@@ -209,7 +209,7 @@ func (p *promoter) provisionedEpoch(databases []string) fsm.Epoch {
 
 // WaitOpen waits until PostgreSQL accepts clients as the primary of the given epoch or of a later one.
 func (a *Agent) WaitOpen(ctx context.Context, e fsm.Epoch) error {
-	return wrap("wait until the primary accepts clients", poll.Until(ctx, openPollInterval, func() (bool, error) {
+	return wrapError("wait until the primary accepts clients", poll.Until(ctx, openPollInterval, func() (bool, error) {
 		c := a.cfg.Configurator.AppliedConf()
 		return c.Phase == decide.Open && c.Upstream == "" && !c.Epoch.Less(e), nil
 	}))

@@ -19,9 +19,9 @@ type RebuildSource struct {
 
 // CloneOptions control how a clone replaces the data directory.
 type CloneOptions struct {
-	IsPrefix bool   // The primary has all WAL of the old data directory, so that directory need not be kept.
-	OneCopy  bool   // The old directory is deleted before the copy begins.
-	Source   string // If not empty, Source overrides the setting replica_sources.
+	IsOldDataRedundant bool   // The primary has all WAL of the old data directory, so that directory need not be kept.
+	OneCopy            bool   // The old directory is deleted before the copy begins.
+	Source             string // If not empty, Source overrides the setting replica_sources.
 }
 
 // CloneResult describes a finished clone.
@@ -95,7 +95,7 @@ func (r *rebuilder) clone(ctx context.Context, v decide.View, x decide.Clone) er
 	}
 	// If a standby follows the primary, and the primary has removed the next WAL that it needs, then the standby is
 	// only behind. It has no WAL that the primary never had.
-	opts := CloneOptions{IsPrefix: v.PG.WALRemoved && v.Conf.Upstream != ""}
+	opts := CloneOptions{IsOldDataRedundant: v.PG.WALRemoved && v.Conf.Upstream != ""}
 	if v.Sentinel.Postmaster != 0 {
 		// A running standby still serves readers, so it is not stopped for a clone that would not fit.
 		if err := r.pg.CheckCloneSpace(ctx, from, opts); err != nil {

@@ -17,12 +17,12 @@ func (a *Agent) Recruit(ctx context.Context, e fsm.Epoch) (decide.Recruit, error
 	var recruit decide.Recruit // The job writes it before it sends the result.
 	result := make(chan error, 1)
 	if err := a.runInLoop(ctx, "recruit", func(loopCtx context.Context) {
-		t, err := a.makeRoomForPromise(ctx, e)
+		t, err := a.preparePromise(ctx, e)
 		if err != nil {
 			result <- err
 			return
 		}
-		a.jobs.start(loopCtx, shortJob(fsm.StatePromising, func(jobCtx context.Context) (err error) {
+		a.jobs.start(loopCtx, newShortJob(fsm.StatePromising, func(jobCtx context.Context) (err error) {
 			jobCtx, cancel := context.WithCancel(jobCtx)
 			defer cancel()
 			defer context.AfterFunc(ctx, cancel)()
@@ -40,13 +40,13 @@ func (a *Agent) Recruit(ctx context.Context, e fsm.Epoch) (decide.Recruit, error
 	case err := <-result:
 		return recruit, err
 	case <-ctx.Done():
-		return decide.Recruit{}, wrap("recruit", ctx.Err())
+		return decide.Recruit{}, wrapError("recruit", ctx.Err())
 	}
 }
 
 // preparePromise cancels the running job, and checks that this node can take part in the election for epoch e. It
 // returns the topology that the check was based on. Only the agent's main loop may call it.
-func (a *Agent) makeRoomForPromise(ctx context.Context, e fsm.Epoch) (Topology, error) {
+func (a *Agent) preparePromise(ctx context.Context, e fsm.Epoch) (Topology, error) {
 	if j := a.jobs.current; j != nil {
 		if err := a.recruiter.checkMayCancel(j); err != nil {
 			return Topology{}, err
@@ -76,7 +76,7 @@ func (r *recruiter) checkMayCancel(j *job) error {
 		// Repeated election requests would otherwise keep the server from starting.
 		return notRunningError(status)
 	case j.name == fsm.StateInitializing, j.name == fsm.StateRewinding, j.name == fsm.StateCloning && !r.hasIntactData(),
-		j.priority > routine: // Waiting for a fencing job would block the safety rules.
+		j.priority > priorityRoutine: // Waiting for a fencing job would block the safety rules.
 		return fmt.Errorf("%s is under way", j.name)
 	}
 	return nil

@@ -12,7 +12,7 @@ import (
 )
 
 // ineligibleDuration is how long a node reports that it cannot become primary after its promotion was refused.
-const ineligibleFor = 30 * time.Second
+const ineligibleDuration = 30 * time.Second
 
 // releaser releases the lease, and remembers why a promotion was refused.
 type releaser struct {
@@ -31,7 +31,7 @@ type refusedPromotion struct {
 // promotionObstacle returns why this node must not become primary now, or the zero Condition if it may.
 func (r *releaser) promotionObstacle() fsm.Condition {
 	reason := r.sentinel.status().PromotionObstacle
-	if last := r.lastRefusal.Load(); reason.Code == "" && last != nil && time.Since(last.at) <= ineligibleFor {
+	if last := r.lastRefusal.Load(); reason.Code == "" && last != nil && time.Since(last.at) <= ineligibleDuration {
 		return fsm.CannotPromote.With(last.reason)
 	}
 	return reason
@@ -49,7 +49,7 @@ func (r *releaser) release(ctx context.Context, group fsm.GroupID, e fsm.Epoch, 
 		r.log.Warn("could not read PostgreSQL's shutdown state: the election continues without it", "error", err)
 	}
 	_, err := r.control.propose(ctx, cmd)
-	return wrap("give the lease back", err)
+	return wrapError("give the lease back", err)
 }
 
 // addCleanShutdown adds the position of the shutdown checkpoint to cmd, if the checkpoint is on a timeline of the epoch
@@ -88,7 +88,7 @@ func (r *releaser) decline(ctx context.Context, group fsm.GroupID, e fsm.Epoch, 
 
 // declineIfReplayIncomplete releases the lease if replay has ended before the WAL position with which this node won the
 // election. It reads the position again, because the last observation may predate the replay of the last record.
-func (r *releaser) declineIfReplayFellShort(ctx context.Context, t Topology, x decide.DeclineGrant) error {
+func (r *releaser) declineIfReplayIncomplete(ctx context.Context, t Topology, x decide.DeclineGrant) error {
 	end, err := r.replayer.FindWALEnd(ctx)
 	if err != nil {
 		return fmt.Errorf("find where replay ended: %w", err)

@@ -64,8 +64,8 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 func (a *Agent) conditions(v decide.View) fsm.Conditions {
 	found := slices.Clone(a.observed.Conditions)
 	found.Add(v.Sentinel.Watchdog, a.releaser.promotionObstacle())
-	if a.cfg.Expiring != nil {
-		found.Add(a.cfg.Expiring())
+	if a.cfg.CheckCertificateExpiry != nil {
+		found.Add(a.cfg.CheckCertificateExpiry())
 	}
 	if a.starter.attempts > 2 { // The second start uses the settings that last worked.
 		found.Add(fsm.StartFails.With())

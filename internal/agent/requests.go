@@ -27,7 +27,7 @@ func (a *Agent) runInLoop(ctx context.Context, name string, f func(context.Conte
 	case a.requests <- f:
 		return nil
 	case <-ctx.Done():
-		return wrap(name, ctx.Err())
+		return wrapError(name, ctx.Err())
 	}
 }
 
@@ -78,7 +78,7 @@ func (a *Agent) Restart(ctx context.Context) error {
 			return job{}, errors.New("PostgreSQL is not running here")
 		}
 		a.callbacks.isRestartRequested = true
-		return job{fsm.StateRestarting, routine, slowActionTimeout, a.stopper.stopAfterHook}, nil
+		return job{fsm.StateRestarting, priorityRoutine, slowActionTimeout, a.stopper.stopAfterHook}, nil
 	})
 }
 
@@ -131,13 +131,13 @@ func (a *Agent) newReinitJob(req ReinitRequest) (job, error) {
 	// The standby's WAL is a prefix of the primary's WAL in two cases: the standby streams on the current epoch's
 	// timeline, or it follows the current primary and that primary has removed the next WAL that it needs.
 	g, pg, conf, opts := a.control.group(s), a.observed.PG, a.observed.Conf, req.Options()
-	opts.IsPrefix = conf.Epoch == g.Epoch &&
+	opts.IsOldDataRedundant = conf.Epoch == g.Epoch &&
 		(pg.Streaming && local.LineageOf(pg.Timeline) == g.Epoch || pg.WALRemoved && conf.Upstream != "")
-	if opts.OneCopy && !opts.IsPrefix && local.HasData {
+	if opts.OneCopy && !opts.IsOldDataRedundant && local.HasData {
 		return job{}, errors.New("it does not follow the primary, so its data directory may have writes that no " +
 			"other node has: stop its agent, move or delete the directory yourself, and start the agent")
 	}
-	return job{fsm.StateCloning, routine, copyTimeout, func(ctx context.Context) error {
+	return job{fsm.StateCloning, priorityRoutine, copyTimeout, func(ctx context.Context) error {
 		if err := a.rebuilder.confirmAndStop(ctx, g.ID, g.Epoch, status.Postmaster != 0); err != nil {
 			return err
 		}

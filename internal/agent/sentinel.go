@@ -78,7 +78,7 @@ func (m *sentinelMonitor) finishCommand(ctx context.Context, step string, err er
 	if err == nil {
 		_ = m.refresh(ctx) // If this ping fails, run catches up.
 	}
-	return wrap(step, err)
+	return wrapError(step, err)
 }
 
 // status returns the last answer, and for how long the sentinel has been silent.

@@ -30,11 +30,11 @@ const lateFenceTimeout = 100 * time.Millisecond
 // stopper stops PostgreSQL.
 type stopper struct {
 	*env
-	pg              ShutdownReader
-	endSenders      func(context.Context) error // terminates every walsender
-	repair          func(context.Context) error // restores the login of Matriarch's superusers
-	hooks           Hooks
-	stopsInProgress atomic.Int32
+	pg                  ShutdownReader
+	terminateWALSenders func(context.Context) error // terminates every walsender
+	repair              func(context.Context) error // restores the login of Matriarch's superusers
+	hooks               Hooks
+	stopsInProgress     atomic.Int32
 }
 
 // stop returns when the sentinel has seen the last process of PostgreSQL exit.
@@ -142,7 +142,7 @@ func (s *stopper) terminateSlowSenders(ctx context.Context) {
 	if ctx.Err() != nil {
 		return
 	}
-	if err := s.endSenders(ctx); err != nil && ctx.Err() == nil {
+	if err := s.terminateWALSenders(ctx); err != nil && ctx.Err() == nil {
 		s.log.Warn("walsenders delay the shutdown", "error", err)
 	}
 }

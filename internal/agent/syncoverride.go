@@ -31,7 +31,7 @@ func (o *syncOverrideTracker) restoreSetting(ctx context.Context, t Topology, x 
 	defer cancel()
 	o.pending.Store(&x.Epoch)
 	recordErr := o.recordPending(recordCtx, t.Group.ID, x.Epoch)
-	return errors.Join(recordErr, wrap("restore synchronous_standby_names", o.pg.Configure(ctx, t, x.Conf)))
+	return errors.Join(recordErr, wrapError("restore synchronous_standby_names", o.pg.Configure(ctx, t, x.Conf)))
 }
 
 // noticeResets marks synchronous_standby_names as overridden if the counter resets has grown. The counter says how

@@ -15,14 +15,14 @@ import (
 // reconnectTracker decides when this server's Citus sessions drop their connections to other groups after a change of
 // primary. A new generation number triggers the reconnection. The tracker delays the new number, because reconnecting
 // is too expensive right after the change.
-type linksTracker struct {
+type reconnectTracker struct {
 	applied, latest uint64
 	latestSince     time.Time
 }
 
 // update returns the generation number that PostgreSQL's configuration should have now. A new number makes Citus
 // sessions reconnect to the other groups.
-func (l *linksTracker) update(s *fsm.State) uint64 {
+func (l *reconnectTracker) update(s *fsm.State) uint64 {
 	isFirst := l.latestSince.IsZero()
 	if latest := decide.ReconnectGeneration(s); isFirst || latest != l.latest {
 		l.latest, l.latestSince = latest, time.Now()

@@ -10,13 +10,13 @@ import (
 
 // election holds the state of one election of a group's primary: the WAL position or the refusal of each member.
 type election struct {
-	previousEpoch   fsm.Epoch // previousEpoch is the group's epoch when the election began.
-	began           time.Time
-	sufficientSince time.Time
-	recruits        map[fsm.NodeID]decide.Recruit
-	refusals        map[fsm.NodeID]string
-	inFlight        map[fsm.NodeID]bool
-	retryAt         map[fsm.NodeID]time.Time
+	previousEpoch fsm.Epoch // previousEpoch is the group's epoch when the election began.
+	began         time.Time
+	quorumSince   time.Time
+	recruits      map[fsm.NodeID]decide.Recruit
+	refusals      map[fsm.NodeID]string
+	inFlight      map[fsm.NodeID]bool
+	retryAt       map[fsm.NodeID]time.Time
 }
 
 // recruitAll asks the group's members to detach from the old primary and to report their WAL positions for the next

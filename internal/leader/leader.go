@@ -78,7 +78,7 @@ type Decision struct {
 	Index int `json:"-"` // the position of the rule in the rule table
 
 	// rawReason is formatted into Reason only when the decision is logged or requested.
-	unwordedReason fsm.Reason
+	rawReason fsm.Reason
 }
 
 // New returns a Leader, which is idle until Run is called.
@@ -98,16 +98,16 @@ func (l *Leader) StateChanged(prev, next *fsm.State) {
 
 // Decisions returns the newest decision for each group. It returns nil on a node that does not lead.
 func (l *Leader) Decisions() map[fsm.GroupID]Decision {
-	decisions := l.unwordedDecisions()
+	decisions := l.rawDecisions()
 	for id, d := range decisions {
-		d.Reason = wording.Describe(d.unwordedReason)
+		d.Reason = wording.Describe(d.rawReason)
 		decisions[id] = d
 	}
 	return decisions
 }
 
 // rawDecisions returns a copy of the newest decision for each group, without formatting the reasons as text.
-func (l *Leader) unwordedDecisions() map[fsm.GroupID]Decision {
+func (l *Leader) rawDecisions() map[fsm.GroupID]Decision {
 	if p := l.decisions.Load(); p != nil {
 		return maps.Clone(*p)
 	}
@@ -214,8 +214,8 @@ func (t *term) runInLoop(ctx context.Context, handle func()) bool {
 // restart or a probe of a primary is in progress.
 func (t *term) decideAllGroups(ctx context.Context) (busy bool) {
 	s := t.leadership.State()
-	before, plans := t.unwordedDecisions(), make(map[fsm.GroupID]Decision, len(s.Groups))
-	room := t.countFreeProbeSlots()
+	before, plans := t.rawDecisions(), make(map[fsm.GroupID]Decision, len(s.Groups))
+	room := t.remainingProbeCapacity()
 	for _, id := range t.groupsBySilence(s) {
 		g := s.Groups[id]
 		if s.IsLarge() && t.isIdle(g, before[id]) {
@@ -238,7 +238,7 @@ func (t *term) decideAllGroups(ctx context.Context) (busy bool) {
 			room--
 		}
 		t.stopwatch.setSignsOfLife(id, t.lastSignsOfLife(g))
-		d := Decision{At: time.Now(), Rule: p.Rule, Name: p.Name, unwordedReason: p.Reason, Class: p.Class, Index: p.Index}
+		d := Decision{At: time.Now(), Rule: p.Rule, Name: p.Name, rawReason: p.Reason, Class: p.Class, Index: p.Index}
 		past := before[id].Past
 		if len(past) == 0 || before[id].Index != p.Index {
 			d.Reason = wording.Describe(p.Reason)
@@ -351,13 +351,13 @@ func (t *term) groupView(s *fsm.State, g fsm.Group, e *election) decide.GroupVie
 		}
 	}
 	if !decide.HasQuorum(v) {
-		e.sufficientSince = time.Time{}
+		e.quorumSince = time.Time{}
 		return v
 	}
-	if e.sufficientSince.IsZero() {
-		e.sufficientSince = time.Now()
+	if e.quorumSince.IsZero() {
+		e.quorumSince = time.Now()
 	}
-	v.QuorumFor = time.Since(e.sufficientSince)
+	v.QuorumFor = time.Since(e.quorumSince)
 	return v
 }
 

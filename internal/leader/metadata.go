@@ -28,7 +28,7 @@ type MetadataReport struct {
 	Rows  []citus.Report `json:"rows,omitempty"`
 	// UnlistedDatabases lists the databases that were removed from the settings. Their metadata is no longer
 	// maintained.
-	Left []string `json:"left,omitempty"`
+	UnlistedDatabases []string `json:"left,omitempty"`
 
 	// Prepared lists the prepared transactions, in all databases, that have held locks for a long time.
 	Prepared []plan.Prepared `json:"prepared,omitempty"`
@@ -141,7 +141,7 @@ func (l *Leader) endEarlierSessions(ctx context.Context, term uint64, s *fsm.Sta
 func (l *Leader) reconcileMetadata(ctx context.Context, lead Leadership) (MetadataReport, error) {
 	out := MetadataReport{At: time.Now(), Synced: true}
 	databases := lead.State().Cluster.Settings.Databases
-	out.Left = l.closeUnlistedDatabases(databases)
+	out.UnlistedDatabases = l.closeUnlistedDatabases(databases)
 	var errs []error
 	for _, db := range databases {
 		want, err := plan.Want(lead.State(), db)

@@ -37,7 +37,7 @@ type timedProbe struct {
 }
 
 // remainingProbeCapacity returns for how many more groups a probe of the primary may start now.
-func (t *term) countFreeProbeSlots() int {
+func (t *term) remainingProbeCapacity() int {
 	room := maxProbedGroups
 	for _, p := range t.probes {
 		if p.isBusy() {

@@ -43,9 +43,9 @@ type signsOfLife struct{ keepalive, probe time.Time }
 
 // primaryChange collects the timed events of one failover, switchover or restart of a primary.
 type primaryChange struct {
-	steps       []step
-	atLeast     bool
-	openedEpoch fsm.Epoch // openedEpoch is zero until clients can write again.
+	steps        []step
+	isLowerBound bool
+	openedEpoch  fsm.Epoch // openedEpoch is zero until clients can write again.
 }
 
 type step struct {
@@ -93,7 +93,7 @@ func (w *stopwatch) onApplied(now time.Time, prev, next *fsm.State) {
 		case acknowledgesCommits(was):
 			change = &primaryChange{}
 		case change == nil || !change.openedEpoch.IsZero():
-			change = &primaryChange{atLeast: true}
+			change = &primaryChange{isLowerBound: true}
 		}
 		w.changes[id] = change
 		w.addSteps(now, change, prev, next, id)
@@ -110,7 +110,7 @@ func (w *stopwatch) addSteps(now time.Time, change *primaryChange, prev, next *f
 		if h.Index <= prev.Index || !h.Kind.ChangesPrimary() {
 			continue
 		}
-		if len(change.steps) == 0 && !change.atLeast {
+		if len(change.steps) == 0 && !change.isLowerBound {
 			w.addFirstSteps(now, change, was, h.Event)
 		}
 		change.add(now, h.Event)
@@ -143,7 +143,7 @@ func (w *stopwatch) addFirstSteps(now time.Time, change *primaryChange, was fsm.
 	case silent && !leads:
 		add(now.Add(-h.Duration), fsm.EventLastKeepalive)
 	case newLeader && w.previousLeaderContact.IsZero():
-		change.atLeast = true
+		change.isLowerBound = true
 		add(w.leadingSince, fsm.EventLeaderElected)
 	case silent:
 		add(w.previousLeaderContact, fsm.EventLastLeaderContact)
@@ -153,7 +153,7 @@ func (w *stopwatch) addFirstSteps(now time.Time, change *primaryChange, was fsm.
 		add(w.previousLeaderContact.Add(was.Lease.TTL-fenceMargin), fsm.EventFenced)
 		add(w.leadingSince, fsm.EventLeaderElected)
 	default: // An unhealthy primary refuses writes before it reports the fault, and a release waits for a Raft leader.
-		change.atLeast = h.Class == decide.ClassHolderUnhealthy || newLeader && h.Kind == fsm.EventReleased
+		change.isLowerBound = h.Class == decide.ClassHolderUnhealthy || newLeader && h.Kind == fsm.EventReleased
 	}
 	first := now
 	if len(change.steps) > 0 {
@@ -161,7 +161,7 @@ func (w *stopwatch) addFirstSteps(now time.Time, change *primaryChange, was fsm.
 	}
 	// The primary may have stopped without a record: while Raft had no majority, or by hand during maintenance.
 	if first.Before(w.steadySince.Add(catchUpTime)) || first.Before(w.lastMaintenance[was.ID].Add(was.Lease.TTL)) {
-		change.atLeast = true
+		change.isLowerBound = true
 	}
 }
 
@@ -233,7 +233,7 @@ func (w *stopwatch) takeTiming(s *fsm.State, g fsm.GroupID) (fsm.RecordTiming, b
 		return fsm.RecordTiming{}, false
 	}
 	delete(w.changes, g)
-	c := fsm.RecordTiming{Group: g, Epoch: change.openedEpoch, Timing: fsm.Timing{AtLeast: change.atLeast}}
+	c := fsm.RecordTiming{Group: g, Epoch: change.openedEpoch, Timing: fsm.Timing{AtLeast: change.isLowerBound}}
 	var ms int64
 	for _, m := range change.steps {
 		ms = max(ms, m.at.Sub(change.steps[0].at).Milliseconds())

@@ -87,7 +87,7 @@ type node struct {
 // newNode creates all components of the daemon. The argument pendingRestart lists the changes in the configuration file
 // that take effect only after a restart. newNode changes nothing outside the node's own directories, and starts no
 // process but the sentinel.
-func wire(
+func newNode(
 	ctx context.Context, cfg config.Config, file string, pendingRestart []error, log *slog.Logger,
 ) (n *node, err error) {
 	n = &node{Env: &env.Env{Config: cfg, Dir: identity.Dir(cfg.StateDir), Log: log}, systemd: process.NewNotifier(log)}
@@ -147,7 +147,7 @@ func (n *node) wireDatabaseNode(ctx context.Context, base localadmin.BaseNode, p
 		return err
 	}
 	n.credentials = credentials.New(e, n.pg, n.member.Refresh)
-	n.exportExpiry(certificates.Uses(pgcfg.TLS))
+	n.registerExpiryMetrics(certificates.Uses(pgcfg.TLS))
 	if err := n.credentials.Keeper.Ensure(ctx); err != nil {
 		return err
 	}
@@ -181,7 +181,7 @@ func (n *node) wireServices() {
 	a.Postgres, a.Sentinel, a.Agent, a.Leader = n.postgres, n.sentinel, n.agent, n.leader
 	a.Backups, a.Shards, a.Proxy = n.backups, n.shards, n.proxy
 	a.Citus = &citusadmin.Admin{Env: e, Citus: n.citus}
-	n.join = (&admission.Gate{Env: e, Credentials: n.credentials, Shards: n.shards, Citus: n.citus}).NewServer()
+	n.join = (&admission.Admitter{Env: e, Credentials: n.credentials, Shards: n.shards, Citus: n.citus}).NewServer()
 
 	a.HandleCalls()
 	a.Citus.HandleCalls()
@@ -203,15 +203,15 @@ func (n *node) wireArbiter(base localadmin.BaseNode) error {
 	if err := credentials.CheckNoSecrets(e.Dir); err != nil {
 		return err
 	}
-	n.arbiter = &agent.Arbiter{Self: e.Self.NodeID, Log: e.Log, OnRound: n.systemd.Alive}
+	n.arbiter = &agent.Arbiter{Self: e.Self.NodeID, Log: e.Log, OnRound: n.systemd.ResetWatchdog}
 	local := &localadmin.Arbiter{BaseNode: base, Agent: n.arbiter}
 	if err := n.openPorts(local, pgconf.KeyPair{}); err != nil {
 		return err
 	}
 	n.arbiter.Control = control{e.Consensus}
 	n.credentials = credentials.NewForArbiter(e)
-	n.exportExpiry(certificates.Uses(false))
-	n.join = (&admission.Gate{Env: e}).NewServer()
+	n.registerExpiryMetrics(certificates.Uses(false))
+	n.join = (&admission.Admitter{Env: e}).NewServer()
 	local.HandleCalls()
 	n.member.HandleCalls()
 	n.http.HandleCalls()
@@ -221,7 +221,7 @@ func (n *node) wireArbiter(base localadmin.BaseNode) error {
 
 // registerExpiryMetrics adds a metric for the expiry time of each certificate. The argument uses names the certificates
 // by their purpose.
-func (n *node) exportExpiry(uses []string) {
+func (n *node) registerExpiryMetrics(uses []string) {
 	for _, use := range uses {
 		n.metrics.RegisterCertificate(use, func() time.Time { return n.credentials.Keeper.Expires(use) })
 	}
@@ -274,7 +274,7 @@ func (n *node) openPeerPort() (err error) {
 		OnChange: n.onStateChange, OnTick: n.metrics.ObserveTick, Lead: n.lead,
 		WatermarkFile: e.Dir.WatermarkFile(),
 	})
-	e.Opened.Store(err == nil)
+	e.IsRaftOpen.Store(err == nil)
 	e.Mux.Recheck() // Until now, the removed nodes were unknown.
 	return err
 }
@@ -324,7 +324,7 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 		Self: e.Self.NodeID, Control: control{e.Consensus}, Sentinel: n.sentinel,
 		Peers: peers{e.Router}, Clock: clock,
 		Observer: pg.Observer, Configurator: pg.Configurator, Replayer: pg.Replayer, Slots: pg.Slots,
-		Recorder: n.pg.State, Shutdown: n.pg.Host, EndSenders: n.pg.Host.Postmaster.EndSenders,
+		Recorder: n.pg.State, Shutdown: n.pg.Host, TerminateWALSenders: n.pg.Host.Postmaster.EndSenders,
 		RepairRoles: n.pg.Roles.Repair, Probe: n.pg.Monitor.Probe, CheckDisks: n.pg.Data.Disks,
 		Rebuilder: shardguard.Rebuilder{Rebuilder: pg.Rebuilder, Guard: n.shards},
 		Promoter: &citusadmin.AddressInvalidator{
@@ -332,8 +332,8 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 		},
 		IsSuperseded: func() bool { return n.member.Superseded() != nil },
 		Hooks:        hooks.New(ctx, e.Config.Hooks, obs.Scope(e.Self.ClusterID), n.pg.Host, e.Log),
-		Log:          e.Log, OnDecision: n.onNodeDecision, OnRound: n.systemd.Alive, AfterReload: reloaded,
-		RecoveryProgress: n.pg.Monitor.RecoveryProgress, Expiring: n.credentials.ExpiringSoon,
+		Log:          e.Log, OnDecision: n.onNodeDecision, OnRound: n.systemd.ResetWatchdog, AfterReload: reloaded,
+		RecoveryProgress: n.pg.Monitor.RecoveryProgress, CheckCertificateExpiry: n.credentials.CheckExpiry,
 	})
 	return nil
 }
@@ -397,7 +397,7 @@ func (n *node) startCommonParts(ctx context.Context, g *errgroup.Group) {
 	g.Go(func() error { return n.join.Serve(n.Env.Mux.Listener(transport.KindJoin)) })
 	g.Go(func() error { return n.users.Serve(n.Env.Mux.Listener(transport.KindUser)) })
 	n.http.Start(ctx, g)
-	startLoops(ctx, g, n.member.KeepPeers, n.member.AnnounceStart, n.member.WatchForDuplicate,
+	startLoops(ctx, g, n.member.MaintainRecords, n.member.AnnounceStart, n.member.WatchForDuplicate,
 		n.member.RetireWhenSuperseded, n.releaseStartupMemory, n.credentials.Keeper.Run)
 }
 

@@ -238,7 +238,7 @@ func (b *permissionBed) startConsensus(n *node) {
 		ClusterID: "cluster", Incarnation: 1, Settings: fsm.DefaultSettings(), Token: &fsm.Token{ID: "token", Uses: 1},
 		Node: fsm.Node{ID: n.Env.Self.NodeID, Name: "server", Peer: n.Env.Config.Listen, Protocol: fsm.Protocol},
 	}))
-	n.Env.Opened.Store(true)
+	n.Env.IsRaftOpen.Store(true)
 	stopped := make(chan error)
 	go func() { stopped <- n.Env.Consensus.Run(b.t.Context()) }()
 	b.t.Cleanup(func() {

@@ -53,7 +53,7 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 	if err := process.Confine(cfg, file, log); err != nil {
 		return err
 	}
-	n, err := wire(ctx, cfg, file, pendingRestart, log)
+	n, err := newNode(ctx, cfg, file, pendingRestart, log)
 	if err != nil {
 		return err
 	}

@@ -84,9 +84,9 @@ func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observa
 	archived, failing := ob.archive.Report()
 	out.Archived = archived
 	out.PG.Senders = memberSenders(t, o)
-	out.PG.SyncOverridden = !matchesPairInForce(o.SyncNames, t.Group)
+	out.PG.SyncOverridden = !matchesSyncSet(o.SyncNames, t.Group)
 	out.PG.SlotsWrong = memberSlotsDiffer(memberSlots(t), o)
-	out.Conditions.Add(decide.CheckPrimarySlots(ob.slots.reportedView(t, o), pgconf.SlotPrefix)...)
+	out.Conditions.Add(decide.CheckPrimarySlots(ob.slots.slotViewForReport(t, o), pgconf.SlotPrefix)...)
 	out.Conditions.Add(checkSubscriptions(t, o), failing)
 	return out
 }
@@ -103,7 +103,7 @@ func (ob *Observer) addStandbyFacts(
 		pg.EndTimeline, pg.End = ob.findDelayedWALEnd(t.Group.Epoch, o)
 	}
 	pg.CopySlots = ob.slots.needsRestart(t)
-	out.Conditions.Add(ob.slots.checkCopies(t, o))
+	out.Conditions.Add(ob.slots.checkSlotCopies(t, o))
 	if o.ReplayPaused { // PostgreSQL pauses replay if a limit such as max_connections is lower than on the primary.
 		var err error
 		if pg.LimitsTooLow, err = ob.pg.Settings.LimitsTooLow(ctx); err != nil {

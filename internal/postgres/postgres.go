@@ -91,8 +91,8 @@ func (s server) observeReachable(ctx context.Context) (pgmanager.Observation, er
 	return o, nil
 }
 
-// remote returns the connection parameters for another member's PostgreSQL server.
-func (s server) remote(n fsm.Node) (host.Upstream, error) {
+// upstreamFor returns the connection parameters for another member's PostgreSQL server.
+func (s server) upstreamFor(n fsm.Node) (host.Upstream, error) {
 	name, port, err := splitAddress(n.Postgres)
 	return host.Upstream{Host: name, Port: port, Security: pgconf.Security(s.linkSecurity())}, err
 }

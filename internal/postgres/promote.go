@@ -25,7 +25,7 @@ type Promoter struct {
 // PreparePromotion drops the logical slots that were not completely synchronized to this standby. If the server last
 // stopped cleanly as a primary, it also restores the contents of the unlogged tables.
 func (p *Promoter) PreparePromotion(ctx context.Context, t agent.Topology) error {
-	if err := p.slots.dropIncompleteCopies(ctx, t); err != nil {
+	if err := p.slots.dropIncompleteSlotCopies(ctx, t); err != nil {
 		return fmt.Errorf("drop incomplete copies of slots: %w", err)
 	}
 	return p.pg.Server.ReinstateUnlogged(ctx)

@@ -93,7 +93,7 @@ func (r *Rebuilder) Clone(ctx context.Context, from agent.RebuildSource, opts ag
 	})
 	r.log.Info("source of the clone chosen", "from", rule.Then, "rule", rule.ID, "reason", rule.Name)
 	if rule.Then == decide.SourceBackup {
-		err := r.cloneFromBackup(ctx, source, backup, opts.IsPrefix)
+		err := r.cloneFromBackup(ctx, source, backup, opts.IsOldDataRedundant)
 		if err == nil {
 			r.lastClone.Store(&agent.CloneResult{At: time.Now(), From: "backup " + backup.Label})
 		}
@@ -105,7 +105,7 @@ func (r *Rebuilder) Clone(ctx context.Context, from agent.RebuildSource, opts ag
 		r.failedBackup, source.Method.RequestedSource = backup.Label, decide.SourceMember
 		result.Fallback = "backup " + backup.Label + " failed: " + err.Error()
 	}
-	if err := r.pg.Cloner.Clone(ctx, source, opts.IsPrefix, r.setProgress); err != nil {
+	if err := r.pg.Cloner.Clone(ctx, source, opts.IsOldDataRedundant, r.setProgress); err != nil {
 		return err
 	}
 	result.At = time.Now()
@@ -151,8 +151,8 @@ func (r *Rebuilder) CheckCloneSpace(ctx context.Context, from fsm.Node, opts age
 // cloneSource converts the source member and the options of a clone into the argument that pgmanager's cloner takes.
 func (r *Rebuilder) cloneSource(from agent.RebuildSource, opts agent.CloneOptions) (rebuild.Source, error) {
 	s := r.state()
-	member, memberErr := r.remote(from.Node)
-	primary, primaryErr := r.remote(s.Nodes[cmp.Or(s.Groups[from.Node.Group].Lease.Holder, from.Node.ID)])
+	member, memberErr := r.upstreamFor(from.Node)
+	primary, primaryErr := r.upstreamFor(s.Nodes[cmp.Or(s.Groups[from.Node.Group].Lease.Holder, from.Node.ID)])
 	member.Epoch, member.Lineage = from.Epoch, from.Lineage
 	primary.Epoch, primary.Slot = from.Epoch, pgconf.SlotName(r.self)
 	method := rebuild.CloneMethod{
@@ -161,7 +161,7 @@ func (r *Rebuilder) cloneSource(from agent.RebuildSource, opts agent.CloneOption
 	switch {
 	case opts.OneCopy:
 		method.OneCopy = datadir.DeleteFirst
-	case opts.IsPrefix && s.Cluster.Settings.ReplicaOneCopy:
+	case opts.IsOldDataRedundant && s.Cluster.Settings.ReplicaOneCopy:
 		method.OneCopy = datadir.DeleteIfShort
 	}
 	return rebuild.Source{Upstream: member, Method: method}, errors.Join(memberErr, primaryErr)
@@ -170,7 +170,7 @@ func (r *Rebuilder) cloneSource(from agent.RebuildSource, opts agent.CloneOption
 // Rewind discards the local changes after the position fork, where the source's timeline branched off. It then starts
 // the server, and waits until the server is consistent.
 func (r *Rebuilder) Rewind(ctx context.Context, from agent.RebuildSource, fork fsm.LSN) error {
-	up, err := r.remote(from.Node)
+	up, err := r.upstreamFor(from.Node)
 	if err != nil {
 		return err
 	}

@@ -175,16 +175,16 @@ func (s *Sentinel) Ping(ctx context.Context) (decide.Sentinel, error) {
 	return d, nil
 }
 
-// findExitReason returns the message in PostgreSQL's log file that explains the postmaster's exit at exitedAt. It reads
+// findExitReason returns the message in PostgreSQL's log file that explains the postmaster's exit at the given time. It reads
 // the file once for each exit, in the background, and returns "" until the read has finished.
-func (s *Sentinel) findExitReason(ended time.Time, refused bool) string {
+func (s *Sentinel) findExitReason(at time.Time, hasErrorCode bool) string {
 	s.mu.Lock()
 	w := s.lastExit
-	if w == nil || !w.exitedAt.Equal(ended) {
-		w = &exitReason{exitedAt: ended, done: make(chan struct{})}
+	if w == nil || !w.exitedAt.Equal(at) {
+		w = &exitReason{exitedAt: at, done: make(chan struct{})}
 		s.lastExit = w
 		go func() {
-			w.text = s.pg.Startup.ExitReason(refused)
+			w.text = s.pg.Startup.ExitReason(hasErrorCode)
 			close(w.done)
 		}()
 	}

@@ -158,7 +158,7 @@ func standbyNames(ids []fsm.NodeID, e fsm.Epoch) []string {
 
 // matchesSyncSet reports whether a value of synchronous_standby_names matches a set of synchronous standbys that the
 // replicated state has for the group. During a change, the old and the new set both match.
-func matchesPairInForce(value string, g fsm.Group) bool {
+func matchesSyncSet(value string, g fsm.Group) bool {
 	return slices.ContainsFunc(g.Sync.Sets, func(p fsm.SyncSet) bool {
 		return pgconf.SyncNamesMatch(value, p.K, standbyNames(p.S, g.Epoch))
 	})

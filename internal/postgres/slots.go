@@ -74,7 +74,7 @@ func (m *SlotManager) ReconcileSlots(
 	if err != nil {
 		return nil, errors.Join(idleErr, err)
 	}
-	commands, err = m.executeSteps(ctx, agentCtx, t.Group, v)
+	commands, err = m.executeSlotSteps(ctx, agentCtx, t.Group, v)
 	return commands, errors.Join(idleErr, err)
 }
 
@@ -85,9 +85,9 @@ func newSlotView(t agent.Topology, o pgmanager.Observation) decide.SlotView {
 	}
 }
 
-// reportedView returns the observed slots together with the databases and lost slots that ReconcileSlots found last.
+// slotViewForReport returns the observed slots together with the databases and lost slots that ReconcileSlots found last.
 // Those may be stale, so the result serves only status reports.
-func (m *SlotManager) reportedView(t agent.Topology, o pgmanager.Observation) decide.SlotView {
+func (m *SlotManager) slotViewForReport(t agent.Topology, o pgmanager.Observation) decide.SlotView {
 	v := newSlotView(t, o)
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -95,9 +95,9 @@ func (m *SlotManager) reportedView(t agent.Topology, o pgmanager.Observation) de
 	return v
 }
 
-// checkCopies returns a condition if this standby has no usable copy of a permanent slot, so that its promotion would
+// checkSlotCopies returns a condition if this standby has no usable copy of a permanent slot, so that its promotion would
 // lose the slot.
-func (m *SlotManager) checkCopies(t agent.Topology, o pgmanager.Observation) fsm.Condition {
+func (m *SlotManager) checkSlotCopies(t agent.Topology, o pgmanager.Observation) fsm.Condition {
 	if len(t.Group.Slots) == 0 {
 		return fsm.Condition{}
 	}
@@ -105,7 +105,7 @@ func (m *SlotManager) checkCopies(t agent.Topology, o pgmanager.Observation) fsm
 	if err != nil {
 		return fsm.Condition{} // The agent's loop reports this error.
 	}
-	v := m.reportedView(t, o)
+	v := m.slotViewForReport(t, o)
 	v.Ready = l.ReadySlots.NamesFor(t.Group.Epoch)
 	return decide.CheckSlotCopies(v)
 }
@@ -114,7 +114,7 @@ func (m *SlotManager) checkCopies(t agent.Topology, o pgmanager.Observation) fsm
 func (m *SlotManager) addPrimarySlots(
 	ctx context.Context, t agent.Topology, v *decide.SlotView, primary fsm.Node,
 ) error {
-	up, err := m.remote(primary)
+	up, err := m.upstreamFor(primary)
 	if err != nil {
 		return err
 	}
@@ -167,7 +167,7 @@ func (m *SlotManager) isFeedbackRelayed(ctx context.Context, t agent.Topology, r
 			id, slot = t.Group.Lease.Holder, pgconf.SlotName(below)
 		}
 		n, _ := t.Member(id)
-		up, err := m.remote(n)
+		up, err := m.upstreamFor(n)
 		if err != nil {
 			return false, err
 		}
@@ -180,10 +180,10 @@ func (m *SlotManager) isFeedbackRelayed(ctx context.Context, t agent.Topology, r
 	return false, nil
 }
 
-// executeSteps computes and runs the slot operations that v calls for, and returns the Raft commands that record them.
+// executeSlotSteps computes and runs the slot operations that v calls for, and returns the Raft commands that record them.
 // A failure on one slot does not stop the work on other slots. The creation of a logical slot outlives ctx, and ends
 // with agentCtx.
-func (m *SlotManager) executeSteps(
+func (m *SlotManager) executeSlotSteps(
 	ctx, agentCtx context.Context, g fsm.Group, v decide.SlotView,
 ) (commands []fsm.Command, _ error) {
 	var errs []error
@@ -293,7 +293,7 @@ func (m *SlotManager) copyMissingSlots(ctx context.Context, t agent.Topology) {
 	if len(names) == 0 || !ok || primary.ID == t.Self {
 		return
 	}
-	up, err := m.remote(primary)
+	up, err := m.upstreamFor(primary)
 	if err == nil {
 		err = m.pg.Slots.CopyLogical(ctx, up, names)
 	}
@@ -302,10 +302,10 @@ func (m *SlotManager) copyMissingSlots(ctx context.Context, t agent.Topology) {
 	}
 }
 
-// dropIncompleteCopies runs before a promotion, and drops the logical slots that were not completely synchronized from
+// dropIncompleteSlotCopies runs before a promotion, and drops the logical slots that were not completely synchronized from
 // the primary. Their consumers would silently miss changes. A node that was the last primary has the original slots,
 // and keeps them.
-func (m *SlotManager) dropIncompleteCopies(ctx context.Context, t agent.Topology) error {
+func (m *SlotManager) dropIncompleteSlotCopies(ctx context.Context, t agent.Topology) error {
 	if !t.Group.HasLogicalSlots() {
 		return nil
 	}
@@ -335,7 +335,7 @@ func (m *SlotManager) dropIncompleteCopies(ctx context.Context, t agent.Topology
 
 // HasLibrary reports whether a node's server has a shared library, such as a slot's output plugin.
 func (m *SlotManager) HasLibrary(ctx context.Context, n fsm.Node, name string) (bool, error) {
-	up, err := m.remote(n)
+	up, err := m.upstreamFor(n)
 	if err != nil {
 		return false, err
 	}

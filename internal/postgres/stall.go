@@ -113,7 +113,7 @@ func (d *stallDetector) diagnose(
 func (d *stallDetector) queryPrimary(ctx context.Context, primary fsm.Node, o pgmanager.Observation) {
 	ctx, cancel := context.WithTimeout(ctx, sourceQueryTimeout)
 	defer cancel()
-	up, err := d.remote(primary)
+	up, err := d.upstreamFor(primary)
 	hasWAL, refusal := true, ""
 	switch {
 	case err != nil:

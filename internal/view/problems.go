@@ -221,7 +221,7 @@ func (f *problemFinder) checkCitus() {
 		f.add("prepared-transaction", x.Group, "", "%s", citusview.DescribePrepared(x)).
 			Since = md.At.Add(-time.Duration(x.Seconds) * time.Second)
 	}
-	for _, db := range md.Left {
+	for _, db := range md.UnlistedDatabases {
 		f.addForCluster("database-unlisted", "database %s is no longer in the setting databases", db)
 	}
 }

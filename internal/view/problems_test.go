@@ -227,7 +227,7 @@ var wordings = []struct {
 	{"slots", "work1-2: slot x, which Matriarch does not manage, is not in use and keeps WAL", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.UnmanagedSlotIdle.With("x")) }))},
 	{"login", "work1-2: its Unix socket /s was removed: programs on this host cannot log in through it until PostgreSQL is restarted", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.SocketRemoved.With("/s")) }))},
 	{"prepared-transaction", citusview.DescribePrepared(plan.Prepared{Seconds: 200}), 201 * time.Second, edited(func(st *view.Status) { st.Metadata.Prepared = []plan.Prepared{{Seconds: 200}} })},
-	{"database-unlisted", "database old is no longer in the setting databases", 0, edited(func(st *view.Status) { st.Metadata.Left = []string{"old"} })},
+	{"database-unlisted", "database old is no longer in the setting databases", 0, edited(func(st *view.Status) { st.Metadata.UnlistedDatabases = []string{"old"} })},
 	{"proxy-exposes-trust", "work1-1: the line \"x\" of pg_hba.conf lets every client of the proxy on p log in without a password", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.ProxyExposesTrust.With("x", "p")) }))},
 	{"access-rule-invalid", "work1-1: 2 more lines do not load", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.MoreAccessRulesFail.With(2)) }))},
 	{"bad-setting", "work1-1: why", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.ConfigOutdated.With("why")) }))},

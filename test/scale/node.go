@@ -145,7 +145,7 @@ func (h *host) add(i int, first *fsm.Bootstrap) (*node, error) {
 	n.agent = agent.New(agent.Config{
 		Self: m.ID, Control: control{n}, Sentinel: sentinel{pg}, Peers: peers{n.client}, Clock: clock, Log: log,
 		Observer: pg, Recorder: pg, Configurator: pg, Rebuilder: pg, Replayer: pg, Promoter: pg, Slots: pg,
-		Shutdown: pg, EndSenders: pg.EndSenders, RepairRoles: pg.RepairRoles, Probe: pg.Probe, CheckDisks: pg.Disks,
+		Shutdown: pg, TerminateWALSenders: pg.EndSenders, RepairRoles: pg.RepairRoles, Probe: pg.Probe, CheckDisks: pg.Disks,
 		Hooks: &hooks.Runner{},
 	})
 	transport.Register(rpc, "recruit", func(ctx context.Context, _ transport.Peer, e fsm.Epoch) (decide.Recruit, error) {

@@ -209,7 +209,7 @@ func (m *machine) startAgent(first *fsm.Bootstrap) error {
 	pg := executor{m.server, &p.gate}
 	p.agent = agent.New(agent.Config{
 		Observer: pg, Recorder: pg, Configurator: pg, Rebuilder: pg, Replayer: pg, Promoter: pg, Slots: pg,
-		Shutdown: pg, EndSenders: pg.EndSenders, RepairRoles: pg.RepairRoles, Probe: pg.Probe, CheckDisks: pg.Disks,
+		Shutdown: pg, TerminateWALSenders: pg.EndSenders, RepairRoles: pg.RepairRoles, Probe: pg.Probe, CheckDisks: pg.Disks,
 		Self: m.id, Control: control{p}, Sentinel: port{m, &p.gate}, Peers: control{p},
 		Clock: func() lease.Stamp { p.gate.pass(); return m.clock() }, Log: log, Hooks: &hooks.Runner{},
 	})

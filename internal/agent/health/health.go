@@ -36,9 +36,9 @@ type probe struct {
 
 // probeTarget identifies the server that is probed. When it changes, earlier results no longer count.
 type probeTarget struct {
-	postmaster   int // the PID, or 0 if no server is running
-	isPrimary    bool
-	hasLeftovers bool // The postmaster has exited, but some of its children have not.
+	postmaster          int // the PID, or 0 if no server is running
+	isPrimary           bool
+	hasOrphanedChildren bool // The postmaster has exited, but some of its children have not.
 }
 
 // Checker finds out whether PostgreSQL is unhealthy. All exported fields must be set.
@@ -70,7 +70,7 @@ type Checker struct {
 	diskResults    chan []fsm.Disk
 	diskCheckBegan time.Time // zero unless a check of the disks is in progress
 
-	course      decide.HealthTracker
+	tracker     decide.HealthTracker
 	lastWarning string
 }
 
@@ -81,7 +81,7 @@ func (c *Checker) Run(ctx context.Context) {
 	for {
 		c.startDueChecks(ctx)
 		wait := max(time.Until(c.nextCheck), time.Millisecond)
-		if c.course.IsChanging() || len(c.probes) > 0 || !c.diskCheckBegan.IsZero() {
+		if c.tracker.IsChanging() || len(c.probes) > 0 || !c.diskCheckBegan.IsZero() {
 			wait = recheckInterval
 		}
 		select {
@@ -118,7 +118,7 @@ func (c *Checker) startDueChecks(ctx context.Context) {
 		return
 	}
 	switch {
-	case c.course.IsChanging():
+	case c.tracker.IsChanging():
 		c.nextCheck = now.Add(recheckInterval)
 	case c.target.isPrimary:
 		c.nextCheck = now.Add(primaryProbeInterval)
@@ -129,7 +129,7 @@ func (c *Checker) startDueChecks(ctx context.Context) {
 		c.diskCheckBegan = now
 		go func() { c.diskResults <- c.CheckDisks() }()
 	}
-	if c.target.postmaster == 0 || c.target.hasLeftovers || len(c.probes) >= maxProbes {
+	if c.target.postmaster == 0 || c.target.hasOrphanedChildren || len(c.probes) >= maxProbes {
 		return
 	}
 	if len(c.probes) > 0 {
@@ -177,7 +177,7 @@ func (c *Checker) onProbeEnded(p *probe) {
 func (c *Checker) evaluate(began time.Time) {
 	now, limit := time.Now(), c.unhealthyAfter()
 	signs := decide.HealthSigns{
-		Running: c.target.postmaster != 0, Primary: c.target.isPrimary, ChildrenRemain: c.target.hasLeftovers,
+		Running: c.target.postmaster != 0, Primary: c.target.isPrimary, ChildrenRemain: c.target.hasOrphanedChildren,
 		Check: c.lastResult, Disks: c.disks,
 	}
 	if n := len(c.probes); n == maxProbes && now.Sub(c.probes[n-1].began) >= limit/2 {
@@ -187,13 +187,13 @@ func (c *Checker) evaluate(began time.Time) {
 	if !c.diskCheckBegan.IsZero() && now.Sub(c.diskCheckBegan) >= limit/2 {
 		signs.Silent, began = true, c.diskCheckBegan
 	}
-	before := c.course.Fault
-	c.course = c.course.Observe(decide.Diagnose(signs, before.Code), began, now, limit)
-	if c.course.Fault != before {
-		c.publish(before, c.course.Fault)
+	before := c.tracker.Fault
+	c.tracker = c.tracker.Observe(decide.Diagnose(signs, before.Code), began, now, limit)
+	if c.tracker.Fault != before {
+		c.publish(before, c.tracker.Fault)
 	}
 	if reason := wording.InconclusiveReason(c.lastResult); reason != c.lastWarning {
-		if c.lastWarning = reason; reason != "" && c.course.Fault.Code == "" && !c.course.IsChanging() {
+		if c.lastWarning = reason; reason != "" && c.tracker.Fault.Code == "" && !c.tracker.IsChanging() {
 			c.Log.Warn("could not check PostgreSQL's health", "reason", reason)
 		}
 	}

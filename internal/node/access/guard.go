@@ -44,12 +44,12 @@ func (g *Guard) AuthorizeConnection(k transport.Kind, p transport.Peer) error {
 	switch {
 	case k == transport.KindUser && g.Env.Config.Node.Arbiter:
 		return errors.New("an arbiter does not serve users: connect to a node with a database")
-	case k == transport.KindUser && !g.Env.Opened.Load():
+	case k == transport.KindUser && !g.Env.IsRaftOpen.Load():
 		return errors.New("the node is starting: try again in a moment")
 	case k == transport.KindUser:
 		_, err := findUser(g.Env.State(), p.Key)
 		return err
-	case k != transport.KindRPC && g.Env.Opened.Load() && g.classifyCaller(p) == rpc.RemovedNode:
+	case k != transport.KindRPC && g.Env.IsRaftOpen.Load() && g.classifyCaller(p) == rpc.RemovedNode:
 		return errors.New("this node was removed from the cluster permanently")
 	}
 	return nil

@@ -25,7 +25,7 @@ import (
 
 // Admitter handles the requests of hosts that join the cluster and of users who log in. Both present a token. On an
 // arbiter only Env is set.
-type Gate struct {
+type Admitter struct {
 	Env         *env.Env
 	Credentials *credentials.Manager
 	Shards      *shardguard.Guard
@@ -36,7 +36,7 @@ type Gate struct {
 
 // NewServer returns the server for join and login requests. On an arbiter, the server only redirects clients to the
 // Raft leader.
-func (adm *Gate) NewServer() *transport.JoinServer {
+func (adm *Admitter) NewServer() *transport.JoinServer {
 	if adm.Env.Config.Node.Arbiter {
 		return transport.NewJoinServer(adm.Env.Log, adm.redirectToLeader)
 	}
@@ -49,7 +49,7 @@ func (adm *Gate) NewServer() *transport.JoinServer {
 // TokenHashes returns the hashes of all join and login tokens. A connecting client must prove that it knows one of
 // these tokens. Expired and used-up tokens are included, so that a client with such a token gets a precise error.
 func TokenHashes(e *env.Env) []string {
-	if !e.Opened.Load() {
+	if !e.IsRaftOpen.Load() {
 		return nil
 	}
 	var out []string
@@ -65,12 +65,12 @@ func TokenHashes(e *env.Env) []string {
 }
 
 // admit checks a host's request to join, records the new node, and returns its credentials.
-func (adm *Gate) admit(ctx context.Context, r transport.JoinRequest) (none transport.JoinResponse, _ error) {
+func (adm *Admitter) admit(ctx context.Context, r transport.JoinRequest) (none transport.JoinResponse, _ error) {
 	isAdmitted := adm.admitted.contains(r)
 	if err := checkJoin(adm.Env.State(), adm.Env.Consensus.Status(), r, time.Now(), isAdmitted); err != nil {
 		return none, err
 	}
-	if err := adm.checkAdopted(ctx, adm.Env.State(), r); err != nil {
+	if err := adm.checkAdoptedWorker(ctx, adm.Env.State(), r); err != nil {
 		return none, err
 	}
 	if err := adm.Shards.CheckGroupNumberFree(ctx, adm.Env.State(), fsm.GroupID(r.Group)); err != nil {
@@ -175,18 +175,18 @@ func checkHost(s *fsm.State, r transport.JoinRequest, now time.Time) error {
 				"a group needs one major version; name the right one with --pg-bin", r.PGVersion, r.Group, have, m.Name)
 		}
 	}
-	return checkData(s, r)
+	return checkDataDir(s, r)
 }
 
-// checkData returns an error if the joining host has a data directory that does not belong to its group. A known node
+// checkDataDir returns an error if the joining host has a data directory that does not belong to its group. A known node
 // may repeat its join with the data directory that it has created itself.
-func checkData(s *fsm.State, r transport.JoinRequest) error {
+func checkDataDir(s *fsm.State, r transport.JoinRequest) error {
 	_, known := s.Nodes[fsm.NodeID(r.NodeID)]
 	g := fsm.GroupID(r.Group)
 	id := s.Groups[g].SystemID
 	switch {
 	case s.Cluster.Origin.AwaitsGroup(g):
-		return checkAwaited(s, r)
+		return checkBringsGroupData(s, r)
 	case (r.Census != nil || r.Point != "") && id != "":
 		return rpc.Refusef("group %d has its data already: further hosts join with an empty data directory and "+
 			"--group %[1]d, and clone", g)
@@ -216,7 +216,7 @@ func majorVersion(v string) string {
 }
 
 // buildJoinResponse signs the new node's certificate, and adds the cluster's secrets unless the node is an arbiter.
-func (adm *Gate) buildJoinResponse(r transport.JoinRequest) (transport.JoinResponse, error) {
+func (adm *Admitter) buildJoinResponse(r transport.JoinRequest) (transport.JoinResponse, error) {
 	s := adm.Env.State()
 	out := transport.JoinResponse{
 		ClusterID: adm.Env.Self.ClusterID, Incarnation: s.Cluster.Incarnation, ServerTime: time.Now(),
@@ -267,6 +267,6 @@ func (adm *Gate) buildJoinResponse(r transport.JoinRequest) (transport.JoinRespo
 
 // redirectToLeader is an arbiter's answer to every join request: an error with the Raft leader's address. A client
 // never sends its token's secret to an arbiter.
-func (adm *Gate) redirectToLeader(context.Context, transport.JoinRequest) (transport.JoinResponse, error) {
+func (adm *Admitter) redirectToLeader(context.Context, transport.JoinRequest) (transport.JoinResponse, error) {
 	return transport.JoinResponse{}, notLeaderError(adm.Env.State(), adm.Env.Consensus.Status())
 }

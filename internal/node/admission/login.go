@@ -14,7 +14,7 @@ import (
 
 // login registers a user's key in exchange for a login token. It checks the token's secret first, because the caller
 // may be an unauthenticated client that overheard another client's proof of the token.
-func (adm *Gate) login(ctx context.Context, r transport.LoginRequest) (res transport.LoginResponse, err error) {
+func (adm *Admitter) login(ctx context.Context, r transport.LoginRequest) (res transport.LoginResponse, err error) {
 	for _, u := range adm.Env.State().Users {
 		if u.Token == nil || u.Token.ID != r.TokenID || !pki.SecretMatches(r.Secret, u.Token.Hash) {
 			continue

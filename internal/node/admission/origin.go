@@ -18,7 +18,7 @@ import (
 
 // describeOrigin returns the backups from which this cluster was created. A joining host needs them in order to restore
 // its group's data. The request must carry a valid join token.
-func (adm *Gate) describeOrigin(r transport.JoinRequest) (any, error) {
+func (adm *Admitter) describeOrigin(r transport.JoinRequest) (any, error) {
 	s := adm.Env.State()
 	if t, known := s.Tokens[r.TokenID]; !known || !pki.SecretMatches(r.Secret, t.Hash) || time.Now().After(t.Expires) {
 		return nil, rpc.Refusef("the join token is not known to this cluster, or has expired: " +
@@ -27,9 +27,9 @@ func (adm *Gate) describeOrigin(r transport.JoinRequest) (any, error) {
 	return s.Cluster.Origin, nil
 }
 
-// checkAwaited checks a host that joins a group whose existing data has yet to be adopted or restored. It returns an
+// checkBringsGroupData checks a host that joins a group whose existing data has yet to be adopted or restored. It returns an
 // error if the host would be the group's first node but does not bring that data.
-func checkAwaited(s *fsm.State, r transport.JoinRequest) error {
+func checkBringsGroupData(s *fsm.State, r transport.JoinRequest) error {
 	g, o := fsm.GroupID(r.Group), s.Cluster.Origin
 	_, known := s.Nodes[fsm.NodeID(r.NodeID)]
 	switch {
@@ -41,9 +41,9 @@ func checkAwaited(s *fsm.State, r transport.JoinRequest) error {
 	return rpc.Refusef("group %d has data that is not in this cluster yet: first run %s", g, wording.JoinHint(o, g))
 }
 
-// checkAdopted checks a host that joins with the data directory of an existing Citus worker. It returns an error if the
+// checkAdoptedWorker checks a host that joins with the data directory of an existing Citus worker. It returns an error if the
 // worker's metadata does not match the coordinator's, or if the coordinator uses another running server for that group.
-func (adm *Gate) checkAdopted(ctx context.Context, s *fsm.State, r transport.JoinRequest) error {
+func (adm *Admitter) checkAdoptedWorker(ctx context.Context, s *fsm.State, r transport.JoinRequest) error {
 	if r.Census == nil {
 		return nil
 	}

@@ -22,11 +22,11 @@ type backupJob struct {
 	run    fsm.BackupRun
 	tool   backup.Tool
 
-	made    []string      // the labels of the backups that the tool has stored.
-	expired []string      // the labels of the backups that retention has removed.
-	found   fsm.Inventory // the result of the latest check that succeeded.
-	// checksumErrors means that pages on this node have wrong checksums.
-	checksumErrors bool
+	newLabels     []string      // the labels of the backups that the tool has stored.
+	expiredLabels []string      // the labels of the backups that retention has removed.
+	inventory     fsm.Inventory // the result of the latest check that succeeded.
+	// hasChecksumErrors means that pages on this node have wrong checksums.
+	hasChecksumErrors bool
 }
 
 func (jobs *Runner) runBackup(ctx context.Context, run fsm.BackupRun) {
@@ -50,11 +50,11 @@ func (jobs *Runner) runBackup(ctx context.Context, run fsm.BackupRun) {
 		return // The next agent begins again.
 	}
 	over := fsm.BackupOver{
-		Group: jobs.Env.Group(), ID: run.ID, Made: job.made, Expired: job.expired, ChecksumErrors: job.checksumErrors,
-		Repositories: job.found.Repositories, Gaps: job.found.Gaps,
+		Group: jobs.Env.Group(), ID: run.ID, Made: job.newLabels, Expired: job.expiredLabels, ChecksumErrors: job.hasChecksumErrors,
+		Repositories: job.inventory.Repositories, Gaps: job.inventory.Gaps,
 	}
-	if len(job.found.Repositories) > 0 {
-		over.Catalog = append([]fsm.Backup{}, job.found.Backups...) // An empty list differs from nil.
+	if len(job.inventory.Repositories) > 0 {
+		over.Catalog = append([]fsm.Backup{}, job.inventory.Backups...) // An empty list differs from nil.
 	}
 	if err != nil {
 		over.Failed = fsm.Quote(strings.ReplaceAll(err.Error(), "\n", "; "))
@@ -87,7 +87,7 @@ func (j *backupJob) createBackups(ctx context.Context) (err error) {
 	var failures []error
 	for _, r := range repos {
 		err := j.createBackup(ctx, r.ID)
-		if j.checksumErrors = j.checksumErrors || errors.Is(err, backup.ErrChecksums); j.checksumErrors {
+		if j.hasChecksumErrors = j.hasChecksumErrors || errors.Is(err, backup.ErrChecksums); j.hasChecksumErrors {
 			return fmt.Errorf("%w; %s", err, adviseOnChecksumErrors(s, j.run.Node))
 		}
 		if err != nil && len(repos) > 1 {
@@ -127,8 +127,8 @@ func (j *backupJob) createBackup(ctx context.Context, repo int) error {
 		return errors.New("the backup tool reported success, but the repository lists no new backup")
 	}
 	made := after[len(after)-1]
-	if j.made = append(j.made, made.Label); made.Failed != "" {
-		j.checksumErrors = true // The tool has stored the backup despite the errors.
+	if j.newLabels = append(j.newLabels, made.Label); made.Failed != "" {
+		j.hasChecksumErrors = true // The tool has stored the backup despite the errors.
 		return fmt.Errorf("backup %s cannot be used: %s", made.Label, made.Failed)
 	}
 	return nil
@@ -153,7 +153,7 @@ func (j *backupJob) checkAndExpire(ctx context.Context) error {
 		return err
 	}
 	var failures []error
-	for _, label := range j.made {
+	for _, label := range j.newLabels {
 		i := slices.IndexFunc(g.Backups.Catalog, func(b fsm.Backup) bool { return b.Label == label })
 		if i < 0 {
 			failures = append(failures,
@@ -177,14 +177,14 @@ func (j *backupJob) checkAndExpire(ctx context.Context) error {
 		}
 		j.runner.reportStep("expiring old backups")
 		failures = append(failures, j.tool.Select(b.Repo).Expire(ctx, plan.Labels, plan.OldestKept))
-		j.expired = append(j.expired, plan.Labels...)
+		j.expiredLabels = append(j.expiredLabels, plan.Labels...)
 	}
-	if len(j.expired) > 0 {
-		j.found = j.found.WithoutBackups(j.expired) // This result is recorded if the next check fails.
+	if len(j.expiredLabels) > 0 {
+		j.inventory = j.inventory.WithoutBackups(j.expiredLabels) // This result is recorded if the next check fails.
 		_, _, err = j.inspect(ctx)
-		j.expired = nil // The list is rebuilt with the dependent backups, which the tool also removed.
-		for _, b := range withoutBackups(g.Backups.Catalog, j.found.Backups) {
-			j.expired = append(j.expired, b.Label)
+		j.expiredLabels = nil // The list is rebuilt with the dependent backups, which the tool also removed.
+		for _, b := range withoutBackups(g.Backups.Catalog, j.inventory.Backups) {
+			j.expiredLabels = append(j.expiredLabels, b.Label)
 		}
 	}
 	return errors.Join(append(failures, err)...)
@@ -207,11 +207,11 @@ func (j *backupJob) inspect(ctx context.Context) (*fsm.State, fsm.Group, error) 
 	if err != nil {
 		return nil, g, err
 	}
-	found, err := j.runner.tools.inspect(ctx, s, g, j.made)
+	found, err := j.runner.tools.inspect(ctx, s, g, j.newLabels)
 	if err != nil {
 		return nil, g, err
 	}
-	j.found = found
+	j.inventory = found
 	return s, g.WithInventory(found, time.Now()), nil
 }
 

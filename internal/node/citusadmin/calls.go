@@ -50,14 +50,14 @@ func (adm *Admin) HandleCalls() {
 		admin.CitusRebalance, admin.CitusStop, admin.CitusDrain, admin.CitusUndrain, admin.CitusRemove,
 	} {
 		call.Handle(adm.Env.Router, func(ctx context.Context, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
-			return adm.answer(ctx, call, r)
+			return adm.handleCall(ctx, call, r)
 		})
 	}
 }
 
 // handleCall executes one of the operators' Citus RPCs. Any node may read the Citus metadata, but only the Raft leader
 // changes it.
-func (adm *Admin) answer(
+func (adm *Admin) handleCall(
 	ctx context.Context, call *admin.CitusCall, r admin.CitusRequest,
 ) ([]admin.CitusAnswer, error) {
 	state := adm.Env.State()

@@ -71,14 +71,14 @@ func New(e *env.Env, pg *pgmanager.Instance, onPasswordChange func()) *Manager {
 
 // expiryWarningPeriod is how long before its expiry a certificate is reported. The alert MatriarchCertificateExpires
 // uses the same threshold.
-const expiresSoon = 14 * 24 * time.Hour
+const expiryWarningPeriod = 14 * 24 * time.Hour
 
 // CheckExpiry returns a condition that lists the node's certificates which expire within 14 days, or the zero Condition
 // if there are none.
-func (m *Manager) ExpiringSoon() fsm.Condition {
+func (m *Manager) CheckExpiry() fsm.Condition {
 	var soon []string
 	for _, use := range certificates.Uses(true) {
-		if end := m.Keeper.Expires(use); !end.IsZero() && time.Until(end) < expiresSoon {
+		if end := m.Keeper.Expires(use); !end.IsZero() && time.Until(end) < expiryWarningPeriod {
 			soon = append(soon, use)
 		}
 	}

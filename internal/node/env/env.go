@@ -33,7 +33,7 @@ type Env struct {
 	Consensus *consensus.Node
 
 	// IsRaftOpen is true once Consensus is set. The peer port accepts connections before that.
-	Opened atomic.Bool
+	IsRaftOpen atomic.Bool
 	// Leading holds the current term while this node is the Raft leader, and is nil otherwise. It is always nil on an
 	// arbiter.
 	Leading atomic.Pointer[Leadership]
@@ -108,7 +108,7 @@ func (e *Env) LinkSecurity() fsm.LinkSecurity {
 
 // ClusterSize returns the number of nodes, or 0 while the node starts.
 func (e *Env) ClusterSize() int {
-	if !e.Opened.Load() {
+	if !e.IsRaftOpen.Load() {
 		return 0
 	}
 	return len(e.State().Nodes)

@@ -29,7 +29,7 @@ func (p *Port) mountPage(s admin.Node) {
 // loginOnlyTLSConfig returns the TLS configuration for an HTTP port that needs HTTPS only for logins to the web UI.
 // Handshakes succeed only for 12 hours after 'matriarch ui', so unauthenticated clients see no certificate at other
 // times.
-func (p *Port) tlsWhileInvited() *tls.Config {
+func (p *Port) loginOnlyTLSConfig() *tls.Config {
 	getConfig := func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		if !p.page.MayHaveLogins() {
 			return nil, errors.New("no login to the web page is expected")
@@ -40,7 +40,7 @@ func (p *Port) tlsWhileInvited() *tls.Config {
 }
 
 // issueLoginLink returns the URL and a login code with which the caller can log in to this node's web UI.
-func (p *Port) invite(ctx context.Context, from transport.Peer, r admin.PageRequest) (link admin.PageLink, err error) {
+func (p *Port) issueLoginLink(ctx context.Context, from transport.Peer, r admin.PageRequest) (link admin.PageLink, err error) {
 	if p.page == nil {
 		return link, rpc.Refusef("api.ui is off on this node: name another node, or set it to on")
 	}

@@ -55,7 +55,7 @@ func Open(e *env.Env, s admin.Node, metrics *obs.Metrics, nodeCert pgconf.KeyPai
 	case e.Config.API.HTTPS():
 		cfg.TLS = p.https
 	case page:
-		cfg.TLS = p.tlsWhileInvited()
+		cfg.TLS = p.loginOnlyTLSConfig()
 	}
 	p.api = api.New(cfg)
 	if page {
@@ -65,7 +65,7 @@ func Open(e *env.Env, s admin.Node, metrics *obs.Metrics, nodeCert pgconf.KeyPai
 }
 
 // HandleCalls registers the handler of the RPC that issues login links for the web UI.
-func (p *Port) HandleCalls() { admin.Page.HandleFrom(p.Env.Router, p.invite) }
+func (p *Port) HandleCalls() { admin.Page.HandleFrom(p.Env.Router, p.issueLoginLink) }
 
 // Start serves the port in goroutines of g until Close is called and ctx has ended.
 func (p *Port) Start(ctx context.Context, g *errgroup.Group) {

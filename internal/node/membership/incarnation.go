@@ -15,7 +15,7 @@ func (m *Member) Superseded() *fsm.Superseded { return m.superseded.Load() }
 // cluster was recovered without this node. If the peer is a known database node, this node goes out of service. The
 // method does not block.
 func (m *Member) OnNewerIncarnation(peer transport.Peer, incarnation uint64) {
-	if !m.Env.Opened.Load() {
+	if !m.Env.IsRaftOpen.Load() {
 		return // Both sides keep dialing, so another handshake follows.
 	}
 	if member, ok := maySupersede(m.Env.Consensus.NewestState(), fsm.NodeID(peer.NodeID)); ok {

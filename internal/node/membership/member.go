@@ -57,7 +57,7 @@ func (m *Member) Refresh() {
 
 // MaintainRecords saves the peers' addresses to disk and updates this node's entry in the replicated state. It does so
 // after each call of Refresh, until ctx ends.
-func (m *Member) KeepPeers(ctx context.Context) error {
+func (m *Member) MaintainRecords(ctx context.Context) error {
 	for {
 		select {
 		case <-ctx.Done():

@@ -35,7 +35,7 @@ func (n Notifier) Stopping(what string) { n.notify(daemon.SdNotifyStopping + "\n
 
 // ResetWatchdog resets systemd's watchdog timer. The agent calls it in every iteration of its main loop. If that loop
 // hangs, systemd restarts the agent, while PostgreSQL and its sentinel keep running.
-func (n Notifier) Alive() {
+func (n Notifier) ResetWatchdog() {
 	if n.interval == 0 {
 		return
 	}

@@ -39,12 +39,12 @@ const (
 // failsafe mode, the primary's own node and the members that have promised not to take over know that the primary is
 // up, and keep routing clients to it.
 type targets struct {
-	state    func() *fsm.State
-	read     func(context.Context) (*fsm.State, error) // reads the newest state from the Raft leader
-	status   func() consensus.Status
-	isUpheld func(fsm.GroupID) bool // reports whether this node knows that failsafe mode keeps the primary up
-	standby  config.ProxyStandby
-	wake     chan struct{}
+	state            func() *fsm.State
+	read             func(context.Context) (*fsm.State, error) // reads the newest state from the Raft leader
+	status           func() consensus.Status
+	isFailsafeActive func(fsm.GroupID) bool // reports whether this node knows that failsafe mode keeps the primary up
+	standby          config.ProxyStandby
+	wake             chan struct{}
 
 	mu      sync.Mutex
 	lists   map[proxy.Kind][]proxy.Target
@@ -54,13 +54,13 @@ type targets struct {
 	readAt  time.Time  // when the last read began
 
 	// Only run uses the following fields.
-	isCaughtUp bool                 // The node has applied all entries from before its start.
-	openSince  map[tenure]time.Time // when the state first showed each primary as accepting clients
+	isCaughtUp bool                    // The node has applied all entries from before its start.
+	openSince  map[primaryID]time.Time // when the state first showed each primary as accepting clients
 	lagging    map[fsm.NodeID]bool
 }
 
-// tenure identifies a primary by its node and its epoch.
-type tenure struct {
+// primaryID identifies a primary by its node and its epoch.
+type primaryID struct {
 	node  fsm.NodeID
 	epoch fsm.Epoch
 }
@@ -70,7 +70,7 @@ func newTargets(
 	isUpheld func(fsm.GroupID) bool, standby config.ProxyStandby,
 ) *targets {
 	return &targets{
-		state: state, read: read, status: status, isUpheld: isUpheld, standby: standby,
+		state: state, read: read, status: status, isFailsafeActive: isUpheld, standby: standby,
 		wake: make(chan struct{}, 1), changed: make(chan struct{}), lagging: map[fsm.NodeID]bool{},
 	}
 }
@@ -172,11 +172,11 @@ func (ts *targets) computeTargets(
 	s *fsm.State, stale bool, now time.Time,
 ) (map[proxy.Kind][]proxy.Target, time.Duration) {
 	lists := map[proxy.Kind][]proxy.Target{proxy.Coordinator: nil, proxy.Worker: nil, proxy.Standby: nil}
-	open, next := map[tenure]time.Time{}, time.Hour
+	open, next := map[primaryID]time.Time{}, time.Hour
 	for _, id := range s.GroupIDs() {
 		g := s.Groups[id]
 		if n, ok := s.Primary(id); ok && !g.Lease.Revoked {
-			p := tenure{n.ID, g.Epoch}
+			p := primaryID{n.ID, g.Epoch}
 			open[p] = cmp.Or(ts.openSince[p], now)
 			wait := openGrace - now.Sub(open[p])
 			isOpening := wait > 0 && (!n.Report.Open || n.Report.Role != fsm.RolePrimary || n.Report.Epoch != g.Epoch)
@@ -189,7 +189,7 @@ func (ts *targets) computeTargets(
 			}
 			lists[kind] = append(lists[kind], proxy.Target{
 				Node: n.ID, Name: n.Name, Addr: n.Postgres, Epoch: g.Epoch,
-				Draining: stale && (!ts.isCaughtUp || !ts.isUpheld(id)) || isOpening || g.Op.IsDemoting(g.Epoch),
+				Draining: stale && (!ts.isCaughtUp || !ts.isFailsafeActive(id)) || isOpening || g.Op.IsDemoting(g.Epoch),
 			})
 		}
 		if ts.standby.Groups == "all" || (id == 0) == (ts.standby.Groups == "coordinator") {

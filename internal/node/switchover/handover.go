@@ -48,7 +48,7 @@ func (h *Handover) Run(ctx context.Context) {
 				"group", e.Config.Node.Group, "took", time.Since(began).String())
 		}
 	}
-	if err := h.drain(ctx); err != nil {
+	if err := h.leaveSyncStandbys(ctx); err != nil {
 		e.Log.Info("stopping while still in the synchronous set: commits may wait until it counts as missing",
 			"error", err)
 	}
@@ -122,9 +122,9 @@ func isPausing(s *fsm.State) bool {
 	return false
 }
 
-// drain waits until the primary no longer needs this standby to commit. It sets the tag nosync, which the next start
+// leaveSyncStandbys waits until the primary no longer needs this standby to commit. It sets the tag nosync, which the next start
 // resets to the configured value.
-func (h *Handover) drain(ctx context.Context) error {
+func (h *Handover) leaveSyncStandbys(ctx context.Context) error {
 	if !h.isRequiredForCommits() {
 		return nil
 	}

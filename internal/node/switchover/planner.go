@@ -135,14 +135,14 @@ func (pl Planner) checkpointBoth(ctx context.Context, s *fsm.State, holder, to f
 	case lag > decide.MaxPlannedLag:
 		return fmt.Errorf("%s is %d MB behind %s: wait until it has caught up", s.Name(to), lag>>20, s.Name(holder))
 	case holder != to:
-		return pl.checkReplays(ctx, s.Nodes[to], from.LSN)
+		return pl.checkCandidateReplay(ctx, s.Nodes[to], from.LSN)
 	}
 	return nil
 }
 
-// checkReplays returns an error unless the switchover candidate n soon replays the WAL up to targetLSN. The candidate's
+// checkCandidateReplay returns an error unless the switchover candidate n soon replays the WAL up to targetLSN. The candidate's
 // status alone is not enough, because a hung walreceiver still appears to be streaming.
-func (pl Planner) checkReplays(ctx context.Context, n fsm.Node, targetLSN fsm.LSN) error {
+func (pl Planner) checkCandidateReplay(ctx context.Context, n fsm.Node, targetLSN fsm.LSN) error {
 	switch why, err := peer.WaitReplay.Send(ctx, pl.Env.Router, n, targetLSN); {
 	case err != nil:
 		return fmt.Errorf("%s does not answer: %w", n.Name, err)
@@ -219,7 +219,7 @@ func (pl Planner) DryRun(ctx context.Context, q admin.SwitchoverCheck) (fsm.Node
 	if last, isSeen := l.LastKeepalive(g.Lease.Holder); isSeen {
 		wait, cancel := context.WithTimeout(ctx, 2*receiveTimeout) // A frozen node never answers.
 		defer cancel()
-		if err := pl.checkReplays(wait, s.Nodes[to], last.Report.Replay); err != nil {
+		if err := pl.checkCandidateReplay(wait, s.Nodes[to], last.Report.Replay); err != nil {
 			return "", err
 		}
 	}
