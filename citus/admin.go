@@ -6,10 +6,11 @@ import (
 	"matriarch/citus/metadata"
 )
 
-// Admin carries out operators' requests: status, rebalancing, draining and removal. It opens a session for each
-// request, so that a slow request never delays a round of the Pool.
+// Admin carries out operators' requests about Citus: status, rebalancing, and draining and removing groups. It opens a
+// new PostgreSQL session for each request, so that a slow request never delays the reconciliation of the metadata.
 type Admin struct {
 	Dialer *metadata.Dialer
-	// RecoverEvery determines from what age a prepared transaction is reported.
+	// RecoverEvery is the interval between recoveries of prepared transactions. A prepared transaction that is older
+	// than two intervals is reported.
 	RecoverEvery time.Duration
 }

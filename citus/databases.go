@@ -13,8 +13,9 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// ensureDatabase creates what is missing on one primary: the database (unless a user has dropped it), the extension,
-// the schema matriarch and the password between nodes. It returns ErrNewerTerm if the database has seen a higher term.
+// ensureDatabase creates the following on one primary, if missing: the database (unless a user has dropped it), the
+// Citus extension, the schema matriarch, and the password for connections between nodes. It returns ErrNewerTerm if a
+// leader of a higher Raft term has written to the database.
 func (p *Pool) ensureDatabase(ctx context.Context, addr plan.Addr, database string) error {
 	if err := p.createDatabase(ctx, addr, database); err != nil {
 		return fmt.Errorf("create database %s on %s: %w", database, addr, err)
@@ -27,8 +28,8 @@ func (p *Pool) ensureDatabase(ctx context.Context, addr plan.Addr, database stri
 	return metadata.Wrap(p.prepareDatabase(ctx, c), "prepare database %s on %s", database, addr)
 }
 
-// CloseUnlistedDatabases closes the sessions in databases that are no longer listed, and returns the names of these
-// databases. They are neither dropped nor maintained from then on.
+// CloseUnlistedDatabases closes the pool's sessions in every database that the argument does not list, and returns the
+// names of the affected databases. Such a database is not dropped, but its metadata is no longer maintained.
 func (p *Pool) CloseUnlistedDatabases(databases []string) []string {
 	p.Gate.mu.Lock()
 	defer p.Gate.mu.Unlock()
@@ -63,7 +64,7 @@ func (p *Pool) createDatabase(ctx context.Context, addr plan.Addr, database stri
 	if made, err := metadata.WasDatabaseCreated(ctx, c, database); err != nil || made {
 		return err
 	}
-	// This database may have Citus too.
+	// The database postgres may have the Citus extension too.
 	if _, err := c.Exec(ctx, "SET citus.enable_ddl_propagation = off"); err != nil {
 		return err
 	}
@@ -86,7 +87,7 @@ func (p *Pool) prepareDatabase(ctx context.Context, c *pgx.Conn) error {
 	}
 	return pgx.BeginFunc(ctx, c, func(tx pgx.Tx) error {
 		for _, sql := range []string{
-			"SET LOCAL citus.enable_ddl_propagation = off", // Each node has its own tables.
+			"SET LOCAL citus.enable_ddl_propagation = off", // Each node has its own tables in the schema matriarch.
 			"SET LOCAL client_min_messages = warning",
 			"SET LOCAL log_error_verbosity = terse", // A more verbose error would show the password.
 			"CREATE SCHEMA IF NOT EXISTS matriarch",

@@ -14,10 +14,11 @@ import (
 	"matriarch/internal/pgsql"
 )
 
-// A foreign row is a row of pg_dist_node that Matriarch did not write. Citus' clone functions make such a row for a
-// standby, promote the standby, and move shards to it under a new group number (decision 90).
+// A foreign row is a row of pg_dist_node that Matriarch did not write. Citus' clone functions create such a row for a
+// standby, promote the standby, and move shards to it under a new group number (decision record 90).
 
-// ShardHolder is a primary row of pg_dist_node whose group has rows in pg_dist_placement.
+// ShardHolder is a server on which Citus stores shards of one database. It corresponds to a primary's row in
+// pg_dist_node whose group has rows in pg_dist_placement.
 type ShardHolder struct {
 	Database string
 	Group    fsm.GroupID
@@ -25,10 +26,11 @@ type ShardHolder struct {
 	Shards   int // The number of placements, including those of reference tables.
 }
 
-// CheckNoForeignShards returns an error if Citus keeps shards on one of the nodes under a group other than the node's
-// own. Rewinding, cloning or removing that node could discard the only copy of these shards. resolve returns the IP
-// addresses of a host, and is called only for rows of groups that the cluster does not have.
-func CheckNoForeignShards(s *fsm.State, nodes []fsm.Node, holders []ShardHolder, resolve func(string) []string) error {
+// CheckNoForeignShards returns an error if Citus keeps shards on one of the nodes under another group number than that
+// node's own. Rewinding, cloning or removing the node could discard the only copy of these shards. The argument
+// resolveHost returns the IP addresses of a host name. It is called only for shard holders whose group the cluster does
+// not have.
+func CheckNoForeignShards(s *fsm.State, nodes []fsm.Node, holders []ShardHolder, resolveHost func(string) []string) error {
 	for _, n := range nodes {
 		addr, err := plan.ParseAddr(n.Postgres)
 		if err != nil { // An arbiter has no address.
@@ -39,7 +41,7 @@ func CheckNoForeignShards(s *fsm.State, nodes []fsm.Node, holders []ShardHolder,
 				continue
 			}
 			_, managed := s.Groups[h.Group]
-			if h.Addr == addr || !managed && overlap(resolve(h.Addr.Host), resolve(addr.Host)) {
+			if h.Addr == addr || !managed && overlap(resolveHost(h.Addr.Host), resolveHost(addr.Host)) {
 				return fmt.Errorf("%s is a member of group %d, but Citus keeps %d shards of database %s on it as "+
 					"group %d, possibly their only copy: move them away first, see 'matriarch runbook citus-metadata'",
 					n.Name, n.Group, h.Shards, h.Database, h.Group)
@@ -53,8 +55,8 @@ func overlap(a, b []string) bool {
 	return slices.ContainsFunc(a, func(x string) bool { return slices.Contains(b, x) })
 }
 
-// CheckGroupNumberFree returns an error if Citus keeps shards under the number of a group that is about to be created.
-// The leader would point the group's row at the new, empty server.
+// CheckGroupNumberFree returns an error if Citus already keeps shards under the number g of a group that is about to be
+// created. Without this check, the leader would point the group's pg_dist_node row at the new, empty server.
 func CheckGroupNumberFree(g fsm.GroupID, holders []ShardHolder) error {
 	for _, h := range holders {
 		if h.Group == g {
@@ -65,8 +67,9 @@ func CheckGroupNumberFree(g fsm.GroupID, holders []ShardHolder) error {
 	return nil
 }
 
-// ShardHolders lists the holders of all databases, according to the first of the servers that answers. Every primary
-// has a copy of the metadata. The error joins the failures of all servers. ShardHolders needs no term.
+// ShardHolders lists the servers on which Citus stores shards of the given databases. It queries the given servers in
+// order and uses the first complete answer, because every primary has the whole metadata. If no server answers, the
+// error joins all failures. Any node may call ShardHolders, not only the Raft leader.
 func (adm *Admin) ShardHolders(ctx context.Context, servers []plan.Addr, databases []string) ([]ShardHolder, error) {
 	errs := []error{errors.New("no primary could be asked for pg_dist_placement")}
 	for _, server := range servers {
@@ -87,13 +90,14 @@ func (adm *Admin) ShardHolders(ctx context.Context, servers []plan.Addr, databas
 	return nil, errors.Join(errs...)
 }
 
-// readShardHolders returns no holders for a database that does not exist yet, or has no Citus yet.
-func (adm *Admin) readShardHolders(ctx context.Context, at plan.Addr, database string) (all []ShardHolder, err error) {
+// readShardHolders queries one server for the servers that store shards of a database. The result is empty if the
+// database does not exist or has no Citus extension yet.
+func (adm *Admin) readShardHolders(ctx context.Context, addr plan.Addr, database string) (all []ShardHolder, err error) {
 	const sql = `SELECT current_database()::text, groupid, nodename, nodeport, count(*)
 		FROM pg_dist_node JOIN pg_dist_placement USING (groupid) WHERE noderole = 'primary'
 		GROUP BY groupid, nodename, nodeport ORDER BY groupid`
 	const undefinedDatabase, undefinedTable = "3D000", "42P01"
-	err = adm.Dialer.Inspect(ctx, at, database, func(ctx context.Context, c *pgx.Conn) (err error) {
+	err = adm.Dialer.Inspect(ctx, addr, database, func(ctx context.Context, c *pgx.Conn) (err error) {
 		all, err = metadata.Collect(ctx, c, func(h *ShardHolder) []any {
 			return []any{&h.Database, &h.Group, &h.Addr.Host, &h.Addr.Port, &h.Shards}
 		}, sql)

@@ -7,21 +7,22 @@ import (
 	"sync/atomic"
 )
 
-// Gate keeps rounds of reconciliation and pauses apart. Rounds run one at a time. A pause cancels the slow steps of
-// the running round, and no round starts until the pause has ended.
+// Gate keeps the reconciliation of the Citus metadata from running while a switchover pauses clients. Reconciliation
+// rounds run one at a time. A pause cancels the slow steps of the running round, and no round starts until the pause
+// has ended.
 type Gate struct {
-	mu             sync.Mutex   // held during a round
+	mu             sync.Mutex   // held during a reconciliation round
 	pausing        atomic.Int32 // pauses that are taking or holding their locks
 	cancelSlowWork atomic.Pointer[context.CancelFunc]
 }
 
-// IsPaused reports whether a pause is taking or holding its locks.
+// IsPaused reports whether a switchover is taking or holding the locks that make clients wait.
 func (g *Gate) IsPaused() bool { return g.pausing.Load() > 0 }
 
-// EndPause undoes one call of BeginPause.
+// EndPause records that one switchover pause has ended. Reconciliation may run again once all pauses have ended.
 func (g *Gate) EndPause() { g.pausing.Add(-1) }
 
-// IsIdle reports whether no round is running.
+// IsIdle reports whether no reconciliation round is running.
 func (g *Gate) IsIdle() bool {
 	if !g.mu.TryLock() {
 		return false
@@ -30,7 +31,8 @@ func (g *Gate) IsIdle() bool {
 	return true
 }
 
-// yieldToPause returns a context that is cancelled when a pause begins. It is for slow work that can be repeated later.
+// yieldToPause returns a context that is cancelled when a switchover begins to pause clients. It is for slow work that
+// can be repeated later.
 func (g *Gate) yieldToPause(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	g.cancelSlowWork.Store(&cancel)
@@ -43,7 +45,8 @@ func (g *Gate) yieldToPause(ctx context.Context) (context.Context, context.Cance
 	}
 }
 
-// BeginPause cancels the slow steps of the running round, and keeps new rounds from starting.
+// BeginPause records that a switchover begins to pause clients. It cancels the slow steps of the running reconciliation
+// round, and keeps new rounds from starting until EndPause is called.
 func (g *Gate) BeginPause() {
 	g.pausing.Add(1)
 	if end := g.cancelSlowWork.Load(); end != nil {
@@ -51,5 +54,5 @@ func (g *Gate) BeginPause() {
 	}
 }
 
-// ErrPaused means that a pause is taking or holding its locks, for which a round would have to wait.
+// ErrPaused means that the metadata cannot be used now, because a switchover is taking or holding locks on it.
 var ErrPaused = errors.New("a switchover holds the metadata")

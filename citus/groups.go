@@ -17,13 +17,14 @@ import (
 	"matriarch/internal/pgsql"
 )
 
-// startTimeout bounds an operator's request. To plan a rebalance, Citus asks all nodes for the sizes of their shards.
+// adminRequestTimeout bounds an operator's request. It is long because Citus queries all nodes for their shard sizes to
+// plan a rebalance.
 const startTimeout = time.Minute
 
-// ErrHasShards says that a group has the only placement of some shard.
+// ErrHasShards means that a group cannot be removed, because it has the only placement of some shard.
 var ErrHasShards = errors.New("holds the only copy of shards")
 
-// RebalanceOptions say how shards are spread.
+// RebalanceOptions selects how Citus chooses and transfers shards in a rebalance or a drain.
 type RebalanceOptions struct {
 	Strategy string `json:"strategy,omitempty"` // by_shard_count or by_disk_size; empty: the database's default
 	// Mode is the shard transfer mode: auto (the default), force_logical or block_writes. auto refuses a table that has
@@ -43,7 +44,7 @@ func startRebalance(ctx context.Context, q metadata.Querier, o RebalanceOptions,
 	return *job, nil
 }
 
-// listSoleShards names the tables with shards that no other group has.
+// listSoleShards lists the shards that only group g stores, as one line of text for each table.
 func listSoleShards(ctx context.Context, q metadata.Querier, g fsm.GroupID) ([]string, error) {
 	const sql = `SELECT logicalrelid::text, array_agg(shardid ORDER BY shardid) FROM pg_dist_placement p
 		JOIN pg_dist_shard s USING (shardid)
@@ -53,7 +54,8 @@ func listSoleShards(ctx context.Context, q metadata.Querier, g fsm.GroupID) ([]s
 	return listShards(ctx, q, sql, g)
 }
 
-// listShards describes the rows of a query for the tables of group $1 and their shard ids.
+// listShards runs sql with the group g as $1, and formats each result row as a line of text. The query must return a
+// table name and an array of shard IDs.
 func listShards(ctx context.Context, q metadata.Querier, sql string, g fsm.GroupID) ([]string, error) {
 	const most = 5
 	rows, err := q.Query(ctx, sql, int(g))
@@ -75,13 +77,14 @@ func listShards(ctx context.Context, q metadata.Querier, sql string, g fsm.Group
 	})
 }
 
-// Rebalance starts a background job that rebalances one database. It returns the job's id, or 0 if no shard has to
-// move. It returns ErrNewerTerm if the database has seen a higher term.
+// Rebalance starts a Citus background job that rebalances the shards of one database. It returns the job's ID, or 0 if
+// no shard has to move. The argument term is the caller's Raft term; ErrNewerTerm means that a later leader has written
+// to the database.
 func (adm *Admin) Rebalance(
 	ctx context.Context, term uint64, want plan.Wanted, o RebalanceOptions,
 ) (job int64, err error) {
 	err = adm.onCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error {
-		// An empty transaction proves the term, so that pg_dist_node is not locked while Citus plans.
+		// Check the Raft term in a separate, empty transaction, so that pg_dist_node is not locked while Citus plans.
 		err := adm.Dialer.Write(ctx, s, false, func(pgx.Tx) error { return nil })
 		if err == nil {
 			job, err = startRebalance(ctx, s, o, false)
@@ -91,7 +94,7 @@ func (adm *Admin) Rebalance(
 	return job, metadata.Wrap(err, "start rebalance of %s", want.Database)
 }
 
-// StopRebalance cancels the running job of one database. Shards that were moved stay where they are.
+// StopRebalance cancels the running rebalance job of one database. Shards that were already moved stay where they are.
 func (adm *Admin) StopRebalance(ctx context.Context, term uint64, want plan.Wanted) error {
 	err := adm.onCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error {
 		return adm.Dialer.Write(ctx, s, false, func(tx pgx.Tx) error {
@@ -120,7 +123,7 @@ func (adm *Admin) Drain(
 	return job, metadata.Wrap(err, "drain group %d of %s", g, want.Database)
 }
 
-// Undrain lets a group take shards again. Nothing moves before the next rebalance.
+// Undrain allows Citus to place shards of one database on group g again. No shard moves before the next rebalance.
 func (adm *Admin) Undrain(ctx context.Context, term uint64, want plan.Wanted, g fsm.GroupID) error {
 	err := adm.onCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error {
 		return adm.setShouldHaveShards(ctx, s, g, true)
@@ -128,8 +131,9 @@ func (adm *Admin) Undrain(ctx context.Context, term uint64, want plan.Wanted, g 
 	return metadata.Wrap(err, "undrain group %d of %s", g, want.Database)
 }
 
-// setShouldHaveShards marks all rows of a group, because the primary's row may later become a secondary's.
-func (adm *Admin) setShouldHaveShards(ctx context.Context, s *metadata.Session, g fsm.GroupID, may bool) error {
+// setShouldHaveShards sets shouldhaveshards in the pg_dist_node rows of group g. It also sets the rows of standbys,
+// because a row can change between the roles primary and secondary.
+func (adm *Admin) setShouldHaveShards(ctx context.Context, s *metadata.Session, g fsm.GroupID, shouldHaveShards bool) error {
 	return adm.Dialer.Write(ctx, s, true, func(tx pgx.Tx) error {
 		a, err := metadata.Observe(ctx, tx)
 		if err != nil {
@@ -139,11 +143,11 @@ func (adm *Admin) setShouldHaveShards(ctx context.Context, s *metadata.Session, 
 			return fmt.Errorf("group %d is not registered", g)
 		}
 		for _, r := range a.Rows {
-			if r.Group != g || r.Clone || r.TakesShards == may {
+			if r.Group != g || r.Clone || r.TakesShards == shouldHaveShards {
 				continue
 			}
 			const set = "SELECT citus_set_node_property($1, $2::int, 'shouldhaveshards', $3)"
-			if _, err := tx.Exec(ctx, set, r.Addr.Host, r.Addr.Port, may); err != nil {
+			if _, err := tx.Exec(ctx, set, r.Addr.Host, r.Addr.Port, shouldHaveShards); err != nil {
 				return err
 			}
 		}
@@ -151,9 +155,9 @@ func (adm *Admin) setShouldHaveShards(ctx context.Context, s *metadata.Session, 
 	})
 }
 
-// RemoveGroup deletes a group's rows in every database. If the group has the only placement of any shard, it deletes
-// nothing and returns an ErrHasShards that names the shards. Reconcile registers the group again unless the group is in
-// Wanted.Retired or absent from Wanted.Primaries.
+// RemoveGroup deletes a group's pg_dist_node rows in every database. If the group has the only placement of any shard,
+// it deletes nothing and returns an ErrHasShards that names the shards. The caller must also retire the group or remove
+// it from the cluster. Otherwise the next reconciliation registers the group again.
 func (adm *Admin) RemoveGroup(ctx context.Context, term uint64, wants []plan.Wanted, g fsm.GroupID) error {
 	if err := adm.CheckRemovable(ctx, wants, g); err != nil {
 		return err
@@ -169,7 +173,8 @@ func (adm *Admin) RemoveGroup(ctx context.Context, term uint64, wants []plan.Wan
 	return nil
 }
 
-// CheckRemovable returns the error with which RemoveGroup would refuse. It changes nothing and needs no term.
+// CheckRemovable returns an error if group g cannot be removed from Citus: it is the coordinator, or has the only
+// placement of a shard (ErrHasShards). CheckRemovable changes nothing, so any node may call it.
 func (adm *Admin) CheckRemovable(ctx context.Context, wants []plan.Wanted, g fsm.GroupID) error {
 	if g == 0 {
 		return errors.New("remove group 0: the coordinator cannot be removed")
@@ -207,7 +212,7 @@ func (adm *Admin) listInAllDatabases(
 }
 
 func (adm *Admin) removeRows(ctx context.Context, s *metadata.Session, database string, g fsm.GroupID) error {
-	// The worker is asked before the transaction, which holds pg_dist_node.
+	// Query the worker before the transaction begins, because the transaction locks pg_dist_node.
 	before, err := metadata.Observe(ctx, s)
 	if err != nil {
 		return err
@@ -219,7 +224,7 @@ func (adm *Admin) removeRows(ctx context.Context, s *metadata.Session, database 
 		if err != nil {
 			return err
 		}
-		// The primary's row goes last.
+		// The primary's row is removed last.
 		slices.SortStableFunc(a.Rows, func(x, y plan.Row) int { return strings.Compare(y.Role, x.Role) })
 		for _, r := range a.Rows {
 			if r.Group == g {
@@ -230,8 +235,8 @@ func (adm *Admin) removeRows(ctx context.Context, s *metadata.Session, database 
 	})
 }
 
-// onCoordinator calls f with a new session, after verifying that the server is the coordinator's expected primary. A
-// separate session keeps slow work from delaying Reconcile.
+// onCoordinator calls f with a new session on the coordinator, after verifying that the server is the expected primary.
+// A separate session keeps slow work from delaying the reconciliation of the metadata.
 func (adm *Admin) onCoordinator(
 	ctx context.Context, term uint64, want plan.Wanted, f func(context.Context, *metadata.Session) error,
 ) error {

@@ -24,21 +24,21 @@ type Move struct {
 	From   plan.Addr `json:"from"`
 	To     plan.Addr `json:"to"`
 	State  string    `json:"state"`            // planned, waiting, moving, done
-	Detail string    `json:"detail,omitempty"` // Citus' own words: "Copying Data", "Catching Up", ...
+	Detail string    `json:"detail,omitempty"` // as Citus reports it: "Copying Data", "Catching Up", ...
 }
 
-// Job is a rebalance in the background.
+// Job is a Citus background job that rebalances shards, as citus_rebalance_status reports it.
 type Job struct {
 	ID          int64          `json:"id"`
 	State       string         `json:"state"` // scheduled, running, finished, cancelling, cancelled, failing, failed
 	Description string         `json:"description"`
 	Started     *time.Time     `json:"started,omitempty"`
 	Finished    *time.Time     `json:"finished,omitempty"`
-	Tasks       map[string]int `json:"tasks"`            // how many are blocked, runnable, running, done, error, ...
+	Tasks       map[string]int `json:"tasks"`            // the number of tasks by state: blocked, running, done, ...
 	Errors      []plan.Finding `json:"errors,omitempty"` // of failed or retried tasks
 }
 
-// These are the states of a job and of a task that callers tell apart (citus_job_status and citus_task_status).
+// These are the values of Citus' types citus_job_status and citus_task_status that callers check for.
 const (
 	JobFinished = "finished"
 	TaskRunning = "running"
@@ -113,7 +113,8 @@ func (j *Job) parseDetails(details []byte) error {
 	return nil
 }
 
-// Plan lists what a rebalance would move. It changes nothing and needs no term.
+// Plan returns the shard moves that a rebalance of one database would make. It changes nothing, so any node may call
+// it.
 func (adm *Admin) Plan(ctx context.Context, want plan.Wanted, o RebalanceOptions) (moves []Move, err error) {
 	const sql = `SELECT table_name::text, shardid, coalesce(shard_size, 0), 0::bigint,
 			sourcename, sourceport, targetname, targetport, 'planned', ''
@@ -125,7 +126,7 @@ func (adm *Admin) Plan(ctx context.Context, want plan.Wanted, o RebalanceOptions
 	return moves, metadata.Wrap(err, "plan rebalance of %s", want.Database)
 }
 
-// Progress returns the newest rebalance job of one database and the current moves. It needs no term.
+// Progress returns the newest rebalance job of one database and the current shard moves. Any node may call it.
 func (adm *Admin) Progress(ctx context.Context, want plan.Wanted) (Progress, error) {
 	var out Progress
 	err := adm.onCoordinator(ctx, 0, want, func(ctx context.Context, s *metadata.Session) (err error) {
@@ -141,8 +142,8 @@ func (adm *Admin) Progress(ctx context.Context, want plan.Wanted) (Progress, err
 	return out, nil
 }
 
-// MovesRunning lists the running moves and the active job of one database, which would keep a switchover from
-// getting its locks. It needs no term.
+// MovesRunning lists the unfinished shard moves and the active rebalance job of one database. Both would keep a
+// switchover from getting its locks. Any node may call MovesRunning.
 func (adm *Admin) MovesRunning(ctx context.Context, want plan.Wanted) ([]plan.Finding, error) {
 	g, err := adm.Progress(ctx, want)
 	const undefinedFunction = "42883" // a Citus that cannot rebalance in the background

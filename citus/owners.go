@@ -16,29 +16,30 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// owner is a role that owns distributed tables, and that Matriarch's rules in pg_hba.conf do not admit to a server.
+// tableOwner is a role that owns distributed tables, but that Matriarch's rules in pg_hba.conf do not allow to connect
+// from other nodes.
 type owner struct {
-	group fsm.GroupID // of the server
+	group fsm.GroupID // the group whose primary was queried
 	name  string
 	table string // one of its tables
 	login bool
 }
 
-// problem returns the finding for an owner that the server at the address has refused.
-func (o owner) problem(at plan.Addr, certificates bool) plan.Finding {
+// problem describes why the server at addr has refused the table owner's login.
+func (o owner) problem(addr plan.Addr, usesCertificates bool) plan.Finding {
 	code := plan.OwnerLacksPassword
 	switch {
 	case !o.login:
 		code = plan.OwnerLacksLogin
-	case certificates:
+	case usesCertificates:
 		code = plan.OwnerLacksLinkRole
 	}
-	return code.With(o.name, o.table, o.group, at, pgconf.QuoteIdent(o.name))
+	return code.With(o.name, o.table, o.group, addr, pgconf.QuoteIdent(o.name))
 }
 
-// findRefusedOwners names the roles that own distributed tables and cannot log in between the nodes. Citus creates,
-// copies and moves a table as its owner, so one such role makes create_distributed_table and rebalancing fail for all
-// roles.
+// findRefusedOwners reports the roles that own distributed tables but cannot connect from one node to another. Citus
+// creates, copies and moves a table as its owner, so one such role makes create_distributed_table and rebalancing fail
+// for all roles.
 func (adm *Admin) findRefusedOwners(
 	ctx context.Context, want plan.Wanted, seen map[fsm.GroupID]plan.Actual,
 ) []plan.Finding {
@@ -69,8 +70,8 @@ func (adm *Admin) findRefusedOwners(
 	return adm.findFailedLogins(ctx, want, found)
 }
 
-// listOwnersWithoutCredentials lists the owners that have neither the right to use the cluster's certificates nor a
-// password in pg_dist_authinfo.
+// listOwnersWithoutCredentials lists the owners of distributed tables that cannot log in, or that have neither the
+// right to use the cluster's certificates nor a password in pg_dist_authinfo.
 func (adm *Admin) listOwnersWithoutCredentials(ctx context.Context, g fsm.GroupID, at plan.Endpoint) ([]owner, error) {
 	const sql = `WITH RECURSIVE linked AS (SELECT oid FROM pg_roles WHERE rolname = $1
 			UNION SELECT m.member FROM pg_auth_members m JOIN linked l ON m.roleid = l.oid)
@@ -92,8 +93,8 @@ func (adm *Admin) listOwnersWithoutCredentials(ctx context.Context, g fsm.GroupI
 	}, sql, pgconf.LinkRole)
 }
 
-// findFailedLogins makes Citus connect from the coordinator as each owner, and returns the failures. The user's
-// own rules in pg_hba.conf may admit an owner.
+// findFailedLogins makes Citus connect from the coordinator as each table owner, and returns the failures. The real
+// attempt is needed because the user's own rules in pg_hba.conf may admit the owner.
 func (adm *Admin) findFailedLogins(ctx context.Context, want plan.Wanted, owners []owner) (problems []plan.Finding) {
 	const check = "SELECT citus_check_connection_to_node($1, $2::int)"
 	// The status already reports a coordinator that does not answer.

@@ -14,7 +14,8 @@ import (
 	"matriarch/internal/pgsql"
 )
 
-// Pool keeps the metadata correct. It holds one session per server and database, for one Raft term at a time.
+// Pool reconciles the Citus metadata on behalf of the Raft leader. It holds one PostgreSQL session for each server and
+// database. All sessions belong to one Raft term.
 type Pool struct {
 	Dialer *metadata.Dialer
 	Admin  Admin
@@ -22,12 +23,14 @@ type Pool struct {
 
 	term       uint64
 	recovery   map[string]lastRecovery // by database
-	published  map[string]string       // by database: the fingerprint of the primaries that were last published
+	published  map[string]string       // by database: the primaries whose addresses were last written
 	absences   plan.Absences
-	sessionsMu sync.Mutex // guards sessions between the goroutines of one round
+	sessionsMu sync.Mutex // guards sessions among the goroutines of one reconciliation round
 	sessions   map[plan.Endpoint]*metadata.Session
 
-	BeforeRecovery func(context.Context) // Tests set it. It runs between the first observation and a recovery.
+	// BeforeRecovery is a hook for tests. It runs after the primaries are verified and before prepared transactions are
+	// recovered.
+	BeforeRecovery func(context.Context)
 }
 
 // lastRecovery records when prepared transactions were last recovered, and which primaries took part.
@@ -60,7 +63,8 @@ func (p *Pool) closeAll() {
 	}
 }
 
-// setTerm closes all sessions when the term changes, because a session's application_name contains its term.
+// setTerm records the leader's Raft term. If the term has changed, it closes all sessions, because a session's
+// application_name contains its term.
 func (p *Pool) setTerm(term uint64) {
 	if p.term != term {
 		p.closeAll()
@@ -68,8 +72,8 @@ func (p *Pool) setTerm(term uint64) {
 	}
 }
 
-// beginRound takes the gate for work in the given term. The caller must unlock the gate unless beginRound returns
-// ErrPaused.
+// beginRound locks p.Gate.mu for metadata work in the given Raft term, and the caller must unlock it. While a
+// switchover pauses clients, beginRound returns ErrPaused and holds no lock.
 func (p *Pool) beginRound(term uint64) error {
 	p.Gate.mu.Lock()
 	if p.Gate.IsPaused() {

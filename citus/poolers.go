@@ -17,14 +17,14 @@ import (
 )
 
 // CheckPoolers connects to each database through the connection pooler on each node, as Citus would, and checks that
-// the pooler leads to that node's PostgreSQL. servers maps each cluster_name to the address of its PostgreSQL. The
-// error names one failure for each node.
-func (adm *Admin) CheckPoolers(ctx context.Context, port int, servers map[string]plan.Addr, databases []string) error {
+// the pooler leads to that node's PostgreSQL. The poolers listen on poolerPort. The map servers gives the PostgreSQL
+// address of each node, keyed by its cluster_name setting. The error names at most one failure for each node.
+func (adm *Admin) CheckPoolers(ctx context.Context, poolerPort int, servers map[string]plan.Addr, databases []string) error {
 	names := slices.Sorted(maps.Keys(servers))
 	errs := make([]error, len(names))
 	var wg sync.WaitGroup
 	for i, name := range names {
-		at := plan.Addr{Host: servers[name].Host, Port: port}
+		at := plan.Addr{Host: servers[name].Host, Port: poolerPort}
 		var node errgroup.Group
 		for _, database := range databases {
 			node.Go(func() error { return adm.checkPooler(ctx, name, at, database) })

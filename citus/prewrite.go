@@ -11,14 +11,15 @@ import (
 	"matriarch/fsm"
 )
 
-// PrewriteAddress writes the address of a group's next primary, which wants must already name, on all other primaries,
-// and commits when open is closed. Clients thus find the new primary as soon as it admits them. Until then, clients
-// that need the group's shards wait as they would during a switchover.
+// PrewriteAddress writes the address of a group's next primary into pg_dist_node on all other primaries, and commits
+// when the channel primaryReady is closed. The argument wants must already name the next primary. Clients thus find the
+// new primary as soon as it accepts connections. Until then, clients that need the group's shards wait as they would
+// during a switchover.
 //
-// If ctx ends or a pause begins first, the changes are rolled back. A coordinator on which the pool has not yet run a
-// transaction is left to the next round.
+// If ctx ends or a switchover pauses clients first, the changes are rolled back. A coordinator on which the pool has
+// not yet run a transaction is left to the next reconciliation.
 func (p *Pool) PrewriteAddress(
-	ctx context.Context, term uint64, wants []plan.Wanted, group fsm.GroupID, open <-chan struct{},
+	ctx context.Context, term uint64, wants []plan.Wanted, group fsm.GroupID, primaryReady <-chan struct{},
 ) error {
 	if err := p.beginRound(term); err != nil {
 		return err
@@ -28,7 +29,7 @@ func (p *Pool) PrewriteAddress(
 	defer done()
 	var all metadata.Parallel
 	for _, w := range wants {
-		w.Secondaries = nil // Their rows only swap addresses with the primaries'. Reconcile does the rest.
+		w.Secondaries = nil // Here a standby row only swaps addresses with a primary row. Reconcile does the rest.
 		for g, at := range w.PrimaryEndpoints() {
 			if s := p.existingSession(at); g == group || g == 0 && (s == nil || s.Fresh) {
 				continue
@@ -36,7 +37,7 @@ func (p *Pool) PrewriteAddress(
 			all.Go(func() error {
 				s, err := p.session(ctx, at) // A cancelled round may have closed the session.
 				if err == nil {
-					err = p.prewriteOn(ctx, s, w, g, open)
+					err = p.prewriteOn(ctx, s, w, g, primaryReady)
 				}
 				return metadata.Wrap(err, "database %s of group %d", w.Database, g)
 			})
@@ -46,13 +47,13 @@ func (p *Pool) PrewriteAddress(
 }
 
 func (p *Pool) prewriteOn(
-	ctx context.Context, s *metadata.Session, want plan.Wanted, on fsm.GroupID, open <-chan struct{},
+	ctx context.Context, s *metadata.Session, want plan.Wanted, onGroup fsm.GroupID, primaryReady <-chan struct{},
 ) error {
 	a, err := metadata.Observe(ctx, s)
 	if err != nil {
 		return err
 	}
-	steps := plan.DiffAddresses(want, on, a)
+	steps := plan.DiffAddresses(want, onGroup, a)
 	if len(steps) == 0 {
 		return nil
 	}
@@ -61,7 +62,7 @@ func (p *Pool) prewriteOn(
 			return err
 		}
 		select {
-		case <-open:
+		case <-primaryReady:
 			return nil
 		case <-ctx.Done():
 			return ctx.Err()

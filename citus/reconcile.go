@@ -15,43 +15,44 @@ import (
 	"matriarch/fsm"
 )
 
-// memberTimeout bounds one step of a round. Citus may contact all nodes during a step.
+// stepTimeout bounds one step of a reconciliation. It is long because Citus may contact all nodes during a step.
 const memberTimeout = 15 * time.Second
 
-// Report is the outcome of one round for one database.
+// Report is the result of reconciling the Citus metadata of one database once.
 type Report struct {
 	Database    string          `json:"database"`
-	Synced      bool            `json:"synced"` // all copies are correct, and nothing was left to do
+	Synced      bool            `json:"synced"` // all primaries had correct metadata; nothing was left to do
 	Differences []plan.Finding  `json:"-"`      // found in this round, and corrected if possible
 	Problems    []plan.Finding  `json:"-"`      // need an operator
-	Waits       []plan.Finding  `json:"-"`      // obstacles that no step can remove now
-	Prepared    []plan.Prepared `json:"-"`      // old ones of any database on the servers that answered
-	Recovered   int             `json:"-"`      // prepared transactions finished
+	Waits       []plan.Finding  `json:"-"`      // what must happen before the metadata can be in sync
+	Prepared    []plan.Prepared `json:"-"`      // old prepared transactions of any database
+	Recovered   int             `json:"-"`      // the number of prepared transactions resolved
 	Rows        []RowStatus     `json:"rows"`
 }
 
-// RowStatus compares one wanted row with the coordinator's row.
+// RowStatus compares the wanted address of one server with its row in the coordinator's pg_dist_node.
 type RowStatus struct {
 	Group     fsm.GroupID `json:"group"`
 	Role      string      `json:"role"`              // primary or secondary
 	NodeID    int         `json:"node_id,omitempty"` // 0: no row seen
 	Wanted    string      `json:"wanted"`            // host:port, or none
 	Actual    string      `json:"actual"`            // address on the coordinator, or none
-	Synced    bool        `json:"synced"`            // the copy on that group's primary, as the coordinator says
+	Synced    bool        `json:"synced"`            // metadatasynced; for a standby, whether it has a row
 	Answered  bool        `json:"answered"`          // the group's primary could be observed
 	Extension string      `json:"extension,omitempty"`
 }
 
-// HasWrongAddress reports whether the coordinator had another address for a worker group than that of its primary.
+// HasWrongAddress reports whether the coordinator's pg_dist_node had a wrong address for a worker group's primary,
+// although that primary answered.
 func (r RowStatus) HasWrongAddress() bool {
 	return r.Group != 0 && r.Role == plan.RolePrimary && r.NodeID != 0 && r.Answered && r.Actual != r.Wanted
 }
 
-// Reconcile runs one round: it observes every primary of a database and corrects the differences. The caller repeats it
-// with a current want.
+// Reconcile reads the Citus metadata of one database on every primary, and corrects the differences from want. The Raft
+// leader calls it repeatedly, with its current term.
 //
 // The report is valid even after an error. The error joins all failures, and includes ErrNewerTerm if a leader of a
-// higher term is active. During a pause the error is ErrPaused and the report is incomplete.
+// higher term is active. While a switchover pauses clients, the error is ErrPaused and the report is incomplete.
 func (p *Pool) Reconcile(ctx context.Context, term uint64, want plan.Wanted) (Report, error) {
 	if err := p.beginRound(term); err != nil {
 		return Report{Database: want.Database}, err
@@ -76,7 +77,7 @@ func (p *Pool) Reconcile(ctx context.Context, term uint64, want plan.Wanted) (Re
 	return r.report, errors.Join(r.errs...)
 }
 
-// round is one call of Reconcile.
+// round holds the state of one pass that reconciles the Citus metadata of one database.
 type round struct {
 	*Pool
 	want       plan.Wanted
@@ -88,9 +89,10 @@ type round struct {
 	errs       []error    // may contain nil
 }
 
-// publishAddresses is the fast path after a change of primary. It corrects the addresses at once on each server with an
-// open session, using only that server's rows. Clients are waiting, so no server waits for the connection to the new
-// primary or for a server that does not answer. The observation that follows finds any other differences.
+// publishAddresses is the fast path after a change of primary. On each server with an open session, it corrects the
+// addresses in pg_dist_node at once, without regard to other servers. Clients are waiting, so no update waits for the
+// connection to the new primary or for a server that does not answer. The full comparison that follows finds any other
+// differences.
 func (r *round) publishAddresses(ctx context.Context) {
 	var wg sync.WaitGroup
 	for g, at := range r.want.PrimaryEndpoints() {
@@ -133,7 +135,8 @@ func (r *round) publishTo(ctx context.Context, g fsm.GroupID, at plan.Endpoint) 
 	return nil
 }
 
-// observeAll observes all primaries concurrently. It first corrects the rows of a coordinator that is new to the pool.
+// observeAll reads the metadata of all primaries concurrently. If the session with the coordinator is new, it first
+// corrects the addresses in the coordinator's pg_dist_node.
 func (r *round) observeAll(ctx context.Context) {
 	r.closeUnwantedSessions(r.want)
 	observe := func(ctx context.Context, g fsm.GroupID, at plan.Endpoint) (plan.Actual, error) {
@@ -168,8 +171,9 @@ func (r *round) correctNewCoordinator(ctx context.Context, at plan.Endpoint) err
 	return err
 }
 
-// apply creates extensions and changes rows on all nodes concurrently, and then runs membership changes and recoveries
-// one by one. A pause cancels all steps except the changes of rows, and apply then returns false.
+// apply executes the planned steps. It creates extensions and changes metadata rows on all nodes concurrently. Then it
+// adds and removes nodes and recovers prepared transactions, one step at a time. If a switchover begins to pause
+// clients, all steps except the row changes are cancelled, and apply returns false.
 func (r *round) apply(ctx context.Context, steps []plan.Step) bool {
 	slowCtx, done := r.Gate.yieldToPause(ctx)
 	defer done()
@@ -216,7 +220,8 @@ func (r *round) createExtension(ctx context.Context, s plan.CreateExtension) err
 	return r.ensureDatabase(ctx, r.want.Primaries[s.Group].Addr, r.want.Database)
 }
 
-// write runs f on a group's primary, in a transaction that proves the leader's term.
+// write runs f in a transaction on a group's primary, with pg_dist_node locked. It fails if a leader of a higher Raft
+// term has written there. The commit waits for synchronous standbys only if durable is set.
 func (r *round) write(ctx context.Context, g fsm.GroupID, durable bool, f func(context.Context, pgx.Tx) error) error {
 	ctx, cancel := context.WithTimeout(ctx, memberTimeout)
 	defer cancel()
@@ -269,7 +274,7 @@ func (r *round) fillReport(ctx context.Context, steps []plan.Step) {
 	}
 }
 
-// reportSecondaries adds the standbys of a group that should get or keep a row to the report.
+// reportSecondaries extends the report by each standby of group g that should get or keep a pg_dist_node row.
 func (r *round) reportSecondaries(g fsm.GroupID) {
 	for _, s := range r.want.Secondaries[g] {
 		row, has := r.seen[0].RowAt(s.Addr)

@@ -15,16 +15,17 @@ import (
 	"matriarch/fsm"
 )
 
-// errUnproven means that a row may not have named a primary throughout a recovery, which is then rolled back.
+// errUnproven means that a server may not have been the primary during the whole recovery of prepared transactions. The
+// recovery is then rolled back.
 var errUnproven = errors.New("a primary row may lead to a server in recovery")
 
 // recoverPrepared makes the primary of group g finish the distributed transactions that it left prepared on other
 // nodes. It returns their number.
 //
 // If a server does not list a prepared transaction, Citus considers the transaction finished and deletes its commit
-// record. Asking a server that is in recovery could therefore lose acknowledged rows. Citus asks only active nodes, so
-// unverified nodes are marked inactive within this transaction and keep their records. The transaction commits only if
-// a second observation finds every primary that was asked on the same timeline.
+// record. Querying a server that is in recovery could therefore lose acknowledged rows. Citus queries only active
+// nodes, so servers that are not verified as primaries are marked inactive within this transaction, and their commit
+// records remain. The transaction commits only if every queried primary is afterwards still on the same timeline.
 func (r *round) recoverPrepared(ctx context.Context, g fsm.GroupID) (n int, err error) {
 	err = r.write(ctx, g, false, func(ctx context.Context, tx pgx.Tx) error {
 		a, err := metadata.Observe(ctx, tx)
@@ -60,11 +61,11 @@ func (r *round) recoverPrepared(ctx context.Context, g fsm.GroupID) (n int, err 
 }
 
 // recoverFrom runs recover_prepared_transactions against the primaries of the given groups only.
-func recoverFrom(ctx context.Context, tx pgx.Tx, rows []plan.Row, asked []fsm.GroupID) (n int, err error) {
+func recoverFrom(ctx context.Context, tx pgx.Tx, rows []plan.Row, groups []fsm.GroupID) (n int, err error) {
 	const active = "UPDATE pg_dist_node SET isactive = $2 WHERE nodeid = ANY ($1::int[])"
 	var passedOver []int32
 	for _, r := range rows {
-		if r.IsPrimary() && r.Active && !slices.Contains(asked, r.Group) {
+		if r.IsPrimary() && r.Active && !slices.Contains(groups, r.Group) {
 			passedOver = append(passedOver, int32(r.NodeID))
 		}
 	}
@@ -84,7 +85,7 @@ func recoverFrom(ctx context.Context, tx pgx.Tx, rows []plan.Row, asked []fsm.Gr
 	return n, nil
 }
 
-// observe observes one primary through the pool's session.
+// observe reads the state and the Citus metadata of one primary through the pool's session.
 func (p *Pool) observe(ctx context.Context, at plan.Endpoint) (plan.Actual, error) {
 	s, err := p.session(ctx, at)
 	if err != nil {
@@ -95,7 +96,8 @@ func (p *Pool) observe(ctx context.Context, at plan.Endpoint) (plan.Actual, erro
 	return a, err
 }
 
-// recoverable lists the groups that can take part in a recovery: their primaries are verified and have the metadata.
+// recoverable lists the groups that can take part in the recovery of prepared transactions. The primary of such a group
+// is on the expected timeline and has the Citus metadata.
 func (r *round) recoverable() []fsm.GroupID {
 	return slices.DeleteFunc(r.want.Groups(), func(g fsm.GroupID) bool {
 		a := r.seen[g]
@@ -107,14 +109,14 @@ func (r *round) recoverableFingerprint() string {
 	return fingerprint(r.want.RestrictTo(r.recoverable()))
 }
 
-// recoveryDue reports whether the recoverable groups or their primaries have changed since the last recovery, or
-// RecoverEvery has passed.
+// recoveryDue reports whether prepared transactions should be recovered now. That is so when the recovery interval has
+// passed, or when the set of primaries that can take part has changed since the last recovery.
 func (r *round) recoveryDue() bool {
 	last := r.recovery[r.want.Database]
 	return last.fingerprint != r.recoverableFingerprint() || time.Since(last.at) >= r.Admin.RecoverEvery
 }
 
-// fingerprint identifies a set of primaries by their addresses and timelines.
+// fingerprint returns a string that changes whenever the address or timeline of a primary in want changes.
 func fingerprint(want plan.Wanted) string {
 	var b strings.Builder
 	for _, g := range want.Groups() {

@@ -11,15 +11,16 @@ import (
 	"matriarch/fsm"
 )
 
-// ErrHasReplicas means that a group has placements of shards which other groups have, too. Such shards belong to
-// tables that were distributed with citus.shard_replication_factor above 1. Citus drops them with the node.
+// ErrHasReplicas means that a group stores replicas of shards that other groups store too. Such shards belong to tables
+// that were distributed with citus.shard_replication_factor above 1. Removing the group would drop these replicas.
 var ErrHasReplicas = errors.New("holds copies of replicated shards")
 
 // replicasHint is the remedy when Citus has no group to which it can move a replica.
 const replicasHint = "add a worker group and drain again, " +
 	"or give these copies up with 'matriarch citus remove-group %d --drop-copies'"
 
-// listReplicas names the distributed tables of which group g has a shard that another group has, too.
+// listReplicas lists the shards of distributed tables that both group g and another group store, as one line of text
+// for each table.
 func listReplicas(ctx context.Context, q metadata.Querier, g fsm.GroupID) ([]string, error) {
 	const sql = `SELECT logicalrelid::text, array_agg(shardid ORDER BY shardid)
 		FROM pg_dist_placement p JOIN pg_dist_shard USING (shardid) JOIN pg_dist_partition USING (logicalrelid)
@@ -29,7 +30,8 @@ func listReplicas(ctx context.Context, q metadata.Querier, g fsm.GroupID) ([]str
 	return listShards(ctx, q, sql, g)
 }
 
-// checkNoReplicasLeft returns an ErrHasReplicas if a group still has replicas after Citus planned no move for it.
+// checkNoReplicasLeft returns an ErrHasReplicas if group g still stores shard replicas. It is called when a drain finds
+// no shard that Citus can move.
 func checkNoReplicasLeft(ctx context.Context, q metadata.Querier, g fsm.GroupID) error {
 	tables, err := listReplicas(ctx, q, g)
 	if err != nil || len(tables) == 0 {
@@ -40,7 +42,7 @@ func checkNoReplicasLeft(ctx context.Context, q metadata.Querier, g fsm.GroupID)
 }
 
 // CheckNoReplicas returns an ErrHasReplicas that names tables and shards if removing group g would leave a shard of a
-// distributed table with fewer copies. Reference tables do not count. CheckNoReplicas needs no term.
+// distributed table with fewer replicas. Reference tables do not count. Any node may call CheckNoReplicas.
 func (adm *Admin) CheckNoReplicas(ctx context.Context, wants []plan.Wanted, g fsm.GroupID) error {
 	found, err := adm.listInAllDatabases(ctx, wants, g, listReplicas)
 	if err != nil {

@@ -17,8 +17,9 @@ import (
 
 const hasCitusSQL = "SELECT to_regclass('pg_catalog.pg_dist_node') IS NOT NULL"
 
-// AfterRestore cancels the shard moves that were running, because no backup contains their replication slots. Citus
-// itself drops the partly copied shards that pg_dist_cleanup lists.
+// AfterRestore cancels, in a restored database, the shard moves that were running at the restored point in time. They
+// cannot continue, because no backup contains their replication slots. Citus itself drops the partly copied shards that
+// pg_dist_cleanup lists.
 func AfterRestore(ctx context.Context, c *pgx.Conn) error {
 	const sql = `DO $$
 	DECLARE sub name;
@@ -39,9 +40,9 @@ func AfterRestore(ctx context.Context, c *pgx.Conn) error {
 	return nil
 }
 
-// Readdress points pg_dist_node at the new primaries, before a client or Citus' daemon can use the restored addresses.
-// It deletes the rows of standbys, which the leader registers again. It returns an error if the data has a group that
-// is missing from primaries.
+// Readdress writes the addresses of the new primaries into pg_dist_node of a restored database, before a client or
+// Citus' daemon can use the old addresses. It deletes the rows of standbys, which the leader registers again. It
+// returns an error if the restored data has a group that is missing from the map primaries.
 func Readdress(ctx context.Context, c *pgx.Conn, primaries map[fsm.GroupID]plan.Addr) error {
 	var installed bool
 	if err := c.QueryRow(ctx, hasCitusSQL).Scan(&installed); err != nil || !installed {
@@ -68,13 +69,14 @@ func Readdress(ctx context.Context, c *pgx.Conn, primaries map[fsm.GroupID]plan.
 	return metadata.Wrap(c.SendBatch(ctx, b).Close(), "write pg_dist_node")
 }
 
-// DetachedHostPrefix begins an unreachable host name. libpq takes the name for a socket directory, so a connection
-// fails at once and no name server is asked.
+// DetachedHostPrefix begins the unreachable host names that replace the original cluster's addresses in a restored
+// pg_dist_node. libpq takes such a name for a socket directory, so a connection fails at once and without a DNS query.
 const DetachedHostPrefix = "/detached/"
 
-// Detach disconnects a restored database from the cluster that was backed up, and returns its layout, or nil without
-// Citus. The leader writes real addresses as groups join. Roles that had a password for connections between nodes use
-// the new cluster's certificates instead.
+// Detach makes a restored database unable to reach the cluster that was backed up, by replacing the addresses and
+// deleting the credentials in the Citus metadata. It returns the database's groups as they were before, or nil if Citus
+// is not installed. The leader writes real addresses as groups join. Roles that had a password for connections between
+// nodes use the new cluster's certificates instead.
 func Detach(ctx context.Context, c *pgx.Conn, superuser string) (l *Layout, err error) {
 	var installed bool
 	if err := c.QueryRow(ctx, hasCitusSQL).Scan(&installed); err != nil || !installed {

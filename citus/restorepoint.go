@@ -20,11 +20,12 @@ const standbyConfirmTimeout = 5 * time.Second
 var errUndecided = errors.New("a distributed transaction is still prepared after a failure: " +
 	"see 'matriarch citus status'")
 
-// CreateRestorePoint writes a restore point into the WAL of every primary before the deadline, at a moment when no
-// distributed transaction is prepared. All groups therefore contain the same distributed transactions, and a restore
-// leaves none to recover. It returns once each group has replicated the point like a commit.
+// CreateRestorePoint writes a named restore point into the WAL of every primary before the deadline, at a moment when
+// no distributed transaction is prepared. A restore to that point therefore gives all groups the same distributed
+// transactions, and leaves none to recover. It returns once the synchronous standbys of each group have the restore
+// point.
 //
-// After an error the point must not be used. The error is ErrPaused during a switchover.
+// After an error the restore point must not be used. The error is ErrPaused during a switchover.
 func (p *Pool) CreateRestorePoint(
 	ctx context.Context, term uint64, wants []plan.Wanted, name string, deadline time.Time,
 ) error {
@@ -42,7 +43,7 @@ func (p *Pool) CreateRestorePoint(
 	defer cancel()
 	err = p.withTablesLocked(writing, all, func() error { return writePoint(writing, all, name) })
 	if errors.Is(err, errUndecided) {
-		clear(p.recovery) // the next round recovers it
+		clear(p.recovery) // The next reconciliation recovers the prepared transaction.
 	}
 	if err != nil {
 		return err
@@ -50,8 +51,8 @@ func (p *Pool) CreateRestorePoint(
 	return p.waitForStandbys(ctx, all)
 }
 
-// CreatePlainRestorePoint is CreateRestorePoint for groups that share no transactions. It locks nothing and does not
-// need Citus.
+// CreatePlainRestorePoint writes a named restore point into the WAL of every primary, and waits until the synchronous
+// standbys have it. It is for groups that share no transactions, so it locks nothing and does not need Citus.
 func (p *Pool) CreatePlainRestorePoint(ctx context.Context, term uint64, want plan.Wanted, name string) error {
 	p.Gate.mu.Lock()
 	defer p.Gate.mu.Unlock()
@@ -67,7 +68,7 @@ func (p *Pool) CreatePlainRestorePoint(ctx context.Context, term uint64, want pl
 	return p.waitForStandbys(ctx, all)
 }
 
-// participant is one database of one group.
+// participant is a session in one database on one group's primary, used to create a restore point.
 type participant struct {
 	*metadata.Session
 	group           fsm.GroupID
@@ -102,21 +103,22 @@ func inParallel(all []participant, f func(participant) error) error {
 
 // withTablesLocked calls f while no node or distributed table can be added or removed. It may wait for slow DDL, but
 // does not block clients' commits.
-func (p *Pool) withTablesLocked(ctx context.Context, left []participant, f func() error) error {
-	if len(left) == 0 {
+func (p *Pool) withTablesLocked(ctx context.Context, remaining []participant, f func() error) error {
+	if len(remaining) == 0 {
 		return f()
 	}
-	return p.Dialer.Transaction(ctx, left[0].Session, false, func(tx pgx.Tx) error {
+	return p.Dialer.Transaction(ctx, remaining[0].Session, false, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, "LOCK TABLE pg_dist_partition IN EXCLUSIVE MODE"); err != nil {
 			return fmt.Errorf("group %d: wait for a transaction that distributes or drops a table: %w",
-				left[0].group, err)
+				remaining[0].group, err)
 		}
-		return p.withTablesLocked(ctx, left[1:], f)
+		return p.withTablesLocked(ctx, remaining[1:], f)
 	})
 }
 
-// writePoint blocks distributed commits for four round trips. Citus locks pg_dist_transaction from before PREPARE until
-// after COMMIT PREPARED, so a prepared transaction that is visible here was left by a failure.
+// writePoint creates the restore point on all primaries while distributed commits are blocked, which takes four round
+// trips. It returns errUndecided if it finds a prepared transaction of Citus. Citus locks pg_dist_transaction from
+// before PREPARE until after COMMIT PREPARED, so such a transaction must have been left by a failure.
 func writePoint(ctx context.Context, all []participant, name string) error {
 	for _, step := range []func(participant) error{
 		func(x participant) error {
@@ -153,7 +155,8 @@ func (x participant) createRestorePoint(ctx context.Context, name string) (err e
 	return err
 }
 
-// waitForStandbys makes a synchronous commit after the point in every group, so that no failover loses the point.
+// waitForStandbys commits a synchronous transaction in every group after the restore point, so that no failover can
+// lose the restore point.
 func (p *Pool) waitForStandbys(ctx context.Context, all []participant) error {
 	ctx, cancel := context.WithTimeout(ctx, p.Dialer.Scale(standbyConfirmTimeout))
 	defer cancel()

@@ -15,30 +15,33 @@ import (
 
 // Citus gives every bigint sequence on a worker the range that begins at (group << 48) + 1, and restarts the sequence
 // there whenever it creates the sequence on that worker. A group that is registered again would repeat its values.
-// Matriarch therefore divides the range into blocks, and starts each registration in an unused block (decision 89).
+// Matriarch therefore divides the range into blocks, and starts each registration in an unused block (decision record
+// 89).
 const (
 	sequenceRangeBits = 48
 	sequenceBlockBits = 40
 	lastSequenceBlock = 1<<(sequenceRangeBits-sequenceBlockBits) - 1
 )
 
-// createSequenceBlocks makes the table in which the coordinator records the highest used blocks of each group number.
-// The row with the sequence 0 applies to all sequences.
+// createSequenceBlocks is the statement that creates the table in which the coordinator records, for each group number,
+// the highest used block of sequence values. The row whose sequence is 0 applies to all sequences.
 const createSequenceBlocks = `CREATE TABLE IF NOT EXISTS matriarch.sequence_blocks (
 	groupid int, sequence regclass, last_used int NOT NULL, PRIMARY KEY (groupid, sequence))`
 
-// allSequences is the key of the block that applies to every sequence without a higher entry.
+// allSequences is the key in a plan.SequenceBlocks map whose block applies to every sequence without a higher entry of
+// its own.
 const allSequences = ""
 
 // sequenceRangeStart returns the MINVALUE that Citus gives the bigint sequences of a worker group.
 func sequenceRangeStart(g fsm.GroupID) int64 { return int64(g)<<sequenceRangeBits + 1 }
 
-// nextSequenceBlocks returns the first blocks above both those that the coordinator recorded and those that the
-// worker's sequences have reached. Block 0 is never returned: the number may have been used before an adoption.
-// A sequence that has used up its range gets the block after the last, in which nextval fails.
-func nextSequenceBlocks(recorded, reached plan.SequenceBlocks) plan.SequenceBlocks {
-	next := plan.SequenceBlocks{allSequences: recorded[allSequences] + 1}
-	for _, used := range []plan.SequenceBlocks{recorded, reached} {
+// nextSequenceBlocks returns, for each sequence of a worker group, the first block of values that is certainly unused.
+// That block is above both recordedBlocks, which the coordinator stores, and reachedBlocks, which the worker's
+// sequences show. Block 0 is never returned, because the group number may have been in use before Matriarch adopted the
+// cluster. A sequence that has used up its range gets the block after the last, in which nextval fails.
+func nextSequenceBlocks(recordedBlocks, reachedBlocks plan.SequenceBlocks) plan.SequenceBlocks {
+	next := plan.SequenceBlocks{allSequences: recordedBlocks[allSequences] + 1}
+	for _, used := range []plan.SequenceBlocks{recordedBlocks, reachedBlocks} {
 		for name, block := range used {
 			if block >= next[allSequences] {
 				next[name] = max(next[name], min(block, lastSequenceBlock)+1)
@@ -48,7 +51,8 @@ func nextSequenceBlocks(recorded, reached plan.SequenceBlocks) plan.SequenceBloc
 	return next
 }
 
-// readRecordedBlocks returns the highest used blocks of a group, according to the coordinator.
+// readRecordedBlocks returns the highest blocks of sequence values that the coordinator has recorded as used by group
+// g.
 func readRecordedBlocks(
 	ctx context.Context, coordinator metadata.Querier, g fsm.GroupID,
 ) (blocks plan.SequenceBlocks, err error) {
@@ -60,8 +64,9 @@ func readRecordedBlocks(
 	return blocks, metadata.Wrap(err, "read the used sequence blocks of group %d", g)
 }
 
-// readReachedBlocks returns the block from which each sequence of the worker has drawn its last value. A sequence at
-// the first value of a block has not used that block: the trigger sets that value, and nextval returns the next one.
+// readReachedBlocks returns, for each sequence on the worker, the block of values that contains the sequence's last
+// value. A sequence at the first value of a block has not used that block yet: Matriarch's event trigger sets that
+// value, and nextval returns the next one.
 func readReachedBlocks(
 	ctx context.Context, worker metadata.Querier, g fsm.GroupID,
 ) (blocks plan.SequenceBlocks, err error) {
@@ -75,13 +80,13 @@ func readReachedBlocks(
 const dropSequenceTrigger = `SET LOCAL citus.enable_ddl_propagation = off; SET LOCAL client_min_messages = warning;
 	DROP FUNCTION IF EXISTS matriarch.skip_used_sequence_values() CASCADE;`
 
-// sequenceTriggerSQL returns the statements that make a worker advance each sequence to an unused block as soon as
-// Citus has given the sequence its range. The trigger runs inside the transaction that activates the worker, so no
-// client can draw a value in between.
+// sequenceTriggerSQL returns the statements that create an event trigger on a worker. As soon as Citus has set a
+// sequence's range, the trigger advances the sequence to an unused block of values. The trigger runs inside the
+// transaction that activates the worker, so no client can draw a value in between.
 //
-// A sequence that keeps its value moves only past the recorded blocks. Its setval survives a rollback, so moving it
-// past the reached block would cost one block for each failed activation.
-func sequenceTriggerSQL(g fsm.GroupID, recorded, reached plan.SequenceBlocks) string {
+// A sequence that Citus did not restart moves only past recordedBlocks, and not past reachedBlocks. Its setval survives
+// a rollback, so each failed activation would otherwise use up one block.
+func sequenceTriggerSQL(g fsm.GroupID, recordedBlocks, reachedBlocks plan.SequenceBlocks) string {
 	const create = `CREATE FUNCTION matriarch.skip_used_sequence_values() RETURNS event_trigger
 		LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 		DECLARE
@@ -99,8 +104,8 @@ func sequenceTriggerSQL(g fsm.GroupID, recorded, reached plan.SequenceBlocks) st
 			EXECUTE FUNCTION matriarch.skip_used_sequence_values();
 		ALTER EVENT TRIGGER matriarch_skip_used_sequence_values ENABLE ALWAYS`
 	// Users choose the names, so the names enter the statement in hexadecimal. A map of integers always marshals.
-	kept, _ := json.Marshal(nextSequenceBlocks(recorded, nil))
-	restarted, _ := json.Marshal(nextSequenceBlocks(recorded, reached))
+	kept, _ := json.Marshal(nextSequenceBlocks(recordedBlocks, nil))
+	restarted, _ := json.Marshal(nextSequenceBlocks(recordedBlocks, reachedBlocks))
 	return dropSequenceTrigger + fmt.Sprintf(create, kept, restarted, sequenceBlockBits, sequenceRangeStart(g))
 }
 
@@ -118,7 +123,8 @@ func (r *round) applyMemberStep(ctx context.Context, step plan.Step) error {
 	return r.applyInTransaction(ctx, step.On(), true, step)
 }
 
-// activateWorker runs a step in which Citus creates the sequences on a worker, and starts them in an unused block.
+// activateWorker runs a step that adds or activates the primary of worker group g. Citus creates the sequences on the
+// worker during that step, and activateWorker makes them start at values that the group has never used.
 func (r *round) activateWorker(ctx context.Context, g fsm.GroupID, step plan.Step) error {
 	recorded, reached, err := r.readUsedBlocks(ctx, g)
 	if err == nil && recorded[allSequences] >= lastSequenceBlock {
@@ -156,7 +162,8 @@ func (r *round) readUsedBlocks(ctx context.Context, g fsm.GroupID) (recorded, re
 	return recorded, reached, err
 }
 
-// execOnPrimary runs statements on a group's primary, in one transaction that proves the leader's term.
+// execOnPrimary runs SQL statements in one transaction on a group's primary. It fails if a leader of a higher Raft term
+// has written there.
 func (r *round) execOnPrimary(ctx context.Context, g fsm.GroupID, statements string) error {
 	return r.write(ctx, g, false, func(ctx context.Context, tx pgx.Tx) error {
 		_, err := tx.Exec(ctx, statements, pgx.QueryExecModeSimpleProtocol)
@@ -164,9 +171,9 @@ func (r *round) execOnPrimary(ctx context.Context, g fsm.GroupID, statements str
 	})
 }
 
-// stepsToRecordReachedBlocks returns the step that records how far the sequences of a departing primary have come.
-// It returns no step for a secondary, or if the primary does not answer: the blocks of its registration then remain
-// the last ones.
+// stepsToRecordReachedBlocks returns the step that records which sequence values a worker has used, before its
+// pg_dist_node row is removed. It returns no step for a standby's row or if the worker does not answer. The values
+// recorded at the worker's registration then remain in force.
 func stepsToRecordReachedBlocks(ctx context.Context, d *metadata.Dialer, database string, row plan.Row) []plan.Step {
 	if !row.IsPrimary() {
 		return nil

@@ -12,15 +12,15 @@ import (
 	"matriarch/internal/pgsql"
 )
 
-// DatabaseStatus compares one database's metadata on every node with what is wanted.
+// DatabaseStatus compares one database's Citus metadata on every primary with the desired metadata.
 type DatabaseStatus struct {
 	Database    string          `json:"database"`
 	Wanted      []WantedRow     `json:"wanted"`
 	Nodes       []NodeStatus    `json:"nodes"`
-	Differences []plan.Finding  `json:"differences,omitempty"` // the next rounds correct them
+	Differences []plan.Finding  `json:"differences,omitempty"` // reconciliation will correct them
 	Problems    []plan.Finding  `json:"problems,omitempty"`    // need an operator
-	Waits       []plan.Finding  `json:"waits,omitempty"`       // obstacles that no step can remove now
-	Prepared    []plan.Prepared `json:"prepared,omitempty"`    // old ones of any database
+	Waits       []plan.Finding  `json:"waits,omitempty"`       // what the reconciliation is waiting for
+	Prepared    []plan.Prepared `json:"prepared,omitempty"`    // old prepared transactions of any database
 }
 
 // InSync reports whether every node answered, Citus has synchronized all of them, and nothing differs.
@@ -38,16 +38,16 @@ func (d DatabaseStatus) InSync() bool {
 	return len(d.Differences) == 0 && len(d.Problems) == 0 && len(d.Waits) == 0
 }
 
-// WantedRow is one row that every copy should have.
+// WantedRow is a row that pg_dist_node should have on every primary.
 type WantedRow struct {
 	Group   fsm.GroupID `json:"group"`
 	Role    string      `json:"role"`
 	Addr    string      `json:"addr"` // host:port; none while the group has no primary
 	Cluster string      `json:"cluster"`
-	Keep    bool        `json:"keep,omitempty"` // a standby that keeps a row it has, but would get none
+	Keep    bool        `json:"keep,omitempty"` // the standby keeps an existing row, but gets no new row
 }
 
-// NodeStatus is the metadata on the primary of one group.
+// NodeStatus is one database's Citus metadata on the primary of one group.
 type NodeStatus struct {
 	Group      fsm.GroupID  `json:"group"`
 	Addr       string       `json:"addr"`
@@ -93,8 +93,8 @@ func nodeStatus(g fsm.GroupID, at plan.Addr, seen map[fsm.GroupID]plan.Actual, e
 	return n
 }
 
-// Status observes the primaries of every database through new sessions. It changes nothing, needs no term and works on
-// any node.
+// Status reads the Citus metadata of every database on every primary, and compares it with wants. It uses new sessions
+// and changes nothing, so any node may call it.
 func (adm *Admin) Status(ctx context.Context, wants []plan.Wanted) []DatabaseStatus {
 	out := make([]DatabaseStatus, len(wants))
 	var wg sync.WaitGroup

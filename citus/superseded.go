@@ -11,20 +11,21 @@ import (
 	"matriarch/internal/pgsql"
 )
 
-// supersededPrefix begins the host name of a row whose address dates from before a recovery. libpq takes the name for a
-// socket directory, so a connection fails at once and no name server is asked.
+// supersededPrefix begins the host name in a pg_dist_node row whose address dates from before a recovery of the control
+// plane. libpq takes such a name for a socket directory, so a connection fails at once and without a DNS query.
 const supersededPrefix = "/superseded/"
 
-// InvalidateAddresses makes every row of pg_dist_node in the connected database unreachable, except the rows of the
-// groups in keep. A group's first primary after a recovery does this before it opens, because its rows may name servers
-// of the replaced cluster (decision 83). The leader then writes the addresses of the current incarnation.
+// InvalidateAddresses makes every address in pg_dist_node of the connected database unreachable, except in the rows of
+// keepGroups. A group's first primary after a recovery of the control plane does this before it accepts clients,
+// because its rows may name servers of the replaced cluster (decision record 83). The leader then writes the current
+// addresses.
 //
-// The former host stays readable in the new name, /superseded/NODEID/HOST. A database without Citus is left alone.
-func InvalidateAddresses(ctx context.Context, conn *pgx.Conn, keep []fsm.GroupID) error {
+// The former host stays readable in the new name, /superseded/NODEID/HOST. A database without Citus is not changed.
+func InvalidateAddresses(ctx context.Context, conn *pgx.Conn, keepGroups []fsm.GroupID) error {
 	const update = `UPDATE pg_catalog.pg_dist_node SET nodename = $1::text || nodeid || '/' || nodename
 		WHERE NOT starts_with(nodename, $1) AND groupid <> ALL($2::int[])`
-	groups := make([]int, len(keep))
-	for i, g := range keep {
+	groups := make([]int, len(keepGroups))
+	for i, g := range keepGroups {
 		groups[i] = int(g)
 	}
 	err := pgx.BeginTxFunc(ctx, conn, pgx.TxOptions{AccessMode: pgx.ReadWrite}, func(tx pgx.Tx) error {

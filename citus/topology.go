@@ -13,23 +13,25 @@ import (
 	"matriarch/internal/pgsql"
 )
 
-// Topology is a server's view of its Citus cluster. It has a Layout for each database that has the extension.
+// Topology describes a Citus cluster as one server's metadata records it. It is keyed by database name, and has an
+// entry for each database with the Citus extension.
 type Topology map[string]Layout
 
-// Layout is one database's view of the cluster.
+// Layout is the server's own group and the worker groups, as one database's Citus metadata records them.
 type Layout struct {
 	Group   fsm.GroupID            `json:"group"` // of this server
 	Workers map[fsm.GroupID]Worker `json:"workers,omitempty"`
 }
 
-// Worker is the primary of a worker group.
+// Worker describes the primary of a worker group as the Citus metadata records it.
 type Worker struct {
 	NodeID int       `json:"node_id"`
 	Addr   plan.Addr `json:"addr"`
 	Shards string    `json:"shards"` // digest of the group's shards and their tables
 }
 
-// LayoutSQL returns a Layout as JSON. It works even if the Citus library is not loaded.
+// LayoutSQL is a query that returns the server's own group and all worker groups as JSON, in the form of a Layout. It
+// works even if the Citus library is not loaded.
 const LayoutSQL = `SELECT json_build_object('group', (SELECT groupid FROM pg_dist_local_group), 'workers',
 	(SELECT json_object_agg(groupid, json_build_object(
 		'node_id', nodeid, 'addr', json_build_object('host', nodename, 'port', nodeport), 'shards',
@@ -87,7 +89,7 @@ func findRenumberedWorker(a, b Layout) (inA, inB fsm.GroupID, ok bool) {
 	return 0, 0, false
 }
 
-// RestrictTo returns the topology without other groups, and without the databases that do not have group g.
+// RestrictTo returns a copy of the topology that has only the worker group g, and only the databases that contain g.
 func (c Topology) RestrictTo(g fsm.GroupID) Topology {
 	own := Topology{}
 	for db, l := range c {
@@ -98,8 +100,9 @@ func (c Topology) RestrictTo(g fsm.GroupID) Topology {
 	return own
 }
 
-// CheckWorker returns an error unless a worker's data belongs to group g of the coordinator whose topology is c. Citus
-// has no cluster identifier, so both servers must describe the group in the same way.
+// CheckWorker returns an error unless a worker's data belongs to group g of the coordinator. The receiver is the
+// coordinator's topology. Citus has no cluster identifier, so the check requires both servers to record the same
+// nodeid, address and shards for the group.
 func (c Topology) CheckWorker(worker Topology, g fsm.GroupID) error {
 	expected, found := c.RestrictTo(g), worker.RestrictTo(g)
 	if len(expected) == 0 {
@@ -121,7 +124,7 @@ func (c Topology) CheckWorker(worker Topology, g fsm.GroupID) error {
 	return nil
 }
 
-// Topology reads the topology from the coordinator's primary.
+// Topology reads the worker groups of each database in wants from the Citus metadata on the coordinator's primary.
 func (adm *Admin) Topology(ctx context.Context, wants []plan.Wanted) (Topology, error) {
 	all := Topology{}
 	for _, w := range wants {

@@ -23,7 +23,7 @@ type addressBook struct {
 	dialer *transport.Dialer
 
 	mu       sync.Mutex
-	seeds    map[fsm.NodeID]string // from the join and from the end of the log
+	seeds    map[fsm.NodeID]string // learned when joining, and from the end of the local Raft log
 	gossip   map[fsm.NodeID]string // advertised by live nodes
 	lastGood map[fsm.NodeID]string // where each node last answered
 }
@@ -37,7 +37,7 @@ func newAddressBook(cfg Config, state func() *fsm.State) *addressBook {
 	return b
 }
 
-// addSeeds adds the addresses of a state, which may be uncommitted: addresses are only hints.
+// addSeeds records the peer address of every node in s. The state may be uncommitted, because addresses are only hints.
 func (b *addressBook) addSeeds(s *fsm.State) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -57,7 +57,8 @@ func (b *addressBook) setGossipAddr(id fsm.NodeID, addr string) {
 	b.gossip[id] = addr
 }
 
-// identify connects to addr and records which node's certificate it presents.
+// identify connects to addr, reads the node ID from the certificate presented there, and records addr as that node's
+// address.
 func (b *addressBook) identify(ctx context.Context, addr string) error {
 	c, err := b.dialer.Dial(ctx, transport.KindRPC, addr, "")
 	if err != nil {
@@ -71,7 +72,7 @@ func (b *addressBook) identify(ctx context.Context, addr string) error {
 	return c.Close()
 }
 
-// addrs lists where a node may be, best first.
+// addrs returns the known addresses of a node, the most likely one first.
 func (b *addressBook) addrs(id fsm.NodeID) []string {
 	n := b.state().Nodes[id]
 	b.mu.Lock()
@@ -85,10 +86,10 @@ func (b *addressBook) addrs(id fsm.NodeID) []string {
 	return out
 }
 
-// addr is the best guess, empty when nothing is known.
+// addr returns the most likely address of a node, or "" if none is known.
 func (b *addressBook) addr(id fsm.NodeID) string { return cmp.Or(b.addrs(id)...) }
 
-// peers lists all nodes but this one, in order.
+// peers returns the sorted IDs of all other nodes.
 func (b *addressBook) peers() []fsm.NodeID {
 	s := b.state()
 	b.mu.Lock()
@@ -102,9 +103,10 @@ func (b *addressBook) peers() []fsm.NodeID {
 
 var errNoAddress = errors.New("no address of this node is known yet")
 
-// tryAddrs calls do with each of a node's addresses until one answers. The attempts share the remaining time equally.
+// tryAddrs calls attempt with each address of a node until the node answers. The attempts share the time until ctx's
+// deadline equally.
 func (b *addressBook) tryAddrs(
-	ctx context.Context, id fsm.NodeID, do func(ctx context.Context, addr string) error,
+	ctx context.Context, id fsm.NodeID, attempt func(ctx context.Context, addr string) error,
 ) error {
 	addrs := b.addrs(id)
 	if len(addrs) == 0 {
@@ -116,7 +118,7 @@ func (b *addressBook) tryAddrs(
 		if at, ok := ctx.Deadline(); ok && i < len(addrs)-1 {
 			actx, cancel = context.WithTimeout(ctx, time.Until(at)/time.Duration(len(addrs)-i))
 		}
-		err := do(actx, addr)
+		err := attempt(actx, addr)
 		cancel()
 		if _, answered := errors.AsType[*transport.Error](err); err == nil || answered {
 			b.mu.Lock()
@@ -140,10 +142,11 @@ func (b *addressBook) dial(ctx context.Context, kind transport.Kind, id fsm.Node
 	return c, err
 }
 
-// sendFunc is transport.Client.Call or transport.Client.CallDatabaseNode.
+// sendFunc sends the named RPC to the node with the given address and ID, and decodes the answer into resp.
 type sendFunc func(ctx context.Context, addr, id, name string, req, resp any) error
 
-// call sends a call to a node, and classifies the error as fromWire does.
+// call sends an RPC to a node, trying each of its addresses. The error wraps errNotLeading if the request had no effect
+// and may be retried, and ErrUnknownOutcome if the request may have been applied.
 func (b *addressBook) call(ctx context.Context, send sendFunc, id fsm.NodeID, name string, req, resp any) error {
 	err := b.tryAddrs(ctx, id, func(ctx context.Context, addr string) error {
 		return fromWire(send(ctx, addr, string(id), name, req, resp))

@@ -31,14 +31,14 @@ const (
 	probeTimeout        = 500 * time.Millisecond
 	joinEvery           = 10 * time.Second
 	joinEveryWhileAlone = 2 * time.Second // while no other node has been found
-	joinAtOnce          = 3               // nodes asked in one round
+	joinAtOnce          = 3               // the most nodes that one join attempt contacts
 	maxGossipNodes      = 50              // a node that starts in a larger cluster does not gossip
 	packetQueue         = 64              // packets waiting for one peer; more are dropped, as by UDP
 	maxPacket           = 8192            // bytes
-	gossipPort          = 1               // memberlist wants one
+	gossipPort          = 1               // a placeholder: memberlist requires a port number
 )
 
-// A gossip connection begins with one of these.
+// The first byte of a gossip connection says what the connection carries.
 const (
 	packets = 'P' // length-prefixed packets, one way
 	stream  = 'S' // memberlist's own protocol
@@ -65,7 +65,7 @@ type nodeMeta struct {
 
 func (n *Node) startGossip(ctx context.Context) (*gossip, error) {
 	if len(n.book.peers()) >= maxGossipNodes {
-		// Nodes that do gossip are refused at once.
+		// Closing the listener makes gossip connections from other nodes fail at once.
 		return &gossip{n: n}, n.cfg.Mux.Listener(transport.KindGossip).Close()
 	}
 	ln := newStreams(ctx, n.cfg.Mux.Listener(transport.KindGossip), transport.KindGossip, n.cfg.ID, n.book)
@@ -87,7 +87,8 @@ func (n *Node) startGossip(ctx context.Context) (*gossip, error) {
 	return g, nil
 }
 
-// run looks for missing nodes until ctx ends, and then stops gossip. It does nothing if g is nil.
+// run periodically tries to reach the cluster members that gossip has not found. It stops gossip when ctx ends, and
+// does nothing if g is nil.
 func (g *gossip) run(ctx context.Context) error {
 	if g == nil {
 		return nil
@@ -131,8 +132,8 @@ func (g *gossip) run(ctx context.Context) error {
 	return nil
 }
 
-// identifyContacts finds out which nodes are at the configured addresses. This lets nodes find each other after all
-// addresses have changed.
+// identifyContacts connects to each address in Config.Contacts and records which node answers there. Nodes can thus
+// find each other after all addresses have changed.
 func (n *Node) identifyContacts(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, gossipTimeout)
 	defer cancel()
@@ -184,7 +185,7 @@ func (g *gossip) NotifyLeave(m *memberlist.Node) {
 	g.n.book.setGossipAddr(fsm.NodeID(m.Name), "")
 }
 
-// pseudoIP stands for a node where memberlist wants an IP address.
+// pseudoIP derives a placeholder IPv6 address from a node ID, because memberlist requires an IP address for each node.
 func pseudoIP(id fsm.NodeID) net.IP {
 	sum := sha256.Sum256([]byte(id))
 	ip := net.IP(sum[:net.IPv6len])
@@ -234,13 +235,14 @@ func (t *gossipNet) accept() {
 	for {
 		c, err := t.ln.Accept()
 		if err != nil {
-			return // closed: the listener knows no other error
+			return // Accept fails only when the listener is closed.
 		}
 		t.wg.Go(func() { t.receive(c) })
 	}
 }
 
-// receive reads the kind of a connection. It passes a stream to memberlist, or reads packets until the connection ends.
+// receive serves an incoming gossip connection. Depending on the first byte, it hands the connection to memberlist as a
+// stream, or reads packets until the connection ends.
 func (t *gossipNet) receive(c net.Conn) {
 	var kind [1]byte
 	_ = c.SetReadDeadline(time.Now().Add(gossipTimeout)) // fails on a dead connection only
@@ -286,7 +288,8 @@ func (t *gossipNet) PacketCh() <-chan *memberlist.Packet { return t.in }
 // StreamCh implements memberlist.Transport.
 func (t *gossipNet) StreamCh() <-chan net.Conn { return t.conns }
 
-// WriteTo implements memberlist.Transport: without a name there is no node.
+// WriteTo implements memberlist.Transport. It always fails, because gossip addresses nodes by name and not by IP
+// address.
 func (t *gossipNet) WriteTo([]byte, string) (time.Time, error) { return time.Time{}, errUnnamed }
 
 // DialTimeout implements memberlist.Transport.
@@ -321,8 +324,8 @@ func (t *gossipNet) WriteToAddress(b []byte, a memberlist.Address) (time.Time, e
 	return time.Now(), nil
 }
 
-// send sends one peer's packets until a write fails or the queue has been idle for a minute. The next packet starts a
-// new sender.
+// send writes the packets in the queue q to one peer. It returns when a write fails or the queue has been idle for a
+// minute. The next packet for the peer starts a new goroutine.
 func (t *gossipNet) send(id fsm.NodeID, q chan []byte) {
 	defer func() {
 		t.mu.Lock()

@@ -11,8 +11,9 @@ import (
 	"matriarch/internal/limit"
 )
 
-// libraryLogger adapts slog for the Raft library. It logs each warning or error as a warning at most once a minute,
-// because a dead peer would otherwise fill the log. Everything else is logged at debug level.
+// libraryLogger is an hclog.Logger that writes to slog, for the Raft and memberlist libraries. A warning or error is
+// logged as a warning, at most once a minute for each message, because a dead peer would otherwise fill the log.
+// Everything else is logged at debug level.
 type libraryLogger struct {
 	hclog.Logger // A null logger supplies the methods that Raft never calls.
 

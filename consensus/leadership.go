@@ -14,21 +14,22 @@ import (
 
 const (
 	barrierTimeout      = 10 * time.Second
-	leadRetryDelay      = 50 * time.Millisecond // after a term that ended without another leader
+	leadRetryDelay      = 50 * time.Millisecond // before leading again, if Raft still names this node
 	transferTimeout     = 3 * time.Second
-	leaseSettle         = 10 * time.Second // leadership is not moved so soon after a lease changed
+	leaseSettle         = 10 * time.Second // no transfer of leadership this soon after a lease changed
 	minTransferInterval = 30 * time.Second
 	membershipInterval  = time.Second
 )
 
-// Leadership is the leader's access to the log during one term. Its proposals and reads fail after the term.
+// Leadership lets the Raft leader propose commands and read the state during one Raft term. Proposals and reads fail
+// once that term has ended.
 type Leadership struct {
 	Term uint64
 	t    *term
 }
 
-// Propose appends a command in this term only, and returns its result. After ErrNoLeader the command was not applied.
-// After ErrUnknownOutcome it may have been.
+// Propose appends a command to the Raft log, only if this node still leads in l.Term, and returns the command's result.
+// ErrNoLeader means that the command was not applied. ErrUnknownOutcome means that it may have been applied.
 func (l Leadership) Propose(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	data, err := l.t.n.encodeProposal(c, "")
 	if err != nil {
@@ -41,7 +42,8 @@ func (l Leadership) Propose(ctx context.Context, c fsm.Command) (fsm.Result, err
 	return a.Result, nil
 }
 
-// Read returns a state that includes everything committed when it was called, and proves that this term still leads.
+// Read is a linearizable read: the returned state includes every entry committed before the call. Success also proves
+// that this node was still the leader in l.Term.
 func (l Leadership) Read(ctx context.Context) (*fsm.State, error) {
 	a, err := l.t.read(ctx)
 	if err != nil {
@@ -57,12 +59,14 @@ func noLeader(err error) error {
 	return err
 }
 
-// State is the newest state applied here.
+// State returns the newest state that this node has applied.
 func (l Leadership) State() *fsm.State { return l.t.n.State() }
 
-// Heard returns the time since a node's last keepalive. If none has arrived in this term, ok is false and the time
-// counts from the start of the term, because an earlier leader may have received keepalives. For a former leader that
-// does not answer, it counts from that leader's last message.
+// SinceKeepalive returns the time since a node's last keepalive.
+//
+// If no keepalive has arrived in this Raft term, ok is false. The time then counts from the start of the term, because
+// an earlier leader may have received keepalives. For the previous leader, if it has not answered in this term, the
+// time counts from its last Raft message.
 func (l Leadership) Heard(id fsm.NodeID) (ago time.Duration, ok bool) {
 	if h, ok := l.LastKeepalive(id); ok {
 		return time.Since(h.At), true
@@ -74,7 +78,8 @@ func (l Leadership) Heard(id fsm.NodeID) (ago time.Duration, ok bool) {
 	return time.Since(l.t.ready), false
 }
 
-// LastKeepalive returns a node's last keepalive in this term. Its report may be newer than the replicated one.
+// LastKeepalive returns the last keepalive that a node sent in this Raft term, and false if there is none. The status
+// report in the keepalive may be newer than the one in the replicated state.
 func (l Leadership) LastKeepalive(id fsm.NodeID) (ReceivedKeepalive, bool) {
 	l.t.mu.Lock()
 	defer l.t.mu.Unlock()
@@ -82,7 +87,8 @@ func (l Leadership) LastKeepalive(id fsm.NodeID) (ReceivedKeepalive, bool) {
 	return h, ok
 }
 
-// observe is a raft.FilterFn that notes each new leader and passes nothing on.
+// observeLeader records each newly elected leader and signals the election. It is a raft.FilterFn that always returns
+// false, so Raft queues no observation.
 func (n *Node) observe(o *raft.Observation) bool {
 	if l, ok := o.Data.(raft.LeaderObservation); ok && l.LeaderID != "" {
 		if id := fsm.NodeID(l.LeaderID); id != n.cfg.ID {
@@ -93,8 +99,9 @@ func (n *Node) observe(o *raft.Observation) bool {
 	return false
 }
 
-// leadWhenElected runs each term in which this node leads. Raft's LeaderCh keeps only its last value and can merge a
-// loss with a gain, so it serves only as a signal to compare terms.
+// leadWhenElected does the leader's work whenever this node is elected, until ctx ends. Raft's LeaderCh keeps only its
+// last value, so it can hide a loss of leadership that a re-election follows. The channel is therefore only a prompt to
+// check Raft's state and term.
 func (n *Node) leadWhenElected(ctx context.Context, rf *raft.Raft) {
 	for {
 		again := time.Hour
@@ -113,62 +120,62 @@ func (n *Node) leadWhenElected(ctx context.Context, rf *raft.Raft) {
 	}
 }
 
-// lead runs one term, and returns when all of the term's goroutines have ended.
-func (n *Node) lead(ctx context.Context, rf *raft.Raft, number uint64) {
+// lead does the leader's work during the Raft term termNumber. It returns when all goroutines of that term have ended.
+func (n *Node) lead(ctx context.Context, rf *raft.Raft, termNumber uint64) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	still := func() bool { return rf.State() == raft.Leader && rf.CurrentTerm() == number }
+	stillLeads := func() bool { return rf.State() == raft.Leader && rf.CurrentTerm() == termNumber }
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
 	begun := make(chan *term, 1)
-	wg.Go(func() { begun <- n.beginTerm(rf, number, still) })
+	wg.Go(func() { begun <- n.beginTerm(rf, termNumber, stillLeads) })
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-rf.LeaderCh():
-			if !still() {
+			if !stillLeads() {
 				return
 			}
 		case t := <-begun:
 			if t == nil {
 				return
 			}
-			n.cfg.Log.Info("this node is the Raft leader", "term", number)
-			defer n.cfg.Log.Info("this node is no longer the Raft leader", "term", number)
+			n.cfg.Log.Info("this node is the Raft leader", "term", termNumber)
+			defer n.cfg.Log.Info("this node is no longer the Raft leader", "term", termNumber)
 			n.term.Store(t)
 			defer n.term.Store(nil)
 			wg.Go(func() { t.run(ctx) })
 			wg.Go(func() { n.manageMembership(ctx, t) })
 			if n.cfg.Lead != nil {
-				wg.Go(func() { n.cfg.Lead(ctx, Leadership{Term: number, t: t}) })
+				wg.Go(func() { n.cfg.Lead(ctx, Leadership{Term: termNumber, t: t}) })
 			}
 		}
 	}
 }
 
-// beginTerm waits for a Barrier, after which the local state includes everything committed in earlier terms. It returns
-// nil if the term has ended.
-func (n *Node) beginTerm(rf *raft.Raft, number uint64, still func() bool) *term {
-	if err := rf.Barrier(barrierTimeout).Error(); err != nil || !still() {
+// beginTerm prepares a newly elected leader. It waits for a Raft barrier, after which the local state includes
+// everything committed in earlier terms. It returns nil if that fails or if leadership was lost meanwhile.
+func (n *Node) beginTerm(rf *raft.Raft, termNumber uint64, stillLeads func() bool) *term {
+	if err := rf.Barrier(barrierTimeout).Error(); err != nil || !stillLeads() {
 		if err != nil {
-			n.cfg.Log.Debug("barrier not passed", "term", number, "error", err)
+			n.cfg.Log.Debug("barrier not passed", "term", termNumber, "error", err)
 		}
 		return nil
 	}
 	if s, inc := n.State(), n.cfg.Dialer.Identity.Incarnation(); s.Cluster.ID != "" && s.Cluster.Incarnation < inc {
-		o := awaitOutcome(rf.ApplyLog(newEntry(encode(fsm.Recovered{Incarnation: inc}), number), barrierTimeout))
+		o := awaitOutcome(rf.ApplyLog(newEntry(encode(fsm.Recovered{Incarnation: inc}), termNumber), barrierTimeout))
 		if o.err != nil || !o.OK {
 			n.cfg.Log.Warn("begin a new incarnation", "incarnation", inc, "reason", o.Reason, "error", o.err)
 			return nil
 		}
 		n.cfg.Log.Warn("control plane rebuilt: a new incarnation begins", "incarnation", inc)
 	}
-	if !still() {
+	if !stillLeads() {
 		return nil
 	}
-	return newTerm(n, rf, number)
+	return newTerm(n, rf, termNumber)
 }
 
 // transferBeforeStop transfers leadership before this node stops, which spares the others an election timeout.
@@ -186,7 +193,8 @@ func (n *Node) tryTransfer(begin func() raft.Future) {
 	}
 }
 
-// transferAndWait transfers leadership. It has a timeout, because a leader that cannot commit cannot finish a transfer.
+// transferAndWait starts a leadership transfer by calling begin, and waits for the result. The wait has a timeout,
+// because a leader that cannot commit cannot finish a transfer.
 func (n *Node) transferAndWait(begin func() raft.Future) error {
 	done := make(chan error, 1)
 	go func() { done <- begin().Error() }()

@@ -17,20 +17,22 @@ import (
 )
 
 // LogLoss says why a node's Raft log may be missing entries that the node once acknowledged. Such a node neither votes
-// nor campaigns until a leader has filled its log (decision 82). The empty value means that the log is complete.
+// nor campaigns until a leader has refilled its log (decision record 82). The empty value means that the log is
+// complete.
 type LogLoss string
 
-// The kinds of loss.
+// These are the reasons why a Raft log may be incomplete.
 const (
 	LogMissing  LogLoss = "missing"  // the store is empty: the node is new, or its directory was lost
 	LogOutdated LogLoss = "outdated" // the log ends before an entry that this node has applied
 )
 
-// keyRequired holds the log's required entry in the stable store.
+// keyRequired is a key in Raft's stable store. Its value names the entry that an incomplete log must reach to count as
+// complete.
 var keyRequired = []byte("RequiredEntry")
 
-// noElectionTimeout keeps a node from campaigning. Refusing votes is not enough, because an early part
-// of the log may name this node as the only voter.
+// noElectionTimeout is so long that a node with an incomplete log never starts an election. Refusing to vote for others
+// is not enough, because an early part of the log may name this node as the only voter.
 const noElectionTimeout = 10 * 365 * 24 * time.Hour
 
 var errLogIncomplete = errors.New("this node's Raft log is incomplete: it waits for a leader to fill it")
@@ -38,18 +40,20 @@ var errLogIncomplete = errors.New("this node's Raft log is incomplete: it waits 
 // entryID identifies a log entry.
 type entryID struct{ term, index uint64 }
 
-// before orders the last entries of two logs, as in section 5.4.1 of the Raft paper.
+// before reports whether a log that ends with e is less up to date than a log that ends with o, as defined in section
+// 5.4.1 of the Raft paper.
 func (e entryID) before(o entryID) bool {
 	return e.term < o.term || e.term == o.term && e.index < o.index
 }
 
 // logCheck tracks whether the local log contains everything that this node has ever acknowledged.
 type logCheck struct {
-	// required is an entry that a majority committed without this node, after the loss. It replaces the term, the vote
-	// and the acknowledgements that were lost. It is nil until a leader has named it, and zero if nothing was lost.
+	// required is the entry that the log must reach to count as complete. A majority committed this entry without this
+	// node, after the loss, so the entry supersedes the lost term, vote and acknowledgements. The pointer is nil until
+	// a leader has named the entry. The entry is zero if nothing was lost.
 	required atomic.Pointer[entryID]
 	loss     atomic.Value // holds a LogLoss
-	sender   atomic.Value // holds the fsm.NodeID that last sent entries which were refused: probably the leader
+	sender   atomic.Value // holds the fsm.NodeID of the last refused sender of entries: probably the leader
 }
 
 func (c *logCheck) currentLoss() LogLoss {
@@ -57,8 +61,9 @@ func (c *logCheck) currentLoss() LogLoss {
 	return loss
 }
 
-// checkLog finds out at start whether the log, which ends with the entry last, is complete.
-func (n *Node) checkLog(last entryID) error {
+// checkLog determines at startup whether the local Raft log may be missing acknowledged entries, and records the result
+// in n.logCheck. The argument lastEntry is the end of the log.
+func (n *Node) checkLog(lastEntry entryID) error {
 	term, err := n.store.currentTerm()
 	if err != nil {
 		return err
@@ -70,9 +75,9 @@ func (n *Node) checkLog(last entryID) error {
 	switch {
 	case term == 0: // Snapshots that survived the store say nothing about later entries or votes.
 		n.logCheck.loss.Store(LogMissing)
-	case last.index < n.watermark.index:
+	case lastEntry.index < n.watermark.index:
 		n.logCheck.loss.Store(LogOutdated)
-	case last.before(required): // The node was stopped while a leader was filling the log.
+	case lastEntry.before(required): // The node was stopped while a leader was filling the log.
 		n.logCheck.required.Store(&required)
 		n.logCheck.loss.Store(LogOutdated)
 	default:
@@ -81,7 +86,8 @@ func (n *Node) checkLog(last entryID) error {
 	return nil
 }
 
-// refillLog returns when the log is complete, or with an error when ctx ends or the store fails.
+// refillLog waits until a leader has refilled an incomplete Raft log. It returns at once if the log is complete, and
+// with an error if ctx ends or the store fails.
 func (n *Node) refillLog(ctx context.Context) error {
 	loss := n.logCheck.currentLoss()
 	if loss == "" {
@@ -116,8 +122,9 @@ func (n *Node) refillLog(ctx context.Context) error {
 	return nil
 }
 
-// fetchRequiredEntry has the leader commit a new entry, and retries until ctx ends. This node refuses all Raft messages
-// meanwhile, so only a current leader with a majority of intact voters can succeed.
+// fetchRequiredEntry makes the leader commit a new entry and returns that entry, which this node's incomplete log must
+// then reach. It retries until ctx ends. This node refuses all Raft messages meanwhile, so only a current leader with a
+// majority of intact voters can succeed.
 func (n *Node) fetchRequiredEntry(ctx context.Context) (entryID, error) {
 	var ans readAnswer
 	err := n.retry(ctx, func(ctx context.Context) (err error) {
@@ -126,14 +133,16 @@ func (n *Node) fetchRequiredEntry(ctx context.Context) (entryID, error) {
 			return nil
 		}
 		if ans, err = askLeader(ctx, n, readCall, rpc.None{}); err != nil {
-			return fmt.Errorf("%w: %w", errNotLeading, err) // A refusal is retried too: the node has no other way in.
+			// A refusal is retried too: nothing else can refill the log.
+			return fmt.Errorf("%w: %w", errNotLeading, err)
 		}
 		return nil
 	})
 	return entryID{term: ans.Term, index: ans.Index}, err
 }
 
-// admitMessage returns an error for a Raft message that the node's lost term, vote or entries might have forbidden.
+// admitMessage returns an error if this node must refuse an incoming Raft message because its log is incomplete. The
+// node refuses every message that its lost term, vote or entries might have made it reject.
 func (c *logCheck) admitMessage(message any) error {
 	required, allowed := c.required.Load(), true
 	if required == nil {
@@ -162,7 +171,8 @@ func (c *logCheck) admitMessage(message any) error {
 	return nil
 }
 
-// filterMessages passes on the messages that admitMessage allows, until ctx ends.
+// filterMessages forwards incoming Raft messages from in to out until ctx ends. While the local log is incomplete, it
+// answers unsafe messages with an error instead.
 func (c *logCheck) filterMessages(ctx context.Context, in <-chan raft.RPC, out chan<- raft.RPC) {
 	for {
 		var rpc raft.RPC
@@ -193,7 +203,7 @@ func refuseMessage(rpc raft.RPC, err error) {
 	rpc.Respond(nil, err)
 }
 
-// currentTerm returns 0 for a store that has never taken part in Raft.
+// currentTerm returns the stored Raft term, or 0 if the store has never taken part in Raft.
 func (s *store) currentTerm() (uint64, error) {
 	term, err := s.GetUint64(keyCurrentTerm)
 	if err != nil && !errors.Is(err, raftboltdb.ErrKeyNotFound) {
@@ -202,7 +212,8 @@ func (s *store) currentTerm() (uint64, error) {
 	return term, nil
 }
 
-// loadRequiredEntry returns the zero entry if none was saved.
+// loadRequiredEntry returns the entry that the log must reach to count as complete, or the zero entry if none was
+// saved.
 func (s *store) loadRequiredEntry() (entryID, error) {
 	v, err := s.Get(keyRequired)
 	switch {

@@ -15,7 +15,7 @@ import (
 	"matriarch/transport"
 )
 
-// errStalled is returned for the messages of a leader whose disk hangs.
+// errStalled is returned instead of sending AppendEntries while the leader's own log write hangs.
 var errStalled = errors.New("not sent: this node's Raft log write hangs, so another node must lead")
 
 // network is Raft's transport. It embeds the concrete NetworkTransport, because embedding the interface would silently
@@ -25,13 +25,13 @@ type network struct {
 	writes       *writeTimer
 	writeTimeout time.Duration // how long a local log write may take
 	contacts     *contacts
-	ctx          context.Context                            // of the node
+	ctx          context.Context                            // ends when the node stops
 	idleInterval time.Duration                              // between messages to a non-voter; 0 disables throttling
 	voters       atomic.Pointer[map[raft.ServerID]struct{}] // nil if not known yet
-	sendLocks    sync.Map                                   // by raft.ServerID: a channel that is full during a send
-	wakeAll      signal                                     // fires on an urgent entry and when the voters change
+	sendLocks    sync.Map                                   // by raft.ServerID: a channel used as a mutex
+	wakeAll      signal                                     // ends the delay of all messages to non-voters
 
-	admitted chan raft.RPC // the incoming messages that logCheck has let through; nil: all
+	admitted chan raft.RPC // incoming messages after filterMessages; nil if nothing is filtered
 }
 
 // Consumer implements raft.Transport.
@@ -46,7 +46,8 @@ func (t *network) Consumer() <-chan raft.RPC {
 // changes the state and the term concurrently with that goroutine (hashicorp/raft#695).
 func (*network) SetHeartbeatHandler(func(raft.RPC)) {}
 
-// EncodePeer implements raft.Transport. For Raft, a node's address is its UUID, under which votes are stored.
+// EncodePeer implements raft.Transport. It returns the node's UUID, which serves as the node's Raft address. Raft
+// stores its votes under this value.
 func (*network) EncodePeer(id raft.ServerID, _ raft.ServerAddress) []byte { return []byte(id) }
 
 // AppendEntries implements raft.Transport. It sends nothing while a local log write hangs. The library's heartbeats do
@@ -71,12 +72,13 @@ func (t *network) AppendEntries(
 	return err
 }
 
-// lockSend waits until no other message to the node is in flight. The caller must call free after its own message.
-func (t *network) lockSend(id raft.ServerID) (free func()) {
+// lockSend waits until no other message to the node is in flight. The caller must call unlock after sending its own
+// message.
+func (t *network) lockSend(id raft.ServerID) (unlock func()) {
 	v, _ := t.sendLocks.LoadOrStore(id, make(chan struct{}, 1))
-	line := v.(chan struct{})
-	line <- struct{}{}
-	return func() { <-line }
+	lock := v.(chan struct{})
+	lock <- struct{}{}
+	return func() { <-lock }
 }
 
 // AppendEntriesPipeline implements raft.Transport. Pipelining is disabled: it gains nothing at a few entries a second.
@@ -86,12 +88,12 @@ func (*network) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.A
 
 // streams implements raft.StreamLayer with connections that address nodes by UUID. Closing it closes all connections.
 type streams struct {
-	ctx  context.Context // ends dialing
+	ctx  context.Context // cancels dials in progress
 	ln   net.Listener
 	kind transport.Kind
 	self fsm.NodeID
 	book *addressBook
-	// extraTimeout is added to the timeouts of connections to a node; nil: none.
+	// extraTimeout, if not nil, returns a duration that is added to the timeouts of connections to the given node.
 	extraTimeout func(raft.ServerID) time.Duration
 
 	mu     sync.Mutex
@@ -151,7 +153,7 @@ func (s *streams) track(c net.Conn, to raft.ServerID) (net.Conn, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
-		_ = c.Close() // as above
+		_ = c.Close() // The peer needs no orderly shutdown.
 		return nil, net.ErrClosed
 	}
 	s.open[t] = struct{}{}
@@ -178,7 +180,7 @@ func (t *trackedConn) Close() error {
 	return t.Conn.Close()
 }
 
-// nodeAddr is a node's UUID as an address.
+// nodeAddr is a net.Addr that consists of a node's UUID.
 type nodeAddr fsm.NodeID
 
 func (nodeAddr) Network() string  { return "matriarch" }

@@ -23,23 +23,24 @@ type Config struct {
 	ID        fsm.NodeID
 	Name      string                // for display
 	Advertise string                // host:port at which the other nodes reach Mux
-	Dir       string                // of the Raft log and snapshots; made when missing
+	Dir       string                // holds the Raft log and snapshots; created if missing
 	Seeds     map[fsm.NodeID]string // peer addresses known from the join, by node
-	Contacts  []string              // addresses of unspecified nodes, tried while nodes are missing
+	Contacts  []string              // addresses to try while some node cannot be found
 
-	// WatermarkFile records how far the log has been applied, so that an older copy of Dir is recognized. It must lie
-	// outside Dir. Without it, only a missing log is recognized.
+	// WatermarkFile is the file that records the last applied log index. The index reveals when Dir has been replaced
+	// by an older copy, so the file must be outside Dir. If the path is empty, only a missing log is detected.
 	WatermarkFile string
 
-	Mux    *transport.Mux // its raft and gossip listeners are used
+	Mux    *transport.Mux // supplies the Raft and gossip listeners
 	Dialer *transport.Dialer
-	RPC    *transport.RPCServer // calls are registered; serving it is the caller's
+	RPC    *transport.RPCServer // Open registers handlers on it; the caller runs it
 	Client *transport.Client
-	Clock  lease.Clock // the only clock of the leases
+	Clock  lease.Clock // the clock for all lease deadlines
 	Log    *slog.Logger
 	Timing Timing
 
-	// Apply defaults to fsm.Apply. Simulated nodes in one process may share its results, which are deterministic.
+	// Apply applies one log entry to a state, and defaults to fsm.Apply. Simulated nodes in one process may share its
+	// results, which are deterministic.
 	Apply func(*fsm.State, uint64, []byte) (*fsm.State, fsm.Result)
 	// Volatile keeps log entries in memory only. It is for simulated nodes that never vote and never start again.
 	Volatile bool
@@ -47,23 +48,24 @@ type Config struct {
 	OnFatal func(error)
 	// OnChange is called after every applied entry, by one goroutine. It must not block.
 	OnChange func(prev, next *fsm.State)
-	// OnTick is called on the leader with the commit time of each entry. It must not block.
+	// OnTick is called on the leader with the commit latency of each log entry. It must not block.
 	OnTick func(time.Duration)
-	// OnWrite is called before entries are written to the log. While it blocks the disk hangs: for tests.
+	// OnWrite is called before entries are written to the log. Tests block in it to simulate a hanging disk.
 	OnWrite func()
 	// Lead runs while this node leads, and must return when ctx ends.
 	Lead func(ctx context.Context, l Leadership)
 }
 
-// Timing holds what tests and slow disks may change; zero values mean the defaults.
+// Timing holds Raft's timeouts and snapshot settings, which tests and hosts with slow disks may change. A zero field
+// means the default that its comment gives.
 type Timing struct {
-	Heartbeat, Election, Lease time.Duration // 500, 500 and 400 ms
-	Commit                     time.Duration // 50 ms: how late a follower learns what is committed when nothing follows
+	Heartbeat, Election, Lease time.Duration // Raft's timeouts: 500, 500 and 400 ms (leader lease)
+	Commit                     time.Duration // 50 ms: the longest delay until a follower learns of a commit
 	Transport                  time.Duration // 2 s: for one message between peers
 	LogWrite                   time.Duration // 1 s: a leader whose log write takes longer stops sending
-	SnapshotEvery              time.Duration // 2 min: between checks of the threshold
-	SnapshotThreshold          uint64        // 1024 entries
-	TrailingLogs               uint64        // 2048 entries
+	SnapshotEvery              time.Duration // 2 min: between checks of SnapshotThreshold
+	SnapshotThreshold          uint64        // 1024 new entries cause a snapshot
+	TrailingLogs               uint64        // 2048 entries are kept after a snapshot
 }
 
 func (t Timing) withDefaults() Timing {
@@ -93,7 +95,7 @@ type Node struct {
 	raft    atomic.Pointer[raft.Raft] // set while Run runs
 	term    atomic.Pointer[term]      // set while this node leads and is ready
 
-	stateAtOpen *fsm.State // at the end of the log, when the node was opened
+	stateAtOpen *fsm.State // the result of replaying the whole local log in Open
 	logCheck    logCheck
 	watermark   *watermark
 	refilled    signal // fires when an incomplete log has become complete
@@ -106,7 +108,8 @@ type Node struct {
 	lastTransfer time.Time                  // when this node last transferred leadership; owned by manageMembership
 }
 
-// Open opens the Raft stores. Its errors name the directory and the remedy.
+// Open opens the Raft log and snapshots in cfg.Dir and returns a Node that is not running yet. Its errors name the
+// directory and the remedy.
 func Open(cfg Config) (*Node, error) {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
@@ -187,8 +190,8 @@ func soleVoter(id fsm.NodeID) raft.Configuration {
 	return raft.Configuration{Servers: []raft.Server{server}}
 }
 
-// Run takes part in the cluster until ctx ends, transfers leadership if this node leads, and waits for all of its
-// goroutines. It returns an error if the node cannot continue.
+// Run runs Raft and gossip until ctx ends. Before it returns, it transfers leadership if this node leads, and waits for
+// all of its goroutines. It returns an error if the node cannot continue.
 func (n *Node) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -245,7 +248,8 @@ func (n *Node) start(peers *streams) (rf *raft.Raft, err error) {
 		if n.net.hasVote(to) || !n.State().IsLarge() {
 			return 0
 		}
-		return 4 * t.Transport // no commit waits for this node, and each timeout costs a busy leader a handshake
+		// No commit waits for a non-voter, and each timeout costs a busy leader a new TLS handshake.
+		return 4 * t.Transport
 	}
 	var logs raft.LogStore
 	if n.cfg.Volatile {
@@ -287,11 +291,12 @@ func (n *Node) Close() error {
 	return nil
 }
 
-// State is the newest state known here; it may be older than the leader's. It never blocks.
+// State returns the newest state that this node has applied, which may be older than the leader's. It never blocks.
 func (n *Node) State() *fsm.State { return n.machine.State() }
 
-// NewestState is State, or the state at the end of the log at start if that is newer. After a restart State is empty or
-// old until a leader is known. The result may contain entries that are never committed.
+// NewestState returns the applied state or the state that Open replayed from the local log, whichever is newer. It is
+// useful after a restart, when the applied state is empty or old until a leader is known. The result may reflect
+// entries that are never committed.
 func (n *Node) NewestState() *fsm.State {
 	if s := n.State(); s.Index >= n.stateAtOpen.Index {
 		return s
@@ -306,7 +311,7 @@ func (n *Node) publish(prev, next *fsm.State) {
 	n.applied.fire()
 }
 
-// fatal ends Run with the first error it is given.
+// fatal stops the node and makes Run return err. Only the first call has an effect.
 func (n *Node) fatal(err error) {
 	if !n.failure.CompareAndSwap(nil, &err) {
 		return
@@ -318,7 +323,8 @@ func (n *Node) fatal(err error) {
 	n.cancel()
 }
 
-// signal is a broadcast: fire closes the channel that wait has returned.
+// signal wakes any number of waiting goroutines. The method wait returns a channel, and the next call of fire closes
+// that channel.
 type signal struct {
 	mu sync.Mutex
 	ch chan struct{}

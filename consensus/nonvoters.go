@@ -10,8 +10,8 @@ import (
 	"matriarch/fsm"
 )
 
-// groupOfCommand returns the group that a command affects. It returns 0 for a command without a group, which affects
-// all nodes, as a command for the coordinator does.
+// groupOfCommand returns the group that an encoded command affects, or 0 if the command names no group. Group 0 is also
+// the Citus coordinator's group; in both cases the command concerns all nodes.
 func groupOfCommand(data []byte) fsm.GroupID {
 	var env struct{ Body struct{ Group fsm.GroupID } }
 	if err := json.Unmarshal(data, &env); err != nil {
@@ -20,9 +20,9 @@ func groupOfCommand(data []byte) fsm.GroupID {
 	return env.Body.Group
 }
 
-// announce expedites the entry that produced s and changed the given groups. In a large cluster, a change of a worker
-// group is expedited only to that group's members. Otherwise the number of messages would grow with the square of the
-// cluster's size.
+// announce lifts the usual delay of messages to non-voters for the log entry that produced the state s. The argument
+// groups lists the groups that the entry changed. In a large cluster, a change of a worker group is sent at once only
+// to that group's members. Otherwise the number of messages would grow with the square of the cluster's size.
 func (t *network) announce(s *fsm.State, groups []fsm.GroupID) {
 	c := t.contacts
 	for _, g := range groups {
@@ -43,14 +43,14 @@ func (t *network) announce(s *fsm.State, groups []fsm.GroupID) {
 	}
 }
 
-// throttle delays a message to a non-voter until an entry is expedited or the node's interval has passed. It returns
-// true if the message should be dropped instead, because it only carries the commit index and would delay the entries
-// behind it.
+// throttle delays an AppendEntries request to a non-voter until an urgent entry exists or the node's next regular
+// message is due. It returns true if the request should be dropped instead. That applies to a request that carries only
+// the commit index, which would hold up later entries while it waits.
 func (t *network) throttle(id raft.ServerID, req *raft.AppendEntriesRequest) bool {
 	for {
 		wakeAll := t.wakeAll.wait()
-		rest, called := t.contacts.allowedDelay(id, req, t.idleInterval)
-		if rest <= 0 || t.hasVote(id) || t.ctx.Err() != nil {
+		delay, expedited := t.contacts.allowedDelay(id, req, t.idleInterval)
+		if delay <= 0 || t.hasVote(id) || t.ctx.Err() != nil {
 			return false
 		}
 		if len(req.Entries) == 0 && !isHeartbeat(req) {
@@ -58,8 +58,8 @@ func (t *network) throttle(id raft.ServerID, req *raft.AppendEntriesRequest) boo
 		}
 		select {
 		case <-wakeAll:
-		case <-called:
-		case <-time.After(rest):
+		case <-expedited:
+		case <-time.After(delay):
 		case <-t.ctx.Done():
 		}
 	}
@@ -75,22 +75,22 @@ func (t *network) hasVote(id raft.ServerID) bool {
 	return has
 }
 
-// contacts records what the leader has learned from its peers' answers.
+// contacts records, on the leader, when each peer last answered and how far its log has been replicated.
 type contacts struct {
 	mu               sync.Mutex
-	lastChange       uint64 // the newest entry that all peers should get within their interval
+	lastChange       uint64 // the newest entry that all peers need with their next regular message
 	lastUrgentChange uint64 // the newest entry that all peers should get at once
 	term             uint64
 	peers            map[fsm.NodeID]*contact
 }
 
 type contact struct {
-	answeredAt   time.Time // when an answer came
-	match        uint64    // the log agrees up to here
-	replicatedAt time.Time // when it last accepted a message other than a heartbeat
-	commit       uint64    // the commit index that it knows
-	awaited      uint64    // the index that it should get at once
-	wake         signal    // fires when that changes
+	answeredAt   time.Time // when the peer last answered
+	match        uint64    // the peer's log matches the leader's up to this index
+	replicatedAt time.Time // when the peer last accepted a message other than a heartbeat
+	commit       uint64    // the commit index that the peer knows
+	awaited      uint64    // the index that the peer should get without delay
+	wake         signal    // fires when an entry is expedited to the peer
 }
 
 func newContacts() *contacts { return &contacts{peers: map[fsm.NodeID]*contact{}} }
@@ -122,7 +122,7 @@ func (c *contacts) recordAnswer(id raft.ServerID, req *raft.AppendEntriesRequest
 	}
 }
 
-// expedite lifts the delay on messages to one node until the node has the entry at index.
+// expedite stops delaying messages to one non-voter until that node has the log entry at index.
 func (t *network) expedite(index uint64, to fsm.NodeID) {
 	c := t.contacts
 	c.mu.Lock()
@@ -138,11 +138,11 @@ func isHeartbeat(req *raft.AppendEntriesRequest) bool {
 	return len(req.Entries) == 0 && req.PrevLogEntry == 0 && req.LeaderCommitIndex == 0
 }
 
-// allowedDelay returns how long a message may wait, if the peer needs a message once in every. A result of 0 or less
-// means no delay. called is closed when an entry is expedited to the peer.
+// allowedDelay returns how long the leader may delay req to a non-voter that needs one message per interval. A result
+// of 0 or less means no delay. The channel expedited is closed when the peer urgently needs an entry.
 func (c *contacts) allowedDelay(
-	id raft.ServerID, req *raft.AppendEntriesRequest, every time.Duration,
-) (rest time.Duration, called <-chan struct{}) {
+	id raft.ServerID, req *raft.AppendEntriesRequest, interval time.Duration,
+) (delay time.Duration, expedited <-chan struct{}) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	p := c.peers[fsm.NodeID(id)]
@@ -150,19 +150,20 @@ func (c *contacts) allowedDelay(
 	case p == nil || c.term != req.Term:
 		return 0, nil
 	case isHeartbeat(req): // The peer's regular message is due earlier, and serves as a heartbeat.
-		return every + every/2 - time.Since(p.answeredAt), nil
+		return interval + interval/2 - time.Since(p.answeredAt), nil
 	case p.match < req.PrevLogEntry, p.commit < max(c.lastUrgentChange, p.awaited),
 		req.PrevLogEntry+uint64(len(req.Entries)) < req.LeaderCommitIndex:
 		return 0, nil
 	}
-	if rest = every - time.Since(p.replicatedAt); rest <= 0 {
-		// This message was built before its delay, so it may lack newer entries.
+	if delay = interval - time.Since(p.replicatedAt); delay <= 0 {
+		// This message was built before its delay, so newer entries may be missing from it.
 		p.awaited = max(p.awaited, c.lastChange)
 	}
-	return rest, p.wake.wait()
+	return delay, p.wake.wait()
 }
 
-// lastAnswer returns when a peer last answered in the term, or zero, and the index up to which its log matches.
+// lastAnswer returns when a peer last answered in the given Raft term, and the index up to which its log matches the
+// leader's. Both are zero if the peer has not answered.
 func (c *contacts) lastAnswer(id fsm.NodeID, term uint64) (answeredAt time.Time, match uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

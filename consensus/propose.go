@@ -35,9 +35,9 @@ const (
 	codeUnknown    = "unknown_outcome"
 )
 
-// Submit proposes a command from any node, and returns its result. It retries until ctx ends, with one request id, so
-// the command is applied at most once. The error is ErrNoLeader, ErrUnknownOutcome, or the refusal of a request that is
-// not allowed.
+// Submit proposes a command from any node, and returns the command's result. It retries until ctx ends. All attempts
+// share one request ID, so the command is applied at most once. The error is ErrNoLeader, ErrUnknownOutcome, or the
+// leader's refusal of a request that is not allowed.
 func (n *Node) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	data, err := n.encodeProposal(c, rand.Text())
 	if newer, ok := errors.AsType[*fsm.ProtocolError](err); ok {
@@ -57,18 +57,18 @@ func (n *Node) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	return res, nil
 }
 
-// retry calls do until it succeeds, fails permanently, or ctx ends.
-func (n *Node) retry(ctx context.Context, do func(context.Context) error) error {
-	maybe := false
+// retry calls attempt, with backoff, until it succeeds, fails permanently, or ctx ends.
+func (n *Node) retry(ctx context.Context, attempt func(context.Context) error) error {
+	mayBeApplied := false
 	for wait := firstWait; ; wait = min(2*wait, longestWait) {
 		actx, cancel := context.WithTimeout(ctx, attemptTimeout)
-		err := do(actx)
+		err := attempt(actx)
 		cancel()
 		switch {
 		case err == nil:
 			return nil
 		case errors.Is(err, ErrUnknownOutcome):
-			maybe = true
+			mayBeApplied = true
 		case !errors.Is(err, errNotLeading):
 			return err
 		}
@@ -77,7 +77,7 @@ func (n *Node) retry(ctx context.Context, do func(context.Context) error) error 
 			continue
 		case <-ctx.Done():
 		}
-		if maybe {
+		if mayBeApplied {
 			return fmt.Errorf("%w (%w)", ErrUnknownOutcome, err)
 		}
 		return fmt.Errorf("%w (%w)", ErrNoLeader, err)
@@ -96,8 +96,8 @@ func (n *Node) proposeOnce(ctx context.Context, data []byte) (fsm.Result, error)
 	return askLeader(ctx, n, Propose, ProposeRequest{data})
 }
 
-// encodeProposal encodes a command in a version that the cluster's gate allows. The gate never falls, so a stale state
-// is safe.
+// encodeProposal encodes a command in a protocol version that every node of the cluster understands. The cluster's
+// protocol version never decreases, so reading it from a stale state is safe.
 func (n *Node) encodeProposal(c fsm.Command, id string) ([]byte, error) {
 	gate := n.State().Cluster.ActiveProtocol
 	c, err := fsm.AdaptToProtocol(c, gate)
@@ -111,9 +111,10 @@ func (n *Node) encodeProposal(c fsm.Command, id string) ([]byte, error) {
 	return data, checkProposal(data, gate)
 }
 
-// checkProposal refuses commands that some node's version may not understand, and commands that only the leader's loop
-// may propose. The safety of leases depends on the order of the latter in the log.
-func checkProposal(data []byte, gate int) error {
+// checkProposal returns an error if an encoded command needs a newer protocol version than clusterProtocol. It also
+// refuses commands that only the leader itself may propose, such as the expiry of a lease. The safety of leases depends
+// on the order of these commands in the log.
+func checkProposal(data []byte, clusterProtocol int) error {
 	var env fsm.Envelope
 	if err := json.Unmarshal(data, &env); err != nil {
 		return &transport.Error{Code: transport.CodeBadRequest, Message: "decode proposal: " + err.Error()}
@@ -126,9 +127,9 @@ func checkProposal(data []byte, gate int) error {
 	case fsm.ProtocolSet{}.Kind():
 		return nil
 	}
-	if gate > 0 && env.V > gate {
+	if clusterProtocol > 0 && env.V > clusterProtocol {
 		return &transport.Error{
-			Code: transport.CodeRefused, Message: (&fsm.ProtocolError{Kind: env.Type, Required: env.V, Active: gate}).Error(),
+			Code: transport.CodeRefused, Message: (&fsm.ProtocolError{Kind: env.Type, Required: env.V, Active: clusterProtocol}).Error(),
 		}
 	}
 	return nil
@@ -175,7 +176,7 @@ func (n *Node) Read(ctx context.Context) (*fsm.State, error) {
 	return s, nil
 }
 
-// Wait returns this node's state once it includes the entry index.
+// Wait waits until this node has applied the log entry at index, and returns the state. It fails when ctx ends.
 func (n *Node) Wait(ctx context.Context, index uint64) (*fsm.State, error) {
 	for {
 		changed := n.applied.wait()
@@ -190,9 +191,9 @@ func (n *Node) Wait(ctx context.Context, index uint64) (*fsm.State, error) {
 	}
 }
 
-// askLeader calls the leader. If this node knows no leader, it asks a random peer, because a node that was removed
-// while it was offline never hears from a leader. An arbiter is asked only if Raft names it as the leader, because a
-// false answer could extend a lease.
+// askLeader sends an RPC to the Raft leader. If this node knows no leader, it calls a random peer, because no leader
+// ever contacts a node that was removed while offline. An arbiter (a node that only votes) is called only if Raft names
+// it as the leader, because a false answer could extend a lease.
 func askLeader[Req, Resp any](ctx context.Context, n *Node, call *rpc.Call[Req, Resp], req Req) (resp Resp, err error) {
 	id, send := n.leader(), n.cfg.Client.Call
 	if id == "" || id == n.cfg.ID {
@@ -221,7 +222,8 @@ func (n *Node) leader() fsm.NodeID {
 	return fsm.NodeID(id)
 }
 
-// fromWire classifies a call's error as errNotLeading, ErrUnknownOutcome or a permanent refusal.
+// fromWire classifies the error of an RPC to the leader. The result wraps errNotLeading if the request had no effect
+// and may be retried, and ErrUnknownOutcome if it may have been applied. A permanent refusal is returned unchanged.
 func fromWire(err error) error {
 	if err == nil {
 		return nil

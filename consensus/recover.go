@@ -29,8 +29,8 @@ func Inspect(dir string) (s *fsm.State, index, term uint64, err error) {
 }
 
 // Recover makes a stopped node the only voter of its cluster, and treats its whole log as committed. The caller must
-// raise the incarnation of the node's identity, which enters the state when the node first leads. All other nodes must
-// join again.
+// increment the incarnation (the count of such recoveries) in the node's identity. The new incarnation enters the
+// replicated state when the node first leads. All other nodes must join again.
 func Recover(dir string, id fsm.NodeID) (s *fsm.State, err error) {
 	b, snaps, err := openStopped(dir, false)
 	if err != nil {
@@ -54,7 +54,8 @@ func Recover(dir string, id fsm.NodeID) (s *fsm.State, err error) {
 	return m.State(), nil
 }
 
-// acceptLog makes a recovered store count as complete, even if it was being refilled or only its snapshots were left.
+// markLogComplete marks the Raft log of a recovered node as complete, so that the node may vote. It does so even if a
+// leader was still refilling the log, or if only snapshots were left.
 func acceptLog(b *store, snaps raft.SnapshotStore) error {
 	list, err := snaps.List()
 	if err != nil {
@@ -98,7 +99,7 @@ func replay(logs raft.LogStore, snaps raft.SnapshotStore) (*fsm.Machine, raft.Lo
 	for _, meta := range list {
 		_, r, err := snaps.Open(meta.ID)
 		if err != nil {
-			continue // an older one may be whole
+			continue // An older snapshot may be intact.
 		}
 		if g.Restore(r) == nil {
 			last = raft.Log{Index: meta.Index, Term: meta.Term}

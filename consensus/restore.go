@@ -11,8 +11,9 @@ import (
 	"matriarch/fsm"
 )
 
-// Restore writes s into an empty Raft directory, with this node as the only voter. As with Recover, the caller must
-// raise the incarnation of the node's identity, and all other nodes must join again.
+// Restore writes the state s as a snapshot into an empty Raft directory, with this node as the only voter. The caller
+// must increment the incarnation (the count of disaster recoveries) in the node's identity. All other nodes must join
+// again.
 func Restore(dir string, id fsm.NodeID, s *fsm.State) (err error) {
 	if entries, err := os.ReadDir(dir); err == nil && len(entries) > 0 {
 		return fmt.Errorf("restore into %s: it is not empty: move it away first", dir)

@@ -10,13 +10,14 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// Propose asks the leader to append a command. The guard of Config.RPC decides who may propose which command.
+// Propose is the RPC that asks the Raft leader to append a command. The RPC server's permission check decides which
+// caller may propose which command.
 var Propose = rpc.Declare(rpc.Call[ProposeRequest, fsm.Result]{
 	Name: "propose", Purpose: "propose a command to the Raft leader", Allowed: rpc.Members,
 	Command: func(r ProposeRequest) (fsm.Command, error) { return fsm.Decode(r.Data) },
 })
 
-// The leader answers these calls. askLeader decides whether an arbiter may be asked.
+// The Raft leader answers these RPCs. Send them with askLeader, which finds the leader.
 var (
 	keepaliveCall = rpc.Declare(rpc.Call[lease.Keepalive, lease.KeepaliveAnswer]{
 		Name: "keepalive", Purpose: "report on the caller itself, and renew its lease", Allowed: rpc.Members,
@@ -32,7 +33,7 @@ type ProposeRequest struct {
 }
 
 type readAnswer struct {
-	Index uint64 `json:"index"` // everything committed at the time of the call is in the state of this index
+	Index uint64 `json:"index"` // the state at this index includes everything committed before the call
 	Term  uint64 `json:"term"`  // of the entry at Index
 }
 
@@ -84,7 +85,8 @@ func (n *Node) register() {
 	})
 }
 
-// leading returns this node's current term as the leader, or an error that names the leader.
+// currentLeaderTerm returns the Raft term in which this node currently leads. If this node does not lead, the error
+// carries the leader's address, if known.
 func (n *Node) leading() (*term, error) {
 	if t := n.term.Load(); t != nil {
 		return t, nil
@@ -100,7 +102,8 @@ func (n *Node) leading() (*term, error) {
 	return nil, e
 }
 
-// toWire converts an error so that the caller can distinguish errNotLeading from ErrUnknownOutcome.
+// toWire converts an error to an RPC error. Its code shows the remote caller whether the command was not applied or its
+// outcome is unknown.
 func toWire(err error) error {
 	switch {
 	case errors.Is(err, errNotLeading):

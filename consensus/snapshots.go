@@ -9,8 +9,9 @@ import (
 	"matriarch/internal/account"
 )
 
-// snapshots wraps the library's file store so that each operation runs with the rights of account.Own. The library
-// calls the store from its own goroutines, which have no access to the files in a confined process.
+// snapshots wraps Raft's file snapshot store so that each operation runs with access to Matriarch's own files
+// (account.Own). Raft calls the store from its own goroutines, which have no such access when the process runs with
+// dropped privileges.
 type snapshots struct{ raft.SnapshotStore }
 
 func openSnapshots(dir string, log hclog.Logger) (s snapshots, err error) {
@@ -50,7 +51,7 @@ func (s snapshots) Open(id string) (meta *raft.SnapshotMeta, r io.ReadCloser, er
 	return meta, r, err
 }
 
-// sink is a snapshot that is being written.
+// sink is a snapshot that is being written. Close and Cancel run with access to Matriarch's own files.
 type sink struct{ raft.SnapshotSink }
 
 // Close implements io.Closer.

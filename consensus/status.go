@@ -17,9 +17,9 @@ type Status struct {
 	Applied     uint64                `json:"applied"` // index of the newest entry in the state
 	Commit      uint64                `json:"commit"`
 	Suffrage    map[fsm.NodeID]string `json:"suffrage"`     // voter or nonvoter
-	LastContact time.Duration         `json:"last_contact"` // since the leader's last message; 0 on it, negative: never
-	SlowestTick time.Duration         `json:"slowest_tick"` // longest commit of the last minute; on the leader only
-	Peers       map[fsm.NodeID]string `json:"peers"`        // where this node would look for the others
+	LastContact time.Duration         `json:"last_contact"` // since the leader's message; leader: 0; never: < 0
+	SlowestTick time.Duration         `json:"slowest_tick"` // the leader's highest commit latency in a minute
+	Peers       map[fsm.NodeID]string `json:"peers"`        // the most likely address of each other node
 
 	LogLoss LogLoss `json:"log_loss,omitempty"` // why this node does not vote; empty: its log is complete
 }
@@ -55,7 +55,7 @@ func (n *Node) Status() Status {
 	return s
 }
 
-// maxCommitTime remembers the longest wait for a commit in the last minute.
+// maxCommitTime tracks the highest commit latency of the last minute.
 type maxCommitTime struct {
 	mu      sync.Mutex
 	samples []commitTime

@@ -44,10 +44,10 @@ var (
 // term back, and writes it with the candidate under one key.
 type store struct {
 	*raftboltdb.BoltStore
-	write  func([]*raft.Log) error // to the log; tests put a slow disk in between
+	write  func([]*raft.Log) error // writes to the log; tests replace it to simulate a slow disk
 	writes writeTimer
 
-	heldTerm uint64 // of a vote whose candidate has not come yet; Raft's one goroutine writes it
+	heldTerm uint64 // the term of a vote whose candidate is not stored yet; only Raft's main goroutine writes it
 	// fatal, once set, receives the error of a failed write of the term or vote. exitOnError then ends Raft's main
 	// goroutine, in which the library would otherwise panic. A node that cannot store its vote must not continue.
 	fatal atomic.Pointer[func(error)]

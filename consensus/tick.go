@@ -17,16 +17,16 @@ import (
 
 const (
 	tickWindow        = 5 * time.Millisecond  // keepalives this close together share an entry
-	tickPerNode       = 50 * time.Microsecond // the window of a large cluster: all nodes store every entry
+	tickPerNode       = 50 * time.Microsecond // widens tickWindow per node, as all nodes store every entry
 	nodesPerTurn      = 256                   // nodes that send their keepalives at the same moment
 	enqueueTimeout    = time.Second           // for Raft's main goroutine to take an entry
-	lsnReportInterval = 5 * time.Second       // how often a report is replicated in which only positions moved
-	lsnReportSpacing  = 50 * time.Millisecond // per node: a large cluster replicates such reports less often
+	lsnReportInterval = 5 * time.Second       // how often a node's mere WAL progress is replicated
+	lsnReportSpacing  = 50 * time.Millisecond // widens lsnReportInterval per node, for large clusters
 	expireRetryDelay  = 50 * time.Millisecond // while an Expire is pending, and after a failed one
 )
 
-// term is one period of leadership, from its Barrier on. Its loop is the only goroutine that appends entries, and owns
-// the Lessor.
+// term is the leader's state for one Raft term, from the initial barrier on. Its event loop (run) is the only goroutine
+// that appends commands to the log, and owns the lease deadlines.
 type term struct {
 	n           *Node
 	number      uint64
@@ -35,26 +35,26 @@ type term struct {
 	commitTimes maxCommitTime
 
 	formerLeader        *fsm.NodeID // the leader before this one, if known
-	formerLeaderContact time.Time   // its last message, or a later time
+	formerLeaderContact time.Time   // the time of that leader's last message, or later
 
 	beats     chan beat
 	proposals chan proposal
 	settled   chan settled
 	done      chan struct{} // closed when the loop has ended and every entry's outcome is known
 
-	// Below: owned by the loop.
+	// Only the event loop uses the following fields.
 	lessor          *lease.Lessor
 	batch           []beat
-	seq             uint64                    // entries appended
+	seq             uint64                    // the number of entries appended in this term
 	expiring        map[fsm.GroupID]time.Time // zero while an Expire is pending; after a failure, when to retry
 	firstKeepalives map[fsm.GroupID]fsm.Epoch // the epochs whose first keepalive has arrived
-	lsnAt           map[fsm.NodeID]time.Time  // when a report with mere positions was last replicated
+	lsnAt           map[fsm.NodeID]time.Time  // when each node's report was last replicated
 
 	mu             sync.Mutex
 	lastKeepalives map[fsm.NodeID]ReceivedKeepalive
 }
 
-// ReceivedKeepalive is the last keepalive of a node.
+// ReceivedKeepalive is a node's keepalive as the Raft leader received it, with its time of arrival.
 type ReceivedKeepalive struct {
 	At       time.Time
 	Instance string
@@ -70,7 +70,7 @@ type beat struct {
 
 type proposal struct {
 	data    []byte
-	changed []fsm.GroupID // none: an empty tick, for a read
+	changed []fsm.GroupID // the groups that the command changes; empty for a read
 	reply   chan outcome
 }
 
@@ -79,12 +79,12 @@ type outcome struct {
 	err error
 }
 
-// settled tells the loop that an entry's outcome is known.
+// entryDone notifies the leader's event loop that a log entry was committed or has failed.
 type settled struct {
 	seq     uint64
 	changed []fsm.GroupID // the groups that the entry changed, for announce
 	nudge   bool          // the voters should learn at once that the entry is committed
-	expire  *fsm.GroupID  // it was this group's Expire
+	expire  *fsm.GroupID  // set if the entry was the expiry of this group's lease
 	failed  bool
 }
 
@@ -100,8 +100,8 @@ func newTerm(n *Node, rf *raft.Raft, number uint64) *term {
 	}
 }
 
-// run is the term's loop. When ctx ends, it accepts no more work and waits for the pending entries, which Raft either
-// commits or fails.
+// run is the leader's event loop, which appends keepalives, proposals and lease expiries to the log. When ctx ends, it
+// accepts no more work and waits until Raft has committed or failed the pending entries.
 func (t *term) run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer close(t.done)
@@ -147,8 +147,8 @@ func (t *term) run(ctx context.Context) {
 	}
 }
 
-// isFirstKeepalive reports whether b is an epoch's first keepalive to this leader, from a primary that needs the answer
-// before it accepts writes.
+// isFirstKeepalive reports whether b is the first keepalive that this leader has received for a newly granted lease.
+// The new primary needs the answer before it accepts writes. The function returns true only once for each epoch.
 func (t *term) isFirstKeepalive(b beat) bool {
 	g, ok := t.n.State().Groups[b.Group]
 	if !ok || g.IsOpen() || b.Epoch.IsZero() || g.Lease.Epoch != b.Epoch || g.Lease.Holder != b.Node ||
@@ -159,8 +159,9 @@ func (t *term) isFirstKeepalive(b beat) bool {
 	return true
 }
 
-// append passes an entry to Raft. Another goroutine calls then with the outcome, and afterwards notifies the loop.
-func (t *term) append(ctx context.Context, wg *sync.WaitGroup, data []byte, s settled, then func(outcome)) {
+// append submits an entry to Raft without waiting for the commit. Another goroutine calls onOutcome with the result,
+// and then sends s to the leader's event loop.
+func (t *term) append(ctx context.Context, wg *sync.WaitGroup, data []byte, s settled, onOutcome func(outcome)) {
 	t.seq++
 	s.seq = t.seq
 	began := time.Now()
@@ -174,7 +175,7 @@ func (t *term) append(ctx context.Context, wg *sync.WaitGroup, data []byte, s se
 		if o.State != nil {
 			t.n.net.announce(o.State, s.changed)
 		}
-		then(o)
+		onOutcome(o)
 		s.failed = o.err != nil
 		select {
 		case t.settled <- s:
@@ -183,7 +184,8 @@ func (t *term) append(ctx context.Context, wg *sync.WaitGroup, data []byte, s se
 	})
 }
 
-// awaitOutcome waits for an entry's outcome.
+// awaitOutcome waits until a log entry has been applied or has failed. A failure wraps errNotLeading if the entry
+// certainly had no effect, and ErrUnknownOutcome otherwise.
 func awaitOutcome(f raft.ApplyFuture) outcome {
 	if err := f.Error(); err != nil {
 		switch {
@@ -195,7 +197,7 @@ func awaitOutcome(f raft.ApplyFuture) outcome {
 	}
 	switch r := f.Response().(type) {
 	case fsm.Applied:
-		if r.Fatal { // this node has stopped following the log: its state says nothing any more
+		if r.Fatal { // This node has stopped applying the log, so its state is meaningless.
 			return outcome{err: fmt.Errorf("%w: %s", ErrUnknownOutcome, r.Reason)}
 		}
 		return outcome{Applied: r}
@@ -205,8 +207,9 @@ func awaitOutcome(f raft.ApplyFuture) outcome {
 	return outcome{err: fmt.Errorf("%w: the entry has no answer", ErrUnknownOutcome)}
 }
 
-// tick appends one entry for the batch of keepalives. Their deadlines move before the commit, because a late deadline
-// is always safe. changed lists the groups whose lease holders are waiting for the entry.
+// tick appends one log entry for all keepalives in the current batch. It extends their leases before the commit,
+// because a late deadline is always safe. The argument changed lists the groups whose lease holders are waiting for the
+// entry.
 func (t *term) tick(ctx context.Context, wg *sync.WaitGroup, changed ...fsm.GroupID) {
 	s, batch := t.n.State(), t.batch
 	t.batch = nil
@@ -232,8 +235,8 @@ func (t *term) tick(ctx context.Context, wg *sync.WaitGroup, changed ...fsm.Grou
 	})
 }
 
-// shouldReplicate reports whether a keepalive's report enters the log. A changed report does so at once, and a report
-// in which only positions have moved does so periodically.
+// shouldReplicate reports whether the node's status report in a keepalive is written to the Raft log. A changed report
+// is written at once. If only progress values such as WAL positions have changed, the report is written periodically.
 func (t *term) shouldReplicate(s *fsm.State, b beat) bool {
 	n, known := s.Nodes[b.Node]
 	switch r := n.Report; {
@@ -242,7 +245,8 @@ func (t *term) shouldReplicate(s *fsm.State, b beat) bool {
 	case !b.Report.EqualIgnoringProgress(r):
 		return true
 	case b.Report.Archived != r.Archived:
-		if g := s.Groups[b.Group]; g.Backups.Run != nil || g.Restore != nil { // Both wait for the archive.
+		// A backup and a restore wait for the archive.
+		if g := s.Groups[b.Group]; g.Backups.Run != nil || g.Restore != nil {
 			return true
 		}
 	case b.Report.Receive == r.Receive && b.Report.Replay == r.Replay && b.Report.Copied == r.Copied &&
@@ -278,7 +282,8 @@ func (t *term) expire(ctx context.Context, wg *sync.WaitGroup) time.Duration {
 	return max(wait, time.Millisecond)
 }
 
-// keepalive enters the next tick and waits for its answer.
+// keepalive adds k to the next batch of keepalives, waits until the batch's log entry is committed, and returns the
+// answer.
 func (t *term) keepalive(ctx context.Context, k lease.Keepalive) (lease.KeepaliveAnswer, error) {
 	k.Report = k.Report.Sanitized() // A report that differs from the state's copy is replicated again and again.
 	b := beat{Keepalive: k, received: t.n.cfg.Clock(), reply: make(chan outcome, 1)}
@@ -292,7 +297,7 @@ func (t *term) keepalive(ctx context.Context, k lease.Keepalive) (lease.Keepaliv
 	return t.answer(b, o.State), nil
 }
 
-// answer reads the state right after the keepalive's own entry.
+// answer builds the answer to a keepalive. The state s must be the one right after the keepalive's own log entry.
 func (t *term) answer(b beat, s *fsm.State) lease.KeepaliveAnswer {
 	l, held := lease.Answer(s, b.Group, b.Node, b.Instance, b.Epoch)
 	_, known := s.Nodes[b.Node]
@@ -304,7 +309,7 @@ func (t *term) answer(b beat, s *fsm.State) lease.KeepaliveAnswer {
 	}
 }
 
-// presentWithin is the maximum age of the keepalive of a node in KeepaliveAnswer.Present.
+// presentWithin is how long after its last keepalive a node is still reported to its group as alive.
 const presentWithin = 10 * time.Second
 
 // present lists the members of a group that have sent a keepalive recently.
@@ -353,10 +358,10 @@ func (t *term) enqueue(ctx context.Context, p proposal) (fsm.Applied, error) {
 	return o.Applied, err
 }
 
-// sendAndWait hands v to the loop and waits for its outcome.
-func sendAndWait[T any](ctx context.Context, t *term, to chan T, v T, reply chan outcome) (outcome, error) {
+// sendAndWait sends v to the leader's event loop through queue, and waits for the outcome on reply.
+func sendAndWait[T any](ctx context.Context, t *term, queue chan T, v T, reply chan outcome) (outcome, error) {
 	select {
-	case to <- v:
+	case queue <- v:
 	case <-t.done:
 		return outcome{}, errNotLeading
 	case <-ctx.Done():
@@ -370,18 +375,18 @@ func sendAndWait[T any](ctx context.Context, t *term, to chan T, v T, reply chan
 		return outcome{}, fmt.Errorf("%w: %w", ErrUnknownOutcome, ctx.Err())
 	}
 	select {
-	case o := <-reply: // settled just before the end
+	case o := <-reply: // The outcome arrived just before the event loop ended.
 		return o, o.err
 	default:
-		return outcome{}, errNotLeading // it was never appended
+		return outcome{}, errNotLeading // The entry was never appended.
 	}
 }
 
-// encode wraps a command without a request id: it is never repeated.
+// encode encodes one of the leader's own commands. The command gets no request ID, because it is never retried.
 func encode(c fsm.Command) []byte {
 	b, err := fsm.Encode(c, "", time.Now())
 	if err != nil {
-		panic(err) // a struct of plain values
+		panic(err) // Encoding a struct of plain values cannot fail.
 	}
 	return b
 }

@@ -19,16 +19,18 @@ const (
 	changeTimeout  = 5 * time.Second
 	maxCaughtUpLag = 250 // entries by which a node may be behind and still count as caught up
 
-	// An idle leader contacts a non-voter every idleBeats heartbeat timeouts. The non-voter considers the leader lost
-	// after idleMisses.
+	// An idle leader contacts a non-voter once in idleBeats heartbeat timeouts. The non-voter considers the leader lost
+	// after idleMisses heartbeat timeouts.
 	idleBeats  = 2
 	idleMisses = 10 * idleBeats
 
-	// An arbiter waits longer than the other voters, which campaign after one to two heartbeat timeouts.
+	// An arbiter (a node that only votes) waits at least this many heartbeat timeouts before it starts an election. The
+	// other voters start one after one to two timeouts, so they usually win.
 	arbiterMisses = 2
 )
 
-// maintainElectionTimeouts tracks the set of voters, and adjusts this node's election timeouts to its suffrage.
+// maintainElectionTimeouts tracks the set of voters until ctx ends. It adjusts this node's election timeouts according
+// to whether this node is a voter.
 func (n *Node) maintainElectionTimeouts(ctx context.Context, rf *raft.Raft) {
 	tick := time.Tick(membershipInterval)
 	for {
@@ -54,13 +56,13 @@ func (n *Node) maintainElectionTimeouts(ctx context.Context, rf *raft.Raft) {
 	}
 }
 
-func (n *Node) setElectionTimeouts(rf *raft.Raft, votes bool) {
+func (n *Node) setElectionTimeouts(rf *raft.Raft, isVoter bool) {
 	c, t := rf.ReloadableConfig(), n.cfg.Timing
 	heartbeat, election := t.Heartbeat, t.Election
 	switch {
 	case n.logCheck.currentLoss() != "":
 		heartbeat, election = noElectionTimeout, noElectionTimeout
-	case !votes:
+	case !isVoter:
 		heartbeat, election = idleMisses*t.Heartbeat, max(idleMisses*t.Heartbeat, t.Election)
 	case n.State().Nodes[n.cfg.ID].IsArbiter():
 		heartbeat, election = arbiterMisses*t.Heartbeat, max(arbiterMisses*t.Heartbeat, t.Election)
@@ -74,8 +76,8 @@ func (n *Node) setElectionTimeouts(rf *raft.Raft, votes bool) {
 	}
 }
 
-// manageMembership keeps Raft's servers equal to the state's nodes, applies decide.NextVoterChange, and moves
-// leadership away from arbiters and lease holders.
+// manageMembership runs on the leader until ctx ends. It keeps the Raft configuration equal to the cluster's member
+// list, promotes and demotes voters, and moves leadership away from arbiters and lease holders.
 func (n *Node) manageMembership(ctx context.Context, t *term) {
 	tick := time.Tick(membershipInterval)
 	leases, changed := listLeases(n.State()), t.ready
@@ -98,8 +100,9 @@ func (n *Node) manageMembership(ctx context.Context, t *term) {
 	}
 }
 
-// transferFromArbiter transfers leadership to a database node, which can elect primaries. The arbiter won because its
-// log was the newest, and the others have caught up by now.
+// transferFromArbiter transfers leadership from this arbiter (a node that only votes) to a database node, because only
+// database nodes elect PostgreSQL primaries. The arbiter won the Raft election because its log was the newest, and the
+// other voters have caught up by now.
 func (n *Node) transferFromArbiter(t *term, s *fsm.State) {
 	if to, ok := decide.ChooseNextLeader(n.electors(t, s, t.servers())); ok {
 		n.cfg.Log.Info("leadership moves", "to", to.ID, "name", to.Name, "reason", "this node is an arbiter")
@@ -107,7 +110,7 @@ func (n *Node) transferFromArbiter(t *term, s *fsm.State) {
 	}
 }
 
-// listLeases lists the leases in a form that can be compared.
+// listLeases returns the lease of every group, ordered by group, so that two results can be compared.
 func listLeases(s *fsm.State) []fsm.Lease {
 	var out []fsm.Lease
 	for _, id := range s.GroupIDs() {
@@ -173,9 +176,9 @@ func (n *Node) reconcileServers(t *term, s *fsm.State) bool {
 	return false
 }
 
-// awaitMembershipChange waits for a membership change, and reports whether it succeeded. It appends a Barrier at once:
-// if replication overtakes the change, the library counts a new voter's log only from the next entry on, and an idle
-// cluster might never append one.
+// awaitMembershipChange waits for a Raft membership change, and reports whether it succeeded. It appends a barrier at
+// once. If a new voter has received the change before the leader begins to count that voter, hashicorp/raft counts the
+// voter's log only from the next entry on. An idle cluster might never append such an entry.
 func (n *Node) awaitMembershipChange(t *term, what string, id fsm.NodeID, reason string, f raft.IndexFuture) bool {
 	if err := errors.Join(t.rf.Barrier(changeTimeout).Error(), f.Error()); err != nil {
 		n.cfg.Log.Debug("could not change the Raft membership", "change", what, "node", id, "error", err)
@@ -185,8 +188,8 @@ func (n *Node) awaitMembershipChange(t *term, what string, id fsm.NodeID, reason
 	return true
 }
 
-// electors describes the Raft servers for decide.NextVoterChange. A server that is no longer a member is
-// ineligible as a voter.
+// describePeers returns the suffrage, location and replication progress of each Raft server, as input for choosing
+// voters and leaders. A server that is no longer a cluster member is marked as ineligible to vote.
 func (n *Node) electors(t *term, s *fsm.State, servers []raft.Server) []decide.RaftPeer {
 	last := t.rf.LastIndex()
 	var out []decide.RaftPeer
@@ -221,8 +224,9 @@ func (n *Node) transferFromLeaseHolder(t *term, s *fsm.State) {
 	n.transferToBest(t, free, "this host holds a lease, and the new leader's host does not")
 }
 
-// isSafeToTransfer reports whether a change of leader is harmless now. A change ends a switchover's pause, and gives an
-// unreachable holder's lease a full TTL again.
+// isSafeToTransfer reports whether a change of the Raft leader is harmless now. A change is harmful while a switchover
+// pauses clients, because it ends the pause. It is also harmful while a lease holder is unreachable, because the new
+// leader would give the lease a full TTL again.
 func (t *term) isSafeToTransfer(s *fsm.State) bool {
 	for _, g := range s.Groups {
 		ago, _ := Leadership{Term: t.number, t: t}.Heard(g.Lease.Holder)
@@ -233,10 +237,10 @@ func (t *term) isSafeToTransfer(s *fsm.State) bool {
 	return true
 }
 
-// TransferLeader transfers leadership to the voter to, and returns the new leader. If to is empty, it chooses the best
-// voter, preferably one without a lease. It changes nothing if this node does not lead or no voter is eligible. A
-// failed transfer causes at most an election.
-func (n *Node) TransferLeader(to fsm.NodeID) (fsm.NodeID, error) {
+// TransferLeader transfers Raft leadership to the voter targetID, and returns the new leader. If targetID is empty, it
+// chooses the best voter, preferably one without a lease. It returns an error and changes nothing if this node does not
+// lead or no voter is eligible. A failed transfer causes at most an election.
+func (n *Node) TransferLeader(targetID fsm.NodeID) (fsm.NodeID, error) {
 	t, err := n.leading()
 	if err != nil {
 		return "", err
@@ -247,15 +251,15 @@ func (n *Node) TransferLeader(to fsm.NodeID) (fsm.NodeID, error) {
 	}
 	all := n.electors(t, s, f.Configuration().Servers)
 	best, ok := decide.ChooseNextLeader(slices.DeleteFunc(slices.Clone(all), func(e decide.RaftPeer) bool {
-		return to != "" && e.ID != to || to == "" && holdsLease(s, e.ID)
+		return targetID != "" && e.ID != targetID || targetID == "" && holdsLease(s, e.ID)
 	}))
 	switch {
-	case !ok && s.Nodes[to].IsArbiter():
+	case !ok && s.Nodes[targetID].IsArbiter():
 		return "", fmt.Errorf("transfer leadership: %s is an arbiter, which only votes: name another voter, or none",
-			s.Name(to))
-	case !ok && to != "":
+			s.Name(targetID))
+	case !ok && targetID != "":
 		return "", fmt.Errorf("transfer leadership: %s cannot lead now: it must be another voter that answers and has "+
-			"nearly all of the Raft log; 'matriarch list' shows the voters", s.Name(to))
+			"nearly all of the Raft log; 'matriarch list' shows the voters", s.Name(targetID))
 	case !ok:
 		if best, ok = decide.ChooseNextLeader(all); !ok {
 			return "", errors.New("transfer leadership: no other voter answers and has nearly all of the Raft log: " +

@@ -11,8 +11,9 @@ import (
 	"matriarch/internal/account"
 )
 
-// watermark is the highest index that this node has applied, kept in a file outside the Raft directory. A log that ends
-// before the watermark is an older copy. The file holds the incarnation and the index, 8 bytes each.
+// watermark is the highest log index that this node has applied, kept in a file outside the Raft directory. A log that
+// ends before this index must have been restored from an older copy. The file holds the cluster's incarnation (its
+// count of disaster recoveries) and the index, 8 bytes each.
 //
 // The file is overwritten in place and never synced, so that no commit waits for a second disk. After a power cut the
 // watermark may be too low, but it is never too high: an entry is durable in the log before it is applied.
@@ -22,7 +23,8 @@ type watermark struct {
 	index       uint64
 }
 
-// loadWatermark reads the file. A file that is missing, empty or from another incarnation gives the index 0.
+// loadWatermark reads the last applied log index from the file at path. The index is 0 if the file is missing or empty,
+// or was written in another incarnation of the cluster, that is, before a disaster recovery.
 func loadWatermark(path string, incarnation uint64) (*watermark, error) {
 	w := &watermark{path: path, incarnation: incarnation}
 	if path == "" {
@@ -42,7 +44,7 @@ func loadWatermark(path string, incarnation uint64) (*watermark, error) {
 	return w, nil
 }
 
-// advanceWatermark records each applied index until ctx ends, or until the file cannot be written.
+// advanceWatermark writes each newly applied log index to the watermark file, until ctx ends or a write fails.
 func (n *Node) advanceWatermark(ctx context.Context) error {
 	w := n.watermark
 	if w.path == "" {
@@ -74,7 +76,8 @@ func (n *Node) advanceWatermark(ctx context.Context) error {
 	}
 }
 
-// maintainLog waits until the log is complete, and keeps the watermark current from then on.
+// maintainLog waits until the local Raft log is complete. From then on it records the last applied index on disk, until
+// ctx ends.
 func (n *Node) maintainLog(ctx context.Context) {
 	if err := n.refillLog(ctx); err != nil {
 		if ctx.Err() == nil {

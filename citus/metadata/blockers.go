@@ -17,7 +17,8 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// Blocker is a lock holder, with what is needed to terminate its session.
+// Blocker is a transaction that holds a lock which Matriarch needs. It has the details that are required to terminate
+// the transaction's session.
 type Blocker struct {
 	plan.LockHolder
 
@@ -27,7 +28,8 @@ type Blocker struct {
 	Session     Querier `json:"-"` // a session on the same server and database
 }
 
-// heldLocks lists transactions that have been running for 100 ms and hold a lock. The caller appends a condition.
+// heldLocks is a query for the transactions that have been running for 100 ms and hold a lock. It ends with AND, and
+// the caller appends a condition.
 //
 // A prepared transaction has no process. Its locks share the virtual transaction id of the session that prepared it,
 // and only the lock on its own transaction id leads to its gid.
@@ -62,7 +64,7 @@ func ListLockHolders(ctx context.Context, q Querier, condition string, args ...a
 	})
 }
 
-// locksOfWaiter is the condition for the locks that block the session whose pid is $1.
+// locksOfWaiter is an SQL condition on the pg_locks row l. It selects the locks that block the session whose pid is $1.
 const locksOfWaiter = `coalesce(l.pid, 0) = ANY (pg_blocking_pids($1::int)) AND EXISTS (
 	SELECT FROM pg_locks w WHERE w.pid = $1::int AND NOT w.granted AND w.locktype = l.locktype
 	AND (w.database, w.relation, w.page, w.tuple, w.virtualxid, w.transactionid, w.classid, w.objid, w.objsubid)
@@ -72,21 +74,22 @@ const locksOfWaiter = `coalesce(l.pid, 0) = ANY (pg_blocking_pids($1::int)) AND 
 // blockerCheckInterval is how often a slow session is checked for blockers. It must be shorter than lockTimeout.
 const blockerCheckInterval = 500 * time.Millisecond
 
-// FindMetadataLockers lists the transactions that block changes of pg_dist_node on the observed primaries.
-// Citus' daemon waits for them without logging. open returns a session and a function that releases it.
+// FindMetadataLockers lists the user transactions whose locks block changes of pg_dist_node, on each primary in
+// observed. Citus' metadata sync daemon waits for such transactions without logging. The argument openSession returns a
+// session and a function that releases the session.
 func FindMetadataLockers(
-	ctx context.Context, want plan.Wanted, seen map[fsm.GroupID]plan.Actual,
-	open func(context.Context, plan.Endpoint) (Querier, func(), error),
+	ctx context.Context, want plan.Wanted, observed map[fsm.GroupID]plan.Actual,
+	openSession func(context.Context, plan.Endpoint) (Querier, func(), error),
 ) []plan.Finding {
 	const ofRows = `l.database = (SELECT oid FROM pg_database WHERE datname = current_database())
 		AND l.locktype = 'relation' AND l.relation = 'pg_catalog.pg_dist_node'::regclass
 		AND l.mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')`
 	var out []plan.Finding
 	for _, g := range want.Groups() {
-		if seen[g].Extension == "" {
+		if observed[g].Extension == "" {
 			continue
 		}
-		q, end, err := open(ctx, want.PrimaryEndpoints()[g])
+		q, end, err := openSession(ctx, want.PrimaryEndpoints()[g])
 		if err != nil {
 			continue // The next observation reports the error.
 		}
@@ -101,7 +104,8 @@ func FindMetadataLockers(
 }
 
 // IsBackground reports whether the blocker may be terminated without the operator's consent, because its work restarts
-// by itself. That applies to autovacuum workers, Citus' metadata sync daemon and Matriarch's sessions without a term.
+// by itself. That applies to autovacuum workers, Citus' metadata sync daemon, and Matriarch's own read-only sessions
+// (those with Raft term 0).
 func (b Blocker) IsBackground() bool {
 	return b.backend == "autovacuum worker" ||
 		b.backend != "client backend" && b.App == "Citus Metadata Sync Daemon" ||
@@ -136,8 +140,8 @@ func UserBlockers(found []Blocker) []Blocker {
 	return slices.DeleteFunc(slices.Clone(found), func(b Blocker) bool { return b.isMatriarch || b.IsBackground() })
 }
 
-// withBlockersInError runs f, which uses the connection c. If f fails after waiting for other transactions, the error
-// names them and their remedies.
+// withBlockersInError runs f, which uses the connection c. If f fails after waiting for locks, the error names the
+// blocking transactions and says how to end each of them.
 func (d *Dialer) withBlockersInError(ctx context.Context, c *pgx.Conn, f func() error) error {
 	seen := make(chan []Blocker, 1)
 	ctx, cancel := context.WithCancel(ctx)

@@ -22,7 +22,7 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// These are the timeouts of sessions.
+// These are the timeouts of Matriarch's PostgreSQL sessions that read and write Citus metadata.
 const (
 	ConnectTimeout = 2 * time.Second
 	ObserveTimeout = 2 * time.Second
@@ -36,9 +36,9 @@ const (
 type Config struct {
 	User     string
 	Password func() string            // returns the current password
-	TLS      pgconf.TLS               // used when Security requires certificates
+	TLS      pgconf.TLS               // used if the connections between nodes use certificates
 	Files    func(func() error) error // runs a function with the rights to read the certificates; may be nil
-	Security func() pgconf.Security   // how sessions and Citus authenticate now; nil: by password
+	Security func() pgconf.Security   // returns the current authentication mode; nil: by password
 }
 
 // NewDialer returns a Dialer with the default timeouts.
@@ -52,11 +52,12 @@ func NewDialer(cfg Config) *Dialer {
 	return &Dialer{cfg: cfg, TimeoutFactor: 1, LockWait: lockTimeout}
 }
 
-// Session is a connection whose application_name contains a Raft term.
+// Session is a PostgreSQL connection of the Raft leader. Its application_name contains the leader's Raft term, so that
+// a later leader can find and terminate the session.
 type Session struct {
 	*pgx.Conn
-	Term  uint64 // proven by every transaction that writes
-	Fresh bool   // no writing transaction has committed yet
+	Term  uint64 // the Raft term; a write fails if the database has seen a higher term
+	Fresh bool   // true until the session's first write transaction has committed
 	nodes nodeCache
 }
 
@@ -78,7 +79,8 @@ func setTCPUserTimeout(_, _ string, c syscall.RawConn) error {
 	return errors.Join(err, failed)
 }
 
-// HashAuthinfo hashes an entry of pg_dist_authinfo in the same way as Observe.
+// HashAuthinfo returns the SHA-256 hash of a pg_dist_authinfo.authinfo value in hexadecimal, or "" for an empty value.
+// Comparing it with the hash computed by a server avoids sending the password.
 func HashAuthinfo(authinfo string) string {
 	if authinfo == "" {
 		return ""
@@ -97,7 +99,8 @@ type Dialer struct {
 	LockWait time.Duration
 }
 
-// DialOnce opens a session without a term, and returns a function that closes it.
+// DialOnce opens a short-lived session for reading, which belongs to no Raft term. It also returns a function that
+// closes the session.
 func (d *Dialer) DialOnce(ctx context.Context, at plan.Endpoint) (Querier, func(), error) {
 	c, err := d.Dial(ctx, 0, at.Addr, at.Database, CloseTimeout)
 	if err != nil {
@@ -106,7 +109,8 @@ func (d *Dialer) DialOnce(ctx context.Context, at plan.Endpoint) (Querier, func(
 	return c, func() { pgsql.Close(c) }, nil
 }
 
-// Inspect calls f with a new session that has no term, and bounds the connection attempt and f together.
+// Inspect opens a session for reading, calls f with it, and closes the session. One timeout covers both the connection
+// attempt and f.
 func (d *Dialer) Inspect(
 	ctx context.Context, addr plan.Addr, database string, f func(context.Context, *pgx.Conn) error,
 ) error {
@@ -128,16 +132,17 @@ func (d *Dialer) Authinfo() string {
 	return "password='" + strings.NewReplacer(`\`, `\\`, `'`, `\'`).Replace(d.cfg.Password()) + "'"
 }
 
-// Security returns how sessions and Citus authenticate now.
+// Security returns the current authentication mode for connections between nodes, which the Dialer's sessions also use.
 func (d *Dialer) Security() pgconf.Security { return d.cfg.Security() }
 
-// Scale multiplies a timeout by TimeoutFactor.
+// Scale returns timeout multiplied by d.TimeoutFactor, which tests raise on slow machines.
 func (d *Dialer) Scale(timeout time.Duration) time.Duration { return timeout * d.TimeoutFactor }
 
-// Dial opens a session whose application_name contains the term. When the context of a statement ends, the statement is
-// cancelled, and the session is closed unless the server confirms that within grace.
+// Dial opens a superuser session whose application_name contains the given Raft term, which is 0 for a session that
+// only reads. When the context of a statement ends, the statement is cancelled. If the server does not confirm the
+// cancellation within cancelGrace, the session is closed.
 func (d *Dialer) Dial(
-	ctx context.Context, term uint64, addr plan.Addr, database string, grace time.Duration,
+	ctx context.Context, term uint64, addr plan.Addr, database string, cancelGrace time.Duration,
 ) (*pgx.Conn, error) {
 	cfg, err := d.ConnConfig(addr, database)
 	if err != nil {
@@ -154,7 +159,7 @@ func (d *Dialer) Dial(
 	})
 	cfg.AfterConnect = disableTransactionTimeout
 	cfg.BuildContextWatcherHandler = func(c *pgconn.PgConn) ctxwatch.Handler {
-		return &pgconn.CancelRequestContextWatcherHandler{Conn: c, DeadlineDelay: d.Scale(grace)}
+		return &pgconn.CancelRequestContextWatcherHandler{Conn: c, DeadlineDelay: d.Scale(cancelGrace)}
 	}
 	c, err := pgx.ConnectConfig(ctx, cfg)
 	if err != nil {
@@ -163,7 +168,8 @@ func (d *Dialer) Dial(
 	return c, nil
 }
 
-// ConnConfig returns the superuser's connection settings. They are those that Citus uses between nodes.
+// ConnConfig returns the settings for connecting to a database as the superuser, with the same credentials that Citus
+// uses between nodes.
 func (d *Dialer) ConnConfig(addr plan.Addr, database string) (*pgx.ConnConfig, error) {
 	ci, how := pgconf.Conninfo{"sslmode": "prefer"}, d.Security()
 	if how.UsesCertificates() {
@@ -171,7 +177,7 @@ func (d *Dialer) ConnConfig(addr plan.Addr, database string) (*pgx.ConnConfig, e
 	}
 	ci["host"], ci["port"] = addr.Host, strconv.Itoa(addr.Port)
 	var cfg *pgx.ConnConfig
-	err := d.cfg.Files(func() (err error) { // it reads the certificates
+	err := d.cfg.Files(func() (err error) { // ParseConfig reads the certificate files.
 		cfg, err = pgx.ParseConfig(ci.String())
 		return err
 	})

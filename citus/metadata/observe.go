@@ -14,17 +14,18 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// Querier is a session or a transaction.
+// Querier runs SQL queries. Both a PostgreSQL connection and a transaction implement it.
 type Querier interface {
 	Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error)
 	QueryRow(ctx context.Context, sql string, args ...any) pgx.Row
 }
 
-// Collect runs a query and scans each row into the fields of a T that columns lists.
-func Collect[T any](ctx context.Context, q Querier, columns func(*T) []any, sql string, args ...any) ([]T, error) {
+// Collect runs a query and returns one T for each result row. The argument scanTargets returns pointers to the fields
+// of a T, in the order of the query's columns.
+func Collect[T any](ctx context.Context, q Querier, scanTargets func(*T) []any, sql string, args ...any) ([]T, error) {
 	rows, _ := q.Query(ctx, sql, args...) // CollectRows returns the error.
 	return pgx.CollectRows(rows, func(r pgx.CollectableRow) (v T, err error) {
-		err = r.Scan(columns(&v)...)
+		err = r.Scan(scanTargets(&v)...)
 		return v, err
 	})
 }
@@ -43,13 +44,14 @@ const observeNodes = `SELECT nodeid, groupid, nodename, nodeport, noderack, node
 	coalesce(metadatasynced, false), shouldhaveshards, coalesce((to_jsonb(n) ->> 'nodeisclone')::bool, false)
 		FROM pg_dist_node n ORDER BY nodeid`
 
-// Observe reads a server's state and its metadata in one database. It changes nothing.
+// Observe reads a server's recovery state and timeline, and the Citus metadata of the connected database. It changes
+// nothing.
 func Observe(ctx context.Context, q Querier) (plan.Actual, error) {
 	return observe(ctx, q, &nodeCache{})
 }
 
-// nodeCache holds a server's pg_dist_node as last read. Every server has all rows, so with many groups a round would
-// otherwise spend most of its time reading unchanged rows.
+// nodeCache holds a server's pg_dist_node as last read. Every server has the rows of all groups, so in a large cluster
+// reconciliation would otherwise spend most of its time reading unchanged rows.
 type nodeCache struct {
 	digest string
 	rows   []plan.Row
@@ -98,25 +100,27 @@ func nodeColumns(r *plan.Row) []any {
 	}
 }
 
-// WasDatabaseCreated reports whether a database has ever existed. q must be connected to the database postgres.
-func WasDatabaseCreated(ctx context.Context, q Querier, database string) (made bool, err error) {
-	err = q.QueryRow(ctx, pgconf.IsDatabaseRecordedSQL, database).Scan(&made)
+// WasDatabaseCreated reports whether Matriarch has recorded that a database existed on the server, even if it was
+// dropped since. The session q must be connected to the database postgres, which holds the record.
+func WasDatabaseCreated(ctx context.Context, q Querier, database string) (created bool, err error) {
+	err = q.QueryRow(ctx, pgconf.IsDatabaseRecordedSQL, database).Scan(&created)
 	if pgsql.State(err) == pgconf.UndefinedTable {
 		return false, nil
 	}
-	return made, err
+	return created, err
 }
 
-// ObserveAll calls ask for all primaries concurrently. Each group appears either in the observations or in the errors.
+// ObserveAll calls observeOne concurrently for the primary of each group in want. It returns the observations and the
+// errors by group. Each group that has a primary appears in exactly one of the two maps.
 func (d *Dialer) ObserveAll(
-	ctx context.Context, want plan.Wanted, ask func(context.Context, fsm.GroupID, plan.Endpoint) (plan.Actual, error),
+	ctx context.Context, want plan.Wanted, observeOne func(context.Context, fsm.GroupID, plan.Endpoint) (plan.Actual, error),
 ) (map[fsm.GroupID]plan.Actual, map[fsm.GroupID]error) {
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	seen, failed := map[fsm.GroupID]plan.Actual{}, map[fsm.GroupID]error{}
 	for g, at := range want.PrimaryEndpoints() {
 		wg.Go(func() {
-			a, err := ask(ctx, g, at)
+			a, err := observeOne(ctx, g, at)
 			const noDatabase = "3D000"
 			if pgsql.State(err) == noDatabase {
 				a = plan.Actual{Missing: true}
@@ -138,7 +142,8 @@ func (d *Dialer) ObserveAll(
 	return seen, failed
 }
 
-// ObserveSession is Observe with a timeout. Its error names the transactions that blocked it.
+// ObserveSession reads a server's state and Citus metadata through the session s, with a timeout. If locks blocked the
+// read, the error names the blocking transactions.
 func (d *Dialer) ObserveSession(ctx context.Context, s *Session) (a plan.Actual, err error) {
 	err = d.withBlockersInError(ctx, s.Conn, func() (err error) {
 		ctx, cancel := context.WithTimeout(ctx, d.Scale(ObserveTimeout))
@@ -149,7 +154,7 @@ func (d *Dialer) ObserveSession(ctx context.Context, s *Session) (a plan.Actual,
 	return a, err
 }
 
-// ObserveOnce observes a server through a new session.
+// ObserveOnce opens a session, reads the server's state and Citus metadata, and closes the session.
 func (d *Dialer) ObserveOnce(ctx context.Context, term uint64, at plan.Endpoint) (plan.Actual, error) {
 	c, err := d.Dial(ctx, term, at.Addr, at.Database, CancelGrace)
 	if err != nil {

@@ -20,7 +20,7 @@ func (p *Parallel) Go(f func() error) {
 	})
 }
 
-// Wait waits for all functions and returns their errors, none of which is nil.
+// Wait waits for all functions that Go has started, and returns the errors of the failed ones.
 func (p *Parallel) Wait() []error {
 	p.wg.Wait()
 	return p.errs

@@ -18,14 +18,15 @@ import (
 // appName begins the application_name of every session; the Raft term follows.
 const appName = "matriarch conductor term="
 
-// ErrNewerTerm means that a leader of a higher term has written to the database, in this cluster or in the cluster from
-// which the database was restored.
+// ErrNewerTerm means that a leader of a higher Raft term has written to the database. That leader belongs to this
+// cluster, or to the cluster from whose backup the database was restored.
 var ErrNewerTerm = errors.New("a leader of a higher term is active")
 
-// ErrRowChanged means that a row changed after it was observed. The next round observes it again.
+// ErrRowChanged means that a pg_dist_node row changed after it was read. The next reconciliation reads the row again.
 var ErrRowChanged = errors.New("row changed meanwhile")
 
-// EndOlderSessions terminates the sessions of leaders of lower terms on a server, and returns their number.
+// EndOlderSessions terminates the sessions that leaders of lower Raft terms have left on a server, and returns the
+// number of these sessions.
 func EndOlderSessions(ctx context.Context, q Querier, term uint64) (int, error) {
 	const end = `SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity
 		WHERE application_name LIKE $1 || '%' AND substr(application_name, length($1) + 1) ~ '^[0-9]{1,18}$'
@@ -35,8 +36,9 @@ func EndOlderSessions(ctx context.Context, q Querier, term uint64) (int, error) 
 	return n, Wrap(err, "end sessions of older leaders")
 }
 
-// ProveTerm writes the term into matriarch.conductor, or returns ErrNewerTerm if the table has a higher term. The row
-// stays locked until the transaction ends, which serializes leaders.
+// ClaimTerm fences off former Raft leaders by writing the caller's term into the one-row table matriarch.conductor. It
+// returns ErrNewerTerm if the table already has a higher term. The row stays locked until the transaction ends, so only
+// one leader writes at a time.
 func ProveTerm(ctx context.Context, tx pgx.Tx, term uint64) error {
 	b := &pgx.Batch{}
 	queueProof(b, term)
@@ -55,19 +57,21 @@ func queueProof(b *pgx.Batch, term uint64) {
 }
 
 // queue adds a statement to a batch. A batch costs one round trip, which matters when clients are waiting on a busy
-// host. what names the statement in errors. checkRows, unless nil, receives the number of affected rows.
-func queue(b *pgx.Batch, what string, checkRows func(rows int64) error, sql string, args ...any) {
+// host. Errors of the statement are prefixed with description. If checkRows is not nil, it receives the number of
+// affected rows.
+func queue(b *pgx.Batch, description string, checkRows func(rows int64) error, sql string, args ...any) {
 	b.Queue(sql, args...).Fn = func(br pgx.BatchResults) error {
 		tag, err := br.Exec()
 		if err == nil && checkRows != nil {
 			err = checkRows(tag.RowsAffected())
 		}
-		return Wrap(err, "%s", what)
+		return Wrap(err, "%s", description)
 	}
 }
 
-// LockRows locks pg_dist_node against changes. While Citus' sync daemon waits for an unreachable node, it holds the
-// table for 5 s of every 5.5 s. LockRows therefore terminates the daemon, which restarts after the commit.
+// LockRows locks pg_dist_node against changes. While Citus' metadata sync daemon waits for an unreachable node, it
+// holds a lock on the table for 5 s of every 5.5 s. If the lock is not granted quickly, LockRows therefore terminates
+// the daemon, which restarts after the commit.
 func LockRows(ctx context.Context, tx pgx.Tx) error {
 	const endDaemon = `SELECT pg_cancel_backend(pid), pg_terminate_backend(pid) FROM pg_locks
 		JOIN pg_stat_activity USING (pid)
@@ -99,11 +103,12 @@ func tryLock(ctx context.Context, tx pgx.Tx) error {
 	return err
 }
 
-// Apply runs steps in one batch. It cannot run CreateExtension or RecoverPrepared.
+// Apply executes metadata changes in the transaction tx, as one batch. It returns an error for the step types
+// CreateExtension and RecoverPrepared.
 //
-// With force, Citus terminates after one second the sessions that lock the shards of a node whose address changes,
-// because they are waiting for a server that is gone. During a pause no session has such locks, and omitting force
-// saves starting a background worker.
+// If force is set and a node's address changes, Citus terminates the sessions that lock the node's shards after one
+// second, because they are waiting for a server that is gone. While a switchover pauses all clients, no session has
+// such locks, and omitting force saves starting a background worker.
 func Apply(ctx context.Context, tx pgx.Tx, force bool, steps ...plan.Step) error {
 	if len(steps) == 0 {
 		return nil
@@ -159,9 +164,10 @@ func queueShardLocks(ctx context.Context, tx pgx.Tx, b *pgx.Batch, steps []plan.
 	return nil
 }
 
-// avoidWakingDaemon keeps a commit from waking Citus' maintenance daemon while none is running, for example just after
-// a promotion. Citus 13.2 would crash the server (SetLatch in TriggerNodeMetadataSync). When the daemon starts, it
-// synchronizes the marked nodes by itself.
+// avoidWakingDaemon is a statement that works around a crash in Citus 13.2 (SetLatch in TriggerNodeMetadataSync). The
+// server crashes if a commit wakes the maintenance daemon while none is running, for example just after a promotion. In
+// that situation the statement marks the workers as not synchronized in advance, so that the commit wakes no daemon.
+// When the daemon starts, it synchronizes the marked workers.
 const avoidWakingDaemon = `UPDATE pg_dist_node SET metadatasynced = false WHERE metadatasynced AND hasmetadata
 	AND groupid > 0 AND NOT EXISTS
 	(SELECT FROM pg_stat_activity WHERE application_name = 'Citus Maintenance Daemon'
@@ -252,13 +258,18 @@ func queueSequenceBlocks(b *pgx.Batch, s plan.RecordSequenceBlocks) {
 	queue(b, citusview.Describe(s.Difference()), nil, upsert, int(s.Group), names, blocks)
 }
 
-// Write runs f in a transaction that has locked pg_dist_node and proven the session's term. Only a durable transaction
-// waits for standbys. Addresses need no durability, because every round derives them from the replicated state again.
+// Write runs f in a transaction that has locked pg_dist_node. It returns ErrNewerTerm if a leader of a higher Raft term
+// than the session's has written to the database. After a lock wait, the error names the blocking transactions.
+//
+// The commit waits for synchronous standbys only if durable is set. Address changes need no durability, because every
+// reconciliation derives the addresses from the replicated state again.
 func (d *Dialer) Write(ctx context.Context, s *Session, durable bool, f func(pgx.Tx) error) error {
 	return d.withBlockersInError(ctx, s.Conn, func() error { return d.Transaction(ctx, s, durable, f) })
 }
 
-// Transaction is Write without the search for blocking sessions.
+// Transaction runs f in a transaction that has locked pg_dist_node, and commits. It returns ErrNewerTerm if a leader of
+// a higher Raft term than the session's has written to the database. The commit waits for synchronous standbys only if
+// durable is set. Unlike Write, it does not look for blocking transactions to name in the error.
 func (d *Dialer) Transaction(ctx context.Context, s *Session, durable bool, f func(pgx.Tx) error) error {
 	tx, err := s.Begin(ctx)
 	if err != nil {
@@ -270,8 +281,8 @@ func (d *Dialer) Transaction(ctx context.Context, s *Session, durable bool, f fu
 		_ = tx.Rollback(ctx)
 	}()
 	if s.Fresh {
-		// The lock must be the first statement: a query wakes the maintenance daemon, which must find the rows locked.
-		// If an older leader holds the lock, the next steps remove it.
+		// The lock must be the first statement: a query wakes the maintenance daemon, which must find pg_dist_node
+		// locked. If a former leader holds the lock, its session is terminated next.
 		_ = tryLock(ctx, tx)
 		if _, err := EndOlderSessions(ctx, tx, s.Term); err != nil {
 			return err
@@ -300,9 +311,9 @@ func (d *Dialer) Transaction(ctx context.Context, s *Session, durable bool, f fu
 	return nil
 }
 
-// CorrectCoordinator must be the first transaction in a new coordinator's database. It corrects outdated addresses
-// before any client reads them, and returns the steps that it applied. It does nothing if the extension or
-// matriarch.conductor is missing, or if the server is read-only.
+// CorrectCoordinator corrects outdated addresses in the pg_dist_node of a newly promoted coordinator, and returns the
+// steps that it applied. It must be the first transaction in the database, so that no client reads the old addresses.
+// It does nothing if the Citus extension or Matriarch's tables are missing, or if the server is read-only.
 func (d *Dialer) CorrectCoordinator(
 	ctx context.Context, s *Session, want plan.Wanted, absences plan.Absences,
 ) ([]plan.Step, error) {

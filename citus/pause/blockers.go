@@ -17,8 +17,9 @@ import (
 	"matriarch/internal/view/citusview"
 )
 
-// These conditions select the locks that conflict with a pause. A full pause needs pg_dist_node. A group pause needs
-// Citus' advisory locks for writes to shards, which objsubid identifies. Both write matriarch.conductor.
+// These SQL conditions on the pg_locks row l select the locks that conflict with a pause of clients. ModeFull needs a
+// lock on pg_dist_node. ModeGroup needs Citus' advisory locks for writes to shards, which objsubid identifies. Both
+// modes write to the table matriarch.conductor.
 const (
 	inItsDatabase = `l.database = (SELECT oid FROM pg_database WHERE datname = current_database())
 		AND (l.locktype = 'relation' AND l.mode <> 'AccessShareLock'
@@ -27,8 +28,8 @@ const (
 	groupPauseLocks = inItsDatabase + `l.locktype = 'advisory' AND l.objsubid IN (4, 5, 8))`
 )
 
-// findBlockers lists the blocking transactions on all nodes, oldest first. It terminates background processes, and
-// still lists them until they have exited.
+// findBlockers lists the transactions whose locks conflict with the pause, on all nodes, oldest first. It terminates
+// conflicting background processes, but lists them until they have exited.
 func (p *Pause) findBlockers(ctx context.Context) ([]metadata.Blocker, error) {
 	var mu sync.Mutex
 	var all []metadata.Blocker
@@ -43,7 +44,8 @@ func (p *Pause) findBlockers(ctx context.Context) ([]metadata.Blocker, error) {
 	return all, errors.Join(errs...)
 }
 
-// CheckBlockers returns a *Blocked if transactions older than one second would block a pause. It locks nothing.
+// CheckBlockers returns a *Blocked error if transactions older than one second hold locks that a switchover of the
+// group would need in order to pause clients. It locks nothing.
 func CheckBlockers(ctx context.Context, pool *citus.Pool, wants []plan.Wanted, group fsm.GroupID, mode Mode) error {
 	blocked := &Blocked{}
 	for _, w := range wants {
@@ -82,7 +84,7 @@ func CheckBlockers(ctx context.Context, pool *citus.Pool, wants []plan.Wanted, g
 }
 
 // hasOnlyReferenceTables reports whether group is a coordinator that stores only reference tables. While such a group
-// has no primary, only writes to reference tables must wait, so ModeGroup is enough.
+// has no primary, only writes to reference tables must wait, so other statements need not be paused.
 func hasOnlyReferenceTables(ctx context.Context, q metadata.Querier, group fsm.GroupID) (yes bool, err error) {
 	if group != 0 {
 		return false, nil
@@ -95,7 +97,8 @@ func hasOnlyReferenceTables(ctx context.Context, q metadata.Querier, group fsm.G
 	return yes, metadata.Wrap(err, "read the coordinator's locks")
 }
 
-// locks returns the condition for ListLockHolders that selects the locks which conflict with this mode.
+// conflictingLocksSQL returns an SQL condition on the pg_locks row l. It selects the locks that conflict with a pause
+// in mode m.
 func (m Mode) locks() string {
 	if m == ModeGroup {
 		return groupPauseLocks
@@ -120,7 +123,7 @@ func (p *Pause) findBlockersOn(ctx context.Context, s *participant) ([]metadata.
 	return found, nil
 }
 
-// Blocked is the error of a pause that could not get its locks in time.
+// Blocked is the error returned when other transactions keep a switchover from getting the locks that pause clients.
 type Blocked struct {
 	Waited   time.Duration
 	Blockers []metadata.Blocker // empty if many short transactions took turns

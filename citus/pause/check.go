@@ -13,17 +13,17 @@ import (
 	"matriarch/fsm"
 )
 
-// RefusalKind classifies the reasons for refusing a pause.
+// RefusalKind classifies the reasons why clients cannot be paused for a switchover.
 type RefusalKind string
 
 const (
-	// RefusalUnreachable means that a primary does not answer, so its rows cannot be locked.
+	// RefusalUnreachable means that a primary does not answer, so its pg_dist_node cannot be locked.
 	RefusalUnreachable RefusalKind = "unreachable"
 	// RefusalUnsynced means that Citus has not yet synchronized a node's metadata.
 	RefusalUnsynced RefusalKind = "unsynced"
-	// RefusalRows means that a row has a wrong address, or that a server is not the expected primary.
+	// RefusalRows means that a pg_dist_node row has a wrong address, or that a server is not the expected primary.
 	RefusalRows RefusalKind = "rows"
-	// RefusalMove means that a shard is being moved. The move holds locks that the pause needs.
+	// RefusalMove means that a shard is being moved. The move holds locks that are needed to pause clients.
 	RefusalMove RefusalKind = "move"
 )
 
@@ -31,12 +31,13 @@ const (
 type Refusal struct {
 	Kind     RefusalKind
 	Database string
-	Group    fsm.GroupID    // whose primary has the problem
+	Group    fsm.GroupID    // the group whose primary has the problem
 	Findings []plan.Finding // the reason, followed by any transactions that cause it
 }
 
-// Check returns the reasons for which the metadata does not allow a pause for a group. It takes no locks and ignores
-// blocking transactions, for which Hold waits. The error is ErrPaused or that of ctx.
+// Check returns the reasons why the Citus metadata does not allow pausing clients for a switchover of the group. It
+// takes no locks. It ignores blocking transactions, because Pause.Hold waits for them. The error is citus.ErrPaused if
+// another pause is in progress, or the error of ctx.
 func Check(
 	ctx context.Context, pool *citus.Pool, term uint64, wants []plan.Wanted, group fsm.GroupID,
 ) ([]Refusal, error) {
@@ -91,8 +92,8 @@ func (c *checker) checkServers() {
 	}
 }
 
-// checkRows compares every copy with the wanted addresses, and finds the workers that the coordinator has not yet
-// synchronized.
+// checkRows compares pg_dist_node on every primary with the wanted addresses, and finds the workers that the
+// coordinator has not yet synchronized.
 func (c *checker) checkRows() {
 	for _, on := range c.want.Groups() {
 		a := c.seen[on]

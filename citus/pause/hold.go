@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	attemptTimeout  = 400 * time.Millisecond // New statements queue behind a waiting lock request.
+	attemptTimeout  = 400 * time.Millisecond // short, because new statements queue behind a waiting lock request
 	attemptInterval = 2 * time.Second        // counted from the end of a failed attempt
 	pollInterval    = 20 * time.Millisecond
 	forceRounds     = 3
@@ -23,11 +23,12 @@ const (
 // errLockTimeout means that one attempt did not get a lock in time.
 var errLockTimeout = errors.New("lock not obtained in time")
 
-// Hold takes the locks on all nodes, or on none. Clients wait from then on.
+// Hold pauses clients by taking the metadata locks on all nodes, or on none.
 //
-// A waiting lock request blocks all new statements, so Hold makes an attempt only while no older transaction is in the
-// way, and waits 2 s after a failed attempt. After Options.LockTimeout it returns a *Blocked or, with Options.Force,
-// terminates the blockers. After an error the Pause has released everything and is over.
+// A waiting lock request blocks all new statements, so Hold requests the locks only while no older transaction holds a
+// conflicting lock, and waits 2 s after a failed attempt. After Options.LockTimeout it returns a *Blocked error or,
+// with Options.Force, terminates the blocking sessions. After an error, all locks are released and the Pause cannot be
+// used again.
 func (p *Pause) Hold(ctx context.Context) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -50,20 +51,20 @@ func (p *Pause) Hold(ctx context.Context) error {
 func (p *Pause) acquire(ctx context.Context) error {
 	start := time.Now()
 	deadline := start.Add(p.opts.LockTimeout)
-	var failed time.Time            // end of the last attempt
-	var inTheWay []metadata.Blocker // seen last
+	var failed time.Time                // end of the last attempt
+	var lastBlockers []metadata.Blocker // the user transactions that were last seen blocking
 	for {
 		found, err := p.findBlockers(ctx)
 		if err != nil && ctx.Err() == nil {
 			return err
 		}
 		if others := metadata.UserBlockers(found); len(others) > 0 {
-			inTheWay = others
+			lastBlockers = others
 		}
 		now := time.Now()
 		switch {
 		case ctx.Err() != nil || now.After(deadline):
-			blocked := &Blocked{Waited: now.Sub(start).Round(time.Millisecond), Blockers: inTheWay}
+			blocked := &Blocked{Waited: now.Sub(start).Round(time.Millisecond), Blockers: lastBlockers}
 			if p.opts.Force && ctx.Err() == nil {
 				return p.force(ctx, blocked)
 			}
@@ -79,8 +80,8 @@ func (p *Pause) acquire(ctx context.Context) error {
 	}
 }
 
-// attempt requests all locks concurrently. If one fails, it releases the others: a partial pause would block clients to
-// no purpose, and could deadlock them across nodes.
+// tryLockAll requests the locks on all nodes concurrently. If one request fails, it releases the other locks: a partial
+// pause would block clients to no purpose, and could deadlock them across nodes.
 func (p *Pause) attempt(ctx context.Context) error {
 	errs := p.forEachParticipant(func(s *participant) error { return p.begin(ctx, s) })
 	if len(errs) == 0 {
@@ -97,8 +98,9 @@ func (p *Pause) attempt(ctx context.Context) error {
 	return cmp.Or(errors.Join(permanent...), errors.Join(errs...))
 }
 
-// begin opens the transaction and proves the term before any client has to wait. The commit does not wait for standbys,
-// because one slow standby would delay all clients. The rows can always be derived from the replicated state.
+// begin opens the pause's transaction on one node and checks the Raft term, before any client has to wait. The commit
+// will not wait for standbys, because one slow standby would delay all clients. That is safe because the pg_dist_node
+// rows can always be derived from the replicated state again.
 func (p *Pause) begin(ctx context.Context, s *participant) error {
 	tx, err := s.Begin(ctx)
 	if err != nil {
@@ -138,7 +140,8 @@ func markRetryable(err error) error {
 	return err
 }
 
-// force terminates the blockers and tries again at once, up to forceRounds times.
+// terminateBlockersAndLock terminates the blocking sessions and requests the locks again at once, up to forceRounds
+// times.
 func (p *Pause) force(ctx context.Context, blocked *Blocked) error {
 	blockers := blocked.Blockers
 	for range forceRounds {

@@ -28,7 +28,8 @@ const (
 	// ModeGroup blocks only writes to the group's shards. Reads of these shards fail while the group has no primary. It
 	// requires Citus 12.1.
 	ModeGroup Mode = "group"
-	// ModeOff is for callers that do without a Pause. Prepare refuses it.
+	// ModeOff means that a switchover does not pause clients. Callers must then create no Pause; Prepare returns an
+	// error for this mode.
 	ModeOff Mode = "off"
 )
 
@@ -50,19 +51,20 @@ type Options struct {
 	Force       bool          // terminate the blockers after LockTimeout instead of failing
 }
 
-// Timings says how long the parts of a Pause took.
+// Timings says how long the phases of pausing clients for a switchover took.
 type Timings struct {
-	Lock  time.Duration // the attempt that got every lock
-	Rows  time.Duration // Stage; no client waits longer for it
+	Lock  time.Duration // the successful attempt to take all locks
+	Rows  time.Duration // writing the new address in advance (Stage); adds no wait for clients
 	Write time.Duration // from Resume to the last commit that clients wait for
 	Held  time.Duration // from the first statement that had to wait to the last commit
 }
 
-// Pause makes clients wait while a group gets another primary. It has one session in each database on every other
-// primary. Prepare opens the sessions, Hold takes the locks, Stage writes the new address, and Resume commits it.
+// Pause makes clients wait while a group gets another primary. It has one session in each database on the primary of
+// every other group. Prepare opens the sessions, Hold takes the locks, Stage writes the new address into pg_dist_node,
+// and Resume commits the change.
 //
-// The locks are released by Resume or Cancel, whatever they return, and 2 s after this process dies. A Pause is safe
-// for concurrent use.
+// Resume and Cancel release the locks, even if they fail. If this process dies, the servers release the locks after 2
+// s. A Pause is safe for concurrent use.
 type Pause struct {
 	pool         *citus.Pool
 	term         uint64
@@ -74,7 +76,7 @@ type Pause struct {
 	cancelLifetime context.CancelFunc
 	lost           chan struct{}
 
-	mu        sync.Mutex // one call or ping at a time; guards what follows
+	mu        sync.Mutex // serializes method calls and pings; guards the fields below
 	phase     phase
 	holdsGate bool
 	warm      map[plan.Endpoint]*metadata.Session
@@ -91,21 +93,22 @@ const (
 	over
 )
 
-// participant is a session of the Pause on one node.
+// participant is the session that holds a pause's lock in one database on one primary.
 type participant struct {
 	*metadata.Session
 	plan.Endpoint
 	group               fsm.GroupID
-	onlyReferenceTables bool      // see hasOnlyReferenceTables
-	tx                  pgx.Tx    // nil: none open
+	onlyReferenceTables bool      // the switching group is a coordinator with only reference tables
+	tx                  pgx.Tx    // nil if no transaction is open
 	staged              plan.Addr // the group's address that Stage wrote in tx; zero if none
 }
 
-// Prepare opens the sessions of a Pause and terminates those of leaders of lower terms. It locks nothing. wants must
-// contain all databases. Prepare skips the group's own primary, whose clients are disconnected anyway, groups without a
-// primary, and databases that are not set up yet. It fails if a primary does not answer.
+// Prepare opens the sessions that are needed to pause clients for a switchover of the group, and terminates the
+// sessions of former Raft leaders. It locks nothing. The argument wants must cover all databases. Prepare skips the
+// group's own primary, whose clients are disconnected anyway, groups without a primary, and databases that are not set
+// up yet. It fails if a primary does not answer.
 //
-// Check should have passed, and a round of Reconcile should have reached the coordinator in this term.
+// Check should have passed, and Pool.Reconcile should have reached the coordinator in this Raft term.
 func Prepare(
 	ctx context.Context, pool *citus.Pool, term uint64, wants []plan.Wanted, group fsm.GroupID, opts Options,
 ) (*Pause, error) {
@@ -146,14 +149,14 @@ func Prepare(
 	return h, nil
 }
 
-// TakeOver terminates the sessions of leaders of lower terms, and so their pauses, on the primaries of all groups
-// except one. It connects to the database postgres, because a pause blocks the first statement of every session in a
-// Citus database.
-func TakeOver(ctx context.Context, pool *citus.Pool, term uint64, wants []plan.Wanted, except fsm.GroupID) error {
+// TakeOver terminates the sessions of leaders of lower Raft terms, which releases any locks with which they paused
+// clients. It does so on the primaries of all groups but skipGroup. It connects to the database postgres, because such
+// locks block the first statement of every session in a Citus database.
+func TakeOver(ctx context.Context, pool *citus.Pool, term uint64, wants []plan.Wanted, skipGroup fsm.GroupID) error {
 	at := map[plan.Addr]fsm.GroupID{}
 	for _, w := range wants {
 		for g, place := range w.PrimaryEndpoints() {
-			if g != except {
+			if g != skipGroup {
 				at[place.Addr] = g
 			}
 		}
@@ -179,7 +182,8 @@ func endOlderSessionsAt(ctx context.Context, d *metadata.Dialer, term uint64, ad
 	return err
 }
 
-// open connects a participant. The participant gets no session if its database has nothing to pause.
+// open opens the session of s. It leaves the session nil if the database does not exist or is not set up for Citus,
+// because there is then nothing to pause.
 func (p *Pause) open(ctx context.Context, s *participant) error {
 	ctx, cancel := context.WithTimeout(ctx, p.pool.Dialer.Scale(2*metadata.ConnectTimeout))
 	defer cancel()
@@ -224,8 +228,9 @@ func (p *Pause) dial(ctx context.Context, at plan.Endpoint) (*metadata.Session, 
 	return &metadata.Session{Conn: c, Term: p.term, Fresh: true}, nil
 }
 
-// Warm opens sessions with the next primary in advance. It runs no statement on a future coordinator, whose first
-// statement must be that of Resume. Resume connects by itself if Warm was not called or its sessions broke.
+// Warm opens sessions in advance with the standby at addr, which is about to be promoted. It runs no statement on a
+// future coordinator, whose first statement must be the correction of pg_dist_node by Resume. Calling Warm is optional:
+// Resume connects by itself if it finds no working session.
 func (p *Pause) Warm(ctx context.Context, addr plan.Addr) error {
 	var all metadata.Parallel
 	for _, database := range p.databases() {
@@ -263,7 +268,7 @@ func (p *Pause) databases() []string {
 // then.
 func (p *Pause) Lost() <-chan struct{} { return p.lost }
 
-// Ended lists the transactions that were terminated because of Options.Force.
+// Ended lists the blocking transactions that Hold terminated because Options.Force was set.
 func (p *Pause) Ended() []metadata.Blocker {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -300,7 +305,8 @@ func (p *Pause) forEachParticipant(f func(*participant) error) []error {
 	return all.Wait()
 }
 
-// release rolls back what is open and ends all sessions. The caller holds the mutex.
+// release rolls back the open transactions, which releases the locks, and closes all sessions. The caller must hold
+// p.mu.
 func (p *Pause) release() {
 	if p.phase == over {
 		return
@@ -351,7 +357,8 @@ func (p *Pause) keepAlive() {
 	}
 }
 
-// ping reports whether the Pause still holds its locks. If one session is lost, it releases all others.
+// ping pings all sessions and reports whether the Pause still holds its locks. If one session is lost, it releases the
+// locks on all other nodes.
 func (p *Pause) ping() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -21,8 +21,9 @@ const (
 	resumeTimeout = 4 * time.Second
 )
 
-// Stage writes the next primary's address into every locked copy, so that Resume only has to commit. Call it while the
-// old primary is stopping. If a write fails, that copy stays locked and unchanged, and Resume writes it.
+// Stage writes the next primary's address into pg_dist_node on every locked node without committing, so that Resume
+// only has to commit. Call it while the old primary is stopping. If the write fails on a node, the table there stays
+// locked and unchanged, and Resume repeats the write.
 func (p *Pause) Stage(wants []plan.Wanted, next plan.Addr) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -54,23 +55,23 @@ func (p *Pause) Stage(wants []plan.Wanted, next plan.Addr) error {
 	})...)
 }
 
-// wantOf returns the wanted state of one database, without secondaries.
+// wantOf returns the wanted metadata of one database, without standbys.
 func wantOf(wants []plan.Wanted, database string) plan.Wanted {
 	for _, w := range wants {
 		if w.Database == database {
-			w.Secondaries = nil // Their rows only swap addresses with the primaries'. Reconcile does the rest.
+			w.Secondaries = nil // Here a standby row only swaps addresses with a primary row. Reconcile does the rest.
 			return w
 		}
 	}
 	return plan.Wanted{Database: database, Primaries: map[fsm.GroupID]plan.Primary{}}
 }
 
-// Resume writes the new primary's address into every copy that does not have it yet, and releases the clients. wants
-// must name the new primary and contain all databases of the Pause.
+// Resume commits the new primary's address in pg_dist_node on every node, and lets the waiting clients continue. The
+// argument wants must name the new primary and cover all databases of the Pause.
 //
-// A node that fails does not delay the others. The error names it, and the next round of Reconcile corrects its rows.
-// Nothing is undone, even if the coordinator fails. ErrNotHeld means that the clients were released earlier, with the
-// old rows.
+// A node that fails does not delay the others. The error names that node, and the next reconciliation corrects its
+// rows. Nothing is undone, even if the coordinator fails. ErrNotHeld means that the clients were released earlier, with
+// the old address.
 func (p *Pause) Resume(ctx context.Context, wants []plan.Wanted) (Timings, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -96,15 +97,16 @@ func (p *Pause) Resume(ctx context.Context, wants []plan.Wanted) (Timings, error
 	return p.timings, metadata.Wrap(errors.Join(errs...), "resume group %d", p.group)
 }
 
-// planAddressSteps observes one copy and returns the steps that point it at the new primary.
+// planAddressSteps reads pg_dist_node through q, a session on the primary of onGroup. It returns the steps that write
+// the new primary's address there.
 func (p *Pause) planAddressSteps(
-	ctx context.Context, q metadata.Querier, w plan.Wanted, on fsm.GroupID,
+	ctx context.Context, q metadata.Querier, w plan.Wanted, onGroup fsm.GroupID,
 ) ([]plan.Step, error) {
 	a, err := metadata.Observe(ctx, q)
 	if err != nil {
 		return nil, err
 	}
-	steps := plan.DiffAddresses(w, on, a)
+	steps := plan.DiffAddresses(w, onGroup, a)
 	row, ok := a.PrimaryRow(p.group)
 	for _, step := range plan.AsRowUpdates(slices.Clone(steps)) {
 		if u, _ := step.(plan.UpdateRow); u.NodeID == row.NodeID {
@@ -117,7 +119,8 @@ func (p *Pause) planAddressSteps(
 	return steps, nil
 }
 
-// finish ends the transaction of the pause on one node.
+// finish commits the pause's transaction on one node, which releases the node's clients. It first writes the new
+// primary's address, unless Stage has already done so.
 func (p *Pause) finish(ctx context.Context, s *participant, w plan.Wanted) error {
 	if s.staged.IsZero() || s.staged != w.Primaries[p.group].Addr {
 		steps, err := p.planAddressSteps(ctx, s.tx, w, s.group)
@@ -133,7 +136,8 @@ func (p *Pause) finish(ctx context.Context, s *participant, w plan.Wanted) error
 	return metadata.Wrap(err, "commit")
 }
 
-// updateNewPrimary corrects the new primary's own copy. On a coordinator this must be the first statement.
+// updateNewPrimary corrects pg_dist_node on the new primary itself. On a coordinator this must be the first statement
+// after the promotion.
 func (p *Pause) updateNewPrimary(ctx context.Context, w plan.Wanted) (err error) {
 	at, ok := w.PrimaryEndpoints()[p.group]
 	if !ok {

@@ -7,7 +7,7 @@ import (
 	"matriarch/fsm"
 )
 
-// diffCoordinator corrects the coordinator's rows: first their roles and states, then their addresses.
+// diffCoordinator plans the corrections of the coordinator's pg_dist_node: first roles and states, then addresses.
 func (d *differ) diffCoordinator() {
 	c, ok := d.usable(0)
 	if !ok || c.LocalGroup != 0 {
@@ -32,8 +32,9 @@ func (d *differ) index(id int) int {
 	return slices.IndexFunc(d.final, func(r Row) bool { return r.NodeID == id })
 }
 
-// restoreDeletedRows restores a deleted primary row from another worker's copy, because a new row would get another
-// nodeid. It ignores the copy on the group's own primary, which survives a deliberate removal.
+// restoreDeletedRows plans to restore each primary's row that was deleted from the coordinator's pg_dist_node. It takes
+// the row from another worker, because registering the node again would assign another nodeid. It ignores the row on
+// the group's own primary, which survives a deliberate removal.
 func (d *differ) restoreDeletedRows() {
 	if len(d.final) == 0 {
 		return
@@ -56,8 +57,8 @@ func (d *differ) restoreDeletedRows() {
 	}
 }
 
-// restoreRow restores a row and reports whether that was possible. A worker is restored as inactive: it has missed
-// changes of the metadata, and its activation copies them.
+// restoreRow plans to put r back into the coordinator's pg_dist_node, and reports whether that is possible. A worker is
+// restored as inactive, because it has missed metadata changes. Its later activation copies these changes.
 func (d *differ) restoreRow(r Row) bool {
 	r.Active, r.Synced = r.Group == 0, r.Group == 0
 	if i := d.index(r.NodeID); i >= 0 {
@@ -78,8 +79,8 @@ func (d *differ) restoreRow(r Row) bool {
 	return true
 }
 
-// repairRoles corrects the role and state of the rows of managed groups. It notes inactive worker primaries for
-// activation, because they may have missed changes of the metadata.
+// repairRoles plans to correct the role and state in the coordinator's pg_dist_node rows of managed groups. It notes
+// inactive worker primaries for activation, because they may have missed metadata changes.
 func (d *differ) repairRoles() {
 	was := slices.Clone(d.final)
 	for i := range d.final {
@@ -101,7 +102,7 @@ func (d *differ) repairRoles() {
 	for id, s := range d.assignAllSecondaries() {
 		d.final[d.index(id)].Cluster = s.NodeCluster
 	}
-	for _, demoted := range []bool{true, false} { // a group never has two primaries
+	for _, demoted := range []bool{true, false} { // Demote first, so that a group never has two primaries.
 		for i, r := range d.final {
 			if r != was[i] && demoted == !r.IsPrimary() {
 				d.add(FixRow{Was: was[i], Row: r})
@@ -116,8 +117,9 @@ func (d *differ) repairRoles() {
 	}
 }
 
-// findPrimaryRow finds the row of a group's primary, even if a user has changed its role. Only a worker's primary has
-// metadata, and a primary is registered before its secondaries.
+// findPrimaryRow finds the pg_dist_node row of a group's primary, even if a user has changed the row's noderole. It
+// relies on two facts: among a worker group's rows only the primary's has hasmetadata set, and a primary gets a lower
+// nodeid than its secondaries.
 func findPrimaryRow(rows []Row, g fsm.GroupID) (Row, bool) {
 	var best Row
 	rank := 0
@@ -139,7 +141,8 @@ func findPrimaryRow(rows []Row, g fsm.GroupID) (Row, bool) {
 	return best, rank > 0
 }
 
-// assignAllSecondaries maps the nodeid of each secondary row to a standby. It skips groups without a primary.
+// assignAllSecondaries returns, by nodeid, the standby that each secondary row of pg_dist_node should name. It skips
+// groups without a primary.
 func (d *differ) assignAllSecondaries() map[int]Secondary {
 	out := map[int]Secondary{}
 	for _, g := range d.want.Groups() {
@@ -157,7 +160,7 @@ func (d *differ) assignAllSecondaries() map[int]Secondary {
 	return out
 }
 
-// targets returns the wanted address of each of the coordinator's rows, by nodeid.
+// wantedAddresses returns, by nodeid, the address that each row of the coordinator's pg_dist_node should have.
 func (d *differ) targets() map[int]Addr {
 	t := d.primaryTargets(d.final)
 	taken := map[Addr]bool{}
@@ -165,7 +168,8 @@ func (d *differ) targets() map[int]Addr {
 		taken[a] = true
 	}
 	for _, r := range d.final {
-		// The address of a promoted clone is the only link between its shards and the member that has them.
+		// Never take the address away from the row of a promoted Citus clone. That address is the only link between the
+		// clone's shards and the member that stores them.
 		_, managed := d.want.Primaries[r.Group]
 		if _, isMember := d.want.Standbys[r.Addr]; isMember && r.IsPrimary() && !managed {
 			taken[r.Addr] = true
@@ -180,14 +184,16 @@ func (d *differ) targets() map[int]Addr {
 	return t
 }
 
-// isSurplus reports whether a secondary row has no standby. It is false in a group without a primary.
+// isSurplus reports whether r is a secondary row of pg_dist_node for which no standby is left. It returns false in a
+// group without a primary.
 func (d *differ) isSurplus(r Row) bool {
 	p, known := d.want.Primaries[r.Group]
 	_, assigned := d.assignAllSecondaries()[r.NodeID]
 	return known && !p.Addr.IsZero() && r.isSecondary() && !assigned
 }
 
-// addSecondaries registers the standbys that have no row, in groups that are registered themselves.
+// addSecondaries plans to register the standbys that have no pg_dist_node row yet, if their group's primary is
+// registered.
 func (d *differ) addSecondaries() {
 	for _, g := range d.want.Groups() {
 		first, ok := Actual{Rows: d.final}.PrimaryRow(g)

@@ -10,8 +10,8 @@ import (
 	"matriarch/fsm"
 )
 
-// Diff returns the steps that lead from the observed metadata to the wanted metadata, in execution order. actual
-// contains the groups whose primaries answered. The other groups are left for a later round.
+// Diff returns the steps that turn the observed Citus metadata into the wanted metadata, in execution order. The map
+// actual has an observation for each group whose primary answered. Other groups are left for a later call.
 func Diff(want Wanted, actual map[fsm.GroupID]Actual) []Step {
 	d := differ{want: want, actual: actual}
 	for _, g := range want.Groups() {
@@ -37,7 +37,7 @@ func Diff(want Wanted, actual map[fsm.GroupID]Actual) []Step {
 	return d.steps
 }
 
-// Problems returns the differences that Diff cannot correct, and that need an operator.
+// Problems returns the defects of the observed Citus metadata that Matriarch cannot correct, and that need an operator.
 func Problems(want Wanted, actual map[fsm.GroupID]Actual) []Finding {
 	var out []Finding
 	for _, g := range want.Groups() {
@@ -66,7 +66,8 @@ func Problems(want Wanted, actual map[fsm.GroupID]Actual) []Finding {
 	return out
 }
 
-// Waits returns the reasons why the metadata is not in sync although no step is possible now.
+// Waits returns what the reconciliation of the metadata is waiting for, such as a missing primary or Citus' metadata
+// sync. It explains why the metadata is not in sync although no step is possible now.
 func Waits(want Wanted, actual map[fsm.GroupID]Actual) []Finding {
 	c, answers := actual[0]
 	switch {
@@ -97,7 +98,8 @@ func Waits(want Wanted, actual map[fsm.GroupID]Actual) []Finding {
 	return out
 }
 
-// findAwaitedGroups lists the workers that have a row and are not members yet.
+// findAwaitedGroups reports the worker groups that have a row in the coordinator's pg_dist_node, but have not yet been
+// adopted or restored into the cluster.
 func findAwaitedGroups(want Wanted, coordinator Actual) (out []Finding) {
 	code := AdoptionAwaited
 	if want.Origin.Source != nil {
@@ -120,22 +122,23 @@ type differ struct {
 	want     Wanted
 	actual   map[fsm.GroupID]Actual
 	steps    []Step
-	final    []Row // the coordinator's rows after its steps; nil while it is not known
-	changed  bool  // the coordinator's rows change
+	final    []Row // the coordinator's pg_dist_node after the planned steps; nil if unknown
+	changed  bool  // a planned step changes the coordinator's pg_dist_node
 	inactive []Row // worker primaries that are inactive or have no metadata
 }
 
 func (d *differ) add(s Step) { d.steps = append(d.steps, s) }
 
-// usable returns the observation of a group's primary, and whether its metadata may be changed.
+// usable returns the observation of a group's primary, and whether its metadata may be changed. That requires the
+// expected server, with a database that is fully set up.
 func (d *differ) usable(g fsm.GroupID) (Actual, bool) {
 	a, ok := d.actual[g]
 	p := d.want.Primaries[g]
 	return a, ok && !p.Addr.IsZero() && !a.Missing && a.Extension != "" && a.Ready && !IsWrongServer(p, a)
 }
 
-// primaryTargets maps the row of each group's primary to its wanted address. If two groups want one address, the lower
-// group gets it.
+// primaryTargets returns, by nodeid, the wanted address for the pg_dist_node row of each group's primary. If two groups
+// want the same address, the group with the lower number gets it.
 func (d *differ) primaryTargets(rows []Row) map[int]Addr {
 	t := map[int]Addr{}
 	given := map[Addr]bool{}
@@ -149,8 +152,8 @@ func (d *differ) primaryTargets(rows []Row) map[int]Addr {
 	return t
 }
 
-// diffWorkerCopy makes a worker's copy equal to the coordinator's rows. If the coordinator is unavailable, it corrects
-// only the addresses of primaries.
+// diffWorkerCopy plans the steps that make pg_dist_node on worker group g equal to the coordinator's. If the
+// coordinator is unavailable, it corrects only the addresses of primaries.
 func (d *differ) diffWorkerCopy(g fsm.GroupID) {
 	w, ok := d.usable(g)
 	if !ok || w.LocalGroup != g || len(w.Rows) == 0 {
@@ -187,22 +190,23 @@ func (d *differ) diffWorkerCopy(g fsm.GroupID) {
 	}
 }
 
-// isSameRow reports whether a worker's row r matches the coordinator's row f. It ignores the address, shouldhaveshards,
-// which belongs to the operator, and the flags that an activation will copy to all nodes.
-func (d *differ) isSameRow(f, r Row) bool {
-	r.Addr, r.Synced, r.TakesShards = f.Addr, f.Synced, f.TakesShards
-	if d.isInactive(f) {
-		r.Active, r.HasMetadata = f.Active, f.HasMetadata
+// isSameRow reports whether a worker's pg_dist_node row matches the coordinator's row. It ignores the address,
+// metadatasynced, and shouldhaveshards, which belongs to the operator. For an inactive node it also ignores the flags
+// that the activation will copy to all nodes.
+func (d *differ) isSameRow(coordinatorRow, workerRow Row) bool {
+	workerRow.Addr, workerRow.Synced, workerRow.TakesShards = coordinatorRow.Addr, coordinatorRow.Synced, coordinatorRow.TakesShards
+	if d.isInactive(coordinatorRow) {
+		workerRow.Active, workerRow.HasMetadata = coordinatorRow.Active, coordinatorRow.HasMetadata
 	}
-	return f == r || f.Clone && f.NodeID == r.NodeID
+	return coordinatorRow == workerRow || coordinatorRow.Clone && coordinatorRow.NodeID == workerRow.NodeID
 }
 
 func (d *differ) isInactive(r Row) bool {
 	return slices.ContainsFunc(d.inactive, func(i Row) bool { return i.NodeID == r.NodeID })
 }
 
-// diffPoolInfo corrects a node's pg_dist_poolinfo, which Citus does not replicate. An entry names only the port, so it
-// stays valid when the row's address changes.
+// diffPoolInfo plans the corrections of pg_dist_poolinfo on a group's primary; Citus does not replicate that table. An
+// entry names only the pooler's port, so it stays valid when a node's address changes.
 func (d *differ) diffPoolInfo(g fsm.GroupID) {
 	a, ok := d.usable(g)
 	if !ok || a.LocalGroup != g || len(a.Rows) == 0 {
@@ -236,8 +240,8 @@ func PoolInfo(port int) string { return fmt.Sprintf("port='%d'", port) }
 
 var managedPoolInfo = regexp.MustCompile(`^port='\d+'$`)
 
-// diffMembers adds and removes nodes, for which Citus needs every metadata node to be reachable and in sync. Additions
-// come first, so that a group always has a standby to read from.
+// diffMembers plans to add nodes to Citus and to remove nodes. It plans nothing unless every node with metadata is
+// reachable and in sync, as Citus requires. Additions come first, so that a group always has a standby to read from.
 func (d *differ) diffMembers() {
 	if d.final == nil || d.changed || !d.allCopiesInSync() {
 		return
@@ -275,13 +279,15 @@ func (d *differ) diffMembers() {
 	}
 }
 
-// isFree reports whether an address is set and no row uses it.
+// isFree reports whether the address is not zero, and no row of the coordinator's pg_dist_node will have it after the
+// planned steps.
 func (d *differ) isFree(a Addr) bool {
 	_, taken := Actual{Rows: d.final}.RowAt(a)
 	return !taken && !a.IsZero()
 }
 
-// allCopiesInSync reports whether every metadata worker answers and has what the coordinator has.
+// allCopiesInSync reports whether every worker with metadata has answered and has the same pg_dist_node as the
+// coordinator.
 func (d *differ) allCopiesInSync() bool {
 	for _, r := range d.final {
 		if r.Group == 0 || !r.IsPrimary() || !r.HasMetadata || d.isInactive(r) {
@@ -303,8 +309,8 @@ func (d *differ) allCopiesInSync() bool {
 	})
 }
 
-// addRecovery adds the recovery of prepared transactions on a group's primary, if that primary is verified and its rows
-// need no change.
+// addRecovery plans the recovery of prepared transactions on a group's primary. It does so only if the server is a
+// primary on the expected timeline and its pg_dist_node needs no change.
 func (d *differ) addRecovery(g fsm.GroupID) {
 	a, ok := d.usable(g)
 	if !ok || a.LocalGroup != g || !slices.Contains(VerifiedGroups(d.want, a.Rows, d.actual), g) {
@@ -321,7 +327,8 @@ func (d *differ) addRecovery(g fsm.GroupID) {
 	d.add(RecoverPrepared{Node: g})
 }
 
-// VerifiedGroups lists the groups whose row names the wanted primary, and for which IsVerifiedPrimary holds.
+// VerifiedGroups lists the groups whose primary row in pg_dist_node certainly leads to the current primary. The row
+// must have the wanted address, and the server observed there must be out of recovery and on the expected timeline.
 func VerifiedGroups(want Wanted, rows []Row, actual map[fsm.GroupID]Actual) []fsm.GroupID {
 	return slices.DeleteFunc(want.Groups(), func(g fsm.GroupID) bool {
 		r, has := Actual{Rows: rows}.PrimaryRow(g)
@@ -329,7 +336,8 @@ func VerifiedGroups(want Wanted, rows []Row, actual map[fsm.GroupID]Actual) []fs
 	})
 }
 
-// DiffAddresses returns the steps of Diff that change an address, if only the primary of group g was observed.
+// DiffAddresses returns the steps that correct the addresses in pg_dist_node on the primary of group g. It needs only
+// the observation of that one server.
 func DiffAddresses(want Wanted, g fsm.GroupID, a Actual) []Step {
 	return addressSteps(Diff(want, map[fsm.GroupID]Actual{g: a}))
 }

@@ -7,21 +7,22 @@ import (
 	"matriarch/fsm"
 )
 
-// Finding is a fact about the Citus metadata: a difference, a problem, or a reason to wait. Package citusview has its
-// sentence. Viewers may read findings, so the arguments must not contain secrets.
+// Finding is one diagnostic about the Citus metadata: a difference from the wanted state, a problem, or a reason to
+// wait. It consists of a code and arguments, which package citusview turns into a sentence. Users with the viewer role
+// may read findings, so the arguments must not contain secrets.
 type Finding struct {
 	Code     FindingCode `json:"code"`
 	Args     []string    `json:"args,omitempty"`
-	Database string      `json:"database,omitempty"` // Database is set only in a list for several databases.
-	Rows     []Row       `json:"rows,omitempty"`     // Rows has the actual and the wanted row of RowWrong.
-	Holder   LockHolder  `json:"holder,omitzero"`    // Holder is the transaction of RowsLocked.
+	Database string      `json:"database,omitempty"` // set only in a list that covers several databases
+	Rows     []Row       `json:"rows,omitempty"`     // for the code RowWrong: the actual and the wanted row
+	Holder   LockHolder  `json:"holder,omitzero"`    // for the code RowsLocked: the blocking transaction
 }
 
-// FindingCode identifies the kind of a Finding. The comment of each code lists its arguments. "Copy" is the group on
-// whose primary a row was read.
+// FindingCode identifies the kind of a diagnostic about the Citus metadata. The comment of each code lists its
+// arguments. There, "read on" is the group on whose primary the table was read.
 type FindingCode string
 
-// Differences, each of which a Step corrects.
+// These codes report differences between the observed and the wanted metadata, which Matriarch corrects by itself.
 const (
 	ExtensionMissing      FindingCode = "extension_missing"       // group
 	CoordinatorRowMissing FindingCode = "coordinator_row_missing" // wanted address
@@ -33,16 +34,16 @@ const (
 	RowDeleted            FindingCode = "row_deleted"             // nodeid, address
 	RowWrong              FindingCode = "row_wrong"               // nodeid
 	AddressWrong          FindingCode = "address_wrong"           // nodeid, group, address, wanted address
-	CopyAddressWrong      FindingCode = "copy_address_wrong"      // nodeid, copy, address, wanted address
-	CopyRowMissing        FindingCode = "copy_row_missing"        // nodeid, copy, address
-	CopyRowSurplus        FindingCode = "copy_row_surplus"        // nodeid, copy, address
-	PoolEntryWrong        FindingCode = "pool_entry_wrong"        // nodeid, copy, wanted entry
-	PoolEntrySurplus      FindingCode = "pool_entry_surplus"      // nodeid, copy
+	CopyAddressWrong      FindingCode = "copy_address_wrong"      // nodeid, read on, address, wanted address
+	CopyRowMissing        FindingCode = "copy_row_missing"        // nodeid, read on, address
+	CopyRowSurplus        FindingCode = "copy_row_surplus"        // nodeid, read on, address
+	PoolEntryWrong        FindingCode = "pool_entry_wrong"        // nodeid, read on, wanted entry
+	PoolEntrySurplus      FindingCode = "pool_entry_surplus"      // nodeid, read on
 	RecoveryDue           FindingCode = "recovery_due"            // group
 	BlocksUnrecorded      FindingCode = "blocks_unrecorded"       // group
 )
 
-// Problems, which need an operator.
+// These codes report problems of the metadata that need an operator.
 const (
 	WrongServer        FindingCode = "wrong_server"         // group, address, in recovery, timeline, wanted timeline
 	DatabaseDropped    FindingCode = "database_dropped"     // group, address, database
@@ -60,7 +61,7 @@ const (
 	TaskFailed         FindingCode = "task_failed"          // task, retries, message
 )
 
-// Obstacles that no step can remove now.
+// These codes say what must happen before Matriarch can bring the metadata in sync.
 const (
 	NoCoordinator      FindingCode = "no_coordinator"
 	RowAwaitsPrimaries FindingCode = "row_awaits_primaries" // group, groups without a primary
@@ -71,7 +72,7 @@ const (
 	RowsLocked         FindingCode = "rows_locked"
 )
 
-// Reasons why a server's metadata could not be read.
+// These codes say why a server's metadata could not be read.
 const (
 	ReadFailed      FindingCode = "read_failed" // error
 	NoPrimary       FindingCode = "no_primary"  // group
@@ -79,17 +80,17 @@ const (
 	DatabasePending FindingCode = "database_pending"
 )
 
-// Reasons why a pause cannot begin.
+// These codes say why clients cannot be paused for a switchover.
 const (
 	UnexpectedPrimary FindingCode = "unexpected_primary" // group, address
-	AddressStale      FindingCode = "address_stale"      // nodeid, group, address, copy, wanted address
+	AddressStale      FindingCode = "address_stale"      // nodeid, group, address, read on, wanted address
 	Unsynced          FindingCode = "unsynced"           // group
 	MovesUnknown      FindingCode = "moves_unknown"      // error
 	JobActive         FindingCode = "job_active"         // job, database, state, finished moves, all moves
 	ShardMoving       FindingCode = "shard_moving"       // shard, table, database, source, target
 )
 
-// With returns a finding with the given arguments.
+// With returns a Finding that has this code and the given arguments, each formatted with fmt.Sprint.
 func (code FindingCode) With(args ...any) Finding {
 	f := Finding{Code: code}
 	for _, arg := range args {
@@ -98,7 +99,7 @@ func (code FindingCode) With(args ...any) Finding {
 	return f
 }
 
-// InDatabase returns a copy of the findings in which each names the database.
+// InDatabase returns a copy of findings with the Database field of each element set to database.
 func InDatabase(database string, findings []Finding) (out []Finding) {
 	for _, f := range findings {
 		f.Database = database
@@ -110,14 +111,14 @@ func InDatabase(database string, findings []Finding) (out []Finding) {
 // LockHolder is a transaction that holds a lock for which Matriarch waits.
 type LockHolder struct {
 	Database string        `json:"database"`
-	Group    fsm.GroupID   `json:"group"` // on whose primary
+	Group    fsm.GroupID   `json:"group"` // the group whose primary has the transaction
 	Node     Addr          `json:"node"`
 	Pid      int           `json:"pid,omitempty"` // 0: a prepared transaction
 	GID      string        `json:"gid,omitempty"` // of a prepared transaction
 	User     string        `json:"user"`
 	App      string        `json:"app"`
 	State    string        `json:"state"`   // as in pg_stat_activity
-	Command  string        `json:"command"` // first word of its last statement, no more
-	Move     bool          `json:"move"`    // it moves shards
+	Command  string        `json:"command"` // only the first word of its last statement
+	Move     bool          `json:"move"`    // the statement moves shards
 	Age      time.Duration `json:"age"`     // of the transaction
 }

@@ -2,7 +2,7 @@ package plan
 
 import "matriarch/fsm"
 
-// Member names a node of the cluster.
+// Member identifies a node of the cluster by its name and group.
 type Member struct {
 	Name  string
 	Group fsm.GroupID
@@ -28,7 +28,8 @@ func standbysByAddr(s *fsm.State) map[Addr]Member {
 	return out
 }
 
-// checkForeignRow returns the problem that a row of the coordinator poses, or false if Matriarch manages the row.
+// checkForeignRow reports a row of the coordinator's pg_dist_node that Matriarch did not create, such as the row of a
+// Citus clone. It returns false if Matriarch manages the row.
 func checkForeignRow(want Wanted, r Row) (Finding, bool) {
 	_, managed := want.Primaries[r.Group]
 	managed = managed || want.IsRetired(r.Group) || want.Origin.AwaitsGroup(r.Group)

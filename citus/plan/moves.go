@@ -7,25 +7,25 @@ import (
 	"strings"
 )
 
-// move gives one row another address.
+// move is a change of the address in one pg_dist_node row.
 type move struct {
 	id       int
 	from, to Addr
 }
 
-// mover orders changes of address so that no two rows ever share one.
+// mover orders the address changes in pg_dist_node so that no two rows ever have the same address.
 type mover struct {
 	rows   map[int]Row
-	at     map[int]Addr // present addresses
-	target map[int]Addr // where rows have to go
+	at     map[int]Addr // the current address of each row, by nodeid
+	target map[int]Addr // the wanted address of each row, by nodeid
 	out    []move
 }
 
-// orderMoves returns the changes that bring each row to its target, in an order in which no two rows ever share an
-// address. Targets must be distinct.
+// orderMoves returns the address changes that give each pg_dist_node row its address in target, which is keyed by
+// nodeid. In the returned order, no two rows ever have the same address. The target addresses must be distinct.
 //
-// A row without a target stays, unless it has another row's target. It then takes the address that the other row
-// leaves, if both are in the same group, or else an unreachable placeholder.
+// A row without a target keeps its address, unless another row needs that address. If both rows belong to one group,
+// they swap addresses. Otherwise the displaced row gets an unreachable placeholder.
 func orderMoves(rows []Row, target map[int]Addr) []move {
 	m := mover{rows: map[int]Row{}, at: map[int]Addr{}, target: maps.Clone(target)}
 	for _, r := range rows {
@@ -51,7 +51,8 @@ func orderMoves(rows []Row, target map[int]Addr) []move {
 
 func (m *mover) canStepAside(id int) bool { return !strings.HasPrefix(m.at[id].Host, movingPrefix) }
 
-// makeRoom moves the rows that have no target and occupy the target of another row.
+// makeRoom finds another address for each row that has no target address but occupies the target address of another
+// row.
 func (m *mover) makeRoom() {
 	for _, id := range slices.Sorted(maps.Keys(m.target)) {
 		o, taken := m.occupant(m.target[id])
@@ -80,15 +81,17 @@ func (m *mover) occupant(a Addr) (int, bool) {
 	return 0, false
 }
 
-// These prefixes begin unreachable placeholder host names.
+// These prefixes begin the unreachable host names that a pg_dist_node row gets while its real address is needed by
+// another row.
 const (
 	movingPrefix = "matriarch-moving-" // while a cycle is resolved
 	parkedPrefix = "matriarch-parked-" // until the row gets a target
 )
 
-// placeholderAddr returns an unreachable address that no row has.
-func (m *mover) placeholderAddr(kind string, id int) Addr {
-	a := Addr{Host: fmt.Sprint(kind, id), Port: m.rows[id].Addr.Port}
+// placeholderAddr returns an unreachable, unused address for the pg_dist_node row with the given nodeid. The host name
+// begins with prefix.
+func (m *mover) placeholderAddr(prefix string, id int) Addr {
+	a := Addr{Host: fmt.Sprint(prefix, id), Port: m.rows[id].Addr.Port}
 	for _, taken := m.occupant(a); taken; _, taken = m.occupant(a) {
 		a.Host += "x"
 	}

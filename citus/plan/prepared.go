@@ -7,20 +7,20 @@ import (
 	"matriarch/fsm"
 )
 
-// Prepared is an old prepared transaction, which holds locks and delays VACUUM. Matriarch resolves those of Citus every
-// minute.
+// Prepared describes a prepared transaction that has stayed unresolved, and so holds locks and delays VACUUM. Once a
+// minute, Matriarch resolves the transactions that Citus prepared.
 type Prepared struct {
-	Group    fsm.GroupID `json:"group"` // on whose primary
+	Group    fsm.GroupID `json:"group"` // the group whose primary has the transaction
 	Node     Addr        `json:"node"`
 	Database string      `json:"database"`
 	GID      string      `json:"gid"`
 	User     string      `json:"user"`
 	Seconds  int64       `json:"seconds"` // its age
-	Listed   bool        `json:"listed"`  // Matriarch keeps the metadata of its database
+	Listed   bool        `json:"listed"`  // Matriarch manages the Citus metadata of its database
 }
 
-// MergePrepared appends the transactions of b that a does not have. All databases of a server list the same
-// transactions.
+// MergePrepared appends to a the prepared transactions in b that a does not contain yet. Duplicates arise because
+// pg_prepared_xacts shows the same transactions in every database of a server.
 func MergePrepared(a, b []Prepared) []Prepared {
 	for _, x := range b {
 		if !slices.ContainsFunc(a, func(y Prepared) bool { return y.Group == x.Group && y.GID == x.GID }) {

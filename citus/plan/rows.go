@@ -12,27 +12,27 @@ type Row struct {
 	Cluster     string      `json:"cluster"`
 	Active      bool        `json:"active"`
 	HasMetadata bool        `json:"has_metadata"`
-	Synced      bool        `json:"synced"` // as the coordinator sees it; meaningless in a worker's copy
+	Synced      bool        `json:"synced"` // metadatasynced; meaningful only on the coordinator
 	TakesShards bool        `json:"takes_shards"`
-	Clone       bool        `json:"clone"` // made by citus_add_clone_node: the operator's own
+	Clone       bool        `json:"clone"` // created by citus_add_clone_node; unmanaged
 }
 
-// IsPrimary reports whether the row has the role of a primary.
+// IsPrimary reports whether the row's noderole is primary.
 func (r Row) IsPrimary() bool { return r.Role == RolePrimary }
 
 func (r Row) isSecondary() bool { return r.Role == RoleSecondary && !r.Clone }
 
-// These are values of the columns noderole and nodecluster.
+// These are values of the columns noderole and nodecluster of pg_dist_node.
 const (
 	RolePrimary    = "primary"
 	RoleSecondary  = "secondary"
 	DefaultCluster = "default"
 )
 
-// Actual is the observed state of one primary and of its copy of the metadata.
+// Actual is the observed state of one group's primary, with the Citus metadata that it has in one database.
 type Actual struct {
 	Missing      bool   // the database does not exist
-	Dropped      bool   // the database existed before
+	Dropped      bool   // the database is missing, but existed before
 	Extension    string // version; empty: not created
 	Ready        bool   // schema matriarch is complete and pg_dist_authinfo is current
 	InRecovery   bool
@@ -45,7 +45,7 @@ type Actual struct {
 	AuthinfoHash string         // hash of the superuser's entry in pg_dist_authinfo; empty if none
 }
 
-// RowAt finds the row with an address.
+// RowAt returns the observed pg_dist_node row that has the given address, and false if there is none.
 func (a Actual) RowAt(at Addr) (Row, bool) {
 	for _, r := range a.Rows {
 		if r.Addr == at {
@@ -55,7 +55,7 @@ func (a Actual) RowAt(at Addr) (Row, bool) {
 	return Row{}, false
 }
 
-// PrimaryRow finds the row of a group's primary.
+// PrimaryRow returns the observed pg_dist_node row of the primary of group g, and false if there is none.
 func (a Actual) PrimaryRow(g fsm.GroupID) (Row, bool) {
 	for _, r := range a.Rows {
 		if r.Group == g && r.IsPrimary() {

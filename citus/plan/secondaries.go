@@ -11,31 +11,34 @@ import (
 	"matriarch/fsm"
 )
 
-// Availability decides whether a standby gets, keeps or loses its row.
+// Availability says whether a standby is fit for reads. It decides whether the standby gets, keeps or loses its row in
+// pg_dist_node.
 type Availability int
 
-// The availabilities, best first.
+// These values say whether a standby should be registered in pg_dist_node, from the best to the worst.
 const (
 	Serving     Availability = iota // gets a row
-	Uncertain                       // keeps the row it has
-	Unavailable                     // loses its row when it stays away
+	Uncertain                       // keeps an existing row, but gets no new row
+	Unavailable                     // loses its row after a grace period
 )
 
-// Secondary is one standby of a group.
+// Secondary is a standby that may be registered in pg_dist_node, so that Citus can route reads to it.
 type Secondary struct {
 	Addr         Addr
 	NodeCluster  string // sessions choose one by citus.cluster_name
 	Availability Availability
 }
 
-// clusterTag is the user tag that puts a standby into another node cluster.
+// clusterTag is the node tag that sets a standby's nodecluster in pg_dist_node.
 const clusterTag = "nodecluster"
 
-// maxReportSkew is the greatest normal difference in age between two reports, whose WAL positions are replicated only
-// every few seconds. A standby with an older report has stopped advancing.
+// maxReportSkew is the largest normal difference in age between the status reports of two nodes, whose WAL positions
+// are replicated only every few seconds. If a standby's report is older than its primary's by more than this, the
+// standby has stopped advancing.
 const maxReportSkew = 15 * time.Second
 
-// listSecondaries lists the members of a group that may be read from, by address.
+// listSecondaries lists the standbys of a group that are candidates for reads, with their availability, sorted by
+// address.
 func listSecondaries(s *fsm.State, g fsm.Group, primary fsm.Node) ([]Secondary, error) {
 	out := []Secondary{}
 	var lagging []int
@@ -81,14 +84,16 @@ func availabilityByLag(primary, standby fsm.Report, limit int64) Availability {
 	return Unavailable
 }
 
-// graceTime is how long an unavailable standby keeps its row, so that a restart changes nothing.
+// graceTime is how long an unavailable standby keeps its pg_dist_node row, so that a quick restart changes no metadata.
 const graceTime = 10 * time.Second
 
-// Absences records, by database, since when each registered standby has been unavailable.
+// Absences records since when each standby that is registered in pg_dist_node has been unavailable, by database and
+// address.
 type Absences map[string]map[Addr]time.Time
 
-// ApplyGrace returns want, changed so that a registered standby keeps its row during its first ten seconds of absence.
-// rows are the coordinator's. It updates the record unless want.Secondaries is nil.
+// ApplyGrace returns a copy of want in which a registered standby keeps its pg_dist_node row during its first ten
+// seconds of unavailability. The argument rows is the coordinator's pg_dist_node. ApplyGrace also records in the
+// receiver when each absence began. It does nothing if want.Secondaries is nil.
 func (a Absences) ApplyGrace(want Wanted, rows []Row, now time.Time) Wanted {
 	if want.Secondaries == nil {
 		return want
@@ -125,9 +130,9 @@ func (a Absences) ApplyGrace(want Wanted, rows []Row, now time.Time) Wanted {
 	return want
 }
 
-// assignSecondaries maps the nodeids of a group's secondary rows to standbys. A row keeps its standby unless that is
-// unavailable. The other rows go to serving standbys without a row, which avoids adding and removing nodes. Rows that
-// remain are omitted.
+// assignSecondaries returns, by nodeid, the standby that each of a group's secondary rows in pg_dist_node should name.
+// A row keeps its standby unless that standby is unavailable. The other rows are reused for serving standbys that have
+// no row, which avoids adding and removing Citus nodes. Rows that are left over are omitted.
 func assignSecondaries(rows []Row, standbys []Secondary) map[int]Secondary {
 	out := map[int]Secondary{}
 	assigned := map[Addr]bool{}

@@ -2,160 +2,169 @@ package plan
 
 import "matriarch/fsm"
 
-// Step is one change of the metadata, safe to repeat. The set is closed.
+// Step is one change of the Citus metadata, and is safe to repeat. Only the types of this package implement it.
 type Step interface {
-	// On is the group on whose primary the step runs.
+	// RunsOn returns the group on whose primary the step runs.
 	On() fsm.GroupID
-	// Difference is the difference that the step corrects.
+	// Difference describes the metadata mismatch that the step corrects.
 	Difference() Finding
 }
 
-// CreateExtension creates the database, the extension and the schema matriarch on a group's primary.
+// CreateExtension is the step that creates the database, the Citus extension and the schema matriarch on a group's
+// primary.
 type CreateExtension struct{ Group fsm.GroupID }
 
-// SetCoordinatorHost makes the coordinator's own row when there is none.
+// SetCoordinatorHost is the step that creates the coordinator's own row in pg_dist_node.
 type SetCoordinatorHost struct{ Addr Addr }
 
-// AddNode registers a worker group's primary. Citus copies all metadata there.
+// AddNode is the step that registers a worker group's primary with citus_add_node. Citus copies all metadata to that
+// server.
 type AddNode struct {
 	Group fsm.GroupID
 	Addr  Addr
 }
 
-// AdvanceGroupSequence moves pg_dist_groupid_seq past the cluster's group numbers. Citus draws from that sequence for
-// a clone, and for a node that is added by hand.
+// AdvanceGroupSequence is the step that moves pg_dist_groupid_seq past the cluster's highest group number. Citus takes
+// a group number from that sequence for a clone or a manually added node, which must not collide with a managed group.
 type AdvanceGroupSequence struct{ Highest fsm.GroupID }
 
-// On is the coordinator.
+// RunsOn returns 0, because the step runs on the primary of the coordinator group.
 func (AdvanceGroupSequence) On() fsm.GroupID { return 0 }
 
-// Difference implements Step.
+// Difference describes the metadata mismatch that the step corrects.
 func (s AdvanceGroupSequence) Difference() Finding { return GroupSequenceBehind.With(s.Highest) }
 
-// AddSecondary registers a standby. Citus does not connect to it.
+// AddSecondary is the step that registers a standby in pg_dist_node. Citus does not connect to the standby during this
+// step.
 type AddSecondary struct {
 	Group       fsm.GroupID
 	Addr        Addr
 	NodeCluster string
 }
 
-// ActivateNode activates a worker that is inactive or has no metadata. Citus copies all metadata to it.
+// ActivateNode is the step that activates a worker which is inactive or has no metadata. Citus copies all metadata to
+// the worker.
 type ActivateNode struct{ Row Row }
 
-// RemoveNode unregisters a node. Citus refuses this while the group has the only placement of a shard.
+// RemoveNode is the step that unregisters a node with citus_remove_node. Citus refuses this while the node's group has
+// the only placement of a shard.
 type RemoveNode struct{ Row Row }
 
-// UpdateNode changes a worker's address on the coordinator with citus_update_node. Citus' daemon copies the change to
-// the workers.
+// UpdateNode is the step that changes a worker's address on the coordinator with citus_update_node. Citus' maintenance
+// daemon copies the change to the workers.
 type UpdateNode struct {
 	NodeID   int
 	Group    fsm.GroupID
 	From, To Addr
 }
 
-// UpdateRow changes an address directly in pg_dist_node, without blocking statements. It is used in a worker's copy,
-// and for the coordinator's own row. The coordinator needs no address to reach its own shards, and citus_update_node
-// would wait for all writers to reference tables.
+// UpdateRow is the step that changes an address with a plain UPDATE of pg_dist_node, which blocks no client statement.
+// It is used on workers, and for the coordinator's own row. The coordinator needs no address to reach its own shards,
+// and citus_update_node would wait for all writers to reference tables.
 type UpdateRow struct {
-	Node     fsm.GroupID // whose copy, or table
+	Node     fsm.GroupID // the group on whose primary the row is changed
 	NodeID   int
 	From, To Addr
 }
 
-// CopyRow inserts a coordinator's row into a worker's copy, or restores a row on the coordinator from a worker's copy.
+// CopyRow is the step that inserts a missing row into pg_dist_node. On a worker, the row comes from the coordinator. On
+// the coordinator, it is a deleted row that a worker still had.
 type CopyRow struct {
-	Node fsm.GroupID // whose copy
+	Node fsm.GroupID // the group on whose primary the row is changed
 	Row  Row
 }
 
-// DropRow takes a row that the coordinator does not have out of a worker's copy.
+// DropRow is the step that deletes a row from a worker's pg_dist_node because the coordinator does not have that row.
 type DropRow struct {
-	Node fsm.GroupID // whose copy
+	Node fsm.GroupID // the group on whose primary the row is changed
 	Row  Row
 }
 
-// FixRow corrects the group, role, node cluster and flags of a row on the coordinator.
+// FixRow is the step that corrects the group, role, node cluster and flags of a row in the coordinator's pg_dist_node.
+// Was is the observed row, and Row is the corrected row.
 type FixRow struct{ Was, Row Row }
 
-// SetPool routes one node's connections to another node through that node's connection pooler.
+// SetPool is the step that writes a pg_dist_poolinfo entry on one primary. The primary then reaches the node NodeID
+// through that node's connection pooler.
 type SetPool struct {
-	Node   fsm.GroupID // whose pg_dist_poolinfo
+	Node   fsm.GroupID // the group on whose primary pg_dist_poolinfo is changed
 	NodeID int
 	Info   string
 }
 
-// DropPool deletes an entry that SetPool made.
+// DropPool is the step that deletes one of Matriarch's entries from pg_dist_poolinfo on one primary.
 type DropPool struct {
-	Node   fsm.GroupID // whose pg_dist_poolinfo
+	Node   fsm.GroupID // the group on whose primary pg_dist_poolinfo is changed
 	NodeID int
 }
 
-// RecoverPrepared finishes the distributed transactions that a node left prepared elsewhere.
+// RecoverPrepared is the step that commits or rolls back the distributed transactions which the primary of the group
+// Node left prepared on other nodes.
 type RecoverPrepared struct{ Node fsm.GroupID }
 
-// On is the group whose primary gets the extension.
+// RunsOn returns the group whose primary gets the extension.
 func (s CreateExtension) On() fsm.GroupID { return s.Group }
 
-// On is the coordinator.
+// RunsOn returns 0, because the step runs on the primary of the coordinator group.
 func (SetCoordinatorHost) On() fsm.GroupID { return 0 }
 
-// On is the coordinator.
+// RunsOn returns 0, because the step runs on the primary of the coordinator group.
 func (AddNode) On() fsm.GroupID { return 0 }
 
-// On is the coordinator.
+// RunsOn returns 0, because the step runs on the primary of the coordinator group.
 func (RemoveNode) On() fsm.GroupID { return 0 }
 
-// On is the coordinator.
+// RunsOn returns 0, because the step runs on the primary of the coordinator group.
 func (UpdateNode) On() fsm.GroupID { return 0 }
 
-// On is the group whose copy it is.
+// RunsOn returns the group on whose primary pg_dist_node is changed.
 func (s UpdateRow) On() fsm.GroupID { return s.Node }
 
-// On is the worker whose copy it is.
+// RunsOn returns the group on whose primary pg_dist_node is changed.
 func (s CopyRow) On() fsm.GroupID { return s.Node }
 
-// On is the worker whose copy it is.
+// RunsOn returns the group on whose primary pg_dist_node is changed.
 func (s DropRow) On() fsm.GroupID { return s.Node }
 
-// On is the coordinator.
+// RunsOn returns 0, because the step runs on the primary of the coordinator group.
 func (AddSecondary) On() fsm.GroupID { return 0 }
 
-// On is the coordinator.
+// RunsOn returns 0, because the step runs on the primary of the coordinator group.
 func (ActivateNode) On() fsm.GroupID { return 0 }
 
-// On is the coordinator.
+// RunsOn returns 0, because the step runs on the primary of the coordinator group.
 func (FixRow) On() fsm.GroupID { return 0 }
 
-// On is the node whose connections they are.
+// RunsOn returns the group on whose primary pg_dist_poolinfo is changed.
 func (s SetPool) On() fsm.GroupID { return s.Node }
 
-// On is the node whose connections they are.
+// RunsOn returns the group on whose primary pg_dist_poolinfo is changed.
 func (s DropPool) On() fsm.GroupID { return s.Node }
 
-// On is the node that began the transactions.
+// RunsOn returns the group whose primary began the prepared transactions.
 func (s RecoverPrepared) On() fsm.GroupID { return s.Node }
 
-// Difference implements Step.
+// Difference describes the metadata mismatch that the step corrects.
 func (s CreateExtension) Difference() Finding { return ExtensionMissing.With(s.Group) }
 
-// Difference implements Step.
+// Difference describes the metadata mismatch that the step corrects.
 func (s SetCoordinatorHost) Difference() Finding { return CoordinatorRowMissing.With(s.Addr) }
 
-// Difference implements Step.
+// Difference describes the metadata mismatch that the step corrects.
 func (s AddNode) Difference() Finding { return PrimaryRowMissing.With(s.Group, s.Addr) }
 
-// Difference implements Step.
+// Difference describes the metadata mismatch that the step corrects.
 func (s RemoveNode) Difference() Finding {
 	return RowSurplus.With(s.Row.NodeID, s.Row.Group, s.Row.Addr)
 }
 
-// Difference implements Step.
+// Difference describes the metadata mismatch that the step corrects.
 func (s UpdateNode) Difference() Finding { return AddressWrong.With(s.NodeID, s.Group, s.From, s.To) }
 
-// Difference implements Step.
+// Difference describes the metadata mismatch that the step corrects.
 func (s UpdateRow) Difference() Finding { return CopyAddressWrong.With(s.NodeID, s.Node, s.From, s.To) }
 
-// Difference implements Step.
+// Difference describes the metadata mismatch that the step corrects.
 func (s CopyRow) Difference() Finding {
 	if s.Node == 0 {
 		return RowDeleted.With(s.Row.NodeID, s.Row.Addr)
@@ -163,36 +172,36 @@ func (s CopyRow) Difference() Finding {
 	return CopyRowMissing.With(s.Row.NodeID, s.Node, s.Row.Addr)
 }
 
-// Difference implements Step.
+// Difference describes the metadata mismatch that the step corrects.
 func (s DropRow) Difference() Finding { return CopyRowSurplus.With(s.Row.NodeID, s.Node, s.Row.Addr) }
 
-// Difference implements Step.
+// Difference describes the metadata mismatch that the step corrects.
 func (s RecoverPrepared) Difference() Finding { return RecoveryDue.With(s.Node) }
 
-// Difference implements Step.
+// Difference describes the metadata mismatch that the step corrects.
 func (s AddSecondary) Difference() Finding { return StandbyRowMissing.With(s.Group, s.Addr) }
 
-// Difference implements Step.
+// Difference describes the metadata mismatch that the step corrects.
 func (s ActivateNode) Difference() Finding {
 	return RowInactive.With(s.Row.NodeID, s.Row.Group, s.Row.Addr)
 }
 
-// Difference implements Step.
+// Difference describes the metadata mismatch that the step corrects.
 func (s FixRow) Difference() Finding {
 	f := RowWrong.With(s.Row.NodeID)
 	f.Rows = []Row{s.Was, s.Row}
 	return f
 }
 
-// Difference implements Step.
+// Difference describes the metadata mismatch that the step corrects.
 func (s SetPool) Difference() Finding { return PoolEntryWrong.With(s.NodeID, s.Node, s.Info) }
 
-// Difference implements Step.
+// Difference describes the metadata mismatch that the step corrects.
 func (s DropPool) Difference() Finding { return PoolEntrySurplus.With(s.NodeID, s.Node) }
 
-// AsRowUpdates replaces each UpdateNode in steps by an UpdateRow, in place. A pause already holds the locks that
-// citus_update_node would take, and writes all copies itself. Citus' daemon would only repeat that work while clients
-// reconnect.
+// AsRowUpdates replaces each citus_update_node step by a plain UPDATE of pg_dist_node, in place, and returns steps. A
+// switchover that has paused clients uses it, because it already holds the needed locks and updates every node itself.
+// After citus_update_node, Citus' daemon would repeat that work while clients reconnect.
 func AsRowUpdates(steps []Step) []Step {
 	for i, step := range steps {
 		if u, ok := step.(UpdateNode); ok {
@@ -202,19 +211,21 @@ func AsRowUpdates(steps []Step) []Step {
 	return steps
 }
 
-// RecordSequenceBlocks is the step that marks the blocks of a group up to the given ones as used. It skips the
+// RecordSequenceBlocks is the step that records on the coordinator which sequence values a worker group has used, so
+// that the group never repeats them. Blocks gives the highest used block of values for each sequence. The step skips
 // sequences that exist only on the worker, because Citus never restarts them.
 type RecordSequenceBlocks struct {
 	Group  fsm.GroupID
 	Blocks SequenceBlocks
 }
 
-// On is the coordinator.
+// RunsOn returns 0, because the step runs on the primary of the coordinator group.
 func (RecordSequenceBlocks) On() fsm.GroupID { return 0 }
 
-// Difference implements Step.
+// Difference describes the metadata mismatch that the step corrects.
 func (s RecordSequenceBlocks) Difference() Finding { return BlocksUnrecorded.With(s.Group) }
 
-// SequenceBlocks maps the quoted, schema-qualified names of sequences to blocks. A sequence that has run ahead of its
-// group has an entry of its own, so that a user who calls setval uses up the values of that sequence only.
+// SequenceBlocks maps the quoted, schema-qualified name of a sequence to a block number. A block is one of the 256
+// equal parts of a worker group's range of sequence values. The key "" applies to all sequences. A sequence that has
+// run ahead of the others has its own entry, so that a user's setval uses up the values of that sequence only.
 type SequenceBlocks map[string]int

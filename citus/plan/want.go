@@ -10,7 +10,7 @@ import (
 	"matriarch/fsm"
 )
 
-// Addr is where one PostgreSQL is reached, as the rows of pg_dist_node name it.
+// Addr is the host and port of a PostgreSQL server, as in the columns nodename and nodeport of pg_dist_node.
 type Addr struct {
 	Host string `json:"host"`
 	Port int    `json:"port"`
@@ -26,7 +26,7 @@ func (a Addr) String() string {
 	return net.JoinHostPort(a.Host, strconv.Itoa(a.Port))
 }
 
-// ParseAddr reads host:port.
+// ParseAddr parses an address of the form host:port.
 func ParseAddr(s string) (Addr, error) {
 	host, port, err := net.SplitHostPort(s)
 	if err != nil {
@@ -39,26 +39,26 @@ func ParseAddr(s string) (Addr, error) {
 	return Addr{Host: host, Port: int(n)}, nil
 }
 
-// Primary is the primary of one group.
+// Primary is the expected address and timeline of one group's primary.
 type Primary struct {
 	Addr     Addr         // zero: the group has no primary, and its row is left unchanged
-	Timeline fsm.Timeline // made by its promotion; 0: not known yet
+	Timeline fsm.Timeline // created by the primary's promotion; 0 if not known yet
 }
 
-// Wanted is what one database's metadata should say.
+// Wanted is the desired Citus metadata of one database, as derived from the replicated state.
 type Wanted struct {
 	Database    string
-	Databases   []string                    // all databases of which the metadata is kept
+	Databases   []string                    // all databases whose metadata Matriarch manages
 	Primaries   map[fsm.GroupID]Primary     // every group of the cluster; 0 is the coordinator
 	Secondaries map[fsm.GroupID][]Secondary // nil: no standby is registered
 	Standbys    map[Addr]Member             // all members that hold no lease, registered or not
 	PoolPort    int                         // of the connection pooler on every node; 0 if there is none
 	Retired     []fsm.GroupID               // groups whose rows must be removed, even if in Primaries
-	Origin      fsm.Origin                  // rows of the groups that it awaits stay as they are
+	Origin      fsm.Origin                  // names the groups yet to be adopted or restored, whose rows stay
 	Recover     bool                        // whether to recover prepared transactions; set by Reconcile
 }
 
-// WantAll calls Want for every configured database.
+// WantAll returns the desired Citus metadata of every database in the cluster's settings.
 func WantAll(s *fsm.State) ([]Wanted, error) {
 	var out []Wanted
 	for _, db := range s.Cluster.Settings.Databases {
@@ -71,7 +71,7 @@ func WantAll(s *fsm.State) ([]Wanted, error) {
 	return out, nil
 }
 
-// Want reads from the replicated state what a database's metadata should say.
+// Want derives the desired Citus metadata of one database from the replicated state.
 func Want(s *fsm.State, database string) (Wanted, error) {
 	set := s.Cluster.Settings
 	w := Wanted{
@@ -116,7 +116,7 @@ func Want(s *fsm.State, database string) (Wanted, error) {
 	return w, nil
 }
 
-// Groups lists the wanted groups in order.
+// Groups returns the groups that should be in the metadata, in ascending order.
 func (w Wanted) Groups() []fsm.GroupID { return slices.Sorted(maps.Keys(w.Primaries)) }
 
 // RestrictTo returns w with only the primaries of the given groups.
@@ -136,7 +136,7 @@ func (w Wanted) IsVerifiedPrimary(g fsm.GroupID, a Actual) bool {
 	return !p.Addr.IsZero() && p.Timeline != 0 && !a.InRecovery && a.Timeline == p.Timeline
 }
 
-// IsRetired reports whether the group's rows must be removed.
+// IsRetired reports whether the group is being removed from Citus, so that its pg_dist_node rows must be deleted.
 func (w Wanted) IsRetired(g fsm.GroupID) bool { return slices.Contains(w.Retired, g) }
 
 // Endpoint is one database on one server.
@@ -145,7 +145,7 @@ type Endpoint struct {
 	Database string
 }
 
-// PrimaryEndpoints returns the endpoint of each group that has a primary.
+// PrimaryEndpoints returns, for each group that has a primary, the primary's address together with the database of w.
 func (w Wanted) PrimaryEndpoints() map[fsm.GroupID]Endpoint {
 	out := map[fsm.GroupID]Endpoint{}
 	for g, p := range w.Primaries {

@@ -6,24 +6,26 @@ import (
 	"matriarch/fsm"
 )
 
-// Keepalive is the periodic message of every node to the leader. KeepaliveAnswer.NextIn schedules the next one.
+// Keepalive is the message that every node periodically sends to the Raft leader. It reports the node's status and
+// renews the node's lease, if the node holds one.
 type Keepalive struct {
 	Node     fsm.NodeID  `json:"node"`
-	Instance string      `json:"instance"` // of the node's sentinel
+	Instance string      `json:"instance"` // identifies the running sentinel of the node
 	Group    fsm.GroupID `json:"group"`
-	Epoch    fsm.Epoch   `json:"epoch"` // of the lease to renew; zero: none
+	Epoch    fsm.Epoch   `json:"epoch"` // the epoch of the lease to renew; zero if there is none
 	Report   fsm.Report  `json:"report"`
 }
 
-// KeepaliveAnswer is the state right after the keepalive's own log entry, which is committed.
+// KeepaliveAnswer is the Raft leader's answer to a keepalive. The leader commits a log entry for the keepalive, and
+// takes the answer from the state right after that entry.
 type KeepaliveAnswer struct {
-	Held    bool          `json:"held"`  // the asked epoch is held by this node and instance, and not revoked
-	Lease   fsm.Lease     `json:"lease"` // of the group; its TTL is the one to count with
+	Held    bool          `json:"held"`  // the sender holds the lease that it named, unrevoked
+	Lease   fsm.Lease     `json:"lease"` // the group's lease; deadlines must use its TTL
 	Index   uint64        `json:"index"`
 	NextIn  time.Duration `json:"next_in"`           // when to send the next keepalive
-	Removed bool          `json:"removed"`           // the node was taken out of the cluster for good
+	Removed bool          `json:"removed"`           // the node was permanently removed from the cluster
 	Unknown bool          `json:"unknown"`           // the node is not, or not yet, in the state
-	Present []fsm.NodeID  `json:"present,omitempty"` // members of the group whose keepalives came lately
+	Present []fsm.NodeID  `json:"present,omitempty"` // group members that sent a keepalive recently
 	Term    uint64        `json:"term"`
 	Time    time.Time     `json:"time"` // the leader's wall clock, for diagnostics only
 }

@@ -6,58 +6,63 @@ import (
 	"matriarch/fsm"
 )
 
-// Stamp is a reading of the two clocks of one host, each from its own arbitrary origin.
+// Stamp is a simultaneous reading of a host's two monotonic clocks. Each clock counts from its own arbitrary origin.
 type Stamp struct {
 	Raw  time.Duration `json:"raw"`  // CLOCK_MONOTONIC_RAW: never slewed
-	Boot time.Duration `json:"boot"` // CLOCK_BOOTTIME: goes on while the host is suspended
+	Boot time.Duration `json:"boot"` // CLOCK_BOOTTIME: also advances while the host is suspended
 }
 
-// Add moves both readings.
+// Add returns s with d added to both clock readings.
 func (s Stamp) Add(d time.Duration) Stamp { return Stamp{s.Raw + d, s.Boot + d} }
 
-// later is the later reading of each clock.
+// later returns, for each of the two clocks, the later of the readings in s and o.
 func (s Stamp) later(o Stamp) Stamp { return Stamp{max(s.Raw, o.Raw), max(s.Boot, o.Boot)} }
 
-// Clock reads both clocks of this host.
+// Clock returns the current readings of this host's CLOCK_MONOTONIC_RAW and CLOCK_BOOTTIME.
 type Clock func() Stamp
 
 // Margin bounds the time from the end of a lease until a killed PostgreSQL has stopped. It covers timer overshoot, the
 // kill and scheduling.
 const Margin = 500 * time.Millisecond
 
-// Drift bounds how far the rates of two hosts' raw clocks differ from real time, in parts per thousand.
+// Drift is the largest assumed error in the rate of a host's CLOCK_MONOTONIC_RAW, in parts per thousand.
 const Drift = 1
 
-// Valid is how long after sending a keepalive an answered lease may be used: ttl - drift - margin.
+// UsableDuration returns how long a node may use a renewed lease, counted from the moment it sent the keepalive. The
+// result is ttl minus allowances for clock drift and for the time needed to kill PostgreSQL.
 func Valid(ttl time.Duration) time.Duration {
 	return ttl*(1000-Drift)/(1000+Drift) - Margin
 }
 
-// maxInterval keeps keepalives frequent under a long lease: their absence is the first sign that a node is gone.
+// maxInterval keeps keepalives frequent even if the lease TTL is long. Missing keepalives are the first sign that a
+// node has failed.
 const maxInterval = 500 * time.Millisecond
 
-// Interval returns the time between keepalives for a ttl.
+// Interval returns the time between keepalives for a lease with the given TTL.
 func Interval(ttl time.Duration) time.Duration { return min(ttl/10, maxInterval) }
 
-// Holder keeps the deadline of one node's lease. The zero value holds nothing. It is not safe for concurrent use.
+// Holder tracks until when this node may use its lease. The zero value holds no lease. A Holder is not safe for
+// concurrent use.
 type Holder struct {
 	instance string
 	epoch    fsm.Epoch
 	until    Stamp
-	leased   Stamp // the deadline from answered keepalives alone; pledges may extend until beyond it
+	leased   Stamp // the deadline from answered keepalives alone; failsafe mode may move the field until beyond it
 	valid    bool
 }
 
-// NewHolder returns a Holder without a lease, for the given sentinel instance.
+// NewHolder returns a Holder without a lease. The argument identifies the running sentinel; leases that were granted to
+// another sentinel instance are ignored.
 func NewHolder(instance string) *Holder { return &Holder{instance: instance} }
 
-// Answered records that the leader confirmed the lease in answer to a keepalive that was sent at sent. Answers may
-// arrive late and out of order, so the deadline only moves forward. Answered reports whether it moved.
-func (h *Holder) Answered(sent Stamp, instance string, epoch fsm.Epoch, ttl time.Duration) bool {
+// Renew extends the lease after the leader has confirmed it. The argument sentAt is the time at which the confirmed
+// keepalive was sent. Answers may arrive late and out of order, so the deadline only moves forward. Renew reports
+// whether the deadline moved.
+func (h *Holder) Answered(sentAt Stamp, instance string, epoch fsm.Epoch, ttl time.Duration) bool {
 	if instance != h.instance || epoch.Less(h.epoch) {
 		return false
 	}
-	until := sent.Add(Valid(ttl))
+	until := sentAt.Add(Valid(ttl))
 	if epoch != h.epoch || !h.valid {
 		h.epoch, h.until, h.leased, h.valid = epoch, until, until, true
 		return true
@@ -66,11 +71,12 @@ func (h *Holder) Answered(sent Stamp, instance string, epoch fsm.Epoch, ttl time
 	return h.move(until)
 }
 
-// Extend records that all members, when asked at asked, pledged not to become primary for the duration word. The lease
-// must still be valid, because another primary could have existed during a gap. Extend reports whether the deadline
-// moved.
-func (h *Holder) Extend(asked, now Stamp, epoch fsm.Epoch, word time.Duration) bool {
-	return h.Left(epoch, now) > 0 && h.move(asked.Add(Valid(word)))
+// Extend extends the lease in failsafe mode, in which the Raft leader is unreachable. All members of the group must
+// have promised not to become primary for pledgeDuration, in answer to a request sent at askedAt. The lease must still
+// be valid at the time now, because another primary could have existed during a gap. Extend reports whether the
+// deadline moved.
+func (h *Holder) Extend(askedAt, now Stamp, epoch fsm.Epoch, pledgeDuration time.Duration) bool {
+	return h.Left(epoch, now) > 0 && h.move(askedAt.Add(Valid(pledgeDuration)))
 }
 
 func (h *Holder) move(until Stamp) bool {
@@ -81,18 +87,20 @@ func (h *Holder) move(until Stamp) bool {
 	return true
 }
 
-// Leased reports whether the epoch's deadline rests on answered keepalives alone, without pledges. A restored deadline
-// does not count as such.
+// ConfirmedByLeader reports whether the lease deadline for the epoch results only from keepalives that the Raft leader
+// answered. It returns false if failsafe mode extended the deadline, or if the deadline was restored from the sentinel.
 func (h *Holder) Leased(epoch fsm.Epoch) bool {
 	return h.valid && epoch == h.epoch && h.leased.Raw >= h.until.Raw && h.leased.Boot >= h.until.Boot
 }
 
-// Restore sets the deadline that the sentinel kept for this instance across a restart of the agent.
+// Restore sets the lease deadline after a restart of the agent. The epoch and the deadline come from the sentinel,
+// which kept running.
 func (h *Holder) Restore(epoch fsm.Epoch, until Stamp) {
 	h.epoch, h.until, h.leased, h.valid = epoch, until, Stamp{}, true
 }
 
-// Left is how long the epoch's lease is still valid, by the earlier of the two clocks; 0 or less means not at all.
+// Left returns how long the lease of the epoch remains valid, by whichever clock reaches the deadline first. A result
+// of 0 or less means that the lease is not valid.
 func (h *Holder) Left(epoch fsm.Epoch, now Stamp) time.Duration {
 	if !h.valid || epoch != h.epoch {
 		return 0
@@ -100,11 +108,12 @@ func (h *Holder) Left(epoch fsm.Epoch, now Stamp) time.Duration {
 	return min(h.until.Raw-now.Raw, h.until.Boot-now.Boot)
 }
 
-// Until is the deadline of the newest epoch answered.
+// Until returns the newest lease epoch that was confirmed or restored, and its deadline. The boolean is false if there
+// has been no lease yet.
 func (h *Holder) Until() (fsm.Epoch, Stamp, bool) { return h.epoch, h.until, h.valid }
 
-// Lessor keeps the deadlines of all leases on the Raft leader. It belongs to the goroutine that proposes ticks, Grants,
-// Releases, Revokes and Expires. A Lessor serves one term; a new leader makes a new one.
+// Lessor tracks, on the Raft leader, when each group's lease expires. Only the goroutine that appends entries to the
+// Raft log may use it. A Lessor serves one Raft term; a new leader creates a new Lessor.
 type Lessor struct {
 	deadlines map[fsm.GroupID]deadline
 }
@@ -114,15 +123,16 @@ type deadline struct {
 	at    Stamp // expires when both clocks are past it
 }
 
-// NewLessor begins a term: after the Barrier, every held lease gets a full ttl from now.
+// NewLessor returns the Lessor of a newly elected leader, in which every held lease expires a full TTL after now. The
+// state s must include all entries of earlier Raft terms.
 func NewLessor(now Stamp, s *fsm.State) *Lessor {
 	l := &Lessor{deadlines: map[fsm.GroupID]deadline{}}
 	l.Applied(now, s)
 	return l
 }
 
-// Applied updates the deadlines from the state. A new lease gets the deadline now + ttl. A lease has no deadline during
-// maintenance.
+// SyncWithState makes the tracked deadlines match the leases in s. A new lease gets the deadline now + TTL. A lease has
+// no deadline while its group is in maintenance.
 func (l *Lessor) Applied(now Stamp, s *fsm.State) {
 	for id, g := range s.Groups {
 		d, known := l.deadlines[id]
@@ -140,18 +150,19 @@ func (l *Lessor) Applied(now Stamp, s *fsm.State) {
 	}
 }
 
-// Enter moves a lease's deadline when its keepalive is added to a tick. A late deadline is always safe, so Enter does
-// not wait for the commit. A revoked lease does not move.
-func (l *Lessor) Enter(received Stamp, g fsm.Group, epoch fsm.Epoch, instance string) {
+// Renew moves a lease's deadline to one TTL after receivedAt, the arrival time of the holder's keepalive. The caller
+// need not wait until the keepalive's log entry commits, because a late deadline is always safe. Renew does nothing if
+// the lease is revoked or belongs to another epoch or sentinel instance.
+func (l *Lessor) Enter(receivedAt Stamp, g fsm.Group, epoch fsm.Epoch, instance string) {
 	d, ok := l.deadlines[g.ID]
 	if !ok || d.epoch != epoch || g.Lease.Epoch != epoch || g.Lease.Instance != instance || g.Lease.Revoked {
 		return
 	}
-	d.at = d.at.later(received.Add(g.Lease.TTL))
+	d.at = d.at.later(receivedAt.Add(g.Lease.TTL))
 	l.deadlines[g.ID] = d
 }
 
-// Expired lists the leases whose deadline both clocks have passed.
+// Expired returns an Expire command for each lease whose deadline has passed on both clocks.
 func (l *Lessor) Expired(now Stamp) []fsm.Expire {
 	var out []fsm.Expire
 	for id, d := range l.deadlines {
@@ -162,7 +173,8 @@ func (l *Lessor) Expired(now Stamp) []fsm.Expire {
 	return out
 }
 
-// Next is how long until a deadline may have passed; ok is false when nothing is held.
+// Next returns the time until the earliest lease deadline has passed. The result ok is false if no lease has a
+// deadline.
 func (l *Lessor) Next(now Stamp) (wait time.Duration, ok bool) {
 	for _, d := range l.deadlines {
 		left := max(d.at.Raw-now.Raw, d.at.Boot-now.Boot) + time.Millisecond
@@ -173,26 +185,28 @@ func (l *Lessor) Next(now Stamp) (wait time.Duration, ok bool) {
 	return max(wait, 0), ok
 }
 
-// Answer returns the group's lease, and whether the sender of a keepalive holds it. s must be the state right after the
-// keepalive's own tick.
+// Answer returns the lease of group g, and whether the sender of a keepalive holds that lease. The state s must be the
+// one right after the log entry that the leader appended for this keepalive.
 func Answer(s *fsm.State, g fsm.GroupID, node fsm.NodeID, instance string, epoch fsm.Epoch) (fsm.Lease, bool) {
 	l := s.Groups[g].Lease
 	return l, l.Holder == node && l.Instance == instance && l.Epoch == epoch && !l.Revoked
 }
 
-// Pledge is a member's promise to the holder of a lease not to become primary. It ends when both of the member's clocks
-// have passed its deadline. The zero value is not in force. It is not safe for concurrent use.
+// Pledge is a group member's promise to the lease holder not to become primary for some time. Such promises let the
+// primary continue while the Raft leader is unreachable (failsafe mode). A pledge ends when both of the member's clocks
+// have passed its deadline. The zero value is not in force. A Pledge is not safe for concurrent use.
 type Pledge struct {
 	until Stamp
 	given bool
 }
 
-// Give extends the pledge until length after received.
-func (p *Pledge) Give(received Stamp, length time.Duration) {
-	p.until, p.given = p.until.later(received.Add(length)), true
+// Give promises not to become primary before receivedAt + duration. It never shortens an earlier promise.
+func (p *Pledge) Give(receivedAt Stamp, duration time.Duration) {
+	p.until, p.given = p.until.later(receivedAt.Add(duration)), true
 }
 
-// Left returns the remaining time of the pledge. It is 0 or less if the pledge is not in force.
+// Left returns how much longer the member must not become primary. A result of 0 or less means that no promise is in
+// force.
 func (p *Pledge) Left(now Stamp) time.Duration {
 	if !p.given {
 		return 0
