@@ -10,13 +10,14 @@ import (
 	"time"
 )
 
-// Dialer opens connections to other nodes' Mux. The zero Timeout means 5 s for connection and handshake together.
+// Dialer opens mutually authenticated TLS connections to the peer ports of other nodes. Timeout covers the TCP
+// connection and the handshake together; zero means 5 s.
 type Dialer struct {
 	Network  Network
 	Identity *NodeTLS
 	Timeout  time.Duration
-	// OnNewerIncarnation is called when a server with a node certificate of this cluster claims a newer incarnation.
-	// It must not block, and may be nil.
+	// OnNewerIncarnation is called when an authenticated node of this cluster reports a higher incarnation, which means
+	// that the cluster was recovered without this node. It must not block, and may be nil.
 	OnNewerIncarnation func(peer Peer, incarnation uint64)
 }
 
@@ -71,7 +72,8 @@ func (m *credentials) verifyServer(cs tls.ConnectionState, want, expectNodeID st
 	return p, nil
 }
 
-// dialTLS connects, completes the handshake and waits for the server's welcome, until ctx ends or the timeout passes.
+// dialTLS connects to addr, completes the TLS handshake, and waits for the byte by which the server confirms the
+// connection. It fails when ctx ends or the timeout passes.
 func dialTLS(ctx context.Context, network Network, addr string, cfg *tls.Config, timeout time.Duration) (*conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(timeout, defaultHandshakeTimeout))
 	defer cancel()

@@ -10,5 +10,8 @@
 //   - The server shows its certificate only to a client that names the cluster or proves that it has a join token.
 //   - A joining host sends its secret only to a server whose CA has the fingerprint in the token.
 //
+// The incarnation is a counter that each disaster recovery of the control plane increments. It keeps nodes from before
+// a recovery apart from the recovered cluster.
+//
 // The package authenticates peers and leaves authorization to its callers. It never logs a secret.
 package transport

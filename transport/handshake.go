@@ -19,7 +19,8 @@ import (
 // Kind is the protocol spoken on a connection.
 type Kind string
 
-// The kinds that share a node's port. All but KindJoin and KindUser need a client certificate of the cluster.
+// These are the protocols that share a node's peer port. All but KindJoin and KindUser need a client certificate from
+// the cluster's CA.
 const (
 	KindRaft   Kind = "raft"
 	KindRPC    Kind = "rpc"
@@ -28,27 +29,31 @@ const (
 	KindUser   Kind = "user"
 )
 
-// Kinds lists every kind.
+// Kinds returns all protocols that the peer port serves.
 func Kinds() []Kind { return []Kind{KindRaft, KindRPC, KindGossip, KindJoin, KindUser} }
 
 const (
 	alpnJoin = "matriarch/join/1"
-	// A dialer offers alpnIncarnation in addition to the protocol that it wants. A server of another incarnation
-	// selects it, both sides authenticate, the server sends its incarnation, and the connection ends.
+	// A dialer offers the ALPN protocol alpnIncarnation in addition to the protocol that it wants. A server selects it
+	// if the two incarnations (counts of disaster recoveries) differ. Both sides then authenticate, the server sends
+	// its incarnation, and the connection ends.
 	alpnIncarnation = "matriarch/refused/incarnation"
-	// No client offers alpnNone. A server that supports only this protocol refuses all clients in the same way.
+	// alpnNone is an ALPN protocol that no client offers. A server that supports only this protocol refuses all clients
+	// in the same way.
 	alpnNone = "matriarch/refused"
-	// alpnToken is the prefix of a joining host's proof that it has a token. The server never selects it.
+	// alpnToken is the prefix of the ALPN offer by which a joining host proves that it has a join token. The server
+	// never selects this offer.
 	alpnToken = "matriarch/token/"
 )
 
-// alpn is the ALPN protocol that carries kind within one incarnation of one cluster.
+// alpn returns the ALPN protocol name for a connection of kind k. The name contains the cluster ID and the incarnation
+// (the count of disaster recoveries), so the handshake fails if either differs.
 func alpn(k Kind, clusterID string, incarnation uint64) string {
 	return "matriarch/" + string(k) + "/" + clusterID + "/" + strconv.FormatUint(incarnation, 10)
 }
 
-// After the handshake the server sends welcome, or refusal followed by a length byte and a message. Without this, a TLS
-// 1.3 client would learn only at its first read that its certificate was refused.
+// After the handshake the server sends one of these bytes. A refusal is followed by a length byte and a message.
+// Without this exchange, a TLS 1.3 client would learn only at its first read that its certificate was refused.
 const (
 	welcome = 'M'
 	refusal = 'R'
@@ -56,7 +61,7 @@ const (
 
 func writeRefusal(w io.Writer, why string) {
 	why = why[:min(len(why), 255)]
-	_, _ = w.Write(append([]byte{refusal, byte(len(why))}, why...)) // the connection is given up either way
+	_, _ = w.Write(append([]byte{refusal, byte(len(why))}, why...)) // The connection is closed either way.
 }
 
 func readWelcome(r io.Reader) error {
@@ -85,7 +90,7 @@ func readWelcome(r io.Reader) error {
 // admission holds the server's decisions during one handshake.
 type admission struct {
 	id      *NodeTLS
-	tokens  func() []string // see ServerConfig
+	tokens  func() []string // returns the hashes of the known join tokens
 	kind    Kind
 	peer    Peer
 	refusal error // set when the handshake is refused although TLS would allow it
@@ -95,8 +100,8 @@ func (a *admission) tlsConfig() *tls.Config {
 	return &tls.Config{MinVersion: tls.VersionTLS13, GetConfigForClient: a.choose}
 }
 
-// choose selects the protocol and the certificate rules from the client's ALPN offers. Only a client that names this
-// cluster or has a join token sees a certificate.
+// selectTLSConfig selects the protocol and the certificate rules from the client's ALPN offers. The server shows its
+// certificate only to a client that names this cluster or has a join token.
 func (a *admission) choose(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 	m, inc := a.id.cur.Load(), a.id.Incarnation()
 	c := &tls.Config{
@@ -217,8 +222,8 @@ func tokenProof(hash string) string {
 	return alpnToken + hex.EncodeToString(m.Sum(nil))
 }
 
-// hasValidTokenProof reports whether the first proof among the offers matches one of the hashes. Its running time does
-// not depend on the result.
+// hasValidTokenProof reports whether the client's ALPN offers prove that it knows a join token with one of the given
+// hashes. Only the first proof among the offers counts. The running time does not depend on the result.
 func hasValidTokenProof(offers, hashes []string) bool {
 	i := slices.IndexFunc(offers, func(o string) bool { return strings.HasPrefix(o, alpnToken) })
 	if i < 0 {

@@ -29,8 +29,8 @@ var (
 type Peer struct {
 	ClusterID string
 	NodeID    string
-	IsArbiter bool   // see CA.SignArbiterCSR
-	Key       string // of a user: the hash of the public key, which no CA vouches for
+	IsArbiter bool   // the certificate is that of an arbiter, a node that only votes
+	Key       string // for a user: the hash of the public key, which no CA has signed
 }
 
 // String names the peer for the log.
@@ -48,7 +48,7 @@ type NodeTLS struct {
 	incarnation atomic.Uint64
 }
 
-// credentials is one immutable set of certificates.
+// credentials is an immutable snapshot of a node's certificate, key and trusted CAs.
 type credentials struct {
 	self  Peer
 	leaf  tls.Certificate
@@ -58,8 +58,9 @@ type credentials struct {
 	roots *x509.CertPool
 }
 
-// NewNodeTLS builds an identity from a certificate, its key and the CA certificates, of which there are several during
-// a rotation. One of the CAs must have signed the certificate, which must name the cluster and the node.
+// NewNodeTLS returns a NodeTLS for a node's certificate, its key and the trusted CA certificates; there are several CAs
+// during a rotation. One of the CAs must have signed the certificate, which must name the cluster and the node. The
+// incarnation is the cluster's count of disaster recoveries, which both sides of a handshake must agree on.
 func NewNodeTLS(certPEM, keyPEM, caPEM []byte, incarnation uint64) (*NodeTLS, error) {
 	n := &NodeTLS{}
 	if err := n.Swap(certPEM, keyPEM, caPEM); err != nil {
@@ -106,19 +107,21 @@ func (n *NodeTLS) Swap(certPEM, keyPEM, caPEM []byte) error {
 	return nil
 }
 
-// Self is this node as its peers see it.
+// Self returns the cluster ID and node ID in this node's certificate.
 func (n *NodeTLS) Self() Peer { return n.cur.Load().self }
 
-// CAs are the certificates of all CAs that are trusted, in PEM.
+// CAs returns the certificates of all trusted CAs, in PEM.
 func (n *NodeTLS) CAs() []byte { return n.cur.Load().cas }
 
 // Expires returns the expiry of the current certificate.
 func (n *NodeTLS) Expires() time.Time { return n.cur.Load().leaf.Leaf.NotAfter }
 
-// Incarnation returns the cluster incarnation that handshakes require.
+// Incarnation returns the counter that each disaster recovery of the cluster raises. A handshake fails unless both
+// nodes have the same value.
 func (n *NodeTLS) Incarnation() uint64 { return n.incarnation.Load() }
 
-// verify checks the other side's chain against the CAs and the cluster, without any host name.
+// verify checks that a trusted CA signed the peer's certificate and that the certificate names this cluster, and
+// returns the peer. It checks no host name.
 func (m *credentials) verify(cs tls.ConnectionState) (Peer, error) {
 	leaf, err := verifyChain(cs.PeerCertificates, m.roots)
 	if err != nil {
@@ -135,7 +138,8 @@ func (m *credentials) verify(cs tls.ConnectionState) (Peer, error) {
 	return p, nil
 }
 
-// verifyChain requires the key usage of a TLS server in both directions, because an arbiter has no other.
+// verifyChain verifies the first certificate in certs against roots, and returns it. It requires the key usage of a TLS
+// server even from a client, because an arbiter's certificate has no other key usage.
 func verifyChain(certs []*x509.Certificate, roots *x509.CertPool) (*x509.Certificate, error) {
 	if len(certs) == 0 {
 		return nil, fmt.Errorf("%w: none was shown", ErrUntrusted)
@@ -151,7 +155,8 @@ func verifyChain(certs []*x509.Certificate, roots *x509.CertPool) (*x509.Certifi
 	return certs[0], nil
 }
 
-// peerOfCert reads the one URI that makes a certificate a node's.
+// peerOfCert returns the node that a certificate names in its URI matriarch://CLUSTER/node/ID. It returns an error for
+// any other certificate.
 func peerOfCert(c *x509.Certificate) (Peer, error) {
 	if c.IsCA || len(c.URIs) != 1 || c.URIs[0].Scheme != "matriarch" {
 		return Peer{}, errors.New("certificate does not belong to a node: it carries no matriarch URI")

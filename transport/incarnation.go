@@ -6,11 +6,13 @@ import (
 	"io"
 )
 
-// otherIncarnation is the byte by which a dialer asks for the server's incarnation, once alpnIncarnation was chosen and
-// both sides are authenticated. The server repeats it in place of the welcome, followed by its incarnation in 8 bytes.
+// otherIncarnation is the byte by which a dialer asks for the server's incarnation (its count of disaster recoveries).
+// The dialer sends it after a handshake in which the server reported a mismatch. The server answers with the same byte,
+// followed by its incarnation in 8 bytes.
 const otherIncarnation = 'I'
 
-// incarnationError says that the other end of a handshake belongs to another incarnation.
+// incarnationError means that the two ends of a handshake have different incarnations: one of them has missed a
+// disaster recovery of the cluster.
 type incarnationError struct{ local, remote uint64 }
 
 func (e *incarnationError) Error() string {
@@ -20,14 +22,16 @@ func (e *incarnationError) Error() string {
 
 func (e *incarnationError) Unwrap() error { return ErrOtherIncarnation }
 
-// notifyIfNewer calls the callback, which may be nil, if the authenticated peer's incarnation is the newer one.
+// notifyIfNewer calls callback if the peer's incarnation is higher than this node's. The peer must have been
+// authenticated. The callback may be nil.
 func (e *incarnationError) notifyIfNewer(callback func(Peer, uint64), peer Peer) {
 	if callback != nil && e.remote > e.local {
 		callback(peer, e.remote)
 	}
 }
 
-// answerIncarnation waits for the dialer's question and answers it. The connection is given up afterwards in any case.
+// answerIncarnation waits until the dialer asks for this node's incarnation, and sends it. Errors are ignored, because
+// the connection is closed afterwards in any case.
 func answerIncarnation(conn io.ReadWriter, incarnation uint64) {
 	var question [1]byte
 	if _, err := io.ReadFull(conn, question[:]); err != nil || question[0] != otherIncarnation {
@@ -36,7 +40,8 @@ func answerIncarnation(conn io.ReadWriter, incarnation uint64) {
 	_, _ = conn.Write(binary.BigEndian.AppendUint64([]byte{otherIncarnation}, incarnation))
 }
 
-// readIncarnation returns an *incarnationError, whose local incarnation the caller fills in, or the read's error.
+// readIncarnation reads the server's incarnation and returns it as an *incarnationError, in which the caller must set
+// the local incarnation. If the read fails, it returns that error instead.
 func readIncarnation(r io.Reader) error {
 	var b [8]byte
 	if _, err := io.ReadFull(r, b[:]); err != nil {

@@ -26,10 +26,10 @@ const (
 	joinTimeout    = 30 * time.Second
 )
 
-// ErrFingerprint says that the server's CA is not the one the token was made for.
+// ErrFingerprint means that the server's CA does not have the fingerprint that the join token contains.
 var ErrFingerprint = errors.New("fingerprint mismatch")
 
-// Addresses are where a node is reached, each host:port.
+// Addresses holds the addresses of a node's peer port, PostgreSQL server and HTTP API, each as host:port.
 type Addresses struct {
 	Peer string `json:"peer"`
 	PG   string `json:"pg"`
@@ -49,30 +49,30 @@ type JoinRequest struct {
 	Tags      map[string]string `json:"tags,omitempty"`
 	Version   string            `json:"version"`
 	Protocol  int               `json:"protocol"`
-	// the newest command version that the host knows; 0 means 1
+	// Commands is the newest version of Raft log commands that the host understands. 0 means 1.
 	Commands  int             `json:"commands,omitempty"`
 	Now       time.Time       `json:"now"`                 // the host's clock
 	PGVersion int             `json:"pg_version"`          // major, 0 without PostgreSQL
 	SystemID  string          `json:"system_id,omitempty"` // of an existing data directory
 	Census    json.RawMessage `json:"census,omitempty"`    // the Citus metadata of a worker that is to be adopted
-	Point     string          `json:"point,omitempty"`     // the restore point to which it has restored a backup
+	Point     string          `json:"point,omitempty"`     // the restore point to which the host restored a backup
 	From      string          `json:"-"`                   // remote address as the server sees it
 }
 
-// String leaves out the secret.
+// String describes the request for logs, without the token's secret.
 func (r JoinRequest) String() string {
 	return fmt.Sprintf("join of %s (%s) to group %d by token %s", r.Name, r.NodeID, r.Group, r.TokenID)
 }
 
-// PeerAddr is a node that the new one may talk to.
+// PeerAddr is the ID, name and address of an existing node, which the cluster sends to a joining host.
 type PeerAddr struct {
 	NodeID string `json:"node_id"`
 	Name   string `json:"name"`
 	Addr   string `json:"addr"` // host:port of the peer port
 }
 
-// JoinResponse makes a host a member. It contains secrets, so it must never be logged, and only be stored with mode
-// 0600.
+// JoinResponse gives a joining host everything that it needs as a member: certificates, passwords and the addresses of
+// other nodes. It contains secrets, so it must never be logged, and may be stored only with mode 0600.
 type JoinResponse struct {
 	ClusterID   string            `json:"cluster_id"`
 	Incarnation uint64            `json:"incarnation"`
@@ -87,7 +87,8 @@ type JoinResponse struct {
 	Warnings    []string          `json:"warnings,omitempty"` // for the operator who runs the join
 }
 
-// Rotation contains the additional CAs that are trusted during a rotation: the next CA and the previous CA.
+// Rotation contains the additional CAs that are trusted while the cluster's CA is being replaced: the next CA and the
+// previous CA, with their keys.
 type Rotation struct {
 	NextCA    []byte `json:"next_ca,omitempty"`
 	NextCAKey []byte `json:"next_ca_key,omitempty"`
@@ -95,7 +96,7 @@ type Rotation struct {
 	OldCAKey  []byte `json:"old_ca_key,omitempty"`
 }
 
-// String leaves out all secrets.
+// String describes the response for logs, without any secret.
 func (r JoinResponse) String() string {
 	return fmt.Sprintf("membership in cluster %s, incarnation %d", r.ClusterID, r.Incarnation)
 }
@@ -107,10 +108,10 @@ type JoinServer struct {
 	http   *http.Server
 }
 
-// NewJoinServer returns a server that passes join requests to admit. admit must check the token's secret first, because
-// the handshake's proof can be replayed. On a follower, admit returns an *Error with CodeNotLeader and the leader's
-// address, which the joining host follows.
-func NewJoinServer(log *slog.Logger, admit func(context.Context, JoinRequest) (JoinResponse, error)) *JoinServer {
+// NewJoinServer returns a server that passes each join request to admitNode. That function must first check the token's
+// secret, because an eavesdropper can replay the proof of the token that the handshake carries. On a Raft follower,
+// admitNode returns an *Error with CodeNotLeader and the leader's address, and the joining host retries there.
+func NewJoinServer(log *slog.Logger, admitNode func(context.Context, JoinRequest) (JoinResponse, error)) *JoinServer {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
@@ -128,7 +129,7 @@ func NewJoinServer(log *slog.Logger, admit func(context.Context, JoinRequest) (J
 		if c != nil {
 			req.From = c.RemoteAddr().String()
 		}
-		return admit(ctx, req)
+		return admitNode(ctx, req)
 	})
 	return s
 }
@@ -148,15 +149,16 @@ func handleTokenCall[Req any](s *JoinServer, name string, handle func(context.Co
 	s.routes.Handle("POST /"+name, e)
 }
 
-// Serve answers on l, normally Mux.Listener(KindJoin), until Close or until l is closed; then it returns nil.
+// Serve answers requests on l, which is normally Mux.Listener(KindJoin). It returns nil when the server or the listener
+// is closed.
 func (s *JoinServer) Serve(l net.Listener) error { return serve("join", s.http, l) }
 
 // Close ends the server and its connections at once.
 func (s *JoinServer) Close() error { return s.http.Close() }
 
-// Join asks the node at addr for membership, following redirections to the leader. It sends the secret only to a server
-// whose CA has the token's fingerprint. It may be repeated with the same NodeID if the server's admit function is
-// idempotent.
+// Join asks the node at addr to admit this host to the cluster, and follows redirections to the leader. It sends the
+// token's secret only to a server whose CA has the fingerprint in the token. It may be repeated with the same NodeID if
+// the server handles joins idempotently.
 //
 // The error wraps pki.ErrTokenExpired, ErrFingerprint, ErrRefused, the cluster's refusal as an *Error, or a network
 // error.
@@ -176,14 +178,15 @@ func Join(ctx context.Context, network Network, addr string, token pki.Token, re
 	return res, nil
 }
 
-// checkNotExpired returns an error if the token has expired. command is the command that creates a new token.
-func checkNotExpired(t pki.Token, command string) error {
+// checkNotExpired returns an error if the token has expired. The error recommends the matriarch subcommand
+// createCommand for getting a new token.
+func checkNotExpired(t pki.Token, createCommand string) error {
 	if !t.Expired(time.Now()) {
 		return nil
 	}
 	return fmt.Errorf("%w at %s (this host's clock says %s): make a new one with 'matriarch %s', or set the clock",
 		pki.ErrTokenExpired, time.Unix(t.Expires, 0).UTC().Format(time.RFC3339),
-		time.Now().UTC().Format(time.RFC3339), command)
+		time.Now().UTC().Format(time.RFC3339), createCommand)
 }
 
 func checkMembership(res JoinResponse, token pki.Token) error {
@@ -197,8 +200,8 @@ func checkMembership(res JoinResponse, token pki.Token) error {
 	return nil
 }
 
-// askByToken sends a request that contains the token's secret, and follows redirections to the leader. It returns the
-// address that it asked last.
+// sendWithToken sends a request that contains the token's secret, and follows redirections to the leader. It returns
+// the last address that it contacted.
 func askByToken(
 	ctx context.Context, network Network, addr string, t pki.Token, path string, req, res any,
 ) (string, error) {
@@ -214,8 +217,9 @@ func askByToken(
 	}
 }
 
-// sendToOneNode sends the request to one node. An arbiter could use the secret to join as a database node, so it is
-// only asked for the leader's address.
+// sendToOneNode sends a request that contains the token's secret to the node at addr. If that node is an arbiter,
+// sendToOneNode only asks it for the leader's address, because an arbiter could use the secret to join as a database
+// node.
 func sendToOneNode(
 	ctx context.Context, network Network, addr string, token pki.Token, path string, req, res any,
 ) error {
@@ -258,7 +262,8 @@ const (
 	tokenRetry              = 250 * time.Millisecond
 )
 
-// dialJoin connects with a proof of the token. A server that does not know the token fails the handshake.
+// dialJoin opens a join connection, and proves in the TLS handshake that this host has the token. A server that does
+// not know the token fails the handshake; dialJoin then retries for a few seconds.
 func dialJoin(ctx context.Context, network Network, addr string, token pki.Token) (*conn, error) {
 	cfg := &tls.Config{
 		MinVersion:         tls.VersionTLS13,
@@ -318,8 +323,8 @@ func verifyJoinServer(t pki.Token, cs tls.ConnectionState) error {
 		ErrFingerprint, t.CAFingerprint, shown)
 }
 
-// HandleOrigins lets a host ask, before it joins, from which backup the cluster was created. The handler must check the
-// token's secret first.
+// HandleOrigins registers the handler for a host that asks, before it joins, from which backup the cluster was created.
+// The handler must check the token's secret first.
 func (s *JoinServer) HandleOrigins(handle func(JoinRequest) (any, error)) {
 	handleTokenCall(s, "origin", func(_ context.Context, _ net.Conn, req JoinRequest) (any, error) {
 		return handle(req)

@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// Codes of Error that this package itself gives. Handlers may use others.
+// These are the values of Error.Code that this package uses. Handlers may use other codes.
 const (
 	CodeInternal   = "internal"
 	CodeBadRequest = "bad_request"
@@ -27,16 +27,16 @@ const (
 
 const seeLogHint = "see the log of the node that was asked"
 
-// Error is an error that is sent to the caller. If a handler's error wraps an *Error, the caller receives that
-// unchanged. Other errors arrive as CodeTimeout or CodeInternal.
+// Error is an error that an RPC server sends to the caller. If a handler's error wraps an *Error, the caller receives
+// that *Error unchanged. Other errors arrive with CodeTimeout or CodeInternal.
 type Error struct {
 	Code    string `json:"code"`
 	Message string `json:"message"`
 	Hint    string `json:"hint,omitempty"`   // what the operator can do
-	Leader  string `json:"leader,omitempty"` // with CodeNotLeader: where to ask, host:port of the peer port
+	Leader  string `json:"leader,omitempty"` // with CodeNotLeader: host:port of the leader's peer port
 }
 
-// Error is message and hint in one line.
+// Error returns the message and the hint in one line.
 func (e *Error) Error() string {
 	if e.Hint == "" {
 		return e.Message
@@ -100,7 +100,7 @@ func connOf(ctx context.Context) net.Conn {
 	return c
 }
 
-// serve runs s on l until either is closed, which is no error.
+// serve runs the HTTP server s on l. It returns nil when the server or the listener is closed.
 func serve(name string, s *http.Server, l net.Listener) error {
 	err := s.Serve(l)
 	if errors.Is(err, http.ErrServerClosed) || errors.Is(err, net.ErrClosed) {
@@ -109,11 +109,11 @@ func serve(name string, s *http.Server, l net.Listener) error {
 	return fmt.Errorf("serve %s: %w", name, err)
 }
 
-// endpoint answers a JSON request by a JSON answer.
+// endpoint is the HTTP handler of one RPC, whose request and response are JSON.
 type endpoint struct {
 	name               string
 	log                *slog.Logger
-	limit              int64 // bytes of a request
+	limit              int64 // the maximum size of a request, in bytes
 	call               func(ctx context.Context, c net.Conn, body []byte) (any, error)
 	hideInternalErrors bool // internal errors stay in the log: the client has not authenticated
 
@@ -182,14 +182,15 @@ func decodeRequest[T any](body []byte) (req T, err error) {
 	return req, nil
 }
 
-// readReply decodes an answer into out (nil: dropped), or returns the *Error that was sent.
-func readReply(res *http.Response, limit int64, out any) error {
-	body, err := io.ReadAll(io.LimitReader(res.Body, limit+1))
+// readReply decodes a JSON response of at most maxBytes into out, or discards it if out is nil. If the server sent an
+// *Error, readReply returns that error.
+func readReply(res *http.Response, maxBytes int64, out any) error {
+	body, err := io.ReadAll(io.LimitReader(res.Body, maxBytes+1))
 	switch {
 	case err != nil:
 		return fmt.Errorf("read answer: %w", err)
-	case int64(len(body)) > limit:
-		return fmt.Errorf("read answer: more than %d bytes", limit)
+	case int64(len(body)) > maxBytes:
+		return fmt.Errorf("read answer: more than %d bytes", maxBytes)
 	case res.StatusCode != http.StatusOK:
 		e := &Error{}
 		if json.Unmarshal(body, e) != nil || e.Code == "" {

@@ -19,22 +19,23 @@ import (
 
 const (
 	defaultHandshakeTimeout = 5 * time.Second
-	defaultMaxHandshakes    = 2048 // all nodes come to a new Raft leader at once
+	defaultMaxHandshakes    = 2048 // high, because all nodes connect to a new Raft leader at once
 	// maxJoins bounds the connections of hosts that have no certificate yet.
 	maxJoins = 64
-	// maxNodeHosts bounds Mux.nodeHosts.
+	// maxNodeHosts bounds how many IP addresses of authenticated nodes a Mux remembers.
 	maxNodeHosts = 4096
 	// maxHandshakeBytes bounds what a client may send before it is admitted. Nodes and users send about 2.5 kB.
 	maxHandshakeBytes = 8 << 10
-	// One address may have handshakesPerSource handshakes, and handshakesPerNode more for each node of the cluster,
-	// because all nodes may share an address or an IPv6 network.
+	// One source address may have handshakesPerSource concurrent handshakes, and handshakesPerNode more for each node
+	// of the cluster, because all nodes may share an address or an IPv6 network.
 	handshakesPerSource, handshakesPerNode = 128, 2
 )
 
-// ServerConfig says how a Mux admits connections. Identity is required.
+// ServerConfig configures which connections a node's peer port accepts. Only Identity is required.
 type ServerConfig struct {
 	Identity *NodeTLS
-	// Log gets one line a minute for each host and reason that is refused; nil discards.
+	// Log receives refused connections, at most once a minute for each host and reason. If it is nil, nothing is
+	// logged.
 	Log *slog.Logger
 	// Allow may refuse an authenticated peer, such as a removed node, and must refuse keys that belong to no user. The
 	// peer receives the error's text. If Allow is nil, all users are refused.
@@ -42,8 +43,9 @@ type ServerConfig struct {
 	// Tokens returns the hashes (pki.HashSecret) of all known join tokens, including used and expired ones. It is
 	// called before a joining host learns anything, and must not block. If it is nil, no host can join here.
 	Tokens func() []string
-	// OnNewerIncarnation is called when a client with a node certificate of this cluster claims a newer incarnation.
-	// Allow has not been asked. It must not block, and may be nil.
+	// OnNewerIncarnation is called when a client with a node certificate of this cluster claims a higher incarnation,
+	// which means that the cluster was recovered without this node. Allow has not been called for that client. The
+	// function must not block, and may be nil.
 	OnNewerIncarnation func(peer Peer, incarnation uint64)
 	// HandshakeTimeout bounds a handshake, and how long an accepted connection waits for its listener; 0 means 5 s.
 	HandshakeTimeout time.Duration
@@ -55,7 +57,8 @@ type ServerConfig struct {
 	ClusterSize func() int
 }
 
-// Mux is a node's one port. It hands each admitted connection to the listener of its kind.
+// Mux serves a node's single TLS port, which Raft, RPC, gossip, joins and users share. It authenticates each connection
+// and hands it to the listener for the connection's protocol.
 type Mux struct {
 	cfg        ServerConfig
 	ln         net.Listener
@@ -75,7 +78,7 @@ type Mux struct {
 	nodeHosts map[string]bool
 }
 
-// Listen opens the port and begins to accept. Close the Mux to end it.
+// Listen opens the node's peer port at addr and begins to accept connections. The caller must close the returned Mux.
 func Listen(network Network, addr string, cfg ServerConfig) (*Mux, error) {
 	if cfg.Identity == nil {
 		return nil, errors.New("open peer port: no identity given")
@@ -99,13 +102,14 @@ func Listen(network Network, addr string, cfg ServerConfig) (*Mux, error) {
 	return m, nil
 }
 
-// Listener gives the connections of one kind. There is one per kind; once closed, that kind is refused.
+// Listener returns the one listener for connections of protocol k. After that listener is closed, such connections are
+// dropped.
 func (m *Mux) Listener(k Kind) net.Listener { return m.kinds[k] }
 
-// Addr is the port's address.
+// Addr returns the address on which the Mux listens.
 func (m *Mux) Addr() net.Addr { return m.ln.Addr() }
 
-// Close closes the port and every connection that came in by it, and waits until no handshake is left.
+// Close closes the port and all accepted connections, and waits until all handshakes have ended.
 func (m *Mux) Close() error {
 	m.mu.Lock()
 	if m.closed {
@@ -127,8 +131,8 @@ func (m *Mux) Close() error {
 	return nil
 }
 
-// Recheck closes the connections that would no longer be admitted, because their node was removed or their CA is no
-// longer trusted. Call it after either change. It does not block.
+// Recheck closes the open connections that would no longer be accepted, for example because the peer was removed or its
+// CA is no longer trusted. Call it after such a change. It does not block.
 func (m *Mux) Recheck() {
 	m.mu.Lock()
 	live := slices.Collect(maps.Keys(m.live))
@@ -249,7 +253,8 @@ var (
 	errNoUsers      = errors.New("users are not admitted here")
 )
 
-// admit registers the connection, so that Close finds it, unless it is one too many or not allowed.
+// admit decides whether to keep a connection after its handshake. It returns an error if the peer is not allowed, too
+// many hosts are joining, or the Mux is closed. Otherwise it records the connection, so that Mux.Close can close it.
 func (m *Mux) admit(c *conn, k Kind) error {
 	if k == KindUser && m.cfg.Allow == nil {
 		return errNoUsers
@@ -283,7 +288,8 @@ func (m *Mux) admit(c *conn, k Kind) error {
 	return nil
 }
 
-// deliver waits a while for the kind's listener; no other connection waits meanwhile.
+// deliver hands c to the listener for protocol k, and closes c if the listener does not accept it in time. The wait
+// delays no other connection.
 func (m *Mux) deliver(c *conn, k Kind) {
 	l := m.kinds[k]
 	select {
@@ -326,7 +332,7 @@ func (m *Mux) warn(key, msg string, err error, args ...any) {
 	m.cfg.Log.Warn(msg, args...) //nolint:sloglint // the callers' messages are constants
 }
 
-// kindListener implements net.Listener for one kind.
+// kindListener implements net.Listener for the connections of one protocol on the shared port.
 type kindListener struct {
 	mux   *Mux
 	conns chan net.Conn
@@ -351,7 +357,7 @@ func (l *kindListener) Close() error {
 
 func (l *kindListener) Addr() net.Addr { return l.mux.Addr() }
 
-// conn is an authenticated connection, of either side.
+// conn is a TLS connection that a Mux accepted or a Dialer opened, with the identity of its peer.
 type conn struct {
 	*tls.Conn
 	raw           net.Conn
@@ -368,7 +374,8 @@ func (c *conn) Close() error {
 	return c.Conn.Close()
 }
 
-// PeerOf returns the peer of a connection from a Mux or a Dialer. It returns false for a joining host.
+// PeerOf returns the authenticated peer of a connection that a Mux accepted or a Dialer opened. It returns false for a
+// joining host, which has no certificate, and for any other kind of connection.
 func PeerOf(nc net.Conn) (Peer, bool) {
 	if c, ok := nc.(*conn); ok {
 		return c.peer, c.authenticated

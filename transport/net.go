@@ -17,7 +17,7 @@ type Network interface {
 	Dial(ctx context.Context, addr string) (net.Conn, error)
 }
 
-// TCP is the real network (Linux). A silent peer is given up after about unackedTimeout.
+// TCP implements Network with Linux TCP sockets. A connection fails when its peer has been silent for about 15 seconds.
 type TCP struct {
 	// Source is the address outgoing connections come from; nil lets the kernel choose.
 	Source net.IP

@@ -10,9 +10,10 @@ import (
 	"matriarch/internal/limit"
 )
 
-// Quota bounds what the holder of one user key can occupy on a node.
+// Quota limits the resources that one user, identified by a key, can occupy on a node.
 type Quota struct {
-	// Conns is the number of open connections, and so of calls. One more closes the least recently used connection.
+	// Conns is the maximum number of open connections, and so of concurrent calls. A further connection closes the
+	// least recently used one.
 	Conns int
 	// RequestBytes is the size of the largest request. A larger request is refused before it is read.
 	RequestBytes int64

@@ -23,13 +23,15 @@ const (
 	MaxAnswer = 16 << 20
 
 	defaultCallTimeout = 10 * time.Second
-	// maxCallTimeout bounds what a client may ask a handler to take.
+	// maxCallTimeout is the longest timeout that a client may request for a call.
 	maxCallTimeout = 10 * time.Minute
-	// timeoutHeader carries the caller's remaining time in milliseconds: clocks differ, durations do not.
+	// timeoutHeader is the HTTP header with the caller's remaining time in milliseconds. It carries a duration and not
+	// a deadline, because the nodes' clocks may differ.
 	timeoutHeader = "Matriarch-Timeout-Ms"
 )
 
-// RPCServer answers calls of other nodes: HTTP/1.1 and JSON over KindRPC.
+// RPCServer answers RPCs from other nodes or from users. The protocol is JSON over HTTP/1.1, on authenticated
+// connections of the peer port.
 type RPCServer struct {
 	log    *slog.Logger
 	guard  func(from Peer, call string, body []byte) error
@@ -45,7 +47,7 @@ func (s *RPCServer) Calls() []string { return s.calls }
 // Guard before Serve. Without a guard, every node may make every call.
 func (s *RPCServer) Guard(check func(from Peer, call string, body []byte) error) { s.guard = check }
 
-// NewRPCServer makes a server without calls; nil log discards.
+// NewRPCServer returns a server that has no registered calls yet. If log is nil, nothing is logged.
 func NewRPCServer(log *slog.Logger) *RPCServer {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
@@ -107,19 +109,21 @@ func callTimeout(header string) time.Duration {
 	return time.Duration(min(ms, maxCallTimeout.Milliseconds())) * time.Millisecond
 }
 
-// Serve answers on l, normally Mux.Listener(KindRPC), until Close or until l is closed; then it returns nil.
+// Serve answers calls on l, which is normally Mux.Listener(KindRPC). It returns nil when the server or the listener is
+// closed.
 func (s *RPCServer) Serve(l net.Listener) error { return serve("RPC", s.http, l) }
 
 // Close ends the server and its connections at once.
 func (s *RPCServer) Close() error { return s.http.Close() }
 
-// Client calls other nodes and keeps connections for reuse, one pool per address and node. Safe for concurrent use.
+// Client sends RPCs to other nodes. It keeps connections for reuse, in one pool for each pair of address and node ID.
+// It is safe for concurrent use.
 type Client struct {
 	anyNode       *http.Transport
 	databaseNodes *http.Transport // holds no connection to an arbiter
 }
 
-// NewClient makes a client that connects by d.
+// NewClient returns an RPC client that opens its connections with the dialer d.
 func NewClient(d *Dialer) *Client {
 	return newClient(func(ctx context.Context, addr, node string) (net.Conn, error) {
 		return d.Dial(ctx, KindRPC, addr, node)
@@ -163,8 +167,9 @@ func (c *Client) Call(ctx context.Context, addr, expectNodeID, name string, req,
 	return wrapCallError(name, addr, send(ctx, c.anyNode, addr, expectNodeID, name, req, resp))
 }
 
-// CallDatabaseNode is Call for a request or an answer with which an arbiter cannot be trusted. If the server shows an
-// arbiter's certificate, it sends nothing and returns ErrArbiter.
+// CallDatabaseNode sends an RPC like Call, but never to an arbiter (a node that only votes). Use it if an arbiter must
+// not see the request or must not be trusted with the answer. If the server shows an arbiter's certificate, it sends
+// nothing and returns ErrArbiter.
 func (c *Client) CallDatabaseNode(ctx context.Context, addr, expectNodeID, name string, req, resp any) error {
 	return wrapCallError(name, addr, send(ctx, c.databaseNodes, addr, expectNodeID, name, req, resp))
 }
@@ -192,7 +197,7 @@ func send(ctx context.Context, pool *http.Transport, addr, node, name string, re
 		ctx, cancel = context.WithTimeout(ctx, defaultCallTimeout)
 		defer cancel()
 	}
-	u := url.URL{Scheme: "http", Host: poolKey(addr, node), Path: "/rpc/" + name} // TLS is the Dialer's part
+	u := url.URL{Scheme: "http", Host: poolKey(addr, node), Path: "/rpc/" + name} // The dialer adds TLS.
 	hr, err := http.NewRequestWithContext(ctx, http.MethodPost, u.String(), bytes.NewReader(body))
 	if err != nil {
 		return fmt.Errorf("make request: %w", err)
@@ -216,7 +221,8 @@ func (c *Client) Close() {
 	c.databaseNodes.CloseIdleConnections()
 }
 
-// poolKey encodes an address and a node as host:port, by which http.Transport separates its connection pools.
+// poolKey encodes an address and a node ID as a fake host:port. http.Transport keeps one connection pool for each
+// host:port, so a connection is reused only for the same node.
 func poolKey(addr, node string) string {
 	return hex.EncodeToString([]byte(node+" "+addr)) + ":1"
 }

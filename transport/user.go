@@ -21,13 +21,15 @@ import (
 	"matriarch/transport/pki"
 )
 
-// alpnUser returns the ALPN protocol of users' connections. It contains no incarnation, because users have none.
+// alpnUser returns the ALPN protocol name for users' connections. Unlike the names for connections between nodes, it
+// stays the same after a disaster recovery of the cluster.
 func alpnUser(clusterID string) string { return "matriarch/user/" + clusterID + "/1" }
 
 // keyHash returns the hash of a certificate's public key, by which the cluster identifies a user.
 func keyHash(c *x509.Certificate) string { return pki.FingerprintDER(c.RawSubjectPublicKeyInfo) }
 
-// UserKey is a user's private key. No CA signs it. Each run wraps it in a new self-signed certificate.
+// UserKey is the private key by which a user authenticates to the cluster. No CA signs it; each process that loads the
+// key wraps it in a new self-signed certificate.
 type UserKey struct{ cert tls.Certificate }
 
 // NewUserKey generates a key, and also returns it in PEM.
@@ -78,7 +80,7 @@ type UserDialer struct {
 	// OnNewCAs is called, possibly concurrently, when the cluster's CAs have changed. It may be nil.
 	OnNewCAs func(caPEM []byte)
 
-	latestCAs atomic.Pointer[[]byte] // in this run
+	latestCAs atomic.Pointer[[]byte] // the CAs that a node presented most recently, if they differed
 }
 
 // Dial connects to the node at addr. When it returns, the node has accepted the key.
@@ -133,19 +135,21 @@ func (d *UserDialer) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	return c, nil
 }
 
-// NewUserClient returns a client for a user. The node at a call's address relays the call to the node that it names.
+// NewUserClient returns an RPC client that authenticates as a user. The node that it connects to relays each call to
+// the destination node.
 func NewUserClient(d *UserDialer) *Client {
 	return newClient(func(ctx context.Context, addr, _ string) (net.Conn, error) { return d.Dial(ctx, addr) })
 }
 
-// nodeHeader names the destination of a user's call. If it is empty, the receiving node is the destination.
+// nodeHeader is the HTTP header with the ID of the destination node of a user's call. If it is empty, the receiving
+// node is the destination.
 const nodeHeader = "Matriarch-Node"
 
-// Relay forwards a user's call to a node, or to this node if node is empty, and returns the answer. from.Key identifies
-// the user.
-type Relay func(ctx context.Context, from Peer, node, call string, req json.RawMessage) (json.RawMessage, error)
+// Relay forwards a user's RPC to the node nodeID, and returns the answer. An empty nodeID means this node. The field
+// Key of caller identifies the user.
+type Relay func(ctx context.Context, caller Peer, nodeID, call string, req json.RawMessage) (json.RawMessage, error)
 
-// NewRelayServer makes a server for users' calls, to serve on Mux.Listener(KindUser).
+// NewRelayServer returns a server that passes every RPC from a user to relay. Serve it on Mux.Listener(KindUser).
 func NewRelayServer(log *slog.Logger, relay Relay) *RPCServer {
 	s, failures := NewRPCServer(log), &limit.LogRate{}
 	s.routes.HandleFunc("POST /rpc/{call}", func(w http.ResponseWriter, r *http.Request) {
@@ -172,7 +176,8 @@ type LoginRequest struct {
 	Key     string `json:"key"` // UserKey.Hash
 }
 
-// LoginResponse is what a user needs besides its key.
+// LoginResponse gives a user who has logged in the user name and role, the cluster's CAs and the addresses of its
+// nodes.
 type LoginResponse struct {
 	User  string   `json:"user"`
 	Role  string   `json:"role"`
@@ -180,18 +185,19 @@ type LoginResponse struct {
 	Nodes []string `json:"nodes"` // addresses of all database nodes
 }
 
-// HandleLogins lets users log in with a token. admit must check the token's secret first. Call HandleLogins before
-// Serve.
-func (s *JoinServer) HandleLogins(admit func(context.Context, LoginRequest) (LoginResponse, error)) {
+// HandleLogins registers admitUser as the handler for users who log in with a token. The handler must check the token's
+// secret first. Call HandleLogins before Serve.
+func (s *JoinServer) HandleLogins(admitUser func(context.Context, LoginRequest) (LoginResponse, error)) {
 	handleTokenCall(s, "login", func(ctx context.Context, _ net.Conn, req LoginRequest) (any, error) {
 		if _, err := pki.ParseFingerprint(req.Key); err != nil {
 			return nil, &Error{Code: CodeBadRequest, Message: "key: " + err.Error()}
 		}
-		return admit(ctx, req)
+		return admitUser(ctx, req)
 	})
 }
 
-// Login uses a token to register a key through the node at addr. It returns the same errors as Join.
+// Login uses a token to register a user's key with the cluster, through the node at addr. The error wraps
+// pki.ErrTokenExpired, ErrFingerprint, ErrRefused, the cluster's refusal as an *Error, or a network error.
 func Login(
 	ctx context.Context, network Network, addr string, token pki.Token, key UserKey,
 ) (res LoginResponse, err error) {

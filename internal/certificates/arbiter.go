@@ -10,11 +10,13 @@ import (
 	"matriarch/transport/pki"
 )
 
-// Issue has another node sign a certificate for this one. cas are all trusted CAs, beginning with the issuer.
+// IssueFunc asks another node to sign this node's certificate signing request. It returns the certificate and all
+// trusted CA certificates, beginning with the issuer, in PEM.
 type Issue func(ctx context.Context, csr []byte) (cert, cas []byte, err error)
 
-// renewThroughPeer renews the certificate of a node without the CA's key, and adopts the CAs that the peer trusts.
-func (k *Keeper) renewThroughPeer(ctx context.Context, now time.Time, anew bool) error {
+// renewThroughPeer renews this node's certificate if it is due or force is set. It is for a node without the CA's key,
+// so another node signs the certificate. This node then trusts the same CAs as that node.
+func (k *Keeper) renewThroughPeer(ctx context.Context, now time.Time, force bool) error {
 	m, err := k.cfg.Dir.Material()
 	if err != nil {
 		return err
@@ -23,7 +25,7 @@ func (k *Keeper) renewThroughPeer(ctx context.Context, now time.Time, anew bool)
 	switch {
 	case err != nil:
 		return fmt.Errorf("read this node's certificate: %w", err)
-	case !anew && now.Before(have.RenewAt()) && pki.CheckKeyPair(m.Cert, m.Key) == nil:
+	case !force && now.Before(have.RenewAt()) && pki.CheckKeyPair(m.Cert, m.Key) == nil:
 		return k.swap(m)
 	}
 	key, csr, err := pki.NewKeyAndCSR()
@@ -42,7 +44,7 @@ func (k *Keeper) renewThroughPeer(ctx context.Context, now time.Time, anew bool)
 		return errors.Join(errors.New("have another node renew this node's certificate: it answered with one that does not fit"),
 			err)
 	}
-	// The CAs come first, because the peers must be trusted whichever certificate this node presents.
+	// Save the CAs first, because the peers must be trusted whichever certificate this node presents.
 	if err := k.cfg.Dir.SaveMaterial(identity.Material{CA: cas}); err != nil {
 		return err
 	}

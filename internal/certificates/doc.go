@@ -7,9 +7,9 @@
 // `matriarch certificates` and `matriarch ca rotate` reach the same Keeper, which does one thing at a time.
 //
 // A file is written before its reader is notified. A CA that is only staged never issues a certificate. A replaced
-// certificate stays valid until it expires, so that no connection is cut. A CA rotation has three steps (Trust, Sign,
-// Drop), each durable and idempotent. The package never advances by itself: the caller checks that all nodes have
-// completed the previous step.
+// certificate stays valid until it expires, so that no connection is cut. A CA rotation has three steps (TrustNextCA,
+// ActivateNextCA, DropOldCA), each durable and idempotent. The package never advances by itself: the caller checks that
+// all nodes have completed the previous step.
 //
 // The package must never log a key or send one to a node that has not proved its membership.
 package certificates

@@ -11,17 +11,19 @@ import (
 	"matriarch/transport/pki"
 )
 
-// maxPEMSize is the size limit of the operator's files, in bytes.
+// maxPEMSize is the size limit of a certificate or key file that the operator supplies, in bytes.
 const maxPEMSize = 4 << 20
 
-// externalFiles are the operator's server certificate with its key, and the CAs that are trusted in addition to the
-// cluster's. cert and key are nil if the server uses a certificate of the cluster's CA.
+// externalFiles holds the PEM data that the operator supplies: PostgreSQL's server certificate and key, and the CAs
+// that are trusted in addition to the cluster's CA. The fields cert and key are nil if the server uses a certificate
+// from the cluster's CA.
 type externalFiles struct{ cert, key, cas []byte }
 
-// loadExternal returns the operator's files that are to be used. cluster is the cluster's CA bundle. If a file is
-// invalid, the installed one stays in use and refused says why. The files are validated together, so that a server
-// never presents a certificate that its own node would not trust.
-func (k *Keeper) loadExternal(installed pghost.TLSFiles, cluster []byte, now time.Time) (use externalFiles, refused error) {
+// loadExternal reads and validates the certificate files that the operator supplies, and returns the data to install.
+// If a file is invalid, the result keeps the corresponding installed data, and validationErr says why. The files are
+// validated together with the cluster's CA bundle, so that a server never presents a certificate that its own node
+// would not trust.
+func (k *Keeper) loadExternal(installed pghost.TLSFiles, clusterCAs []byte, now time.Time) (use externalFiles, validationErr error) {
 	before := externalFiles{installed.ServerCert, installed.ServerKey, pki.ExternalCAs(installed.CA)}
 	cas, caErr := k.loadExternalCAs(now)
 	if caErr != nil {
@@ -30,20 +32,20 @@ func (k *Keeper) loadExternal(installed pghost.TLSFiles, cluster []byte, now tim
 	if k.cfg.Own.CertFile == "" {
 		return externalFiles{cas: cas}, caErr
 	}
-	trusted := func(cas []byte) []byte { return bytes.Join([][]byte{cluster, cas}, nil) }
+	trusted := func(cas []byte) []byte { return bytes.Join([][]byte{clusterCAs, cas}, nil) }
 	cert, key, err := k.loadExternalPair(trusted(cas), now)
 	if err == nil {
 		return externalFiles{cert, key, cas}, caErr
 	}
-	refused = errors.Join(caErr,
+	validationErr = errors.Join(caErr,
 		fmt.Errorf("certificates.cert_file and key_file: %w; the previous ones stay in use", err))
-	if c, err := pki.Describe(before.cert, cluster); err != nil || c.Issuer != "" {
-		return externalFiles{cas: cas}, refused
+	if c, err := pki.Describe(before.cert, clusterCAs); err != nil || c.Issuer != "" {
+		return externalFiles{cas: cas}, validationErr
 	}
 	if pki.VerifyServerCertificate(before.cert, trusted(cas), k.cfg.Host, now) != nil {
 		cas = before.cas
 	}
-	return externalFiles{before.cert, before.key, cas}, refused
+	return externalFiles{before.cert, before.key, cas}, validationErr
 }
 
 func (k *Keeper) loadExternalCAs(now time.Time) ([]byte, error) {

@@ -18,13 +18,14 @@ import (
 	"matriarch/transport/pki"
 )
 
-// Postgres stores PostgreSQL's certificates.
+// Postgres reads and installs the certificate files of the local PostgreSQL server.
 type Postgres interface {
 	ReadTLS() (pghost.TLSFiles, error)
 	InstallTLS(pghost.TLSFiles) (changed bool, err error)
 }
 
-// Own names the operator's own certificate files. Each may be empty.
+// OperatorFiles holds the paths of a server certificate, its key and a CA certificate that the operator supplies for
+// PostgreSQL. Each path may be empty.
 type Own struct{ CertFile, KeyFile, CAFile string }
 
 // Config describes the node whose certificates a Keeper maintains.
@@ -32,15 +33,15 @@ type Config struct {
 	Dir      identity.Dir
 	Self     identity.Identity
 	TLS      *transport.NodeTLS
-	Postgres Postgres                    // nil leaves PostgreSQL's to the operator
+	Postgres Postgres                    // nil if PostgreSQL's certificates are unmanaged
 	Reload   func(context.Context) error // makes PostgreSQL load its certificates
-	Host     string                      // by which the other nodes reach PostgreSQL
-	Hosts    []string                    // by which it is reached, Host among them
+	Host     string                      // the host by which the other nodes reach PostgreSQL
+	Hosts    []string                    // all host names of PostgreSQL, including Host
 	Super    string                      // database superuser
 	Repl     string                      // replication user
 	Own      Own                         // PostgreSQL's server certificate, and a CA trusted beside the cluster's
 	Life     time.Duration
-	Removed  func() (uuids []string, known bool) // nodes that were removed; not known before the state is
+	Removed  func() (uuids []string, known bool) // removed nodes; known is false until the state is loaded
 	Issue    Issue                               // nil: this node has the CA's key
 	Log      *slog.Logger
 }
@@ -51,22 +52,23 @@ type Keeper struct {
 	wake        chan struct{}
 	mu          sync.Mutex
 	logged      map[string]bool // the errors that have been logged
-	refused     error           // why files of the operator's are not in use
+	refused     error           // why the certificate files from the operator are not in use
 	needsReload bool            // PostgreSQL has not reloaded its newest certificates yet
 
-	expiries atomic.Pointer[map[string]time.Time] // by use; never nil
+	expiries atomic.Pointer[map[string]time.Time] // by certificate purpose; never nil
 }
 
-// New returns a Keeper. It does not touch any file.
+// New returns a Keeper for the node that cfg describes. It reads and writes no file.
 func New(cfg Config) *Keeper {
 	k := &Keeper{cfg: cfg, wake: make(chan struct{}, 1), logged: map[string]bool{}}
 	k.expiries.Store(&map[string]time.Time{})
 	return k
 }
 
-// Uses returns the uses of certificates that Expires knows, beginning with the CA.
-func Uses(postgres bool) []string {
-	if postgres {
+// Uses returns the purposes of a node's certificates, such as "node" and "server", beginning with "ca". The purposes of
+// PostgreSQL's certificates are included only if withPostgres is set.
+func Uses(withPostgres bool) []string {
+	if withPostgres {
 		return []string{useCA, useNode, useServer, useSuperuser, useReplication}
 	}
 	return []string{useCA, useNode}
@@ -80,13 +82,14 @@ const (
 	useReplication = "replication"
 )
 
-// Expires returns when the certificate with this use expires, or zero before the first Ensure. It never blocks.
+// Expires returns when the certificate for a purpose such as "node" or "server" expires. It returns the zero time
+// before the first call of Ensure, and never blocks.
 func (k *Keeper) Expires(use string) time.Time { return (*k.expiries.Load())[use] }
 
 // checkInterval is the longest time between two checks of the certificates.
 const checkInterval = 10 * time.Second
 
-// Run renews what is due until ctx ends.
+// Run periodically checks the node's certificates and renews those that are due, until ctx ends.
 func (k *Keeper) Run(ctx context.Context) error {
 	t := time.NewTimer(0)
 	defer t.Stop()
@@ -110,7 +113,8 @@ func (k *Keeper) Wake() {
 	}
 }
 
-// logOnce logs each distinct error once. A nil error resets it.
+// logOnce logs err unless an error with the same text has been logged before. A nil error clears the record of logged
+// errors.
 func (k *Keeper) logOnce(err error) {
 	if err == nil {
 		k.logged = map[string]bool{}
@@ -122,8 +126,8 @@ func (k *Keeper) logOnce(err error) {
 	}
 }
 
-// Ensure issues the certificates that are missing or due, and reloads PostgreSQL if its files have changed. An invalid
-// file of the operator is logged, and is no error.
+// Ensure issues the certificates that are missing or due for renewal, and reloads PostgreSQL if its certificate files
+// have changed. An invalid certificate file from the operator is logged, but not returned as an error.
 func (k *Keeper) Ensure(ctx context.Context) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -139,36 +143,36 @@ func (k *Keeper) Ensure(ctx context.Context) error {
 	return err
 }
 
-// Hold runs f while no certificate or CA of this node can change.
+// WithLock runs f while no certificate or CA of this node can change.
 func (k *Keeper) Hold(f func() error) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return f()
 }
 
-// Renew replaces every certificate, whether it is due or not.
+// Renew reissues all of this node's certificates from the cluster's CA now, even if they are not due for renewal.
 func (k *Keeper) Renew(ctx context.Context) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.ensure(ctx, time.Now(), true)
 }
 
-func (k *Keeper) ensure(ctx context.Context, now time.Time, anew bool) error {
+func (k *Keeper) ensure(ctx context.Context, now time.Time, force bool) error {
 	if k.cfg.Issue != nil {
-		return k.renewThroughPeer(ctx, now, anew)
+		return k.renewThroughPeer(ctx, now, force)
 	}
 	ca, err := k.cfg.Dir.CA()
 	if err != nil {
 		return err
 	}
 	ca.NodeLifetime = k.cfg.Life
-	if err := k.ensureNodeCertificate(ca, now, anew); err != nil {
+	if err := k.ensureNodeCertificate(ca, now, force); err != nil {
 		return err
 	}
 	if k.cfg.Postgres == nil {
 		return nil
 	}
-	changed, err := k.ensurePostgresCertificates(ca, now, anew)
+	changed, err := k.ensurePostgresCertificates(ca, now, force)
 	if changed {
 		k.needsReload = true
 		k.cfg.Log.Info("certificates of the server written", "node", k.cfg.Self.Name)
@@ -185,12 +189,12 @@ func (k *Keeper) ensure(ctx context.Context, now time.Time, anew bool) error {
 }
 
 // ensureNodeCertificate renews the certificate of the peer port if necessary.
-func (k *Keeper) ensureNodeCertificate(ca *pki.CA, now time.Time, anew bool) error {
+func (k *Keeper) ensureNodeCertificate(ca *pki.CA, now time.Time, force bool) error {
 	m, err := k.cfg.Dir.Material()
 	if err != nil {
 		return err
 	}
-	if !anew && isCurrent(m.Cert, m.Key, ca, nil, now) {
+	if !force && isCurrent(m.Cert, m.Key, ca, nil, now) {
 		return k.swap(m)
 	}
 	key, csr, err := pki.NewKeyAndCSR()
@@ -215,8 +219,9 @@ func (k *Keeper) swap(m identity.Material) error {
 	return k.cfg.TLS.Swap(m.Cert, m.Key, m.CA)
 }
 
-// isCurrent reports whether a certificate was issued by this CA, names these hosts, is not due and matches its key. A
-// power cut can leave a new key beside an old certificate.
+// isCurrent reports whether a certificate can stay in use: ca issued it, it names all the hosts, it is not due for
+// renewal, and it matches its key. The last check matters because a power cut can leave a new key beside an old
+// certificate.
 func isCurrent(certPEM, keyPEM []byte, ca *pki.CA, hosts []string, now time.Time) bool {
 	c, err := pki.Describe(certPEM, ca.CertPEM())
 	if err != nil || c.Issuer == "" || !now.Before(c.RenewAt()) || pki.CheckKeyPair(certPEM, keyPEM) != nil {
@@ -235,7 +240,7 @@ func isCurrent(certPEM, keyPEM []byte, ca *pki.CA, hosts []string, now time.Time
 }
 
 // ensurePostgresCertificates installs PostgreSQL's certificates and reports whether any file has changed.
-func (k *Keeper) ensurePostgresCertificates(ca *pki.CA, now time.Time, anew bool) (bool, error) {
+func (k *Keeper) ensurePostgresCertificates(ca *pki.CA, now time.Time, force bool) (bool, error) {
 	f, err := k.cfg.Postgres.ReadTLS()
 	if err != nil {
 		return false, err
@@ -244,9 +249,9 @@ func (k *Keeper) ensurePostgresCertificates(ca *pki.CA, now time.Time, anew bool
 	if err != nil {
 		return false, err
 	}
-	var theirs externalFiles
-	theirs, k.refused = k.loadExternal(f, cluster, now)
-	f.CA = bytes.Join([][]byte{cluster, theirs.cas}, nil)
+	var external externalFiles
+	external, k.refused = k.loadExternal(f, cluster, now)
+	f.CA = bytes.Join([][]byte{cluster, external.cas}, nil)
 	id := string(k.cfg.Self.NodeID)
 	for _, x := range []struct {
 		cert, key *[]byte
@@ -257,9 +262,9 @@ func (k *Keeper) ensurePostgresCertificates(ca *pki.CA, now time.Time, anew bool
 		{&f.ServerCert, &f.ServerKey, pki.PostgresCert{NodeID: id, Hosts: k.cfg.Hosts}},
 	} {
 		switch {
-		case x.want.Role == "" && theirs.cert != nil:
-			*x.cert, *x.key = theirs.cert, theirs.key
-		case !anew && isCurrent(*x.cert, *x.key, ca, x.want.Hosts, now):
+		case x.want.Role == "" && external.cert != nil:
+			*x.cert, *x.key = external.cert, external.key
+		case !force && isCurrent(*x.cert, *x.key, ca, x.want.Hosts, now):
 		default:
 			if *x.cert, *x.key, err = ca.IssuePostgres(x.want, now); err != nil {
 				return false, err
@@ -272,19 +277,20 @@ func (k *Keeper) ensurePostgresCertificates(ca *pki.CA, now time.Time, anew bool
 	return k.cfg.Postgres.InstallTLS(f)
 }
 
-// revocationLists returns the installed revocation lists if they are current, and signs new ones otherwise.
-func (k *Keeper) revocationLists(have []byte, now time.Time) ([]byte, error) {
+// revocationLists returns one certificate revocation list for each trusted CA, which revokes the certificates of
+// removed nodes. It returns the argument installed if those lists are still correct, and signs new lists otherwise.
+func (k *Keeper) revocationLists(installed []byte, now time.Time) ([]byte, error) {
 	cas, err := k.cfg.Dir.CAs()
 	if err != nil {
 		return nil, err
 	}
-	gone, known := k.cfg.Removed()
-	if !known && len(have) > 0 || pki.RevokesExactly(have, gone, cas...) {
-		return have, nil
+	removedIDs, known := k.cfg.Removed()
+	if !known && len(installed) > 0 || pki.RevokesExactly(installed, removedIDs, cas...) {
+		return installed, nil
 	}
 	var lists [][]byte
 	for _, ca := range cas {
-		list, err := ca.RevokePostgres(gone, now)
+		list, err := ca.RevokePostgres(removedIDs, now)
 		if err != nil {
 			return nil, err
 		}

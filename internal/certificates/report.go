@@ -11,14 +11,15 @@ import (
 type Report struct {
 	Node    string    `json:"node"`
 	Signing string    `json:"signing"`        // fingerprint of the CA that signs
-	Expires time.Time `json:"ca_not_after"`   // of that CA
+	Expires time.Time `json:"ca_not_after"`   // when the signing CA expires
 	Next    string    `json:"next,omitempty"` // fingerprint of the CA that will take over
 	Old     string    `json:"old,omitempty"`  // fingerprint of the CA that was replaced and is still trusted
 	Certs   []Held    `json:"certificates"`
 	Refused string    `json:"refused,omitempty"` // why the operator's own files are not in use
 }
 
-// Signed reports whether every certificate is of the CA that signs now.
+// UsesSigningCA reports whether the current signing CA issued all of the node's certificates. Certificates from an
+// unknown CA, such as the operator's own, are ignored.
 func (r Report) Signed() bool {
 	for _, c := range r.Certs {
 		if c.Issuer != r.Signing && c.Issuer != "" {
@@ -28,14 +29,14 @@ func (r Report) Signed() bool {
 	return true
 }
 
-// Held is one certificate in use.
+// InstalledCertificate describes one certificate that a node uses, with its purpose and the time of its next renewal.
 type Held struct {
 	Use string    `json:"use"` // node, server, superuser, replication
 	Due time.Time `json:"renewed_at"`
 	pki.Certificate
 }
 
-// Show describes the certificates in use.
+// Show returns a description of the node's CAs and of the certificates that the node uses.
 func (k *Keeper) Show() (Report, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()

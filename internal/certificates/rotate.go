@@ -8,8 +8,8 @@ import (
 	"matriarch/transport/pki"
 )
 
-// Trust is the first step of a rotation: this node stores the next CA with its key, and accepts its certificates. It
-// refuses a CA other than that of a rotation in progress.
+// TrustNextCA is the first step of a CA rotation. The node stores the next CA with its key, and from then on accepts
+// certificates from that CA. It returns an error if a rotation to another CA is in progress.
 func (k *Keeper) Trust(ctx context.Context, certPEM, keyPEM []byte) error {
 	ca, err := pki.LoadCA(certPEM, keyPEM)
 	if err != nil {
@@ -21,25 +21,26 @@ func (k *Keeper) Trust(ctx context.Context, certPEM, keyPEM []byte) error {
 	return k.changeCAs(ctx, func() error { return k.cfg.Dir.StageCA(certPEM, keyPEM) })
 }
 
-// Sign is the second step: the CA with this fingerprint signs from now on, and reissues this node's certificates. All
-// nodes must trust it already.
+// ActivateNextCA is the second step of a CA rotation. The CA with the given fingerprint becomes the signing CA, and
+// reissues this node's certificates. All nodes must already trust that CA.
 func (k *Keeper) Sign(ctx context.Context, fingerprint string) error {
 	return k.changeCAs(ctx, func() error { return k.cfg.Dir.AdvanceCA(fingerprint) })
 }
 
-// Forget undoes Trust, unless the CA already signs on this node.
+// AbandonNextCA cancels a CA rotation after its first step: the node stops trusting the next CA, which has the given
+// fingerprint. It returns an error if that CA already signs on this node.
 func (k *Keeper) Forget(ctx context.Context, fingerprint string) error {
 	return k.changeCAs(ctx, func() error { return k.cfg.Dir.ForgetCA(fingerprint) })
 }
 
-// Drop is the last step: only the CA with this fingerprint stays trusted. All nodes must already present its
-// certificates.
+// DropOldCA is the last step of a CA rotation. The node stops trusting the replaced CA, and trusts only the signing CA,
+// which must have the given fingerprint. All nodes must already present certificates from the signing CA.
 func (k *Keeper) Drop(ctx context.Context, fingerprint string) error {
 	return k.changeCAs(ctx, func() error { return k.cfg.Dir.DropOldCA(fingerprint) })
 }
 
-// ExportCA returns the certificate and the key of the CA with this fingerprint. They may be sent only to members, each
-// of which has the signing CA's key anyway.
+// ExportCA returns the certificate and the private key of the CA with the given fingerprint. The caller may send them
+// only to database nodes of the cluster, each of which has the signing CA's key anyway.
 func (k *Keeper) ExportCA(fingerprint string) (certPEM, keyPEM []byte, err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -56,7 +57,8 @@ func (k *Keeper) ExportCA(fingerprint string) (certPEM, keyPEM []byte, err error
 	return nil, nil, fmt.Errorf("%s does not have the CA %s", k.cfg.Self.Name, fingerprint)
 }
 
-// changeCAs runs one step of a rotation under the lock, and then brings the certificates in line with the new CAs.
+// changeCAs runs one step of a CA rotation while holding k.mu, and then updates the node's certificates to match the
+// new set of CAs.
 func (k *Keeper) changeCAs(ctx context.Context, step func() error) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()

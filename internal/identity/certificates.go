@@ -10,41 +10,46 @@ import (
 	"matriarch/transport/pki"
 )
 
-// CertFile is the node's certificate.
+// CertFile returns the path of the node's certificate.
 func (d Dir) CertFile() string { return d.path("tls/node.crt") }
 
-// KeyFile is the node's private key.
+// KeyFile returns the path of the node's private key.
 func (d Dir) KeyFile() string { return d.path("tls/node.key") }
 
-// CAFile is the certificate of the cluster's CA, first, and of those that are trusted beside it while it is replaced.
+// CAFile returns the path of the certificate of the cluster's signing CA. If the node joined during a CA rotation, the
+// other trusted CAs follow in the same file.
 func (d Dir) CAFile() string { return d.path("tls/ca.crt") }
 
-// CAKeyFile is the cluster's CA key: every node has it, so that any leader can sign.
+// CAKeyFile returns the path of the CA's private key. Every database node has the key, so that any leader can sign
+// certificates.
 func (d Dir) CAKeyFile() string { return d.path("tls/ca.key") }
 
-// NextCAFile is the certificate of the CA that will take over: trusted already, signing nothing yet. It is there during
-// a rotation only.
+// NextCAFile returns the path of the next CA's certificate. The file exists only during a CA rotation, while that CA is
+// trusted but does not sign yet.
 func (d Dir) NextCAFile() string { return d.path("tls/next.crt") }
 
-// NextCAKeyFile is the key of NextCAFile.
+// NextCAKeyFile returns the path of the next CA's private key, which exists only during a CA rotation.
 func (d Dir) NextCAKeyFile() string { return d.path("tls/next.key") }
 
-// OldCAFile is the certificate of the CA that was replaced, as long as it is trusted.
+// OldCAFile returns the path of the certificate of the CA that a rotation has replaced. The file exists as long as that
+// CA is trusted.
 func (d Dir) OldCAFile() string { return d.path("tls/old.crt") }
 
-// OldCAKeyFile is the key of OldCAFile, which still signs its revocation list.
+// OldCAKeyFile returns the path of the replaced CA's private key, which is still needed to sign that CA's revocation
+// list.
 func (d Dir) OldCAKeyFile() string { return d.path("tls/old.key") }
 
 func (d Dir) tlsDir() string { return d.path("tls") }
 
 func (d Dir) pendingFile() string { return d.path("tls/renewed.pem") }
 
-// Material is a node's certificate and keys, in PEM. CAKey may be empty.
+// Material holds a node's certificate and private key, the trusted CA certificates and the CA's private key, all in
+// PEM. CAKey may be empty.
 type Material struct {
 	Cert, Key, CA, CAKey []byte
 }
 
-// SaveMaterial writes certificate and keys.
+// SaveMaterial writes each non-empty certificate and key in m to its file in the state directory.
 func (d Dir) SaveMaterial(m Material) error {
 	if err := privateDir(d.tlsDir()); err != nil {
 		return fmt.Errorf("save certificates: %w", err)
@@ -54,7 +59,8 @@ func (d Dir) SaveMaterial(m Material) error {
 	}))
 }
 
-// SavePair replaces the node's certificate and key. A power cut in between leaves a pair that does not fit: see TLS.
+// SaveKeyPair replaces the node's certificate and private key. It first saves both in one temporary file, from which
+// Dir.TLS completes the replacement if a power cut interrupts it.
 func (d Dir) SavePair(cert, key []byte) error {
 	if err := writeFile(d.pendingFile(), append(bytes.Clone(cert), key...)); err != nil {
 		return fmt.Errorf("save certificate: %w", err)
@@ -65,7 +71,7 @@ func (d Dir) SavePair(cert, key []byte) error {
 	return wrap("save certificate", remove(d.pendingFile()))
 }
 
-// finishPair ends a SavePair that was cut off.
+// finishKeyPair completes a replacement of the node's certificate and key that a crash interrupted, if there is one.
 func (d Dir) finishPair() error {
 	both, err := readFile(d.pendingFile())
 	if errors.Is(err, fs.ErrNotExist) {
@@ -81,7 +87,8 @@ func (d Dir) finishPair() error {
 	return d.SavePair(both[:at], both[at:])
 }
 
-// TLS loads the node's identity for handshakes in the incarnation that Load tells.
+// TLS loads the node's certificate, key and trusted CAs for TLS handshakes with other nodes. It first completes an
+// interrupted renewal of the certificate.
 func (d Dir) TLS() (*transport.NodeTLS, error) {
 	id, err := d.Load()
 	if err != nil {
@@ -97,7 +104,8 @@ func (d Dir) TLS() (*transport.NodeTLS, error) {
 	return transport.NewNodeTLS(m.Cert, m.Key, m.CA, id.Incarnation)
 }
 
-// Material loads certificate, key and all CAs that are trusted now, without the CA's key.
+// Material reads the node's certificate, its private key and all trusted CA certificates. It does not read the CA's
+// key.
 func (d Dir) Material() (m Material, err error) {
 	if m.Cert, m.Key, err = readPair(d.CertFile(), d.KeyFile()); err != nil {
 		return m, fmt.Errorf("load certificates: %w", err)
@@ -106,7 +114,7 @@ func (d Dir) Material() (m Material, err error) {
 	return m, err
 }
 
-// Trusted is the bundle of all CAs that are trusted now, the one that signs first.
+// TrustedCAs returns the certificates of all currently trusted CAs as a PEM bundle, beginning with the signing CA.
 func (d Dir) Trusted() ([]byte, error) {
 	bundle, err := readFile(d.CAFile())
 	if err != nil {
@@ -130,7 +138,7 @@ func (d Dir) CA() (*pki.CA, error) {
 	return loadCA(d.CAFile(), d.CAKeyFile())
 }
 
-// CAs loads every trusted CA with its key, the one that signs first.
+// CAs loads every trusted CA with its private key, beginning with the signing CA.
 func (d Dir) CAs() ([]*pki.CA, error) {
 	ca, err := d.CA()
 	if err != nil {
@@ -175,7 +183,7 @@ func readPair(certFile, keyFile string) (cert, key []byte, err error) {
 	return cert, key, nil
 }
 
-// CAFingerprint is the fingerprint that join tokens carry.
+// CAFingerprint returns the fingerprint of the signing CA's certificate, which join tokens contain.
 func (d Dir) CAFingerprint() (string, error) {
 	cert, err := readFile(d.CAFile())
 	if err != nil {

@@ -42,7 +42,7 @@ func writeJSON(path string, v any) error {
 	return writeFile(path, append(b, '\n'))
 }
 
-// writeFile replaces path atomically and durably, mode 0600 whatever was there before.
+// writeFile replaces the file at path atomically and durably. The new file always has mode 0600.
 func writeFile(path string, data []byte) error {
 	return account.WithOwnRights(func() error { return durable.WritePrivateFile(path, data) })
 }

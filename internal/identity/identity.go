@@ -12,50 +12,52 @@ import (
 	"matriarch/internal/account"
 )
 
-// ErrNone says that this state directory belongs to no cluster yet.
+// ErrNotMember means that the state directory has no identity, because the host has not bootstrapped or joined a
+// cluster yet.
 var ErrNone = errors.New("this host belongs to no cluster yet: start one with 'matriarch bootstrap' or join one with 'matriarch join'")
 
-// Identity is who this node is. The certificate says the same of node and cluster.
+// Identity names this node and its cluster. The node's certificate contains the same node ID and cluster ID.
 type Identity struct {
 	ClusterID   string     `json:"cluster_id"`
-	Incarnation uint64     `json:"incarnation"` // of the control plane, part of every handshake
+	Incarnation uint64     `json:"incarnation"` // raised by each disaster recovery; checked in every handshake
 	NodeID      fsm.NodeID `json:"node_id"`
 	Name        string     `json:"name"`
 }
 
-// Peer is a node and where it was last known to be: for first contact only.
+// Peer is another node with its last known address, which serves only for the first contact after a start.
 type Peer struct {
 	ID   fsm.NodeID `json:"id"`
 	Name string     `json:"name"`
 	Addr string     `json:"addr"` // host:port of the peer port
 
-	Group fsm.GroupID `json:"group,omitempty"` // for the completion of shells; known once the node has run
+	Group fsm.GroupID `json:"group,omitempty"` // for shell completion; known once the node has run
 }
 
-// Dir is a node's state directory, config key state_dir.
+// Dir is the path of a node's state directory, which the setting state_dir configures.
 type Dir string
 
-// File is identity.json, whose presence says that the directory belongs to a cluster.
+// File returns the path of identity.json. The file exists only if the node belongs to a cluster.
 func (d Dir) File() string { return d.path("identity.json") }
 
-// PeersFile lists the last known peers.
+// PeersFile returns the path of the file that lists the other nodes' last known addresses.
 func (d Dir) PeersFile() string { return d.path("peers.json") }
 
-// WatermarkFile records how far this node has applied the Raft log.
+// WatermarkFile returns the path of the file that records the last Raft log index that this node has applied.
 func (d Dir) WatermarkFile() string { return d.path("applied-index") }
 
-// DropWatermark removes WatermarkFile, for a log that is replaced on purpose.
+// DropWatermark deletes the record of the last applied Raft index. Call it when the Raft log is replaced on purpose;
+// the node would otherwise take the new log for an outdated copy.
 func (d Dir) DropWatermark() error { return remove(d.WatermarkFile()) }
 
 func (d Dir) path(name string) string { return filepath.Join(string(d), name) }
 
-// Exists reports whether the directory belongs to a cluster.
+// Exists reports whether the state directory has an identity, which means that the node belongs to a cluster.
 func (d Dir) Exists() bool {
-	_, err := os.Stat(d.File()) // readable or not
+	_, err := os.Stat(d.File()) // Stat works even if the file is not readable.
 	return err == nil
 }
 
-// Load reads the identity; ErrNone when there is none.
+// Load reads the node's identity. The error wraps ErrNotMember if the state directory has none.
 func (d Dir) Load() (Identity, error) {
 	var id Identity
 	err := readJSON(d.File(), &id)
@@ -71,7 +73,8 @@ func (d Dir) Load() (Identity, error) {
 	return id, nil
 }
 
-// Save writes the identity. Keys and secrets must be in place before it.
+// Save writes the node's identity. The keys and secrets must be saved first, because the identity file marks the state
+// directory as complete.
 func (d Dir) Save(id Identity) error {
 	err := account.WithOwnRights(func() error { return account.MkdirAllTraversable(string(d)) })
 	if err != nil {
@@ -80,7 +83,7 @@ func (d Dir) Save(id Identity) error {
 	return wrap("save identity", writeJSON(d.File(), id))
 }
 
-// Peers reads the last known peers; none is no error.
+// Peers reads the last known addresses of the other nodes. A missing file gives an empty list.
 func (d Dir) Peers() ([]Peer, error) {
 	var out []Peer
 	if err := readJSON(d.PeersFile(), &out); ignoreMissing(err) != nil {
@@ -96,8 +99,9 @@ func (d Dir) SavePeers(peers []Peer) error {
 
 func (d Dir) supersededFile() string { return d.path("superseded.json") }
 
-// Superseded returns the newer incarnation that this node has learned of, or the zero value. The record has no effect
-// once the node's own incarnation has reached it, which 'matriarch join' brings about.
+// Superseded returns the saved record that the cluster was recovered without this node, or the zero value if there is
+// none. The record names the cluster's newer incarnation, the counter that each disaster recovery raises. It has no
+// effect once the node has joined that incarnation with 'matriarch join'.
 func (d Dir) Superseded() (fsm.Superseded, error) {
 	var by fsm.Superseded
 	if err := readJSON(d.supersededFile(), &by); ignoreMissing(err) != nil {
@@ -106,13 +110,15 @@ func (d Dir) Superseded() (fsm.Superseded, error) {
 	return by, nil
 }
 
-// SaveSuperseded durably records a newer incarnation.
+// SaveSuperseded durably records that the cluster was recovered without this node, and so has a newer incarnation.
 func (d Dir) SaveSuperseded(by fsm.Superseded) error { return writeJSON(d.supersededFile(), by) }
 
-// FirstFile holds the first command of a new cluster from bootstrap until its Raft log has it.
+// BootstrapFile returns the path of the file in which 'matriarch bootstrap' leaves the command that creates the
+// cluster. The file exists until the Raft log has that command.
 func (d Dir) FirstFile() string { return d.path("bootstrap.json") }
 
-// First reads the first command of a cluster; pending is false once its Raft log has it.
+// LoadBootstrap reads the saved command that creates a new cluster. The result pending is false if there is no such
+// command, because it has already been written to the Raft log.
 func (d Dir) First() (first fsm.Bootstrap, pending bool, err error) {
 	var b []byte
 	err = account.WithOwnRights(func() error {
@@ -131,10 +137,11 @@ func (d Dir) First() (first fsm.Bootstrap, pending bool, err error) {
 	return first, true, nil
 }
 
-// DropFirst removes the first command: the Raft log has it.
+// DropBootstrap deletes the saved command that creates a new cluster. Call it once the Raft log has the command.
 func (d Dir) DropFirst() error {
 	return wrap("forget the first command", account.WithOwnRights(func() error { return os.Remove(d.FirstFile()) }))
 }
 
-// RebalanceFile is there from a join with --rebalance until shards have begun to move.
+// RebalanceFile returns the path of a marker file that requests a rebalance of shards. 'matriarch join --rebalance'
+// creates the file, and it is removed when shards have begun to move.
 func (d Dir) RebalanceFile() string { return d.path("rebalance-wanted") }

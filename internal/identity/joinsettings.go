@@ -26,8 +26,9 @@ func EncodeJoinSettings(cfg config.Config) (json.RawMessage, error) {
 	return b, nil
 }
 
-// ApplyJoinSettings merges the result of EncodeJoinSettings into a joining node's configuration. The role names are
-// always taken, because the passwords belong to them. Local pg_hba.conf lines and parameters stay.
+// ApplyJoinSettings merges the PostgreSQL settings that the cluster sent into a joining node's configuration. The
+// cluster's role names always replace the local names, because the cluster's passwords belong to these roles. Locally
+// configured pg_hba.conf lines and parameters take precedence over the cluster's.
 func ApplyJoinSettings(cfg *config.Config, settings json.RawMessage) error {
 	if len(settings) == 0 {
 		return nil

@@ -12,7 +12,8 @@ import (
 	"matriarch/internal/version"
 )
 
-// Member is a node as its configuration describes it to the cluster. The running node adds Settings and Proxy.
+// Member builds a node's record for the replicated state from its configuration file. It leaves the fields Settings and
+// Proxy for the running node to fill in.
 func Member(cfg config.Config, id fsm.NodeID) fsm.Node {
 	t := cfg.Node.Tags
 	n := fsm.Node{
@@ -31,11 +32,13 @@ func Member(cfg config.Config, id fsm.NodeID) fsm.Node {
 	return n
 }
 
-// HBASetting stands among a node's settings for its lines of pg_hba.conf.
+// HBASetting is the key for a node's pg_hba.conf lines in the map of setting digests that the node reports.
 const HBASetting = "postgresql.hba"
 
-// DigestSettings returns the values of fsm.Node.Settings and SettingsKey. secret is a secret that all database nodes
-// share: without one, a viewer or an arbiter could test guesses of a password against a digest.
+// DigestSettings returns a short HMAC of each configured PostgreSQL parameter and of the pg_hba.conf lines, so that
+// nodes can compare their settings without revealing the values. The result keyID identifies the secret. All database
+// nodes must use the same secret. Without a secret, a viewer or an arbiter could test guesses of a password against a
+// digest.
 func DigestSettings(p config.PostgreSQL, secret string) (digests map[string]string, keyID string) {
 	digest := func(text string) string {
 		mac := hmac.New(sha256.New, []byte(secret))
@@ -52,7 +55,7 @@ func DigestSettings(p config.PostgreSQL, secret string) (digests map[string]stri
 	return out, digest("")
 }
 
-// TagsToWire writes tags for a join, whose protocol knows texts only.
+// TagsToWire encodes a node's tags as the map of strings that a join request carries.
 func TagsToWire(t fsm.Tags) map[string]string {
 	out := map[string]string{"failover_priority": strconv.Itoa(t.FailoverPriority), "sync_priority": strconv.Itoa(t.SyncPriority)}
 	for name, set := range map[string]bool{"nofailover": t.NoFailover, "nosync": t.NoSync, "noloadbalance": t.NoLoadBalance, "clonefrom": t.CloneFrom, "nostream": t.NoStream} {
@@ -69,7 +72,7 @@ func TagsToWire(t fsm.Tags) map[string]string {
 	return out
 }
 
-// TagsFromWire reads what TagsToWire wrote.
+// TagsFromWire decodes a node's tags from the map of strings in a join request.
 func TagsFromWire(m map[string]string) fsm.Tags {
 	t := fsm.Tags{NoFailover: m["nofailover"] == "true", NoSync: m["nosync"] == "true", NoLoadBalance: m["noloadbalance"] == "true", CloneFrom: m["clonefrom"] == "true"}
 	t.ReplicateFrom, t.NoStream = m["replicatefrom"], m["nostream"] == "true"

@@ -11,8 +11,8 @@ import (
 	"matriarch/internal/config"
 )
 
-// CheckDirectories refuses directories that an account other than root can change. They hold the node's keys and its
-// durable state.
+// CheckDirectories returns an error if an account other than root can change the state directory, the Raft directory or
+// the directory of the sentinel's socket. These directories hold the node's keys and its durable state.
 func CheckDirectories(cfg config.Config) error {
 	var errs []error
 	for key, dir := range map[string]string{"state_dir": cfg.StateDir, "raft_dir": cfg.RaftDir, "sentinel.socket": filepath.Dir(cfg.Sentinel.Socket)} {
@@ -23,9 +23,9 @@ func CheckDirectories(cfg config.Config) error {
 	return errors.Join(errs...)
 }
 
-// LoadConfig is config.Load for every caller that acts on the configuration. As root it refuses a file that another
-// account can change, because the file names the programs that root runs and the paths that root works on. The error
-// for a missing file wraps fs.ErrNotExist.
+// LoadConfig reads the configuration file, and must be used by every caller that acts on the configuration. When
+// running as root, it refuses a file that another account can change, because the file names the programs that root
+// runs and the paths that root works on. The error for a missing file wraps fs.ErrNotExist.
 func LoadConfig(file string) (config.Config, error) {
 	refusal := checkConfigFile(file, account.CheckOnlyRootCanChange)
 	if refusal == nil {
@@ -37,7 +37,9 @@ func LoadConfig(file string) (config.Config, error) {
 	return config.Config{}, refusal
 }
 
-// CheckNewConfigFile returns an error if LoadConfig would refuse the file after this process has written it.
+// CheckNewConfigFile returns an error if an account other than root could change the configuration file that this
+// process is about to create. The check applies only when running as root, because root would later refuse to load such
+// a file.
 func CheckNewConfigFile(file string) error {
 	return checkConfigFile(file, account.CheckOnlyRootCanChangeOnceCreated)
 }

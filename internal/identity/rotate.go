@@ -8,17 +8,19 @@ import (
 	"matriarch/transport/pki"
 )
 
-// NextCA is the fingerprint of the CA that will take over; "" when there is none.
+// NextCA returns the fingerprint of the CA that a rotation in progress will make the signing CA, or "" if there is
+// none.
 func (d Dir) NextCA() (string, error) { return fingerprintOf(d.NextCAFile()) }
 
-// OldCA is the fingerprint of the CA that was replaced and is still trusted; "" when there is none.
+// OldCA returns the fingerprint of the CA that a rotation has replaced but that is still trusted, or "" if there is
+// none.
 func (d Dir) OldCA() (string, error) {
 	old, err := fingerprintOf(d.OldCAFile())
 	if err != nil || old == "" {
 		return "", err
 	}
 	signing, err := d.CAFingerprint()
-	if err != nil || signing == old { // an AdvanceCA was cut off before it changed anything
+	if err != nil || signing == old { // AdvanceCA was interrupted before it changed the signing CA.
 		return "", err
 	}
 	return old, nil
@@ -35,9 +37,10 @@ func fingerprintOf(path string) (string, error) {
 	return pki.Fingerprint(b)
 }
 
-// StageCA has a CA trusted beside the one that signs. Repeated it does nothing, also when that CA signs by now.
-// StageCA stores only the first certificate in cert. It refuses a CA that has the signing key, because finishAdvance
-// would take that CA for one that signs already.
+// StageCA saves the next CA of a rotation, so that the node trusts it in addition to the signing CA. Repeating the call
+// does nothing, even if that CA signs by now. Only the first certificate in cert is stored. StageCA refuses a CA with
+// the same key as the signing CA, because crash recovery would conclude from the key that the rotation had already
+// advanced.
 func (d Dir) StageCA(cert, key []byte) error {
 	ca, err := pki.LoadCA(cert, key)
 	if err != nil {
@@ -78,7 +81,8 @@ func (d Dir) StageCA(cert, key []byte) error {
 	return wrap("stage CA", writeFile(d.NextCAFile(), ca.CertPEM()))
 }
 
-// AdvanceCA makes the staged CA the one that signs; the present one stays trusted. Repeated it does nothing.
+// AdvanceCA makes the staged CA, which must have the given fingerprint, the signing CA. The previous signing CA stays
+// trusted. Repeating the call does nothing.
 func (d Dir) AdvanceCA(fingerprint string) error {
 	if err := d.finishAdvance(); err != nil {
 		return err
@@ -102,7 +106,8 @@ func (d Dir) AdvanceCA(fingerprint string) error {
 	return d.finishAdvance()
 }
 
-// finishAdvance completes an interrupted AdvanceCA. Replacing the CA's key is the commit point.
+// finishAdvance completes a change of the signing CA, also after a crash. Replacing the CA's key file is the commit
+// point; before that, finishAdvance does nothing.
 func (d Dir) finishAdvance() error {
 	if _, err := loadCA(d.NextCAFile(), d.CAKeyFile()); err != nil {
 		return nil //nolint:nilerr // no staged CA, or the present one still has its key: there is nothing to finish
@@ -113,7 +118,8 @@ func (d Dir) finishAdvance() error {
 	return wrap("change the CA", d.removeNextCA())
 }
 
-// DropOldCA ends the trust in every CA but the one that signs, which has to be this one.
+// DropOldCA ends a CA rotation by deleting every CA except the signing CA. It returns an error unless the signing CA
+// has the given fingerprint.
 func (d Dir) DropOldCA(fingerprint string) error {
 	ca, err := d.CA()
 	if err != nil {
@@ -122,14 +128,15 @@ func (d Dir) DropOldCA(fingerprint string) error {
 	if ca.Fingerprint() != fingerprint {
 		return fmt.Errorf("the CA %s does not sign here yet: run 'matriarch ca rotate' again", fingerprint)
 	}
-	// A join during the rotation has left a bundle of CAs in the file.
+	// If the node joined during the rotation, the file holds several CAs.
 	if err := writeFile(d.CAFile(), ca.CertPEM()); err != nil {
 		return fmt.Errorf("drop the old CA: %w", err)
 	}
 	return wrap("drop the old CA", d.removeOldCA())
 }
 
-// ForgetCA ends the trust in a staged CA, if it is this one. One that signs already is not forgotten.
+// ForgetCA deletes the staged CA of a rotation if it has the given fingerprint. It returns an error if that CA already
+// signs.
 func (d Dir) ForgetCA(fingerprint string) error {
 	if err := d.finishAdvance(); err != nil {
 		return err
@@ -149,18 +156,22 @@ func (d Dir) ForgetCA(fingerprint string) error {
 	return wrap("forget the staged CA", d.removeNextCA())
 }
 
-// removeNextCA removes the certificate first, because without its key it would be trusted and could never sign.
-// removeOldCA removes the key first, because the certificate shows that an interrupted rotation must be resumed.
+// removeNextCA deletes the files of the next CA of a rotation. It removes the certificate first, because a certificate
+// that a crash left without its key would be trusted and could never sign.
 func (d Dir) removeNextCA() error { return remove(d.NextCAFile(), d.NextCAKeyFile()) }
-func (d Dir) removeOldCA() error  { return remove(d.OldCAKeyFile(), d.OldCAFile()) }
 
-// Rotation is the CA that will take over and the one that was replaced, where a replacement is under way, each with its
-// key.
+// removeOldCA deletes the files of the CA that a rotation has replaced. It removes the certificate last, because the
+// certificate shows that an interrupted rotation must be resumed.
+func (d Dir) removeOldCA() error { return remove(d.OldCAKeyFile(), d.OldCAFile()) }
+
+// Rotation holds the additional CAs of a CA rotation in progress: the next CA and the replaced CA. Each has a
+// certificate and a key in PEM, or is empty.
 type Rotation struct {
 	NextCert, NextKey, OldCert, OldKey []byte
 }
 
-// Rotation reads this node's state of a CA rotation. A certificate without its key is being removed, and is left out.
+// Rotation reads the next CA and the replaced CA of a rotation in progress. It omits a certificate without its key,
+// because such a CA is being deleted.
 func (d Dir) Rotation() (r Rotation, err error) {
 	r.NextCert, r.NextKey, err = readPair(d.NextCAFile(), d.NextCAKeyFile())
 	if ignoreMissing(err) == nil {
@@ -169,7 +180,7 @@ func (d Dir) Rotation() (r Rotation, err error) {
 	return r, wrap("read the rotation of the CA", ignoreMissing(err))
 }
 
-// SaveRotation replaces this node's state of a CA rotation by that of another node.
+// SaveRotation replaces this node's next CA and replaced CA by those in r, which come from another node.
 func (d Dir) SaveRotation(r Rotation) error {
 	if err := errors.Join(d.removeNextCA(), d.removeOldCA()); err != nil {
 		return fmt.Errorf("save the rotation of the CA: %w", err)

@@ -19,16 +19,16 @@ func NewPassword() string {
 	return base64.RawURLEncoding.EncodeToString(b)
 }
 
-// nextSuffix marks a password that is not in force everywhere yet.
+// nextSuffix is the file name suffix of a new password that is not yet in use on all nodes.
 const nextSuffix = ".next"
 
-// Names of the generated secrets.
+// These are the names of the passwords that Matriarch generates.
 const (
 	Superuser   = "superuser"   // password of the database superuser
 	Replication = "replication" // password of the replication user
 )
 
-// SecretFile is the file of a generated secret.
+// SecretFile returns the path of the file that holds the generated password with the given name.
 func (d Dir) SecretFile(name string) string { return filepath.Join(d.secretsDir(), name) }
 
 func (d Dir) secretsDir() string { return d.path("secrets") }
@@ -84,7 +84,7 @@ func (d Dir) Secrets() (map[string]string, error) {
 	return out, nil
 }
 
-// StageSecrets keeps new passwords beside the ones in force.
+// StageSecrets saves new passwords, by name, without replacing the current passwords. CommitSecrets makes them current.
 func (d Dir) StageSecrets(secrets map[string]string) error {
 	staged := map[string]string{}
 	for name, s := range secrets {
@@ -93,13 +93,15 @@ func (d Dir) StageSecrets(secrets map[string]string) error {
 	return d.SaveSecrets(staged)
 }
 
-// StagedSecret returns the staged password with this name, or "" if there is none.
+// StagedSecret returns the new password that a password rotation has saved under name but not yet made current, or ""
+// if there is none.
 func (d Dir) StagedSecret(name string) (string, error) {
 	s, err := d.Secret(name + nextSuffix)
 	return s, ignoreMissing(err)
 }
 
-// CommitSecrets puts the staged passwords in force. Repeated it does nothing.
+// CommitSecrets replaces each named password by the new password that StageSecrets saved. Repeating the call does
+// nothing.
 func (d Dir) CommitSecrets(names ...string) error {
 	for _, name := range names {
 		err := account.WithOwnRights(func() error { return os.Rename(d.SecretFile(name+nextSuffix), d.SecretFile(name)) })

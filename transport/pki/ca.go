@@ -110,8 +110,9 @@ func (c *CA) SignCSR(csrPEM []byte, nodeID, name string, now time.Time) (certPEM
 	return c.signNode(csrPEM, nodeID, name, now, x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth)
 }
 
-// SignArbiterCSR is SignCSR for an arbiter. The certificate is not valid for TLS client authentication, so PostgreSQL
-// and the HTTP port refuse it. The peer port accepts it, and recognizes an arbiter by the missing key usage.
+// SignArbiterCSR signs the certificate of an arbiter, a node that only votes. The certificate is not valid for TLS
+// client authentication, so PostgreSQL and the HTTP port refuse it. The peer port accepts it, and recognizes an arbiter
+// by the missing key usage.
 func (c *CA) SignArbiterCSR(csrPEM []byte, nodeID, name string, now time.Time) (certPEM []byte, err error) {
 	return c.signNode(csrPEM, nodeID, name, now, x509.ExtKeyUsageServerAuth)
 }
@@ -133,8 +134,8 @@ func (c *CA) signNode(csrPEM []byte, nodeID, name string, now time.Time, usage .
 	return encodePEM(pemCert, der), nil
 }
 
-// newTemplate returns what the certificates of a node and of its PostgreSQL have in common. Their URI is uriPath
-// followed by the node's id. No certificate outlives the CA.
+// newTemplate returns a certificate template with the fields that a node's certificate and its PostgreSQL certificates
+// share. The path of the certificate's URI is uriPath followed by the node ID. The certificate never outlives the CA.
 func (c *CA) newTemplate(nodeID, uriPath string, now time.Time) *x509.Certificate {
 	notAfter := now.Add(cmp.Or(c.NodeLifetime, NodeLifetime))
 	if notAfter.After(c.cert.NotAfter) {
@@ -164,7 +165,7 @@ func NewKeyAndCSR() (keyPEM, csrPEM []byte, err error) {
 	return keyPEM, encodePEM(pemCSR, der), err
 }
 
-// Fingerprint returns the fingerprint of the first certificate in certPEM, in the format of CA.Fingerprint.
+// Fingerprint returns "sha256:" followed by the hexadecimal hash of the first certificate in certPEM.
 func Fingerprint(certPEM []byte) (string, error) {
 	certs, err := ParseCertificates(certPEM)
 	if err != nil {
@@ -173,7 +174,7 @@ func Fingerprint(certPEM []byte) (string, error) {
 	return FingerprintDER(certs[0].Raw), nil
 }
 
-// FingerprintDER returns the fingerprint of a DER-encoded certificate, in the format of CA.Fingerprint.
+// FingerprintDER returns "sha256:" followed by the hexadecimal hash of DER-encoded data, such as a certificate.
 func FingerprintDER(der []byte) string {
 	sum := sha256.Sum256(der)
 	return "sha256:" + hex.EncodeToString(sum[:])
@@ -182,7 +183,8 @@ func FingerprintDER(der []byte) string {
 // EncodeCertificate returns the PEM form of a certificate.
 func EncodeCertificate(c *x509.Certificate) []byte { return encodePEM(pemCert, c.Raw) }
 
-// csrKey returns the public key of a request whose signature proves that the sender holds the private one.
+// csrKey returns the public key in a certificate signing request. It verifies the request's signature, which proves
+// that the sender has the private key.
 func csrKey(csrPEM []byte) (*ecdsa.PublicKey, error) {
 	block, _ := pem.Decode(csrPEM)
 	if block == nil || block.Type != pemCSR {
@@ -202,16 +204,17 @@ func csrKey(csrPEM []byte) (*ecdsa.PublicKey, error) {
 	return pub, nil
 }
 
-// CheckID returns an error unless s can be embedded safely in certificates, URIs and ALPN strings.
-func CheckID(what, s string) error {
+// CheckID returns an error unless s can be embedded safely in certificates, URIs and ALPN strings. The label, such as
+// "node id", names the value in the error.
+func CheckID(label, s string) error {
 	if s == "" || len(s) > 64 {
-		return fmt.Errorf("%s %q: want 1 to 64 characters", what, s)
+		return fmt.Errorf("%s %q: want 1 to 64 characters", label, s)
 	}
 	for _, r := range s {
 		switch {
 		case r >= 'a' && r <= 'z', r >= 'A' && r <= 'Z', r >= '0' && r <= '9', r == '-', r == '_', r == '.':
 		default:
-			return fmt.Errorf("%s %q: only letters, digits, dash, underscore and dot are allowed", what, s)
+			return fmt.Errorf("%s %q: only letters, digits, dash, underscore and dot are allowed", label, s)
 		}
 	}
 	return nil

@@ -92,7 +92,8 @@ func CheckCAs(caPEM []byte, now time.Time) error {
 	return nil
 }
 
-// ExternalCAs returns the CAs of a bundle that an operator supplied, omitting those that a cluster created.
+// ExternalCAs returns the certificates in a PEM bundle that no Matriarch cluster created, that is, the CAs that an
+// operator added.
 func ExternalCAs(bundle []byte) []byte {
 	cas, _ := ParseCertificates(bundle) // It returns nil after an error.
 	var out []byte

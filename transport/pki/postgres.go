@@ -25,7 +25,8 @@ type PostgresCert struct {
 	Hosts  []string // names and IPs by which clients reach the server
 }
 
-// IssuePostgres creates a key and a certificate that is valid for CA.NodeLifetime.
+// IssuePostgres creates a private key and a server or client certificate for PostgreSQL, as p describes. The
+// certificate has the same lifetime as a node's certificate.
 func (c *CA) IssuePostgres(p PostgresCert, now time.Time) (certPEM, keyPEM []byte, err error) {
 	if err := CheckID("node id", p.NodeID); err != nil {
 		return nil, nil, fmt.Errorf("issue a certificate for PostgreSQL: %w", err)
@@ -59,7 +60,7 @@ func (c *CA) IssuePostgres(p PostgresCert, now time.Time) (certPEM, keyPEM []byt
 // them without keeping a record of what it has issued.
 func nodeSerial(nodeID string) *big.Int {
 	sum := sha256.Sum256([]byte("matriarch node " + nodeID))
-	sum[0] = sum[0]&0x7f | 0x40 // positive, and of one length
+	sum[0] = sum[0]&0x7f | 0x40 // The number must be positive, and always has the same length.
 	return new(big.Int).SetBytes(sum[:16])
 }
 
@@ -175,8 +176,8 @@ func IsPostgresCertificate(c *x509.Certificate) bool {
 	})
 }
 
-// NodeIDOf returns the node to which, or to whose PostgreSQL, a certificate was issued. It returns "" for any other
-// certificate.
+// NodeIDOf returns the ID of the node for which a node certificate or a PostgreSQL certificate was issued. It returns
+// "" for any other certificate.
 func NodeIDOf(c *x509.Certificate) (nodeID string) {
 	for _, u := range c.URIs {
 		if u.Scheme != "matriarch" {

@@ -36,15 +36,16 @@ var (
 // allows the client to fail early.
 type Token struct {
 	ClusterID     string
-	CAFingerprint string // as CA.Fingerprint
+	CAFingerprint string // "sha256:" and the hash of the CA's certificate
 	ID            string // public: shown in lists and logs
-	Secret        string // base64 of 32 random bytes; the state keeps HashSecret of it
+	Secret        string // base64 of 32 random bytes; the cluster stores only its hash
 	Expires       int64  // Unix seconds; 0 means never
 	Server        string // optional: an address to join at
 }
 
-// NewToken creates a token with a random id and secret. A zero expires means that it never expires.
-func NewToken(clusterID, caFingerprint string, expires time.Time, server string) Token {
+// NewToken creates a join token with a random ID and secret. If expiresAt is zero, the token never expires. The
+// argument server is an optional address at which to join.
+func NewToken(clusterID, caFingerprint string, expiresAt time.Time, server string) Token {
 	var id [4]byte
 	var secret [secretLen]byte
 	rand.Read(id[:]) // never fails
@@ -53,13 +54,14 @@ func NewToken(clusterID, caFingerprint string, expires time.Time, server string)
 		ClusterID: clusterID, CAFingerprint: caFingerprint, Server: server,
 		ID: hex.EncodeToString(id[:]), Secret: tokenEncoding.EncodeToString(secret[:]),
 	}
-	if !expires.IsZero() {
-		t.Expires = expires.Unix()
+	if !expiresAt.IsZero() {
+		t.Expires = expiresAt.Unix()
 	}
 	return t
 }
 
-// HashSecret returns the hash that the replicated state stores. The secret has 256 random bits, so it needs no salt.
+// HashSecret returns the SHA-256 hash of a token's secret, which the replicated state stores instead of the secret. The
+// secret has 256 random bits, so it needs no salt.
 func HashSecret(secret string) string {
 	sum := sha256.Sum256([]byte(secret))
 	return hex.EncodeToString(sum[:])
@@ -153,7 +155,8 @@ func decodeToken(b []byte) (t Token, ok bool) {
 	return t, len(b) == 0
 }
 
-// ParseFingerprint returns the hash in a fingerprint that has the format of CA.Fingerprint.
+// ParseFingerprint returns the hash in a fingerprint, which must be "sha256:" followed by 64 lowercase hexadecimal
+// digits.
 func ParseFingerprint(s string) ([]byte, error) {
 	h, ok := strings.CutPrefix(s, "sha256:")
 	b, err := hex.DecodeString(h)

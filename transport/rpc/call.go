@@ -16,10 +16,11 @@ import (
 	"matriarch/transport"
 )
 
-// None is the request or the answer of a call that has none.
+// None is the request or answer type of an RPC that sends or returns no data.
 type None = struct{}
 
-// Call describes a call with a request of type Req and an answer of type Resp. Create it with Declare.
+// Call describes an RPC with a request of type Req and an answer of type Resp: its name, timeout and permission rules.
+// Create it with Declare.
 type Call[Req, Resp any] struct {
 	Name string
 	// Timeout bounds the call. If it is zero, the deadline of the caller's context applies, or else 10 seconds.
@@ -28,7 +29,7 @@ type Call[Req, Resp any] struct {
 	// does no harm. Any other call is sent only to a server that has the certificate of a database node.
 	ToArbiter bool
 
-	// Purpose, Allowed, Audit and AuditNamesNode form the Rule for every request that no exception covers.
+	// Purpose, Allowed, Audit and AuditNamesNode form the permission Rule for every request that no exception covers.
 	Purpose        string
 	Allowed        Caller
 	Audit          fsm.AuditKind
@@ -40,14 +41,15 @@ type Call[Req, Resp any] struct {
 	Command func(Req) (fsm.Command, error)
 	// SkipAudit keeps the call out of the history. It is for a call that checks its command without submitting it.
 	SkipAudit bool
-	// SetAuthor names the authenticated user in a request, whatever author the client has sent. Every request that
-	// names its author needs it.
+	// SetAuthor writes the authenticated user's name into a request, replacing any author that the client has sent. It
+	// is required for every request type that has an author.
 	SetAuthor func(user string, req Req) (Req, error)
-	// Redact removes from the answer what only the callers in Unredacted may see.
+	// Redact removes sensitive data from the answer, unless the caller is in the set Unredacted.
 	Redact     func(Resp) Resp
 	Unredacted Caller
 
-	// ErrorFormat wraps an error for the command line. It receives the node's name and the error.
+	// ErrorFormat is the format string with which the command line wraps an error. Its arguments are the node's name
+	// and the error.
 	ErrorFormat string
 	// NoAnswerHint tells an operator how to find out whether a call that got no answer was carried out.
 	NoAnswerHint string
@@ -55,14 +57,16 @@ type Call[Req, Resp any] struct {
 	method *Method
 }
 
-// Exception allows some requests of a call to other callers than the call's general rule does.
+// Exception is a permission rule for some requests of an RPC. If the function If returns true for a request, the
+// callers in Allowed replace those of the RPC's general rule.
 type Exception[Req any] struct {
 	Purpose string
 	Allowed Caller
 	If      func(Request, Req) bool
 }
 
-// Method is a Call without its types, for code that treats all calls alike. Its functions take and return JSON.
+// Method describes a declared RPC without its request and answer types, for code that treats all RPCs alike. Its
+// functions take and return JSON.
 type Method struct {
 	Name                      string
 	ToArbiter, SkipAudit      bool
@@ -70,16 +74,17 @@ type Method struct {
 	Rules                     []Rule // in the order in which they apply
 	Unredacted                Caller
 
-	// Each function is nil if that of the Call is.
+	// Each function is nil if the Call's function of the same name is nil.
 	Command   func(request json.RawMessage) (fsm.Command, error)
 	SetAuthor func(user string, request json.RawMessage) (json.RawMessage, error)
 	Redact    func(answer json.RawMessage) (json.RawMessage, error)
 }
 
-// methods is written only while packages are initialized.
+// methods lists all declared RPCs. It is written only during package initialization, and so needs no lock.
 var methods []*Method
 
-// Declare adds a call to the permission table. Use it only to initialize a package-level variable.
+// Declare registers an RPC and its permission rules, and returns the value with which to send and handle it. Use it
+// only to initialize a package-level variable. It panics if the name is taken.
 func Declare[Req, Resp any](c Call[Req, Resp]) *Call[Req, Resp] {
 	if Lookup(c.Name) != nil {
 		panic("rpc: call " + c.Name + " is declared twice")
@@ -145,19 +150,20 @@ func Lookup(name string) *Method {
 	return nil
 }
 
-// AllowsAdmin reports whether a rule allows the call to a user with the admin role. That role may do whatever a lower
-// one may, so these are the calls for users. Their errors are written for operators.
+// AllowsAdmin reports whether a user with the admin role may make this call. That role includes the rights of all other
+// roles, so the result also says whether the call is meant for users, and not only for nodes. The errors of such calls
+// are written for operators.
 func (m *Method) AllowsAdmin() bool {
 	return slices.ContainsFunc(m.Rules, func(r Rule) bool { return r.Allowed&Admin != 0 })
 }
 
-// Send makes the call on a node, and returns the answer.
-func (c *Call[Req, Resp]) Send(ctx context.Context, s Sender, to fsm.Node, req Req) (resp Resp, err error) {
+// Send sends the RPC to the destination node through s, and returns the answer.
+func (c *Call[Req, Resp]) Send(ctx context.Context, s Sender, destination fsm.Node, req Req) (resp Resp, err error) {
 	if c.Timeout > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, c.Timeout)
 		defer cancel()
 	}
-	err = s.Send(ctx, to, c.method, req, &resp)
+	err = s.Send(ctx, destination, c.method, req, &resp)
 	return resp, err
 }

@@ -9,20 +9,21 @@ import (
 	"matriarch/transport"
 )
 
-// Sender delivers calls. Call.Send is the typed way to use it: req has the call's request type, and resp points to a
-// value of its answer type.
+// Sender delivers RPCs to nodes. The argument req must have the RPC's request type, and resp must point to a value of
+// its answer type. Use it through Call.Send, which enforces these types.
 type Sender interface {
 	Send(ctx context.Context, to fsm.Node, m *Method, req, resp any) error
 }
 
-// Nearest is a destination that leaves the choice of the node to the Sender. Inside a node, where the Sender is a
-// Router, it means that node itself. On the command line it means the first node that answers.
+// Nearest is a placeholder destination for an RPC that any node can answer. Inside a node, it means that node itself.
+// On the command line, it means the first node that answers.
 var Nearest = fsm.Node{ID: "(nearest)"}
 
-// Client is a Sender that dials the peer address of the destination.
+// Client is a Sender that sends each RPC over the network, to the destination's peer address.
 type Client struct{ *transport.Client }
 
-// Send implements Sender. It returns transport.ErrArbiter if an arbiter answers that must not receive the call.
+// Send implements Sender. It returns transport.ErrArbiter if the destination is an arbiter and the RPC is not allowed
+// to go to arbiters.
 func (c Client) Send(ctx context.Context, to fsm.Node, m *Method, req, resp any) error {
 	send := c.CallDatabaseNode
 	if m.ToArbiter {
@@ -35,7 +36,8 @@ func (c Client) Send(ctx context.Context, to fsm.Node, m *Method, req, resp any)
 	return err
 }
 
-// Router holds the handlers of one node, and is that node's Sender. Register all handlers before the server runs.
+// Router holds the RPC handlers of one node, and sends that node's outgoing RPCs. Register all handlers before the
+// server runs.
 type Router struct {
 	self   fsm.NodeID
 	server *transport.RPCServer
@@ -60,8 +62,8 @@ func (r *Router) Send(ctx context.Context, to fsm.Node, m *Method, req, resp any
 	return transport.ErrArbiter // Only an arbiter has calls without a handler.
 }
 
-// RefuseUnhandled has an arbiter answer all calls that have no handler yet, so that a caller learns why the call is
-// impossible.
+// RefuseUnhandled registers a refusal for each users' RPC that has no handler yet. An arbiter calls it, so that a user
+// learns that the RPC needs a database node.
 func (r *Router) RefuseUnhandled() {
 	for _, m := range methods {
 		if r.local[m.Name] == nil && m.AllowsAdmin() {
@@ -77,7 +79,8 @@ func (c *Call[Req, Resp]) Handle(r *Router, handle func(context.Context, Req) (R
 	c.HandleFrom(r, func(ctx context.Context, _ transport.Peer, req Req) (Resp, error) { return handle(ctx, req) })
 }
 
-// HandleFrom is Handle for a handler that needs to know the calling node.
+// HandleFrom registers the handler of the call, which also receives the identity of the calling node. The handler must
+// be safe for concurrent use.
 func (c *Call[Req, Resp]) HandleFrom(r *Router, handle func(context.Context, transport.Peer, Req) (Resp, error)) {
 	// The failure of an operator's call is a refusal, unless a command may have reached the Raft log or time ran out.
 	failuresAreRefusals := c.method.AllowsAdmin() && c.Command == nil
@@ -96,22 +99,23 @@ func (c *Call[Req, Resp]) HandleFrom(r *Router, handle func(context.Context, tra
 	}
 }
 
-// NoRequest adapts a function without an argument to Handle.
+// NoRequest turns a function that takes no request into an RPC handler whose request type is None.
 func NoRequest[Resp any](f func(context.Context) (Resp, error)) func(context.Context, None) (Resp, error) {
 	return func(ctx context.Context, _ None) (Resp, error) { return f(ctx) }
 }
 
-// NoAnswer adapts a function without a result to Handle.
+// NoAnswer turns a function that returns only an error into an RPC handler whose answer type is None.
 func NoAnswer[Req any](f func(context.Context, Req) error) func(context.Context, Req) (None, error) {
 	return func(ctx context.Context, req Req) (None, error) { return None{}, f(ctx, req) }
 }
 
-// Refusef returns an error that tells the caller that its request was refused.
+// Refusef returns an RPC error with the code transport.CodeRefused and the formatted message.
 func Refusef(format string, args ...any) error {
 	return &transport.Error{Code: transport.CodeRefused, Message: fmt.Sprintf(format, args...)}
 }
 
-// RefuseWithHint is Refusef with a hint that tells an operator what to do next.
+// RefuseWithHint returns an RPC error with the code transport.CodeRefused, a message, and a hint about what the
+// operator should do next.
 func RefuseWithHint(message, hint string) error {
 	return &transport.Error{Code: transport.CodeRefused, Message: message, Hint: hint}
 }

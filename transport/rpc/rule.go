@@ -5,7 +5,8 @@ import "matriarch/fsm"
 // Caller is a kind of client, or a set of kinds that are combined with |.
 type Caller uint8
 
-// The kinds of clients. The first three are users. The others have a node certificate.
+// These are the kinds of RPC clients. The first three are users with the role of that name. The others have a node
+// certificate.
 const (
 	Viewer Caller = 1 << iota
 	Operator
@@ -16,7 +17,8 @@ const (
 	RemovedNode
 )
 
-// The sets of callers that rules use. A database node has the rights of an admin, and an arbiter those of a viewer.
+// These are the sets of callers that permission rules use. A database node has the rights of an admin, and an arbiter
+// has the rights of a viewer.
 const (
 	Arbiters      = Arbiter | LocalArbiter
 	Members       = DatabaseNode | Arbiters
@@ -25,13 +27,14 @@ const (
 	ViewerLevel   = Viewer | Arbiters | OperatorLevel
 )
 
-// CallerWithRole returns the kind of a user who has the role. An unknown role gives the empty set, which may do
-// nothing.
+// CallerWithRole returns the Caller value for a user with the role r. For an unknown role it returns the empty set,
+// which no rule allows.
 func CallerWithRole(r fsm.Role) Caller {
 	return map[fsm.Role]Caller{fsm.Viewer: Viewer, fsm.Operator: Operator, fsm.Admin: Admin}[r]
 }
 
-// Request holds the circumstances of a call or a proposal.
+// Request is the input of a permission check: who makes an RPC or proposes a command, on which node, and the current
+// replicated state.
 type Request struct {
 	Caller Caller     // exactly one kind
 	From   fsm.NodeID // the calling node; empty for a user
@@ -39,9 +42,10 @@ type Request struct {
 	State  *fsm.State
 }
 
-// Rule is one row of the permission table. Of the rules with the same name, the first that covers a request applies.
+// Rule is a permission rule: it says which callers may make an RPC or propose a command, and how the request is
+// audited. Among the rules with the same name, the first one that covers a request applies.
 type Rule struct {
-	Name    string // of a call, or the kind of a command
+	Name    string // the name of an RPC, or the kind of a command
 	Purpose string // describes the requests that the rule covers, for the manual and for error messages
 	Allowed Caller
 
@@ -54,11 +58,12 @@ type Rule struct {
 	// AuditNamesNode is true if the history entry names the node that was called.
 	AuditNamesNode bool
 
-	// Covers receives the JSON body of a call, or an fsm.Command. A nil function covers every request.
+	// Covers reports whether the rule applies to a request. The content is the JSON body of an RPC, or an fsm.Command.
+	// A nil function covers every request.
 	Covers func(r Request, content any) bool
 }
 
-// AuditedAs returns a copy of the rule with the given Audit.
+// AuditedAs returns a copy of the rule under which a user's request is recorded in the history with the given kind.
 func (r Rule) AuditedAs(kind fsm.AuditKind) Rule {
 	r.Audit = kind
 	return r

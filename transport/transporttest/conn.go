@@ -12,19 +12,20 @@ import (
 
 var errNoHost = errors.New("no such host")
 
-// fakeWindow bounds what is written but not yet read, in bytes.
+// fakeWindow is how many bytes a simulated connection buffers in each direction before a write blocks.
 const fakeWindow = 64 << 10
 
-// stream is one direction of a connection. All of it is guarded by FakeNet.mu.
+// stream is one direction of a simulated connection. FakeNet.mu guards all of its fields.
 type stream struct {
 	net      *FakeNet
 	from, to string
 	wake     *sync.Cond
-	segs     []segment // later ones wait behind the first, however fast they were
+	segs     []segment // delivered in order, even if a later segment has a shorter delay
 	size     int
 }
 
-// segment is data, or the end of the stream when end is set.
+// segment is a piece of data in transit on a simulated connection. If end is set, it marks the end of the stream
+// instead.
 type segment struct {
 	data []byte
 	end  error
@@ -51,7 +52,7 @@ func (s *stream) wakeUp() {
 	s.wake.Broadcast()
 }
 
-// head is the segment that a reader gets now, or nil.
+// head returns the next segment if it can be read now, and otherwise nil.
 func (s *stream) head() *segment {
 	if len(s.segs) == 0 || !s.net.delivers(s.from, s.to) || s.segs[0].at.After(time.Now()) {
 		return nil
@@ -62,7 +63,7 @@ func (s *stream) head() *segment {
 // ended reports whether the writer has already ended the stream.
 func (s *stream) ended() bool { return len(s.segs) > 0 && s.segs[len(s.segs)-1].end != nil }
 
-// fakeConn is one end of a connection. All of it is guarded by FakeNet.mu.
+// fakeConn is one end of a simulated connection. FakeNet.mu guards all of its fields.
 type fakeConn struct {
 	net           *FakeNet
 	local, remote fakeAddr
@@ -166,12 +167,12 @@ func (c *fakeConn) writable() error {
 	case g != nil && g.end != nil && !errors.Is(g.end, io.EOF):
 		return g.end
 	case c.peer.closed && c.net.carries(c.out.from, c.out.to) && c.net.carries(c.out.to, c.out.from):
-		return syscall.EPIPE // the kernel there answers data with a reset
+		return syscall.EPIPE // The peer's kernel would answer data with a reset.
 	}
 	return nil
 }
 
-// Close implements net.Conn. What was written still arrives, then the end of the stream.
+// Close implements net.Conn. The peer still receives the data written so far, and then EOF.
 func (c *fakeConn) Close() error {
 	c.net.mu.Lock()
 	defer c.net.mu.Unlock()
@@ -182,7 +183,7 @@ func (c *fakeConn) Close() error {
 	return nil
 }
 
-// CloseWrite ends the outgoing direction only.
+// CloseWrite closes only the outgoing direction of the connection.
 func (c *fakeConn) CloseWrite() error {
 	c.net.mu.Lock()
 	defer c.net.mu.Unlock()
@@ -199,17 +200,17 @@ func (c *fakeConn) end(how error) {
 	}
 }
 
-// finish closes this end; the other one learns it in its turn.
-func (c *fakeConn) finish(how error) {
+// finish closes this end of the connection. The peer reads the remaining data, and then gets endErr.
+func (c *fakeConn) finish(endErr error) {
 	if c.closed {
 		return
 	}
-	c.end(how)
+	c.end(endErr)
 	c.closed = true
 	c.forget()
 }
 
-// reset breaks both ends at once.
+// reset makes both ends of the connection fail with ECONNRESET at once.
 func (c *fakeConn) reset() {
 	for _, e := range []*fakeConn{c, c.peer} {
 		e.broken = syscall.ECONNRESET

@@ -12,16 +12,18 @@ import (
 	"time"
 )
 
-// FakeNet is an in-memory network with faults for simulations in testing/synctest: it blocks only on condition
-// variables and timers. Callers must not hold a mutex that others want across a read or write (two goroutines in one
-// TLS handshake do): synctest does not count a mutex as blocked, so the clock would stand still. Make it inside the
-// bubble. Hosts are named by the part of an address before the colon; methods take a host or an address.
+// FakeNet is an in-memory network with injectable faults, for simulations in testing/synctest. Create it inside the
+// synctest bubble. A host's name is the part of an address before the colon; methods accept a host or an address.
 //
-// A cut link loses nothing: like TCP under packet loss it holds what was written (64 KiB a connection and direction,
-// then writers block until their deadline) and delivers it in order once healed.
+// FakeNet blocks only on condition variables and timers. Callers must not hold a contended mutex across a read or
+// write, as two goroutines in one TLS handshake would. synctest does not count waiting for a mutex as blocked, so the
+// clock would stand still.
+//
+// A cut link loses no data. Like TCP under packet loss, it buffers up to 64 KiB for each connection and direction, and
+// delivers the data in order once the link is healed. When the buffer is full, writers block until their deadline.
 type FakeNet struct {
 	mu        sync.Mutex
-	change    *sync.Cond // topology, listeners and backlogs
+	change    *sync.Cond // signals a change of the topology, a listener or a backlog
 	rng       *rand.Rand
 	hosts     map[string]*Host
 	listeners map[string]*fakeListener
@@ -40,10 +42,10 @@ type link struct{ from, to string }
 
 const (
 	fakeBacklog     = 128
-	fakeDialTimeout = time.Minute // what a kernel's SYN retries amount to
+	fakeDialTimeout = time.Minute // about as long as a kernel retries a SYN
 )
 
-// NewFakeNet makes an empty network without delays and faults.
+// NewFakeNet returns an empty simulated network without delays and faults.
 func NewFakeNet() *FakeNet {
 	n := &FakeNet{
 		hosts: map[string]*Host{}, listeners: map[string]*fakeListener{}, conns: map[*fakeConn]struct{}{},
@@ -54,13 +56,13 @@ func NewFakeNet() *FakeNet {
 	return n
 }
 
-// Seed sets the source of jitter and random resets.
+// Seed seeds the random number generator for jitter and connection resets.
 func (n *FakeNet) Seed(seed uint64) {
 	n.update(func() { n.rng = rand.New(rand.NewPCG(seed, seed)) })
 }
 
-// Host returns the network as seen by one host, which exists from then on. After Kill the handle is dead and Host gives
-// a new one.
+// Host returns one host's access to the network, and creates the host if necessary. After Kill, the old value stays
+// unusable and Host returns a new one.
 func (n *FakeNet) Host(addr string) *Host {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -73,32 +75,33 @@ func (n *FakeNet) Host(addr string) *Host {
 	return h
 }
 
-// Cut holds everything sent from one host to the other; the other direction stays.
-func (n *FakeNet) Cut(from, to string) {
-	n.update(func() { n.cut[link{hostOf(from), hostOf(to)}] = true })
+// Cut stops the delivery of data from fromHost to toHost, and buffers that data. The opposite direction is not
+// affected.
+func (n *FakeNet) Cut(fromHost, toHost string) {
+	n.update(func() { n.cut[link{hostOf(fromHost), hostOf(toHost)}] = true })
 }
 
-// Heal ends Cut(from, to); what was held arrives.
-func (n *FakeNet) Heal(from, to string) {
-	n.update(func() { delete(n.cut, link{hostOf(from), hostOf(to)}) })
+// Heal restores the link from fromHost to toHost after Cut, and delivers the buffered data.
+func (n *FakeNet) Heal(fromHost, toHost string) {
+	n.update(func() { delete(n.cut, link{hostOf(fromHost), hostOf(toHost)}) })
 }
 
 // Isolate cuts a host off from all others, in both directions; it still reaches itself.
 func (n *FakeNet) Isolate(host string) { n.update(func() { n.isolated[hostOf(host)] = true }) }
 
-// Rejoin ends Isolate.
+// Rejoin reconnects a host that Isolate has cut off.
 func (n *FakeNet) Rejoin(host string) { n.update(func() { delete(n.isolated, hostOf(host)) }) }
 
-// HealAll ends every Cut and Isolate. Frozen hosts stay frozen, delays stay.
+// HealAll restores all cut links and reconnects all isolated hosts. Frozen hosts stay frozen, and delays are unchanged.
 func (n *FakeNet) HealAll() {
 	n.update(func() { clear(n.cut); clear(n.isolated) })
 }
 
-// Freeze stops delivery to and from a host, as if its processes were stopped: others still connect to its listeners,
-// then hear nothing.
+// Freeze stops delivery to and from a host, as if its processes were stopped. Other hosts can still connect to its
+// listeners, but receive no data.
 func (n *FakeNet) Freeze(host string) { n.update(func() { n.frozen[hostOf(host)] = true }) }
 
-// Thaw ends Freeze; what was held arrives.
+// Thaw resumes delivery to and from a frozen host, including the buffered data.
 func (n *FakeNet) Thaw(host string) { n.update(func() { delete(n.frozen, hostOf(host)) }) }
 
 // SetDelay sets the one-way delay of a link for data written from now on.
@@ -106,8 +109,8 @@ func (n *FakeNet) SetDelay(from, to string, d time.Duration) {
 	n.update(func() { n.delay[link{hostOf(from), hostOf(to)}] = d })
 }
 
-// SetDefaultDelay sets the one-way delay of all links without their own, and a random addition of up to jitter for all
-// links.
+// SetDefaultDelay sets the one-way delay d for all links that have no delay of their own. Every link also gets a random
+// extra delay of up to jitter.
 func (n *FakeNet) SetDefaultDelay(d, jitter time.Duration) {
 	n.update(func() { n.standard, n.jitter = d, jitter })
 }
@@ -127,8 +130,8 @@ func (n *FakeNet) Drop(a, b string) {
 	})
 }
 
-// Kill ends a host's processes: its listeners and connections close and its handles go dead. As after a kill -9, what
-// it had sent still arrives, then a reset. For a power cut Isolate it first.
+// Kill simulates kill -9 of a host's processes: the host's listeners and connections close, and its Host value becomes
+// unusable. Peers still receive the data already sent, and then a reset. To simulate a power cut, call Isolate first.
 func (n *FakeNet) Kill(host string) {
 	host = hostOf(host)
 	n.update(func() {
@@ -148,7 +151,8 @@ func (n *FakeNet) Kill(host string) {
 	})
 }
 
-// update changes the topology and wakes all connections that it may concern.
+// update calls change with the mutex held, and then wakes all connections and listeners so that they see the new
+// topology.
 func (n *FakeNet) update(change func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -156,7 +160,7 @@ func (n *FakeNet) update(change func()) {
 	n.change.Broadcast()
 	for c := range n.conns {
 		c.in.wake.Broadcast()
-		c.out.wake.Broadcast() // the other end may be closed and forgotten
+		c.out.wake.Broadcast() // The other end may be closed, and no longer in n.conns.
 	}
 	for _, l := range n.listeners {
 		l.wake.Broadcast()
@@ -189,7 +193,7 @@ func (n *FakeNet) port() int {
 	return n.nextPort
 }
 
-// Host is the Network of one host until it is killed.
+// Host implements transport.Network for one simulated host, until that host is killed.
 type Host struct {
 	net  *FakeNet
 	name string
@@ -277,7 +281,8 @@ func (h *Host) dial(ctx context.Context, addr string) (net.Conn, error) {
 	}
 }
 
-// connect makes both ends and queues the server's.
+// connect creates both ends of a connection, adds the server's end to the listener's backlog, and returns the client's
+// end.
 func (n *FakeNet) connect(from string, l *fakeListener) *fakeConn {
 	local := fakeAddr(net.JoinHostPort(from, strconv.Itoa(n.port())))
 	there, back := newStream(n, from, l.host.name), newStream(n, l.host.name, from)
