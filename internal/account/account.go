@@ -29,18 +29,18 @@ type Account struct {
 	Groups []uint32 // supplementary
 }
 
-// Nobody returns the account that owns no files.
+// Nobody returns the unprivileged account with UID 65534, which owns no files.
 func Nobody() Account { return Account{Name: "nobody", UID: nobody, GID: nobody} }
 
-// LookupName finds an account by its name.
+// LookupName returns the operating system account with the given user name.
 func LookupName(name string) (Account, error) { return fromUser(user.Lookup(name)) }
 
-// LookupUID finds an account by its number.
+// LookupUID returns the operating system account with the given UID.
 func LookupUID(uid uint32) (Account, error) {
 	return fromUser(user.LookupId(strconv.FormatUint(uint64(uid), 10)))
 }
 
-// Current is the account of this process.
+// Current returns the account that this process runs as.
 func Current() (Account, error) { return fromUser(user.Current()) }
 
 func fromUser(u *user.User, err error) (Account, error) {
@@ -62,7 +62,8 @@ func fromUser(u *user.User, err error) (Account, error) {
 	return a, nil
 }
 
-// Credential makes a child process run as the account; nil when this process does already.
+// Credential returns the credential with which a child process runs as the account. It returns nil if this process
+// already runs as the account.
 func (a Account) Credential() *syscall.Credential {
 	if os.Geteuid() == int(a.UID) {
 		return nil
@@ -70,15 +71,19 @@ func (a Account) Credential() *syscall.Credential {
 	return &syscall.Credential{Uid: a.UID, Gid: a.GID, Groups: a.Groups}
 }
 
-// ProcessAttributes makes a child process run as the account, in a session of its own. A child that shared the
-// controlling terminal of root's shell could read from it, and type commands into it (TIOCSTI).
+// ProcessAttributes returns the attributes with which a child process runs as the account, in a new session (setsid). A
+// child that shared the controlling terminal of root's shell could read from it, and type commands into it (TIOCSTI).
 func (a Account) ProcessAttributes() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Credential: a.Credential(), Setsid: true}
 }
 
-// Environment is all that a process of the account gets to see of this one's: the rest may hold what is root's.
+// Environment returns a minimal environment for a child process that runs as the account. Nothing is inherited, because
+// this process's environment may contain root's secrets.
 func (a Account) Environment() []string {
-	return []string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG=C.UTF-8", "HOME=" + a.Home, "USER=" + a.Name, "LOGNAME=" + a.Name}
+	return []string{
+		"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG=C.UTF-8",
+		"HOME=" + a.Home, "USER=" + a.Name, "LOGNAME=" + a.Name,
+	}
 }
 
 // Do runs f with the account's file permissions. f runs on its own thread, whose file system identity is the account's.
@@ -86,7 +91,7 @@ func (a Account) Environment() []string {
 // goroutine.
 func (a Account) Do(f func() error) error {
 	switch {
-	case os.Geteuid() != 0: // it has the account's rights and no others
+	case os.Geteuid() != 0: // An unprivileged process cannot switch accounts.
 		return f()
 	case a.UID == 0:
 		return WithOwnRights(f)
@@ -112,8 +117,9 @@ func (a Account) Do(f func() error) error {
 	return <-done
 }
 
-// saveIdentity returns how a thread gets the rights back that all threads have.
-func saveIdentity() (back func() error, err error) {
+// saveIdentity returns a function that restores the calling thread's file system identity to that of the process's
+// other threads.
+func saveIdentity() (restore func() error, err error) {
 	if confined.Load() != nil {
 		return func() error { return setFileIdentity(nobody, nobody, nil) }, nil
 	}
@@ -127,7 +133,8 @@ func saveIdentity() (back func() error, err error) {
 	}, err
 }
 
-// setFileIdentity changes whose rights this thread, and no other, has on files.
+// setFileIdentity sets the file system UID, the file system GID and the supplementary groups of the calling thread
+// only.
 func setFileIdentity(uid, gid uint32, groups []uint32) error {
 	return cmp.Or(setGroups(groups), setID(syscall.SYS_SETFSGID, gid), setID(syscall.SYS_SETFSUID, uid))
 }

@@ -14,18 +14,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// AllowedDirs are the directories in which a confined process still needs root's file permissions. Missing ones are skipped.
+// AllowedDirs lists the directories in which a process still needs root's file permissions after Confine. Directories
+// that do not exist are skipped.
 type AllowedDirs struct {
-	Own     []string // the process's own folders
-	Entries []string // folders in which it makes, renames and removes folders for PostgreSQL's account, and no more
-	Read    []string // folders with files that the operator named
+	Own     []string // the process's own directories, with full access
+	Entries []string // directories in which it may only create, rename and remove entries for PostgreSQL's account
+	Read    []string // directories with configured files, for reading only
 	Create  []string // the exact directories that WithCreateRights may create; they need not exist
 }
 
-// nobody owns nothing: it can read what everybody can.
+// nobody is the UID and GID of the account that owns no files, and so can read only world-readable files.
 const nobody = 65534
 
-// confined is set once: the identity that all threads have since, and the rules for those that get root's back.
+// confined is nil until Confine has dropped root's file permissions. It then holds the restrictions for threads that
+// temporarily regain them.
 var confined atomic.Pointer[confinement]
 
 // noRuleset means that Landlock does not restrict a thread, either by choice or because the kernel has no Landlock.
@@ -33,32 +35,33 @@ const noRuleset = -1
 
 type confinement struct {
 	rules     int      // the descriptor of a Landlock ruleset, or noRuleset
-	creatable []string // see Places.Create
+	creatable []string // see AllowedDirs.Create
 }
 
-// keptCapabilities are the capabilities that a confined process keeps: to act as PostgreSQL's account and give it files, to
-// signal and inspect its processes, to open low ports, and those that a sentinel needs if this process has to start
-// one.
+// keptCapabilities lists the capabilities that the process keeps after Confine. It needs them to act as PostgreSQL's
+// account, chown files to that account, signal and inspect its processes, and bind low ports. The last three are for a
+// sentinel that this process may have to start.
 var keptCapabilities = []uint{
 	unix.CAP_CHOWN, unix.CAP_SETUID, unix.CAP_SETGID, unix.CAP_KILL, unix.CAP_SYS_PTRACE, unix.CAP_NET_BIND_SERVICE,
 	unix.CAP_IPC_LOCK, unix.CAP_SYS_NICE,
 	unix.CAP_SYS_RESOURCE,
 }
 
-// Confine permanently drops root's file permissions from every thread of this process. Own restores them for one
-// function, and only within p if the kernel has Landlock (5.13), which walled reports. Children regain root's
-// permissions, except for the dropped capabilities. Confine does nothing in an unprivileged process, and returns
-// syscall.ENOTSUP in one that uses cgo.
-func Confine(p AllowedDirs) (walled bool, err error) {
+// Confine permanently drops root's file permissions from every thread of this process. WithOwnRights restores them for
+// one function call. If the kernel has Landlock (Linux 5.13), which hasLandlock reports, the restored permissions apply
+// only within the allowed directories. Child processes regain root's permissions, except for the dropped capabilities.
+//
+// Confine does nothing in an unprivileged process, and returns syscall.ENOTSUP in a process that uses cgo.
+func Confine(allowed AllowedDirs) (hasLandlock bool, err error) {
 	if os.Geteuid() != 0 || confined.Load() != nil {
 		return false, nil
 	}
-	rules, err := p.createRuleset()
+	rules, err := allowed.createRuleset()
 	if err != nil {
 		return false, fmt.Errorf("give up the rights on files: %w", err)
 	}
 	for _, call := range [][3]uintptr{
-		{syscall.SYS_SETGROUPS, 0, 0}, // the one that a container may refuse, before anything has changed
+		{syscall.SYS_SETGROUPS, 0, 0}, // comes first, because a container may refuse it
 		{syscall.SYS_SETFSGID, nobody, 0},
 		{syscall.SYS_SETFSUID, nobody, 0},
 	} {
@@ -74,7 +77,7 @@ func Confine(p AllowedDirs) (walled bool, err error) {
 	if errno != 0 {
 		return false, fmt.Errorf("give up the rights on files: %w", errno)
 	}
-	confined.Store(&confinement{rules, p.Create})
+	confined.Store(&confinement{rules, allowed.Create})
 	return rules != noRuleset, nil
 }
 
@@ -85,7 +88,8 @@ func capabilities(kept []uint) (unix.CapUserHeader, [2]unix.CapUserData) {
 	}
 	var now [2]unix.CapUserData
 	head := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
-	if unix.Capget(&head, &now[0]) == nil { // a container may have fewer, and nobody can have more than before
+	// In a container the process may have fewer capabilities, and it cannot gain any.
+	if unix.Capget(&head, &now[0]) == nil {
 		for i := range data {
 			data[i].Permitted &= now[i].Permitted
 		}
@@ -93,13 +97,13 @@ func capabilities(kept []uint) (unix.CapUserHeader, [2]unix.CapUserData) {
 	for i := range data {
 		data[i].Effective = data[i].Permitted
 	}
-	// the kernel gives it to threads with root's rights on files, see Own
+	// The kernel makes CAP_CHOWN effective in a thread whose file system UID returns to 0, as in WithOwnRights.
 	data[unix.CAP_CHOWN/32].Effective &^= 1 << (unix.CAP_CHOWN % 32)
 	return unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, data
 }
 
-// WithOwnRights runs f, which works on this process's own files, with the permissions from before Confine. f must start no
-// process and no goroutine.
+// WithOwnRights runs f with the file permissions that this process had before Confine dropped them. It is meant for the
+// process's own files, as opposed to PostgreSQL's. f must start no process and no goroutine.
 func WithOwnRights(f func() error) error {
 	w := confined.Load()
 	if w == nil {
@@ -108,10 +112,12 @@ func WithOwnRights(f func() error) error {
 	return w.run(f)
 }
 
-// WithCreateRights runs create, which creates the directory dir and its parents for the account. It has root's rights
-// if root alone decides on the parent of dir, and otherwise those of the account. dir must come from the node's file.
-// A confined process gets root's rights only for the directories in Places.Create. That list replaces Landlock here,
-// because a Landlock rule for the parent of /run/postgresql would open all of /run.
+// WithCreateRights runs the callback create, which must create dir and its parents for the account. The callback has
+// root's file permissions if only root can change the parent of dir, and otherwise the account's. dir must come from
+// the node's configuration file.
+//
+// After Confine, root's permissions are granted only for the directories in AllowedDirs.Create. That list replaces
+// Landlock here, because a Landlock rule for the parent of /run/postgresql would open all of /run.
 func (a Account) WithCreateRights(dir string, create func() error) error {
 	w := confined.Load()
 	switch {
@@ -124,13 +130,13 @@ func (a Account) WithCreateRights(dir string, create func() error) error {
 	return unrestricted.run(create)
 }
 
-// run calls f on a new thread that has root's file identity within the wall's rules.
+// run calls f on a new thread that has root's file system identity, restricted by the Landlock ruleset.
 func (w *confinement) run(f func() error) error {
 	done := make(chan error, 1)
 	go func() {
 		err := errors.New("the work on files was cut off")
 		defer func() { done <- err }()
-		runtime.LockOSThread() // the thread ends with the goroutine: its rules cannot be lifted
+		runtime.LockOSThread() // Never unlocked: Landlock rules are permanent, so the thread must exit.
 		if err = w.enter(); err == nil {
 			err = f()
 		}
@@ -154,19 +160,21 @@ func (w *confinement) enter() error {
 	return nil
 }
 
-// What Landlock calls the accesses, by the version that brought them.
+// These are sets of Landlock access rights.
 const (
 	readAccess  = unix.LANDLOCK_ACCESS_FS_READ_FILE | unix.LANDLOCK_ACCESS_FS_READ_DIR
-	entryAccess = unix.LANDLOCK_ACCESS_FS_READ_DIR | unix.LANDLOCK_ACCESS_FS_MAKE_DIR | unix.LANDLOCK_ACCESS_FS_REMOVE_DIR | unix.LANDLOCK_ACCESS_FS_MAKE_SYM |
+	entryAccess = unix.LANDLOCK_ACCESS_FS_READ_DIR | unix.LANDLOCK_ACCESS_FS_MAKE_DIR |
+		unix.LANDLOCK_ACCESS_FS_REMOVE_DIR | unix.LANDLOCK_ACCESS_FS_MAKE_SYM |
 		unix.LANDLOCK_ACCESS_FS_REMOVE_FILE // a data directory may be a link
-	landlockV1Access = 1<<13 - 1 // all that the first version knows
+	landlockV1Access = 1<<13 - 1 // all rights of Landlock ABI version 1
 )
 
-// createRuleset makes the set; noRuleset where the kernel has none.
+// createRuleset returns the descriptor of a Landlock ruleset that allows access to the directories. It returns
+// noRuleset if the kernel has no Landlock.
 func (p AllowedDirs) createRuleset() (int, error) {
 	version, _, errno := syscall.Syscall(unix.SYS_LANDLOCK_CREATE_RULESET, 0, 0, unix.LANDLOCK_CREATE_RULESET_VERSION)
 	if errno != 0 {
-		return noRuleset, nil //nolint:nilerr // the answer of a kernel without it
+		return noRuleset, nil //nolint:nilerr // The kernel has no Landlock.
 	}
 	all := uint64(landlockV1Access)
 	if version >= 2 {
@@ -205,7 +213,8 @@ func addLandlockRule(set int, path string, access uint64) error {
 	}
 	defer unix.Close(at)
 	rule := unix.LandlockPathBeneathAttr{Allowed_access: access, Parent_fd: int32(at)}
-	if _, _, errno := syscall.Syscall6(unix.SYS_LANDLOCK_ADD_RULE, uintptr(set), unix.LANDLOCK_RULE_PATH_BENEATH, uintptr(unsafe.Pointer(&rule)), 0, 0, 0); errno != 0 {
+	if _, _, errno := syscall.Syscall6(unix.SYS_LANDLOCK_ADD_RULE, uintptr(set), unix.LANDLOCK_RULE_PATH_BENEATH,
+		uintptr(unsafe.Pointer(&rule)), 0, 0, 0); errno != 0 {
 		return &os.PathError{Op: "allow", Path: path, Err: errno}
 	}
 	return nil

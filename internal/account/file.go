@@ -13,10 +13,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ErrNotRegular means that something else than a file is where a file is expected: a pipe, a device, a folder.
+// ErrNotRegular means that a path refers to a pipe, a device or a directory where a regular file is expected.
 var ErrNotRegular = errors.New("this is not a regular file")
 
-// ErrTooLarge means that a file is larger than one of its kind can be.
+// ErrTooLarge means that a file exceeds the caller's size limit.
 var ErrTooLarge = errors.New("the file is too large")
 
 // Open opens a regular file for reading, with the account's permissions. It opens nothing else, because opening a pipe
@@ -34,7 +34,7 @@ func openRegular(path string, own bool) (*os.File, error) {
 	how := unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_MAGICLINKS}
 	at, err := unix.Openat2(unix.AT_FDCWD, path, &how)
 	if errors.Is(err, unix.ENOSYS) || errors.Is(err, unix.EPERM) {
-		// before Linux 5.6, or a filter that does not know it
+		// openat2 is missing before Linux 5.6, and a seccomp filter may refuse it.
 		at, err = unix.Open(path, unix.O_PATH|unix.O_CLOEXEC, 0)
 	}
 	if err != nil {
@@ -47,10 +47,10 @@ func openRegular(path string, own bool) (*os.File, error) {
 		return nil, &fs.PathError{Op: "stat", Path: path, Err: err}
 	}
 	if st.Mode&unix.S_IFMT != unix.S_IFREG || (on.Type == unix.PROC_SUPER_MAGIC && !own) {
-		// what the kernel says of this process is not for others
+		// Files in /proc could reveal this process's secrets to another account.
 		return nil, &fs.PathError{Op: "open", Path: path, Err: ErrNotRegular}
 	}
-	// The same inode, whatever the path leads to by now.
+	// Reopening through /proc yields the inode that was checked, even if the path has changed since.
 	fd, err := unix.Open(fmt.Sprintf("/proc/self/fd/%d", at), unix.O_RDONLY|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return nil, &fs.PathError{Op: "open", Path: path, Err: err}
@@ -79,8 +79,9 @@ func readAll(f *os.File, limit int64) ([]byte, error) {
 	return b, nil
 }
 
-// Tail reads the last bytes of a regular file, at most limit, and not what stands before from.
-func (a Account) Tail(path string, from, limit int64) ([]byte, error) {
+// Tail returns at most limit bytes from the end of a regular file, read with the account's permissions. It returns no
+// bytes that lie before minOffset.
+func (a Account) Tail(path string, minOffset, limit int64) ([]byte, error) {
 	f, err := a.Open(path)
 	if err != nil {
 		return nil, err
@@ -90,7 +91,7 @@ func (a Account) Tail(path string, from, limit int64) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if _, err := f.Seek(max(from, st.Size()-limit, 0), io.SeekStart); err != nil {
+	if _, err := f.Seek(max(minOffset, st.Size()-limit, 0), io.SeekStart); err != nil {
 		return nil, err
 	}
 	return io.ReadAll(io.LimitReader(f, limit))
@@ -114,8 +115,8 @@ func (a Account) ReadDir(path string) (entries []fs.DirEntry, err error) {
 	return entries, err
 }
 
-// WithDirRights runs f, which creates, renames or removes entries of dir. It uses this process's permissions if only root controls
-// dir and its entries, and otherwise the account's. dir must come from the node's configuration.
+// WithDirRights runs f, which creates, renames or removes entries of dir. f has this process's own file permissions if
+// only root can change dir, and otherwise the account's. dir must come from the node's configuration.
 func (a Account) WithDirRights(dir string, f func() error) error {
 	if decides, err := ControllingUID(dir); err == nil && decides == 0 {
 		return WithOwnRights(f)
@@ -133,7 +134,7 @@ func MkdirAllTraversable(path string) error {
 		return err
 	}
 	if err := os.Mkdir(path, 0o755); err != nil {
-		if there() { // by now
+		if there() { // Another process has created it meanwhile.
 			return nil
 		}
 		return err
@@ -141,23 +142,24 @@ func MkdirAllTraversable(path string) error {
 	return os.Chmod(path, 0o755)
 }
 
-// ReadConfigured reads a regular file of at most limit bytes that the node's file names. It has the rights of the
-// account that can change where the path leads, which may be root. So the path must never come from PostgreSQL's
-// files, a parameter or a request: Account.ReadFile is for those.
+// ReadConfigured reads a regular file of at most limit bytes, whose path comes from the node's configuration file. It
+// reads with the permissions of the account that controls the path, which may be root. The path must therefore never
+// come from PostgreSQL's files, a parameter or a request. Use Account.ReadFile for such paths.
 func ReadConfigured(path string, limit int64) ([]byte, error) {
 	as, err := controllingAccount(path)
 	if err != nil {
 		return nil, err
 	}
 	if as.UID == 0 {
-		if f, err := openRegular(path, true); err == nil { // most files of root's are for all to read
+		if f, err := openRegular(path, true); err == nil { // Most of root's files are world-readable.
 			return readAll(f, limit)
 		}
 	}
 	return as.ReadFile(path, limit)
 }
 
-// controllingAccount returns the account that Decides finds, or an error if several accounts can change the path.
+// controllingAccount returns the account that can change which file a path refers to. It returns an error if several
+// accounts can.
 func controllingAccount(path string) (Account, error) {
 	if os.Geteuid() != 0 {
 		return Account{}, nil
@@ -172,7 +174,7 @@ func controllingAccount(path string) (Account, error) {
 	return LookupUID(uid)
 }
 
-// MultipleAccounts is what Decides answers where several accounts may change what a path leads to.
+// MultipleAccounts is the UID that ControllingUID returns if several accounts can change which file a path refers to.
 const MultipleAccounts = ^uint32(0)
 
 // CheckOnlyRootCanChange returns an error if an account other than root can change where an absolute path leads, or can
@@ -190,8 +192,9 @@ func CheckOnlyRootCanChange(path string) error {
 		"choose a path that belongs to root all the way and is not writable by others", path, who)
 }
 
-// CheckOnlyRootCanChangeOnceCreated is CheckOnlyRootCanChange for a path that root is about to create. It also accepts
-// an unused name in a sticky directory such as /tmp, so the path must be checked again before its content is trusted.
+// CheckOnlyRootCanChangeOnceCreated returns an error if an account other than root could redirect or modify a path that
+// root is about to create. It accepts an unused name in a sticky directory such as /tmp. Another account could take
+// that name first, so the caller must check the path again before it trusts the content.
 func CheckOnlyRootCanChangeOnceCreated(path string) error {
 	if w, err := resolvePath(path); err == nil && w.uid == MultipleAccounts {
 		next, _ := cutFirstComponent(w.rest)
@@ -203,20 +206,22 @@ func CheckOnlyRootCanChangeOnceCreated(path string) error {
 	return CheckOnlyRootCanChange(path)
 }
 
-// maxLinks is where the kernel gives up, too.
+// maxLinks is Linux's limit for the number of symbolic links in one path lookup.
 const maxLinks = 40
 
-// ControllingUID returns the account that can change what an absolute path leads to, or the entries of that directory. That is
-// the owner of the first component, links included, that root does not own, or 0 if there is none. A missing component
-// belongs to the account that controls its parent.
+// ControllingUID returns the UID of the account that can redirect an absolute path, or change the entries of the
+// directory there. That is the owner of the first path component, including symbolic links, that root does not own. The
+// result is 0 if root owns all existing components, and MultipleAccounts if a directory on the path is writable by
+// other accounts.
 func ControllingUID(path string) (uid uint32, err error) {
 	w, err := resolvePath(path)
 	return w.uid, err
 }
 
-// ResolveRootOwnedLinks resolves the links of an absolute path. sure is true if root owns every link and directory on the way, whoever
-// owns the target. In an unprivileged process the distinction does not matter.
-func ResolveRootOwnedLinks(path string) (real string, sure bool, err error) {
+// ResolveRootOwnedLinks resolves the symbolic links in an absolute path if only root controls the links and directories
+// that lead to the target. The target itself may have any owner. Otherwise it returns the path unchanged, and resolved
+// is false.
+func ResolveRootOwnedLinks(path string) (real string, resolved bool, err error) {
 	w, err := resolvePath(path)
 	if err != nil {
 		return "", false, err
@@ -227,19 +232,19 @@ func ResolveRootOwnedLinks(path string) (real string, sure bool, err error) {
 	return path, false, nil
 }
 
-// pathWalk is how far a path was followed.
+// pathWalk is the result of resolving a path up to the first component that an account other than root controls.
 type pathWalk struct {
 	uid  uint32
-	at   string // without links
-	link bool   // at is a link of another account's, and was not followed
-	rest string // of the path, from at on
+	at   string // the component at which the walk stopped; its parents contain no links
+	link bool   // the component is another account's symbolic link, and was not followed
+	rest string // the unresolved remainder of the path
 
-	writableFile bool // at is a regular file of root's that other accounts can write to
+	writableFile bool // the component is a regular file of root's that other accounts can write to
 }
 
 func resolvePath(path string) (w pathWalk, err error) {
 	w, err = walkPath(path)
-	if errors.Is(err, fs.ErrPermission) { // folders of root's that are closed to others
+	if errors.Is(err, fs.ErrPermission) { // A directory on the path is accessible only to root.
 		err = WithOwnRights(func() error {
 			w, err = walkPath(path)
 			return err
@@ -249,7 +254,8 @@ func resolvePath(path string) (w pathWalk, err error) {
 }
 
 func walkPath(path string) (pathWalk, error) {
-	// at has no link in it, so that its parent is what the kernel takes for "..": a path must not be cleaned before.
+	// The resolved prefix contains no symbolic link, so its parent is the directory that the kernel would use for "..".
+	// Cleaning the path beforehand would resolve ".." wrongly.
 	at, rest, links := "/", path, 0
 	for {
 		var st unix.Stat_t
@@ -284,7 +290,7 @@ func walkPath(path string) (pathWalk, error) {
 		if next == "" {
 			return pathWalk{at: at}, nil
 		}
-		at, rest = filepath.Join(at, next), more // of ".." too
+		at, rest = filepath.Join(at, next), more // Join also resolves "..".
 	}
 }
 
@@ -301,14 +307,15 @@ func isWritableByOthers(path string, st *unix.Stat_t) bool {
 	return st.Gid != 0 || (err == nil && list > 0)
 }
 
-// rootOwnsNextEntry reports whether the next entry is root's: in a folder with the sticky bit nobody else can then remove it.
+// rootOwnsNextEntry reports whether root owns the entry of dir that the relative path rest begins with. In a sticky
+// directory, no other account can then remove or rename that entry.
 func rootOwnsNextEntry(dir, rest string) bool {
 	next, _ := cutFirstComponent(rest)
 	var st unix.Stat_t
 	return next != "" && unix.Lstat(filepath.Join(dir, next), &st) == nil && st.Uid == 0
 }
 
-// cutFirstComponent takes the first name off a path.
+// cutFirstComponent splits a path into its first component and the rest. It skips empty components and ".".
 func cutFirstComponent(path string) (first, rest string) {
 	for first, rest = ".", path; rest != "" && (first == "" || first == "."); {
 		first, rest, _ = strings.Cut(rest, "/")
@@ -319,8 +326,8 @@ func cutFirstComponent(path string) (first, rest string) {
 	return first, rest
 }
 
-// Owner is the number of the account that a file belongs to.
+// Owner returns the UID of a file's owner.
 func Owner(st fs.FileInfo) uint32 { return st.Sys().(*syscall.Stat_t).Uid }
 
-// Group is the number of a file's group.
+// Group returns the GID of a file's group.
 func Group(st fs.FileInfo) uint32 { return st.Sys().(*syscall.Stat_t).Gid }

@@ -7,7 +7,7 @@ import (
 	"strconv"
 )
 
-// OfProcess is the account that a process runs as, without its name.
+// OfProcess returns the UID, GID and groups of a running process. It leaves Name and Home empty.
 func OfProcess(pid int) (Account, error) {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {
@@ -34,7 +34,8 @@ func OfProcess(pid int) (Account, error) {
 	return Account{UID: uid[0], GID: gid[0], Groups: ids["Groups"]}, nil
 }
 
-// OwnsProcess reports whether a process is there and runs as the account: the account may write any number into a file.
+// OwnsProcess reports whether a process exists and runs as the account. A PID from a file such as postmaster.pid needs
+// this check, because the account can write any PID into the file.
 func (a Account) OwnsProcess(pid int) bool {
 	st, err := os.Stat(fmt.Sprintf("/proc/%d", pid))
 	if err != nil {
@@ -43,6 +44,6 @@ func (a Account) OwnsProcess(pid int) bool {
 	if Owner(st) == a.UID {
 		return true
 	}
-	of, err := OfProcess(pid) // what may not be traced is shown as root's
+	of, err := OfProcess(pid) // /proc shows a non-dumpable process as owned by root.
 	return err == nil && of.UID == a.UID
 }

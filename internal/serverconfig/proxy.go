@@ -16,11 +16,12 @@ import (
 // resolveTimeout bounds the lookup of a node's own names.
 const resolveTimeout = 2 * time.Second
 
-// maxInterfaceAddresses bounds a proxy's sources, which are part of the replicated state.
+// maxInterfaceAddresses limits the number of a proxy's source addresses, because they are stored in the Raft state.
 const maxInterfaceAddresses = 256
 
-// DescribeProxy returns where a node's proxy leads and where servers see it connect from: the addresses that the node
-// advertises. A name that does not resolve stands for every address.
+// DescribeProxy returns the kinds of groups to which a node's proxy forwards, and the source addresses of its
+// connections to PostgreSQL. The sources are the node's advertised addresses. If a host name does not resolve, every
+// address counts as a source.
 func DescribeProxy(ctx context.Context, cfg config.Config) fsm.Proxy {
 	cfg = cfg.Complete()
 	standby, groups := cfg.Proxy.Standby.Listen != "", cfg.Proxy.Standby.Groups
@@ -56,8 +57,9 @@ func DescribeProxy(ctx context.Context, cfg config.Config) fsm.Proxy {
 	return p
 }
 
-// addInterfaceAddresses adds this host's other addresses to those of its name, if the name resolves to a loopback
-// address. Debian maps a host's own name to 127.0.1.1, while other hosts resolve the name to a real address.
+// addInterfaceAddresses appends the addresses of this host's network interfaces to the resolved addresses, if the host
+// name resolves to a loopback address. Debian maps a host's own name to 127.0.1.1, while other hosts resolve the name
+// to a real address.
 func addInterfaceAddresses(
 	host string, resolved []netip.Addr, listInterfaces func() ([]net.Addr, error),
 ) ([]netip.Addr, error) {
@@ -76,8 +78,9 @@ func addInterfaceAddresses(
 	return resolved, err
 }
 
-// FindOwnExposure returns a condition if a line of postgresql.hba admits the clients of the same node's proxy
-// without a credential. Only a running node knows the cluster's lines and the other nodes' proxies.
+// FindOwnExposure returns a condition if a pg_hba.conf line in the node's configuration file admits the clients of the
+// node's own proxy without a credential. It does not check the cluster's lines or other nodes' proxies, which only a
+// running node knows.
 func FindOwnExposure(ctx context.Context, cfg config.Config) fsm.Condition {
 	self := fsm.Node{Name: cfg.Node.Name, Proxy: DescribeProxy(ctx, cfg)}
 	if !self.Proxy.RoutesTo(fsm.GroupID(cfg.Node.Group)) {

@@ -15,7 +15,8 @@ import (
 	"matriarch/pgmanager/settings"
 )
 
-// Load returns the server's configuration, with the passwords that are stored in the state directory.
+// Load derives the configuration of the node's PostgreSQL server from the node's configuration. It reads the superuser
+// and replication passwords from the state directory.
 func Load(cfg config.Config, dir identity.Dir) (pghost.Config, error) {
 	super, superErr := dir.Secret(identity.Superuser)
 	repl, replErr := dir.Secret(identity.Replication)
@@ -25,7 +26,8 @@ func Load(cfg config.Config, dir identity.Dir) (pghost.Config, error) {
 	return WithPasswords(cfg, super, repl)
 }
 
-// WithPasswords returns the server's configuration, with the given passwords.
+// WithPasswords derives the configuration of the node's PostgreSQL server from the node's configuration. super and repl
+// are the passwords of the superuser and the replication user.
 func WithPasswords(cfg config.Config, super, repl string) (pghost.Config, error) {
 	p := cfg.PostgreSQL
 	host, _, err := net.SplitHostPort(p.Advertise)

@@ -8,10 +8,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// alarm rings at an instant of CLOCK_BOOTTIME, which counts suspend. A nil alarm never rings.
+// alarm is a timerfd on CLOCK_BOOTTIME. Unlike Go's timers, it keeps counting while the machine is suspended. A nil
+// alarm never fires.
 type alarm struct {
 	fd     int
-	file   *os.File // of fd
+	file   *os.File // wraps fd for Go's poller
 	expiry time.Duration
 	fired  chan struct{}
 }
@@ -39,12 +40,13 @@ func (a *alarm) forwardExpiries() {
 	}
 }
 
-// set moves the alarm to at, from any other instant. One that has passed rings at once; the same again does not.
+// set arms the alarm for a time on CLOCK_BOOTTIME, and replaces the previous expiry. A time in the past fires at once.
+// Setting the same time again has no effect.
 func (a *alarm) set(at time.Duration) error {
 	if at == a.expiry {
 		return nil
 	}
-	spec := unix.ItimerSpec{Value: unix.NsecToTimespec(max(at, 1).Nanoseconds())} // 0 would turn it off
+	spec := unix.ItimerSpec{Value: unix.NsecToTimespec(max(at, 1).Nanoseconds())} // 0 would disarm the timer
 	if err := unix.TimerfdSettime(a.fd, unix.TFD_TIMER_ABSTIME, &spec, nil); err != nil {
 		return fmt.Errorf("set the alarm: %w", err)
 	}
@@ -65,7 +67,8 @@ func (a *alarm) close() {
 	}
 }
 
-// nextStopTime is when the deadline asks for something next.
+// nextStopTime returns when the sentinel must next send SIGQUIT or SIGKILL to the server. ok is false if the server has
+// neither a lease deadline nor a stop timeout.
 func (s *sentinel) nextStopTime(now Stamp) (at Stamp, ok bool) {
 	if end, armed := s.killDeadline(now); armed {
 		at, ok = end, true
@@ -79,8 +82,8 @@ func (s *sentinel) nextStopTime(now Stamp) (at Stamp, ok bool) {
 	return at, ok
 }
 
-// nextWakeup returns how long to sleep before an event that is due in left. Go's timers use a slewed clock, and
-// repeatedly sleeping for half of the rest keeps the error small.
+// nextWakeup returns how long to sleep, given the time that is left until an event. NTP slews the clock of Go's timers,
+// so one long sleep could end late. Sleeping repeatedly for half of the remaining time keeps that error small.
 func (s *sentinel) nextWakeup(left time.Duration) time.Duration {
 	if s.alarm == nil {
 		return min(left, deadlinePoll)

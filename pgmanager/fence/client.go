@@ -16,11 +16,11 @@ import (
 // ErrClosed is returned by every call on a connection that has ended.
 var ErrClosed = errors.New("the connection to the sentinel has ended")
 
-// eventQueueSize is how many events wait for a slow reader; then the oldest are dropped.
+// eventQueueSize is how many events are buffered for a slow reader. Beyond that, the oldest events are dropped.
 const eventQueueSize = 64
 
-// Client is the agent's connection to the sentinel. Its methods may be called by several goroutines. A refusal is an
-// *Error; every other error means that the outcome is unknown.
+// Client is the agent's connection to the sentinel. It is safe for concurrent use. If the sentinel refuses a request,
+// the method returns an *Error. After any other error it is unknown whether the request took effect.
 type Client struct {
 	nc            net.Conn
 	version       string
@@ -34,7 +34,8 @@ type Client struct {
 	pending map[uint64]chan Response // nil once the connection ended
 }
 
-// Dial connects, says hello as the agent, and thereby ends the connection of any other agent.
+// Dial connects to the sentinel's Unix socket and registers the caller as the agent. The sentinel then closes the
+// connection of any previous agent.
 func Dial(ctx context.Context, socket string) (*Client, error) {
 	c, err := connect(ctx, socket)
 	if err != nil {
@@ -52,7 +53,7 @@ func Dial(ctx context.Context, socket string) (*Client, error) {
 	return c, nil
 }
 
-// Peek asks for the status without becoming the agent.
+// Peek queries the sentinel's status over a temporary connection. Unlike Dial, it does not disconnect the agent.
 func Peek(ctx context.Context, socket string) (Status, error) {
 	c, err := connect(ctx, socket)
 	if err != nil {
@@ -65,14 +66,17 @@ func Peek(ctx context.Context, socket string) (Status, error) {
 func connect(ctx context.Context, socket string) (*Client, error) {
 	var d net.Dialer
 	var nc net.Conn
-	err := account.WithOwnRights(func() (err error) { // the socket is for its owner only
+	err := account.WithOwnRights(func() (err error) { // Only the socket's owner may connect.
 		nc, err = d.DialContext(ctx, "unix", socket)
 		return err
 	})
 	if err != nil {
 		return nil, fmt.Errorf("reach sentinel: %w", err)
 	}
-	c := &Client{nc: nc, events: make(chan Event, eventQueueSize), done: make(chan struct{}), pending: map[uint64]chan Response{}}
+	c := &Client{
+		nc: nc, events: make(chan Event, eventQueueSize), done: make(chan struct{}),
+		pending: map[uint64]chan Response{},
+	}
 	go c.readLoop()
 	return c, nil
 }
@@ -80,34 +84,36 @@ func connect(ctx context.Context, socket string) (*Client, error) {
 // Version returns the sentinel's version.
 func (c *Client) Version() string { return c.version }
 
-// Instance returns the random number that the sentinel drew when it started; leases belong to it.
+// Instance returns the random ID that the sentinel generated when it started. A lease is granted to one such ID, so a
+// restarted sentinel cannot use an earlier lease.
 func (c *Client) Instance() string { return c.initialStatus.Instance }
 
-// InitialStatus returns the status at the time of Dial.
+// InitialStatus returns the status that the sentinel reported when Dial connected.
 func (c *Client) InitialStatus() Status { return c.initialStatus }
 
-// Events delivers what the sentinel pushes. The channel ends with event Closed; it keeps the newest 64 for a reader
-// that is late.
+// Events returns the channel of the sentinel's notifications. The last event has the kind Closed. If the reader falls
+// behind, only the newest 64 events are kept.
 func (c *Client) Events() <-chan Event { return c.events }
 
-// Close ends the connection. PostgreSQL runs on.
+// Close closes the connection. PostgreSQL keeps running.
 func (c *Client) Close() error {
 	err := c.nc.Close()
 	<-c.done
 	return err
 }
 
-// Status asks for the present status.
+// Status queries the current status of the sentinel and its PostgreSQL server.
 func (c *Client) Status(ctx context.Context) (Status, error) {
 	return c.callForStatus(ctx, Request{Op: OpStatus})
 }
 
-// Ping returns nil if the loop that fences is alive.
+// Ping returns nil if the sentinel's event loop, which enforces the lease deadline, responds.
 func (c *Client) Ping(ctx context.Context) error {
 	return c.callWithoutStatus(ctx, Request{Op: OpPing})
 }
 
-// SetDeadline moves the end of the lease.
+// SetDeadline sends the expiry time of a new or renewed lease. The sentinel refuses a deadline that is older than the
+// last one.
 func (c *Client) SetDeadline(ctx context.Context, d Deadline) error {
 	return c.callWithoutStatus(ctx, Request{Op: OpDeadline, Deadline: &d})
 }
@@ -117,8 +123,8 @@ func (c *Client) Start(ctx context.Context, r StartRequest) (Status, error) {
 	return c.callForStatus(ctx, Request{Op: OpStart, Start: &r})
 }
 
-// Promote orders the promotion under epoch e and returns at once; event RoleChange tells that the server left recovery.
-// It may be repeated.
+// Promote requests the promotion of the standby under the lease of epoch e, and returns without waiting. The event
+// RoleChange reports that the server has left recovery. The call may be repeated.
 func (c *Client) Promote(ctx context.Context, e Epoch) (Status, error) {
 	return c.callForStatus(ctx, Request{Op: OpPromote, Epoch: &e})
 }
@@ -133,33 +139,36 @@ func (c *Client) Kill(ctx context.Context) (Status, error) {
 	return c.callForStatus(ctx, Request{Op: OpKill})
 }
 
-// Adopt puts a running server under watch.
+// Adopt makes the sentinel supervise a running postmaster that it did not start.
 func (c *Client) Adopt(ctx context.Context, r AdoptRequest) (Status, error) {
 	return c.callForStatus(ctx, Request{Op: OpAdopt, Adopt: &r})
 }
 
-// SetWatchdog sets the watchdog for the promotions to come.
+// SetWatchdog configures the kernel watchdog that the sentinel arms at future promotions.
 func (c *Client) SetWatchdog(ctx context.Context, r WatchdogRequest) (Status, error) {
 	return c.callForStatus(ctx, Request{Op: OpWatchdog, Watchdog: &r})
 }
 
-// RetireEpoch makes sure that epoch e is never promoted here, so that its lease may be given back while a standby runs.
+// RetireEpoch makes the sentinel refuse any future promotion under epoch e. The agent can then safely release that
+// epoch's lease while its standby keeps running.
 func (c *Client) RetireEpoch(ctx context.Context, e Epoch) error {
 	_, err := c.callForStatus(ctx, Request{Op: OpRetireEpoch, Epoch: &e})
 	return err
 }
 
-// SuspendFencing leaves the server alone, whatever it does, until Hold.
+// SuspendFencing stops the enforcement of the lease deadline and disarms the watchdog, so that an operator can work on
+// the server. It lasts until ResumeFencing.
 func (c *Client) SuspendFencing(ctx context.Context) (Status, error) {
 	return c.callForStatus(ctx, Request{Op: OpSuspendFencing})
 }
 
-// ResumeFencing ends that: a primary goes on under d. nil: one that is writable ends at once.
+// ResumeFencing enforces the lease deadline again after SuspendFencing. A primary keeps running until the deadline d.
+// If d is nil, a primary without a valid deadline is killed at once.
 func (c *Client) ResumeFencing(ctx context.Context, d *Deadline) (Status, error) {
 	return c.callForStatus(ctx, Request{Op: OpResumeFencing, Deadline: d})
 }
 
-// Shutdown ends the sentinel, which refuses while a process of PostgreSQL is left.
+// Shutdown makes the sentinel exit. The sentinel refuses while any PostgreSQL process is running.
 func (c *Client) Shutdown(ctx context.Context) error {
 	return c.callWithoutStatus(ctx, Request{Op: OpShutdown})
 }
@@ -210,14 +219,14 @@ func (c *Client) call(ctx context.Context, r Request) (Response, error) {
 	case <-c.done:
 	}
 	select {
-	case resp := <-answer: // it came before the end
+	case resp := <-answer: // The answer arrived before the connection closed.
 		return resp.result()
 	default:
 		return Response{}, ErrClosed
 	}
 }
 
-// result separates the refusal from the answer.
+// result returns the response, or an *Error if the sentinel refused the request.
 func (r Response) result() (Response, error) {
 	if r.Code != "" {
 		return Response{}, &Error{Code: r.Code, Message: r.Error}
@@ -225,7 +234,8 @@ func (r Response) result() (Response, error) {
 	return r, nil
 }
 
-// write sends one line. A line sent in part would spoil the next, so every failure ends the connection.
+// write sends a request as one line of JSON. Any write error closes the connection, because a partial line would
+// corrupt the next request.
 func (c *Client) write(r Request) error {
 	b, err := encode(r)
 	if err != nil {
@@ -278,7 +288,7 @@ func (c *Client) readLoop() {
 	close(c.events)
 }
 
-// queueEvent drops the oldest event when nobody reads. Only read calls it.
+// queueEvent adds an event to the queue, and drops the oldest event if the queue is full. Only readLoop calls it.
 func (c *Client) queueEvent(e Event) {
 	for {
 		select {

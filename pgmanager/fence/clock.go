@@ -8,14 +8,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Stamp is one instant on both clocks that leases are measured by. It has a meaning on this host until its next boot
-// only.
+// Stamp is one instant, read from the two monotonic clocks that measure leases. It is valid only on this host and until
+// the next reboot.
 type Stamp struct {
 	Raw  time.Duration // CLOCK_MONOTONIC_RAW: not slewed by NTP, stops in suspend
 	Boot time.Duration // CLOCK_BOOTTIME: slewed, counts suspend
 }
 
-// Clock reads both clocks. A clock that cannot be read is at its end, so that every deadline has passed.
+// Clock returns the current time on CLOCK_MONOTONIC_RAW and CLOCK_BOOTTIME. A clock that cannot be read yields the
+// maximum value, so that every deadline counts as passed.
 func Clock() Stamp {
 	return Stamp{Raw: readClock(unix.CLOCK_MONOTONIC_RAW), Boot: readClock(unix.CLOCK_BOOTTIME)}
 }
@@ -28,14 +29,15 @@ func readClock(clock int32) time.Duration {
 	return time.Duration(ts.Nano())
 }
 
-// Add returns the stamp d later on both clocks.
+// Add returns the stamp advanced by the duration d on both clocks.
 func (s Stamp) Add(d time.Duration) Stamp { return Stamp{Raw: s.Raw + d, Boot: s.Boot + d} }
 
-// Until returns the time from now to s on the clock that gets there first; zero or less: s is reached.
+// Until returns the time from now until the stamp s, as the smaller of the two clocks' differences. A result of zero or
+// less means that s has been reached.
 func (s Stamp) Until(now Stamp) time.Duration { return min(s.Raw-now.Raw, s.Boot-now.Boot) }
 
-// Epoch numbers the leases of a group: incarnation of the control plane, then a counter. The zero Epoch stands before
-// all.
+// Epoch identifies one lease of a group. Epochs are ordered by Inc, the incarnation of the Raft cluster, and then by
+// the counter N. The zero Epoch is older than all others.
 type Epoch struct {
 	Inc uint64 `json:"inc"`
 	N   uint64 `json:"n"`
@@ -44,13 +46,13 @@ type Epoch struct {
 // Less reports whether e is older than o.
 func (e Epoch) Less(o Epoch) bool { return e.Inc < o.Inc || (e.Inc == o.Inc && e.N < o.N) }
 
-// IsZero reports whether e stands before every lease.
+// IsZero reports whether e is the zero Epoch, which no lease has.
 func (e Epoch) IsZero() bool { return e == Epoch{} }
 
 // String renders the epoch as incarnation.counter.
 func (e Epoch) String() string { return fmt.Sprintf("%d.%d", e.Inc, e.N) }
 
-// Deadline is the end of a lease: the instant by which no process of its primary may be left.
+// Deadline is the expiry time of a lease. By then, every process of the primary must have exited.
 type Deadline struct {
 	Instance string        `json:"instance"` // sentinel instance that the lease was granted to
 	Epoch    Epoch         `json:"epoch"`
@@ -58,7 +60,7 @@ type Deadline struct {
 	Boot     time.Duration `json:"boot_ns"`
 }
 
-// NewDeadline makes the deadline of a lease that ends at s.
+// NewDeadline returns the deadline of a lease that was granted to a sentinel instance and expires at the time s.
 func NewDeadline(instance string, e Epoch, s Stamp) Deadline {
 	return Deadline{Instance: instance, Epoch: e, Raw: s.Raw, Boot: s.Boot}
 }
@@ -66,7 +68,7 @@ func NewDeadline(instance string, e Epoch, s Stamp) Deadline {
 // Stamp returns the instant of the deadline.
 func (d Deadline) Stamp() Stamp { return Stamp{Raw: d.Raw, Boot: d.Boot} }
 
-// Left returns the time that remains at now, on the clock that gets there first.
+// Left returns the time from now until the deadline, on whichever of the two clocks reaches the deadline first.
 func (d Deadline) Left(now Stamp) time.Duration { return d.Stamp().Until(now) }
 
 // Passed reports whether either clock has reached the deadline.

@@ -2,22 +2,24 @@ package fence
 
 import "time"
 
-// SoftStop is how long before the deadline the postmaster gets SIGQUIT, so that it usually ends in order before it is
-// killed.
+// SoftStop is how long before the lease deadline the postmaster gets SIGQUIT. The postmaster then usually exits by
+// itself before the SIGKILL at the deadline.
 const SoftStop = time.Second
 
-// guard knows what the server's right to write rests on. It is plain data and reads no clock.
+// guard tracks the lease deadlines and epochs that allow the server to be writable. It does no I/O and reads no clock.
 type guard struct {
-	instance  string
-	latest    Deadline // newest accepted, whatever epoch
-	bound     Deadline // that of the epoch the running server was promoted under, or adopted with; zero: none
-	promoted  Epoch    // highest epoch that a promotion was ordered for
-	primary   bool     // standby.signal is missing; stays until the server is gone
-	graceEnd  *Stamp   // an adopted primary may wait until then for its first deadline
-	suspended bool     // people work on the server: nothing ends it
+	instance string
+	latest   Deadline // the newest accepted deadline, of any epoch
+	// the deadline of the epoch under which the server was promoted or adopted; zero if there is none
+	bound     Deadline
+	promoted  Epoch  // the highest epoch that has been promoted or retired
+	primary   bool   // standby.signal is missing; stays true until the server has exited
+	graceEnd  *Stamp // until when an adopted primary may run without a deadline
+	suspended bool   // fencing is suspended for maintenance
 }
 
-// acceptDeadline takes a deadline in, if it is for this sentinel and not older than what is known.
+// acceptDeadline records a lease deadline. It refuses a deadline that is for another sentinel instance, or older than
+// the last accepted deadline.
 func (g *guard) acceptDeadline(d Deadline, now Stamp) error {
 	switch {
 	case d.Instance != g.instance:
@@ -40,8 +42,8 @@ func (g *guard) acceptDeadline(d Deadline, now Stamp) error {
 	return nil
 }
 
-// bindToEpoch ties the running standby to epoch e, so that the server must end with that lease. again is true if it was
-// already tied to e.
+// bindToEpoch binds the running standby to epoch e before its promotion, so that the server is stopped when that
+// epoch's lease expires. again is true if the server was already bound to e.
 func (g *guard) bindToEpoch(e Epoch, now Stamp) (again bool, err error) {
 	switch {
 	case e.IsZero():
@@ -63,7 +65,8 @@ func (g *guard) bindToEpoch(e Epoch, now Stamp) (again bool, err error) {
 	return false, nil
 }
 
-// retireEpoch makes sure that e is never promoted here: the agent that asks for this gives its lease back.
+// retireEpoch prevents any future promotion under epoch e, because the agent is about to release that lease. It fails
+// if the server already runs under e.
 func (g *guard) retireEpoch(e Epoch) error {
 	if g.bound.Epoch == e && !e.IsZero() {
 		return refuse(ErrEpoch, "the server runs under epoch %s: stop it first", e)
@@ -74,8 +77,8 @@ func (g *guard) retireEpoch(e Epoch) error {
 	return nil
 }
 
-// adopt registers a running primary or standby, which may wait up to grace for a deadline. A server that is left to the
-// operator needs none.
+// adopt registers a server that is already running. A primary needs a valid deadline, or must get one within the grace
+// period. While fencing is suspended, no deadline is needed.
 func (g *guard) adopt(primary bool, e *Epoch, grace time.Duration, now Stamp) error {
 	g.primary = primary
 	switch {
@@ -96,10 +99,11 @@ func (g *guard) adopt(primary bool, e *Epoch, grace time.Duration, now Stamp) er
 	return nil
 }
 
-// suspendFencing takes the deadline off.
+// suspendFencing lets the server run without a deadline until resumeFencing.
 func (g *guard) suspendFencing() { g.suspended, g.graceEnd = true, nil }
 
-// resumeFencing ends that. A server that is primary goes on under d; without one it must be gone now.
+// resumeFencing enforces deadlines again. A primary keeps running until the deadline d. If d is nil, a primary without
+// a valid deadline must stop at once.
 func (g *guard) resumeFencing(d *Deadline, now Stamp) error {
 	if d != nil {
 		switch {
@@ -123,24 +127,26 @@ func (g *guard) resumeFencing(d *Deadline, now Stamp) error {
 	return nil
 }
 
-// forgetServer forgets the server, since it is gone. Epochs it used stay used.
+// forgetServer clears the state of a server that has exited. The epochs that it used still cannot be promoted again.
 func (g *guard) forgetServer() { g.bound, g.primary, g.graceEnd = Deadline{}, false, nil }
 
-// stopDeadline returns when the server must be gone; armed is false when it is a plain standby, which has no deadline.
+// stopDeadline returns the time by which the server must have exited. armed is false if there is no such time: the
+// server is a plain standby, or fencing is suspended.
 func (g *guard) stopDeadline(now Stamp) (end Stamp, armed bool) {
 	switch {
 	case g.suspended:
 	case !g.bound.Epoch.IsZero():
 		return g.bound.Stamp(), true
 	case g.graceEnd != nil:
-		return g.graceEnd.Add(SoftStop), true // the grace ends where the fence begins
+		return g.graceEnd.Add(SoftStop), true // SIGQUIT is sent when the grace period ends.
 	case g.primary:
 		return now, true
 	}
 	return Stamp{}, false
 }
 
-// reportedDeadline is the deadline for Status: the one that binds the server, else the newest.
+// reportedDeadline returns the deadline that Status shows: the deadline of the server's epoch, or else the newest
+// accepted deadline. It returns nil if there is neither.
 func (g *guard) reportedDeadline() *Deadline {
 	d := g.latest
 	if !g.bound.Epoch.IsZero() {

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// handleRequest answers one request of the loop.
+// handleRequest executes one client request and sends the response. It runs in the sentinel's event loop.
 func (s *sentinel) handleRequest(in incoming) {
 	if in.ended {
 		if s.agent == in.c {
@@ -80,7 +80,7 @@ func (s *sentinel) replyStatus(in incoming, err error) {
 	s.reply(in, &st, err)
 }
 
-// replyAfterExit answers when no process is left.
+// replyAfterExit defers the response until all PostgreSQL processes have exited. An error is sent at once.
 func (s *sentinel) replyAfterExit(in incoming, err error) {
 	if err != nil || s.phase == idle {
 		s.replyStatus(in, err)
@@ -89,7 +89,7 @@ func (s *sentinel) replyAfterExit(in incoming, err error) {
 	s.waiters = append(s.waiters, waiter{c: in.c, id: in.req.ID})
 }
 
-// handleHello makes the connection the agent's; the one before is closed.
+// handleHello registers the requesting connection as the agent's, and closes the previous agent's connection.
 func (s *sentinel) handleHello(in incoming) {
 	if s.agent != nil && s.agent != in.c {
 		s.agent.send(Event{Kind: Superseded, Reason: "another agent connected"})
@@ -130,7 +130,8 @@ func (s *sentinel) status() Status {
 	return st
 }
 
-// countChildren counts the children of a single-threaded process in one read; 0 where the kernel does not tell.
+// countChildren returns the number of children of a single-threaded process, with one read of /proc. It returns 0 if
+// the kernel does not provide that file.
 func countChildren(pid int) int {
 	b, err := os.ReadFile(procPath(pid, filepath.Join("task", strconv.Itoa(pid), "children")))
 	if err != nil {
@@ -162,7 +163,7 @@ func (s *sentinel) start(r *StartRequest) error {
 	return nil
 }
 
-// beginSupervising begins to watch a server.
+// beginSupervising resets the sentinel's state for a postmaster that was just started or adopted.
 func (s *sentinel) beginSupervising(pm *postmaster) {
 	s.pm, s.phase, s.childless, s.promotionSignalled = pm, running, false, false
 	s.nextRoleCheck = Clock().Add(rolePoll)
@@ -179,7 +180,8 @@ func (s *sentinel) adopt(r *AdoptRequest) error {
 	if err != nil {
 		return err
 	}
-	if err := s.guard.adopt(!isStandby(pm.as, pm.dir), r.Epoch, time.Duration(r.GraceMS)*time.Millisecond, Clock()); err != nil {
+	grace := time.Duration(r.GraceMS) * time.Millisecond
+	if err := s.guard.adopt(!isStandby(pm.as, pm.dir), r.Epoch, grace, Clock()); err != nil {
 		_ = unix.Close(pm.pidfd)
 		return err
 	}
@@ -194,8 +196,8 @@ func (s *sentinel) adopt(r *AdoptRequest) error {
 	return nil
 }
 
-// promote orders the promotion, which is carried out as soon as the postmaster can handle the signal. The event role
-// reports its completion.
+// promote schedules the promotion under epoch e. The event loop signals the postmaster as soon as the postmaster can
+// handle the signal. The event RoleChange reports the completion.
 func (s *sentinel) promote(e *Epoch) error {
 	if e == nil {
 		return refuse(ErrInvalid, "promote: no epoch in it")
@@ -204,14 +206,14 @@ func (s *sentinel) promote(e *Epoch) error {
 		return refuse(ErrNotRunning, "promote: no server runs, or it is being stopped")
 	}
 	if !s.guard.primary && !isStandby(s.pm.as, s.pm.dir) {
-		s.guard.primary = true // promoted by another hand since the last look
+		s.guard.primary = true // The server was promoted externally since the last check.
 	}
 	again, err := s.guard.bindToEpoch(*e, Clock())
 	if err != nil || s.guard.primary {
 		return err
 	}
 	if err := s.armWatchdog(); err != nil {
-		if !again { // one that is under way comes about all the same
+		if !again { // A promotion that is already in progress will complete, so it keeps its deadline.
 			s.guard.forgetServer()
 		}
 		return err
@@ -223,7 +225,7 @@ func (s *sentinel) promote(e *Epoch) error {
 	return nil
 }
 
-// armWatchdog opens the watchdog for a server that has a deadline.
+// armWatchdog arms the kernel watchdog if the server has a deadline.
 func (s *sentinel) armWatchdog() error {
 	now := Clock()
 	end, armed := s.guard.stopDeadline(now)
@@ -234,11 +236,12 @@ func (s *sentinel) armWatchdog() error {
 }
 
 func (s *sentinel) setWatchdog(r *WatchdogRequest) error {
-	if r == nil || !filepath.IsAbs(r.Device) || (r.Mode != WatchdogOff && r.Mode != WatchdogAutomatic && r.Mode != WatchdogRequired) {
+	if r == nil || !filepath.IsAbs(r.Device) ||
+		(r.Mode != WatchdogOff && r.Mode != WatchdogAutomatic && r.Mode != WatchdogRequired) {
 		return refuse(ErrInvalid, "watchdog needs mode off, automatic or required and the absolute path of the device")
 	}
 	if s.watchdog.dev == nil {
-		s.watchdog.problem = "" // told anew: tried anew
+		s.watchdog.problem = "" // A new configuration clears the last failure.
 	}
 	s.watchdog.WatchdogRequest = *r
 	return nil
@@ -269,7 +272,7 @@ func (s *sentinel) resumeFencing(d *Deadline) error {
 	}
 	s.log.Info("the server is held again")
 	if d != nil && s.guard.primary {
-		_ = s.armWatchdog() // its status tells; to stop the server for it would be worse
+		_ = s.armWatchdog() // Status reports a failure. Stopping a running primary because of it would be worse.
 	}
 	return nil
 }

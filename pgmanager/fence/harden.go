@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// capIPCLock lifts the limit of locked memory.
+// capIPCLock is CAP_IPC_LOCK, the capability that exempts a process from RLIMIT_MEMLOCK.
 const capIPCLock = 14
 
 // harden protects the process from memory and CPU starvation. It skips the steps that are not permitted: fencing stays
@@ -34,8 +34,8 @@ func harden(log *slog.Logger) {
 	}
 }
 
-// lockMemory keeps pages in memory once they are touched. Under a limit it must not try: later allocations would fail
-// and end the process.
+// lockMemory locks each page of this process into RAM at its first use. It fails without trying if RLIMIT_MEMLOCK
+// applies, because a later allocation beyond the limit would crash the process.
 func lockMemory() error {
 	var lim unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_MEMLOCK, &lim); err != nil {
@@ -56,11 +56,12 @@ func hasCapability(c uint) bool {
 	return unix.Capget(&hdr, &data[0]) == nil && data[c/32].Effective&(1<<(c%32)) != 0
 }
 
-// setRealTimePriority raises every thread, since a timer may wake any of them. Threads made later inherit it. The calling thread
-// is the one that forks the postmaster, which must not inherit it.
+// setRealTimePriority switches every thread to SCHED_FIFO, because a timer may wake any thread. Threads that are
+// created later inherit the policy. The calling thread gets SCHED_FLAG_RESET_ON_FORK, because it forks the postmaster,
+// which must run at normal priority.
 func setRealTimePriority() error {
 	self := unix.Gettid()
-	for range 2 { // the second pass finds threads born during the first
+	for range 2 { // The second pass finds the threads that were created during the first.
 		tasks, err := os.ReadDir("/proc/self/task")
 		if err != nil {
 			return fmt.Errorf("list threads: %w", err)

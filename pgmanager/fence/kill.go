@@ -12,15 +12,15 @@ import (
 	"matriarch/internal/account"
 )
 
-// Backoff between two looks at what a kill has left.
+// These values bound the exponential backoff of polling loops, such as the wait for killed processes to exit.
 const (
 	minBackoff = 2 * time.Millisecond
 	maxBackoff = 50 * time.Millisecond
 )
 
-// Processes lists the pids of an account whose working directory is dataDir, which is where PostgreSQL's processes
-// stay. The caller must be allowed to look at them: root, or their own user. It is for an agent whose sentinel does not
-// answer; otherwise the sentinel knows better.
+// Processes returns the PIDs of an account's processes whose working directory is dataDir, as that of every PostgreSQL
+// process is. The caller must run as root or as that account. The agent uses this scan only if the sentinel, whose
+// answer is more exact, does not respond.
 func Processes(as account.Account, dataDir string) ([]int, error) {
 	ps, err := listProcessesInDir(as, dataDir)
 	if err != nil {
@@ -33,8 +33,8 @@ func Processes(as account.Account, dataDir string) ([]int, error) {
 	return out, nil
 }
 
-// KillAll kills every process of the PostgreSQL that runs as an account in dataDir, whatever its parent is, and returns
-// nil once none is left. When ctx ends first, the error tells how many are.
+// KillAll kills all PostgreSQL processes of an account that work in dataDir, whatever their parent is. It returns nil
+// once none is left. If ctx ends first, the error has the number of remaining processes.
 func KillAll(ctx context.Context, as account.Account, dataDir string) error {
 	nap := minBackoff
 	for {
@@ -52,8 +52,9 @@ func KillAll(ctx context.Context, as account.Account, dataDir string) error {
 	}
 }
 
-// killInDir kills the processes in dir and returns their number. It stops the postmaster first, which could otherwise
-// fork between the scan and the kill, and whose death would signal children that should be killed instead.
+// killInDir kills an account's processes that work in dir, and returns their number. It first suspends the postmaster
+// with SIGSTOP, so that the postmaster cannot fork between the scan and the kill. It kills the postmaster last, because
+// otherwise the children would react to its death before they are killed.
 func killInDir(as account.Account, dir string) (found int, err error) {
 	ps, err := listProcessesInDir(as, dir)
 	if ps = withoutOtherContainers(ps); err != nil || len(ps) == 0 {
@@ -80,7 +81,8 @@ func killInDir(as account.Account, dir string) (found int, err error) {
 	return len(ps), errors.Join(errs...)
 }
 
-// findRoots returns those whose parent is not in the list: the postmaster, or orphans of one.
+// findRoots returns, by PID, the processes whose parent is not in the list: the postmaster, or the orphans of a dead
+// postmaster.
 func findRoots(ps []proc) map[int]proc {
 	listed := map[int]bool{}
 	for _, p := range ps {
@@ -95,19 +97,22 @@ func findRoots(ps []proc) map[int]proc {
 	return out
 }
 
-// collectorGrace is how long PostgreSQL's logging collector gets to write what it has.
+// collectorGrace is how long a kill spares PostgreSQL's logging collector, so that it can write the last log lines.
 const collectorGrace = 500 * time.Millisecond
 
-// maySpareCollector reports whether the collector still has time. It ends by itself once no other process has its pipe.
+// maySpareCollector reports whether a kill may still spare the logging collector. The collector exits by itself once
+// all other processes have closed its pipe.
 func (s *sentinel) maySpareCollector(now Stamp) bool {
 	end, armed := s.killDeadline(now)
 	return !s.fenced && now.Until(s.killSince) < collectorGrace && (!armed || end.Until(now) > SoftStop)
 }
 
-// killOnce returns how many processes may be left; 0 is a proof.
-func (s *sentinel) killOnce(mayLog bool) (int, error) {
+// killOnce sends SIGKILL to the server's remaining processes, and returns how many may still exist. A result of 0
+// proves that none exists. With spareCollector, it skips the logging collector of a server that the sentinel started.
+func (s *sentinel) killOnce(spareCollector bool) (int, error) {
 	switch {
-	case s.pm.adopted() && !s.guard.suspended: // after one that people work on, another postmaster may have come
+	// While fencing is suspended, an operator may have started a new postmaster, which must survive.
+	case s.pm.adopted() && !s.guard.suspended:
 		n, err := killInDir(s.pm.as, s.pm.dir)
 		if err != nil {
 			n = max(n, 1)
@@ -118,7 +123,7 @@ func (s *sentinel) killOnce(mayLog bool) (int, error) {
 	}
 	ps, err := listDescendants(os.Getpid())
 	for _, p := range ps {
-		if mayLog && p.isLogCollector() {
+		if spareCollector && p.isLogCollector() {
 			continue
 		}
 		if kerr := p.signal(unix.SIGKILL); kerr != nil {

@@ -5,9 +5,8 @@ import (
 	"os"
 )
 
-// asyncWriter hands lines to a goroutine and never waits: a log on a hung or full disk must not keep the sentinel from
-// fencing. Lines that do not fit in the queue are dropped. The file is opened for each batch, so that it may be rotated
-// away.
+// asyncWriter writes the sentinel's log in a separate goroutine, so that a hung or full disk cannot block fencing. It
+// drops lines when its queue is full. It reopens the file for each batch, so that the log can be rotated.
 type asyncWriter struct {
 	lines chan []byte
 	done  chan struct{}

@@ -18,17 +18,19 @@ import (
 	"matriarch/internal/account"
 )
 
-// ioprioProcess makes ioprio_set mean one process; class 0 is what its niceness says.
+// ioprioProcess is IOPRIO_WHO_PROCESS, with which ioprio_set(2) applies to one process. I/O priority 0 lets the
+// process's nice value decide.
 const ioprioProcess = 1
 
-// startTimeTolerance is how far a postmaster's own idea of its start may be from the kernel's, after steps of the wall clock.
+// startTimeTolerance is how far the start time in postmaster.pid may differ from the start time in /proc. The two
+// differ if the wall clock has been stepped.
 const startTimeTolerance = 10 * time.Second
 
-// postmaster is the server under watch: our own child, or one that was adopted.
+// postmaster is the supervised PostgreSQL server: a child of the sentinel, or an adopted process.
 type postmaster struct {
 	proc
 	dir     string
-	as      account.Account // that it runs as, and that the data directory belongs to
+	as      account.Account // runs the server and owns the data directory
 	pidfd   int             // adopted only, else -1
 	gone    chan struct{}   // adopted only: closed when it has ended
 	started time.Time
@@ -36,8 +38,8 @@ type postmaster struct {
 
 func (p *postmaster) adopted() bool { return p.pidfd >= 0 }
 
-// signal reaches exactly this postmaster: a child keeps its pid until it is reaped, an adopted one is held by its
-// pidfd.
+// signal sends a signal to the postmaster. A reused PID cannot receive it: a child keeps its PID until it is reaped,
+// and an adopted process is addressed by its pidfd.
 func (p *postmaster) signal(sig unix.Signal) error {
 	err := error(nil)
 	if p.adopted() {
@@ -60,8 +62,8 @@ func isStandby(as account.Account, dir string) bool {
 	}) == nil
 }
 
-// spawn forks a postmaster. The calling thread must live as long as this process: the kernel sends SIGQUIT when it
-// ends.
+// spawn starts a postmaster as a child process. The calling thread must live as long as the sentinel, because the
+// kernel sends the postmaster SIGQUIT when that thread exits (PR_SET_PDEATHSIG).
 func spawn(r StartRequest) (*postmaster, error) {
 	as := account.Account{UID: r.UID, GID: r.GID, Groups: r.Groups}
 	if err := checkStartRequest(as, r); err != nil {
@@ -91,8 +93,8 @@ func spawn(r StartRequest) (*postmaster, error) {
 	if seen, err := readProc(pid); err == nil {
 		p.proc = seen
 	}
-	// The sentinel's own protection must not pass to the server. Without the right to protect itself there is nothing
-	// to take back.
+	// The server must not inherit the sentinel's OOM score and I/O priority. Errors are ignored: a sentinel that may
+	// not change these values has not raised its own either.
 	_ = as.Do(func() error { return setOOMScore(pid, 0) })
 	_, _, _ = unix.Syscall(unix.SYS_IOPRIO_SET, ioprioProcess, uintptr(pid), 0)
 	return p, nil
@@ -125,7 +127,7 @@ func checkStartRequest(as account.Account, r StartRequest) error {
 // openLog opens the server's log, which belongs to the server's account. A missing log is created with the permissions
 // of the account that controls its directory.
 func openLog(as account.Account, path string) (log *os.File, err error) {
-	// a pipe without a reader must not hold us up
+	// O_NONBLOCK keeps a FIFO without a reader from blocking the sentinel.
 	const flags = os.O_WRONLY | os.O_APPEND | unix.O_NOFOLLOW | unix.O_NONBLOCK
 	err = as.WithDirRights(filepath.Dir(path), func() error {
 		log, err = os.OpenFile(path, flags|os.O_CREATE|os.O_EXCL, 0o600)
@@ -149,26 +151,26 @@ func openLog(as account.Account, path string) (log *os.File, err error) {
 	return log, nil
 }
 
-// orderPromotion asks the postmaster to promote. done is false if it is too early: a signal would kill a postmaster
-// that has no handlers yet, and a trigger file would be removed when recovery begins. valid is checked last, after the
-// file system calls, which may be slow.
-func (p *postmaster) orderPromotion(valid func() bool) (done bool, err error) {
+// orderPromotion creates the file "promote" and sends SIGUSR1, as pg_ctl promote does. done is false if the postmaster
+// has not begun recovery: the signal would kill it before it has handlers, and it would remove the file. The callback
+// leaseIsValid is checked just before the signal, because the file system calls may be slow.
+func (p *postmaster) orderPromotion(leaseIsValid func() bool) (done bool, err error) {
 	f, err := readPidFile(p.as, p.dir)
 	if err != nil || f.pid != p.pid || f.state == "" {
-		return false, nil //nolint:nilerr // not there yet
+		return false, nil //nolint:nilerr // The postmaster is not ready yet.
 	}
 	trigger := filepath.Join(p.dir, "promote")
 	if err := p.createEmptyFile(trigger); err != nil {
 		return false, fmt.Errorf("order promotion: %w", err)
 	}
-	if !valid() {
+	if !leaseIsValid() {
 		return false, p.as.Do(func() error { return os.Remove(trigger) })
 	}
 	return true, p.signal(unix.SIGUSR1)
 }
 
-// createEmptyFile makes an empty file that belongs to the server. One that is there already is left as it is; a link is never
-// followed.
+// createEmptyFile creates an empty file that PostgreSQL's account owns. It leaves an existing file unchanged, and never
+// follows a symbolic link.
 func (p *postmaster) createEmptyFile(path string) error {
 	return p.as.Do(func() error {
 		f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
@@ -182,9 +184,9 @@ func (p *postmaster) createEmptyFile(path string) error {
 	})
 }
 
-const maxPidFileSize = 64 << 10 // bytes; the account may make it as large as it likes
+const maxPidFileSize = 64 << 10 // bytes; PostgreSQL's account could make the file arbitrarily large
 
-// pidFile is what postmaster.pid tells.
+// pidFile holds the fields of postmaster.pid that the sentinel needs.
 type pidFile struct {
 	pid   int
 	dir   string
@@ -217,8 +219,8 @@ func parsePidFile(s string) (pidFile, error) {
 	return f, nil
 }
 
-// adopt takes hold of a running postmaster. The pidfd comes first: what is verified after it cannot be another process
-// of the same pid.
+// adopt returns a handle for a running postmaster that the sentinel did not start. It opens the pidfd before it
+// verifies the process, so that a reused PID cannot pass the verification.
 func adopt(r AdoptRequest) (*postmaster, error) {
 	if r.PID < 2 || !filepath.IsAbs(r.Dir) || r.GraceMS < 0 {
 		return nil, refuse(ErrInvalid,
@@ -240,7 +242,8 @@ func adopt(r AdoptRequest) (*postmaster, error) {
 	return p, nil
 }
 
-// watchForExit closes gone when the adopted process has ended. The pidfd must stay open until then.
+// watchForExit starts a goroutine that closes p.gone when the adopted process exits. The pidfd must stay open until
+// then.
 func (p *postmaster) watchForExit() {
 	p.gone = make(chan struct{})
 	go func() {
@@ -250,7 +253,8 @@ func (p *postmaster) watchForExit() {
 	}()
 }
 
-// verifyPostmaster verifies that the process is the postmaster of the data directory.
+// verifyPostmaster checks that process r.PID is the postmaster of the data directory r.Dir, and returns its
+// description.
 func verifyPostmaster(r AdoptRequest) (*postmaster, error) {
 	as, err := account.OfProcess(r.PID)
 	if err != nil {
@@ -275,13 +279,15 @@ func verifyPostmaster(r AdoptRequest) (*postmaster, error) {
 		return nil, refuse(ErrIdentity, "process %d does not work in %s: postmaster.pid is stale", r.PID, r.Dir)
 	case math.Abs(float64(seen.startedAt().Sub(f.start))) > float64(startTimeTolerance):
 		return nil,
-			refuse(ErrIdentity, "process %d began at %s, postmaster.pid says %s: it is stale or the clock was set; restart PostgreSQL instead",
+			refuse(ErrIdentity, "process %d began at %s, postmaster.pid says %s: "+
+				"it is stale or the clock was set; restart PostgreSQL instead",
 				r.PID, seen.startedAt().UTC().Format(time.RFC3339), f.start.UTC().Format(time.RFC3339))
 	}
 	return &postmaster{proc: seen, dir: r.Dir, as: as, started: f.start}, nil
 }
 
-// waitForExit waits up to timeout milliseconds (-1: for ever) for the process behind the pidfd to end.
+// waitForExit reports whether the process of a pidfd exits within timeout milliseconds. A timeout of -1 waits
+// indefinitely.
 func waitForExit(pidfd, timeout int) bool {
 	n, err := unix.Poll([]unix.PollFd{{Fd: int32(pidfd), Events: unix.POLLIN}}, timeout)
 	return n == 1 || (err != nil && err != unix.EINTR)

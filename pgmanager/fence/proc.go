@@ -22,7 +22,7 @@ import (
 // tick is the unit of times in /proc/PID/stat, the same on every Linux.
 const tick = time.Second / 100
 
-// proc is one line of the process table. pid and start together never name two processes.
+// proc describes a process, as read from /proc/PID/stat. PIDs are reused, but pid and start together are unique.
 type proc struct {
 	pid, ppid int
 	comm      string
@@ -31,22 +31,23 @@ type proc struct {
 	start     uint64 // ticks since boot
 }
 
-// isPostgres reports whether the program is the server's.
+// isPostgres reports whether the process runs PostgreSQL's server executable.
 func (p proc) isPostgres() bool { return p.comm == "postgres" || p.comm == "postmaster" }
 
-// isLogCollector reports whether it is the server's logging collector, the only one that ignores every request to end.
+// isLogCollector reports whether the process is PostgreSQL's logging collector. No other PostgreSQL process ignores all
+// of SIGINT, SIGQUIT and SIGTERM.
 func (p proc) isLogCollector() bool {
 	const requests = 1<<(unix.SIGINT-1) | 1<<(unix.SIGQUIT-1) | 1<<(unix.SIGTERM-1)
 	return p.isPostgres() && p.signalMask("SigIgn")&requests == requests
 }
 
-// isStuckAfterKill reports whether it was killed and waits in the kernel, as an archive_command does on a file system that hangs.
-// It never runs again.
+// isStuckAfterKill reports whether the process is in uninterruptible sleep with a pending SIGKILL, like an
+// archive_command on a hung file system. Such a process never runs its own code again.
 func (p proc) isStuckAfterKill() bool {
 	return p.state == 'D' && (p.signalMask("SigPnd")|p.signalMask("ShdPnd"))&(1<<(unix.SIGKILL-1)) != 0
 }
 
-// signalMask reads one of the masks in /proc/PID/status; 0: it cannot be read.
+// signalMask returns the named signal mask from /proc/PID/status, or 0 if the mask cannot be read.
 func (p proc) signalMask(name string) uint64 {
 	b, _ := os.ReadFile(procPath(p.pid, "status"))
 	_, text, _ := strings.Cut(string(b), "\n"+name+":")
@@ -58,13 +59,14 @@ func (p proc) signalMask(name string) uint64 {
 	return mask
 }
 
-// startedAt returns the wall time of the process's start, as the present wall clock counts back.
+// startedAt returns when the process started, computed as the current wall-clock time minus the age of the process.
 func (p proc) startedAt() time.Time {
 	return time.Now().Add(time.Duration(p.start)*tick - Clock().Boot)
 }
 
-// newInstance generates a sentinel's ID. The part before the dash identifies this boot of this host or container: a
-// copied disk has neither the kernel's boot ID nor the start time of process 1.
+// newInstance generates the random ID of a sentinel. The part before the dash is a hash of the kernel's boot ID and the
+// start time of process 1. It identifies this boot of this host or container, and differs on a machine that runs from a
+// copy of the disk.
 func newInstance() string {
 	id := make([]byte, 16)
 	_, _ = rand.Read(id) // cannot fail
@@ -72,7 +74,7 @@ func newInstance() string {
 	if err != nil {
 		return hex.EncodeToString(id)
 	}
-	first, _ := readProc(1) // hidden where /proc is mounted so; the kernel's number remains
+	first, _ := readProc(1) // With hidepid, process 1 is invisible and the boot ID alone is used.
 	sum := sha256.Sum256(fmt.Appendf(boot, "%d", first.start))
 	return hex.EncodeToString(sum[:8]) + "-" + hex.EncodeToString(id)
 }
@@ -87,7 +89,7 @@ func readProc(pid int) (proc, error) {
 	return parseStat(b)
 }
 
-// parseStat reads /proc/PID/stat. The name may hold blanks and parentheses.
+// parseStat parses /proc/PID/stat. The command name may contain spaces and parentheses.
 func parseStat(b []byte) (proc, error) {
 	open, end := bytes.IndexByte(b, '('), bytes.LastIndexByte(b, ')')
 	if open < 1 || end < open {
@@ -107,7 +109,7 @@ func parseStat(b []byte) (proc, error) {
 	return proc{pid: pid, ppid: ppid, comm: string(b[open+1 : end]), state: f[0][0], tty: tty, start: start}, nil
 }
 
-// listPIDs lists all processes that can be seen.
+// listPIDs returns the PIDs of all processes that are visible in /proc.
 func listPIDs() ([]int, error) {
 	d, err := os.Open("/proc")
 	if err != nil {
@@ -127,7 +129,7 @@ func listPIDs() ([]int, error) {
 	return out, nil
 }
 
-// listDescendants lists the processes below root, parents before their children.
+// listDescendants returns the descendants of the process with the PID root, parents before their children.
 func listDescendants(root int) ([]proc, error) {
 	all, err := listPIDs()
 	if err != nil {
@@ -146,9 +148,9 @@ func listDescendants(root int) ([]proc, error) {
 	return out, nil
 }
 
-// listProcessesInDir lists the processes of an account whose working directory is dir: PostgreSQL's, and the programs that they
-// started. It omits the caller, operators' shells (which have a terminal and are not postgres), zombies, and stuck
-// programs other than postgres.
+// listProcessesInDir returns an account's processes whose working directory is dir. These are PostgreSQL's processes
+// and the programs that they started. It omits the caller and zombies. It also omits a program other than postgres if
+// the program has a terminal, like an operator's shell, or hangs in the kernel after SIGKILL.
 func listProcessesInDir(as account.Account, dir string) ([]proc, error) {
 	all, err := listPIDs()
 	if err != nil {
@@ -168,30 +170,30 @@ func listProcessesInDir(as account.Account, dir string) ([]proc, error) {
 	return out, nil
 }
 
-// withoutOtherContainers omits the processes of other containers, which are visible if containers share the host's PID
-// namespace. Their own node must end them.
+// withoutOtherContainers removes the processes of other PID namespaces from the list. A node that runs in the host's
+// PID namespace sees them, but only the node in their container may kill them.
 func withoutOtherContainers(ps []proc) []proc {
 	return slices.DeleteFunc(ps,
 		func(p proc) bool { return !isSameFile(procPath(os.Getpid(), "ns/pid"), procPath(p.pid, "ns/pid")) })
 }
 
-// isSameFile reports whether two paths lead to one and the same thing. In doubt they do not.
+// isSameFile reports whether two paths refer to the same file. It returns false if either path cannot be examined.
 func isSameFile(a, b string) bool {
 	x, err1 := os.Stat(a)
 	y, err2 := os.Stat(b)
 	return err1 == nil && err2 == nil && os.SameFile(x, y)
 }
 
-// directory recognises the working directory of processes by its inode. A name says little: containers have the same
-// ones.
+// directory identifies a directory by its inode, for comparison with the working directories of processes. The path
+// alone is ambiguous, because different containers use the same paths.
 type directory struct {
 	path string
-	info os.FileInfo // nil when it is gone, or its disk does not answer
+	info os.FileInfo // nil if stat failed
 }
 
 func newDirectory(as account.Account, path string) directory {
 	d := directory{path: filepath.Clean(path)}
-	_ = as.Do(func() error { // without an answer the name has to do
+	_ = as.Do(func() error { // If these calls fail, only the path is compared.
 		if real, err := filepath.EvalSymlinks(path); err == nil {
 			d.path = real
 		}
@@ -211,13 +213,13 @@ func (d directory) isWorkingDirOf(pid int) bool {
 	if err == nil && d.info != nil && os.SameFile(info, d.info) {
 		return true
 	}
-	// A server outlives its directory, and one that was made anew has another inode.
+	// A server keeps running after its directory is deleted, and a recreated directory has another inode.
 	left, deleted := strings.CutSuffix(name, " (deleted)")
 	return left == d.path && (deleted || d.info == nil || err != nil) && isSameFile("/", procPath(pid, "root"))
 }
 
-// signal sends to the very process that was seen, never to a later one of the same pid. A process that is gone is no
-// error.
+// signal sends a signal to the process, but never to a later process that reuses the PID. It returns nil if the process
+// has exited.
 func (p proc) signal(sig unix.Signal) error {
 	fd, err := unix.PidfdOpen(p.pid, 0)
 	if err == unix.ESRCH {

@@ -6,14 +6,14 @@ import (
 	"time"
 )
 
-// MaxLine is the longest message in bytes. A longer one ends the connection.
+// MaxLine is the maximum size of a protocol message in bytes. A longer message closes the connection.
 const MaxLine = 128 << 10
 
-// Op names a request.
+// Op is the type of a request to the sentinel.
 type Op string
 
-// The requests. Ping and status need no hello, and may come over any connection; the others belong to the agent, which
-// says hello first.
+// These are the request types. Any connection may send OpPing and OpStatus. The other requests are accepted only from
+// the agent, which is the connection that last sent OpHello.
 const (
 	OpHello          Op = "hello"
 	OpPing           Op = "ping"
@@ -26,19 +26,19 @@ const (
 	OpStatus         Op = "status"
 	OpShutdown       Op = "shutdown"
 	OpWatchdog       Op = "watchdog"
-	OpRetireEpoch    Op = "renounce" // this epoch is never promoted here any more
-	OpSuspendFencing Op = "let_go"   // people work on the server: it has no deadline, and no watchdog, until hold
-	OpResumeFencing  Op = "hold"     // a primary goes on under the deadline in it; without one it ends at once
+	OpRetireEpoch    Op = "renounce" // refuse any future promotion under the given epoch
+	OpSuspendFencing Op = "let_go"   // for maintenance: enforce no deadline and disarm the watchdog
+	OpResumeFencing  Op = "hold"     // enforce deadlines again; a primary without one is killed at once
 )
 
-// Request is one line from the agent. Fields that an older sentinel does not know are ignored by it, an unknown Op is
-// refused.
+// Request is a message from the agent to the sentinel, encoded as one line of JSON. An older sentinel ignores unknown
+// fields, and refuses an unknown Op.
 type Request struct {
 	ID       uint64        `json:"id"`
 	Op       Op            `json:"op"`
 	Start    *StartRequest `json:"start,omitempty"`
 	Deadline *Deadline     `json:"deadline,omitempty"`
-	Epoch    *Epoch        `json:"epoch,omitempty"` // promote, renounce
+	Epoch    *Epoch        `json:"epoch,omitempty"` // for OpPromote and OpRetireEpoch
 	Stop     *StopRequest  `json:"stop,omitempty"`
 	Adopt    *AdoptRequest `json:"adopt,omitempty"`
 
@@ -56,56 +56,59 @@ type StartRequest struct {
 	LogFile string   `json:"log_file"` // standard output and error are appended here
 }
 
-// Mode is a way to stop PostgreSQL, in its own words.
+// Mode is a PostgreSQL shutdown mode, as in pg_ctl stop.
 type Mode string
 
-// The modes.
+// These are the supported shutdown modes.
 const (
 	Fast      Mode = "fast"      // SIGINT: end the sessions, write a checkpoint
 	Immediate Mode = "immediate" // SIGQUIT: end at once, recover at the next start
 )
 
-// StopRequest stops PostgreSQL. What is left after TimeoutMS milliseconds is killed; 0 means no limit but the lease's.
+// StopRequest asks the sentinel to stop PostgreSQL. Processes that remain after TimeoutMS milliseconds are killed. With
+// a TimeoutMS of 0, only the lease deadline limits the shutdown.
 type StopRequest struct {
 	Mode      Mode  `json:"mode"`
 	TimeoutMS int64 `json:"timeout_ms"`
 }
 
-// AdoptRequest puts a running postmaster, not started by the sentinel, under its watch. If it is a primary without a
-// valid deadline, one must come within GraceMS milliseconds.
+// AdoptRequest asks the sentinel to supervise a running postmaster that it did not start. A primary without a valid
+// lease deadline is fenced unless a deadline arrives within GraceMS milliseconds.
 type AdoptRequest struct {
 	PID     int    `json:"pid"`
 	Dir     string `json:"dir"` // PGDATA, absolute
 	GraceMS int64  `json:"grace_ms"`
-	Epoch   *Epoch `json:"epoch,omitempty"` // after let_go, of a primary: that of the lease it will be held by
+	// Epoch is the lease epoch of a primary that is adopted while fencing is suspended.
+	Epoch *Epoch `json:"epoch,omitempty"`
 }
 
-// Role is what the server is, judged by the sentinel itself.
+// Role is the server's replication role, which the sentinel derives from the file standby.signal.
 type Role string
 
-// The roles.
+// These are the values of Role.
 const (
 	RoleNone    Role = "none"    // no server
 	RoleStandby Role = "standby" // standby.signal is there
 	RolePrimary Role = "primary" // standby.signal is missing: writable, or about to be
 )
 
-// Status is what the sentinel knows.
+// Status is the state of the sentinel and of the PostgreSQL server that it supervises.
 type Status struct {
-	Instance    string    `json:"instance"` // drawn at the sentinel's start
+	Instance    string    `json:"instance"` // the random ID that the sentinel generated at its start
 	SentinelPID int       `json:"sentinel_pid"`
-	Postmaster  int       `json:"postmaster"` // pid, 0: none
+	Postmaster  int       `json:"postmaster"` // its PID, or 0
 	StartedAt   time.Time `json:"started_at,omitzero"`
 	Role        Role      `json:"role"`
-	Epoch       Epoch     `json:"epoch"` // of the ordered promotion or the running primary; zero: none
+	Epoch       Epoch     `json:"epoch"` // the epoch of the promotion or the primary, or zero
 	Deadline    *Deadline `json:"deadline,omitempty"`
-	Adopted     bool      `json:"weak"` // adopted: no parent here, so the fence is weaker
-	// ProcessCount counts processes of that PostgreSQL. It is exact when 0; otherwise it need not include grandchildren of the
-	// postmaster.
+	// Adopted is true if the server is not the sentinel's child. Fencing is then weaker: it relies on scanning /proc.
+	Adopted bool `json:"weak"`
+	// ProcessCount is the number of the server's processes. A count of 0 is exact. Other counts may miss grandchildren
+	// of the postmaster.
 	ProcessCount     int             `json:"left"`
 	LastExit         *Exit           `json:"last_exit,omitempty"`
 	Watchdog         *WatchdogStatus `json:"watchdog,omitempty"`
-	FencingSuspended bool            `json:"free,omitempty"` // let_go came, and no hold since
+	FencingSuspended bool            `json:"free,omitempty"` // see OpSuspendFencing
 }
 
 // Exit describes how the last server ended. Code 0 does not imply a clean shutdown: PostgreSQL also returns it after an
@@ -114,49 +117,52 @@ type Exit struct {
 	Code   int       `json:"code"`   // exit code, -1: ended by a signal, or unknown
 	Signal int       `json:"signal"` // 0: none, or unknown
 	At     time.Time `json:"at"`
-	Fenced bool      `json:"fenced"` // the sentinel ended it because its lease did
+	Fenced bool      `json:"fenced"` // the sentinel stopped it because it had no valid lease
 	Reason string    `json:"reason"`
 	Cause  Cause     `json:"cause,omitzero"`
 }
 
-// Cause is an Exit's reason in the form that the history stores. Code is an fsm.ReasonCode.
+// Cause is the machine-readable reason for a server's exit, which the cluster's event history stores. Code is an
+// fsm.ReasonCode, and Args are the values that its message mentions.
 type Cause struct {
 	Code string    `json:"code"`
 	Args [2]string `json:"args"`
 }
 
-// Response answers the request of the same id. Code is empty when it succeeded.
+// Response is the sentinel's answer to the Request with the same ID. Code is empty on success.
 type Response struct {
 	ID      uint64  `json:"id"`
-	Version string  `json:"version,omitempty"` // hello: the sentinel's version
+	Version string  `json:"version,omitempty"` // the sentinel's version, for OpHello
 	Code    Code    `json:"code,omitempty"`
 	Error   string  `json:"error,omitempty"`
-	Status  *Status `json:"status,omitempty"` // all but ping, deadline and shutdown
+	Status  *Status `json:"status,omitempty"` // nil for OpPing, OpDeadline and OpShutdown
 }
 
-// Kind names an event.
+// Kind is the type of an Event.
 type Kind string
 
-// The events.
+// These are the kinds of events.
 const (
-	Exited     Kind = "exited"     // the postmaster ended and no process is left; Status.LastExit tells how
-	Fenced     Kind = "fenced"     // the sentinel began to end the server because of its lease
+	Exited     Kind = "exited"     // all of the server's processes have exited; see Status.LastExit
+	Fenced     Kind = "fenced"     // the sentinel began to stop the server because its lease expires or is missing
 	RoleChange Kind = "role"       // Status.Role is the new role
-	Superseded Kind = "superseded" // another agent said hello; this connection ends
-	Closed     Kind = "closed"     // made by the Client: the connection ended; the last event
+	Superseded Kind = "superseded" // another agent has connected; this connection is closed
+	Closed     Kind = "closed"     // the connection has closed; Client generates this as the last event
 )
 
-// Event is pushed by the sentinel. Events are hints: after a new Dial the Status tells what was missed.
+// Event is a notification from the sentinel to the agent. Events can be lost, so after reconnecting the agent must rely
+// on Status.
 type Event struct {
 	Kind   Kind    `json:"event"`
 	Reason string  `json:"reason,omitempty"`
 	Status *Status `json:"status,omitempty"`
 }
 
-// Code classifies a refusal. It is an error, so that errors.Is(err, ErrRunning) works on what the Client returns.
+// Code says why the sentinel refused a request. It implements error, so that errors.Is(err, ErrRunning) works on the
+// errors of Client.
 type Code string
 
-// The codes.
+// These are the reasons for which the sentinel refuses a request.
 const (
 	ErrInvalid     Code = "invalid"      // malformed request
 	ErrUnsupported Code = "unsupported"  // operation unknown to this sentinel
@@ -167,16 +173,17 @@ const (
 	ErrInstance    Code = "instance"     // deadline for another sentinel instance
 	ErrStale       Code = "stale"        // deadline older than the known one
 	ErrDeadline    Code = "no_deadline"  // no valid deadline of that epoch
-	ErrEpoch       Code = "epoch"        // the server, or an earlier promotion, has that or another epoch
+	ErrEpoch       Code = "epoch"        // the epoch was already used, or conflicts with the server's epoch
 	ErrIdentity    Code = "not_that_one" // the process to adopt is not that data directory's postmaster
-	ErrWatchdog    Code = "watchdog"     // it is required and not to be had; the epoch is used up
-	ErrFailed      Code = "failed"       // the system refused: see the message
+	ErrWatchdog    Code = "watchdog"     // the required watchdog is unavailable; the epoch cannot be used again
+	ErrFailed      Code = "failed"       // an operating system call failed; see the message
 )
 
-// Error makes a Code an error.
+// Error implements the error interface.
 func (c Code) Error() string { return "sentinel: " + string(c) }
 
-// Error is a refusal by the sentinel, with the operator's remedy in Message. It unwraps to its Code.
+// Error is returned when the sentinel refuses a request. Message explains the reason and what to do. The error unwraps
+// to its Code.
 type Error struct {
 	Code    Code
 	Message string
@@ -192,7 +199,7 @@ func refuse(c Code, format string, args ...any) error {
 	return &Error{Code: c, Message: fmt.Sprintf(format, args...)}
 }
 
-// encode makes one line of a message.
+// encode returns a message as one line of JSON. It fails if the line would exceed MaxLine.
 func encode(m any) ([]byte, error) {
 	b, err := json.Marshal(m)
 	if err != nil {

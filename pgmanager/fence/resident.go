@@ -9,9 +9,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ReleaseStartupPages gives back the pages of the program file that only start-up touched. They are clean pages of a file: what
-// is needed again is read again. It returns how many bytes of mappings it looked at; a failure costs nothing but
-// memory.
+// ReleaseStartupPages reduces the resident memory of this process by dropping the executable's read-only pages, many of
+// which only initialization has used. The kernel reads a page from the file again when it is needed. The result is the
+// size of the affected mappings in bytes. A failure is harmless.
 func ReleaseStartupPages() (bytes uint64, err error) {
 	exe, err := os.Readlink("/proc/self/exe")
 	if err != nil {
@@ -31,7 +31,8 @@ func ReleaseStartupPages() (bytes uint64, err error) {
 		if _, err := fmt.Sscanf(sc.Text(), "%x-%x %s", &from, &to, &perms); err != nil || strings.Contains(perms, "w") {
 			continue
 		}
-		if _, _, errno := unix.Syscall(unix.SYS_MADVISE, uintptr(from), uintptr(to-from), unix.MADV_DONTNEED); errno != 0 {
+		_, _, errno := unix.Syscall(unix.SYS_MADVISE, uintptr(from), uintptr(to-from), unix.MADV_DONTNEED)
+		if errno != 0 {
 			return bytes, fmt.Errorf("give back start-up's pages: %w", errno)
 		}
 		bytes += to - from

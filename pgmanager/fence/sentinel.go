@@ -12,58 +12,59 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Intervals of the loop. With no server it has no timer at all.
+// These are the intervals of the sentinel's event loop, which does not poll while no server runs.
 const (
-	deadlinePoll      = 100 * time.Millisecond // the deadline when it is near, or when there is no alarm
-	rolePoll          = 250 * time.Millisecond // standby.signal, of a standby
-	promotePoll       = 10 * time.Millisecond  // the same, while a promotion is under way
+	deadlinePoll      = 100 * time.Millisecond // checks of a near deadline, or of any without an alarm
+	rolePoll          = 250 * time.Millisecond // checks of a standby's standby.signal
+	promotePoll       = 10 * time.Millisecond  // checks of standby.signal during a promotion
 	slowKillThreshold = time.Second            // a kill that takes longer is logged
 )
 
-// Config is what Run needs.
+// Config is the configuration of a sentinel process.
 type Config struct {
 	Socket  string // path of the Unix socket; Socket+".lock" is locked while Run lives
 	LogFile string // empty: standard error
-	Version string // told in hello
+	Version string // reported to the agent when it connects
 
-	openWatchdog openDevice // nil: the kernel's
+	openWatchdog openDevice // replaces the kernel's watchdog in tests
 }
 
-// phase is where the server's life is. It only goes forward, then back to idle.
+// phase is the lifecycle state of the supervised server. It advances in the order of the constants, may skip stopping,
+// and returns to idle when all processes have exited.
 type phase int
 
 const (
 	idle     phase = iota
-	running        // watched
-	stopping       // told to end; killed at killAt
-	killing        // everything is being killed, until nothing is left
+	running        // the server runs
+	stopping       // a shutdown was signalled; SIGKILL follows at killAt
+	killing        // SIGKILL is repeated until no process is left
 )
 
-// waiter is a stop or kill that is answered when no process is left.
+// waiter is a stop or kill request whose response is sent when all PostgreSQL processes have exited.
 type waiter struct {
 	c  *conn
 	id uint64
 }
 
-// sentinel is the state of the loop. Only the loop's goroutine touches it.
+// sentinel holds the state of the sentinel's event loop. Only the goroutine of that loop may access it.
 type sentinel struct {
 	cfg Config
 	log *slog.Logger
 	srv *server
 
-	alarm    *alarm // nil: the system has none
+	alarm    *alarm // nil if timerfd is unavailable
 	watchdog watchdog
 
 	guard              guard
 	pm                 *postmaster
 	phase              phase
-	killAt             *Stamp // while stopping; nil: no limit but the guard's
-	reason             string // why it was stopped or killed
-	cause              Cause  // the same as a code
+	killAt             *Stamp // when a shutdown turns into a kill; nil if only the lease limits it
+	reason             string // why the server was stopped or killed
+	cause              Cause  // reason in machine-readable form
 	fenced             bool
-	promotionSignalled bool          // the promotion has reached the postmaster
-	nextRoleCheck      Stamp         // next look at standby.signal
-	exit               *Exit         // of this postmaster, once it ended
+	promotionSignalled bool          // the postmaster was signalled to promote
+	nextRoleCheck      Stamp         // when to check standby.signal again
+	exit               *Exit         // nil until the current postmaster has exited
 	childless          bool          // wait4 found no child
 	killBackoff        time.Duration // until the next pass of the kill
 	killSince          Stamp
@@ -75,11 +76,11 @@ type sentinel struct {
 	exiting  bool
 }
 
-// Run is the sentinel. It serves the socket until an agent asks for shutdown, or SIGTERM comes or ctx ends, and refuses
-// each of these while a process of PostgreSQL is left. SIGHUP, SIGINT and SIGPIPE are ignored. The error says why it
-// could not begin.
+// Run runs the sentinel and serves its Unix socket. It returns when the agent requests a shutdown, SIGTERM arrives or
+// ctx ends, but it ignores each of these while any PostgreSQL process is running. It always ignores SIGHUP, SIGINT and
+// SIGPIPE. It returns an error only if it cannot start.
 func Run(ctx context.Context, cfg Config) error {
-	runtime.LockOSThread() // for ever: the postmaster's parent-death signal hangs on this thread
+	runtime.LockOSThread() // Never unlocked: the postmaster gets SIGQUIT when this thread exits.
 	w := newAsyncWriter(cfg.LogFile)
 	log := slog.New(slog.NewTextHandler(w, nil)).With("component", "sentinel", "pid", os.Getpid())
 	defer func() {
@@ -153,7 +154,8 @@ func (s *sentinel) terminate(by string) {
 	s.exiting = true
 }
 
-// adoptedGone is ready once, when the adopted postmaster has ended.
+// adoptedGone returns a channel that is closed when an adopted postmaster exits. It returns nil if there is no such
+// postmaster, or if the exit has been handled.
 func (s *sentinel) adoptedGone() <-chan struct{} {
 	if s.pm == nil || s.exit != nil {
 		return nil
@@ -161,7 +163,8 @@ func (s *sentinel) adoptedGone() <-chan struct{} {
 	return s.pm.gone
 }
 
-// step does whatever is due at now. It may be called at any time.
+// step does the work that is due: it reaps children, checks the role and the deadline, continues a kill and pings the
+// watchdog. It is safe to call at any time.
 func (s *sentinel) step(now Stamp) {
 	s.reap()
 	if s.phase == running || s.phase == stopping {
@@ -174,7 +177,8 @@ func (s *sentinel) step(now Stamp) {
 	s.maintainWatchdog(now)
 }
 
-// maintainWatchdog pats while the server may run for longer than the watchdog waits.
+// maintainWatchdog pings the kernel watchdog while the lease has at least one watchdog timeout left, or if the watchdog
+// cannot be disarmed.
 func (s *sentinel) maintainWatchdog(now Stamp) {
 	end, armed := s.guard.stopDeadline(now)
 	if armed || s.watchdog.unstoppable {
@@ -182,7 +186,7 @@ func (s *sentinel) maintainWatchdog(now Stamp) {
 	}
 }
 
-// reap collects ended children, the postmaster among them.
+// reap collects the exit status of all exited children, and handles the postmaster's exit.
 func (s *sentinel) reap() {
 	for {
 		var ws unix.WaitStatus
@@ -209,7 +213,7 @@ func exitOf(ws unix.WaitStatus, reason string) Exit {
 	return Exit{Code: ws.ExitStatus(), Reason: reason}
 }
 
-// onPostmasterExit notes the end of the postmaster; what is left of its children is killed.
+// onPostmasterExit records the postmaster's exit and starts to kill its remaining children.
 func (s *sentinel) onPostmasterExit(e Exit) {
 	if e.Reason == "" {
 		s.setReason("exited", "the postmaster ended by itself")
@@ -220,7 +224,8 @@ func (s *sentinel) onPostmasterExit(e Exit) {
 	s.startKill(e.Reason)
 }
 
-// watchRole looks for a standby that became writable, however it was promoted. A primary stays one until it is gone.
+// watchRole signals a scheduled promotion, and polls standby.signal to detect any promotion, including an external one.
+// A promoted server counts as a primary until it exits.
 func (s *sentinel) watchRole(now Stamp) {
 	if s.guard.primary || s.nextRoleCheck.Until(now) > 0 {
 		return
@@ -250,7 +255,8 @@ func (s *sentinel) orderPromotion() {
 	s.promotionSignalled = done
 }
 
-// watchDeadline begins or completes the stop of a server whose right to run ends.
+// watchDeadline fences a server whose lease is expiring: it sends SIGQUIT shortly before the deadline, and SIGKILL at
+// the deadline. It also kills a server whose shutdown has timed out.
 func (s *sentinel) watchDeadline(now Stamp) {
 	end, armed := s.killDeadline(now)
 	switch {
@@ -266,7 +272,8 @@ func (s *sentinel) watchDeadline(now Stamp) {
 	}
 }
 
-// killDeadline is when everything is killed.
+// killDeadline returns when all of the server's processes get SIGKILL, and false if the server has no deadline. With an
+// armed watchdog this is slightly before the lease deadline, so that the kill can prevent the reset.
 func (s *sentinel) killDeadline(now Stamp) (Stamp, bool) {
 	end, armed := s.guard.stopDeadline(now)
 	if armed && s.watchdog.armed() {
@@ -305,7 +312,8 @@ func (s *sentinel) setReason(code, format string, args ...any) {
 	}
 }
 
-// stop tells the postmaster to end. An earlier killAt stays.
+// stop sends the postmaster a shutdown signal, and schedules a kill at killAt unless an earlier kill is scheduled.
+// killAt may be nil.
 func (s *sentinel) stop(sig unix.Signal, killAt *Stamp) {
 	s.phase = stopping
 	if err := s.pm.signal(sig); err != nil {
@@ -328,7 +336,7 @@ func (s *sentinel) startKill(reason string) {
 	}
 }
 
-// killPass kills what is there, and finishes when nothing is.
+// killPass sends SIGKILL to the remaining processes, and completes the stop if none is left.
 func (s *sentinel) killPass(now Stamp) {
 	left, err := s.killOnce(s.maySpareCollector(now))
 	if err != nil {
@@ -345,7 +353,8 @@ func (s *sentinel) killPass(now Stamp) {
 	}
 }
 
-// onAllProcessesGone reports that nothing is left.
+// onAllProcessesGone resets the sentinel to idle, disarms the watchdog, notifies the agent and answers the waiting stop
+// and kill requests.
 func (s *sentinel) onAllProcessesGone() {
 	s.log.Info("server ended", "postmaster", s.pm.pid, "code", s.exit.Code, "signal", s.exit.Signal, "fenced",
 		s.exit.Fenced, "reason", s.exit.Reason)
@@ -364,19 +373,19 @@ func (s *sentinel) onAllProcessesGone() {
 	s.waiters = nil
 }
 
-// sleepDuration returns the time until something is due.
+// sleepDuration returns how long the event loop may sleep, and false if the loop needs no timer.
 func (s *sentinel) sleepDuration(now Stamp) (time.Duration, bool) {
 	end, _ := s.guard.stopDeadline(now)
-	pat, tended := s.watchdog.nextPing(now, end)
+	untilPing, pingDue := s.watchdog.nextPing(now, end)
 	switch s.phase {
 	case idle:
-		return pat, tended
+		return untilPing, pingDue
 	case killing:
 		return s.killBackoff, true
 	}
 	d := time.Duration(1<<63 - 1)
-	if tended {
-		d = pat
+	if pingDue {
+		d = untilPing
 	}
 	if at, ok := s.nextStopTime(now); ok {
 		d = min(d, s.nextWakeup(at.Until(now)))

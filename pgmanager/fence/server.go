@@ -16,13 +16,14 @@ import (
 
 const (
 	maxConns      = 16
-	helloTimeout  = 10 * time.Second // a connection without hello is closed after as long a silence
+	helloTimeout  = 10 * time.Second // idle timeout of a connection that has not sent OpHello
 	writeTimeout  = time.Second
 	sendQueueSize = 64
 	maxSockPath   = 107 // bytes, the kernel's limit
 )
 
-// server carries lines between connections and the loop. It knows no state of PostgreSQL.
+// server accepts connections on the sentinel's Unix socket, and passes their requests to the event loop. It knows
+// nothing about PostgreSQL.
 type server struct {
 	log      *slog.Logger
 	ln       *net.UnixListener
@@ -35,14 +36,14 @@ type server struct {
 	conns map[*conn]struct{}
 }
 
-// incoming is a request, or the news that the connection ended.
+// incoming is a message for the event loop: a client's request, or a notice that the client's connection has closed.
 type incoming struct {
 	c     *conn
 	req   Request
 	ended bool
 }
 
-// conn is one connection. Sending never waits: a peer that does not read is cut off.
+// conn is a client's connection to the sentinel. Sending never blocks: a client that does not read is disconnected.
 type conn struct {
 	nc *net.UnixConn
 
@@ -51,7 +52,8 @@ type conn struct {
 	closed bool
 }
 
-// listen takes the lock, so that two sentinels never serve one socket, and replaces a socket that a dead one left.
+// listen creates the sentinel's Unix socket, and replaces a stale socket file. It first locks the file path+".lock", so
+// that two sentinels never serve the same socket.
 func listen(path string, log *slog.Logger) (*server, error) {
 	if len(path) > maxSockPath {
 		return nil, fmt.Errorf("listen on %s: the path is longer than %d bytes, choose a shorter one", path,
@@ -105,7 +107,7 @@ func (s *server) accept() {
 	}
 }
 
-// checkPeer admits the sentinel's own user and root.
+// checkPeer returns an error unless the client runs as root or as the sentinel's user.
 func checkPeer(nc *net.UnixConn) error {
 	raw, err := nc.SyscallConn()
 	if err != nil {
@@ -193,7 +195,7 @@ func (s *server) write(c *conn) {
 	s.mu.Unlock()
 }
 
-// close ends all connections once they have been sent what is queued.
+// close stops listening, and closes each connection after its queued messages have been sent.
 func (s *server) close() {
 	close(s.done)
 	_ = s.ln.Close() // unlinks the socket
@@ -226,7 +228,7 @@ func (c *conn) send(m any) {
 	}
 }
 
-// closeAfterFlush ends the connection after what is queued.
+// closeAfterFlush closes the connection after its queued messages have been sent.
 func (c *conn) closeAfterFlush() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -18,17 +18,18 @@ import (
 // spawnTimeout bounds the wait for a new sentinel to answer.
 const spawnTimeout = 10 * time.Second
 
-// SpawnConfig tells how to start a sentinel.
+// SpawnConfig describes how to start a sentinel process.
 type SpawnConfig struct {
 	Executable string   // absolute path
 	Args       []string // without the program's name
 	Env        []string // nil: the caller's
-	LogFile    string   // gets what it prints before and after its own log
-	Socket     string   // the socket that Args makes it serve
+	LogFile    string   // receives the sentinel's standard output and standard error
+	Socket     string   // the Unix socket on which the sentinel will listen
 }
 
-// Spawn starts a sentinel that outlives the caller, unless one answers on the socket already, and returns once it
-// answers. The caller's supervisor must not kill it along with the agent (systemd: KillMode=process).
+// Spawn starts a sentinel as a detached process, and waits until it responds. It does nothing if a sentinel already
+// responds on the socket. The service manager must not kill the sentinel together with the agent (systemd:
+// KillMode=process).
 func Spawn(ctx context.Context, cfg SpawnConfig) error {
 	ctx, cancel := context.WithTimeout(ctx, spawnTimeout)
 	defer cancel()
@@ -47,30 +48,30 @@ func Spawn(ctx context.Context, cfg SpawnConfig) error {
 	cmd := exec.Command(cfg.Executable, cfg.Args...)
 	cmd.Env, cmd.Dir, cmd.Stdout, cmd.Stderr = cfg.Env, "/", log, log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
-	if os.Geteuid() == 0 { // with root's rights on files, which the caller may have given up
+	if os.Geteuid() == 0 { // The sentinel gets root's file permissions, which the caller may have dropped.
 		cmd.SysProcAttr.Credential = &syscall.Credential{}
 	}
 	if err := startWithDefaultTimerSlack(cmd.Start); err != nil {
 		return fmt.Errorf("start sentinel: %w", err)
 	}
 	ended := make(chan error, 1)
-	go func() { ended <- cmd.Wait() }() // so that it leaves no zombie while the agent lives
+	go func() { ended <- cmd.Wait() }() // Wait reaps a sentinel that exits before the agent.
 	return awaitSentinel(ctx, cfg, ended)
 }
 
-// defaultTimerSlack is how late the kernel may end a sleep of an ordinary process.
+// defaultTimerSlack is Linux's default timer slack: how much later than requested the kernel may end a sleep.
 const defaultTimerSlack = 50 * time.Microsecond
 
-// startWithDefaultTimerSlack starts a process with the usual slack of timers, whatever the caller's own is: the
-// sentinel and PostgreSQL inherit it.
+// startWithDefaultTimerSlack calls start while this thread has the default timer slack. Otherwise the sentinel and
+// PostgreSQL would inherit the caller's timer slack.
 func startWithDefaultTimerSlack(start func() error) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	own, err := unix.PrctlRetInt(unix.PR_GET_TIMERSLACK, 0, 0, 0, 0)
 	if err != nil {
-		return start() // late sleeps are better than no sentinel
+		return start() // Imprecise timers are better than no sentinel.
 	}
-	_ = unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(defaultTimerSlack.Nanoseconds()), 0, 0, 0) // as above
+	_ = unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(defaultTimerSlack.Nanoseconds()), 0, 0, 0) // A failure is tolerated.
 	defer func() { _ = unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(own), 0, 0, 0) }()
 	return start()
 }
@@ -84,7 +85,7 @@ func awaitSentinel(ctx context.Context, cfg SpawnConfig, ended <-chan error) err
 		select {
 		case exit := <-ended:
 			if _, err := Peek(ctx, cfg.Socket); err == nil {
-				return nil // another was quicker and holds the lock
+				return nil // Another sentinel started first and holds the lock.
 			}
 			return fmt.Errorf("start sentinel: %w", errors.Join(errors.New("it ended at once: see "+cfg.LogFile), exit))
 		case <-ctx.Done():

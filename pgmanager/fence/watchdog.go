@@ -12,24 +12,24 @@ import (
 // WatchdogMode says whether a primary runs under the kernel's watchdog.
 type WatchdogMode string
 
-// The modes.
+// These are the values of WatchdogMode.
 const (
 	WatchdogOff       WatchdogMode = "off"
-	WatchdogAutomatic WatchdogMode = "automatic" // used when it can be had
+	WatchdogAutomatic WatchdogMode = "automatic" // used if the device is available
 	WatchdogRequired  WatchdogMode = "required"  // no promotion without it
 )
 
-// WatchdogState tells what the watchdog does.
+// WatchdogState is the state of the kernel watchdog device.
 type WatchdogState string
 
-// The states.
+// These are the values of WatchdogState.
 const (
-	WatchdogIdle   WatchdogState = "idle"   // the device is there; it is opened with the next promotion
-	WatchdogArmed  WatchdogState = "armed"  // the machine is reset unless the sentinel pats it
+	WatchdogIdle   WatchdogState = "idle"   // the device is available, and is armed at the next promotion
+	WatchdogArmed  WatchdogState = "armed"  // the machine is reset unless the sentinel keeps pinging
 	WatchdogFailed WatchdogState = "failed" // see Problem
 )
 
-// WatchdogRequest sets the watchdog. It counts from the next promotion on.
+// WatchdogRequest configures the kernel watchdog. It takes effect at the next promotion.
 type WatchdogRequest struct {
 	Mode   WatchdogMode `json:"mode"`
 	Device string       `json:"device"` // absolute path
@@ -46,69 +46,70 @@ type WatchdogStatus struct {
 }
 
 const (
-	// watchdogTimeout is asked of the device, which may know longer ones only.
+	// watchdogTimeout is the timeout that the sentinel requests. The device may support only longer timeouts.
 	watchdogTimeout = 2 * time.Second
 	pingInterval    = 400 * time.Millisecond
-	// In the last moments in which it may be patted it is patted more often: an orderly fence has the whole of its
-	// timeout then.
+	// Pings must stop one timeout before the lease deadline. During the last finalPingWindow before that point they are
+	// more frequent, so that fencing has almost the whole timeout to finish before the reset.
 	finalPingWindow     = 100 * time.Millisecond
 	finalPingInterval   = 20 * time.Millisecond
-	failureReportPeriod = 30 * time.Second // a watchdog that was not to be had counts as failed for so long
-	// killLead is how long before the end everything is killed while the watchdog is armed: after an orderly fence
-	// nothing is left when the machine would be reset.
+	failureReportPeriod = 30 * time.Second // how long Status reports a failure to arm the watchdog
+	// killLead is how long before the lease deadline the server is killed while the watchdog is armed. The sentinel
+	// then has time to disarm the watchdog before it resets the machine.
 	killLead = 300 * time.Millisecond
 )
 
-// device is an open watchdog.
+// device is an open watchdog device, which resets the machine unless it is pinged within its timeout.
 type device interface {
 	ping() error
-	// setTimeout asks for d and answers what the device really takes.
+	// setTimeout requests the timeout d, and returns the timeout that the device has chosen.
 	setTimeout(d time.Duration) (time.Duration, error)
-	// disarm stops it for good and closes it. After an error it counts on and stays open.
+	// disarm stops the watchdog and closes the device. After an error the watchdog is still armed and open.
 	disarm() error
-	// abandon closes it without stopping it.
+	// abandon closes the device and leaves the watchdog armed.
 	abandon()
 }
 
-// openDevice opens a watchdog, which begins to count with that. Tests put another one in its place.
+// openDevice opens a watchdog device, which also arms it. Tests substitute a fake.
 type openDevice func(path string) (device, error)
 
-// mayPing is the rule: a machine whose watchdog is patted now is reset by now + timeout, which must not be later than
-// end.
-func mayPing(now, end Stamp, timeout time.Duration) bool { return end.Until(now) >= timeout }
+// mayPing reports whether the watchdog may be pinged now. A ping postpones the reset to now + timeout, which must not
+// be later than the lease deadline.
+func mayPing(now, deadline Stamp, timeout time.Duration) bool { return deadline.Until(now) >= timeout }
 
-// timeUntilPing returns the time until the next pat of a watchdog patted at last; ok is false when none may come before end any
-// more.
-func timeUntilPing(now, last, end Stamp, timeout time.Duration) (d time.Duration, ok bool) {
-	if !mayPing(now, end, timeout) {
+// timeUntilPing returns the time until the next ping of the watchdog is due. ok is false if no further ping is allowed,
+// because a ping would postpone the reset beyond the lease deadline.
+func timeUntilPing(now, lastPing, deadline Stamp, timeout time.Duration) (d time.Duration, ok bool) {
+	if !mayPing(now, deadline, timeout) {
 		return 0, false
 	}
-	left := end.Until(now) - timeout
+	left := deadline.Until(now) - timeout
 	if left <= finalPingWindow {
-		return max(0, last.Add(finalPingInterval).Until(now)), true
+		return max(0, lastPing.Add(finalPingInterval).Until(now)), true
 	}
-	return max(0, min(last.Add(pingInterval).Until(now), left-finalPingWindow)), true
+	return max(0, min(lastPing.Add(pingInterval).Until(now), left-finalPingWindow)), true
 }
 
-// watchdog is the sentinel's hold on the device.
+// watchdog manages the kernel watchdog, which resets the machine if the sentinel fails to fence a primary in time.
 type watchdog struct {
 	WatchdogRequest
 	log         *slog.Logger
 	open        openDevice
 	dev         device // nil: closed
 	timeout     time.Duration
-	lastPing    Stamp // pat
+	lastPing    Stamp
 	problem     string
-	failedAt    Stamp // when it was not to be had
-	unstoppable bool  // it cannot be stopped: patted for ever
+	failedAt    Stamp // when arming last failed
+	unstoppable bool  // the driver cannot be stopped, so pings continue indefinitely
 }
 
-// arm opens the device for a server that must end at end. Armed already is no error.
-func (w *watchdog) arm(now, end Stamp) error {
+// arm arms the watchdog for a server that must have exited by the deadline. It does nothing if the watchdog is off or
+// already armed. A failure is returned only if the watchdog is required.
+func (w *watchdog) arm(now, deadline Stamp) error {
 	if w.Mode == "" || w.Mode == WatchdogOff || (w.dev != nil && !w.unstoppable) {
 		return nil
 	}
-	err := w.tryArm(now, end)
+	err := w.tryArm(now, deadline)
 	w.problem = ""
 	if err == nil {
 		w.log.Info("watchdog armed", "device", w.Device, "timeout", w.timeout.String())
@@ -122,11 +123,12 @@ func (w *watchdog) arm(now, end Stamp) error {
 	return nil
 }
 
-func (w *watchdog) tryArm(now, end Stamp) error {
+func (w *watchdog) tryArm(now, deadline Stamp) error {
 	if w.dev == nil {
 		dev, err := w.open(w.Device)
 		if err != nil {
-			return fmt.Errorf("open watchdog: %w: load a driver (modprobe softdog), give this user the right to it, and see that no other program uses it (systemd: RuntimeWatchdogSec=0)",
+			return fmt.Errorf("open watchdog: %w: load a driver (modprobe softdog), give this user the right to it, "+
+				"and see that no other program uses it (systemd: RuntimeWatchdogSec=0)",
 				err)
 		}
 		w.dev = dev
@@ -137,9 +139,10 @@ func (w *watchdog) tryArm(now, end Stamp) error {
 		err = fmt.Errorf("set the watchdog's timeout: %w", err)
 	case took < time.Second:
 		err = fmt.Errorf("set the watchdog's timeout: it answers %v, at least 1s is needed", took)
-	case !mayPing(now, end, took):
-		err = fmt.Errorf("the watchdog's shortest timeout is %v, which is too long for a lease that ends in %v: raise the setting ttl",
-			took, end.Until(now).Round(time.Millisecond))
+	case !mayPing(now, deadline, took):
+		err = fmt.Errorf("the watchdog's shortest timeout is %v, which is too long for a lease that ends in %v: "+
+			"raise the setting ttl",
+			took, deadline.Until(now).Round(time.Millisecond))
 	default:
 		w.timeout, w.unstoppable = took, false
 		err = w.dev.ping()
@@ -151,16 +154,16 @@ func (w *watchdog) tryArm(now, end Stamp) error {
 	return err
 }
 
-// armed reports whether a missed pat resets the machine because of the server.
+// armed reports whether the watchdog currently enforces a server's lease deadline.
 func (w *watchdog) armed() bool { return w.dev != nil && !w.unstoppable }
 
-// pingIfDue pats when that is due and allowed. end is when the server must be gone.
-func (w *watchdog) pingIfDue(now, end Stamp) {
+// pingIfDue pings the watchdog if a ping is due and would not postpone the reset beyond the lease deadline.
+func (w *watchdog) pingIfDue(now, deadline Stamp) {
 	if w.dev == nil {
 		return
 	}
 	if !w.unstoppable {
-		if d, ok := timeUntilPing(now, w.lastPing, end, w.timeout); !ok || d > 0 {
+		if d, ok := timeUntilPing(now, w.lastPing, deadline, w.timeout); !ok || d > 0 {
 			return
 		}
 	} else if w.lastPing.Add(pingInterval).Until(now) > 0 {
@@ -176,19 +179,19 @@ func (w *watchdog) pingIfDue(now, end Stamp) {
 	w.problem, w.lastPing = "", now
 }
 
-// nextPing returns the time until tend has something to do.
-func (w *watchdog) nextPing(now, end Stamp) (time.Duration, bool) {
+// nextPing returns the time until the next ping is due, and false if no ping will be due.
+func (w *watchdog) nextPing(now, deadline Stamp) (time.Duration, bool) {
 	switch {
 	case w.dev == nil:
 		return 0, false
 	case w.unstoppable:
 		return w.lastPing.Add(pingInterval).Until(now), true
 	}
-	return timeUntilPing(now, w.lastPing, end, w.timeout)
+	return timeUntilPing(now, w.lastPing, deadline, w.timeout)
 }
 
-// disarm stops the device once nothing of the server is left. One that its driver does not let stop is patted on, since
-// the machine is well.
+// disarm stops the watchdog when no server needs fencing. If the driver cannot be stopped (nowayout), the sentinel
+// keeps pinging it, because there is no reason to reset the machine.
 func (w *watchdog) disarm(now Stamp) {
 	if w.dev == nil || w.unstoppable {
 		return
@@ -204,7 +207,7 @@ func (w *watchdog) disarm(now Stamp) {
 	w.log.Info("watchdog stopped", "device", w.Device)
 }
 
-// close is the sentinel's end.
+// close stops the watchdog when the sentinel exits. If the driver cannot be stopped, the machine will be reset.
 func (w *watchdog) close() {
 	if w.dev == nil {
 		return
@@ -217,12 +220,15 @@ func (w *watchdog) close() {
 	w.dev = nil
 }
 
-// status looks at a device that is not open only: opening it would arm it.
+// status returns the watchdog's state, or nil if the watchdog is off. It checks a closed device with access(2) only,
+// because opening the device would arm it.
 func (w *watchdog) status(now Stamp) *WatchdogStatus {
 	if w.Mode == "" || w.Mode == WatchdogOff {
 		return nil
 	}
-	st := WatchdogStatus{WatchdogRequest: w.WatchdogRequest, State: WatchdogIdle, Problem: w.problem, Unstoppable: w.unstoppable}
+	st := WatchdogStatus{
+		WatchdogRequest: w.WatchdogRequest, State: WatchdogIdle, Problem: w.problem, Unstoppable: w.unstoppable,
+	}
 	switch {
 	case w.dev != nil:
 		st.State, st.TimeoutMS = WatchdogArmed, w.timeout.Milliseconds()
@@ -237,7 +243,7 @@ func (w *watchdog) status(now Stamp) *WatchdogStatus {
 	return &st
 }
 
-// kernelWatchdog is a device of the kernel's watchdog interface.
+// kernelWatchdog implements device for a Linux watchdog such as /dev/watchdog.
 type kernelWatchdog struct{ f *os.File }
 
 func openKernelWatchdog(path string) (device, error) {
@@ -265,8 +271,8 @@ func (k kernelWatchdog) setTimeout(d time.Duration) (time.Duration, error) {
 	return time.Duration(int32(took)) * time.Second, nil
 }
 
-// disarm asks the driver first: one loaded with nowayout says that it is busy, while after a close without its consent
-// the machine is reset.
+// disarm stops the watchdog and closes the device. It first tries WDIOS_DISABLECARD, to which a driver with nowayout
+// answers EBUSY. The device then stays open, because closing it would end the pings and reset the machine.
 func (k kernelWatchdog) disarm() error {
 	err := unix.IoctlSetPointerInt(int(k.f.Fd()), unix.WDIOC_SETOPTIONS, unix.WDIOS_DISABLECARD)
 	if err == unix.EBUSY {

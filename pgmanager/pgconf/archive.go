@@ -8,7 +8,8 @@ import (
 	"matriarch/fsm"
 )
 
-// ParseWALFileName reads the name of a file that PostgreSQL archives. segSize is in bytes.
+// ParseWALFileName parses the name of a file that PostgreSQL archives: a complete or partial WAL segment, a timeline
+// history file or a backup history file. segSize is the WAL segment size in bytes.
 func ParseWALFileName(name string, segSize uint64) (fsm.WALFile, error) {
 	if tl, ok := ParseHistoryName(name); ok {
 		return fsm.WALFile{Kind: fsm.TimelineHistory, Timeline: tl}, nil
@@ -33,8 +34,8 @@ func ParseWALFileName(name string, segSize uint64) (fsm.WALFile, error) {
 
 var backupHistorySuffix = regexp.MustCompile(`^[0-9A-F]{8}\.backup$`)
 
-// ExpandCommand renders an archive_command or restore_command as PostgreSQL does: %f is the file's name, %p its path, %r the
-// name of the file from which recovery would start again, %% a percent sign.
+// ExpandCommand replaces the placeholders in an archive_command or restore_command as PostgreSQL does: %f by name, %p
+// by path, and %% by a percent sign. %r is replaced by restart, the name of the WAL file with the last restartpoint.
 func ExpandCommand(template, name, path, restart string) string {
 	return strings.NewReplacer("%%", "%", "%f", name, "%p", path, "%r", restart).Replace(template)
 }

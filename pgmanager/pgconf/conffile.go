@@ -7,14 +7,14 @@ import (
 	"strings"
 )
 
-// includeMark ends the line that Matriarch appends to postgresql.conf, so that it is recognised in a copy from another
-// host, where the path differs.
+// includeMark is the comment at the end of the include line that Matriarch appends to postgresql.conf. It identifies
+// that line even in a file that was cloned from another host, where the included path differs.
 const includeMark = "# managed by matriarch, keep this line last"
 
 // Setting is one line of a configuration file.
 type Setting struct{ Name, Value string }
 
-// splitSetting reads one line of a configuration file; ok is false for blank lines, comments and rubbish.
+// splitSetting parses one line of a configuration file. ok is false for blank lines, comments and malformed lines.
 func splitSetting(line string) (s Setting, ok bool) {
 	line = strings.TrimSpace(line)
 	end := strings.IndexAny(line, "= \t")
@@ -27,8 +27,8 @@ func splitSetting(line string) (s Setting, ok bool) {
 	return Setting{Name: strings.ToLower(line[:end]), Value: value}, ok
 }
 
-// ParseFile returns the settings of a configuration file in their order; for equal names PostgreSQL takes the last.
-// Lines it does not understand are left out.
+// ParseFile returns the settings of a file in postgresql.conf syntax, in their order. It keeps duplicates, of which
+// PostgreSQL uses the last, and skips malformed lines.
 func ParseFile(content []byte) []Setting {
 	var out []Setting
 	for line := range strings.SplitSeq(string(content), "\n") {
@@ -39,8 +39,8 @@ func ParseFile(content []byte) []Setting {
 	return out
 }
 
-// StripManaged removes the lines of postgresql.auto.conf that would override a managed setting, and returns their
-// names.
+// StripManaged removes the lines of postgresql.auto.conf that would override a setting that Matriarch manages. It
+// returns the remaining content and the names of the removed settings.
 func StripManaged(content []byte) (rest []byte, removed []string) {
 	var out bytes.Buffer
 	for line := range strings.SplitAfterSeq(string(content), "\n") {
@@ -53,8 +53,9 @@ func StripManaged(content []byte) (rest []byte, removed []string) {
 	return out.Bytes(), removed
 }
 
-// EnsureInclude returns postgresql.conf with exactly one managed include line, naming path, behind every other line; it
-// has to be last since later settings win. changed is false when content is so already.
+// EnsureInclude returns the content of postgresql.conf with exactly one include line for Matriarch's settings file at
+// path. That line comes last, because later settings override earlier ones. changed is false if the content already had
+// this form.
 func EnsureInclude(content []byte, path string) (out []byte, changed bool) {
 	want := "include " + QuoteSetting(path) + " " + includeMark
 	lines := strings.Split(strings.TrimRight(string(content), "\n"), "\n")
@@ -67,11 +68,12 @@ func EnsureInclude(content []byte, path string) (out []byte, changed bool) {
 	return out, !bytes.Equal(out, content)
 }
 
-// refusedMark begins a line that Disable has turned into a comment.
+// refusedMark is the prefix with which CommentOutLines disables a line.
 const refusedMark = "# refused by PostgreSQL: "
 
-// CommentOutLines turns lines, counted from 1, into comments. If the file does not end with a newline, Disable only appends
-// one, because PostgreSQL reports an error in such a last line with a number that is too low.
+// CommentOutLines comments out the lines with the given numbers, which start at 1. If the content does not end with a
+// newline, it only appends the newline. PostgreSQL reports too low a number for an error in an unterminated last line,
+// so the given numbers could be wrong.
 func CommentOutLines(content []byte, lines []int) []byte {
 	if len(content) > 0 && content[len(content)-1] != '\n' {
 		return append(bytes.Clone(content), '\n')
@@ -88,7 +90,8 @@ func CommentOutLines(content []byte, lines []int) []byte {
 	return []byte(strings.Join(all, ""))
 }
 
-// CommentedOutLines lists the lines that Disable has turned into comments.
+// CommentedOutLines returns the numbers, starting at 1, of the lines that were commented out because PostgreSQL refused
+// them.
 func CommentedOutLines(content []byte) (lines []int) {
 	for i, l := range strings.Split(string(content), "\n") {
 		if strings.HasPrefix(l, refusedMark) {
@@ -98,7 +101,7 @@ func CommentedOutLines(content []byte) (lines []int) {
 	return lines
 }
 
-// LineOf is the last line, counted from 1, that gives a setting; 0: none does.
+// LineOf returns the number of the last line that sets the named parameter, or 0 if no line does. Numbers start at 1.
 func LineOf(content []byte, name string) (line int) {
 	for i, l := range strings.Split(string(content), "\n") {
 		if s, ok := splitSetting(l); ok && s.Name == strings.ToLower(name) {
@@ -108,8 +111,8 @@ func LineOf(content []byte, name string) (line int) {
 	return line
 }
 
-// LineOfInclude is the last line, counted from 1, that includes path; 0: none does. dir is where the file lies that
-// content is of.
+// LineOfInclude returns the number of the last line that includes the file at path, or 0 if no line does. Numbers start
+// at 1. Relative includes are resolved against dir, the directory of the configuration file.
 func LineOfInclude(content []byte, dir, path string) (line int) {
 	for i, l := range strings.Split(string(content), "\n") {
 		s, ok := splitSetting(l)
@@ -140,8 +143,9 @@ func SameValue(a, b string) bool {
 	return plain(a) == plain(b)
 }
 
-// FilterForRestoredCopy returns the settings of a configuration file that a separate copy of its server may keep, and names the
-// others: commands, libraries and paths can lead back to the original.
+// FilterForRestoredCopy filters a configuration file for an independent server that is restored from a backup. It
+// removes Matriarch's settings and the recovery delay. It also removes commands, libraries and paths, through which the
+// restored server could affect the original. It returns the new content and the names of the removed settings.
 func FilterForRestoredCopy(content []byte) (kept []byte, removed []string) {
 	for _, s := range ParseFile(content) {
 		outward := slices.ContainsFunc([]string{"_command", "file", "_dir", "_directory", "_libraries"},
@@ -164,12 +168,14 @@ var keptAfterUnmanaging = []string{
 	"password_encryption", "citus.local_hostname",
 }
 
-// WithoutManaged returns postgresql.conf with the managed include line replaced by settings: those of the managed file
-// that do not concern replication or membership, and then more. changed is false if there is no such line.
-func WithoutManaged(content, managed []byte, more ...Setting) (out []byte, changed bool) {
-	ours := Settings{TLS: &TLS{}, Citus: true}.fixed()
+// WithoutManaged returns the content of postgresql.conf for a server that Matriarch stops managing. It replaces
+// Matriarch's include line by the settings of the included file, whose content is the argument managed, followed by
+// extra. Settings for replication and cluster membership are left out. changed is false if there is no such include
+// line.
+func WithoutManaged(content, managed []byte, extra ...Setting) (out []byte, changed bool) {
+	reserved := Settings{TLS: &TLS{}, Citus: true}.fixed()
 	left := slices.DeleteFunc(ParseFile(managed), func(s Setting) bool {
-		_, fixed := ours[s.Name]
+		_, fixed := reserved[s.Name]
 		return fixed && !slices.Contains(keptAfterUnmanaging, s.Name)
 	})
 	var b bytes.Buffer
@@ -180,7 +186,7 @@ func WithoutManaged(content, managed []byte, more ...Setting) (out []byte, chang
 		}
 		changed = true
 		b.WriteString("\n# what this server had under matriarch\n")
-		for _, s := range append(left, more...) {
+		for _, s := range append(left, extra...) {
 			b.WriteString(s.Name + " = " + QuoteSetting(s.Value) + "\n")
 		}
 	}

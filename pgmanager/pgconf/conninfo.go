@@ -66,7 +66,8 @@ func cutValue(s string) (value, rest string, ok bool) {
 	return b.String(), "", !quoted
 }
 
-// Redact hides a connection string that carries a password; Matriarch's own never do.
+// Redact returns "(hidden)" for a connection string that may contain a password, and any other string unchanged.
+// Matriarch's own connection strings never contain a password.
 func Redact(s string) string {
 	if strings.Contains(strings.ToLower(s), "password") || strings.Contains(s, "://") {
 		return "(hidden)"

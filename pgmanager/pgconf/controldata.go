@@ -17,7 +17,7 @@ type ControlData struct {
 	State               string // for instance "shut down", "in production", "in archive recovery"
 	Checkpoint          fsm.LSN
 	Redo                fsm.LSN
-	Timeline            fsm.Timeline // of the last checkpoint: old just after a promotion
+	Timeline            fsm.Timeline // of the last checkpoint; outdated just after a promotion
 	PrevTimeline        fsm.Timeline
 	MinRecoveryEnd      fsm.LSN
 	MinRecoveryTimeline fsm.Timeline
@@ -34,12 +34,13 @@ type ControlData struct {
 	TrackCommitTimestamp bool
 }
 
-// Clean reports whether the server was shut down in order, as primary or as standby.
+// Clean reports whether the server was shut down cleanly, as a primary or as a standby.
 func (c ControlData) Clean() bool {
 	return c.State == "shut down" || c.State == "shut down in recovery"
 }
 
-// LastTimeline is the newest timeline that the control file knows to be in use.
+// LastTimeline returns the newest timeline in the control file: that of the last checkpoint or of the minimum recovery
+// point.
 func (c ControlData) LastTimeline() fsm.Timeline { return max(c.Timeline, c.MinRecoveryTimeline) }
 
 // ParseControlData reads the output of pg_controldata under LC_ALL=C.
@@ -80,7 +81,7 @@ func ParseControlData(out []byte) (ControlData, error) {
 	return c, nil
 }
 
-// controlReader keeps the first error of a series of lookups.
+// controlReader looks up the fields of pg_controldata's output, and remembers the first error.
 type controlReader struct {
 	fields map[string]string
 	err    error
@@ -112,8 +113,8 @@ func (r *controlReader) lsn(key string) fsm.LSN {
 	return l
 }
 
-// WithSystemID returns a control file with another system identifier; nil if it is damaged. Its checksum is where the
-// fields end, which differs between versions.
+// WithSystemID returns a copy of the content of pg_control with a new system identifier and an updated CRC. It returns
+// nil if the content has no valid CRC. The CRC's offset differs between PostgreSQL versions, so it is searched for.
 func WithSystemID(control []byte, id uint64) []byte {
 	for end := 8; end+4 <= len(control); end += 4 {
 		if crc32.Checksum(control[:end], castagnoli) == binary.NativeEndian.Uint32(control[end:]) {

@@ -1,12 +1,13 @@
-// Package pgconf holds what Matriarch knows about PostgreSQL without touching one: the managed settings, pg_hba rules,
-// connection strings, log positions, timeline histories and the text formats of PostgreSQL's own files and tools.
+// Package pgconf parses and generates PostgreSQL's formats: configuration files, pg_hba.conf rules, connection
+// strings, WAL records, timeline histories and the output of pg_controldata. It also defines the managed settings,
+// which Matriarch writes to a file that postgresql.conf includes.
 //
-// It is called by pgmanager, which does the reading and writing, and by the decision tables, which compare positions.
+// The package does no I/O. Its callers, mainly the packages of pgmanager, read and write the files.
 //
 // Invariants:
-//   - pure: no file, clock, goroutine or randomness, and equal input gives equal bytes;
-//   - what is rendered for PostgreSQL is quoted so that no value can begin a second setting;
-//   - parsers return errors for foreign input and never panic.
+//   - It uses no file, clock, goroutine or randomness, so equal input gives equal output.
+//   - Generated values are quoted, so that a value cannot inject another setting.
+//   - Parsers never panic on malformed input.
 //
-// It knows PostgreSQL 14 to 18.
+// It supports PostgreSQL 14 to 18.
 package pgconf

@@ -2,7 +2,7 @@ package pgconf
 
 import "slices"
 
-// clientVariables are what libpq reads, and what the server and its programs take for settings of their own.
+// clientVariables lists the environment variables that libpq, the server or PostgreSQL's programs read.
 var clientVariables = []string{
 	"PGAPPNAME", "PGCHANNELBINDING", "PGCLIENTENCODING", "PGCONNECT_TIMEOUT", "PGCTLTIMEOUT", "PGDATA", "PGDATABASE",
 	"PGDATESTYLE", "PGGEQO", "PGGSSDELEGATION", "PGGSSENCMODE", "PGGSSLIB", "PGHOST", "PGHOSTADDR", "PGKRBSRVNAME",
@@ -14,6 +14,6 @@ var clientVariables = []string{
 	"PG_COLOR", "PG_COLORS",
 }
 
-// IsClientVariable reports whether a variable of the environment would change how PostgreSQL's programs work. Others that
-// begin alike are those of an archive command, for instance PGBACKREST_CONFIG.
+// IsClientVariable reports whether an environment variable affects libpq or PostgreSQL's programs. It is false for
+// other names that begin with PG, such as PGBACKREST_CONFIG, which an archive command may need.
 func IsClientVariable(name string) bool { return slices.Contains(clientVariables, name) }

@@ -10,11 +10,11 @@ import (
 
 // Rule is a line of pg_hba.conf.
 type Rule struct {
-	Line  fsm.AuthLine // with the contents of its files, where those are known
-	Label string       // how a message quotes the rule; it has no options and no contents of files
+	Line  fsm.AuthLine // the parsed line, with @file references expanded if they were read
+	Label string       // the text for messages, without options and file contents
 }
 
-// ParseRules returns the rules of lines, without reading the files that the lines name.
+// ParseRules parses lines of pg_hba.conf. It does not read the files that the lines refer to.
 func ParseRules(lines []string) []Rule {
 	rules := make([]Rule, len(lines))
 	for i, text := range lines {
@@ -24,7 +24,8 @@ func ParseRules(lines []string) []Rule {
 	return rules
 }
 
-// TrustsAddress reports whether the rule admits a TCP client for no other reason than the host that it comes from.
+// TrustsAddress reports whether the rule admits TCP clients without a credential: its method is trust or ident, and it
+// requires no client certificate.
 func (r Rule) TrustsAddress() bool {
 	column := r.Line.MethodColumn()
 	if method := r.Line.Word(column); r.Line.Word(typeColumn) == "local" || method != "trust" && method != "ident" {
@@ -35,10 +36,12 @@ func (r Rule) TrustsAddress() bool {
 	})
 }
 
-// FindExposure returns a condition for the first rule that admits the clients of a proxy without a credential, or the
-// zero Condition. PostgreSQL sees such clients at the proxy's address. rules are in the order of the file, server is
-// the node whose PostgreSQL uses them, and proxies are the nodes with a proxy. A rule with a host name, or with
-// samenet, is assumed to match every proxy.
+// FindExposure looks for a pg_hba.conf rule that would admit the clients of Matriarch's proxy without a credential.
+// This can happen because PostgreSQL sees those clients at the proxy's address. It returns a condition for the first
+// such rule, or the zero Condition.
+//
+// The rules must be in file order. The argument server is the node that uses the rules, and proxies lists the nodes
+// that run a proxy. A rule with a host name or with samenet is assumed to match every proxy.
 func FindExposure(rules []Rule, server fsm.NodeID, proxies []fsm.Node) fsm.Condition {
 	for i, rule := range rules {
 		if !rule.TrustsAddress() {
@@ -57,7 +60,8 @@ func FindExposure(rules []Rule, server fsm.NodeID, proxies []fsm.Node) fsm.Condi
 	return fsm.Condition{}
 }
 
-// matchedSources returns the part of a proxy's source network that the address column of a line can match.
+// matchedSources intersects a proxy's source network, in CIDR notation, with the address column of a pg_hba.conf line.
+// It returns false if they cannot overlap. sameHost says whether the proxy runs on the server's host.
 func matchedSources(line fsm.AuthLine, source string, sameHost bool) (netip.Prefix, bool) {
 	sources, err := netip.ParsePrefix(source)
 	if err != nil {
@@ -79,17 +83,18 @@ func matchedSources(line fsm.AuthLine, source string, sameHost bool) (netip.Pref
 	return sources, true
 }
 
-// shadows reports whether the line first matches every client from sources that the line second matches.
-func shadows(first, second fsm.AuthLine, sources netip.Prefix) bool {
-	kind := first.Word(typeColumn)
-	if len(first) <= addressColumn || kind != "host" && kind != second.Word(typeColumn) {
+// shadows reports whether an earlier pg_hba.conf line matches every client that a later line matches, among the clients
+// from the network sources.
+func shadows(earlier, later fsm.AuthLine, sources netip.Prefix) bool {
+	kind := earlier.Word(typeColumn)
+	if len(earlier) <= addressColumn || kind != "host" && kind != later.Word(typeColumn) {
 		return false
 	}
-	network, ok := ruleNetwork(first)
-	covers := first[addressColumn][0].IsKeyword("all") ||
+	network, ok := ruleNetwork(earlier)
+	covers := earlier[addressColumn][0].IsKeyword("all") ||
 		ok && network.Bits() <= sources.Bits() && network.Overlaps(sources)
-	return covers && containsNames(first[databaseColumn], second[databaseColumn]) &&
-		containsNames(first[userColumn], second[userColumn])
+	return covers && containsNames(earlier[databaseColumn], later[databaseColumn]) &&
+		containsNames(earlier[userColumn], later[userColumn])
 }
 
 // containsNames reports whether a database or user column matches every name that another column matches.

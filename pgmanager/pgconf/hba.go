@@ -9,19 +9,20 @@ import (
 	"matriarch/fsm"
 )
 
-// Phase says who may connect.
+// Phase is the stage of opening a server to connections. It determines the generated pg_hba.conf, and whether
+// transactions are read-only by default.
 type Phase int
 
-// These are the phases in the order in which a server opens. The user's lines admit clients in every phase, because a
-// client that pg_hba.conf rejects does not try its other hosts. But before Open, transactions are read-only, so clients
-// that look for a primary take the server for a standby, and only members may replicate.
+// A server passes through these phases in order. The user's pg_hba.conf lines admit clients in every phase, because a
+// client that pg_hba.conf rejects does not try its other hosts. Before Open, however, transactions are read-only, so
+// clients that look for a primary skip the server, and only cluster members may replicate.
 const (
-	Closed  Phase = iota // clients, and the manager through the Unix socket
-	Members              // also the cluster's nodes: replication, and the superuser for Citus, rewind and metadata
-	Open                 // also writes, Citus' links, and what else replicates by the user's lines
+	Closed  Phase = iota // admits clients read-only, and the agent through the Unix socket
+	Members              // also admits other nodes, for replication and as the superuser
+	Open                 // also allows writes, Citus connections by certificate, and all replication clients
 )
 
-// String names the phase as logs do.
+// String returns the phase's name in lower case.
 func (p Phase) String() string {
 	switch p {
 	case Closed:
@@ -34,41 +35,46 @@ func (p Phase) String() string {
 	return fmt.Sprintf("phase(%d)", int(p))
 }
 
-// HBA is what the generated pg_hba file depends on.
+// HBA holds the inputs from which RenderHBA generates pg_hba.conf.
 type HBA struct {
 	Phase            Phase
 	Superuser        string
 	ReplicationUser  string
-	UsesManagedIdent bool     // the server goes by RenderIdent's file
-	Nodes            []string // addresses of the nodes that need the superuser, own included: IP, CIDR or host name
-	Standbys         []string // addresses of the group's nodes, which replicate
-	Security         Security
-	CitusLinks       bool     // also members of LinkRole come from the nodes, with the nodes' certificates: Citus' links
-	SlotDatabase     string   // where standbys ask for slots; empty: nowhere
-	Lines            []string // the user's; empty admits every client with a password, but neither of our roles
-	OmitClientRules  bool     // no client lines are written, because they are in another file or not known to be valid
-	ClosedByDefault  bool     // lines for all are not for our roles, and the default ones want TLS
-	NoTLS            bool     // the server speaks none
+	UsesManagedIdent bool // the server reads the generated pg_ident.conf
+	// IP addresses, networks or host names of the nodes that log in as the superuser, including this node
+	Nodes           []string
+	Standbys        []string // addresses of the group's nodes, which replicate
+	Security        Security
+	CitusLinks      bool     // admit members of LinkRole that connect from a node with its certificate
+	SlotDatabase    string   // the database that standbys use to synchronize slots, or empty
+	Lines           []string // the user's lines; if empty, all roles except Matriarch's may log in by password
+	OmitClientRules bool     // the client rules are in another file, or are not known to be valid
+	// ClosedByDefault keeps lines for the user "all" from admitting Matriarch's roles, and makes the default lines
+	// require TLS.
+	ClosedByDefault bool
+	NoTLS           bool // the server does not support TLS
 }
 
-// ManagerRole is a second superuser, only for nodes. It lets a node connect from any address even if the first
-// superuser was altered. It needs the generated password everywhere, and also a certificate over the network.
+// ManagerRole is a second superuser role that only Matriarch's nodes use. It lets a node connect from any address even
+// if an operator has altered the main superuser. A login always needs the generated password, and over TCP also a
+// client certificate.
 const ManagerRole = "matriarch_manager"
 
-// LinkRole is the role whose members Citus may log in between nodes by certificate alone. It has no login and no rights
-// itself.
+// LinkRole is a group role without login or privileges. Citus may connect between nodes as any member of this role,
+// authenticated only by the node's certificate.
 const LinkRole = "matriarch_links"
 
-// defaultLines admit clients with a password from everywhere, but neither of our roles.
+// defaultLines returns the default client rules. They admit clients from any address by password, but do not open
+// Matriarch's superuser and replication roles to the network.
 func (h HBA) defaultLines() []string {
-	if h.ClosedByDefault { // which keeps our roles out by itself
+	if h.ClosedByDefault { // reservedRoleLines already rejects Matriarch's roles.
 		how := "hostssl"
 		if h.NoTLS {
 			how = "host"
 		}
 		out := []string{"local all all scram-sha-256", how + " all all all scram-sha-256"}
-		// With TLS, these roles need a certificate from a node's address. A proxy's clients have none, and connect
-		// without TLS.
+		// Over TLS, a member of LinkRole that connects from a node's address needs a certificate. Clients of that
+		// node's proxy have none, so they are admitted without TLS.
 		if h.admitsLinkRole() {
 			for _, n := range h.Nodes {
 				out = append(out, "hostnossl all +"+LinkRole+" "+hbaAddress(n)+" scram-sha-256")
@@ -83,21 +89,21 @@ func (h HBA) defaultLines() []string {
 	})
 }
 
-// admitsLinkRole reports whether members of LinkRole come by certificate.
+// admitsLinkRole reports whether pg_hba.conf admits members of LinkRole by a node's certificate.
 func (h HBA) admitsLinkRole() bool {
 	return h.Phase >= Open && h.CitusLinks && h.Security.UsesCertificates()
 }
 
-// rejectRole returns the lines that reject one of Matriarch's roles. The members' lines have already admitted the
-// nodes. A password alone must not give every client that reaches the port all data, for instance through a logical
-// slot.
+// rejectRole returns a local and a host line that reject one of Matriarch's roles. Earlier lines have already admitted
+// the cluster's nodes. Without these lines, any client with the role's password could read all data, for instance
+// through a logical slot.
 func rejectRole(databases, role string) []string {
 	role = QuoteIdent(role)
 	return []string{"local " + databases + " " + role + " reject", "host " + databases + " " + role + " all reject"}
 }
 
-// reservedRoleLines returns the rules for Matriarch's roles from other addresses. The user's lines apply only if they
-// name the role.
+// reservedRoleLines returns the rules for the superuser and the replication user when they connect from outside the
+// cluster. A line of the user's admits these roles only if it names them explicitly.
 func (h HBA) reservedRoleLines() []string {
 	out := rulesForRole(h.Lines, h.Superuser)
 	if len(out) > 0 && h.admitsMembersFromAnywhere() {
@@ -107,13 +113,13 @@ func (h HBA) reservedRoleLines() []string {
 		rulesForRole(h.Lines, h.ReplicationUser), rejectRole(everyDatabase, h.ReplicationUser))
 }
 
-// admitsMembersFromAnywhere reports whether the superuser's certificate counts from an address that no node advertises,
-// unless one of the user's lines matches first.
+// admitsMembersFromAnywhere reports whether the superuser's client certificate is accepted from any address, and not
+// only from the nodes' advertised addresses. The user's lines may still match first.
 func (h HBA) admitsMembersFromAnywhere() bool {
 	return h.Phase >= Open && h.Security.UsesCertificates()
 }
 
-// DefaultLine is what stands for the default lines among the user's.
+// DefaultLine is the placeholder that users write among their pg_hba.conf lines to insert Matriarch's default rules.
 const DefaultLine = fsm.DefaultLine
 
 func expandDefaultLine(lines, std []string) (out []string) {
@@ -130,8 +136,8 @@ func expandDefaultLine(lines, std []string) (out []string) {
 	return out
 }
 
-// renderClientRules returns the lines that follow the members' lines. mayMatchSuperuser reports whether one of the
-// user's lines may apply to the superuser.
+// renderClientRules returns the pg_hba.conf lines for clients, which follow the lines for cluster members.
+// mayMatchSuperuser reports whether one of the user's lines may apply to the superuser.
 func (h HBA) renderClientRules() (lines []string, mayMatchSuperuser bool) {
 	userLines := expandDefaultLine(h.Lines, h.defaultLines())
 	if h.ClosedByDefault {
@@ -140,9 +146,9 @@ func (h HBA) renderClientRules() (lines []string, mayMatchSuperuser bool) {
 	return userLines, len(h.Lines) > 0
 }
 
-// RenderHBA renders the pg_hba file. The first matching line counts, hence the manager's come first and the user's
-// cannot lock it out. Where nodes show certificates their addresses do not matter: a reverse name may differ, and a
-// node may come from an address at which it does not listen.
+// RenderHBA returns the content of the generated pg_hba.conf. PostgreSQL uses the first matching line, so Matriarch's
+// lines come first and the user's lines cannot lock Matriarch out. Nodes that present certificates are admitted from
+// any address, because a node's reverse DNS name or source address may differ from the address that it advertises.
 func RenderHBA(h HBA) []byte {
 	var b strings.Builder
 	line := func(f ...string) { b.WriteString(strings.Join(f, " ") + "\n") }
@@ -151,7 +157,9 @@ func RenderHBA(h HBA) []byte {
 	lines, mayMatchSuperuser := h.renderClientRules()
 	if h.UsesManagedIdent {
 		line("local", "all", QuoteIdent(h.Superuser), "peer", "map="+identMap)
-		if h.Phase >= Open { // a copy of a timeline that is not recorded yet could not be told from another's
+		// Before Open, Raft has not recorded the timeline, and another node could reuse its number. A backup of it
+		// would then be ambiguous.
+		if h.Phase >= Open {
 			line("local", "replication", QuoteIdent(h.Superuser), "peer", "map="+identMap)
 		}
 	} else {
@@ -204,8 +212,8 @@ func RenderHBA(h HBA) []byte {
 	return []byte(b.String())
 }
 
-// replicationRejectLines returns the lines that keep the user's lines from admitting replication clients before the server
-// is open. Until then its timeline may be given up, and the number used again.
+// replicationRejectLines returns lines that reject the user's replication clients before the phase Open. Until then the
+// server's timeline may still be abandoned, and another node may reuse its number.
 func (h HBA) replicationRejectLines() []string {
 	if h.Phase >= Open || len(h.Lines) == 0 {
 		return nil

@@ -92,12 +92,12 @@ func hbaMethodColumn(f []string) int {
 }
 
 // ValidateHBALines returns an error for each line of pg_hba.conf that PostgreSQL would refuse. It skips lines with
-// quotes, lists with spaces, and includes. The errors name the lines as elements of where.
-func ValidateHBALines(where string, lines []string) error {
+// quotes, lists with spaces, and includes. Each error identifies its line as configKey[index].
+func ValidateHBALines(configKey string, lines []string) error {
 	var errs []error
 	for i, line := range lines {
 		if why := findHBALineError(line); why != "" {
-			errs = append(errs, fmt.Errorf("%s[%d]: %q: %s", where, i, fsm.ParseAuthLine(line).WithoutOptions(), why))
+			errs = append(errs, fmt.Errorf("%s[%d]: %q: %s", configKey, i, fsm.ParseAuthLine(line).WithoutOptions(), why))
 		}
 	}
 	return errors.Join(errs...)
@@ -105,7 +105,7 @@ func ValidateHBALines(where string, lines []string) error {
 
 // ValidateIdentLines returns an error for each line of pg_ident.conf that PostgreSQL would refuse. One such line makes
 // PostgreSQL ignore the whole file.
-func ValidateIdentLines(where string, lines []string) error {
+func ValidateIdentLines(configKey string, lines []string) error {
 	var errs []error
 	for i, line := range lines {
 		text, _, _ := strings.Cut(line, "#")
@@ -114,10 +114,10 @@ func ValidateIdentLines(where string, lines []string) error {
 		case strings.Contains(text, `"`) || len(f) > 0 && strings.HasPrefix(f[0], "include"):
 		case len(f) != 3:
 			errs = append(errs,
-				fmt.Errorf("%s[%d]: %q: a line has three columns: map, system user, database user", where, i, line))
+				fmt.Errorf("%s[%d]: %q: a line has three columns: map, system user, database user", configKey, i, line))
 		case strings.HasPrefix(f[1], "/"):
 			if _, err := regexp.Compile(f[1][1:]); err != nil {
-				errs = append(errs, fmt.Errorf("%s[%d]: %q: %w", where, i, line, err))
+				errs = append(errs, fmt.Errorf("%s[%d]: %q: %w", configKey, i, line, err))
 			}
 		}
 	}

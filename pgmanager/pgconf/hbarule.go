@@ -24,9 +24,9 @@ const (
 // everyDatabase matches every connection. The keyword all does not match physical replication.
 const everyDatabase = "all,replication"
 
-// RejectInstead returns the rules that take the place of a line that PostgreSQL cannot load. The rules always load, and
-// reject at least every client that the line could have matched, so that no later line admits such a client. selector
-// has the columns that match the rejected clients. It is empty if all clients are rejected.
+// RejectInstead returns reject rules to replace a pg_hba.conf line that PostgreSQL cannot load. The rules are always
+// valid. They reject at least every client that the line could have matched, so that no later line admits such a
+// client. selector holds the rule's columns before the method, and is empty if all clients are rejected.
 func RejectInstead(text string) (rules []string, selector string) {
 	line := fsm.ParseAuthLine(text)
 	address, ok := rejectedAddress(line)
@@ -44,8 +44,9 @@ func RejectInstead(text string) (rules []string, selector string) {
 	return []string{selector + " reject"}, selector
 }
 
-// rejectedAddress returns an address column that covers the line's, and is empty for a local line. It returns false if
-// columns may be missing, so that the type, database and user columns cannot be relied on either.
+// rejectedAddress returns the address column for a reject rule that replaces an invalid line. The address covers at
+// least the line's address, and is empty for a local line. ok is false if the line may be missing columns, so that its
+// type, database and user are unreliable too.
 func rejectedAddress(line fsm.AuthLine) (address string, ok bool) {
 	method := line.MethodColumn()
 	if len(line) <= method || len(line[typeColumn]) > 1 || !slices.Contains(HBATypes, line.Word(typeColumn)) ||
@@ -65,8 +66,8 @@ func rejectedAddress(line fsm.AuthLine) (address string, ok bool) {
 	return "all", knownMethod && !strings.Contains(line[addressColumn].String(), "/")
 }
 
-// mayListAddresses reports whether the columns after a line's address may be meant as further addresses. They are not
-// if they consist of a method, which may be misspelled, and options.
+// mayListAddresses reports whether the columns after a pg_hba.conf line's address may be further addresses, which the
+// user listed by accident. It is false if the columns look like a method, perhaps misspelled, followed by options.
 func mayListAddresses(columns fsm.AuthLine) bool {
 	return strings.ContainsAny(columns[0].String(), "./:,@") ||
 		slices.Contains([]string{"all", "samehost", "samenet", "localhost"}, columns.Word(0)) ||
@@ -93,7 +94,7 @@ func ruleNetwork(line fsm.AuthLine) (netip.Prefix, bool) {
 	return netip.PrefixFrom(address, ones), netip.PrefixFrom(mask, ones).Masked().Addr() == mask
 }
 
-// isIndirect reports whether a token stands for names that only a file or a regular expression determines.
+// isIndirect reports whether a pg_hba.conf token is an @file reference or a regular expression.
 func isIndirect(t fsm.AuthToken) bool { return t.File() != "" || strings.HasPrefix(t.Text, "/") }
 
 // namesRole reports whether the user column of a line lists the role by name.
@@ -102,7 +103,8 @@ func namesRole(line fsm.AuthLine, role string) bool {
 		slices.ContainsFunc(line[userColumn], func(t fsm.AuthToken) bool { return t.Text == role })
 }
 
-// mayReject reports whether a line rejects a set of roles that can contain any role.
+// mayReject reports whether a line is a reject rule that may match a role without naming it: through "all", a +group,
+// an @file or a regular expression.
 func mayReject(line fsm.AuthLine) bool {
 	if line.Word(line.MethodColumn()) != "reject" {
 		return false
@@ -112,9 +114,9 @@ func mayReject(line fsm.AuthLine) bool {
 	})
 }
 
-// rulesForRole returns the lines that name a role, each rewritten for this role alone. The result precedes all other
-// lines in the file, so it also repeats the earlier lines that may reject the role. It ends before an include
-// directive, whose lines may do the same.
+// rulesForRole returns the pg_hba.conf lines that name a role, each rewritten to match only that role. The caller
+// places the result before the user's lines. The result therefore also repeats each earlier reject line that may match
+// the role. It stops at an include directive, because the included file may reject the role too.
 func rulesForRole(lines []string, role string) []string {
 	var rules []string
 	named := 0

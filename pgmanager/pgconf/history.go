@@ -10,7 +10,7 @@ import (
 	"matriarch/fsm"
 )
 
-// HistoryEntry says where a timeline was left.
+// HistoryEntry is one line of a timeline history file: an ancestor timeline, and the LSN at which its child forked off.
 type HistoryEntry struct {
 	Timeline fsm.Timeline
 	End      fsm.LSN // first byte that belongs to the next timeline
@@ -23,10 +23,10 @@ type History struct {
 	Entries  []HistoryEntry
 }
 
-// HistoryName is the name of the file that holds a timeline's ancestry.
+// HistoryName returns the name of a timeline's history file, such as 00000002.history.
 func HistoryName(tl fsm.Timeline) string { return fmt.Sprintf("%08X.history", uint32(tl)) }
 
-// ParseHistoryName reads what HistoryName wrote.
+// ParseHistoryName returns the timeline in the name of a history file, and false for any other file name.
 func ParseHistoryName(name string) (fsm.Timeline, bool) {
 	n, err := strconv.ParseUint(strings.TrimSuffix(name, ".history"), 16, 32)
 	if err != nil || n == 0 || HistoryName(fsm.Timeline(n)) != name {
@@ -55,8 +55,8 @@ func ParseHistory(tl fsm.Timeline, content []byte) (History, error) {
 			return History{}, fmt.Errorf("parse history of timeline %d: line %q is out of order", tl, line)
 		}
 		newest = e.Timeline
-		// After a recovery to a point before its target timeline began, PostgreSQL names that timeline as the parent
-		// all the same.
+		// If a recovery stops before its target timeline begins, PostgreSQL still records that timeline as the parent.
+		// The real parent is the ancestor that contains the fork's LSN.
 		if p, ok := h.Parent(); ok && e.End < p.End {
 			i := slices.IndexFunc(h.Entries, func(o HistoryEntry) bool { return o.End >= e.End })
 			e.Timeline, h.Entries = h.Entries[i].Timeline, h.Entries[:i]
@@ -74,7 +74,8 @@ func (h History) Parent() (HistoryEntry, bool) {
 	return h.Entries[len(h.Entries)-1], true
 }
 
-// TimelinesBefore lists the timelines that begin before lsn, newest first. Recovery looks for a WAL segment in this order.
+// TimelinesBefore returns the history's timelines that begin before lsn, newest first. Recovery looks for a WAL segment
+// in this order.
 func (h History) TimelinesBefore(lsn fsm.LSN) []fsm.Timeline {
 	var out []fsm.Timeline
 	tl := h.Timeline
@@ -87,8 +88,8 @@ func (h History) TimelinesBefore(lsn fsm.LSN) []fsm.Timeline {
 	return append(out, tl)
 }
 
-// TimelineAt returns the timeline of WAL that ends exactly at lsn. A server at or before a fork has no WAL of the timeline that
-// begins there, whatever its walreceiver was told.
+// TimelineAt returns the timeline of the last WAL byte before lsn. At the LSN of a fork that is the parent timeline: a
+// server whose WAL ends there has no WAL of the child, even if its walreceiver reports the child.
 func (h History) TimelineAt(lsn fsm.LSN) fsm.Timeline {
 	for _, e := range h.Entries {
 		if lsn <= e.End {
@@ -98,14 +99,15 @@ func (h History) TimelineAt(lsn fsm.LSN) fsm.Timeline {
 	return h.Timeline
 }
 
-// SegmentAt returns the name of the segment from which a recovery along the history reads the position start, which is
-// the first byte of a segment. size is that of a segment, in bytes.
+// SegmentAt returns the name of the WAL segment that begins at the LSN start, on the timeline from which a recovery
+// along this history reads it. size is the segment size in bytes.
 func (h History) SegmentAt(start fsm.LSN, size uint64) string {
 	return SegmentName(h.TimelinesBefore(start + fsm.LSN(size))[0], start, size)
 }
 
-// ArchiveEnd returns the position after the last segment of the history among the named files, or 0 if there is none.
-// Partial segments do not count, nor do the segments of a timeline from its fork on.
+// ArchiveEnd returns the end LSN of the last segment that belongs to this history, given the names of archived files.
+// It returns 0 if there is none. It ignores partial segments, and an ancestor's segments from the fork on. size is the
+// segment size in bytes.
 func (h History) ArchiveEnd(names iter.Seq[string], size uint64) (end fsm.LSN) {
 	for name := range names {
 		if _, start, ok := ParseSegmentName(name, size); ok && name == h.SegmentAt(start, size) {

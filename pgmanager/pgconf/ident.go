@@ -2,11 +2,13 @@ package pgconf
 
 import "strings"
 
-// identMap says which accounts of the operating system are the superuser on the Unix socket.
+// identMap is the name of the map in pg_ident.conf that lets operating system accounts log in as the superuser through
+// the Unix socket.
 const identMap = "matriarch"
 
-// RenderIdent renders the pg_ident file. The accounts are those that have the data anyway: root, and the one that
-// PostgreSQL runs as. The user's own lines follow.
+// RenderIdent returns the content of the generated pg_ident.conf. It maps the operating system accounts to the
+// superuser, and appends the user's lines. Callers pass only accounts that can read the data directory anyway: root and
+// PostgreSQL's account.
 func RenderIdent(superuser string, accounts, lines []string) []byte {
 	var b strings.Builder
 	b.WriteString("# Written by Matriarch; changes are overwritten. Your own pg_ident.conf is copied below.\n")

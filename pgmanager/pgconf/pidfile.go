@@ -32,7 +32,7 @@ func ParsePidFile(content []byte) (PidFile, error) {
 	if err != nil || pid == 0 {
 		return PidFile{}, fmt.Errorf("parse postmaster.pid: first line %q is not a process id", at(0))
 	}
-	if pid < 0 { // a single-user server marks itself so
+	if pid < 0 { // A single-user server writes its PID negated.
 		pid = -pid
 	}
 	p.PID, p.DataDir, p.SocketDir, p.ListenAddr, p.Status = int(pid), at(1), at(4), at(5), at(7)

@@ -2,12 +2,13 @@ package pgconf
 
 import "strings"
 
-// QuoteSetting renders a value for postgresql.conf. The file's strings know backslash escapes and hold no raw newline.
+// QuoteSetting quotes a value for postgresql.conf. It escapes quotes, backslashes and line breaks.
 func QuoteSetting(v string) string {
 	return "'" + strings.NewReplacer("'", "''", `\`, `\\`, "\n", `\n`, "\r", `\r`).Replace(v) + "'"
 }
 
-// QuoteCommandArg renders a word for the shell that runs archive_command, in which a percent sign has a meaning of its own.
+// QuoteCommandArg quotes one argument of an archive_command or restore_command for the shell. It also doubles percent
+// signs, which PostgreSQL would expand as placeholders.
 func QuoteCommandArg(s string) string { return QuoteForShell(strings.ReplaceAll(s, "%", "%%")) }
 
 // QuoteForShell returns s in single quotes, as one word of a POSIX shell.

@@ -9,20 +9,21 @@ import (
 	"matriarch/fsm"
 )
 
-// RestorePoint is the WAL record of a restore point.
+// RestorePoint is the name and the end LSN of a WAL record that pg_create_restore_point has written.
 type RestorePoint struct {
 	Name string
 	End  fsm.LSN
 }
 
-// RestorePointFinder finds restore point records in consecutive segments. It recognizes a record by its checksum, so it can begin
-// anywhere and is not misled by a record that a crash cut off.
+// RestorePointFinder finds restore point records in consecutive WAL segments. It recognizes a record by its checksum,
+// so it can begin at any segment and is not misled by a record that a crash cut off. The zero value is ready for use.
 type RestorePointFinder struct{ tail []byte }
 
-// maxRestorePointSize is more than the size of a restore point record, in bytes.
+// maxRestorePointSize is an upper bound for the size of a restore point record, in bytes.
 const maxRestorePointSize = 128
 
-// FindIn returns the marks that end in a segment.
+// FindIn returns the restore points whose records end in a WAL segment. The caller must pass the segments in order,
+// because a record may begin in the previous segment.
 func (m *RestorePointFinder) FindIn(segment []byte) (found []RestorePoint) {
 	if len(segment) < longHeader {
 		return nil
@@ -52,7 +53,8 @@ func parseRestorePoint(record []byte) (RestorePoint, bool) {
 	if !(walRecord{prefix: record}).is(rmXLOG, xlogRestorePoint) || len(body) < nameSize {
 		return RestorePoint{}, false
 	}
-	if crc32.Update(crc32.Checksum(body, castagnoli), castagnoli, record[:20]) != binary.NativeEndian.Uint32(record[20:]) {
+	sum := crc32.Update(crc32.Checksum(body, castagnoli), castagnoli, record[:20])
+	if sum != binary.NativeEndian.Uint32(record[20:]) {
 		return RestorePoint{}, false
 	}
 	name, _, _ := bytes.Cut(body[len(body)-nameSize:], []byte{0})

@@ -6,16 +6,17 @@ import (
 	"strings"
 )
 
-// What our sessions put up with from a server: on a socket of PostgreSQL's account a false one may listen.
+// These limits protect Matriarch's sessions from a fake server, which PostgreSQL's account could run on the Unix
+// socket.
 const (
-	NoCleartext    = "!password" // the password is proven, not shown; as libpq's require_auth
+	NoCleartext    = "!password" // a value of libpq's require_auth: never send the password in clear text
 	MaxMessageSize = 16 << 20    // bytes
 )
 
-// sessionDefaults lists what a database's owner, a role, or postgresql.conf could change about a session of ours. Every version
-// from OldestMajor on knows these settings.
+// sessionDefaults pins the settings through which a database owner, a role or postgresql.conf could otherwise influence
+// Matriarch's sessions. Every supported PostgreSQL version has these settings.
 var sessionDefaults = map[string]string{
-	// what the names in a statement mean, and whose rights it has
+	// name resolution and privileges
 	"search_path":              "pg_catalog, pg_temp",
 	"role":                     "none",
 	"session_replication_role": "origin",
@@ -23,7 +24,7 @@ var sessionDefaults = map[string]string{
 	// libraries that are loaded at login, and may be missing
 	"session_preload_libraries": "",
 	"local_preload_libraries":   "",
-	// what a transaction may do, and for how long
+	// transaction modes and timeouts
 	"default_transaction_read_only":       "off",
 	"default_transaction_isolation":       "read committed",
 	"default_transaction_deferrable":      "off",
@@ -33,12 +34,12 @@ var sessionDefaults = map[string]string{
 	"idle_in_transaction_session_timeout": "0",
 	"idle_session_timeout":                "0",
 	"exit_on_error":                       "off",
-	// where and how things are stored
+	// storage
 	"default_tablespace":          "",
 	"temp_tablespaces":            "",
 	"default_table_access_method": "heap",
 	"password_encryption":         "scram-sha-256",
-	// how text is read and written
+	// input and output formats
 	"client_encoding":             "UTF8",
 	"standard_conforming_strings": "on",
 	"transform_null_equals":       "off",
@@ -50,31 +51,32 @@ var sessionDefaults = map[string]string{
 	"bytea_output":                "hex",
 	"extra_float_digits":          "1",
 	"lc_messages":                 "C",
-	"client_min_messages":         "notice", // a commit that did not wait for its standbys says so by a warning
+	"client_min_messages":         "notice", // PostgreSQL warns if a commit did not wait for its standbys.
 	"jit":                         "off",
 	"check_function_bodies":       "on",
 }
 
-// From PostgreSQL 17 on.
+// These session settings exist from PostgreSQL 17 on.
 const (
 	newSessionSettingsSince   = 17
 	transactionTimeoutSetting = "transaction_timeout"
 	eventTriggersSetting      = "event_triggers"
 )
 
-// Session returns the settings with which a superuser's session of ours begins, at a server of this major version; with
-// 0, those that every version knows. Sent with the start packet, they beat postgresql.conf, ALTER ROLE and ALTER
-// DATABASE. What is in more beats them.
-func Session(major int, more map[string]string) map[string]string {
+// Session returns the settings for Matriarch's superuser sessions on a server of the given major version. If major is
+// 0, it returns only settings that every version has. The caller sends them in the startup packet, so they take
+// precedence over postgresql.conf, ALTER ROLE and ALTER DATABASE. The entries of overrides replace the defaults.
+func Session(major int, overrides map[string]string) map[string]string {
 	s := maps.Clone(sessionDefaults)
 	if major >= newSessionSettingsSince {
-		s[transactionTimeoutSetting], s[eventTriggersSetting] = "0", "off" // triggers on login run as the superuser
+		// Login event triggers would run as the superuser.
+		s[transactionTimeoutSetting], s[eventTriggersSetting] = "0", "off"
 	}
-	maps.Copy(s, more)
+	maps.Copy(s, overrides)
 	return s
 }
 
-// Options renders settings for libpq's keyword options and for PGOPTIONS.
+// Options formats settings as "-c name=value" arguments, for libpq's connection parameter "options" and for PGOPTIONS.
 func Options(settings map[string]string) string {
 	esc := strings.NewReplacer(`\`, `\\`, ` `, `\ `)
 	var parts []string

@@ -12,33 +12,35 @@ import (
 	"strings"
 )
 
-// Settings is everything that the managed configuration file depends on.
+// Settings holds the inputs from which Matriarch generates the managed file, the configuration file that
+// postgresql.conf includes last.
 type Settings struct {
 	Name            string // cluster_name, shown in process titles
-	Major           int    // version of PostgreSQL; 0: any, so that only settings that every version knows are written
+	Major           int    // PostgreSQL's major version; if 0, only settings that all versions have are written
 	Host            string // address under which other nodes reach this PostgreSQL
 	Port            int    // TCP port, also part of the socket's name
-	ListenAddresses string // as listen_addresses; empty means Host and loopback are up to the caller
+	ListenAddresses string // the value of listen_addresses
 	SocketDir       string // directory of the Unix socket
 	DataDir         string // data directory; empty: not known
 	LogBase         string // see DefaultLogDirectory; if empty, log_directory stays as it is
 	HBAFile         string // absolute path of the generated pg_hba file
-	IdentFile       string // and of the generated pg_ident file
-	// the server uses IdentFile or has yet to start; the managed file then names it too, for a start by hand
+	IdentFile       string // absolute path of the generated pg_ident.conf
+	// UsesManagedIdent is true if the server reads IdentFile or has not started yet. The managed file then sets
+	// ident_file too, so that a manual start uses the same file.
 	UsesManagedIdent bool
-	SyncNames        string            // as SyncNames renders it; empty for none
+	SyncNames        string            // the value of synchronous_standby_names
 	PrimaryConninfo  string            // empty for a node without upstream
 	PrimarySlotName  string            // empty for none
 	Citus            bool              // load Citus and set what it needs
-	Databases        int               // Citus databases; each needs four more worker processes
-	LinkGeneration   uint64            // another value makes Citus' sessions give up their connections to other nodes
+	Databases        int               // number of Citus databases; each needs four worker processes
+	LinkGeneration   uint64            // a change makes Citus reconnect to the other nodes
 	TLS              *TLS              // nil leaves PostgreSQL's ssl to the user
-	Security         Security          // how Citus reaches other nodes
-	ReadOnly         bool              // transactions begin read-only, but for sessions that say otherwise
+	Security         Security          // how Citus authenticates to other nodes
+	ReadOnly         bool              // turns default_transaction_read_only on
 	ArchiveCommand   string            // archive_command, which passes WAL to the agent; empty if WAL is not archived
 	RestoreCommand   string            // restore_command of a standby that is missing WAL; empty if it only streams
-	NoStream         bool              // the standby gets all WAL by Fetch
-	Parameters       map[string]string // the user's own; Validate tells which are refused
+	NoStream         bool              // the standby gets all WAL through RestoreCommand
+	Parameters       map[string]string // the user's parameters; see Validate
 }
 
 const (
@@ -47,19 +49,20 @@ const (
 	minSlots              = 16
 	minWorkers            = 16
 
-	// Citus compares the text of its links' conninfo, so the number that asks for new ones goes where it does no harm:
-	// into the seconds before an idle connection is probed.
+	// Citus reconnects to other nodes when the text of citus.node_conninfo changes. To force that harmlessly,
+	// LinkGeneration modulo linksRange is added to keepalives_idle, which is in seconds.
 	keepalivesIdle = 60
 	linksRange     = 600
 )
 
-// forbidden lists the settings that a user may not set, because they name files or targets that Matriarch chooses, or
-// endanger the data. If a user's file has one anyway, for instance on an adopted server, safe overrides it.
+// forbidden lists the settings that a user may not set, because they name files or recovery targets that Matriarch
+// chooses, or endanger the data. If a user's file sets one anyway, for instance on an adopted server, Matriarch
+// overrides it with the value in the field safe.
 var forbidden = map[string]struct {
 	why    string
-	safe   *string // nil: none is needed, or none is possible
-	before int     // the first major version that does not know it; 0: all do
-	from   int     // the first that does
+	safe   *string // nil if no override is needed or possible
+	before int     // the first major version without the setting, or 0
+	from   int     // the first major version with the setting, or 0
 }{
 	"config_file":       {why: "it is chosen by the manager's config_file"},
 	"data_directory":    {why: "it is chosen by the manager's data_dir"},
@@ -89,7 +92,8 @@ var forbidden = map[string]struct {
 // WhyForbidden says why a user may not set a parameter. It returns an empty string for any other parameter.
 func WhyForbidden(name string) string { return forbidden[name].why }
 
-// SafeOverrides returns the settings that override the user's files.
+// SafeOverrides returns the safe values, such as fsync=on, that Matriarch enforces over the user's configuration files.
+// It includes only settings that exist in the given major version.
 func SafeOverrides(major int) map[string]string {
 	safe := map[string]string{}
 	for name, x := range forbidden {
@@ -101,7 +105,8 @@ func SafeOverrides(major int) map[string]string {
 	return safe
 }
 
-// fixed are the settings that Matriarch writes and the user may not, apart from those of TLS and Citus.
+// fixed returns the settings that Matriarch chooses and the user may not change. The TLS and Citus settings are
+// included only if those features are enabled.
 func (s Settings) fixed() map[string]string {
 	m := map[string]string{
 		"listen_addresses":             s.ListenAddresses,
@@ -126,17 +131,17 @@ func (s Settings) fixed() map[string]string {
 		"archive_command": cmp.Or(s.ArchiveCommand, discardWAL),
 		"restore_command": s.RestoreCommand,
 	}
-	if s.NoStream { // each attempt asks the repository
+	if s.NoStream { // Each retry queries the backup repository.
 		m["wal_retrieve_retry_interval"] = "5s"
 	}
 	if s.TLS != nil {
-		m["ssl"], m["ssl_cert_file"], m["ssl_key_file"], m["ssl_ca_file"] = "on", s.TLS.Server.Cert, s.TLS.Server.Key, s.TLS.CAFile
-		m["ssl_crl_file"] = s.TLS.CRLFile
+		m["ssl"], m["ssl_cert_file"], m["ssl_key_file"] = "on", s.TLS.Server.Cert, s.TLS.Server.Key
+		m["ssl_ca_file"], m["ssl_crl_file"] = s.TLS.CAFile, s.TLS.CRLFile
 	}
 	if s.Citus {
 		m["citus.node_connection_timeout"] = "5s"
 		m["citus.metadata_sync_retry_interval"] = "500ms"
-		m["citus.metadata_sync_interval"] = "2s" // after a change of a primary the next one waits for it
+		m["citus.metadata_sync_interval"] = "2s" // After a failover, the next metadata sync waits this long.
 		m["citus.recover_2pc_interval"] = "-1"
 		m["citus.local_hostname"] = s.Host
 		m["citus.node_conninfo"] = s.nodeConninfo()
@@ -144,7 +149,7 @@ func (s Settings) fixed() map[string]string {
 	return m
 }
 
-// IsReserved reports whether a setting is Matriarch's own, whatever the user's parameters say.
+// IsReserved reports whether Matriarch chooses the value of the named setting, regardless of the user's parameters.
 func (s Settings) IsReserved(name string) bool {
 	_, ok := s.fixed()[name]
 	return ok || slices.Contains(commandLineOnly, name)
@@ -153,11 +158,12 @@ func (s Settings) IsReserved(name string) bool {
 // discardWAL is an archive_command that lets PostgreSQL recycle its WAL.
 const discardWAL = "true"
 
-// AgentAppliedSettings are the settings that the agent applies in place of PostgreSQL: they say how the agent archives and fetches
-// WAL.
+// AgentAppliedSettings lists the user's parameters that the agent interprets instead of PostgreSQL. PostgreSQL passes
+// WAL files to the agent, and the agent runs the user's archive_command and restore_command.
 var AgentAppliedSettings = []string{"archive_mode", "archive_command", "restore_command"}
 
-// nodeConninfo is how Citus reaches the other nodes; user, host and port are not among the keywords it allows.
+// nodeConninfo returns the value of citus.node_conninfo, the libpq options of connections between Citus nodes. Citus
+// does not allow user, host or port in it.
 func (s Settings) nodeConninfo() string {
 	how := "sslmode=prefer"
 	if s.Security.UsesCertificates() && s.TLS != nil {
@@ -177,7 +183,9 @@ func conflictsWithManaged(name string) bool {
 
 // minimums returns the defaults that the user may raise but not lower.
 func (s Settings) minimums() map[string]int {
-	m := map[string]int{"max_wal_senders": minSenders, "max_replication_slots": minSlots, "max_worker_processes": minWorkers}
+	m := map[string]int{
+		"max_wal_senders": minSenders, "max_replication_slots": minSlots, "max_worker_processes": minWorkers,
+	}
 	if s.Citus {
 		m["max_worker_processes"] = minWorkers + 4*max(s.Databases, 1)
 		m["max_prepared_transactions"] = 2 * s.maxConnections()
@@ -195,7 +203,8 @@ func (s Settings) maxConnections() int {
 // normalizedParameters returns the user's parameters with their names in lower case.
 func (s Settings) normalizedParameters() map[string]string {
 	m := make(map[string]string, len(s.Parameters))
-	for _, k := range slices.Sorted(maps.Keys(s.Parameters)) { // one name in two spellings must not take turns
+	// Sorting makes the result deterministic if a name occurs in two spellings.
+	for _, k := range slices.Sorted(maps.Keys(s.Parameters)) {
 		m[strings.ToLower(strings.TrimSpace(k))] = s.Parameters[k]
 	}
 	return m
@@ -239,7 +248,9 @@ func (s Settings) ValidateParameter(name string) error {
 	return nil
 }
 
-// logDirectory keeps the log out of the data directory: a clone would copy it, and a rewind replace it.
+// logDirectory returns the absolute log_directory for the user's value dir. It moves relative paths, and paths within
+// the data directory, out of the data directory. A clone would otherwise copy the logs, and pg_rewind would replace
+// them.
 func (s Settings) logDirectory(dir string) string {
 	if rel, err := filepath.Rel(s.DataDir, dir); err == nil && filepath.IsLocal(rel) {
 		dir = filepath.Base(dir)
@@ -253,12 +264,12 @@ func (s Settings) logDirectory(dir string) string {
 	return filepath.Join(DefaultLogDirectory(s.LogBase), dir)
 }
 
-// DefaultLogDirectory returns the default log_directory, given Settings.LogBase. Any other relative log_directory lies
-// within it, where PostgreSQL's account can create directories itself.
+// DefaultLogDirectory returns the default log_directory, which is the subdirectory "log" of logBase. Matriarch places
+// any other relative log_directory below it, because PostgreSQL's account can create directories there.
 func DefaultLogDirectory(logBase string) string { return filepath.Join(logBase, "log") }
 
-// Managed returns every setting of the managed file by name: defaults, the user's parameters over them, Matriarch's own
-// over both.
+// Managed returns all settings of the configuration file that Matriarch generates, by name. The user's parameters
+// override Matriarch's defaults, and the settings that Matriarch reserves override both.
 func (s Settings) Managed() map[string]string {
 	m := map[string]string{
 		"max_connections": strconv.Itoa(defaultMaxConnections),
@@ -294,7 +305,8 @@ func (s Settings) Managed() map[string]string {
 	return m
 }
 
-// citusFirst puts Citus before the user's libraries: it refuses to load behind another library that hooks the planner.
+// citusFirst returns a value of shared_preload_libraries with citus as its first entry. Citus refuses to load after
+// another library that installs a planner hook.
 func citusFirst(libs string) string {
 	out := []string{"citus"}
 	for l := range strings.SplitSeq(libs, ",") {
@@ -322,9 +334,9 @@ func RenderManaged(s Settings) []byte {
 	return []byte(b.String())
 }
 
-// CommandLine returns the settings for the start command, where neither postgresql.conf nor ALTER SYSTEM can override
-// them. They never change while PostgreSQL runs, and a wrong value would take the server out of the manager's control
-// or let commits return before a standby has them.
+// CommandLine returns the settings to pass on the postgres command line, where neither postgresql.conf nor ALTER SYSTEM
+// can override them. They never change while PostgreSQL runs. A wrong value would take the server out of Matriarch's
+// control, or let commits return before a standby has them.
 func CommandLine(s Settings) []Setting {
 	m := s.Managed()
 	keys := []string{
@@ -338,8 +350,8 @@ func CommandLine(s Settings) []Setting {
 	return out
 }
 
-// commandLineOnly are the settings that only the start command gives. In a file, adding or removing one would mark a
-// restart as pending.
+// commandLineOnly lists the settings that are passed on the command line instead of in the managed file. Adding one to
+// a file, or removing it, would make PostgreSQL report a pending restart.
 var commandLineOnly = []string{
 	"ident_file", "data_sync_retry", "ignore_invalid_pages", "recovery_target", "recovery_target_action",
 	"recovery_target_inclusive", "recovery_target_lsn", "recovery_target_name",

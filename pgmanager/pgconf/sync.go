@@ -14,10 +14,12 @@ const MaxName = 63
 // SlotPrefix begins the name of every slot that Matriarch owns.
 const SlotPrefix = "m_"
 
-// SyncNames renders synchronous_standby_names: any k of names; empty when no standby has to confirm.
+// SyncNames returns the value "ANY k (names)" for synchronous_standby_names. It returns "" if k is not positive or
+// there are no names.
 func SyncNames(k int, names []string) string { return syncNames("ANY", k, names) }
 
-// FirstSyncNames renders the k of names that are connected and stand first.
+// FirstSyncNames returns the value "FIRST k (names)" for synchronous_standby_names. It returns "" if k is not positive
+// or there are no names.
 func FirstSyncNames(k int, names []string) string { return syncNames("FIRST", k, names) }
 
 func syncNames(method string, k int, names []string) string {
@@ -31,7 +33,8 @@ func syncNames(method string, k int, names []string) string {
 	return fmt.Sprintf("%s %d (%s)", method, k, strings.Join(quoted, ", "))
 }
 
-// SyncNamesMatch reports whether value is what SyncNames or FirstSyncNames renders for k of names, in any order.
+// SyncNamesMatch reports whether a value of synchronous_standby_names is "ANY k" or "FIRST k" with exactly the given
+// names, in any order. The empty value matches if no standby is required.
 func SyncNamesMatch(value string, k int, names []string) bool {
 	head, list, found := strings.Cut(value, " (")
 	if !found {
@@ -42,24 +45,24 @@ func SyncNamesMatch(value string, k int, names []string) bool {
 		!slices.ContainsFunc(names, func(name string) bool { return !slices.Contains(items, QuoteIdent(name)) })
 }
 
-// AppName is the application_name under which a member follows the primary of one epoch. It changes with the epoch, so
-// that a receiver of an older one has no vote.
+// AppName returns the application_name with which a standby streams from the primary of an epoch. The name contains the
+// epoch, so that a walreceiver from an older epoch cannot acknowledge synchronous commits.
 func AppName(node fsm.NodeID, e fsm.Epoch) string {
 	id := strings.ReplaceAll(sanitize(string(node)), "_", "")
 	return "m_" + id[:min(len(id), 8)] + "_" + e.Suffix()
 }
 
-// SlotName is the member's physical replication slot on whatever node is primary.
+// SlotName returns the name of the physical replication slot that a standby uses on the primary.
 func SlotName(node fsm.NodeID) string {
 	n := SlotPrefix + sanitize(string(node))
 	return n[:min(len(n), MaxName)]
 }
 
-// RelayPrefix begins the names of the slots on a standby.
+// RelayPrefix begins the names of the replication slots that a standby holds for cascading standbys.
 const RelayPrefix = SlotPrefix + "via_"
 
-// RelaySlotName is the member's slot on the standby that it cascades from. It changes with the epoch, so that a
-// walreceiver of an older one gets no WAL.
+// RelaySlotName returns the name of the slot that a cascading standby uses on its upstream standby. The name contains
+// the epoch, so that a walreceiver from an older epoch gets no WAL.
 func RelaySlotName(node fsm.NodeID, e fsm.Epoch) string {
 	n := RelayPrefix + e.Suffix() + "_" + sanitize(string(node))
 	return n[:min(len(n), MaxName)]

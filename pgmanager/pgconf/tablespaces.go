@@ -10,19 +10,19 @@ import (
 	"matriarch/fsm"
 )
 
-// CreatedTablespace is a CREATE TABLESPACE record.
+// CreatedTablespace describes the WAL record of a CREATE TABLESPACE command.
 type CreatedTablespace struct {
 	At       fsm.LSN // a position inside the record
 	OID      uint32
 	Location string // empty: inside pg_tblspc
 }
 
-// TablespaceFilter hides CREATE TABLESPACE records from a server that replays them. Such a record has an absolute path,
-// and PostgreSQL has no setting that maps it: a second copy on the same host would write into the files of the first.
-// The zero value is ready for use.
+// TablespaceFilter rewrites WAL segments so that a recovering server skips CREATE TABLESPACE records. Such a record has
+// an absolute path that PostgreSQL cannot remap, so a restored server on the same host would write into the original
+// server's tablespace. The zero value is ready for use.
 type TablespaceFilter struct {
-	partialRecords map[fsm.LSN][]byte  // the first bytes of the record that goes on in the segment at that position
-	hidden         map[fsm.LSN][8]byte // what Hide wrote where
+	partialRecords map[fsm.LSN][]byte  // by a segment's start LSN, the first bytes of the record that continues into it
+	hidden         map[fsm.LSN][8]byte // by LSN, the header bytes that Hide has written
 }
 
 // As in PostgreSQL's rmgrlist.h, pg_control.h and xlogrecord.h.
@@ -38,9 +38,9 @@ const (
 	maxTablespaceRecord = 2048 // bytes of a record with the longest path
 )
 
-// Hide turns the CREATE TABLESPACE records of a segment into no-op records, and returns those that end in it. A record
-// that begins in the segment before is found if Hide has seen that segment. changed reports whether the segment is now
-// another.
+// Hide turns the CREATE TABLESPACE records of a WAL segment into no-op records, in place. start is the segment's first
+// LSN. It returns the records that end in this segment, and whether it modified the segment. A record that begins in
+// the previous segment is found only if Hide has processed that segment.
 func (f *TablespaceFilter) Hide(start fsm.LSN, segment []byte) (found []CreatedTablespace, changed bool, err error) {
 	if f.partialRecords == nil {
 		f.partialRecords, f.hidden = map[fsm.LSN][]byte{}, map[fsm.LSN][8]byte{}
@@ -50,7 +50,8 @@ func (f *TablespaceFilter) Hide(start fsm.LSN, segment []byte) (found []CreatedT
 	if w.page = w.pageSize(start); w.page == 0 || fsm.LSN(len(segment))%w.page != 0 {
 		return nil, false, fmt.Errorf("read the WAL segment at %s: its header or its size is wrong", start)
 	}
-	record := slices.Clone(f.partialRecords[start]) // as far as it is of interest
+	// the bytes read so far; empty for a record that is too long to matter
+	record := slices.Clone(f.partialRecords[start])
 	for page := start; page < end; page += w.page {
 		h, ok := w.readPageHeader(page)
 		if !ok {
@@ -94,7 +95,7 @@ func (f *TablespaceFilter) Hide(start fsm.LSN, segment []byte) (found []CreatedT
 	return found, changed, nil
 }
 
-// HasChangesIn reports whether Hide has changed anything between two positions.
+// HasChangesIn reports whether Hide has modified a record in the LSN range [start, end).
 func (f *TablespaceFilter) HasChangesIn(start, end fsm.LSN) bool {
 	for at := range f.hidden {
 		if start <= at && at < end {
@@ -104,7 +105,8 @@ func (f *TablespaceFilter) HasChangesIn(start, end fsm.LSN) bool {
 	return false
 }
 
-// Reveal undoes Hide in a segment, or in the copy of it with which a new timeline begins.
+// Reveal restores, in place, the CREATE TABLESPACE records that Hide turned into no-ops in a segment. It also works on
+// the copy of that segment with which a new timeline begins.
 func (f *TablespaceFilter) Reveal(start fsm.LSN, segment []byte) {
 	for at, kind := range f.hidden {
 		if start <= at && at < start+fsm.LSN(len(segment)) && bytes.HasPrefix(segment[at-start:], kind[:]) {
@@ -117,8 +119,9 @@ func createsTablespace(record []byte) bool {
 	return len(record) >= recordHeader && record[kindAt]&0xF0 == 0 && record[kindAt+1] == rmTablespace
 }
 
-// toggleNoop turns a CREATE TABLESPACE record into a no-op record, or back. A CRC is linear and covers these bytes
-// last, so the rest of the record is not needed, and a damaged record stays damaged.
+// toggleNoop turns a CREATE TABLESPACE record into a no-op record, or back. The argument begins at the record's
+// xl_info. The CRC is linear and covers these header bytes last, so it can be updated without the rest of the record. A
+// wrong CRC stays wrong.
 func toggleNoop(kind []byte) {
 	sum := binary.NativeEndian.Uint32(kind[4:]) ^ crc32.Checksum(kind[:4], castagnoli)
 	kind[0] ^= infoNoop

@@ -18,13 +18,14 @@ type Version int
 // Major returns the major version, 15 for 15.18.
 func (v Version) Major() int { return int(v) / 10000 }
 
-// String renders the version as people read it.
+// String formats the version as major.minor.
 func (v Version) String() string { return fmt.Sprintf("%d.%d", int(v)/10000, int(v)%10000) }
 
 // Supported reports whether Matriarch runs this version.
 func (v Version) Supported() bool { return v.Major() >= OldestMajor && v.Major() <= NewestMajor }
 
-var versionPattern = regexp.MustCompile(`^(?:[a-z_]+ \(PostgreSQL\) )?(\d{1,3})(?:\.(\d{1,4}))?((?:devel|alpha|beta|rc)\d*)?(?:\s|$)`)
+var versionPattern = regexp.MustCompile(
+	`^(?:[a-z_]+ \(PostgreSQL\) )?(\d{1,3})(?:\.(\d{1,4}))?((?:devel|alpha|beta|rc)\d*)?(?:\s|$)`)
 
 // ParseVersion reads "15.18", the content of PG_VERSION, or the answer of `postgres --version`. A beta counts as .0.
 func ParseVersion(s string) (Version, error) {

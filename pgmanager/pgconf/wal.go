@@ -8,8 +8,8 @@ import (
 	"matriarch/fsm"
 )
 
-// SegmentName is the name of the file that holds the byte at lsn. segSize is in bytes, a power of two from 1 MB to 1
-// GB.
+// SegmentName returns the name of the WAL segment that holds the byte at lsn. segSize is in bytes, and is a power of
+// two from 1 MB to 1 GB.
 func SegmentName(tl fsm.Timeline, lsn fsm.LSN, segSize uint64) string {
 	perID := (uint64(1) << 32) / segSize
 	seg := uint64(lsn) / segSize
@@ -32,11 +32,11 @@ func ParseSegmentName(name string, segSize uint64) (tl fsm.Timeline, start fsm.L
 	return tl, start, SegmentName(tl, start, segSize) == name
 }
 
-// ValidSegmentSize reports whether PostgreSQL could have been initialised with this size in bytes.
+// ValidSegmentSize reports whether n bytes is a valid WAL segment size: a power of two from 1 MB to 1 GB.
 func ValidSegmentSize(n uint64) bool { return n >= 1<<20 && n <= 1<<30 && n&(n-1) == 0 }
 
-// SegmentUsed reports whether a segment that begins with head was written under its present name. A recycled segment
-// still has its former address.
+// SegmentUsed reports whether a segment file holds WAL for the LSN start, given the first 16 bytes of the file. A
+// recycled file that has not been overwritten yet still has its old page address (xlp_pageaddr).
 func SegmentUsed(head []byte, start fsm.LSN) bool {
 	return len(head) >= 16 && binary.NativeEndian.Uint64(head[8:16]) == uint64(start)
 }

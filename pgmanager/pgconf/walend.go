@@ -7,12 +7,13 @@ import (
 	"matriarch/fsm"
 )
 
-// ReadWAL fills b with the WAL from at on, and reports whether all of it exists. A call never crosses the end of a
-// segment.
+// ReadWAL fills the buffer with the WAL that begins at an LSN, and reports whether all those bytes exist. Callers never
+// read across the end of a segment.
 type ReadWAL func(at fsm.LSN, b []byte) bool
 
-// WALEnd returns the end of the last complete WAL record on disk, as recovery will find it. replayed is a position that
-// replay has reached. It may be long before the end: only the first bytes of the segments in between are read.
+// WALEnd returns the end of the last complete WAL record on disk, as recovery will find it. The argument replayed is an
+// LSN that replay has reached. The search is fast even if that LSN is far behind, because it reads only the headers of
+// the segments in between.
 func WALEnd(replayed fsm.LSN, segSize uint64, read ReadWAL) fsm.LSN {
 	w := wal{segment: fsm.LSN(segSize), read: read}
 	last := replayed - replayed%w.segment
@@ -24,8 +25,8 @@ func WALEnd(replayed fsm.LSN, segSize uint64, read ReadWAL) fsm.LSN {
 			return replayed
 		}
 	}
-	// The walk begins at a record that is certainly current. A later one may be left over in a recycled segment, which
-	// only its link to the previous record reveals.
+	// The scan must begin at a record that is known to be current. The last segment may be recycled and still hold old
+	// records, which only a wrong xl_prev reveals.
 	for whole := last - w.segment; whole > replayed; whole -= w.segment {
 		if first, ok := w.firstRecord(whole); ok {
 			return w.walk(first)
@@ -51,12 +52,12 @@ func RecordEnd(start fsm.LSN, segSize uint64, read ReadWAL) (end fsm.LSN, ok boo
 
 // As in PostgreSQL's xlog_internal.h and xlogrecord.h, the same from version 9.5 on.
 const (
-	shortHeader = 24 // of a page
-	longHeader  = 40 // of a segment's first page
+	shortHeader = 24 // bytes in a page header
+	longHeader  = 40 // bytes in the header of a segment's first page
 
 	flagContinues   = 1 // the page begins with the rest of a record
 	flagLong        = 2
-	flagOverwritten = 8 // that rest never came: another record begins here
+	flagOverwritten = 8 // the previous record was never completed; a new record begins here
 
 	recordHeader          = 24
 	maxRecordSize         = 1 << 30
@@ -67,10 +68,10 @@ type wal struct {
 	segment fsm.LSN
 	page    fsm.LSN // size
 	read    ReadWAL
-	prefix  *[]byte // unless nil, record appends the first bytes of its record here, up to the capacity
+	prefix  *[]byte // if not nil, receives the first bytes of each record that is read, up to its capacity
 }
 
-// isSegmentUsed reports whether a segment was written under its present name.
+// isSegmentUsed reports whether the segment at the LSN start exists and holds current WAL, unlike a recycled file.
 func (w wal) isSegmentUsed(start fsm.LSN) bool {
 	var head [16]byte
 	return w.read(start, head[:]) && SegmentUsed(head[:], start)
@@ -88,11 +89,11 @@ func (w wal) pageSize(start fsm.LSN) fsm.LSN {
 	return fsm.LSN(size)
 }
 
-// pageHeader is what matters of a page's header.
+// pageHeader holds the needed fields of a WAL page header (XLogPageHeaderData).
 type pageHeader struct {
 	flags    uint16
 	timeline fsm.Timeline
-	rest     uint32  // bytes of the record that began before
+	rest     uint32  // remaining bytes of a record that began on an earlier page
 	size     fsm.LSN // of the header
 }
 
@@ -109,7 +110,8 @@ func (w wal) readPageHeader(page fsm.LSN) (h pageHeader, ok bool) {
 	return h, true
 }
 
-// firstRecordOnPage finds the first record that begins on a page. at is 0 if none does.
+// firstRecordOnPage returns the LSN of the first record that begins on a page, or 0 if none does. ok is false if the
+// page is missing or invalid.
 func (w wal) firstRecordOnPage(page fsm.LSN) (at fsm.LSN, ok bool) {
 	h, ok := w.readPageHeader(page)
 	if !ok {
@@ -135,7 +137,7 @@ func (w wal) firstRecord(start fsm.LSN) (fsm.LSN, bool) {
 	return 0, false
 }
 
-// findReplayedRecord finds a record that begins less than a segment before replayed.
+// findReplayedRecord returns the start of a record that begins less than one segment before the LSN replayed.
 func (w wal) findReplayedRecord(replayed fsm.LSN) (fsm.LSN, bool) {
 	for page := (replayed - 1) / w.page * w.page; page+w.segment > replayed; page -= w.page {
 		if at, ok := w.firstRecordOnPage(page); !ok || at != 0 && at < replayed {
@@ -145,7 +147,7 @@ func (w wal) findReplayedRecord(replayed fsm.LSN) (fsm.LSN, bool) {
 	return 0, false
 }
 
-// walk goes from record to record and returns where the last whole one ends.
+// walk reads consecutive records from an LSN on, and returns the end of the last valid record.
 func (w wal) walk(at fsm.LSN) fsm.LSN {
 	var before fsm.LSN // where the record before begins; 0: not known
 	for {
@@ -164,9 +166,10 @@ func aligned(n fsm.LSN) fsm.LSN { return (n + 7) &^ 7 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// record reads the record at a position and checks it as PostgreSQL does. start is 0 for a record that was abandoned:
-// the WAL continues at end. If the record is not valid, end is the start of the page on which the check failed.
-func (w wal) record(at, before fsm.LSN) (start, end fsm.LSN, ok bool) {
+// record reads the WAL record at an LSN and validates it as PostgreSQL does. prevStart is the expected xl_prev, or 0 if
+// it is unknown. For a record that a crash cut off and PostgreSQL overwrote, start is 0 and the WAL continues at end.
+// For an invalid record, ok is false and end is the start of the page on which the validation failed.
+func (w wal) record(at, prevStart fsm.LSN) (start, end fsm.LSN, ok bool) {
 	page := at - at%w.page
 	if at == page {
 		h, ok := w.readPageHeader(at)
@@ -197,7 +200,7 @@ func (w wal) record(at, before fsm.LSN) (start, end fsm.LSN, ok bool) {
 			*p = append(*p, part[:min(len(part), cap(*p)-len(*p))]...)
 		}
 		n := copy(header[got:], part)
-		if got += n; got == recordHeader && n > 0 && !linksTo(header, start, before) {
+		if got += n; got == recordHeader && n > 0 && !linksTo(header, start, prevStart) {
 			return 0, page, false
 		}
 		sum = crc32.Update(sum, castagnoli, part[n:])
@@ -226,9 +229,9 @@ func (w wal) record(at, before fsm.LSN) (start, end fsm.LSN, ok bool) {
 	return start, end, true
 }
 
-// linksTo reports whether a record's xl_prev is before. The old records of a recycled segment are valid except for this
-// link.
-func linksTo(header [recordHeader]byte, start, before fsm.LSN) bool {
+// linksTo reports whether a record's xl_prev equals prevStart. If prevStart is 0, any LSN before the record's start is
+// accepted. The old records in a recycled segment are valid except for xl_prev.
+func linksTo(header [recordHeader]byte, start, prevStart fsm.LSN) bool {
 	prev := fsm.LSN(binary.NativeEndian.Uint64(header[8:]))
-	return prev == before || before == 0 && prev < start
+	return prev == prevStart || prevStart == 0 && prev < start
 }

@@ -7,7 +7,8 @@ import (
 	"matriarch/fsm"
 )
 
-// WALScanner answers questions about the WAL around the position that WALEnd returned.
+// WALScanner examines the WAL around the end of the last complete record. It finds a partial record, valid records
+// behind a gap, and the last commit.
 type WALScanner struct {
 	wal
 	end fsm.LSN
@@ -23,7 +24,8 @@ func NewWALScanner(end fsm.LSN, segSize uint64, read ReadWAL) WALScanner {
 	return WALScanner{w, end}
 }
 
-// FindExtent describes a partial record that follows the last complete record. It leaves Expected at 0.
+// FindExtent returns how far an incomplete record reaches beyond the last complete record. It does not set the result's
+// field Expected.
 func (s WALScanner) FindExtent() fsm.WALExtent {
 	extent := fsm.WALExtent{PageSize: s.page}
 	if _, failedPage, ok := s.record(s.end, 0); !ok && failedPage > s.end {
@@ -32,9 +34,9 @@ func (s WALScanner) FindExtent() fsm.WALExtent {
 	return extent
 }
 
-// FindRecordsBehindGap searches the pages in [from, to) for a valid record that was written after the last complete
-// record. It returns the end of the valid records that begin there, or 0 if it finds none. Pages of a recycled file
-// have another address, or another timeline than the history gives, and are ignored.
+// FindRecordsBehindGap searches the LSN range [from, to) for valid records that were written after the last complete
+// record, and so indicate a gap in the WAL. It returns the end of the first run of such records, or 0 if there is none.
+// It ignores the pages of recycled files, whose address or timeline does not match the history.
 func (s WALScanner) FindRecordsBehindGap(history History, from, to fsm.LSN) fsm.LSN {
 	buf := make([]byte, s.page)
 	for page := from - from%s.page; page < to; page += s.page {
@@ -56,8 +58,9 @@ func (s WALScanner) FindRecordsBehindGap(history History, from, to fsm.LSN) fsm.
 	return 0
 }
 
-// FindLastCommit returns a position after which the WAL has no commit or prepared transaction of a client. That is the
-// end of the last such record, or else the position where the search stopped after maxBytes or at missing WAL.
+// FindLastCommit searches the WAL backwards for the last commit or PREPARE TRANSACTION of a client, and returns the end
+// of that record. If the search first reaches maxBytes or missing WAL, it returns the LSN at which it stopped. In both
+// cases no client's commit lies after the result.
 func (s WALScanner) FindLastCommit(maxBytes fsm.LSN) fsm.LSN {
 	searched := s.end
 	for segment := (s.end - 1) / s.segment * s.segment; s.isSegmentUsed(segment); segment -= s.segment {
@@ -79,7 +82,7 @@ func (s WALScanner) FindLastCommit(maxBytes fsm.LSN) fsm.LSN {
 }
 
 // findLastCommitIn returns the end of the last commit of a client in [from, to), or 0. ok is false if the range has an
-// invalid record. A transaction that wrote only a logical message of Matriarch is a health probe or a barrier.
+// invalid record. It skips transactions that wrote only Matriarch's logical messages, such as health probes.
 func (s WALScanner) findLastCommitIn(from, to fsm.LSN) (commit fsm.LSN, ok bool) {
 	wroteOnlyProbe := map[uint32]bool{}
 	const prefixSize = 96 // enough for the header, and for the prefix of a logical message

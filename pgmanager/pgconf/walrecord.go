@@ -35,7 +35,7 @@ type walRecord struct {
 	prefix     []byte // the first recordPrefix bytes, valid until the next record is read
 }
 
-// records returns the records from a record boundary to the end of the valid WAL.
+// records iterates over the valid WAL records, beginning with the record at the given LSN.
 func (w wal) records(at fsm.LSN) iter.Seq[walRecord] {
 	return func(yield func(walRecord) bool) {
 		w.prefix = new(make([]byte, 0, recordPrefix))

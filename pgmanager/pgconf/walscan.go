@@ -16,11 +16,11 @@ type RecoveryTarget struct {
 	Name string    // of a restore point; if it is set, Time is ignored
 }
 
-// BackupState is what the files of a base backup say about its recovery.
+// BackupState holds the metadata from a base backup's files that determines where recovery starts and what it needs.
 type BackupState struct {
 	Control ControlData
 	Label   []byte   // the content of backup_label; nil for a copy of a stopped server
-	Origins []uint16 // see ParseOriginCheckpoint
+	Origins []uint16 // the IDs of the replication origins in the backup
 }
 
 // WALScan describes the WAL between a base backup and a recovery target.
@@ -29,15 +29,15 @@ type WALScan struct {
 	LastRecord, End fsm.LSN
 	// ValidEnd is the end of the last valid record that was read, which may lie after End.
 	ValidEnd fsm.LSN
-	// LastTime is the latest timestamp up to that record. It is zero if no record has a timestamp.
+	// LastTime is the latest timestamp up to LastRecord. It is zero if no record has a timestamp.
 	LastTime time.Time
 	// ReachedTarget is true if the WAL has the restore point, or a record from the target time or later.
 	ReachedTarget bool
 	// Consistent is true if the end of the backup lies at or before End.
 	Consistent bool
 
-	// Control is the backup's control data, with each limit raised to the highest value in the WAL.
-	// TrackCommitTimestamp is the value at End.
+	// Control is the backup's control data, with max_connections and similar limits raised to their highest values in
+	// the WAL. Its TrackCommitTimestamp is the value at End.
 	Control ControlData
 	// Origins is the number of replication origins whose progress recovery may have to track.
 	Origins int
@@ -53,8 +53,9 @@ type WALScan struct {
 // deletion of the catalog row. Only a WAL flush lies between the two.
 const inplaceWindow = time.Second
 
-// CatalogChangeInProgress reports whether the command that deletes a row of a shared catalog is still running at End.
-// xmax is that of the row. A recovery to the returned time does not include the command.
+// CatalogChangeInProgress reports whether the recovery would end in the middle of a command that deletes a row of a
+// shared catalog, such as DROP DATABASE. xmax is the xmax of that row. The result before is an earlier recovery target
+// that excludes the whole command.
 func (s WALScan) CatalogChangeInProgress(xmax uint32) (before time.Time, ok bool) {
 	since := s.catalogChanges[xmax]
 	if since.IsZero() || xmax == 0 && s.LastTime.Sub(since) > inplaceWindow {
@@ -163,7 +164,8 @@ func (s *walScanner) endsBackup(r walRecord) bool {
 	return fsm.LSN(binary.NativeEndian.Uint64(data[:])) == s.backupStart
 }
 
-// addRequirements notes the settings that a server needs to replay the record.
+// addRequirements records what a server needs to replay the record: limits such as max_connections, replication origins
+// and custom resource managers.
 func (s *walScanner) addRequirements(r walRecord) {
 	switch id := r.resourceManager(); {
 	case id >= rmFirstCustom && !slices.Contains(s.CustomResourceManagers, id):
@@ -188,7 +190,8 @@ func (s *walScanner) addRequirements(r walRecord) {
 	}
 }
 
-// trackCatalogChanges maintains catalogChanges. at is the record's timestamp, or zero.
+// trackCatalogChanges records which open transactions have changed a shared catalog. The argument at is the record's
+// timestamp, or zero if it has none.
 func (s *walScanner) trackCatalogChanges(r walRecord, at time.Time) {
 	switch {
 	case r.is(rmXLOG, xlogShutdown, xlogEndOfRecovery): // No transaction survives a restart or a promotion.

@@ -71,16 +71,17 @@ func (d *Dir) MarkArchived(names []string) error {
 	return errutil.Wrap(err, "note what the archive has")
 }
 
-// MarkReady marks segments without an archive status as ready, if wanted accepts them. When a timeline ends exactly at
-// the end of a segment, PostgreSQL does not mark that segment until it wants to remove it.
-func (d *Dir) MarkReady(wanted func(name string) bool) error {
+// MarkReady creates a .ready file for each file in pg_wal that has no archive status and for which shouldArchive
+// returns true. This is needed when a timeline ends exactly at a segment boundary: PostgreSQL does not mark that
+// segment until it is about to remove it.
+func (d *Dir) MarkReady(shouldArchive func(name string) bool) error {
 	entries, err := d.listFiles()
 	if err != nil {
 		return fmt.Errorf("look for WAL that was not marked: %w", err)
 	}
 	for _, e := range entries {
 		status := d.Host.WALPath(StatusDir, e.Name())
-		if e.IsDir() || !wanted(e.Name()) || d.Host.Exists(status+ReadySuffix) || d.Host.Exists(status+DoneSuffix) {
+		if e.IsDir() || !shouldArchive(e.Name()) || d.Host.Exists(status+ReadySuffix) || d.Host.Exists(status+DoneSuffix) {
 			continue
 		}
 		if err := d.Host.ReplaceFile(status+ReadySuffix, nil); err != nil {
@@ -90,7 +91,8 @@ func (d *Dir) MarkReady(wanted func(name string) bool) error {
 	return nil
 }
 
-// ResolvePath returns the absolute form of a path that PostgreSQL has given. The path must lie in the data directory.
+// ResolvePath returns the absolute form of a path from an archive_command or restore_command (%p). It returns an error
+// if the path lies outside the data directory.
 func (d *Dir) ResolvePath(path string) (string, error) { return ResolveWithin(d.Host.DataDir, path) }
 
 // ResolveWithin returns the absolute form of a path relative to dir, or an error if the path leaves dir.
@@ -102,7 +104,8 @@ func ResolveWithin(dir, path string) (string, error) {
 	return full, nil
 }
 
-// Listen opens the socket on which PostgreSQL sends WAL requests. Only PostgreSQL's account can connect.
+// Listen opens the Unix socket through which archive_command and restore_command call the agent. Only PostgreSQL's
+// account can connect.
 func (d *Dir) Listen(path string) (l net.Listener, err error) {
 	if err := d.Host.MakeConfiguredDir(d.Host.SocketDir, 0o755); err != nil { // The directory is missing after a boot.
 		return nil, fmt.Errorf("listen for WAL requests: %w", err)
@@ -126,5 +129,6 @@ func (d *Dir) Listen(path string) (l net.Listener, err error) {
 	return l, nil
 }
 
-// SocketExists reports whether the socket of Listen still exists. Cleaners of temporary directories remove sockets.
+// SocketExists reports whether the socket file that Listen created still exists. Programs such as systemd-tmpfiles may
+// remove it.
 func (d *Dir) SocketExists(path string) bool { return d.Host.Exists(path) }

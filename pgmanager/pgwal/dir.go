@@ -71,7 +71,8 @@ func (d *Dir) IsSegmentUsed(path string, start fsm.LSN) bool {
 	return err == nil && pgconf.SegmentUsed(head, start)
 }
 
-// ListFrom returns the segments from a position on and all history files, with their total size in bytes.
+// ListFrom returns the names of the WAL segments that hold WAL at or after an LSN, and of all timeline history files.
+// size is their total size in bytes.
 func (d *Dir) ListFrom(ctx context.Context, from fsm.LSN) (names []string, size int64, err error) {
 	c, err := d.Host.ControlData(ctx)
 	if err != nil {
@@ -97,7 +98,7 @@ func (d *Dir) ListFrom(ctx context.Context, from fsm.LSN) (names []string, size 
 	return names, size, nil
 }
 
-// TrimSegment keeps the first bytes of a segment and zeroes the rest. If keep is 0, it removes the segment.
+// TrimSegment zeroes a segment file from the byte offset keep to its end. If keep is 0, it removes the file.
 func (d *Dir) TrimSegment(path string, keep fsm.LSN) error {
 	if keep == 0 {
 		return d.Host.Account.Do(func() error {
@@ -115,7 +116,7 @@ func (d *Dir) TrimSegment(path string, keep fsm.LSN) error {
 	return d.Host.ReplaceFile(path, b)
 }
 
-// Progress says how far a standby has come in its WAL.
+// Progress holds a standby's receive and replay positions, with the values that are needed to locate its WAL files.
 type Progress struct {
 	Newest      fsm.Timeline // the newest timeline that the server knows
 	SegmentSize uint64       // in bytes
@@ -123,7 +124,8 @@ type Progress struct {
 	ReplayLSN   fsm.LSN
 }
 
-// FindOldest returns the position from which pg_wal has every segment up to the replay position of a standby.
+// FindOldest returns the oldest LSN from which pg_wal has an unbroken sequence of segments up to the standby's replay
+// position.
 func (d *Dir) FindOldest(p Progress) (fsm.LSN, error) {
 	entries, err := d.listFiles()
 	if err != nil {

@@ -50,8 +50,9 @@ func (d *Dir) CheckpointEnd(control pgconf.ControlData) (fsm.LSN, error) {
 	return end, nil
 }
 
-// FindExtent collects a standby's evidence of damaged or missing WAL. end is the end of the last complete record. The
-// walreceiver must have ended before p was observed.
+// FindExtent determines how far a standby's WAL should reach, so that the caller can detect damaged or missing WAL. The
+// argument end is the end LSN of the last complete record. The walreceiver must have exited before the progress p was
+// read.
 func (d *Dir) FindExtent(p Progress, end fsm.LSN) (fsm.WALExtent, error) {
 	l, err := d.State.Read()
 	if err != nil {
@@ -76,11 +77,13 @@ func (d *Dir) FindExtent(p Progress, end fsm.LSN) (fsm.WALExtent, error) {
 	return extent, nil
 }
 
-// findRecordsAfterGap returns the end of valid records behind the intact WAL that prove damage, or 0.
+// findRecordsAfterGap looks for valid WAL records beyond the LSN intact, which prove that the WAL in between is
+// damaged. It returns their end LSN, or 0.
 //
-// PostgreSQL syncs a segment before it writes the next, so a record in a later segment always proves damage. Within
-// one segment a power cut can leave the same pattern in WAL that was never flushed or confirmed. So can pg_rewind,
-// which copies segments while the source writes them.
+// PostgreSQL syncs a segment before it writes the next, so a record in a later segment proves damage. A gap within one
+// segment counts only if the host has not rebooted, because a power cut can leave such a gap in WAL that was never
+// flushed or acknowledged. Nothing counts before the server has caught up once, because pg_rewind copies segments while
+// the source writes them.
 func (f *timelineReader) findRecordsAfterGap(
 	scanner pgconf.WALScanner, intact fsm.LSN, record host.FlushRecord,
 ) fsm.LSN {
@@ -115,11 +118,12 @@ type Summary struct {
 	LastCommit fsm.LSN
 }
 
-// Summarize reads the WAL from disk, so it works whether the server runs or not. It fails if there is no usable
-// data directory.
+// Summarize returns the timeline history, the end and the last commit of the WAL in pg_wal. It reads the files
+// directly, so the server need not run. It fails if there is no usable data directory.
 func (d *Dir) Summarize(ctx context.Context) (Summary, error) {
 	const commitSearchLimit = 32 << 20 // bytes
-	l, err := d.State.Read()           // The record is read first, because a running server advances it.
+	// The saved flush position is read before the WAL, because a running server advances both.
+	l, err := d.State.Read()
 	if err != nil {
 		return Summary{}, err
 	}
@@ -149,7 +153,7 @@ func (d *Dir) Summarize(ctx context.Context) (Summary, error) {
 	return s, nil
 }
 
-// BootID identifies this boot of the host. It is empty if the kernel does not reveal it.
+// BootID returns the kernel's random ID of the current boot, or "" if it cannot be read.
 var BootID = sync.OnceValue(func() string {
 	id, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	return strings.TrimSpace(string(id))

@@ -31,7 +31,8 @@ type SegmentReader struct {
 	chunkStart fsm.LSN
 }
 
-// Read implements pgconf.ReadWAL. A truncated segment is the end of the WAL, not an error.
+// Read fills the buffer with the WAL at an LSN, and reports whether all those bytes exist. It implements
+// pgconf.ReadWAL. A truncated segment counts as the end of the WAL, not as an error.
 func (r *SegmentReader) Read(at fsm.LSN, b []byte) bool {
 	start := at - at%r.Size
 	if r.currentEnd != start+r.Size {
@@ -54,7 +55,8 @@ func (r *SegmentReader) Read(at fsm.LSN, b []byte) bool {
 	return n == len(b)
 }
 
-// ReadBuffered is Read for a scan of whole segments, which must be complete.
+// ReadBuffered fills the buffer with the WAL at an LSN, and reports whether all those bytes exist. It reads the file in
+// chunks of 1 MB, which suits sequential scans. Unlike Read, it sets r.Err for a truncated segment.
 func (r *SegmentReader) ReadBuffered(at fsm.LSN, b []byte) bool {
 	const chunkSize = 1 << 20 // the smallest possible segment
 	if start := at - at%chunkSize; r.chunk == nil || start != r.chunkStart {
@@ -84,7 +86,8 @@ type timelineReader struct {
 	history pgconf.History
 }
 
-// openReader opens the WAL along the history of the newest timeline that is known or has a segment.
+// openReader returns a reader that follows the history of the newest timeline: the argument known, or a higher timeline
+// that has a segment in pg_wal.
 func (d *Dir) openReader(known fsm.Timeline, segmentSize uint64) (*timelineReader, error) {
 	return d.openTimeline(max(known, d.NewestTimeline(math.MaxUint64, segmentSize)), segmentSize)
 }

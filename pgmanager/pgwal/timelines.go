@@ -16,8 +16,9 @@ import (
 // standby follows that timeline.
 const placeholderHistory = "# not a timeline of this server: its number is in use elsewhere\n"
 
-// ReserveTimelines keeps the next promotion from using the given timelines, which must be in order. Standbys of the
-// promoted server ask for the history files of all of them.
+// ReserveTimelines keeps the next promotion from choosing any of the given timeline numbers, which must be in ascending
+// order. It writes a placeholder history file for each missing one, because standbys of the promoted server request all
+// of these files.
 func (d *Dir) ReserveTimelines(timelines []fsm.Timeline) error {
 	for _, tl := range timelines {
 		path := d.Host.WALPath(pgconf.HistoryName(tl))
@@ -31,8 +32,9 @@ func (d *Dir) ReserveTimelines(timelines []fsm.Timeline) error {
 	return nil
 }
 
-// RemoveReservations removes the placeholders that no promotion has followed. A starting server would look for the
-// newest timeline, and fail because that timeline is not a child of its own.
+// RemoveReservations removes the placeholder history files that are newer than every real timeline. Otherwise a
+// starting server would choose a placeholder as the latest timeline, and fail because it is not a child of the server's
+// timeline.
 func (d *Dir) RemoveReservations() error {
 	entries, err := d.listFiles()
 	if err != nil {
@@ -54,10 +56,12 @@ func (d *Dir) RemoveReservations() error {
 	return nil
 }
 
-// FindAbandonedTimeline returns a timeline between a standby's own and its primary's that has a history file here but
-// is no ancestor of the primary's, or 0. A running server that has made such a timeline its recovery target accepts
-// only descendants of it. A starting server chooses the newest history file, so the result is 0 unless that file is the
-// primary's.
+// FindAbandonedTimeline returns an abandoned timeline that may block a standby until it is restarted, or 0. Such a
+// timeline has a history file in pg_wal, lies between the standby's timeline and the primary's, and is no ancestor of
+// the primary's.
+//
+// A running standby that has chosen the abandoned timeline as its recovery target accepts only its descendants. A
+// restart chooses the newest history file, so the result is 0 unless that file is the primary's.
 func (d *Dir) FindAbandonedTimeline(own, primary fsm.Timeline) fsm.Timeline {
 	ancestors := func(tl fsm.Timeline) []pgconf.HistoryEntry {
 		h, _ := d.ReadHistory(tl) // An unreadable file is no reason for a restart.
@@ -70,7 +74,8 @@ func (d *Dir) FindAbandonedTimeline(own, primary fsm.Timeline) fsm.Timeline {
 	if len(kept) == 0 || len(ancestors(primary+1)) > 0 {
 		return 0
 	}
-	// The primary's timeline is another node's claim, so the files bound this loop and the two numbers do not.
+	// The loop runs over the files and not over the range of numbers, because another node reported the primary's
+	// timeline and it may be huge.
 	files, _ := d.listFiles()
 	for _, file := range files {
 		tl, isHistory := pgconf.ParseHistoryName(file.Name())
@@ -85,10 +90,12 @@ func (d *Dir) FindAbandonedTimeline(own, primary fsm.Timeline) fsm.Timeline {
 	return 0
 }
 
-// RecreateShortTimelineSegments recreates, on a primary, the segment of each timeline that began and ended within one segment. A
-// walsender reads the end of the previous timeline from that file, but with archive_mode a promotion renames it to
-// .partial. A standby that has missed two promotions would then wait forever. The last timeline's segment begins with
-// the same bytes. A hard link would not do, because PostgreSQL recycles both names.
+// RecreateShortTimelineSegments recreates, on a primary, the WAL segment of each timeline that began and ended within
+// one segment. A walsender needs that file, but with archive_mode a promotion renames it to .partial. A standby that
+// has missed two promotions would then wait forever.
+//
+// The content is copied from the newest timeline's segment, which begins with the same bytes. A hard link is unsafe,
+// because PostgreSQL would recycle the same file under both names.
 func (d *Dir) RecreateShortTimelineSegments(ctx context.Context) error {
 	var size uint64
 	err := d.Sessions.WithConn(ctx, "read wal_segment_size", func(c *pgx.Conn) error {

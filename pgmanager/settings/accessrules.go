@@ -20,7 +20,8 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// AccessRules writes pg_hba.conf and pg_ident.conf, and keeps them loadable.
+// AccessRules generates pg_hba.conf and pg_ident.conf. It replaces or omits the user's invalid lines, so that
+// PostgreSQL can always load both files.
 type AccessRules struct {
 	host     *host.Host
 	sessions *host.Sessions
@@ -28,7 +29,7 @@ type AccessRules struct {
 	startup  *Startup
 
 	mu           sync.Mutex          // guards the fields up to the blank line; never held during a query
-	template     *pgconf.HBA         // the last Apply's rules, without the user's lines; nil before the first Apply
+	template     *pgconf.HBA         // the rules of the last Applier.Apply, without the user's lines; initially nil
 	refused      map[string]bool     // the user's lines of pg_hba.conf that PostgreSQL has refused
 	patterns     map[string]bool     // whether PostgreSQL compiles each regular expression of pg_ident.conf
 	newPatterns  []string            // regular expressions that are not in patterns yet
@@ -49,17 +50,17 @@ func NewAccessRules(h *host.Host, sessions *host.Sessions, files *Files, startup
 	}
 }
 
-// PostgreSQL loads pg_hba.conf entirely or not at all, so one invalid line would keep the members' lines out of force
-// and the server from starting. Leaving the line out would pass its clients on to later lines. Matriarch therefore
-// writes a reject rule in the line's place, until the line loads again (decision 93).
+// PostgreSQL loads pg_hba.conf entirely or not at all. One invalid line would therefore block the rules for cluster
+// members, and keep the server from starting. Omitting the line could let a later line admit its clients. So Matriarch
+// writes a reject rule in its place until the line loads again (decision record 93).
 
-// accessReport is the part of an Observation that describes the access rules.
+// accessReport holds what the node reports about pg_hba.conf and pg_ident.conf.
 type accessReport struct {
 	Invalid fsm.Conditions // the lines that do not load
 	rules   []pgconf.Rule
 }
 
-// maxReportedLines bounds the report, which is part of the replicated state.
+// maxReportedLines limits how many invalid lines a node reports, because the report is stored in the Raft state.
 const maxReportedLines = 5
 
 var (
@@ -67,7 +68,7 @@ var (
 	errRuleFailing = errors.New("a line of pg_hba.conf has stopped loading")
 )
 
-// failurePolicy says what happens to a line that has stopped loading.
+// failurePolicy says what to do with a pg_hba.conf line that was valid and no longer loads.
 type failurePolicy int
 
 const (
@@ -75,8 +76,8 @@ const (
 	keepFailing                         // Nothing changes, and the error is errRuleFailing.
 )
 
-// write writes pg_hba.conf and pg_ident.conf, and reports whether the server must reload. It reads the
-// files that the user's lines name each time. A nil template keeps the rules of the last Apply.
+// write regenerates pg_hba.conf and pg_ident.conf, and reports whether the server must reload. Each call rereads the
+// files that the user's lines refer to. If template is nil, the previous template is used.
 func (a *AccessRules) write(template *pgconf.HBA, policy failurePolicy) (changed bool, err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -95,7 +96,7 @@ func (a *AccessRules) write(template *pgconf.HBA, policy failurePolicy) (changed
 		}
 	}
 	hba.Lines, a.ruleFiles = lines, files
-	// A line that PostgreSQL has not been asked about may be why the last start failed.
+	// If the last start failed, an unvalidated line of the user's may be the cause.
 	hba.OmitClientRules = hba.OmitClientRules && a.startup.startUnconfirmed.Load()
 	content := pgconf.RenderHBA(hba)
 	hbaChanged, hbaErr := a.host.UpdateRunFile(a.host.HBAFile(), content, host.PostgresReadable)
@@ -117,8 +118,9 @@ func (a *AccessRules) write(template *pgconf.HBA, policy failurePolicy) (changed
 	return hbaChanged || identChanged || rulesChanged, errors.Join(hbaErr, identErr, adoptedErr)
 }
 
-// publishReport stores the report, and returns whether its rules have changed. The report is then true only after
-// a reload, because the change may come from a file that Matriarch does not write. The caller holds a.mu.
+// publishReport stores the invalid lines and the current rules for the node's report, and returns whether the rules
+// have changed. The caller must then reload the server, because the change may come from an included file that
+// PostgreSQL has not reread. The caller holds a.mu.
 func (a *AccessRules) publishReport(invalid fsm.Conditions, rules []pgconf.Rule) (rulesChanged bool) {
 	if a.adoptedError.Code != "" && a.loadedRules != nil { // PostgreSQL keeps its former rules.
 		rules = a.loadedRules
@@ -130,8 +132,8 @@ func (a *AccessRules) publishReport(invalid fsm.Conditions, rules []pgconf.Rule)
 	return old != nil && !reflect.DeepEqual(old.rules, rules)
 }
 
-// replaceInvalidRules returns the user's lines with reject rules in place of those that do not load, the files
-// that each remaining line reads, and a condition for each replaced line.
+// replaceInvalidRules returns the user's pg_hba.conf lines, with reject rules in place of the invalid lines. files maps
+// each valid line to the files that it refers to. problems has a condition for each replaced line.
 func (a *AccessRules) replaceInvalidRules() (lines []string, files map[string][]string, problems fsm.Conditions) {
 	all := a.files.ConfiguredRules()
 	maps.DeleteFunc(a.refused, func(line string, _ bool) bool { return !slices.Contains(all, line) })
@@ -154,8 +156,9 @@ func (a *AccessRules) replaceInvalidRules() (lines []string, files map[string][]
 	return lines, files, problems
 }
 
-// readRulesOnDisk returns the rules of the server's pg_hba.conf, with the contents of the files that they name. It
-// returns nil if no rule trusts an address. adoptedHBA is empty unless the server still reads its own file.
+// readRulesOnDisk returns the rules of the server's pg_hba.conf, with @file references and includes expanded. It
+// returns nil unless a rule admits TCP clients without a credential. adoptedHBA is the path of the original file that
+// an adopted server still reads, and is empty otherwise.
 func (a *AccessRules) readRulesOnDisk(adoptedHBA string) []pgconf.Rule {
 	lines, dir := a.written, a.host.RunDir
 	if adoptedHBA != "" {
@@ -189,8 +192,8 @@ type refusedRule struct {
 const refusedRulesSQL = `SELECT coalesce(nullif(to_jsonb(r) ->> 'file_name', current_setting('hba_file')), ''),
 	line_number, coalesce(error, '') FROM pg_hba_file_rules r WHERE type IS NULL`
 
-// check asks the running server which lines it cannot load, replaces these, and signals the server if that
-// changes a file.
+// check queries the running server for the pg_hba.conf lines and the pg_ident.conf regular expressions that it cannot
+// load. It regenerates both files without them, and sends SIGHUP to the postmaster pid if a file has changed.
 func (a *AccessRules) check(ctx context.Context, c *pgx.Conn, pid int, policy failurePolicy) error {
 	a.mu.Lock()
 	written, newPatterns := a.written, a.newPatterns
@@ -215,7 +218,7 @@ func (a *AccessRules) check(ctx context.Context, c *pgx.Conn, pid int, policy fa
 		a.recordRefusedRules(hbaFile, refused)
 	}
 	a.mu.Unlock()
-	if rewritten { // The line numbers may be those of either file.
+	if rewritten { // The file was rewritten during the query, so the line numbers are ambiguous.
 		return a.check(ctx, c, pid, policy)
 	}
 	if len(refused) == 0 && len(patterns) == 0 && !hadAdoptedError {
@@ -228,7 +231,8 @@ func (a *AccessRules) check(ctx context.Context, c *pgx.Conn, pid int, policy fa
 	return err
 }
 
-// recordRefusedRules finds the user's lines that the refused rows come from.
+// recordRefusedRules marks the user's lines that caused the failed rows of pg_hba_file_rules, so that the next write
+// replaces them. The caller holds a.mu.
 func (a *AccessRules) recordRefusedRules(hbaFile string, refused []refusedRule) {
 	if report := a.report.Load(); report != nil && len(refused) == 0 && a.adoptedError.Code == "" {
 		a.loadedRules = report.rules
@@ -256,9 +260,9 @@ func (a *AccessRules) recordRefusedRules(hbaFile string, refused []refusedRule) 
 	}
 }
 
-// Maintain puts lines that load again back into force, and replaces lines that have stopped loading. It
-// replaces a line only if the previous call has failed too: a lookup may fail once, or a file may be half written, and
-// PostgreSQL keeps the rules that it has loaded.
+// Maintain rechecks the user's pg_hba.conf lines, and is called periodically. It restores lines that have become valid,
+// and replaces invalid lines by reject rules. A line is replaced only if the previous call failed too, because a DNS
+// lookup may fail once or a file may be half written. Meanwhile PostgreSQL keeps the rules that it has loaded.
 func (a *AccessRules) Maintain(ctx context.Context) error {
 	pid, running := a.host.Postmaster.Running()
 	if !running {
@@ -287,8 +291,8 @@ func (a *AccessRules) Maintain(ctx context.Context) error {
 	}))
 }
 
-// retryRefusedRules forgets the refusals that a trial start does not repeat. A file may have been corrected, or the
-// name of a RADIUS server may resolve again.
+// retryRefusedRules tests each refused pg_hba.conf line in a temporary server, and clears the refusal if the line now
+// loads. A file may have been corrected, or the name of a RADIUS server may resolve again.
 func (a *AccessRules) retryRefusedRules(ctx context.Context) error {
 	a.mu.Lock()
 	lines := slices.Sorted(maps.Keys(a.refused))

@@ -19,8 +19,9 @@ const (
 	blockEnd   = "# END matriarch\n"
 )
 
-// WithManagedBlock returns content with Matriarch's block at the top, because the first matching line wins. An empty
-// block removes the existing one.
+// WithManagedBlock returns the content of a pg_hba.conf with Matriarch's lines, given in block, between marker comments
+// at the top. They come first because PostgreSQL uses the first matching line. An existing block is replaced, or
+// removed if block is empty.
 func WithManagedBlock(content, block []byte) []byte {
 	if before, rest, ok := bytes.Cut(content, []byte(blockBegin)); ok {
 		if _, after, ok := bytes.Cut(rest, []byte(blockEnd)); ok {
@@ -33,8 +34,9 @@ func WithManagedBlock(content, block []byte) []byte {
 	return bytes.Join([][]byte{[]byte(blockBegin), block, []byte(blockEnd), content}, nil)
 }
 
-// WriteMemberRules maintains Matriarch's block in the pg_hba.conf that an adopted server still reads. The block has the
-// generated rules for members only, because the file has its own lines for clients.
+// WriteMemberRules writes the rules for cluster members into the original pg_hba.conf, which an adopted server reads
+// until its first restart. It adds no rules for clients, because that file has its own. It does nothing for any other
+// server.
 func (f *Files) WriteMemberRules(w Desired) (changed bool, err error) {
 	a, err := host.ReadAdoptionRecord(f.Host.Config)
 	if err != nil || a.HBAFile == "" {
@@ -47,7 +49,8 @@ func (f *Files) WriteMemberRules(w Desired) (changed bool, err error) {
 	return f.Host.EditFile(a.HBAFile, func(b []byte) []byte { return WithManagedBlock(b, block) })
 }
 
-// applyToAdopted makes an adopted server that has not been restarted yet use what Apply writes.
+// applyToAdopted updates the original pg_hba.conf and postgresql.conf of an adopted server, which reads these files
+// until Matriarch first restarts it.
 func (f *Files) applyToAdopted(w Desired) (changed bool, err error) {
 	a, err := host.ReadAdoptionRecord(f.Host.Config)
 	if err != nil || a.HBAFile == "" {
@@ -57,8 +60,8 @@ func (f *Files) applyToAdopted(w Desired) (changed bool, err error) {
 	return changed, errors.Join(err, ensureInclude(f.Host, f.Host.DataDir))
 }
 
-// rejectAll stands for a pg_hba.conf without lines. An empty list would mean Matriarch's default rules, which admit
-// more.
+// rejectAll represents a pg_hba.conf that has no rules. An empty list cannot, because it selects Matriarch's default
+// rules, which admit more clients.
 const rejectAll = "local all all reject"
 
 // ReadClientRules returns the user's lines of a pg_hba.conf, without comments and with absolute paths.
@@ -74,7 +77,8 @@ func ReadClientRules(as account.Account, path string) ([]string, error) {
 	return lines, nil
 }
 
-// hbaLines returns the lines of a pg_hba.conf in dir, in a form that means the same among a node's own lines.
+// hbaLines splits the content of a pg_hba.conf into rules. It resolves relative paths against dir, so that the rules
+// keep their meaning in the generated file.
 func hbaLines(content, dir string) []string {
 	var lines []string
 	for _, l := range splitAuthFile(content) {
@@ -87,8 +91,9 @@ func hbaLines(content, dir string) []string {
 	return lines
 }
 
-// RemoveMemberRules removes Matriarch's block from the user's pg_hba.conf, and from the copy that a clone or rewind has
-// brought. From its next start on, the server reads the generated file.
+// RemoveMemberRules removes Matriarch's lines from an adopted server's original pg_hba.conf. It also removes them from
+// the pg_hba.conf in the data directory, which a clone or rewind may have copied from another node. From its next start
+// on, the server reads the generated file.
 func RemoveMemberRules(h *host.Host) error {
 	a, err := host.ReadAdoptionRecord(h.Config)
 	if err != nil {

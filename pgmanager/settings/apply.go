@@ -23,14 +23,15 @@ type Applier struct {
 	Startup  *Startup
 	Access   *AccessRules
 
-	isOpen            atomic.Bool               // the last Apply admitted clients
-	passwordless      atomic.Bool               // after the last Apply no link uses the superuser's password
+	isOpen            atomic.Bool               // the last Apply had the phase Open
+	passwordless      atomic.Bool               // see IsPasswordless
 	reloaded          atomic.Bool               // the server has read its files since the last audit
-	reloadSignalledAt atomic.Pointer[time.Time] // when the server was last told to reload
+	reloadSignalledAt atomic.Pointer[time.Time] // when Reload last sent SIGHUP
 	syncResets        atomic.Uint64             // counts the resets of synchronous_standby_names
 }
 
-// ErrUnverified means that the server could not be asked whether it has loaded the new settings.
+// ErrUnverified means that the query that verifies a reload has failed, so it is unknown whether the server uses the
+// new settings.
 var ErrUnverified = errors.New("the effective settings could not be read")
 
 // Apply atomically writes the managed settings and the access rules, and reports whether a file has changed. The server
@@ -163,9 +164,10 @@ func (a *Applier) checkEffective(ctx context.Context, c *pgx.Conn) error {
 	return errors.Join(errs...)
 }
 
-// ClearUpstream makes a standby stop following. It applies w without an upstream, verifies the reload, and terminates
-// the walreceiver. The caller must first drop the credentials of old epochs, so that no walreceiver comes back. The
-// walreceiver is terminated even if the server does not answer; the error is then ErrUnverified.
+// ClearUpstream makes a standby stop streaming. It applies the desired configuration without primary_conninfo, verifies
+// the reload, and terminates the walreceiver. The caller must first remove the replication credentials of old epochs,
+// so that no walreceiver can reconnect. If the server does not answer, the walreceiver is still terminated, and the
+// error wraps ErrUnverified.
 func (a *Applier) ClearUpstream(ctx context.Context, w Desired) error {
 	w.Upstream = nil
 	_, err := a.Apply(w)
@@ -175,11 +177,13 @@ func (a *Applier) ClearUpstream(ctx context.Context, w Desired) error {
 	return errutil.Wrap(err, "clear the upstream")
 }
 
-// IsPasswordless reports whether no link uses the superuser's password under the last applied configuration.
+// IsPasswordless reports whether, under the last applied configuration, no connection between nodes uses the
+// superuser's password.
 func (a *Applier) IsPasswordless() bool { return a.passwordless.Load() }
 
-// ResetAlterSystem undoes ALTER SYSTEM for the managed settings. The server edits postgresql.auto.conf itself, because
-// a session may be changing the file. The change takes effect at the next reload.
+// ResetAlterSystem runs ALTER SYSTEM RESET for each setting in postgresql.auto.conf that would override Matriarch's,
+// and returns their names. It does not edit the file directly, because a concurrent ALTER SYSTEM may be rewriting it.
+// The change takes effect at the next reload.
 func (a *Applier) ResetAlterSystem(ctx context.Context, c *pgx.Conn) (removed []string, err error) {
 	b, err := a.Host.ReadConfFile(a.Host.DataPath(host.AutoConfName))
 	if err != nil {

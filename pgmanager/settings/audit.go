@@ -14,8 +14,8 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// Auditor finds the settings of the running server that are wrong or wait for a restart. The lock of the monitoring
-// session guards its fields.
+// Auditor periodically checks the running server for settings that are wrong or need a restart. It is not safe for
+// concurrent use: callers hold the lock of the agent's monitoring session.
 type Auditor struct {
 	Host      *host.Host
 	Files     *Files
@@ -32,12 +32,13 @@ type Auditor struct {
 
 const (
 	auditEvery = 20 // observations
-	// auditDelay is how long audits pause after a standby has lost its upstream. Clients wait for the election then.
+	// auditDelay is how long audits pause after a standby has lost its upstream. An audit would slow down the failover
+	// for which clients are waiting.
 	auditDelay = 2 * time.Second
 )
 
-// auditSQL lists the settings that wait for a restart, and the subscriptions that do not wait for standbys. It skips
-// changes that were undone, for which pg_settings keeps pending_restart.
+// auditSQL lists the settings that need a restart, and the subscriptions that commit without waiting for standbys. It
+// skips changes that were reverted, for which pg_settings still shows pending_restart.
 const auditSQL = `SELECT
   (SELECT array_agg(name::text ORDER BY name) FROM pg_settings s WHERE pending_restart
     AND NOT (setting = boot_val AND NOT EXISTS (SELECT FROM pg_file_settings f WHERE lower(f.name) = lower(s.name)))),
@@ -45,8 +46,9 @@ const auditSQL = `SELECT
 	FROM pg_subscription u JOIN pg_database d ON d.oid = u.subdbid
     WHERE u.subenabled AND u.subsynccommit IN ('off', 'local') AND NOT pg_is_in_recovery())`
 
-// isDue counts an observation and reports whether it includes an audit. An audit follows each reload, unless clients
-// are waiting for the server to open.
+// isDue is called once per poll of the server, and reports whether the settings must be audited now. Audits run
+// periodically and after each reload. The audit after a reload is postponed until the server is open for writes, so
+// that it does not delay clients.
 func (a *Auditor) isDue(hasUpstream bool, now time.Time) bool {
 	if a.hadUpstream && !hasUpstream {
 		a.detachedAt = now
@@ -60,10 +62,11 @@ func (a *Auditor) isDue(hasUpstream bool, now time.Time) bool {
 	return a.Applier.isOpen.Load() && a.Applier.reloaded.Swap(false) || periodic
 }
 
-// Findings describes the settings of a running server. Most of it comes from the last audit, and is some seconds old.
+// Findings is the result of checking a running server's settings. Most fields come from the last periodic audit, and
+// may be some seconds old.
 type Findings struct {
 	PendingRestart     []string // the settings that take effect only after a restart
-	LowersLimits       bool     // a restart of this primary would lower limits of its standbys too, and raise none
+	LowersLimits       bool     // a restart of this primary would lower limits such as max_connections, and raise none
 	AsyncSubscriptions []string // the subscriptions that acknowledge rows before a standby has them
 	Stale              bool     // the last audit is older than the last reload
 	// SyncResets counts how often an ALTER SYSTEM SET synchronous_standby_names has been undone. Such a value may have
@@ -74,8 +77,8 @@ type Findings struct {
 	Rules      []pgconf.Rule // the rules of pg_hba.conf if one of them trusts an address, and nil otherwise
 }
 
-// Audit returns the findings about the server, which it renews when an audit is due. It is called for each observation,
-// with the monitoring session.
+// Audit returns the latest findings about the server's settings, and recomputes them if an audit is due. The agent
+// calls it at each poll of the server, with its monitoring session.
 func (a *Auditor) Audit(ctx context.Context, conn *pgx.Conn, inRecovery, hasUpstream bool) (Findings, error) {
 	if a.Startup.startUnconfirmed.Swap(false) || a.Startup.lastGood.Load() == nil {
 		if err := a.Startup.recordGoodStart(ctx, conn, inRecovery); err != nil {
@@ -98,7 +101,8 @@ func (a *Auditor) Audit(ctx context.Context, conn *pgx.Conn, inRecovery, hasUpst
 	return found, nil
 }
 
-// OnNewSession forgets what the previous monitoring session has seen of the server's upstream.
+// OnNewSession must be called when the monitoring session reconnects. It resets the tracking of whether the standby has
+// just lost its upstream.
 func (a *Auditor) OnNewSession() { a.hadUpstream, a.detachedAt = false, time.Time{} }
 
 // refresh audits the settings. This parses all configuration files several times.
@@ -133,8 +137,9 @@ func (a *Auditor) refresh(ctx context.Context, conn *pgx.Conn, standby bool) err
 	return nil
 }
 
-// filterPending removes the settings that a restart would not change because the command line overrides them. It adds
-// those that only a restart changes.
+// filterPending corrects PostgreSQL's list of settings with a pending restart. It removes the settings that Matriarch
+// overrides anyway. It adds ident_file if the server does not use the generated file yet, and changed settings that the
+// command line pins until a restart.
 func (a *Auditor) filterPending(ctx context.Context, c *pgx.Conn, pending []string) ([]string, error) {
 	safe := pgconf.SafeOverrides(a.Host.Tools.Version.Major())
 	pending = slices.DeleteFunc(pending,
@@ -146,8 +151,8 @@ func (a *Auditor) filterPending(ctx context.Context, c *pgx.Conn, pending []stri
 	return slices.AppendSeq(pending, maps.Keys(later)), err
 }
 
-// pendingValues returns a condition for each setting that waits for a restart. It has the current and the pending value
-// if viewers may see these, and if PostgreSQL answers.
+// pendingValues returns a condition for each named setting that needs a restart. The condition includes the current and
+// the new value, unless the value must be redacted or the query fails.
 func (a *Auditor) pendingValues(ctx context.Context, c *pgx.Conn, names []string) (found fsm.Conditions) {
 	if len(names) == 0 {
 		return nil

@@ -21,8 +21,9 @@ const (
 	maxAuthDepth = 10      // PostgreSQL's CONF_FILE_MAX_DEPTH
 )
 
-// authReader reads the files that lines of pg_hba.conf and pg_ident.conf name, with the rights of PostgreSQL's account.
-// PostgreSQL itself would wait forever for a FIFO, and read a device without end.
+// authReader reads the files that pg_hba.conf and pg_ident.conf refer to, with the permissions of PostgreSQL's account.
+// It checks them before PostgreSQL does, because PostgreSQL would block forever on a FIFO and read a device without
+// end.
 type authReader struct {
 	as   account.Account
 	used int64    // bytes read so far
@@ -56,8 +57,9 @@ func splitAuthFile(content string) []numberedLine {
 	return lines
 }
 
-// expandLine returns the lines that PostgreSQL makes of text in a file in dir: each @file is replaced by the file's
-// tokens, and an include directive by the file's lines. The error quotes no option and no file's contents.
+// expandLine expands one line of pg_hba.conf or pg_ident.conf as PostgreSQL does. It replaces each @file by the file's
+// tokens, and an include directive by the file's lines. Relative paths are resolved against dir. Errors never quote an
+// option or a file's contents, which may be secret.
 func (r *authReader) expandLine(text, dir string) ([]fsm.AuthLine, error) {
 	if err := fsm.CheckOneAuthLine(text); err != nil {
 		return nil, err

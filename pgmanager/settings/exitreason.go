@@ -10,12 +10,12 @@ import (
 
 const tailSize = 16 << 10 // bytes at the end of the server log that are searched
 
-// ExitReason returns, for display, the server log's reason for an unexpected exit: a killed process or a PANIC. If
-// refused is set, because the postmaster exited with an error code, the last FATAL message counts too. The result is
-// empty if the log gives no reason, is not in English, or goes to syslog.
-func (s *Startup) ExitReason(refused bool) string {
+// ExitReason searches the server log for the reason of an unexpected exit, and returns it for display. It recognizes a
+// killed process and a PANIC. If exitedWithError is true, it falls back to the last FATAL message. It finds nothing if
+// the log is not in English or goes to syslog.
+func (s *Startup) ExitReason(exitedWithError bool) string {
 	crash, fatal := s.readExitReason()
-	if crash == "" && refused {
+	if crash == "" && exitedWithError {
 		return host.OmitQuoted(fatal) + s.describeNewSettings()
 	}
 	return crash
@@ -30,7 +30,8 @@ func (s *Startup) readExitReason() (crash, fatal string) {
 	return parseExitReason(toStderrFormat(format, b))
 }
 
-// describeNewSettings names the settings that were waiting for this start, because PostgreSQL's message seldom does.
+// describeNewSettings returns a message suffix that names the settings which changed with this start. PostgreSQL's own
+// error message seldom names the setting.
 func (s *Startup) describeNewSettings() string {
 	waited := s.lastPending.Load()
 	if waited == nil || len(*waited) == 0 {
@@ -39,7 +40,8 @@ func (s *Startup) describeNewSettings() string {
 	return "; this start was the first with what is set for " + strings.Join(*waited, ", ")
 }
 
-// parseExitReason searches the log of the last run. A server that fails before it listens logs no start message.
+// parseExitReason returns the last crash message and the last FATAL message since the most recent "starting PostgreSQL"
+// line. A server that fails very early does not log that line.
 func parseExitReason(log []byte) (crash, fatal string) {
 	for b := range bytes.Lines(log) {
 		line := strings.TrimSpace(string(b))

@@ -16,8 +16,8 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// Files knows what the configuration files of the server contain and should contain: the node's parameters, the
-// cluster's parameters, and the parameters that PostgreSQL has refused.
+// Files computes and reads the server's configuration files. It combines the parameters in the node's configuration
+// with the cluster's parameters, and omits parameters that PostgreSQL has refused.
 type Files struct {
 	Host     *host.Host
 	Sessions *host.Sessions
@@ -28,17 +28,17 @@ type Files struct {
 	refused   map[string]string // maps each parameter that PostgreSQL refuses to the reason
 }
 
-// Desired is the part of the configuration that changes while PostgreSQL runs. The zero value describes a closed server
-// without an upstream and without synchronous standbys.
+// Desired is the part of the configuration that changes while PostgreSQL runs. The zero value describes a read-only
+// server (pgconf.Closed) without an upstream and without synchronous standbys.
 type Desired struct {
 	Phase          pgconf.Phase
-	SyncNames      string            // as pgconf.SyncNames renders it
+	SyncNames      string            // the value of synchronous_standby_names
 	Upstream       *host.Upstream    // nil for none
 	Nodes          []string          // the addresses of the nodes that log in as superuser, including this one
 	Standbys       []string          // the addresses of the group's nodes, including this one; nil means Nodes
 	Security       pgconf.Security   // how nodes authenticate
-	Databases      int               // Citus databases
-	LinkGeneration uint64            // see pgconf.Settings
+	Databases      int               // the number of Citus databases
+	LinkGeneration uint64            // a change makes Citus reconnect to the other nodes
 	Parameters     map[string]string // settings that override the node's configuration
 	SlotSync       bool              // standbys may synchronize slots (PostgreSQL 17)
 	Cluster        ClusterParameters // the cluster's parameters; ignored if a newer state has been applied
@@ -47,7 +47,7 @@ type Desired struct {
 	NoStream       bool              // a standby fetches all WAL from the archive
 }
 
-// FromConfig returns the settings of the managed file for a node's configuration and a desired state.
+// FromConfig returns the PostgreSQL settings that Matriarch generates from a node's configuration and a desired state.
 func FromConfig(c host.Config, w Desired) pgconf.Settings {
 	s := pgconf.Settings{
 		Name: c.Name, Host: c.Address, Port: c.Port, ListenAddresses: c.ListenAddresses, SocketDir: c.SocketDir,
@@ -104,7 +104,8 @@ func userArchiveCommands(own map[string]string) (archive, fetch string) {
 	return own["archive_command"], own["restore_command"]
 }
 
-// Effective returns the settings of the managed file, without the parameters that PostgreSQL has refused.
+// Effective returns the PostgreSQL settings that Matriarch would write for a desired state. It uses the last stored
+// cluster parameters, and omits the parameters that PostgreSQL has refused.
 func (f *Files) Effective(w Desired) pgconf.Settings {
 	if g := f.cluster.Load(); g != nil {
 		w.Cluster = *g
@@ -125,7 +126,7 @@ func (f *Files) UserArchiveCommands() (push, get string) {
 	return userArchiveCommands(f.Effective(Desired{}).Parameters)
 }
 
-// LastApplied returns the settings in the managed file.
+// LastApplied returns, by name, the settings in the configuration file that Matriarch last generated.
 func (f *Files) LastApplied() map[string]string {
 	return parseValues(host.ReadRunFile(f.Host.ManagedFile()))
 }
@@ -146,7 +147,8 @@ func parseValues(content []byte, readErr error) map[string]string {
 	return out
 }
 
-// ReadNextStartValues returns the values that the configuration files give the next start. It does not follow includes.
+// ReadNextStartValues returns the values that the next start would read from postgresql.conf, Matriarch's generated
+// file and postgresql.auto.conf. It does not follow other includes.
 func (f *Files) ReadNextStartValues() map[string]string {
 	out := f.readValues(f.Host.ConfigFile)
 	maps.Copy(out, f.LastApplied())
@@ -154,7 +156,7 @@ func (f *Files) ReadNextStartValues() map[string]string {
 	return out
 }
 
-// memberRules returns the access rules without the user's lines.
+// memberRules returns the inputs for pg_hba.conf that concern the cluster's members. The user's lines are not included.
 func (f *Files) memberRules(w Desired) pgconf.HBA {
 	h := pgconf.HBA{
 		Phase: w.Phase, Superuser: f.Host.Superuser, ReplicationUser: f.Host.ReplicationUser,
@@ -181,7 +183,8 @@ func (f *Files) usesManagedIdent() bool {
 		f.LastApplied()[identSetting] == f.Host.IdentFile()
 }
 
-// ConfiguredRules returns the user's lines of pg_hba.conf: those of the node's file, or else the cluster's.
+// ConfiguredRules returns the user's pg_hba.conf lines: those in the node's configuration file or, if it has none,
+// those set for the cluster.
 func (f *Files) ConfiguredRules() []string {
 	if len(f.Host.HBA) == 0 {
 		return f.ClusterParameters().HBA
@@ -196,7 +199,8 @@ func mainConfFile(c host.Config) string { return filepath.Join(c.RunDir, mainCon
 // postgresql.conf is rewritten (decision 79).
 const mainConfName = "matriarch-main.conf"
 
-// WriteMainConf writes the main configuration file if it is missing or differs.
+// WriteMainConf writes matriarch-main.conf, the server's config_file, unless it is up to date. That file includes the
+// user's postgresql.conf and then Matriarch's settings.
 func WriteMainConf(h *host.Host) error {
 	content := fmt.Sprintf("# Generated by Matriarch. Do not edit.\ninclude %s\ninclude %s\n",
 		pgconf.QuoteSetting(h.ConfigFile), pgconf.QuoteSetting(h.ManagedFile()))
@@ -204,8 +208,8 @@ func WriteMainConf(h *host.Host) error {
 	return err
 }
 
-// ResolveUserConf returns the user's postgresql.conf, given the config_file of a server. The two differ for a server
-// that Matriarch started, for instance as a member of an earlier cluster.
+// ResolveUserConf returns the path of the user's postgresql.conf, given a server's config_file. If Matriarch started
+// the server, for instance in an earlier cluster, config_file is a generated file that includes the user's file.
 func ResolveUserConf(h *host.Host, configFile string) string {
 	if filepath.Base(configFile) != mainConfName {
 		return configFile
@@ -248,9 +252,9 @@ func ensureInclude(h *host.Host, dir string) error {
 	return err
 }
 
-// RestoreInclude makes the include of the managed file the last line of postgresql.conf again. A server that was
-// adopted or started by hand reads the managed settings only through that line. Before an adoption the file is left
-// alone.
+// RestoreInclude ensures that the last line of postgresql.conf includes Matriarch's settings file. A server that was
+// adopted or started by hand reads those settings only through that line. It does nothing while that file does not
+// exist, as before an adoption.
 func RestoreInclude(h *host.Host) error {
 	if !h.Exists(h.ManagedFile()) {
 		return nil

@@ -21,9 +21,9 @@ const (
 	includeSince = 16 // the first version of PostgreSQL with include directives in pg_ident.conf
 )
 
-// loadableMaps returns the lines of the user's pg_ident.conf and the cluster's, and a condition for each line that it
-// leaves out. With an invalid line PostgreSQL would keep its former maps, including mappings that were removed since. A
-// mapping only ever admits clients, so leaving one out is safe. The caller holds a.mu.
+// loadableMaps returns the valid lines of the user's pg_ident.conf and of the cluster's ident lines, and a condition
+// for each invalid line. One invalid line would make PostgreSQL keep its previous maps, including mappings that have
+// since been removed. Omitting a line is safe, because a mapping can only admit clients. The caller holds a.mu.
 func (a *AccessRules) loadableMaps() (lines []string, problems fsm.Conditions) {
 	path := a.userIdentFile()
 	content, err := a.host.ReadConfFile(path)
@@ -66,8 +66,8 @@ func expandMap(reader *authReader, text, dir string) ([]fsm.AuthLine, error) {
 	return mappings, err
 }
 
-// checkPatterns returns an error if PostgreSQL is known to refuse one of the mappings. It adds the regular expressions
-// that PostgreSQL has not been asked about to a.newPatterns.
+// checkPatterns returns an error if a mapping has a regular expression that PostgreSQL has failed to compile. It queues
+// the expressions that have not been tested yet in a.newPatterns.
 func (a *AccessRules) checkPatterns(mappings []fsm.AuthLine) error {
 	for _, l := range mappings {
 		for _, name := range []string{l.Word(1), l.Word(2)} {

@@ -13,15 +13,15 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// Limit is a setting that can keep a server from starting if it is too low.
+// Limit describes a capacity setting, such as max_connections, that can keep a server from starting if it is too low.
 type Limit struct {
 	Name     string
 	Default  int                          // PostgreSQL's default
 	Required func(pgconf.ControlData) int // the value that the WAL was written with
 }
 
-// Limits lists the limits. For most of them a standby needs at least the value of the primary that wrote its WAL, which
-// the control file records. With a lower value recovery stops.
+// Limits lists max_connections and the similar capacity settings. For most of them, a standby needs at least the value
+// of the primary that wrote its WAL, which the control file records. With a lower value, recovery stops.
 var Limits = []Limit{
 	{"max_connections", 100, func(c pgconf.ControlData) int { return c.MaxConnections }},
 	{"max_worker_processes", 8, func(c pgconf.ControlData) int { return c.MaxWorkerProcesses }},
@@ -31,15 +31,16 @@ var Limits = []Limit{
 	{SlotLimit, 10, func(pgconf.ControlData) int { return 0 }},
 }
 
-// SlotLimit also limits the number of replication origins, until PostgreSQL 18 introduces OriginLimit for that.
+// These settings limit the number of replication origins: SlotLimit before PostgreSQL 18, and OriginLimit from then on.
 const (
 	SlotLimit        = "max_replication_slots"
 	OriginLimit      = "max_active_replication_origins"
 	OriginLimitSince = 18
 )
 
-// nextLimits returns the limits of the next start. They come from the files or the fallback values, but are never lower
-// than the members or the local WAL need. They are passed on the command line, which overrides every file.
+// nextLimits returns max_connections and the similar limits for the next start. Each comes from the fallback values or
+// else from the configuration files. It is then raised to Matriarch's minimum and to the value that the control file
+// requires. The caller passes the limits on the command line, which overrides every file.
 func (f *Files) nextLimits(control pgconf.ControlData, fallback map[string]string) map[string]int {
 	file, least, next := f.ReadNextStartValues(), f.Effective(Desired{}), map[string]int{}
 	maps.Copy(file, fallback)
@@ -55,7 +56,7 @@ func (f *Files) nextLimits(control pgconf.ControlData, fallback map[string]strin
 	return next
 }
 
-// queryLimits returns the limits in force.
+// queryLimits returns the running server's values of max_connections and the similar limits.
 func queryLimits(ctx context.Context, c *pgx.Conn) (map[string]int, error) {
 	have := map[string]int{}
 	for _, l := range Limits {
@@ -68,8 +69,8 @@ func queryLimits(ctx context.Context, c *pgx.Conn) (map[string]int, error) {
 	return have, nil
 }
 
-// LimitsTooLow reports whether the running server has a lower limit than its WAL needs. Replay has then stopped until a
-// restart, which raises the limit.
+// LimitsTooLow reports whether the running standby has a lower limit, such as max_connections, than the primary that
+// wrote its WAL. Replay then stops until a restart, which raises the limit.
 func (f *Files) LimitsTooLow(ctx context.Context) (low bool, err error) {
 	control, err := f.Host.ControlData(ctx)
 	if err != nil {
@@ -85,8 +86,9 @@ func (f *Files) LimitsTooLow(ctx context.Context) (low bool, err error) {
 	return low, err
 }
 
-// dropUnchangedLimits removes from pending the limits that a restart would not change: a standby needs those of its
-// primary, and some have a minimum. lowers reports that a restart would lower limits of this primary and raise none.
+// dropUnchangedLimits filters the names of settings with a pending restart. It removes each limit, such as
+// max_connections, that a restart would not change, because the limit has a minimum or a standby needs its primary's
+// value. lowers is true if the server is a primary whose restart would lower some limits and raise none.
 func (f *Files) dropUnchangedLimits(
 	ctx context.Context, c *pgx.Conn, standby bool, pending []string,
 ) (names []string, lowers bool, err error) {
@@ -115,9 +117,9 @@ func (f *Files) dropUnchangedLimits(
 	return names, lowers && !raises && !standby, nil
 }
 
-// LowerLimits puts lower limits into effect on a primary that was shut down cleanly and will be primary again. The
-// server starts as a standby, which needs the limits that its WAL was written with. So single-user mode first appends
-// the new limits to the WAL.
+// LowerLimits prepares a cleanly stopped primary for a restart with lower limits, such as max_connections. Every server
+// starts as a standby, which refuses limits below those recorded in its WAL. So LowerLimits first runs the server in
+// single-user mode, which writes the new limits to the WAL.
 func (f *Files) LowerLimits(ctx context.Context) error {
 	control, err := f.Host.ControlData(ctx)
 	if err != nil || control.State != "shut down" || f.Host.HasStandbySignal() {

@@ -10,16 +10,16 @@ import (
 	"matriarch/pgmanager/internal/errutil"
 )
 
-// ClusterParameters holds what operators have set for the cluster, a group or a node. The node's configuration file
-// takes precedence.
+// ClusterParameters holds the PostgreSQL parameters and access rules that operators have stored in the Raft state for
+// this node, at cluster, group or node scope. The node's configuration file takes precedence, except over OnTrial.
 type ClusterParameters struct {
 	Parameters map[string]string `json:"parameters,omitempty"` // names in lower case
 	HBA        []string          `json:"hba,omitempty"`        // lines of pg_hba.conf for clients
 	Ident      []string          `json:"ident,omitempty"`      // lines of pg_ident.conf, in addition to the node's
-	OnTrial    map[string]string `json:"tried,omitempty"`      // the Parameters that override the node's configuration
+	OnTrial    map[string]string `json:"tried,omitempty"`      // parameters on trial, which override the node's file
 	Revision   uint64            `json:"revision,omitempty"`   // the revision of these values
 
-	ClosedByDefault bool `json:"closed_by_default,omitempty"` // see pgconf.HBA
+	ClosedByDefault bool `json:"closed_by_default,omitempty"` // see pgconf.HBA.ClosedByDefault
 
 	// These fields identify the replicated state that the values come from.
 	Node        fsm.NodeID `json:"node,omitempty"`
@@ -66,8 +66,10 @@ func (f *Files) ClusterParameters() ClusterParameters {
 }
 
 // storeClusterParameters saves the parameters to disk, so that a restarted agent applies the same values. After a
-// change, the parameters that PostgreSQL has refused are tried again. Older parameters are ignored, because their
-// access rules may be wider: a restarted agent begins with a Raft snapshot, and a rewind passes no parameters.
+// change, the parameters that PostgreSQL has refused are tried again.
+//
+// It ignores parameters that are older than the stored ones, because their access rules may admit more clients. Such
+// calls occur when a restarted agent begins with an old Raft snapshot, and during a rewind, which passes no parameters.
 func (f *Files) storeClusterParameters(next ClusterParameters) error {
 	old := f.cluster.Load()
 	if old != nil && next.olderThan(*old) {

@@ -31,9 +31,9 @@ func (x refusedConfLine) String() string {
 	return strings.TrimSpace(fmt.Sprintf("%s line %d: %s %s", x.file, x.line, x.name, x.text))
 }
 
-// queryRefusedLines asks the running server for the lines that it refuses. It ignores settings that only wait for a
-// restart, and removed lines, for which PostgreSQL names no file. The managed file is included twice, but each line is
-// returned once.
+// queryRefusedLines returns the configuration lines that have an error in pg_file_settings. It ignores settings that
+// only need a restart, and removed lines, for which PostgreSQL names no file. The managed file is included twice, but
+// each line is returned once.
 func queryRefusedLines(ctx context.Context, c *pgx.Conn) ([]refusedConfLine, error) {
 	rows, _ := c.Query(ctx, `SELECT sourcefile, coalesce(sourceline, 0), coalesce(name, ''), error
 		FROM pg_file_settings f
@@ -45,8 +45,8 @@ func queryRefusedLines(ctx context.Context, c *pgx.Conn) ([]refusedConfLine, err
 	})
 }
 
-// unblockReload comments out the lines that block a reload, and signals the server again. It does nothing if the server
-// can apply any setting, because the server is then only slow.
+// unblockReload comments out the invalid lines that make PostgreSQL reject a whole reload, and sends SIGHUP again. It
+// does nothing if pg_file_settings shows any applicable setting, because the reload is then only slow.
 func (f *Files) unblockReload(ctx context.Context, c *pgx.Conn, pid int) error {
 	var takes bool
 	err := c.QueryRow(ctx, "SELECT coalesce(bool_or(applied), false) FROM pg_file_settings").Scan(&takes)
@@ -93,8 +93,9 @@ func (f *Files) commentOutLines(found []refusedConfLine) (done bool) {
 	return done
 }
 
-// dropRefusedParameters leaves parameters out of the managed file until the cluster's parameters change.
-func (f *Files) dropRefusedParameters(found []refusedConfLine, out func([]byte) []byte) (changed bool, err error) {
+// dropRefusedParameters rewrites the managed file with the function edit, and records the refused parameters of that
+// file. They stay omitted until the cluster's parameters change.
+func (f *Files) dropRefusedParameters(found []refusedConfLine, edit func([]byte) []byte) (changed bool, err error) {
 	f.refusedMu.Lock()
 	defer f.refusedMu.Unlock()
 	if f.refused == nil {
@@ -109,7 +110,7 @@ func (f *Files) dropRefusedParameters(found []refusedConfLine, out func([]byte) 
 	if err != nil {
 		return false, err
 	}
-	return f.Host.UpdateRunFile(f.Host.ManagedFile(), out(b), host.PostgresReadable)
+	return f.Host.UpdateRunFile(f.Host.ManagedFile(), edit(b), host.PostgresReadable)
 }
 
 var (

@@ -37,7 +37,7 @@ func (l *LogCollector) prepareStart() []string {
 		return nil
 	}
 	dir := s["log_directory"]
-	// Root creates only the default directory, because a parameter chooses any other.
+	// Only the default directory is created as root. Any other path comes from a parameter, which root must not trust.
 	if err := l.Host.MakeConfiguredDir(pgconf.DefaultLogDirectory(filepath.Dir(l.Host.ServerLogFile)),
 		0o750); err != nil {
 		l.Host.Log.Warn("could not create the default directory of the logging collector", "error", err)

@@ -36,15 +36,17 @@ func (f *Files) RaiseMinimalWALLevel(ctx context.Context) error {
 	return errutil.Wrap(f.RunSingleUserToEnd(ctx, ""), "raise wal_level")
 }
 
-// RunSingleUserToEnd is RunSingleUser that ignores the end of ctx, because an interruption would need crash recovery.
+// RunSingleUserToEnd runs one line of SQL, or none, in single-user mode. It ignores the cancellation of ctx and uses
+// its own timeout, because an interrupted server would need crash recovery.
 func (f *Files) RunSingleUserToEnd(ctx context.Context, sql string) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), singleUserTimeout)
 	defer cancel()
 	return f.RunSingleUser(ctx, sql)
 }
 
-// RunSingleUserIn runs SQL while the data directory does not have the managed settings yet. Recovery needs room for the
-// prepared transactions, and Citus, which raises max_prepared_transactions by itself, is not loaded.
+// RunSingleUserIn runs SQL in single-user mode before the data directory has Matriarch's settings, and returns the
+// output. It takes max_prepared_transactions from the control file, because recovery must restore the prepared
+// transactions. Citus would raise that setting by itself, but is not loaded in this mode.
 func RunSingleUserIn(ctx context.Context, h *host.Host, configFile, database, sql string) (string, error) {
 	control, err := h.ControlDataOf(ctx, h.DataDir)
 	if err != nil {
@@ -54,14 +56,15 @@ func RunSingleUserIn(ctx context.Context, h *host.Host, configFile, database, sq
 		"max_prepared_transactions="+strconv.Itoa(control.MaxPreparedXacts))
 }
 
-// RunSingleUserWith runs SQL in single-user mode in the data directory dir, with more options, and returns the output.
+// RunSingleUserWith runs SQL in single-user mode in the data directory dir, and returns the output. extraArgs are added
+// to the postgres command line.
 func RunSingleUserWith(
-	ctx context.Context, h *host.Host, dir, configFile, database, sql string, more ...string,
+	ctx context.Context, h *host.Host, dir, configFile, database, sql string, extraArgs ...string,
 ) (string, error) {
 	if err := h.Postmaster.ReleaseStaleLocks(); err != nil {
 		return "", err
 	}
-	args := slices.Concat([]string{"--single", "-D", dir}, host.ConfigArgs(dir, configFile), more)
+	args := slices.Concat([]string{"--single", "-D", dir}, host.ConfigArgs(dir, configFile), extraArgs)
 	settings := pgconf.Session(h.Tools.Version.Major(), map[string]string{
 		"exit_on_error": "on", "wal_level": "logical", "wal_log_hints": "on", "shared_preload_libraries": "",
 		"log_destination": "stderr", "log_min_messages": "warning", "log_error_verbosity": "terse",

@@ -27,7 +27,7 @@ type Startup struct {
 	Files     *Files
 	Collector *LogCollector
 
-	startUnconfirmed atomic.Bool                   // a server was started and has not answered yet
+	startUnconfirmed atomic.Bool                   // a server was started and has not answered a query yet
 	lastGood         atomic.Pointer[goodStart]     // nil if no successful start is known
 	fallback         atomic.Pointer[fallbackStart] // nil unless the last start used previous values
 	checkedFiles     atomic.Pointer[string]        // the fingerprint of the files that CheckFiles last accepted
@@ -41,16 +41,17 @@ func goodStartFile(c host.Config) string { return filepath.Join(c.RunDir, "last-
 
 // goodStart describes the last successful start.
 type goodStart struct {
-	// the values in force of the settings that only a start checks
+	// Settings has the effective values of the settings that PostgreSQL validates only at a start.
 	Settings map[string]string `json:"settings"`
-	// the values in the files with which the previous start failed
+	// Rejected has the values in the configuration files with which the previous start failed.
 	Rejected map[string]string `json:"rejected,omitempty"`
 	Error    string            `json:"error,omitempty"` // PostgreSQL's error message for that start
-	// the revision of the cluster's parameters, if any were rejected
+	// Revision is the revision of the cluster's parameters, if Rejected contains one of them.
 	Revision uint64 `json:"revision,omitempty"`
 }
 
-// revertedSettings returns a condition that names the settings which the server did not start with, if there are any.
+// revertedSettings returns a condition that lists the new settings with which PostgreSQL failed to start, so that it
+// runs with their previous values. It returns the zero Condition if there are none.
 func (b *goodStart) revertedSettings(cfg host.Config) fsm.Condition {
 	if b == nil || len(b.Rejected) == 0 {
 		return fsm.Condition{}
@@ -78,8 +79,9 @@ func (s *Startup) LoadLastGoodStart() {
 	}
 }
 
-// fallbackValues returns the values that override the files at the next start, if the last start has failed with the
-// files. After a failed fallback the files are tried again, because they or the host may have been repaired.
+// fallbackValues returns the settings of the last successful start if the most recent start has failed, and nil
+// otherwise. They override the configuration files at the next start. If a start with these values fails too, the files
+// are tried again, because the files or the host may have been repaired.
 func (s *Startup) fallbackValues(ctx context.Context) map[string]string {
 	last := s.lastGood.Load()
 	if !s.startUnconfirmed.Load() || last == nil || s.fallback.Load() != nil {
@@ -136,8 +138,8 @@ func (s *Startup) saveGoodStart(b goodStart) error {
 	return err
 }
 
-// clearFailedSettings forgets the rejected values once any of them has changed in the files, because it is unknown
-// which one made the start fail.
+// clearFailedSettings clears the record of the settings with which a start failed, once any of them has changed in the
+// configuration files. It clears all of them, because it is unknown which one caused the failure.
 func (s *Startup) clearFailedSettings(ctx context.Context, c *pgx.Conn) error {
 	last := s.lastGood.Load()
 	if last == nil || len(last.Rejected) == 0 {
@@ -150,7 +152,8 @@ func (s *Startup) clearFailedSettings(ctx context.Context, c *pgx.Conn) error {
 	return s.saveGoodStart(goodStart{Settings: last.Settings})
 }
 
-// changedAtNextStart returns the values in the files of those named settings that only a restart would change.
+// changedAtNextStart returns the named settings whose value in the configuration files takes effect only at a restart.
+// It maps each such name to the value in the files.
 func changedAtNextStart(ctx context.Context, c *pgx.Conn, names []string) (later map[string]string, err error) {
 	if later, err = heldByCommandLine(ctx, c); err != nil {
 		return nil, err
@@ -181,16 +184,17 @@ func (s *Startup) BuildArguments(ctx context.Context) ([]string, error) {
 	return append(args, s.Collector.prepareStart()...), nil
 }
 
-// MarkStarting records that a server is about to start. Unless it answers or is stopped, its start counts as failed.
+// MarkStarting records that the server is about to start. The start counts as failed unless the server later answers a
+// query or MarkStopped is called.
 func (s *Startup) MarkStarting() { s.startUnconfirmed.Store(true) }
 
 // MarkStopped records that the server was stopped on purpose, so that a missing answer does not count as a failed
 // start.
 func (s *Startup) MarkStopped() { s.startUnconfirmed.Store(false) }
 
-// CheckFiles has PostgreSQL parse its configuration as the next start will, and comments out the lines that would stop
-// it. It does nothing if the files are unchanged and the last start succeeded. Calling it before a planned stop
-// therefore shortens the next start.
+// CheckFiles validates the configuration files with postgres -C, and comments out the lines that would prevent a start.
+// It does nothing if the files are unchanged since the last check and the last start succeeded. Calling it before a
+// planned stop therefore shortens the downtime.
 func (s *Startup) CheckFiles(ctx context.Context) {
 	now := s.fingerprintFiles()
 	if last := s.checkedFiles.Load(); last != nil && *last == now && !s.startUnconfirmed.Load() {
@@ -223,8 +227,9 @@ func (s *Startup) fingerprintFiles() (out string) {
 // maxCheckRounds limits how often the files are parsed before one start. PostgreSQL reports only some errors each time.
 const maxCheckRounds = 20
 
-// heldByCommandLine returns the settings that a fallback has put on the command line, where no reload changes them. The
-// values are those in the files.
+// heldByCommandLine returns the reloadable settings that a start with fallback values has pinned on the command line,
+// and that have another value in the configuration files. It maps each name to the value in the files. A reload cannot
+// apply these values.
 func heldByCommandLine(ctx context.Context, c *pgx.Conn) (map[string]string, error) {
 	rows, _ := c.Query(ctx, `SELECT lower(name), setting, coalesce(CASE WHEN unit = 'MB'
 		AND f.value ~* '^\s*\d+\s*[kmgt]b\s*$' THEN (pg_size_bytes(f.value) / 1048576)::text

@@ -16,8 +16,8 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// reloadable matches the settings that a reload accepts although a start fails with them. For instance, a running
-// server keeps its previous TLS settings and only logs the error.
+// reloadable matches the settings for which a bad value survives a reload but makes the next start fail. For instance,
+// a running server keeps its previous TLS settings and only logs the error.
 const reloadable = `^(ssl.*|m(ax|in)_wal_size|wal_consistency_checking)$`
 
 var isReloadable = regexp.MustCompile(reloadable)
@@ -25,8 +25,9 @@ var isReloadable = regexp.MustCompile(reloadable)
 // passedConfiguration matches the errors of a trial start that has accepted its configuration and then finds no data.
 var passedConfiguration = regexp.MustCompile(`"pg_wal"|startup process`)
 
-// dropUnneededFallbacks removes the fallback values that the start does not need, because no reload can change a value
-// on the command line.
+// dropUnneededFallbacks removes reloadable settings from the map fallback, unless a trial start shows that their values
+// in the files prevent a start. Fallback values are passed on the command line, where they would block later reloads of
+// those settings.
 func dropUnneededFallbacks(ctx context.Context, h *host.Host, fallback, files map[string]string) {
 	conf := maps.Clone(files)
 	maps.DeleteFunc(conf, func(name, _ string) bool { return !isReloadable.MatchString(name) })
@@ -127,7 +128,8 @@ func runTrialServer(
 	return err
 }
 
-// tryParameter has PostgreSQL parse a file with one setting, and returns the reason if PostgreSQL refuses it.
+// tryParameter validates one setting with postgres -C. It returns PostgreSQL's reason if the setting is refused, and ""
+// otherwise.
 func tryParameter(ctx context.Context, h *host.Host, name, value string) (refused string, err error) {
 	file := filepath.Join(h.RunDir, "trial.conf")
 	if err := h.WriteRunFile(file, fmt.Appendf(nil, "%s = %s\n", name, pgconf.QuoteSetting(value)),

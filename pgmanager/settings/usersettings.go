@@ -56,9 +56,9 @@ func (r *Reader) readDir(dir string, depth int) {
 	}
 }
 
-// ReadUserSettings returns the settings in postgresql.auto.conf, in postgresql.conf and in the files that those
-// include, and the parameters and pg_hba.conf lines that the node last got from the cluster. A name may occur more than
-// once. It needs neither a running server nor its programs, and leaves out what cannot be read.
+// ReadUserSettings returns the settings in postgresql.auto.conf, postgresql.conf and their included files, followed by
+// the node's saved cluster parameters. A name may occur more than once. hba has the saved pg_hba.conf lines of the
+// cluster. The function needs neither a running server nor PostgreSQL's programs, and skips files that it cannot read.
 func ReadUserSettings(cfg host.Config) (settings []pgconf.Setting, hba []string) {
 	const budget = 2 << 20 // bytes
 	as, err := host.AccountFor(cfg.User, cfg.DataDir)

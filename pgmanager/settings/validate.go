@@ -47,9 +47,9 @@ const (
 // Change describes the effect of one changed parameter on this server.
 type Change struct {
 	Name             string `json:"name"`
-	Current          string `json:"now"`               // in force
+	Current          string `json:"now"`               // the effective value
 	New              string `json:"then"`              // the new value
-	Default          bool   `json:"default,omitempty"` // the parameter returns to its default, and Then is empty
+	Default          bool   `json:"default,omitempty"` // the parameter is reset, and New is empty
 	When             string `json:"when,omitempty"`    // AtOnce, ForNewSessions or AtRestart
 	Refused          string `json:"refused,omitempty"` // why it cannot be set here
 	NodeValue        string `json:"own,omitempty"`     // the value in the node's configuration, which takes precedence
@@ -168,7 +168,8 @@ func (v *Validator) validateParameter(
 	return ch, err
 }
 
-// whyForbidden returns the reason why an operator may not give a parameter its value in next, or "".
+// whyForbidden returns why Matriarch refuses the new value of the named parameter, or "" if it accepts the value. The
+// map next holds all new parameters.
 func (v *Validator) whyForbidden(name string, next map[string]string) string {
 	value := next[name]
 	if value == "" && !slices.Contains(pgconf.AgentAppliedSettings, name) && v.files.Effective(Desired{}).IsReserved(name) {
@@ -226,7 +227,8 @@ func (v *Validator) reservedConnections(next map[string]string) (kept, most int)
 	return kept, number("max_connections", 100)
 }
 
-// validateInSession has the running server check a parameter of a loaded library, and returns its message or "".
+// validateInSession validates an extension's parameter by setting it in a transaction that is rolled back. It returns
+// PostgreSQL's error message, or "" if the value is valid or cannot be tested in a session.
 func validateInSession(ctx context.Context, c *pgx.Conn, name, value string) string {
 	tx, err := c.Begin(ctx)
 	if err != nil {
@@ -241,8 +243,8 @@ func validateInSession(ctx context.Context, c *pgx.Conn, name, value string) str
 	return ""
 }
 
-// validateStart refuses the changes with which PostgreSQL would not start. An error that also occurs without a change
-// does not count against that change.
+// validateStart tests the changes in trial starts of a temporary server, and sets Refused on each change that prevents
+// a start. A change is not blamed for an error that also occurs without it.
 func (v *Validator) validateStart(ctx context.Context, c *pgx.Conn, changes []Change, next ClusterParameters) error {
 	const runsIt = "ssl_passphrase_command" // A validation must not run this command.
 	names, conf := []string{}, map[string]string{}
@@ -288,8 +290,8 @@ func (v *Validator) validateStart(ctx context.Context, c *pgx.Conn, changes []Ch
 	return nil
 }
 
-// maxValidations is how many validations may run or wait on one node. It exceeds the number of concurrent changes that
-// all complete, which is the number of a client's retries after a conflict.
+// maxValidations is how many validations may run or wait on one node. It exceeds a client's number of retries after a
+// conflict, which bounds how many concurrent changes can all succeed.
 const maxValidations = 64
 
 // validationQueue lets one validation run at a time, because each holds a superuser's session and starts programs.
@@ -316,8 +318,9 @@ func (q *validationQueue) acquire(ctx context.Context) (release func(), err erro
 // namesInputFile matches the parameters whose value is a file that PostgreSQL reads to its end.
 var namesInputFile = regexp.MustCompile(`^(ssl_.*_file|krb_server_keyfile)$`)
 
-// checkInputFile returns why PostgreSQL must not open the file that a parameter names, and "" if it may. A missing file
-// is left to PostgreSQL, which may not need it.
+// checkInputFile returns why the file that a parameter such as ssl_cert_file names is unsafe for PostgreSQL to read: it
+// is not a regular file, or too large. Otherwise it returns "". A missing file is accepted, because PostgreSQL may not
+// need it.
 func checkInputFile(h *host.Host, name, value string) string {
 	if value == "" || !namesInputFile.MatchString(name) {
 		return ""

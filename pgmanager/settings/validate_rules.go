@@ -13,22 +13,24 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// lineExpander is authReader.expandLine or expandMap.
+// lineExpander expands the @file references and includes in one line of pg_hba.conf or pg_ident.conf. Relative paths
+// are resolved against dir.
 type lineExpander func(reader *authReader, text, dir string) ([]fsm.AuthLine, error)
 
-// checkNamedFiles expands all lines of next under one size limit, as writing the file does. It returns the added lines
-// that pass, and the refusals of the lines that fail unless they fail in old too.
+// checkNamedFiles checks the files that the new lines of pg_hba.conf or pg_ident.conf refer to. All lines share one
+// size limit, as they do when the file is generated. passed lists the added lines whose files are readable. refused
+// lists the failing lines, except lines that already failed among oldLines.
 func checkNamedFiles(
-	h *host.Host, file string, old, next []string, expand lineExpander,
+	h *host.Host, file string, oldLines, newLines []string, expand lineExpander,
 ) (passed []string, refused []Change) {
 	failed := map[string]bool{}
 	reader := &authReader{as: h.Account}
-	for _, line := range old {
+	for _, line := range oldLines {
 		_, err := expand(reader, line, h.RunDir)
 		failed[line] = err != nil
 	}
 	reader = &authReader{as: h.Account}
-	for _, line := range next {
+	for _, line := range newLines {
 		_, err := expand(reader, line, h.RunDir)
 		switch failedBefore, existed := failed[line]; {
 		case fsm.IsDefaultLine(line), failedBefore, existed && err == nil:
@@ -44,10 +46,11 @@ func checkNamedFiles(
 	return passed, refused
 }
 
-// validateRules returns the lines of pg_hba.conf that do not load after a change from old to next. PostgreSQL reads a
-// line only after the files that the line names have been checked. No reason quotes the contents of a file.
-func validateRules(ctx context.Context, h *host.Host, old, next []string) ([]Change, error) {
-	readable, refused := checkNamedFiles(h, "pg_hba.conf", old, next, (*authReader).expandLine)
+// validateRules returns a refusal for each pg_hba.conf line that would newly fail to load if newLines replaced
+// oldLines. It checks the files that a line refers to before it lets PostgreSQL read the line. No reason quotes the
+// contents of a file.
+func validateRules(ctx context.Context, h *host.Host, oldLines, newLines []string) ([]Change, error) {
+	readable, refused := checkNamedFiles(h, "pg_hba.conf", oldLines, newLines, (*authReader).expandLine)
 	more, err := findRefusedRules(ctx, h, readable)
 	return append(refused, more...), err
 }
@@ -55,7 +58,8 @@ func validateRules(ctx context.Context, h *host.Host, old, next []string) ([]Cha
 // maxRefusedRules bounds the trial starts of one validation.
 const maxRefusedRules = 10
 
-// findRefusedRules bisects lines with trial starts, and returns the first lines that PostgreSQL refuses.
+// findRefusedRules returns the first pg_hba.conf lines that PostgreSQL refuses. It finds them by bisection, and starts
+// a temporary server for each step.
 func findRefusedRules(ctx context.Context, h *host.Host, lines []string) ([]Change, error) {
 	if len(lines) == 0 {
 		return nil, nil
@@ -80,7 +84,8 @@ func findRefusedRules(ctx context.Context, h *host.Host, lines []string) ([]Chan
 // hbaNotLoaded is the last message of a start with an invalid pg_hba.conf.
 var hbaNotLoaded = regexp.MustCompile(`^FATAL: +could not load .*pg_hba\.conf`)
 
-// tryRules has a trial start load lines. It returns PostgreSQL's message if they do not load, and "" if they do.
+// tryRules starts a temporary server with the given pg_hba.conf lines. It returns PostgreSQL's message if the lines do
+// not load, and "" if they do.
 func tryRules(ctx context.Context, h *host.Host, lines []string) (reason string, err error) {
 	rebased := make([]string, len(lines))
 	for i, line := range lines {

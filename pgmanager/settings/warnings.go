@@ -16,7 +16,7 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// checkSettings returns the conditions of the running server's settings that an operator should correct.
+// checkSettings returns a condition for each problem in the running server's settings that an operator should correct.
 func (a *Auditor) checkSettings(ctx context.Context, c *pgx.Conn) fsm.Conditions {
 	out := slices.Clone(a.Host.Conditions)
 	found, err := queryRefusedLines(ctx, c)
@@ -59,7 +59,8 @@ func (a *Auditor) checkSettings(ctx context.Context, c *pgx.Conn) fsm.Conditions
 	return out
 }
 
-// checkOverridden finds dangerous settings in other files, which the managed file overrides.
+// checkOverridden returns a condition for each unsafe setting, such as fsync=off, that the user's files contain and
+// Matriarch overrides.
 func (a *Auditor) checkOverridden(ctx context.Context, c *pgx.Conn) (out fsm.Conditions, err error) {
 	safe := pgconf.SafeOverrides(a.Host.Tools.Version.Major())
 	rows, _ := c.Query(ctx, `SELECT sourcefile, sourceline, lower(name), coalesce(setting, '')
@@ -78,8 +79,8 @@ func (a *Auditor) checkOverridden(ctx context.Context, c *pgx.Conn) (out fsm.Con
 	return out, err
 }
 
-// checkSessionLibraries finds missing libraries that keep clients from logging in. PostgreSQL loads them at each login,
-// except at the agent's.
+// checkSessionLibraries returns a condition for each session_preload_libraries setting that names a missing library.
+// Such a setting makes the logins of clients fail. The agent's own sessions override it.
 func (a *Auditor) checkSessionLibraries(ctx context.Context, c *pgx.Conn) (out fsm.Conditions, err error) {
 	rows, _ := c.Query(ctx, `SELECT * FROM (
 		(SELECT setting, sourcefile, sourceline, '' AS rolname, '' AS datname FROM pg_file_settings
@@ -105,8 +106,8 @@ func (a *Auditor) checkSessionLibraries(ctx context.Context, c *pgx.Conn) (out f
 	return out, err
 }
 
-// checkReadOnly finds where default_transaction_read_only is on. Clients that look for a writable server then find
-// none.
+// checkReadOnly returns a condition for each database, file or parameter that turns default_transaction_read_only on.
+// With that setting, clients that look for a writable server find none.
 func (a *Auditor) checkReadOnly(ctx context.Context, c *pgx.Conn) (out fsm.Conditions, err error) {
 	rows, _ := c.Query(ctx, `SELECT coalesce(datname::text, ''), '', 0
 			FROM pg_db_role_setting s LEFT JOIN pg_database d ON d.oid = s.setdatabase
@@ -166,7 +167,7 @@ func (a *Auditor) checkNextStart(ctx context.Context, c *pgx.Conn) fsm.Condition
 	err := c.QueryRow(ctx, `SELECT coalesce(setting, '') FROM pg_file_settings
 		WHERE lower(name) = 'shared_preload_libraries' AND current_setting('dynamic_library_path') = '$libdir'
 			ORDER BY seqno DESC LIMIT 1`).Scan(&libraries)
-	if err != nil { // none is set, or they are elsewhere
+	if err != nil { // No library is set, or dynamic_library_path is not the default.
 		return fsm.Condition{}
 	}
 	missing := a.Host.Tools.MissingLibraries(libraries)

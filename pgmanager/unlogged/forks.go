@@ -112,7 +112,8 @@ func relationOf(name string) string {
 	return ""
 }
 
-// listPreserved returns the preserved data forks, and the relations whose init forks have been moved beside them.
+// listPreserved returns the file names of the preserved data forks. reinstated is the set of relations whose init fork
+// has been moved into the directory of preserved files.
 func (d databaseDir) listPreserved() (forks []string, reinstated map[string]bool, err error) {
 	names, err := listNames(d.preservedPath(""))
 	reinstated = map[string]bool{}
@@ -141,8 +142,8 @@ func (d databaseDir) preserveForks(forks []string) error {
 	return errors.Join(durable.SyncDir(d.preservedPath("")), durable.SyncDir(string(d)))
 }
 
-// reinstateForks moves each init fork away before it links the relation's data forks, because a promotion fails if it
-// finds both.
+// reinstateForks links the preserved data forks back into the database directory. It first moves each relation's init
+// fork away, because a promotion fails if it finds both an init fork and data forks.
 func (d databaseDir) reinstateForks(checksums bool) error {
 	forks, reinstated, err := d.listPreserved()
 	if err != nil {
@@ -203,9 +204,9 @@ func (d databaseDir) removePreserved() error {
 	return durable.SyncDir(string(d))
 }
 
-// resetGiSTIndex rewrites the preserved main fork of a relation if the relation is a GiST index. An unlogged GiST
-// index orders its page splits by a counter that recovery resets. With numbers from the former counter in its pages,
-// scans would return rows twice and inserts would loop forever.
+// resetGiSTIndex resets the LSNs in the preserved main fork of a relation, if the relation is a GiST index. An unlogged
+// GiST index orders its page splits by a fake LSN counter, which recovery resets. With values of the old counter in its
+// pages, scans would return rows twice and inserts would loop forever.
 func (d databaseDir) resetGiSTIndex(relation string, checksums bool) error {
 	const largestPage = 32 << 10
 	initFork, err := os.Open(d.path(relation + initForkSuffix))

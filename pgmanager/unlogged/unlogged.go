@@ -30,9 +30,10 @@ func New(h *host.Host, sessions *host.Sessions, wal *pgwal.Dir) *Relations {
 	return &Relations{host: h, sessions: sessions, wal: wal, listing: make(chan struct{}, 1)}
 }
 
-// Reinstate prepares the running standby for its promotion. If the standby has replayed no WAL since its own
-// clean shutdown as a primary, the unlogged relations get their contents back, and their init forks are moved away so
-// that the promotion leaves them alone. Otherwise the preserved contents are stale, and are discarded.
+// Reinstate restores the contents of unlogged relations just before the running standby is promoted. It does so only if
+// the standby has replayed no WAL since its own clean shutdown as a primary. It also moves the init forks away, so that
+// the promotion does not empty the relations. If the standby has replayed WAL, the preserved contents are stale and are
+// discarded.
 //
 // The call may be repeated. The caller must call RemovePreservedLinks after the promotion.
 func (r *Relations) Reinstate(ctx context.Context, observe ObserveFunc) (err error) {
@@ -75,8 +76,8 @@ func (r *Relations) Reinstate(ctx context.Context, observe ObserveFunc) (err err
 	return r.eachPreservedDatabase(func(d databaseDir) error { return d.reinstateForks(control.Checksums) })
 }
 
-// DiscardContents gives up the preserved contents on a standby, which must happen before the standby replays
-// another server's WAL. It also undoes Reinstate. It costs one stat call if nothing is preserved.
+// DiscardContents deletes the preserved contents of unlogged relations, and undoes Reinstate. A standby must call it
+// before it replays another server's WAL. It costs one stat call if nothing is preserved.
 func (r *Relations) DiscardContents() error {
 	if err := r.eachPreservedDatabase(databaseDir.unlinkReinstatedForks); err != nil {
 		return fmt.Errorf("discard preserved unlogged tables: %w", err)
@@ -84,8 +85,8 @@ func (r *Relations) DiscardContents() error {
 	return r.RemovePreservedLinks()
 }
 
-// RemovePreservedLinks puts the init forks back and removes the preserved links. The relations keep the contents
-// that they have. It costs one stat call if nothing is preserved.
+// RemovePreservedLinks moves the init forks back, and removes the hard links that Preserve created. The unlogged
+// relations keep their current contents. It costs one stat call if nothing is preserved.
 func (r *Relations) RemovePreservedLinks() error {
 	if !r.StoppedAsPrimary() {
 		return nil
@@ -97,7 +98,8 @@ func (r *Relations) RemovePreservedLinks() error {
 	return errutil.Wrap(err, "remove the preserved files of unlogged tables")
 }
 
-// eachPreservedDatabase is eachDatabase if a shutdown record exists, and does nothing otherwise.
+// eachPreservedDatabase calls f for each database directory while holding r.mu. It does nothing unless files were
+// preserved after a clean shutdown.
 func (r *Relations) eachPreservedDatabase(f func(databaseDir) error) error {
 	if !r.StoppedAsPrimary() {
 		return nil
@@ -105,7 +107,7 @@ func (r *Relations) eachPreservedDatabase(f func(databaseDir) error) error {
 	return r.eachDatabase(f)
 }
 
-// eachDatabase calls walkDatabases while holding r.mu.
+// eachDatabase calls f for each database directory while holding r.mu.
 func (r *Relations) eachDatabase(f func(databaseDir) error) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -128,13 +130,14 @@ func (r *Relations) walkDatabases(f func(databaseDir) error) error {
 	})
 }
 
-// ObserveFunc returns the present state of the running server.
+// ObserveFunc returns whether the running server is in recovery, and its replay LSN.
 type ObserveFunc func() (inRecovery bool, replayed fsm.LSN, err error)
 
 // shutdownRecord describes the clean shutdown of a primary. It is stored in the data directory, so that it moves with
 // the data when a clone or a restore replaces the directory.
 type shutdownRecord struct {
-	// End is the end of the shutdown checkpoint record: the replay position of a standby that has replayed no more.
+	// End is the end LSN of the shutdown checkpoint record. A standby that has replayed nothing since has this replay
+	// LSN.
 	End fsm.LSN `json:"end"`
 	// Files is the number of preserved files in all database directories.
 	Files int `json:"files"`
@@ -146,8 +149,9 @@ func (r *Relations) shutdownRecordPath() string { return r.host.DataPath(preserv
 // down cleanly as a primary. Only this server has the contents of the unlogged relations.
 func (r *Relations) StoppedAsPrimary() bool { return r.host.Exists(r.shutdownRecordPath()) }
 
-// Preserve runs before every start. After a clean shutdown of a primary it links the forks of the unlogged
-// relations into directories that recovery does not touch.
+// Preserve saves the contents of unlogged relations from the recovery that would empty them, and must be called before
+// every start. After a clean shutdown of a primary, it hard-links the relations' forks into directories that recovery
+// ignores.
 func (r *Relations) Preserve(ctx context.Context) error {
 	control, err := r.host.ControlData(ctx)
 	if err != nil {
