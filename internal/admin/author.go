@@ -6,7 +6,8 @@ import (
 	"matriarch/fsm"
 )
 
-// setCommandAuthor names the user as the author of a command, whatever author the client has sent.
+// setCommandAuthor returns the Raft command with the authenticated user as its author, overwriting any author that the
+// client has sent.
 func setCommandAuthor(user string, env fsm.Envelope) (fsm.Envelope, error) {
 	cmd, err := decodeCommand(env)
 	if err != nil {
@@ -29,8 +30,8 @@ func setCommandAuthor(user string, env fsm.Envelope) (fsm.Envelope, error) {
 	return fsm.Wrap(settable.Interface().(fsm.Command))
 }
 
-// replaceAuthors overwrites every fsm.Author in v. It is the only protection against forged authors, so
-// TestNoCommandKeepsForgedAuthor fails if any command has an author that it does not reach.
+// replaceAuthors sets every fsm.Author field within v to the given author, recursively. It is the only protection
+// against forged authors. TestNoCommandKeepsForgedAuthor checks that it reaches the author fields of all commands.
 func replaceAuthors(v reflect.Value, by fsm.Author) {
 	switch v.Kind() {
 	case reflect.Pointer:

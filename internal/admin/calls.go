@@ -21,99 +21,104 @@ const (
 	longTimeout  = 20 * time.Second
 )
 
-// Submit has a node check a command and propose it to the Raft leader.
+// Submit is the RPC that makes a node validate a command and propose it to the Raft leader.
 var Submit = rpc.Declare(rpc.Call[fsm.Envelope, fsm.Result]{
 	Name: "admin", Timeout: longTimeout, NoAnswerHint: "'matriarch list'",
 	Purpose: "have a command carried out, if the next table allows it", Allowed: rpc.ViewerLevel,
 	Command: decodeCommand, SetAuthor: setCommandAuthor,
 })
 
-// CheckPermission succeeds if the caller may submit a command. It changes nothing.
+// CheckPermission is the RPC that succeeds if the caller may submit the given Raft command. It changes nothing.
 var CheckPermission = rpc.Declare(rpc.Call[fsm.Envelope, rpc.None]{
 	Name: "check_permission", Command: decodeCommand, SkipAudit: true,
 	Purpose: "ask whether a command is allowed", Allowed: rpc.ViewerLevel,
 })
 
-// Status returns a node's status, with its copy of the state.
+// Status is the RPC that returns a node's status, including its copy of the replicated state.
 var Status = rpc.Declare(rpc.Call[rpc.None, view.Status]{
 	Name: "status", Timeout: shortTimeout, ToArbiter: true, ErrorFormat: "ask %s: %w; is matriarch running there?",
 	Purpose: "read the state and the node's status", Allowed: rpc.ViewerLevel,
 	Redact: authz.RedactStatus, Unredacted: rpc.OperatorLevel,
 })
 
-// Page returns a code that logs in to the node's web page once.
+// Page is the RPC that returns a single-use code for logging in to the node's web page.
 var Page = rpc.Declare(rpc.Call[PageRequest, PageLink]{
 	Name: "page", Timeout: shortTimeout, ToArbiter: true, ErrorFormat: "ask %s for a login code: %w",
 	Purpose: "log in to the web page", Allowed: rpc.ViewerLevel &^ rpc.Arbiter,
 	SetAuthor: func(user string, _ PageRequest) (PageRequest, error) { return PageRequest{By: user, User: true}, nil },
 })
 
-// PageRequest says who wants to log in.
+// PageRequest names the user for whom a login code for the web page is requested.
 type PageRequest struct {
-	By   string `json:"by"`
-	User bool   `json:"user,omitempty"` // By is a user, whose role counts. Otherwise By is an account on a node.
+	By string `json:"by"`
+	// User is true if By names a Matriarch user, whose role then applies. Otherwise By names an operating system
+	// account on a node.
+	User bool `json:"user,omitempty"`
 }
 
-// PageLink is the answer to Page.
+// PageLink holds a single-use login code for a node's web page, and the URL at which to enter it.
 type PageLink struct {
 	URL         string `json:"url"` // of the login form
 	Code        string `json:"code"`
-	Fingerprint string `json:"sha256"` // of the certificate that the browser is shown
-	Writes      bool   `json:"writes"` // The node offers actions.
+	Fingerprint string `json:"sha256"` // of the TLS certificate that the web page presents
+	Writes      bool   `json:"writes"` // The page allows changes (api.writes).
 }
 
-// WouldSwitch asks the Raft leader which node a switchover would make primary. It changes nothing.
+// WouldSwitch is the RPC for the dry run of a switchover. The Raft leader returns the node that would become primary.
 var WouldSwitch = rpc.Declare(rpc.Call[SwitchoverCheck, fsm.NodeID]{
 	Name: "would_switch", Purpose: "dry run of a switchover", Allowed: rpc.OperatorLevel,
 })
 
-// SwitchoverCheck is the request of WouldSwitch.
+// SwitchoverCheck describes the switchover for which a dry run is requested. If To is empty, the Raft leader chooses
+// the standby.
 type SwitchoverCheck struct {
 	Group fsm.GroupID `json:"group"`
 	To    fsm.NodeID  `json:"to"`
-	Force bool        `json:"force,omitempty"` // as in fsm.Operation
+	Force bool        `json:"force,omitempty"` // The switchover would end blocking transactions.
 }
 
-// UnloggedTables lists the unlogged tables of a node's PostgreSQL.
+// UnloggedTables is the RPC that lists the unlogged tables of a node's PostgreSQL.
 var UnloggedTables = rpc.Declare(rpc.Call[rpc.None, []unlogged.Table]{
 	Name: "unlogged_tables", Purpose: "list the unlogged tables", Allowed: rpc.OperatorLevel,
 })
 
-// Support returns the files about a node's host for a support bundle, by name and without secrets.
+// Support is the RPC that collects a node's logs and diagnostics for a support bundle. It returns the contents by file
+// name, without secrets.
 var Support = rpc.Declare(rpc.Call[rpc.None, map[string]string]{
 	Name: "support", Timeout: 40 * time.Second, ToArbiter: true,
 	ErrorFormat: "ask %s for its files: %w; run 'matriarch support-bundle --local' there",
 	Purpose:     "collect logs for a support bundle", Allowed: rpc.OperatorLevel | rpc.LocalArbiter,
 })
 
-// RestartStandby begins a restart of a node's PostgreSQL, which must be a standby.
+// RestartStandby is the RPC that begins a restart of a node's PostgreSQL, which must be a standby.
 var RestartStandby = rpc.Declare(rpc.Call[rpc.None, rpc.None]{
 	Name: "restart_standby", Timeout: shortTimeout, ErrorFormat: "%s: %w",
 	Purpose: "restart a standby", Allowed: rpc.OperatorLevel, Audit: fsm.AuditRestart, AuditNamesNode: true,
 })
 
-// Reinit has a standby begin to replace its data directory with a new clone.
+// Reinit is the RPC that makes a standby start to replace its data directory with a new clone.
 var Reinit = rpc.Declare(rpc.Call[agent.ReinitRequest, rpc.None]{
 	Name: "reinit", Timeout: longTimeout, ErrorFormat: "%s: %w",
 	Purpose: "clone a standby again", Allowed: rpc.OperatorLevel, Audit: fsm.AuditReinit, AuditNamesNode: true,
 })
 
-// Reload has a node begin to reload its configuration file, if the file is valid.
+// Reload is the RPC that makes a node start to reload its configuration file, if the file is valid.
 var Reload = rpc.Declare(rpc.Call[rpc.None, rpc.None]{
 	Name: "reload", Timeout: shortTimeout, ToArbiter: true, ErrorFormat: "reload %s: %w",
 	Purpose: "reload the node's file", Allowed: rpc.OperatorLevel | rpc.LocalArbiter,
 	Audit: fsm.AuditReload, AuditNamesNode: true,
 })
 
-// TransferLeader has the Raft leader transfer its leadership to the given node, or to the best voter if the id is
-// empty. The answer is the new leader.
+// TransferLeader is the RPC that makes the Raft leader transfer its leadership to the given node. If the ID is empty,
+// the leader chooses a voter. The answer is the new leader.
 var TransferLeader = rpc.Declare(rpc.Call[fsm.NodeID, fsm.NodeID]{
 	Name: "transfer_leader", Timeout: shortTimeout, ToArbiter: true,
 	Purpose: "transfer Raft's leadership", Allowed: rpc.OperatorLevel | rpc.LocalArbiter,
 	Audit: fsm.AuditLeaderTransfer, AuditNamesNode: true,
 })
 
-// ValidateParameters returns what the given parameters would change on a node's PostgreSQL. It changes nothing.
+// ValidateParameters is the RPC that validates PostgreSQL parameters on a node without applying them. The answer lists
+// the settings that would change.
 var ValidateParameters = rpc.Declare(rpc.Call[fsm.Parameters, []settings.Change]{
 	Name: "validate_parameters", Timeout: longTimeout, ErrorFormat: "ask %s: %w",
 	Purpose: "validate other parameters or access rules", Allowed: rpc.AdminLevel,
@@ -121,22 +126,24 @@ var ValidateParameters = rpc.Declare(rpc.Call[fsm.Parameters, []settings.Change]
 		Purpose: "validate a change of allow-listed parameters", Allowed: rpc.OperatorLevel,
 		If: authz.DiffersOnlyInAllowedParameters,
 	}},
-	// A node that has not yet applied an admin's change reports that change too, with values from its own file.
+	// If the node has not yet applied an admin's earlier change, the answer includes that change too. It may then show
+	// values from the node's configuration file, which an operator must not see.
 	Redact: func(changes []settings.Change) []settings.Change {
 		return slices.DeleteFunc(changes, func(c settings.Change) bool { return !authz.MayOperatorSet(c.Name) })
 	},
 	Unredacted: rpc.AdminLevel,
 })
 
-// LocalParameters returns the PostgreSQL parameters in a node's configuration file, except those that name files.
+// LocalParameters is the RPC that returns the PostgreSQL parameters in a node's configuration file, except the
+// parameters whose values are file names.
 var LocalParameters = rpc.Declare(rpc.Call[rpc.None, fsm.Parameters]{
 	Name: "local_parameters", Timeout: shortTimeout, ErrorFormat: "ask %s: %w",
 	Purpose: "read the parameters in the node's file", Allowed: rpc.AdminLevel,
 })
 
-// CheckRepository checks that a node can run the backup tool, and that the repositories are ready for its group. With
-// other settings than the current ones, the node runs a program that the caller has named. So the handler first records
-// the call in the history, whichever front end has made it.
+// CheckRepository is the RPC that checks that a node can run the backup tool, and that the repositories are ready for
+// the node's group. The request may carry new backup settings, which name a program for the node to run. The handler
+// therefore records such a request in the history before it runs the program.
 var CheckRepository = rpc.Declare(rpc.Call[RepositoryCheck, rpc.None]{
 	Name: "backup_check", Timeout: longTimeout, ErrorFormat: "%s: %w",
 	Purpose: "run another backup program, or use other settings", Allowed: rpc.AdminLevel,
@@ -149,40 +156,43 @@ var CheckRepository = rpc.Declare(rpc.Call[RepositoryCheck, rpc.None]{
 	},
 })
 
-// RepositoryCheck is the request of CheckRepository.
+// RepositoryCheck holds the backup settings that a node should test, and the user who requests the test.
 type RepositoryCheck struct {
 	fsm.Backups // The zero value stands for the current settings.
 
 	By fsm.Author `json:"by"`
 }
 
-// CreateRepository has a primary create its group in the repositories that do not have it. The request holds the
-// settings, as in RepositoryCheck.
+// CreateRepository is the RPC that makes a primary initialize each backup repository that is not yet set up for its
+// group. The request holds the backup settings to use; the zero value selects the current settings.
 var CreateRepository = rpc.Declare(rpc.Call[fsm.Backups, rpc.None]{
 	Name: "backup_prepare", Timeout: longTimeout, ErrorFormat: "%s: %w",
 	Purpose: "create a repository", Allowed: rpc.AdminLevel,
 	Audit: fsm.AuditRepositoryCreation, AuditNamesNode: true,
 })
 
-// VerifyBackups has the backup tool read the whole repository. The answer lists the problems that it found.
+// VerifyBackups is the RPC that makes the backup tool verify the whole repository. The answer lists the problems that
+// the tool found.
 var VerifyBackups = rpc.Declare(rpc.Call[rpc.None, []string]{
 	Name: "backup_verify", Timeout: 24 * time.Hour, ErrorFormat: "%s: %w",
 	Purpose: "verify backups", Allowed: rpc.OperatorLevel,
 })
 
-// CreateRestorePoint has the Raft leader write a restore point with the given name in all groups.
+// CreateRestorePoint is the RPC that makes the Raft leader create a restore point with the given name in all groups.
 var CreateRestorePoint = rpc.Declare(rpc.Call[string, fsm.RestorePoint]{
 	Name: "backup_point", Timeout: longTimeout, ErrorFormat: "%s: %w",
 	Purpose: "create a restore point", Allowed: rpc.OperatorLevel,
 })
 
-// CitusCall is a call that reads or changes the Citus metadata. It has one answer for each database.
+// CitusCall is the type of the RPCs that read or change the Citus metadata. The result has one answer for each
+// database.
 type CitusCall = rpc.Call[CitusRequest, []CitusAnswer]
 
-// citusWorkTimeout is long, because planning asks every node for shard sizes, in one database after the other.
+// citusWorkTimeout limits the RPCs that plan or start shard moves. It is long, because planning queries the shard sizes
+// on every node, for one database after another.
 const citusWorkTimeout = 3 * time.Minute
 
-// Any database node answers these calls.
+// These RPCs only read from Citus. Any node with a PostgreSQL can answer them.
 var (
 	CitusStatus = rpc.Declare(CitusCall{
 		Name: "citus_status", Timeout: 15 * time.Second, Purpose: "read the status of Citus", Allowed: rpc.ViewerLevel,
@@ -196,12 +206,14 @@ var (
 	})
 )
 
-// Only the Raft leader answers these calls, because every change of the metadata carries its term.
+// These RPCs change the Citus metadata. Only the Raft leader answers them, because each change is fenced by the
+// leader's Raft term.
 var (
-	CitusRebalance = declareCitusChange("citus_rebalance", "start a rebalance", rpc.OperatorLevel, fsm.AuditCitusRebalance)
-	CitusStop      = declareCitusChange("citus_stop", "stop a rebalance", rpc.OperatorLevel, fsm.AuditCitusStop)
-	CitusDrain     = declareCitusChange("citus_drain", "drain a worker group", rpc.OperatorLevel, fsm.AuditCitusDrain)
-	CitusUndrain   = declareCitusChange("citus_undrain", "let a worker group take shards again", rpc.OperatorLevel,
+	CitusRebalance = declareCitusChange("citus_rebalance", "start a rebalance", rpc.OperatorLevel,
+		fsm.AuditCitusRebalance)
+	CitusStop    = declareCitusChange("citus_stop", "stop a rebalance", rpc.OperatorLevel, fsm.AuditCitusStop)
+	CitusDrain   = declareCitusChange("citus_drain", "drain a worker group", rpc.OperatorLevel, fsm.AuditCitusDrain)
+	CitusUndrain = declareCitusChange("citus_undrain", "let a worker group take shards again", rpc.OperatorLevel,
 		fsm.AuditCitusUndrain)
 	CitusRemove = declareCitusChange("citus_remove_group", "remove a worker group", rpc.AdminLevel,
 		fsm.AuditCitusRemove)
@@ -214,16 +226,17 @@ func declareCitusChange(name, purpose string, allowed rpc.Caller, audit fsm.Audi
 	})
 }
 
-// CitusRequest is the request of a CitusCall.
+// CitusRequest holds the arguments of the RPCs for Citus, such as a rebalance or the removal of a worker group.
 type CitusRequest struct {
 	Database string                 `json:"database,omitempty"` // empty: all managed databases
 	Group    fsm.GroupID            `json:"group,omitempty"`
 	Options  citus.RebalanceOptions `json:"options,omitzero"`
-	// DropCopies lets CitusRemove drop the group's replicas of shards that other groups have too.
+	// DropCopies allows the removal of a group to drop those of its shard placements that have a replica in another
+	// group.
 	DropCopies bool `json:"drop_copies,omitempty"`
 }
 
-// CitusAnswer is the result of a CitusCall in one database.
+// CitusAnswer is the result of an RPC for Citus in one database. Each RPC sets only the fields that apply to it.
 type CitusAnswer struct {
 	Database string                `json:"database"`
 	Error    string                `json:"error,omitempty"`
@@ -233,7 +246,8 @@ type CitusAnswer struct {
 	Status   *citus.DatabaseStatus `json:"status,omitempty"`
 }
 
-// Certificates describes a node's certificates, and can renew them first. Unlike Keys, it carries no secrets.
+// Certificates is the RPC that describes a node's certificates, and optionally renews them first. Neither the request
+// nor the answer holds a secret.
 var Certificates = rpc.Declare(rpc.Call[CertificatesRequest, certificates.Report]{
 	Name: "certificates", Timeout: longTimeout, ToArbiter: true, ErrorFormat: "%s: %w",
 	Purpose: "renew the node's certificates", Allowed: rpc.AdminLevel | rpc.LocalArbiter,
@@ -244,20 +258,22 @@ var Certificates = rpc.Declare(rpc.Call[CertificatesRequest, certificates.Report
 	}},
 })
 
-// CertificatesRequest is the request of Certificates.
+// CertificatesRequest says whether a node should renew its certificates before it describes them.
 type CertificatesRequest struct {
-	// Renew has the node issue its certificates again first. An arbiter also adopts the CAs that the others trust.
+	// Renew makes the node renew its certificates first. An arbiter also starts to trust the CAs that the other nodes
+	// trust.
 	Renew bool `json:"renew,omitempty"`
 }
 
-// Keys carries out one step of a rotation of the CA or of the passwords.
+// Keys is the RPC that carries out one step of a rotation of the CA or of the database passwords.
 var Keys = rpc.Declare(rpc.Call[KeysRequest, KeysAnswer]{
 	Name: "keys", Timeout: longTimeout, ErrorFormat: "%s: %w",
 	Purpose: "read or replace the CA's key and the passwords", Allowed: rpc.AdminLevel,
 	Audit: fsm.AuditKeyRotation,
 })
 
-// Snapshot returns the newest committed state, including the hashes of secrets, in the format of fsm.WriteSnapshot.
+// Snapshot is the RPC that returns the newest committed replicated state, including the hashes of secrets, in the
+// format of fsm.WriteSnapshot.
 var Snapshot = rpc.Declare(rpc.Call[rpc.None, json.RawMessage]{
 	Name: "snapshot", Timeout: longTimeout, ErrorFormat: "read the state from %s: %w",
 	Purpose: "save the whole state", Allowed: rpc.AdminLevel,

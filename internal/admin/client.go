@@ -21,15 +21,16 @@ import (
 
 const (
 	leaderTimeout = 2 * time.Second
-	hedgeDelay    = 300 * time.Millisecond // After this delay, the next node is asked as well.
+	hedgeDelay    = 300 * time.Millisecond // After this delay without an answer, the next node is queried too.
 )
 
-// Client calls the cluster's nodes with this host's certificate, or with a user's key.
+// Client sends RPCs to the cluster's nodes. It authenticates with this host's node certificate, or with a user's key.
 type Client struct {
 	self  identity.Identity
 	peers []identity.Peer // this node first
 	conn  *transport.Client
-	// relayAddr is the address of the node that answered last, which relays a user's calls. It holds nil on a node.
+	// relayAddr is the address of the node that answered last, through which a user's client sends all RPCs. It holds
+	// nil in a client that uses a node certificate.
 	relayAddr atomic.Pointer[string]
 }
 
@@ -53,13 +54,14 @@ func (c *Client) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp
 	return err
 }
 
-// send makes a call at the address to.Peer. This host's own node may always be an arbiter.
+// send makes one RPC to the address to.Peer. The node on this host may answer any RPC, even if it is an arbiter.
 func (c *Client) send(ctx context.Context, to fsm.Node, m rpc.Method, req, resp any) error {
 	m.ToArbiter = m.ToArbiter || to.ID != "" && to.ID == c.self.NodeID
 	return rpc.Client{Client: c.conn}.Send(ctx, to, &m, req, resp)
 }
 
-// Open returns a client with this host's identity and the peers that the host knows.
+// Open returns a client that authenticates with the node certificate in cfg.StateDir. The client tries the local node
+// first, then the nodes listed in the state directory and in cfg.Peers.
 func Open(cfg config.Config) (*Client, error) {
 	dir := identity.Dir(cfg.StateDir)
 	self, err := dir.Load()
@@ -74,7 +76,9 @@ func Open(cfg config.Config) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	peers := []identity.Peer{{ID: self.NodeID, Name: self.Name, Addr: cmp.Or(config.LocalDialAddress(cfg.Listen), cfg.Advertise)}}
+	peers := []identity.Peer{
+		{ID: self.NodeID, Name: self.Name, Addr: cmp.Or(config.LocalDialAddress(cfg.Listen), cfg.Advertise)},
+	}
 	for _, a := range cfg.Peers {
 		known = append(known, identity.Peer{Addr: a})
 	}
@@ -88,13 +92,13 @@ func Open(cfg config.Config) (*Client, error) {
 	return NewClient(self, peers, transport.NewClient(&transport.Dialer{Network: transport.TCP{}, Identity: tls})), nil
 }
 
-// NewClient returns a client that asks the peers in the given order.
+// NewClient returns a client that tries the peers in the given order.
 func NewClient(self identity.Identity, peers []identity.Peer, client *transport.Client) *Client {
 	return &Client{self: self, peers: peers, conn: client}
 }
 
-// NewUserClient returns a client for a user. It tries the addresses in the given order. The node that answers relays
-// the calls for other nodes.
+// NewUserClient returns a client that authenticates with a user's key. It tries the addresses in the given order; addrs
+// must not be empty. The node that answers also relays the RPCs for other nodes.
 func NewUserClient(d *transport.UserDialer, addrs []string) *Client {
 	c := NewClient(identity.Identity{ClusterID: d.ClusterID}, nil, transport.NewUserClient(d))
 	for _, a := range addrs {
@@ -104,7 +108,8 @@ func NewUserClient(d *transport.UserDialer, addrs []string) *Client {
 	return c
 }
 
-// addr returns the address to dial for a node. The address of this host's own node needs no name resolution.
+// addr returns the address to dial for a node. A user's client always dials the relaying node. The node on this host is
+// dialled at its local address, which needs no name resolution.
 func (c *Client) addr(n fsm.Node) string {
 	if c.isUser() {
 		return *c.relayAddr.Load()
@@ -129,8 +134,9 @@ type reply struct {
 	err  error
 }
 
-// Status returns the first answer of any node. It asks this host's node first, and adds another node after each
-// hedgeDelay. Arbiters on other hosts are skipped, because commands derive their changes from the answer.
+// Status returns the status of the first node that answers. It queries this host's node first, and one more node after
+// each failure or after 300 ms without an answer. Arbiters on other hosts are not trusted to answer, because commands
+// derive their changes from the status.
 func (c *Client) Status(ctx context.Context) (view.Status, error) {
 	r, err := c.queryFirstResponder(ctx)
 	return r.st, err
@@ -183,8 +189,8 @@ func (c *Client) queryFirstResponder(ctx context.Context) (reply, error) {
 	return reply{}, c.explainNoAnswer(errs)
 }
 
-// checkHasState returns an error if a node's answer says nothing about the cluster. A superseded node's answer is used
-// without a state: no other node is going to answer for it.
+// checkHasState returns an error if a node's status has no copy of the replicated state. A node whose cluster was
+// replaced by 'matriarch recover' passes even with an empty state, because no other node would answer in its place.
 func checkHasState(p identity.Peer, st view.Status) error {
 	switch {
 	case st.State != nil && (st.State.Cluster.ID != "" || st.Superseded != nil):
@@ -222,7 +228,8 @@ func (c *Client) StatusOf(ctx context.Context, n fsm.Node) (view.Status, error) 
 	return Status.Send(ctx, c, n, rpc.None{})
 }
 
-// Cluster returns the leader's status. It falls back to Status if the leader does not answer or is an arbiter.
+// Cluster returns the Raft leader's status. If the leader does not answer or is an arbiter, Cluster returns the status
+// of the first node that answers.
 func (c *Client) Cluster(ctx context.Context) (view.Status, error) {
 	st, err := c.Status(ctx)
 	if err != nil || st.Raft.Leads || st.Superseded != nil {
@@ -240,8 +247,9 @@ func (c *Client) Cluster(ctx context.Context) (view.Status, error) {
 	return st, nil
 }
 
-// Submit sends a command to the Raft leader through the first node that answers. A refusal is a Result, not an error.
-// After an error the outcome is unknown, so the command is never retried on another node.
+// Submit sends a command to the Raft leader through the first node that answers. If the state machine refuses the
+// command, the Result says so and the error is nil. After an error the outcome is unknown, so the command is never
+// retried on another node.
 func (c *Client) Submit(ctx context.Context, cmd fsm.Command) (fsm.Result, error) {
 	env, err := fsm.Wrap(cmd)
 	if err != nil {
@@ -250,7 +258,8 @@ func (c *Client) Submit(ctx context.Context, cmd fsm.Command) (fsm.Result, error
 	return Submit.Send(ctx, c, rpc.Nearest, env)
 }
 
-// CheckMaySubmit returns the error that Submit would return if the caller may not send the command. It changes nothing.
+// CheckMaySubmit returns a permission error if the caller may not submit the Raft command. It does not submit the
+// command.
 func CheckMaySubmit(ctx context.Context, s rpc.Sender, cmd fsm.Command) error {
 	env, err := fsm.Wrap(cmd)
 	if err == nil {

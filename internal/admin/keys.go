@@ -2,32 +2,35 @@ package admin
 
 import "matriarch/internal/certificates"
 
-// These are the values of KeysRequest.Do.
+// These are the steps of a rotation of the CA or of the database passwords, as values of KeysRequest.Do. Staged
+// passwords are new passwords that a node has stored but does not use yet.
 const (
 	KeysShow   = "show"   // Change nothing.
-	KeysTrust  = "trust"  // Trust the CA in Cert and Key as well.
-	KeysSign   = "sign"   // Sign with CA from now on.
-	KeysDrop   = "drop"   // Trust only CA.
-	KeysForget = "forget" // Stop trusting CA, which must not be the signer.
-	KeysExport = "hand"   // Return the certificate and key of CA, or the staged passwords if CA is empty.
-	KeysStage  = "stage"  // Store Secrets as the staged passwords.
-	KeysSet    = "set"    // Give the staged passwords to the roles on a primary.
+	KeysTrust  = "trust"  // Also trust the CA in the request's Cert and Key.
+	KeysSign   = "sign"   // Sign new certificates with the request's CA.
+	KeysDrop   = "drop"   // Trust only the request's CA.
+	KeysForget = "forget" // Stop trusting the request's CA, which must not be the signing CA.
+	KeysExport = "hand"   // Return the CA's certificate and key, or the staged passwords if no CA is named.
+	KeysStage  = "stage"  // Store the request's Secrets as the staged passwords.
+	KeysSet    = "set"    // Set the staged passwords on the roles of a primary.
 	KeysCommit = "commit" // Make the staged passwords the current ones.
 )
 
-// KeysRequest is the request of Keys. It may hold secrets, which travel in mutual TLS and are never logged.
+// KeysRequest asks a node to carry out one step of a rotation of the CA or of the database passwords. It may hold
+// secrets, which are sent only over mutual TLS and are never logged.
 type KeysRequest struct {
 	Do      string            `json:"do"`
-	CA      string            `json:"ca,omitempty"` // fingerprint
+	CA      string            `json:"ca,omitempty"` // the fingerprint of a CA's certificate
 	Cert    []byte            `json:"cert,omitempty"`
 	Key     []byte            `json:"key,omitempty"`
 	Secrets map[string]string `json:"secrets,omitempty"`
 }
 
-// String leaves out the secrets.
+// String names only the step, so that printing a request cannot reveal its secrets.
 func (r KeysRequest) String() string { return "keys: " + r.Do }
 
-// KeysAnswer is the answer to Keys. Only the answer to KeysExport holds secrets.
+// KeysAnswer describes a node's certificates after one step of a rotation of the CA or of the database passwords. Cert,
+// Key and Secrets are set only for the step KeysExport.
 type KeysAnswer struct {
 	Report certificates.Report `json:"report"`
 	Staged bool                `json:"staged,omitempty"` // The node has staged passwords.
@@ -37,5 +40,5 @@ type KeysAnswer struct {
 	Secrets map[string]string `json:"secrets,omitempty"`
 }
 
-// String leaves out the secrets.
+// String names only the node, so that printing an answer cannot reveal its secrets.
 func (a KeysAnswer) String() string { return "keys of " + a.Report.Node }

@@ -14,16 +14,16 @@ import (
 // Node is the running node as its REST API and its web page use it. Its methods are safe for concurrent use.
 type Node interface {
 	rpc.Sender
-	// Status does no I/O: health checks ask for it every second.
+	// Status returns the node's status. It does no I/O, because health checks call it every second.
 	Status(ctx context.Context) view.Status
 	// Submit proposes a command to the Raft leader, and returns the result.
 	Submit(ctx context.Context, c fsm.Command) (fsm.Result, error)
-	// Snapshot returns the state with every entry that was committed before the call, including the hashes of secrets.
+	// Snapshot is a linearizable read of the replicated state. The result includes the hashes of secrets.
 	Snapshot(ctx context.Context) (*fsm.State, error)
 }
 
-// decodeCommand returns the command that a client has sent. Only the type, version and body of the envelope count: the
-// node that proposes the command makes a new envelope.
+// decodeCommand decodes the Raft command that a client has sent. It uses only the envelope's type, version and body,
+// because the node that proposes the command creates a new envelope.
 func decodeCommand(env fsm.Envelope) (fsm.Command, error) {
 	cmd, err := env.Command()
 	if err != nil {
@@ -35,7 +35,7 @@ func decodeCommand(env fsm.Envelope) (fsm.Command, error) {
 	return cmd, nil
 }
 
-// Serve registers the handlers of the calls that need nothing but a Node.
+// Serve registers the handlers of the RPCs Status, CheckPermission and Submit.
 func Serve(r *rpc.Router, n Node) {
 	Status.HandleFrom(r, func(ctx context.Context, from transport.Peer, _ rpc.None) (view.Status, error) {
 		st := n.Status(ctx).WithoutSecrets()
@@ -54,7 +54,8 @@ func Serve(r *rpc.Router, n Node) {
 	})
 }
 
-// CheckAndSubmit applies the checks for an operator's command, and then submits it. A refusal is a Result or an error.
+// CheckAndSubmit validates an operator's Raft command and then submits it. A command that fails the validation gives an
+// error. A command that the state machine refuses gives a Result that is not OK.
 func CheckAndSubmit(ctx context.Context, src Node, cmd fsm.Command) (res fsm.Result, err error) {
 	switch c := cmd.(type) {
 	case fsm.NodePut:
@@ -80,12 +81,13 @@ func CheckAndSubmit(ctx context.Context, src Node, cmd fsm.Command) (res fsm.Res
 	return res, err
 }
 
-// replaceWithFailover retries a failover that was refused because another operation is running in a group without a
-// primary. The operator's request shows that the other operation makes no progress, so it is aborted.
+// replaceWithFailover handles a failover that was refused because another operation is running. If the group has no
+// primary, it aborts that operation and submits the failover again, because the operator's request shows that the
+// operation is stuck. Otherwise it returns the original refusal.
 func replaceWithFailover(ctx context.Context, src Node, put fsm.OperationPut, refusal fsm.Result) (fsm.Result, error) {
 	s, err := src.Snapshot(ctx)
 	if err != nil {
-		return refusal, nil //nolint:nilerr // the refusal says more
+		return refusal, nil //nolint:nilerr // The refusal is more informative than this error.
 	}
 	g := s.Groups[put.Group]
 	if g.Op == nil || g.HasHolder() {
@@ -103,8 +105,8 @@ func replaceWithFailover(ctx context.Context, src Node, put fsm.OperationPut, re
 	return src.Submit(ctx, put)
 }
 
-// checkEnoughStandbys refuses settings under which no commit would ever be acknowledged, because the group has fewer
-// standbys than must confirm a commit. Standbys that are merely down are counted.
+// checkEnoughStandbys returns an error if the new settings would make a group strict with fewer standbys than each
+// commit needs. No commit would ever be acknowledged. Standbys that are currently down still count.
 func checkEnoughStandbys(s *fsm.State, c fsm.GroupSet) error {
 	if s == nil || c.Values["mode"]+c.Values["strict"]+c.Values["synchronous_node_count"] == "" {
 		return nil
@@ -128,7 +130,8 @@ func checkEnoughStandbys(s *fsm.State, c fsm.GroupSet) error {
 		"add standbys first, or choose a smaller synchronous_node_count")
 }
 
-// restrictToTagChange returns a command that changes only the tags of a node, and takes the other fields from the state.
+// restrictToTagChange returns a command that takes only the node's tags from put. All other fields keep their values
+// from the state s.
 func restrictToTagChange(s *fsm.State, put fsm.NodePut) (fsm.Command, error) {
 	if s != nil {
 		if n, ok := s.Nodes[put.Node.ID]; ok {

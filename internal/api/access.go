@@ -11,8 +11,8 @@ import (
 	"strings"
 )
 
-// Access holds the rules for clients. The zero value lets every client read what monitoring needs, without a rate
-// limit, and lets no client write.
+// Access says which HTTP clients may read and write. The zero value lets every client read the fields that monitoring
+// needs, without a rate limit, and lets no client write.
 type Access struct {
 	Names       []string       // this server's names and addresses, in addition to a connection's local address
 	ReadsClosed bool           // Everything except the status code of a health check needs a credential.
@@ -20,8 +20,8 @@ type Access struct {
 	TLSOnly     bool           // Plain HTTP is refused, also for health checks.
 	Allow       []netip.Prefix // the permitted client addresses; all if empty
 	Rate        int            // requests per second from one address; no limit if 0
-	// Credentials returns the current credentials. Each request that needs them calls it, so that a changed file needs
-	// no restart.
+	// Credentials returns the current credentials. It is called for each request that needs authentication, so a
+	// changed token file or password file needs no restart.
 	Credentials func() (Credentials, error)
 	// Revoked reports whether a valid client certificate has been revoked. It may be nil.
 	Revoked func(*x509.Certificate) bool
@@ -67,10 +67,11 @@ func equalSecrets(a, b string) bool {
 	return subtle.ConstantTimeCompare(x[:], y[:]) == 1
 }
 
-// failedLoginsPerMinute limits the wrong credentials from one address.
+// failedLoginsPerMinute limits how many wrong credentials one client address may present.
 const failedLoginsPerMinute = 20
 
-// checkClient refuses a request because of its address, its rate, its protocol or the host that it names.
+// checkClient wraps a handler with the checks for all requests: the allowed client addresses, the rate limit, the
+// requirement of HTTPS, and the Host header.
 func (s *Server) checkClient(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		a, from := s.cfg.Access, clientAddr(r)
@@ -95,7 +96,8 @@ func (s *Server) checkClient(next http.Handler) http.Handler {
 	})
 }
 
-// authenticate reports whether a request has a valid credential. Otherwise it answers the request.
+// authenticate reports whether a request has a valid credential. If the request has none, authenticate writes the error
+// response.
 func (s *Server) authenticate(w http.ResponseWriter, r *http.Request) bool {
 	switch c, err := s.cfg.Access.readCredentials(); {
 	case err != nil:
@@ -134,7 +136,8 @@ func clientAddr(r *http.Request) netip.Addr {
 	return client.Addr().Unmap().WithZone("")
 }
 
-// ParseAllow parses the addresses and networks of Access.Allow.
+// ParseAllow parses a list of IP addresses and CIDR networks for Access.Allow. A single address becomes a network that
+// contains only that address.
 func ParseAllow(list []string) (networks []netip.Prefix, _ error) {
 	for _, s := range list {
 		p, err := netip.ParsePrefix(s)

@@ -11,8 +11,8 @@ import (
 	"matriarch/internal/view"
 )
 
-// member is one row of /cluster. Positions and lags are "unknown" if a standby has not reported them. Lags are in
-// bytes, and the primary has none.
+// member describes one node in the response to GET /cluster. WAL positions and lags are "unknown" if a standby has not
+// reported them. Lags are in bytes, and are omitted for the primary.
 type member struct {
 	Name             string            `json:"name"`
 	Role             string            `json:"role"` // leader, sync_standby, quorum_standby, replica, arbiter
@@ -36,6 +36,7 @@ type member struct {
 	Fence            string            `json:"fence,omitempty"`
 }
 
+// cluster is the response to GET /cluster.
 type cluster struct {
 	Members     []member             `json:"members"`
 	Scope       string               `json:"scope"`
@@ -52,8 +53,8 @@ type scheduledSwitchover struct {
 	To   string `json:"to,omitempty"`
 }
 
-// clusterView shows the node's group and all arbiters. The group is Patroni's whole cluster, because Patroni's clients
-// expect a single leader. An arbiter shows all groups.
+// clusterView returns the response to GET /cluster. It lists only the node's own group and the arbiters, because
+// Patroni's clients expect a single primary. An arbiter's response lists all groups.
 func clusterView(st view.Status) any {
 	c, g := view.NewCluster(st), ownGroup(st)
 	n, _ := st.OwnNode()
@@ -84,7 +85,7 @@ func memberView(st view.Status, m view.Member) member {
 		Name: m.Name, Role: "replica", State: string(m.State), Host: host, Timeline: m.Timeline, Tags: m.Tags,
 		PendingRestart: m.PendingRestart, PendingReason: listPendingChanges(st.State.Nodes[m.ID].Report),
 		ScheduledRestart: scheduledRestartOf(g, m.ID), Group: m.Group, Fence: m.Fence,
-		APIURL: "https://" + m.API + "/patroni", // The field needs a credential, so the client uses HTTPS.
+		APIURL: "https://" + m.API + "/patroni", // Only HTTPS clients can see this field.
 	}
 	v.Port, _ = strconv.Atoi(port)
 	switch m.Role {

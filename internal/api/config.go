@@ -17,10 +17,11 @@ import (
 	"matriarch/internal/view/wording"
 )
 
-// ignoredKeys are settings of Patroni that need no counterpart.
+// ignoredKeys are settings of Patroni that have no equivalent in Matriarch. A request may include them, and they have
+// no effect.
 var ignoredKeys = []string{"loop_wait", "retry_timeout", "use_pg_rewind", "use_slots"}
 
-// patroniKey maps a setting of Patroni to one of Matriarch.
+// patroniKey describes the Matriarch setting that corresponds to one key of Patroni's dynamic configuration.
 type patroniKey struct {
 	isGroupSetting bool
 	setting        string              // the key for 'matriarch config set'
@@ -28,7 +29,8 @@ type patroniKey struct {
 	convert        func(string) string // from Patroni's form; nil if the forms are equal
 }
 
-// patroniKeys returns Patroni's settings by name, with their values in s and g.
+// patroniKeys returns the supported keys of Patroni's configuration, with their current values from the cluster's
+// settings and the group.
 func patroniKeys(s fsm.Settings, g fsm.Group) map[string]patroniKey {
 	var mode any = g.Mode == fsm.On
 	if g.Mode == fsm.Quorum {
@@ -47,7 +49,7 @@ func patroniKeys(s fsm.Settings, g fsm.Group) map[string]patroniKey {
 	}
 }
 
-// addSecondsUnit adds the unit to a plain number.
+// addSecondsUnit appends "s" to a number without a unit, and returns any other text unchanged.
 func addSecondsUnit(v string) string {
 	if strings.Trim(v, "0123456789.") == "" {
 		return v + "s"
@@ -59,7 +61,7 @@ func convertMode(v string) string {
 	return cmp.Or(map[string]string{"true": string(fsm.On), "false": string(fsm.Off)}[v], v)
 }
 
-// convertNoLimit replaces -1, which is Patroni's value for no limit.
+// convertNoLimit converts -1, Patroni's value for no limit, to Matriarch's value 0.
 func convertNoLimit(v string) string {
 	if v == "-1" {
 		return "0"
@@ -67,7 +69,8 @@ func convertNoLimit(v string) string {
 	return v
 }
 
-// configView shows the settings of this node's group in Patroni's form, and the cluster's other settings as text.
+// configView returns the response to GET /config: the settings of this node's group in Patroni's format, and the
+// cluster's other settings as strings in the section "matriarch".
 func configView(st view.Status) any {
 	g, set := ownGroup(st), st.State.Cluster.Settings
 	out := patroniDocument(set, g, effectiveParameters(st.State, st.Node))
@@ -75,7 +78,7 @@ func configView(st view.Status) any {
 	return out
 }
 
-// patroniDocument returns the part of /config that Patroni has too.
+// patroniDocument returns the response to GET /config without the section "matriarch".
 func patroniDocument(set fsm.Settings, g fsm.Group, p fsm.Parameters) map[string]any {
 	out := map[string]any{"postgresql": postgresqlView(p)}
 	for name, k := range patroniKeys(set, g) {
@@ -98,8 +101,8 @@ func matriarchSection(set fsm.Settings) map[string]string {
 	return out
 }
 
-// updateConfig answers PATCH /config and PUT /config. null selects a key's default. A PUT treats a missing key as null,
-// except in the section matriarch.
+// updateConfig answers PATCH /config and PUT /config. A JSON null resets a key to its default. A PUT treats a missing
+// key as null, except in the section "matriarch".
 func (s *Server) updateConfig(ctx context.Context, r request) (answer, error) {
 	isPut := r.pattern == "PUT /config"
 	var doc map[string]any
@@ -112,7 +115,8 @@ func (s *Server) updateConfig(ctx context.Context, r request) (answer, error) {
 	if _, _, err := s.localGroup(ctx); err != nil {
 		return answer{}, err
 	}
-	// Keys that already have the requested value are skipped, so this node's possibly older state is not enough.
+	// The state must be read through the Raft log. Keys that already have the requested value are skipped, so a stale
+	// state could make the request skip a needed change.
 	runner := s.newRunner(r, true)
 	st, err := runner.Client.Cluster(ctx)
 	if err != nil {
@@ -125,7 +129,7 @@ func (s *Server) updateConfig(ctx context.Context, r request) (answer, error) {
 	}
 	res, err := runner.Configure(ctx, st, ops.ConfigOptions{
 		Edit:   func(state *fsm.State) ([]fsm.Command, error) { return buildCommands(state, n, doc, r.by) },
-		Merge:  !isPut, // A repeated PUT would undo the concurrent change.
+		Merge:  !isPut, // Retrying a PUT after a conflict would undo the concurrent change.
 		NoWait: true,   // Patroni answers once the configuration is stored.
 	})
 	if err != nil {
@@ -149,19 +153,21 @@ func explainConfigError(err error) error {
 	return withRefusalStatus(err, http.StatusConflict)
 }
 
-// nullMissingKeys sets each key of shown that doc does not have to null.
-func nullMissingKeys(doc, shown map[string]any) {
-	for key, value := range shown {
+// nullMissingKeys adds a null to the request doc for each key that exists in the current configuration but is missing
+// from the request. It descends into nested sections.
+func nullMissingKeys(doc, current map[string]any) {
+	for key, value := range current {
 		if _, isGiven := doc[key]; !isGiven {
 			doc[key] = nil
 		} else if section, isSection := doc[key].(map[string]any); isSection {
-			shownSection, _ := value.(map[string]any)
-			nullMissingKeys(section, shownSection)
+			currentSection, _ := value.(map[string]any)
+			nullMissingKeys(section, currentSection)
 		}
 	}
 }
 
-// buildCommands returns the commands that apply a document. A key that has the requested value already needs none.
+// buildCommands returns the Raft commands that apply doc, the JSON body of a request to /config. Keys that already have
+// the requested value are skipped.
 func buildCommands(s *fsm.State, n fsm.Node, doc map[string]any, by fsm.Author) (commands []fsm.Command, err error) {
 	g := s.Groups[n.Group]
 	set, groupSet := s.Cluster.Settings, fsm.GroupSet{Group: g.ID}
@@ -200,7 +206,8 @@ func buildCommands(s *fsm.State, n fsm.Node, doc map[string]any, by fsm.Author) 
 	return commands, nil
 }
 
-// setValue sets one of Patroni's keys, unless it has the value already.
+// setValue assigns v to the Matriarch setting behind Patroni's key, unless the setting has that value already. A
+// cluster setting is changed in the argument set, and a group setting is added to the command groupSet.
 func (k patroniKey) setValue(set *fsm.Settings, groupSet *fsm.GroupSet, name string, v any) error {
 	text, err := parseScalar(name, v)
 	if err != nil || text == fmt.Sprint(k.value) {
@@ -223,7 +230,8 @@ func (k patroniKey) setValue(set *fsm.Settings, groupSet *fsm.GroupSet, name str
 	return badRequestf("%s: %w", name, err)
 }
 
-// applyMatriarchSection changes the cluster's settings for which Patroni has no key.
+// applyMatriarchSection applies v, the section "matriarch" of a request, to the cluster's settings. That section holds
+// the settings for which Patroni has no key.
 func applyMatriarchSection(set *fsm.Settings, v any) error {
 	section, err := parseObject("matriarch", v)
 	for _, name := range slices.Sorted(maps.Keys(section)) {
@@ -245,7 +253,8 @@ func applyMatriarchSection(set *fsm.Settings, v any) error {
 	return err
 }
 
-// parseScalar returns a string, a number or a boolean of a document as text.
+// parseScalar returns a decoded JSON string, number or boolean as text. Any other value is an error, which mentions the
+// given name.
 func parseScalar(name string, v any) (string, error) {
 	switch v.(type) {
 	case map[string]any, []any, nil:
@@ -254,7 +263,8 @@ func parseScalar(name string, v any) (string, error) {
 	return fmt.Sprint(v), nil
 }
 
-// parseObject returns a section of a document. null is an empty section.
+// parseObject returns a decoded JSON object as a map, and treats null as an empty object. Any other value is an error,
+// which mentions the given name.
 func parseObject(name string, v any) (map[string]any, error) {
 	section, ok := v.(map[string]any)
 	if !ok && v != nil {

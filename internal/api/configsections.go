@@ -11,7 +11,7 @@ import (
 	"matriarch/fsm"
 )
 
-// patroniSlot is an entry of the section slots.
+// patroniSlot is one permanent replication slot in the section "slots" of Patroni's configuration.
 type patroniSlot struct {
 	Database string       `json:"database,omitempty"`
 	Plugin   string       `json:"plugin,omitempty"`
@@ -28,8 +28,9 @@ func slotsView(g fsm.Group) map[string]any {
 	return out
 }
 
-// parameterScope returns the scope that Patroni's parameters apply to, which is the node's group. In a cluster with one
-// group it is all servers, as for 'matriarch config set', unless the group has parameters that would override those.
+// parameterScope returns the set of servers whose PostgreSQL parameters a request to /config changes. That is normally
+// the node's group. In a cluster with a single group it is the whole cluster, as for 'matriarch config set', unless the
+// group has its own parameters, which would override the cluster's.
 func parameterScope(s *fsm.State, n fsm.Node) fsm.Scope {
 	group := fsm.GroupScope(n.Group)
 	if len(s.Groups) == 1 && s.Cluster.Parameters.Scopes[group].Equal(fsm.Parameters{}) {
@@ -38,7 +39,8 @@ func parameterScope(s *fsm.State, n fsm.Node) fsm.Scope {
 	return group
 }
 
-// effectiveParameters returns the parameters of all scopes that apply to a node.
+// effectiveParameters returns the PostgreSQL parameters that the replicated state sets for a node, merged from the
+// cluster's, the group's and the node's own.
 func effectiveParameters(s *fsm.State, id fsm.NodeID) fsm.Parameters {
 	return s.ParametersOf(id, s.RevisionOf(id))
 }
@@ -58,8 +60,9 @@ func postgresqlView(p fsm.Parameters) map[string]any {
 	return out
 }
 
-// buildParameterCommands merges the section postgresql into the parameters of the node's scope. null removes a
-// parameter, and a list replaces the present lines.
+// buildParameterCommands returns the Raft command that applies v, the section "postgresql" of a request, or no command
+// if nothing changes. A JSON null removes a parameter. A list replaces the current lines of pg_hba.conf or
+// pg_ident.conf.
 func buildParameterCommands(s *fsm.State, n fsm.Node, v any, by fsm.Author) ([]fsm.Command, error) {
 	if v == nil {
 		v = map[string]any{"parameters": nil, "pg_hba": nil, "pg_ident": nil}
@@ -96,8 +99,8 @@ func buildParameterCommands(s *fsm.State, n fsm.Node, v any, by fsm.Author) ([]f
 	}, nil
 }
 
-// mergeParameters applies the section parameters to a scope's values. It skips values that are in effect already, for
-// instance through a wider scope.
+// mergeParameters applies v, the section "postgresql.parameters" of a request, to the map values. It skips a parameter
+// whose requested value is already in the map effective, for example because it is set for the whole cluster.
 func mergeParameters(values, effective map[string]string, v any) error {
 	section, err := parseObject("postgresql.parameters", v)
 	if v == nil {
@@ -122,7 +125,8 @@ func mergeParameters(values, effective map[string]string, v any) error {
 	return err
 }
 
-// parseLines returns the lines of pg_hba or pg_ident. If they are in effect already, it returns the scope's old lines.
+// parseLines converts the JSON list v to lines of pg_hba.conf or pg_ident.conf. If the lines equal the argument
+// effective, nothing has to change, and parseLines returns the argument old.
 func parseLines(name string, v any, old, effective []string) (lines []string, _ error) {
 	items, isList := v.([]any)
 	for _, item := range items {
@@ -139,7 +143,8 @@ func parseLines(name string, v any, old, effective []string) (lines []string, _ 
 	return lines, nil
 }
 
-// buildSlotCommands makes slots permanent in the group, and drops the slots that are null.
+// buildSlotCommands returns the Raft commands that apply v, the section "slots" of a request. A listed slot becomes a
+// permanent replication slot of the group, and a slot whose value is null is dropped.
 func buildSlotCommands(g fsm.Group, v any) (commands []fsm.Command, err error) {
 	section, err := parseObject("slots", v)
 	present := slotsView(g)

@@ -12,11 +12,12 @@ import (
 	"matriarch/internal/limit"
 )
 
-// maxRequestBytes bounds what a client may send before it gets an answer: a header, a body, and a TLS handshake with a
-// chain of certificates.
+// maxRequestBytes limits the bytes that a client may send before it gets a response. It allows for a header, a body,
+// and a TLS handshake with a certificate chain.
 const maxRequestBytes = maxHeader + maxBody + 16<<10
 
-// sniffListener returns each accepted connection as a sniffedConn.
+// sniffListener serves HTTPS and plain HTTP on one port. Each accepted connection detects its protocol from its first
+// byte.
 type sniffListener struct {
 	net.Listener
 	tls *tls.Config // nil if the port offers only plain HTTP
@@ -48,9 +49,9 @@ func (c *peekedConn) Read(p []byte) (int, error) {
 	return c.BudgetConn.Read(p)
 }
 
-// sniffedConn is a connection that speaks TLS if its first byte begins a handshake, and plain HTTP otherwise. A first
-// request without a Host header is downgraded to HTTP/1.0, because HAProxy's checks have none and net/http would refuse
-// them as HTTP/1.1.
+// sniffedConn is a connection that uses TLS if its first byte begins a TLS handshake, and plain HTTP otherwise. If the
+// first request has no Host header, sniffedConn rewrites its version to HTTP/1.0. HAProxy's health checks send no Host
+// header, and net/http rejects such a request in HTTP/1.1.
 type sniffedConn struct {
 	net.Conn // a *tls.Conn if the port offers TLS; without a handshake it closes like a plain connection
 
@@ -114,12 +115,13 @@ func (c *sniffedConn) stream() net.Conn {
 
 type connKey struct{}
 
-// storeConn puts a connection into its requests' context.
+// storeConn adds the connection to the context of its requests. It is the http.Server's ConnContext.
 func storeConn(ctx context.Context, c net.Conn) context.Context {
 	return context.WithValue(ctx, connKey{}, c)
 }
 
-// withTLSState sets Request.TLS, which net/http sets only for a *tls.Conn.
+// withTLSState sets Request.TLS for a request that arrived over TLS. net/http does not set the field, because the
+// *tls.Conn is wrapped in a sniffedConn.
 func withTLSState(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if c, ok := r.Context().Value(connKey{}).(*sniffedConn); ok && c.isTLS {
@@ -129,7 +131,7 @@ func withTLSState(next http.Handler) http.Handler {
 	})
 }
 
-// downgradeToHTTP10 changes the version of a request that has no Host header.
+// downgradeToHTTP10 rewrites HTTP/1.1 to HTTP/1.0 in the request line, in place, if the request has no Host header.
 func downgradeToHTTP10(head []byte) []byte {
 	line, rest, _ := bytes.Cut(head, []byte("\n"))
 	for l := range bytes.Lines(rest) {
@@ -146,8 +148,8 @@ func downgradeToHTTP10(head []byte) []byte {
 	return head
 }
 
-// withCleanPath removes extra slashes from the path. net/http would answer with a redirect, which load balancers count
-// as a success. OPTIONS * is treated as a request for /.
+// withCleanPath removes extra slashes from the request's path. Without it, net/http would answer with a redirect, which
+// load balancers count as a passed check. OPTIONS * is treated as a request for /.
 func withCleanPath(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.RequestURI == "*" {

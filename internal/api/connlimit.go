@@ -9,10 +9,10 @@ import (
 // These limits on open connections keep clients of the HTTP port from using up the agent's file descriptors.
 const (
 	maxConns          = 1000
-	maxConnsPerSource = 100 // See limit.ClientKey.
+	maxConnsPerSource = 100 // for each IPv4 address or IPv6 /64 network
 )
 
-// limitListener is a listener that bounds its open connections; see limit.Conns.Add.
+// limitListener is a listener that limits its open connections, both in total and for each client address.
 type limitListener struct {
 	net.Listener
 

@@ -6,17 +6,18 @@ import (
 	"matriarch/internal/view"
 )
 
-// failsafe is the body of /failsafe. It comes from the node's agent, because the replicated state cannot change while
-// failsafe mode is active.
+// failsafe is the response to GET /failsafe. In failsafe mode a primary stays writable without a Raft majority, as long
+// as every other member of its group promises not to be promoted. The values come from the node's agent, because the
+// replicated state cannot change without a majority.
 type failsafe struct {
 	On             bool       `json:"failsafe"`
-	Active         bool       `json:"failsafe_active"` // This node stays primary on the members' pledges.
+	Active         bool       `json:"failsafe_active"` // This node is primary only through failsafe mode.
 	Since          *time.Time `json:"since,omitempty"`
 	LeaseRemaining int64      `json:"lease_remaining_ms"`
 	Reason         string     `json:"reason,omitempty"`
-	// Refusals holds the reason of each member that did not pledge in the last round.
+	// Refusals says, by member name, why a member did not give its promise when the primary last asked.
 	Refusals map[string]string `json:"without,omitempty"`
-	// PledgeRemaining is how long this node's own pledge to another primary is valid.
+	// PledgeRemaining is how many more milliseconds this node has promised a primary to remain a standby.
 	PledgeRemaining int64 `json:"word_remaining_ms,omitempty"`
 }
 

@@ -41,7 +41,8 @@ func withoutQuery(passes func(view.Status) bool) healthCheck {
 	return func(st view.Status, _ url.Values) (bool, error) { return passes(st), nil }
 }
 
-// orPrimary returns a check that a writable primary passes too.
+// orPrimary returns a health check that passes on a writable primary, and on any other node that passes the given
+// check.
 func orPrimary(check healthCheck) healthCheck {
 	return func(st view.Status, q url.Values) (bool, error) {
 		if isWritable(st) {
@@ -51,7 +52,8 @@ func orPrimary(check healthCheck) healthCheck {
 	}
 }
 
-// checkStandbyAnd returns checkStandby with a further condition.
+// checkStandbyAnd returns a health check that passes on a running standby that matches the query and for which the
+// given function returns true.
 func checkStandbyAnd(passes func(view.Status) bool) healthCheck {
 	return func(st view.Status, q url.Values) (bool, error) {
 		ok, err := checkStandby(st, q)
@@ -72,7 +74,8 @@ func isWritable(st view.Status) bool {
 	return ok
 }
 
-// holdsLease is Patroni's "holds the leader lock", which does not depend on the state of PostgreSQL.
+// holdsLease reports whether this node holds its group's lease, whatever the state of PostgreSQL. The lease corresponds
+// to Patroni's leader lock.
 func holdsLease(st view.Status) bool {
 	return st.Self != nil && ownGroup(st).Lease.Holder == st.Node && st.Self.LeaseLeft > 0
 }
@@ -113,8 +116,8 @@ func replicationState(self *view.Self) string {
 	return ""
 }
 
-// checkLag compares a position with the primary's last reported position. The query's lag, a size, replaces maxBytes.
-// A negative limit accepts any lag.
+// checkLag reports whether a WAL position is at most maxBytes behind the primary's last reported position. The query
+// parameter "lag" overrides maxBytes. A negative limit accepts any lag.
 func checkLag(st view.Status, q url.Values, maxBytes int64, position fsm.LSN) (ok bool, err error) {
 	if limit := q.Get("lag"); limit != "" {
 		if maxBytes, err = fsm.ParseBytes(limit); err != nil {
@@ -148,8 +151,9 @@ func isAlive(st view.Status) bool {
 	return ownGroup(st).IsPaused() || st.Self.Age <= ttl
 }
 
-// checkStandbyReady passes for a streaming standby with little lag. The query's mode selects the replayed position
-// (apply, the default) or the received position (write).
+// checkStandbyReady passes for a streaming standby whose lag is within the query parameter "lag", or else within the
+// setting maximum_lag. The query parameter "mode" selects the replayed position ("apply", the default) or the received
+// position ("write").
 func checkStandbyReady(st view.Status, q url.Values) (bool, error) {
 	if _, ok := st.OwnNode(); !ok || !isRunning(st) || !st.Self.Postgres.Streaming {
 		return false, nil

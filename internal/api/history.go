@@ -7,8 +7,8 @@ import (
 	"matriarch/internal/view"
 )
 
-// historyView lists the timeline switches of the node's group. As in Patroni, a row has the former timeline, the
-// position, the reason, the time and the new primary.
+// historyView returns the response to GET /history, which lists the timeline switches of the node's group. As in
+// Patroni, each entry has the former timeline, the LSN of the switch, the reason, the time and the new primary.
 func historyView(st view.Status) any {
 	out, g := [][]any{}, ownGroup(st)
 	for _, gr := range g.Grants {

@@ -8,9 +8,9 @@ import (
 	"strings"
 )
 
-// isOwnHost reports whether a request names this server. It prevents DNS rebinding, by which a foreign web page could
-// read the answers. Ports are ignored. A request without a name passes, because load balancers send none and browsers
-// always send one.
+// isOwnHost reports whether the request's Host header, without its port, names this server. The check prevents DNS
+// rebinding, by which a foreign web page could read the responses. An empty Host passes, because load balancers send
+// none and browsers always send one.
 func (a Access) isOwnHost(r *http.Request) bool {
 	host := canonicalHost(r.Host)
 	if host == "" || slices.ContainsFunc(a.Names, func(name string) bool { return canonicalHost(name) == host }) {

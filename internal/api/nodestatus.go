@@ -12,13 +12,13 @@ import (
 	"matriarch/internal/view/wording"
 )
 
-// The version of Patroni whose interface this package follows. The metrics use the number.
+// These constants give the version of Patroni whose API this package implements. The metrics use the numeric form.
 const (
 	patroniVersion       = "4.1.4"
 	patroniVersionNumber = 40104
 )
 
-// nodeStatus is the body of /patroni and of every health check.
+// nodeStatus is the response to GET /patroni and to every health check.
 type nodeStatus struct {
 	State             string            `json:"state"`
 	PostmasterStarted string            `json:"postmaster_start_time,omitempty"`
@@ -84,7 +84,7 @@ func listPendingChanges(r fsm.Report) pendingChanges {
 		case c.Code != fsm.RestartPending:
 		case isVisible:
 			out[name] = pendingChange{current, cmp.Or(pending, "its default")}
-		default: // The report omits values that viewers must not see.
+		default: // The report omits values that may be secret.
 			out[name] = pendingChange{}
 		}
 	}
@@ -156,7 +156,8 @@ func buildNodeStatus(st view.Status) nodeStatus {
 	return out
 }
 
-// addObservations fills the fields that come from the node's agent, and not from the replicated state.
+// addObservations fills the fields that the node's agent has observed locally, such as WAL positions and the remaining
+// lease time. st.Self must not be nil.
 func (out *nodeStatus) addObservations(st view.Status) {
 	self, r := st.Self, st.Self.Report
 	out.LeaseRemaining, out.Fence, out.Failsafe = self.LeaseLeft.Milliseconds(), view.FenceOf(r), isFailsafeActive(self)
@@ -211,7 +212,7 @@ func listSenders(st view.Status) (out []sender) {
 // lastSeen returns the time of the node's last contact with a Raft leader.
 func lastSeen(st view.Status) time.Time { return st.At.Add(-st.Raft.LastContact) }
 
-// postgresState returns Patroni's name for the state of PostgreSQL.
+// postgresState maps the state of the node's PostgreSQL to one of Patroni's states.
 func postgresState(st view.Status) obs.PostgresState {
 	switch self := st.Self; {
 	case isRunning(st):

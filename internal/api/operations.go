@@ -22,10 +22,11 @@ import (
 const (
 	switchoverTimeout = 20 * time.Second // Patroni's clients wait little longer for an answer.
 	unloggedTimeout   = time.Second      // A failover must not wait long for the names of unlogged tables.
-	restartTimeout    = 5 * time.Minute  // as Patroni's primary_start_timeout
+	restartTimeout    = 5 * time.Minute  // the default of Patroni's primary_start_timeout
 )
 
-// localGroup returns the status of this node and its group, which is Patroni's whole cluster.
+// localGroup returns this node's status and its group, which is what Patroni's clients regard as the cluster. It
+// returns an error on an arbiter, and on a node that has no replicated state yet.
 func (s *Server) localGroup(ctx context.Context) (_ view.Status, _ fsm.Group, err error) {
 	st := s.cfg.Source.Status(ctx)
 	n, ok := st.OwnNode()
@@ -47,9 +48,9 @@ type primaryChange struct {
 	Force       bool   `json:"force"` // Ends blocking transactions. Patroni has no such key.
 }
 
-// check returns Patroni's error for a request that Patroni would refuse. planErr is the error of
-// PlanSwitchover, which has a fixed place in the order of Patroni's errors. A failover uses only that error, and
-// discards the plan.
+// check returns the error with which Patroni would refuse the request, or nil. planErr is the result of validating the
+// request as a switchover, which is done for a failover too. It is passed in so that errors are reported in the same
+// order as in Patroni.
 func (c primaryChange) check(isFailover bool, s *fsm.State, g fsm.Group, planErr error) error {
 	to, isKnown := s.NodeByName(c.Candidate)
 	switch {
@@ -71,7 +72,8 @@ func (c primaryChange) check(isFailover bool, s *fsm.State, g fsm.Group, planErr
 	return planErr
 }
 
-// changePrimary answers POST /switchover and POST /failover. A failover that names the primary is a switchover.
+// changePrimary answers POST /switchover and POST /failover. A failover request that names the current primary in
+// "leader" is run as a switchover.
 func (s *Server) changePrimary(ctx context.Context, r request) (answer, error) {
 	var c primaryChange
 	if err := decodeRequiredBody(r.body, &c); err != nil {
@@ -115,7 +117,8 @@ func (s *Server) changePrimary(ctx context.Context, r request) (answer, error) {
 	return a, err
 }
 
-// runPrimaryChange words the result as Patroni does, for which any other primary than before is a success.
+// runPrimaryChange runs a switchover or a failover, and returns the result in Patroni's wording. As in Patroni, any new
+// primary counts as a success, even if it is not the requested candidate.
 func runPrimaryChange(ctx context.Context, plan *ops.OperationPlan) (answer, error) {
 	ctx, cancel := context.WithTimeout(ctx, switchoverTimeout)
 	defer cancel()
@@ -143,7 +146,8 @@ func runPrimaryChange(ctx context.Context, plan *ops.OperationPlan) (answer, err
 	return answer{http.StatusOK, "Successfully " + string(op.Kind[:1]) + text[1:]}, nil
 }
 
-// parseSchedule reads the time of a scheduled operation. It returns the zero time for an empty text.
+// parseSchedule parses the ISO 8601 time of a scheduled operation, which must be in the future and have a time zone. It
+// returns the zero time for an empty text. The argument operation is used in error messages.
 func parseSchedule(text, operation string) (time.Time, error) {
 	if text == "" {
 		return time.Time{}, nil
@@ -182,7 +186,8 @@ func (s *Server) cancelScheduled(kind fsm.OperationKind, success, notFound strin
 	}
 }
 
-// restart restarts this node's PostgreSQL, if the request's conditions hold at this moment.
+// restart answers POST /restart. It restarts this node's PostgreSQL or schedules the restart, if the request's filters,
+// such as role and restart_pending, match now.
 func (s *Server) restart(ctx context.Context, r request) (answer, error) {
 	st, g, err := s.localGroup(ctx)
 	if err != nil {
@@ -260,7 +265,8 @@ func parseRestart(r request) (o ops.RestartOptions, err error) {
 	return o, nil
 }
 
-// reload has this node read its configuration file again. As in Patroni, the answer does not wait for that.
+// reload answers POST /reload, which makes this node reload its configuration file. As in Patroni, the response does
+// not wait for the reload.
 func (s *Server) reload(ctx context.Context, r request) (answer, error) {
 	if err := decodeBody(r.body, &struct{}{}); err != nil {
 		return answer{}, err
@@ -268,7 +274,8 @@ func (s *Server) reload(ctx context.Context, r request) (answer, error) {
 	return answer{http.StatusAccepted, "reload scheduled"}, s.newRunner(r, false).BeginReload(ctx, rpc.Nearest)
 }
 
-// reinitialize starts a new clone of this node's PostgreSQL. Patroni's clients follow the progress on /patroni.
+// reinitialize answers POST /reinitialize, which starts to replace this standby's data directory with a new clone.
+// Patroni's clients follow the progress at /patroni.
 func (s *Server) reinitialize(ctx context.Context, r request) (answer, error) {
 	if err := decodeBody(r.body, &struct { // Patroni's keys are accepted, and have no effect.
 		Force      bool `json:"force"`

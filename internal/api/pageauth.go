@@ -6,13 +6,15 @@ import (
 	"net/http"
 )
 
-// Mount serves the web page at /ui/, behind the port's checks of address, rate and host name. Call it before Serve.
+// Mount serves the web page at /ui/. Its requests pass the same checks of client address, request rate and Host header
+// as all others. Call Mount before Serve.
 func (s *Server) Mount(page http.Handler) {
 	s.page = page
 	s.http.Handler = s.Handler()
 }
 
-// ClientCertificateName returns the name in a request's client certificate, and whether the request has a valid one.
+// ClientCertificateName returns the common name in a request's TLS client certificate. It reports false if the request
+// has no valid certificate.
 func (s *Server) ClientCertificateName(r *http.Request) (string, bool) {
 	if !s.cfg.Access.hasCertificate(r) {
 		return "", false
@@ -20,7 +22,9 @@ func (s *Server) ClientCertificateName(r *http.Request) (string, bool) {
 	return r.TLS.VerifiedChains[0][0].Subject.CommonName, true
 }
 
-// AttemptLogin checks a credential under the port's limit on wrong credentials. It returns the HTTP status 200, 403 or 429.
+// AttemptLogin calls isCorrect to check a credential, unless too many logins from the client's address have failed
+// recently. It returns an HTTP status: 200 for a correct credential, 403 for a wrong one, and 429 if the address is
+// over the limit.
 func (s *Server) AttemptLogin(r *http.Request, isCorrect func() bool) int {
 	switch allowed, correct := s.failedLogins.attempt(clientAddr(r), s.now(), isCorrect); {
 	case !allowed:
@@ -31,13 +35,14 @@ func (s *Server) AttemptLogin(r *http.Request, isCorrect func() bool) int {
 	return http.StatusForbidden
 }
 
-// IsValidPassword reports whether its arguments are api.username and that user's password.
+// IsValidPassword reports whether user and password match the configured api.username and its password.
 func (s *Server) IsValidPassword(user, password string) bool {
 	c, err := s.cfg.Access.readCredentials()
 	return err == nil && c.matchesPassword(user, password)
 }
 
-// HashCredentials returns a hash that changes when the port's credentials change. Unreadable credentials count as empty.
+// HashCredentials returns a hash of the API's token, user name and password, by which a caller can detect that they
+// have changed. Unreadable credentials are hashed as if they were empty.
 func (s *Server) HashCredentials() [sha256.Size]byte {
 	c, err := s.cfg.Access.readCredentials()
 	if err != nil {

@@ -7,7 +7,7 @@ import (
 	"matriarch/internal/view"
 )
 
-// problemList is the answer of /troubles.
+// problemList is the response of the endpoint that lists the cluster's problems.
 type problemList struct {
 	At       time.Time      `json:"at"`
 	Complete bool           `json:"complete"`         // Only the Raft leader knows all problems.
@@ -16,8 +16,8 @@ type problemList struct {
 	Problems []view.Problem `json:"troubles"`
 }
 
-// problemsView asks no other node. A follower therefore gives no summary, and does not claim that the leader failed to
-// answer.
+// problemsView lists the cluster's problems from this node's status alone. On a Raft follower it omits the summary and
+// the warning that the leader did not answer, because the leader was never queried.
 func problemsView(st view.Status) any {
 	c := view.NewCluster(st)
 	out := problemList{At: st.At, Complete: st.Raft.Leads, Leader: st.State.Nodes[st.Raft.Leader].API}

@@ -8,12 +8,13 @@ import (
 	"matriarch/internal/view"
 )
 
-// resource is a path that shows a part of the state as JSON.
+// resource is a read-only endpoint that returns a part of the node's status as JSON.
 type resource struct {
 	view       func(view.Status) any
 	needsState bool
-	// public lists the fields that a client without a credential sees. They are the fields that health checks and
-	// monitoring need, and include no address, setting, file or text. If nil, the whole resource needs a credential.
+	// public lists the JSON fields that an unauthenticated client may see. Health checks and monitoring need these
+	// fields, and none holds an address, a setting, a file name or free text. If public is nil, the whole resource
+	// needs a credential.
 	public []string
 }
 
@@ -26,7 +27,8 @@ var resources = map[string]resource{
 	"/config":   {view: configView, needsState: true},
 }
 
-// publicNodeFields also applies to the bodies of health checks.
+// publicNodeFields lists the JSON fields that an unauthenticated client sees in /patroni and in the responses to health
+// checks.
 var publicNodeFields = []string{
 	"state", "role", "postmaster_start_time", "server_version", "timeline", "pending_restart",
 	"scheduled_restart.schedule", "xlog.location", "xlog.received_location", "xlog.replayed_location",
@@ -59,7 +61,8 @@ func keepPublicFields(whole any, public []string) (out any) {
 	return out
 }
 
-// dropPrivateFields removes every field that is not public. A list adds nothing to a field's name.
+// dropPrivateFields removes from the decoded JSON value v every field whose dotted path is not listed in public. Array
+// indexes are not part of a path.
 func dropPrivateFields(v any, prefix string, public []string) {
 	switch v := v.(type) {
 	case []any:

@@ -9,11 +9,11 @@ import (
 	"matriarch/internal/limit"
 )
 
-// maxAddresses is the number of buckets in a limiter.
+// maxAddresses is the maximum number of client addresses that a rateLimiter tracks separately.
 const maxAddresses = 4096
 
-// rateLimiter keeps a token bucket for each IPv4 address and each IPv6 /64 network. It drops only buckets that are full
-// again. While it has no room, all further addresses share one bucket.
+// rateLimiter keeps a token bucket for each IPv4 address and each IPv6 /64 network. A bucket is dropped only after it
+// has refilled completely. While maxAddresses buckets are in use, all further addresses share one overflow bucket.
 type rateLimiter struct {
 	perSecond, burst float64
 
@@ -22,7 +22,7 @@ type rateLimiter struct {
 	overflow tokenBucket
 }
 
-// tokenBucket is full if used is 0.
+// tokenBucket counts the tokens that a client had consumed at a given time. The zero value is a full bucket.
 type tokenBucket struct {
 	used float64
 	at   time.Time
@@ -32,14 +32,14 @@ func newLimiter(perSecond, burst float64) *rateLimiter {
 	return &rateLimiter{perSecond: perSecond, burst: burst, buckets: map[netip.Addr]*tokenBucket{}}
 }
 
-// takeToken uses up a token of the address, and reports whether there was one.
+// takeToken consumes one token from the address's bucket, and reports whether a token was available.
 func (l *rateLimiter) takeToken(addr netip.Addr, now time.Time) bool {
 	allowed, _ := l.attempt(addr, now, func() bool { return false })
 	return allowed
 }
 
-// attempt calls try if the address has a token, and uses the token up unless try succeeds. It holds the lock meanwhile,
-// so that parallel attempts cannot rely on the same token.
+// attempt calls the function try if the address has a token left, and consumes the token only if try returns false. The
+// lock is held during the call, so that concurrent attempts cannot share one token.
 func (l *rateLimiter) attempt(addr netip.Addr, now time.Time, try func() bool) (allowed, succeeded bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

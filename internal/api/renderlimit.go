@@ -7,12 +7,11 @@ import (
 	"matriarch/internal/limit"
 )
 
-// rendersPerSource is how many responses about the whole cluster are built at once for one client address; see
-// limit.ClientKey.
+// rendersPerSource limits how many expensive responses are built concurrently for one IPv4 address or IPv6 /64 network.
 const rendersPerSource = 2
 
-// limitRenders bounds the concurrent work of a handler whose cost grows with the cluster. The handler writes to memory,
-// so that a client that reads slowly delays no other request from its address.
+// limitRenders limits how many calls of an expensive handler run concurrently for one client address. The response is
+// buffered in memory, so that a client that reads slowly does not delay other requests from its address.
 func (s *Server) limitRenders(next http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		release, err := s.renders.Acquire(r.Context(), limit.ClientKey(r.RemoteAddr), rendersPerSource)

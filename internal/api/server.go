@@ -42,7 +42,7 @@ type Server struct {
 	renders                limit.Semaphores
 }
 
-// New returns a server, which Serve starts.
+// New returns a server that does not accept connections until Serve is called.
 func New(cfg Config) *Server {
 	rate := float64(cfg.Access.Rate)
 	s := &Server{
@@ -98,7 +98,8 @@ func (s *Server) Handler() http.Handler {
 	return withTLSState(s.checkClient(withCleanPath(http.MaxBytesHandler(mux, maxBody))))
 }
 
-// guardRead refuses every method that would change something, and answers OPTIONS like HEAD.
+// guardRead wraps a read-only handler. It accepts GET and HEAD, answers OPTIONS like HEAD, and refuses all other
+// methods.
 func (s *Server) guardRead(next http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		switch r.Method {
@@ -112,7 +113,8 @@ func (s *Server) guardRead(next http.HandlerFunc) http.HandlerFunc {
 	}
 }
 
-// serveCheck answers 200 or 503 with the public fields of the node's status. It ignores credentials.
+// serveCheck returns the handler of a health check, which answers 200 or 503 with the public fields of the node's
+// status. The handler ignores credentials.
 func (s *Server) serveCheck(check healthCheck) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		st := s.cfg.Source.Status(r.Context())
@@ -133,8 +135,8 @@ func (s *Server) serveCheck(check healthCheck) http.HandlerFunc {
 	}
 }
 
-// serveResource shows the whole resource to a client with a credential, and its public fields to other clients. A wrong
-// credential is refused, so that it counts against the limit on guesses.
+// serveResource returns the handler of a JSON endpoint. An authenticated client gets the whole resource, and any other
+// client gets only the public fields. A wrong credential is refused and counts as a failed login.
 func (s *Server) serveResource(v resource) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		a := s.cfg.Access
@@ -168,7 +170,8 @@ func writeJSON(w http.ResponseWriter, code int, v any) {
 	_, _ = w.Write(append(b, '\n'))
 }
 
-// apiError is the body of an error, except for those errors of writes that Patroni sends as text.
+// apiError is the JSON body of an error response. The handlers of write requests send their errors as plain text
+// instead, as Patroni does.
 type apiError struct {
 	Error struct {
 		Code    string `json:"code"`

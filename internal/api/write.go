@@ -21,15 +21,15 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// request is an authorized request that changes something.
+// request is an authorized HTTP request that modifies the cluster or the node.
 type request struct {
 	pattern string // the key in writeHandlers
 	by      fsm.Author
 	body    []byte
 }
 
-// answer is the response to a request, with Patroni's status and wording. A string is sent as text, and any other body
-// as JSON.
+// answer is the response to a write request, with Patroni's HTTP status and wording. A string body is sent as plain
+// text, and any other body as JSON.
 type answer struct {
 	status int
 	body   any
@@ -49,11 +49,11 @@ func badRequestf(format string, args ...any) error {
 	return statusErrorf(http.StatusBadRequest, format, args...)
 }
 
-// writeHandler answers a request that changes something.
+// writeHandler carries out a request that modifies the cluster or the node.
 type writeHandler func(context.Context, request) (answer, error)
 
-// writeHandlers returns the handlers by their patterns. Each waits until its work has succeeded or failed, because
-// Patroni's clients take 200 for success.
+// writeHandlers returns the handlers of write requests by their ServeMux patterns. A handler answers 200 only after its
+// work has succeeded, because Patroni's clients treat 200 as success.
 func (s *Server) writeHandlers() map[string]writeHandler {
 	return map[string]writeHandler{
 		"POST /switchover": s.changePrimary,
@@ -121,10 +121,12 @@ func (a answer) write(w http.ResponseWriter) {
 	_, _ = io.WriteString(w, text)
 }
 
-// crossOrigin protects a browser that has a credential from requests of other sites.
+// crossOrigin rejects cross-site requests, by which another web site could use the credential that a browser has
+// stored.
 var crossOrigin = http.NewCrossOriginProtection()
 
-// mayBeJSON accepts JSON, a missing type, and a form, which curl -d sends in Patroni's own examples.
+// mayBeJSON reports whether a body with this Content-Type is parsed as JSON. An empty type and the type of a
+// URL-encoded form are accepted too, because 'curl -d' in Patroni's examples sends the latter.
 func mayBeJSON(contentType string) bool {
 	kind, _, err := mime.ParseMediaType(contentType)
 	return contentType == "" ||
@@ -149,7 +151,8 @@ func (s *Server) refuseMethod(w http.ResponseWriter, r *http.Request) {
 	writeError(w, http.StatusMethodNotAllowed, code, r.Method+" is not offered"+why, hint)
 }
 
-// decodeBody refuses unknown keys, so that a typing error cannot change the meaning. An empty body is an empty object.
+// decodeBody decodes a JSON request body. It rejects unknown keys, so that a misspelled key cannot change the request's
+// meaning. An empty body is treated as an empty object.
 func decodeBody(body []byte, into any) error {
 	d := json.NewDecoder(bytes.NewReader(bytes.TrimSpace(body)))
 	d.DisallowUnknownFields()
@@ -163,7 +166,7 @@ func decodeBody(body []byte, into any) error {
 	return nil
 }
 
-// decodeRequiredBody is decodeBody for a body that must not be empty.
+// decodeRequiredBody decodes a JSON request body. It rejects an empty body and unknown keys.
 func decodeRequiredBody(body []byte, into any) error {
 	if len(bytes.TrimSpace(body)) == 0 {
 		return statusErrorf(http.StatusLengthRequired, "a JSON document is needed")
@@ -171,14 +174,15 @@ func decodeRequiredBody(body []byte, into any) error {
 	return decodeBody(body, into)
 }
 
-// newRunner returns the Runner for a request. See ops.Local for linearizable.
+// newRunner returns an ops.Runner that acts on behalf of the request's client. If linearizable is true, the runner
+// reads the state through the Raft log instead of from this node's possibly stale copy.
 func (s *Server) newRunner(r request, linearizable bool) *ops.Runner {
 	client := ops.Local{Node: s.cfg.Source, Authorize: s.authorizeCall, Linearizable: linearizable}
 	return &ops.Runner{Client: client, By: r.by, Now: time.Now}
 }
 
-// authorizeCall limits the procedures to the calls that Patroni's requests need. In particular, a client cannot create
-// a backup repository, and can restart, clone or reload only the node that it has asked.
+// authorizeCall allows only the RPCs that Patroni's requests need. In particular, a REST client cannot create a backup
+// repository, and can restart, clone or reload only the node that received its request.
 func (s *Server) authorizeCall(ctx context.Context, to fsm.Node, m *rpc.Method, _ any) error {
 	switch m.Name {
 	case admin.CheckPermission.Name, admin.Status.Name, admin.UnloggedTables.Name, admin.ValidateParameters.Name,
@@ -192,7 +196,8 @@ func (s *Server) authorizeCall(ctx context.Context, to fsm.Node, m *rpc.Method, 
 	return fmt.Errorf("the REST API may not make the call %s on %s", m.Name, to.Name)
 }
 
-// withRefusalStatus gives err the HTTP status if the cluster has refused a command, and otherwise returns it unchanged.
+// withRefusalStatus attaches the given HTTP status to err if err means that the cluster refused a command. It returns
+// any other error unchanged.
 func withRefusalStatus(err error, status int) error {
 	e, isAnswer := errors.AsType[*transport.Error](err)
 	if ops.IsError[*ops.RefusedError](err) || isAnswer && e.Code == transport.CodeRefused {

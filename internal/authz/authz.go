@@ -12,11 +12,12 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// CommandRules returns the rules for commands, in the order in which they apply.
+// CommandRules returns the permission rules for Raft commands, in the order in which they are evaluated.
 func CommandRules() []rpc.Rule { return slices.Clone(commandRules) }
 
-// CheckCall returns the rule that allows a call. If the call carries a command, both the call and the command must be
-// allowed, and the command's rule is returned. Every error is a *transport.Error.
+// CheckCall checks whether the caller may make the named RPC with the given body, and returns the permission rule that
+// allows it. If the RPC carries a Raft command, the command must be allowed too, and the command's rule is returned.
+// Every error is a *transport.Error.
 func CheckCall(r rpc.Request, call string, body json.RawMessage) (rpc.Rule, error) {
 	m := rpc.Lookup(call)
 	if m == nil {
@@ -32,7 +33,8 @@ func CheckCall(r rpc.Request, call string, body json.RawMessage) (rpc.Rule, erro
 	} else if err != nil {
 		return rpc.Rule{}, &transport.Error{Code: transport.CodeBadRequest, Message: "decode request: " + err.Error()}
 	}
-	// A call for users may carry only the kinds of commands that some user may send, even if the caller is a node.
+	// An RPC that is open to users may carry only the kinds of commands that an admin may submit, even if the caller is
+	// a node.
 	if m.AllowsAdmin() && !isCommandForUsers(command.Kind()) {
 		return rpc.Rule{}, permissionError(0, 0, fmt.Sprintf("%q as an administrative command", command.Kind()))
 	}
@@ -43,7 +45,8 @@ func CheckCall(r rpc.Request, call string, body json.RawMessage) (rpc.Rule, erro
 	return rule, err
 }
 
-// CheckCommand returns the rule that allows the caller to have a command proposed. Every error is a *transport.Error.
+// CheckCommand checks whether the caller may submit a Raft command, and returns the permission rule that allows it.
+// Every error is a *transport.Error.
 func CheckCommand(r rpc.Request, c fsm.Command) (rpc.Rule, error) {
 	rule, err := findAllowingRule(commandRules, r, c.Kind(), c)
 	switch c := c.(type) {
@@ -62,8 +65,8 @@ func findAllowingRule(table []rpc.Rule, r rpc.Request, name string, content any)
 			allowedByAny |= rule.Allowed
 		}
 	}
-	// Some rules compare the request with values that a viewer cannot see. A caller to whom no rule of this name
-	// applies is refused without that comparison, so that the error cannot confirm a guess.
+	// Some rules compare the request with values that a viewer may not see. If no rule for this request allows the
+	// caller, the caller is refused before that comparison. Otherwise the error message could confirm a guessed value.
 	if allowedByAny&r.Caller == 0 {
 		return rpc.Rule{}, permissionError(r.Caller, allowedByAny, fmt.Sprintf("request %.64q", name))
 	}
@@ -79,7 +82,8 @@ func findAllowingRule(table []rpc.Rule, r rpc.Request, name string, content any)
 	return rpc.Rule{}, permissionError(r.Caller, 0, fmt.Sprintf("this form of %q", name))
 }
 
-// listPrivileged names the parameters for which a change requires the admin role, as a suffix for an error message.
+// listPrivileged returns a suffix for a permission error, which lists the parameters in the request that only an admin
+// may change.
 func listPrivileged(r rpc.Request, content any) string {
 	if c, ok := content.(fsm.ParametersPut); ok {
 		if names := privilegedChanges(r.State.Cluster.Parameters.Scopes[c.Scope], c.Parameters); len(names) > 0 {

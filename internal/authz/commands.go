@@ -9,8 +9,8 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// commandRules is the part of the permission table for the commands of the state machine. A condition for operators
-// names the fields that they may set, so that a new field requires the admin role until it is added here.
+// commandRules says who may propose each Raft command. The first rule that covers a command applies. A rule for
+// operators lists the fields that they may set, so a new field requires the admin role until it is added here.
 var commandRules = []rpc.Rule{
 	allowIf(rpc.OperatorLevel, "switch over, fail over or restart", setsOnlyOperatorFields),
 	allow[fsm.OperationPut](rpc.AdminLevel, "accept data loss, or trust a data directory"),
@@ -50,7 +50,7 @@ var commandRules = []rpc.Rule{
 	allow[fsm.ProtocolSet](rpc.AdminLevel, "finish an upgrade").AuditedAs(fsm.AuditUpgradeFinish),
 	allowIf(rpc.AdminLevel|rpc.Arbiters, "update an arbiter's entry (an arbiter: only its own)",
 		func(r rpc.Request, c fsm.NodePut) bool {
-			_, isNameAnID := r.State.Nodes[fsm.NodeID(c.Node.Name)] // Commands would mistake the name for that node.
+			_, isNameAnID := r.State.Nodes[fsm.NodeID(c.Node.Name)] // Commands would confuse the name with that ID.
 			return c.Node.ID == r.From && !isNameAnID && c.Node.IsArbiter() && c.Node.Postgres == ""
 		}).AuditedAs(fsm.AuditNodeTags),
 	allow[fsm.NodePut](rpc.AdminLevel, "update any other entry").AuditedAs(fsm.AuditNodeTags),
@@ -89,26 +89,28 @@ var commandRules = []rpc.Rule{
 	denyAll[fsm.Expire]("end a lease whose time is over"),
 }
 
-// allow returns a rule that covers every command of type C.
+// allow returns a permission rule that lets the given callers propose any Raft command of type C.
 func allow[C fsm.Command](allowed rpc.Caller, purpose string) rpc.Rule {
 	var c C
 	return rpc.Rule{Name: c.Kind(), Purpose: purpose, Allowed: allowed}
 }
 
-// allowNodes returns a rule that allows the commands of type C only to database nodes.
+// allowNodes returns a permission rule that lets only nodes with a PostgreSQL propose Raft commands of type C.
 func allowNodes[C fsm.Command](purpose string) rpc.Rule { return allow[C](rpc.DatabaseNode, purpose) }
 
-// denyAll returns a rule that denies the commands of type C to every caller.
+// denyAll returns a permission rule that lets no caller propose Raft commands of type C.
 func denyAll[C fsm.Command](purpose string) rpc.Rule { return allow[C](0, purpose) }
 
-// allowIf returns a rule that covers the commands of type C that meet a condition.
+// allowIf returns a permission rule that applies only to those Raft commands of type C for which the function covers
+// returns true.
 func allowIf[C fsm.Command](allowed rpc.Caller, purpose string, covers func(rpc.Request, C) bool) rpc.Rule {
 	rule := allow[C](allowed, purpose)
 	rule.Covers = func(r rpc.Request, content any) bool { return covers(r, content.(C)) }
 	return rule
 }
 
-// isCommandForUsers reports whether a user with some role may send some commands of a kind.
+// isCommandForUsers reports whether any rule lets an admin submit Raft commands of this kind. Only nodes may submit the
+// other kinds.
 func isCommandForUsers(kind string) bool {
 	return slices.ContainsFunc(commandRules, func(r rpc.Rule) bool {
 		return r.Name == kind && r.Allowed&rpc.Admin != 0
@@ -124,19 +126,22 @@ func setsOnlyOperatorFields(_ rpc.Request, c fsm.OperationPut) bool {
 	})
 }
 
-// changesOnlyAllowedParameters compares the command with the state. The state machine refuses the command if the scope
-// has changed since c.Base, so the comparison stays valid unless c.Base lies in the future.
+// changesOnlyAllowedParameters reports whether the command changes only PostgreSQL parameters that an operator may set.
+// It compares the command with this node's state. The comparison cannot become stale, because the state machine refuses
+// the command if the parameters have changed since the revision c.Base. A c.Base newer than this node's revision would
+// defeat that check, so it is rejected.
 func changesOnlyAllowedParameters(r rpc.Request, c fsm.ParametersPut) bool {
-	tuning := r.State.Cluster.Parameters
-	return c.Base <= tuning.Revision && len(privilegedChanges(tuning.Scopes[c.Scope], c.Parameters)) == 0 &&
-		(c.Undoes == 0 || hasOnlyAllowedChangesSince(tuning, c.Undoes-1))
+	params := r.State.Cluster.Parameters
+	return c.Base <= params.Revision && len(privilegedChanges(params.Scopes[c.Scope], c.Parameters)) == 0 &&
+		(c.Undoes == 0 || hasOnlyAllowedChangesSince(params, c.Undoes-1))
 }
 
-// hasOnlyAllowedChangesSince checks the revisions that a rollback claims to undo. The next rollback skips them, so a
-// false claim would make an admin restore older privileged values.
-func hasOnlyAllowedChangesSince(tuning fsm.ClusterParameters, revision uint64) bool {
-	earlier, isKnown := tuning.At(revision)
-	for scope, current := range tuning.Scopes {
+// hasOnlyAllowedChangesSince reports whether the current parameters differ from the given revision only in values that
+// an operator may set. It verifies the revisions that an operator's rollback claims to undo. A later rollback skips
+// undone revisions, so a false claim could make an admin restore old privileged values unknowingly.
+func hasOnlyAllowedChangesSince(params fsm.ClusterParameters, revision uint64) bool {
+	earlier, isKnown := params.At(revision)
+	for scope, current := range params.Scopes {
 		if len(privilegedChanges(earlier[scope], current)) > 0 {
 			return false
 		}

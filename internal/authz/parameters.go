@@ -8,11 +8,11 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// operatorParameters are the parameters that an operator may set. They affect performance and the use of resources.
-// None names a file, a library or a program, changes who may access what, or can lose a commit.
+// operatorParameters are the PostgreSQL parameters that the operator role may set. They affect only performance and the
+// use of resources. None names a file, a library or a program, changes access rights, or can lose a commit.
 //
-// Some are left out on purpose. statement_timeout can cancel the wait of COMMIT PREPARED for a synchronous standby.
-// log_min_duration_statement can put every statement, with its data, into the logs of a support bundle.
+// Some parameters are left out on purpose. statement_timeout can cancel the wait of COMMIT PREPARED for a synchronous
+// standby. log_min_duration_statement can put every statement, with its data, into the logs of a support bundle.
 var operatorParameters = strings.Fields(`
 	autovacuum autovacuum_analyze_scale_factor autovacuum_analyze_threshold autovacuum_freeze_max_age
 	autovacuum_max_workers autovacuum_multixact_freeze_max_age autovacuum_naptime autovacuum_vacuum_cost_delay
@@ -42,7 +42,8 @@ var operatorParameters = strings.Fields(`
 	vacuum_cost_delay vacuum_cost_limit vacuum_freeze_min_age vacuum_freeze_table_age
 	wal_buffers wal_compression wal_writer_delay wal_writer_flush_after work_mem`)
 
-// viewerParameters are the parameters whose values a viewer may see besides operatorParameters. None can hold a secret.
+// viewerParameters are the PostgreSQL parameters whose values the viewer role may see, in addition to the parameters
+// that an operator may set. None can hold a secret.
 var viewerParameters = strings.Fields(`
 	archive_mode archive_timeout citus.shard_count citus.shard_replication_factor datestyle
 	default_transaction_isolation default_transaction_read_only fsync full_page_writes hot_standby huge_pages
@@ -57,19 +58,20 @@ var viewerParameters = strings.Fields(`
 // a library.
 var operatorPlugins = []string{"pgoutput", "test_decoding", "wal2json"}
 
-// MayOperatorSet reports whether an operator may set a parameter. The name must be in lower case, as in the state.
+// MayOperatorSet reports whether the operator role may set a PostgreSQL parameter. The name must be in lower case.
 func MayOperatorSet(name string) bool { return slices.Contains(operatorParameters, name) }
 
-// IsParameterVisible reports whether a viewer may see the value of a parameter. The case of the name does not matter.
+// IsParameterVisible reports whether the viewer role may see the value of a PostgreSQL parameter. The name is
+// case-insensitive.
 func IsParameterVisible(name string) bool {
 	name = strings.ToLower(name)
 	return MayOperatorSet(name) || slices.Contains(viewerParameters, name)
 }
 
-// privilegedChanges returns the names of the differences between two versions of a scope that require the admin role.
-// The access rules appear as pg_hba.conf and pg_ident.conf.
+// privilegedChanges returns the names of the parameters that differ between current and next and that only an admin may
+// change. Changed access rules are listed under the names pg_hba.conf and pg_ident.conf.
 func privilegedChanges(current, next fsm.Parameters) []string {
-	if !current.Until.Equal(next.Until) { // The end of a trial affects every parameter in it.
+	if !current.Until.Equal(next.Until) { // Moving the expiry of temporary parameters affects every one of them.
 		return slices.Compact(slices.Sorted(slices.Values(slices.Concat(
 			privilegedChanges(current, fsm.Parameters{Until: current.Until}),
 			privilegedChanges(fsm.Parameters{Until: next.Until}, next),
@@ -79,7 +81,8 @@ func privilegedChanges(current, next fsm.Parameters) []string {
 	return slices.DeleteFunc(fsm.ChangedParameters(current, next), MayOperatorSet)
 }
 
-// normalizeHBA returns nil for a list that only stands for the default lines, because both have the same meaning.
+// normalizeHBA returns nil for a list of pg_hba.conf lines that holds only the placeholder for the default lines,
+// because an empty list means the same. It returns any other list unchanged.
 func normalizeHBA(lines []string) []string {
 	if slices.Equal(lines, []string{fsm.DefaultLine}) {
 		return nil
@@ -87,7 +90,8 @@ func normalizeHBA(lines []string) []string {
 	return lines
 }
 
-// DiffersOnlyInAllowedParameters reports whether an operator could change the called node's parameters to next.
+// DiffersOnlyInAllowedParameters reports whether the argument next differs from the current PostgreSQL parameters of
+// the node r.To only in parameters that the operator role may set.
 func DiffersOnlyInAllowedParameters(r rpc.Request, next fsm.Parameters) bool {
 	current := r.State.ParametersOf(r.To, r.State.RevisionOf(r.To))
 	trialChanges := privilegedChanges(fsm.Parameters{Values: current.OnTrial}, fsm.Parameters{Values: next.OnTrial})

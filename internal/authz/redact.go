@@ -10,10 +10,11 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// Hidden replaces a value that the reader may not see.
+// Hidden is the text that is shown in place of a value that the caller may not see.
 const Hidden = "hidden"
 
-// RedactAnswer removes from the answer to a declared call what the caller may not see.
+// RedactAnswer returns the JSON answer of the named RPC without the data that the caller may not see. The RPC must have
+// been declared with rpc.Declare.
 func RedactAnswer(caller rpc.Caller, call string, answer json.RawMessage) (json.RawMessage, error) {
 	if m := rpc.Lookup(call); m.Redact != nil && m.Unredacted&caller == 0 {
 		return m.Redact(answer)
@@ -21,19 +22,20 @@ func RedactAnswer(caller rpc.Caller, call string, answer json.RawMessage) (json.
 	return answer, nil
 }
 
-// RedactStatus returns a copy of a status for a viewer or an arbiter. It does not modify the state that st points to.
+// RedactStatus returns a copy of a status in which possibly secret PostgreSQL parameters and pg_hba.conf options are
+// hidden. Viewers and arbiters get this copy. st.State is not modified.
 func RedactStatus(st view.Status) view.Status {
 	if st.State == nil {
 		return st
 	}
 	state := *st.State
-	tuning := &state.Cluster.Parameters
-	tuning.Scopes, tuning.Changes = maps.Clone(tuning.Scopes), slices.Clone(tuning.Changes)
-	for scope, p := range tuning.Scopes {
-		tuning.Scopes[scope] = RedactParameters(p)
+	params := &state.Cluster.Parameters
+	params.Scopes, params.Changes = maps.Clone(params.Scopes), slices.Clone(params.Changes)
+	for scope, p := range params.Scopes {
+		params.Scopes[scope] = RedactParameters(p)
 	}
-	for i, change := range tuning.Changes {
-		tuning.Changes[i].Previous = RedactParameters(change.Previous)
+	for i, change := range params.Changes {
+		params.Changes[i].Previous = RedactParameters(change.Previous)
 	}
 	st.State = &state
 	return st

@@ -1,14 +1,14 @@
-// Package config reads, validates and writes a node's YAML file.
+// Package config reads, validates and writes a node's YAML configuration file.
 //
-// The file holds what belongs to this host: names, addresses and directories. Cluster settings (lease times,
+// The file holds the settings of this host: names, addresses and directories. Cluster settings (lease times,
 // durability, groups) are in the replicated state, and secrets are in files of mode 0600 in [Config.SecretsDir]. The
 // commands bootstrap and join write the file, and the other commands read it.
 //
-// An unknown key is an error. The struct is the only schema: `go generate` makes the reference (docs/configuration.md)
-// and the sample (sample.yaml) from it, and tests compare them.
+// An unknown key is an error. The struct [Config] is the only schema: `go generate` derives the reference
+// (docs/configuration.md) and the sample (sample.yaml) from it, and a test checks that both are up to date.
 //
-// The package examines nothing on the host but the file. Its callers find out whether a directory exists, a port is
-// free or PostgreSQL is installed.
+// The package reads nothing on the host but the file. Its callers check whether a directory exists, a port is free or
+// PostgreSQL is installed.
 package config
 
 //go:generate go test -run ^TestGenerated -update .

@@ -9,12 +9,13 @@ import (
 	"syscall"
 )
 
-// ListenError says which setting a port that cannot be opened comes from, and what to do.
+// ListenError explains an error from listening on addr. For a port in use or an address that the host does not have,
+// the message names the configuration key to change. Any other error is returned unchanged.
 func ListenError(err error, key, addr string) error {
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
-		return fmt.Errorf("%s %s: the port is in use by another program (ss -ltnp shows which): stop it, or change %s in the configuration",
-			key, addr, key)
+		return fmt.Errorf("%s %s: the port is in use by another program (ss -ltnp shows which): stop it, "+
+			"or change %s in the configuration", key, addr, key)
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
 		return fmt.Errorf("%s %s: this host does not have that address: change %s in the configuration", key, addr, key)
 	}
@@ -30,11 +31,12 @@ func isValidHost(host string) bool {
 	if bare, _, _ := strings.Cut(host, "%"); net.ParseIP(bare) != nil {
 		return true
 	}
-	// Digits and dots that are no IP address are a typo, not a name.
+	// A string of digits and dots that is not a valid IP address is a typo, not a host name.
 	return len(host) <= 253 && dnsName.MatchString(host) && !digits.MatchString(host)
 }
 
-// addressesOverlap reports whether two valid listen addresses cannot both be listened on.
+// addressesOverlap reports whether two valid listen addresses conflict: they have the same port, and their hosts are
+// equal or one is a wildcard.
 func addressesOverlap(a, b string) bool {
 	hostA, portA, _ := net.SplitHostPort(a)
 	hostB, portB, _ := net.SplitHostPort(b)

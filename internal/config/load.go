@@ -15,13 +15,14 @@ import (
 	"matriarch/internal/durable"
 )
 
-// Load reads, completes and validates the file. The error has one line for each problem, with the file's name.
+// Load reads the configuration file, fills in defaults and derived values, and validates the result. The error has one
+// line for each invalid setting, with the file's name and, where known, the line number.
 func Load(path string) (Config, error) {
 	data, err := os.ReadFile(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return Config{}, fmt.Errorf("read configuration: %w: make it with 'matriarch bootstrap' or 'matriarch join', or name another with --config",
-			err)
+		return Config{}, fmt.Errorf("read configuration: %w: make it with 'matriarch bootstrap' or "+
+			"'matriarch join', or name another with --config", err)
 	case errors.Is(err, fs.ErrPermission):
 		return Config{}, fmt.Errorf("read configuration: %w: run as the owner of the file", err)
 	case err != nil:
@@ -43,8 +44,8 @@ func Load(path string) (Config, error) {
 	return c, errors.Join(errs...)
 }
 
-// IsUnconfigured reports whether bootstrap or join may write this file: it is missing, or it has no setting, like the file that
-// packages install.
+// IsUnconfigured reports whether the configuration file is missing or has no settings, like the file that the Linux
+// packages install. The commands bootstrap and join may overwrite such a file.
 func IsUnconfigured(path string) (bool, error) {
 	data, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -87,15 +88,16 @@ func parse(data []byte, name string) (Config, lineNumbers, error) {
 		return c, nil, fmt.Errorf("%s: %w", name, err)
 	}
 	if err := dec.Decode(new(yaml.Node)); !errors.Is(err, io.EOF) {
-		return c, nil, fmt.Errorf("%s: more than one YAML document: keep one and remove the line '---' with what follows it",
-			name)
+		return c, nil, fmt.Errorf("%s: more than one YAML document: keep one and remove the line '---' "+
+			"with what follows it", name)
 	}
 	ck := schemaChecker{file: name, lines: lineNumbers{}}
 	ck.checkMapping(doc.Content[0], reflect.TypeFor[Config](), "")
 	if len(ck.errs) > 0 {
 		return c, nil, errors.Join(ck.errs...)
 	}
-	// The check above explains better; this one is what makes sure that nothing it let through is dropped.
+	// The schemaChecker gives better messages. The strict decoder guarantees that no key is silently ignored if the
+	// schemaChecker misses it.
 	strict := yaml.NewDecoder(bytes.NewReader(data))
 	strict.KnownFields(true)
 	if err := strict.Decode(&c); err != nil {

@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// field is one key of the file as the struct describes it.
+// field describes one key of the configuration file. It is derived from a struct field and its tags.
 type field struct {
 	path    string // dotted, for instance postgresql.data_dir
 	key     string // last part of path
@@ -14,7 +14,7 @@ type field struct {
 	help    string
 	derived string
 	values  []string
-	inline  bool // takes every key that no other field has
+	inline  bool // The field is a map that collects all keys without a field of their own.
 }
 
 // fieldsOf lists the keys of a struct type in their order of declaration.
@@ -42,7 +42,8 @@ func joinKeyPath(prefix, key string) string {
 	return prefix + "." + key
 }
 
-// walkLeafKeys calls visit for every key below v that holds a value rather than further keys.
+// walkLeafKeys calls visit for every field of the struct v that is not itself a struct, recursively. The prefix is the
+// dotted YAML path of v.
 func walkLeafKeys(v reflect.Value, prefix string, visit func(f field, v reflect.Value)) {
 	for _, f := range fieldsOf(v.Type(), prefix) {
 		if f.kind.Kind() == reflect.Struct {
@@ -53,7 +54,7 @@ func walkLeafKeys(v reflect.Value, prefix string, visit func(f field, v reflect.
 	}
 }
 
-// closestMatch returns the candidate that a mistyped key most likely meant, or "" when none is near.
+// closestMatch returns the candidate that is most similar to a misspelled key, or "" if none is similar enough.
 func closestMatch(key string, candidates []string) string {
 	best, bestDistance := "", min(3, len(key)/2+1)
 	for _, c := range candidates {
@@ -64,7 +65,8 @@ func closestMatch(key string, candidates []string) string {
 	return best
 }
 
-// editDistance counts the letters to insert, delete, replace or swap with their neighbour to make a out of b.
+// editDistance returns the number of insertions, deletions, substitutions and swaps of adjacent bytes that turn one
+// string into the other.
 func editDistance(a, b string) int {
 	before, previous, current := make([]int, len(b)+1), make([]int, len(b)+1), make([]int, len(b)+1)
 	for j := range previous {

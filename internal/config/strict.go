@@ -10,10 +10,11 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// lineNumbers tells where in the file a path stands.
+// lineNumbers maps the dotted path of each YAML key to its line in the configuration file.
 type lineNumbers map[string]int
 
-// lineOf returns the line of the path or of what encloses it, 0 if neither is in the file.
+// lineOf returns the line of the key with the given path. If the file does not have that key, lineOf returns the line
+// of its nearest parent key, or 0.
 func (l lineNumbers) lineOf(path string) int {
 	for path != "" {
 		if line, ok := l[path]; ok {
@@ -24,7 +25,8 @@ func (l lineNumbers) lineOf(path string) int {
 	return 0
 }
 
-// schemaChecker compares a YAML tree with the struct and collects what does not fit, with file, line and key.
+// schemaChecker validates a parsed YAML document against the struct Config. It collects an error with file, line and
+// key for each unknown key, duplicate key or wrong type.
 type schemaChecker struct {
 	file  string
 	lines lineNumbers
@@ -92,7 +94,8 @@ func (ck *schemaChecker) checkValue(n *yaml.Node, t reflect.Type, path string) {
 	}
 }
 
-// hasType reports whether a node can be decoded as t. It does not check the elements of a map or a list.
+// hasType reports whether a YAML node can be decoded into the type t. It does not check the elements of a map or a
+// list.
 func hasType(n *yaml.Node, t reflect.Type) bool {
 	switch t.Kind() {
 	case reflect.Map:
@@ -105,7 +108,8 @@ func hasType(n *yaml.Node, t reflect.Type) bool {
 	return n.Kind == yaml.ScalarNode && !wrongTag && n.Decode(reflect.New(t).Interface()) == nil
 }
 
-// findField returns the field with this key, or else the inline field, which takes every other key.
+// findField returns the field for a YAML key. For an unknown key it returns the inline map that collects such keys, if
+// the struct has one.
 func findField(fields []field, key string) (inline field, ok bool) {
 	for _, f := range fields {
 		if f.inline {
@@ -128,7 +132,7 @@ func unknownKeyHint(key string, fields []field) string {
 	return ": the keys here are " + strings.Join(keys, ", ")
 }
 
-// resolveAlias follows a YAML alias to what it stands for.
+// resolveAlias returns the node that a YAML alias refers to. It returns any other node unchanged.
 func resolveAlias(n *yaml.Node) *yaml.Node {
 	if n.Kind == yaml.AliasNode {
 		return n.Alias

@@ -19,10 +19,10 @@ import (
 	"matriarch/fsm"
 )
 
-// maxSocketPath is what the kernel takes for the path of a Unix socket, in bytes, without the closing NUL.
+// maxSocketPath is the kernel's limit on the path of a Unix socket, in bytes, without the terminating NUL.
 const maxSocketPath = 107
 
-// longestSocketName is PostgreSQL's socket file with the longest port.
+// longestSocketName is the name of PostgreSQL's socket file for a five-digit port.
 const longestSocketName = "/.s.PGSQL.65535"
 
 var (
@@ -35,13 +35,14 @@ var (
 	digits    = regexp.MustCompile(`^[0-9.]+$`)
 )
 
-// validationError is one thing wrong with the configuration: the YAML path and, in one sentence, what and the remedy.
+// validationError describes one invalid setting. It holds the YAML path of the key, and a message with the problem and
+// its remedy.
 type validationError struct {
 	path string
 	text string
 }
 
-// Error starts with the YAML path.
+// Error returns the YAML path of the key, followed by the message.
 func (p validationError) Error() string { return p.path + ": " + p.text }
 
 // setting is a YAML path and its value.
@@ -53,8 +54,8 @@ func (ps *validationErrors) add(path, format string, args ...any) {
 	*ps = append(*ps, validationError{path, fmt.Sprintf(format, args...)})
 }
 
-// Validate checks the completed configuration and joins everything that is wrong, each error with its YAML path and the
-// remedy.
+// Validate checks the configuration with its derived values filled in. It returns one joined error that lists every
+// invalid setting with its YAML path and a remedy.
 func (c Config) Validate() error {
 	var errs []error
 	for _, p := range c.Complete().collectErrors() {
@@ -63,7 +64,8 @@ func (c Config) Validate() error {
 	return errors.Join(errs...)
 }
 
-// collectErrors expects a completed configuration.
+// collectErrors returns an error for each invalid setting. The caller must have filled in the derived values with
+// Complete.
 func (c Config) collectErrors() validationErrors {
 	var ps validationErrors
 	ps.checkNode(c.Node)
@@ -85,7 +87,7 @@ func (c Config) collectErrors() validationErrors {
 	return ps
 }
 
-// checkArbiter refuses the settings that need a PostgreSQL server or its certificate.
+// checkArbiter rejects the settings that an arbiter cannot use, because it has no PostgreSQL and no server certificate.
 func (ps *validationErrors) checkArbiter(c Config) {
 	if c.Node.Group != 0 {
 		ps.add("node.group", "%d is for a node with a PostgreSQL, which an arbiter does not have: remove it",
@@ -128,14 +130,18 @@ func (ps *validationErrors) checkAPI(a API) {
 			ps.add(fmt.Sprintf("api.names[%d]", i), "%q is neither an IP address nor a host name; it has no port", n)
 		}
 	}
-	for path, file := range map[string]string{"cert_file": a.CertFile, "key_file": a.KeyFile, "client_ca_file": a.ClientCAFile, "token_file": a.TokenFile, "password_file": a.PasswordFile} {
+	for path, file := range map[string]string{
+		"cert_file": a.CertFile, "key_file": a.KeyFile, "client_ca_file": a.ClientCAFile,
+		"token_file": a.TokenFile, "password_file": a.PasswordFile,
+	} {
 		if file != "" && !filepath.IsAbs(file) {
 			ps.add("api."+path, "%q must be an absolute path", file)
 		}
 	}
 }
 
-// minCertificateLifetime leaves a node time to renew, and the others' clocks to differ.
+// minCertificateLifetime is the shortest allowed lifetime of a certificate. It leaves time for the renewal, and allows
+// for clock skew between nodes.
 const minCertificateLifetime = 10 * time.Second
 
 func (ps *validationErrors) checkCertificates(c Certificates) {
@@ -190,12 +196,16 @@ func (ps *validationErrors) checkNode(n Node) {
 	ps.checkUserTags(n.Tags)
 }
 
-// maxTagValue is the longest value that the replicated state accepts, in bytes.
+// maxTagValue is the maximum length of a tag's value that the replicated state accepts, in bytes.
 const maxTagValue = 1 << 10
 
-// checkUserTags refuses a tag that looks like a mistyped built-in tag, because it would silently have no effect.
+// checkUserTags validates the names and values of user-defined tags. It rejects a name that looks like a misspelled
+// built-in tag, because such a tag would silently have no effect.
 func (ps *validationErrors) checkUserTags(t Tags) {
-	known := []string{"nofailover", "nosync", "noloadbalance", "clonefrom", "replicatefrom", "nostream", "failover_priority", "sync_priority"}
+	known := []string{
+		"nofailover", "nosync", "noloadbalance", "clonefrom", "replicatefrom", "nostream", "failover_priority",
+		"sync_priority",
+	}
 	for _, name := range slices.Sorted(maps.Keys(t.User)) {
 		path := "node.tags." + name
 		if !tagName.MatchString(name) {
@@ -209,8 +219,8 @@ func (ps *validationErrors) checkUserTags(t Tags) {
 	}
 }
 
-// isForbiddenInText reports whether the replicated state refuses r, which can end a line, control a terminal or reorder
-// text. The ranges are those of fsm/text.go.
+// isForbiddenInText reports whether r is a character that can end a line, control a terminal or reorder text. The
+// replicated state rejects the same characters; see fsm/text.go.
 func isForbiddenInText(r rune) bool {
 	return unicode.IsControl(r) || 0x2028 <= r && r <= 0x202e || 0x2066 <= r && r <= 0x2069
 }
@@ -243,7 +253,7 @@ func (ps *validationErrors) checkAddresses(c Config) {
 	for _, a := range []setting{
 		{"api.advertise", c.API.Advertise}, {"postgresql.advertise", c.PostgreSQL.Advertise},
 	} {
-		// Empty only when the addresses that it follows from are wrong, which has been said.
+		// The value is empty only if it derives from an invalid address, which is already reported.
 		if a.value != "" {
 			ps.checkAddress(a.path, a.value, false)
 		}
@@ -253,8 +263,9 @@ func (ps *validationErrors) checkAddresses(c Config) {
 	}
 }
 
-// checkAddress checks host:port. A listen address may stand for all of the host's addresses, an advertised one may not.
-func (ps *validationErrors) checkAddress(path, value string, listen bool) bool {
+// checkAddress validates a host:port value, and reports whether it is valid. A wildcard host such as 0.0.0.0 is allowed
+// only if isListenAddress is true.
+func (ps *validationErrors) checkAddress(path, value string, isListenAddress bool) bool {
 	before := len(*ps)
 	host, port, err := net.SplitHostPort(value)
 	if err != nil {
@@ -265,7 +276,7 @@ func (ps *validationErrors) checkAddress(path, value string, listen bool) bool {
 		ps.add(path, "port %q in %q must be a number from 1 to 65535", port, value)
 	}
 	switch {
-	case !listen && isWildcardAddress(value):
+	case !isListenAddress && isWildcardAddress(value):
 		ps.add(path, "%q is not an address others can dial: set the host's own address or name", value)
 	case host != "" && !isValidHost(host):
 		ps.add(path, "%q in %q is neither an IP address nor a host name", host, value)
@@ -274,7 +285,7 @@ func (ps *validationErrors) checkAddress(path, value string, listen bool) bool {
 }
 
 func (ps *validationErrors) checkPaths(c Config) {
-	// Empty only when state_dir, which they follow from, is wrong; that is said once.
+	// The derived paths are empty only if state_dir is invalid, which is reported just once.
 	derived := !isCleanAbsolutePath(c.StateDir)
 	for _, p := range []struct {
 		path, value string
@@ -310,8 +321,8 @@ func isCleanAbsolutePath(path string) bool {
 	return filepath.IsAbs(path) && filepath.Clean(path) == path && path != "/" && !strings.ContainsAny(path, "\n\x00")
 }
 
-// checkNesting keeps the directories apart: a clone renames data_dir as a whole, and removing one thing must never remove
-// another.
+// checkNesting rejects paths that lie inside data_dir, raft_dir or the directory of the secrets. A clone replaces
+// data_dir as a whole, and removing one directory must never remove unrelated files.
 func (ps *validationErrors) checkNesting(c Config) {
 	data, secrets := c.PostgreSQL.DataDir, c.SecretsDir()
 	for _, other := range []setting{
@@ -336,7 +347,9 @@ func (ps *validationErrors) checkNesting(c Config) {
 			ps.add(own.path, "%s is inside raft_dir (%s): move it out", own.value, c.RaftDir)
 		}
 	}
-	for _, own := range []setting{{"raft_dir", c.RaftDir}, {"postgresql.data_dir", data}, {"postgresql.socket_dir", c.PostgreSQL.SocketDir}} {
+	for _, own := range []setting{
+		{"raft_dir", c.RaftDir}, {"postgresql.data_dir", data}, {"postgresql.socket_dir", c.PostgreSQL.SocketDir},
+	} {
 		if isInside(own.value, secrets) {
 			ps.add(own.path, "%s is inside %s, the place of the secrets: move it out", own.value, secrets)
 		}
@@ -351,8 +364,8 @@ func isInside(path, dir string) bool {
 	return path != "" && dir != "" && (path == dir || strings.HasPrefix(path, strings.TrimSuffix(dir, "/")+"/"))
 }
 
-// These bound the proxy's timeouts. No server answers faster than the minimum, and no client waits longer than the
-// maximum.
+// These are the bounds of proxy.wait_limit and proxy.connect_timeout. A shorter timeout would fail on healthy servers,
+// and clients give up before a longer one expires.
 const (
 	minProxyTimeout = 100 * time.Millisecond
 	maxProxyTimeout = 10 * time.Minute
@@ -379,7 +392,7 @@ func (ps *validationErrors) checkProxy(p Proxy) {
 	}
 }
 
-// checkExtraDirectories checks the directories for WAL and tablespaces.
+// checkExtraDirectories validates postgresql.wal_dir and postgresql.tablespace_map.
 func (ps *validationErrors) checkExtraDirectories(c Config) {
 	check := func(key, dir string) {
 		if !isCleanAbsolutePath(dir) {
@@ -405,8 +418,8 @@ func (ps *validationErrors) checkExtraDirectories(c Config) {
 
 const (
 	minHookTimeout     = 100 * time.Millisecond
-	maxHookTimeout     = 45 * time.Second // a promotion is given up after a minute
-	maxHandoverTimeout = time.Minute      // TimeoutStopSec of the unit allows for no more
+	maxHookTimeout     = 45 * time.Second // A promotion is aborted after a minute.
+	maxHandoverTimeout = time.Minute      // The systemd unit's TimeoutStopSec allows no more.
 )
 
 func (ps *validationErrors) checkHooksAndLimits(c Config) {
@@ -451,7 +464,9 @@ func (ps *validationErrors) checkPostgreSQL(p PostgreSQL) {
 	if p.User == "root" {
 		ps.add("postgresql.user", "PostgreSQL refuses to run as root: set postgres")
 	}
-	for _, r := range []setting{{"postgresql.superuser", p.Superuser}, {"postgresql.replication_user", p.ReplicationUser}} {
+	for _, r := range []setting{
+		{"postgresql.superuser", p.Superuser}, {"postgresql.replication_user", p.ReplicationUser},
+	} {
 		if !roleName.MatchString(r.value) || strings.HasPrefix(r.value, "pg_") {
 			ps.add(r.path, "%q must be 1 to 63 of a-z, 0-9 and underscore, not start with a digit or pg_", r.value)
 		}

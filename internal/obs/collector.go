@@ -8,23 +8,25 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// snapshotCollector turns the latest value into series at each scrape, so that all series describe the same moment.
+// snapshotCollector is a prometheus.Collector that derives all its series from the most recently stored value of T. The
+// series of one scrape therefore describe the same moment.
 type snapshotCollector[T any] struct {
 	current atomic.Pointer[T]
 	collect func(emitter, T)
 }
 
-// Describe sends nothing, because the set of series depends on the value. That makes the collector unchecked.
+// Describe sends no descriptors, because the set of series varies between scrapes. Prometheus calls this an unchecked
+// collector.
 func (*snapshotCollector[T]) Describe(chan<- *prometheus.Desc) {}
 
-// Collect sends no series before the first value is stored.
+// Collect sends the series for the most recently stored value, or nothing if no value has been stored yet.
 func (c *snapshotCollector[T]) Collect(ch chan<- prometheus.Metric) {
 	if value := c.current.Load(); value != nil {
 		c.collect(emitter{ch: ch}, *value)
 	}
 }
 
-// emitter sends the series of one scrape.
+// emitter sends Prometheus series with a common set of labels during one scrape.
 type emitter struct {
 	ch             chan<- prometheus.Metric
 	helpSuffix     string

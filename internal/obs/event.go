@@ -21,7 +21,7 @@ const (
 	OperatorAsked Kind = "operator_asked" // An operation was scheduled, has begun or has ended.
 )
 
-// Event is something that happened in a group.
+// Event is a notable change in a group, such as a promotion or the expiry of a lease, for the log and the metrics.
 type Event struct {
 	Kind    Kind
 	Node    string // Node is the name of the node concerned, if there is one.

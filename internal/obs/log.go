@@ -29,7 +29,7 @@ func NewLogger(w io.Writer, level, format string) (*slog.Logger, error) {
 	return nil, fmt.Errorf("set up log: format %q must be one of auto, json, text", format)
 }
 
-// lowercaseLevel writes levels as the configuration file spells them.
+// lowercaseLevel is a slog ReplaceAttr function that writes log levels in lower case, as in the configuration file.
 func lowercaseLevel(groups []string, a slog.Attr) slog.Attr {
 	if len(groups) == 0 && a.Key == slog.LevelKey {
 		return slog.String(a.Key, strings.ToLower(a.Value.String()))

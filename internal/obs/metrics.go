@@ -15,7 +15,8 @@ import (
 	"matriarch/internal/view"
 )
 
-// Metrics is a node's registry. As in Patroni, every series has the labels scope (the cluster) and name (the node).
+// Metrics holds a node's Prometheus metrics. As in Patroni, every series has the labels "scope" for the cluster and
+// "name" for the node.
 type Metrics struct {
 	registry *prometheus.Registry
 	factory  promauto.Factory // The factory adds the labels scope and name.
@@ -27,17 +28,19 @@ type Metrics struct {
 	decisions, events, failovers *prometheus.CounterVec
 }
 
-// tickBuckets range from a commit on a fast disk to a stall in which leases expire, in seconds.
+// tickBuckets are the histogram buckets, in seconds, for the time that the Raft leader takes to commit a lease renewal.
+// They range from a commit on a fast disk to a stall in which leases expire.
 var tickBuckets = []float64{.002, .005, .01, .02, .05, .1, .2, .5, 1, 2, 5}
 
-// Scope returns the first part of a cluster's id, which is enough to distinguish clusters. The full id is not public,
-// because the peer port answers more requests to a client that knows it.
+// Scope returns the public short name of a cluster, which is its ID up to the first hyphen. The full ID is not
+// published, because a node's port for other nodes answers more kinds of requests to a client that knows it.
 func Scope(clusterID string) string {
 	scope, _, _ := strings.Cut(clusterID, "-")
 	return scope
 }
 
-// NewMetrics returns the metrics of the named node in the cluster scope. version is that of the program.
+// NewMetrics returns the metrics of one node. The argument scope is the cluster's short name, name is the node's name,
+// and version is Matriarch's version.
 func NewMetrics(scope, name, version string) *Metrics {
 	m := &Metrics{registry: prometheus.NewRegistry()}
 	labelled := prometheus.WrapRegistererWith(prometheus.Labels{"scope": scope, "name": name}, m.registry)
@@ -71,16 +74,17 @@ func (m *Metrics) Handler() http.Handler {
 	return promhttp.HandlerFor(m.registry, promhttp.HandlerOpts{})
 }
 
-// CountDecision counts a decision of the rule with this id.
+// CountDecision increments the counter of the decisions that the rule with the given ID has made.
 func (m *Metrics) CountDecision(rule string) { m.decisions.WithLabelValues(rule).Inc() }
 
-// CountElection counts that this node became the Raft leader.
+// CountElection increments the counter of the Raft elections that this node has won.
 func (m *Metrics) CountElection() { m.elections.Inc() }
 
-// ObserveTick records how long one tick took from proposal to commit.
+// ObserveTick records how long one of the Raft leader's periodic lease renewals took from proposal to commit.
 func (m *Metrics) ObserveTick(d time.Duration) { m.tick.Observe(d.Seconds()) }
 
-// CountFailover counts that a primary of the group opened under a new epoch.
+// CountFailover increments the group's failover counter. It is called when a primary opens for writes under a new
+// epoch.
 func (m *Metrics) CountFailover(group fsm.GroupID) {
 	m.failovers.WithLabelValues(groupLabel(group)).Inc()
 }
@@ -91,7 +95,8 @@ func (m *Metrics) SetPatroni(p Patroni) { m.patroni.current.Store(&p) }
 // SetStatus replaces the values of the series about the node, its slots, its proxy and the cluster.
 func (m *Metrics) SetStatus(st view.Status) { m.status.current.Store(&st) }
 
-// RegisterCertificate exports the expiry of one of the node's certificates. It panics if the name is registered twice.
+// RegisterCertificate exports the expiry time of one of the node's certificates. The function expires is called at each
+// scrape. RegisterCertificate panics if the name is already registered.
 func (m *Metrics) RegisterCertificate(name string, expires func() time.Time) {
 	m.factory.NewGaugeFunc(prometheus.GaugeOpts{
 		Name:        "matriarch_certificate_expiry_timestamp_seconds",

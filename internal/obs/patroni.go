@@ -6,10 +6,10 @@ import (
 	"matriarch/fsm"
 )
 
-// Patroni has the values of Patroni's metrics for a node. As in Patroni, a time or a position that does not apply is
-// exported as 0.
+// Patroni holds a node's values for the Patroni-compatible patroni_* metrics. As in Patroni, a time or a WAL position
+// that does not apply is exported as 0.
 type Patroni struct {
-	Version           int // of Patroni's interface that is followed: 40104 for 4.1.4
+	Version           int // the emulated version of Patroni: 40104 for 4.1.4
 	PostgresRunning   bool
 	PostmasterStart   time.Time
 	Primary           bool
@@ -28,16 +28,16 @@ type Patroni struct {
 	ClusterUnlocked   bool // no member holds the group's lease
 	FailsafeActive    bool
 	Timeline          fsm.Timeline
-	ConsensusSeen     time.Time // last answer of the control plane
+	ConsensusSeen     time.Time // the last contact with the Raft leader
 	PendingRestart    bool
 	Paused            bool
 	State             PostgresState
 }
 
-// PostgresState is Patroni's number for the state of the server.
+// PostgresState is the state of a PostgreSQL server, numbered as in the metric patroni_postgres_state.
 type PostgresState int
 
-// The states, numbered as in Patroni.
+// These are the states of a PostgreSQL server, in Patroni's order.
 const (
 	StateInitDB PostgresState = iota
 	StateInitDBFailed
@@ -56,7 +56,7 @@ const (
 	StateCrashed
 )
 
-// stateNames are Patroni's texts, as in the API's key state.
+// stateNames holds the text that Patroni's API shows in the key "state" for each PostgresState.
 var stateNames = [...]string{
 	"initializing new cluster", "initdb failed", "running custom bootstrap script", "custom bootstrap failed",
 	"creating replica",

@@ -8,7 +8,8 @@ import (
 const problemHelp = "1 for each trouble that status lists, 0 for a code without one. From the leader; no-leader from " +
 	"each node that has none."
 
-// collectProblems sends a series for each problem. A node other than the Raft leader reports only the lack of a leader.
+// collectProblems sends a gauge of 1 for each problem. The Raft leader also sends a 0 for each problem code that does
+// not occur. Any other node reports only the problem that it has no Raft leader.
 func collectProblems(e emitter, problems []view.Problem, isLeader bool) {
 	labelled := func(p view.Problem) emitter {
 		return e.withLabel("code", string(p.Code)).withLabel("grade", string(p.Grade)).
@@ -16,7 +17,8 @@ func collectProblems(e emitter, problems []view.Problem, isLeader bool) {
 	}
 	codes, keys := map[view.ProblemCode]bool{}, map[string]bool{}
 	for _, p := range problems {
-		if keys[p.Key()] || !isLeader && p.Code != view.ProblemNoLeader { // A duplicate series would fail the whole scrape.
+		// A duplicate series would fail the whole scrape.
+		if keys[p.Key()] || !isLeader && p.Code != view.ProblemNoLeader {
 			continue
 		}
 		codes[p.Code], keys[p.Key()] = true, true

@@ -9,8 +9,8 @@ import (
 	"matriarch/internal/view"
 )
 
-// collectStatus sends the series of a status. Only the Raft leader reports on the cluster, because the state of other
-// nodes may be stale.
+// collectStatus sends the metrics that derive from a node's status. Only the Raft leader sends the metrics about the
+// whole cluster, because the state on other nodes may be stale.
 func collectStatus(e emitter, st view.Status) {
 	node, _ := st.OwnNode()
 	e.boolGauge("matriarch_arbiter", node.IsArbiter(), "1 if this node is an arbiter, without PostgreSQL, else 0.")
@@ -110,7 +110,8 @@ func collectCluster(e emitter, st view.Status) {
 func collectGroup(e emitter, g view.Group) {
 	e.boolGauge("matriarch_group_primary", g.Primary != "", "1 if a node holds the lease of the group, else 0.")
 	e.boolGauge("matriarch_group_open", g.Open, "1 if the group's primary lets clients in, else 0.")
-	e.boolGauge("matriarch_group_degraded", g.Degraded, "1 if commits wait for fewer standbys than they should, else 0.")
+	e.boolGauge("matriarch_group_degraded", g.Degraded,
+		"1 if commits wait for fewer standbys than they should, else 0.")
 	e.boolGauge("matriarch_group_waiting", g.CommitsBlocked,
 		"1 if the group is strict and commits wait for a standby that is not there, else 0.")
 	e.boolGauge("matriarch_group_paused", g.Paused, "1 if the group's primary is not changed automatically, else 0.")

@@ -8,16 +8,16 @@ import (
 	"time"
 )
 
-// Stats describe the progress of one piece of work.
+// Stats describes the progress of one long-running task, such as a clone or a backup.
 type Stats struct {
 	Activity string        `json:"what"`              // cloning, replaying WAL, ...
 	Done     int64         `json:"done,omitempty"`    // bytes
 	Total    int64         `json:"total,omitempty"`   // bytes; 0: unknown
 	Rate     int64         `json:"rate,omitempty"`    // bytes per second; 0: unknown or stalled
-	Left     time.Duration `json:"left_ns,omitempty"` // 0: unknown, or the remainder does not shrink
+	Left     time.Duration `json:"left_ns,omitempty"` // 0: unknown, or the remaining work is not shrinking
 }
 
-// Percent returns 0 to 100, and 0 while the total is unknown.
+// Percent returns the completed percentage, from 0 to 100. It returns 0 while the total is unknown.
 func (f Stats) Percent() int {
 	if f.Total <= 0 {
 		return 0
@@ -25,10 +25,12 @@ func (f Stats) Percent() int {
 	return int(min(max(100*f.Done/f.Total, 0), 100))
 }
 
-// String returns the progress line, without the values that are unknown.
+// String returns one line with the activity, a progress bar, the sizes, the rate and the remaining time. Unknown values
+// are omitted.
 func (f Stats) String() string { return f.Line(0) }
 
-// Line is like String, but omits the bar if the line would be longer than width. A width of 0 means no limit.
+// Line returns the progress as one line of text, and omits the progress bar if the line would be longer than width. A
+// width of 0 means no limit.
 func (f Stats) Line(width int) string {
 	var parts []string
 	switch {
@@ -83,10 +85,12 @@ func Size(n int64) string {
 	return fmt.Sprintf("%d B", max(n, 0))
 }
 
-// rateWindow is how far a Meter looks back. Some tools count only whole files, of up to 1 GB.
+// rateWindow is the period over which a Meter averages the rate. It is long because some tools report progress only
+// after each whole file, which may be 1 GB.
 const rateWindow = time.Minute
 
-// Meter estimates the rate and the remaining time. The zero value is ready for use. It is not safe for concurrent use.
+// Meter estimates the rate and the remaining time of a task from successive samples of its progress. The zero value is
+// ready for use. A Meter is not safe for concurrent use.
 type Meter struct{ samples []sample }
 
 type sample struct {
@@ -95,11 +99,12 @@ type sample struct {
 	at time.Time
 }
 
-// Measure returns f with its rate and remaining time. A different activity, or a count that decreases, starts a new
-// measurement.
+// Measure records a sample, and returns it with Rate and Left filled in. The earlier samples are discarded if the
+// activity has changed or the completed amount has decreased.
 func (m *Meter) Measure(now time.Time, f Stats) Stats {
 	if n := len(m.samples); n > 0 {
-		if last := m.samples[n-1]; last.Activity != f.Activity || last.Done > f.Done || (last.Total == 0) != (f.Total == 0) {
+		last := m.samples[n-1]
+		if last.Activity != f.Activity || last.Done > f.Done || (last.Total == 0) != (f.Total == 0) {
 			m.samples = nil
 		}
 	}
@@ -124,7 +129,7 @@ func (m *Meter) Measure(now time.Time, f Stats) Stats {
 	return f
 }
 
-// Task is one progress line.
+// Task is the progress of a task together with the name under which it is displayed.
 type Task struct {
 	Stats
 

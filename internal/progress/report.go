@@ -7,44 +7,49 @@ import (
 	"matriarch/fsm"
 )
 
-// A standby reports the progress of its replay from when it is longReplayLag behind, until it is caughtUpLag behind.
+// A standby starts to report the progress of its WAL replay when it lags by longReplayLag bytes. It stops when the lag
+// falls below caughtUpLag bytes.
 const (
 	longReplayLag = 64 << 20
 	caughtUpLag   = 1 << 20
 )
 
-// ReportTracker measures a clone, a rewind or a long replay.
+// ReportTracker estimates the rate and the remaining time of a node's clone, rewind or long WAL replay from the node's
+// successive reports.
 type ReportTracker struct {
 	meter       Meter
 	replayStart fsm.LSN // where the long replay began, or 0 if there is none
 }
 
-// AddToReport returns r with the progress, the rate and the remaining time. primary is the primary's last reported
-// position, or 0. replayed and end describe the recovery of a server that accepts no connections yet, and are 0
-// otherwise.
-func (p *ReportTracker) AddToReport(now time.Time, r fsm.Report, primary, replayed, end fsm.LSN) fsm.Report {
-	isStarting := replayed != 0
+// AddToReport returns the node's report r with the progress, the rate and the remaining time filled in. primaryLSN is
+// the primary's last reported position, or 0. replayedLSN and endLSN give the progress of a starting server that
+// accepts no connections yet; otherwise both are 0.
+func (p *ReportTracker) AddToReport(
+	now time.Time, r fsm.Report, primaryLSN, replayedLSN, endLSN fsm.LSN,
+) fsm.Report {
+	isStarting := replayedLSN != 0
 	if !isStarting {
-		replayed, end = r.Replay, r.Receive
+		replayedLSN, endLSN = r.Replay, r.Receive
 	}
-	end = max(primary, end, replayed)
-	switch lag := end - replayed; {
+	endLSN = max(primaryLSN, endLSN, replayedLSN)
+	switch lag := endLSN - replayedLSN; {
 	case isStarting: // PostgreSQL reads the checkpoint record first, and then goes back to the redo point.
-		p.replayStart = min(cmp.Or(p.replayStart, replayed), replayed)
-	case r.Role != fsm.RoleStandby || r.Delay != "" || replayed < p.replayStart || lag < caughtUpLag:
+		p.replayStart = min(cmp.Or(p.replayStart, replayedLSN), replayedLSN)
+	case r.Role != fsm.RoleStandby || r.Delay != "" || replayedLSN < p.replayStart || lag < caughtUpLag:
 		p.replayStart = 0
 	case p.replayStart == 0 && lag >= longReplayLag:
-		p.replayStart = replayed
+		p.replayStart = replayedLSN
 	}
 	if p.replayStart != 0 {
-		r.Replayed, r.ToReplay = int64(replayed-p.replayStart), int64(end-p.replayStart)
+		r.Replayed, r.ToReplay = int64(replayedLSN-p.replayStart), int64(endLSN-p.replayStart)
 	}
 	f := p.meter.Measure(now, OfReport(r))
 	r.Rate, r.TimeLeft = f.Rate, f.Left.Round(time.Second)
 	return r
 }
 
-// OfReport returns the progress of the clone, rewind or long replay in a report, or the zero value if there is none.
+// OfReport extracts the progress of a clone, a rewind or a long WAL replay from a node's report. It returns the zero
+// value if none is running.
 func OfReport(r fsm.Report) Stats {
 	f := Stats{Activity: "cloning", Done: r.Copied, Total: r.ToCopy, Rate: r.Rate, Left: r.TimeLeft}
 	switch {

@@ -8,8 +8,10 @@ import (
 
 // Column describes one column of a table whose rows are values of T.
 type Column[T any] struct {
-	Header               string
-	MinWidth, WidthLimit int // the terminal widths at which the column is shown by default; 0 is no limit
+	Header string
+	// By default the column is shown if the terminal's width is at least MinWidth and less than WidthLimit. 0 means no
+	// limit.
+	MinWidth, WidthLimit int
 	Right                bool
 	Cell                 func(T) string
 }
@@ -28,7 +30,8 @@ func (cs Columns[T]) Names() (names []string) {
 	return names
 }
 
-// Pick returns the named columns, or the default ones for the width if names is empty. Width 0 is unlimited.
+// Pick returns the columns with the given names. If names is empty, it returns the default columns for a terminal of
+// the given width. A width of 0 means unlimited.
 func (cs Columns[T]) Pick(names []string, width int) (out Columns[T]) {
 	if len(names) == 0 {
 		width = cmp.Or(width, 1<<16)
@@ -44,10 +47,11 @@ func (cs Columns[T]) Pick(names []string, width int) (out Columns[T]) {
 	return out
 }
 
-// For returns the columns that the user chose for the stream, or else those for its width.
+// For returns the columns to print on a stream: the columns that the user selected, or else the default columns for the
+// stream's width.
 func (cs Columns[T]) For(s Stream) Columns[T] { return cs.Pick(s.Columns, s.Width) }
 
-// Row returns the cells of one value.
+// Row returns the table row for v, with one cell for each column.
 func (cs Columns[T]) Row(v T) (r Row) {
 	for _, c := range cs {
 		r.Cells = append(r.Cells, c.Cell(v))

@@ -12,8 +12,8 @@ func isControl(r rune) bool {
 	return unicode.IsControl(r) || r > unicode.MaxLatin1 && unicode.In(r, unicode.Zl, unicode.Zp, unicode.Bidi_Control)
 }
 
-// Escaping returns a writer that writes each control character except newline and tab as \uXXXX. The values in a JSON
-// document stay the same. Of finds the terminal behind such a writer.
+// Escaping returns a writer that replaces each control character except newline and tab with \uXXXX. Escaped JSON still
+// decodes to the same values. The function Of can still detect a terminal behind the returned writer.
 func Escaping(w io.Writer) io.Writer { return escapingWriter{w} }
 
 type escapingWriter struct{ to io.Writer }
@@ -35,5 +35,6 @@ func (w escapingWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Write implements io.Writer as Escaping does. Only this package writes escape sequences, directly to s.Writer.
+// Write writes p with control characters other than newline and tab escaped, so that untrusted text cannot control the
+// terminal. This package writes its own escape sequences directly to s.Writer.
 func (s Stream) Write(p []byte) (int, error) { return escapingWriter{s.Writer}.Write(p) }

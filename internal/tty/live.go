@@ -11,8 +11,8 @@ import (
 	"matriarch/internal/progress"
 )
 
-// Live shows progress lines. On a terminal it redraws them in place. Otherwise it prints a line for each new step, and
-// for every 10 % of progress.
+// Live displays the progress of running tasks, one line for each. On a terminal it redraws the lines in place. On other
+// output it prints a line for each new activity, and for every 10 % of progress.
 type Live struct {
 	w       io.Writer
 	drawn   string
@@ -22,7 +22,8 @@ type Live struct {
 // NewLive returns a Live that writes to w.
 func NewLive(w io.Writer) *Live { return &Live{w: w} }
 
-// Show replaces the lines. Without tasks it clears them, so that other output can follow.
+// Show displays the given tasks in place of the previous ones. A call without tasks erases the lines, so that other
+// output can follow.
 func (l *Live) Show(tasks ...progress.Task) {
 	s := Of(l.w) // The window may have been resized.
 	var b strings.Builder
@@ -58,7 +59,7 @@ func (l *Live) Show(tasks ...progress.Task) {
 	l.drawn = next
 }
 
-// splitScreenRows splits text as a terminal of that width does.
+// splitScreenRows splits text into the rows that it occupies on a terminal of the given width.
 func splitScreenRows(s string, width int) (out []string) {
 	for line := range strings.Lines(s) {
 		if line = strings.TrimSuffix(line, "\n"); displayWidth(line) > width {

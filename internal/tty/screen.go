@@ -20,27 +20,29 @@ const (
 	leaveScreen = "\x1b[?25h\x1b[?1049l"
 )
 
-// Page is what a Screen shows. Its methods are called by one goroutine.
+// Page is the content of a full-screen terminal view. All its methods are called from one goroutine.
 type Page interface {
-	// Draw writes the head, which stays in sight, and the body, which scrolls. It returns the last line.
+	// Draw writes the fixed header to head and the scrolling content to body. It returns the text of the bottom line.
 	Draw(head, body Stream) (foot string)
-	// Key handles a key that the Screen does not use, and reports whether the body has been replaced.
+	// Key handles a key press that the Screen does not handle itself. It returns true if the body has new content,
+	// which resets the scroll position.
 	Key(key string) bool
 }
 
-// Screen shows a Page on the whole terminal. It handles scrolling, and ends with q or Ctrl-C. It does not capture the
-// mouse, so text can be selected.
+// Screen is a full-screen terminal view of a Page. It handles scrolling, and exits on q or Ctrl-C. It does not capture
+// the mouse, so the user can select text.
 type Screen struct {
 	in, out *os.File
 	stream  Stream
-	top     int      // first line of the body that is in sight
+	top     int      // the index of the first visible line of the body
 	drawn   []string // lines on the screen
 
 	mu           sync.Mutex
-	originalMode *term.State // the original mode; nil while the terminal is in that mode
+	originalMode *term.State // the mode to restore; nil unless the terminal is in raw mode
 }
 
-// NewScreen returns nil unless both ends are a terminal that can move its cursor.
+// NewScreen returns a full-screen view. It returns nil unless both in and out are terminals and out supports cursor
+// movement.
 func NewScreen(in io.Reader, out Stream) *Screen {
 	i, isIn := in.(*os.File)
 	o, isOut := out.Writer.(*os.File)
@@ -62,7 +64,8 @@ func (s *Screen) enter() (err error) {
 	return nil
 }
 
-// Restore resets the terminal to its original mode. A goroutine that runs beside Run defers it, in case it panics.
+// Restore resets the terminal to its original mode. A goroutine that runs concurrently with Run should defer Restore,
+// so that a panic does not leave the terminal in raw mode.
 func (s *Screen) Restore() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -73,8 +76,9 @@ func (s *Screen) Restore() {
 	}
 }
 
-// Run shows a page until the user quits or ctx ends. It calls each function from updates, and then redraws the page.
-// The program must not read its input afterwards, because a read is still pending.
+// Run shows a page until the user quits or ctx ends. It calls each function that it receives from updates, and then
+// redraws the page. The program must not read from the terminal after Run returns, because a goroutine is still blocked
+// in a read.
 func (s *Screen) Run(ctx context.Context, p Page, updates <-chan func()) error {
 	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT)
 	defer stop()
@@ -160,7 +164,7 @@ func (s *Screen) readKeys(ctx context.Context, keys chan<- string) {
 	}
 }
 
-// draw writes only the lines that changed, so that a selection lasts and nothing flickers.
+// draw writes only the lines that have changed, which avoids flicker and preserves the user's text selection.
 func (s *Screen) draw(p Page) {
 	lines := s.layout(p)
 	var b strings.Builder
@@ -179,11 +183,11 @@ func (s *Screen) draw(p Page) {
 
 func (s *Screen) layout(p Page) []string {
 	width, height := terminalSize(s.out)
-	s.stream.Width, s.stream.Height = width, 0 // nothing scrolls away
+	s.stream.Width, s.stream.Height = width, 0 // The view scrolls by itself, so the height is unlimited.
 	var h, b strings.Builder
 	foot := p.Draw(s.stream.WithWriter(&h), s.stream.WithWriter(&b))
 	all := splitScreenRows(h.String()+b.String(), width)
-	fixed := min(len(splitScreenRows(h.String(), width)), height/2) // the rest of a long head scrolls, too
+	fixed := min(len(splitScreenRows(h.String(), width)), height/2) // The rest of a long header scrolls with the body.
 	body, room := all[fixed:], height-1-fixed
 	s.top = max(min(s.top, len(body)-room), 0)
 	if below := len(body) - room - s.top; below > 0 {
@@ -194,6 +198,6 @@ func (s *Screen) layout(p Page) []string {
 	lines := make([]string, height)
 	copy(lines, all[:fixed])
 	copy(lines[fixed:], body[s.top:])
-	lines[height-1] = text.Trim(foot, width-1) // the last cell would make some terminals scroll
+	lines[height-1] = text.Trim(foot, width-1) // Writing the last cell would make some terminals scroll.
 	return lines
 }

@@ -24,7 +24,8 @@ type Stream struct {
 	Columns []string // the names of the table columns that the user chose
 }
 
-// Of detects the terminal behind a writer. It returns a Stream unchanged.
+// Of returns a Stream for w, with the size and the capabilities of the terminal if w is one. If w is already a Stream,
+// Of returns it unchanged.
 func Of(w io.Writer) Stream {
 	if s, ok := w.(Stream); ok {
 		return s
@@ -49,22 +50,25 @@ func terminalSize(f *os.File) (width, height int) {
 	return width, height
 }
 
-// Colored applies the user's choice, "always" or "never". Any other value keeps the result of Of.
+// Colored returns a copy of the stream with colour forced on for "always", or off for "never". Any other value keeps
+// the detected setting.
 func (s Stream) Colored(when string) Stream {
 	s.Color = when == "always" || s.Color && when != "never"
 	return s
 }
 
-// WithWriter returns a stream with the same properties and another writer, such as a buffer.
+// WithWriter returns a copy of the stream that has the same terminal properties but writes to w, for example to a
+// buffer.
 func (s Stream) WithWriter(w io.Writer) Stream {
 	s.Writer = w
 	return s
 }
 
-// Style is one of ANSI's basic renditions, so that the user's theme decides how it looks.
+// Style is the parameter of an ANSI SGR escape sequence. Only basic codes are used, so that the terminal's theme
+// decides the exact colours.
 type Style string
 
-// The styles.
+// These are the available text styles.
 const (
 	Plain  Style = ""
 	Bold   Style = "1"
@@ -80,7 +84,8 @@ func (s Stream) println(style Style, line string) {
 	fmt.Fprintln(s.Writer, line)
 }
 
-// Item prints text behind a label, wrapped so that it stays to the right of it. Empty text prints nothing.
+// Item prints a label followed by text. Wrapped lines of the text are indented by the label's width. Item prints
+// nothing if the text is empty.
 func (s Stream) Item(style Style, label, text string) {
 	if text == "" {
 		return
@@ -95,10 +100,11 @@ func (s Stream) Item(style Style, label, text string) {
 	}
 }
 
-// PlainItem is Item without a style.
+// PlainItem prints a label followed by wrapped text, without colour. It prints nothing if the text is empty.
 func (s Stream) PlainItem(label, text string) { s.Item(Plain, label, text) }
 
-// Linef prints wrapped text. Each of its lines keeps its indentation.
+// Linef formats text and prints it wrapped to the terminal's width. A wrapped line keeps the indentation of its
+// original line.
 func (s Stream) Linef(format string, args ...any) {
 	for line := range strings.SplitSeq(fmt.Sprintf(format, args...), "\n") {
 		text := strings.TrimLeft(line, " ")
@@ -109,10 +115,11 @@ func (s Stream) Linef(format string, args ...any) {
 	}
 }
 
-// PrintSummaryAndDetails prints an answer and then its details. If they push it off the screen, it prints the answer again.
-func (s Stream) PrintSummaryAndDetails(answer, details func(Stream)) {
+// PrintSummaryAndDetails prints the output of the function summary, and then that of the function details. If the
+// details scroll the summary out of the terminal, it prints the summary again at the end.
+func (s Stream) PrintSummaryAndDetails(summary, details func(Stream)) {
 	var b strings.Builder
-	answer(s.WithWriter(&b))
+	summary(s.WithWriter(&b))
 	first := b.String()
 	details(s.WithWriter(&b))
 	if s.Height > 0 && strings.Count(b.String(), "\n") >= s.Height {

@@ -8,17 +8,17 @@ import (
 	"github.com/jedib0t/go-pretty/v6/text"
 )
 
-// Table holds rows under a header.
+// Table is the header and the rows of a text table.
 type Table struct {
 	Header []string
 	Right  []string // the headers of columns that are aligned right
-	Indent int      // room for the rows' signs
+	Indent int      // the width reserved for Row.Sign at the start of each row
 	Rows   []Row
 }
 
 // Row holds the cells of a table's row. A row without cells shows Text across all columns.
 type Row struct {
-	Sign  string // stands before the cells, or the text
+	Sign  string // a marker such as "!", printed before the row
 	Cells []string
 	Text  string
 	Style Style
@@ -26,8 +26,8 @@ type Row struct {
 
 const columnGap = "  "
 
-// Table prints a table without borders, and cuts nothing. On a narrow terminal it wraps the widest cells. If that is
-// not enough, it prints a line for each cell, as psql's expanded display does.
+// Table prints a table without borders, and never truncates a cell. On a narrow terminal it wraps the widest cells. If
+// the table still does not fit, it prints one line for each cell, as psql's expanded display does.
 func (s Stream) Table(t Table) {
 	widths, fits := t.fitColumns(s.Width)
 	if fits {
@@ -45,7 +45,8 @@ func (s Stream) Table(t Table) {
 	}
 }
 
-// fitColumns returns the widths of the columns, and false if the table does not fit even with wrapped cells.
+// fitColumns returns the widths of the columns for a terminal of the given width. It reports false if the table does
+// not fit even with wrapped cells.
 func (t Table) fitColumns(width int) (widths []int, ok bool) {
 	widths, least := make([]int, len(t.Header)), make([]int, len(t.Header))
 	for _, r := range append([]Row{{Cells: t.Header}}, t.Rows...) {
@@ -53,7 +54,7 @@ func (t Table) fitColumns(width int) (widths []int, ok bool) {
 			for _, line := range wrap(cell, 0) {
 				widths[i] = max(widths[i], displayWidth(line))
 				for _, p := range phrasePattern.FindAllString(line, -1) {
-					// It is better to break a command than to give up the table.
+					// Breaking a quoted command is better than falling back to one line for each cell.
 					if p = strings.TrimSpace(p); strings.Contains(p, "'") || strings.HasPrefix(p, "matriarch ") {
 						p = slices.MaxFunc(strings.Fields(p), func(a, b string) int {
 							return displayWidth(a) - displayWidth(b)
@@ -119,8 +120,8 @@ func (s Stream) printExpandedRow(t Table, r Row) {
 	s.println(Plain, "")
 }
 
-// Grid prints a table with borders, or as Table does if the terminal is too narrow for them. A line separates rows that
-// differ in the column whose header is separateBy, if there is such a column.
+// Grid prints a table with a title and borders. The borders are omitted if the terminal is too narrow for them. If
+// separateBy is the header of a column, a horizontal line is drawn wherever that column's value changes.
 func (s Stream) Grid(title string, t Table, separateBy string) {
 	g, style := table.NewWriter(), table.StyleDefault
 	style.Format.Header, style.Title.Format = text.FormatDefault, text.FormatDefault

@@ -11,8 +11,8 @@ func displayWidth(s string) int { return text.StringWidthWithoutEscSequences(s) 
 
 func spaces(n int) string { return strings.Repeat(" ", max(n, 0)) }
 
-// replaceControls replaces control characters by spaces, because any client of PostgreSQL can choose text that appears in
-// logs and names.
+// replaceControls replaces control characters other than newline with spaces. Any PostgreSQL client can put text into
+// logs and object names, and that text must not control the operator's terminal.
 func replaceControls(s string) string {
 	return strings.Map(func(r rune) rune {
 		if r != '\n' && isControl(r) {
@@ -58,7 +58,8 @@ func wrap(s string, width int) (lines []string) {
 // helpEntryPattern matches the first column of a help line with two columns, such as a flag and its meaning.
 var helpEntryPattern = regexp.MustCompile(`^ +\S.*?  +`)
 
-// Help wraps a help text to the terminal. Meanings stay in their column, and a wrapped example remains one command.
+// Help prints a command's help text, wrapped to the terminal's width. The descriptions of flags stay in their column. A
+// wrapped example command gets backslashes, so that it can still be pasted into a shell.
 func (s Stream) Help(help string) {
 	lines := strings.Split(strings.TrimSuffix(help, "\n"), "\n")
 	for i := 0; i < len(lines); i++ {

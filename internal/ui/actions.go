@@ -17,8 +17,9 @@ import (
 	"matriarch/internal/view/wording"
 )
 
-// actions lists the actions of the page. Each function fills a plan and changes nothing. No action gives up a commit,
-// ends a transaction by force, or needs more than the operator role.
+// actions maps the name of each action on the web page to the function that prepares it. The function fills in an
+// actionPlan and changes nothing in the cluster. No action can lose a commit, terminates a blocking transaction, or
+// needs more than the operator role.
 var actions = map[string]func(*actionPlan, context.Context) error{
 	"switchover":        (*actionPlan).switchover,
 	"cancel":            (*actionPlan).cancel,
@@ -30,7 +31,8 @@ var actions = map[string]func(*actionPlan, context.Context) error{
 	"rebalance-stop":    (*actionPlan).stopRebalance,
 }
 
-// setTitle names an action. title and command are formats that take the group's number.
+// setTitle sets the title of the confirmation page, the label of its button, and the equivalent command line. The
+// arguments title and command are format strings with a %d for the group's number.
 func (a *actionPlan) setTitle(title, button, command string) {
 	a.Title, a.Button, a.Command = fmt.Sprintf(title, a.g.ID), button, fmt.Sprintf(command, a.g.ID)
 }
@@ -39,8 +41,8 @@ func (a *actionPlan) addEffect(format string, args ...any) {
 	a.Effects = append(a.Effects, fmt.Sprintf(format, args...))
 }
 
-// chooseStandby adds a field that offers the group's standbys. It returns the chosen standby, or the zero Node if none
-// is chosen.
+// chooseStandby adds a form field for selecting one of the group's standbys. It returns the standby that the visitor
+// has selected, or the zero Node if none is selected yet.
 func (a *actionPlan) chooseStandby(label string) (chosen fsm.Node, err error) {
 	f := formField{Name: "node", Label: label, Value: a.options.Get("node")}
 	for _, n := range a.state.Members(a.g.ID) {
@@ -144,7 +146,7 @@ func (a *actionPlan) beginMaintenance(ctx context.Context) error {
 	a.setTitle("Begin maintenance of group %d?", "Begin maintenance", "matriarch maintenance begin --group %d")
 	text := cmp.Or(a.options.Get("for"), "4h")
 	a.Fields = []formField{{Name: "for", Label: "Alert if it lasts longer than", Type: "text", Value: text}}
-	d, _ := time.ParseDuration(text) // A malformed text gives zero, which the plan refuses.
+	d, _ := time.ParseDuration(text) // Malformed text gives 0, which is refused below.
 	begin, err := a.runner.PlanMaintenanceBegin(ctx, a.state, a.g, ops.MaintenanceOptions{
 		For: d, Timeout: actionTimeout,
 	})
@@ -161,8 +163,9 @@ func (a *actionPlan) beginMaintenance(ctx context.Context) error {
 	return err
 }
 
-// endMaintenance is offered only if every server runs in its former role. Otherwise an operator may have to choose
-// whose data to keep, which only the command line can do.
+// endMaintenance prepares the end of a group's maintenance. It returns an error unless every server still runs in its
+// former role. After a change of roles an operator may have to choose whose data to keep, which only the command line
+// supports.
 func (a *actionPlan) endMaintenance(ctx context.Context) error {
 	a.setTitle("End maintenance of group %d?", "End maintenance", "matriarch maintenance end --group %d")
 	a.addEffect("Matriarch manages PostgreSQL again, and %s stays the primary.", a.state.Name(a.g.Lease.Holder))

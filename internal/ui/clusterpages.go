@@ -19,14 +19,14 @@ import (
 	"matriarch/internal/view/wording"
 )
 
-// section is one box of the pages for Citus, backups and settings.
+// section is one titled box on the Citus page, the backups page or the settings page.
 type section struct {
 	Title       string
 	Faults      []string
 	Facts       [][2]string
-	Done, Whole int // of a progress bar
+	Done, Whole int // the value and the maximum of a progress bar
 	Table       table
-	Hint        string // Hint is Markdown.
+	Hint        string // in Markdown
 	Actions     []link
 	Folded      bool
 }
@@ -35,7 +35,8 @@ func (s *section) addFact(name, format string, args ...any) {
 	s.Facts = append(s.Facts, [2]string{name, fmt.Sprintf(format, args...)})
 }
 
-// formatWithAge returns a time and its age, by the clock of the node that answered.
+// formatWithAge formats a time followed by its age, such as "5 min ago". The age is measured by the clock of the node
+// that supplied the status.
 func (p *pageData) formatWithAge(t time.Time) string {
 	return formatTime(t) + ", " + view.Span(p.st.At.Sub(t)) + " ago"
 }
@@ -236,7 +237,8 @@ func (p *pageData) fillSettings() {
 	p.Title, p.Body = "Settings", out
 }
 
-// parametersSection hides values that may hold secrets from every role, because pages end up in screenshots.
+// parametersSection lists the PostgreSQL parameters in the replicated state. Values that may hold secrets are hidden
+// from every role, because users share screenshots of pages.
 func parametersSection(state *fsm.State) section {
 	t := state.Cluster.Parameters
 	s := section{

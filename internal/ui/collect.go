@@ -17,14 +17,14 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// collectTimeout is how long a page waits for other nodes. It is well below the 3 s after which the script reports that
-// this node does not answer.
+// collectTimeout is how long a page waits for the answers of other nodes. It must stay well below 3 s, after which the
+// script in the browser reports that this node does not answer.
 const collectTimeout = 700 * time.Millisecond
 
 var errPending = errors.New("no answer yet")
 
-// fetchCache caches answers by key. It fetches each at most once per interval, however many pages need it, and only on
-// demand.
+// fetchCache caches the answers of other nodes by key. It fetches an answer only on demand, and at most once per
+// interval, however many pages need it.
 type fetchCache[V any] struct {
 	interval, timeout time.Duration
 
@@ -45,7 +45,8 @@ type fetchResult[V any] struct {
 	at    time.Time // when the fetch began
 }
 
-// get waits for a fresh result until ctx ends, and then returns the previous result if that is recent.
+// get returns the result for a key, and calls ask in the background if the cached result is older than the interval. If
+// ctx ends before ask returns, get returns the previous result, or errPending if there is no recent one.
 func (c *fetchCache[V]) get(
 	ctx context.Context, now time.Time, key string, ask func(context.Context) (V, error),
 ) fetchResult[V] {
@@ -79,7 +80,7 @@ func (c *fetchCache[V]) runFetch(ctx context.Context, q *fetchState[V], ask func
 	defer cancel()
 	var a fetchResult[V]
 	defer func() {
-		if p := recover(); p != nil { // A page must not end the process that renews the lease.
+		if p := recover(); p != nil { // A panic must not end the process that renews the lease.
 			a.err = fmt.Errorf("internal error: %v", p)
 		}
 		c.mu.Lock()
@@ -114,9 +115,10 @@ func (s *Server) fetchStatus(ctx context.Context, n fsm.Node) (st view.Status, e
 	return st, err
 }
 
-// fetchRemoteStatuses fetches the status of the Raft leader and of the members of the displayed group. If the leader does not
-// answer, the screen keeps this node's own status.
-func (s *Server) fetchRemoteStatuses(p *pageData, citus bool) {
+// fetchRemoteStatuses fetches the status of the Raft leader and of the members of the displayed group. If withCitus is
+// true, it also fetches the Citus metadata and the shard moves. If the leader does not answer, the page shows this
+// node's own status.
+func (s *Server) fetchRemoteStatuses(p *pageData, withCitus bool) {
 	ctx, cancel := context.WithTimeout(p.r.Context(), collectTimeout)
 	defer cancel()
 	own, now := p.st, s.now()
@@ -142,15 +144,15 @@ func (s *Server) fetchRemoteStatuses(p *pageData, citus bool) {
 			}
 		})
 	}
-	if citus && own.State.Cluster.Settings.Citus {
+	if withCitus && own.State.Cluster.Settings.Citus {
 		wg.Go(func() { p.citusMetadata = s.fetchCitus(ctx, own, admin.CitusStatus) })
 		wg.Go(func() { p.citusMoves = s.fetchCitus(ctx, own, admin.CitusProgress) })
 	}
 	wg.Wait()
 }
 
-// fetchCitus has the Raft leader read from PostgreSQL, so that the pages of all nodes share its connections. If there
-// is no leader, or the leader is an arbiter, this node reads.
+// fetchCitus sends a read-only Citus call to the Raft leader, so that the pages of all nodes share the leader's
+// database connections. If there is no leader, or the leader is an arbiter, this node handles the call.
 func (s *Server) fetchCitus(
 	ctx context.Context, own view.Status, call *admin.CitusCall,
 ) fetchResult[[]admin.CitusAnswer] {
@@ -168,14 +170,15 @@ const (
 	maxSamples     = 120 // ten minutes
 )
 
-// lagHistory has the last samples of each member's lag in bytes, oldest first; -1 means unknown. Stored samples are
-// never modified, so a reader needs the lock only to get the slice.
+// lagHistory holds the recent samples of each member's replay lag in bytes, oldest first; -1 means unknown. Stored
+// samples are never modified, so a reader needs the lock only to get the slice.
 type lagHistory struct {
 	mu     sync.Mutex
 	byNode map[fsm.NodeID][]int64
 }
 
-// Run samples the lag from this node's own copy of the state until ctx ends.
+// Run samples each member's replication lag for the charts, and drops expired cache entries, until ctx ends. The
+// samples come from this node's own copy of the replicated state.
 func (s *Server) Run(ctx context.Context) error {
 	for poll.Sleep(ctx, sampleInterval) {
 		s.lags.sample(view.Members(s.cfg.Source.Status(ctx)))
@@ -203,7 +206,8 @@ func lagOf(m view.Member) int64 {
 	return *m.ReplayLag
 }
 
-// chart is an SVG path in a box of 120 by 30 units, with its highest value as text.
+// chart is the graph of a member's replication lag. Path is an SVG path in a box of 120 by 30 units, and Peak is the
+// highest lag as text.
 type chart struct{ Path, Peak string }
 
 func (l *lagHistory) chart(id fsm.NodeID) *chart {

@@ -15,6 +15,7 @@ import (
 
 func formatTime(t time.Time) string { return view.Time(t, nil) }
 
+// either returns a if first is true, and b otherwise.
 func either[T any](first bool, a, b T) T {
 	if first {
 		return a
@@ -22,7 +23,7 @@ func either[T any](first bool, a, b T) T {
 	return b
 }
 
-// capitalize makes the first letter of an ASCII word a capital.
+// capitalize converts the first letter of an ASCII word to upper case.
 func capitalize(word string) string {
 	return strings.ToUpper(word[:min(1, len(word))]) + word[min(1, len(word)):]
 }
@@ -32,8 +33,8 @@ var (
 	listItem = regexp.MustCompile(`^([-*]|\d+\.) +(.*)`)
 )
 
-// renderInline escapes a line of a runbook or a hint of the page, and renders its code, bold text and links. Only links to
-// runbooks become anchors.
+// renderInline converts one line of Markdown to escaped HTML, with code spans, bold text and links. Only links to
+// runbooks become anchors; other links become plain text.
 func renderInline(text string) template.HTML {
 	return template.HTML(renderMarkup(html.EscapeString(text)))
 }
@@ -54,13 +55,15 @@ func renderMarkup(escaped string) string {
 	})
 }
 
-// block is a part of a runbook. Kind is the name of its HTML element.
+// block is a Markdown block of a runbook, such as a paragraph, a list or a heading. Kind is the name of its HTML
+// element, and Start is the first number of an ordered list.
 type block struct {
 	Kind, Start string
 	Lines       []string
 }
 
-// parseBlocks parses the subset of Markdown that runbooks.Text documents. It skips the title.
+// parseBlocks splits a runbook's Markdown into headings, paragraphs, lists and code blocks. It skips the title in the
+// first line.
 func parseBlocks(text string) (out []block) {
 	open := ""
 	begin := func(kind, start string) {
@@ -96,7 +99,8 @@ func parseBlocks(text string) (out []block) {
 	return out
 }
 
-// serveRunbook needs no login if reads are open, because a runbook reveals nothing about this cluster.
+// serveRunbook serves one runbook, or the list of runbooks. A login is needed only if api.reads is closed, because a
+// runbook reveals nothing about this cluster.
 func (s *Server) serveRunbook(w http.ResponseWriter, r *http.Request) {
 	p, name := s.newPageData(r), r.PathValue("name")
 	text, known := runbooks.Text(name)

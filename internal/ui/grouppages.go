@@ -15,6 +15,7 @@ import (
 	"matriarch/internal/view/wording"
 )
 
+// groupBody is the template data of a group's page.
 type groupBody struct {
 	Card          groupCard
 	Lease         string
@@ -74,13 +75,14 @@ func (p *pageData) fillGroup() {
 	p.Title, p.Body = fmt.Sprintf("Group %d", p.Group), b
 }
 
-// newMemberDetails prefers the lag that the primary reports, because the lag in the state is up to 5 s old.
+// newMemberDetails builds a member's row on the group page. It prefers the lag in the primary's own status, because the
+// lag in the replicated state is up to 5 s old.
 func (p *pageData) newMemberDetails(m view.Member, primary *view.Self) memberDetails {
 	out := memberDetails{
 		memberRow: p.newMemberRow(m), Host: m.Host, Timeline: m.Timeline, Done: m.Progress.Done,
 		Total: m.Progress.Total,
 	}
-	out.Progress = m.Progress.Line(1) // without the bar
+	out.Progress = m.Progress.Line(1) // The width 1 omits the text progress bar.
 	out.State += either(m.Upstream == "", "", " from "+m.Upstream) + either(m.Delay == "", "", ", delayed by "+m.Delay)
 	if !out.Primary {
 		out.Chart = p.s.lags.chart(m.ID)
@@ -102,7 +104,8 @@ func (p *pageData) newMemberDetails(m view.Member, primary *view.Self) memberDet
 	return out
 }
 
-// describeOperation describes the running or scheduled operation, or else how the last one ended.
+// describeOperation describes the group's running or scheduled switchover, failover or restart. If there is none, it
+// says how the last operation ended.
 func describeOperation(g fsm.Group) string {
 	switch {
 	case g.Op != nil:
@@ -118,7 +121,8 @@ func describeOperation(g fsm.Group) string {
 	return ""
 }
 
-// offeredActions returns the actions that apply to a group now.
+// offeredActions returns links to the actions, such as a switchover, that the visitor can start in the group's current
+// state.
 func (p *pageData) offeredActions(g fsm.Group) (out []link) {
 	offer := func(when bool, text, action string) {
 		if when && p.ReadOnly == "" {
@@ -166,7 +170,8 @@ func (p *pageData) fillExplanation() {
 	p.Title, p.Body = fmt.Sprintf("Why does group %d not fail over?", p.Group), b
 }
 
-// changeChart is a change of primary with a bar for each step, in thousandths of the whole.
+// changeChart is the bar chart of one change of primary, with a bar for each step. Positions and widths are in
+// thousandths of the write outage.
 type changeChart struct {
 	view.Change
 	Open bool
@@ -178,11 +183,12 @@ type stepBar struct {
 	X, Width int64
 }
 
-// buildChangeCharts returns at most the given number of changes, newest first.
-func buildChangeCharts(all []view.Change, most int) (out []changeChart) {
+// buildChangeCharts returns the charts of the newest changes of primary, newest first, up to maxCharts. It skips the
+// election of a group's first primary.
+func buildChangeCharts(all []view.Change, maxCharts int) (out []changeChart) {
 	const thinnest = 6
 	for _, c := range slices.Backward(all) {
-		if c.Kind == view.FirstPrimary || len(out) == most {
+		if c.Kind == view.FirstPrimary || len(out) == maxCharts {
 			continue
 		}
 		t := changeChart{Change: c, Open: len(out) == 0}
@@ -199,7 +205,8 @@ func (p *pageData) fillFailovers() {
 	p.Title, p.Body = "Changes of primary", buildChangeCharts(view.Changes(p.st.State), 30)
 }
 
-// maxHistoryLines bounds the history of all groups; one group has fewer.
+// maxHistoryLines limits the rows of the history page, and of the table of shard moves. The history of a single group
+// is always shorter.
 const maxHistoryLines = 200
 
 func (p *pageData) fillHistory() {

@@ -15,8 +15,8 @@ import (
 	"matriarch/internal/view"
 )
 
-// pageData is a page that is being rendered. Templates see only its exported fields. For an unauthenticated client, only
-// the method public fills them.
+// pageData holds the request and the data for rendering one web page. Templates see only the exported fields. For an
+// unauthenticated client, only fillPublicOverview adds data about the cluster.
 type pageData struct {
 	Page, Title string
 	Path        string
@@ -25,17 +25,17 @@ type pageData struct {
 	Live        bool     // The page refreshes itself.
 	Busy        bool     // An operation is under way, so the page refreshes more often.
 	Summary     *view.Summary
-	Age, At     string      // of the status
+	Age, At     string      // the age and the time of the displayed status
 	DownGroup   fsm.GroupID // the first group that is down
 	Group       fsm.GroupID // the group that the path names
-	Others      []link      // other nodes, in case this node stops answering
+	Others      []link      // links to other nodes, in case this node stops answering
 	Facts       []string
 	ReadOnly    string // why no action is offered
 	Body        any
 
 	s                         *Server
 	r                         *http.Request
-	st                        view.Status // the leader's, or else this node's
+	st                        view.Status // the Raft leader's status, or else this node's
 	age                       time.Duration
 	cluster                   view.Cluster
 	nodeStates                map[fsm.NodeID]*view.Self
@@ -47,7 +47,7 @@ type link struct {
 	Current  bool
 }
 
-// table has rows of text. On a narrow screen each row is shown as a list.
+// table is the header and the text cells of an HTML table. In a narrow window each row is shown as a list.
 type table struct {
 	Head []string
 	Rows [][]string
@@ -64,7 +64,7 @@ func (s *Server) newPageData(r *http.Request) *pageData {
 	return p
 }
 
-// findGroup reports false if the path names a group that does not exist.
+// findGroup sets p.Group from the URL's path. It reports false if the path names a group that does not exist.
 func (p *pageData) findGroup() bool {
 	text := p.r.PathValue("group")
 	id, err := strconv.Atoi(text)
@@ -86,7 +86,8 @@ func (p *pageData) Nav() []link {
 	return append(out, link{"Runbooks", "/ui/runbook", p.Page == "runbook"})
 }
 
-// buildCluster derives the view of the cluster, and its age.
+// buildCluster derives the description of the cluster from the status, and sets the time and the age that the page
+// shows.
 func (p *pageData) buildCluster() {
 	p.cluster = view.NewCluster(p.st)
 	p.At, p.Age = formatTime(p.st.At), fmt.Sprintf("%.1f s old", (p.age+max(p.cluster.Summary.Age, 0)).Seconds())
@@ -100,7 +101,7 @@ func (p *pageData) buildCluster() {
 
 func (p *pageData) isStale() bool { return !p.st.Raft.Leads }
 
-// fillSummary fills the summary at the top of every live page.
+// fillSummary fills in the summary at the top of every self-refreshing page.
 func (p *pageData) fillSummary() {
 	p.buildCluster()
 	f := p.cluster
@@ -139,7 +140,8 @@ func (p *pageData) fillSummary() {
 	}
 }
 
-// grade returns the grade of a group's most severe problem. It is empty if the group has only notes.
+// grade returns the severity of a group's worst problem. It returns "" if the group has no problem that is more severe
+// than a note.
 func (p *pageData) grade(g fsm.GroupID) view.Grade {
 	for _, t := range p.cluster.Problems {
 		if t.Group == g && t.Grade != view.Note {
@@ -149,7 +151,8 @@ func (p *pageData) grade(g fsm.GroupID) view.Grade {
 	return ""
 }
 
-// groupCard summarizes a group. It has nothing that /cluster and /metrics do not show to an unauthenticated client.
+// groupCard is the box that summarizes one group on the overview page. It must hold only data that /cluster and
+// /metrics already show to an unauthenticated client.
 type groupCard struct {
 	ID                fsm.GroupID
 	Kind, State, Tone string
@@ -225,7 +228,8 @@ type overview struct {
 	Last     []changeChart
 }
 
-// buildOverview returns the cards of all groups, those with problems first.
+// buildOverview returns the overview's summary boxes of all groups, with unhealthy groups first, and the list of
+// arbiters.
 func (p *pageData) buildOverview() (o overview) {
 	for _, g := range p.cluster.Groups {
 		o.Cards = append(o.Cards, p.newCard(g))
@@ -246,8 +250,8 @@ func (p *pageData) fillOverview() {
 	p.Title, p.Body = "Overview", o
 }
 
-// fillPublicOverview fills the overview for an unauthenticated client. It has its own headline, because the texts of problems name
-// users, addresses and files.
+// fillPublicOverview fills in the overview for an unauthenticated client. It builds a separate headline, because the
+// normal headline quotes problems, whose texts may name users, addresses and files.
 func (p *pageData) fillPublicOverview() {
 	p.buildCluster()
 	o := p.buildOverview()
@@ -260,7 +264,8 @@ func (p *pageData) fillPublicOverview() {
 	}
 	sum := view.Summary{Headline: "All groups take writes", Stale: p.isStale()}
 	switch {
-	case sum.Stale && p.cluster.Summary.Grade == view.Down: // The headline of a lost majority names only this node.
+	// The headline for a lost Raft majority reveals only node names.
+	case sum.Stale && p.cluster.Summary.Grade == view.Down:
 		sum.Grade, sum.Headline = view.Down, p.cluster.Summary.Headline
 	case sum.Stale:
 		sum.Sign, sum.Headline = "?", "Old picture: no Raft leader answers this node"

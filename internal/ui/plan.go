@@ -18,10 +18,12 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// actionTimeout ends an action or its dry run before the HTTP server's write timeout does.
+// actionTimeout limits an action or its dry run. It is shorter than the HTTP server's write timeout, so that the error
+// can still be sent.
 const actionTimeout = 8 * time.Second
 
-// actionPlan describes an action. The template of the dry run shows its exported fields.
+// actionPlan is a validated action, such as a switchover, that has not been executed yet. The confirmation page shows
+// the exported fields.
 type actionPlan struct {
 	Title, Button string
 	Fields        []formField // A changed field needs another dry run.
@@ -30,18 +32,18 @@ type actionPlan struct {
 	Confirm       string // a name that the visitor has to type
 	Reason        bool   // The visitor has to give a reason.
 	Refusal       string
-	Form          string // the secret of the form, once the dry run has passed
+	Form          string // the single-use token of the confirmation form, once the dry run has passed
 
 	s       *Server
-	runner  *ops.Runner // It has the visitor's rights.
+	runner  *ops.Runner // acts with the visitor's permissions
 	st      view.Status
 	state   *fsm.State // read through the Raft log
 	g       fsm.Group
-	subject string                      // the operation or the jobs that the action ends; not part of Command
-	options url.Values                  // The dry run adds its own choices.
-	cmd     fsm.Command                 // the action's command; nil if it only makes a call
-	audit   fsm.RecordRequest           // the history's entry for an action without a command
-	run     func(context.Context) error // carries the action out; nil: cmd is submitted
+	subject string                      // identifies the operation or the Citus jobs that the action cancels
+	options url.Values                  // the form's values, plus those that the dry run chose
+	cmd     fsm.Command                 // the Raft command; nil if the action only makes an RPC
+	audit   fsm.RecordRequest           // the history entry for an action without a Raft command
+	run     func(context.Context) error // executes the action; if nil, cmd is submitted
 }
 
 type formField struct {
@@ -49,7 +51,8 @@ type formField struct {
 	Choices                  []string
 }
 
-// confirmationForm records a successful dry run. It permits one action, on the state that the visitor saw.
+// confirmationForm records a successful dry run. It permits one execution of the action, provided that the group's
+// lease and the action's command are still those that the visitor saw.
 type confirmationForm struct {
 	who, path, command, subject string
 	lease                       fsm.Lease
@@ -57,7 +60,8 @@ type confirmationForm struct {
 	options                     url.Values
 }
 
-// denyReason says why the visitor may change nothing, or returns "" if the visitor may. Visitors exist only over HTTPS.
+// denyReason says why the client may not execute actions, or returns "" if it may. It need not check for HTTPS, because
+// a login is only recognized over HTTPS.
 func (p *pageData) denyReason(s *fsm.State) string {
 	switch {
 	case !p.s.cfg.Writes:
@@ -70,14 +74,15 @@ func (p *pageData) denyReason(s *fsm.State) string {
 	return ""
 }
 
-// admitAction reports whether an action exists and the visitor may request it. Otherwise it answers the request.
+// admitAction reports whether the requested action exists and the visitor may use it. If not, admitAction writes the
+// error response.
 func (s *Server) admitAction(w http.ResponseWriter, p *pageData) bool {
 	switch why := p.denyReason(p.st.State); {
 	case why != "":
 		s.renderMessage(w, p, http.StatusForbidden, "Not allowed", why)
 	case strings.HasSuffix(p.r.Header.Get("Sec-Fetch-Site"), "-site"):
-		// A dry run is a GET, but costs an entry in the Raft log, and browsers send client certificates along for any
-		// site.
+		// A dry run is a GET request, which the protection against cross-origin requests allows. But it adds an entry
+		// to the Raft log, and a browser sends its client certificate even if another site triggered the request.
 		s.renderMessage(w, p, http.StatusForbidden, "Not allowed",
 			"Another site sent this request. Open the group, and choose the action there.")
 	case actions[p.r.PathValue("action")] == nil || p.st.State == nil || !p.findGroup():
@@ -88,8 +93,8 @@ func (s *Server) admitAction(w http.ResponseWriter, p *pageData) bool {
 	return false
 }
 
-// buildPlan checks an action and changes nothing. It reads the state through the Raft log, because a node that is cut
-// off may not know of a new primary or of a removed user.
+// buildPlan validates the requested action without executing it. It reads the state through the Raft log, because a
+// partitioned node may not know of a new primary or of a removed user.
 func (p *pageData) buildPlan(ctx context.Context, options url.Values, reason string) (*actionPlan, error) {
 	a := &actionPlan{Title: "Not possible", s: p.s, options: options}
 	state, err := p.s.cfg.Source.Snapshot(ctx)
@@ -123,7 +128,8 @@ func (p *pageData) buildPlan(ctx context.Context, options url.Values, reason str
 	return a, a.runner.CheckCommands(ctx, a.st, a.cmd)
 }
 
-// execute carries the action out. The node records the audit entry in its own name, because no user may submit one.
+// execute runs the action. For an action without a Raft command it first adds an audit entry to the history. The node
+// submits that entry with its own permissions, because users may not submit audit entries.
 func (a *actionPlan) execute(ctx context.Context) error {
 	if a.run == nil {
 		return a.runner.Submit(ctx, a.cmd)
@@ -157,11 +163,11 @@ func (s *Server) serveDryRun(w http.ResponseWriter, r *http.Request) {
 	s.render(w, p, http.StatusOK, "action")
 }
 
-// maxReasonLength bounds the text that a visitor adds to the history, in characters.
+// maxReasonLength is the maximum number of characters in the reason that a visitor gives for an action.
 const maxReasonLength = 100
 
-// executeAction repeats the dry run, and carries the action out if nothing has changed. The action continues if the
-// browser disconnects.
+// executeAction handles a submitted confirmation form. It repeats the dry run, and executes the action if the result is
+// unchanged. The action continues if the browser disconnects.
 func (s *Server) executeAction(w http.ResponseWriter, r *http.Request) {
 	p := s.newPageData(r)
 	if !s.admitAction(w, p) {

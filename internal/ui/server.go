@@ -23,16 +23,17 @@ type Config struct {
 	Auth   Authenticator
 	Log    *slog.Logger
 	Now    func() time.Time
-	// TrustedCAs returns the certificates of the CAs that the node's peer port trusts now.
+	// TrustedCAs returns the certificates of the CAs that the node currently trusts for connections between nodes.
 	TrustedCAs func() []byte
 
-	Writes      bool // api.writes
-	ReadsClosed bool // api.reads
-	HTTPS       bool // The port always uses HTTPS, and presumably so do the ports of the other nodes.
-	Passwords   bool // api.username is set
+	Writes      bool // Actions are enabled (api.writes: on).
+	ReadsClosed bool // Every page needs a login (api.reads: closed).
+	HTTPS       bool // The port requires HTTPS. Links to other nodes use HTTPS too.
+	Passwords   bool // A login with a password is offered (api.username is set).
 }
 
-// Authenticator checks the credentials of the HTTP port. api.Server implements it.
+// Authenticator lets the web page use the credentials and the limit on failed logins of the REST API. api.Server
+// implements it.
 type Authenticator interface {
 	ClientCertificateName(*http.Request) (name string, ok bool)
 	AttemptLogin(r *http.Request, right func() bool) (status int)
@@ -47,35 +48,38 @@ const (
 		"'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
 )
 
-// renderSlotsPerClient is how many of the maxRendering slots one client can hold or wait for.
+// renderSlotsPerClient limits how many pages are rendered, or wait for a render slot, for one client at a time.
 const renderSlotsPerClient = 2
 
 //go:embed templates static
 var files embed.FS
 
-// templates are parsed on first use, because the sentinel and the command line are the same binary.
+// templates returns the HTML templates. They are parsed on first use, so that the sentinel and the command line, which
+// run the same binary, do not pay for parsing them.
 var templates = sync.OnceValue(func() *template.Template {
 	funcs := template.FuncMap{"time": formatTime, "inline": renderInline, "capitalize": capitalize}
 	return template.Must(template.New("").Funcs(funcs).ParseFS(files, "templates/*.html"))
 })
 
-// livePages has the function that fills each page that refreshes itself, by the name of the page's template.
+// livePages lists the pages that refresh themselves in the browser. It maps the name of each page's template to the
+// function that fills in the page's data.
 var livePages = map[string]func(*pageData){
-	"overview": (*pageData).fillOverview, "group": (*pageData).fillGroup, "why": (*pageData).fillExplanation, "failovers": (*pageData).fillFailovers,
-	"citus": (*pageData).fillCitus, "backups": (*pageData).fillBackups, "settings": (*pageData).fillSettings,
+	"overview": (*pageData).fillOverview, "group": (*pageData).fillGroup, "why": (*pageData).fillExplanation,
+	"failovers": (*pageData).fillFailovers,
+	"citus":     (*pageData).fillCitus, "backups": (*pageData).fillBackups, "settings": (*pageData).fillSettings,
 	"history": (*pageData).fillHistory,
 }
 
-// menuPages are the live pages that the main menu offers after a login.
+// menuPages are the pages that the main menu offers only after a login.
 var menuPages = []string{"failovers", "citus", "backups", "settings", "history"}
 
-// Server serves the page.
+// Server is the http.Handler of the web page. It holds the login sessions and caches the answers of other nodes.
 type Server struct {
 	cfg         Config
 	handler     http.Handler
 	now         func() time.Time
 	renderSlots chan struct{}
-	clients     limit.Semaphores // See acquireRenderSlot.
+	clients     limit.Semaphores // limits the render slots of each client
 
 	lastCodeAt atomic.Pointer[time.Time] // when the last login code was issued
 	codes      secretStore[visitor]
@@ -86,7 +90,7 @@ type Server struct {
 	lags       lagHistory
 }
 
-// New returns a Server. The charts of lag stay empty unless Run is called.
+// New returns a Server. The caller must also start Run, which collects the samples for the charts of replication lag.
 func New(cfg Config) *Server {
 	s := &Server{cfg: cfg, now: cfg.Now, renderSlots: make(chan struct{}, maxRendering)}
 	s.codes.lifetime, s.codes.idleTimeout = time.Minute, time.Minute
@@ -132,8 +136,8 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	s.handler.ServeHTTP(w, r)
 }
 
-// livePageHandler serves a page that refreshes itself. Without a login, the overview and the page of a group, to which alerts
-// link, show the public overview.
+// livePageHandler returns the handler of the named self-refreshing page. For a client without a login, the overview and
+// the group pages show the public overview, because alerts link to them. All other pages show the login form.
 func (s *Server) livePageHandler(name string) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		p := s.newPageData(r)
@@ -160,8 +164,9 @@ func (s *Server) livePageHandler(name string) http.HandlerFunc {
 	}
 }
 
-// acquireRenderSlot waits for a slot to render a page. A visitor, or an address without a login, competes for only
-// renderSlotsPerClient slots at once, so that one client cannot keep the others waiting.
+// acquireRenderSlot waits for one of the slots that limit concurrent rendering, and reports false after a timeout. One
+// user, or one address without a login, competes for at most renderSlotsPerClient slots, so that it cannot starve other
+// clients.
 func (s *Server) acquireRenderSlot(p *pageData) (release func(), ok bool) {
 	ctx, cancel := context.WithTimeout(p.r.Context(), renderSlotTimeout)
 	defer cancel()
@@ -185,7 +190,8 @@ func (s *Server) acquireRenderSlot(p *pageData) (release func(), ok bool) {
 	}
 }
 
-// render fills a screen and sends it. It releases its slot before it writes, so that a slow client holds none.
+// render calls the fill functions on p, executes the named template and sends the result. It releases its render slot
+// before it writes the response, so that a slow client cannot hold a slot.
 func (s *Server) render(w http.ResponseWriter, p *pageData, status int, name string, fill ...func(*pageData)) {
 	release, ok := s.acquireRenderSlot(p)
 	if !ok {

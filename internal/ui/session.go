@@ -18,11 +18,11 @@ import (
 
 const (
 	cookieName = "__Host-matriarch"
-	maxSecrets = 1000 // the entries of one secretStore; see evict
+	maxSecrets = 1000 // the capacity of one secretStore
 )
 
-// secretStore keeps values for a limited time, each under a random secret. It is neither replicated nor written to
-// disk.
+// secretStore keeps values, such as sessions, in memory for a limited time. Each value is stored under a random secret.
+// The store is neither replicated nor written to disk.
 type secretStore[V any] struct {
 	lifetime, idleTimeout time.Duration
 
@@ -57,8 +57,8 @@ func (v *secretStore[V]) put(now time.Time, owner string, value V) (secret strin
 	return secret
 }
 
-// evict drops the least recently used entry of the owner with the most entries. So a viewer who logs in repeatedly
-// cannot end an operator's session.
+// evict drops the least recently used entry of the user who owns the most entries. A viewer who logs in repeatedly
+// therefore cannot push an operator's session out of the store.
 func (v *secretStore[V]) evict() {
 	count, most := map[string]int{}, 0
 	for _, k := range v.entries {
@@ -74,39 +74,43 @@ func (v *secretStore[V]) evict() {
 	delete(v.entries, oldest)
 }
 
-// get returns the value stored under a secret. If last is set, it also removes the value.
-func (v *secretStore[V]) get(now time.Time, secret string, last bool) (V, bool) {
+// get returns the value stored under a secret, and restarts its idle timeout. If remove is true, get deletes the value
+// instead.
+func (v *secretStore[V]) get(now time.Time, secret string, remove bool) (V, bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.dropExpired(now)
 	key := sha256.Sum256([]byte(secret))
 	k, ok := v.entries[key]
-	if delete(v.entries, key); ok && !last {
+	if delete(v.entries, key); ok && !remove {
 		v.entries[key] = storedSecret[V]{k.value, k.owner, k.created, now}
 	}
 	return k.value, ok
 }
 
-// visitor is a user who has logged in.
+// visitor is a user who has logged in to the web page.
 type visitor struct {
 	Name      string
 	Certified bool // The login is a client certificate, so there is no logout.
 
-	isUser          bool   // The visitor is a user of the replicated state, which has the role.
+	isUser          bool   // The visitor is a user in the replicated state, which defines the role.
 	key             string // that user's key at the time of the login
 	requester       Requester
-	credentialsHash [sha256.Size]byte // Server.hashCredentialsAndCAs when the code was made, or the password was checked
+	credentialsHash [sha256.Size]byte // the hash of the credentials and CAs at the time of authentication
 }
 
-// Requester is the node that asked for a login code, according to its certificate.
+// Requester identifies the node that requested a login code for the web page. The values come from that node's TLS
+// certificate.
 type Requester struct {
 	Node      fsm.NodeID
 	IsArbiter bool
 }
 
-// role returns what the visitor may do according to s, or "" if the session has ended. No action of the page requires
-// more than an operator. The name and the user of a session rest on the claim of the node that asked for it, so the
-// session ends when that node is removed and has no more rights than that node.
+// role returns the visitor's role according to the state s, or "" if the session is no longer valid. A visitor who is
+// not a user in the state is an operator, which suffices for every action of the page.
+//
+// The node that requested the login code vouches for the visitor's identity. The session therefore ends when that node
+// is removed, and is limited to the viewer role if that node is an arbiter.
 func (v visitor) role(s *fsm.State, now time.Time) fsm.Role {
 	if s != nil && v.requester.Node != "" {
 		if _, removed := s.Removed[v.requester.Node]; removed {
@@ -127,20 +131,23 @@ func (v visitor) role(s *fsm.State, now time.Time) fsm.Role {
 	return role
 }
 
-// hashCredentialsAndCAs returns a digest that changes with the port's credentials and with the trusted CAs. Codes and sessions
-// end when it changes. The CAs are included because the holder of a CA's key can ask for a code in any node's name.
+// hashCredentialsAndCAs returns a hash of the API's credentials and the trusted CAs. Login codes and sessions become
+// invalid when the hash changes. The CAs are included because anyone with a CA's key can request a login code in the
+// name of any node.
 func (s *Server) hashCredentialsAndCAs() [sha256.Size]byte {
 	credentials := s.cfg.Auth.HashCredentials()
 	return sha256.Sum256(append(credentials[:], s.cfg.TrustedCAs()...))
 }
 
-// isValid reports whether the visitor's code or session still grants a role.
+// isValid reports whether the visitor's login code or session is still valid: the credentials and CAs are unchanged,
+// and the visitor still has a role.
 func (s *Server) isValid(v visitor, state *fsm.State) bool {
 	return v.credentialsHash == s.hashCredentialsAndCAs() && v.role(state, s.now()) != ""
 }
 
-// IssueLoginCode returns a code that logs in once, within a minute. The code and its session end when the requesting
-// node is removed, and when the trusted CAs change (decision 94).
+// IssueLoginCode returns a single-use code for logging in to the web page, which expires after a minute. The code and
+// the resulting session become invalid when the requesting node is removed, or when the trusted CAs change (decision
+// record 94).
 func (s *Server) IssueLoginCode(ctx context.Context, from Requester, r admin.PageRequest) string {
 	v := visitor{Name: r.By, isUser: r.User, requester: from, credentialsHash: s.hashCredentialsAndCAs()}
 	if r.User {
@@ -150,13 +157,15 @@ func (s *Server) IssueLoginCode(ctx context.Context, from Requester, r admin.Pag
 	return s.codes.put(s.now(), v.Name, v)
 }
 
-// MayHaveLogins reports whether a login code, or a session made with one, may exist.
+// MayHaveLogins reports whether this node issued a login code so recently that the code or its session may still be
+// valid.
 func (s *Server) MayHaveLogins() bool {
 	at := s.lastCodeAt.Load()
 	return at != nil && s.now().Sub(*at) < s.codes.lifetime+s.sessions.lifetime
 }
 
-// identifyVisitor returns the sender of a request, or nil for an unauthenticated client.
+// identifyVisitor identifies the client by its session cookie or its TLS certificate. It returns nil for an
+// unauthenticated client.
 func (s *Server) identifyVisitor(r *http.Request, state *fsm.State) *visitor {
 	if c, err := r.Cookie(cookieName); err == nil && r.TLS != nil {
 		if v, ok := s.sessions.get(s.now(), c.Value, false); ok && s.isValid(v, state) {
@@ -223,7 +232,7 @@ func (s *Server) login(w http.ResponseWriter, r *http.Request) {
 	case status != http.StatusOK:
 		s.renderLoginForm(w, r, status, "The code is used, older than 60 s, or for another node. Get a new one.")
 	default:
-		s.endSession(r) // A logout could no longer reach the previous session.
+		s.endSession(r) // The new cookie replaces the old one, so no logout could end the old session.
 		s.cfg.Log.Info("login to the web page", "name", v.Name, "client", clientHost(r))
 		setCookie(w, s.sessions.put(s.now(), v.Name, v), int(s.sessions.lifetime.Seconds()))
 		http.Redirect(w, r, redirectTarget(r), http.StatusSeeOther)
@@ -242,7 +251,7 @@ func (s *Server) logout(w http.ResponseWriter, r *http.Request) {
 	http.Redirect(w, r, "/ui/login", http.StatusSeeOther)
 }
 
-// setCookie uses Lax, so that links in alerts work.
+// setCookie sets the session cookie. SameSite is Lax, so that a user who follows a link in an alert stays logged in.
 func setCookie(w http.ResponseWriter, value string, seconds int) {
 	http.SetCookie(w, &http.Cookie{
 		Name: cookieName, Value: value, Path: "/", MaxAge: seconds, Secure: true, HttpOnly: true,

@@ -11,11 +11,11 @@ import (
 type Archive struct {
 	Behind  *int64    `json:"behind,omitempty"` // bytes of WAL that are not archived; nil: unknown
 	Until   time.Time `json:"until,omitzero"`   // when its newest WAL was written
-	Backups bool      `json:"backups"`          // Matriarch makes them, and so knows what is recoverable
+	Backups bool      `json:"backups"`          // Matriarch takes the backups, so From and To are known.
 	From    time.Time `json:"recoverable_from,omitzero"`
-	To      time.Time `json:"recoverable_to,omitzero"` // To is zero while no time after From is archived.
+	To      time.Time `json:"recoverable_to,omitzero"` // zero until WAL after From is archived
 
-	PassedTests []PassedRestoreTest `json:"restore_proofs,omitempty"` // There is one for each repository.
+	PassedTests []PassedRestoreTest `json:"restore_proofs,omitempty"` // one for each repository
 }
 
 // PassedRestoreTest says when a restore test from a repository last passed.

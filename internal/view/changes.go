@@ -11,43 +11,46 @@ import (
 	"matriarch/internal/view/wording"
 )
 
-// These are the kinds of a Change besides the operations that an operator can request.
+// These are the values of Change.Kind for a change of primary that was not a requested switchover, failover or restart.
 const (
 	Unplanned    fsm.OperationKind = "unplanned"
 	Restored     fsm.OperationKind = "restore"
 	FirstPrimary fsm.OperationKind = "start" // The group got its first primary.
 )
 
-// Change is one change of a group's primary.
+// Change describes one change of a group's primary, such as a failover or a switchover, as derived from the group's
+// history.
 type Change struct {
-	Group    fsm.GroupID       `json:"group"`
-	At       time.Time         `json:"at"` // of its first history entry, by the proposer's clock
-	Kind     fsm.OperationKind `json:"kind"`
-	By       string            `json:"by,omitempty"`    // who requested Kind or Then
-	Then     fsm.OperationKind `json:"then,omitempty"`  // failover or restore, if one ended an unplanned change
-	Cause    string            `json:"cause,omitempty"` // of an unplanned one
+	Group fsm.GroupID       `json:"group"`
+	At    time.Time         `json:"at"` // the start, by the clock of the proposing node
+	Kind  fsm.OperationKind `json:"kind"`
+	By    string            `json:"by,omitempty"` // the user who requested it, if any
+	// Then is set if an operator's failover or restore completed an unplanned change.
+	Then     fsm.OperationKind `json:"then,omitempty"`
+	Cause    string            `json:"cause,omitempty"` // the cause of an unplanned change
 	From     string            `json:"from,omitempty"`
 	To       string            `json:"to,omitempty"` // empty: no member is elected yet
 	Epoch    string            `json:"epoch,omitempty"`
 	Timeline fsm.Timeline      `json:"timeline,omitempty"`
-	Done     bool              `json:"done"`               // the new primary has opened
+	Done     bool              `json:"done"`               // The new primary accepts writes.
 	Timed    bool              `json:"timed"`              // GapMS and the times of the steps were measured
 	AtLeast  bool              `json:"at_least,omitempty"` // writes may have stopped before the first step
-	GapMS    int64             `json:"gap_ms"`             // without writes: the sum of the steps
+	GapMS    int64             `json:"gap_ms"`             // the write outage, which is the sum of the steps
 	Steps    []Step            `json:"steps"`
-	Index    uint64            `json:"index"` // of its first log entry
+	Index    uint64            `json:"index"` // the Raft log index of its first event
 }
 
-// Step is one step of a Change.
+// Step is one event within a change of primary, such as the expiry of the lease or the promotion.
 type Step struct {
-	MS     int64  `json:"ms"`   // MS counts from the first step.
-	Kind   string `json:"kind"` // Kind is the label of the event.
+	MS     int64  `json:"ms"`   // the milliseconds since the first step
+	Kind   string `json:"kind"` // the label of the event, such as "promoted"
 	Rule   string `json:"rule,omitempty"`
 	Text   string `json:"text"`
-	TookMS int64  `json:"took_ms"` // until the next step
+	TookMS int64  `json:"took_ms"` // the milliseconds until the next step
 }
 
-// Gap says for how long the group took no writes, as in "1840 ms". It is empty if that was not measured.
+// Gap returns the duration of the write outage as text, such as "1840 ms". It returns "" if the outage was not
+// measured.
 func (c Change) Gap() string {
 	text := fmt.Sprintf("%d ms", c.GapMS)
 	if c.GapMS >= 100_000 {
@@ -73,7 +76,8 @@ func (c Change) Origin() string {
 	return string(c.Kind) + " by " + c.By
 }
 
-// Changes lists the changes of primary that the history still has, of all groups, oldest first.
+// Changes returns the changes of primary of all groups, oldest first. It covers only the events that the bounded
+// history still holds.
 func Changes(s *fsm.State) []Change {
 	out := []Change{}
 	for _, id := range s.GroupIDs() {
@@ -85,13 +89,14 @@ func Changes(s *fsm.State) []Change {
 
 // ChangesOf lists the changes of primary of one group, oldest first.
 func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
-	kind, by := Unplanned, "" // They describe the next change.
+	kind, by := Unplanned, "" // These two variables describe the next change of primary.
 	for _, h := range s.History[g] {
 		switch {
 		case h.Kind == fsm.EventRestoreFinal:
 			kind, by = Restored, wording.Author(h.By)
 		case h.Kind == fsm.EventOperationBegun:
-			if by = wording.Author(h.By); kind != Restored { // A restore ends with a failover, which promotes the copy.
+			// A restore ends with a failover, which promotes the restored data.
+			if by = wording.Author(h.By); kind != Restored {
 				kind = h.Operation
 			}
 		case h.Kind == fsm.EventOperationEnded && h.Ending.Succeeded():
@@ -157,7 +162,8 @@ func newStep(s *fsm.State, g fsm.GroupID, e fsm.Event) Step {
 	return Step{Kind: eventWording[e.Kind].label, Rule: decide.RuleForEvent(e), Text: EventText(s, g, e, nil)}
 }
 
-// applyTiming replaces the steps from the history, whose times come from several clocks, by the measured steps.
+// applyTiming replaces the steps that were derived from the history with the measured steps in t, if t is not nil. The
+// times in the history come from the clocks of several hosts, so they give no reliable durations.
 func (c *Change) applyTiming(s *fsm.State, t *fsm.Timing) {
 	if t == nil {
 		return

@@ -6,12 +6,13 @@ import (
 	"matriarch/internal/view/citusview"
 )
 
-// Metadata is the Raft leader's report on the Citus metadata, with sentences in place of its findings.
+// Metadata is the result of the Raft leader's last reconciliation of pg_dist_node, with English messages in place of
+// typed values.
 type Metadata struct {
 	leader.MetadataReport
 
 	Differences []string `json:"differences,omitempty"`
-	Error       string   `json:"error,omitempty"` // Error includes the problems.
+	Error       string   `json:"error,omitempty"` // why the reconciliation failed
 	Waits       []string `json:"waits,omitempty"`
 }
 
@@ -26,7 +27,7 @@ func newMetadata(r *leader.MetadataReport) *Metadata {
 	}
 }
 
-// CitusStatus is the status of one database's metadata, with sentences in place of its findings.
+// CitusStatus is the state of the Citus metadata in one database, with English messages in place of typed values.
 type CitusStatus struct {
 	citus.DatabaseStatus
 
@@ -36,14 +37,14 @@ type CitusStatus struct {
 	Waits       []string    `json:"waits,omitempty"`
 }
 
-// CitusNode is the metadata on one primary, with a sentence if it could not be read.
+// CitusNode holds the pg_dist_node rows that were read from one primary, or an error message if the read failed.
 type CitusNode struct {
 	citus.NodeStatus
 
 	Error string `json:"error,omitempty"`
 }
 
-// NewCitusStatus words the findings of a status.
+// NewCitusStatus converts the typed differences, problems and errors of a database's status to English messages.
 func NewCitusStatus(d citus.DatabaseStatus) CitusStatus {
 	s := CitusStatus{
 		DatabaseStatus: d, Differences: citusview.DescribeEach(d.Differences),

@@ -12,7 +12,7 @@ import (
 	"matriarch/internal/view/wording"
 )
 
-// Cluster is the whole cluster as list and status show it.
+// Cluster describes the whole cluster, as 'matriarch list' and 'matriarch status' show it.
 type Cluster struct {
 	ClusterID   string    `json:"cluster_id"`
 	Incarnation uint64    `json:"incarnation"`
@@ -24,47 +24,54 @@ type Cluster struct {
 	Raft        RaftView  `json:"raft"`
 	Metadata    *Metadata `json:"metadata,omitempty"`
 	Summary     Summary   `json:"summary"`
-	// Problems has the most severe first. The fields below are derived from it.
+	// Problems is sorted with the most severe problem first. Healthy, HealthProblems and Notes are derived from it.
 	Problems       []Problem `json:"findings"`
 	Healthy        bool      `json:"healthy"`
 	HealthProblems []string  `json:"troubles,omitempty"` // the texts of the problems that affect health
 	Notes          []string  `json:"notes,omitempty"`    // the texts of the other problems
 }
 
-// Group is a primary and its standbys, as list and status show them.
+// Group describes a primary and its standbys, as 'matriarch list' and 'matriarch status' show them.
 type Group struct {
-	ID             fsm.GroupID `json:"group"`
-	Mode           fsm.Mode    `json:"mode"`
-	Primary        string      `json:"primary"` // the name of the lease's holder; empty: none
-	Open           bool        `json:"open"`    // clients may write
-	Epoch          string      `json:"epoch"`
-	Sync           string      `json:"sync"`            // the pair in force: any 1 of (a, b)
-	Joint          []string    `json:"joint,omitempty"` // all pairs, while a change is under way
-	Strict         bool        `json:"strict,omitempty"`
-	SyncCount      int         `json:"synchronous_node_count"`
-	SyncLag        int64       `json:"maximum_lag_on_syncnode,omitempty"` // bytes; 0: no limit
-	CommitsBlocked bool        `json:"waiting,omitempty"`                 // strict, and commits wait for a standby
-	Paused         bool        `json:"paused,omitempty"`
+	ID        fsm.GroupID `json:"group"`
+	Mode      fsm.Mode    `json:"mode"`
+	Primary   string      `json:"primary"` // the name of the lease holder, if any
+	Open      bool        `json:"open"`    // clients may write
+	Epoch     string      `json:"epoch"`
+	Sync      string      `json:"sync"`            // the synchronous standby set, as in "any 1 of (a, b)"
+	Joint     []string    `json:"joint,omitempty"` // the old and new sets, while Sync is changing
+	Strict    bool        `json:"strict,omitempty"`
+	SyncCount int         `json:"synchronous_node_count"`
+	SyncLag   int64       `json:"maximum_lag_on_syncnode,omitempty"` // bytes; 0: no limit
+	// CommitsBlocked means that the group is strict and has fewer streaming standbys than a commit needs.
+	CommitsBlocked bool `json:"waiting,omitempty"`
+	Paused         bool `json:"paused,omitempty"`
 
 	Archive     *Archive         `json:"archive,omitempty"`     // nil: its WAL is not archived
 	Restore     *fsm.Restore     `json:"restore,omitempty"`     // nil: none is under way
 	Maintenance *fsm.Maintenance `json:"maintenance,omitempty"` // nil: Matriarch manages the servers
-	// EarlyFailover is "yes", or "no: " and EarlyFailoverObstacle. It is empty unless the Raft leader answered.
+	// EarlyFailover says whether the group could fail over before the primary's lease expires: "yes", or "no: " and the
+	// reason. It is empty unless the Raft leader answered.
 	EarlyFailover string `json:"early_failover,omitempty"`
-	// EarlyFailoverObstacle says why a failover would now have to wait for the end of the lease. It is empty if that is not so, or
-	// not known.
+	// EarlyFailoverObstacle says why a failover would have to wait until the lease expires. It is empty if the failover
+	// would not wait, or if that is unknown.
 	EarlyFailoverObstacle string `json:"-"`
-	Failsafe              string `json:"failsafe,omitempty"` // on, or why it would not help yet; empty: off
-	Retired               bool   `json:"retired,omitempty"`  // left the Citus metadata
-	// Degraded means that commits wait for fewer standbys than are configured and exist.
+	// Failsafe describes the group's failsafe mode, which keeps the primary writable without a Raft majority. It is
+	// empty if the mode is off.
+	Failsafe string `json:"failsafe,omitempty"`
+	Retired  bool   `json:"retired,omitempty"` // The group was removed from the Citus metadata.
+	// Degraded means that commits wait for fewer standbys than configured, although the group has more standbys that
+	// could be synchronous.
 	Degraded  bool           `json:"degraded,omitempty"`
 	Operation *OperationView `json:"operation,omitempty"`
 	Planned   *OperationView `json:"planned,omitempty"` // a scheduled operation
-	Rule      string         `json:"rule,omitempty"`    // the leader's last rule; empty on other nodes
-	Reason    string         `json:"reason,omitempty"`
+	// Rule names the rule that the Raft leader last applied to the group. Only the leader sets it.
+	Rule   string `json:"rule,omitempty"`
+	Reason string `json:"reason,omitempty"`
 }
 
-// OperationView is work on a group that an operator asked for.
+// OperationView describes a requested switchover, failover or restart of a group's primary, with node names in place of
+// IDs.
 type OperationView struct {
 	ID    string             `json:"id"`
 	Kind  fsm.OperationKind  `json:"kind"`
@@ -73,7 +80,7 @@ type OperationView struct {
 	Phase fsm.OperationPhase `json:"phase,omitempty"`
 	By    string             `json:"by"`
 	At    time.Time          `json:"at"`
-	Due   time.Time          `json:"due,omitzero"` // not before
+	Due   time.Time          `json:"due,omitzero"` // the scheduled start time, if any
 	Trust bool               `json:"trust,omitempty"`
 
 	AcceptLoss bool `json:"accept_loss,omitempty"`
@@ -92,14 +99,16 @@ func newOperationView(s *fsm.State, op *fsm.Operation) *OperationView {
 
 // RaftView describes the Raft cluster, with node names in place of ids.
 type RaftView struct {
-	Leader        string   `json:"leader"` // empty: none is known
-	Term          uint64   `json:"term"`
-	Voters        []string `json:"voters"`
-	SlowestTickMS int64    `json:"slowest_tick_ms,omitempty"` // of the last minute
-	LastContactMS int64    `json:"last_contact_ms,omitempty"` // how stale the state may be
+	Leader string   `json:"leader"` // empty: none is known
+	Term   uint64   `json:"term"`
+	Voters []string `json:"voters"`
+	// SlowestTickMS is the slowest commit of a lease renewal in the last minute.
+	SlowestTickMS int64 `json:"slowest_tick_ms,omitempty"`
+	LastContactMS int64 `json:"last_contact_ms,omitempty"` // how stale the state may be
 }
 
-// NewCluster derives the cluster's view from a status, whose State must not be nil.
+// NewCluster builds the description of the cluster, including its problems, from one node's status. st.State must not
+// be nil.
 func NewCluster(st Status) Cluster {
 	s := st.State
 	c := Cluster{
@@ -162,7 +171,8 @@ func newGroup(st Status, g fsm.Group) Group {
 	return v
 }
 
-// countDirectStandbys counts the members that could acknowledge commits of the holder.
+// countDirectStandbys counts the standbys that could be synchronous, which excludes cascading standbys and those tagged
+// nosync.
 func countDirectStandbys(s *fsm.State, g fsm.Group) (n int) {
 	for _, m := range s.Members(g.ID) {
 		if m.ID != g.Lease.Holder && !m.Tags.NoSync && !m.Report.Cascades {
@@ -208,7 +218,7 @@ func sortedNames(s *fsm.State, ids []fsm.NodeID) []string {
 	return slices.Sorted(slices.Values(namesOf(s, ids)))
 }
 
-// GroupNames lists the groups, for an error about a group that does not exist.
+// GroupNames returns a text such as "groups are 0, 1, 2", for the error message about an unknown group.
 func GroupNames(cluster Cluster) string {
 	var ids []string
 	for _, g := range cluster.Groups {

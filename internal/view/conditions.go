@@ -9,7 +9,7 @@ import (
 	"matriarch/internal/view/wording"
 )
 
-// problemPredicates continue the node's name in the text of a problem, before the sentences of its conditions.
+// problemPredicates holds, for some kinds of problems, the words that follow the node's name in the problem's text.
 var problemPredicates = map[ProblemCode]string{
 	"restart-pending":     " needs a restart of PostgreSQL",
 	"weak-fence":          " has a weak fence",
@@ -21,7 +21,8 @@ var problemPredicates = map[ProblemCode]string{
 // readOnlyEffect precedes the sentence of a read-only condition.
 const readOnlyEffect = "clients find no server that takes writes: "
 
-// describeProblem joins the sentences of the conditions that belong to one kind of problem.
+// describeProblem returns the messages of those conditions that are listed under the given problem code, separated by
+// semicolons.
 func describeProblem(conditions fsm.Conditions, problem ProblemCode) string {
 	var sentences []string
 	for _, c := range conditions {
@@ -32,7 +33,8 @@ func describeProblem(conditions fsm.Conditions, problem ProblemCode) string {
 	return strings.Join(sentences, "; ")
 }
 
-// DescribeFailure says why a standby does not follow its primary, or which action keeps failing on a primary.
+// DescribeFailure says why a standby does not replicate from its primary, or which of the agent's actions keeps failing
+// on a primary. It returns "" if the node reports no such failure.
 func DescribeFailure(r fsm.Report) string { return describeProblem(r.Conditions, "action-fails") }
 
 // DescribeSlot says what is wrong with one replication slot. It is empty if the report does not mention the slot.
@@ -41,7 +43,8 @@ func DescribeSlot(r fsm.Report, name string) string {
 	return describeProblem(slices.DeleteFunc(slices.Clone(r.Conditions), isUnrelated), "slots")
 }
 
-// AccessProblems describes a rule of pg_hba.conf that a proxy exposes, and the access rules that do not load.
+// AccessProblems returns messages about a node's access rules: a pg_hba.conf line that admits the proxy's clients
+// without a password, and lines of pg_hba.conf or pg_ident.conf that PostgreSQL cannot load.
 func AccessProblems(conditions fsm.Conditions) (problems []string) {
 	for _, kind := range []ProblemCode{"proxy-exposes-trust", "access-rule-invalid"} {
 		if text := describeProblem(conditions, kind); text != "" {
@@ -51,7 +54,8 @@ func AccessProblems(conditions fsm.Conditions) (problems []string) {
 	return problems
 }
 
-// SettingWarnings returns a sentence for each condition of PostgreSQL's settings that an operator should correct.
+// SettingWarnings returns one message for each problem with PostgreSQL's settings that is among a node's reported
+// conditions.
 func SettingWarnings(conditions fsm.Conditions) (warnings []string) {
 	for _, c := range conditions {
 		switch row := wording.Condition(c); ProblemCode(row.Problem) {
@@ -64,8 +68,9 @@ func SettingWarnings(conditions fsm.Conditions) (warnings []string) {
 	return warnings
 }
 
-// FenceOf returns "weak" if the sentinel did not start the node's server, and "none" if it leaves the server alone for
-// maintenance. The result is empty for an ordinary fence.
+// FenceOf says how reliably the sentinel can stop a node's PostgreSQL when the lease expires. The result is "weak" if
+// the sentinel did not start the server, "none" if the server is unmanaged during maintenance, and "" in the normal
+// case.
 func FenceOf(r fsm.Report) string {
 	switch {
 	case r.InMaintenance:
@@ -76,23 +81,24 @@ func FenceOf(r fsm.Report) string {
 	return ""
 }
 
-// checkConditions adds the problems that a node reports about itself. Each bad setting is a problem of its own. Other
-// conditions share one problem for each kind.
+// checkConditions adds a problem for the conditions that a node reports about itself. Each bad setting becomes a
+// separate problem. Other conditions are merged into one problem for each problem code.
 func (f *problemFinder) checkConditions(m Member, r fsm.Report) {
-	// The checks of a primary, of a standby and of a node's health list these kinds, where they apply.
+	// These codes are skipped here. checkPrimary, checkStandby and addUnhealthyMember add them where they apply.
 	isListed := map[ProblemCode]bool{
 		"": true, "action-fails": true, "archive-failing": true, "upstream-unused": true, "node-unhealthy": true,
 		"watchdog-failed": r.Conditions.Has(fsm.CannotPromote),
 	}
 	for _, c := range r.Conditions {
 		row := wording.Condition(c)
-		problem, predicate, detail := ProblemCode(row.Problem), problemPredicates[ProblemCode(row.Problem)], row.Sentence
+		problem := ProblemCode(row.Problem)
+		predicate, detail := problemPredicates[problem], row.Sentence
 		switch {
 		case isListed[problem]:
 			continue
 		case problem == ProblemReadOnly && m.Role == RolePrimary:
 			detail = readOnlyEffect + detail
-			// A database beside the cluster's own may be read-only on purpose.
+			// A database that Matriarch does not manage may be read-only on purpose.
 			databases := f.st.State.Cluster.Settings.Databases
 			if m.Silent || c.Code == fsm.ReadOnlyByDatabase && !slices.Contains(databases, c.Args[0]) {
 				problem = "bad-setting"

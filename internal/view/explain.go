@@ -6,16 +6,16 @@ import (
 	"matriarch/internal/view/wording"
 )
 
-// RuleCheck is the result of one of the leader's rules.
+// RuleCheck says whether one of the Raft leader's decision rules matched a group, and why.
 type RuleCheck struct {
 	Rule   string `json:"rule"`
 	Name   string `json:"name"`
 	Answer string `json:"answer"`         // no, yes, or not reached
-	Text   string `json:"text,omitempty"` // the reason; empty for most rules that do not hold
+	Text   string `json:"text,omitempty"` // the reason; empty for most rules that did not match
 }
 
-// CheckRules lists the leader's rules for a group in order. The first rule that holds decides, and later rules are not
-// evaluated. The result is nil unless the status is the Raft leader's.
+// CheckRules explains the Raft leader's last decision about a group, with one result for each decision rule. The rules
+// are evaluated in order until one matches. CheckRules returns nil unless st is the Raft leader's status.
 func CheckRules(st Status, id fsm.GroupID) (out []RuleCheck) {
 	d := st.LeaderDecisions[id]
 	holds, known := decide.ClusterRuleIndex[d.Rule]
@@ -35,7 +35,8 @@ func CheckRules(st Status, id fsm.GroupID) (out []RuleCheck) {
 	return out
 }
 
-// earlyFailoverObstacle says why a failover would now wait for the end of the lease, or returns "".
+// earlyFailoverObstacle says why a failover would now have to wait until the lease expires. It returns "" if the
+// failover would not wait.
 func earlyFailoverObstacle(st Status, g fsm.Group) string {
 	v := decide.GroupView{State: st.State, Group: g, SinceKeepalive: st.SinceKeepalive}
 	if !g.FailoverAt.IsZero() {
@@ -46,11 +47,11 @@ func earlyFailoverObstacle(st Status, g fsm.Group) string {
 
 func explainSkippedRule(st Status, g fsm.Group, class fsm.RuleClass) string {
 	holder := st.State.Nodes[g.Lease.Holder]
-	ago, heard := st.SinceKeepalive[holder.ID]
+	ago, hasKeepalive := st.SinceKeepalive[holder.ID]
 	switch {
 	case class == decide.ClassMaintenance:
 		return "the group is not under maintenance"
-	case class == decide.ClassHolderDead && heard && ago < decide.RevokeAfter:
+	case class == decide.ClassHolderDead && hasKeepalive && ago < decide.RevokeAfter:
 		return holder.Name + " sends its keepalives"
 	case class == decide.ClassHolderDead:
 		if obstacle := earlyFailoverObstacle(st, g); obstacle != "" {
@@ -71,8 +72,8 @@ func explainSkippedRule(st Status, g fsm.Group, class fsm.RuleClass) string {
 	return ""
 }
 
-// DescribeTakeover says which node would take over if the primary's host were lost now, and when. It returns "" if the
-// group has no open primary, or if the status is not the Raft leader's.
+// DescribeTakeover says which standby would be promoted if the primary's host failed now, and how soon. It returns ""
+// if the group has no writable primary, or if st is not the Raft leader's status.
 func DescribeTakeover(st Status, g fsm.Group) string {
 	switch to, unfit := decide.ChooseCandidate(st.State, g, "", st.SinceKeepalive, wording.Describe); {
 	case !g.IsOpen() || !st.Raft.Leads:
@@ -92,7 +93,8 @@ func DescribeTakeover(st Status, g fsm.Group) string {
 	}
 }
 
-// isFailoverImpossible reports whether the live members are too few to replace the group's present or last primary.
+// isFailoverImpossible reports whether too few standbys are alive to elect a successor to the group's current or last
+// primary. It is always false for a follower's status.
 func isFailoverImpossible(st Status, g fsm.Group) bool {
 	var all, alive []fsm.NodeID
 	for _, n := range st.State.Members(g.ID) {

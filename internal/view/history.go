@@ -11,14 +11,14 @@ import (
 	"matriarch/internal/view/wording"
 )
 
-// The summary of a cluster skips most events with these labels.
+// These labels mark routine events, which Summary.LastChange mostly skips.
 const (
 	syncLabel   = "sync"
 	backupLabel = "backup"
 )
 
-// eventWording has the label under which an event is listed, and the template of its sentence. EventText defines the
-// placeholders.
+// eventWording holds, for each kind of history event, a one-word label and the template of its message. EventText fills
+// in the placeholders in braces.
 var eventWording = map[fsm.EventKind]struct{ label, text string }{
 	fsm.EventInitialised: {"initialised", "group initialised by {node}"},
 	fsm.EventGranted:     {"granted", "{node} may become primary: {reason}"},
@@ -74,7 +74,7 @@ var eventWording = map[fsm.EventKind]struct{ label, text string }{
 	fsm.EventUserSet:          {"user", "user {subject} is {role}{ until}{, by}"},
 	fsm.EventUserLoggedIn:     {"user", "user {subject} logged in with a new key"},
 	fsm.EventUserRemoved:      {"user", "user {subject} removed{, by}"},
-	fsm.EventRequest:          {"asked", "{, by}"}, // The text follows that of auditWording.
+	fsm.EventRequest:          {"asked", "{, by}"}, // appended to the text from auditWording
 
 	fsm.EventBackupEnded:          {backupLabel, "backup done{, by}"},
 	fsm.EventBackupGone:           {backupLabel, "backup {subject} is gone from the repository"},
@@ -104,7 +104,7 @@ var eventWording = map[fsm.EventKind]struct{ label, text string }{
 	fsm.EventStandbysAttached:  {"attached", "the synchronous set confirms commits"},
 }
 
-// auditWording has the template that describes each kind of request.
+// auditWording holds the message template for each kind of audited user request.
 var auditWording = map[fsm.AuditKind]string{
 	fsm.AuditRestart:            "restart",
 	fsm.AuditNodeRestart:        "restart of {node}",
@@ -134,7 +134,8 @@ var auditWording = map[fsm.AuditKind]string{
 	fsm.AuditNodeRemoval:        "removal of {member}",
 }
 
-// failureWording replaces the template of eventWording for work that did not succeed.
+// failureWording holds the message templates for an operation, a backup, a restore or a restore test that did not
+// succeed.
 var failureWording = map[fsm.EventKind]string{
 	fsm.EventOperationEnded:   "given up: {ending}",
 	fsm.EventBackupEnded:      "backup failed: {ending}{, by}",
@@ -170,7 +171,8 @@ func EndingText(e fsm.Ending) string {
 		Replace(causeWording[e.Cause])
 }
 
-// EventText returns the sentence for an event of a group. The zone is the reader's, as in Status.Zone.
+// EventText returns the message for one event in a group's history. Times are shown in the given zone, or in UTC if
+// zone is nil.
 func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) string {
 	template := auditWording[e.Audit] + eventWording[e.Kind].text
 	if failure, ok := failureWording[e.Kind]; ok && !e.Ending.Succeeded() {
@@ -204,11 +206,11 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) st
 	).Replace(template)
 }
 
-// HistoryEntry is an entry of a group's history with its wording.
+// HistoryEntry is an entry of a group's history, together with its English message.
 type HistoryEntry struct {
 	fsm.HistoryEntry
 	By    string `json:"by,omitempty"`
-	Label string `json:"label"` // Label is one word that related kinds of events share.
+	Label string `json:"label"` // one word for the category of the event, such as "backup"
 	Text  string `json:"text"`
 }
 
@@ -221,7 +223,8 @@ func History(s *fsm.State, g fsm.GroupID, zone *time.Location) (out []HistoryEnt
 	return out
 }
 
-// ruleName returns the name of one of the leader's rules, or its id if this version does not know the rule.
+// ruleName returns the name of the Raft leader's decision rule with the given ID. It returns the ID itself if this
+// version does not know the rule.
 func ruleName(id string) string {
 	if i, known := decide.ClusterRuleIndex[id]; known {
 		return decide.ClusterRules[i].Name

@@ -10,7 +10,7 @@ import (
 	"matriarch/internal/view/wording"
 )
 
-// Roles of a member, as list shows them.
+// These are the values of Member.Role.
 const (
 	RolePrimary       = "Primary"
 	RoleQuorumStandby = "Quorum Standby" // in the synchronous set
@@ -21,7 +21,7 @@ const (
 // silentAfter is how long a node may send no keepalive before it is shown as silent.
 const silentAfter = 3 * time.Second
 
-// Member is one node as list shows it.
+// Member describes one node, as a row of 'matriarch list' shows it.
 type Member struct {
 	Group      fsm.GroupID   `json:"group"` // fsm.NoGroup: an arbiter
 	Name       string        `json:"member"`
@@ -34,36 +34,38 @@ type Member struct {
 	Timeline   fsm.Timeline  `json:"tl"`
 	ReceiveLSN string        `json:"receive_lsn,omitempty"`
 	// ReceiveLag and ReplayLag are in bytes. They are nil for a primary, and if they are unknown.
-	ReceiveLag      *int64         `json:"receive_lag,omitempty"`
-	ReplayLSN       string         `json:"replay_lsn,omitempty"`
-	ReplayLag       *int64         `json:"replay_lag,omitempty"`
-	Tags            map[string]any `json:"tags,omitempty"`
-	Zone            string         `json:"zone,omitempty"`
-	Version         string         `json:"version,omitempty"`
-	Fence           string         `json:"fence,omitempty"`
-	PendingRestart  bool           `json:"pending_restart,omitempty"`
-	PendingSettings string         `json:"pending_settings,omitempty"` // current and pending values before a restart
-	SetAside        int            `json:"set_aside,omitempty"`
-	Delay           string         `json:"delay,omitempty"`    // recovery_min_apply_delay of a standby
-	Upstream        string         `json:"upstream,omitempty"` // the standby that it streams from; empty: the primary
-	Fallback        string         `json:"fallback,omitempty"` // why the tag replicatefrom is not followed
-	Slots           string         `json:"slots,omitempty"`    // the conditions of its replication slots
-	Login           string         `json:"login,omitempty"`    // the conditions that hinder logins
-	Copied          int64          `json:"copied,omitempty"`   // bytes of a clone under way
-	ToCopy          int64          `json:"to_copy,omitempty"`  // the total bytes of that clone
-	WhyIneligible   string         `json:"unfit,omitempty"`    // why it must not become primary just now
-	Failure         string         `json:"why,omitempty"`      // see DescribeFailure
-	SettingWarnings []string       `json:"doubts,omitempty"`   // see SettingWarnings
-	Fault           string         `json:"sick,omitempty"`     // why it is unhealthy, with a hint
-	Watchdog        string         `json:"watchdog,omitempty"` // mode and state
-	Silent          bool           `json:"silent,omitempty"`   // The Raft leader misses its keepalives.
-	Suffrage        string         `json:"suffrage,omitempty"`
+	ReceiveLag     *int64         `json:"receive_lag,omitempty"`
+	ReplayLSN      string         `json:"replay_lsn,omitempty"`
+	ReplayLag      *int64         `json:"replay_lag,omitempty"`
+	Tags           map[string]any `json:"tags,omitempty"`
+	Zone           string         `json:"zone,omitempty"`
+	Version        string         `json:"version,omitempty"`
+	Fence          string         `json:"fence,omitempty"`
+	PendingRestart bool           `json:"pending_restart,omitempty"`
+	// PendingSettings lists the parameters that need a restart, with their current and new values.
+	PendingSettings string `json:"pending_settings,omitempty"`
+	SetAside        int    `json:"set_aside,omitempty"`
+	Delay           string `json:"delay,omitempty"` // recovery_min_apply_delay of a standby
+	// Upstream is the standby from which this member streams. It is empty if the member streams from the primary.
+	Upstream        string   `json:"upstream,omitempty"`
+	Fallback        string   `json:"fallback,omitempty"` // why the tag replicatefrom is not followed
+	Slots           string   `json:"slots,omitempty"`    // the problems of its replication slots
+	Login           string   `json:"login,omitempty"`    // the problems that prevent logins
+	Copied          int64    `json:"copied,omitempty"`   // bytes of a clone under way
+	ToCopy          int64    `json:"to_copy,omitempty"`  // the total bytes of that clone
+	WhyIneligible   string   `json:"unfit,omitempty"`    // why it cannot be promoted now
+	Failure         string   `json:"why,omitempty"`      // why its agent's actions keep failing
+	SettingWarnings []string `json:"doubts,omitempty"`   // the problems of its PostgreSQL settings
+	Fault           string   `json:"sick,omitempty"`     // why it is unhealthy, with a hint
+	Watchdog        string   `json:"watchdog,omitempty"` // mode and state
+	Silent          bool     `json:"silent,omitempty"`   // Its keepalives are overdue.
+	Suffrage        string   `json:"suffrage,omitempty"`
 
 	Progress progress.Stats `json:"progress,omitzero"` // of a clone, a rewind or a long replay
 }
 
-// Members lists the nodes by group, in each the primary first, then the synchronous standbys, then by name; arbiters
-// come last.
+// Members returns all nodes, sorted by group, with the arbiters last. Within a group the primary comes first, then the
+// synchronous standbys, then the other standbys. Ties are sorted by name.
 func Members(st Status) []Member {
 	s := st.State
 	out := make([]Member, 0, len(s.Nodes))
@@ -124,8 +126,8 @@ func newMember(st Status, n fsm.Node) Member {
 	return m
 }
 
-// reportOf returns a node's current report. Without a Raft leader the reports in the state are stale, so the result is
-// empty for all other nodes.
+// reportOf returns the last report of a node about its PostgreSQL. Without a Raft leader the reports in the replicated
+// state are stale, so reportOf then returns an empty report for every node but the answering node.
 func (st Status) reportOf(n fsm.Node) fsm.Report {
 	switch {
 	case !st.hasNoRaftLeader():
@@ -141,8 +143,9 @@ func (st Status) hasNoRaftLeader() bool {
 	return st.Raft.Leader == "" && (st.Raft.LastContact <= 0 || st.Raft.LastContact > silentAfter)
 }
 
-// Silence reports whether the Raft leader misses a node's keepalives, and for how long. The duration is 0 if the leader
-// has had no keepalive in its term. A follower knows this only for the members of its own group.
+// Silence returns the time since a node's last keepalive, and whether the keepalives are overdue. The duration is 0 if
+// the Raft leader has received no keepalive from the node in its term. A follower's status covers only the members of
+// the follower's own group.
 func (st Status) Silence(n fsm.NodeID) (time.Duration, bool) {
 	if !st.Raft.Leads {
 		ago := st.SilentMembers[n]
@@ -151,12 +154,12 @@ func (st Status) Silence(n fsm.NodeID) (time.Duration, bool) {
 	if len(st.SinceKeepalive) == 0 {
 		return 0, false
 	}
-	ago, heard := st.SinceKeepalive[n]
-	return ago, !heard || ago > silentAfter
+	ago, isKnown := st.SinceKeepalive[n]
+	return ago, !isKnown || ago > silentAfter
 }
 
-// IsUnfenced reports whether a former primary may still take writes: its node is silent, and by its last report no
-// sentinel would have stopped it.
+// IsUnfenced reports whether n is a former primary that may still accept writes. That is the case if the node sends no
+// keepalives, and its last report showed that the sentinel could not be relied on to stop PostgreSQL.
 func (st Status) IsUnfenced(n fsm.Node) bool {
 	_, silent := st.Silence(n.ID)
 	isFormerPrimary := n.Report.Role == fsm.RolePrimary && st.State.Groups[n.Group].Lease.Holder != n.ID
@@ -175,11 +178,12 @@ func roleOf(g fsm.Group, n fsm.Node) string {
 	return RoleStandby
 }
 
-func lagBehind(primary, at fsm.LSN) *int64 {
-	if at == 0 {
+// lagBehind returns the number of bytes by which a position is behind the primary, or nil if the position is unknown.
+func lagBehind(primary, position fsm.LSN) *int64 {
+	if position == 0 {
 		return nil
 	}
-	return new(max(int64(primary)-int64(at), 0))
+	return new(max(int64(primary)-int64(position), 0))
 }
 
 // TagMap returns the tags that are set, by their names in the configuration file.

@@ -2,10 +2,10 @@ package view
 
 import "slices"
 
-// ProblemCode identifies a kind of problem. ProblemKinds has all codes.
+// ProblemCode identifies a kind of problem, such as "no-primary". Alerts and scripts match on these codes.
 type ProblemCode string
 
-// These are the codes that the program treats specially.
+// These are the codes that the program refers to by name. The table ProblemKinds lists all codes.
 const (
 	ProblemNoLeader   ProblemCode = "no-leader"
 	ProblemStaleState ProblemCode = "old-picture"
@@ -26,8 +26,9 @@ const (
 	problemMaintenanceOverdue ProblemCode = "maintenance-overdue"
 )
 
-// ProblemKind is what all problems with one code have in common. In Reaction and Next, {group} and {node} stand for the
-// problem's group and node. In Next, {runbook} stands for the command that shows the runbook.
+// ProblemKind holds the severity, the runbook and the default texts for all problems with one code. In Reaction and
+// Next, {group} and {node} are placeholders for the problem's group and node. In Next, {runbook} is a placeholder for
+// the command that shows the runbook.
 type ProblemKind struct {
 	Code     ProblemCode
 	Grade    Grade
@@ -340,14 +341,16 @@ func problemKindIndex(code ProblemCode) int {
 	return slices.IndexFunc(ProblemKinds, func(k ProblemKind) bool { return k.Code == code })
 }
 
-// affectsHealth reports whether the problem keeps the cluster from being healthy. Two risks cover a past period and
-// outlast their cause. They do not count, because a playbook that waits for health would wait for that period to end.
+// affectsHealth reports whether the problem makes the cluster count as unhealthy. Notes do not. Neither do slow Raft
+// commits and repeated failovers, which stay listed for a while after their cause is gone: a playbook that waits for a
+// healthy cluster would be delayed needlessly.
 func (p Problem) affectsHealth() bool {
 	return p.Grade != Note && p.Code != problemSlowRaft && p.Code != problemPrimaryFlaps
 }
 
-// FailsCheck reports whether the problem makes 'status --check' exit with 1. That is so if clients cannot write, and if
-// acknowledged commits may be missing from a standby or a logical consumer that was promised to have them.
+// FailsCheck reports whether the problem makes 'matriarch status --check' exit with status 1. That is the case if
+// clients cannot write, or if acknowledged commits may be missing from a synchronous standby or from the consumer of a
+// logical slot.
 func (p Problem) FailsCheck() bool {
 	return p.Grade == Down || p.Code == problemSyncOverridden || p.Code == problemSlotUnsafe
 }

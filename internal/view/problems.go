@@ -15,7 +15,7 @@ import (
 // Grade is the severity of a problem. The empty grade means that there is no problem.
 type Grade string
 
-// These are the grades. Down and Risk page an operator.
+// These are the grades. Down and Risk are meant to alert the operator on call.
 const (
 	Down Grade = "down" // clients cannot write, or cannot within seconds
 	Risk Grade = "risk" // clients can write, but a safeguard is missing
@@ -25,8 +25,8 @@ const (
 // Sign returns the character that marks the grade where there is no colour.
 func (g Grade) Sign() string { return map[Grade]string{Down: "X", Risk: "!", Note: "-"}[g] }
 
-// Problem is one item of what status lists: something that is wrong, or that an operator should know. Its sentences
-// begin in lower case and have no full stop.
+// Problem is one entry in the list that 'matriarch status' prints: something that is wrong, or that an operator should
+// know. Its texts begin in lower case and have no full stop.
 type Problem struct {
 	Code     ProblemCode `json:"code"`
 	Grade    Grade       `json:"grade"`
@@ -38,18 +38,19 @@ type Problem struct {
 	Next     string      `json:"next"`           // the operator's next step
 	Runbook  string      `json:"runbook"`        // a name for 'matriarch runbook'
 
-	// Headline is Text without the group's number in front, and without details such as a tool's whole message.
+	// Headline is a short form of Text, without the prefix "group N: " and without details such as a tool's error
+	// output.
 	Headline string `json:"-"`
-	// Step is Next in its parts, for a front end that sets a command apart.
+	// Step is Next, split into the advice and the command, so that a front end can highlight the command.
 	Step NextStep `json:"-"`
-	// Help is the command that shows the runbook. It is empty if Next has that command.
+	// Help is the command that shows the runbook. It is empty if Next already includes that command.
 	Help string `json:"-"`
 }
 
-// Key identifies a problem for as long as it lasts.
+// Key returns a string of the problem's code, group and node, which identifies the same problem in successive statuses.
 func (p Problem) Key() string { return fmt.Sprintf("%s/%d/%s", p.Code, p.Group, p.Node) }
 
-// problemFinder collects the problems of one status.
+// problemFinder examines one node's status and collects the cluster's problems.
 type problemFinder struct {
 	st      Status
 	cluster Cluster
@@ -76,12 +77,14 @@ func (f *problemFinder) addForCluster(code ProblemCode, format string, args ...a
 	return f.add(code, fsm.NoGroup, "", format, args...)
 }
 
-// addAboutGroup records a problem whose sentence has the group as its subject. The format continues "group 1 ".
+// addAboutGroup records a problem whose text has the group as its subject, as in "group 1 has no primary". The format
+// gives the words after the group's number.
 func (f *problemFinder) addAboutGroup(code ProblemCode, group fsm.GroupID, format string, args ...any) *Problem {
 	return f.add(code, group, "", fmt.Sprintf("group %d %s", group, format), args...)
 }
 
-// addForGroup records a problem whose text, but not its headline, begins with "group 1: ".
+// addForGroup records a problem in a group. The prefix "group N: " is added to the problem's text, but not to its
+// headline.
 func (f *problemFinder) addForGroup(code ProblemCode, group fsm.GroupID, format string, args ...any) *Problem {
 	p := f.add(code, group, "", format, args...)
 	p.Text = fmt.Sprintf("group %d: %s", group, p.Text)
@@ -104,7 +107,7 @@ func (f *problemFinder) timeAgo(age time.Duration) time.Time {
 	return f.st.At.Add(-age)
 }
 
-// findProblems returns the problems of a cluster in the order of ProblemKinds.
+// findProblems returns the problems of a cluster, the most severe first.
 func findProblems(st Status, c Cluster) []Problem {
 	f := &problemFinder{st: st, cluster: c}
 	f.checkSuperseded()
@@ -143,7 +146,9 @@ func findProblems(st Status, c Cluster) []Problem {
 		}
 		out = append(out, *p)
 	}
-	slices.SortStableFunc(out, func(a, b Problem) int { return cmp.Compare(problemKindIndex(a.Code), problemKindIndex(b.Code)) })
+	slices.SortStableFunc(out, func(a, b Problem) int {
+		return cmp.Compare(problemKindIndex(a.Code), problemKindIndex(b.Code))
+	})
 	return out
 }
 
@@ -153,12 +158,14 @@ func (f *problemFinder) isDown(g fsm.GroupID) bool {
 	})
 }
 
-// MayStillAcceptWrites reports whether clients may still write although the problem has the grade Down.
+// MayStillAcceptWrites reports whether the outage is only suspected. The primary is silent or unhealthy, so the problem
+// has the grade Down, but clients may still be able to write.
 func (p Problem) MayStillAcceptWrites() bool {
 	return p.Code == problemPrimarySilent || p.Code == problemPrimaryUnhealthy
 }
 
-// slowTick is the limit of the alert MatriarchSlowTick.
+// slowTick is the duration above which a Raft commit is reported as slow. The Prometheus alert MatriarchSlowTick uses
+// the same threshold.
 const slowTick = time.Second
 
 func (f *problemFinder) checkRaft() {
@@ -190,7 +197,8 @@ func (f *problemFinder) checkRaft() {
 		f.addForCluster(ProblemStaleState, "the Raft leader %s did not answer, and %s may not know of every trouble",
 			r.Leader, st.Name)
 	case st.Raft.SlowestTick > slowTick:
-		f.addForCluster(problemSlowRaft, "a Raft commit took %.1f s within the last minute", st.Raft.SlowestTick.Seconds())
+		f.addForCluster(problemSlowRaft, "a Raft commit took %.1f s within the last minute",
+			st.Raft.SlowestTick.Seconds())
 	}
 	if st.State.Nodes[st.Raft.Leader].IsArbiter() {
 		f.add("arbiter-leads", fsm.NoGroup, r.Leader, "the arbiter %s is the Raft leader and cannot elect primaries",

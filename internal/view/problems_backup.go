@@ -10,10 +10,11 @@ import (
 
 const (
 	maxBackupAge    = 36 * time.Hour // as in the alert MatriarchNoBackup
-	maxMissedPoints = 3              // A switchover or high load can cost one or two.
+	maxMissedPoints = 3              // A switchover or high load can cause one or two restore points to be skipped.
 )
 
-// checkArchive adds the defects that the primary has found in the group's archive.
+// checkArchive adds the problems of a group's WAL archive: unusable repositories, missing segments, and timelines that
+// another server has archived.
 func (f *problemFinder) checkArchive(g fsm.Group) {
 	for _, r := range g.Backups.Repositories {
 		if !r.IsUsable() {
@@ -92,8 +93,9 @@ func repositoryWithoutBackup(g fsm.Group) (fsm.Repository, bool) {
 	return fsm.Repository{}, false
 }
 
-// checkRestorePoints adds a problem if several scheduled restore points in a row were skipped. If there is no point at
-// all, it counts from when every group had a backup, because an earlier point would be useless.
+// checkRestorePoints adds a problem if several scheduled restore points in a row were skipped. If no restore point
+// exists, the delay is measured from the time at which every group had a backup, because an earlier restore point would
+// be useless.
 func (f *problemFinder) checkRestorePoints() {
 	s := f.st.State
 	every := s.Cluster.Settings.Backups.PointEvery
@@ -121,7 +123,8 @@ func (f *problemFinder) checkRestorePoints() {
 	}
 }
 
-// RestoreTestFailure returns why the last restore test failed, in any of the repositories, or an empty string.
+// RestoreTestFailure says why the last restore test of any of the group's repositories failed. It returns "" if no such
+// test failed.
 func RestoreTestFailure(b fsm.GroupBackups) string {
 	for _, r := range b.Repositories {
 		if !r.TestFailure.IsZero() && len(b.Repositories) > 1 {

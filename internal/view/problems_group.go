@@ -25,7 +25,7 @@ func (f *problemFinder) checkGroup(g Group) {
 	f.checkSettings(raw)
 }
 
-// checkWrites adds the problem that keeps a group from taking writes. It reports whether there is none.
+// checkWrites adds a problem if the group cannot accept writes. It returns true if the group accepts writes.
 func (f *problemFinder) checkWrites(g Group, raw fsm.Group) bool {
 	lost := f.primaryLostAt(raw)
 	switch k := raw.Sync.Target().K; {
@@ -47,14 +47,15 @@ func (f *problemFinder) checkWrites(g Group, raw fsm.Group) bool {
 		p := f.addForGroup(problemPrimaryOpening, g.ID, "clients wait while %s becomes primary", g.Primary)
 		p.Node, p.Since = g.Primary, lost
 	case !raw.Sync.Unknown && !raw.IsSyncEstablished() && k > 0:
-		f.addForGroup(problemPrimaryOpening, g.ID, "commits on %s wait for its first standby", g.Primary).Node = g.Primary
+		p := f.addForGroup(problemPrimaryOpening, g.ID, "commits on %s wait for its first standby", g.Primary)
+		p.Node = g.Primary
 	default:
 		return true
 	}
 	return false
 }
 
-// primaryLostAt returns when the group lost its last open primary. Failed promotions since then do not count.
+// primaryLostAt returns when the group last lost a writable primary. Failed promotions since then are ignored.
 func (f *problemFinder) primaryLostAt(g fsm.Group) time.Time {
 	var end fsm.HistoryEntry
 	for _, h := range slices.Backward(f.st.State.History[g.ID]) {
@@ -75,7 +76,8 @@ func (f *problemFinder) primaryLostAt(g fsm.Group) time.Time {
 	return time.Time{} // The history does not reach back that far.
 }
 
-// explainElection says what the election of a primary waits for.
+// explainElection sets the Reaction and the Step of a "no-primary" problem, according to what the election of a new
+// primary is waiting for.
 func (f *problemFinder) explainElection(p *Problem, g fsm.Group) {
 	s, plan := f.st.State, f.st.LeaderDecisions[g.ID]
 	missing := f.silentMembers(g.ID, func(id fsm.NodeID) bool {
@@ -103,7 +105,7 @@ func (f *problemFinder) explainElection(p *Problem, g fsm.Group) {
 	}
 }
 
-// silentMembers returns the names of the group's silent members that are needed.
+// silentMembers returns the names of the group's members whose keepalives are overdue and for which isNeeded is true.
 func (f *problemFinder) silentMembers(g fsm.GroupID, isNeeded func(fsm.NodeID) bool) (names []string) {
 	for _, n := range f.st.State.Members(g) {
 		if _, silent := f.st.Silence(n.ID); silent && isNeeded(n.ID) {
@@ -143,7 +145,8 @@ func (f *problemFinder) checkDurability(g Group, raw fsm.Group) {
 	}
 }
 
-// degradedHint returns the next step for the member that needs an operator most.
+// degradedHint returns the operator's next step for a group with too few synchronous standbys. The step concerns the
+// member in the worst state: down, then not streaming, then lagging, then being rebuilt.
 func (f *problemFinder) degradedHint(g fsm.GroupID) NextStep {
 	var down, stuck, lagging, rebuilding NextStep
 	for _, m := range f.cluster.Members {
@@ -176,7 +179,8 @@ func (f *problemFinder) unreplicatedSince(g fsm.Group) time.Time {
 	return time.Time{}
 }
 
-// checkPolicy adds the problems that follow from an operator's settings and requests.
+// checkPolicy adds the problems that result from an operator's settings and requests, such as disabled failover,
+// maintenance or a running restore.
 func (f *problemFinder) checkPolicy(g Group, raw fsm.Group) {
 	if g.Paused {
 		p := f.addForGroup(problemPaused, g.ID, "automatic_failover is off")
@@ -192,7 +196,8 @@ func (f *problemFinder) checkPolicy(g Group, raw fsm.Group) {
 	switch m := g.Maintenance; {
 	case m == nil:
 	case f.st.At.After(m.Until):
-		p := f.addAboutGroup(problemMaintenanceOverdue, g.ID, "is under maintenance by %s, which should have ended %s ago",
+		p := f.addAboutGroup(problemMaintenanceOverdue, g.ID,
+			"is under maintenance by %s, which should have ended %s ago",
 			wording.Author(m.By), Span(f.st.At.Sub(m.Until)))
 		p.Since = m.Until
 	default:
@@ -216,7 +221,7 @@ func (f *problemFinder) addSlowFailover(g fsm.Group, why string) {
 		p.Step = NextStep{"join another host to the group", "matriarch token create"}
 		return
 	}
-	if g.Sync.Target().K == 0 { // No standby could take over, however long it waited.
+	if g.Sync.Target().K == 0 { // No standby could take over, even after the lease expires.
 		p := f.addAboutGroup("slow-failover", g.ID, "cannot fail over while it has no synchronous standby")
 		p.Reaction = "waits for the primary to return if it fails"
 		return
@@ -231,7 +236,8 @@ func (f *problemFinder) addSlowFailover(g fsm.Group, why string) {
 	f.addForGroup("slow-failover", g.ID, "a failover would wait for the lease (%s): %s", Span(g.Lease.TTL), why)
 }
 
-// A loss of the primary is listed for recentChangeWindow. A group with more than maxLossesPerHour is flapping.
+// A completed failover stays in the list of problems for recentChangeWindow. A group that loses its primary more than
+// maxLossesPerHour times in an hour is reported as flapping.
 const (
 	recentChangeWindow = 10 * time.Minute
 	maxLossesPerHour   = 4

@@ -10,7 +10,8 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// These limits match the alerts MatriarchLag (bytes) and MatriarchLeaseShort (a fraction of the TTL).
+// A standby is reported if it lags by more than lagLimit bytes. A primary is reported if less than lateRenewalFraction
+// of its lease TTL is left. The alerts MatriarchLag and MatriarchLeaseShort use the same thresholds.
 const (
 	lagLimit            = 256 << 20
 	lateRenewalFraction = 0.45
@@ -86,7 +87,8 @@ func (f *problemFinder) checkStandby(m Member, n fsm.Node, g fsm.Group) {
 	case n.Report.Role == fsm.RolePrimary && g.Maintenance != nil:
 		f.addForMember(m, "two-primaries", "%s was made writable by hand, beside the primary of group %d", m.Name,
 			m.Group)
-	case m.State == fsm.StateArchiveRecovery || m.State == fsm.StateReplaying: // It is configured that way.
+	// The standby is configured not to stream.
+	case m.State == fsm.StateArchiveRecovery || m.State == fsm.StateReplaying:
 	case m.State == fsm.StateRunning && m.Failure == "" && f.hasNoUpstream(g): // The primary has the problem.
 	case m.State != fsm.StateStreaming:
 		if m.State == fsm.StateRunning {
@@ -102,8 +104,9 @@ func (f *problemFinder) checkStandby(m Member, n fsm.Node, g fsm.Group) {
 		case m.isRebuilding():
 			p.Step = m.rebuildHint()
 		}
-	case n.Report.Cascades || m.Delay != "": // It is not meant to be synchronous.
-	case decide.InPrimaryZone(f.st.State, g.Lease.Holder, n): // It is synchronous only when too few others are.
+	case n.Report.Cascades || m.Delay != "": // The standby is not meant to be synchronous.
+	// The standby is synchronous only if other zones have too few standbys.
+	case decide.InPrimaryZone(f.st.State, g.Lease.Holder, n):
 	case m.Role == RoleStandby && !n.Tags.NoSync && g.Mode != fsm.Off:
 		f.addForMember(m, "not-synchronous", "%s streams but is not synchronous yet", m.Name)
 	}
@@ -133,7 +136,7 @@ func (f *problemFinder) addUnhealthyMember(m Member, n fsm.Node) {
 		return
 	}
 	switch plan := f.st.LeaderDecisions[m.Group]; plan.Class {
-	case decide.ClassUnhealthyStays: // Only the leader's rule knows the reason.
+	case decide.ClassUnhealthyStays: // Only the Raft leader's decision has the reason.
 		p.Text = plan.Reason
 		p.Reaction = "leaves {node} primary (" + plan.Rule + ")"
 		p.Step = NextStep{"repair the host, or", "matriarch failover --group {group}"}

@@ -7,22 +7,23 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// RejoinHint tells an operator how a superseded node joins the newer incarnation.
-func RejoinHint(by fsm.Superseded) NextStep {
+// RejoinHint returns the steps by which a node joins the new cluster, after 'matriarch recover' has replaced the node's
+// old cluster.
+func RejoinHint(successor fsm.Superseded) NextStep {
 	return NextStep{
-		"get a token on " + by.Node + " (matriarch token create), stop matriarch here, and run",
-		"matriarch join " + by.Address + " --token TOKEN",
+		"get a token on " + successor.Node + " (matriarch token create), stop matriarch here, and run",
+		"matriarch join " + successor.Address + " --token TOKEN",
 	}
 }
 
-// ZoneWarning is a zone whose loss would leave a group without a primary.
+// ZoneWarning reports that the loss of one failure zone would leave a group without a primary.
 type ZoneWarning struct {
 	Group fsm.GroupID // fsm.NoGroup: every group
 	Text  string
 	Hint  NextStep
 }
 
-// ZoneWarnings words decide.ZoneRisks for status and doctor.
+// ZoneWarnings returns a warning and a remedy for each failure zone whose loss would leave a group without a primary.
 func ZoneWarnings(st Status) (warnings []ZoneWarning) {
 	for _, risk := range decide.ZoneRisks(st.State, st.Raft.voters()) {
 		who, why, hint := fmt.Sprintf("group %d", risk.Group), "", NextStep{}

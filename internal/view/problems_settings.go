@@ -8,7 +8,8 @@ import (
 	"matriarch/fsm"
 )
 
-// hostSizedSettings depend on the size of a host, so members may differ in them.
+// hostSizedSettings are the PostgreSQL parameters that depend on a host's hardware. A difference between members is not
+// reported for these parameters.
 var hostSizedSettings = []string{
 	"shared_buffers", "effective_cache_size", "work_mem", "maintenance_work_mem", "autovacuum_work_mem",
 	"logical_decoding_work_mem", "temp_buffers", "huge_pages", "max_wal_size", "min_wal_size", "wal_buffers",

@@ -7,19 +7,22 @@ import (
 	"matriarch/fsm"
 )
 
-// settleTime is how long a new Raft leader needs to hear every node and to check the Citus metadata.
+// settleTime is how long a new Raft leader needs to receive a keepalive from every node and to check the Citus
+// metadata.
 const settleTime = 5 * time.Second
 
-// ProblemTracker remembers the start times that the replicated state does not record. The zero value is ready for use.
+// ProblemTracker records when each problem first appeared in a node's status, because the replicated state has no start
+// time for many problems. The zero value is ready for use.
 type ProblemTracker struct {
 	leader       fsm.NodeID
-	steadySince  time.Time // since when statuses have arrived without a gap under this leader
+	steadySince  time.Time // the start of the unbroken series of statuses under this Raft leader
 	lastStatusAt time.Time
 	startTimes   map[string]time.Time
 }
 
-// Observe takes a node's next status and returns the value for Status.ProblemStarts. A problem that may have begun
-// unobserved gets the zero time, because an unknown time is better than a wrong one.
+// Observe records the problems in a node's newest status, and returns their start times by Problem.Key. A problem that
+// may have begun before the tracker could see it gets the zero time, because an unknown time is better than a wrong
+// time.
 func (o *ProblemTracker) Observe(st Status) map[string]time.Time {
 	gap := st.At.Sub(o.lastStatusAt) > settleTime
 	if gap {

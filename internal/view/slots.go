@@ -9,7 +9,8 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// SlotKind classifies a group's slot as "member", "permanent", "citus" or "other".
+// SlotKind classifies a replication slot by its name: "member" for a standby's slot, "permanent" for a slot that
+// Matriarch keeps across failovers, "citus" for a slot of Citus, and otherwise "other".
 func SlotKind(g fsm.Group, name string) string {
 	switch {
 	case strings.HasPrefix(name, pgconf.SlotPrefix):
@@ -22,13 +23,15 @@ func SlotKind(g fsm.Group, name string) string {
 	return "other"
 }
 
-// UnsafeSlotText describes the risk to the consumer of a slot for which Slot.IsUnsafe holds.
+// UnsafeSlotText returns the warning for an unsafe replication slot. A slot is unsafe if its consumer may have read WAL
+// from the former primary that the new primary does not have.
 func UnsafeSlotText(group fsm.GroupID, s fsm.Slot) string {
 	return fmt.Sprintf("slot %s of group %d is unsafe: its consumer has skipped changes if it had read beyond %s "+
 		"before the primary changed", s.Name, group, s.Unsafe.LSN)
 }
 
-// UnsafeSlotHint says how to resynchronize the consumer of an unsafe slot.
+// UnsafeSlotHint says how to resynchronize the consumer of a replication slot that may have skipped changes in a
+// failover.
 func UnsafeSlotHint(group fsm.GroupID, s fsm.Slot) string {
 	return fmt.Sprintf("stop the consumer, run 'matriarch slots reset %s --group %d', then copy its data again",
 		s.Name, group)
@@ -43,9 +46,9 @@ func (f *problemFinder) checkUnsafeSlots(g fsm.Group) {
 	}
 }
 
-// MissingSlotWarnings returns one warning for each permanent slot that another worker group has and group id does not.
-// The first worker group is compared with the coordinator, which has held the shards so far. A slot belongs to one
-// group, so its consumer stops seeing the changes of a shard that moves to a group without the slot.
+// MissingSlotWarnings returns a warning for each permanent replication slot that exists in another worker group but not
+// in the given group. If there is no other worker group, the coordinator's slots are compared instead. A slot's
+// consumer would miss the changes of a shard that moves to a group without the slot.
 func MissingSlotWarnings(s *fsm.State, id fsm.GroupID) []string {
 	others := slices.DeleteFunc(slices.Clone(s.GroupIDs()), func(other fsm.GroupID) bool {
 		return other == 0 || other == id

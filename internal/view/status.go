@@ -16,7 +16,8 @@ import (
 	"matriarch/internal/view/wording"
 )
 
-// Status is what one node knows: its copy of the replicated state, its view of Raft, and its own state.
+// Status is one node's answer to a status request. It holds the node's copy of the replicated state, the node's view of
+// Raft, and the state of its agent and its PostgreSQL.
 type Status struct {
 	Node         fsm.NodeID `json:"node"`
 	Name         string     `json:"name"`
@@ -25,30 +26,34 @@ type Status struct {
 	AgentStarted time.Time  `json:"began,omitzero"` // when its agent started
 	State        *fsm.State `json:"state"`
 	Raft         Raft       `json:"raft"`
-	Self         *Self      `json:"self,omitempty"` // nil until the first decision
+	Self         *Self      `json:"self,omitempty"` // nil until the agent's loop has run once
 	// SinceKeepalive has the time since each node's last keepalive. Only the Raft leader sets it.
 	SinceKeepalive map[fsm.NodeID]time.Duration `json:"heard_ns,omitempty"`
 	// RestorePointError says why the last scheduled restore point was skipped. Only the Raft leader sets it.
 	RestorePointError string `json:"no_point,omitempty"`
 	// ProblemStarts has the start times of problems, by Problem.Key. Only voters set it.
 	ProblemStarts map[string]time.Time `json:"onsets,omitempty"`
-	// SilentMembers has the silent members of a follower's group, and the time since their last keepalives.
+	// SilentMembers lists the members of this node's group whose keepalives are overdue, with the time since each
+	// member's last keepalive. It is used when the node is a Raft follower.
 	SilentMembers   map[fsm.NodeID]time.Duration    `json:"missed_ns,omitempty"`
 	LeaderDecisions map[fsm.GroupID]leader.Decision `json:"plans,omitempty"`    // on the leader
 	Metadata        *leader.MetadataReport          `json:"metadata,omitempty"` // on the leader
-	Proxy           []proxy.ListenerStats           `json:"proxy,omitempty"`    // the node's listeners for clients
+	// the statistics of each port of the node's proxy
+	Proxy []proxy.ListenerStats `json:"proxy,omitempty"`
 	// Backup is the progress line of the backup or restore that the node is running.
 	Backup   string         `json:"backup,omitempty"`
-	Progress progress.Stats `json:"progress,omitzero"` // the numbers behind Backup
+	Progress progress.Stats `json:"progress,omitzero"` // the progress of that backup or restore, as numbers
 	Backlog  ArchiveBacklog `json:"log,omitzero"`
 
-	// Superseded is the newer incarnation that has replaced the node's cluster; nil if the node knows of none.
+	// Superseded is set if 'matriarch recover' has replaced the node's cluster with a newer incarnation, and the node
+	// knows of the replacement.
 	Superseded *fsm.Superseded `json:"superseded,omitempty"`
-	// LogLoss says, by node name, why a node does not vote: its Raft log is "missing" or "outdated". A node reports
-	// itself, and admin.Client adds the nodes whose answers it could not use.
+	// LogLoss maps the name of each node that refuses to vote in Raft elections to the reason: its Raft log is
+	// "missing" or "outdated". A node lists only itself. admin.Client adds the entries of the other nodes that answered
+	// without a usable state.
 	LogLoss map[string]string `json:"log_loss,omitempty"`
 
-	// Zone is the reader's time zone, for the times within sentences. Only the command line knows it; nil means UTC.
+	// Zone is the time zone in which messages show times. Only the command line sets it; nil means UTC.
 	Zone *time.Location `json:"-"`
 }
 
@@ -60,15 +65,19 @@ type ArchiveBacklog struct {
 
 // Raft is the state of the Raft cluster as the node sees it.
 type Raft struct {
-	Leader      fsm.NodeID            `json:"leader"` // empty: none is known
-	Leads       bool                  `json:"leads"`  // This node is the leader.
-	State       string                `json:"state"`  // leader, follower, candidate
-	Term        uint64                `json:"term"`
-	Applied     uint64                `json:"applied"` // last log entry in State
-	Commit      uint64                `json:"commit"`
-	Suffrage    map[fsm.NodeID]string `json:"suffrage"`        // voter or nonvoter
-	LastContact time.Duration         `json:"last_contact_ns"` // 0 on the leader; negative: no contact yet
-	SlowestTick time.Duration         `json:"slowest_tick_ns"` // of the last minute, on the leader
+	Leader   fsm.NodeID            `json:"leader"` // empty: none is known
+	Leads    bool                  `json:"leads"`  // This node is the leader.
+	State    string                `json:"state"`  // leader, follower, candidate
+	Term     uint64                `json:"term"`
+	Applied  uint64                `json:"applied"` // the index of the last Raft log entry that the node has applied
+	Commit   uint64                `json:"commit"`
+	Suffrage map[fsm.NodeID]string `json:"suffrage"` // voter or nonvoter
+	// LastContact is the time since the last contact with the Raft leader. It is 0 on the leader, and negative before
+	// the first contact.
+	LastContact time.Duration `json:"last_contact_ns"`
+	// SlowestTick is the longest time, within the last minute, that the Raft leader took to commit one of its periodic
+	// lease renewals. Only the leader sets it.
+	SlowestTick time.Duration `json:"slowest_tick_ns"`
 }
 
 func (r Raft) voters() (ids []fsm.NodeID) {
@@ -80,53 +89,58 @@ func (r Raft) voters() (ids []fsm.NodeID) {
 	return ids
 }
 
-// Self is the state of the node's agent and of its PostgreSQL.
+// Self is the local state of the answering node: the last decision of its agent, its lease, its sentinel and its
+// PostgreSQL.
 type Self struct {
-	Age           time.Duration      `json:"age_ns"` // of the newest decision
+	Age           time.Duration      `json:"age_ns"` // the time since the agent's last decision
 	Rule          string             `json:"rule"`
 	Name          string             `json:"name"`
 	Reason        string             `json:"reason"`
-	Since         time.Time          `json:"since"`          // when this rule began to hold
+	Since         time.Time          `json:"since"`          // when the agent began to follow Rule
 	PastDecisions []agent.Decision   `json:"past,omitempty"` // newest last
-	Job           fsm.NodeState      `json:"job,omitempty"`  // action under way
+	Job           fsm.NodeState      `json:"job,omitempty"`  // the running action, such as a clone
 	LastFailure   string             `json:"failed,omitempty"`
-	Instance      string             `json:"instance"`      // of the sentinel
+	Instance      string             `json:"instance"`      // identifies the sentinel process
 	LeaseLeft     time.Duration      `json:"lease_left_ns"` // 0: none
-	Epoch         fsm.Epoch          `json:"epoch"`         // that PostgreSQL was promoted under
+	Epoch         fsm.Epoch          `json:"epoch"`         // the epoch of PostgreSQL's promotion
 	Writable      bool               `json:"writable"`      // according to the sentinel
 	Processes     Processes          `json:"processes"`
 	Postmaster    int                `json:"postmaster"` // pid, 0: no process of PostgreSQL
 	Sentinel      string             `json:"sentinel"`   // ok, silent or gone
 	Report        fsm.Report         `json:"report"`
-	SetAside      []string           `json:"set_aside,omitempty"` // the paths of data that was set aside
+	SetAside      []string           `json:"set_aside,omitempty"` // the data that was renamed instead of deleted
 	Cloned        *agent.CloneResult `json:"cloned,omitempty"`    // the last clone since the agent started
 	Postgres      Postgres           `json:"postgres"`
-	Failsafe      *agent.Failsafe    `json:"failsafe,omitempty"` // nil: off, and no pledge is in force
+	// Failsafe is nil if failsafe mode is off and the node has no valid promise to a primary to remain a standby.
+	Failsafe *agent.Failsafe `json:"failsafe,omitempty"`
 
-	Slots     []decide.ObservedSlot `json:"slots,omitempty"`     // replication slots of this server
-	Databases []string              `json:"databases,omitempty"` // of the settings, once this primary has them all
+	Slots []decide.ObservedSlot `json:"slots,omitempty"` // replication slots of this server
+	// Databases repeats the cluster setting "databases", once this primary has created all the databases.
+	Databases []string `json:"databases,omitempty"`
 }
 
-// Processes has the process ids and the start time that the agent's snapshot does not have.
+// Processes holds the process IDs of the agent and the sentinel, and the start time of the postmaster.
 type Processes struct {
 	Agent             int       `json:"agent"`
 	Sentinel          int       `json:"sentinel"`
 	PostmasterStarted time.Time `json:"postmaster_started,omitzero"`
 }
 
-// Postgres is the state that the server reports.
+// Postgres is the state of the node's PostgreSQL server, as the agent last observed it.
 type Postgres struct {
-	Reachable         bool     `json:"reachable"`
-	UnreachableReason string   `json:"why,omitempty"` // why the server is not reachable
-	InRecovery        bool     `json:"in_recovery"`
-	Streaming         bool     `json:"streaming"`
-	Phase             string   `json:"phase,omitempty"` // which clients it admits: closed, members, open
-	Senders           []Sender `json:"senders,omitempty"`
+	Reachable         bool   `json:"reachable"`
+	UnreachableReason string `json:"why,omitempty"` // why the server is not reachable
+	InRecovery        bool   `json:"in_recovery"`
+	Streaming         bool   `json:"streaming"`
+	// Phase says how far the server has opened: "closed", "members" (other nodes may replicate), or "open" (clients may
+	// write).
+	Phase   string   `json:"phase,omitempty"`
+	Senders []Sender `json:"senders,omitempty"`
 
 	Replay agent.Replay `json:"replay,omitzero"` // of a standby
 }
 
-// Sender is one standby as the primary sees it.
+// Sender is the primary's view of the replication connection to one standby.
 type Sender struct {
 	Node      fsm.NodeID    `json:"node"`
 	Streaming bool          `json:"streaming"`
@@ -134,7 +148,8 @@ type Sender struct {
 	Missing   time.Duration `json:"missing_ns"`
 }
 
-// DescribeLogLoss names the nodes of LogLoss and their reasons in one sentence, which is empty if there are none.
+// DescribeLogLoss returns a message that names each node that does not vote because its Raft log is missing or
+// outdated. The message is empty if there is no such node.
 func (st Status) DescribeLogLoss() string {
 	var parts []string
 	for _, name := range slices.Sorted(maps.Keys(st.LogLoss)) {
@@ -143,8 +158,8 @@ func (st Status) DescribeLogLoss() string {
 	return strings.Join(parts, "; ")
 }
 
-// NewSelf converts the agent's snapshot, or returns nil if there is none. It subtracts the snapshot's age from the
-// remaining time of the lease.
+// NewSelf converts the agent's snapshot to a Self, and returns nil for a nil snapshot. The remaining time of the lease
+// is reduced by the snapshot's age.
 func NewSelf(snap *agent.Snapshot, now time.Time, p Processes) *Self {
 	if snap == nil {
 		return nil
@@ -163,7 +178,7 @@ func NewSelf(snap *agent.Snapshot, now time.Time, p Processes) *Self {
 	if v.State != nil && !v.RolesEnsuredEpoch.IsZero() && v.RolesEnsuredEpoch == v.Sentinel.Epoch {
 		s.Databases = v.State.Cluster.Settings.Databases
 	}
-	if n := len(snap.Decisions); n > 0 { // The last decision is that of the present rule.
+	if n := len(snap.Decisions); n > 0 { // The last decision records when the current rule first matched.
 		s.Since = snap.Decisions[n-1].At
 	}
 	switch {
@@ -173,8 +188,8 @@ func NewSelf(snap *agent.Snapshot, now time.Time, p Processes) *Self {
 		s.Sentinel = fmt.Sprintf("silent for %s", v.Sentinel.Silent.Round(100*time.Millisecond))
 	}
 	s.Postgres = Postgres{
-		Reachable: v.PG.Reachable, UnreachableReason: v.PG.UnreachableReason, InRecovery: v.PG.InRecovery, Streaming: v.PG.Streaming,
-		Phase: string(v.Conf.Phase), Replay: snap.Observed.Replay,
+		Reachable: v.PG.Reachable, UnreachableReason: v.PG.UnreachableReason, InRecovery: v.PG.InRecovery,
+		Streaming: v.PG.Streaming, Phase: string(v.Conf.Phase), Replay: snap.Observed.Replay,
 	}
 	for _, x := range v.PG.Senders {
 		sender := Sender{Node: x.Node, Streaming: x.Streaming, Lag: x.Lag, Missing: x.Missing}
@@ -183,7 +198,8 @@ func NewSelf(snap *agent.Snapshot, now time.Time, p Processes) *Self {
 	return s
 }
 
-// OwnNode returns the answering node's entry in the state. It reports false until the node has that entry.
+// OwnNode returns the answering node's entry in the replicated state. It reports false if the node's copy of the state
+// has no such entry yet.
 func (st Status) OwnNode() (fsm.Node, bool) {
 	if st.State == nil {
 		return fsm.Node{}, false
@@ -192,8 +208,8 @@ func (st Status) OwnNode() (fsm.Node, bool) {
 	return n, ok
 }
 
-// Writable reports whether clients may write on this node: its lease is valid, and PostgreSQL is open under that lease.
-// Otherwise it also returns the reason.
+// Writable reports whether clients may write on this node: the node holds a valid lease, and its PostgreSQL was
+// promoted under that lease and has been opened for writes. If clients may not write, the string gives the reason.
 func (st Status) Writable() (bool, string) {
 	n, ok := st.OwnNode()
 	if !ok {
@@ -215,7 +231,8 @@ func (st Status) Writable() (bool, string) {
 	return true, ""
 }
 
-// WithoutSecrets returns a copy that may be sent to clients. The copy has no hashes of tokens and no remembered requests.
+// WithoutSecrets returns a copy of the status that may be sent to clients. The copy omits the hashes of tokens, and the
+// stored results that serve to deduplicate requests.
 func (st Status) WithoutSecrets() Status {
 	if st.State == nil {
 		return st

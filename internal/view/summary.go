@@ -12,22 +12,24 @@ import (
 	"matriarch/internal/view/wording"
 )
 
-// Summary answers the first questions of an operator who was paged. It gives ages rather than times, so that it does
-// not depend on a time zone.
+// Summary is the short text at the top of 'matriarch status' and the web page. It says whether clients can write, what
+// Matriarch is doing, and what the operator should do. It gives ages rather than times, so that it does not depend on a
+// time zone.
 type Summary struct {
 	Grade      Grade         `json:"grade,omitempty"` // of the headline; empty: all is well
-	Sign       string        `json:"sign,omitempty"`  // X down, ! risk, = no automatic failover, ? old picture
+	Sign       string        `json:"sign,omitempty"`  // X down, ! risk, = no automatic failover, ? stale state
 	Headline   string        `json:"headline"`        // whether clients can write
 	Reaction   string        `json:"now,omitempty"`   // what Matriarch does; empty: nothing is under way
-	Next       string        `json:"you,omitempty"`   // the reader's next step; empty: none
+	Next       string        `json:"you,omitempty"`   // the operator's next step, if any
 	Runbook    string        `json:"runbook,omitempty"`
-	LastChange string        `json:"last,omitempty"` // what changed last
+	LastChange string        `json:"last,omitempty"` // the newest event in any group
 	Age        time.Duration `json:"age_ns"`         // the age of the state when the node answered
 	Stale      bool          `json:"old,omitempty"`  // The state may be stale.
 
-	Step NextStep `json:"-"` // You in its parts
-	Help string   `json:"-"` // see Problem
-	Key  string   `json:"-"` // identifies what the headline says, apart from ages and measurements
+	Step NextStep `json:"-"` // Next, split into the advice and the command
+	Help string   `json:"-"` // the command that shows the runbook, unless Next has that command
+	// Key changes when the meaning of the headline changes, but not when only an age or a measurement changes.
+	Key string `json:"-"`
 }
 
 const healthyHeadline = "All groups take writes"
@@ -87,10 +89,10 @@ func newSummary(st Status, c Cluster) Summary {
 	return s
 }
 
-// DescribeMisrouting returns a headline if the leader fails to give the coordinator the address of a worker's primary. Otherwise
-// it returns "".
+// DescribeMisrouting returns a headline if pg_dist_node has a wrong address for some group and the Raft leader has
+// failed to correct it. Otherwise it returns "".
 func (c Cluster) DescribeMisrouting() string {
-	if c.Metadata == nil || c.Metadata.Error == "" { // A round without an error has repaired all rows.
+	if c.Metadata == nil || c.Metadata.Error == "" { // A successful reconciliation has repaired all rows.
 		return ""
 	}
 	var ids []fsm.GroupID
@@ -107,8 +109,8 @@ func (c Cluster) DescribeMisrouting() string {
 	return "Queries may not reach " + groupList(ids) + ": pg_dist_node has a wrong address"
 }
 
-// noMajorityHeadline returns the headline of a voter without a leader. The voter cannot know whether the others are
-// down or it is cut off from them.
+// noMajorityHeadline returns the headline for a Raft voter that has no leader. The wording is cautious, because the
+// voter cannot know whether the other voters are down or only unreachable.
 func noMajorityHeadline(st Status) string {
 	age, ttl := st.Raft.LastContact, st.State.Cluster.Settings.TTL
 	var hasFailsafe, hasMaintenance bool
@@ -130,7 +132,8 @@ func noMajorityHeadline(st Status) string {
 	return "No majority: writes have stopped, or stop within " + Span(ttl)
 }
 
-// noWritesHeadline words the first problem, with its age unless since is zero.
+// noWritesHeadline returns the headline for a write outage, based on the first problem in the list. The headline
+// includes the duration of the outage unless since is zero.
 func noWritesHeadline(st Status, all []Problem, since time.Time) string {
 	p := all[0]
 	g := st.State.Groups[p.Group]
@@ -175,8 +178,8 @@ func riskHeadline(p Problem) string {
 	return fmt.Sprintf("Group %d at risk: %s", p.Group, p.Headline)
 }
 
-// failoverOffHeadline names the groups that do not fail over. For a single group it also says who asked for that,
-// and age continues the text with how long ago that was.
+// failoverOffHeadline returns a text that names the groups in which automatic failover is off. For a single group, the
+// text also says who turned it off, and the result age is a suffix such as ", 5 min ago".
 func failoverOffHeadline(st Status, c Cluster) (text, age string) {
 	var ids []fsm.GroupID
 	for _, g := range c.Groups {
@@ -209,8 +212,8 @@ func groupList(ids []fsm.GroupID) string {
 	return "groups " + strings.Join(names, ", ")
 }
 
-// lastChange describes the newest event of any group. It skips backups. It also skips changes of the synchronous set
-// that merely follow another event, unless they left the group degraded.
+// lastChange describes the newest event of any group, other than a backup event. A change of the synchronous standbys
+// within a minute after another event is skipped too, unless the group is degraded.
 func lastChange(st Status, groups []Group) string {
 	var last fsm.HistoryEntry
 	var group fsm.GroupID

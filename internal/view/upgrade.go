@@ -4,19 +4,19 @@ import "matriarch/fsm"
 
 // Upgrade describes the progress of a rolling upgrade.
 type Upgrade struct {
-	ClusterVersion int           `json:"gate"`  // version of the commands that the cluster works with
-	CommonVersion  int           `json:"known"` // version that every node's binary knows
+	ClusterVersion int           `json:"gate"`  // the version of the Raft commands that the cluster uses
+	CommonVersion  int           `json:"known"` // the newest version that every node supports
 	Nodes          []UpgradeNode `json:"nodes"`
 }
 
-// UpgradeNode is one node's binary.
+// UpgradeNode describes the version of Matriarch that one node runs.
 type UpgradeNode struct {
 	Name     string `json:"member"`
 	Version  string `json:"version"`
-	Protocol int    `json:"protocol"` // command version that it knows
+	Protocol int    `json:"protocol"` // the newest version of the Raft commands that the node supports
 }
 
-// NewUpgrade compares the command versions of the nodes with that of the cluster.
+// NewUpgrade collects the version of the Raft commands that the cluster uses, and the version that each node supports.
 func NewUpgrade(s *fsm.State) Upgrade {
 	u := Upgrade{ClusterVersion: s.Cluster.ActiveProtocol}
 	for _, id := range s.NodeIDs() {
@@ -29,13 +29,14 @@ func NewUpgrade(s *fsm.State) Upgrade {
 	return u
 }
 
-// IsUnfinished reports whether every node knows a newer command version than the cluster uses. The upgrade can then be
-// finished, or still be rolled back.
+// IsUnfinished reports whether every node supports a newer version of the Raft commands than the cluster uses. An
+// operator can then finish the upgrade, or still downgrade the nodes.
 func (u Upgrade) IsUnfinished() bool { return u.CommonVersion > u.ClusterVersion }
 
 func (f *problemFinder) checkUpgrade() {
 	if u := NewUpgrade(f.st.State); u.IsUnfinished() {
 		f.addForCluster("upgrade-open",
-			"the upgrade is not finished: every node knows command version %d, the cluster uses %d", u.CommonVersion, u.ClusterVersion)
+			"the upgrade is not finished: every node knows command version %d, the cluster uses %d",
+			u.CommonVersion, u.ClusterVersion)
 	}
 }

@@ -3,15 +3,16 @@
 
 const $ = (id) => document.getElementById(id);
 const FETCH_LIMIT = 2000;
-const STALE_AFTER = 2750; // with one look every 250 ms: within 3 s
+const STALE_AFTER = 2750; // The check runs every 250 ms, so a stale page is marked within 3 s.
 
-// morph makes a node like another, and touches only what differs: focus, selected text and open <details> stay.
+// morph updates the DOM node old to match next. It changes only the parts that differ, which preserves the focus,
+// the text selection and open <details> elements.
 function morph(old, next) {
   if (old.isEqualNode(next)) return;
   if (old.nodeType !== Node.ELEMENT_NODE) {
     const selection = getSelection();
     const selected = !selection.isCollapsed && selection.containsNode(old, true);
-    // Selected text waits only while nothing but its numbers changes.
+    // The update of selected text is postponed only if nothing but its numbers has changed.
     if (!selected || words(old.data) !== words(next.data)) old.data = next.data;
     return;
   }
@@ -38,10 +39,10 @@ function morph(old, next) {
   while (at) at = drop(at);
 }
 
-// A link is never turned into another under the reader's hand.
+// key identifies a DOM node for morph. It includes href, so that a link is replaced instead of being retargeted.
 const key = (node) => `${node.nodeName} ${node.id ?? ''} ${node.getAttribute?.('href') ?? ''}`;
 
-// words is a text without its ages, sizes and times of day.
+// words returns the text without its ages, sizes and times of day.
 const words = (text) => text.replace(/[\d.]+ ?(ms|s|min|h|[kMGT]?B|%)(?!\w)|\d+:\d\d:\d\d/g, '');
 
 function drop(node) {
@@ -93,7 +94,7 @@ function keepCurrent() {
     document.body.classList.toggle('lost', !!text && !frozen);
     document.body.classList.toggle('frozen', frozen);
     document.title = text ? `? ${title}` : title;
-    // A screen reader hears the headline when its meaning changes, not each time a second passes.
+    // A screen reader announces the headline when its meaning changes, not each time a second passes.
     const spoken = text || $('headline')?.textContent || '';
     if (words(spoken) !== words($('spoken').textContent)) $('spoken').textContent = spoken;
   }
@@ -115,7 +116,7 @@ function keepCurrent() {
   setInterval(look, 250);
 }
 
-// The code of a login link stands behind the #, which no server or proxy logs.
+// A login link carries its code in the URL fragment, which no server or proxy logs.
 function logIn() {
   if (!$('login') || !/^#[A-Z2-7]{26,}$/.test(location.hash)) return;
   $('login').elements.code.value = location.hash.slice(1);
@@ -128,7 +129,7 @@ for (const form of document.querySelectorAll('#outcome form')) {
   form.addEventListener('submit', () => { form.querySelector('button').disabled = true; });
 }
 
-// A dry run holds for the options that it was made with.
+// A dry run is valid only for the options with which it ran.
 $('options')?.addEventListener('input', () => {
   $('outcome').hidden = true;
   $('edited').hidden = false;

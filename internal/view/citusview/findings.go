@@ -1,5 +1,6 @@
-// Package citusview words the typed findings of the Citus packages. It is separate from package view so that the Raft
-// leader's log and the errors of those packages can use the same sentences.
+// Package citusview turns the typed results of the Citus metadata checks, such as a wrong pg_dist_node row, into
+// English. It is separate from package view, so that the Raft leader's log and the errors of the Citus packages can use
+// the same messages.
 package citusview
 
 import (
@@ -19,7 +20,8 @@ const (
 		"moving tables fails for all roles; "
 )
 
-// sentences has the sentence for every plan.FindingCode. $1 to $9 stand for the finding's arguments.
+// sentences holds the message template for each kind of result of a Citus metadata check. $1 to $9 are placeholders for
+// the result's arguments.
 var sentences = map[plan.FindingCode]string{
 	plan.ExtensionMissing:      "group $1 lacks the database, the extension or table matriarch.conductor",
 	plan.CoordinatorRowMissing: "coordinator has no row; wanted $1",
@@ -43,7 +45,7 @@ var sentences = map[plan.FindingCode]string{
 	plan.DatabaseDropped: "group $1 at $2 has no database $3 any more: it was dropped, and Matriarch creates a " +
 		"database only once; create it there yourself, or take it off the list: 'matriarch config set databases=...'",
 	plan.WrongLocalGroup: "server of group $1 calls itself group $2: it was registered elsewhere before",
-	// An activation by hand would restart the worker's sequences at values that it has used.
+	// Activating the node by hand would reset the worker's sequences to values that it has already used.
 	plan.MetadataLost: "server of group $1 is registered but holds no metadata: restore it, or have Matriarch " +
 		"activate it by running UPDATE pg_dist_node SET isactive = false WHERE nodeid = $2 on the coordinator",
 	plan.MemberIsClone: "row $1 registers $2, a member of group $3, as a Citus clone: do not promote it; " +
@@ -84,11 +86,12 @@ var sentences = map[plan.FindingCode]string{
 	plan.ShardMoving:       "shard $1 of $2 in database $3 moves from $4 to $5",
 }
 
-// Describe returns the sentence of a finding, after the name of its database if it has one. It is empty for the zero
-// Finding. Arguments are never expanded, and a missing argument is empty.
+// Describe returns the message for one result of a Citus metadata check, prefixed with the database's name if the
+// result has one. It returns "" for the zero value. Placeholders inside arguments are not expanded, and a missing
+// argument is treated as empty.
 func Describe(f plan.Finding) string {
 	sentence, known := sentences[f.Code]
-	if !known { // The finding is empty, or comes from a newer or a lying node.
+	if !known { // The value is empty, or comes from a newer or a compromised node.
 		return strings.Join(append([]string{string(f.Code)}, f.Args...), " ")
 	}
 	sentence = os.Expand(sentence, func(name string) string {
@@ -111,7 +114,7 @@ func Describe(f plan.Finding) string {
 	return sentence
 }
 
-// DescribeEach returns the sentence of each finding.
+// DescribeEach returns one message for each result of a Citus metadata check.
 func DescribeEach(findings []plan.Finding) (out []string) {
 	for _, f := range findings {
 		out = append(out, Describe(f))
@@ -119,10 +122,11 @@ func DescribeEach(findings []plan.Finding) (out []string) {
 	return out
 }
 
-// Join returns the sentences of the findings on one line.
+// Join returns the messages for several results of a Citus metadata check, separated by semicolons.
 func Join(findings []plan.Finding) string { return strings.Join(DescribeEach(findings), "; ") }
 
-// DescribeFailures returns the error of a round over all databases, followed by a line for each problem.
+// DescribeFailures returns the error text of one reconciliation of the Citus metadata, followed by a line for each
+// problem that was found in a database.
 func DescribeFailures(err string, problems []plan.Finding) string {
 	for _, p := range problems {
 		err += "\ndatabase " + Describe(p)
@@ -130,7 +134,8 @@ func DescribeFailures(err string, problems []plan.Finding) string {
 	return strings.TrimPrefix(err, "\n")
 }
 
-// describeRows describes the columns that plan.FixRow can change, in the actual and in the wanted row.
+// describeRows describes an actual pg_dist_node row and the wanted row. It shows only the columns that Matriarch can
+// correct.
 func describeRows(rows []plan.Row) string {
 	var out []string
 	for _, r := range rows {

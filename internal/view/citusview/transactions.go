@@ -8,7 +8,7 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// DescribePrepared describes an old prepared transaction, its age and its remedy.
+// DescribePrepared describes a transaction that has stayed prepared for a long time, and says how it can be ended.
 func DescribePrepared(x plan.Prepared) string {
 	what := fmt.Sprintf("prepared transaction %s of user %s in database %s keeps its locks on group %d at %s for %s",
 		pgconf.QuoteLiteral(x.GID), x.User, x.Database, x.Group, x.Node, time.Duration(x.Seconds)*time.Second)
@@ -23,8 +23,8 @@ func DescribePrepared(x plan.Prepared) string {
 		"'matriarch config set databases=...' with " + x.Database + " added resolves it"
 }
 
-// preparedRemedy tells an operator how to end a prepared transaction. Only the group that began a distributed
-// transaction knows whether it committed.
+// preparedRemedy says how to end a prepared transaction. It advises against ending a transaction that Citus began,
+// because only the group that began a distributed transaction knows whether it committed.
 func preparedRemedy(gid string) string {
 	if initiator := plan.InitiatorOf(gid); initiator != "" {
 		return fmt.Sprintf("group %s began it and Matriarch resolves it there: do not end it by hand", initiator)
@@ -32,12 +32,12 @@ func preparedRemedy(gid string) string {
 	return fmt.Sprintf("ROLLBACK PREPARED %s there ends it, or COMMIT PREPARED %[1]s", pgconf.QuoteLiteral(gid))
 }
 
-// DescribeHolder describes a blocking transaction with its server and database.
+// DescribeHolder describes a transaction that holds a blocking lock, including its server and its database.
 func DescribeHolder(h plan.LockHolder) string {
 	return fmt.Sprintf("database %s of group %d at %s: %s", h.Database, h.Group, h.Node, DescribeTransaction(h))
 }
 
-// DescribeTransaction describes a blocking transaction without its server and database.
+// DescribeTransaction describes a transaction that holds a blocking lock, without naming its server or its database.
 func DescribeTransaction(h plan.LockHolder) string {
 	age := h.Age.Round(time.Millisecond)
 	if h.GID != "" {
@@ -53,7 +53,7 @@ func DescribeTransaction(h plan.LockHolder) string {
 	return s
 }
 
-// DescribeRemedy tells an operator how to end a blocking transaction.
+// DescribeRemedy says how an operator can end a transaction that holds a blocking lock.
 func DescribeRemedy(h plan.LockHolder) string {
 	switch {
 	case h.GID != "":

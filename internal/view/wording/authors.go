@@ -2,7 +2,8 @@ package wording
 
 import "matriarch/fsm"
 
-// Author names the author of a change. It is empty for the zero value.
+// Author returns the display name of the user or the component that requested a change, such as "alice@host". It
+// returns "" for the zero value.
 func Author(a fsm.Author) string {
 	switch a.Kind {
 	case fsm.AuthorAccount:

@@ -40,23 +40,24 @@ func RepositoryProblem(r fsm.Repository) string {
 }
 
 // Gap says which WAL segments are missing or damaged.
-func Gap(h fsm.WALGap) string {
+func Gap(gap fsm.WALGap) string {
 	switch {
-	case h.Damaged && h.Segments == 1:
-		return "WAL segment " + h.First + " is damaged in the archive"
-	case h.Damaged:
+	case gap.Damaged && gap.Segments == 1:
+		return "WAL segment " + gap.First + " is damaged in the archive"
+	case gap.Damaged:
 		return fmt.Sprintf("%d WAL segments, %s to %s, are damaged or missing in the archive",
-			h.Segments, h.First, h.Last)
-	case h.Segments == 1:
-		return "WAL segment " + h.First + " is missing from the archive"
+			gap.Segments, gap.First, gap.Last)
+	case gap.Segments == 1:
+		return "WAL segment " + gap.First + " is missing from the archive"
 	}
-	return fmt.Sprintf("%d WAL segments, %s to %s, are missing from the archive", h.Segments, h.First, h.Last)
+	return fmt.Sprintf("%d WAL segments, %s to %s, are missing from the archive", gap.Segments, gap.First, gap.Last)
 }
 
-// GapIn is like Gap, but also names the repository if the group has several.
-func GapIn(b fsm.GroupBackups, h fsm.WALGap) string {
-	if len(b.Repositories) > 1 {
-		return RepositoryName(h.Repo) + ": " + Gap(h)
+// GapIn says which WAL segments are missing or damaged in the archive. If the group has several repositories, the text
+// begins with the repository's name.
+func GapIn(backups fsm.GroupBackups, gap fsm.WALGap) string {
+	if len(backups.Repositories) > 1 {
+		return RepositoryName(gap.Repo) + ": " + Gap(gap)
 	}
-	return Gap(h)
+	return Gap(gap)
 }

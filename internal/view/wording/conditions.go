@@ -21,10 +21,10 @@ const (
 	libraryHint     = ": correct it there; PGOPTIONS='-c session_preload_libraries=' lets a superuser in"
 )
 
-// conditionSentences has the sentence for every fsm.ConditionCode, under the code of the ProblemKind that gives the
-// condition its severity. Status does not list the conditions under the empty code.
+// conditionSentences holds the message for each condition that a node can report. The outer key is the view.ProblemCode
+// under which 'matriarch status' lists the condition. Conditions under the empty key are not listed as problems.
 //
-// Sentences and hints are templates of text/template, in which $1 to $4 are the condition's arguments.
+// Messages and hints are templates of text/template, in which $1 to $4 are the condition's arguments.
 var conditionSentences = map[string]map[fsm.ConditionCode]string{
 	"bad-setting": {
 		fsm.ConfigOutdated:   "{{$1}}",
@@ -39,8 +39,8 @@ var conditionSentences = map[string]map[fsm.ConditionCode]string{
 			"{{with $3}} DATABASE {{.}}{{end}}" + libraryHint,
 		fsm.PreloadLibraryMissing: "PostgreSQL would not start again: shared_preload_libraries names {{$1}}, which " +
 			"this host does not have: install it, or correct the setting",
-		fsm.SharedBuffersTooLarge: "PostgreSQL would not start again: shared_buffers = {{$1}}, by {{$2}} line {{$3}}, " +
-			"is more memory than this host has: correct it there, or by ALTER SYSTEM",
+		fsm.SharedBuffersTooLarge: "PostgreSQL would not start again: shared_buffers = {{$1}}, by {{$2}} line " +
+			"{{$3}}, is more memory than this host has: correct it there, or by ALTER SYSTEM",
 		fsm.SettingsReverted: "PostgreSQL did not start with {{$1}}{{with $2}} of revision {{.}}{{end}}{{with $3}} " +
 			"({{.}}){{end}}, and runs with its previous settings: set another value; after a repair of the host " +
 			"'matriarch restart --node' tries this one again",
@@ -169,7 +169,8 @@ var conditionSentences = map[string]map[fsm.ConditionCode]string{
 	},
 }
 
-// conditionHints replace ProblemKind.Next for some conditions.
+// conditionHints holds specific advice for some conditions. It replaces the default advice for the condition's kind of
+// problem.
 var conditionHints = map[fsm.ConditionCode]string{
 	fsm.ReadOnlyByDatabase: psqlCommand + ` -c 'BEGIN READ WRITE; ALTER DATABASE "{{escape $1}}" RESET ` +
 		"default_transaction_read_only; COMMIT'",
@@ -180,9 +181,9 @@ var conditionHints = map[fsm.ConditionCode]string{
 	fsm.ReadOnlyByParameter:   parameterHint,
 }
 
-// ConditionText is what status shows for a condition.
+// ConditionText is the message and the advice that 'matriarch status' shows for a condition that a node reports.
 type ConditionText struct {
-	Problem        string // Problem is a view.ProblemCode.
+	Problem        string // the view.ProblemCode under which the condition is listed
 	Sentence, Hint string
 }
 
@@ -192,11 +193,11 @@ type conditionTemplates struct {
 	sentence, hint *template.Template
 }
 
-// parsedConditions parses the templates on first use. Parsing for each condition would let one node's report slow down
-// every status and every scrape.
+// parsedConditions returns the templates of all conditions, which it parses once. If they were parsed for each
+// condition, one node's report could slow down every status request and every metrics scrape.
 var parsedConditions = sync.OnceValue(func() map[fsm.ConditionCode]conditionTemplates {
 	const arguments = "{{$1 := index . 0}}{{$2 := index . 1}}{{$3 := index . 2}}{{$4 := index . 3}}"
-	// escape makes a name safe inside SQL's double quotes inside the shell's single quotes.
+	// escape quotes a name for use as a quoted SQL identifier within a single-quoted shell argument.
 	funcs := template.FuncMap{
 		"escape": strings.NewReplacer(`"`, `""`, `'`, `'\''`).Replace, "whyForbidden": pgconf.WhyForbidden,
 	}
@@ -212,10 +213,11 @@ var parsedConditions = sync.OnceValue(func() map[fsm.ConditionCode]conditionTemp
 	return rows
 })
 
-// Condition fills a condition's arguments into its sentence and hint. Arguments are never parsed as templates.
+// Condition returns the message and the advice for a condition that a node reports. The condition's arguments are
+// inserted as plain text, and are never parsed as templates.
 func Condition(c fsm.Condition) ConditionText {
 	row, known := parsedConditions()[c.Code]
-	if !known { // The report comes from a newer or a lying node.
+	if !known { // The report comes from a newer or a compromised node.
 		sentence := "it reports the condition " + string(c.Code) + ", which this version does not know"
 		return ConditionText{Problem: "bad-setting", Sentence: sentence}
 	}
@@ -229,7 +231,7 @@ func Condition(c fsm.Condition) ConditionText {
 	return ConditionText{row.problem, expand(row.sentence), expand(row.hint)}
 }
 
-// BelongsTo reports whether a condition is listed under a kind of problem.
+// BelongsTo reports whether 'matriarch status' lists conditions with the given code under the given view.ProblemCode.
 func BelongsTo(code fsm.ConditionCode, problem string) bool {
 	return conditionSentences[problem][code] != ""
 }

@@ -2,7 +2,8 @@ package wording
 
 import "matriarch/fsm"
 
-// decisionFormats is like reasonFormats, for the reasons of package decide that are never stored.
+// decisionFormats holds the message formats for the reasons that package decide gives for its decisions. These reasons
+// are never stored in the replicated state. Each %s is replaced by the reason's next argument.
 var decisionFormats = map[fsm.ReasonCode]string{
 	"no_rule": "no rule matched",
 
@@ -159,7 +160,7 @@ var decisionFormats = map[fsm.ReasonCode]string{
 		"have stopped",
 	"installing_copy": "the restored copy takes the place of the data, which is set aside",
 
-	// These reasons are about planned work.
+	// These reasons are about switchovers and restarts.
 	"operation_due": "the time of the %s planned by %s has come",
 	"phase_done":    "%s: %s done after %s",
 	"phase_running": "%s: phase %s for %s",
@@ -195,7 +196,7 @@ var decisionFormats = map[fsm.ReasonCode]string{
 	"strict_would_wait": "the group is strict, and its commits would wait: %s standbys have to confirm them, %s " +
 		"would be there",
 
-	// These reasons are about pledges.
+	// These reasons are about failsafe mode, in which a standby promises the primary not to be promoted.
 	"pledge_other_group":     "it is not another member of group %s",
 	"pledge_invalid":         "%s is not a valid pledge duration",
 	"pledge_promoting":       "it is being promoted",

@@ -2,7 +2,8 @@ package wording
 
 import "matriarch/fsm"
 
-// InconclusiveReason describes a failed health check that is not a fault. It is empty for a successful check.
+// InconclusiveReason describes a health check that failed without showing that the server is unhealthy, for example
+// because all connections were in use. It returns "" for a successful check.
 func InconclusiveReason(t fsm.HealthCheck) string {
 	switch {
 	case !t.Failed:

@@ -7,7 +7,8 @@ import (
 	"matriarch/fsm"
 )
 
-// hintTexts continue the reason of a refusal. The braces stand for the hint's argument.
+// hintTexts holds the advice that is appended to the error message of a refused command. {} is the placeholder for the
+// hint's argument.
 var hintTexts = map[fsm.HintCode]string{
 	fsm.HintAbortOtherRestore: ": 'matriarch restore --abort' cancels it",
 	fsm.HintAbortRestore:      " with 'matriarch restore --abort'",
@@ -37,7 +38,8 @@ var hintTexts = map[fsm.HintCode]string{
 	fsm.HintRevokeTokens:   ": revoke some with 'matriarch token revoke'",
 }
 
-// Hint returns the text that follows the reason of a refusal. It is empty for an unknown code.
+// Hint returns the advice to append to the error message of a refused command, including the leading punctuation. It
+// returns "" for an unknown code.
 func Hint(h fsm.Hint) string { return strings.ReplaceAll(hintTexts[h.Code], "{}", h.Arg) }
 
 // Refusal says why a command was refused, and what the operator can do.
@@ -45,7 +47,8 @@ func Refusal(res fsm.Result) string {
 	return strings.Replace(res.Reason, "{by}", Author(res.By), 1) + Hint(res.Hint)
 }
 
-// JoinHint returns the command with which an awaited group's first node joins.
+// JoinHint returns the 'matriarch join' command for the first node of a group that is not managed yet. The command
+// depends on whether the cluster was restored from a backup or adopted from running servers.
 func JoinHint(o fsm.Origin, g fsm.GroupID) string {
 	if o.Source != nil {
 		return fmt.Sprintf("'matriarch join --from-backup --group %d' on a new host", g)

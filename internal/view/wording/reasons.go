@@ -8,7 +8,7 @@ import (
 	"matriarch/fsm"
 )
 
-// reasonFormats has the wording of each reason. The verbs stand for its arguments, in order.
+// reasonFormats holds the message format for each reason code. Each %s is replaced by the reason's next argument.
 var reasonFormats = map[fsm.ReasonCode]string{
 	fsm.ReasonRemark: " (%s)",
 	fsm.ReasonAbout:  "%s: %s",
@@ -121,7 +121,7 @@ var reasonFormats = map[fsm.ReasonCode]string{
 		"'matriarch restore --abort' goes on with the former data",
 }
 
-// Describe returns the sentence of a reason or a condition. It is empty for a zero value.
+// Describe returns the English message for an fsm.Reason or an fsm.Condition. It returns "" for a zero value.
 func Describe(value fsm.Describable) string {
 	r := value.AsReason()
 	if r.Code == "" {
@@ -143,17 +143,18 @@ func Describe(value fsm.Describable) string {
 	case r.Code == fsm.ReasonRefused:
 		hint := fsm.Hint{Code: fsm.HintCode(fields[2])}
 		if len(r.Args) > 3 {
-			hint.Arg = r.Args[3].Value // A hint may repeat its argument, so that must not be a nested reason.
+			hint.Arg = r.Args[3].Value // A hint may repeat its argument, so a nested reason is not expanded.
 		}
 		return strings.Replace(fields[0], "{by}", fields[1], 1) + Hint(hint)
 	case format == "":
-		// A condition has only plain arguments. Its sentence may quote one, which would double nested text at each level.
+		// The code is that of a condition, whose arguments are plain text. Nested reasons are not expanded: a message
+		// may quote its argument, and the escaping would double the text at each level.
 		for i := range min(len(fields), len(r.Args)) {
 			fields[i] = r.Args[i].Value
 		}
 		return Condition(fsm.Condition{Code: fsm.ConditionCode(r.Code), Args: fields}).Sentence
 	}
-	args := make([]any, strings.Count(format, "%s")) // A lying node may send too few or too many arguments.
+	args := make([]any, strings.Count(format, "%s")) // A compromised node may send the wrong number of arguments.
 	for i := range args {
 		if args[i] = ""; i < len(texts) {
 			args[i] = texts[i]

@@ -7,7 +7,7 @@ import (
 	"matriarch/fsm"
 )
 
-// settingHints continue the help of the settings that refer to a command.
+// settingHints holds suffixes for the help texts of some settings. Each suffix names a related command.
 var settingHints = map[string]string{
 	"rewind_failure":      " and wait for 'matriarch reinit'",
 	"backup_at":           "; off: after the first only by 'matriarch backup create'",
@@ -18,7 +18,8 @@ var settingHints = map[string]string{
 // SettingHelp returns the help text of a setting.
 func SettingHelp(s fsm.Setting) string { return s.Help + settingHints[s.Key] }
 
-// ScopeName returns a scope's name for display.
+// ScopeName names the servers to which a scope of PostgreSQL parameters applies, such as "the cluster", "group 1" or a
+// node's name.
 func ScopeName(s *fsm.State, scope fsm.Scope) string {
 	kind, name, _ := strings.Cut(string(scope), "/")
 	switch {
