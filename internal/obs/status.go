@@ -58,7 +58,8 @@ func collectSelf(e emitter, self view.Self) {
 	for _, s := range self.Slots {
 		slot := e.withLabel("slot", s.Name).withLabel("type", string(s.Type))
 		slot.boolGauge("matriarch_replication_slot_active", s.Active, "1 if a client uses the slot, else 0.")
-		slot.boolGauge("matriarch_replication_slot_lost", s.IsLost(), "1 if the WAL that the slot needs is gone, else 0.")
+		slot.boolGauge("matriarch_replication_slot_lost", s.IsLost(),
+			"1 if the WAL that the slot needs is gone, else 0.")
 		slot.gauge("matriarch_replication_slot_retained_bytes", float64(s.Retained), "WAL that is kept for the slot.")
 	}
 }

@@ -43,7 +43,9 @@ func (g *Guard) relay(
 	ctx context.Context, from transport.Peer, to, call string, body json.RawMessage,
 ) (json.RawMessage, error) {
 	// This node's own address needs no name resolution.
-	dest := fsm.Node{ID: g.Env.Self.NodeID, Peer: cmp.Or(config.LocalDialAddress(g.Env.Config.Listen), g.Env.Config.Advertise)}
+	dest := fsm.Node{
+		ID: g.Env.Self.NodeID, Peer: cmp.Or(config.LocalDialAddress(g.Env.Config.Listen), g.Env.Config.Advertise),
+	}
 	if other, known := g.Env.State().Nodes[fsm.NodeID(to)]; known && other.ID != dest.ID {
 		dest = other
 	} else if !known && to != "" {

@@ -43,8 +43,9 @@ var startedAt = time.Now()
 func (n *BaseNode) baseStatus() view.Status {
 	raft := n.Env.Consensus.Status()
 	st := view.Status{
-		Node: n.Env.Self.NodeID, Name: n.Env.Self.Name, Version: version.Number, At: time.Now(), AgentStarted: startedAt,
-		State: n.Env.State(), Superseded: n.Member.Superseded(),
+		Node: n.Env.Self.NodeID, Name: n.Env.Self.Name, Version: version.Number, At: time.Now(),
+		AgentStarted: startedAt,
+		State:        n.Env.State(), Superseded: n.Member.Superseded(),
 		Raft: view.Raft{
 			Leader: raft.Leader, Leads: raft.Leading, State: "follower", Term: raft.Term, Applied: raft.Applied,
 			Commit: raft.Commit, Suffrage: raft.Suffrage, LastContact: raft.LastContact, SlowestTick: raft.SlowestTick,
