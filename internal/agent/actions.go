@@ -77,14 +77,17 @@ func (a *Agent) jobFor(v decide.View, action decide.Action) job {
 	case decide.TrimWAL:
 		return job{fsm.StateTrimmingWAL, priorityRoutine, dataDirTimeout, bind(a.rebuilder.trimWAL, t, x)}
 	case decide.InstallRestoredCopy:
-		return job{fsm.StateInstallingRestore, priorityRoutine, dataDirTimeout, bind(a.rebuilder.installRestore, t, x.ID)}
+		return job{
+			fsm.StateInstallingRestore, priorityRoutine, dataDirTimeout, bind(a.rebuilder.installRestore, t, x.ID),
+		}
 
 	case decide.Promote:
 		return job{fsm.StatePromoting, priorityRoutine, slowActionTimeout, bind(a.promoter.promote, t, x)}
 	case decide.Adopt:
 		return newShortJob(fsm.StateAdopting, bind(a.promoter.adopt, t, x.Epoch))
 	case decide.RecordTimeline:
-		return newShortJob(fsm.StateRecordingTimeline, bind(a.promoter.recordPromotion, t, decide.Promote{Epoch: x.Epoch}))
+		return newShortJob(fsm.StateRecordingTimeline,
+			bind(a.promoter.recordPromotion, t, decide.Promote{Epoch: x.Epoch}))
 	case decide.ConfirmSync:
 		return newShortJob(fsm.StateConfirmingSync, bind(a.promoter.confirmSyncSet, t, x))
 	case decide.EnsureRolesAndDatabases:

@@ -109,7 +109,10 @@ func New(cfg Config) *Agent {
 		store:    localStore{cfg.Observer, cfg.Recorder},
 		pledge:   newPledgeGuard(),
 	}
-	stop := &stopper{env: e, pg: cfg.Shutdown, terminateWALSenders: cfg.TerminateWALSenders, repair: cfg.RepairRoles, hooks: cfg.Hooks}
+	stop := &stopper{
+		env: e, pg: cfg.Shutdown, terminateWALSenders: cfg.TerminateWALSenders, repair: cfg.RepairRoles,
+		hooks: cfg.Hooks,
+	}
 	checker := &health.Checker{
 		Probe: cfg.Probe, CheckDisks: cfg.CheckDisks, ServerStatus: stop.statusUnlessStopping, Log: cfg.Log,
 		IsFrozen: cfg.Sentinel.IsPostmasterFrozen, State: cfg.Control.State,

@@ -67,7 +67,8 @@ func (c *callbackTracker) update(current serverState) (due []callback) {
 	if name != "" {
 		due = append(due, callback{name, current.role})
 	}
-	c.isInitialized, *last = true, serverState{current.postmaster, current.role, false, max(last.revision, current.revision)}
+	c.isInitialized = true
+	*last = serverState{current.postmaster, current.role, false, max(last.revision, current.revision)}
 	return due
 }
 

@@ -103,7 +103,9 @@ func (l *leaseTracker) extend(
 ) (lease.Stamp, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	missing := slices.ContainsFunc(l.requiredPledgers, func(id fsm.NodeID) bool { return !slices.Contains(pledged, id) })
+	missing := slices.ContainsFunc(l.requiredPledgers, func(id fsm.NodeID) bool {
+		return !slices.Contains(pledged, id)
+	})
 	if !l.isAnsweredLocked(instance, e) || missing || !l.holder.Extend(askedAt, now, e, length) {
 		return lease.Stamp{}, false
 	}

@@ -38,8 +38,8 @@ func (a *Agent) checkMayPledge(ctx context.Context, r decide.PledgeRequest) erro
 		status = decide.Sentinel{}
 	}
 	rule, reason := decide.MayPledge(decide.PledgeView{
-		Self: a.self, State: a.control.State(), SinceLeaderContact: a.control.SinceLeaderContact(), Local: local, Sentinel: status,
-		Promoting: a.pledge.isPromoting(), Request: r,
+		Self: a.self, State: a.control.State(), SinceLeaderContact: a.control.SinceLeaderContact(), Local: local,
+		Sentinel: status, Promoting: a.pledge.isPromoting(), Request: r,
 	})
 	if !rule.GivesPledge {
 		return errors.New(wording.Describe(reason))

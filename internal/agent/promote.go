@@ -156,7 +156,9 @@ func (p *promoter) confirmSyncSet(ctx context.Context, t Topology, x decide.Conf
 		}
 		return err
 	}
-	done := fsm.SyncConfirm{Group: t.Group.ID, Epoch: x.Epoch, SyncSet: x.SyncSet, ProposalIndex: t.Group.Sync.ProposalIndex}
+	done := fsm.SyncConfirm{
+		Group: t.Group.ID, Epoch: x.Epoch, SyncSet: x.SyncSet, ProposalIndex: t.Group.Sync.ProposalIndex,
+	}
 	if err := p.control.submit(ctx, done); err != nil || t.Group.IsOpen() {
 		return err
 	}

@@ -100,7 +100,9 @@ func reexec() error {
 // handleSignals waits for a signal, and cancels ctx with that signal as the cause. After SIGINT it first hands this
 // node's role over to other members, until the handover finishes, times out or is interrupted by another signal. It
 // ignores a SIGHUP if the configuration file cannot be reloaded.
-func (n *node) handleSignals(ctx context.Context, cancelNode context.CancelCauseFunc, signals <-chan os.Signal, file string) {
+func (n *node) handleSignals(
+	ctx context.Context, cancelNode context.CancelCauseFunc, signals <-chan os.Signal, file string,
+) {
 	var first os.Signal
 	for first == nil {
 		select {

@@ -89,7 +89,8 @@ func (r *Rebuilder) Clone(ctx context.Context, from agent.RebuildSource, opts ag
 	defer r.progress.Store(nil)
 	result := agent.CloneResult{From: from.Node.Name}
 	rule, backup := decide.ChooseCloneSource(decide.SourceView{
-		State: r.state(), Group: from.Node.Group, Requested: source.Method.RequestedSource, FailedBackup: r.failedBackup,
+		State: r.state(), Group: from.Node.Group, Requested: source.Method.RequestedSource,
+		FailedBackup: r.failedBackup,
 	})
 	r.log.Info("source of the clone chosen", "from", rule.Then, "rule", rule.ID, "reason", rule.Name)
 	if rule.Then == decide.SourceBackup {

@@ -175,8 +175,8 @@ func (s *Sentinel) Ping(ctx context.Context) (decide.Sentinel, error) {
 	return d, nil
 }
 
-// findExitReason returns the message in PostgreSQL's log file that explains the postmaster's exit at the given time. It reads
-// the file once for each exit, in the background, and returns "" until the read has finished.
+// findExitReason returns the message in PostgreSQL's log file that explains the postmaster's exit at the given time. It
+// reads the file once for each exit, in the background, and returns "" until the read has finished.
 func (s *Sentinel) findExitReason(at time.Time, hasErrorCode bool) string {
 	s.mu.Lock()
 	w := s.lastExit

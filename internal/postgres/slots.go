@@ -85,8 +85,8 @@ func newSlotView(t agent.Topology, o pgmanager.Observation) decide.SlotView {
 	}
 }
 
-// slotViewForReport returns the observed slots together with the databases and lost slots that ReconcileSlots found last.
-// Those may be stale, so the result serves only status reports.
+// slotViewForReport returns the observed slots together with the databases and lost slots that ReconcileSlots found
+// last. Those may be stale, so the result serves only status reports.
 func (m *SlotManager) slotViewForReport(t agent.Topology, o pgmanager.Observation) decide.SlotView {
 	v := newSlotView(t, o)
 	m.mu.Lock()
@@ -95,8 +95,8 @@ func (m *SlotManager) slotViewForReport(t agent.Topology, o pgmanager.Observatio
 	return v
 }
 
-// checkSlotCopies returns a condition if this standby has no usable copy of a permanent slot, so that its promotion would
-// lose the slot.
+// checkSlotCopies returns a condition if this standby has no usable copy of a permanent slot, so that its promotion
+// would lose the slot.
 func (m *SlotManager) checkSlotCopies(t agent.Topology, o pgmanager.Observation) fsm.Condition {
 	if len(t.Group.Slots) == 0 {
 		return fsm.Condition{}
@@ -180,9 +180,9 @@ func (m *SlotManager) isFeedbackRelayed(ctx context.Context, t agent.Topology, r
 	return false, nil
 }
 
-// executeSlotSteps computes and runs the slot operations that v calls for, and returns the Raft commands that record them.
-// A failure on one slot does not stop the work on other slots. The creation of a logical slot outlives ctx, and ends
-// with agentCtx.
+// executeSlotSteps computes and runs the slot operations that v calls for, and returns the Raft commands that record
+// them. A failure on one slot does not stop the work on other slots. The creation of a logical slot outlives ctx, and
+// ends with agentCtx.
 func (m *SlotManager) executeSlotSteps(
 	ctx, agentCtx context.Context, g fsm.Group, v decide.SlotView,
 ) (commands []fsm.Command, _ error) {
@@ -302,9 +302,9 @@ func (m *SlotManager) copyMissingSlots(ctx context.Context, t agent.Topology) {
 	}
 }
 
-// dropIncompleteSlotCopies runs before a promotion, and drops the logical slots that were not completely synchronized from
-// the primary. Their consumers would silently miss changes. A node that was the last primary has the original slots,
-// and keeps them.
+// dropIncompleteSlotCopies runs before a promotion, and drops the logical slots that were not completely synchronized
+// from the primary. Their consumers would silently miss changes. A node that was the last primary has the original
+// slots, and keeps them.
 func (m *SlotManager) dropIncompleteSlotCopies(ctx context.Context, t agent.Topology) error {
 	if !t.Group.HasLogicalSlots() {
 		return nil

@@ -178,8 +178,8 @@ func checkHost(s *fsm.State, r transport.JoinRequest, now time.Time) error {
 	return checkDataDir(s, r)
 }
 
-// checkDataDir returns an error if the joining host has a data directory that does not belong to its group. A known node
-// may repeat its join with the data directory that it has created itself.
+// checkDataDir returns an error if the joining host has a data directory that does not belong to its group. A known
+// node may repeat its join with the data directory that it has created itself.
 func checkDataDir(s *fsm.State, r transport.JoinRequest) error {
 	_, known := s.Nodes[fsm.NodeID(r.NodeID)]
 	g := fsm.GroupID(r.Group)

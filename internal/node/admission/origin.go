@@ -27,8 +27,8 @@ func (adm *Admitter) describeOrigin(r transport.JoinRequest) (any, error) {
 	return s.Cluster.Origin, nil
 }
 
-// checkBringsGroupData checks a host that joins a group whose existing data has yet to be adopted or restored. It returns an
-// error if the host would be the group's first node but does not bring that data.
+// checkBringsGroupData checks a host that joins a group whose existing data has yet to be adopted or restored. It
+// returns an error if the host would be the group's first node but does not bring that data.
 func checkBringsGroupData(s *fsm.State, r transport.JoinRequest) error {
 	g, o := fsm.GroupID(r.Group), s.Cluster.Origin
 	_, known := s.Nodes[fsm.NodeID(r.NodeID)]
@@ -41,8 +41,9 @@ func checkBringsGroupData(s *fsm.State, r transport.JoinRequest) error {
 	return rpc.Refusef("group %d has data that is not in this cluster yet: first run %s", g, wording.JoinHint(o, g))
 }
 
-// checkAdoptedWorker checks a host that joins with the data directory of an existing Citus worker. It returns an error if the
-// worker's metadata does not match the coordinator's, or if the coordinator uses another running server for that group.
+// checkAdoptedWorker checks a host that joins with the data directory of an existing Citus worker. It returns an error
+// if the worker's metadata does not match the coordinator's, or if the coordinator uses another running server for that
+// group.
 func (adm *Admitter) checkAdoptedWorker(ctx context.Context, s *fsm.State, r transport.JoinRequest) error {
 	if r.Census == nil {
 		return nil

@@ -50,8 +50,8 @@ func (jobs *Runner) runBackup(ctx context.Context, run fsm.BackupRun) {
 		return // The next agent begins again.
 	}
 	over := fsm.BackupOver{
-		Group: jobs.Env.Group(), ID: run.ID, Made: job.newLabels, Expired: job.expiredLabels, ChecksumErrors: job.hasChecksumErrors,
-		Repositories: job.inventory.Repositories, Gaps: job.inventory.Gaps,
+		Group: jobs.Env.Group(), ID: run.ID, Made: job.newLabels, Expired: job.expiredLabels,
+		ChecksumErrors: job.hasChecksumErrors, Repositories: job.inventory.Repositories, Gaps: job.inventory.Gaps,
 	}
 	if len(job.inventory.Repositories) > 0 {
 		over.Catalog = append([]fsm.Backup{}, job.inventory.Backups...) // An empty list differs from nil.

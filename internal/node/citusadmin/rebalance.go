@@ -42,7 +42,8 @@ func (adm *Admin) RebalanceAfterJoin(ctx context.Context) error {
 			adm.Env.Log.Debug("not rebalanced yet", "error", err)
 			continue
 		}
-		if err := account.WithOwnRights(func() error { return os.Remove(file) }); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		err = account.WithOwnRights(func() error { return os.Remove(file) })
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			adm.Env.Log.Warn("could not clear the rebalance request", "file", file, "error", err)
 		}
 		break

@@ -40,7 +40,9 @@ func (p *Port) loginOnlyTLSConfig() *tls.Config {
 }
 
 // issueLoginLink returns the URL and a login code with which the caller can log in to this node's web UI.
-func (p *Port) issueLoginLink(ctx context.Context, from transport.Peer, r admin.PageRequest) (link admin.PageLink, err error) {
+func (p *Port) issueLoginLink(
+	ctx context.Context, from transport.Peer, r admin.PageRequest,
+) (link admin.PageLink, err error) {
 	if p.page == nil {
 		return link, rpc.Refusef("api.ui is off on this node: name another node, or set it to on")
 	}

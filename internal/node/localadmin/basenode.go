@@ -44,8 +44,7 @@ func (n *BaseNode) baseStatus() view.Status {
 	raft := n.Env.Consensus.Status()
 	st := view.Status{
 		Node: n.Env.Self.NodeID, Name: n.Env.Self.Name, Version: version.Number, At: time.Now(),
-		AgentStarted: startedAt,
-		State:        n.Env.State(), Superseded: n.Member.Superseded(),
+		AgentStarted: startedAt, State: n.Env.State(), Superseded: n.Member.Superseded(),
 		Raft: view.Raft{
 			Leader: raft.Leader, Leads: raft.Leading, State: "follower", Term: raft.Term, Applied: raft.Applied,
 			Commit: raft.Commit, Suffrage: raft.Suffrage, LastContact: raft.LastContact, SlowestTick: raft.SlowestTick,
@@ -86,7 +85,9 @@ func (n *BaseNode) collectSupportFiles(ctx context.Context) (map[string]string, 
 	if err != nil {
 		return nil, err
 	}
-	q := doctor.Request{Config: n.Env.Config, Configured: true, AgentPID: os.Getpid(), FindBinDir: serverconfig.FindBinDir}
+	q := doctor.Request{
+		Config: n.Env.Config, Configured: true, AgentPID: os.Getpid(), FindBinDir: serverconfig.FindBinDir,
+	}
 	files := bundle.CollectHostFiles(ctx, q, doctor.GatherLocal)
 	redactor := bundle.NewRedactor(secrets, n.Env.State())
 	for name, text := range files {

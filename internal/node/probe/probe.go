@@ -32,7 +32,7 @@ const (
 	// idle primary sends messages less often, so then only the connection attempt counts.
 	maxReceiverSilence = 500 * time.Millisecond
 	// maxStall is by how much a probe may exceed its timeout and still report the primary as dead. A longer delay means
-	// that this host itself stalled, and cannot tell whether the primary was slow.
+	// that this host itself stalled, and cannot know whether the primary was slow.
 	maxStall = 100 * time.Millisecond
 )
 
@@ -58,7 +58,8 @@ func (pr *Prober) Probe(ctx context.Context, primary fsm.NodeID) (decide.Probe, 
 // returns the age of the local walreceiver's last message. The tests run concurrently, so that a slow local server
 // cannot use up the time for the connection.
 func checkPrimary(
-	ctx context.Context, tryPort func(context.Context) error, receiverSilence func(context.Context) (time.Duration, bool),
+	ctx context.Context, tryPort func(context.Context) error,
+	receiverSilence func(context.Context) (time.Duration, bool),
 ) (decide.Probe, error) {
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)

@@ -122,8 +122,8 @@ func isPausing(s *fsm.State) bool {
 	return false
 }
 
-// leaveSyncStandbys waits until the primary no longer needs this standby to commit. It sets the tag nosync, which the next start
-// resets to the configured value.
+// leaveSyncStandbys waits until the primary no longer needs this standby to commit. It sets the tag nosync, which the
+// next start resets to the configured value.
 func (h *Handover) leaveSyncStandbys(ctx context.Context) error {
 	if !h.isRequiredForCommits() {
 		return nil

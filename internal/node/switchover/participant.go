@@ -85,7 +85,8 @@ func (p participant) awaitReplay(ctx context.Context, targetLSN fsm.LSN) (why st
 		if !o.Reachable {
 			return false, nil
 		}
-		why = cmp.Or(o.ReplayWaits, fmt.Sprintf("replay is at %s of %s; wait until it has caught up", o.ReplayLSN, targetLSN))
+		why = cmp.Or(o.ReplayWaits,
+			fmt.Sprintf("replay is at %s of %s; wait until it has caught up", o.ReplayLSN, targetLSN))
 		return o.ReplayLSN >= targetLSN, nil
 	})
 	switch {

@@ -64,7 +64,8 @@ func (r refusal) Error() string { return wording.Describe(r.Reason) }
 // checkSlotsCopied refuses a candidate that does not have all logical slots yet.
 func checkSlotsCopied(candidate fsm.Node) error {
 	if decide.MissesSlotCopies(candidate) {
-		return refusal{fsm.ReasonSlotsNotCopied.With(candidate.Name, candidate.Report.Conditions.Find(fsm.SlotCopiesMissing))}
+		return refusal{fsm.ReasonSlotsNotCopied.With(candidate.Name,
+			candidate.Report.Conditions.Find(fsm.SlotCopiesMissing))}
 	}
 	return nil
 }
@@ -140,8 +141,8 @@ func (pl Planner) checkpointBoth(ctx context.Context, s *fsm.State, holder, to f
 	return nil
 }
 
-// checkCandidateReplay returns an error unless the switchover candidate n soon replays the WAL up to targetLSN. The candidate's
-// status alone is not enough, because a hung walreceiver still appears to be streaming.
+// checkCandidateReplay returns an error unless the switchover candidate n soon replays the WAL up to targetLSN. The
+// candidate's status alone is not enough, because a hung walreceiver still appears to be streaming.
 func (pl Planner) checkCandidateReplay(ctx context.Context, n fsm.Node, targetLSN fsm.LSN) error {
 	switch why, err := peer.WaitReplay.Send(ctx, pl.Env.Router, n, targetLSN); {
 	case err != nil:
