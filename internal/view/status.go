@@ -38,7 +38,7 @@ type Status struct {
 	SilentMembers   map[fsm.NodeID]time.Duration    `json:"missed_ns,omitempty"`
 	LeaderDecisions map[fsm.GroupID]leader.Decision `json:"plans,omitempty"`    // on the leader
 	Metadata        *leader.MetadataReport          `json:"metadata,omitempty"` // on the leader
-	// the statistics of each port of the node's proxy
+	// Proxy holds the statistics of each port of the node's proxy.
 	Proxy []proxy.ListenerStats `json:"proxy,omitempty"`
 	// Backup is the progress line of the backup or restore that the node is running.
 	Backup   string         `json:"backup,omitempty"`
