@@ -100,7 +100,7 @@ func (p *Pool) prepareDatabase(ctx context.Context, c *pgx.Conn) error {
 				return fmt.Errorf("create the tables of schema matriarch: %w", err)
 			}
 		}
-		if err := metadata.ProveTerm(ctx, tx, p.term); err != nil {
+		if err := metadata.ClaimTerm(ctx, tx, p.term); err != nil {
 			return err
 		}
 		return p.writePassword(ctx, tx)

@@ -19,7 +19,7 @@ import (
 
 // adminRequestTimeout bounds an operator's request. It is long because Citus queries all nodes for their shard sizes to
 // plan a rebalance.
-const startTimeout = time.Minute
+const adminRequestTimeout = time.Minute
 
 // ErrHasShards means that a group cannot be removed, because it has the only placement of some shard.
 var ErrHasShards = errors.New("holds the only copy of shards")
@@ -244,7 +244,7 @@ func (adm *Admin) onCoordinator(
 	if at.Addr.IsZero() {
 		return errors.New("the coordinator has no primary now: try again after its failover")
 	}
-	ctx, cancel := context.WithTimeout(ctx, startTimeout)
+	ctx, cancel := context.WithTimeout(ctx, adminRequestTimeout)
 	defer cancel()
 	c, err := adm.Dialer.Dial(ctx, term, at.Addr, want.Database, time.Second)
 	if err != nil {

@@ -18,21 +18,21 @@ import (
 
 // tableOwner is a role that owns distributed tables, but that Matriarch's rules in pg_hba.conf do not allow to connect
 // from other nodes.
-type owner struct {
-	group fsm.GroupID // the group whose primary was queried
-	name  string
-	table string // one of its tables
-	login bool
+type tableOwner struct {
+	group    fsm.GroupID // the group whose primary was queried
+	name     string
+	table    string // one of its tables
+	canLogin bool
 }
 
 // problem describes why the server at addr has refused the table owner's login.
-func (o owner) problem(addr plan.Addr, usesCertificates bool) plan.Finding {
-	code := plan.OwnerLacksPassword
+func (o tableOwner) problem(addr plan.Addr, usesCertificates bool) plan.Finding {
+	code := plan.OwnerWithoutPassword
 	switch {
-	case !o.login:
-		code = plan.OwnerLacksLogin
+	case !o.canLogin:
+		code = plan.OwnerCannotLogIn
 	case usesCertificates:
-		code = plan.OwnerLacksLinkRole
+		code = plan.OwnerWithoutLinkRole
 	}
 	return code.With(o.name, o.table, o.group, addr, pgconf.QuoteIdent(o.name))
 }
@@ -48,7 +48,7 @@ func (adm *Admin) findRefusedOwners(
 	}
 	var mu sync.Mutex
 	var wg sync.WaitGroup
-	var found []owner
+	var found []tableOwner
 	for g, at := range want.PrimaryEndpoints() {
 		if a := seen[g]; a.Extension == "" || a.LocalGroup != g {
 			continue
@@ -64,7 +64,7 @@ func (adm *Admin) findRefusedOwners(
 	if len(found) == 0 {
 		return nil
 	}
-	slices.SortFunc(found, func(a, b owner) int {
+	slices.SortFunc(found, func(a, b tableOwner) int {
 		return strings.Compare(fmt.Sprint(a.group, a.name), fmt.Sprint(b.group, b.name))
 	})
 	return adm.findFailedLogins(ctx, want, found)
@@ -72,7 +72,7 @@ func (adm *Admin) findRefusedOwners(
 
 // listOwnersWithoutCredentials lists the owners of distributed tables that cannot log in, or that have neither the
 // right to use the cluster's certificates nor a password in pg_dist_authinfo.
-func (adm *Admin) listOwnersWithoutCredentials(ctx context.Context, g fsm.GroupID, at plan.Endpoint) ([]owner, error) {
+func (adm *Admin) listOwnersWithoutCredentials(ctx context.Context, g fsm.GroupID, at plan.Endpoint) ([]tableOwner, error) {
 	const sql = `WITH RECURSIVE linked AS (SELECT oid FROM pg_roles WHERE rolname = $1
 			UNION SELECT m.member FROM pg_auth_members m JOIN linked l ON m.roleid = l.oid)
 		SELECT r.rolname::text, min(t.logicalrelid::text), r.rolcanlogin
@@ -87,15 +87,15 @@ func (adm *Admin) listOwnersWithoutCredentials(ctx context.Context, g fsm.GroupI
 		return nil, err
 	}
 	defer pgsql.Close(c)
-	return metadata.Collect(ctx, c, func(o *owner) []any {
+	return metadata.Collect(ctx, c, func(o *tableOwner) []any {
 		o.group = g
-		return []any{&o.name, &o.table, &o.login}
+		return []any{&o.name, &o.table, &o.canLogin}
 	}, sql, pgconf.LinkRole)
 }
 
 // findFailedLogins makes Citus connect from the coordinator as each table owner, and returns the failures. The real
 // attempt is needed because the user's own rules in pg_hba.conf may admit the owner.
-func (adm *Admin) findFailedLogins(ctx context.Context, want plan.Wanted, owners []owner) (problems []plan.Finding) {
+func (adm *Admin) findFailedLogins(ctx context.Context, want plan.Wanted, owners []tableOwner) (problems []plan.Finding) {
 	const check = "SELECT citus_check_connection_to_node($1, $2::int)"
 	// The status already reports a coordinator that does not answer.
 	_ = adm.Dialer.Inspect(ctx, want.Primaries[0].Addr, want.Database, func(ctx context.Context, c *pgx.Conn) error {

@@ -9,7 +9,7 @@ import (
 )
 
 func TestOwnerText(t *testing.T) {
-	o := owner{group: 1, name: `a"b`, table: "t", login: true}
+	o := tableOwner{group: 1, name: `a"b`, table: "t", canLogin: true}
 	at := plan.Addr{Host: "10.0.0.5", Port: 5432}
 	for want, problem := range map[string]plan.Finding{`GRANT matriarch_links TO "a""b"`: o.problem(at, true), "pg_dist_authinfo": o.problem(at, false)} {
 		if got := citusview.Describe(problem); !strings.Contains(got, want) || !strings.Contains(got, "group 1 at 10.0.0.5:5432") {

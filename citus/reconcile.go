@@ -16,7 +16,7 @@ import (
 )
 
 // stepTimeout bounds one step of a reconciliation. It is long because Citus may contact all nodes during a step.
-const memberTimeout = 15 * time.Second
+const stepTimeout = 15 * time.Second
 
 // Report is the result of reconciling the Citus metadata of one database once.
 type Report struct {
@@ -158,7 +158,7 @@ func (r *round) observeAll(ctx context.Context) {
 }
 
 func (r *round) correctNewCoordinator(ctx context.Context, at plan.Endpoint) error {
-	ctx, cancel := context.WithTimeout(ctx, memberTimeout)
+	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	s, err := r.session(ctx, at)
 	if err != nil || !s.Fresh {
@@ -185,7 +185,7 @@ func (r *round) apply(ctx context.Context, steps []plan.Step) bool {
 		case plan.CreateExtension:
 			all.Go(func() error { return r.createExtension(slowCtx, s) })
 		case plan.UpdateNode, plan.UpdateRow, plan.FixRow, plan.CopyRow, plan.DropRow, plan.SetPool, plan.DropPool:
-			rows[s.On()] = append(rows[s.On()], s)
+			rows[s.RunsOn()] = append(rows[s.RunsOn()], s)
 		case plan.RecoverPrepared:
 			recoveries = append(recoveries, s)
 		default:
@@ -201,7 +201,7 @@ func (r *round) apply(ctx context.Context, steps []plan.Step) bool {
 	}
 	succeeded := 0
 	for _, s := range recoveries {
-		n, err := r.recoverPrepared(slowCtx, s.On())
+		n, err := r.recoverPrepared(slowCtx, s.RunsOn())
 		r.errs = append(r.errs, err)
 		r.report.Recovered += n
 		if err == nil {
@@ -215,7 +215,7 @@ func (r *round) apply(ctx context.Context, steps []plan.Step) bool {
 }
 
 func (r *round) createExtension(ctx context.Context, s plan.CreateExtension) error {
-	ctx, cancel := context.WithTimeout(ctx, memberTimeout)
+	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	return r.ensureDatabase(ctx, r.want.Primaries[s.Group].Addr, r.want.Database)
 }
@@ -223,7 +223,7 @@ func (r *round) createExtension(ctx context.Context, s plan.CreateExtension) err
 // write runs f in a transaction on a group's primary, with pg_dist_node locked. It fails if a leader of a higher Raft
 // term has written there. The commit waits for synchronous standbys only if durable is set.
 func (r *round) write(ctx context.Context, g fsm.GroupID, durable bool, f func(context.Context, pgx.Tx) error) error {
-	ctx, cancel := context.WithTimeout(ctx, memberTimeout)
+	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	s, err := r.session(ctx, r.want.PrimaryEndpoints()[g])
 	if err != nil {

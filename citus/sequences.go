@@ -120,7 +120,7 @@ func (r *round) applyMemberStep(ctx context.Context, step plan.Step) error {
 		record := stepsToRecordReachedBlocks(ctx, r.Dialer, r.want.Database, s.Row)
 		return r.applyInTransaction(ctx, 0, true, append(record, step)...)
 	}
-	return r.applyInTransaction(ctx, step.On(), true, step)
+	return r.applyInTransaction(ctx, step.RunsOn(), true, step)
 }
 
 // activateWorker runs a step that adds or activates the primary of worker group g. Citus creates the sequences on the
@@ -144,7 +144,7 @@ func (r *round) activateWorker(ctx context.Context, g fsm.GroupID, step plan.Ste
 }
 
 func (r *round) readUsedBlocks(ctx context.Context, g fsm.GroupID) (recorded, reached plan.SequenceBlocks, err error) {
-	ctx, cancel := context.WithTimeout(ctx, memberTimeout)
+	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	places := r.want.PrimaryEndpoints()
 	coordinator, err := r.session(ctx, places[0])

@@ -40,8 +40,8 @@ const (
 
 // The first byte of a gossip connection says what the connection carries.
 const (
-	packets = 'P' // length-prefixed packets, one way
-	stream  = 'S' // memberlist's own protocol
+	kindPackets = 'P' // length-prefixed packets, one way
+	kindStream  = 'S' // memberlist's own protocol
 )
 
 // gossip distributes the nodes' addresses. It runs on the peer port over mutual TLS, and replaces memberlist's UDP with
@@ -246,12 +246,12 @@ func (t *gossipNet) accept() {
 func (t *gossipNet) receive(c net.Conn) {
 	var kind [1]byte
 	_ = c.SetReadDeadline(time.Now().Add(gossipTimeout)) // fails on a dead connection only
-	if _, err := io.ReadFull(c, kind[:]); err != nil || (kind[0] != packets && kind[0] != stream) {
+	if _, err := io.ReadFull(c, kind[:]); err != nil || (kind[0] != kindPackets && kind[0] != kindStream) {
 		_ = c.Close()
 		return
 	}
 	_ = c.SetReadDeadline(time.Time{}) // as above
-	if kind[0] == stream {
+	if kind[0] == kindStream {
 		select {
 		case t.conns <- c:
 		case <-t.ctx.Done():
@@ -332,7 +332,7 @@ func (t *gossipNet) send(id fsm.NodeID, q chan []byte) {
 		defer t.mu.Unlock()
 		delete(t.senders, id)
 	}()
-	c, err := t.dial(id, packets, gossipTimeout)
+	c, err := t.dial(id, kindPackets, gossipTimeout)
 	if err != nil {
 		return
 	}
@@ -357,7 +357,7 @@ func (t *gossipNet) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 	if a.Name == "" {
 		return nil, errUnnamed
 	}
-	return t.dial(fsm.NodeID(a.Name), stream, timeout)
+	return t.dial(fsm.NodeID(a.Name), kindStream, timeout)
 }
 
 func (t *gossipNet) dial(id fsm.NodeID, kind byte, timeout time.Duration) (net.Conn, error) {

@@ -37,7 +37,7 @@ func (l Leadership) Propose(ctx context.Context, c fsm.Command) (fsm.Result, err
 	}
 	a, err := l.t.propose(ctx, data)
 	if err != nil {
-		return fsm.Result{}, fmt.Errorf("propose %s: %w", c.Kind(), noLeader(err))
+		return fsm.Result{}, fmt.Errorf("propose %s: %w", c.Kind(), wrapAsNoLeader(err))
 	}
 	return a.Result, nil
 }
@@ -47,12 +47,12 @@ func (l Leadership) Propose(ctx context.Context, c fsm.Command) (fsm.Result, err
 func (l Leadership) Read(ctx context.Context) (*fsm.State, error) {
 	a, err := l.t.read(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("read the newest state: %w", noLeader(err))
+		return nil, fmt.Errorf("read the newest state: %w", wrapAsNoLeader(err))
 	}
 	return a.State, nil
 }
 
-func noLeader(err error) error {
+func wrapAsNoLeader(err error) error {
 	if errors.Is(err, errNotLeading) && !errors.Is(err, ErrUnknownOutcome) {
 		return fmt.Errorf("%w: %w", ErrNoLeader, err)
 	}
@@ -67,7 +67,7 @@ func (l Leadership) State() *fsm.State { return l.t.n.State() }
 // If no keepalive has arrived in this Raft term, ok is false. The time then counts from the start of the term, because
 // an earlier leader may have received keepalives. For the previous leader, if it has not answered in this term, the
 // time counts from its last Raft message.
-func (l Leadership) Heard(id fsm.NodeID) (ago time.Duration, ok bool) {
+func (l Leadership) SinceKeepalive(id fsm.NodeID) (ago time.Duration, ok bool) {
 	if h, ok := l.LastKeepalive(id); ok {
 		return time.Since(h.At), true
 	}
@@ -89,7 +89,7 @@ func (l Leadership) LastKeepalive(id fsm.NodeID) (ReceivedKeepalive, bool) {
 
 // observeLeader records each newly elected leader and signals the election. It is a raft.FilterFn that always returns
 // false, so Raft queues no observation.
-func (n *Node) observe(o *raft.Observation) bool {
+func (n *Node) observeLeader(o *raft.Observation) bool {
 	if l, ok := o.Data.(raft.LeaderObservation); ok && l.LeaderID != "" {
 		if id := fsm.NodeID(l.LeaderID); id != n.cfg.ID {
 			n.formerLeader.Store(&id)

@@ -21,7 +21,7 @@ func TestSilenceOfTheFormerLeader(t *testing.T) {
 		next := h.leader()
 		term := next.term.Load()
 		beforeTerm := func(p *peer) time.Duration {
-			ago, _ := Leadership{Term: term.number, t: term}.Heard(p.id)
+			ago, _ := Leadership{Term: term.number, t: term}.SinceKeepalive(p.id)
 			return ago - time.Since(term.ready)
 		}
 		if got, other := beforeTerm(former), beforeTerm(others(all, former, next)[0]); got < 500*time.Millisecond || other != 0 {

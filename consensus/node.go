@@ -277,7 +277,7 @@ func (n *Node) start(peers *streams) (rf *raft.Raft, err error) {
 	if rf, err = raft.NewRaft(c, termGuard{n.machine}, logs, n.store, n.snaps, n.net); err != nil {
 		return nil, fmt.Errorf("start Raft in %s: %w", n.cfg.Dir, err)
 	}
-	rf.RegisterObserver(raft.NewObserver(nil, false, n.observe))
+	rf.RegisterObserver(raft.NewObserver(nil, false, n.observeLeader))
 	fatal := n.fatal
 	n.store.fatal.Store(&fatal)
 	return rf, nil

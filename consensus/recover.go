@@ -46,7 +46,7 @@ func Recover(dir string, id fsm.NodeID) (s *fsm.State, err error) {
 		err = broken
 	}
 	if err == nil {
-		err = acceptLog(b, snaps)
+		err = markLogComplete(b, snaps)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("recover %s: %w", dir, err)
@@ -56,7 +56,7 @@ func Recover(dir string, id fsm.NodeID) (s *fsm.State, err error) {
 
 // markLogComplete marks the Raft log of a recovered node as complete, so that the node may vote. It does so even if a
 // leader was still refilling the log, or if only snapshots were left.
-func acceptLog(b *store, snaps raft.SnapshotStore) error {
+func markLogComplete(b *store, snaps raft.SnapshotStore) error {
 	list, err := snaps.List()
 	if err != nil {
 		return err

@@ -46,7 +46,7 @@ func (n *Node) register() {
 		if err := checkProposal(req.Data, n.State().Cluster.ActiveProtocol); err != nil {
 			return fsm.Result{}, err
 		}
-		t, err := n.leading()
+		t, err := n.currentLeaderTerm()
 		if err != nil {
 			return fsm.Result{}, err
 		}
@@ -64,7 +64,7 @@ func (n *Node) register() {
 		if string(k.Node) != from.NodeID {
 			return lease.KeepaliveAnswer{}, rpc.Refusef("node %s sent a keepalive of node %s", from.NodeID, k.Node)
 		}
-		t, err := n.leading()
+		t, err := n.currentLeaderTerm()
 		if err != nil {
 			return lease.KeepaliveAnswer{}, err
 		}
@@ -72,7 +72,7 @@ func (n *Node) register() {
 		return ans, toWire(err)
 	})
 	readCall.HandleFrom(router, func(ctx context.Context, from transport.Peer, _ struct{}) (readAnswer, error) {
-		t, err := n.leading()
+		t, err := n.currentLeaderTerm()
 		if err != nil {
 			return readAnswer{}, err
 		}
@@ -87,7 +87,7 @@ func (n *Node) register() {
 
 // currentLeaderTerm returns the Raft term in which this node currently leads. If this node does not lead, the error
 // carries the leader's address, if known.
-func (n *Node) leading() (*term, error) {
+func (n *Node) currentLeaderTerm() (*term, error) {
 	if t := n.term.Load(); t != nil {
 		return t, nil
 	}

@@ -16,7 +16,7 @@ type snapshots struct{ raft.SnapshotStore }
 
 func openSnapshots(dir string, log hclog.Logger) (s snapshots, err error) {
 	err = account.WithOwnRights(func() error {
-		s.SnapshotStore, err = raft.NewFileSnapshotStoreWithLogger(dir, keepSnapshot, log)
+		s.SnapshotStore, err = raft.NewFileSnapshotStoreWithLogger(dir, retainedSnapshots, log)
 		return err
 	})
 	return s, err

@@ -21,9 +21,9 @@ import (
 )
 
 const (
-	storeFile    = "raft.db"
-	lockWait     = time.Second
-	keepSnapshot = 2
+	storeFile         = "raft.db"
+	lockWait          = time.Second
+	retainedSnapshots = 2
 )
 
 // ErrRunning means that another process has locked the directory.

@@ -37,14 +37,14 @@ type term struct {
 	formerLeader        *fsm.NodeID // the leader before this one, if known
 	formerLeaderContact time.Time   // the time of that leader's last message, or later
 
-	beats     chan beat
-	proposals chan proposal
-	settled   chan settled
-	done      chan struct{} // closed when the loop has ended and every entry's outcome is known
+	keepalives  chan pendingKeepalive
+	proposals   chan proposal
+	entriesDone chan entryDone
+	done        chan struct{} // closed when the loop has ended and every entry's outcome is known
 
 	// Only the event loop uses the following fields.
 	lessor          *lease.Lessor
-	batch           []beat
+	batch           []pendingKeepalive
 	seq             uint64                    // the number of entries appended in this term
 	expiring        map[fsm.GroupID]time.Time // zero while an Expire is pending; after a failure, when to retry
 	firstKeepalives map[fsm.GroupID]fsm.Epoch // the epochs whose first keepalive has arrived
@@ -62,7 +62,7 @@ type ReceivedKeepalive struct {
 	Report   fsm.Report
 }
 
-type beat struct {
+type pendingKeepalive struct {
 	lease.Keepalive
 	received lease.Stamp
 	reply    chan outcome
@@ -80,7 +80,7 @@ type outcome struct {
 }
 
 // entryDone notifies the leader's event loop that a log entry was committed or has failed.
-type settled struct {
+type entryDone struct {
 	seq     uint64
 	changed []fsm.GroupID // the groups that the entry changed, for announce
 	nudge   bool          // the voters should learn at once that the entry is committed
@@ -92,8 +92,8 @@ func newTerm(n *Node, rf *raft.Raft, number uint64) *term {
 	return &term{
 		n: n, number: number, rf: rf, ready: time.Now(), formerLeader: n.formerLeader.Swap(nil),
 		formerLeaderContact: rf.LastContact(),
-		beats:               make(chan beat), proposals: make(chan proposal),
-		settled: make(chan settled), done: make(chan struct{}),
+		keepalives:          make(chan pendingKeepalive), proposals: make(chan proposal),
+		entriesDone: make(chan entryDone), done: make(chan struct{}),
 		lessor: lease.NewLessor(n.cfg.Clock(), n.State()), expiring: map[fsm.GroupID]time.Time{},
 		firstKeepalives: map[fsm.GroupID]fsm.Epoch{},
 		lsnAt:           map[fsm.NodeID]time.Time{}, lastKeepalives: map[fsm.NodeID]ReceivedKeepalive{},
@@ -114,7 +114,7 @@ func (t *term) run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case b := <-t.beats:
+		case b := <-t.keepalives:
 			t.batch = append(t.batch, b)
 			switch {
 			case t.isFirstKeepalive(b): // A new primary is waiting for the answer.
@@ -128,8 +128,8 @@ func (t *term) run(ctx context.Context) {
 				t.tick(ctx, &wg)
 			}
 		case p := <-t.proposals:
-			t.append(ctx, &wg, p.data, settled{nudge: true, changed: p.changed}, func(o outcome) { p.reply <- o })
-		case s := <-t.settled:
+			t.append(ctx, &wg, p.data, entryDone{nudge: true, changed: p.changed}, func(o outcome) { p.reply <- o })
+		case s := <-t.entriesDone:
 			switch {
 			case s.expire != nil && s.failed: // Raft refuses everything at once while leadership is being handed over
 				t.expiring[*s.expire] = time.Now().Add(expireRetryDelay)
@@ -139,7 +139,7 @@ func (t *term) run(ctx context.Context) {
 			// Followers learn the commit index from the next message. Send an empty tick unless a message is due
 			// anyway.
 			if s.nudge && s.seq == t.seq && len(t.batch) == 0 {
-				t.append(ctx, &wg, encode(fsm.Tick{}), settled{}, func(outcome) {})
+				t.append(ctx, &wg, encode(fsm.Tick{}), entryDone{}, func(outcome) {})
 			}
 		case <-expiry.C:
 		}
@@ -149,7 +149,7 @@ func (t *term) run(ctx context.Context) {
 
 // isFirstKeepalive reports whether b is the first keepalive that this leader has received for a newly granted lease.
 // The new primary needs the answer before it accepts writes. The function returns true only once for each epoch.
-func (t *term) isFirstKeepalive(b beat) bool {
+func (t *term) isFirstKeepalive(b pendingKeepalive) bool {
 	g, ok := t.n.State().Groups[b.Group]
 	if !ok || g.IsOpen() || b.Epoch.IsZero() || g.Lease.Epoch != b.Epoch || g.Lease.Holder != b.Node ||
 		t.firstKeepalives[b.Group] == b.Epoch {
@@ -161,7 +161,7 @@ func (t *term) isFirstKeepalive(b beat) bool {
 
 // append submits an entry to Raft without waiting for the commit. Another goroutine calls onOutcome with the result,
 // and then sends s to the leader's event loop.
-func (t *term) append(ctx context.Context, wg *sync.WaitGroup, data []byte, s settled, onOutcome func(outcome)) {
+func (t *term) append(ctx context.Context, wg *sync.WaitGroup, data []byte, s entryDone, onOutcome func(outcome)) {
 	t.seq++
 	s.seq = t.seq
 	began := time.Now()
@@ -178,7 +178,7 @@ func (t *term) append(ctx context.Context, wg *sync.WaitGroup, data []byte, s se
 		onOutcome(o)
 		s.failed = o.err != nil
 		select {
-		case t.settled <- s:
+		case t.entriesDone <- s:
 		case <-ctx.Done():
 		}
 	})
@@ -213,12 +213,12 @@ func awaitOutcome(f raft.ApplyFuture) outcome {
 func (t *term) tick(ctx context.Context, wg *sync.WaitGroup, changed ...fsm.GroupID) {
 	s, batch := t.n.State(), t.batch
 	t.batch = nil
-	t.lessor.Applied(t.n.cfg.Clock(), s)
+	t.lessor.SyncWithState(t.n.cfg.Clock(), s)
 	reports := map[fsm.NodeID]fsm.Report{}
 	for _, b := range batch {
 		b.Report = fsm.WithoutNewerFields(b.Report, s.Cluster.ActiveProtocol)
 		if g, ok := s.Groups[b.Group]; ok && g.Lease.Holder == b.Node {
-			t.lessor.Enter(b.received, g, b.Epoch, b.Instance)
+			t.lessor.Renew(b.received, g, b.Epoch, b.Instance)
 		}
 		if t.shouldReplicate(s, b) {
 			if !b.Report.EqualIgnoringProgress(s.Nodes[b.Node].Report) {
@@ -228,7 +228,7 @@ func (t *term) tick(ctx context.Context, wg *sync.WaitGroup, changed ...fsm.Grou
 			t.lsnAt[b.Node] = time.Now()
 		}
 	}
-	t.append(ctx, wg, encode(fsm.Tick{Reports: reports}), settled{changed: changed}, func(o outcome) {
+	t.append(ctx, wg, encode(fsm.Tick{Reports: reports}), entryDone{changed: changed}, func(o outcome) {
 		for _, b := range batch {
 			b.reply <- o
 		}
@@ -237,7 +237,7 @@ func (t *term) tick(ctx context.Context, wg *sync.WaitGroup, changed ...fsm.Grou
 
 // shouldReplicate reports whether the node's status report in a keepalive is written to the Raft log. A changed report
 // is written at once. If only progress values such as WAL positions have changed, the report is written periodically.
-func (t *term) shouldReplicate(s *fsm.State, b beat) bool {
+func (t *term) shouldReplicate(s *fsm.State, b pendingKeepalive) bool {
 	n, known := s.Nodes[b.Node]
 	switch r := n.Report; {
 	case !known:
@@ -259,7 +259,7 @@ func (t *term) shouldReplicate(s *fsm.State, b beat) bool {
 // expire proposes an Expire for every lease whose deadline has passed, and returns the time until the next check.
 func (t *term) expire(ctx context.Context, wg *sync.WaitGroup) time.Duration {
 	now := t.n.cfg.Clock()
-	t.lessor.Applied(now, t.n.State())
+	t.lessor.SyncWithState(now, t.n.State())
 	maps.DeleteFunc(t.expiring, func(_ fsm.GroupID, again time.Time) bool {
 		return !again.IsZero() && time.Until(again) <= 0
 	})
@@ -269,7 +269,7 @@ func (t *term) expire(ctx context.Context, wg *sync.WaitGroup) time.Duration {
 		}
 		t.expiring[e.Group] = time.Time{}
 		t.n.cfg.Log.Warn("lease expires: its holder sent no keepalive", "group", e.Group, "epoch", e.Epoch.String())
-		s := settled{nudge: true, changed: []fsm.GroupID{e.Group}, expire: &e.Group}
+		s := entryDone{nudge: true, changed: []fsm.GroupID{e.Group}, expire: &e.Group}
 		t.append(ctx, wg, encode(e), s, func(outcome) {})
 	}
 	wait, ok := t.lessor.Next(now)
@@ -286,11 +286,11 @@ func (t *term) expire(ctx context.Context, wg *sync.WaitGroup) time.Duration {
 // answer.
 func (t *term) keepalive(ctx context.Context, k lease.Keepalive) (lease.KeepaliveAnswer, error) {
 	k.Report = k.Report.Sanitized() // A report that differs from the state's copy is replicated again and again.
-	b := beat{Keepalive: k, received: t.n.cfg.Clock(), reply: make(chan outcome, 1)}
+	b := pendingKeepalive{Keepalive: k, received: t.n.cfg.Clock(), reply: make(chan outcome, 1)}
 	t.mu.Lock()
 	t.lastKeepalives[k.Node] = ReceivedKeepalive{At: time.Now(), Instance: k.Instance, Epoch: k.Epoch, Report: k.Report}
 	t.mu.Unlock()
-	o, err := sendAndWait(ctx, t, t.beats, b, b.reply)
+	o, err := sendAndWait(ctx, t, t.keepalives, b, b.reply)
 	if err != nil {
 		return lease.KeepaliveAnswer{}, err
 	}
@@ -298,7 +298,7 @@ func (t *term) keepalive(ctx context.Context, k lease.Keepalive) (lease.Keepaliv
 }
 
 // answer builds the answer to a keepalive. The state s must be the one right after the keepalive's own log entry.
-func (t *term) answer(b beat, s *fsm.State) lease.KeepaliveAnswer {
+func (t *term) answer(b pendingKeepalive, s *fsm.State) lease.KeepaliveAnswer {
 	l, held := lease.Answer(s, b.Group, b.Node, b.Instance, b.Epoch)
 	_, known := s.Nodes[b.Node]
 	_, removed := s.Removed[b.Node]

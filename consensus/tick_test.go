@@ -383,10 +383,10 @@ func TestReports(t *testing.T) {
 			t.Errorf("live report: %+v", live)
 		}
 		time.Sleep(time.Second)
-		if ago, ok := l.Heard(p.id); !ok || ago < time.Second || ago > 2*time.Second {
+		if ago, ok := l.SinceKeepalive(p.id); !ok || ago < time.Second || ago > 2*time.Second {
 			t.Errorf("heard %s ago, %v", ago, ok)
 		}
-		if ago, ok := l.Heard("nobody"); ok || ago > time.Since(l.t.ready) {
+		if ago, ok := l.SinceKeepalive("nobody"); ok || ago > time.Since(l.t.ready) {
 			t.Errorf("nobody was heard %s ago", ago)
 		}
 	})
@@ -443,7 +443,7 @@ func TestHungLogWriteChangesLeader(t *testing.T) {
 func TestProgressIsReplicatedNowAndThen(t *testing.T) {
 	s := fsm.NewState()
 	s.Nodes["a"] = fsm.Node{Report: fsm.Report{State: "creating replica", Copied: 1, ToCopy: 9}}
-	var b beat
+	var b pendingKeepalive
 	b.Node, b.Report = "a", s.Nodes["a"].Report
 	due, early := &term{}, &term{lsnAt: map[fsm.NodeID]time.Time{"a": time.Now().Add(time.Hour)}}
 	if due.shouldReplicate(s, b) {
@@ -526,7 +526,7 @@ func (p *peer) agent(ctx context.Context, g fsm.GroupID, b *believers, started t
 			continue
 		}
 		wait = a.NextIn
-		if a.Held && holder.Answered(sent, instance, a.Lease.Epoch, a.Lease.TTL) {
+		if a.Held && holder.Renew(sent, instance, a.Lease.Epoch, a.Lease.TTL) {
 			_, until, _ := holder.Until()
 			b.extend(g, p.id, a.Lease.Epoch, started.Add(until.Raw))
 		}

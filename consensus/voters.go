@@ -104,7 +104,7 @@ func (n *Node) manageMembership(ctx context.Context, t *term) {
 // database nodes elect PostgreSQL primaries. The arbiter won the Raft election because its log was the newest, and the
 // other voters have caught up by now.
 func (n *Node) transferFromArbiter(t *term, s *fsm.State) {
-	if to, ok := decide.ChooseNextLeader(n.electors(t, s, t.servers())); ok {
+	if to, ok := decide.ChooseNextLeader(n.describePeers(t, s, t.servers())); ok {
 		n.cfg.Log.Info("leadership moves", "to", to.ID, "name", to.Name, "reason", "this node is an arbiter")
 		n.tryTransfer(t.transferTo(to.ID))
 	}
@@ -144,7 +144,7 @@ func (n *Node) reconcileServers(t *term, s *fsm.State) bool {
 	if joined {
 		return true
 	}
-	electors := n.electors(t, s, servers)
+	electors := n.describePeers(t, s, servers)
 	for _, v := range servers {
 		if _, member := s.Nodes[fsm.NodeID(v.ID)]; member {
 			continue
@@ -190,7 +190,7 @@ func (n *Node) awaitMembershipChange(t *term, what string, id fsm.NodeID, reason
 
 // describePeers returns the suffrage, location and replication progress of each Raft server, as input for choosing
 // voters and leaders. A server that is no longer a cluster member is marked as ineligible to vote.
-func (n *Node) electors(t *term, s *fsm.State, servers []raft.Server) []decide.RaftPeer {
+func (n *Node) describePeers(t *term, s *fsm.State, servers []raft.Server) []decide.RaftPeer {
 	last := t.rf.LastIndex()
 	var out []decide.RaftPeer
 	for _, v := range servers {
@@ -219,7 +219,7 @@ func (n *Node) transferFromLeaseHolder(t *term, s *fsm.State) {
 		time.Since(n.lastTransfer) < minTransferInterval || !t.isSafeToTransfer(s) {
 		return
 	}
-	free := slices.DeleteFunc(n.electors(t, s, t.servers()),
+	free := slices.DeleteFunc(n.describePeers(t, s, t.servers()),
 		func(e decide.RaftPeer) bool { return holdsLease(s, e.ID) })
 	n.transferToBest(t, free, "this host holds a lease, and the new leader's host does not")
 }
@@ -229,7 +229,7 @@ func (n *Node) transferFromLeaseHolder(t *term, s *fsm.State) {
 // leader would give the lease a full TTL again.
 func (t *term) isSafeToTransfer(s *fsm.State) bool {
 	for _, g := range s.Groups {
-		ago, _ := Leadership{Term: t.number, t: t}.Heard(g.Lease.Holder)
+		ago, _ := Leadership{Term: t.number, t: t}.SinceKeepalive(g.Lease.Holder)
 		if g.Op.BlocksClients() || g.HasHolder() && g.Maintenance == nil && ago > decide.RevokeAfter {
 			return false
 		}
@@ -241,7 +241,7 @@ func (t *term) isSafeToTransfer(s *fsm.State) bool {
 // chooses the best voter, preferably one without a lease. It returns an error and changes nothing if this node does not
 // lead or no voter is eligible. A failed transfer causes at most an election.
 func (n *Node) TransferLeader(targetID fsm.NodeID) (fsm.NodeID, error) {
-	t, err := n.leading()
+	t, err := n.currentLeaderTerm()
 	if err != nil {
 		return "", err
 	}
@@ -249,7 +249,7 @@ func (n *Node) TransferLeader(targetID fsm.NodeID) (fsm.NodeID, error) {
 	if err := f.Error(); err != nil {
 		return "", fmt.Errorf("transfer leadership: %w", err)
 	}
-	all := n.electors(t, s, f.Configuration().Servers)
+	all := n.describePeers(t, s, f.Configuration().Servers)
 	best, ok := decide.ChooseNextLeader(slices.DeleteFunc(slices.Clone(all), func(e decide.RaftPeer) bool {
 		return targetID != "" && e.ID != targetID || targetID == "" && holdsLease(s, e.ID)
 	}))

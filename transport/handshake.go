@@ -97,12 +97,12 @@ type admission struct {
 }
 
 func (a *admission) tlsConfig() *tls.Config {
-	return &tls.Config{MinVersion: tls.VersionTLS13, GetConfigForClient: a.choose}
+	return &tls.Config{MinVersion: tls.VersionTLS13, GetConfigForClient: a.selectTLSConfig}
 }
 
 // selectTLSConfig selects the protocol and the certificate rules from the client's ALPN offers. The server shows its
 // certificate only to a client that names this cluster or has a join token.
-func (a *admission) choose(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+func (a *admission) selectTLSConfig(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 	m, inc := a.id.cur.Load(), a.id.Incarnation()
 	c := &tls.Config{
 		MinVersion: tls.VersionTLS13, SessionTicketsDisabled: true, Certificates: []tls.Certificate{m.leaf},

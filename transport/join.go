@@ -50,13 +50,13 @@ type JoinRequest struct {
 	Version   string            `json:"version"`
 	Protocol  int               `json:"protocol"`
 	// Commands is the newest version of Raft log commands that the host understands. 0 means 1.
-	Commands  int             `json:"commands,omitempty"`
-	Now       time.Time       `json:"now"`                 // the host's clock
-	PGVersion int             `json:"pg_version"`          // major, 0 without PostgreSQL
-	SystemID  string          `json:"system_id,omitempty"` // of an existing data directory
-	Census    json.RawMessage `json:"census,omitempty"`    // the Citus metadata of a worker that is to be adopted
-	Point     string          `json:"point,omitempty"`     // the restore point to which the host restored a backup
-	From      string          `json:"-"`                   // remote address as the server sees it
+	Commands      int             `json:"commands,omitempty"`
+	Now           time.Time       `json:"now"`                 // the host's clock
+	PGVersion     int             `json:"pg_version"`          // major, 0 without PostgreSQL
+	SystemID      string          `json:"system_id,omitempty"` // of an existing data directory
+	CitusTopology json.RawMessage `json:"census,omitempty"`    // the Citus metadata of a worker that is to be adopted
+	Point         string          `json:"point,omitempty"`     // the restore point to which the host restored a backup
+	From          string          `json:"-"`                   // remote address as the server sees it
 }
 
 // String describes the request for logs, without the token's secret.
@@ -168,7 +168,7 @@ func Join(ctx context.Context, network Network, addr string, token pki.Token, re
 	}
 	req.TokenID, req.Secret, req.Protocol = token.ID, token.Secret, JoinProtocol
 	var res JoinResponse
-	addr, err := askByToken(ctx, network, addr, token, "/join", req, &res)
+	addr, err := sendWithToken(ctx, network, addr, token, "/join", req, &res)
 	if err == nil {
 		err = checkMembership(res, token)
 	}
@@ -202,7 +202,7 @@ func checkMembership(res JoinResponse, token pki.Token) error {
 
 // sendWithToken sends a request that contains the token's secret, and follows redirections to the leader. It returns
 // the last address that it contacted.
-func askByToken(
+func sendWithToken(
 	ctx context.Context, network Network, addr string, t pki.Token, path string, req, res any,
 ) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
@@ -335,7 +335,7 @@ func (s *JoinServer) HandleOrigins(handle func(JoinRequest) (any, error)) {
 func Origin(ctx context.Context, network Network, addr string, token pki.Token) (res json.RawMessage, err error) {
 	if err = checkNotExpired(token, "token create"); err == nil {
 		request := JoinRequest{TokenID: token.ID, Secret: token.Secret}
-		addr, err = askByToken(ctx, network, addr, token, "/origin", request, &res)
+		addr, err = sendWithToken(ctx, network, addr, token, "/origin", request, &res)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("ask %s which backup to restore: %w", addr, err)

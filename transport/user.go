@@ -204,7 +204,7 @@ func Login(
 	err = checkNotExpired(token, "user add")
 	if err == nil {
 		request := LoginRequest{TokenID: token.ID, Secret: token.Secret, Key: key.Hash()}
-		addr, err = askByToken(ctx, network, addr, token, "/login", request, &res)
+		addr, err = sendWithToken(ctx, network, addr, token, "/login", request, &res)
 	}
 	if err != nil {
 		return res, fmt.Errorf("log in at %s: %w", addr, err)

@@ -39,13 +39,13 @@ func EndOlderSessions(ctx context.Context, q Querier, term uint64) (int, error) 
 // ClaimTerm fences off former Raft leaders by writing the caller's term into the one-row table matriarch.conductor. It
 // returns ErrNewerTerm if the table already has a higher term. The row stays locked until the transaction ends, so only
 // one leader writes at a time.
-func ProveTerm(ctx context.Context, tx pgx.Tx, term uint64) error {
+func ClaimTerm(ctx context.Context, tx pgx.Tx, term uint64) error {
 	b := &pgx.Batch{}
-	queueProof(b, term)
+	queueTermClaim(b, term)
 	return tx.SendBatch(ctx, b).Close()
 }
 
-func queueProof(b *pgx.Batch, term uint64) {
+func queueTermClaim(b *pgx.Batch, term uint64) {
 	const upsert = `INSERT INTO matriarch.conductor AS c (term) VALUES ($1)
 		ON CONFLICT (one) DO UPDATE SET term = excluded.term, at = now() WHERE c.term <= excluded.term`
 	queue(b, fmt.Sprintf("prove term %d", term), func(n int64) error {
@@ -296,7 +296,7 @@ func (d *Dialer) Transaction(ctx context.Context, s *Session, durable bool, f fu
 		level = "on"
 	}
 	b := &pgx.Batch{}
-	queueProof(b, s.Term)
+	queueTermClaim(b, s.Term)
 	queue(b, "set synchronous_commit", nil, "SELECT set_config('synchronous_commit', $1, true)", level)
 	if err := tx.SendBatch(ctx, b).Close(); err != nil {
 		return err

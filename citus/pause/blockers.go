@@ -21,11 +21,11 @@ import (
 // lock on pg_dist_node. ModeGroup needs Citus' advisory locks for writes to shards, which objsubid identifies. Both
 // modes write to the table matriarch.conductor.
 const (
-	inItsDatabase = `l.database = (SELECT oid FROM pg_database WHERE datname = current_database())
+	conflictingLocksPrefix = `l.database = (SELECT oid FROM pg_database WHERE datname = current_database())
 		AND (l.locktype = 'relation' AND l.mode <> 'AccessShareLock'
 			AND l.relation = 'matriarch.conductor'::regclass OR `
-	fullPauseLocks  = inItsDatabase + `l.locktype = 'relation' AND l.relation = 'pg_catalog.pg_dist_node'::regclass)`
-	groupPauseLocks = inItsDatabase + `l.locktype = 'advisory' AND l.objsubid IN (4, 5, 8))`
+	fullPauseLocks  = conflictingLocksPrefix + `l.locktype = 'relation' AND l.relation = 'pg_catalog.pg_dist_node'::regclass)`
+	groupPauseLocks = conflictingLocksPrefix + `l.locktype = 'advisory' AND l.objsubid IN (4, 5, 8))`
 )
 
 // findBlockers lists the transactions whose locks conflict with the pause, on all nodes, oldest first. It terminates
@@ -59,9 +59,9 @@ func CheckBlockers(ctx context.Context, pool *citus.Pool, wants []plan.Wanted, g
 			if err != nil {
 				return err
 			}
-			locks := mode.locks()
+			locks := mode.conflictingLocksSQL()
 			if spared, err := hasOnlyReferenceTables(ctx, q, group); err == nil && spared {
-				locks = ModeGroup.locks()
+				locks = ModeGroup.conflictingLocksSQL()
 			}
 			found, err := metadata.ListLockHolders(ctx, q, locks)
 			end()
@@ -99,7 +99,7 @@ func hasOnlyReferenceTables(ctx context.Context, q metadata.Querier, group fsm.G
 
 // conflictingLocksSQL returns an SQL condition on the pg_locks row l. It selects the locks that conflict with a pause
 // in mode m.
-func (m Mode) locks() string {
+func (m Mode) conflictingLocksSQL() string {
 	if m == ModeGroup {
 		return groupPauseLocks
 	}
@@ -107,7 +107,7 @@ func (m Mode) locks() string {
 }
 
 func (p *Pause) findBlockersOn(ctx context.Context, s *participant) ([]metadata.Blocker, error) {
-	found, err := metadata.ListLockHolders(ctx, s, p.opts.Mode.locks())
+	found, err := metadata.ListLockHolders(ctx, s, p.opts.Mode.conflictingLocksSQL())
 	if err != nil {
 		return nil, err
 	}

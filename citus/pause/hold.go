@@ -66,11 +66,11 @@ func (p *Pause) acquire(ctx context.Context) error {
 		case ctx.Err() != nil || now.After(deadline):
 			blocked := &Blocked{Waited: now.Sub(start).Round(time.Millisecond), Blockers: lastBlockers}
 			if p.opts.Force && ctx.Err() == nil {
-				return p.force(ctx, blocked)
+				return p.terminateBlockersAndLock(ctx, blocked)
 			}
 			return errors.Join(blocked, ctx.Err())
 		case len(found) == 0 && now.Sub(failed) >= attemptInterval && p.pool.Gate.IsIdle():
-			if err := p.attempt(ctx); !errors.Is(err, errLockTimeout) {
+			if err := p.tryLockAll(ctx); !errors.Is(err, errLockTimeout) {
 				return err
 			}
 			failed = time.Now()
@@ -82,7 +82,7 @@ func (p *Pause) acquire(ctx context.Context) error {
 
 // tryLockAll requests the locks on all nodes concurrently. If one request fails, it releases the other locks: a partial
 // pause would block clients to no purpose, and could deadlock them across nodes.
-func (p *Pause) attempt(ctx context.Context) error {
+func (p *Pause) tryLockAll(ctx context.Context) error {
 	errs := p.forEachParticipant(func(s *participant) error { return p.begin(ctx, s) })
 	if len(errs) == 0 {
 		p.lockedAt = time.Now()
@@ -115,7 +115,7 @@ func (p *Pause) begin(ctx context.Context, s *participant) error {
 	if _, err := tx.Exec(ctx, settings, lockTimeout, idleTimeout); err != nil {
 		return fmt.Errorf("set timeouts: %w", err)
 	}
-	return markRetryable(metadata.ProveTerm(ctx, tx, p.term))
+	return markRetryable(metadata.ClaimTerm(ctx, tx, p.term))
 }
 
 func (p *Pause) lock(ctx context.Context, s *participant) error {
@@ -142,7 +142,7 @@ func markRetryable(err error) error {
 
 // terminateBlockersAndLock terminates the blocking sessions and requests the locks again at once, up to forceRounds
 // times.
-func (p *Pause) force(ctx context.Context, blocked *Blocked) error {
+func (p *Pause) terminateBlockersAndLock(ctx context.Context, blocked *Blocked) error {
 	blockers := blocked.Blockers
 	for range forceRounds {
 		for _, b := range blockers {
@@ -156,7 +156,7 @@ func (p *Pause) force(ctx context.Context, blocked *Blocked) error {
 		}
 		err := p.waitUntilUnblocked(ctx)
 		if err == nil {
-			err = p.attempt(ctx)
+			err = p.tryLockAll(ctx)
 		}
 		if !errors.Is(err, errLockTimeout) {
 			return err

@@ -13,38 +13,38 @@ func (d *differ) diffCoordinator() {
 	if !ok || c.LocalGroup != 0 {
 		return
 	}
-	d.final = append([]Row{}, c.Rows...)
+	d.coordinatorRows = append([]Row{}, c.Rows...)
 	d.restoreDeletedRows()
 	d.repairRoles()
-	for _, m := range orderMoves(d.final, d.targets()) {
+	for _, m := range orderMoves(d.coordinatorRows, d.wantedAddresses()) {
 		i := d.index(m.id)
-		if g := d.final[i].Group; g == 0 {
+		if g := d.coordinatorRows[i].Group; g == 0 {
 			d.add(UpdateRow{Node: 0, NodeID: m.id, From: m.from, To: m.to})
 		} else {
 			d.add(UpdateNode{NodeID: m.id, Group: g, From: m.from, To: m.to})
 		}
-		d.final[i].Addr = m.to
+		d.coordinatorRows[i].Addr = m.to
 		d.changed = true
 	}
 }
 
 func (d *differ) index(id int) int {
-	return slices.IndexFunc(d.final, func(r Row) bool { return r.NodeID == id })
+	return slices.IndexFunc(d.coordinatorRows, func(r Row) bool { return r.NodeID == id })
 }
 
 // restoreDeletedRows plans to restore each primary's row that was deleted from the coordinator's pg_dist_node. It takes
 // the row from another worker, because registering the node again would assign another nodeid. It ignores the row on
 // the group's own primary, which survives a deliberate removal.
 func (d *differ) restoreDeletedRows() {
-	if len(d.final) == 0 {
+	if len(d.coordinatorRows) == 0 {
 		return
 	}
 	for _, g := range d.want.Groups() {
-		if _, has := findPrimaryRow(d.final, g); has || d.want.IsRetired(g) {
+		if _, has := findPrimaryRow(d.coordinatorRows, g); has || d.want.IsRetired(g) {
 			continue
 		}
 		for _, of := range d.want.Groups() {
-			own, member := (Actual{Rows: d.final}).PrimaryRow(of)
+			own, member := (Actual{Rows: d.coordinatorRows}).PrimaryRow(of)
 			w, ok := d.usable(of)
 			r, has := w.PrimaryRow(g)
 			if of == 0 || of == g || !ok || !member || !own.HasMetadata || w.LocalGroup != of || !has {
@@ -62,19 +62,19 @@ func (d *differ) restoreDeletedRows() {
 func (d *differ) restoreRow(r Row) bool {
 	r.Active, r.Synced = r.Group == 0, r.Group == 0
 	if i := d.index(r.NodeID); i >= 0 {
-		was := d.final[i]
+		was := d.coordinatorRows[i]
 		if _, known := d.want.Primaries[was.Group]; known {
 			return false
 		}
 		r.Addr, r.Rack, r.TakesShards = was.Addr, was.Rack, was.TakesShards
-		d.final[i], d.changed = r, true
+		d.coordinatorRows[i], d.changed = r, true
 		d.add(FixRow{Was: was, Row: r})
 		return true
 	}
 	if !d.isFree(r.Addr) {
 		return false
 	}
-	d.final, d.changed = append(d.final, r), true
+	d.coordinatorRows, d.changed = append(d.coordinatorRows, r), true
 	d.add(CopyRow{Node: 0, Row: r})
 	return true
 }
@@ -82,9 +82,9 @@ func (d *differ) restoreRow(r Row) bool {
 // repairRoles plans to correct the role and state in the coordinator's pg_dist_node rows of managed groups. It notes
 // inactive worker primaries for activation, because they may have missed metadata changes.
 func (d *differ) repairRoles() {
-	was := slices.Clone(d.final)
-	for i := range d.final {
-		r := &d.final[i]
+	was := slices.Clone(d.coordinatorRows)
+	for i := range d.coordinatorRows {
+		r := &d.coordinatorRows[i]
 		if _, known := d.want.Primaries[r.Group]; !known || r.Clone || d.want.IsRetired(r.Group) {
 			continue
 		}
@@ -100,17 +100,17 @@ func (d *differ) repairRoles() {
 		}
 	}
 	for id, s := range d.assignAllSecondaries() {
-		d.final[d.index(id)].Cluster = s.NodeCluster
+		d.coordinatorRows[d.index(id)].Cluster = s.NodeCluster
 	}
 	for _, demoted := range []bool{true, false} { // Demote first, so that a group never has two primaries.
-		for i, r := range d.final {
+		for i, r := range d.coordinatorRows {
 			if r != was[i] && demoted == !r.IsPrimary() {
 				d.add(FixRow{Was: was[i], Row: r})
 				d.changed = true
 			}
 		}
 	}
-	for _, r := range d.final {
+	for _, r := range d.coordinatorRows {
 		if r.IsPrimary() && r.Group != 0 && (!r.Active || !r.HasMetadata) && !d.want.IsRetired(r.Group) {
 			d.inactive = append(d.inactive, r)
 		}
@@ -150,7 +150,7 @@ func (d *differ) assignAllSecondaries() map[int]Secondary {
 			continue
 		}
 		var rows []Row
-		for _, r := range d.final {
+		for _, r := range d.coordinatorRows {
 			if r.Group == g && r.isSecondary() {
 				rows = append(rows, r)
 			}
@@ -161,13 +161,13 @@ func (d *differ) assignAllSecondaries() map[int]Secondary {
 }
 
 // wantedAddresses returns, by nodeid, the address that each row of the coordinator's pg_dist_node should have.
-func (d *differ) targets() map[int]Addr {
-	t := d.primaryTargets(d.final)
+func (d *differ) wantedAddresses() map[int]Addr {
+	t := d.primaryTargets(d.coordinatorRows)
 	taken := map[Addr]bool{}
 	for _, a := range t {
 		taken[a] = true
 	}
-	for _, r := range d.final {
+	for _, r := range d.coordinatorRows {
 		// Never take the address away from the row of a promoted Citus clone. That address is the only link between the
 		// clone's shards and the member that stores them.
 		_, managed := d.want.Primaries[r.Group]
@@ -176,7 +176,7 @@ func (d *differ) targets() map[int]Addr {
 		}
 	}
 	standbys := d.assignAllSecondaries()
-	for _, r := range d.final {
+	for _, r := range d.coordinatorRows {
 		if s, ok := standbys[r.NodeID]; ok && !taken[s.Addr] {
 			t[r.NodeID], taken[s.Addr] = s.Addr, true
 		}
@@ -196,7 +196,7 @@ func (d *differ) isSurplus(r Row) bool {
 // registered.
 func (d *differ) addSecondaries() {
 	for _, g := range d.want.Groups() {
-		first, ok := Actual{Rows: d.final}.PrimaryRow(g)
+		first, ok := Actual{Rows: d.coordinatorRows}.PrimaryRow(g)
 		if p := d.want.Primaries[g]; !ok || p.Addr.IsZero() || first.Addr != p.Addr || d.want.IsRetired(g) {
 			continue
 		}

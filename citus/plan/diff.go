@@ -119,12 +119,12 @@ func IsWrongServer(p Primary, a Actual) bool {
 }
 
 type differ struct {
-	want     Wanted
-	actual   map[fsm.GroupID]Actual
-	steps    []Step
-	final    []Row // the coordinator's pg_dist_node after the planned steps; nil if unknown
-	changed  bool  // a planned step changes the coordinator's pg_dist_node
-	inactive []Row // worker primaries that are inactive or have no metadata
+	want            Wanted
+	actual          map[fsm.GroupID]Actual
+	steps           []Step
+	coordinatorRows []Row // the coordinator's pg_dist_node after the planned steps; nil if unknown
+	changed         bool  // a planned step changes the coordinator's pg_dist_node
+	inactive        []Row // worker primaries that are inactive or have no metadata
 }
 
 func (d *differ) add(s Step) { d.steps = append(d.steps, s) }
@@ -159,31 +159,31 @@ func (d *differ) diffWorkerCopy(g fsm.GroupID) {
 	if !ok || w.LocalGroup != g || len(w.Rows) == 0 {
 		return
 	}
-	if d.final == nil {
+	if d.coordinatorRows == nil {
 		for _, m := range orderMoves(w.Rows, d.primaryTargets(w.Rows)) {
 			d.add(UpdateRow{Node: g, NodeID: m.id, From: m.from, To: m.to})
 		}
 		return
 	}
-	own := slices.ContainsFunc(d.final, func(r Row) bool { return r.Group == g && r.IsPrimary() && r.HasMetadata })
+	own := slices.ContainsFunc(d.coordinatorRows, func(r Row) bool { return r.Group == g && r.IsPrimary() && r.HasMetadata })
 	if !own {
 		return
 	}
 	target := map[int]Addr{}
 	var kept []Row
 	for _, r := range w.Rows {
-		i := slices.IndexFunc(d.final, func(f Row) bool { return d.isSameRow(f, r) })
+		i := slices.IndexFunc(d.coordinatorRows, func(f Row) bool { return d.isSameRow(f, r) })
 		if i < 0 {
 			d.add(DropRow{Node: g, Row: r})
 			continue
 		}
 		kept = append(kept, r)
-		target[r.NodeID] = d.final[i].Addr
+		target[r.NodeID] = d.coordinatorRows[i].Addr
 	}
 	for _, m := range orderMoves(kept, target) {
 		d.add(UpdateRow{Node: g, NodeID: m.id, From: m.from, To: m.to})
 	}
-	for _, f := range d.final {
+	for _, f := range d.coordinatorRows {
 		if _, has := target[f.NodeID]; !has && !f.Clone {
 			d.add(CopyRow{Node: g, Row: f})
 		}
@@ -213,8 +213,8 @@ func (d *differ) diffPoolInfo(g fsm.GroupID) {
 		return
 	}
 	rows := a.Rows
-	if d.final != nil {
-		rows = d.final
+	if d.coordinatorRows != nil {
+		rows = d.coordinatorRows
 	}
 	wanted := map[int]string{}
 	if d.want.PoolPort != 0 {
@@ -243,10 +243,10 @@ var managedPoolInfo = regexp.MustCompile(`^port='\d+'$`)
 // diffMembers plans to add nodes to Citus and to remove nodes. It plans nothing unless every node with metadata is
 // reachable and in sync, as Citus requires. Additions come first, so that a group always has a standby to read from.
 func (d *differ) diffMembers() {
-	if d.final == nil || d.changed || !d.allCopiesInSync() {
+	if d.coordinatorRows == nil || d.changed || !d.allCopiesInSync() {
 		return
 	}
-	c := Actual{Rows: d.final}
+	c := Actual{Rows: d.coordinatorRows}
 	if _, ok := c.PrimaryRow(0); !ok && d.isFree(d.want.Primaries[0].Addr) {
 		d.add(SetCoordinatorHost{Addr: d.want.Primaries[0].Addr})
 	}
@@ -267,12 +267,12 @@ func (d *differ) diffMembers() {
 		}
 	}
 	d.addSecondaries()
-	for _, r := range slices.Backward(d.final) {
+	for _, r := range slices.Backward(d.coordinatorRows) {
 		if !r.IsPrimary() && (d.want.IsRetired(r.Group) || d.isSurplus(r)) {
 			d.add(RemoveNode{Row: r})
 		}
 	}
-	for _, r := range slices.Backward(d.final) {
+	for _, r := range slices.Backward(d.coordinatorRows) {
 		if r.IsPrimary() && d.want.IsRetired(r.Group) {
 			d.add(RemoveNode{Row: r})
 		}
@@ -282,14 +282,14 @@ func (d *differ) diffMembers() {
 // isFree reports whether the address is not zero, and no row of the coordinator's pg_dist_node will have it after the
 // planned steps.
 func (d *differ) isFree(a Addr) bool {
-	_, taken := Actual{Rows: d.final}.RowAt(a)
+	_, taken := Actual{Rows: d.coordinatorRows}.RowAt(a)
 	return !taken && !a.IsZero()
 }
 
 // allCopiesInSync reports whether every worker with metadata has answered and has the same pg_dist_node as the
 // coordinator.
 func (d *differ) allCopiesInSync() bool {
-	for _, r := range d.final {
+	for _, r := range d.coordinatorRows {
 		if r.Group == 0 || !r.IsPrimary() || !r.HasMetadata || d.isInactive(r) {
 			continue
 		}
@@ -319,7 +319,7 @@ func (d *differ) addRecovery(g fsm.GroupID) {
 	for _, s := range d.steps {
 		switch s.(type) {
 		case CreateExtension, UpdateNode, UpdateRow, FixRow, CopyRow, DropRow:
-			if s.On() == g {
+			if s.RunsOn() == g {
 				return
 			}
 		}

@@ -558,7 +558,7 @@ func (m *model) run(s Step) {
 			m.t.Fatalf("recovery on group %d, whose own row is not right: %v", s.Node, m.nodes[s.Node].Rows)
 		}
 	}
-	m.check(s.On(), s)
+	m.check(s.RunsOn(), s)
 }
 
 func (m *model) add(g fsm.GroupID, a Addr) {

@@ -5,7 +5,7 @@ import "matriarch/fsm"
 // Step is one change of the Citus metadata, and is safe to repeat. Only the types of this package implement it.
 type Step interface {
 	// RunsOn returns the group on whose primary the step runs.
-	On() fsm.GroupID
+	RunsOn() fsm.GroupID
 	// Difference describes the metadata mismatch that the step corrects.
 	Difference() Finding
 }
@@ -29,7 +29,7 @@ type AddNode struct {
 type AdvanceGroupSequence struct{ Highest fsm.GroupID }
 
 // RunsOn returns 0, because the step runs on the primary of the coordinator group.
-func (AdvanceGroupSequence) On() fsm.GroupID { return 0 }
+func (AdvanceGroupSequence) RunsOn() fsm.GroupID { return 0 }
 
 // Difference describes the metadata mismatch that the step corrects.
 func (s AdvanceGroupSequence) Difference() Finding { return GroupSequenceBehind.With(s.Highest) }
@@ -103,46 +103,46 @@ type DropPool struct {
 type RecoverPrepared struct{ Node fsm.GroupID }
 
 // RunsOn returns the group whose primary gets the extension.
-func (s CreateExtension) On() fsm.GroupID { return s.Group }
+func (s CreateExtension) RunsOn() fsm.GroupID { return s.Group }
 
 // RunsOn returns 0, because the step runs on the primary of the coordinator group.
-func (SetCoordinatorHost) On() fsm.GroupID { return 0 }
+func (SetCoordinatorHost) RunsOn() fsm.GroupID { return 0 }
 
 // RunsOn returns 0, because the step runs on the primary of the coordinator group.
-func (AddNode) On() fsm.GroupID { return 0 }
+func (AddNode) RunsOn() fsm.GroupID { return 0 }
 
 // RunsOn returns 0, because the step runs on the primary of the coordinator group.
-func (RemoveNode) On() fsm.GroupID { return 0 }
+func (RemoveNode) RunsOn() fsm.GroupID { return 0 }
 
 // RunsOn returns 0, because the step runs on the primary of the coordinator group.
-func (UpdateNode) On() fsm.GroupID { return 0 }
+func (UpdateNode) RunsOn() fsm.GroupID { return 0 }
 
 // RunsOn returns the group on whose primary pg_dist_node is changed.
-func (s UpdateRow) On() fsm.GroupID { return s.Node }
+func (s UpdateRow) RunsOn() fsm.GroupID { return s.Node }
 
 // RunsOn returns the group on whose primary pg_dist_node is changed.
-func (s CopyRow) On() fsm.GroupID { return s.Node }
+func (s CopyRow) RunsOn() fsm.GroupID { return s.Node }
 
 // RunsOn returns the group on whose primary pg_dist_node is changed.
-func (s DropRow) On() fsm.GroupID { return s.Node }
+func (s DropRow) RunsOn() fsm.GroupID { return s.Node }
 
 // RunsOn returns 0, because the step runs on the primary of the coordinator group.
-func (AddSecondary) On() fsm.GroupID { return 0 }
+func (AddSecondary) RunsOn() fsm.GroupID { return 0 }
 
 // RunsOn returns 0, because the step runs on the primary of the coordinator group.
-func (ActivateNode) On() fsm.GroupID { return 0 }
+func (ActivateNode) RunsOn() fsm.GroupID { return 0 }
 
 // RunsOn returns 0, because the step runs on the primary of the coordinator group.
-func (FixRow) On() fsm.GroupID { return 0 }
+func (FixRow) RunsOn() fsm.GroupID { return 0 }
 
 // RunsOn returns the group on whose primary pg_dist_poolinfo is changed.
-func (s SetPool) On() fsm.GroupID { return s.Node }
+func (s SetPool) RunsOn() fsm.GroupID { return s.Node }
 
 // RunsOn returns the group on whose primary pg_dist_poolinfo is changed.
-func (s DropPool) On() fsm.GroupID { return s.Node }
+func (s DropPool) RunsOn() fsm.GroupID { return s.Node }
 
 // RunsOn returns the group whose primary began the prepared transactions.
-func (s RecoverPrepared) On() fsm.GroupID { return s.Node }
+func (s RecoverPrepared) RunsOn() fsm.GroupID { return s.Node }
 
 // Difference describes the metadata mismatch that the step corrects.
 func (s CreateExtension) Difference() Finding { return ExtensionMissing.With(s.Group) }
@@ -220,7 +220,7 @@ type RecordSequenceBlocks struct {
 }
 
 // RunsOn returns 0, because the step runs on the primary of the coordinator group.
-func (RecordSequenceBlocks) On() fsm.GroupID { return 0 }
+func (RecordSequenceBlocks) RunsOn() fsm.GroupID { return 0 }
 
 // Difference describes the metadata mismatch that the step corrects.
 func (s RecordSequenceBlocks) Difference() Finding { return BlocksUnrecorded.With(s.Group) }

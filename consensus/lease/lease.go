@@ -30,7 +30,7 @@ const Drift = 1
 
 // UsableDuration returns how long a node may use a renewed lease, counted from the moment it sent the keepalive. The
 // result is ttl minus allowances for clock drift and for the time needed to kill PostgreSQL.
-func Valid(ttl time.Duration) time.Duration {
+func UsableDuration(ttl time.Duration) time.Duration {
 	return ttl*(1000-Drift)/(1000+Drift) - Margin
 }
 
@@ -58,17 +58,17 @@ func NewHolder(instance string) *Holder { return &Holder{instance: instance} }
 // Renew extends the lease after the leader has confirmed it. The argument sentAt is the time at which the confirmed
 // keepalive was sent. Answers may arrive late and out of order, so the deadline only moves forward. Renew reports
 // whether the deadline moved.
-func (h *Holder) Answered(sentAt Stamp, instance string, epoch fsm.Epoch, ttl time.Duration) bool {
+func (h *Holder) Renew(sentAt Stamp, instance string, epoch fsm.Epoch, ttl time.Duration) bool {
 	if instance != h.instance || epoch.Less(h.epoch) {
 		return false
 	}
-	until := sentAt.Add(Valid(ttl))
+	until := sentAt.Add(UsableDuration(ttl))
 	if epoch != h.epoch || !h.valid {
 		h.epoch, h.until, h.leased, h.valid = epoch, until, until, true
 		return true
 	}
 	h.leased = h.leased.later(until)
-	return h.move(until)
+	return h.advanceDeadline(until)
 }
 
 // Extend extends the lease in failsafe mode, in which the Raft leader is unreachable. All members of the group must
@@ -76,10 +76,10 @@ func (h *Holder) Answered(sentAt Stamp, instance string, epoch fsm.Epoch, ttl ti
 // be valid at the time now, because another primary could have existed during a gap. Extend reports whether the
 // deadline moved.
 func (h *Holder) Extend(askedAt, now Stamp, epoch fsm.Epoch, pledgeDuration time.Duration) bool {
-	return h.Left(epoch, now) > 0 && h.move(askedAt.Add(Valid(pledgeDuration)))
+	return h.Left(epoch, now) > 0 && h.advanceDeadline(askedAt.Add(UsableDuration(pledgeDuration)))
 }
 
-func (h *Holder) move(until Stamp) bool {
+func (h *Holder) advanceDeadline(until Stamp) bool {
 	if until.Raw <= h.until.Raw && until.Boot <= h.until.Boot {
 		return false
 	}
@@ -89,7 +89,7 @@ func (h *Holder) move(until Stamp) bool {
 
 // ConfirmedByLeader reports whether the lease deadline for the epoch results only from keepalives that the Raft leader
 // answered. It returns false if failsafe mode extended the deadline, or if the deadline was restored from the sentinel.
-func (h *Holder) Leased(epoch fsm.Epoch) bool {
+func (h *Holder) ConfirmedByLeader(epoch fsm.Epoch) bool {
 	return h.valid && epoch == h.epoch && h.leased.Raw >= h.until.Raw && h.leased.Boot >= h.until.Boot
 }
 
@@ -127,13 +127,13 @@ type deadline struct {
 // state s must include all entries of earlier Raft terms.
 func NewLessor(now Stamp, s *fsm.State) *Lessor {
 	l := &Lessor{deadlines: map[fsm.GroupID]deadline{}}
-	l.Applied(now, s)
+	l.SyncWithState(now, s)
 	return l
 }
 
 // SyncWithState makes the tracked deadlines match the leases in s. A new lease gets the deadline now + TTL. A lease has
 // no deadline while its group is in maintenance.
-func (l *Lessor) Applied(now Stamp, s *fsm.State) {
+func (l *Lessor) SyncWithState(now Stamp, s *fsm.State) {
 	for id, g := range s.Groups {
 		d, known := l.deadlines[id]
 		switch {
@@ -153,7 +153,7 @@ func (l *Lessor) Applied(now Stamp, s *fsm.State) {
 // Renew moves a lease's deadline to one TTL after receivedAt, the arrival time of the holder's keepalive. The caller
 // need not wait until the keepalive's log entry commits, because a late deadline is always safe. Renew does nothing if
 // the lease is revoked or belongs to another epoch or sentinel instance.
-func (l *Lessor) Enter(receivedAt Stamp, g fsm.Group, epoch fsm.Epoch, instance string) {
+func (l *Lessor) Renew(receivedAt Stamp, g fsm.Group, epoch fsm.Epoch, instance string) {
 	d, ok := l.deadlines[g.ID]
 	if !ok || d.epoch != epoch || g.Lease.Epoch != epoch || g.Lease.Instance != instance || g.Lease.Revoked {
 		return

@@ -24,7 +24,7 @@ func held(holder fsm.NodeID, n uint64, ttl time.Duration) *fsm.State {
 func ep(n uint64) fsm.Epoch { return fsm.Epoch{Inc: 1, N: n} }
 
 func TestHolder(t *testing.T) {
-	v := Valid(5 * time.Second)
+	v := UsableDuration(5 * time.Second)
 	if v >= 4500*time.Millisecond || v <= 4400*time.Millisecond {
 		t.Fatalf("valid for %s of 5s", v)
 	}
@@ -32,27 +32,27 @@ func TestHolder(t *testing.T) {
 	if h.Left(ep(0), at(0)) > 0 || h.Left(ep(1), at(0)) > 0 {
 		t.Fatal("a new holder holds something")
 	}
-	if !h.Answered(at(10), "i", ep(1), 5*time.Second) || h.Left(ep(1), at(10)) != v {
+	if !h.Renew(at(10), "i", ep(1), 5*time.Second) || h.Left(ep(1), at(10)) != v {
 		t.Fatal("an answer counts from its sending")
 	}
-	if h.Answered(at(9), "i", ep(1), 5*time.Second) || h.Left(ep(1), at(10)) != v {
+	if h.Renew(at(9), "i", ep(1), 5*time.Second) || h.Left(ep(1), at(10)) != v {
 		t.Fatal("a late answer of an earlier keepalive moved the deadline back")
 	}
-	if h.Answered(at(50), "other", ep(1), 5*time.Second) {
+	if h.Renew(at(50), "other", ep(1), 5*time.Second) {
 		t.Fatal("took the answer for another sentinel")
 	}
 	if h.Left(ep(2), at(10)) > 0 || h.Left(ep(0), at(10)) > 0 {
 		t.Fatal("another epoch is held")
 	}
-	if !h.Answered(at(10), "i", ep(2), 4*time.Second) || h.Left(ep(1), at(10)) > 0 {
+	if !h.Renew(at(10), "i", ep(2), 4*time.Second) || h.Left(ep(1), at(10)) > 0 {
 		t.Fatal("a new epoch did not replace the old one")
 	}
-	if h.Answered(at(60), "i", ep(1), 5*time.Second) {
+	if h.Renew(at(60), "i", ep(1), 5*time.Second) {
 		t.Fatal("an answer for an old epoch counted")
 	}
 	now := at(12)
 	now.Boot += 3 * time.Second // was suspended
-	if got, want := h.Left(ep(2), now), Valid(4*time.Second)-5*time.Second; got != want {
+	if got, want := h.Left(ep(2), now), UsableDuration(4*time.Second)-5*time.Second; got != want {
 		t.Fatalf("left %s, want %s: the earlier clock counts", got, want)
 	}
 	r := NewHolder("i")
@@ -63,32 +63,32 @@ func TestHolder(t *testing.T) {
 }
 
 func TestWords(t *testing.T) {
-	v := Valid(5 * time.Second)
+	v := UsableDuration(5 * time.Second)
 	h := NewHolder("i")
 	if h.Extend(at(10), at(10), ep(1), 5*time.Second) {
 		t.Fatal("words made a lease")
 	}
-	h.Answered(at(10), "i", ep(1), 5*time.Second)
-	if !h.Leased(ep(1)) || h.Leased(ep(2)) {
+	h.Renew(at(10), "i", ep(1), 5*time.Second)
+	if !h.ConfirmedByLeader(ep(1)) || h.ConfirmedByLeader(ep(2)) {
 		t.Fatal("an answered keepalive is a lease, of its own epoch")
 	}
 	if h.Extend(at(12), at(12.5), ep(2), 5*time.Second) || h.Extend(at(14), at(15), ep(1), 5*time.Second) {
 		t.Fatal("prolonged another epoch, or one that was over")
 	}
-	if !h.Extend(at(12), at(12.5), ep(1), 5*time.Second) || h.Left(ep(1), at(12)) != v || h.Leased(ep(1)) {
+	if !h.Extend(at(12), at(12.5), ep(1), 5*time.Second) || h.Left(ep(1), at(12)) != v || h.ConfirmedByLeader(ep(1)) {
 		t.Fatal("words count from when they were asked for")
 	}
-	h.Answered(at(11), "i", ep(1), 5*time.Second)
-	if h.Leased(ep(1)) || h.Left(ep(1), at(12)) != v {
+	h.Renew(at(11), "i", ep(1), 5*time.Second)
+	if h.ConfirmedByLeader(ep(1)) || h.Left(ep(1), at(12)) != v {
 		t.Fatal("an answer that reaches less far than the words ended them")
 	}
-	h.Answered(at(13), "i", ep(1), 5*time.Second)
-	if !h.Leased(ep(1)) || h.Left(ep(1), at(13)) != v {
+	h.Renew(at(13), "i", ep(1), 5*time.Second)
+	if !h.ConfirmedByLeader(ep(1)) || h.Left(ep(1), at(13)) != v {
 		t.Fatal("an answer that reaches further did not")
 	}
 	h.Restore(ep(1), at(20))
-	h.Answered(at(13), "i", ep(1), 5*time.Second)
-	if h.Leased(ep(1)) {
+	h.Renew(at(13), "i", ep(1), 5*time.Second)
+	if h.ConfirmedByLeader(ep(1)) {
 		t.Fatal("what was remembered may rest on words")
 	}
 
@@ -119,11 +119,11 @@ func TestLessor(t *testing.T) {
 	if len(l.Expired(slow)) != 0 {
 		t.Fatal("the later of the two clocks must count")
 	}
-	l.Enter(at(104), s.Groups[0], ep(1), "i")
+	l.Renew(at(104), s.Groups[0], ep(1), "i")
 	if len(l.Expired(at(108.9))) != 0 || len(l.Expired(at(109.1))) != 1 {
 		t.Fatal("the deadline is not receipt + ttl")
 	}
-	l.Enter(at(101), s.Groups[0], ep(1), "i")
+	l.Renew(at(101), s.Groups[0], ep(1), "i")
 	if len(l.Expired(at(108.9))) != 0 {
 		t.Fatal("an older keepalive moved the deadline back")
 	}
@@ -134,21 +134,21 @@ func TestLessor(t *testing.T) {
 	} {
 		g := s.Groups[0]
 		e, i := f(&g)
-		l.Enter(at(108), g, e, i)
+		l.Renew(at(108), g, e, i)
 		if len(l.Expired(at(109.1))) != 1 {
 			t.Errorf("%s moved the deadline", name)
 		}
 	}
 	// The TTL belongs to the Grant: a longer lease granted later changes nothing for this one, and begins with its own.
 	next := held("b", 2, 10*time.Second)
-	l.Applied(at(110), next)
+	l.SyncWithState(at(110), next)
 	if len(l.Expired(at(119.9))) != 0 || len(l.Expired(at(120.1))) != 1 {
 		t.Fatal("a Grant's first deadline is its apply + ttl")
 	}
 	if w, ok := l.Next(at(119)); !ok || w < time.Second || w > 1100*time.Millisecond {
 		t.Fatalf("next look in %s", w)
 	}
-	l.Applied(at(121), fsm.NewState())
+	l.SyncWithState(at(121), fsm.NewState())
 	if _, ok := l.Next(at(130)); ok || len(l.Expired(at(999))) != 0 {
 		t.Fatal("a free lease has a deadline")
 	}
@@ -339,7 +339,7 @@ func (m *model) step() {
 		if m.countFromArrival {
 			sent = m.stamp(k.node)
 		}
-		m.holders[k.node].Answered(sent, k.lease.Instance, k.lease.Epoch, k.lease.TTL)
+		m.holders[k.node].Renew(sent, k.lease.Instance, k.lease.Epoch, k.lease.TTL)
 		return true
 	})
 }
@@ -383,7 +383,7 @@ func (m *model) lead() {
 		}
 		return
 	}
-	m.lessor.Applied(now, m.state)
+	m.lessor.SyncWithState(now, m.state)
 	g := m.state.Groups[0]
 	var batch []keepalive
 	m.toLead = slices.DeleteFunc(m.toLead, func(k keepalive) bool {
@@ -391,7 +391,7 @@ func (m *model) lead() {
 			return false
 		}
 		if !m.lateMove {
-			m.lessor.Enter(now, g, k.epoch, fmt.Sprint("i", k.node))
+			m.lessor.Renew(now, g, k.epoch, fmt.Sprint("i", k.node))
 		}
 		batch = append(batch, k)
 		return true
@@ -458,7 +458,7 @@ func (m *model) answer(batch []keepalive) {
 			continue
 		}
 		if m.lateMove && m.ready {
-			m.lessor.Enter(m.stamp(m.leader), m.state.Groups[0], k.epoch, instance)
+			m.lessor.Renew(m.stamp(m.leader), m.state.Groups[0], k.epoch, instance)
 		}
 		if m.chance(0.2) {
 			continue // lost

@@ -272,7 +272,7 @@ func TestClientSaysWhoDidNotAnswer(t *testing.T) {
 	if _, err := removed.Status(t.Context()); err == nil || !strings.Contains(err.Error(), "was removed") || strings.Contains(err.Error(), "no node") {
 		t.Errorf("a removed node is told %v", err)
 	}
-	if _, err := admin.Open(config.Config{StateDir: t.TempDir()}); !errors.Is(err, identity.ErrNone) {
+	if _, err := admin.Open(config.Config{StateDir: t.TempDir()}); !errors.Is(err, identity.ErrNotMember) {
 		t.Error(err)
 	}
 }

@@ -404,7 +404,7 @@ func (m *protocol) apply(c fsm.Command) fsm.Result {
 	next, res := fsm.Apply(s, uint64(len(m.log)), data)
 	m.log = append(m.log, next)
 	if m.lessor != nil {
-		m.lessor.Applied(m.read(m.nodes[m.leader]), next)
+		m.lessor.SyncWithState(m.read(m.nodes[m.leader]), next)
 	}
 	return res
 }
@@ -500,7 +500,7 @@ func (m *protocol) sendKeepalive(n *member) {
 		if m.lessor == nil || !n.reachesLeader || n.losesKeepalives {
 			return
 		}
-		m.lessor.Enter(m.read(m.nodes[m.leader]), m.state().Groups[0], l.Epoch, "i-"+string(n.id))
+		m.lessor.Renew(m.read(m.nodes[m.leader]), m.state().Groups[0], l.Epoch, "i-"+string(n.id))
 		got, held := lease.Answer(m.state(), 0, n.id, "i-"+string(n.id), l.Epoch)
 		index := m.state().Index
 		m.post(func() {

@@ -436,7 +436,7 @@ func (s *fakeSentinel) Ping(ctx context.Context) (decide.Sentinel, error) {
 }
 
 func (s *fakeSentinel) RememberedDeadline() (fsm.Epoch, lease.Stamp, bool) {
-	d := lease.Valid(5 * time.Second)
+	d := lease.UsableDuration(5 * time.Second)
 	return s.rememberedEpoch, lease.Stamp{Raw: d, Boot: d}, !s.rememberedEpoch.IsZero()
 }
 

@@ -43,7 +43,7 @@ func (l *leaseTracker) renew(sentAt lease.Stamp, instance string, answer lease.K
 	if l.instance != instance {
 		l.holder, l.instance, l.confirmedEpoch = lease.NewHolder(instance), instance, fsm.Epoch{}
 	}
-	moved := l.holder.Answered(sentAt, granted.Instance, granted.Epoch, granted.TTL)
+	moved := l.holder.Renew(sentAt, granted.Instance, granted.Epoch, granted.TTL)
 	e, until, _ := l.holder.Until()
 	if granted.Instance == instance && e == granted.Epoch && l.confirmedEpoch != e {
 		l.confirmedEpoch, l.confirmedIndex, l.requiredPledgers = e, answer.Index, nil
@@ -85,7 +85,7 @@ func (l *leaseTracker) isAnsweredLocked(instance string, e fsm.Epoch) bool {
 func (l *leaseTracker) isRenewedByLeader(instance string, e fsm.Epoch, index uint64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.isAnsweredLocked(instance, e) && index >= l.confirmedIndex && l.holder.Leased(e)
+	return l.isAnsweredLocked(instance, e) && index >= l.confirmedIndex && l.holder.ConfirmedByLeader(e)
 }
 
 // isExtendedByPledges reports whether the lease is valid only because the other members promised not to become primary
@@ -93,7 +93,7 @@ func (l *leaseTracker) isRenewedByLeader(instance string, e fsm.Epoch, index uin
 func (l *leaseTracker) isExtendedByPledges(instance string, e fsm.Epoch, now lease.Stamp) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.isAnsweredLocked(instance, e) && !l.holder.Leased(e) && l.holder.Left(e, now) > 0
+	return l.isAnsweredLocked(instance, e) && !l.holder.ConfirmedByLeader(e) && l.holder.Left(e, now) > 0
 }
 
 // extend extends the lease without a Raft leader, and returns the new deadline. The argument pledged lists the members
@@ -118,7 +118,7 @@ func (l *leaseTracker) extend(
 func (l *leaseTracker) requirePledges(instance string, e fsm.Epoch, members []fsm.NodeID) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if !l.isAnsweredLocked(instance, e) || !l.holder.Leased(e) {
+	if !l.isAnsweredLocked(instance, e) || !l.holder.ConfirmedByLeader(e) {
 		return false
 	}
 	l.requiredPledgers = members

@@ -12,7 +12,7 @@ import (
 
 // IssueFunc asks another node to sign this node's certificate signing request. It returns the certificate and all
 // trusted CA certificates, beginning with the issuer, in PEM.
-type Issue func(ctx context.Context, csr []byte) (cert, cas []byte, err error)
+type IssueFunc func(ctx context.Context, csr []byte) (cert, cas []byte, err error)
 
 // renewThroughPeer renews this node's certificate if it is due or force is set. It is for a node without the CA's key,
 // so another node signs the certificate. This node then trusts the same CAs as that node.
@@ -48,7 +48,7 @@ func (k *Keeper) renewThroughPeer(ctx context.Context, now time.Time, force bool
 	if err := k.cfg.Dir.SaveMaterial(identity.Material{CA: cas}); err != nil {
 		return err
 	}
-	if err := k.cfg.Dir.SavePair(cert, key); err != nil {
+	if err := k.cfg.Dir.SaveKeyPair(cert, key); err != nil {
 		return err
 	}
 	k.cfg.Log.Info("node certificate renewed", "node", k.cfg.Self.Name)

@@ -15,7 +15,7 @@ import (
 
 // TestIssuedByAnother: a node without the CA's key has others renew its certificate, takes over what they trust, and never gets a key that is not its own.
 func TestIssuedByAnother(t *testing.T) {
-	b := newBench(t, time.Hour, Own{})
+	b := newBench(t, time.Hour, OperatorFiles{})
 	dir := b.cfg.Dir
 	if err := os.Remove(dir.CAKeyFile()); err != nil {
 		t.Fatal(err)
@@ -24,7 +24,7 @@ func TestIssuedByAnother(t *testing.T) {
 	var away error
 	asked := 0
 	k := New(Config{
-		Dir: dir, Self: b.cfg.Self, TLS: b.cfg.TLS, Life: time.Hour, Log: slog.New(slog.DiscardHandler),
+		Dir: dir, Self: b.cfg.Self, TLS: b.cfg.TLS, Lifetime: time.Hour, Log: slog.New(slog.DiscardHandler),
 		Issue: func(_ context.Context, csr []byte) (cert, cas []byte, err error) {
 			asked++
 			if away != nil {
@@ -56,7 +56,7 @@ func TestIssuedByAnother(t *testing.T) {
 		}
 		m, err := dir.Material()
 		r, err2 := k.Show()
-		if err := errors.Join(err, err2); err != nil || !bytes.Equal(m.CA, step.trusted) || r.Signing != step.signs.Fingerprint() || !r.Signed() || pki.CheckKeyPair(m.Cert, m.Key) != nil {
+		if err := errors.Join(err, err2); err != nil || !bytes.Equal(m.CA, step.trusted) || r.Signing != step.signs.Fingerprint() || !r.UsesSigningCA() || pki.CheckKeyPair(m.Cert, m.Key) != nil {
 			t.Errorf("%s: %+v %v", step.what, r, err)
 		}
 	}

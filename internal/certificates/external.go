@@ -29,7 +29,7 @@ func (k *Keeper) loadExternal(installed pghost.TLSFiles, clusterCAs []byte, now 
 	if caErr != nil {
 		cas, caErr = before.cas, fmt.Errorf("certificates.ca_file: %w; the previous one stays in use", caErr)
 	}
-	if k.cfg.Own.CertFile == "" {
+	if k.cfg.OperatorFiles.CertFile == "" {
 		return externalFiles{cas: cas}, caErr
 	}
 	trusted := func(cas []byte) []byte { return bytes.Join([][]byte{clusterCAs, cas}, nil) }
@@ -49,10 +49,10 @@ func (k *Keeper) loadExternal(installed pghost.TLSFiles, clusterCAs []byte, now 
 }
 
 func (k *Keeper) loadExternalCAs(now time.Time) ([]byte, error) {
-	if k.cfg.Own.CAFile == "" {
+	if k.cfg.OperatorFiles.CAFile == "" {
 		return nil, nil
 	}
-	cas, err := account.ReadConfigured(k.cfg.Own.CAFile, maxPEMSize)
+	cas, err := account.ReadConfigured(k.cfg.OperatorFiles.CAFile, maxPEMSize)
 	if err != nil {
 		return nil, err
 	}
@@ -61,10 +61,10 @@ func (k *Keeper) loadExternalCAs(now time.Time) ([]byte, error) {
 }
 
 func (k *Keeper) loadExternalPair(cas []byte, now time.Time) (cert, key []byte, err error) {
-	if cert, err = account.ReadConfigured(k.cfg.Own.CertFile, maxPEMSize); err != nil {
+	if cert, err = account.ReadConfigured(k.cfg.OperatorFiles.CertFile, maxPEMSize); err != nil {
 		return nil, nil, err
 	}
-	if key, err = account.ReadConfigured(k.cfg.Own.KeyFile, maxPEMSize); err != nil {
+	if key, err = account.ReadConfigured(k.cfg.OperatorFiles.KeyFile, maxPEMSize); err != nil {
 		return nil, nil, err
 	}
 	if err := pki.CheckKeyPair(cert, key); err != nil { // Perhaps only one of the two has been replaced so far.

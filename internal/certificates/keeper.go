@@ -26,24 +26,24 @@ type Postgres interface {
 
 // OperatorFiles holds the paths of a server certificate, its key and a CA certificate that the operator supplies for
 // PostgreSQL. Each path may be empty.
-type Own struct{ CertFile, KeyFile, CAFile string }
+type OperatorFiles struct{ CertFile, KeyFile, CAFile string }
 
 // Config describes the node whose certificates a Keeper maintains.
 type Config struct {
-	Dir      identity.Dir
-	Self     identity.Identity
-	TLS      *transport.NodeTLS
-	Postgres Postgres                    // nil if PostgreSQL's certificates are unmanaged
-	Reload   func(context.Context) error // makes PostgreSQL load its certificates
-	Host     string                      // the host by which the other nodes reach PostgreSQL
-	Hosts    []string                    // all host names of PostgreSQL, including Host
-	Super    string                      // database superuser
-	Repl     string                      // replication user
-	Own      Own                         // PostgreSQL's server certificate, and a CA trusted beside the cluster's
-	Life     time.Duration
-	Removed  func() (uuids []string, known bool) // removed nodes; known is false until the state is loaded
-	Issue    Issue                               // nil: this node has the CA's key
-	Log      *slog.Logger
+	Dir             identity.Dir
+	Self            identity.Identity
+	TLS             *transport.NodeTLS
+	Postgres        Postgres                    // nil if PostgreSQL's certificates are unmanaged
+	Reload          func(context.Context) error // makes PostgreSQL load its certificates
+	Host            string                      // the host by which the other nodes reach PostgreSQL
+	Hosts           []string                    // all host names of PostgreSQL, including Host
+	Superuser       string                      // database superuser
+	ReplicationUser string                      // replication user
+	OperatorFiles   OperatorFiles               // PostgreSQL's server certificate, and a CA trusted beside the cluster's
+	Lifetime        time.Duration
+	Removed         func() (uuids []string, known bool) // removed nodes; known is false until the state is loaded
+	Issue           IssueFunc                           // nil: this node has the CA's key
+	Log             *slog.Logger
 }
 
 // Keeper issues and renews a node's certificates. It is safe for concurrent use.
@@ -101,7 +101,7 @@ func (k *Keeper) Run(ctx context.Context) error {
 		case <-k.wake:
 		}
 		_ = k.Ensure(ctx) // Ensure logs its error.
-		t.Reset(min(checkInterval, max(k.cfg.Life/20, 100*time.Millisecond)))
+		t.Reset(min(checkInterval, max(k.cfg.Lifetime/20, 100*time.Millisecond)))
 	}
 }
 
@@ -144,7 +144,7 @@ func (k *Keeper) Ensure(ctx context.Context) error {
 }
 
 // WithLock runs f while no certificate or CA of this node can change.
-func (k *Keeper) Hold(f func() error) error {
+func (k *Keeper) WithLock(f func() error) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return f()
@@ -165,7 +165,7 @@ func (k *Keeper) ensure(ctx context.Context, now time.Time, force bool) error {
 	if err != nil {
 		return err
 	}
-	ca.NodeLifetime = k.cfg.Life
+	ca.NodeLifetime = k.cfg.Lifetime
 	if err := k.ensureNodeCertificate(ca, now, force); err != nil {
 		return err
 	}
@@ -205,7 +205,7 @@ func (k *Keeper) ensureNodeCertificate(ca *pki.CA, now time.Time, force bool) er
 		return fmt.Errorf("renew this node's certificate: %w", err)
 	}
 	m.Key = key
-	if err := k.cfg.Dir.SavePair(m.Cert, m.Key); err != nil {
+	if err := k.cfg.Dir.SaveKeyPair(m.Cert, m.Key); err != nil {
 		return err
 	}
 	k.cfg.Log.Info("node certificate renewed", "node", k.cfg.Self.Name)
@@ -245,7 +245,7 @@ func (k *Keeper) ensurePostgresCertificates(ca *pki.CA, now time.Time, force boo
 	if err != nil {
 		return false, err
 	}
-	cluster, err := k.cfg.Dir.Trusted()
+	cluster, err := k.cfg.Dir.TrustedCAs()
 	if err != nil {
 		return false, err
 	}
@@ -257,8 +257,8 @@ func (k *Keeper) ensurePostgresCertificates(ca *pki.CA, now time.Time, force boo
 		cert, key *[]byte
 		want      pki.PostgresCert
 	}{
-		{&f.SuperuserCert, &f.SuperuserKey, pki.PostgresCert{NodeID: id, Role: k.cfg.Super}},
-		{&f.ReplicationCert, &f.ReplicationKey, pki.PostgresCert{NodeID: id, Role: k.cfg.Repl}},
+		{&f.SuperuserCert, &f.SuperuserKey, pki.PostgresCert{NodeID: id, Role: k.cfg.Superuser}},
+		{&f.ReplicationCert, &f.ReplicationKey, pki.PostgresCert{NodeID: id, Role: k.cfg.ReplicationUser}},
 		{&f.ServerCert, &f.ServerKey, pki.PostgresCert{NodeID: id, Hosts: k.cfg.Hosts}},
 	} {
 		switch {

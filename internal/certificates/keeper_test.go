@@ -84,7 +84,7 @@ type bench struct {
 	log    *bytes.Buffer
 }
 
-func newBench(t *testing.T, life time.Duration, own Own) *bench {
+func newBench(t *testing.T, life time.Duration, own OperatorFiles) *bench {
 	t.Helper()
 	b := &bench{t: t, server: &server{}, log: &bytes.Buffer{}}
 	var err error
@@ -106,7 +106,7 @@ func newBench(t *testing.T, life time.Duration, own Own) *bench {
 	}
 	b.Keeper = New(Config{
 		Dir: dir, Self: id, TLS: tls, Postgres: b.server, Reload: b.server.Reload,
-		Host: host, Hosts: []string{host, "n1"}, Super: "boss", Repl: "repl", Own: own, Life: life,
+		Host: host, Hosts: []string{host, "n1"}, Superuser: "boss", ReplicationUser: "repl", OperatorFiles: own, Lifetime: life,
 		Removed: func() ([]string, bool) { return nil, true }, Log: slog.New(slog.NewTextHandler(b.log, nil)),
 	})
 	return b
@@ -143,7 +143,7 @@ func (b *bench) ours(certPEM []byte, host string) {
 func TestRenewal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const life = 3 * time.Minute
-		b := newBench(t, life, Own{})
+		b := newBench(t, life, OperatorFiles{})
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		ended := make(chan error, 1)
@@ -156,7 +156,7 @@ func TestRenewal(t *testing.T) {
 				t.Fatalf("the peer port's certificate has %s left", left)
 			}
 			r, err := b.Show()
-			if err != nil || len(r.Certs) != 4 || !r.Signed() {
+			if err != nil || len(r.Certs) != 4 || !r.UsesSigningCA() {
 				t.Fatalf("%+v: %v", r, err)
 			}
 			for _, c := range r.Certs {
@@ -187,7 +187,7 @@ func TestRenewal(t *testing.T) {
 // speaks to anybody.
 func TestLongAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newBench(t, time.Hour, Own{})
+		b := newBench(t, time.Hour, OperatorFiles{})
 		b.ensure()
 		time.Sleep(1000 * time.Hour)
 		tls, err := b.cfg.Dir.TLS()
@@ -213,7 +213,7 @@ func TestLongAway(t *testing.T) {
 
 // TestHalfWritten: a key that was replaced without its certificate, as a power cut leaves it, does not stay.
 func TestHalfWritten(t *testing.T) {
-	b := newBench(t, time.Hour, Own{})
+	b := newBench(t, time.Hour, OperatorFiles{})
 	b.ensure()
 	key, _, err := pki.NewKeyAndCSR()
 	if err != nil {
@@ -238,7 +238,7 @@ func TestHalfWritten(t *testing.T) {
 
 // TestReloadIsRepeated: a server that could not be told is told later.
 func TestReloadIsRepeated(t *testing.T) {
-	b := newBench(t, time.Hour, Own{})
+	b := newBench(t, time.Hour, OperatorFiles{})
 	b.server.fail = errors.New("it does not listen")
 	if err := b.Ensure(t.Context()); err == nil {
 		t.Fatal("no error")
@@ -308,7 +308,7 @@ func (a authority) issue(host string, from, to time.Time, more ...string) (certP
 // what was in use stays.
 func TestBrought(t *testing.T) {
 	dir := t.TempDir()
-	own := Own{CertFile: filepath.Join(dir, "db.crt"), KeyFile: filepath.Join(dir, "db.key"), CAFile: filepath.Join(dir, "ca.crt")}
+	own := OperatorFiles{CertFile: filepath.Join(dir, "db.crt"), KeyFile: filepath.Join(dir, "db.key"), CAFile: filepath.Join(dir, "ca.crt")}
 	b := newBench(t, time.Hour, own)
 	mine, other := newAuthority(t, "mine"), newAuthority(t, "other")
 	soon, past := time.Now().Add(time.Hour), time.Now().Add(-time.Minute)
@@ -388,7 +388,7 @@ func TestBrought(t *testing.T) {
 // TestBroughtIsLeft takes the settings away again: the server shows a certificate of the cluster's.
 func TestBroughtIsLeft(t *testing.T) {
 	dir := t.TempDir()
-	own := Own{CertFile: filepath.Join(dir, "db.crt"), KeyFile: filepath.Join(dir, "db.key"), CAFile: filepath.Join(dir, "ca.crt")}
+	own := OperatorFiles{CertFile: filepath.Join(dir, "db.crt"), KeyFile: filepath.Join(dir, "db.key"), CAFile: filepath.Join(dir, "ca.crt")}
 	b := newBench(t, time.Hour, own)
 	mine := newAuthority(t, "mine")
 	// Nothing but its issuer makes it another than the cluster's.
@@ -402,7 +402,7 @@ func TestBroughtIsLeft(t *testing.T) {
 	if !bytes.Equal(b.server.read.ServerCert, cert) {
 		t.Fatal("not taken")
 	}
-	b.cfg.Own = Own{}
+	b.cfg.OperatorFiles = OperatorFiles{}
 	b.ensure()
 	b.ours(b.server.read.ServerCert, host)
 	if err := pki.CheckKeyPair(b.server.read.ServerCert, b.server.read.ServerKey); err != nil {

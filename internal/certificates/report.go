@@ -9,18 +9,18 @@ import (
 
 // Report describes a node's certificates, for display and for the command that rotates the CA.
 type Report struct {
-	Node    string    `json:"node"`
-	Signing string    `json:"signing"`        // fingerprint of the CA that signs
-	Expires time.Time `json:"ca_not_after"`   // when the signing CA expires
-	Next    string    `json:"next,omitempty"` // fingerprint of the CA that will take over
-	Old     string    `json:"old,omitempty"`  // fingerprint of the CA that was replaced and is still trusted
-	Certs   []Held    `json:"certificates"`
-	Refused string    `json:"refused,omitempty"` // why the operator's own files are not in use
+	Node    string                 `json:"node"`
+	Signing string                 `json:"signing"`        // fingerprint of the CA that signs
+	Expires time.Time              `json:"ca_not_after"`   // when the signing CA expires
+	Next    string                 `json:"next,omitempty"` // fingerprint of the CA that will take over
+	Old     string                 `json:"old,omitempty"`  // fingerprint of the CA that was replaced and is still trusted
+	Certs   []InstalledCertificate `json:"certificates"`
+	Refused string                 `json:"refused,omitempty"` // why the operator's own files are not in use
 }
 
 // UsesSigningCA reports whether the current signing CA issued all of the node's certificates. Certificates from an
 // unknown CA, such as the operator's own, are ignored.
-func (r Report) Signed() bool {
+func (r Report) UsesSigningCA() bool {
 	for _, c := range r.Certs {
 		if c.Issuer != r.Signing && c.Issuer != "" {
 			return false
@@ -30,7 +30,7 @@ func (r Report) Signed() bool {
 }
 
 // InstalledCertificate describes one certificate that a node uses, with its purpose and the time of its next renewal.
-type Held struct {
+type InstalledCertificate struct {
 	Use string    `json:"use"` // node, server, superuser, replication
 	Due time.Time `json:"renewed_at"`
 	pki.Certificate
@@ -48,7 +48,7 @@ func (k *Keeper) show() (Report, error) {
 	if k.refused != nil {
 		out.Refused = k.refused.Error()
 	}
-	bundle, err := k.cfg.Dir.Trusted()
+	bundle, err := k.cfg.Dir.TrustedCAs()
 	if err != nil {
 		return out, err
 	}
@@ -80,7 +80,7 @@ func (k *Keeper) show() (Report, error) {
 		if err != nil {
 			return out, fmt.Errorf("certificate of %s: %w", use, err)
 		}
-		out.Certs = append(out.Certs, Held{Use: use, Due: c.RenewAt(), Certificate: c})
+		out.Certs = append(out.Certs, InstalledCertificate{Use: use, Due: c.RenewAt(), Certificate: c})
 	}
 	return out, nil
 }

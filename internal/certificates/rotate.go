@@ -10,7 +10,7 @@ import (
 
 // TrustNextCA is the first step of a CA rotation. The node stores the next CA with its key, and from then on accepts
 // certificates from that CA. It returns an error if a rotation to another CA is in progress.
-func (k *Keeper) Trust(ctx context.Context, certPEM, keyPEM []byte) error {
+func (k *Keeper) TrustNextCA(ctx context.Context, certPEM, keyPEM []byte) error {
 	ca, err := pki.LoadCA(certPEM, keyPEM)
 	if err != nil {
 		return err
@@ -23,19 +23,19 @@ func (k *Keeper) Trust(ctx context.Context, certPEM, keyPEM []byte) error {
 
 // ActivateNextCA is the second step of a CA rotation. The CA with the given fingerprint becomes the signing CA, and
 // reissues this node's certificates. All nodes must already trust that CA.
-func (k *Keeper) Sign(ctx context.Context, fingerprint string) error {
+func (k *Keeper) ActivateNextCA(ctx context.Context, fingerprint string) error {
 	return k.changeCAs(ctx, func() error { return k.cfg.Dir.AdvanceCA(fingerprint) })
 }
 
 // AbandonNextCA cancels a CA rotation after its first step: the node stops trusting the next CA, which has the given
 // fingerprint. It returns an error if that CA already signs on this node.
-func (k *Keeper) Forget(ctx context.Context, fingerprint string) error {
+func (k *Keeper) AbandonNextCA(ctx context.Context, fingerprint string) error {
 	return k.changeCAs(ctx, func() error { return k.cfg.Dir.ForgetCA(fingerprint) })
 }
 
 // DropOldCA is the last step of a CA rotation. The node stops trusting the replaced CA, and trusts only the signing CA,
 // which must have the given fingerprint. All nodes must already present certificates from the signing CA.
-func (k *Keeper) Drop(ctx context.Context, fingerprint string) error {
+func (k *Keeper) DropOldCA(ctx context.Context, fingerprint string) error {
 	return k.changeCAs(ctx, func() error { return k.cfg.Dir.DropOldCA(fingerprint) })
 }
 

@@ -51,7 +51,7 @@ type Material struct {
 
 // SaveMaterial writes each non-empty certificate and key in m to its file in the state directory.
 func (d Dir) SaveMaterial(m Material) error {
-	if err := privateDir(d.tlsDir()); err != nil {
+	if err := ensurePrivateDir(d.tlsDir()); err != nil {
 		return fmt.Errorf("save certificates: %w", err)
 	}
 	return wrap("save certificates", writePEMFiles([]pemFile{
@@ -61,7 +61,7 @@ func (d Dir) SaveMaterial(m Material) error {
 
 // SaveKeyPair replaces the node's certificate and private key. It first saves both in one temporary file, from which
 // Dir.TLS completes the replacement if a power cut interrupts it.
-func (d Dir) SavePair(cert, key []byte) error {
+func (d Dir) SaveKeyPair(cert, key []byte) error {
 	if err := writeFile(d.pendingFile(), append(bytes.Clone(cert), key...)); err != nil {
 		return fmt.Errorf("save certificate: %w", err)
 	}
@@ -72,7 +72,7 @@ func (d Dir) SavePair(cert, key []byte) error {
 }
 
 // finishKeyPair completes a replacement of the node's certificate and key that a crash interrupted, if there is one.
-func (d Dir) finishPair() error {
+func (d Dir) finishKeyPair() error {
 	both, err := readFile(d.pendingFile())
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -84,7 +84,7 @@ func (d Dir) finishPair() error {
 	if at < 0 {
 		return fmt.Errorf("finish the renewal of the certificate: %s is damaged: remove it", d.pendingFile())
 	}
-	return d.SavePair(both[:at], both[at:])
+	return d.SaveKeyPair(both[:at], both[at:])
 }
 
 // TLS loads the node's certificate, key and trusted CAs for TLS handshakes with other nodes. It first completes an
@@ -94,7 +94,7 @@ func (d Dir) TLS() (*transport.NodeTLS, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := d.finishPair(); err != nil {
+	if err := d.finishKeyPair(); err != nil {
 		return nil, err
 	}
 	m, err := d.Material()
@@ -110,12 +110,12 @@ func (d Dir) Material() (m Material, err error) {
 	if m.Cert, m.Key, err = readPair(d.CertFile(), d.KeyFile()); err != nil {
 		return m, fmt.Errorf("load certificates: %w", err)
 	}
-	m.CA, err = d.Trusted()
+	m.CA, err = d.TrustedCAs()
 	return m, err
 }
 
 // TrustedCAs returns the certificates of all currently trusted CAs as a PEM bundle, beginning with the signing CA.
-func (d Dir) Trusted() ([]byte, error) {
+func (d Dir) TrustedCAs() ([]byte, error) {
 	bundle, err := readFile(d.CAFile())
 	if err != nil {
 		return nil, fmt.Errorf("load CA: %w", err)

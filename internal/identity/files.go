@@ -74,7 +74,7 @@ func wrap(action string, err error) error {
 	return nil
 }
 
-func privateDir(dir string) error {
+func ensurePrivateDir(dir string) error {
 	return account.WithOwnRights(func() error {
 		if err := account.MkdirAllTraversable(filepath.Dir(dir)); err != nil {
 			return err

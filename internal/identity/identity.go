@@ -14,7 +14,7 @@ import (
 
 // ErrNotMember means that the state directory has no identity, because the host has not bootstrapped or joined a
 // cluster yet.
-var ErrNone = errors.New("this host belongs to no cluster yet: start one with 'matriarch bootstrap' or join one with 'matriarch join'")
+var ErrNotMember = errors.New("this host belongs to no cluster yet: start one with 'matriarch bootstrap' or join one with 'matriarch join'")
 
 // Identity names this node and its cluster. The node's certificate contains the same node ID and cluster ID.
 type Identity struct {
@@ -63,7 +63,7 @@ func (d Dir) Load() (Identity, error) {
 	err := readJSON(d.File(), &id)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return Identity{}, fmt.Errorf("read %s: %w", d.File(), ErrNone)
+		return Identity{}, fmt.Errorf("read %s: %w", d.File(), ErrNotMember)
 	case err != nil:
 		return Identity{}, fmt.Errorf("read identity: %w", err)
 	case id.ClusterID == "" || id.NodeID == "" || id.Name == "" || id.Incarnation == 0:
@@ -115,14 +115,14 @@ func (d Dir) SaveSuperseded(by fsm.Superseded) error { return writeJSON(d.supers
 
 // BootstrapFile returns the path of the file in which 'matriarch bootstrap' leaves the command that creates the
 // cluster. The file exists until the Raft log has that command.
-func (d Dir) FirstFile() string { return d.path("bootstrap.json") }
+func (d Dir) BootstrapFile() string { return d.path("bootstrap.json") }
 
 // LoadBootstrap reads the saved command that creates a new cluster. The result pending is false if there is no such
 // command, because it has already been written to the Raft log.
-func (d Dir) First() (first fsm.Bootstrap, pending bool, err error) {
+func (d Dir) LoadBootstrap() (first fsm.Bootstrap, pending bool, err error) {
 	var b []byte
 	err = account.WithOwnRights(func() error {
-		b, err = os.ReadFile(d.FirstFile())
+		b, err = os.ReadFile(d.BootstrapFile())
 		return err
 	})
 	if errors.Is(err, fs.ErrNotExist) {
@@ -138,8 +138,8 @@ func (d Dir) First() (first fsm.Bootstrap, pending bool, err error) {
 }
 
 // DropBootstrap deletes the saved command that creates a new cluster. Call it once the Raft log has the command.
-func (d Dir) DropFirst() error {
-	return wrap("forget the first command", account.WithOwnRights(func() error { return os.Remove(d.FirstFile()) }))
+func (d Dir) DropBootstrap() error {
+	return wrap("forget the first command", account.WithOwnRights(func() error { return os.Remove(d.BootstrapFile()) }))
 }
 
 // RebalanceFile returns the path of a marker file that requests a rebalance of shards. 'matriarch join --rebalance'

@@ -114,7 +114,7 @@ func TestPeers(t *testing.T) {
 func TestLoadRefuses(t *testing.T) {
 	t.Run("no cluster", func(t *testing.T) {
 		d := Dir(t.TempDir())
-		if _, err := d.Load(); !errors.Is(err, ErrNone) || d.Exists() {
+		if _, err := d.Load(); !errors.Is(err, ErrNotMember) || d.Exists() {
 			t.Fatal(err)
 		}
 	})

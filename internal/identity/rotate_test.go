@@ -37,7 +37,7 @@ func rotating(t *testing.T) (d Dir, was, next string) {
 
 func (d Dir) trusts(t *testing.T) (all []string) {
 	t.Helper()
-	bundle, err := d.Trusted()
+	bundle, err := d.TrustedCAs()
 	if err != nil {
 		t.Fatal(err)
 	}

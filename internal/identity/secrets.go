@@ -35,7 +35,7 @@ func (d Dir) secretsDir() string { return d.path("secrets") }
 
 // SaveSecrets writes the generated secrets, one file each.
 func (d Dir) SaveSecrets(secrets map[string]string) error {
-	if err := privateDir(d.secretsDir()); err != nil {
+	if err := ensurePrivateDir(d.secretsDir()); err != nil {
 		return fmt.Errorf("save secrets: %w", err)
 	}
 	for name, s := range secrets {

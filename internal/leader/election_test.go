@@ -25,7 +25,7 @@ func (b *fakeCluster) Term() uint64 { return 1 }
 
 func (b *fakeCluster) State() *fsm.State { return b.state }
 
-func (b *fakeCluster) Heard(fsm.NodeID) (time.Duration, bool) { return 0, true }
+func (b *fakeCluster) SinceKeepalive(fsm.NodeID) (time.Duration, bool) { return 0, true }
 
 func (b *fakeCluster) Submit(_ context.Context, c fsm.Command) (fsm.Result, error) {
 	b.mu.Lock()

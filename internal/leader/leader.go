@@ -22,9 +22,9 @@ type Leadership interface {
 	State() *fsm.State
 	// Submit commits a command in this term. It fails if the term has ended.
 	Submit(ctx context.Context, c fsm.Command) (fsm.Result, error)
-	// Heard returns the time since a node's last keepalive. The boolean is false if the node has sent none in
+	// SinceKeepalive returns the time since a node's last keepalive. The boolean is false if the node has sent none in
 	// this term; the time then counts from the Raft barrier that began the term.
-	Heard(n fsm.NodeID) (time.Duration, bool)
+	SinceKeepalive(n fsm.NodeID) (time.Duration, bool)
 }
 
 // Recruiter makes the RPCs to a group's members that a failover needs.
@@ -262,7 +262,10 @@ func (t *term) decideAllGroups(ctx context.Context) (busy bool) {
 	for _, end := range decide.EndExpiredTrials(s, time.Now()) {
 		t.commit(ctx, end)
 	}
-	silent := func(n fsm.NodeID) bool { ago, ok := t.leadership.Heard(n); return ok && ago > restoreTestMaxSilence }
+	silent := func(n fsm.NodeID) bool {
+		ago, ok := t.leadership.SinceKeepalive(n)
+		return ok && ago > restoreTestMaxSilence
+	}
 	for _, c := range slices.Concat(
 		decide.BackupsDue(s, time.Now()), decide.RestoreTestsDue(s, time.Now(), silent),
 		decide.AbortOvertakenRestores(s),
@@ -279,7 +282,7 @@ func (t *term) isIdle(g fsm.Group, last Decision) bool {
 		!g.IsSyncEstablished() || g.Lease.Revoked || g.Op != nil {
 		return false
 	}
-	ago, isSeen := t.leadership.Heard(g.Lease.Holder)
+	ago, isSeen := t.leadership.SinceKeepalive(g.Lease.Holder)
 	return isSeen && ago < idleMaxSilence
 }
 
@@ -329,7 +332,7 @@ func (t *term) groupView(s *fsm.State, g fsm.Group, e *election) decide.GroupVie
 		LastReportedLSN: s.Nodes[g.LastHolder].Report.Replay,
 	}
 	for _, n := range s.Members(g.ID) {
-		if ago, ok := t.leadership.Heard(n.ID); ok {
+		if ago, ok := t.leadership.SinceKeepalive(n.ID); ok {
 			v.SinceKeepalive[n.ID] = ago
 		} else if n.ID == g.Lease.Holder {
 			v.HolderSilence = ago
@@ -371,7 +374,7 @@ func (t *term) execute(ctx context.Context, s *fsm.State, g fsm.Group, p decide.
 	case decide.ClaimGroup:
 		t.commit(ctx, fsm.Claim{Group: g.ID, Node: a.Node})
 	case decide.RevokeLease:
-		silent, _ := t.leadership.Heard(g.Lease.Holder)
+		silent, _ := t.leadership.SinceKeepalive(g.Lease.Holder)
 		t.commit(ctx, fsm.Revoke{
 			Group: g.ID, Epoch: a.Epoch, Reason: a.Reason, Early: a.Early, Unhealthy: a.Unhealthy,
 			Rule: p.Rule, Class: p.Class, Silent: silent,

@@ -14,7 +14,7 @@ type silentFor struct {
 	ago time.Duration
 }
 
-func (s silentFor) Heard(fsm.NodeID) (time.Duration, bool) { return s.ago, true }
+func (s silentFor) SinceKeepalive(fsm.NodeID) (time.Duration, bool) { return s.ago, true }
 
 func TestIdleGroups(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

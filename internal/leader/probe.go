@@ -56,7 +56,7 @@ func (t *term) groupsBySilence(s *fsm.State) []fsm.GroupID {
 	}
 	silent := map[fsm.GroupID]time.Duration{}
 	for _, id := range ids {
-		if ago, _ := t.leadership.Heard(s.Groups[id].Lease.Holder); ago >= decide.ProbeAfter {
+		if ago, _ := t.leadership.SinceKeepalive(s.Groups[id].Lease.Holder); ago >= decide.ProbeAfter {
 			silent[id] = ago
 		}
 	}
@@ -97,7 +97,7 @@ func (p *holderProbes) record(witness fsm.NodeID, probe decide.Probe, err error)
 }
 
 func (t *term) lastSignsOfLife(g fsm.Group) (s signsOfLife) {
-	if ago, ok := t.leadership.Heard(g.Lease.Holder); ok {
+	if ago, ok := t.leadership.SinceKeepalive(g.Lease.Holder); ok {
 		s.keepalive = time.Now().Add(-ago)
 	}
 	if pr := t.probes[g.ID]; pr != nil {

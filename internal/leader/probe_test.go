@@ -18,7 +18,7 @@ type lateLeader struct {
 	probed chan fsm.GroupID
 }
 
-func (l *lateLeader) Heard(n fsm.NodeID) (time.Duration, bool) {
+func (l *lateLeader) SinceKeepalive(n fsm.NodeID) (time.Duration, bool) {
 	g, _ := strconv.Atoi(string(n))
 	return time.Duration(g) * time.Second, true
 }

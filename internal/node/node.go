@@ -281,14 +281,14 @@ func (n *node) openPeerPort() (err error) {
 
 // bootstrapIfPending writes the first entry of the Raft log, if 'matriarch bootstrap' has prepared one.
 func (n *node) bootstrapIfPending() error {
-	first, pending, err := n.Env.Dir.First()
+	first, pending, err := n.Env.Dir.LoadBootstrap()
 	if err != nil || !pending {
 		return err
 	}
 	if err := n.Env.Consensus.Bootstrap(first); err != nil && !errors.Is(err, consensus.ErrBootstrapped) {
 		return err
 	}
-	return n.Env.Dir.DropFirst()
+	return n.Env.Dir.DropBootstrap()
 }
 
 // wireAgent connects to the sentinel, or starts one, and creates the agent.

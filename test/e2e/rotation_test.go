@@ -80,7 +80,7 @@ func (r rotation) ask(do string, n *cluster.Node) (admin.KeysAnswer, error) {
 // trusted are the CAs that a node trusts by what is on its disk.
 func trusted(t *testing.T, n *cluster.Node) []string {
 	t.Helper()
-	bundle, err := identity.Dir(n.Dir).Trusted()
+	bundle, err := identity.Dir(n.Dir).TrustedCAs()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -70,7 +70,7 @@ func TestSecurity(t *testing.T) {
 		}
 		ok(t, n1.CLI("ca", "rotate", "--yes"))
 		for _, n := range members {
-			bundle, err := identity.Dir(n.Dir).Trusted()
+			bundle, err := identity.Dir(n.Dir).TrustedCAs()
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -190,7 +190,7 @@ func (x *intruder) readPasswords(n *cluster.Node) map[string]string {
 // publicCAs returns the CA certificates that the target trusts. An intruder does not verify the server, so its client
 // must not fail merely because the CA has changed.
 func (x *intruder) publicCAs() []byte {
-	cas, err := identity.Dir(x.target.Dir).Trusted()
+	cas, err := identity.Dir(x.target.Dir).TrustedCAs()
 	x.must(err)
 	return cas
 }

@@ -43,7 +43,7 @@ func (pl planner) Check(ctx context.Context, _ uint64, s *fsm.State, g fsm.Group
 		heard := map[fsm.NodeID]time.Duration{}
 		young := false // this leader may not have heard everybody who lives
 		for _, n := range s.Members(g.ID) {
-			ago, ok := lead.Heard(n.ID)
+			ago, ok := lead.SinceKeepalive(n.ID)
 			if ok {
 				heard[n.ID] = ago
 			}

@@ -318,7 +318,7 @@ func TestUnfinishedCARotationIsReplaced(t *testing.T) {
 			plant(k, second)
 			clitest.WantPhrases(t, k.run(0, "ca", "rotate", "--yes").Err, "An unfinished rotation to the CA "+k.planted.CA)
 			k.wantFreshCA(second.CA)
-			if trusted, err := k.dirs[viewtest.Coord1].Trusted(); err != nil || bytes.Contains(trusted, second.Cert) {
+			if trusted, err := k.dirs[viewtest.Coord1].TrustedCAs(); err != nil || bytes.Contains(trusted, second.Cert) {
 				t.Errorf("the second CA is still trusted: %v", err)
 			}
 		})

@@ -237,7 +237,7 @@ func (m firstNode) write(dir identity.Dir) error {
 	if err != nil {
 		return fmt.Errorf("encode the first command: %w", err)
 	}
-	if err := renameio.WriteFile(dir.FirstFile(), b, 0o600); err != nil {
+	if err := renameio.WriteFile(dir.BootstrapFile(), b, 0o600); err != nil {
 		return fmt.Errorf("write the first command: %w", err)
 	}
 	return dir.Save(m.id)
@@ -246,7 +246,7 @@ func (m firstNode) write(dir identity.Dir) error {
 // remove deletes the first node's files from the state directory, so that a failed bootstrap can be repeated.
 func (m firstNode) remove(dir identity.Dir) error {
 	return errors.Join(
-		os.Remove(dir.File()), os.Remove(dir.FirstFile()),
+		os.Remove(dir.File()), os.Remove(dir.BootstrapFile()),
 		os.RemoveAll(filepath.Dir(dir.CAFile())), os.RemoveAll(filepath.Dir(dir.SecretFile(identity.Superuser))),
 	)
 }

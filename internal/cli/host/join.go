@@ -168,7 +168,7 @@ func requestMembership(
 		req.Point = from.Point
 	}
 	if err == nil && data.topology != nil {
-		req.Census, err = json.Marshal(data.topology.RestrictTo(fsm.GroupID(req.Group)))
+		req.CitusTopology, err = json.Marshal(data.topology.RestrictTo(fsm.GroupID(req.Group)))
 	}
 	if err != nil {
 		return res, err

@@ -187,10 +187,10 @@ func checkDataDir(s *fsm.State, r transport.JoinRequest) error {
 	switch {
 	case s.Cluster.Origin.AwaitsGroup(g):
 		return checkBringsGroupData(s, r)
-	case (r.Census != nil || r.Point != "") && id != "":
+	case (r.CitusTopology != nil || r.Point != "") && id != "":
 		return rpc.Refusef("group %d has its data already: further hosts join with an empty data directory and "+
 			"--group %[1]d, and clone", g)
-	case r.Census != nil:
+	case r.CitusTopology != nil:
 		return rpc.Refusef("the data directory of %s holds group %d, which is not a worker of the adopted "+
 			"coordinator: it belongs to another Citus cluster", r.Name, g)
 	case r.SystemID == "" || r.SystemID == id:
@@ -235,7 +235,7 @@ func (adm *Admitter) buildJoinResponse(r transport.JoinRequest) (transport.JoinR
 	}
 	var ca *pki.CA
 	var rot identity.Rotation
-	err := adm.Credentials.Keeper.Hold(func() (err error) {
+	err := adm.Credentials.Keeper.WithLock(func() (err error) {
 		if ca, err = adm.Env.Dir.CA(); err == nil {
 			rot, err = adm.Env.Dir.Rotation()
 		}

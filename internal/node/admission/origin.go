@@ -33,7 +33,7 @@ func checkBringsGroupData(s *fsm.State, r transport.JoinRequest) error {
 	g, o := fsm.GroupID(r.Group), s.Cluster.Origin
 	_, known := s.Nodes[fsm.NodeID(r.NodeID)]
 	switch {
-	case o.Source == nil && r.Census != nil, o.Source != nil && r.Point == o.Source.Point, known && r.SystemID != "":
+	case o.Source == nil && r.CitusTopology != nil, o.Source != nil && r.Point == o.Source.Point, known && r.SystemID != "":
 		return nil
 	case !known && len(s.Members(g)) > 0: // The state machine refuses the join, and names the awaited node.
 		return nil
@@ -45,11 +45,11 @@ func checkBringsGroupData(s *fsm.State, r transport.JoinRequest) error {
 // if the worker's metadata does not match the coordinator's, or if the coordinator uses another running server for that
 // group.
 func (adm *Admitter) checkAdoptedWorker(ctx context.Context, s *fsm.State, r transport.JoinRequest) error {
-	if r.Census == nil {
+	if r.CitusTopology == nil {
 		return nil
 	}
 	var worker citus.Topology
-	if err := json.Unmarshal(r.Census, &worker); err != nil {
+	if err := json.Unmarshal(r.CitusTopology, &worker); err != nil {
 		return rpc.Refusef("read the Citus metadata of %s: %v", r.Name, err)
 	}
 	wants, err := plan.WantAll(s)

@@ -40,7 +40,7 @@ type Manager struct {
 func NewForArbiter(e *env.Env) *Manager {
 	m := &Manager{Env: e}
 	m.Keeper = certificates.New(certificates.Config{
-		Dir: e.Dir, Self: e.Self, TLS: e.TLS, Life: e.Config.Certificates.Lifetime, Issue: m.requestCertificate,
+		Dir: e.Dir, Self: e.Self, TLS: e.TLS, Lifetime: e.Config.Certificates.Lifetime, Issue: m.requestCertificate,
 		Log: e.Log,
 	})
 	admin.Certificates.Handle(e.Router, m.describeCertificates)
@@ -53,8 +53,8 @@ func New(e *env.Env, pg *pgmanager.Instance, onPasswordChange func()) *Manager {
 	c, server := e.Config.Certificates, pg.Host
 	cfg := certificates.Config{
 		Dir: e.Dir, Self: e.Self, TLS: e.TLS, Host: server.Address, Hosts: ServerNames(e.Config),
-		Super: server.Superuser, Repl: server.ReplicationUser, Life: c.Lifetime, Removed: m.removedNodes, Log: e.Log,
-		Own: certificates.Own{CertFile: c.CertFile, KeyFile: c.KeyFile, CAFile: c.CAFile},
+		Superuser: server.Superuser, ReplicationUser: server.ReplicationUser, Lifetime: c.Lifetime, Removed: m.removedNodes, Log: e.Log,
+		OperatorFiles: certificates.OperatorFiles{CertFile: c.CertFile, KeyFile: c.KeyFile, CAFile: c.CAFile},
 	}
 	if server.TLS {
 		cfg.Postgres, cfg.Reload = pg.Credentials, pg.Applier.Reload
@@ -121,7 +121,7 @@ func (m *Manager) issueCertificate(_ context.Context, from transport.Peer, csr [
 
 // SignForArbiter signs the PEM-encoded certificate request of the arbiter with the given ID and name.
 func (m *Manager) SignForArbiter(csr []byte, id, name string) (out peer.IssuedCertificate, err error) {
-	err = m.Keeper.Hold(func() error {
+	err = m.Keeper.WithLock(func() error {
 		ca, err := m.Env.Dir.CA()
 		if err != nil {
 			return err
@@ -130,7 +130,7 @@ func (m *Manager) SignForArbiter(csr []byte, id, name string) (out peer.IssuedCe
 		if out.Cert, err = ca.SignArbiterCSR(csr, id, name, time.Now()); err != nil {
 			return rpc.Refusef("certificate request: %v", err)
 		}
-		out.CAs, err = m.Env.Dir.Trusted()
+		out.CAs, err = m.Env.Dir.TrustedCAs()
 		return err
 	})
 	return out, err

@@ -29,14 +29,14 @@ func (m *Manager) runRotationStep(ctx context.Context, r admin.KeysRequest) (a a
 	switch r.Do {
 	case admin.KeysShow:
 	case admin.KeysTrust:
-		err = m.Keeper.Trust(ctx, r.Cert, r.Key)
+		err = m.Keeper.TrustNextCA(ctx, r.Cert, r.Key)
 	case admin.KeysSign:
-		err = m.Keeper.Sign(ctx, r.CA)
+		err = m.Keeper.ActivateNextCA(ctx, r.CA)
 	case admin.KeysDrop:
-		err = m.Keeper.Drop(ctx, r.CA)
+		err = m.Keeper.DropOldCA(ctx, r.CA)
 		m.Env.Mux.Recheck()
 	case admin.KeysForget:
-		err = m.Keeper.Forget(ctx, r.CA)
+		err = m.Keeper.AbandonNextCA(ctx, r.CA)
 		m.Env.Mux.Recheck()
 	case admin.KeysExport:
 		if r.CA == "" {

@@ -67,7 +67,7 @@ func (e *Env) LastSeen(s *fsm.State) map[fsm.NodeID]time.Duration {
 	}
 	out := map[fsm.NodeID]time.Duration{}
 	for id := range s.Nodes {
-		if ago, ok := l.Heard(id); ok {
+		if ago, ok := l.SinceKeepalive(id); ok {
 			out[id] = ago
 		}
 	}

@@ -316,7 +316,7 @@ func (c *CARotation) runStep(ctx context.Context, ca caKeyPair, step, successTex
 // not answer.
 func (c *CARotation) checkRotated(ctx context.Context, s *fsm.State, fingerprint string) error {
 	isRotated := func(report certificates.Report) bool {
-		return report.Signing == fingerprint && report.Next == "" && report.Old == "" && report.Signed()
+		return report.Signing == fingerprint && report.Next == "" && report.Old == "" && report.UsesSigningCA()
 	}
 	var errs []error
 	answers, failed := sendKeysRequest(ctx, c.r.Client, s, admin.KeysRequest{Do: admin.KeysShow})

@@ -55,12 +55,12 @@ var sentences = map[plan.FindingCode]string{
 	plan.ForeignClone: foreignRow + "it is a Citus clone; remove it with citus_remove_clone_node('$4', $5)",
 	plan.ForeignPrimary: foreignRow + "move its shards away with citus_drain_node('$4', $5), then remove it with " +
 		"citus_remove_node('$4', $5)",
-	plan.ForeignSecondary:   foreignRow + "remove it with citus_remove_node('$4', $5)",
-	plan.OwnerLacksLogin:    ownerRefused + "run ALTER ROLE $5 LOGIN there and on all other groups",
-	plan.OwnerLacksLinkRole: ownerRefused + "run GRANT " + pgconf.LinkRole + " TO $5 there",
-	plan.OwnerLacksPassword: ownerRefused + "put its password into pg_dist_authinfo on every node",
-	plan.PoolsFail:          "Citus does not get through the connection pool of $pools",
-	plan.TaskFailed:         "task $1, tried again $2 times: $3",
+	plan.ForeignSecondary:     foreignRow + "remove it with citus_remove_node('$4', $5)",
+	plan.OwnerCannotLogIn:     ownerRefused + "run ALTER ROLE $5 LOGIN there and on all other groups",
+	plan.OwnerWithoutLinkRole: ownerRefused + "run GRANT " + pgconf.LinkRole + " TO $5 there",
+	plan.OwnerWithoutPassword: ownerRefused + "put its password into pg_dist_authinfo on every node",
+	plan.PoolsFail:            "Citus does not get through the connection pool of $pools",
+	plan.TaskFailed:           "task $1, tried again $2 times: $3",
 
 	plan.NoCoordinator: "the coordinator has no primary, so its rows cannot be compared",
 	plan.RowAwaitsPrimaries: "group $1 has no row: Citus adds one only when each group that is registered has a " +
