@@ -69,8 +69,8 @@ type Observation struct {
 
 	settings.Findings
 
-	newest      fsm.Timeline // standby: the newest timeline that the server knows
-	segmentSize uint64       // bytes
+	newestTimeline fsm.Timeline // standby: the newest timeline that the server knows
+	segmentSize    uint64       // bytes
 }
 
 // Receiver describes the walreceiver of a standby, as pg_stat_wal_receiver shows it.
@@ -250,7 +250,7 @@ func (m *Monitor) query(ctx context.Context) (Observation, error) {
 // WALProgress returns the timeline, segment size and positions that package pgwal needs to read a standby's WAL files.
 func (o Observation) WALProgress() pgwal.Progress {
 	return pgwal.Progress{
-		Newest: o.newest, SegmentSize: o.segmentSize, ReceiveLSN: o.ReceiveLSN, ReplayLSN: o.ReplayLSN,
+		Newest: o.newestTimeline, SegmentSize: o.segmentSize, ReceiveLSN: o.ReceiveLSN, ReplayLSN: o.ReplayLSN,
 	}
 }
 

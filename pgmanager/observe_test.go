@@ -150,7 +150,7 @@ func TestTornRecord(t *testing.T) {
 	p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})
 	p.Follow(s, pgtest.Epoch(2))
 	torn := p.Eventually("waits for what is not there", func(o pgmanager.Observation) bool { return o.Torn })
-	p.Must(pgmanager.EndSegment(p.Ctx(), p.Sessions, s.Upstream(p, pgtest.Epoch(2)), torn.Receiver.StartLSN))
+	p.Must(pgmanager.SwitchRemoteWAL(p.Ctx(), p.Sessions, s.Upstream(p, pgtest.Epoch(2)), torn.Receiver.StartLSN))
 	at, err = s.Server.MarkWAL(s.Ctx())
 	s.Must(err)
 	p.Eventually("follows", func(o pgmanager.Observation) bool {

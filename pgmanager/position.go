@@ -39,7 +39,7 @@ func (m *Monitor) fillPosition(o *Observation, r observedRow) error {
 		// pg_control records a new timeline late, and no walreceiver reports one, so look at the files in pg_wal.
 		newest = max(newest, m.wal.NewestTimeline(o.Position, r.segmentSize))
 	}
-	o.newest, o.segmentSize = newest, r.segmentSize
+	o.newestTimeline, o.segmentSize = newest, r.segmentSize
 	h, err := m.wal.ReadHistory(newest)
 	if err != nil {
 		return err

@@ -21,7 +21,7 @@ func (m *Monitor) Probe(ctx context.Context, isPrimary bool, onConnected func())
 		cfg.RuntimeParams["application_name"] = "matriarch probe"
 	})
 	if err != nil {
-		return trialOf(err, false)
+		return newHealthCheck(err, false)
 	}
 	onConnected()
 	statement := "SELECT 1"
@@ -32,11 +32,11 @@ func (m *Monitor) Probe(ctx context.Context, isPrimary bool, onConnected func())
 	if err == nil {
 		err = c.Close(ctx)
 	}
-	return trialOf(err, true)
+	return newHealthCheck(err, true)
 }
 
 // newHealthCheck converts a probe's error, which may be nil, into a result with the message, SQLSTATE and errno.
-func trialOf(err error, connected bool) fsm.HealthCheck {
+func newHealthCheck(err error, connected bool) fsm.HealthCheck {
 	if err == nil {
 		return fsm.HealthCheck{Connected: connected}
 	}

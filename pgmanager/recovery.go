@@ -17,15 +17,15 @@ type recoveryWatch struct {
 	starting atomic.Pointer[time.Time] // when Observe last found the server starting; nil once it answers
 	position atomic.Pointer[[2]fsm.LSN]
 
-	busy sync.Mutex // guards the fields below
-	pid  int
-	size uint64 // the WAL segment size in bytes; 0 until it has been read
-	next time.Time
+	busy        sync.Mutex // guards the fields below
+	pid         int
+	segmentSize uint64 // the WAL segment size in bytes; 0 until it has been read
+	nextReadAt  time.Time
 }
 
 const (
-	recoveryEvery = time.Second
-	recoveryStale = 5 * time.Second // an older position is not reported, because the server may have stopped
+	recoveryPollInterval = time.Second
+	recoveryMaxAge       = 5 * time.Second // an older position is not reported, because the server may have stopped
 )
 
 // RecoveryProgress returns the progress of WAL replay when SQL cannot report it: while the server is starting, or while
@@ -36,7 +36,7 @@ func (m *Monitor) RecoveryProgress() (replayLSN, endLSN fsm.LSN) {
 		return replayLSN, 0
 	}
 	if seen, p := m.recovery.starting.Load(), m.recovery.position.Load(); seen != nil && p != nil &&
-		time.Since(*seen) < recoveryStale {
+		time.Since(*seen) < recoveryMaxAge {
 		return p[0], p[1]
 	}
 	return 0, 0
@@ -51,14 +51,14 @@ func (m *Monitor) followRecovery(ctx context.Context, postmasterPID int) {
 		return
 	}
 	if w.pid != postmasterPID {
-		w.pid, w.size, w.next = postmasterPID, 0, now.Add(recoveryEvery)
+		w.pid, w.segmentSize, w.nextReadAt = postmasterPID, 0, now.Add(recoveryPollInterval)
 		w.position.Store(nil)
 	}
-	if now.Before(w.next) {
+	if now.Before(w.nextReadAt) {
 		w.busy.Unlock()
 		return
 	}
-	w.next = now.Add(recoveryEvery)
+	w.nextReadAt = now.Add(recoveryPollInterval)
 	go func() {
 		defer w.busy.Unlock()
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), queryTimeout)
@@ -69,7 +69,7 @@ func (m *Monitor) followRecovery(ctx context.Context, postmasterPID int) {
 
 // recoveryTitlePattern matches the WAL segment name in the title of the startup process. PostgreSQL shows the name even
 // with update_process_title off.
-var recovering = regexp.MustCompile(`(?:recovering|waiting for) ([0-9A-F]{24})`)
+var recoveryTitlePattern = regexp.MustCompile(`(?:recovering|waiting for) ([0-9A-F]{24})`)
 
 // readRecovery reads the replay position from the title of the startup process, and the end of the WAL from pg_wal. If
 // the title names no segment, the previous positions are kept.
@@ -78,14 +78,14 @@ func (m *Monitor) readRecovery(ctx context.Context) {
 	if len(pids) == 0 {
 		return
 	}
-	found := recovering.FindStringSubmatch(host.ReadProcessTitle(pids[0]))
+	found := recoveryTitlePattern.FindStringSubmatch(host.ReadProcessTitle(pids[0]))
 	if found == nil {
 		return
 	}
-	if m.recovery.size == 0 {
-		m.recovery.size, _ = m.staging.SegmentSize(ctx) // the next reading tries again
+	if m.recovery.segmentSize == 0 {
+		m.recovery.segmentSize, _ = m.staging.SegmentSize(ctx) // the next reading tries again
 	}
-	size := m.recovery.size
+	size := m.recovery.segmentSize
 	tl, at, ok := pgconf.ParseSegmentName(found[1], size)
 	if !ok {
 		return

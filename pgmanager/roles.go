@@ -118,7 +118,7 @@ func ensureLinkRole(ctx context.Context, c *pgx.Conn) error {
 // role describes a PostgreSQL role that Matriarch needs.
 type role struct {
 	name, attributes, password string
-	keep                       bool // do not change the password of an existing role
+	keepsPassword              bool // do not change the password of an existing role
 }
 
 // ensureRole creates or repairs a role. It returns a description of what was wrong with the role, or "" if nothing was.
@@ -131,20 +131,20 @@ func ensureRole(ctx context.Context, c *pgx.Conn, r role) (defects string, err e
 			CASE WHEN NOT rolsuper AND rolconnlimit >= 0 THEN 'CONNECTION LIMIT ' || rolconnlimit END,
 			CASE WHEN NOT $3 AND rolvaliduntil < 'infinity' THEN 'VALID UNTIL ' || rolvaliduntil END)
 		FROM pg_authid WHERE rolname = $1`,
-		r.name, strings.HasPrefix(r.attributes, "SUPERUSER"), r.keep).Scan(&stored, &defects)
+		r.name, strings.HasPrefix(r.attributes, "SUPERUSER"), r.keepsPassword).Scan(&stored, &defects)
 	command := "ALTER"
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):
 		command, defects = "CREATE", "missing"
 	case err != nil:
 		return "", err
-	case !r.keep && !host.VerifierMatches(stored, r.password):
+	case !r.keepsPassword && !host.VerifierMatches(stored, r.password):
 		defects = strings.TrimPrefix(defects+", another password", ", ")
 	case defects == "":
 		return "", nil
 	}
 	alter := fmt.Sprintf("%s ROLE %s %s", command, pgconf.QuoteIdent(r.name), r.attributes)
-	if r.keep && command == "ALTER" {
+	if r.keepsPassword && command == "ALTER" {
 		_, err := c.Exec(ctx, alter)
 		return defects, err
 	}

@@ -202,7 +202,7 @@ func (s *Slots) copySlot(ctx context.Context, c *pgx.Conn, name string) error {
 	if err != nil {
 		return err
 	}
-	restart, err := slotRestart(state, name)
+	restart, err := parseSlotRestartLSN(state, name)
 	if err != nil {
 		return err
 	}
@@ -237,18 +237,18 @@ func readRemoteFile(ctx context.Context, c *pgx.Conn, path string) (b []byte, er
 
 // These offsets in a slot's state file are the same from PostgreSQL 14 to 16.
 const (
-	slotNameAt    = 16
-	slotRestartAt = 96
+	slotNameOffset    = 16
+	slotRestartOffset = 96
 )
 
 // parseSlotRestartLSN returns the restart_lsn in the contents of a slot's state file, after checking the slot's name.
-func slotRestart(state []byte, name string) (fsm.LSN, error) {
-	if len(state) < slotRestartAt+8 {
+func parseSlotRestartLSN(state []byte, name string) (fsm.LSN, error) {
+	if len(state) < slotRestartOffset+8 {
 		return 0, fmt.Errorf("its state has %d bytes only", len(state))
 	}
-	got, _, _ := bytes.Cut(state[slotNameAt:slotNameAt+pgconf.MaxName+1], []byte{0})
+	got, _, _ := bytes.Cut(state[slotNameOffset:slotNameOffset+pgconf.MaxName+1], []byte{0})
 	if string(got) != name {
 		return 0, fmt.Errorf("its state is that of %q", got)
 	}
-	return fsm.LSN(binary.NativeEndian.Uint64(state[slotRestartAt:])), nil
+	return fsm.LSN(binary.NativeEndian.Uint64(state[slotRestartOffset:])), nil
 }

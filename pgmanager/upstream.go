@@ -32,7 +32,7 @@ func KeepsWAL(ctx context.Context, s *host.Sessions, primary host.Upstream, star
 // SwitchRemoteWAL runs pg_switch_wal on a remote primary unless the primary's WAL has already reached lsn. This
 // unblocks a standby whose WAL ends in the middle of a record that the primary never had. Such a standby waits until
 // the primary's WAL passes the standby's position.
-func EndSegment(ctx context.Context, s *host.Sessions, primary host.Upstream, lsn fsm.LSN) error {
+func SwitchRemoteWAL(ctx context.Context, s *host.Sessions, primary host.Upstream, lsn fsm.LSN) error {
 	c, err := s.ConnectTo(ctx, primary)
 	if err != nil {
 		return err
@@ -86,17 +86,17 @@ func HasLibrary(ctx context.Context, s *host.Sessions, server host.Upstream, nam
 
 // UpstreamSlots describes the replication slots of a primary, which a standby needs to maintain its copies of the
 // slots.
-type SlotSource struct {
+type UpstreamSlots struct {
 	Slots []Slot
 	// HasCatalogXmin means that the standby's own physical slot on the primary has a catalog_xmin. The primary then
 	// retains the catalog rows that the standby's logical slots need.
-	Feedback bool
+	HasCatalogXmin bool
 }
 
 // QuerySlots returns the replication slots of a remote server, and whether the physical slot named memberSlot has a
 // catalog_xmin.
-func QuerySlots(ctx context.Context, s *host.Sessions, upstream host.Upstream, memberSlot string) (SlotSource, error) {
-	var out SlotSource
+func QuerySlots(ctx context.Context, s *host.Sessions, upstream host.Upstream, memberSlot string) (UpstreamSlots, error) {
+	var out UpstreamSlots
 	c, err := s.ConnectTo(ctx, upstream)
 	if err != nil {
 		return out, err
@@ -110,6 +110,6 @@ func QuerySlots(ctx context.Context, s *host.Sessions, upstream host.Upstream, m
 			'confirmed', coalesce((l.confirmed_flush_lsn - '0/0'::pg_lsn)::int8, 0),
 			'catalog_xmin', coalesce(l.catalog_xmin::text::int8, 0))),
 		coalesce(bool_or(l.slot_name = $1 AND l.catalog_xmin IS NOT NULL), false)
-		FROM pg_replication_slots l`, memberSlot).Scan(&out.Slots, &out.Feedback)
+		FROM pg_replication_slots l`, memberSlot).Scan(&out.Slots, &out.HasCatalogXmin)
 	return out, errutil.Wrap(err, "ask %s for its slots", upstream.Address())
 }

@@ -36,7 +36,7 @@ func (d *lossDetector) trackCheckpoint(o Observation, checkpoint fsm.LSN) error 
 	isOriginalRestored := false
 	if l.IsOlderCopy && l.OlderCopyID != "" && checkpoint >= l.Checkpoint && !l.WasShortenedOn(o.Flushed.Timeline) {
 		now := d.directoryIdentity()
-		isOriginalRestored = now != "" && now != l.OlderCopyID && (l.Directory == "" || now == l.Directory)
+		isOriginalRestored = now != "" && now != l.OlderCopyID && (l.DirectoryID == "" || now == l.DirectoryID)
 	}
 	switch {
 	case !l.IsOlderCopy && checkpoint == l.Checkpoint, l.IsOlderCopy && !isOriginalRestored &&
@@ -59,7 +59,7 @@ func (d *lossDetector) trackCheckpoint(o Observation, checkpoint fsm.LSN) error 
 				// Skip the update if the directory has been replaced in the meantime.
 				if now.Checkpoint == l.Checkpoint && now.IsOlderCopy == l.IsOlderCopy {
 					now.Checkpoint, now.IsOlderCopy, now.OlderCopyID = checkpoint, false, ""
-					now.Directory = d.directoryIdentity()
+					now.DirectoryID = d.directoryIdentity()
 				}
 				return nil
 			})
@@ -77,11 +77,11 @@ func (d *lossDetector) trackCheckpoint(o Observation, checkpoint fsm.LSN) error 
 // a server that was shut down is an ordinary move to another disk or host.
 func (d *lossDetector) detectHotCopy(ctx context.Context, l host.LocalState) error {
 	current := d.directoryIdentity()
-	if current == "" || current == l.Directory {
+	if current == "" || current == l.DirectoryID {
 		return nil
 	}
 	isHotCopy := false
-	if l.Directory != "" {
+	if l.DirectoryID != "" {
 		c, err := d.host.ControlData(ctx)
 		if err != nil {
 			return err
@@ -97,7 +97,7 @@ func (d *lossDetector) detectHotCopy(ctx context.Context, l host.LocalState) err
 				"this node does not count in elections until it has caught up with a primary")
 			l.IsOlderCopy, l.OlderCopyID = true, current
 		case !l.IsOlderCopy:
-			l.Directory = current
+			l.DirectoryID = current
 		}
 		return nil
 	})
@@ -149,7 +149,7 @@ func (d *lossDetector) recordFlushed(o Observation) {
 	}
 	old, next := l.Flushed, l.Flushed
 	if o.hasAllWAL() {
-		next.Boot = pgwal.BootID()
+		next.BootID = pgwal.BootID()
 	}
 	isLater := o.Flushed.Timeline > old.Timeline || o.Flushed.Timeline == old.Timeline && o.Flushed.LSN > old.LSN
 	if isLater || isProvedCompleteBy(l, o) {

@@ -170,7 +170,7 @@ func TestShortenedPrimaryKeepsEvidenceOfLoss(t *testing.T) {
 		}
 		// The record now says that the shortened primary ran in a copy, and that the original has been put back.
 		p.Must(p.State.Update(func(l *host.LocalState) error {
-			l.OlderCopyID, l.Directory = "a copy", pgmanager.DirectoryIdentity(p.Loss())
+			l.OlderCopyID, l.DirectoryID = "a copy", pgmanager.DirectoryIdentity(p.Loss())
 			return nil
 		}))
 		p.Answer()
@@ -209,7 +209,7 @@ func TestFlushUpdateLastsUntilItIsCleared(t *testing.T) {
 	}
 	n.Loss().CheckpointWrite() <- struct{}{} // Nor does any change local.json.
 	defer func() { <-n.Loss().CheckpointWrite() }()
-	record := host.FlushRecord{Timeline: 2, LSN: 1 << 40, Boot: pgwal.BootID()}
+	record := host.FlushRecord{Timeline: 2, LSN: 1 << 40, BootID: pgwal.BootID()}
 	save(record)
 	check("after an update", record)
 	n.Must(n.State.SetMaintenanceIndex(0))

@@ -43,7 +43,7 @@ type WALDir interface {
 type Staging interface {
 	SegmentSize(ctx context.Context) (uint64, error)
 	ResolveInCopy(path string) (string, error)
-	ScreenWAL(start fsm.LSN, path string) error
+	RedirectTablespaces(start fsm.LSN, path string) error
 }
 
 // Config holds the dependencies of an Archiver.
@@ -55,7 +55,7 @@ type Config struct {
 	Staging Staging
 	Local   func() (host.LocalState, error)
 	// AwaitCurrentState blocks until State has caught up with the Raft log after the agent's start.
-	Current func(context.Context) error
+	AwaitCurrentState func(context.Context) error
 	// Store returns the configured archive, or nil if archiving is off. canFetch reports whether it supports Get.
 	Store func(*fsm.State) (store Store, canFetch bool, err error)
 	Log   *slog.Logger
@@ -65,26 +65,26 @@ type Config struct {
 type Archiver struct {
 	cfg Config
 
-	mu          sync.Mutex
-	changed     chan struct{} // closed when the replicated state changes
-	currentFile string        // the file of the latest archive_command, which PostgreSQL marks itself
-	requeued    requeueKey    // the epoch and repository for which requeueEarlierTimelines has run
-	uploadStart time.Time     // when the running upload began; zero if none runs
-	listenError string        // why the socket cannot be opened; empty if it is open
-	failure     string        // why the latest upload failed; empty if it succeeded
-	archived    fsm.Archived  // how far this primary has archived
-	behind      pgwal.Unarchived
-	missing     missingSegment
-	missed      missingSegment // the archived segment that a restore did not find
-	fetched     fsm.LSN        // the start of the newest segment that a restore has fetched
-	size        uint64         // the WAL segment size in bytes; 0 until it is known
+	mu                sync.Mutex
+	changed           chan struct{} // closed when the replicated state changes
+	currentFile       string        // the file of the latest archive_command, which PostgreSQL marks itself
+	requeued          requeueKey    // the epoch and repository for which requeueEarlierTimelines has run
+	uploadStart       time.Time     // when the running upload began; zero if none runs
+	listenError       string        // why the socket cannot be opened; empty if it is open
+	failure           string        // why the latest upload failed; empty if it succeeded
+	archived          fsm.Archived  // how far this primary has archived
+	backlog           pgwal.Unarchived
+	missing           missingSegment
+	missed            missingSegment // the archived segment that a restore did not find
+	fetched           fsm.LSN        // the start of the newest segment that a restore has fetched
+	cachedSegmentSize uint64         // the WAL segment size in bytes; 0 until it is known
 }
 
 // New returns an Archiver, which serves requests once Run is called.
 func New(cfg Config) *Archiver { return &Archiver{cfg: cfg, changed: make(chan struct{})} }
 
 // NotifyStateChanged wakes the requests that wait for a change of the replicated state. It never blocks.
-func (a *Archiver) Changed() {
+func (a *Archiver) NotifyStateChanged() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	close(a.changed)
@@ -130,7 +130,7 @@ func (a *Archiver) measureBacklog() {
 		a.cfg.Log.Warn("could not measure the WAL that waits for the archive", "error", err)
 		return
 	}
-	a.locked(func() { a.behind = u })
+	a.withLock(func() { a.backlog = u })
 }
 
 // releaseArchived marks the local WAL files that the primary has archived as .done in archive_status. It skips the file
@@ -158,17 +158,17 @@ func (a *Archiver) releaseArchived(ctx context.Context, g fsm.Group) {
 
 // push handles a request from archive_command. Depending on the replicated state, it uploads the file, reports success
 // without an upload, or waits for the state to change. After a success PostgreSQL may recycle the file.
-func (a *Archiver) push(ctx context.Context, r request) answer {
+func (a *Archiver) push(ctx context.Context, r request) response {
 	f, err := a.parseFileName(ctx, r.Name)
 	if err != nil {
-		return answer{exitFailure, err.Error()}
+		return response{exitFailure, err.Error()}
 	}
 	// In a stale state archiving may be off or the timeline unknown, and the file would be dropped.
-	if a.cfg.Current(ctx) != nil {
-		return answer{Code: exitAbort}
+	if a.cfg.AwaitCurrentState(ctx) != nil {
+		return response{Code: exitAbort}
 	}
-	a.locked(func() { a.currentFile = r.Name })
-	defer a.locked(func() { a.uploadStart = time.Time{} })
+	a.withLock(func() { a.currentFile = r.Name })
+	defer a.withLock(func() { a.uploadStart = time.Time{} })
 	for {
 		changed := a.nextChange()
 		s := a.cfg.State()
@@ -179,12 +179,12 @@ func (a *Archiver) push(ctx context.Context, r request) answer {
 		switch verdict {
 		case decide.Discard:
 			a.cfg.Log.Debug("WAL file released", "file", r.Name, "rule", rule)
-			a.locked(func() {
+			a.withLock(func() {
 				if a.failure = ""; store == nil { // The status must not show an archive that is turned off.
 					a.archived = fsm.Archived{Gap: a.archived.Gap}
 				}
 			})
-			return answer{}
+			return response{}
 		case decide.Upload:
 			wanted, cancel := a.contextWhile(ctx, func() bool {
 				_, now, _, err := a.decideFile(a.cfg.State(), f)
@@ -200,7 +200,7 @@ func (a *Archiver) push(ctx context.Context, r request) answer {
 		}
 		select {
 		case <-ctx.Done():
-			return answer{Code: exitAbort}
+			return response{Code: exitAbort}
 		case <-changed:
 		}
 	}
@@ -228,8 +228,8 @@ func (a *Archiver) contextWhile(ctx context.Context, isWanted func() bool) (cont
 	return ctx, cancel
 }
 
-func (a *Archiver) upload(ctx context.Context, s *fsm.State, store Store, name string, f fsm.WALFile) answer {
-	a.locked(func() { a.uploadStart = time.Now() })
+func (a *Archiver) upload(ctx context.Context, s *fsm.State, store Store, name string, f fsm.WALFile) response {
+	a.withLock(func() { a.uploadStart = time.Now() })
 	if err := a.requeueEarlierTimelines(ctx, s, store); err != nil {
 		return a.failUpload(ctx, name, err)
 	}
@@ -242,7 +242,7 @@ func (a *Archiver) upload(ctx context.Context, s *fsm.State, store Store, name s
 		return a.failUpload(ctx, name, err)
 	}
 	a.recordUpload(ctx, f)
-	return answer{}
+	return response{}
 }
 
 // requeueEarlierTimelines marks the unarchived segments of earlier timelines as .ready, so that PostgreSQL archives
@@ -282,7 +282,7 @@ func (a *Archiver) requeueEarlierTimelines(ctx context.Context, s *fsm.State, st
 			}
 		}
 	}
-	a.locked(func() { a.requeued = requeueKeyOf(s, g) })
+	a.withLock(func() { a.requeued = requeueKeyOf(s, g) })
 	return nil
 }
 
@@ -298,7 +298,7 @@ func (a *Archiver) handleConflict(s *fsm.State, name string, f fsm.WALFile, err 
 		return fmt.Errorf("%w: another server archives there under timeline %d, too: give each server its own archive; then 'matriarch restart --group %d' begins another timeline",
 			err, f.Timeline, g.ID)
 	case f.Kind == fsm.Segment && all:
-		a.locked(func() { a.archived.Gap = max(a.archived.Gap, f.End) })
+		a.withLock(func() { a.archived.Gap = max(a.archived.Gap, f.End) })
 		a.cfg.Log.Error("the archive has another server's WAL under this name: backups that began before cannot be restored to a later time",
 			"file", name)
 	default: // The valid part of the file is also in the next timeline's first segment.
@@ -309,9 +309,9 @@ func (a *Archiver) handleConflict(s *fsm.State, name string, f fsm.WALFile, err 
 
 // failUpload records a failed upload, logs it if it is the first failure in a row, and returns the response for the
 // client. A client that has disconnected does not count as a failure, because its server is stopping.
-func (a *Archiver) failUpload(ctx context.Context, name string, err error) answer {
+func (a *Archiver) failUpload(ctx context.Context, name string, err error) response {
 	if ctx.Err() != nil {
-		return answer{Code: exitAbort}
+		return response{Code: exitAbort}
 	}
 	a.mu.Lock()
 	isFirstFailure := a.failure == ""
@@ -320,7 +320,7 @@ func (a *Archiver) failUpload(ctx context.Context, name string, err error) answe
 	if isFirstFailure {
 		a.cfg.Log.Error("WAL archiving failed: the WAL stays on this node", "file", name, "error", err)
 	}
-	return answer{exitFailure, fmt.Sprintf("%s: %v", name, err)}
+	return response{exitFailure, fmt.Sprintf("%s: %v", name, err)}
 }
 
 // recordUpload advances the archived position after a successful upload. PostgreSQL usually archives segments in order,
@@ -361,8 +361,8 @@ func (a *Archiver) recordUpload(ctx context.Context, f fsm.WALFile) {
 	}
 }
 
-// slowUpload is how long one upload may take before it is reported as hanging.
-const slowUpload = time.Minute
+// slowUploadThreshold is how long one upload may take before it is reported as hanging.
+const slowUploadThreshold = time.Minute
 
 var errToolHangs = errors.New(
 	"the backup tool has been working on one file for more than a minute: does the repository answer?")
@@ -384,17 +384,17 @@ func (a *Archiver) Report() (archived fsm.Archived, failing fsm.Condition) {
 		failing = fsm.ArchiveFailing.With(a.listenError)
 	case a.failure != "":
 		failing = fsm.ArchiveFailing.With(a.failure)
-	case !a.uploadStart.IsZero() && time.Since(a.uploadStart) > slowUpload:
+	case !a.uploadStart.IsZero() && time.Since(a.uploadStart) > slowUploadThreshold:
 		failing = fsm.ArchiveFailing.With(errToolHangs)
 	}
 	return a.archived, failing
 }
 
 // Backlog returns the latest measurement of the WAL files on this node that wait to be archived.
-func (a *Archiver) Behind() pgwal.Unarchived {
+func (a *Archiver) Backlog() pgwal.Unarchived {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.behind
+	return a.backlog
 }
 
 func (a *Archiver) parseFileName(ctx context.Context, name string) (fsm.WALFile, error) {
@@ -408,19 +408,19 @@ func (a *Archiver) parseFileName(ctx context.Context, name string) (fsm.WALFile,
 // segmentSize returns the size of a WAL segment in bytes, which never changes within a group.
 func (a *Archiver) segmentSize(ctx context.Context) (uint64, error) {
 	a.mu.Lock()
-	size := a.size
+	size := a.cachedSegmentSize
 	a.mu.Unlock()
 	if size != 0 {
 		return size, nil
 	}
 	size, err := a.cfg.Staging.SegmentSize(ctx)
 	if err == nil {
-		a.locked(func() { a.size = size })
+		a.withLock(func() { a.cachedSegmentSize = size })
 	}
 	return size, err
 }
 
-func (a *Archiver) locked(f func()) {
+func (a *Archiver) withLock(f func()) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	f()

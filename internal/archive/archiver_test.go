@@ -68,7 +68,7 @@ func (s *server) Unarchived() (pgwal.Unarchived, error) {
 
 func (s *server) TrimSegment(_ string, keep fsm.LSN) error { s.kept = keep; return nil }
 
-func (*server) ScreenWAL(fsm.LSN, string) error { return nil }
+func (*server) RedirectTablespaces(fsm.LSN, string) error { return nil }
 
 func (s *server) ResolveInCopy(path string) (string, error) { return s.ResolvePath(path) }
 
@@ -132,9 +132,9 @@ func newRig(t *testing.T, self fsm.NodeID) *rig {
 	r.state.Store(s)
 	r.Archiver = New(Config{
 		Self: self, State: r.state.Load, WAL: &r.pg, Staging: &r.pg, Local: r.pg.Local,
-		Log:     slog.New(slog.NewTextHandler(&r.log, nil)),
-		Current: func(context.Context) error { return nil },
-		Store:   func(*fsm.State) (Store, bool, error) { return r.store, true, nil },
+		Log:               slog.New(slog.NewTextHandler(&r.log, nil)),
+		AwaitCurrentState: func(context.Context) error { return nil },
+		Store:             func(*fsm.State) (Store, bool, error) { return r.store, true, nil },
 	})
 	return r
 }
@@ -146,7 +146,7 @@ func (r *rig) change(f func(*fsm.Group)) {
 	f(&g)
 	s.Groups = map[fsm.GroupID]fsm.Group{0: g}
 	r.state.Store(&s)
-	r.Changed()
+	r.NotifyStateChanged()
 }
 
 func archived(tl fsm.Timeline, segment int) func(*fsm.Group) {
@@ -154,14 +154,14 @@ func archived(tl fsm.Timeline, segment int) func(*fsm.Group) {
 }
 
 // hand has PostgreSQL hand a file in, and returns where the answer comes.
-func (r *rig) hand(ctx context.Context, name string) chan answer {
-	out := make(chan answer, 1)
-	go func() { out <- r.push(ctx, request{Do: push, Name: name}) }()
+func (r *rig) hand(ctx context.Context, name string) chan response {
+	out := make(chan response, 1)
+	go func() { out <- r.push(ctx, request{Operation: opPush, Name: name}) }()
 	synctest.Wait()
 	return out
 }
 
-func (r *rig) want(got chan answer, code int) {
+func (r *rig) want(got chan response, code int) {
 	r.t.Helper()
 	synctest.Wait()
 	select {
@@ -174,7 +174,7 @@ func (r *rig) want(got chan answer, code int) {
 	}
 }
 
-func (r *rig) waits(got chan answer) {
+func (r *rig) waits(got chan response) {
 	r.t.Helper()
 	select {
 	case a := <-got:
@@ -275,7 +275,7 @@ func TestStoreThatHangs(t *testing.T) {
 		r.store.push = func(ctx context.Context, _ string) error { <-ctx.Done(); return ctx.Err() }
 		ctx, cancel := context.WithCancel(t.Context())
 		got := r.hand(ctx, name(2, 4))
-		time.Sleep(slowUpload)
+		time.Sleep(slowUploadThreshold)
 		if _, problem := r.Report(); problem.Code != "" {
 			t.Errorf("too early: %s", problem)
 		}
@@ -399,7 +399,7 @@ func TestForget(t *testing.T) {
 		go r.maintainBacklog(ctx)
 		time.Sleep(checkInterval)
 		synctest.Wait()
-		if u := r.Behind(); len(u.Names) != 4 || !u.Oldest.Equal(written) {
+		if u := r.Backlog(); len(u.Names) != 4 || !u.Oldest.Equal(written) {
 			t.Errorf("%+v", u)
 		}
 		r.change(archived(2, 5))
@@ -413,7 +413,7 @@ func TestForget(t *testing.T) {
 }
 
 func TestGet(t *testing.T) {
-	file := request{Do: get, Name: name(2, 4), Path: "pg_wal/RECOVERYXLOG"}
+	file := request{Operation: opGet, Name: name(2, 4), Path: "pg_wal/RECOVERYXLOG"}
 	other := func(f func(*request)) request { r := file; f(&r); return r }
 	for _, tc := range []struct {
 		name string
@@ -464,18 +464,18 @@ func TestLacks(t *testing.T) {
 		r := newRig(t, "b")
 		err := backup.ErrMissing
 		r.store.get = func(context.Context, string) error { return err }
-		ask := func(name string) { r.get(t.Context(), request{Do: get, Name: name, Path: "pg_wal/x"}) }
+		ask := func(name string) { r.get(t.Context(), request{Operation: opGet, Name: name, Path: "pg_wal/x"}) }
 		at := fsm.LSN(2*size + 7)
 		for _, file := range []string{"00000002.history", name(2, 2), name(1, 2), "00000002.history"} {
-			if ask(file); r.MissesWAL(at) {
+			if ask(file); r.IsMissingWAL(at) {
 				t.Errorf("after %s", file)
 			}
 		}
-		if ask(name(2, 2)); !r.MissesWAL(at) || r.MissesWAL(at+size) || r.MissesWAL(at-size) {
+		if ask(name(2, 2)); !r.IsMissingWAL(at) || r.IsMissingWAL(at+size) || r.IsMissingWAL(at-size) {
 			t.Error("asked for all in vain")
 		}
 		err = nil
-		if ask(name(1, 2)); r.MissesWAL(at) {
+		if ask(name(1, 2)); r.IsMissingWAL(at) {
 			t.Error("it came")
 		}
 	})
@@ -486,8 +486,8 @@ func TestPromotionWaitsForNoArchive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, "b")
 		r.store.get = func(ctx context.Context, _ string) error { <-ctx.Done(); return ctx.Err() }
-		got := make(chan answer, 1)
-		go func() { got <- r.get(t.Context(), request{Do: get, Name: name(2, 4), Path: "pg_wal/x"}) }()
+		got := make(chan response, 1)
+		go func() { got <- r.get(t.Context(), request{Operation: opGet, Name: name(2, 4), Path: "pg_wal/x"}) }()
 		synctest.Wait()
 		r.change(archived(2, 4))
 		synctest.Wait()
@@ -520,7 +520,7 @@ func TestOldStateDropsNoWAL(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, "a")
 		current, pushed := make(chan error), ""
-		r.cfg.Current = func(context.Context) error { return <-current }
+		r.cfg.AwaitCurrentState = func(context.Context) error { return <-current }
 		r.store.push = func(_ context.Context, name string) error { pushed = name; return nil }
 		got := r.hand(t.Context(), name(3, 9))
 		r.waits(got)

@@ -17,7 +17,7 @@ import (
 // FindGaps returns the ranges of WAL that are missing or damaged in one repository. It checks the group's WAL from the
 // oldest backup that is not permanently unusable up to the group's archived position. The argument segments names the
 // repository's WAL segments. A segment from outside the group's timeline history does not fill a gap.
-func Holes(g fsm.Group, repo fsm.Repository, backups []fsm.Backup, segments []string, segmentSize uint64) (gaps []fsm.WALGap) {
+func FindGaps(g fsm.Group, repo fsm.Repository, backups []fsm.Backup, segments []string, segmentSize uint64) (gaps []fsm.WALGap) {
 	i := slices.IndexFunc(backups, func(b fsm.Backup) bool { return !g.CheckBackup(b).IsPermanent() })
 	if i < 0 {
 		return nil
@@ -55,7 +55,7 @@ const maxDamaged = 100
 
 // ParseDamagedNames returns the WAL segment names and the backup labels that occur in problems, the messages of a
 // backup tool's verification.
-func Damaged(problems []string, backups []fsm.Backup) (names []string) {
+func ParseDamagedNames(problems []string, backups []fsm.Backup) (names []string) {
 	text := strings.Join(problems, "\n")
 	names = backup.SegmentsIn(text)
 	names = names[max(0, len(names)-maxDamaged):]
@@ -68,12 +68,12 @@ func Damaged(problems []string, backups []fsm.Backup) (names []string) {
 }
 
 // maxForeignTimelines limits the search for other servers' timelines, in case an archive returns a file for every name.
-const maxForeign = 64
+const maxForeignTimelines = 64
 
 // FindForeignTimelines returns the timelines that other servers have created in a group's archive. It looks for the
 // history files of the foreign timelines that are already known. It also tries the numbers after the group's highest
 // timeline, because PostgreSQL assigns numbers consecutively. fetch must return backup.ErrMissing for a missing file.
-func Foreign(ctx context.Context, g fsm.Group, fetch func(ctx context.Context, name string) error) (found []fsm.Timeline, err error) {
+func FindForeignTimelines(ctx context.Context, g fsm.Group, fetch func(ctx context.Context, name string) error) (found []fsm.Timeline, err error) {
 	var highest fsm.Timeline
 	for _, gr := range g.Grants {
 		highest = max(highest, gr.Timeline)
@@ -85,7 +85,7 @@ func Foreign(ctx context.Context, g fsm.Group, fetch func(ctx context.Context, n
 		}
 	}
 	next(highest)
-	for i := 0; i < len(candidates) && len(found) < maxForeign; i++ {
+	for i := 0; i < len(candidates) && len(found) < maxForeignTimelines; i++ {
 		switch err := fetch(ctx, pgconf.HistoryName(candidates[i])); {
 		case err == nil:
 			found = append(found, candidates[i])
@@ -100,7 +100,7 @@ func Foreign(ctx context.Context, g fsm.Group, fetch func(ctx context.Context, n
 
 // DescribeProblems returns a sentence for each problem that the replicated state records about a group's backup
 // repositories. The command "matriarch backup verify" prints these sentences.
-func Problems(g fsm.Group) (problems []string) {
+func DescribeProblems(g fsm.Group) (problems []string) {
 	add := func(format string, args ...any) { problems = append(problems, fmt.Sprintf(format, args...)) }
 	for _, h := range g.Backups.Gaps {
 		add("%s: no restore gets past that; put the WAL back, or run 'matriarch backup create --full'",

@@ -47,7 +47,7 @@ func TestHoles(t *testing.T) {
 			tc.edit(&g)
 		}
 		have := slices.DeleteFunc(slices.Concat(all, others), func(n string) bool { return slices.Contains(tc.lost, slices.Index(all, n)) })
-		if got := Holes(g, g.Backups.Repository(0), backups, have, size); !slices.Equal(got, tc.want) {
+		if got := FindGaps(g, g.Backups.Repository(0), backups, have, size); !slices.Equal(got, tc.want) {
 			t.Errorf("%s: %v, want %v", what, got, tc.want)
 		}
 	}
@@ -68,7 +68,7 @@ func TestForeign(t *testing.T) {
 		"one goes, another comes": {timelines{5, 6}, timelines{2, 4, 6, 7}, timelines{6, 7}},
 	} {
 		g.Backups.Foreign = tc.known
-		got, err := Foreign(t.Context(), g, func(_ context.Context, name string) error {
+		got, err := FindForeignTimelines(t.Context(), g, func(_ context.Context, name string) error {
 			if tl, _ := pgconf.ParseHistoryName(name); !slices.Contains(tc.there, tl) {
 				return backup.ErrMissing
 			}
@@ -78,13 +78,13 @@ func TestForeign(t *testing.T) {
 			t.Errorf("%s: %v, %v", what, got, err)
 		}
 	}
-	if _, err := Foreign(t.Context(), g, func(context.Context, string) error { return errors.New("no route") }); err == nil {
+	if _, err := FindForeignTimelines(t.Context(), g, func(context.Context, string) error { return errors.New("no route") }); err == nil {
 		t.Error("an archive that does not answer counts as one without foreign timelines")
 	}
 }
 
 func TestDamaged(t *testing.T) {
-	got := Damaged([]string{
+	got := ParseDamagedNames([]string{
 		"invalid checksum '15-1/0000000200000000/" + name(2, 4) + "-5d1c.gz'", name(1, 2) + " has 8 bytes instead of 16", "backup 1-1F_1-2I is invalid",
 		"wal/" + name(1, 3) + ".partial.gz", "wal/" + name(1, 1) + ".00000028.backup.lz4", "base_" + name(1, 0) + "/part_1.tar.lz4",
 	}, []fsm.Backup{{Label: "1-1F"}, {Label: "1-1F_1-2I"}})

@@ -18,22 +18,22 @@ import (
 
 // These are the operations that PostgreSQL's archive_command and restore_command request from the agent.
 const (
-	push = "push"
-	get  = "get"
-	past = "past" // fetches WAL for a point-in-time restore
+	opPush    = "push"
+	opGet     = "get"
+	opRestore = "past" // fetches WAL for a point-in-time restore
 
-	clone = "clone" // fetches WAL for a clone from a backup
+	opClone = "clone" // fetches WAL for a clone from a backup
 )
 
 // request is the line of JSON that PostgreSQL's archive_command or restore_command sends to the agent.
 type request struct {
-	Do      string `json:"do"`
-	Name    string `json:"name"`              // the name of the WAL file
-	Path    string `json:"path,omitempty"`    // the destination, absolute or relative to the data directory
-	Restart string `json:"restart,omitempty"` // %r: the file that holds the last restartpoint
+	Operation string `json:"do"`
+	Name      string `json:"name"`              // the name of the WAL file
+	Path      string `json:"path,omitempty"`    // the destination, absolute or relative to the data directory
+	Restart   string `json:"restart,omitempty"` // %r: the file that holds the last restartpoint
 }
 
-type answer struct {
+type response struct {
 	Code int    `json:"code"`
 	Text string `json:"text,omitempty"`
 }
@@ -52,17 +52,17 @@ const dialTimeout = time.Second
 // CallAgent implements PostgreSQL's archive_command and restore_command. It sends the request in args to the agent's
 // Unix socket, and returns the exit code and a message for PostgreSQL. The working directory must be the data
 // directory. The call is aborted once the server begins to shut down.
-func Ask(ctx context.Context, socket string, args []string) (code int, text string) {
+func CallAgent(ctx context.Context, socket string, args []string) (code int, text string) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	r, err := parse(args)
+	r, err := parseRequest(args)
 	if err != nil {
 		return exitFailure, err.Error()
 	}
 	stops := make(chan error, 1)
 	go func() { stops <- waitForShutdown(ctx) }()
-	got := make(chan answer, 1)
-	go func() { got <- ask(ctx, socket, r) }()
+	got := make(chan response, 1)
+	go func() { got <- sendRequest(ctx, socket, r) }()
 	select {
 	case a := <-got:
 		return a.Code, a.Text
@@ -75,39 +75,39 @@ func Ask(ctx context.Context, socket string, args []string) (code int, text stri
 	}
 }
 
-func parse(args []string) (request, error) {
+func parseRequest(args []string) (request, error) {
 	switch {
-	case len(args) == 2 && args[0] == push:
-		return request{Do: push, Name: args[1]}, nil
-	case len(args) == 3 && (args[0] == past || args[0] == clone):
+	case len(args) == 2 && args[0] == opPush:
+		return request{Operation: opPush, Name: args[1]}, nil
+	case len(args) == 3 && (args[0] == opRestore || args[0] == opClone):
 		path, err := filepath.Abs(args[2])
-		return request{Do: args[0], Name: args[1], Path: path}, err
-	case len(args) >= 3 && len(args) <= 4 && args[0] == get:
-		return request{Do: get, Name: args[1], Path: args[2], Restart: strings.Join(args[3:], "")}, nil
+		return request{Operation: args[0], Name: args[1], Path: path}, err
+	case len(args) >= 3 && len(args) <= 4 && args[0] == opGet:
+		return request{Operation: opGet, Name: args[1], Path: args[2], Restart: strings.Join(args[3:], "")}, nil
 	}
 	return request{}, errors.New("this is how PostgreSQL calls it: push %f, or get %f %p %r")
 }
 
-func ask(ctx context.Context, socket string, r request) answer {
+func sendRequest(ctx context.Context, socket string, r request) response {
 	var d net.Dialer
 	c, err := d.DialContext(ctx, "unix", socket)
 	for begin := time.Now(); err != nil && time.Since(begin) <= dialTimeout; {
 		if !poll.Sleep(ctx, dialTimeout/10) {
-			return answer{Code: exitAbort}
+			return response{Code: exitAbort}
 		}
 		c, err = d.DialContext(ctx, "unix", socket)
 	}
 	if err != nil {
-		return answer{exitAbort, fmt.Sprintf("the agent does not answer (%v): PostgreSQL asks again; is matriarch running? systemctl status matriarch", err)}
+		return response{exitAbort, fmt.Sprintf("the agent does not answer (%v): PostgreSQL asks again; is matriarch running? systemctl status matriarch", err)}
 	}
 	defer c.Close()
 	defer context.AfterFunc(ctx, func() { _ = c.Close() })()
-	var a answer
+	var a response
 	if err = json.NewEncoder(c).Encode(r); err == nil {
 		err = json.NewDecoder(c).Decode(&a)
 	}
 	if err != nil {
-		return answer{exitAbort, "the agent has ended meanwhile: PostgreSQL asks again"}
+		return response{exitAbort, "the agent has ended meanwhile: PostgreSQL asks again"}
 	}
 	return a
 }

@@ -47,19 +47,19 @@ func TestAsk(t *testing.T) {
 	var got []string
 	r.store.push = func(_ context.Context, name string) error { got = append(got, name); return nil }
 	socket, _ := agent(t, r)
-	if code, text := Ask(t.Context(), socket, []string{push, name(2, 4)}); code != 0 || text != "" || len(got) != 1 || got[0] != name(2, 4) {
+	if code, text := CallAgent(t.Context(), socket, []string{opPush, name(2, 4)}); code != 0 || text != "" || len(got) != 1 || got[0] != name(2, 4) {
 		t.Errorf("%d %s, handed in %q", code, text, got)
 	}
 	for _, tc := range []struct {
 		args []string
 		want string
 	}{
-		{[]string{push, "x"}, "not a WAL file name"},
-		{[]string{get, name(2, 4), "pg_wal/x", name(2, 1)}, "not for this server"},
-		{[]string{push}, "push %f"},
+		{[]string{opPush, "x"}, "not a WAL file name"},
+		{[]string{opGet, name(2, 4), "pg_wal/x", name(2, 1)}, "not for this server"},
+		{[]string{opPush}, "push %f"},
 		{nil, "push %f"},
 	} {
-		if code, text := Ask(t.Context(), socket, tc.args); code != exitFailure || !strings.Contains(text, tc.want) {
+		if code, text := CallAgent(t.Context(), socket, tc.args); code != exitFailure || !strings.Contains(text, tc.want) {
 			t.Errorf("%q: %d %s, want %q", tc.args, code, text, tc.want)
 		}
 	}
@@ -84,7 +84,7 @@ func TestAskUntilTheServerStops(t *testing.T) {
 	busy, free := holds(r)
 	socket, _ := agent(t, r)
 	go func() { <-busy; stop() }()
-	if code, text := Ask(t.Context(), socket, []string{push, name(2, 4)}); code <= 125 || !strings.Contains(text, "comes later") {
+	if code, text := CallAgent(t.Context(), socket, []string{opPush, name(2, 4)}); code <= 125 || !strings.Contains(text, "comes later") {
 		t.Errorf("%d %s", code, text)
 	}
 	<-free // nobody works for a client that has left
@@ -100,7 +100,7 @@ func TestAskAnAgentThatEnds(t *testing.T) {
 	}
 	out := make(chan result, 1)
 	go func() {
-		code, text := Ask(t.Context(), socket, []string{push, name(2, 4)})
+		code, text := CallAgent(t.Context(), socket, []string{opPush, name(2, 4)})
 		out <- result{code, text}
 	}()
 	for called := false; !called; { // it waits for the primary
@@ -112,7 +112,7 @@ func TestAskAnAgentThatEnds(t *testing.T) {
 	if got := <-out; got.code <= 125 {
 		t.Errorf("%+v", got)
 	}
-	if code, text := Ask(t.Context(), socket, []string{push, name(2, 4)}); code <= 125 || !strings.Contains(text, "systemctl status matriarch") {
+	if code, text := CallAgent(t.Context(), socket, []string{opPush, name(2, 4)}); code <= 125 || !strings.Contains(text, "systemctl status matriarch") {
 		t.Errorf("without an agent: %d %s", code, text)
 	}
 }
@@ -123,7 +123,7 @@ func TestAskWithoutAServer(t *testing.T) {
 	r := newRig(t, "b")
 	r.store.get = func(context.Context, string) error { return nil }
 	socket, _ := agent(t, r)
-	if code, text := Ask(t.Context(), socket, []string{get, name(2, 4), "pg_wal/x"}); code != 0 {
+	if code, text := CallAgent(t.Context(), socket, []string{opGet, name(2, 4), "pg_wal/x"}); code != 0 {
 		t.Errorf("%d %s", code, text)
 	}
 }
@@ -146,7 +146,7 @@ func TestServeOutlivesNonsense(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	if code, text := Ask(t.Context(), socket, []string{push, name(2, 4)}); code != 0 {
+	if code, text := CallAgent(t.Context(), socket, []string{opPush, name(2, 4)}); code != 0 {
 		t.Errorf("%d %s", code, text)
 	}
 }
@@ -169,7 +169,7 @@ func TestSocketIsRemoved(t *testing.T) {
 	}
 	answered := func() {
 		for code := -1; code != 0; { // each waits for a second
-			code, _ = Ask(t.Context(), r.cfg.Socket, []string{push, name(2, 4)})
+			code, _ = CallAgent(t.Context(), r.cfg.Socket, []string{opPush, name(2, 4)})
 		}
 	}
 	answered()

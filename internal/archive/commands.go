@@ -24,18 +24,18 @@ type Commands struct {
 // After a failure, Push therefore fetches the archived file and compares it. It returns nil if the content is equal,
 // and backup.ErrDiffers if it is not.
 func (c Commands) Push(ctx context.Context, name, path string) error {
-	err := c.shell(ctx, "archive_command", pgconf.ExpandCommand(c.Archive, name, path, ""))
+	err := c.runShell(ctx, "archive_command", pgconf.ExpandCommand(c.Archive, name, path, ""))
 	if err == nil || c.Restore == "" || ctx.Err() != nil {
 		return err
 	}
 	fetchedPath := path + ".archived"
 	//nolint:errcheck // The next copy replaces one that is left.
-	defer c.shell(context.WithoutCancel(ctx), "remove the copy", "rm -f "+pgconf.QuoteForShell(fetchedPath))
+	defer c.runShell(context.WithoutCancel(ctx), "remove the copy", "rm -f "+pgconf.QuoteForShell(fetchedPath))
 	if gerr := c.Get(ctx, name, fetchedPath); gerr != nil {
 		return err
 	}
 	compare := "cmp " + pgconf.QuoteForShell(path) + " " + pgconf.QuoteForShell(fetchedPath)
-	if cerr := c.shell(ctx, "compare with the archive", compare); cerr != nil {
+	if cerr := c.runShell(ctx, "compare with the archive", compare); cerr != nil {
 		return fmt.Errorf("%w: %w", backup.ErrDiffers, cerr)
 	}
 	return nil
@@ -44,14 +44,14 @@ func (c Commands) Push(ctx context.Context, name, path string) error {
 // Get runs the restore_command. Any nonzero exit code yields backup.ErrMissing, because such a command does not
 // distinguish a missing file from an unreachable archive.
 func (c Commands) Get(ctx context.Context, name, path string) error {
-	err := c.shell(ctx, "restore_command", pgconf.ExpandCommand(c.Restore, name, path, ""))
+	err := c.runShell(ctx, "restore_command", pgconf.ExpandCommand(c.Restore, name, path, ""))
 	if _, exited := errors.AsType[*exec.ExitError](err); exited && ctx.Err() == nil {
 		return fmt.Errorf("%w: %w", backup.ErrMissing, err)
 	}
 	return err
 }
 
-func (c Commands) shell(ctx context.Context, action, command string) error {
+func (c Commands) runShell(ctx context.Context, action, command string) error {
 	var lastLine string
 	argv := []string{"/bin/sh", "-c", "cd " + pgconf.QuoteForShell(c.DataDir) + " && " + command}
 	_, err := c.Runner.RunProgram(ctx, argv, nil, func(line string) {

@@ -15,41 +15,41 @@ import (
 type missingSegment struct {
 	start, end fsm.LSN
 	name       string
-	again      bool // the segment was requested a second time
+	isRepeated bool // the segment was requested a second time
 }
 
 // get handles a request from the restore_command of a standby.
-func (a *Archiver) get(ctx context.Context, r request) answer {
+func (a *Archiver) get(ctx context.Context, r request) response {
 	f, err := a.parseFileName(ctx, r.Name)
 	to, perr := a.cfg.WAL.ResolvePath(r.Path)
 	if err := errors.Join(err, perr); err != nil {
-		return answer{exitFailure, err.Error()}
+		return response{exitFailure, err.Error()}
 	}
 	store, canFetch, err := a.cfg.Store(a.cfg.State())
 	local, lerr := a.cfg.Local()
 	if err := errors.Join(err, lerr); err != nil {
-		return answer{exitFailure, err.Error()}
+		return response{exitFailure, err.Error()}
 	}
 	mayFetch := func() bool { return decide.MayFetchFromArchive(a.cfg.State(), a.cfg.Self, local.Promise, f) }
 	if store == nil || !canFetch || !mayFetch() || decide.IsTimelineUnrecorded(a.cfg.State(), a.cfg.Self, local.Lineage, f) {
-		return answer{exitFailure, r.Name + " is not for this server"}
+		return response{exitFailure, r.Name + " is not for this server"}
 	}
 	ctx, cancel := a.contextWhile(ctx, mayFetch) // A promotion must not wait for an archive that hangs.
 	defer cancel()
 	err = store.Get(ctx, r.Name, to)
 	switch {
 	case ctx.Err() != nil:
-		return answer{exitFailure, r.Name + " is not for this server any more"}
+		return response{exitFailure, r.Name + " is not for this server any more"}
 	case err == nil:
-		a.locked(func() { a.missing = missingSegment{} })
-		return answer{}
+		a.withLock(func() { a.missing = missingSegment{} })
+		return response{}
 	case errors.Is(err, backup.ErrMissing):
 		a.recordMissing(r.Name, f)
 	default: // The archive has failed. Without a delay PostgreSQL would ask ten times a second.
 		a.cfg.Log.Warn("could not look up a file in the archive", "file", r.Name, "error", err)
 		poll.Sleep(ctx, checkInterval)
 	}
-	return answer{exitFailure, err.Error()}
+	return response{exitFailure, err.Error()}
 }
 
 // These are the numbers of attempts to fetch a file from a failing archive. A clone gives up sooner than a restore,
@@ -58,11 +58,11 @@ const restoreTries, cloneTries = 24, 3
 
 // getForRestore handles a request from the restore_command of a backup that is being recovered, for a point-in-time
 // restore or a clone. It serves only WAL from the group's own timeline history.
-func (a *Archiver) getForRestore(ctx context.Context, r request) answer {
+func (a *Archiver) getForRestore(ctx context.Context, r request) response {
 	f, err := a.parseFileName(ctx, r.Name)
 	to, perr := a.cfg.Staging.ResolveInCopy(r.Path)
 	if err := errors.Join(err, perr); err != nil {
-		return answer{exitFailure, err.Error()}
+		return response{exitFailure, err.Error()}
 	}
 	s := a.cfg.State()
 	store, canFetch, err := a.cfg.Store(s)
@@ -73,11 +73,11 @@ func (a *Archiver) getForRestore(ctx context.Context, r request) answer {
 	newer := f.Kind == fsm.TimelineHistory && f.Timeline > last.Timeline
 	// The next timeline's first segment may be lost with its server. Up to the fork, the parent's segment has the same
 	// content.
-	needsTrim := r.Do == past && f.Kind == fsm.Segment && begins && !all && !g.Archived.Has(g.TimelineOf(f.End), f.End)
+	needsTrim := r.Operation == opRestore && f.Kind == fsm.Segment && begins && !all && !g.Archived.Has(g.TimelineOf(f.End), f.End)
 	if err != nil || store == nil || !canFetch || !all && !newer && !needsTrim {
-		return answer{exitFailure, r.Name + " is not part of the group's history"}
+		return response{exitFailure, r.Name + " is not part of the group's history"}
 	}
-	if tool, ok := store.(backup.Tool); ok && r.Do == past {
+	if tool, ok := store.(backup.Tool); ok && r.Operation == opRestore {
 		if test := g.Backups.RunningTest; test != nil && test.Node == a.cfg.Self {
 			store = tool.Select(test.Repo) // A restore test checks one repository, so the WAL must come from there.
 		}
@@ -85,41 +85,41 @@ func (a *Archiver) getForRestore(ctx context.Context, r request) answer {
 	err = a.fetchWithRetries(ctx, store, r, to)
 	if errors.Is(err, backup.ErrMissing) {
 		if all && f.Kind == fsm.Segment && g.Archived.Has(f.Timeline, f.End) {
-			a.locked(func() { a.missed = missingSegment{end: f.End, name: r.Name} })
+			a.withLock(func() { a.missed = missingSegment{end: f.End, name: r.Name} })
 		}
-		return answer{exitFailure, err.Error()}
+		return response{exitFailure, err.Error()}
 	}
 	if err == nil && needsTrim {
 		err = a.cfg.WAL.TrimSegment(to, g.ForkPoint(f.Timeline)-f.Start)
 	}
 	if err == nil && f.Kind == fsm.Segment {
-		err = a.cfg.Staging.ScreenWAL(f.Start, to)
+		err = a.cfg.Staging.RedirectTablespaces(f.Start, to)
 	}
 	if err != nil { // Abort, because PostgreSQL would treat an ordinary failure as the end of the WAL.
-		return answer{exitAbort, err.Error()}
+		return response{exitAbort, err.Error()}
 	}
-	a.locked(func() {
+	a.withLock(func() {
 		a.fetched = max(a.fetched, f.Start)
 		if f.End == a.missed.end { // PostgreSQL tries newer timelines first
 			a.missed = missingSegment{}
 		}
 	})
-	return answer{}
+	return response{}
 }
 
 // fetchTimeout limits the time for fetching one file, including retries. Without it, a hung repository would block a
 // restore test forever, and no alert would be raised.
-const fetchLimit = 10 * time.Minute
+const fetchTimeout = 10 * time.Minute
 
 // fetchWithRetries fetches a file from the archive, and retries after errors to survive a short outage of the
 // repository. A damaged file fails every attempt. A missing file is not retried.
 func (a *Archiver) fetchWithRetries(ctx context.Context, store Store, r request, path string) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, fetchLimit,
-		errors.New("no answer for "+fetchLimit.String()+": check the repository"))
+	ctx, cancel := context.WithTimeoutCause(ctx, fetchTimeout,
+		errors.New("no answer for "+fetchTimeout.String()+": check the repository"))
 	defer cancel()
 	for try := 1; ; try++ {
 		err := store.Get(ctx, r.Name, path)
-		if err == nil || errors.Is(err, backup.ErrMissing) || ctx.Err() != nil || try == restoreTries || r.Do == clone && try == cloneTries {
+		if err == nil || errors.Is(err, backup.ErrMissing) || ctx.Err() != nil || try == restoreTries || r.Operation == opClone && try == cloneTries {
 			return err
 		}
 		a.cfg.Log.Warn("could not fetch WAL for a restore: trying again", "file", r.Name, "error", err)
@@ -129,14 +129,14 @@ func (a *Archiver) fetchWithRetries(ctx context.Context, store Store, r request,
 
 // TakeMissedSegment returns the name of a segment that is recorded as archived but that a restore did not find, or ""
 // if there is none. It clears the name.
-func (a *Archiver) Missed() (name string) {
-	a.locked(func() { name, a.missed = a.missed.name, missingSegment{} })
+func (a *Archiver) TakeMissedSegment() (name string) {
+	a.withLock(func() { name, a.missed = a.missed.name, missingSegment{} })
 	return name
 }
 
 // TakeFetchedLSN returns the start of the newest WAL segment that a restore has fetched since the last call, or 0.
-func (a *Archiver) Fetched() (segmentStart fsm.LSN) {
-	a.locked(func() { segmentStart, a.fetched = a.fetched, 0 })
+func (a *Archiver) TakeFetchedLSN() (segmentStart fsm.LSN) {
+	a.withLock(func() { segmentStart, a.fetched = a.fetched, 0 })
 	return segmentStart
 }
 
@@ -151,7 +151,7 @@ func (a *Archiver) recordMissing(name string, f fsm.WALFile) {
 	case a.missing.start != f.Start || a.missing.name == "":
 		a.missing = missingSegment{f.Start, f.End, name, false}
 	case a.missing.name == name:
-		a.missing.again = true
+		a.missing.isRepeated = true
 	}
 }
 
@@ -163,8 +163,8 @@ func (a *Archiver) CanFetchWAL() bool {
 
 // IsMissingWAL reports whether this standby has tried to fetch the segment that contains lsn, and the archive does not
 // have the segment on any timeline.
-func (a *Archiver) MissesWAL(lsn fsm.LSN) bool {
+func (a *Archiver) IsMissingWAL(lsn fsm.LSN) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.missing.again && a.missing.start <= lsn && lsn < a.missing.end
+	return a.missing.isRepeated && a.missing.start <= lsn && lsn < a.missing.end
 }

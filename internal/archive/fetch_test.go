@@ -16,7 +16,7 @@ func TestWALForARestore(t *testing.T) {
 		r.change(func(g *fsm.Group) { g.Grants = append(g.Grants, fsm.Grant{Epoch: ep(2), Holder: "b"}) }) // b was lost before its promotion
 		r.store.get = func(context.Context, string) error { return nil }
 		ask := func(name string) int {
-			return r.getForRestore(t.Context(), request{Do: past, Name: name, Path: "x"}).Code
+			return r.getForRestore(t.Context(), request{Operation: opRestore, Name: name, Path: "x"}).Code
 		}
 		if code := ask(name(1, 3)); code != 0 || r.pg.kept != 100 {
 			t.Errorf("code %d, %d bytes kept", code, r.pg.kept)

@@ -13,7 +13,7 @@ import (
 
 // maxGaps limits the WAL gaps that the replicated state lists for each repository. The newest are kept, because they
 // determine which times can be restored.
-const maxHoles = 10
+const maxGaps = 10
 
 // Inspector lists the backups and the WAL in a group's backup repositories. It runs on the group's primary.
 type Inspector struct {
@@ -52,8 +52,8 @@ func (in Inspector) Inspect(ctx context.Context, g fsm.Group, newLabels []string
 	}
 	g = g.WithInventory(inv, g.Archived.To) // The first backup determines the LSN from which WAL is expected.
 	for _, repo := range inv.Repositories {
-		gaps := Holes(g, repo, fsm.BackupsIn(inv.Backups, repo.ID), segments[repo.ID], in.SegmentSize)
-		inv.Gaps = append(inv.Gaps, gaps[max(0, len(gaps)-maxHoles):]...)
+		gaps := FindGaps(g, repo, fsm.BackupsIn(inv.Backups, repo.ID), segments[repo.ID], in.SegmentSize)
+		inv.Gaps = append(inv.Gaps, gaps[max(0, len(gaps)-maxGaps):]...)
 	}
 	return inv
 }

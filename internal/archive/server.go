@@ -25,7 +25,7 @@ func (a *Archiver) Run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		l, err := a.cfg.WAL.Listen(a.cfg.Socket)
 		if err == nil {
-			a.locked(func() { a.listenError = "" })
+			a.withLock(func() { a.listenError = "" })
 			err = a.serveWhileSocketExists(ctx, l)
 		} else { // The agent continues without the socket.
 			a.recordListenError(err)
@@ -82,8 +82,8 @@ func (a *Archiver) serve(ctx context.Context, l net.Listener) error {
 	}
 }
 
-// maxRequest is the size limit of a request, in bytes.
-const maxRequest = 64 << 10
+// maxRequestSize is the size limit of a request, in bytes.
+const maxRequestSize = 64 << 10
 
 const acceptRetryDelay = 100 * time.Millisecond
 
@@ -92,7 +92,7 @@ func (a *Archiver) handleConn(ctx context.Context, c net.Conn) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	// The buffer also consumes the newline after the request, which the read below would treat as a disconnect.
-	in := bufio.NewReader(io.LimitReader(c, maxRequest))
+	in := bufio.NewReader(io.LimitReader(c, maxRequestSize))
 	var r request
 	if err := json.NewDecoder(in).Decode(&r); err != nil {
 		return
@@ -101,13 +101,13 @@ func (a *Archiver) handleConn(ctx context.Context, c net.Conn) {
 		_, _ = c.Read(make([]byte, 1))
 		cancel()
 	}()
-	out := answer{exitFailure, "this version of the agent does not know how to " + r.Do}
-	switch r.Do {
-	case push:
+	out := response{exitFailure, "this version of the agent does not know how to " + r.Operation}
+	switch r.Operation {
+	case opPush:
 		out = a.push(ctx, r)
-	case get:
+	case opGet:
 		out = a.get(ctx, r)
-	case past, clone:
+	case opRestore, opClone:
 		out = a.getForRestore(ctx, r)
 	}
 	_ = json.NewEncoder(c).Encode(out) // If the client is gone, PostgreSQL retries.
@@ -124,12 +124,12 @@ func ServeRestore(ctx context.Context, l net.Listener, fetch func(ctx context.Co
 			return
 		}
 		var r request
-		if json.NewDecoder(io.LimitReader(c, maxRequest)).Decode(&r) == nil && r.Do == past {
-			var out answer
+		if json.NewDecoder(io.LimitReader(c, maxRequestSize)).Decode(&r) == nil && r.Operation == opRestore {
+			var out response
 			if err := fetch(ctx, r.Name, r.Path); errors.Is(err, backup.ErrMissing) {
-				out = answer{Code: exitFailure}
+				out = response{Code: exitFailure}
 			} else if err != nil {
-				out = answer{exitAbort, err.Error()}
+				out = response{exitAbort, err.Error()}
 			}
 			_ = json.NewEncoder(c).Encode(out) // Without a response, the client aborts the recovery.
 		}

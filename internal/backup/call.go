@@ -15,7 +15,7 @@ import (
 
 // errorTailLines is the number of lines at the end of a failed program's standard error that the returned error
 // includes.
-const lastLines = 12
+const errorTailLines = 12
 
 // infoLine matches the lines of standard error that report no problem.
 var infoLine = regexp.MustCompile(`^(INFO|DETAIL): `)
@@ -24,7 +24,7 @@ var redactor = sync.OnceValue(func() *redact.Redactor { return redact.New(nil) }
 
 // runProgram runs a program once, and returns its standard output and its exit code. The code is 0 if the program could
 // not be started. An error includes the last lines of standard error, with secrets redacted.
-func call(ctx context.Context, run Runner, argv, env []string, progress func(line string)) (out []byte, code int, err error) {
+func runProgram(ctx context.Context, run Runner, argv, env []string, progress func(line string)) (out []byte, code int, err error) {
 	var errorLines []string
 	out, err = run.RunProgram(ctx, argv, env, func(line string) {
 		if line = strings.TrimSpace(line); line == "" {
@@ -32,7 +32,7 @@ func call(ctx context.Context, run Runner, argv, env []string, progress func(lin
 		}
 		if !infoLine.MatchString(line) {
 			errorLines = append(errorLines, line)
-			errorLines = errorLines[max(0, len(errorLines)-lastLines):]
+			errorLines = errorLines[max(0, len(errorLines)-errorTailLines):]
 		}
 		if progress != nil {
 			progress(line)
@@ -45,9 +45,9 @@ func call(ctx context.Context, run Runner, argv, env []string, progress func(lin
 	return out, 0, err
 }
 
-// read reads a file with the permissions of PostgreSQL's account.
-func read(ctx context.Context, run Runner, path string) ([]byte, error) {
-	out, _, err := call(ctx, run, []string{"cat", path}, nil, nil)
+// readFile reads a file with the permissions of PostgreSQL's account.
+func readFile(ctx context.Context, run Runner, path string) ([]byte, error) {
+	out, _, err := runProgram(ctx, run, []string{"cat", path}, nil, nil)
 	return out, err
 }
 
@@ -55,15 +55,15 @@ func read(ctx context.Context, run Runner, path string) ([]byte, error) {
 // start the server. It fails if backup_label is missing, because PostgreSQL would then wrongly treat the files as a
 // consistent snapshot.
 func finishRestore(ctx context.Context, run Runner, dir string) error {
-	if _, err := read(ctx, run, filepath.Join(dir, "backup_label")); err != nil {
+	if _, err := readFile(ctx, run, filepath.Join(dir, "backup_label")); err != nil {
 		return fmt.Errorf("it left no whole backup: %w", err)
 	}
-	_, _, err := call(ctx, run,
+	_, _, err := runProgram(ctx, run,
 		[]string{"rm", "-f", filepath.Join(dir, "recovery.signal"), filepath.Join(dir, "standby.signal")}, nil, nil)
 	return err
 }
 
-func wrap(action string, err error) error {
+func wrapError(action string, err error) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", action, err)
 	}

@@ -80,7 +80,7 @@ func (s *site) pgBackRest(repository string, options ...string) []string {
 // repositoryHost serves the folder by pgBackRest's own TLS server, which knows no database host.
 func repositoryHost(s *site, repository string) []string {
 	port, cert, key := s.freePort(), repository+".crt", repository+".key"
-	_, _, err := call(s.ctx(), s.manager.Host, []string{
+	_, _, err := runProgram(s.ctx(), s.manager.Host, []string{
 		"openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=localhost", "-out", cert, "-keyout", key,
 	}, nil, nil)
 	s.must(err)

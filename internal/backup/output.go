@@ -16,7 +16,7 @@ import (
 
 const (
 	maxListedBackups = 20000
-	maxMessage       = 1000 // characters of a message about a backup or a repository
+	maxMessageLength = 1000 // characters of a message about a backup or a repository
 )
 
 // validLabel matches a safe backup label: one that cannot be taken for an option or a path, and has no shell
@@ -41,13 +41,13 @@ func checkBackups(backups []Backup) error {
 
 // shortenMessage truncates a backup tool's message and joins its lines into one.
 func shortenMessage(message string) string {
-	return strings.Join(strings.Fields(fmt.Sprintf("%.*s", maxMessage, message)), " ")
+	return strings.Join(strings.Fields(fmt.Sprintf("%.*s", maxMessageLength, message)), " ")
 }
 
 // Segments returns the tool's list of archived WAL segments, without the entries that are not valid segment names.
 func (s checkedTool) Segments(ctx context.Context) ([]string, error) {
 	names, err := s.Tool.Segments(ctx)
-	return slices.DeleteFunc(names, func(name string) bool { return !segment.MatchString(name) }), err
+	return slices.DeleteFunc(names, func(name string) bool { return !segmentPattern.MatchString(name) }), err
 }
 
 // Tablespaces returns the tablespaces of a backup as the tool lists them. It returns an error unless each tablespace

@@ -44,7 +44,7 @@ const (
 )
 
 // exitCodeHints maps pgBackRest's exit codes to advice for the operator, where pgBackRest's own message gives none.
-var hints = map[int]string{
+var exitCodeHints = map[int]string{
 	37: "take the servers (pg1-path, pg2-path ...) out of pgBackRest's configuration: Matriarch names the server itself",
 	56: "take the servers (pg2-host ...) out of pgBackRest's configuration: Matriarch names the server itself",
 	62: "pgbackrest start lets it work again",
@@ -62,7 +62,7 @@ func (p pgBackRest) Prepare(ctx context.Context) error {
 		err = fmt.Errorf("%w; after pg_upgrade run pgbackrest --stanza=%s --pg1-path=%s --no-online stanza-upgrade once; else this name is another server's: choose another one",
 			err, p.Name, p.DataDir)
 	}
-	return wrap("prepare the repository", err)
+	return wrapError("prepare the repository", err)
 }
 
 func (p pgBackRest) Push(ctx context.Context, name, path string) error {
@@ -70,9 +70,9 @@ func (p pgBackRest) Push(ctx context.Context, name, path string) error {
 	if filepath.Base(path) != name {
 		return fmt.Errorf("archive %s: pgBackRest stores a file under the name that it has: %s", name, path)
 	}
-	if !segment.MatchString(name) { // pgBackRest overwrites files other than segments, so compare them first.
+	if !segmentPattern.MatchString(name) { // pgBackRest overwrites files other than segments, so compare them first.
 		if isStored, err := p.isStoredEverywhere(ctx, name, path); isStored || err != nil {
-			return wrap("archive "+name, err)
+			return wrapError("archive "+name, err)
 		}
 	}
 	// In asynchronous mode pgBackRest would push other files too, and with a queue limit it would drop WAL.
@@ -81,27 +81,27 @@ func (p pgBackRest) Push(ctx context.Context, name, path string) error {
 	if code == codeDiffers {
 		err = fmt.Errorf("%w: %w", ErrDiffers, err)
 	}
-	return wrap("archive "+name, err)
+	return wrapError("archive "+name, err)
 }
 
 // segmentPattern matches the names of complete and partial WAL segments. For these files, pgBackRest's archive-push
 // compares the content with the archived file itself.
-var segment = regexp.MustCompile(`^[0-9A-F]{24}(\.partial)?$`)
+var segmentPattern = regexp.MustCompile(`^[0-9A-F]{24}(\.partial)?$`)
 
 // isStoredEverywhere reports whether every repository already has the named file, with the same content as the local
 // file at path. It returns ErrDiffers if any repository has the file with different content.
 func (p pgBackRest) isStoredEverywhere(ctx context.Context, name, path string) (everywhere bool, err error) {
-	i, err := p.info(ctx)
+	i, err := p.readStanzaInfo(ctx)
 	if err != nil {
 		return false, err
 	}
-	local, err := read(ctx, p.run, path)
+	local, err := readFile(ctx, p.run, path)
 	if err != nil {
 		return false, err
 	}
-	everywhere = len(i.readable()) == len(i.Repo)
-	for _, repo := range i.readable() {
-		stored, code, err := p.withRepo(repo).call(ctx, nil, "--ignore-missing", "repo-get", i.archive(repo)+"/"+name)
+	everywhere = len(i.readableRepos()) == len(i.Repo)
+	for _, repo := range i.readableRepos() {
+		stored, code, err := p.withRepo(repo).call(ctx, nil, "--ignore-missing", "repo-get", i.archivePath(repo)+"/"+name)
 		switch {
 		case code == codeMissing:
 			everywhere = false
@@ -119,7 +119,7 @@ func (p pgBackRest) Get(ctx context.Context, name, path string) error {
 	if code == codeMissing {
 		err = ErrMissing
 	}
-	return wrap("fetch "+name, err)
+	return wrapError("fetch "+name, err)
 }
 
 func (p pgBackRest) Create(ctx context.Context, full bool, progress func(line string)) error {
@@ -133,13 +133,13 @@ func (p pgBackRest) Create(ctx context.Context, full bool, progress func(line st
 		args[0] = "--type=full"
 	}
 	_, _, err := p.call(ctx, progress, p.withServerOptions(append(args, "backup")...)...)
-	return wrap("make a backup", err)
+	return wrapError("make a backup", err)
 }
 
 func (p pgBackRest) List(ctx context.Context) ([]Backup, error) {
-	i, err := p.info(ctx)
+	i, err := p.readStanzaInfo(ctx)
 	if err != nil {
-		return nil, wrap("list the backups", err)
+		return nil, wrapError("list the backups", err)
 	}
 	all, err := i.backups()
 	for n, b := range all {
@@ -153,7 +153,7 @@ func (p pgBackRest) List(ctx context.Context) ([]Backup, error) {
 	return all, err
 }
 
-func (p pgBackRest) Restore(ctx context.Context, label string, dirs Place) error {
+func (p pgBackRest) Restore(ctx context.Context, label string, dirs RestoreDirs) error {
 	args := []string{
 		"--set=" + label, "--pg1-path=" + dirs.Dir, "--reset-pg1-host", "--no-delta", "--no-link-all",
 		"--archive-mode=preserve",
@@ -161,10 +161,10 @@ func (p pgBackRest) Restore(ctx context.Context, label string, dirs Place) error
 		"--type=default", "--target-timeline=current", "--reset-recovery-option",
 		"--reset-db-include", "--reset-db-exclude", "--reset-tablespace-map-all",
 	}
-	for oid, dir := range dirs.Spaces {
+	for oid, dir := range dirs.Tablespaces {
 		args = append(args, "--tablespace-map="+oid+"="+dir)
 	}
-	if len(dirs.Spaces) == 0 {
+	if len(dirs.Tablespaces) == 0 {
 		args = append(args, "--reset-tablespace-map")
 	}
 	if dirs.WAL == "" {
@@ -173,14 +173,14 @@ func (p pgBackRest) Restore(ctx context.Context, label string, dirs Place) error
 		args = append(args, "--link-map=pg_wal="+dirs.WAL)
 	}
 	if _, _, err := p.call(ctx, nil, append(args, "restore")...); err != nil {
-		return wrap("restore "+label, err)
+		return wrapError("restore "+label, err)
 	}
 	const added = `/^(# Recovery settings generated|restore_command =|recovery_target_timeline =)/d`
-	if _, _, err := call(ctx, p.run, []string{"sed", "-i", "-E", added, filepath.Join(dirs.Dir, "postgresql.auto.conf")}, nil, nil); err != nil {
-		return wrap("restore "+label, err)
+	if _, _, err := runProgram(ctx, p.run, []string{"sed", "-i", "-E", added, filepath.Join(dirs.Dir, "postgresql.auto.conf")}, nil, nil); err != nil {
+		return wrapError("restore "+label, err)
 	}
 	// pgBackRest writes recovery.signal for every type but "preserve", which leaves postgresql.auto.conf out.
-	return wrap("restore "+label, finishRestore(ctx, p.run, dirs.Dir))
+	return wrapError("restore "+label, finishRestore(ctx, p.run, dirs.Dir))
 }
 
 // withServerOptions prepends the pgBackRest options that select the local data directory to args.
@@ -196,16 +196,16 @@ func (p pgBackRest) call(ctx context.Context, progress func(string), args ...str
 	}
 	level := "error"
 	if progress != nil {
-		level, progress = "detail", asBaseBackup(progress)
+		level, progress = "detail", convertProgressLines(progress)
 	}
-	out, code, err = call(ctx, p.run,
+	out, code, err = runProgram(ctx, p.run,
 		append([]string{"pgbackrest", "--stanza=" + p.Name, "--log-level-console=off", "--log-level-stderr=" + level}, args...),
 		nil, progress)
 	if errors.Is(err, exec.ErrNotFound) {
 		return nil, 0, fmt.Errorf("%w: install the package pgbackrest on this host (Debian, Ubuntu: apt-get install pgbackrest; RHEL, Fedora: dnf install pgbackrest)",
 			err)
 	}
-	if a := hints[code]; a != "" {
+	if a := exitCodeHints[code]; a != "" {
 		err = fmt.Errorf("%w; %s", err, a)
 	}
 	return out, code, err
@@ -213,13 +213,13 @@ func (p pgBackRest) call(ctx context.Context, progress func(string), args ...str
 
 // fileDonePattern matches the end of pgBackRest's log line for one copied file: the file's size, and the percentage of
 // the backup that is complete.
-var fileDone = regexp.MustCompile(`([\d.]+)([KMGT]?)B, ([\d.]+)%\)`)
+var fileDonePattern = regexp.MustCompile(`([\d.]+)([KMGT]?)B, ([\d.]+)%\)`)
 
 // convertProgressLines returns a callback that converts pgBackRest's per-file log lines into the format of
 // pg_basebackup's progress lines, and passes them to progress. pgBackRest does not report the total size, so the total
 // is estimated from file sizes and percentages. Both are rounded, so the estimate changes only if it is off by more
 // than 2%.
-func asBaseBackup(progress func(string)) func(string) {
+func convertProgressLines(progress func(string)) func(string) {
 	var sum, total float64 // kB
 	return func(line string) {
 		if !strings.HasPrefix(line, "DETAIL: ") {
@@ -227,7 +227,7 @@ func asBaseBackup(progress func(string)) func(string) {
 			progress(line)
 			return
 		}
-		m := fileDone.FindStringSubmatch(line)
+		m := fileDonePattern.FindStringSubmatch(line)
 		if m == nil {
 			return
 		}
@@ -247,9 +247,9 @@ const keepAll = 9999999
 // Expire removes the given backups one by one. It overrides the retention options in pgBackRest's configuration,
 // because pgBackRest would count unusable backups among those that it keeps.
 func (p pgBackRest) Expire(ctx context.Context, labels []string, oldestKept string) error {
-	i, err := p.info(ctx)
+	i, err := p.readStanzaInfo(ctx)
 	if err != nil {
-		return wrap("expire backups", err)
+		return wrapError("expire backups", err)
 	}
 	if p.repo == 0 {
 		p.repo = i.Repo[0].Key
@@ -275,7 +275,7 @@ func (p pgBackRest) Expire(ctx context.Context, labels []string, oldestKept stri
 			"--"+option+"archive-type=full", fmt.Sprintf("--%sarchive=%d", option, len(full)),
 			"expire")
 		if err != nil {
-			return wrap("expire backup "+label, err)
+			return wrapError("expire backup "+label, err)
 		}
 	}
 	return nil
@@ -316,7 +316,7 @@ func (p pgBackRest) Verify(ctx context.Context) ([]string, error) {
 		}
 	}, "--output=text", "--job-retry=1", "verify") // by default a damaged file is read again after 15 s
 	if err != nil {
-		return nil, wrap(doing, err)
+		return nil, wrapError(doing, err)
 	}
 	problems := noInfo.FindAllString(string(report), -1)
 	for _, m := range badBackup.FindAllStringSubmatch(string(report), -1) {
@@ -338,14 +338,14 @@ func (p pgBackRest) Verify(ctx context.Context) ([]string, error) {
 
 func (p pgBackRest) Segments(ctx context.Context) (names []string, err error) {
 	const doing = "list the archived WAL"
-	i, err := p.info(ctx)
+	i, err := p.readStanzaInfo(ctx)
 	if err != nil {
-		return nil, wrap(doing, err)
+		return nil, wrapError(doing, err)
 	}
-	for _, repo := range i.readable() {
-		list, _, err := p.withRepo(repo).call(ctx, nil, "--recurse", "repo-ls", i.archive(repo))
+	for _, repo := range i.readableRepos() {
+		list, _, err := p.withRepo(repo).call(ctx, nil, "--recurse", "repo-ls", i.archivePath(repo))
 		if err != nil {
-			return nil, wrap(doing, err)
+			return nil, wrapError(doing, err)
 		}
 		for _, m := range segmentFile.FindAllSubmatch(list, -1) {
 			names = append(names, string(m[1]))
@@ -359,7 +359,7 @@ func (p pgBackRest) Tablespaces(ctx context.Context, label string) (map[string]s
 	doing := "list the tablespaces of backup " + label
 	out, _, err := p.call(ctx, nil, "--output=json", "--set="+label, "info")
 	if err != nil {
-		return nil, wrap(doing, err)
+		return nil, wrapError(doing, err)
 	}
 	var all []struct {
 		Backup []struct {
@@ -370,7 +370,7 @@ func (p pgBackRest) Tablespaces(ctx context.Context, label string) (map[string]s
 		}
 	}
 	if err := json.Unmarshal(out, &all); err != nil {
-		return nil, wrap(doing, err)
+		return nil, wrapError(doing, err)
 	}
 	if len(all) != 1 || len(all[0].Backup) != 1 {
 		return nil, fmt.Errorf("%s: the repository does not have it, or cannot be read: 'matriarch backup verify' shows which",

@@ -15,7 +15,7 @@ import (
 )
 
 // stanzaInfo is the JSON output of "pgbackrest info" for one stanza.
-type info struct {
+type stanzaInfo struct {
 	Name string
 	Repo []struct {
 		Key    int
@@ -52,12 +52,12 @@ type database struct {
 const statusOK, statusNoBackup = 0, 2
 
 // runInfo runs "pgbackrest info" and parses its output. It succeeds even if no repository has the stanza.
-func (p pgBackRest) readInfo(ctx context.Context, options ...string) (i info, err error) {
+func (p pgBackRest) runInfo(ctx context.Context, options ...string) (i stanzaInfo, err error) {
 	out, _, err := p.call(ctx, nil, append(options, "--output=json", "info")...)
 	if err != nil {
 		return i, err
 	}
-	var all []info
+	var all []stanzaInfo
 	if err := json.Unmarshal(out, &all); err != nil || len(all) != 1 || len(all[0].Repo) == 0 {
 		return i, fmt.Errorf("read what pgbackrest info says: %w: %.200s", cmp.Or(err, errors.New("want one stanza")),
 			out)
@@ -66,23 +66,23 @@ func (p pgBackRest) readInfo(ctx context.Context, options ...string) (i info, er
 }
 
 // readStanzaInfo runs "pgbackrest info" and parses its output. It fails unless at least one repository has the stanza.
-func (p pgBackRest) info(ctx context.Context) (info, error) {
-	i, err := p.readInfo(ctx)
-	if err == nil && len(i.readable()) == 0 {
+func (p pgBackRest) readStanzaInfo(ctx context.Context) (stanzaInfo, error) {
+	i, err := p.runInfo(ctx)
+	if err == nil && len(i.readableRepos()) == 0 {
 		err = i.repositories()[0].Err
 	}
 	return i, err
 }
 
 func (p pgBackRest) Repositories(ctx context.Context) ([]Repository, error) {
-	i, err := p.readInfo(ctx)
-	return i.repositories(), wrap("list the repositories", err)
+	i, err := p.runInfo(ctx)
+	return i.repositories(), wrapError("list the repositories", err)
 }
 
-func (i info) repositories() (all []Repository) {
+func (i stanzaInfo) repositories() (all []Repository) {
 	for _, r := range i.Repo {
 		found := Repository{ID: r.Key}
-		if i.archive(r.Key) == "" || r.Status.Code != statusOK && r.Status.Code != statusNoBackup {
+		if i.archivePath(r.Key) == "" || r.Status.Code != statusOK && r.Status.Code != statusNoBackup {
 			found.Err = fmt.Errorf("stanza %s was not found: %s", i.Name, shortenMessage(r.Status.Message))
 		}
 		all = append(all, found)
@@ -90,8 +90,8 @@ func (i info) repositories() (all []Repository) {
 	return all
 }
 
-// readable returns the IDs of the repositories that have the stanza.
-func (i info) readable() (ids []int) {
+// readableRepos returns the IDs of the repositories that have the stanza.
+func (i stanzaInfo) readableRepos() (ids []int) {
 	for _, r := range i.repositories() {
 		if r.Err == nil {
 			ids = append(ids, r.ID)
@@ -101,7 +101,7 @@ func (i info) readable() (ids []int) {
 }
 
 // archivePath returns the path of the stanza's current WAL archive within one repository, or "" if there is none.
-func (i info) archive(repo int) (path string) {
+func (i stanzaInfo) archivePath(repo int) (path string) {
 	for _, db := range i.DB {
 		if db.Repo == repo {
 			path = fmt.Sprintf("archive/%s/%s-%d", i.Name, db.Version, db.ID)
@@ -115,7 +115,7 @@ func (i info) archive(repo int) (path string) {
 func (p pgBackRest) filesWithBadPages(ctx context.Context, b Backup) string {
 	const maxFiles = 5
 	p.repo = b.Repo
-	i, err := p.readInfo(ctx, "--set="+b.Label)
+	i, err := p.runInfo(ctx, "--set="+b.Label)
 	if err != nil || len(i.Backup) != 1 {
 		return ""
 	}
@@ -128,8 +128,8 @@ func (p pgBackRest) filesWithBadPages(ctx context.Context, b Backup) string {
 
 // backups returns the stanza's backups in all readable repositories, oldest first. It omits backups from before the
 // last pg_upgrade.
-func (i info) backups() (all []Backup, err error) {
-	newest, readable := map[int]int{}, i.readable()
+func (i stanzaInfo) backups() (all []Backup, err error) {
+	newest, readable := map[int]int{}, i.readableRepos()
 	for _, db := range i.DB {
 		newest[db.Repo] = db.ID
 	}

@@ -58,7 +58,7 @@ func (s script) Repositories(ctx context.Context) ([]Repository, error) {
 func (s script) Expire(ctx context.Context, labels []string, _ string) error {
 	for _, label := range labels {
 		if _, _, err := s.call(ctx, nil, nil, "expire", label); err != nil {
-			return wrap("expire backup "+label, err)
+			return wrapError("expire backup "+label, err)
 		}
 	}
 	return nil
@@ -66,7 +66,7 @@ func (s script) Expire(ctx context.Context, labels []string, _ string) error {
 
 func (s script) Prepare(ctx context.Context) error {
 	_, _, err := s.call(ctx, nil, nil, "prepare")
-	return wrap("prepare the repository", err)
+	return wrapError("prepare the repository", err)
 }
 
 func (s script) Push(ctx context.Context, name, path string) error {
@@ -74,7 +74,7 @@ func (s script) Push(ctx context.Context, name, path string) error {
 	if code == exitDiffers {
 		err = fmt.Errorf("%w: %w", ErrDiffers, err)
 	}
-	return wrap("archive "+name, err)
+	return wrapError("archive "+name, err)
 }
 
 func (s script) Get(ctx context.Context, name, path string) error {
@@ -83,9 +83,9 @@ func (s script) Get(ctx context.Context, name, path string) error {
 		err = ErrMissing
 	}
 	if err == nil { // Check the file, because a shell script that ignores an error exits with 0.
-		_, _, err = call(ctx, s.run, []string{"test", "-s", path}, nil, nil)
+		_, _, err = runProgram(ctx, s.run, []string{"test", "-s", path}, nil, nil)
 	}
-	return wrap("fetch "+name, err)
+	return wrapError("fetch "+name, err)
 }
 
 func (s script) Create(ctx context.Context, full bool, progress func(line string)) error {
@@ -97,12 +97,12 @@ func (s script) Create(ctx context.Context, full bool, progress func(line string
 	if code == exitChecksums {
 		err = fmt.Errorf("%w: %w", ErrChecksums, err)
 	}
-	return wrap("make a backup", err)
+	return wrapError("make a backup", err)
 }
 
 // listedBackup is one line of JSON in the output of a backup script's list command. Times are in RFC 3339 format, and
 // LSNs are in PostgreSQL's format.
-type listed struct {
+type listedBackup struct {
 	Label    string       `json:"label"` // the argument for the restore command
 	Full     bool         `json:"full"`  // the backup depends on no other backup
 	Began    time.Time    `json:"began"`
@@ -118,11 +118,11 @@ type listed struct {
 func (s script) List(ctx context.Context) ([]Backup, error) {
 	out, _, err := s.call(ctx, nil, nil, "list")
 	if err != nil {
-		return nil, wrap("list the backups", err)
+		return nil, wrapError("list the backups", err)
 	}
 	var all []Backup
-	for _, line := range lines(out) {
-		var l listed
+	for _, line := range splitLines(out) {
+		var l listedBackup
 		err := json.Unmarshal([]byte(line), &l)
 		start, err1 := fsm.ParseLSN(l.Start)
 		stop, err2 := fsm.ParseLSN(l.Stop)
@@ -141,15 +141,15 @@ func (s script) List(ctx context.Context) ([]Backup, error) {
 
 func (s script) Verify(ctx context.Context) ([]string, error) {
 	damaged, _, err := s.call(ctx, nil, nil, "verify")
-	return lines(damaged), wrap("verify the repository", err)
+	return splitLines(damaged), wrapError("verify the repository", err)
 }
 
 func (s script) Segments(ctx context.Context) ([]string, error) {
 	names, _, err := s.call(ctx, nil, nil, "segments")
-	return lines(names), wrap("list the archived WAL", err)
+	return splitLines(names), wrapError("list the archived WAL", err)
 }
 
-func lines(out []byte) (all []string) {
+func splitLines(out []byte) (all []string) {
 	for line := range strings.Lines(string(out)) {
 		if line = strings.TrimSpace(line); line != "" {
 			all = append(all, line)
@@ -160,17 +160,17 @@ func lines(out []byte) (all []string) {
 
 // Restore runs the script's restore command. It passes the directory for pg_wal in MATRIARCH_WAL_DIR, and lines of
 // OID=DIRECTORY in MATRIARCH_TABLESPACES.
-func (s script) Restore(ctx context.Context, label string, dirs Place) error {
+func (s script) Restore(ctx context.Context, label string, dirs RestoreDirs) error {
 	var spaces []string
-	for _, oid := range slices.Sorted(maps.Keys(dirs.Spaces)) {
-		spaces = append(spaces, oid+"="+dirs.Spaces[oid])
+	for _, oid := range slices.Sorted(maps.Keys(dirs.Tablespaces)) {
+		spaces = append(spaces, oid+"="+dirs.Tablespaces[oid])
 	}
 	env := []string{"MATRIARCH_WAL_DIR=" + dirs.WAL, "MATRIARCH_TABLESPACES=" + strings.Join(spaces, "\n")}
 	_, _, err := s.call(ctx, env, nil, "restore", label, dirs.Dir)
 	if err == nil {
 		err = finishRestore(ctx, s.run, dirs.Dir)
 	}
-	return wrap("restore "+label, err)
+	return wrapError("restore "+label, err)
 }
 
 // env returns the environment variables that describe the PostgreSQL server to the script.
@@ -185,7 +185,7 @@ func (s script) env() []string {
 // call runs the script once with args, and returns its standard output and its exit code. The code is 0 if the script
 // could not be started.
 func (s script) call(ctx context.Context, env []string, progress func(string), args ...string) (out []byte, code int, err error) {
-	out, code, err = call(ctx, s.run, append([]string{s.path}, args...), append(s.env(), env...), progress)
+	out, code, err = runProgram(ctx, s.run, append([]string{s.path}, args...), append(s.env(), env...), progress)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) {
 		err = fmt.Errorf("%w: put the program on every host of the group, for PostgreSQL's account to run, with the interpreter that its first line names",
 			err)
@@ -197,10 +197,10 @@ func (s script) Tablespaces(ctx context.Context, label string) (map[string]strin
 	doing := "list the tablespaces of backup " + label
 	out, _, err := s.call(ctx, nil, nil, "tablespaces", label)
 	if err != nil {
-		return nil, wrap(doing, err)
+		return nil, wrapError(doing, err)
 	}
 	spaces := map[string]string{}
-	for _, line := range lines(out) {
+	for _, line := range splitLines(out) {
 		oid, dir, _ := strings.Cut(line, "=")
 		spaces[oid] = dir
 	}

@@ -39,10 +39,10 @@ type Repository struct {
 }
 
 // RestoreDirs lists the directories into which a backup is restored. Each directory must be missing or empty.
-type Place struct {
-	Dir    string
-	WAL    string            // the directory for pg_wal; if empty, pg_wal is inside Dir
-	Spaces map[string]string // by OID; unlisted tablespaces go to their original directories
+type RestoreDirs struct {
+	Dir         string
+	WAL         string            // the directory for pg_wal; if empty, pg_wal is inside Dir
+	Tablespaces map[string]string // by OID; unlisted tablespaces go to their original directories
 }
 
 // Tool is a backup program that stores the WAL and the base backups of one group. Its methods are safe for concurrent
@@ -77,7 +77,7 @@ type Tool interface {
 	// Tablespaces returns the original directory of each tablespace of a backup by OID. The map is never nil.
 	Tablespaces(ctx context.Context, label string) (map[string]string, error)
 	// Restore extracts a backup, including its backup_label. It writes no recovery settings and no signal file.
-	Restore(ctx context.Context, label string, dirs Place) error
+	Restore(ctx context.Context, label string, dirs RestoreDirs) error
 }
 
 // Runner runs a program as PostgreSQL's OS account until it exits or ctx ends, and returns its standard output.
@@ -118,7 +118,7 @@ func (s checkedTool) Push(ctx context.Context, name, path string) error {
 		select {
 		case <-other.(chan struct{}):
 		case <-ctx.Done():
-			return wrap("archive "+name, ctx.Err())
+			return wrapError("archive "+name, ctx.Err())
 		}
 	}
 	defer close(done)
@@ -132,7 +132,7 @@ func (s checkedTool) Push(ctx context.Context, name, path string) error {
 func (s checkedTool) List(ctx context.Context) ([]Backup, error) {
 	backups, err := s.Tool.List(ctx)
 	if err := checkBackups(backups); err != nil {
-		return nil, wrap("list the backups", err)
+		return nil, wrapError("list the backups", err)
 	}
 	for i, b := range backups {
 		backups[i].Ended = b.Ended.Truncate(time.Second).Add(time.Second)
@@ -146,7 +146,7 @@ type Reader interface {
 	List(ctx context.Context) ([]Backup, error)
 	Segments(ctx context.Context) ([]string, error)
 	Tablespaces(ctx context.Context, label string) (map[string]string, error)
-	Restore(ctx context.Context, label string, dirs Place) error
+	Restore(ctx context.Context, label string, dirs RestoreDirs) error
 }
 
 // NewReader returns read-only access to the backups of a group in another cluster. For pgBackRest it also returns the
@@ -156,9 +156,9 @@ func NewReader(ctx context.Context, kind string, s Server, run Runner) (r Reader
 	if r, err = New(kind, s, run); err != nil || kind != fsm.PgBackRest {
 		return r, 0, err
 	}
-	i, err := pgBackRest{Server: s, run: run}.info(ctx)
+	i, err := pgBackRest{Server: s, run: run}.readStanzaInfo(ctx)
 	for _, db := range i.DB {
-		if err == nil && db.Repo == i.readable()[0] {
+		if err == nil && db.Repo == i.readableRepos()[0] {
 			systemID = db.SystemID
 		}
 	}

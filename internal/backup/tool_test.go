@@ -71,7 +71,7 @@ func TestContract(t *testing.T) {
 
 // tooOldForHost reports whether this pgBackRest sends only WAL to a repository host. Then a backup has to say what to do.
 func tooOldForHost(s *site) bool {
-	version, _, err := call(s.ctx(), s.manager.Host, []string{"pgbackrest", "version"}, nil, nil)
+	version, _, err := runProgram(s.ctx(), s.manager.Host, []string{"pgbackrest", "version"}, nil, nil)
 	s.must(err)
 	if string(version) >= "pgBackRest 2.55" {
 		return false
@@ -359,11 +359,11 @@ func restore(s *site) {
 	}
 
 	r := pgserver.New(s.t, s.Login)
-	to := Place{Dir: r.Data(), WAL: filepath.Join(r.Dir, "wal"), Spaces: map[string]string{fmt.Sprint(oid): filepath.Join(r.Dir, "space")}}
+	to := RestoreDirs{Dir: r.Data(), WAL: filepath.Join(r.Dir, "wal"), Tablespaces: map[string]string{fmt.Sprint(oid): filepath.Join(r.Dir, "space")}}
 	if err := s.Restore(s.ctx(), "no-such-backup", to); err == nil {
 		s.t.Error("it has restored what there is not")
 	}
-	if err := s.Restore(s.ctx(), all[1].Label, Place{Dir: r.Data()}); err == nil {
+	if err := s.Restore(s.ctx(), all[1].Label, RestoreDirs{Dir: r.Data()}); err == nil {
 		s.t.Error("a tablespace went to where the server has it")
 	}
 	s.must(os.RemoveAll(r.Data()))
@@ -379,7 +379,7 @@ func restore(s *site) {
 	if b, _ := os.ReadFile(filepath.Join(r.Data(), "postgresql.auto.conf")); strings.Contains(string(b), "restore_command") || strings.Contains(string(b), "recovery_") || strings.Contains(string(b), "archive_") {
 		s.t.Errorf("it has left settings of its own:\n%s", b)
 	}
-	for link, want := range map[string]string{"pg_wal": to.WAL, fmt.Sprint("pg_tblspc/", oid): to.Spaces[fmt.Sprint(oid)]} {
+	for link, want := range map[string]string{"pg_wal": to.WAL, fmt.Sprint("pg_tblspc/", oid): to.Tablespaces[fmt.Sprint(oid)]} {
 		if got, err := os.Readlink(filepath.Join(r.Data(), link)); got != want {
 			s.t.Errorf("%s leads to %s: %v", link, got, err)
 		}
@@ -466,7 +466,7 @@ func TestNew(t *testing.T) {
 		_, verified := tool.Verify(t.Context())
 		for i, err := range []error{
 			tool.Prepare(t.Context()), tool.Push(t.Context(), "a", "/a"), tool.Get(t.Context(), "a", "/a"), tool.Create(t.Context(), true, nil), listed, verified,
-			tool.Restore(t.Context(), "a", Place{Dir: "/a"}),
+			tool.Restore(t.Context(), "a", RestoreDirs{Dir: "/a"}),
 		} {
 			if err == nil || errors.Is(err, ErrMissing) || !strings.Contains(err.Error(), want) {
 				t.Errorf("%s, %d: %v", kind, i, err)
@@ -499,8 +499,8 @@ func TestUpgraded(t *testing.T) {
 		!strings.Contains(all[1].Failed, "--set=after") {
 		t.Errorf("%+v, %v", all, err)
 	}
-	if i, err := p.info(t.Context()); err != nil || i.archive(1) != "archive/group/15-2" {
-		t.Errorf("%s, %v", i.archive(1), err)
+	if i, err := p.readStanzaInfo(t.Context()); err != nil || i.archivePath(1) != "archive/group/15-2" {
+		t.Errorf("%s, %v", i.archivePath(1), err)
 	}
 }
 

@@ -242,7 +242,7 @@ func (n *node) openManager(cfg host.Config) (err error) {
 	if _, err := n.pg.Data.ResumeSwap(); err != nil { // The agent will start another clone.
 		n.Env.Log.Error("an interrupted clone", "error", err)
 	}
-	return n.pg.Host.CheckData()
+	return n.pg.Host.CheckDataDirIfPresent()
 }
 
 // openPorts opens the HTTP port and the peer port. It tries both, so that one error names every port that is in use.
@@ -324,7 +324,7 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 		Self: e.Self.NodeID, Control: control{e.Consensus}, Sentinel: n.sentinel,
 		Peers: peers{e.Router}, Clock: clock,
 		Observer: pg.Observer, Configurator: pg.Configurator, Replayer: pg.Replayer, Slots: pg.Slots,
-		Recorder: n.pg.State, Shutdown: n.pg.Host, TerminateWALSenders: n.pg.Host.Postmaster.EndSenders,
+		Recorder: n.pg.State, Shutdown: n.pg.Host, TerminateWALSenders: n.pg.Host.Postmaster.TerminateWALSenders,
 		RepairRoles: n.pg.Roles.Repair, Probe: n.pg.Monitor.Probe, CheckDisks: n.pg.Data.Disks,
 		Rebuilder: shardguard.Rebuilder{Rebuilder: pg.Rebuilder, Guard: n.shards},
 		Promoter: &citusadmin.AddressInvalidator{

@@ -59,7 +59,7 @@ func (ob *Observer) Local() (decide.Local, error) {
 // Observe queries the running server for its role, WAL positions, walsenders, slots and effective configuration.
 func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observation {
 	o := ob.pg.Monitor.Observe(ctx)
-	setAside := ob.pg.Data.AsidePaths()
+	setAside := ob.pg.Data.ListSetAsidePaths()
 	out := agent.Observation{
 		PG: decide.Postgres{
 			Reachable: o.Reachable, UnreachableReason: o.Reason, RefusesLogins: o.Refused, InRecovery: o.InRecovery,
@@ -70,7 +70,7 @@ func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observa
 		SetAsidePaths: setAside, Conditions: o.Conditions,
 	}
 	out.Conditions.Add(ob.access.checkLogin(o), pgconf.FindExposure(o.Rules, t.Self, t.Proxies))
-	if len(setAside) > 0 && ob.pg.Data.AsideFull() {
+	if len(setAside) > 0 && ob.pg.Data.IsSetAsideLimitReached() {
 		out.Conditions.Add(fsm.AsideLimitReached.With())
 	}
 	if !o.Reachable {
@@ -112,7 +112,7 @@ func (ob *Observer) addStandbyFacts(
 	}
 	pg.WALRemoved, pg.Stuck, pg.UpstreamRefusal = ob.stall.diagnose(ctx, t, out.Conf, o)
 	pg.AbandonedTimeline = ob.stall.findAbandonedTimeline(t.Group.LastPromotion().Timeline, o)
-	pg.HasArchive, pg.ArchiveMissesWAL = ob.archive.CanFetchWAL(), ob.archive.MissesWAL(o.Position)
+	pg.HasArchive, pg.ArchiveMissesWAL = ob.archive.CanFetchWAL(), ob.archive.IsMissingWAL(o.Position)
 }
 
 // isStreaming reports whether a standby receives WAL. If the local WAL ends in a torn record, the walreceiver reports

@@ -39,9 +39,9 @@ type Archive interface {
 	Report() (at fsm.Archived, failing fsm.Condition)
 	// CanFetchWAL reports whether standbys can fetch WAL from the archive.
 	CanFetchWAL() bool
-	// MissesWAL reports whether this standby has tried and failed to fetch the WAL at the given position from the
+	// IsMissingWAL reports whether this standby has tried and failed to fetch the WAL at the given position from the
 	// archive.
-	MissesWAL(at fsm.LSN) bool
+	IsMissingWAL(at fsm.LSN) bool
 }
 
 // Adapters holds the implementations of the agent's interfaces for one server.

@@ -161,9 +161,9 @@ func (r *Rebuilder) cloneSource(from agent.RebuildSource, opts agent.CloneOption
 	}
 	switch {
 	case opts.OneCopy:
-		method.OneCopy = datadir.DeleteFirst
+		method.DeletePolicy = datadir.DeleteFirst
 	case opts.IsOldDataRedundant && s.Cluster.Settings.ReplicaOneCopy:
-		method.OneCopy = datadir.DeleteIfShort
+		method.DeletePolicy = datadir.DeleteIfNoRoom
 	}
 	return rebuild.Source{Upstream: member, Method: method}, errors.Join(memberErr, primaryErr)
 }

@@ -126,7 +126,7 @@ func (m *SlotManager) addPrimarySlots(
 	if err != nil {
 		return err
 	}
-	v.OnPrimary, v.Feedback = translateSlots(source.Slots), source.Feedback
+	v.OnPrimary, v.Feedback = translateSlots(source.Slots), source.HasCatalogXmin
 	v.LostOnPrimary = decide.SlotsLostOnPrimary(*v)
 	if relay := m.conf.AppliedConf().Via; relay != "" {
 		if v.Feedback, err = m.isFeedbackRelayed(ctx, t, relay); err != nil {
@@ -172,8 +172,8 @@ func (m *SlotManager) isFeedbackRelayed(ctx context.Context, t agent.Topology, r
 			return false, err
 		}
 		source, err := pgmanager.QuerySlots(ctx, m.pg.Sessions, up, slot)
-		if err != nil || !source.Feedback || relay == "" {
-			return source.Feedback, err
+		if err != nil || !source.HasCatalogXmin || relay == "" {
+			return source.HasCatalogXmin, err
 		}
 		below, relay = id, n.Report.Via
 	}

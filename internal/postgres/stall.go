@@ -120,7 +120,7 @@ func (d *stallDetector) queryPrimary(ctx context.Context, primary fsm.Node, o pg
 	case o.Torn:
 		refusal = fmt.Sprintf("the WAL here ends within a record of a server that died, and %s has yet to come to %s",
 			primary.Name, o.Receiver.StartLSN)
-		err = pgmanager.EndSegment(ctx, d.pg.Sessions, up, o.Receiver.StartLSN)
+		err = pgmanager.SwitchRemoteWAL(ctx, d.pg.Sessions, up, o.Receiver.StartLSN)
 	default:
 		refusal = pgmanager.ProbeReplication(ctx, d.pg.Sessions, up)
 		hasWAL, err = pgmanager.KeepsWAL(ctx, d.pg.Sessions, up, o.Position)

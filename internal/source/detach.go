@@ -14,16 +14,16 @@ import (
 )
 
 // CopyResult describes a finished restore of another cluster's backup.
-type Copy struct {
+type CopyResult struct {
 	Superuser string         // the superuser role that Matriarch used in the original cluster
 	Databases []string       // the databases that Matriarch managed in the original cluster
-	Census    citus.Topology // nil if no database has Citus
+	Topology  citus.Topology // nil if no database has Citus
 	Notes     []string       // what was changed, for the operator
 
 	group fsm.GroupID
 }
 
-func (x *Copy) note(what string, names []string) {
+func (x *CopyResult) addNote(what string, names []string) {
 	if len(names) > 0 {
 		x.Notes = append(x.Notes, what+": "+strings.Join(names, ", "))
 	}
@@ -34,22 +34,22 @@ const (
 
 	// pg_subscription is a shared catalog, so this also covers databases that allow no connections. The connection
 	// string is replaced too, because even DROP SUBSCRIPTION could use it to drop slots of the original cluster.
-	subscriptionsSQL = `UPDATE pg_subscription SET subenabled = false, subslotname = NULL, subconninfo = 'host=' || $1 WHERE subconninfo <> 'host=' || $1 RETURNING subname::text`
+	detachSubscriptionsSQL = `UPDATE pg_subscription SET subenabled = false, subslotname = NULL, subconninfo = 'host=' || $1 WHERE subconninfo <> 'host=' || $1 RETURNING subname::text`
 
 	// The former host name gets a prefix, so it stays readable. An empty hostaddr overrides that of a service file.
-	serversSQL = `UPDATE pg_foreign_server SET srvoptions = ARRAY(SELECT o FROM unnest(srvoptions) o WHERE o !~ '^host(addr)?=')
+	detachServersSQL = `UPDATE pg_foreign_server SET srvoptions = ARRAY(SELECT o FROM unnest(srvoptions) o WHERE o !~ '^host(addr)?=')
 			|| ('host=' || $1 || coalesce((SELECT replace(min(split_part(o, '=', 2)), ',', ',' || $1) FROM unnest(srvoptions) o WHERE o ~ '^host(addr)?=.'), ''))
 			|| ARRAY(SELECT 'hostaddr=' FROM unnest(srvoptions) o WHERE o ~ '^service=')
 		FROM pg_foreign_data_wrapper w WHERE w.oid = srvfdw AND fdwname IN ('postgres_fdw', 'dblink_fdw') RETURNING srvname::text`
 
-	othersSQL = `SELECT srvname::text FROM pg_foreign_server WHERE NOT EXISTS (SELECT FROM unnest(srvoptions) o WHERE starts_with(o, 'host=' || $1))`
+	unchangedServersSQL = `SELECT srvname::text FROM pg_foreign_server WHERE NOT EXISTS (SELECT FROM unnest(srvoptions) o WHERE starts_with(o, 'host=' || $1))`
 )
 
 // detach disconnects one restored database from the servers that the original was connected to: Citus nodes, the
 // publishers of subscriptions, and foreign servers.
-func (x *Copy) detach(ctx context.Context, c *pgx.Conn) error {
+func (x *CopyResult) detach(ctx context.Context, c *pgx.Conn) error {
 	db := c.Config().Database
-	if err := c.QueryRow(ctx, superuserSQL, adopt.RoleMark).Scan(&x.Superuser); err != nil {
+	if err := c.QueryRow(ctx, superuserSQL, adopt.RoleComment).Scan(&x.Superuser); err != nil {
 		return fmt.Errorf("find the superuser: %w", err)
 	}
 	l, err := citus.Detach(ctx, c, x.Superuser)
@@ -61,16 +61,16 @@ func (x *Copy) detach(ctx context.Context, c *pgx.Conn) error {
 			return fmt.Errorf("this backup holds group %d, not group %d: check the name given to --from-backup",
 				l.Group, x.group)
 		}
-		if x.Census == nil {
-			x.Census = citus.Topology{}
+		if x.Topology == nil {
+			x.Topology = citus.Topology{}
 		}
-		x.Census[db] = *l
+		x.Topology[db] = *l
 	}
 	for _, step := range []struct{ sql, what string }{
-		{subscriptionsSQL, "subscriptions disabled, without slot and connection"},
-		{serversSQL, "foreign servers of database " + db + " that lead nowhere now"},
+		{detachSubscriptionsSQL, "subscriptions disabled, without slot and connection"},
+		{detachServersSQL, "foreign servers of database " + db + " that lead nowhere now"},
 		{
-			othersSQL,
+			unchangedServersSQL,
 			"foreign servers of database " + db + " that are unchanged, and may reach what the original reaches",
 		},
 	} {
@@ -79,22 +79,22 @@ func (x *Copy) detach(ctx context.Context, c *pgx.Conn) error {
 		if err != nil {
 			return fmt.Errorf("detach subscriptions and foreign servers: %w", err)
 		}
-		x.note(step.what, names)
+		x.addNote(step.what, names)
 	}
 	if db != host.MaintenanceDB {
 		return nil
 	}
-	return x.describe(ctx, c)
+	return x.readServerFacts(ctx, c)
 }
 
 // readServerFacts reads the time of the last replayed transaction, and the databases that Matriarch managed.
-func (x *Copy) describe(ctx context.Context, c *pgx.Conn) error {
+func (x *CopyResult) readServerFacts(ctx context.Context, c *pgx.Conn) error {
 	var listed bool
 	var last []string
 	err := c.QueryRow(ctx,
 		"SELECT to_regclass('matriarch.databases') IS NOT NULL, array_remove(ARRAY[pg_last_xact_replay_timestamp()::text], NULL)").Scan(&listed,
 		&last)
-	x.note("last transaction in the copy", last)
+	x.addNote("last transaction in the copy", last)
 	if err != nil || !listed {
 		return err
 	}

@@ -23,7 +23,7 @@ type Target struct {
 }
 
 // groupArchive gives access to the backups and the archived WAL of one group of the original cluster.
-type group struct {
+type groupArchive struct {
 	backup.Reader
 	id       fsm.GroupID
 	name     string
@@ -39,7 +39,7 @@ type group struct {
 
 // chooseHistory selects the timeline history to recover along, and the usable backups in that history that ended before
 // the target. If timeline is 0, the archive must not contain diverging histories.
-func (g *group) chooseHistory(ctx context.Context, timeline fsm.Timeline, target Target) error {
+func (g *groupArchive) chooseHistory(ctx context.Context, timeline fsm.Timeline, target Target) error {
 	all, err := g.List(ctx)
 	if err != nil {
 		return err
@@ -51,9 +51,9 @@ func (g *group) chooseHistory(ctx context.Context, timeline fsm.Timeline, target
 		return err
 	}
 	if timeline == 0 {
-		g.history, err = g.onlyHistory(ctx, all)
+		g.history, err = g.findSoleHistory(ctx, all)
 	} else {
-		g.history, err = g.historyOf(ctx, timeline)
+		g.history, err = g.readHistory(ctx, timeline)
 	}
 	if err != nil {
 		return err
@@ -73,17 +73,17 @@ func (g *group) chooseHistory(ctx context.Context, timeline fsm.Timeline, target
 		return fmt.Errorf("no backup on the way to timeline %d ended before the target: choose a later one",
 			g.history.Timeline)
 	}
-	if b := g.newest(); !g.segments[pgconf.SegmentName(b.Timeline, b.Start, g.size)] {
+	if b := g.newestBackup(); !g.segments[pgconf.SegmentName(b.Timeline, b.Start, g.size)] {
 		return fmt.Errorf("the archive lacks the WAL of backup %s: choose a time before it", b.Label)
 	}
 	return nil
 }
 
-func (g *group) newest() fsm.Backup { return g.backups[len(g.backups)-1] }
+func (g *groupArchive) newestBackup() fsm.Backup { return g.backups[len(g.backups)-1] }
 
 // listSegments lists the archived WAL segments. It also fetches one to learn the segment size, which is needed to
 // convert between segment names and LSNs.
-func (g *group) listSegments(ctx context.Context) error {
+func (g *groupArchive) listSegments(ctx context.Context) error {
 	names, err := g.Segments(ctx)
 	if err != nil {
 		return err
@@ -104,12 +104,12 @@ func (g *group) listSegments(ctx context.Context) error {
 }
 
 // segmentName returns the file name of WAL segment number n in the chosen timeline history.
-func (g *group) segment(n uint64) string {
+func (g *groupArchive) segmentName(n uint64) string {
 	return g.history.SegmentAt(fsm.LSN(n*g.size), g.size)
 }
 
 // lastSegment returns the name of the newest archived WAL segment on the chosen timeline or on a lower one.
-func (g *group) lastSegment() (last string) {
+func (g *groupArchive) lastSegment() (last string) {
 	beyond := fmt.Sprintf("%08X", uint64(g.history.Timeline)+1)
 	for name := range g.segments {
 		if name < beyond {
@@ -120,24 +120,26 @@ func (g *group) lastSegment() (last string) {
 }
 
 // historyEnd returns the position after the last archived segment of the chosen history.
-func (g *group) historyEnd() fsm.LSN { return g.history.ArchiveEnd(maps.Keys(g.segments), g.size) }
+func (g *groupArchive) historyEnd() fsm.LSN {
+	return g.history.ArchiveEnd(maps.Keys(g.segments), g.size)
+}
 
 // checkNoGapFrom returns an error if a WAL segment is missing between segment number n and the end of the archive, in
 // the chosen timeline history.
-func (g *group) checkNoGapFrom(n uint64) error {
-	for g.segments[g.segment(n)] {
+func (g *groupArchive) checkNoGapFrom(n uint64) error {
+	for g.segments[g.segmentName(n)] {
 		n++
 	}
 	if uint64(g.historyEnd()) > n*g.size {
 		return fmt.Errorf("WAL segment %s of %s is missing from the archive: put it back, or choose a target before it",
-			g.segment(n), g.name)
+			g.segmentName(n), g.name)
 	}
 	return nil
 }
 
 // searchOlderBackup takes the newest backup that has not been searched yet, and scans the WAL from its end to the end
 // of the following backup. It adds the restore points that match the target to g.points.
-func (g *group) searchOlderBackup(ctx context.Context, target Target) error {
+func (g *groupArchive) searchOlderBackup(ctx context.Context, target Target) error {
 	g.searched++
 	from, until := g.backups[len(g.backups)-g.searched], ^fsm.LSN(0)
 	if g.searched > 1 {
@@ -145,7 +147,7 @@ func (g *group) searchOlderBackup(ctx context.Context, target Target) error {
 	}
 	var marks pgconf.RestorePointFinder
 	for n := uint64(from.Stop) / g.size; n <= uint64(until)/g.size; n++ {
-		file, err := g.fetch(ctx, g.segment(n))
+		file, err := g.fetch(ctx, g.segmentName(n))
 		switch {
 		case errors.Is(err, backup.ErrMissing) && target.Name != "": // A gap cannot make a name refer to another point.
 			return nil
@@ -155,11 +157,11 @@ func (g *group) searchOlderBackup(ctx context.Context, target Target) error {
 			return err
 		}
 		for _, m := range marks.FindIn(file) {
-			at, isManaged := pointTime(m.Name)
+			at, isManaged := parsePointTime(m.Name)
 			if !isManaged || m.End <= from.Stop || m.End > until {
 				continue
 			}
-			if target.admits(m.Name, at) {
+			if target.acceptsPoint(m.Name, at) {
 				g.points[m.Name] = from
 			}
 			if m.Name == fsm.ScheduledPointName(at) && !target.Time.IsZero() && !at.Before(target.Time) {
@@ -170,7 +172,7 @@ func (g *group) searchOlderBackup(ctx context.Context, target Target) error {
 	return nil
 }
 
-func (t Target) admits(point string, at time.Time) bool {
+func (t Target) acceptsPoint(point string, at time.Time) bool {
 	if t.Name != "" {
 		return strings.HasPrefix(point, t.Name+" ")
 	}
@@ -179,7 +181,7 @@ func (t Target) admits(point string, at time.Time) bool {
 
 // parsePointTime returns an upper bound for the commit times before a restore point, from the timestamp in the point's
 // name (see fsm.RestorePoint.WALName). isManaged is false if Matriarch did not create the restore point.
-func pointTime(name string) (at time.Time, isManaged bool) {
+func parsePointTime(name string) (at time.Time, isManaged bool) {
 	_, stamp, _ := strings.Cut(name, " ")
 	at, err := time.Parse(time.RFC3339, stamp)
 	if name != fsm.ScheduledPointName(at) {
@@ -190,7 +192,7 @@ func pointTime(name string) (at time.Time, isManaged bool) {
 
 // findCommonPoint returns the newest restore point that matches the target and is in the archive of every group. The
 // groups can differ, because their archives end at different times and a failover can lose a restore point.
-func commonPoint(ctx context.Context, groups []*group, target Target) (string, error) {
+func findCommonPoint(ctx context.Context, groups []*groupArchive, target Target) (string, error) {
 	for depth := 1; ; depth++ {
 		more := false
 		for _, g := range groups {
@@ -202,7 +204,7 @@ func commonPoint(ctx context.Context, groups []*group, target Target) (string, e
 				return "", fmt.Errorf("look for restore points: %w", err)
 			}
 		}
-		if best := newestShared(groups); best != "" {
+		if best := newestCommonPoint(groups); best != "" {
 			return best, nil
 		}
 		if !more {
@@ -217,11 +219,11 @@ func commonPoint(ctx context.Context, groups []*group, target Target) (string, e
 		strings.Join(found, ", "))
 }
 
-func newestShared(groups []*group) (best string) {
+func newestCommonPoint(groups []*groupArchive) (best string) {
 	var newest time.Time
 	for name := range groups[0].points {
-		isMissingPoint := func(g *group) bool { _, ok := g.points[name]; return !ok }
-		if at, _ := pointTime(name); at.After(newest) && !slices.ContainsFunc(groups, isMissingPoint) {
+		isMissingPoint := func(g *groupArchive) bool { _, ok := g.points[name]; return !ok }
+		if at, _ := parsePointTime(name); at.After(newest) && !slices.ContainsFunc(groups, isMissingPoint) {
 			best, newest = name, at
 		}
 	}

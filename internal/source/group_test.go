@@ -99,15 +99,15 @@ func TestCommonPoint(t *testing.T) {
 		"a history that was left":          {worker: with(1, 2, 3, 4, 5, 6).backup(4).fork(4, 3).minutes(4, 3, 4, 5), timeline: 4, want: "11:05:00Z b1"},
 		"a timeline that is named":         {worker: with(1, 2, 3, 4, 5, 6).backup(4).fork(4, 3).minutes(4, 3, 4, 5), timeline: 1, want: "11:06:00Z b4"},
 	} {
-		var groups []*group
+		var groups []*groupArchive
 		for i, r := range []*repository{with(1, 2, 4, 5, 6).point(1, 3, release), tc.worker} {
-			g := &group{Reader: r, name: fmt.Sprint("g", i), fetch: r.fetch, points: map[string]fsm.Backup{}}
+			g := &groupArchive{Reader: r, name: fmt.Sprint("g", i), fetch: r.fetch, points: map[string]fsm.Backup{}}
 			if err := g.chooseHistory(t.Context(), []fsm.Timeline{0, tc.timeline}[i], tc.to); err != nil {
 				t.Fatalf("%s: %v", name, err)
 			}
 			groups = append(groups, g)
 		}
-		point, err := commonPoint(t.Context(), groups, tc.to)
+		point, err := findCommonPoint(t.Context(), groups, tc.to)
 		if got := fmt.Sprintln(point, groups[1].points[point].Label, err); !strings.Contains(got, tc.want) {
 			t.Errorf("%s: want %q: %s", name, tc.want, got)
 		}
@@ -133,7 +133,7 @@ func TestBranches(t *testing.T) {
 		"a restore":                      {restored, "7=2 (no WAL yet, follows a restore that stopped before 2026-03-01 11:02:00+00)"},
 		"two children":                   {with(1, 2).fork(2, 3).fork(3, 3).minutes(3, 3), "choose --timeline 7=2 (no WAL yet) or --timeline 7=3 "},
 	} {
-		g := &group{Reader: tc.repository, id: 7, fetch: tc.fetch}
+		g := &groupArchive{Reader: tc.repository, id: 7, fetch: tc.fetch}
 		err := g.chooseHistory(t.Context(), 0, Target{})
 		got := fmt.Sprint("follows ", g.history.Timeline)
 		if err != nil {
@@ -147,7 +147,7 @@ func TestBranches(t *testing.T) {
 
 func TestLastSegment(t *testing.T) {
 	want := pgconf.SegmentName(2, 4*size, size)
-	g := group{segments: map[string]bool{pgconf.SegmentName(1, 6*size, size): true, want: true, pgconf.SegmentName(3, 5*size, size): true}}
+	g := groupArchive{segments: map[string]bool{pgconf.SegmentName(1, 6*size, size): true, want: true, pgconf.SegmentName(3, 5*size, size): true}}
 	g.history.Timeline = 2
 	if got := g.lastSegment(); got != want {
 		t.Errorf("timeline 2 ends with %s, want %s", got, want)
@@ -157,7 +157,7 @@ func TestLastSegment(t *testing.T) {
 func TestOlderTimelineWarns(t *testing.T) {
 	r := with(1, 2).fork(3, 3).minutes(3, 3)
 	for tl, warns := range map[fsm.Timeline]bool{1: true, 3: false} {
-		g := &group{Reader: r, id: 7, fetch: r.fetch}
+		g := &groupArchive{Reader: r, id: 7, fetch: r.fetch}
 		if err := g.chooseHistory(t.Context(), tl, Target{}); err != nil {
 			t.Fatal(err)
 		}

@@ -15,11 +15,11 @@ import (
 
 // timelineLookAhead is the number of consecutive unused timeline numbers after which the search for newer timelines
 // stops. One unused number is not enough, because promotions can skip numbers.
-const lookAhead = 16
+const timelineLookAhead = 16
 
 // readHistory reads a timeline's history file from the archive. The result has no entries if the file does not exist,
 // as for timeline 1 or an unused number.
-func (g *group) historyOf(ctx context.Context, tl fsm.Timeline) (pgconf.History, error) {
+func (g *groupArchive) readHistory(ctx context.Context, tl fsm.Timeline) (pgconf.History, error) {
 	file, err := g.fetch(ctx, pgconf.HistoryName(tl))
 	if err != nil && !errors.Is(err, backup.ErrMissing) {
 		return pgconf.History{}, err
@@ -30,13 +30,13 @@ func (g *group) historyOf(ctx context.Context, tl fsm.Timeline) (pgconf.History,
 // listHistories returns the timeline histories that the original cluster may have followed, oldest first. The search
 // starts at the highest timeline that has a backup, because the cluster itself created the backups and never returns to
 // a lower timeline.
-func (g *group) histories(ctx context.Context, backups []fsm.Backup) (all []pgconf.History, err error) {
+func (g *groupArchive) listHistories(ctx context.Context, backups []fsm.Backup) (all []pgconf.History, err error) {
 	first := fsm.Timeline(1)
 	for _, b := range backups {
 		first = max(first, b.Timeline)
 	}
-	for tl, last := first, first; tl >= first && tl-min(tl, last) <= lookAhead; tl++ {
-		h, err := g.historyOf(ctx, tl)
+	for tl, last := first, first; tl >= first && tl-min(tl, last) <= timelineLookAhead; tl++ {
+		h, err := g.readHistory(ctx, tl)
 		if err != nil {
 			return nil, err
 		}
@@ -53,14 +53,14 @@ func (g *group) histories(ctx context.Context, backups []fsm.Backup) (all []pgco
 // findSoleHistory returns the timeline history that contains all other histories in the archive. If the histories
 // diverge, it returns an error that lists the choices. Only the operator can choose, because a restore of the original
 // cluster looks the same as a separate server that archives to the same repository.
-func (g *group) onlyHistory(ctx context.Context, backups []fsm.Backup) (only pgconf.History, err error) {
-	all, err := g.histories(ctx, backups)
+func (g *groupArchive) findSoleHistory(ctx context.Context, backups []fsm.Backup) (only pgconf.History, err error) {
+	all, err := g.listHistories(ctx, backups)
 	if err != nil {
 		return only, err
 	}
 	var branches []pgconf.History
 	for _, h := range all {
-		end := g.end(h.Timeline)
+		end := g.timelineEnd(h.Timeline)
 		continues := func(next pgconf.History) bool {
 			return slices.ContainsFunc(next.Entries,
 				func(e pgconf.HistoryEntry) bool { return e.Timeline == h.Timeline && e.End >= end })
@@ -74,7 +74,7 @@ func (g *group) onlyHistory(ctx context.Context, backups []fsm.Backup) (only pgc
 	}
 	var choices []string
 	for _, h := range branches {
-		choices = append(choices, g.describe(ctx, h, branches, backups[len(backups)-1]))
+		choices = append(choices, g.describeBranch(ctx, h, branches, backups[len(backups)-1]))
 	}
 	return only, fmt.Errorf("the archive's history branches: choose %s; unless another server has archived there, the original went on with timeline %d, "+
 		"and a lower one has what a restore or failover discarded; 'matriarch list --columns member,tl' on the original shows its current timeline", strings.Join(choices,
@@ -83,7 +83,7 @@ func (g *group) onlyHistory(ctx context.Context, backups []fsm.Backup) (only pgc
 
 // describeBranch returns the --timeline flag that selects the history h, followed by facts that help the operator to
 // distinguish h from the other branches.
-func (g *group) describe(ctx context.Context, h pgconf.History, branches []pgconf.History, newest fsm.Backup) string {
+func (g *groupArchive) describeBranch(ctx context.Context, h pgconf.History, branches []pgconf.History, newest fsm.Backup) string {
 	facts := []string{g.describeEnd(ctx, h.Timeline)}
 	for _, e := range h.Entries {
 		shared := !slices.ContainsFunc(branches,
@@ -95,17 +95,17 @@ func (g *group) describe(ctx context.Context, h pgconf.History, branches []pgcon
 	}
 	missesNewest := func(h pgconf.History) bool { return h.TimelineAt(newest.Stop) != newest.Timeline }
 	if !missesNewest(h) && slices.ContainsFunc(branches, missesNewest) {
-		facts = append(facts, "has the newest backup, of "+newest.Ended.UTC().Format(toSecond))
+		facts = append(facts, "has the newest backup, of "+newest.Ended.UTC().Format(utcTimeLayout))
 	}
 	return fmt.Sprintf("--timeline %d=%d (%s)", g.id, h.Timeline, strings.Join(facts, ", "))
 }
 
-const toSecond = time.DateTime + " UTC"
+const utcTimeLayout = time.DateTime + " UTC"
 
 // describeEnd describes where a timeline's archived WAL ends: by the time of a restore point if one of the last three
 // segments has one, and otherwise by LSN.
-func (g *group) describeEnd(ctx context.Context, tl fsm.Timeline) string {
-	end, size := g.end(tl), fsm.LSN(g.size)
+func (g *groupArchive) describeEnd(ctx context.Context, tl fsm.Timeline) string {
+	end, size := g.timelineEnd(tl), fsm.LSN(g.size)
 	if end == 0 {
 		return "no WAL yet"
 	}
@@ -117,8 +117,8 @@ func (g *group) describeEnd(ctx context.Context, tl fsm.Timeline) string {
 		}
 		var marks pgconf.RestorePointFinder
 		for _, m := range slices.Backward(marks.FindIn(file)) {
-			if at, isManaged := pointTime(m.Name); isManaged {
-				return "last restore point " + at.UTC().Format(toSecond)
+			if at, isManaged := parsePointTime(m.Name); isManaged {
+				return "last restore point " + at.UTC().Format(utcTimeLayout)
 			}
 		}
 	}
@@ -126,8 +126,8 @@ func (g *group) describeEnd(ctx context.Context, tl fsm.Timeline) string {
 }
 
 // warnIfSuperseded returns a warning if the archive has a newer history than the chosen one, or else "".
-func (g *group) warnIfSuperseded(ctx context.Context) string {
-	all, err := g.histories(ctx, g.backups)
+func (g *groupArchive) warnIfSuperseded(ctx context.Context) string {
+	all, err := g.listHistories(ctx, g.backups)
 	if err != nil { // Only warn, because naming a timeline is also how to bypass a damaged history file.
 		return fmt.Sprintf("could not look for newer timelines of group %d: %v", g.id, err)
 	}
@@ -139,7 +139,7 @@ func (g *group) warnIfSuperseded(ctx context.Context) string {
 }
 
 // timelineEnd returns the LSN after the last archived segment of a timeline, or 0 if the timeline has no segment.
-func (g *group) end(timeline fsm.Timeline) (end fsm.LSN) {
+func (g *groupArchive) timelineEnd(timeline fsm.Timeline) (end fsm.LSN) {
 	for name := range g.segments {
 		if tl, start, ok := pgconf.ParseSegmentName(name, g.size); ok && tl == timeline {
 			end = max(end, start+fsm.LSN(g.size))
@@ -150,7 +150,7 @@ func (g *group) end(timeline fsm.Timeline) (end fsm.LSN) {
 
 // bytesInHistory returns how many bytes at the beginning of a WAL segment belong to the timeline history h. The segment
 // is on timeline tl, begins at start, and has the given size.
-func onHistory(h pgconf.History, tl fsm.Timeline, start, size fsm.LSN) fsm.LSN {
+func bytesInHistory(h pgconf.History, tl fsm.Timeline, start, size fsm.LSN) fsm.LSN {
 	if tl == h.Timeline {
 		return size
 	}

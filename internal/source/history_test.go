@@ -11,8 +11,8 @@ import (
 
 // The repository chooses the timeline of a backup, and callers rely on at least one history.
 func TestHistoriesOfTheHighestTimeline(t *testing.T) {
-	g := &group{fetch: func(context.Context, string) ([]byte, error) { return nil, backup.ErrMissing }}
-	if all, err := g.histories(t.Context(), []fsm.Backup{{Timeline: math.MaxUint32}}); err != nil || len(all) != 1 {
+	g := &groupArchive{fetch: func(context.Context, string) ([]byte, error) { return nil, backup.ErrMissing }}
+	if all, err := g.listHistories(t.Context(), []fsm.Backup{{Timeline: math.MaxUint32}}); err != nil || len(all) != 1 {
 		t.Errorf("histories: %v, %v", all, err)
 	}
 }

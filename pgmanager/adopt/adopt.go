@@ -35,7 +35,7 @@ func (ad *Adopter) Adopt(ctx context.Context, a Adoption) error {
 }
 
 func (ad *Adopter) adoptStopped(ctx context.Context, a Adoption) error {
-	sql, err := ad.roleSQL(func(rows [][2]string) string {
+	sql, err := ad.buildRoleSQL(func(rows [][2]string) string {
 		var values []string
 		for _, r := range rows {
 			values = append(values, fmt.Sprintf("(%s, %s)", pgconf.QuoteLiteral(r[0]), pgconf.QuoteLiteral(r[1])))
@@ -54,12 +54,12 @@ func (ad *Adopter) adoptStopped(ctx context.Context, a Adoption) error {
 }
 
 // RoleComment is the COMMENT ON ROLE text that marks the roles which Matriarch created in an adopted server.
-const RoleMark = "made by Matriarch"
+const RoleComment = "made by Matriarch"
 
 // buildRoleSQL returns a transaction that creates the superuser and the replication role. Each statement is one line,
 // as single-user mode requires. loadVerifiers returns the SQL that inserts (role, SCRAM verifier) rows into the
 // temporary table pg_temp.verifiers.
-func (ad *Adopter) roleSQL(loadVerifiers func(rows [][2]string) string) (string, error) {
+func (ad *Adopter) buildRoleSQL(loadVerifiers func(rows [][2]string) string) (string, error) {
 	var b strings.Builder
 	var verifiers [][2]string
 	b.WriteString("DO $matriarch$ BEGIN ")
@@ -72,7 +72,7 @@ func (ad *Adopter) roleSQL(loadVerifiers func(rows [][2]string) string) (string,
 			return "", err
 		}
 		verifiers = append(verifiers, [2]string{r.name, v})
-		name, ident, mark := pgconf.QuoteLiteral(r.name), pgconf.QuoteIdent(r.name), pgconf.QuoteLiteral(RoleMark)
+		name, ident, mark := pgconf.QuoteLiteral(r.name), pgconf.QuoteIdent(r.name), pgconf.QuoteLiteral(RoleComment)
 		here := "EXISTS (SELECT FROM pg_catalog.pg_authid WHERE rolname = " + name
 		fmt.Fprintf(&b, "IF %s AND pg_catalog.shobj_description(oid, 'pg_authid') IS DISTINCT FROM %s) THEN RAISE "+
 			"EXCEPTION 'role %% exists and was not made by Matriarch: rename it (ALTER ROLE ... RENAME TO ...)', %s; "+
@@ -86,7 +86,7 @@ func (ad *Adopter) roleSQL(loadVerifiers func(rows [][2]string) string) (string,
 
 // adoptRunning creates Matriarch's roles on a running server and lets the superuser log in, without a restart.
 func (ad *Adopter) adoptRunning(ctx context.Context, a Adoption) error {
-	sql, err := ad.roleSQL(func(rows [][2]string) string {
+	sql, err := ad.buildRoleSQL(func(rows [][2]string) string {
 		var lines strings.Builder
 		for _, r := range rows {
 			lines.WriteString(host.CopyTextEscaper.Replace(r[0]) + "\t" + r[1] + "\n")

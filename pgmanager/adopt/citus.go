@@ -68,7 +68,7 @@ var linkCredential = regexp.MustCompile(`\b(password|passfile|sslcert|sslkey)\s*
 
 // CheckCitusNodeConninfo returns an error if the server's citus.node_conninfo contains credentials. Matriarch replaces
 // that setting, after which Citus could not log in to the other nodes.
-func (a Adoption) CheckCitusLinks() error {
+func (a Adoption) CheckCitusNodeConninfo() error {
 	if found := linkCredential.FindStringSubmatch(a.configured["citus.node_conninfo"]); found != nil {
 		return fmt.Errorf("citus.node_conninfo has %s, and Matriarch replaces this setting: "+
 			"move the credentials to pg_dist_authinfo first", found[1])

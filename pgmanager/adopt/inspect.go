@@ -98,7 +98,7 @@ func (ad *Adopter) Inspect(ctx context.Context) (_ Adoption, err error) {
 	if a.HBA, err = settings.ReadClientRules(ad.Host.Account, a.HBAFile); err != nil {
 		return a, err
 	}
-	a.Parameters, a.IdentFile = ad.keptParameters(s, a.configured), s["ident_file"]
+	a.Parameters, a.IdentFile = ad.selectKeptParameters(s, a.configured), s["ident_file"]
 	tls, without := ad.findTLSFiles(s)
 	a.TLS, a.Notes = tls, slices.Concat(a.Notes, ad.describeAdoption(a, s), ad.describeChanges(a),
 		ad.describeRewindLimits(c), without)
@@ -157,7 +157,7 @@ func (ad *Adopter) inspectStopped(ctx context.Context, a *Adoption) (map[string]
 		return nil, fmt.Errorf("its postgresql.conf was not found: start it once, or link its configuration to %s",
 			ad.Host.DataPath("postgresql.conf"))
 	}
-	s, err := ad.settingsOf(ctx, a.ConfigFile, append(ad.adjustableSettings(), inspectedSettings...))
+	s, err := ad.readSettings(ctx, a.ConfigFile, append(ad.adjustableSettings(), inspectedSettings...))
 	if err != nil {
 		return nil, err
 	}
@@ -178,7 +178,7 @@ func (ad *Adopter) inspectStopped(ctx context.Context, a *Adoption) (map[string]
 
 // readSettings runs "postgres -C" to read the values that the named settings would have after a start with the given
 // configuration file.
-func (ad *Adopter) settingsOf(ctx context.Context, file string, names []string) (map[string]string, error) {
+func (ad *Adopter) readSettings(ctx context.Context, file string, names []string) (map[string]string, error) {
 	s := map[string]string{}
 	for _, name := range names {
 		args := append([]string{"-D", ad.Host.DataDir}, host.ConfigArgs(ad.Host.DataDir, file)...)

@@ -14,8 +14,8 @@ import (
 // A running server needs at least these values of max_wal_senders and max_replication_slots. Each standby needs one
 // slot and one walsender, and a second walsender while it is cloned.
 const (
-	enoughSenders = 4
-	enoughSlots   = 4
+	minWALSenders       = 4
+	minReplicationSlots = 4
 )
 
 // describeAdoption returns notices for the operator: one sentence for each change that the adoption makes, and one if
@@ -60,8 +60,8 @@ func (ad *Adopter) findRestartReasons(values map[string]string) []string {
 	if l := values["wal_level"]; l != "replica" && l != "logical" {
 		out = append(out, "wal_level is "+l)
 	}
-	few("max_wal_senders", enoughSenders)
-	few("max_replication_slots", enoughSlots)
+	few("max_wal_senders", minWALSenders)
+	few("max_replication_slots", minReplicationSlots)
 	if !listensOn(values["listen_addresses"], ad.Host.Address) {
 		out = append(out, fmt.Sprintf("listen_addresses is %s, without %s", pgconf.QuoteSetting(values["listen_addresses"]),
 			ad.Host.Address))

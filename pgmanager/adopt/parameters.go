@@ -15,7 +15,7 @@ import (
 
 // hostSpecificSettings lists the settings of an adopted server that are not copied to other nodes. They name files on
 // this host, or are adopted separately, as the certificate is.
-var hostSpecific = []string{
+var hostSpecificSettings = []string{
 	"config_file", "data_directory", "hba_file", "ident_file", "external_pid_file", "stats_temp_directory",
 	"krb_server_keyfile", "ssl", "ssl_cert_file", "ssl_key_file", "ssl_ca_file", "ssl_crl_file", "ssl_crl_dir",
 }
@@ -37,7 +37,7 @@ func (ad *Adopter) readConfiguredSettings(
 		}
 	}
 	slices.Sort(unknown)
-	more, err := ad.settingsOf(ctx, file, slices.Compact(unknown))
+	more, err := ad.readSettings(ctx, file, slices.Compact(unknown))
 	maps.Copy(own, more)
 	return own, err
 }
@@ -54,7 +54,7 @@ func (ad *Adopter) describeChanges(a Adoption) []string {
 	reportedElsewhere := append([]string{
 		"synchronous_standby_names", "shared_preload_libraries", "primary_conninfo", "primary_slot_name",
 		"cluster_name",
-	}, hostSpecific...)
+	}, hostSpecificSettings...)
 	var out []string
 	for _, name := range slices.Sorted(maps.Keys(a.configured)) {
 		was := a.configured[name]
@@ -80,7 +80,7 @@ func (ad *Adopter) describeChanges(a Adoption) []string {
 // selectKeptParameters returns the adopted server's settings that go into postgresql.parameters of Matriarch's
 // configuration. Without that, Matriarch's defaults would override some settings, and new nodes would be missing the
 // others.
-func (ad *Adopter) keptParameters(values, configured map[string]string) map[string]string {
+func (ad *Adopter) selectKeptParameters(values, configured map[string]string) map[string]string {
 	// Validate for this many databases, so that a value stays valid when databases are added.
 	const assumedDatabases = 16
 	managed := pgconf.Settings{Citus: ad.Host.Citus}.Managed()
@@ -97,7 +97,7 @@ func (ad *Adopter) keptParameters(values, configured map[string]string) map[stri
 	}
 	for name, v := range configured {
 		one := pgconf.Settings{Parameters: map[string]string{name: v}, Citus: ad.Host.Citus, Databases: assumedDatabases}
-		if _, kept := out[name]; kept || slices.Contains(hostSpecific, name) || strings.ContainsAny(v, "\r\n") ||
+		if _, kept := out[name]; kept || slices.Contains(hostSpecificSettings, name) || strings.ContainsAny(v, "\r\n") ||
 			one.Validate() != nil {
 			continue
 		}

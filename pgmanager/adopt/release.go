@@ -108,7 +108,7 @@ func (ad *Adopter) standaloneRules() []byte {
 	rules := pgconf.RenderHBA(pgconf.HBA{
 		Phase: pgconf.Open, Superuser: ad.Host.Superuser, ReplicationUser: ad.Host.ReplicationUser,
 		Lines:           ad.Files.ConfiguredRules(),
-		ClosedByDefault: ad.Files.ClusterParameters().ClosedByDefault, NoTLS: ad.Host.LacksTLS(),
+		ClosedByDefault: ad.Files.ClusterParameters().ClosedByDefault, NoTLS: ad.Host.RunsWithoutTLS(),
 	})
 	_, rules, _ = bytes.Cut(rules, []byte("\n"))   // Drop the comment that names Matriarch.
 	if ad.Host.Account.Name == ad.Host.Superuser { // The owner of the data logs in without a password, as before.

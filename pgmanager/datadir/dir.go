@@ -14,7 +14,7 @@ type Dir struct {
 	Host  *host.Host
 	State *host.StateStore
 
-	sweepMu sync.Mutex // held while the remains of an interrupted clone are removed
+	cleanupMu sync.Mutex // held while the remains of an interrupted clone are removed
 }
 
 // DataSystemID returns the system identifier of the cluster in a data directory, or "" if the directory is empty or

@@ -15,7 +15,7 @@ import (
 func (d *Dir) CancelExclusiveBackup() (err error) {
 	defer errutil.WrapResult(&err, "cancel an exclusive backup")
 	if method, _ := d.Host.ReadBackupLabel(d.Host.DataDir, "BACKUP METHOD"); method != "pg_start_backup" ||
-		!d.crashedHere() {
+		!d.hasCrashedInPlace() {
 		return nil
 	}
 	info, err := d.Host.Account.Stat(d.Host.DataPath("backup_label"))
@@ -39,7 +39,7 @@ func (d *Dir) CancelExclusiveBackup() (err error) {
 
 // hasCrashedInPlace reports whether postmaster.pid was left by a server that ran in this very directory, rather than
 // copied with it. In a copied directory, the ctime of PG_VERSION is later than the start time in postmaster.pid.
-func (d *Dir) crashedHere() bool {
+func (d *Dir) hasCrashedInPlace() bool {
 	pid, perr := d.Host.Postmaster.ReadPidFile(d.Host.DataDir)
 	info, err := d.Host.Account.Stat(d.Host.DataPath("PG_VERSION"))
 	return perr == nil && err == nil && info.Sys().(*syscall.Stat_t).Ctim.Sec <= pid.Started.Unix()

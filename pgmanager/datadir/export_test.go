@@ -2,7 +2,7 @@ package datadir
 
 // These names let the external tests, which need a whole server, reach the package's internals.
 
-const AsideMark = asideMark
+const AsideMark = setAsideInfix
 
 var (
 	Locate     = locate

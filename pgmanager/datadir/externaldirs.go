@@ -19,7 +19,7 @@ import (
 )
 
 // ExternalDir is a directory outside the data directory that a symbolic link in it points to: pg_wal or a tablespace.
-type Part struct {
+type ExternalDir struct {
 	Link string // the path of the link in the data directory
 	Dir  string // the target of the link
 }
@@ -52,7 +52,7 @@ func ManagedDirFor(location, name, timestamp string) string {
 }
 
 // ListExternalDirs lists the symbolic links for pg_wal and the tablespaces in data directory dir, with their targets.
-func (d *Dir) ListParts(dir string) (out []Part, err error) {
+func (d *Dir) ListExternalDirs(dir string) (out []ExternalDir, err error) {
 	err = d.Host.Account.Do(func() error {
 		links := []string{filepath.Join(dir, host.WALDirName)}
 		entries, err := os.ReadDir(filepath.Join(dir, "pg_tblspc"))
@@ -72,7 +72,7 @@ func (d *Dir) ListParts(dir string) (out []Part, err error) {
 			case err != nil:
 				return err
 			}
-			out = append(out, Part{link, filepath.Clean(host.ResolvePath(filepath.Dir(link), to))})
+			out = append(out, ExternalDir{link, filepath.Clean(host.ResolvePath(filepath.Dir(link), to))})
 		}
 		return nil
 	})
@@ -85,12 +85,12 @@ func (d *Dir) ListParts(dir string) (out []Part, err error) {
 // isolateExternalDirs moves the external WAL and tablespace files of a stopped data directory into new subdirectories
 // of their locations. A tablespace that is later created in the same location then finds no old files. Files stay in
 // place if another server uses their directory, or if they cannot be moved. The call can be repeated after a crash.
-func (d *Dir) isolateParts(dir, stamp string) {
-	all, err := d.ListParts(dir)
+func (d *Dir) isolateExternalDirs(dir, stamp string) {
+	all, err := d.ListExternalDirs(dir)
 	if err != nil {
 		d.Host.Log.Warn("files outside the old data directory stay in place", "error", err)
 	}
-	major := d.Host.MajorOf(dir)
+	major := d.Host.ReadMajorVersion(dir)
 	for _, p := range all {
 		if IsManagedDir(p.Dir) {
 			continue
@@ -103,7 +103,7 @@ func (d *Dir) isolateParts(dir, stamp string) {
 		}
 		used, err := d.isUsedByServer(p.Dir)
 		if err == nil && !used {
-			err = d.Host.Account.Do(func() error { return movePart(p, ManagedDirFor(p.Dir, name, stamp), belongs) })
+			err = d.Host.Account.Do(func() error { return moveExternalDir(p, ManagedDirFor(p.Dir, name, stamp), belongs) })
 		}
 		if err != nil || used {
 			d.Host.Log.Warn("a part of the old data directory stays where it is", "path", p.Dir,
@@ -120,7 +120,7 @@ func isWALEntry(e fs.DirEntry) bool {
 
 // moveExternalDir moves the selected entries of a WAL or tablespace directory into a new directory, and then points the
 // symbolic link there. It creates the directory and the new link before moving anything, because these steps may fail.
-func movePart(p Part, to string, shouldMove func(fs.DirEntry) bool) error {
+func moveExternalDir(p ExternalDir, to string, shouldMove func(fs.DirEntry) bool) error {
 	entries, err := os.ReadDir(p.Dir)
 	if err != nil {
 		return err
@@ -168,8 +168,8 @@ func (d *Dir) isUsedByServer(dir string) (used bool, err error) {
 			continue // The process has exited, was already checked, or is not a server.
 		}
 		seen[to] = true
-		parts, err := d.ListParts(cwd)
-		if err == nil && d.AnyPartIn(parts, dir) {
+		parts, err := d.ListExternalDirs(cwd)
+		if err == nil && d.ContainsDir(parts, dir) {
 			return true, nil
 		}
 	}
@@ -177,7 +177,7 @@ func (d *Dir) isUsedByServer(dir string) (used bool, err error) {
 }
 
 // ContainsDir reports whether one of the links in externalDirs points to the directory dir, by comparing inodes.
-func (d *Dir) AnyPartIn(externalDirs []Part, dir string) (found bool) {
+func (d *Dir) ContainsDir(externalDirs []ExternalDir, dir string) (found bool) {
 	_ = d.Host.Account.Do(func() error { // No link points to a missing directory.
 		at, err := os.Stat(dir)
 		if err != nil {
@@ -195,8 +195,8 @@ func (d *Dir) AnyPartIn(externalDirs []Part, dir string) (found bool) {
 
 // CheckExternalDirsNotShared returns an error if the server's external WAL directory or a tablespace directory contains
 // a subdirectory that belongs to another data directory. pg_rewind would delete that subdirectory.
-func (d *Dir) CheckPartsNotShared() error {
-	all, err := d.ListParts(d.Host.DataDir)
+func (d *Dir) CheckExternalDirsNotShared() error {
+	all, err := d.ListExternalDirs(d.Host.DataDir)
 	if err != nil {
 		return err
 	}

@@ -34,14 +34,14 @@ type Tablespace struct {
 // Layout lists the directories in which a clone or a restore is built. It mirrors the existing data directory, so that
 // the data, the WAL and each tablespace stay on the disks that the operator has chosen.
 type Layout struct {
-	Place       Place
+	Location    RealLocation
 	Dir         string // the new data directory, beside the old one
 	Stamp       string // the timestamp in the names of the new WAL and tablespace directories
 	WAL         string // the target of the new pg_wal link; empty if pg_wal is not a link
 	Tablespaces []tablespaceMove
 	Needs       []SpaceNeed
 
-	Places        map[string]string // the existing locations, by "pg_wal" or tablespace OID
+	OldLocations  map[string]string // the existing locations, by "pg_wal" or tablespace OID
 	TablespaceMap map[string]string // see Config.TablespaceMap
 	DeletesOld    bool              // the old data directory is deleted before the copy is built
 }
@@ -65,7 +65,7 @@ func (d *Dir) PlanLayout(src Footprint) (Layout, error) {
 	if err != nil {
 		return Layout{}, err
 	}
-	old, err := d.ListParts(p.Path)
+	old, err := d.ListExternalDirs(p.Path)
 	if err != nil {
 		return Layout{}, err
 	}
@@ -75,20 +75,20 @@ func (d *Dir) PlanLayout(src Footprint) (Layout, error) {
 	}
 	at := map[string]string{}
 	if rec.Unfinished != nil {
-		maps.Copy(at, rec.Unfinished.Places)
+		maps.Copy(at, rec.Unfinished.ExternalLocations)
 	}
 	for _, o := range old {
 		at[filepath.Base(o.Link)] = ConfiguredLocation(o.Dir)
 	}
 	walLocation := filepath.Dir(p.Path)
 	l := Layout{
-		Place: p, Dir: p.Path + CloneSuffix, Stamp: host.Timestamp(time.Now()), Places: at,
+		Location: p, Dir: p.Path + CloneSuffix, Stamp: host.Timestamp(time.Now()), OldLocations: at,
 		TablespaceMap: d.Host.TablespaceMap, Needs: []SpaceNeed{{walLocation, src.Size}},
 	}
 	if dir := cmp.Or(d.Host.WALDir, at[host.WALDirName]); dir != "" {
 		l.WAL, walLocation = ManagedDirFor(dir, "wal", l.Stamp), dir
 	}
-	l.Needs = append(l.Needs, SpaceNeed{walLocation, backupSlack})
+	l.Needs = append(l.Needs, SpaceNeed{walLocation, backupHeadroom})
 	for _, s := range src.Tablespaces {
 		dir := l.TablespaceDir(s.OID, s.Path)
 		l.Tablespaces = append(l.Tablespaces, tablespaceMove{s.Path, dir})
@@ -99,7 +99,7 @@ func (d *Dir) PlanLayout(src Footprint) (Layout, error) {
 
 // TablespaceDir returns the new local directory for a tablespace, given its OID and its location on the source server.
 func (l Layout) TablespaceDir(oid, location string) string {
-	dir := cmp.Or(l.Places[oid], ConfiguredLocation(location))
+	dir := cmp.Or(l.OldLocations[oid], ConfiguredLocation(location))
 	return ManagedDirFor(cmp.Or(l.TablespaceMap[dir], dir), oid, l.Stamp)
 }
 
@@ -129,7 +129,7 @@ func (l Layout) BaseBackupArgs() (out []string) {
 
 // checkLayout returns an error if the directories of the layout could not be created. It changes nothing.
 func (d *Dir) checkLayout(l Layout) error {
-	if err := d.CheckReplaceable(l.Place); err != nil {
+	if err := d.CheckReplaceable(l.Location); err != nil {
 		return err
 	}
 	for _, dir := range l.Dirs()[1:] {
@@ -192,27 +192,27 @@ func statDisk(dir string) (dev uint64, free int64, err error) {
 }
 
 // DeletePolicy says whether a clone deletes the existing data directory before it begins to copy.
-type OneCopy int
+type DeletePolicy int
 
 // These are the values of DeletePolicy.
 const (
-	KeepOld       OneCopy = iota
-	DeleteIfShort         // delete the old data only if the clone does not fit next to it
+	KeepOld        DeletePolicy = iota
+	DeleteIfNoRoom              // delete the old data only if the clone does not fit next to it
 	DeleteFirst
 )
 
 // PlanClone chooses the directories for a clone, and decides by the policy whether the old data is deleted first.
-func (d *Dir) PlanClone(ctx context.Context, src Footprint, policy OneCopy) (Layout, error) {
+func (d *Dir) PlanClone(ctx context.Context, src Footprint, policy DeletePolicy) (Layout, error) {
 	l, err := d.PlanLayout(src)
 	if err != nil || policy == KeepOld || !d.Host.HasData() {
 		return l, err
 	}
-	if _, fitErr := d.CheckFits(l); policy == DeleteIfShort && !errors.Is(fitErr, ErrNoRoom) {
+	if _, fitErr := d.CheckFits(l); policy == DeleteIfNoRoom && !errors.Is(fitErr, ErrNoRoom) {
 		return l, nil
 	}
-	old, err := d.ListParts(l.Place.Path)
+	old, err := d.ListExternalDirs(l.Location.Path)
 	l.DeletesOld = true
-	for _, o := range append(old, Part{Dir: l.Place.Path}) {
+	for _, o := range append(old, ExternalDir{Dir: l.Location.Path}) {
 		l.Needs = append(l.Needs, SpaceNeed{o.Dir, -d.SizeOf(ctx, o.Dir)})
 	}
 	return l, err
@@ -243,7 +243,7 @@ func (d *Dir) SizeOf(ctx context.Context, dirs ...string) (size int64) {
 // PlanRestore chooses the directories for restoring a backup of the given size in bytes, and returns ErrNoRoom if the
 // backup does not fit. It assumes that each tablespace in the backup is as large as it is now.
 func (d *Dir) PlanRestore(ctx context.Context, size int64) (Layout, error) {
-	old, err := d.ListParts(d.Host.DataDir)
+	old, err := d.ListExternalDirs(d.Host.DataDir)
 	if err != nil {
 		return Layout{}, err
 	}
@@ -258,7 +258,7 @@ func (d *Dir) PlanRestore(ctx context.Context, size int64) (Layout, error) {
 	if err != nil {
 		return l, err
 	}
-	l.Dir = l.Place.Path + RestoreSuffix
+	l.Dir = l.Location.Path + RestoreSuffix
 	disks, err := d.sumPerDisk(l.Needs)
 	for _, usage := range disks {
 		if usage.Free < usage.Need {
@@ -285,7 +285,7 @@ func FreeBytes(dir string) (int64, error) {
 }
 
 // backupHeadroom is the extra disk space, in bytes, for the WAL and the data that are written during a base backup.
-const backupSlack = 64 << 20
+const backupHeadroom = 64 << 20
 
 // WatchUnpack periodically calls report with the total size in bytes of the directories into which a backup is being
 // restored. It does so until the caller calls stop. Measuring the directories shows progress with any backup tool.

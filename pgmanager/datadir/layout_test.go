@@ -20,14 +20,14 @@ func TestRoomForOneCopy(t *testing.T) {
 	free, err := datadir.FreeBytes(h.Base)
 	h.Must(err)
 	for _, tc := range []struct {
-		one     datadir.OneCopy
+		one     datadir.DeletePolicy
 		size    int64
 		deletes bool
 		want    error
 	}{
 		{datadir.KeepOld, free + old/2, false, datadir.ErrNoRoom},
-		{datadir.DeleteIfShort, 1, false, nil},
-		{datadir.DeleteIfShort, free + old/2, true, nil},
+		{datadir.DeleteIfNoRoom, 1, false, nil},
+		{datadir.DeleteIfNoRoom, free + old/2, true, nil},
 		{datadir.DeleteFirst, 1, true, nil},
 		{datadir.DeleteFirst, free + 2*old, true, datadir.ErrNoRoom},
 	} {
@@ -43,9 +43,9 @@ func TestDeleteGoesOn(t *testing.T) {
 	for done := 0; ; done++ {
 		h := pgtest.NewFakeNode(t)
 		l, err1 := h.Data.PlanLayout(src)
-		old, err2 := h.Data.ListParts(h.Path("big/data"))
+		old, err2 := h.Data.ListExternalDirs(h.Path("big/data"))
 		h.Must(errors.Join(err1, err2, h.State.Update(func(rec *host.LocalState) error {
-			rec.Unfinished = &host.Unfinished{Kind: "clone", Delete: l.Stamp, Places: l.Places}
+			rec.Unfinished = &host.Unfinished{Kind: "clone", DeletionStamp: l.Stamp, ExternalLocations: l.OldLocations}
 			return nil
 		})))
 		steps := steps(h, host.Swap{Stamp: l.Stamp}, old)

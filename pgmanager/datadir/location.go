@@ -13,15 +13,15 @@ import (
 
 // RealLocation is the path of the data directory with all symbolic links resolved. New and old data directories are its
 // siblings, so they are on the same file system and can be swapped by renaming.
-type Place struct {
+type RealLocation struct {
 	Path           string // has no symbolic links, unlike Config.DataDir
 	RootControlled bool   // only root can redirect the path; if false, PostgreSQL's account accesses it
 }
 
 // Locate resolves the symbolic links in the path of the data directory.
-func (d *Dir) Locate() (Place, error) { return locate(d.Host.Account, d.Host.DataDir) }
+func (d *Dir) Locate() (RealLocation, error) { return locate(d.Host.Account, d.Host.DataDir) }
 
-func locate(as account.Account, dataDir string) (Place, error) {
+func locate(as account.Account, dataDir string) (RealLocation, error) {
 	dir, sure, err := account.ResolveRootOwnedLinks(dataDir)
 	if err == nil && !sure {
 		err = as.Do(func() error {
@@ -30,9 +30,9 @@ func locate(as account.Account, dataDir string) (Place, error) {
 		})
 	}
 	if err != nil {
-		return Place{}, fmt.Errorf("find the data directory: %w", err)
+		return RealLocation{}, fmt.Errorf("find the data directory: %w", err)
 	}
-	return Place{dir, sure}, nil
+	return RealLocation{dir, sure}, nil
 }
 
 // resolveLinks resolves a path whose last elements may be missing.
@@ -50,7 +50,7 @@ func resolveLinks(path string) (string, error) {
 
 // withParentDirRights runs f with the permissions that are needed to create, rename or remove siblings of the data
 // directory.
-func (d *Dir) doBeside(p Place, f func() error) error {
+func (d *Dir) withParentDirRights(p RealLocation, f func() error) error {
 	if !p.RootControlled {
 		return d.Host.Account.Do(f)
 	}
@@ -59,11 +59,11 @@ func (d *Dir) doBeside(p Place, f func() error) error {
 
 // CheckReplaceable returns an error if a new directory could not replace the data directory by renaming: the data
 // directory or its pg_wal is a mount point, or the parent directory is not writable. The check leaves no files behind.
-func (d *Dir) CheckReplaceable(p Place) error {
+func (d *Dir) CheckReplaceable(p RealLocation) error {
 	if err := d.Host.Account.Do(func() error { return CheckNoMounts(p.Path) }); err != nil {
 		return err
 	}
-	err := d.doBeside(p, func() error { return probeWritable(filepath.Dir(p.Path)) })
+	err := d.withParentDirRights(p, func() error { return probeWritable(filepath.Dir(p.Path)) })
 	if err != nil {
 		return fmt.Errorf("make a directory beside %s: %w: the new data directory is built there; "+
 			"let %s write in %s, or set data_dir to %s, without a link that others than root can change",
@@ -86,31 +86,31 @@ func probeWritable(dir string) error {
 
 // Discard deletes an old data directory that was set aside. It also deletes the WAL and tablespace directories that
 // Matriarch created for it, unless the current data directory uses them.
-func (d *Dir) Discard(p Place, setAsidePath string) error {
-	old, err := d.ListParts(setAsidePath)
+func (d *Dir) Discard(p RealLocation, setAsidePath string) error {
+	old, err := d.ListExternalDirs(setAsidePath)
 	if err != nil {
 		return err
 	}
-	live, err := d.ListParts(p.Path)
+	live, err := d.ListExternalDirs(p.Path)
 	if err != nil {
 		return err
 	}
 	for _, o := range old {
-		if !IsManagedDir(o.Dir) || d.AnyPartIn(live, o.Dir) {
+		if !IsManagedDir(o.Dir) || d.ContainsDir(live, o.Dir) {
 			continue
 		}
 		if err := d.Host.RemoveAll(o.Dir); err != nil {
 			return err
 		}
 	}
-	return d.RemoveBeside(p, setAsidePath)
+	return d.RemoveSibling(p, setAsidePath)
 }
 
 // RemoveSibling removes a directory that is next to the data directory. The contents are removed with the permissions
 // of PostgreSQL's OS account.
-func (d *Dir) RemoveBeside(p Place, path string) error {
+func (d *Dir) RemoveSibling(p RealLocation, path string) error {
 	left := d.Host.RemoveAll(path)
-	err := d.doBeside(p, func() error { return os.Remove(path) })
+	err := d.withParentDirRights(p, func() error { return os.Remove(path) })
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}

@@ -21,7 +21,7 @@ import (
 )
 
 // finished makes what a complete clone is, and records it.
-func finished(h *pgtest.FakeNode) (host.Swap, []datadir.Part) {
+func finished(h *pgtest.FakeNode) (host.Swap, []datadir.ExternalDir) {
 	h.T.Helper()
 	l, err := h.Data.PlanLayout(datadir.Footprint{Size: 1 << 20, Tablespaces: []datadir.Tablespace{{"16384", "/elsewhere=too", 1 << 20}}})
 	h.Must(err)
@@ -40,16 +40,16 @@ func finished(h *pgtest.FakeNode) (host.Swap, []datadir.Part) {
 	h.Must(err)
 	s := host.Swap{From: l.Dir, Inode: host.Inode(st), Stamp: l.Stamp, Note: note, SystemID: "42", Lineage: map[fsm.Timeline]fsm.Epoch{2: pgtest.Epoch(1)}}
 	h.Must(h.State.Update(func(l *host.LocalState) error {
-		l.Unfinished, l.Scrap = &host.Unfinished{Kind: "clone", Swap: &s}, nil
+		l.Unfinished, l.IncompleteDirs = &host.Unfinished{Kind: "clone", Swap: &s}, nil
 		return nil
 	}))
-	old, err := h.Data.ListParts(h.Path("big/data"))
+	old, err := h.Data.ListExternalDirs(h.Path("big/data"))
 	h.Must(err)
 	return s, old
 }
 
 // steps are what the swap does, one change of the disk each.
-func steps(h *pgtest.FakeNode, s host.Swap, old []datadir.Part) (out []func() error) {
+func steps(h *pgtest.FakeNode, s host.Swap, old []datadir.ExternalDir) (out []func() error) {
 	data := h.Path("big/data")
 	out = append(out, func() error { return datadir.WriteNote(h.Data, s.Note) })
 	for _, p := range old {
@@ -96,7 +96,7 @@ func TestSwapGoesOn(t *testing.T) {
 		}
 		aside, err := h.Data.ListSetAside()
 		h.Must(err)
-		if len(aside) != 1 || !aside[0].Note.Prefix || filepath.Dir(aside[0].Path) != h.Path("big") {
+		if len(aside) != 1 || !aside[0].Note.IsPrefix || filepath.Dir(aside[0].Path) != h.Path("big") {
 			t.Fatalf("after %d steps: set aside %+v", done, aside)
 		}
 		for _, c := range []struct{ dir, own, log, text string }{{h.Host.DataDir, "new", "000000010000000000000009", "new"}, {aside[0].Path, "precious", "000000010000000000000001", "old"}} {
@@ -122,10 +122,10 @@ func TestDiscard(t *testing.T) {
 	h.Must(err)
 	aside, err := h.Data.ListSetAside()
 	h.Must(err)
-	old, err := h.Data.ListParts(aside[0].Path)
+	old, err := h.Data.ListExternalDirs(aside[0].Path)
 	h.Must(err)
 	h.Must(os.Symlink(h.Path("wal"), filepath.Join(aside[0].Path, "pg_tblspc/5"))) // as older versions left them
-	live, err := h.Data.ListParts(h.Host.DataDir)
+	live, err := h.Data.ListExternalDirs(h.Host.DataDir)
 	h.Must(err)
 	h.Must(os.Symlink(live[0].Dir, filepath.Join(aside[0].Path, "pg_tblspc/6")))
 	p, err := h.Data.Locate()
@@ -174,7 +174,7 @@ func TestPlan(t *testing.T) {
 	if len(disks) != 2 || disks[0].Need != 3 || disks[1].Need != 10 || disks[0].Free == 0 {
 		t.Errorf("%+v", disks)
 	}
-	if _, err := h.Data.CheckFits(datadir.Layout{Place: l.Place, Dir: l.Dir, Needs: []datadir.SpaceNeed{{h.Path("big"), 1}, {"/proc", 1 << 20}}}); !errors.Is(err, datadir.ErrNoRoom) || !strings.Contains(err.Error(), "/proc") {
+	if _, err := h.Data.CheckFits(datadir.Layout{Location: l.Location, Dir: l.Dir, Needs: []datadir.SpaceNeed{{h.Path("big"), 1}, {"/proc", 1 << 20}}}); !errors.Is(err, datadir.ErrNoRoom) || !strings.Contains(err.Error(), "/proc") {
 		t.Errorf("no room on one disk: %v", err)
 	}
 }
@@ -197,16 +197,16 @@ func TestLocate(t *testing.T) {
 	if err := errors.Join(os.Chown(theirs, 4711, 4711), os.Chown(data, 4711, 4711), os.Symlink(data, mine), os.Symlink(data, led)); err != nil {
 		t.Fatal(err)
 	}
-	for path, want := range map[string]datadir.Place{data: {data, true}, mine: {data, true}, led: {data, false}, filepath.Join(roots, "not", "yet"): {filepath.Join(roots, "not", "yet"), true}} {
+	for path, want := range map[string]datadir.RealLocation{data: {data, true}, mine: {data, true}, led: {data, false}, filepath.Join(roots, "not", "yet"): {filepath.Join(roots, "not", "yet"), true}} {
 		if got, err := datadir.Locate(as, path); got != want || err != nil {
 			t.Errorf("%s: %+v %v", path, got, err)
 		}
 	}
 	m := pgmanager.Assemble(&host.Host{Account: as, Log: slog.New(slog.DiscardHandler), Config: host.Config{DataDir: led}})
-	if err := m.Data.CheckReplaceable(datadir.Place{data, false}); !errors.Is(err, fs.ErrPermission) || !strings.Contains(err.Error(), data) {
+	if err := m.Data.CheckReplaceable(datadir.RealLocation{data, false}); !errors.Is(err, fs.ErrPermission) || !strings.Contains(err.Error(), data) {
 		t.Errorf("root was led: %v", err)
 	}
-	if err := m.Data.CheckReplaceable(datadir.Place{data, true}); err != nil {
+	if err := m.Data.CheckReplaceable(datadir.RealLocation{data, true}); err != nil {
 		t.Error(err)
 	}
 	if left, _ := os.ReadDir(roots); len(left) != 1 {

@@ -18,10 +18,10 @@ var ErrNoRoom = errors.New("not enough room")
 
 // ErrSetAsideLimit means that a clone cannot keep another old data directory, because postgresql.set_aside_limit is
 // reached. The directories that are already kept cannot be deleted, because they may hold the only copy of a commit.
-var ErrAsideFull = errors.New("too many data directories are kept aside")
+var ErrSetAsideLimit = errors.New("too many data directories are kept aside")
 
 // SetAsideDir is an old data directory that was renamed, not deleted, when a clone or a restore replaced it.
-type Aside struct {
+type SetAsideDir struct {
 	Path string
 	Note host.SetAsideNote
 }
@@ -31,14 +31,14 @@ const noteFile = "matriarch-set-aside.json"
 
 // ListSetAside lists the old data directories that were renamed when a clone or a restore replaced them, oldest first.
 // A directory without a readable note gets an empty note, so it is assumed to hold unique commits.
-func (d *Dir) ListSetAside() ([]Aside, error) {
-	paths, err := d.asideDirs()
+func (d *Dir) ListSetAside() ([]SetAsideDir, error) {
+	paths, err := d.findSetAsideDirs()
 	if err != nil {
 		return nil, fmt.Errorf("look for what is set aside: %w", err)
 	}
-	var out []Aside
+	var out []SetAsideDir
 	for _, path := range paths {
-		a := Aside{Path: path}
+		a := SetAsideDir{Path: path}
 		if b, err := d.Host.ReadConfFile(filepath.Join(path, noteFile)); err == nil &&
 			json.Unmarshal(b, &a.Note) != nil {
 			a.Note = host.SetAsideNote{}
@@ -48,8 +48,8 @@ func (d *Dir) ListSetAside() ([]Aside, error) {
 	return out, nil
 }
 
-// asideDirs returns the paths of the set-aside data directories, ordered by the timestamp in their names.
-func (d *Dir) asideDirs() (out []string, err error) {
+// findSetAsideDirs returns the paths of the set-aside data directories, ordered by the timestamp in their names.
+func (d *Dir) findSetAsideDirs() (out []string, err error) {
 	p, err := d.Locate()
 	if err != nil {
 		return nil, err
@@ -63,20 +63,20 @@ func (d *Dir) asideDirs() (out []string, err error) {
 		return nil, nil
 	}
 	for _, e := range entries {
-		if e.IsDir() && strings.HasPrefix(e.Name(), name+asideMark) {
+		if e.IsDir() && strings.HasPrefix(e.Name(), name+setAsideInfix) {
 			out = append(out, filepath.Join(dir, e.Name()))
 		}
 	}
 	return out, err
 }
 
-// asideMark separates the name of a data directory from the time at which it was set aside.
-const asideMark = ".set-aside-"
+// setAsideInfix separates the name of a data directory from the time at which it was set aside.
+const setAsideInfix = ".set-aside-"
 
 // ListSetAsidePaths returns the paths of the old data directories that clones and restores have replaced, and of the
 // WAL that was saved before rewinds. It skips directories that it cannot read.
-func (d *Dir) AsidePaths() []string {
-	out, _ := d.asideDirs()
+func (d *Dir) ListSetAsidePaths() []string {
+	out, _ := d.findSetAsideDirs()
 	logs, _ := os.ReadDir(d.Host.SetAsideWALDir())
 	for _, e := range logs {
 		out = append(out, filepath.Join(d.Host.SetAsideWALDir(), e.Name()))
@@ -86,11 +86,11 @@ func (d *Dir) AsidePaths() []string {
 
 // IsSetAsideLimitReached reports whether the number of old data directories that may hold unique commits has reached
 // postgresql.set_aside_limit. A clone that would replace existing data is then refused.
-func (d *Dir) AsideFull() bool {
+func (d *Dir) IsSetAsideLimitReached() bool {
 	all, err := d.ListSetAside()
 	kept := 0
 	for _, a := range all {
-		if !a.Note.Prefix {
+		if !a.Note.IsPrefix {
 			kept++
 		}
 	}
@@ -114,14 +114,14 @@ func (d *Dir) CheckFits(l Layout) (deletable []string, err error) {
 	}
 	if over := len(all) + 1 - d.Host.SetAsideLimit; d.Host.SetAsideLimit > 0 && over > 0 && !empty && !l.DeletesOld {
 		for _, a := range all {
-			if a.Note.Prefix && len(deletable) < over {
+			if a.Note.IsPrefix && len(deletable) < over {
 				deletable = append(deletable, a.Path)
 			}
 		}
 		if len(deletable) < over {
 			return nil, fmt.Errorf("%w: %d beside %s, %d allowed, and they may hold writes that the group does not "+
 				"have: look at them, then delete or move them, or raise postgresql.set_aside_limit",
-				ErrAsideFull, len(all), d.Host.DataDir, d.Host.SetAsideLimit)
+				ErrSetAsideLimit, len(all), d.Host.DataDir, d.Host.SetAsideLimit)
 		}
 	}
 	disks, err := d.sumPerDisk(l.Needs)
@@ -144,7 +144,7 @@ func (d *Dir) CheckFits(l Layout) (deletable []string, err error) {
 
 // MakeRoom returns the layout for a clone, after checking that the clone fits. If the limit of set-aside data
 // directories is reached, it first deletes the oldest directories that hold no unique commits.
-func (d *Dir) MakeRoom(ctx context.Context, src Footprint, policy OneCopy) (Layout, error) {
+func (d *Dir) MakeRoom(ctx context.Context, src Footprint, policy DeletePolicy) (Layout, error) {
 	l, err := d.PlanClone(ctx, src, policy)
 	if err != nil {
 		return l, err
@@ -155,7 +155,7 @@ func (d *Dir) MakeRoom(ctx context.Context, src Footprint, policy OneCopy) (Layo
 	}
 	for _, path := range deletable {
 		d.Host.Log.Info("deleting a data directory set aside: the group has all of its writes", "path", path)
-		if err := d.Discard(l.Place, path); err != nil {
+		if err := d.Discard(l.Location, path); err != nil {
 			return l, fmt.Errorf("delete what was set aside: %w", err)
 		}
 	}

@@ -21,7 +21,7 @@ func (d *Dir) Replace(s host.Swap) error {
 	}
 	s.Inode = host.Inode(st)
 	err = d.State.Update(func(l *host.LocalState) error {
-		l.Unfinished, l.Scrap = &host.Unfinished{Kind: "clone", Since: s.Note.At, Prefix: s.Note.Prefix, Swap: &s}, nil
+		l.Unfinished, l.IncompleteDirs = &host.Unfinished{Kind: "clone", Since: s.Note.At, IsPrefix: s.Note.IsPrefix, Swap: &s}, nil
 		return nil
 	})
 	if err != nil {
@@ -42,8 +42,8 @@ func (d *Dir) ResumeSwap() (resumed bool, err error) {
 		return false, err
 	}
 	if l.Unfinished == nil || l.Unfinished.Swap == nil {
-		if l.Unfinished == nil && len(l.Scrap) > 0 {
-			go d.removeScrapInBackground()
+		if l.Unfinished == nil && len(l.IncompleteDirs) > 0 {
+			go d.cleanUpInBackground()
 		}
 		return false, nil
 	}
@@ -88,15 +88,15 @@ func (d *Dir) swap(s host.Swap) error {
 			return err
 		}
 	}
-	if err := d.doBeside(p, func() error { return host.RenameDurably(s.From, p.Path) }); err != nil {
+	if err := d.withParentDirRights(p, func() error { return host.RenameDurably(s.From, p.Path) }); err != nil {
 		return err
 	}
 	return d.State.MarkFinished(s.SystemID, s.Lineage)
 }
 
 // inodeOf returns the inode of a directory beside the data directory, or 0 if the directory is missing.
-func (d *Dir) inodeOf(p Place, path string) (n uint64, err error) {
-	err = d.doBeside(p, func() error {
+func (d *Dir) inodeOf(p RealLocation, path string) (n uint64, err error) {
+	err = d.withParentDirRights(p, func() error {
 		st, err := os.Lstat(path)
 		if err == nil {
 			n = host.Inode(st)
@@ -111,20 +111,20 @@ func (d *Dir) inodeOf(p Place, path string) (n uint64, err error) {
 
 // moveAside renames the data directory to <name>.set-aside-<timestamp>, after moving its external WAL and tablespace
 // files into subdirectories of their own. An empty data directory is removed instead.
-func (d *Dir) moveAside(p Place, s host.Swap) error {
+func (d *Dir) moveAside(p RealLocation, s host.Swap) error {
 	empty, err := host.IsEmptyDir(d.Host.Account, p.Path)
 	if err != nil {
 		return err
 	}
 	if empty {
-		return d.doBeside(p, func() error { return os.Remove(p.Path) })
+		return d.withParentDirRights(p, func() error { return os.Remove(p.Path) })
 	}
 	if err := d.writeNote(s.Note); err != nil { // Without a note the directory is never deleted.
 		d.Host.Log.Warn("could not write the note for the old data directory", "error", err)
 	}
-	d.isolateParts(p.Path, s.Stamp+"-old")
-	aside := p.Path + asideMark + s.Stamp
-	if err := d.doBeside(p, func() error { return host.RenameDurably(p.Path, aside) }); err != nil {
+	d.isolateExternalDirs(p.Path, s.Stamp+"-old")
+	aside := p.Path + setAsideInfix + s.Stamp
+	if err := d.withParentDirRights(p, func() error { return host.RenameDurably(p.Path, aside) }); err != nil {
 		return err
 	}
 	d.Host.Log.Info("old data directory set aside", "path", aside)
@@ -138,19 +138,19 @@ func (d *Dir) CreateSibling(path string) error {
 	if err != nil {
 		return err
 	}
-	if err := d.RemoveBeside(p, path); err != nil {
+	if err := d.RemoveSibling(p, path); err != nil {
 		return fmt.Errorf("remove the rest of an interrupted run: %w", err)
 	}
-	return d.Host.MakeDirWith(func(f func() error) error { return d.doBeside(p, f) }, path, 0o700)
+	return d.Host.MakeDirWith(func(f func() error) error { return d.withParentDirRights(p, f) }, path, 0o700)
 }
 
 // MoveIntoPlace renames finishedDir to become the data directory, which must be empty or missing.
-func (d *Dir) MoveIn(finishedDir string) error {
+func (d *Dir) MoveIntoPlace(finishedDir string) error {
 	p, err := d.Locate()
 	if err != nil {
 		return err
 	}
-	return d.doBeside(p, func() error {
+	return d.withParentDirRights(p, func() error {
 		if err := os.Remove(p.Path); errutil.IgnoreNotExist(err) != nil {
 			return err
 		}
@@ -160,20 +160,20 @@ func (d *Dir) MoveIn(finishedDir string) error {
 
 // RemoveIncompleteDirs removes the directories that an incomplete clone or restore has left. Unless force is set, it
 // does nothing while the local state records an unfinished clone or rewind.
-func (d *Dir) RemoveScrap(force bool) error {
-	d.sweepMu.Lock()
-	defer d.sweepMu.Unlock()
+func (d *Dir) RemoveIncompleteDirs(force bool) error {
+	d.cleanupMu.Lock()
+	defer d.cleanupMu.Unlock()
 	l, err := d.State.Read()
-	if err != nil || len(l.Scrap) == 0 || (l.Unfinished != nil && !force) {
+	if err != nil || len(l.IncompleteDirs) == 0 || (l.Unfinished != nil && !force) {
 		return err
 	}
 	p, err := d.Locate()
 	if err != nil {
 		return err
 	}
-	for _, path := range l.Scrap {
+	for _, path := range l.IncompleteDirs {
 		if filepath.Dir(path) == filepath.Dir(p.Path) {
-			err = d.RemoveBeside(p, path)
+			err = d.RemoveSibling(p, path)
 		} else {
 			err = d.Host.RemoveAll(path)
 		}
@@ -182,15 +182,15 @@ func (d *Dir) RemoveScrap(force bool) error {
 		}
 	}
 	return d.State.Update(func(l *host.LocalState) error {
-		l.Scrap = nil
+		l.IncompleteDirs = nil
 		return nil
 	})
 }
 
 // cleanUpInBackground removes the directories of an abandoned clone, and logs any error. Callers run it in a goroutine,
 // because the removal may take long and must not delay the start of the server.
-func (d *Dir) removeScrapInBackground() {
-	if err := d.RemoveScrap(false); err != nil {
+func (d *Dir) cleanUpInBackground() {
+	if err := d.RemoveIncompleteDirs(false); err != nil {
 		d.Host.Log.Warn("could not remove the files of an interrupted clone: the next clone removes them", "error", err)
 	}
 }
@@ -208,7 +208,7 @@ func (d *Dir) AbandonClone() error {
 		return nil
 	})
 	if err == nil {
-		go d.removeScrapInBackground()
+		go d.cleanUpInBackground()
 	}
 	return err
 }
@@ -220,21 +220,21 @@ func (d *Dir) AbandonClone() error {
 // isPrefix is ignored: it is then true only if an earlier clone from the primary of the same epoch recorded it.
 func (d *Dir) BeginClone(up host.Upstream, requestedSource string, isPrefix bool, l Layout) (host.SetAsideNote, error) {
 	now := time.Now().UTC()
-	n := host.SetAsideNote{At: now, For: up.Address(), Prefix: isPrefix}
+	n := host.SetAsideNote{At: now, ReplacedBy: up.Address(), IsPrefix: isPrefix}
 	err := d.State.Update(func(rec *host.LocalState) error {
 		u := rec.Unfinished
 		if u != nil {
-			n.Prefix = u.Kind == "clone" && u.Prefix && u.Epoch == up.Epoch
+			n.IsPrefix = u.Kind == "clone" && u.IsPrefix && u.Epoch == up.Epoch
 		}
 		n.Lineage = rec.Lineage
 		rec.Unfinished = &host.Unfinished{
-			Kind: "clone", Since: now, Prefix: n.Prefix, Epoch: up.Epoch, RequestedSource: requestedSource,
+			Kind: "clone", Since: now, IsPrefix: n.IsPrefix, Epoch: up.Epoch, RequestedSource: requestedSource,
 			OldDataIntact: (u == nil || u.OldDataIntact) && d.Host.HasData(),
 		}
 		if u != nil {
-			rec.Unfinished.Places = u.Places
+			rec.Unfinished.ExternalLocations = u.ExternalLocations
 		}
-		rec.Scrap = l.Dirs()
+		rec.IncompleteDirs = l.Dirs()
 		return nil
 	})
 	return n, err
@@ -244,27 +244,27 @@ func (d *Dir) BeginClone(up host.Upstream, requestedSource string, isPrefix bool
 // It can be repeated after a crash.
 func (d *Dir) FinishDelete() error {
 	rec, err := d.State.Read()
-	if err != nil || rec.Unfinished == nil || rec.Unfinished.Delete == "" {
+	if err != nil || rec.Unfinished == nil || rec.Unfinished.DeletionStamp == "" {
 		return err
 	}
 	p, err := d.Locate()
 	if err != nil {
 		return err
 	}
-	s := host.Swap{Stamp: rec.Unfinished.Delete, Note: host.SetAsideNote{At: rec.Unfinished.Since, Prefix: true}}
+	s := host.Swap{Stamp: rec.Unfinished.DeletionStamp, Note: host.SetAsideNote{At: rec.Unfinished.Since, IsPrefix: true}}
 	d.Host.Log.Warn("deleting the data directory to make room for its clone", "path", p.Path)
 	there, err := d.inodeOf(p, p.Path)
 	if there != 0 {
 		err = d.moveAside(p, s)
 	}
 	if err == nil {
-		err = d.Discard(p, p.Path+asideMark+s.Stamp)
+		err = d.Discard(p, p.Path+setAsideInfix+s.Stamp)
 	}
 	if err != nil {
 		return fmt.Errorf("delete the old data directory: %w", err)
 	}
 	return d.State.Update(func(rec *host.LocalState) error {
-		rec.Unfinished.Delete = ""
+		rec.Unfinished.DeletionStamp = ""
 		return nil
 	})
 }

@@ -116,7 +116,7 @@ func (c Config) PassDir() string { return filepath.Join(c.RunDir, "pass") }
 func (c Config) SetAsideWALDir() string { return filepath.Join(c.RunDir, "set-aside") }
 
 // RunsWithoutTLS reports whether TLS is off, because neither Matriarch nor the user's ssl parameter enables it.
-func (c Config) LacksTLS() bool { return !c.TLS && !pgconf.SameValue(c.Parameters["ssl"], "on") }
+func (c Config) RunsWithoutTLS() bool { return !c.TLS && !pgconf.SameValue(c.Parameters["ssl"], "on") }
 
 // ConfigFileArgs returns the command-line options that point postgres to the server's postgresql.conf. It returns nil
 // if that file is in the data directory.

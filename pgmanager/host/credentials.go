@@ -40,7 +40,7 @@ func (c *Credentials) WriteCredential(epoch fsm.Epoch, security pgconf.Security)
 	}
 	path := filepath.Join(c.Host.PassDir(), epoch.Suffix())
 	if c.Host.UsesCertificates(security) {
-		if err := c.copyReplicationPair(path); err != nil {
+		if err := c.copyReplicationKeyPair(path); err != nil {
 			return "", err
 		}
 	}
@@ -106,7 +106,7 @@ func (c Config) TLSFilePaths() *pgconf.TLS {
 }
 
 // SuperuserTLSOptions returns the libpq TLS options for the superuser's connections to other nodes.
-func (c Config) SuperuserLink() pgconf.Conninfo {
+func (c Config) SuperuserTLSOptions() pgconf.Conninfo {
 	if !c.TLS {
 		return pgconf.Conninfo{"sslmode": "prefer"}
 	}
@@ -126,7 +126,7 @@ func (c *Credentials) InstallTLS(f TLSFiles) (changed bool, err error) {
 	if err := c.Host.MakeRunDirs(); err != nil {
 		return false, err
 	}
-	for _, x := range f.at(c.Host.TLSFilePaths()) {
+	for _, x := range f.withPaths(c.Host.TLSFilePaths()) {
 		one, err := c.Host.UpdateRunFile(x.path, *x.pem, PostgresOwned)
 		if err != nil {
 			return changed, err
@@ -142,7 +142,7 @@ func (c *Credentials) refreshCredentials() error {
 	for _, e := range entries {
 		name, isCert := strings.CutSuffix(e.Name(), certSuffix)
 		if _, isEpoch := parseEpochSuffix(name); isCert && isEpoch && err == nil {
-			err = c.copyReplicationPair(filepath.Join(c.Host.PassDir(), name))
+			err = c.copyReplicationKeyPair(filepath.Join(c.Host.PassDir(), name))
 		}
 	}
 	return err
@@ -150,7 +150,7 @@ func (c *Credentials) refreshCredentials() error {
 
 // ReadTLS returns the installed certificates and keys. Missing files are not an error.
 func (c *Credentials) ReadTLS() (f TLSFiles, err error) {
-	for _, x := range f.at(c.Host.TLSFilePaths()) {
+	for _, x := range f.withPaths(c.Host.TLSFilePaths()) {
 		if *x.pem, err = c.Host.ReadConfFile(x.path); errutil.IgnoreNotExist(err) != nil {
 			return f, fmt.Errorf("read the installed certificates: %w", err)
 		}
@@ -166,7 +166,7 @@ type tlsFile struct {
 
 // withPaths pairs each field with its path, in the order in which the files are written: the CA first, and each key
 // before its certificate. A concurrent reader may find a key and a certificate that do not match, and then retries.
-func (f *TLSFiles) at(t *pgconf.TLS) []tlsFile {
+func (f *TLSFiles) withPaths(t *pgconf.TLS) []tlsFile {
 	return slices.DeleteFunc([]tlsFile{
 		{t.CAFile, &f.CA},
 		{t.CRLFile, &f.CRL},
@@ -185,7 +185,7 @@ func keyPairAt(base string) pgconf.KeyPair {
 }
 
 // copyReplicationKeyPair copies the replication certificate and its key next to the password file of an epoch.
-func (c *Credentials) copyReplicationPair(passFile string) error {
+func (c *Credentials) copyReplicationKeyPair(passFile string) error {
 	from, to := c.Host.TLSFilePaths().Replication, keyPairAt(passFile)
 	for _, f := range []struct{ from, to string }{{from.Key, to.Key}, {from.Cert, to.Cert}} {
 		b, err := c.Host.ReadConfFile(f.from)

@@ -162,7 +162,7 @@ func TestLinksByCertificate(t *testing.T) {
 		if now := pgtest.Value[int](p, "SELECT pid FROM pg_stat_replication"); now != pid {
 			t.Errorf("the stream was cut: sender %d, then %d", pid, now)
 		}
-		s.Must(s.Host.Postmaster.EndReceiver(s.Ctx())) // the next one reads the new files
+		s.Must(s.Host.Postmaster.TerminateWALReceiver(s.Ctx())) // the next one reads the new files
 		p.Eventually("has a new sender", func(o pgmanager.Observation) bool { return len(o.Senders) == 1 && o.Senders[0].PID != pid })
 		if got := sender(p); got != "true /CN=repl" {
 			t.Errorf("the standby came back as %q", got)
@@ -197,7 +197,7 @@ func TestLinksMove(t *testing.T) {
 			p.T, s.T = t, t
 			p.Apply(members(step.primary))
 			streamFrom(s, secureUpstream(p, s, step.standby), step.standby)
-			s.Must(s.Host.Postmaster.EndReceiver(s.Ctx())) // a new one, by the settings as they are now
+			s.Must(s.Host.Postmaster.TerminateWALReceiver(s.Ctx())) // a new one, by the settings as they are now
 			s.Eventually("streams", func(o pgmanager.Observation) bool { return o.Receiver != nil && o.Receiver.Status == "streaming" })
 			if _, err := rebuild.InspectSource(s.Ctx(), s.Sessions, secureUpstream(p, s, step.standby)); err != nil {
 				t.Error(err)

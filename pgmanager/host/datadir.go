@@ -25,7 +25,7 @@ func (h *Host) HasData() bool {
 
 // CheckDataDirIfPresent returns an error if PostgreSQL would refuse the owner, the mode or the version of the data
 // directory. An empty or missing directory is accepted.
-func (h *Host) CheckData() error {
+func (h *Host) CheckDataDirIfPresent() error {
 	empty, err := IsEmptyDir(h.Account, h.DataDir)
 	if empty {
 		return nil
@@ -51,7 +51,7 @@ func (h *Host) CheckDataDir() error {
 	if _, err := h.Account.Stat(h.DataPath("PG_VERSION")); err != nil {
 		return fmt.Errorf("data directory %s holds no PostgreSQL cluster: %w", h.DataDir, err)
 	}
-	if major := h.MajorOf(h.DataDir); major != h.Tools.Version.Major() {
+	if major := h.ReadMajorVersion(h.DataDir); major != h.Tools.Version.Major() {
 		return fmt.Errorf("data directory %s is of PostgreSQL %d, the programs in %s are %s: "+
 			"name the right directory with --pg-bin",
 			h.DataDir, major, h.Tools.Dir, h.Tools.Version)
@@ -73,7 +73,7 @@ func (h *Host) WriteStandbySignal(dir string) error {
 }
 
 // ReadMajorVersion returns the major version in the PG_VERSION file of data directory dir, or 0 if it is unreadable.
-func (h *Host) MajorOf(dir string) int {
+func (h *Host) ReadMajorVersion(dir string) int {
 	b, _ := h.ReadSmallFile(filepath.Join(dir, "PG_VERSION")) // An unreadable file fails to parse below.
 	v, err := pgconf.ParseVersion(string(b))
 	if err != nil {
@@ -163,7 +163,7 @@ func (h *Host) ReadBackupLabel(dir, key string) (_ string, err error) {
 
 // ReadReplicationOrigins returns the IDs of the replication origins in the last checkpoint of data directory dir. An
 // unreadable file yields no origins, and PostgreSQL reports that error when it starts.
-func (h *Host) ReadOrigins(dir string) []uint16 {
+func (h *Host) ReadReplicationOrigins(dir string) []uint16 {
 	file, _ := h.ReadConfFile(filepath.Join(dir, "pg_logical", "replorigin_checkpoint"))
 	return pgconf.ParseOriginCheckpoint(file)
 }

@@ -29,7 +29,7 @@ func (pm *Postmaster) Disconnect(remoteAddrs []netip.AddrPort) (n int, err error
 }
 
 func disconnect(parent int, remoteAddrs []netip.AddrPort) (n int, err error) {
-	sockets, err := socketsTo(remoteAddrs)
+	sockets, err := findSocketsTo(remoteAddrs)
 	if err != nil || len(sockets) == 0 {
 		return 0, err
 	}
@@ -40,8 +40,8 @@ func disconnect(parent int, remoteAddrs []netip.AddrPort) (n int, err error) {
 		}
 		fds, _ := p.FileDescriptors() // The process may have exited.
 		for _, fd := range fds {
-			if name := openFile(p.PID, int(fd)); sockets[name] {
-				switch failed := shutSocket(p.PID, int(fd), name); {
+			if name := readFDTarget(p.PID, int(fd)); sockets[name] {
+				switch failed := shutdownSocket(p.PID, int(fd), name); {
 				case failed == nil:
 					n++
 				case !errors.Is(failed, unix.ESRCH) && !errors.Is(failed, unix.EBADF) &&
@@ -56,7 +56,7 @@ func disconnect(parent int, remoteAddrs []netip.AddrPort) (n int, err error) {
 
 // findSocketsTo returns the TCP sockets that are connected or connecting to addrs. Each key is a socket's link target
 // in /proc/PID/fd.
-func socketsTo(addrs []netip.AddrPort) (map[string]bool, error) {
+func findSocketsTo(addrs []netip.AddrPort) (map[string]bool, error) {
 	proc, err := procfs.NewDefaultFS()
 	if err != nil {
 		return nil, err
@@ -81,13 +81,13 @@ func socketsTo(addrs []netip.AddrPort) (map[string]bool, error) {
 
 func socketName(inode uint64) string { return fmt.Sprintf("socket:[%d]", inode) }
 
-func openFile(pid, fd int) string {
+func readFDTarget(pid, fd int) string {
 	name, _ := os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", pid, fd))
 	return name
 }
 
-// shutSocket shuts down a socket of another process. It returns EBADF if the descriptor has been reused.
-func shutSocket(pid, fd int, name string) error {
+// shutdownSocket shuts down a socket of another process. It returns EBADF if the descriptor has been reused.
+func shutdownSocket(pid, fd int, name string) error {
 	process, err := unix.PidfdOpen(pid, 0)
 	if err != nil {
 		return os.NewSyscallError("pidfd_open", err)

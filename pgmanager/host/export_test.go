@@ -9,7 +9,7 @@ func (h *Host) RunningPrograms() *atomic.Int32 { return &h.runningPrograms }
 func (s *Sessions) Spare() chan spareSession { return s.spare }
 
 const (
-	AllInUse   = allInUse
+	AllInUse   = tooManyConnections
 	FallbackDB = fallbackDB
 	NoProcess  = noProcess
 )

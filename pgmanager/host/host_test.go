@@ -35,7 +35,7 @@ func TestTitleIs(t *testing.T) {
 		{"vim walreceiver", false},
 		{"postgres: n1: walreceivers db", false},
 	} {
-		if got := titleIs(tc.title, "walreceiver"); got != tc.want {
+		if got := titleHasKind(tc.title, "walreceiver"); got != tc.want {
 			t.Errorf("%q: %v", tc.title, got)
 		}
 	}

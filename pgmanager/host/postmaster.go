@@ -114,22 +114,24 @@ func (pm *Postmaster) SendSIGHUP(pid int) error {
 }
 
 // terminatePollInterval is how often terminateChildren checks whether the signalled processes have exited.
-const endPoll = 2 * time.Millisecond
+const terminatePollInterval = 2 * time.Millisecond
 
 // TerminateWALReceiver terminates the walreceiver and waits until it has exited. PostgreSQL starts a new one that could
 // acknowledge commits, unless the caller has first cleared primary_conninfo and dropped the replication credentials.
-func (pm *Postmaster) EndReceiver(ctx context.Context) error {
-	return pm.endChildren(ctx, "walreceiver")
+func (pm *Postmaster) TerminateWALReceiver(ctx context.Context) error {
+	return pm.terminateChildren(ctx, "walreceiver")
 }
 
 // TerminateWALSenders terminates all walsenders with signals, without using SQL. A fast shutdown would wait for them.
-func (pm *Postmaster) EndSenders(ctx context.Context) error { return pm.endChildren(ctx, "walsender") }
+func (pm *Postmaster) TerminateWALSenders(ctx context.Context) error {
+	return pm.terminateChildren(ctx, "walsender")
+}
 
 // terminateChildren sends SIGTERM to the postmaster's children of one kind, such as "walsender", until none is left. It
 // repeats the signal, because a walsender with a full socket buffer blocks while sending its error message.
-func (pm *Postmaster) endChildren(ctx context.Context, kind string) (err error) {
+func (pm *Postmaster) terminateChildren(ctx context.Context, kind string) (err error) {
 	defer errutil.WrapResult(&err, "end the %s", kind)
-	tick := time.NewTicker(endPoll)
+	tick := time.NewTicker(terminatePollInterval)
 	defer tick.Stop()
 	for {
 		pids, err := pm.FindChildren(kind)
@@ -156,7 +158,7 @@ func terminate(pid int, kind string) error {
 		return nil // gone
 	}
 	defer p.Release() //nolint:errcheck // nothing to lose
-	if !isKind(pid, kind) {
+	if !isProcessOfKind(pid, kind) {
 		return nil
 	}
 	if err := p.Signal(syscall.SIGTERM); err != nil && !errors.Is(err, os.ErrProcessDone) {
@@ -180,7 +182,7 @@ func (pm *Postmaster) FindChildren(kind string) ([]int, error) {
 	var out []int
 	for _, e := range entries {
 		pid, err := strconv.Atoi(e.Name())
-		if err == nil && isLivingChild(pid, parent) && isKind(pid, kind) {
+		if err == nil && isLivingChild(pid, parent) && isProcessOfKind(pid, kind) {
 			out = append(out, pid)
 		}
 	}
@@ -195,7 +197,7 @@ func isLivingChild(pid, parent int) bool {
 }
 
 // isProcessOfKind reports whether the title of a process has the form "postgres: <cluster_name>: <kind> ...".
-func isKind(pid int, kind string) bool { return titleIs(ReadProcessTitle(pid), kind) }
+func isProcessOfKind(pid int, kind string) bool { return titleHasKind(ReadProcessTitle(pid), kind) }
 
 // ReadProcessTitle returns the command line of a process, or "" if the process has ended.
 func ReadProcessTitle(pid int) string {
@@ -205,7 +207,7 @@ func ReadProcessTitle(pid int) string {
 
 // titleHasKind reports whether a PostgreSQL process title names the given kind of process. It accepts any cluster_name,
 // because an adopted server keeps its old name until it is restarted.
-func titleIs(title, kind string) bool {
+func titleHasKind(title, kind string) bool {
 	rest, ok := strings.CutPrefix(title, "postgres: ")
 	return ok && (strings.HasPrefix(rest+" ", kind+" ") || strings.Contains(rest+" ", ": "+kind+" "))
 }

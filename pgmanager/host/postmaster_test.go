@@ -32,7 +32,7 @@ func TestEndSendersLetsAShutdownEnd(t *testing.T) {
 	if _, ok := p.Host.Postmaster.Running(); !ok {
 		t.Skip("the shutdown did not wait for the frozen standby")
 	}
-	p.Must(p.Host.Postmaster.EndSenders(p.Ctx()))
+	p.Must(p.Host.Postmaster.TerminateWALSenders(p.Ctx()))
 	server := p.Cmd
 	p.End(syscall.SIGINT)
 	c, err := p.Host.ControlData(p.Ctx())

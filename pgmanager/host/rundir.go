@@ -27,7 +27,7 @@ const (
 	PostgresOwned                      // PostgreSQL owns the file, as it requires for keys; the content is not trusted
 )
 
-func modeFor(h *Host, access FileAccess) (uid, gid uint32, mode fs.FileMode) {
+func chooseOwnerAndMode(h *Host, access FileAccess) (uid, gid uint32, mode fs.FileMode) {
 	switch {
 	case os.Geteuid() != 0:
 		return uint32(os.Geteuid()), uint32(os.Getegid()), 0o600
@@ -41,7 +41,7 @@ func modeFor(h *Host, access FileAccess) (uid, gid uint32, mode fs.FileMode) {
 
 // WriteRunFile durably writes a file in the run directory.
 func (h *Host) WriteRunFile(path string, content []byte, access FileAccess) error {
-	uid, gid, mode := modeFor(h, access)
+	uid, gid, mode := chooseOwnerAndMode(h, access)
 	return account.WithOwnRights(func() error {
 		return writeAtomically(path, content, mode, func(f *os.File) error { return f.Chown(int(uid), int(gid)) })
 	})
@@ -50,7 +50,7 @@ func (h *Host) WriteRunFile(path string, content []byte, access FileAccess) erro
 // UpdateRunFile durably writes a file in the run directory, unless the file already has the same content, owner and
 // mode. It reports whether it has written the file.
 func (h *Host) UpdateRunFile(path string, content []byte, access FileAccess) (changed bool, err error) {
-	uid, _, mode := modeFor(h, access)
+	uid, _, mode := chooseOwnerAndMode(h, access)
 	if st, err := os.Lstat(path); err == nil && st.Mode() == mode && account.Owner(st) == uid {
 		old, err := h.ReadConfFile(path)
 		if err == nil && bytes.Equal(old, content) {

@@ -127,7 +127,7 @@ func (s *Sessions) login(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, e
 		switch code := pgsql.State(err); {
 		case cfg.Database == MaintenanceDB && (code == noDatabase || code == closedDatabase):
 			cfg.Database = fallbackDB
-		case code == allInUse && cfg.RuntimeParams[ReplicationParam] == "":
+		case code == tooManyConnections && cfg.RuntimeParams[ReplicationParam] == "":
 			// Walsenders support only the simple query protocol.
 			cfg.RuntimeParams[ReplicationParam], cfg.DefaultQueryExecMode = "database", pgx.QueryExecModeSimpleProtocol
 		case IsLoginRefused(err):
@@ -143,12 +143,12 @@ func (s *Sessions) login(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, e
 
 // These are the SQLSTATE codes with which a server refuses a session.
 const (
-	refusedLogin    = "28000" // no line in pg_hba.conf, no such role, or NOLOGIN
-	invalidPassword = "28P01"
-	noPrivilege     = "42501" // only a superuser may use the session's settings
-	noDatabase      = "3D000"
-	closedDatabase  = "55000"
-	allInUse        = "53300"
+	refusedLogin       = "28000" // no line in pg_hba.conf, no such role, or NOLOGIN
+	invalidPassword    = "28P01"
+	noPrivilege        = "42501" // only a superuser may use the session's settings
+	noDatabase         = "3D000"
+	closedDatabase     = "55000"
+	tooManyConnections = "53300"
 )
 
 // IsLoginRefused reports whether a server has refused the role or its password.
@@ -240,7 +240,7 @@ func (s *Sessions) Borrow(ctx context.Context) (*pgx.Conn, func(error), error) {
 	select {
 	case idle := <-s.spare:
 		if idle.pid == pid && idle.Conn.Ping(ctx) == nil {
-			return idle.Conn, func(err error) { s.giveBack(idle, err) }, nil
+			return idle.Conn, func(err error) { s.releaseSession(idle, err) }, nil
 		}
 		pgsql.Close(idle.Conn)
 	default:
@@ -254,7 +254,7 @@ func (s *Sessions) Borrow(ctx context.Context) (*pgx.Conn, func(error), error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	return c, func(err error) { s.giveBack(spareSession{c, pid}, err) }, nil
+	return c, func(err error) { s.releaseSession(spareSession{c, pid}, err) }, nil
 }
 
 // borrowMonitoring returns the open monitoring session and a function that releases it, or nil. It is the last resort
@@ -274,7 +274,7 @@ func (s *Sessions) borrowMonitoring(ctx context.Context) (*pgx.Conn, func(error)
 
 // releaseSession caches a session for reuse if it is idle and still has its privileges. Otherwise it closes the
 // session.
-func (s *Sessions) giveBack(idle spareSession, err error) {
+func (s *Sessions) releaseSession(idle spareSession, err error) {
 	if s.IsUsualLogin(idle.Conn) && !idle.Conn.IsClosed() && idle.Conn.PgConn().TxStatus() == 'I' &&
 		pgsql.State(err) != noPrivilege {
 		select {

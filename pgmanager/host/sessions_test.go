@@ -175,7 +175,7 @@ func TestReplicationRoleIsRepaired(t *testing.T) {
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	for _, harm := range []string{"NOLOGIN", "NOREPLICATION", "CONNECTION LIMIT 0", "VALID UNTIL '2020-01-01'", "PASSWORD 'x:y@z'"} {
 		p.SQL("ALTER ROLE repl " + harm)
-		s.Must(s.Host.Postmaster.EndReceiver(s.Ctx()))
+		s.Must(s.Host.Postmaster.TerminateWALReceiver(s.Ctx()))
 		_, err := p.Server.Maintain(p.Ctx(), true)
 		p.Must(err)
 		s.Eventually("streams again after "+harm, func(o pgmanager.Observation) bool { return o.Receiver != nil && o.Receiver.Status == "streaming" })
@@ -273,7 +273,7 @@ func TestMembersFromAnywhere(t *testing.T) {
 			p.Host.HBA = lines
 			elsewhere := settings.Desired{Phase: pgconf.Open, Nodes: []string{"short-name", "10.255.255.1"}, Security: pgconf.Required}
 			p.Apply(elsewhere)
-			s.Must(s.Host.Postmaster.EndReceiver(s.Ctx()))
+			s.Must(s.Host.Postmaster.TerminateWALReceiver(s.Ctx()))
 			s.Eventually("streams again", func(o pgmanager.Observation) bool { return o.Receiver != nil && o.Receiver.Status == "streaming" })
 			up := secureUpstream(p, s, pgconf.Required)
 			l, err := p.State.Read()

@@ -48,14 +48,14 @@ type Unfinished struct {
 	// Epoch is the epoch of the primary that is cloned.
 	Epoch fsm.Epoch `json:"epoch,omitzero"`
 	// IsPrefix means that the old data directory's WAL is a prefix of its group's WAL, so it holds no unique commits.
-	Prefix bool `json:"prefix,omitempty"`
+	IsPrefix bool `json:"prefix,omitempty"`
 	// RequestedSource is the source that an operator has chosen for the clone.
 	RequestedSource string `json:"requested_source,omitempty"`
 	// DeletionStamp is set while the old data directory is being deleted to make room. It is the timestamp in the name
 	// that the directory gets before its removal.
-	Delete string `json:"delete,omitempty"`
+	DeletionStamp string `json:"delete,omitempty"`
 	// ExternalLocations maps "pg_wal" and each tablespace OID to its location in the deleted data directory.
-	Places map[string]string `json:"places,omitempty"`
+	ExternalLocations map[string]string `json:"places,omitempty"`
 	// Error is the error of a failed rewind. It is empty if the rewind was interrupted.
 	Error string `json:"error,omitempty"`
 }
@@ -74,7 +74,7 @@ type LocalState struct {
 	MaintenanceIndex uint64      `json:"maintenance_index,omitempty"`
 	ReadySlots       *ReadySlots `json:"ready_slots,omitempty"`
 	// IncompleteDirs lists the directories of a clone or restore that is not complete. They are removed if it fails.
-	Scrap []string `json:"scrap,omitempty"`
+	IncompleteDirs []string `json:"scrap,omitempty"`
 	// Checkpoint is the latest checkpoint that was observed in the data directory.
 	Checkpoint fsm.LSN `json:"checkpoint,omitempty"`
 	// IsOlderCopy means that an older copy has replaced the data directory, so acknowledged commits may be missing.
@@ -86,9 +86,9 @@ type LocalState struct {
 	InstalledRestore string `json:"installed_restore,omitempty"`
 
 	// DirectoryID is the birth time of PG_VERSION, which distinguishes the data directory from its copies.
-	Directory string      `json:"directory,omitempty"`
-	Flushed   FlushRecord `json:"flushed,omitzero"`
-	Revision  string      `json:"revision,omitempty"` // changes randomly with every write, see FlushUpdate
+	DirectoryID string      `json:"directory,omitempty"`
+	Flushed     FlushRecord `json:"flushed,omitzero"`
+	Revision    string      `json:"revision,omitempty"` // changes randomly with every write, see FlushUpdate
 	// ShortenedEpoch is set when a primary was started with less WAL than it had flushed before. It is the epoch that
 	// created the affected timeline. IsOlderCopy then stays set on the primary until the node is elected again, or
 	// until an operator ends maintenance mode.
@@ -246,7 +246,7 @@ func (s *StateStore) MarkFinished(systemID string, lineage map[fsm.Timeline]fsm.
 		l.Lineage = lineage
 		l.SystemID, l.Unfinished, l.ReadySlots = systemID, nil, nil
 		l.Checkpoint, l.IsOlderCopy, l.OlderCopyID = 0, false, ""
-		l.Directory, l.Flushed = "", FlushRecord{}
+		l.DirectoryID, l.Flushed = "", FlushRecord{}
 		return nil
 	})
 }
@@ -274,11 +274,11 @@ type Swap struct {
 // SetAsideNote describes an old data directory that a clone or restore has replaced, and that was renamed instead of
 // deleted. The note is stored as a JSON file in that directory.
 type SetAsideNote struct {
-	At  time.Time `json:"at"`
-	For string    `json:"replaced_by_clone_of"` // host:port of the clone's source
+	At         time.Time `json:"at"`
+	ReplacedBy string    `json:"replaced_by_clone_of"` // host:port of the clone's source
 	// IsPrefix means that all WAL in the directory came from the primary of that time, so it holds no unique commits.
-	Prefix  bool                       `json:"prefix"`
-	Lineage map[fsm.Timeline]fsm.Epoch `json:"lineage,omitempty"` // the epoch that created each timeline
+	IsPrefix bool                       `json:"prefix"`
+	Lineage  map[fsm.Timeline]fsm.Epoch `json:"lineage,omitempty"` // the epoch that created each timeline
 }
 
 // FlushRecord records how far the server has flushed its WAL, so that a later loss of WAL can be detected. A clone, a
@@ -290,7 +290,7 @@ type FlushRecord struct {
 	// BootID is the kernel's boot ID at the time when the server last had all WAL of its group. While the boot ID is
 	// unchanged, no power failure can have lost a write, so a gap in the WAL means corruption. BootID is empty until
 	// the server has caught up once.
-	Boot string `json:"boot,omitempty"`
+	BootID string `json:"boot,omitempty"`
 }
 
 // LimitTo returns how much of the recorded WAL belongs to the timeline history h. The result is the recorded LSN, or

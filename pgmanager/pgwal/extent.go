@@ -88,7 +88,7 @@ func (f *timelineReader) findRecordsAfterGap(
 	scanner pgconf.WALScanner, intact fsm.LSN, record host.FlushRecord,
 ) fsm.LSN {
 	const searchLimit = 16 << 20 // bytes of each segment
-	if record.Boot == "" {
+	if record.BootID == "" {
 		return 0
 	}
 	entries, _ := f.dir.listFiles() // Without a listing there is no evidence.
@@ -102,7 +102,7 @@ func (f *timelineReader) findRecordsAfterGap(
 			return found
 		}
 	}
-	if record.Boot != BootID() {
+	if record.BootID != BootID() {
 		return 0
 	}
 	return scanner.FindRecordsBehindGap(f.history, intact, min(intact-intact%f.Size+f.Size, intact+searchLimit))

@@ -83,7 +83,7 @@ func TestWALLoss(t *testing.T) {
 	last := p.Answer().Position
 	s.Eventually("has recorded its flush position", func(pgmanager.Observation) bool {
 		l, err := s.State.Read()
-		return err == nil && l.Flushed.LSN >= last && l.Flushed.Boot != ""
+		return err == nil && l.Flushed.LSN >= last && l.Flushed.BootID != ""
 	})
 	s.Must(s.Applier.ClearUpstream(s.Ctx(), detached))
 	o := s.Answer()
@@ -104,8 +104,8 @@ func TestWALLoss(t *testing.T) {
 	}
 	remove := func(file string, _ int64) error { return os.Rename(file, file+".away") }
 	none := damage{late, func(string, int64) error { return nil }}
-	recorded, sameBoot := host.FlushRecord{Timeline: o.Timeline, LSN: last}, host.FlushRecord{Boot: pgwal.BootID()}
-	afterPowerCut := host.FlushRecord{Boot: "an earlier boot"}
+	recorded, sameBoot := host.FlushRecord{Timeline: o.Timeline, LSN: last}, host.FlushRecord{BootID: pgwal.BootID()}
+	afterPowerCut := host.FlushRecord{BootID: "an earlier boot"}
 	for _, tc := range []struct {
 		name     string
 		damage   damage

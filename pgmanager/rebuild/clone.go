@@ -34,7 +34,7 @@ type Cloner struct {
 type CloneMethod struct {
 	Backup          *CloneBackup // the backup to restore instead of running pg_basebackup
 	MaxRate         int64        // the rate of pg_basebackup in bytes per second; 0 means no limit
-	OneCopy         datadir.OneCopy
+	DeletePolicy    datadir.DeletePolicy
 	Primary         *host.Upstream // the primary, with this node's slot; nil if the source is the primary
 	RequestedSource string         // the operator's choice of source, which is saved for a restarted agent
 }
@@ -76,13 +76,13 @@ func (c *Cloner) clone(ctx context.Context, up Source, prefix bool, progress Pro
 	if err != nil {
 		return err
 	}
-	if err := c.Data.RemoveScrap(true); err != nil {
+	if err := c.Data.RemoveIncompleteDirs(true); err != nil {
 		return fmt.Errorf("remove the rest of an interrupted clone: %w", err)
 	}
 	if err := c.Data.FinishDelete(); err != nil {
 		return err
 	}
-	l, err := c.Data.MakeRoom(ctx, src.Footprint, up.Method.OneCopy)
+	l, err := c.Data.MakeRoom(ctx, src.Footprint, up.Method.DeletePolicy)
 	if err != nil {
 		return err
 	}
@@ -96,7 +96,7 @@ func (c *Cloner) clone(ctx context.Context, up Source, prefix bool, progress Pro
 		return err
 	}
 	if l.DeletesOld {
-		if err := c.deleteOld(ctx, up.primary(), l, note); err != nil {
+		if err := c.deleteOldDataDir(ctx, up.primary(), l, note); err != nil {
 			return err
 		}
 	}
@@ -123,12 +123,12 @@ func (c *Cloner) fillClone(
 	ctx context.Context, up Source, src SourceInfo, l datadir.Layout, progress ProgressFunc,
 ) (fsm.Timeline, error) {
 	if b := up.Method.Backup; b != nil {
-		if err := c.fromBackup(ctx, up.primary(), *b, l, progress); err != nil {
+		if err := c.fillFromBackup(ctx, up.primary(), *b, l, progress); err != nil {
 			return 0, fmt.Errorf("%w: %w", ErrFromBackup, err)
 		}
 		return b.Spec.Timeline, nil
 	}
-	if err := c.baseBackup(ctx, up, src.slotFree, l, progress); err != nil {
+	if err := c.runBaseBackup(ctx, up, src.isSlotUsable, l, progress); err != nil {
 		return 0, err
 	}
 	if err := c.copyUnarchivedWAL(ctx, up.Upstream, l.Dir); err != nil { // The clone is still usable.
@@ -144,7 +144,7 @@ func (c *Cloner) fillClone(
 	return fsm.Timeline(n), errutil.Wrap(err, "read backup_label")
 }
 
-func (c *Cloner) baseBackup(
+func (c *Cloner) runBaseBackup(
 	ctx context.Context, up Source, useSlot bool, l datadir.Layout, progress ProgressFunc,
 ) error {
 	cmd, done, err := c.baseBackupCommand(up, append(l.BaseBackupArgs(), "-D", l.Dir, "-X", "stream", "-P")...)
@@ -155,7 +155,7 @@ func (c *Cloner) baseBackup(
 	if useSlot {
 		cmd.Args = append(cmd.Args, "-S", up.Slot)
 	}
-	cmd.OnLine = progressLines(progress)
+	cmd.OnLine = newProgressParser(progress)
 	_, err = c.Host.Run(ctx, cmd)
 	return err
 }
@@ -168,7 +168,7 @@ func (c *Cloner) baseBackupCommand(up Source, args ...string) (cmd host.Command,
 	if rate := up.Method.MaxRate; rate > 0 {
 		args = append(args, fmt.Sprintf("--max-rate=%dk", rate>>10))
 	}
-	env := append(linkEnv(c.Host.Config, up.Upstream, c.Host.TLSFilePaths().Replication), pass...)
+	env := append(connectionEnv(c.Host.Config, up.Upstream, c.Host.TLSFilePaths().Replication), pass...)
 	return host.Command{Name: "pg_basebackup", Args: args, Env: env, CancelSignal: syscall.SIGKILL}, cleanup, err
 }
 
@@ -178,7 +178,7 @@ func (c *Cloner) CheckSpace(ctx context.Context, source Source) error {
 	src, err := InspectSource(ctx, c.Sessions, source.Upstream)
 	var l datadir.Layout
 	if err == nil {
-		l, err = c.Data.PlanClone(ctx, src.Footprint, source.Method.OneCopy)
+		l, err = c.Data.PlanClone(ctx, src.Footprint, source.Method.DeletePolicy)
 	}
 	if err == nil {
 		_, err = c.Data.CheckFits(l)

@@ -35,7 +35,7 @@ type CloneBackup struct {
 // fillFromBackup restores a backup into the layout's directories. It then has the primary write a checkpoint, and
 // replays archived WAL up to that checkpoint. The new directory therefore has every commit that this node has ever
 // acknowledged, and no WAL that is missing from the archive.
-func (c *Cloner) fromBackup(
+func (c *Cloner) fillFromBackup(
 	ctx context.Context, primary host.Upstream, b CloneBackup, l datadir.Layout, progress ProgressFunc,
 ) error {
 	var watching sync.WaitGroup
@@ -48,7 +48,7 @@ func (c *Cloner) fromBackup(
 		return err
 	}
 	p := b.Spec
-	p.To, p.Point = time.Now(), "matriarch clone "+l.Stamp
+	p.TargetTime, p.RestorePoint = time.Now(), "matriarch clone "+l.Stamp
 	checkpoint, end, err := c.writeRestorePoint(ctx, primary, p)
 	if err != nil {
 		return fmt.Errorf("write a restore point on the primary: %w", err)
@@ -81,7 +81,7 @@ func (c *Cloner) writeRestorePoint(
 	}
 	var tl fsm.Timeline
 	err = conn.QueryRow(ctx, `SELECT timeline_id, (checkpoint_lsn - '0/0')::int8,
-		(pg_create_restore_point($1) - '0/0')::int8 FROM pg_control_checkpoint()`, p.Point).Scan(&tl, &checkpoint, &end)
+		(pg_create_restore_point($1) - '0/0')::int8 FROM pg_control_checkpoint()`, p.RestorePoint).Scan(&tl, &checkpoint, &end)
 	if err != nil {
 		return 0, 0, err
 	}
@@ -164,7 +164,7 @@ func (c *Cloner) watchBackup(
 		if err != nil {
 			return err
 		}
-		if size, n := c.Data.SizeOf(ctx, rec.Scrap...), u.segments.Load(); size != bytes || n != segments {
+		if size, n := c.Data.SizeOf(ctx, rec.IncompleteDirs...), u.segments.Load(); size != bytes || n != segments {
 			bytes, segments, moved = size, n, time.Now()
 		}
 		if progress != nil {

@@ -14,12 +14,12 @@ import (
 )
 
 // otherStandbyTimeout is how long a clone that deletes the old data first waits for another standby to catch up.
-const secondCopyWait = time.Minute
+const otherStandbyTimeout = time.Minute
 
 // awaitOtherStandby waits until another standby has flushed the primary's current WAL, or until no other standby is
 // connected. It runs before the local data is deleted, because this node may be the only standby that has a commit.
-func (c *Cloner) awaitSecondCopy(ctx context.Context, primary host.Upstream) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, secondCopyWait,
+func (c *Cloner) awaitOtherStandby(ctx context.Context, primary host.Upstream) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, otherStandbyTimeout,
 		errors.New("all of them lag behind: try again when one has caught up"))
 	defer cancel()
 	conn, err := c.Sessions.ConnectTo(ctx, primary)
@@ -43,16 +43,16 @@ func (c *Cloner) awaitSecondCopy(ctx context.Context, primary host.Upstream) err
 // deleteOldDataDir deletes the data directory to make room for the clone. It first records the deletion in the local
 // state, so that a half-deleted directory is never started, and so that the locations of pg_wal and the tablespaces are
 // remembered.
-func (c *Cloner) deleteOld(ctx context.Context, primary host.Upstream, l datadir.Layout, note host.SetAsideNote) error {
-	if !note.Prefix {
+func (c *Cloner) deleteOldDataDir(ctx context.Context, primary host.Upstream, l datadir.Layout, note host.SetAsideNote) error {
+	if !note.IsPrefix {
 		return fmt.Errorf("delete %s: it may have writes that the primary lacks: look at it, "+
 			"then move or delete it yourself", c.Host.DataDir)
 	}
-	if err := c.awaitSecondCopy(ctx, primary); err != nil {
+	if err := c.awaitOtherStandby(ctx, primary); err != nil {
 		return fmt.Errorf("wait until another standby has this node's WAL: %w", err)
 	}
 	err := c.State.Update(func(rec *host.LocalState) error {
-		rec.Unfinished.OldDataIntact, rec.Unfinished.Delete, rec.Unfinished.Places = false, l.Stamp, l.Places
+		rec.Unfinished.OldDataIntact, rec.Unfinished.DeletionStamp, rec.Unfinished.ExternalLocations = false, l.Stamp, l.OldLocations
 		return ctx.Err() // An election cancels the clone because it needs the old data, so do not delete.
 	})
 	if err != nil {

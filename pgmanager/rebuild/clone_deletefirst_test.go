@@ -44,7 +44,7 @@ func TestCloneMethods(t *testing.T) {
 		whole()
 	}
 
-	up.Method = rebuild.CloneMethod{OneCopy: datadir.DeleteFirst, MaxRate: 500 << 20}
+	up.Method = rebuild.CloneMethod{DeletePolicy: datadir.DeleteFirst, MaxRate: 500 << 20}
 	pgtest.Contains(t, s.Cloner.Clone(s.Ctx(), up, false, nil), "writes that the primary lacks")
 	whole()
 
@@ -65,7 +65,7 @@ func TestCloneMethods(t *testing.T) {
 	other.Must(syscall.Kill(receiver, syscall.SIGCONT))
 	s.Must(<-cloned)
 	s.Follow(p, pgtest.Epoch(1))
-	if aside := s.Data.AsidePaths(); len(aside) > 0 {
+	if aside := s.Data.ListSetAsidePaths(); len(aside) > 0 {
 		t.Errorf("a second copy is there: %v", aside)
 	}
 	if log, err := os.ReadFile(p.Host.ServerLogFile); !strings.Contains(string(log), "MAX_RATE 512000") {

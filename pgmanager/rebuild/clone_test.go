@@ -168,9 +168,9 @@ func TestCloneKeepsTheLayout(t *testing.T) {
 			t.Fatalf("set aside: %+v", all)
 		}
 		aside = append(aside, all[0].Path)
-		live, err := s.Data.ListParts(s.Host.DataDir)
+		live, err := s.Data.ListExternalDirs(s.Host.DataDir)
 		s.Must(err)
-		kept, err := s.Data.ListParts(all[0].Path)
+		kept, err := s.Data.ListExternalDirs(all[0].Path)
 		s.Must(err)
 		if len(live) != 2 || len(kept) != 2 {
 			t.Fatalf("live %v, kept %v", live, kept)
@@ -205,7 +205,7 @@ func TestSetAsideLimit(t *testing.T) {
 	clone := func(prefix bool) error {
 		return s.Cloner.Clone(s.Ctx(), rebuild.Source{Upstream: p.Upstream(s, pgtest.Epoch(1))}, prefix, nil)
 	}
-	asides := func() []datadir.Aside {
+	asides := func() []datadir.SetAsideDir {
 		t.Helper()
 		all, err := s.Data.ListSetAside()
 		s.Must(err)
@@ -218,20 +218,20 @@ func TestSetAsideLimit(t *testing.T) {
 	s.Must(clone(true))  // [prefix]
 	s.Must(clone(false)) // [prefix, unique]
 	first := asides()
-	if len(first) != 2 || !first[0].Note.Prefix || first[1].Note.Prefix || first[0].Note.For == "" {
+	if len(first) != 2 || !first[0].Note.IsPrefix || first[1].Note.IsPrefix || first[0].Note.ReplacedBy == "" {
 		t.Fatalf("set aside: %+v", first)
 	}
 	s.Must(clone(false)) // the prefix goes: [unique, unique]
 	now := asides()
-	if len(now) != 2 || now[0].Path != first[1].Path || now[1].Note.Prefix {
+	if len(now) != 2 || now[0].Path != first[1].Path || now[1].Note.IsPrefix {
 		t.Fatalf("set aside: %+v", now)
 	}
 	before, err := s.State.Read()
 	s.Must(err)
-	if err := clone(true); !errors.Is(err, datadir.ErrAsideFull) || !strings.Contains(err.Error(), "2 allowed") {
+	if err := clone(true); !errors.Is(err, datadir.ErrSetAsideLimit) || !strings.Contains(err.Error(), "2 allowed") {
 		t.Fatalf("a third clone: %v", err)
 	}
-	if err := s.Cloner.CheckSpace(s.Ctx(), rebuild.Source{Upstream: p.Upstream(s, pgtest.Epoch(1))}); !errors.Is(err, datadir.ErrAsideFull) {
+	if err := s.Cloner.CheckSpace(s.Ctx(), rebuild.Source{Upstream: p.Upstream(s, pgtest.Epoch(1))}); !errors.Is(err, datadir.ErrSetAsideLimit) {
 		t.Fatalf("asked before: %v", err)
 	}
 	after, err := s.State.Read()

@@ -56,7 +56,7 @@ func (i *Initializer) InitDB(ctx context.Context) (systemID string, err error) {
 	if err := i.State.MarkFinished(id, nil); err != nil {
 		return "", err
 	}
-	if err := i.Data.MoveIn(tmp); err != nil {
+	if err := i.Data.MoveIntoPlace(tmp); err != nil {
 		return "", err
 	}
 	i.Host.Log.Info("data directory initialised", "path", i.Host.DataDir, "system_id", id)
@@ -140,7 +140,7 @@ func (i *Initializer) CreateScratchCluster(
 	if err := i.Data.CreateSibling(dir); err != nil {
 		return "", nil, nil, err
 	}
-	remove = func() error { return i.Data.RemoveBeside(p, dir) }
+	remove = func() error { return i.Data.RemoveSibling(p, dir) }
 	if _, err = i.Host.RunTool(ctx, "initdb", "--no-sync", "-D", dir); err == nil {
 		control, err = i.Host.ReadSmallFile(filepath.Join(dir, "global", "pg_control"))
 	}

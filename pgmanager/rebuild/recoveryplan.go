@@ -42,8 +42,8 @@ const (
 
 // WALEndsEarlyError means that the archived WAL ends before the target of a recovery.
 type WALEndsEarlyError struct {
-	At   fsm.LSN   // the end of the last segment that could be read; 0 if there was none
-	Last time.Time // the latest time that can be restored from this backup; zero if there is none
+	EndLSN     fsm.LSN   // the end of the last segment that could be read; 0 if there was none
+	LatestTime time.Time // the latest time that can be restored from this backup; zero if there is none
 
 	// InvalidAfter is the end of the last valid record, if an invalid record follows it. Otherwise it is 0.
 	InvalidAfter fsm.LSN
@@ -52,17 +52,17 @@ type WALEndsEarlyError struct {
 }
 
 func (e *WALEndsEarlyError) Error() string {
-	text := fmt.Sprintf("the archived WAL ends at %s, before the target", e.At)
+	text := fmt.Sprintf("the archived WAL ends at %s, before the target", e.EndLSN)
 	switch {
 	case e.InvalidAfter != 0:
 		text = fmt.Sprintf("the archived WAL has an invalid record after %s", e.InvalidAfter)
 	case e.MissingSegment != "":
 		text = fmt.Sprintf("WAL segment %s is missing from the archive", e.MissingSegment)
 	}
-	if e.Last.IsZero() {
+	if e.LatestTime.IsZero() {
 		return text
 	}
-	return text + ": repair the archive, or choose a target up to " + e.Last.Format(time.RFC3339Nano)
+	return text + ": repair the archive, or choose a target up to " + e.LatestTime.Format(time.RFC3339Nano)
 }
 
 // planRecovery scans the WAL from the start of the unpacked backup to the recovery target, and returns the exact stop
@@ -86,7 +86,7 @@ func (u *unpackedBackup) planRecovery(
 		Open: func(start fsm.LSN) (*os.File, error) { return wal.openSegment(ctx, start) },
 	}
 	defer r.Close()
-	plan.WALScan, err = pgconf.ScanWAL(backup, pgconf.RecoveryTarget{Time: p.To, Name: p.Point}, r.ReadBuffered)
+	plan.WALScan, err = pgconf.ScanWAL(backup, pgconf.RecoveryTarget{Time: p.TargetTime, Name: p.RestorePoint}, r.ReadBuffered)
 	if err = errors.Join(err, r.Err); err != nil {
 		return plan, fmt.Errorf("read the archived WAL: %w", err)
 	}
@@ -110,12 +110,12 @@ func (w *archivedWAL) checkReachesTarget(p RestoreSpec, scan pgconf.WALScan, rea
 		}
 		return nil
 	}
-	early := &WALEndsEarlyError{At: readEnd}
+	early := &WALEndsEarlyError{EndLSN: readEnd}
 	if scan.Consistent {
-		early.Last = scan.LastTime
+		early.LatestTime = scan.LastTime
 	}
 	// A target time after the last record is accepted only if the caller knows where the archive ends.
-	acceptsEnd := p.Point == "" && (p.To.IsZero() || p.ArchiveEnd != 0)
+	acceptsEnd := p.RestorePoint == "" && (p.TargetTime.IsZero() || p.ArchiveEnd != 0)
 	switch {
 	case !nextIsMissing && !w.endsAtFork(scan.ValidEnd): // Only complete segments are archived.
 		early.InvalidAfter = cmp.Or(scan.ValidEnd, readEnd-fsm.LSN(w.size))
@@ -131,7 +131,7 @@ func (s *Staging) readBackupState(ctx context.Context, dir string) (b pgconf.Bac
 	if b.Control, err = s.Host.ControlDataOf(ctx, dir); err != nil {
 		return b, err
 	}
-	b.Origins = s.Host.ReadOrigins(dir)
+	b.Origins = s.Host.ReadReplicationOrigins(dir)
 	b.Label, err = s.Host.ReadSmallFile(filepath.Join(dir, "backup_label"))
 	if errors.Is(err, fs.ErrNotExist) {
 		b.Label, err = nil, nil
@@ -156,7 +156,7 @@ func (s *Staging) recoverySettings(dir string, scan pgconf.WALScan) (map[string]
 // dataSettings returns the settings that a server needs to run on a data directory without any configuration file, such
 // as max_connections from pg_control. The argument origins is the number of replication origins.
 func (s *Staging) dataSettings(dir string, control pgconf.ControlData, origins int) map[string]string {
-	values := formatSettings(control)
+	values := controlFileSettings(control)
 	slots, _ := s.Host.Account.ReadDir(filepath.Join(dir, "pg_replslot")) // Most backup tools leave the slots out.
 	for _, l := range settings.Limits {
 		need := l.Required(control)
@@ -173,7 +173,7 @@ func (s *Staging) dataSettings(dir string, control pgconf.ControlData, origins i
 
 // controlFileSettings returns the settings that pg_control requires to differ from PostgreSQL's defaults: the WAL size
 // settings for large segments, and track_commit_timestamp. Limits such as max_connections are not included.
-func formatSettings(control pgconf.ControlData) map[string]string {
+func controlFileSettings(control pgconf.ControlData) map[string]string {
 	const defaultMinWAL, defaultMaxWAL = 80, 1024 // MB
 	settings := map[string]string{}
 	twoSegments := int(2 * control.SegmentSize >> 20)
@@ -243,8 +243,8 @@ func (s *Staging) recoveryArgs(dir string, p RestoreSpec, plan recoveryPlan, sou
 		"restore_command": s.Host.WALClient + " " + string(source) + " %f %p",
 	}
 	// The archive may have grown since the scan, so even a recovery to its end needs a target.
-	if p.Point != "" {
-		settings["recovery_target_name"] = p.Point
+	if p.RestorePoint != "" {
+		settings["recovery_target_name"] = p.RestorePoint
 	} else {
 		settings["recovery_target_lsn"] = plan.LastRecord.String()
 	}

@@ -144,15 +144,15 @@ func TestRecoverySettingsComeFromWAL(t *testing.T) {
 	_, _, err := b.Server.SwitchWAL(b.Ctx())
 	b.Must(err)
 
-	b.wantRestored(rebuild.RestoreSpec{To: target}, host.MaintenanceDB, `SELECT concat_ws(' ',
+	b.wantRestored(rebuild.RestoreSpec{TargetTime: target}, host.MaintenanceDB, `SELECT concat_ws(' ',
 		(SELECT count(*) FROM pg_replication_origin_status), (SELECT gid FROM pg_prepared_xacts),
 		(SELECT pg_xact_commit_timestamp(xmin) IS NOT NULL FROM public.t))`, "25 many locks t")
 
 	// A separate cluster has none of the original's parameters, and has to start all the same.
 	b.End(syscall.SIGINT)
 	b.Must(os.RemoveAll(b.Host.DataDir))
-	_, err = b.Restorer.SeparateFromOrigin(b.Host.DataDir + datadir.RestoreSuffix)
-	b.Must(errors.Join(err, b.Restorer.InstallSeparateCopy(b.Ctx())))
+	_, err = b.Restorer.RemoveOriginSettings(b.Host.DataDir + datadir.RestoreSuffix)
+	b.Must(errors.Join(err, b.Restorer.InstallOtherClusterCopy(b.Ctx())))
 	b.Start()
 	b.Promote()
 	if !pgtest.Value[bool](b.Node, "SELECT pg_xact_commit_timestamp(xmin) IS NOT NULL FROM public.t") {
@@ -171,9 +171,9 @@ func TestRecoveryStopsAfterLastCommit(t *testing.T) {
 	_, end, err := b.Server.SwitchWAL(b.Ctx())
 	b.Must(err)
 
-	b.wantRestored(rebuild.RestoreSpec{To: beforeDrop}, "shop", "SELECT count(*) FROM public.t", "100")
+	b.wantRestored(rebuild.RestoreSpec{TargetTime: beforeDrop}, "shop", "SELECT count(*) FROM public.t", "100")
 	// No commit lies between the backup and this target, and CREATE DATABASE must leave no directory.
-	b.wantRestored(rebuild.RestoreSpec{To: afterBackup}, host.MaintenanceDB, `SELECT count(*) FROM pg_ls_dir('base') d
+	b.wantRestored(rebuild.RestoreSpec{TargetTime: afterBackup}, host.MaintenanceDB, `SELECT count(*) FROM pg_ls_dir('base') d
 		WHERE d <> 'pgsql_tmp' AND d NOT IN (SELECT oid::text FROM pg_database)`, "0")
 
 	// No commit follows the next targets.
@@ -183,12 +183,12 @@ func TestRecoveryStopsAfterLastCommit(t *testing.T) {
 	start := (end - 1) / size * size
 	last := b.WAL.LastTimestamp(fsm.WALFile{Timeline: 2, Start: start, End: start + size})
 	const shops = "SELECT count(*) FROM pg_database WHERE datname = 'shop'"
-	b.wantRestored(rebuild.RestoreSpec{To: last}, host.MaintenanceDB, shops, "0")
+	b.wantRestored(rebuild.RestoreSpec{TargetTime: last}, host.MaintenanceDB, shops, "0")
 	if fork, err := b.Restorer.ReadFork(b.Ctx()); err != nil || !fork.LastTime.Equal(last) {
 		t.Errorf("fork %+v, error %v; want the time of the last commit, %s", fork, err, last)
 	}
-	_, err = b.restore(rebuild.RestoreSpec{To: last.Add(time.Microsecond)}, "", "")
-	if short, ok := errors.AsType[*rebuild.WALEndsEarlyError](err); !ok || !short.Last.Equal(last) {
+	_, err = b.restore(rebuild.RestoreSpec{TargetTime: last.Add(time.Microsecond)}, "", "")
+	if short, ok := errors.AsType[*rebuild.WALEndsEarlyError](err); !ok || !short.LatestTime.Equal(last) {
 		t.Errorf("a target after the last commit, which is from %s: %v", last, err)
 	}
 }
@@ -208,9 +208,9 @@ func TestRecoveryKeepsTablespace(t *testing.T) {
 	sqlIn(b.Node, "shop", "TRUNCATE public.t")
 	const state = `SELECT concat_ws(' ', count(*), (SELECT count(*) FROM pg_ls_dir('pg_tblspc')),
 		(SELECT count(*) FROM pg_tablespace WHERE spcname = 'space')) FROM public.t`
-	b.wantRestored(rebuild.RestoreSpec{To: beforeMove}, "shop", state, "100 1 1")
-	b.wantRestored(rebuild.RestoreSpec{To: beforeDrop}, "shop", state, "100 1 1")
-	b.wantRestored(rebuild.RestoreSpec{To: beforeTruncate}, "shop", state, "100 0 0")
+	b.wantRestored(rebuild.RestoreSpec{TargetTime: beforeMove}, "shop", state, "100 1 1")
+	b.wantRestored(rebuild.RestoreSpec{TargetTime: beforeDrop}, "shop", state, "100 1 1")
+	b.wantRestored(rebuild.RestoreSpec{TargetTime: beforeTruncate}, "shop", state, "100 0 0")
 }
 
 // TestRestoreWithinDropDatabase holds DROP DATABASE at its checkpoint, while another transaction commits.
@@ -240,13 +240,13 @@ func TestRestoreWithinDropDatabase(t *testing.T) {
 	after := b.now()
 	b.SQL("DROP TABLE public.later")
 
-	_, err = b.restore(rebuild.RestoreSpec{To: during}, "", "")
+	_, err = b.restore(rebuild.RestoreSpec{TargetTime: during}, "", "")
 	pgtest.Contains(t, err, `database "shop" was being dropped`, "or earlier")
 	if b.Host.Exists(b.Host.DataDir + datadir.RestoreSuffix) {
 		t.Error("the refused copy was kept")
 	}
 	// The original had the invalid database at this time as well, so it must not prevent a restore.
-	b.wantRestored(rebuild.RestoreSpec{To: after}, host.MaintenanceDB, "SELECT datconnlimit FROM pg_database WHERE datname = 'shop'", "-2")
+	b.wantRestored(rebuild.RestoreSpec{TargetTime: after}, host.MaintenanceDB, "SELECT datconnlimit FROM pg_database WHERE datname = 'shop'", "-2")
 }
 
 func TestRestoreOpensEveryDatabase(t *testing.T) {
@@ -329,17 +329,17 @@ func TestInvalidRecordIsNotEndOfArchive(t *testing.T) {
 	for what, p := range map[string]rebuild.RestoreSpec{
 		"latest":                    p,
 		"latest, with an older end": {ArchiveEnd: p.ArchiveEnd - size},
-		"a time, without an end":    {To: b.now()},
-		"a restore point":           {Point: "later"},
+		"a time, without an end":    {TargetTime: b.now()},
+		"a restore point":           {RestorePoint: "later"},
 	} {
 		got, err := b.restore(p, "postgres", "SELECT count(*) FROM public.t")
 		early, ok := errors.AsType[*rebuild.WALEndsEarlyError](err)
 		if !ok || !strings.Contains(err.Error(), "invalid record") {
 			t.Fatalf("%s: restored %q rows with error %v, want an error about an invalid record", what, got, err)
 		}
-		last = early.Last
+		last = early.LatestTime
 	}
-	b.wantRestored(rebuild.RestoreSpec{To: last}, "postgres", "SELECT count(*) FROM public.t", "1")
+	b.wantRestored(rebuild.RestoreSpec{TargetTime: last}, "postgres", "SELECT count(*) FROM public.t", "1")
 }
 
 // TestGapIsNotEndOfArchive loses a segment after the position that the caller knows to be archived.
@@ -359,7 +359,7 @@ func TestGapIsNotEndOfArchive(t *testing.T) {
 	if !ok || early.MissingSegment != lost {
 		t.Fatalf("error %v, want one that names %s", err, lost)
 	}
-	p.To = early.Last
+	p.TargetTime = early.LatestTime
 	b.wantRestored(p, "postgres", "SELECT count(*) FROM public.t", "1")
 }
 

@@ -32,14 +32,14 @@ type Restorer struct {
 
 // RestoreSpec describes a point-in-time restore: the backup to unpack and the recovery target.
 type RestoreSpec struct {
-	ID         string       // identifies the restore
-	To         time.Time    // the target time; zero means the end of the archive
-	Point      string       // the target restore point; empty if the target is a time
-	ArchiveEnd fsm.LSN      // the position that the archived WAL must reach; 0 if unknown
-	Timeline   fsm.Timeline // the timeline to recover along
-	Size       int64        // the size of the backup's data in bytes
+	ID           string       // identifies the restore
+	TargetTime   time.Time    // the target time; zero means the end of the archive
+	RestorePoint string       // the target restore point; empty if the target is a time
+	ArchiveEnd   fsm.LSN      // the position that the archived WAL must reach; 0 if unknown
+	Timeline     fsm.Timeline // the timeline to recover along
+	Size         int64        // the size of the backup's data in bytes
 	// IsFromOtherCluster means that the backup is another cluster's, whose tablespace directories may be in use here.
-	Separate bool
+	IsFromOtherCluster bool
 	// ArchivedSegments, unless nil, names all segments in the archive. The scanned WAL must then reach the last
 	// archived segment in the history of Timeline.
 	ArchivedSegments []string
@@ -76,7 +76,7 @@ func (r *Restorer) BuildCopy(ctx context.Context, p RestoreSpec) (err error) {
 		return err
 	}
 	err = r.State.Update(func(rec *host.LocalState) error {
-		rec.RestoredCopy, rec.Scrap = "", l.Dirs()
+		rec.RestoredCopy, rec.IncompleteDirs = "", l.Dirs()
 		return nil
 	})
 	if err == nil {
@@ -103,10 +103,10 @@ func (r *Restorer) BuildCopy(ctx context.Context, p RestoreSpec) (err error) {
 		err = settings.MakeStandby(r.Host, l.Dir)
 	}
 	if err != nil {
-		return errors.Join(err, r.Data.RemoveScrap(true))
+		return errors.Join(err, r.Data.RemoveIncompleteDirs(true))
 	}
 	return r.State.Update(func(rec *host.LocalState) error {
-		rec.RestoredCopy, rec.RestoredLastCommitTime, rec.Scrap = p.ID, plan.LastTime, nil
+		rec.RestoredCopy, rec.RestoredLastCommitTime, rec.IncompleteDirs = p.ID, plan.LastTime, nil
 		return nil
 	})
 }
@@ -158,15 +158,15 @@ func (r *Restorer) recoverCopy(ctx context.Context, dir string, p RestoreSpec, p
 	if err == nil && now.State != "shut down" {
 		err = fmt.Errorf("the copy did not stop cleanly: it is %s", now.State)
 	}
-	if err == nil && p.Point == "" {
-		err = r.noteStopTime(dir, now.Timeline, plan.WALScan)
+	if err == nil && p.RestorePoint == "" {
+		err = r.recordStopTime(dir, now.Timeline, plan.WALScan)
 	}
 	return errors.Join(err, undo())
 }
 
 // recordStopTime appends the time of the last replayed transaction to the new timeline's history file. PostgreSQL
 // writes only the LSN there, which does not help an operator who has to choose between timelines.
-func (r *Restorer) noteStopTime(dir string, timeline fsm.Timeline, scan pgconf.WALScan) error {
+func (r *Restorer) recordStopTime(dir string, timeline fsm.Timeline, scan pgconf.WALScan) error {
 	path := filepath.Join(dir, host.WALDirName, pgconf.HistoryName(timeline))
 	history, err := r.Host.ReadConfFile(path)
 	if err != nil || scan.LastTime.IsZero() {
@@ -263,7 +263,7 @@ func (r *Restorer) InstallCopy(restoreID string) error {
 		return err
 	}
 	now := time.Now()
-	note := host.SetAsideNote{At: now.UTC(), For: "the past", Lineage: l.Lineage}
+	note := host.SetAsideNote{At: now.UTC(), ReplacedBy: "the past", Lineage: l.Lineage}
 	err = r.Data.Replace(host.Swap{From: from, Stamp: host.Timestamp(now), Note: note, SystemID: id, Restore: restoreID})
 	if err != nil {
 		return fmt.Errorf("put restored data in place: %w", err)
@@ -288,13 +288,13 @@ func (r *Restorer) dropCopy() error {
 		return err
 	}
 	if l.RestoredCopy == "" {
-		return r.Data.RemoveScrap(false) // There may be an incomplete copy.
+		return r.Data.RemoveIncompleteDirs(false) // There may be an incomplete copy.
 	}
 	dir, err := r.Data.RestoreDir()
 	if err != nil {
 		return err
 	}
-	parts, err := r.Data.ListParts(dir)
+	parts, err := r.Data.ListExternalDirs(dir)
 	if err != nil {
 		return err
 	}
@@ -305,13 +305,13 @@ func (r *Restorer) dropCopy() error {
 		}
 	}
 	err = r.State.Update(func(rec *host.LocalState) error {
-		rec.RestoredCopy, rec.Scrap = "", scrap
+		rec.RestoredCopy, rec.IncompleteDirs = "", scrap
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	return r.Data.RemoveScrap(true)
+	return r.Data.RemoveIncompleteDirs(true)
 }
 
 // copyPort is the port of the server that recovers a restored copy. It only determines the name of the Unix socket,
@@ -322,7 +322,7 @@ const copyPort = 1
 // connection, unless f is nil.
 func (r *Restorer) visitDatabases(ctx context.Context, f func(context.Context, *pgx.Conn) error) error {
 	var databases []string
-	err := r.inCopy(ctx, host.MaintenanceDB, func(ctx context.Context, c *pgx.Conn) error {
+	err := r.withCopyConn(ctx, host.MaintenanceDB, func(ctx context.Context, c *pgx.Conn) error {
 		return c.QueryRow(ctx, `SELECT array_agg(datname::text) FROM pg_database
 			WHERE datallowconn AND datconnlimit <> -2`).Scan(&databases)
 	})
@@ -330,14 +330,14 @@ func (r *Restorer) visitDatabases(ctx context.Context, f func(context.Context, *
 		return fmt.Errorf("list the databases: %w", err)
 	}
 	for _, d := range databases {
-		if err := r.inCopy(ctx, d, f); err != nil {
+		if err := r.withCopyConn(ctx, d, f); err != nil {
 			return fmt.Errorf("database %s: %w", d, err)
 		}
 	}
 	return nil
 }
 
-func (r *Restorer) inCopy(ctx context.Context, database string, f func(context.Context, *pgx.Conn) error) error {
+func (r *Restorer) withCopyConn(ctx context.Context, database string, f func(context.Context, *pgx.Conn) error) error {
 	c, err := r.Sessions.ConnectTo(ctx, host.Upstream{Host: r.Host.SocketDir, Port: copyPort},
 		func(cfg *pgx.ConnConfig) {
 			cfg.Database, cfg.ConnectTimeout = database, 0
@@ -362,13 +362,13 @@ const halfDroppedSQL = `
 // if the DROP had failed earlier, or was still running at the end of the archive, because the object was then unusable
 // on the original server too.
 func (r *Restorer) checkDroppedObjects(ctx context.Context, p RestoreSpec, scan pgconf.WALScan) error {
-	return r.inCopy(ctx, host.MaintenanceDB, func(ctx context.Context, c *pgx.Conn) error {
+	return r.withCopyConn(ctx, host.MaintenanceDB, func(ctx context.Context, c *pgx.Conn) error {
 		var kind, name string
 		var xmax int64
 		rows, _ := c.Query(ctx, halfDroppedSQL)
 		_, err := pgx.ForEachRow(rows, []any{&kind, &name, &xmax}, func() error {
 			before, inProgress := scan.CatalogChangeInProgress(uint32(xmax))
-			if inProgress && (p.Point != "" || !p.To.IsZero()) {
+			if inProgress && (p.RestorePoint != "" || !p.TargetTime.IsZero()) {
 				return fmt.Errorf("%s %q was being dropped at the target, and is unusable in the restored copy: "+
 					"restore to %s or earlier to keep it, or to a later time to drop it",
 					kind, name, before.Format(time.RFC3339))

@@ -18,8 +18,8 @@ import (
 
 // RemoveOriginSettings edits the configuration files in an unpacked backup of another cluster, before any server runs
 // on it. It removes the settings that refer to the original cluster, and returns their names.
-func (r *Restorer) SeparateFromOrigin(dir string) (removed []string, err error) {
-	if major := r.Host.MajorOf(dir); major != r.Host.Tools.Version.Major() {
+func (r *Restorer) RemoveOriginSettings(dir string) (removed []string, err error) {
+	if major := r.Host.ReadMajorVersion(dir); major != r.Host.Tools.Version.Major() {
 		return nil, fmt.Errorf("the backup is of PostgreSQL %d, the programs in %s are %s: "+
 			"name the right directory with --pg-bin", major, r.Host.Tools.Dir, r.Host.Tools.Version)
 	}
@@ -41,7 +41,7 @@ func (r *Restorer) SeparateFromOrigin(dir string) (removed []string, err error) 
 
 // InstallOtherClusterCopy completes the restore of another cluster's backup. It sets this cluster's passwords for
 // Matriarch's roles in the restored copy, and renames the copy to become the data directory, which must be empty.
-func (r *Restorer) InstallSeparateCopy(ctx context.Context) error {
+func (r *Restorer) InstallOtherClusterCopy(ctx context.Context) error {
 	dir, err := r.Data.RestoreDir()
 	if err != nil {
 		return err
@@ -74,7 +74,7 @@ func (r *Restorer) InstallSeparateCopy(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return r.Data.MoveIn(dir)
+	return r.Data.MoveIntoPlace(dir)
 }
 
 // runSingleInCopy runs SQL in single-user mode in the restored copy, with the settings that its data requires. It then
@@ -86,7 +86,7 @@ func (r *Restorer) runSingleInCopy(ctx context.Context, dir, sql string) error {
 	if err != nil {
 		return err
 	}
-	values := r.Staging.dataSettings(dir, control, len(r.Host.ReadOrigins(dir)))
+	values := r.Staging.dataSettings(dir, control, len(r.Host.ReadReplicationOrigins(dir)))
 	if _, err := settings.RunSingleUserWith(ctx, r.Host, dir, os.DevNull, host.MaintenanceDB, sql,
 		host.SettingArgs(values)...); err != nil {
 		return err
@@ -96,7 +96,7 @@ func (r *Restorer) runSingleInCopy(ctx context.Context, dir, sql string) error {
 	if err != nil {
 		return err
 	}
-	lasting := formatSettings(control)
+	lasting := controlFileSettings(control)
 	if value, ok := values[settings.OriginLimit]; ok {
 		lasting[settings.OriginLimit] = value
 	}

@@ -25,7 +25,7 @@ func TestRestoreRemovesEarlierCopy(t *testing.T) {
 	h := pgtest.NewFakeNode(t)
 	left := datadir.ManagedDirFor(h.Path("ts"), "16384", host.Timestamp(time.Unix(0, 0)))
 	h.Must(h.Host.Account.Do(func() error { return os.Mkdir(left, 0o700) }))
-	h.Must(h.State.Update(func(l *host.LocalState) error { l.Scrap = []string{left}; return nil }))
+	h.Must(h.State.Update(func(l *host.LocalState) error { l.IncompleteDirs = []string{left}; return nil }))
 	if err := h.Restorer.BuildCopy(t.Context(), rebuild.RestoreSpec{Size: 1 << 60}); !errors.Is(err, datadir.ErrNoRoom) || h.Host.Exists(left) {
 		t.Errorf("the earlier copy is there: %t; %v", h.Host.Exists(left), err)
 	}
@@ -38,7 +38,7 @@ func TestSeparateCopyKeepsOut(t *testing.T) {
 	for _, tc := range []struct{ location, mapped, want string }{{used, "", ""}, {used, free, free}, {used, used, used}, {free, "", free}} {
 		h.Host.TablespaceMap = map[string]string{tc.location: tc.mapped}
 		var got string
-		p := rebuild.RestoreSpec{Separate: true, Tablespaces: map[string]string{"7": tc.location, "8": tc.location}}
+		p := rebuild.RestoreSpec{IsFromOtherCluster: true, Tablespaces: map[string]string{"7": tc.location, "8": tc.location}}
 		p.Unpack = func(_ context.Context, _, _ string, spaces map[string]string) error {
 			got = filepath.Dir(spaces["7"])
 			return errUnpacked

@@ -92,7 +92,7 @@ func (r *Rewinder) rewind(
 	if err := r.State.MarkUnfinished("rewind"); err != nil {
 		return err
 	}
-	if err := r.Data.CheckPartsNotShared(); err != nil {
+	if err := r.Data.CheckExternalDirsNotShared(); err != nil {
 		return err
 	}
 	if err := r.recoverSingleUser(ctx); err != nil {
@@ -143,8 +143,8 @@ func (r *Rewinder) pgRewind(
 		"--target-pgdata=" + r.Host.DataDir, "--source-server=" + ci.String(), "--no-ensure-shutdown", "--progress",
 	}
 	_, err = r.Host.Run(ctx, host.Command{
-		Name: "pg_rewind", Args: append(args, restore...), OnLine: progressLines(progress),
-		Env: append(linkEnv(r.Host.Config, up, r.Host.TLSFilePaths().Superuser), pass...),
+		Name: "pg_rewind", Args: append(args, restore...), OnLine: newProgressParser(progress),
+		Env: append(connectionEnv(r.Host.Config, up, r.Host.TLSFilePaths().Superuser), pass...),
 	})
 	if err != nil {
 		return err
@@ -197,7 +197,7 @@ func (r *Rewinder) recoverSingleUser(ctx context.Context) error {
 
 // runDirReserve is the number of bytes that must stay free after WAL is copied to the run directory. The same disk
 // holds the node's local state, and often the Raft log.
-const controlSlack = 64 << 20
+const runDirReserve = 64 << 20
 
 // setWALAside copies the WAL from startLSN on, and all history files, to the run directory. It returns
 // datadir.ErrNoRoom without copying anything if the files do not fit.
@@ -215,10 +215,10 @@ func (r *Rewinder) setWALAside(ctx context.Context, startLSN fsm.LSN) error {
 	if err != nil {
 		return err
 	}
-	if free < size+controlSlack {
+	if free < size+runDirReserve {
 		return fmt.Errorf("%w in %s: %d MB of WAL have to be set aside before the rewind, %d MB are free, "+
 			"and %d MB have to stay free: look at what is there, move or delete it, or make room",
-			datadir.ErrNoRoom, base, size>>20, free>>20, controlSlack>>20)
+			datadir.ErrNoRoom, base, size>>20, free>>20, runDirReserve>>20)
 	}
 	dir := filepath.Join(base, host.Timestamp(time.Now()))
 	if err := errors.Join(r.Host.MakeRunDirs(), r.Host.MakeRunDir(base), r.Host.MakeRunDir(dir)); err != nil {

@@ -261,14 +261,14 @@ func TestTrimWAL(t *testing.T) {
 	c, err := late.Host.ControlData(late.Ctx())
 	late.Must(err)
 	late.Must(late.Rewinder.TrimWAL(late.Ctx(), parent, c.MinRecoveryEnd-8))
-	if aside := late.Data.AsidePaths(); len(aside) != 0 {
+	if aside := late.Data.ListSetAsidePaths(); len(aside) != 0 {
 		t.Fatalf("WAL that is replayed was touched: %v", aside)
 	}
 	late.Must(late.Rewinder.TrimWAL(late.Ctx(), parent, fork))
 	late.Start()
 	o := late.Eventually("keeps its delay", func(o pgmanager.Observation) bool { return o.ReplayWaits != "" })
-	if tl, end, err := late.WAL.FindEnd(o.WALProgress()); err != nil || tl != parent || end != fork || len(late.Data.AsidePaths()) != 1 {
-		t.Fatalf("the WAL ends at %s on timeline %d, want %s on %d; set aside: %v; %v", end, tl, fork, parent, late.Data.AsidePaths(), err)
+	if tl, end, err := late.WAL.FindEnd(o.WALProgress()); err != nil || tl != parent || end != fork || len(late.Data.ListSetAsidePaths()) != 1 {
+		t.Fatalf("the WAL ends at %s on timeline %d, want %s on %d; set aside: %v; %v", end, tl, fork, parent, late.Data.ListSetAsidePaths(), err)
 	}
 	late.Host.Parameters["recovery_min_apply_delay"] = "0"
 	late.Follow(next, pgtest.Epoch(2))

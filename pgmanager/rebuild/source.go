@@ -30,13 +30,13 @@ func (s Source) primary() host.Upstream { return *cmp.Or(s.Method.Primary, &s.Up
 
 // SourceInfo holds the identity, timeline and size of the server from which a clone or rewind copies.
 type SourceInfo struct {
-	systemID   string
-	inRecovery bool
-	Timeline   fsm.Timeline // of a primary; 0 in recovery
-	checkpoint fsm.Timeline // of the last checkpoint
-	slotFree   bool
-	role       string // the role that the session logged in as
-	database   string // the database of the session
+	systemID           string
+	inRecovery         bool
+	Timeline           fsm.Timeline // of a primary; 0 in recovery
+	checkpointTimeline fsm.Timeline // of the last checkpoint
+	isSlotUsable       bool
+	role               string // the role that the session logged in as
+	database           string // the database of the session
 	datadir.Footprint
 }
 
@@ -57,7 +57,7 @@ func InspectSource(ctx context.Context, s *host.Sessions, source host.Upstream) 
 			AND wal_status IS DISTINCT FROM 'lost'),
 		pg_tablespace_size('pg_default') + pg_tablespace_size('pg_global')
 		FROM pg_control_system() s, pg_control_checkpoint() c`, source.Slot).
-		Scan(&info.systemID, &info.inRecovery, &info.checkpoint, &info.Timeline, &info.slotFree, &info.Size)
+		Scan(&info.systemID, &info.inRecovery, &info.checkpointTimeline, &info.Timeline, &info.isSlotUsable, &info.Size)
 	if err != nil {
 		return info, fmt.Errorf("ask the source: %w", err)
 	}
@@ -70,7 +70,7 @@ func InspectSource(ctx context.Context, s *host.Sessions, source host.Upstream) 
 	if info.Tablespaces, err = pgx.CollectRows(rows, pgx.RowToStructByPos[datadir.Tablespace]); err != nil {
 		return info, fmt.Errorf("ask the source for its tablespaces: %w", err)
 	}
-	if info.Timeline != 0 && info.Timeline != info.checkpoint {
+	if info.Timeline != 0 && info.Timeline != info.checkpointTimeline {
 		_, err = c.Exec(ctx, "CHECKPOINT")
 	}
 	return info, errutil.Wrap(err, "checkpoint the source")
@@ -81,7 +81,7 @@ var ErrOtherSystem = errors.New("another system identifier")
 
 // connectionEnv returns the libpq environment variables for pg_basebackup and pg_rewind. The programs then use the same
 // TLS options as the walreceiver, with keyPair as the client certificate.
-func linkEnv(c host.Config, up host.Upstream, keyPair pgconf.KeyPair) []string {
+func connectionEnv(c host.Config, up host.Upstream, keyPair pgconf.KeyPair) []string {
 	env := []string{"PGCONNECT_TIMEOUT=5"}
 	if !c.UsesCertificates(up.Security) {
 		return append(env, "PGSSLMODE=prefer")
@@ -97,7 +97,7 @@ type ProgressFunc func(done, total int64)
 
 // newProgressParser returns a callback that parses the output lines of pg_basebackup or pg_rewind, and passes the byte
 // counts to progress. progress may be nil.
-func progressLines(progress ProgressFunc) func(string) {
+func newProgressParser(progress ProgressFunc) func(string) {
 	return func(line string) {
 		if d, t, ok := ParseProgress(line); ok && progress != nil {
 			progress(d, t)

@@ -60,9 +60,9 @@ func (s *Staging) SegmentSize(ctx context.Context) (uint64, error) {
 	return c.SegmentSize, err
 }
 
-// CloneReplays reports whether a clone from a backup is replaying archived WAL. There may be no data directory
+// IsCloneReplaying reports whether a clone from a backup is replaying archived WAL. There may be no data directory
 // meanwhile.
-func (s *Staging) CloneReplays() bool {
+func (s *Staging) IsCloneReplaying() bool {
 	_, ok := s.ClonePosition()
 	return ok
 }
@@ -79,12 +79,12 @@ func (s *Staging) ClonePosition() (segmentStart fsm.LSN, ok bool) {
 // unpackedBackup is a backup that has been extracted next to the data directory in order to replay archived WAL. Each
 // of its tablespaces gets a new directory, including tablespaces that the WAL creates or drops.
 type unpackedBackup struct {
-	staging  *Staging
-	layout   datadir.Layout
-	separate bool          // see RestoreSpec.IsFromOtherCluster
-	segments atomic.Int64  // the number of segments fetched
-	fetched  atomic.Uint64 // the start LSN of the last fetched segment
-	scanning atomic.Bool   // the segments are fetched for planRecovery, not for PostgreSQL
+	staging            *Staging
+	layout             datadir.Layout
+	isFromOtherCluster bool          // see RestoreSpec.IsFromOtherCluster
+	segments           atomic.Int64  // the number of segments fetched
+	fetched            atomic.Uint64 // the start LSN of the last fetched segment
+	scanning           atomic.Bool   // the segments are fetched for planRecovery, not for PostgreSQL
 
 	mu             sync.Mutex
 	tablespaceDirs map[string]string // by OID
@@ -102,7 +102,7 @@ func (s *Staging) newUnpackedBackup(l datadir.Layout) *unpackedBackup {
 // directories, and not to the files of another server.
 func (u *unpackedBackup) unpack(ctx context.Context, p RestoreSpec) error {
 	s, l := u.staging, u.layout
-	u.separate = p.Separate
+	u.isFromOtherCluster = p.IsFromOtherCluster
 	for oid, location := range p.Tablespaces {
 		if err := u.makeTablespaceDir(oid, location); err != nil {
 			return err
@@ -111,7 +111,7 @@ func (u *unpackedBackup) unpack(ctx context.Context, p RestoreSpec) error {
 	if err := p.Unpack(ctx, l.Dir, l.WAL, u.tablespaceDirs); err != nil || p.Tablespaces == nil {
 		return err
 	}
-	parts, err := s.Data.ListParts(l.Dir)
+	parts, err := s.Data.ListExternalDirs(l.Dir)
 	if err != nil {
 		return err
 	}
@@ -122,7 +122,7 @@ func (u *unpackedBackup) unpack(ctx context.Context, p RestoreSpec) error {
 		}
 	}
 	for oid, dir := range u.tablespaceDirs {
-		if !s.Data.AnyPartIn(parts, dir) {
+		if !s.Data.ContainsDir(parts, dir) {
 			return fmt.Errorf("the backup tool has not linked pg_tblspc/%s to %s: fix how it restores tablespaces", oid,
 				dir)
 		}
@@ -133,20 +133,20 @@ func (u *unpackedBackup) unpack(ctx context.Context, p RestoreSpec) error {
 	}
 	u.size = c.SegmentSize
 	// With tablespace_map PostgreSQL would link the original locations again.
-	return errors.Join(s.Host.RemoveFile(filepath.Join(l.Dir, "tablespace_map")), u.eachSegment(u.screen))
+	return errors.Join(s.Host.RemoveFile(filepath.Join(l.Dir, "tablespace_map")), u.eachSegment(u.redirectTablespaces))
 }
 
 // makeTablespaceDir creates the new local directory for a tablespace, given its OID and its original location.
 func (u *unpackedBackup) makeTablespaceDir(oid, location string) error {
 	s, dir := u.staging, u.layout.TablespaceDir(oid, location)
-	if place := datadir.ConfiguredLocation(location); u.separate && u.layout.TablespaceMap[place] == "" &&
+	if place := datadir.ConfiguredLocation(location); u.isFromOtherCluster && u.layout.TablespaceMap[place] == "" &&
 		u.isLocationUsed(place) {
 		return fmt.Errorf("place tablespace %s: %s has the files of another server: "+
 			"name a directory for the copy with --tablespace-map %[2]s=DIRECTORY", oid, place)
 	}
 	err := s.State.Update(func(rec *host.LocalState) error {
-		if !slices.Contains(rec.Scrap, dir) {
-			rec.Scrap = append(rec.Scrap, dir)
+		if !slices.Contains(rec.IncompleteDirs, dir) {
+			rec.IncompleteDirs = append(rec.IncompleteDirs, dir)
 		}
 		return nil
 	})
@@ -185,14 +185,14 @@ func (u *unpackedBackup) replay(run func() (end fsm.LSN, err error)) error {
 	case err != nil || u.size == 0:
 		return err
 	}
-	return errors.Join(u.eachSegment(u.reveal), u.dropUnused(end))
+	return errors.Join(u.eachSegment(u.unhideRecords), u.removeUnusedTablespaces(end))
 }
 
 // RedirectTablespaces must be called for each WAL segment that was fetched to path, before a recovering backup replays
 // it. It hides the segment's CREATE TABLESPACE records, and creates these tablespaces in new directories instead.
 // Otherwise replay would write to the original locations, which another server may use. After an error, recovery must
 // be aborted.
-func (s *Staging) ScreenWAL(segmentStart fsm.LSN, path string) error {
+func (s *Staging) RedirectTablespaces(segmentStart fsm.LSN, path string) error {
 	u := s.replaying.Load()
 	if u == nil {
 		return errors.New("no restore is under way on this node")
@@ -205,13 +205,13 @@ func (s *Staging) ScreenWAL(segmentStart fsm.LSN, path string) error {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if u.failed == nil {
-		u.failed = u.screen(segmentStart, path)
+		u.failed = u.redirectTablespaces(segmentStart, path)
 	}
 	u.fetched.Store(uint64(segmentStart))
 	return u.failed
 }
 
-func (u *unpackedBackup) screen(start fsm.LSN, path string) error {
+func (u *unpackedBackup) redirectTablespaces(start fsm.LSN, path string) error {
 	b, err := u.staging.Host.Account.ReadFile(path, pgwal.MaxSegmentSize)
 	if err != nil {
 		return err
@@ -222,7 +222,7 @@ func (u *unpackedBackup) screen(start fsm.LSN, path string) error {
 	}
 	for _, t := range found {
 		// PostgreSQL reads some segments twice, and a backup may have a tablespace that was created while it ran.
-		if slices.Contains(u.created, t) || u.staging.Host.Exists(u.link(t)) {
+		if slices.Contains(u.created, t) || u.staging.Host.Exists(u.tablespaceLink(t)) {
 			continue
 		}
 		if err := u.createTablespace(t); err != nil {
@@ -236,23 +236,23 @@ func (u *unpackedBackup) screen(start fsm.LSN, path string) error {
 	return u.staging.Host.ReplaceFile(path, b)
 }
 
-func (u *unpackedBackup) link(t pgconf.CreatedTablespace) string {
+func (u *unpackedBackup) tablespaceLink(t pgconf.CreatedTablespace) string {
 	return filepath.Join(u.layout.Dir, "pg_tblspc", strconv.FormatUint(uint64(t.OID), 10))
 }
 
-// catalogVersionAt is the offset of the catalog version in pg_control, which is the same in every version.
-const catalogVersionAt = 12
+// catalogVersionOffset is the offset of the catalog version in pg_control, which is the same in every version.
+const catalogVersionOffset = 12
 
 // createTablespace creates a tablespace as replaying its CREATE TABLESPACE record would, but in a new directory that
 // belongs to the unpacked backup.
 func (u *unpackedBackup) createTablespace(t pgconf.CreatedTablespace) error {
-	s, link := u.staging, u.link(t)
+	s, link := u.staging, u.tablespaceLink(t)
 	control, err := s.Host.ReadSmallFile(filepath.Join(u.layout.Dir, "global", "pg_control"))
-	if err != nil || len(control) < catalogVersionAt+4 {
+	if err != nil || len(control) < catalogVersionOffset+4 {
 		return errors.Join(errors.New("read the catalog version in pg_control"), err)
 	}
-	version := fmt.Sprintf("PG_%d_%d", s.Host.MajorOf(u.layout.Dir),
-		binary.NativeEndian.Uint32(control[catalogVersionAt:]))
+	version := fmt.Sprintf("PG_%d_%d", s.Host.ReadMajorVersion(u.layout.Dir),
+		binary.NativeEndian.Uint32(control[catalogVersionOffset:]))
 	if oid := filepath.Base(link); t.Location != "" {
 		if err := u.makeTablespaceDir(oid, t.Location); err != nil {
 			return err
@@ -269,7 +269,7 @@ func (u *unpackedBackup) createTablespace(t pgconf.CreatedTablespace) error {
 
 // unhideRecords restores the CREATE TABLESPACE records that were hidden in a segment during replay, because standbys
 // and the archive receive the segment later.
-func (u *unpackedBackup) reveal(start fsm.LSN, path string) error {
+func (u *unpackedBackup) unhideRecords(start fsm.LSN, path string) error {
 	if !u.filter.HasChangesIn(start, start+fsm.LSN(u.size)) {
 		return nil
 	}
@@ -301,11 +301,11 @@ func (u *unpackedBackup) eachSegment(f func(start fsm.LSN, path string) error) e
 
 // removeUnusedTablespaces removes the tablespaces that were created in advance for records at or after recoveryEnd. It
 // also removes the directories of the tablespaces that replay has dropped.
-func (u *unpackedBackup) dropUnused(recoveryEnd fsm.LSN) error {
+func (u *unpackedBackup) removeUnusedTablespaces(recoveryEnd fsm.LSN) error {
 	return u.staging.Host.Account.Do(func() (err error) {
 		for _, t := range u.created {
 			if t.At >= recoveryEnd {
-				err = errors.Join(err, os.RemoveAll(u.link(t)))
+				err = errors.Join(err, os.RemoveAll(u.tablespaceLink(t)))
 			}
 		}
 		for oid, dir := range u.tablespaceDirs {

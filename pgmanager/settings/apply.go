@@ -172,7 +172,7 @@ func (a *Applier) ClearUpstream(ctx context.Context, w Desired) error {
 	w.Upstream = nil
 	_, err := a.Apply(w)
 	if err == nil {
-		err = errors.Join(a.Reload(ctx), a.Host.Postmaster.EndReceiver(ctx))
+		err = errors.Join(a.Reload(ctx), a.Host.Postmaster.TerminateWALReceiver(ctx))
 	}
 	return errutil.Wrap(err, "clear the upstream")
 }

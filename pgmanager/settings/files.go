@@ -161,7 +161,7 @@ func (f *Files) memberRules(w Desired) pgconf.HBA {
 	h := pgconf.HBA{
 		Phase: w.Phase, Superuser: f.Host.Superuser, ReplicationUser: f.Host.ReplicationUser,
 		UsesManagedIdent: f.usesManagedIdent(), Nodes: w.Nodes, Standbys: w.Standbys, CitusLinks: f.Host.Citus,
-		ClosedByDefault: f.ClusterParameters().ClosedByDefault, NoTLS: f.Host.LacksTLS(),
+		ClosedByDefault: f.ClusterParameters().ClosedByDefault, NoTLS: f.Host.RunsWithoutTLS(),
 	}
 	if w.Standbys == nil {
 		h.Standbys = w.Nodes

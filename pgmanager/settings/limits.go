@@ -52,7 +52,7 @@ func (f *Files) nextLimits(control pgconf.ControlData, fallback map[string]strin
 		next[l.Name] = max(v, least.Minimum(l.Name), l.Required(control))
 	}
 	// Restored or cloned data may have more replication origins than this node's configuration allows.
-	next[SlotLimit] = max(next[SlotLimit], len(f.Host.ReadOrigins(f.Host.DataDir)))
+	next[SlotLimit] = max(next[SlotLimit], len(f.Host.ReadReplicationOrigins(f.Host.DataDir)))
 	return next
 }
 

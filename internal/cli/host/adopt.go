@@ -135,7 +135,7 @@ func readCitusMetadata(ctx context.Context, m *pgmanager.Instance, a adopt.Adopt
 		err = json.Unmarshal(b, &all)
 	}
 	if err == nil && len(all.Workers()) > 0 {
-		err = a.CheckCitusLinks()
+		err = a.CheckCitusNodeConninfo()
 	}
 	return all, err
 }

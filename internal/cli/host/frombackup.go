@@ -100,20 +100,20 @@ func restoreCoordinator(
 		return data, err
 	}
 	defer copier.PG.Close()
-	made, err := copier.Coordinator(ctx, opts.to, opts.timelines)
-	if err == nil && made.Census != nil && !cfg.Citus.Enabled {
+	made, err := copier.CopyCoordinator(ctx, opts.to, opts.timelines)
+	if err == nil && made.Topology != nil && !cfg.Citus.Enabled {
 		err = errors.New("its data needs Citus: leave --no-citus out")
 	}
 	if err != nil {
 		return data, errors.Join(fmt.Errorf("copy %s: %w", opts.from.NameOf(0), err), copier.PG.Restorer.DropCopy())
 	}
-	cfg.PostgreSQL.Superuser, cfg.Citus.Enabled = made.Superuser, made.Census != nil
+	cfg.PostgreSQL.Superuser, cfg.Citus.Enabled = made.Superuser, made.Topology != nil
 	f.Note(append(made.Notes,
 		"the copy archives nothing, and has none of the settings that 'matriarch config set' gave the original")...)
 	return initialData{
-		origin:    fsm.Origin{Awaited: made.Census.Workers(), Source: &copier.From},
-		databases: append(made.Databases, made.Census.Databases()...),
-		install:   func(m *pgmanager.Instance) error { return m.Restorer.InstallSeparateCopy(ctx) },
+		origin:    fsm.Origin{Awaited: made.Topology.Workers(), Source: &copier.From},
+		databases: append(made.Databases, made.Topology.Databases()...),
+		install:   func(m *pgmanager.Instance) error { return m.Restorer.InstallOtherClusterCopy(ctx) },
 	}, nil
 }
 
@@ -142,12 +142,12 @@ func restoreWorker(
 		return data, err
 	}
 	defer copier.PG.Close()
-	made, err := copier.Worker(ctx, g)
+	made, err := copier.CopyWorker(ctx, g)
 	if err != nil {
 		return data, fmt.Errorf("copy %s: %w", copier.From.NameOf(g), err)
 	}
 	f.Note(made.Notes...)
-	data.install = func(m *pgmanager.Instance) error { return m.Restorer.InstallSeparateCopy(ctx) }
+	data.install = func(m *pgmanager.Instance) error { return m.Restorer.InstallOtherClusterCopy(ctx) }
 	return data, nil
 }
 
@@ -183,5 +183,5 @@ func newCopier(f *cmdutil.Factory, cfg config.Config, from fsm.Source) (*source.
 		defer mu.Unlock()
 		live.Show(progress.Task{Name: "copy", Stats: stats})
 	}
-	return &source.Copier{PG: m, Socket: serverconfig.WALSocket(pgcfg), From: from, Say: say, Show: show}, err
+	return &source.Copier{PG: m, Socket: serverconfig.WALSocket(pgcfg), From: from, Printf: say, ShowProgress: show}, err
 }

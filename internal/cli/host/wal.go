@@ -19,7 +19,7 @@ func walCommand(f *cmdutil.Factory) *cli.Command {
 		ArgsUsage: "push FILE | get FILE PATH",
 		Flags:     []cli.Flag{&cli.StringFlag{Name: "socket", Usage: "Unix `SOCKET` of the agent", Required: true}},
 		Action: func(c *cli.Context) error {
-			code, text := archive.Ask(c.Context, c.String("socket"), c.Args().Slice())
+			code, text := archive.CallAgent(c.Context, c.String("socket"), c.Args().Slice())
 			if text != "" {
 				fmt.Fprintln(f.Err, "matriarch: "+text)
 			}

@@ -152,7 +152,7 @@ func execPsql(c *cli.Context, f *cmdutil.Factory) error {
 		if err != nil {
 			return fmt.Errorf("psql: %w: only root connects as the superuser; name a role with --user", err)
 		}
-		maps.Copy(conninfo, pg.SuperuserLink())
+		maps.Copy(conninfo, pg.SuperuserTLSOptions())
 		conninfo["user"] = pg.Superuser
 		env = append(env, "PGPASSWORD="+pg.SuperuserPassword) // Some servers may still require the password.
 	}

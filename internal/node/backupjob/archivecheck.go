@@ -149,7 +149,7 @@ func (c *toolCache) findForeignTimelines(ctx context.Context, s *fsm.State, g fs
 	}
 	ctx, cancel := context.WithTimeout(ctx, archiveCheckTimeout)
 	defer cancel()
-	return archive.Foreign(ctx, g, func(ctx context.Context, name string) error {
+	return archive.FindForeignTimelines(ctx, g, func(ctx context.Context, name string) error {
 		_, err := c.fetchHistory(ctx, store, name)
 		return err
 	})
@@ -217,7 +217,7 @@ func (jobs *Runner) verifyBackups(ctx context.Context) (problems []string, err e
 			backups, r.Err = t.Select(r.ID).List(ctx)
 		}
 		if r.Err == nil {
-			damaged[r.ID] = archive.Damaged(found, backups)
+			damaged[r.ID] = archive.ParseDamagedNames(found, backups)
 		} else {
 			found = append(found, r.Err.Error())
 		}
@@ -235,5 +235,5 @@ func (jobs *Runner) verifyBackups(ctx context.Context) (problems []string, err e
 	if err := jobs.checkArchive(ctx, true, damaged); err != nil {
 		problems = append(problems, err.Error())
 	}
-	return slices.Concat(problems, archive.Problems(jobs.Env.GroupState()), toolProblems), nil
+	return slices.Concat(problems, archive.DescribeProblems(jobs.Env.GroupState()), toolProblems), nil
 }

@@ -23,10 +23,10 @@ func (jobs *Runner) trackRestoreProgress(
 		stopUnpack()
 		measureWAL = func(step string) {
 			stopWAL()
-			jobs.Archiver.Fetched()
+			jobs.Archiver.TakeFetchedLSN()
 			at, fetched := source.Start, jobs.newProgressMeter(stepPrefix+step)
 			stopWAL = datadir.PollUntilStopped(ctx, func(context.Context) {
-				at = max(at, jobs.Archiver.Fetched())
+				at = max(at, jobs.Archiver.TakeFetchedLSN())
 				fetched(int64(at-source.Start), int64(max(archiveEnd, at)-source.Start))
 			})
 		}

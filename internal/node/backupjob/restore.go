@@ -61,7 +61,7 @@ func (jobs *Runner) runRestore(ctx context.Context, r *fsm.Restore) {
 	if err != nil {
 		over.Failed = fsm.Quote(err.Error())
 		if early, ok := errors.AsType[*rebuild.WALEndsEarlyError](err); ok {
-			over.ArchivedTo = early.Last
+			over.ArchivedTo = early.LatestTime
 		}
 		jobs.Env.Log.Error("restore failed", "error", err)
 	}
@@ -103,9 +103,9 @@ func (jobs *Runner) buildRestoredCopy(ctx context.Context, r fsm.Restore) error 
 		}
 	}
 	s := jobs.Env.State()
-	p := rebuild.RestoreSpec{ID: r.ID, To: r.To, Point: r.Point, ArchiveEnd: s.Groups[jobs.Env.Group()].Archived.LSN}
+	p := rebuild.RestoreSpec{ID: r.ID, TargetTime: r.To, RestorePoint: r.Point, ArchiveEnd: s.Groups[jobs.Env.Group()].Archived.LSN}
 	if r.Latest {
-		p.To = time.Time{}
+		p.TargetTime = time.Time{}
 	}
 	if s.Cluster.Settings.Citus {
 		p.FixDatabase = func(ctx context.Context, c *pgx.Conn) error { return adaptCitusMetadata(ctx, c, s) }
@@ -245,12 +245,12 @@ func (jobs *Runner) restoreFromBackup(
 	}
 	jobs.reportStep(stepPrefix + "restoring backup " + from.Label)
 	defer jobs.trackRestoreProgress(&p, from, g.Archived.LSN, stepPrefix)()
-	jobs.Archiver.Missed()
+	jobs.Archiver.TakeMissedSegment()
 	if err := jobs.pg.Restorer.BuildCopy(ctx, p); err != nil {
-		if name := jobs.Archiver.Missed(); name != "" && ctx.Err() == nil {
+		if name := jobs.Archiver.TakeMissedSegment(); name != "" && ctx.Err() == nil {
 			before := "a target before it"
-			if short, ok := errors.AsType[*rebuild.WALEndsEarlyError](err); ok && !short.Last.IsZero() {
-				before += " (the latest is " + short.Last.Format(time.RFC3339Nano) + ")"
+			if short, ok := errors.AsType[*rebuild.WALEndsEarlyError](err); ok && !short.LatestTime.IsZero() {
+				before += " (the latest is " + short.LatestTime.Format(time.RFC3339Nano) + ")"
 			}
 			return fmt.Errorf("WAL segment %s of group %d is missing from the archive: "+
 				"put it back, or choose %s or one after a later backup", name, g.ID, before)
@@ -275,7 +275,7 @@ func setSource(ctx context.Context, p *rebuild.RestoreSpec, t backup.Tool, b fsm
 	last, _ := g.LastGrant()
 	p.Timeline, p.Size = last.Timeline, b.Size
 	p.Unpack = func(ctx context.Context, dir, wal string, spaces map[string]string) error {
-		return t.Restore(ctx, b.Label, backup.Place{Dir: dir, WAL: wal, Spaces: spaces})
+		return t.Restore(ctx, b.Label, backup.RestoreDirs{Dir: dir, WAL: wal, Tablespaces: spaces})
 	}
 	p.Tablespaces, err = t.Tablespaces(ctx, b.Label)
 	return err

@@ -32,7 +32,7 @@ func (c *toolCache) Tool(s *fsm.State) (backup.Tool, error) {
 	group := s.Nodes[c.self].Group
 	server := c.describeServer(s.RepositoryName(group))
 	// The tools read pg_control. The data directory may have lost it, so they use the directory being restored.
-	if r := s.Groups[group].Restore; r != nil && r.GroupIsDown && r.Node == c.self || c.pg.Staging.CloneReplays() {
+	if r := s.Groups[group].Restore; r != nil && r.GroupIsDown && r.Node == c.self || c.pg.Staging.IsCloneReplaying() {
 		var err error
 		if server.DataDir, err = c.pg.Staging.ResolveInCopy("."); err != nil {
 			return nil, err

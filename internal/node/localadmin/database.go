@@ -83,7 +83,7 @@ func (n *DatabaseNode) Status(context.Context) view.Status {
 	if began := n.problemStarts.Load(); began != nil {
 		st.ProblemStarts = *began
 	}
-	backlog := n.Backups.Archiver.Behind()
+	backlog := n.Backups.Archiver.Backlog()
 	st.Backlog = view.ArchiveBacklog{Files: len(backlog.Names), Since: backlog.Oldest}
 	if st.Raft.Leads {
 		st.Metadata, st.RestorePointError = n.Leader.MetadataReport(), n.Leader.RestorePointError()

@@ -269,7 +269,7 @@ func (n *Node) KeepsOut(s *Node) {
 	for _, sender := range n.Answer().Senders {
 		ended[sender.PID] = true
 	}
-	s.Must(s.Host.Postmaster.EndReceiver(s.Ctx()))
+	s.Must(s.Host.Postmaster.TerminateWALReceiver(s.Ctx()))
 	begun := time.Now()
 	for left := 1; left > 0 || time.Since(begun) < time.Second; <-time.After(20 * time.Millisecond) {
 		o := n.Answer()
@@ -354,7 +354,7 @@ func (n *Node) CopyDB() {
 	n.Must(n.Data.CreateSibling(tmp))
 	n.Must(exec.Command("cp", "-a", filepath.Join(template.dir, "data")+"/.", tmp).Run())
 	id, err := host.SystemIDOf(n.Host.Account, tmp)
-	n.Must(errors.Join(err, settings.MakeStandby(n.Host, tmp), n.State.MarkFinished(id, nil), n.Data.MoveIn(tmp)))
+	n.Must(errors.Join(err, settings.MakeStandby(n.Host, tmp), n.State.MarkFinished(id, nil), n.Data.MoveIntoPlace(tmp)))
 }
 
 // Primary makes a running primary of epoch 1 that admits members.
