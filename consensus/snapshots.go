@@ -10,8 +10,8 @@ import (
 )
 
 // snapshots wraps Raft's file snapshot store so that each operation runs with access to Matriarch's own files
-// (account.Own). Raft calls the store from its own goroutines, which have no such access when the process runs with
-// dropped privileges.
+// (account.WithOwnRights). Raft calls the store from its own goroutines, which have no such access when the process
+// runs with dropped privileges.
 type snapshots struct{ raft.SnapshotStore }
 
 func openSnapshots(dir string, log hclog.Logger) (s snapshots, err error) {

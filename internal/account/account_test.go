@@ -133,7 +133,7 @@ func TestReadFile(t *testing.T) {
 	}
 }
 
-func TestDecides(t *testing.T) {
+func TestControllingUID(t *testing.T) {
 	dir, theirs := house(t)
 	shared, sticky, listed := filepath.Join(dir, "shared"), filepath.Join(dir, "sticky"), filepath.Join(dir, "listed")
 	out, in := filepath.Join(dir, "out"), filepath.Join(theirs, "in")

@@ -102,8 +102,9 @@ func capabilities(kept []uint) (unix.CapUserHeader, [2]unix.CapUserData) {
 	return unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, data
 }
 
-// WithOwnRights runs f with the file permissions that this process had before Confine dropped them. It is meant for the
-// process's own files, as opposed to PostgreSQL's. f must start no process and no goroutine.
+// WithOwnRights runs f with the file permissions that Confine has dropped, limited by Landlock to the allowed
+// directories. Before Confine it simply calls f. It is meant for the process's own files, as opposed to PostgreSQL's. f
+// must start no process and no goroutine.
 func WithOwnRights(f func() error) error {
 	w := confined.Load()
 	if w == nil {

@@ -124,7 +124,8 @@ func (a Account) WithDirRights(dir string, f func() error) error {
 	return a.Do(f)
 }
 
-// MkdirAllTraversable creates a directory and its missing parents so that all accounts can traverse them, whatever the umask.
+// MkdirAllTraversable creates a directory and its missing parents with mode 0755, regardless of the umask, so that all
+// accounts can traverse them.
 func MkdirAllTraversable(path string) error {
 	there := func() bool { st, err := os.Stat(path); return err == nil && st.IsDir() }
 	if there() {
@@ -294,8 +295,8 @@ func walkPath(path string) (pathWalk, error) {
 	}
 }
 
-// isWritableByOthers reports whether accounts other than root and its group may write to a file or directory. With an access
-// control list, the group's write bit stands for every account that the list names.
+// isWritableByOthers reports whether accounts other than root and root's group may write to a file or directory. If the
+// file has a POSIX ACL, the group's write bit may apply to any account that the ACL names.
 func isWritableByOthers(path string, st *unix.Stat_t) bool {
 	switch {
 	case st.Mode&0o002 != 0:

@@ -321,8 +321,8 @@ func TestHandMadePromotionIsFenced(t *testing.T) {
 	}
 }
 
-// TestLetGo: people stop the primary and start it again, and nothing ends it before it is held again.
-func TestLetGo(t *testing.T) {
+// TestSuspendFencing: people stop the primary and start it again, and nothing ends it before it is held again.
+func TestSuspendFencing(t *testing.T) {
 	r := newRig(t)
 	r.initData()
 	st, dl := r.promoted(e1, 4*time.Second)

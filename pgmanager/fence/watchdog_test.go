@@ -183,7 +183,7 @@ func TestNoWayOut(t *testing.T) {
 	}
 }
 
-func TestRenounce(t *testing.T) {
+func TestRetireEpoch(t *testing.T) {
 	g := guard{instance: "me"}
 	must(t, g.acceptDeadline(lease(e1, 10), at(0)))
 	must(t, g.retireEpoch(e1))

@@ -62,7 +62,7 @@ func (h *Host) UpdateRunFile(path string, content []byte, access FileAccess) (ch
 
 // ReadRunFile reads a file in the run directory with the agent's own permissions.
 func ReadRunFile(path string) (b []byte, err error) {
-	// Check first, because account.Own starts a thread, which is slow on a busy host.
+	// Check first, because account.WithOwnRights starts a thread, which is slow on a busy host.
 	if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}

@@ -162,7 +162,8 @@ func FilterForRestoredCopy(content []byte) (kept []byte, removed []string) {
 	return kept, removed
 }
 
-// keptAfterUnmanaging are the managed settings that a server keeps when Matriarch no longer manages it.
+// keptAfterUnmanaging lists the settings of Matriarch's that stay in postgresql.conf when Matriarch stops managing the
+// server.
 var keptAfterUnmanaging = []string{
 	"listen_addresses", "port", "unix_socket_directories", "cluster_name", "wal_level", "wal_log_hints",
 	"password_encryption", "citus.local_hostname",

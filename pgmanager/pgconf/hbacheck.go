@@ -97,7 +97,8 @@ func ValidateHBALines(configKey string, lines []string) error {
 	var errs []error
 	for i, line := range lines {
 		if why := findHBALineError(line); why != "" {
-			errs = append(errs, fmt.Errorf("%s[%d]: %q: %s", configKey, i, fsm.ParseAuthLine(line).WithoutOptions(), why))
+			errs = append(errs,
+				fmt.Errorf("%s[%d]: %q: %s", configKey, i, fsm.ParseAuthLine(line).WithoutOptions(), why))
 		}
 	}
 	return errors.Join(errs...)

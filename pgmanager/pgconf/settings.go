@@ -320,7 +320,8 @@ func citusFirst(libs string) string {
 // Minimum returns the lowest value that Matriarch accepts for a setting, or 0 if there is no limit.
 func (s Settings) Minimum(name string) int { return s.minimums()[name] }
 
-// RenderManaged renders the file that postgresql.conf includes, in a stable order.
+// RenderManaged returns the content of the configuration file that Matriarch generates and postgresql.conf includes.
+// The settings are sorted by name.
 func RenderManaged(s Settings) []byte {
 	var b strings.Builder
 	b.WriteString("# Written by Matriarch; changes are overwritten. Set parameters in Matriarch's configuration.\n")

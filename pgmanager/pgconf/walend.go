@@ -102,7 +102,9 @@ func (w wal) readPageHeader(page fsm.LSN) (h pageHeader, ok bool) {
 	if !w.read(page, b[:]) || !SegmentUsed(b[:], page) {
 		return h, false
 	}
-	h = pageHeader{flags: binary.NativeEndian.Uint16(b[2:]), rest: binary.NativeEndian.Uint32(b[16:]), size: shortHeader}
+	h = pageHeader{
+		flags: binary.NativeEndian.Uint16(b[2:]), rest: binary.NativeEndian.Uint32(b[16:]), size: shortHeader,
+	}
 	h.timeline = fsm.Timeline(binary.NativeEndian.Uint32(b[4:]))
 	if h.flags&flagLong != 0 {
 		h.size = longHeader
@@ -219,7 +221,8 @@ func (w wal) record(at, prevStart fsm.LSN) (start, end fsm.LSN, ok bool) {
 		}
 		at += h.size
 	}
-	if crc32.Update(sum, castagnoli, header[:checksummedHeaderSize]) != binary.NativeEndian.Uint32(header[checksummedHeaderSize:]) {
+	if crc32.Update(sum, castagnoli, header[:checksummedHeaderSize]) !=
+		binary.NativeEndian.Uint32(header[checksummedHeaderSize:]) {
 		return 0, page, false
 	}
 	end = aligned(at)

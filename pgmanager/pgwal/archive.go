@@ -81,7 +81,8 @@ func (d *Dir) MarkReady(shouldArchive func(name string) bool) error {
 	}
 	for _, e := range entries {
 		status := d.Host.WALPath(StatusDir, e.Name())
-		if e.IsDir() || !shouldArchive(e.Name()) || d.Host.Exists(status+ReadySuffix) || d.Host.Exists(status+DoneSuffix) {
+		if e.IsDir() || !shouldArchive(e.Name()) ||
+			d.Host.Exists(status+ReadySuffix) || d.Host.Exists(status+DoneSuffix) {
 			continue
 		}
 		if err := d.Host.ReplaceFile(status+ReadySuffix, nil); err != nil {

@@ -34,8 +34,8 @@ type Applier struct {
 // new settings.
 var ErrUnverified = errors.New("the effective settings could not be read")
 
-// Apply atomically writes the managed settings and the access rules, and reports whether a file has changed. The server
-// loads them at the next Reload.
+// Apply writes Matriarch's PostgreSQL settings, pg_hba.conf and pg_ident.conf for a desired state, and reports whether
+// any file has changed. Each file is replaced atomically. The server loads the files at the next Reload.
 func (a *Applier) Apply(w Desired) (changed bool, err error) {
 	defer errutil.WrapResult(&err, "apply settings")
 	record, err := host.ReadAdoptionRecord(a.Host.Config)
@@ -50,7 +50,8 @@ func (a *Applier) Apply(w Desired) (changed bool, err error) {
 	s.ReadOnly = s.ReadOnly && record.HBAFile == "" // An adopted server keeps accepting writes.
 	hba := a.Files.memberRules(w)
 	// An invalid line of the user's may have made the last start fail, so the next start omits these lines.
-	hba.OmitClientRules = w.Phase == pgconf.Closed && a.Startup.startUnconfirmed.Load() && len(a.Files.ConfiguredRules()) > 0
+	hba.OmitClientRules = w.Phase == pgconf.Closed && a.Startup.startUnconfirmed.Load() &&
+		len(a.Files.ConfiguredRules()) > 0
 	if w.SlotSync {
 		hba.SlotDatabase = host.MaintenanceDB
 	}

@@ -53,7 +53,8 @@ func FromConfig(c host.Config, w Desired) pgconf.Settings {
 		Name: c.Name, Host: c.Address, Port: c.Port, ListenAddresses: c.ListenAddresses, SocketDir: c.SocketDir,
 		DataDir: c.DataDir, LogBase: filepath.Dir(c.ServerLogFile),
 		HBAFile: c.HBAFile(), IdentFile: c.IdentFile(), SyncNames: w.SyncNames, Citus: c.Citus, Databases: w.Databases,
-		LinkGeneration: w.LinkGeneration, Security: w.Security, ReadOnly: w.Phase < pgconf.Open, Parameters: map[string]string{},
+		LinkGeneration: w.LinkGeneration, Security: w.Security, ReadOnly: w.Phase < pgconf.Open,
+		Parameters: map[string]string{},
 	}
 	if c.TLS {
 		s.TLS = c.TLSFilePaths()
@@ -194,9 +195,9 @@ func (f *Files) ConfiguredRules() []string {
 
 func mainConfFile(c host.Config) string { return filepath.Join(c.RunDir, mainConfName) }
 
-// mainConfName names the file in RunDir that is the config_file of every server that Matriarch starts. The file
-// includes the user's postgresql.conf and then the managed file. So the managed settings stay in force however
-// postgresql.conf is rewritten (decision 79).
+// mainConfName is the name of the file in RunDir that is the config_file of every server that Matriarch starts. It
+// includes the user's postgresql.conf and then Matriarch's generated settings. Those settings therefore stay in effect
+// even if postgresql.conf is rewritten (decision record 79).
 const mainConfName = "matriarch-main.conf"
 
 // WriteMainConf writes matriarch-main.conf, the server's config_file, unless it is up to date. That file includes the
@@ -234,8 +235,8 @@ func MakeStandby(h *host.Host, dir string) error {
 	return err
 }
 
-// ensureInclude makes postgresql.conf include the managed file. It creates postgresql.conf if necessary, because a
-// clone of a server whose configuration lies elsewhere has none.
+// ensureInclude makes postgresql.conf include Matriarch's generated settings file. It creates postgresql.conf if
+// necessary, because a clone has none if the source keeps its configuration outside the data directory.
 func ensureInclude(h *host.Host, dir string) error {
 	path := h.ConfigFile
 	if path == h.DataPath("postgresql.conf") {
@@ -262,8 +263,9 @@ func RestoreInclude(h *host.Host) error {
 	return ensureInclude(h, h.DataDir)
 }
 
-// stripAutoConf removes managed settings from the postgresql.auto.conf of a stopped server. ALTER SYSTEM and
-// pg_basebackup -R write such settings.
+// stripAutoConf removes the settings that would override Matriarch's from the postgresql.auto.conf in dir, and returns
+// their names. ALTER SYSTEM and pg_basebackup -R write such settings. It edits the file directly, so it is meant for a
+// server that is stopped or does not answer.
 func stripAutoConf(h *host.Host, dir string) (removed []string, err error) {
 	path := filepath.Join(dir, host.AutoConfName)
 	old, err := h.ReadConfFile(path)

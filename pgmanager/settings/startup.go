@@ -36,8 +36,8 @@ type Startup struct {
 
 func goodStartFile(c host.Config) string { return filepath.Join(c.RunDir, "last-good-start.json") }
 
-// Only a start can check some settings, such as too much memory or a broken library. The settings of the last
-// successful start are therefore saved, and a failed start is repeated with them.
+// PostgreSQL detects some bad settings only at a start, such as too much shared memory or a broken library. Matriarch
+// therefore saves the settings of the last successful start, and retries a failed start with them.
 
 // goodStart describes the last successful start.
 type goodStart struct {

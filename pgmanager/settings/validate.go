@@ -172,7 +172,8 @@ func (v *Validator) validateParameter(
 // map next holds all new parameters.
 func (v *Validator) whyForbidden(name string, next map[string]string) string {
 	value := next[name]
-	if value == "" && !slices.Contains(pgconf.AgentAppliedSettings, name) && v.files.Effective(Desired{}).IsReserved(name) {
+	if value == "" && !slices.Contains(pgconf.AgentAppliedSettings, name) &&
+		v.files.Effective(Desired{}).IsReserved(name) {
 		return "Matriarch sets it itself"
 	}
 	switch name {
