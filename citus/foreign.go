@@ -30,7 +30,9 @@ type ShardHolder struct {
 // node's own. Rewinding, cloning or removing the node could discard the only copy of these shards. The argument
 // resolveHost returns the IP addresses of a host name. It is called only for shard holders whose group the cluster does
 // not have.
-func CheckNoForeignShards(s *fsm.State, nodes []fsm.Node, holders []ShardHolder, resolveHost func(string) []string) error {
+func CheckNoForeignShards(
+	s *fsm.State, nodes []fsm.Node, holders []ShardHolder, resolveHost func(string) []string,
+) error {
 	for _, n := range nodes {
 		addr, err := plan.ParseAddr(n.Postgres)
 		if err != nil { // An arbiter has no address.
@@ -92,7 +94,9 @@ func (adm *Admin) ShardHolders(ctx context.Context, servers []plan.Addr, databas
 
 // readShardHolders queries one server for the servers that store shards of a database. The result is empty if the
 // database does not exist or has no Citus extension yet.
-func (adm *Admin) readShardHolders(ctx context.Context, addr plan.Addr, database string) (all []ShardHolder, err error) {
+func (adm *Admin) readShardHolders(
+	ctx context.Context, addr plan.Addr, database string,
+) (all []ShardHolder, err error) {
 	const sql = `SELECT current_database()::text, groupid, nodename, nodeport, count(*)
 		FROM pg_dist_node JOIN pg_dist_placement USING (groupid) WHERE noderole = 'primary'
 		GROUP BY groupid, nodename, nodeport ORDER BY groupid`

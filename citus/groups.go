@@ -133,7 +133,9 @@ func (adm *Admin) Undrain(ctx context.Context, term uint64, want plan.Wanted, g 
 
 // setShouldHaveShards sets shouldhaveshards in the pg_dist_node rows of group g. It also sets the rows of standbys,
 // because a row can change between the roles primary and secondary.
-func (adm *Admin) setShouldHaveShards(ctx context.Context, s *metadata.Session, g fsm.GroupID, shouldHaveShards bool) error {
+func (adm *Admin) setShouldHaveShards(
+	ctx context.Context, s *metadata.Session, g fsm.GroupID, shouldHaveShards bool,
+) error {
 	return adm.Dialer.Write(ctx, s, true, func(tx pgx.Tx) error {
 		a, err := metadata.Observe(ctx, tx)
 		if err != nil {

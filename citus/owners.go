@@ -72,7 +72,9 @@ func (adm *Admin) findRefusedOwners(
 
 // listOwnersWithoutCredentials lists the owners of distributed tables that cannot log in, or that have neither the
 // right to use the cluster's certificates nor a password in pg_dist_authinfo.
-func (adm *Admin) listOwnersWithoutCredentials(ctx context.Context, g fsm.GroupID, at plan.Endpoint) ([]tableOwner, error) {
+func (adm *Admin) listOwnersWithoutCredentials(
+	ctx context.Context, g fsm.GroupID, at plan.Endpoint,
+) ([]tableOwner, error) {
 	const sql = `WITH RECURSIVE linked AS (SELECT oid FROM pg_roles WHERE rolname = $1
 			UNION SELECT m.member FROM pg_auth_members m JOIN linked l ON m.roleid = l.oid)
 		SELECT r.rolname::text, min(t.logicalrelid::text), r.rolcanlogin
@@ -95,7 +97,9 @@ func (adm *Admin) listOwnersWithoutCredentials(ctx context.Context, g fsm.GroupI
 
 // findFailedLogins makes Citus connect from the coordinator as each table owner, and returns the failures. The real
 // attempt is needed because the user's own rules in pg_hba.conf may admit the owner.
-func (adm *Admin) findFailedLogins(ctx context.Context, want plan.Wanted, owners []tableOwner) (problems []plan.Finding) {
+func (adm *Admin) findFailedLogins(
+	ctx context.Context, want plan.Wanted, owners []tableOwner,
+) (problems []plan.Finding) {
 	const check = "SELECT citus_check_connection_to_node($1, $2::int)"
 	// The status already reports a coordinator that does not answer.
 	_ = adm.Dialer.Inspect(ctx, want.Primaries[0].Addr, want.Database, func(ctx context.Context, c *pgx.Conn) error {

@@ -19,7 +19,9 @@ import (
 // CheckPoolers connects to each database through the connection pooler on each node, as Citus would, and checks that
 // the pooler leads to that node's PostgreSQL. The poolers listen on poolerPort. The map servers gives the PostgreSQL
 // address of each node, keyed by its cluster_name setting. The error names at most one failure for each node.
-func (adm *Admin) CheckPoolers(ctx context.Context, poolerPort int, servers map[string]plan.Addr, databases []string) error {
+func (adm *Admin) CheckPoolers(
+	ctx context.Context, poolerPort int, servers map[string]plan.Addr, databases []string,
+) error {
 	names := slices.Sorted(maps.Keys(servers))
 	errs := make([]error, len(names))
 	var wg sync.WaitGroup

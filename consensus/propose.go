@@ -129,7 +129,8 @@ func checkProposal(data []byte, clusterProtocol int) error {
 	}
 	if clusterProtocol > 0 && env.V > clusterProtocol {
 		return &transport.Error{
-			Code: transport.CodeRefused, Message: (&fsm.ProtocolError{Kind: env.Type, Required: env.V, Active: clusterProtocol}).Error(),
+			Code:    transport.CodeRefused,
+			Message: (&fsm.ProtocolError{Kind: env.Type, Required: env.V, Active: clusterProtocol}).Error(),
 		}
 	}
 	return nil

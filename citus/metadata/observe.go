@@ -113,7 +113,8 @@ func WasDatabaseCreated(ctx context.Context, q Querier, database string) (create
 // ObserveAll calls observeOne concurrently for the primary of each group in want. It returns the observations and the
 // errors by group. Each group that has a primary appears in exactly one of the two maps.
 func (d *Dialer) ObserveAll(
-	ctx context.Context, want plan.Wanted, observeOne func(context.Context, fsm.GroupID, plan.Endpoint) (plan.Actual, error),
+	ctx context.Context, want plan.Wanted,
+	observeOne func(context.Context, fsm.GroupID, plan.Endpoint) (plan.Actual, error),
 ) (map[fsm.GroupID]plan.Actual, map[fsm.GroupID]error) {
 	var mu sync.Mutex
 	var wg sync.WaitGroup

@@ -24,7 +24,8 @@ const (
 	conflictingLocksPrefix = `l.database = (SELECT oid FROM pg_database WHERE datname = current_database())
 		AND (l.locktype = 'relation' AND l.mode <> 'AccessShareLock'
 			AND l.relation = 'matriarch.conductor'::regclass OR `
-	fullPauseLocks  = conflictingLocksPrefix + `l.locktype = 'relation' AND l.relation = 'pg_catalog.pg_dist_node'::regclass)`
+	fullPauseLocks = conflictingLocksPrefix +
+		`l.locktype = 'relation' AND l.relation = 'pg_catalog.pg_dist_node'::regclass)`
 	groupPauseLocks = conflictingLocksPrefix + `l.locktype = 'advisory' AND l.objsubid IN (4, 5, 8))`
 )
 

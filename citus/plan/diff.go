@@ -165,7 +165,9 @@ func (d *differ) diffWorkerCopy(g fsm.GroupID) {
 		}
 		return
 	}
-	own := slices.ContainsFunc(d.coordinatorRows, func(r Row) bool { return r.Group == g && r.IsPrimary() && r.HasMetadata })
+	own := slices.ContainsFunc(d.coordinatorRows, func(r Row) bool {
+		return r.Group == g && r.IsPrimary() && r.HasMetadata
+	})
 	if !own {
 		return
 	}
@@ -194,7 +196,8 @@ func (d *differ) diffWorkerCopy(g fsm.GroupID) {
 // metadatasynced, and shouldhaveshards, which belongs to the operator. For an inactive node it also ignores the flags
 // that the activation will copy to all nodes.
 func (d *differ) isSameRow(coordinatorRow, workerRow Row) bool {
-	workerRow.Addr, workerRow.Synced, workerRow.TakesShards = coordinatorRow.Addr, coordinatorRow.Synced, coordinatorRow.TakesShards
+	workerRow.Addr, workerRow.Synced = coordinatorRow.Addr, coordinatorRow.Synced
+	workerRow.TakesShards = coordinatorRow.TakesShards
 	if d.isInactive(coordinatorRow) {
 		workerRow.Active, workerRow.HasMetadata = coordinatorRow.Active, coordinatorRow.HasMetadata
 	}

@@ -23,7 +23,9 @@ type externalFiles struct{ cert, key, cas []byte }
 // If a file is invalid, the result keeps the corresponding installed data, and validationErr says why. The files are
 // validated together with the cluster's CA bundle, so that a server never presents a certificate that its own node
 // would not trust.
-func (k *Keeper) loadExternal(installed pghost.TLSFiles, clusterCAs []byte, now time.Time) (use externalFiles, validationErr error) {
+func (k *Keeper) loadExternal(
+	installed pghost.TLSFiles, clusterCAs []byte, now time.Time,
+) (use externalFiles, validationErr error) {
 	before := externalFiles{installed.ServerCert, installed.ServerKey, pki.ExternalCAs(installed.CA)}
 	cas, caErr := k.loadExternalCAs(now)
 	if caErr != nil {

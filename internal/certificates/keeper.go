@@ -39,7 +39,7 @@ type Config struct {
 	Hosts           []string                    // all host names of PostgreSQL, including Host
 	Superuser       string                      // database superuser
 	ReplicationUser string                      // replication user
-	OperatorFiles   OperatorFiles               // PostgreSQL's server certificate, and a CA trusted beside the cluster's
+	OperatorFiles   OperatorFiles               // certificate files that the operator supplies
 	Lifetime        time.Duration
 	Removed         func() (uuids []string, known bool) // removed nodes; known is false until the state is loaded
 	Issue           IssueFunc                           // nil: this node has the CA's key

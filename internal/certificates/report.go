@@ -13,7 +13,7 @@ type Report struct {
 	Signing string                 `json:"signing"`        // fingerprint of the CA that signs
 	Expires time.Time              `json:"ca_not_after"`   // when the signing CA expires
 	Next    string                 `json:"next,omitempty"` // fingerprint of the CA that will take over
-	Old     string                 `json:"old,omitempty"`  // fingerprint of the CA that was replaced and is still trusted
+	Old     string                 `json:"old,omitempty"`  // fingerprint of the replaced CA, while it is trusted
 	Certs   []InstalledCertificate `json:"certificates"`
 	Refused string                 `json:"refused,omitempty"` // why the operator's own files are not in use
 }

@@ -14,7 +14,8 @@ import (
 
 // ErrNotMember means that the state directory has no identity, because the host has not bootstrapped or joined a
 // cluster yet.
-var ErrNotMember = errors.New("this host belongs to no cluster yet: start one with 'matriarch bootstrap' or join one with 'matriarch join'")
+var ErrNotMember = errors.New("this host belongs to no cluster yet: " +
+	"start one with 'matriarch bootstrap' or join one with 'matriarch join'")
 
 // Identity names this node and its cluster. The node's certificate contains the same node ID and cluster ID.
 type Identity struct {
@@ -67,7 +68,8 @@ func (d Dir) Load() (Identity, error) {
 	case err != nil:
 		return Identity{}, fmt.Errorf("read identity: %w", err)
 	case id.ClusterID == "" || id.NodeID == "" || id.Name == "" || id.Incarnation == 0:
-		return Identity{}, fmt.Errorf("read identity: %s is incomplete: restore it from a backup, or empty %s and join again",
+		return Identity{}, fmt.Errorf("read identity: %s is incomplete: "+
+			"restore it from a backup, or empty %s and join again",
 			d.File(), d)
 	}
 	return id, nil

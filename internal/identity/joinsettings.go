@@ -19,7 +19,10 @@ type joinSettings struct {
 
 // EncodeJoinSettings encodes this node's PostgreSQL settings for a joining node.
 func EncodeJoinSettings(cfg config.Config) (json.RawMessage, error) {
-	b, err := json.Marshal(joinSettings{cfg.PostgreSQL.Superuser, cfg.PostgreSQL.ReplicationUser, cfg.PostgreSQL.HBA, cfg.Citus.Enabled, cfg.PostgreSQL.Parameters})
+	b, err := json.Marshal(joinSettings{
+		cfg.PostgreSQL.Superuser, cfg.PostgreSQL.ReplicationUser, cfg.PostgreSQL.HBA, cfg.Citus.Enabled,
+		cfg.PostgreSQL.Parameters,
+	})
 	if err != nil {
 		return nil, fmt.Errorf("encode the access to PostgreSQL: %w", err)
 	}

@@ -57,8 +57,13 @@ func DigestSettings(p config.PostgreSQL, secret string) (digests map[string]stri
 
 // TagsToWire encodes a node's tags as the map of strings that a join request carries.
 func TagsToWire(t fsm.Tags) map[string]string {
-	out := map[string]string{"failover_priority": strconv.Itoa(t.FailoverPriority), "sync_priority": strconv.Itoa(t.SyncPriority)}
-	for name, set := range map[string]bool{"nofailover": t.NoFailover, "nosync": t.NoSync, "noloadbalance": t.NoLoadBalance, "clonefrom": t.CloneFrom, "nostream": t.NoStream} {
+	out := map[string]string{
+		"failover_priority": strconv.Itoa(t.FailoverPriority), "sync_priority": strconv.Itoa(t.SyncPriority),
+	}
+	for name, set := range map[string]bool{
+		"nofailover": t.NoFailover, "nosync": t.NoSync, "noloadbalance": t.NoLoadBalance,
+		"clonefrom": t.CloneFrom, "nostream": t.NoStream,
+	} {
 		if set {
 			out[name] = "true"
 		}
@@ -74,7 +79,10 @@ func TagsToWire(t fsm.Tags) map[string]string {
 
 // TagsFromWire decodes a node's tags from the map of strings in a join request.
 func TagsFromWire(m map[string]string) fsm.Tags {
-	t := fsm.Tags{NoFailover: m["nofailover"] == "true", NoSync: m["nosync"] == "true", NoLoadBalance: m["noloadbalance"] == "true", CloneFrom: m["clonefrom"] == "true"}
+	t := fsm.Tags{
+		NoFailover: m["nofailover"] == "true", NoSync: m["nosync"] == "true",
+		NoLoadBalance: m["noloadbalance"] == "true", CloneFrom: m["clonefrom"] == "true",
+	}
 	t.ReplicateFrom, t.NoStream = m["replicatefrom"], m["nostream"] == "true"
 	t.FailoverPriority, _ = strconv.Atoi(m["failover_priority"])
 	t.SyncPriority, _ = strconv.Atoi(m["sync_priority"])

@@ -15,7 +15,9 @@ import (
 // the directory of the sentinel's socket. These directories hold the node's keys and its durable state.
 func CheckDirectories(cfg config.Config) error {
 	var errs []error
-	for key, dir := range map[string]string{"state_dir": cfg.StateDir, "raft_dir": cfg.RaftDir, "sentinel.socket": filepath.Dir(cfg.Sentinel.Socket)} {
+	for key, dir := range map[string]string{
+		"state_dir": cfg.StateDir, "raft_dir": cfg.RaftDir, "sentinel.socket": filepath.Dir(cfg.Sentinel.Socket),
+	} {
 		if err := account.CheckOnlyRootCanChange(dir); err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", key, err))
 		}

@@ -58,13 +58,16 @@ func (d Dir) StageCA(cert, key []byte) error {
 	case signing == want || next == want:
 		return nil
 	case next != "":
-		return fmt.Errorf("another rotation of the CA is under way here, to %s: finish that one with 'matriarch ca rotate', or if no node shows its certificates yet, forget it with 'matriarch ca rotate --abandon'",
+		return fmt.Errorf("another rotation of the CA is under way here, to %s: "+
+			"finish that one with 'matriarch ca rotate', or if no node shows its certificates yet, "+
+			"forget it with 'matriarch ca rotate --abandon'",
 			next)
 	}
 	if old, err := d.OldCA(); err != nil {
 		return err
 	} else if old != "" {
-		return fmt.Errorf("the last rotation of the CA is not finished here, %s is still trusted: finish it with 'matriarch ca rotate'",
+		return fmt.Errorf("the last rotation of the CA is not finished here, %s is still trusted: "+
+			"finish it with 'matriarch ca rotate'",
 			old)
 	}
 	signingKey, err := readFile(d.CAKeyFile())
@@ -98,7 +101,9 @@ func (d Dir) AdvanceCA(fingerprint string) error {
 	if next != fingerprint {
 		return fmt.Errorf("the CA %s is not trusted here yet: run 'matriarch ca rotate' again", fingerprint)
 	}
-	for _, f := range [][2]string{{d.CAKeyFile(), d.OldCAKeyFile()}, {d.CAFile(), d.OldCAFile()}, {d.NextCAKeyFile(), d.CAKeyFile()}} {
+	for _, f := range [][2]string{
+		{d.CAKeyFile(), d.OldCAKeyFile()}, {d.CAFile(), d.OldCAFile()}, {d.NextCAKeyFile(), d.CAKeyFile()},
+	} {
 		if err := copyFile(f[0], f[1]); err != nil {
 			return fmt.Errorf("change the CA: %w", err)
 		}

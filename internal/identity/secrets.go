@@ -104,7 +104,9 @@ func (d Dir) StagedSecret(name string) (string, error) {
 // nothing.
 func (d Dir) CommitSecrets(names ...string) error {
 	for _, name := range names {
-		err := account.WithOwnRights(func() error { return os.Rename(d.SecretFile(name+nextSuffix), d.SecretFile(name)) })
+		err := account.WithOwnRights(func() error {
+			return os.Rename(d.SecretFile(name+nextSuffix), d.SecretFile(name))
+		})
 		if ignoreMissing(err) != nil {
 			return fmt.Errorf("put secret %s in force: %w", name, err)
 		}

@@ -51,7 +51,7 @@ type Call[Req, Resp any] struct {
 	// ErrorFormat is the format string with which the command line wraps an error. Its arguments are the node's name
 	// and the error.
 	ErrorFormat string
-	// NoAnswerHint tells an operator how to find out whether a call that got no answer was carried out.
+	// NoAnswerHint explains to an operator how to find out whether a call that got no answer was carried out.
 	NoAnswerHint string
 
 	method *Method
