@@ -9,9 +9,8 @@ import (
 	"matriarch/internal/account"
 )
 
-// snapshots wraps Raft's file snapshot store so that each operation runs with access to Matriarch's own files
-// (account.WithOwnRights). Raft calls the store from its own goroutines, which have no such access when the process
-// runs with dropped privileges.
+// snapshots wraps Raft's file snapshot store so that each operation runs with access to Matriarch's own files. Raft
+// calls the store from its own goroutines, which have no such access when the process runs with dropped privileges.
 type snapshots struct{ raft.SnapshotStore }
 
 func openSnapshots(dir string, log hclog.Logger) (s snapshots, err error) {
