@@ -60,7 +60,8 @@ func (r *Roles) Repair(ctx context.Context) (err error) {
 // SetPasswords changes the passwords of Matriarch's roles on a primary. Matriarch's own logins switch to the new
 // passwords only after Sessions.UsePasswords.
 func (r *Roles) SetPasswords(ctx context.Context, superuserPassword, replicationPassword string) error {
-	return r.ensureRoles(ctx, host.Passwords{Superuser: superuserPassword, Replication: replicationPassword}, false, false)
+	return r.ensureRoles(ctx,
+		host.Passwords{Superuser: superuserPassword, Replication: replicationPassword}, false, false)
 }
 
 func (r *Roles) ensureRoles(ctx context.Context, pw host.Passwords, keepSuper, keepOthers bool) error {

@@ -51,7 +51,8 @@ const replicationProbeName = "matriarch try"
 // ProbeReplication opens a replication connection to the upstream server, as the local standby would. It returns the
 // error message if the connection fails, or "" if the upstream accepts it.
 func ProbeReplication(ctx context.Context, s *host.Sessions, upstream host.Upstream) string {
-	cfg, err := s.ConnConfigAs(upstream, s.Host.ReplicationUser, s.Passwords().Replication, s.Host.TLSFilePaths().Replication)
+	cfg, err := s.ConnConfigAs(upstream,
+		s.Host.ReplicationUser, s.Passwords().Replication, s.Host.TLSFilePaths().Replication)
 	if err != nil {
 		return err.Error()
 	}
@@ -95,7 +96,9 @@ type UpstreamSlots struct {
 
 // QuerySlots returns the replication slots of a remote server, and whether the physical slot named memberSlot has a
 // catalog_xmin.
-func QuerySlots(ctx context.Context, s *host.Sessions, upstream host.Upstream, memberSlot string) (UpstreamSlots, error) {
+func QuerySlots(
+	ctx context.Context, s *host.Sessions, upstream host.Upstream, memberSlot string,
+) (UpstreamSlots, error) {
 	var out UpstreamSlots
 	c, err := s.ConnectTo(ctx, upstream)
 	if err != nil {

@@ -206,9 +206,13 @@ func (a *Archiver) push(ctx context.Context, r request) response {
 	}
 }
 
-func (a *Archiver) decideFile(s *fsm.State, f fsm.WALFile) (store Store, verdict decide.Verdict, rule string, err error) {
+func (a *Archiver) decideFile(
+	s *fsm.State, f fsm.WALFile,
+) (store Store, verdict decide.Verdict, rule string, err error) {
 	store, canFetch, err := a.cfg.Store(s)
-	verdict, rule = decide.ArchiveVerdict(decide.ArchiveView{State: s, Self: a.cfg.Self, File: f, Enabled: store != nil, CanCompare: canFetch})
+	verdict, rule = decide.ArchiveVerdict(decide.ArchiveView{
+		State: s, Self: a.cfg.Self, File: f, Enabled: store != nil, CanCompare: canFetch,
+	})
 	return store, verdict, rule, err
 }
 
@@ -295,11 +299,13 @@ func (a *Archiver) handleConflict(s *fsm.State, name string, f fsm.WALFile, err 
 	_, all := g.InHistory(f)
 	switch {
 	case f.Timeline == last.Timeline:
-		return fmt.Errorf("%w: another server archives there under timeline %d, too: give each server its own archive; then 'matriarch restart --group %d' begins another timeline",
+		return fmt.Errorf("%w: another server archives there under timeline %d, too: "+
+			"give each server its own archive; then 'matriarch restart --group %d' begins another timeline",
 			err, f.Timeline, g.ID)
 	case f.Kind == fsm.Segment && all:
 		a.withLock(func() { a.archived.Gap = max(a.archived.Gap, f.End) })
-		a.cfg.Log.Error("the archive has another server's WAL under this name: backups that began before cannot be restored to a later time",
+		a.cfg.Log.Error("the archive has another server's WAL under this name: "+
+			"backups that began before cannot be restored to a later time",
 			"file", name)
 	default: // The valid part of the file is also in the next timeline's first segment.
 		a.cfg.Log.Warn("the archive keeps its existing file of this name, from an abandoned timeline", "file", name)

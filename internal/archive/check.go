@@ -17,7 +17,9 @@ import (
 // FindGaps returns the ranges of WAL that are missing or damaged in one repository. It checks the group's WAL from the
 // oldest backup that is not permanently unusable up to the group's archived position. The argument segments names the
 // repository's WAL segments. A segment from outside the group's timeline history does not fill a gap.
-func FindGaps(g fsm.Group, repo fsm.Repository, backups []fsm.Backup, segments []string, segmentSize uint64) (gaps []fsm.WALGap) {
+func FindGaps(
+	g fsm.Group, repo fsm.Repository, backups []fsm.Backup, segments []string, segmentSize uint64,
+) (gaps []fsm.WALGap) {
 	i := slices.IndexFunc(backups, func(b fsm.Backup) bool { return !g.CheckBackup(b).IsPermanent() })
 	if i < 0 {
 		return nil
@@ -73,7 +75,9 @@ const maxForeignTimelines = 64
 // FindForeignTimelines returns the timelines that other servers have created in a group's archive. It looks for the
 // history files of the foreign timelines that are already known. It also tries the numbers after the group's highest
 // timeline, because PostgreSQL assigns numbers consecutively. fetch must return backup.ErrMissing for a missing file.
-func FindForeignTimelines(ctx context.Context, g fsm.Group, fetch func(ctx context.Context, name string) error) (found []fsm.Timeline, err error) {
+func FindForeignTimelines(
+	ctx context.Context, g fsm.Group, fetch func(ctx context.Context, name string) error,
+) (found []fsm.Timeline, err error) {
 	var highest fsm.Timeline
 	for _, gr := range g.Grants {
 		highest = max(highest, gr.Timeline)

@@ -98,7 +98,8 @@ func sendRequest(ctx context.Context, socket string, r request) response {
 		c, err = d.DialContext(ctx, "unix", socket)
 	}
 	if err != nil {
-		return response{exitAbort, fmt.Sprintf("the agent does not answer (%v): PostgreSQL asks again; is matriarch running? systemctl status matriarch", err)}
+		return response{exitAbort, fmt.Sprintf("the agent does not answer (%v): PostgreSQL asks again; "+
+			"is matriarch running? systemctl status matriarch", err)}
 	}
 	defer c.Close()
 	defer context.AfterFunc(ctx, func() { _ = c.Close() })()

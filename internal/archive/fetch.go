@@ -31,7 +31,8 @@ func (a *Archiver) get(ctx context.Context, r request) response {
 		return response{exitFailure, err.Error()}
 	}
 	mayFetch := func() bool { return decide.MayFetchFromArchive(a.cfg.State(), a.cfg.Self, local.Promise, f) }
-	if store == nil || !canFetch || !mayFetch() || decide.IsTimelineUnrecorded(a.cfg.State(), a.cfg.Self, local.Lineage, f) {
+	if store == nil || !canFetch || !mayFetch() ||
+		decide.IsTimelineUnrecorded(a.cfg.State(), a.cfg.Self, local.Lineage, f) {
 		return response{exitFailure, r.Name + " is not for this server"}
 	}
 	ctx, cancel := a.contextWhile(ctx, mayFetch) // A promotion must not wait for an archive that hangs.
@@ -73,7 +74,8 @@ func (a *Archiver) getForRestore(ctx context.Context, r request) response {
 	newer := f.Kind == fsm.TimelineHistory && f.Timeline > last.Timeline
 	// The next timeline's first segment may be lost with its server. Up to the fork, the parent's segment has the same
 	// content.
-	needsTrim := r.Operation == opRestore && f.Kind == fsm.Segment && begins && !all && !g.Archived.Has(g.TimelineOf(f.End), f.End)
+	needsTrim := r.Operation == opRestore && f.Kind == fsm.Segment && begins && !all &&
+		!g.Archived.Has(g.TimelineOf(f.End), f.End)
 	if err != nil || store == nil || !canFetch || !all && !newer && !needsTrim {
 		return response{exitFailure, r.Name + " is not part of the group's history"}
 	}
@@ -119,7 +121,8 @@ func (a *Archiver) fetchWithRetries(ctx context.Context, store Store, r request,
 	defer cancel()
 	for try := 1; ; try++ {
 		err := store.Get(ctx, r.Name, path)
-		if err == nil || errors.Is(err, backup.ErrMissing) || ctx.Err() != nil || try == restoreTries || r.Operation == opClone && try == cloneTries {
+		if err == nil || errors.Is(err, backup.ErrMissing) || ctx.Err() != nil || try == restoreTries ||
+			r.Operation == opClone && try == cloneTries {
 			return err
 		}
 		a.cfg.Log.Warn("could not fetch WAL for a restore: trying again", "file", r.Name, "error", err)

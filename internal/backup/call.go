@@ -24,7 +24,9 @@ var redactor = sync.OnceValue(func() *redact.Redactor { return redact.New(nil) }
 
 // runProgram runs a program once, and returns its standard output and its exit code. The code is 0 if the program could
 // not be started. An error includes the last lines of standard error, with secrets redacted.
-func runProgram(ctx context.Context, run Runner, argv, env []string, progress func(line string)) (out []byte, code int, err error) {
+func runProgram(
+	ctx context.Context, run Runner, argv, env []string, progress func(line string),
+) (out []byte, code int, err error) {
 	var errorLines []string
 	out, err = run.RunProgram(ctx, argv, env, func(line string) {
 		if line = strings.TrimSpace(line); line == "" {

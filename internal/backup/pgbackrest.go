@@ -45,10 +45,12 @@ const (
 
 // exitCodeHints maps pgBackRest's exit codes to advice for the operator, where pgBackRest's own message gives none.
 var exitCodeHints = map[int]string{
-	37: "take the servers (pg1-path, pg2-path ...) out of pgBackRest's configuration: Matriarch names the server itself",
+	37: "take the servers (pg1-path, pg2-path ...) out of pgBackRest's configuration: " +
+		"Matriarch names the server itself",
 	56: "take the servers (pg2-host ...) out of pgBackRest's configuration: Matriarch names the server itself",
 	62: "pgbackrest start lets it work again",
-	72: "backups to a repository host (repo1-host) need pgBackRest 2.55 or later: upgrade it on all hosts, or use a shared directory or an object store",
+	72: "backups to a repository host (repo1-host) need pgBackRest 2.55 or later: " +
+		"upgrade it on all hosts, or use a shared directory or an object store",
 }
 
 func (p pgBackRest) Prepare(ctx context.Context) error {
@@ -59,7 +61,8 @@ func (p pgBackRest) Prepare(ctx context.Context) error {
 			"matriarch config set backup=pgbackrest backup_name=NAME-%%g", err)
 	}
 	if code == codeForeign {
-		err = fmt.Errorf("%w; after pg_upgrade run pgbackrest --stanza=%s --pg1-path=%s --no-online stanza-upgrade once; else this name is another server's: choose another one",
+		err = fmt.Errorf("%w; after pg_upgrade run pgbackrest --stanza=%s --pg1-path=%s "+
+			"--no-online stanza-upgrade once; else this name is another server's: choose another one",
 			err, p.Name, p.DataDir)
 	}
 	return wrapError("prepare the repository", err)
@@ -101,7 +104,8 @@ func (p pgBackRest) isStoredEverywhere(ctx context.Context, name, path string) (
 	}
 	everywhere = len(i.readableRepos()) == len(i.Repo)
 	for _, repo := range i.readableRepos() {
-		stored, code, err := p.withRepo(repo).call(ctx, nil, "--ignore-missing", "repo-get", i.archivePath(repo)+"/"+name)
+		stored, code, err := p.withRepo(repo).call(ctx, nil,
+			"--ignore-missing", "repo-get", i.archivePath(repo)+"/"+name)
 		switch {
 		case code == codeMissing:
 			everywhere = false
@@ -176,7 +180,8 @@ func (p pgBackRest) Restore(ctx context.Context, label string, dirs RestoreDirs)
 		return wrapError("restore "+label, err)
 	}
 	const added = `/^(# Recovery settings generated|restore_command =|recovery_target_timeline =)/d`
-	if _, _, err := runProgram(ctx, p.run, []string{"sed", "-i", "-E", added, filepath.Join(dirs.Dir, "postgresql.auto.conf")}, nil, nil); err != nil {
+	if _, _, err := runProgram(ctx, p.run, []string{"sed", "-i", "-E", added,
+		filepath.Join(dirs.Dir, "postgresql.auto.conf")}, nil, nil); err != nil {
 		return wrapError("restore "+label, err)
 	}
 	// pgBackRest writes recovery.signal for every type but "preserve", which leaves postgresql.auto.conf out.
@@ -199,10 +204,13 @@ func (p pgBackRest) call(ctx context.Context, progress func(string), args ...str
 		level, progress = "detail", convertProgressLines(progress)
 	}
 	out, code, err = runProgram(ctx, p.run,
-		append([]string{"pgbackrest", "--stanza=" + p.Name, "--log-level-console=off", "--log-level-stderr=" + level}, args...),
+		append([]string{
+			"pgbackrest", "--stanza=" + p.Name, "--log-level-console=off", "--log-level-stderr=" + level,
+		}, args...),
 		nil, progress)
 	if errors.Is(err, exec.ErrNotFound) {
-		return nil, 0, fmt.Errorf("%w: install the package pgbackrest on this host (Debian, Ubuntu: apt-get install pgbackrest; RHEL, Fedora: dnf install pgbackrest)",
+		return nil, 0, fmt.Errorf("%w: install the package pgbackrest on this host "+
+			"(Debian, Ubuntu: apt-get install pgbackrest; RHEL, Fedora: dnf install pgbackrest)",
 			err)
 	}
 	if a := exitCodeHints[code]; a != "" {
@@ -373,7 +381,8 @@ func (p pgBackRest) Tablespaces(ctx context.Context, label string) (map[string]s
 		return nil, wrapError(doing, err)
 	}
 	if len(all) != 1 || len(all[0].Backup) != 1 {
-		return nil, fmt.Errorf("%s: the repository does not have it, or cannot be read: 'matriarch backup verify' shows which",
+		return nil, fmt.Errorf("%s: the repository does not have it, or cannot be read: "+
+			"'matriarch backup verify' shows which",
 			doing)
 	}
 	spaces := map[string]string{}

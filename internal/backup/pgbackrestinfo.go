@@ -145,7 +145,8 @@ func (i stanzaInfo) backups() (all []Backup, err error) {
 		}
 		failed := ""
 		if b.Error {
-			failed = "pages have wrong checksums: pgbackrest --stanza=" + i.Name + " --set=" + b.Label + " info names the files"
+			failed = "pages have wrong checksums: pgbackrest --stanza=" + i.Name + " --set=" + b.Label +
+				" info names the files"
 		}
 		all = append(all, Backup{
 			Label: b.Label, Full: b.Type == "full", Began: time.Unix(b.Timestamp.Start, 0).UTC(),

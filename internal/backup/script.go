@@ -184,10 +184,13 @@ func (s script) env() []string {
 
 // call runs the script once with args, and returns its standard output and its exit code. The code is 0 if the script
 // could not be started.
-func (s script) call(ctx context.Context, env []string, progress func(string), args ...string) (out []byte, code int, err error) {
+func (s script) call(
+	ctx context.Context, env []string, progress func(string), args ...string,
+) (out []byte, code int, err error) {
 	out, code, err = runProgram(ctx, s.run, append([]string{s.path}, args...), append(s.env(), env...), progress)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) {
-		err = fmt.Errorf("%w: put the program on every host of the group, for PostgreSQL's account to run, with the interpreter that its first line names",
+		err = fmt.Errorf("%w: put the program on every host of the group, for PostgreSQL's account to run, "+
+			"with the interpreter that its first line names",
 			err)
 	}
 	return out, code, err

@@ -95,7 +95,8 @@ func New(kind string, s Server, run Runner) (Tool, error) {
 	case filepath.IsAbs(kind):
 		return checkedTool{script{s, run, kind}, new(sync.Map)}, nil
 	}
-	return nil, fmt.Errorf("backup tool %q: want pgbackrest, or the absolute path of a program that keeps backups, for instance /etc/matriarch/backup.sh",
+	return nil, fmt.Errorf("backup tool %q: want pgbackrest, or the absolute path of a program that keeps backups, "+
+		"for instance /etc/matriarch/backup.sh",
 		kind)
 }
 

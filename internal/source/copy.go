@@ -38,7 +38,9 @@ type Copier struct {
 // CopyCoordinator restores group 0, the Citus coordinator, and records in c.From the restore point and the backups that
 // the workers must use. Only the restored metadata shows which workers existed, and only the workers' archives show
 // which restore point all groups share. The restore is therefore repeated if a newly found worker changes that point.
-func (c *Copier) CopyCoordinator(ctx context.Context, target Target, timelines map[fsm.GroupID]fsm.Timeline) (result CopyResult, err error) {
+func (c *Copier) CopyCoordinator(
+	ctx context.Context, target Target, timelines map[fsm.GroupID]fsm.Timeline,
+) (result CopyResult, err error) {
 	var remove func() error
 	if c.scratch, c.control, remove, err = c.PG.Initializer.CreateScratchCluster(ctx); err != nil {
 		return result, err
@@ -127,7 +129,8 @@ const maxSegmentSize = 1 << 30
 // contains only a pg_control file with the group's system identifier.
 func (c *Copier) openGroup(ctx context.Context, id fsm.GroupID) (*groupArchive, error) {
 	dir, as := filepath.Join(c.scratch, fmt.Sprint("group-", id)), c.PG.Host.Account
-	r, systemID, err := backup.NewReader(ctx, c.From.Tool, backup.Server{Name: c.From.NameOf(id), DataDir: dir}, c.PG.Host)
+	r, systemID, err := backup.NewReader(ctx, c.From.Tool,
+		backup.Server{Name: c.From.NameOf(id), DataDir: dir}, c.PG.Host)
 	if err != nil {
 		return nil, err
 	}
@@ -149,7 +152,10 @@ func (c *Copier) openGroup(ctx context.Context, id fsm.GroupID) (*groupArchive, 
 
 func (c *Copier) buildCopy(ctx context.Context, g *groupArchive, targetTime time.Time) (result CopyResult, err error) {
 	part := c.From.Parts[g.id]
-	p := rebuild.RestoreSpec{ID: c.copyID(g.id), IsFromOtherCluster: true, TargetTime: targetTime, RestorePoint: c.From.Point, Timeline: part.Timeline, Size: part.Size, FixDatabase: result.detach}
+	p := rebuild.RestoreSpec{
+		ID: c.copyID(g.id), IsFromOtherCluster: true, TargetTime: targetTime, RestorePoint: c.From.Point,
+		Timeline: part.Timeline, Size: part.Size, FixDatabase: result.detach,
+	}
 	if p.Tablespaces, err = g.Tablespaces(ctx, part.Backup); err != nil {
 		return result, err
 	}
@@ -167,7 +173,8 @@ func (c *Copier) buildCopy(ctx context.Context, g *groupArchive, targetTime time
 		c.Printf("restoring backup %s of %s", part.Backup, g.name)
 		var meter progress.Meter
 		stop := c.PG.Data.WatchUnpack(ctx, dir, spaces, func(size int64) {
-			c.ShowProgress(meter.Measure(time.Now(), progress.Stats{Activity: "restoring backup", Done: size, Total: part.Size}))
+			c.ShowProgress(meter.Measure(time.Now(),
+				progress.Stats{Activity: "restoring backup", Done: size, Total: part.Size}))
 		})
 		err := g.Restore(ctx, part.Backup, backup.RestoreDirs{Dir: dir, WAL: wal, Tablespaces: spaces})
 		if stop(); err != nil {
@@ -210,7 +217,8 @@ func (g *groupArchive) explainShortWAL(err error, p rebuild.RestoreSpec, target 
 	if !ok || short.EndLSN == 0 || short.InvalidAfter != 0 {
 		return err
 	}
-	if gap := g.checkNoGapFrom(uint64(short.EndLSN) / g.size); gap != nil || short.LatestTime.IsZero() || p.ArchiveEnd != 0 {
+	if gap := g.checkNoGapFrom(uint64(short.EndLSN) / g.size); gap != nil ||
+		short.LatestTime.IsZero() || p.ArchiveEnd != 0 {
 		return cmp.Or(gap, err)
 	}
 	return fmt.Errorf("the archive has no commit after %s: choose a time up to %s, or --to latest",

@@ -30,19 +30,25 @@ func (x *CopyResult) addNote(what string, names []string) {
 }
 
 const (
-	superuserSQL = `SELECT rolname FROM pg_roles WHERE oid = 10 OR rolsuper AND shobj_description(oid, 'pg_authid') = $1 ORDER BY oid DESC LIMIT 1`
+	superuserSQL = `SELECT rolname FROM pg_roles WHERE oid = 10 ` +
+		`OR rolsuper AND shobj_description(oid, 'pg_authid') = $1 ORDER BY oid DESC LIMIT 1`
 
 	// pg_subscription is a shared catalog, so this also covers databases that allow no connections. The connection
 	// string is replaced too, because even DROP SUBSCRIPTION could use it to drop slots of the original cluster.
-	detachSubscriptionsSQL = `UPDATE pg_subscription SET subenabled = false, subslotname = NULL, subconninfo = 'host=' || $1 WHERE subconninfo <> 'host=' || $1 RETURNING subname::text`
+	detachSubscriptionsSQL = `UPDATE pg_subscription SET subenabled = false, subslotname = NULL, ` +
+		`subconninfo = 'host=' || $1 WHERE subconninfo <> 'host=' || $1 RETURNING subname::text`
 
 	// The former host name gets a prefix, so it stays readable. An empty hostaddr overrides that of a service file.
-	detachServersSQL = `UPDATE pg_foreign_server SET srvoptions = ARRAY(SELECT o FROM unnest(srvoptions) o WHERE o !~ '^host(addr)?=')
-			|| ('host=' || $1 || coalesce((SELECT replace(min(split_part(o, '=', 2)), ',', ',' || $1) FROM unnest(srvoptions) o WHERE o ~ '^host(addr)?=.'), ''))
+	detachServersSQL = `UPDATE pg_foreign_server SET srvoptions = ` +
+		`ARRAY(SELECT o FROM unnest(srvoptions) o WHERE o !~ '^host(addr)?=')
+			|| ('host=' || $1 || coalesce((SELECT replace(min(split_part(o, '=', 2)), ',', ',' || $1) ` +
+		`FROM unnest(srvoptions) o WHERE o ~ '^host(addr)?=.'), ''))
 			|| ARRAY(SELECT 'hostaddr=' FROM unnest(srvoptions) o WHERE o ~ '^service=')
-		FROM pg_foreign_data_wrapper w WHERE w.oid = srvfdw AND fdwname IN ('postgres_fdw', 'dblink_fdw') RETURNING srvname::text`
+		FROM pg_foreign_data_wrapper w WHERE w.oid = srvfdw AND fdwname IN ('postgres_fdw', 'dblink_fdw') ` +
+		`RETURNING srvname::text`
 
-	unchangedServersSQL = `SELECT srvname::text FROM pg_foreign_server WHERE NOT EXISTS (SELECT FROM unnest(srvoptions) o WHERE starts_with(o, 'host=' || $1))`
+	unchangedServersSQL = `SELECT srvname::text FROM pg_foreign_server ` +
+		`WHERE NOT EXISTS (SELECT FROM unnest(srvoptions) o WHERE starts_with(o, 'host=' || $1))`
 )
 
 // detach disconnects one restored database from the servers that the original was connected to: Citus nodes, the
@@ -92,12 +98,13 @@ func (x *CopyResult) readServerFacts(ctx context.Context, c *pgx.Conn) error {
 	var listed bool
 	var last []string
 	err := c.QueryRow(ctx,
-		"SELECT to_regclass('matriarch.databases') IS NOT NULL, array_remove(ARRAY[pg_last_xact_replay_timestamp()::text], NULL)").Scan(&listed,
-		&last)
+		"SELECT to_regclass('matriarch.databases') IS NOT NULL, "+
+			"array_remove(ARRAY[pg_last_xact_replay_timestamp()::text], NULL)").Scan(&listed, &last)
 	x.addNote("last transaction in the copy", last)
 	if err != nil || !listed {
 		return err
 	}
 	return c.QueryRow(ctx,
-		"SELECT array_agg(name ORDER BY made) FROM matriarch.databases JOIN pg_database ON datname = name").Scan(&x.Databases)
+		"SELECT array_agg(name ORDER BY made) FROM matriarch.databases JOIN pg_database ON datname = name").
+		Scan(&x.Databases)
 }

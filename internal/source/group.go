@@ -215,7 +215,8 @@ func findCommonPoint(ctx context.Context, groups []*groupArchive, target Target)
 	for _, g := range groups {
 		found = append(found, fmt.Sprintf("%s has %d", g.name, len(g.points)))
 	}
-	return "", fmt.Errorf("no restore point for this target is in the archive of every group (%s): choose another target, or wait until its WAL is archived",
+	return "", fmt.Errorf("no restore point for this target is in the archive of every group (%s): "+
+		"choose another target, or wait until its WAL is archived",
 		strings.Join(found, ", "))
 }
 

@@ -76,20 +76,25 @@ func (g *groupArchive) findSoleHistory(ctx context.Context, backups []fsm.Backup
 	for _, h := range branches {
 		choices = append(choices, g.describeBranch(ctx, h, branches, backups[len(backups)-1]))
 	}
-	return only, fmt.Errorf("the archive's history branches: choose %s; unless another server has archived there, the original went on with timeline %d, "+
-		"and a lower one has what a restore or failover discarded; 'matriarch list --columns member,tl' on the original shows its current timeline", strings.Join(choices,
-		" or "), only.Timeline)
+	return only, fmt.Errorf("the archive's history branches: choose %s; "+
+		"unless another server has archived there, the original went on with timeline %d, "+
+		"and a lower one has what a restore or failover discarded; "+
+		"'matriarch list --columns member,tl' on the original shows its current timeline",
+		strings.Join(choices, " or "), only.Timeline)
 }
 
 // describeBranch returns the --timeline flag that selects the history h, followed by facts that help the operator to
 // distinguish h from the other branches.
-func (g *groupArchive) describeBranch(ctx context.Context, h pgconf.History, branches []pgconf.History, newest fsm.Backup) string {
+func (g *groupArchive) describeBranch(
+	ctx context.Context, h pgconf.History, branches []pgconf.History, newest fsm.Backup,
+) string {
 	facts := []string{g.describeEnd(ctx, h.Timeline)}
 	for _, e := range h.Entries {
 		shared := !slices.ContainsFunc(branches,
 			func(other pgconf.History) bool { return !slices.Contains(other.Entries, e) })
 		// PostgreSQL notes the recovery target: "before TIME", "after TIME" or "at restore point NAME".
-		if word, _, _ := strings.Cut(e.Reason, " "); !shared && slices.Contains([]string{"before", "after", "at"}, word) {
+		if word, _, _ := strings.Cut(e.Reason, " "); !shared &&
+			slices.Contains([]string{"before", "after", "at"}, word) {
 			facts = append(facts, "follows a restore that stopped "+e.Reason)
 		}
 	}
@@ -132,7 +137,8 @@ func (g *groupArchive) warnIfSuperseded(ctx context.Context) string {
 		return fmt.Sprintf("could not look for newer timelines of group %d: %v", g.id, err)
 	}
 	if newest := all[len(all)-1].Timeline; newest > g.history.Timeline {
-		return fmt.Sprintf("the copy of group %d ends on timeline %d, but the archive has newer history: for that, use --timeline %[1]d=%[3]d",
+		return fmt.Sprintf("the copy of group %d ends on timeline %d, but the archive has newer history: "+
+			"for that, use --timeline %[1]d=%[3]d",
 			g.id, g.history.Timeline, newest)
 	}
 	return ""

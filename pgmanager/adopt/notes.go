@@ -63,7 +63,8 @@ func (ad *Adopter) findRestartReasons(values map[string]string) []string {
 	few("max_wal_senders", minWALSenders)
 	few("max_replication_slots", minReplicationSlots)
 	if !listensOn(values["listen_addresses"], ad.Host.Address) {
-		out = append(out, fmt.Sprintf("listen_addresses is %s, without %s", pgconf.QuoteSetting(values["listen_addresses"]),
+		out = append(out, fmt.Sprintf("listen_addresses is %s, without %s",
+			pgconf.QuoteSetting(values["listen_addresses"]),
 			ad.Host.Address))
 	}
 	if ad.Host.Citus && !slices.ContainsFunc(strings.Split(values["shared_preload_libraries"], ","),

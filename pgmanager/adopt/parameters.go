@@ -96,8 +96,11 @@ func (ad *Adopter) selectKeptParameters(values, configured map[string]string) ma
 		}
 	}
 	for name, v := range configured {
-		one := pgconf.Settings{Parameters: map[string]string{name: v}, Citus: ad.Host.Citus, Databases: assumedDatabases}
-		if _, kept := out[name]; kept || slices.Contains(hostSpecificSettings, name) || strings.ContainsAny(v, "\r\n") ||
+		one := pgconf.Settings{
+			Parameters: map[string]string{name: v}, Citus: ad.Host.Citus, Databases: assumedDatabases,
+		}
+		if _, kept := out[name]; kept || slices.Contains(hostSpecificSettings, name) ||
+			strings.ContainsAny(v, "\r\n") ||
 			one.Validate() != nil {
 			continue
 		}

@@ -103,7 +103,9 @@ func (d *Dir) isolateExternalDirs(dir, stamp string) {
 		}
 		used, err := d.isUsedByServer(p.Dir)
 		if err == nil && !used {
-			err = d.Host.Account.Do(func() error { return moveExternalDir(p, ManagedDirFor(p.Dir, name, stamp), belongs) })
+			err = d.Host.Account.Do(func() error {
+				return moveExternalDir(p, ManagedDirFor(p.Dir, name, stamp), belongs)
+			})
 		}
 		if err != nil || used {
 			d.Host.Log.Warn("a part of the old data directory stays where it is", "path", p.Dir,

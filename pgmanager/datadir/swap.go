@@ -21,7 +21,9 @@ func (d *Dir) Replace(s host.Swap) error {
 	}
 	s.Inode = host.Inode(st)
 	err = d.State.Update(func(l *host.LocalState) error {
-		l.Unfinished, l.IncompleteDirs = &host.Unfinished{Kind: "clone", Since: s.Note.At, IsPrefix: s.Note.IsPrefix, Swap: &s}, nil
+		l.Unfinished, l.IncompleteDirs = &host.Unfinished{
+			Kind: "clone", Since: s.Note.At, IsPrefix: s.Note.IsPrefix, Swap: &s,
+		}, nil
 		return nil
 	})
 	if err != nil {
@@ -251,7 +253,9 @@ func (d *Dir) FinishDelete() error {
 	if err != nil {
 		return err
 	}
-	s := host.Swap{Stamp: rec.Unfinished.DeletionStamp, Note: host.SetAsideNote{At: rec.Unfinished.Since, IsPrefix: true}}
+	s := host.Swap{
+		Stamp: rec.Unfinished.DeletionStamp, Note: host.SetAsideNote{At: rec.Unfinished.Since, IsPrefix: true},
+	}
 	d.Host.Log.Warn("deleting the data directory to make room for its clone", "path", p.Path)
 	there, err := d.inodeOf(p, p.Path)
 	if there != 0 {

@@ -309,7 +309,9 @@ func (h *Host) RunHook(ctx context.Context, name string, argv, env []string) err
 			h.Log.Warn("further output of the hook is not logged", "hook", name, "lines", maxHookLogLines)
 		}
 	}}
-	bounded := &limit.OutputWriter{To: out, Name: "standard output and standard error", MaxMB: maxHookOutputMB, Stop: stop}
+	bounded := &limit.OutputWriter{
+		To: out, Name: "standard output and standard error", MaxMB: maxHookOutputMB, Stop: stop,
+	}
 	cmd.Stdout, cmd.Stderr = bounded, bounded
 	runtime.LockOSThread() // the death signal is sent when the forking thread ends
 	defer runtime.UnlockOSThread()

@@ -59,7 +59,8 @@ func AccountFor(name, dataDir string) (a account.Account, err error) {
 	case os.Geteuid() != 0:
 		a, err = account.Current()
 	default:
-		if uid, failed := account.ControllingUID(dataDir); failed == nil && uid != 0 && uid != account.MultipleAccounts {
+		if uid, failed := account.ControllingUID(dataDir); failed == nil &&
+			uid != 0 && uid != account.MultipleAccounts {
 			a, err = account.LookupUID(uid)
 		} else {
 			a, err = account.LookupName("postgres")

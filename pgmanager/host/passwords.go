@@ -50,7 +50,8 @@ func (s *Sessions) UsePasswords(superuserPassword, replicationPassword string) {
 // PGPASSFILE environment entry and a function that removes the file. If the role logs in by certificate alone, no file
 // is written.
 func (s *Sessions) WritePassFile(upstream Upstream, role string) (env []string, remove func(), err error) {
-	if s.Host.UsesCertificates(upstream.Security) && !upstream.Security.AllowsPasswords() && role != pgconf.ManagerRole {
+	if s.Host.UsesCertificates(upstream.Security) && !upstream.Security.AllowsPasswords() &&
+		role != pgconf.ManagerRole {
 		return nil, func() {}, nil
 	}
 	pw := s.Passwords()

@@ -163,7 +163,9 @@ func (s *Sessions) connConfig(to Upstream) (*pgx.ConnConfig, error) {
 
 // ConnConfigAs returns the connection configuration for logging in to a server as role. Depending on server.Security,
 // the login uses the password, the client certificate in keyPair, or both.
-func (s *Sessions) ConnConfigAs(server Upstream, role, password string, keyPair pgconf.KeyPair) (*pgx.ConnConfig, error) {
+func (s *Sessions) ConnConfigAs(
+	server Upstream, role, password string, keyPair pgconf.KeyPair,
+) (*pgx.ConnConfig, error) {
 	certificates := s.Host.UsesCertificates(server.Security) && server.Host != s.Host.SocketDir
 	ci := pgconf.Conninfo{"sslmode": "prefer"}
 	if certificates {
@@ -247,8 +249,8 @@ func (s *Sessions) Borrow(ctx context.Context) (*pgx.Conn, func(error), error) {
 	}
 	c, err := s.Connect(ctx)
 	if IsLoginRefused(err) {
-		if c, giveBack := s.borrowMonitoring(ctx); c != nil {
-			return c, giveBack, nil
+		if c, release := s.borrowMonitoring(ctx); c != nil {
+			return c, release, nil
 		}
 	}
 	if err != nil {

@@ -81,7 +81,8 @@ func (c *Cloner) writeRestorePoint(
 	}
 	var tl fsm.Timeline
 	err = conn.QueryRow(ctx, `SELECT timeline_id, (checkpoint_lsn - '0/0')::int8,
-		(pg_create_restore_point($1) - '0/0')::int8 FROM pg_control_checkpoint()`, p.RestorePoint).Scan(&tl, &checkpoint, &end)
+		(pg_create_restore_point($1) - '0/0')::int8 FROM pg_control_checkpoint()`, p.RestorePoint).
+		Scan(&tl, &checkpoint, &end)
 	if err != nil {
 		return 0, 0, err
 	}

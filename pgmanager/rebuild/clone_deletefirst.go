@@ -43,7 +43,9 @@ func (c *Cloner) awaitOtherStandby(ctx context.Context, primary host.Upstream) e
 // deleteOldDataDir deletes the data directory to make room for the clone. It first records the deletion in the local
 // state, so that a half-deleted directory is never started, and so that the locations of pg_wal and the tablespaces are
 // remembered.
-func (c *Cloner) deleteOldDataDir(ctx context.Context, primary host.Upstream, l datadir.Layout, note host.SetAsideNote) error {
+func (c *Cloner) deleteOldDataDir(
+	ctx context.Context, primary host.Upstream, l datadir.Layout, note host.SetAsideNote,
+) error {
 	if !note.IsPrefix {
 		return fmt.Errorf("delete %s: it may have writes that the primary lacks: look at it, "+
 			"then move or delete it yourself", c.Host.DataDir)
@@ -52,7 +54,8 @@ func (c *Cloner) deleteOldDataDir(ctx context.Context, primary host.Upstream, l 
 		return fmt.Errorf("wait until another standby has this node's WAL: %w", err)
 	}
 	err := c.State.Update(func(rec *host.LocalState) error {
-		rec.Unfinished.OldDataIntact, rec.Unfinished.DeletionStamp, rec.Unfinished.ExternalLocations = false, l.Stamp, l.OldLocations
+		rec.Unfinished.OldDataIntact = false
+		rec.Unfinished.DeletionStamp, rec.Unfinished.ExternalLocations = l.Stamp, l.OldLocations
 		return ctx.Err() // An election cancels the clone because it needs the old data, so do not delete.
 	})
 	if err != nil {

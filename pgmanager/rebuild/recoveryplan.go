@@ -86,7 +86,8 @@ func (u *unpackedBackup) planRecovery(
 		Open: func(start fsm.LSN) (*os.File, error) { return wal.openSegment(ctx, start) },
 	}
 	defer r.Close()
-	plan.WALScan, err = pgconf.ScanWAL(backup, pgconf.RecoveryTarget{Time: p.TargetTime, Name: p.RestorePoint}, r.ReadBuffered)
+	plan.WALScan, err = pgconf.ScanWAL(backup,
+		pgconf.RecoveryTarget{Time: p.TargetTime, Name: p.RestorePoint}, r.ReadBuffered)
 	if err = errors.Join(err, r.Err); err != nil {
 		return plan, fmt.Errorf("read the archived WAL: %w", err)
 	}
@@ -103,7 +104,9 @@ func (u *unpackedBackup) planRecovery(
 // checkReachesTarget returns an error unless the scanned WAL reaches the recovery target. PostgreSQL cannot check this,
 // because it treats both a missing segment and an invalid record as the end of the WAL. readEnd is the end of the last
 // segment that was read. nextIsMissing means that the scan stopped because the next segment was not found.
-func (w *archivedWAL) checkReachesTarget(p RestoreSpec, scan pgconf.WALScan, readEnd fsm.LSN, nextIsMissing bool) error {
+func (w *archivedWAL) checkReachesTarget(
+	p RestoreSpec, scan pgconf.WALScan, readEnd fsm.LSN, nextIsMissing bool,
+) error {
 	if scan.ReachedTarget {
 		if !scan.Consistent {
 			return errors.New("the target lies before the end of the backup: choose a later target")

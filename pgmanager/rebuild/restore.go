@@ -264,7 +264,9 @@ func (r *Restorer) InstallCopy(restoreID string) error {
 	}
 	now := time.Now()
 	note := host.SetAsideNote{At: now.UTC(), ReplacedBy: "the past", Lineage: l.Lineage}
-	err = r.Data.Replace(host.Swap{From: from, Stamp: host.Timestamp(now), Note: note, SystemID: id, Restore: restoreID})
+	err = r.Data.Replace(host.Swap{
+		From: from, Stamp: host.Timestamp(now), Note: note, SystemID: id, Restore: restoreID,
+	})
 	if err != nil {
 		return fmt.Errorf("put restored data in place: %w", err)
 	}

@@ -47,7 +47,8 @@ type Rewinder struct {
 // After a failure the data directory stays marked as unfinished, and must be cloned. progress may be nil, and counts
 // bytes.
 func (r *Rewinder) Rewind(
-	ctx context.Context, primary host.Upstream, forkLSN fsm.LSN, catchUp func(context.Context) error, progress ProgressFunc,
+	ctx context.Context, primary host.Upstream, forkLSN fsm.LSN,
+	catchUp func(context.Context) error, progress ProgressFunc,
 ) error {
 	err := r.rewind(ctx, primary, forkLSN, catchUp, progress)
 	if err == nil {
@@ -286,7 +287,8 @@ func (r *Rewinder) TrimWAL(ctx context.Context, timeline fsm.Timeline, forkLSN f
 		return err
 	}
 	for _, name := range slices.Backward(names) { // Newest first, so that a crash leaves no gap.
-		if segmentTimeline, start, ok := pgconf.ParseSegmentName(name, c.SegmentSize); ok && segmentTimeline == timeline {
+		if segmentTimeline, start, ok := pgconf.ParseSegmentName(name, c.SegmentSize); ok &&
+			segmentTimeline == timeline {
 			if err := r.WAL.TrimSegment(r.Host.WALPath(name), forkLSN-min(start, forkLSN)); err != nil {
 				return err
 			}

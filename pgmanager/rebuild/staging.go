@@ -309,7 +309,8 @@ func (u *unpackedBackup) removeUnusedTablespaces(recoveryEnd fsm.LSN) error {
 			}
 		}
 		for oid, dir := range u.tablespaceDirs {
-			if _, statErr := os.Lstat(filepath.Join(u.layout.Dir, "pg_tblspc", oid)); errors.Is(statErr, fs.ErrNotExist) {
+			_, statErr := os.Lstat(filepath.Join(u.layout.Dir, "pg_tblspc", oid))
+			if errors.Is(statErr, fs.ErrNotExist) {
 				err = errors.Join(err, os.RemoveAll(dir))
 			}
 		}
