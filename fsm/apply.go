@@ -9,18 +9,20 @@ import (
 	"time"
 )
 
-// Result is the answer to one entry. If OK is false, Reason explains the refusal, and Hint may name the
-// remedy. wording.Refusal joins the two for the operator.
+// Result is the state machine's answer to one command. If OK is false, the command was refused: Reason explains why,
+// and Hint may name the remedy. wording.Refusal formats both for the operator.
 type Result struct {
 	OK     bool   `json:"ok"`
 	Reason string `json:"reason,omitempty"`
 	Hint   Hint   `json:"hint,omitzero"`
-	By     Author `json:"by,omitzero"` // By has requested the conflicting work. Reason has {by} in place of the name.
-	Epoch  Epoch  `json:"epoch"`       // Epoch is the new epoch after a GrantLease.
-	Fatal  bool   `json:"-"`           // Fatal means that the command is unknown, and the node must stop.
+	// By is the author of the work that conflicts with the command. The author's name replaces the placeholder {by} in
+	// Reason.
+	By    Author `json:"by,omitzero"`
+	Epoch Epoch  `json:"epoch"` // Epoch is the new epoch after a GrantLease.
+	Fatal bool   `json:"-"`     // Fatal means that the command is unknown, and the node must stop.
 
-	// Index is the index of a state that includes the entry. The Raft leader sets it in its answer, so that the proposer
-	// can recognize an older state. It is zero in the replicated state.
+	// Index is a Raft log index at which the command has been applied. The Raft leader sets it in its answer, so that
+	// the proposer can recognize a state that predates the command. Results that are stored in the state have no index.
 	Index uint64 `json:"index,omitempty"`
 
 	// Conflict is true if the command was refused only because it was derived from an outdated revision. The proposer
@@ -28,6 +30,7 @@ type Result struct {
 	Conflict bool `json:"conflict,omitempty"`
 }
 
+// refuse returns the Result of a refused command, with a formatted reason.
 func refuse(format string, args ...any) Result { return Result{Reason: fmt.Sprintf(format, args...)} }
 
 // refuseConflict refuses a command that was derived from an outdated revision.
@@ -35,17 +38,20 @@ func refuseConflict(format string, args ...any) Result {
 	return Result{Reason: fmt.Sprintf(format, args...), Conflict: true}
 }
 
+// done is the Result of a successful command.
 var done = Result{OK: true}
 
-// transition is the state while one Raft log entry is applied. State is a shallow copy of the published state with its
-// own History and, except for a Tick, its own Groups. Any other map or slice must be cloned before it is changed.
+// transition is the working copy of the state while one Raft log entry is applied. The copy is shallow. Only the map
+// History and, except for a Tick command, the map Groups are already cloned. Any other map or slice must be cloned
+// before it is changed.
 type transition struct {
 	*State
 	index uint64
 	at    time.Time
 }
 
-// store saves a changed group, appends the events to its history, and returns a success. A Tick must not call it.
+// store saves a changed group, appends the events to the group's history, and returns a successful Result. Tick.apply
+// must not call store, because the Groups map is not cloned for a Tick.
 func (e transition) store(g Group, events ...Event) Result {
 	e.Groups[g.ID] = g
 	for _, event := range events {
@@ -54,8 +60,9 @@ func (e transition) store(g Group, events ...Event) Result {
 	return done
 }
 
-// Apply is the state machine: it returns the state after the entry and the entry's answer. It never panics on content.
-// A refused command changes nothing but the index and the memory of its request id.
+// Apply applies the Raft log entry with the given index and data to s. It returns the next state and the command's
+// result, and never panics on malformed data. A refused command changes only State.Index and State.Requests. If the
+// entry repeats a recent request id, Apply returns the stored result and does not run the command again.
 func Apply(s *State, index uint64, data []byte) (*State, Result) {
 	var env Envelope
 	if err := json.Unmarshal(data, &env); err != nil {
@@ -81,7 +88,7 @@ func Apply(s *State, index uint64, data []byte) (*State, Result) {
 	case err != nil:
 		return s.withIndex(index), refuse("entry %d: decode %s: %v", index, env.Type, err)
 	}
-	// The name of a decoded time's zone depends on the host, and must not reach a refusal.
+	// The name of a decoded time's zone depends on the host. UTC keeps the text of a refusal the same on all nodes.
 	next, res := s.execute(cmd, index, env.At.UTC())
 	if env.ID != "" {
 		next.storeResult(env.ID, res)
@@ -97,7 +104,7 @@ func (s *State) execute(cmd Command, index uint64, at time.Time) (*State, Result
 	}
 	e := transition{s.withIndex(index), index, at}
 	e.History = maps.Clone(s.History)
-	if !isTick { // Most entries are ticks, and few ticks change a group or wake the readers of the state.
+	if !isTick { // Most entries are ticks, which rarely change a group or need to wake the state's readers.
 		e.Groups, e.lastChange = maps.Clone(s.Groups), index
 	}
 	cmd, res := checkOrSanitizeText(cmd)
@@ -111,6 +118,7 @@ func (s *State) execute(cmd Command, index uint64, at time.Time) (*State, Result
 	return e.State, res
 }
 
+// withIndex returns a shallow copy of the state with the given Raft log index.
 func (s *State) withIndex(index uint64) *State {
 	c := *s
 	c.Index = index
@@ -138,7 +146,8 @@ func appendBounded[T any](list []T, limit int, item T) []T {
 	return append(slices.Clone(list[max(0, len(list)-limit+1):]), item)
 }
 
-// storeResult stores the answer for a proposer that repeats its request. That proposer gets a shortened reason.
+// storeResult stores a command's result under its request id, so that a retried request gets the same result. The
+// stored reason is truncated.
 func (s *State) storeResult(id string, res Result) {
 	res.Reason = storedResultRule.sanitize(res.Reason)
 	s.Requests = appendBounded(s.Requests, maxRequests, Request{ID: id, Result: res})

@@ -15,13 +15,15 @@ type Archived struct {
 	Gap      LSN       `json:"gap,omitempty"` // WAL before Gap may be missing, so only later backups are usable.
 }
 
-// Has reports whether a WAL file of the group's history, which ends before end, is archived.
-func (a Archived) Has(tl Timeline, end LSN) bool {
-	return tl < a.Timeline || tl == a.Timeline && end <= a.LSN
+// Has reports whether the WAL file that ends at endLSN on timeline tl is archived. The file must belong to the group's
+// timeline history.
+func (a Archived) Has(tl Timeline, endLSN LSN) bool {
+	return tl < a.Timeline || tl == a.Timeline && endLSN <= a.LSN
 }
 
-// updateArchived copies the archive position from the lease holder's report. Other members may report an abandoned
-// timeline. The position is kept if the report is from an agent that has just restarted and knows none.
+// updateArchived copies the archive position from a node's report into its group, if the node holds the lease. Other
+// members are ignored, because they may report an abandoned timeline. An agent that has just restarted reports no
+// position, and the group then keeps its previous position.
 func updateArchived(e transition, n Node, r Report) {
 	g := e.Groups[n.Group]
 	if g.Lease.Holder != n.ID {
@@ -40,11 +42,12 @@ func updateArchived(e transition, n Node, r Report) {
 	e.Groups = cloneWith(e.Groups, g.ID, g)
 }
 
-// advanceArchivedTime returns the next value of Archived.To. The value never decreases, because the newest segments
-// need not have a transaction. A time in the future is ignored, because it would promise times that are not archived.
-func advanceArchivedTime(e transition, known, reported time.Time) time.Time {
-	if reported.Before(known) || reported.After(e.at.Add(e.Cluster.Settings.MaximumClockSkew)) {
-		return known
+// advanceArchivedTime returns the new time of the last archived transaction, given the current and the reported time.
+// An earlier report is ignored, because the newest segments may contain no transaction. A report from the future is
+// ignored, because it would offer restore targets that are not archived.
+func advanceArchivedTime(e transition, current, reported time.Time) time.Time {
+	if reported.Before(current) || reported.After(e.at.Add(e.Cluster.Settings.MaximumClockSkew)) {
+		return current
 	}
 	return reported
 }
@@ -63,36 +66,37 @@ type WALFileKind string
 // These are the kinds of archived files.
 const (
 	Segment WALFileKind = "segment"
-	// Partial is the last segment of a timeline that was left. The first segment of the next timeline has its valid
-	// WAL.
+	// Partial is the incomplete last segment of a timeline that a promotion has ended. The first segment of the next
+	// timeline contains the same valid WAL.
 	Partial         WALFileKind = "partial"
 	TimelineHistory WALFileKind = "history"
 	BackupHistory   WALFileKind = "label" // A backup history file says where a base backup began and ended.
 )
 
-// InHistory reports whether the beginning of a file, and whether all of it, belongs to the history of the group's
-// newest timeline.
+// InHistory compares a WAL file with the history of the group's newest timeline. The result begins is true if the file
+// starts within that history, and the result all is true if the whole file lies within it. Both are false while the
+// newest lease holder has not recorded its promotion.
 func (g Group) InHistory(f WALFile) (begins, all bool) {
 	last, _ := g.LastGrant()
 	if last.Timeline == 0 {
 		return false, false
 	}
-	way := g.ancestryAcrossRestores(last)
-	for i, gr := range way {
+	ancestry := g.ancestryAcrossRestores(last)
+	for i, gr := range ancestry {
 		if gr.Timeline != f.Timeline {
 			continue
 		}
 		if i == 0 {
 			return true, true
 		}
-		fork := way[i-1].Fork
+		fork := ancestry[i-1].Fork
 		return f.Start < fork, f.End <= fork
 	}
-	first := way[len(way)-1]
+	first := ancestry[len(ancestry)-1]
 	if f.Timeline == first.Parent {
 		return f.Start < first.Fork, f.End <= first.Fork
 	}
-	older := f.Timeline < first.Timeline // The file predates the oldest known grant.
+	older := f.Timeline < first.Timeline // The file predates the oldest recorded timeline.
 	return older, older
 }
 
@@ -107,11 +111,13 @@ type WALGap struct {
 	Repo int `json:"repo,omitempty"` // Repo is the Repository.ID of the repository with the gap.
 }
 
-// ArchiveChecked records what the primary has found in its group's archive. It replaces the former findings.
+// ArchiveChecked is the command that records the result of the primary's check of the group's WAL archive. It replaces
+// the result of the previous check.
 type ArchiveChecked struct {
-	Group   GroupID    `json:"group"`
-	Epoch   Epoch      `json:"epoch"` // Epoch is the group's epoch when the check began.
-	Gaps    []WALGap   `json:"gaps,omitempty"`
+	Group GroupID  `json:"group"`
+	Epoch Epoch    `json:"epoch"` // Epoch is the group's epoch when the check began.
+	Gaps  []WALGap `json:"gaps,omitempty"`
+	// Foreign lists the archived timelines that a server outside the group has created.
 	Foreign []Timeline `json:"foreign,omitempty"`
 
 	// Repositories is empty if the check only looked for foreign timelines. Gaps and Catalog are then ignored.
@@ -144,14 +150,15 @@ func (g Group) IsDamaged(b Backup) bool {
 	return dependsOnAny(g.Backups.Catalog, b, g.Backups.Repository(b.Repo).Damaged)
 }
 
-// TimelineOf returns the timeline on which recovery along the group's history reads the segment that ends at end.
-func (g Group) TimelineOf(end LSN) (tl Timeline) {
+// TimelineOf returns the timeline from which recovery reads the WAL segment that ends at endLSN, if recovery follows
+// the group's newest timeline. It returns 0 while the newest lease holder has not recorded its promotion.
+func (g Group) TimelineOf(endLSN LSN) (tl Timeline) {
 	last, _ := g.LastGrant()
 	if last.Timeline == 0 {
 		return 0
 	}
 	for _, gr := range g.ancestryAcrossRestores(last) {
-		if gr.Fork < end {
+		if gr.Fork < endLSN {
 			return gr.Timeline
 		}
 		tl = gr.Parent

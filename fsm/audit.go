@@ -7,7 +7,8 @@ import (
 
 func init() { register(sanitizeText, RecordRequest{}) }
 
-// AuditKind says what a user has requested in an EventRequest. Package view has the text for each kind.
+// AuditKind identifies a user's request in a history event of kind EventRequest. Package view has the text for each
+// kind.
 type AuditKind string
 
 // These requests are recorded in the history.
@@ -36,11 +37,12 @@ const (
 	AuditTokenPut           AuditKind = "token_put"
 	AuditTokenDrop          AuditKind = "token_drop"
 	AuditUpgradeFinish      AuditKind = "upgrade_finish"
-	AuditNodeTags           AuditKind = "node_tags"    // Subject is the name of the node, if it is a member.
-	AuditNodeRemoval        AuditKind = "node_removal" // Subject is as for AuditNodeTags.
+	AuditNodeTags           AuditKind = "node_tags"    // Event.Subject is the node's name, if the node is a member.
+	AuditNodeRemoval        AuditKind = "node_removal" // Event.Subject is the node's name, if the node is a member.
 )
 
-// RecordRequest records in the history a user's request that changes nothing else in the state, such as a reload.
+// RecordRequest is the command that adds a user's request to the history. It is used for requests that change nothing
+// else in the state, such as a reload.
 type RecordRequest struct {
 	Node    NodeID    `json:"node,omitempty"`
 	What    AuditKind `json:"what"`
@@ -51,7 +53,8 @@ type RecordRequest struct {
 // Kind implements Command.
 func (RecordRequest) Kind() string { return "asked" }
 
-// apply skips a repetition of the last history entry, because one CLI command may call every node.
+// apply skips a request that repeats the last history entry within a minute, because one CLI command may call every
+// node.
 func (c RecordRequest) apply(e transition) Result {
 	all := e.GroupIDs()
 	if len(all) == 0 {

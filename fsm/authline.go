@@ -9,9 +9,9 @@ import (
 
 // AuthToken is one word of a line of pg_hba.conf or pg_ident.conf.
 type AuthToken struct {
-	Raw    string // as it is written
-	Text   string // without quotes
-	Quoted bool   // the token begins with a quote, so it is neither a keyword nor a file reference
+	Raw    string // Raw is the token as it is written in the file.
+	Text   string // Text is the token without its quotes.
+	Quoted bool   // Quoted means that the token begins with a quote, so it is neither a keyword nor a file reference.
 }
 
 // File returns the path of a token of the form @path, and "" for any other token.
@@ -22,10 +22,10 @@ func (t AuthToken) File() string {
 	return ""
 }
 
-// IsKeyword reports whether the token is the given word, without quotes.
+// IsKeyword reports whether the token is unquoted and equals the given word.
 func (t AuthToken) IsKeyword(word string) bool { return !t.Quoted && t.Text == word }
 
-// AuthField is one column of a line: one or more tokens that are separated by commas.
+// AuthField is one column of a line of pg_hba.conf or pg_ident.conf: one or more comma-separated tokens.
 type AuthField []AuthToken
 
 // String returns the column as PostgreSQL can read it.
@@ -103,7 +103,8 @@ func (l AuthLine) IsInclude() bool {
 	return len(l) == 2 && slices.Contains([]string{"include", "include_if_exists", "include_dir"}, l.Word(0))
 }
 
-// ReadsFiles reports whether PostgreSQL opens other files for the line.
+// ReadsFiles reports whether the line makes PostgreSQL read another file, through an include directive or an @file
+// token.
 func (l AuthLine) ReadsFiles() bool {
 	return l.IsInclude() || slices.ContainsFunc(slices.Concat(l...), func(t AuthToken) bool { return t.File() != "" })
 }
@@ -129,8 +130,9 @@ var AuthMethods = []string{
 	"pam", "bsd", "oauth",
 }
 
-// WithoutOptions returns the type, database, user, address and method of a line of pg_hba.conf. It omits the options,
-// which may contain passwords, also if columns are missing before them.
+// WithoutOptions returns the type, database, user, address and method of a line of pg_hba.conf. It omits the
+// authentication options, because they may contain passwords. It also omits them from a malformed line that has too few
+// columns.
 func (l AuthLine) WithoutOptions() string {
 	l = l[:min(len(l), l.MethodColumn()+1)]
 	for i, f := range l {
@@ -144,8 +146,8 @@ func (l AuthLine) WithoutOptions() string {
 	return l.String()
 }
 
-// CheckOneAuthLine returns an error unless PostgreSQL reads text as exactly one line, which leaves the next line alone.
-// The error does not quote text.
+// CheckOneAuthLine returns an error unless the argument is exactly one line of pg_hba.conf or pg_ident.conf, without a
+// trailing backslash that would join it to the next line. The error does not quote the line.
 func CheckOneAuthLine(text string) error {
 	switch {
 	case strings.TrimSpace(text) == "" || strings.ContainsAny(text, "\n\r\x00"):

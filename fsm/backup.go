@@ -11,8 +11,8 @@ func init() {
 	register(sanitizeText, BackupOver{})
 }
 
-// RepositoryName returns a group's name in the backup repository. The default name is unique to the cluster, so that a
-// copy of the cluster has another.
+// RepositoryName returns a group's name in the backup repository (the stanza, in pgBackRest). The default name contains
+// part of the cluster id, so a cluster that is created from another cluster's backups gets a different name.
 func (s *State) RepositoryName(g GroupID) string {
 	name := s.Cluster.Settings.Backups.Name
 	if name == "" {
@@ -37,7 +37,7 @@ type GroupBackups struct {
 	Repositories []Repository `json:"repositories,omitempty"` // The repositories are ordered by ID.
 }
 
-// BackupRun is a running backup. The primary makes it, and it ends with the primary's lease.
+// BackupRun is a running backup. The primary takes the backup, and the backup ends when the primary loses its lease.
 type BackupRun struct {
 	ID    string    `json:"id"`
 	Node  NodeID    `json:"node"`
@@ -60,10 +60,11 @@ type BackupResult struct {
 	ChecksumErrors bool `json:"checksum_errors,omitempty"`
 }
 
-// Interrupted reports whether there was a backup, and it ended with its primary's lease.
+// Interrupted reports whether the backup was interrupted by a change of primary. It returns false for a nil result.
 func (r *BackupResult) Interrupted() bool { return r != nil && r.Outcome == Interrupted }
 
-// FoundDamageOn reports whether there was a backup, and it found pages with wrong checksums on the node.
+// FoundDamageOn reports whether the backup found pages with checksum errors on the given node. It returns false for a
+// nil result.
 func (r *BackupResult) FoundDamageOn(id NodeID) bool {
 	return r != nil && r.ChecksumErrors && r.Node == id
 }
@@ -93,8 +94,9 @@ func (g Group) RecoverableRange() (from, to time.Time) {
 	return from, to
 }
 
-// RecoverableRange is like Group.RecoverableRange. For groups that must be restored together, the range begins at the
-// first restore point that follows a backup of each.
+// RecoverableRange returns the earliest and latest time to which a group can be restored. Both are zero if there is no
+// such time. The groups of a Citus cluster must be restored together, so their range begins at the first common restore
+// point that follows a backup of every group.
 func (s *State) RecoverableRange(g Group) (from, to time.Time) {
 	if from, to = g.RecoverableRange(); !s.NeedsCommonRestorePoint() || g.Retired || from.IsZero() {
 		return from, to
@@ -106,7 +108,8 @@ func (s *State) RecoverableRange(g Group) (from, to time.Time) {
 	return from, to
 }
 
-// resetBackupState clears the catalog when the repository changes. The result of a running backup is then ignored.
+// resetBackupState clears all restore points and the backup state of every group. It is called when the backup tool or
+// the repository name changes. The result of a running backup is then ignored.
 func resetBackupState(e transition) {
 	e.ScheduledPoints, e.NamedPoints = nil, nil
 	for id, g := range e.Groups {
@@ -115,7 +118,7 @@ func resetBackupState(e transition) {
 	}
 }
 
-// BackupBegin asks a group's primary to make a backup.
+// BackupBegin is the command that starts a backup on a group's primary.
 type BackupBegin struct {
 	Group GroupID `json:"group"`
 	ID    string  `json:"id"`
@@ -146,21 +149,22 @@ func (c BackupBegin) apply(e transition) Result {
 	return e.store(g)
 }
 
-// BackupOver records the result of a backup, and the contents of the repository afterwards.
+// BackupOver is the command that records the result of a backup, and the contents of the repositories after the backup.
 type BackupOver struct {
 	Group   GroupID  `json:"group"`
 	ID      string   `json:"id"`
 	Failed  Reason   `json:"failed,omitzero"`
 	Catalog []Backup `json:"kept"` // Catalog lists the stored backups. It is nil if they are unknown.
 
-	// The next four fields are those of Inventory. They are ignored if Catalog is nil.
+	// The next four fields describe the repositories as in Inventory; Made is Inventory.Created. They are ignored if
+	// Catalog is nil.
 	Repositories []Repository `json:"repositories,omitempty"`
 	Gaps         []WALGap     `json:"gaps,omitempty"`
 	Made         []string     `json:"made,omitempty"`
 	Expired      []string     `json:"expired,omitempty"`
 
-	ChecksumErrors bool `json:"checksum_errors,omitempty"` // See BackupResult.
-	Interrupted    bool `json:"interrupted,omitempty"`     // The primary that made the backup has lost its lease.
+	ChecksumErrors bool `json:"checksum_errors,omitempty"` // The backup failed because pages have wrong checksums.
+	Interrupted    bool `json:"interrupted,omitempty"`     // The primary that took the backup has lost its lease.
 }
 
 // Kind implements Command.
@@ -174,7 +178,7 @@ func (c BackupOver) apply(e transition) Result {
 	}
 	end := EndingOf(c.Failed)
 	primaryLeft := g.Lease.Epoch != run.Epoch || g.Lease.Revoked || g.Op.IsIrreversible()
-	// After a change of primary, the tool knows only that its server went away.
+	// A change of primary looks like a failure to the backup tool, which sees only that its server has gone.
 	if c.Interrupted || !c.Failed.IsZero() && !c.ChecksumErrors && primaryLeft {
 		end = Ending{Outcome: Interrupted}
 	}

@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// BackupDefect is the reason why a backup cannot be restored to every time since its end (decision 87).
+// BackupDefect says why a backup is not usable. A usable backup can be restored to any time after its end (decision
+// 87).
 type BackupDefect string
 
 // The defects, in the order in which BackupFacts.Check looks for them.
@@ -26,12 +27,13 @@ func (d BackupDefect) IsPermanent() bool {
 	return d == BackupChecksumErrors || d == BackupAbandoned || d == BackupBeforeArchiving
 }
 
-// BackupFacts is what is known about one backup besides the tool's own listing. A cluster takes the facts from its
-// state (Group.CheckBackup). A program without that state reads them from the repository.
+// BackupFacts holds the facts that decide whether one backup is usable, apart from the backup tool's own listing. A
+// running cluster takes the facts from its replicated state (Group.CheckBackup). A program without that state reads
+// them from the repository.
 type BackupFacts struct {
 	Abandoned      bool // The backup is not in the history of the target timeline.
 	Unreachable    bool // The backup's repository cannot be found or read.
-	HistoryMissing bool // That repository is missing the history file of the timeline that recovery follows.
+	HistoryMissing bool // The repository is missing the history file of the timeline that recovery follows.
 	Damaged        bool // Verification found the backup damaged, or a backup that it depends on.
 	TestFailed     bool // The backup, or a backup that it depends on, failed its last restore test.
 	ArchivedFrom   LSN  // WAL has been archived without interruption from this position on.
@@ -98,44 +100,50 @@ func BackupsIn(all []Backup, repo int) []Backup {
 	return slices.DeleteFunc(slices.Clone(all), func(b Backup) bool { return b.Repo != repo })
 }
 
-// backupChain returns the backups among all that a restore of b reads: the preceding full backup of its repository,
-// and the backups from there up to b. The result is empty if b is not among all, which must be ordered oldest first.
-func backupChain(all []Backup, b Backup) (chain []Backup) {
-	for _, k := range BackupsIn(all, b.Repo) {
+// backupChain returns the backups that a restore of the given backup reads: the preceding full backup in the same
+// repository, and every later backup up to the given backup. The catalog must be ordered oldest first. The result is
+// empty if the catalog does not contain the backup.
+func backupChain(catalog []Backup, backup Backup) (chain []Backup) {
+	for _, k := range BackupsIn(catalog, backup.Repo) {
 		if k.Full {
 			chain = nil
 		}
-		if chain = append(chain, k); k.Label == b.Label {
+		if chain = append(chain, k); k.Label == backup.Label {
 			return chain
 		}
 	}
 	return nil
 }
 
-// dependsOnAny reports whether b, or a backup among all that b depends on, has one of the labels.
-func dependsOnAny(all []Backup, b Backup, labels []string) bool {
-	return len(labels) > 0 &&
-		slices.ContainsFunc(backupChain(all, b), func(k Backup) bool { return slices.Contains(labels, k.Label) })
+// dependsOnAny reports whether the backup, or an earlier backup in the catalog that it depends on, has one of the
+// labels.
+func dependsOnAny(catalog []Backup, backup Backup, labels []string) bool {
+	return len(labels) > 0 && slices.ContainsFunc(backupChain(catalog, backup), func(k Backup) bool {
+		return slices.Contains(labels, k.Label)
+	})
 }
 
-// BackupFor returns the backup from which a restore to a time starts: the newest usable backup that ended by then.
-// Without such a backup it falls back on a backup whose defect need not affect this restore.
-func (g Group) BackupFor(all []Backup, to time.Time) (from Backup, ok bool) {
+// BackupFor chooses from the catalog the backup for a restore to the target time: the newest usable backup that ended
+// by that time. If there is none, it falls back on a backup whose defect may not affect this restore, such as a failed
+// restore test. ok is false if no backup qualifies.
+func (g Group) BackupFor(catalog []Backup, target time.Time) (from Backup, ok bool) {
 	best := 0
-	for _, b := range all {
-		if rank := g.rankForRestore(b); rank > 0 && rank >= best && !b.Ended.After(to) {
+	for _, b := range catalog {
+		if rank := g.rankForRestore(b); rank > 0 && rank >= best && !b.Ended.After(target) {
 			from, best = b, rank
 		}
 	}
 	return from, best > 0
 }
 
-// rankForRestore is higher for the better start of a restore, and 0 if a restore must not start from the backup.
+// rankForRestore rates a backup as the starting point of a restore. A higher rank is better, and 0 means that the
+// backup must not be used.
 func (g Group) rankForRestore(b Backup) int {
 	switch g.CheckBackup(b) {
 	case BackupUsable:
 		return 3
-	case BackupWALMissing, BackupTestFailed: // The gap may follow the target, and a test may fail because of its host.
+	// The WAL gap may lie after the target. A test may fail because of its host.
+	case BackupWALMissing, BackupTestFailed:
 		return 2
 	case BackupDamaged: // The files may have been repaired.
 		return 1

@@ -12,7 +12,8 @@ func init() {
 	register(sanitizeText, Claim{}, Initialised{})
 }
 
-// Bootstrap is the first entry of a cluster.
+// Bootstrap is the first command in a cluster's Raft log. It sets the cluster's id and settings, and adds the first
+// node.
 type Bootstrap struct {
 	ClusterID   string   `json:"cluster_id"`
 	Incarnation uint64   `json:"incarnation"`
@@ -30,7 +31,8 @@ func (c Bootstrap) apply(e transition) Result {
 		return refuse("cluster %s is bootstrapped already", e.Cluster.ID)
 	}
 	e.Cluster = Cluster{
-		ID: c.ClusterID, Incarnation: c.Incarnation, ActiveProtocol: c.Node.Protocol, Settings: c.Settings, Origin: c.Origin,
+		ID: c.ClusterID, Incarnation: c.Incarnation, ActiveProtocol: c.Node.Protocol,
+		Settings: c.Settings, Origin: c.Origin,
 	}
 	if c.Token != nil {
 		if res := (TokenPut{*c.Token}).apply(e); !res.OK {
@@ -40,7 +42,7 @@ func (c Bootstrap) apply(e transition) Result {
 	return putNode(e, c.Node)
 }
 
-// Claim chooses the node that may create a group's first data directory.
+// Claim is the command that chooses the node which may create a group's first data directory.
 type Claim struct {
 	Group GroupID `json:"group"`
 	Node  NodeID  `json:"node"`
@@ -61,7 +63,8 @@ func (c Claim) apply(e transition) Result {
 	return e.store(g)
 }
 
-// Initialised records the system identifier and the first timeline of a group's data.
+// Initialised is the command that records the system identifier and the first timeline of a group's first data
+// directory.
 type Initialised struct {
 	Group    GroupID  `json:"group"`
 	Node     NodeID   `json:"node"`
@@ -93,10 +96,11 @@ func (c Initialised) apply(e transition) Result {
 	return e.store(g, Event{Kind: EventInitialised, Node: c.Node, Timeline: c.Timeline})
 }
 
-// Origin describes a cluster that began with existing data: adopted, or copied from backups.
+// Origin describes how a cluster began with existing data: by adopting running servers, or by restoring another
+// cluster's backups.
 type Origin struct {
-	// Awaited are the worker groups in the coordinator's metadata whose own data has not joined yet. They must not be
-	// initialised empty.
+	// Awaited lists the worker groups that the coordinator's Citus metadata names, but whose existing data has not
+	// joined the cluster yet. These groups must not be created with initdb.
 	Awaited []GroupID `json:"awaited,omitempty"`
 	Source  *Source   `json:"source,omitempty"` // Source is nil unless the cluster was created from backups.
 }
@@ -105,12 +109,13 @@ type Origin struct {
 type Source struct {
 	Tool string `json:"tool"`
 	Name string `json:"name"` // Name is a group's name in the repository; %g stands for its number.
-	// Point is the WAL name of the restore point at which every group stops.
+	// Point is the name, as written in the WAL, of the restore point at which every group's recovery stops.
 	Point string                 `json:"point,omitempty"`
 	Parts map[GroupID]SourcePart `json:"parts,omitempty"`
 }
 
-// SourcePart says from which backup, and along which timeline, one group reaches Source.Point.
+// SourcePart names the backup and the recovery target timeline with which one group is restored from another cluster's
+// backups.
 type SourcePart struct {
 	Backup   string   `json:"backup"`
 	Size     int64    `json:"size,omitempty"` // Size is in bytes.
@@ -122,15 +127,17 @@ func (s Source) NameOf(g GroupID) string {
 	return strings.ReplaceAll(s.Name, "%g", strconv.Itoa(int(g)))
 }
 
-// AwaitsGroup reports whether the first node of a group has to bring its data.
+// AwaitsGroup reports whether the cluster still waits for a worker group's existing data. The group's first node must
+// then join with that data.
 func (o Origin) AwaitsGroup(g GroupID) bool { return slices.Contains(o.Awaited, g) }
 
-// CheckBackupName returns an error if a copy of another cluster would use the original's name in the repository. The
-// copy has the original's system identifiers, so the tool would accept its WAL and expire the original's backups.
-func (o Origin) CheckBackupName(b Backups) error {
-	if o.Source != nil && b.Name == o.Source.Name {
+// CheckBackupName returns an error if this cluster was created from another cluster's backups, and the settings use
+// that cluster's name in the repository. Both clusters have the same system identifiers, so the backup tool would
+// accept this cluster's WAL and expire the other cluster's backups.
+func (o Origin) CheckBackupName(settings Backups) error {
+	if o.Source != nil && settings.Name == o.Source.Name {
 		return fmt.Errorf("backup_name %s belongs to the cluster that this one was copied from: choose another, or "+
-			"leave it empty", b.Name)
+			"leave it empty", settings.Name)
 	}
 	return nil
 }
@@ -146,8 +153,8 @@ func stopAwaitingGroup(e transition, g GroupID) {
 	e.Cluster.Origin.Awaited = left
 }
 
-// checkAwaitedGroup limits an awaited group to one node until that node has announced its data. A second node could be
-// chosen to run initdb.
+// checkAwaitedGroup refuses a second node in a group whose existing data the cluster still waits for. The leader could
+// otherwise choose the second node to run initdb.
 func checkAwaitedGroup(e transition, n Node) Result {
 	if !e.Cluster.Origin.AwaitsGroup(n.Group) {
 		return done

@@ -12,17 +12,19 @@ import (
 
 // Envelope carries one command through the Raft log, or from a client to a node.
 type Envelope struct {
-	V      int             `json:"v"`
-	Type   string          `json:"type"`
-	ID     string          `json:"id,omitempty"`     // ID is the request id. A Tick has none.
-	Ignore bool            `json:"ignore,omitempty"` // Ignore lets a node skip a type that it does not know.
-	At     time.Time       `json:"at,omitzero"`      // At is the proposer's wall-clock time.
+	// V is the lowest protocol version that can apply the command.
+	V    int    `json:"v"`
+	Type string `json:"type"`
+	ID   string `json:"id,omitempty"` // ID is the request id. A Tick has none.
+	// Ignore lets a node skip the command if the node does not know its type.
+	Ignore bool            `json:"ignore,omitempty"`
+	At     time.Time       `json:"at,omitzero"` // At is the proposer's wall-clock time.
 	Body   json.RawMessage `json:"body"`
 }
 
-// Command is one change of the state.
+// Command is a change of the replicated state. Each Raft log entry carries one command.
 type Command interface {
-	// Kind names the command in the log.
+	// Kind returns the command's type name in the Raft log.
 	Kind() string
 	// apply validates the command and changes the state. The changes are discarded unless the result is OK.
 	apply(e transition) Result
@@ -32,22 +34,25 @@ type Command interface {
 type textPolicy int
 
 const (
-	// sanitizeText is for a command that reports an event. A lease must be released, and a backup must end, whatever
-	// error message comes with it.
+	// sanitizeText repairs invalid strings. It is for commands that report an event: a lease must be released, and a
+	// backup must end, whatever error message the command carries.
 	sanitizeText textPolicy = iota
-	// refuseBadText is for a command that names or configures something. A changed name would mean something else.
+	// refuseBadText refuses the command. It is for commands that name or configure something, because a repaired name
+	// would refer to something else.
 	refuseBadText
-	// keepText is for a command that removes an item. A forged snapshot can contain any key, and its item must be
-	// removable. Such a key reaches the state only in a refusal or in the history, and both are sanitized.
+	// keepText leaves the strings unchanged. It is for commands that remove an item: a forged snapshot can contain an
+	// item with any key, and that item must be removable. The command's key is stored only in a refusal or in the
+	// history, which are both sanitized.
 	keepText
 )
 
+// registration is the Go type and the text policy of one kind of command.
 type registration struct {
 	commandType reflect.Type
 	text        textPolicy
 }
 
-// registry has every command of this protocol version, by kind.
+// registry maps the kind of each command that this binary knows to its registration.
 var registry = map[string]registration{}
 
 // register makes commands known to Apply. Each file registers the commands that it declares.
@@ -72,8 +77,8 @@ func Wrap(c Command) (Envelope, error) {
 
 var errUnknownCommand = errors.New("unknown command")
 
-// Command decodes the command in the envelope. A newer version of a known command counts as unknown, because it may
-// mean something else.
+// Command decodes the command in the envelope. It returns an error if the command's type is unknown or its protocol
+// version is newer than this binary's, because a newer version of a known command may mean something else.
 func (env Envelope) Command() (Command, error) {
 	r, known := registry[env.Type]
 	if !known || env.V > Protocol {
@@ -86,8 +91,8 @@ func (env Envelope) Command() (Command, error) {
 	return c.Elem().Interface().(Command), nil
 }
 
-// Encode returns the Raft log entry for a command. The request id makes it safe to propose the entry again, and at is
-// the proposer's time.
+// Encode returns the Raft log entry for a command. The argument id is the request id, which makes it safe to propose
+// the entry again. The argument at is the proposer's wall-clock time.
 func Encode(c Command, id string, at time.Time) ([]byte, error) {
 	env, err := Wrap(c)
 	if err != nil {

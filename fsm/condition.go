@@ -8,11 +8,12 @@ import (
 	"strings"
 )
 
-// Condition is a fact that a node reports about itself, usually something that an operator should correct. The code
-// that finds the fact creates the condition, and it reaches the Report unchanged. Package wording has its sentence.
+// Condition is a fact that a node reports about itself, usually a problem that an operator should correct. The code
+// that detects the fact creates the condition, which reaches the node's Report unchanged. Package wording has the
+// message for each condition.
 //
-// Decisions depend on the code alone. The arguments are for display, and viewers may read them, so they must not
-// contain secrets. They must not change while the fact lasts, because every change is replicated.
+// Decisions depend only on Code. Args are for display, and users with the viewer role can read them, so they must not
+// contain secrets. Args must not change while the fact lasts, because every change is written to the Raft log.
 type Condition struct {
 	Code ConditionCode `json:"code"`
 	Args [4]string     `json:"args,omitzero"`
@@ -43,7 +44,7 @@ const (
 	RestartPending        ConditionCode = "restart_pending" // parameter, value, pending value, values are visible
 )
 
-// Conditions that name where default_transaction_read_only is switched on.
+// These conditions say where default_transaction_read_only is switched on.
 const (
 	ReadOnlyByDatabase    ConditionCode = "read_only_by_database" // database
 	ReadOnlyByRole        ConditionCode = "read_only_by_role"
@@ -52,7 +53,7 @@ const (
 	ReadOnlyByParameter   ConditionCode = "read_only_by_parameter"    // from cluster
 )
 
-// Conditions of access to PostgreSQL.
+// These conditions concern client authentication and connections to PostgreSQL.
 const (
 	HBALineInvalid      ConditionCode = "hba_line_invalid"       // rejected clients (empty: all), line, error
 	AdoptedHBAInvalid   ConditionCode = "adopted_hba_invalid"    // file, line
@@ -81,7 +82,8 @@ const (
 	SubscriptionsAsync  ConditionCode = "subscriptions_async"   // subscriptions
 )
 
-// Conditions that keep a standby from following, or that recur on a primary. A report has at most one of them.
+// These conditions keep a standby from following its primary, or are failures that recur on a primary. A report has at
+// most one of them.
 const (
 	ActionFailed      ConditionCode = "action_failed" // error
 	ServerExited      ConditionCode = "server_exited" // message
@@ -91,7 +93,8 @@ const (
 	ArchiveMissesWAL  ConditionCode = "archive_misses_wal" // LSN, node
 )
 
-// Conditions that keep a standby from using the relay that its tag replicatefrom names.
+// These conditions say why a standby does not cascade from its relay. The relay is the standby that the tag
+// replicatefrom names.
 const (
 	RelayUnknown         ConditionCode = "relay_unknown" // group
 	RelayCycle           ConditionCode = "relay_cycle"
@@ -106,7 +109,8 @@ const (
 
 // Conditions of the agent, the sentinel and the archiver.
 const (
-	// CannotPromote has the arguments: error, whether a required watchdog has failed, whether its state is unknown.
+	// CannotPromote means that the node must not be promoted now. Its arguments are the error, whether a required
+	// watchdog has failed, and whether the watchdog's state is unknown.
 	CannotPromote ConditionCode = "cannot_promote"
 
 	StartFails        ConditionCode = "start_fails" // PostgreSQL was started more than twice and has not answered.
@@ -133,14 +137,14 @@ const (
 	FaultDiskFull     ConditionCode = "disk_full" // path, required megabytes
 )
 
-// These lists name the conditions that have a consequence in common.
+// These lists group the conditions that have the same consequence.
 var (
-	// Faults make a node unhealthy.
+	// Faults lists the conditions that make a node unhealthy.
 	Faults = []ConditionCode{
 		FaultDiskHangs, FaultReadOnly, FaultStopped, FaultSessionsHang, FaultWALHangs, FaultNoSpace, FaultIOError,
 		FaultOutOfMemory, FaultRefuses, FaultShuttingDown, FaultDiskFull,
 	}
-	// StartBlockers would make the next start of PostgreSQL fail.
+	// StartBlockers lists the conditions that would make the next start of PostgreSQL fail.
 	StartBlockers = []ConditionCode{PreloadLibraryMissing, SharedBuffersTooLarge}
 )
 
@@ -160,10 +164,11 @@ func (c Condition) String() string {
 	return strings.TrimSpace(string(c.Code) + " " + strings.Join(c.Args[:], " "))
 }
 
-// Conditions is a list of conditions. Its order must be the same for the same facts.
+// Conditions is a list of conditions. The same facts must always produce the same order, because a different order
+// counts as a changed report.
 type Conditions []Condition
 
-// Add appends conditions to the list. It skips the zero Condition, which stands for none.
+// Add appends conditions to the list. It skips the zero Condition, which means that there is nothing to report.
 func (cs *Conditions) Add(more ...Condition) {
 	for _, c := range more {
 		if c.Code != "" {
@@ -182,12 +187,12 @@ func (cs Conditions) Find(codes ...ConditionCode) Condition {
 	return Condition{}
 }
 
-// Has reports whether a condition has one of the codes.
+// Has reports whether any condition in the list has one of the codes.
 func (cs Conditions) Has(codes ...ConditionCode) bool { return cs.Find(codes...).Code != "" }
 
-// truncate cuts the list to maxConditions and maxConditionBytes. The first condition of each code is shortened to an
-// equal share of the space, and repetitions get the rest, so that warnings cannot displace a condition that an election
-// depends on.
+// truncate returns the list within the limits maxConditions and maxConditionBytes. The first condition of each code
+// gets an equal share of the bytes, and further conditions with the same code get the remaining bytes. Many warnings of
+// one kind therefore cannot displace a condition that an election depends on.
 func (cs Conditions) truncate() Conditions {
 	if cs.countWithinLimits() == len(cs) {
 		return cs
@@ -208,7 +213,8 @@ func (cs Conditions) truncate() Conditions {
 	return slices.Clip(ranked[:ranked.countWithinLimits()])
 }
 
-// countWithinLimits returns how many conditions at the start of the list are within the limits.
+// countWithinLimits returns the length of the longest prefix of the list that fits into maxConditions and
+// maxConditionBytes.
 func (cs Conditions) countWithinLimits() int {
 	size := 0
 	for i, c := range cs {
@@ -220,7 +226,7 @@ func (cs Conditions) countWithinLimits() int {
 	return len(cs)
 }
 
-// truncateArgs returns the condition with arguments of at most maxBytes in total.
+// truncateArgs returns the condition with its arguments truncated to at most maxBytes in total.
 func (c Condition) truncateArgs(maxBytes int) Condition {
 	for i, arg := range c.Args {
 		c.Args[i] = textRule{maxBytes: maxBytes / len(c.Args)}.sanitize(arg)

@@ -8,16 +8,19 @@
 //
 // A State is immutable once it is published. A command copies what it changes, and no other code may write to a State.
 //
+// A group is a primary with its standbys. Its primary holds the group's Lease, and each grant of the lease begins a
+// new Epoch.
+//
 // Each file covers one subject, with its part of the state and its commands. A command is a struct with the methods
 // Kind and apply. The init function of its file registers it, and internal/authz/commands.go says who may send it.
-// The table in settings.go describes the settings of the cluster and of its groups. protocol.go says what an addition
-// must do after the first release.
+// settings.go defines the settings of the cluster and of its groups. protocol.go explains how to add a command or a
+// field after the first release.
 //
-// These invariants hold after every entry. Invariant checks them, also in the simulation:
-//   - The epochs of a group only rise, and each Grant has its own.
-//   - While a node holds the lease of a group, no other node is granted it.
-//   - While a group has a list of eligible members (failsafe mode), only they are granted its lease, and its last
-//     holder is on the list.
-//   - Every set of nodes that can acknowledge a commit overlaps every set that can elect a primary. A Pair stays in
+// These invariants hold after every entry. The tests and the simulation call CheckInvariants to verify them:
+//   - The epochs of a group only rise, and each lease grant has its own epoch.
+//   - While a node holds the lease of a group, no other node is granted the lease, except in an early failover.
+//   - While a group has a list of eligible members (failsafe mode), only listed members are granted the lease, and the
+//     last holder is on the list.
+//   - Every set of nodes that can acknowledge a commit overlaps every set that can elect a primary. A SyncSet stays in
 //     force until its successor is confirmed.
 package fsm

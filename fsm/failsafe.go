@@ -4,8 +4,9 @@ import "slices"
 
 func init() { register(sanitizeText, EligibleSet{}) }
 
-// EligibleSet adds members to Group.Eligible. The lease holder proposes it once it knows of the members. From then on
-// it needs their pledges, too, to stay primary without a Raft majority.
+// EligibleSet is the command that adds members to Group.Eligible, the nodes that may be granted the lease in failsafe
+// mode. The lease holder proposes it once it knows of the new members. To stay primary without a Raft majority, the
+// holder then also needs each new member's promise not to promote (a pledge).
 type EligibleSet struct {
 	Group GroupID  `json:"group"`
 	Epoch Epoch    `json:"epoch"`
@@ -15,8 +16,8 @@ type EligibleSet struct {
 // Kind implements Command.
 func (EligibleSet) Kind() string { return "eligible_set" }
 
-// apply only adds members, so that an outdated copy of the list never has a node too many. It requires a promoted
-// holder, because all pledges to former primaries have ended by then.
+// apply never removes a member, so an outdated copy of the list never names a node that is not eligible. It requires an
+// open primary, because by then all failsafe pledges to former primaries have expired.
 func (c EligibleSet) apply(e transition) Result {
 	g := e.Groups[c.Group]
 	if res := checkLeaseHolder(g, c.Epoch); !res.OK {
@@ -41,7 +42,8 @@ func (c EligibleSet) apply(e transition) Result {
 	return e.store(g)
 }
 
-// MayHoldLease reports whether failsafe mode allows a member to be granted the lease.
+// MayHoldLease reports whether a member may be granted the lease. Only failsafe mode restricts the members, through
+// Group.Eligible.
 func (g Group) MayHoldLease(n NodeID) bool {
 	return g.Eligible == nil || slices.Contains(g.Eligible, n)
 }

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Mode says how a group replicates.
+// Mode is a group's replication mode: synchronous by quorum, synchronous by priority, or asynchronous.
 type Mode string
 
 // These are the replication modes.
@@ -16,11 +16,11 @@ const (
 	Off    Mode = "off"    // asynchronous
 )
 
-// Group is a primary with its standbys: the coordinator, or one worker.
+// Group is a primary with its standbys. In a Citus cluster, the coordinator and each worker are separate groups.
 type Group struct {
 	ID GroupID `json:"id"`
 
-	// GroupSettings describes these fields.
+	// These fields are the group's settings. The function GroupSettings has the key and the help text of each.
 	Mode             Mode  `json:"mode"`
 	Strict           bool  `json:"strict,omitempty"`
 	SyncCount        int   `json:"synchronous_node_count,omitempty"`
@@ -35,27 +35,27 @@ type Group struct {
 	UnhealthyFailoverAt time.Time `json:"unhealthy_failover_at,omitzero"`
 	// FailoverAt is the time of the last unplanned change of primary.
 	FailoverAt time.Time `json:"failover_at,omitzero"`
-	// FailedOverEarly means that this change did not wait for the lease to expire.
+	// FailedOverEarly means that the failover at FailoverAt did not wait for the lease to expire.
 	FailedOverEarly bool `json:"failed_over_early,omitempty"`
 	// Retired means that the group has left the Citus metadata, so that even its last member may be removed.
 	Retired bool `json:"retired,omitempty"`
-	// Eligible lists the members that may be granted the lease, because a primary in failsafe mode relies on their
-	// pledges. Nil means all members.
+	// Eligible lists the members that may be granted the lease. Nil means all members. The list is set in failsafe
+	// mode, in which a primary without a Raft majority relies on each listed member's promise not to promote.
 	Eligible []NodeID `json:"eligible,omitempty"`
 	// ClaimedBy is the node that may create the first data directory.
 	ClaimedBy NodeID `json:"claimed_by"`
 	// SystemID is empty until the group is initialised.
 	SystemID   string    `json:"system_id"`
 	Lease      Lease     `json:"lease"`
-	Epoch      Epoch     `json:"epoch"`       // Epoch is that of the last Grant.
-	LastHolder NodeID    `json:"last_holder"` // LastHolder had the last Grant, or initialised the group.
+	Epoch      Epoch     `json:"epoch"`       // Epoch is the epoch of the newest lease grant.
+	LastHolder NodeID    `json:"last_holder"` // LastHolder received the newest lease grant, or initialised the group.
 	Sync       SyncState `json:"sync"`
 	Grants     []Grant   `json:"grants"` // oldest first
 	// Shutdown is where the last primary shut down cleanly. It is cleared when a later primary's synchronous set is
 	// confirmed.
 	Shutdown  *CleanShutdown `json:"ended,omitempty"`
 	Op        *Operation     `json:"op,omitempty"`
-	Scheduled *Operation     `json:"planned,omitempty"` // Planned is scheduled for a later time.
+	Scheduled *Operation     `json:"planned,omitempty"` // Scheduled is the operation that waits for its scheduled time.
 	LastOp    *Operation     `json:"last_op,omitempty"` // LastOp is the operation that ended last.
 	Slots     []Slot         `json:"slots,omitempty"`   // Slots are the permanent replication slots.
 
@@ -68,24 +68,27 @@ type Group struct {
 	PastRestores []PastRestore  `json:"past_restores,omitempty"` // oldest first
 }
 
-// RequiredStandbys returns how many standbys must acknowledge a commit if enough are available. The result is never
-// less than 1.
+// RequiredStandbys returns the setting synchronous_node_count: how many standbys must acknowledge a commit if enough
+// standbys are available. The result is at least 1.
 func (g Group) RequiredStandbys() int { return max(g.SyncCount, 1) }
 
-// IsStrict reports whether commits wait for missing standbys, instead of going on with fewer.
+// IsStrict reports whether commits block while too few synchronous standbys are connected. Other groups continue with
+// fewer standbys.
 func (g Group) IsStrict() bool { return g.Strict && g.Mode != Off }
 
 // IsPaused reports whether the group is under maintenance or has automatic failover off. Patroni calls both a pause.
 func (g Group) IsPaused() bool { return g.AutoFailoverOff || g.Maintenance != nil }
 
-// HasHolder reports whether a member has the lease.
+// HasHolder reports whether a member holds the group's lease, even if the lease is revoked.
 func (g Group) HasHolder() bool { return g.Lease.Holder != "" }
 
-// IsOpen reports whether clients may connect to the primary of the current epoch.
+// IsOpen reports whether the group is open to clients: the current lease holder is promoted and may accept their
+// connections.
 func (g Group) IsOpen() bool { return g.HasHolder() && g.Sync.Confirmed == g.Epoch }
 
-// IsSyncEstablished reports whether the group is open and the new primary's synchronous set is confirmed. Until then commits
-// wait for the first standby.
+// IsSyncEstablished reports whether the group is open to clients and the primary's first synchronous standby set is
+// confirmed. After a clean shutdown the next primary opens before that confirmation, and its commits wait for the first
+// standby to connect.
 func (g Group) IsSyncEstablished() bool { return g.IsOpen() && g.Shutdown == nil }
 
 // IsArchiveOnly reports whether a standby gets its WAL only from the archive. A standby that is tagged nostream keeps
@@ -94,10 +97,10 @@ func (g Group) IsArchiveOnly(n Node) bool {
 	return n.Tags.NoStream && g.Lease.Holder != n.ID && !g.Sync.Has(n.ID)
 }
 
-// GroupIDs lists the groups in order.
+// GroupIDs returns the ids of all groups in ascending order.
 func (s *State) GroupIDs() []GroupID { return slices.Sorted(maps.Keys(s.Groups)) }
 
-// WithGroupOpen returns the state as it will be once the group is open to clients in its current epoch.
+// WithGroupOpen returns a copy of the state in which the group's current primary is already open to clients.
 func (s *State) WithGroupOpen(id GroupID) *State {
 	next, g := *s, s.Groups[id]
 	g.Sync.Confirmed = g.Epoch
@@ -105,15 +108,15 @@ func (s *State) WithGroupOpen(id GroupID) *State {
 	return &next
 }
 
-// PromotedPrimary returns the lease holder if its promotion is recorded. Standbys may then follow it, but clients must
-// wait until Primary returns it.
+// PromotedPrimary returns a group's lease holder, and reports whether its promotion is recorded. Standbys may follow
+// the node from then on. Clients may not be admitted yet; State.Primary returns the node that clients may use.
 func (s *State) PromotedPrimary(g GroupID) (Node, bool) {
 	gr := s.Groups[g]
 	n, member := s.Nodes[gr.Lease.Holder]
 	return n, member && gr.IsPromotedIn(gr.Lease.Epoch) && !s.heldInEarlierIncarnation(gr)
 }
 
-// Primary returns the node that clients of the group may use, if there is one.
+// Primary returns a group's primary, and reports whether the group has a primary that is open to clients.
 func (s *State) Primary(g GroupID) (Node, bool) {
 	gr := s.Groups[g]
 	n, ok := s.Nodes[gr.Lease.Holder]

@@ -10,12 +10,12 @@ import (
 
 func init() { register(refuseBadText, GroupSet{}) }
 
-// GroupSet changes some of a group's settings, or retires the group.
+// GroupSet is the command that changes some of a group's settings, or retires the group.
 type GroupSet struct {
 	Group  GroupID       `json:"group"`
 	Values SettingValues `json:"values,omitempty"` // The keys are those of GroupSettings.
-	// Retired takes a worker group out of the Citus metadata, or returns it. The proposer must have checked that the
-	// group has no shards.
+	// Retired, if true, removes a worker group from the Citus metadata. If false, it adds the group again. Before
+	// retiring a group, the proposer must have checked that the group has no shards.
 	Retired *bool  `json:"retired,omitempty"`
 	By      Author `json:"by,omitzero"`
 }
@@ -23,6 +23,7 @@ type GroupSet struct {
 // Kind implements Command.
 func (GroupSet) Kind() string { return "group_set" }
 
+// since returns the lowest protocol version that knows all settings in the command.
 func (c GroupSet) since() int { return GroupSettings(&Group{}).requiredProtocol(c.Values) }
 
 // Assign validates an assignment of the form KEY=VALUE and adds it to the command. It also accepts the key "paused",
@@ -39,7 +40,8 @@ func (c *GroupSet) Assign(assignment string) error {
 	return nil
 }
 
-// SetValues stores the command's values in g. After an error it may have stored some of them.
+// SetValues validates the command's settings and stores them in the group. After an error, some of the settings may
+// have been stored.
 func (c GroupSet) SetValues(g *Group) error {
 	for _, key := range slices.Sorted(maps.Keys(c.Values)) {
 		if err := GroupSettings(g).Set(key, c.Values[key]); err != nil {

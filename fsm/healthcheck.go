@@ -7,7 +7,8 @@ type HealthCheck struct {
 	Connected bool   // Connected means that the session was established.
 	Code      string // Code is the SQLSTATE of PostgreSQL's error, if any.
 	Errno     string // Errno names a system error, such as ENOSPC or ECONNREFUSED.
-	Text      string
+	// Text is the error message of a failed check.
+	Text string
 }
 
 // Disk is the result of checking one file system.

@@ -2,7 +2,8 @@ package fsm
 
 import "fmt"
 
-// Hint is the remedy for a refusal. This package does not know the command line; wording.Hint names the command.
+// Hint identifies the remedy for a refused command. This package does not know the command line, so wording.Hint turns
+// the hint into the command that the operator should run.
 type Hint struct {
 	Code HintCode `json:"code"`
 	Arg  string   `json:"arg,omitempty"`
@@ -11,7 +12,7 @@ type Hint struct {
 // HintCode identifies a remedy.
 type HintCode string
 
-// These are the remedies. A comment names the argument.
+// These are the remedies. The comment on a code says what Hint.Arg contains.
 const (
 	HintAbortOtherRestore  HintCode = "abort_other_restore"
 	HintAbortRestore       HintCode = "abort_restore"
@@ -38,7 +39,7 @@ const (
 	HintRevokeTokens       HintCode = "revoke_tokens"
 )
 
-// withHint adds a remedy to a refusal. The argument may come from the command, so it is sanitized.
+// withHint returns the refusal with a remedy. It sanitizes arg, which may come from the refused command.
 func (r Result) withHint(code HintCode, arg any) Result {
 	r.Hint = Hint{code, storedResultRule.sanitize(fmt.Sprint(arg))}
 	return r

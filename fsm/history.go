@@ -8,7 +8,8 @@ import (
 
 func init() { register(sanitizeText, RecordTiming{}) }
 
-// EventKind says what happened. Package view has the sentence for each kind, which shows the fields that the kind uses.
+// EventKind is the type of an event in a group's history. Package view has the message for each kind, which shows the
+// fields of Event that the kind uses.
 type EventKind string
 
 // These events concern a group's lease and its primary.
@@ -60,7 +61,8 @@ const (
 	EventUserSet                 EventKind = "user_set"
 	EventUserLoggedIn            EventKind = "user_logged_in"
 	EventUserRemoved             EventKind = "user_removed"
-	EventRequest                 EventKind = "request" // A user had a node do something that the state does not show.
+	// A user requested something that changes no state, such as a reload.
+	EventRequest EventKind = "request"
 )
 
 // These events concern backups and restores.
@@ -75,11 +77,11 @@ const (
 	EventRestoreTestEnded     EventKind = "restore_test_ended"
 	EventRestoreTestPostponed EventKind = "restore_test_postponed"
 	EventRestoreBegun         EventKind = "restore_begun"
-	EventRestoreFinal         EventKind = "restore_final" // The copy is about to replace the primary's data.
+	EventRestoreFinal         EventKind = "restore_final" // The restored data is about to replace the primary's data.
 	EventRestoreEnded         EventKind = "restore_ended"
 )
 
-// These events occur only as steps of a Timing.
+// These events occur only in a Timing, which breaks down the duration of a change of primary.
 const (
 	EventLastKeepalive     EventKind = "last_keepalive"
 	EventLastProbe         EventKind = "last_probe"
@@ -103,7 +105,8 @@ func (k EventKind) ChangesPrimary() bool {
 	return k.EndsLease() || k == EventGranted || k == EventPromoted || k == EventOpened
 }
 
-// RuleClass says what kind of situation a rule of package decide handles. That package lists the classes.
+// RuleClass is the category of a decision rule, such as "no_quorum". Code outside package decide depends on a rule's
+// class instead of its id. Package decide defines the classes.
 type RuleClass string
 
 // Event is something that happened in a group. Each kind uses only a few of the fields.
@@ -121,11 +124,12 @@ type Event struct {
 	Parent   Timeline `json:"parent,omitempty"`
 	LSN      LSN      `json:"lsn,omitempty"`
 
-	Subject  string        `json:"subject,omitempty"`  // Subject names a user, a backup, a node or parameters.
-	Number   uint64        `json:"number,omitempty"`   // Number is an incarnation or a revision.
-	Time     time.Time     `json:"time,omitzero"`      // Time is a scheduled time, a restore target or an expiry.
-	Duration time.Duration `json:"duration,omitempty"` // Duration is a restore test's length or a holder's silence.
-	Repo     int           `json:"repo,omitempty"`     // Repo is a Repository.ID.
+	Subject string    `json:"subject,omitempty"` // Subject names a user, a backup, a node or parameters.
+	Number  uint64    `json:"number,omitempty"`  // Number is an incarnation or a revision.
+	Time    time.Time `json:"time,omitzero"`     // Time is a scheduled time, a restore target or an expiry.
+	// Duration is the length of a restore test, or the time since the lease holder's last keepalive.
+	Duration time.Duration `json:"duration,omitempty"`
+	Repo     int           `json:"repo,omitempty"` // Repo is a Repository.ID.
 	Role     Role          `json:"role,omitempty"`
 	Fault    Condition     `json:"fault,omitzero"`
 	Slot     *Slot         `json:"slot,omitempty"`
@@ -133,7 +137,8 @@ type Event struct {
 	Before   Replication   `json:"before,omitzero"`
 	After    Replication   `json:"after,omitzero"`
 
-	// Rule is the id of the rule that decided, and Detail is the message of a tool. These fields are only displayed.
+	// Rule is the id of the decision rule that caused the event, and Detail is an error message of the backup tool.
+	// These three fields are only for display.
 	Rule   string `json:"rule,omitempty"`
 	Reason Reason `json:"reason,omitzero"`
 	Detail string `json:"detail,omitempty"`
@@ -149,14 +154,16 @@ type HistoryEntry struct {
 	Timing *Timing `json:"timing,omitempty"` // Only an EventOpened has a timing.
 }
 
-// record appends an event to a group's history, and sanitizes its strings. The event must not point into the state.
+// record sanitizes an event's strings and appends the event to a group's history. The strings are changed in place, so
+// the event must not contain pointers into the state.
 func (e transition) record(g Group, event Event) {
 	sanitizeStrings(reflect.ValueOf(&event).Elem())
 	entry := HistoryEntry{Index: e.index, At: e.at, Epoch: g.Epoch, Event: event}
 	e.History[g.ID] = appendBounded(e.History[g.ID], maxHistory, entry)
 }
 
-// recordSwitch records that a boolean setting has changed to value.
+// recordSwitch records in the history that a boolean setting has changed. The event's kind is ifTrue or ifFalse,
+// depending on the new value.
 func (e transition) recordSwitch(g Group, value bool, ifTrue, ifFalse EventKind, by Author) {
 	event := Event{Kind: ifFalse, By: by}
 	if value {
@@ -172,13 +179,14 @@ type Timing struct {
 	AtLeast bool         `json:"at_least,omitempty"` // Writes may have stopped before the first step.
 }
 
-// TimedEvent is one step of a Timing.
+// TimedEvent is one step of a change of primary, with its time.
 type TimedEvent struct {
-	MS int64 `json:"ms"` // MS counts from the first step.
+	MS int64 `json:"ms"` // MS is the time since the first step, in milliseconds.
 	Event
 }
 
-// RecordTiming attaches a timing to the EventOpened of an epoch.
+// RecordTiming is the command that records how long a change of primary took. The timing is attached to the history
+// event in which the epoch's primary opened to clients.
 type RecordTiming struct {
 	Group  GroupID `json:"group"`
 	Epoch  Epoch   `json:"epoch"`
@@ -188,7 +196,7 @@ type RecordTiming struct {
 // Kind implements Command.
 func (RecordTiming) Kind() string { return "timed" }
 
-// apply keeps the first timing: a later leader knows less.
+// apply keeps a timing that is already recorded, because a later Raft leader has seen fewer of the steps.
 func (c RecordTiming) apply(e transition) Result {
 	past := slices.Clone(e.History[c.Group])
 	for i, h := range past {

@@ -15,8 +15,8 @@ type GroupID int
 // NoGroup is the group of an arbiter.
 const NoGroup GroupID = -1
 
-// Epoch numbers the leases of one group, and only rises: a recovery of the control plane raises Inc, and each Grant
-// raises N. The zero Epoch precedes every Grant.
+// Epoch numbers the leases of one group, like a Raft term, and only rises. Each lease grant raises N, and 'matriarch
+// recover' raises Inc. The zero Epoch precedes every lease grant.
 type Epoch struct {
 	Inc uint64 `json:"inc"` // incarnation of the control plane
 	N   uint64 `json:"n"`   // counter within the group
@@ -25,13 +25,13 @@ type Epoch struct {
 // Less reports whether e is older than o.
 func (e Epoch) Less(o Epoch) bool { return e.Inc < o.Inc || (e.Inc == o.Inc && e.N < o.N) }
 
-// IsZero reports whether e precedes every Grant.
+// IsZero reports whether e is the zero Epoch, which precedes every lease grant.
 func (e Epoch) IsZero() bool { return e == Epoch{} }
 
 // String formats the epoch as incarnation.counter.
 func (e Epoch) String() string { return fmt.Sprintf("%d.%d", e.Inc, e.N) }
 
-// Suffix renders the epoch for names that allow letters, digits and underscores only.
+// Suffix formats the epoch, as in e1_5, for use in names that allow only letters, digits and underscores.
 func (e Epoch) Suffix() string { return fmt.Sprintf("e%d_%d", e.Inc, e.N) }
 
 // Timeline is PostgreSQL's timeline number; 0 means unknown.

@@ -7,7 +7,8 @@ import (
 
 func init() { register(sanitizeText, Recovered{}, Superseded{}) }
 
-// Recovered begins a new incarnation after the control plane was rebuilt from one node.
+// Recovered is the command that begins a new incarnation of the cluster, after 'matriarch recover' has rebuilt the Raft
+// cluster from one node. It revokes every lease and marks every synchronous standby set as unknown.
 type Recovered struct {
 	Incarnation uint64 `json:"incarnation"`
 }
@@ -28,7 +29,8 @@ func (c Recovered) apply(e transition) Result {
 	return done
 }
 
-// maxIncarnationStep limits how many recoveries a cluster can have missed. It keeps the number far from an overflow.
+// maxIncarnationStep is how far a newer incarnation may be ahead of the current incarnation. The limit keeps the number
+// from overflowing.
 const maxIncarnationStep = 1000
 
 var (
@@ -38,8 +40,9 @@ var (
 	hostPort = regexp.MustCompile(`^(\w[\w.-]{0,253}|\[[\w:][\w:.%-]{0,253}\]):[0-9]{1,5}$`)
 )
 
-// Superseded records that 'matriarch recover' has replaced this control plane by a newer incarnation (decision 83). As
-// a command it revokes every lease. From then on the state refuses grants and joins.
+// Superseded records that 'matriarch recover' has replaced this Raft cluster with a newer incarnation (decision 83). It
+// is both a command and a part of the state. The command revokes every lease, and the state machine then refuses lease
+// grants and joins.
 type Superseded struct {
 	Incarnation uint64 `json:"incarnation"`  // Incarnation is the newer incarnation.
 	Node        string `json:"node"`         // Node names a member of the newer incarnation.
@@ -69,8 +72,8 @@ func (c Superseded) apply(e transition) Result {
 	return done
 }
 
-// Validate returns an error unless c can replace the given incarnation. Node and Address become part of a command that
-// an operator runs as root, so they must be a node name and a host:port.
+// Validate returns an error unless c describes a valid successor of the current incarnation. Node must be a node name
+// and Address a host:port, because both appear in a shell command that an operator runs as root.
 func (c Superseded) Validate(current uint64) error {
 	switch {
 	case c.Incarnation <= current:
@@ -85,14 +88,15 @@ func (c Superseded) Validate(current uint64) error {
 	return nil
 }
 
-// withLeaseRevoked ends a group's lease, and the maintenance and operations that depend on the lease.
+// withLeaseRevoked returns the group with its lease revoked, and without the maintenance and the operations that depend
+// on the lease.
 func withLeaseRevoked(g Group) Group {
 	g.Lease.Revoked = g.HasHolder()
 	g.Maintenance, g.Op, g.Scheduled = nil, nil, nil
 	return g
 }
 
-// checkNotSuperseded refuses a command that would keep a replaced cluster in service.
+// checkNotSuperseded returns a refusal if 'matriarch recover' has replaced this cluster with a newer incarnation.
 func (s *State) checkNotSuperseded() Result {
 	if by := s.Cluster.Superseded; by.Incarnation != 0 {
 		return refuse("this cluster was replaced by incarnation %d, in which %s is at %s",
@@ -101,13 +105,14 @@ func (s *State) checkNotSuperseded() Result {
 	return done
 }
 
-// heldInEarlierIncarnation reports whether the group's lease dates from before the last recovery. The holder's address
-// may then lead to a primary of the replaced cluster.
+// heldInEarlierIncarnation reports whether the group's lease was granted before the last 'matriarch recover'. The
+// server at the holder's address may then be a primary of the replaced cluster.
 func (s *State) heldInEarlierIncarnation(g Group) bool {
 	return g.Lease.Revoked && g.Lease.Epoch.Inc < s.Cluster.Incarnation
 }
 
-// AwaitsFirstPrimary reports whether the group has had no open primary since the last recovery of the control plane.
+// AwaitsFirstPrimary reports whether the cluster was rebuilt with 'matriarch recover', and no primary of the group has
+// opened to clients since then.
 func (s *State) AwaitsFirstPrimary(id GroupID) bool {
 	return s.Cluster.Incarnation > 1 && s.Groups[id].Sync.Confirmed.Inc < s.Cluster.Incarnation
 }

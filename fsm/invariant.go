@@ -2,7 +2,8 @@ package fsm
 
 import "fmt"
 
-// CheckInvariants checks what must hold in every state, and between a state and its successor.
+// CheckInvariants returns an error if the state next violates an invariant, either by itself or as the successor of the
+// state prev. The package documentation lists the main invariants.
 func CheckInvariants(prev, next *State) error {
 	pausing := 0
 	for id, g := range next.Groups {

@@ -11,25 +11,25 @@ func init() { register(sanitizeText, GrantLease{}, Release{}, Expire{}, Revoke{}
 // Lease is the right of one node to run the writable primary of the group.
 type Lease struct {
 	Holder   NodeID        `json:"holder"`   // Holder is empty while the lease is free.
-	Instance string        `json:"instance"` // Instance identifies the holder's sentinel. See SameBoot.
+	Instance string        `json:"instance"` // Instance identifies the holder's sentinel process. See SameBoot.
 	Epoch    Epoch         `json:"epoch"`
 	TTL      time.Duration `json:"ttl"`
 	Revoked  bool          `json:"revoked,omitempty"`
-	// Early means that the lease is revoked and the next Grant need not wait for its expiry, because the recruited
-	// standbys no longer acknowledge the holder's commits.
+	// Early means that the lease is revoked, and that the next lease may be granted before this lease expires. That is
+	// safe because the standbys stop acknowledging the holder's commits when they answer in the election.
 	Early bool `json:"early,omitempty"`
 }
 
-// SameBoot reports whether two sentinel instances started on the same host during the same boot. An instance has the
-// form BOOT-NUMBER. Any other string matches no instance.
+// SameBoot reports whether two sentinel processes started on the same host during the same boot. The arguments are
+// sentinel instance ids of the form BOOT-NUMBER. The result is false if an id has another form.
 func SameBoot(a, b string) bool {
 	boot, _, ok := strings.Cut(a, "-")
 	other, _, also := strings.Cut(b, "-")
 	return ok && also && boot == other
 }
 
-// GrantLease gives a group's lease to the winner of an election, and begins a new epoch. The lease must be free, or
-// revoked for an early failover.
+// GrantLease is the command that gives a group's lease to the winner of an election, and begins a new epoch. The
+// previous lease must have ended, or must be revoked with Lease.Early set.
 type GrantLease struct {
 	Group    GroupID       `json:"group"`
 	Prev     Epoch         `json:"prev"` // Prev must be the group's current epoch.
@@ -76,14 +76,14 @@ func (c GrantLease) apply(e transition) Result {
 	g.Epoch = Epoch{Inc: max(e.Cluster.Incarnation, g.Epoch.Inc), N: g.Epoch.N + 1}
 	g.Lease = Lease{Holder: c.Holder, Instance: c.Instance, Epoch: g.Epoch, TTL: c.TTL}
 	g.LastHolder = c.Holder
-	// The pairs in force stay until the new one is confirmed. Otherwise a second failover could elect a node that
-	// satisfies neither.
+	// The old synchronous standby sets stay in force until the new set is confirmed. Otherwise a second failover could
+	// elect a node that satisfies neither the old nor the new set.
 	if g.Shutdown != nil && g.Shutdown.Epoch == c.Prev {
-		g.Sync.Sets = nil // Group.Shutdown has these pairs.
+		g.Sync.Sets = nil // Group.Shutdown keeps these sets.
 	}
 	g.Sync.Sets, g.Sync.ProposalIndex = appendSyncSet(g.Sync.Sets, c.SyncSet), e.index
 	gr := Grant{Epoch: g.Epoch, Holder: c.Holder, From: c.From, ElectedLSN: c.LSN}
-	previous, _ := g.LastGrant() // A grant that ended without a promotion passes AcceptedLoss on to the next grant.
+	previous, _ := g.LastGrant() // An unpromoted holder passes AcceptedLoss on to the next lease grant.
 	gr.AcceptedLoss = g.Op != nil && g.Op.AcceptLoss || previous.AcceptedLoss && previous.Timeline == 0
 	if c.Adopt != 0 {
 		gr.Timeline, gr.Parent = c.Adopt, c.Adopt
@@ -108,7 +108,8 @@ func (c GrantLease) apply(e transition) Result {
 	return Result{OK: true, Epoch: g.Epoch}
 }
 
-// Release frees a lease at its holder's request. No process of the holder's PostgreSQL may be running.
+// Release is the command with which a holder gives up its lease. No process of the holder's PostgreSQL may still be
+// running.
 type Release struct {
 	Group  GroupID `json:"group"`
 	Epoch  Epoch   `json:"epoch"`
@@ -128,13 +129,14 @@ func (c Release) apply(e transition) Result {
 	if c.LSN != 0 && last.Epoch == c.Epoch && last.Timeline == c.Timeline && !g.Sync.Unknown {
 		end = &CleanShutdown{Epoch: c.Epoch, Timeline: c.Timeline, LSN: c.LSN, SyncSets: slices.Clone(g.Sync.Sets)}
 		if g.Shutdown != nil {
-			end.SyncSets, end.VisibleSince = append(slices.Clone(g.Shutdown.SyncSets), end.SyncSets...), g.Shutdown.VisibleSince
+			end.SyncSets = append(slices.Clone(g.Shutdown.SyncSets), end.SyncSets...)
+			end.VisibleSince = g.Shutdown.VisibleSince
 		}
 	}
 	return endLease(e, c.Group, c.Epoch, EventReleased, c.Reason, end)
 }
 
-// Expire frees a lease whose deadline has passed on the Raft leader.
+// Expire is the command that frees a lease whose deadline has passed by the Raft leader's clock.
 type Expire struct {
 	Group GroupID `json:"group"`
 	Epoch Epoch   `json:"epoch"`
@@ -147,20 +149,21 @@ func (c Expire) apply(e transition) Result {
 	return endLease(e, c.Group, c.Epoch, EventExpired, Reason{}, nil)
 }
 
-// endLease frees a released or expired lease. end is nil unless the holder shut down cleanly.
-func endLease(e transition, id GroupID, epoch Epoch, kind EventKind, why Reason, end *CleanShutdown) Result {
+// endLease frees a released or expired lease, and advances or fails a running switchover or restart. The argument
+// shutdown is nil unless the holder shut down cleanly.
+func endLease(e transition, id GroupID, epoch Epoch, kind EventKind, why Reason, shutdown *CleanShutdown) Result {
 	g := e.Groups[id]
 	if res := checkMayEndLease(e, id, epoch); !res.OK {
 		return res
 	}
 	holder := g.Lease.Holder
 	g.Lease = Lease{}
-	if end != nil {
-		g.Shutdown = end
+	if shutdown != nil {
+		g.Shutdown = shutdown
 	}
 	e.record(g, Event{Kind: kind, Node: holder, Reason: why})
 	switch {
-	case end != nil && g.Op.IsDemoting(epoch):
+	case shutdown != nil && g.Op.IsDemoting(epoch):
 		op := *g.Op
 		op.Phase, g.Op = Promote, &op
 	case g.Op.BlocksClients():
@@ -175,12 +178,13 @@ func endLease(e transition, id GroupID, epoch Epoch, kind EventKind, why Reason,
 	return e.store(g)
 }
 
-// Revoke forbids any further renewal of a lease, and any change of the synchronous set in its epoch.
+// Revoke is the command that forbids any further renewal of a lease. It also forbids any change of the synchronous
+// standby set in the lease's epoch.
 type Revoke struct {
 	Group     GroupID `json:"group"`
 	Epoch     Epoch   `json:"epoch"`
 	Reason    Reason  `json:"reason,omitzero"`
-	Early     bool    `json:"early,omitempty"`     // Early lets the next Grant precede the lease's expiry.
+	Early     bool    `json:"early,omitempty"`     // Early allows the next lease grant before this lease expires.
 	Unhealthy bool    `json:"unhealthy,omitempty"` // The holder is replaced because it is unhealthy.
 
 	Class  RuleClass     `json:"class,omitempty"`
@@ -215,7 +219,8 @@ func (c Revoke) apply(e transition) Result {
 	})
 }
 
-// checkMayEndLease refuses a command unless its epoch holds the lease and the group is not under maintenance.
+// checkMayEndLease returns a refusal unless the group's lease has the given epoch and the group is not under
+// maintenance.
 func checkMayEndLease(e transition, id GroupID, epoch Epoch) Result {
 	g := e.Groups[id]
 	if !g.HasHolder() || g.Lease.Epoch != epoch {
@@ -224,7 +229,7 @@ func checkMayEndLease(e transition, id GroupID, epoch Epoch) Result {
 	return g.checkNotInMaintenance()
 }
 
-// checkLeaseHolder refuses a command unless its epoch holds the lease and the lease is not revoked.
+// checkLeaseHolder returns a refusal unless the group's lease has the given epoch and is not revoked.
 func checkLeaseHolder(g Group, epoch Epoch) Result {
 	switch {
 	case !g.HasHolder() || g.Lease.Epoch != epoch:
@@ -235,27 +240,31 @@ func checkLeaseHolder(g Group, epoch Epoch) Result {
 	return done
 }
 
-// CleanShutdown is the position at which a primary shut down cleanly: its last WAL record begins at LSN. A member with
-// that record has every commit that was acknowledged up to that epoch, whatever the pairs in force were.
+// CleanShutdown locates the shutdown checkpoint of a primary that stopped cleanly. The record begins at LSN. A member
+// that has this record has every commit that was acknowledged up to Epoch, whichever standbys were synchronous.
 type CleanShutdown struct {
-	Epoch    Epoch     `json:"epoch"`
-	Timeline Timeline  `json:"timeline"`
-	LSN      LSN       `json:"lsn"`
-	SyncSets []SyncSet `json:"pairs"` // Pairs were in force then. They apply to candidates without the record.
-	// VisibleSince is not zero if clients may have read all of this WAL, including commits that were never
-	// acknowledged. No election may then lose any of it. If VisibleSince is newer than Epoch, it is the first epoch in
-	// which clients could read that WAL.
+	Epoch    Epoch    `json:"epoch"`
+	Timeline Timeline `json:"timeline"`
+	LSN      LSN      `json:"lsn"`
+	// SyncSets were in force at the shutdown. An election must satisfy them if the candidate does not have the shutdown
+	// checkpoint.
+	SyncSets []SyncSet `json:"pairs"`
+	// VisibleSince is not zero if clients may have read all WAL up to the shutdown, including commits that were never
+	// acknowledged. No election may then lose any of that WAL. If VisibleSince is newer than Epoch, it is the first
+	// epoch in which clients could read that WAL.
 	VisibleSince Epoch `json:"seen,omitzero"`
 }
 
-// IsContainedIn reports whether a member has all WAL up to the shutdown. The member's WAL ends at lsn on timeline tl,
-// which was created in the epoch made.
-func (e *CleanShutdown) IsContainedIn(tl Timeline, made Epoch, lsn LSN) bool {
+// IsContainedIn reports whether a member has all WAL up to the shutdown. The member's WAL ends at endLSN on timeline
+// tl, and timelineEpoch is the epoch that created this timeline. The result is false for a nil receiver.
+func (e *CleanShutdown) IsContainedIn(tl Timeline, timelineEpoch Epoch, endLSN LSN) bool {
 	// A timeline from the epoch VisibleSince or later began with all of that WAL.
-	return e != nil && e.Epoch.Less(e.VisibleSince) && !made.Less(e.VisibleSince) || e.isContainedOnSameTimeline(tl, made, lsn)
+	return e != nil && e.Epoch.Less(e.VisibleSince) && !timelineEpoch.Less(e.VisibleSince) ||
+		e.isContainedOnSameTimeline(tl, timelineEpoch, endLSN)
 }
 
-// isContainedOnSameTimeline is like IsContainedIn, but requires that the member is still on the timeline of the shutdown.
-func (e *CleanShutdown) isContainedOnSameTimeline(tl Timeline, made Epoch, lsn LSN) bool {
-	return e != nil && tl == e.Timeline && made == e.Epoch && lsn > e.LSN
+// isContainedOnSameTimeline reports whether a member is still on the timeline of the shutdown and has the shutdown
+// checkpoint. The member's WAL ends at endLSN on timeline tl, which timelineEpoch created.
+func (e *CleanShutdown) isContainedOnSameTimeline(tl Timeline, timelineEpoch Epoch, endLSN LSN) bool {
+	return e != nil && tl == e.Timeline && timelineEpoch == e.Epoch && endLSN > e.LSN
 }

@@ -9,14 +9,15 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Applied is the result of Machine.Apply, with the state directly after the entry. A keepalive must be answered from
-// exactly this state.
+// Applied is the response of Machine.Apply: the command's result, and the state directly after the entry. The Raft
+// leader must answer a lease keepalive from exactly this state.
 type Applied struct {
 	Result
 	State *State
 }
 
-// Machine adapts the pure state machine to raft.FSM. Raft calls it from one goroutine; readers take State from any.
+// Machine adapts the pure state machine to raft.FSM. Raft calls it from one goroutine, and any goroutine may call
+// State.
 type Machine struct {
 	apply    func(*State, uint64, []byte) (*State, Result)
 	state    atomic.Pointer[State]
@@ -25,9 +26,9 @@ type Machine struct {
 	fatalErr error
 }
 
-// NewMachine returns a machine with an empty state. apply is Apply, or a function with the same results. publish is
-// called after every entry. fatal is called when this binary does not know an entry, after which the machine applies
-// nothing.
+// NewMachine returns a machine with an empty state. The argument apply is the function Apply or an equivalent. The
+// machine calls publish after every entry and after restoring a snapshot. It calls fatal if it cannot read a snapshot,
+// or if an entry has a command that this binary does not know. After an unknown command it applies no further entries.
 func NewMachine(
 	apply func(*State, uint64, []byte) (*State, Result), publish func(prev, next *State), fatal func(error),
 ) *Machine {
@@ -36,7 +37,7 @@ func NewMachine(
 	return m
 }
 
-// State returns the newest state, which may be older than the leader's.
+// State returns the newest locally applied state, which may be older than the Raft leader's state.
 func (m *Machine) State() *State { return m.state.Load() }
 
 // Apply implements raft.FSM.
@@ -56,7 +57,7 @@ func (m *Machine) Apply(l *raft.Log) any {
 	return Applied{res, next}
 }
 
-// Snapshot implements raft.FSM. The state is immutable, so taking it costs nothing.
+// Snapshot implements raft.FSM. The state is immutable, so it need not be copied.
 func (m *Machine) Snapshot() (raft.FSMSnapshot, error) {
 	if m.fatalErr != nil {
 		return nil, fmt.Errorf("snapshot: %w", m.fatalErr)

@@ -12,22 +12,24 @@ func init() {
 	register(sanitizeText, MaintenanceOver{})
 }
 
-// Maintenance is a period in which operators work on a group's servers and Matriarch does not manage them. Every
-// command that would end the lease is refused meanwhile. No other member can be granted the lease, so the primary needs
-// no deadline.
+// Maintenance is a period in which operators work on a group's servers and Matriarch does not manage them. During that
+// period, the state machine refuses every command that would end the lease. No other member can get the lease, so the
+// primary needs no fencing deadline.
 type Maintenance struct {
-	Number uint64    `json:"number"` // Number is the index of the entry that began the maintenance.
+	Number uint64    `json:"number"` // Number is the index of the Raft log entry that began the maintenance.
 	By     Author    `json:"by"`
 	At     time.Time `json:"at"`
-	// Until is when the maintenance is reported as overdue. It does not end then.
-	Until  time.Time `json:"until"`
-	Ending bool      `json:"ending,omitempty"` // Ending means that the primary must get a deadline again.
+	// Until is the time after which the maintenance is reported as overdue. The maintenance never ends by itself.
+	Until time.Time `json:"until"`
+	// Ending means that an operator has requested the end, and that the primary must arm its fencing deadline again.
+	Ending bool `json:"ending,omitempty"`
 
 	// PromotedByHand lists the members besides the holder of the lease that have reported being a primary.
 	PromotedByHand []NodeID `json:"promoted_by_hand,omitempty"`
 }
 
-// recordPromotionByHand remembers that a member was promoted during maintenance. Its later reports no longer show that.
+// recordPromotionByHand adds a member to Maintenance.PromotedByHand if it reports being a primary without the lease.
+// The state must record the promotion, because the member may be a standby again in its later reports.
 func recordPromotionByHand(e transition, n Node, r Report) {
 	g := e.Groups[n.Group]
 	if g.Maintenance == nil || !r.InMaintenance || r.Role != RolePrimary || n.ID == g.Lease.Holder {
@@ -39,19 +41,21 @@ func recordPromotionByHand(e transition, n Node, r Report) {
 	}
 }
 
-// MaintenanceSet begins the maintenance of a group, or asks for its end.
+// MaintenanceSet is the command that begins or extends the maintenance of a group if On is true, and otherwise requests
+// its end. Primary, AcceptLoss and Number apply only to the end.
 type MaintenanceSet struct {
 	Group GroupID       `json:"group"`
 	On    bool          `json:"on,omitempty"`
 	For   time.Duration `json:"for,omitempty"`
-	// Primary, at the end, is the member whose data the group keeps. Empty means the lease holder. By naming another
-	// member, the operator asserts that the former primary is stopped, and gives up commits that only it has.
+	// Primary is the member whose data the group keeps. Empty means the lease holder. By naming another member, the
+	// operator asserts that the former primary is stopped, and gives up the commits that only the former primary has.
 	Primary NodeID `json:"primary,omitempty"`
 	By      Author `json:"by"`
-	// AcceptLoss, at the end, discards the commits that other members have, or may have, and the next primary does not.
-	// Without it the node that receives the request calls decide.CheckMaintenanceEnd before it proposes the command.
+	// AcceptLoss allows the loss of commits that other members may have and the next primary does not have. If it is
+	// false, the node that receives the request calls decide.CheckMaintenanceEnd before it proposes the command.
 	AcceptLoss bool `json:"accept_loss,omitempty"`
-	// Number, at the end, is the maintenance that was checked. If it is not 0, the command ends no other maintenance.
+	// Number is the Maintenance.Number for which the members' WAL was compared. If it is not 0, the command refuses to
+	// end any other maintenance.
 	Number uint64 `json:"number,omitempty"`
 }
 
@@ -81,18 +85,19 @@ func (c MaintenanceSet) apply(e transition) Result {
 			withAuthor(g.Op.By)
 	}
 	next := Maintenance{Number: e.index, By: c.By, At: e.at, Until: e.at.Add(c.For)}
-	if ending := g.Maintenance; ending != nil { // The members have been left alone without a break.
+	if ending := g.Maintenance; ending != nil { // The members have been unmanaged without interruption.
 		next.At, next.PromotedByHand = ending.At, ending.PromotedByHand
 	}
 	g.Maintenance = &next
 	return e.store(g, Event{Kind: EventMaintenanceBegun, Node: g.Lease.Holder, By: c.By})
 }
 
-// NextPrimary returns the member of g whose data counts after the maintenance.
+// NextPrimary returns the member that will be the group's primary after the maintenance: the member that the command
+// names, or else the lease holder.
 func (c MaintenanceSet) NextPrimary(g Group) NodeID { return cmp.Or(c.Primary, g.Lease.Holder) }
 
-// MaintenanceOver completes the end of a maintenance. The lease holder proposes it once its server has a deadline
-// again, or is stopped.
+// MaintenanceOver is the command that completes the end of a maintenance. The lease holder proposes it once its server
+// has a fencing deadline again, or is stopped.
 type MaintenanceOver struct {
 	Group  GroupID `json:"group"`
 	Number uint64  `json:"number"`
@@ -126,6 +131,8 @@ func (g Group) checkNotInMaintenance() Result {
 	return done
 }
 
+// endMaintenance handles an operator's request to end a maintenance. If the lease holder stays primary, it marks the
+// maintenance as ending. Otherwise it frees the lease and begins a failover to the named member.
 func endMaintenance(e transition, g Group, c MaintenanceSet) Result {
 	if c.AcceptLoss {
 		e.record(g, Event{Kind: EventMaintenanceLossAccepted, Node: c.NextPrimary(g), By: c.By})

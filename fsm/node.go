@@ -21,21 +21,23 @@ type Node struct {
 	Zone     string  `json:"zone,omitempty"`
 	Tags     Tags    `json:"tags"`
 	Version  string  `json:"version"`
-	Protocol int     `json:"protocol"` // Protocol is the highest version that the node's binary knows.
-	Joined   uint64  `json:"joined"`   // Joined is the index of the entry that added the node.
+	Protocol int     `json:"protocol"` // Protocol is the highest protocol version that the node's binary knows.
+	Joined   uint64  `json:"joined"`   // Joined is the index of the Raft log entry that added the node.
 	Report   Report  `json:"report"`
 
-	// Settings has a keyed digest of each parameter in the node's file. SettingsKey identifies the key: only digests
-	// with the same key can be compared.
+	// Settings has a keyed digest of each PostgreSQL parameter in the node's configuration file. SettingsKey identifies
+	// the key. Only digests with the same key can be compared.
 	Settings    map[string]string `json:"settings,omitempty"`
 	SettingsKey string            `json:"settings_key,omitempty"`
 	Proxy       Proxy             `json:"proxy,omitzero"`
 }
 
-// IsArbiter reports whether the node only votes in Raft. An arbiter has no PostgreSQL and none of the cluster's secrets.
+// IsArbiter reports whether the node only votes in Raft. An arbiter has no PostgreSQL and none of the cluster's
+// secrets.
 func (n Node) IsArbiter() bool { return n.Group == NoGroup }
 
-// Tags limit the roles that a node may take, and rank it among the candidates.
+// Tags limit the roles that a node may take, and rank the node among the failover candidates. Most tags have the same
+// names as in Patroni.
 type Tags struct {
 	NoFailover       bool              `json:"nofailover,omitempty"`
 	NoSync           bool              `json:"nosync,omitempty"`
@@ -55,17 +57,18 @@ func (t Tags) ForbidPromotion() bool { return t.NoFailover || t.FailoverPriority
 
 // Proxy describes a node's proxy for clients. The zero value means that the node has none.
 type Proxy struct {
-	Sources             []string `json:"sources,omitempty"`     // CIDR networks that servers see it connect from
-	RoutesToCoordinator bool     `json:"coordinator,omitempty"` // to servers of group 0
-	RoutesToWorkers     bool     `json:"workers,omitempty"`     // to servers of the other groups
+	// Sources lists the CIDR networks from which the proxy connects to servers.
+	Sources             []string `json:"sources,omitempty"`
+	RoutesToCoordinator bool     `json:"coordinator,omitempty"` // The proxy routes to servers of group 0.
+	RoutesToWorkers     bool     `json:"workers,omitempty"`     // The proxy routes to servers of the other groups.
 }
 
-// RoutesTo reports whether clients of the proxy reach servers of a group.
+// RoutesTo reports whether the proxy routes clients to servers of the given group.
 func (p Proxy) RoutesTo(g GroupID) bool {
 	return g == 0 && p.RoutesToCoordinator || g > 0 && p.RoutesToWorkers
 }
 
-// ProxiesTo returns the nodes whose proxy leads to servers of a group, ordered by id.
+// ProxiesTo returns the nodes whose proxy routes clients to servers of the given group, ordered by id.
 func (s *State) ProxiesTo(g GroupID) []Node {
 	var nodes []Node
 	for _, id := range s.NodeIDs() {
@@ -76,7 +79,8 @@ func (s *State) ProxiesTo(g GroupID) []Node {
 	return nodes
 }
 
-// Join adds a node that has presented a join token. If the node is a member already, Join updates its record.
+// Join is the command that adds a node which has presented a join token. If the node is already a member, Join updates
+// its record.
 type Join struct {
 	Node  Node   `json:"node"`
 	Token string `json:"token"` // Token is the token's id. The proposer has checked its secret and expiry.
@@ -111,7 +115,7 @@ func (c Join) apply(e transition) Result {
 	return done
 }
 
-// NodePut updates a member's record, such as its addresses, tags and version.
+// NodePut is the command that updates a member's record, such as its addresses, tags and version.
 type NodePut struct {
 	Node Node `json:"node"`
 }
@@ -131,7 +135,8 @@ func (c NodePut) apply(e transition) Result {
 	return putNode(e, c.Node)
 }
 
-// putNode adds or updates a node. It keeps names and addresses unique, and creates a group with its first member.
+// putNode adds or updates a node. It refuses a name or an address that another node has, and creates the node's group
+// if the group does not exist.
 func putNode(e transition, n Node) Result {
 	if _, gone := e.Removed[n.ID]; gone {
 		return refuse("node %s was removed from this cluster permanently: put its state directory and its "+
@@ -174,7 +179,8 @@ func putNode(e transition, n Node) Result {
 	return done
 }
 
-// NodeRemove removes a node permanently. It is refused if the group needs the node or its data.
+// NodeRemove is the command that removes a node permanently. It is refused if the node holds the lease, is a
+// synchronous standby, or may have the only copy of its group's data.
 type NodeRemove struct {
 	Node NodeID `json:"node"`
 }

@@ -37,22 +37,24 @@ func (s *State) Servers() []Node {
 	return out
 }
 
-// IsLarge reports whether the cluster has so many nodes that a change may reach an unaffected node a second late. See
-// decision 75.
+// IsLarge reports whether the cluster has at least 50 nodes. In such a cluster, a change of the state may reach the
+// nodes that it does not affect up to a second late (decision 75).
 func (s *State) IsLarge() bool { return len(s.Nodes) >= 50 }
 
 // Addresses returns the addresses of all PostgreSQL servers, each followed by a space. The result is cached.
 func (s *State) Addresses() string { return s.nodeIndex.build(s).addresses }
 
-// nodeIndex caches lists that are derived from State.Nodes. States share it until a node is added, updated or removed.
+// nodeIndex caches lists that are derived from State.Nodes. Successive states share one index until a node is added,
+// updated or removed.
 type nodeIndex struct {
 	once    sync.Once
-	all     []NodeID // in order
+	all     []NodeID // sorted by id
 	members map[GroupID][]NodeID
 
 	addresses string
 }
 
+// build fills the index from the state on the first call, and returns the index. A nil receiver returns a new index.
 func (r *nodeIndex) build(s *State) *nodeIndex {
 	if r == nil { // The state was not built by Apply.
 		r = &nodeIndex{}
@@ -93,7 +95,7 @@ func (s *State) NodeByName(name string) (Node, bool) {
 	return Node{}, false
 }
 
-// Name returns a node's name, or its UUID when it is unknown.
+// Name returns the name of a current or removed node. It returns the id itself for an unknown node.
 func (s *State) Name(id NodeID) string {
 	if n, ok := s.Nodes[id]; ok {
 		return n.Name

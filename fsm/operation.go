@@ -11,16 +11,18 @@ func init() {
 	register(keepText, OperationDrop{})
 }
 
-// Operation is work on a group that an operator asked for.
+// Operation is a failover, a switchover or a restart of a group's primary. Most operations are requested by an
+// operator.
 type Operation struct {
-	ID    string        `json:"id"`
-	Kind  OperationKind `json:"kind"`
-	From  NodeID        `json:"from,omitempty"` // From is the lease holder when the operation began.
-	To    NodeID        `json:"to"`             // To is the candidate. Empty means the best standby.
-	Trust bool          `json:"trust,omitempty"`
-	// To is elected even if other members may have more commits.
+	ID   string        `json:"id"`
+	Kind OperationKind `json:"kind"`
+	From NodeID        `json:"from,omitempty"` // From is the lease holder when the operation began.
+	To   NodeID        `json:"to"`             // To is the candidate. Empty means the best standby.
+	// Trust elects To without a quorum of standbys. It is allowed only while the synchronous standby set is unknown.
+	Trust bool `json:"trust,omitempty"`
+	// AcceptLoss elects To even if other members may have more commits.
 	AcceptLoss bool           `json:"accept_loss,omitempty"`
-	Force      bool           `json:"force,omitempty"` // Transactions that block the pause are terminated.
+	Force      bool           `json:"force,omitempty"` // Force terminates transactions that block the pause of clients.
 	Phase      OperationPhase `json:"phase"`
 	Epoch      Epoch          `json:"epoch,omitzero"` // The operation ends when this epoch ends.
 	By         Author         `json:"by"`
@@ -29,21 +31,21 @@ type Operation struct {
 
 	Steps    []Step `json:"steps,omitempty"`     // Steps are the completed phases.
 	PausedMS int64  `json:"paused_ms,omitempty"` // PausedMS is how long writes waited.
-	Ending          // The ending is zero until the operation is over.
+	Ending          // Ending is zero until the operation is over.
 
-	// WALCompared is set if Trust rests on a comparison of the members' WAL instead of an operator's assertion. The
-	// trust is void if To turns out to have lost WAL.
+	// WALCompared is set if Trust rests on a comparison of the members' WAL instead of an operator's assertion. Trust
+	// is then ignored if To turns out to have lost WAL.
 	WALCompared bool `json:"compared,omitempty"`
 
 	// OverridesFailoverOff lets the operation run although automatic_failover is false.
 	OverridesFailoverOff bool `json:"overrides_failover_off,omitempty"`
 	FromUnhealthy        bool `json:"from_unhealthy,omitempty"` // Matriarch replaces an unhealthy primary.
 
-	// WaitMoves is how long the check waits for shard moves to end. With 0, a running move fails the check.
+	// WaitMoves is how long the Check phase waits for Citus shard moves to end. With 0, a running move fails the check.
 	WaitMoves time.Duration `json:"wait_moves,omitempty"`
 }
 
-// Step is a completed phase. Took is 0 if the Raft leader changed during the phase.
+// Step is a completed phase of an operation. DurationMS is 0 if the Raft leader changed during the phase.
 type Step struct {
 	Phase      OperationPhase `json:"phase"`
 	DurationMS int64          `json:"ms"`
@@ -71,27 +73,29 @@ const (
 	Resume  OperationPhase = "resume"
 )
 
-// BlocksClients reports whether the operation makes the cluster's clients wait.
+// BlocksClients reports whether the operation is a switchover or a restart, which pause the cluster's clients. It
+// returns false for a nil operation.
 func (o *Operation) BlocksClients() bool {
 	return o != nil && (o.Kind == Switchover || o.Kind == Restart)
 }
 
-// IsDemoting reports whether the holder of an epoch has been asked to stop cleanly.
+// IsDemoting reports whether the operation currently requires the lease holder of the given epoch to shut down cleanly.
 func (o *Operation) IsDemoting(e Epoch) bool {
 	return o.BlocksClients() && o.Phase == Demote && o.Epoch == e
 }
 
-// IsIrreversible reports whether the operation can no longer be rolled back.
+// IsIrreversible reports whether a switchover or restart has reached the Demote phase, after which it cannot be rolled
+// back.
 func (o *Operation) IsIrreversible() bool {
 	return o.BlocksClients() && slices.Contains([]OperationPhase{Demote, Promote, Resume}, o.Phase)
 }
 
-// isPromoting reports whether the operation waits for this holder to open.
+// isPromoting reports whether the operation is in the Promote phase, with the given node as its candidate.
 func (o *Operation) isPromoting(holder NodeID) bool {
 	return o.BlocksClients() && o.Phase == Promote && o.To == holder
 }
 
-// endOperation ends the group's operation.
+// endOperation clears the group's running operation, and records how the operation ended.
 func endOperation(e transition, g *Group, end Ending) {
 	op := *g.Op
 	g.Op = nil
@@ -100,12 +104,13 @@ func endOperation(e transition, g *Group, end Ending) {
 
 // recordOperationEnd stores an operation as the group's last one, and adds its ending to the history.
 func recordOperationEnd(e transition, g *Group, op Operation, kind EventKind, end Ending) {
-	end.Reason.sanitize() // OperationDrop keeps its text, and a refusal may quote the operation.
+	end.Reason.sanitize() // OperationDrop is not sanitized, and a refusal may quote the operation.
 	op.Ending, g.LastOp = end, &op
 	e.record(*g, Event{Kind: kind, Operation: op.Kind, Node: op.To, By: op.By, Ending: end})
 }
 
-// OperationPut begins a failover, switchover or restart, or schedules it if Operation.Due is set.
+// OperationPut is the command that begins a failover, switchover or restart. It schedules a switchover or restart
+// instead if Operation.Due is set.
 type OperationPut struct {
 	Group     GroupID   `json:"group"`
 	Operation Operation `json:"operation"`
@@ -147,7 +152,8 @@ func scheduleOperation(e transition, g Group, op Operation) Result {
 	return e.store(g, Event{Kind: EventOperationPlanned, Operation: op.Kind, Node: op.To, By: op.By, Time: op.Due})
 }
 
-// checkCandidate checks that the named node is a member that may become primary.
+// checkCandidate returns a refusal if the operation's candidate is not a member of the group, or if the tags of a
+// switchover's candidate forbid its promotion.
 func checkCandidate(e transition, g Group, op Operation) Result {
 	switch n := e.Nodes[op.To]; {
 	case op.To == "":
@@ -159,6 +165,7 @@ func checkCandidate(e transition, g Group, op Operation) Result {
 	return done
 }
 
+// beginOperation validates an operation and stores it as the group's running operation.
 func beginOperation(e transition, g Group, op Operation) Result {
 	if res := g.checkNotInMaintenance(); !res.OK {
 		return res
@@ -195,7 +202,9 @@ func beginOperation(e transition, g Group, op Operation) Result {
 	return e.store(g, event)
 }
 
-// checkMayPauseClients requires an open primary, and that no other operation is pausing the cluster's clients.
+// checkMayPauseClients returns a refusal if a switchover or restart cannot begin now. The group needs an open primary
+// with an unrevoked lease, and no other operation may be pausing the cluster's clients. The setting automatic_failover
+// must be on, unless the operation overrides it.
 func checkMayPauseClients(e transition, g Group, op Operation) Result {
 	switch {
 	case g.AutoFailoverOff && !op.OverridesFailoverOff:
@@ -214,8 +223,8 @@ func checkMayPauseClients(e transition, g Group, op Operation) Result {
 	return done
 }
 
-// OperationMove advances an operation to its next phase. An empty From begins a scheduled operation, and an empty To
-// ends the operation successfully.
+// OperationMove is the command that advances an operation from the phase From to the phase To. An empty From begins a
+// scheduled operation, and an empty To ends the operation successfully.
 type OperationMove struct {
 	Group    GroupID        `json:"group"`
 	ID       string         `json:"id"`
@@ -263,7 +272,8 @@ func (c OperationMove) apply(e transition) Result {
 	return e.store(g)
 }
 
-// beginScheduledOperation begins the operation that is due, and drops it if it cannot begin.
+// beginScheduledOperation begins the group's scheduled operation. If the operation cannot begin, it is recorded as
+// failed.
 func beginScheduledOperation(e transition, g Group, c OperationMove) Result {
 	if g.Scheduled == nil || g.Scheduled.ID != c.ID {
 		return refuse("group %d has no such operation planned", c.Group)
@@ -279,12 +289,13 @@ func beginScheduledOperation(e transition, g Group, c OperationMove) Result {
 	return done
 }
 
-// OperationDrop aborts a running or scheduled operation.
+// OperationDrop is the command that aborts a running or scheduled operation.
 type OperationDrop struct {
 	Group  GroupID `json:"group"`
 	ID     string  `json:"id"`
 	Reason Reason  `json:"reason,omitzero"`
-	Cancel bool    `json:"cancel,omitempty"` // Cancel is refused once the operation cannot be rolled back.
+	// Cancel marks an operator's cancellation, which is refused once the operation cannot be rolled back.
+	Cancel bool `json:"cancel,omitempty"`
 }
 
 // Kind implements Command.

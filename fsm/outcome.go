@@ -11,10 +11,11 @@ const (
 	Interrupted Outcome = "interrupted" // A change of primary ended the backup. Matriarch repeats it.
 )
 
-// Cause is a reason for an event or an outcome that is known to the code.
+// Cause is a machine-readable reason for an event or an outcome. Code may depend on a Cause, whereas a Reason is only
+// displayed.
 type Cause string
 
-// These causes end an operation before its goal.
+// These causes say why a switchover or restart has failed.
 const (
 	CauseOtherPrimary  Cause = "other_primary"  // Ending.Primary was elected instead of the operation's candidate.
 	CauseLeaseReleased Cause = "lease_released" // Ending.Primary released its lease in Ending.InPhase.
@@ -22,9 +23,10 @@ const (
 	CauseLeaseRevoked  Cause = "lease_revoked"
 )
 
-// These causes qualify an event.
+// These causes add a detail to a history event.
 const (
-	CauseHasAllWAL    Cause = "has_all_wal"   // The primary opened at its promotion.
+	// The primary had all WAL of its predecessor, and opened at its promotion.
+	CauseHasAllWAL    Cause = "has_all_wal"
 	CauseFirstCommit  Cause = "first_commit"  // The primary opened after its first synchronous commit.
 	CauseLossAccepted Cause = "loss_accepted" // The operator who began the operation accepts the loss of data.
 )
@@ -36,7 +38,8 @@ const (
 	CausePartlyRestored Cause = "partly_restored" // Some groups have been restored, and others have not.
 )
 
-// Ending records how a piece of work ended. Code decides by Outcome and Cause; view.EndingText words an Ending.
+// Ending records how an operation, a backup, a restore or a restore test ended. Code may depend only on Outcome and
+// Cause. view.EndingText formats an Ending for operators.
 type Ending struct {
 	Outcome Outcome        `json:"outcome,omitempty"`
 	Cause   Cause          `json:"cause,omitempty"`
@@ -47,7 +50,7 @@ type Ending struct {
 	Hint Hint `json:"hint,omitzero"`
 }
 
-// EndingOf returns a failure with the given reason, or a success if there is none.
+// EndingOf returns a failed Ending with the given reason, or a successful Ending if the reason is zero.
 func EndingOf(failure Reason) Ending {
 	if failure.IsZero() {
 		return Ending{Outcome: Succeeded}
@@ -55,5 +58,5 @@ func EndingOf(failure Reason) Ending {
 	return Ending{Outcome: Failed, Reason: failure}
 }
 
-// Succeeded reports whether the work has ended and reached its goal.
+// Succeeded reports whether the outcome is a success.
 func (e Ending) Succeeded() bool { return e.Outcome == Succeeded }

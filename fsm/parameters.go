@@ -15,11 +15,12 @@ import (
 
 func init() { register(refuseBadText, ParametersPut{}) }
 
-// Scope names the servers to which Parameters apply: all servers, all workers, one group or one node. The narrower
-// scope wins, and a standby's trial wins over all of them.
+// Scope names the servers to which PostgreSQL parameters apply: all servers, all workers, one group or one node. A
+// narrower scope overrides a wider scope. A trial scope, which holds parameters that one standby tests for a limited
+// time, overrides all others.
 type Scope string
 
-// These scopes name no group and no node.
+// These scopes cover all servers, and the servers of all worker groups.
 const (
 	ClusterScope Scope = "cluster"
 	WorkersScope Scope = "workers"
@@ -31,38 +32,42 @@ func GroupScope(g GroupID) Scope { return Scope("group/" + strconv.Itoa(int(g)))
 // NodeScope returns the scope of one node's server.
 func NodeScope(n NodeID) Scope { return Scope("node/" + string(n)) }
 
-// TrialScope returns the scope of the parameters that one standby uses for a limited time.
+// TrialScope returns the scope of a trial: parameters that one standby tests for a limited time.
 func TrialScope(n NodeID) Scope { return Scope("trial/" + string(n)) }
 
-// IsTrial reports whether the scope was made by TrialScope.
+// IsTrial reports whether the scope holds parameters that one standby tests for a limited time.
 func (x Scope) IsTrial() bool { return strings.HasPrefix(string(x), "trial/") }
 
-// Node returns the node of a node's scope, or of a trial's.
+// Node returns the node id in a node scope or a trial scope. The result is meaningless for other scopes.
 func (x Scope) Node() NodeID {
 	_, id, _ := strings.Cut(string(x), "/")
 	return NodeID(id)
 }
 
-// Parameters are the PostgreSQL parameters and access rules of one scope. A node's own file overrides all scopes but a
-// trial.
+// Parameters holds the PostgreSQL parameters, pg_hba.conf lines and pg_ident.conf lines of one scope. A node's own
+// configuration file overrides every scope except a trial scope.
 type Parameters struct {
 	Values map[string]string `json:"values,omitempty"` // Values are for postgresql.conf. Names are in lower case.
-	// HBA has the lines of pg_hba.conf for clients. DefaultLine, or an empty list, stands for those of the wider scope.
+	// HBA has the lines of pg_hba.conf for clients. An empty list, or the line "default", inherits the lines of the
+	// next wider scope.
 	HBA      []string  `json:"hba,omitempty"`
 	Ident    []string  `json:"ident,omitempty"`    // Ident has the lines of pg_ident.conf.
-	Revision uint64    `json:"revision,omitempty"` // Revision is that of the last change.
+	Revision uint64    `json:"revision,omitempty"` // Revision is the revision of the scope's last change.
 	Until    time.Time `json:"until,omitzero"`     // Until is the end of a trial, by the leader's clock.
-	// TrialScope is set by ParametersOf. It has the Values that are on trial, which override the node's own file.
+	// OnTrial is set only by State.ParametersOf. It has the Values that come from the trial scope, which override the
+	// node's own configuration file.
 	OnTrial map[string]string `json:"tried,omitempty"`
 }
 
-// DefaultLine stands for the lines of the wider scope, or for Matriarch's default lines if no wider scope has any.
+// DefaultLine is a placeholder in a list of pg_hba.conf lines. It expands to the lines of the next wider scope, or to
+// Matriarch's default lines if no wider scope has any.
 const DefaultLine = "default"
 
 // IsDefaultLine reports whether a line is DefaultLine, in any case and with any blanks around it.
 func IsDefaultLine(line string) bool { return strings.EqualFold(strings.TrimSpace(line), DefaultLine) }
 
-// expandDefaultLine puts a wider scope's lines where DefaultLine stands.
+// expandDefaultLine returns lines with each DefaultLine placeholder replaced by the wider scope's lines. An empty list
+// inherits all of the wider scope's lines.
 func expandDefaultLine(wider, lines []string) []string {
 	if len(lines) == 0 {
 		return wider
@@ -78,7 +83,7 @@ func expandDefaultLine(wider, lines []string) []string {
 	return out
 }
 
-// Equal reports whether both have the same values, lines and end of trial.
+// Equal reports whether p and o have the same values, pg_hba.conf and pg_ident.conf lines, and trial end time.
 func (p Parameters) Equal(o Parameters) bool {
 	return maps.Equal(p.Values, o.Values) && slices.Equal(p.HBA, o.HBA) && slices.Equal(p.Ident, o.Ident) &&
 		p.Until.Equal(o.Until)
@@ -91,14 +96,15 @@ type ClusterParameters struct {
 	Changes  []ParametersChange   `json:"past,omitempty"` // oldest first
 }
 
-// ParametersChange records one revision with the parameters that it replaced.
+// ParametersChange records one change of the cluster's PostgreSQL parameters, with the previous parameters of the
+// changed scope.
 type ParametersChange struct {
 	Revision uint64     `json:"revision"`
 	At       time.Time  `json:"at"`
 	By       Author     `json:"by"`
 	Scope    Scope      `json:"scope"`
 	Previous Parameters `json:"was"`
-	Undoes   uint64     `json:"undoes,omitempty"` // Undoes is the oldest revision that this one reverts, or 0.
+	Undoes   uint64     `json:"undoes,omitempty"` // Undoes is the oldest revision that this change reverts, or 0.
 }
 
 const (
@@ -106,7 +112,8 @@ const (
 	maxParameters = 64 << 10 // The limit is in bytes, and applies to each scope.
 )
 
-// ParametersPut replaces the PostgreSQL parameters and access rules of one scope.
+// ParametersPut is the command that replaces the PostgreSQL parameters, pg_hba.conf lines and pg_ident.conf lines of
+// one scope.
 type ParametersPut struct {
 	Scope Scope `json:"scope"`
 	// Base is the revision that was edited. The command is refused if the scope has changed since.
@@ -167,13 +174,13 @@ func (c ParametersPut) apply(e transition) Result {
 	return done
 }
 
-// HasTrial reports whether a node's server has parameters on trial.
+// HasTrial reports whether a node is testing PostgreSQL parameters for a limited time (see TrialScope).
 func (s *State) HasTrial(n NodeID) bool {
 	return !s.Cluster.Parameters.Scopes[TrialScope(n)].Until.IsZero()
 }
 
-// ChangedParameters returns the names of the parameters and files that differ. It omits the values, which may be
-// passwords.
+// ChangedParameters returns the names of the parameters that differ between a and b, followed by pg_hba.conf and
+// pg_ident.conf if their lines differ. It omits the values, which may be passwords.
 func ChangedParameters(a, b Parameters) []string {
 	all := map[string]string{}
 	maps.Copy(all, a.Values)
@@ -233,8 +240,8 @@ func scopesOf(n Node) []Scope {
 	return append(out, GroupScope(n.Group), NodeScope(n.ID), TrialScope(n.ID))
 }
 
-// ParametersOf returns the parameters of a node's server as of a revision. If that revision is too old to be known, it
-// returns the current ones.
+// ParametersOf merges the scopes that apply to a node, and returns the node's parameters as of a revision. If the
+// revision is no longer recorded, it uses the current parameters.
 func (s *State) ParametersOf(id NodeID, revision uint64) Parameters {
 	n, ok := s.Nodes[id]
 	if !ok || revision == 0 {
@@ -259,7 +266,8 @@ func (s *State) ParametersOf(id NodeID, revision uint64) Parameters {
 	return out
 }
 
-// RevisionOf returns the last revision that changed a scope of the node, or 0.
+// RevisionOf returns the newest revision that changed the PostgreSQL parameters of any scope that applies to the node,
+// or 0.
 func (s *State) RevisionOf(id NodeID) (last uint64) {
 	n, ok := s.Nodes[id]
 	if !ok || s.Cluster.Parameters.Revision == 0 {
@@ -271,7 +279,7 @@ func (s *State) RevisionOf(id NodeID) (last uint64) {
 	return last
 }
 
-// WithParameters returns the state as it would be with other parameters in a scope.
+// WithParameters returns a copy of the state in which the scope has the given parameters, under the next revision.
 func (s *State) WithParameters(scope Scope, p Parameters) *State {
 	next := *s
 	next.Cluster.Parameters.Revision++
@@ -298,7 +306,8 @@ func (t ClusterParameters) At(revision uint64) (scopes map[Scope]Parameters, ok 
 	return scopes, true
 }
 
-// UndoTarget returns the revision before the last change that has not been reverted.
+// UndoTarget returns the revision that an undo restores. That revision precedes the newest change which is neither an
+// undo nor already undone.
 func (t ClusterParameters) UndoTarget() uint64 {
 	last := t.Revision
 	for _, c := range slices.Backward(t.Changes) {
@@ -314,9 +323,9 @@ var (
 	leadingWord   = regexp.MustCompile(`^[\w$.-]{0,64}`)
 )
 
-// Validate checks the form of names, values and lines, and returns the first error. The state machine and the
-// validation on each server both call it before anything else. The error quotes no value and no option of a line,
-// because the replicated state keeps it.
+// Validate checks the syntax of parameter names, values and authentication lines, and returns the first error. The
+// state machine and each server call it before any other check. The error quotes no value and no authentication option,
+// because the replicated state stores the error.
 func (p Parameters) Validate() error {
 	for _, values := range []map[string]string{p.Values, p.OnTrial} {
 		for _, name := range slices.Sorted(maps.Keys(values)) {
@@ -354,8 +363,8 @@ func validateAuthLine(text string) error {
 	return nil
 }
 
-// AddsTo reports whether p has a value or a line that old does not have. Such a change needs the validation of every
-// server that is up; a change that only removes does not.
+// AddsTo reports whether p adds or changes a parameter value or an authentication line, compared with old. Every
+// running server must validate such a change. A change that only removes entries needs no validation.
 func (p Parameters) AddsTo(old Parameters) bool {
 	for name, value := range p.Values {
 		if was, had := old.Values[name]; !had || was != value {
@@ -365,7 +374,8 @@ func (p Parameters) AddsTo(old Parameters) bool {
 	return addsLine(old.HBA, p.HBA) || addsLine(old.Ident, p.Ident)
 }
 
-// addsLine reports whether next has a line that is not in old. DefaultLine does not count, because it is not a rule.
+// addsLine reports whether the list next has a line that the list old does not have. The placeholder DefaultLine is
+// ignored, because it is not an authentication rule.
 func addsLine(old, next []string) bool {
 	return slices.ContainsFunc(next, func(l string) bool { return !IsDefaultLine(l) && !slices.Contains(old, l) })
 }

@@ -10,31 +10,33 @@ import (
 
 func init() { register(sanitizeText, ProtocolSet{}) }
 
-// Protocol is the highest command version this binary understands.
+// Protocol is the highest protocol version that this binary understands. The version covers the commands in the Raft
+// log and their fields.
 const Protocol = 1
 
 // This file lets binaries of two releases apply one Raft log during a rolling upgrade (decisions 31 and 96).
 //
-// A release that adds a command or a field raises Protocol and marks the addition: a field with a tag such as
-// `since:"2"`, a command with the method of the interface versioned. The zero value of a new field must mean what
+// A release that adds a command or a field raises Protocol and marks the addition. A new field gets a tag such as
+// `since:"2"`, and a new command implements the interface versioned. The zero value of a new field must mean what
 // earlier versions did, and must be omitted from JSON.
 //
-// Nothing newer than Cluster.Gate enters the log. An operator raises the gate once every node's binary knows the new
-// version. Until then each node may return to its previous binary.
+// Nothing newer than Cluster.ActiveProtocol enters the Raft log. The manual calls this version the gate. An operator
+// raises it once every node's binary knows the new version. Until then each node may return to its previous binary.
 
 // versioned is a command that was added after protocol version 1, or whose version depends on its content.
 type versioned interface{ since() int }
 
-// ignorable is a command that a binary skips if it does not know it. No decision may depend on such a command.
+// ignorable marks a command that an older binary may skip instead of stopping. No decision may depend on such a
+// command.
 type ignorable interface{ ignorable() }
 
-// since makes an older binary stop at the entry that raises the gate.
+// since returns the new protocol version, so that an older binary stops at the entry that activates the version.
 func (c ProtocolSet) since() int { return c.Version }
 
-// since makes a cluster begin with the protocol version of its first node.
+// since returns the protocol version of the first node, with which the cluster begins.
 func (c Bootstrap) since() int { return c.Node.Protocol }
 
-// RequiredProtocol returns the lowest protocol version that has the command and all fields that are set in it.
+// RequiredProtocol returns the lowest protocol version that knows the command and all of its non-zero fields.
 func RequiredProtocol(c Command) int {
 	need := 1
 	if n, ok := c.(versioned); ok {
@@ -43,7 +45,7 @@ func RequiredProtocol(c Command) int {
 	return max(need, versionOfFields(reflect.ValueOf(c)))
 }
 
-// ProtocolError is the error for a command that is newer than the gate.
+// ProtocolError reports a command that requires a newer protocol version than the cluster has activated.
 type ProtocolError struct {
 	Kind             string
 	Required, Active int
@@ -55,45 +57,47 @@ func (n *ProtocolError) Error() string {
 		"so that older binaries can take part: upgrade every node", n.Required, n.Kind, n.Active)
 }
 
-// Refusal returns the error as the answer to the command.
+// Refusal converts the error to the Result of a refused command, with the hint to finish the upgrade.
 func (n *ProtocolError) Refusal() Result { return refuse("%v", n).withHint(HintFinishUpgrade, "") }
 
-// AdaptToProtocol returns the command in a form that may enter the log of a cluster with the given gate. A node's
-// description of itself loses its newer fields. Any other command that is newer than the gate is refused with
-// *ProtocolError. The gate is 0 before the cluster is bootstrapped.
-func AdaptToProtocol(c Command, gate int) (Command, error) {
-	if gate == 0 || RequiredProtocol(c) <= gate {
+// AdaptToProtocol returns the command in a form that the cluster's active protocol version allows. It clears the newer
+// fields of a Join or a NodePut, in which a node describes itself. It returns *ProtocolError for any other command that
+// is too new, except ProtocolSet. An activeVersion of 0 means that the cluster is not bootstrapped yet, and allows
+// every command.
+func AdaptToProtocol(c Command, activeVersion int) (Command, error) {
+	if activeVersion == 0 || RequiredProtocol(c) <= activeVersion {
 		return c, nil
 	}
 	switch newer := c.(type) {
 	case Join:
-		c = WithoutNewerFields(newer, gate)
+		c = WithoutNewerFields(newer, activeVersion)
 	case NodePut:
-		c = WithoutNewerFields(newer, gate)
+		c = WithoutNewerFields(newer, activeVersion)
 	case ProtocolSet:
 		return c, nil // ProtocolSet.apply checks the versions of the nodes.
 	}
-	if need := RequiredProtocol(c); need > gate {
-		return nil, &ProtocolError{c.Kind(), need, gate}
+	if need := RequiredProtocol(c); need > activeVersion {
+		return nil, &ProtocolError{c.Kind(), need, activeVersion}
 	}
 	return c, nil
 }
 
-// WithoutNewerFields returns v, a plain struct, without the fields that are newer than the gate.
-func WithoutNewerFields[T any](v T, gate int) T {
-	clearNewerFields(reflect.ValueOf(&v).Elem(), gate)
+// WithoutNewerFields returns the struct v with every field cleared that was added after the given protocol version. It
+// descends into nested structs, but not into pointers, slices or maps.
+func WithoutNewerFields[T any](v T, version int) T {
+	clearNewerFields(reflect.ValueOf(&v).Elem(), version)
 	return v
 }
 
-func clearNewerFields(v reflect.Value, gate int) {
+func clearNewerFields(v reflect.Value, version int) {
 	for i := range v.NumField() {
 		f := v.Field(i)
 		switch {
 		case !v.Type().Field(i).IsExported():
-		case sinceTag(v.Type().Field(i)) > gate:
+		case sinceTag(v.Type().Field(i)) > version:
 			f.SetZero()
 		case f.Kind() == reflect.Struct:
-			clearNewerFields(f, gate)
+			clearNewerFields(f, version)
 		}
 	}
 }
@@ -125,13 +129,14 @@ func versionOfFields(v reflect.Value) int {
 	return need
 }
 
+// sinceTag returns the protocol version in a field's `since` tag, or 1 if the field has no such tag.
 func sinceTag(f reflect.StructField) int {
 	version, _ := strconv.Atoi(f.Tag.Get("since"))
 	return max(version, 1)
 }
 
-// ProtocolSet finishes a rolling upgrade by raising Cluster.Gate. It is refused while a node's binary is older. An older
-// binary that is started afterwards stops at this entry.
+// ProtocolSet is the command that finishes a rolling upgrade by raising Cluster.ActiveProtocol. It is refused while any
+// node's binary does not know the version. An older binary that is started afterwards stops at this entry.
 type ProtocolSet struct {
 	Version int `json:"gate"`
 }
@@ -148,11 +153,11 @@ func (c ProtocolSet) apply(e transition) Result {
 	return done
 }
 
-// OutdatedNodes returns the name and release of each node whose binary does not know a protocol version.
-func (s *State) OutdatedNodes(gate int) []string {
+// OutdatedNodes returns the name and release of each node whose binary does not know the given protocol version.
+func (s *State) OutdatedNodes(version int) []string {
 	var out []string
 	for _, n := range s.Nodes {
-		if n.Protocol < gate {
+		if n.Protocol < version {
 			out = append(out, fmt.Sprintf("%s (%s)", n.Name, n.Version))
 		}
 	}

@@ -6,8 +6,8 @@ import (
 	"slices"
 )
 
-// Reason says why something was decided or has failed. It is either a code with arguments, which package wording turns
-// into a sentence, or a plain value. Reasons are only displayed: no decision depends on their content.
+// Reason says why a decision was made or why work has failed. It is either a code with arguments, which package wording
+// turns into a sentence, or a plain string value. Reasons are only displayed: no decision depends on their content.
 type Reason struct {
 	Code ReasonCode `json:"code,omitempty"`
 	Args []Reason   `json:"args,omitempty"`
@@ -32,7 +32,7 @@ const (
 // These codes explain an election.
 const (
 	ReasonRecruiting           ReasonCode = "recruiting" // group, epoch, number of members
-	ReasonElected              ReasonCode = "elected"    // node, LSN, timeline, choice, number of recruits, K, size of S
+	ReasonElected              ReasonCode = "elected"    // node, LSN, timeline, choice, number of answers, K, size of S
 	ReasonBestRecruit          ReasonCode = "best_recruit"
 	ReasonLossAccepted         ReasonCode = "loss_accepted" // author, remark
 	ReasonBytesLost            ReasonCode = "bytes_lost"    // bytes, last holder
@@ -121,7 +121,7 @@ const (
 	ReasonSession ReasonCode = "session"
 )
 
-// These codes explain a decision that waits for an operator, and their sentences name the command to run.
+// These codes explain why Matriarch waits for an operator. Their messages name the command to run.
 const (
 	ReasonAcceptLossByHand  ReasonCode = "accept_loss_by_hand" // group, node, node
 	ReasonTrustByHand       ReasonCode = "trust_by_hand"       // group, node, node
@@ -150,7 +150,8 @@ func (c Condition) AsReason() Reason {
 // AsReason implements Describable.
 func (a Author) AsReason() Reason { return ReasonAuthor.With(a.Kind, a.Name, a.Host, a.Comment) }
 
-// Quote returns a reason that consists of an error's message. An empty message gives the zero Reason.
+// Quote returns a Reason that is displayed as the given text, such as an error message. An empty text gives the zero
+// Reason.
 func Quote(message string) Reason { return Reason{Value: message} }
 
 // With returns a reason with the given arguments. An argument that is not Describable becomes a plain value.
@@ -166,10 +167,10 @@ func (code ReasonCode) With(args ...any) Reason {
 	return r
 }
 
-// IsZero reports whether there is no reason.
+// IsZero reports whether the reason is empty.
 func (r Reason) IsZero() bool { return r.Code == "" && r.Value == "" }
 
-// Or returns the reason, or the fallback if there is none.
+// Or returns r, or the fallback if r is empty.
 func (r Reason) Or(fallback Reason) Reason {
 	if r.IsZero() {
 		return fallback
@@ -177,8 +178,8 @@ func (r Reason) Or(fallback Reason) Reason {
 	return r
 }
 
-// sanitize sanitizes the reason's strings in place, and shortens them until its JSON fits into maxReason bytes. A
-// reason with too many arguments for that loses them.
+// sanitize replaces control characters in the reason's strings, and truncates the strings until the reason's JSON fits
+// into maxReason bytes. If truncation is not enough, it drops the arguments.
 func (r *Reason) sanitize() {
 	for limit := maxMessage; limit >= minReasonString; limit /= 2 {
 		r.sanitizeStrings(textRule{maxBytes: limit})

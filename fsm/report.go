@@ -10,7 +10,7 @@ import (
 // its agent is carrying out.
 type NodeState string
 
-// The states that code depends on.
+// Code depends on these states.
 const (
 	StateStopped      NodeState = "stopped"
 	StateInitializing NodeState = "initdb"
@@ -23,8 +23,8 @@ const (
 
 	// StateArchiveRecovery is the state of a healthy standby that is tagged nostream.
 	StateArchiveRecovery NodeState = "in archive recovery"
-	// StateReplaying is the state of a healthy delayed standby without a walreceiver. PostgreSQL starts one only after
-	// it has replayed the WAL that it has.
+	// StateReplaying is the state of a healthy delayed standby without a walreceiver. PostgreSQL starts the walreceiver
+	// only after it has replayed all local WAL.
 	StateReplaying NodeState = "replaying"
 )
 
@@ -70,8 +70,8 @@ const (
 	RoleStandby ServerRole = "standby"
 )
 
-// Report is what a node last reported about its PostgreSQL. Elections use it only to rank safe candidates, and to
-// exclude a member whose WAL no longer reaches Flushed.
+// Report is a node's latest status report about its PostgreSQL. Elections use reports only to rank candidates that are
+// already known to be safe, and to exclude a member whose WAL no longer reaches its reported flush position.
 type Report struct {
 	At            time.Time  `json:"at,omitzero"` // by the leader's clock, for display
 	State         NodeState  `json:"state"`
@@ -84,26 +84,31 @@ type Report struct {
 	Rule          string     `json:"rule"`
 	RuleClass     RuleClass  `json:"rule_class,omitempty"`
 	Open          bool       `json:"open,omitempty"`           // The pg_hba.conf in force admits clients.
-	InMaintenance bool       `json:"in_maintenance,omitempty"` // The agent leaves PostgreSQL alone, for maintenance.
+	InMaintenance bool       `json:"in_maintenance,omitempty"` // PostgreSQL is unmanaged because of a maintenance.
 
 	Conditions  Conditions `json:"conditions,omitempty"`
 	UnhealthyAt time.Time  `json:"unhealthy_at,omitzero"` // when the node last had a fault; Apply sets it
 
 	Parameters     uint64 `json:"parameters,omitempty"` // the revision of parameters that PostgreSQL has read
 	PendingRestart bool   `json:"pending_restart,omitempty"`
-	LowersLimits   bool   `json:"lowers_limits,omitempty"` // A restart lowers limits, so this primary restarts first.
-	SetAside       int    `json:"set_aside,omitempty"`     // the number of data directories that are kept aside
+	// LowersLimits means that the pending restart lowers a limit such as max_connections. The primary must then restart
+	// before its standbys.
+	LowersLimits bool `json:"lowers_limits,omitempty"`
+	// SetAside is the number of former data directories that the node has renamed and still keeps.
+	SetAside int `json:"set_aside,omitempty"`
 
-	Delay    string `json:"delay,omitempty"`    // recovery_min_apply_delay of a standby; empty: none
-	Via      NodeID `json:"via,omitempty"`      // the standby that this one streams from; empty: the primary
-	Cascades bool   `json:"cascades,omitempty"` // It streams from a standby, or will once it is not synchronous.
+	Delay string `json:"delay,omitempty"` // recovery_min_apply_delay of a standby; empty: none
+	// Via is the standby that this node streams from. Empty means the primary.
+	Via NodeID `json:"via,omitempty"`
+	// Cascades means that the node streams from a standby, or will do so once it is no longer synchronous.
+	Cascades bool `json:"cascades,omitempty"`
 
 	Copied   int64         `json:"copied,omitempty"`    // bytes of the clone or rewind under way
 	ToCopy   int64         `json:"to_copy,omitempty"`   // the size of that clone or rewind
 	Replayed int64         `json:"replayed,omitempty"`  // bytes of WAL replayed since the standby fell far behind
 	ToReplay int64         `json:"to_replay,omitempty"` // bytes from that position to the end of WAL
-	Rate     int64         `json:"rate,omitempty"`      // of the clone, rewind or replay, in bytes per second
-	TimeLeft time.Duration `json:"left,omitempty"`      // the estimated time until its end; 0: unknown
+	Rate     int64         `json:"rate,omitempty"`      // the speed of the clone, rewind or replay, in bytes per second
+	TimeLeft time.Duration `json:"left,omitempty"`      // the estimated remaining time of that work; 0 if unknown
 
 	// Archived is how far a primary has archived its WAL.
 	Archived Archived `json:"archived,omitzero"`
@@ -111,7 +116,8 @@ type Report struct {
 	Flushed WALPosition `json:"flushed,omitzero"`
 }
 
-// EqualIgnoringProgress reports whether only positions, progress and times differ.
+// EqualIgnoringProgress reports whether two reports are equal apart from WAL positions, progress counters and
+// timestamps.
 func (r Report) EqualIgnoringProgress(o Report) bool {
 	if !slices.Equal(r.Conditions, o.Conditions) {
 		return false
@@ -134,8 +140,8 @@ func (r Report) IsReadOnly() bool {
 	return r.IsReadOnlyLocally() || r.Conditions.Has(ReadOnlyByDatabase, ReadOnlyByRole)
 }
 
-// IsReadOnlyLocally reports whether the server's own files make sessions read-only. Settings of databases and roles do
-// not count, because they are the same on every member.
+// IsReadOnlyLocally reports whether the server's own configuration files turn default_transaction_read_only on.
+// Settings of databases and roles do not count, because they are the same on every member.
 func (r Report) IsReadOnlyLocally() bool {
 	return r.Conditions.Has(ReadOnlyByFile, ReadOnlyByAlterSystem, ReadOnlyByParameter)
 }
@@ -143,7 +149,8 @@ func (r Report) IsReadOnlyLocally() bool {
 // ArchiveError returns the error that keeps a primary from archiving WAL. It is empty if archiving works.
 func (r Report) ArchiveError() string { return r.Conditions.Find(ArchiveFailing).Args[0] }
 
-// IsFollowing reports whether a standby follows its primary in the way that it is configured to.
+// IsFollowing reports whether a standby follows its primary as configured: by streaming, by reading the WAL archive, or
+// by replaying with a delay.
 func (r Report) IsFollowing() bool {
 	return r.State == StateStreaming || r.State == StateArchiveRecovery || r.State == StateReplaying
 }

@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// Repository is what is known about one of the places that hold a group's WAL and backups (decision 87).
+// Repository is the recorded status of one backup repository, which stores a group's archived WAL and base backups
+// (decision 87).
 type Repository struct {
 	// ID is pgBackRest's number of the repository. The only repository of any other tool has the ID 0.
 	ID int `json:"id"`
@@ -16,7 +17,7 @@ type Repository struct {
 	// Damaged lists the names of the WAL segments and the labels of the backups that failed the last verification.
 	Damaged []string `json:"damaged,omitempty"`
 
-	// The state machine maintains the remaining fields. A check leaves them empty.
+	// The state machine maintains the remaining fields. The result of a repository check leaves them empty.
 
 	// Since is when the repository was first found, or found to have lost all of its backups.
 	Since time.Time `json:"since,omitzero"`
@@ -27,16 +28,19 @@ type Repository struct {
 	// Unrestorable means that a restore test failed for a reason other than disk space or an interruption, and that no
 	// test has passed since.
 	Unrestorable bool `json:"unrestorable,omitempty"`
-	// FailedBackups has the labels of the backups whose last restore test failed in that way.
+	// FailedBackups has the labels of the backups whose last restore test failed for a reason other than disk space or
+	// an interruption.
 	FailedBackups []string `json:"failed_backups,omitempty"`
 	// NextTest is the earliest time at which the first restore test may be tried again.
 	NextTest time.Time `json:"next_test,omitzero"`
 }
 
-// IsUsable reports whether backups in the repository can be restored at all.
+// IsUsable reports whether the repository is readable and has the newest timeline history file. Otherwise none of its
+// backups can be restored.
 func (r Repository) IsUsable() bool { return r.Unavailable == "" && r.MissingHistory == 0 }
 
-// Repository returns the record of one repository. It has no findings if the repository was never checked.
+// Repository returns the status of the repository with the given id. For a repository that was never checked, only the
+// ID is set.
 func (b GroupBackups) Repository(id int) Repository {
 	if i := slices.IndexFunc(b.Repositories, func(r Repository) bool { return r.ID == id }); i >= 0 {
 		return b.Repositories[i]
@@ -44,7 +48,8 @@ func (b GroupBackups) Repository(id int) Repository {
 	return Repository{ID: id}
 }
 
-// HasInventory reports whether the group has stored a backup since the backup tool and the name were chosen.
+// HasInventory reports whether any backup or repository is recorded for the group. A change of the backup tool or the
+// repository name clears these records.
 func (b GroupBackups) HasInventory() bool { return len(b.Catalog) > 0 || len(b.Repositories) > 0 }
 
 // Inventory is the result of one check of all repositories of a group.
@@ -52,19 +57,21 @@ type Inventory struct {
 	Repositories []Repository // The repositories are ordered by ID.
 	Backups      []Backup     // The backups are ordered by their end.
 	Gaps         []WALGap
-	Created      []string // Made has the labels of the backups that were made just before the check.
+	Created      []string // Created has the labels of the backups that were taken just before the check.
 	Expired      []string // Expired has the labels of the backups that retention removed just before the check.
 }
 
-// WithoutBackups returns the inventory without the backups that have the labels, and without their dependents.
+// WithoutBackups returns the inventory without the backups that have the given labels, and without the incremental
+// backups that depend on them.
 func (inv Inventory) WithoutBackups(labels []string) Inventory {
 	all := inv.Backups
 	inv.Backups = slices.DeleteFunc(slices.Clone(all), func(b Backup) bool { return dependsOnAny(all, b, labels) })
 	return inv
 }
 
-// WithInventory returns the group as it is after a check at the given time. A repository that could not be read keeps
-// the backups and the gaps that were known in it, because "cannot be read" does not mean "is empty".
+// WithInventory returns the group updated with the result of a repository check at the time now. For a repository that
+// could not be read, the group keeps the previously recorded backups and WAL gaps, because an unreadable repository
+// need not be empty.
 func (g Group) WithInventory(inv Inventory, now time.Time) Group {
 	known := g.Backups
 	if !known.HasInventory() && len(inv.Created) > 0 { // The WAL since older backups may not have been archived.
@@ -72,7 +79,7 @@ func (g Group) WithInventory(inv Inventory, now time.Time) Group {
 			g.Archived.Gap = max(g.Archived.Gap, inv.Backups[i].Start)
 		}
 	}
-	backups, holes, repos := slices.Clone(inv.Backups), slices.Clone(inv.Gaps), slices.Clone(inv.Repositories)
+	backups, gaps, repos := slices.Clone(inv.Backups), slices.Clone(inv.Gaps), slices.Clone(inv.Repositories)
 	for i, found := range repos {
 		old, oldBackups := known.Repository(found.ID), BackupsIn(known.Catalog, found.ID)
 		if found.Unavailable != "" {
@@ -80,7 +87,7 @@ func (g Group) WithInventory(inv Inventory, now time.Time) Group {
 			repos[i], backups = old, append(backups, oldBackups...)
 			for _, h := range known.Gaps {
 				if h.Repo == found.ID {
-					holes = append(holes, h)
+					gaps = append(gaps, h)
 				}
 			}
 			continue
@@ -95,7 +102,7 @@ func (g Group) WithInventory(inv Inventory, now time.Time) Group {
 		}
 	}
 	slices.SortStableFunc(backups, func(a, b Backup) int { return a.Ended.Compare(b.Ended) })
-	g.Backups.Catalog, g.Backups.Gaps, g.Backups.Repositories = backups, holes, repos
+	g.Backups.Catalog, g.Backups.Gaps, g.Backups.Repositories = backups, gaps, repos
 	return g
 }
 
@@ -106,7 +113,7 @@ func hasLabel(all []Backup, label string) bool {
 // maxBackups is how many backups of each repository the state lists. The repository may have more.
 const maxBackups = 100
 
-// newestBackups drops the oldest backups of each repository beyond maxBackups.
+// newestBackups returns at most the newest maxBackups backups of each repository, in their given order.
 func newestBackups(all []Backup) (newest []Backup) {
 	count := map[int]int{}
 	for _, b := range slices.Backward(all) {
@@ -118,7 +125,8 @@ func newestBackups(all []Backup) (newest []Backup) {
 	return newest
 }
 
-// recordInventory returns the group with the result of a check, and writes new findings to the group's history.
+// recordInventory returns the group updated with the result of a repository check. It adds a history event for each new
+// WAL gap, each lost or damaged backup, and each repository that became usable or unusable.
 func recordInventory(e transition, g Group, inv Inventory) Group {
 	record := func(event Event) {
 		event.Node = g.Lease.Holder

@@ -10,13 +10,13 @@ func init() {
 	register(sanitizeText, RestoreMove{})
 }
 
-// Restore is a running point-in-time restore of a group. A restored copy is built beside the data directory, and
-// clients are not affected until Final is set.
+// Restore is a running point-in-time restore of a group. One node builds a restored copy of the data in a separate
+// directory. Clients are not affected until Final is set.
 type Restore struct {
 	ID    string    `json:"id"`
 	Node  NodeID    `json:"node"`  // Node builds the restored copy.
 	Epoch Epoch     `json:"epoch"` // Epoch is the group's epoch when the restore began.
-	To    time.Time `json:"to"`    // The copy has no commit from after To.
+	To    time.Time `json:"to"`    // To is the target time. The restored copy has no later commit.
 	By    Author    `json:"by"`
 	At    time.Time `json:"at"`
 	Fork  *Fork     `json:"fork,omitempty"` // Fork is where the finished copy's timeline begins.
@@ -25,10 +25,11 @@ type Restore struct {
 	Ready bool   `json:"ready,omitempty"` // The copy is complete.
 	Final bool   `json:"final,omitempty"` // The copy is about to replace the data directory.
 
-	// The copy has every commit from before Since, so its backup must be older.
-	Since       time.Time `json:"since,omitzero"`
-	Latest      bool      `json:"latest,omitempty"` // The copy replays the whole archive.
-	GroupIsDown bool      `json:"down,omitempty"`   // The group has no open primary, so the archive does not grow.
+	// Since is the time up to which the restored copy has every commit. The base backup must have ended by then.
+	Since  time.Time `json:"since,omitzero"`
+	Latest bool      `json:"latest,omitempty"` // The copy replays the whole archive.
+	// GroupIsDown means that the group has no open primary, so no more WAL is archived.
+	GroupIsDown bool `json:"down,omitempty"`
 }
 
 // OperationID returns the id of the failover that promotes the restored copy.
@@ -42,7 +43,7 @@ type RestoreResult struct {
 	Ending
 }
 
-// RestoreBegin starts a point-in-time restore of one group, or of all groups.
+// RestoreBegin is the command that starts a point-in-time restore of one group, or of all groups.
 type RestoreBegin struct {
 	Group GroupID   `json:"group"`
 	All   bool      `json:"all,omitempty"`
@@ -50,8 +51,9 @@ type RestoreBegin struct {
 	To    time.Time `json:"to"`
 	By    Author    `json:"by"`
 
-	Name   string   `json:"name,omitempty"`   // Name is a restore point or Latest. It replaces To.
-	Silent []NodeID `json:"silent,omitempty"` // Silent lists the nodes that cannot build a copy.
+	Name string `json:"name,omitempty"` // Name is a restore point or Latest. It replaces To.
+	// Silent lists the unreachable nodes, which cannot build the restored copy.
+	Silent []NodeID `json:"silent,omitempty"`
 }
 
 // Kind implements Command.
@@ -70,14 +72,14 @@ func (c RestoreBegin) apply(e transition) Result {
 	return done
 }
 
-// RestoreMove advances a restore: the copy is ready, the copy has replaced the data (Done), or the restore is aborted
-// (Failed).
+// RestoreMove is the command that advances a point-in-time restore. If Failed is set, it aborts the restore. If Done is
+// set, the restored copy has replaced the data directory. Otherwise the restored copy is complete.
 type RestoreMove struct {
 	Group  GroupID `json:"group"`
 	ID     string  `json:"id"`
 	Done   bool    `json:"done,omitempty"` // The copy has replaced the data directory.
 	Failed Reason  `json:"failed,omitzero"`
-	Fork   *Fork   `json:"fork,omitempty"` // See Restore.Fork.
+	Fork   *Fork   `json:"fork,omitempty"` // Fork is where the restored copy's timeline begins.
 
 	// ArchivedTo is the latest time that can be restored, if the restore failed at a gap or an invalid WAL record.
 	ArchivedTo time.Time `json:"archived_to,omitzero"`
@@ -129,38 +131,41 @@ func (c RestoreMove) apply(e transition) Result {
 const timeLayout = "2006-01-02 15:04:05 MST"
 
 // groupsInRestore lists the groups that take part in a restore.
-func (s *State) groupsInRestore(id string) (out []GroupID) {
+func (s *State) groupsInRestore(restoreID string) (out []GroupID) {
 	for _, g := range s.GroupIDs() {
-		if r := s.Groups[g].Restore; r != nil && r.ID == id {
+		if r := s.Groups[g].Restore; r != nil && r.ID == restoreID {
 			out = append(out, g)
 		}
 	}
 	return out
 }
 
-// MayInstallCopy reports whether a finished copy may replace a group's data. Every former primary in the restore must
-// have given up its lease, so that no client can still write to the old data.
+// MayInstallCopy reports whether the restored copy of a point-in-time restore may now replace a group's data directory.
+// The restore must be final, and no group in the restore may have a lease holder, so that no client can still write to
+// the old data.
 func (s *State) MayInstallCopy(g GroupID) bool {
 	r := s.Groups[g].Restore
 	isHeld := func(id GroupID) bool { return s.Groups[id].HasHolder() }
 	return r != nil && r.Final && !slices.ContainsFunc(s.groupsInRestore(r.ID), isHeld)
 }
 
-// EffectOfAbort returns what remains if a restore is aborted now. An abort is allowed in every phase, because the node
-// with a copy may be lost permanently.
-func (s *State) EffectOfAbort(id string) Cause {
+// EffectOfAbort says what happens to the data if the restore is aborted now: it is unchanged, possibly replaced, or
+// restored in only some groups. An abort is allowed in every phase, because the node with the restored copy may be lost
+// permanently.
+func (s *State) EffectOfAbort(restoreID string) Cause {
 	for _, g := range s.Groups {
-		if g.LastRestore != nil && g.LastRestore.ID == id && g.LastRestore.Succeeded() {
+		if g.LastRestore != nil && g.LastRestore.ID == restoreID && g.LastRestore.Succeeded() {
 			return CausePartlyRestored
 		}
 	}
-	if slices.ContainsFunc(s.groupsInRestore(id), s.MayInstallCopy) {
+	if slices.ContainsFunc(s.groupsInRestore(restoreID), s.MayInstallCopy) {
 		return CauseMaybeSwapped
 	}
 	return CauseDataUnchanged
 }
 
-func endRestore(e transition, id GroupID, end Ending, left Cause) {
+// endRestore records the end of a group's restore. The argument abortEffect is empty unless the restore was aborted.
+func endRestore(e transition, id GroupID, end Ending, abortEffect Cause) {
 	g := e.Groups[id]
 	r := *g.Restore
 	g.Restore, g.LastRestore = nil, &RestoreResult{Restore: r, Ended: e.at, Ending: end}
@@ -168,11 +173,11 @@ func endRestore(e transition, id GroupID, end Ending, left Cause) {
 		g.PastRestores = appendBounded(g.PastRestores, maxPastRestores,
 			PastRestore{From: e.at, To: r.To, Epoch: r.Epoch, Fork: r.Fork})
 	}
-	e.store(g, Event{Kind: EventRestoreEnded, Node: r.Node, By: r.By, Time: r.To, Ending: end, Cause: left})
+	e.store(g, Event{Kind: EventRestoreEnded, Node: r.Node, By: r.By, Time: r.To, Ending: end, Cause: abortEffect})
 }
 
-// markRestoreReady records that a group's copy is complete. The last copy makes the restore final for all groups in the
-// same entry.
+// markRestoreReady records that a group's restored copy is complete. Once the copies of all groups are complete, it
+// marks the restore as final and revokes the leases of all these groups in the same Raft log entry.
 func markRestoreReady(e transition, g Group, f *Fork) Result {
 	if g.Restore.Final {
 		return done
@@ -204,7 +209,7 @@ func markRestoreReady(e transition, g Group, f *Fork) Result {
 	return done
 }
 
-// Fork is where a timeline began.
+// Fork is the position at which the timeline of a point-in-time restore branches off its parent timeline.
 type Fork struct {
 	Timeline Timeline `json:"timeline"`
 	Parent   Timeline `json:"parent"`
@@ -214,12 +219,13 @@ type Fork struct {
 	LastTime time.Time `json:"last_time,omitzero"`
 }
 
-// PastRestore records a completed restore. The group's history has nothing from the time between To and From.
+// PastRestore records a completed point-in-time restore. The restore has discarded every commit between the times To
+// and From.
 type PastRestore struct {
 	From  time.Time `json:"from"` // From is when the restore ended.
 	To    time.Time `json:"to"`
 	Epoch Epoch     `json:"epoch"`          // Epoch is the last epoch before the restore.
-	Fork  *Fork     `json:"fork,omitempty"` // Fork begins the copy's timeline, which no grant created.
+	Fork  *Fork     `json:"fork,omitempty"` // Fork begins the restored timeline, which is not in Group.Grants.
 }
 
 // maxPastRestores is the number of completed restores that a group remembers.

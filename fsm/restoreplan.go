@@ -5,21 +5,21 @@ import (
 	"time"
 )
 
-// RestorePart is what a restore does in one group.
+// RestorePart is the plan of a point-in-time restore for one group.
 type RestorePart struct {
 	Restore
 
 	Group  GroupID
-	Backup Backup // Backup is where the restore starts.
+	Backup Backup // Backup is the base backup from which the restore starts.
 }
 
-// PlanRestore returns what a restore does in each group, or why it is refused. The dry run and RestoreBegin use the
-// same plan. A refusal gives its times in the zone of now.
+// PlanRestore returns the plan of a point-in-time restore for each affected group, or a refusal. The dry run and the
+// RestoreBegin command both use this plan. A refusal formats its times in the time zone of the argument now.
 func (s *State) PlanRestore(c RestoreBegin, now time.Time) ([]RestorePart, Result) {
 	return restorePlanner{s, now.Location()}.planRestore(c, now)
 }
 
-// restorePlanner is the state, and the time zone of the operator who asks for a restore.
+// restorePlanner plans a point-in-time restore. It formats the times in its refusals in the operator's time zone.
 type restorePlanner struct {
 	*State
 	zone *time.Location
@@ -63,7 +63,8 @@ func (s restorePlanner) planRestore(c RestoreBegin, now time.Time) ([]RestorePar
 	return plan, done
 }
 
-// resolveRestoreTarget returns a Restore that says where recovery stops.
+// resolveRestoreTarget converts the requested time or name to a recovery target. It returns a Restore in which only the
+// target's fields are set, or a refusal.
 func (s restorePlanner) resolveRestoreTarget(c RestoreBegin, groups []GroupID, now time.Time) (Restore, Result) {
 	to := c.To.UTC()
 	if c.Name == Latest {
@@ -91,21 +92,23 @@ func (s restorePlanner) resolveRestoreTarget(c RestoreBegin, groups []GroupID, n
 	return Restore{To: p.At, Since: p.From, Point: p.WALName()}, done
 }
 
-// chooseRestoreNode returns the node that builds the copy and becomes primary with it. It is empty if no node can.
-func (s *State) chooseRestoreNode(g Group, silent []NodeID) (best NodeID) {
+// chooseRestoreNode returns the node that builds the restored copy and then becomes primary. It chooses the lease
+// holder, or else a reachable member, preferably the last holder. The result is empty if no member qualifies.
+func (s *State) chooseRestoreNode(g Group, unreachable []NodeID) (best NodeID) {
 	if g.HasHolder() {
 		return g.Lease.Holder
 	}
 	for _, n := range s.Members(g.ID) {
-		if !slices.Contains(silent, n.ID) && !n.Tags.NoFailover && (best == "" || n.ID == g.LastHolder) {
+		if !slices.Contains(unreachable, n.ID) && !n.Tags.NoFailover && (best == "" || n.ID == g.LastHolder) {
 			best = n.ID
 		}
 	}
 	return best
 }
 
-// checkMayRestore refuses if the group cannot be restored now. asked is the time that the operator gave, if any.
-func (s restorePlanner) checkMayRestore(g Group, r Restore, asked time.Time) Result {
+// checkMayRestore returns a refusal if the group cannot be restored now. The argument requestedTime is the target time
+// that the operator gave, if any.
+func (s restorePlanner) checkMayRestore(g Group, r Restore, requestedTime time.Time) Result {
 	switch archiving := s.Nodes[r.Node].Report.ArchiveError(); {
 	case g.Restore != nil:
 		return refuse("group %d: a restore that {by} asked for is under way", g.ID).
@@ -114,8 +117,8 @@ func (s restorePlanner) checkMayRestore(g Group, r Restore, asked time.Time) Res
 		return g.checkNotInMaintenance()
 	case r.Node == "":
 		return refuse("group %d has no running node that may become primary: start one, or join a new one", g.ID)
-	case !s.checkNotUndone(g, asked).OK:
-		return s.checkNotUndone(g, asked)
+	case !s.checkNotUndone(g, requestedTime).OK:
+		return s.checkNotUndone(g, requestedTime)
 	case !s.checkNotUndone(g, r.To).OK && !r.Latest:
 		return s.checkNotUndone(g, r.To)
 	case r.GroupIsDown && r.To.After(g.archiveCoversUntil()):
@@ -132,8 +135,8 @@ func (s restorePlanner) checkMayRestore(g Group, r Restore, asked time.Time) Res
 	return done
 }
 
-// archiveCoversUntil returns the time up to which the archive has every commit of the group's history. After a restore
-// that is at least the restore's target, even if the last transaction is older.
+// archiveCoversUntil returns the time up to which the WAL archive has every commit of the group. After a restore, that
+// time is at least the restore's target time, even if the last transaction is older.
 func (g Group) archiveCoversUntil() time.Time {
 	if n := len(g.PastRestores); n > 0 && g.PastRestores[n-1].To.After(g.Archived.To) {
 		return g.PastRestores[n-1].To
@@ -146,12 +149,12 @@ func (g Group) NeedsUnarchivedWAL(r Restore) bool {
 	return r.Latest || r.To.After(g.archiveCoversUntil())
 }
 
-// firstBackupEnd returns the end of the oldest backup that a restore can start from, even if a gap in the archive follows
-// it.
+// firstBackupEnd returns the end time of the oldest backup that a restore can start from, even if the archive has a WAL
+// gap after that backup. It returns the zero time if there is no such backup.
 func (g Group) firstBackupEnd() time.Time {
-	for _, kept := range g.Backups.Catalog {
-		if _, usable := g.BackupFor([]Backup{kept}, kept.Ended); usable {
-			return kept.Ended
+	for _, backup := range g.Backups.Catalog {
+		if _, usable := g.BackupFor([]Backup{backup}, backup.Ended); usable {
+			return backup.Ended
 		}
 	}
 	return time.Time{}
@@ -174,7 +177,8 @@ func (s restorePlanner) chooseRestoreBackup(g Group, r Restore) (Backup, Result)
 	}
 }
 
-// refuseEarlyTarget refuses a target, and adds how far back the groups can be restored together.
+// refuseEarlyTarget returns the refusal of a restore target that is too early. It appends the earliest time to which
+// all groups can be restored together.
 func (s restorePlanner) refuseEarlyTarget(format string, args ...any) Result {
 	if first := s.firstUsablePoint(Group.firstBackupEnd); !first.IsZero() {
 		return refuse(format+": the first usable restore point is at %s", append(args, s.formatTime(first))...)
@@ -183,13 +187,13 @@ func (s restorePlanner) refuseEarlyTarget(format string, args ...any) Result {
 		withHint(HintListBackups, "")
 }
 
-// checkNotUndone refuses a time that an earlier restore has removed from the group's history.
-func (s restorePlanner) checkNotUndone(g Group, to time.Time) Result {
+// checkNotUndone returns a refusal if the target time lies in a period whose commits an earlier restore has discarded.
+func (s restorePlanner) checkNotUndone(g Group, target time.Time) Result {
 	for _, r := range slices.Backward(g.PastRestores) {
-		if to.After(r.To) && to.Before(r.From) {
+		if target.After(r.To) && target.Before(r.From) {
 			return refuse("the restore to %s, done at %s, has taken %s back: "+
 				"what was written then is in the data directories set aside on the hosts of group %d",
-				s.formatTime(r.To), s.formatTime(r.From), s.formatTime(to), g.ID)
+				s.formatTime(r.To), s.formatTime(r.From), s.formatTime(target), g.ID)
 		}
 	}
 	return done

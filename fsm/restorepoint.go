@@ -9,25 +9,27 @@ import (
 
 func init() { register(refuseBadText, RestorePointCreated{}) }
 
-// RestorePoint is a restore point that all groups have.
+// RestorePoint is a named WAL restore point that exists in every group, so that all groups can be restored to a
+// consistent state.
 type RestorePoint struct {
 	Name string    `json:"name,omitempty"` // Name is empty for a scheduled point.
 	From time.Time `json:"from"`           // The point includes every commit from before From.
 	At   time.Time `json:"at"`             // The point includes no commit from after At.
 }
 
-// RestorePointRun is a run of scheduled restore points without a gap.
+// RestorePointRun is an unbroken series of scheduled restore points, from the time From to the time To at the interval
+// Every.
 type RestorePointRun struct {
 	From  time.Time     `json:"from"`
 	To    time.Time     `json:"to"`
 	Every time.Duration `json:"every"`
 }
 
-// RestorePointTimeout bounds how long a restore point may take, and so how long commits wait for it.
+// RestorePointTimeout limits how long the creation of a restore point may take. Commits are blocked during that time.
 const RestorePointTimeout = 3 * time.Second
 
-// ScheduledPoint returns the restore point for a time on the schedule. The point is written just before that time, so
-// that it contains no later commit.
+// ScheduledPoint returns the restore point that is scheduled for the given time, in a schedule with the given interval.
+// The point is written just before its time, so that it contains no later commit.
 func ScheduledPoint(at time.Time, every time.Duration) RestorePoint {
 	return RestorePoint{From: at.Add(-min(every, RestorePointTimeout)).UTC(), At: at.UTC()}
 }
@@ -35,8 +37,8 @@ func ScheduledPoint(at time.Time, every time.Duration) RestorePoint {
 // ScheduledPointName returns the name that a scheduled restore point has in the WAL.
 func ScheduledPointName(at time.Time) string { return "matriarch " + at.UTC().Format(time.RFC3339) }
 
-// WALName returns the point's name in the WAL. An operator's name gets a time as a suffix, because recovery stops at
-// the first record with a name, and a failed attempt may have left such a record.
+// WALName returns the restore point's name in the WAL. A name that an operator chose gets a timestamp as a suffix.
+// Without the suffix, recovery could stop at a record with the same name that a failed attempt has left.
 func (p RestorePoint) WALName() string {
 	if p.Name == "" {
 		return ScheduledPointName(p.At)
@@ -44,10 +46,11 @@ func (p RestorePoint) WALName() string {
 	return p.Name + " " + p.From.UTC().Format("2006-01-02T15:04:05.000Z")
 }
 
-// Latest stands for the newest state that can be restored.
+// Latest is the restore target that means the newest state that can be restored.
 const Latest = "latest"
 
-// pointName leaves room for the time within PostgreSQL's 63 bytes.
+// pointName matches the valid names of restore points. It leaves room for a timestamp within PostgreSQL's limit of 63
+// bytes.
 var pointName = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9_.-]{0,37}$`)
 
 // CheckPointName returns an error if a new restore point cannot have the name.
@@ -84,12 +87,12 @@ func (s *State) PointBefore(to time.Time) (last RestorePoint, ok bool) {
 	return last, !last.At.IsZero()
 }
 
-// firstUsablePoint returns the time of the first restore point that every group can reach from a backup, or zero. ended
-// returns when a group's first backup ended.
-func (s *State) firstUsablePoint(ended func(Group) time.Time) (first time.Time) {
+// firstUsablePoint returns the time of the first restore point that follows a backup of every active group, or the zero
+// time. The function firstBackupEnd returns the end time of a group's first backup.
+func (s *State) firstUsablePoint(firstBackupEnd func(Group) time.Time) (first time.Time) {
 	var from time.Time
 	for _, id := range s.ActiveGroups() {
-		switch at := ended(s.Groups[id]); {
+		switch at := firstBackupEnd(s.Groups[id]); {
 		case at.IsZero():
 			return first
 		case at.After(from):
@@ -107,10 +110,10 @@ func (s *State) firstUsablePoint(ended func(Group) time.Time) (first time.Time) 
 	return first
 }
 
-// PointsAfter returns the scheduled points that can be reached from a backup that ended at the given time.
-func (s *State) PointsAfter(ended time.Time) (out []RestorePointRun) {
+// PointsAfter returns the scheduled restore points that recovery can reach from a backup that ended at backupEnd.
+func (s *State) PointsAfter(backupEnd time.Time) (out []RestorePointRun) {
 	for _, r := range s.ScheduledPoints {
-		if early := ended.Sub(ScheduledPoint(r.From, r.Every).From); early > 0 {
+		if early := backupEnd.Sub(ScheduledPoint(r.From, r.Every).From); early > 0 {
 			r.From = r.From.Add((early + r.Every - 1).Truncate(r.Every))
 		}
 		if !r.From.After(r.To) {
@@ -120,14 +123,14 @@ func (s *State) PointsAfter(ended time.Time) (out []RestorePointRun) {
 	return out
 }
 
-// pointsUpTo returns the runs without the points after a time.
-func pointsUpTo(runs []RestorePointRun, to time.Time) (out []RestorePointRun) {
+// pointsUpTo returns the series of scheduled restore points without the points after the time limit.
+func pointsUpTo(runs []RestorePointRun, limit time.Time) (out []RestorePointRun) {
 	for _, r := range runs {
-		if r.From.After(to) {
+		if r.From.After(limit) {
 			break
 		}
-		if r.To.After(to) {
-			r.To = r.From.Add(to.Sub(r.From).Truncate(r.Every))
+		if r.To.After(limit) {
+			r.To = r.From.Add(limit.Sub(r.From).Truncate(r.Every))
 		}
 		out = append(out, r)
 	}
@@ -142,8 +145,8 @@ func dropAbandonedPoints(e transition, r Restore) {
 	})
 }
 
-// RestorePointCreated records a restore point. It is refused if a group has begun another epoch since the point was
-// requested, because a promoted standby may be missing the point.
+// RestorePointCreated is the command that records a restore point. It is refused if any group has begun another epoch
+// since the point was requested, because the promoted standby may not have the point's WAL record.
 type RestorePointCreated struct {
 	At     time.Time         `json:"at"`
 	Epochs map[GroupID]Epoch `json:"epochs"`
@@ -183,7 +186,7 @@ func (c RestorePointCreated) apply(e transition) Result {
 	return done
 }
 
-// maxPoints is how many runs of scheduled points are remembered, and how many named points.
+// maxPoints limits the number of named restore points in the state, and also the number of series of scheduled points.
 const maxPoints = 1000
 
 // ActiveGroups lists the groups that have data and are not retired.
@@ -193,8 +196,8 @@ func (s *State) ActiveGroups() []GroupID {
 	})
 }
 
-// NeedsCommonRestorePoint reports whether the groups share transactions, and so can only be restored to a common
-// restore point.
+// NeedsCommonRestorePoint reports whether this is a Citus cluster with several active groups. Such groups share
+// distributed transactions, so they can only be restored together, to a common restore point.
 func (s *State) NeedsCommonRestorePoint() bool {
 	return s.Cluster.Settings.Citus && len(s.ActiveGroups()) > 1
 }

@@ -10,8 +10,8 @@ func init() {
 	register(sanitizeText, RestoreTestOver{})
 }
 
-// RestoreTest restores a group's newest backup and all later WAL into a separate directory, checks the result, and
-// removes it.
+// RestoreTest is a running or completed restore test. The test restores a group's newest backup and all later WAL into
+// a separate directory, checks the result, and removes the directory.
 type RestoreTest struct {
 	ID    string    `json:"id"`
 	Node  NodeID    `json:"node"` // Node runs the test. It is a streaming standby if there is one.
@@ -22,12 +22,12 @@ type RestoreTest struct {
 
 	Repo  int   `json:"repo,omitempty"`  // Repo is the Repository.ID of the repository under test.
 	Epoch Epoch `json:"epoch,omitzero"`  // Epoch is the group's epoch when the test began.
-	First bool  `json:"first,omitempty"` // See RestoreTestBegin.
+	First bool  `json:"first,omitempty"` // First marks the automatic test of a repository's first backup.
 
 	Backup string `json:"backup,omitempty"` // Backup is the label of the backup under test.
 }
 
-// RestoreTestBegin asks a member of a group to run a restore test.
+// RestoreTestBegin is the command that starts a restore test on a member of a group.
 type RestoreTestBegin struct {
 	Group GroupID `json:"group"`
 	ID    string  `json:"id"`
@@ -35,7 +35,8 @@ type RestoreTestBegin struct {
 
 	// Repo is the Repository.ID to test. With 0, the repository whose last passed test is oldest is tested.
 	Repo int `json:"repo,omitempty"`
-	// First marks the automatic test after the first backup in a repository. It gives way to any other work.
+	// First marks the automatic test after the first backup in a repository. A backup, a restore or another test
+	// cancels such a test.
 	First bool `json:"first,omitempty"`
 }
 
@@ -76,14 +77,14 @@ func (c RestoreTestBegin) apply(e transition) Result {
 	return e.store(g)
 }
 
-// RestoreTestOver records the result of a restore test.
+// RestoreTestOver is the command that records the result of a restore test.
 type RestoreTestOver struct {
 	Group  GroupID `json:"group"`
 	ID     string  `json:"id"`
 	Failed Reason  `json:"failed,omitzero"` // Failed is the error. It is empty if the test passed.
 
-	// Interrupted means that the test's node stopped. NoRoom means that its disk is too small for the copy.
-	// In both cases a first test has no result, and is tried again later.
+	// Interrupted means that the test's node stopped. NoRoom means that the node's disk is too small for the restored
+	// data. In both cases a repository's automatic first test records no result, and is retried later.
 	Interrupted bool `json:"interrupted,omitempty"`
 	NoRoom      bool `json:"no_room,omitempty"`
 }
@@ -134,8 +135,9 @@ func (c RestoreTestOver) apply(e transition) Result {
 	return e.store(g, event)
 }
 
-// BackupToTest returns the newest backup of a repository that is usable, or whose only defect is a failed restore
-// test. repo is as in RestoreTestBegin. ok is false if there is no such backup.
+// BackupToTest returns the backup for the next restore test: the newest backup in the repository that is usable, or
+// whose only defect is a failed restore test. If repo is 0, it chooses the repository whose last passed test is oldest.
+// ok is false if there is no such backup.
 func (g Group) BackupToTest(repo int) (backup Backup, ok bool) {
 	for _, b := range g.Backups.Catalog {
 		if defect := g.CheckBackup(b); defect != BackupUsable && defect != BackupTestFailed {
@@ -162,8 +164,8 @@ func (g Group) listedFailedBackups(repo int) []string {
 	return slices.DeleteFunc(labels, func(label string) bool { return !hasLabel(g.Backups.Catalog, label) })
 }
 
-// failedBackupsAfterPass returns the FailedBackups of a repository after a test has passed. The test has proved its
-// backup and those that the backup depends on, but no others.
+// failedBackupsAfterPass returns the labels that remain in Repository.FailedBackups after a restore test has passed.
+// The test clears only the tested backup and the backups that it depends on.
 func (g Group) failedBackupsAfterPass(test RestoreTest) (labels []string) {
 	proved := backupChain(g.Backups.Catalog, Backup{Repo: test.Repo, Label: test.Backup})
 	for _, label := range g.listedFailedBackups(test.Repo) {

@@ -49,8 +49,9 @@ type Settings struct {
 
 // Backups are the settings for WAL archiving and base backups.
 type Backups struct {
-	Tool       string        `json:"tool,omitempty"`   // Tool is PgBackRest, a program's path, or empty for no backups.
-	Name       string        `json:"name,omitempty"`   // See State.RepositoryName.
+	Tool string `json:"tool,omitempty"` // Tool is PgBackRest, a program's path, or empty for no backups.
+	// Name is a group's name in the repository; see State.RepositoryName.
+	Name       string        `json:"name,omitempty"`
 	At         string        `json:"at,omitempty"`     // At is the time of the daily backup, as 15:04 in UTC, or Never.
 	FullEvery  time.Duration `json:"full,omitempty"`   // FullEvery is the interval between full backups.
 	Keep       int           `json:"keep,omitempty"`   // Keep is the number of full backups that are retained.
@@ -66,7 +67,7 @@ const (
 	PgBackRest = "pgbackrest"
 	// Never is the value of Backups.At that turns scheduled backups off.
 	Never = off
-	// MinTTL is the shortest lease. A healthy primary must outlive one election of a Raft leader.
+	// MinTTL is the shortest allowed lease. A healthy primary's lease must outlast one Raft leader election.
 	MinTTL = 4 * time.Second
 	// MaxSyncCount is the highest synchronous_node_count.
 	MaxSyncCount = 64
@@ -79,16 +80,17 @@ const (
 // LinkSecurity says how the nodes' PostgreSQL servers authenticate to each other.
 type LinkSecurity string
 
-// These are the steps from passwords to certificates. Two servers can connect only if they are at most one step apart.
+// These are the stages of the migration from passwords to certificates. Two servers can connect only if they are at
+// most one stage apart.
 const (
 	LinksOff  LinkSecurity = "off"  // Servers use passwords.
 	LinksBoth LinkSecurity = "both" // Servers present certificates, and also accept passwords.
 	LinksOn   LinkSecurity = "on"   // Servers use certificates only.
 )
 
-// ClusterSettings returns the table of the cluster's settings, bound to the fields of s. A new setting needs a field in
-// Settings and a row here. SettingsPut.apply validates changed values with this table, so its limits are part of the
-// protocol.
+// ClusterSettings returns the definitions of the cluster's settings, which read and write the fields of s. A new
+// setting needs a field in Settings and an entry here. The state machine validates changed values with these
+// definitions, so the allowed ranges must be the same on all nodes and are part of the protocol.
 //
 //nolint:revive // The function is one table.
 func ClusterSettings(s *Settings) SettingTable {
@@ -242,8 +244,9 @@ func ClusterSettings(s *Settings) SettingTable {
 	}
 }
 
-// GroupSettings returns the table of a group's settings, bound to the fields of g. A new setting needs a field in Group
-// and a row here. GroupSet.apply parses values with this table, so its keys and limits are part of the protocol.
+// GroupSettings returns the definitions of a group's settings, which read and write the fields of g. A new setting
+// needs a field in Group and an entry here. The state machine parses values with these definitions, so the keys and
+// allowed ranges must be the same on all nodes and are part of the protocol.
 func GroupSettings(g *Group) SettingTable {
 	return SettingTable{
 		{
@@ -303,16 +306,18 @@ func (s Settings) NewGroup(id GroupID) Group {
 	return g
 }
 
-// SettingsPut replaces the cluster's settings.
+// SettingsPut is the command that replaces the cluster's settings.
 type SettingsPut struct {
 	Settings Settings `json:"settings"`
 	// Base is the Cluster.SettingsRevision from which Settings were derived. If the revision has changed since, the
-	// command is refused with Result.Conflict. A nil Base skips that check; operators' requests must have one.
+	// command is refused with Result.Conflict. A nil Base skips that check, and is not allowed in an operator's
+	// request.
 	Base *uint64 `json:"base,omitempty"`
 	By   Author  `json:"by,omitzero"`
 }
 
-// ReplaceSettings returns the command that replaces the settings, provided that they are still those of c.
+// ReplaceSettings returns a command that replaces the cluster's settings. The command is refused if the settings have
+// changed since c was read.
 func (c Cluster) ReplaceSettings(settings Settings, by Author) SettingsPut {
 	return SettingsPut{Settings: settings, Base: &c.SettingsRevision, By: by}
 }
@@ -371,7 +376,8 @@ type SettingChange struct {
 // GroupKey returns the key of a group's setting in State.Authors.
 func GroupKey(g GroupID, key string) string { return fmt.Sprintf("%d/%s", g, key) }
 
-// recordAuthor does nothing for a change that Matriarch makes by itself, which has no author.
+// recordAuthor records who has changed the setting with the given key. It records nothing for a change without an
+// author, such as one by Matriarch itself.
 func (e transition) recordAuthor(key string, by Author) {
 	if by.Kind != "" {
 		e.Authors = cloneWith(e.Authors, key, SettingChange{by, e.at})

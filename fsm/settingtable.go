@@ -10,16 +10,16 @@ import (
 	"time"
 )
 
-// Setting is one row of a SettingTable.
+// Setting defines one setting: its key, its default, the accessors of its field, and its help text.
 type Setting struct {
 	Key     string
-	Default string // Default is written as Get returns it.
+	Default string // Default is in the format that Get returns.
 	settingValue
 	Help string
 }
 
-// SettingTable lists settings in the order in which they are shown. Each row reads and writes a field of the struct
-// that was passed to ClusterSettings or GroupSettings.
+// SettingTable lists the definitions of settings in display order. Each definition reads and writes a field of the
+// struct that was passed to ClusterSettings or GroupSettings.
 type SettingTable []Setting
 
 // SettingValues maps the keys of settings to their values, as an operator writes them.
@@ -49,7 +49,7 @@ func (t SettingTable) Set(key, value string) error {
 	return fmt.Errorf("unknown setting %q: there are %s", key, strings.Join(keys, ", "))
 }
 
-// Assign calls Set for an assignment of the form KEY=VALUE.
+// Assign parses an assignment of the form KEY=VALUE, validates the value, and stores it in the setting's field.
 func (t SettingTable) Assign(assignment string) error {
 	key, value, ok := strings.Cut(assignment, "=")
 	if !ok {
@@ -64,7 +64,8 @@ func (t SettingTable) setDefaults() {
 	}
 }
 
-// requiredProtocol returns the protocol version that knows all the keys in values.
+// requiredProtocol returns the lowest protocol version that knows all keys in values, or 0 if all keys exist since the
+// first version.
 func (t SettingTable) requiredProtocol(values SettingValues) (version int) {
 	for _, s := range t {
 		if _, isSet := values[s.Key]; isSet {
@@ -74,21 +75,21 @@ func (t SettingTable) requiredProtocol(values SettingValues) (version int) {
 	return version
 }
 
-// settingValue converts between a field and its text.
+// settingValue converts between a setting's struct field and the text that operators read and write.
 type settingValue struct {
 	Get   func() string
 	set   func(string) error
 	since int
 }
 
-// addedIn marks a group setting that a release after the first has added. The field of a cluster setting needs only the
-// tag that protocol.go describes.
+// addedIn returns v marked with the protocol version that added the setting. Only group settings use this mark. A new
+// cluster setting needs only a `since` tag on its field, as protocol.go describes.
 func (v settingValue) addedIn(protocol int) settingValue {
 	v.since = protocol
 	return v
 }
 
-// newValue binds a field to its parser. The field is formatted with fmt.Sprint.
+// newValue returns a settingValue that parses text into the field with parse, and formats the field with fmt.Sprint.
 func newValue[T any](field *T, parse func(string) (T, error)) settingValue {
 	return settingValue{
 		Get: func() string { return fmt.Sprint(*field) },
@@ -130,7 +131,7 @@ func boolValue(field *bool) settingValue {
 	})
 }
 
-// switchValue is for a boolean field whose two states are written with other words.
+// switchValue returns a settingValue for a boolean field that is written as whenTrue or whenFalse.
 func switchValue(field *bool, whenTrue, whenFalse string) settingValue {
 	v := newValue(field, func(text string) (bool, error) {
 		return text == whenTrue, mustBe(text == whenTrue || text == whenFalse, text, whenFalse+" or "+whenTrue)
@@ -174,7 +175,7 @@ func sizeValue(field *int64) settingValue {
 	return v
 }
 
-// rateValue accepts the range of pg_basebackup --max-rate.
+// rateValue returns a settingValue for a rate in bytes per second, in the range that pg_basebackup --max-rate accepts.
 func rateValue(field *int64) settingValue {
 	v := newValue(field, func(text string) (int64, error) {
 		n, _ := ParseBytes(text)
@@ -186,7 +187,8 @@ func rateValue(field *int64) settingValue {
 
 const off = "off"
 
-// orOff extends a value by the word "off", which stands for the field's zero value.
+// orOff returns a settingValue that accepts the word "off" for the field's zero value, in addition to the values that v
+// accepts.
 func orOff[T comparable](field *T, v settingValue) settingValue {
 	var zero T
 	return settingValue{
@@ -207,7 +209,8 @@ func orOff[T comparable](field *T, v settingValue) settingValue {
 	}
 }
 
-// restoreTestValue is "once", "off" or an interval. An interval includes the test after the first backup.
+// restoreTestValue returns the settingValue of restore_test_every, which is "once", "off" or an interval. Both "once"
+// and an interval enable the test after a repository's first backup.
 func restoreTestValue(b *Backups) settingValue {
 	const once = "once"
 	return settingValue{
@@ -287,7 +290,7 @@ func ParseBytes(v string) (int64, error) {
 	return 0, fmt.Errorf("%q is not a size: write bytes, or 100kB, 16MB, 1GB", v)
 }
 
-// FormatBytes writes a size so that ParseBytes reads the same.
+// FormatBytes formats a size with the largest unit that divides it exactly, so that ParseBytes returns the same number.
 func FormatBytes(n int64) string {
 	for _, u := range byteUnits {
 		if u.size > 1 && n >= u.size && n%u.size == 0 {

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// Simulate applies commands to a copy of the state, as if they entered the log at the given time. It returns the first
-// refusal, or else a success.
+// Simulate applies commands to a copy of the state, as if they entered the Raft log at the given time. It returns the
+// first refusal, or else a successful Result. The error reports a command that cannot be encoded.
 func (s *State) Simulate(at time.Time, commands ...Command) (Result, error) {
 	for _, c := range commands {
 		c, err := AdaptToProtocol(c, s.Cluster.ActiveProtocol)

@@ -13,14 +13,14 @@ func init() {
 	register(keepText, SlotDrop{})
 }
 
-// Slot is a replication slot that a group's primary always has, whichever node that is.
+// Slot is a permanent replication slot. Matriarch keeps it on the group's primary across every change of primary.
 type Slot struct {
 	Name     string   `json:"name"`
 	Type     SlotType `json:"type"`
 	Database string   `json:"database,omitempty"` // Only a logical slot has a database and a plugin.
 	Plugin   string   `json:"plugin,omitempty"`
-	// Created means that the slot has existed. A lost logical slot is then created again only on request, because its
-	// consumer would silently miss changes.
+	// Created means that a primary has created the slot. If a logical slot is lost afterwards, it is created again only
+	// on an operator's request, because its consumer would silently miss changes.
 	Created bool `json:"made,omitempty"`
 	Dropped bool `json:"dropped,omitempty"` // Every member drops the slot once it is inactive.
 
@@ -40,7 +40,7 @@ const (
 // MaxSlots limits the number of a group's permanent slots, including the dropped ones.
 const MaxSlots = 32
 
-// SlotPut adds a permanent replication slot to a group.
+// SlotPut is the command that adds a permanent replication slot to a group, or resets an existing slot.
 type SlotPut struct {
 	Group GroupID `json:"group"`
 	Slot  Slot    `json:"slot"`
@@ -69,7 +69,7 @@ func (c SlotPut) apply(e transition) Result {
 	case i < 0 && c.Reset:
 		return refuse("slot %s is not a permanent slot of group %d", c.Slot.Name, c.Group)
 	case i >= 0:
-		if slots[i].hasSameDefinition(c.Slot) { // The report stays until the primary has dropped the unsafe slot.
+		if slots[i].hasSameDefinition(c.Slot) { // The slot stays marked as unsafe until the primary has dropped it.
 			c.Slot.Unsafe = slots[i].Unsafe
 		}
 		slots[i] = c.Slot
@@ -87,7 +87,7 @@ func (c SlotPut) apply(e transition) Result {
 	return e.store(g, event)
 }
 
-// SlotDrop makes all members drop a permanent slot.
+// SlotDrop is the command that marks a permanent slot as dropped, so that all members drop it.
 type SlotDrop struct {
 	Group GroupID `json:"group"`
 	Name  string  `json:"name"`
@@ -103,7 +103,7 @@ func (c SlotDrop) apply(e transition) Result {
 	})
 }
 
-// SlotCreated records that a primary has created the slot.
+// SlotCreated is the command that records that a primary has created a permanent slot.
 type SlotCreated struct {
 	Group GroupID `json:"group"`
 	Name  string  `json:"name"`
@@ -118,7 +118,8 @@ func (c SlotCreated) apply(e transition) Result {
 
 var slotName = regexp.MustCompile(`^[a-z0-9_]{1,63}$`)
 
-// pluginName admits no path. PostgreSQL loads an output plugin as a library, from wherever its name points.
+// pluginName matches the name of an output plugin, but not a path. PostgreSQL would load a library from any path in the
+// name.
 var pluginName = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_-]{0,62}$`)
 
 // maxDatabaseName is PostgreSQL's NAMEDATALEN - 1, in bytes.
@@ -173,7 +174,7 @@ func (g Group) HasLogicalSlots() bool {
 	return slices.ContainsFunc(g.Slots, func(s Slot) bool { return s.Type == Logical && !s.Dropped })
 }
 
-// makeRoomForSlot removes the oldest dropped slot from the list, to make room for another.
+// makeRoomForSlot removes the oldest dropped slot from the list if the list has reached MaxSlots.
 func makeRoomForSlot(slots []Slot) []Slot {
 	if i := slices.IndexFunc(slots, func(s Slot) bool { return s.Dropped }); i >= 0 && len(slots) >= MaxSlots {
 		return slices.Delete(slots, i, i+1)
@@ -196,13 +197,13 @@ func changeSlot(e transition, id GroupID, name string, change func(*Slot)) Resul
 	return e.store(g)
 }
 
-// FailoverSlotsVersion is the first server_version_num whose primaries hold logical walsenders back until the
-// synchronous standbys have the WAL (synchronized_standby_slots), and whose standbys synchronize logical slots.
+// FailoverSlotsVersion is the first server_version_num with failover slots. From this version on, standbys synchronize
+// logical slots, and synchronized_standby_slots holds logical walsenders back until the standbys have the WAL.
 const FailoverSlotsVersion = 170000
 
 // SlotFork records that a promotion may have discarded WAL which the consumer of a logical slot had already received.
-// A consumer that asks to continue from a position beyond LSN skips every commit of the new timeline before that
-// position, and PostgreSQL reports no error. See decision 86.
+// If the consumer resumes from a position beyond LSN, it skips every commit of the new timeline before that position,
+// and PostgreSQL reports no error (decision 86).
 type SlotFork struct {
 	// Epoch is the epoch of the newest such promotion.
 	Epoch Epoch `json:"epoch"`
@@ -211,12 +212,13 @@ type SlotFork struct {
 	LSN LSN `json:"lsn"`
 }
 
-// SlotClearUnsafe clears Slot.Unsafe. The primary proposes it after it has dropped the slot for a reset. An operator
-// proposes it after checking that the consumer was not ahead of the fork.
+// SlotClearUnsafe is the command that clears Slot.Unsafe, the warning that a logical slot's consumer may have skipped
+// changes. The primary proposes it after dropping the slot for a reset. An operator proposes it after checking that the
+// consumer had not read beyond the timeline's fork point.
 type SlotClearUnsafe struct {
 	Group GroupID `json:"group"`
 	Name  string  `json:"name"`
-	// Epoch must equal SlotFork.Epoch, so that the command cannot clear the report of a later failover.
+	// Epoch must equal SlotFork.Epoch, so that the command cannot clear the warning about a later failover.
 	Epoch Epoch `json:"epoch"`
 }
 
@@ -237,14 +239,16 @@ func (c SlotClearUnsafe) apply(e transition) Result {
 	})
 }
 
-// IsUnsafe reports whether the consumer of a permanent slot may have skipped changes.
+// IsUnsafe reports whether the slot's consumer may have skipped changes, because a promotion may have discarded WAL
+// that the consumer had received.
 func (s Slot) IsUnsafe() bool { return s.Unsafe != nil && !s.Dropped }
 
-// AwaitsReplacement reports whether an operator has reset an unsafe slot that the primary has not dropped yet.
+// AwaitsReplacement reports whether an operator has reset a slot that is marked as unsafe, and the primary has not yet
+// dropped the old slot.
 func (s Slot) AwaitsReplacement() bool { return s.IsUnsafe() && !s.Created }
 
-// markUnsafeSlots marks the group's logical slots if the promotion that was just recorded in the newest grant may
-// have discarded WAL that a consumer has seen.
+// markUnsafeSlots sets Slot.Unsafe on the group's logical slots if the newest promotion may have discarded WAL that a
+// consumer has received.
 func markUnsafeSlots(e transition, g *Group) {
 	if !g.HasLogicalSlots() || keepsDecodedWAL(e, *g) {
 		return
@@ -264,8 +268,8 @@ func markUnsafeSlots(e transition, g *Group) {
 	}
 }
 
-// keepsDecodedWAL reports whether the timeline of the newest grant is known to contain all WAL that the previous
-// primary can have sent to a logical consumer.
+// keepsDecodedWAL reports whether the newest primary certainly has all WAL that the previous primary may have sent to a
+// logical replication consumer.
 func keepsDecodedWAL(e transition, g Group) bool {
 	promotion, _ := g.LastGrant()
 	earlier := g
@@ -280,6 +284,7 @@ func keepsDecodedWAL(e transition, g Group) bool {
 	case continuesPrevious && promotion.Holder == previous.Holder:
 		return true // A walsender sends only WAL that is flushed, so crash recovery has replayed all of it.
 	}
-	// The election that protects acknowledged commits also protects what synchronized_standby_slots has let through.
+	// synchronized_standby_slots lets consumers read only WAL that the synchronous standbys have. The election
+	// preserves that WAL, as it preserves acknowledged commits.
 	return g.Mode != Off && e.Nodes[promotion.Holder].Report.PGVersion >= FailoverSlotsVersion
 }

@@ -15,7 +15,7 @@ type snapshotFile struct {
 	State     *State `json:"state"`
 }
 
-// WriteSnapshot writes the whole state.
+// WriteSnapshot writes the whole state as JSON.
 func WriteSnapshot(w io.Writer, s *State) error {
 	if err := json.NewEncoder(w).Encode(snapshotFile{snapshotFormat, s.Cluster.ActiveProtocol, s}); err != nil {
 		return fmt.Errorf("write snapshot: %w", err)
@@ -23,7 +23,8 @@ func WriteSnapshot(w io.Writer, s *State) error {
 	return nil
 }
 
-// ReadSnapshot reads what WriteSnapshot wrote. A snapshot from a newer version is refused, never read in part.
+// ReadSnapshot reads a state that WriteSnapshot wrote. It returns an error if the snapshot requires a newer protocol
+// version than this binary knows.
 func ReadSnapshot(r io.Reader) (*State, error) {
 	f := snapshotFile{State: NewState()}
 	if err := json.NewDecoder(r).Decode(&f); err != nil {

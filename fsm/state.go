@@ -1,6 +1,6 @@
 package fsm
 
-// State is the replicated state after the entry at Index. It is immutable.
+// State is the cluster's replicated state after the Raft log entry at Index. It is immutable.
 type State struct {
 	Index    uint64                     `json:"index"`
 	Cluster  Cluster                    `json:"cluster"`
@@ -9,7 +9,7 @@ type State struct {
 	Groups   map[GroupID]Group          `json:"groups"`
 	Tokens   map[string]Token           `json:"tokens"`
 	History  map[GroupID][]HistoryEntry `json:"history"`
-	Requests []Request                  `json:"requests"` // Requests has the latest answers, oldest first.
+	Requests []Request                  `json:"requests"` // Requests has the latest commands' results, oldest first.
 
 	Users map[string]User `json:"users,omitempty"` // The key is the user's name.
 
@@ -18,7 +18,8 @@ type State struct {
 	ScheduledPoints []RestorePointRun `json:"points,omitempty"`       // oldest first
 	NamedPoints     []RestorePoint    `json:"named_points,omitempty"` // oldest first
 
-	lastChange uint64 // lastChange is the index of the last entry that StateChanged reports.
+	// lastChange is the index of the last entry that was more than a progress update. See StateChanged.
+	lastChange uint64
 	nodeIndex  *nodeIndex
 }
 
@@ -26,8 +27,9 @@ type State struct {
 type Cluster struct {
 	ID string `json:"id"`
 	// Incarnation is raised by 'matriarch recover'. It is part of every epoch and of the TLS handshake.
-	Incarnation    uint64            `json:"incarnation"`
-	ActiveProtocol int               `json:"gate"` // Gate is the protocol version that the log may use.
+	Incarnation uint64 `json:"incarnation"`
+	// ActiveProtocol is the newest protocol version that entries of the Raft log may use.
+	ActiveProtocol int               `json:"gate"`
 	Settings       Settings          `json:"settings"`
 	Parameters     ClusterParameters `json:"parameters,omitzero"` // Parameters has the PostgreSQL parameters.
 	Origin         Origin            `json:"origin,omitzero"`
@@ -38,7 +40,8 @@ type Cluster struct {
 	SettingsRevision uint64 `json:"settings_revision,omitempty"`
 }
 
-// Request records the result of a proposal, because the proposer may have missed the answer and may ask again.
+// Request stores the result of a command under its request id. A proposer that missed the answer and retries gets the
+// stored result.
 type Request struct {
 	ID     string `json:"id"`
 	Result Result `json:"result"`
@@ -58,8 +61,9 @@ func NewState() *State {
 	}
 }
 
-// StateChanged reports whether next differs from the earlier state prev in more than positions and progress. Most
-// entries are ticks that change nothing else, and loops that act on the state need not wake up for them.
+// StateChanged reports whether the state next differs from the earlier state prev in more than the nodes' WAL positions
+// and progress counters. Most Raft log entries update only these values, and goroutines that act on the state need not
+// wake up for them.
 func StateChanged(prev, next *State) bool {
 	return prev.lastChange != next.lastChange || next.lastChange == 0
 }

@@ -4,40 +4,45 @@ import "slices"
 
 func init() { register(sanitizeText, SyncPropose{}, SyncConfirm{}, SyncOverridden{}) }
 
-// SyncSet is a synchronous set: a commit is acknowledged when K of the standbys in S have flushed it. If K exceeds the
-// size of S, no commit is acknowledged.
+// SyncSet is a synchronous standby set: a commit is acknowledged when K of the standbys in S have flushed it. With K =
+// 0, commits wait for no standby. If K exceeds the size of S, no commit is acknowledged. The manual also calls this the
+// pair (K, S).
 type SyncSet struct {
 	K int      `json:"k"`
 	S []NodeID `json:"s"`
 }
 
-// NewSyncSet returns a pair with a sorted copy of the set, without duplicates.
+// NewSyncSet returns the synchronous standby set in which k of the standbys s must acknowledge a commit. It sorts a
+// copy of s and removes duplicates.
 func NewSyncSet(k int, s ...NodeID) SyncSet {
 	s = slices.Clone(s)
 	slices.Sort(s)
 	return SyncSet{K: k, S: slices.Compact(s)}
 }
 
-// Equal reports whether two pairs from NewSyncSet are the same.
+// Equal reports whether two synchronous standby sets have the same K and the same standbys. Both lists must be sorted,
+// as NewSyncSet leaves them.
 func (p SyncSet) Equal(o SyncSet) bool { return p.K == o.K && slices.Equal(p.S, o.S) }
 
-// Has reports whether the node is in the set.
+// Has reports whether the node is one of the set's standbys.
 func (p SyncSet) Has(n NodeID) bool { return slices.Contains(p.S, n) }
 
-// SyncState records which members must have an acknowledged commit. During a change there are several pairs, and an election
-// must satisfy all of them.
+// SyncState records a group's synchronous standby sets, which say which members must have an acknowledged commit.
+// During a change, the old and the new sets are in force together, as in Raft's joint consensus, and an election must
+// satisfy all of them.
 type SyncState struct {
-	Sets      []SyncSet `json:"pairs"`     // The last pair is the Target.
+	Sets      []SyncSet `json:"pairs"`     // Sets are the sets in force, oldest first.
 	Confirmed Epoch     `json:"confirmed"` // Confirmed is the newest epoch that was opened to clients.
-	// Unknown means that the pairs prove nothing, as after 'matriarch recover'.
+	// Unknown means that Sets do not say which members have the acknowledged commits, as after 'matriarch recover'.
 	Unknown bool `json:"unknown,omitempty"`
-	// ProposalIndex is the index of the entry that proposed the last pair.
+	// ProposalIndex is the index of the Raft log entry that proposed the newest set.
 	ProposalIndex uint64 `json:"asked,omitempty"`
-	// Overridden is true from a SyncOverridden command until the next barrier has passed.
+	// Overridden is true from a SyncOverridden command until the next SyncConfirm.
 	Overridden bool `json:"overridden,omitempty"`
 }
 
-// Target returns the pair that PostgreSQL is configured with, or is about to be.
+// Target returns the newest synchronous standby set. The primary's synchronous_standby_names has this value, or is
+// about to get it.
 func (s SyncState) Target() SyncSet {
 	if len(s.Sets) == 0 {
 		return SyncSet{}
@@ -45,15 +50,16 @@ func (s SyncState) Target() SyncSet {
 	return s.Sets[len(s.Sets)-1]
 }
 
-// IsJoint reports whether a change is under way.
+// IsJoint reports whether a change of the synchronous standby set is under way, so that several sets are in force.
 func (s SyncState) IsJoint() bool { return len(s.Sets) > 1 }
 
-// Has reports whether commits may wait for a member: it is in one of the pairs in force.
+// Has reports whether a member is in any synchronous standby set in force, so that commits may wait for the member.
 func (s SyncState) Has(n NodeID) bool {
 	return slices.ContainsFunc(s.Sets, func(p SyncSet) bool { return p.Has(n) })
 }
 
-// allSyncSets returns every pair that an election may have to satisfy.
+// allSyncSets returns every synchronous standby set that an election may have to satisfy, including the sets that were
+// in force at the last clean shutdown.
 func (g Group) allSyncSets() []SyncSet {
 	if g.Shutdown == nil {
 		return g.Sync.Sets
@@ -61,23 +67,24 @@ func (g Group) allSyncSets() []SyncSet {
 	return append(slices.Clone(g.Shutdown.SyncSets), g.Sync.Sets...)
 }
 
+// appendSyncSet returns a copy of the list with p at its end, and without any earlier occurrence of p.
 func appendSyncSet(pairs []SyncSet, p SyncSet) []SyncSet {
 	out := slices.DeleteFunc(slices.Clone(pairs), p.Equal)
 	return append(out, p)
 }
 
-// checkSyncSet validates a pair from NewSyncSet, which has removed duplicates. least is the lowest K that a strict group
-// accepts.
-func checkSyncSet(e transition, g Group, p SyncSet, holder NodeID, least int) Result {
-	waits := g.IsStrict() && p.K >= least
+// checkSyncSet returns a refusal unless p is a valid synchronous standby set for the group and its lease holder. The
+// set must have no duplicates. The argument minK is the lowest K that a group in strict mode accepts.
+func checkSyncSet(e transition, g Group, p SyncSet, holder NodeID, minK int) Result {
+	waits := g.IsStrict() && p.K >= minK
 	if p.K < 0 || (p.K > len(p.S) && !waits) || (p.K == 0 && len(p.S) > 0) {
 		return refuse("group %d: %d of %d synchronous standbys is not a set that can confirm", g.ID, p.K, len(p.S))
 	}
 	switch {
 	case g.Mode == Off && p.K > 0:
 		return refuse("group %d replicates asynchronously: it has no synchronous set", g.ID)
-	case g.IsStrict() && p.K < least:
-		return refuse("group %d is strict: %d standbys confirm every commit, not %d", g.ID, least, p.K)
+	case g.IsStrict() && p.K < minK:
+		return refuse("group %d is strict: %d standbys confirm every commit, not %d", g.ID, minK, p.K)
 	}
 	for _, id := range p.S {
 		if !e.IsMember(id, g.ID) || id == holder {
@@ -87,7 +94,8 @@ func checkSyncSet(e transition, g Group, p SyncSet, holder NodeID, least int) Re
 	return done
 }
 
-// SyncPropose begins the change to another synchronous set. The earlier pairs stay in force until SyncConfirm.
+// SyncPropose is the command that begins the change to another synchronous standby set. The earlier sets stay in force
+// until SyncConfirm.
 type SyncPropose struct {
 	Group   GroupID `json:"group"`
 	Epoch   Epoch   `json:"epoch"`
@@ -104,7 +112,7 @@ func (c SyncPropose) apply(e transition) Result {
 		return res
 	}
 	c.SyncSet = NewSyncSet(c.SyncSet.K, c.SyncSet.S...)
-	least := g.RequiredStandbys() // A pair that covers those in force may have the lowest K among them.
+	least := g.RequiredStandbys() // An intermediate set may have the lowest K of the sets in force.
 	for _, p := range g.Sync.Sets {
 		if p.K > 0 {
 			least = min(least, p.K)
@@ -125,47 +133,49 @@ func (c SyncPropose) apply(e transition) Result {
 	return e.store(g, Event{Kind: EventSyncProposed, Node: g.Lease.Holder, Reason: c.Reason})
 }
 
-// NextSyncSetTowards returns the pair to propose on the way to next. That is next itself, or a pair that covers every
-// commit that may be acknowledged during the change.
+// NextSyncSetTowards returns the synchronous standby set that the primary must propose next in order to reach the
+// target set. The result is the target itself, or an intermediate set that covers every commit which may be
+// acknowledged during the change. An intermediate set contains only nodes for which isStandby is true.
 //
-// Each walsender reads a new synchronous_standby_names at its own time. It releases commits with the k that it has
-// read, and counts every standby whose walsender has found itself in a list (SyncRepGetSyncRecPtr). During the change
-// from 1 of (a) to 2 of (a, b), a commit may therefore be acknowledged by b alone. Elections must allow for that, so
-// some pair in force must have the lowest k and all members of the pairs.
-func (g Group) NextSyncSetTowards(next SyncSet, member func(NodeID) bool) SyncSet {
-	all := append(slices.Clone(g.Sync.Sets), next)
-	k, ids := next.K, []NodeID{}
+// Each walsender reloads synchronous_standby_names at its own time. It releases commits by the K that it has read, but
+// counts every standby that is listed in the value which that standby's walsender has read (SyncRepGetSyncRecPtr).
+// During the change from 1 of (a) to 2 of (a, b), a commit may therefore be acknowledged by b alone. Elections must
+// allow for such a commit, so one set in force must have the lowest K and all standbys of the old and new sets.
+func (g Group) NextSyncSetTowards(target SyncSet, isStandby func(NodeID) bool) SyncSet {
+	all := append(slices.Clone(g.Sync.Sets), target)
+	k, ids := target.K, []NodeID{}
 	for _, p := range all {
-		if p.K == 0 { // Only the last primary satisfies this pair, so it covers all others.
-			return next
+		if p.K == 0 { // Only the last primary satisfies this set, so it covers all other sets.
+			return target
 		}
 		k = min(k, p.K)
 		for _, id := range p.S {
-			if member(id) {
+			if isStandby(id) {
 				ids = append(ids, id)
 			}
 		}
 	}
 	cover := NewSyncSet(k, ids...)
 	if slices.ContainsFunc(all, cover.isCoveredBy) {
-		return next
+		return target
 	}
 	return cover
 }
 
-// isCoveredBy reports whether an election that satisfies q also satisfies p.
+// isCoveredBy reports whether every election that satisfies the synchronous standby set q also satisfies p. That is so
+// if q contains all standbys of p and requires no more acknowledgements.
 func (p SyncSet) isCoveredBy(q SyncSet) bool {
 	return q.K <= p.K && !slices.ContainsFunc(p.S, func(id NodeID) bool { return !q.Has(id) })
 }
 
-// SyncConfirm completes the change, once the proposed set has flushed all WAL from before it. The first SyncConfirm of
-// an epoch opens the group to clients.
+// SyncConfirm is the command that completes a change of the synchronous standby set. The primary proposes it once the
+// new set has flushed all WAL from before the change. The first SyncConfirm of an epoch opens the group to clients.
 type SyncConfirm struct {
 	Group   GroupID `json:"group"`
 	Epoch   Epoch   `json:"epoch"`
 	SyncSet SyncSet `json:"pair"`
-	// ProposalIndex is the Sync.ProposalIndex of the confirmed proposal, because the same pair may have been proposed
-	// again since. 0 skips that check.
+	// ProposalIndex identifies the proposal that is confirmed, because the same set may have been proposed again since.
+	// It must equal SyncState.ProposalIndex; 0 skips that check.
 	ProposalIndex uint64 `json:"asked,omitempty"`
 }
 
@@ -196,8 +206,9 @@ func (c SyncConfirm) apply(e transition) Result {
 	return e.store(g)
 }
 
-// SyncOverridden records that the primary's effective synchronous_standby_names matched no pair in force, so that
-// commits may have been acknowledged without the recorded standbys. See decision 79.
+// SyncOverridden is the command that records that the primary's effective synchronous_standby_names matched none of the
+// recorded synchronous standby sets. Commits may then have been acknowledged without the recorded standbys (decision
+// 79).
 type SyncOverridden struct {
 	Group GroupID `json:"group"`
 	Epoch Epoch   `json:"epoch"` // the epoch under which the primary ran
@@ -223,8 +234,9 @@ func (c SyncOverridden) apply(e transition) Result {
 	return e.store(g)
 }
 
-// distrustStandbys puts the empty pair in force, which only the primary satisfies. Until a barrier that begins after
-// this entry has passed, no standby counts as having every commit.
+// distrustStandbys adds the empty synchronous standby set to the sets in force. Only the primary satisfies that set, so
+// no standby counts as having every acknowledged commit. This lasts until a SyncConfirm whose wait for the standbys
+// began after this entry.
 func distrustStandbys(e transition, g *Group) {
 	if g.Sync.Target().Equal(SyncSet{}) {
 		return

@@ -9,13 +9,13 @@ import (
 	"strings"
 )
 
-// Every string of every command passes through this file before the command is applied. So no text can add a line or an
-// escape sequence to the history, or make the state grow without bound.
+// Every string of every command is checked or sanitized here before the command is applied. No text can therefore add a
+// line or a terminal escape sequence to the history, or make the state grow without bound.
 
-// These limits are in bytes. Sanitized text is measured as JSON encodes it, which takes up to six bytes for one.
+// These limits are in bytes. Sanitized text is measured in its JSON encoding, in which one byte can take up to six.
 const (
-	maxName           = 1 << 10         // The limit applies to each string of a command that is checked.
-	maxMessage        = 4 << 10         // The limit applies to each string of a command that is sanitized.
+	maxName           = 1 << 10         // The limit applies to each string of a command with refuseBadText.
+	maxMessage        = 4 << 10         // The limit applies to each string of a command with sanitizeText.
 	maxConditionBytes = 48 << 10        // The limit applies to all conditions of a report in JSON.
 	maxNode           = 64 << 10        // The limit applies to a Node in JSON.
 	maxReason         = maxMessage + 64 // The limit applies to a Reason in JSON, and has room for one message.
@@ -27,7 +27,8 @@ const (
 // maxConditions is the number of conditions that a report may have.
 const maxConditions = 256
 
-// checkOrSanitizeText applies the textPolicy of a freshly decoded command, which it may change in place.
+// checkOrSanitizeText refuses or repairs the command's invalid strings, as its registered textPolicy requires. It may
+// change the command in place, so the command must be freshly decoded.
 func checkOrSanitizeText(c Command) (Command, Result) {
 	v := reflect.New(reflect.TypeOf(c)).Elem()
 	v.Set(reflect.ValueOf(c))
@@ -48,7 +49,8 @@ func checkOrSanitizeText(c Command) (Command, Result) {
 	return v.Interface().(Command), done
 }
 
-// Sanitized returns the report as the state would store it.
+// Sanitized returns the report as the replicated state would store it: with control characters replaced, and with long
+// strings and lists truncated.
 func (r Report) Sanitized() Report {
 	r.Conditions = slices.Clone(r.Conditions) // The caller keeps the original.
 	sanitizeStrings(reflect.ValueOf(&r).Elem())
@@ -61,7 +63,7 @@ func sanitizeStrings(v reflect.Value) {
 
 func sanitizeString(_, text string, rule textRule) string { return rule.sanitize(text) }
 
-// textRule says what a string may contain.
+// textRule limits the length and the control characters of a string.
 type textRule struct {
 	maxBytes int
 	controls string // These control characters are allowed.
@@ -74,13 +76,15 @@ var (
 	parameterRule    = textRule{maxBytes: maxParameters, controls: "\t"}
 )
 
-// forbids reports whether r can end a line, control a terminal or reorder text. The ranges are written out, because all
-// nodes must agree on them whatever version of Unicode their binaries know.
+// forbids reports whether the rule forbids the character r, because r can end a line, control a terminal or reorder
+// text. The ranges are hard-coded, because all nodes must agree on them even if their binaries have different Unicode
+// tables.
 func (rule textRule) forbids(r rune) bool {
 	control := r < 0x20 || 0x7f <= r && r <= 0x9f || 0x2028 <= r && r <= 0x202e || 0x2066 <= r && r <= 0x2069
 	return control && !strings.ContainsRune(rule.controls, r)
 }
 
+// check returns a refusal, which names the field, if the text is too long or has a forbidden character.
 func (rule textRule) check(field, text string) Result {
 	if len(text) <= rule.maxBytes && !strings.ContainsFunc(text, rule.forbids) {
 		return done
@@ -96,8 +100,8 @@ func (rule textRule) check(field, text string) Result {
 	return refuse("%s has a control character: use one line of printable text", long)
 }
 
-// sanitize replaces forbidden characters. It cuts the middle out of a long text, because a message begins with its
-// subject and ends with its hint.
+// sanitize replaces forbidden characters and truncates a text that is too long. It removes the middle of the text,
+// because an error message begins with its subject and ends with its hint.
 func (rule textRule) sanitize(text string) string {
 	text = strings.ReplaceAll(strings.Trim(text, "\n"), "\n", "; ")
 	text = strings.Map(func(r rune) rune {
@@ -115,7 +119,8 @@ func (rule textRule) sanitize(text string) string {
 	return strings.ToValidUTF8(text[:head]+gap+text[len(text)-tail:], "")
 }
 
-// countFitting returns how many of the first bytes of a text take at most limit bytes in JSON.
+// countFitting returns how many bytes from the start of the sequence fit into limit bytes once they are escaped for
+// JSON.
 func countFitting(text iter.Seq2[int, byte], limit int) (count int) {
 	for _, c := range text {
 		switch c {
@@ -134,10 +139,11 @@ func countFitting(text iter.Seq2[int, byte], limit int) (count int) {
 	return count
 }
 
-// stringVisitor returns the replacement of a string. field is the name of the innermost struct field around the string.
+// stringVisitor returns the replacement for a string that walkStrings has found. The argument field is the name of the
+// innermost struct field that contains the string.
 type stringVisitor func(field, text string, rule textRule) string
 
-// walkStrings replaces each string in v, which must be settable, including the keys of maps.
+// walkStrings replaces each string in v, including map keys, with the result of visit. The value v must be settable.
 func walkStrings(v reflect.Value, field string, rule textRule, visit stringVisitor) {
 	switch v.Kind() {
 	case reflect.String:
@@ -172,7 +178,8 @@ func walkStrings(v reflect.Value, field string, rule textRule, visit stringVisit
 	}
 }
 
-// walkMap visits the entries in the order of their keys, because all nodes must get the same result.
+// walkMap replaces the strings in the keys and values of the map v with the results of visit. It visits the keys in
+// sorted order, because all nodes must get the same result.
 func walkMap(v reflect.Value, field string, rule textRule, visit stringVisitor) {
 	if v.Len() == 0 {
 		return

@@ -7,8 +7,8 @@ import (
 
 func init() { register(sanitizeText, Tick{}) }
 
-// Tick carries the reports that have changed. Its commit also renews leases, because it proves that the Raft leader
-// still has a majority.
+// Tick is the command that stores the nodes' changed status reports. The Raft leader also renews leases by committing a
+// Tick, because the commit proves that the leader still has a majority.
 type Tick struct {
 	Reports map[NodeID]Report `json:"reports,omitempty"`
 }

@@ -4,7 +4,8 @@ import "slices"
 
 func init() { register(sanitizeText, Promoted{}) }
 
-// Grant records one lease, and the timeline that its holder's promotion created.
+// Grant records that a member was granted the group's lease in one epoch, and which timeline the member's promotion
+// created. A group's grants thus form its timeline history.
 type Grant struct {
 	Epoch    Epoch    `json:"epoch"`
 	Holder   NodeID   `json:"holder"`
@@ -18,12 +19,12 @@ type Grant struct {
 
 	// AcceptedLoss is set if an operator has used --accept-data-loss since the previous promotion.
 	AcceptedLoss bool `json:"accepted_loss,omitempty"`
-	// ContinuesTimeline is set if the holder was adopted while it ran on the timeline that it had as the last primary,
-	// as after pg_ctl restart. The WAL of epoch From, up to ElectedLSN, is then also the WAL of this grant.
+	// ContinuesTimeline is set if the holder was the last primary, and was adopted while it was still running on the
+	// same timeline, as after pg_ctl restart. The WAL of epoch From, up to ElectedLSN, then also belongs to this grant.
 	ContinuesTimeline bool `json:"continues,omitempty"`
 }
 
-// LastGrant returns the newest grant.
+// LastGrant returns the record of the newest lease grant, and reports whether there is one.
 func (g Group) LastGrant() (Grant, bool) {
 	if len(g.Grants) == 0 {
 		return Grant{}, false
@@ -31,19 +32,20 @@ func (g Group) LastGrant() (Grant, bool) {
 	return g.Grants[len(g.Grants)-1], true
 }
 
-// LastPromotion returns the newest grant that has a timeline, or the zero Grant.
+// LastPromotion returns the newest lease grant whose holder has recorded a promotion, or the zero Grant.
 func (g Group) LastPromotion() Grant {
 	last, _ := g.UpToLastPromotion().LastGrant()
 	return last
 }
 
-// IsPromotedIn reports whether the newest grant has the given epoch, and its promotion is recorded.
+// IsPromotedIn reports whether the newest lease was granted in the given epoch, and its holder has recorded its
+// promotion.
 func (g Group) IsPromotedIn(epoch Epoch) bool {
 	last, _ := g.LastGrant()
 	return last.Epoch == epoch && last.Timeline != 0
 }
 
-// GrantOf returns the newest grant recorded for a timeline.
+// GrantOf returns the newest lease grant that recorded the given timeline, and reports whether there is one.
 func (g Group) GrantOf(tl Timeline) (Grant, bool) {
 	for _, gr := range slices.Backward(g.Grants) {
 		if gr.Timeline == tl {
@@ -53,9 +55,10 @@ func (g Group) GrantOf(tl Timeline) (Grant, bool) {
 	return Grant{}, false
 }
 
-// Ancestry returns a grant and the grants of its known ancestor timelines, newest first.
+// Ancestry returns the given lease grant, followed by the grants that created its timeline's ancestors, newest first.
+// It stops at the first ancestor that is not recorded.
 func (g Group) Ancestry(gr Grant) []Grant {
-	way := []Grant{gr}
+	ancestry := []Grant{gr}
 	i := len(g.Grants) - 1 // A parent precedes its child.
 	for gr.Parent != 0 && gr.Parent != gr.Timeline {
 		for i >= 0 && !g.Grants[i].isParentOf(gr) {
@@ -65,29 +68,29 @@ func (g Group) Ancestry(gr Grant) []Grant {
 			break
 		}
 		gr = g.Grants[i]
-		way = append(way, gr)
+		ancestry = append(ancestry, gr)
 	}
-	return way
+	return ancestry
 }
 
 // Lineage maps the newest timeline and its known ancestors to the epochs that created them.
 func (g Group) Lineage() map[Timeline]Epoch {
-	made := map[Timeline]Epoch{}
+	epochs := map[Timeline]Epoch{}
 	if last, _ := g.LastGrant(); last.Timeline != 0 {
 		for _, gr := range g.Ancestry(last) {
-			made[gr.Timeline] = gr.Epoch
+			epochs[gr.Timeline] = gr.Epoch
 		}
 	}
-	return made
+	return epochs
 }
 
-// isParentOf reports whether the child's timeline may have forked from the timeline of gr.
+// isParentOf reports whether the timeline of the lease grant child may have forked from the timeline of gr.
 func (gr Grant) isParentOf(child Grant) bool {
 	return gr.Timeline == child.Parent && gr.Epoch.Less(child.Epoch) && (child.From.IsZero() || child.From == gr.Epoch)
 }
 
-// makeRoomForGrant returns a copy of the grants with room for one more. It prefers to drop the oldest grant without a
-// promotion, because the others record the timeline history.
+// makeRoomForGrant returns a copy of a group's lease grants with fewer than maxGrants entries. If the list is full, it
+// prefers to drop the oldest grant without a promotion, because the other grants record the timeline history.
 func makeRoomForGrant(all []Grant) []Grant {
 	all = slices.Clone(all)
 	if len(all) < maxGrants {
@@ -97,14 +100,15 @@ func makeRoomForGrant(all []Grant) []Grant {
 	return slices.Delete(all, i, i+1)
 }
 
-// Promoted records the timeline that a promotion has created. Standbys may follow the new primary only afterwards.
+// Promoted is the command that records the timeline which a promotion has created. Standbys may follow the new primary
+// only after this command.
 type Promoted struct {
 	Group    GroupID  `json:"group"`
 	Epoch    Epoch    `json:"epoch"`
 	Timeline Timeline `json:"timeline"`
 	Parent   Timeline `json:"parent"`
 	Fork     LSN      `json:"fork"`
-	// Armed means that every commit already waits for the new synchronous set.
+	// Armed means that every commit on the new primary already waits for the new synchronous standby set.
 	Armed bool `json:"armed,omitempty"`
 }
 
@@ -129,7 +133,8 @@ func (c Promoted) apply(e transition) Result {
 	g.Grants[len(g.Grants)-1] = last
 	e.record(g, Event{Kind: EventPromoted, Node: last.Holder, Timeline: c.Timeline, Parent: c.Parent, LSN: c.Fork})
 	markUnsafeSlots(e, &g)
-	if c.Armed && checkLeaseHolder(g, c.Epoch).OK && g.Shutdown.isContainedOnSameTimeline(c.Parent, last.From, last.ElectedLSN) {
+	if c.Armed && checkLeaseHolder(g, c.Epoch).OK &&
+		g.Shutdown.isContainedOnSameTimeline(c.Parent, last.From, last.ElectedLSN) {
 		end := *g.Shutdown
 		if !end.Epoch.Less(end.VisibleSince) {
 			end.VisibleSince = c.Epoch
@@ -140,10 +145,11 @@ func (c Promoted) apply(e transition) Result {
 	return e.store(g)
 }
 
-// openToClients lets clients connect to the primary of the newest epoch.
+// openToClients marks the current epoch's primary as open to clients, and advances a running switchover or restart to
+// its Resume phase.
 func openToClients(e transition, g *Group, cause Cause) {
 	g.Sync.Confirmed = g.Epoch
-	if !g.Failsafe { // Every pledge to a former primary has ended before the promotion.
+	if !g.Failsafe { // Every failsafe pledge to a former primary has expired before the promotion.
 		g.Eligible = nil
 	}
 	if g.Op.isPromoting(g.Lease.Holder) {
@@ -154,7 +160,8 @@ func openToClients(e transition, g *Group, cause Cause) {
 	e.record(*g, Event{Kind: EventOpened, Node: g.Lease.Holder, Timeline: last.Timeline, Cause: cause})
 }
 
-// IsCurrentTimeline reports whether a timeline belongs to the group's history since the last restore.
+// IsCurrentTimeline reports whether a timeline is at least as new as the timeline that the group's last point-in-time
+// restore created. It returns true if no such restore is recorded.
 func (g Group) IsCurrentTimeline(tl Timeline) bool {
 	if len(g.PastRestores) == 0 {
 		return true
@@ -163,30 +170,32 @@ func (g Group) IsCurrentTimeline(tl Timeline) bool {
 	return last.Fork == nil || tl >= last.Fork.Timeline
 }
 
-// ancestryAcrossRestores is like Ancestry, but continues through the timelines that restores have created.
+// ancestryAcrossRestores returns the given lease grant, followed by the grants that created its timeline's ancestors,
+// newest first. A timeline that a point-in-time restore created has no grant, and appears as a Grant without an epoch.
 func (g Group) ancestryAcrossRestores(last Grant) []Grant {
-	way := g.Ancestry(last)
+	ancestry := g.Ancestry(last)
 	for {
-		first := way[len(way)-1]
+		first := ancestry[len(ancestry)-1]
 		i := slices.IndexFunc(g.PastRestores, func(r PastRestore) bool {
 			return r.Fork != nil && r.Fork.Timeline == first.Parent && r.Fork.Parent < r.Fork.Timeline
 		})
 		if i < 0 {
-			return way
+			return ancestry
 		}
 		r := g.PastRestores[i]
-		way = append(way, Grant{Timeline: r.Fork.Timeline, Parent: r.Fork.Parent, Fork: r.Fork.At})
+		ancestry = append(ancestry, Grant{Timeline: r.Fork.Timeline, Parent: r.Fork.Parent, Fork: r.Fork.At})
 		for _, gr := range slices.Backward(g.Grants) {
 			if gr.Timeline == r.Fork.Parent && !r.Epoch.Less(gr.Epoch) {
-				way = append(way, g.Ancestry(gr)...)
+				ancestry = append(ancestry, g.Ancestry(gr)...)
 				break
 			}
 		}
 	}
 }
 
-// UpToLastPromotion returns the group without its latest grants that created no timeline, whose holders may be lost. A
-// restore follows the history of the result.
+// UpToLastPromotion returns a copy of the group without the lease grants after the last recorded promotion. The holders
+// of those grants recorded no timeline and may be lost, so a restore follows the timeline history of the returned
+// group.
 func (g Group) UpToLastPromotion() Group {
 	for last, ok := g.LastGrant(); ok && last.Timeline == 0; last, ok = g.LastGrant() {
 		g.Grants = g.Grants[:len(g.Grants)-1]
@@ -194,7 +203,8 @@ func (g Group) UpToLastPromotion() Group {
 	return g
 }
 
-// ForkPoint returns the position at which the group's history leaves a timeline, or 0 if it does not.
+// ForkPoint returns the LSN at which the group's timeline history branches off the given timeline. It returns 0 if that
+// timeline is not an ancestor of the newest timeline.
 func (g Group) ForkPoint(tl Timeline) LSN {
 	last, _ := g.LastGrant()
 	for _, gr := range g.ancestryAcrossRestores(last) {

@@ -10,7 +10,7 @@ func init() {
 	register(keepText, TokenDrop{})
 }
 
-// Token lets a host join or a user log in. The state has only the hash of its secret.
+// Token is a join token for a host, or a login token for a user. The state stores only the hash of the token's secret.
 type Token struct {
 	ID      string    `json:"id"`
 	Hash    string    `json:"hash"`
@@ -19,7 +19,7 @@ type Token struct {
 	Created time.Time `json:"made"`
 }
 
-// These limits keep the state small enough for one answer of a node, on which 'matriarch ca rotate' depends.
+// These limits keep the whole state small enough for one RPC response, which 'matriarch ca rotate' depends on.
 const (
 	maxTokens = 1000
 	maxUsers  = 1000
@@ -37,7 +37,7 @@ func (t Token) checkIdentifiers() Result {
 	return done
 }
 
-// TokenPut adds a join token, or replaces the one with the same id.
+// TokenPut is the command that adds a join token, or replaces the token with the same id.
 type TokenPut struct {
 	Token Token `json:"token"`
 }
@@ -57,7 +57,7 @@ func (c TokenPut) apply(e transition) Result {
 	return done
 }
 
-// TokenDrop revokes a join token.
+// TokenDrop is the command that revokes a join token.
 type TokenDrop struct {
 	ID string `json:"id"`
 }

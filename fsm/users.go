@@ -30,7 +30,7 @@ func (r Role) Covers(other Role) bool {
 	return slices.Contains(Roles(), other) && slices.Index(Roles(), r) >= slices.Index(Roles(), other)
 }
 
-// User is an operator or a program that may call the nodes without being a node.
+// User is an operator or a client program that may call the nodes' RPCs. A user authenticates with a key pair.
 type User struct {
 	Name    string    `json:"name"`
 	Role    Role      `json:"role"`
@@ -39,7 +39,8 @@ type User struct {
 	Expires time.Time `json:"expires,omitzero"` // Expires is zero if the user never expires.
 }
 
-// UserPut adds a user, or changes its role and expiry. It replaces the login token if User has one, and keeps the key.
+// UserPut is the command that adds a user, or changes a user's role and expiry. If User.Token is set, it replaces the
+// user's login token. The user's key is kept.
 type UserPut struct {
 	User User   `json:"user"`
 	By   Author `json:"by"`
@@ -76,7 +77,8 @@ func (c UserPut) apply(e transition) Result {
 	return e.recordForCluster(Event{Kind: EventUserSet, Subject: u.Name, Role: u.Role, Time: u.Expires, By: c.By})
 }
 
-// UserLogin gives a user a key in exchange for its token. The proposer has checked the token's secret.
+// UserLogin is the command that registers the hash of a user's public key, and consumes the user's login token. The
+// proposer must have checked the token's secret.
 type UserLogin struct {
 	Token string `json:"token"` // Token is the token's id.
 	Key   string `json:"key"`
@@ -102,7 +104,7 @@ func (c UserLogin) apply(e transition) Result {
 	return refuse("token %s was used or revoked", c.Token).withHint(HintAskForLogin, "")
 }
 
-// UserDrop removes a user.
+// UserDrop is the command that removes a user.
 type UserDrop struct {
 	Name string `json:"name"`
 	By   Author `json:"by"`
@@ -132,10 +134,12 @@ func (s *State) UserOf(key string) (User, bool) {
 	return User{}, false
 }
 
-// userName excludes the @, which marks the names of operating system accounts on nodes.
+// userName matches the valid names of users. It excludes @, which marks the names of operating system accounts on
+// nodes.
 var userName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$`)
 
-// recordForCluster adds an event that belongs to no group to the history of the first group.
+// recordForCluster records an event that concerns the whole cluster. Histories are kept per group, so it uses the
+// history of the lowest-numbered group.
 func (e transition) recordForCluster(event Event) Result {
 	if all := e.GroupIDs(); len(all) > 0 {
 		e.record(e.Groups[all[0]], event)

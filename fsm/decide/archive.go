@@ -2,33 +2,33 @@ package decide
 
 import "matriarch/fsm"
 
-// ArchiveView holds the inputs for the answer to PostgreSQL's archive_command.
+// ArchiveView holds the inputs of the decision about a WAL file that PostgreSQL has passed to archive_command.
 type ArchiveView struct {
 	State      *fsm.State
 	Self       fsm.NodeID
 	File       fsm.WALFile
-	Enabled    bool // The WAL is archived at all.
-	CanCompare bool // The tool can compare a file with the archived file of the same name.
+	Enabled    bool // WAL archiving is enabled.
+	CanCompare bool // The backup tool can compare a file with the archived file of the same name.
 }
 
-// Verdict says what happens to a WAL file.
+// Verdict says what archive_command does with a WAL file.
 type Verdict string
 
 // These are the verdicts.
 const (
 	Discard Verdict = "forget" // PostgreSQL may remove the file.
 	Upload  Verdict = "hand in"
-	Keep    Verdict = "keep" // PostgreSQL keeps the file and asks again.
+	Keep    Verdict = "keep" // PostgreSQL keeps the file and retries later.
 )
 
-// ArchiveRule is one row of the table.
+// ArchiveRule is one rule for archive_command. If When is true for a WAL file, the file gets the verdict Then.
 type ArchiveRule struct {
 	ID, Name, Why string
 	When          func(ArchiveView) bool
 	Then          Verdict
 }
 
-// ArchiveRules is ordered: the first row that holds decides.
+// ArchiveRules decide whether archive_command uploads, discards or keeps a WAL file. The first matching rule applies.
 var ArchiveRules = []ArchiveRule{
 	{
 		"A10", "archiving is off", "",
@@ -69,7 +69,8 @@ var ArchiveRules = []ArchiveRule{
 	},
 }
 
-// ArchiveVerdict returns the verdict on a WAL file, and the id of the rule that decided.
+// ArchiveVerdict decides whether archive_command uploads, discards or keeps a WAL file. It also returns the id of the
+// matching rule.
 func ArchiveVerdict(v ArchiveView) (verdict Verdict, rule string) {
 	for _, r := range ArchiveRules {
 		if r.When(v) {
@@ -89,44 +90,48 @@ func (v ArchiveView) isRecordedPrimary() bool {
 	return g.Lease.Holder == v.Self && g.IsPromotedIn(g.Lease.Epoch)
 }
 
-// MayFetchFromArchive reports whether a standby may get a file from the archive, which requires that its primary has
-// all of that file too. The end of a segment in which a timeline was left belongs to another history.
-func MayFetchFromArchive(s *fsm.State, self fsm.NodeID, promised fsm.Epoch, f fsm.WALFile) bool {
+// MayFetchFromArchive reports whether the standby self may restore a WAL file from the archive. The whole file must
+// belong to the current primary's timeline history. That excludes the segment in which a timeline forks, because the
+// rest of that segment belongs to the abandoned timeline. The primary's epoch must not be older than promisedEpoch, the
+// oldest epoch that the standby may still follow.
+func MayFetchFromArchive(s *fsm.State, self fsm.NodeID, promisedEpoch fsm.Epoch, f fsm.WALFile) bool {
 	g := s.Groups[s.Nodes[self].Group]
 	last, _ := g.LastGrant()
 	_, all := g.InHistory(f)
-	return all && g.HasHolder() && g.Lease.Holder != self && last.Epoch == g.Lease.Epoch && !g.Lease.Epoch.Less(promised)
+	return all && g.HasHolder() && g.Lease.Holder != self && last.Epoch == g.Lease.Epoch &&
+		!g.Lease.Epoch.Less(promisedEpoch)
 }
 
-// IsTimelineUnrecorded reports whether an archive-only standby asks for a timeline before its agent has recorded which
-// epoch made that timeline. The standby's restore_command is always set, and with that WAL its data would count as
-// another history.
+// IsTimelineUnrecorded reports whether a standby that is tagged nostream requests WAL of a timeline too early. The
+// standby's agent must first record in lineage which epoch created the timeline. Otherwise the standby would replay the
+// WAL, because its restore_command is always set, and its data would then look like a foreign history.
 func IsTimelineUnrecorded(s *fsm.State, self fsm.NodeID, lineage map[fsm.Timeline]fsm.Epoch, f fsm.WALFile) bool {
 	n := s.Nodes[self]
-	made, known := s.Groups[n.Group].Lineage()[f.Timeline]
-	return n.Tags.NoStream && known && lineage[f.Timeline] != made
+	epoch, known := s.Groups[n.Group].Lineage()[f.Timeline]
+	return n.Tags.NoStream && known && lineage[f.Timeline] != epoch
 }
 
-// ReservedTimelines lists, in order, the timeline numbers that the coming promotion must not use. PostgreSQL takes the
-// first number for which it finds no history file, and two timelines with one number would collide in the archive.
-// Numbers are reserved after a promotion that no standby followed, and if another server archives to the same place.
-func ReservedTimelines(g fsm.Group) (taken []fsm.Timeline) {
+// ReservedTimelines returns, in ascending order, the timeline numbers that the next promotion must not use. PostgreSQL
+// chooses the first number for which it finds no history file, and two timelines with the same number would collide in
+// the archive. A number is reserved if an earlier promotion used it but no standby followed, or if a foreign server has
+// archived that timeline to the same repository.
+func ReservedTimelines(g fsm.Group) (reserved []fsm.Timeline) {
 	last, _ := g.LastGrant()
 	if last.Timeline != 0 || last.From.IsZero() {
 		return nil
 	}
-	var stands, most fsm.Timeline
+	var current, highest fsm.Timeline
 	for _, gr := range g.Grants {
-		most = max(most, gr.Timeline)
+		highest = max(highest, gr.Timeline)
 		if gr.Epoch == last.From {
-			stands = gr.Timeline
+			current = gr.Timeline
 		}
 	}
 	for _, tl := range g.Backups.Foreign {
-		most = max(most, tl)
+		highest = max(highest, tl)
 	}
-	for tl := stands + 1; stands != 0 && tl <= most; tl++ {
-		taken = append(taken, tl)
+	for tl := current + 1; current != 0 && tl <= highest; tl++ {
+		reserved = append(reserved, tl)
 	}
-	return taken
+	return reserved
 }

@@ -9,16 +9,19 @@ import (
 )
 
 const (
-	// backupRetryDelay is how long after a failure the next backup begins by itself.
+	// backupRetryDelay is the delay before a failed backup is retried automatically.
 	backupRetryDelay = 15 * time.Minute
-	// interruptedBackupDelay is the same after a change of primary: the standbys connect first.
+	// interruptedBackupDelay is the delay before retrying a backup that a change of primary interrupted. It lets the
+	// standbys connect first.
 	interruptedBackupDelay = time.Minute
-	// almostOneDay is a little less than a day: backups of the same time of day are not always as far apart.
+	// almostOneDay stands for one day in schedules. It is an hour short, because daily backups are not exactly 24 hours
+	// apart.
 	almostOneDay = 23 * time.Hour
 )
 
-// BackupsDue ends the backups whose node is no longer primary, and begins those that are due. No other node continues a
-// backup: the next one starts from scratch.
+// BackupsDue returns the commands that start the backups which are due. It also returns the commands that end a running
+// backup if its node is no longer primary or backups were turned off. An interrupted backup is never resumed: the next
+// backup starts from scratch.
 func BackupsDue(s *fsm.State, now time.Time) (out []fsm.Command) {
 	b := s.Cluster.Settings.Backups
 	for _, id := range s.GroupIDs() {
@@ -40,14 +43,15 @@ func BackupsDue(s *fsm.State, now time.Time) (out []fsm.Command) {
 	return out
 }
 
-// RestoreTestsDue ends restore tests whose node cannot go on, and begins those that are due: the first test of each
-// repository, and the tests of the setting restore_test_every. A failed test is repeated after a day.
-func RestoreTestsDue(s *fsm.State, now time.Time, silent func(fsm.NodeID) bool) (out []fsm.Command) {
+// RestoreTestsDue returns the commands that start the restore tests which are due: the first test of each repository,
+// and the tests that restore_test_every schedules. A failed test is repeated after a day. It also returns the commands
+// that end a running test whose node is removed or unreachable.
+func RestoreTestsDue(s *fsm.State, now time.Time, isUnreachable func(fsm.NodeID) bool) (out []fsm.Command) {
 	set := s.Cluster.Settings.Backups
 	for _, id := range s.GroupIDs() {
 		g := s.Groups[id]
 		run, last := g.Backups.RunningTest, g.Backups.LastTest
-		if run != nil && (s.Nodes[run.Node].ID == "" || silent(run.Node)) {
+		if run != nil && (s.Nodes[run.Node].ID == "" || isUnreachable(run.Node)) {
 			why := fsm.ReasonTesterSilent.With(s.Name(run.Node))
 			out = append(out, fsm.RestoreTestOver{Group: id, ID: run.ID, Failed: why, Interrupted: true})
 		}
@@ -69,7 +73,8 @@ func RestoreTestsDue(s *fsm.State, now time.Time, silent func(fsm.NodeID) bool) 
 	return out
 }
 
-// findUntestedRepository returns a repository whose first restore test is due.
+// findUntestedRepository returns a repository that has a backup, has never passed a restore test, and may be tested
+// now.
 func findUntestedRepository(g fsm.Group, now time.Time) (id int, ok bool) {
 	for _, r := range g.Backups.Repositories {
 		if _, hasBackup := g.BackupToTest(r.ID); hasBackup && r.TestPassedAt.IsZero() && !now.Before(r.NextTest) {
@@ -86,8 +91,8 @@ func hasNewEmptyRepository(g fsm.Group, since time.Time) bool {
 	})
 }
 
-// isBackupDue reports whether a backup should begin. The first one begins at once, because archived WAL is useless
-// without it. The others begin at their time of day.
+// isBackupDue reports whether a group should start a backup now. The first backup starts at once, because archived WAL
+// is useless without a base backup. Later backups start at the time of day in the setting backup_at.
 func isBackupDue(b fsm.Backups, g fsm.Group, now time.Time) bool {
 	last := g.Backups.Last
 	if last.Interrupted() {
@@ -123,13 +128,14 @@ func isBackupDue(b fsm.Backups, g fsm.Group, now time.Time) bool {
 	return began.Before(slot)
 }
 
-// NeedsFullBackup reports whether the next backup has to be a full one, because any of the repositories needs one.
-func NeedsFullBackup(b fsm.Backups, g fsm.Group, now time.Time) bool {
+// NeedsFullBackup reports whether the group's next backup must be a full backup. That is so if any repository cannot
+// take an incremental backup, or has no usable full backup within the interval backup_full_every.
+func NeedsFullBackup(settings fsm.Backups, g fsm.Group, now time.Time) bool {
 	if len(g.Backups.Repositories) == 0 {
-		return needsFullIn(b, g, 0, now)
+		return needsFullIn(settings, g, 0, now)
 	}
 	return slices.ContainsFunc(g.Backups.Repositories, func(r fsm.Repository) bool {
-		return needsFullIn(b, g, r.ID, now)
+		return needsFullIn(settings, g, r.ID, now)
 	})
 }
 
@@ -139,8 +145,8 @@ func needsFullIn(b fsm.Backups, g fsm.Group, repo int, now time.Time) bool {
 	})
 }
 
-// CanAddIncremental reports whether a repository may get an incremental backup. Tools base it on their newest backup, so that
-// backup has to be usable.
+// CanAddIncremental reports whether an incremental backup may be added to a repository. Backup tools base it on the
+// repository's newest backup, so that backup must be usable.
 func CanAddIncremental(g fsm.Group, repo int) bool {
 	all := fsm.BackupsIn(g.Backups.Catalog, repo)
 	return len(all) > 0 && g.CheckBackup(all[len(all)-1]) == fsm.BackupUsable

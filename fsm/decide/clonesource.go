@@ -13,25 +13,27 @@ const (
 	SourceMember = "member"
 )
 
-// maxWALPercent is how much WAL, in per cent of the data, a backup may need and still be the cheaper source.
+// maxWALPercent limits the WAL that must be replayed after restoring a backup, in per cent of the backup's size. With
+// more WAL, a standby is cloned from a member instead.
 const maxWALPercent = 30
 
-// SourceView is what the source of a clone depends on.
+// SourceView holds the inputs for choosing whether a standby is cloned from a backup or from a member.
 type SourceView struct {
 	State        *fsm.State
 	Group        fsm.GroupID
-	Requested    string // by an operator, in place of the setting
-	FailedBackup string // the label of a backup that has failed this node before
+	Requested    string // Requested is the source that an operator chose. It overrides replica_sources.
+	FailedBackup string // FailedBackup is the label of a backup that this node has failed to restore.
 }
 
-// SourceRule is one row of the table.
+// SourceRule is one rule for choosing the source of a clone. If When is true, the standby is cloned from the source
+// Then.
 type SourceRule struct {
 	ID, Name, Why string
 	When          func(SourceView, fsm.Backup) bool
 	Then          string // SourceBackup or SourceMember
 }
 
-// SourceRules is ordered: the first row that holds decides.
+// SourceRules decide whether a standby is cloned from a backup or from a member. The first matching rule applies.
 var SourceRules = []SourceRule{
 	{
 		"B10", "a member was asked for", "by replica_sources or reinit --from",
@@ -69,7 +71,8 @@ var SourceRules = []SourceRule{
 	},
 }
 
-// ChooseCloneSource says where a clone comes from. b is the newest usable backup.
+// ChooseCloneSource decides whether a standby is cloned from a backup or from a member. It returns the matching rule,
+// whose field Then names the source, and the group's newest usable backup.
 func ChooseCloneSource(v SourceView) (rule SourceRule, b fsm.Backup) {
 	g := v.State.Groups[v.Group]
 	b, _ = g.BackupFor(g.UsableBackups(), time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC))

@@ -7,6 +7,7 @@ import (
 	"matriarch/fsm"
 )
 
+// opCandidate returns the node that the running operation names as the next primary. It is empty if there is none.
 func (f GroupFacts) opCandidate() fsm.NodeID {
 	if f.Group.Op == nil {
 		return ""
@@ -14,12 +15,14 @@ func (f GroupFacts) opCandidate() fsm.NodeID {
 	return f.Group.Op.To
 }
 
-// awaitsRequestedCandidate reports whether the election could end if no particular candidate had been requested.
+// awaitsRequestedCandidate reports whether the running operation names a candidate that cannot be elected yet, while
+// the election has at least one eligible candidate.
 func (f GroupFacts) awaitsRequestedCandidate() bool {
 	return f.opCandidate() != "" && f.winner() == nil && len(f.Ranked) > 0
 }
 
-// candidateGrace is how long the election waits for the candidate asked for.
+// candidateGrace returns how long the election waits for the candidate that the running operation names. A primary that
+// is being restarted gets more time.
 func (f GroupFacts) candidateGrace() time.Duration {
 	if to := f.Group.Op.To; f.Group.Op.Kind == fsm.Restart && f.isAlive(to) &&
 		!f.failsToStart(to) {
@@ -28,9 +31,10 @@ func (f GroupFacts) candidateGrace() time.Duration {
 	return AliveWithin
 }
 
-// winner returns the candidate that an operator named, or else the best one, or nil. The winner must certainly have
-// every acknowledged commit, unless the operator trusts it or accepts the loss. Even the best candidate may not
-// qualify, because an ineligible node can have more WAL.
+// winner returns the member to elect: the candidate that an operator named, or else the best candidate. It returns nil
+// if no member qualifies. The winner must certainly have every acknowledged commit, unless the operator trusts its data
+// or accepts data loss. Even the best candidate may not qualify, because a member that may not be promoted can have
+// more WAL.
 func (f GroupFacts) winner() *Recruit {
 	to := f.opCandidate()
 	if f.Group.Op != nil && f.Group.Op.Trust {
@@ -65,14 +69,16 @@ func (f GroupFacts) winner() *Recruit {
 	return nil
 }
 
-// namedPrimaryHasLostWAL reports whether the member that was named at the end of a maintenance has since shown a loss
-// of WAL. Replay reads every record, so it can find damage that the comparison of the members' WAL did not.
+// namedPrimaryHasLostWAL reports whether the member that an operator named as primary at the end of a maintenance has
+// since turned out to have lost WAL. Replay reads every record, so it can find damage that the earlier comparison of
+// the members' WAL missed.
 func (f GroupFacts) namedPrimaryHasLostWAL() bool {
 	r := f.recruitOf(f.opCandidate())
 	return r != nil && f.Group.Op.WALCompared && r.HasLostWAL(f.State, f.Group)
 }
 
-// unpromotedHolder returns the node whose grant has ended without a recorded promotion, if the newest grant did.
+// unpromotedHolder returns the last lease holder if its lease has ended without a recorded promotion. Otherwise the
+// result is empty.
 func unpromotedHolder(g fsm.Group) fsm.NodeID {
 	if last, _ := g.LastGrant(); last.Timeline == 0 && !g.HasHolder() {
 		return last.Holder
@@ -80,22 +86,24 @@ func unpromotedHolder(g fsm.Group) fsm.NodeID {
 	return ""
 }
 
-// acceptsLoss reports whether an operator accepts the loss of data for a candidate that has answered and has the
-// group's history.
+// acceptsLoss reports whether an operator has requested a failover with --accept-data-loss, and the named candidate has
+// answered in the election from a timeline that the group has recorded.
 func (f GroupFacts) acceptsLoss() bool {
 	op := f.Group.Op
 	return op != nil && op.AcceptLoss &&
 		slices.ContainsFunc(f.Recruits, func(r Recruit) bool { return r.Node == op.To && r.hasGroupHistory(f.Group) })
 }
 
-// These are the delays before the leader's reason suggests a manual failover.
+// These constants say how long an election must have been stuck before Matriarch suggests a manual failover.
 const (
 	failoverHintAfter = 10 * time.Second
-	// A live member's PostgreSQL may still be starting, and may have the most WAL.
+	// failoverHintAfterIfStarting applies while a live member has not answered. Its PostgreSQL may still be starting,
+	// and may have the most WAL.
 	failoverHintAfterIfStarting = time.Minute
 )
 
-// manualFailoverHint returns the command that elects a primary from the members that have answered.
+// manualFailoverHint returns a hint with the CLI command by which an operator can force a stuck election among the
+// members that have answered. The result is zero if the election has only just begun or an operation is running.
 func (f GroupFacts) manualFailoverHint() fsm.Reason {
 	starting := slices.ContainsFunc(f.Members, func(n fsm.Node) bool { return f.isAlive(n.ID) && !f.isRecruited(n.ID) })
 	if f.RecruitingFor < failoverHintAfter || starting && f.RecruitingFor < failoverHintAfterIfStarting ||
@@ -128,7 +136,7 @@ func (f GroupFacts) manualFailoverHint() fsm.Reason {
 	return hint.With(f.Group.ID, name, name)
 }
 
-// explainWinner says why the recruit was chosen.
+// explainWinner says why a member won the election: it was the best candidate, or an operator accepted data loss.
 func (f GroupFacts) explainWinner(w Recruit) fsm.Reason {
 	op := f.Group.Op
 	switch hasQuorum, _ := f.recruitsHaveAllCommits(); {
@@ -141,14 +149,17 @@ func (f GroupFacts) explainWinner(w Recruit) fsm.Reason {
 	return fsm.ReasonLossAccepted.With(op.By, "")
 }
 
-// recruitsHaveAllCommits reports whether the recruits that prove something have every acknowledged commit, and if not,
-// why.
+// recruitsHaveAllCommits reports whether the members that have answered in the election together have every
+// acknowledged commit. Only members with intact WAL on a recorded timeline count. If the result is false, the reason
+// says what is missing.
 func (f GroupFacts) recruitsHaveAllCommits() (bool, fsm.Reason) {
 	hasLastRecord := slices.ContainsFunc(f.QuorumRecruits,
 		func(r Recruit) bool { return hasShutdownRecord(f.Group, r) })
 	return f.checkQuorum(nodesOf(f.QuorumRecruits), hasLastRecord)
 }
 
+// recruitOf returns a member's answer in the election. It returns nil if the member has not answered or may not hold
+// the lease.
 func (f GroupFacts) recruitOf(id fsm.NodeID) *Recruit {
 	for _, r := range f.Recruits {
 		if r.Node == id && f.Group.MayHoldLease(id) {
@@ -158,7 +169,7 @@ func (f GroupFacts) recruitOf(id fsm.NodeID) *Recruit {
 	return nil
 }
 
-// syncCandidates lists the members other than the winner that may confirm commits.
+// syncCandidates returns the members that may be synchronous standbys of the election's winner.
 func syncCandidates(members []fsm.Node, winner fsm.NodeID) (out []fsm.NodeID) {
 	for _, n := range members {
 		if n.ID != winner && !n.Tags.NoSync && n.Postgres != "" {
@@ -168,26 +179,32 @@ func syncCandidates(members []fsm.Node, winner fsm.NodeID) (out []fsm.NodeID) {
 	return out
 }
 
-// lastPrimaryCanReturn reports whether the last holder was promoted and can start again, and no operation is running.
+// lastPrimaryCanReturn reports whether the last lease holder may be expected to become primary again: it was promoted,
+// its agent is alive, and its PostgreSQL is not failing to start. The result is false while an operation is running.
 func (f GroupFacts) lastPrimaryCanReturn() bool {
 	last := f.Group.LastHolder
 	return f.Group.Op == nil && unpromotedHolder(f.Group) == "" && f.isAlive(last) && !f.failsToStart(last)
 }
 
-// inFailoverCooldown reports whether the group has just failed over, and its last holder can come back.
+// inFailoverCooldown reports whether the group has failed over within FailoverCooldown, and its last lease holder can
+// become primary again. The election then prefers that node, to prevent flapping.
 func (f GroupFacts) inFailoverCooldown() bool {
 	return f.changedPrimaryRecently() && f.lastPrimaryCanReturn()
 }
 
-// awaitsCrashedPrimary reports whether a crashed primary gets time to start again.
+// awaitsCrashedPrimary reports whether the election waits for a crashed primary to restart, as the setting
+// on_crash=stay requests.
 func (f GroupFacts) awaitsCrashedPrimary() bool {
 	return f.Group.StayOnCrash && f.RecruitingFor < CrashRestartWait && f.RecentLeaseEnds <= maxCrashReturns &&
 		f.lastPrimaryCanReturn() && !f.lastPrimaryIsUnhealthy()
 }
 
-// lastPrimaryIsRestarting reports whether the last primary was shut down cleanly, no operator has asked for another
-// primary, and its node is about to start it again. Only that server has the unlogged tables and the original slots. A
-// holder whose lease expired during a reboot could not release it, and reports the clean shutdown as a recruit instead.
+// lastPrimaryIsRestarting reports whether the last primary was shut down cleanly and is about to start again, and no
+// operator has requested another primary. The election prefers that server, because only it has the contents of the
+// unlogged tables and the original replication slots.
+//
+// A holder normally records its clean shutdown when it releases the lease. If the lease expired during a reboot, the
+// holder reports the clean shutdown in its answer to the election instead.
 func (f GroupFacts) lastPrimaryIsRestarting() bool {
 	g, last := f.Group, f.Group.LastHolder
 	if g.Op != nil || unpromotedHolder(g) != "" || f.lastPrimaryIsUnhealthy() {
@@ -203,13 +220,14 @@ func (f GroupFacts) lastPrimaryIsRestarting() bool {
 // isFailoverOff reports whether only the last primary may be elected, because automatic_failover is off.
 func (f GroupFacts) isFailoverOff() bool { return f.Group.AutoFailoverOff && f.Group.Op == nil }
 
+// isAlive reports whether the Raft leader has received a keepalive from the node within AliveWithin.
 func (f GroupFacts) isAlive(id fsm.NodeID) bool {
 	ago, heard := f.SinceKeepalive[id]
 	return heard && ago < AliveWithin
 }
 
-// outageLimit returns how long an operation may leave the group without a primary. A live candidate gets longer,
-// because it may have much WAL to replay.
+// outageLimit returns how long a switchover or restart may leave the group without a primary before the operation is
+// aborted. A candidate whose agent is alive gets more time, because it may have much WAL to replay.
 func (f GroupFacts) outageLimit() time.Duration {
 	if f.isAlive(f.Group.Op.To) {
 		return checkLimit
@@ -221,17 +239,20 @@ func (f GroupFacts) changedPrimaryRecently() bool {
 	return f.SinceFailover > 0 && f.SinceFailover < FailoverCooldown
 }
 
+// isRecruited reports whether a member has answered in the current election.
 func (f GroupFacts) isRecruited(id fsm.NodeID) bool { return slices.Contains(nodesOf(f.Recruits), id) }
 
-// hasAllCommits reports whether c certainly has every acknowledged commit: the recruits that have no more WAL than c
-// suffice by themselves. Other recruits may have more WAL, which was never acknowledged.
-func (f GroupFacts) hasAllCommits(c Recruit) bool {
+// hasAllCommits reports whether the candidate certainly has every acknowledged commit. That is so if the answering
+// members that have no more WAL than the candidate form an election quorum by themselves. Any further WAL on other
+// members was then never acknowledged. The result is always true in an asynchronous group.
+func (f GroupFacts) hasAllCommits(candidate Recruit) bool {
 	var behind []fsm.NodeID
 	for _, r := range f.QuorumRecruits {
-		if r.Node == c.Node || r.Lineage.Less(c.Lineage) || (r.Lineage == c.Lineage && r.LSN <= c.LSN) {
+		if r.Node == candidate.Node || r.Lineage.Less(candidate.Lineage) ||
+			(r.Lineage == candidate.Lineage && r.LSN <= candidate.LSN) {
 			behind = append(behind, r.Node)
 		}
 	}
-	ok, _ := f.checkQuorum(behind, hasShutdownRecord(f.Group, c))
+	ok, _ := f.checkQuorum(behind, hasShutdownRecord(f.Group, candidate))
 	return ok || f.Group.Mode == fsm.Off
 }

@@ -8,15 +8,17 @@ import (
 	"matriarch/fsm"
 )
 
-// MaxPlannedLag is how many bytes a candidate may be behind when clients are paused for it.
+// MaxPlannedLag is the most replication lag, in bytes, that a switchover candidate may have when clients are paused.
 const MaxPlannedLag = 16 << 20
 
-// Describer is wording.Describe. The functions that refuse a command use it to quote a reason in their error.
+// Describer formats a reason as a sentence for an error message. Callers pass wording.Describe, which this pure package
+// does not import.
 type Describer func(fsm.Describable) string
 
-// TakeoverObstacle says why a member cannot be the candidate of a switchover. It is zero if the member can.
-func TakeoverObstacle(s *fsm.State, g fsm.Group, n fsm.Node, heard map[fsm.NodeID]time.Duration) fsm.Reason {
-	ago, known := heard[n.ID]
+// TakeoverObstacle says why a member cannot be the candidate of a switchover. The result is zero if nothing prevents
+// it. The map sinceKeepalive has the time since each node's last keepalive.
+func TakeoverObstacle(s *fsm.State, g fsm.Group, n fsm.Node, sinceKeepalive map[fsm.NodeID]time.Duration) fsm.Reason {
+	ago, known := sinceKeepalive[n.ID]
 	switch {
 	case n.ID == g.Lease.Holder:
 		return because("already_primary")
@@ -48,25 +50,26 @@ func TakeoverObstacle(s *fsm.State, g fsm.Group, n fsm.Node, heard map[fsm.NodeI
 			fsm.Quote(string(n.Report.State)).Or(because("nothing_reported")))
 	case g.Mode != fsm.Off && !g.Sync.Target().Has(n.ID):
 		return because("not_synchronous")
-	case g.IsStrict() && countSyncCandidates(s, g, n.ID, heard) < g.RequiredStandbys():
-		return because("strict_would_wait", g.RequiredStandbys(), countSyncCandidates(s, g, n.ID, heard))
+	case g.IsStrict() && countSyncCandidates(s, g, n.ID, sinceKeepalive) < g.RequiredStandbys():
+		return because("strict_would_wait", g.RequiredStandbys(), countSyncCandidates(s, g, n.ID, sinceKeepalive))
 	}
 	return fsm.Reason{}
 }
 
-// MissesSlotCopies reports whether permanent slots would be lost if a standby became primary now.
+// MissesSlotCopies reports whether a standby is missing a usable copy of a permanent logical slot. Promoting the
+// standby now would lose that slot.
 func MissesSlotCopies(n fsm.Node) bool { return n.Report.Conditions.Has(fsm.SlotCopiesMissing) }
 
-// countSyncCandidates counts the members that could confirm a candidate's commits at once: the streaming standbys and
-// the present primary.
+// countSyncCandidates counts the members that could be synchronous standbys of the candidate right after a switchover:
+// the other streaming standbys and the current primary.
 func countSyncCandidates(s *fsm.State, g fsm.Group, candidate fsm.NodeID,
-	heard map[fsm.NodeID]time.Duration,
+	sinceKeepalive map[fsm.NodeID]time.Duration,
 ) (count int) {
 	for _, n := range s.Members(g.ID) {
 		if n.ID == candidate || n.Tags.NoSync {
 			continue
 		}
-		ago, known := heard[n.ID]
+		ago, known := sinceKeepalive[n.ID]
 		if n.ID == g.Lease.Holder || known && ago < AliveWithin && n.Report.StreamsIn(g.Epoch) {
 			count++
 		}
@@ -74,21 +77,24 @@ func countSyncCandidates(s *fsm.State, g fsm.Group, candidate fsm.NodeID,
 	return count
 }
 
-// ChooseCandidate returns the requested member if it can take over, or else the best member that can. The error gives
-// the obstacle of each member.
+// ChooseCandidate returns the member that should take over from the current primary: the requested member, or the best
+// eligible standby if requested is empty. If the requested member or every standby is ineligible, the error says why.
 func ChooseCandidate(
-	s *fsm.State, g fsm.Group, to fsm.NodeID, heard map[fsm.NodeID]time.Duration, describe Describer,
+	s *fsm.State, g fsm.Group, requested fsm.NodeID, sinceKeepalive map[fsm.NodeID]time.Duration, describe Describer,
 ) (fsm.NodeID, error) {
-	return chooseEligible(s, g, to, describe, func(n fsm.Node) fsm.Reason { return TakeoverObstacle(s, g, n, heard) })
+	return chooseEligible(s, g, requested, describe, func(n fsm.Node) fsm.Reason {
+		return TakeoverObstacle(s, g, n, sinceKeepalive)
+	})
 }
 
-// ChooseSwitchoverCandidate is like ChooseCandidate, but also refuses a read-only standby. A failover may have no
-// alternative to such a standby.
+// ChooseSwitchoverCandidate returns the candidate of a switchover: the requested member, or the best eligible standby
+// if requested is empty. Unlike ChooseCandidate, it also rejects a standby whose own configuration makes sessions
+// read-only. A failover accepts such a standby, because it may have no alternative.
 func ChooseSwitchoverCandidate(
-	s *fsm.State, g fsm.Group, to fsm.NodeID, heard map[fsm.NodeID]time.Duration, describe Describer,
+	s *fsm.State, g fsm.Group, requested fsm.NodeID, sinceKeepalive map[fsm.NodeID]time.Duration, describe Describer,
 ) (fsm.NodeID, error) {
-	return chooseEligible(s, g, to, describe, func(n fsm.Node) fsm.Reason {
-		why := TakeoverObstacle(s, g, n, heard)
+	return chooseEligible(s, g, requested, describe, func(n fsm.Node) fsm.Reason {
+		why := TakeoverObstacle(s, g, n, sinceKeepalive)
 		if why.IsZero() && n.Report.IsReadOnlyLocally() {
 			return fsm.ReasonCandidateReadOnly.With()
 		}
@@ -96,26 +102,28 @@ func ChooseSwitchoverCandidate(
 	})
 }
 
+// chooseEligible returns the best standby for which obstacleOf returns the zero Reason. If requested is set, it
+// considers only that member. If no member qualifies, the error lists each member's obstacle.
 func chooseEligible(
-	s *fsm.State, g fsm.Group, to fsm.NodeID, describe Describer, unfit func(fsm.Node) fsm.Reason,
+	s *fsm.State, g fsm.Group, requested fsm.NodeID, describe Describer, obstacleOf func(fsm.Node) fsm.Reason,
 ) (fsm.NodeID, error) {
-	var fit []fsm.Node
-	var against []any
+	var eligible []fsm.Node
+	var obstacles []any
 	for _, n := range s.Members(g.ID) {
-		if n.ID == g.Lease.Holder && to != n.ID || to != "" && n.ID != to {
+		if n.ID == g.Lease.Holder && requested != n.ID || requested != "" && n.ID != requested {
 			continue
 		}
-		if why := unfit(n); !why.IsZero() {
-			against = append(against, fsm.ReasonAbout.With(n.Name, why))
+		if why := obstacleOf(n); !why.IsZero() {
+			obstacles = append(obstacles, fsm.ReasonAbout.With(n.Name, why))
 			continue
 		}
-		fit = append(fit, n)
+		eligible = append(eligible, n)
 	}
-	if len(fit) == 0 {
-		if len(against) == 0 {
+	if len(eligible) == 0 {
+		if len(obstacles) == 0 {
 			return "", fmt.Errorf("group %d has no standby", g.ID)
 		}
-		return "", errors.New(describe(fsm.ReasonList.With(against...)))
+		return "", errors.New(describe(fsm.ReasonList.With(obstacles...)))
 	}
-	return bestCandidate(s, g, fit).ID, nil
+	return bestCandidate(s, g, eligible).ID, nil
 }

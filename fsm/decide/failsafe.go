@@ -6,23 +6,25 @@ import (
 	"matriarch/fsm"
 )
 
-// With failsafe, a primary whose keepalives get no answer asks every member of its group for a pledge not to become
-// primary for the length of a lease. The primary may then run that much longer. docs/adr/0027-failsafe.md has the
-// proof.
+// In failsafe mode, a primary whose keepalives get no answer from the Raft leader requests a pledge from every member
+// of its group. A pledge is a promise not to become primary for the length of a lease. With all pledges, the primary
+// may run that much longer. docs/adr/0027-failsafe.md has the proof.
 
-// FailsafeView is what a primary's decision to ask for pledges may depend on.
+// FailsafeView holds the inputs from which a primary decides whether to request failsafe pledges. A pledge is a
+// member's promise not to become primary, which lets the primary keep running without a Raft majority.
 type FailsafeView struct {
 	Self      fsm.NodeID
 	State     *fsm.State
 	Instance  string
 	Sentinel  Sentinel
 	LeaseLeft time.Duration
-	// Confirmed means that this process got an answer to a keepalive for this epoch, and that State is as new as that
-	// answer. Otherwise there may be members that State does not list.
+	// Confirmed means that this agent process has received an answer to a keepalive in this epoch, and that State is at
+	// least as new as that answer. Otherwise the group may have members that State does not list.
 	Confirmed bool
 }
 
-// FailsafeRule is one row of the table that decides whether a primary asks.
+// FailsafeRule is one rule for a primary in failsafe mode. If When is true, RequestsPledges says whether the primary
+// requests each member's promise not to become primary.
 type FailsafeRule struct {
 	ID              string
 	Name            string
@@ -31,7 +33,8 @@ type FailsafeRule struct {
 	RequestsPledges bool
 }
 
-// FailsafeRules are searched in order; the last always holds.
+// FailsafeRules decide whether a primary requests each member's promise not to become primary. The first matching rule
+// applies, and the last rule always matches.
 var FailsafeRules = []FailsafeRule{
 	{"F10", "failsafe is off", "", func(_ FailsafeView, g fsm.Group) bool { return !g.Failsafe }, false},
 	{
@@ -68,10 +71,12 @@ var FailsafeRules = []FailsafeRule{
 	},
 }
 
-// pledgeThreshold returns the remaining lease time at which the members are asked. They must have answered before
-// PostgreSQL is shut down, one second before the lease ends.
+// pledgeThreshold returns the remaining lease time at which a primary in failsafe mode requests the members' promises
+// not to become primary. The members must answer before the sentinel shuts PostgreSQL down, one second before the lease
+// ends.
 func pledgeThreshold(ttl time.Duration) time.Duration { return ttl * 6 / 10 }
 
+// isNotOpenPrimary reports whether this node is anything other than a running, open primary with a valid lease.
 func (v FailsafeView) isNotOpenPrimary(g fsm.Group) bool {
 	l := g.Lease
 	return l.Holder != v.Self || l.Instance != v.Instance || l.Revoked || !g.IsOpen() || v.Sentinel.Postmaster == 0 ||
@@ -79,7 +84,8 @@ func (v FailsafeView) isNotOpenPrimary(g fsm.Group) bool {
 		v.Sentinel.Epoch != l.Epoch || v.LeaseLeft <= 0
 }
 
-// ShouldRequestPledges decides whether a primary asks the members for their pledges.
+// ShouldRequestPledges decides whether a primary in failsafe mode requests each member's promise not to become primary.
+// It returns the first matching rule, whose field RequestsPledges is the decision.
 func ShouldRequestPledges(v FailsafeView) FailsafeRule {
 	g := v.State.Groups[v.State.Nodes[v.Self].Group]
 	for _, r := range FailsafeRules {
@@ -90,26 +96,30 @@ func ShouldRequestPledges(v FailsafeView) FailsafeRule {
 	return FailsafeRule{ID: "F99", Name: "no rule matched"}
 }
 
-// PledgeView is what a member's answer may depend on.
+// PledgeView holds the inputs from which a member decides whether to give a failsafe pledge: the promise to its primary
+// not to become primary for a limited time.
 type PledgeView struct {
-	Self               fsm.NodeID
-	State              *fsm.State
-	SinceLeaderContact time.Duration // since it last heard a Raft leader; negative: it knows of none
+	Self  fsm.NodeID
+	State *fsm.State
+	// SinceLeaderContact is the time since the last contact with a Raft leader. It is negative if no leader is known.
+	SinceLeaderContact time.Duration
 	Local              Local
-	Sentinel           Sentinel // asked after the member had bound itself
-	Promoting          bool     // a promotion is under way
+	Sentinel           Sentinel // Sentinel must be queried after the member has blocked new promotions.
+	Promoting          bool     // A promotion is under way.
 	Request            PledgeRequest
 }
 
-// PledgeRequest asks for a pledge.
+// PledgeRequest is sent by a primary in failsafe mode that cannot reach the Raft leader. It requests a member's promise
+// not to become primary for the given time.
 type PledgeRequest struct {
 	Group  fsm.GroupID   `json:"group"`
-	Holder fsm.NodeID    `json:"holder"` // who asks
-	Epoch  fsm.Epoch     `json:"epoch"`  // under which it is primary
-	Length time.Duration `json:"length"` // for how long, from the receipt on
+	Holder fsm.NodeID    `json:"holder"` // Holder is the requesting primary.
+	Epoch  fsm.Epoch     `json:"epoch"`  // Epoch is the epoch of the primary's lease.
+	Length time.Duration `json:"length"` // Length is the duration of the promise, counted from the request's arrival.
 }
 
-// PledgeRule is one row of the table that decides whether a member pledges.
+// PledgeRule is one rule for answering a PledgeRequest. If When is true, GivesPledge says whether the member promises
+// not to become primary.
 type PledgeRule struct {
 	ID          string
 	Name        string
@@ -120,13 +130,15 @@ type PledgeRule struct {
 }
 
 const (
-	// MaxPledge bounds the length of a pledge: leases are shorter.
+	// MaxPledge is the longest time for which a member promises not to become primary. Every lease is shorter.
 	MaxPledge = 10 * time.Minute
-	// recentLeaderContact is how recently a member must have heard a leader to send the primary there.
+	// recentLeaderContact is how recent a member's contact with a Raft leader must be for the member to refuse a
+	// failsafe pledge.
 	recentLeaderContact = time.Second
 )
 
-// PledgeRules are searched in order; the last always holds.
+// PledgeRules decide whether a member promises its primary not to become primary. The first matching rule applies, and
+// the last rule always matches.
 var PledgeRules = []PledgeRule{
 	{
 		"W10", "not its group", "",
@@ -194,12 +206,14 @@ var PledgeRules = []PledgeRule{
 	},
 }
 
-// newestKnownEpoch is the newest epoch that the member has been part of.
+// newestKnownEpoch returns the newest epoch of the group that the member knows from its durable records or from the
+// replicated state.
 func (v PledgeView) newestKnownEpoch() fsm.Epoch {
 	return v.Local.newestEpoch(v.Local.Promise, v.State.Groups[v.Request.Group].Epoch)
 }
 
-// MayPledge decides whether a member pledges, and says why.
+// MayPledge decides whether a member promises its primary not to become primary for the requested time. It returns the
+// first matching rule, whose field GivesPledge is the decision, and the reason.
 func MayPledge(v PledgeView) (PledgeRule, fsm.Reason) {
 	for _, r := range PledgeRules {
 		if r.When(v) {

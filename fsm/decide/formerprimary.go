@@ -2,8 +2,8 @@ package decide
 
 import "matriarch/fsm"
 
-// ReplacedPrimaries lists the nodes of other Citus groups that were replaced as primary and have not reported since.
-// Sessions on self may still be waiting for them.
+// ReplacedPrimaries returns the former primaries of other Citus groups whose last report still says that they are
+// primary. Sessions on the node self may still be waiting for an answer from these servers.
 func ReplacedPrimaries(s *fsm.State, self fsm.NodeID) (out []fsm.Node) {
 	if !s.Cluster.Settings.Citus {
 		return nil

@@ -2,24 +2,25 @@ package decide
 
 import "matriarch/fsm"
 
-// ClusterAction is one step of the leader; the set is closed.
+// ClusterAction is an action that the Raft leader takes for a group. Only the types in this file implement it.
 type ClusterAction interface{ clusterAction() }
 
 type (
 	// ClaimGroup lets a node create the group's first data directory.
 	ClaimGroup struct{ Node fsm.NodeID }
-	// RevokeLease ends the renewals of a lease.
+	// RevokeLease revokes the lease of Epoch, so that the lease is no longer renewed.
 	RevokeLease struct {
 		Epoch     fsm.Epoch
 		Reason    fsm.Reason
-		Early     bool // The next grant does not wait for the end of the lease.
+		Early     bool // The next lease may be granted before this lease expires.
 		Unhealthy bool // The lease is revoked because its holder is unhealthy.
 	}
-	// ProbeHolder asks members whether the holder lives.
+	// ProbeHolder has the standbys in Witnesses check whether they can still reach the lease holder's PostgreSQL.
 	ProbeHolder struct{ Witnesses []fsm.NodeID }
-	// RecruitAll asks every member for its promise and position. Reason is set only when an election begins.
+	// RecruitAll requests from every member the end of its WAL and the promise to follow no older epoch. Reason is set
+	// only when an election begins.
 	RecruitAll struct{ Reason fsm.Reason }
-	// GrantLease gives the lease away.
+	// GrantLease grants the lease to the election's winner To, with its first synchronous standby set.
 	GrantLease struct {
 		To      Recruit
 		SyncSet fsm.SyncSet
@@ -32,7 +33,7 @@ type (
 	}
 	// BeginOperation begins an operation that no operator has requested.
 	BeginOperation struct{ Operation fsm.Operation }
-	// StartWork starts the work of an operation's phase, outside the leader's loop.
+	// StartWork starts the work of a switchover's or restart's phase in the background, such as pausing clients.
 	StartWork struct{ Phase fsm.OperationPhase }
 	// MoveOperation takes an operation to its next phase. From is empty when a scheduled operation begins, and To is
 	// empty when an operation ends.

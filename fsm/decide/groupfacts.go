@@ -6,48 +6,54 @@ import (
 	"matriarch/fsm"
 )
 
-// GroupView holds everything the leader's decision about one group may depend on.
+// GroupView holds all inputs of the Raft leader's decision about one group.
 type GroupView struct {
 	State *fsm.State
 	Group fsm.Group
-	// SinceKeepalive has the time since each node's last keepalive. It omits nodes that sent none in this term.
+	// SinceKeepalive has the time since each node's last keepalive. It omits nodes that have sent none in this Raft
+	// term.
 	SinceKeepalive map[fsm.NodeID]time.Duration
-	Recruits       []Recruit             // Recruits are the answers for the next epoch.
-	Refusals       map[fsm.NodeID]string // Refusals say why other members could not be recruited yet.
-	RecruitingFor  time.Duration         // RecruitingFor is 0 until recruiting for the next epoch begins.
-	QuorumFor      time.Duration         // QuorumFor is how long the recruits have sufficed, or 0.
-	// LeadingFor is the age of this term, and so the silence of the nodes that SinceKeepalive omits.
+	Recruits       []Recruit             // Recruits are the members' answers in the current election.
+	Refusals       map[fsm.NodeID]string // Refusals say why other members have not joined the election yet.
+	RecruitingFor  time.Duration         // RecruitingFor is the age of the current election, or 0.
+	QuorumFor      time.Duration         // QuorumFor is how long the election has had a quorum, or 0.
+	// LeadingFor is how long this node has been the Raft leader. The nodes that SinceKeepalive omits have been silent
+	// for at least this long.
 	LeadingFor time.Duration
-	// HolderSilence applies to a holder that SinceKeepalive omits. It exceeds LeadingFor if the holder was the previous
-	// Raft leader.
+	// HolderSilence is how long the lease holder has been silent, if SinceKeepalive omits it. It exceeds LeadingFor if
+	// the holder was the previous Raft leader.
 	HolderSilence   time.Duration
 	LastReportedLSN fsm.LSN // LastReportedLSN is the last position that the last holder reported.
-	// RecentLeaseEnds counts the ends of the last holder's lease within CrashRestartWindow.
+	// RecentLeaseEnds counts how often the last holder has lost its lease within CrashRestartWindow.
 	RecentLeaseEnds int
 	// SinceFailover is the time since the last unplanned change of primary, or 0 if there was none.
 	SinceFailover time.Duration
 	Due           bool          // The scheduled operation is due.
-	Overdue       time.Duration // Overdue is how long it has been due.
+	Overdue       time.Duration // Overdue is how long the scheduled operation has been due.
 	Work          Work
-	Probes        map[fsm.NodeID]Probe // Probes are the recent probes of this epoch's holder.
+	Probes        map[fsm.NodeID]Probe // Probes has each standby's recent probe of the lease holder.
 	Probing       bool                 // Probes are running, or too recent to be repeated.
 
 	// SinceUnhealthyFailover is the time since an unhealthy primary was last replaced, or 0.
 	SinceUnhealthyFailover time.Duration
-	// SinceUnhealthySwitchover is the age of the last operation if it was such a switchover, and otherwise 0.
+	// SinceUnhealthySwitchover is the age of the last operation if it was a switchover away from an unhealthy primary,
+	// and otherwise 0.
 	SinceUnhealthySwitchover time.Duration
-	SinceUnhealthy           map[fsm.NodeID]time.Duration // SinceUnhealthy omits the members that were never unhealthy.
+	// SinceUnhealthy has the time since each member's last fault. It omits the members that were never unhealthy.
+	SinceUnhealthy map[fsm.NodeID]time.Duration
 }
 
-// GroupFacts are derived once from a GroupView.
+// GroupFacts extends a GroupView with derived values that several of the Raft leader's rules need.
 type GroupFacts struct {
 	GroupView
 	Members        []fsm.Node
-	QuorumRecruits []Recruit // QuorumRecruits are the recruits whose WAL is evidence of acknowledged commits.
-	HasQuorum      bool
-	Shortfall      fsm.Reason
-	Ranked         []Recruit
-	Pending        []fsm.NodeID // Pending lists the live members that have neither answered nor refused.
+	QuorumRecruits []Recruit // QuorumRecruits are the answers that count towards the election's quorum.
+	// HasQuorum means that enough members have answered for an election. Otherwise Shortfall says what is missing.
+	HasQuorum bool
+	Shortfall fsm.Reason
+	// Ranked lists the answering members that may become primary, best first.
+	Ranked  []Recruit
+	Pending []fsm.NodeID // Pending lists the live members that have neither answered nor refused.
 }
 
 func groupFacts(v GroupView) GroupFacts {
@@ -82,8 +88,9 @@ func nodesOf(rs []Recruit) (ids []fsm.NodeID) {
 	return ids
 }
 
-// checkAsyncElection lets an asynchronous group elect a standby that is at most maximum_lag behind the last reported
-// position. The former primary first gets time to come back.
+// checkAsyncElection reports whether an asynchronous group may elect a standby, and otherwise says why not. The best
+// standby must be at most maximum_lag behind the former primary's last reported position. If the former primary's agent
+// is alive, the election first waits restart_wait for that server.
 func (f GroupFacts) checkAsyncElection() (bool, fsm.Reason) {
 	settings := f.State.Cluster.Settings
 	if f.isAlive(f.Group.LastHolder) && f.RecruitingFor < settings.RestartWait {
@@ -101,7 +108,7 @@ func (f GroupFacts) checkAsyncElection() (bool, fsm.Reason) {
 	return true, fsm.Reason{}
 }
 
-// HasQuorum reports whether the recruits of a view suffice for an election.
+// HasQuorum reports whether enough members have answered in the group's election to elect a primary.
 func HasQuorum(v GroupView) bool { return groupFacts(v).HasQuorum }
 
 func (f GroupFacts) holderName() string { return f.State.Name(f.Group.Lease.Holder) }
@@ -113,12 +120,13 @@ func (f GroupFacts) failsToStart(id fsm.NodeID) bool {
 	return f.State.Nodes[id].Report.Conditions.Has(fsm.StartFails)
 }
 
-// dropOperation is the decision to abort an operation.
+// dropOperation returns the action that aborts an operation, and the reason for it.
 func (f GroupFacts) dropOperation(op *fsm.Operation, why fsm.Reason) (ClusterAction, fsm.Reason) {
 	return DropOperation{op.ID, why}, why
 }
 
-// nameCandidate returns the name of an operation's candidate, which the operator may have left open.
+// nameCandidate returns the name of the running operation's candidate for display. If the operator named none, the
+// result stands for "the best standby".
 func (f GroupFacts) nameCandidate() fsm.Reason {
 	return fsm.Quote(f.State.Name(f.Group.Op.To)).Or(fsm.ReasonBestStandby.With())
 }

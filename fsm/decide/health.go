@@ -7,24 +7,25 @@ import (
 	"matriarch/fsm"
 )
 
-// HealthSigns are what a node observes through new sessions to its PostgreSQL, and on its disks.
+// HealthSigns holds a node's observations of its PostgreSQL and its disks, from which Diagnose determines a fault.
 type HealthSigns struct {
 	Running        bool            // The sentinel's postmaster is running.
 	Primary        bool            // The server is writable.
 	ChildrenRemain bool            // The postmaster has exited, but some of its children survive SIGKILL.
 	Stopped        bool            // The postmaster is stopped by SIGSTOP or a debugger.
-	Hangs          bool            // A health check has timed out. Check says how far it got.
+	Hangs          bool            // A health check has timed out. Check.Connected says in which step.
 	Check          fsm.HealthCheck // Check is the latest health check. The zero value is a success.
 	Silent         bool            // The file systems do not answer.
 	Disks          []fsm.Disk      // Disks are the file systems of the data directory and the WAL.
 }
 
-// StillAcceptsWrites reports whether a server with this fault still takes writes, so that a switchover can replace it.
+// StillAcceptsWrites reports whether a primary with this fault still accepts writes, so that a switchover can replace
+// it instead of a failover.
 func StillAcceptsWrites(fault fsm.ConditionCode) bool { return fault == fsm.FaultDiskFull }
 
 const (
-	// DiskLow is the free space below which a disk counts as full. It is two WAL segments, because PostgreSQL panics
-	// when it cannot create one.
+	// DiskLow is the free space, in bytes, below which a disk counts as full. It is the size of two WAL segments,
+	// because PostgreSQL panics when it cannot create a segment.
 	DiskLow = 32 << 20
 	// diskRecovered is the free space at which a full disk counts as healthy again.
 	diskRecovered = 2 * DiskLow
@@ -34,27 +35,27 @@ func isReadOnly(d fsm.Disk) bool { return d.ReadOnly || d.Errno == "EROFS" }
 func hasIOError(d fsm.Disk) bool { return d.Errno == "EIO" }
 
 // checkFailedWith reports whether the health check failed with the given SQLSTATE, errno or message of PostgreSQL.
-func (s HealthSigns) checkFailedWith(code, errno, words string) bool {
+func (s HealthSigns) checkFailedWith(sqlState, errno, message string) bool {
 	t := s.Check
 	return t.Failed && !s.Hangs &&
-		(code != "" && t.Code == code || t.Errno == errno || words != "" && strings.Contains(t.Text, words))
+		(sqlState != "" && t.Code == sqlState || t.Errno == errno || message != "" && strings.Contains(t.Text, message))
 }
 
 // findDisk returns the path of the first disk that matches, or an empty string.
-func (s HealthSigns) findDisk(is func(fsm.Disk) bool) string {
+func (s HealthSigns) findDisk(matches func(fsm.Disk) bool) string {
 	for _, d := range s.Disks {
-		if is(d) {
+		if matches(d) {
 			return d.Path
 		}
 	}
 	return ""
 }
 
-// Diagnose returns the fault that the signs show, or the zero Condition. previous is the fault that was last reported:
-// a disk that was full needs more room to count as healthy again.
+// Diagnose returns the fault that the observations show, or the zero Condition. The argument previous is the last
+// reported fault. If that fault was a full disk, the disk needs more free space to count as healthy again.
 //
-// Disks come first, because they cause many of the other signs. Failures that are not listed are no faults: another
-// host would do no better with a wrong password.
+// Disk faults take precedence, because they cause many of the other symptoms. Other errors, such as a wrong password,
+// are not faults, because a failover would not correct them.
 func Diagnose(s HealthSigns, previous fsm.ConditionCode) fsm.Condition {
 	if !s.Running || s.ChildrenRemain {
 		s.Check, s.Hangs = fsm.HealthCheck{}, false // Other rules handle a server that is not running.
@@ -95,31 +96,31 @@ func Diagnose(s HealthSigns, previous fsm.ConditionCode) fsm.Condition {
 	return fsm.Condition{}
 }
 
-// HealthTracker follows a server's health over time, so that a single observation neither reports nor clears a fault.
+// HealthTracker debounces a server's health, so that a single observation neither reports nor clears a fault.
 type HealthTracker struct {
 	Fault        fsm.Condition // Fault is the fault that is reported.
 	since        time.Time
 	observations int
 }
 
-// Observe returns the tracker after an observation that started at began. A change between healthy and unhealthy needs
-// at least two observations that agree, over at least the time delay. A fault counts from the start of its observation,
-// because a check that hangs was failing from the start.
-func (c HealthTracker) Observe(found fsm.Condition, began, now time.Time, delay time.Duration) HealthTracker {
-	if (found.Code == "") == (c.Fault.Code == "") {
+// Observe returns the tracker updated with one health check, which ran from the time began until now. A change between
+// healthy and unhealthy requires at least two consecutive checks that agree and span at least the given delay. A fault
+// is dated from the start of its check, because a check that hangs was failing from its start.
+func (c HealthTracker) Observe(observed fsm.Condition, began, now time.Time, delay time.Duration) HealthTracker {
+	if (observed.Code == "") == (c.Fault.Code == "") {
 		c.since, c.observations = time.Time{}, 0
-		if found.Code != "" {
-			c.Fault = found
+		if observed.Code != "" {
+			c.Fault = observed
 		}
 		return c
 	}
 	if c.observations++; c.since.IsZero() {
-		if c.since = began; found.Code == "" {
+		if c.since = began; observed.Code == "" {
 			c.since = now // A slow success does not show that the server was healthy earlier.
 		}
 	}
 	if c.observations >= 2 && now.Sub(c.since) >= delay {
-		c = HealthTracker{Fault: found}
+		c = HealthTracker{Fault: observed}
 	}
 	return c
 }

@@ -17,23 +17,24 @@ type TimelineEnd struct {
 // WALSummary describes the WAL on a member's disk. The zero value stands for a member without a usable data directory.
 type WALSummary struct {
 	SystemID string        `json:"system_id"`
-	Timeline fsm.Timeline  `json:"timeline"`        // on which the WAL ends
+	Timeline fsm.Timeline  `json:"timeline"`        // the timeline on which the WAL ends
 	Lineage  fsm.Epoch     `json:"lineage"`         // the epoch that created Timeline, by the member's own record
 	Forks    []TimelineEnd `json:"forks,omitempty"` // the ancestors of Timeline, oldest first
-	End      fsm.LSN       `json:"end"`             // of the last complete record
+	End      fsm.LSN       `json:"end"`             // the end of the last complete record
 	Extent   fsm.WALExtent `json:"extent"`
-	// LastCommit is a position after which the WAL has no commit of a client.
+	// LastCommit is a position after which the WAL contains no commit by a client.
 	LastCommit  fsm.LSN `json:"last_commit"`
 	IsOlderCopy bool    `json:"older_copy,omitempty"` // See Local.IsOlderCopy.
 	IsWritable  bool    `json:"writable,omitempty"`   // the server runs, and is not in recovery
 	IsStandby   bool    `json:"standby,omitempty"`    // the data directory has standby.signal
 }
 
-// CheckMaintenanceEnd returns an error if the end of a group's maintenance might discard acknowledged commits and the
-// operator has not accepted that (decision 81). summaries has an entry for every member that answered. The summary of
-// the next primary must be the newest, because that server may still be writing.
+// CheckMaintenanceEnd returns an error if ending a group's maintenance might discard acknowledged commits and the
+// operator has not accepted that loss (decision 81). The map summaries describes the WAL of every member that answered.
+// The caller must read the next primary's WAL last, because that server may still be writing.
 //
-// The synchronous set proves nothing during maintenance, so the next primary must have every commit of every member.
+// During maintenance, commits may have been acknowledged without the synchronous standbys. The next primary must
+// therefore have every commit of every member.
 func CheckMaintenanceEnd(
 	s *fsm.State, c fsm.MaintenanceSet, summaries map[fsm.NodeID]WALSummary, describe Describer,
 ) error {
@@ -73,10 +74,12 @@ type maintenanceEnd struct {
 	describe  Describer
 }
 
+// keepsPrimary reports whether the lease holder stays primary after the maintenance.
 func (e maintenanceEnd) keepsPrimary() bool { return e.next == e.group.Lease.Holder }
 
-// checkNextPrimary returns an error if the next primary cannot take over at all. A holder of the lease whose WAL is
-// unknown may stay only if no other member shows any WAL of the group, see checkMember.
+// checkNextPrimary returns an error if the next primary's data directory belongs to another database cluster, or if a
+// newly named primary has not reported its WAL. A lease holder that has not reported its WAL passes this check.
+// checkMember then rejects it if any other member has the group's data.
 func (e maintenanceEnd) checkNextPrimary() error {
 	name, wal := e.state.Name(e.next), e.summaries[e.next]
 	switch {
@@ -123,7 +126,8 @@ func (e maintenanceEnd) checkMember(n fsm.Node) error {
 	return nil
 }
 
-// describeLoss is Recruit.describeLoss for a member's summary. The result is zero if there is no usable summary.
+// describeLoss explains why a member may have lost WAL that it once had. The result is zero if there is no sign of a
+// loss, or if the member has not reported its WAL.
 func (e maintenanceEnd) describeLoss(id fsm.NodeID) fsm.Reason {
 	wal := e.summaries[id]
 	if wal.SystemID == "" {

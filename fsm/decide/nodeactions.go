@@ -2,63 +2,68 @@ package decide
 
 import "matriarch/fsm"
 
-// Action is one step for the agent; the set is closed.
+// Action is an action that the agent takes on its node. Only the types in this file implement it.
 type Action interface{ action() }
 
 // These are the actions. Dangerous actions carry the epoch for which they were decided, and the agent checks it again
 // before it runs them.
 type (
-	// Exit ends the agent: the node was removed.
+	// Exit stops the agent, because the node was removed from the cluster.
 	Exit struct{}
-	// Fence stops PostgreSQL at once. Late means that the sentinel should have killed it already, so the agent soon
-	// proceeds without the sentinel.
+	// Fence stops PostgreSQL immediately. Late means that the sentinel should already have killed the server, so the
+	// agent waits only briefly for the sentinel.
 	Fence struct{ Late bool }
-	// KillAll kills every process of the data directory without the sentinel's help, and starts another sentinel.
+	// KillAll kills every PostgreSQL process of the data directory without the sentinel's help, and starts a new
+	// sentinel.
 	KillAll struct{}
-	// Release gives the lease back; no process of PostgreSQL is left.
+	// Release releases the lease of Epoch. No PostgreSQL process may be left.
 	Release struct{ Epoch fsm.Epoch }
 	// StopPG stops PostgreSQL cleanly.
 	StopPG struct{}
-	// StepDown stops PostgreSQL cleanly while clients wait, and so escalates soon.
+	// StepDown stops the primary cleanly for a switchover or restart. Clients are waiting, so the agent soon terminates
+	// processes that delay the shutdown.
 	StepDown struct{ Epoch fsm.Epoch }
-	// RepairRoles restores the logins of Matriarch's superusers, while the last primary is stopped.
+	// RepairRoles stops the last primary and repairs Matriarch's superuser roles, so that the agent can log in again.
 	RepairRoles struct{ Epoch fsm.Epoch }
 	// InitDB creates the group's first data directory.
 	InitDB struct{}
 	// RecordSystemID records the group's system identifier.
 	RecordSystemID struct{}
-	// Clone copies another node's data directory; what was there is set aside.
+	// Clone copies the data directory of the node From. An existing data directory is renamed and kept.
 	Clone struct {
 		From  fsm.NodeID
 		Epoch fsm.Epoch
 	}
-	// Rewind sets aside the WAL that the new primary does not have, and runs pg_rewind.
+	// Rewind saves a copy of the WAL that the primary From does not have, and runs pg_rewind against that primary.
 	Rewind struct {
 		From  fsm.NodeID
 		Epoch fsm.Epoch
 		Fork  fsm.LSN
 	}
-	// TrimWAL sets aside a timeline's WAL from Fork on. That WAL is not replayed yet, and the primary of Epoch does not
-	// have it.
+	// TrimWAL moves a timeline's WAL from the position Fork onwards out of pg_wal. This standby has not replayed that
+	// WAL yet, and the primary of Epoch does not have it.
 	TrimWAL struct {
 		Epoch    fsm.Epoch
 		Timeline fsm.Timeline
 		Fork     fsm.LSN
 	}
-	// InstallRestoredCopy puts the finished restored copy in the place of the data directory, which is set aside.
+	// InstallRestoredCopy replaces the data directory with the result of the point-in-time restore ID. The old data
+	// directory is renamed and kept.
 	InstallRestoredCopy struct{ ID string }
 	// StartPG starts PostgreSQL, always as a standby.
 	StartPG struct{}
-	// Adopt puts a running server under the sentinel's watch.
+	// Adopt makes the sentinel supervise and fence a running server that the sentinel did not start, under the lease of
+	// Epoch.
 	Adopt struct{ Epoch fsm.Epoch }
 	// Configure writes and reloads the configuration. A Conf with an upstream makes the server follow it.
 	Configure struct{ Conf Conf }
-	// ConfigureStarting is Configure for a server that is still starting: it does not wait for an answer.
+	// ConfigureStarting writes and reloads the configuration of a server that is still starting. It does not wait for
+	// the server to confirm the reload.
 	ConfigureStarting struct{ Conf Conf }
 	// UnblockReplay removes whatever blocks the replay of an elected standby.
 	UnblockReplay struct{}
-	// DeclineGrant releases the lease of Epoch, because replay ended before ElectedLSN or on a timeline that From did
-	// not make.
+	// DeclineGrant releases the lease of Epoch without a promotion, because the node does not have the WAL for which it
+	// was elected. Replay has ended before ElectedLSN, or on a timeline that the epoch From did not create.
 	DeclineGrant struct {
 		Epoch      fsm.Epoch
 		ElectedLSN fsm.LSN
@@ -69,44 +74,49 @@ type (
 		Epoch fsm.Epoch
 		From  fsm.Timeline // From is the timeline before the promotion.
 		Conf  Conf
-		Armed bool // See fsm.Promoted.
+		Armed bool // Armed means that commits will wait for the synchronous standbys from the start.
 	}
-	// RecordTimeline creates the members' slots, and then records the timeline that the promotion made.
+	// RecordTimeline creates the members' replication slots, and then records the promotion's new timeline in the Raft
+	// log.
 	RecordTimeline struct{ Epoch fsm.Epoch }
-	// ConfirmSync passes the barrier for Pair and makes the first synchronous commit.
+	// ConfirmSync makes a synchronous commit, waits until SyncSet has flushed all earlier WAL, and then confirms the
+	// set in the Raft log.
 	ConfirmSync struct {
 		Epoch   fsm.Epoch
 		SyncSet fsm.SyncSet
 		Conf    Conf
-		// Arm means that commits have not waited for standbys so far, so the agent first verifies that they do.
+		// Arm means that commits may not have waited for standbys so far, so the agent first verifies that they now
+		// wait.
 		Arm bool
 	}
-	// RestoreSync records that synchronous_standby_names was overridden, and sets the primary to Conf again.
+	// RestoreSync records in the Raft log that synchronous_standby_names was overridden, and applies Conf to the
+	// primary again.
 	RestoreSync struct {
 		Epoch fsm.Epoch
 		Conf  Conf
 	}
-	// ReconcileSlots creates the members' slots and drops those of former members.
+	// ReconcileSlots creates missing replication slots for members, and drops the slots of former members.
 	ReconcileSlots struct{}
 	// EnsureRolesAndDatabases creates the roles and databases that every group has.
 	EnsureRolesAndDatabases struct{ Epoch fsm.Epoch }
-	// MakeEligible adds all members that the state knows to those that may take over.
+	// MakeEligible adds Nodes to the members that may be granted the lease in failsafe mode (fsm.Group.Eligible).
 	MakeEligible struct {
 		Epoch fsm.Epoch
 		Nodes []fsm.NodeID
 	}
 	// BeginMaintenance stops managing the server.
 	BeginMaintenance struct{ Maintenance uint64 }
-	// EndMaintenanceAsHolder gives the lease holder's server a deadline again, and then ends the group's maintenance.
+	// EndMaintenanceAsHolder arms the fencing deadline of the lease holder's server again, and then ends the group's
+	// maintenance.
 	EndMaintenanceAsHolder struct{ Maintenance uint64 }
 	// EndMaintenance resumes managing a server that does not hold the lease, and stops it if it is writable.
 	EndMaintenance struct{}
-	// WatchUnmanaged makes a sentinel watch, but not manage, a server that was started by hand. For a primary, Epoch is
-	// the epoch of the node's lease.
+	// WatchUnmanaged makes the sentinel monitor, but not manage, a server that was started by hand. For a primary,
+	// Epoch is the epoch of the node's lease.
 	WatchUnmanaged struct{ Epoch fsm.Epoch }
-	// ReplaceSentinel starts another sentinel and touches no server.
+	// ReplaceSentinel starts a new sentinel without stopping or starting PostgreSQL.
 	ReplaceSentinel struct{}
-	// ProposeSync asks for another synchronous pair.
+	// ProposeSync proposes a new synchronous standby set to the Raft log.
 	ProposeSync struct {
 		Epoch   fsm.Epoch
 		SyncSet fsm.SyncSet

@@ -8,7 +8,7 @@ import (
 	"matriarch/fsm"
 )
 
-// Facts extends a View with values that several rules need.
+// Facts extends a node's View with derived values that several of the node's rules need.
 type Facts struct {
 	View
 	Node     fsm.Node
@@ -18,15 +18,16 @@ type Facts struct {
 	Member  bool // The state lists this node.
 	Removed bool // The state or the Raft leader says that this node was removed.
 	Running bool // Some process of PostgreSQL is running.
-	Primary bool // PostgreSQL is writable
+	Primary bool // PostgreSQL is writable.
 	// HoldsValidLease means that the state has an unrevoked lease for this node and its present sentinel.
 	HoldsValidLease bool
 	// NamedAsHolder means that the state has a lease for this node, whichever sentinel it was granted to.
 	NamedAsHolder bool
-	// MayRelease means that the lease's sentinel is the present one, or ran on this host since its last boot. This node
-	// then knows whether that sentinel's PostgreSQL still runs.
+	// MayRelease means that the lease was granted to this node's current sentinel, or to an earlier sentinel since the
+	// host's last boot. Only then can the node know whether the lease's PostgreSQL is still running.
 	MayRelease bool
-	// StateIsStale means that this node has seen a newer epoch of its group than its copy of the state has.
+	// StateIsStale means that this node has seen a newer epoch of its group than the epoch in its copy of the
+	// replicated state.
 	StateIsStale bool
 	Epoch        fsm.Epoch // Epoch is the epoch of the group's lease.
 	LastGrant    fsm.Grant
@@ -73,23 +74,24 @@ func (f Facts) newestKnownEpoch() fsm.Epoch {
 	return f.Local.newestEpoch(e)
 }
 
-// hasOnlyPrimaryWAL reports whether the last server that this node followed is the present primary, under its present
-// lease or under the lease that made the parent timeline.
+// hasOnlyPrimaryWAL reports whether this node received its newest WAL from the node that is primary now. That may have
+// happened under the current lease, or under the lease that created the parent timeline.
 func (f Facts) hasOnlyPrimaryWAL() bool {
 	before, ok := f.Group.GrantOf(f.LastGrant.Parent)
 	newest := f.newestKnownEpoch()
 	return newest == f.LastGrant.Epoch || ok && before.Holder == f.LastGrant.Holder && before.Epoch == newest
 }
 
-// isLastWriter reports whether this node made the group's newest timeline and still has it.
+// isLastWriter reports whether this node's promotion created the group's newest timeline, and the node still has that
+// timeline.
 func (f Facts) isLastWriter() bool {
 	last := f.Group.LastPromotion()
 	return last.Timeline != 0 && last.Holder == f.Self && f.Local.LineageOf(last.Timeline) == last.Epoch
 }
 
-// rejoinWithoutLogin returns the action for a standby that refuses the agent's logins, so that the end of its WAL is
-// unknown. PostgreSQL itself compares received WAL with the primary's. Only WAL that the node wrote as a primary
-// certainly needs a rewind.
+// rejoinWithoutLogin chooses how a standby rejoins its primary when it refuses the agent's logins, so that the end of
+// its WAL is unknown. A node that only received its WAL simply follows, and PostgreSQL checks the timelines itself. A
+// node that wrote diverged WAL as a primary is rewound. Otherwise the action is nil.
 func (f Facts) rejoinWithoutLogin() (a Action, how fsm.Reason) {
 	newest, on := f.newestKnownEpoch(), fsm.Timeline(0)
 	for tl, made := range f.Local.Lineage {
@@ -108,8 +110,8 @@ func (f Facts) rejoinWithoutLogin() (a Action, how fsm.Reason) {
 	return nil, fsm.ReasonOtherHistory.With()
 }
 
-// canFollowWhileStarting reports whether the primary has this server's shutdown checkpoint. The server can then be set
-// to follow before it accepts connections.
+// canFollowWhileStarting reports whether this former primary shut down cleanly, and the current primary has its
+// shutdown checkpoint. The server can then be configured to follow before it accepts connections.
 func (f Facts) canFollowWhileStarting() bool {
 	end := f.Shutdown
 	if !f.CanFollow || end.LSN == 0 || f.Group.IsArchiveOnly(f.Node) {
@@ -126,53 +128,57 @@ type Relation string
 const (
 	Follows  Relation = "follows"  // The data is a prefix of the primary's, so the node can stream.
 	Diverged Relation = "diverged" // The node has WAL that the primary does not have, and needs a rewind.
-	// The data has another history, possibly with the same timeline numbers. It needs a clone; a rewind is unsafe.
+	// Foreign data has another history, possibly with the same timeline numbers. The node needs a clone, because a
+	// rewind is unsafe.
 	Foreign Relation = "foreign"
 )
 
-// CompareHistory compares a position with the history of the group's newest grant. lineage is the epoch that made the node's
-// timeline, by the node's own record. The returned LSN is where the primary's history left that timeline.
-func CompareHistory(g fsm.Group, tl fsm.Timeline, lsn fsm.LSN, lineage fsm.Epoch) (Relation, fsm.LSN) {
+// CompareHistory says whether a node whose WAL ends at lsn on timeline tl can follow the group's newest primary, needs
+// a rewind, or needs a clone. The argument timelineEpoch is the epoch that created tl, by the node's own record. If tl
+// is an ancestor of the primary's timeline, the returned LSN is the fork point.
+func CompareHistory(g fsm.Group, tl fsm.Timeline, lsn fsm.LSN, timelineEpoch fsm.Epoch) (Relation, fsm.LSN) {
 	for _, gr := range g.Grants {
-		if gr.ContinuesTimeline && gr.Timeline == tl && gr.From == lineage && lsn <= gr.ElectedLSN {
-			lineage = gr.Epoch
+		if gr.ContinuesTimeline && gr.Timeline == tl && gr.From == timelineEpoch && lsn <= gr.ElectedLSN {
+			timelineEpoch = gr.Epoch
 		}
 	}
 	last, _ := g.LastGrant()
-	if last.Timeline == 0 || tl == 0 || !isRecordedLineage(g, tl, lineage) {
+	if last.Timeline == 0 || tl == 0 || !isRecordedLineage(g, tl, timelineEpoch) {
 		return Foreign, 0
 	}
-	made, _ := g.GrantOf(tl)
-	if made == last {
+	grant, _ := g.GrantOf(tl)
+	if grant == last {
 		return Follows, lsn
 	}
-	theirs := g.Ancestry(last)
-	switch i := slices.Index(theirs, made); {
-	case i > 0 && lsn <= theirs[i-1].Fork:
-		return Follows, theirs[i-1].Fork
+	primaryHistory := g.Ancestry(last)
+	switch i := slices.Index(primaryHistory, grant); {
+	case i > 0 && lsn <= primaryHistory[i-1].Fork:
+		return Follows, primaryHistory[i-1].Fork
 	case i > 0:
-		return Diverged, theirs[i-1].Fork
-	case isRewindable(g.Ancestry(made), theirs):
+		return Diverged, primaryHistory[i-1].Fork
+	case isRewindable(g.Ancestry(grant), primaryHistory):
 		return Diverged, 0
 	}
 	return Foreign, 0
 }
 
-// isRewindable reports whether two histories have a common ancestor and use no timeline number for different timelines.
-// PostgreSQL and pg_rewind would take two such timelines for one.
-func isRewindable(ours, theirs []fsm.Grant) bool {
-	for _, o := range ours {
-		if slices.Contains(theirs, o) {
+// isRewindable reports whether pg_rewind is safe between two timeline histories, each ordered newest first. They must
+// have a common ancestor, and must not use one timeline number for different timelines. PostgreSQL and pg_rewind would
+// treat two such timelines as the same.
+func isRewindable(localHistory, primaryHistory []fsm.Grant) bool {
+	for _, o := range localHistory {
+		if slices.Contains(primaryHistory, o) {
 			return true
 		}
-		if slices.ContainsFunc(theirs, func(t fsm.Grant) bool { return t.Timeline == o.Timeline }) {
+		if slices.ContainsFunc(primaryHistory, func(t fsm.Grant) bool { return t.Timeline == o.Timeline }) {
 			return false
 		}
 	}
 	return false
 }
 
-// hasUnlistedMember reports whether a member is missing from the list of eligible members that failsafe requires.
+// hasUnlistedMember reports whether the group's open primary must add a member to fsm.Group.Eligible, the list of
+// possible lease holders in failsafe mode.
 func (f Facts) hasUnlistedMember() bool {
 	if !f.Group.IsOpen() || !f.Group.Failsafe && f.Group.Eligible == nil {
 		return false
@@ -181,7 +187,7 @@ func (f Facts) hasUnlistedMember() bool {
 		slices.ContainsFunc(f.memberIDs(), func(id fsm.NodeID) bool { return !f.Group.MayHoldLease(id) })
 }
 
-// needsClone reports whether there is no data here to start.
+// needsClone reports whether the node has no data directory that PostgreSQL can start.
 func (f Facts) needsClone() bool { return !f.Local.HasData || f.Local.Unfinished != "" }
 
 // cloneReason says why the node needs a clone.
@@ -196,7 +202,8 @@ func (f Facts) explainMissingData() fsm.Reason {
 	return fsm.Quote(f.Local.Unfinished).Or(because("no_data_directory"))
 }
 
-// cloneSource prefers a streaming standby tagged for it, to spare the primary.
+// cloneSource returns the member to clone from. It prefers a streaming standby that is tagged clonefrom, to reduce the
+// load on the primary.
 func (f Facts) cloneSource() fsm.NodeID {
 	for _, n := range f.State.Members(f.Group.ID) {
 		if n.Tags.CloneFrom && n.ID != f.Self && n.ID != f.Group.Lease.Holder && n.Report.StreamsIn(f.Epoch) {
@@ -206,12 +213,12 @@ func (f Facts) cloneSource() fsm.NodeID {
 	return f.Group.Lease.Holder
 }
 
-// PrimaryConf returns the configuration of a lease holder. It keeps the values of was that change on their own
-// schedule.
-func PrimaryConf(s *fsm.State, self fsm.NodeID, was Conf) Conf {
+// PrimaryConf returns the PostgreSQL configuration of the lease holder self. It copies ReconnectGeneration and Revision
+// from the previous configuration, because the agent delays changes of these two values.
+func PrimaryConf(s *fsm.State, self fsm.NodeID, previous Conf) Conf {
 	return nodeFacts(View{
-		State: s, Self: self, ReconnectGeneration: was.ReconnectGeneration,
-		Revision: was.Revision,
+		State: s, Self: self, ReconnectGeneration: previous.ReconnectGeneration,
+		Revision: previous.Revision,
 	}).wantPrimaryConf()
 }
 
@@ -231,8 +238,9 @@ func (f Facts) wantPrimaryConf() Conf {
 	return c
 }
 
-// wantStandbyConf returns the configuration of a standby. A standby opens only after it has streamed, because a former
-// primary may have commits that were never acknowledged.
+// wantStandbyConf returns the configuration that this node should have as a standby. The standby opens to clients only
+// after it has streamed from the current primary, because a former primary may have commits that were never
+// acknowledged.
 func (f Facts) wantStandbyConf() Conf {
 	c := f.withClusterSettings(Conf{
 		Phase: f.Conf.Phase, Epoch: f.Epoch, Upstream: f.Group.Lease.Holder,
@@ -249,13 +257,14 @@ func (f Facts) wantStandbyConf() Conf {
 	return c
 }
 
-// needsArchiveWAL reports whether the standby should fetch WAL that its upstream has removed. A standby reads the
-// archive in no other case, because a former primary may have archived WAL that no other member has.
+// needsArchiveWAL reports whether the standby should restore WAL from the archive, because its upstream server has
+// removed that WAL. A streaming standby reads the archive in no other case, because a former primary may have archived
+// WAL that no other member has.
 func (f Facts) needsArchiveWAL() bool {
 	return f.PG.HasArchive && !f.PG.ArchiveMissesWAL && !f.PG.Streaming && (f.PG.WALRemoved || f.Conf.FetchFromArchive)
 }
 
-// withClusterSettings fills in the fields that do not depend on the node's role.
+// withClusterSettings returns c with the fields filled in that are the same for a primary and a standby.
 func (f Facts) withClusterSettings(c Conf) Conf {
 	c.Access, c.ReconnectGeneration, c.DatabaseCount, c.Logical, c.Security = f.State.Addresses(),
 		f.ReconnectGeneration, len(f.Settings.Databases), f.Group.HasLogicalSlots(), LinkSecurity(f.State)
@@ -263,7 +272,8 @@ func (f Facts) withClusterSettings(c Conf) Conf {
 	return c
 }
 
-// LinkSecurity returns how connections between nodes are authenticated. It is empty for passwords.
+// LinkSecurity returns the setting postgresql_tls, which says how PostgreSQL servers authenticate to each other. The
+// result is empty if they use passwords only.
 func LinkSecurity(s *fsm.State) string {
 	if how := s.Cluster.Settings.PostgresTLS; how != fsm.LinksOff {
 		return string(how)
@@ -271,13 +281,13 @@ func LinkSecurity(s *fsm.State) string {
 	return ""
 }
 
-// ReconnectGeneration returns a number that changes after every change of primary in a Citus cluster. When it changes,
-// sessions drop their connections to other groups. Otherwise they would keep a connection to a stopped server, and COPY
-// would fail once that server is primary again at the same address.
+// ReconnectGeneration returns a counter that changes after every change of primary in a Citus cluster. A new value
+// makes sessions drop their cached connections to other groups. Otherwise a session would keep a connection to a
+// stopped server, and COPY would fail once that server is primary again at the same address.
 //
-// After a change of primary, ShouldReconnect delays the new number. A restart leaves no time for that, so the number
-// changes while the server is down. A group's first primary does not count: reconnecting can fail a session's next DDL,
-// and tables are created just then.
+// After a change of primary, the agent applies the new value with a delay (see ShouldReconnect). A restart leaves no
+// time for a delay, so the counter changes while the server is down. A group's first primary does not change the
+// counter, because reconnecting can fail a session's next DDL statement, and tables are usually created just then.
 func ReconnectGeneration(s *fsm.State) uint64 {
 	if !s.Cluster.Settings.Citus {
 		return 0
@@ -296,21 +306,25 @@ func ReconnectGeneration(s *fsm.State) uint64 {
 	return n
 }
 
-// ShouldReconnect reports whether a ReconnectGeneration that has been stable for the given time should take effect. All
-// sessions then reconnect to all groups, which is too expensive right after a change of primary. The delay is safe,
-// because only a switchover or restart makes a stopped server primary again that soon.
-func ShouldReconnect(s *fsm.State, since time.Duration) bool {
-	const calm = 5 * time.Second
-	return anyGroupPausesClients(s) || since >= calm
+// ShouldReconnect reports whether Citus sessions should now drop their connections to other groups after a change of
+// primary. The argument stableFor is how long ReconnectGeneration has had its new value.
+//
+// Reconnecting every session is too expensive right after a change of primary, so it is delayed by five seconds. Only a
+// switchover or restart makes a stopped server primary again that soon, so the delay is skipped while such an operation
+// runs.
+func ShouldReconnect(s *fsm.State, stableFor time.Duration) bool {
+	const delay = 5 * time.Second
+	return anyGroupPausesClients(s) || stableFor >= delay
 }
 
-// WantedRevision returns the revision of the cluster's parameters that a server should use. It uses the revision now,
-// and a newer one has existed for the time waited. A primary waits for a standby to go first, so that a bad value shows
-// where no client writes.
-func WantedRevision(s *fsm.State, self fsm.NodeID, now uint64, waited time.Duration) uint64 {
-	const patience = 10 * time.Second
+// WantedRevision returns the revision of the cluster's PostgreSQL parameters that the node self should apply. The node
+// uses the revision current, and a newer revision has existed for the duration pendingFor. A primary waits up to ten
+// seconds for a streaming standby to apply the newer revision first, so that a bad value fails on a server without
+// writing clients.
+func WantedRevision(s *fsm.State, self fsm.NodeID, current uint64, pendingFor time.Duration) uint64 {
+	const timeout = 10 * time.Second
 	next, g := s.RevisionOf(self), s.Groups[s.Nodes[self].Group]
-	if next == now || g.Lease.Holder != self || waited >= patience {
+	if next == current || g.Lease.Holder != self || pendingFor >= timeout {
 		return next
 	}
 	wait := false
@@ -324,7 +338,7 @@ func WantedRevision(s *fsm.State, self fsm.NodeID, now uint64, waited time.Durat
 		wait = true
 	}
 	if wait {
-		return now
+		return current
 	}
 	return next
 }
@@ -335,7 +349,7 @@ func (f Facts) epochAlreadyPromoted() bool {
 		(f.LastGrant.Timeline != 0 || f.Local.LineageOf(f.PG.Timeline) == f.Epoch)
 }
 
-// explainLastExit quotes the server's log on why it ended.
+// explainLastExit returns the message in PostgreSQL's log that says why the server last exited, or the zero Reason.
 func (f Facts) explainLastExit() fsm.Reason {
 	if f.Sentinel.ExitMessage == "" {
 		return fsm.Reason{}
@@ -356,11 +370,13 @@ func (f Facts) replayMissedElectedLSN() bool {
 
 func (f Facts) isSentinelSilent() bool { return f.Sentinel.Silent >= SentinelSilence }
 
-// couldBePrimary allows for a silent sentinel, whose last known role may be out of date.
+// couldBePrimary reports whether the server is primary or this node holds the lease. The lease counts too, because the
+// last role that an unresponsive sentinel reported may be out of date.
 func (f Facts) couldBePrimary() bool { return f.Primary || f.NamedAsHolder }
 
-// followsEndedEpoch reports whether the standby is set to follow an epoch that has ended. The candidate of a switchover
-// is exempt, because it detaches when it is recruited.
+// followsEndedEpoch reports whether the standby is configured to follow the primary of an epoch that has ended. The
+// result is false for the candidate of a switchover while the lease is free, because the candidate stops following when
+// it answers in the election.
 func (f Facts) followsEndedEpoch() bool {
 	if !f.Member || f.StateIsStale || f.NamedAsHolder || f.Conf.Upstream == "" || f.Conf.Epoch == f.Epoch {
 		return false

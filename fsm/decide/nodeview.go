@@ -9,22 +9,25 @@ import (
 	"matriarch/fsm"
 )
 
-// View holds everything a node's decision may depend on. It is built once per tick and never changed.
+// View holds all inputs of a node's decision about its PostgreSQL. The agent builds a new View for each decision and
+// never changes it.
 type View struct {
 	Self       fsm.NodeID
 	State      *fsm.State
 	Removed    bool   // The Raft leader says that this node was removed.
 	Superseded bool   // A newer incarnation has replaced this node's cluster.
 	Instance   string // Instance identifies the present sentinel.
-	// LeaseLeft is the remaining validity of the last answered keepalive. On a primary it refers to Sentinel.Epoch, and
-	// on a standby to this node's lease in State.
+	// LeaseLeft is the remaining lease time, according to the last answered keepalive. On a primary it refers to the
+	// lease of Sentinel.Epoch, and on a standby to this node's lease in State.
 	LeaseLeft time.Duration
-	// StateIsFresh means that State is as new as the answer to such a keepalive that this process sent.
+	// StateIsFresh means that this agent process has received an answer to a keepalive for that lease, and that State
+	// is at least as new as the answer.
 	StateIsFresh bool
-	// LeaseConfirmed means that LeaseLeft rests only on keepalives of this process, and that State is as new as their
-	// answers.
-	LeaseConfirmed      bool
-	PledgeLeft          time.Duration // PledgeLeft is the remaining time of this node's pledge not to become primary.
+	// LeaseConfirmed means that LeaseLeft rests only on keepalives that this agent process sent, and that State is at
+	// least as new as their answers.
+	LeaseConfirmed bool
+	// PledgeLeft is the remaining time of this node's failsafe promise not to become primary.
+	PledgeLeft          time.Duration
 	Sentinel            Sentinel
 	PG                  Postgres
 	Local               Local
@@ -33,16 +36,18 @@ type View struct {
 	Job                 fsm.NodeState // Job names the running action, if there is one.
 	Backoff             time.Duration // Backoff is the time until a failed action may be repeated.
 	LastFailure         string        // LastFailure is only displayed.
-	ReconnectGeneration uint64        // This field and the next are the wanted values for Conf.
+	ReconnectGeneration uint64        // ReconnectGeneration and Revision are the values that Conf should have.
 	Revision            uint64
-	RunsExpiredTrial    bool // RunsExpiredTrial means that PostgreSQL still uses a setting whose trial has ended.
+	// RunsExpiredTrial means that PostgreSQL still uses a trial parameter whose time has ended.
+	RunsExpiredTrial bool
 
-	// Shutdown describes the data directory as this postmaster found it. It is set until the server answers or follows.
+	// Shutdown is the clean shutdown that the postmaster found in the data directory at its start. It is set until the
+	// server accepts connections or follows a primary.
 	Shutdown Shutdown
 
 	Silent           []fsm.NodeID  // Silent lists the members whose keepalives do not reach the Raft leader.
 	RelayFailed      bool          // The standby that replicatefrom names has sent no WAL recently.
-	ReplayStalledFor time.Duration // Replay has stood still for so long although the archive has more WAL.
+	ReplayStalledFor time.Duration // ReplayStalledFor is how long replay has stalled although the archive has more WAL.
 }
 
 // Shutdown locates the shutdown checkpoint of a primary that stopped cleanly. It is zero after any other stop.
@@ -54,7 +59,7 @@ type Shutdown struct {
 // Sentinel is the state of the sentinel, which is the postmaster's parent process.
 type Sentinel struct {
 	Connected         bool
-	Silent            time.Duration // Silent is the time since its last answer.
+	Silent            time.Duration // Silent is the time since the sentinel's last answer.
 	Postmaster        int           // Postmaster is a process id, or 0 if no process of PostgreSQL is left.
 	ChildrenRemain    bool          // The postmaster has exited, but some of its children have not.
 	Primary           bool          // The server is writable, however it was promoted.
@@ -64,7 +69,7 @@ type Sentinel struct {
 	ExitMessage       string        // ExitMessage is the reason that the server's log gave, if any.
 	Watchdog          fsm.Condition // Watchdog is zero if the watchdog is off.
 	PromotionObstacle fsm.Condition // PromotionObstacle says why the sentinel would refuse a promotion.
-	InMaintenance     bool          // The sentinel leaves the server alone, whatever the server does.
+	InMaintenance     bool          // The server is unmanaged: the sentinel never fences it.
 }
 
 // Postgres is the observed state of the server.
@@ -82,21 +87,25 @@ type Postgres struct {
 	UpstreamRefusal   string // UpstreamRefusal says why the upstream sends no WAL, if that is known.
 	HasArchive        bool
 	ArchiveMissesWAL  bool // The archive does not have the removed WAL either.
-	LimitsTooLow      bool // Replay has stopped, because a limit is lower than on the server that wrote the WAL.
-	CopySlots         bool // The primary's logical slots can be copied while this standby is stopped.
-	// SlotsWrong means that the members' slots need changes. A primary has a slot for every member, and a standby for
-	// each member that cascades from it.
+	// LimitsTooLow means that replay has stopped, because a limit such as max_connections is lower than on the server
+	// that wrote the WAL.
+	LimitsTooLow bool
+	CopySlots    bool // The primary's logical slots can be copied while this standby is stopped.
+	// SlotsWrong means that replication slots for members must be created or dropped. A primary has a slot for every
+	// other member, and a standby has a slot for each member that cascades from it.
 	SlotsWrong bool
 	Senders    []Sender
 
-	// SyncOverridden is true if a primary's effective synchronous_standby_names matches no pair in force, or if it did
-	// so earlier and the Raft log does not record that yet.
+	// SyncOverridden is true if a primary's effective synchronous_standby_names matches none of the recorded
+	// synchronous standby sets. It stays true until the Raft log records the mismatch.
 	SyncOverridden bool
 
-	// Stuck means that the standby has waited for seconds, although the primary accepts it and has the WAL it needs.
+	// Stuck means that the standby has not streamed for several seconds, although the primary accepts its connection
+	// and has the WAL that it needs.
 	Stuck bool
-	// AbandonedTimeline is a timeline that the standby may be waiting for, although the primary's does not descend from
-	// it. It is 0 unless the standby has replayed all of its WAL and a restart would choose the primary's timeline.
+	// AbandonedTimeline is a timeline that the standby may be waiting for, although the primary's timeline does not
+	// descend from it. It is 0 unless the standby has replayed all of its WAL and would choose the primary's timeline
+	// after a restart.
 	AbandonedTimeline fsm.Timeline
 
 	Delayed bool // The setting recovery_min_apply_delay is in effect.
@@ -105,7 +114,8 @@ type Postgres struct {
 	EndTimeline fsm.Timeline
 }
 
-// Sender is a standby in the primary's pg_stat_replication, matched by its name in this epoch.
+// Sender describes a member's walsender, as the primary's pg_stat_replication shows it. Only a standby that connects
+// with its application_name for the current epoch counts.
 type Sender struct {
 	Node      fsm.NodeID
 	Streaming bool
@@ -113,22 +123,23 @@ type Sender struct {
 	Missing   time.Duration // Missing is the time since the standby was last seen streaming.
 }
 
-// Local is the node's own durable record, kept outside the data directory.
+// Local holds a node's local facts: what is in its data directory, and the durable records that the agent keeps outside
+// that directory.
 type Local struct {
 	HasData bool
 	Promise fsm.Epoch                  // The node follows no epoch below Promise.
-	Lineage map[fsm.Timeline]fsm.Epoch // See LineageOf.
+	Lineage map[fsm.Timeline]fsm.Epoch // Lineage maps each local timeline to the epoch that created it.
 	// Unfinished describes an interrupted clone or rewind that left no startable data. It is only displayed.
 	Unfinished   string
 	RewindFailed bool // Unfinished describes a rewind.
-	Reclone      bool // A clone was interrupted before it touched the data directory.
+	Reclone      bool // A clone was interrupted before it changed the data directory.
 	SystemID     string
-	// Pledge is the length of the longest pledge not to become primary that may still be in force.
+	// Pledge is the length of the longest failsafe promise not to become primary that may still be in force.
 	Pledge    time.Duration
 	Unmanaged bool // A postmaster runs that no sentinel started or watches.
 	Frozen    bool // That postmaster is stopped by a signal.
 	Writable  bool // That postmaster runs without standby.signal.
-	// MaintenanceNumber identifies the maintenance in which the server is left alone. It is 0 for a managed server.
+	// MaintenanceNumber identifies the maintenance during which the server is unmanaged. It is 0 for a managed server.
 	MaintenanceNumber uint64
 	// IsOlderCopy means that the data directory was replaced by an older copy, which may be missing commits that this
 	// node has confirmed.
@@ -138,8 +149,9 @@ type Local struct {
 	StoppedAsPrimary bool
 }
 
-// LineageOf returns the epoch that made one of this node's timelines. Key 0 gets the epoch before each promotion, so a
-// timeline that is not listed belongs to a promotion whose end the node could not record.
+// LineageOf returns the epoch that created one of this node's timelines. Before each promotion, the agent stores the
+// promotion's epoch under the key 0. An unlisted timeline gets that epoch, because it stems from a promotion whose
+// result the agent could not record.
 func (l Local) LineageOf(tl fsm.Timeline) fsm.Epoch {
 	if e, ok := l.Lineage[tl]; ok {
 		return e
@@ -147,7 +159,8 @@ func (l Local) LineageOf(tl fsm.Timeline) fsm.Epoch {
 	return l.Lineage[0]
 }
 
-// newestEpoch returns the newest epoch in the lineage or among the others, which must not be empty.
+// newestEpoch returns the newest of the given epochs and of the epochs that created this node's timelines. At least one
+// epoch must be given.
 func (l Local) newestEpoch(others ...fsm.Epoch) fsm.Epoch {
 	return slices.MaxFunc(slices.AppendSeq(others, maps.Values(l.Lineage)), compareEpoch)
 }
@@ -162,11 +175,11 @@ const (
 	Open    Phase = "open"    // Writing clients are admitted too.
 )
 
-// Conf is the part of PostgreSQL's configuration that changes with roles.
+// Conf is the part of PostgreSQL's configuration that depends on the node's role and on the replicated state.
 type Conf struct {
 	Phase Phase
 	Sync  fsm.SyncSet
-	// Order ranks Sync.S, of which the first K connected standbys confirm commits. If it is nil, any K do.
+	// Order lists the standbys of Sync.S by priority, for FIRST in synchronous_standby_names. Nil means ANY.
 	Order               []fsm.NodeID
 	Epoch               fsm.Epoch  // Epoch is the epoch of the standby names in Sync, or of the upstream.
 	Upstream            fsm.NodeID // Upstream is empty if the server follows no other.
@@ -174,7 +187,7 @@ type Conf struct {
 	ReconnectGeneration uint64     // See the function ReconnectGeneration.
 	DatabaseCount       int        // DatabaseCount is the number of databases that need worker processes.
 	Logical             bool       // The group has logical slots, which standbys keep too.
-	Security            string     // See LinkSecurity.
+	Security            string     // Security is the setting postgresql_tls, or empty for passwords.
 	Revision            uint64     // Revision is the revision of the cluster's parameters.
 	AsyncIfPromoted     bool       // Commits wait for no standby if an operator promotes this server by hand.
 	Archive             string     // Archive is the backup tool that archives the WAL, if there is one.
@@ -184,19 +197,20 @@ type Conf struct {
 
 	Via      fsm.NodeID // Via is the standby that relays the WAL of Upstream, if any.
 	NoStream bool       // The WAL arrives only through the archive.
-	// Histories makes a NoStream standby run a walreceiver for timeline history files. Without a slot, it gets no WAL.
+	// Histories makes a NoStream standby run a walreceiver only to fetch timeline history files. The walreceiver has no
+	// slot, so it gets no WAL.
 	Histories bool
 }
 
-// Equal compares two configurations.
+// Equal reports whether two configurations are the same. A nil list equals an empty list.
 func (c Conf) Equal(o Conf) bool {
 	sameLists := c.Sync.Equal(o.Sync) && slices.Equal(c.Order, o.Order)
 	c.Sync, c.Order = o.Sync, o.Order // An empty list equals nil.
 	return sameLists && reflect.DeepEqual(c, o)
 }
 
-// Detached returns the configuration of a standby that stops following. The other fields stay, because any other change
-// makes Citus sessions reconnect.
+// Detached returns the configuration with the replication settings cleared, for a standby that stops following its
+// primary. It keeps the other fields, because a change to them would make Citus sessions reconnect.
 func (c Conf) Detached() Conf {
 	c.Upstream, c.Epoch, c.Sync, c.Order, c.FetchFromArchive = "", fsm.Epoch{}, fsm.SyncSet{}, nil, false
 	c.Via, c.NoStream, c.Histories = "", false, false

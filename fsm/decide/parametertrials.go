@@ -6,7 +6,8 @@ import (
 	"matriarch/fsm"
 )
 
-// EndExpiredTrials ends the trials of settings whose time has come, and those on a node that has become primary.
+// EndExpiredTrials returns the commands that end parameter trials. In a trial, one standby tests PostgreSQL parameters
+// for a limited time. The trial ends when that time is over, or when the standby has become primary.
 func EndExpiredTrials(s *fsm.State, now time.Time) (out []fsm.ParametersPut) {
 	for scope, p := range s.Cluster.Parameters.Scopes {
 		if !scope.IsTrial() || p.Until.IsZero() {

@@ -7,16 +7,17 @@ import (
 	"matriarch/fsm"
 )
 
-// Every order in which one member is preferred to another stands in this file.
+// This file contains the rankings of members for promotion and for synchronous replication.
 
-// RankCandidates returns the recruits that may become primary. Best first:
+// RankCandidates returns the members that have answered in an election and may become primary, best first. It prefers:
 //
-//  1. the newest timeline, by the epoch that made it: the numbers of dead branches may be higher;
-//  2. the greatest position, as all others can follow it without a rewind;
-//  3. a member that has not just failed to promote, then one that is not read-only, then one that is not delayed;
-//  4. the operator's preference, see compareFailoverPreference;
-//  5. a member of the synchronous set;
-//  6. the name.
+//  1. the newest timeline, by the epoch that created it, because an abandoned timeline may have a higher number;
+//  2. the highest LSN, because all other members can then follow without a rewind;
+//  3. a member that has not just failed to promote, then a member that is not read-only, then a member without a
+//     replay delay;
+//  4. the operator's preference, by failover_priority and failover_zone_preference;
+//  5. a synchronous standby;
+//  6. the first name in alphabetical order.
 func RankCandidates(s *fsm.State, g fsm.Group, recruits []Recruit) []Recruit {
 	var out []Recruit
 	for _, r := range recruits {
@@ -46,16 +47,16 @@ func RankCandidates(s *fsm.State, g fsm.Group, recruits []Recruit) []Recruit {
 	return out
 }
 
-// candidatesByClass puts the candidates of an election into classes, best first, and keeps their order within each:
+// candidatesByClass returns the ranked candidates of an election, stably sorted into these classes, best first:
 //
 //  1. healthy members;
-//  2. members that have settings on trial;
-//  3. members whose replay is held up, by a delay for instance, and those that lack permanent slots;
-//  4. members whose own settings make sessions read-only: they take no writes until an operator acts;
-//  5. members that are or lately were unhealthy;
+//  2. members that are testing trial parameters;
+//  3. members whose replay is blocked or delayed, and members that are missing permanent slots;
+//  4. members whose own configuration makes sessions read-only, which accept no writes until an operator acts;
+//  5. members that are unhealthy, or recently were;
 //  6. the member that has just failed to promote.
 //
-// An asynchronous group has one class: there the position decides how much is lost.
+// An asynchronous group keeps the ranking unchanged, because there the WAL position decides how much data is lost.
 func (f GroupFacts) candidatesByClass() []Recruit {
 	if f.Group.Mode == fsm.Off {
 		return f.Ranked
@@ -80,16 +81,16 @@ func (f GroupFacts) candidatesByClass() []Recruit {
 	return out
 }
 
-// bestCandidate chooses the new primary of a planned change. All of fit are healthy, stream and, in a synchronous
-// group, confirm commits, and the old primary waits until the new one has everything. So the position comes late:
+// bestCandidate chooses the new primary of a switchover from the eligible standbys, of which there must be at least
+// one. The WAL position matters little, because the old primary waits until the new primary has all WAL. It prefers:
 //
-//  1. one that is not read-only, then one that has copies of all permanent slots;
-//  2. one that has no settings on trial;
-//  3. the operator's preference, see compareFailoverPreference;
-//  4. the greatest position;
-//  5. the name.
-func bestCandidate(s *fsm.State, g fsm.Group, fit []fsm.Node) fsm.Node {
-	return slices.MinFunc(fit, func(a, b fsm.Node) int {
+//  1. a standby that is not read-only, then a standby that has copies of all permanent slots;
+//  2. a standby that is not testing trial parameters;
+//  3. the operator's preference, by failover_priority and failover_zone_preference;
+//  4. the highest received LSN;
+//  5. the first name in alphabetical order.
+func bestCandidate(s *fsm.State, g fsm.Group, eligible []fsm.Node) fsm.Node {
+	return slices.MinFunc(eligible, func(a, b fsm.Node) int {
 		return cmp.Or(
 			compareBool(!a.Report.IsReadOnlyLocally(), !b.Report.IsReadOnlyLocally()),
 			compareBool(!MissesSlotCopies(a), !MissesSlotCopies(b)), compareBool(!s.HasTrial(a.ID), !s.HasTrial(b.ID)),
@@ -99,15 +100,14 @@ func bestCandidate(s *fsm.State, g fsm.Group, fit []fsm.Node) fsm.Node {
 	})
 }
 
-// compareFailoverPreference compares by what operators say of members:
-//
-//  1. the tag failover_priority, the highest first;
-//  2. the setting failover_zone_preference.
+// compareFailoverPreference orders two candidates by the tag failover_priority, highest first, and then by the setting
+// failover_zone_preference. The result is negative if a is preferred.
 func compareFailoverPreference(s *fsm.State, g fsm.Group, a, b fsm.Node) int {
 	return cmp.Or(cmp.Compare(b.Tags.FailoverPriority, a.Tags.FailoverPriority), compareZone(s, g, a, b))
 }
 
-// compareZone prefers a node of the last holder's zone, or of another, as the settings say.
+// compareZone orders two candidates by the setting failover_zone_preference, which prefers either the last lease
+// holder's zone or any other zone. The result is negative if a is preferred.
 func compareZone(s *fsm.State, g fsm.Group, a, b fsm.Node) int {
 	last, known := s.Nodes[g.LastHolder]
 	switch {
@@ -120,16 +120,14 @@ func compareZone(s *fsm.State, g fsm.Group, a, b fsm.Node) int {
 	return 0
 }
 
-// The values of failover_zone_preference; without one zones do not matter.
+// These are the values of failover_zone_preference. With the value "none", zones are ignored.
 const (
 	ZoneSame  = "same"
 	ZoneOther = "other"
 )
 
-// SyncOrder is the order in which a group of mode on prefers its standbys as confirmers; nil in other modes:
-//
-//  1. the tag sync_priority, the highest first;
-//  2. the name.
+// SyncOrder sorts standbys for synchronous_standby_names = 'FIRST k (...)': by the tag sync_priority, highest first,
+// and then by name. It returns nil unless the group's replication mode is "on", because only that mode has priorities.
 func SyncOrder(s *fsm.State, g fsm.Group, ids []fsm.NodeID) []fsm.NodeID {
 	if g.Mode != fsm.On {
 		return nil
@@ -146,6 +144,7 @@ func compareEpoch(a, b fsm.Epoch) int {
 	return cmp.Or(cmp.Compare(a.Inc, b.Inc), cmp.Compare(a.N, b.N))
 }
 
+// compareBool orders true before false.
 func compareBool(a, b bool) int {
 	switch {
 	case a == b:

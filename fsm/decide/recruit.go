@@ -2,20 +2,20 @@ package decide
 
 import "matriarch/fsm"
 
-// Recruit is a node's answer to recruitment. The node follows no primary any more, and reports the end of its WAL,
-// replayed or not.
+// Recruit is a member's answer in the election of a primary. By answering, the member has stopped following its primary
+// and has promised to follow no epoch older than Promise. LSN is the end of the member's WAL, whether replayed or not.
 type Recruit struct {
 	Node     fsm.NodeID   `json:"node"`
 	Instance string       `json:"instance"`
 	Promise  fsm.Epoch    `json:"promise"`
 	Timeline fsm.Timeline `json:"timeline"`
-	Lineage  fsm.Epoch    `json:"lineage"` // Lineage is the epoch that made Timeline, by the node's own record.
+	Lineage  fsm.Epoch    `json:"lineage"` // Lineage is the epoch that created Timeline, by the node's own record.
 	LSN      fsm.LSN      `json:"lsn"`
-	// ReplayBlocked is set if something blocks the node's replay. The node streams only after the replay.
+	// ReplayBlocked is set if something blocks the node's WAL replay. The node cannot stream until replay has finished.
 	ReplayBlocked bool `json:"waits,omitempty"`
 	// Primary is set for an adopted server that is writable already.
 	Primary bool `json:"primary,omitempty"`
-	// PromotionObstacle says why the node must not become primary now. Its promise still counts.
+	// PromotionObstacle says why the node must not become primary now. Its answer still counts towards the quorum.
 	PromotionObstacle fsm.Condition     `json:"unfit,omitzero"`
 	Fault             fsm.ConditionCode `json:"sick,omitempty"`  // Healthy members are preferred.
 	IsOlderCopy       bool              `json:"older,omitempty"` // See Local.IsOlderCopy.
@@ -24,43 +24,47 @@ type Recruit struct {
 	StoppedAsPrimary bool `json:"stopped_as_primary,omitempty"` // See Local.StoppedAsPrimary.
 }
 
-// hasGroupHistory reports whether a recruit's data is of the group's history.
+// hasGroupHistory reports whether the member's timeline is recorded in the group's lease grants. Any timeline is
+// accepted while the synchronous standby set is unknown, as after 'matriarch recover'.
 func (r Recruit) hasGroupHistory(g fsm.Group) bool {
 	return g.Sync.Unknown || isRecordedLineage(g, r.Timeline, r.Lineage)
 }
 
-// countsForQuorum reports whether the end of a recruit's WAL is evidence of acknowledged commits.
+// countsForQuorum reports whether a member's answer counts towards the quorum of an election. The member must be on a
+// timeline that the group has recorded, and must not have lost WAL.
 func (r Recruit) countsForQuorum(s *fsm.State, g fsm.Group) bool {
 	return r.hasGroupHistory(g) && !r.HasLostWAL(s, g)
 }
 
-// isRecordedLineage reports whether the node's last timeline was made by the grant that is recorded for that number.
-// Two promotions can both make timeline 2. A node on the unrecorded one may not be followed, rewound or elected, and
-// may not follow.
-func isRecordedLineage(g fsm.Group, tl fsm.Timeline, lineage fsm.Epoch) bool {
+// isRecordedLineage reports whether the group has recorded timelineEpoch as the epoch that created timeline tl. Two
+// promotions can both create a timeline with the same number. A node on the unrecorded timeline must not be elected or
+// rewound, and must neither follow nor be followed.
+func isRecordedLineage(g fsm.Group, tl fsm.Timeline, timelineEpoch fsm.Epoch) bool {
 	gr, ok := g.GrantOf(tl)
-	return ok && gr.Epoch == lineage
+	return ok && gr.Epoch == timelineEpoch
 }
 
-// isOnOldTimeline reports whether the setting check_timeline excludes a recruit, because it has not reached the newest
-// recorded timeline.
+// isOnOldTimeline reports whether the setting check_timeline excludes a member from the election, because the member
+// has not reached the newest recorded timeline.
 func isOnOldTimeline(s *fsm.State, g fsm.Group, r Recruit) bool {
 	return s.Cluster.Settings.CheckTimeline && !g.Sync.Unknown && r.Lineage.Less(g.LastPromotion().Epoch)
 }
 
-// followers are the recruits that can follow the winner at once and without a rewind, and may confirm commits.
-func (f GroupFacts) followers(w Recruit) []fsm.NodeID {
+// followers returns the answering members that can be synchronous standbys of the election's winner at once. They need
+// no rewind, their replay is not blocked, and they are not tagged nosync.
+func (f GroupFacts) followers(winner Recruit) []fsm.NodeID {
 	var out []fsm.NodeID
 	for _, r := range f.Recruits {
-		if r.Node != w.Node && r.Lineage == w.Lineage && r.Timeline == w.Timeline && r.LSN <= w.LSN &&
-			!r.ReplayBlocked && !f.State.Nodes[r.Node].Tags.NoSync {
+		if r.Node != winner.Node && r.Lineage == winner.Lineage && r.Timeline == winner.Timeline &&
+			r.LSN <= winner.LSN && !r.ReplayBlocked && !f.State.Nodes[r.Node].Tags.NoSync {
 			out = append(out, r.Node)
 		}
 	}
 	return out
 }
 
-// listRefusals returns a remark on the members that are not recruited or cannot be elected. It is zero without any.
+// listRefusals returns, for display, why each member has refused to take part in the election or cannot be elected. The
+// result is zero if there is no such member.
 func (f GroupFacts) listRefusals() fsm.Reason {
 	var parts []any
 	for _, n := range f.Members {

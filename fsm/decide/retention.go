@@ -6,7 +6,7 @@ import (
 	"matriarch/fsm"
 )
 
-// Expiry is what retention removes from one repository.
+// Expiry lists the backups that the retention policy removes from one repository.
 type Expiry struct {
 	// Labels names the backups to remove, oldest first. The backups that depend on them are removed, too.
 	Labels []string
@@ -15,9 +15,9 @@ type Expiry struct {
 	OldestKept string
 }
 
-// PlanExpiry applies the retention rules of decision 87 to one repository of a group. Only usable full backups count
-// towards keep, so an unusable backup never displaces a usable one.
-func PlanExpiry(g fsm.Group, repo, keep int) (plan Expiry) {
+// PlanExpiry returns the backups to remove from one repository of a group, so that keepFull full backups remain
+// (decision 87). Only usable full backups are counted, so an unusable backup never displaces a usable backup.
+func PlanExpiry(g fsm.Group, repo, keepFull int) (plan Expiry) {
 	if !g.Backups.Repository(repo).IsUsable() || IsExpirySuspended(g, repo) {
 		return plan
 	}
@@ -29,12 +29,12 @@ func PlanExpiry(g fsm.Group, repo, keep int) (plan Expiry) {
 		}
 	}
 	oldestKept := 0
-	if len(usableFull) >= keep {
-		oldestKept = usableFull[len(usableFull)-keep]
+	if len(usableFull) >= keepFull {
+		oldestKept = usableFull[len(usableFull)-keepFull]
 		plan.OldestKept = all[oldestKept].Label
 	}
 	for i, b := range all {
-		if i < oldestKept && b.Full || i >= oldestKept && isRedundantChecksumFailure(g, all, i, keep) {
+		if i < oldestKept && b.Full || i >= oldestKept && isRedundantChecksumFailure(g, all, i, keepFull) {
 			plan.Labels = append(plan.Labels, b.Label)
 		}
 	}
@@ -51,19 +51,20 @@ func IsExpirySuspended(g fsm.Group, repo int) bool {
 	return g.Backups.Repository(repo).Unrestorable
 }
 
-// isRedundantChecksumFailure reports whether all[i] has checksum errors and is of no use even for a restore by
-// hand: usable backups precede and follow it, or at least `keep` newer full backups also have checksum errors. Without
-// this rule a bad page would add a full backup to the repository every day.
-func isRedundantChecksumFailure(g fsm.Group, all []fsm.Backup, i, keep int) bool {
-	if g.CheckBackup(all[i]) != fsm.BackupChecksumErrors || i+1 < len(all) && !all[i+1].Full {
+// isRedundantChecksumFailure reports whether backups[i] has checksum errors and is not worth keeping even for a manual
+// restore. That is so if usable backups precede and follow it, or if at least keepFull newer full backups also have
+// checksum errors. Without this rule, a corrupt page would add a full backup to the repository every day.
+func isRedundantChecksumFailure(g fsm.Group, backups []fsm.Backup, i, keepFull int) bool {
+	if g.CheckBackup(backups[i]) != fsm.BackupChecksumErrors || i+1 < len(backups) && !backups[i+1].Full {
 		return false
 	}
 	isUsable := func(b fsm.Backup) bool { return g.CheckBackup(b) == fsm.BackupUsable }
 	newerFailures := 0
-	for _, b := range all[i+1:] {
+	for _, b := range backups[i+1:] {
 		if b.Full && g.CheckBackup(b) == fsm.BackupChecksumErrors {
 			newerFailures++
 		}
 	}
-	return newerFailures >= keep || slices.ContainsFunc(all[:i], isUsable) && slices.ContainsFunc(all[i+1:], isUsable)
+	return newerFailures >= keepFull ||
+		slices.ContainsFunc(backups[:i], isUsable) && slices.ContainsFunc(backups[i+1:], isUsable)
 }

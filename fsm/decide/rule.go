@@ -7,7 +7,8 @@ import (
 	"matriarch/fsm"
 )
 
-// Rule is one row of a table that decides an action A from facts F. The first rule that holds decides.
+// Rule is one entry of an ordered rule table, which derives an action of type A from facts of type F. The first rule
+// whose When returns true applies, and its Then returns the action.
 type Rule[F, A any] struct {
 	// ID identifies the rule in logs, metrics and the manual, and is never reused. No code depends on its value.
 	ID   string
@@ -31,7 +32,7 @@ type (
 
 // These are the classes of rules.
 const (
-	ClassNeedsOperator     fsm.RuleClass = "needs_operator" // The node leaves its data alone until an operator acts.
+	ClassNeedsOperator     fsm.RuleClass = "needs_operator" // The node does not change its data until an operator acts.
 	ClassMaintenance       fsm.RuleClass = "maintenance"
 	ClassHeld              fsm.RuleClass = "held" // The lease is held, and there is nothing to do.
 	ClassProbing           fsm.RuleClass = "probing"
@@ -42,23 +43,24 @@ const (
 	ClassAwaitingLeaseEnd  fsm.RuleClass = "awaiting_lease_end"
 	ClassFailoverOff       fsm.RuleClass = "failover_off"
 	ClassRecruiting        fsm.RuleClass = "recruiting"
-	ClassNoQuorum          fsm.RuleClass = "no_quorum" // An election among the recruits could lose a commit.
+	ClassNoQuorum          fsm.RuleClass = "no_quorum" // An election among the answering members could lose a commit.
 	ClassNoCandidate       fsm.RuleClass = "no_candidate"
-	ClassElectionDelayed   fsm.RuleClass = "election_delayed" // The election waits for another reason than the above.
+	ClassElectionDelayed   fsm.RuleClass = "election_delayed" // The election waits for any other reason.
 )
 
 func rule[F, A any](id, name, why string, when func(F) bool, then func(F) (A, fsm.Reason)) Rule[F, A] {
 	return Rule[F, A]{ID: id, Name: name, Why: why, When: when, Then: then}
 }
 
-// because returns a reason that is only logged or displayed, and never stored. Package wording has the sentence of each
-// code. The code must be a literal, so that a test can check that the sentence exists and takes these arguments.
+// because returns a Reason that is only logged or displayed, and never stored in the replicated state. Package wording
+// has the message for each code. The code must be a string literal, so that a test can check that the message exists
+// and takes these arguments.
 func because(code fsm.ReasonCode, args ...any) fsm.Reason { return code.With(args...) }
 
-// always is the condition of the last rule of a table.
+// always is a Rule.When function that always matches. The last rule of a rule table uses it.
 func always[F any](F) bool { return true }
 
-// fixed is the decision of a node's rule whose action and reason do not depend on the facts.
+// fixed returns a Rule.Then function that ignores the facts and always returns the given action and reason.
 func fixed(action Action, reason fsm.Reason) func(Facts) (Action, fsm.Reason) {
 	return func(Facts) (Action, fsm.Reason) { return action, reason }
 }
@@ -73,10 +75,10 @@ func (r Rule[F, A]) withInterval(interval time.Duration) Rule[F, A] {
 	return r
 }
 
-// Decision is the result of the rule that holds.
+// Decision is the result of evaluating a rule table: the first matching rule, with its action and reason.
 type Decision[A any] struct {
 	Rule     string // Rule is the rule's id.
-	Index    int    // Index is the rule's position in its table. It tells whether two decisions come from the same rule.
+	Index    int    // Index is the rule's position in its rule table. It identifies the rule in comparisons.
 	Name     string
 	Class    fsm.RuleClass
 	Interval time.Duration
@@ -91,7 +93,8 @@ type (
 	ClusterPlan = Decision[ClusterAction]
 )
 
-// evaluate applies the first rule that holds. The last rule of each table always holds.
+// evaluate returns the decision of the first rule that matches the facts. The last rule of each rule table always
+// matches.
 func evaluate[F, A any](rules []Rule[F, A], facts F) Decision[A] {
 	for i, r := range rules {
 		if r.When(facts) {
@@ -102,15 +105,16 @@ func evaluate[F, A any](rules []Rule[F, A], facts F) Decision[A] {
 	return Decision[A]{Index: len(rules), Name: "nothing holds", Reason: because("no_rule")}
 }
 
-// eventRules has the rule that causes an event, for the kinds of events that only one rule causes.
+// eventRules maps a kind of history event to the id of the rule that causes it. It lists only kinds that a single rule
+// causes.
 var eventRules = map[fsm.EventKind]string{
 	fsm.EventFenced: "R110", fsm.EventReleased: "R115", fsm.EventPromoted: "R210", fsm.EventOpened: "R220",
 	fsm.EventStandbysAttached: "R220", fsm.EventLastProbe: "C135", fsm.EventClientsPaused: "C170",
 	fsm.EventClientsResumed: "C198", fsm.EventGranted: "C400",
 }
 
-// RuleForEvent returns, for display, the id of the rule that caused a step of a change of primary. It is empty if no
-// rule did, as for a lease that expires.
+// RuleForEvent returns, for display, the id of the decision rule that caused an event during a change of primary. The
+// result is empty if no rule caused the event, as when a lease expires.
 func RuleForEvent(e fsm.Event) string {
 	if e.Cause == fsm.CauseHasAllWAL { // The primary opened when it recorded its promotion.
 		e.Kind = fsm.EventPromoted

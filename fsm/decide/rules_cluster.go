@@ -8,34 +8,39 @@ import (
 )
 
 const (
-	// AliveWithin is how recently a node must have sent a keepalive to be waited for.
+	// AliveWithin is how recent a node's last keepalive must be for the node to count as alive. Elections wait only for
+	// nodes that are alive.
 	AliveWithin = 2 * time.Second
-	// RecruitGrace is how long a sufficient set waits for further answers, so that the best candidate may win and more
-	// standbys may follow at once.
+	// RecruitGrace is how long an election that has a quorum waits for further answers. The wait lets the best
+	// candidate win, and lets more standbys follow the winner at once.
 	RecruitGrace = 100 * time.Millisecond
-	// HealthyGrace is how long an election with only unhealthy candidates waits for a healthy one.
+	// HealthyGrace is how long an election with only unhealthy candidates waits for a healthy member to answer.
 	HealthyGrace = 2 * time.Second
-	// firstHostWait is how long a leader waits for a group's first host before a later one may begin.
+	// firstHostWait is how long a new Raft leader waits for a group's oldest member before it lets another member run
+	// initdb.
 	firstHostWait = 10 * time.Second
-	// FailoverCooldown prevents flapping. Within this time, a group has at most one unplanned change away from a live
-	// holder, and at most one early failover.
+	// FailoverCooldown prevents flapping. Within this time, a group fails over at most once from a lease holder that is
+	// alive, and at most once before a lease has expired.
 	FailoverCooldown = 30 * time.Second
-	// CrashRestartWait is how long a group whose on_crash is stay waits for its crashed primary.
+	// CrashRestartWait is how long a group with the setting on_crash=stay waits for its crashed primary to restart.
 	CrashRestartWait = 10 * time.Second
-	// CrashRestartWindow is the time in which the group waits at most maxCrashReturns times.
+	// CrashRestartWindow is the period in which a group waits for a crashed primary at most maxCrashReturns times.
 	CrashRestartWindow = 10 * time.Minute
 	maxCrashReturns    = 2
-	// reclaimAfter is how long a silent node keeps the right to create the first data directory.
+	// reclaimAfter is how long a node that sends no keepalives keeps the right to create its group's first data
+	// directory.
 	reclaimAfter = time.Minute
 )
 
-// Cluster decides what the leader does about one group: the first rule that holds.
+// Cluster decides what the Raft leader does about one group. It applies the first matching rule of ClusterRules.
 func Cluster(v GroupView) ClusterPlan { return evaluate(ClusterRules, groupFacts(v)) }
 
-// ClusterRules is ordered: the beginning of a group, a holder that is gone, planned work, the lease, elections.
+// ClusterRules is the Raft leader's rule table for a group. In order, its rules cover the group's initialisation, a
+// dead or unhealthy lease holder, switchovers and restarts, the lease, and elections.
 var ClusterRules = slices.Concat(beginRules, earlyRules, unhealthyRules, plannedRules, electionRules)
 
-// ClusterRuleIndex finds the rule that a stored or reported id names, for display.
+// ClusterRuleIndex maps a rule's id to its index in ClusterRules. It is used to display a rule whose id was stored or
+// reported.
 var ClusterRuleIndex = func() map[string]int {
 	index := map[string]int{}
 	for i, r := range ClusterRules {
@@ -44,6 +49,8 @@ var ClusterRuleIndex = func() map[string]int {
 	return index
 }()
 
+// beginRules handle a group that must not elect a primary: it is superseded, under maintenance, being restored, or not
+// yet initialised.
 var beginRules = []ClusterRule{
 	rule(
 		"C040", "cluster superseded", "only the incarnation that a recovery made may have primaries",
@@ -65,7 +72,8 @@ var beginRules = []ClusterRule{
 			return f.Group.SystemID == "" && f.chooseInitialiser() != "" && f.chooseInitialiser() != f.Group.ClaimedBy
 		},
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
-			return ClaimGroup{f.chooseInitialiser()}, because("may_initialise", f.State.Name(f.chooseInitialiser()), f.Group.ID)
+			return ClaimGroup{f.chooseInitialiser()},
+				because("may_initialise", f.State.Name(f.chooseInitialiser()), f.Group.ID)
 		},
 	),
 	rule(
@@ -78,6 +86,7 @@ var beginRules = []ClusterRule{
 	),
 }
 
+// electionRules revoke the lease for a requested failover, and elect a primary once the lease may be granted again.
 var electionRules = []ClusterRule{
 	rule(
 		"C200", "revoke for a requested failover",
@@ -248,8 +257,9 @@ var electionRules = []ClusterRule{
 	),
 }
 
-// chooseInitialiser returns the node that should create the group's data: the node that has the claim, unless it is silent,
-// and otherwise the oldest live member.
+// chooseInitialiser returns the node that should create the group's first data directory. The node that was chosen
+// earlier keeps that right until it has been silent for reclaimAfter. Then the oldest live member is chosen. The result
+// is empty if no member qualifies yet.
 func (f GroupFacts) chooseInitialiser() fsm.NodeID {
 	silent, heard := f.SinceKeepalive[f.Group.ClaimedBy]
 	if !heard {

@@ -9,23 +9,25 @@ import (
 
 // Probe is the result of a standby's attempt to reach its primary.
 type Probe struct {
-	// The port does not answer, and the walreceiver has received nothing recently.
+	// Dead means that the primary's port does not answer, and that the walreceiver has received nothing recently.
 	Dead    bool       `json:"dead"`
 	Closed  bool       `json:"closed,omitempty"` // The host refuses the connection.
 	Finding fsm.Reason `json:"finding"`
 }
 
 const (
-	// ProbeAfter is how long a holder's keepalives must be missing before its standbys are asked whether it lives.
+	// ProbeAfter is how long a lease holder's keepalives must be missing before its standbys probe its PostgreSQL.
 	ProbeAfter = 600 * time.Millisecond
-	// RevokeAfter is how long they must be missing before its lease is revoked on evidence.
+	// RevokeAfter is how long a lease holder's keepalives must be missing before its lease is revoked, provided that
+	// the standbys' probes also find it dead.
 	RevokeAfter = time.Second
-	// ProbeMaxAge is how long an answer counts.
+	// ProbeMaxAge is how long the result of a standby's probe of the lease holder stays valid.
 	ProbeMaxAge = time.Second
 )
 
-// earlyRules revoke the lease of a dead holder without waiting for its end. Recruited standbys no longer confirm that
-// holder's commits, so it cannot acknowledge any, even if it runs until its sentinel stops it.
+// earlyRules revoke the lease of a dead holder, so that the group fails over before the lease expires. That is safe
+// because standbys stop acknowledging the old holder's WAL when they answer in the election. The old holder then cannot
+// complete a commit, even if it runs until its sentinel stops it.
 var earlyRules = []ClusterRule{
 	rule(
 		"C130", "holder gone, by its silence and by what its standbys see",
@@ -49,7 +51,8 @@ var earlyRules = []ClusterRule{
 			if len(probes.Args) == 0 {
 				probes = because("asking_standbys")
 			}
-			return ProbeHolder{f.liveStandbys()}, because("probing", f.holderName(), round(f.knownHolderSilence()), probes)
+			return ProbeHolder{f.liveStandbys()},
+				because("probing", f.holderName(), round(f.knownHolderSilence()), probes)
 		},
 	).withClass(ClassProbing),
 }
@@ -62,8 +65,9 @@ func (f GroupFacts) knownHolderSilence() time.Duration {
 	return max(f.LeadingFor, f.HolderSilence)
 }
 
-// requiredSilence returns how long a holder that was found dead must be silent. A closed port needs less time, because
-// it rules out a slow server, unless PostgreSQL is expected to start again.
+// requiredSilence returns how long the lease holder's keepalives must be missing before an early failover. The time is
+// shorter if every standby finds the port closed, because that rules out a server that is merely slow. It is not
+// shorter if PostgreSQL is expected to start again.
 func (f GroupFacts) requiredSilence() time.Duration {
 	for _, p := range f.Probes {
 		if !p.Closed {
@@ -76,7 +80,7 @@ func (f GroupFacts) requiredSilence() time.Duration {
 	return ProbeAfter
 }
 
-// liveStandbys returns the live members other than the holder.
+// liveStandbys returns the members other than the lease holder whose agents are alive.
 func (f GroupFacts) liveStandbys() []fsm.NodeID {
 	var out []fsm.NodeID
 	for _, n := range f.Members {
@@ -87,7 +91,8 @@ func (f GroupFacts) liveStandbys() []fsm.NodeID {
 	return out
 }
 
-// allProbesFoundDead reports whether there is a probe, and no probe has reached the holder.
+// allProbesFoundDead reports whether at least one standby has probed the lease holder, and every probe has found the
+// holder dead.
 func allProbesFoundDead(probes map[fsm.NodeID]Probe) bool {
 	for _, p := range probes {
 		if !p.Dead {
@@ -97,11 +102,13 @@ func allProbesFoundDead(probes map[fsm.NodeID]Probe) bool {
 	return len(probes) > 0
 }
 
+// listProbes returns the result of each standby's probe of the lease holder, for display.
 func (f GroupFacts) listProbes() fsm.Reason {
 	var parts []any
 	for _, n := range f.Members {
 		if p, ok := f.Probes[n.ID]; ok {
-			// A finding has at most one plain argument. More, from a lying node, would displace the other evidence.
+			// A valid probe result has at most one plain argument. Further arguments from a malicious node are dropped,
+			// because they would displace the other standbys' results in the stored reason.
 			finding := p.Finding.Code.With()
 			if len(p.Finding.Args) > 0 {
 				finding = finding.Code.With(p.Finding.Args[0].Value)
@@ -112,8 +119,8 @@ func (f GroupFacts) listProbes() fsm.Reason {
 	return fsm.ReasonList.With(parts...)
 }
 
-// earlyFailoverObstacle says why the group could not fail over before the end of the lease and without loss.
-// The reason is zero if the group could.
+// earlyFailoverObstacle says why the group cannot fail over before its lease expires without risking data loss. The
+// result is zero if an early failover is possible.
 func (f GroupFacts) earlyFailoverObstacle() fsm.Reason {
 	g := f.Group
 	switch {
@@ -148,5 +155,6 @@ func (f GroupFacts) earlyFailoverObstacle() fsm.Reason {
 	return fsm.Reason{}
 }
 
-// EarlyFailoverObstacle says why a group could not safely fail over before the end of its lease, if so.
+// EarlyFailoverObstacle says why a group cannot safely fail over before its lease expires. The result is zero if an
+// early failover is possible.
 func EarlyFailoverObstacle(v GroupView) fsm.Reason { return groupFacts(v).earlyFailoverObstacle() }

@@ -6,19 +6,21 @@ import (
 	"matriarch/fsm"
 )
 
-// underMaintenance reports whether the group is under maintenance. The node's own record counts while its copy of the
-// state is older.
+// underMaintenance reports whether the group is under maintenance. The node's durable record of a maintenance also
+// counts, until the node's copy of the replicated state has reached the entry that began the maintenance.
 func (f Facts) underMaintenance() bool {
 	return f.Group.Maintenance != nil || f.Local.MaintenanceNumber > f.State.Index
 }
 
-// isInMaintenanceMode reports whether the maintenance applies to this server. It does not apply to a server that is
-// writable without the group's lease, which would have been stopped before the maintenance began.
+// isInMaintenanceMode reports whether this server is unmanaged because its group is under maintenance. The result is
+// false for a server that was already writable without the lease when the maintenance began, because that server must
+// still be fenced.
 func (f Facts) isInMaintenanceMode() bool {
 	return f.underMaintenance() && !f.Removed && !f.Superseded &&
 		(f.Sentinel.InMaintenance || !f.Primary || f.HoldsValidLease && f.Sentinel.Epoch == f.Epoch)
 }
 
+// onlyDuringMaintenance changes the rules in place, so that they match only while the server is in maintenance mode.
 func onlyDuringMaintenance(rules []NodeRule) []NodeRule {
 	for i, r := range rules {
 		rules[i].When = func(f Facts) bool { return f.isInMaintenanceMode() && r.When(f) }
@@ -26,7 +28,7 @@ func onlyDuringMaintenance(rules []NodeRule) []NodeRule {
 	return rules
 }
 
-// maintenanceRules stop, start and promote nothing.
+// maintenanceRules apply while a node's server is in maintenance mode. They never stop, start or promote PostgreSQL.
 var maintenanceRules = onlyDuringMaintenance([]NodeRule{
 	rule(
 		"R010", "action under way, during maintenance", "one action at a time",
@@ -114,11 +116,12 @@ func (f Facts) heldEpoch() fsm.Epoch {
 	return f.Epoch
 }
 
-// runsGroupPrimary reports whether the group's primary runs here, whoever started it.
+// runsGroupPrimary reports whether this node holds the lease and runs a writable server, even if an operator started
+// that server.
 func (f Facts) runsGroupPrimary() bool { return f.NamedAsHolder && f.PG.Reachable && !f.PG.InRecovery }
 
-// maintenanceConf returns the configuration of a server during maintenance. A primary omits missing standbys without
-// recording that in the Raft log.
+// maintenanceConf returns the configuration of a server during maintenance. Unless the group is strict, a primary
+// removes missing standbys from synchronous_standby_names without recording the change in the Raft log.
 func (f Facts) maintenanceConf() Conf {
 	if !f.runsGroupPrimary() {
 		c := f.Conf
@@ -129,10 +132,12 @@ func (f Facts) maintenanceConf() Conf {
 		return c
 	}
 	c := f.wantPrimaryConf()
-	there := slices.DeleteFunc(slices.Clone(c.Sync.S), func(id fsm.NodeID) bool { return !f.removalReason(id).IsZero() })
+	present := slices.DeleteFunc(slices.Clone(c.Sync.S), func(id fsm.NodeID) bool {
+		return !f.removalReason(id).IsZero()
+	})
 	if !f.Group.IsStrict() {
-		c.Sync = f.syncSetOf(there)
-		c.Order = SyncOrder(f.State, f.Group, there)
+		c.Sync = f.syncSetOf(present)
+		c.Order = SyncOrder(f.State, f.Group, present)
 	}
 	return c
 }

@@ -7,15 +7,17 @@ import (
 	"matriarch/fsm"
 )
 
-// Node decides what a node does about its PostgreSQL: the first rule that holds.
+// Node decides what a node does about its PostgreSQL. It applies the first matching rule of NodeRules.
 func Node(v View) Plan { return evaluate(NodeRules, nodeFacts(v)) }
 
 // SentinelSilence is how long a sentinel may leave a heartbeat unanswered before the agent stops renewing the lease.
 const SentinelSilence = 500 * time.Millisecond
 
-// NodeRules is ordered: maintenance, safety, running actions, data, promotion, primary, standby.
+// NodeRules is the agent's rule table. In order, its rules cover maintenance, fencing, running actions, the data
+// directory, promotion, the primary, and standbys.
 var NodeRules = slices.Concat(maintenanceRules, startingRules, promotionRules, primaryRules, standbyRules)
 
+// startingRules fence an unsafe primary, prepare the data directory, and start PostgreSQL.
 var startingRules = []NodeRule{
 	rule(
 		"R100", "sentinel silent while primary, lease over", "a frozen sentinel cannot fence: the agent must",
@@ -144,7 +146,7 @@ var startingRules = []NodeRule{
 	),
 	rule(
 		"R126", "backing off", "a failed action is not repeated at once",
-		func(f Facts) bool { return f.Backoff > 0 && !f.Primary }, // a primary has other duties meanwhile
+		func(f Facts) bool { return f.Backoff > 0 && !f.Primary }, // A primary's other rules must still apply.
 		func(f Facts) (Action, fsm.Reason) {
 			return nil, because("backing_off", round(f.Backoff), f.LastFailure)
 		},
@@ -247,7 +249,8 @@ var startingRules = []NodeRule{
 		"R149", "Matriarch cannot log in",
 		"only a primary can repair the roles; the last primary does so while stopped, if no standby has more WAL",
 		func(f Facts) bool {
-			return f.PG.RefusesLogins && !f.Group.HasHolder() && f.isLastWriter() && !f.Local.IsOlderCopy && !f.StateIsStale
+			return f.PG.RefusesLogins && !f.Group.HasHolder() && f.isLastWriter() && !f.Local.IsOlderCopy &&
+				!f.StateIsStale
 		},
 		func(f Facts) (Action, fsm.Reason) {
 			return RepairRoles{f.LastGrant.Epoch}, because("repairing_roles")
@@ -290,6 +293,8 @@ var startingRules = []NodeRule{
 	),
 }
 
+// primaryRules apply to a promoted server. They record its timeline, and maintain its synchronous standbys,
+// configuration, slots and roles.
 var primaryRules = []NodeRule{
 	rule(
 		"R210", "record the new timeline", "no standby follows a timeline before it is recorded",
@@ -372,5 +377,6 @@ var primaryRules = []NodeRule{
 	),
 }
 
-// RewindStop is the value of rewind_failure that leaves a failed rewind to an operator.
+// RewindStop is the value of the setting rewind_failure with which a node waits for an operator after a failed rewind,
+// instead of cloning.
 const RewindStop = "stop"

@@ -6,8 +6,8 @@ import (
 	"matriarch/fsm"
 )
 
-// promotionRules lead a standby from its grant to its promotion. It was elected for the WAL on its disk, so it first
-// replays that WAL.
+// promotionRules apply to a standby that has been granted the lease, until it is promoted. The standby was elected for
+// the WAL on its disk, so it first replays all of that WAL.
 var promotionRules = []NodeRule{
 	rule(
 		"R185", "settings of a primary before the end of replay",

@@ -2,7 +2,8 @@ package decide
 
 import "matriarch/fsm"
 
-// installCopyRule and awaitCopyRule bring a restored copy into force.
+// These rules complete a point-in-time restore. With installCopyRule, a node replaces its data directory with the
+// restored copy. With awaitCopyRule, the Raft leader holds no election until then.
 var (
 	installCopyRule = rule(
 		"R138", "restored data takes its place", "an operator requested the restore; the former data is set aside",
@@ -32,8 +33,9 @@ var (
 	)
 )
 
-// AbortOvertakenRestores aborts restores whose group has elected a primary since. The node with the copy may be gone,
-// and so cannot abort the restore itself.
+// AbortOvertakenRestores returns the commands that abort each point-in-time restore whose group has elected a primary
+// since the restore began. The Raft leader must abort such a restore, because the node that builds the restored copy
+// may be gone.
 func AbortOvertakenRestores(s *fsm.State) (out []fsm.Command) {
 	for _, id := range s.GroupIDs() {
 		if g := s.Groups[id]; g.Restore != nil && !g.Restore.Final && g.Restore.Epoch != g.Epoch {

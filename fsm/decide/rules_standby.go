@@ -6,7 +6,8 @@ import (
 	"matriarch/fsm"
 )
 
-// standbyRules bring a standby to its primary, and say what is in the way.
+// standbyRules make a standby follow the current primary, after a rewind or a clone if necessary. If the standby cannot
+// follow, they report why.
 var standbyRules = []NodeRule{
 	rule(
 		"R290", "a delayed standby has WAL that the primary lacks",

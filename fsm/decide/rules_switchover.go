@@ -6,36 +6,40 @@ import (
 	"matriarch/fsm"
 )
 
-// Work is the leader's progress in the present phase of a switchover or restart.
+// Work is the Raft leader's progress in the current phase of a switchover or restart.
 type Work struct {
 	Phase      fsm.OperationPhase
 	Elapsed    time.Duration // Elapsed counts from when this leader first saw the phase.
 	Busy       bool          // The phase's work is running.
 	Ready      bool          // The phase's work has succeeded.
 	Refusal    fsm.Reason    // Refusal says why the phase's work has failed.
-	Candidate  fsm.NodeID    // Candidate is the result of the check.
+	Candidate  fsm.NodeID    // Candidate is the member that the Check phase has chosen.
 	Paused     time.Duration // Paused is how long clients have waited.
 	Terminated []fsm.Reason  // Ended lists the transactions that were terminated because they blocked the pause.
 }
 
 const (
-	// checkLimit leaves time for two checkpoints of busy servers.
+	// checkLimit is the timeout of the Check and Pause phases of a switchover or restart. It leaves time for two
+	// checkpoints on busy servers.
 	checkLimit = 2 * time.Minute
-	// demoteLimit is longer than the holder takes to stop, ending walsenders and backends on the way.
+	// demoteLimit is how long a primary may take to shut down for a switchover before its lease is revoked. It leaves
+	// the agent time to terminate walsenders and backends that delay the shutdown.
 	demoteLimit = 15 * time.Second
 	// RestartCheckpointLimit is the extra time for the shutdown checkpoint of a restart, which is the only checkpoint
 	// that writes the dirty pages of unlogged tables. The sentinel ends any fast shutdown after 30 s.
 	RestartCheckpointLimit = 24 * time.Second
-	// MaxScheduleDelay is how long after its time planned work may still begin.
+	// MaxScheduleDelay is how long after its scheduled time a switchover or restart may still begin.
 	MaxScheduleDelay = 10 * time.Minute
-	// CandidateOnlyPeriod is how long a planned election asks its candidate only.
+	// CandidateOnlyPeriod is how long the election in a switchover or restart queries only the chosen candidate, before
+	// it also queries the other members.
 	CandidateOnlyPeriod = time.Second
 	// RestartGrace is how long a restarting primary whose agent is alive may take before another member takes over. A
 	// server with much memory starts slowly.
 	RestartGrace = 15 * time.Second
 )
 
-// plannedRules lead a switchover or a restart through its phases. Only the phases check and pause can be rolled back.
+// plannedRules advance a switchover or a restart through its phases. The operation can be rolled back only in the Check
+// and Pause phases.
 var plannedRules = []ClusterRule{
 	rule(
 		"C145", "too late for planned work", "operators no longer expect it",
@@ -97,7 +101,8 @@ var plannedRules = []ClusterRule{
 	rule(
 		"C180", "the holder does not stop", "it is too late to roll back: the group fails over",
 		func(f GroupFacts) bool {
-			return f.Group.HasHolder() && f.Group.Op.IsDemoting(f.Group.Epoch) && f.Work.Elapsed > demoteLimitFor(f.Group.Op)
+			return f.Group.HasHolder() && f.Group.Op.IsDemoting(f.Group.Epoch) &&
+				f.Work.Elapsed > demoteLimitFor(f.Group.Op)
 		},
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			why := fsm.ReasonHolderNotStopping.With(f.holderName(), f.Group.Op.Kind, round(f.Work.Elapsed))
@@ -129,12 +134,12 @@ var plannedRules = []ClusterRule{
 	),
 }
 
-// isNextScheduled reports whether no group pauses clients, and g's scheduled operation is the earliest. The
-// lower group number wins a tie.
+// isNextScheduled reports whether a group's scheduled operation may begin next. It must be the earliest scheduled
+// operation in the cluster, and no operation may be pausing clients. The lower group number wins a tie.
 func isNextScheduled(s *fsm.State, g fsm.Group) bool {
 	for id, o := range s.Groups {
-		p, mine := o.Scheduled, g.Scheduled
-		if id != g.ID && p != nil && (p.Due.Before(mine.Due) || p.Due.Equal(mine.Due) && id < g.ID) {
+		p, scheduled := o.Scheduled, g.Scheduled
+		if id != g.ID && p != nil && (p.Due.Before(scheduled.Due) || p.Due.Equal(scheduled.Due) && id < g.ID) {
 			return false
 		}
 	}
@@ -145,8 +150,8 @@ func (f GroupFacts) canRollBack() bool {
 	return f.Group.Op.BlocksClients() && !f.Group.Op.IsIrreversible()
 }
 
-// phaseLimit returns how long a phase before the demotion may take. The check also gets the time that the operator
-// has allowed for shard moves to finish.
+// phaseLimit returns the timeout of an operation's Check or Pause phase. The Check phase also gets the time that the
+// operator has allowed for Citus shard moves to finish.
 func phaseLimit(op *fsm.Operation) time.Duration {
 	if op.Phase == fsm.Check {
 		return checkLimit + op.WaitMoves
@@ -154,7 +159,8 @@ func phaseLimit(op *fsm.Operation) time.Duration {
 	return checkLimit
 }
 
-// demoteLimitFor leaves a restart the time for its shutdown checkpoint.
+// demoteLimitFor returns how long the primary may take to shut down during an operation. A restart gets extra time for
+// its shutdown checkpoint.
 func demoteLimitFor(op *fsm.Operation) time.Duration {
 	if op.Kind == fsm.Restart {
 		return demoteLimit + RestartCheckpointLimit
@@ -162,7 +168,8 @@ func demoteLimitFor(op *fsm.Operation) time.Duration {
 	return demoteLimit
 }
 
-// startPhaseWork starts the work of the operation's phase, unless that work is running.
+// startPhaseWork returns the action that starts the work of the operation's current phase. The action is nil if that
+// work is already running.
 func (f GroupFacts) startPhaseWork() (ClusterAction, fsm.Reason) {
 	if f.Work.Busy {
 		return nil, f.explainPhase()
@@ -205,20 +212,22 @@ func (f GroupFacts) explainSuccess() fsm.Reason {
 // maxListedTransactions is the number of terminated transactions that fit into a stored reason.
 const maxListedTransactions = 8
 
-// listTerminated names the first terminated transactions, and counts the others.
-func listTerminated(ended []fsm.Reason) fsm.Reason {
-	list := ended[0]
-	for i, next := range ended[1:] {
+// listTerminated lists, for display, the transactions that were terminated because they blocked the pause of clients.
+// It names at most maxListedTransactions and counts the rest. The list must not be empty.
+func listTerminated(transactions []fsm.Reason) fsm.Reason {
+	list := transactions[0]
+	for i, next := range transactions[1:] {
 		if i+1 == maxListedTransactions {
-			return fsm.ReasonAndMore.With(list, len(ended)-maxListedTransactions)
+			return fsm.ReasonAndMore.With(list, len(transactions)-maxListedTransactions)
 		}
 		list = fsm.ReasonPair.With(list, next)
 	}
 	return list
 }
 
-// syncSetAfterSwitchover returns the synchronous set after a switchover or restart. It has the members of the previous set, and
-// the former holder, which stopped cleanly at the winner's position and is starting again.
+// syncSetAfterSwitchover returns the new primary's first synchronous standby set after a switchover or restart. The set
+// has the previous set's standbys and the former primary. The former primary needs no rewind, because it stopped
+// cleanly at the new primary's WAL position.
 func (f GroupFacts) syncSetAfterSwitchover(winner fsm.NodeID) fsm.SyncSet {
 	var out []fsm.NodeID
 	for _, n := range f.Members {

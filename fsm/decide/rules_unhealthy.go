@@ -7,14 +7,15 @@ import (
 	"matriarch/fsm"
 )
 
-// unhealthyRules replace an unhealthy primary if a healthy, live standby has every acknowledged commit. They do so at
-// most once per cool-down, because the same fault may strike the next host.
+// unhealthyRules replace an unhealthy primary if a healthy, live standby has every acknowledged commit. They replace at
+// most one primary per unhealthy_cooldown, because the same fault may also affect the next host.
 var unhealthyRules = []ClusterRule{
 	rule(
 		"C136", "holder unhealthy, a healthy standby takes over",
 		"it no longer takes writes: its lease is revoked, it is stopped at once, and the standbys decide",
 		func(f GroupFacts) bool {
-			return f.holderIsUnhealthy() && !StillAcceptsWrites(f.holderFault()) && f.unhealthyFailoverObstacle().IsZero()
+			return f.holderIsUnhealthy() && !StillAcceptsWrites(f.holderFault()) &&
+				f.unhealthyFailoverObstacle().IsZero()
 		},
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			why := f.explainFault()
@@ -28,8 +29,9 @@ var unhealthyRules = []ClusterRule{
 		"C137", "holder unhealthy, but can shut down cleanly",
 		"it still takes writes: a switchover is tried once, as a refusal would repeat",
 		func(f GroupFacts) bool {
-			return f.holderIsUnhealthy() && StillAcceptsWrites(f.holderFault()) && f.unhealthyFailoverObstacle().IsZero() &&
-				f.Group.IsOpen() && !f.triedSwitchover() && !anyGroupPausesClients(f.State)
+			return f.holderIsUnhealthy() && StillAcceptsWrites(f.holderFault()) &&
+				f.unhealthyFailoverObstacle().IsZero() && f.Group.IsOpen() && !f.triedSwitchover() &&
+				!anyGroupPausesClients(f.State)
 		},
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			to := bestCandidate(f.State, f.Group, f.healthyCandidates()).ID
@@ -64,9 +66,10 @@ func (f GroupFacts) explainFault() fsm.Reason {
 	return fsm.ReasonHolderUnhealthy.With(holder.Name, holder.Report.Fault())
 }
 
-// unhealthyFailoverObstacle says why the group keeps a holder that is unhealthy, if it does.
+// unhealthyFailoverObstacle says why the group cannot replace an unhealthy primary. The result is zero if the primary
+// can be replaced.
 func (f GroupFacts) unhealthyFailoverObstacle() fsm.Reason {
-	g, cool := f.Group, f.State.Cluster.Settings.UnhealthyCooldown
+	g, cooldown := f.Group, f.State.Cluster.Settings.UnhealthyCooldown
 	switch {
 	case g.KeepUnhealthy:
 		return because("unhealthy_failover_off")
@@ -76,22 +79,23 @@ func (f GroupFacts) unhealthyFailoverObstacle() fsm.Reason {
 		return because("asynchronous_may_lose")
 	case g.Sync.Unknown:
 		return because("sync_unknown")
-	case f.SinceUnhealthyFailover > 0 && f.SinceUnhealthyFailover < cool && !f.holderIsShuttingDown():
-		return because("unhealthy_cooldown", f.SinceUnhealthyFailover.Round(time.Second), cool)
+	case f.SinceUnhealthyFailover > 0 && f.SinceUnhealthyFailover < cooldown && !f.holderIsShuttingDown():
+		return because("unhealthy_cooldown", f.SinceUnhealthyFailover.Round(time.Second), cooldown)
 	}
 	if len(f.healthyCandidates()) == 0 {
 		return because("no_healthy_candidate", f.listIneligible())
 	}
-	pairs, _ := activeSyncSets(g)
-	for _, p := range pairs {
-		if well := f.healthyStandbys(); !intersectsEveryQuorum(p, well) {
-			return because("healthy_may_lack_commits", explainMissingStandbys(f.State, p, well), f.listIneligible())
+	sets, _ := activeSyncSets(g)
+	for _, p := range sets {
+		if healthy := f.healthyStandbys(); !intersectsEveryQuorum(p, healthy) {
+			return because("healthy_may_lack_commits", explainMissingStandbys(f.State, p, healthy), f.listIneligible())
 		}
 	}
 	return fsm.Reason{}
 }
 
-// healthyStandbys are healthy members that can prove what was acknowledged, also those that may not become primary.
+// healthyStandbys returns the healthy standbys that would count towards an election's quorum. It includes standbys
+// whose tags forbid their promotion.
 func (f GroupFacts) healthyStandbys() (out []fsm.NodeID) {
 	for _, n := range f.Members {
 		n.Tags.NoFailover, n.Tags.FailoverPriority = false, 0
@@ -125,19 +129,21 @@ func (f GroupFacts) healthyCandidates() (out []fsm.Node) {
 	return out
 }
 
-// holderIsShuttingDown reports whether the holder was told to shut down. It will not recover, but its host is healthy.
+// holderIsShuttingDown reports whether the primary's PostgreSQL has received a shutdown request. Unlike other faults,
+// this fault will not clear, and it does not mean that the host is unhealthy.
 func (f GroupFacts) holderIsShuttingDown() bool {
 	return f.Group.HasHolder() && f.holderFault() == fsm.FaultShuttingDown
 }
 
-// wasRecentlyUnhealthy reports whether a member had a fault within the cool-down. That is ignored if the holder is
-// shutting down, because any primary is then better than none.
+// wasRecentlyUnhealthy reports whether a member had a fault within unhealthy_cooldown. It returns false while the
+// primary is shutting down, because any successor is then better than no primary.
 func (f GroupFacts) wasRecentlyUnhealthy(id fsm.NodeID) bool {
 	ago, known := f.SinceUnhealthy[id]
 	return known && ago < f.State.Cluster.Settings.UnhealthyCooldown && !f.holderIsShuttingDown()
 }
 
-// healthyTakeoverObstacle is like TakeoverObstacle, but also excludes a member that was unhealthy recently.
+// healthyTakeoverObstacle says why a member cannot replace an unhealthy primary: it cannot be a switchover candidate,
+// or it was recently unhealthy itself. The result is zero if nothing prevents it.
 func (f GroupFacts) healthyTakeoverObstacle(n fsm.Node) fsm.Reason {
 	why := TakeoverObstacle(f.State, f.Group, n, f.SinceKeepalive)
 	if why.IsZero() && f.wasRecentlyUnhealthy(n.ID) {
@@ -146,6 +152,7 @@ func (f GroupFacts) healthyTakeoverObstacle(n fsm.Node) fsm.Reason {
 	return why
 }
 
+// listIneligible returns, for display, why each standby cannot replace an unhealthy primary.
 func (f GroupFacts) listIneligible() fsm.Reason {
 	var parts []any
 	for _, n := range f.Members {
@@ -159,7 +166,8 @@ func (f GroupFacts) listIneligible() fsm.Reason {
 	return fsm.ReasonRemark.With(fsm.ReasonList.With(parts...))
 }
 
-// triedSwitchover reports whether a switchover was begun for this fault already.
+// triedSwitchover reports whether a switchover away from an unhealthy primary has already been tried within
+// unhealthy_cooldown.
 func (f GroupFacts) triedSwitchover() bool {
 	return f.SinceUnhealthySwitchover > 0 && f.SinceUnhealthySwitchover < f.State.Cluster.Settings.UnhealthyCooldown
 }
@@ -173,12 +181,14 @@ func anyGroupPausesClients(s *fsm.State) bool {
 	return false
 }
 
-// lastPrimaryIsUnhealthy reports whether waiting for the last holder is pointless.
+// lastPrimaryIsUnhealthy reports whether the last lease holder reports a fault. An election need not wait for such a
+// node.
 func (f GroupFacts) lastPrimaryIsUnhealthy() bool {
 	return f.State.Nodes[f.Group.LastHolder].Report.IsUnhealthy()
 }
 
-// isLastResort reports whether a recruit is elected only if no healthy recruit certainly has every commit.
+// isLastResort reports whether a candidate is unhealthy, or recently was. Such a candidate is elected only if no
+// healthy candidate certainly has every acknowledged commit.
 func (f GroupFacts) isLastResort(r Recruit) bool {
 	return r.Fault != "" || f.wasRecentlyUnhealthy(r.Node)
 }

@@ -27,7 +27,8 @@ type ObservedSlot struct {
 // IsLost reports whether WAL that the slot needs has been removed.
 func (s ObservedSlot) IsLost() bool { return s.WALStatus == "lost" }
 
-// SlotView holds everything that the plan for a server's permanent slots depends on.
+// SlotView holds all inputs for planning the permanent replication slots of one server. A standby keeps a copy of each
+// of the primary's permanent slots, so that the slots survive a failover.
 type SlotView struct {
 	Primary   bool
 	Version   int            // Version is server_version_num.
@@ -37,14 +38,14 @@ type SlotView struct {
 	Databases []string       // Databases are those of the primary. Nil means unknown.
 	Replayed  fsm.LSN        // Replayed is a standby's replay position.
 	OldestWAL fsm.LSN        // OldestWAL is the start of a standby's contiguous WAL.
-	Feedback  bool           // The primary keeps catalog rows for this standby.
-	// CatalogXmins has the catalog_xmin of each slot of the primary when Feedback was first seen.
+	Feedback  bool           // hot_standby_feedback makes the primary keep this standby's catalog rows.
+	// CatalogXmins has the catalog_xmin that each of the primary's slots had when Feedback first became true.
 	CatalogXmins  map[string]uint32
-	Ready         []string // Ready lists the copies that are known to be usable.
+	Ready         []string // Ready names the local slot copies that are known to work after a promotion.
 	LostOnPrimary []string // LostOnPrimary lists the logical slots that the primary has lost.
 }
 
-// SlotAction is one kind of step in a plan for slots.
+// SlotAction says what a SlotStep does with a replication slot.
 type SlotAction string
 
 // These are the actions.
@@ -55,11 +56,11 @@ const (
 	SlotCopy        SlotAction = "copy"    // Copy the primary's slot, which requires a restart.
 	SlotCreated     SlotAction = "made"    // Record that the slot exists.
 	SlotClearUnsafe SlotAction = "safe"    // Record that the unsafe slot is dropped.
-	SlotReady       SlotAction = "ready"   // Record that the copy is usable.
+	SlotReady       SlotAction = "ready"   // Record that the standby's copy of the slot is usable.
 	SlotReport      SlotAction = "tell"    // Only report a condition.
 )
 
-// SlotStep is one step of the plan.
+// SlotStep is one action on a replication slot, with the rule that requires it.
 type SlotStep struct {
 	Do        SlotAction
 	Rule      string
@@ -69,7 +70,8 @@ type SlotStep struct {
 	Condition fsm.ConditionCode // SlotReport reports this condition.
 }
 
-// slotCase is one permanent slot with its instances on this server and on the primary. Each is nil if missing.
+// slotCase is the input of the slot rules for one permanent slot. Local and OnPrimary are the slot's
+// pg_replication_slots rows on this server and on the primary. Each is nil if the slot does not exist there.
 type slotCase struct {
 	SlotView
 	Slot      fsm.Slot
@@ -77,7 +79,8 @@ type slotCase struct {
 	OnPrimary *ObservedSlot
 }
 
-// slotRule is one row of the table.
+// slotRule is one rule for a permanent replication slot. If When is true, the server takes the action Do. An empty Do
+// means that there is nothing to do.
 type slotRule struct {
 	ID        string
 	When      func(c slotCase) bool
@@ -86,7 +89,8 @@ type slotRule struct {
 	Condition fsm.ConditionCode // SlotReport reports this condition.
 }
 
-// slotRules is ordered: dropped slots and name conflicts, then the rules of a primary, then those of a standby.
+// slotRules decide what a server does about one permanent slot. The first matching rule applies. In order, the rules
+// cover dropped slots and name conflicts, a primary's slots, and a standby's slots.
 var slotRules = []slotRule{
 	{
 		"S100", func(c slotCase) bool { return c.Slot.Dropped && c.Local != nil && !c.Local.Active && !c.Local.Synced },
@@ -133,8 +137,8 @@ var slotRules = []slotRule{
 	},
 	{"S250", func(c slotCase) bool { return c.Primary && !c.Slot.Created }, SlotCreated, "it is there", ""},
 	{
-		"S260", func(c slotCase) bool { return c.Primary && c.isSyncedByPostgres() && !c.Local.Failover }, SlotReport, "",
-		fsm.SlotWithoutFailover,
+		"S260", func(c slotCase) bool { return c.Primary && c.isSyncedByPostgres() && !c.Local.Failover },
+		SlotReport, "", fsm.SlotWithoutFailover,
 	},
 	{"S290", func(c slotCase) bool { return c.Primary }, "", "", ""},
 
@@ -163,7 +167,7 @@ var slotRules = []slotRule{
 		"S337", func(c slotCase) bool { return c.Local != nil && !c.Local.Active && c.isMissingWALOf(*c.Local) },
 		SlotDrop, "this standby does not have the WAL that the copy needs: another copy follows", "",
 	},
-	// A copy is useless until the consumer has moved on to WAL that this standby has.
+	// A copy of the slot is useless until its consumer has advanced to WAL that this standby has.
 	{"S338", func(c slotCase) bool { return c.Local == nil && c.isMissingWALOf(*c.OnPrimary) }, "", "", ""},
 	{"S340", func(c slotCase) bool { return c.Local == nil && !c.isLogical() }, SlotCreate, "the primary has it", ""},
 	{"S350", func(c slotCase) bool { return c.Local == nil }, SlotCopy, "the primary has it", ""},
@@ -174,7 +178,8 @@ var slotRules = []slotRule{
 	},
 }
 
-// PlanSlots returns the steps for a server's permanent slots. The first rule that holds decides for each slot.
+// PlanSlots returns the steps that reconcile a server's replication slots with the group's permanent slots. It returns
+// at most one step for each slot.
 func PlanSlots(v SlotView) []SlotStep {
 	var out []SlotStep
 	for _, w := range v.Wanted {
@@ -195,7 +200,8 @@ func PlanSlots(v SlotView) []SlotStep {
 	return append(out, v.orphanedSlots()...)
 }
 
-// orphanedSlots returns the failover slots that a former primary still owns. They block the copying of slots.
+// orphanedSlots returns the steps that drop failover slots which a standby still has from its time as primary.
+// PostgreSQL cannot synchronize the new primary's slot while a local slot has the same name.
 func (v SlotView) orphanedSlots() (out []SlotStep) {
 	for _, s := range v.Local {
 		named := slices.ContainsFunc(v.Wanted, func(w fsm.Slot) bool { return w.Name == s.Name })
@@ -226,27 +232,29 @@ func (c slotCase) isSyncedByPostgres() bool {
 	return c.isLogical() && c.Version >= fsm.FailoverSlotsVersion
 }
 
-// mustReplaceUnsafeSlot reports whether this primary has to replace an unsafe slot that an operator has reset.
+// mustReplaceUnsafeSlot reports whether this primary must drop and recreate the slot. An operator has reset the slot,
+// because its consumer may have skipped changes after a failover.
 func (c slotCase) mustReplaceUnsafeSlot() bool { return c.Primary && c.Slot.AwaitsReplacement() }
 
-// copyIsAhead reports whether a standby's copy has a position that neither the primary's slot nor replay has reached.
-// Such a position stems from a timeline that the group has left.
+// copyIsAhead reports whether a standby's copy of a logical slot is ahead of both the primary's slot and the standby's
+// replay position. Such a position stems from an abandoned timeline.
 func (c slotCase) copyIsAhead() bool {
 	return c.Local != nil && c.isLogical() && !c.Local.Active &&
 		c.Local.Confirmed > max(c.OnPrimary.Confirmed, c.Replayed)
 }
 
-// isMissingWALOf reports whether decoding from a logical slot would start before this standby's WAL, as after a clone.
-// PostgreSQL shows such a slot as reserved, and fails only when it reads the WAL.
+// isMissingWALOf reports whether a logical slot's restart_lsn precedes this standby's oldest WAL, as after a clone.
+// PostgreSQL shows such a slot's wal_status as reserved, and fails only when it reads the WAL.
 func (c slotCase) isMissingWALOf(s ObservedSlot) bool {
 	return c.isLogical() && s.Restart != 0 && s.Restart < c.OldestWAL
 }
 
+// hasDatabase reports whether the slot's database exists. It returns true if the list of databases is unknown.
 func (c slotCase) hasDatabase() bool {
 	return c.Databases == nil || slices.Contains(c.Databases, c.Slot.Database)
 }
 
-// matches reports whether the slot has the definition of a permanent slot.
+// matches reports whether the slot is not temporary and has the type, database and plugin of the permanent slot w.
 func (s ObservedSlot) matches(w fsm.Slot) bool {
 	return s.Type == w.Type && !s.Temporary && s.Database == w.Database && s.Plugin == w.Plugin
 }
@@ -256,7 +264,8 @@ func (s ObservedSlot) isBeingCreated() bool {
 	return s.Type == fsm.Logical && s.Confirmed == 0 && !s.IsLost()
 }
 
-// position returns how far the slot's consumer has got.
+// position returns the consumer's position: confirmed_flush_lsn for a logical slot, and restart_lsn for a physical
+// slot.
 func (s ObservedSlot) position() fsm.LSN {
 	if s.Type == fsm.Logical {
 		return s.Confirmed
@@ -264,7 +273,8 @@ func (s ObservedSlot) position() fsm.LSN {
 	return s.Restart
 }
 
-// advanceTarget returns how far a standby's slot may advance: neither beyond the primary's slot nor beyond replay.
+// advanceTarget returns the LSN to which a standby may advance its copy of the slot: the lower of the primary's slot
+// position and the standby's replay position. It returns 0 on a primary.
 func (c slotCase) advanceTarget() fsm.LSN {
 	if c.Primary || c.OnPrimary == nil {
 		return 0
@@ -272,16 +282,17 @@ func (c slotCase) advanceTarget() fsm.LSN {
 	return min(c.OnPrimary.position(), c.Replayed)
 }
 
-// copyBecameUsable reports whether a copy that is not marked ready would now work after a promotion. The primary must
-// keep the catalog rows that this standby needs, and its own slot must have kept them until then.
+// copyBecameUsable reports whether a standby's copy of a logical slot is not marked as ready yet, but would now work
+// after a promotion. Decoding needs old catalog rows. The primary must now keep these rows through
+// hot_standby_feedback, and the primary's own slot must have kept them until the feedback began.
 func (c slotCase) copyBecameUsable() bool {
 	bound, known := c.CatalogXmins[c.Slot.Name]
 	return c.isLogical() && c.Feedback && known && !slices.Contains(c.Ready, c.Slot.Name) &&
 		int32(c.Local.CatalogXmin-bound) >= 0 //nolint:gosec // Transaction ids wrap around.
 }
 
-// UnusableSlotCopies lists the copies that a server must drop when it becomes primary, because the catalog rows that
-// they need may have been removed.
+// UnusableSlotCopies returns the copies of logical slots that a standby must drop when it becomes primary, because the
+// catalog rows that they need may have been vacuumed away.
 func UnusableSlotCopies(v SlotView) (out []fsm.Slot) {
 	for _, w := range v.Wanted {
 		if s := slotNamed(v.Local, w.Name); s != nil && w.Type == fsm.Logical && !w.Dropped &&
@@ -292,8 +303,9 @@ func UnusableSlotCopies(v SlotView) (out []fsm.Slot) {
 	return out
 }
 
-// LastServedGrant returns the newest grant with a recorded promotion that a node has held or followed, according to
-// the node's lineage. If the node held that grant itself, its slots are the originals and not copies.
+// LastServedGrant returns the newest lease grant under which a node was the primary or followed the primary. The
+// argument lineage maps the node's timelines to the epochs that created them. If the node itself is the returned
+// grant's holder, its replication slots are the originals and not copies.
 func LastServedGrant(g fsm.Group, lineage map[fsm.Timeline]fsm.Epoch) fsm.Grant {
 	for _, grant := range slices.Backward(g.Grants) {
 		if grant.Timeline != 0 && (Local{Lineage: lineage}).LineageOf(grant.Timeline) == grant.Epoch {
@@ -303,7 +315,8 @@ func LastServedGrant(g fsm.Group, lineage map[fsm.Timeline]fsm.Epoch) fsm.Grant 
 	return fsm.Grant{}
 }
 
-// SlotsLostOnPrimary lists the logical slots that were created once and that the primary of a standby no longer has.
+// SlotsLostOnPrimary returns the names of the permanent logical slots that once existed, but are now missing or
+// invalidated on this standby's primary.
 func SlotsLostOnPrimary(v SlotView) (names []string) {
 	for _, w := range v.Wanted {
 		if s := slotNamed(v.OnPrimary, w.Name); w.Type == fsm.Logical && w.Created && (s == nil || s.IsLost()) {
@@ -313,15 +326,15 @@ func SlotsLostOnPrimary(v SlotView) (names []string) {
 	return names
 }
 
-// CheckSlotCopies returns a condition that names the group's logical slots of which a standby has no complete copy
-// yet. Its promotion would lose these slots.
+// CheckSlotCopies returns a condition that names the permanent logical slots for which a standby has no usable copy
+// yet. Promoting the standby would lose these slots. The condition is zero if no copy is missing.
 func CheckSlotCopies(v SlotView) fsm.Condition {
 	var out []string
 	for _, w := range v.Wanted {
 		s := slotNamed(v.Local, w.Name)
-		whole := s != nil && !s.Temporary && !s.IsLost() &&
+		complete := s != nil && !s.Temporary && !s.IsLost() &&
 			(s.Synced || v.Version < fsm.FailoverSlotsVersion && slices.Contains(v.Ready, w.Name))
-		if w.Type == fsm.Logical && w.Created && !w.Dropped && !whole && !slices.Contains(v.LostOnPrimary, w.Name) {
+		if w.Type == fsm.Logical && w.Created && !w.Dropped && !complete && !slices.Contains(v.LostOnPrimary, w.Name) {
 			out = append(out, w.Name)
 		}
 	}
@@ -331,7 +344,8 @@ func CheckSlotCopies(v SlotView) fsm.Condition {
 	return fsm.SlotCopiesMissing.With(strings.Join(out, ", "))
 }
 
-// CheckPrimarySlots returns the conditions of a primary's slots. The names of the members' slots have the given prefix.
+// CheckPrimarySlots returns the problems with a primary's replication slots, such as lost slots or idle unmanaged
+// slots. The argument memberPrefix begins the names of the slots that Matriarch creates for members.
 func CheckPrimarySlots(v SlotView, memberPrefix string) (found fsm.Conditions) {
 	for _, s := range PlanSlots(v) {
 		if s.Do == SlotReport {

@@ -8,20 +8,22 @@ import (
 )
 
 const (
-	// AttachTimeout is how long a planned holder waits for its first synchronous commit before the group degrades.
+	// AttachTimeout is how long a new primary waits for a missing synchronous standby after a switchover or restart.
+	// The standby is then removed from the synchronous standby set.
 	AttachTimeout = time.Second
-	// maxSyncLag keeps a standby out of the synchronous set until it has nearly caught up.
+	// maxSyncLag is the most replication lag, in bytes, with which a standby may join the synchronous standby set.
 	maxSyncLag = 16 << 20
 )
 
-// InitialSyncSet chooses the synchronous pair of a new holder: K of the members that can follow it at once. A strict group
-// with too few of them names all members that might connect, and its commits wait until K have.
-func InitialSyncSet(g fsm.Group, followers, all []fsm.NodeID) fsm.SyncSet {
+// InitialSyncSet returns the first synchronous standby set of a new primary. It normally consists of the followers,
+// which can stream from the new primary at once. If a strict group has too few followers, the set consists of all
+// candidates instead, and commits wait until enough of them have connected.
+func InitialSyncSet(g fsm.Group, followers, candidates []fsm.NodeID) fsm.SyncSet {
 	switch k := g.RequiredStandbys(); {
 	case g.Mode == fsm.Off:
 		return fsm.SyncSet{}
 	case g.IsStrict() && len(followers) < k:
-		return fsm.NewSyncSet(k, all...)
+		return fsm.NewSyncSet(k, candidates...)
 	case len(followers) == 0:
 		return fsm.SyncSet{}
 	default:
@@ -29,8 +31,9 @@ func InitialSyncSet(g fsm.Group, followers, all []fsm.NodeID) fsm.SyncSet {
 	}
 }
 
-// nextSyncChange returns the pair that the primary should propose next, if any. K and a member never change in the same
-// step.
+// nextSyncChange returns the synchronous standby set that the primary should propose next, and the reason. The boolean
+// is false if no change is needed. The result may be an intermediate set, because K and the list of standbys cannot
+// safely change in one step.
 func (f Facts) nextSyncChange() (fsm.SyncSet, fsm.Reason, bool) {
 	p, why, ok := f.targetSyncChange()
 	if !ok {
@@ -45,8 +48,9 @@ func (f Facts) nextSyncChange() (fsm.SyncSet, fsm.Reason, bool) {
 	return via, why, !via.Equal(t)
 }
 
-// targetSyncChange returns the next change of the synchronous set. First missing members leave, then K follows the
-// settings, and then streaming members join.
+// targetSyncChange returns the synchronous standby set after the most urgent change, and the reason. The boolean is
+// false if no change is needed. Removing a standby comes first, then adjusting K to the settings, then adding a
+// streaming standby.
 func (f Facts) targetSyncChange() (fsm.SyncSet, fsm.Reason, bool) {
 	target := f.Group.Sync.Target()
 	if f.Group.Mode == fsm.Off {
@@ -78,14 +82,15 @@ func (f Facts) targetSyncChange() (fsm.SyncSet, fsm.Reason, bool) {
 	return fsm.SyncSet{}, fsm.Reason{}, false
 }
 
-// commitsMayNotWait reports whether commits may still return at once, although the newest pair asks for standbys:
-// backends wait only once the checkpointer has told them that there are names, and a long checkpoint keeps it from
-// reading them. A server starts with a name (0020), so names were missing
+// commitsMayNotWait reports whether commits may still return without waiting, although the newest synchronous standby
+// set requires standbys. Backends wait only after the checkpointer has seen a non-empty synchronous_standby_names, and
+// a long checkpoint delays the checkpointer's reload. Matriarch starts every server with a non-empty value (decision
+// 20), so the value can have been empty only:
 //
-//   - while it was open with a pair that needs no standby, which stays in force until another is confirmed;
+//   - while the server was open with a set that requires no standby, which stays in force until another is confirmed;
 //   - while the setting was overridden;
-//   - before it was adopted;
-//   - when it got an earlier Grant of that kind, and did not promote.
+//   - before the server was adopted;
+//   - under an earlier lease whose set required no standby, and under which the server was not promoted.
 func (f Facts) commitsMayNotWait() bool {
 	switch g := f.Group; {
 	case g.Sync.Target().K == 0:
@@ -99,12 +104,14 @@ func (f Facts) commitsMayNotWait() bool {
 		f.hasAsyncSet() && f.hadEarlierGrant()
 }
 
-// hasAsyncSet reports whether a pair in force needs no standby.
+// hasAsyncSet reports whether a synchronous standby set in force has K = 0, so that commits may not wait for any
+// standby.
 func (f Facts) hasAsyncSet() bool {
 	return slices.ContainsFunc(f.Group.Sync.Sets, func(p fsm.SyncSet) bool { return p.K == 0 })
 }
 
-// hadEarlierGrant reports whether this node had another grant since the group's last promotion.
+// hadEarlierGrant reports whether this node was granted the lease before the current lease, but after the group's last
+// recorded promotion.
 func (f Facts) hadEarlierGrant() bool {
 	before := f.Group.Grants[:max(len(f.Group.Grants)-1, 0)]
 	for _, gr := range slices.Backward(before) {
@@ -118,20 +125,21 @@ func (f Facts) hadEarlierGrant() bool {
 	return false
 }
 
-// syncSetOf returns the pair for a set of standbys, with K as the settings require.
-func (f Facts) syncSetOf(s []fsm.NodeID) fsm.SyncSet {
+// syncSetOf returns the synchronous standby set with the given standbys. K is synchronous_node_count. Unless the group
+// is strict, K is at most the number of standbys.
+func (f Facts) syncSetOf(standbys []fsm.NodeID) fsm.SyncSet {
 	k := f.Group.RequiredStandbys()
 	if !f.Group.IsStrict() {
-		k = min(k, len(s))
+		k = min(k, len(standbys))
 	}
-	return fsm.NewSyncSet(k, s...)
+	return fsm.NewSyncSet(k, standbys...)
 }
 
-// removalReason says why a member should leave the synchronous set, if it should.
+// removalReason says why a member should leave the synchronous standby set. The result is zero if the member may stay.
 func (f Facts) removalReason(id fsm.NodeID) fsm.Reason {
-	patience := f.Settings.DegradeAfter
+	timeout := f.Settings.DegradeAfter
 	if f.Group.Op.BlocksClients() || f.Group.IsOpen() && !f.Group.IsSyncEstablished() {
-		patience = min(patience, AttachTimeout) // clients wait for it
+		timeout = min(timeout, AttachTimeout) // Clients are waiting for this standby.
 	}
 	n, member := f.State.Nodes[id]
 	i := slices.IndexFunc(f.PG.Senders, func(s Sender) bool { return s.Node == id })
@@ -144,7 +152,7 @@ func (f Facts) removalReason(id fsm.NodeID) fsm.Reason {
 		return fsm.Reason{}
 	}
 	switch s := f.PG.Senders[i]; {
-	case !s.Streaming && s.Missing >= patience:
+	case !s.Streaming && s.Missing >= timeout:
 		return fsm.ReasonStandbyMissing.With(s.Missing.Round(100 * time.Millisecond))
 	case s.Streaming && f.Group.SyncLag > 0 && s.Lag > f.Group.SyncLag:
 		return fsm.ReasonStandbyLags.With(s.Lag, f.Group.SyncLag)
@@ -152,9 +160,9 @@ func (f Facts) removalReason(id fsm.NodeID) fsm.Reason {
 	return fsm.Reason{}
 }
 
-// exclusionReason says why a streaming member should not be synchronous, if there is a reason. A delayed standby is
-// synchronous only if too few others are: if it alone had the last commits, it would have to take over and lose its
-// delay.
+// exclusionReason says why a member should not be a synchronous standby, even if it streams. The result is zero if
+// there is no such reason. A delayed standby is synchronous only if too few other standbys are available. If it alone
+// had the last commits, it would have to be promoted and would lose its delay.
 func (f Facts) exclusionReason(n fsm.Node) fsm.Reason {
 	switch {
 	case n.Tags.NoSync:
@@ -169,8 +177,8 @@ func (f Facts) exclusionReason(n fsm.Node) fsm.Reason {
 	return fsm.ReasonPrimaryZone.With()
 }
 
-// hasEnoughBetterRankedStandbys reports whether the synchronous set has enough streaming members that rank before a
-// standby.
+// hasEnoughBetterRankedStandbys reports whether the synchronous standby set can do without the standby n. That is so if
+// at least synchronous_node_count streaming members of the set are preferred to n by their replay delay and zone.
 func (f Facts) hasEnoughBetterRankedStandbys(n fsm.Node) bool {
 	rank := f.syncRank(n)
 	if rank == 0 {
@@ -182,7 +190,8 @@ func (f Facts) hasEnoughBetterRankedStandbys(n fsm.Node) bool {
 	return f.countUsableStandbys(preferred) >= f.Group.RequiredStandbys()
 }
 
-// syncRank orders standbys for the synchronous set, lowest first. A delay weighs more than the zone (decision 84).
+// syncRank rates a standby for the synchronous standby set; a lower rank is preferred. A standby with
+// recovery_min_apply_delay ranks behind a standby in the primary's zone (decision 84).
 func (f Facts) syncRank(n fsm.Node) (rank int) {
 	if n.Report.Delay != "" {
 		rank += 2
@@ -193,12 +202,14 @@ func (f Facts) syncRank(n fsm.Node) (rank int) {
 	return rank
 }
 
-// mayRemoveStandby keeps a strict group from removing a member before enough others stream.
+// mayRemoveStandby reports whether a standby may be removed from the synchronous standby set. A strict group allows the
+// removal only if enough other standbys in the set are streaming.
 func (f Facts) mayRemoveStandby(target fsm.SyncSet, id fsm.NodeID) bool {
 	return !f.Group.IsStrict() || f.countUsableStandbys(without(target.S, id)) >= f.Group.RequiredStandbys()
 }
 
-// countUsableStandbys counts the members that stream and have no reason to leave.
+// countUsableStandbys counts the given members that are streaming and have no reason to leave the synchronous standby
+// set.
 func (f Facts) countUsableStandbys(ids []fsm.NodeID) (n int) {
 	for _, s := range f.PG.Senders {
 		if s.Streaming && slices.Contains(ids, s.Node) && f.removalReason(s.Node).IsZero() {
@@ -208,7 +219,8 @@ func (f Facts) countUsableStandbys(ids []fsm.NodeID) (n int) {
 	return n
 }
 
-// maxJoinLag is well below the lag at which a member leaves, so that membership does not flap.
+// maxJoinLag returns the most lag, in bytes, with which a standby may join the synchronous standby set. It is at most
+// half the lag at which a standby is removed, so that membership does not flap.
 func (f Facts) maxJoinLag() int64 {
 	if f.Group.SyncLag > 0 {
 		return min(maxSyncLag, f.Group.SyncLag/2)

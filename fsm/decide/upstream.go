@@ -12,15 +12,15 @@ import (
 // through another standby (a relay), or through the archive. See
 // docs/adr/0068-standbys-follow-an-epoch-by-any-route.md.
 
-// Route is what a standby reports about the way in which it gets WAL.
+// Route describes how a standby receives WAL: from the primary, from another standby (a relay), or from the archive.
 type Route struct {
-	State    fsm.NodeState // of a healthy standby that does not stream; otherwise empty
+	State    fsm.NodeState // the state of a healthy standby that does not stream; otherwise empty
 	Failure  fsm.Condition // why an archive-only or delayed standby does not follow
-	Cascades bool          // see fsm.Report
+	Cascades bool          // the standby streams from a relay, or will once it is no longer synchronous
 	Fallback fsm.Condition // why the standby does not use the relay that its tag names
 }
 
-// RouteOf describes the route of a standby.
+// RouteOf returns how the node receives WAL. The result is zero unless the node is a standby with a primary to follow.
 func RouteOf(v View) Route {
 	f := nodeFacts(v)
 	if !f.CanFollow || !f.PG.InRecovery {
@@ -42,8 +42,9 @@ func RouteOf(v View) Route {
 	return r
 }
 
-// chooseRelay returns the standby that the tag replicatefrom names, if this node can stream from it. Otherwise fallback says
-// why not. Both are empty if there is no tag, or if it names the primary.
+// chooseRelay returns the standby that this node's tag replicatefrom names, if this node can cascade from that standby.
+// Otherwise the condition fallback says why the node streams from the primary. Both results are empty if the tag is not
+// set or names the primary.
 func (f Facts) chooseRelay() (id fsm.NodeID, fallback fsm.Condition) {
 	name := f.Node.Tags.ReplicateFrom
 	if name == "" {
@@ -76,7 +77,8 @@ func (f Facts) chooseRelay() (id fsm.NodeID, fallback fsm.Condition) {
 	return n.ID, fsm.Condition{}
 }
 
-// activeRelay is the relay to stream from now. A standby stays with the primary until no commit waits for it any more.
+// activeRelay returns the standby from which this node should cascade now. The result is empty if the node should
+// stream from the primary. A node keeps streaming from the primary until it has left every synchronous standby set.
 func (f Facts) activeRelay() fsm.NodeID {
 	if f.Group.Sync.Has(f.Self) {
 		return ""
@@ -94,7 +96,8 @@ func (f Facts) memberNamed(name string) (fsm.Node, bool) {
 	return fsm.Node{}, false
 }
 
-// isInRelayCycle reports whether the tags lead back to this node without passing the primary.
+// isInRelayCycle reports whether the members' replicatefrom tags form a cycle that contains this node and not the
+// primary.
 func (f Facts) isInRelayCycle() bool {
 	n := f.Node
 	for range f.memberIDs() {
@@ -109,6 +112,7 @@ func (f Facts) isInRelayCycle() bool {
 	return false
 }
 
+// isStreaming reports whether a member is reachable and reports streaming in the current epoch.
 func (f Facts) isStreaming(n fsm.Node) bool {
 	return n.Report.StreamsIn(f.Epoch) && !slices.Contains(f.Silent, n.ID)
 }
@@ -123,24 +127,28 @@ func (f Facts) countOtherSyncStandbys() (count int) {
 	return count
 }
 
-// followedPromotedRelay reports whether a relay that a person promoted has led this standby onto its own timeline.
+// followedPromotedRelay reports whether this cascading standby has followed its upstream standby onto a foreign
+// timeline, after an operator promoted that upstream by hand.
 func (f Facts) followedPromotedRelay() bool {
 	return f.CanFollow && f.Conf.Upstream != "" && f.Node.Tags.ReplicateFrom != "" &&
 		f.PG.Timeline > f.LastGrant.Timeline && f.Relation == Foreign
 }
 
-// skipsTimeline reports whether a number is unused between this standby's timeline and the primary's. PostgreSQL
-// requests history files from an archive in sequence, and stops at the first missing one.
+// skipsTimeline reports whether the timeline numbers between this standby's timeline and the primary's timeline have a
+// gap. PostgreSQL requests history files from the archive in sequence and stops at the first missing file, so it would
+// not find the primary's timeline.
 func (f Facts) skipsTimeline() bool {
 	return slices.ContainsFunc(f.Group.Ancestry(f.LastGrant), func(g fsm.Grant) bool {
 		return g.Timeline > f.PG.Timeline && g.Timeline > g.Parent+1
 	})
 }
 
-// stalledAfter is how long replay may stand still while the archive has more.
+// stalledAfter is how long a standby's replay may make no progress, while the archive has newer WAL, before replay
+// counts as stalled.
 const stalledAfter = time.Minute
 
-// archiveFailure returns the condition that keeps WAL from an archive-only standby, or the zero Condition.
+// archiveFailure returns the condition that says why a standby which reads only the archive gets no WAL, or the zero
+// Condition.
 func (f Facts) archiveFailure() fsm.Condition {
 	switch {
 	case !f.PG.HasArchive:
@@ -157,8 +165,9 @@ func (f Facts) isDelayedAndReplaying() bool {
 		(f.PG.ReplayObstacle != "" || f.Conf.Upstream == "" && !f.PG.ReplayComplete)
 }
 
-// delayedStandbyConf returns the configuration of a delayed standby without an upstream. The standby opens without
-// having streamed if the primary has all of its WAL.
+// delayedStandbyConf returns the configuration of a standby with recovery_min_apply_delay that is still replaying its
+// local WAL and has no upstream server. If the primary has all of that WAL, the standby opens to clients without having
+// streamed.
 func (f Facts) delayedStandbyConf() Conf {
 	c := Conf{Phase: cmp.Or(f.Conf.Phase, Closed)}
 	if relation, _ := f.compareWALEnd(); relation == Follows {
@@ -167,12 +176,14 @@ func (f Facts) delayedStandbyConf() Conf {
 	return f.withClusterSettings(c)
 }
 
+// compareWALEnd compares the end of a delayed standby's WAL, replayed or not, with the primary's timeline history. It
+// returns the relation and the fork point.
 func (f Facts) compareWALEnd() (Relation, fsm.LSN) {
 	return CompareHistory(f.Group, f.PG.EndTimeline, f.PG.End, f.Local.LineageOf(f.PG.EndTimeline))
 }
 
-// unreplayedFork returns where a delayed standby's WAL leaves the primary's history. It returns 0 if the WAL does not,
-// or if replay has passed that point.
+// unreplayedFork returns the LSN at which a delayed standby's WAL diverges from the primary's history. It returns 0 if
+// the WAL does not diverge, or if replay has already passed that LSN.
 func (f Facts) unreplayedFork() fsm.LSN {
 	relation, fork := f.compareWALEnd()
 	if relation != Diverged || f.PG.LSN > fork {
@@ -181,7 +192,7 @@ func (f Facts) unreplayedFork() fsm.LSN {
 	return fork
 }
 
-// upstreamName names the server that a standby is set to stream from.
+// upstreamName returns the name of the node that this standby is configured to stream from.
 func (f Facts) upstreamName() string {
 	return f.State.Name(cmp.Or(f.Conf.Via, f.Group.Lease.Holder))
 }

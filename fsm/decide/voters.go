@@ -18,7 +18,7 @@ type RaftPeer struct {
 	NeverVoter   bool
 	Leader       bool          // The node is the leader.
 	Voter        bool          // The node is a voter at present.
-	SinceContact time.Duration // SinceContact is the age of its last answer. It is 0 for the leader.
+	SinceContact time.Duration // SinceContact is the time since the node last answered. It is 0 for the leader.
 	CaughtUp     bool          // The node has nearly the whole Raft log.
 }
 
@@ -29,7 +29,7 @@ func (p RaftPeer) isHealthy() bool { return p.Leader || p.SinceContact <= aliveW
 
 func (p RaftPeer) isArbiter() bool { return p.Group == fsm.NoGroup }
 
-// VoterOp is what happens to one node's vote.
+// VoterOp says whether a node is added to the Raft voters or demoted to a non-voter.
 type VoterOp int
 
 // These are the operations.
@@ -46,25 +46,28 @@ type VoterChange struct {
 	Reason fsm.Reason
 }
 
-// NextVoterChange returns the next single change of the Raft configuration. It aims at 1, 3 or 5 voters.
+// NextVoterChange returns the next single-server change of the Raft configuration, or the zero VoterChange. It aims at
+// 1, 3 or 5 voters.
 //
 // A voter that has been silent for deadAfter (0 means never) is replaced if a caught-up node is available. No group and
-// no zone gets a majority if that can be avoided. An arbiter votes if there is one, but arbiters stay in the minority,
-// because an arbiter that leads must transfer the leadership to a database node.
+// no zone gets a majority of the votes if that can be avoided. An arbiter, which is a node without PostgreSQL, votes if
+// there is one. Arbiters stay in the minority, because an arbiter that becomes leader must transfer the leadership to a
+// database node.
 //
-// A replacement is added first, and a voter is demoted only if the others have a healthy majority. Voters are changed
-// for no other reason.
+// A replacement is added before the old voter is demoted, and a voter is demoted only if the other voters have a
+// healthy majority. Voters are changed for no other reason.
 func NextVoterChange(peers []RaftPeer, deadAfter time.Duration) VoterChange {
-	e := newVoterPlanner(peers, deadAfter)
+	planner := newVoterPlanner(peers, deadAfter)
 	switch {
-	case len(e.voters) > e.wanted:
-		return e.demoteVoter()
-	case len(e.voters) < e.wanted:
-		return e.addVoter()
+	case len(planner.voters) > planner.wanted:
+		return planner.demoteVoter()
+	case len(planner.voters) < planner.wanted:
+		return planner.addVoter()
 	}
-	return e.replaceVoter()
+	return planner.replaceVoter()
 }
 
+// voterPlanner holds the current Raft voters, the nodes that could become voters, and the wanted number of voters.
 type voterPlanner struct {
 	deadAfter  time.Duration
 	voters     []RaftPeer
@@ -115,7 +118,8 @@ func maxVoters(peers []RaftPeer) int {
 	return min(len(peers), max(2*servers-1, 0))
 }
 
-// addVoter adds a voter only on the way to an odd number, because two voters tolerate no more failures than one.
+// addVoter returns the change that makes the best candidate a voter. It returns no change unless enough candidates
+// exist to reach an odd number of voters, because two voters tolerate no more failures than one.
 func (e voterPlanner) addVoter() VoterChange {
 	within := min(e.wanted, maxVoters(slices.Concat(e.voters, e.candidates)))
 	if within -= 1 - within%2; len(e.voters) >= within || !e.mayAddVoter() {
@@ -130,8 +134,8 @@ func (e voterPlanner) addVoter() VoterChange {
 	}
 }
 
-// replaceVoter adds the candidate that best corrects a serious flaw by replacing a voter. The next change demotes that
-// voter.
+// replaceVoter returns the change that adds a replacement for a voter, if a replacement corrects a serious flaw such as
+// a dead voter. The next change then demotes the surplus voter.
 func (e voterPlanner) replaceVoter() VoterChange {
 	if !e.mayAddVoter() {
 		return VoterChange{}
@@ -167,7 +171,8 @@ func (e voterPlanner) replacementReason(in, out RaftPeer) fsm.Reason {
 	return because("votes_spread")
 }
 
-// demoteVoter removes one surplus voter, unless the others would have no healthy majority.
+// demoteVoter returns the change that demotes one surplus voter. It returns no change if the remaining voters would
+// have no healthy majority.
 func (e voterPlanner) demoteVoter() VoterChange {
 	var rest []RaftPeer
 	var out RaftPeer
@@ -189,12 +194,14 @@ func (e voterPlanner) demoteVoter() VoterChange {
 	}
 }
 
-// compareForDemotion sorts the leader last, and the other peers by their silence, longest first.
+// compareForDemotion orders voters by which to demote first: the voter that has been silent longest comes first, and
+// the leader comes last.
 func compareForDemotion(a, b RaftPeer) int {
 	return cmp.Or(compareBool(!a.Leader, !b.Leader), cmp.Compare(b.SinceContact, a.SinceContact))
 }
 
-// mayAddVoter reports whether a configuration with one more candidate could be committed. All candidates are healthy.
+// mayAddVoter reports whether there is a candidate, and the voters together with that candidate would have a healthy
+// majority to commit the change. All candidates are healthy, so any candidate gives the same result.
 func (e voterPlanner) mayAddVoter() bool {
 	return len(e.candidates) > 0 && hasHealthyMajority(withPeer(e.voters, e.candidates[0]))
 }
@@ -209,12 +216,12 @@ func hasHealthyMajority(voters []RaftPeer) bool {
 	return healthy > len(voters)/2
 }
 
-// flaws rates a set of voters. The fields are ordered by severity, and lower values are better. The first five justify
-// a change of voters; the others only break ties.
+// flaws rates a set of Raft voters. The fields are ordered by severity, and lower values are better. The first five
+// fields are serious and justify a change of voters. The other fields only break ties.
 type flaws struct {
-	arbiters     int // arbiters is the number of their votes beyond a minority.
+	arbiters     int // arbiters is the number of arbiters' votes beyond a minority.
 	ineligible   int // ineligible counts the voters that are dead or tagged never_voter.
-	groupExcess  int // groupExcess and zoneExcess are like arbiters, for the largest group and zone.
+	groupExcess  int // groupExcess and zoneExcess are the votes of the largest group and zone beyond a minority.
 	zoneExcess   int
 	noArbiter    int // noArbiter is 1 if an arbiter is available, but none votes.
 	zoneSquares  int // zoneSquares and groupSquares are lowest for an even distribution.
@@ -250,7 +257,8 @@ func (e voterPlanner) rateVoters(voters []RaftPeer) flaws {
 	return f
 }
 
-// compareSerious compares only the flaws that justify a change of voters.
+// compareSerious compares two ratings by only the flaws that justify a change of voters. The result is negative if f is
+// better.
 func (f flaws) compareSerious(o flaws) int {
 	return cmp.Or(cmp.Compare(f.arbiters, o.arbiters), cmp.Compare(f.ineligible, o.ineligible),
 		cmp.Compare(f.groupExcess, o.groupExcess), cmp.Compare(f.zoneExcess, o.zoneExcess),
@@ -274,8 +282,8 @@ func KeepsMajorityWithout(peers []RaftPeer, id fsm.NodeID) bool {
 		func(p RaftPeer) bool { return !p.Voter || p.ID == id }))
 }
 
-// ChooseNextLeader returns the target of a leadership transfer: the healthy, caught-up voter that answered last. It
-// excludes arbiters and nodes tagged never_voter.
+// ChooseNextLeader returns the target of a Raft leadership transfer: the healthy, caught-up voter that answered most
+// recently. It excludes arbiters and nodes tagged never_voter. The boolean is false if no voter qualifies.
 func ChooseNextLeader(peers []RaftPeer) (RaftPeer, bool) {
 	fit := slices.DeleteFunc(slices.Clone(peers), func(p RaftPeer) bool {
 		return !p.Voter || p.Leader || p.NeverVoter || p.isArbiter() || !p.CaughtUp || !p.isHealthy()

@@ -6,8 +6,8 @@ import (
 	"matriarch/fsm"
 )
 
-// describeLoss explains why a member may be missing commits that it once confirmed. The result is zero if there is no
-// sign of a loss. An answer with such a loss proves nothing (decision 80).
+// describeLoss explains why a member may have lost WAL that it once acknowledged. The result is zero if there is no
+// sign of a loss. A member with such a loss does not count towards an election's quorum (decision 80).
 func (r Recruit) describeLoss(s *fsm.State, g fsm.Group) fsm.Reason {
 	reported := s.Nodes[r.Node].Report.Flushed
 	if fork := g.UpToLastPromotion().ForkPoint(reported.Timeline); fork != 0 {
@@ -26,14 +26,17 @@ func (r Recruit) describeLoss(s *fsm.State, g fsm.Group) fsm.Reason {
 	return fsm.Reason{}
 }
 
-// HasLostWAL reports whether a member may be missing commits that it once confirmed.
+// HasLostWAL reports whether a member may have lost WAL that it once acknowledged. The signs are a data directory that
+// was replaced by an older copy, damaged WAL, and WAL that ends before the member's reported flush position.
 func (r Recruit) HasLostWAL(s *fsm.State, g fsm.Group) bool { return !r.describeLoss(s, g).IsZero() }
 
-// checkQuorum is Sufficient for the given witnesses of this election.
+// checkQuorum reports whether the recruited members together certainly have every acknowledged commit, and otherwise
+// says which members are missing. The argument hasShutdownCheckpoint says that one of them has the last primary's
+// shutdown checkpoint.
 //
-// A winner may discover the damage to its WAL only during replay, and then releases the lease without a promotion.
-// That holder accepted no writes, so the previous holder counts as the last primary.
-func (f GroupFacts) checkQuorum(witnesses []fsm.NodeID, atEnd bool) (bool, fsm.Reason) {
+// An elected member may discover damage to its WAL only during replay, and then releases the lease without a promotion.
+// Such a holder accepted no writes, so the previous holder counts as the last primary.
+func (f GroupFacts) checkQuorum(recruited []fsm.NodeID, hasShutdownCheckpoint bool) (bool, fsm.Reason) {
 	g := f.Group
 	for i := len(g.Grants) - 1; i > 0 && g.Grants[i].Timeline == 0; i-- {
 		isDamagedHolder := func(r Recruit) bool { return r.Node == g.Grants[i].Holder && r.HasLostWAL(f.State, g) }
@@ -42,5 +45,5 @@ func (f GroupFacts) checkQuorum(witnesses []fsm.NodeID, atEnd bool) (bool, fsm.R
 		}
 		g.LastHolder = g.Grants[i-1].Holder
 	}
-	return CheckElectionQuorum(f.State, g, f.State.MemberIDs(g.ID), witnesses, atEnd)
+	return CheckElectionQuorum(f.State, g, f.State.MemberIDs(g.ID), recruited, hasShutdownCheckpoint)
 }

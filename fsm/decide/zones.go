@@ -6,8 +6,8 @@ import (
 	"matriarch/fsm"
 )
 
-// InPrimaryZone reports whether the setting synchronous_zone_preference ranks a standby behind those in other zones.
-// A standby without a zone is not known to be elsewhere, so it counts as being in the primary's zone.
+// InPrimaryZone reports whether a standby is in the primary's zone while synchronous_zone_preference prefers other
+// zones. A standby without a zone is not known to be elsewhere, so it counts as being in the primary's zone.
 func InPrimaryZone(s *fsm.State, primary fsm.NodeID, standby fsm.Node) bool {
 	zone := s.Nodes[primary].Zone
 	return s.Cluster.Settings.SyncZone == ZoneOther && zone != "" && (standby.Zone == zone || standby.Zone == "")
@@ -16,22 +16,23 @@ func InPrimaryZone(s *fsm.State, primary fsm.NodeID, standby fsm.Node) bool {
 // ZoneRiskCause says why the loss of a zone would leave a group without a primary.
 type ZoneRiskCause int
 
-// The causes.
+// These are the causes.
 const (
-	ZoneHasRaftQuorum   ZoneRiskCause = iota // the voters outside the zone are no majority; this concerns all groups
-	ZoneHasAllEligible                       // no member outside the primary's zone may be promoted
-	ZoneHasSyncStandbys                      // standbys in the primary's zone are enough to acknowledge a commit
+	ZoneHasRaftQuorum   ZoneRiskCause = iota // The Raft voters outside the zone are no majority.
+	ZoneHasAllEligible                       // No member outside the primary's zone may be promoted.
+	ZoneHasSyncStandbys                      // The standbys in the primary's zone can acknowledge a commit alone.
 )
 
 // ZoneRisk is a zone whose loss would leave a group without a primary.
 type ZoneRisk struct {
 	Zone  string
-	Group fsm.GroupID // fsm.NoGroup: every group
+	Group fsm.GroupID // Group is fsm.NoGroup if the risk affects every group.
 	Cause ZoneRiskCause
 }
 
-// ZoneRisks lists the risks under the current voters, primaries and synchronous sets. A cluster with fewer than two
-// named zones has none, because it was not laid out to survive the loss of one.
+// ZoneRisks returns the zones whose loss would leave a group without a primary, given the current Raft voters,
+// primaries and synchronous standby sets. It returns nil for a cluster with fewer than two named zones, which is not
+// meant to survive the loss of a zone.
 func ZoneRisks(s *fsm.State, voters []fsm.NodeID) (risks []ZoneRisk) {
 	var zones []string
 	for _, n := range s.Nodes {
@@ -57,7 +58,8 @@ func ZoneRisks(s *fsm.State, voters []fsm.NodeID) (risks []ZoneRisk) {
 	return risks
 }
 
-// primaryZoneRisk checks whether the members outside the primary's zone could elect a primary.
+// primaryZoneRisk reports whether the loss of the primary's zone would leave the group unable to elect a primary, and
+// returns that risk.
 func primaryZoneRisk(s *fsm.State, g fsm.Group) (ZoneRisk, bool) {
 	primary, open := s.Primary(g.ID)
 	if !open || g.Retired || primary.Zone == "" {
