@@ -14,7 +14,6 @@ type AuditKind string
 // These requests are recorded in the history.
 const (
 	AuditRestart            AuditKind = "restart"
-	AuditNodeRestart        AuditKind = "node_restart" // The web page has restarted a standby.
 	AuditReinit             AuditKind = "reinit"
 	AuditReload             AuditKind = "reload"
 	AuditLeaderTransfer     AuditKind = "leader_transfer"

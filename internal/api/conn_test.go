@@ -121,7 +121,7 @@ func TestHangingUpStopsNothing(t *testing.T) {
 	r.TLS = &tls.ConnectionState{}
 	r.Header.Set("Authorization", basicAdmin)
 	s.Handler().ServeHTTP(httptest.NewRecorder(), r)
-	if len(w.commands) != 2 {
+	if len(w.commands) != 3 { // The group's settings, the history entry, and the cluster's settings.
 		t.Errorf("carried out: %v", w.commands)
 	}
 }

@@ -24,15 +24,25 @@ type FailoverOptions struct {
 	AwaitElection bool
 }
 
+// Validate returns an OptionError for options that no cluster would accept.
+func (o FailoverOptions) Validate() error {
+	switch {
+	case o.Trust && o.Candidate == "":
+		return BadOptionf("--trust needs --candidate: name the node whose data to trust")
+	case o.AcceptLoss && (o.Candidate == "" || o.Trust):
+		return BadOptionf("--accept-data-loss needs --candidate, and excludes --trust")
+	}
+	return nil
+}
+
 // PlanFailover prepares a failover of a group. It refuses to stop a healthy primary if no standby can take over.
 func (r *Runner) PlanFailover(
 	ctx context.Context, st view.Status, g fsm.Group, o FailoverOptions,
 ) (p *OperationPlan, err error) {
+	if err := o.Validate(); err != nil {
+		return nil, err
+	}
 	switch {
-	case o.Trust && o.Candidate == "":
-		err = BadOptionf("--trust needs --candidate: name the node whose data to trust")
-	case o.AcceptLoss && (o.Candidate == "" || o.Trust):
-		err = BadOptionf("--accept-data-loss needs --candidate, and excludes --trust")
 	case !g.HasHolder():
 	case o.Candidate == "": // Without a candidate, the primary would win the election again.
 		o.Candidate, err = r.chooseStandby(ctx, g)

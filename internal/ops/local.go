@@ -2,10 +2,12 @@ package ops
 
 import (
 	"context"
+	"fmt"
 	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/authz"
 	"matriarch/internal/poll"
 	"matriarch/internal/view"
 	"matriarch/transport/rpc"
@@ -22,6 +24,7 @@ var localTimeouts = map[string]time.Duration{
 // permissions of an admin, so Local checks the caller's permissions with Authorize.
 type Local struct {
 	Node admin.Node
+	By   fsm.Author // By is the author under which requests are recorded in the history.
 	// Authorize returns an error unless the HTTP caller may make the RPC. Before a Raft command is submitted, Authorize
 	// receives it as the request of the RPC admin.CheckPermission.
 	Authorize func(ctx context.Context, to fsm.Node, m *rpc.Method, req any) error
@@ -34,6 +37,18 @@ type Local struct {
 func (l Local) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp any) error {
 	if err := l.Authorize(ctx, to, m, req); err != nil {
 		return err
+	}
+	if rule := m.Rules[len(m.Rules)-1]; rule.Audit != "" { // The last rule covers every form of the call.
+		entry := fsm.RecordRequest{What: rule.Audit}
+		if rule.AuditNamesNode {
+			entry.Node = to.ID
+		}
+		if entry.Node == rpc.Nearest.ID {
+			entry.Node = l.Node.Status(ctx).Node
+		}
+		if err := l.record(ctx, entry); err != nil {
+			return err
+		}
 	}
 	if timeout, ok := localTimeouts[m.Name]; ok {
 		var cancel context.CancelFunc
@@ -67,7 +82,27 @@ func (l Local) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, admin.Submit.Timeout)
 	defer cancel()
+	rule, err := authz.CheckCommand(rpc.Request{Caller: rpc.Admin, State: l.Node.Status(ctx).State}, c)
+	if err == nil {
+		err = l.record(ctx, fsm.RecordRequest{What: rule.Audit, Subject: rule.AuditSubject})
+	}
+	if err != nil {
+		return fsm.Result{}, err
+	}
 	return admin.CheckAndSubmit(ctx, l.Node, c)
+}
+
+// record adds a request to the history before it is carried out, as a node does for a user's command line. It does
+// nothing for a request that the permission table does not audit.
+func (l Local) record(ctx context.Context, entry fsm.RecordRequest) error {
+	if entry.What == "" {
+		return nil
+	}
+	entry.By = l.By
+	if err := AsError(l.Node.Submit(ctx, entry)); err != nil {
+		return fmt.Errorf("nothing was done: write the history: %w", err)
+	}
+	return nil
 }
 
 // localApplyTimeout is how long an HTTP answer waits until its node has applied the requested change.

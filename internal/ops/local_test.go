@@ -3,10 +3,13 @@ package ops
 import (
 	"context"
 	"errors"
+	"reflect"
 	"testing"
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
+	"matriarch/internal/view"
+	"matriarch/test/harness/viewtest"
 	"matriarch/transport/rpc"
 )
 
@@ -19,5 +22,42 @@ func TestLocalAuthorizesEverything(t *testing.T) {
 	}
 	if _, err := l.Submit(t.Context(), fsm.NodeRemove{Node: "a"}); !errors.Is(err, denied) {
 		t.Errorf("command: %v", err)
+	}
+}
+
+// recordingNode accepts every command and call, and lists them in order.
+type recordingNode struct {
+	admin.Node
+	events []any
+}
+
+func (n *recordingNode) Status(context.Context) view.Status { return viewtest.Status(viewtest.Coord2) }
+
+func (n *recordingNode) Submit(_ context.Context, c fsm.Command) (fsm.Result, error) {
+	n.events = append(n.events, c)
+	return fsm.Result{OK: true}, nil
+}
+
+func (n *recordingNode) Send(_ context.Context, _ fsm.Node, m *rpc.Method, _, _ any) error {
+	if m.Name != admin.CheckPermission.Name {
+		n.events = append(n.events, m.Name)
+	}
+	return nil
+}
+
+func TestLocalRecordsRequestsBeforeItMakesThem(t *testing.T) {
+	node, by := &recordingNode{}, fsm.Author{Kind: fsm.AuthorREST, Host: "10.0.0.9"}
+	l := Local{Node: node, By: by, Authorize: func(context.Context, fsm.Node, *rpc.Method, any) error { return nil }}
+	drop := fsm.SlotDrop{Name: "cdc"}
+	_, statusErr := admin.Status.Send(t.Context(), l, rpc.Nearest, rpc.None{})
+	_, restartErr := admin.RestartStandby.Send(t.Context(), l, rpc.Nearest, rpc.None{})
+	_, dropErr := l.Submit(t.Context(), drop)
+	want := []any{
+		admin.Status.Name,
+		fsm.RecordRequest{What: fsm.AuditRestart, Node: viewtest.Coord2, By: by}, admin.RestartStandby.Name,
+		fsm.RecordRequest{What: fsm.AuditSlotDrop, By: by}, drop,
+	}
+	if err := errors.Join(statusErr, restartErr, dropErr); err != nil || !reflect.DeepEqual(node.events, want) {
+		t.Errorf("got %+v and error %v, want %+v", node.events, err, want)
 	}
 }

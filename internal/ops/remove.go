@@ -16,7 +16,7 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// drainTimeout is how long the removal of a standby waits for the standby to leave the synchronous standby set.
+// drainTimeout is how long a removal waits for the node to leave the synchronous standby set, or to give up its vote.
 const drainTimeout = 30 * time.Second
 
 // RemovalOptions describes the removal of a node.
@@ -36,6 +36,9 @@ func (r *Runner) PlanRemoval(ctx context.Context, st view.Status, o RemovalOptio
 	err := checkMajority(ctx, r, st, o.Node)
 	if err == nil && !o.Node.IsArbiter() {
 		err = r.checkGroupWithout(ctx, st.State, o.Node)
+	}
+	if err == nil {
+		err = r.checkWithRetries(ctx, st, func(st view.Status) error { return checkSuccessorVoter(st, o.Node) })
 	}
 	if err != nil {
 		return nil, err
@@ -79,6 +82,32 @@ func checkMajority(ctx context.Context, r *Runner, st view.Status, n fsm.Node) e
 			"first bring back %s, or take it out with 'matriarch remove'",
 			n.Name, len(voters), strings.Join(absent, ", "))
 	})
+}
+
+// isEssentialVoter reports whether Raft has no majority without the node's vote. The other nodes refuse the connections
+// of a removed node, so such a voter must give up its vote before its removal.
+func isEssentialVoter(st view.Status, id fsm.NodeID) bool {
+	voters := 0
+	for _, suffrage := range st.Raft.Suffrage {
+		if suffrage == "voter" {
+			voters++
+		}
+	}
+	return st.Raft.Suffrage[id] == "voter" && voters < 3
+}
+
+// checkSuccessorVoter refuses to remove an essential voter if no running database node can take over its vote.
+func checkSuccessorVoter(st view.Status, n fsm.Node) error {
+	if !isEssentialVoter(st, n.ID) {
+		return nil
+	}
+	for id, other := range st.State.Nodes {
+		if _, isSilent := st.Silence(id); id != n.ID && !isSilent && !other.IsArbiter() && !other.Tags.NeverVoter {
+			return nil
+		}
+	}
+	return Refusef("%s is needed as a Raft voter, and no other node can take over its vote: first start a database "+
+		"node that is not tagged never_voter", n.Name)
 }
 
 // hasRaftLeader asks a voter whether it is in contact with a Raft leader. The voter is asked directly, because the
@@ -132,9 +161,9 @@ func countSyncCandidates(s *fsm.State, g fsm.Group, excludedID fsm.NodeID) (n in
 	return n
 }
 
-// Run removes the node from the cluster. If the node is a synchronous standby, Run first gives it the tag nosync, and
-// waits until the primary has taken it out of the synchronous standby set. After an error Run removes the tag again,
-// even if ctx has ended.
+// Run removes the node from the cluster. It first tags the node and waits for the effect: nosync takes the node out of
+// the synchronous standby set, and never_voter moves an essential Raft vote to another node. After an error Run
+// restores the tags, even if ctx has ended.
 func (p *RemovalPlan) Run(ctx context.Context) (err error) {
 	r, n := p.r, p.node
 	st, err := readCluster(ctx, r)
@@ -143,24 +172,30 @@ func (p *RemovalPlan) Run(ctx context.Context) (err error) {
 	}
 	// Without a primary, the synchronous standby set cannot change. The state machine then refuses the removal, and
 	// gives the reason.
-	if g := st.State.Groups[n.Group]; g.Sync.Has(n.ID) && g.HasHolder() {
-		if !n.Tags.NoSync {
-			tagged := n
-			tagged.Tags.NoSync = true
-			if err := r.Submit(ctx, fsm.NodePut{Node: tagged}); err != nil {
-				return err
+	g := st.State.Groups[n.Group]
+	mustLeaveSyncSet, mustGiveUpVote := g.Sync.Has(n.ID) && g.HasHolder(), isEssentialVoter(st, n.ID)
+	tagged := n
+	tagged.Tags.NoSync = n.Tags.NoSync || mustLeaveSyncSet
+	tagged.Tags.NeverVoter = n.Tags.NeverVoter || mustGiveUpVote
+	if tagged.Tags.NoSync != n.Tags.NoSync || tagged.Tags.NeverVoter != n.Tags.NeverVoter {
+		if err := r.Submit(ctx, fsm.NodePut{Node: tagged}); err != nil {
+			return err
+		}
+		defer func() {
+			if err != nil {
+				err = errors.Join(err, r.Submit(context.WithoutCancel(ctx), fsm.NodePut{Node: n}))
 			}
-			defer func() {
-				if err != nil {
-					err = errors.Join(err, r.Submit(context.WithoutCancel(ctx), fsm.NodePut{Node: n}))
-				}
-			}()
-		}
-		hasLeft := func(st view.Status) bool { return !st.State.Groups[g.ID].Sync.Has(n.ID) }
-		if r.awaitCluster(ctx, drainTimeout, hasLeft) != nil {
-			return fmt.Errorf("%s is still in the synchronous set of group %d after %s: "+
-				"see 'matriarch explain --group %[2]d'", n.Name, g.ID, drainTimeout)
-		}
+		}()
+	}
+	hasLeft := func(st view.Status) bool { return !st.State.Groups[g.ID].Sync.Has(n.ID) }
+	if mustLeaveSyncSet && r.awaitCluster(ctx, drainTimeout, hasLeft) != nil {
+		return fmt.Errorf("%s is still in the synchronous set of group %d after %s: "+
+			"see 'matriarch explain --group %[2]d'", n.Name, g.ID, drainTimeout)
+	}
+	hasGivenUpVote := func(st view.Status) bool { return st.Raft.Leader != "" && !isEssentialVoter(st, n.ID) }
+	if mustGiveUpVote && r.awaitCluster(ctx, drainTimeout, hasGivenUpVote) != nil {
+		return fmt.Errorf("%s is still needed as a Raft voter after %s, because no other node has taken over its "+
+			"vote: see 'matriarch status'", n.Name, drainTimeout)
 	}
 	// A voter may have failed while the operator was reading the question, or while the synchronous set changed.
 	if st, err = readCluster(ctx, r); err == nil {
@@ -168,6 +203,9 @@ func (p *RemovalPlan) Run(ctx context.Context) (err error) {
 	}
 	if err != nil {
 		return err
+	}
+	if isEssentialVoter(st, n.ID) {
+		return Refusef("the Raft voters have changed, and %s is now needed as one: repeat the command", n.Name)
 	}
 	return r.Submit(ctx, fsm.NodeRemove{Node: n.ID})
 }

@@ -3,6 +3,7 @@ package ops
 import (
 	"context"
 	"errors"
+	"slices"
 	"testing"
 	"testing/synctest"
 
@@ -67,6 +68,45 @@ func TestRemovalKeepsMajority(t *testing.T) {
 			err := (&RemovalPlan{&Runner{Client: client}, st.State.Nodes[removed]}).Run(t.Context())
 			if (err == nil) != tc.isAllowed || (len(client.submitted) > 0) != tc.isAllowed {
 				t.Errorf("%s: submitted %v, error %v", name, client.submitted, err)
+			}
+		})
+	}
+}
+
+func TestOnlyVoterIsNotRemovedWithItsVote(t *testing.T) {
+	const voter = viewtest.Coord2
+	for name, tc := range map[string]struct {
+		othersMayVote bool
+		wantTags      []bool // never_voter, for each submitted command
+	}{
+		"no node may take over":  {false, nil},
+		"the vote does not move": {true, []bool{true, false}},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			st := viewtest.Status(viewtest.Coord1)
+			st.Raft.Suffrage = map[fsm.NodeID]string{voter: "voter"}
+			coordinator := st.State.Groups[0]
+			coordinator.Sync.Sets = nil
+			st.State.Groups[0] = coordinator
+			for id, n := range st.State.Nodes {
+				n.Tags.NeverVoter = id != voter && !tc.othersMayVote
+				st.State.Nodes[id] = n
+			}
+			client := &votersClient{status: st}
+			plan, err := (&Runner{Client: client}).PlanRemoval(t.Context(), st, RemovalOptions{st.State.Nodes[voter]})
+			if err == nil {
+				err = plan.Run(t.Context())
+			}
+			var tags []bool
+			for _, command := range client.submitted {
+				put, isTagChange := command.(fsm.NodePut)
+				if !isTagChange {
+					t.Fatalf("%s: submitted %#v", name, command)
+				}
+				tags = append(tags, put.Node.Tags.NeverVoter)
+			}
+			if err == nil || !slices.Equal(tags, tc.wantTags) {
+				t.Errorf("%s: never_voter was set to %v, error %v", name, tags, err)
 			}
 		})
 	}

@@ -191,7 +191,6 @@ func (a *actionPlan) restart(ctx context.Context) error {
 		a.addEffect("Commits need this standby, and wait %s.", either(a.g.Strict, "until it is back",
 			"for up to "+a.state.Cluster.Settings.DegradeAfter.String()))
 	}
-	a.audit = fsm.RecordRequest{Node: n.ID, What: fsm.AuditNodeRestart}
 	restart, err := a.runner.PlanRestart(ctx, a.state, ops.RestartOptions{
 		Groups: []fsm.GroupID{n.Group}, Node: n.ID, RequireHealthy: true, NoWait: true,
 	})
@@ -208,7 +207,6 @@ func (a *actionPlan) stopRebalance(ctx context.Context) error {
 		a.subject += fmt.Sprintf("%q %d ", database, jobs[database])
 		a.addEffect("Job %d in %s is cancelled. Shards that have moved stay where they are.", jobs[database], database)
 	}
-	a.audit = fsm.RecordRequest{What: fsm.AuditCitusStop}
 	a.run = func(ctx context.Context) error { return citusops.StopRebalance(ctx, a.runner, citusops.MoveOptions{}) }
 	return cmp.Or(err, either(len(a.Effects) == 0, errors.New("no rebalance is running"), nil))
 }

@@ -42,7 +42,6 @@ type actionPlan struct {
 	subject string                      // identifies the operation or the Citus jobs that the action cancels
 	options url.Values                  // the form's values, plus those that the dry run chose
 	cmd     fsm.Command                 // the Raft command; nil if the action only makes an RPC
-	audit   fsm.RecordRequest           // the history entry for an action without a Raft command
 	run     func(context.Context) error // executes the action; if nil, cmd is submitted
 }
 
@@ -118,9 +117,9 @@ func (p *pageData) buildPlan(ctx context.Context, options url.Values, reason str
 		}
 		return err
 	}
+	by := fsm.Author{Kind: fsm.AuthorPage, Name: p.Who.Name, Host: clientHost(p.r), Comment: reason}
 	a.runner = &ops.Runner{
-		Client: ops.Local{Node: p.s.cfg.Source, Authorize: authorize}, Now: p.s.now,
-		By: fsm.Author{Kind: fsm.AuthorPage, Name: p.Who.Name, Host: clientHost(p.r), Comment: reason},
+		Client: ops.Local{Node: p.s.cfg.Source, By: by, Authorize: authorize}, By: by, Now: p.s.now,
 	}
 	if err := actions[p.r.PathValue("action")](a, ctx); err != nil || a.cmd == nil {
 		return a, err
@@ -128,17 +127,10 @@ func (p *pageData) buildPlan(ctx context.Context, options url.Values, reason str
 	return a, a.runner.CheckCommands(ctx, a.st, a.cmd)
 }
 
-// execute runs the action. For an action without a Raft command it first adds an audit entry to the history. The node
-// submits that entry with its own permissions, because users may not submit audit entries.
+// execute runs the action. The runner records it in the history.
 func (a *actionPlan) execute(ctx context.Context) error {
 	if a.run == nil {
 		return a.runner.Submit(ctx, a.cmd)
-	}
-	if a.cmd == nil {
-		a.audit.By = a.runner.By
-		if err := ops.AsError(a.s.cfg.Source.Submit(ctx, a.audit)); err != nil {
-			return err
-		}
 	}
 	return a.run(ctx)
 }

@@ -107,7 +107,6 @@ var eventWording = map[fsm.EventKind]struct{ label, text string }{
 // auditWording holds the message template for each kind of audited user request.
 var auditWording = map[fsm.AuditKind]string{
 	fsm.AuditRestart:            "restart",
-	fsm.AuditNodeRestart:        "restart of {node}",
 	fsm.AuditReinit:             "reinit",
 	fsm.AuditReload:             "reload",
 	fsm.AuditLeaderTransfer:     "transfer of Raft's leadership",

@@ -153,3 +153,27 @@ func remove(t *testing.T, c *cluster.Cluster, group0 []*cluster.Node, from *clus
 		return nil
 	})
 }
+
+// A cluster of two nodes has one Raft voter. If that is the standby, its vote must move before it is removed.
+func TestRemoveOnlyVoter(t *testing.T) {
+	t.Parallel()
+	c := cluster.New(t)
+	c.Bootstrap("n1")
+	c.Join(0, "n2")
+	c.WaitHealthy()
+	voter := c.Leader()
+	if c.WaitPrimary(0) == voter {
+		ok(t, voter.CLI("switchover", "--yes"))
+		c.WaitHealthy()
+	}
+	primary := c.WaitPrimary(0)
+	if st := c.Status(); voter == primary || st.Raft.Suffrage[primary.ID()] == "voter" {
+		t.Fatalf("the standby is not the only voter: %v", st.Raft.Suffrage)
+	}
+	ok(t, primary.CLI("remove", voter.Name, "--yes"))
+	if code := voter.WaitExit(); code != 0 {
+		t.Errorf("the removed node exited with code %d", code)
+	}
+	ok(t, primary.CLI("config", "set", "degrade_after=4s")) // This change needs a Raft leader.
+	primary.Exec("postgres", "CREATE TABLE written_alone ()")
+}

@@ -100,12 +100,16 @@ type createdToken struct {
 }
 
 func createToken(c *cli.Context, f *cmdutil.Factory) error {
-	ttl, uses := c.Duration("ttl"), c.Int("uses")
+	uses := c.Int("uses")
+	o := credentials.TokenOptions{TTL: c.Duration("ttl"), Uses: uses}
+	if err := o.Validate(); err != nil {
+		return f.PrefixError(err)
+	}
 	st, err := f.NearestStatus(c.Context)
 	if err != nil {
 		return err
 	}
-	token, err := credentials.CreateJoinToken(c.Context, f.Ops, st, credentials.TokenOptions{TTL: ttl, Uses: uses})
+	token, err := credentials.CreateJoinToken(c.Context, f.Ops, st, o)
 	if err != nil {
 		return f.PrefixError(err)
 	}

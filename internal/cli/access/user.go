@@ -88,11 +88,14 @@ func addUser(c *cli.Context, f *cmdutil.Factory) error {
 		}
 		u.Expires = f.Now().UTC().Truncate(time.Second).Add(d)
 	}
+	o := credentials.UserOptions{User: u, KeepExpiry: lifetime == ""}
+	if err := o.Validate(); err != nil {
+		return f.PrefixError(err)
+	}
 	st, err := f.NearestStatus(c.Context)
 	if err != nil {
 		return err
 	}
-	o := credentials.UserOptions{User: u, KeepExpiry: lifetime == ""}
 	token, err := credentials.AddUser(c.Context, f.Ops, st, o)
 	if ended, ok := errors.AsType[credentials.AccessEndedError](err); ok {
 		return cmdutil.Usagef("the access of %s ended at %s: say with --for how long the new one lasts, "+

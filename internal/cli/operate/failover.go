@@ -31,7 +31,17 @@ func failoverCommand(f *cmdutil.Factory) *cli.Command {
 			cmdutil.DurationFlag("wait", "how long to follow what happens", time.Minute),
 			cmdutil.YesFlag(),
 		},
+		Before: func(c *cli.Context) error {
+			return f.PrefixError(readFailoverFlags(c, fsm.NodeID(c.String("candidate"))).Validate())
+		},
 		Action: groupAction(f, failover),
+	}
+}
+
+func readFailoverFlags(c *cli.Context, candidate fsm.NodeID) ops.FailoverOptions {
+	return ops.FailoverOptions{
+		Candidate: candidate, Trust: c.Bool("trust"), AcceptLoss: c.Bool("accept-data-loss"),
+		Timeout: c.Duration("wait"),
 	}
 }
 
@@ -40,9 +50,7 @@ func failover(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.Group) e
 	if err != nil {
 		return err
 	}
-	plan, err := f.Ops.PlanFailover(c.Context, st, g, ops.FailoverOptions{
-		Candidate: to.ID, Trust: c.Bool("trust"), AcceptLoss: c.Bool("accept-data-loss"), Timeout: c.Duration("wait"),
-	})
+	plan, err := f.Ops.PlanFailover(c.Context, st, g, readFailoverFlags(c, to.ID))
 	if err != nil {
 		return err
 	}

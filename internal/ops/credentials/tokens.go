@@ -61,11 +61,19 @@ func issueToken(ctx context.Context, r *ops.Runner, st view.Status, o TokenOptio
 	return NewToken(st.State.Cluster.ID, keys.Report.Signing, n.Peer, r.Now(), o)
 }
 
+// Validate returns an OptionError for options that no cluster would accept.
+func (o TokenOptions) Validate() error {
+	if o.TTL < time.Minute || o.TTL > 365*24*time.Hour || o.Uses < 1 || o.Uses > 10000 {
+		return ops.BadOptionf("ttl %s and uses %d: from 1m to a year, from 1 to 10000", o.TTL, o.Uses)
+	}
+	return nil
+}
+
 // CreateJoinToken generates a join token, and stores its hash in the cluster. The joining node will contact the node
 // that reported the status st.
 func CreateJoinToken(ctx context.Context, r *ops.Runner, st view.Status, o TokenOptions) (IssuedToken, error) {
-	if o.TTL < time.Minute || o.TTL > 365*24*time.Hour || o.Uses < 1 || o.Uses > 10000 {
-		return IssuedToken{}, ops.BadOptionf("ttl %s and uses %d: from 1m to a year, from 1 to 10000", o.TTL, o.Uses)
+	if err := o.Validate(); err != nil {
+		return IssuedToken{}, err
 	}
 	token, err := issueToken(ctx, r, st, o)
 	if err == nil {
@@ -89,12 +97,20 @@ type AccessEndedError struct{ At time.Time }
 
 func (AccessEndedError) Error() string { return "the user's access has ended" }
 
+// Validate returns an OptionError for options that no cluster would accept.
+func (o UserOptions) Validate() error {
+	if !slices.Contains(fsm.Roles(), o.User.Role) {
+		return ops.BadOptionf("--role %q: use viewer, operator or admin", o.User.Role)
+	}
+	return nil
+}
+
 // AddUser adds a user, or issues a new login token for an existing user. The login will contact the node that reported
 // nodeStatus.
 func AddUser(ctx context.Context, r *ops.Runner, nodeStatus view.Status, o UserOptions) (IssuedToken, error) {
 	u := o.User
-	if !slices.Contains(fsm.Roles(), u.Role) {
-		return IssuedToken{}, ops.BadOptionf("--role %q: use viewer, operator or admin", u.Role)
+	if err := o.Validate(); err != nil {
+		return IssuedToken{}, err
 	}
 	if o.KeepExpiry {
 		st, err := r.Client.Cluster(ctx)
