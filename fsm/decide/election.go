@@ -222,8 +222,8 @@ func (f GroupFacts) isFailoverOff() bool { return f.Group.AutoFailoverOff && f.G
 
 // isAlive reports whether the Raft leader has received a keepalive from the node within AliveWithin.
 func (f GroupFacts) isAlive(id fsm.NodeID) bool {
-	ago, heard := f.SinceKeepalive[id]
-	return heard && ago < AliveWithin
+	ago, seen := f.SinceKeepalive[id]
+	return seen && ago < AliveWithin
 }
 
 // outageLimit returns how long a switchover or restart may leave the group without a primary before the operation is

@@ -104,7 +104,7 @@ type PledgeView struct {
 	// SinceLeaderContact is the time since the last contact with a Raft leader. It is negative if no leader is known.
 	SinceLeaderContact time.Duration
 	Local              Local
-	Sentinel           Sentinel // Sentinel must be queried after the member has blocked new promotions.
+	Sentinel           Sentinel // Sentinel must be freshly queried, so that it shows an earlier promotion.
 	Promoting          bool     // A promotion is under way.
 	Request            PledgeRequest
 }

@@ -79,8 +79,8 @@ type (
 	// RecordTimeline creates the members' replication slots, and then records the promotion's new timeline in the Raft
 	// log.
 	RecordTimeline struct{ Epoch fsm.Epoch }
-	// ConfirmSync makes a synchronous commit, waits until SyncSet has flushed all earlier WAL, and then confirms the
-	// set in the Raft log.
+	// ConfirmSync applies Conf, waits until the standbys of SyncSet have flushed all earlier WAL, and then confirms the
+	// set in the Raft log. A new primary also makes its first synchronous commit before the confirmation.
 	ConfirmSync struct {
 		Epoch   fsm.Epoch
 		SyncSet fsm.SyncSet

@@ -110,7 +110,7 @@ var electionRules = []ClusterRule{
 		"C220", "held", "",
 		func(f GroupFacts) bool { return f.Group.HasHolder() && !f.Group.Lease.Early },
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
-			if _, heard := f.SinceKeepalive[f.Group.Lease.Holder]; !heard {
+			if _, seen := f.SinceKeepalive[f.Group.Lease.Holder]; !seen {
 				return nil, because("holder_not_heard", f.holderName(), f.Group.Epoch, round(f.LeadingFor))
 			}
 			return nil, because("holder_heard", f.holderName(), f.Group.Epoch,
@@ -261,19 +261,19 @@ var electionRules = []ClusterRule{
 // earlier keeps that right until it has been silent for reclaimAfter. Then the oldest live member is chosen. The result
 // is empty if no member qualifies yet.
 func (f GroupFacts) chooseInitialiser() fsm.NodeID {
-	silent, heard := f.SinceKeepalive[f.Group.ClaimedBy]
-	if !heard {
+	silent, seen := f.SinceKeepalive[f.Group.ClaimedBy]
+	if !seen {
 		silent = f.LeadingFor
 	}
 	if _, member := f.State.Nodes[f.Group.ClaimedBy]; member && silent < reclaimAfter {
 		return f.Group.ClaimedBy
 	}
 	for _, n := range f.Members {
-		switch _, heard := f.SinceKeepalive[n.ID]; {
+		switch _, seen := f.SinceKeepalive[n.ID]; {
 		case n.Postgres == "":
 		case f.isAlive(n.ID):
 			return n.ID
-		case !heard && f.LeadingFor < firstHostWait:
+		case !seen && f.LeadingFor < firstHostWait:
 			return "" // The oldest member should initialise the group, and may still be starting.
 		}
 	}

@@ -130,7 +130,7 @@ func TestMembersBecomeEligibleOnlyUnderLeaderRenewedLease(t *testing.T) {
 // This file models the protocol of docs/adr/0027-failsafe.md. The model has a group of three, a fourth node that joins,
 // an intermittent Raft leader, drifting clocks, lost and late messages, and agents that restart with an older state.
 // The leader grants a free lease to a random node, without an election. The parts under test are the real ones:
-// fsm.Apply, lease.Lessor, leaseTracker, pledgeGuard, decide.Hold and decide.MayPledge.
+// fsm.Apply, lease.Lessor, leaseTracker, pledgeGuard, decide.ShouldRequestPledges and decide.MayPledge.
 
 // At no time may two servers accept writes.
 func TestFailsafeModel(t *testing.T) {

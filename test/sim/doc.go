@@ -3,7 +3,7 @@
 //
 // After every change of the model it checks that at most one server of a group accepts writes, that a server which opens for
 // clients, and the primary at the end, has every acknowledged write and everything that a reader saw, that nobody streams from
-// a history that is not its own, and that fsm.Invariant holds on every node after every entry. At the end all faults are healed and
+// a history that is not its own, and that fsm.CheckInvariants passes on every node after every entry. At the end all faults are healed and
 // the cluster must converge.
 //
 // The model's standbys get a timeline's history together with its first WAL, so none waits for an abandoned timeline
