@@ -79,7 +79,7 @@ type Backup struct {
 	Stop       LSN       `json:"stop"`
 	Timeline   Timeline  `json:"timeline"`
 	Size       int64     `json:"size,omitempty"`   // Size is the size of the data in bytes.
-	StoredSize int64     `json:"stored,omitempty"` // Stored is the size in the repository in bytes.
+	StoredSize int64     `json:"stored,omitempty"` // StoredSize is the size in the repository in bytes.
 	Failed     string    `json:"failed,omitempty"` // Failed is the error that the tool reports for the backup.
 
 	Repo int `json:"repo,omitempty"` // Repo is the Repository.ID of the repository that stores the backup.

@@ -24,7 +24,7 @@ func everyCommand() []Command {
 	}
 	report := Report{
 		State: "streaming", Role: "standby", Timeline: 2, Receive: 16, Replay: 15, Epoch: ep(1), PGVersion: 150004, Rule: "R340", Conditions: Conditions{WeakFence.With()},
-		PendingRestart: true, SetAside: 1,
+		PendingRestart: true, SetAsideCount: 1,
 	}
 	return []Command{
 		boot,
@@ -59,7 +59,7 @@ func everyCommand() []Command {
 		Recovered{2},
 		NodeRemove{"b"},
 		GroupSet{Group: 0, Retired: new(true)},
-		OperationPut{Group: 0, Operation: Operation{ID: "m", Kind: "switchover", To: "b", By: UserAuthor("me"), At: epochZero, WaitMoves: time.Minute}},
+		OperationPut{Group: 0, Operation: Operation{ID: "m", Kind: "switchover", To: "b", By: UserAuthor("me"), At: epochZero, ShardMoveWait: time.Minute}},
 		GroupSet{Group: 0, Values: SettingValues{"mode": "on", "strict": "true", "synchronous_node_count": "2", "maximum_lag_on_syncnode": "9"}},
 		OperationPut{Group: 0, Operation: Operation{ID: "l", Kind: "failover", To: "b", AcceptLoss: true, By: UserAuthor("me"), At: epochZero}},
 		GroupSet{Group: 0, Values: SettingValues{"failsafe": "true"}},
@@ -102,7 +102,7 @@ func everyCommand() []Command {
 		ArchiveChecked{
 			Group: 0, Epoch: ep(3), Gaps: []WALGap{{First: "a", Last: "b", Segments: 2, End: 8}}, Foreign: []Timeline{4},
 		},
-		Revoke{Group: 0, Epoch: ep(1), Reason: Quote("why"), Rule: "C130", Silent: time.Second},
+		Revoke{Group: 0, Epoch: ep(1), Reason: Quote("why"), Rule: "C130", SinceKeepalive: time.Second},
 		RecordTiming{Group: 0, Epoch: ep(1), Timing: Timing{Steps: []TimedEvent{{1, Event{Kind: EventOpened, Rule: "R220", Detail: "why"}}}, AtLeast: true}},
 		SettingsPut{Settings: with(recorded(), func(s *Settings) {
 			s.Backups = Backups{Tool: PgBackRest, Name: "x-%g", At: "02:30", FullEvery: time.Hour, Keep: 4}

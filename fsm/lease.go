@@ -187,9 +187,10 @@ type Revoke struct {
 	Early     bool    `json:"early,omitempty"`     // Early allows the next lease grant before this lease expires.
 	Unhealthy bool    `json:"unhealthy,omitempty"` // The holder is replaced because it is unhealthy.
 
-	Class  RuleClass     `json:"class,omitempty"`
-	Rule   string        `json:"rule,omitempty"`   // Rule is the id of the deciding rule, for display.
-	Silent time.Duration `json:"silent,omitempty"` // Silent is the age of the last keepalive, for display.
+	Class RuleClass `json:"class,omitempty"`
+	Rule  string    `json:"rule,omitempty"` // Rule is the id of the deciding rule, for display.
+	// SinceKeepalive is the age of the holder's last keepalive, for display.
+	SinceKeepalive time.Duration `json:"silent,omitempty"`
 }
 
 // Kind implements Command.
@@ -215,7 +216,8 @@ func (c Revoke) apply(e transition) Result {
 		endOperation(e, &g, Ending{Outcome: Failed, Cause: CauseLeaseRevoked, Reason: c.Reason})
 	}
 	return e.store(g, Event{
-		Kind: EventRevoked, Node: g.Lease.Holder, Class: c.Class, Duration: c.Silent, Rule: c.Rule, Reason: c.Reason,
+		Kind: EventRevoked, Node: g.Lease.Holder, Class: c.Class, Duration: c.SinceKeepalive,
+		Rule: c.Rule, Reason: c.Reason,
 	})
 }
 

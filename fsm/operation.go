@@ -41,8 +41,9 @@ type Operation struct {
 	OverridesFailoverOff bool `json:"overrides_failover_off,omitempty"`
 	FromUnhealthy        bool `json:"from_unhealthy,omitempty"` // Matriarch replaces an unhealthy primary.
 
-	// WaitMoves is how long the Check phase waits for Citus shard moves to end. With 0, a running move fails the check.
-	WaitMoves time.Duration `json:"wait_moves,omitempty"`
+	// ShardMoveWait is how long the Check phase waits for Citus shard moves to end. With 0, a running move fails the
+	// check.
+	ShardMoveWait time.Duration `json:"wait_moves,omitempty"`
 }
 
 // Step is a completed phase of an operation. DurationMS is 0 if the Raft leader changed during the phase.

@@ -247,7 +247,7 @@ func (s *State) ParametersOf(id NodeID, revision uint64) Parameters {
 	if !ok || revision == 0 {
 		return Parameters{}
 	}
-	set, known := s.Cluster.Parameters.At(revision)
+	set, known := s.Cluster.Parameters.ScopesAt(revision)
 	if !known {
 		set = s.Cluster.Parameters.Scopes
 	}
@@ -288,8 +288,8 @@ func (s *State) WithParameters(scope Scope, p Parameters) *State {
 	return &next
 }
 
-// At returns the parameters of all scopes as of a revision. ok is false if that revision is not known.
-func (t ClusterParameters) At(revision uint64) (scopes map[Scope]Parameters, ok bool) {
+// ScopesAt returns the parameters of all scopes as of a revision. ok is false if that revision is not known.
+func (t ClusterParameters) ScopesAt(revision uint64) (scopes map[Scope]Parameters, ok bool) {
 	oldest := t.Revision
 	if len(t.Changes) > 0 {
 		oldest = t.Changes[0].Revision - 1

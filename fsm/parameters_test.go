@@ -38,7 +38,7 @@ func TestParameters(t *testing.T) {
 	if got := s.ParametersOf("w", s.RevisionOf("w")); got.Revision != 4 || !cmp.Equal(got.Values, map[string]string{"work_mem": "3MB", "jit": "off"}) || !cmp.Equal(got.HBA, []string{"default"}) {
 		t.Errorf("the worker's server has %+v", got)
 	}
-	then, ok := s.Cluster.Parameters.At(2)
+	then, ok := s.Cluster.Parameters.ScopesAt(2)
 	if !ok || then[WorkersScope].Values["work_mem"] != "2MB" || len(then[NodeScope("w")].Values) != 0 || len(then[GroupScope(1)].HBA) != 0 {
 		t.Errorf("revision 2 was %+v", then)
 	}
@@ -46,7 +46,7 @@ func TestParameters(t *testing.T) {
 	if got := s.ParametersOf("w", s.Cluster.Parameters.Revision).HBA; !cmp.Equal(got, []string{"host b", "host a", "reject all", "default"}) {
 		t.Errorf("lines %q", got)
 	}
-	if _, ok := s.Cluster.Parameters.At(5); ok {
+	if _, ok := s.Cluster.Parameters.ScopesAt(5); ok {
 		t.Error("a revision that is yet to come is known")
 	}
 	if h := s.History[1]; len(h) == 0 || h[len(h)-1].Subject != "work_mem" || h[len(h)-1].By != UserAuthor("anna") {
@@ -87,10 +87,10 @@ func TestRevisionsEnd(t *testing.T) {
 	for i := range maxRevisions + 5 {
 		s, _ = play(t, s, ParametersPut{Scope: ClusterScope, Base: uint64(i), Parameters: values("a.b", strings.Repeat("x", i+1))})
 	}
-	if _, ok := s.Cluster.Parameters.At(4); ok {
+	if _, ok := s.Cluster.Parameters.ScopesAt(4); ok {
 		t.Error("revision 4 is known")
 	}
-	if then, ok := s.Cluster.Parameters.At(5); !ok || len(then[ClusterScope].Values["a.b"]) != 5 {
+	if then, ok := s.Cluster.Parameters.ScopesAt(5); !ok || len(then[ClusterScope].Values["a.b"]) != 5 {
 		t.Errorf("revision 5 was %+v", then)
 	}
 }

@@ -94,8 +94,8 @@ type Report struct {
 	// LowersLimits means that the pending restart lowers a limit such as max_connections. The primary must then restart
 	// before its standbys.
 	LowersLimits bool `json:"lowers_limits,omitempty"`
-	// SetAside is the number of former data directories that the node has renamed and still keeps.
-	SetAside int `json:"set_aside,omitempty"`
+	// SetAsideCount is the number of former data directories that the node has renamed and still keeps.
+	SetAsideCount int `json:"set_aside,omitempty"`
 
 	Delay string `json:"delay,omitempty"` // recovery_min_apply_delay of a standby; empty: none
 	// Via is the standby that this node streams from. Empty means the primary.

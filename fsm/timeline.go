@@ -73,8 +73,8 @@ func (g Group) Ancestry(gr Grant) []Grant {
 	return ancestry
 }
 
-// Lineage maps the newest timeline and its known ancestors to the epochs that created them.
-func (g Group) Lineage() map[Timeline]Epoch {
+// TimelineEpochs maps the newest timeline and its known ancestors to the epochs that created them.
+func (g Group) TimelineEpochs() map[Timeline]Epoch {
 	epochs := map[Timeline]Epoch{}
 	if last, _ := g.LastGrant(); last.Timeline != 0 {
 		for _, gr := range g.Ancestry(last) {

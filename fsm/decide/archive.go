@@ -107,7 +107,7 @@ func MayFetchFromArchive(s *fsm.State, self fsm.NodeID, promisedEpoch fsm.Epoch,
 // WAL, because its restore_command is always set, and its data would then look like a foreign history.
 func IsTimelineUnrecorded(s *fsm.State, self fsm.NodeID, lineage map[fsm.Timeline]fsm.Epoch, f fsm.WALFile) bool {
 	n := s.Nodes[self]
-	epoch, known := s.Groups[n.Group].Lineage()[f.Timeline]
+	epoch, known := s.Groups[n.Group].TimelineEpochs()[f.Timeline]
 	return n.Tags.NoStream && known && lineage[f.Timeline] != epoch
 }
 

@@ -18,7 +18,7 @@ func (f GroupFacts) opCandidate() fsm.NodeID {
 // awaitsRequestedCandidate reports whether the running operation names a candidate that cannot be elected yet, while
 // the election has at least one eligible candidate.
 func (f GroupFacts) awaitsRequestedCandidate() bool {
-	return f.opCandidate() != "" && f.winner() == nil && len(f.Ranked) > 0
+	return f.opCandidate() != "" && f.chooseWinner() == nil && len(f.Ranked) > 0
 }
 
 // candidateGrace returns how long the election waits for the candidate that the running operation names. A primary that
@@ -31,11 +31,11 @@ func (f GroupFacts) candidateGrace() time.Duration {
 	return AliveWithin
 }
 
-// winner returns the member to elect: the candidate that an operator named, or else the best candidate. It returns nil
-// if no member qualifies. The winner must certainly have every acknowledged commit, unless the operator trusts its data
-// or accepts data loss. Even the best candidate may not qualify, because a member that may not be promoted can have
-// more WAL.
-func (f GroupFacts) winner() *Recruit {
+// chooseWinner returns the member to elect: the candidate that an operator named, or else the best candidate. It
+// returns nil if no member qualifies. The winner must certainly have every acknowledged commit, unless the operator
+// trusts its data or accepts data loss. Even the best candidate may not qualify, because a member that may not be
+// promoted can have more WAL.
+func (f GroupFacts) chooseWinner() *Recruit {
 	to := f.opCandidate()
 	if f.Group.Op != nil && f.Group.Op.Trust {
 		if f.namedPrimaryHasLostWAL() {

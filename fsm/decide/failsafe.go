@@ -48,7 +48,7 @@ var FailsafeRules = []FailsafeRule{
 	{
 		"F30", "its fence does not answer", "a server that cannot be fenced gets no extension",
 		func(v FailsafeView, _ fsm.Group) bool {
-			return !v.Sentinel.Connected || v.Sentinel.Silent >= SentinelSilence
+			return !v.Sentinel.Connected || v.Sentinel.SinceAnswer >= SentinelSilence
 		}, false,
 	},
 	{
@@ -195,7 +195,7 @@ var PledgeRules = []PledgeRule{
 	},
 	{
 		"W80", "its fence does not answer", "a promotion ordered earlier could be hidden there",
-		func(v PledgeView) bool { return !v.Sentinel.Connected || v.Sentinel.Silent > 0 },
+		func(v PledgeView) bool { return !v.Sentinel.Connected || v.Sentinel.SinceAnswer > 0 },
 		func(PledgeView) fsm.Reason { return because("pledge_sentinel_silent") }, false,
 	},
 	{

@@ -43,7 +43,7 @@ func TestHold(t *testing.T) {
 		{"no PostgreSQL", "F20", func(v *FailsafeView, _ *fsm.Group) { v.Sentinel.Postmaster = 0 }},
 		{"promoted under another epoch", "F20", func(v *FailsafeView, _ *fsm.Group) { v.Sentinel.Epoch = ep(9) }},
 		{"too late", "F20", func(v *FailsafeView, _ *fsm.Group) { v.LeaseLeft = 0 }},
-		{"sentinel silent", "F30", func(v *FailsafeView, _ *fsm.Group) { v.Sentinel.Silent = SentinelSilence }},
+		{"sentinel silent", "F30", func(v *FailsafeView, _ *fsm.Group) { v.Sentinel.SinceAnswer = SentinelSilence }},
 		{"sentinel gone", "F30", func(v *FailsafeView, _ *fsm.Group) { v.Sentinel.Connected = false }},
 		{"agent started since the last answer", "F40", func(v *FailsafeView, _ *fsm.Group) { v.Confirmed = false }},
 		{"the list is not in force", "F50", func(_ *FailsafeView, g *fsm.Group) { g.Eligible = nil }},

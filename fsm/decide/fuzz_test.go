@@ -155,12 +155,12 @@ func drawView(t *rapid.T, s *fsm.State, self fsm.NodeID) View {
 		Self: self, State: s, Instance: rapid.SampledFrom([]string{"h-ia", "h-ib", "o-ia"}).Draw(t, "my instance"),
 		LeaseLeft: time.Duration(rapid.IntRange(-1, 2).Draw(t, "left")) * time.Second,
 		Sentinel: Sentinel{
-			Connected: b("connected"), Silent: time.Duration(rapid.IntRange(0, 1).Draw(t, "silent")) * time.Second,
+			Connected: b("connected"), SinceAnswer: time.Duration(rapid.IntRange(0, 1).Draw(t, "silent")) * time.Second,
 			Postmaster: rapid.IntRange(0, 1).Draw(t, "pid"), Primary: b("primary"), Epoch: drawEpoch(t),
 		},
 		PG: Postgres{
 			Reachable: b("reachable"), InRecovery: b("recovery"), Timeline: fsm.Timeline(rapid.IntRange(1, 4).Draw(t, "my tl")),
-			LSN: fsm.LSN(rapid.IntRange(90, 210).Draw(t, "lsn")), ReplayComplete: b("settled"), Streaming: b("streaming"), WALRemoved: b("removed wal"), SlotsWrong: b("slots"),
+			LSN: fsm.LSN(rapid.IntRange(90, 210).Draw(t, "lsn")), ReplayComplete: b("settled"), Streaming: b("streaming"), WALRemoved: b("removed wal"), SlotsOutdated: b("slots"),
 			HasArchive: b("archive"), ArchiveMissesWAL: b("archive lacks it"),
 		},
 		Local: Local{
@@ -176,7 +176,7 @@ func drawView(t *rapid.T, s *fsm.State, self fsm.NodeID) View {
 	if b("unfinished") {
 		v.Local.Unfinished = "unfinished clone"
 	} else {
-		v.Local.Reclone = v.Local.HasData && b("reclone")
+		v.Local.CloneInterrupted = v.Local.HasData && b("reclone")
 	}
 	return v
 }

@@ -15,7 +15,7 @@ type HealthSigns struct {
 	Stopped        bool            // The postmaster is stopped by SIGSTOP or a debugger.
 	Hangs          bool            // A health check has timed out. Check.Connected says in which step.
 	Check          fsm.HealthCheck // Check is the latest health check. The zero value is a success.
-	Silent         bool            // The file systems do not answer.
+	DisksHang      bool            // The file systems do not answer.
 	Disks          []fsm.Disk      // Disks are the file systems of the data directory and the WAL.
 }
 
@@ -66,8 +66,8 @@ func Diagnose(s HealthSigns, previous fsm.ConditionCode) fsm.Condition {
 	}
 	full := func(d fsm.Disk) bool { return d.Errno == "" && (d.Free < low || d.Inodes == 0) }
 	switch {
-	case s.Silent || s.ChildrenRemain:
-		return fsm.FaultDiskHangs.With(!s.Silent)
+	case s.DisksHang || s.ChildrenRemain:
+		return fsm.FaultDiskHangs.With(!s.DisksHang)
 	case s.findDisk(isReadOnly) != "":
 		return fsm.FaultReadOnly.With(s.findDisk(isReadOnly))
 	case s.findDisk(hasIOError) != "":

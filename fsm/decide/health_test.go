@@ -66,7 +66,7 @@ func TestDiagnose(t *testing.T) {
 		{"well on a standby", up(standby), "", ""},
 		{"not running", up(down), "", ""},
 		{"not running, and what it said last", up(down, hangs, trial(failedWith("53100", "", ""))), "", ""},
-		{"no answer from the disk", up(func(s *HealthSigns) { s.Silent = true }, hangs), "", fsm.FaultDiskHangs},
+		{"no answer from the disk", up(func(s *HealthSigns) { s.DisksHang = true }, hangs), "", fsm.FaultDiskHangs},
 		{"killed, and still there", up(func(s *HealthSigns) { s.ChildrenRemain = true }, hangs), fsm.FaultWALHangs, fsm.FaultDiskHangs},
 		{"stopped", up(hangs, func(s *HealthSigns) { s.Stopped = true }), "", fsm.FaultStopped},
 		{"stopped, but sessions come", up(func(s *HealthSigns) { s.Stopped = true }), "", ""},

@@ -15,10 +15,10 @@ type Facts struct {
 	Group    fsm.Group
 	Settings fsm.Settings
 
-	Member  bool // The state lists this node.
-	Removed bool // The state or the Raft leader says that this node was removed.
-	Running bool // Some process of PostgreSQL is running.
-	Primary bool // PostgreSQL is writable.
+	IsMember bool // The state lists this node.
+	Removed  bool // The state or the Raft leader says that this node was removed.
+	Running  bool // Some process of PostgreSQL is running.
+	Primary  bool // PostgreSQL is writable.
 	// HoldsValidLease means that the state has an unrevoked lease for this node and its present sentinel.
 	HoldsValidLease bool
 	// NamedAsHolder means that the state has a lease for this node, whichever sentinel it was granted to.
@@ -33,14 +33,14 @@ type Facts struct {
 	LastGrant    fsm.Grant
 	HasGrant     bool
 	CanFollow    bool // CanFollow means that another node is primary, and that this node may follow it.
-	Clonable     bool // Clonable means that this node may also clone or rewind from that primary.
+	CanClone     bool // CanClone means that this node may also clone or rewind from that primary.
 	Relation     Relation
 	Fork         fsm.LSN // Fork is where the primary's history left this node's, unless Relation is Follows.
 }
 
 func nodeFacts(v View) Facts {
 	f := Facts{View: v}
-	f.Node, f.Member = v.State.Nodes[v.Self]
+	f.Node, f.IsMember = v.State.Nodes[v.Self]
 	_, gone := v.State.Removed[v.Self]
 	f.Removed = gone || v.Removed
 	f.Group = v.State.Groups[f.Node.Group]
@@ -48,17 +48,17 @@ func nodeFacts(v View) Facts {
 	f.Running = v.Sentinel.Postmaster != 0
 	f.Primary = f.Running && v.Sentinel.Primary
 	l := f.Group.Lease
-	f.NamedAsHolder = f.Member && l.Holder == v.Self
+	f.NamedAsHolder = f.IsMember && l.Holder == v.Self
 	f.HoldsValidLease = f.NamedAsHolder && l.Instance == v.Instance && !l.Revoked
 	f.MayRelease = f.NamedAsHolder && (l.Instance == v.Instance || fsm.SameBoot(l.Instance, v.Instance))
 	f.Epoch = l.Epoch
 	f.LastGrant, f.HasGrant = f.Group.LastGrant()
 	f.StateIsStale = f.Group.Epoch.Less(f.newestKnownEpoch())
-	f.CanFollow = f.Member && !f.StateIsStale && f.Group.HasHolder() && !f.NamedAsHolder &&
+	f.CanFollow = f.IsMember && !f.StateIsStale && f.Group.HasHolder() && !f.NamedAsHolder &&
 		f.Group.IsPromotedIn(l.Epoch) && !l.Epoch.Less(v.Local.Promise)
 	// The primary of a strict group may need this node in order to open. It has every acknowledged commit even before
 	// it opens.
-	f.Clonable = f.CanFollow && (f.Group.IsOpen() || f.Group.IsStrict())
+	f.CanClone = f.CanFollow && (f.Group.IsOpen() || f.Group.IsStrict())
 	if f.CanFollow {
 		f.Relation, f.Fork = CompareHistory(f.Group, f.PG.Timeline, f.PG.LSN, v.Local.LineageOf(f.PG.Timeline))
 	}
@@ -104,7 +104,7 @@ func (f Facts) rejoinWithoutLogin() (a Action, how fsm.Reason) {
 	switch {
 	case f.hasOnlyPrimaryWAL() || relation != Foreign && made.Holder != f.Self:
 		return Configure{f.wantStandbyConf()}, because("by_following")
-	case known && relation == Diverged && f.Clonable:
+	case known && relation == Diverged && f.CanClone:
 		return Rewind{f.Group.Lease.Holder, f.Epoch, fork}, because("by_rewinding")
 	}
 	return nil, fsm.ReasonOtherHistory.With()
@@ -192,7 +192,7 @@ func (f Facts) needsClone() bool { return !f.Local.HasData || f.Local.Unfinished
 
 // cloneReason says why the node needs a clone.
 func (f Facts) cloneReason() fsm.Reason {
-	if f.Local.Reclone {
+	if f.Local.CloneInterrupted {
 		return because("clone_interrupted")
 	}
 	return f.explainMissingData()
@@ -247,7 +247,7 @@ func (f Facts) wantStandbyConf() Conf {
 		FetchFromArchive: f.needsArchiveWAL(),
 	})
 	if f.Group.IsArchiveOnly(f.Node) {
-		c.NoStream, c.FetchFromArchive, c.Histories = true, true, f.skipsTimeline()
+		c.NoStream, c.FetchFromArchive, c.FetchHistory = true, true, f.skipsTimeline()
 	} else {
 		c.Via = f.activeRelay()
 	}
@@ -266,7 +266,7 @@ func (f Facts) needsArchiveWAL() bool {
 
 // withClusterSettings returns c with the fields filled in that are the same for a primary and a standby.
 func (f Facts) withClusterSettings(c Conf) Conf {
-	c.Access, c.ReconnectGeneration, c.DatabaseCount, c.Logical, c.Security = f.State.Addresses(),
+	c.Access, c.ReconnectGeneration, c.DatabaseCount, c.HasLogicalSlots, c.Security = f.State.Addresses(),
 		f.ReconnectGeneration, len(f.Settings.Databases), f.Group.HasLogicalSlots(), LinkSecurity(f.State)
 	c.Revision, c.ClosedByDefault, c.Archive = f.Revision, f.Settings.ClosedByDefault, f.Settings.Backups.Tool
 	return c
@@ -368,7 +368,7 @@ func (f Facts) replayMissedElectedLSN() bool {
 		(f.PG.LSN < f.LastGrant.ElectedLSN || f.Local.LineageOf(f.PG.Timeline) != f.LastGrant.From)
 }
 
-func (f Facts) isSentinelSilent() bool { return f.Sentinel.Silent >= SentinelSilence }
+func (f Facts) isSentinelSilent() bool { return f.Sentinel.SinceAnswer >= SentinelSilence }
 
 // couldBePrimary reports whether the server is primary or this node holds the lease. The lease counts too, because the
 // last role that an unresponsive sentinel reported may be out of date.
@@ -378,7 +378,7 @@ func (f Facts) couldBePrimary() bool { return f.Primary || f.NamedAsHolder }
 // result is false for the candidate of a switchover while the lease is free, because the candidate stops following when
 // it answers in the election.
 func (f Facts) followsEndedEpoch() bool {
-	if !f.Member || f.StateIsStale || f.NamedAsHolder || f.Conf.Upstream == "" || f.Conf.Epoch == f.Epoch {
+	if !f.IsMember || f.StateIsStale || f.NamedAsHolder || f.Conf.Upstream == "" || f.Conf.Epoch == f.Epoch {
 		return false
 	}
 	return f.Group.HasHolder() || !f.Group.Op.BlocksClients() || f.Group.Op.To != f.Self

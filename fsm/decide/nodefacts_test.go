@@ -36,8 +36,8 @@ func TestWantedRevision(t *testing.T) {
 
 // TestDetached: a standby that leaves its primary changes nothing else. Every other change has Citus' sessions connect anew.
 func TestDetached(t *testing.T) {
-	c := Conf{Phase: Open, Sync: fsm.NewSyncSet(1, "b"), Order: []fsm.NodeID{"b"}, Epoch: fsm.Epoch{N: 3}, Upstream: "b", Access: "x", ReconnectGeneration: 7, DatabaseCount: 2, Logical: true, Security: "on", Revision: 9}
-	want := Conf{Phase: Open, Access: "x", ReconnectGeneration: 7, DatabaseCount: 2, Logical: true, Security: "on", Revision: 9}
+	c := Conf{Phase: Open, Sync: fsm.NewSyncSet(1, "b"), Order: []fsm.NodeID{"b"}, Epoch: fsm.Epoch{N: 3}, Upstream: "b", Access: "x", ReconnectGeneration: 7, DatabaseCount: 2, HasLogicalSlots: true, Security: "on", Revision: 9}
+	want := Conf{Phase: Open, Access: "x", ReconnectGeneration: 7, DatabaseCount: 2, HasLogicalSlots: true, Security: "on", Revision: 9}
 	if got := c.Detached(); !got.Equal(want) {
 		t.Errorf("%+v", got)
 	}

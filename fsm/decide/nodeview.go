@@ -45,7 +45,7 @@ type View struct {
 	// server accepts connections or follows a primary.
 	Shutdown Shutdown
 
-	Silent           []fsm.NodeID  // Silent lists the members whose keepalives do not reach the Raft leader.
+	Unreachable      []fsm.NodeID  // Unreachable lists the members whose keepalives do not reach the Raft leader.
 	RelayFailed      bool          // The standby that replicatefrom names has sent no WAL recently.
 	ReplayStalledFor time.Duration // ReplayStalledFor is how long replay has stalled although the archive has more WAL.
 }
@@ -59,7 +59,7 @@ type Shutdown struct {
 // Sentinel is the state of the sentinel, which is the postmaster's parent process.
 type Sentinel struct {
 	Connected         bool
-	Silent            time.Duration // Silent is the time since the sentinel's last answer.
+	SinceAnswer       time.Duration // SinceAnswer is the time since the sentinel's last answer.
 	Postmaster        int           // Postmaster is a process id, or 0 if no process of PostgreSQL is left.
 	ChildrenRemain    bool          // The postmaster has exited, but some of its children have not.
 	Primary           bool          // The server is writable, however it was promoted.
@@ -91,10 +91,10 @@ type Postgres struct {
 	// that wrote the WAL.
 	LimitsTooLow bool
 	CopySlots    bool // The primary's logical slots can be copied while this standby is stopped.
-	// SlotsWrong means that replication slots for members must be created or dropped. A primary has a slot for every
+	// SlotsOutdated means that replication slots for members must be created or dropped. A primary has a slot for every
 	// other member, and a standby has a slot for each member that cascades from it.
-	SlotsWrong bool
-	Senders    []Sender
+	SlotsOutdated bool
+	Senders       []Sender
 
 	// SyncOverridden is true if a primary's effective synchronous_standby_names matches none of the recorded
 	// synchronous standby sets. It stays true until the Raft log records the mismatch.
@@ -117,10 +117,10 @@ type Postgres struct {
 // Sender describes a member's walsender, as the primary's pg_stat_replication shows it. Only a standby that connects
 // with its application_name for the current epoch counts.
 type Sender struct {
-	Node      fsm.NodeID
-	Streaming bool
-	Lag       int64         // Lag is the number of bytes that the standby has not flushed yet.
-	Missing   time.Duration // Missing is the time since the standby was last seen streaming.
+	Node       fsm.NodeID
+	Streaming  bool
+	Lag        int64         // Lag is the number of bytes that the standby has not flushed yet.
+	MissingFor time.Duration // MissingFor is the time since the standby was last seen streaming.
 }
 
 // Local holds a node's local facts: what is in its data directory, and the durable records that the agent keeps outside
@@ -130,10 +130,10 @@ type Local struct {
 	Promise fsm.Epoch                  // The node follows no epoch below Promise.
 	Lineage map[fsm.Timeline]fsm.Epoch // Lineage maps each local timeline to the epoch that created it.
 	// Unfinished describes an interrupted clone or rewind that left no startable data. It is only displayed.
-	Unfinished   string
-	RewindFailed bool // Unfinished describes a rewind.
-	Reclone      bool // A clone was interrupted before it changed the data directory.
-	SystemID     string
+	Unfinished       string
+	RewindFailed     bool // Unfinished describes a rewind.
+	CloneInterrupted bool // A clone was interrupted before it changed the data directory.
+	SystemID         string
 	// Pledge is the length of the longest failsafe promise not to become primary that may still be in force.
 	Pledge    time.Duration
 	Unmanaged bool // A postmaster runs that no sentinel started or watches.
@@ -186,7 +186,7 @@ type Conf struct {
 	Access              string     // Access lists the addresses that the phase Members admits; see fsm.State.Addresses.
 	ReconnectGeneration uint64     // See the function ReconnectGeneration.
 	DatabaseCount       int        // DatabaseCount is the number of databases that need worker processes.
-	Logical             bool       // The group has logical slots, which standbys keep too.
+	HasLogicalSlots     bool       // The group has logical slots, which standbys keep too.
 	Security            string     // Security is the setting postgresql_tls, or empty for passwords.
 	Revision            uint64     // Revision is the revision of the cluster's parameters.
 	AsyncIfPromoted     bool       // Commits wait for no standby if an operator promotes this server by hand.
@@ -197,9 +197,9 @@ type Conf struct {
 
 	Via      fsm.NodeID // Via is the standby that relays the WAL of Upstream, if any.
 	NoStream bool       // The WAL arrives only through the archive.
-	// Histories makes a NoStream standby run a walreceiver only to fetch timeline history files. The walreceiver has no
-	// slot, so it gets no WAL.
-	Histories bool
+	// FetchHistory makes a NoStream standby run a walreceiver only to fetch timeline history files. The walreceiver has
+	// no slot, so it gets no WAL.
+	FetchHistory bool
 }
 
 // Equal reports whether two configurations are the same. A nil list equals an empty list.
@@ -213,6 +213,6 @@ func (c Conf) Equal(o Conf) bool {
 // primary. It keeps the other fields, because a change to them would make Citus sessions reconnect.
 func (c Conf) Detached() Conf {
 	c.Upstream, c.Epoch, c.Sync, c.Order, c.FetchFromArchive = "", fsm.Epoch{}, fsm.SyncSet{}, nil, false
-	c.Via, c.NoStream, c.Histories = "", false, false
+	c.Via, c.NoStream, c.FetchHistory = "", false, false
 	return c
 }

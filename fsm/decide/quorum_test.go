@@ -138,7 +138,7 @@ func (l *lab) view() View {
 		v.Sentinel.Epoch, v.RolesEnsuredEpoch, v.PG.Senders = l.group().Epoch, l.group().Epoch, nil
 		for _, id := range l.ids {
 			if id != l.holder() {
-				v.PG.Senders = append(v.PG.Senders, Sender{Node: id, Streaming: l.streams[id], Missing: l.missing[id], Lag: l.lag[id]})
+				v.PG.Senders = append(v.PG.Senders, Sender{Node: id, Streaming: l.streams[id], MissingFor: l.missing[id], Lag: l.lag[id]})
 			}
 		}
 	})

@@ -50,9 +50,9 @@ func isOnOldTimeline(s *fsm.State, g fsm.Group, r Recruit) bool {
 	return s.Cluster.Settings.CheckTimeline && !g.Sync.Unknown && r.Lineage.Less(g.LastPromotion().Epoch)
 }
 
-// followers returns the answering members that can be synchronous standbys of the election's winner at once. They need
-// no rewind, their replay is not blocked, and they are not tagged nosync.
-func (f GroupFacts) followers(winner Recruit) []fsm.NodeID {
+// listFollowers returns the answering members that can be synchronous standbys of the election's winner at once. They
+// need no rewind, their replay is not blocked, and they are not tagged nosync.
+func (f GroupFacts) listFollowers(winner Recruit) []fsm.NodeID {
 	var out []fsm.NodeID
 	for _, r := range f.Recruits {
 		if r.Node != winner.Node && r.Lineage == winner.Lineage && r.Timeline == winner.Timeline &&

@@ -60,8 +60,8 @@ func because(code fsm.ReasonCode, args ...any) fsm.Reason { return code.With(arg
 // always is a Rule.When function that always matches. The last rule of a rule table uses it.
 func always[F any](F) bool { return true }
 
-// fixed returns a Rule.Then function that ignores the facts and always returns the given action and reason.
-func fixed(action Action, reason fsm.Reason) func(Facts) (Action, fsm.Reason) {
+// fixedDecision returns a Rule.Then function that ignores the facts and always returns the given action and reason.
+func fixedDecision(action Action, reason fsm.Reason) func(Facts) (Action, fsm.Reason) {
 	return func(Facts) (Action, fsm.Reason) { return action, reason }
 }
 

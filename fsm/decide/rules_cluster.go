@@ -156,7 +156,7 @@ var electionRules = []ClusterRule{
 		"C320", "short grace for further answers", "",
 		func(f GroupFacts) bool {
 			return len(f.Pending) > 0 && f.QuorumFor < RecruitGrace &&
-				(!f.Group.Op.BlocksClients() || f.winner() == nil)
+				(!f.Group.Op.BlocksClients() || f.chooseWinner() == nil)
 		},
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			return nil, because("awaiting_more_recruits", len(f.Recruits), RecruitGrace, len(f.Pending))
@@ -166,12 +166,12 @@ var electionRules = []ClusterRule{
 		"C322", "waiting for a healthy member",
 		"a member that is or recently was unhealthy is elected only if no other can be",
 		func(f GroupFacts) bool {
-			c := f.winner()
+			c := f.chooseWinner()
 			return c != nil && f.isLastResort(*c) && c.Node != f.opCandidate() && len(f.Pending) > 0 &&
 				f.QuorumFor < HealthyGrace
 		},
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
-			return RecruitAll{}, because("awaiting_healthy_recruit", f.State.Name(f.winner().Node), HealthyGrace,
+			return RecruitAll{}, because("awaiting_healthy_recruit", f.State.Name(f.chooseWinner().Node), HealthyGrace,
 				len(f.Pending))
 		},
 	).withClass(ClassElectionDelayed),
@@ -180,7 +180,7 @@ var electionRules = []ClusterRule{
 		"at most one unplanned change in 30 s while the holder lives: this prevents flapping",
 		func(f GroupFacts) bool {
 			return f.inFailoverCooldown() && !f.isRecruited(f.Group.LastHolder) &&
-				(!f.lastPrimaryIsUnhealthy() || f.winner() == nil || f.isLastResort(*f.winner()))
+				(!f.lastPrimaryIsUnhealthy() || f.chooseWinner() == nil || f.isLastResort(*f.chooseWinner()))
 		},
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			return RecruitAll{}, because("awaiting_recent_primary", f.lastHolderName(), round(f.SinceFailover),
@@ -228,14 +228,14 @@ var electionRules = []ClusterRule{
 	).withClass(ClassElectionDelayed),
 	rule(
 		"C335", "automatic_failover off: the last primary comes back, and no other", "no automatic change of primary",
-		func(f GroupFacts) bool { return f.isFailoverOff() && f.winner() == nil },
+		func(f GroupFacts) bool { return f.isFailoverOff() && f.chooseWinner() == nil },
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			return RecruitAll{}, because("awaiting_last_primary", f.Group.ID, f.lastHolderName(), f.listRefusals())
 		},
 	).withClass(ClassElectionDelayed),
 	rule(
 		"C340", "no candidate", "",
-		func(f GroupFacts) bool { return f.winner() == nil },
+		func(f GroupFacts) bool { return f.chooseWinner() == nil },
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			return RecruitAll{}, because("no_electable_recruit", len(f.Recruits), f.listRefusals(),
 				f.manualFailoverHint())
@@ -245,8 +245,8 @@ var electionRules = []ClusterRule{
 		"C400", "grant", "the recruits suffice and the best of them wins",
 		always,
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
-			w := *f.winner()
-			p := InitialSyncSet(f.Group, f.followers(w), syncCandidates(f.Members, w.Node))
+			w := *f.chooseWinner()
+			p := InitialSyncSet(f.Group, f.listFollowers(w), syncCandidates(f.Members, w.Node))
 			if f.Group.Op.BlocksClients() {
 				p = f.syncSetAfterSwitchover(w.Node)
 			}

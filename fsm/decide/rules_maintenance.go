@@ -39,13 +39,13 @@ var maintenanceRules = onlyDuringMaintenance([]NodeRule{
 		"R015", "sentinel lost during maintenance",
 		"a PostgreSQL that the sentinel started has ended with it; one started by hand still runs",
 		func(f Facts) bool { return !f.Sentinel.Connected },
-		fixed(ReplaceSentinel{}, because("replacing_sentinel")),
+		fixedDecision(ReplaceSentinel{}, because("replacing_sentinel")),
 	),
 	rule(
 		"R020", "maintenance, the state is older",
 		"after a restart without a majority the Raft log does not say yet that it has begun",
 		func(f Facts) bool { return f.Group.Maintenance == nil },
-		fixed(nil, because("last_known_maintenance")),
+		fixedDecision(nil, because("last_known_maintenance")),
 	),
 	rule(
 		"R025", "watch a server started by hand", "it is not stopped; health checks and proxies know it again",
@@ -81,8 +81,8 @@ var maintenanceRules = onlyDuringMaintenance([]NodeRule{
 	),
 	rule(
 		"R040", "slots of the members, during maintenance", "a standby that was restarted goes on where it was",
-		func(f Facts) bool { return f.runsGroupPrimary() && f.PG.SlotsWrong },
-		fixed(ReconcileSlots{}, because("reconciling_slots")),
+		func(f Facts) bool { return f.runsGroupPrimary() && f.PG.SlotsOutdated },
+		fixedDecision(ReconcileSlots{}, because("reconciling_slots")),
 	),
 	rule(
 		"R045", "commits wait for standbys that are there",

@@ -23,14 +23,14 @@ var startingRules = []NodeRule{
 		"R100", "sentinel silent while primary, lease over", "a frozen sentinel cannot fence: the agent must",
 		func(f Facts) bool { return f.Running && f.isSentinelSilent() && f.LeaseLeft <= 0 && f.couldBePrimary() },
 		func(f Facts) (Action, fsm.Reason) {
-			return KillAll{}, because("killing_after_silence", round(f.Sentinel.Silent))
+			return KillAll{}, because("killing_after_silence", round(f.Sentinel.SinceAnswer))
 		},
 	),
 	rule(
 		"R105", "sentinel lost", "PostgreSQL got SIGQUIT when its parent died; "+
 			"what is left is killed before another sentinel starts",
 		func(f Facts) bool { return !f.Sentinel.Connected },
-		fixed(KillAll{}, because("sentinel_gone")),
+		fixedDecision(KillAll{}, because("sentinel_gone")),
 	),
 	rule(
 		"R110", "primary without a lease", "a primary must not write once another node could be elected",
@@ -64,7 +64,7 @@ var startingRules = []NodeRule{
 	rule(
 		"R114", "maintenance over", "a server that an operator made writable, without being the group's primary, stops",
 		func(f Facts) bool { return (f.Sentinel.InMaintenance || f.Local.MaintenanceNumber != 0) && f.Job == "" },
-		fixed(EndMaintenance{}, because("maintenance_over")),
+		fixedDecision(EndMaintenance{}, because("maintenance_over")),
 	),
 	rule(
 		"R115", "holder without PostgreSQL",
@@ -141,8 +141,8 @@ var startingRules = []NodeRule{
 	),
 	rule(
 		"R124", "not a member yet", "the Raft log has not reached this node",
-		func(f Facts) bool { return !f.Member },
-		fixed(nil, because("awaiting_state")),
+		func(f Facts) bool { return !f.IsMember },
+		fixedDecision(nil, because("awaiting_state")),
 	),
 	rule(
 		"R126", "backing off", "a failed action is not repeated at once",
@@ -155,7 +155,7 @@ var startingRules = []NodeRule{
 		"R128", "frozen unmanaged server",
 		"a kill freezes the postmaster first; an agent that dies in between leaves it so",
 		func(f Facts) bool { return f.Local.Unmanaged && f.Local.Frozen && f.HasGrant },
-		fixed(KillAll{}, because("killing_frozen")),
+		fixedDecision(KillAll{}, because("killing_frozen")),
 	),
 	rule(
 		"R130", "foreign data directory", "another system identifier is another database",
@@ -212,7 +212,8 @@ var startingRules = []NodeRule{
 	rule(
 		"R144", "clone", "a node without usable data copies the primary's",
 		func(f Facts) bool {
-			return f.Clonable && (f.needsClone() || f.Local.Reclone) && (!f.Running || f.Local.Unfinished != "")
+			return f.CanClone && (f.needsClone() || f.Local.CloneInterrupted) &&
+				(!f.Running || f.Local.Unfinished != "")
 		},
 		func(f Facts) (Action, fsm.Reason) {
 			from := f.cloneSource()
@@ -222,7 +223,7 @@ var startingRules = []NodeRule{
 	rule(
 		"R145", "watch a standby started by hand", "it needs no lease",
 		func(f Facts) bool { return f.Local.Unmanaged && f.PG.Reachable && f.PG.InRecovery },
-		fixed(WatchUnmanaged{}, because("watching_standby")),
+		fixedDecision(WatchUnmanaged{}, because("watching_standby")),
 	),
 	rule(
 		"R146", "waiting for a primary to clone", "",
@@ -324,10 +325,10 @@ var primaryRules = []NodeRule{
 		"without its slot a new member streams nothing, and a strict group would wait for ever",
 		func(f Facts) bool {
 			t := f.Group.Sync.Target()
-			return f.Primary && f.PG.SlotsWrong && (f.Group.Sync.IsJoint() || !f.Group.IsSyncEstablished()) &&
+			return f.Primary && f.PG.SlotsOutdated && (f.Group.Sync.IsJoint() || !f.Group.IsSyncEstablished()) &&
 				f.countUsableStandbys(t.S) < t.K
 		},
-		fixed(ReconcileSlots{}, because("slots_block_sync")),
+		fixedDecision(ReconcileSlots{}, because("slots_block_sync")),
 	),
 	rule(
 		"R220", "confirm the synchronous set",
@@ -356,8 +357,8 @@ var primaryRules = []NodeRule{
 	),
 	rule(
 		"R240", "slots of the members", "a member always streams through its own slot",
-		func(f Facts) bool { return f.Primary && f.PG.SlotsWrong },
-		fixed(ReconcileSlots{}, because("reconciling_slots")),
+		func(f Facts) bool { return f.Primary && f.PG.SlotsOutdated },
+		fixedDecision(ReconcileSlots{}, because("reconciling_slots")),
 	),
 	rule(
 		"R245", "roles and databases", "every group has the same roles and databases",

@@ -185,11 +185,11 @@ var nodeExamples = []nodeExample{
 	{"maintenance, and a standby was started by hand: it follows again", "R045", standby(kept, detached), Configure{Conf{Phase: Closed, Epoch: ep(1), Upstream: "a", AsyncIfPromoted: true}}},
 	{"maintenance, and a former primary was started by hand: a rewind has to wait", "R050", standby(kept, detached, func(v *View) { v.PG.Timeline, v.Conf.AsyncIfPromoted = 7, true }), nil},
 	{"maintenance, and a standby could not commit if it were", "R045", standby(kept), Configure{Conf{Phase: Open, Epoch: ep(1), Upstream: "a", AsyncIfPromoted: true}}},
-	{"maintenance, and a standby was stopped by hand", "R045", primary(kept, func(v *View) { v.PG.Senders[0] = Sender{Node: "b", Missing: time.Hour} }), Configure{Conf{Phase: Open, Sync: fsm.NewSyncSet(1, "c"), Epoch: ep(1)}}},
+	{"maintenance, and a standby was stopped by hand", "R045", primary(kept, func(v *View) { v.PG.Senders[0] = Sender{Node: "b", MissingFor: time.Hour} }), Configure{Conf{Phase: Open, Sync: fsm.NewSyncSet(1, "c"), Epoch: ep(1)}}},
 	{"maintenance, and all of a strict group's were", "R050", primary(kept, group(func(g *fsm.Group) { g.Strict = true }), func(v *View) {
-		v.PG.Senders = []Sender{{Node: "b", Missing: time.Hour}, {Node: "c", Missing: time.Hour}}
+		v.PG.Senders = []Sender{{Node: "b", MissingFor: time.Hour}, {Node: "c", MissingFor: time.Hour}}
 	}), nil},
-	{"maintenance, and a standby came back", "R040", primary(kept, func(v *View) { v.PG.SlotsWrong = true }), ReconcileSlots{}},
+	{"maintenance, and a standby came back", "R040", primary(kept, func(v *View) { v.PG.SlotsOutdated = true }), ReconcileSlots{}},
 	{"maintenance, and the sentinel died", "R015", primary(kept, func(v *View) { v.Sentinel.Connected = false }), ReplaceSentinel{}},
 	{"maintenance, as far as a restarted agent without a majority knows", "R020", primary(kept, group(func(g *fsm.Group) { g.Maintenance = nil }), func(v *View) { v.Local.MaintenanceNumber = 99 }), nil},
 	{"maintenance, and an action goes on", "R010", primary(kept, func(v *View) { v.Job = "slots" }), nil},
@@ -200,9 +200,9 @@ var nodeExamples = []nodeExample{
 	{"a standby was started by hand", "R145", standby(byHand), WatchUnmanaged{}},
 	{"the maintenance is over", "R114", standby(kept, group(func(g *fsm.Group) { g.Maintenance = nil })), EndMaintenance{}},
 	{"the maintenance is over, and this one was promoted by hand", "R110", standby(kept, group(func(g *fsm.Group) { g.Maintenance = nil }), func(v *View) { v.Sentinel.Primary = true }), Fence{Late: true}},
-	{"a frozen sentinel and no lease", "R100", primary(func(v *View) { v.Sentinel.Silent, v.LeaseLeft = time.Second, 0 }), KillAll{}},
-	{"a frozen sentinel of a holder that was standby last", "R100", primary(func(v *View) { v.Sentinel.Primary, v.Sentinel.Silent, v.LeaseLeft = false, time.Second, 0 }), KillAll{}},
-	{"a frozen sentinel and a lease that still runs", "R250", primary(func(v *View) { v.Sentinel.Silent = time.Second }), nil},
+	{"a frozen sentinel and no lease", "R100", primary(func(v *View) { v.Sentinel.SinceAnswer, v.LeaseLeft = time.Second, 0 }), KillAll{}},
+	{"a frozen sentinel of a holder that was standby last", "R100", primary(func(v *View) { v.Sentinel.Primary, v.Sentinel.SinceAnswer, v.LeaseLeft = false, time.Second, 0 }), KillAll{}},
+	{"a frozen sentinel and a lease that still runs", "R250", primary(func(v *View) { v.Sentinel.SinceAnswer = time.Second }), nil},
 	{"a dead sentinel", "R105", standby(func(v *View) { v.Sentinel = Sentinel{} }), KillAll{}},
 	{"no lease", "R110", primary(func(v *View) { v.LeaseLeft = -time.Second }), Fence{Late: true}},
 	{"a lease during work", "R110", primary(func(v *View) { v.LeaseLeft, v.Job = 0, "confirming" }), Fence{Late: true}},
@@ -273,9 +273,9 @@ var nodeExamples = []nodeExample{
 	{"restored data", "R138", standby(group(restored), func(v *View) { v.Sentinel = Sentinel{Connected: true} }), InstallRestoredCopy{"r"}},
 	{"restored data on another node", "R900", standby(group(restored), group(func(g *fsm.Group) { g.Restore.Node = "c" }), func(v *View) { v.Conf.Upstream = "" }), nil},
 	{"broken clone, whatever becomes of rewinds", "R144", standby(rewindStop, func(v *View) { v.Sentinel, v.Local.Unfinished = Sentinel{Connected: true}, "unfinished clone" }), Clone{"a", ep(1)}},
-	{"interrupted clone", "R144", standby(func(v *View) { v.Sentinel, v.Local.Reclone = Sentinel{Connected: true}, true }), Clone{"a", ep(1)}},
-	{"interrupted clone, and an election", "R150", standby(func(v *View) { v.Sentinel, v.Local.Reclone = Sentinel{Connected: true}, true }, group(free)), StartPG{}},
-	{"interrupted clone, and its old data runs", "R340", standby(func(v *View) { v.Local.Reclone = true }), nil},
+	{"interrupted clone", "R144", standby(func(v *View) { v.Sentinel, v.Local.CloneInterrupted = Sentinel{Connected: true}, true }), Clone{"a", ep(1)}},
+	{"interrupted clone, and an election", "R150", standby(func(v *View) { v.Sentinel, v.Local.CloneInterrupted = Sentinel{Connected: true}, true }, group(free)), StartPG{}},
+	{"interrupted clone, and its old data runs", "R340", standby(func(v *View) { v.Local.CloneInterrupted = true }), nil},
 	{"new node, no primary", "R146", standby(func(v *View) { v.Sentinel, v.Local = Sentinel{Connected: true}, Local{} }, group(free)), nil},
 	{"stray server with a lease", "R147", primary(func(v *View) { v.Sentinel, v.Local.Unmanaged = Sentinel{Connected: true}, true }), Adopt{ep(1)}},
 	{"stray server beside a primary", "R143", primary(func(v *View) {
@@ -324,16 +324,16 @@ var nodeExamples = []nodeExample{
 		v.LeaseLeft, v.Sentinel.Primary, v.Sentinel.Epoch, v.StateIsFresh = time.Second, true, ep(2), true
 	}), RecordTimeline{ep(2)}},
 	{
-		"a standby is missing", "R215", primary(func(v *View) { v.PG.Senders[1] = Sender{Node: "c", Missing: 3 * time.Second} }),
+		"a standby is missing", "R215", primary(func(v *View) { v.PG.Senders[1] = Sender{Node: "c", MissingFor: 3 * time.Second} }),
 		ProposeSync{Epoch: ep(1), SyncSet: fsm.NewSyncSet(1, "b"), Reason: fsm.ReasonSyncLeave.With("n-c", fsm.ReasonStandbyMissing.With("3s"))},
 	},
 	{
-		"a standby is missing while clients wait", "R215", primary(group(func(g *fsm.Group) { g.Op = &fsm.Operation{Kind: fsm.Switchover, Phase: fsm.Promote, Epoch: ep(1)} }), func(v *View) { v.PG.Senders[1] = Sender{Node: "c", Missing: time.Second} }),
+		"a standby is missing while clients wait", "R215", primary(group(func(g *fsm.Group) { g.Op = &fsm.Operation{Kind: fsm.Switchover, Phase: fsm.Promote, Epoch: ep(1)} }), func(v *View) { v.PG.Senders[1] = Sender{Node: "c", MissingFor: time.Second} }),
 		ProposeSync{Epoch: ep(1), SyncSet: fsm.NewSyncSet(1, "b"), Reason: fsm.ReasonSyncLeave.With("n-c", fsm.ReasonStandbyMissing.With("1s"))},
 	},
-	{"a standby is missing briefly", "R250", primary(func(v *View) { v.PG.Senders[1] = Sender{Node: "c", Missing: time.Second} }), nil},
+	{"a standby is missing briefly", "R250", primary(func(v *View) { v.PG.Senders[1] = Sender{Node: "c", MissingFor: time.Second} }), nil},
 	{
-		"the last standby is missing", "R215", primary(group(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, "c")} }), func(v *View) { v.PG.Senders = []Sender{{Node: "c", Missing: 3 * time.Second}} }),
+		"the last standby is missing", "R215", primary(group(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, "c")} }), func(v *View) { v.PG.Senders = []Sender{{Node: "c", MissingFor: 3 * time.Second}} }),
 		ProposeSync{Epoch: ep(1), SyncSet: fsm.NewSyncSet(0), Reason: fsm.ReasonSyncLeave.With("n-c", fsm.ReasonStandbyMissing.With("3s"))},
 	},
 	{
@@ -384,15 +384,15 @@ var nodeExamples = []nodeExample{
 	},
 	{"set otherwise", "R230", primary(func(v *View) { v.Conf.Phase = Members }), Configure{Conf{Phase: Open, Sync: fsm.NewSyncSet(1, "b", "c"), Epoch: ep(1)}}},
 	{
-		"a strict group's first standby comes before clients do", "R218", primary(func(v *View) { v.PG.SlotsWrong, v.PG.Senders = true, nil }, group(func(g *fsm.Group) {
+		"a strict group's first standby comes before clients do", "R218", primary(func(v *View) { v.PG.SlotsOutdated, v.PG.Senders = true, nil }, group(func(g *fsm.Group) {
 			g.Strict, g.Sync.Confirmed, g.Sync.Sets = true, fsm.Epoch{}, []fsm.SyncSet{fsm.NewSyncSet(1)}
 		})), ReconcileSlots{},
 	},
 	{
-		"slots can wait while enough confirm", "R220", primary(func(v *View) { v.PG.SlotsWrong = true }, group(func(g *fsm.Group) { g.Sync.Confirmed = fsm.Epoch{} })),
+		"slots can wait while enough confirm", "R220", primary(func(v *View) { v.PG.SlotsOutdated = true }, group(func(g *fsm.Group) { g.Sync.Confirmed = fsm.Epoch{} })),
 		ConfirmSync{ep(1), fsm.NewSyncSet(1, "b", "c"), Conf{Phase: Members, Sync: fsm.NewSyncSet(1, "b", "c"), Epoch: ep(1)}, false},
 	},
-	{"slots", "R240", primary(func(v *View) { v.PG.SlotsWrong = true }), ReconcileSlots{}},
+	{"slots", "R240", primary(func(v *View) { v.PG.SlotsOutdated = true }), ReconcileSlots{}},
 	{"roles", "R245", primary(func(v *View) { v.RolesEnsuredEpoch = fsm.Epoch{} }), EnsureRolesAndDatabases{ep(1)}},
 	{"at rest", "R250", primary(), nil},
 	{"a new primary", "R300", standby(func(v *View) { v.Self, v.Instance = "c", "ic" }, group(promotedB)), Configure{Conf{Phase: Open}}},
@@ -416,11 +416,11 @@ var nodeExamples = []nodeExample{
 	{"stuck for another reason", "R350", standby(stuckBeforeFork, func(v *View) { v.PG.AbandonedTimeline = 0 }), nil},
 	{"stuck with WAL that the primary lacks", "R297", standby(stuckBeforeFork, func(v *View) { v.PG.LSN = 101 }), Configure{Conf{Phase: Open}}},
 	{"stuck without a primary", "R300", standby(stuckBeforeFork, group(free)), Configure{Conf{Phase: Open}}},
-	{"slots of a former primary", "R335", standby(func(v *View) { v.PG.SlotsWrong = true }), ReconcileSlots{}},
+	{"slots of a former primary", "R335", standby(func(v *View) { v.PG.SlotsOutdated = true }), ReconcileSlots{}},
 	{"logical slots to copy", "R337", standby(func(v *View) { v.PG.CopySlots = true }), StopPG{}},
 	{"a trial has ended", "R338", standby(func(v *View) { v.RunsExpiredTrial = true }), StopPG{}},
 	{"logical slots to copy, but nobody to copy from", "R900", standby(group(free), detached, func(v *View) { v.PG.CopySlots = true }), nil},
-	{"a logical slot was asked for", "R330", standby(group(func(g *fsm.Group) { g.Slots = []fsm.Slot{{Name: "cdc", Type: fsm.Logical}} })), Configure{Conf{Phase: Open, Epoch: ep(1), Upstream: "a", Logical: true}}},
+	{"a logical slot was asked for", "R330", standby(group(func(g *fsm.Group) { g.Slots = []fsm.Slot{{Name: "cdc", Type: fsm.Logical}} })), Configure{Conf{Phase: Open, Epoch: ep(1), Upstream: "a", HasLogicalSlots: true}}},
 	{"another primary elsewhere", "R230", primary(elsewhere), Configure{Conf{Phase: Open, Sync: fsm.NewSyncSet(1, "b", "c"), Epoch: ep(1)}}},
 	{"another primary elsewhere, to a standby", "R330", standby(elsewhere), Configure{Conf{Phase: Open, Epoch: ep(1), Upstream: "a"}}},
 	{"links by certificate", "R230", primary(func(v *View) {

@@ -12,7 +12,7 @@ var standbyRules = []NodeRule{
 	rule(
 		"R290", "a delayed standby has WAL that the primary lacks",
 		"once that is replayed only a rewind helps, which brings the data up to the present",
-		func(f Facts) bool { return f.Clonable && f.Conf.Upstream == "" && f.unreplayedFork() != 0 },
+		func(f Facts) bool { return f.CanClone && f.Conf.Upstream == "" && f.unreplayedFork() != 0 },
 		func(f Facts) (Action, fsm.Reason) {
 			return TrimWAL{f.Epoch, f.PG.EndTimeline, f.unreplayedFork()},
 				because("trimming_wal", f.PG.EndTimeline, f.PG.End, f.holderName(), f.unreplayedFork())
@@ -71,7 +71,7 @@ var standbyRules = []NodeRule{
 	).withInterval(50 * time.Millisecond),
 	rule(
 		"R310", "foreign timeline", "equal timeline numbers can hide different histories: only a clone is safe",
-		func(f Facts) bool { return f.Clonable && f.Conf.Upstream == "" && f.Relation == Foreign },
+		func(f Facts) bool { return f.CanClone && f.Conf.Upstream == "" && f.Relation == Foreign },
 		func(f Facts) (Action, fsm.Reason) {
 			from := f.cloneSource()
 			return Clone{from, f.Epoch},
@@ -80,7 +80,7 @@ var standbyRules = []NodeRule{
 	),
 	rule(
 		"R312", "diverged", "WAL that only this node has is set aside, then rewound",
-		func(f Facts) bool { return f.Clonable && f.Conf.Upstream == "" && f.Relation == Diverged },
+		func(f Facts) bool { return f.CanClone && f.Conf.Upstream == "" && f.Relation == Diverged },
 		func(f Facts) (Action, fsm.Reason) {
 			return Rewind{f.Group.Lease.Holder, f.Epoch, f.Fork},
 				because("rewinding", f.PG.Timeline, f.PG.LSN, f.holderName(), f.Fork, f.LastGrant.Timeline)
@@ -97,7 +97,7 @@ var standbyRules = []NodeRule{
 		"R320", "the primary no longer has the WAL needed",
 		"this node's WAL is a prefix of the primary's, so a clone loses nothing; the archive is asked first",
 		func(f Facts) bool {
-			return f.Clonable && f.PG.WALRemoved && !f.PG.Streaming && !f.needsArchiveWAL() && f.activeRelay() == "" &&
+			return f.CanClone && f.PG.WALRemoved && !f.PG.Streaming && !f.needsArchiveWAL() && f.activeRelay() == "" &&
 				!f.Group.IsArchiveOnly(f.Node)
 		},
 		func(f Facts) (Action, fsm.Reason) {
@@ -129,9 +129,9 @@ var standbyRules = []NodeRule{
 		"R335", "slots on a standby",
 		"members that cascade from it need one; those of a former primary would keep WAL for ever",
 		func(f Facts) bool {
-			return f.CanFollow && f.PG.SlotsWrong && (f.PG.Streaming || f.Conf.FetchFromArchive)
+			return f.CanFollow && f.PG.SlotsOutdated && (f.PG.Streaming || f.Conf.FetchFromArchive)
 		},
-		fixed(ReconcileSlots{}, because("keeping_cascade_slots")),
+		fixedDecision(ReconcileSlots{}, because("keeping_cascade_slots")),
 	),
 	rule(
 		"R337", "copy logical slots", "before PostgreSQL 17 a server reads slots at its start only",
@@ -143,7 +143,7 @@ var standbyRules = []NodeRule{
 	rule(
 		"R338", "the end of a trial", "some settings change by a restart only",
 		func(f Facts) bool { return f.CanFollow && (f.PG.Streaming || f.Conf.NoStream) && f.RunsExpiredTrial },
-		fixed(StopPG{}, because("ending_trial")),
+		fixedDecision(StopPG{}, because("ending_trial")),
 	),
 	rule(
 		"R340", "standby", "",

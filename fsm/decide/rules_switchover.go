@@ -15,7 +15,7 @@ type Work struct {
 	Refusal    fsm.Reason    // Refusal says why the phase's work has failed.
 	Candidate  fsm.NodeID    // Candidate is the member that the Check phase has chosen.
 	Paused     time.Duration // Paused is how long clients have waited.
-	Terminated []fsm.Reason  // Ended lists the transactions that were terminated because they blocked the pause.
+	Terminated []fsm.Reason  // Terminated lists the transactions that were ended because they blocked the pause.
 }
 
 const (
@@ -154,7 +154,7 @@ func (f GroupFacts) canRollBack() bool {
 // operator has allowed for Citus shard moves to finish.
 func phaseLimit(op *fsm.Operation) time.Duration {
 	if op.Phase == fsm.Check {
-		return checkLimit + op.WaitMoves
+		return checkLimit + op.ShardMoveWait
 	}
 	return checkLimit
 }

@@ -152,8 +152,8 @@ func (f Facts) removalReason(id fsm.NodeID) fsm.Reason {
 		return fsm.Reason{}
 	}
 	switch s := f.PG.Senders[i]; {
-	case !s.Streaming && s.Missing >= timeout:
-		return fsm.ReasonStandbyMissing.With(s.Missing.Round(100 * time.Millisecond))
+	case !s.Streaming && s.MissingFor >= timeout:
+		return fsm.ReasonStandbyMissing.With(s.MissingFor.Round(100 * time.Millisecond))
 	case s.Streaming && f.Group.SyncLag > 0 && s.Lag > f.Group.SyncLag:
 		return fsm.ReasonStandbyLags.With(s.Lag, f.Group.SyncLag)
 	}

@@ -58,7 +58,7 @@ func (f Facts) chooseRelay() (id fsm.NodeID, fallback fsm.Condition) {
 		return "", fsm.Condition{}
 	case f.isInRelayCycle():
 		return "", fsm.RelayCycle.With()
-	case slices.Contains(f.Silent, n.ID):
+	case slices.Contains(f.Unreachable, n.ID):
 		return "", fsm.RelaySilent.With(name)
 	case !f.isStreaming(n) || !n.Report.Open:
 		return "", fsm.RelayNotStreaming.With(name)
@@ -114,7 +114,7 @@ func (f Facts) isInRelayCycle() bool {
 
 // isStreaming reports whether a member is reachable and reports streaming in the current epoch.
 func (f Facts) isStreaming(n fsm.Node) bool {
-	return n.Report.StreamsIn(f.Epoch) && !slices.Contains(f.Silent, n.ID)
+	return n.Report.StreamsIn(f.Epoch) && !slices.Contains(f.Unreachable, n.ID)
 }
 
 // countOtherSyncStandbys counts the other members of the synchronous set that stream and may stay in it.

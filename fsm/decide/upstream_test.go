@@ -58,14 +58,14 @@ var routeExamples = []nodeExample{
 	{"cascades", "R340", standby(cascading), nil},
 	{"leaves its relay with the epoch", "R300", standby(cascading, group(free)), Configure{Conf{Phase: Open}}},
 	{"the relay may have what the primary removed", "R350", standby(cascading, func(v *View) { v.PG.Streaming, v.PG.WALRemoved = false, true }), nil},
-	{"archive only, before an abandoned timeline", "R345", standby(archiveOnly, stuckBeforeFork, func(v *View) { v.PG.Stuck, v.Conf.Histories = false, true }), nil},
-	{"and the archive has more", "R332", standby(archiveOnly, stuckBeforeFork, func(v *View) { v.PG.Stuck, v.Conf.Histories, v.ReplayStalledFor = false, true, stalledAfter }), StopPG{}},
+	{"archive only, before an abandoned timeline", "R345", standby(archiveOnly, stuckBeforeFork, func(v *View) { v.PG.Stuck, v.Conf.FetchHistory = false, true }), nil},
+	{"and the archive has more", "R332", standby(archiveOnly, stuckBeforeFork, func(v *View) { v.PG.Stuck, v.Conf.FetchHistory, v.ReplayStalledFor = false, true, stalledAfter }), StopPG{}},
 	{"archive only", "R345", standby(archiveOnly), nil},
 	{"the end of the archive is no reason to clone", "R345", standby(archiveOnly, func(v *View) { v.PG.WALRemoved, v.PG.ArchiveMissesWAL = true, true }), nil},
 	{"nostream streams while commits wait for it", "R330", standby(archiveOnly, confirming(1, "b"), func(v *View) { v.Conf.FetchFromArchive = false }), Configure{Conf{Phase: Open, Epoch: ep(1), Upstream: "a"}}},
 	{
 		"a timeline's number was skipped", "R330", standby(archiveOnly, first, group(func(g *fsm.Group) { g.Grants[1].Timeline = 3 }), func(v *View) { v.PG.Timeline, v.PG.LSN = 1, 90 }),
-		Configure{Conf{Phase: Open, Epoch: ep(1), Upstream: "a", FetchFromArchive: true, NoStream: true, Histories: true}},
+		Configure{Conf{Phase: Open, Epoch: ep(1), Upstream: "a", FetchFromArchive: true, NoStream: true, FetchHistory: true}},
 	},
 }
 
@@ -86,7 +86,7 @@ func TestRelay(t *testing.T) {
 		{"of another group", standby(cascading, withNode("c", func(n *fsm.Node) { n.Group = 1 })), "", false, fsm.RelayUnknown.With(0)},
 		{"a cycle", standby(cascading, replicates("c", "n-b")), "", false, fsm.RelayCycle.With()},
 		{"a cycle through the primary", standby(cascading, replicates("c", "n-a"), replicates("a", "n-b")), "c", true, fsm.Condition{}},
-		{"silent", standby(cascading, func(v *View) { v.Silent = []fsm.NodeID{"c"} }), "", false, fsm.RelaySilent.With("n-c")},
+		{"silent", standby(cascading, func(v *View) { v.Unreachable = []fsm.NodeID{"c"} }), "", false, fsm.RelaySilent.With("n-c")},
 		{"stopped", standby(cascading, withNode("c", func(n *fsm.Node) { n.Report.State = "stopped" })), "", false, fsm.RelayNotStreaming.With("n-c")},
 		{"in another epoch", standby(cascading, withNode("c", func(n *fsm.Node) { n.Report.Epoch = ep(0) })), "", false, fsm.RelayNotStreaming.With("n-c")},
 		{"out of reach", standby(cascading, func(v *View) { v.RelayFailed = true }), "", false, fsm.RelayFailed.With("n-c")},

@@ -148,7 +148,7 @@ func (a *Agent) newConfigureStep(
 				return errRetry
 			}
 			// The whole lineage is recorded, because the standby may stop on any of its timelines.
-			if err := a.store.SetLineage(t.Group.Lineage()); err != nil {
+			if err := a.store.SetLineage(t.Group.TimelineEpochs()); err != nil {
 				return fmt.Errorf("record the timelines followed: %w", err)
 			}
 		}

@@ -82,7 +82,7 @@ func (r *leaseRenewer) sendKeepalive(ctx context.Context) (wait time.Duration, a
 	}
 	// A lease that no sentinel could enforce must expire, so it is not renewed while the sentinel is silent.
 	l, status := s.Groups[n.Group].Lease, r.sentinel.status()
-	if l.Holder == r.self && l.Instance == instance && status.Connected && status.Silent < decide.SentinelSilence {
+	if l.Holder == r.self && l.Instance == instance && status.Connected && status.SinceAnswer < decide.SentinelSilence {
 		k.Epoch = l.Epoch
 	}
 	timeout := 2 * interval

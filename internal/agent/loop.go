@@ -85,7 +85,7 @@ func nextRoundIn(v decide.View, plan decide.Plan) time.Duration {
 	if v.Sentinel.Primary && v.LeaseLeft > 0 {
 		wait = min(wait, v.LeaseLeft)
 	}
-	if v.Sentinel.Silent >= decide.SentinelSilence && v.Sentinel.Postmaster != 0 {
+	if v.Sentinel.SinceAnswer >= decide.SentinelSilence && v.Sentinel.Postmaster != 0 {
 		wait = min(wait, max(v.LeaseLeft, 10*time.Millisecond))
 	}
 	return wait

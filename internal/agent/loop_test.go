@@ -57,14 +57,14 @@ func TestStaleStateDoesNotStopPrimary(t *testing.T) {
 func TestRestartedAgentWaitsForTheState(t *testing.T) {
 	withAgent(t, "a", func(b *fixture) {
 		asPrimary(b)
-		b.obs.Conf.Sync, b.obs.PG.SlotsWrong, b.obs.PG.Senders = fsm.NewSyncSet(1, "b"), true, []decide.Sender{
+		b.obs.Conf.Sync, b.obs.PG.SlotsOutdated, b.obs.PG.Senders = fsm.NewSyncSet(1, "b"), true, []decide.Sender{
 			{Node: "b", Streaming: true},
 		}
 		b.state.Index = 0 // The leader's answers have index 1.
 		b.hooks["slots"] = func(context.Context) error {
 			b.mu.Lock()
 			defer b.mu.Unlock()
-			b.obs.PG.SlotsWrong = false
+			b.obs.PG.SlotsOutdated = false
 			return nil
 		}
 	}, func(b *fixture) {

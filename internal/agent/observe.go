@@ -74,7 +74,7 @@ func (t *senderTracker) update(v decide.View, g fsm.Group) []decide.Sender {
 		if s.Streaming {
 			t.lastStreamed[s.Node] = now
 		}
-		senders[i].Missing = now.Sub(cmp.Or(t.lastStreamed[s.Node], t.primarySince))
+		senders[i].MissingFor = now.Sub(cmp.Or(t.lastStreamed[s.Node], t.primarySince))
 	}
 	return senders
 }

@@ -105,7 +105,7 @@ func (r *rebuilder) clone(ctx context.Context, v decide.View, x decide.Clone) er
 			return err
 		}
 	}
-	return r.pg.Clone(ctx, RebuildSource{from, x.Epoch, g.Lineage()}, opts)
+	return r.pg.Clone(ctx, RebuildSource{from, x.Epoch, g.TimelineEpochs()}, opts)
 }
 
 func (r *rebuilder) rewind(ctx context.Context, v decide.View, x decide.Rewind) error {
@@ -123,7 +123,7 @@ func (r *rebuilder) rewind(ctx context.Context, v decide.View, x decide.Rewind) 
 			}
 		}
 	}()
-	err := r.pg.Rewind(ctx, RebuildSource{v.State.Nodes[x.From], x.Epoch, g.Lineage()}, x.Fork)
+	err := r.pg.Rewind(ctx, RebuildSource{v.State.Nodes[x.From], x.Epoch, g.TimelineEpochs()}, x.Fork)
 	_ = r.sentinel.refresh(ctx) // The rewind starts the server. If this ping fails, the monitor catches up.
 	return err
 }

@@ -21,7 +21,7 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 		Timeline: v.PG.Timeline, Receive: o.ReceiveLSN, Replay: v.PG.LSN, Flushed: o.Flushed, Archived: o.Archived,
 		PGVersion: o.Version, Rule: p.Rule, RuleClass: p.Class, Conditions: a.conditions(v),
 		Parameters: v.Conf.Revision, PendingRestart: len(o.PendingRestart) > 0, LowersLimits: o.LowersLimits,
-		SetAside: len(o.SetAsidePaths), Delay: o.ApplyDelay, InMaintenance: v.Sentinel.InMaintenance,
+		SetAsideCount: len(o.SetAsidePaths), Delay: o.ApplyDelay, InMaintenance: v.Sentinel.InMaintenance,
 		Open: v.PG.Reachable && v.Conf.Phase == decide.Open && !isPromoting,
 	}
 	if r.Flushed.LSN != 0 {

@@ -141,7 +141,7 @@ func (a *Agent) newReinitJob(req ReinitRequest) (job, error) {
 		if err := a.rebuilder.confirmAndStop(ctx, g.ID, g.Epoch, status.Postmaster != 0); err != nil {
 			return err
 		}
-		return a.cfg.Rebuilder.Clone(ctx, RebuildSource{from, g.Epoch, g.Lineage()}, opts)
+		return a.cfg.Rebuilder.Clone(ctx, RebuildSource{from, g.Epoch, g.TimelineEpochs()}, opts)
 	}}, nil
 }
 

@@ -73,7 +73,7 @@ func (t *routeTracker) stalledFor(replayed, archived fsm.LSN, now time.Time) tim
 func (a *Agent) addRouteFacts(v decide.View) decide.View {
 	n, now := v.State.Nodes[v.Self], time.Now()
 	if n.Tags.ReplicateFrom != "" {
-		v.Silent, v.RelayFailed = slices.Sorted(maps.Keys(a.MissingMembers())), a.route.hasRelayFailed(v, now)
+		v.Unreachable, v.RelayFailed = slices.Sorted(maps.Keys(a.MissingMembers())), a.route.hasRelayFailed(v, now)
 	}
 	if n.Tags.NoStream {
 		v.ReplayStalledFor = a.route.stalledFor(v.PG.LSN, v.State.Groups[n.Group].Archived.LSN, now)

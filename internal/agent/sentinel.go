@@ -34,7 +34,8 @@ func (m *sentinelMonitor) run(ctx context.Context, control *controlPlane, wakeLo
 		before := m.status()
 		_ = m.refresh(ctx) // The main loop sees a failure as silence.
 		after := m.status()
-		if after.Silent = before.Silent; !reflect.DeepEqual(after, before) || before.Silent >= decide.SentinelSilence {
+		after.SinceAnswer = before.SinceAnswer
+		if !reflect.DeepEqual(after, before) || before.SinceAnswer >= decide.SentinelSilence {
 			wakeLoop.Notify()
 		}
 		interval := idlePingInterval
@@ -87,7 +88,7 @@ func (m *sentinelMonitor) status() decide.Sentinel {
 	defer m.mu.Unlock()
 	status := m.last
 	if !m.silentSince.IsZero() {
-		status.Silent = time.Since(m.silentSince)
+		status.SinceAnswer = time.Since(m.silentSince)
 	}
 	return status
 }

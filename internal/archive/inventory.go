@@ -108,7 +108,7 @@ func (in Inspector) ensureHistory(
 // restores created. The archive needs the history files of both, because PostgreSQL's search for the latest timeline
 // stops at the first missing number.
 func ownTimelines(g fsm.Group) []fsm.Timeline {
-	timelines := g.UpToLastPromotion().Lineage()
+	timelines := g.UpToLastPromotion().TimelineEpochs()
 	for _, r := range g.PastRestores {
 		if r.Fork != nil {
 			timelines[r.Fork.Timeline] = r.Epoch

@@ -122,7 +122,7 @@ func setsOnlyOperatorFields(_ rpc.Request, c fsm.OperationPut) bool {
 	return reflect.DeepEqual(op, fsm.Operation{
 		ID: op.ID, Kind: op.Kind, To: op.To, Force: op.Force, By: op.By, At: op.At, Due: op.Due,
 		OverridesFailoverOff: op.OverridesFailoverOff,
-		WaitMoves:            op.WaitMoves,
+		ShardMoveWait:        op.ShardMoveWait,
 	})
 }
 
@@ -140,7 +140,7 @@ func changesOnlyAllowedParameters(r rpc.Request, c fsm.ParametersPut) bool {
 // an operator may set. It verifies the revisions that an operator's rollback claims to undo. A later rollback skips
 // undone revisions, so a false claim could make an admin restore old privileged values unknowingly.
 func hasOnlyAllowedChangesSince(params fsm.ClusterParameters, revision uint64) bool {
-	earlier, isKnown := params.At(revision)
+	earlier, isKnown := params.ScopesAt(revision)
 	for scope, current := range params.Scopes {
 		if len(privilegedChanges(earlier[scope], current)) > 0 {
 			return false

@@ -377,7 +377,7 @@ func (t *term) execute(ctx context.Context, s *fsm.State, g fsm.Group, p decide.
 		silent, _ := t.leadership.SinceKeepalive(g.Lease.Holder)
 		t.commit(ctx, fsm.Revoke{
 			Group: g.ID, Epoch: a.Epoch, Reason: a.Reason, Early: a.Early, Unhealthy: a.Unhealthy,
-			Rule: p.Rule, Class: p.Class, Silent: silent,
+			Rule: p.Rule, Class: p.Class, SinceKeepalive: silent,
 		})
 	case decide.DropOperation:
 		t.commit(ctx, fsm.OperationDrop{Group: g.ID, ID: a.ID, Reason: a.Reason})

@@ -136,7 +136,7 @@ func (t *term) startPhase(ctx context.Context, s *fsm.State, g fsm.Group, phase 
 	}
 	w.Busy = true
 	t.wg.Go(func() {
-		workCtx, cancel := context.WithTimeout(ctx, phaseTimeout+g.Op.WaitMoves)
+		workCtx, cancel := context.WithTimeout(ctx, phaseTimeout+g.Op.ShardMoveWait)
 		defer cancel()
 		var candidate fsm.NodeID
 		var pause Pause

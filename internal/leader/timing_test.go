@@ -54,7 +54,7 @@ func (w *timedNode) leadLong() {
 }
 
 func TestStopwatch(t *testing.T) {
-	revoke, release := fsm.Revoke{Epoch: epoch(1), Early: true, Rule: "C130", Class: decide.ClassHolderDead, Silent: time.Second}, fsm.Release{Epoch: epoch(1)}
+	revoke, release := fsm.Revoke{Epoch: epoch(1), Early: true, Rule: "C130", Class: decide.ClassHolderDead, SinceKeepalive: time.Second}, fsm.Release{Epoch: epoch(1)}
 	for name, x := range map[string]struct {
 		lose func(*timedNode)
 		want string // before the election, which takes 300 ms

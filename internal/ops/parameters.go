@@ -178,7 +178,7 @@ type RollbackPlan struct {
 // would change nothing. The temporary parameters of a trial that has ended are not restored.
 func (r *Runner) PlanRollback(st view.Status, revision uint64) *RollbackPlan {
 	p, t := &RollbackPlan{r: r, st: st}, st.State.Cluster.Parameters
-	scopes, _ := t.At(revision)
+	scopes, _ := t.ScopesAt(revision)
 	for _, scope := range slices.Sorted(maps.Keys(scopes)) {
 		if former := scopes[scope]; !former.Equal(t.Scopes[scope]) && former.Until.IsZero() {
 			e := newReplacingEdit(scope, former)

@@ -40,7 +40,7 @@ func (r *Runner) PlanSwitchover(g fsm.Group, o SwitchoverOptions) (*OperationPla
 	}
 	p := r.planOperation(g, fsm.Switchover, o.Timeout+o.WaitMoves)
 	op := &p.Operation
-	op.To, op.Due, op.Force, op.WaitMoves = o.Candidate, o.At, o.Force, o.WaitMoves
+	op.To, op.Due, op.Force, op.ShardMoveWait = o.Candidate, o.At, o.Force, o.WaitMoves
 	op.OverridesFailoverOff, p.awaitsElection = g.AutoFailoverOff, o.AwaitElection
 	return p, nil
 }

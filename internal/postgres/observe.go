@@ -38,7 +38,7 @@ func (ob *Observer) Local() (decide.Local, error) {
 		StoppedAsPrimary: ob.pg.Unlogged.StoppedAsPrimary(),
 	}
 	if l.Unfinished != nil && l.Unfinished.OldDataIntact {
-		local.Reclone = true
+		local.CloneInterrupted = true
 	} else if l.Unfinished != nil {
 		local.Unfinished = "unfinished " + l.Unfinished.Kind
 		if l.Unfinished.Error != "" {
@@ -85,7 +85,7 @@ func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observa
 	out.Archived = archived
 	out.PG.Senders = memberSenders(t, o)
 	out.PG.SyncOverridden = !matchesSyncSet(o.SyncNames, t.Group)
-	out.PG.SlotsWrong = memberSlotsDiffer(memberSlots(t), o)
+	out.PG.SlotsOutdated = memberSlotsDiffer(memberSlots(t), o)
 	out.Conditions.Add(decide.CheckPrimarySlots(ob.slots.slotViewForReport(t, o), pgconf.SlotPrefix)...)
 	out.Conditions.Add(checkSubscriptions(t, o), failing)
 	return out
@@ -98,7 +98,7 @@ func (ob *Observer) addStandbyFacts(
 	pg.LSN, pg.ReplayComplete, pg.Streaming = o.ReplayLSN, o.Settled && o.Receiver == nil, isStreaming(o)
 	pg.ReplayObstacle, pg.Delayed, out.ApplyDelay = o.ReplayWaits, o.ReplayDelay != "", o.ReplayDelay
 	out.Replay = agent.Replay{Paused: o.ReplayPaused, At: o.Replayed}
-	pg.SlotsWrong = memberSlotsDiffer(relaySlots(t), o)
+	pg.SlotsOutdated = memberSlotsDiffer(relaySlots(t), o)
 	if pg.Delayed && out.Conf.Upstream == "" && o.Receiver == nil {
 		pg.EndTimeline, pg.End = ob.findDelayedWALEnd(t.Group.Epoch, o)
 	}

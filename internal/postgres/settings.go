@@ -42,7 +42,7 @@ func (cf *Configurator) prepareSettings(t agent.Topology, c decide.Conf) (settin
 		Phase: accessPhases[c.Phase], SyncNames: syncNames(c), Databases: len(t.Databases),
 		Security: pgconf.Security(t.Security), Nodes: hbaHosts(members), Standbys: hbaHosts(members),
 		Cluster: serverconfig.ClusterParameters(t.Parameters), Archive: t.Backups.Tool, Fetch: c.FetchFromArchive,
-		Parameters: logicalSlotParameters(c, major), SlotSync: c.Logical && hasFailoverSlots(major),
+		Parameters: logicalSlotParameters(c, major), SlotSync: c.HasLogicalSlots && hasFailoverSlots(major),
 		LinkGeneration: c.ReconnectGeneration,
 	}
 	s.Cluster.ClosedByDefault = t.ClosedByDefault
@@ -95,7 +95,7 @@ func (cf *Configurator) prepareUpstream(t agent.Topology, c decide.Conf, syncsSl
 
 // streamSource returns the member that primary_conninfo names, or "" if there is none.
 func streamSource(c decide.Conf) fsm.NodeID {
-	if c.NoStream && !c.Histories {
+	if c.NoStream && !c.FetchHistory {
 		return ""
 	}
 	return cmp.Or(c.Via, c.Upstream)
@@ -188,7 +188,7 @@ func hbaHosts(addresses []string) []string {
 // with failover slots, the primary also gets synchronized_standby_slots. A logical consumer then sees a commit only
 // after every standby that could become primary has the commit.
 func logicalSlotParameters(c decide.Conf, major int) map[string]string {
-	if !c.Logical || c.NoStream || c.Phase == decide.Closed && c.Upstream == "" {
+	if !c.HasLogicalSlots || c.NoStream || c.Phase == decide.Closed && c.Upstream == "" {
 		return nil
 	}
 	parameters := map[string]string{}

@@ -68,33 +68,33 @@ func TestLogicalSlotParameters(t *testing.T) {
 		want  map[string]string
 	}{
 		{"no logical slots", decide.Conf{Phase: decide.Open, Sync: pair}, 17, nil},
-		{"primary 15", decide.Conf{Phase: decide.Open, Sync: pair, Logical: true}, 15, map[string]string{}},
+		{"primary 15", decide.Conf{Phase: decide.Open, Sync: pair, HasLogicalSlots: true}, 15, map[string]string{}},
 		{
 			"primary 17",
-			decide.Conf{Phase: decide.Open, Sync: pair, Logical: true},
+			decide.Conf{Phase: decide.Open, Sync: pair, HasLogicalSlots: true},
 			17,
 			map[string]string{"synchronized_standby_slots": pgconf.SlotName(other) + ", " + pgconf.SlotName(third)},
 		},
 		{
 			"primary 17, nobody confirms",
-			decide.Conf{Phase: decide.Open, Logical: true},
+			decide.Conf{Phase: decide.Open, HasLogicalSlots: true},
 			17,
 			map[string]string{"synchronized_standby_slots": ""},
 		},
 		{
 			"about to be promoted: the slots are not there yet",
-			decide.Conf{Phase: decide.Closed, Sync: pair, Logical: true},
+			decide.Conf{Phase: decide.Closed, Sync: pair, HasLogicalSlots: true},
 			17, nil,
 		},
 		{
 			"standby 15",
-			decide.Conf{Phase: decide.Open, Upstream: other, Logical: true},
+			decide.Conf{Phase: decide.Open, Upstream: other, HasLogicalSlots: true},
 			15,
 			map[string]string{"hot_standby_feedback": "on"},
 		},
 		{
 			"standby 17",
-			decide.Conf{Phase: decide.Closed, Upstream: other, Logical: true},
+			decide.Conf{Phase: decide.Closed, Upstream: other, HasLogicalSlots: true},
 			17,
 			map[string]string{"hot_standby_feedback": "on", "sync_replication_slots": "on"},
 		},

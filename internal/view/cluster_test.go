@@ -12,7 +12,7 @@ func TestNotesDoNotAffectHealth(t *testing.T) {
 	st := viewtest.Status(viewtest.Coord1)
 	g, n := st.State.Groups[1], st.State.Nodes[viewtest.Coord2]
 	g.Retired, st.Metadata.UnlistedDatabases = true, []string{"old"}
-	g.AutoFailoverOff, n.Report.SetAside = true, 2
+	g.AutoFailoverOff, n.Report.SetAsideCount = true, 2
 	n.Report.Conditions.Add(fsm.WeakFence.With(), fsm.SocketRemoved.With("/s"))
 	st.State.Groups[1], st.State.Nodes[n.ID] = g, n
 	f := view.NewCluster(st)

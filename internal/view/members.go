@@ -88,7 +88,7 @@ func newMember(st Status, n fsm.Node) Member {
 		Group: n.Group, Name: n.Name, ID: n.ID, Host: n.Postgres, Peer: n.Peer, API: n.API, Role: roleOf(g, n),
 		State: cmp.Or(r.State, "not heard of yet"), Timeline: r.Timeline,
 		Tags: TagMap(n.Tags), Zone: n.Zone, Version: n.Version, Suffrage: st.Raft.Suffrage[n.ID], Fence: FenceOf(r),
-		PendingRestart: r.PendingRestart, SetAside: r.SetAside, Delay: r.Delay, Copied: r.Copied, ToCopy: r.ToCopy,
+		PendingRestart: r.PendingRestart, SetAside: r.SetAsideCount, Delay: r.Delay, Copied: r.Copied, ToCopy: r.ToCopy,
 
 		Fault:           wording.Describe(r.Fault()),
 		Failure:         DescribeFailure(r),

@@ -155,9 +155,9 @@ func (f *problemFinder) checkWarnings(m Member, r fsm.Report) {
 		f.addForMember(m, "trial", "%s tries %s for another %s", m.Name,
 			strings.Join(slices.Sorted(maps.Keys(p.Values)), ", "), Span(p.Until.Sub(f.st.At)))
 	}
-	if r.SetAside > 0 {
+	if r.SetAsideCount > 0 {
 		f.addForMember(m, "set-aside", "%s has set aside %s of its former data", m.Name,
-			pluralize(r.SetAside, "copy", "copies"))
+			pluralize(r.SetAsideCount, "copy", "copies"))
 	}
 }
 

@@ -239,7 +239,7 @@ var wordings = []struct {
 	{"too-few-standbys", "group 1 has no standby, so it cannot fail over", 0, edited(func(st *view.Status) { delete(st.State.Nodes, viewtest.Work1) })},
 	{"restart-pending", "work1-1 needs a restart of PostgreSQL: port 1 -> 2", 0, edited(standby(func(r *fsm.Report) { r.Conditions.Add(fsm.RestartPending.With("port", 1, 2, true)) }))},
 	{"weak-fence", "work1-2 has a weak fence: Matriarch did not start its PostgreSQL", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.WeakFence.With()) }))},
-	{"set-aside", "work1-1 has set aside 2 copies of its former data", 0, edited(standby(func(r *fsm.Report) { r.SetAside = 2 }))},
+	{"set-aside", "work1-1 has set aside 2 copies of its former data", 0, edited(standby(func(r *fsm.Report) { r.SetAsideCount = 2 }))},
 	{"trial", "work1-1 tries jit for another 5 min", 0, edited(func(st *view.Status) {
 		st.State.Cluster.Parameters.Scopes = map[fsm.Scope]fsm.Parameters{fsm.TrialScope(viewtest.Work1): {Values: map[string]string{"jit": "on"}, Until: ago(-5 * time.Minute)}}
 	})},
@@ -335,7 +335,7 @@ func TestHeadlines(t *testing.T) {
 	states["two down"] = edited(from(viewtest.NoPrimary), silent(viewtest.Coord1))
 	states["a voter alone"] = edited(from(viewtest.NoLeader), func(st *view.Status) { st.Raft.LastContact = time.Minute })
 	states["a new leader"] = edited(from(viewtest.NoPrimary), func(st *view.Status) { delete(st.SinceKeepalive, viewtest.Work2) })
-	states["a note"] = edited(standby(func(r *fsm.Report) { r.SetAside = 1 }))
+	states["a note"] = edited(standby(func(r *fsm.Report) { r.SetAsideCount = 1 }))
 	wrongRow := func(err string) edit {
 		return func(st *view.Status) {
 			st.Metadata = &leader.MetadataReport{Error: err, Rows: []citus.Report{{Rows: []citus.RowStatus{

@@ -184,15 +184,15 @@ func NewSelf(snap *agent.Snapshot, now time.Time, p Processes) *Self {
 	switch {
 	case !v.Sentinel.Connected:
 		s.Sentinel = "gone"
-	case v.Sentinel.Silent > time.Second:
-		s.Sentinel = fmt.Sprintf("silent for %s", v.Sentinel.Silent.Round(100*time.Millisecond))
+	case v.Sentinel.SinceAnswer > time.Second:
+		s.Sentinel = fmt.Sprintf("silent for %s", v.Sentinel.SinceAnswer.Round(100*time.Millisecond))
 	}
 	s.Postgres = Postgres{
 		Reachable: v.PG.Reachable, UnreachableReason: v.PG.UnreachableReason, InRecovery: v.PG.InRecovery,
 		Streaming: v.PG.Streaming, Phase: string(v.Conf.Phase), Replay: snap.Observed.Replay,
 	}
 	for _, x := range v.PG.Senders {
-		sender := Sender{Node: x.Node, Streaming: x.Streaming, Lag: x.Lag, Missing: x.Missing}
+		sender := Sender{Node: x.Node, Streaming: x.Streaming, Lag: x.Lag, Missing: x.MissingFor}
 		s.Postgres.Senders = append(s.Postgres.Senders, sender)
 	}
 	return s

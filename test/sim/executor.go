@@ -63,12 +63,12 @@ func (h executor) Observe(ctx context.Context, r agent.Topology) agent.Observati
 	if !p.primary {
 		o.PG.ReplayComplete, o.PG.ReplayObstacle = p.replayed == len(d.wal) && p.receiver == nil, p.waits()
 		o.PG.Streaming = p.receiver != nil && p.receiver.streaming
-		o.PG.SlotsWrong = !maps.Equal(d.relays, relaySlots(r))
+		o.PG.SlotsOutdated = !maps.Equal(d.relays, relaySlots(r))
 		return o
 	}
 	o.PG.LSN = lsn(len(d.wal))
 	o.PG.SyncOverridden = !p.w.lacks(ruleOverride) && !slices.ContainsFunc(r.Group.Sync.Sets, p.conf.Sync.Equal)
-	o.PG.SlotsWrong = !maps.Equal(d.slots, wantedSlots(r))
+	o.PG.SlotsOutdated = !maps.Equal(d.slots, wantedSlots(r))
 	for _, n := range r.Members {
 		if n.ID == r.Self {
 			continue
@@ -121,7 +121,7 @@ func (h executor) Local() (decide.Local, error) {
 	h.s.w.mu.Lock()
 	defer h.leave()
 	s := h.s
-	l := decide.Local{HasData: s.dir != nil, Promise: s.promise, Lineage: s.bound(maps.Clone(s.lineage)), Unfinished: s.unfinished, RewindFailed: s.unfinished == "unfinished rewind", Reclone: s.reclone, Pledge: s.word, MaintenanceNumber: s.free, IsOlderCopy: s.older && !s.w.lacks(ruleAge)}
+	l := decide.Local{HasData: s.dir != nil, Promise: s.promise, Lineage: s.bound(maps.Clone(s.lineage)), Unfinished: s.unfinished, RewindFailed: s.unfinished == "unfinished rewind", CloneInterrupted: s.reclone, Pledge: s.word, MaintenanceNumber: s.free, IsOlderCopy: s.older && !s.w.lacks(ruleAge)}
 	if s.dir != nil {
 		l.SystemID = s.dir.systemID
 	}

@@ -185,7 +185,7 @@ func (c *Checker) evaluate(began time.Time) {
 		signs.Stopped, began = c.IsFrozen(), c.probes[0].began
 	}
 	if !c.diskCheckBegan.IsZero() && now.Sub(c.diskCheckBegan) >= limit/2 {
-		signs.Silent, began = true, c.diskCheckBegan
+		signs.DisksHang, began = true, c.diskCheckBegan
 	}
 	before := c.tracker.Fault
 	c.tracker = c.tracker.Observe(decide.Diagnose(signs, before.Code), began, now, limit)

@@ -35,8 +35,8 @@ func showHistory(_ *cli.Context, f *cmdutil.Factory, st view.Status) error {
 
 // diffRevisions returns one line for each difference between two revisions of the PostgreSQL parameters.
 func diffRevisions(t fsm.ClusterParameters, from, to uint64) (out []string) {
-	a, _ := t.At(from)
-	b, _ := t.At(to)
+	a, _ := t.ScopesAt(from)
+	b, _ := t.ScopesAt(to)
 	for _, scope := range slices.Sorted(maps.Keys(b)) {
 		was, is := a[scope], b[scope]
 		names := map[string]string{}
@@ -92,7 +92,7 @@ func parseRevision(c *cli.Context, t fsm.ClusterParameters, argIndex int, stepsB
 		}
 		n = v
 	}
-	if _, ok := t.At(n); !ok {
+	if _, ok := t.ScopesAt(n); !ok {
 		return 0, fmt.Errorf("revision %d is not known any more, or not yet: 'matriarch config history' lists them", n)
 	}
 	return n, nil

@@ -112,7 +112,9 @@ func addClusterFacts(ctx context.Context, f *cmdutil.Factory, q *doctor.Request)
 			n := st.State.Nodes[id]
 			nodes = append(nodes, n)
 			host, _, _ := net.SplitHostPort(n.Peer)
-			q.Locations = append(q.Locations, doctor.NodeLocation{Name: n.Name, Zone: n.Zone, Host: host, Arbiter: n.IsArbiter()})
+			q.Locations = append(q.Locations, doctor.NodeLocation{
+				Name: n.Name, Zone: n.Zone, Host: host, Arbiter: n.IsArbiter(),
+			})
 		}
 		for _, w := range view.ZoneWarnings(st) {
 			q.ZoneWarnings = append(q.ZoneWarnings, doctor.ZoneWarning{Text: w.Text, Hint: w.Hint.String()})

@@ -158,7 +158,7 @@ func TestDryRunSaysWhatEnds(t *testing.T) {
 
 func TestSwitchoverWaitsForMoves(t *testing.T) {
 	f := switching(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
-	if got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--yes", "--wait-moves", "10m"); got.Code != 0 || f.Submitted[0].(fsm.OperationPut).Operation.WaitMoves.String() != "10m0s" {
+	if got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--yes", "--wait-moves", "10m"); got.Code != 0 || f.Submitted[0].(fsm.OperationPut).Operation.ShardMoveWait.String() != "10m0s" {
 		t.Errorf("%+v", got)
 	}
 }

@@ -137,10 +137,10 @@ var errAbortedDuringMoves = errors.New("it was given up while shards moved")
 // movesInterval is how often awaitMoves checks for shard moves. Each check opens a session.
 const movesInterval = 500 * time.Millisecond
 
-// awaitMoves waits until no Citus shard move is running in any database. It returns an error if the time g.Op.WaitMoves
+// awaitMoves waits until no Citus shard move is running in any database. It returns an error if the time ShardMoveWait
 // passes first, or if the switchover or restart has ended.
 func (pl Planner) awaitMoves(ctx context.Context, g fsm.Group) error {
-	ctx, cancel := context.WithTimeout(ctx, g.Op.WaitMoves)
+	ctx, cancel := context.WithTimeout(ctx, g.Op.ShardMoveWait)
 	defer cancel()
 	for {
 		s := pl.Env.State()
@@ -155,9 +155,9 @@ func (pl Planner) awaitMoves(ctx context.Context, g fsm.Group) error {
 			continue
 		}
 		if err != nil {
-			return fmt.Errorf("whether shards move is not known after %s: %w", g.Op.WaitMoves, err)
+			return fmt.Errorf("whether shards move is not known after %s: %w", g.Op.ShardMoveWait, err)
 		}
-		return fmt.Errorf("shards still move after %s: %s", g.Op.WaitMoves, citusview.Join(moving))
+		return fmt.Errorf("shards still move after %s: %s", g.Op.ShardMoveWait, citusview.Join(moving))
 	}
 }
 

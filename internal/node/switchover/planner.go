@@ -29,7 +29,7 @@ type Planner struct {
 // Check verifies that the group's switchover or restart can run, and makes the old and the new primary write a
 // checkpoint. It returns the node that will be the primary. An error refuses the operation.
 func (pl Planner) Check(ctx context.Context, term uint64, s *fsm.State, g fsm.Group) (fsm.NodeID, error) {
-	if g.Op.WaitMoves > 0 && pl.Citus != nil {
+	if g.Op.ShardMoveWait > 0 && pl.Citus != nil {
 		if err := pl.awaitMoves(ctx, g); err != nil {
 			return "", err
 		}
