@@ -57,7 +57,7 @@ func everyCommand() []Command {
 		Release{Group: 0, Epoch: ep(1), Reason: Quote("why"), Timeline: 1, LSN: 90},
 		ProtocolSet{1},
 		Recovered{2},
-		NodeRemove{"b"},
+		NodeRemove{Node: "b"},
 		GroupSet{Group: 0, Retired: new(true)},
 		OperationPut{Group: 0, Operation: Operation{ID: "m", Kind: "switchover", To: "b", By: UserAuthor("me"), At: epochZero, ShardMoveWait: time.Minute}},
 		GroupSet{Group: 0, Values: SettingValues{"mode": "on", "strict": "true", "synchronous_node_count": "2", "maximum_lag_on_syncnode": "9"}},

@@ -41,7 +41,7 @@ func drawCommand(t *rapid.T, s *State) Command {
 	case 1:
 		return NodePut{host}
 	case 2:
-		return NodeRemove{n}
+		return NodeRemove{Node: n}
 	case 3:
 		return TokenPut{Token{ID: "t", Uses: 9}}
 	case 4:

@@ -183,6 +183,9 @@ func putNode(e transition, n Node) Result {
 // synchronous standby, or may have the only copy of its group's data.
 type NodeRemove struct {
 	Node NodeID `json:"node"`
+	// RemovedBefore, if set, is the number of removed nodes in the state that the proposer has checked. It refuses the
+	// second of two concurrent removals, which together could take away the Raft majority.
+	RemovedBefore *int `json:"removed_before,omitempty"`
 }
 
 // Kind implements Command.
@@ -196,6 +199,8 @@ func (c NodeRemove) apply(e transition) Result {
 	g := e.Groups[n.Group]
 	only := len(e.Members(n.Group)) == 1
 	switch {
+	case c.RemovedBefore != nil && *c.RemovedBefore != len(e.Removed):
+		return refuseConflict("another node was removed at the same time: repeat the removal of %s", n.Name)
 	case only && g.Retired: // A retired group may lose its last member.
 	case only && g.SystemID != "" && n.Group != 0:
 		return refuse("node %s is the only node of group %d, whose data would be lost: retire the group first",

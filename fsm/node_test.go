@@ -33,7 +33,7 @@ func TestArbiter(t *testing.T) {
 			t.Errorf("it was given %s", name)
 		}
 	}
-	s, res = play(t, s, NodeRemove{"z"})
+	s, res = play(t, s, NodeRemove{Node: "z"})
 	if !res.OK || s.Removed["z"] != "third" {
 		t.Errorf("removal: %+v", res)
 	}

@@ -52,7 +52,7 @@ func TestParameters(t *testing.T) {
 	if h := s.History[1]; len(h) == 0 || h[len(h)-1].Subject != "work_mem" || h[len(h)-1].By != UserAuthor("anna") {
 		t.Errorf("history %+v", h)
 	}
-	if s, _ = play(t, s, NodeRemove{"w"}); len(s.Cluster.Parameters.Scopes[NodeScope("w")].Values) != 0 {
+	if s, _ = play(t, s, NodeRemove{Node: "w"}); len(s.Cluster.Parameters.Scopes[NodeScope("w")].Values) != 0 {
 		t.Error("a removed node keeps its parameters")
 	}
 }

@@ -258,7 +258,7 @@ func TestForgedKeysCanBeRemoved(t *testing.T) {
 		g.Slots, g.Scheduled = []Slot{{Name: key, Type: Physical}}, &Operation{ID: key, Kind: Switchover}
 		s.Groups[0] = g
 		for _, c := range []Command{
-			TokenDrop{key}, UserDrop{Name: key}, NodeRemove{NodeID(key)}, SlotDrop{Name: key}, OperationDrop{ID: key},
+			TokenDrop{key}, UserDrop{Name: key}, NodeRemove{Node: NodeID(key)}, SlotDrop{Name: key}, OperationDrop{ID: key},
 		} {
 			if _, res := play(t, s, c); !res.OK {
 				t.Errorf("%s of %.10q: %.80s", c.Kind(), key, res.Reason)

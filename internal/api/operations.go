@@ -136,11 +136,11 @@ func runPrimaryChange(ctx context.Context, plan *ops.OperationPlan) (answer, err
 		return answer{}, withRefusalStatus(err, http.StatusPreconditionFailed)
 	case !op.Due.IsZero():
 		return answer{http.StatusAccepted, "Switchover scheduled"}, nil
-	case res.Primary == ops.NoPrimary, res.Primary == ops.SamePrimary:
+	case res.PrimaryAfter == ops.NoPrimary, res.PrimaryAfter == ops.SamePrimary:
 		return answer{}, fmt.Errorf("%s failed: %s", title, reason)
 	}
 	text := fmt.Sprintf("%sed over to %q", strings.TrimSuffix(title, "over"), res.State.Name(primary))
-	if res.Primary == ops.OtherPrimary {
+	if res.PrimaryAfter == ops.OtherPrimary {
 		return answer{http.StatusOK, fmt.Sprintf("%s instead of %q", text, res.State.Name(op.To))}, nil
 	}
 	return answer{http.StatusOK, "Successfully " + string(op.Kind[:1]) + text[1:]}, nil

@@ -38,7 +38,7 @@ func (l Local) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp a
 	if err := l.Authorize(ctx, to, m, req); err != nil {
 		return err
 	}
-	if rule := m.Rules[len(m.Rules)-1]; rule.Audit != "" { // The last rule covers every form of the call.
+	if rule := m.Rules[len(m.Rules)-1]; rule.Audit != "" { // The call's general rule follows its exceptions.
 		entry := fsm.RecordRequest{What: rule.Audit}
 		if rule.AuditNamesNode {
 			entry.Node = to.ID
@@ -46,7 +46,9 @@ func (l Local) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp a
 		if entry.Node == rpc.Nearest.ID {
 			entry.Node = l.Node.Status(ctx).Node
 		}
-		if err := l.record(ctx, entry); err != nil {
+		// A reload only reads the node's own file. It must work without a Raft leader, and on an arbiter, which may not
+		// write the history.
+		if err := l.record(ctx, entry); err != nil && m.Name != admin.Reload.Name {
 			return err
 		}
 	}
@@ -92,6 +94,9 @@ func (l Local) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	return admin.CheckAndSubmit(ctx, l.Node, c)
 }
 
+// recordTimeout limits the wait for a Raft leader, so that a request is not carried out long after its client has left.
+const recordTimeout = 5 * time.Second
+
 // record adds a request to the history before it is carried out, as a node does for a user's command line. It does
 // nothing for a request that the permission table does not audit.
 func (l Local) record(ctx context.Context, entry fsm.RecordRequest) error {
@@ -99,6 +104,8 @@ func (l Local) record(ctx context.Context, entry fsm.RecordRequest) error {
 		return nil
 	}
 	entry.By = l.By
+	ctx, cancel := context.WithTimeout(ctx, recordTimeout)
+	defer cancel()
 	if err := AsError(l.Node.Submit(ctx, entry)); err != nil {
 		return fmt.Errorf("nothing was done: write the history: %w", err)
 	}

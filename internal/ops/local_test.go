@@ -5,6 +5,7 @@ import (
 	"errors"
 	"reflect"
 	"testing"
+	"testing/synctest"
 
 	"matriarch/fsm"
 	"matriarch/internal/admin"
@@ -28,12 +29,17 @@ func TestLocalAuthorizesEverything(t *testing.T) {
 // recordingNode accepts every command and call, and lists them in order.
 type recordingNode struct {
 	admin.Node
-	events []any
+	events      []any
+	hasNoLeader bool
 }
 
 func (n *recordingNode) Status(context.Context) view.Status { return viewtest.Status(viewtest.Coord2) }
 
-func (n *recordingNode) Submit(_ context.Context, c fsm.Command) (fsm.Result, error) {
+func (n *recordingNode) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
+	if n.hasNoLeader {
+		<-ctx.Done()
+		return fsm.Result{}, ctx.Err()
+	}
 	n.events = append(n.events, c)
 	return fsm.Result{OK: true}, nil
 }
@@ -60,4 +66,16 @@ func TestLocalRecordsRequestsBeforeItMakesThem(t *testing.T) {
 	if err := errors.Join(statusErr, restartErr, dropErr); err != nil || !reflect.DeepEqual(node.events, want) {
 		t.Errorf("got %+v and error %v, want %+v", node.events, err, want)
 	}
+}
+
+func TestLocalWithoutRaftLeaderOnlyReloads(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node := &recordingNode{hasNoLeader: true}
+		l := Local{Node: node, Authorize: func(context.Context, fsm.Node, *rpc.Method, any) error { return nil }}
+		_, restartErr := admin.RestartStandby.Send(t.Context(), l, rpc.Nearest, rpc.None{})
+		_, reloadErr := admin.Reload.Send(t.Context(), l, rpc.Nearest, rpc.None{})
+		if restartErr == nil || reloadErr != nil || !reflect.DeepEqual(node.events, []any{admin.Reload.Name}) {
+			t.Errorf("restart: %v; reload: %v; calls: %v", restartErr, reloadErr, node.events)
+		}
+	})
 }

@@ -60,11 +60,11 @@ func (p *OperationPlan) Run(ctx context.Context) (OperationResult, error) {
 	switch primary := res.Group.Lease.Holder; {
 	case primary == "":
 	case primary == p.before.Lease.Holder:
-		res.Primary = SamePrimary
+		res.PrimaryAfter = SamePrimary
 	case p.Operation.To == "" || primary == p.Operation.To:
-		res.Primary = RequestedPrimary
+		res.PrimaryAfter = RequestedPrimary
 	default:
-		res.Primary = OtherPrimary
+		res.PrimaryAfter = OtherPrimary
 	}
 	return res, err
 }
@@ -86,8 +86,8 @@ type OperationResult struct {
 	Group     fsm.Group
 	State     *fsm.State // nil for a scheduled operation
 
-	Primary PrimaryAfter  // set by OperationPlan.Run
-	Abort   *AbortedError // set instead of an error if the option AwaitElection applies
+	PrimaryAfter PrimaryAfter  // set by OperationPlan.Run
+	Abort        *AbortedError // set instead of an error if the option AwaitElection applies
 }
 
 // AwaitOperation polls the cluster's status with the function read until the switchover, failover or restart op has

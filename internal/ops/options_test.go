@@ -126,8 +126,8 @@ func TestOperationOutcome(t *testing.T) {
 			st.State.Groups[0] = g
 			res, err := p.Run(t.Context())
 			wantsError := tc.kind == fsm.Switchover && !tc.awaitsElection
-			if res.Primary != tc.want || (err != nil) != wantsError || (res.Abort != nil) != tc.awaitsElection {
-				t.Errorf("%s: outcome %d, abort %v, error %v", name, res.Primary, res.Abort, err)
+			if res.PrimaryAfter != tc.want || (err != nil) != wantsError || (res.Abort != nil) != tc.awaitsElection {
+				t.Errorf("%s: outcome %d, abort %v, error %v", name, res.PrimaryAfter, res.Abort, err)
 			}
 		})
 	}

@@ -16,8 +16,13 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// drainTimeout is how long a removal waits for the node to leave the synchronous standby set, or to give up its vote.
-const drainTimeout = 30 * time.Second
+const (
+	// drainTimeout is how long a removal waits for a standby to leave the synchronous standby set.
+	drainTimeout = 30 * time.Second
+	// voteTimeout is how long a removal waits for a voter to give up its vote. A failed transfer of the Raft leadership
+	// is repeated only after 30 seconds.
+	voteTimeout = 75 * time.Second
+)
 
 // RemovalOptions describes the removal of a node.
 type RemovalOptions struct {
@@ -84,16 +89,21 @@ func checkMajority(ctx context.Context, r *Runner, st view.Status, n fsm.Node) e
 	})
 }
 
-// isEssentialVoter reports whether Raft has no majority without the node's vote. The other nodes refuse the connections
-// of a removed node, so such a voter must give up its vote before its removal.
+// isEssentialVoter reports whether the other running voters are no majority of the current Raft configuration. A
+// removed node is disconnected while that configuration still applies, so such a voter must give up its vote first.
 func isEssentialVoter(st view.Status, id fsm.NodeID) bool {
-	voters := 0
-	for _, suffrage := range st.Raft.Suffrage {
-		if suffrage == "voter" {
-			voters++
+	voters, runningOthers := 0, 0
+	for voter, suffrage := range st.Raft.Suffrage {
+		if suffrage != "voter" {
+			continue
+		}
+		voters++
+		_, isMember := st.State.Nodes[voter]
+		if _, isSilent := st.Silence(voter); voter != id && isMember && !isSilent {
+			runningOthers++
 		}
 	}
-	return st.Raft.Suffrage[id] == "voter" && voters < 3
+	return st.Raft.Suffrage[id] == "voter" && runningOthers <= voters/2
 }
 
 // checkSuccessorVoter refuses to remove an essential voter if no running database node can take over its vote.
@@ -166,7 +176,7 @@ func countSyncCandidates(s *fsm.State, g fsm.Group, excludedID fsm.NodeID) (n in
 // restores the tags, even if ctx has ended.
 func (p *RemovalPlan) Run(ctx context.Context) (err error) {
 	r, n := p.r, p.node
-	st, err := readCluster(ctx, r)
+	st, err := p.recheckMajority(ctx) // A voter may have failed while the operator was reading the question.
 	if err != nil {
 		return err
 	}
@@ -193,19 +203,24 @@ func (p *RemovalPlan) Run(ctx context.Context) (err error) {
 			"see 'matriarch explain --group %[2]d'", n.Name, g.ID, drainTimeout)
 	}
 	hasGivenUpVote := func(st view.Status) bool { return st.Raft.Leader != "" && !isEssentialVoter(st, n.ID) }
-	if mustGiveUpVote && r.awaitCluster(ctx, drainTimeout, hasGivenUpVote) != nil {
+	if mustGiveUpVote && r.awaitCluster(ctx, voteTimeout, hasGivenUpVote) != nil {
 		return fmt.Errorf("%s is still needed as a Raft voter after %s, because no other node has taken over its "+
-			"vote: see 'matriarch status'", n.Name, drainTimeout)
+			"vote: see 'matriarch status'", n.Name, voteTimeout)
 	}
-	// A voter may have failed while the operator was reading the question, or while the synchronous set changed.
-	if st, err = readCluster(ctx, r); err == nil {
-		err = checkMajority(ctx, r, st, n)
-	}
-	if err != nil {
+	if st, err = p.recheckMajority(ctx); err != nil {
 		return err
 	}
 	if isEssentialVoter(st, n.ID) {
 		return Refusef("the Raft voters have changed, and %s is now needed as one: repeat the command", n.Name)
 	}
-	return r.Submit(ctx, fsm.NodeRemove{Node: n.ID})
+	return r.Submit(ctx, fsm.NodeRemove{Node: n.ID, RemovedBefore: new(len(st.State.Removed))})
+}
+
+// recheckMajority reads the cluster's status, and applies checkMajority to it.
+func (p *RemovalPlan) recheckMajority(ctx context.Context) (view.Status, error) {
+	st, err := readCluster(ctx, p.r)
+	if err != nil {
+		return st, err
+	}
+	return st, checkMajority(ctx, p.r, st, p.node)
 }

@@ -3,9 +3,11 @@ package ops
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/view"
@@ -109,5 +111,32 @@ func TestOnlyVoterIsNotRemovedWithItsVote(t *testing.T) {
 				t.Errorf("%s: never_voter was set to %v, error %v", name, tags, err)
 			}
 		})
+	}
+}
+
+func TestIsEssentialVoter(t *testing.T) {
+	for _, tc := range []struct {
+		running, dead, removed int // the other voters
+		want                   bool
+	}{
+		{0, 0, 0, true}, {1, 0, 0, true}, {2, 0, 0, false}, {2, 1, 0, true}, {2, 0, 1, true}, {3, 0, 0, false},
+		{3, 1, 0, false},
+	} {
+		st := view.Status{State: fsm.NewState(), SinceKeepalive: map[fsm.NodeID]time.Duration{"n": 0}}
+		st.Raft.Leads, st.Raft.Suffrage = true, map[fsm.NodeID]string{"n": "voter"}
+		st.State.Nodes = map[fsm.NodeID]fsm.Node{"n": {}}
+		for i := range tc.running + tc.dead + tc.removed {
+			id := fsm.NodeID(fmt.Sprint(i))
+			st.Raft.Suffrage[id], st.SinceKeepalive[id] = "voter", 0
+			if i < tc.running+tc.dead {
+				st.State.Nodes[id] = fsm.Node{}
+			}
+			if i >= tc.running && i < tc.running+tc.dead {
+				st.SinceKeepalive[id] = time.Hour
+			}
+		}
+		if got := isEssentialVoter(st, "n"); got != tc.want {
+			t.Errorf("%+v: got %t", tc, got)
+		}
 	}
 }

@@ -221,7 +221,7 @@ func (p *RestartPlan) restartPrimary(ctx context.Context, n fsm.Node) error {
 	switch {
 	case !p.o.At.IsZero():
 		return nil
-	case res.Primary != SamePrimary:
+	case res.PrimaryAfter != SamePrimary:
 		return errors.New("another node became primary")
 	}
 	st, err := p.r.fetchStatus(ctx, n)

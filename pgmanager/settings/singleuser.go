@@ -18,7 +18,8 @@ const singleUserTimeout = 5 * time.Minute
 // WAL that a standby can replay, loads no libraries and does not wait for standbys.
 func (f *Files) RunSingleUser(ctx context.Context, sql string) error {
 	var args []string
-	if origins := len(f.Host.ReadReplicationOrigins(f.Host.DataDir)); origins > f.Effective(Desired{}).Minimum(SlotLimit) {
+	origins := len(f.Host.ReadReplicationOrigins(f.Host.DataDir))
+	if origins > f.Effective(Desired{}).Minimum(SlotLimit) {
 		args = []string{"-c", SlotLimit + "=" + strconv.Itoa(f.nextLimits(pgconf.ControlData{}, nil)[SlotLimit])}
 	}
 	_, err := RunSingleUserWith(ctx, f.Host, f.Host.DataDir, f.Host.ConfigFile, host.MaintenanceDB, sql, args...)

@@ -183,5 +183,7 @@ func newCopier(f *cmdutil.Factory, cfg config.Config, from fsm.Source) (*source.
 		defer mu.Unlock()
 		live.Show(progress.Task{Name: "copy", Stats: stats})
 	}
-	return &source.Copier{PG: m, Socket: serverconfig.WALSocket(pgcfg), From: from, Printf: say, ShowProgress: show}, err
+	return &source.Copier{
+		PG: m, Socket: serverconfig.WALSocket(pgcfg), From: from, Printf: say, ShowProgress: show,
+	}, err
 }

@@ -62,7 +62,9 @@ func runDoctor(c *cli.Context, f *cmdutil.Factory) error {
 // buildDoctorRequest collects the inputs for the checks of "matriarch doctor". A host that is not a node yet is checked
 // with the default configuration.
 func buildDoctorRequest(ctx context.Context, f *cmdutil.Factory, opts doctorOptions) doctor.Request {
-	q := doctor.Request{ConfigFile: f.ConfigFile, Config: config.Default().Complete(), FindBinDir: serverconfig.FindBinDir}
+	q := doctor.Request{
+		ConfigFile: f.ConfigFile, Config: config.Default().Complete(), FindBinDir: serverconfig.FindBinDir,
+	}
 	if free, err := config.IsUnconfigured(q.ConfigFile); err != nil || !free {
 		q.Configured = true
 		cfg, err := f.LoadConfig()

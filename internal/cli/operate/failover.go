@@ -135,7 +135,7 @@ func reportFailover(f *cmdutil.Factory, before fsm.Group, res ops.OperationResul
 		}
 		fmt.Fprintln(w)
 	})
-	if err == nil && res.Primary == ops.SamePrimary {
+	if err == nil && res.PrimaryAfter == ops.SamePrimary {
 		return fmt.Errorf("%s was elected again: see 'matriarch explain --group %d'", v.Primary, g.ID)
 	}
 	return err

@@ -33,7 +33,8 @@ func checkBringsGroupData(s *fsm.State, r transport.JoinRequest) error {
 	g, o := fsm.GroupID(r.Group), s.Cluster.Origin
 	_, known := s.Nodes[fsm.NodeID(r.NodeID)]
 	switch {
-	case o.Source == nil && r.CitusTopology != nil, o.Source != nil && r.Point == o.Source.Point, known && r.SystemID != "":
+	case o.Source == nil && r.CitusTopology != nil, o.Source != nil && r.Point == o.Source.Point,
+		known && r.SystemID != "":
 		return nil
 	case !known && len(s.Members(g)) > 0: // The state machine refuses the join, and names the awaited node.
 		return nil

@@ -103,7 +103,9 @@ func (jobs *Runner) buildRestoredCopy(ctx context.Context, r fsm.Restore) error 
 		}
 	}
 	s := jobs.Env.State()
-	p := rebuild.RestoreSpec{ID: r.ID, TargetTime: r.To, RestorePoint: r.Point, ArchiveEnd: s.Groups[jobs.Env.Group()].Archived.LSN}
+	p := rebuild.RestoreSpec{
+		ID: r.ID, TargetTime: r.To, RestorePoint: r.Point, ArchiveEnd: s.Groups[jobs.Env.Group()].Archived.LSN,
+	}
 	if r.Latest {
 		p.TargetTime = time.Time{}
 	}

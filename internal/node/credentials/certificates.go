@@ -53,7 +53,8 @@ func New(e *env.Env, pg *pgmanager.Instance, onPasswordChange func()) *Manager {
 	c, server := e.Config.Certificates, pg.Host
 	cfg := certificates.Config{
 		Dir: e.Dir, Self: e.Self, TLS: e.TLS, Host: server.Address, Hosts: ServerNames(e.Config),
-		Superuser: server.Superuser, ReplicationUser: server.ReplicationUser, Lifetime: c.Lifetime, Removed: m.removedNodes, Log: e.Log,
+		Superuser: server.Superuser, ReplicationUser: server.ReplicationUser, Lifetime: c.Lifetime,
+		Removed: m.removedNodes, Log: e.Log,
 		OperatorFiles: certificates.OperatorFiles{CertFile: c.CertFile, KeyFile: c.KeyFile, CAFile: c.CAFile},
 	}
 	if server.TLS {
