@@ -20,6 +20,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
+	"matriarch/internal/leader"
 	"matriarch/internal/view"
 	"matriarch/test/harness/viewtest"
 	"matriarch/transport"
@@ -288,7 +289,7 @@ func TestStatusSurvivesTheWire(t *testing.T) {
 		t.Fatal(err)
 	}
 	want.State.Requests = nil
-	if diff := cmp.Diff(want, got, cmpopts.IgnoreUnexported(fsm.State{})); diff != "" {
+	if diff := cmp.Diff(want, got, cmpopts.IgnoreUnexported(fsm.State{}, leader.Decision{})); diff != "" {
 		t.Error(diff)
 	}
 }

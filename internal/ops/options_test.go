@@ -133,6 +133,19 @@ func TestOperationOutcome(t *testing.T) {
 	}
 }
 
+func TestFailoverToFormerPrimarySucceeds(t *testing.T) {
+	st := viewtest.Status(viewtest.Coord1)
+	g := st.State.Groups[0]
+	p := (&Runner{Client: &votersClient{status: st}, Now: time.Now}).planOperation(g, fsm.Failover, time.Minute)
+	p.Operation.To = g.Lease.Holder
+	g.Epoch.N++
+	g.Lease.Epoch, g.Sync.Confirmed = g.Epoch, g.Epoch
+	st.State.Groups[0] = g
+	if res, err := p.Run(t.Context()); err != nil || res.PrimaryAfter != RequestedPrimary {
+		t.Errorf("got %d and error %v, want RequestedPrimary", res.PrimaryAfter, err)
+	}
+}
+
 // idleClient accepts every call and command, and never changes its state.
 type idleClient struct{ votersClient }
 
