@@ -116,7 +116,8 @@ func TestApplyRefusals(t *testing.T) {
 		{"remove a stranger", members, NodeRemove{Node: "x"}, "not a member"},
 		{
 			"concurrent removals", seq(members, NodeRemove{Node: "c", RemovedBefore: new(0)}),
-			NodeRemove{Node: "b", RemovedBefore: new(0)}, "another node was removed",
+			NodeRemove{Node: "b", RemovedBefore: new(0)},
+			"another node was removed",
 		},
 		{"remove the holder", granted, NodeRemove{Node: "a"}, "holds the lease"},
 		{"remove the only node of a group", opened1, NodeRemove{Node: "w"}, "retire the group first {retire_group 1}"},

@@ -180,8 +180,10 @@ func (p pgBackRest) Restore(ctx context.Context, label string, dirs RestoreDirs)
 		return wrapError("restore "+label, err)
 	}
 	const added = `/^(# Recovery settings generated|restore_command =|recovery_target_timeline =)/d`
-	if _, _, err := runProgram(ctx, p.run, []string{"sed", "-i", "-E", added,
-		filepath.Join(dirs.Dir, "postgresql.auto.conf")}, nil, nil); err != nil {
+	if _, _, err := runProgram(ctx, p.run, []string{
+		"sed", "-i", "-E", added,
+		filepath.Join(dirs.Dir, "postgresql.auto.conf"),
+	}, nil, nil); err != nil {
 		return wrapError("restore "+label, err)
 	}
 	// pgBackRest writes recovery.signal for every type but "preserve", which leaves postgresql.auto.conf out.

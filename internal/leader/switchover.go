@@ -168,7 +168,7 @@ func (t *term) onWorkDone(g fsm.Group, phase fsm.OperationPhase, candidate fsm.N
 		return
 	}
 	w.Busy, w.Ready = false, err == nil
-	if typed, ok := err.(fsm.Describable); ok { //nolint:errorlint // Unwrapping would lose the wrapper's text.
+	if typed, ok := err.(fsm.Describable); ok { // Unwrapping would lose the text of a wrapper.
 		w.Refusal = typed.AsReason()
 	} else if err != nil {
 		// Errors of libraries can have several lines.

@@ -60,8 +60,10 @@ func TestLocalRecordsRequestsBeforeItMakesThem(t *testing.T) {
 	_, dropErr := l.Submit(t.Context(), drop)
 	want := []any{
 		admin.Status.Name,
-		fsm.RecordRequest{What: fsm.AuditRestart, Node: viewtest.Coord2, By: by}, admin.RestartStandby.Name,
-		fsm.RecordRequest{What: fsm.AuditSlotDrop, By: by}, drop,
+		fsm.RecordRequest{What: fsm.AuditRestart, Node: viewtest.Coord2, By: by},
+		admin.RestartStandby.Name,
+		fsm.RecordRequest{What: fsm.AuditSlotDrop, By: by},
+		drop,
 	}
 	if err := errors.Join(statusErr, restartErr, dropErr); err != nil || !reflect.DeepEqual(node.events, want) {
 		t.Errorf("got %+v and error %v, want %+v", node.events, err, want)

@@ -45,7 +45,8 @@ func TestRestartRequirements(t *testing.T) {
 		"paused": {func(g *fsm.Group) { g.AutoFailoverOff = true }, "", RestartOptions{RequireUnpaused: true}, ErrPaused},
 		"scheduled": {
 			func(g *fsm.Group) { g.Scheduled = &fsm.Operation{Kind: fsm.Restart} }, "",
-			RestartOptions{RequireUnscheduled: true}, ErrAlreadyScheduled,
+			RestartOptions{RequireUnscheduled: true},
+			ErrAlreadyScheduled,
 		},
 		"no primary": {func(g *fsm.Group) { g.Lease = fsm.Lease{} }, "", RestartOptions{RequireHealthy: true}, nil},
 		"operation": {

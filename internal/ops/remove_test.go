@@ -119,7 +119,12 @@ func TestIsEssentialVoter(t *testing.T) {
 		running, dead, removed int // the other voters
 		want                   bool
 	}{
-		{0, 0, 0, true}, {1, 0, 0, true}, {2, 0, 0, false}, {2, 1, 0, true}, {2, 0, 1, true}, {3, 0, 0, false},
+		{0, 0, 0, true},
+		{1, 0, 0, true},
+		{2, 0, 0, false},
+		{2, 1, 0, true},
+		{2, 0, 1, true},
+		{3, 0, 0, false},
 		{3, 1, 0, false},
 	} {
 		st := view.Status{State: fsm.NewState(), SinceKeepalive: map[fsm.NodeID]time.Duration{"n": 0}}
