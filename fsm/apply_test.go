@@ -115,8 +115,8 @@ func TestApplyRefusals(t *testing.T) {
 		{"put into another group", members, NodePut{node("b", 1)}, "cannot move to group 1"},
 		{"remove a stranger", members, NodeRemove{Node: "x"}, "not a member"},
 		{
-			"concurrent removals", seq(members, NodeRemove{Node: "c", RemovedBefore: new(0)}),
-			NodeRemove{Node: "b", RemovedBefore: new(0)},
+			"concurrent removals", seq(members, NodeRemove{Node: "c", ExpectedRemovedCount: new(0)}),
+			NodeRemove{Node: "b", ExpectedRemovedCount: new(0)},
 			"another node was removed",
 		},
 		{"remove the holder", granted, NodeRemove{Node: "a"}, "holds the lease"},

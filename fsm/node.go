@@ -183,9 +183,9 @@ func putNode(e transition, n Node) Result {
 // synchronous standby, or may have the only copy of its group's data.
 type NodeRemove struct {
 	Node NodeID `json:"node"`
-	// RemovedBefore, if set, is the number of removed nodes in the state that the proposer has checked. It refuses the
+	// ExpectedRemovedCount, if set, is the number of removed nodes in the state that the proposer has checked. It refuses the
 	// second of two concurrent removals, which together could take away the Raft majority.
-	RemovedBefore *int `json:"removed_before,omitempty"`
+	ExpectedRemovedCount *int `json:"removed_before,omitempty"`
 }
 
 // Kind implements Command.
@@ -199,7 +199,7 @@ func (c NodeRemove) apply(e transition) Result {
 	g := e.Groups[n.Group]
 	only := len(e.Members(n.Group)) == 1
 	switch {
-	case c.RemovedBefore != nil && *c.RemovedBefore != len(e.Removed):
+	case c.ExpectedRemovedCount != nil && *c.ExpectedRemovedCount != len(e.Removed):
 		return refuseConflict("another node was removed at the same time: repeat the removal of %s", n.Name)
 	case only && g.Retired: // A retired group may lose its last member.
 	case only && g.SystemID != "" && n.Group != 0:

@@ -38,7 +38,7 @@ func (l Local) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp a
 	if err := l.Authorize(ctx, to, m, req); err != nil {
 		return err
 	}
-	if rule := m.Rules[len(m.Rules)-1]; rule.Audit != "" { // The call's general rule follows its exceptions.
+	if rule := m.Rules[len(m.Rules)-1]; rule.Audit != "" { // The last rule is the call's general rule.
 		entry := fsm.RecordRequest{What: rule.Audit}
 		if rule.AuditNamesNode {
 			entry.Node = to.ID

@@ -79,7 +79,8 @@ func checkMajority(ctx context.Context, r *Runner, st view.Status, n fsm.Node) e
 				absent = append(absent, st.State.Name(v.ID))
 			}
 		}
-		if len(absent) == 0 || decide.KeepsMajorityWithout(voters, n.ID) {
+		// The removed node is disconnected while it still counts as a voter, so the majority is that of all voters.
+		if runningOthers := len(voters) - 1 - len(absent); len(absent) == 0 || runningOthers > len(voters)/2 {
 			return nil
 		}
 		slices.Sort(absent)
@@ -213,7 +214,7 @@ func (p *RemovalPlan) Run(ctx context.Context) (err error) {
 	if isEssentialVoter(st, n.ID) {
 		return Refusef("the Raft voters have changed, and %s is now needed as one: repeat the command", n.Name)
 	}
-	return r.Submit(ctx, fsm.NodeRemove{Node: n.ID, RemovedBefore: new(len(st.State.Removed))})
+	return r.Submit(ctx, fsm.NodeRemove{Node: n.ID, ExpectedRemovedCount: new(len(st.State.Removed))})
 }
 
 // recheckMajority reads the cluster's status, and applies checkMajority to it.

@@ -145,3 +145,20 @@ func TestIsEssentialVoter(t *testing.T) {
 		}
 	}
 }
+
+// The leader has not noticed the dead voter yet. Without the removed node, two of four voters would be connected.
+func TestRemovalFromFourVotersWithOneJustDead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		st := viewtest.Status(viewtest.Coord1)
+		st.Raft.Suffrage = map[fsm.NodeID]string{
+			viewtest.Coord1: "voter", viewtest.Coord2: "voter", viewtest.Coord3: "voter",
+			st.State.Members(1)[0].ID: "voter",
+		}
+		for dead, isAllowed := range map[fsm.NodeID]bool{"": true, viewtest.Coord3: false} {
+			r := &Runner{Client: &votersClient{status: st, dead: dead}}
+			if err := checkMajority(t.Context(), r, st, st.State.Nodes[viewtest.Coord2]); (err == nil) != isAllowed {
+				t.Errorf("dead voter %q: got error %v", dead, err)
+			}
+		}
+	})
+}
