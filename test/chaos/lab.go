@@ -171,13 +171,14 @@ func (f *lab) supervise(ctx context.Context, n *node) {
 	}
 }
 
-// admit lets the superuser in from the controller, where all clients are.
+// admit lets the superuser in from the controller, where all clients are. The line must name the superuser: a line for
+// all users comes after the rule that demands a certificate.
 func (n *node) admit() error {
 	cfg, err := config.Load(n.config())
 	if err != nil {
 		return err
 	}
-	cfg.PostgreSQL.HBA = []string{"host all all " + controller + "/32 scram-sha-256"}
+	cfg.PostgreSQL.HBA = []string{"host all postgres " + controller + "/32 scram-sha-256"}
 	return cfg.Save(n.config())
 }
 
