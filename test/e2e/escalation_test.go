@@ -41,6 +41,14 @@ func TestNoWayToAHigherRole(t *testing.T) {
 		line, _, _ := strings.Cut(n1.CLI("user", "add", role, "--role", role).Out, "\n")
 		args := strings.Fields(line)[1:]
 		args[1] = arbiter.Peer()
+		index := c.State().Index
+		c.Eventually("the arbiter knows the leader and the token", func() error {
+			st, err := arbiter.Status()
+			if err == nil && (st.Raft.Leader == "" || st.State == nil || st.State.Index < index) {
+				err = errNotYet
+			}
+			return err
+		})
 		laptop := cluster.Laptop(t, t.TempDir())
 		wantOutput(t, laptop(args...), true, "may work on cluster")
 		return laptop
