@@ -91,6 +91,13 @@ func fill(n *cluster.Node, segments int) {
 	}
 }
 
+// waitStandbysCaughtUp waits until both standbys of the primary have replayed its WAL. A switchover is refused while
+// its candidate is more than one WAL segment behind.
+func waitStandbysCaughtUp(c *cluster.Cluster, primary *cluster.Node) {
+	c.T.Helper()
+	waitNumber(c, primary, "SELECT count(*) FROM pg_stat_replication WHERE replay_lsn >= pg_current_wal_flush_lsn()", 2)
+}
+
 // TestArchive: whatever becomes of the primaries, no segment is missing in the archive, and none is refused for ever.
 func TestArchive(t *testing.T) {
 	turn.Take(t, 1, archives...)
@@ -135,6 +142,7 @@ func TestArchive(t *testing.T) {
 		for range 2 {
 			p := c.WaitPrimary(0)
 			fill(p, 3)
+			waitStandbysCaughtUp(c, p)
 			if r := p.CLI("switchover", "--group", "0", "--yes"); r.Code != 0 {
 				t.Fatalf("%s%s", r.Out, r.Err)
 			}

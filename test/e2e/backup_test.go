@@ -72,6 +72,7 @@ func TestBackups(t *testing.T) {
 	waitBackups(c, 1)
 	p := c.WaitPrimary(0)
 	fill(p, 1)
+	waitStandbysCaughtUp(c, p)
 	if r := p.CLI("switchover", "--group", "0", "--yes"); r.Code != 0 {
 		t.Fatalf("%s%s", r.Out, r.Err)
 	}
