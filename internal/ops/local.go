@@ -46,9 +46,7 @@ func (l Local) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp a
 		if entry.Node == rpc.Nearest.ID {
 			entry.Node = l.Node.Status(ctx).Node
 		}
-		// A reload only reads the node's own file. It must work without a Raft leader, and on an arbiter, which may not
-		// write the history.
-		if err := l.record(ctx, entry); err != nil && m.Name != admin.Reload.Name {
+		if err := l.record(ctx, entry); err != nil && !m.AuditIsOptional {
 			return err
 		}
 	}
