@@ -183,8 +183,8 @@ func putNode(e transition, n Node) Result {
 // synchronous standby, or may have the only copy of its group's data.
 type NodeRemove struct {
 	Node NodeID `json:"node"`
-	// ExpectedRemovedCount, if set, is the number of removed nodes in the state that the proposer has checked. It refuses the
-	// second of two concurrent removals, which together could take away the Raft majority.
+	// ExpectedRemovedCount, if set, is the number of removed nodes in the state that the proposer has checked. The
+	// comparison refuses the second of two concurrent removals, which together could take away the Raft majority.
 	ExpectedRemovedCount *int `json:"removed_before,omitempty"`
 }
 

@@ -26,7 +26,9 @@ const (
 	ReasonPair    ReasonCode = "pair"     // two items of an enumeration
 	ReasonAndMore ReasonCode = "and_more" // items, number of omitted items
 	ReasonAuthor  ReasonCode = "author"   // the fields of an Author
-	ReasonRefused ReasonCode = "refused"  // Result.Reason, Result.By, and optionally the fields of Result.Hint
+
+	ReasonNodeState ReasonCode = "node_state" // a NodeState
+	ReasonRefused   ReasonCode = "refused"    // Result.Reason, Result.By, and optionally the fields of Result.Hint
 )
 
 // These codes explain an election.

@@ -10,7 +10,8 @@ import (
 // its agent is carrying out.
 type NodeState string
 
-// Code depends on these states.
+// Decisions depend on these states. The values are part of the REST API and of JSON output,
+// and are displayed unchanged.
 const (
 	StateStopped      NodeState = "stopped"
 	StateInitializing NodeState = "initdb"
@@ -28,35 +29,38 @@ const (
 	StateReplaying NodeState = "replaying"
 )
 
-// These states name the other actions of an agent. They are only displayed.
+// These states name the other actions of an agent. They are only displayed, through wording.NodeState.
 const (
-	StateFencing              NodeState = "stopping PostgreSQL at once"
-	StateKilling              NodeState = "killing PostgreSQL"
-	StateStopping             NodeState = "stopping PostgreSQL"
-	StateSteppingDown         NodeState = "stopping for planned work"
+	StateFencing              NodeState = "fencing"
+	StateKilling              NodeState = "killing"
+	StateStopping             NodeState = "stopping"
+	StateSteppingDown         NodeState = "stepping_down"
 	StateRestarting           NodeState = "restarting"
-	StateRepairingRoles       NodeState = "repairing the roles"
-	StateReleasing            NodeState = "giving the lease back"
+	StateRepairingRoles       NodeState = "repairing_roles"
+	StateReleasing            NodeState = "releasing"
 	StatePromising            NodeState = "promising"
 	StateConfiguring          NodeState = "configuring"
-	StateUnblockingReplay     NodeState = "unblocking replay"
-	StateReconcilingSlots     NodeState = "slots"
-	StateRecordingSystemID    NodeState = "announcing"
-	StateTrimmingWAL          NodeState = "setting WAL aside"
-	StateInstallingRestore    NodeState = "putting restored data in place"
+	StateUnblockingReplay     NodeState = "unblocking_replay"
+	StateReconcilingSlots     NodeState = "reconciling_slots"
+	StateRecordingSystemID    NodeState = "recording_system_id"
+	StateTrimmingWAL          NodeState = "trimming_wal"
+	StateInstallingRestore    NodeState = "installing_restore"
 	StateAdopting             NodeState = "adopting"
-	StateRecordingTimeline    NodeState = "recording"
-	StateConfirmingSync       NodeState = "confirming"
-	StateProvisioning         NodeState = "creating roles and databases"
-	StateProposingSync        NodeState = "changing the synchronous set"
-	StateRestoringSync        NodeState = "restoring synchronous_standby_names"
-	StateMakingEligible       NodeState = "making members eligible"
-	StateBeginningMaintenance NodeState = "beginning the maintenance"
-	StateEndingMaintenance    NodeState = "ending the maintenance"
+	StateRecordingTimeline    NodeState = "recording_timeline"
+	StateConfirmingSync       NodeState = "confirming_sync"
+	StateProvisioning         NodeState = "provisioning"
+	StateProposingSync        NodeState = "proposing_sync"
+	StateRestoringSync        NodeState = "restoring_sync"
+	StateMakingEligible       NodeState = "making_eligible"
+	StateBeginningMaintenance NodeState = "beginning_maintenance"
+	StateEndingMaintenance    NodeState = "ending_maintenance"
 	StateWatching             NodeState = "watching"
-	StateReplacingSentinel    NodeState = "starting another sentinel"
-	StateUnknownAction        NodeState = "nothing"
+	StateReplacingSentinel    NodeState = "replacing_sentinel"
+	StateUnknownAction        NodeState = "unknown_action"
 )
+
+// AsReason implements Describable.
+func (s NodeState) AsReason() Reason { return ReasonNodeState.With(string(s)) }
 
 // IsRebuilding reports whether the data directory is being cloned or rewound.
 func (s NodeState) IsRebuilding() bool { return s == StateCloning || s == StateRewinding }

@@ -46,8 +46,11 @@ func TakeoverObstacle(s *fsm.State, g fsm.Group, n fsm.Node, sinceKeepalive map[
 	case n.Report.Cascades || n.Report.Via != "":
 		return because("tagged_replicatefrom")
 	case !n.Report.StreamsIn(g.Epoch):
-		return because("candidate_not_streaming", s.Name(g.Lease.Holder),
-			fsm.Quote(string(n.Report.State)).Or(because("nothing_reported")))
+		state := n.Report.State.AsReason()
+		if n.Report.State == "" {
+			state = because("nothing_reported")
+		}
+		return because("candidate_not_streaming", s.Name(g.Lease.Holder), state)
 	case g.Mode != fsm.Off && !g.Sync.Target().Has(n.ID):
 		return because("not_synchronous")
 	case g.IsStrict() && countSyncCandidates(s, g, n.ID, sinceKeepalive) < g.RequiredStandbys():

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/view/wording"
 )
 
 const (
@@ -63,7 +64,7 @@ func (r *jobRunner) start(ctx context.Context, j job) {
 	go func() {
 		err := j.run(jobCtx)
 		if err != nil && ctx.Err() == nil && errors.Is(jobCtx.Err(), context.DeadlineExceeded) {
-			err = fmt.Errorf("%s took longer than %s: %w", j.name, j.timeout, err)
+			err = fmt.Errorf("%s took longer than %s: %w", wording.NodeState(j.name), j.timeout, err)
 		}
 		cancel()
 		r.done <- err
@@ -86,7 +87,7 @@ func (r *jobRunner) finish(err error) {
 	case errors.Is(err, errRetry) || errors.Is(err, context.Canceled):
 	default:
 		r.failures++
-		r.lastError, r.failedJob = fmt.Sprintf("%s: %v", j.name, err), j.name
+		r.lastError, r.failedJob = fmt.Sprintf("%s: %v", wording.NodeState(j.name), err), j.name
 		limit := maxBackoff
 		if j.priority > priorityRoutine {
 			limit = maxSafetyBackoff

@@ -9,6 +9,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent/health"
+	"matriarch/internal/view/wording"
 )
 
 // Recruit handles the Raft leader's request to take part in the election of a primary. The node promises to follow no
@@ -78,7 +79,7 @@ func (r *recruiter) checkMayCancel(j *job) error {
 	case j.name == fsm.StateInitializing, j.name == fsm.StateRewinding,
 		j.name == fsm.StateCloning && !r.hasIntactData(),
 		j.priority > priorityRoutine: // Waiting for a fencing job would block the safety rules.
-		return fmt.Errorf("%s is under way", j.name)
+		return fmt.Errorf("%s is under way", wording.NodeState(j.name))
 	}
 	return nil
 }

@@ -12,6 +12,7 @@ import (
 	"matriarch/internal/poll"
 	"matriarch/internal/progress"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 )
 
 // ReinitPlan is a validated request to replace a standby's data with a new clone.
@@ -74,7 +75,7 @@ func (p *ReinitPlan) Await(ctx context.Context) (cloned agent.CloneResult, err e
 			return false, nil
 		}
 		task := progress.Task{Name: name, Stats: progress.OfReport(self.Report)}
-		task.Activity = cmp.Or(task.Activity, string(self.Report.State))
+		task.Activity = cmp.Or(task.Activity, wording.NodeState(self.Report.State))
 		if self.LastFailure != "" && self.Job == "" {
 			task.Stats = progress.Stats{Activity: self.LastFailure}
 		}

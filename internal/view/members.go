@@ -86,7 +86,7 @@ func newMember(st Status, n fsm.Node) Member {
 	r, isLeaderless := st.reportOf(n), st.hasNoRaftLeader()
 	m := Member{
 		Group: n.Group, Name: n.Name, ID: n.ID, Host: n.Postgres, Peer: n.Peer, API: n.API, Role: roleOf(g, n),
-		State: cmp.Or(r.State, "not heard of yet"), Timeline: r.Timeline,
+		State: fsm.NodeState(cmp.Or(wording.NodeState(r.State), "not heard of yet")), Timeline: r.Timeline,
 		Tags: TagMap(n.Tags), Zone: n.Zone, Version: n.Version, Suffrage: st.Raft.Suffrage[n.ID], Fence: FenceOf(r),
 		PendingRestart: r.PendingRestart, SetAside: r.SetAsideCount, Delay: r.Delay, Copied: r.Copied, ToCopy: r.ToCopy,
 

@@ -107,7 +107,7 @@ func describeNode(n fsm.Node, own view.Status) string {
 		return fmt.Sprintf("%s is a streaming standby of group %d.", n.Name, n.Group)
 	}
 	return fmt.Sprintf("%s of group %d does not stream: %s.", n.Name, n.Group,
-		cmp.Or(progress.OfReport(r).String(), string(r.State)))
+		cmp.Or(progress.OfReport(r).String(), wording.NodeState(r.State)))
 }
 
 func explainGroup(c *cli.Context, f *cmdutil.Factory, st view.Status) error {

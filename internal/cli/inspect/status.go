@@ -18,6 +18,7 @@ import (
 	"matriarch/internal/proxy"
 	"matriarch/internal/tty"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 	"matriarch/pgmanager/pgconf"
 )
 
@@ -159,7 +160,8 @@ func renderNode(w tty.Stream, v nodeView, cluster view.Cluster, s *fsm.State) {
 	render.Pairs(w,
 		"rule", fmt.Sprintf("%s %s: %s", self.Rule, self.Name, self.Reason),
 		"since", render.Time(self.Since),
-		"action", string(self.Job), "failed", self.LastFailure, "set aside", strings.Join(self.SetAside, "\n"),
+		"action", wording.NodeState(self.Job), "failed", self.LastFailure,
+		"set aside", strings.Join(self.SetAside, "\n"),
 		"lease", leaseText(self),
 		"failsafe", failsafeText(self.Failsafe, s),
 		"sentinel", fmt.Sprintf("%s, pid %d, instance %s", self.Sentinel, self.Processes.Sentinel, self.Instance),

@@ -137,6 +137,8 @@ func Describe(value fsm.Describable) string {
 	switch {
 	case r.Code == fsm.ReasonList:
 		return strings.Join(texts, "; ")
+	case r.Code == fsm.ReasonNodeState:
+		return NodeState(fsm.NodeState(fields[0]))
 	case r.Code == fsm.ReasonAuthor:
 		by := fsm.Author{Kind: fsm.AuthorKind(fields[0]), Name: fields[1], Host: fields[2], Comment: fields[3]}
 		return Author(by)

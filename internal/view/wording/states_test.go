@@ -1,0 +1,28 @@
+package wording_test
+
+import (
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+
+	"matriarch/fsm"
+	"matriarch/internal/view/wording"
+)
+
+func TestNoNodeStateIsDisplayedAsACode(t *testing.T) {
+	source, err := os.ReadFile("../../../fsm/report.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	states := regexp.MustCompile(`NodeState = "(\w+_\w+)"`).FindAllStringSubmatch(string(source), -1)
+	if len(states) == 0 {
+		t.Fatal("no states found")
+	}
+	for _, match := range states {
+		state := fsm.NodeState(match[1])
+		if text := wording.Describe(state); text != wording.NodeState(state) || strings.Contains(text, match[1]) {
+			t.Errorf("state %s is displayed as %q", state, text)
+		}
+	}
+}
