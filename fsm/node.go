@@ -185,7 +185,7 @@ type NodeRemove struct {
 	Node NodeID `json:"node"`
 	// ExpectedRemovedCount, if set, is the number of removed nodes in the state that the proposer has checked. The
 	// comparison refuses the second of two concurrent removals, which together could take away the Raft majority.
-	ExpectedRemovedCount *int `json:"removed_before,omitempty"`
+	ExpectedRemovedCount *int `json:"expected_removed_count,omitempty"`
 }
 
 // Kind implements Command.

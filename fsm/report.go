@@ -29,7 +29,8 @@ const (
 	StateReplaying NodeState = "replaying"
 )
 
-// These states name the other actions of an agent. They are only displayed, through wording.NodeState.
+// These states name the other actions of an agent. No decision depends on them. wording.NodeState returns
+// their phrases.
 const (
 	StateFencing              NodeState = "fencing"
 	StateKilling              NodeState = "killing"

@@ -192,7 +192,7 @@ var nodeExamples = []nodeExample{
 	{"maintenance, and a standby came back", "R040", primary(kept, func(v *View) { v.PG.SlotsOutdated = true }), ReconcileSlots{}},
 	{"maintenance, and the sentinel died", "R015", primary(kept, func(v *View) { v.Sentinel.Connected = false }), ReplaceSentinel{}},
 	{"maintenance, as far as a restarted agent without a majority knows", "R020", primary(kept, group(func(g *fsm.Group) { g.Maintenance = nil }), func(v *View) { v.Local.MaintenanceNumber = 99 }), nil},
-	{"maintenance, and an action goes on", "R010", primary(kept, func(v *View) { v.Job = "slots" }), nil},
+	{"maintenance, and an action goes on", "R010", primary(kept, func(v *View) { v.Job = fsm.StateReconcilingSlots }), nil},
 	{"the maintenance ends, and the database was replaced", "R028", primary(kept, isEnding, func(v *View) { v.Local.SystemID = "other" }), nil},
 	{"the maintenance ends", "R030", primary(kept, isEnding), EndMaintenanceAsHolder{9}},
 	{"the maintenance ends, and a standby waits for the primary", "R050", standby(kept, isEnding, func(v *View) { v.Conf.AsyncIfPromoted = true }), nil},

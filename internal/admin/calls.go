@@ -109,7 +109,7 @@ var Reload = rpc.Declare(rpc.Call[rpc.None, rpc.None]{
 	Audit: fsm.AuditReload, AuditNamesNode: true,
 	// A reload only reads the node's own file. It must work without a Raft leader, and on an arbiter, which may not
 	// write the history.
-	AuditIsOptional: true,
+	ProceedIfAuditFails: true,
 })
 
 // TransferLeader is the RPC that makes the Raft leader transfer its leadership to the given node. If the ID is empty,

@@ -177,7 +177,9 @@ func decodeRequiredBody(body []byte, into any) error {
 // newRunner returns an ops.Runner that acts on behalf of the request's client. If linearizable is true, the runner
 // reads the state through the Raft log instead of from this node's possibly stale copy.
 func (s *Server) newRunner(r request, linearizable bool) *ops.Runner {
-	client := ops.Local{Node: s.cfg.Source, By: r.by, Authorize: s.authorizeCall, Linearizable: linearizable}
+	client := ops.Local{
+		Node: s.cfg.Source, Log: s.cfg.Log, By: r.by, Authorize: s.authorizeCall, Linearizable: linearizable,
+	}
 	return &ops.Runner{Client: client, By: r.by, Now: time.Now}
 }
 

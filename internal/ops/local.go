@@ -2,7 +2,9 @@ package ops
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"log/slog"
 	"time"
 
 	"matriarch/fsm"
@@ -10,6 +12,7 @@ import (
 	"matriarch/internal/authz"
 	"matriarch/internal/poll"
 	"matriarch/internal/view"
+	"matriarch/internal/view/wording"
 	"matriarch/transport/rpc"
 )
 
@@ -24,6 +27,7 @@ var localTimeouts = map[string]time.Duration{
 // permissions of an admin, so Local checks the caller's permissions with Authorize.
 type Local struct {
 	Node admin.Node
+	Log  *slog.Logger
 	By   fsm.Author // By is the author under which requests are recorded in the history.
 	// Authorize returns an error unless the HTTP caller may make the RPC. Before a Raft command is submitted, Authorize
 	// receives it as the request of the RPC admin.CheckPermission.
@@ -46,8 +50,12 @@ func (l Local) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp a
 		if entry.Node == rpc.Nearest.ID {
 			entry.Node = l.Node.Status(ctx).Node
 		}
-		if err := l.record(ctx, entry); err != nil && !m.AuditIsOptional {
-			return err
+		if err := l.record(ctx, entry); err != nil {
+			if !m.ProceedIfAuditFails {
+				return err
+			}
+			l.Log.Warn("carrying out a request that is not recorded in the history",
+				"call", m.Name, "by", wording.Author(l.By), "error", errors.Unwrap(err))
 		}
 	}
 	if timeout, ok := localTimeouts[m.Name]; ok {

@@ -3,7 +3,9 @@ package ops
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"reflect"
+	"strings"
 	"testing"
 	"testing/synctest"
 
@@ -73,11 +75,16 @@ func TestLocalRecordsRequestsBeforeItMakesThem(t *testing.T) {
 func TestLocalWithoutRaftLeaderOnlyReloads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		node := &recordingNode{hasNoLeader: true}
+		var log strings.Builder
 		l := Local{Node: node, Authorize: func(context.Context, fsm.Node, *rpc.Method, any) error { return nil }}
+		l.Log = slog.New(slog.NewTextHandler(&log, nil))
 		_, restartErr := admin.RestartStandby.Send(t.Context(), l, rpc.Nearest, rpc.None{})
 		_, reloadErr := admin.Reload.Send(t.Context(), l, rpc.Nearest, rpc.None{})
 		if restartErr == nil || reloadErr != nil || !reflect.DeepEqual(node.events, []any{admin.Reload.Name}) {
 			t.Errorf("restart: %v; reload: %v; calls: %v", restartErr, reloadErr, node.events)
+		}
+		if !strings.Contains(log.String(), "not recorded in the history") {
+			t.Errorf("the unrecorded reload is not in the log: %q", log.String())
 		}
 	})
 }

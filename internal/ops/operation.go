@@ -59,8 +59,10 @@ func (p *OperationPlan) Run(ctx context.Context) (OperationResult, error) {
 	}
 	switch primary := res.Group.Lease.Holder; {
 	case primary == "":
-	// The former primary can be the candidate of a failover if its lease has ended since the plan was made.
-	case primary == p.before.Lease.Holder && (p.Operation.Kind != fsm.Failover || primary != p.Operation.To):
+	case p.Operation.Kind == fsm.Failover && primary == p.Operation.To:
+		// The candidate may be the former primary, if its lease has ended since the plan was made.
+		res.PrimaryAfter = RequestedPrimary
+	case primary == p.before.Lease.Holder:
 		res.PrimaryAfter = SamePrimary
 	case p.Operation.To == "" || primary == p.Operation.To:
 		res.PrimaryAfter = RequestedPrimary

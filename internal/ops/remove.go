@@ -80,11 +80,12 @@ func checkMajority(ctx context.Context, r *Runner, st view.Status, n fsm.Node) e
 			}
 		}
 		// The removed node is disconnected while it still counts as a voter, so the majority is that of all voters.
+		// If every voter runs, Run can first move the vote to another node.
 		if runningOthers := len(voters) - 1 - len(absent); len(absent) == 0 || runningOthers > len(voters)/2 {
 			return nil
 		}
 		slices.Sort(absent)
-		return Refusef("%s votes, and without it most of the %d voters are away, so that primaries would stop: "+
+		return Refusef("%s votes, and without it no majority of the %d voters runs, so that primaries would stop: "+
 			"first bring back %s, or take it out with 'matriarch remove'",
 			n.Name, len(voters), strings.Join(absent, ", "))
 	})

@@ -119,7 +119,7 @@ func (p *pageData) buildPlan(ctx context.Context, options url.Values, reason str
 	}
 	by := fsm.Author{Kind: fsm.AuthorPage, Name: p.Who.Name, Host: clientHost(p.r), Comment: reason}
 	a.runner = &ops.Runner{
-		Client: ops.Local{Node: p.s.cfg.Source, By: by, Authorize: authorize}, By: by, Now: p.s.now,
+		Client: ops.Local{Node: p.s.cfg.Source, Log: p.s.cfg.Log, By: by, Authorize: authorize}, By: by, Now: p.s.now,
 	}
 	if err := actions[p.r.PathValue("action")](a, ctx); err != nil || a.cmd == nil {
 		return a, err

@@ -30,7 +30,7 @@ type Member struct {
 	Peer       string        `json:"peer"`
 	API        string        `json:"api"`
 	Role       string        `json:"role"`
-	State      fsm.NodeState `json:"state"`
+	State      fsm.NodeState `json:"state"` // a state that decisions depend on, or else a phrase for display
 	Timeline   fsm.Timeline  `json:"tl"`
 	ReceiveLSN string        `json:"receive_lsn,omitempty"`
 	// ReceiveLag and ReplayLag are in bytes. They are nil for a primary, and if they are unknown.

@@ -171,8 +171,8 @@ func (f *lab) supervise(ctx context.Context, n *node) {
 	}
 }
 
-// admit lets the superuser in from the controller, where all clients are. The line must name the superuser: a line for
-// all users comes after the rule that demands a certificate.
+// admit lets the superuser in from the controller, where all clients are. The pg_hba.conf line must name the
+// superuser, because a line for all users is placed after the rule that requires a certificate.
 func (n *node) admit() error {
 	cfg, err := config.Load(n.config())
 	if err != nil {

@@ -39,9 +39,9 @@ type Call[Req, Resp any] struct {
 
 	// Command returns the state machine command in a request. The caller needs the permission for that command too.
 	Command func(Req) (fsm.Command, error)
-	// AuditIsOptional lets a call from the node's own REST API or web page proceed if it cannot be recorded in the
+	// ProceedIfAuditFails lets a call from the node's own REST API or web page proceed if it cannot be recorded in the
 	// history, which needs a Raft leader. Set it only if the call cannot change the cluster's state.
-	AuditIsOptional bool
+	ProceedIfAuditFails bool
 	// SkipAudit keeps the call out of the history. It is for a call that checks its command without submitting it.
 	SkipAudit bool
 	// SetAuthor writes the authenticated user's name into a request, replacing any author that the client has sent. It
@@ -73,7 +73,7 @@ type Exception[Req any] struct {
 type Method struct {
 	Name                      string
 	ToArbiter, SkipAudit      bool
-	AuditIsOptional           bool
+	ProceedIfAuditFails       bool
 	ErrorFormat, NoAnswerHint string
 	Rules                     []Rule // in the order in which they apply
 	Unredacted                Caller
@@ -95,7 +95,7 @@ func Declare[Req, Resp any](c Call[Req, Resp]) *Call[Req, Resp] {
 	}
 	m := &Method{
 		Name: c.Name, ToArbiter: c.ToArbiter, SkipAudit: c.SkipAudit, Unredacted: c.Unredacted,
-		ErrorFormat: c.ErrorFormat, NoAnswerHint: c.NoAnswerHint, AuditIsOptional: c.AuditIsOptional,
+		ErrorFormat: c.ErrorFormat, NoAnswerHint: c.NoAnswerHint, ProceedIfAuditFails: c.ProceedIfAuditFails,
 	}
 	for _, e := range c.Exceptions {
 		covers := func(r Request, content any) bool {

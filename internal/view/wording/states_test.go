@@ -15,13 +15,14 @@ func TestNoNodeStateIsDisplayedAsACode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	states := regexp.MustCompile(`NodeState = "(\w+_\w+)"`).FindAllStringSubmatch(string(source), -1)
+	_, actions, _ := strings.Cut(string(source), "These states name the other actions")
+	states := regexp.MustCompile(`NodeState = "(\w+)"`).FindAllStringSubmatch(actions, -1)
 	if len(states) == 0 {
 		t.Fatal("no states found")
 	}
 	for _, match := range states {
 		state := fsm.NodeState(match[1])
-		if text := wording.Describe(state); text != wording.NodeState(state) || strings.Contains(text, match[1]) {
+		if text := wording.Describe(state); text != wording.NodeState(state) || text == match[1] {
 			t.Errorf("state %s is displayed as %q", state, text)
 		}
 	}
