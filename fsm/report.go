@@ -10,8 +10,7 @@ import (
 // its agent is carrying out.
 type NodeState string
 
-// Decisions depend on these states. The values are part of the REST API and of JSON output,
-// and are displayed unchanged.
+// The values of these states are part of the REST API and of JSON output, and are displayed unchanged.
 const (
 	StateStopped      NodeState = "stopped"
 	StateInitializing NodeState = "initdb"
@@ -21,6 +20,7 @@ const (
 	StatePromoting    NodeState = "promoting" // The server is writable, but not open to clients yet.
 	StateRunning      NodeState = "running"   // The server is a primary, or a standby that receives no WAL.
 	StateStreaming    NodeState = "streaming"
+	StateRestarting   NodeState = "restarting"
 
 	// StateArchiveRecovery is the state of a healthy standby that is tagged nostream.
 	StateArchiveRecovery NodeState = "in archive recovery"
@@ -29,14 +29,13 @@ const (
 	StateReplaying NodeState = "replaying"
 )
 
-// These states name the other actions of an agent. No decision depends on them. wording.NodeState returns
-// their phrases.
+// These states name the other actions of an agent. Decisions do not distinguish between them.
+// wording.NodeState returns their phrases.
 const (
 	StateFencing              NodeState = "fencing"
 	StateKilling              NodeState = "killing"
 	StateStopping             NodeState = "stopping"
 	StateSteppingDown         NodeState = "stepping_down"
-	StateRestarting           NodeState = "restarting"
 	StateRepairingRoles       NodeState = "repairing_roles"
 	StateReleasing            NodeState = "releasing"
 	StatePromising            NodeState = "promising"

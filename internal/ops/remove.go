@@ -80,7 +80,7 @@ func checkMajority(ctx context.Context, r *Runner, st view.Status, n fsm.Node) e
 			}
 		}
 		// The removed node is disconnected while it still counts as a voter, so the majority is that of all voters.
-		// If every voter runs, Run can first move the vote to another node.
+		// If no voter is absent, the removal is also safe, because Run can first move the vote to another node.
 		if runningOthers := len(voters) - 1 - len(absent); len(absent) == 0 || runningOthers > len(voters)/2 {
 			return nil
 		}

@@ -12,7 +12,6 @@ var statePhrases = map[fsm.NodeState]string{
 	fsm.StateKilling:              "killing PostgreSQL",
 	fsm.StateStopping:             "stopping PostgreSQL",
 	fsm.StateSteppingDown:         "stopping for planned work",
-	fsm.StateRestarting:           "restarting PostgreSQL",
 	fsm.StateRepairingRoles:       "repairing the roles",
 	fsm.StateReleasing:            "giving the lease back",
 	fsm.StatePromising:            "recording the promise for an election",
