@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"encoding/json"
-	"fmt"
 	"reflect"
 	"slices"
 	"strings"
@@ -153,7 +152,7 @@ func (code ConditionCode) With(args ...any) Condition {
 	c := Condition{Code: code}
 	for i, arg := range args {
 		if arg != nil && !reflect.ValueOf(arg).IsZero() {
-			c.Args[i] = fmt.Sprint(arg)
+			c.Args[i] = formatArgument(arg)
 		}
 	}
 	return c

@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"encoding/json"
-	"fmt"
 	"slices"
 )
 
@@ -162,7 +161,7 @@ func (code ReasonCode) With(args ...any) Reason {
 	for _, arg := range args {
 		typed, ok := arg.(Describable)
 		if !ok {
-			typed = Quote(fmt.Sprint(arg))
+			typed = Quote(formatArgument(arg))
 		}
 		r.Args = append(r.Args, typed.AsReason())
 	}
