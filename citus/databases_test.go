@@ -9,12 +9,12 @@ import (
 	"matriarch/citus/plan"
 	"matriarch/internal/view/citusview"
 	"matriarch/test/harness/citustest"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestDroppedDatabaseStaysAway: a restore that begins with CREATE DATABASE must not find an empty one.
 func TestDroppedDatabaseStaysAway(t *testing.T) {
-	turn.Take(t, 1, citustest.Members...)
+	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 0)
 	there := func() (there bool) {
@@ -46,7 +46,7 @@ func TestDroppedDatabaseStaysAway(t *testing.T) {
 
 // TestDatabaseFoundIsNoted: one that was there before Matriarch is not made again, either.
 func TestDatabaseFoundIsNoted(t *testing.T) {
-	turn.Take(t, 1, citustest.Members...)
+	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 0)
 	f.Servers[0].Exec("postgres", "CREATE DATABASE web")
@@ -67,7 +67,7 @@ func TestDatabaseFoundIsNoted(t *testing.T) {
 
 // TestOwnersWithoutAWay: Citus makes and copies tables as their owner. One that cannot log in between the nodes is named.
 func TestOwnersWithoutAWay(t *testing.T) {
-	turn.Take(t, 1, citustest.Members...)
+	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
 	f.Items(10)
@@ -92,7 +92,7 @@ func TestOwnersWithoutAWay(t *testing.T) {
 
 // TestTryPools: a port is worth nothing until a pool there leads to the PostgreSQL beside it.
 func TestTryPools(t *testing.T) {
-	turn.Take(t, 1, citustest.Members...)
+	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 0, "cluster_name = 'c1'")
 	c1 := f.Servers[0]

@@ -10,7 +10,7 @@ import (
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/test/harness/citustest"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 func TestCheckNoForeignShards(t *testing.T) {
@@ -72,7 +72,7 @@ func TestShardHoldersAndReplicas(t *testing.T) {
 }
 
 func TestDrainNamesReplicasThatStay(t *testing.T) {
-	turn.Long(t)
+	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	if !f.Servers[0].Real {

@@ -15,11 +15,11 @@ import (
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/test/harness/citustest"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 func TestTwoDatabases(t *testing.T) {
-	turn.Take(t, 1, citustest.Members...)
+	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
 	b := f.Servers[1].Standby()
@@ -83,7 +83,6 @@ func TestStatus(t *testing.T) {
 }
 
 func TestRemoveGroup(t *testing.T) {
-	turn.Take(t, 1, citustest.Members...)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	f.Extra = []string{"second"}
@@ -119,7 +118,6 @@ func TestRemoveGroup(t *testing.T) {
 }
 
 func TestDrain(t *testing.T) {
-	turn.Take(t, 1, citustest.Members...)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	f.Serve(2, f.Servers[2].Standby())

@@ -11,12 +11,12 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/pgsql"
 	"matriarch/test/harness/citustest"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // Rows written ahead of a new primary are seen from the moment on in which it opens, or never.
 func TestAhead(t *testing.T) {
-	turn.Take(t, 3, citustest.Changes...)
+	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	f.Pool.Close()
@@ -74,7 +74,7 @@ func TestAhead(t *testing.T) {
 
 // A writer to a reference table holds a shard and then asks for pg_dist_node.
 func TestAheadLocksShardsFirst(t *testing.T) {
-	turn.Take(t, 3, citustest.Changes...)
+	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	coordinator := f.Servers[0]
@@ -104,7 +104,7 @@ func TestAheadLocksShardsFirst(t *testing.T) {
 
 // A backend that sends a cancel request to a frozen worker keeps its locks, and no signal ends it.
 func TestStuckSessionDelaysNoAddress(t *testing.T) {
-	turn.Take(t, 3, citustest.Changes...)
+	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	f.Items(100)

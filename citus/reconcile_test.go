@@ -23,11 +23,11 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/view/citusview"
 	"matriarch/test/harness/citustest"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 func TestRegister(t *testing.T) {
-	turn.Take(t, 1, citustest.Members...)
+	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2, "shared_preload_libraries = 'citus, auto_explain'", "auto_explain.log_min_duration = 0", "auto_explain.log_verbose = on",
 		"log_min_duration_statement = 0", "log_parameter_max_length_on_error = -1", "log_error_verbosity = verbose")
@@ -56,7 +56,6 @@ func TestRegister(t *testing.T) {
 }
 
 func TestWorkerFailover(t *testing.T) {
-	turn.Take(t, 3, citustest.Changes...)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	f.Items(100)
@@ -97,7 +96,7 @@ func TestWorkerFailover(t *testing.T) {
 
 // A client that wrote to the dead worker and went to sleep holds locks that the new address has to wait for.
 func TestIdleWriterDoesNotHoldFailover(t *testing.T) {
-	turn.Take(t, 1, citustest.Silences...)
+	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
 	f.Items(100)
@@ -123,7 +122,6 @@ func TestIdleWriterDoesNotHoldFailover(t *testing.T) {
 }
 
 func TestHandEditIsRepaired(t *testing.T) {
-	turn.Take(t, 3, citustest.Changes...)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	f.Items(20)
@@ -168,7 +166,7 @@ func TestHandEditIsRepaired(t *testing.T) {
 // The worker moves while the coordinator is down. The promoted coordinator still has the old row, and rows that its daemon
 // thinks it must carry to the others: none of them may see the old address again.
 func TestPromotedCoordinatorCarriesNoOldRows(t *testing.T) {
-	turn.Take(t, 3, citustest.Changes...)
+	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	f.Items(10)
@@ -213,7 +211,6 @@ func TestPromotedCoordinatorCarriesNoOldRows(t *testing.T) {
 }
 
 func TestNewGroup(t *testing.T) {
-	turn.Take(t, 1, citustest.Members...)
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
 	f.Items(50)
@@ -259,7 +256,7 @@ func TestHostileDatabase(t *testing.T) {
 
 // A worker that does not answer, however silent, keeps nobody else from being put right.
 func TestSilentWorkerHoldsNobodyUp(t *testing.T) {
-	turn.Take(t, 1, citustest.Silences...)
+	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2, "citus.node_connection_timeout = '10s'")
 	f.Pool.Dialer.TimeoutFactor = citustest.ShortTimeoutFactor
@@ -294,7 +291,7 @@ func TestSilentWorkerHoldsNobodyUp(t *testing.T) {
 
 // Clients of all other servers wait for the new address, so it is written before the way to the new primary is there.
 func TestNewPrimaryIsToldOfAtOnce(t *testing.T) {
-	turn.Take(t, 3, citustest.Changes...)
+	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -336,7 +333,6 @@ func TestNewPrimaryIsToldOfAtOnce(t *testing.T) {
 // groups must not have to wait for that. The wrong address is a number: resolving a name would hold PostgreSQL up on a machine
 // without a name server.
 func TestDeadWorkerDoesNotBlockOthers(t *testing.T) {
-	turn.Take(t, 1, citustest.Silences...)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2, "citus.node_connection_timeout = '5s'")
 	dead := f.Servers[2]
@@ -366,7 +362,7 @@ func TestDeadWorkerDoesNotBlockOthers(t *testing.T) {
 }
 
 func TestDeposedConductorWritesNothing(t *testing.T) {
-	turn.Take(t, 3, citustest.Changes...)
+	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
 	f.Term = 7
@@ -387,7 +383,7 @@ func TestDeposedConductorWritesNothing(t *testing.T) {
 }
 
 func TestNewConductorEndsOlderSessions(t *testing.T) {
-	turn.Take(t, 3, citustest.Changes...)
+	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
 	next := citus.NewPool(citustest.Credentials)
@@ -408,7 +404,7 @@ func TestNewConductorEndsOlderSessions(t *testing.T) {
 // TestAddressWithoutDaemon: nobody runs Citus' maintenance daemon, as after a promotion or when all worker processes are in use. Waking it after a
 // change of an address would crash the server (Citus 13.2).
 func TestAddressWithoutDaemon(t *testing.T) {
-	turn.Take(t, 1, citustest.Silences...)
+	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 1, "max_worker_processes = 1") // the launcher of logical replication has it
 	s := f.Servers[0].Session(citustest.AppDB)
@@ -470,7 +466,6 @@ func BenchmarkRound(b *testing.B) {
 }
 
 func TestSecondaries(t *testing.T) {
-	turn.Take(t, 3, citustest.Changes...)
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
 	f.Items(50)

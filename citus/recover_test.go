@@ -13,11 +13,10 @@ import (
 	"matriarch/citus/plan"
 	"matriarch/test/harness/citustest"
 	"matriarch/test/harness/pgserver"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 func TestRecovery(t *testing.T) {
-	turn.Take(t, 1, citustest.Recoveries...)
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
 	b := f.Acknowledged(1)
@@ -34,7 +33,7 @@ func TestRecovery(t *testing.T) {
 // A group without a primary keeps the locks of what was prepared there, and of nothing else. Its row leads to a standby, which lists nothing: the
 // record of its part has to outlive the recovery of the others.
 func TestRecoveryWithoutOneGroup(t *testing.T) {
-	turn.Take(t, 1, citustest.Recoveries...)
+	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	f.Acknowledged(1)
@@ -69,7 +68,7 @@ func TestRecoveryWithoutOneGroup(t *testing.T) {
 
 // The row leads to a server in recovery: the record of the commit has to outlive every round, and the rows too.
 func TestRecoveryWaitsWhileARowLeadsToAStandby(t *testing.T) {
-	turn.Take(t, 1, citustest.Recoveries...)
+	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
 	b := f.Acknowledged(1)
@@ -97,7 +96,7 @@ func TestRecoveryWaitsWhileARowLeadsToAStandby(t *testing.T) {
 
 // The primary turns into a standby between the look and the recovery: the second look takes the recovery back.
 func TestRecoveryIsTakenBack(t *testing.T) {
-	turn.Take(t, 1, citustest.Recoveries...)
+	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 1, "citus.max_cached_conns_per_worker = 0") // else a broken connection fails it earlier
 	b := f.Acknowledged(1)
@@ -129,7 +128,7 @@ func TestRecoveryIsTakenBack(t *testing.T) {
 
 // Without the guard the same call loses acknowledged rows: it is why the guard exists.
 func TestUnguardedRecoveryLosesAcknowledgedRows(t *testing.T) {
-	turn.Take(t, 1, citustest.Recoveries...)
+	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
 	b := f.Acknowledged(1)

@@ -11,7 +11,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/pgsql"
 	"matriarch/test/harness/citustest"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestSequenceTrigger alters sequences as Citus does when it activates a worker, so it also runs with the stand-in.
@@ -101,7 +101,7 @@ func TestSequenceTableIsCreatedAgain(t *testing.T) {
 }
 
 func TestSequenceValuesNeverRepeat(t *testing.T) {
-	turn.Long(t)
+	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	if !f.Servers[0].Real {

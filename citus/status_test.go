@@ -9,12 +9,12 @@ import (
 	"matriarch/citus/plan"
 	"matriarch/internal/view/citusview"
 	"matriarch/test/harness/citustest"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestWhoHoldsTheRowsUp: a round that has to wait for a lock says for whom, whether it wants to read or to write.
 func TestWhoHoldsTheRowsUp(t *testing.T) {
-	turn.Take(t, 1, citustest.Silences...)
+	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
 	for _, lock := range []string{"LOCK pg_dist_node IN SHARE MODE", "LOCK pg_dist_node", "LOCK matriarch.conductor"} {
@@ -40,7 +40,7 @@ func TestWhoHoldsTheRowsUp(t *testing.T) {
 
 // TestPreparedIsTold: Citus' own recovery is off for the whole server, so what is left over is named, whichever database it is in.
 func TestPreparedIsTold(t *testing.T) {
-	turn.Take(t, 1, citustest.Recoveries...)
+	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 0)
 	f.Pool.Admin.RecoverEvery = time.Second

@@ -11,8 +11,6 @@ import (
 
 	"github.com/hashicorp/raft"
 	"pgregory.net/rapid"
-
-	"matriarch/test/harness/turn"
 )
 
 func reopen(t interface{ Fatal(...any) }, s *store, dir string) *store {
@@ -42,7 +40,7 @@ func readVote(t interface{ Fatal(...any) }, s *store) (uint64, string) {
 
 // A crash at any point of any sequence of votes leaves the last whole vote.
 func TestVoteIsWrittenWhole(t *testing.T) {
-	turn.Property(t, func(rt *rapid.T) {
+	rapid.Check(t, func(rt *rapid.T) {
 		dir, err := os.MkdirTemp(t.TempDir(), "")
 		if err != nil {
 			rt.Fatal(err)

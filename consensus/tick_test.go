@@ -19,7 +19,7 @@ import (
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // grant makes the node's group ready and gives it the lease.
@@ -560,7 +560,7 @@ func conduct(rng func(int) int) func(context.Context, Leadership) {
 // Under cuts, freezes, crashes and hung disks no two nodes ever hold one lease at the same time, and when all is well again
 // every group has a holder. CONSENSUS_SEED replays one seed, CONSENSUS_SEEDS runs so many.
 func TestNeverTwoHolders(t *testing.T) {
-	seeds := turn.Pick(t, 1, []uint64{1, 2, 3})
+	seeds := soak.Limit(t, 1, []uint64{1, 2, 3})
 	if n, err := strconv.ParseUint(os.Getenv("CONSENSUS_SEEDS"), 10, 64); err == nil {
 		seeds = nil
 		for i := range n {

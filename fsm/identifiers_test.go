@@ -4,12 +4,10 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
-
-	"matriarch/test/harness/turn"
 )
 
 func TestLSNText(t *testing.T) {
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		l := LSN(rapid.Uint64().Draw(t, "lsn"))
 		if got, err := ParseLSN(l.String()); err != nil || got != l {
 			t.Fatalf("%s: %v %v", l, got, err)

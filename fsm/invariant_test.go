@@ -10,8 +10,6 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
 	"pgregory.net/rapid"
-
-	"matriarch/test/harness/turn"
 )
 
 // ids are of the nodes that may be there: w is of group 1, z an arbiter.
@@ -108,7 +106,7 @@ func drawCommand(t *rapid.T, s *State) Command {
 // TestRandomCommandsKeepTheInvariant also checks that two replays of one log agree, that a snapshot in the middle changes
 // nothing, and that no published state is written to.
 func TestRandomCommandsKeepTheInvariant(t *testing.T) {
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		start, _ := Encode(boot, "", epochZero)
 		log := [][]byte{start}
 		s, _ := Apply(NewState(), 1, start)

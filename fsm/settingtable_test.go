@@ -4,12 +4,10 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
-
-	"matriarch/test/harness/turn"
 )
 
 func TestBytes(t *testing.T) {
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.Int64Range(0, 1<<50).Draw(t, "n")
 		if got, err := ParseBytes(FormatBytes(n)); err != nil || got != n {
 			t.Fatalf("%d became %q became %d (%v)", n, FormatBytes(n), got, err)

@@ -6,8 +6,6 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
-
-	"matriarch/test/harness/turn"
 )
 
 // TestThrough: whatever a walsender with one list and another's k may acknowledge on the way is covered by a pair in force.
@@ -17,7 +15,7 @@ func TestThrough(t *testing.T) {
 		ids := rapid.SliceOfNDistinct(rapid.SampledFrom([]NodeID{"a", "b", "c", "d"}), 1, 4, rapid.ID[NodeID]).Draw(t, name)
 		return NewSyncSet(rapid.IntRange(1, 4).Draw(t, name+" k"), ids...)
 	}
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		g := Group{Sync: SyncState{Sets: []SyncSet{pair(t, "first")}}}
 		for range rapid.IntRange(1, 6).Draw(t, "changes") {
 			next := pair(t, "next")

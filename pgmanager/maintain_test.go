@@ -11,12 +11,12 @@ import (
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestRoomForStandbys: programs that copy the log use up all walsenders, and a member wants to stream.
 func TestRoomForStandbys(t *testing.T) {
-	turn.Take(t, 2, pgtest.StreamingTests...)
+	soak.Only(t)
 	p := pgtest.Primary(t)
 	s := pgtest.NewNode(t)
 	_, err := p.Slots.EnsureMembers(p.Ctx(), []string{pgconf.SlotName(s.ID)})

@@ -19,7 +19,7 @@ import (
 	"matriarch/pgmanager/rebuild"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 func TestObserveOfAServerThatDoesNotAnswer(t *testing.T) {
@@ -83,7 +83,7 @@ func TestObserveOfAServerThatDoesNotAnswer(t *testing.T) {
 // TestTimelineOfAStandby: what a standby reports has to follow from the log it holds, not from what its receiver or its
 // control file was told.
 func TestTimelineOfAStandby(t *testing.T) {
-	turn.Take(t, 2, pgtest.StreamingTests...)
+	soak.Only(t)
 	a := pgtest.Primary(t)
 	b := pgtest.Clone(t, a, pgtest.Epoch(1))
 	c := pgtest.Clone(t, a, pgtest.Epoch(1))

@@ -10,7 +10,6 @@ import (
 	"matriarch/fsm"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
-	"matriarch/test/harness/turn"
 )
 
 func TestPlaceNeverClaimsATimelineBeforeItsFork(t *testing.T) {
@@ -23,7 +22,7 @@ func TestPlaceNeverClaimsATimelineBeforeItsFork(t *testing.T) {
 	if err := os.WriteFile(history, []byte("1\t0/2000000\tx\n2\t0/3000100\tx\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		r := observedRow{checkpoint: fsm.Timeline(rapid.IntRange(1, 3).Draw(t, "checkpoint")), minRecovery: 3, segmentSize: 16 << 20}
 		o := Observation{
 			InRecovery: true,

@@ -11,12 +11,12 @@ import (
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // A standby that lacks the last records before its consistent point stays in its start, as one does that has much to replay.
 func TestRecoveryOfAStartingServer(t *testing.T) {
-	turn.Take(t, 2, pgtest.StreamingTests...)
+	soak.Only(t)
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	p.SQL("CREATE TABLE public.t AS SELECT 1 AS a")

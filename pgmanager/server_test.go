@@ -14,7 +14,7 @@ import (
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 func TestPromotionPoint(t *testing.T) {
@@ -53,7 +53,6 @@ func TestFirstCommitOnAChangedSystem(t *testing.T) {
 }
 
 func TestFirstCommitWaitsForTheStandby(t *testing.T) {
-	turn.Take(t, 2, pgtest.StreamingTests...)
 	p := pgtest.Primary(t)
 	alone, err := p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(1))
 	p.Must(err)
@@ -101,7 +100,7 @@ func TestFirstCommitWaitsForTheStandby(t *testing.T) {
 
 // TestFreeReplay: readers with all the time of the world hold up replay; those who do are ended, and others stay.
 func TestFreeReplay(t *testing.T) {
-	turn.Take(t, 2, pgtest.StreamingTests...)
+	soak.Only(t)
 	p := pgtest.Primary(t)
 	p.SQL("CREATE TABLE public.t AS SELECT generate_series(1, 1000) AS a")
 	p.SQL("CREATE TABLE public.other AS SELECT 1 AS a")

@@ -13,7 +13,7 @@ import (
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/rebuild"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 func TestSlots(t *testing.T) {
@@ -58,7 +58,7 @@ func TestSlots(t *testing.T) {
 
 // TestLeftSlotForgetsRows: a former primary's slot of a consumer that had sent hot_standby_feedback.
 func TestLeftSlotForgetsRows(t *testing.T) {
-	turn.Take(t, 2, pgtest.StreamingTests...)
+	soak.Only(t)
 	p := pgtest.Primary(t)
 	s := pgtest.NewNode(t, func(c *host.Config) { c.Parameters["hot_standby_feedback"] = "on" })
 	slot := pgconf.SlotName(s.ID)

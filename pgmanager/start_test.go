@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 func TestStartCommandRefusals(t *testing.T) {
@@ -63,7 +63,7 @@ func TestStartCommandRefusals(t *testing.T) {
 
 // TestStartAfterAPowerCut: other programs have the numbers in the lock files by now.
 func TestStartAfterAPowerCut(t *testing.T) {
-	turn.Take(t, 2, pgtest.LayoutTests...)
+	soak.Only(t)
 	n := pgtest.Primary(t)
 	n.End(syscall.SIGKILL)
 	stranger := exec.Command("sleep", "600")

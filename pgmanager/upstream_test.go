@@ -8,12 +8,12 @@ import (
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestKeepsWAL: the primary says what it can still send, by its own files. Nothing that its log says, or a standby's, has a part in it.
 func TestKeepsWAL(t *testing.T) {
-	turn.Take(t, 2, pgtest.StreamingTests...)
+	soak.Only(t)
 	p := pgtest.Primary(t, func(c *host.Config) { c.Parameters["wal_keep_size"] = "0" })
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	up := p.Upstream(s, pgtest.Epoch(1))

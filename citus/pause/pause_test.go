@@ -25,7 +25,7 @@ import (
 	"matriarch/internal/poll"
 	"matriarch/test/harness/citustest"
 	"matriarch/test/harness/pgserver"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 func allWait(t *testing.T, ws []citustest.Waiter) {
@@ -57,7 +57,6 @@ func allPass(t *testing.T, ws []citustest.Waiter) {
 }
 
 func TestPauseOfWorkerSwitchover(t *testing.T) {
-	turn.Take(t, 1, citustest.Pauses...)
 	f := citustest.NewCluster(t, 2)
 	f.Items(100)
 	send := f.Waiters(citustest.AppDB, 0, 2)
@@ -96,7 +95,6 @@ func TestPauseOfWorkerSwitchover(t *testing.T) {
 
 // Without data of its own a coordinator can be away: clients of workers go on, but for those who write to its copies of reference tables.
 func TestPauseOfCoordinatorSwitchover(t *testing.T) {
-	turn.Take(t, 1, citustest.Pauses...)
 	f := citustest.NewCluster(t, 2)
 	f.Items(100)
 	f.Servers[0].Exec(citustest.AppDB, "CREATE TABLE towns (id int PRIMARY KEY)", "SELECT create_reference_table('towns')")
@@ -148,7 +146,7 @@ func TestPauseOfCoordinatorSwitchover(t *testing.T) {
 
 // The new primary had a row of its own, as a secondary: the two rows change places.
 func TestPauseSwapsRows(t *testing.T) {
-	turn.Take(t, 1, citustest.Pauses...)
+	soak.Only(t)
 	f := citustest.NewCluster(t, 2)
 	f.Items(100)
 	old, b := f.Servers[1], f.Servers[1].Standby()
@@ -184,7 +182,7 @@ func TestPauseSwapsRows(t *testing.T) {
 }
 
 func TestPauseOfTwoDatabases(t *testing.T) {
-	turn.Take(t, 1, citustest.Pauses...)
+	soak.Only(t)
 	f := citustest.NewCluster(t, 1)
 	const second = "app2"
 	f.Items(100)
@@ -224,7 +222,7 @@ func TestPauseOfTwoDatabases(t *testing.T) {
 
 // What can go wrong with a pause, on one cluster.
 func TestPauseIn(t *testing.T) {
-	turn.Take(t, 1, citustest.Pauses...)
+	soak.Only(t)
 	f := citustest.NewCluster(t, 2)
 	f.Items(100)
 	for _, c := range []struct {
@@ -500,7 +498,7 @@ func pauseCheck(t *testing.T, f *citustest.Cluster) {
 
 // A server that is there and says nothing costs Prepare its time-out, not more, and Resume no more than its own.
 func TestPauseWithSilentNode(t *testing.T) {
-	turn.Take(t, 1, citustest.Pauses...)
+	soak.Only(t)
 	f := citustest.NewCluster(t, 2, "citus.node_connection_timeout = '10s'")
 	f.Items(10)
 	b := f.Servers[1].Standby()

@@ -7,12 +7,12 @@ import (
 	"matriarch/citus/pause"
 	"matriarch/citus/plan"
 	"matriarch/test/harness/citustest"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // Rows that were staged for a candidate do not outlive a switchover that ends otherwise, and clients wait all the time.
 func TestStageInVain(t *testing.T) {
-	turn.Take(t, 3, citustest.Changes...)
+	soak.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	f.Items(100)

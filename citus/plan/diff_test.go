@@ -11,7 +11,6 @@ import (
 	"pgregory.net/rapid"
 
 	"matriarch/fsm"
-	"matriarch/test/harness/turn"
 )
 
 func addr(host string) Addr { return Addr{Host: host, Port: 5432} }
@@ -604,7 +603,7 @@ func (m *model) spoil() {
 // TestConvergence: from any state that people, crashes and late daemons leave, rounds in which some nodes are silent and
 // others answer lead to the wanted rows everywhere; ids stay, no statement is refused, and then there is nothing left to do.
 func TestConvergence(t *testing.T) {
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		m := &model{t: t, nodes: map[fsm.GroupID]*Actual{}, lost: map[fsm.GroupID]bool{}}
 		w := Wanted{Database: "app", Primaries: map[fsm.GroupID]Primary{}, Secondaries: map[fsm.GroupID][]Secondary{}}
 		groups := rapid.IntRange(1, 5).Draw(t, "groups")

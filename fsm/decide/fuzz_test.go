@@ -11,7 +11,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/view/wording"
-	"matriarch/test/harness/turn"
 )
 
 // subsets lists all sets of the first n nodes.
@@ -183,7 +182,7 @@ func drawView(t *rapid.T, s *fsm.State, self fsm.NodeID) View {
 
 // TestNodeIsSafe: whatever the view.
 func TestNodeIsSafe(t *testing.T) {
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		s := drawState(t)
 		promoted := 0
 		for _, self := range []fsm.NodeID{"a", "b", "c"} {
@@ -272,7 +271,7 @@ func drawElection(t *rapid.T) GroupView {
 // TestThereIsAWayOut: where a group waits although some of its data is there, the reason names a command, and that leads to a primary.
 func TestThereIsAWayOut(t *testing.T) {
 	command := regexp.MustCompile(`'matriarch failover --group 0 --candidate (\S+) (--accept-data-loss|--trust)'`)
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		v := drawElection(t)
 		v.Group.Sync.Unknown = rapid.IntRange(0, 4).Draw(t, "unknown") == 0
 		p := Cluster(v)
@@ -300,7 +299,7 @@ func TestThereIsAWayOut(t *testing.T) {
 // TestGrantIsSafe: whoever wins has every commit that some pair in force could have acknowledged, as far as the recruits' true
 // positions tell, and its followers can follow.
 func TestGrantIsSafe(t *testing.T) {
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		v := drawElection(t)
 		s, g, all := v.State, v.Group, v.State.NodeIDs()
 		grant, ok := Cluster(v).Action.(GrantLease)

@@ -9,7 +9,6 @@ import (
 	"pgregory.net/rapid"
 
 	"matriarch/fsm"
-	"matriarch/test/harness/turn"
 )
 
 // lab is a group of up to six nodes whose PostgreSQL servers are lists of commits. The state and the decisions are the real ones.
@@ -270,7 +269,7 @@ func (l *lab) failover() {
 // TestModesKeepEveryAcknowledgedCommit: over all modes, strict or not, any k, standbys that come and go, settings that change in
 // the middle of a change, and an agent that may end between any two steps.
 func TestModesKeepEveryAcknowledgedCommit(t *testing.T) {
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		l := newLab(t)
 		for range rapid.IntRange(1, 60).Draw(t, "steps") {
 			switch k := rapid.IntRange(0, 15).Draw(t, "step"); {
@@ -292,7 +291,7 @@ func TestModesKeepEveryAcknowledgedCommit(t *testing.T) {
 
 // TestModesSettle: once nothing changes any more the primary comes to rest with the pair that the settings ask for.
 func TestModesSettle(t *testing.T) {
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		l := newLab(t)
 		for range rapid.IntRange(0, 20).Draw(t, "steps") {
 			if l.bool("policy") {

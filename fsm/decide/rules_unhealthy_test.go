@@ -7,14 +7,13 @@ import (
 	"pgregory.net/rapid"
 
 	"matriarch/fsm"
-	"matriarch/test/harness/turn"
 )
 
 // TestUnhealthyFailoverNeverFlaps: whoever falls sick whenever, a group is taken from sick primaries at most once in the cool-down, only while a
 // standby that is well streams synchronously, and never goes to a node that is unhealthy or was in the cool-down.
 func TestUnhealthyFailoverNeverFlaps(t *testing.T) {
 	handovers := 0
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		w := &ward{lab: newLab(t), now: time.Unix(1e9, 0)}
 		sick := map[fsm.NodeID]fsm.ConditionCode{}
 		cool := w.s.Cluster.Settings.UnhealthyCooldown

@@ -9,7 +9,6 @@ import (
 	"pgregory.net/rapid"
 
 	"matriarch/fsm"
-	"matriarch/test/harness/turn"
 )
 
 var (
@@ -134,7 +133,7 @@ func TestSlotConditions(t *testing.T) {
 // TestPlanSlotsIsSafe: no plan touches a slot in use or one that nobody spoke of, moves one beyond the primary's or what is replayed,
 // or makes a logical slot again that has been there.
 func TestPlanSlotsIsSafe(t *testing.T) {
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		lsn := rapid.Map(rapid.Uint64Range(1, 20), func(n uint64) fsm.LSN { return fsm.LSN(n) })
 		pool := []fsm.Slot{cdc, archive, {Name: "theirs", Type: fsm.Physical}, {Name: "citus_shard_move_slot_1", Type: fsm.Logical, Database: "app", Plugin: "pgoutput"}}
 		version := rapid.SampledFrom([]int{150000, 170000}).Draw(t, "version")

@@ -11,7 +11,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/view/wording"
-	"matriarch/test/harness/turn"
 )
 
 const deadAfter = time.Minute
@@ -103,7 +102,7 @@ func TestVoters(t *testing.T) {
 
 // The decisions, carried out one by one, come to rest; on the way no change is made that the voters could not commit.
 func TestVotersConverge(t *testing.T) {
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 12).Draw(t, "nodes")
 		peers := make([]RaftPeer, n)
 		for i := range peers {
@@ -147,7 +146,7 @@ func TestVotersConverge(t *testing.T) {
 
 // In a healthy cluster of three groups or more the outcome is odd, and no group has a majority if the nodes allow it.
 func TestVotersHealthyOutcome(t *testing.T) {
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 12).Draw(t, "nodes")
 		peers := make([]RaftPeer, n)
 		groups := map[fsm.GroupID]int{}
@@ -200,7 +199,7 @@ func TestVotersHealthyOutcome(t *testing.T) {
 
 // In a healthy cluster an arbiter votes where one can, and the servers have the majority of the votes at every step: whoever leads, one of them can take over.
 func TestArbitersVote(t *testing.T) {
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		servers, arbiters := rapid.IntRange(1, 6).Draw(t, "servers"), rapid.IntRange(1, 3).Draw(t, "arbiters")
 		peers := make([]RaftPeer, servers+arbiters)
 		for i := range peers {

@@ -13,7 +13,6 @@ import (
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/test/harness/turn"
 )
 
 // enableFailsafe turns failsafe mode on for the fixture's group.
@@ -135,7 +134,7 @@ func TestMembersBecomeEligibleOnlyUnderLeaderRenewedLease(t *testing.T) {
 // At no time may two servers accept writes.
 func TestFailsafeModel(t *testing.T) {
 	runs, upheld, successions := 0, 0, 0
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		m := newProtocol(rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 3)))
 		for range rapid.IntRange(300, 1500).Draw(t, "steps") {
 			m.step()

@@ -21,7 +21,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/test/harness/pgserver"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // contract is what each tool has to keep, in an order in which one case builds on those before.
@@ -46,7 +46,7 @@ func TestContract(t *testing.T) {
 	for _, kind := range kinds {
 		t.Run(kind.name, func(t *testing.T) {
 			if kind.long {
-				turn.Long(t)
+				soak.Only(t)
 			}
 			for _, program := range kind.needs {
 				if _, err := exec.LookPath(program); err != nil {

@@ -10,8 +10,6 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
 	"pgregory.net/rapid"
-
-	"matriarch/test/harness/turn"
 )
 
 // valid is the smallest configuration without a problem.
@@ -252,7 +250,7 @@ func TestSaveRefusesTheInvalid(t *testing.T) {
 func TestRoundTrip(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "matriarch.yaml")
 	text := rapid.StringMatching(`[ -~äß☃#:'"{}\[\]&*!|>%@-]{0,20}`)
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		c := valid()
 		c.Node.Name = rapid.StringMatching(`[a-z0-9-]{1,40}`).Draw(t, "name")
 		c.Node.Group = rapid.IntRange(0, 1000).Draw(t, "group")

@@ -11,12 +11,11 @@ import (
 	"pgregory.net/rapid"
 
 	"matriarch/fsm"
-	"matriarch/test/harness/turn"
 )
 
 // Whatever the order of changes, a seat lives exactly as long as its pair is listed, and is only given at an open target with the fewest seats.
 func TestRosterProperty(t *testing.T) {
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		r := newBalancer()
 		var listed []Target
 		held := map[*assignment]bool{}
@@ -120,7 +119,7 @@ func TestNoConnectionStaysOnAnUnlistedServer(t *testing.T) {
 	addr := p.listeners[0].tcp.Addr().String()
 	stages := [][]byte{nil, startupPacket()[:5], sslRequest, startupPacket(), append(startupPacket(), "some text"...)}
 
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		var clients []net.Conn
 		defer func() {
 			for _, c := range clients {

@@ -6,8 +6,6 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
-
-	"matriarch/test/harness/turn"
 )
 
 // places are where secrets are found in what a bundle holds; %s is the secret.
@@ -37,7 +35,7 @@ var places = []string{
 
 func TestSecretsByTheirLooks(t *testing.T) {
 	r := New(nil)
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		secret := rapid.StringMatching(`[A-Za-z0-9_+/.-]{8,40}`).Draw(t, "secret")
 		place := rapid.SampledFrom(places).Draw(t, "place")
 		text := "before\n" + fmt.Sprintf(place, secret) + "\nafter: 1\n"

@@ -12,7 +12,6 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
 	"matriarch/internal/view"
-	"matriarch/test/harness/turn"
 	"matriarch/test/harness/viewtest"
 )
 
@@ -21,7 +20,7 @@ func TestWritableNeedsEverything(t *testing.T) {
 	if ok, why := viewtest.Status(viewtest.Coord1).Writable(); !ok {
 		t.Fatal(why)
 	}
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		st := viewtest.Status(viewtest.Coord1)
 		g := st.State.Groups[0]
 		broken := map[string]func(){

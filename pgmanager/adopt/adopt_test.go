@@ -22,7 +22,7 @@ import (
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 const application = "CREATE ROLE app LOGIN PASSWORD 'app'; CREATE TABLE public.t AS SELECT 7 AS a; GRANT SELECT ON public.t TO app; ALTER SYSTEM SET wal_receiver_status_interval = '99s'"
@@ -51,7 +51,6 @@ func underMatriarch(n *pgtest.Node, a adopt.Adoption) {
 }
 
 func TestAdoptStopped(t *testing.T) {
-	turn.Take(t, 2, pgtest.AdoptionTests...)
 	for _, tc := range []struct {
 		name string
 		how  syscall.Signal
@@ -93,7 +92,6 @@ func TestAdoptStopped(t *testing.T) {
 }
 
 func TestAdoptRunning(t *testing.T) {
-	turn.Take(t, 2, pgtest.AdoptionTests...)
 	n := pgtest.NewForeignNode(t, "synchronous_standby_names = ''")
 	n.Serve()
 	n.AsOwner(application)
@@ -162,7 +160,7 @@ func TestAdoptRunning(t *testing.T) {
 // TestAdoptRunningLacks: what standbys need from the running server is told, and a server that cannot replay its own log after
 // a crash is helped over it.
 func TestAdoptRunningLacks(t *testing.T) {
-	turn.Take(t, 2, pgtest.AdoptionTests...)
+	soak.Only(t)
 	n := pgtest.NewForeignNode(t, "wal_level = minimal", "max_wal_senders = 0", "listen_addresses = 'localhost'")
 	n.Serve()
 	n.AsOwner(application)
@@ -179,7 +177,7 @@ func TestAdoptRunningLacks(t *testing.T) {
 }
 
 func TestAdoptConfigurationElsewhere(t *testing.T) {
-	turn.Take(t, 2, pgtest.AdoptionTests...)
+	soak.Only(t)
 	n := pgtest.NewForeignNode(t)
 	etc := filepath.Join(n.Dir, "etc")
 	n.Must(n.Host.MakeConfiguredDir(etc, 0o755))
@@ -228,7 +226,7 @@ func TestAdoptConfigurationElsewhere(t *testing.T) {
 }
 
 func TestAdoptRefusals(t *testing.T) {
-	turn.Take(t, 2, pgtest.AdoptionTests...)
+	soak.Only(t)
 	n := pgtest.NewForeignNode(t)
 	n.Serve()
 	n.AsOwner(application)

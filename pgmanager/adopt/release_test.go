@@ -13,12 +13,10 @@ import (
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/turn"
 )
 
 // TestRelease: a primary whose group is gone goes on without Matriarch, and its commits wait for nobody.
 func TestRelease(t *testing.T) {
-	turn.Take(t, 2, pgtest.LayoutTests...)
 	n := pgtest.Primary(t, func(c *host.Config) { c.Parameters["archive_command"], c.WALClient = "test -n %f", "true" })
 	_, err := n.Slots.EnsureMembers(n.Ctx(), []string{"m_gone"})
 	n.Must(err)

@@ -5,8 +5,6 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
-
-	"matriarch/test/harness/turn"
 )
 
 var (
@@ -193,7 +191,7 @@ func TestAdoptPrimaryNeedsDeadlineOrGrace(t *testing.T) {
 
 // TestGuardProperties plays random histories against what the lease promises.
 func TestGuardProperties(t *testing.T) {
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		g := guard{instance: "me"}
 		now := at(0)
 		accepted := map[Epoch]Deadline{} // the last of each epoch that counted

@@ -11,8 +11,6 @@ import (
 
 	"golang.org/x/sys/unix"
 	"pgregory.net/rapid"
-
-	"matriarch/test/harness/turn"
 )
 
 // fileDevice is a watchdog that is a plain file: a dot for every pat, V for the end.
@@ -123,7 +121,7 @@ func TestArm(t *testing.T) {
 // A machine is never reset after the end of its lease, nor while the lease is renewed; and when it is not renewed, an orderly fence has
 // until shortly before the reset.
 func TestWatchdogRule(t *testing.T) {
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		takes := time.Duration(rapid.IntRange(1, 3).Draw(t, "timeout")) * time.Second
 		now := at(0)
 		f := &fake{takes: takes, now: &now}

@@ -27,7 +27,7 @@ import (
 	"matriarch/pgmanager/rebuild"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 	"matriarch/transport/pki"
 )
 
@@ -124,7 +124,6 @@ func sender(n *pgtest.Node) string {
 }
 
 func TestLinksByCertificate(t *testing.T) {
-	turn.Take(t, 3, pgtest.AuthenticationTests...)
 	ca := pgtest.NewCA(t, pgtest.ClusterID)
 	p, s := secured(t, ca)
 	if got := sender(p); got != "true /CN=repl" {
@@ -179,7 +178,7 @@ func TestLinksByCertificate(t *testing.T) {
 
 // TestLinksMove takes a pair from passwords to certificates and back: who is a step ahead locks nobody out.
 func TestLinksMove(t *testing.T) {
-	turn.Take(t, 3, pgtest.AuthenticationTests...)
+	soak.Only(t)
 	ca := pgtest.NewCA(t, pgtest.ClusterID)
 	p, s := secured(t, ca)
 	// Each row leaves the two one step apart, the primary ahead or behind.
@@ -215,7 +214,6 @@ func TestLinksMove(t *testing.T) {
 
 // TestPostgresRefusesStrangers knocks at a server's port in every way but the right one.
 func TestPostgresRefusesStrangers(t *testing.T) {
-	turn.Take(t, 3, pgtest.AuthenticationTests...)
 	ca := pgtest.NewCA(t, pgtest.ClusterID)
 	p, s := secured(t, ca)
 	gone := "0ccccccc-0000-4000-8000-00000000000f"
@@ -281,7 +279,6 @@ func TestPostgresRefusesStrangers(t *testing.T) {
 
 // TestClosedByDefault: a stranger from elsewhere needs TLS, and is the superuser only by a line that names it.
 func TestClosedByDefault(t *testing.T) {
-	turn.Take(t, 3, pgtest.AuthenticationTests...)
 	ca := pgtest.NewCA(t, pgtest.ClusterID)
 	p, _ := secured(t, ca)
 	p.SQL("CREATE ROLE client LOGIN PASSWORD " + pgconf.QuoteLiteral(p.Host.SuperuserPassword))
@@ -384,7 +381,6 @@ func knock(n *pgtest.Node, user string, cert, key []byte, trust *pki.CA, useTLS 
 }
 
 func TestDroppedCredentialKeepsTheReceiverOut(t *testing.T) {
-	turn.Take(t, 3, pgtest.AuthenticationTests...)
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	s.Must(s.Credentials.DropCredentialsBelow(pgtest.Epoch(2)))

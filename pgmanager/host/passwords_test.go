@@ -4,12 +4,10 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
-
-	"matriarch/test/harness/turn"
 )
 
 func TestVerifier(t *testing.T) {
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		pw := rapid.StringMatching(`[ -~]{1,40}`).Draw(t, "password")
 		v, err := deriveVerifier(pw, rapid.SliceOfN(rapid.Byte(), 16, 16).Draw(t, "salt"), 64)
 		if err != nil || !VerifierMatches(v, pw) || VerifierMatches(v, pw+"x") {

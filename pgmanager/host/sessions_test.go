@@ -25,7 +25,7 @@ import (
 	"matriarch/pgmanager/rebuild"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // harm runs statements as another superuser, in another database than the manager's.
@@ -57,7 +57,6 @@ func usual(n *pgtest.Node) error {
 // TestNobodyLocksTheManagerOut: whatever a person does to its role, to its database or to the socket, new sessions go on, and a primary
 // repairs it.
 func TestNobodyLocksTheManagerOut(t *testing.T) {
-	turn.Take(t, 2, pgtest.LoginTests...)
 	p := pgtest.Primary(t)
 	socket := filepath.Join(p.Host.SocketDir, fmt.Sprintf(".s.PGSQL.%d", p.Host.Port))
 	for _, tc := range []struct {
@@ -127,7 +126,7 @@ func TestNobodyLocksTheManagerOut(t *testing.T) {
 
 // TestAllRolesAreLocked: nobody could repair them by SQL, and the server was killed.
 func TestAllRolesAreLocked(t *testing.T) {
-	turn.Take(t, 2, pgtest.LoginTests...)
+	soak.Only(t)
 	p := pgtest.Primary(t)
 	if p.Host.Tools.Version.Major() > 15 {
 		t.Skip("this version does not let the first superuser lose its rights")
@@ -155,7 +154,7 @@ func TestAllRolesAreLocked(t *testing.T) {
 
 // TestTheLastSessionServesAll: a standby whose server lets nobody in any more can still do what an election asks of it.
 func TestTheLastSessionServesAll(t *testing.T) {
-	turn.Take(t, 2, pgtest.LoginTests...)
+	soak.Only(t)
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	s.Answer()
@@ -170,7 +169,7 @@ func TestTheLastSessionServesAll(t *testing.T) {
 
 // TestReplicationRoleIsRepaired: a standby that cannot log in comes back by itself.
 func TestReplicationRoleIsRepaired(t *testing.T) {
-	turn.Take(t, 2, pgtest.LoginTests...)
+	soak.Only(t)
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	for _, harm := range []string{"NOLOGIN", "NOREPLICATION", "CONNECTION LIMIT 0", "VALID UNTIL '2020-01-01'", "PASSWORD 'x:y@z'"} {
@@ -184,7 +183,7 @@ func TestReplicationRoleIsRepaired(t *testing.T) {
 
 // TestRoomForTheManager: superusers use up all connections, the reserved ones too, and the manager goes on, also after a restart of its own.
 func TestRoomForTheManager(t *testing.T) {
-	turn.Take(t, 2, pgtest.LoginTests...)
+	soak.Only(t)
 	p := pgtest.Primary(t)
 	for {
 		cfg, err := host.ConnConfig(p.Sessions, host.Upstream{Host: p.Host.SocketDir, Port: p.Host.Port})
@@ -225,7 +224,7 @@ func TestRoomForTheManager(t *testing.T) {
 
 // TestAccountsOfTheHost: those that have the data anyway log in without a password, others do not.
 func TestAccountsOfTheHost(t *testing.T) {
-	turn.Take(t, 2, pgtest.LoginTests...)
+	soak.Only(t)
 	if os.Geteuid() != 0 {
 		t.Skip("needs root, to be others")
 	}
@@ -265,7 +264,7 @@ func TestAccountsOfTheHost(t *testing.T) {
 
 // TestMembersFromAnywhere: a member that shows its certificate clones, rewinds and streams from an address that no list has.
 func TestMembersFromAnywhere(t *testing.T) {
-	turn.Take(t, 2, pgtest.LoginTests...)
+	soak.Only(t)
 	for _, lines := range [][]string{nil, {"host all app all scram-sha-256"}} {
 		t.Run(fmt.Sprintf("%d lines of the user's", len(lines)), func(t *testing.T) {
 			ca := pgtest.NewCA(t, pgtest.ClusterID)
@@ -349,7 +348,6 @@ END $plant$`
 
 // TestHostileDatabase: neither settings of roles and databases nor objects of a database's owner reach a statement of ours.
 func TestHostileDatabase(t *testing.T) {
-	turn.Take(t, 3, pgtest.AuthenticationTests...)
 	p := pgtest.Primary(t)
 	p.SQL("CREATE ROLE mallory LOGIN PASSWORD 'm'")
 	p.SQL("ALTER DATABASE postgres OWNER TO mallory")
@@ -456,7 +454,7 @@ var talkative = map[string]string{
 
 // TestNoStatementShowsASecret reads all that a talkative server keeps of our statements with verifiers, also of those that fail.
 func TestNoStatementShowsASecret(t *testing.T) {
-	turn.Take(t, 3, pgtest.AuthenticationTests...)
+	soak.Only(t)
 	p := pgtest.Primary(t, func(c *host.Config) { c.Parameters = talkative })
 	p.SQL("CREATE EXTENSION pg_stat_statements SCHEMA public")
 	p.Must(p.Roles.SetPasswords(p.Ctx(), "first secret", "second secret"))

@@ -6,8 +6,6 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"pgregory.net/rapid"
-
-	"matriarch/test/harness/turn"
 )
 
 func TestConninfo(t *testing.T) {
@@ -36,7 +34,7 @@ func TestConninfo(t *testing.T) {
 	if _, err := ParseConninfo("password=secret x"); err == nil || strings.Contains(err.Error(), "secret") {
 		t.Errorf("shows the password: %v", err)
 	}
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		c := Conninfo(rapid.MapOf(rapid.StringMatching(`[a-z_]{1,12}`), rapid.StringN(1, 20, -1)).Draw(t, "c"))
 		if got, err := ParseConninfo(c.String()); err != nil || !cmp.Equal(got, c) {
 			t.Fatalf("%v %v", got, err)

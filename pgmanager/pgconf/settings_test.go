@@ -9,8 +9,6 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"pgregory.net/rapid"
-
-	"matriarch/test/harness/turn"
 )
 
 func base() Settings {
@@ -124,7 +122,7 @@ func TestLogDirectory(t *testing.T) {
 
 // Whatever a user writes, the rendered file reads back as exactly the managed settings, each once.
 func TestRenderedFileReadsBack(t *testing.T) {
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		s := base()
 		s.Citus = rapid.Bool().Draw(t, "citus")
 		s.Name = rapid.StringMatching(`[^\x00]{0,30}`).Draw(t, "name")

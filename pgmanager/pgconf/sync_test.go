@@ -8,7 +8,6 @@ import (
 	"pgregory.net/rapid"
 
 	"matriarch/fsm"
-	"matriarch/test/harness/turn"
 )
 
 func TestSyncNamesMatch(t *testing.T) {
@@ -62,7 +61,7 @@ func TestNames(t *testing.T) {
 		t.Error(got)
 	}
 	slot := regexp.MustCompile(`^[a-z0-9_]{1,63}$`)
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		id := fsm.NodeID(rapid.String().Draw(t, "id"))
 		e := fsm.Epoch{Inc: rapid.Uint64().Draw(t, "inc"), N: rapid.Uint64().Draw(t, "n")}
 		if a := AppName(id, e); !slot.MatchString(a) || !strings.HasSuffix(a, e.Suffix()) || a == AppName(id, fsm.Epoch{Inc: e.Inc, N: e.N + 1}) {

@@ -7,7 +7,6 @@ import (
 	"pgregory.net/rapid"
 
 	"matriarch/fsm"
-	"matriarch/test/harness/turn"
 )
 
 const history3 = "1\t0/3000060\tno recovery target specified\n\n2\t0/5000100\tbefore x\n"
@@ -36,7 +35,7 @@ func TestSegmentNames(t *testing.T) {
 	if _, _, ok := ParseSegmentName("000000010000000000000003", 3); ok {
 		t.Error("segment size 3")
 	}
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		size := uint64(1) << rapid.IntRange(20, 30).Draw(t, "size")
 		tl := fsm.Timeline(rapid.Uint32().Draw(t, "tl"))
 		lsn := fsm.LSN(rapid.Uint64().Draw(t, "lsn"))

@@ -8,7 +8,6 @@ import (
 	"pgregory.net/rapid"
 
 	"matriarch/fsm"
-	"matriarch/test/harness/turn"
 )
 
 const testSegment, testPage = 1 << 20, 8192
@@ -103,7 +102,7 @@ func newTestLog(t *rapid.T, from fsm.LSN, size int, mark byte) *testLog {
 // TestWALEnd: wherever the receiver stopped and however far replay has come, the end is that of the last whole record. Behind it stands what the
 // recycled files held before.
 func TestWALEnd(t *testing.T) {
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		l := newTestLog(t, 5*testSegment, rapid.IntRange(1, 3*testSegment).Draw(t, "size"), 0x80)
 		old := newTestLog(t, testSegment, len(l.bytes), 0)
 		least := int(l.ends[1] - l.from)

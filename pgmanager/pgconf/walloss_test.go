@@ -7,7 +7,6 @@ import (
 	"pgregory.net/rapid"
 
 	"matriarch/fsm"
-	"matriarch/test/harness/turn"
 )
 
 // scanDisk returns a scanner for WAL that begins at from and is replayed up to replayed.
@@ -21,7 +20,7 @@ func scanDisk(disk []byte, from, replayed fsm.LSN) WALScanner {
 
 // TestIntactWALShowsNoLoss cuts the WAL wherever a walreceiver can stop, and leaves a recycled file's bytes behind it.
 func TestIntactWALShowsNoLoss(t *testing.T) {
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		l := newTestLog(t, 50*testSegment, rapid.IntRange(1, 2*testSegment).Draw(t, "size"), 0x80)
 		recycled := newTestLog(t, testSegment, len(l.bytes), 0)
 		flushed := rapid.SampledFrom(l.ends[1:]).Draw(t, "end of a record")

@@ -13,12 +13,12 @@ import (
 	"matriarch/pgmanager/pgwal"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestWALEnd: what a standby has on disk is known long before it is replayed, also after a restart, and replay ends exactly there.
 func TestWALEnd(t *testing.T) {
-	turn.Take(t, 2, pgtest.StreamingTests...)
+	soak.Only(t)
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	s.Host.Parameters["recovery_min_apply_delay"] = "1h"

@@ -22,7 +22,6 @@ import (
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/rebuild"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/turn"
 )
 
 func TestCloneSetsTheOldDirectoryAside(t *testing.T) {
@@ -92,7 +91,6 @@ func TestCloneSetsTheOldDirectoryAside(t *testing.T) {
 }
 
 func TestCloneFollowsThroughItsSlot(t *testing.T) {
-	turn.Take(t, 2, pgtest.StreamingTests...)
 	p := pgtest.Primary(t)
 	s := pgtest.NewNode(t)
 	slot := pgconf.SlotName(s.ID)
@@ -134,7 +132,6 @@ func TestCloneFollowsThroughItsSlot(t *testing.T) {
 // TestCloneKeepsTheLayout: the data directory is a link to another disk, the log has its own, and so has a tablespace, which the nodes share by
 // mistake. Clones lie as what they replace, what they set aside is whole, and the primary's tablespace is left alone.
 func TestCloneKeepsTheLayout(t *testing.T) {
-	turn.Take(t, 2, pgtest.LayoutTests...)
 	p := pgtest.Primary(t)
 	ts := p.MakeDir("ts")
 	p.SQL("CREATE TABLESPACE ts LOCATION " + pgconf.QuoteLiteral(ts))

@@ -22,7 +22,7 @@ import (
 	"matriarch/pgmanager/rebuild"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // backedUp is a primary with a base backup. The complete segments in its pg_wal serve as the archive.
@@ -195,7 +195,7 @@ func TestRecoveryStopsAfterLastCommit(t *testing.T) {
 
 // TestRecoveryKeepsTablespace covers the other commands that remove files.
 func TestRecoveryKeepsTablespace(t *testing.T) {
-	turn.Long(t)
+	soak.Only(t)
 	b := newBackedUp(t, nil)
 	sqlIn(b.Node, host.MaintenanceDB, "SET allow_in_place_tablespaces = on", "CREATE TABLESPACE space LOCATION ''",
 		"CREATE DATABASE shop TABLESPACE space")
@@ -283,7 +283,7 @@ Datum emit(PG_FUNCTION_ARGS) {
 }`
 
 func TestRecoveryLoadsResourceManager(t *testing.T) {
-	turn.Long(t)
+	soak.Only(t)
 	b := newBackedUp(t, nil)
 	headers, err := exec.Command(b.Host.Tools.Path("pg_config"), "--includedir-server").Output()
 	if err != nil || b.Host.Tools.Version.Major() < 15 {

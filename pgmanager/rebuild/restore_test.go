@@ -15,7 +15,7 @@ import (
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/rebuild"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 var errUnpacked = errors.New("the test ends here")
@@ -53,7 +53,7 @@ func TestSeparateCopyKeepsOut(t *testing.T) {
 
 // TestRestoreWithOldSettings: the backup's ALTER SYSTEM neither delays a restore nor runs commands, and its limits may be lower than its WAL needs.
 func TestRestoreWithOldSettings(t *testing.T) {
-	turn.Long(t)
+	soak.Only(t)
 	p := pgtest.Primary(t, func(c *host.Config) { c.WALClient = "false" })
 	old := p.Host.DataDir + ".old"
 	copyTo := func(from, to string) error { return exec.CommandContext(t.Context(), "cp", "-aT", from, to).Run() }

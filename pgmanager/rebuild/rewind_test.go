@@ -22,12 +22,11 @@ import (
 	"matriarch/pgmanager/rebuild"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestRewind: the old primary dies with writes that nobody else has, the standby is promoted, the old one comes back.
 func TestRewind(t *testing.T) {
-	turn.Take(t, 2, pgtest.RewindTests...)
 	for _, tc := range []struct {
 		name string
 		sig  syscall.Signal
@@ -94,7 +93,6 @@ func asideHolds(t *testing.T, n *pgtest.Node, text string) bool {
 // TestRewindKeepsWAL: the rewound server replays from the beginning of a checkpoint that took long. Neither the crash recovery before the
 // rewind nor what the new primary has recycled may take that log from it.
 func TestRewindKeepsWAL(t *testing.T) {
-	turn.Take(t, 2, pgtest.RewindTests...)
 	a := pgtest.Primary(t)
 	a.SQL("ALTER SYSTEM SET wal_keep_size = 0")
 	a.SQL("ALTER SYSTEM SET checkpoint_timeout = '1h'")
@@ -161,7 +159,7 @@ func TestRewindKeepsWAL(t *testing.T) {
 
 // TestRewindFetchesWAL: what the server has removed since the fork comes from the archive.
 func TestRewindFetchesWAL(t *testing.T) {
-	turn.Take(t, 2, pgtest.RewindTests...)
+	soak.Only(t)
 	archive, err := os.MkdirTemp("/tmp", "mpgarchive")
 	if err != nil {
 		t.Fatal(err)
@@ -209,7 +207,7 @@ func TestRewindFetchesWAL(t *testing.T) {
 }
 
 func TestFailedRewindLeavesTheMark(t *testing.T) {
-	turn.Take(t, 2, pgtest.RewindTests...)
+	soak.Only(t)
 	a := pgtest.Primary(t)
 	b := pgtest.Clone(t, a, pgtest.Epoch(1))
 	b.Must(b.Applier.ClearUpstream(b.Ctx(), settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}))
@@ -235,7 +233,7 @@ func TestFailedRewindLeavesTheMark(t *testing.T) {
 
 // TestTrimWAL: a delayed standby that received more than the next primary follows it without a rewind, and never shows the rest.
 func TestTrimWAL(t *testing.T) {
-	turn.Take(t, 2, pgtest.StreamingTests...)
+	soak.Only(t)
 	p := pgtest.Primary(t)
 	next, late := pgtest.Clone(t, p, pgtest.Epoch(1)), pgtest.Clone(t, p, pgtest.Epoch(1))
 	alone := settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}

@@ -11,7 +11,6 @@ import (
 	"pgregory.net/rapid"
 
 	"matriarch/internal/account"
-	"matriarch/test/harness/turn"
 )
 
 func TestHBALines(t *testing.T) {
@@ -47,7 +46,7 @@ func TestClientLinesOfAnEmptyFile(t *testing.T) {
 }
 
 func TestBlockComesAndGoes(t *testing.T) {
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		lines := rapid.SliceOf(rapid.SampledFrom([]string{"", "# x", "local all all peer", "host all all ::/0 md5", "#BEGIN", "# END"})).Draw(t, "lines")
 		file := []byte(strings.Join(lines, "\n"))
 		with := file

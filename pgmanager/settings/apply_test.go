@@ -18,11 +18,11 @@ import (
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 func TestClearUpstreamEndsConfirmationsWhileReplayIsPaused(t *testing.T) {
-	turn.Take(t, 2, pgtest.StreamingTests...)
+	soak.Only(t)
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone, SyncNames: pgconf.SyncNames(1, []string{pgconf.AppName(s.ID, pgtest.Epoch(1))})})
@@ -133,7 +133,7 @@ func TestRemovedSetting(t *testing.T) {
 }
 
 func TestStandbyIsNoUpstream(t *testing.T) {
-	turn.Take(t, 2, pgtest.StreamingTests...)
+	soak.Only(t)
 	p := pgtest.Primary(t)
 	through, s := pgtest.Clone(t, p, pgtest.Epoch(1)), pgtest.Clone(t, p, pgtest.Epoch(1))
 	through.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})

@@ -11,12 +11,12 @@ import (
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestLowerLimits: a primary that restarts takes lower limits along, then its standbys do; before, they are not said to wait for a restart.
 func TestLowerLimits(t *testing.T) {
-	turn.Take(t, 2, pgtest.StreamingTests...)
+	soak.Only(t)
 	p := pgtest.Primary(t, func(c *host.Config) {
 		c.Parameters["max_connections"], c.Parameters["max_locks_per_transaction"] = "90", "100"
 	})

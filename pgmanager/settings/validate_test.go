@@ -25,14 +25,12 @@ import (
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/turn"
 	"matriarch/transport/pki"
 )
 
 // TestClusterParameters: PostgreSQL judges what operators set before it is set, the node's own configuration stands above it, and a mistake that gets
 // through all the same is left out until there is another word.
 func TestClusterParameters(t *testing.T) {
-	turn.Take(t, 2, pgtest.StreamingTests...)
 	p := pgtest.Primary(t)
 	p.Host.Parameters["work_mem"] = "7MB"
 	changes, err := p.Validator.ValidateParameters(p.Ctx(), settings.ClusterParameters{Parameters: map[string]string{

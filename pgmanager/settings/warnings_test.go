@@ -14,12 +14,11 @@ import (
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestWarnings: what a person should know of a server's settings and databases, before a failover makes it matter.
 func TestWarnings(t *testing.T) {
-	turn.Take(t, 2, pgtest.LoginTests...)
 	p := pgtest.Primary(t)
 	p.SQL("CREATE SUBSCRIPTION loose CONNECTION 'host=nowhere.invalid' PUBLICATION p WITH (connect = false, slot_name = 'loose')")
 	p.SQL("ALTER SUBSCRIPTION loose ENABLE")
@@ -47,7 +46,7 @@ func TestWarnings(t *testing.T) {
 
 // TestNextStart: a server that would not start again says so while it runs, wherever the missing library is named. So does one that lets nobody in.
 func TestNextStart(t *testing.T) {
-	turn.Take(t, 2, pgtest.LoginTests...)
+	soak.Only(t)
 	p := pgtest.Primary(t)
 	says := func(lib string) {
 		t.Helper()

@@ -17,8 +17,6 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/jackc/pgx/v5/pgconn"
 	"pgregory.net/rapid"
-
-	"matriarch/test/harness/turn"
 )
 
 var zero = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
@@ -51,7 +49,7 @@ func TestLongestGap(t *testing.T) {
 }
 
 func TestGapAtFindsTheLongestGap(t *testing.T) {
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		var samples []sample
 		now := -200
 		for range rapid.IntRange(0, 30).Draw(t, "count") {

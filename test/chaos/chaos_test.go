@@ -12,7 +12,7 @@ import (
 
 	"matriarch/internal/demo/workload"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 func TestSeedFixesThePlan(t *testing.T) {
@@ -102,7 +102,7 @@ func TestMain(m *testing.M) {
 
 // TestIncidents plays the shortest of the scenarios; `make chaos SCENARIO=all` plays all.
 func TestIncidents(t *testing.T) {
-	turn.Long(t)
+	soak.Only(t)
 	if testing.Short() {
 		t.Skip("runs a real cluster")
 	}

@@ -12,10 +12,10 @@ import (
 	"testing"
 	"time"
 
-	"matriarch/test/harness/pgserver"
-
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"matriarch/test/harness/pgserver"
 )
 
 // server is one PostgreSQL. Every process of it is gone when the test ends.
@@ -156,6 +156,3 @@ func refused(t *testing.T, c *pgx.Conn, text, sql string, args ...any) {
 		t.Errorf("%s: %v, want %q", sql, err, text)
 	}
 }
-
-// all tests here take turns: what they say of Citus changes with Citus, not with Matriarch.
-var all = []string{"TestMove", "TestMoveUnderLoad", "TestRebalance", "TestRebalanceSurvives", "TestPause", "TestPauseForce", "TestUpdateNode", "TestSecondaries", "TestPool"}

@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"testing"
 
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 func (f trio) placements(group int) (n int) {
@@ -30,7 +30,6 @@ func (f trio) rowsEverywhere(want int) {
 }
 
 func TestMove(t *testing.T) {
-	turn.Take(t, 3, all...)
 	f := newTrio(t)
 	c, one, two := f.Session("app"), f.nodeID(1), f.nodeID(2)
 	shard := get[int64](t, c, "SELECT get_shard_id_for_distribution_column('t', $1::int)", f.key(1))
@@ -71,7 +70,7 @@ func TestMove(t *testing.T) {
 
 // TestMoveUnderLoad moves a shard to and fro while clients write and read through two nodes.
 func TestMoveUnderLoad(t *testing.T) {
-	turn.Take(t, 3, all...)
+	soak.Only(t)
 	f := newTrio(t)
 	c, one, two := f.Session("app"), f.nodeID(1), f.nodeID(2)
 	shard := get[int64](t, c, "SELECT get_shard_id_for_distribution_column('t', $1::int)", f.key(1))
@@ -139,7 +138,7 @@ func (f trio) jobState(ctx context.Context) string {
 }
 
 func TestRebalance(t *testing.T) {
-	turn.Take(t, 3, all...)
+	soak.Only(t)
 	f := newTrio(t)
 	c := f.Session("app")
 	refused(t, c, "no ongoing rebalance that can be stopped", "SELECT citus_rebalance_stop()")
@@ -190,7 +189,7 @@ func TestRebalance(t *testing.T) {
 
 // TestRebalanceSurvives loses a worker and then the coordinator while a job runs.
 func TestRebalanceSurvives(t *testing.T) {
-	turn.Take(t, 3, all...)
+	soak.Only(t)
 	f := newTrio(t)
 	standby := f.standby()
 	_, release := f.startRebalance()

@@ -13,12 +13,12 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestPause holds a pause on the coordinator and looks at what gets through.
 func TestPause(t *testing.T) {
-	turn.Take(t, 3, all...)
+	soak.Only(t)
 	f := newTrio(t)
 	id, here, there := f.nodeID(1), f.key(1), f.key(2)
 	const copyIn = "COPY"
@@ -97,7 +97,7 @@ func TestPause(t *testing.T) {
 
 // TestPauseForce has a writer in the way.
 func TestPauseForce(t *testing.T) {
-	turn.Take(t, 3, all...)
+	soak.Only(t)
 	f := newTrio(t)
 	id, here := f.nodeID(1), f.key(1)
 	reader, writer, manager := f.Session("app"), f.Session("app"), f.Session("app")
@@ -126,7 +126,6 @@ func TestPauseForce(t *testing.T) {
 
 // TestUpdateNode moves a worker's address while sessions are open.
 func TestUpdateNode(t *testing.T) {
-	turn.Take(t, 3, all...)
 	f := newTrio(t)
 	id, here := f.nodeID(1), f.key(1)
 	standby := f.workers[0].standby()
@@ -149,7 +148,6 @@ func TestUpdateNode(t *testing.T) {
 }
 
 func TestSecondaries(t *testing.T) {
-	turn.Take(t, 3, all...)
 	f := newTrio(t)
 	always := []string{"-c citus.use_secondary_nodes=always"}
 	refused(t, f.Session("app", always...), "node group 1 does not have a secondary node", "SELECT count(*) FROM t WHERE k = $1", f.key(1))
@@ -244,7 +242,7 @@ func forwarder(t *testing.T, to *server) (port int, count *atomic.Int64) {
 
 // TestPool changes pg_dist_poolinfo, which counts for new connections. (A session of Citus keeps those it has.)
 func TestPool(t *testing.T) {
-	turn.Take(t, 3, all...)
+	soak.Only(t)
 	f := newTrio(t)
 	id := f.nodeID(1)
 	port, count := forwarder(t, f.workers[0])

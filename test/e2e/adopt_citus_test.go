@@ -8,6 +8,7 @@ import (
 
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/pgtest"
+	"matriarch/test/harness/soak"
 )
 
 // refusedWith wants a command to have failed with these words.
@@ -64,6 +65,7 @@ func legacyCitus(t *testing.T, c *cluster.Cluster) (coord, w3, w7 *legacy) {
 
 // TestAdoptCitus: a Citus cluster comes under Matriarch server by server, and serves in between.
 func TestAdoptCitus(t *testing.T) {
+	soak.Only(t)
 	needsCitus(t)
 	t.Parallel()
 	c := cluster.New(t)

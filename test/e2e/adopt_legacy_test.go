@@ -11,7 +11,7 @@ import (
 
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 func listed(t *testing.T, n *cluster.Node, word string, want bool) error {
@@ -28,7 +28,6 @@ func listed(t *testing.T, n *cluster.Node, word string, want bool) error {
 
 // TestLegacyRunning takes a server over while its application works, gives it a standby, and then loses it.
 func TestLegacyRunning(t *testing.T) {
-	turn.Take(t, 1, adoptions...)
 	t.Parallel()
 	c := cluster.New(t)
 	l := newLegacy(t, c, "n1")
@@ -101,7 +100,7 @@ func TestLegacyRunning(t *testing.T) {
 
 // TestLegacyRunningSentinelKilled: the watcher of an adopted server dies; what it could no longer fence is restarted.
 func TestLegacyRunningSentinelKilled(t *testing.T) {
-	turn.Take(t, 1, adoptions...)
+	soak.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	l := newLegacy(t, c, "n1")
@@ -128,7 +127,7 @@ func TestLegacyRunningSentinelKilled(t *testing.T) {
 
 // TestLegacyStopped takes a directory over that was shut down, or left by a crash, and lets its clients in as before.
 func TestLegacyStopped(t *testing.T) {
-	turn.Take(t, 1, adoptions...)
+	soak.Only(t)
 	for name, sig := range map[string]syscall.Signal{"clean": syscall.SIGINT, "crashed": syscall.SIGKILL} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

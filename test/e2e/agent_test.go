@@ -7,7 +7,7 @@ import (
 
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // exclusive: the old primary took its last write before the new one took its first.
@@ -29,7 +29,7 @@ func exclusive(t *testing.T, w *cluster.Writer, s *cluster.Stubborn, next *clust
 
 // TestAgent kills and freezes agents and sentinels of a primary.
 func TestAgent(t *testing.T) {
-	turn.Take(t, 1, duties...)
+	soak.Only(t)
 	c, _ := three(t)
 	// Revoked early, the old primary may still commit locally until its lease ends: TestEarlyFailover is about that.
 	mustRun(t, c.Nodes[0], "config", "set", "--group", "0", "early_failover=false")
@@ -128,7 +128,6 @@ func heard(st view.Status, n *cluster.Node) error {
 
 // TestUpgrade replaces the program under a running cluster.
 func TestUpgrade(t *testing.T) {
-	turn.Take(t, 1, duties...)
 	c, nodes := three(t)
 	const (
 		version = "v1.0.1-test"

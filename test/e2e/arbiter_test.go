@@ -16,13 +16,11 @@ import (
 	"matriarch/internal/identity"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
 	"matriarch/transport"
 )
 
 // TestArbiter: two hosts with a database and one that only votes survive the loss of each, and the third has nothing worth stealing.
 func TestArbiter(t *testing.T) {
-	turn.Take(t, 1, losses...)
 	t.Parallel()
 	c := cluster.New(t)
 	n1 := c.Bootstrap("n1")

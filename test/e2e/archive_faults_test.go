@@ -21,7 +21,7 @@ import (
 	"matriarch/pgmanager/pgconf"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // threeWithBackup is a group of three with its first backup.
@@ -81,7 +81,7 @@ func waitGauge(c *cluster.Cluster, metric string, want float64) {
 
 // TestMissingSegment follows the manual after a segment was deleted from the repository.
 func TestMissingSegment(t *testing.T) {
-	turn.Take(t, 1, archives...)
+	soak.Only(t)
 	c, p := threeWithBackup(t)
 	const missing, example = "matriarch_group_archive_missing_segments", "000000020000000000000007"
 	says := func(text string) { c.Eventually(text, func() error { return listed(t, p, text, true) }) }
@@ -127,7 +127,7 @@ func TestMissingSegment(t *testing.T) {
 // TestDamagedSegment: what backup verify finds counts in list until it is repaired, also in a segment that the state does not call archived yet.
 // A restore that ends at a gap names the last time that it can reach.
 func TestDamagedSegment(t *testing.T) {
-	turn.Long(t)
+	soak.Only(t)
 	c, p, _ := backedUpAlone(t)
 	says := func(text string) { c.Eventually(text, func() error { return listed(t, p, text, true) }) }
 	wantNumber(t, p, "SELECT setting::int FROM pg_settings WHERE name = 'archive_timeout'", 60)
@@ -174,7 +174,7 @@ func TestDamagedSegment(t *testing.T) {
 
 // TestArchiveAheadOfStandbys: a primary archives WAL that no standby has, and dies. Neither its successor nor a restore replays that.
 func TestArchiveAheadOfStandbys(t *testing.T) {
-	turn.Take(t, 1, archives...)
+	soak.Only(t)
 	c, old := threeWithBackup(t)
 	mustRun(t, old, "config", "set", "degrade_after=1h")
 	c.WaitHealthy()
@@ -204,7 +204,7 @@ func TestArchiveAheadOfStandbys(t *testing.T) {
 
 // TestForeignHistory: a copy is promoted, and archives into production's repository. No restart, clone, failover or restore follows it.
 func TestForeignHistory(t *testing.T) {
-	turn.Long(t)
+	soak.Only(t)
 	c, p := threeWithBackup(t)
 	p.Exec(cluster.Database, "CREATE TABLE marks AS SELECT 1 AS n")
 	_, own := archivedInState(c)
@@ -280,7 +280,7 @@ func promoteCopy(t *testing.T, c *cluster.Cluster, sql string) {
 // TestFrozenArchive: the archive's file system stands still, so that the command which writes there cannot even be killed. Primaries give their
 // lease back and are replaced all the same, and afterwards no segment is missing.
 func TestFrozenArchive(t *testing.T) {
-	turn.Long(t)
+	soak.Only(t)
 	if _, err := exec.LookPath("fsfreeze"); err != nil || os.Geteuid() != 0 {
 		t.Skip("mounts and freezes a file system: needs root and fsfreeze")
 	}

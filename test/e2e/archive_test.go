@@ -10,7 +10,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // folder is an archive as PostgreSQL's manual makes it: a command that refuses what is there already.
@@ -100,7 +100,7 @@ func waitStandbysCaughtUp(c *cluster.Cluster, primary *cluster.Node) {
 
 // TestArchive: whatever becomes of the primaries, no segment is missing in the archive, and none is refused for ever.
 func TestArchive(t *testing.T) {
-	turn.Take(t, 1, archives...)
+	soak.Only(t)
 	c, nodes := three(t)
 	const refuses = "cannot archive WAL"
 	arch := newFolder(c)

@@ -9,12 +9,12 @@ import (
 	"matriarch/pgmanager/host"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestAttackerBefore: the same account has prepared what root is about to make a node of.
 func TestAttackerBefore(t *testing.T) {
-	turn.Take(t, 1, attackers...)
+	soak.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	k := newCanaries(t, c.Dir)

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // attackedGroup is a group of three nodes, all laid out for an attack.
@@ -43,7 +43,7 @@ func attackedGroup(t *testing.T) (*cluster.Cluster, *canaries, []*target) {
 
 // TestAttackerGroup is the same account where nodes copy from each other: in a clone, a rewind, and when a new primary is followed.
 func TestAttackerGroup(t *testing.T) {
-	turn.Take(t, 1, attackers...)
+	soak.Only(t)
 	c, k, all := attackedGroup(t)
 	w := c.Write(0)
 	primary := func() (p *target, standbys []*target) {

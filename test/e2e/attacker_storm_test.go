@@ -19,7 +19,7 @@ import (
 	"time"
 
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // stormOrder is the environment variable that turns a copy of the test program into the attacker; it holds a storm.
@@ -189,7 +189,7 @@ func (x *raging) more(c *cluster.Cluster, n int64) {
 
 // TestAttackerStorm has the attacker swap at random what it may write, while its node goes through all that a node does.
 func TestAttackerStorm(t *testing.T) {
-	turn.Take(t, 1, attackers...)
+	soak.Only(t)
 	c, k, all := attackedGroup(t)
 	a, via := all[1], all[0]
 	seed := rand.Uint64()

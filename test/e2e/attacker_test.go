@@ -14,7 +14,7 @@ import (
 
 	"matriarch/internal/config"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // target is a node under attack by the account that PostgreSQL has there.
@@ -171,7 +171,7 @@ func (a *target) down(t *testing.T) {
 // TestAttacker is the database's account, which whoever is superuser there has, in search of a way to root. It leads a node of root's by
 // links, FIFOs and files of its own. Nothing of root's may be read or changed, and the node works on or says what is wrong.
 func TestAttacker(t *testing.T) {
-	turn.Take(t, 1, attackers...)
+	soak.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	k := newCanaries(t, c.Dir)
@@ -245,7 +245,7 @@ func TestAttacker(t *testing.T) {
 		}
 	})
 	c.Run("postmaster.pid names a process of root's", func(t *testing.T) {
-		turn.Long(t) // PostgreSQL looks at the file once a minute
+		soak.Only(t) // PostgreSQL looks at the file once a minute
 		bystander := exec.Command("sleep", "infinity")
 		bystander.Dir, bystander.SysProcAttr = a.DataDir(), &syscall.SysProcAttr{Setsid: true}
 		if err := bystander.Start(); err != nil {

@@ -15,7 +15,6 @@ import (
 	"matriarch/pgmanager/host"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/turn"
 )
 
 // repository is where pgBackRest keeps what the clusters of these tests give it: its settings come from the environment that the agents start in.
@@ -63,7 +62,6 @@ func waitBackups(c *cluster.Cluster, n int) {
 // TestBackups: the setting alone brings an archive and a first backup, whoever is primary makes the next, and a standby gets from there what its primary has no more.
 func TestBackups(t *testing.T) {
 	needsPgBackRest(t)
-	turn.Take(t, 1, archives...)
 	c, nodes := three(t)
 	if r := nodes[0].CLI("config", "set", "backup=/no/such/program"); r.Code == 0 || !strings.Contains(r.Err, "nothing was changed") {
 		t.Errorf("a program that is not there: exit %d %s%s", r.Code, r.Out, r.Err)

@@ -14,6 +14,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/pgtest"
+	"matriarch/test/harness/soak"
 	"matriarch/transport"
 )
 
@@ -46,6 +47,7 @@ func logInUser(t *testing.T, n *cluster.Node, role string) (func(...string) clus
 }
 
 func TestViewerIsBounded(t *testing.T) {
+	soak.Only(t)
 	needsCitus(t)
 	t.Parallel()
 	c := cluster.New(t)
@@ -139,6 +141,7 @@ func TestViewerIsBounded(t *testing.T) {
 }
 
 func TestBadSlotChangesNothing(t *testing.T) {
+	soak.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	c.Bootstrap("n1")

@@ -25,13 +25,11 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
 )
 
 // TestCertificates lives longer than its certificates: those of the cluster's CA, which renew themselves, and those that the operator
 // brings and replaces on disk.
 func TestCertificates(t *testing.T) {
-	turn.Take(t, 1, broken...)
 	t.Parallel()
 	const life = 12 * time.Second
 	c := cluster.New(t)

@@ -7,13 +7,13 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestCitusSwitchoverBroken loses somebody in each phase of a worker's switchover: afterwards rows are right everywhere and what
 // was acknowledged is there. A phase that is over too soon to be met is struck a moment later.
 func TestCitusSwitchoverBroken(t *testing.T) {
-	turn.Take(t, 1, broken...)
+	soak.Only(t)
 	needsCitus(t)
 	c := withWorkers(t)
 	a1 := c.Named("a1")

@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // client is a program that knows all hosts of a group, as applications do, and writes numbers into a table of its own.
@@ -91,7 +91,7 @@ func (a *answers) count() int {
 
 // TestClients: while there is a primary, a client that lists all hosts reaches it, whichever library it uses and whatever befalls the others.
 func TestClients(t *testing.T) {
-	turn.Take(t, 1, services...)
+	soak.Only(t)
 	c, nodes := three(t)
 	w := c.Write(0)
 	var all []*answers

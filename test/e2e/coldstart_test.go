@@ -10,15 +10,15 @@ import (
 
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestColdStart cuts the power of everything and starts the nodes in any order.
 func TestColdStart(t *testing.T) {
-	turn.Take(t, 1, losses...)
+	soak.Only(t)
 	c, nodes := three(t)
 	w := c.Write(0)
-	for _, seed := range turn.Pick(t, 1, []uint64{0, 1, 2}) {
+	for _, seed := range soak.Limit(t, 1, []uint64{0, 1, 2}) {
 		c.Run(fmt.Sprintf("seed %d", seed), func(t *testing.T) {
 			cluster.PowerOff(t, nodes...)
 			order := rand.New(rand.NewPCG(seed, 0)).Perm(len(nodes))
@@ -58,7 +58,7 @@ func TestColdStart(t *testing.T) {
 
 // TestOneStandbyIsNotEnough: with the primary gone, one of two standbys may lack a commit that the other acknowledged.
 func TestOneStandbyIsNotEnough(t *testing.T) {
-	turn.Take(t, 1, losses...)
+	soak.Only(t)
 	c, nodes := three(t)
 	// A voter more, so that the control plane goes on without two of the group.
 	c.Join(1, "b1", "b2")
@@ -78,7 +78,7 @@ func TestOneStandbyIsNotEnough(t *testing.T) {
 
 // TestFormerDataDirectory: a standby that confirmed commits comes back with a data directory that it had before. It counts for nothing until the primary is there.
 func TestFormerDataDirectory(t *testing.T) {
-	turn.Take(t, 1, losses...)
+	soak.Only(t)
 	c, nodes := three(t)
 	c.WaitHealthy()
 	p := c.WaitPrimary(0)

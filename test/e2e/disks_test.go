@@ -7,14 +7,14 @@ import (
 	"testing"
 
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestDisks: a WAL disk and tablespaces, some created or dropped after the backup, stay in their places through clones, a restore and a failover.
 // No copy writes into the files of another.
 func TestDisks(t *testing.T) {
 	needsPgBackRest(t)
-	turn.Take(t, 1, archives...)
+	soak.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	dir := func(node, part string) string { return postgresFolder(c, "disk-"+node+"-"+part) }

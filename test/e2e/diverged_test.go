@@ -14,12 +14,12 @@ import (
 	"matriarch/pgmanager/host"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestDiverged brings back servers that hold what nobody else has.
 func TestDiverged(t *testing.T) {
-	turn.Take(t, 1, losses...)
+	soak.Only(t)
 	c, nodes := three(t)
 	w := c.Write(0)
 

@@ -10,12 +10,12 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/view/wording"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestEarlyFailover: a host that is gone is not waited for; an agent that is gone is.
 func TestEarlyFailover(t *testing.T) {
-	turn.Take(t, 1, modes...)
+	soak.Only(t)
 	// Longer than what counts as missing; the rest of the 3 s is for an agent to start in on a busy machine.
 	const missed = decide.RevokeAfter + 300*time.Millisecond
 	c, nodes := three(t)

@@ -14,12 +14,12 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestFailsafe: without a majority the primary of a group that is whole stays up; once a member is gone it stops in time.
 func TestFailsafe(t *testing.T) {
-	turn.Take(t, 1, modes...)
+	soak.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	c.Bootstrap("n1")

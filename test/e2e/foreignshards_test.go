@@ -7,14 +7,14 @@ import (
 
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestMemberWithForeignShardsIsKept writes the rows that citus_promote_clone_and_rebalance leaves behind for a standby,
 // so it also runs with the stand-in.
 func TestMemberWithForeignShardsIsKept(t *testing.T) {
 	needsCitus(t)
-	turn.Long(t)
+	soak.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	c.Flags = []string{"--pg-bin", pgtest.Bin()}

@@ -13,7 +13,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // fromBackup starts a new cluster's first node from a repository.
@@ -103,7 +103,7 @@ func TestFromBackup(t *testing.T) {
 
 // TestFromBackupTargets: a copy stops where it is told, and what would be wrong or harmful is refused.
 func TestFromBackupTargets(t *testing.T) {
-	turn.Long(t)
+	soak.Only(t)
 	prod, p, name := backedUpAlone(t)
 	work(prod, p, "config", "set", "-p", "archive_timeout=0") // the test says where the archive ends
 	work(prod, p, "backup", "point", "release")
@@ -153,7 +153,7 @@ func TestFromBackupTargets(t *testing.T) {
 
 // TestFromBackupBranches: a copy follows the branch that the operator names, and replays nothing of the other.
 func TestFromBackupBranches(t *testing.T) {
-	turn.Long(t)
+	soak.Only(t)
 	prod, p, name := backedUpAlone(t)
 	work(prod, p, "config", "set", "-p", "archive_timeout=0") // the restored timeline gets no segment
 	namePoint(prod, "one")

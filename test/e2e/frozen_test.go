@@ -5,12 +5,12 @@ import (
 	"testing"
 	"time"
 
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // A frozen host accepts connections and never answers. The session that waits for it gets an error, and the group's shards take writes again.
 func TestFrozenWorker(t *testing.T) {
-	turn.Take(t, 1, broken...)
+	soak.Only(t)
 	needsCitus(t)
 	c := withWorkers(t)
 	coordinator, old := c.WaitPrimary(0), c.WaitPrimary(2)

@@ -10,12 +10,12 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestGroups has a group of two, and a worker group that joins while everything runs.
 func TestGroups(t *testing.T) {
-	turn.Take(t, 1, services...)
+	soak.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	c.Bootstrap("a1")

@@ -17,7 +17,7 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // onSocket runs statements as an administrator of the host does: through the Unix socket, without a password.
@@ -95,7 +95,7 @@ func busy(t *testing.T, loops int) {
 
 // TestHabits: what administrators and other programs do to a running cluster stops no failover, and costs no primary.
 func TestHabits(t *testing.T) {
-	turn.Take(t, 1, duties...)
+	soak.Only(t)
 	c, nodes := three(t)
 	w := c.Write(0)
 	same := func(t *testing.T, what string, do func(p *cluster.Node)) {
@@ -245,7 +245,7 @@ func TestHabits(t *testing.T) {
 		mustRun(t, nodes[0], "switchover", "--group", "0", "--yes")
 		c.WaitHealthy()
 		rounds := 3
-		if turn.Soaking() {
+		if soak.Enabled() {
 			rounds = 10
 			busy(t, 18)
 		}

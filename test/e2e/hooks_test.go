@@ -12,12 +12,11 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/view/wording"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestHooks: a candidate whose pre_promote says no lets the next one try, and each is told whom to fence.
 func TestHooks(t *testing.T) {
-	turn.Take(t, 1, modes...)
 	c, nodes := three(t)
 	dir := filepath.Join(c.Dir, "hooks")
 	if err := os.Mkdir(dir, 0o777); err != nil { //nolint:gosec // PostgreSQL's user writes there
@@ -116,7 +115,7 @@ func TestHooks(t *testing.T) {
 
 // TestCallbacks: Patroni's callbacks come in order, each once, with its arguments, also behind one that hangs.
 func TestCallbacks(t *testing.T) {
-	turn.Take(t, 1, modes...)
+	soak.Only(t)
 	c, nodes := three(t)
 	dir := filepath.Join(c.Dir, "callbacks")
 	if err := errors.Join(os.Mkdir(dir, 0o777), os.Chmod(dir, 0o777)); err != nil { //nolint:gosec // PostgreSQL's user writes there

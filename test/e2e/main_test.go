@@ -156,16 +156,3 @@ func noneLeftOver(c *cluster.Cluster, g fsm.GroupID) {
 		return nil
 	})
 }
-
-// Families of tests of which each run plays some.
-var (
-	services  = []string{"TestProxy", "TestClients", "TestGroups", "TestSecurity"}
-	attackers = []string{"TestAttacker", "TestAttackerGroup", "TestAttackerBefore", "TestAttackerStorm"}
-	adoptions = []string{"TestLegacyRunning", "TestLegacyRunningSentinelKilled", "TestLegacyStopped"}
-	ailments  = []string{"TestSickPostmaster", "TestSickDisk"}
-	broken    = []string{"TestSwitchoverBroken", "TestCitusSwitchoverBroken", "TestCertificates", "TestRotationInterrupted", "TestFrozenWorker"}
-	modes     = []string{"TestCallbacks", "TestModes", "TestFailsafe", "TestEarlyFailover", "TestHooks"}
-	losses    = []string{"TestMajority", "TestColdStart", "TestOneStandbyIsNotEnough", "TestSnapshotRestore", "TestFormerDataDirectory", "TestDiverged", "TestReinit", "TestSpentEpoch", "TestSlots", "TestArbiter"}
-	duties    = []string{"TestMonitoring", "TestRunbooks", "TestRefusals", "TestOrderlyStop", "TestSettings", "TestHabits", "TestAgent", "TestUpgrade", "TestNetworks"}
-	archives  = []string{"TestArchive", "TestArchiveAheadOfStandbys", "TestMissingSegment", "TestStandbyFromBackup", "TestDisks", "TestBackups", "TestRestore"}
-)

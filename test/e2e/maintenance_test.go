@@ -11,6 +11,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/pgmanager/fence"
 	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/soak"
 )
 
 // TestMaintenance: people work on a group's servers, and Matriarch neither stops, starts nor promotes anything meanwhile.
@@ -140,6 +141,7 @@ func byHand(t *testing.T, n *cluster.Node, what string) {
 
 // TestStay: with on_crash=stay the same host is primary again after a crashed backend, and the next one takes over when it crashes again and again.
 func TestStay(t *testing.T) {
+	soak.Only(t)
 	c, _ := three(t)
 	p := c.WaitPrimary(0)
 	mustRun(t, p, "config", "set", "--group", "0", "on_crash=stay")

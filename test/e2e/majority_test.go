@@ -15,12 +15,12 @@ import (
 	"matriarch/internal/identity"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestMajority takes the majority of the control plane away, once for a while and once for good.
 func TestMajority(t *testing.T) {
-	turn.Take(t, 1, losses...)
+	soak.Only(t)
 	c, nodes := three(t)
 	w := c.Write(0)
 

@@ -11,13 +11,13 @@ import (
 	"matriarch/fsm"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestModes changes how groups replicate while clients write, and takes the standbys of strict groups away. Group 0 has two nodes,
 // group 1 three.
 func TestModes(t *testing.T) {
-	turn.Take(t, 1, modes...)
+	soak.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	c.Bootstrap("n1")

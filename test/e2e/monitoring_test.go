@@ -13,12 +13,12 @@ import (
 	"matriarch/test/harness"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/monitoring"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestMonitoring: what alerts and dashboard ask for is exported by real nodes, and two runbooks are followed from the alert to its end.
 func TestMonitoring(t *testing.T) {
-	turn.Take(t, 1, duties...)
+	soak.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	c.Proxy = true

@@ -8,7 +8,7 @@ import (
 
 	"matriarch/test/harness"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // network is how three hosts, each a network namespace of its own, reach each other and us. Each is on a switch that is ours, br0.
@@ -122,8 +122,8 @@ mount -t tmpfs tmpfs /run/netns; mount -t tmpfs tmpfs /etc/netns; cp /etc/hosts 
 
 // TestNetworks: hosts that are not on one flat subnet make a cluster by the commands of the README, fail over and come back.
 func TestNetworks(t *testing.T) {
-	turn.Take(t, 1, duties...)
-	for _, n := range turn.Pick(t, 1, networks) {
+	soak.Only(t)
+	for _, n := range soak.Limit(t, 1, networks) {
 		t.Run(strings.ReplaceAll(n.name, " ", "_"), func(t *testing.T) {
 			if !cluster.Inside(t) {
 				return

@@ -19,7 +19,7 @@ import (
 	"matriarch/internal/view"
 	"matriarch/test/harness/browser"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 func pageLink(t *testing.T, n *cluster.Node) (link admin.PageLink) {
@@ -44,6 +44,7 @@ func timedChange(c *cluster.Cluster, g fsm.GroupID, after fsm.Epoch) (last view.
 
 // TestPage: the page of a node with the default configuration, through a failover and the loss of the majority.
 func TestPage(t *testing.T) {
+	soak.Only(t)
 	browser.Need(t)
 	c, nodes := three(t)
 	old := c.WaitPrimary(0)
@@ -86,7 +87,7 @@ func TestPage(t *testing.T) {
 
 // TestPageActs: ten tabs on the host of a primary cost no lease, and clicks change a real cluster. README's picture is from here.
 func TestPageActs(t *testing.T) {
-	turn.Long(t)
+	soak.Only(t)
 	browser.Need(t)
 	c := cluster.New(t)
 	c.Flags = slices.DeleteFunc(c.Flags, func(f string) bool { return f == "--no-citus" })
@@ -157,7 +158,7 @@ func TestPageActs(t *testing.T) {
 
 // TestTimelineIsTheClientsGap: the two differ by one keepalive at most. A busy machine delays the client alone, so each case has several tries.
 func TestTimelineIsTheClientsGap(t *testing.T) {
-	turn.Long(t)
+	soak.Only(t)
 	c, nodes := three(t)
 	mustRun(t, nodes[0], "config", "set", "leader_avoid=false")
 	w := c.Write(0)

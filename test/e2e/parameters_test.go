@@ -13,7 +13,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestParameters: a DBA sets PostgreSQL's parameters for all servers by one command, without a file and without a restart of any agent.
@@ -101,6 +101,7 @@ func TestParameters(t *testing.T) {
 // TestParameterStopsNoServer: a value with which PostgreSQL does not start goes back on the first server that is restarted for it, and reaches no other. It is in nobody's
 // way afterwards, not even when all hosts lose power.
 func TestParameterStopsNoServer(t *testing.T) {
+	soak.Only(t)
 	c, nodes := three(t)
 	dir, err := os.MkdirTemp("/tmp", "broken")
 	if err == nil {
@@ -167,6 +168,7 @@ func TestParameterStopsNoServer(t *testing.T) {
 
 // TestTrial: a standby tries a value that needs a restart, takes over after the others meanwhile, and is rid of it when the time is over.
 func TestTrial(t *testing.T) {
+	soak.Only(t)
 	c, nodes := three(t)
 	p := c.WaitPrimary(0)
 	s, other := others(nodes, p)[0], others(nodes, p)[1]
@@ -202,6 +204,7 @@ func TestTrial(t *testing.T) {
 
 // TestImport: parameters move from the nodes' files to the cluster, and PostgreSQL does not notice.
 func TestImport(t *testing.T) {
+	soak.Only(t)
 	c, nodes := three(t)
 	setParameters(c, nodes, func(p map[string]string) { p["work_mem"], p["max_files_per_process"] = "9MB", "900" })
 	mustRun(t, nodes[0], "restart", "--group", "0", "--yes")
@@ -244,7 +247,7 @@ func clientsNeedTLS(t *testing.T, c *cluster.Cluster, set func(*cluster.Node, ..
 
 // TestRaisedLimits: servers restart one by one with a higher limit, which a standby must have before its primary, and the primary is lost after each.
 func TestRaisedLimits(t *testing.T) {
-	turn.Long(t)
+	soak.Only(t)
 	c, nodes := three(t)
 	w := c.Write(0)
 	mustRun(t, nodes[0], "config", "set", "-p", "max_connections=260")
@@ -266,7 +269,7 @@ func TestRaisedLimits(t *testing.T) {
 
 // TestLoweredLimits: a standby can only follow with a lower limit once its primary has it, and that primary is lost at each step of its restart.
 func TestLoweredLimits(t *testing.T) {
-	turn.Long(t)
+	soak.Only(t)
 	c, nodes := three(t)
 	w := c.Write(0)
 	for i, lost := range []struct {
@@ -312,7 +315,7 @@ func TestLoweredLimits(t *testing.T) {
 
 // TestOwnLog: PostgreSQL writes its log itself. The agent still knows why a standby receives nothing, and neither a rewind nor a clone replaces a log.
 func TestOwnLog(t *testing.T) {
-	turn.Long(t)
+	soak.Only(t)
 	c, nodes := three(t)
 	w := c.Write(0)
 	mustRun(t, nodes[0], "config", "set", "-p", "logging_collector=on", "-p", "log_destination=csvlog", "-p", "wal_keep_size=0", "-p", "max_slot_wal_keep_size=1MB")

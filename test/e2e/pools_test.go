@@ -12,12 +12,14 @@ import (
 
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/pgtest"
+	"matriarch/test/harness/soak"
 )
 
 const poolPort = 6499
 
 // TestPools has Citus' links go through a PgBouncer beside each PostgreSQL, set up as the operators' document says, through a failover.
 func TestPools(t *testing.T) {
+	soak.Only(t)
 	needsCitus(t)
 	bouncer, err := exec.LookPath("pgbouncer")
 	if err != nil {

@@ -17,13 +17,13 @@ import (
 
 	"matriarch/internal/proxy"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestProxy has a client that knows one address, the proxy of a worker's node, while the coordinator group goes through what can
 // happen to it.
 func TestProxy(t *testing.T) {
-	turn.Take(t, 1, services...)
+	soak.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	c.Proxy = true

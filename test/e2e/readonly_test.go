@@ -4,12 +4,12 @@ import (
 	"strings"
 	"testing"
 
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestReadOnlyServers runs the commands that the status advises.
 func TestReadOnlyServers(t *testing.T) {
-	turn.Long(t)
+	soak.Only(t)
 	c, nodes := three(t)
 	p, standby := c.WaitPrimary(0), nodes[0]
 	if standby == p {

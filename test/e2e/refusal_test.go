@@ -9,7 +9,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 	"matriarch/transport"
 	"matriarch/transport/pki"
 )
@@ -45,7 +45,7 @@ func untouched(t *testing.T, n *cluster.Node) {
 
 // TestRefusals: who may not enter is told why, and nothing changes.
 func TestRefusals(t *testing.T) {
-	turn.Take(t, 1, duties...)
+	soak.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	n1 := c.Bootstrap("n1", "--token-ttl", "3s")

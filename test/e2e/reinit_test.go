@@ -7,12 +7,10 @@ import (
 	"testing"
 
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
 )
 
 // TestReinit: a standby is cloned anew, from the primary or another standby, and what it had is kept.
 func TestReinit(t *testing.T) {
-	turn.Take(t, 1, losses...)
 	c, nodes := three(t)
 	w := c.Write(0)
 	p := c.WaitPrimary(0)

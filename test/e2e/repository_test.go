@@ -11,7 +11,7 @@ import (
 
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // hideStanza makes the first repository look as if it were not mounted, for one stanza.
@@ -94,7 +94,7 @@ func TestMissingRepository(t *testing.T) {
 
 // TestTimelineHistoryInRepository checks a new name, and history files that are lost or damaged later.
 func TestTimelineHistoryInRepository(t *testing.T) {
-	turn.Long(t)
+	soak.Only(t)
 	c, p, name := backedUpAlone(t)
 	mustRun(t, p, "config", "set", "backup_name="+name+"-new-%g")
 	waitBackups(c, 1)
@@ -120,7 +120,7 @@ func TestTimelineHistoryInRepository(t *testing.T) {
 
 // TestChecksumErrors checks that a bad page on the primary costs neither the good backup nor the standby's data.
 func TestChecksumErrors(t *testing.T) {
-	turn.Long(t)
+	soak.Only(t)
 	c, p := threeWithBackup(t)
 	standby := others(c.Nodes, p)[0]
 	mustRun(t, p, "config", "set", "backup_keep=1", "replica_sources=member")
@@ -161,7 +161,7 @@ func TestChecksumErrors(t *testing.T) {
 
 // TestChecksumErrorsWithScript checks the report and retention of a tool that stores no backup of damaged data.
 func TestChecksumErrorsWithScript(t *testing.T) {
-	turn.Long(t)
+	soak.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	p := c.Bootstrap("n1")
@@ -193,7 +193,7 @@ func addSecondRepository(c *cluster.Cluster, p *cluster.Node, name string) {
 
 // TestSecondRepository adds a repository to a running cluster, and restores from it after the first one is lost.
 func TestSecondRepository(t *testing.T) {
-	turn.Long(t)
+	soak.Only(t)
 	c, p, name := backedUpAlone(t)
 	addSecondRepository(c, p, name)
 	mustRun(t, p, "backup", "create", "--full")
@@ -216,7 +216,7 @@ func TestSecondRepository(t *testing.T) {
 
 // TestRestoreWhileRepositoryIsMissing restores an archived time from the second repository while archiving fails.
 func TestRestoreWhileRepositoryIsMissing(t *testing.T) {
-	turn.Long(t)
+	soak.Only(t)
 	c, p, name := backedUpAlone(t)
 	addSecondRepository(c, p, name)
 	p.Exec("app", "INSERT INTO kept VALUES (2)")

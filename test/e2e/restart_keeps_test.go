@@ -8,12 +8,12 @@ import (
 
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestSlotsAndUnloggedTables checks what restarts keep, and what a switchover and a failover report.
 func TestSlotsAndUnloggedTables(t *testing.T) {
-	turn.Long(t)
+	soak.Only(t)
 	c, nodes := three(t)
 	primary := c.WaitPrimary(0)
 	primary.Exec(cluster.Database,
@@ -93,7 +93,7 @@ func TestSlotsAndUnloggedTables(t *testing.T) {
 // TestRestartByHandKeepsStandbys runs pg_ctl restart on a primary. The agent is away until the lease has ended, so that
 // it finds a running server to adopt, as it does when pg_ctl is faster than its own start.
 func TestRestartByHandKeepsStandbys(t *testing.T) {
-	turn.Long(t)
+	soak.Only(t)
 	c, nodes := three(t)
 	primary := c.WaitPrimary(0)
 	mustRun(t, primary, "config", "set", "--group", "0", "automatic_failover=false")

@@ -19,7 +19,7 @@ import (
 	"matriarch/internal/view/wording"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // withBackups has two groups of two nodes whose log and backups pgBackRest keeps.
@@ -32,7 +32,7 @@ func withBackups(t *testing.T) *cluster.Cluster {
 func backedUp(t *testing.T, workers ...[]string) *cluster.Cluster {
 	t.Helper()
 	needsPgBackRest(t)
-	turn.Long(t)
+	soak.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	c.Flags = []string{"--pg-bin", pgtest.Bin()}

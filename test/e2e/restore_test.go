@@ -12,13 +12,13 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestRestore: a wrong DELETE is undone on every server, whoever becomes primary afterwards, and the archive goes on.
 func TestRestore(t *testing.T) {
 	needsPgBackRest(t)
-	turn.Take(t, 1, archives...)
+	soak.Only(t)
 	c, nodes := three(t)
 	if r := nodes[0].CLI("config", "set", "backup=pgbackrest"); r.Code != 0 {
 		t.Fatalf("%s%s", r.Out, r.Err)
@@ -93,7 +93,7 @@ func deleteAll(t *testing.T, p *cluster.Node) string {
 // TestRestoreTargets: a name, a time at which the group was idle, and latest after the data directories of all nodes are lost. A missing segment is named and changes nothing.
 func TestRestoreTargets(t *testing.T) {
 	needsPgBackRest(t)
-	turn.Long(t)
+	soak.Only(t)
 	c, nodes := three(t)
 	mustRun(t, nodes[0], "config", "set", "backup=pgbackrest")
 	waitBackups(c, 1)
@@ -223,7 +223,7 @@ func loseAllData(c *cluster.Cluster) {
 // TestLossAfterRestore: the data is lost before the restored timeline has a segment in the archive. What the restore took back stays away.
 func TestLossAfterRestore(t *testing.T) {
 	needsPgBackRest(t)
-	turn.Long(t)
+	soak.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	n := c.Bootstrap("n1")

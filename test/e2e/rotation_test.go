@@ -16,7 +16,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/identity"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 	"matriarch/transport"
 	"matriarch/transport/pki"
 	"matriarch/transport/transporttest"
@@ -114,7 +114,7 @@ func (r rotation) wantReplaced(t *testing.T, nodes ...*cluster.Node) {
 // TestRotationInterrupted stops the replacement of the CA in each of its steps, with some nodes having taken it and others not, and then
 // ends an agent, a host or the command itself. The cluster stays whole, and the command, run again, goes on or goes back.
 func TestRotationInterrupted(t *testing.T) {
-	turn.Take(t, 1, broken...)
+	soak.Only(t)
 	c, nodes := three(t)
 	n1, n2, n3 := nodes[0], nodes[1], nodes[2]
 	mustRun(t, n1, "config", "set", "--group", "0", "early_failover=false") // a machine that stands still shall cost nothing here
@@ -154,7 +154,7 @@ func TestRotationInterrupted(t *testing.T) {
 		first *cluster.Node // the one that took the step before it all stopped
 		hit   func()
 	}
-	for _, x := range turn.Pick(t, 1, []stopped{
+	for _, x := range soak.Limit(t, 1, []stopped{
 		{admin.KeysTrust, nil, n1, func() { again(c.Leader()) }},
 		{admin.KeysSign, []string{admin.KeysTrust}, n2, func() { again(p) }},
 		{admin.KeysDrop, []string{admin.KeysTrust, admin.KeysSign}, n3, func() { again(c.Leader()) }},
@@ -173,7 +173,7 @@ func TestRotationInterrupted(t *testing.T) {
 		})
 	}
 
-	for _, x := range turn.Pick(t, 1, []stopped{{step: admin.KeysTrust}, {step: admin.KeysSign, done: []string{admin.KeysTrust}}, {step: admin.KeysDrop, done: []string{admin.KeysTrust, admin.KeysSign}}}) {
+	for _, x := range soak.Limit(t, 1, []stopped{{step: admin.KeysTrust}, {step: admin.KeysSign, done: []string{admin.KeysTrust}}, {step: admin.KeysDrop, done: []string{admin.KeysTrust, admin.KeysSign}}}) {
 		c.Run(x.step+", and a host is dead", func(t *testing.T) {
 			r := newRotation(t, n1)
 			for _, s := range x.done {

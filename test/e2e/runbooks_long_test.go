@@ -12,14 +12,14 @@ import (
 
 	"matriarch/internal/config"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 func aStandby(c *cluster.Cluster) *cluster.Node { return others(c.Nodes, c.WaitPrimary(0))[0] }
 
 // TestRunbooksOfNotes follows the runbooks of what can wait for the morning.
 func TestRunbooksOfNotes(t *testing.T) {
-	turn.Long(t)
+	soak.Only(t)
 	c, nodes := three(t)
 	at := nodes[0]
 
@@ -120,7 +120,7 @@ func TestRunbooksOfNotes(t *testing.T) {
 
 // TestRunbooksOfHosts follows the runbooks of one broken host, under writes.
 func TestRunbooksOfHosts(t *testing.T) {
-	turn.Long(t)
+	soak.Only(t)
 	if os.Geteuid() != 0 {
 		t.Skip("mounts a file system: needs root")
 	}
@@ -174,7 +174,7 @@ func TestRunbooksOfHosts(t *testing.T) {
 
 // TestRunbooksOfOutages follows the runbooks of groups that take no writes.
 func TestRunbooksOfOutages(t *testing.T) {
-	turn.Long(t)
+	soak.Only(t)
 	c, nodes := three(t)
 	workers := c.Join(1, "w1", "w2")
 	c.WaitHealthy()

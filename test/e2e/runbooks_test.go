@@ -14,12 +14,12 @@ import (
 
 	"matriarch/internal/config"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestRunbooks makes what alerts are about happen, reads the metric as Prometheus would, and does what the runbook says until it is over.
 func TestRunbooks(t *testing.T) {
-	turn.Take(t, 1, duties...)
+	soak.Only(t)
 	c, nodes := three(t)
 
 	followRunbook(c, "certificate-expires", func(t *testing.T, o *operator) {

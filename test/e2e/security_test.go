@@ -15,7 +15,7 @@ import (
 
 	"matriarch/internal/identity"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 	"matriarch/transport"
 	"matriarch/transport/pki"
 	"matriarch/transport/transporttest"
@@ -23,7 +23,7 @@ import (
 
 // TestSecurity changes every secret of a cluster under a writer, and then lets strangers knock.
 func TestSecurity(t *testing.T) {
-	turn.Take(t, 1, services...)
+	soak.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	c.Flags, c.Proxy = []string{"--no-citus"}, true

@@ -12,7 +12,7 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // setParameters changes postgresql.parameters of nodes and restarts their agents, one after the other.
@@ -63,7 +63,7 @@ func fails(c *cluster.Cluster) {
 
 // TestSettings: what people write into PostgreSQL's files, or ask it, stops no failover and clones no standby.
 func TestSettings(t *testing.T) {
-	turn.Take(t, 1, duties...)
+	soak.Only(t)
 	c, nodes := three(t)
 	c.RunSome(3, cluster.Chapter{Name: "words of its log", Play: func(t *testing.T) {
 		p := c.WaitPrimary(0)

@@ -14,7 +14,7 @@ import (
 	"matriarch/internal/view"
 	"matriarch/internal/view/wording"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // sickSettings let a test see several handovers.
@@ -63,7 +63,7 @@ func taken(c *cluster.Cluster) (n int) {
 // TestSickPostmaster: a postmaster that is stopped takes no new session, though the old ones go on. The group is taken from it once, and
 // not again while it cools down.
 func TestSickPostmaster(t *testing.T) {
-	turn.Take(t, 1, ailments...)
+	soak.Only(t)
 	c, _ := three(t)
 	w := c.Write(0)
 	var old, second *cluster.Node
@@ -252,7 +252,7 @@ func primaryOn(c *cluster.Cluster, n *cluster.Node) {
 // TestSickDisk: what can happen to the disk of a primary's log. Each time a standby takes over, nothing acknowledged is lost, list says
 // why, and after the cure the node is back.
 func TestSickDisk(t *testing.T) {
-	turn.Take(t, 1, ailments...)
+	soak.Only(t)
 	if os.Geteuid() != 0 {
 		t.Skip("mounts file systems: needs root")
 	}

@@ -14,12 +14,12 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestSlots: what a consumer of a permanent slot has not confirmed comes after a failover, too, and slots of nobody known are left alone.
 func TestSlots(t *testing.T) {
-	turn.Take(t, 1, losses...)
+	soak.Only(t)
 	c, nodes := three(t)
 	p := c.WaitPrimary(0)
 	p.Exec(cluster.Database, "CREATE TABLE cdc (n int PRIMARY KEY)")

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // succeeds runs a command that has to, and returns all that it prints.
@@ -125,7 +125,7 @@ func (s steered) holdClone(n *cluster.Node, verb string, flags ...string) (relea
 // TestStandbyFromBackup: the backup is of an older timeline, the primary no longer has the WAL since, the old data is deleted first, and the host dies
 // in the middle. The standby streams all the same, without a second clone, and can take over.
 func TestStandbyFromBackup(t *testing.T) {
-	turn.Take(t, 1, archives...)
+	soak.Only(t)
 	c, nodes := three(t)
 	repo := newSteered(c)
 	w := c.Write(0)
@@ -169,7 +169,7 @@ func TestStandbyFromBackup(t *testing.T) {
 
 // TestBackupFailsAClone: a member takes the place of a backup that fails, and the old data counts in an election until the new is complete.
 func TestBackupFailsAClone(t *testing.T) {
-	turn.Long(t)
+	soak.Only(t)
 	c, nodes := three(t)
 	repo := newSteered(c)
 	w := c.Write(0)
@@ -207,7 +207,7 @@ func TestBackupFailsAClone(t *testing.T) {
 
 // TestDiskForOneCopy: a standby that has fallen too far behind keeps its data on a disk that is too small for two, until the setting lets it go.
 func TestDiskForOneCopy(t *testing.T) {
-	turn.Long(t)
+	soak.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	disk := postgresFolder(c, "small")

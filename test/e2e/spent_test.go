@@ -9,12 +9,12 @@ import (
 	"matriarch/internal/view/wording"
 	"matriarch/pgmanager/fence"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestSpentEpoch: an agent makes its sentinel refuse an epoch and is killed before it gives the lease back. The one after it does.
 func TestSpentEpoch(t *testing.T) {
-	turn.Take(t, 1, losses...)
+	soak.Only(t)
 	c, nodes := three(t)
 	w, old := c.Write(0), c.WaitPrimary(0)
 	// The agents that are killed shall cost no election, nor the lease.

@@ -13,13 +13,13 @@ import (
 	"matriarch/internal/view"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestKindsOfStandbys takes a cascading, an archive-only and a delayed standby through the loss of the relay, a switchover, restarts and a failover.
 // None is cloned on the way, and the delayed one never shows the mistake.
 func TestKindsOfStandbys(t *testing.T) {
-	turn.Long(t)
+	soak.Only(t)
 	c, nodes := three(t)
 	more := c.Join(0, "n4", "n5")
 	p, relay, leaf, cold, late := nodes[0], nodes[1], nodes[2], more[0], more[1]

@@ -23,6 +23,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/identity"
 	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/soak"
 	"matriarch/transport"
 	"matriarch/transport/pki"
 )
@@ -42,6 +43,7 @@ type intruder struct {
 // TestStolenNode plants every kind of access with a stolen node's keys, and then follows the procedure in
 // docs/security.md#a-stolen-node-arbiter-or-admin-key. In place of the firewall, the intruder rests meanwhile.
 func TestStolenNode(t *testing.T) {
+	soak.Only(t)
 	c, nodes := three(t)
 	primary := c.WaitPrimary(0)
 	x := &intruder{c: c, stolen: others(nodes, primary)[0], target: primary, ways: map[string]func() error{}}

@@ -10,12 +10,12 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestOrderlyStop stops nodes of a group of two as systemctl stop does: no commit waits for who is gone, and everything comes back.
 func TestOrderlyStop(t *testing.T) {
-	turn.Take(t, 1, duties...)
+	soak.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	a := c.Bootstrap("a1")

@@ -10,7 +10,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestSwitchover hands a group over and restarts it while a client writes.
@@ -200,7 +200,7 @@ func TestSwitchover(t *testing.T) {
 
 // TestSwitchoverBroken kills somebody in the phases that take long enough to be met; the simulation does so in every phase.
 func TestSwitchoverBroken(t *testing.T) {
-	turn.Take(t, 1, broken...)
+	soak.Only(t)
 	c, nodes := three(t)
 	w := c.Write(0)
 	var chapters []cluster.Chapter

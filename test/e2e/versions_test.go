@@ -11,13 +11,13 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestMixedVersions runs today's program beside one with the next protocol version, through a failover, switchovers and
 // a downgrade. After the upgrade is finished, today's program must refuse to run.
 func TestMixedVersions(t *testing.T) {
-	turn.Long(t)
+	soak.Only(t)
 	t.Parallel()
 	older, newer := cluster.Program(t), cluster.BuildNextProtocol(t, "v1.1.0-test")
 	c := cluster.New(t)
@@ -88,7 +88,6 @@ func TestMixedVersions(t *testing.T) {
 
 // TestSnapshotRestore rebuilds the control plane from a file, on a host that has lost all but PostgreSQL's data.
 func TestSnapshotRestore(t *testing.T) {
-	turn.Take(t, 1, losses...)
 	c, nodes := three(t)
 	w := c.Write(0)
 	w.WaitAck()

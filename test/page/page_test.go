@@ -15,7 +15,7 @@ import (
 	"matriarch/internal/api"
 	"matriarch/internal/ui"
 	"matriarch/test/harness/browser"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 	"matriarch/test/harness/uitest"
 )
 
@@ -51,9 +51,9 @@ func TestEveryPageInChromium(t *testing.T) {
 		colours string
 	}
 	looks := []look{{1280, "light"}, {1280, "dark"}, {1280, "forced"}, {320, "light"}, {320, "dark"}, {320, "forced"}}
-	for _, state := range turn.Pick(t, 1, slices.Sorted(maps.Keys(uitest.States))) {
+	for _, state := range soak.Limit(t, 1, slices.Sorted(maps.Keys(uitest.States))) {
 		t.Run(state, func(t *testing.T) {
-			s, looks := open(t, state), turn.Pick(t, 1, looks)
+			s, looks := open(t, state), soak.Limit(t, 1, looks)
 			check := func(who string, paths ...string) {
 				for _, path := range paths {
 					s.Go(path)

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestArbiter loses each of two servers and an arbiter, and cuts each link between them, whichever server leads: writes go on, by one primary, which changes
@@ -66,7 +66,7 @@ func TestArbiter(t *testing.T) {
 // TestFarArbiter loses the standby for long while the arbiter, without which nothing is committed then, is far away and has a slow disk: the primary stays.
 func TestFarArbiter(t *testing.T) {
 	away := 3 * time.Minute
-	if turn.Soaking() {
+	if soak.Enabled() {
 		away = time.Hour
 	}
 	for seed, leader := range []string{"primary", "standby"} {

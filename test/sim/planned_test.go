@@ -3,7 +3,6 @@ package sim
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"slices"
 	"strconv"
@@ -13,7 +12,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/view"
-	"matriarch/test/harness/turn"
 )
 
 // scene is a healthy cluster with clients, in which one piece of planned work is asked for.
@@ -231,7 +229,7 @@ var strikes = []struct {
 }
 
 // TestSwitchoverPhases strikes when any node's state first shows a phase, or a moment later. Each fault meets each phase once, in one kind of
-// work and one group, others in each run; with MATRIARCH_SIM_PHASE_SEEDS all are played, so often.
+// work and one group; with MATRIARCH_SIM_PHASE_SEEDS all are played, so often.
 func TestSwitchoverPhases(t *testing.T) {
 	type play struct {
 		kind  fsm.OperationKind
@@ -246,13 +244,12 @@ func TestSwitchoverPhases(t *testing.T) {
 			}
 		}
 	}
-	draw := rand.New(rand.NewPCG(turn.Seed(), 0)) //nolint:gosec // replayable on purpose
-	t.Logf("MATRIARCH_SEED=%d plays the same", turn.Seed())
+	next := 0
 	for _, phase := range []fsm.OperationPhase{fsm.Check, fsm.Pause, fsm.Demote, fsm.Promote, fsm.Resume} {
 		for _, strike := range strikes {
 			now := plays
 			if os.Getenv("MATRIARCH_SIM_PHASE_SEEDS") == "" {
-				now = []play{plays[draw.IntN(len(plays))]}
+				now, next = []play{plays[next%len(plays)]}, next+1
 			}
 			for _, p := range now {
 				t.Run(fmt.Sprintf("%s/%v/%s/%s/%d", p.kind, p.sizes, phase, strike.name, p.seed), func(t *testing.T) {

@@ -10,13 +10,13 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // TestWayOut loses members of a group for long. It gets a primary again, by itself or by the command that the reason for its waiting names.
 func TestWayOut(t *testing.T) {
 	seeds := uint64(6)
-	if turn.Soaking() {
+	if soak.Enabled() {
 		seeds = 60
 	}
 	for seed := range seeds {

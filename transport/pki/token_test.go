@@ -8,8 +8,6 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"pgregory.net/rapid"
-
-	"matriarch/test/harness/turn"
 )
 
 func drawToken(t *rapid.T) Token {
@@ -33,7 +31,7 @@ func encode(t rapid.TB, tok Token) string {
 }
 
 func TestTokenRoundTrip(t *testing.T) {
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		tok := drawToken(t)
 		s := encode(t, tok)
 		if strings.Trim(s, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.") != "" {
@@ -54,7 +52,7 @@ func TestTokenRoundTrip(t *testing.T) {
 // Whatever a human does to a token by accident is told as damage.
 func TestTokenDamageIsTold(t *testing.T) {
 	const alphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		s := encode(t, drawToken(t))
 		i := rapid.IntRange(0, len(s)-1).Draw(t, "at")
 		var bad string

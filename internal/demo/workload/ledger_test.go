@@ -6,8 +6,6 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"pgregory.net/rapid"
-
-	"matriarch/test/harness/turn"
 )
 
 func TestLongestGap(t *testing.T) {
@@ -46,7 +44,7 @@ func TestLongestGap(t *testing.T) {
 
 // TestTally: what is lost and what is strange comes out exactly, whatever is there.
 func TestTally(t *testing.T) {
-	turn.Property(t, func(t *rapid.T) {
+	rapid.Check(t, func(t *rapid.T) {
 		var w Ledger
 		var present []int64
 		var want Tally

@@ -132,15 +132,6 @@ func (s *Server) Rows() map[int]string {
 	return out
 }
 
-// Families of tests of which each run plays some.
-var (
-	Pauses     = []string{"TestPauseOfWorkerSwitchover", "TestPauseOfCoordinatorSwitchover", "TestPauseSwapsRows", "TestPauseOfTwoDatabases", "TestPauseWithSilentNode", "TestPauseIn"}
-	Silences   = []string{"TestSilentWorkerHoldsNobodyUp", "TestDeadWorkerDoesNotBlockOthers", "TestIdleWriterDoesNotHoldFailover", "TestWhoHoldsTheRowsUp", "TestAddressWithoutDaemon"}
-	Changes    = []string{"TestHandEditIsRepaired", "TestPromotedCoordinatorCarriesNoOldRows", "TestWorkerFailover", "TestSecondaries", "TestDeposedConductorWritesNothing", "TestNewConductorEndsOlderSessions", "TestNewPrimaryIsToldOfAtOnce", "TestAhead", "TestStageInVain", "TestAheadLocksShardsFirst", "TestStuckSessionDelaysNoAddress"}
-	Members    = []string{"TestDrain", "TestRemoveGroup", "TestNewGroup", "TestRegister", "TestTwoDatabases", "TestDroppedDatabaseStaysAway", "TestDatabaseFoundIsNoted", "TestOwnersWithoutAWay", "TestTryPools"}
-	Recoveries = []string{"TestRecovery", "TestRecoveryIsTakenBack", "TestRecoveryWaitsWhileARowLeadsToAStandby", "TestUnguardedRecoveryLosesAcknowledgedRows", "TestRecoveryWithoutOneGroup", "TestPreparedIsTold"}
-)
-
 // Follow makes a cleanly stopped primary the standby of its successor. The password is in its environment.
 func (s *Server) Follow(primary *Server) {
 	s.T.Helper()

@@ -3,7 +3,7 @@ package cluster
 import (
 	"testing"
 
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // Chapter is one that stands alone: it begins and ends with a healthy cluster.
@@ -12,9 +12,9 @@ type Chapter struct {
 	Play func(t *testing.T)
 }
 
-// RunSome runs so many of the chapters, in their order.
+// RunSome runs the first count chapters in order, or all chapters if soak testing is enabled.
 func (c *Cluster) RunSome(count int, chapters ...Chapter) {
-	for _, ch := range turn.Pick(c.T, count, chapters) {
+	for _, ch := range soak.Limit(c.T, count, chapters) {
 		c.Run(ch.Name, ch.Play)
 	}
 }

@@ -11,7 +11,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/test/harness"
-	"matriarch/test/harness/turn"
+	"matriarch/test/harness/soak"
 )
 
 // Host is a machine of its own for a node, as `ip netns exec` sees it: a network namespace, with its own /etc/hosts if there is one in /etc/netns.
@@ -76,7 +76,7 @@ func Inside(t *testing.T) bool {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cmd.Env = append(os.Environ(), insideVar+"=1", "MATRIARCH_BIN="+Program(t), fmt.Sprintf("MATRIARCH_SEED=%d", turn.Seed()))
+	cmd.Env = append(os.Environ(), insideVar+"=1", "MATRIARCH_BIN="+Program(t), fmt.Sprintf("MATRIARCH_SEED=%d", soak.Seed()))
 	var out strings.Builder
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = nil, &out, &out
 	err = cmd.Run()

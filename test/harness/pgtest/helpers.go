@@ -139,18 +139,6 @@ func ToolsWith(t *testing.T, from host.Tools, name, script string) string {
 	return dir
 }
 
-// Families of tests of which each run plays some.
-var (
-	RewindTests         = []string{"TestRewind", "TestRewindKeepsWAL", "TestRewindFetchesWAL", "TestFailedRewindLeavesTheMark"}
-	AdoptionTests       = []string{"TestAdoptStopped", "TestAdoptRunning", "TestAdoptRunningLacks", "TestAdoptConfigurationElsewhere", "TestAdoptRefusals"}
-	AuthenticationTests = []string{"TestClosedByDefault", "TestHostileDatabase", "TestPostgresRefusesStrangers", "TestNoStatementShowsASecret", "TestDroppedCredentialKeepsTheReceiverOut", "TestLinksByCertificate", "TestLinksMove"}
-	LoginTests          = []string{"TestTheLastSessionServesAll", "TestNobodyLocksTheManagerOut", "TestReplicationRoleIsRepaired", "TestRoomForTheManager", "TestAccountsOfTheHost", "TestMembersFromAnywhere", "TestWarnings", "TestNextStart", "TestAllRolesAreLocked"}
-	StreamingTests      = []string{"TestRecoveryOfAStartingServer", "TestTrimWAL", "TestClusterParameters", "TestTimelineOfAStandby", "TestStandbyIsNoUpstream", "TestClearUpstreamEndsConfirmationsWhileReplayIsPaused", "TestFirstCommitWaitsForTheStandby", "TestCloneFollowsThroughItsSlot", "TestKeepsWAL", "TestLowerLimits", "TestWALEnd", "TestFreeReplay", "TestRoomForStandbys", "TestLeftSlotForgetsRows"}
-)
-
-// LayoutTests are tests of which each run plays some.
-var LayoutTests = []string{"TestCloneKeepsTheLayout", "TestStartAfterAPowerCut", "TestRelease"}
-
 // MakeDir makes one of PostgreSQL's account.
 func (n *Node) MakeDir(name string) string {
 	n.T.Helper()
