@@ -1,0 +1,62 @@
+package fsm
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+)
+
+// GroupLabel is the number by which messages refer to a group. It is empty in a cluster without Citus, whose messages
+// speak of the cluster instead. A Reason or a Hint takes a GroupLabel as an argument, so that it can be described
+// without the state.
+type GroupLabel string
+
+// ShowsGroups reports whether messages name groups. They do if the cluster uses Citus, or has several groups.
+func (s *State) ShowsGroups() bool { return s.Cluster.Settings.Citus || len(s.Groups) > 1 }
+
+// Label returns the label of a group for use in messages.
+func (s *State) Label(g GroupID) GroupLabel { return g.Label(s.ShowsGroups()) }
+
+// Label returns the group's number, or the empty label if showsGroups is false.
+func (g GroupID) Label(showsGroups bool) GroupLabel {
+	if !showsGroups {
+		return ""
+	}
+	return GroupLabel(strconv.Itoa(int(g)))
+}
+
+// Expand replaces these placeholders in a message template:
+//
+//	placeholder   label "1"       empty label
+//	{group}       "group 1"       "the cluster"
+//	{Group}       "Group 1"       "The cluster"
+//	{group: }     "group 1: "     ""
+//	{Group: }     "Group 1: "     ""
+//	{ of group}   " of group 1"   ""
+//	{ in group}   " in group 1"   ""
+//	{ --group}    " --group 1"    ""
+//
+// Call it before any other text is inserted into the template.
+func (l GroupLabel) Expand(template string) string {
+	if !strings.Contains(template, "{") {
+		return template
+	}
+	n := string(l)
+	if n == "" {
+		return strings.NewReplacer("{group}", "the cluster", "{Group}", "The cluster", "{group: }", "", "{Group: }", "",
+			"{ of group}", "", "{ in group}", "", "{ --group}", "").Replace(template)
+	}
+	return strings.NewReplacer("{group}", "group "+n, "{Group}", "Group "+n, "{group: }", "group "+n+": ",
+		"{Group: }", "Group "+n+": ", "{ of group}", " of group "+n, "{ in group}", " in group "+n,
+		"{ --group}", " --group "+n).Replace(template)
+}
+
+// Sprintf is like fmt.Sprintf, but the format may also contain the placeholders of Expand.
+func (l GroupLabel) Sprintf(format string, args ...any) string {
+	return fmt.Sprintf(l.Expand(format), args...)
+}
+
+// Errorf is like fmt.Errorf, but the format may also contain the placeholders of Expand.
+func (l GroupLabel) Errorf(format string, args ...any) error {
+	return fmt.Errorf(l.Expand(format), args...)
+}
