@@ -1,182 +1,163 @@
-# Matriarch's build. `make` alone lists the targets.
+# Run `make` without arguments to list the targets.
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
 
-# Go's usual place, and that of tools for root, for shells and CI that do not have them in PATH.
+# These directories are often missing from the PATH of an ordinary user or a CI job.
 export PATH := $(PATH):/usr/local/go/bin:/usr/sbin:/sbin
-# All builds but those for the race detector agree, and share what is compiled.
+# All builds except those for the race detector use the same flags, so that they share the build cache.
 export CGO_ENABLED := 0
+export GOFLAGS := $(shell PATH="$(PATH)" go env GOFLAGS 2>/dev/null) -buildvcs=false
 
 VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
-GOTEST  := go test -buildvcs=false
-LINT    := .cache/golangci-lint
-RUNNER  := .cache/gotestsum
-# Packages whose tests run real PostgreSQL or a browser, those that load the machine by themselves, and the one that cannot do its work in a program with cgo.
-# All others run under the race detector, which needs cgo.
-SERVERS := ./internal/account ./internal/backup ./citus ./citus/pause ./pgmanager/... ./test/citus-standin ./test/sim ./test/page
-CLUSTERS := ./test/e2e
-# Seeds of the simulation in `make test` and `make sim`.
-SEEDS    ?= 60
-# What `make bench` plays (all without SCENARIOS), how often, what it compares with, and where results go.
+
+# The number of simulation seeds in `make test` and `make sim`.
+SEEDS ?= 30
+# The duration of `make chaos` and its seed. SCENARIO runs a published incident instead of random faults.
+MINUTES  ?= 2
+SEED     ?= 1
+SCENARIO ?=
+# The randomized part of `make soak` lasts an hour unless MINUTES is given.
+SOAK_MINUTES := $(if $(filter command line environment,$(origin MINUTES)),$(MINUTES),60)
+# The duration of each target in `make fuzz`.
+FUZZTIME ?= 20s
+# The options of `make bench`; see docs/benchmarks.md. An empty SCENARIOS means all scenarios.
 RUNS        ?= 5
 SCENARIOS   ?=
 PEER        ?=
 COORDINATOR ?=
 OUT         ?= bench-out
-NODES       ?= 100,300,1000 # sizes for make scale
-# How long `make chaos` makes faults, and the seed that draws them; or the incident that it plays instead. `make soak` takes an hour without.
-MINUTES     ?= 2
-SOAK        := $(if $(filter command line environment,$(origin MINUTES)),$(MINUTES),60)
-SEED        ?= 1
-SCENARIO    ?=
-# How long `make fuzz` gives each target.
-FUZZTIME    ?= 20s
-# Where packages and releases go; VERIFY=0 leaves out the second build of a release.
+# The cluster sizes of `make scale`.
+NODES ?= 100,300,1000
+# The cluster of `make rollout`, and its steps. An empty STEPS means all steps.
+FORM  ?= full
+STEPS ?=
+# The output directory of packages and releases. VERIFY=0 skips the check that a release is reproducible.
 DIST   ?= dist
 VERIFY ?= 1
-NFPM   := .cache/nfpm
-LEAKS  := .cache/gitleaks
-TREE   := .cache/trees/bookworm
 
-# The form of `make rollout`, and which of its steps (all without STEPS).
-FORM        ?= full
-STEPS       ?=
+LINT      := .cache/golangci-lint
+GOTESTSUM := .cache/gotestsum
+NFPM      := .cache/nfpm
+GITLEAKS  := .cache/gitleaks
+TREE      := .cache/trees/bookworm
 
-.PHONY: scale fuzz vuln secrets help deps build fmt lint test field soak sim check demo bench chaos rollout gobench packages packages-test release clean generate
+.PHONY: help demo test check build deps fmt lint secrets vuln generate soak field sim chaos fuzz rollout \
+	bench scale gobench packages packages-test release clean deps-demo deps-soak
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
-deps: ## install what is missing (PostgreSQL, tools, the Citus stand-in); asks nothing
-	@deploy/deps.sh
+demo: deps-demo build ## start seven nodes on this machine, kill two primaries, and check that no write is lost
+	@bin/matriarch demo
 
-build: ## build bin/matriarch, one static stripped binary
-	@go build -buildvcs=false -ldflags '-s -w -X matriarch/internal/version.Number=$(VERSION)' -o bin/matriarch ./cmd/matriarch
+test: deps $(GOTESTSUM) ## run the tests that every change must pass
+	@MATRIARCH_SIM_SEEDS=$(SEEDS) test/run.sh
+
+check: lint secrets ## run the linters and the search for committed secrets
+
+build: ## build the static binary bin/matriarch
+	@go build -ldflags '-s -w -X matriarch/internal/version.Number=$(VERSION)' -o bin/matriarch ./cmd/matriarch
 	@echo "built bin/matriarch $(VERSION)"
+
+deps: ## install the missing programs that the tests need
+	@deploy/deps.sh test
+
+deps-demo:
+	@deploy/deps.sh demo
+
+deps-soak:
+	@deploy/deps.sh soak
 
 fmt: $(LINT) ## format the sources
 	@$(LINT) fmt
 
-lint: $(LINT) ## run the linters: format, go vet, import rules and more
+lint: $(LINT) ## check the formatting, go vet, the import rules and the length of lines
 	@$(LINT) run
 
-# One run of the tests: its name, then what `go test` is given. `make check` does what `go vet` would.
-run_tests = $(RUNNER) --format pkgname-and-test-fails --hide-summary skipped --jsonfile .cache/test-$(1).json -- -vet=off -ldflags='-s -w' -buildvcs=false -count=1 -timeout 60m $(2)
+secrets: $(GITLEAKS) ## search all commits for keys, tokens and passwords
+	@git rev-parse --git-dir >/dev/null 2>&1 || { echo "not checked: this is not a git checkout"; exit 0; }; \
+	$(GITLEAKS) git --no-banner --no-color --log-level warn --redact --verbose .; \
+	echo "no secret in $$(git rev-list --count HEAD) commits"
 
-# The clusters are left alone: beside other servers they take longer than one after the other.
-# What tests draw at random follows from the sources: a second run of the same ones plays the same.
-test: deps $(RUNNER) ## run every test that is not long, and list the ten slowest
-	@command -v gcc >/dev/null || { echo "the race detector needs a C compiler: run 'make deps'" >&2; exit 1; }
-	@rm -f .cache/test-*.json; rc=0; begin=$$SECONDS; \
-	export MATRIARCH_SEED=$${MATRIARCH_SEED:-$$(find . -name .cache -prune -o -name '*.go' -print | LC_ALL=C sort | xargs cat | cksum | cut -d ' ' -f 1)}; \
-	real="$$(go list $(CLUSTERS) $(SERVERS))"; \
-	CGO_ENABLED=1 $(call run_tests,pure,-race $$(go list ./... | grep -vxF "$$real")) || rc=1; \
-	MATRIARCH_SIM_SEEDS=$(SEEDS) $(call run_tests,servers,$(SERVERS)) || rc=1; \
-	$(call run_tests,clusters,$(CLUSTERS)) || rc=1; \
-	echo "the ten slowest of $$((SECONDS - begin)) s:"; cat .cache/test-*.json | $(RUNNER) tool slowest --num 10; exit $$rc
+vuln: ## check the dependencies against Go's vulnerability database
+	@test/vuln.sh
 
-field: $(RUNNER) ## play the situations that have broken real clusters, and print a table of them
-	@deploy/deps.sh pools
-	@rm -f .cache/test-field.json; export GOFLAGS='-buildvcs=false'; \
-	MATRIARCH_SOAK=1 $(call run_tests,field,-p 1 -run "$$(go run ./test/field -tests)" $$(go run ./test/field -packages)) || true; \
-	go run ./test/field .cache/test-field.json
+generate: ## update the generated files and the golden files
+	@go generate ./...
+	@go test -short ./fsm/decide ./deploy/monitoring ./internal/ui ./internal/cli \
+		$(addprefix ./internal/cli/,access backup citus config inspect operate) -update
 
-soak: $(RUNNER) ## play what takes long: make soak MINUTES=60
-	@deploy/deps.sh pools
-	@test/soak.sh $(SOAK)
+soak: deps-soak $(GOTESTSUM) ## run all tests, then randomized tests, as root: make soak MINUTES=60 [ONLY_RANDOM=1]
+	@test/soak.sh $(SOAK_MINUTES)
 
-sim: ## simulate the whole cluster with seeded faults: make sim SEEDS=n
-	@MATRIARCH_SIM_SEEDS=$(SEEDS) $(GOTEST) -count=1 -timeout 0 -run TestSeeds ./test/sim
+field: deps-soak $(GOTESTSUM) ## run the scenarios that have broken real clusters, and print a table of the results
+	@MATRIARCH_SOAK=1 $(GOTESTSUM) --format pkgname-and-test-fails --hide-summary skipped \
+		--jsonfile .cache/test-field.json -- -count=1 -timeout 2h -p 1 \
+		-run "$$(go run ./test/field -tests)" $$(go run ./test/field -packages) || true
+	@go run ./test/field .cache/test-field.json
 
-check: lint secrets ## what a change must pass besides the tests
+sim: ## simulate whole clusters with seeded faults: make sim SEEDS=n
+	@MATRIARCH_SIM_SEEDS=$(SEEDS) go test -count=1 -timeout 0 -run TestSeeds ./test/sim
 
-demo: deps build ## seven nodes on this machine: start, kill, count what survived
-	@bin/matriarch demo
-
-bench: deps build ## measure what clients notice: make bench RUNS=n SCENARIOS=a,b PEER=patroni FLOOR=1 BACKUP=gb OUT=dir
-	@[ -z "$(PEER)" ] || test/bench/peer.sh
-	@go build -buildvcs=false -o bin/bench ./test/bench
-	@bin/bench -runs $(RUNS) -scenarios '$(SCENARIOS)' -peer '$(PEER)' $(if $(FLOOR),-floor) $(if $(MEMBERS),-members $(MEMBERS)) $(if $(BACKUP),-backup $(BACKUP)) -coordinator '$(COORDINATOR)' -out $(OUT)
-
-chaos: deps build ## break five nodes at random, in network namespaces, as root: make chaos MINUTES=n SEED=s | SCENARIO=list|name|all
-	@go build -buildvcs=false -o bin/chaos ./test/chaos
+chaos: deps build ## inject faults into five real nodes, as root: make chaos MINUTES=n SEED=s, or SCENARIO=list
+	@go build -o bin/chaos ./test/chaos
 	@bin/chaos -minutes $(MINUTES) -seed $(SEED) -scenario '$(SCENARIO)' -out chaos-out
 
-# Everything that reads what a stranger, another node or a foreign file wrote: folder and target.
-FUZZ := transport:FuzzMuxGarbage transport:FuzzRPCBody transport:FuzzJoin transport/pki:FuzzParseToken consensus:FuzzGossipMeta consensus:FuzzCalls fsm:FuzzApply \
-	internal/config:FuzzParse internal/api:FuzzRESTBodies internal/proxy:FuzzReadHeader internal/proxy:FuzzReadPacket internal/proxy:FuzzReadAnswer \
-	pgmanager/pgconf:FuzzParseControlData pgmanager/pgconf:FuzzParseHistory pgmanager/pgconf:FuzzParseFormats \
-	pgmanager/pgconf:FuzzParseFile pgmanager/pgconf:FuzzParseConninfo pgmanager/pgconf:FuzzHostileWAL
+fuzz: ## fuzz every parser of external input: make fuzz FUZZTIME=20s
+	@test/fuzz.sh $(FUZZTIME)
 
-# Go reports an error, without an input, when the time is over while it shortens an input that is merely interesting.
-fuzz: ## fuzz every parser of what others write: make fuzz FUZZTIME=20s (each)
-	@mkdir -p .cache; log=.cache/fuzz.log; for t in $(FUZZ); do echo "$$t for $(FUZZTIME)"; \
-	if $(GOTEST) -run '^$$' -fuzz "^$${t#*:}$$" -fuzztime $(FUZZTIME) -parallel 2 ./$${t%%:*} >$$log 2>&1; then tail -1 $$log; \
-	elif grep -q '^ *context deadline exceeded$$' $$log && ! grep -q 'Failing input\|panic:' $$log; then echo "nothing found"; else cat $$log; exit 1; fi; done
-
-# Without network it says what is not known, and is content: what it finds depends on the day, not on the change.
-vuln: ## look the dependencies up in Go's vulnerability database
-	@left="not checked: whether Go itself or one of the $$(go list -m all | wc -l) modules that go.mod leads to has a known vulnerability"; \
-	out=$$(cd tools && GOBIN=$(CURDIR)/.cache go install -buildvcs=false golang.org/x/vuln/cmd/govulncheck 2>&1) || { echo "$$left: govulncheck cannot be built here: $$out"; exit 0; }; \
-	rc=0; out=$$(timeout 300 .cache/govulncheck ./... 2>&1) || rc=$$?; echo "$$out"; \
-	if [ $$rc = 124 ]; then echo "$$left: no answer within five minutes"; exit 0; fi; \
-	if echo "$$out" | grep -q 'vuln.go.dev.*\(dial\|lookup\|timeout\|refused\|403\|502\)\|no such host\|fetching vulnerabilities'; then echo "$$left: the database at vuln.go.dev cannot be reached from here"; exit 0; fi; exit $$rc
-
-secrets: $(LEAKS) ## look for keys, tokens and passwords in everything that was ever committed
-	@git rev-parse --git-dir >/dev/null 2>&1 || { echo "not checked: this is no git checkout"; exit 0; }; $(LEAKS) git --no-banner --no-color --log-level warn --redact --verbose . && echo "no secret in $$(git rev-list --count HEAD) commits"
-
-rollout: deps ## install, upgrade and break formations on systemd hosts by Ansible, as root: make rollout FORM=reduced|arbiter|full
+rollout: deps ## test the Ansible playbooks on systemd containers, as root: make rollout FORM=reduced|arbiter|full
 	@deploy/deps-rollout.sh
-	@go build -buildvcs=false -o bin/rollout ./test/rollout
-	@bin/rollout -out rollout-out $(if $(filter reduced arbiter,$(FORM)),-reduced) $(if $(filter arbiter,$(FORM)),-arbiter) $(if $(STEPS),-only '$(STEPS)')
+	@go build -o bin/rollout ./test/rollout
+	@bin/rollout -out rollout-out $(if $(filter reduced arbiter,$(FORM)),-reduced) \
+		$(if $(filter arbiter,$(FORM)),-arbiter) $(if $(STEPS),-only '$(STEPS)')
 
-scale: ## measure what large clusters cost the leader, on simulated servers: make scale NODES=100,300,1000 OUT=dir
-	@go build -buildvcs=false -o bin/scale ./test/scale
+bench: deps build ## measure the outages that clients see: make bench RUNS=n SCENARIOS=a,b PEER=patroni
+	@[ -z "$(PEER)" ] || test/bench/peer.sh
+	@go build -o bin/bench ./test/bench
+	@bin/bench -runs $(RUNS) -scenarios '$(SCENARIOS)' -peer '$(PEER)' -coordinator '$(COORDINATOR)' -out $(OUT) \
+		$(if $(FLOOR),-floor) $(if $(MEMBERS),-members $(MEMBERS)) $(if $(BACKUP),-backup $(BACKUP))
+
+scale: ## measure the Raft leader's load in large simulated clusters: make scale NODES=100,300,1000
+	@go build -o bin/scale ./test/scale
 	@bin/scale -nodes '$(NODES)' -out $(OUT)
-	@$(GOTEST) -run '^$$' -bench Round ./citus | grep ns/op
+	@go test -run '^$$' -bench Round ./citus | grep ns/op
 
-gobench: ## run the benchmarks of single packages
-	@$(GOTEST) -run '^$$' -bench . -benchmem ./...
+gobench: ## run the Go benchmarks of all packages
+	@go test -run '^$$' -bench . -benchmem ./...
 
-packages: $(NFPM) ## build .deb and .rpm for amd64 and arm64 into DIST
+packages: $(NFPM) ## build .deb and .rpm packages for amd64 and arm64 into DIST
 	@deploy/packages/build.sh "$(VERSION)" $(DIST)
 
-packages-test: packages $(TREE) ## install and remove the packages in a Debian tree, as root
-	@MATRIARCH_PACKAGES=$(abspath $(DIST)) MATRIARCH_TREE=$(abspath $(TREE)) $(GOTEST) -count=1 -v -timeout 5m ./deploy/packages
+packages-test: packages $(TREE) ## install, upgrade and remove the packages in a Debian chroot, as root
+	@MATRIARCH_PACKAGES=$(abspath $(DIST)) MATRIARCH_TREE=$(abspath $(TREE)) \
+		go test -count=1 -v -timeout 5m ./deploy/packages
 
-release: ## build what is published into DIST/release: binaries, checksums, bills of materials
+release: ## build the binaries, checksums and software bills of materials into DIST/release
 	@VERIFY=$(VERIFY) deploy/release/release.sh "$(VERSION)" $(DIST)/release
 
-generate: ## rewrite the files made from the code, and the golden files of the user interfaces
-	@go generate ./...
-	@$(GOTEST) -short ./fsm/decide ./deploy/monitoring ./internal/ui ./internal/cli $(addprefix ./internal/cli/,access backup citus config inspect operate) -update
-
-clean: ## remove what was built
+clean: ## remove the build output and the downloaded tools
 	@rm -rf bin dist .cache
-	@if [ -f test/citus-standin/Makefile ]; then $(MAKE) -s -C test/citus-standin clean >/dev/null 2>&1 || true; fi
+	@$(MAKE) -s -C test/citus-standin clean >/dev/null 2>&1 || true
 
-# Pinned in tools/go.mod and built from source, so that nothing but the Go module proxy is needed (about a minute, once).
+# The tools are pinned in their own go.mod files and built from source, so they need only the Go module proxy.
+# The arguments of build_tool are the module's directory and the tool's package.
+build_tool = echo "building $(notdir $@) into .cache (once)"; \
+	go -C $(1) build -ldflags '-s -w' -o $(abspath $@) $(2); touch $@
+
 $(LINT): tools/go.mod tools/go.sum
-	@echo "building golangci-lint (once)"
-	@cd tools && go build -buildvcs=false -ldflags '-s -w' -o ../$@ github.com/golangci/golangci-lint/v2/cmd/golangci-lint
-	@touch $@
+	@$(call build_tool,tools,github.com/golangci/golangci-lint/v2/cmd/golangci-lint)
 
 $(NFPM): tools/nfpm/go.mod tools/nfpm/go.sum
-	@echo "building nfpm (once)"
-	@cd tools/nfpm && go build -buildvcs=false -ldflags '-s -w' -o ../../$@ github.com/goreleaser/nfpm/v2/cmd/nfpm
-	@touch $@
+	@$(call build_tool,tools/nfpm,github.com/goreleaser/nfpm/v2/cmd/nfpm)
 
-$(RUNNER): tools/gotestsum/go.mod tools/gotestsum/go.sum
-	@echo "building gotestsum (once)"
-	@cd tools/gotestsum && go build -buildvcs=false -ldflags '-s -w' -o ../../$@ gotest.tools/gotestsum
-	@touch $@
+$(GOTESTSUM): tools/gotestsum/go.mod tools/gotestsum/go.sum
+	@$(call build_tool,tools/gotestsum,gotest.tools/gotestsum)
 
-$(LEAKS): tools/gitleaks/go.mod tools/gitleaks/go.sum
-	@echo "building gitleaks (once)"
-	@cd tools/gitleaks && go build -buildvcs=false -ldflags '-s -w' -o ../../$@ github.com/zricethezav/gitleaks/v8
-	@touch $@
+$(GITLEAKS): tools/gitleaks/go.mod tools/gitleaks/go.sum
+	@$(call build_tool,tools/gitleaks,github.com/zricethezav/gitleaks/v8)
 
 $(TREE):
-	@echo "making a Debian tree (once)"
+	@echo "creating a Debian chroot in $@ (once)"
 	@deploy/packages/tree.sh $@

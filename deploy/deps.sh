@@ -1,256 +1,271 @@
 #!/bin/bash
-# Makes this machine able to build, test and demonstrate Matriarch: uses what is there, says what it installs, asks nothing.
+# Installs the missing programs that the demo or the tests need, and prints their names first.
 #
-#   deps.sh [pools]    pools: also what only the longer tests need
-#   MATRIARCH_PG_BIN   use the PostgreSQL server in this directory instead of looking for one
+#   deps.sh demo    PostgreSQL, and the Citus stand-in unless Citus is installed
+#   deps.sh test    also what `make test` needs (the default)
+#   deps.sh soak    also PgBouncer, for `make soak` and `make field`
 #
-# On Debian and Ubuntu it installs what is missing (as root or through `sudo -n`). Elsewhere it says what is missing and fails.
+# Packages are installed on Debian and Ubuntu, as root or through sudo. On other systems the script lists the missing
+# programs and fails. Set MATRIARCH_PG_BIN to the bin directory of a PostgreSQL installation to use that installation.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 readonly GO_MIN_MAJOR=1 GO_MIN_MINOR=26 PG_MIN=14 PG_MAX=18
+readonly PURPOSE=${1:-test}
+export PATH="$PATH:/usr/local/go/bin:/usr/sbin:/sbin"
 
 say() { echo "deps: $*"; }
 die() { echo "deps: $*" >&2; exit 1; }
+has() { command -v "$1" >/dev/null; }
+
+# can_be_root succeeds if the user is root or may use sudo. On a terminal, sudo may ask for the user's password.
+can_be_root() {
+  [ "$(id -u)" = 0 ] || sudo -n true 2>/dev/null || { [ -t 0 ] && has sudo && sudo -v; }
+}
 
 as_root() {
-  if [ "$(id -u)" = 0 ]; then
-    "$@"
-  else
-    sudo -n "$@"
-  fi
+  if [ "$(id -u)" = 0 ]; then "$@"; else sudo "$@"; fi
 }
 
-can_be_root() { [ "$(id -u)" = 0 ] || sudo -n true 2>/dev/null; }
-
-on_debian() {
-  [ -r /etc/os-release ] && (. /etc/os-release && [[ " ${ID:-} ${ID_LIKE:-} " =~ \ (debian|ubuntu)\  ]])
-}
+is_debian_or_ubuntu() { grep -qsE '^ID(_LIKE)?=.*\b(debian|ubuntu)\b' /etc/os-release; }
 
 check_go() {
-  export PATH="$PATH:/usr/local/go/bin"
-  local want="$GO_MIN_MAJOR.$GO_MIN_MINOR" version
-  command -v go >/dev/null || die "Go is missing: install Go $want or later from https://go.dev/dl/ into /usr/local/go"
-  # GOTOOLCHAIN=local: the toolchain that is here, not one that go.mod could have it download.
+  local hint="install Go $GO_MIN_MAJOR.$GO_MIN_MINOR or later from https://go.dev/dl/ into /usr/local/go" version
+  has go || die "Go is not installed: $hint"
+  # GOTOOLCHAIN=local reports the installed toolchain, and not one that go.mod would make Go download.
   version=$(cd / && GOTOOLCHAIN=local go env GOVERSION)
-  [[ $version =~ ^go([0-9]+)\.([0-9]+) ]] || die "cannot read the version of $(command -v go): it says '$version'"
-  if ((BASH_REMATCH[1] < GO_MIN_MAJOR || (BASH_REMATCH[1] == GO_MIN_MAJOR && BASH_REMATCH[2] < GO_MIN_MINOR))); then
-    die "$(command -v go) is $version: install Go $want or later from https://go.dev/dl/"
-  fi
+  [[ $version =~ ^go([0-9]+)\.([0-9]+) ]] || die "could not parse the version '$version' of $(command -v go)"
+  ((BASH_REMATCH[1] * 1000 + BASH_REMATCH[2] >= GO_MIN_MAJOR * 1000 + GO_MIN_MINOR)) ||
+    die "$(command -v go) is too old ($version): $hint"
   say "Go ${version#go} in $(dirname "$(command -v go)")"
 }
 
-pg_major() { # DIRECTORY: prints the server's major version when it is one that Matriarch knows
+# pg_major DIRECTORY prints the major version of the PostgreSQL server in the directory, if Matriarch supports it.
+pg_major() {
   local version
   [ -x "$1/postgres" ] && [ -x "$1/initdb" ] || return 1
   version=$("$1/postgres" --version | grep -oE '[0-9]+' | head -1) || return 1
   ((version >= PG_MIN && version <= PG_MAX)) && echo "$version"
 }
 
-# The newest known server, from the places where the manager itself looks.
+# find_postgres sets PG_BIN to the directory of the newest supported server, or to nothing. It searches the same
+# directories as Matriarch.
 find_postgres() {
-  local dir version newest=0 found=
-  if [ -n "${MATRIARCH_PG_BIN:-}" ]; then
-    pg_major "$MATRIARCH_PG_BIN" >/dev/null || die "MATRIARCH_PG_BIN=$MATRIARCH_PG_BIN holds no PostgreSQL server of version $PG_MIN to $PG_MAX"
-    echo "$MATRIARCH_PG_BIN"
+  local dir version newest=0
+  PG_BIN=${MATRIARCH_PG_BIN:-}
+  if [ -n "$PG_BIN" ]; then
+    pg_major "$PG_BIN" >/dev/null || die "MATRIARCH_PG_BIN=$PG_BIN has no PostgreSQL $PG_MIN to $PG_MAX"
     return
   fi
-  for dir in /usr/lib/postgresql/*/bin /usr/pgsql-*/bin "$(dirname "$(command -v postgres || echo /none/postgres)")"; do
+  for dir in /usr/lib/postgresql/*/bin /usr/pgsql-*/bin "$(dirname "$(command -v postgres || echo /none/none)")"; do
     if version=$(pg_major "$dir") && ((version > newest)); then
-      newest=$version found=$dir
+      newest=$version PG_BIN=$dir
     fi
   done
-  [ -n "$found" ] && echo "$found"
 }
 
-# What an extension is built with: Debian ships the rules with the client, the headers with the development package.
-has_build_files() {
-  [ -x "$1/pg_config" ] && [ -f "$("$1/pg_config" --pgxs)" ] && [ -f "$("$1/pg_config" --includedir-server)/postgres.h" ]
+citus_control_file() { echo "$("$PG_BIN/pg_config" --sharedir)/extension/citus.control"; }
+
+has_real_citus() {
+  [ -x "$PG_BIN/pg_config" ] && [ -f "$(citus_control_file)" ] && ! grep -qiE 'stand-?in' "$(citus_control_file)"
 }
 
-# Tools for root are not in everybody's PATH.
-has_tool() { command -v "$1" >/dev/null || [ -x "/usr/sbin/$1" ] || [ -x "/sbin/$1" ]; }
+# can_build_extensions succeeds if PGXS and the server's headers are installed. Debian has them in separate packages.
+can_build_extensions() {
+  local pg_config=$PG_BIN/pg_config
+  [ -x "$pg_config" ] && [ -f "$("$pg_config" --pgxs)" ] && [ -f "$("$pg_config" --includedir-server)/postgres.h" ]
+}
 
-# Fills MISSING (for people) and PACKAGES (for apt) with what is not here.
+# need DESCRIPTION PACKAGE... adds to the lists MISSING, for the user, and PACKAGES, for apt.
+need() { MISSING+=("$1") PACKAGES+=("${@:2}"); }
+
 find_missing() {
   MISSING=() PACKAGES=()
-  need() { MISSING+=("$1") PACKAGES+=("${@:2}"); }
-
-  command -v gcc >/dev/null && command -v make >/dev/null || need "a C compiler and make" build-essential
-  has_tool ip || need "ip (iproute2)" iproute2
-  # What 'make chaos' builds and breaks hosts with.
-  has_tool nft || need "nft (nftables)" nftables
-  has_tool iptables || need "iptables" iptables
-  has_tool mkfs.ext4 || need "mkfs.ext4 (e2fsprogs)" e2fsprogs
-  has_tool unshare && has_tool nsenter || need "unshare and nsenter (util-linux)" util-linux
-  has_tool mount || need "mount" mount
-  command -v pgrep >/dev/null || need "ps and pgrep (procps)" procps
-  # What the tests of backups keep them with.
-  command -v pgbackrest >/dev/null || need "pgBackRest" pgbackrest
-  [ -s /etc/ssl/certs/ca-certificates.crt ] || [ -s /etc/pki/tls/certs/ca-bundle.crt ] || need "CA certificates" ca-certificates
-
-  PG_BIN=$(find_postgres) || {
-    [ -z "${MATRIARCH_PG_BIN:-}" ] || exit 1
-    PG_BIN=
-  }
+  find_postgres
   if [ -z "$PG_BIN" ]; then
-    need "a PostgreSQL server, version $PG_MIN to $PG_MAX, with its development files" @postgresql
-  elif ! has_build_files "$PG_BIN"; then
-    local major
-    major=$(pg_major "$PG_BIN")
-    need "the development files of PostgreSQL $major (for $PG_BIN)" "postgresql-server-dev-$major"
+    need "PostgreSQL $PG_MIN to $PG_MAX, with its development files" @postgresql
+  elif ! has_real_citus && ! can_build_extensions; then
+    need "PostgreSQL's development files, for the Citus stand-in" "postgresql-server-dev-$(pg_major "$PG_BIN")"
   fi
+  has make || need "make" make
+  if [ "$PURPOSE" != demo ] || ! has_real_citus; then
+    has gcc && [ -f /usr/include/stdio.h ] || need "a C compiler" gcc libc6-dev
+  fi
+  [ -s /etc/ssl/certs/ca-certificates.crt ] || [ -s /etc/pki/tls/certs/ca-bundle.crt ] ||
+    need "CA certificates, to download Go modules" ca-certificates
+  [ "$PURPOSE" != demo ] || return 0
+
+  has pgbackrest || need "pgBackRest, for the backup tests" pgbackrest
+  has pgrep || need "ps and pgrep" procps
+  has ip || need "ip, for the fault tests" iproute2
+  has nft || need "nft, for the fault tests" nftables
+  has iptables || need "iptables, for the fault tests" iptables
+  has mkfs.ext4 || need "mkfs.ext4, for the fault tests" e2fsprogs
+  has unshare && has nsenter || need "unshare and nsenter, for the fault tests" util-linux
+  has mount || need "mount, for the fault tests" mount
 }
 
-# Which server the distribution offers is known only once apt has its lists.
-resolve_packages() {
+# resolve_postgres_package replaces @postgresql in PACKAGES by the distribution's version. It needs apt's package lists.
+resolve_postgres_package() {
   local i major
   for i in "${!PACKAGES[@]}"; do
     [ "${PACKAGES[$i]}" = @postgresql ] || continue
     major=$(apt-cache depends postgresql | sed -n 's/.*Depends: postgresql-\([0-9]\+\)$/\1/p' | head -1)
-    [ -n "$major" ] || die "apt offers no PostgreSQL server: check /etc/apt/sources.list.d and 'apt-get update'"
+    [ -n "$major" ] || die "apt offers no PostgreSQL server: check /etc/apt/sources.list.d"
     PACKAGES[i]="postgresql-$major"
     PACKAGES+=("postgresql-server-dev-$major")
   done
 }
 
-# Debian's server package makes and starts a cluster of its own, which nobody here asked for.
-install_packages() {
-  local dropin=/etc/postgresql-common/createcluster.d/matriarch-deps.conf rc=0
-  say "installing: ${PACKAGES[*]}"
+# apt_install PACKAGE... installs packages, and prints apt's output only after an error. A temporary setting keeps
+# Debian's PostgreSQL package from creating and starting a cluster of its own.
+apt_install() {
+  local dropin=/etc/postgresql-common/createcluster.d/matriarch-deps.conf output status=0
+  say "installing with apt-get: $*"
   as_root mkdir -p "$(dirname "$dropin")"
   echo "create_main_cluster = false" | as_root tee "$dropin" >/dev/null
-  as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${PACKAGES[@]}" >/tmp/matriarch-deps.$$.log 2>&1 || rc=$?
+  output=$(as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@" 2>&1) ||
+    status=$?
   as_root rm -f "$dropin"
-  if ((rc != 0)); then
-    tail -20 "/tmp/matriarch-deps.$$.log" >&2
-    die "apt-get install failed (all of its output: /tmp/matriarch-deps.$$.log)"
-  fi
-  rm -f "/tmp/matriarch-deps.$$.log"
+  ((status == 0)) || tail -20 <<<"$output" >&2
+  return $status
 }
 
 install_missing() {
-  local list
-  list=$(printf '\n  - %s' "${MISSING[@]}")
-  on_debian || die "this is not Debian or Ubuntu; install these yourself, then run this again:$list"
-  can_be_root || die "run this as root or with passwordless sudo, or install these yourself:$list"
-  say "missing:$list"
-  say "reading the package lists"
+  say "these are missing and must be installed:$(printf '\n  - %s' "${MISSING[@]}")"
+  is_debian_or_ubuntu || die "this system is not Debian or Ubuntu: install them manually, then run this again"
+  can_be_root || die "installing requires root or sudo: install them manually, or run 'sudo $0 $PURPOSE'"
   as_root apt-get update -qq || die "apt-get update failed: check the network and /etc/apt/sources.list.d"
-  resolve_packages
-  install_packages
+  resolve_postgres_package
+  apt_install "${PACKAGES[@]}" || die "apt-get install failed"
 }
 
-install_citus() {
-  local pg_config="$PG_BIN/pg_config" control version
-  control="$("$pg_config" --sharedir)/extension/citus.control"
-  if [ -f "$control" ] && ! grep -qiE 'stand-?in' "$control"; then
-    version=$(sed -n "s/^default_version *= *'\(.*\)'.*/\1/p" "$control")
-    say "Citus: the real extension, ${version:-version unknown} ($control)"
+# run_standin_make [as_root] TARGET runs make in the stand-in's directory, and prints the output only after an error.
+run_standin_make() {
+  local output
+  output=$("${@:1:$#-1}" make -s -C test/citus-standin PG_CONFIG="$PG_BIN/pg_config" "${!#}" 2>&1) ||
+    die "'make ${!#}' failed for the Citus stand-in:"$'\n'"$output"
+}
+
+is_standin_current() {
+  local file extension_dir
+  extension_dir=$(dirname "$(citus_control_file)")
+  cmp -s test/citus-standin/citus.so "$("$PG_BIN/pg_config" --pkglibdir)/citus.so" || return 1
+  for file in test/citus-standin/citus.control test/citus-standin/citus--*.sql; do
+    cmp -s "$file" "$extension_dir/$(basename "$file")" || return 1
+  done
+}
+
+install_citus_standin() {
+  local extension_dir
+  if has_real_citus; then
+    say "Citus $(sed -n "s/^default_version *= *'\(.*\)'.*/\1/p" "$(citus_control_file)"), the real extension"
     return
   fi
-  local standin=(make -s -C test/citus-standin PG_CONFIG="$pg_config") log
-  if [ ! -w "$(dirname "$control")" ] && ! can_be_root; then
-    [ -f "$control" ] || die "the Citus stand-in must be installed by root: run 'sudo ${standin[*]} install'"
-    say "Citus: NOT the real extension but the stand-in as it was installed earlier (only root can bring it up to date)"
-    return
+  extension_dir=$(dirname "$(citus_control_file)")
+  run_standin_make all # The build runs as the user, so that the source tree has no files of root.
+  if ! is_standin_current; then
+    say "installing the Citus stand-in from test/citus-standin into $extension_dir"
+    if [ -w "$extension_dir" ]; then
+      run_standin_make install
+    elif can_be_root; then
+      run_standin_make as_root install
+    elif [ -f "$(citus_control_file)" ]; then
+      say "could not update the stand-in without root or sudo; using the installed version"
+    else
+      die "installing the Citus stand-in requires root or sudo: run 'sudo $0 $PURPOSE'"
+    fi
   fi
-  # Built as the caller, so that the tree keeps its owner; only the copying is root's.
-  log=$("${standin[@]}" 2>&1) || die "building the Citus stand-in failed:"$'\n'"$log"
-  log=$(as_root "${standin[@]}" install 2>&1) || die "installing the Citus stand-in failed:"$'\n'"$log"
-  say "Citus: NOT the real extension but the stand-in from test/citus-standin, for tests and the demo only"
+  say "Citus is not installed: using the stand-in, which is only for tests and the demo"
 }
 
-# Prometheus' own checker of the alert rules, out of Debian's package: nothing is installed, no service is made.
-fetch_promtool() {
-  local tool=.cache/promtool dir why
-  if command -v promtool >/dev/null || [ -x "$tool" ]; then
-    return
-  fi
-  dir=$(mktemp -d)
-  if why=$(promtool_from_debian "$dir" 2>&1); then
-    mkdir -p .cache
-    mv "$dir/promtool" "$tool"
-    say "promtool $("$tool" --version 2>&1 | sed -n 's/^promtool, version \([^ ]*\).*/\1/p') put into $tool (out of Debian's package prometheus, which is not installed)"
-  else
-    say "promtool: NOT here ($(sed '/^W:/d' <<<"$why" | head -n 1)); the alert rules are checked by Go tests alone"
-  fi
-  rm -rf "$dir"
-}
-
-promtool_from_debian() { # DIRECTORY
-  unpack "$1" prometheus || return 1
-  mv "$1/usr/bin/promtool" "$1" && "$1/promtool" --version
-}
-
-# Takes Debian packages apart in a directory, and installs none.
-unpack() { # DIRECTORY PACKAGE...
+# unpack DIRECTORY PACKAGE... extracts Debian packages without installing them, so that no service is started.
+unpack() {
   local package
-  on_debian || { echo "this is not Debian or Ubuntu"; return 1; }
+  is_debian_or_ubuntu || { echo "this system is not Debian or Ubuntu"; return 1; }
   chmod 755 "$1"
-  (cd "$1" && { apt-get download -qq "${@:2}" || { can_be_root && as_root apt-get update -qq && apt-get download -qq "${@:2}"; }; }) || return 1
+  if ! (cd "$1" && apt-get download -qq "${@:2}"); then
+    can_be_root && as_root apt-get update -qq && (cd "$1" && apt-get download -qq "${@:2}") || return 1
+  fi
   for package in "$1"/*.deb; do
     dpkg -x "$package" "$1" || return 1
   done
 }
 
-# PgBouncer, for `make field` and `make soak`: its package would start a service.
-fetch_pgbouncer() {
-  local dir=.cache/pgbouncer why library
-  if command -v pgbouncer >/dev/null || [ -x $dir/pgbouncer ]; then
-    return
-  fi
-  rm -rf $dir && mkdir -p $dir
-  if ! why=$(unpack $dir pgbouncer $(apt-cache depends pgbouncer 2>/dev/null | sed -n 's/.*Depends: \(libevent-[0-9][^ ]*\|libc-ares[^ ]*\)$/\1/p') 2>&1); then
-    say "PgBouncer: NOT here ($(sed '/^W:/d' <<<"$why" | head -n 1)); the test with pools is skipped"
-    return
-  fi
-  library=$(dirname "$(find "$PWD/$dir/usr/lib" -name 'libevent*' | head -n 1)")
-  printf '#!/bin/sh\nLD_LIBRARY_PATH=%s exec %s "$@"\n' "$library" "$PWD/$dir/usr/sbin/pgbouncer" >$dir/pgbouncer
-  chmod 755 $dir/pgbouncer
-  say "$($dir/pgbouncer --version | head -n 1) put into $dir (out of Debian's package, which is not installed)"
-}
+first_error() { sed '/^W:/d' <<<"$1" | head -n 1; }
 
-# The browser for the tests of the web page. Ubuntu has it as a snap only, so it is not required.
-install_chromium() {
-  if ! command -v chromium >/dev/null && grep -qsx ID=debian /etc/os-release && can_be_root; then
-    say "installing chromium, for the tests of the web page"
-    { as_root apt-get update -qq && as_root env DEBIAN_FRONTEND=noninteractive apt-get install -qq --no-install-recommends chromium fonts-dejavu-core; } >/dev/null || true
-  fi
-  command -v chromium >/dev/null || say "Chromium: NOT here; the tests of the web page that need a browser are skipped"
-}
-
-# The accessibility checker for the same tests. Debian has no package of it; npm only downloads it, and runs nothing.
-fetch_axe() {
-  local version=4.14.1 sum=29348999450cdf2849a8e70b7912fc2da85a849da39c0d0d5394f51d4a9ed95c file=.cache/axe.min.js dir
-  if sha256sum --status -c <<<"$sum  $file" 2>/dev/null; then
+fetch_promtool() {
+  local dir output
+  if has promtool || [ -x .cache/promtool ]; then
     return
   fi
+  say "downloading promtool into .cache, to check the alert rules"
   dir=$(mktemp -d)
-  if (cd "$dir" && timeout 60 npm pack --ignore-scripts "axe-core@$version" && tar xzf ./*.tgz && sha256sum -c <<<"$sum  package/axe.min.js") >/dev/null 2>&1; then
-    mkdir -p .cache
-    mv "$dir/package/axe.min.js" $file
-    say "axe-core $version put into $file"
+  if output=$({ unpack "$dir" prometheus && "$dir/usr/bin/promtool" --version; } 2>&1); then
+    mv "$dir/usr/bin/promtool" .cache
   else
-    say "axe-core: NOT here (it takes npm and its registry); the web page is checked by Chromium's accessibility tree alone"
+    say "could not get promtool ($(first_error "$output")); only Go tests will check the alert rules"
   fi
   rm -rf "$dir"
 }
 
-main() {
-  check_go
-  find_missing
-  if ((${#MISSING[@]} > 0)); then
-    install_missing
-    find_missing
-    ((${#MISSING[@]} == 0)) || die "still missing after the installation: ${MISSING[*]}"
+fetch_pgbouncer() {
+  local dir=$PWD/.cache/pgbouncer output libraries library_dir
+  if has pgbouncer || [ -x "$dir/pgbouncer" ]; then
+    return
   fi
-  say "PostgreSQL $("$PG_BIN/postgres" --version | awk '{print $3}') in $PG_BIN"
-  install_citus
+  say "downloading PgBouncer into .cache, for the tests of connection pools"
+  rm -rf "$dir" && mkdir "$dir"
+  mapfile -t libraries < <(apt-cache depends pgbouncer 2>/dev/null | grep -oP 'Depends: \K(libevent-\d|libc-ares)\S*$')
+  if ! output=$(unpack "$dir" pgbouncer "${libraries[@]}" 2>&1); then
+    say "could not get PgBouncer ($(first_error "$output")); its tests will be skipped"
+    return
+  fi
+  library_dir=$(dirname "$(find "$dir/usr/lib" -name 'libevent*' | head -n 1)")
+  printf '#!/bin/sh\nLD_LIBRARY_PATH=%s exec %s "$@"\n' "$library_dir" "$dir/usr/sbin/pgbouncer" >"$dir/pgbouncer"
+  chmod 755 "$dir/pgbouncer"
+}
+
+# Chromium is optional, because Ubuntu offers it only as a snap.
+install_chromium() {
+  if ! has chromium && grep -qsx ID=debian /etc/os-release; then
+    say "Chromium is missing; the tests of the web page need it"
+    { can_be_root && as_root apt-get update -qq && apt_install chromium fonts-dejavu-core; } || true
+  fi
+  has chromium || say "Chromium is not installed; the tests that need a browser will be skipped"
+}
+
+# Debian has no package of the accessibility checker axe-core. npm only downloads the archive, and runs no script.
+fetch_axe() {
+  local version=4.14.1 checksum=29348999450cdf2849a8e70b7912fc2da85a849da39c0d0d5394f51d4a9ed95c dir
+  if sha256sum --status -c <<<"$checksum  .cache/axe.min.js" 2>/dev/null; then
+    return
+  fi
+  say "downloading axe-core $version into .cache, to check the accessibility of the web page"
+  dir=$(mktemp -d)
+  if (cd "$dir" && timeout 60 npm pack --ignore-scripts "axe-core@$version" && tar xzf ./*.tgz &&
+    sha256sum -c <<<"$checksum  package/axe.min.js") >/dev/null 2>&1; then
+    mv "$dir/package/axe.min.js" .cache
+  else
+    say "could not get axe-core, which requires npm; only Chromium's accessibility tree will be checked"
+  fi
+  rm -rf "$dir"
+}
+
+[[ $PURPOSE =~ ^(demo|test|soak)$ ]] || die "invalid argument '$PURPOSE': use demo, test or soak"
+check_go
+find_missing
+if ((${#MISSING[@]} > 0)); then
+  install_missing
+  find_missing
+  ((${#MISSING[@]} == 0)) || die "still missing after the installation: ${MISSING[*]}"
+fi
+say "PostgreSQL $("$PG_BIN/postgres" --version | awk '{print $3}') in $PG_BIN"
+install_citus_standin
+if [ "$PURPOSE" != demo ]; then
+  mkdir -p .cache
   fetch_promtool
   install_chromium
   fetch_axe
-  [ "${1:-}" != pools ] || fetch_pgbouncer
-}
-
-main "$@"
+fi
+[ "$PURPOSE" != soak ] || fetch_pgbouncer

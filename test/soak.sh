@@ -1,58 +1,56 @@
 #!/bin/bash
-# Plays what takes too long for every change, for as many minutes as it is given, and says what was found. `make soak` calls it.
+# Runs the long tests of `make soak`: soak.sh MINUTES
+#
+# It first runs once every test with all its cases, the package tests and the rollouts, which takes about two hours on
+# two cores. Then it repeats the randomized tests for the given number of minutes. Set ONLY_RANDOM=1 to skip the first
+# part, and SEED to repeat the random choices of an earlier run.
 set -uo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/.." || exit
 
 minutes=${1:-60}
-[[ $minutes =~ ^[0-9]+$ ]] && ((minutes >= 1)) || { echo "soak: MINUTES=$minutes is no number of minutes" >&2; exit 2; }
+[[ $minutes =~ ^[1-9][0-9]*$ ]] || { echo "soak: MINUTES=$minutes is not a positive number" >&2; exit 2; }
 out=soak-out
 seed=${SEED:-$((RANDOM * 32768 + RANDOM))}
-rm -rf $out && mkdir -p $out
-end=$((SECONDS + minutes * 60))
 failed=()
+rm -rf $out && mkdir -p $out
 
-# part NAME COMMAND...: runs one, with its output in a file, and notes how it ended.
-part() {
-  local name=$1 begin=$SECONDS
-  shift
-  if "$@" >"$out/$name.log" 2>&1; then
-    echo "  $name: nothing found in $((SECONDS - begin)) s"
+# run_part NAME COMMAND... runs the command with its output in a log file, and records whether it failed.
+run_part() {
+  local name=$1 start=$SECONDS
+  if "${@:2}" >"$out/$name.log" 2>&1; then
+    echo "  $name: passed in $((SECONDS - start)) s"
   else
-    echo "  $name: FAILED after $((SECONDS - begin)) s, see $out/$name.log"
+    echo "  $name: FAILED after $((SECONDS - start)) s, see $out/$name.log"
     failed+=("$name")
   fi
 }
 
-left() { echo $(((end - SECONDS) / 60)); }
-
-echo "soak for $minutes minutes, SEED=$seed repeats it: in turn, until the time is over,"
-echo "  chaos        five nodes in network namespaces, with faults at random"
-echo "  simulation   whole clusters with seeded faults"
-echo "  backups      writes, failovers, backups, expiry and restores in random order"
-echo "  fuzz         every parser of what others write"
-echo "and once, as the time allows: every case of every test with real servers, with a table of what has broken other clusters, incidents, packages, rollout in full and with an arbiter"
-
-export GOFLAGS='-buildvcs=false'
-if ((minutes >= 40)); then
-  part tests env MATRIARCH_SOAK=1 .cache/gotestsum --format pkgname-and-test-fails --hide-summary skipped --jsonfile $out/tests.json -- \
-    -count=1 -timeout 2h -p 1 $(go run ./test/field -packages) ./citus/... ./pgmanager/... ./test/citus-standin ./test/page
+if [ -z "${ONLY_RANDOM:-}" ]; then
+  echo "Running every test with all its cases, the package tests and the rollouts."
+  run_part tests env MATRIARCH_SOAK=1 .cache/gotestsum --format pkgname-and-test-fails --hide-summary skipped \
+    --jsonfile $out/tests.json -- -count=1 -timeout 4h -p 1 ./...
   go run ./test/field $out/tests.json || failed+=(field)
+  run_part packages make packages-test
+  run_part rollout make rollout FORM=full
+  run_part arbiter make rollout FORM=arbiter
 fi
-((minutes >= 20)) && part incidents env MATRIARCH_SOAK=1 go test -buildvcs=false -count=1 -timeout 1h -run TestIncidents ./test/chaos
-((minutes >= 20)) && part packages make packages-test
-((minutes >= 40)) && part rollout make rollout FORM=full
-((minutes >= 40)) && part arbiter make rollout FORM=arbiter
-for ((round = 1; $(left) >= 1; round++)); do
-  each=$(($(left) < 15 ? 1 : 5))
-  part "chaos-$round" make chaos MINUTES="$each" SEED=$((seed + round))
-  (($(left) >= 1)) && part "simulation-$round" env MATRIARCH_SIM_FROM=$((seed + round * 100000)) make sim SEEDS=$((each * 200))
-  (($(left) >= 3)) && part "backups-$round" env MATRIARCH_SOAK=1 MATRIARCH_SEED=$((seed + round)) \
-    MATRIARCH_BACKUP_STEPS=$((each < 5 ? 13 : 39)) go test -count=1 -timeout 1h -v -run TestRandomBackups ./test/e2e
-  (($(left) >= 1)) && part "fuzz-$round" make fuzz FUZZTIME="$((each * 3))s"
+
+echo "Running chaos, the simulation, random backups and fuzzing for $minutes minutes. SEED=$seed repeats this run."
+end=$((SECONDS + minutes * 60))
+minutes_left() { echo $(((end - SECONDS + 30) / 60)); }
+for ((round = 1; $(minutes_left) >= 1; round++)); do
+  size=$(($(minutes_left) < 15 ? 1 : 5))
+  run_part "chaos-$round" make chaos MINUTES="$size" SEED=$((seed + round))
+  (($(minutes_left) >= 1)) &&
+    run_part "simulation-$round" env MATRIARCH_SIM_FROM=$((seed + round * 100000)) make sim SEEDS=$((size * 200))
+  (($(minutes_left) >= 3)) &&
+    run_part "backups-$round" env MATRIARCH_SOAK=1 MATRIARCH_SEED=$((seed + round)) \
+      MATRIARCH_BACKUP_STEPS=$((size < 5 ? 13 : 39)) go test -count=1 -timeout 1h -v -run TestRandomBackups ./test/e2e
+  (($(minutes_left) >= 1)) && run_part "fuzz-$round" make fuzz FUZZTIME="$((size * 3))s"
 done
 
 if ((${#failed[@]})); then
-  echo "found by ${failed[*]}: each log ends with what repeats it"
+  echo "Failed: ${failed[*]}. The log of a randomized test ends with the command that repeats it."
   exit 1
 fi
-echo "nothing was found"
+echo "All passed."

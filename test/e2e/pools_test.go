@@ -26,7 +26,7 @@ func TestPools(t *testing.T) {
 		bouncer, err = filepath.Abs("../../.cache/pgbouncer/pgbouncer")
 	}
 	if _, missing := os.Stat(bouncer); err != nil || missing != nil {
-		t.Skip("needs PgBouncer: `deploy/deps.sh pools` fetches it")
+		t.Skip("needs PgBouncer: `deploy/deps.sh soak` fetches it")
 	}
 	t.Parallel()
 	c := cluster.New(t)
