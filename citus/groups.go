@@ -131,6 +131,24 @@ func (adm *Admin) Undrain(ctx context.Context, term uint64, want plan.Wanted, g 
 	return metadata.Wrap(err, "undrain group %d of %s", g, want.Database)
 }
 
+// CheckRegistered returns an error unless pg_dist_node has a row for the primary of group g in every database, which
+// Drain and Undrain require. It changes nothing, so any node may call it.
+func (adm *Admin) CheckRegistered(ctx context.Context, wants []plan.Wanted, g fsm.GroupID) error {
+	for _, want := range wants {
+		err := adm.onCoordinator(ctx, 0, want, func(ctx context.Context, s *metadata.Session) error {
+			a, err := metadata.Observe(ctx, s)
+			if _, ok := a.PrimaryRow(g); err == nil && !ok {
+				return fmt.Errorf("group %d is not registered in database %s", g, want.Database)
+			}
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // setShouldHaveShards sets shouldhaveshards in the pg_dist_node rows of group g. It also sets the rows of standbys,
 // because a row can change between the roles primary and secondary.
 func (adm *Admin) setShouldHaveShards(

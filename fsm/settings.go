@@ -100,7 +100,7 @@ func ClusterSettings(s *Settings) SettingTable {
 			"length of a lease; a running lease keeps its own",
 		},
 		{
-			"dead_voter_after", "1m0s", durationValue(&s.DeadVoterAfter, 5*time.Second, day),
+			"dead_voter_after", "1m", durationValue(&s.DeadVoterAfter, 5*time.Second, day),
 			"a voter unreachable for this long is replaced",
 		},
 		{
@@ -145,7 +145,7 @@ func ClusterSettings(s *Settings) SettingTable {
 			"only members on the newest timeline may become primary",
 		},
 		{
-			"member_slots_ttl", "30m0s", durationValue(&s.MemberSlotsTTL, 0, 30*day),
+			"member_slots_ttl", "30m", durationValue(&s.MemberSlotsTTL, 0, 30*day),
 			"a member that is silent for this long loses its replication slot; 0s: never",
 		},
 		{
@@ -161,7 +161,7 @@ func ClusterSettings(s *Settings) SettingTable {
 			"how long PostgreSQL must look unhealthy, or healthy again, to count as such",
 		},
 		{
-			"unhealthy_cooldown", "10m0s", durationValue(&s.UnhealthyCooldown, time.Second, day),
+			"unhealthy_cooldown", "10m", durationValue(&s.UnhealthyCooldown, time.Second, day),
 			"least time between failovers from an unhealthy primary; a node that was unhealthy within it does not " +
 				"take over",
 		},
@@ -190,7 +190,7 @@ func ClusterSettings(s *Settings) SettingTable {
 			"when backups are made every day, in UTC: 01:30",
 		},
 		{
-			"backup_full_every", "168h0m0s", durationValue(&s.Backups.FullEvery, time.Hour, 366*day),
+			"backup_full_every", "7d", durationValue(&s.Backups.FullEvery, time.Hour, 366*day),
 			"a full backup is made once the newest is this old; those between have only what changed",
 		},
 		{
@@ -198,7 +198,7 @@ func ClusterSettings(s *Settings) SettingTable {
 			"full backups that are kept; older ones expire, and with them the WAL from before the oldest",
 		},
 		{
-			"restore_point_every", "1m0s", orOff(&s.Backups.PointEvery, wholeSecondsValue(&s.Backups.PointEvery, day)),
+			"restore_point_every", "1m", orOff(&s.Backups.PointEvery, wholeSecondsValue(&s.Backups.PointEvery, day)),
 			"how often a Citus cluster writes a restore point; it can be restored to these only",
 		},
 		{

@@ -148,24 +148,30 @@ func intValue(field *int, lowest, highest int) settingValue {
 	})
 }
 
+func newDurationValue(field *time.Duration, parse func(string) (time.Duration, error)) settingValue {
+	v := newValue(field, parse)
+	v.Get = func() string { return FormatDuration(*field) }
+	return v
+}
+
 func durationValue(field *time.Duration, shortest, longest time.Duration) settingValue {
-	return newValue(field, func(text string) (time.Duration, error) {
-		d, err := time.ParseDuration(text)
+	return newDurationValue(field, func(text string) (time.Duration, error) {
+		d, err := ParseDuration(text)
 		switch {
 		case err != nil:
 			err = fmt.Errorf("%q is not a duration: write 5s, 500ms or 1m", text)
 		case d < shortest || d > longest:
-			err = fmt.Errorf("%s must be %s to %s", d, shortest, longest)
+			err = fmt.Errorf("%s must be %s to %s", FormatDuration(d), FormatDuration(shortest), FormatDuration(longest))
 		}
 		return d, err
 	})
 }
 
 func wholeSecondsValue(field *time.Duration, longest time.Duration) settingValue {
-	return newValue(field, func(text string) (time.Duration, error) {
-		d, _ := time.ParseDuration(text)
+	return newDurationValue(field, func(text string) (time.Duration, error) {
+		d, _ := ParseDuration(text)
 		isValid := time.Second <= d && d <= longest && d%time.Second == 0
-		return d, mustBe(isValid, text, "whole seconds from 1s to "+longest.String())
+		return d, mustBe(isValid, text, "whole seconds from 1s to "+FormatDuration(longest))
 	})
 }
 
@@ -216,14 +222,14 @@ func restoreTestValue(b *Backups) settingValue {
 	return settingValue{
 		Get: func() string {
 			if b.TestEvery != 0 {
-				return b.TestEvery.String()
+				return FormatDuration(b.TestEvery)
 			}
 			return switchValue(&b.SkipFirstTest, off, once).Get()
 		},
 		set: func(text string) error {
-			d, _ := time.ParseDuration(text)
+			d, _ := ParseDuration(text)
 			if text != off && text != once && (d < time.Hour || d > 366*day) {
-				return mustBe(false, text, "once, off, or a duration from 1h to 8784h")
+				return mustBe(false, text, "once, off, or a duration from 1h to 366d")
 			}
 			b.TestEvery, b.SkipFirstTest = d, text == off
 			return nil

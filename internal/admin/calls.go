@@ -237,6 +237,9 @@ type CitusRequest struct {
 	// DropCopies allows the removal of a group to drop those of its shard placements that have a replica in another
 	// group.
 	DropCopies bool `json:"drop_copies,omitempty"`
+	// DryRunOf makes CitusPlan run the checks of CitusDrain or CitusRemove, instead of planning a rebalance. It holds
+	// the name of that RPC.
+	DryRunOf string `json:"dry_run_of,omitempty"`
 }
 
 // CitusAnswer is the result of an RPC for Citus in one database. Each RPC sets only the fields that apply to it.

@@ -37,13 +37,28 @@ var (
 	colorModes    = []string{"auto", "always", "never"}
 )
 
-// irreversibleCommands names the commands that cannot be undone. They are never suggested as the correction of a
-// mistyped command.
-var irreversibleCommands = slices.Concat(
-	access.IrreversibleCommands, backup.IrreversibleCommands, citus.IrreversibleCommands,
-	host.IrreversibleCommands, operate.IrreversibleCommands,
-	[]string{"down"},
-)
+// ownEffects classifies the commands of this package.
+var ownEffects = cmdutil.Effects{
+	"completion":   cmdutil.ReadOnly,
+	"demo down":    cmdutil.Irreversible,
+	"demo kill":    cmdutil.Disruptive,
+	"demo measure": cmdutil.Changing,
+	"demo start":   cmdutil.Changing,
+	"demo status":  cmdutil.ReadOnly,
+	"demo stop":    cmdutil.Disruptive,
+	"demo up":      cmdutil.Changing,
+	"demo":         cmdutil.Changing,
+	"manpage":      cmdutil.Internal,
+}
+
+// effectOf returns the effect of a command, such as "slots drop". The result is zero for a command that only has
+// subcommands.
+func effectOf(name string) cmdutil.Effect {
+	return cmp.Or(
+		ownEffects[name], access.Effects[name], backup.Effects[name], citus.Effects[name], config.Effects[name],
+		host.Effects[name], inspect.Effects[name], operate.Effects[name],
+	)
+}
 
 // replacementHints maps commands of other tools, such as patronictl, to a hint that names the equivalent matriarch
 // command.
@@ -103,11 +118,9 @@ func newApp(f *cmdutil.Factory) *cli.App {
 			&cli.StringFlag{Name: "color", Usage: "`WHEN` to colour troubles: auto, always or never", Value: "auto"},
 		},
 		Commands: slices.Concat(
-			inCategory("Change",
-				access.Commands(f), backup.Commands(f), citus.Commands(f), config.Commands(f), operate.Commands(f)),
-			inCategory("Look", inspect.Commands(f), []*cli.Command{completionCommand(f), manpageCommand(f)}),
-			inCategory("Make and run nodes", host.Commands(f)),
-			[]*cli.Command{demoCommand(f)},
+			access.Commands(f), backup.Commands(f), citus.Commands(f), config.Commands(f), host.Commands(f),
+			inspect.Commands(f), operate.Commands(f),
+			[]*cli.Command{completionCommand(f), demoCommand(f), manpageCommand(f)},
 		),
 		Before: checkGlobalFlags,
 		Action: func(c *cli.Context) error {
@@ -133,19 +146,10 @@ func newApp(f *cmdutil.Factory) *cli.App {
 	}
 	slices.SortFunc(app.Commands, func(a, b *cli.Command) int { return strings.Compare(a.Name, b.Name) })
 	for _, command := range app.Commands {
-		prepareCommand(f, app, command)
+		prepareCommand(f, app, command.Name, command)
 	}
+	app.CustomAppHelpTemplate = appHelpTemplate(app)
 	return app
-}
-
-// inCategory concatenates lists of commands, and puts each command under the given heading of the help. A command that
-// already has a category keeps it.
-func inCategory(heading string, families ...[]*cli.Command) []*cli.Command {
-	commands := slices.Concat(families...)
-	for _, command := range commands {
-		command.Category = cmp.Or(command.Category, heading)
-	}
-	return commands
 }
 
 func checkGlobalFlags(c *cli.Context) error {
@@ -158,9 +162,11 @@ func checkGlobalFlags(c *cli.Context) error {
 	return nil
 }
 
-// prepareCommand installs the common hooks on a command and its subcommands. Before the command's action runs, the
-// hooks store the common flags in f, and check the required flags and the number of arguments.
-func prepareCommand(f *cmdutil.Factory, app *cli.App, command *cli.Command) {
+// prepareCommand adds the common flags and hooks to a command and its subcommands. The argument fullName includes the
+// parent commands, as in "slots drop". Before the command's action runs, the hooks store the common flags in f, and
+// check the required flags and the number of arguments.
+func prepareCommand(f *cmdutil.Factory, app *cli.App, fullName string, command *cli.Command) {
+	effectOf(fullName).Apply(command)
 	command.OnUsageError, command.HideHelpCommand = app.OnUsageError, true
 	var required []string
 	for _, flag := range command.Flags {
@@ -194,7 +200,7 @@ func prepareCommand(f *cmdutil.Factory, app *cli.App, command *cli.Command) {
 		command.Action = requireSubcommand
 	}
 	for _, sub := range command.Subcommands {
-		prepareCommand(f, app, sub)
+		prepareCommand(f, app, fullName+" "+sub.Name, sub)
 	}
 }
 
@@ -241,11 +247,12 @@ func requireSubcommand(c *cli.Context) error {
 // command, unless that command is irreversible.
 func unknownCommandError(c *cli.Context) error {
 	name, known := c.Args().First(), c.Command.Subcommands
-	if hint, ok := replacementHints[strings.TrimPrefix(c.Command.HelpName+" "+name, "matriarch ")]; ok {
+	parent := strings.TrimPrefix(c.Command.HelpName+" ", "matriarch ")
+	if hint, ok := replacementHints[parent+name]; ok {
 		return cmdutil.Usagef("unknown command %q (%s)", name, hint)
 	}
 	for _, other := range known {
-		if !other.Hidden && !slices.Contains(irreversibleCommands, other.Name) &&
+		if !other.Hidden && effectOf(parent+other.Name) != cmdutil.Irreversible &&
 			strings.HasPrefix(other.Name, name[:1]) &&
 			strings.Contains(cli.SuggestCommand(known, name), strconv.Quote(other.Name)) {
 			return cmdutil.Usagef("unknown command %q (did you mean %s?)", name, other.Name)

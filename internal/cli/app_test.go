@@ -49,6 +49,7 @@ func TestGolden(t *testing.T) {
 		"explain-group-js":  {clitest.NewFake(), "explain --group 1 --output json", 0},
 		"history":           {clitest.NewFake(), "history", 0},
 		"token-list":        {clitest.NewFake(), "token list", 0},
+		"help":              {clitest.NewFake(), "--help", 0},
 		"config-set-help":   {clitest.NewFake(), "config set --help", 0},
 		"token-create-help": {clitest.NewFake(), "token create --help", 0},
 		"transfer":          {clitest.NewFake(), "transfer-leader", 0},
@@ -90,7 +91,7 @@ func TestUsageErrors(t *testing.T) {
 		"failover --group 1 --trust":    "--trust needs --candidate",
 		"explain coord-1 --group 0":     "not both",
 		"config set":                    "KEY=VALUE is missing",
-		"config set ttl=1s":             "ttl: 1s must be 4s to 1m0s",
+		"config set ttl=1s":             "ttl: 1s must be 4s to 1m",
 		"config set nope=1":             `unknown setting "nope"`,
 		"join":                          "--token is missing",
 		"sentinel":                      "--socket is missing",
@@ -191,32 +192,22 @@ func TestEveryCommandHasAnExample(t *testing.T) {
 	check("matriarch", newApp(&cmdutil.Factory{}).Commands)
 }
 
-// A mistyped command, or another tool's, never leads to the suggestion of an irreversible command. Every command that
-// asks for confirmation is irreversible unless this test names it.
-func TestNothingLastingIsSuggested(t *testing.T) {
-	reversible := []string{"restart", "switchover", "try", "set", "edit", "apply", "rollback"}
-	var check func(path []string, among []*cli.Command)
-	check = func(path []string, among []*cli.Command) {
-		for _, c := range among {
-			asks := slices.ContainsFunc(c.Flags, func(f cli.Flag) bool {
-				return f.Names()[0] == "yes" || f.Names()[0] == "confirm"
-			})
-			if asks && !slices.Contains(irreversibleCommands, c.Name) && !slices.Contains(reversible, c.Name) {
-				t.Errorf("%s asks before it acts: is it irreversible?", c.Name)
+// A mistyped command, or another tool's, never leads to the suggestion of an irreversible command.
+func TestIrreversibleCommandsAreNotSuggested(t *testing.T) {
+	var irreversibleCommands []string
+	for name, c := range allCommands() {
+		if effectOf(name) != cmdutil.Irreversible {
+			continue
+		}
+		irreversibleCommands = append(irreversibleCommands, c.Name)
+		for i := 1; i < len(c.Name); i++ {
+			typo := strings.TrimSuffix(name, c.Name) + c.Name[:i] + c.Name[i+1:]
+			got := clitest.Invoke(t, clitest.NewFake(), "", strings.Fields(typo)...)
+			if strings.Contains(got.Err, "did you mean "+c.Name+"?") {
+				t.Errorf("%s: %s", typo, got.Err)
 			}
-			if slices.Contains(irreversibleCommands, c.Name) {
-				for i := 1; i < len(c.Name); i++ {
-					typo := c.Name[:i] + c.Name[i+1:]
-					if got := clitest.Invoke(t, clitest.NewFake(), "",
-						append(slices.Clone(path), typo)...); strings.Contains(got.Err, "did you mean "+c.Name+"?") {
-						t.Errorf("%v %s: %s", path, typo, got.Err)
-					}
-				}
-			}
-			check(append(slices.Clone(path), c.Name), c.Subcommands)
 		}
 	}
-	check(nil, newApp(&cmdutil.Factory{}).Commands)
 	for _, other := range []string{
 		"resume", "reload", "pause", "remover", "reint", "restor", "rebuild", "rejoin",
 		"recreate", "edit-config",

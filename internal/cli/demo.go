@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 
 	"github.com/urfave/cli/v2"
@@ -21,7 +22,7 @@ import (
 
 func demoCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "demo", Usage: "seven nodes on this machine: start, kill, count what survived", Category: "Demo",
+		Name: "demo", Usage: "seven nodes on this machine: start, kill, count what survived",
 		Description: "Without a command: the whole show. It starts a cluster on loopback addresses, writes to it, " +
 			"kills the postmaster of a worker's primary and then\n" +
 			"a whole coordinator node, counts, and leaves nothing behind. " +
@@ -56,6 +57,13 @@ func demoClusterCommands(f *cmdutil.Factory) []*cli.Command {
 				"Example:\n   matriarch demo down",
 			Flags: demoFlags(cmdutil.BoolFlag("keep", "stop cleanly and keep the files, for 'up --keep'")),
 			Action: withDemo(f, func(c *cli.Context, d *demo.Demo) error {
+				if f.DryRun {
+					effect := "All nodes of the demo are killed, and its directory is deleted."
+					if c.Bool("keep") {
+						effect = "All nodes of the demo are stopped cleanly, and their files stay."
+					}
+					return dryRunDemo(c, f, d, effect)
+				}
 				return d.Down(c.Context, c.Bool("keep"))
 			}),
 		},
@@ -91,6 +99,9 @@ func demoNodeCommands(f *cmdutil.Factory) []*cli.Command {
 			Name: "stop", Usage: "stop a node cleanly", ArgsUsage: "NODE", Flags: demoFlags(),
 			Description: "Stops PostgreSQL, then agent and sentinel.\nExample:\n   matriarch demo stop work1-1",
 			Action: withDemo(f, func(c *cli.Context, d *demo.Demo) error {
+				if f.DryRun {
+					return dryRunDemo(c, f, d, "Node "+c.Args().First()+" is stopped cleanly.")
+				}
 				return d.Stop(c.Context, c.Args().First())
 			}),
 		},
@@ -101,6 +112,10 @@ func demoNodeCommands(f *cmdutil.Factory) []*cli.Command {
 				"Example:\n   matriarch demo kill work1-1\n   matriarch demo kill work1-1 --only postmaster",
 			Flags: demoFlags(cmdutil.StringFlag("only", "kill one process: `agent`, sentinel or postmaster")),
 			Action: withDemo(f, func(c *cli.Context, d *demo.Demo) error {
+				if f.DryRun {
+					victim := cmp.Or(c.String("only"), "agent, sentinel and PostgreSQL")
+					return dryRunDemo(c, f, d, "SIGKILL is sent to the "+victim+" of node "+c.Args().First()+".")
+				}
 				return d.Kill(c.Args().First(), c.String("only"))
 			}),
 		},
@@ -126,6 +141,20 @@ func withDemo(f *cmdutil.Factory, action func(*cli.Context, *demo.Demo) error) c
 			PrintCluster: func(w io.Writer, cluster view.Cluster) { render.List(tty.Of(w).Colored(f.Color), cluster) },
 		}))
 	}
+}
+
+// dryRunDemo checks that the demo exists, and that it has the node that the command names, if any. It then prints
+// effect.
+func dryRunDemo(c *cli.Context, f *cmdutil.Factory, d *demo.Demo, effect string) error {
+	nodes, err := d.Status(c.Context)
+	if err != nil {
+		return err
+	}
+	name := c.Args().First()
+	if name != "" && !slices.ContainsFunc(nodes, func(n demo.NodeStatus) bool { return n.Name == name }) {
+		return fmt.Errorf("the demo has no node %q: see 'matriarch demo status'", name)
+	}
+	return f.StopIfDryRun(c.Context, effect)
 }
 
 func startDemo(ctx context.Context, f *cmdutil.Factory, d *demo.Demo, keep bool) error {

@@ -20,7 +20,7 @@ The exit status is 0 on success, 1 after a refusal or failure, and 2 for a wrong
 // it.
 func manpageCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "manpage", Usage: "print the man page", Hidden: true,
+		Name: "manpage", Usage: "print the man page",
 		Description: "Example:\n   matriarch manpage > matriarch.8",
 		Action: func(c *cli.Context) error {
 			c.App.Description = manDescription

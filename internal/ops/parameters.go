@@ -204,6 +204,7 @@ type TrialOptions struct {
 	Values    map[string]*string // A nil value removes the parameter from a running trial.
 	For       time.Duration
 	Timeout   time.Duration // for the restart
+	DryRun    bool
 	OnChange  func(*ParameterReport)
 	OnRestart func(StandbyRestart)
 }
@@ -232,6 +233,9 @@ func (r *Runner) BeginTrial(ctx context.Context, st view.Status, n fsm.Node, o T
 	case err != nil:
 	case len(report.Unvalidated) > 0:
 		err = fmt.Errorf("%s does not answer: nothing was changed", n.Name)
+	case o.DryRun:
+		o.OnChange(report)
+		return nil
 	case report.NeedsRestart():
 		err = r.Confirmf("PostgreSQL restarts on %s now, and when the trial is over.", n.Name)
 	}

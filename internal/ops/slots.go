@@ -47,19 +47,34 @@ type SlotResetOptions struct {
 // consumer may have skipped changes, still exists. ResetSlot therefore has it dropped first, and waits for the new
 // slot. The reset of an unsafe slot fails unless the primary reports that no consumer is using the slot.
 func ResetSlot(ctx context.Context, r *Runner, s *fsm.State, o SlotResetOptions) error {
+	command, err := PlanSlotReset(ctx, r, s, o)
+	if err == nil {
+		err = r.Submit(ctx, command)
+	}
+	g, slot := o.Group, o.Slot
+	reset, isReset := command.(fsm.SlotPut)
+	if err != nil || !isReset || !slot.IsUnsafe() {
+		return err
+	}
+	unfinished := fmt.Sprintf("slot %s of group %d is not created again yet", slot.Name, g)
+	return r.awaitSlot(ctx, reset, o.Timeout, unfinished)
+}
+
+// PlanSlotReset runs the checks of ResetSlot, and returns the command that ResetSlot would submit.
+func PlanSlotReset(ctx context.Context, r *Runner, s *fsm.State, o SlotResetOptions) (fsm.Command, error) {
 	g, slot := o.Group, o.Slot
 	reset := fsm.SlotPut{Group: g, Slot: slot, Reset: true}
 	switch {
 	case o.Keep && !slot.IsUnsafe():
-		return fmt.Errorf("slot %s of group %d is not reported as unsafe: nothing was changed", slot.Name, g)
+		return nil, fmt.Errorf("slot %s of group %d is not reported as unsafe: nothing was changed", slot.Name, g)
 	case o.Keep:
-		return r.Submit(ctx, fsm.SlotClearUnsafe{Group: g, Name: slot.Name, Epoch: slot.Unsafe.Epoch})
+		return fsm.SlotClearUnsafe{Group: g, Name: slot.Name, Epoch: slot.Unsafe.Epoch}, nil
 	case !slot.IsUnsafe():
-		return r.Submit(ctx, reset)
+		return reset, nil
 	}
 	primary, ok := s.Primary(g)
 	if !ok {
-		return fmt.Errorf("group %d has no primary: nothing was changed; see 'matriarch status'", g)
+		return nil, fmt.Errorf("group %d has no primary: nothing was changed; see 'matriarch status'", g)
 	}
 	var isInUse bool
 	err := r.awaitNode(ctx, primary, slotReleaseTimeout, func(self *view.Self) (bool, error) {
@@ -70,16 +85,12 @@ func ResetSlot(ctx context.Context, r *Runner, s *fsm.State, o SlotResetOptions)
 	})
 	switch {
 	case isInUse:
-		return fmt.Errorf("slot %s is in use on %s: nothing was changed; stop its consumer first",
+		return nil, fmt.Errorf("slot %s is in use on %s: nothing was changed; stop its consumer first",
 			slot.Name, primary.Name)
 	case err != nil:
-		return fmt.Errorf("%s does not answer: nothing was changed", primary.Name)
+		return nil, fmt.Errorf("%s does not answer: nothing was changed", primary.Name)
 	}
-	if err := r.Submit(ctx, reset); err != nil {
-		return err
-	}
-	unfinished := fmt.Sprintf("slot %s of group %d is not created again yet", slot.Name, g)
-	return r.awaitSlot(ctx, reset, o.Timeout, unfinished)
+	return reset, nil
 }
 
 // awaitSlot waits until the primary has created the replication slot of a submitted SlotPut command. After a timeout it

@@ -30,13 +30,12 @@ func caCommand(f *cmdutil.Factory) *cli.Command {
 				"that rotation, and then makes another.\n" +
 				"Example:\n   matriarch ca rotate --dry-run\n   matriarch ca rotate --keep-users",
 			Flags: []cli.Flag{
-				cmdutil.BoolFlag("dry-run", "only list what grants access or runs code"),
+				cmdutil.BoolFlag("dry-run", "list everything that grants access or runs code, and change nothing"),
 				cmdutil.BoolFlag("keep-users", "remove no user, for a routine rotation"),
 				cmdutil.BoolFlag("force", "continue although a node is down; that node must join again"),
 				cmdutil.BoolFlag("abandon",
 					"abandon an unfinished rotation, if no node uses certificates "+
 						"of the new CA yet; no other operator may be running it"),
-				cmdutil.YesFlag(),
 			},
 			Action: f.Action(runCARotate),
 		}},
@@ -46,9 +45,6 @@ func caCommand(f *cmdutil.Factory) *cli.Command {
 func runCARotate(c *cli.Context, f *cmdutil.Factory) error {
 	if c.Bool("force") && c.Bool("abandon") {
 		return cmdutil.Usagef("--abandon needs all nodes: not with --force")
-	}
-	if c.Bool("dry-run") && c.Bool("abandon") {
-		return cmdutil.Usagef("--abandon has no dry run")
 	}
 	r, closeClient := f.NewRunner(nil), func() {}
 	defer func() { closeClient() }()
@@ -79,13 +75,8 @@ func runCARotate(c *cli.Context, f *cmdutil.Factory) error {
 	if err := o.Reconnect(); err != nil {
 		return err
 	}
-	if c.Bool("dry-run") {
-		s, err := credentials.ReadNewestState(c.Context, r.Client)
-		if err != nil {
-			return f.PrefixError(err)
-		}
-		items := ops.ListAccess(s)
-		return f.Print(items, func(w tty.Stream) { printAccess(w, items) })
+	if f.DryRun && !c.Bool("abandon") {
+		return f.PrefixError(dryRunRotation(c.Context, f, r, o))
 	}
 	rotation, err := credentials.PlanCARotation(c.Context, r, o)
 	switch {
@@ -96,6 +87,38 @@ func runCARotate(c *cli.Context, f *cmdutil.Factory) error {
 		err = rotateCA(c.Context, f, r, rotation)
 	}
 	return f.PrefixError(err)
+}
+
+// dryRunRotation lists everything that grants access, and then runs the checks of the rotation. An operator needs the
+// list after a theft even while a node is down, so a failed check is only a warning.
+func dryRunRotation(ctx context.Context, f *cmdutil.Factory, r *ops.Runner, o credentials.CARotationOptions) error {
+	s, err := credentials.ReadNewestState(ctx, r.Client)
+	if err != nil {
+		return err
+	}
+	items := ops.ListAccess(s)
+	if err := f.Print(items, func(w tty.Stream) { printAccess(w, items) }); err != nil {
+		return err
+	}
+	rotation, err := credentials.PlanCARotation(ctx, r, o)
+	if err == nil {
+		_, _, err = rotation.FindUnfinished()
+	}
+	if err != nil {
+		r.Notifyf("Dry run: nothing was changed. Warning: the rotation would be refused: %v", err)
+	} else {
+		r.Notifyf("Dry run: nothing was changed. Without --dry-run:\n%s", describeRotation(rotation))
+	}
+	return nil
+}
+
+func describeRotation(rotation *credentials.CARotation) string {
+	s := rotation.State
+	text := fmt.Sprintf("The CA of cluster %s is replaced on all nodes, and all tokens are revoked.", s.Cluster.ID)
+	if users := len(slices.DeleteFunc(slices.Collect(maps.Values(s.Users)), rotation.KeepsUser)); users > 0 {
+		text += fmt.Sprintf(" Users are removed (%d); in a routine rotation, --keep-users keeps them.", users)
+	}
+	return text
 }
 
 // rotateCA lists everything that grants access to the cluster, and describes the CA rotation. After the operator's
@@ -115,11 +138,7 @@ func rotateCA(ctx context.Context, f *cmdutil.Factory, r *ops.Runner, rotation *
 		r.Notify("An unfinished rotation to the CA " + unfinished + " was found. It is finished first, and that CA " +
 			"is then replaced too. If no operator began it, an attacker did: see docs/security.md#when-a-secret-leaks.")
 	}
-	question := fmt.Sprintf("The CA of cluster %s is replaced on %d nodes, and all tokens are revoked.",
-		s.Cluster.ID, len(s.Nodes))
-	if users := len(slices.DeleteFunc(slices.Collect(maps.Values(s.Users)), rotation.KeepsUser)); users > 0 {
-		question += fmt.Sprintf(" Users are removed (%d); in a routine rotation, --keep-users keeps them.", users)
-	}
+	question := describeRotation(rotation)
 	if err := r.Confirm(question + " The other items stay: stop here if you do not recognize one."); err != nil {
 		return err
 	}

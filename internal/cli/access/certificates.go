@@ -42,7 +42,7 @@ var certificateHeader = []string{"Node", "Certificate", "CA", "Valid until", "Re
 // showCertificates implements "certificates show" and "certificates renew". It fails if a node does not answer, or if a
 // node has rejected the certificate files that the operator supplied.
 func showCertificates(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
-	request := admin.CertificatesRequest{Renew: f.Command == "renew"}
+	request := admin.CertificatesRequest{Renew: c.Command.Name == "renew"}
 	answers, unanswered := credentials.FetchCertificates(c.Context, f.Client, st.State, request)
 	reports := []certificates.Report{}
 	var rows [][]string

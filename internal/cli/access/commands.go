@@ -7,9 +7,24 @@ import (
 	"matriarch/internal/cli/cmdutil"
 )
 
-// IrreversibleCommands names this package's commands and subcommands that cannot be undone. They are never suggested as
-// the correction of a mistyped command.
-var IrreversibleCommands = []string{"remove", "revoke", "rotate"}
+// Effects classifies the commands of this package.
+var Effects = cmdutil.Effects{
+	"ca rotate":          cmdutil.Irreversible,
+	"certificates renew": cmdutil.Changing,
+	"certificates show":  cmdutil.ReadOnly,
+	"context list":       cmdutil.ReadOnly,
+	"context remove":     cmdutil.Irreversible,
+	"context use":        cmdutil.Changing,
+	"login":              cmdutil.Changing,
+	"password rotate":    cmdutil.Irreversible,
+	"token create":       cmdutil.Changing,
+	"token list":         cmdutil.ReadOnly,
+	"token revoke":       cmdutil.Irreversible,
+	"user add":           cmdutil.Changing,
+	"user list":          cmdutil.ReadOnly,
+	"user remove":        cmdutil.Irreversible,
+	"user set-role":      cmdutil.Changing,
+}
 
 // Commands returns the top-level commands that manage join tokens, users, login contexts, certificates and passwords.
 func Commands(f *cmdutil.Factory) []*cli.Command {

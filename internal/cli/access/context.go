@@ -16,7 +16,6 @@ import (
 func loginCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "login", Usage: "work on a cluster from this machine, which is not a node", ArgsUsage: "[ADDRESS]",
-		Category: "Look",
 		Description: "Makes a key, which never leaves this machine, and a context that other commands use from then " +
 			"on, unless another is in use. The token is from 'matriarch user add' and good once.\n" +
 			"With --context the context gets that name; without: default.\n" +
@@ -81,7 +80,7 @@ func useIfNoneInUse(name string) (text string, err error) {
 
 func contextCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "context", Usage: "choose among the clusters that this account has logged in to", Category: "Look",
+		Name: "context", Usage: "choose among the clusters that this account has logged in to",
 		Description: "A context is a cluster and this account's key to it. " +
 			"'matriarch --context NAME' uses one for one command. On a node, without --context, " +
 			"commands are about that node's cluster.\nExample:\n   matriarch context use prod",
@@ -156,6 +155,13 @@ func useContext(c *cli.Context, f *cmdutil.Factory) error {
 
 func removeContext(c *cli.Context, f *cmdutil.Factory) error {
 	name := c.Args().First()
+	if f.DryRun {
+		file, err := cmdutil.FindContextFile(name)
+		if err != nil {
+			return err
+		}
+		return f.StopIfDryRun(c.Context, "File "+file+" is deleted, with the private key that it contains.")
+	}
 	if err := cmdutil.RemoveContext(name); err != nil {
 		return err
 	}

@@ -17,7 +17,6 @@ func passwordCommand(f *cmdutil.Factory) *cli.Command {
 				"password would fail in between.\nAfter an interruption, run it again: it finishes that rotation, " +
 				"and then makes another.\n" +
 				"Example:\n   matriarch password rotate",
-			Flags:  []cli.Flag{cmdutil.YesFlag()},
 			Action: f.Action(rotatePasswords),
 		}},
 	}

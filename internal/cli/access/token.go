@@ -44,6 +44,10 @@ func tokenCommand(f *cmdutil.Factory) *cli.Command {
 				Description: "Hosts that have joined by it stay.\nExample:\n   matriarch token revoke a1b2c3d4",
 				Action: func(c *cli.Context) error {
 					id := c.Args().First()
+					effect := "Join token " + id + " is revoked. Nodes that have joined with it are not affected."
+					if err := f.StopIfDryRun(c.Context, effect, fsm.TokenDrop{ID: id}); err != nil {
+						return f.PrefixError(err)
+					}
 					return f.Apply(c.Context, fsm.TokenDrop{ID: id}, "token %s is revoked", id)
 				},
 			},

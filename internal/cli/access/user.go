@@ -58,7 +58,6 @@ func userCommand(f *cmdutil.Factory) *cli.Command {
 				Description: "At once, and what the user has under way is given up where that is possible. " +
 					"An admin may have kept the CA's key: see 'matriarch ca rotate'.\nExample:\n" +
 					"   matriarch user remove anna",
-				Flags:  []cli.Flag{cmdutil.YesFlag()},
 				Action: f.Action(removeUser),
 			},
 		},
@@ -164,7 +163,7 @@ func listUsers(_ *cli.Context, f *cmdutil.Factory, st view.Status) error {
 func setUserRole(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	put, err := credentials.PlanRoleChange(f.Ops, st.State, c.Args().First(), fsm.Role(c.Args().Get(1)))
 	if err != nil {
-		return fmt.Errorf("set-role: %w", err)
+		return f.PrefixError(err)
 	}
 	return f.Apply(c.Context, put, "user %s is %s", put.User.Name, put.User.Role)
 }
@@ -174,8 +173,9 @@ func removeUser(c *cli.Context, f *cmdutil.Factory) error {
 	if err := f.Connect(); err != nil { // Connect first, so that the prompt can name the login context.
 		return err
 	}
-	if err := f.Confirm("yes", fmt.Sprintf("User %s loses the access at once.", name)); err != nil {
-		return err
+	drop := fsm.UserDrop{Name: name, By: cmdutil.Operator()}
+	if err := f.ConfirmSubmit(c.Context, fmt.Sprintf("User %s loses access immediately.", name), drop); err != nil {
+		return f.PrefixError(err)
 	}
-	return f.Apply(c.Context, fsm.UserDrop{Name: name, By: cmdutil.Operator()}, "user %s has no access any more", name)
+	return f.Apply(c.Context, drop, "user %s has no access any more", name)
 }

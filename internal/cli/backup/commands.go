@@ -7,9 +7,15 @@ import (
 	"matriarch/internal/cli/cmdutil"
 )
 
-// IrreversibleCommands names this package's commands and subcommands that cannot be undone. They are never suggested as
-// the correction of a mistyped command.
-var IrreversibleCommands = []string{"restore"}
+// Effects classifies the commands of this package.
+var Effects = cmdutil.Effects{
+	"backup create": cmdutil.Changing,
+	"backup list":   cmdutil.ReadOnly,
+	"backup point":  cmdutil.Changing,
+	"backup test":   cmdutil.Changing,
+	"backup verify": cmdutil.ReadOnly,
+	"restore":       cmdutil.Irreversible,
+}
 
 // Commands returns the top-level commands "backup" and "restore".
 func Commands(f *cmdutil.Factory) []*cli.Command {

@@ -31,12 +31,10 @@ func restoreCommand(f *cmdutil.Factory) *cli.Command {
 				"`TARGET`: a time (2026-12-21 02:10:30 in this terminal's time zone, "+
 					"or 2026-12-21T02:10:30+01:00), the name of a restore point, or latest"),
 			cmdutil.BoolFlag("abort", "cancel a running restore and keep the current data"),
-			cmdutil.BoolFlag("dry-run", "only say what would happen"),
-			cmdutil.YesFlag(),
 		},
 		Before: func(c *cli.Context) error {
-			if c.Bool("abort") && (c.IsSet("to") || c.Bool("dry-run")) {
-				return cmdutil.Usagef("--abort takes neither --to nor --dry-run")
+			if c.Bool("abort") && c.IsSet("to") {
+				return cmdutil.Usagef("--abort and --to cannot be used together")
 			}
 			return nil
 		},
@@ -87,6 +85,12 @@ func abortRestore(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	groups := st.State.GroupIDs()
 	if g := cmdutil.Group(c); g != nil {
 		groups = []fsm.GroupID{*g}
+	}
+	for _, g := range groups {
+		if running := st.State.Groups[g].Restore; running != nil && f.DryRun {
+			abort := fsm.RestoreMove{Group: g, ID: running.ID, Failed: fsm.ReasonRestoreAborted.With(f.Ops.By)}
+			return f.StopIfDryRun(c.Context, "The running restore is aborted.", abort)
+		}
 	}
 	id, err := f.Ops.AbortRestore(c.Context, st.State, groups)
 	if err != nil {

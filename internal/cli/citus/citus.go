@@ -41,9 +41,7 @@ func citusCommand(f *cmdutil.Factory) *cli.Command {
 					cmdutil.StringFlag("strategy",
 						"`NAME` in pg_dist_rebalance_strategy: by_disk_size, by_shard_count; without: "+
 							"the database's default"),
-					&cli.BoolFlag{
-						Name: "plan", Aliases: []string{"dry-run"}, Usage: "say what would move, and change nothing",
-					},
+					cmdutil.BoolFlag("plan", "show which shards would move, and change nothing; same as --dry-run"),
 					cmdutil.BoolFlag("stop", "cancel the running job; moved shards stay where they are"),
 				),
 				Action: f.Action(rebalance),
@@ -62,7 +60,7 @@ func citusCommand(f *cmdutil.Factory) *cli.Command {
 					"Its nodes go on until 'matriarch remove' takes them out, the last one included; " +
 					"data directories stay.\n" +
 					"Example:\n   matriarch citus remove-group 2",
-				Flags: []cli.Flag{cmdutil.YesFlag(), cmdutil.BoolFlag("drop-copies",
+				Flags: []cli.Flag{cmdutil.BoolFlag("drop-copies",
 					"give up the group's copies of shards that other groups have, too")},
 				Action: withGroupArgument(f, removeGroup),
 			},
@@ -141,7 +139,7 @@ func withGroupArgument(f *cmdutil.Factory, run func(*cli.Context, *cmdutil.Facto
 func prefixError(f *cmdutil.Factory, err error) error {
 	switch err.(type) { //nolint:errorlint // The procedures return these errors unwrapped.
 	case citusops.DatabaseErrors, *ops.UnfinishedError:
-		return fmt.Errorf("%s: %w", f.Command, err)
+		return f.AddCommandName(err)
 	}
 	return f.PrefixError(err)
 }
@@ -158,6 +156,11 @@ func removeGroup(c *cli.Context, f *cmdutil.Factory, g fsm.GroupID) error {
 		"Its data directories stay as they are.", g)
 	if opts.DropCopies {
 		question += " Each replicated shard that it holds will have one copy fewer."
+	}
+	if f.DryRun {
+		if err := plan.Check(c.Context); err != nil {
+			return prefixError(f, err)
+		}
 	}
 	if err := f.Confirm("yes", question); err != nil {
 		return err
@@ -177,7 +180,7 @@ func addGroup(c *cli.Context, f *cmdutil.Factory, id fsm.GroupID) error {
 	opts := citusops.ReturnOptions{Group: id, Timeout: c.Duration("wait")}
 	plan, err := citusops.PlanReturnGroup(f.Ops, st, opts)
 	if err != nil {
-		return fmt.Errorf("add-group: %w", err)
+		return f.AddCommandName(err)
 	}
 	f.Warn(plan.MissingSlots...)
 	if err := plan.Run(c.Context); err != nil {

@@ -7,9 +7,14 @@ import (
 	"matriarch/internal/cli/cmdutil"
 )
 
-// IrreversibleCommands names this package's commands and subcommands that cannot be undone. They are never suggested as
-// the correction of a mistyped command.
-var IrreversibleCommands = []string{"remove-group"}
+// Effects classifies the commands of this package.
+var Effects = cmdutil.Effects{
+	"citus add-group":    cmdutil.Changing,
+	"citus drain":        cmdutil.Disruptive,
+	"citus rebalance":    cmdutil.Disruptive,
+	"citus remove-group": cmdutil.Irreversible,
+	"citus status":       cmdutil.ReadOnly,
+}
 
 // Commands returns the top-level command "citus".
 func Commands(f *cmdutil.Factory) []*cli.Command {

@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
+	"slices"
 	"strings"
 	"time"
 
@@ -36,6 +38,9 @@ func rebalance(c *cli.Context, f *cmdutil.Factory) error {
 		return err
 	}
 	if c.Bool("stop") {
+		if f.DryRun {
+			return dryRunStop(c.Context, f, opts)
+		}
 		if err := citusops.StopRebalance(c.Context, f.Ops, opts.MoveOptions); err != nil {
 			return prefixError(f, err)
 		}
@@ -43,19 +48,31 @@ func rebalance(c *cli.Context, f *cmdutil.Factory) error {
 	}
 	plan, err := citusops.PlanRebalance(c.Context, f.Ops, opts.MoveOptions)
 	if err != nil {
-		return fmt.Errorf("rebalance: %w", err)
+		return f.AddCommandName(err)
 	}
 	if plan.Active != nil {
 		return watchMoves(c.Context, f, opts, plan.Active)
 	}
 	f.Warn(plan.MissingSlots...)
-	if c.Bool("plan") {
+	if c.Bool("plan") || f.DryRun {
 		return f.Print(plan.Moves, func(w tty.Stream) { renderPlan(w, plan.Moves) })
 	}
 	if f.IsTable() {
 		renderPlan(tty.Of(f.Out), plan.Moves)
 	}
 	return startMoves(c.Context, f, plan, opts, "shards are balanced")
+}
+
+func dryRunStop(ctx context.Context, f *cmdutil.Factory, opts moveOptions) error {
+	jobs, err := citusops.FetchActiveJobs(ctx, f.Ops, opts.MoveOptions)
+	if err != nil {
+		return prefixError(f, err)
+	}
+	var lines []string
+	for _, database := range slices.Sorted(maps.Keys(jobs)) {
+		lines = append(lines, fmt.Sprintf("Job %d in database %s is cancelled.", jobs[database], database))
+	}
+	return f.StopIfDryRun(ctx, cmp.Or(strings.Join(lines, "\n"), "Nothing happens, because no shards are moving."))
 }
 
 func drainGroup(c *cli.Context, f *cmdutil.Factory, group fsm.GroupID) error {
@@ -67,7 +84,15 @@ func drainGroup(c *cli.Context, f *cmdutil.Factory, group fsm.GroupID) error {
 	if err != nil {
 		return err
 	}
+	if f.DryRun {
+		if err := citusops.CheckDrain(c.Context, f.Ops, group, opts.MoveOptions); err != nil {
+			return prefixError(f, err)
+		}
+	}
 	if c.Bool("undo") {
+		if err := f.StopIfDryRun(c.Context, fmt.Sprintf("Group %d accepts new shards again.", group)); err != nil {
+			return err
+		}
 		if err := citusops.Undrain(c.Context, f.Ops, group, opts.MoveOptions); err != nil {
 			return prefixError(f, err)
 		}
@@ -76,6 +101,10 @@ func drainGroup(c *cli.Context, f *cmdutil.Factory, group fsm.GroupID) error {
 	plan := citusops.PlanDrain(c.Context, f.Ops, st.State, group, opts.MoveOptions)
 	warnOfUnreadSlots(f, plan.UnreadSlots)
 	f.Warn(plan.MissingSlots...)
+	effect := fmt.Sprintf("Group %d accepts no new shards, and its shards move to other groups.", group)
+	if err := f.StopIfDryRun(c.Context, effect); err != nil {
+		return err
+	}
 	return startMoves(c.Context, f, plan, opts, fmt.Sprintf("group %d has no shards", group))
 }
 

@@ -63,7 +63,6 @@ func (f *Factory) RunProcedure(ctx context.Context, run func(view.Status) error)
 // PrefixError prefixes an error from package ops with the command's name, and converts an ops.OptionError into a usage
 // error. It does not change nil, a usage error, a declined confirmation or an ops.AbortedError.
 func (f *Factory) PrefixError(err error) error {
-	name := strings.TrimPrefix(f.CommandPath, "matriarch ")
 	switch {
 	case err == nil, ops.IsError[usageError](err), ops.IsError[unconfirmedError](err),
 		ops.IsError[*ops.AbortedError](err):
@@ -71,7 +70,19 @@ func (f *Factory) PrefixError(err error) error {
 	case ops.IsError[ops.OptionError](err):
 		return usageError{err}
 	case ops.IsError[*ops.RefusedError](err):
-		return fmt.Errorf("%s refused: %w", name, err)
+		return fmt.Errorf("%s refused: %w", f.Command, err)
 	}
-	return fmt.Errorf("%s: %w", name, err)
+	return f.AddCommandName(err)
+}
+
+// AddCommandName prefixes an error with the command's name. It omits the prefix if the error already begins with the
+// command's verb, as "could not drain group 2" does for "citus drain".
+func (f *Factory) AddCommandName(err error) error {
+	verb, _, _ := strings.Cut(f.Command[strings.LastIndex(f.Command, " ")+1:], "-")
+	for _, start := range []string{f.Command + ":", verb + " ", "could not " + verb + " ", "cannot " + verb + " "} {
+		if strings.HasPrefix(err.Error(), start) {
+			return err
+		}
+	}
+	return fmt.Errorf("%s: %w", f.Command, err)
 }

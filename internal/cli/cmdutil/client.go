@@ -166,7 +166,7 @@ func (w accessWatcher) checkAccess(err error) error {
 const SlowSubmitAfter = 2 * time.Second
 
 // slowSubmitNotifier is a Client that prints a notice if no Raft leader has answered a submitted command after a few
-// seconds.
+// seconds. In a dry run it submits nothing.
 type slowSubmitNotifier struct {
 	Client
 
@@ -174,6 +174,9 @@ type slowSubmitNotifier struct {
 }
 
 func (w slowSubmitNotifier) Submit(ctx context.Context, cmd fsm.Command) (res fsm.Result, err error) {
+	if w.f.DryRun {
+		return res, errSubmitInDryRun
+	}
 	answered := make(chan struct{})
 	go func() {
 		defer close(answered)

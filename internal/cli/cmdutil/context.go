@@ -95,16 +95,23 @@ func ReadContext(name string) (*UserContext, error) {
 	return u, nil
 }
 
+// FindContextFile returns the path of a saved login context's file, or an error if the file does not exist.
+func FindContextFile(name string) (string, error) {
+	file, err := ContextPath(name + ".json")
+	if _, statErr := os.Lstat(file); errors.Is(statErr, fs.ErrNotExist) || !ValidContextName.MatchString(name) {
+		return "", unknownContextError(name)
+	}
+	return file, err
+}
+
 // RemoveContext deletes a saved login context, including its private key. If it was the current context, there is no
 // current context afterwards.
 func RemoveContext(name string) error {
-	file, err := ContextPath(name + ".json")
-	if _, statErr := os.Lstat(file); errors.Is(statErr, fs.ErrNotExist) || !ValidContextName.MatchString(name) {
-		return unknownContextError(name)
+	file, err := FindContextFile(name)
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		err = os.Remove(file)
-	}
+	err = os.Remove(file)
 	if err == nil && name == CurrentContext() {
 		err = SetCurrentContext("")
 	}

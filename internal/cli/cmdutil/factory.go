@@ -41,13 +41,14 @@ type Factory struct {
 	GatherFacts func(context.Context, doctor.Request) doctor.Facts
 
 	// Bind sets these fields from the command line.
-	Command     string // the last word of the command, such as "create"
+	Command     string // the command without the program's name, such as "token create"
 	CommandPath string // the whole command, such as "matriarch token create"
 	ConfigFile  string
 	ContextName string
 	Color       string
 	Columns     []string
 	AssumeYes   bool
+	DryRun      bool
 
 	// Connect sets these fields.
 	Client Client
@@ -71,10 +72,14 @@ func NewFactory(in io.Reader, out, errOut io.Writer) *Factory {
 
 // Bind stores the name of the running command and the values of the common flags, such as --config and --output, in f.
 func (f *Factory) Bind(c *cli.Context) {
-	f.Command, f.CommandPath = c.Command.Name, c.Command.HelpName
+	f.Command, f.CommandPath = commandName(c), c.Command.HelpName
 	f.ConfigFile, f.hasConfig, f.ContextName = c.String("config"), c.IsSet("config"), c.String("context")
 	f.format, f.Color, f.Columns, f.AssumeYes = c.String("output"), c.String("color"), parseColumns(c), c.Bool("yes")
+	f.DryRun = c.Bool("dry-run")
 }
+
+// commandName returns the name of the running command without the program's name, such as "token create".
+func commandName(c *cli.Context) string { return strings.TrimPrefix(c.Command.HelpName, "matriarch ") }
 
 // Execute runs a command, closes its client, prints its error and returns the exit code. If the cluster revokes the
 // user's access meanwhile, the command's context is cancelled. Otherwise a polling command would never stop, because it
@@ -139,12 +144,16 @@ func (f *Factory) RefuseArbiter(cfg config.Config) error {
 		return nil
 	}
 	return fmt.Errorf("%s refused: this host is an arbiter, without a database and without the cluster's secrets: "+
-		"run it on a host with a database", f.CommandPath)
+		"run it on a host with a database", f.Command)
 }
 
 // Confirm prints a question, and returns an error unless the operator types expectedAnswer. With --yes it asks nothing
-// and succeeds. Without --yes it fails if standard input is not a terminal.
+// and succeeds. Without --yes it fails if standard input is not a terminal. With --dry-run it prints the question as the
+// result and ends the command, like StopIfDryRun.
 func (f *Factory) Confirm(expectedAnswer, question string) error {
+	if f.DryRun {
+		return f.endDryRun(question)
+	}
 	if err := f.promptOperator(expectedAnswer, question); err != nil {
 		return unconfirmedError{fmt.Errorf("%s: %w", f.Command, err)}
 	}

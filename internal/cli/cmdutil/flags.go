@@ -17,7 +17,7 @@ import (
 // local host, and so cannot be directed at a remote cluster.
 func RefuseContext(c *cli.Context) error {
 	if c.IsSet("context") {
-		return Usagef("%s is about the host that it runs on, not about a context", c.Command.Name)
+		return Usagef("%s is about the host that it runs on, not about a context", commandName(c))
 	}
 	return nil
 }
@@ -29,17 +29,25 @@ func BoolFlag(name, usage string) cli.Flag { return &cli.BoolFlag{Name: name, Us
 // value in the help.
 func StringFlag(name, usage string) cli.Flag { return &cli.StringFlag{Name: name, Usage: usage} }
 
-// DurationFlag returns a duration flag with the given default.
+// DurationFlag returns a flag for a duration such as 30s or 7d. cli.Context.Duration returns its value.
 func DurationFlag(name, usage string, defaultValue time.Duration) cli.Flag {
-	return &cli.DurationFlag{Name: name, Usage: usage, Value: defaultValue}
-}
-
-// YesFlag returns the flag --yes, which skips the confirmation prompts.
-func YesFlag() cli.Flag {
-	return &cli.BoolFlag{
-		Name: "yes", Aliases: []string{"y"}, Usage: "answer the question with yes; nothing else changes",
+	return &cli.GenericFlag{
+		Name: name, Usage: usage, Value: new(durationValue(defaultValue)),
+		DefaultText: fsm.FormatDuration(defaultValue),
 	}
 }
+
+type durationValue time.Duration
+
+// Set implements cli.Generic.
+func (v *durationValue) Set(text string) error {
+	d, err := fsm.ParseDuration(text)
+	*v = durationValue(d)
+	return err
+}
+
+// String implements cli.Generic. It uses Go's own format, because cli.Context.Duration parses the result.
+func (v *durationValue) String() string { return time.Duration(*v).String() }
 
 // GroupFlag returns the flag --group, which selects a group by its number.
 func GroupFlag(usage string) cli.Flag {

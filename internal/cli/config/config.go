@@ -59,7 +59,7 @@ func configCommand(f *cmdutil.Factory) *cli.Command {
 					&cli.GenericFlag{
 						Name: "drop-hba", Usage: "`LINE` of pg_hba.conf to remove; repeatable",
 						Value: &repeatedFlag{},
-					}, dryRunFlag(), forceFlag(), cmdutil.YesFlag()),
+					}, dryRunFlag(), forceFlag()),
 				Action: f.Action(runSet),
 			},
 		}...),
@@ -143,8 +143,8 @@ func runSet(c *cli.Context, f *cmdutil.Factory) error {
 	if c.NArg() == 0 {
 		return cmdutil.Usagef("KEY=VALUE is missing")
 	}
-	if c.IsSet("workers") || c.IsSet("node") || c.IsSet("dry-run") {
-		return cmdutil.Usagef("--workers, --node and --dry-run are for PostgreSQL's parameters (-p)")
+	if c.IsSet("workers") || c.IsSet("node") {
+		return cmdutil.Usagef("--workers and --node apply only to PostgreSQL parameters (-p) and access rules")
 	}
 	if c.IsSet("group") {
 		return setGroupSettings(c, f)
@@ -167,6 +167,14 @@ func runSet(c *cli.Context, f *cmdutil.Factory) error {
 		return strings.HasPrefix(a, "backup=") || strings.HasPrefix(a, "backup_name=")
 	})
 	return f.RunProcedure(c.Context, func(st view.Status) error {
+		if f.DryRun {
+			next := st.State.Cluster.Settings
+			if err := assign(&next); err != nil {
+				return err
+			}
+			put := st.State.Cluster.ReplaceSettings(next, f.Ops.By)
+			return f.StopIfDryRun(c.Context, "These settings change: "+strings.Join(args, " "), put)
+		}
 		if err := f.Ops.ChangeSettings(c.Context, st, assign, namesRepository); err != nil {
 			return err
 		}
@@ -183,6 +191,10 @@ func setGroupSettings(c *cli.Context, f *cmdutil.Factory) error {
 		}
 	}
 	return f.RunProcedure(c.Context, func(st view.Status) error {
+		effect := fmt.Sprintf("These settings of group %d change: %s", set.Group, strings.Join(c.Args().Slice(), " "))
+		if err := f.StopIfDryRun(c.Context, effect, set); err != nil {
+			return err
+		}
 		if err := f.Ops.ChangeGroupSettings(c.Context, st, set); err != nil {
 			return err
 		}

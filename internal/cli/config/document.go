@@ -94,6 +94,11 @@ func editParameters(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if err != nil {
 		return fmt.Errorf("%w; your text is in %s", err, file)
 	}
+	if f.DryRun {
+		f.Note("your edits are saved in " + file + ": apply them with 'matriarch config apply --replace FILE', " +
+			"for the same servers")
+		return nil
+	}
 	return os.Remove(file)
 }
 

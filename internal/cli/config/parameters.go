@@ -20,7 +20,7 @@ func parameterCommands(f *cmdutil.Factory) []*cli.Command {
 			Name: "edit", Usage: "edit PostgreSQL's parameters in your editor",
 			Description: "Opens what is set for the cluster, or for the servers named, in $VISUAL or $EDITOR. Every " +
 				"server validates it before anything changes.\nExample:\n   matriarch config edit --workers",
-			Flags:  append(scopeFlags(), forceFlag(), cmdutil.YesFlag()),
+			Flags:  append(scopeFlags(), forceFlag()),
 			Action: f.ProcedureAction(editParameters),
 		},
 		{
@@ -29,7 +29,7 @@ func parameterCommands(f *cmdutil.Factory) []*cli.Command {
 				"are unchanged, and null resets one. A list of lines replaces the current list; include the line " +
 				"default to keep the default rules.\nExample:\n   matriarch config apply parameters.yml --dry-run",
 			Flags: append(scopeFlags(), cmdutil.BoolFlag("replace",
-				"remove the parameters that the file does not name"), dryRunFlag(), forceFlag(), cmdutil.YesFlag()),
+				"remove the parameters that the file does not name"), dryRunFlag(), forceFlag()),
 			Action: f.Action(applyFile),
 		},
 		{
@@ -50,7 +50,7 @@ func parameterCommands(f *cmdutil.Factory) []*cli.Command {
 			Action:    f.ProcedureAction(rollBack),
 			Description: "Without a revision it takes the last change back, and once more the one before it. The " +
 				"old parameters become a new revision.\nExample:\n   matriarch config rollback 12",
-			Flags: []cli.Flag{dryRunFlag(), forceFlag(), cmdutil.YesFlag()},
+			Flags: []cli.Flag{dryRunFlag(), forceFlag()},
 		},
 	}
 }

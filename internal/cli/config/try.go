@@ -24,7 +24,6 @@ func tryCommand(f *cmdutil.Factory) *cli.Command {
 			cmdutil.DurationFlag("for", "for this `TIME`", 2*time.Hour),
 			cmdutil.BoolFlag("end", "end the trial now"),
 			cmdutil.DurationFlag("wait", "`TIME` that the restart may take", 3*time.Minute),
-			cmdutil.YesFlag(),
 		},
 		Action: f.Action(runTry),
 	}
@@ -49,7 +48,7 @@ func runTry(c *cli.Context, f *cmdutil.Factory) error {
 		}
 		err = f.Ops.BeginTrial(c.Context, st, n, ops.TrialOptions{
 			Values: set, For: c.Duration("for"), Timeout: c.Duration("wait"),
-			OnChange: o.OnChange, OnRestart: f.PrintRestart,
+			DryRun: o.DryRun, OnChange: o.OnChange, OnRestart: f.PrintRestart,
 		})
 		if errors.Is(err, ops.ErrEmptyTrial) {
 			return cmdutil.Usagef("%v: --end ends the trial", err)

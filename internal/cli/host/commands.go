@@ -7,9 +7,20 @@ import (
 	"matriarch/internal/cli/cmdutil"
 )
 
-// IrreversibleCommands names this package's commands and subcommands that cannot be undone. They are never suggested as
-// the correction of a mistyped command.
-var IrreversibleCommands = []string{"recover", "restore", "uninstall"}
+// Effects classifies the commands of this package.
+var Effects = cmdutil.Effects{
+	"bootstrap":        cmdutil.Changing,
+	"join":             cmdutil.Changing,
+	"recover":          cmdutil.Irreversible,
+	"run":              cmdutil.Changing,
+	"sentinel":         cmdutil.Internal,
+	"snapshot inspect": cmdutil.ReadOnly,
+	"snapshot restore": cmdutil.Irreversible,
+	"snapshot save":    cmdutil.ReadOnly,
+	"stop":             cmdutil.Internal,
+	"uninstall":        cmdutil.Irreversible,
+	"wal":              cmdutil.Internal,
+}
 
 // Commands returns the top-level commands that create, run, recover and remove the node on this host.
 func Commands(f *cmdutil.Factory) []*cli.Command {

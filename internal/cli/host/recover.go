@@ -59,7 +59,10 @@ func recoverNode(c *cli.Context, f *cmdutil.Factory) error {
 		s.Cluster.ID, id.Name, term, index, s.Cluster.Incarnation)
 	printGroups(f.Out, summarizeGroups(s))
 	newest, err := findNewestIncarnation(f, dir, id, s)
-	if err != nil || c.Bool("dry-run") {
+	if err == nil {
+		err = stopRecoveryIfDryRun(f, id.Name, newest+1)
+	}
+	if err != nil {
 		return err
 	}
 	if err := confirmName(f, id.Name, c.String("confirm")); err != nil {
@@ -77,6 +80,17 @@ func recoverNode(c *cli.Context, f *cmdutil.Factory) error {
 	fmt.Fprintf(f.Out, "control plane rebuilt: %s is the only voter, incarnation %d\n"+stepsAfterRecovery,
 		id.Name, id.Incarnation, f.ConfigFile)
 	return nil
+}
+
+// stopRecoveryIfDryRun ends a dry run of "recover" or "snapshot restore". It prints plain text in every output format,
+// as the rest of these commands does.
+func stopRecoveryIfDryRun(f *cmdutil.Factory, name string, incarnation uint64) error {
+	if !f.DryRun {
+		return nil
+	}
+	fmt.Fprintf(f.Out, "Dry run: nothing was changed. Without --dry-run:\n"+
+		"Node %s becomes the only Raft voter, in incarnation %d. All other nodes must join again.\n", name, incarnation)
+	return cmdutil.ExitCode(0)
 }
 
 // findNewestIncarnation returns the highest incarnation number of the cluster that this node knows of. Each recovery of
@@ -144,8 +158,11 @@ func printGroups(w io.Writer, groups []groupSummary) {
 }
 
 // confirmName returns an error unless the operator confirms a recovery by typing the node's name. If the argument typed
-// is not empty, it is the answer from --confirm, and there is no prompt.
+// is not empty, it is the answer from --confirm, and there is no prompt. Otherwise --yes skips the prompt.
 func confirmName(f *cmdutil.Factory, name, typed string) error {
+	if typed == "" && f.AssumeYes {
+		return nil
+	}
 	if typed == "" {
 		fmt.Fprintf(f.Out, "\nEntries that only lost nodes had are gone; "+
 			"entries that were never committed here become committed.\nType the name of this node (%s) to go on: ",

@@ -164,6 +164,9 @@ func restoreSnapshot(c *cli.Context, f *cmdutil.Factory) error {
 	newSnapshotView(file, snap, s).render(f.Stdout())
 	dir := identity.Dir(cfg.StateDir)
 	newest, err := findNewestIncarnation(f, dir, id, s)
+	if err == nil {
+		err = stopRecoveryIfDryRun(f, id.Name, max(newest, snap.Incarnation)+1)
+	}
 	if err != nil {
 		return err
 	}

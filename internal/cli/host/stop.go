@@ -24,7 +24,6 @@ func stopCommand() *cli.Command {
 			"While systemd restarts the unit it does nothing, so that PostgreSQL runs on.\n" +
 			"By hand use 'systemctl stop matriarch', or kill -INT where there is no systemd.\n" +
 			"Example: matriarch stop --unit matriarch.service --pid 4711",
-		Hidden: true,
 		Flags: []cli.Flag{
 			cmdutil.StringFlag("unit", "the `UNIT` that systemd stops"),
 			&cli.StringFlag{

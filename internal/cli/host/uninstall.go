@@ -30,7 +30,6 @@ func uninstallCommand(f *cmdutil.Factory) *cli.Command {
 			"Example: matriarch uninstall",
 		Flags: []cli.Flag{
 			cmdutil.BoolFlag("force", "even if this host may lack writes that its group acknowledged"),
-			cmdutil.YesFlag(),
 		},
 		Before: cmdutil.RefuseContext,
 		Action: f.Action(uninstall),

@@ -7,6 +7,22 @@ import (
 	"matriarch/internal/cli/cmdutil"
 )
 
+// Effects classifies the commands of this package.
+var Effects = cmdutil.Effects{
+	"doctor":         cmdutil.ReadOnly,
+	"dsn":            cmdutil.ReadOnly,
+	"explain":        cmdutil.ReadOnly,
+	"history":        cmdutil.ReadOnly,
+	"list":           cmdutil.ReadOnly,
+	"psql":           cmdutil.ReadOnly,
+	"runbook":        cmdutil.ReadOnly,
+	"status":         cmdutil.ReadOnly,
+	"support-bundle": cmdutil.ReadOnly,
+	"topology":       cmdutil.ReadOnly,
+	"ui":             cmdutil.ReadOnly,
+	"version":        cmdutil.ReadOnly,
+}
+
 // Commands returns the top-level commands that only read the state of the cluster or of this host.
 func Commands(f *cmdutil.Factory) []*cli.Command {
 	return []*cli.Command{

@@ -7,9 +7,26 @@ import (
 	"matriarch/internal/cli/cmdutil"
 )
 
-// IrreversibleCommands names this package's commands and subcommands that cannot be undone. They are never suggested as
-// the correction of a mistyped command.
-var IrreversibleCommands = []string{"remove", "leave", "reinit", "failover", "begin", "end", "drop", "reset", "finish"}
+// Effects classifies the commands of this package.
+var Effects = cmdutil.Effects{
+	"failover":           cmdutil.Irreversible,
+	"leave":              cmdutil.Irreversible,
+	"maintenance begin":  cmdutil.Irreversible,
+	"maintenance end":    cmdutil.Irreversible,
+	"maintenance status": cmdutil.ReadOnly,
+	"reinit":             cmdutil.Irreversible,
+	"reload":             cmdutil.Disruptive,
+	"remove":             cmdutil.Irreversible,
+	"restart":            cmdutil.Disruptive,
+	"slots add":          cmdutil.Changing,
+	"slots drop":         cmdutil.Irreversible,
+	"slots list":         cmdutil.ReadOnly,
+	"slots reset":        cmdutil.Irreversible,
+	"switchover":         cmdutil.Disruptive,
+	"transfer-leader":    cmdutil.Disruptive,
+	"upgrade finish":     cmdutil.Irreversible,
+	"upgrade status":     cmdutil.ReadOnly,
+}
 
 // Commands returns the top-level commands that change the roles, members and replication slots of a running cluster.
 func Commands(f *cmdutil.Factory) []*cli.Command {

@@ -29,7 +29,6 @@ func failoverCommand(f *cmdutil.Factory) *cli.Command {
 			cmdutil.BoolFlag("trust", "accept the candidate's data as authoritative"),
 			cmdutil.BoolFlag("accept-data-loss", "the candidate wins even if it lacks acknowledged commits"),
 			cmdutil.DurationFlag("wait", "how long to follow what happens", time.Minute),
-			cmdutil.YesFlag(),
 		},
 		Before: func(c *cli.Context) error {
 			return f.PrefixError(readFailoverFlags(c, fsm.NodeID(c.String("candidate"))).Validate())
@@ -55,6 +54,11 @@ func failover(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.Group) e
 		return err
 	}
 	f.WarnOfUnloggedTables(c.Context, st, g.ID)
+	if g.Op == nil || g.HasHolder() { // Otherwise the failover replaces the operation, which a simulation cannot do.
+		if err := f.StopIfDryRun(c.Context, failoverQuestion(st, g, plan.Operation), plan.OperationPut); err != nil {
+			return err
+		}
+	}
 	word := "yes"
 	if plan.Operation.Trust || plan.Operation.AcceptLoss { // A "yes" typed out of habit must not give up commits.
 		word = to.Name

@@ -31,7 +31,7 @@ func maintenanceCommand(f *cmdutil.Factory) *cli.Command {
 				Description: "Returns when the primary's node has stopped managing its PostgreSQL.\nExample:\n" +
 					"   matriarch maintenance begin --group 1 --for 2h",
 				Flags: []cli.Flag{
-					cmdutil.GroupFlag("the group"), wait, cmdutil.YesFlag(),
+					cmdutil.GroupFlag("the group"), wait,
 					cmdutil.DurationFlag("for",
 						"after this `TIME` an alert reports the maintenance as "+
 							"overdue; it ends by 'maintenance end' only", 4*time.Hour),
@@ -44,7 +44,7 @@ func maintenanceCommand(f *cmdutil.Factory) *cli.Command {
 					"started.\nExample:\n   matriarch maintenance end --group 1\n" +
 					"   matriarch maintenance end --group 1 --primary work1-2",
 				Flags: []cli.Flag{
-					cmdutil.GroupFlag("the group"), wait, cmdutil.YesFlag(),
+					cmdutil.GroupFlag("the group"), wait,
 					cmdutil.BoolFlag("accept-data-loss",
 						"also if another server has, or may have, commits that the next primary does not have"),
 					cmdutil.StringFlag("primary",
@@ -65,12 +65,13 @@ func maintenanceCommand(f *cmdutil.Factory) *cli.Command {
 func beginMaintenance(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.Group) error {
 	o := ops.MaintenanceOptions{For: c.Duration("for"), Timeout: c.Duration("wait")}
 	plan, err := f.Ops.PlanMaintenanceBegin(c.Context, st.State, g, o)
-	if err == nil {
-		err = f.Ops.Confirm(fmt.Sprintf("Group %d: Matriarch leaves PostgreSQL alone until "+
-			"'matriarch maintenance end --group %[1]d'. If %s fails meanwhile, no other node takes over.",
-			g.ID, cmp.Or(plan.Holder.Name, "the primary")))
+	if err != nil {
+		return err
 	}
-	if err == nil {
+	question := fmt.Sprintf("Group %d: Matriarch leaves PostgreSQL alone until "+
+		"'matriarch maintenance end --group %[1]d'. If %s fails meanwhile, no other node takes over.",
+		g.ID, cmp.Or(plan.Holder.Name, "the primary"))
+	if err = f.ConfirmSubmit(c.Context, question, plan.MaintenanceSet); err == nil {
 		err = plan.Run(f.CancelOnInterrupt(c.Context))
 	}
 	if err != nil {
@@ -95,7 +96,7 @@ func endMaintenance(c *cli.Context, f *cmdutil.Factory, st view.Status, g fsm.Gr
 	if plan.Primary != "" {
 		f.WarnOfUnloggedTables(c.Context, st, g.ID)
 	}
-	if err = f.Ops.Confirm(endQuestion(plan)); err == nil {
+	if err = f.ConfirmSubmit(c.Context, endQuestion(plan), plan.MaintenanceSet); err == nil {
 		err = plan.Run(f.CancelOnInterrupt(c.Context))
 	}
 	if err != nil {

@@ -34,6 +34,9 @@ func groupAction(
 func cancelOperation(c *cli.Context, f *cmdutil.Factory, g fsm.Group) error {
 	op, drop, err := f.Ops.PlanCancel(g)
 	if err == nil {
+		err = f.StopIfDryRun(c.Context, fmt.Sprintf("The %s is cancelled.", op.Kind), drop)
+	}
+	if err == nil {
 		err = f.Ops.Submit(c.Context, drop)
 	}
 	if err != nil {

@@ -31,7 +31,6 @@ func reinitCommand(f *cmdutil.Factory) *cli.Command {
 				"delete the node's data first, where the disk has no room for "+
 					"two copies; only if all of it came from the primary"),
 			cmdutil.BoolFlag("wait", "show the progress and return when the node streams"),
-			cmdutil.YesFlag(),
 		},
 		Action: f.ProcedureAction(reinit),
 	}

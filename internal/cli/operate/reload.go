@@ -32,9 +32,31 @@ func reloadNodes(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		}
 		nodes = append(nodes, n)
 	}
+	if f.DryRun {
+		return dryRunReload(c, f, st.State, nodes)
+	}
 	reloaded, err := ops.Reload(c.Context, f.Ops, st.State, nodes)
 	if err != nil {
 		return fmt.Errorf("%w\nread again by %s", err, cmp.Or(strings.Join(reloaded, ", "), "no node"))
 	}
 	return f.Done("read again by %s", strings.Join(reloaded, ", "))
+}
+
+// dryRunReload checks that the nodes answer. An empty list means all nodes.
+func dryRunReload(c *cli.Context, f *cmdutil.Factory, s *fsm.State, nodes []fsm.Node) error {
+	if len(nodes) == 0 {
+		for _, id := range s.NodeIDs() {
+			nodes = append(nodes, s.Nodes[id])
+		}
+	}
+	var names []string
+	for _, n := range nodes {
+		if _, err := f.Client.StatusOf(c.Context, n); err != nil {
+			return f.PrefixError(err)
+		}
+		names = append(names, n.Name)
+	}
+	return f.StopIfDryRun(c.Context, fmt.Sprintf("The configuration file is reloaded on %s. Clients of a node's "+
+		"proxy must reconnect. To check a file first, run 'matriarch config validate' on its host.",
+		strings.Join(names, ", ")))
 }

@@ -17,7 +17,6 @@ func leaveCommand(f *cmdutil.Factory) *cli.Command {
 		Name: "leave", Usage: "take this node out of the cluster permanently",
 		Description: "The node stops PostgreSQL and itself; its data directory stays as it is. A primary is " +
 			"refused: fail over first.\nExample:\n   matriarch leave",
-		Flags:  []cli.Flag{cmdutil.YesFlag()},
 		Before: cmdutil.RefuseContext,
 		Action: f.Action(leave),
 	}
@@ -30,7 +29,6 @@ func removeCommand(f *cmdutil.Factory) *cli.Command {
 			"the host may join again with an empty state\n" +
 			"directory. A primary is refused: fail over first. The last node of a group goes only after 'matriarch " +
 			"citus remove-group'.\nExample:\n   matriarch remove work1-2",
-		Flags:  []cli.Flag{cmdutil.YesFlag()},
 		Action: func(c *cli.Context) error { return removeNode(c.Context, f, c.Args().First()) },
 	}
 }

@@ -36,7 +36,6 @@ func restartCommand(f *cmdutil.Factory) *cli.Command {
 			cmdutil.BoolFlag("cancel", "drop a restart that is planned"),
 			cmdutil.BoolFlag("force", "end blocking transactions, and continue although another server did not start"),
 			cmdutil.DurationFlag("wait", "how long one server may take", 3*time.Minute),
-			cmdutil.YesFlag(),
 		},
 		Before: func(c *cli.Context) error {
 			if c.NArg() == 1 {

@@ -85,8 +85,13 @@ func dropSlot(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if err != nil {
 		return err
 	}
-	return f.Apply(c.Context, fsm.SlotDrop{Group: id, Name: s.Name},
-		"slot %s of group %d is dropped once no client uses it", s.Name, id)
+	drop := fsm.SlotDrop{Group: id, Name: s.Name}
+	effect := fmt.Sprintf("Replication slot %s is dropped on the primary and on all standbys, as soon as no client "+
+		"uses it. Changes that its consumer has not read are lost.", s.Name)
+	if err := f.StopIfDryRun(c.Context, effect, drop); err != nil {
+		return f.PrefixError(err)
+	}
+	return f.Apply(c.Context, drop, "slot %s of group %d is dropped once no client uses it", s.Name, id)
 }
 
 // findSlot returns the permanent replication slot that the command's first argument names, and the slot's group.
@@ -212,7 +217,6 @@ func slotResetCommand(f *cmdutil.Factory, group cli.Flag) *cli.Command {
 			group,
 			cmdutil.BoolFlag("keep", "only clear the report: the consumer of the unsafe slot was not ahead"),
 			cmdutil.DurationFlag("wait", "how long to wait for the new slot", 30*time.Second),
-			&cli.BoolFlag{Name: "yes", Aliases: []string{"y"}, Usage: "has no effect: this command asks no question"},
 		},
 		Action: f.ClusterAction(resetSlot),
 	}
@@ -224,6 +228,9 @@ func resetSlot(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		return err
 	}
 	o := ops.SlotResetOptions{Group: id, Slot: s, Keep: c.Bool("keep"), Timeout: c.Duration("wait")}
+	if f.DryRun {
+		return f.PrefixError(dryRunSlotReset(c.Context, f, st.State, o))
+	}
 	switch err := ops.ResetSlot(c.Context, f.Ops, st.State, o); {
 	case err != nil:
 		return f.PrefixError(err)
@@ -233,4 +240,18 @@ func resetSlot(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		return f.Done("slot %s of group %d is made again where it is lost", s.Name, id)
 	}
 	return f.Done("slot %s of group %d was created again: now copy the consumer's data again", s.Name, id)
+}
+
+func dryRunSlotReset(ctx context.Context, f *cmdutil.Factory, s *fsm.State, o ops.SlotResetOptions) error {
+	command, err := ops.PlanSlotReset(ctx, f.Ops, s, o)
+	if err != nil {
+		return err
+	}
+	effect := "is created again if it is lost. Its consumer must then copy the data again."
+	if o.Keep {
+		effect = "is kept, and is no longer reported as unsafe."
+	} else if o.Slot.IsUnsafe() {
+		effect = "is dropped and created again. Its consumer must then copy the data again."
+	}
+	return f.StopIfDryRun(ctx, "Replication slot "+o.Slot.Name+" "+effect, command)
 }

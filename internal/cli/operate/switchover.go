@@ -35,12 +35,9 @@ func switchoverCommand(f *cmdutil.Factory) *cli.Command {
 			cmdutil.BoolFlag("dry-run", "show which standby would take over, or why none can, and change nothing"),
 			cmdutil.BoolFlag("force",
 				"end blocking transactions, and give up permanent slots that are not copied yet"),
-			&cli.DurationFlag{
-				Name:  "wait-moves",
-				Usage: "wait up to this `TIME` for shard moves to finish; without: refuse while shards move",
-			},
+			cmdutil.DurationFlag("wait-moves",
+				"wait up to this `TIME` for shard moves to finish; with 0s, refuse while shards move", 0),
 			cmdutil.DurationFlag("wait", "how long to follow what happens", 3*time.Minute),
-			cmdutil.YesFlag(),
 		},
 		Action: groupAction(f, switchover),
 	}

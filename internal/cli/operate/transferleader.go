@@ -1,6 +1,9 @@
 package operate
 
 import (
+	"fmt"
+	"strings"
+
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
@@ -26,6 +29,14 @@ func transferLeader(c *cli.Context, f *cmdutil.Factory, st view.Status) (err err
 		if to, err = cmdutil.FindNode(st.State, name); err != nil {
 			return err
 		}
+	}
+	if f.DryRun {
+		candidates, err := ops.ListLeaderCandidates(st, to.ID)
+		if err != nil {
+			return f.PrefixError(err)
+		}
+		return f.StopIfDryRun(c.Context, fmt.Sprintf("%s becomes the Raft leader, if its Raft log is up to date. "+
+			"No primary changes.", strings.Join(candidates, " or ")))
 	}
 	newLeader, err := ops.TransferLeader(c.Context, f.Client, st, to.ID)
 	switch {

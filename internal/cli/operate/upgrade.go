@@ -8,6 +8,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/ops"
@@ -60,6 +61,13 @@ func showUpgrade(_ *cli.Context, f *cmdutil.Factory, st view.Status) error {
 }
 
 func finishUpgrade(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
+	if u := view.NewUpgrade(st.State); u.IsUnfinished() {
+		effect := fmt.Sprintf("The cluster switches from protocol version %d to %d. Nodes cannot be downgraded "+
+			"afterwards.", u.ClusterVersion, u.CommonVersion)
+		if err := f.StopIfDryRun(c.Context, effect, fsm.ProtocolSet{Version: u.CommonVersion}); err != nil {
+			return err
+		}
+	}
 	version, isRaised, err := ops.FinishUpgrade(c.Context, f.Ops, st.State)
 	switch {
 	case err != nil:

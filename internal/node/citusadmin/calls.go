@@ -74,6 +74,9 @@ func (adm *Admin) handleCall(
 	case admin.CitusProgress:
 		return adm.readShared(ctx, ws, call.Name, adm.readProgress)
 	case admin.CitusPlan:
+		if r.DryRunOf != "" {
+			return nil, adm.dryRun(ctx, ws, r)
+		}
 		return inEachDatabase(ws, func(w plan.Wanted, a *admin.CitusAnswer) (err error) {
 			a.Moves, err = adm.Citus.Admin.Plan(ctx, w, r.Options)
 			return err
@@ -151,10 +154,7 @@ func inEachDatabase(ws []plan.Wanted, do func(plan.Wanted, *admin.CitusAnswer) e
 func (adm *Admin) removeGroup(ctx context.Context, l *env.Leadership, g fsm.GroupID, dropCopies bool) error {
 	ws, err := plan.WantAll(adm.Env.State())
 	if err == nil {
-		err = adm.Citus.Admin.CheckRemovable(ctx, ws, g)
-	}
-	if err == nil && !dropCopies {
-		err = adm.Citus.Admin.CheckNoReplicas(ctx, ws, g)
+		err = adm.checkRemoval(ctx, ws, g, dropCopies)
 	}
 	if err == nil {
 		err = adm.setRetired(ctx, g, true)
@@ -173,6 +173,25 @@ func (adm *Admin) removeGroup(ctx context.Context, l *env.Leadership, g fsm.Grou
 	}
 	return fmt.Errorf("%w: the group is retired, and its rows go as soon as that is over: see 'matriarch citus status'",
 		err)
+}
+
+func (adm *Admin) checkRemoval(ctx context.Context, ws []plan.Wanted, g fsm.GroupID, dropCopies bool) error {
+	err := adm.Citus.Admin.CheckRemovable(ctx, ws, g)
+	if err == nil && !dropCopies {
+		err = adm.Citus.Admin.CheckNoReplicas(ctx, ws, g)
+	}
+	return err
+}
+
+// dryRun runs the checks of a group's removal or drain, and changes nothing.
+func (adm *Admin) dryRun(ctx context.Context, ws []plan.Wanted, r admin.CitusRequest) error {
+	if _, ok := adm.Env.State().Groups[r.Group]; !ok {
+		return fmt.Errorf("there is no group %d", r.Group)
+	}
+	if r.DryRunOf == admin.CitusRemove.Name {
+		return adm.checkRemoval(ctx, ws, r.Group, r.DropCopies)
+	}
+	return adm.Citus.Admin.CheckRegistered(ctx, ws, r.Group)
 }
 
 func (adm *Admin) setRetired(ctx context.Context, g fsm.GroupID, retired bool) error {

@@ -43,6 +43,13 @@ func (p RemovePlan) Run(ctx context.Context) error {
 	return err
 }
 
+// Check returns the error with which the Raft leader would refuse Run. It changes nothing.
+func (p RemovePlan) Check(ctx context.Context) error {
+	request := admin.CitusRequest{Group: p.o.Group, DropCopies: p.o.DropCopies, DryRunOf: admin.CitusRemove.Name}
+	_, err := callLeader(ctx, p.r, admin.CitusPlan, request)
+	return err
+}
+
 // ReturnOptions are the options of PlanReturnGroup.
 type ReturnOptions struct {
 	Group   fsm.GroupID

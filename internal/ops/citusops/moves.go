@@ -139,6 +139,13 @@ func (p MovePlan) Run(ctx context.Context) (Answers, error) {
 	return callLeader(ctx, p.r, p.call, p.request)
 }
 
+// CheckDrain returns an error unless a group can be drained, or accept shards again. It changes nothing.
+func CheckDrain(ctx context.Context, r *ops.Runner, id fsm.GroupID, o MoveOptions) error {
+	request := admin.CitusRequest{Database: o.Database, Group: id, DryRunOf: admin.CitusDrain.Name}
+	_, err := callLeader(ctx, r, admin.CitusPlan, request)
+	return err
+}
+
 // Undrain allows Citus to place shards on a drained worker group again.
 func Undrain(ctx context.Context, r *ops.Runner, id fsm.GroupID, o MoveOptions) error {
 	_, err := callLeader(ctx, r, admin.CitusUndrain, admin.CitusRequest{Database: o.Database, Group: id})

@@ -1,0 +1,172 @@
+package cli
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"matriarch/fsm"
+	"matriarch/internal/admin"
+	"matriarch/internal/cli/cmdutil"
+	"matriarch/test/harness/clitest"
+	"matriarch/test/harness/viewtest"
+)
+
+// allCommands returns every command and subcommand by its full name, such as "slots drop".
+func allCommands() map[string]*cli.Command {
+	all := map[string]*cli.Command{}
+	var walk func(parent string, commands []*cli.Command)
+	walk = func(parent string, commands []*cli.Command) {
+		for _, c := range commands {
+			all[parent+c.Name] = c
+			walk(parent+c.Name+" ", c.Subcommands)
+		}
+	}
+	walk("", newApp(&cmdutil.Factory{}).Commands)
+	return all
+}
+
+func TestEveryCommandHasTheFlagsOfItsEffect(t *testing.T) {
+	for name, c := range allCommands() {
+		hasFlag := func(flag string) bool {
+			return slices.ContainsFunc(c.Flags, func(f cli.Flag) bool { return slices.Contains(f.Names(), flag) })
+		}
+		effect := effectOf(name)
+		if effect == 0 && len(c.Subcommands) == 0 {
+			t.Errorf("%s is not classified: add it to the Effects of its package", name)
+		}
+		if hasFlag("yes") != (effect >= cmdutil.Changing) || hasFlag("dry-run") != (effect >= cmdutil.Disruptive) {
+			t.Errorf("%s has effect %d, --yes %v, --dry-run %v", name, effect, hasFlag("yes"), hasFlag("dry-run"))
+		}
+	}
+}
+
+func TestHelpListsEveryPublicCommandOnce(t *testing.T) {
+	help := clitest.Invoke(t, clitest.NewFake(), "", "--help").Out
+	for _, c := range newApp(&cmdutil.Factory{}).Commands {
+		want := 1
+		if effectOf(c.Name) == cmdutil.Internal {
+			want = 0
+		}
+		if got := strings.Count(help, "\n     "+c.Name+" "); got != want {
+			t.Errorf("the help lists %s %d times, want %d: see helpSections", c.Name, got, want)
+		}
+	}
+}
+
+// newDryRunFake returns a cluster in which every command of TestDryRunChangesNothing has something to change.
+func newDryRunFake() *clitest.Fake {
+	f := clitest.BackedUp()
+	f.OnCitus = func(fsm.NodeID, string, admin.CitusRequest) ([]admin.CitusAnswer, error) {
+		return []admin.CitusAnswer{{Database: "app"}}, nil
+	}
+	f.EditGroup(1, func(g *fsm.Group) { g.Slots = []fsm.Slot{clitest.CDCSlot} })
+	s := f.Leader.State
+	s.Users = map[string]fsm.User{"anna": {Name: "anna", Role: fsm.Viewer}}
+	s.Tokens = map[string]fsm.Token{"abc": {ID: "abc", Uses: 1}}
+	s.Cluster.Settings.PostgresTLS = fsm.DefaultSettings().PostgresTLS
+	return f
+}
+
+func TestDryRunChangesNothing(t *testing.T) {
+	// These commands need files or a special state, and have their dry runs tested in their own packages or below.
+	covered := []string{
+		"config apply", "config edit", "config import", "config rollback", "context remove", "demo down", "demo kill",
+		"demo stop", "recover", "restore", "snapshot restore", "uninstall",
+	}
+	inMaintenance := func(f *clitest.Fake) {
+		f.EditGroup(1, func(g *fsm.Group) { g.Maintenance = &fsm.Maintenance{At: viewtest.Now} })
+	}
+	scheduled := func(f *clitest.Fake) {
+		f.EditGroup(1, func(g *fsm.Group) {
+			g.Scheduled = &fsm.Operation{ID: "op", Kind: fsm.Restart, Due: viewtest.Now.Add(time.Hour)}
+		})
+	}
+	for _, c := range []struct {
+		command, args, want string
+		prepare             func(*clitest.Fake)
+	}{
+		{"ca rotate", "", "all tokens are revoked", nil},
+		{"citus drain", "1", "Group 1 accepts no new shards", nil},
+		{"citus drain", "1 --undo", "Group 1 accepts new shards again", nil},
+		{"citus rebalance", "", "app", nil},
+		{"citus rebalance", "--stop", "no shards are moving", nil},
+		{"citus remove-group", "1", "Citus metadata", nil},
+		{"config set", "-p work_mem=8MB", "nothing was changed", nil},
+		{"config set", "ttl=1m", "ttl=1m", nil},
+		{"config set", "--group 1 mode=off", "mode=off", nil},
+		{"config try", "-p work_mem=8MB --node work1-1", "nothing was changed", nil},
+		{"failover", "--group 1", "work1-1", nil},
+		{"leave", "", "coord-2", nil},
+		{"maintenance begin", "--group 1", "work1-2", nil},
+		{"maintenance end", "--group 1", "work1-2", inMaintenance},
+		{"password rotate", "", "passwords", nil},
+		{"reinit", "work1-1", "work1-1", nil},
+		{"reload", "", "coord-3", nil},
+		{"remove", "coord-3", "coord-3", nil},
+		{"restart", "--group 1", "work1-1", nil},
+		{"restart", "--group 1 --cancel", "The restart is cancelled", scheduled},
+		{"slots drop", "cdc", "cdc is dropped", nil},
+		{"slots reset", "cdc", "cdc is created again", nil},
+		{"switchover", "--group 1 --candidate work1-1", "work1-1", nil},
+		{"switchover", "--group 1 --cancel", "is cancelled", scheduled},
+		{"token revoke", "abc", "abc is revoked", nil},
+		{"transfer-leader", "", "becomes the Raft leader", nil},
+		{"upgrade finish", "", "", nil},
+		{"user remove", "anna", "anna loses access", nil},
+	} {
+		covered = append(covered, c.command)
+		f := newDryRunFake()
+		if c.prepare != nil {
+			c.prepare(f)
+		}
+		line := c.command + " " + c.args + " --dry-run --yes"
+		got := clitest.Invoke(t, f, "", strings.Fields(line)...)
+		if got.Code != 0 || !strings.Contains(got.Out+got.Err, c.want) {
+			t.Errorf("%s: want %q, got %+v", line, c.want, got)
+		}
+		if len(f.Submitted)+len(f.Actions)+len(f.CitusWrites)+len(f.BackupCalls) > 0 {
+			t.Errorf("%s changed something: %v %v %v %v", line, f.Submitted, f.Actions, f.CitusWrites, f.BackupCalls)
+		}
+	}
+	for name := range allCommands() {
+		if effectOf(name) >= cmdutil.Disruptive && !slices.Contains(covered, name) {
+			t.Errorf("the dry run of %s has no test", name)
+		}
+	}
+}
+
+func TestDryRunReportsRefusals(t *testing.T) {
+	for line, want := range map[string]string{
+		"citus drain 1":             "matriarch: could not drain group 1",
+		"citus remove-group 1":      "matriarch: citus remove-group: could not drain",
+		"maintenance end --group 1": "maintenance end",
+		"remove work1-2":            "remove refused",
+		"token revoke xyz":          "token revoke refused",
+		"user remove bob":           "user remove refused",
+	} {
+		f := newDryRunFake()
+		f.OnCitus = func(_ fsm.NodeID, _ string, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
+			if r.DryRunOf == "" {
+				t.Errorf("%s: the request is not a dry run: %+v", line, r)
+			}
+			return nil, errors.New("could not drain group 1")
+		}
+		got := clitest.Invoke(t, f, "", strings.Fields(line+" --dry-run")...)
+		if got.Code != 1 || !strings.Contains(got.Err, want) || got.Out != "" {
+			t.Errorf("%s: want %q, got %+v", line, want, got)
+		}
+	}
+}
+
+func TestDurationFlagsAcceptDays(t *testing.T) {
+	f := clitest.NewFake()
+	got := clitest.Invoke(t, f, "", "token", "create", "--ttl", "7d")
+	if got.Code != 0 || !f.Submitted[0].(fsm.TokenPut).Token.Expires.Equal(viewtest.Now.Add(7*24*time.Hour)) {
+		t.Errorf("%+v, submitted %+v", got, f.Submitted)
+	}
+}
