@@ -122,7 +122,7 @@ type ArchiveChecked struct {
 
 	// Repositories is empty if the check only looked for foreign timelines. Gaps and Catalog are then ignored.
 	Repositories []Repository `json:"repositories,omitempty"`
-	Catalog      []Backup     `json:"kept,omitempty"`
+	Catalog      []Backup     `json:"catalog,omitempty"`
 }
 
 // Kind implements Command.
@@ -131,7 +131,7 @@ func (ArchiveChecked) Kind() string { return "archive_checked" }
 func (c ArchiveChecked) apply(e transition) Result {
 	g, ok := e.Groups[c.Group]
 	if !ok || g.Epoch != c.Epoch { // A timeline that looked foreign may be the new primary's.
-		return refuse("group %d: the primary changed while the archive was checked: try again", c.Group)
+		return e.refuseIn(c.Group, "the primary{ of group} changed during the check of the WAL archive: try again")
 	}
 	g.Backups.Foreign = c.Foreign
 	if len(c.Repositories) > 0 && g.Backups.HasInventory() {

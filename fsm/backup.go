@@ -24,12 +24,12 @@ func (s *State) RepositoryName(g GroupID) string {
 
 // GroupBackups is the state of a group's base backups and restore tests.
 type GroupBackups struct {
-	Run     *BackupRun    `json:"run,omitempty"`  // Run is nil unless a backup is running.
-	Last    *BackupResult `json:"last,omitempty"` // Last is the result of the newest run.
-	Catalog []Backup      `json:"kept,omitempty"` // Catalog lists the stored backups, oldest first.
+	Run     *BackupRun    `json:"run,omitempty"`     // Run is nil unless a backup is running.
+	Last    *BackupResult `json:"last,omitempty"`    // Last is the result of the newest run.
+	Catalog []Backup      `json:"catalog,omitempty"` // Catalog lists the stored backups, oldest first.
 
-	RunningTest *RestoreTest `json:"testing,omitempty"` // RunningTest is nil unless a test is running.
-	LastTest    *RestoreTest `json:"tested,omitempty"`  // LastTest is the newest completed test.
+	RunningTest *RestoreTest `json:"running_test,omitempty"` // RunningTest is nil unless a test is running.
+	LastTest    *RestoreTest `json:"last_test,omitempty"`    // LastTest is the newest completed test.
 
 	Gaps    []WALGap   `json:"gaps,omitempty"`    // Gaps lists the gaps in the archive, oldest first.
 	Foreign []Timeline `json:"foreign,omitempty"` // Foreign lists the timelines that other servers have archived.
@@ -133,14 +133,14 @@ func (c BackupBegin) apply(e transition) Result {
 	g, ok := e.Groups[c.Group]
 	switch run := g.Backups.Run; {
 	case !ok:
-		return refuse("group %d is not known", c.Group)
+		return refuse("group %d does not exist", c.Group)
 	case e.Cluster.Settings.Backups.Tool == "":
-		return refuse("backups are off: choose a tool").withHint(HintChooseBackupTool, "")
+		return refuse("backups are off: choose a backup tool").withHint(HintChooseBackupTool, "")
 	case run != nil:
-		return refuse("group %d: a backup that {by} asked for is under way since %s",
-			c.Group, run.At.UTC().Format("15:04 UTC")).withAuthor(run.By)
+		return e.refuseIn(c.Group, "a backup{ of group}, requested by {by}, has been in progress since %s",
+			run.At.UTC().Format("15:04 UTC")).withAuthor(run.By)
 	case !g.IsOpen():
-		return refuse("group %d has no open primary, which makes its backups", c.Group)
+		return e.refuseIn(c.Group, "cannot start a backup: {group} has no primary that accepts writes")
 	}
 	g.Backups.Run = &BackupRun{ID: c.ID, Node: g.Lease.Holder, Epoch: g.Epoch, Full: c.Full, By: c.By, At: e.at}
 	if t := g.Backups.RunningTest; t != nil && t.First { // The test is repeated after the backup.
@@ -154,13 +154,13 @@ type BackupOver struct {
 	Group   GroupID  `json:"group"`
 	ID      string   `json:"id"`
 	Failed  Reason   `json:"failed,omitzero"`
-	Catalog []Backup `json:"kept"` // Catalog lists the stored backups. It is nil if they are unknown.
+	Catalog []Backup `json:"catalog"` // Catalog lists the stored backups. It is nil if they are unknown.
 
 	// The next four fields describe the repositories as in Inventory; Made is Inventory.Created. They are ignored if
 	// Catalog is nil.
 	Repositories []Repository `json:"repositories,omitempty"`
 	Gaps         []WALGap     `json:"gaps,omitempty"`
-	Made         []string     `json:"made,omitempty"`
+	Made         []string     `json:"created,omitempty"`
 	Expired      []string     `json:"expired,omitempty"`
 
 	ChecksumErrors bool `json:"checksum_errors,omitempty"` // The backup failed because pages have wrong checksums.
@@ -174,7 +174,7 @@ func (c BackupOver) apply(e transition) Result {
 	g := e.Groups[c.Group]
 	run := g.Backups.Run
 	if run == nil || run.ID != c.ID {
-		return refuse("group %d: backup %s is not under way", c.Group, c.ID)
+		return e.refuseIn(c.Group, "{group: }backup %s is not in progress", c.ID)
 	}
 	end := EndingOf(c.Failed)
 	primaryLeft := g.Lease.Epoch != run.Epoch || g.Lease.Revoked || g.Op.IsIrreversible()

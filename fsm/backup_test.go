@@ -20,13 +20,13 @@ func TestBackupCommands(t *testing.T) {
 	}{
 		{"begin", keeping, begin, ""},
 		{"nobody keeps backups", opened, begin, string(HintChooseBackupTool)},
-		{"one is under way", seq(keeping, begin), BackupBegin{Group: 0, ID: "l"}, "that me asked for is under way"},
-		{"no primary", seq(keeping, Expire{0, ep(1)}), begin, "no open primary"},
-		{"unknown group", keeping, BackupBegin{Group: 7, ID: "k"}, "group 7 is not known"},
+		{"one is under way", seq(keeping, begin), BackupBegin{Group: 0, ID: "l"}, "requested by me, has been in progress"},
+		{"no primary", seq(keeping, Expire{0, ep(1)}), begin, "no primary that accepts writes"},
+		{"unknown group", keeping, BackupBegin{Group: 7, ID: "k"}, "group 7 does not exist"},
 		{"over", seq(keeping, begin), BackupOver{Group: 0, ID: "k"}, ""},
-		{"another one is over", seq(keeping, begin), BackupOver{Group: 0, ID: "l"}, "backup l is not under way"},
-		{"over twice", seq(keeping, begin, BackupOver{Group: 0, ID: "k"}), BackupOver{Group: 0, ID: "k"}, "not under way"},
-		{"over in an unknown group", keeping, BackupOver{Group: 7, ID: "k"}, "not under way"},
+		{"another one is over", seq(keeping, begin), BackupOver{Group: 0, ID: "l"}, "backup l is not in progress"},
+		{"over twice", seq(keeping, begin, BackupOver{Group: 0, ID: "k"}), BackupOver{Group: 0, ID: "k"}, "not in progress"},
+		{"over in an unknown group", keeping, BackupOver{Group: 7, ID: "k"}, "not in progress"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s, _ := play(t, NewState(), tc.first...)

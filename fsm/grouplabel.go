@@ -60,3 +60,8 @@ func (l GroupLabel) Sprintf(format string, args ...any) string {
 func (l GroupLabel) Errorf(format string, args ...any) error {
 	return fmt.Errorf(l.Expand(format), args...)
 }
+
+// refuseIn is like refuse, but the format may also contain the placeholders of GroupLabel.Expand for the group g.
+func (s *State) refuseIn(g GroupID, format string, args ...any) Result {
+	return refuse("%s", s.Label(g).Sprintf(format, args...))
+}

@@ -91,7 +91,7 @@ func (RestoreMove) Kind() string { return "restore_move" }
 func (c RestoreMove) apply(e transition) Result {
 	g := e.Groups[c.Group]
 	if g.Restore == nil || g.Restore.ID != c.ID {
-		return refuse("group %d: restore %s is not under way", c.Group, c.ID)
+		return e.refuseIn(c.Group, "{group: }restore %s is not in progress", c.ID)
 	}
 	switch r := g.Restore; {
 	case !c.Failed.IsZero():
@@ -105,7 +105,7 @@ func (c RestoreMove) apply(e transition) Result {
 		}
 		return done
 	case c.Done && !e.MayInstallCopy(c.Group):
-		return refuse("group %d: its primary, or that of another group, has not stopped yet", c.Group)
+		return e.refuseIn(c.Group, "cannot replace the data directory{ of group}: a primary is still running")
 	case c.Done:
 		endRestore(e, c.Group, Ending{Outcome: Succeeded}, "")
 		// No other member has the restored history, so the synchronous set proves nothing.
@@ -191,9 +191,10 @@ func markRestoreReady(e transition, g Group, f *Fork) Result {
 		case !x.Restore.Ready:
 			return done
 		case x.Epoch != x.Restore.Epoch:
-			return refuse("group %d has begun another timeline since: restore again", id)
+			return e.refuseIn(id, "{group} switched to a new timeline during the restore: run it again")
 		case x.Op != nil:
-			return refuse("group %d: a %s asked for by {by} is under way", id, x.Op.Kind).
+			return e.refuseIn(id, "cannot finish the restore{ of group}: a %s requested by {by} is in progress",
+				x.Op.Kind).
 				withAuthor(x.Op.By)
 		case x.Maintenance != nil:
 			return x.checkNotInMaintenance()
@@ -215,6 +216,8 @@ type Fork struct {
 	Parent   Timeline `json:"parent"`
 	At       LSN      `json:"at"`
 
+	// Prepared is the number of prepared transactions that the restored data contains.
+	Prepared int `json:"prepared,omitempty"`
 	// LastTime is the time of the last transaction that the restore replayed. It is zero if there was none.
 	LastTime time.Time `json:"last_time,omitzero"`
 }

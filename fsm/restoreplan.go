@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -31,14 +32,14 @@ func (s restorePlanner) planRestore(c RestoreBegin, now time.Time) ([]RestorePar
 	groups := []GroupID{c.Group}
 	switch _, known := s.Groups[c.Group]; {
 	case !known:
-		return nil, refuse("group %d is not known", c.Group)
+		return nil, refuse("group %d does not exist", c.Group)
 	case s.Cluster.Settings.Backups.Tool == "":
-		return nil, refuse("backups are off: choose a tool").withHint(HintChooseBackupTool, "")
+		return nil, refuse("backups are off: choose a backup tool").withHint(HintChooseBackupTool, "")
 	case c.To.After(now):
-		return nil, refuse("%s is in the future", s.formatTime(c.To))
+		return nil, refuse("restore target %s is in the future", s.formatTime(c.To))
 	case s.NeedsCommonRestorePoint() && !c.All:
-		return nil, refuse("group %d belongs to a Citus cluster of %d groups, and alone would not fit the others "+
-			"any more: restore all of them, without --group", c.Group, len(s.ActiveGroups()))
+		return nil, refuse("cannot restore group %d alone: it would be inconsistent with the rest of this Citus "+
+			"cluster of %d groups; omit --group to restore all groups", c.Group, len(s.ActiveGroups()))
 	case s.NeedsCommonRestorePoint():
 		groups = s.ActiveGroups()
 	}
@@ -59,6 +60,9 @@ func (s restorePlanner) planRestore(c RestoreBegin, now time.Time) ([]RestorePar
 			return nil, res
 		}
 		plan = append(plan, RestorePart{r, id, b})
+	}
+	if res := s.checkSetAsideLimit(groups); !res.OK {
+		return nil, res
 	}
 	return plan, done
 }
@@ -86,7 +90,7 @@ func (s restorePlanner) resolveRestoreTarget(c RestoreBegin, groups []GroupID, n
 	case !s.NeedsCommonRestorePoint():
 		return Restore{To: to, Since: to}, done
 	case !ok:
-		return Restore{}, s.refuseEarlyTarget("there is no restore point that all groups have at %s or before it",
+		return Restore{}, s.refuseEarlyTarget("no restore point common to all groups exists at or before %s",
 			s.formatTime(to))
 	}
 	return Restore{To: p.At, Since: p.From, Point: p.WALName()}, done
@@ -111,26 +115,40 @@ func (s *State) chooseRestoreNode(g Group, unreachable []NodeID) (best NodeID) {
 func (s restorePlanner) checkMayRestore(g Group, r Restore, requestedTime time.Time) Result {
 	switch archiving := s.Nodes[r.Node].Report.ArchiveError(); {
 	case g.Restore != nil:
-		return refuse("group %d: a restore that {by} asked for is under way", g.ID).
+		return s.refuseIn(g.ID, "a restore{ of group}, requested by {by}, is already in progress").
 			withAuthor(g.Restore.By).withHint(HintAbortOtherRestore, "")
 	case g.Maintenance != nil:
 		return g.checkNotInMaintenance()
 	case r.Node == "":
-		return refuse("group %d has no running node that may become primary: start one, or join a new one", g.ID)
+		return s.refuseIn(g.ID, "{group} has no running node that may become primary: start or join a node")
 	case !s.checkNotUndone(g, requestedTime).OK:
 		return s.checkNotUndone(g, requestedTime)
 	case !s.checkNotUndone(g, r.To).OK && !r.Latest:
 		return s.checkNotUndone(g, r.To)
 	case r.GroupIsDown && r.To.After(g.archiveCoversUntil()):
-		return refuse("group %d has no open primary, and its archive ends at %s: choose an earlier target, or "+
-			"--to latest", g.ID, s.formatTime(g.Archived.To))
+		return s.refuseIn(g.ID, "{group} has no running primary, and its WAL archive ends at %s: "+
+			"choose an earlier target, or use --to latest", s.formatTime(g.Archived.To))
 	case !r.GroupIsDown && archiving != "" && g.NeedsUnarchivedWAL(r):
-		return refuse("the archive does not take the WAL of group %d, which the restore needs: %s", g.ID, archiving)
+		return s.refuseIn(g.ID, "the restore needs WAL{ of group} that is not archived yet, "+
+			"and archiving is failing: %s", archiving)
 	}
-	for _, n := range s.Members(g.ID) { // Every member will set its data directory aside.
-		if n.Report.Conditions.Has(AsideLimitReached) {
-			return refuse("%s keeps as many data directories aside as it may", n.Name).withHint(HintDeleteAside, n.Name)
+	return done
+}
+
+// checkSetAsideLimit returns a refusal that names every member of the groups which cannot retain another old data
+// directory. A restore renames the data directory of every member.
+func (s restorePlanner) checkSetAsideLimit(groups []GroupID) Result {
+	var names []string
+	for _, id := range groups {
+		for _, n := range s.Members(id) {
+			if n.Report.Conditions.Has(AsideLimitReached) {
+				names = append(names, n.Name)
+			}
 		}
+	}
+	if len(names) > 0 {
+		return refuse("the limit on retained old data directories (postgresql.set_aside_limit) is reached on %s",
+			strings.Join(names, ", ")).withHint(HintDeleteAside, names[0])
 	}
 	return done
 }
@@ -167,13 +185,13 @@ func (s restorePlanner) chooseRestoreBackup(g Group, r Restore) (Backup, Result)
 	case ok:
 		return b, done
 	case first.IsZero():
-		return b, refuse("group %d has no backup to restore", g.ID).withHint(HintBackUpForRestore, "")
+		return b, s.refuseIn(g.ID, "{group} has no backup to restore").withHint(HintBackUpForRestore, "")
 	case s.NeedsCommonRestorePoint():
-		return b, s.refuseEarlyTarget("the target means the restore point of %s, which began before the first "+
-			"backup of group %d ended", s.formatTime(r.To), g.ID)
+		return b, s.refuseEarlyTarget("the target resolves to the restore point of %s, "+
+			"which was created before the first backup of group %d finished", s.formatTime(r.To), g.ID)
 	default:
-		return b, refuse("%s is before the first backup: group %d can be restored to %s and later",
-			s.formatTime(r.Since), g.ID, s.formatTime(first))
+		return b, s.refuseIn(g.ID, "restore target %s is before the first backup: "+
+			"{group} can be restored to %s or later", s.formatTime(r.Since), s.formatTime(first))
 	}
 }
 
@@ -183,7 +201,7 @@ func (s restorePlanner) refuseEarlyTarget(format string, args ...any) Result {
 	if first := s.firstUsablePoint(Group.firstBackupEnd); !first.IsZero() {
 		return refuse(format+": the first usable restore point is at %s", append(args, s.formatTime(first))...)
 	}
-	return refuse(format+": no restore point follows a backup of every group yet", args...).
+	return refuse(format+": no restore point has been created yet after a backup of every group", args...).
 		withHint(HintListBackups, "")
 }
 
@@ -191,9 +209,9 @@ func (s restorePlanner) refuseEarlyTarget(format string, args ...any) Result {
 func (s restorePlanner) checkNotUndone(g Group, target time.Time) Result {
 	for _, r := range slices.Backward(g.PastRestores) {
 		if target.After(r.To) && target.Before(r.From) {
-			return refuse("the restore to %s, done at %s, has taken %s back: "+
-				"what was written then is in the data directories set aside on the hosts of group %d",
-				s.formatTime(r.To), s.formatTime(r.From), s.formatTime(target), g.ID)
+			return s.refuseIn(g.ID, "an earlier restore to %s, finished at %s, discarded the period that "+
+				"contains %s: that data remains in the renamed old data directories{ of group}",
+				s.formatTime(r.To), s.formatTime(r.From), s.formatTime(target))
 		}
 	}
 	return done

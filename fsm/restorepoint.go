@@ -56,11 +56,12 @@ var pointName = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9_.-]{0,37}$`)
 // CheckPointName returns an error if a new restore point cannot have the name.
 func (s *State) CheckPointName(name string) error {
 	if !pointName.MatchString(name) || name == Latest || name == "matriarch" {
-		return fmt.Errorf("%q cannot name a restore point: begin with a letter and use up to 38 letters, digits, "+
-			"'_', '.' and '-'; latest and matriarch are reserved", name)
+		return fmt.Errorf("invalid restore point name %q: use up to 38 letters, digits, '_', '.' and '-', "+
+			"starting with a letter; latest and matriarch are reserved", name)
 	}
 	if p, ok := s.PointNamed(name); ok {
-		return fmt.Errorf("restore point %s exists since %s: choose another name", name, p.At.UTC().Format(timeLayout))
+		return fmt.Errorf("restore point %s already exists (created at %s): choose another name",
+			name, p.At.UTC().Format(timeLayout))
 	}
 	return nil
 }
@@ -155,12 +156,13 @@ type RestorePointCreated struct {
 }
 
 // Kind implements Command.
-func (RestorePointCreated) Kind() string { return "point_made" }
+func (RestorePointCreated) Kind() string { return "restore_point_created" }
 
 func (c RestorePointCreated) apply(e transition) Result {
 	for _, id := range e.ActiveGroups() {
 		if g := e.Groups[id]; c.Epochs[id] != g.Epoch || !g.HasHolder() || g.Lease.Revoked {
-			return refuse("group %d has lost its primary, or begun another timeline, meanwhile", id)
+			return e.refuseIn(id, "{group} lost its primary or switched to a new timeline "+
+				"while the restore point was being created")
 		}
 	}
 	at := c.At.UTC()
@@ -174,9 +176,9 @@ func (c RestorePointCreated) apply(e transition) Result {
 	all, every := slices.Clone(e.ScheduledPoints), e.Cluster.Settings.Backups.PointEvery
 	switch last := len(all) - 1; {
 	case every == 0:
-		return refuse("restore_point_every is off")
+		return refuse("scheduled restore points are off (setting restore_point_every)")
 	case last >= 0 && !at.After(all[last].To):
-		return refuse("there is a newer restore point")
+		return refuse("a newer restore point already exists")
 	case last >= 0 && all[last].Every == every && at.Sub(all[last].To) == every:
 		all[last].To = at
 	default:

@@ -48,20 +48,20 @@ func (c RestoreTestBegin) apply(e transition) Result {
 	backup, hasBackup := g.BackupToTest(c.Repo)
 	switch run := g.Backups.RunningTest; {
 	case !ok:
-		return refuse("group %d is not known", c.Group)
+		return refuse("group %d does not exist", c.Group)
 	case run != nil && (c.First || !run.First):
-		return refuse("group %d: a restore test that {by} asked for is under way since %s",
-			c.Group, run.At.UTC().Format("15:04 UTC")).withAuthor(run.By)
+		return e.refuseIn(c.Group, "a restore test{ of group}, requested by {by}, has been in progress since %s",
+			run.At.UTC().Format("15:04 UTC")).withAuthor(run.By)
 	case g.Restore != nil:
-		return refuse("group %d is being restored", c.Group)
+		return e.refuseIn(c.Group, "cannot start a restore test: {group} is being restored")
 	case !g.IsOpen():
-		return refuse("group %d has no open primary: a restore test can wait until it has", c.Group)
+		return e.refuseIn(c.Group, "cannot start a restore test: {group} has no primary that accepts writes")
 	case c.First && g.Backups.Run != nil:
-		return refuse("group %d: a backup is under way", c.Group)
+		return e.refuseIn(c.Group, "cannot start a restore test: a backup{ of group} is in progress")
 	case !hasBackup && len(g.Backups.Catalog) > 0:
-		return refuse("group %d has no usable backup to test", c.Group).withHint(HintListDefects, "")
+		return e.refuseIn(c.Group, "{group} has no usable backup to test").withHint(HintListDefects, "")
 	case !hasBackup:
-		return refuse("group %d has no backup to test", c.Group).withHint(HintBackUpForTest, "")
+		return e.refuseIn(c.Group, "{group} has no backup to test").withHint(HintBackUpForTest, "")
 	}
 	node := g.Lease.Holder
 	for _, n := range slices.Backward(e.Members(c.Group)) {
@@ -96,7 +96,7 @@ func (c RestoreTestOver) apply(e transition) Result {
 	g := e.Groups[c.Group]
 	run := g.Backups.RunningTest
 	if run == nil || run.ID != c.ID {
-		return refuse("group %d: restore test %s is not under way", c.Group, c.ID)
+		return e.refuseIn(c.Group, "{group: }restore test %s is not in progress", c.ID)
 	}
 	interrupted := !c.Failed.IsZero() && (c.Interrupted || g.Epoch != run.Epoch)
 	postponed := run.First && (interrupted || c.NoRoom)

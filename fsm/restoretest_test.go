@@ -19,12 +19,12 @@ func TestRestoreTest(t *testing.T) {
 	}{
 		{"begin", have, begin, ""},
 		{"without a backup", alone[:len(alone)-2], begin, "no backup to test"},
-		{"twice", seq(have, begin), begin, "is under way"},
-		{"no primary", seq(have, Expire{0, ep(1)}), begin, "no open primary"},
+		{"twice", seq(have, begin), begin, "has been in progress"},
+		{"no primary", seq(have, Expire{0, ep(1)}), begin, "no primary that accepts writes"},
 		{"during a restore", seq(have, RestoreBegin{Group: 0, ID: "r", To: epochZero}), begin, "is being restored"},
 		{"over", seq(have, begin), over, ""},
-		{"another one is over", seq(have, begin), RestoreTestOver{Group: 0, ID: "s"}, "not under way"},
-		{"a restore comes first", seq(have, begin, RestoreBegin{Group: 0, ID: "r", To: epochZero}), over, "not under way"},
+		{"another one is over", seq(have, begin), RestoreTestOver{Group: 0, ID: "s"}, "not in progress"},
+		{"a restore comes first", seq(have, begin, RestoreBegin{Group: 0, ID: "r", To: epochZero}), over, "not in progress"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s, _ := play(t, NewState(), tc.first...)

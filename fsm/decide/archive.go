@@ -16,8 +16,8 @@ type Verdict string
 
 // These are the verdicts.
 const (
-	Discard Verdict = "forget" // PostgreSQL may remove the file.
-	Upload  Verdict = "hand in"
+	Discard Verdict = "discard" // PostgreSQL may remove the file.
+	Upload  Verdict = "upload"
 	Keep    Verdict = "keep" // PostgreSQL keeps the file and retries later.
 )
 
@@ -31,25 +31,27 @@ type ArchiveRule struct {
 // ArchiveRules decide whether archive_command uploads, discards or keeps a WAL file. The first matching rule applies.
 var ArchiveRules = []ArchiveRule{
 	{
-		"A10", "archiving is off", "",
+		"A10", "WAL archiving is off", "",
 		func(v ArchiveView) bool { return !v.Enabled }, Discard,
 	},
 	{
-		"A20", "the file is archived", "every member keeps its WAL until then, as it may be the next primary",
+		"A20", "the WAL file is already archived",
+		"every member retains its WAL until it is archived, because any member may become primary",
 		func(v ArchiveView) bool {
 			return v.isInCurrentHistory() && v.group().Archived.Has(v.File.Timeline, v.File.End)
 		}, Discard,
 	},
 	{
-		"A30", "a primary archives its WAL",
-		"one node of a group archives, and only recorded timelines, so two histories never share a file name",
+		"A30", "the primary archives its WAL",
+		"only one node archives, and only recorded timelines, so two histories never share a file name",
 		func(v ArchiveView) bool {
 			begins, all := v.group().InHistory(v.File)
 			return v.isRecordedPrimary() && (all || begins && v.File.Kind == fsm.Partial)
 		}, Upload,
 	},
 	{
-		"A40", "an abandoned timeline", "the primary's WAL has every acknowledged commit of that timeline",
+		"A40", "the WAL file is on an abandoned timeline",
+		"the primary's WAL has every acknowledged commit of that timeline",
 		func(v ArchiveView) bool {
 			last, _ := v.group().LastGrant()
 			return v.isRecordedPrimary() ||
@@ -57,13 +59,13 @@ var ArchiveRules = []ArchiveRule{
 		}, Discard,
 	},
 	{
-		"A50", "a standby whose archive cannot be compared",
-		"most archive commands refuse a file that is there, so it must not come twice: " +
-			"after a failover the archive may lack WAL",
+		"A50", "a standby cannot compare the WAL file with the archive",
+		"most archive commands fail on an existing file, so no file is sent twice; " +
+			"after a failover the archive may have a gap",
 		func(v ArchiveView) bool { return !v.CanCompare }, Discard,
 	},
 	{
-		"A60", "waiting for the archive",
+		"A60", "waiting for the primary to archive the WAL file",
 		"this node archives the file if it becomes primary before the file is archived",
 		always[ArchiveView], Keep,
 	},

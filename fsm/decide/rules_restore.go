@@ -6,7 +6,8 @@ import "matriarch/fsm"
 // restored copy. With awaitCopyRule, the Raft leader holds no election until then.
 var (
 	installCopyRule = rule(
-		"R138", "restored data takes its place", "an operator requested the restore; the former data is set aside",
+		"R138", "a restore replaces the data directory",
+		"an operator requested the restore; the old data directory is renamed, not deleted",
 		func(f Facts) bool {
 			r := f.Group.Restore
 			return r != nil && r.Final && r.Node == f.Self && !f.NamedAsHolder && !f.StateIsStale
@@ -23,7 +24,7 @@ var (
 	)
 
 	awaitCopyRule = rule(
-		"C060", "restored data takes its place", "an operator requested the restore",
+		"C060", "a restore replaces the data directory", "an operator requested the restore",
 		func(f GroupFacts) bool {
 			return f.Group.Restore != nil && f.Group.Restore.Final && !f.Group.HasHolder()
 		},

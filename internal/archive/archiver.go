@@ -77,6 +77,7 @@ type Archiver struct {
 	missing           missingSegment
 	missed            missingSegment // the archived segment that a restore did not find
 	fetched           fsm.LSN        // the start of the newest segment that a restore has fetched
+	fetchError        error          // why the fetch that is being retried has failed
 	cachedSegmentSize uint64         // the WAL segment size in bytes; 0 until it is known
 }
 
@@ -127,7 +128,7 @@ func (a *Archiver) maintainBacklog(ctx context.Context) {
 func (a *Archiver) measureBacklog() {
 	u, err := a.cfg.WAL.Unarchived()
 	if err != nil {
-		a.cfg.Log.Warn("could not measure the WAL that waits for the archive", "error", err)
+		a.cfg.Log.Warn("could not measure the WAL that is waiting to be archived", "error", err)
 		return
 	}
 	a.withLock(func() { a.backlog = u })
@@ -152,7 +153,7 @@ func (a *Archiver) releaseArchived(ctx context.Context, g fsm.Group) {
 		}))
 	}
 	if err != nil && ctx.Err() == nil {
-		a.cfg.Log.Warn("could not release archived WAL", "error", err)
+		a.cfg.Log.Warn("could not mark archived WAL files as done in archive_status", "error", err)
 	}
 }
 
@@ -178,7 +179,7 @@ func (a *Archiver) push(ctx context.Context, r request) response {
 		}
 		switch verdict {
 		case decide.Discard:
-			a.cfg.Log.Debug("WAL file released", "file", r.Name, "rule", rule)
+			a.cfg.Log.Debug("WAL file does not need to be archived by this node", "file", r.Name, "rule", rule)
 			a.withLock(func() {
 				if a.failure = ""; store == nil { // The status must not show an archive that is turned off.
 					a.archived = fsm.Archived{Gap: a.archived.Gap}
@@ -299,16 +300,17 @@ func (a *Archiver) handleConflict(s *fsm.State, name string, f fsm.WALFile, err 
 	_, all := g.InHistory(f)
 	switch {
 	case f.Timeline == last.Timeline:
-		return fmt.Errorf("%w: another server archives there under timeline %d, too: "+
-			"give each server its own archive; then 'matriarch restart --group %d' begins another timeline",
+		return fmt.Errorf("%w: another server is also archiving timeline %d to this repository: "+
+			"give each server its own archive, then run 'matriarch restart --group %d' to start a new timeline",
 			err, f.Timeline, g.ID)
 	case f.Kind == fsm.Segment && all:
 		a.withLock(func() { a.archived.Gap = max(a.archived.Gap, f.End) })
-		a.cfg.Log.Error("the archive has another server's WAL under this name: "+
-			"backups that began before cannot be restored to a later time",
+		a.cfg.Log.Error("the archive has another server's WAL file of the same name: "+
+			"earlier backups cannot be restored past this file",
 			"file", name)
 	default: // The valid part of the file is also in the next timeline's first segment.
-		a.cfg.Log.Warn("the archive keeps its existing file of this name, from an abandoned timeline", "file", name)
+		a.cfg.Log.Warn("WAL file of an abandoned timeline was not archived: "+
+			"the archive already has a different file of the same name", "file", name)
 	}
 	return nil
 }
@@ -324,7 +326,7 @@ func (a *Archiver) failUpload(ctx context.Context, name string, err error) respo
 	a.failure = err.Error()
 	a.mu.Unlock()
 	if isFirstFailure {
-		a.cfg.Log.Error("WAL archiving failed: the WAL stays on this node", "file", name, "error", err)
+		a.cfg.Log.Error("WAL archiving failed: pg_wal grows until archiving succeeds", "file", name, "error", err)
 	}
 	return response{exitFailure, fmt.Sprintf("%s: %v", name, err)}
 }
@@ -371,7 +373,7 @@ func (a *Archiver) recordUpload(ctx context.Context, f fsm.WALFile) {
 const slowUploadThreshold = time.Minute
 
 var errToolHangs = errors.New(
-	"the backup tool has been working on one file for more than a minute: does the repository answer?")
+	"the backup tool has been archiving one WAL file for more than a minute: check that the repository is reachable")
 
 // Report returns how far this primary has archived its WAL, and a condition if archiving fails.
 func (a *Archiver) Report() (archived fsm.Archived, failing fsm.Condition) {

@@ -280,7 +280,7 @@ func TestStoreThatHangs(t *testing.T) {
 			t.Errorf("too early: %s", problem)
 		}
 		time.Sleep(time.Second)
-		if _, problem := r.Report(); !strings.Contains(problem.Args[0], "does the repository answer") {
+		if _, problem := r.Report(); !strings.Contains(problem.Args[0], "the repository is reachable") {
 			t.Errorf("reported %q", problem)
 		}
 		cancel() // PostgreSQL stops
@@ -325,7 +325,7 @@ func TestAnotherContent(t *testing.T) {
 		{"the newest timeline's history", "00000002.history", exitFailure, 0, "matriarch restart --group 0"},
 		{"its log", name(2, 4), exitFailure, 0, "matriarch restart --group 0"},
 		{"log of a timeline before", name(1, 2), 0, 3 * size, "cannot be restored"},
-		{"the end of a timeline before", name(1, 3) + ".partial", 0, 0, "keeps its existing file"},
+		{"the end of a timeline before", name(1, 3) + ".partial", 0, 0, "already has a different file"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

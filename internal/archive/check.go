@@ -95,7 +95,7 @@ func FindForeignTimelines(
 			found = append(found, candidates[i])
 			next(candidates[i])
 		case !errors.Is(err, backup.ErrMissing):
-			return nil, fmt.Errorf("look for timelines of other servers: %w", err)
+			return nil, fmt.Errorf("could not check the archive for timelines of other servers: %w", err)
 		}
 	}
 	slices.Sort(found)
@@ -107,7 +107,8 @@ func FindForeignTimelines(
 func DescribeProblems(g fsm.Group) (problems []string) {
 	add := func(format string, args ...any) { problems = append(problems, fmt.Sprintf(format, args...)) }
 	for _, h := range g.Backups.Gaps {
-		add("%s: no restore gets past that; put the WAL back, or run 'matriarch backup create --full'",
+		add("%s: recovery cannot continue past this gap; copy the WAL back into the archive, "+
+			"or run 'matriarch backup create --full'",
 			wording.GapIn(g.Backups, h))
 	}
 	for _, b := range g.Backups.Catalog {
@@ -116,17 +117,18 @@ func DescribeProblems(g fsm.Group) (problems []string) {
 		}
 	}
 	if !g.Backups.HasInventory() {
-		add("there is no backup: 'matriarch backup create' makes one")
+		add("there is no backup: run 'matriarch backup create'")
 	}
 	for _, r := range g.Backups.Repositories {
 		switch _, canBeTested := g.BackupToTest(r.ID); {
 		case !r.IsUsable():
 			add("%s; see 'matriarch runbook archive-behind'", wording.RepositoryProblem(r))
 		case len(g.UsableBackupsIn(r.ID)) == 0 && canBeTested:
-			add("there is no usable backup in %s since a restore test failed: remove the cause and run "+
-				"'matriarch backup test', or run 'matriarch backup create --full'", wording.RepositoryName(r.ID))
+			add("there is no usable backup in %s because a restore test failed: "+
+				"fix the cause and run 'matriarch backup test', or run 'matriarch backup create --full'",
+				wording.RepositoryName(r.ID))
 		case len(g.UsableBackupsIn(r.ID)) == 0:
-			add("there is no usable backup in %s: 'matriarch backup create --full' makes one",
+			add("there is no usable backup in %s: run 'matriarch backup create --full'",
 				wording.RepositoryName(r.ID))
 		}
 	}

@@ -71,7 +71,7 @@ func CallAgent(ctx context.Context, socket string, args []string) (code int, tex
 			a := <-got // The shutdown cannot be watched, so only the answer ends the call.
 			return a.Code, a.Text
 		}
-		return exitAbort, "PostgreSQL is stopping: " + r.Name + " comes later"
+		return exitAbort, "PostgreSQL is stopping: " + r.Name + " will be retried after the next start"
 	}
 }
 
@@ -85,7 +85,8 @@ func parseRequest(args []string) (request, error) {
 	case len(args) >= 3 && len(args) <= 4 && args[0] == opGet:
 		return request{Operation: opGet, Name: args[1], Path: args[2], Restart: strings.Join(args[3:], "")}, nil
 	}
-	return request{}, errors.New("this is how PostgreSQL calls it: push %f, or get %f %p %r")
+	return request{}, errors.New("invalid arguments: expected \"push %f\" (archive_command) or \"get %f %p %r\" " +
+		"(restore_command)")
 }
 
 func sendRequest(ctx context.Context, socket string, r request) response {
@@ -98,8 +99,8 @@ func sendRequest(ctx context.Context, socket string, r request) response {
 		c, err = d.DialContext(ctx, "unix", socket)
 	}
 	if err != nil {
-		return response{exitAbort, fmt.Sprintf("the agent does not answer (%v): PostgreSQL asks again; "+
-			"is matriarch running? systemctl status matriarch", err)}
+		return response{exitAbort, fmt.Sprintf("could not connect to the Matriarch agent (%v): "+
+			"PostgreSQL will retry; check 'systemctl status matriarch'", err)}
 	}
 	defer c.Close()
 	defer context.AfterFunc(ctx, func() { _ = c.Close() })()
@@ -108,7 +109,7 @@ func sendRequest(ctx context.Context, socket string, r request) response {
 		err = json.NewDecoder(c).Decode(&a)
 	}
 	if err != nil {
-		return response{exitAbort, "the agent has ended meanwhile: PostgreSQL asks again"}
+		return response{exitAbort, "lost the connection to the Matriarch agent: PostgreSQL will retry"}
 	}
 	return a
 }

@@ -55,7 +55,7 @@ func TestAsk(t *testing.T) {
 		want string
 	}{
 		{[]string{opPush, "x"}, "not a WAL file name"},
-		{[]string{opGet, name(2, 4), "pg_wal/x", name(2, 1)}, "not for this server"},
+		{[]string{opGet, name(2, 4), "pg_wal/x", name(2, 1)}, "may not read it"},
 		{[]string{opPush}, "push %f"},
 		{nil, "push %f"},
 	} {
@@ -84,7 +84,7 @@ func TestAskUntilTheServerStops(t *testing.T) {
 	busy, free := holds(r)
 	socket, _ := agent(t, r)
 	go func() { <-busy; stop() }()
-	if code, text := CallAgent(t.Context(), socket, []string{opPush, name(2, 4)}); code <= 125 || !strings.Contains(text, "comes later") {
+	if code, text := CallAgent(t.Context(), socket, []string{opPush, name(2, 4)}); code <= 125 || !strings.Contains(text, "will be retried") {
 		t.Errorf("%d %s", code, text)
 	}
 	<-free // nobody works for a client that has left

@@ -30,12 +30,13 @@ func (c Commands) Push(ctx context.Context, name, path string) error {
 	}
 	fetchedPath := path + ".archived"
 	//nolint:errcheck // The next copy replaces one that is left.
-	defer c.runShell(context.WithoutCancel(ctx), "remove the copy", "rm -f "+pgconf.QuoteForShell(fetchedPath))
+	defer c.runShell(context.WithoutCancel(ctx), "could not remove the fetched WAL file",
+		"rm -f "+pgconf.QuoteForShell(fetchedPath))
 	if gerr := c.Get(ctx, name, fetchedPath); gerr != nil {
 		return err
 	}
 	compare := "cmp " + pgconf.QuoteForShell(path) + " " + pgconf.QuoteForShell(fetchedPath)
-	if cerr := c.runShell(ctx, "compare with the archive", compare); cerr != nil {
+	if cerr := c.runShell(ctx, "comparison with the archived file", compare); cerr != nil {
 		return fmt.Errorf("%w: %w", backup.ErrDiffers, cerr)
 	}
 	return nil

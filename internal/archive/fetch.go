@@ -33,21 +33,21 @@ func (a *Archiver) get(ctx context.Context, r request) response {
 	mayFetch := func() bool { return decide.MayFetchFromArchive(a.cfg.State(), a.cfg.Self, local.Promise, f) }
 	if store == nil || !canFetch || !mayFetch() ||
 		decide.IsTimelineUnrecorded(a.cfg.State(), a.cfg.Self, local.Lineage, f) {
-		return response{exitFailure, r.Name + " is not for this server"}
+		return response{exitFailure, r.Name + " was not fetched: this server may not read it from the WAL archive"}
 	}
 	ctx, cancel := a.contextWhile(ctx, mayFetch) // A promotion must not wait for an archive that hangs.
 	defer cancel()
 	err = store.Get(ctx, r.Name, to)
 	switch {
 	case ctx.Err() != nil:
-		return response{exitFailure, r.Name + " is not for this server any more"}
+		return response{exitFailure, r.Name + " was not fetched: the primary or the timeline changed"}
 	case err == nil:
 		a.withLock(func() { a.missing = missingSegment{} })
 		return response{}
 	case errors.Is(err, backup.ErrMissing):
 		a.recordMissing(r.Name, f)
 	default: // The archive has failed. Without a delay PostgreSQL would ask ten times a second.
-		a.cfg.Log.Warn("could not look up a file in the archive", "file", r.Name, "error", err)
+		a.cfg.Log.Warn("could not fetch a WAL file from the archive", "file", r.Name, "error", err)
 		poll.Sleep(ctx, checkInterval)
 	}
 	return response{exitFailure, err.Error()}
@@ -77,7 +77,7 @@ func (a *Archiver) getForRestore(ctx context.Context, r request) response {
 	needsTrim := r.Operation == opRestore && f.Kind == fsm.Segment && begins && !all &&
 		!g.Archived.Has(g.TimelineOf(f.End), f.End)
 	if err != nil || store == nil || !canFetch || !all && !newer && !needsTrim {
-		return response{exitFailure, r.Name + " is not part of the group's history"}
+		return response{exitFailure, r.Name + " is not part of the timeline history being restored"}
 	}
 	if tool, ok := store.(backup.Tool); ok && r.Operation == opRestore {
 		if test := g.Backups.RunningTest; test != nil && test.Node == a.cfg.Self {
@@ -117,17 +117,26 @@ const fetchTimeout = 10 * time.Minute
 // repository. A damaged file fails every attempt. A missing file is not retried.
 func (a *Archiver) fetchWithRetries(ctx context.Context, store Store, r request, path string) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, fetchTimeout,
-		errors.New("no answer for "+fetchTimeout.String()+": check the repository"))
+		errors.New("the repository did not respond within "+
+			fsm.FormatDuration(fetchTimeout)+": check that it is reachable"))
 	defer cancel()
+	defer a.withLock(func() { a.fetchError = nil })
 	for try := 1; ; try++ {
 		err := store.Get(ctx, r.Name, path)
 		if err == nil || errors.Is(err, backup.ErrMissing) || ctx.Err() != nil || try == restoreTries ||
 			r.Operation == opClone && try == cloneTries {
 			return err
 		}
-		a.cfg.Log.Warn("could not fetch WAL for a restore: trying again", "file", r.Name, "error", err)
+		a.withLock(func() { a.fetchError = err })
+		a.cfg.Log.Warn("could not fetch a WAL file for a restore; retrying", "file", r.Name, "error", err)
 		poll.Sleep(ctx, checkInterval)
 	}
+}
+
+// FetchError returns the last error of a WAL fetch that is being retried for a restore or a clone, or nil.
+func (a *Archiver) FetchError() (err error) {
+	a.withLock(func() { err = a.fetchError })
+	return err
 }
 
 // TakeMissedSegment returns the name of a segment that is recorded as archived but that a restore did not find, or ""

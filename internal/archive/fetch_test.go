@@ -35,3 +35,23 @@ func TestWALForARestore(t *testing.T) {
 		}
 	})
 }
+
+func TestFetchErrorIsVisibleWhileFetchIsRetried(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, "a")
+		unreadable, attempts := errors.New("permission denied"), 0
+		r.store.get = func(context.Context, string) error {
+			if attempts++; attempts == 1 {
+				return unreadable
+			}
+			if err := r.FetchError(); !errors.Is(err, unreadable) {
+				t.Errorf("FetchError() during the retry = %v, want %v", err, unreadable)
+			}
+			return nil
+		}
+		got := r.getForRestore(t.Context(), request{Operation: opRestore, Name: name(2, 4), Path: "x"})
+		if got.Code != 0 || attempts != 2 || r.FetchError() != nil {
+			t.Errorf("got %+v after %d attempts, with FetchError() = %v", got, attempts, r.FetchError())
+		}
+	})
+}

@@ -74,7 +74,7 @@ func (a *Archiver) serve(ctx context.Context, l net.Listener) error {
 			return ctx.Err()
 		}
 		if err != nil { // out of descriptors, or the client left early
-			a.cfg.Log.Warn("accept a call of PostgreSQL", "error", err)
+			a.cfg.Log.Warn("could not accept a connection from archive_command or restore_command", "error", err)
 			poll.Sleep(ctx, acceptRetryDelay)
 			continue
 		}
@@ -101,7 +101,7 @@ func (a *Archiver) handleConn(ctx context.Context, c net.Conn) {
 		_, _ = c.Read(make([]byte, 1))
 		cancel()
 	}()
-	out := response{exitFailure, "this version of the agent does not know how to " + r.Operation}
+	out := response{exitFailure, "this version of the agent does not support the WAL operation " + r.Operation}
 	switch r.Operation {
 	case opPush:
 		out = a.push(ctx, r)

@@ -58,7 +58,7 @@ func readFile(ctx context.Context, run Runner, path string) ([]byte, error) {
 // consistent snapshot.
 func finishRestore(ctx context.Context, run Runner, dir string) error {
 	if _, err := readFile(ctx, run, filepath.Join(dir, "backup_label")); err != nil {
-		return fmt.Errorf("it left no whole backup: %w", err)
+		return fmt.Errorf("the backup tool restored an incomplete backup without backup_label: %w", err)
 	}
 	_, _, err := runProgram(ctx, run,
 		[]string{"rm", "-f", filepath.Join(dir, "recovery.signal"), filepath.Join(dir, "standby.signal")}, nil, nil)
@@ -67,7 +67,7 @@ func finishRestore(ctx context.Context, run Runner, dir string) error {
 
 func wrapError(action string, err error) error {
 	if err != nil {
-		return fmt.Errorf("%s: %w", action, err)
+		return fmt.Errorf("could not %s: %w", action, err)
 	}
 	return nil
 }

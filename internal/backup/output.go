@@ -31,8 +31,8 @@ func checkBackups(backups []Backup) error {
 	}
 	for i, b := range backups {
 		if !validLabel.MatchString(b.Label) {
-			return fmt.Errorf("backup label %.140q is invalid: a label begins with a letter or a digit, "+
-				"and has at most 128 letters, digits and characters of _.:+@=-", b.Label)
+			return fmt.Errorf("backup label %.140q is invalid: a label must start with a letter or a digit, "+
+				"and contain at most 128 letters, digits and characters from _.:+@=-", b.Label)
 		}
 		backups[i].Failed = shortenMessage(b.Failed)
 	}
@@ -57,7 +57,7 @@ func (s checkedTool) Tablespaces(ctx context.Context, label string) (map[string]
 	for oid, dir := range spaces {
 		_, invalid := strconv.ParseUint(oid, 10, 32)
 		if invalid != nil || !filepath.IsAbs(dir) || strings.ContainsFunc(dir, unicode.IsControl) {
-			return nil, fmt.Errorf("backup %s has the invalid tablespace %.300q: want an OID and an absolute path",
+			return nil, fmt.Errorf("backup %s has the invalid tablespace %.300q: expected an OID and an absolute path",
 				label, oid+"="+dir)
 		}
 	}

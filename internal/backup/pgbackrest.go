@@ -39,16 +39,19 @@ const (
 	codeForeign = 28
 	codeDiffers = 45
 
+	codeNoConnection = 56 // pgBackRest could not connect to any server
+
 	codeNotEmpty    = 40 // stanza-create: both info files are lost, but other files exist
 	codeFileMissing = 55 // stanza-create: one of the info files is lost
 )
 
 // exitCodeHints maps pgBackRest's exit codes to advice for the operator, where pgBackRest's own message gives none.
 var exitCodeHints = map[int]string{
-	37: "take the servers (pg1-path, pg2-path ...) out of pgBackRest's configuration: " +
-		"Matriarch names the server itself",
-	56: "take the servers (pg2-host ...) out of pgBackRest's configuration: Matriarch names the server itself",
-	62: "pgbackrest start lets it work again",
+	37: "remove the server options (pg1-path, pg2-path, ...) from the pgBackRest configuration: " +
+		"Matriarch passes them on the command line",
+	codeNoConnection: "remove any server options (pg2-host, ...) from the pgBackRest configuration: " +
+		"Matriarch passes them on the command line",
+	62: "run 'pgbackrest start' to enable pgBackRest again",
 	72: "backups to a repository host (repo1-host) need pgBackRest 2.55 or later: " +
 		"upgrade it on all hosts, or use a shared directory or an object store",
 }
@@ -57,12 +60,12 @@ func (p pgBackRest) Prepare(ctx context.Context) error {
 	p.repo = 0
 	_, code, err := p.call(ctx, nil, p.withServerOptions("--no-online", "stanza-create")...)
 	if code == codeNotEmpty || code == codeFileMissing {
-		err = fmt.Errorf("%w; put archive.info and backup.info back, or begin again under a new name: "+
-			"matriarch config set backup=pgbackrest backup_name=NAME-%%g", err)
+		err = fmt.Errorf("%w; restore the files archive.info and backup.info, "+
+			"or create a new stanza with 'matriarch config set backup=pgbackrest backup_name=NAME-%%g'", err)
 	}
 	if code == codeForeign {
-		err = fmt.Errorf("%w; after pg_upgrade run pgbackrest --stanza=%s --pg1-path=%s "+
-			"--no-online stanza-upgrade once; else this name is another server's: choose another one",
+		err = fmt.Errorf("%w; after pg_upgrade, run 'pgbackrest --stanza=%s --pg1-path=%s --no-online "+
+			"stanza-upgrade' once; otherwise the stanza belongs to another server: choose another backup_name",
 			err, p.Name, p.DataDir)
 	}
 	return wrapError("prepare the repository", err)
@@ -71,7 +74,7 @@ func (p pgBackRest) Prepare(ctx context.Context) error {
 func (p pgBackRest) Push(ctx context.Context, name, path string) error {
 	p.repo = 0
 	if filepath.Base(path) != name {
-		return fmt.Errorf("archive %s: pgBackRest stores a file under the name that it has: %s", name, path)
+		return fmt.Errorf("cannot archive %s from %s: pgBackRest requires the file to have the same name", name, path)
 	}
 	if !segmentPattern.MatchString(name) { // pgBackRest overwrites files other than segments, so compare them first.
 		if isStored, err := p.isStoredEverywhere(ctx, name, path); isStored || err != nil {
@@ -137,7 +140,7 @@ func (p pgBackRest) Create(ctx context.Context, full bool, progress func(line st
 		args[0] = "--type=full"
 	}
 	_, _, err := p.call(ctx, progress, p.withServerOptions(append(args, "backup")...)...)
-	return wrapError("make a backup", err)
+	return wrapError("create a backup", err)
 }
 
 func (p pgBackRest) List(ctx context.Context) ([]Backup, error) {
@@ -215,11 +218,24 @@ func (p pgBackRest) call(ctx context.Context, progress func(string), args ...str
 			"(Debian, Ubuntu: apt-get install pgbackrest; RHEL, Fedora: dnf install pgbackrest)",
 			err)
 	}
-	if a := exitCodeHints[code]; a != "" {
-		err = fmt.Errorf("%w; %s", err, a)
-	}
-	return out, code, err
+	return out, code, withHint(err, code)
 }
+
+// withHint appends advice for the operator to an error of pgBackRest, if there is advice for the exit code.
+func withHint(err error, exitCode int) error {
+	hint := exitCodeHints[exitCode]
+	if exitCode == codeNoConnection && loginRefused.MatchString(err.Error()) {
+		hint = "pgBackRest could not log in on the Unix socket: " +
+			"if this server was adopted and has not been restarted since, restart it with 'matriarch restart'"
+	}
+	if hint == "" {
+		return err
+	}
+	return fmt.Errorf("%w; %s", err, hint)
+}
+
+// loginRefused matches libpq's messages for a login that pg_hba.conf does not allow.
+var loginRefused = regexp.MustCompile(`no password supplied|authentication failed|no pg_hba\.conf entry`)
 
 // fileDonePattern matches the end of pgBackRest's log line for one copied file: the file's size, and the percentage of
 // the backup that is complete.
@@ -383,8 +399,8 @@ func (p pgBackRest) Tablespaces(ctx context.Context, label string) (map[string]s
 		return nil, wrapError(doing, err)
 	}
 	if len(all) != 1 || len(all[0].Backup) != 1 {
-		return nil, fmt.Errorf("%s: the repository does not have it, or cannot be read: "+
-			"'matriarch backup verify' shows which",
+		return nil, fmt.Errorf("could not %s: the backup is missing, or the repository cannot be read: "+
+			"run 'matriarch backup verify'",
 			doing)
 	}
 	spaces := map[string]string{}

@@ -59,7 +59,8 @@ func (p pgBackRest) runInfo(ctx context.Context, options ...string) (i stanzaInf
 	}
 	var all []stanzaInfo
 	if err := json.Unmarshal(out, &all); err != nil || len(all) != 1 || len(all[0].Repo) == 0 {
-		return i, fmt.Errorf("read what pgbackrest info says: %w: %.200s", cmp.Or(err, errors.New("want one stanza")),
+		return i, fmt.Errorf("invalid output of 'pgbackrest info': %w: %.200s",
+			cmp.Or(err, errors.New("expected exactly one stanza")),
 			out)
 	}
 	return all[0], nil
@@ -141,12 +142,13 @@ func (i stanzaInfo) backups() (all []Backup, err error) {
 		stop, err2 := fsm.ParseLSN(b.LSN.Stop)
 		timeline, err3 := strconv.ParseUint(b.Archive.Start[:min(8, len(b.Archive.Start))], 16, 32)
 		if err := errors.Join(err1, err2, err3); err != nil {
-			return nil, fmt.Errorf("list the backups: read what pgBackRest says of %s: %w", b.Label, err)
+			return nil, fmt.Errorf("invalid output of 'pgbackrest info' for backup %s: %w", b.Label, err)
 		}
 		failed := ""
 		if b.Error {
-			failed = "pages have wrong checksums: pgbackrest --stanza=" + i.Name + " --set=" + b.Label +
-				" info names the files"
+			failed = "pages have wrong checksums: to list the files, " +
+				"run pgbackrest --stanza=" + i.Name + " --set=" + b.Label +
+				" info"
 		}
 		all = append(all, Backup{
 			Label: b.Label, Full: b.Type == "full", Began: time.Unix(b.Timestamp.Start, 0).UTC(),

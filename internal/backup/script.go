@@ -97,7 +97,7 @@ func (s script) Create(ctx context.Context, full bool, progress func(line string
 	if code == exitChecksums {
 		err = fmt.Errorf("%w: %w", ErrChecksums, err)
 	}
-	return wrapError("make a backup", err)
+	return wrapError("create a backup", err)
 }
 
 // listedBackup is one line of JSON in the output of a backup script's list command. Times are in RFC 3339 format, and
@@ -127,8 +127,8 @@ func (s script) List(ctx context.Context) ([]Backup, error) {
 		start, err1 := fsm.ParseLSN(l.Start)
 		stop, err2 := fsm.ParseLSN(l.Stop)
 		if err := cmp.Or(err, err1, err2); err != nil || l.Label == "" || start == 0 || stop < start {
-			return nil, fmt.Errorf("list the backups: read what %s says: %w: %.300s", s.path,
-				cmp.Or(err, errors.New("want a label, and start and stop in the WAL")), line)
+			return nil, fmt.Errorf("could not list the backups: invalid output of %s: %w: %.300s", s.path,
+				cmp.Or(err, errors.New("expected a label, a start LSN and a stop LSN")), line)
 		}
 		all = append(all, Backup{
 			Label: l.Label, Full: l.Full, Began: l.Began, Ended: l.Ended, Start: start, Stop: stop,
@@ -189,8 +189,8 @@ func (s script) call(
 ) (out []byte, code int, err error) {
 	out, code, err = runProgram(ctx, s.run, append([]string{s.path}, args...), append(s.env(), env...), progress)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) {
-		err = fmt.Errorf("%w: put the program on every host of the group, for PostgreSQL's account to run, "+
-			"with the interpreter that its first line names",
+		err = fmt.Errorf("%w: install the backup script and its interpreter on every host, "+
+			"executable by PostgreSQL's OS user",
 			err)
 	}
 	return out, code, err

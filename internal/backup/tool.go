@@ -15,7 +15,7 @@ var (
 	// ErrMissing means that the repository does not have the file.
 	ErrMissing = errors.New("the repository does not have this file")
 	// ErrDiffers means that the repository has a file of the same name with different content. That file is kept.
-	ErrDiffers = errors.New("the repository has another file of this name")
+	ErrDiffers = errors.New("the repository already has a different file of this name")
 	// ErrChecksums means that the tool stored no backup, because pages of the server have wrong checksums.
 	ErrChecksums = errors.New("pages have wrong checksums")
 )
@@ -95,8 +95,8 @@ func New(kind string, s Server, run Runner) (Tool, error) {
 	case filepath.IsAbs(kind):
 		return checkedTool{script{s, run, kind}, new(sync.Map)}, nil
 	}
-	return nil, fmt.Errorf("backup tool %q: want pgbackrest, or the absolute path of a program that keeps backups, "+
-		"for instance /etc/matriarch/backup.sh",
+	return nil, fmt.Errorf("invalid backup tool %q: expected pgbackrest or the absolute path of a backup script, "+
+		"such as /etc/matriarch/backup.sh",
 		kind)
 }
 

@@ -474,7 +474,7 @@ func TestNew(t *testing.T) {
 		}
 	}
 	for _, kind := range []string{"", "barman", "./backup.sh"} {
-		if _, err := New(kind, Server{}, absent{}); err == nil || !strings.Contains(err.Error(), "want pgbackrest, or the absolute path") {
+		if _, err := New(kind, Server{}, absent{}); err == nil || !strings.Contains(err.Error(), "expected pgbackrest or the absolute path") {
 			t.Errorf("%q: %v", kind, err)
 		}
 	}

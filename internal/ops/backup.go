@@ -79,7 +79,7 @@ func (r *Runner) TestRestores(ctx context.Context, o BackupOptions) (err error) 
 
 // errJobGone is returned while waiting for a backup or a restore, if the replicated state shows it neither as running
 // nor as ended.
-var errJobGone = errors.New("it is no longer running: 'matriarch history --all' may show why")
+var errJobGone = errors.New("the job is no longer running, and its result is unknown: see 'matriarch history --all'")
 
 // runJobs begins a backup or a restore test in every group of o, and waits until all have ended. The function begin
 // returns the Raft command that starts one job. The argument title names the kind of job in messages.
@@ -95,7 +95,9 @@ func (r *Runner) runJobs(
 	}
 	for _, g := range o.Groups {
 		var j job
+		label := g.ID.Label(true)
 		err := r.watchCluster(ctx, func(st view.Status) (bool, error) {
+			label = st.State.Label(g.ID)
 			switch j = findJob(st.State.Groups[g.ID].Backups, ids[g.ID]); {
 			case reflect.ValueOf(j).IsZero():
 				return false, errJobGone
@@ -105,7 +107,7 @@ func (r *Runner) runJobs(
 				return false, errors.New(view.EndingText(j.ending))
 			}
 			if own, err := r.fetchStatus(ctx, st.State.Nodes[j.node]); err == nil && own.Backup != "" {
-				r.showProgress(newGroupTask(g.ID, cmp.Or(own.Progress, progress.Stats{Activity: own.Backup})))
+				r.showProgress(newGroupTask(label, cmp.Or(own.Progress, progress.Stats{Activity: own.Backup})))
 			}
 			return false, nil
 		})
@@ -114,16 +116,16 @@ func (r *Runner) runJobs(
 			o.OnDone(g.ID, title, j.took)
 		case ctx.Err() != nil:
 			return orUnfinished(err,
-				"not finished; it continues in the background: 'matriarch backup list' shows how it ends")
+				"stopped waiting; the job continues in the background: 'matriarch backup list' shows the result")
 		default:
-			failures = errors.Join(failures, fmt.Errorf("%s of group %d: %w", title, g.ID, err))
+			failures = errors.Join(failures, label.Errorf("%s{ of group} failed: %w", title, err))
 		}
 	}
 	return failures
 }
 
-func newGroupTask(g fsm.GroupID, stats progress.Stats) progress.Task {
-	return progress.Task{Name: fmt.Sprintf("group %d", g), Stats: stats}
+func newGroupTask(label fsm.GroupLabel, stats progress.Stats) progress.Task {
+	return progress.Task{Name: label.Expand("{group}"), Stats: stats}
 }
 
 // VerifyBackups makes the group's primary read the whole backup repository, and returns the problems that the primary
@@ -131,11 +133,11 @@ func newGroupTask(g fsm.GroupID, stats progress.Stats) progress.Task {
 func (r *Runner) VerifyBackups(ctx context.Context, s *fsm.State, id fsm.GroupID) ([]string, error) {
 	primary, ok := s.Primary(id)
 	if !ok {
-		return nil, fmt.Errorf("group %d has no primary to verify its backups", id)
+		return nil, s.Label(id).Errorf("cannot verify the backups: {group} has no primary")
 	}
 	problems, err := admin.VerifyBackups.Send(ctx, r.Client, primary, rpc.None{})
 	if err != nil {
-		return nil, fmt.Errorf("group %d: %w", id, err)
+		return nil, s.Label(id).Errorf("{group: }%w", err)
 	}
 	return problems, nil
 }

@@ -29,7 +29,7 @@ type ReinitPlan struct {
 // come from.
 func (r *Runner) PlanReinit(s *fsm.State, n fsm.Node, o agent.ReinitRequest) (*ReinitPlan, error) {
 	if o.From != "" && o.FromBackup {
-		return nil, BadOptionf("give --from or --from-backup, not both")
+		return nil, BadOptionf("use either --from or --from-backup, not both")
 	}
 	source, err := agent.ResolveCloneSource(s, n.ID, o.From)
 	if err != nil {
@@ -41,7 +41,7 @@ func (r *Runner) PlanReinit(s *fsm.State, n fsm.Node, o agent.ReinitRequest) (*R
 		p.Source = "backup " + backup.Label
 	} else if o.FromBackup {
 		return nil, fmt.Errorf("%s cannot be cloned from a backup: %s: see 'matriarch backup list', "+
-			"or leave --from-backup out", n.Name, rule.Name)
+			"or omit --from-backup", n.Name, rule.Name)
 	}
 	return p, nil
 }
@@ -60,13 +60,13 @@ func (p *ReinitPlan) Run(ctx context.Context) error {
 // Await waits for the clone that Run has started, and reports its progress. It returns when PostgreSQL has restarted on
 // the node and streams again.
 func (p *ReinitPlan) Await(ctx context.Context) (cloned agent.CloneResult, err error) {
-	var state string
+	var state, failure string
 	name, before := p.node.Name, cmp.Or(p.before, &view.Self{})
 	err = poll.Until(ctx, poll.Interval, func() (bool, error) {
 		self := p.r.fetchSelf(ctx, p.node)
 		if self == nil {
 			if st, err := readCluster(ctx, p.r); err == nil && st.State.Removed[p.node.ID] != "" {
-				return false, fmt.Errorf("%s: it was removed from the cluster meanwhile", name)
+				return false, fmt.Errorf("node %s was removed from the cluster during the clone", name)
 			}
 			return false, nil
 		}
@@ -74,6 +74,7 @@ func (p *ReinitPlan) Await(ctx context.Context) (cloned agent.CloneResult, err e
 		if p.before != nil && before.Postmaster == self.Postmaster {
 			return false, nil
 		}
+		failure = cmp.Or(self.LastFailure, failure)
 		task := progress.Task{Name: name, Stats: progress.OfReport(self.Report)}
 		task.Activity = cmp.Or(task.Activity, wording.NodeState(self.Report.State))
 		if self.LastFailure != "" && self.Job == "" {
@@ -86,10 +87,12 @@ func (p *ReinitPlan) Await(ctx context.Context) (cloned agent.CloneResult, err e
 		case c != nil && (before.Cloned == nil || !c.At.Equal(before.Cloned.At)):
 			cloned = *c
 		case before.Postmaster != 0 && len(Subtract(self.SetAside, before.SetAside)) == 0:
-			return false, fmt.Errorf("%s: the clone was given up, and the node streams with the data that it had: "+
-				"its log has the reason; try again", name)
+			return false, fmt.Errorf("the clone of %s was aborted, and the node is streaming with its old data: %s; "+
+				"if the source has damaged or unreadable files, choose another source with --from or --from-backup",
+				name, cmp.Or(failure, "see the node's log for the reason"))
 		}
 		return true, nil
 	})
-	return cloned, orUnfinished(err, "%s: it goes on, last seen: %s", name, state)
+	return cloned, orUnfinished(err, "stopped waiting; the clone of %s continues in the background (last status: %s)",
+		name, state)
 }

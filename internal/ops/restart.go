@@ -248,6 +248,10 @@ func (p *RestartPlan) restartWithLowerLimits(ctx context.Context, n fsm.Node) er
 	if err != nil {
 		return err
 	}
+	if _, isDown := st.Silence(n.ID); isDown {
+		return fmt.Errorf("cannot restart %s, because the node is down: start it, "+
+			"then run 'matriarch restart --all --pending'", n.Name)
+	}
 	restart, _ := st.State.Groups[n.Group].LastGrant()
 	var heldBack string
 	err = p.r.awaitNode(ctx, n, p.o.Timeout, func(self *view.Self) (bool, error) {

@@ -68,20 +68,41 @@ func (p *RestorePlan) Run(ctx context.Context) (restoredTo time.Time, err error)
 			case g.Restore == nil || g.Restore.ID != part.ID:
 				return false, errJobGone
 			case g.Restore.Ready:
-				stats.Activity = "the copy is complete"
+				stats.Activity = "the restored copy is ready"
 			default:
 				own, err := p.r.fetchStatus(ctx, st.State.Nodes[g.Restore.Node])
 				if stats = cmp.Or(own.Progress, progress.Stats{Activity: own.Backup}); err != nil {
-					stats.Activity = st.State.Name(g.Restore.Node) + ", which makes the copy, does not answer"
+					stats.Activity = st.State.Name(g.Restore.Node) + ", which runs the restore, is not responding"
 				}
 			}
-			unfinished = append(unfinished, newGroupTask(g.ID, stats))
+			unfinished = append(unfinished, newGroupTask(st.State.Label(g.ID), stats))
 		}
 		p.r.showProgress(unfinished...)
+		if len(unfinished) == 0 {
+			p.warnOfPreparedTransactions(st.State)
+		}
 		return len(unfinished) == 0, nil
 	})
-	return restoredTo, orUnfinished(err, "not finished; it continues in the background: "+
-		"'matriarch list' shows it, 'matriarch restore --abort' cancels it")
+	return restoredTo, orUnfinished(err, "stopped waiting; the restore continues in the background: "+
+		"'matriarch list' shows its progress, and 'matriarch restore --abort' cancels it")
+}
+
+// warnOfPreparedTransactions reports the prepared transactions that a finished restore has brought back. Their clients
+// have usually ended them since the target time, and will not end them again.
+func (p *RestorePlan) warnOfPreparedTransactions(s *fsm.State) {
+	for _, part := range p.Parts {
+		fork := s.Groups[part.Group].LastRestore.Fork
+		if fork == nil || fork.Prepared == 0 || p.r.Notify == nil {
+			continue
+		}
+		text := s.Label(part.Group).Sprintf("warning: the restored data{ of group} contains prepared transactions "+
+			"(%d), which hold their locks until COMMIT PREPARED or ROLLBACK PREPARED: see pg_prepared_xacts",
+			fork.Prepared)
+		if s.Cluster.Settings.Citus {
+			text += "; Citus resolves the transactions named citus_* automatically"
+		}
+		p.r.Notify(text)
+	}
 }
 
 // AbortRestore cancels the first running restore among the groups, and returns its ID.
@@ -92,5 +113,5 @@ func (r *Runner) AbortRestore(ctx context.Context, s *fsm.State, groups []fsm.Gr
 			return restore.ID, r.Submit(ctx, abort)
 		}
 	}
-	return "", errors.New("none is under way")
+	return "", errors.New("no restore is in progress")
 }

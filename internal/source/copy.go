@@ -55,7 +55,7 @@ func (c *Copier) CopyCoordinator(
 				err = g.chooseHistory(ctx, timelines[id], target)
 			}
 			if err != nil {
-				failed = append(failed, fmt.Errorf("read %s: %w", c.From.NameOf(id), err))
+				failed = append(failed, fmt.Errorf("could not read the backups of %s: %w", c.From.NameOf(id), err))
 			} else if timelines[id] != 0 {
 				if warning := g.warnIfSuperseded(ctx); warning != "" {
 					c.Printf("warning: %s", warning)
@@ -181,7 +181,7 @@ func (c *Copier) buildCopy(ctx context.Context, g *groupArchive, targetTime time
 			return err
 		}
 		removed, err := c.PG.Restorer.RemoveOriginSettings(dir)
-		result.addNote("settings removed from the copy", removed)
+		result.addNote("parameters removed from the restored configuration", removed)
 		c.Printf("reading WAL along timeline %d up to %s", part.Timeline, target)
 		return err
 	}

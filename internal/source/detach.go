@@ -56,7 +56,7 @@ const (
 func (x *CopyResult) detach(ctx context.Context, c *pgx.Conn) error {
 	db := c.Config().Database
 	if err := c.QueryRow(ctx, superuserSQL, adopt.RoleComment).Scan(&x.Superuser); err != nil {
-		return fmt.Errorf("find the superuser: %w", err)
+		return fmt.Errorf("could not find the superuser role: %w", err)
 	}
 	l, err := citus.Detach(ctx, c, x.Superuser)
 	if err != nil {
@@ -64,7 +64,7 @@ func (x *CopyResult) detach(ctx context.Context, c *pgx.Conn) error {
 	}
 	if l != nil {
 		if len(l.Workers) > 0 && l.Group != x.group {
-			return fmt.Errorf("this backup holds group %d, not group %d: check the name given to --from-backup",
+			return fmt.Errorf("this backup contains group %d, not group %d: check the name given to --from-backup",
 				l.Group, x.group)
 		}
 		if x.Topology == nil {
@@ -73,17 +73,17 @@ func (x *CopyResult) detach(ctx context.Context, c *pgx.Conn) error {
 		x.Topology[db] = *l
 	}
 	for _, step := range []struct{ sql, what string }{
-		{detachSubscriptionsSQL, "subscriptions disabled, without slot and connection"},
-		{detachServersSQL, "foreign servers of database " + db + " that lead nowhere now"},
+		{detachSubscriptionsSQL, "subscriptions disabled and detached from their slots and publishers"},
+		{detachServersSQL, "foreign servers of database " + db + " whose host was replaced by an unreachable name"},
 		{
 			unchangedServersSQL,
-			"foreign servers of database " + db + " that are unchanged, and may reach what the original reaches",
+			"foreign servers of database " + db + " that are unchanged and may still connect to production systems",
 		},
 	} {
 		rows, _ := c.Query(ctx, step.sql, citus.DetachedHostPrefix)
 		names, err := pgx.CollectRows(rows, pgx.RowTo[string])
 		if err != nil {
-			return fmt.Errorf("detach subscriptions and foreign servers: %w", err)
+			return fmt.Errorf("could not detach subscriptions and foreign servers: %w", err)
 		}
 		x.addNote(step.what, names)
 	}
@@ -100,7 +100,7 @@ func (x *CopyResult) readServerFacts(ctx context.Context, c *pgx.Conn) error {
 	err := c.QueryRow(ctx,
 		"SELECT to_regclass('matriarch.databases') IS NOT NULL, "+
 			"array_remove(ARRAY[pg_last_xact_replay_timestamp()::text], NULL)").Scan(&listed, &last)
-	x.addNote("last transaction in the copy", last)
+	x.addNote("last restored transaction", last)
 	if err != nil || !listed {
 		return err
 	}

@@ -45,7 +45,7 @@ func (g *groupArchive) chooseHistory(ctx context.Context, timeline fsm.Timeline,
 		return err
 	}
 	if len(all) == 0 {
-		return errors.New("the repository has no backup of it: check the name")
+		return errors.New("the repository has no backup under this name: check the value of --from-backup")
 	}
 	if err := g.listSegments(ctx); err != nil {
 		return err
@@ -65,16 +65,16 @@ func (g *groupArchive) chooseHistory(ctx context.Context, timeline fsm.Timeline,
 		return late || facts.Check(b) != fsm.BackupUsable
 	})
 	if historyMissing {
-		return fmt.Errorf("no backup can be used: %s is missing from the repository: "+
-			"put the file back, or run 'matriarch backup verify' on the original",
+		return fmt.Errorf("no backup can be used: %s is missing from the repository: copy the file back, "+
+			"or run 'matriarch backup verify' on the original cluster",
 			pgconf.HistoryName(g.history.Timeline))
 	}
 	if len(g.backups) == 0 {
-		return fmt.Errorf("no backup on the way to timeline %d ended before the target: choose a later one",
+		return fmt.Errorf("no backup in the history of timeline %d finished before the target: choose a later target",
 			g.history.Timeline)
 	}
 	if b := g.newestBackup(); !g.segments[pgconf.SegmentName(b.Timeline, b.Start, g.size)] {
-		return fmt.Errorf("the archive lacks the WAL of backup %s: choose a time before it", b.Label)
+		return fmt.Errorf("the WAL of backup %s is missing from the archive: choose a time before this backup", b.Label)
 	}
 	return nil
 }
@@ -131,7 +131,8 @@ func (g *groupArchive) checkNoGapFrom(n uint64) error {
 		n++
 	}
 	if uint64(g.historyEnd()) > n*g.size {
-		return fmt.Errorf("WAL segment %s of %s is missing from the archive: put it back, or choose a target before it",
+		return fmt.Errorf("WAL segment %s of %s is missing from the archive: copy it back, "+
+			"or choose a target before this segment",
 			g.segmentName(n), g.name)
 	}
 	return nil
@@ -201,7 +202,7 @@ func findCommonPoint(ctx context.Context, groups []*groupArchive, target Target)
 				continue
 			}
 			if err := g.searchOlderBackup(ctx, target); err != nil {
-				return "", fmt.Errorf("look for restore points: %w", err)
+				return "", fmt.Errorf("could not search the WAL for restore points: %w", err)
 			}
 		}
 		if best := newestCommonPoint(groups); best != "" {

@@ -128,7 +128,7 @@ func TestBranches(t *testing.T) {
 		"a failover just now":            {with(1, 2).fork(2, 3), "follows 2"},
 		"a backup after the branch":      {settled, "follows 2"},
 		"a branch before all backups":    {with(1, 2).fork(2, 0).minutes(2, 1, 2, 3), "follows 1"},
-		"the parent goes on":             {with(1, 2, 3).backup(3).fork(2, 3).minutes(2, 3, 4), "choose --timeline 7=1 (last restore point 2026-03-01 11:03:00 UTC, has the newest backup, of 2026-03-01 11:03:00 UTC) or --timeline 7=2 (last restore point 2026-03-01 11:04:00 UTC);"},
+		"the parent goes on":             {with(1, 2, 3).backup(3).fork(2, 3).minutes(2, 3, 4), "choose --timeline 7=1 (last restore point 2026-03-01 11:03:00 UTC, has the newest backup, finished at 2026-03-01 11:03:00 UTC) or --timeline 7=2 (last restore point 2026-03-01 11:04:00 UTC);"},
 		"the parent goes on after a gap": {with(1, 2, 9).fork(2, 3), "choose --timeline 7=1 "},
 		"a restore":                      {restored, "7=2 (no WAL yet, follows a restore that stopped before 2026-03-01 11:02:00+00)"},
 		"two children":                   {with(1, 2).fork(2, 3).fork(3, 3).minutes(3, 3), "choose --timeline 7=2 (no WAL yet) or --timeline 7=3 "},

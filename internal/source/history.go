@@ -76,10 +76,10 @@ func (g *groupArchive) findSoleHistory(ctx context.Context, backups []fsm.Backup
 	for _, h := range branches {
 		choices = append(choices, g.describeBranch(ctx, h, branches, backups[len(backups)-1]))
 	}
-	return only, fmt.Errorf("the archive's history branches: choose %s; "+
-		"unless another server has archived there, the original went on with timeline %d, "+
-		"and a lower one has what a restore or failover discarded; "+
-		"'matriarch list --columns member,tl' on the original shows its current timeline",
+	return only, fmt.Errorf("the archive has diverging timelines: choose %s; unless another server has archived to "+
+		"this repository, the original cluster continued on timeline %d, "+
+		"and a lower timeline contains data that a restore or failover discarded; "+
+		"'matriarch list --columns member,tl' on the original cluster shows its current timeline",
 		strings.Join(choices, " or "), only.Timeline)
 }
 
@@ -100,7 +100,7 @@ func (g *groupArchive) describeBranch(
 	}
 	missesNewest := func(h pgconf.History) bool { return h.TimelineAt(newest.Stop) != newest.Timeline }
 	if !missesNewest(h) && slices.ContainsFunc(branches, missesNewest) {
-		facts = append(facts, "has the newest backup, of "+newest.Ended.UTC().Format(utcTimeLayout))
+		facts = append(facts, "has the newest backup, finished at "+newest.Ended.UTC().Format(utcTimeLayout))
 	}
 	return fmt.Sprintf("--timeline %d=%d (%s)", g.id, h.Timeline, strings.Join(facts, ", "))
 }
@@ -137,8 +137,8 @@ func (g *groupArchive) warnIfSuperseded(ctx context.Context) string {
 		return fmt.Sprintf("could not look for newer timelines of group %d: %v", g.id, err)
 	}
 	if newest := all[len(all)-1].Timeline; newest > g.history.Timeline {
-		return fmt.Sprintf("the copy of group %d ends on timeline %d, but the archive has newer history: "+
-			"for that, use --timeline %[1]d=%[3]d",
+		return fmt.Sprintf("the restore of group %d ends on timeline %d, but the archive has a newer timeline: "+
+			"to follow it, use --timeline %[1]d=%[3]d",
 			g.id, g.history.Timeline, newest)
 	}
 	return ""

@@ -15,7 +15,7 @@ type Archive struct {
 	From    time.Time `json:"recoverable_from,omitzero"`
 	To      time.Time `json:"recoverable_to,omitzero"` // zero until WAL after From is archived
 
-	PassedTests []PassedRestoreTest `json:"restore_proofs,omitempty"` // one for each repository
+	PassedTests []PassedRestoreTest `json:"passed_restore_tests,omitempty"` // one for each repository
 }
 
 // PassedRestoreTest says when a restore test from a repository last passed.
@@ -51,7 +51,7 @@ func DescribeDefect(g fsm.Group, b fsm.Backup) string {
 	case fsm.BackupChecksumErrors:
 		return "damaged: " + b.Failed
 	case fsm.BackupDamaged:
-		return "damaged: see backup verify"
+		return "damaged: run 'matriarch backup verify'"
 	default:
 		return "unusable: " + wording.Defect(defect)
 	}

@@ -152,7 +152,8 @@ var ProblemKinds = []ProblemKind{
 		NextStep{"repair the mount or the configuration, then", "matriarch backup verify --group {group}"},
 	},
 	{
-		"archive-failing", Risk, "archive-behind", "keeps the WAL on every member and tries again",
+		"archive-failing", Risk, "archive-behind",
+		"retains the WAL on every member; PostgreSQL retries every minute, so a repair can take that long to show",
 		NextStep{Advice: "repair the archive before pg_wal fills the disk"},
 	},
 	{

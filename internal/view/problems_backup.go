@@ -27,13 +27,15 @@ func (f *problemFinder) checkArchive(g fsm.Group) {
 	for _, h := range g.Backups.Gaps {
 		text := wording.GapIn(g.Backups, h)
 		if slices.ContainsFunc(g.UsableBackupsIn(h.Repo), func(b fsm.Backup) bool { return b.Start >= h.End }) {
-			f.addForGroup("old-archive-gap", g.ID, "%s: a newer backup covers the present", text)
+			f.addForGroup("old-archive-gap", g.ID, "%s: only older backups are affected, and a newer backup is usable",
+				text)
 		} else {
-			f.addForGroup("archive-gap", g.ID, "%s", text).withDetail("no restore gets past that")
+			f.addForGroup("archive-gap", g.ID, "%s", text).withDetail("recovery cannot continue past this gap")
 		}
 	}
 	for _, tl := range g.Backups.Foreign {
-		f.addForGroup("foreign-timeline", g.ID, "another server has begun timeline %d in the archive", tl)
+		f.addForGroup("foreign-timeline", g.ID, "a server outside this cluster has written timeline %d to the "+
+			"WAL archive", tl)
 	}
 }
 
@@ -50,9 +52,12 @@ func (f *problemFinder) checkBackups(g fsm.Group) {
 	} else if repo, ok := repositoryWithoutBackup(g); ok {
 		missing = f.addAboutGroup(problemNoBackup, g.ID, "has no usable backup in %s", wording.RepositoryName(repo.ID))
 	}
+	if missing != nil && !g.IsOpen() { // Only a primary can create a backup.
+		missing.Step = NextStep{Advice: "bring a primary back first"}
+	}
 	if missing != nil && g.Backups.Run != nil {
-		missing.Reaction = "is making a backup now"
-		missing.Step = NextStep{"follow it", "matriarch backup list --group {group}"}
+		missing.Reaction = "is creating a backup now"
+		missing.Step = NextStep{"to watch the progress", "matriarch backup list --group {group}"}
 	}
 	switch b := g.Backups.Last; {
 	case b == nil || b.Succeeded():
@@ -62,12 +67,12 @@ func (f *problemFinder) checkBackups(g fsm.Group) {
 	case !b.Interrupted():
 		p := f.addForGroup("backup-failed", g.ID, "the last backup failed").withDetail(wording.Describe(b.Reason))
 		if p.Since = b.Ended; b.Stored {
-			p.Reaction = "makes the next backup as backup_at says"
+			p.Reaction = "starts the next backup at the time set in backup_at"
 		}
 	case g.Backups.Run == nil:
 		p := f.addForGroup("backup-failed", g.ID, "a change or restart of the primary interrupted the last backup")
 		p.Since, p.Reaction = b.Ended, "repeats the interrupted backup after a minute"
-		p.Step = NextStep{"wait; to follow it", "matriarch backup list --group {group}"}
+		p.Step = NextStep{"wait; to watch the progress", "matriarch backup list --group {group}"}
 		if missing != nil {
 			missing.Reaction, missing.Step = p.Reaction, p.Step
 		}
@@ -114,6 +119,11 @@ func (f *problemFinder) checkRestorePoints() {
 			if from.After(since) {
 				since = from
 			}
+		}
+	}
+	for _, g := range s.Groups { // A restore discards the newer points, and none can be created while it runs.
+		if r := g.LastRestore; r != nil && r.Succeeded() && r.Ended.After(since) {
+			since = r.Ended
 		}
 	}
 	if age := f.st.At.Sub(since); age > maxMissedPoints*every {

@@ -150,9 +150,9 @@ var wordings = []struct {
 		st.Metadata = &leader.MetadataReport{Differences: []plan.Finding{{Code: "a"}}, Waits: []plan.Finding{{Code: "b"}}}
 	})},
 	{"archive-failing", "work1-2 cannot archive WAL: no space", 0, edited(primary(func(r *fsm.Report) { r.Conditions.Add(fsm.ArchiveFailing.With("no space")) }))},
-	{"archive-gap", "group 1: WAL segment 07 is missing from the archive: no restore gets past that", 0, edited(backedUp(time.Hour), group1(gap))},
-	{"old-archive-gap", "group 1: WAL segment 07 is missing from the archive: a newer backup covers the present", 0, edited(backedUp(time.Hour), group1(gap), group1(func(g *fsm.Group) { g.Backups.Catalog[0].Start = 8 }))},
-	{"foreign-timeline", "group 1: another server has begun timeline 9 in the archive", 0, edited(group1(func(g *fsm.Group) { g.Backups.Foreign = []fsm.Timeline{9} }))},
+	{"archive-gap", "group 1: WAL segment 07 is missing from the archive: recovery cannot continue past this gap", 0, edited(backedUp(time.Hour), group1(gap))},
+	{"old-archive-gap", "group 1: WAL segment 07 is missing from the archive: only older backups are affected, and a newer backup is usable", 0, edited(backedUp(time.Hour), group1(gap), group1(func(g *fsm.Group) { g.Backups.Catalog[0].Start = 8 }))},
+	{"foreign-timeline", "group 1: a server outside this cluster has written timeline 9 to the WAL archive", 0, edited(group1(func(g *fsm.Group) { g.Backups.Foreign = []fsm.Timeline{9} }))},
 	{
 		"slot-unsafe",
 		"slot cdc of group 1 is unsafe: its consumer has skipped changes if it had read beyond 0/10 " +
@@ -316,8 +316,12 @@ func TestWhatIsNoProblem(t *testing.T) {
 		"a cascading standby": edited(func(st *view.Status) {
 			viewtest.ChangeNode(st, viewtest.Coord3, func(n *fsm.Node) { n.Tags.NoSync, n.Report.Cascades = false, true })
 		}),
-		"switchovers":              edited(changedPrimary(6, true)),
-		"two points left out":      edited(backedUp(time.Hour), pointFails, lastPoint(2*time.Minute)),
+		"switchovers":         edited(changedPrimary(6, true)),
+		"two points left out": edited(backedUp(time.Hour), pointFails, lastPoint(2*time.Minute)),
+		"just after a restore": edited(backedUp(time.Hour), pointFails, lastPoint(30*time.Minute),
+			group1(func(g *fsm.Group) {
+				g.LastRestore = &fsm.RestoreResult{Ended: ago(time.Second), Ending: fsm.Ending{Outcome: fsm.Succeeded}}
+			})),
 		"the schedule just began":  edited(backedUp(time.Hour), lastPoint(time.Hour)),
 		"the first point left out": edited(backedUp(time.Minute), pointFails),
 	} {

@@ -32,7 +32,7 @@ func (d *Dir) Unarchived() (u Unarchived, err error) {
 	dir := d.Host.WALPath(StatusDir)
 	entries, err := d.Host.Account.ReadDir(dir)
 	if errutil.IgnoreNotExist(err) != nil {
-		return u, fmt.Errorf("look for WAL that waits for the archive: %w", err)
+		return u, fmt.Errorf("could not list the WAL files that are waiting to be archived: %w", err)
 	}
 	var histories []string
 	for _, e := range entries {
@@ -68,7 +68,7 @@ func (d *Dir) MarkArchived(names []string) error {
 		}
 		return nil
 	})
-	return errutil.Wrap(err, "note what the archive has")
+	return errutil.Wrap(err, "could not mark WAL files as archived")
 }
 
 // MarkReady creates a .ready file for each file in pg_wal that has no archive status and for which shouldArchive
@@ -77,7 +77,7 @@ func (d *Dir) MarkArchived(names []string) error {
 func (d *Dir) MarkReady(shouldArchive func(name string) bool) error {
 	entries, err := d.listFiles()
 	if err != nil {
-		return fmt.Errorf("look for WAL that was not marked: %w", err)
+		return fmt.Errorf("could not list the WAL files without an archive status: %w", err)
 	}
 	for _, e := range entries {
 		status := d.Host.WALPath(StatusDir, e.Name())
@@ -100,7 +100,7 @@ func (d *Dir) ResolvePath(path string) (string, error) { return ResolveWithin(d.
 func ResolveWithin(dir, path string) (string, error) {
 	full := host.ResolvePath(dir, path)
 	if rel, err := filepath.Rel(dir, full); err != nil || !filepath.IsLocal(rel) {
-		return "", fmt.Errorf("%s does not lie in %s", path, dir)
+		return "", fmt.Errorf("path %s is outside directory %s", path, dir)
 	}
 	return full, nil
 }
@@ -109,7 +109,7 @@ func ResolveWithin(dir, path string) (string, error) {
 // account can connect.
 func (d *Dir) Listen(path string) (l net.Listener, err error) {
 	if err := d.Host.MakeConfiguredDir(d.Host.SocketDir, 0o755); err != nil { // The directory is missing after a boot.
-		return nil, fmt.Errorf("listen for WAL requests: %w", err)
+		return nil, fmt.Errorf("could not create the directory of the WAL archiving socket: %w", err)
 	}
 	err = d.Host.Account.Do(func() error {
 		// A killed agent leaves its socket behind.
@@ -125,7 +125,7 @@ func (d *Dir) Listen(path string) (l net.Listener, err error) {
 		return os.Chmod(path, 0o600)
 	})
 	if err != nil {
-		return nil, fmt.Errorf("listen for WAL requests on %s: %w", path, err)
+		return nil, fmt.Errorf("could not listen on the WAL archiving socket %s: %w", path, err)
 	}
 	return l, nil
 }

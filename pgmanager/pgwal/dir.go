@@ -42,7 +42,7 @@ func (d *Dir) ReadHistory(tl fsm.Timeline) (pgconf.History, error) {
 		return pgconf.History{Timeline: tl}, nil
 	}
 	if err != nil {
-		return pgconf.History{}, fmt.Errorf("read the timeline history: %w", err)
+		return pgconf.History{}, fmt.Errorf("could not read the timeline history file: %w", err)
 	}
 	return pgconf.ParseHistory(tl, b)
 }
@@ -129,7 +129,7 @@ type Progress struct {
 func (d *Dir) FindOldest(p Progress) (fsm.LSN, error) {
 	entries, err := d.listFiles()
 	if err != nil {
-		return 0, fmt.Errorf("list the WAL segments: %w", err)
+		return 0, fmt.Errorf("could not list the WAL segments: %w", err)
 	}
 	exists := map[fsm.LSN]bool{}
 	for _, entry := range entries {

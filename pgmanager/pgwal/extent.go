@@ -18,7 +18,7 @@ import (
 // FindEnd returns the timeline and the position at which a standby's WAL ends, whether replayed or not. The walreceiver
 // must have ended, because it flushes the received WAL when it exits.
 func (d *Dir) FindEnd(p Progress) (_ fsm.Timeline, _ fsm.LSN, err error) {
-	defer errutil.WrapResult(&err, "find the end of the WAL")
+	defer errutil.WrapResult(&err, "could not find the end of the WAL")
 	f, err := d.openReader(p.Newest, p.SegmentSize)
 	if err != nil {
 		return 0, 0, err
@@ -27,7 +27,7 @@ func (d *Dir) FindEnd(p Progress) (_ fsm.Timeline, _ fsm.LSN, err error) {
 	h := f.history
 	var probe [1]byte
 	if h.Timeline > 1 && len(h.Entries) == 0 && !f.Read(p.ReplayLSN, probe[:]) && !f.Read(p.ReplayLSN-1, probe[:]) {
-		return 0, 0, fmt.Errorf("no history of timeline %d in pg_wal", h.Timeline)
+		return 0, 0, fmt.Errorf("the history file of timeline %d is missing from pg_wal", h.Timeline)
 	}
 	end := pgconf.WALEnd(p.ReplayLSN, p.SegmentSize, f.Read)
 	if f.Err != nil {
@@ -60,7 +60,7 @@ func (d *Dir) FindExtent(p Progress, end fsm.LSN) (fsm.WALExtent, error) {
 	}
 	f, err := d.openReader(p.Newest, p.SegmentSize)
 	if err != nil {
-		return fsm.WALExtent{}, fmt.Errorf("check the end of the WAL: %w", err)
+		return fsm.WALExtent{}, fmt.Errorf("could not check the end of the WAL: %w", err)
 	}
 	defer f.Close()
 	scanner := pgconf.NewWALScanner(end, p.SegmentSize, f.Read)
@@ -72,7 +72,7 @@ func (d *Dir) FindExtent(p Progress, end fsm.LSN) (fsm.WALExtent, error) {
 		extent.Expected = max(extent.Expected, f.findRecordsAfterGap(scanner, max(end, extent.Partial), l.Flushed))
 	}
 	if f.Err != nil {
-		return fsm.WALExtent{}, fmt.Errorf("check the end of the WAL: %w", f.Err)
+		return fsm.WALExtent{}, fmt.Errorf("could not check the end of the WAL: %w", f.Err)
 	}
 	return extent, nil
 }
@@ -136,7 +136,7 @@ func (d *Dir) Summarize(ctx context.Context) (Summary, error) {
 	}
 	f, err := d.openReader(c.LastTimeline(), c.SegmentSize)
 	if err != nil {
-		return Summary{}, fmt.Errorf("read the WAL: %w", err)
+		return Summary{}, fmt.Errorf("could not read the WAL: %w", err)
 	}
 	defer f.Close()
 	s := Summary{SystemID: c.SystemID, History: f.history, End: pgconf.WALEnd(c.Checkpoint, c.SegmentSize, f.Read)}
@@ -148,7 +148,7 @@ func (d *Dir) Summarize(ctx context.Context) (Summary, error) {
 		s.Extent.Expected = max(s.Extent.Expected, afterGap)
 	}
 	if f.Err != nil {
-		return Summary{}, fmt.Errorf("read the WAL: %w", f.Err)
+		return Summary{}, fmt.Errorf("could not read the WAL: %w", f.Err)
 	}
 	return s, nil
 }

@@ -26,7 +26,7 @@ func (d *Dir) ReserveTimelines(timelines []fsm.Timeline) error {
 			continue
 		}
 		if err := d.Host.ReplaceFile(path, []byte(placeholderHistory)); err != nil {
-			return fmt.Errorf("keep timeline %d from being used twice: %w", tl, err)
+			return fmt.Errorf("could not write the history file that reserves timeline %d: %w", tl, err)
 		}
 	}
 	return nil
@@ -126,7 +126,7 @@ func (d *Dir) RecreateShortTimelineSegments(ctx context.Context) error {
 			err = d.Host.ReplaceFile(to, b)
 		}
 		if err != nil {
-			return fmt.Errorf("provide the WAL of timeline %d for standbys: %w", e.Timeline, err)
+			return fmt.Errorf("could not recreate the WAL segment of timeline %d for the standbys: %w", e.Timeline, err)
 		}
 	}
 	return nil

@@ -62,7 +62,7 @@ func (c *Cloner) Clone(ctx context.Context, source Source, isPrefix bool, progre
 	if errors.Is(err, ErrFromBackup) {
 		return err
 	}
-	return fmt.Errorf("clone from %s: %w", source.Address(), err)
+	return fmt.Errorf("could not clone from %s: %w", source.Address(), err)
 }
 
 func (c *Cloner) clone(ctx context.Context, up Source, prefix bool, progress ProgressFunc) error {
@@ -77,7 +77,7 @@ func (c *Cloner) clone(ctx context.Context, up Source, prefix bool, progress Pro
 		return err
 	}
 	if err := c.Data.RemoveIncompleteDirs(true); err != nil {
-		return fmt.Errorf("remove the rest of an interrupted clone: %w", err)
+		return fmt.Errorf("could not remove the files of an interrupted clone: %w", err)
 	}
 	if err := c.Data.FinishDelete(); err != nil {
 		return err
@@ -114,7 +114,8 @@ func (c *Cloner) clone(ctx context.Context, up Source, prefix bool, progress Pro
 	if err := c.Data.Replace(swap); err != nil {
 		return err
 	}
-	c.Host.Log.Info("data directory cloned", "from", up.Address(), "timeline", tl, "by_backup", up.Method.Backup != nil)
+	c.Host.Log.Info("data directory cloned", "from", up.Address(), "timeline", tl, "from_backup",
+		up.Method.Backup != nil)
 	return nil
 }
 
@@ -141,7 +142,7 @@ func (c *Cloner) fillClone(
 		return 0, err
 	}
 	n, err := strconv.ParseUint(start, 10, 32)
-	return fsm.Timeline(n), errutil.Wrap(err, "read backup_label")
+	return fsm.Timeline(n), errutil.Wrap(err, "invalid backup_label")
 }
 
 func (c *Cloner) runBaseBackup(
@@ -183,7 +184,7 @@ func (c *Cloner) CheckSpace(ctx context.Context, source Source) error {
 	if err == nil {
 		_, err = c.Data.CheckFits(l)
 	}
-	return errutil.Wrap(err, "clone from %s", source.Address())
+	return errutil.Wrap(err, "cannot clone from %s", source.Address())
 }
 
 // copyUnarchivedWAL copies the WAL files that the source has not archived yet into the finished clone in dir, and marks
@@ -213,7 +214,7 @@ func (c *Cloner) copyUnarchivedWAL(ctx context.Context, source host.Upstream, di
 				continue
 			}
 			if err := c.fetchWALFile(ctx, conn, name, path); err != nil {
-				return fmt.Errorf("fetch %s: %w", name, err)
+				return fmt.Errorf("could not fetch WAL file %s: %w", name, err)
 			}
 		}
 		status := filepath.Join(dir, host.WALDirName, pgwal.StatusDir, name)

@@ -22,7 +22,7 @@ import (
 )
 
 // ErrFromBackup means that a clone failed because of the backup or the archive. A clone from a member may still work.
-var ErrFromBackup = errors.New("restore the backup")
+var ErrFromBackup = errors.New("could not restore the backup")
 
 // CloneBackup describes a stored backup from which a standby is built, instead of running pg_basebackup.
 type CloneBackup struct {
@@ -51,19 +51,19 @@ func (c *Cloner) fillFromBackup(
 	p.TargetTime, p.RestorePoint = time.Now(), "matriarch clone "+l.Stamp
 	checkpoint, end, err := c.writeRestorePoint(ctx, primary, p)
 	if err != nil {
-		return fmt.Errorf("write a restore point on the primary: %w", err)
+		return fmt.Errorf("could not create a restore point on the primary: %w", err)
 	}
 	err = poll(ctx, func() (bool, error) {
 		at, err := b.Archived()
 		return at.Has(p.Timeline, end), err
 	})
 	if err != nil {
-		return fmt.Errorf("wait until the archive has the WAL up to %s: %w", end, err)
+		return fmt.Errorf("stopped waiting for the WAL up to %s to be archived: %w", end, err)
 	}
 	if err := u.replay(func() (fsm.LSN, error) { return end, c.replayClone(ctx, u, p, checkpoint) }); err != nil {
-		return fmt.Errorf("replay the archived WAL: %w", err)
+		return fmt.Errorf("replay of the archived WAL failed: %w", err)
 	}
-	return errutil.Wrap(c.copyConfiguration(ctx, primary, l.Dir), "copy the primary's configuration files")
+	return errutil.Wrap(c.copyConfiguration(ctx, primary, l.Dir), "could not copy the primary's configuration files")
 }
 
 // writeRestorePoint makes the primary write a checkpoint, create the restore point p.RestorePoint, and switch to a new
@@ -87,7 +87,7 @@ func (c *Cloner) writeRestorePoint(
 		return 0, 0, err
 	}
 	if tl != p.Timeline {
-		return 0, 0, fmt.Errorf("it is on timeline %d by now, not on %d", tl, p.Timeline)
+		return 0, 0, fmt.Errorf("the primary is now on timeline %d, not on timeline %d", tl, p.Timeline)
 	}
 	_, err = conn.Exec(ctx, "SELECT pg_switch_wal()")
 	return checkpoint, end, err
@@ -114,7 +114,8 @@ func (c *Cloner) replayClone(ctx context.Context, u *unpackedBackup, p RestoreSp
 		return err
 	}
 	if control.State != "shut down in recovery" || control.Timeline != p.Timeline || control.Checkpoint < checkpoint {
-		return fmt.Errorf("the copy is %s at %s on timeline %d, and has to reach %s on timeline %d", control.State,
+		return fmt.Errorf("recovery ended in state \"%s\" at %s on timeline %d, but must reach %s on timeline %d",
+			control.State,
 			control.Checkpoint, control.Timeline, checkpoint, p.Timeline)
 	}
 	return errors.Join(undo(), c.Host.Account.Do(func() error { return durable.SyncDir(dir) }))
@@ -157,7 +158,8 @@ func (c *Cloner) watchBackup(
 		if at, err := b.Archived(); err == nil && at.Timeline == b.Spec.Timeline && at.LSN > slot {
 			slot = at.LSN
 			if err := c.advanceOwnSlot(ctx, primary, slot); err != nil && ctx.Err() == nil {
-				c.Host.Log.Warn("the primary keeps archived WAL for this node", "error", err)
+				c.Host.Log.Warn("could not advance this node's replication slot: "+
+					"the primary retains WAL that is already archived", "error", err)
 			}
 		}
 		began := time.Now()
@@ -177,7 +179,8 @@ func (c *Cloner) watchBackup(
 		case <-time.After(min(time.Second+10*time.Since(began), b.StallTimeout/4)): // Measuring many files is slow.
 		}
 	}
-	return fmt.Errorf("no progress for %s: check that the repository answers", b.StallTimeout)
+	return fmt.Errorf("the clone made no progress for %s: check that the backup repository is reachable",
+		fsm.FormatDuration(b.StallTimeout))
 }
 
 func (c *Cloner) advanceOwnSlot(ctx context.Context, primary host.Upstream, to fsm.LSN) error {

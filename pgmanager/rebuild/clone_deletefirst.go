@@ -20,7 +20,7 @@ const otherStandbyTimeout = time.Minute
 // connected. It runs before the local data is deleted, because this node may be the only standby that has a commit.
 func (c *Cloner) awaitOtherStandby(ctx context.Context, primary host.Upstream) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, otherStandbyTimeout,
-		errors.New("all of them lag behind: try again when one has caught up"))
+		errors.New("all other standbys are lagging: try again when one has caught up"))
 	defer cancel()
 	conn, err := c.Sessions.ConnectTo(ctx, primary)
 	if err != nil {
@@ -47,11 +47,11 @@ func (c *Cloner) deleteOldDataDir(
 	ctx context.Context, primary host.Upstream, l datadir.Layout, note host.SetAsideNote,
 ) error {
 	if !note.IsPrefix {
-		return fmt.Errorf("delete %s: it may have writes that the primary lacks: look at it, "+
-			"then move or delete it yourself", c.Host.DataDir)
+		return fmt.Errorf("cannot delete data directory %s: it may contain writes that are missing on the primary: "+
+			"inspect it, then move or delete it manually", c.Host.DataDir)
 	}
 	if err := c.awaitOtherStandby(ctx, primary); err != nil {
-		return fmt.Errorf("wait until another standby has this node's WAL: %w", err)
+		return fmt.Errorf("could not confirm that another standby has this node's WAL: %w", err)
 	}
 	err := c.State.Update(func(rec *host.LocalState) error {
 		rec.Unfinished.OldDataIntact = false
@@ -84,11 +84,12 @@ func (c *Cloner) checkSourceReadable(ctx context.Context, up Source, src SourceI
 			err = fmt.Errorf("pg_basebackup: %w: %s", err, output.last)
 		}
 	default: // PostgreSQL 14 cannot send several tablespaces to standard output.
-		c.Host.Log.Warn("the source of the clone cannot be checked in advance: that needs PostgreSQL 15")
+		c.Host.Log.Warn("cannot check the clone's source before deleting the old data: with tablespaces, " +
+			"the check requires PostgreSQL 15")
 	}
 	if err != nil && (ctx.Err() != nil || !output.failedOnlyOnRecycledWAL()) {
 		return fmt.Errorf("the data directory was not deleted, because %s cannot be cloned: %w; "+
-			"if pages are damaged there, switch over to this node", up.Address(), err)
+			"if the source has damaged pages, switch over to this node", up.Address(), err)
 	}
 	return nil
 }

@@ -45,7 +45,7 @@ func TestCloneMethods(t *testing.T) {
 	}
 
 	up.Method = rebuild.CloneMethod{DeletePolicy: datadir.DeleteFirst, MaxRate: 500 << 20}
-	pgtest.Contains(t, s.Cloner.Clone(s.Ctx(), up, false, nil), "writes that the primary lacks")
+	pgtest.Contains(t, s.Cloner.Clone(s.Ctx(), up, false, nil), "writes that are missing on the primary")
 	whole()
 
 	receiver := pgtest.Value[int](other, "SELECT pid FROM pg_stat_wal_receiver")

@@ -55,7 +55,7 @@ func (r *Rewinder) holdWAL(ctx context.Context, forkLSN fsm.LSN) (held heldWAL, 
 		f, err := r.Host.Account.Open(path)
 		if err != nil {
 			held.close()
-			return nil, fmt.Errorf("keep the WAL: %w", err)
+			return nil, fmt.Errorf("could not open a WAL segment to preserve it during the rewind: %w", err)
 		}
 		held = append(held, f)
 	}
@@ -72,7 +72,7 @@ func (r *Rewinder) restoreHeldWAL(ctx context.Context, held heldWAL) error {
 	start, _, _ = strings.Cut(start, " ")
 	from, err := fsm.ParseLSN(start)
 	if err != nil {
-		return fmt.Errorf("read backup_label: %w", err)
+		return fmt.Errorf("invalid backup_label: %w", err)
 	}
 	c, err := r.Host.ControlData(ctx)
 	if err != nil {
@@ -89,7 +89,7 @@ func (r *Rewinder) restoreHeldWAL(ctx context.Context, held heldWAL) error {
 		case err == nil:
 			back++
 		case !errors.Is(err, fs.ErrExist):
-			return fmt.Errorf("put the WAL back: %w", err)
+			return fmt.Errorf("could not restore a WAL segment that pg_rewind removed: %w", err)
 		}
 	}
 	if back == 0 {

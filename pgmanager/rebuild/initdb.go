@@ -30,7 +30,7 @@ func (i *Initializer) InitDB(ctx context.Context) (systemID string, err error) {
 	if id, done, err := i.checkExisting(); done || err != nil {
 		return id, err
 	}
-	defer errutil.WrapResult(&err, "initialise %s", i.Host.DataDir)
+	defer errutil.WrapResult(&err, "could not initialize data directory %s", i.Host.DataDir)
 	p, err := i.Data.Locate()
 	if err == nil {
 		err = i.Data.CheckReplaceable(p)
@@ -59,7 +59,7 @@ func (i *Initializer) InitDB(ctx context.Context) (systemID string, err error) {
 	if err := i.Data.MoveIntoPlace(tmp); err != nil {
 		return "", err
 	}
-	i.Host.Log.Info("data directory initialised", "path", i.Host.DataDir, "system_id", id)
+	i.Host.Log.Info("data directory initialized", "path", i.Host.DataDir, "system_id", id)
 	return id, nil
 }
 
@@ -76,7 +76,8 @@ func (i *Initializer) checkExisting() (id string, done bool, err error) {
 	}
 	id, err = i.Host.ReadSystemID()
 	if err != nil || id != l.SystemID || l.Unfinished != nil {
-		return "", false, fmt.Errorf("initialise %s: %w: adopt it, choose another data_dir, or move it away",
+		return "", false, fmt.Errorf("cannot initialize data directory %s: %w: adopt it, choose another data_dir, "+
+			"or move it away",
 			i.Host.DataDir, host.ErrForeignCluster)
 	}
 	return id, true, nil
@@ -102,7 +103,7 @@ func (i *Initializer) initdb(ctx context.Context, dir string) error {
 	if err := run("C.UTF-8"); err == nil || !strings.Contains(err.Error(), "invalid locale") {
 		return err
 	}
-	i.Host.Log.Warn("locale C.UTF-8 is not installed, the cluster gets locale C")
+	i.Host.Log.Warn("locale C.UTF-8 is not installed: running initdb with locale C")
 	if err := i.Data.CreateSibling(dir); err != nil {
 		return err
 	}
@@ -124,7 +125,7 @@ func (i *Initializer) CreateCluster(ctx context.Context, dir string) error {
 		}
 	}
 	_, err := i.Host.RunTool(ctx, "postgres", append(args, host.MaintenanceDB)...)
-	return errutil.Wrap(err, "set the first limits")
+	return errutil.Wrap(err, "could not record max_connections and related parameters in pg_control")
 }
 
 // CreateScratchCluster runs initdb in a temporary directory next to the data directory. It returns that directory, the

@@ -52,7 +52,7 @@ type WALEndsEarlyError struct {
 }
 
 func (e *WALEndsEarlyError) Error() string {
-	text := fmt.Sprintf("the archived WAL ends at %s, before the target", e.EndLSN)
+	text := fmt.Sprintf("the archived WAL ends at %s, before the restore target", e.EndLSN)
 	switch {
 	case e.InvalidAfter != 0:
 		text = fmt.Sprintf("the archived WAL has an invalid record after %s", e.InvalidAfter)
@@ -89,7 +89,7 @@ func (u *unpackedBackup) planRecovery(
 	plan.WALScan, err = pgconf.ScanWAL(backup,
 		pgconf.RecoveryTarget{Time: p.TargetTime, Name: p.RestorePoint}, r.ReadBuffered)
 	if err = errors.Join(err, r.Err); err != nil {
-		return plan, fmt.Errorf("read the archived WAL: %w", err)
+		return plan, fmt.Errorf("could not read the archived WAL: %w", err)
 	}
 	p.ArchiveEnd = max(p.ArchiveEnd, wal.history.ArchiveEnd(slices.Values(p.ArchivedSegments), wal.size))
 	if err := wal.checkReachesTarget(p, plan.WALScan, r.FileEnd, r.Missing); err != nil {
@@ -109,7 +109,7 @@ func (w *archivedWAL) checkReachesTarget(
 ) error {
 	if scan.ReachedTarget {
 		if !scan.Consistent {
-			return errors.New("the target lies before the end of the backup: choose a later target")
+			return errors.New("the restore target is before the end of the backup: choose a later target")
 		}
 		return nil
 	}
@@ -148,8 +148,9 @@ func (s *Staging) recoverySettings(dir string, scan pgconf.WALScan) (map[string]
 	if len(scan.CustomResourceManagers) > 0 {
 		libraries := s.findResourceManagerLibraries(dir)
 		if len(libraries) == 0 {
-			return nil, fmt.Errorf("the WAL has records of the custom resource managers %v, and no library on this "+
-				"host registers any: install the extensions of the original server", scan.CustomResourceManagers)
+			return nil, fmt.Errorf("the WAL has records of the custom resource managers %v, "+
+				"but no library on this host registers a resource manager: "+
+				"install the extensions of the original server", scan.CustomResourceManagers)
 		}
 		settings["shared_preload_libraries"] = `"` + strings.Join(libraries, `","`) + `"`
 	}

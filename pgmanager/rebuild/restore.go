@@ -68,9 +68,9 @@ func (r *Restorer) BuildCopy(ctx context.Context, p RestoreSpec) (err error) {
 	r.Staging.mu.Lock()
 	defer r.Staging.mu.Unlock()
 	if err := r.dropCopy(); err != nil {
-		return fmt.Errorf("remove an earlier restored copy: %w", err)
+		return fmt.Errorf("could not remove the directory of an earlier restore: %w", err)
 	}
-	defer errutil.WrapResult(&err, "make a restored copy")
+	defer errutil.WrapResult(&err, "could not build the restored copy")
 	l, err := r.Data.PlanRestore(ctx, p.Size)
 	if err != nil {
 		return err
@@ -137,7 +137,8 @@ func (r *Restorer) recoverCopy(ctx context.Context, dir string, p RestoreSpec, p
 		ended <- err
 	}()
 	if err := r.awaitPromotion(ctx, dir, ended); err != nil {
-		return fmt.Errorf("replay the archived WAL: %w", err)
+		return fmt.Errorf("replay of the archived WAL failed: %w; run 'matriarch backup verify', "+
+			"or restore to an earlier target", err)
 	}
 	err = r.checkDroppedObjects(ctx, p, plan.WALScan)
 	if err == nil {
@@ -156,7 +157,8 @@ func (r *Restorer) recoverCopy(ctx context.Context, dir string, p RestoreSpec, p
 	}
 	now, err := r.Host.ControlDataOf(ctx, dir)
 	if err == nil && now.State != "shut down" {
-		err = fmt.Errorf("the copy did not stop cleanly: it is %s", now.State)
+		err = fmt.Errorf("PostgreSQL did not shut down cleanly on the restored copy: pg_control has the state \"%s\"",
+			now.State)
 	}
 	if err == nil && p.RestorePoint == "" {
 		err = r.recordStopTime(dir, now.Timeline, plan.WALScan)
@@ -188,7 +190,7 @@ func (r *Restorer) awaitPromotion(ctx context.Context, dir string, ended chan er
 		}
 		select {
 		case err := <-ended:
-			return cmp.Or(context.Cause(ctx), err, errors.New("PostgreSQL ended before"))
+			return cmp.Or(context.Cause(ctx), err, errors.New("PostgreSQL exited before recovery was complete"))
 		case <-tick.C:
 		}
 	}
@@ -200,21 +202,26 @@ func (r *Restorer) VerifyChecksums(ctx context.Context) error {
 	if err == nil && now.Checksums {
 		_, err = r.Host.RunTool(ctx, "pg_checksums", "--check", "-D", dir)
 	}
-	return errutil.Wrap(err, "check a restored copy")
+	return errutil.Wrap(err, "could not verify the data checksums of the restored copy")
 }
 
 // ReadFork returns the new timeline of the finished restored copy, the point at which it branched off its parent
-// timeline, and the time of the last restored commit.
+// timeline, the time of the last restored commit, and the number of prepared transactions.
 func (r *Restorer) ReadFork(ctx context.Context) (*fsm.Fork, error) {
-	_, _, fork, err := r.inspectCopy(ctx)
+	dir, _, fork, err := r.inspectCopy(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("read the history of the restored copy: %w", err)
+		return nil, fmt.Errorf("could not read the timeline history of the restored copy: %w", err)
 	}
 	l, err := r.State.Read()
 	if err != nil {
 		return nil, err
 	}
-	fork.LastTime = l.RestoredLastCommitTime
+	// The shutdown checkpoint has written one file for each prepared transaction.
+	prepared, err := r.Host.Account.ReadDir(filepath.Join(dir, "pg_twophase"))
+	if err != nil {
+		return nil, fmt.Errorf("could not list the prepared transactions of the restored copy: %w", err)
+	}
+	fork.LastTime, fork.Prepared = l.RestoredLastCommitTime, len(prepared)
 	return &fork, nil
 }
 
@@ -238,7 +245,7 @@ func (r *Restorer) inspectCopy(ctx context.Context) (dir string, now pgconf.Cont
 // restore. The server must be stopped. The call is idempotent.
 func (r *Restorer) InstallCopy(restoreID string) error {
 	if err := r.Host.Postmaster.RequireStopped(); err != nil {
-		return fmt.Errorf("put restored data in place: %w", err)
+		return fmt.Errorf("could not replace the data directory with the restored copy: %w", err)
 	}
 	if _, err := r.Data.ResumeSwap(); err != nil {
 		return err
@@ -250,8 +257,8 @@ func (r *Restorer) InstallCopy(restoreID string) error {
 	case l.InstalledRestore == restoreID:
 		return nil
 	case l.RestoredCopy != restoreID:
-		return errors.New("put restored data in place: the copy is not here any more: " +
-			"'matriarch restore --abort' goes on with the former data")
+		return errors.New("cannot replace the data directory: the restored copy no longer exists: " +
+			"run 'matriarch restore --abort' to continue with the old data")
 	}
 	p, err := r.Data.Locate()
 	if err != nil {
@@ -263,14 +270,14 @@ func (r *Restorer) InstallCopy(restoreID string) error {
 		return err
 	}
 	now := time.Now()
-	note := host.SetAsideNote{At: now.UTC(), ReplacedBy: "the past", Lineage: l.Lineage}
+	note := host.SetAsideNote{At: now.UTC(), ReplacedBy: "point-in-time restore", Lineage: l.Lineage}
 	err = r.Data.Replace(host.Swap{
 		From: from, Stamp: host.Timestamp(now), Note: note, SystemID: id, Restore: restoreID,
 	})
 	if err != nil {
-		return fmt.Errorf("put restored data in place: %w", err)
+		return fmt.Errorf("could not replace the data directory with the restored copy: %w", err)
 	}
-	r.Host.Log.Info("restored data has taken the data directory's place", "path", p.Path)
+	r.Host.Log.Info("data directory replaced with the restored copy", "path", p.Path)
 	return nil
 }
 
@@ -329,7 +336,7 @@ func (r *Restorer) visitDatabases(ctx context.Context, f func(context.Context, *
 			WHERE datallowconn AND datconnlimit <> -2`).Scan(&databases)
 	})
 	if err != nil {
-		return fmt.Errorf("list the databases: %w", err)
+		return fmt.Errorf("could not list the databases: %w", err)
 	}
 	for _, d := range databases {
 		if err := r.withCopyConn(ctx, d, f); err != nil {
@@ -371,8 +378,9 @@ func (r *Restorer) checkDroppedObjects(ctx context.Context, p RestoreSpec, scan 
 		_, err := pgx.ForEachRow(rows, []any{&kind, &name, &xmax}, func() error {
 			before, inProgress := scan.CatalogChangeInProgress(uint32(xmax))
 			if inProgress && (p.RestorePoint != "" || !p.TargetTime.IsZero()) {
-				return fmt.Errorf("%s %q was being dropped at the target, and is unusable in the restored copy: "+
-					"restore to %s or earlier to keep it, or to a later time to drop it",
+				return fmt.Errorf("%s %q was being dropped at the restore target, "+
+					"and is unusable in the restored copy: restore to %s or earlier to keep it, "+
+					"or to a later time to drop it",
 					kind, name, before.Format(time.RFC3339))
 			}
 			r.Host.Log.Warn("the restored copy has an object whose DROP did not complete: drop it again",

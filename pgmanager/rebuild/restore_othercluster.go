@@ -20,8 +20,8 @@ import (
 // on it. It removes the settings that refer to the original cluster, and returns their names.
 func (r *Restorer) RemoveOriginSettings(dir string) (removed []string, err error) {
 	if major := r.Host.ReadMajorVersion(dir); major != r.Host.Tools.Version.Major() {
-		return nil, fmt.Errorf("the backup is of PostgreSQL %d, the programs in %s are %s: "+
-			"name the right directory with --pg-bin", major, r.Host.Tools.Dir, r.Host.Tools.Version)
+		return nil, fmt.Errorf("the backup is from PostgreSQL %d, but the programs in %s are version %s: "+
+			"choose the matching directory with --pg-bin", major, r.Host.Tools.Dir, r.Host.Tools.Version)
 	}
 	for _, name := range []string{"postgresql.conf", host.AutoConfName} {
 		path := filepath.Join(dir, name)
@@ -62,7 +62,7 @@ func (r *Restorer) InstallOtherClusterCopy(ctx context.Context) error {
 		err = r.runSingleInCopy(ctx, dir, sql.String())
 	}
 	if err = errors.Join(err, r.Host.WriteStandbySignal(dir)); err != nil {
-		return fmt.Errorf("set the passwords of the copy: %w", err)
+		return fmt.Errorf("could not set the passwords in the restored copy: %w", err)
 	}
 	id, err := host.SystemIDOf(r.Host.Account, dir)
 	if err == nil {

@@ -54,7 +54,7 @@ func (r *Rewinder) Rewind(
 	if err == nil {
 		return nil
 	}
-	err = fmt.Errorf("rewind to %s: %w", primary.Address(), err)
+	err = fmt.Errorf("could not rewind to %s: %w", primary.Address(), err)
 	return errors.Join(err, r.State.Update(func(l *host.LocalState) error {
 		if l.Unfinished != nil && l.Unfinished.Kind == "rewind" {
 			l.Unfinished.Error = err.Error()
@@ -77,7 +77,7 @@ func (r *Rewinder) rewind(
 		return err
 	}
 	if l.IsBroken() {
-		return fmt.Errorf("%w (%s since %s): clone instead", host.ErrUnfinished, l.Unfinished.Kind,
+		return fmt.Errorf("%w (%s since %s): the node must be cloned instead", host.ErrUnfinished, l.Unfinished.Kind,
 			l.Unfinished.Since.Format(time.RFC3339))
 	}
 	src, err := InspectSource(ctx, r.Sessions, up)
@@ -85,7 +85,7 @@ func (r *Rewinder) rewind(
 		return err
 	}
 	if src.inRecovery {
-		return errors.New("the source is a standby: rewind to a primary")
+		return errors.New("the source server is a standby, but a rewind requires a primary")
 	}
 	if err := r.setWALAside(ctx, from); err != nil {
 		return err
@@ -109,7 +109,7 @@ func (r *Rewinder) rewind(
 		r.catchingUp.Store(true)
 		defer r.catchingUp.Store(false)
 		if err := catchUp(ctx); err != nil {
-			return fmt.Errorf("catch up with the source: %w", err)
+			return fmt.Errorf("the rewound server did not catch up with the primary: %w", err)
 		}
 	}
 	if err := r.State.MarkFinished(src.systemID, up.Lineage); err != nil {
@@ -163,7 +163,7 @@ func (r *Rewinder) restoreArgs(ctx context.Context) ([]string, error) {
 	args := append([]string{"-D", r.Host.DataDir}, r.Host.ConfigFileArgs()...)
 	out, err := r.Host.RunTool(ctx, "postgres", append(args, "-C", "restore_command")...)
 	if err != nil {
-		return nil, fmt.Errorf("read restore_command: %w", err)
+		return nil, fmt.Errorf("could not read restore_command: %w", err)
 	}
 	if strings.TrimSpace(string(out)) == "" {
 		return nil, nil
@@ -187,13 +187,13 @@ func (r *Rewinder) recoverSingleUser(ctx context.Context) error {
 		return err
 	}
 	if err := r.Host.RemoveFile(r.Host.DataPath("standby.signal")); err != nil {
-		return fmt.Errorf("recover before the rewind: %w", err)
+		return fmt.Errorf("could not remove standby.signal for crash recovery: %w", err)
 	}
 	args := append([]string{"--single", "-D", r.Host.DataDir}, r.Host.ConfigFileArgs()...)
 	args = append(args, "-c", "archive_mode=off", "-c", "synchronous_standby_names=", "-c", "wal_keep_size=2147483647",
 		"-c", "max_slot_wal_keep_size=-1", "template1")
 	_, err = r.Host.RunTool(ctx, "postgres", args...)
-	return errutil.Wrap(err, "recover before the rewind")
+	return errutil.Wrap(err, "crash recovery before the rewind failed")
 }
 
 // runDirReserve is the number of bytes that must stay free after WAL is copied to the run directory. The same disk
@@ -205,7 +205,7 @@ const runDirReserve = 64 << 20
 func (r *Rewinder) setWALAside(ctx context.Context, startLSN fsm.LSN) error {
 	names, size, err := r.WAL.ListFrom(ctx, startLSN)
 	if err != nil {
-		return fmt.Errorf("set the WAL aside: %w", err)
+		return fmt.Errorf("could not save a copy of the diverged WAL: %w", err)
 	}
 	base := r.Host.SetAsideWALDir()
 	var free int64
@@ -217,8 +217,8 @@ func (r *Rewinder) setWALAside(ctx context.Context, startLSN fsm.LSN) error {
 		return err
 	}
 	if free < size+runDirReserve {
-		return fmt.Errorf("%w in %s: %d MB of WAL have to be set aside before the rewind, %d MB are free, "+
-			"and %d MB have to stay free: look at what is there, move or delete it, or make room",
+		return fmt.Errorf("%w in %s: %d MB of diverged WAL must be saved before the rewind, %d MB are free, "+
+			"and %d MB must stay free: move or delete WAL saved by earlier rewinds, or free disk space",
 			datadir.ErrNoRoom, base, size>>20, free>>20, runDirReserve>>20)
 	}
 	dir := filepath.Join(base, host.Timestamp(time.Now()))
@@ -227,11 +227,12 @@ func (r *Rewinder) setWALAside(ctx context.Context, startLSN fsm.LSN) error {
 	}
 	if err := r.copyWAL(ctx, names, dir); err != nil {
 		// A partial copy is useless, and the WAL is still in place.
-		return errors.Join(fmt.Errorf("set the WAL aside: %w", err), account.WithOwnRights(func() error {
+		return errors.Join(fmt.Errorf("could not save a copy of the diverged WAL: %w",
+			err), account.WithOwnRights(func() error {
 			return os.RemoveAll(dir)
 		}))
 	}
-	r.Host.Log.Info("WAL set aside before the rewind", "path", dir, "from", startLSN)
+	r.Host.Log.Info("saved a copy of the diverged WAL before the rewind", "path", dir, "from", startLSN)
 	return account.WithOwnRights(func() error { return errors.Join(durable.SyncDir(dir), durable.SyncDir(base)) })
 }
 
@@ -263,7 +264,7 @@ func (r *Rewinder) IsCatchingUp() bool { return r.catchingUp.Load() }
 // discarded WAL is first copied to the run directory. If the data files already depend on that WAL, TrimWAL changes
 // nothing, and a rewind is needed. The call can be repeated after a crash.
 func (r *Rewinder) TrimWAL(ctx context.Context, timeline fsm.Timeline, forkLSN fsm.LSN) (err error) {
-	defer errutil.WrapResult(&err, "set aside the WAL after %s", forkLSN)
+	defer errutil.WrapResult(&err, "could not discard the diverged WAL after %s", forkLSN)
 	if err := r.Host.Postmaster.RequireStopped(); err != nil {
 		return err
 	}

@@ -59,25 +59,25 @@ func InspectSource(ctx context.Context, s *host.Sessions, source host.Upstream) 
 		FROM pg_control_system() s, pg_control_checkpoint() c`, source.Slot).
 		Scan(&info.systemID, &info.inRecovery, &info.checkpointTimeline, &info.Timeline, &info.isSlotUsable, &info.Size)
 	if err != nil {
-		return info, fmt.Errorf("ask the source: %w", err)
+		return info, fmt.Errorf("could not query the source server: %w", err)
 	}
 	if want := cmp.Or(source.SystemID, s.Host.SystemID); want != "" && want != info.systemID {
-		return info, fmt.Errorf("%w: %s there, %s expected here; check the address", ErrOtherSystem, info.systemID,
+		return info, fmt.Errorf("%w: found %s, expected %s; check the address", ErrOtherSystem, info.systemID,
 			want)
 	}
 	rows, _ := c.Query(ctx, `SELECT oid::text, pg_tablespace_location(oid), coalesce(pg_tablespace_size(oid), 0)
 		FROM pg_tablespace WHERE starts_with(pg_tablespace_location(oid), '/')`)
 	if info.Tablespaces, err = pgx.CollectRows(rows, pgx.RowToStructByPos[datadir.Tablespace]); err != nil {
-		return info, fmt.Errorf("ask the source for its tablespaces: %w", err)
+		return info, fmt.Errorf("could not list the tablespaces of the source server: %w", err)
 	}
 	if info.Timeline != 0 && info.Timeline != info.checkpointTimeline {
 		_, err = c.Exec(ctx, "CHECKPOINT")
 	}
-	return info, errutil.Wrap(err, "checkpoint the source")
+	return info, errutil.Wrap(err, "could not run CHECKPOINT on the source server")
 }
 
 // ErrOtherSystem means that the source of a clone or rewind has a different system identifier than expected.
-var ErrOtherSystem = errors.New("another system identifier")
+var ErrOtherSystem = errors.New("the source server has a different system identifier")
 
 // connectionEnv returns the libpq environment variables for pg_basebackup and pg_rewind. The programs then use the same
 // TLS options as the walreceiver, with keyPair as the client certificate.

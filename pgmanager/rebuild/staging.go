@@ -141,8 +141,8 @@ func (u *unpackedBackup) makeTablespaceDir(oid, location string) error {
 	s, dir := u.staging, u.layout.TablespaceDir(oid, location)
 	if place := datadir.ConfiguredLocation(location); u.isFromOtherCluster && u.layout.TablespaceMap[place] == "" &&
 		u.isLocationUsed(place) {
-		return fmt.Errorf("place tablespace %s: %s has the files of another server: "+
-			"name a directory for the copy with --tablespace-map %[2]s=DIRECTORY", oid, place)
+		return fmt.Errorf("cannot restore tablespace %s: %s contains the files of another server: "+
+			"choose another directory with --tablespace-map %[2]s=DIRECTORY", oid, place)
 	}
 	err := s.State.Update(func(rec *host.LocalState) error {
 		if !slices.Contains(rec.IncompleteDirs, dir) {
@@ -154,8 +154,8 @@ func (u *unpackedBackup) makeTablespaceDir(oid, location string) error {
 		return err
 	}
 	if err := s.Host.Account.Do(func() error { return os.MkdirAll(dir, 0o700) }); err != nil {
-		return fmt.Errorf("make a directory for tablespace %s: %w: make %s and let it belong to %s, "+
-			"or name another place in postgresql.tablespace_map", oid, err, filepath.Dir(dir), s.Host.Account.Name)
+		return fmt.Errorf("could not create a directory for tablespace %s: %w: create %s with owner %s, "+
+			"or choose another location in postgresql.tablespace_map", oid, err, filepath.Dir(dir), s.Host.Account.Name)
 	}
 	u.tablespaceDirs[oid] = dir
 	return nil
@@ -195,7 +195,7 @@ func (u *unpackedBackup) replay(run func() (end fsm.LSN, err error)) error {
 func (s *Staging) RedirectTablespaces(segmentStart fsm.LSN, path string) error {
 	u := s.replaying.Load()
 	if u == nil {
-		return errors.New("no restore is under way on this node")
+		return errors.New("no restore is in progress on this node")
 	}
 	u.segments.Add(1)
 	if u.scanning.Load() {
@@ -249,7 +249,7 @@ func (u *unpackedBackup) createTablespace(t pgconf.CreatedTablespace) error {
 	s, link := u.staging, u.tablespaceLink(t)
 	control, err := s.Host.ReadSmallFile(filepath.Join(u.layout.Dir, "global", "pg_control"))
 	if err != nil || len(control) < catalogVersionOffset+4 {
-		return errors.Join(errors.New("read the catalog version in pg_control"), err)
+		return errors.Join(errors.New("could not read the catalog version in pg_control"), err)
 	}
 	version := fmt.Sprintf("PG_%d_%d", s.Host.ReadMajorVersion(u.layout.Dir),
 		binary.NativeEndian.Uint32(control[catalogVersionOffset:]))

@@ -75,7 +75,7 @@ func (b backupBench) failovers(ctx context.Context) error {
 func (b backupBench) backUp(ctx context.Context) error {
 	return until(ctx, "make backups", time.Hour, func(ctx context.Context) error {
 		list, err := b.m.command(ctx, "backup", "list", "--output", "json")
-		if err != nil || strings.Contains(string(list), "under_way") {
+		if err != nil || strings.Contains(string(list), "in_progress") {
 			return errors.Join(err, errors.New("one may be under way"))
 		}
 		_, err = b.m.command(ctx, "backup", "create", "--full")

@@ -214,7 +214,7 @@ func TestForeignHistory(t *testing.T) {
 	fill(p, 1)
 	mustRun(t, p, "backup", "create") // which the newest timeline in the archive does not descend from
 	c.Eventually("list names it", func() error {
-		return listed(t, p, fmt.Sprintf("another server has begun timeline %d", foreign), true)
+		return listed(t, p, fmt.Sprintf("has written timeline %d", foreign), true)
 	})
 	waitGauge(c, "matriarch_group_archive_foreign_timelines", 1)
 	refusedWith(t, cluster.New(t).Lay("x", 0).BootstrapOnly("--from-backup", c.State().RepositoryName(0)), fmt.Sprint("--timeline 0=", own.Timeline))

@@ -166,7 +166,7 @@ func (r *backupRun) promisedTarget() time.Time {
 	var list []struct {
 		From      time.Time         `json:"recoverable_from"`
 		To        time.Time         `json:"recoverable_to"`
-		TakenBack []fsm.PastRestore `json:"taken_back"`
+		TakenBack []fsm.PastRestore `json:"past_restores"`
 	}
 	r.c.Eventually("backup list promises a range", func() error {
 		list = nil

@@ -129,7 +129,7 @@ func TestChecksumErrors(t *testing.T) {
 
 	// No backup has seen the page yet, so the clone has to find it.
 	reinit := []string{"reinit", standby.Name, "--one-copy", "--wait", "--yes"}
-	wantOutput(t, p.CLI(reinit...), false, "streams with the data that it had")
+	wantOutput(t, p.CLI(reinit...), false, "is streaming with its old data")
 	if log := standby.Log(); !strings.Contains(log, "was not deleted") || !strings.Contains(log, "checksum") {
 		t.Errorf("the log of %s does not say that the source has checksum errors", standby.Name)
 	}
@@ -232,7 +232,7 @@ func TestRestoreWhileRepositoryIsMissing(t *testing.T) {
 		}
 		return nil
 	})
-	wantOutput(t, p.CLI("restore", "--to", "latest", "--yes"), false, "does not take the WAL")
+	wantOutput(t, p.CLI("restore", "--to", "latest", "--yes"), false, "archiving is failing")
 	mustRun(t, p, "restore", "--to", target.Format(time.RFC3339Nano), "--yes")
 	wantNumber(t, p, "SELECT sum(n) FROM kept", 3)
 }

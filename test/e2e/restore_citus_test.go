@@ -71,7 +71,7 @@ func waitPoint(c *cluster.Cluster, after time.Time) (at time.Time) {
 func namePoint(c *cluster.Cluster, name string) {
 	c.T.Helper()
 	c.Eventually("restore point "+name, func() error {
-		if r := c.Nodes[0].CLI("backup", "point", name); r.Code != 0 && !strings.Contains(r.Err, "exists since") {
+		if r := c.Nodes[0].CLI("backup", "point", name); r.Code != 0 && !strings.Contains(r.Err, "already exists") {
 			return errors.New(r.Err)
 		}
 		return nil

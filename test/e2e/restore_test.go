@@ -126,7 +126,7 @@ func TestRestoreTargets(t *testing.T) {
 	}
 	dropSetAside(c)
 	for _, to := range []string{"latest", time.Now().Format(time.RFC3339Nano)} {
-		if r := nodes[0].CLI("restore", "--to", to, "--yes"); r.Code == 0 || !strings.Contains(r.Err, segment+" of group 0 is missing") {
+		if r := nodes[0].CLI("restore", "--to", to, "--yes"); r.Code == 0 || !strings.Contains(strings.Replace(r.Err, " of group 0", "", 1), segment+" is missing") {
 			t.Fatalf("to %s without %s: %+v", to, segment, r)
 		}
 	}

@@ -15,43 +15,50 @@ import (
 
 func backupCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "backup", Usage: "make, list and check base backups",
-		Description: "The tool that keeps them is a setting of the cluster: matriarch config set backup=pgbackrest\n" +
-			"Example:\n   matriarch backup create --full\n   matriarch backup list",
+		Name: "backup", Usage: "create, list and verify base backups",
+		Description: "To turn backups on, choose a backup tool: matriarch config set backup=pgbackrest\n" +
+			"Example:\n" +
+			"   matriarch backup create --full\n" +
+			"   matriarch backup list",
 		Subcommands: []*cli.Command{
 			{
-				Name: "create", Usage: "have the primary of each group make a backup now",
+				Name: "create", Usage: "create a base backup now",
 				Action: jobsAction(f, (*ops.Runner).CreateBackups),
-				Description: "Waits for the end. Without --full a backup has what changed since the last one, " +
-					"unless a full one is due.\nExample:\n   matriarch backup create --group 1 --full",
+				Description: "Waits until the backup has finished. Without --full the backup is incremental, " +
+					"unless a full backup is due.\n" +
+					"Example:\n" +
+					"   matriarch backup create --group 1 --full",
 				Flags: []cli.Flag{
-					cmdutil.GroupFlag("only this group"), cmdutil.BoolFlag("full", "make a full backup"),
+					cmdutil.GroupFlag("only this group"), cmdutil.BoolFlag("full", "create a full backup instead of "+
+						"an incremental one"),
 				},
 			},
 			{
-				Name: "list", Usage: "show the backups, and to which times each group can be restored",
+				Name: "list", Usage: "list the backups and the time range that can be restored",
 				Action:      f.ProcedureAction(listBackups),
 				Description: "Example:\n   matriarch backup list --output json",
 				Flags:       []cli.Flag{cmdutil.GroupFlag("only this group"), cmdutil.GridFlag(backupHeader)},
 			},
 			{
-				Name: "point", Usage: "write a restore point with a name in all groups", ArgsUsage: "NAME",
+				Name: "point", Usage: "create a named restore point", ArgsUsage: "NAME",
 				Action: f.ProcedureAction(createRestorePoint),
-				Description: "'matriarch restore --to NAME' goes back to it.\nExample:\n" +
+				Description: "To restore the cluster to this point, run 'matriarch restore --to NAME'.\n" +
+					"Example:\n" +
 					"   matriarch backup point before-migration",
 			},
 			{
-				Name: "test", Usage: "test a full restore in a temporary directory",
+				Name: "test", Usage: "check the backups by testing a restore in a temporary directory",
 				Action: jobsAction(f, (*ops.Runner).TestRestores),
-				Description: "A standby makes it, if one streams, and needs room for a second copy. The setting " +
-					"restore_test_every has the cluster do it by itself.\nExample:\n" +
+				Description: "The test runs on a streaming standby, or else on the primary, and needs disk space " +
+					"for a second copy of the data. To schedule tests, set restore_test_every.\n" +
+					"Example:\n" +
 					"   matriarch backup test --group 0",
 				Flags: []cli.Flag{cmdutil.GroupFlag("only this group")},
 			},
 			{
-				Name: "verify", Usage: "check the whole repository with the backup tool",
+				Name: "verify", Usage: "check all backups and archived WAL for damage",
 				Action:      f.ProcedureAction(verifyBackups),
-				Description: "It may take as long as a backup.\nExample:\n   matriarch backup verify --group 0",
+				Description: "The check may take as long as a backup.\nExample:\n   matriarch backup verify --group 0",
 				Flags:       []cli.Flag{cmdutil.GroupFlag("only this group")},
 			},
 		},
@@ -77,7 +84,8 @@ func jobsAction(f *cmdutil.Factory, run func(*ops.Runner, context.Context, ops.B
 		return run(f.Ops, f.CancelOnInterrupt(c.Context), ops.BackupOptions{
 			Settings: st.State.Cluster.Settings.Backups, Groups: groups, Full: c.Bool("full"),
 			OnDone: func(g fsm.GroupID, title string, took time.Duration) {
-				_ = f.Done("group %d: %s done in %s", g, title, took.Round(time.Second))
+				_ = f.Done("%s", st.State.Label(g).Sprintf("{group: }%s done in %s", title,
+					fsm.FormatDuration(took.Round(time.Second))))
 			},
 		})
 	})
@@ -91,13 +99,13 @@ func verifyBackups(c *cli.Context, f *cmdutil.Factory, st view.Status) (result e
 	for _, g := range groups {
 		problems, err := f.Ops.VerifyBackups(c.Context, st.State, g.ID)
 		if err == nil && len(problems) == 0 {
-			err = f.Done("group %d: all backups and the WAL between them are intact", g.ID)
+			err = f.Done("%s", st.State.Label(g.ID).Expand("{group: }all backups and the WAL between them are intact"))
 		}
 		if err != nil {
 			return err
 		}
 		for _, problem := range problems {
-			fmt.Fprintf(f.Out, "group %d: %s\n", g.ID, problem)
+			fmt.Fprintln(f.Out, st.State.Label(g.ID).Expand("{group: }")+problem)
 			result = cmdutil.ErrReported
 		}
 	}
@@ -109,5 +117,5 @@ func createRestorePoint(c *cli.Context, f *cmdutil.Factory, st view.Status) erro
 	if err != nil {
 		return err
 	}
-	return f.Done("restore point %s written at %s", point.Name, view.Time(point.At, f.Now().Location()))
+	return f.Done("restore point %s created at %s", point.Name, view.Time(point.At, f.Now().Location()))
 }

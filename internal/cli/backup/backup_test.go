@@ -52,7 +52,7 @@ func TestBackupCreate(t *testing.T) {
 	}{
 		{name: "all groups", args: "backup create", want: []string{"0", "1 full"}, says: "group 1: backup done in 2m0s"},
 		{name: "one, full", args: "backup create --group 1 --full", want: []string{"1 full"}, says: "group 1: backup done"},
-		{name: "it fails", args: "backup create -g 0", failed: "no space", want: []string{"0"}, code: 1, says: "backup of group 0: no space"},
+		{name: "it fails", args: "backup create -g 0", failed: "no space", want: []string{"0"}, code: 1, says: "backup of group 0 failed: no space"},
 		{name: "it is gone", args: "backup create -g 0", gone: true, want: []string{"0"}, code: 1, says: "no longer running"},
 		{name: "refused", args: "backup create -g 0", refuse: "one is under way", want: []string{"0"}, code: 1, says: "one is under way"},
 	} {

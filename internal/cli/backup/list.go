@@ -24,10 +24,10 @@ type groupBackups struct {
 	From            time.Time             `json:"recoverable_from,omitzero"`
 	To              time.Time             `json:"recoverable_to,omitzero"`
 	Backups         []listedBackup        `json:"backups"`
-	Run             *fsm.BackupRun        `json:"under_way,omitempty"`
+	Run             *fsm.BackupRun        `json:"in_progress,omitempty"`
 	Last            *fsm.BackupResult     `json:"last,omitempty"`
 	LastTest        *fsm.RestoreTest      `json:"restore_test,omitempty"`
-	PastRestores    []fsm.PastRestore     `json:"taken_back,omitempty"`
+	PastRestores    []fsm.PastRestore     `json:"past_restores,omitempty"`
 	ScheduledPoints []fsm.RestorePointRun `json:"restore_points,omitempty"`
 	NamedPoints     []fsm.RestorePoint    `json:"named_restore_points,omitempty"`
 	Gaps            []fsm.WALGap          `json:"missing_wal,omitempty"`
@@ -36,6 +36,7 @@ type groupBackups struct {
 	Repositories []fsm.Repository `json:"repositories,omitempty"`
 
 	group fsm.Group
+	label fsm.GroupLabel
 	// needsPoint is true if the group has a usable backup, but can be restored only to a restore point that all Citus
 	// groups share.
 	needsPoint bool
@@ -54,7 +55,7 @@ func listBackups(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		return err
 	}
 	if st.State.Cluster.Settings.Backups.Tool == "" {
-		return errors.New("backups are off: choose a tool (matriarch config set backup=pgbackrest)")
+		return errors.New("backups are off: choose a backup tool (matriarch config set backup=pgbackrest)")
 	}
 	out := []groupBackups{}
 	for _, g := range groups {
@@ -63,6 +64,7 @@ func listBackups(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 			PastRestores: g.PastRestores, Gaps: g.Backups.Gaps,
 			ArchiveError: st.State.Nodes[g.Lease.Holder].Report.ArchiveError(), Repositories: g.Backups.Repositories,
 			ScheduledPoints: st.State.ScheduledPoints, NamedPoints: st.State.NamedPoints, group: g,
+			label: st.State.Label(g.ID),
 		}
 		for _, k := range g.Backups.Catalog {
 			b.Backups = append(b.Backups, listedBackup{k, g.CheckBackup(k)})
@@ -90,6 +92,7 @@ func listBackups(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 var backupHeader = []string{"Backup", "Kind", "Ended", "Data", "Stored"}
 
 func (b groupBackups) render(w tty.Stream) {
+	line := func(format string, args ...any) { w.Linef("%s", b.label.Sprintf(format, args...)) }
 	switch {
 	case b.needsPoint && b.From.IsZero():
 		w.Linef("Group %d cannot be restored yet: no restore point follows a backup of every group.", b.Group)
@@ -97,17 +100,15 @@ func (b groupBackups) render(w tty.Stream) {
 		w.Linef("Group %d can be restored to the restore points from %s to %s.", b.Group,
 			render.Time(b.From), render.Time(b.To))
 	case b.From.IsZero() && len(b.Gaps) > 0:
-		fmt.Fprintf(w, "Group %d cannot be restored to the present: it has no backup from after the missing WAL.\n",
-			b.Group)
+		line("{Group} cannot be restored to the present: it has no backup from after the missing WAL.")
 	case b.From.IsZero() && len(b.Backups) > 0:
-		w.Linef("Group %d cannot be restored: it has no usable backup.", b.Group)
+		line("{Group} cannot be restored: it has no usable backup.")
 	case b.From.IsZero():
-		w.Linef("Group %d cannot be restored: it has no backup.", b.Group)
+		line("{Group} cannot be restored: it has no backup.")
 	case b.To.Before(b.From):
-		w.Linef("Group %d can be restored to the end of its archive only: use --to latest.", b.Group)
+		line("{Group} can be restored only to the end of its WAL archive: use --to latest.")
 	default:
-		w.Linef("Group %d can be restored to any time from %s to %s.", b.Group, render.Time(b.From),
-			render.Time(b.To))
+		line("{Group} can be restored to any time from %s to %s.", render.Time(b.From), render.Time(b.To))
 	}
 	for _, r := range b.Repositories {
 		if !r.IsUsable() {
@@ -115,40 +116,56 @@ func (b groupBackups) render(w tty.Stream) {
 		}
 	}
 	for _, h := range b.Gaps {
-		fmt.Fprintf(w, "%s: an older backup can be restored only up to there.\n", wording.GapIn(b.group.Backups, h))
+		fmt.Fprintf(w, "%s: older backups can be restored only up to this gap.\n", wording.GapIn(b.group.Backups, h))
 	}
-	for _, r := range b.PastRestores {
+	for _, r := range mergeDiscardedPeriods(b.PastRestores) {
 		if !b.From.IsZero() && r.From.After(b.From) {
 			// Round up to a whole second, so that the printed time is a valid recovery target.
 			resumed := r.From.Add(time.Second - 1).Truncate(time.Second)
-			w.Linef("Not to a time between %s and %s: a restore discarded that period.",
+			w.Linef("Times between %s and %s cannot be restored: an earlier restore discarded that period.",
 				render.Time(r.To), render.Time(resumed))
 		}
 	}
 	if b.ArchiveError != "" {
-		w.Linef("WAL archiving fails: %s", b.ArchiveError)
+		w.Linef("WAL archiving is failing: %s", b.ArchiveError)
 	}
 	if b.Run != nil {
-		w.Linef("A backup is under way since %s, asked for by %s.", render.Time(b.Run.At), wording.Author(b.Run.By))
+		w.Linef("A backup has been in progress since %s, requested by %s.",
+			render.Time(b.Run.At), wording.Author(b.Run.By))
 	}
 	if b.Last != nil && !b.Last.Succeeded() {
-		w.Linef("The last one failed at %s: %s", render.Time(b.Last.Ended), view.EndingText(b.Last.Ending))
+		w.Linef("The last backup failed at %s: %s", render.Time(b.Last.Ended), view.EndingText(b.Last.Ending))
 	}
 	if t := b.LastTest; t != nil && !t.Succeeded() {
 		w.Linef("The last restore test failed at %s: %s", render.Time(t.Ended), wording.Describe(t.Reason))
 	} else if t != nil {
 		w.Linef("The last restore test, at %s, passed in %s.", render.Time(t.Ended),
-			t.Ended.Sub(t.At).Round(time.Second))
+			fsm.FormatDuration(t.Ended.Sub(t.At).Round(time.Second)))
 	}
 	if len(b.Backups) > 0 {
 		b.renderTable(w)
 	}
 }
 
+// mergeDiscardedPeriods returns the periods that past restores have discarded, with overlapping periods merged. The
+// argument must be ordered by the time at which each restore ended.
+func mergeDiscardedPeriods(restores []fsm.PastRestore) (merged []fsm.PastRestore) {
+	for _, r := range restores {
+		for len(merged) > 0 && r.To.Before(merged[len(merged)-1].From) {
+			if previous := merged[len(merged)-1]; previous.To.Before(r.To) {
+				r.To = previous.To
+			}
+			merged = merged[:len(merged)-1]
+		}
+		merged = append(merged, r)
+	}
+	return merged
+}
+
 func (b groupBackups) renderTable(w tty.Stream) {
 	var rows [][]string
 	for _, k := range b.Backups {
-		kind := "changes"
+		kind := "incremental"
 		if k.Full {
 			kind = "full"
 		}
@@ -168,17 +185,17 @@ func (b groupBackups) renderTable(w tty.Stream) {
 func renderPoints(w tty.Stream, st view.Status, earliest time.Time) {
 	s := st.State
 	if s.NeedsCommonRestorePoint() {
-		fmt.Fprintln(w, "The groups go back together, and only to a restore point:")
+		fmt.Fprintln(w, "All groups are restored together, and only to a restore point:")
 		runs := s.PointsAfter(earliest)
 		const shown = 5
 		if len(runs) == 0 {
-			fmt.Fprintln(w, "  none by the schedule yet (restore_point_every)")
+			fmt.Fprintln(w, "  no scheduled restore point exists yet (setting restore_point_every)")
 		} else if more := len(runs) - shown; more > 0 {
 			w.Linef("  from %s to %s, with gaps", render.Time(runs[0].From), render.Time(runs[more-1].To))
 			runs = runs[more:]
 		}
 		for _, r := range runs {
-			w.Linef("  every %s from %s to %s", r.Every, render.Time(r.From), render.Time(r.To))
+			w.Linef("  every %s from %s to %s", fsm.FormatDuration(r.Every), render.Time(r.From), render.Time(r.To))
 		}
 	}
 	if st.RestorePointError != "" {

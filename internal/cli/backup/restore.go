@@ -18,18 +18,20 @@ import (
 
 func restoreCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "restore", Usage: "take the cluster, or a group, back to an earlier time",
-		Description: "The backup is restored beside the data, while clients keep working. Once it is complete the " +
-			"servers stop, the copy takes the place of the data on one of them, and the\n" +
-			"others are cloned from it. What was there before is set aside on each host, with all that was written " +
-			"since.\n" +
-			"Example:\n   matriarch restore --to '2026-12-21 02:10' --dry-run\n" +
-			"   matriarch restore --to before-migration\n   matriarch restore --to latest",
+		Name: "restore", Usage: "restore the cluster to an earlier point in time",
+		Description: "The backup is restored next to the data directory while clients keep working. Then " +
+			"the servers stop, the restored copy replaces the data directory on one node, and " +
+			"the other nodes are cloned from that node.\n" +
+			"On each host the old data directory is renamed, not deleted.\n" +
+			"Example:\n" +
+			"   matriarch restore --to '2026-12-21 02:10' --dry-run\n" +
+			"   matriarch restore --to before-migration\n" +
+			"   matriarch restore --to latest",
 		Flags: []cli.Flag{
-			cmdutil.GroupFlag("only this group; those of a Citus cluster go together"),
+			cmdutil.GroupFlag("restore only this group; the groups of a Citus cluster can only be restored together"),
 			cmdutil.StringFlag("to",
-				"`TARGET`: a time (2026-12-21 02:10:30 in this terminal's time zone, "+
-					"or 2026-12-21T02:10:30+01:00), the name of a restore point, or latest"),
+				"restore to `TARGET`: a time (2026-12-21 02:10:30, optionally with a zone such as +01, "+
+					"CET or Europe/Paris), the name of a restore point, or latest"),
 			cmdutil.BoolFlag("abort", "cancel a running restore and keep the current data"),
 		},
 		Before: func(c *cli.Context) error {
@@ -77,7 +79,8 @@ func restore(c *cli.Context, f *cmdutil.Factory, st view.Status) (err error) {
 	if err != nil {
 		return err
 	}
-	return f.Done("restored to %s; the former data is set aside on each host: 'matriarch status NODE' names the place",
+	return f.Done("restored to %s; the old data directory was renamed on each host: "+
+		"'matriarch status NODE' shows its path",
 		render.Time(to))
 }
 
@@ -102,35 +105,38 @@ func abortRestore(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 // describeRestore describes a planned point-in-time restore for the confirmation prompt. Times are shown in the
 // location of the argument now.
 func describeRestore(s *fsm.State, plan []fsm.RestorePart, now time.Time) string {
-	r, what := plan[0], fmt.Sprintf("Group %d goes", plan[0].Group)
+	r, what := plan[0], s.Label(plan[0].Group).Expand("{Group}")
 	if len(plan) > 1 {
-		what = fmt.Sprintf("All %d groups go", len(plan))
+		what = fmt.Sprintf("All %d groups", len(plan))
 	}
 	lines := []string{
-		fmt.Sprintf("%s back to %s, which is %s ago.", what, view.Time(r.To, now.Location()),
-			now.Sub(r.To).Round(time.Second)),
+		fmt.Sprintf("%s will be restored to %s, which is %s ago.", what, view.Time(r.To, now.Location()),
+			fsm.FormatDuration(now.Sub(r.To).Round(time.Second))),
 	}
 	if r.Point != "" {
-		lines = append(lines, fmt.Sprintf("That is the restore point %q.", r.Point))
+		lines = append(lines, fmt.Sprintf("The target is the restore point %q.", r.Point))
 	}
 	if r.Latest {
-		lines = append(lines, "That is the end of the archive. Later commits may be missing afterwards.")
+		lines = append(lines, "The target is the end of the WAL archive. Commits that are not archived will be "+
+			"missing.")
 	} else {
 		lines = append(lines, "Later commits will be missing from all databases.")
 	}
 	for _, part := range plan {
-		line := fmt.Sprintf("  group %d: on %s, from backup %s", part.Group, s.Name(part.Node), part.Backup.Label)
+		line := s.Label(part.Group).Sprintf("  {group: }on %s, from backup %s", s.Name(part.Node), part.Backup.Label)
 		if part.Backup.Size > 0 {
 			line += ", needs " + progress.Size(part.Backup.Size)
 		}
 		lines = append(lines, line)
 		for _, h := range s.Groups[part.Group].Backups.Gaps {
 			if h.End > part.Backup.Start {
-				lines = append(lines, "    It fails unless the target lies before the missing WAL segment "+h.First+".")
+				lines = append(lines, "    The restore will fail unless the target is before the missing WAL "+
+					"segment "+h.First+".")
 				break
 			}
 		}
 	}
-	return strings.Join(append(lines, "Matriarch first makes a copy beside the data, while clients keep working.",
-		"Then clients are cut off until the copy has replaced the data, usually for a few seconds."), "\n")
+	return strings.Join(append(lines, "Matriarch first restores the backup next to the data directory, "+
+		"while clients keep working.",
+		"Clients are then disconnected while the data directory is replaced, usually for a few seconds."), "\n")
 }

@@ -2,6 +2,7 @@ package backup
 
 import (
 	"os"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -33,14 +34,14 @@ func TestRestoreTimes(t *testing.T) {
 		g.PastRestores = []fsm.PastRestore{{To: at.Add(-3 * time.Hour), From: at.Add(-time.Hour)}}
 	})
 	for to, want := range map[string]string{
-		at.Format(time.DateTime + " MST"):                       "back to " + render.Time(at),
-		at.Format("2006-01-02 15:04 UTC"):                       "back to " + render.Time(at),
-		render.Time(at):                                         "back to " + render.Time(at),
+		at.Format(time.DateTime + " MST"):                       "restored to " + render.Time(at),
+		at.Format("2006-01-02 15:04 UTC"):                       "restored to " + render.Time(at),
+		render.Time(at):                                         "restored to " + render.Time(at),
 		at.Format(time.RFC3339):                                 "Nothing was changed",
-		at.Add(-2 * time.Hour).Format(time.DateTime + " MST"):   "has taken " + render.Time(at.Add(-2*time.Hour)) + " back",
+		at.Add(-2 * time.Hour).Format(time.DateTime + " MST"):   "the period that contains " + render.Time(at.Add(-2*time.Hour)),
 		at.Add(-200 * time.Hour).Format(time.DateTime + " MST"): "is before the first backup",
 		at.Add(2 * time.Hour).Format(time.DateTime + " MST"):    "is in the future",
-		at.Format("2006-01-02 15:04:05") + " JST":               "is not a time",
+		at.Format("2006-01-02 15:04:05") + " IST":               "unknown or ambiguous time zone",
 		"yesterday":                              "there is no restore point",
 		at.Add(time.Minute).Format(time.RFC3339): "before the missing WAL segment 000000020000000000000007",
 		"latest":                                 "from backup f",
@@ -64,7 +65,7 @@ func TestRestoreGoesOn(t *testing.T) {
 		return fsm.Result{OK: true}, syscall.Kill(os.Getpid(), syscall.SIGINT)
 	}
 	got := clitest.Invoke(t, f, "", "restore", "--group", "1", "--to", viewtest.Now.Add(-time.Hour).Format(time.RFC3339), "--yes")
-	if got.Code != 1 || !strings.Contains(got.Err, "it continues in the background") || !strings.Contains(got.Err, "--abort") {
+	if got.Code != 1 || !strings.Contains(got.Err, "the restore continues in the background") || !strings.Contains(got.Err, "--abort") {
 		t.Errorf("%+v", got)
 	}
 }
@@ -81,5 +82,40 @@ func TestRestoreShowsProgress(t *testing.T) {
 	got := clitest.Invoke(t, f, "", "restore", "--group", "1", "--to", "latest", "--yes")
 	if !strings.Contains(got.Err, "group 1: replaying WAL [##........] 25 %, 1.0 of 4.0 GB, 50.0 MB/s, 60 s left\n") {
 		t.Errorf("%+v", got)
+	}
+}
+
+func TestRestoreNamesEveryNodeAtSetAsideLimit(t *testing.T) {
+	f := recoverable()
+	for _, id := range []fsm.NodeID{viewtest.Work1, viewtest.Work2} {
+		f.EditNode(id, func(n *fsm.Node) { n.Report.Conditions.Add(fsm.Condition{Code: fsm.AsideLimitReached}) })
+	}
+	got := clitest.Invoke(t, f, "", "restore", "--group", "1", "--to", "latest", "--dry-run")
+	if got.Code != 1 || !strings.Contains(got.Err, "is reached on work1-1, work1-2") {
+		t.Errorf("%+v", got)
+	}
+}
+
+func TestRestoreWarnsOfPreparedTransactions(t *testing.T) {
+	f := recoverable()
+	f.OnSubmit = func(c fsm.Command) (fsm.Result, error) {
+		restore := fsm.Restore{ID: c.(fsm.RestoreBegin).ID, Fork: &fsm.Fork{Prepared: 20}}
+		result := fsm.RestoreResult{Restore: restore, Ending: fsm.Ending{Outcome: fsm.Succeeded}}
+		f.EditGroup(1, func(g *fsm.Group) { g.LastRestore = &result })
+		return fsm.Result{OK: true}, nil
+	}
+	got := clitest.Invoke(t, f, "", "restore", "--group", "1", "--to", "latest", "--yes")
+	if got.Code != 0 || !strings.Contains(got.Err, "contains prepared transactions (20)") {
+		t.Errorf("%+v", got)
+	}
+}
+
+func TestMergeDiscardedPeriods(t *testing.T) {
+	period := func(start, end int64) fsm.PastRestore {
+		return fsm.PastRestore{To: time.Unix(start, 0), From: time.Unix(end, 0)}
+	}
+	got := mergeDiscardedPeriods([]fsm.PastRestore{period(1, 2), period(5, 6), period(7, 8), period(4, 9)})
+	if want := []fsm.PastRestore{period(1, 2), period(4, 9)}; !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
 	}
 }

@@ -31,19 +31,21 @@ import (
 func fromBackupFlags() []cli.Flag {
 	return []cli.Flag{
 		cmdutil.StringFlag("from-backup",
-			"begin as a separate copy of another cluster: `NAME` of its coordinator in the repository, "+
-				"or its backup_name with %g"),
+			"create the cluster from another cluster's backups: the `NAME` (stanza) of its group 0 in the "+
+				"repository, or its backup_name with %g"),
 		&cli.StringFlag{
-			Name: "to", Usage: "with --from-backup: a `TIME`, the name of a restore point, or latest",
+			Name: "to", Usage: "with --from-backup: restore to this `TIME`, restore point name, or latest",
 			Value: fsm.Latest,
 		},
 		&cli.StringFlag{
-			Name: "backup-tool", Usage: "with --from-backup: pgbackrest, or the `PROGRAM` that keeps those backups",
+			Name: "backup-tool", Usage: "with --from-backup: pgbackrest, or the path of the `PROGRAM` that manages " +
+				"the backups",
 			Value: fsm.PgBackRest,
 		},
 		&cli.StringSliceFlag{
-			Name:  "timeline",
-			Usage: "with --from-backup: `GROUP=TIMELINE` to follow where the archive's history branches; repeatable",
+			Name: "timeline",
+			Usage: "with --from-backup: the `GROUP=TIMELINE` to follow if the archive has diverging timelines; " +
+				"repeatable",
 		},
 	}
 }
@@ -62,21 +64,22 @@ func readFromBackupFlags(c *cli.Context) (opts *fromBackupOptions, err error) {
 		timelines: map[fsm.GroupID]fsm.Timeline{},
 	}
 	if c.Bool("adopt") || c.Int("group") != 0 {
-		return opts, cmdutil.Usagef("--from-backup makes group 0 in an empty data directory: " +
-			"leave --adopt and --group out")
+		return opts, cmdutil.Usagef("--from-backup cannot be combined with --adopt or --group: " +
+			"it creates group 0 in an empty data directory")
 	}
 	if stem, ok := strings.CutSuffix(opts.from.Name, "0"); ok && !strings.Contains(stem, "%g") {
 		opts.from.Name = stem + "%g"
 	}
 	if opts.from.Name == "" || fsm.ClusterSettings(new(fsm.Settings)).Set("backup_name", opts.from.Name) != nil {
-		return opts, cmdutil.Usagef("--from-backup %q: give the name of group 0, as matriarch-67bcb861-0, "+
-			"or a name with %%g for the group; 'pgbackrest info' lists the names", c.String("from-backup"))
+		return opts, cmdutil.Usagef("invalid --from-backup %q: give the name of group 0, "+
+			"such as matriarch-67bcb861-0, or a name with %%g for the group number; 'pgbackrest info' lists the names",
+			c.String("from-backup"))
 	}
 	for _, pair := range c.StringSlice("timeline") {
 		var g fsm.GroupID
 		var tl fsm.Timeline
 		if _, err := fmt.Sscanf(pair+"\n", "%d=%d\n", &g, &tl); err != nil || tl == 0 {
-			return opts, cmdutil.Usagef("--timeline %q: write GROUP=TIMELINE, as 0=12", pair)
+			return opts, cmdutil.Usagef("invalid --timeline %q: expected GROUP=TIMELINE, such as 0=12", pair)
 		}
 		opts.timelines[g] = tl
 	}
@@ -102,14 +105,16 @@ func restoreCoordinator(
 	defer copier.PG.Close()
 	made, err := copier.CopyCoordinator(ctx, opts.to, opts.timelines)
 	if err == nil && made.Topology != nil && !cfg.Citus.Enabled {
-		err = errors.New("its data needs Citus: leave --no-citus out")
+		err = errors.New("the backup uses Citus: omit --no-citus")
 	}
 	if err != nil {
-		return data, errors.Join(fmt.Errorf("copy %s: %w", opts.from.NameOf(0), err), copier.PG.Restorer.DropCopy())
+		return data, errors.Join(fmt.Errorf("could not restore %s: %w",
+			opts.from.NameOf(0), err), copier.PG.Restorer.DropCopy())
 	}
 	cfg.PostgreSQL.Superuser, cfg.Citus.Enabled = made.Superuser, made.Topology != nil
 	f.Note(append(made.Notes,
-		"the copy archives nothing, and has none of the settings that 'matriarch config set' gave the original")...)
+		"the new cluster does not archive WAL, and has none of the original cluster's 'matriarch config set' "+
+			"settings")...)
 	return initialData{
 		origin:    fsm.Origin{Awaited: made.Topology.Workers(), Source: &copier.From},
 		databases: append(made.Databases, made.Topology.Databases()...),
@@ -131,11 +136,11 @@ func restoreWorker(
 	case err != nil:
 		return data, err
 	case data.origin.Source == nil:
-		return data, errors.New("join --from-backup: this cluster was not made by " +
-			"'matriarch bootstrap --from-backup': check the address and the token")
+		return data, errors.New("cannot use join --from-backup: this cluster was not created by 'matriarch bootstrap " +
+			"--from-backup': check the address and the token")
 	case !data.origin.AwaitsGroup(g):
-		return data, fmt.Errorf("join --from-backup: the cluster waits for the groups %v, not for group %d: "+
-			"name one with --group; standbys join without --from-backup", data.origin.Awaited, g)
+		return data, fmt.Errorf("cannot use join --from-backup: the cluster is waiting for the groups %v, "+
+			"not for group %d: choose one with --group; standbys join without --from-backup", data.origin.Awaited, g)
 	}
 	copier, err := newCopier(f, cfg, *data.origin.Source)
 	if err != nil {
@@ -144,7 +149,7 @@ func restoreWorker(
 	defer copier.PG.Close()
 	made, err := copier.CopyWorker(ctx, g)
 	if err != nil {
-		return data, fmt.Errorf("copy %s: %w", copier.From.NameOf(g), err)
+		return data, fmt.Errorf("could not restore %s: %w", copier.From.NameOf(g), err)
 	}
 	f.Note(made.Notes...)
 	data.install = func(m *pgmanager.Instance) error { return m.Restorer.InstallOtherClusterCopy(ctx) }
@@ -159,11 +164,12 @@ func newCopier(f *cmdutil.Factory, cfg config.Config, from fsm.Source) (*source.
 	if id, err := datadir.DataSystemID(pgcfg.User, pgcfg.DataDir); err != nil {
 		return nil, err
 	} else if id != "" {
-		return nil, fmt.Errorf("data directory %s is not empty: move it away, or name another with --data-dir",
+		return nil, fmt.Errorf("data directory %s is not empty: move it away, "+
+			"or choose another directory with --data-dir",
 			pgcfg.DataDir)
 	}
 	if err := account.MkdirAllTraversable(cfg.StateDir); err != nil {
-		return nil, fmt.Errorf("make the state directory: %w", err)
+		return nil, fmt.Errorf("could not create the state directory: %w", err)
 	}
 	pgcfg.Superuser = pgconf.ManagerRole
 	if pgcfg.WALClient, err = serverconfig.WALClientCommand(pgcfg); err != nil {

@@ -114,11 +114,6 @@ func renderStatus(w tty.Stream, cluster view.Cluster, s *fsm.State) {
 	w.Table(t)
 	render.Activity(w, cluster)
 	fmt.Fprintln(w)
-	for _, g := range cluster.Groups {
-		for _, line := range render.DescribeRestoreTests(g.Archive) {
-			w.PlainItem(fmt.Sprintf("Backups of group %d: ", g.ID), line)
-		}
-	}
 	render.ControlPlane(w, cluster)
 	w.PlainItem("Cluster: ", fmt.Sprintf("%s, incarnation %d, lease %s", cluster.ClusterID, cluster.Incarnation,
 		view.Span(s.Cluster.Settings.TTL)))

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"matriarch/fsm"
 	"matriarch/internal/progress"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/pgconf"
@@ -48,5 +49,21 @@ func TestAnswersInAnOutage(t *testing.T) {
 			!strings.Contains(got.Out, c.has) {
 			t.Errorf("%s: %+v", c.args, got)
 		}
+	}
+}
+
+func TestStatusPrintsArchiveStateOnce(t *testing.T) {
+	f := clitest.NewFake()
+	f.Leader.State.Cluster.Settings.Backups.Tool = fsm.PgBackRest
+	for id := range f.Leader.State.Groups {
+		f.EditGroup(id, func(g *fsm.Group) {
+			last, _ := g.LastGrant()
+			g.Backups.Catalog = []fsm.Backup{{Repo: 1, Full: true, Ended: viewtest.Now, Timeline: last.Timeline}}
+		})
+	}
+	f.EditGroup(1, func(g *fsm.Group) { g.Backups.Repositories = []fsm.Repository{{ID: 1}} })
+	out := clitest.Invoke(t, f, "", "status").Out
+	if strings.Count(out, "backup test") != 1 || strings.Contains(out, "no WAL") {
+		t.Errorf("want one line about restore tests, and no claim that the archive is empty:\n%s", out)
 	}
 }

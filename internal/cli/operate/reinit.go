@@ -16,21 +16,26 @@ import (
 
 func reinitCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "reinit", Usage: "clone a standby again", ArgsUsage: "NODE",
-		Description: "The node's data directory is set aside once the clone is complete; until then both need room. " +
-			"Refused for a primary, when the disk is too small, and when\n" +
-			"postgresql.set_aside_limit directories are kept that may hold writes the group does not have.\n" +
-			"The data comes from a backup or from the primary, by the setting replica_sources. If the backup or the " +
-			"archive fails, it comes from the primary.\n" +
-			"Example:\n   matriarch reinit work1-2 --wait\n   matriarch reinit work1-2 --from work1-3\n" +
+		Name: "reinit", Usage: "replace a standby's data directory with a new clone", ArgsUsage: "NODE",
+		Description: "The old data directory is renamed when the clone is complete, so the disk needs " +
+			"space for both. The command is refused for a primary, if the disk is too small, or " +
+			"if the node already retains postgresql.set_aside_limit old data directories that " +
+			"may contain writes missing on the primary.\n" +
+			"The setting replica_sources chooses between a backup and the primary as the " +
+			"source. If the backup or the WAL archive fails, the node is cloned from the " +
+			"primary.\n" +
+			"Example:\n" +
+			"   matriarch reinit work1-2 --wait\n" +
+			"   matriarch reinit work1-2 --from work1-3\n" +
 			"   matriarch reinit work1-2 --from-backup --one-copy",
 		Flags: []cli.Flag{
-			cmdutil.StringFlag("from", "clone from this `NODE`, a standby that streams, to spare the primary"),
-			cmdutil.BoolFlag("from-backup", "restore the newest backup and replay the archive, to spare all members"),
+			cmdutil.StringFlag("from", "clone from the streaming standby `NODE`, to avoid load on the primary"),
+			cmdutil.BoolFlag("from-backup", "restore the newest backup and replay archived WAL, "+
+				"to avoid load on the other nodes"),
 			cmdutil.BoolFlag("one-copy",
-				"delete the node's data first, where the disk has no room for "+
-					"two copies; only if all of it came from the primary"),
-			cmdutil.BoolFlag("wait", "show the progress and return when the node streams"),
+				"delete the old data directory first if the disk is too small for two copies; "+
+					"refused if it may contain writes missing on the primary"),
+			cmdutil.BoolFlag("wait", "show the progress, and wait until the node is streaming"),
 		},
 		Action: f.ProcedureAction(reinit),
 	}
@@ -68,20 +73,22 @@ func reinit(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if cloned.Fallback != "" {
 		f.Ops.Notify(n.Name + ": " + cloned.Fallback)
 	}
-	return f.Done("%s was cloned from %s in %s and streams",
-		n.Name, cmp.Or(cloned.From, plan.Source), time.Since(began).Round(time.Second))
+	return f.Done("%s was cloned from %s in %s and is streaming",
+		n.Name, cmp.Or(cloned.From, plan.Source), fsm.FormatDuration(time.Since(began).Round(time.Second)))
 }
 
 func reinitQuestion(s *fsm.State, n fsm.Node, source string, oneCopy bool) string {
 	if !oneCopy {
-		return fmt.Sprintf("PostgreSQL of %s is stopped, cloned again from %s, and its data directory set aside.",
+		return fmt.Sprintf("PostgreSQL on %s will be stopped and cloned again from %s. Its old data directory will "+
+			"be renamed.",
 			n.Name, source)
 	}
-	text := fmt.Sprintf("PostgreSQL of %s is stopped, its data directory DELETED, and then cloned again from %s.",
+	text := fmt.Sprintf("PostgreSQL on %s will be stopped, its data directory DELETED, "+
+		"and the node cloned again from %s.",
 		n.Name, source)
 	isOtherStandby := func(o fsm.Node) bool { return o.ID != n.ID && o.Report.State == fsm.StateStreaming }
 	if !slices.ContainsFunc(s.Members(n.Group), isOtherStandby) {
-		text += " No other standby streams: until the clone is complete, no node can take over from the primary."
+		text += " No other standby is streaming: no failover is possible until the clone is complete."
 	}
 	return text
 }

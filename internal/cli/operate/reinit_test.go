@@ -21,7 +21,7 @@ func TestReinit(t *testing.T) {
 	}{
 		{"from the primary", "", []string{"coord-2", "--yes"}, nil, "coord-2 from ", "coord-2 is being cloned from coord-1: 'matriarch list' shows the progress"},
 		{"from a standby", "", []string{"coord-2", "--from", "coord-3", "--yes"}, nil, "coord-2 from " + string(viewtest.Coord3), "coord-2 is being cloned from coord-3"},
-		{"asked and agreed", "yes\n", []string{"coord-2"}, nil, "coord-2 from ", "PostgreSQL of coord-2 is stopped, cloned again from coord-1, and its data directory set aside"},
+		{"asked and agreed", "yes\n", []string{"coord-2"}, nil, "coord-2 from ", "PostgreSQL on coord-2 will be stopped and cloned again from coord-1. Its old data directory will be renamed"},
 		{"asked and not agreed", "no\n", []string{"coord-2"}, nil, "", "nothing was changed"},
 		{"from a backup", "", []string{"coord-2", "--from-backup", "--yes"}, func(f *clitest.Fake) {
 			f.EditGroup(0, func(g *fsm.Group) {
@@ -33,7 +33,7 @@ func TestReinit(t *testing.T) {
 		{"one copy", "yes\n", []string{"coord-2", "--one-copy"}, nil, "coord-2 from , one copy", "its data directory DELETED"},
 		{"one copy of the last standby", "no\n", []string{"coord-2", "--one-copy"}, func(f *clitest.Fake) {
 			f.EditNode(viewtest.Coord3, func(n *fsm.Node) { n.Report.State = "stopped" })
-		}, "", "No other standby streams"},
+		}, "", "No other standby is streaming"},
 		{"a primary", "", []string{"coord-1", "--yes"}, nil, "", "switch over first"},
 		{"from itself", "", []string{"coord-2", "--from", "coord-2", "--yes"}, nil, "", "cannot be cloned from itself"},
 		{"from another group", "", []string{"coord-2", "--from", "work1-1", "--yes"}, nil, "", "not a member of its group"},
@@ -73,6 +73,8 @@ func TestReinitWaits(t *testing.T) {
 			self.Postmaster, self.Report.State = self.Postmaster+1, "streaming"
 			if cloned {
 				self.SetAside = []string{"/data.set-aside-now"}
+			} else {
+				self.LastFailure, self.Job = "invalid page", "start"
 			}
 			st.Self = &self
 			f.Nodes[viewtest.Coord2] = st
@@ -80,7 +82,7 @@ func TestReinitWaits(t *testing.T) {
 		got := clitest.Invoke(t, f, "", "reinit", "coord-2", "--wait", "--yes")
 		says := "coord-2 was cloned from coord-1 in "
 		if !cloned { // an election needed the old data
-			says = "the clone was given up"
+			says = "was aborted, and the node is streaming with its old data: invalid page; if the source"
 		}
 		if (got.Code == 0) != cloned || !strings.Contains(got.Out+got.Err, says) || !strings.Contains(got.Err, "coord-2: streaming") {
 			t.Errorf("cloned %v: %+v", cloned, got)
@@ -95,7 +97,7 @@ func TestReinitEndsWithTheAccess(t *testing.T) {
 		f.StatusOfErr = &transport.Error{Code: transport.CodeNoAccess, Message: "the user was removed"}
 	}
 	got := clitest.Invoke(t, f, "", "reinit", "coord-2", "--wait", "--yes")
-	if got.Code != 1 || !strings.Contains(got.Err, "it goes on") || strings.Count(got.Err, "the user was removed") != 1 {
+	if got.Code != 1 || !strings.Contains(got.Err, "continues in the background") || strings.Count(got.Err, "the user was removed") != 1 {
 		t.Errorf("the user: %+v", got)
 	}
 	f = clitest.NewFake()
@@ -103,7 +105,7 @@ func TestReinitEndsWithTheAccess(t *testing.T) {
 		delete(f.Nodes, viewtest.Coord2)
 		f.Leader.State.Removed[viewtest.Coord2] = "coord-2"
 	}
-	if got := clitest.Invoke(t, f, "", "reinit", "coord-2", "--wait", "--yes"); got.Code != 1 || !strings.Contains(got.Err, "it was removed from the cluster") {
+	if got := clitest.Invoke(t, f, "", "reinit", "coord-2", "--wait", "--yes"); got.Code != 1 || !strings.Contains(got.Err, "was removed from the cluster") {
 		t.Errorf("the node: %+v", got)
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/view"
@@ -185,4 +186,16 @@ func TestNoStandbyRestartsDuringASwitchover(t *testing.T) {
 	if got := clitest.Invoke(t, f, "", append(args, "--force")...); got.Code != 0 || len(f.Actions) != 1 {
 		t.Errorf("with --force: %+v, restarted %v", got, f.Actions)
 	}
+}
+
+func TestRestartWithLowerLimitsDoesNotWaitForStoppedStandby(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := switching(func(op *fsm.Operation) { op.Outcome, op.Reason = fsm.Succeeded, fsm.Quote("restarted") })
+		f.EditNode(viewtest.Coord1, func(n *fsm.Node) { n.Report.PendingRestart, n.Report.LowersLimits = true, true })
+		f.Leader.SinceKeepalive[viewtest.Coord2] = time.Hour
+		got := clitest.Invoke(t, f, "", "restart", "--yes", "--group", "0", "--pending")
+		if got.Code != 1 || !strings.Contains(got.Err, "cannot restart coord-2, because the node is down") {
+			t.Errorf("%+v", got)
+		}
+	})
 }

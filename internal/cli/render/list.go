@@ -101,6 +101,7 @@ func describeArchive(cluster view.Cluster, g view.Group) (lines []string) {
 	switch {
 	case a == nil:
 		return nil
+	case a.Until.IsZero() && !a.From.IsZero(): // The backup's WAL is archived, but it contains no transaction.
 	case a.Until.IsZero():
 		lines = append(lines, "no WAL is archived yet")
 	case a.Behind == nil:

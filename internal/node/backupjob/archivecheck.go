@@ -52,7 +52,7 @@ func (jobs *Runner) WatchArchive(ctx context.Context) error {
 			listed = checked
 		}
 		if err != nil && ctx.Err() == nil {
-			jobs.Env.Log.Warn("the archive could not be checked", "error", err)
+			jobs.Env.Log.Warn("could not check the WAL archive", "error", err)
 		}
 		return false, nil
 	})
@@ -64,7 +64,7 @@ func (jobs *Runner) WatchArchive(ctx context.Context) error {
 func (jobs *Runner) readArchiveState(ctx context.Context) (*fsm.State, fsm.Group, error) {
 	s, err := jobs.Env.Consensus.Read(ctx)
 	if err != nil {
-		return nil, fsm.Group{}, fmt.Errorf("check the archive: %w", err)
+		return nil, fsm.Group{}, fmt.Errorf("could not check the WAL archive: %w", err)
 	}
 	g := s.Groups[jobs.Env.Group()]
 	if at, _ := jobs.Archiver.Report(); at.Has(g.Archived.Timeline, g.Archived.LSN) { // The state lags by some seconds.
@@ -108,7 +108,7 @@ func (jobs *Runner) checkArchive(ctx context.Context, mustList bool, damaged map
 	isForeignKnown := slices.Equal(c.Foreign, g.Backups.Foreign)
 	switch {
 	case !jobs.Env.IsPrimary(s) || !isPrimaryWithSameSettings():
-		return errors.New("check the archive: the primary or the backup settings changed meanwhile: try again")
+		return errors.New("the primary or the backup settings changed during the check of the WAL archive: try again")
 	case err != nil:
 		return err
 	case len(inv.Repositories) == 0 && isForeignKnown:
@@ -184,7 +184,7 @@ func (c *toolCache) inspect(ctx context.Context, s *fsm.State, g fsm.Group, newL
 	}
 	size, err := c.pg.Staging.SegmentSize(ctx)
 	if err != nil {
-		return fsm.Inventory{}, fmt.Errorf("check the archive: %w", err)
+		return fsm.Inventory{}, fmt.Errorf("could not check the WAL archive: %w", err)
 	}
 	inspector := archive.Inspector{Tool: t, SegmentSize: size, Fetch: c.fetchHistory}
 	inspector.LocalFile = func(name string) (string, bool) {
@@ -229,7 +229,7 @@ func (jobs *Runner) verifyBackups(ctx context.Context) (problems []string, err e
 		}
 	}
 	if now := jobs.Env.State().Cluster.Settings.Backups; was.Tool != now.Tool || was.Name != now.Name {
-		return nil, errors.New("verify the repository: the cluster has changed to another one meanwhile: try again")
+		return nil, errors.New("the backup tool or backup_name changed during the verification: try again")
 	}
 	// The tool may have read for hours, so its results are returned even if they cannot be recorded.
 	if err := jobs.checkArchive(ctx, true, damaged); err != nil {

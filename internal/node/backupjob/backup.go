@@ -60,10 +60,12 @@ func (jobs *Runner) runBackup(ctx context.Context, run fsm.BackupRun) {
 		over.Failed = fsm.Quote(strings.ReplaceAll(err.Error(), "\n", "; "))
 		jobs.Env.Log.Error("backup failed", "error", err)
 	} else {
-		jobs.Env.Log.Info("backup done", "full", run.Full, "took", time.Since(began).String())
+		jobs.Env.Log.Info("backup completed", "full", run.Full,
+			"duration", fsm.FormatDuration(time.Since(began).Round(time.Millisecond)))
 	}
 	if _, err := jobs.recordResult(ctx, over); err != nil {
-		jobs.Env.Log.Warn("could not record the end of a backup yet", "error", err) // The backup is then repeated.
+		jobs.Env.Log.Warn("could not record the result of the backup in the cluster state",
+			"error", err) // The backup is then repeated.
 	}
 }
 
@@ -81,8 +83,8 @@ func (j *backupJob) createBackups(ctx context.Context) (err error) {
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("%w; if a mount or the configuration is missing, repair that; to create a new, empty "+
-			"repository instead, run 'matriarch config set backup=%s'", err, s.Cluster.Settings.Backups.Tool)
+		return fmt.Errorf("%w; check that the repository is mounted and configured; to create a new, "+
+			"empty repository instead, run 'matriarch config set backup=%s'", err, s.Cluster.Settings.Backups.Tool)
 	}
 	var failures []error
 	for _, r := range repos {
@@ -137,11 +139,11 @@ func (j *backupJob) createBackup(ctx context.Context, repo int) error {
 func adviseOnChecksumErrors(s *fsm.State, id fsm.NodeID) string {
 	n := s.Nodes[id]
 	if len(s.Members(n.Group)) == 1 {
-		return fmt.Sprintf("the data of %s is damaged, and no standby has another copy: "+
+		return fmt.Sprintf("the data of %s is damaged, and there is no standby with an intact copy: "+
 			"see 'matriarch runbook no-backup'", n.Name)
 	}
-	return fmt.Sprintf("the data of %s is damaged: run 'matriarch switchover --group %d' and "+
-		"'matriarch backup create --group %[2]d --full', then 'matriarch reinit %[1]s'", n.Name, n.Group)
+	return s.Label(n.Group).Sprintf("the data of %s is damaged: run 'matriarch switchover{ --group}' and "+
+		"'matriarch backup create{ --group} --full', then 'matriarch reinit %[1]s'", n.Name)
 }
 
 // checkAndExpire checks the repositories, confirms that the new backups are usable, and applies retention to each
@@ -157,7 +159,7 @@ func (j *backupJob) checkAndExpire(ctx context.Context) error {
 		i := slices.IndexFunc(g.Backups.Catalog, func(b fsm.Backup) bool { return b.Label == label })
 		if i < 0 {
 			failures = append(failures,
-				fmt.Errorf("backup %s was not found again: run 'matriarch backup verify'", label))
+				fmt.Errorf("new backup %s is no longer listed in the repository: run 'matriarch backup verify'", label))
 			continue
 		}
 		b := g.Backups.Catalog[i]
@@ -195,7 +197,7 @@ func (j *backupJob) checkAndExpire(ctx context.Context) error {
 func (j *backupJob) mayExpire(ctx context.Context, repo int) (bool, error) {
 	s, err := j.runner.Env.Consensus.Read(ctx)
 	if err != nil {
-		return false, fmt.Errorf("expire old backups: %w", err)
+		return false, fmt.Errorf("could not expire old backups: %w", err)
 	}
 	return !decide.IsExpirySuspended(s.Groups[j.runner.Env.Group()], repo), nil
 }

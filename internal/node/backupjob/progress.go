@@ -26,6 +26,10 @@ func (jobs *Runner) trackRestoreProgress(
 			jobs.Archiver.TakeFetchedLSN()
 			at, fetched := source.Start, jobs.newProgressMeter(stepPrefix+step)
 			stopWAL = datadir.PollUntilStopped(ctx, func(context.Context) {
+				if err := jobs.Archiver.FetchError(); err != nil {
+					jobs.reportStep(stepPrefix + step + ": retrying after an error: " + err.Error())
+					return
+				}
 				at = max(at, jobs.Archiver.TakeFetchedLSN())
 				fetched(int64(at-source.Start), int64(max(archiveEnd, at)-source.Start))
 			})

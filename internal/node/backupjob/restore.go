@@ -35,7 +35,7 @@ func (jobs *Runner) RunRestores(ctx context.Context) error {
 			jobs.runRestore(ctx, r)
 		} else if jobs.Env.GroupState().Restore == nil {
 			if err := jobs.pg.Restorer.DropCopy(); err != nil {
-				jobs.Env.Log.Warn("could not remove the copy of an aborted restore", "error", err)
+				jobs.Env.Log.Warn("could not remove the directory of an aborted restore", "error", err)
 			}
 		}
 		return false, nil
@@ -71,7 +71,7 @@ func (jobs *Runner) runRestore(ctx context.Context, r *fsm.Restore) {
 		_, err = jobs.recordResult(ctx, over)
 	}
 	if err != nil {
-		jobs.Env.Log.Warn("could not record the end of a restore yet", "error", err)
+		jobs.Env.Log.Warn("could not record the result of the restore in the cluster state", "error", err)
 	}
 }
 
@@ -94,8 +94,7 @@ func (jobs *Runner) isRestoreCurrent(r *fsm.Restore) bool {
 
 func (jobs *Runner) buildRestoredCopy(ctx context.Context, r fsm.Restore) error {
 	if !jobs.isRestoreCurrent(&r) {
-		return fmt.Errorf("group %d has another primary, or timeline, than when the restore began: restore again",
-			jobs.Env.Group())
+		return errors.New("the primary or the timeline changed during the restore: run the restore again")
 	}
 	if !r.GroupIsDown && jobs.Env.GroupState().NeedsUnarchivedWAL(r) {
 		if err := jobs.waitUntilArchived(ctx); err != nil {
@@ -163,7 +162,7 @@ func (jobs *Runner) createRestorePoint(ctx context.Context, name string) (fsm.Re
 
 // waitUntilArchived waits until the archive has all WAL that the primary has written so far.
 func (jobs *Runner) waitUntilArchived(ctx context.Context) error {
-	const step = "waiting until the archive has the WAL up to now"
+	const step = "waiting for the current WAL to be archived"
 	jobs.reportStep(step)
 	tl, end, err := jobs.pg.Server.SwitchWAL(ctx)
 	if err != nil {
@@ -177,7 +176,7 @@ func (jobs *Runner) waitUntilArchived(ctx context.Context) error {
 		return now.Groups[jobs.Env.Group()].Archived.Has(tl, end), nil
 	})
 	if err != nil {
-		return fmt.Errorf("wait until the archive has the WAL up to %s: %w", end, err)
+		return fmt.Errorf("stopped waiting for the WAL up to %s to be archived: %w", end, err)
 	}
 	return nil
 }
@@ -192,7 +191,7 @@ func (jobs *Runner) archiveBackupEnd(ctx context.Context) {
 	poll.Sleep(ctx, time.Until(time.Now().Truncate(time.Second).Add(time.Second)))
 	isAssigned := func() bool { return jobs.assignedBackup() != nil }
 	if err := jobs.runWhile(ctx, isAssigned, jobs.waitUntilArchived); err != nil {
-		jobs.Env.Log.Warn("the WAL that follows the backup is not archived yet", "error", err)
+		jobs.Env.Log.Warn("the WAL written after the backup is not archived yet", "error", err)
 	}
 }
 
@@ -235,7 +234,7 @@ func (jobs *Runner) restoreFromBackup(
 		}
 		from = all[i]
 	} else if !found {
-		return fmt.Errorf("no backup ended before %s", before.UTC().Format(time.DateTime))
+		return fmt.Errorf("no backup finished before %s UTC", before.UTC().Format(time.DateTime))
 	}
 	if g.Restore != nil && g.Restore.GroupIsDown { // The lost primary may have archived more than it has reported.
 		if p.ArchivedSegments, err = t.Segments(ctx); err != nil {
@@ -250,14 +249,14 @@ func (jobs *Runner) restoreFromBackup(
 	jobs.Archiver.TakeMissedSegment()
 	if err := jobs.pg.Restorer.BuildCopy(ctx, p); err != nil {
 		if name := jobs.Archiver.TakeMissedSegment(); name != "" && ctx.Err() == nil {
-			before := "a target before it"
+			before := "a target before this segment"
 			if short, ok := errors.AsType[*rebuild.WALEndsEarlyError](err); ok && !short.LatestTime.IsZero() {
 				before += " (the latest is " + short.LatestTime.Format(time.RFC3339Nano) + ")"
 			}
-			return fmt.Errorf("WAL segment %s of group %d is missing from the archive: "+
-				"put it back, or choose %s or one after a later backup", name, g.ID, before)
+			return s.Label(g.ID).Errorf("WAL segment %s{ of group} is missing from the archive: "+
+				"copy it back, or choose %s or a target after a later backup", name, before)
 		}
-		return fmt.Errorf("group %d, backup %s: %w", g.ID, from.Label, err)
+		return s.Label(g.ID).Errorf("{group: }backup %s: %w", from.Label, err)
 	}
 	return nil
 }
@@ -283,7 +282,7 @@ func setSource(ctx context.Context, p *rebuild.RestoreSpec, t backup.Tool, b fsm
 	return err
 }
 
-var errJobObsolete = errors.New("it was given up, or the group has another primary since")
+var errJobObsolete = errors.New("the job was aborted, or the primary changed")
 
 // runWhile runs f, and cancels the context of f as soon as the function isWanted returns false.
 func (jobs *Runner) runWhile(ctx context.Context, isWanted func() bool, f func(context.Context) error) error {

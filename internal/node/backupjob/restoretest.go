@@ -38,10 +38,11 @@ func (jobs *Runner) runRestoreTest(ctx context.Context, t fsm.RestoreTest) {
 	if err != nil {
 		over.Failed = fsm.Quote(err.Error())
 		over.Interrupted, over.NoRoom = stopped.Load(), errors.Is(err, datadir.ErrNoRoom)
-		jobs.Env.Log.Warn("restore test did not pass", "error", err)
+		jobs.Env.Log.Warn("restore test failed", "error", err)
 	}
 	if _, err := jobs.recordResult(ctx, over); err != nil {
-		jobs.Env.Log.Warn("could not record the end of a restore test yet", "error", err) // The test is then repeated.
+		jobs.Env.Log.Warn("could not record the result of the restore test in the cluster state",
+			"error", err) // The test is then repeated.
 	}
 }
 
@@ -61,6 +62,6 @@ func (jobs *Runner) restoreAndVerify(ctx context.Context, t fsm.RestoreTest) err
 	if err := jobs.restoreFromBackup(ctx, spec, time.Time{}, stepPrefix); err != nil {
 		return err
 	}
-	jobs.reportStep(stepPrefix + "checking the copy")
+	jobs.reportStep(stepPrefix + "verifying data checksums")
 	return jobs.pg.Restorer.VerifyChecksums(ctx)
 }

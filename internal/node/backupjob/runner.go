@@ -70,7 +70,8 @@ func auditCheck(
 ) error {
 	if c.Backups != (fsm.Backups{}) {
 		if _, err := submit(ctx, fsm.RecordRequest{What: fsm.AuditRepositoryCheck, By: c.By}); err != nil {
-			return fmt.Errorf("nothing was done: write the history: %w", err)
+			return fmt.Errorf("the repository was not checked, because the request could not be recorded in the "+
+				"history: %w", err)
 		}
 	}
 	return nil
@@ -89,7 +90,7 @@ func (jobs *Runner) openTool(settings fsm.Backups) (*fsm.State, backup.Tool, err
 	}
 	tool, err := jobs.tools.Tool(&state)
 	if err == nil && tool == nil {
-		err = errors.New("backups are off: choose a tool (matriarch config set backup=pgbackrest)")
+		err = errors.New("backups are off: choose a backup tool (matriarch config set backup=pgbackrest)")
 	}
 	return &state, tool, err
 }
@@ -103,7 +104,7 @@ func (jobs *Runner) prepareRepositories(ctx context.Context, settings fsm.Backup
 		return err
 	}
 	if !jobs.Env.IsPrimary(s) {
-		return errors.New("prepare the repository: this node is not the primary any more: try again")
+		return errors.New("could not prepare the repository: this node is no longer the primary: try again")
 	}
 	if err := t.Prepare(ctx); err != nil {
 		return err

@@ -55,7 +55,7 @@ func (c *toolCache) Tool(s *fsm.State) (backup.Tool, error) {
 func (c *toolCache) requireTool(s *fsm.State) (backup.Tool, error) {
 	t, err := c.Tool(s)
 	if err == nil && t == nil {
-		err = errors.New("backups were switched off")
+		err = errors.New("backups were turned off while the job was running")
 	}
 	return t, err
 }

@@ -11,7 +11,7 @@ func Defect(d fsm.BackupDefect) string {
 	return map[fsm.BackupDefect]string{
 		fsm.BackupChecksumErrors:  "it has checksum errors",
 		fsm.BackupAbandoned:       "it is on an abandoned timeline",
-		fsm.BackupBeforeArchiving: "archiving was interrupted after it",
+		fsm.BackupBeforeArchiving: "WAL archiving was interrupted after this backup",
 		fsm.BackupUnreachable:     "its repository cannot be read",
 		fsm.BackupHistoryMissing:  "the timeline history is missing from its repository",
 		fsm.BackupDamaged:         "its files are damaged",
